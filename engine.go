@@ -30,7 +30,8 @@ import (
 //
 // The other files of the Engine are:
 //
-//   - engine_hooks.go: hooks and callbacks
+//   - engine_hooks.go: hooks, and the time limits of calls of the host's code
+//   - engine_callbacks.go: callbacks, and the queue in which they wait
 //   - engine_store.go: calls of the Store
 //   - engine_publish.go: how notifications are sent to push services
 //   - engine_close.go: New, Close, and how pending notifications survive a

@@ -1,0 +1,660 @@
+package push
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/xmpp-push/push/internal/hostcall"
+	"github.com/xmpp-push/push/internal/words"
+)
+
+// maxCallbacks limits the pending callbacks of an account. Beyond it, the
+// oldest callbacks are dropped. A call of Resumption is only dropped if there
+// is a newer one for the same session.
+const maxCallbacks = 256
+
+// callbackQueue contains the pending callbacks of an account. A callback is a
+// call of an Observer, Resumption or the Logger. The calls are made one after
+// another, in the order in which they were added. Handle waits for the
+// callbacks that report its event.
+//
+// Usually a new goroutine makes the calls. If a call exceeds its time limit,
+// another goroutine makes the next ones. Until the hanging call returns, it
+// skips further calls of the same hook.
+//
+// Calls of quick Observers (see Observer.Quick) need no new goroutine. They are
+// made by the goroutine that has made the Decision, after it has released all
+// mutexes. So the event and the Decision need not be copied for them.
+//
+// The shard's mu guards the fields.
+type callbackQueue struct {
+	timedCall // the running call
+	en        *entry
+	pending   []callback // oldest first
+	slow      int        // pending callbacks that are not for quick Observers
+	running   bool       // a callbackRunner exists
+	// generation is the number of callbackRunners that were replaced because a
+	// call was hanging.
+	generation int
+	hanging    int            // calls that exceeded their time limit and are still running
+	hook       *hostcall.Func // the function of the running call
+
+	// To wait for the callbacks that are now in the queue, a waiter copies the
+	// value of added, and waits until finished has reached it.
+	added    uint64 // callbacks that were ever added
+	finished uint64 // callbacks that have returned, timed out, or were dropped
+	waiters  []waiter
+
+	// skipped contains calls of Resumption that were skipped because
+	// earlier calls were hanging. They are added to pending again when a
+	// hanging call for this account returns. If only calls for other accounts
+	// are hanging, this happens after Config.HookTimeout.
+	skipped []callback
+	// borrowed is a callback whose arguments belong to the caller of Handle.
+	// Only this caller can make the call, so borrowed is not in pending. See
+	// reportDecision.
+	borrowed     callback
+	borrowedArgs decidedArgs // the arguments of borrowed
+}
+
+// callback is a pending call of a hook.
+type callback struct {
+	hook    *hostcall.Func
+	session string // the session's ID for a call of Resumption, otherwise empty
+	// decided contains the arguments for a call of Observer.Decided. For other
+	// calls it is nil, and f makes the call.
+	decided *decidedArgs
+	f       func()
+	quick   bool // the callback is for a quick Observer
+}
+
+// These pools contain unused values.
+var (
+	callbackQueuePool = sync.Pool{New: func() any {
+		q := new(callbackQueue)
+		q.owner = q
+		return q
+	}}
+	decidedArgsPool = sync.Pool{New: func() any { return new(decidedArgs) }}
+)
+
+// waiter is a caller that waits for callbacks.
+type waiter struct {
+	number uint64        // the wait ends when callbackQueue.finished reaches number
+	done   chan struct{} // gets a value at the end of the wait; has a buffer of one
+}
+
+// addCallback adds a callback that calls f. session is the session's ID for a
+// call of Resumption, and otherwise empty. The shard's mu must be held.
+func (en *entry) addCallback(h *hostcall.Func, session string, f func()) {
+	en.queueCallback(callback{hook: h, session: session, f: f})
+}
+
+// observe adds a callback for e.quickObserver and another one for e.observer.
+// The callbacks pass the Observer to f. observe omits an Observer for which
+// include returns false. The shard's mu must be held.
+func (e *Engine) observe(en *entry, include func(o *Observer) bool, f func(o *Observer)) {
+	if include(&e.quickObserver) {
+		en.queueCallback(callback{hook: &e.hooks.quick, quick: true, f: func() { f(&e.quickObserver) }})
+	}
+	if include(&e.observer) {
+		en.queueCallback(callback{hook: &e.hooks.observer, f: func() { f(&e.observer) }})
+	}
+}
+
+// queueCallback adds c to the account's callbacks. If there are too many, it
+// drops the oldest one. The shard's mu must be held.
+func (en *entry) queueCallback(c callback) {
+	q := en.getCallbacks()
+	if len(q.pending) >= maxCallbacks {
+		old := q.take()
+		if old.session != "" {
+			q.skipped = append(q.skipped, old)
+			q.requeueSkipped()
+		}
+		old.hook.Skip()
+		q.finished++
+	}
+	q.add(c)
+}
+
+// getCallbacks returns the account's callbackQueue, and creates it if
+// necessary.
+func (en *entry) getCallbacks() *callbackQueue {
+	if en.callbacks == nil {
+		q := callbackQueuePool.Get().(*callbackQueue)
+		q.en, en.callbacks = en, q
+	}
+	return en.callbacks
+}
+
+func (q *callbackQueue) add(c callback) {
+	q.added++
+	q.pending = append(q.pending, c)
+	if !c.quick {
+		q.slow++
+	}
+}
+
+// take removes the oldest pending callback and returns it.
+func (q *callbackQueue) take() callback {
+	c := q.pending[0]
+	q.pending = slices.Delete(q.pending, 0, 1)
+	if !c.quick {
+		q.slow--
+	}
+	return c
+}
+
+// callbackRun is the result of startCallbacks and reserveCallbacks. The caller
+// passes it to finishCallbacks, after it has released the shard's mutex. The
+// zero callbackRun means that there is nothing to wait for.
+type callbackRun struct {
+	// first is the first call, if finishCallbacks must make the calls itself.
+	first callback
+	// runner makes the calls after first.
+	runner callbackRunner
+	// done is set if another goroutine makes the calls. It gets a value when
+	// they have returned.
+	done chan struct{}
+}
+
+// finishCallbacks returns when the calls of r have returned. If no other
+// goroutine makes them, finishCallbacks makes them itself. The caller must not
+// hold a mutex.
+func (e *Engine) finishCallbacks(r callbackRun) {
+	switch {
+	case r.first.hook != nil:
+		r.runner.runReserved(&r.first)
+	case r.done != nil:
+		<-r.done
+		e.doneChans.Put(r.done)
+	}
+}
+
+// startCallbacks starts a goroutine that makes the pending calls of an account,
+// unless there already is one. If wait is set, the caller must pass the result
+// to finishCallbacks, which waits for the calls unless the Engine is closed.
+// s.mu must be held.
+func (e *Engine) startCallbacks(s *shard, en *entry, wait bool) callbackRun {
+	q := en.callbacks
+	if q == nil || q.finished == q.added {
+		return callbackRun{}
+	}
+	if !q.running {
+		q.running = true
+		e.ops.add()
+		go callbackRunner{e, s, q, q.generation}.run()
+	}
+	if !wait || e.closed.Load() {
+		return callbackRun{}
+	}
+	done, ok := e.doneChans.Get().(chan struct{})
+	if !ok {
+		done = make(chan struct{}, 1)
+	}
+	q.waiters = append(q.waiters, waiter{q.added, done})
+	return callbackRun{done: done}
+}
+
+// reserveCallbacks does the same as startCallbacks, but leaves the calls to
+// finishCallbacks if possible, to save the goroutine. So the caller must pass
+// the result to finishCallbacks even if wait is not set.
+//
+// finishCallbacks can only make the calls if they are all for quick Observers,
+// no earlier call of a quick Observer is hanging, and no goroutine is making
+// calls for the account.
+func (e *Engine) reserveCallbacks(s *shard, en *entry, now time.Time, wait bool) callbackRun {
+	q := en.callbacks
+	if q == nil || q.running || q.borrowed.hook == nil &&
+		(q.slow > 0 || len(q.pending) == 0 || e.hooks.quick.Hanging() > 0) {
+		return e.startCallbacks(s, en, wait)
+	}
+	q.running = true
+	e.ops.add()
+	first := q.borrowed
+	if q.borrowed = (callback{}); first.hook == nil {
+		first = q.take()
+	}
+	q.hook = first.hook
+	e.watchCall(s, &q.timedCall, now.Add(e.cfg.HookTimeout))
+	return callbackRun{first: first, runner: callbackRunner{e, s, q, q.generation}}
+}
+
+// callbackRunner makes the calls of a callbackQueue in one goroutine.
+//
+// If a call exceeds its time limit, the method overrun starts a new runner for
+// the remaining calls. The old runner is then replaced, and ends when the call
+// returns.
+//
+// The methods are not nested more deeply than necessary. Otherwise the stack of
+// each new goroutine would have to grow, which doubles the cost of a callback.
+type callbackRunner struct {
+	e          *Engine
+	s          *shard
+	q          *callbackQueue
+	generation int // the value of q.generation when the runner was created
+}
+
+// run makes the pending calls. It is called in a new goroutine.
+func (r callbackRunner) run() {
+	r.s.mu.Lock()
+	for r.hasNext() {
+		if c, ok := r.next(); ok {
+			r.s.mu.Unlock()
+			r.call(&c)
+		}
+	}
+	r.end()
+	r.s.mu.Unlock()
+}
+
+// maxReserved limits the calls of runReserved.
+const maxReserved = 8
+
+// runReserved is called by finishCallbacks. It makes the call first, and then
+// the pending calls of quick Observers. If other calls are pending, or more
+// than maxReserved, it starts a new goroutine for them.
+func (r callbackRunner) runReserved(first *callback) {
+	r.call(first)
+	for n := 1; r.hasNext(); n++ {
+		if n == maxReserved || !r.q.pending[0].quick {
+			go r.run()
+			r.s.mu.Unlock()
+			return
+		}
+		if c, ok := r.next(); ok {
+			r.s.mu.Unlock()
+			r.call(&c)
+		}
+	}
+	r.end()
+	r.s.mu.Unlock()
+}
+
+// isReplaced reports whether a new runner has replaced r. r.s.mu must be held.
+func (r callbackRunner) isReplaced() bool { return r.q.generation != r.generation }
+
+// hasNext reports whether r must make another call. r.s.mu must be held.
+func (r callbackRunner) hasNext() bool { return !r.isReplaced() && len(r.q.pending) > 0 }
+
+// next removes the next callback from the queue and starts its time limit. ok
+// is false if the call must not be made, because earlier calls of the same hook
+// are hanging, or because the Engine was closed. r.s.mu must be held.
+func (r callbackRunner) next() (c callback, ok bool) {
+	e, q := r.e, r.q
+	if e.closed.Load() {
+		q.dropPending()
+		return c, false
+	}
+	c = q.take()
+	if c.hook.Barred(q.en.name) {
+		if c.session != "" {
+			q.skipped = append(q.skipped, c)
+		}
+		q.countFinished()
+		return c, false
+	}
+	q.hook = c.hook
+	e.watchCall(r.s, &q.timedCall, e.now().Add(e.cfg.HookTimeout))
+	return c, true
+}
+
+// call makes the call c. Then it locks r.s.mu and records that the call has
+// returned. r.s.mu must not be held when call is called.
+//
+// If the host's code calls runtime.Goexit, the current goroutine ends, and call
+// starts a new one for the remaining calls.
+func (r callbackRunner) call(c *callback) {
+	exited := true // set to false if the host's code returns or panics
+	defer func() {
+		if exited {
+			r.s.mu.Lock()
+			r.returned(c.hook)
+			r.s.mu.Unlock()
+			go r.run()
+		}
+	}()
+	c.run(r.e)
+	exited = false
+	r.s.mu.Lock()
+	c.recycle()
+	r.returned(c.hook)
+}
+
+// returned records that a call of the hook has returned. r.s.mu must be held.
+func (r callbackRunner) returned(hook *hostcall.Func) {
+	q := r.q
+	if !r.isReplaced() {
+		q.unlink()
+		q.countFinished()
+		return
+	}
+	// The call was hanging.
+	hook.Returned(q.en.name)
+	q.hanging--
+	if q.requeueSkipped(); len(q.pending) > 0 {
+		r.e.startCallbacks(r.s, q.en, false)
+	} else {
+		q.releaseIfUnused()
+		r.s.reschedule(r.e, q.en, r.e.now())
+	}
+}
+
+// end is called when r has no more calls to make. r.s.mu must be held.
+func (r callbackRunner) end() {
+	if r.isReplaced() {
+		return
+	}
+	en := r.q.en
+	r.q.running = false
+	r.q.releaseIfUnused()
+	if _, idle := en.idleAt(); idle || en.callbacks.hasOnlySkipped() {
+		// The account may not be needed in memory any more.
+		r.s.reschedule(r.e, en, r.e.now())
+	}
+	r.e.ops.done()
+}
+
+// dropPending drops all callbacks that are not running. The shard's mu must be
+// held.
+func (q *callbackQueue) dropPending() {
+	for len(q.pending) > 0 {
+		c := q.take()
+		c.recycle()
+		c.hook.Skip()
+		q.countFinished()
+	}
+	q.skipped = nil
+}
+
+// releaseIfUnused removes the queue from its account if it is empty and no call
+// is running or hanging. The shard's mu must be held.
+func (q *callbackQueue) releaseIfUnused() {
+	if q.running || q.hanging > 0 || len(q.skipped) > 0 {
+		return
+	}
+	q.en.callbacks = nil
+	if q.generation == 0 { // otherwise an old callbackRunner may still refer to the queue
+		q.en, q.added, q.finished = nil, 0, 0
+		callbackQueuePool.Put(q)
+	}
+}
+
+// run makes the call and recovers a panic.
+func (c *callback) run(e *Engine) {
+	returned := false // stays false after a panic or runtime.Goexit
+	defer func() {
+		if !returned {
+			_ = c.hook.Panicked(recover())
+		}
+	}()
+	if args := c.decided; args != nil {
+		o := &e.observer
+		if c.quick {
+			o = &e.quickObserver
+		}
+		o.Decided(args.number, args.at, args.ev, args.d, args.took)
+	} else {
+		c.f()
+	}
+	returned = true
+}
+
+// isBusy reports whether callbacks are running or pending. It ignores hanging
+// calls. q can be nil.
+func (q *callbackQueue) isBusy() bool {
+	return q != nil && (q.running || len(q.skipped) > 0)
+}
+
+// hasOnlySkipped reports whether the queue contains only skipped calls of
+// Resumption. The result is false if a call is hanging, because the skipped
+// calls are added to pending again when it returns. q can be nil.
+func (q *callbackQueue) hasOnlySkipped() bool {
+	return q != nil && !q.running && q.hanging == 0 && len(q.skipped) > 0
+}
+
+// requeueSkipped adds the skipped calls of Resumption to q.pending again. It
+// omits a call if there is a newer one for the same session.
+func (q *callbackQueue) requeueSkipped() {
+	for i, c := range q.skipped {
+		isNewer := func(o callback) bool { return o.session == c.session }
+		if !slices.ContainsFunc(q.skipped[i+1:], isNewer) && !slices.ContainsFunc(q.pending, isNewer) {
+			q.add(c)
+		}
+	}
+	q.skipped = nil
+}
+
+// countFinished increases q.finished by one, and wakes the waiters that have
+// waited for the new value.
+func (q *callbackQueue) countFinished() {
+	q.finished++
+	if len(q.waiters) == 0 {
+		return
+	}
+	q.waiters = slices.DeleteFunc(q.waiters, func(w waiter) bool {
+		if w.number > q.finished {
+			return false
+		}
+		w.done <- struct{}{}
+		return true
+	})
+}
+
+// overrun is called when the running call exceeds its time limit. It starts a
+// new callbackRunner for the remaining callbacks. s.mu must be held.
+func (q *callbackQueue) overrun(e *Engine, s *shard, _ time.Time) {
+	q.hook.Overran(q.en.name)
+	q.generation++
+	q.hanging++
+	q.countFinished()
+	go callbackRunner{e, s, q, q.generation}.run()
+}
+
+// decidedArgs contains the arguments for a call of Observer.Decided.
+type decidedArgs struct {
+	number uint64
+	at     time.Time
+	ev     Event
+	took   time.Duration
+	// d points to ownDecision, or to the Decision of the caller of Handle (see
+	// callbackQueue.borrowed).
+	d           *Decision
+	ownDecision Decision
+}
+
+// newDecidedArgs returns decidedArgs with ev and a copy of d. The caller must
+// have copied ev.
+func (e *Engine) newDecidedArgs(number uint64, at time.Time, ev Event, d *Decision,
+	took time.Duration) *decidedArgs {
+	args := decidedArgsPool.Get().(*decidedArgs)
+	args.number, args.at, args.ev, args.took = number, at, ev, took
+	d.copyTo(&args.ownDecision)
+	args.d = &args.ownDecision
+	return args
+}
+
+// recycle frees the arguments of a call that has returned.
+func (c *callback) recycle() {
+	switch args := c.decided; {
+	case args == nil:
+	case args.d == &args.ownDecision:
+		args.ownDecision.reset("")
+		decidedArgsPool.Put(args)
+	default: // args is callbackQueue.borrowedArgs
+		args.ev, args.d = nil, nil
+	}
+}
+
+// reportDecision adds the callbacks for a Decision. The shard's mu must be
+// held.
+//
+// If borrow is set, a quick Observer can receive ev and d themselves instead of
+// copies. The caller must then call reserveCallbacks before it releases the
+// mutex, and must not change ev and d before finishCallbacks has returned.
+func (e *Engine) reportDecision(en *entry, number uint64, at time.Time, ev Event, d *Decision,
+	took time.Duration, borrow bool) {
+	if borrow && !e.logsDecisions && e.observer.Decided == nil && en.callbacks == nil &&
+		e.hooks.quick.Hanging() == 0 {
+		// The only callback is for a quick Observer.
+		q := en.getCallbacks()
+		q.borrowedArgs.number, q.borrowedArgs.at, q.borrowedArgs.ev = number, at, eventOnHeap(ev)
+		q.borrowedArgs.took, q.borrowedArgs.d = took, d
+		q.borrowed = callback{hook: &e.hooks.quick, decided: &q.borrowedArgs, quick: true}
+		q.added++
+		return
+	}
+	evCopy := cloneEvent(ev)
+	if e.quickObserver.Decided != nil {
+		args := e.newDecidedArgs(number, at, evCopy, d, took)
+		en.queueCallback(callback{hook: &e.hooks.quick, decided: args, quick: true})
+	}
+	if e.logsDecisions {
+		dCopy := d.clone()
+		en.addCallback(&e.hooks.logger, "", func() { e.logDecision(number, evCopy, dCopy) })
+	}
+	if e.observer.Decided != nil {
+		args := e.newDecidedArgs(number, at, evCopy, d, took)
+		en.queueCallback(callback{hook: &e.hooks.observer, decided: args})
+	}
+}
+
+// reportUntracked reports a Decision for an account that is not in memory. Such
+// an account has no callbackQueue, so reportUntracked makes the calls itself.
+func (e *Engine) reportUntracked(s *shard, name string, ev Event, d *Decision) {
+	s.mu.Lock()
+	number := s.nextNumber()
+	s.mu.Unlock()
+	now := e.now()
+	callQuick := e.quickObserver.Decided != nil
+	if callQuick && e.hooks.quick.Hanging() == 0 {
+		// Call the quick Observer in this goroutine, without copies.
+		callQuick = false
+		heapEvent := eventOnHeap(ev)
+		_ = e.hooks.quick.Guard(func() error {
+			e.quickObserver.Decided(number, now, heapEvent, d, 0)
+			return nil
+		})
+	}
+	if !callQuick && !e.logsDecisions && e.observer.Decided == nil {
+		return
+	}
+	evCopy, dCopy := cloneEvent(ev), d.clone()
+	if e.logsDecisions {
+		e.runHook(&e.hooks.logger, name, func() { e.logDecision(number, evCopy, dCopy) })
+	}
+	if callQuick {
+		e.runHook(&e.hooks.quick, name, func() { e.quickObserver.Decided(number, now, evCopy, dCopy, 0) })
+	}
+	if e.observer.Decided != nil {
+		e.runHook(&e.hooks.observer, name, func() { e.observer.Decided(number, now, evCopy, dCopy, 0) })
+	}
+}
+
+// reportEffects adds the callbacks for Effects. The caller sets affected if the
+// Effects do not belong to a Decision. The callbacks then include
+// Observer.Affected. The shard's mu must be held.
+func (e *Engine) reportEffects(en *entry, at time.Time, eff *Effects, affected bool) {
+	if eff.isEmpty() {
+		return
+	}
+	name := en.name
+	if h := e.cfg.Resumption; h != nil {
+		for _, a := range eff.Advice {
+			en.addCallback(&e.hooks.resumption, a.Session.ID,
+				func() { h.ResumeTimeout(a.Session, a.Timeout, a.Reason) })
+		}
+	}
+	if !affected && e.cfg.Logger == nil {
+		return
+	}
+	effCopy := eff.clone()
+	if affected {
+		e.observe(en, func(o *Observer) bool {
+			return o.Affected != nil
+		}, func(o *Observer) { o.Affected(name, at, effCopy) })
+	}
+	if e.cfg.Logger != nil {
+		en.addCallback(&e.hooks.logger, "", func() { e.logEffects(name, effCopy) })
+	}
+}
+
+// reportRead adds the callbacks for registrations that were read from the
+// Store. The shard's mu must be held.
+func (e *Engine) reportRead(en *entry, at time.Time) {
+	if e.observer.Read == nil && e.quickObserver.Read == nil {
+		return
+	}
+	name, rs := en.name, en.Registrations()
+	e.observe(en, func(o *Observer) bool {
+		return o.Read != nil
+	}, func(o *Observer) { o.Read(name, at, rs) })
+}
+
+func (e *Engine) logEffects(account string, eff *Effects) {
+	ctx := context.Background()
+	for i := range eff.Changes {
+		c := &eff.Changes[i]
+		level := slog.LevelInfo
+		if c.Kind == ChangeDisabled {
+			level = slog.LevelWarn
+		}
+		e.log.LogAttrs(ctx, level, "push: registration "+c.Kind.String(),
+			slog.String("account", account), slog.String("service", c.Service),
+			slog.String("node", c.Node), slog.String("reason", c.Reason.String()),
+			slog.String("detail", c.Detail))
+	}
+	for i := range eff.Drops {
+		d := &eff.Drops[i]
+		e.log.LogAttrs(ctx, slog.LevelInfo, "push: notification dropped",
+			slog.String("account", account), slog.String("service", d.Service),
+			slog.String("node", d.Node), slog.String("class", d.Class.String()),
+			slog.Int("stanzas", d.Count), slog.String("reason", d.Reason.String()))
+	}
+}
+
+func (e *Engine) logDecision(number uint64, ev Event, d *Decision) {
+	ctx := context.Background()
+	if len(d.Verdicts) == 0 {
+		e.log.LogAttrs(ctx, slog.LevelDebug, "push: decision", slog.String("account", d.Account),
+			slog.String("event", ev.Name()),
+			slog.Uint64("number", number), slog.Bool("notify", false),
+			slog.String("reason", d.Reason.String()))
+	}
+	for i := range d.Verdicts {
+		v := &d.Verdicts[i]
+		e.log.LogAttrs(ctx, slog.LevelDebug, "push: decision", slog.String("account", d.Account),
+			slog.String("event", ev.Name()),
+			slog.Uint64("number", number), slog.String("service", v.Service),
+			slog.String("node", v.Node), slog.Bool("notify", v.Notify),
+			slog.String("class", v.Class.String()), slog.String("rule", v.Rule.String()),
+			slog.String("reason", v.Reason.String()), slog.Int("stanzas", v.Count))
+	}
+}
+
+func (e *Engine) logReply(a *attempt, reply Reply, res Result, took time.Duration) {
+	ctx, level := context.Background(), slog.LevelDebug
+	if res.Outcome != OutcomeAccepted {
+		level = slog.LevelInfo
+	}
+	what := words.Cut(reply.Condition, 64)
+	switch {
+	case !reply.NotBefore.IsZero():
+		what = "delayed by the host"
+	case reply.Missing:
+		if what = "no answer"; reply.Detail != "" {
+			what += ": " + reply.Detail
+		}
+	case reply.Vetoed != "":
+		what = "vetoed by the host"
+	}
+	e.log.LogAttrs(ctx, level, "push: publish "+res.Outcome.String(),
+		slog.String("account", a.account), slog.String("service", a.key.Service),
+		slog.String("node", a.key.Node), slog.String("class", a.class.String()),
+		slog.Int("stanzas", int(a.count)), slog.Int("try", int(a.try)),
+		slog.String("error", what), slog.Duration("took", took))
+}
