@@ -169,50 +169,55 @@ func NewReader(r io.Reader) *Reader {
 	}
 }
 
-// line is the JSON form of a line. It has the fields of all types of lines.
-type line struct {
-	Type       string          `json:"type"`
+// jsonLine is the JSON form of a line. It has the fields of all types of lines.
+// S is the type of the fields that contain stanzas.
+type jsonLine[S any] struct {
 	At         *int64          `json:"at"`
-	Session    string          `json:"session"`
-	JID        string          `json:"jid"`
-	Client     string          `json:"client"`
-	User       string          `json:"user"`
-	Service    string          `json:"service"`
-	Node       string          `json:"node"`
-	Options    json.RawMessage `json:"options"`
-	Queue      json.RawMessage `json:"queue"`
-	Stanza     json.RawMessage `json:"stanza"`
-	Targets    []target        `json:"registrations"`
-	Sessions   []sessionState  `json:"sessions"`
-	ErrorType  string          `json:"error_type"`
-	Condition  string          `json:"condition"`
-	Important  bool            `json:"important"`
-	Nanos      int64           `json:"ns"`
-	Number     uint64          `json:"number"`
-	Decided    *[]verdict      `json:"decided"`
-	Answers    *answers        `json:"answers"`
-	Class      string          `json:"class"`
-	Count      int             `json:"count"`
-	Unread     int             `json:"unread"`
-	Try        int             `json:"try"`
-	Events     []uint64        `json:"events"`
-	Missing    bool            `json:"missing"`
-	Error      string          `json:"error"`
-	Vetoed     string          `json:"vetoed"`
-	NotBefore  *int64          `json:"not_before"`
-	Outcome    string          `json:"outcome"`
-	Wishes     *wishes.Wishes  `json:"wishes"`
-	IDs        []string        `json:"ids"`
-	Joined     []string        `json:"joined"`
-	Extendable bool            `json:"extendable"`
-	Away       bool            `json:"away"`
-	Dnd        bool            `json:"dnd"`
-	Chat       string          `json:"chat"`
-	UpTo       string          `json:"up_to"`
-	Until      *int64          `json:"until"`
+	Nanos      int64           `json:"ns,omitempty"`
+	Type       string          `json:"type"`
+	User       string          `json:"user,omitempty"`
+	Session    string          `json:"session,omitempty"`
+	JID        string          `json:"jid,omitempty"`
+	Client     string          `json:"client,omitempty"`
+	Service    string          `json:"service,omitempty"`
+	Node       string          `json:"node,omitempty"`
+	Options    json.RawMessage `json:"options,omitempty"`
+	Queue      S               `json:"queue,omitempty"`
+	Stanza     S               `json:"stanza,omitempty"`
+	Targets    []target        `json:"registrations,omitempty"`
+	Sessions   []sessionState  `json:"sessions,omitempty"`
+	ErrorType  string          `json:"error_type,omitempty"`
+	Condition  string          `json:"condition,omitempty"`
+	Missing    bool            `json:"missing,omitempty"`
+	Error      string          `json:"error,omitempty"`
+	Vetoed     string          `json:"vetoed,omitempty"`
+	NotBefore  *int64          `json:"not_before,omitempty"`
+	Outcome    string          `json:"outcome,omitempty"`
+	Class      string          `json:"class,omitempty"`
+	Count      int             `json:"count,omitempty"`
+	Unread     int             `json:"unread,omitempty"`
+	Try        int             `json:"try,omitempty"`
+	Events     []uint64        `json:"events,omitempty"`
+	Number     uint64          `json:"number,omitempty"`
+	Wishes     *wishes.Wishes  `json:"wishes,omitempty"`
+	Decided    *[]verdict      `json:"decided,omitempty"`
+	Answers    *answers        `json:"answers,omitempty"`
+	IDs        []string        `json:"ids,omitempty"`
+	Joined     []string        `json:"joined,omitempty"`
+	Away       bool            `json:"away,omitempty"`
+	Dnd        bool            `json:"dnd,omitempty"`
+	Chat       string          `json:"chat,omitempty"`
+	UpTo       string          `json:"up_to,omitempty"`
+	Until      *int64          `json:"until,omitempty"`
+	Extendable bool            `json:"extendable,omitempty"`
+	Important  bool            `json:"important,omitempty"`
 	sessionFlags
-	Config
+	*Config // nil unless the line has a field of Config
 }
+
+// line is a line that is read. Its stanzas are decoded later, because they can
+// have several forms.
+type line = jsonLine[json.RawMessage]
 
 // target is a registration in a ping or an account line. Only account lines
 // have registrationState.
@@ -222,10 +227,11 @@ type target struct {
 	registrationState
 }
 
+// stanza is the JSON form of a stanza.
 type stanza struct {
 	ID   string  `json:"id"`
 	XML  *string `json:"xml"`
-	Held bool    `json:"held"`
+	Held bool    `json:"held,omitempty"`
 }
 
 // Torn returns the number of incomplete lines that were skipped. A file ends
@@ -297,8 +303,8 @@ func (r *Reader) Next() (*Record, error) {
 		if line := bytes.TrimSpace(data); len(line) == 0 || r.isOutside(line) {
 			continue
 		}
-		if from := bytes.IndexByte(data, '{'); from > 0 && json.Valid(data[from:]) {
-			data = data[from:] // skip the time of a log record, or the quotation mark of a mail program
+		if i := bytes.IndexByte(data, '{'); i > 0 && json.Valid(data[i:]) {
+			data = data[i:] // skip the time of a log record, or the quotation mark of a mail program
 		} else if !json.Valid(data) {
 			if whole := bytes.LastIndexByte(data, '\n') == len(data)-1; !whole && r.begun {
 				r.tornLines++
@@ -377,7 +383,8 @@ func (r *Reader) parse(data []byte) (*Record, error) {
 	}
 	rec := &Record{Line: r.line, Type: l.Type}
 	if l.Type == "config" {
-		return rec, r.config(rec, &l)
+		rec.Config = cmp.Or(l.Config, new(Config))
+		return rec, r.config(rec.Config)
 	}
 	if l.Type == "" {
 		return nil, errors.New("type is missing")
@@ -398,14 +405,12 @@ func (r *Reader) parse(data []byte) (*Record, error) {
 	rec.At, rec.Nanos = at.ms, at.ns
 	var err error
 	switch l.Type {
-	case "publish-result", "publish-error":
-		rec.Reply, err = r.reply(&l)
+	case "publish", "drop", "publish-result", "publish-error":
+		err = readPublish(rec, &l)
 	case "observed-push":
 		rec.Observed, err = r.observed(&l)
 	case "account":
 		rec.Account, err = r.account(&l)
-	case "publish", "drop":
-		err = r.publishOrDrop(rec, &l)
 	default:
 		if rec.Event, err = r.event(&l); err == nil {
 			rec.Decided, err = recorded(&l)
@@ -450,9 +455,9 @@ func (r *Reader) explain(data []byte, err error) error {
 	return withoutText(err)
 }
 
-// config sets rec.Config from a config line. If the Engine was restarted, the
-// lines that follow can have lower times than the lines before.
-func (r *Reader) config(rec *Record, l *line) error {
+// config applies a config line. If the Engine was restarted, the lines that
+// follow can have lower times than the lines before.
+func (r *Reader) config(l *Config) error {
 	if r.begun && l.Started == 0 {
 		return errors.New("config has to be the first line, but in recordings, which say when the server was started")
 	}
@@ -465,51 +470,40 @@ func (r *Reader) config(rec *Record, l *line) error {
 	if r.begun && l.Started != r.started {
 		r.lastTime = instant{-1 << 62, 0}
 	}
-	rec.Config, r.started, r.begun = &l.Config, l.Started, true
+	r.started, r.begun = l.Started, true
 	return nil
 }
 
-// publishOrDrop sets rec.Sent or rec.Dropped from a publish or drop line.
-func (r *Reader) publishOrDrop(rec *Record, l *line) error {
+// readPublish sets rec.Sent, rec.Dropped or rec.Reply from a line about a
+// publish.
+func readPublish(rec *Record, l *line) error {
 	user, err := bareJID("user", l.User)
 	if err != nil {
 		return err
 	}
-	k, err := key(l)
+	k, err := parseKey(l.Service, l.Node)
 	if err != nil {
 		return err
 	}
-	if l.Type == "publish" {
-		rec.Sent = &Sent{user, k, l.Class, l.Count, max(l.Try, 1), l.Unread, l.Events}
-	} else {
-		rec.Dropped = &Dropped{user, k, l.Class, l.Count, l.Events}
-	}
-	return nil
-}
-
-func (r *Reader) reply(l *line) (*Reply, error) {
-	user, err := bareJID("user", l.User)
-	if err != nil {
-		return nil, err
-	}
-	k, err := key(l)
-	if err != nil {
-		return nil, err
-	}
-	rep := &Reply{User: user, Key: k, Outcome: l.Outcome}
-	rep.NotBefore = fromMillis(l.NotBefore)
+	reply := push.Reply{NotBefore: fromMillis(l.NotBefore)}
 	switch {
+	case l.Type == "publish":
+		rec.Sent = &Sent{user, k, l.Class, l.Count, max(l.Try, 1), l.Unread, l.Events}
+		return nil
+	case l.Type == "drop":
+		rec.Dropped = &Dropped{user, k, l.Class, l.Count, l.Events}
+		return nil
 	case l.Type == "publish-result":
-		rep.Vetoed = l.Vetoed
+		reply.Vetoed = l.Vetoed
 	case l.Missing:
-		rep.Missing, rep.Detail = true, l.Error
+		reply.Missing, reply.Detail = true, l.Error
 	default:
-		rep.Condition, rep.Type = l.Condition, l.ErrorType
-		if rep.OK() {
-			return nil, errors.New("error_type and condition are missing")
+		if reply.Condition, reply.Type = l.Condition, l.ErrorType; reply.OK() {
+			return errors.New("error_type and condition are missing")
 		}
 	}
-	return rep, nil
+	rec.Reply = &Reply{user, k, reply, l.Outcome}
+	return nil
 }
 
 func (r *Reader) observed(l *line) (*Observed, error) {
@@ -524,7 +518,7 @@ func (r *Reader) observed(l *line) (*Observed, error) {
 
 func (r *Reader) event(l *line) (push.Event, error) {
 	switch l.Type {
-	case "session-open":
+	case "session-open", "session-restored":
 		if l.Session == "" {
 			return nil, errors.New("session is missing")
 		}
@@ -534,19 +528,14 @@ func (r *Reader) event(l *line) (push.Event, error) {
 		}
 		id := push.SessionID{Account: j.Bare().String(), ID: l.Session}
 		r.sessions[l.Session] = id.Account
-		return push.SessionOpen{Session: id, JID: j.String(), Client: l.Client}, nil
-
-	case "session-restored":
-		open, err := r.event(&line{Type: "session-open", Session: l.Session, JID: l.JID, Client: l.Client})
-		if err != nil {
-			return nil, err
+		if l.Type == "session-open" {
+			return push.SessionOpen{Session: id, JID: j.String(), Client: l.Client}, nil
 		}
-		o := open.(push.SessionOpen)
-		e := push.SessionRestored{Session: o.Session, JID: o.JID, Client: o.Client,
+		e := push.SessionRestored{Session: id, JID: j.String(), Client: l.Client,
 			Superseded: l.Superseded, Hibernated: l.Hibernated, Extended: l.Extended,
 			Until: fromMillis(l.Until)}
 		if e.IsBound = l.Service != ""; e.IsBound {
-			e.Bound, err = key(l)
+			e.Bound, err = parseKey(l.Service, l.Node)
 		}
 		return e, err
 
@@ -581,7 +570,7 @@ func (r *Reader) sessionEvent(l *line) (push.Event, error) {
 		delete(r.sessions, l.Session)
 		return push.SessionClose{Session: s}, nil
 	case "push-enable":
-		k, err := key(l)
+		k, err := parseKey(l.Service, l.Node)
 		if err != nil {
 			return nil, err
 		}
@@ -594,11 +583,8 @@ func (r *Reader) sessionEvent(l *line) (push.Event, error) {
 		if l.Service == "" && strings.HasPrefix(l.Node, push.Push2Node) { // a Push 2.0 registration, at whatever service
 			return push.PushDisable{Session: s, Key: push.Key{Node: l.Node}}, nil
 		}
-		k, err := key(l)
-		if err != nil {
-			return nil, err
-		}
-		return push.PushDisable{Session: s, Key: k}, nil
+		k, err := parseKey(l.Service, l.Node)
+		return push.PushDisable{Session: s, Key: k}, err
 	case "acknowledged":
 		return push.Acknowledged{Session: s, IDs: l.IDs}, nil
 	case "session-active":
@@ -655,11 +641,8 @@ func (r *Reader) accountEvent(l *line) (push.Event, error) {
 		}
 		return push.Displayed{Account: user, Chat: chat, UpTo: l.UpTo, Session: l.Session}, nil
 	case "affiliation-none":
-		k, err := key(l)
-		if err != nil {
-			return nil, err
-		}
-		return push.AffiliationNone{Account: user, Key: k}, nil
+		k, err := parseKey(l.Service, l.Node)
+		return push.AffiliationNone{Account: user, Key: k}, err
 	case "account-removed":
 		return push.AccountRemoved{Account: user}, nil
 	}
@@ -678,15 +661,17 @@ func (r *Reader) accountEvent(l *line) (push.Event, error) {
 	return push.Groupchat{Account: user, Stanza: st}, nil
 }
 
-func key(l *line) (push.Key, error) {
-	if l.Service == "" {
+// parseKey returns the key of a registration, with its service in prepared
+// form.
+func parseKey(service, node string) (push.Key, error) {
+	if service == "" {
 		return push.Key{}, errors.New("service is missing")
 	}
-	j, err := jid.Parse(l.Service)
+	j, err := jid.Parse(service)
 	if err != nil {
 		return push.Key{}, fmt.Errorf("service: %w", err)
 	}
-	return push.Key{Service: j.String(), Node: l.Node}, nil
+	return push.Key{Service: j.String(), Node: node}, nil
 }
 
 func bareJID(field, s string) (string, error) {

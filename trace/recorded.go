@@ -3,7 +3,6 @@ package trace
 import (
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/xmpp-push/push"
 )
@@ -107,9 +106,7 @@ func recorded(l *line) (*Recorded, error) {
 				},
 			)
 		}
-	}
-	if l.Answers != nil {
-		d.Answers.Chats = l.Answers.Chats
+		d.Answers.Chats = a.Chats
 	}
 	return d, nil
 }
@@ -205,12 +202,6 @@ func keyText(k push.Key) string {
 		return k.Service
 	}
 	return k.Service + "/" + k.Node
-}
-
-// nanosBelowMilli returns the nanoseconds of a time since its last full
-// millisecond.
-func nanosBelowMilli(at time.Time) int64 {
-	return at.UnixNano() - at.UnixMilli()*int64(time.Millisecond)
 }
 
 // Stanzas returns the stanzas of an event, or nil if it has none.

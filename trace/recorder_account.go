@@ -1,6 +1,7 @@
 package trace
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -75,7 +76,7 @@ func (r *Reader) account(l *line) (*push.AccountStatus, error) {
 	st := &push.AccountStatus{Account: user}
 	for i := range l.Targets {
 		t := &l.Targets[i]
-		k, err := key(&line{Service: t.Service, Node: t.Node})
+		k, err := parseKey(t.Service, t.Node)
 		if err != nil {
 			return nil, err
 		}
@@ -103,11 +104,7 @@ func (r *Reader) account(l *line) (*push.AccountStatus, error) {
 			DoNotDisturb: s.Dnd, Hibernated: s.Hibernated, Extended: s.Extended,
 		}
 		if s.Service != "" {
-			k := line{Service: s.Service}
-			if s.Node != nil {
-				k.Node = *s.Node
-			}
-			if ss.Bound, err = key(&k); err != nil {
+			if ss.Bound, err = parseKey(s.Service, *cmp.Or(s.Node, new(""))); err != nil {
 				return nil, err
 			}
 			ss.Superseded = s.Superseded

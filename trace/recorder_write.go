@@ -12,61 +12,14 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
-	"github.com/xmpp-push/push/wishes"
 )
 
 // This file encodes lines. It leaves out events with an invalid JID, because a
 // Reader would reject the line and everything after it. Such events exist
 // because a host can pass any text to the Engine as a JID.
 
-// written is the JSON form of a line. It has the fields of all types of lines.
-type written struct {
-	At         int64            `json:"at"`
-	Nanos      int64            `json:"ns,omitempty"`
-	Type       string           `json:"type"`
-	User       string           `json:"user,omitempty"`
-	Session    string           `json:"session,omitempty"`
-	JID        string           `json:"jid,omitempty"`
-	Client     string           `json:"client,omitempty"`
-	Service    string           `json:"service,omitempty"`
-	Node       string           `json:"node,omitempty"`
-	Options    json.RawMessage  `json:"options,omitempty"`
-	Queue      *[]writtenStanza `json:"queue,omitempty"`
-	Stanza     *writtenStanza   `json:"stanza,omitempty"`
-	Targets    []target         `json:"registrations,omitempty"`
-	Sessions   []sessionState   `json:"sessions,omitempty"`
-	ErrorType  string           `json:"error_type,omitempty"`
-	Condition  string           `json:"condition,omitempty"`
-	Missing    bool             `json:"missing,omitempty"`
-	Error      string           `json:"error,omitempty"`
-	Vetoed     string           `json:"vetoed,omitempty"`
-	NotBefore  *int64           `json:"not_before,omitempty"`
-	Outcome    string           `json:"outcome,omitempty"`
-	Class      string           `json:"class,omitempty"`
-	Count      int              `json:"count,omitempty"`
-	Unread     int              `json:"unread,omitempty"`
-	Try        int              `json:"try,omitempty"`
-	Events     []uint64         `json:"events,omitempty"`
-	Number     uint64           `json:"number,omitempty"`
-	Wishes     *wishes.Wishes   `json:"wishes,omitempty"`
-	Decided    *[]verdict       `json:"decided,omitempty"`
-	Answers    *answers         `json:"answers,omitempty"`
-	IDs        []string         `json:"ids,omitempty"`
-	Joined     []string         `json:"joined,omitempty"`
-	Away       bool             `json:"away,omitempty"`
-	Dnd        bool             `json:"dnd,omitempty"`
-	Chat       string           `json:"chat,omitempty"`
-	UpTo       string           `json:"up_to,omitempty"`
-	Until      *int64           `json:"until,omitempty"`
-	Extendable bool             `json:"extendable,omitempty"`
-	sessionFlags
-}
-
-type writtenStanza struct {
-	ID   string `json:"id"`
-	XML  string `json:"xml"`
-	Held bool   `json:"held,omitempty"`
-}
+// written is a line that is written.
+type written = jsonLine[any]
 
 // Writer encodes the lines of a trace. The times passed to it must not
 // decrease.
@@ -98,6 +51,22 @@ func (w *Writer) line(v any) []byte {
 		return nil
 	}
 	return w.buf.Bytes()
+}
+
+// lineAt is like line, for a line with a time.
+func (w *Writer) lineAt(at time.Time, l *written) []byte {
+	l.At, l.Nanos = new(at.UnixMilli()), int64(at.Nanosecond())%int64(time.Millisecond)
+	return w.line(l)
+}
+
+// registrationLine is like lineAt, for a line about a registration. It returns
+// nil if the account or the service is not a valid JID.
+func (w *Writer) registrationLine(at time.Time, account string, k push.Key, l *written) []byte {
+	if !isReadable(account) || !isReadable(k.Service) {
+		return nil
+	}
+	l.User, l.Service, l.Node = account, k.Service, k.Node
+	return w.lineAt(at, l)
 }
 
 // Config returns the first line of a recording. In this line, the field
@@ -135,7 +104,7 @@ func (w *Writer) config(started time.Time, host string, p push.Policy, lines, af
 // Event returns the line of an event with its number and decision. d may be
 // nil.
 func (w *Writer) Event(at time.Time, number uint64, ev push.Event, d *Recorded) []byte {
-	l := written{At: at.UnixMilli(), Nanos: nanosBelowMilli(at), Type: ev.Name(), Number: number}
+	l := written{Type: ev.Name(), Number: number}
 	l.Decided, l.Answers = d.jsonForm()
 	s := ev.Subject()
 	if !isReadable(s.Account) || strings.Contains(s.Account, "/") {
@@ -206,7 +175,7 @@ func (w *Writer) Event(at time.Time, number uint64, ev push.Event, d *Recorded) 
 			return nil
 		}
 	}
-	return w.line(&l)
+	return w.lineAt(at, &l)
 }
 
 // validTexts returns a copy of list with U+FFFD instead of invalid UTF-8.
@@ -229,41 +198,21 @@ func fullJID(j, account string) string {
 
 // Sent returns the line of a publish.
 func (w *Writer) Sent(at time.Time, s *Sent) []byte {
-	if !isReadable(s.User) || !isReadable(s.Service) {
-		return nil
-	}
-	l := written{
-		At: at.UnixMilli(), Nanos: nanosBelowMilli(at), Type: "publish", User: s.User, Service: s.Service,
-		Node: s.Node, Class: s.Class, Count: s.Count, Unread: s.Unread, Events: s.Events,
-	}
-	if s.Try > 1 {
-		l.Try = s.Try
-	}
-	return w.line(&l)
+	return w.registrationLine(at, s.User, s.Key, &written{Type: "publish", Class: s.Class,
+		Count: s.Count, Unread: s.Unread, Try: laterTry(s.Try), Events: s.Events})
 }
 
 // Dropped returns the line of a notification that was dropped because it was
 // too old.
 func (w *Writer) Dropped(at time.Time, d *Dropped) []byte {
-	if !isReadable(d.User) || !isReadable(d.Service) {
-		return nil
-	}
-	return w.line(&written{
-		At: at.UnixMilli(), Nanos: nanosBelowMilli(at), Type: "drop", User: d.User, Service: d.Service,
-		Node: d.Node, Class: d.Class, Count: d.Count, Events: d.Events,
-	})
+	return w.registrationLine(at, d.User, d.Key,
+		&written{Type: "drop", Class: d.Class, Count: d.Count, Events: d.Events})
 }
 
 // Reply returns the line of a publish's result. outcome is the token of the
 // push.Outcome, or empty if it is unknown.
 func (w *Writer) Reply(at time.Time, account string, k push.Key, r push.Reply, outcome string) []byte {
-	if !isReadable(account) || !isReadable(k.Service) {
-		return nil
-	}
-	l := written{
-		At: at.UnixMilli(), Nanos: nanosBelowMilli(at), Type: "publish-result", User: account,
-		Service: k.Service, Node: k.Node, Outcome: outcome, NotBefore: millis(r.NotBefore),
-	}
+	l := written{Type: "publish-result", Outcome: outcome, NotBefore: millis(r.NotBefore)}
 	switch {
 	case r.Missing:
 		l.Type, l.Missing, l.Error = "publish-error", true, strings.ToValidUTF8(r.Detail, "\uFFFD")
@@ -272,7 +221,7 @@ func (w *Writer) Reply(at time.Time, account string, k push.Key, r push.Reply, o
 	case !r.OK():
 		l.Type, l.ErrorType, l.Condition = "publish-error", r.Type, r.Condition
 	}
-	return w.line(&l)
+	return w.registrationLine(at, account, k, &l)
 }
 
 // Account returns an account line.
@@ -280,7 +229,7 @@ func (w *Writer) Account(at time.Time, st *push.AccountStatus) []byte {
 	if !isReadable(st.Account) {
 		return nil
 	}
-	l := written{At: at.UnixMilli(), Nanos: nanosBelowMilli(at), Type: "account", User: st.Account}
+	l := written{Type: "account", User: st.Account}
 	for i := range st.Registrations {
 		r := &st.Registrations[i]
 		if !isReadable(r.Service) {
@@ -309,7 +258,7 @@ func (w *Writer) Account(at time.Time, st *push.AccountStatus) []byte {
 		}
 		l.Sessions = append(l.Sessions, ss)
 	}
-	return w.line(&l)
+	return w.lineAt(at, &l)
 }
 
 // fields returns publish options as a JSON object.
@@ -356,12 +305,12 @@ func (m *Mask) Fields(fs []push.Field) []push.Field {
 	return out
 }
 
-func (w *Writer) queue(sts []push.Stanza) *[]writtenStanza {
-	q := make([]writtenStanza, len(sts))
+func (w *Writer) queue(sts []push.Stanza) []stanza {
+	q := make([]stanza, len(sts))
 	for i := range sts {
-		q[i] = *w.stanza(&sts[i])
+		q[i] = w.stanza(&sts[i])
 	}
-	return &q
+	return q
 }
 
 // body returns the text of a message, escaped for XML. If the Writer must not

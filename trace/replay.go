@@ -699,7 +699,7 @@ func (r *Replay) replyTimeout() time.Duration {
 }
 
 func laterTry(try int) int {
-	if try == 1 {
+	if try <= 1 {
 		return 0
 	}
 	return try

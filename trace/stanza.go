@@ -13,7 +13,7 @@ import (
 // recorded, the text of the body is different. The stanza also has no
 // push.ChatInfo, because the line of the trace stores it in another field, with
 // the answers of the host's hooks.
-func (w *Writer) stanza(st *push.Stanza) *writtenStanza {
+func (w *Writer) stanza(st *push.Stanza) stanza {
 	x := xmlWriter{}
 	switch {
 	case st.Kind == push.KindMessage && st.Content == push.ContentSent:
@@ -54,7 +54,7 @@ func (w *Writer) stanza(st *push.Stanza) *writtenStanza {
 		)
 		x.close("r")
 	}
-	return &writtenStanza{ID: strings.ToValidUTF8(st.ID, "\uFFFD"), XML: x.b.String(), Held: st.Held}
+	return stanza{ID: strings.ToValidUTF8(st.ID, "\uFFFD"), XML: new(x.b.String()), Held: st.Held}
 }
 
 const (

@@ -71,23 +71,23 @@ func FuzzStanzaRoundTrip(f *testing.F) {
 		}
 		w := NewWriter(true)
 		out := w.stanza(&st)
-		back, err := push.ParseStanza("x", []byte(out.XML))
-		require.NoError(t, err, out.XML)
+		back, err := push.ParseStanza("x", []byte(*out.XML))
+		require.NoError(t, err, *out.XML)
 		if st.Kind == push.KindIQ && st.Content != push.ContentNone {
-			assert.Equal(t, st, back, out.XML)
+			assert.Equal(t, st, back, *out.XML)
 			return
 		}
 		if st.Kind != push.KindMessage || st.Content == push.ContentSent && bareOf(st.From) == "" {
-			assert.Equal(t, st.Class, back.Class, out.XML)
-			assert.Equal(t, st.Kind, back.Kind, out.XML)
+			assert.Equal(t, st.Class, back.Class, *out.XML)
+			assert.Equal(t, st.Kind, back.Kind, *out.XML)
 			return
 		}
 		// For a carbon copy from another account, only the class is used.
 		if st.Content == push.ContentNone && st.Class > push.ClassPlain {
-			assert.Equal(t, st.Class, back.Class, out.XML)
+			assert.Equal(t, st.Class, back.Class, *out.XML)
 			return
 		}
-		assert.Equal(t, st, back, out.XML)
+		assert.Equal(t, st, back, *out.XML)
 	})
 }
 
