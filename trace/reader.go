@@ -667,6 +667,9 @@ func parseKey(service, node string) (push.Key, error) {
 	if service == "" {
 		return push.Key{}, errors.New("service is missing")
 	}
+	if k := (push.Key{Service: service, Node: node}); k.IsWebPush() {
+		return k, nil // the service is an origin, not a JID
+	}
 	j, err := jid.Parse(service)
 	if err != nil {
 		return push.Key{}, fmt.Errorf("service: %w", err)

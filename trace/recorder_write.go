@@ -60,9 +60,9 @@ func (w *Writer) lineAt(at time.Time, l *written) []byte {
 }
 
 // registrationLine is like lineAt, for a line about a registration. It returns
-// nil if the account or the service is not a valid JID.
+// nil if a Reader would reject the account or the key.
 func (w *Writer) registrationLine(at time.Time, account string, k push.Key, l *written) []byte {
-	if !isReadable(account) || !isReadable(k.Service) {
+	if !isReadable(account) || !isReadableKey(k) {
 		return nil
 	}
 	l.User, l.Service, l.Node = account, k.Service, k.Node
@@ -156,13 +156,13 @@ func (w *Writer) Event(at time.Time, number uint64, ev push.Event, d *Recorded) 
 		l.Service, l.Node = e.Service, e.Node
 	case push.SessionClose, push.SessionActive, push.HibernationEnd, push.AccountRemoved: // these have only a subject
 	}
-	switch ev.(type) {
+	switch k := (push.Key{Service: l.Service, Node: l.Node}); ev.(type) {
 	case push.PushEnable, push.PushDisable, push.AffiliationNone:
-		if !isReadable(l.Service) && !(l.Service == "" && strings.HasPrefix(l.Node, push.Push2Node)) {
+		if !isReadableKey(k) && !(k.Service == "" && k.IsPush2()) {
 			return nil
 		}
 	case push.SessionRestored:
-		if l.Session == "" || l.Service != "" && !isReadable(l.Service) {
+		if l.Session == "" || k.Service != "" && !isReadableKey(k) {
 			return nil
 		}
 	case push.Displayed, push.ChatChanged:
@@ -232,7 +232,7 @@ func (w *Writer) Account(at time.Time, st *push.AccountStatus) []byte {
 	l := written{Type: "account", User: st.Account}
 	for i := range st.Registrations {
 		r := &st.Registrations[i]
-		if !isReadable(r.Service) {
+		if !isReadableKey(r.Key) {
 			continue
 		}
 		h := &r.Health
@@ -253,7 +253,7 @@ func (w *Writer) Account(at time.Time, st *push.AccountStatus) []byte {
 			Away: s.Away, Dnd: s.DoNotDisturb,
 			sessionFlags: sessionFlags{s.Superseded, s.Hibernated, s.Extended},
 		}
-		if (s.IsBound || s.Superseded) && isReadable(s.Bound.Service) {
+		if (s.IsBound || s.Superseded) && isReadableKey(s.Bound) {
 			ss.Service, ss.Node = s.Bound.Service, &s.Bound.Node
 		}
 		l.Sessions = append(l.Sessions, ss)
@@ -338,3 +338,6 @@ func isReadable(s string) bool {
 	p, err := addr.Parse(s)
 	return err == nil && p != ""
 }
+
+// isReadableKey reports whether a Reader accepts the key of a registration.
+func isReadableKey(k push.Key) bool { return k.IsWebPush() || isReadable(k.Service) }
