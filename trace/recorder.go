@@ -71,8 +71,9 @@ type RecorderConfig struct {
 // replay of the trace makes the same decisions.
 //
 // Set push.Config.Observer to the result of Observer, and call Close after
-// closing the Engine. A Recorder writes from its own goroutine and never makes
-// the Engine wait. Lines that do not fit into its queue are dropped and
+// closing the Engine. A Recorder encodes each line at once, which takes some
+// microseconds. It writes from its own goroutine and never makes the Engine
+// wait for a file. Lines that do not fit into its queue are dropped and
 // counted.
 //
 // Each file can be replayed by itself. It begins with a config line, and it has
@@ -95,16 +96,16 @@ type Recorder struct {
 	// added to the queue.
 	fileNumber  int
 	queue       []entry
-	queuedBytes int  // estimated size of the queue
+	queuedBytes int  // size of the lines in the queue
 	fileFull    bool // the current file has reached MaxBytes
 	stats       RecorderStats
 	closed      bool
 	// started is the time at which the Engine was started.
 	started time.Time
-	host    string      // the Engine's host
-	policy  push.Policy // the Engine's policy
+	host    string       // the Engine's host
+	policy  *push.Policy // the Engine's policy
 
-	wake       chan struct{} // gets a value when a line is queued and when closed is set
+	pending    chan struct{} // gets a value when a line is queued and when closed is set
 	writerDone chan struct{} // closed when writeFiles returns
 }
 
@@ -125,22 +126,11 @@ type RecorderStats struct {
 	Err error
 }
 
-// entry is an element of the Recorder's queue: a line, or a request to start
-// the next file. In a line, exactly one of the fields account, event, reply,
-// sent and dropped is set. In a request, all fields are zero.
+// entry is an element of the Recorder's queue. If line is nil, the entry is a
+// request to start the next file.
 type entry struct {
-	at          time.Time
-	accountName string
-	account     *push.AccountStatus
-	event       push.Event
-	number      uint64    // number of event
-	decided     *Recorded // decision about event
-	reply       *push.Reply
-	replyKey    push.Key     // registration to which reply belongs
-	outcome     push.Outcome // outcome of reply
-	sent        *Sent
-	dropped     *Dropped
-	memory      int // estimated size, in bytes
+	at   time.Time
+	line []byte
 }
 
 // NewRecorder starts a Recorder.
@@ -174,8 +164,8 @@ func NewRecorder(cfg RecorderConfig) (*Recorder, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	r := &Recorder{cfg: cfg, accounts: make(map[string]*shadow), fileNumber: 1,
-		wake: make(chan struct{}, 1), writerDone: make(chan struct{})}
+	r := &Recorder{cfg: cfg, accounts: make(map[string]*shadow), fileNumber: 1, policy: new(push.Policy),
+		pending: make(chan struct{}, 1), writerDone: make(chan struct{})}
 	if !cfg.Options {
 		r.mask = NewMask()
 	}
@@ -222,7 +212,7 @@ func (r *Recorder) engineStarted(at time.Time, host string, p push.Policy) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	again := !r.started.IsZero()
-	r.started, r.host, r.policy = at, host, p
+	r.started, r.host, r.policy = at, host, &p
 	if again {
 		clear(r.accounts)
 		r.fileFull = true
@@ -230,9 +220,13 @@ func (r *Recorder) engineStarted(at time.Time, host string, p push.Policy) {
 }
 
 func (r *Recorder) registrationsRead(account string, at time.Time, rs []push.Registration) {
+	rs = slices.Clone(rs)
+	for i := range rs {
+		rs[i].Options = r.mask.Fields(rs[i].Options)
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if s := r.shadow(account, at); s.setRegistrations(rs) && s.accountFile > 0 {
+	if s := r.shadow(account, at); s.setRegistrations(rs, at) && s.accountFile > 0 {
 		s.accountFile = noAccountLine
 	}
 }
@@ -242,17 +236,17 @@ func (r *Recorder) registrationsRead(account string, at time.Time, rs []push.Reg
 const noAccountLine = -1
 
 func (r *Recorder) eventDecided(number uint64, at time.Time, ev push.Event, d *push.Decision, _ time.Duration) {
+	if e, ok := ev.(push.PushEnable); ok {
+		e.Options = r.mask.Fields(e.Options)
+		ev = e
+	}
+	line := NewWriter(r.cfg.Bodies).Event(at, number, ev, RecordedOf(d))
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	s := r.prepareLine(d.Account, at)
-	if s == nil {
-		return
-	}
-	e := entry{at: at, accountName: d.Account, event: copyEvent(ev, r.mask), number: number, decided: RecordedOf(d)}
-	e.memory = eventSize(e.event) + 160*len(d.Verdicts)
-	r.enqueue(s, e)
-	s.applyEvent(at, ev, d)
-	if s.empty() && s.accountFile != noAccountLine {
+	s := r.record(d.Account, at, line)
+	s.applyEvent(ev, at)
+	s.applyEffects(&d.Effects, at)
+	if s.empty(at) && s.accountFile != noAccountLine {
 		delete(r.accounts, d.Account)
 	}
 }
@@ -260,205 +254,100 @@ func (r *Recorder) eventDecided(number uint64, at time.Time, ev push.Event, d *p
 func (r *Recorder) effectsApplied(account string, at time.Time, e *push.Effects) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for i := range e.Drops {
-		if d := &e.Drops[i]; d.Reason == push.ReasonTooOld {
-			if s := r.prepareLine(account, at); s != nil {
-				r.enqueue(s, entry{at: at, accountName: account, memory: 128 + 8*len(d.Events),
-					dropped: &Dropped{account, d.Key, d.Class.String(), d.Count, slices.Clone(d.Events)}})
-			}
+	for _, d := range e.Drops {
+		if d.Reason == push.ReasonTooOld {
+			dropped := &Dropped{account, d.Key, d.Class.String(), d.Count, d.Events}
+			r.record(account, at, NewWriter(false).Dropped(at, dropped))
 		}
 	}
-	r.shadow(account, at).applyEffects(at, e)
+	r.shadow(account, at).applyEffects(e, at)
 }
 
 func (r *Recorder) publishSent(at time.Time, n *push.Notification) {
+	line := NewWriter(false).Sent(at, &Sent{n.Account, n.Key, n.Class.String(), n.Count, n.Try, n.Unread, n.Events})
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if s := r.prepareLine(n.Account, at); s != nil {
-		r.enqueue(s, entry{at: at, accountName: n.Account, memory: 160 + 8*len(n.Events), sent: &Sent{
-			n.Account, n.Key, n.Class.String(), n.Count, n.Try, n.Unread, slices.Clone(n.Events),
-		}})
-	}
+	r.record(n.Account, at, line)
 }
 
 func (r *Recorder) publishReplied(at time.Time, n *push.Notification, reply push.Reply, res push.Result,
 	_ time.Duration) {
+	line := NewWriter(false).Reply(at, n.Account, n.Key, reply, res.Outcome.String())
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	s := r.prepareLine(n.Account, at)
-	if s == nil {
-		return
+	if s := r.record(n.Account, at, line); res.Store {
+		s.updateHealth(n.Key, res.Update, at)
 	}
-	r.enqueue(s, entry{at: at, accountName: n.Account, replyKey: n.Key, reply: &reply, outcome: res.Outcome, memory: 128})
-	s.applyResult(n.Key, &res)
 }
 
 // shadow returns the Recorder's copy of an account's state. It creates the copy
-// if necessary.
+// if necessary. r.mu must be held.
 func (r *Recorder) shadow(account string, at time.Time) *shadow {
 	s := r.accounts[account]
 	if s == nil {
-		s = &shadow{mask: r.mask, maxRegistrations: cmp.Or(r.policy.MaxRegistrations, 5)}
+		s = &shadow{Account: push.OpenAccount(account, r.policy)}
 		r.accounts[account] = s
 	}
 	s.lastEvent = at
 	return s
 }
 
-// prepareLine must be called before a line of an account is queued. If the
-// current file is full, it starts the next file. If the file needs an account
-// line, it queues one. It returns nil if the Recorder is closed.
-func (r *Recorder) prepareLine(account string, at time.Time) *shadow {
-	if r.closed {
-		return nil
-	}
-	if r.fileFull {
+// record queues a line of an account, and returns the copy of the account. If
+// the current file is full, record first starts the next file. If the file
+// needs an account line, record queues one. r.mu must be held.
+func (r *Recorder) record(account string, at time.Time, line []byte) *shadow {
+	if r.fileFull && !r.closed {
 		r.fileFull = false
 		r.fileNumber++
 		r.removeIdle(at)
-		r.appendEntry(entry{})
+		r.queue = append(r.queue, entry{})
 	}
 	s := r.shadow(account, at)
-	if s.accountFile == r.fileNumber {
-		return s
+	if s.accountFile != r.fileNumber {
+		unnecessary := s.accountFile != noAccountLine && s.empty(at)
+		if unnecessary || r.enqueue(s, at, NewWriter(false).Account(at, s.status(at))) {
+			s.accountFile = r.fileNumber
+		}
 	}
-	if s.accountFile != noAccountLine && s.empty() {
-		s.accountFile = r.fileNumber
-		return s
-	}
-	if r.enqueue(s, entry{at: at, accountName: account, account: s.status(account),
-		memory: 128 * (len(s.sessions) + len(s.regs))}) {
-		s.accountFile = r.fileNumber
-	}
+	r.enqueue(s, at, line)
 	return s
 }
 
 // removeIdle removes the copies of accounts that have been idle for so long
 // that the Engine has removed them from memory too.
 func (r *Recorder) removeIdle(now time.Time) {
-	p := &r.policy
+	p := r.policy
 	age := time.Hour + 2*(cmp.Or(p.RememberFor, 10*time.Minute)+
 		max(p.Expire, cmp.Or(p.ExpireImportant, p.Expire, 7*24*time.Hour))+max(p.MinInterval, 0))
 	for name, s := range r.accounts {
-		if len(s.sessions) == 0 && now.Sub(s.lastEvent) > age {
+		if now.Sub(s.lastEvent) > age && s.Idle(now) {
 			delete(r.accounts, name)
 		}
 	}
 }
 
-// enqueue adds a line to the queue and reports whether there was room. If not,
-// the line is lost, and the account needs a new account line.
-func (r *Recorder) enqueue(s *shadow, e entry) bool {
-	if n := len(r.queue); n >= r.cfg.QueueLines || n > 0 && r.queuedBytes+e.memory > r.cfg.QueueBytes {
+// enqueue adds a line to the queue. If there is no room, enqueue returns false,
+// and the account needs a new account line. A nil line counts as unreadable.
+func (r *Recorder) enqueue(s *shadow, at time.Time, line []byte) bool {
+	switch n := len(r.queue); {
+	case r.closed:
+	case line == nil:
+		r.stats.Unreadable++
+	case n >= r.cfg.QueueLines || n > 0 && r.queuedBytes+len(line) > r.cfg.QueueBytes:
 		r.stats.Dropped++
 		s.accountFile = noAccountLine
 		return false
+	default:
+		r.queue = append(r.queue, entry{at, line})
+		r.queuedBytes += len(line)
+		r.signal()
 	}
-	r.appendEntry(e)
 	return true
-}
-
-func (r *Recorder) appendEntry(e entry) {
-	r.queue = append(r.queue, e)
-	r.queuedBytes += e.memory
-	r.signal()
 }
 
 func (r *Recorder) signal() {
 	select {
-	case r.wake <- struct{}{}:
+	case r.pending <- struct{}{}:
 	default:
 	}
-}
-
-// copyEvent returns a copy of ev that shares no memory with the host. The copy
-// omits the XML of stanzas, because a Writer does not use it.
-func copyEvent(ev push.Event, m *Mask) push.Event {
-	queue := func(sts []push.Stanza) []push.Stanza {
-		sts = slices.Clone(sts)
-		for i := range sts {
-			sts[i].XML = ""
-		}
-		return sts
-	}
-	switch e := ev.(type) {
-	case push.AckDelayed:
-		e.Stanzas = queue(e.Stanzas)
-		return e
-	case push.StanzaQueued:
-		e.Stanza.XML = ""
-		return e
-	case push.ArchiveAdded:
-		e.Stanza.XML = ""
-		return e
-	case push.Offline:
-		e.Stanza.XML = ""
-		return e
-	case push.RoomMessage:
-		e.Joined, e.Stanza.XML = slices.Clone(e.Joined), ""
-		return e
-	case push.Groupchat:
-		e.Stanza.XML = ""
-		return e
-	case push.Acknowledged:
-		e.IDs = slices.Clone(e.IDs)
-		return e
-	case push.HibernationStart:
-		e.Stanzas = queue(e.Stanzas)
-		return e
-	case push.Ping:
-		e.Registrations = slices.Clone(e.Registrations)
-		return e
-	case push.PushEnable:
-		e.Options = m.Fields(e.Options)
-		return e
-	case push.SessionOpen, push.SessionRestored, push.SessionClose, push.PushDisable, push.HibernationEnd, push.AffiliationNone, push.AccountRemoved, push.SessionActive, push.SessionPresence, push.Displayed, push.ChatChanged: // values without slices
-	}
-	return ev
-}
-
-// eventSize estimates the memory that an event uses, in bytes.
-func eventSize(ev push.Event) int {
-	n := 256
-	stanza := func(st *push.Stanza) { n += 256 + len(st.ID) + len(st.From) + len(st.To) + len(st.Body) }
-	switch e := ev.(type) {
-	case push.AckDelayed:
-		for i := range e.Stanzas {
-			stanza(&e.Stanzas[i])
-		}
-	case push.HibernationStart:
-		for i := range e.Stanzas {
-			stanza(&e.Stanzas[i])
-		}
-	case push.StanzaQueued:
-		stanza(&e.Stanza)
-	case push.ArchiveAdded:
-		stanza(&e.Stanza)
-	case push.Offline:
-		stanza(&e.Stanza)
-	case push.RoomMessage:
-		stanza(&e.Stanza)
-		for _, id := range e.Joined {
-			n += 16 + len(id)
-		}
-	case push.Groupchat:
-		stanza(&e.Stanza)
-	case push.Ping:
-		n += 64 * len(e.Registrations)
-	case push.PushEnable:
-		for i := range e.Options {
-			n += 64 + len(e.Options[i].Var)
-			for _, v := range e.Options[i].Values {
-				n += 16 + len(v)
-			}
-		}
-	case push.Acknowledged:
-		for _, id := range e.IDs {
-			n += 16 + len(id)
-		}
-	case push.SessionOpen, push.SessionRestored, push.SessionClose, push.PushDisable,
-		push.HibernationEnd, push.AffiliationNone, push.AccountRemoved,
-		push.SessionActive, push.SessionPresence, push.Displayed, push.ChatChanged:
-	}
-	return n
 }

@@ -101,7 +101,7 @@ func (f *hostFile) Truncate(size int64) error {
 func (r *Recorder) writeFiles() {
 	defer close(r.writerDone)
 	f := files{
-		recorder: r, encoder: NewWriter(r.cfg.Bodies),
+		recorder: r, encoder: NewWriter(false),
 		guard: hostcall.New("RecorderConfig.Create", r.cfg.Logger), log: hostcall.Logger(r.cfg.Logger),
 	}
 	timer := time.NewTimer(time.Hour)
@@ -109,7 +109,7 @@ func (r *Recorder) writeFiles() {
 	var batch []entry
 	for {
 		select {
-		case <-r.wake:
+		case <-r.pending:
 		case <-timer.C:
 		}
 		r.mu.Lock()
@@ -134,7 +134,7 @@ func (r *Recorder) writeFiles() {
 // writeEntry writes the line of an entry. If the entry is a request to start
 // the next file, writeEntry closes the current file.
 func (f *files) writeEntry(e *entry) {
-	if e.accountName == "" {
+	if e.line == nil {
 		f.closeFile()
 		f.failing = f.failing && time.Now().Before(f.retryAt)
 		return
@@ -146,33 +146,13 @@ func (f *files) writeEntry(e *entry) {
 		}
 		return
 	}
-	at := e.at
-	if at.Before(f.lastTime) {
-		at = f.lastTime
+	at, line := e.at, e.line
+	if at.Before(f.lastTime) { // a line of another account has overtaken this one
+		at, line = f.lastTime, withTime(line, f.lastTime)
 	}
-	var line []byte
-	switch {
-	case e.account != nil:
-		line = f.encoder.Account(at, e.account)
-	case e.reply != nil:
-		line = f.encoder.Reply(at, e.accountName, e.replyKey, *e.reply, e.outcome.String())
-	case e.sent != nil:
-		line = f.encoder.Sent(at, e.sent)
-	case e.dropped != nil:
-		line = f.encoder.Dropped(at, e.dropped)
-	default:
-		line = f.encoder.Event(at, e.number, e.event, e.decided)
-	}
-	if line == nil {
-		f.updateStats(func(s *RecorderStats) { s.Unreadable++ })
+	if f.file == nil && !f.createFile(at) {
+		f.countLost(1)
 		return
-	}
-	if f.file == nil {
-		line = bytes.Clone(line) // createFile encodes the config line into the same buffer
-		if !f.createFile(at) {
-			f.countLost(1)
-			return
-		}
 	}
 	f.writeLine(line)
 	f.bufferedLines++
@@ -186,6 +166,13 @@ func (f *files) writeEntry(e *entry) {
 	}
 }
 
+// withTime returns a copy of a line with another time. The fields of the time
+// are the only ones before the type.
+func withTime(line []byte, at time.Time) []byte {
+	return fmt.Appendf(nil, `{"at":%d,"ns":%d%s`, at.UnixMilli(), at.Nanosecond()%int(time.Millisecond),
+		line[bytes.Index(line, []byte(`,"type":`)):])
+}
+
 func (f *files) writeLine(line []byte) {
 	f.fileBytes += int64(len(line))
 	if f.gzip != nil {
@@ -197,7 +184,7 @@ func (f *files) writeLine(line []byte) {
 
 func (f *files) createFile(at time.Time) bool {
 	f.recorder.mu.Lock()
-	started, host, policy := f.recorder.started, f.recorder.host, f.recorder.policy
+	started, host, policy := f.recorder.started, f.recorder.host, *f.recorder.policy
 	f.recorder.mu.Unlock()
 	f.fileNumber++
 	f.fileName = fmt.Sprintf("push-%s-%04d.jsonl", at.UTC().Format("20060102T150405.000"), f.fileNumber)
