@@ -137,7 +137,7 @@ func TestSnapshotInvariants(t *testing.T) {
 // other fields are zero.
 func TestSnapshotFields(t *testing.T) {
 	wake := func(updatesCount bool) []batch {
-		return []batch{{wakes: true, updatesCount: updatesCount, latest: [3]instant{50}, since: 50, stanzas: []pendingStanza{}}}
+		return []batch{{wakes: true, updatesCount: updatesCount, latest: [3]instant{50}, since: 50}}
 	}
 	for i, change := range []func(a *Account, r *registration){
 		func(_ *Account, r *registration) { r.unread, r.pace.hasBadge = 1, true },
@@ -201,8 +201,8 @@ func TestSnapshotOmitsEmptyState(t *testing.T) {
 	a := accountWithKeys(2)
 	a.sessions = []*session{{id: "s1"}, {id: "s2"}}
 	for _, s := range sections {
-		var e snapshotWriter
-		s.write(&e, a)
+		var e codec
+		s.code(&e, a)
 		if always := s.tag == 2 || s.tag == 6 || s.tag == 8; len(e.b) > 0 != always {
 			t.Errorf("section %d has %d bytes, want some = %v", s.tag, len(e.b), always)
 		}
@@ -212,23 +212,23 @@ func TestSnapshotOmitsEmptyState(t *testing.T) {
 // encodeSection returns a section of a snapshot. A uint64 is written with eight
 // bytes, and an int with as few as possible.
 func encodeSection(tag int, values ...any) []byte {
-	var content, e snapshotWriter
+	var content, e codec
 	for _, v := range values {
 		switch v := v.(type) {
 		case byte:
 			content.b = append(content.b, v)
 		case int:
-			content.uint(uint64(v))
+			content.uint(uint64(v), 0)
 		case int64:
-			content.uint(uint64(v))
+			content.uint(uint64(v), 0)
 		case uint64:
-			content.fixed(v)
+			content.fixed(&v)
 		case string:
-			content.string(v)
+			content.string(&v)
 		}
 	}
-	e.uint(uint64(tag))
-	e.bytes(content.b)
+	e.uint(uint64(tag), 0)
+	e.string(new(string(content.b)))
 	return e.b
 }
 
@@ -325,38 +325,38 @@ func TestSnapshotSections(t *testing.T) {
 	expect(t, "a.chats.recent", a.chats.recent, []recentStanza{{hash: 8, chat: shorten(1 << 40), message: 1, roomID: 2, sender: 3}})
 }
 
-// TestSnapshotReader checks that the methods of snapshotReader return an error
-// for invalid data, and zero after an error, so that loops over lists end.
-func TestSnapshotReader(t *testing.T) {
-	for _, c := range []struct {
+// TestCodecErrors checks that the methods of a codec return an error for
+// invalid data, and zero after an error, so that loops over lists end.
+func TestCodecErrors(t *testing.T) {
+	for _, tt := range []struct {
 		name string
 		data []byte // invalid if base is 5
-		read func(d *snapshotReader) any
+		read func(c *codec) any
 	}{
-		{"byte", nil, func(d *snapshotReader) any { return d.byte() }},
-		{"uint", []byte{0x80}, func(d *snapshotReader) any { return d.uint() }},
-		{"limited", []byte{5}, func(d *snapshotReader) any { return d.limited(4) }},
-		{"count", append([]byte{3}, make([]byte, 21)...), func(d *snapshotReader) any { return d.count(11) }},
-		{"int", []byte{0x80}, func(d *snapshotReader) any { return d.int() }},
-		{"fixed", make([]byte, 7), func(d *snapshotReader) any { return d.fixed() }},
-		{"bytes", []byte{2, 0}, func(d *snapshotReader) any { return d.bytes() }},
-		{"key", []byte{1, 'x'}, func(d *snapshotReader) any { return d.key() }},
-		{"instant", []byte{10}, func(d *snapshotReader) any { return d.instant() }},
-		{"registration", []byte{0}, func(d *snapshotReader) any { return d.registration(accountWithKeys(0)) }},
+		{"bits", nil, func(c *codec) any { return c.bits(1) }},
+		{"flags", []byte{2}, func(c *codec) any { var f bool; c.flags(&f); return f }},
+		{"truncated uint", []byte{0x80}, func(c *codec) any { return c.uint(1, 200) }},
+		{"large uint", []byte{5}, func(c *codec) any { return c.uint(1, 4) }},
+		{"count", append([]byte{3}, make([]byte, 21)...), func(c *codec) any { return c.count(1, 11) }},
+		{"int", []byte{0x80}, func(c *codec) any { return c.int(1) }},
+		{"fixed", make([]byte, 7), func(c *codec) any { var u uint64; c.fixed(&u); return u }},
+		{"string", []byte{2, 0}, func(c *codec) any { var s string; c.string(&s); return s }},
+		{"key", []byte{1, 'x'}, func(c *codec) any { var k Key; c.key(&k); return k }},
+		{"instant", []byte{10}, func(c *codec) any { var i instant; c.instant(&i); return i }},
 	} {
-		d := snapshotReader{b: c.data, base: 5}
-		if got := c.read(&d); d.err == nil {
-			t.Errorf("%s of %v = %v, want an error", c.name, c.data, got)
+		c := codec{b: tt.data, base: 5, reading: true}
+		if got := tt.read(&c); c.err == nil {
+			t.Errorf("%s of %v = %v, want an error", tt.name, tt.data, got)
 		}
-		d = snapshotReader{b: make([]byte, 99)}
-		d.fail("first")
-		d.fail("second")
-		if got := c.read(&d); !reflect.ValueOf(got).IsZero() || d.err.Error() != "first" {
-			t.Errorf("%s after an error = %v, %v, want zero and the first error", c.name, got, d.err)
+		c = codec{b: make([]byte, 99), reading: true}
+		c.fail("first")
+		c.fail("second")
+		if got := tt.read(&c); !reflect.ValueOf(got).IsZero() || c.err.Error() != "first" {
+			t.Errorf("%s after an error = %v, %v, want zero and the first error", tt.name, got, c.err)
 		}
 	}
-	d := snapshotReader{b: append([]byte{2}, make([]byte, 21)...)}
-	expect(t, "d.count(11)", d.count(11), 2)
+	c := codec{b: append([]byte{2}, make([]byte, 21)...), reading: true}
+	expect(t, "c.count(0, 11)", c.count(0, 11), 2)
 }
 
 // TestSubjectAndNeeds passes an event of each type.

@@ -1,13 +1,11 @@
 package push
 
 import (
-	"encoding/json"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/xmpp-push/push/internal/addr"
-	"github.com/xmpp-push/push/internal/seen"
 )
 
 // This file finds events that the host should have raised but has not.
@@ -263,47 +261,4 @@ func (a *Account) Overdue(now time.Time) (ev Event, next time.Time) {
 		return ArchiveAdded{a.name, o.Stanza}, at
 	}
 	return nil, next
-}
-
-// writeMissing writes the missingEvents of all registrations to a snapshot.
-// Older versions ignore this section and do not raise the missing events.
-func writeMissing(e *snapshotWriter, a *Account) {
-	for i, r := range a.regs {
-		if !r.hasMissing() {
-			continue
-		}
-		for j := range r.missing.stanzas {
-			s := &r.missing.stanzas[j]
-			st := s.Stanza
-			if st.XML = ""; !a.policy.IncludeBody {
-				st.Body = ""
-			}
-			if data, err := json.Marshal(st); err == nil {
-				e.uint(uint64(i))
-				e.instant(s.archivedAt)
-				e.bytes(data)
-			}
-		}
-	}
-}
-
-func readMissing(d *snapshotReader, a *Account) {
-	for len(d.b) > 0 && d.err == nil {
-		r, at, data := d.registration(a), d.instant(), d.bytes()
-		switch {
-		case d.err != nil:
-			return
-		case at == 0 || a.hashKey == (seen.Key{}) || r.hasMissing() && len(r.missing.stanzas) == maxMissing:
-			d.fail("invalid stanza with a missing event")
-			return
-		}
-		var st Stanza
-		if json.Unmarshal(data, &st) != nil {
-			continue // written by a newer version
-		}
-		if r.missing == nil {
-			r.missing = missingPool.Get().(*missingEvents)
-		}
-		r.missing.stanzas = append(r.missing.stanzas, missingStanza{st, a.fingerprint(&st), at})
-	}
 }

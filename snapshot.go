@@ -1,8 +1,10 @@
 package push
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/binary"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"hash/crc32"
@@ -40,38 +42,36 @@ const snapshotVersion = 1
 // completely.
 var ErrSnapshot = errors.New("push: unusable snapshot")
 
-// section reads and writes one section of a snapshot.
+// section is one section of a snapshot.
 type section struct {
 	tag uint64
-	// write appends the content of the section. If the account has nothing to
-	// store in the section, write appends nothing.
-	write func(e *snapshotWriter, a *Account)
-	// read reads the content of the section. The sections with lower tags have
-	// been read before.
-	read func(d *snapshotReader, a *Account)
+	// code writes or reads the content of the section. It writes nothing if the
+	// account has nothing to store there. When it reads, the sections with
+	// lower tags have been read before.
+	code func(c *codec, a *Account)
 }
 
 // sections are sorted by tag. Tags are below 128. The tag of a removed section
 // must not be reused.
 var sections = []section{
-	{2, writeHead, readHead},
-	{4, writeHashKey, readHashKey},
-	{6, writeKeys, readKeys},
-	{8, writeSessions, readSessions},
-	{10, writeStates, readStates},
-	{12, writeRemoved, readRemoved},
-	{13, func(*snapshotWriter, *Account) {}, readOldRecent},
-	{15, writeActivity, readActivity},
-	{17, writeRecent, readRecent},
-	{19, writeRemovedDrops, readRemovedDrops},
-	{21, writeMemoryFlags, readMemoryFlags},
-	{23, writeLastPublish, readLastPublish},
-	{31, writeResumableUntil, readResumableUntil},
-	{33, writeArrivalTimes, readArrivalTimes},
-	{35, writeDelays, readDelays},
-	{41, writeWritten, readWritten},
-	{43, writeMissing, readMissing},
-	{45, writeNormalTimeouts, readNormalTimeouts},
+	{2, codeHead},
+	{4, codeHashKey},
+	{6, codeKeys},
+	{8, codeSessions},
+	{10, codeStates},
+	{12, codeRemoved},
+	{13, codeOldRecent},
+	{15, codeActivity},
+	{17, codeRecent},
+	{19, codeRemovedDrops},
+	{21, codeMemoryFlags},
+	{23, codeLastPublish},
+	{31, codeResumableUntil},
+	{33, codeArrivalTimes},
+	{35, codeDelays},
+	{41, codeWritten},
+	{43, codeMissing},
+	{45, codeNormalTimeouts},
 }
 
 // AppendBinary appends a snapshot of the account to b. Equal accounts have
@@ -80,24 +80,25 @@ var sections = []section{
 // notifications. Protect it like messages. A snapshot does not contain publish
 // options.
 func (a *Account) AppendBinary(b []byte) ([]byte, error) {
-	e := snapshotWriter{b: append(b, snapshotVersion, 0, 0, 0, 0), base: max(a.lastRemembered, a.lastSessionEnd)}
-	head := len(e.b)
+	c := &codec{b: append(b, snapshotVersion, 0, 0, 0, 0)}
+	c.base = max(a.lastRemembered, a.lastSessionEnd)
+	head := len(c.b)
 	for _, s := range sections {
-		e.b = append(e.b, byte(s.tag), 0)
-		start := len(e.b)
-		s.write(&e, a)
-		switch n := len(e.b) - start; {
+		c.b = append(c.b, byte(s.tag), 0)
+		start := len(c.b)
+		s.code(c, a)
+		switch n := len(c.b) - start; {
 		case n == 0:
-			e.b = e.b[:start-2]
+			c.b = c.b[:start-2]
 		case n < 0x80:
-			e.b[start-1] = byte(n)
+			c.b[start-1] = byte(n)
 		default: // the length takes several bytes
 			size := binary.AppendUvarint(make([]byte, 0, binary.MaxVarintLen64), uint64(n))
-			e.b = slices.Replace(e.b, start-1, start, size...)
+			c.b = slices.Replace(c.b, start-1, start, size...)
 		}
 	}
-	binary.LittleEndian.PutUint32(e.b[head-4:], crc32.Checksum(e.b[head:], castagnoli))
-	return e.b, nil
+	binary.LittleEndian.PutUint32(c.b[head-4:], crc32.Checksum(c.b[head:], castagnoli))
+	return c.b, nil
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -114,101 +115,77 @@ func (a *Account) MarshalBinary() ([]byte, error) { return a.AppendBinary(nil) }
 // or was written by a newer version.
 func RestoreAccount(name string, p *Policy, data []byte) (*Account, error) {
 	a := OpenAccount(name, p)
-	d := &snapshotReader{b: data}
-	if v := d.byte(); d.err == nil && v != snapshotVersion {
-		d.fail("unknown version %d", v)
+	c := &codec{b: data, reading: true}
+	if v := c.take(1)[0]; v != snapshotVersion {
+		c.fail("unknown version %d", v)
 	}
-	if sum := d.take(4); d.err == nil && crc32.Checksum(d.b, castagnoli) != binary.LittleEndian.Uint32(sum) {
-		d.fail("checksum mismatch")
+	if sum := c.take(4); crc32.Checksum(c.b, castagnoli) != binary.LittleEndian.Uint32(sum) {
+		c.fail("checksum mismatch")
 	}
-	next, last := 0, uint64(0)
-	for d.err == nil && len(d.b) > 0 {
-		tag := d.uint()
-		content := snapshotReader{b: d.bytes(), base: d.base}
-		if d.err != nil {
-			break
-		}
-		if tag <= last {
-			d.fail("section %d follows section %d", tag, last)
-			break
+	if len(c.b) == 0 {
+		c.fail("no sections")
+	}
+	for last := uint64(0); len(c.b) > 0; {
+		tag := c.uint(0, math.MaxUint64)
+		content := c.take(c.count(0, 1))
+		switch i := slices.IndexFunc(sections, func(s section) bool { return s.tag == tag }); {
+		case tag <= last:
+			c.fail("section %d follows section %d", tag, last)
+		case i < 0 && tag%2 == 0:
+			c.fail("unknown section %d", tag)
+		case i < 0:
+		case len(content) == 0:
+			c.fail("section %d is empty", tag)
+		default:
+			rest := c.b
+			c.b = content
+			if sections[i].code(c, a); len(c.b) > 0 {
+				c.fail("%d unread bytes in section %d", len(c.b), tag)
+			}
+			if c.err == nil {
+				c.b = rest
+			}
 		}
 		last = tag
-		for next < len(sections) && sections[next].tag < tag {
-			next++
-		}
-		if next == len(sections) || sections[next].tag != tag {
-			if tag%2 == 0 {
-				d.fail("unknown section %d", tag)
-			}
-			continue
-		}
-		if len(content.b) == 0 {
-			d.fail("section %d is empty", tag)
-			break
-		}
-		if sections[next].read(&content, a); len(content.b) > 0 {
-			content.fail("%d unread bytes in section %d", len(content.b), tag)
-		}
-		d.err, d.base = content.err, content.base
 	}
-	if d.err == nil && last == 0 {
-		d.fail("no sections")
+	if a.name != name {
+		c.fail("snapshot belongs to another account")
 	}
-	if d.err == nil && a.name != name {
-		d.fail("snapshot belongs to another account")
+	if c.err == nil {
+		c.err = a.check()
 	}
-	if d.err == nil {
-		d.err = a.check()
-	}
-	if d.err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrSnapshot, d.err)
+	if c.err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrSnapshot, c.err)
 	}
 	return a, nil
 }
 
-// writeHead writes the account's name and counters, and the base time. All
-// later times in the snapshot are relative to the base time.
-func writeHead(e *snapshotWriter, a *Account) {
-	e.string(a.name)
-	e.int(int64(e.base))
-	e.instant(a.lastRemembered)
-	e.instant(a.lastSessionEnd)
-	e.uint(uint64(a.lastClaimSeq))
+// codeHead codes the account's name and counters, and the base time. All later
+// times in the snapshot are relative to the base time.
+func codeHead(c *codec, a *Account) {
+	c.string(&a.name)
+	signed(c, &c.base)
+	c.instant(&a.lastRemembered, &a.lastSessionEnd)
+	c.uint32(&a.lastClaimSeq)
 }
 
-func readHead(d *snapshotReader, a *Account) {
-	a.name = d.string()
-	d.base = instant(d.int())
-	a.lastRemembered, a.lastSessionEnd = d.instant(), d.instant()
-	a.lastClaimSeq = uint32(d.limited(math.MaxUint32))
-}
-
-func writeHashKey(e *snapshotWriter, a *Account) {
-	if a.hashKey != (seen.Key{}) {
-		e.fixed(a.hashKey[0])
-		e.fixed(a.hashKey[1])
+func codeHashKey(c *codec, a *Account) {
+	if c.reading || a.hashKey != (seen.Key{}) {
+		c.fixed(&a.hashKey[0])
+		c.fixed(&a.hashKey[1])
 	}
 }
 
-func readHashKey(d *snapshotReader, a *Account) { a.hashKey = seen.Key{d.fixed(), d.fixed()} }
-
-// writeKeys writes the keys of the registrations. Later sections refer to a
+// codeKeys codes the keys of the registrations. Later sections refer to a
 // registration by its index in this list, and to a session by its index in the
-// list of writeSessions.
-func writeKeys(e *snapshotWriter, a *Account) {
-	for _, r := range a.regs {
-		e.key(r.Key)
-	}
-}
-
-func readKeys(d *snapshotReader, a *Account) {
-	for len(d.b) > 0 && d.err == nil {
-		r := &registration{Registration: Registration{Account: a.name, Key: d.key()},
-			pace: pacer{keyOnly: true}}
-		if n := len(a.regs); n > 0 && a.regs[n-1].Key.Compare(r.Key) >= 0 {
-			d.fail("registrations out of order")
+// list of codeSessions.
+func codeKeys(c *codec, a *Account) {
+	for i := 0; more(c, &a.regs, i); i++ {
+		if c.reading {
+			a.regs[i] = &registration{pace: pacer{keyOnly: true}}
+			a.regs[i].Account = a.name
 		}
-		a.regs = append(a.regs, r)
+		c.key(&a.regs[i].Key)
 	}
 }
 
@@ -221,349 +198,403 @@ const (
 	claimsUnknown        // a registration that the account has not read yet
 )
 
-func writeSessions(e *snapshotWriter, a *Account) {
-	for _, s := range a.sessions {
-		claim, i := claimsNothing, -1
-		if s.claim != nil {
-			claim, i = claimsUnknown, slices.IndexFunc(a.regs, func(r *registration) bool {
-				return r.Key == *s.claim
-			})
+func codeSessions(c *codec, a *Account) {
+	for i := 0; more(c, &a.sessions, i); i++ {
+		if c.reading {
+			a.sessions[i] = new(session)
 		}
-		switch {
-		case s.bound != nil:
-			claim = claimsBound
-		case i >= 0:
-			claim = claimsKnown
+		s := a.sessions[i]
+		device := cmp.Or(s.clientID(), s.deviceResource())
+		c.string(&s.id, &device)
+		claim, index := claimOf(a, s)
+		claim = c.bits(claim, nil, nil, &s.hibernated, &s.extended, &s.extendOnLoad, &s.noClientID,
+			&s.bindOnLoad)
+		if c.reading {
+			if s.device = device; s.noClientID && device != "" {
+				s.device = "/" + device
+			}
 		}
-		e.string(s.id)
-		e.string(cmp.Or(s.clientID(), s.deviceResource()))
-		e.b = append(e.b, byte(claim)|flagBits(s.hibernated, s.extended, s.extendOnLoad, s.noClientID,
-			s.bindOnLoad)<<2)
 		switch claim {
+		case claimsNothing:
 		case claimsBound, claimsKnown:
-			e.uint(uint64(i))
+			if limited(c, &index, math.MaxInt32); index >= len(a.regs) {
+				c.fail("session of an unknown registration")
+			} else if c.reading {
+				if s.claim = &a.regs[index].Key; claim == claimsBound {
+					s.bound = a.regs[index]
+				}
+			}
 		case claimsUnknown:
-			e.key(*s.claim)
+			if c.reading {
+				s.claim = new(Key)
+			}
+			c.key(s.claim)
+		default:
+			c.fail("unknown session flags")
 		}
-		e.uint(uint64(s.claimSeq))
-		e.instant(s.wakeAt)
+		c.uint32(&s.claimSeq)
+		c.instant(&s.wakeAt)
 	}
 }
 
-func readSessions(d *snapshotReader, a *Account) {
-	for len(d.b) > 0 && d.err == nil {
-		s := &session{id: d.string(), device: d.string()}
-		flags := d.byte()
-		s.hibernated, s.extended, s.extendOnLoad, s.noClientID, s.bindOnLoad = flags&4 != 0,
-			flags&8 != 0, flags&16 != 0, flags&32 != 0, flags&64 != 0
-		if s.noClientID && s.device != "" {
-			s.device = "/" + s.device
-		}
-		if flags >= 128 {
-			d.fail("unknown session flags")
-		}
-		switch claim := flags & 3; claim {
-		case claimsBound, claimsKnown:
-			r := d.registration(a)
-			if r == nil {
-				return
-			}
-			s.claim = &r.Key
-			if claim == claimsBound {
-				s.bound = r
-			}
-		case claimsUnknown:
-			k := d.key()
-			s.claim = &k
-		}
-		s.claimSeq = uint32(d.limited(math.MaxUint32))
-		s.wakeAt = d.instant()
-		a.sessions = append(a.sessions, s)
+// claimOf returns which kind of registration s claims. If the account has this
+// registration, claimOf also returns its index.
+func claimOf(a *Account, s *session) (claim byte, index int) {
+	if s.claim == nil {
+		return claimsNothing, 0
 	}
+	index = slices.IndexFunc(a.regs, func(r *registration) bool { return r.Key == *s.claim })
+	switch {
+	case s.bound != nil:
+		return claimsBound, index
+	case index >= 0:
+		return claimsKnown, index
+	}
+	return claimsUnknown, 0
 }
 
-// writeStates writes the pending notifications, the remembered stanzas and the
+// codeStates codes the pending notifications, the remembered stanzas and the
 // counters of each registration. It omits registrations that have none of
 // these.
 //
-// writeStates also writes the time at which a registration was disabled.
+// codeStates also codes the time at which a registration was disabled.
 // Otherwise, a restored account could notify the registration before Load is
 // called.
-func writeStates(e *snapshotWriter, a *Account) {
+func codeStates(c *codec, a *Account) {
 	for i, r := range a.regs {
 		p := &r.pace
-		if r.unread == 0 && r.retriedAt == 0 && r.notified.Len() == 0 && p.pausedUntil == 0 && p.lastError == 0 &&
-			len(p.waiting) == 0 && !p.inFlight && r.Health.Disabled.IsZero() {
-			continue
-		}
-		e.uint(uint64(i))
-		e.uint(uint64(r.unread))
-		disabled := instant(0)
+		var disabled, lastError instant
 		if !r.Health.Disabled.IsZero() {
 			disabled = toInstant(r.Health.Disabled)
 		}
-		e.instant(disabled)
-		e.uint(uint64(r.retriedAt))
-		e.memory(&r.notified)
-		e.b = append(e.b, flagBits(p.inFlight, p.withoutText))
-		e.uint(uint64(p.tries))
-		for _, t := range [...]instant{p.due, p.pausedUntil, p.retryAt} {
-			e.instant(t)
-		}
-		erred := instant(0)
 		if p.lastError != 0 {
-			erred = toInstant(time.Unix(int64(p.lastError), 0))
+			lastError = toInstant(time.Unix(int64(p.lastError), 0))
 		}
-		e.instant(erred)
-		e.batches(a, p.waiting)
+		if !c.entry(i, r.unread != 0 || r.retriedAt != 0 || r.notified.Len() > 0 || disabled != 0 ||
+			lastError != 0 || p.pausedUntil != 0 || len(p.waiting) > 0 || p.inFlight) {
+			continue
+		}
+		limited(c, &r.unread, math.MaxInt32)
+		c.instant(&disabled)
+		c.uint32(&r.retriedAt)
+		codeMemory(c, &r.notified)
+		c.flags(&p.inFlight, &p.withoutText)
+		limited(c, &p.tries, math.MaxInt32)
+		c.instant(&p.due, &p.pausedUntil, &p.retryAt, &lastError)
+		codeBatches(c, a, &p.waiting)
 		if p.inFlight {
-			e.batches(a, p.flight)
+			codeBatches(c, a, &p.flight)
+		}
+		if c.reading {
+			p.hasBadge, r.Health.Disabled = r.unread > 0, disabled.time()
+			if lastError != 0 {
+				p.lastError = uint32(max(lastError.time().Unix(), 1))
+			}
 		}
 	}
 }
 
-func readStates(d *snapshotReader, a *Account) {
-	last := -1
-	for len(d.b) > 0 && d.err == nil {
-		r := d.registration(a)
-		if r == nil {
-			return
+// codeMemory codes the stanzas in m, which is registration.notified. It omits
+// the flags connectedSince and noRepeat, which codeMemoryFlags codes.
+func codeMemory(c *codec, m *seen.Memory) {
+	var at int64
+	n := c.count(m.Len(), 9)
+	for s := range m.All() { // m is empty if c reads
+		c.b = binary.LittleEndian.AppendUint64(c.b, s.Hash&^(connectedSince|noRepeat))
+		c.b, at = binary.AppendVarint(c.b, s.At-at), s.At
+	}
+	for m.Len() < n && c.err == nil {
+		hash := binary.LittleEndian.Uint64(c.take(8))
+		if h := hash &^ seen.Flags; h == 0 || hash&seen.Flags > seen.Counts || m.Has(h) {
+			c.fail("invalid hash of a notified stanza")
 		}
-		i := slices.Index(a.regs, r)
-		if i <= last {
-			d.fail("registration states out of order")
+		at += c.int(0)
+		m.Add(hash, time.Unix(at, 0), math.MaxInt)
+	}
+}
+
+// codeBatches codes the batches of a notification that is waiting or in flight.
+func codeBatches(c *codec, a *Account, batches *[]batch) {
+	for i := range length(c, batches, 11) {
+		b := &(*batches)[i]
+		source := slices.Index(a.sessions, b.from) + 1 // zero for no session
+		limited(c, &source, len(a.sessions))
+		hasText := b.text != nil
+		c.flags(&b.noRetry, &b.wakes, &hasText)
+		reason := ""
+		if b.noRetryReason != ReasonNone {
+			reason = b.noRetryReason.String()
 		}
-		last = i
-		r.unread = int32(d.limited(math.MaxInt32))
-		r.pace.hasBadge = r.unread > 0
-		r.Health.Disabled = d.instant().time()
-		r.retriedAt = uint32(d.limited(math.MaxUint32))
-		d.memory(&r.notified)
-		p := &r.pace
-		flags := d.byte()
-		p.inFlight, p.withoutText = flags&1 != 0, flags&2 != 0
-		if flags >= 4 {
-			d.fail("unknown registration flags")
+		c.string(&reason)
+		for class := range b.count {
+			limited(c, &b.count[class], math.MaxInt32)
+			c.instant(&b.latest[class])
 		}
-		p.tries = int32(d.limited(math.MaxInt32))
-		for _, t := range [...]*instant{&p.due, &p.pausedUntil, &p.retryAt} {
-			*t = d.instant()
+		limited(c, &b.unreadWithoutID, math.MaxInt32)
+		if hasText {
+			if c.reading {
+				b.text = new(text)
+			}
+			c.instant(&b.text.at)
+			c.fixed(&b.text.hash)
+			c.string(&b.text.sender, &b.text.body)
 		}
-		if t := d.instant(); t != 0 {
-			p.lastError = uint32(max(t.time().Unix(), 1))
+		codeStanzas(c, &b.stanzas)
+		if !c.reading {
+			continue
 		}
-		p.waiting = d.batches(a)
-		if p.inFlight {
-			p.flight = d.batches(a)
+		b.since = b.earliest()
+		if source > 0 {
+			b.from = a.sessions[source-1]
+		}
+		if reason != "" {
+			_ = b.noRetryReason.UnmarshalText([]byte(reason)) // an unknown reason becomes ReasonNone
+		}
+		// Older versions also stored a text for silent wake-ups.
+		if hasText && b.latest[ClassImportant] == 0 && b.latest[ClassUrgent] == 0 {
+			b.text.body = ""
 		}
 	}
 }
 
-// writeRemoved writes the keys of the registrations in a.removedInFlight.
-func writeRemoved(e *snapshotWriter, a *Account) {
-	if a.removedInFlight != nil {
-		for _, d := range *a.removedInFlight {
-			e.key(d.Key)
+// codeStanzas codes the stanzas of a batch. The first byte of a stanza contains
+// its flags, and says whether a hash follows.
+func codeStanzas(c *codec, stanzas *[]pendingStanza) {
+	const hashFollows = 8
+	var event uint64
+	for i := range length(c, stanzas, 2) {
+		s := (*stanzas)[i]
+		first := s.hash & seen.Flags
+		if s.hasID() {
+			first |= hashFollows
+		}
+		first = c.uint(first, hashFollows|seen.Flags)
+		if s.hash |= first & seen.Flags; first&hashFollows != 0 {
+			c.fixed(&s.hash)
+		}
+		if (s.hash^first)&seen.Flags != 0 {
+			c.fail("flags of a stanza do not match its hash")
+		}
+		if event += uint64(c.int(int64(s.event - event))); c.reading {
+			(*stanzas)[i] = pendingStanza{s.hash, event}
 		}
 	}
 }
 
-func readRemoved(d *snapshotReader, a *Account) {
-	var gone []Drop
-	for len(d.b) > 0 && d.err == nil {
-		gone = append(gone, Drop{Key: d.key()})
+// codeRemoved codes the keys of the registrations in a.removedInFlight.
+func codeRemoved(c *codec, a *Account) {
+	if c.reading {
+		a.removedInFlight = new([]Drop)
 	}
-	a.removedInFlight = &gone
-}
-
-// writeRemovedDrops writes the other fields of the Drops in a.removedInFlight,
-// in the same order as writeRemoved.
-func writeRemovedDrops(e *snapshotWriter, a *Account) {
-	if a.removedInFlight == nil || (*a.removedInFlight)[0].Reason == ReasonNone {
-		return
-	}
-	for _, g := range *a.removedInFlight {
-		e.string(g.Reason.String())
-		e.uint(uint64(g.Class))
-		e.uint(uint64(g.Count))
-		e.uint(uint64(len(g.Events)))
-		for _, n := range g.Events {
-			e.uint(n)
-		}
+	for i := 0; a.removedInFlight != nil && more(c, a.removedInFlight, i); i++ {
+		c.key(&(*a.removedInFlight)[i].Key)
 	}
 }
 
-func readRemovedDrops(d *snapshotReader, a *Account) {
-	if a.removedInFlight == nil {
-		d.fail("drops without removed registrations")
+// codeRemovedDrops codes the other fields of the Drops in a.removedInFlight, in
+// the same order as codeRemoved.
+func codeRemovedDrops(c *codec, a *Account) {
+	if a.removedInFlight == nil || !c.reading && (*a.removedInFlight)[0].Reason == ReasonNone {
 		return
 	}
 	for i := range *a.removedInFlight {
-		g := &(*a.removedInFlight)[i]
-		if err := g.Reason.UnmarshalText([]byte(d.string())); err != nil {
-			g.Reason = ReasonRemoved // the reason is unknown, because a newer version wrote it
+		d := &(*a.removedInFlight)[i]
+		reason := d.Reason.String()
+		if c.string(&reason); c.reading && d.Reason.UnmarshalText([]byte(reason)) != nil {
+			d.Reason = ReasonRemoved // the reason is unknown, because a newer version wrote it
 		}
-		g.Class, g.Count = Class(d.limited(uint64(ClassUrgent))), int(d.limited(math.MaxInt32))
-		for n := d.limited(uint64(len(d.b))); n > 0; n-- {
-			g.Events = append(g.Events, d.uint())
+		limited(c, &d.Class, ClassUrgent)
+		limited(c, &d.Count, math.MaxInt32)
+		for j := range length(c, &d.Events, 1) {
+			limited(c, &d.Events[j], math.MaxUint64)
 		}
-		if g.Reason == ReasonNone {
-			d.fail("drop without a reason")
+		if d.Reason == ReasonNone {
+			c.fail("drop without a reason")
 		}
 	}
 }
 
-// memory writes the stanzas in m, which is registration.notified. It omits the
-// flags connectedSince and noRepeat, which writeMemoryFlags writes.
-func (e *snapshotWriter) memory(m *seen.Memory) {
-	e.uint(uint64(m.Len()))
-	last := int64(0)
-	for s := range m.All() {
-		e.fixed(s.Hash &^ (connectedSince | noRepeat))
-		e.int(s.At - last)
-		last = s.At
-	}
-}
-
-func (d *snapshotReader) memory(m *seen.Memory) {
-	last := int64(0)
-	for n := d.count(9); n > 0; n-- {
-		hash := d.fixed()
-		last += d.int()
-		if h := hash &^ seen.Flags; h == 0 || hash&seen.Flags > seen.Counts || m.Has(h) {
-			d.fail("invalid hash of a notified stanza")
-			return
-		}
-		m.Add(hash, time.Unix(last, 0), math.MaxInt)
-	}
-}
-
-// writeResumableUntil writes the field resumableUntil of each session.
-func writeResumableUntil(e *snapshotWriter, a *Account) {
+// codeActivity codes the resource of each session, whether the user is away in
+// it, and when the user was last active in it. For each registration, it codes
+// when the device was last woken silently, and whether the device shows an
+// unread count that must be updated.
+func codeActivity(c *codec, a *Account) {
 	for i, s := range a.sessions {
-		if s.resumableUntil != 0 {
-			e.uint(uint64(i))
-			e.instant(s.resumableUntil)
+		if c.entry(2*i, s.resource != 0 || s.lastActive != 0 || s.away) {
+			c.uint32(&s.resource, &s.lastActive)
+			c.flags(&s.away)
+		}
+	}
+	for i, r := range a.regs {
+		p := &r.pace
+		waiting, flight, badge := countUpdate(p.waiting) != nil, countUpdate(p.flight) != nil, p.hasBadge
+		if !c.entry(2*i+1, p.lastWake != 0 || waiting || flight || r.unread <= 0 && badge) {
+			continue
+		}
+		c.uint32(&p.lastWake)
+		if c.flags(&waiting, &flight, &badge); c.reading {
+			p.hasBadge = p.hasBadge || badge
+			if b := findBatch(p.waiting, nil); b != nil {
+				b.updatesCount = waiting
+			}
+			if b := findBatch(p.flight, nil); b != nil {
+				b.updatesCount = flight
+			}
 		}
 	}
 }
 
-func readResumableUntil(d *snapshotReader, a *Account) {
-	for len(d.b) > 0 && d.err == nil {
-		i := d.uint()
-		if i >= uint64(len(a.sessions)) {
-			d.fail("end of an unknown session")
-			return
-		}
-		a.sessions[i].resumableUntil = d.instant()
+// codeRecent codes chats.recent. Without this section, a pending notification
+// is still sent after the user has read the message on another device.
+func codeRecent(c *codec, a *Account) {
+	for i, chats := 0, c.chats(a); more(c, &chats.recent, i); i++ {
+		s := &chats.recent[i]
+		c.fixed(&s.hash)
+		c.uint32(&s.chat, &s.message, &s.roomID, &s.sender)
 	}
 }
 
-// writeArrivalTimes writes the time at which the first stanza of each batch
-// arrived. It omits times that snapshotReader.batches restores anyway.
+// codeOldRecent reads section 13, and writes nothing. Older versions wrote
+// chats.recent there. Each entry has a longer hash of the chat, and a time.
+func codeOldRecent(c *codec, a *Account) {
+	for i, chats := 0, c.chats(a); c.reading && more(c, &chats.recent, i); i++ {
+		s := &chats.recent[i]
+		var chat uint64
+		c.fixed(&s.hash)
+		c.fixed(&chat)
+		c.uint32(&s.message, &s.roomID, &s.sender, new(uint32))
+		s.chat = shorten(chat)
+	}
+}
+
+// codeMemoryFlags codes the flags connectedSince and noRepeat of the remembered
+// stanzas, and when the device's connection last ended. The device may have
+// connected without fetching all messages. Without this section, it is not
+// notified of these messages again.
+//
+// If a stanza has the flag connectedSince, all older stanzas have it too. So
+// only the number of stanzas with this flag is written. The stanzas with the
+// flag noRepeat are written as a list of indexes.
+func codeMemoryFlags(c *codec, a *Account) {
+	for i, r := range a.regs {
+		var n, connected uint32
+		var noRepeats []uint32
+		for s := range r.notified.All() {
+			if s.Hash&noRepeat != 0 {
+				noRepeats = append(noRepeats, n)
+			}
+			if n++; s.Hash&connectedSince != 0 {
+				connected = n
+			}
+		}
+		if !c.entry(i, connected > 0 || noRepeats != nil) {
+			continue
+		}
+		c.uint32(&r.disconnectedAt, &connected)
+		for j := range length(c, &noRepeats, 1) {
+			c.uint32(&noRepeats[j])
+		}
+		if !c.reading {
+			continue
+		}
+		n = 0
+		for s := range r.notified.All() {
+			if len(noRepeats) > 0 && noRepeats[0] == n {
+				s.Hash, noRepeats = s.Hash|noRepeat, noRepeats[1:]
+			}
+			if n++; n <= connected {
+				s.Hash |= connectedSince
+			}
+		}
+	}
+}
+
+// codeLastPublish codes the class and time of the last publish of each
+// registration. These determine whether a more urgent notification can overtake
+// that publish. codeLastPublish also codes the times at which calls began.
+func codeLastPublish(c *codec, a *Account) {
+	for i, r := range a.regs {
+		p := &r.pace
+		if !c.entry(2*i+1, p.inFlight || p.failingSince != 0 || p.pressing ||
+			p.pausedUntil != 0 && p.lastClass != ClassPlain) {
+			continue
+		}
+		class := Class(c.bits(byte(p.lastClass)<<2, &p.pressing, &p.overtaken) >> 2)
+		if class > ClassUrgent {
+			c.fail("last publish with an unknown class")
+		} else if c.reading {
+			p.lastClass = class
+		}
+		c.instant(&p.lastPublish, &p.failingSince)
+	}
+	for i, chats := 0, c.chats(a); more(c, &chats.calls, i); i++ {
+		c.uint(0, 0) // distinguishes a call from a registration
+		c.fixed(&chats.calls[i].hash)
+		c.uint32(&chats.calls[i].at)
+	}
+}
+
+// codeResumableUntil codes the field resumableUntil of each session.
+func codeResumableUntil(c *codec, a *Account) {
+	for i, s := range a.sessions {
+		if c.entry(i, s.resumableUntil != 0) {
+			c.instant(&s.resumableUntil)
+		}
+	}
+}
+
+// codeArrivalTimes codes the time at which the first stanza of each batch
+// arrived. It omits times that codeBatches restores anyway.
 //
 // Each entry has two numbers before the time. The first is the index of the
 // registration. The second is twice the index of the batch, plus one if the
 // batch is in flight.
-func writeArrivalTimes(e *snapshotWriter, a *Account) {
+func codeArrivalTimes(c *codec, a *Account) {
 	for i, r := range a.regs {
 		for j, batches := range [...][]batch{r.pace.waiting, r.pace.flight} {
 			for k := range batches {
-				if p := &batches[k]; p.since != 0 && p.since != p.earliest() {
-					e.uint(uint64(i))
-					e.uint(uint64(2*k + j))
-					e.instant(p.since)
+				if b := &batches[k]; c.entry(i, b.since != 0 && b.since != b.earliest(), 2*k+j) {
+					c.instant(&b.since)
 				}
 			}
 		}
 	}
 }
 
-func readArrivalTimes(d *snapshotReader, a *Account) {
-	for len(d.b) > 0 && d.err == nil {
-		i, k := d.uint(), d.uint()
-		if i >= uint64(len(a.regs)) {
-			d.fail("arrival time for an unknown registration")
-			return
-		}
-		batches := a.regs[i].pace.waiting
-		if k%2 == 1 {
-			batches = a.regs[i].pace.flight
-		}
-		if k /= 2; k >= uint64(len(batches)) {
-			d.fail("arrival time for an unknown batch")
-			return
-		}
-		batches[k].since = d.instant()
-	}
-}
-
-// writeDelays writes why notifications are delayed: the sessions whose users do
+// codeDelays codes why notifications are delayed: the sessions whose users do
 // not want to be disturbed, the host's NotBefore, grace periods, and recent
 // alerts of chats. Without this section, delayed notifications are sent at
 // once.
-func writeDelays(e *snapshotWriter, a *Account) {
+func codeDelays(c *codec, a *Account) {
 	for i, s := range a.sessions {
-		if s.dnd {
-			e.uint(uint64(i) << 1)
+		if c.entry(2*i, s.dnd) && c.reading {
+			s.dnd = true
 		}
 	}
 	for i, r := range a.regs {
 		p := &r.pace
-		ends := callEndBit(p.waiting) | callEndBit(p.flight)<<1
-		if p.notBefore == 0 && p.grace == 0 && ends == 0 && !r.stale && len(r.alerts) == 0 {
+		waiting, flight := hasCallEnd(p.waiting), hasCallEnd(p.flight)
+		if !c.entry(2*i+1, p.notBefore != 0 || p.grace != 0 || waiting || flight || r.stale ||
+			len(r.alerts) > 0) {
 			continue
 		}
-		e.uint(uint64(i)<<1 | 1)
-		e.instant(p.notBefore)
-		e.uint(uint64(p.grace))
-		e.b = append(e.b, ends<<2|flagBits(p.delayedByHost, r.stale))
-		e.uint(uint64(len(r.alerts)))
-		for _, c := range r.alerts {
-			e.uint(uint64(c.chat))
-			e.uint(uint64(c.at))
+		c.instant(&p.notBefore)
+		limited(c, &p.grace, maxDuration)
+		if c.flags(&p.delayedByHost, &r.stale, &waiting, &flight); c.reading {
+			setCallEnded(p.waiting, waiting)
+			setCallEnded(p.flight, flight)
+		}
+		for j := range length(c, &r.alerts, 2) {
+			c.uint32(&r.alerts[j].chat, &r.alerts[j].at)
 		}
 	}
 }
 
-func readDelays(d *snapshotReader, a *Account) {
-	for len(d.b) > 0 && d.err == nil {
-		u := d.uint()
-		i := u >> 1
-		if u&1 == 0 {
-			if i >= uint64(len(a.sessions)) {
-				d.fail("do not disturb for an unknown session")
-				return
-			}
-			a.sessions[i].dnd = true
-			continue
-		}
-		if i >= uint64(len(a.regs)) {
-			d.fail("delay of an unknown registration")
-			return
-		}
-		p := &a.regs[i].pace
-		p.notBefore, p.grace = d.instant(), time.Duration(d.limited(uint64(maxDuration)))
-		flags := d.byte()
-		p.delayedByHost, a.regs[i].stale = flags&1 != 0, flags&2 != 0
-		setCallEnded(p.waiting, flags&4 != 0)
-		setCallEnded(p.flight, flags&8 != 0)
-		for n := d.count(2); n > 0; n-- {
-			a.regs[i].alerts = append(a.regs[i].alerts, chatAlert{uint32(d.limited(math.MaxUint32)),
-				uint32(d.limited(math.MaxUint32))})
-		}
-	}
-}
-
-// callEndBit returns 1 if the batches include the end of a call, and
-// otherwise 0.
-func callEndBit(batches []batch) byte {
-	for i := range batches {
-		if p := &batches[i]; p.callEnded && p.latest[ClassPlain] != 0 {
-			return 1
-		}
-	}
-	return 0
+// hasCallEnd reports whether the batches include the end of a call.
+func hasCallEnd(batches []batch) bool {
+	return slices.ContainsFunc(batches, func(b batch) bool {
+		return b.callEnded && b.latest[ClassPlain] != 0
+	})
 }
 
 // setCallEnded sets the field callEnded of all batches to the given value.
@@ -573,179 +604,59 @@ func setCallEnded(batches []batch, ended bool) {
 	}
 }
 
-// writeNormalTimeouts writes the field normalTimeout of the sessions that the
+// codeWritten codes chats.written, which says where the user has recently
+// written. Without this section, a contact who answers the user can count as a
+// stranger. Also, a reaction to the user's message in a room then causes no
+// notification.
+func codeWritten(c *codec, a *Account) {
+	for i, chats := 0, c.chats(a); more(c, &chats.written, i); i++ {
+		c.uint32(&chats.written[i])
+	}
+}
+
+// codeMissing codes the missingEvents of all registrations. Each stanza is in
+// JSON. Without this section, the missing events are not raised.
+func codeMissing(c *codec, a *Account) {
+	for i, r := range a.regs {
+		for j := 0; c.entry(i, r.missing != nil && j < len(r.missing.stanzas)); j++ {
+			var s missingStanza
+			var data string
+			if !c.reading {
+				s = r.missing.stanzas[j]
+				if s.XML = ""; !a.policy.IncludeBody {
+					s.Body = ""
+				}
+				encoded, _ := json.Marshal(s.Stanza) // after an error, the reader skips the stanza
+				data = string(encoded)
+			}
+			c.instant(&s.archivedAt)
+			if c.string(&data); !c.reading {
+				continue
+			}
+			if s.archivedAt == 0 || a.hashKey == (seen.Key{}) || j == maxMissing {
+				c.fail("invalid stanza with a missing event")
+			}
+			var st Stanza
+			if json.Unmarshal([]byte(data), &st) != nil {
+				continue // written by a newer version
+			}
+			if r.missing == nil {
+				r.missing = missingPool.Get().(*missingEvents)
+			}
+			r.missing.stanzas = append(r.missing.stanzas, missingStanza{st, a.fingerprint(&st), s.archivedAt})
+		}
+	}
+}
+
+// codeNormalTimeouts codes the field normalTimeout of the sessions that the
 // host keeps for longer than normal. Older versions do not read this section.
 // They treat such a session as closed only after the longer time.
-func writeNormalTimeouts(e *snapshotWriter, a *Account) {
+func codeNormalTimeouts(c *codec, a *Account) {
 	for i, s := range a.sessions {
-		if s.normalTimeout != 0 {
-			e.uint(uint64(i))
-			e.int(int64(s.normalTimeout))
+		if c.entry(i, s.normalTimeout != 0) {
+			signed(c, &s.normalTimeout)
 		}
 	}
-}
-
-func readNormalTimeouts(d *snapshotReader, a *Account) {
-	for len(d.b) > 0 && d.err == nil {
-		i := d.uint()
-		if i >= uint64(len(a.sessions)) {
-			d.fail("normal time of an unknown session")
-			return
-		}
-		a.sessions[i].normalTimeout = time.Duration(d.int())
-	}
-}
-
-// writeMemoryFlags writes the flags connectedSince and noRepeat of the
-// remembered stanzas, and when the device's connection last ended. The device
-// may have connected without fetching all messages. Without this section, it is
-// not notified of these messages again.
-//
-// If a stanza has the flag connectedSince, all older stanzas have it too. So
-// only the number of stanzas with this flag is written. The stanzas with the
-// flag noRepeat are written as a list.
-func writeMemoryFlags(e *snapshotWriter, a *Account) {
-	for i, r := range a.regs {
-		var noRepeatIndexes []uint64
-		n, connectedCount := uint64(0), uint64(0)
-		for s := range r.notified.All() {
-			if s.Hash&noRepeat != 0 {
-				noRepeatIndexes = append(noRepeatIndexes, n)
-			}
-			if n++; s.Hash&connectedSince != 0 {
-				connectedCount = n
-			}
-		}
-		if connectedCount == 0 && noRepeatIndexes == nil {
-			continue
-		}
-		e.uint(uint64(i))
-		e.uint(uint64(r.disconnectedAt))
-		e.uint(connectedCount)
-		e.uint(uint64(len(noRepeatIndexes)))
-		for _, n := range noRepeatIndexes {
-			e.uint(n)
-		}
-	}
-}
-
-func readMemoryFlags(d *snapshotReader, a *Account) {
-	for len(d.b) > 0 && d.err == nil {
-		r := d.registration(a)
-		if r == nil {
-			return
-		}
-		r.disconnectedAt = uint32(d.limited(math.MaxUint32))
-		connectedCount := d.uint()
-		noRepeatIndexes := make([]uint64, d.count(1))
-		for i := range noRepeatIndexes {
-			noRepeatIndexes[i] = d.uint()
-		}
-		n := uint64(0)
-		for s := range r.notified.All() {
-			if n < connectedCount {
-				s.Hash |= connectedSince
-			}
-			if len(noRepeatIndexes) > 0 && noRepeatIndexes[0] == n {
-				s.Hash, noRepeatIndexes = s.Hash|noRepeat, noRepeatIndexes[1:]
-			}
-			n++
-		}
-	}
-}
-
-// batches writes the batches of a notification that is waiting or in flight.
-func (e *snapshotWriter) batches(a *Account, batches []batch) {
-	e.uint(uint64(len(batches)))
-	for i := range batches {
-		p := &batches[i]
-		from := 0
-		if p.from != nil {
-			from = slices.Index(a.sessions, p.from) + 1
-		}
-		e.uint(uint64(from))
-		e.b = append(e.b, flagBits(p.noRetry, p.wakes, p.text != nil))
-		reason := ""
-		if p.noRetryReason != ReasonNone {
-			reason = p.noRetryReason.String()
-		}
-		e.string(reason)
-		for c := range p.count {
-			e.uint(uint64(p.count[c]))
-			e.instant(p.latest[c])
-		}
-		e.uint(uint64(p.unreadWithoutID))
-		if t := p.text; t != nil {
-			e.instant(t.at)
-			e.fixed(t.hash)
-			e.string(t.sender)
-			e.string(t.body)
-		}
-		e.uint(uint64(len(p.stanzas)))
-		last := uint64(0)
-		for _, n := range p.stanzas {
-			if n.hasID() {
-				e.b = append(e.b, byte(n.hash&seen.Flags)|8)
-				e.fixed(n.hash)
-			} else {
-				e.b = append(e.b, byte(n.hash))
-			}
-			e.int(int64(n.event - last))
-			last = n.event
-		}
-	}
-}
-
-func (d *snapshotReader) batches(a *Account) []batch {
-	n := d.count(11)
-	if n == 0 {
-		return nil
-	}
-	batches := make([]batch, n)
-	for i := range batches {
-		p := &batches[i]
-		if from := d.limited(uint64(len(a.sessions))); from > 0 {
-			p.from = a.sessions[from-1]
-		}
-		flags := d.byte()
-		p.noRetry, p.wakes = flags&1 != 0, flags&2 != 0
-		if flags >= 8 {
-			d.fail("unknown flags of a batch")
-		}
-		if reason := d.string(); reason != "" {
-			_ = p.noRetryReason.UnmarshalText([]byte(reason)) // an unknown reason becomes ReasonNone
-		}
-		for c := range p.count {
-			p.count[c] = int32(d.limited(math.MaxInt32))
-			p.latest[c] = d.instant()
-		}
-		p.unreadWithoutID = int32(d.limited(math.MaxInt32))
-		if flags&4 != 0 {
-			p.text = &text{at: d.instant(), hash: d.fixed(), sender: d.string(), body: d.string()}
-			// Older versions also stored a text for silent wake-ups.
-			if p.latest[ClassImportant] == 0 && p.latest[ClassUrgent] == 0 {
-				p.text.body = ""
-			}
-		}
-		p.stanzas = make([]pendingStanza, d.count(2))
-		last := uint64(0)
-		for j := range p.stanzas {
-			hash := uint64(d.byte())
-			if hash&8 != 0 {
-				flags := hash & seen.Flags
-				if hash = d.fixed(); hash&seen.Flags != flags {
-					d.fail("flags of a stanza do not match its hash")
-				}
-			}
-			last += uint64(d.int())
-			p.stanzas[j] = pendingStanza{hash, last}
-		}
-		if d.err != nil {
-			return nil
-		}
-		p.since = p.firstArrival()
-	}
-	return batches
 }
 
 // check returns an error if the restored account violates an invariant that
@@ -759,8 +670,16 @@ func (a *Account) check() error {
 		}
 		ids[s.id], bound[s.bound] = true, true
 	}
+	if a.chats != nil && slices.ContainsFunc(a.chats.recent, func(s recentStanza) bool {
+		return s.hash&^seen.Flags == 0
+	}) {
+		return errors.New("remembered stanza without a hash")
+	}
 	hashes := false
-	for _, r := range a.regs {
+	for i, r := range a.regs {
+		if i > 0 && a.regs[i-1].Key.Compare(r.Key) >= 0 {
+			return errors.New("registrations out of order")
+		}
 		counted := int64(0)
 		for s := range r.notified.All() {
 			hashes = true
@@ -821,311 +740,208 @@ func (p *batch) check() error {
 	return nil
 }
 
-// writeRecent writes chats.recent. Without this section, a pending notification
-// is still sent after the user has read the message on another device.
-func writeRecent(e *snapshotWriter, a *Account) {
-	if a.chats == nil {
-		return
+// A codec writes or reads the values of a snapshot. To code a value means to do
+// whichever of the two the codec does. So one function describes a section for
+// both directions.
+//
+// Most methods take pointers to variables. A codec that writes appends the
+// variables to b, and does not modify them. A codec that reads consumes b, and
+// sets the variables. Other methods take the value to write, and return the
+// value that was written or read.
+//
+// After an error, b is empty and all values read as zero. So all loops end.
+type codec struct {
+	b       []byte
+	reading bool
+	base    instant // times are relative to base
+	err     error   // the first error
+}
+
+// fail records an error. It does nothing if c writes.
+func (c *codec) fail(format string, args ...any) {
+	if c.reading && c.err == nil {
+		c.b, c.err = nil, fmt.Errorf(format, args...)
 	}
-	for i := range a.chats.recent {
-		n := &a.chats.recent[i]
-		e.fixed(n.hash)
-		for _, u := range [...]uint32{n.chat, n.message, n.roomID, n.sender} {
-			e.uint(uint64(u))
+}
+
+// take reads n bytes.
+func (c *codec) take(n int) (b []byte) {
+	if n > len(c.b) {
+		c.fail("unexpected end")
+		return make([]byte, n)
+	}
+	b, c.b = c.b[:n], c.b[n:]
+	return b
+}
+
+// uint codes a number. It is an error to read a number greater than limit.
+func (c *codec) uint(u, limit uint64) uint64 {
+	if !c.reading {
+		c.b = binary.AppendUvarint(c.b, u)
+		return u
+	}
+	u, n := binary.Uvarint(c.b)
+	if n <= 0 || u > limit {
+		c.fail("truncated or too large number")
+		return 0
+	}
+	c.b = c.b[n:]
+	return u
+}
+
+// int codes a number that can be negative.
+func (c *codec) int(i int64) int64 { return unzigzag(c.uint(zigzag(i), math.MaxUint64)) }
+
+// zigzag maps numbers near zero to small numbers, as binary.AppendVarint does.
+func zigzag(i int64) uint64   { return uint64(i)<<1 ^ uint64(i>>63) }
+func unzigzag(u uint64) int64 { return int64(u>>1) ^ -int64(u&1) }
+
+// count codes the length n of a list whose elements take at least size bytes
+// each. It is an error if the remaining bytes are too few for the list.
+func (c *codec) count(n, size int) int { return int(c.uint(uint64(n), uint64(len(c.b)/size))) }
+
+// limited codes a number from zero to limit.
+func limited[T ~uint8 | ~int | ~int32 | ~uint32 | ~int64 | ~uint64](c *codec, v *T, limit T) {
+	if c.reading {
+		*v = T(c.uint(0, uint64(limit)))
+	} else {
+		c.b = binary.AppendUvarint(c.b, uint64(*v))
+	}
+}
+
+// signed codes a number that can be negative.
+func signed[T ~int64](c *codec, v *T) {
+	if i := c.int(int64(*v)); c.reading {
+		*v = T(i)
+	}
+}
+
+func (c *codec) uint32(values ...*uint32) {
+	for _, v := range values {
+		limited(c, v, math.MaxUint32)
+	}
+}
+
+// fixed codes a number in eight bytes.
+func (c *codec) fixed(v *uint64) {
+	if c.reading {
+		*v = binary.LittleEndian.Uint64(c.take(8))
+	} else {
+		c.b = binary.LittleEndian.AppendUint64(c.b, *v)
+	}
+}
+
+func (c *codec) string(values ...*string) {
+	for _, v := range values {
+		if n := c.count(len(*v), 1); c.reading {
+			*v = string(c.take(n))
+		} else {
+			c.b = append(c.b, *v...)
 		}
 	}
 }
 
-func readRecent(d *snapshotReader, a *Account) {
-	a.chats = new(chats)
-	for len(d.b) > 0 && d.err == nil {
-		n := recentStanza{hash: d.fixed()}
-		for _, u := range [...]*uint32{&n.chat, &n.message, &n.roomID, &n.sender} {
-			*u = uint32(d.limited(math.MaxUint32))
-		}
-		if n.hash&^seen.Flags == 0 {
-			d.fail("remembered stanza without a hash")
-		}
-		a.chats.recent = append(a.chats.recent, n)
-	}
-}
+func (c *codec) key(k *Key) { c.string(&k.Service, &k.Node) }
 
-// writeWritten writes chats.written, which says where the user has recently
-// written. Without this section, a contact who answers the user can count as a
-// stranger. Also, a reaction to the user's message in a room then causes no
-// notification.
-func writeWritten(e *snapshotWriter, a *Account) {
-	if a.chats != nil {
-		for _, s := range a.chats.written {
-			e.uint(uint64(s))
-		}
-	}
-}
-
-func readWritten(d *snapshotReader, a *Account) {
-	if a.chats == nil {
-		a.chats = new(chats)
-	}
-	for len(d.b) > 0 && d.err == nil {
-		a.chats.written = append(a.chats.written, uint32(d.limited(math.MaxUint32)))
-	}
-}
-
-// readOldRecent reads section 13. Older versions wrote chats.recent there. Each
-// entry has longer hashes and a time.
-func readOldRecent(d *snapshotReader, a *Account) {
-	a.chats = new(chats)
-	for len(d.b) > 0 && d.err == nil {
-		n, at := recentStanza{hash: d.fixed(), chat: shorten(d.fixed())}, uint32(0)
-		for _, u := range [...]*uint32{&n.message, &n.roomID, &n.sender, &at} {
-			*u = uint32(d.limited(math.MaxUint32))
-		}
-		if n.hash&^seen.Flags == 0 {
-			d.fail("remembered stanza without a hash")
-		}
-		a.chats.recent = append(a.chats.recent, n)
-	}
-}
-
-// writeActivity writes the resource of each session, whether the user is away
-// in it, and when the user was last active in it. For each registration, it
-// writes when the device was last woken silently, and whether the device shows
-// an unread count that must be updated.
-func writeActivity(e *snapshotWriter, a *Account) {
-	for i, s := range a.sessions {
-		if s.resource == 0 && s.lastActive == 0 && !s.away {
-			continue
-		}
-		e.uint(uint64(i) << 1)
-		e.uint(uint64(s.resource))
-		e.uint(uint64(s.lastActive))
-		e.b = append(e.b, flagBits(s.away))
-	}
-	for i, r := range a.regs {
-		waiting, flight := countUpdate(r.pace.waiting), countUpdate(r.pace.flight)
-		if r.pace.lastWake == 0 && waiting == nil && flight == nil && (r.unread > 0 || !r.pace.hasBadge) {
-			continue
-		}
-		e.uint(uint64(i)<<1 | 1)
-		e.uint(uint64(r.pace.lastWake))
-		e.b = append(e.b, flagBits(waiting != nil, flight != nil, r.pace.hasBadge))
-	}
-}
-
-func readActivity(d *snapshotReader, a *Account) {
-	for len(d.b) > 0 && d.err == nil {
-		u := d.uint()
-		if u&1 == 0 {
-			if u>>1 >= uint64(len(a.sessions)) {
-				d.fail("activity of an unknown session")
-				return
+// instant codes times. The zero instant takes one byte.
+func (c *codec) instant(values ...*instant) {
+	for _, v := range values {
+		if !c.reading && *v == 0 {
+			c.b = append(c.b, 0)
+		} else if u := c.uint(zigzag(int64(*v-c.base))+1, math.MaxUint64); c.reading && u != 0 {
+			if *v = c.base + instant(unzigzag(u-1)); *v == 0 {
+				c.fail("invalid time")
 			}
-			s := a.sessions[u>>1]
-			s.resource, s.lastActive = uint32(d.limited(math.MaxUint32)), uint32(d.limited(math.MaxUint32))
-			s.away = d.byte() == 1
-			continue
-		}
-		if u>>1 >= uint64(len(a.regs)) {
-			d.fail("unread count of an unknown registration")
-			return
-		}
-		r := a.regs[u>>1]
-		r.pace.lastWake = uint32(d.limited(math.MaxUint32))
-		flags := d.byte()
-		r.pace.hasBadge = r.pace.hasBadge || flags&4 != 0
-		if w := findBatch(r.pace.waiting, nil); flags&1 != 0 && w != nil {
-			w.updatesCount = true
-		}
-		if f := findBatch(r.pace.flight, nil); flags&2 != 0 && f != nil {
-			f.updatesCount = true
 		}
 	}
 }
 
-// writeLastPublish writes the class and time of the last publish of each
-// registration. These determine whether a more urgent notification can overtake
-// that publish. writeLastPublish also writes the times at which calls began.
-func writeLastPublish(e *snapshotWriter, a *Account) {
-	for i, r := range a.regs {
-		if p := &r.pace; p.inFlight || p.failingSince != 0 || p.pressing || p.pausedUntil != 0 && p.lastClass != ClassPlain {
-			e.uint(uint64(i)<<1 | 1)
-			e.b = append(e.b, byte(p.lastClass)<<2|flagBits(p.pressing, p.overtaken))
-			e.instant(p.lastPublish)
-			e.instant(p.failingSince)
-		}
-	}
-	if a.chats != nil {
-		for _, c := range a.chats.calls {
-			e.uint(0)
-			e.fixed(c.hash)
-			e.uint(uint64(c.at))
-		}
-	}
-}
-
-func readLastPublish(d *snapshotReader, a *Account) {
-	for len(d.b) > 0 && d.err == nil {
-		u := d.uint()
-		if u&1 == 0 {
-			if a.chats == nil {
-				a.chats = new(chats)
+// bits codes a byte in which bit i is flags[i]. The bits without a flag, or
+// with a nil one, come from the argument rest. The result contains these bits.
+func (c *codec) bits(rest byte, flags ...*bool) byte {
+	if c.reading {
+		rest = c.take(1)[0]
+		for i, f := range flags {
+			if f != nil {
+				*f, rest = rest&(1<<i) != 0, rest&^(1<<i)
 			}
-			a.chats.calls = append(a.chats.calls, callStart{d.fixed(), uint32(d.limited(math.MaxUint32))})
-			continue
 		}
-		flags := d.byte()
-		if u>>1 >= uint64(len(a.regs)) || flags>>2 > byte(ClassUrgent) {
-			d.fail("last publish of an unknown registration")
-			return
-		}
-		p := &a.regs[u>>1].pace
-		p.lastClass, p.pressing, p.overtaken = Class(flags>>2), flags&1 != 0, flags&2 != 0
-		p.lastPublish, p.failingSince = d.instant(), d.instant()
+		return rest
 	}
-}
-
-// snapshotWriter appends encoded values to b. Times are written relative to
-// base.
-type snapshotWriter struct {
-	b    []byte
-	base instant
-}
-
-func (e *snapshotWriter) uint(u uint64)  { e.b = binary.AppendUvarint(e.b, u) }
-func (e *snapshotWriter) int(i int64)    { e.b = binary.AppendVarint(e.b, i) }
-func (e *snapshotWriter) fixed(u uint64) { e.b = binary.LittleEndian.AppendUint64(e.b, u) }
-
-func (e *snapshotWriter) bytes(b []byte) {
-	e.uint(uint64(len(b)))
-	e.b = append(e.b, b...)
-}
-
-func (e *snapshotWriter) string(s string) {
-	e.uint(uint64(len(s)))
-	e.b = append(e.b, s...)
-}
-
-func (e *snapshotWriter) key(k Key) {
-	e.string(k.Service)
-	e.string(k.Node)
-}
-
-// instant writes a time. The zero instant takes one byte.
-func (e *snapshotWriter) instant(t instant) {
-	if t == 0 {
-		e.b = append(e.b, 0)
-		return
-	}
-	d := int64(t - e.base)
-	e.uint(uint64(d)<<1 ^ uint64(d>>63) + 1)
-}
-
-// flagBits returns a byte in which bit i is set if flags[i] is true.
-func flagBits(flags ...bool) (b byte) {
+	b := rest
 	for i, f := range flags {
-		if f {
+		if f != nil && *f {
 			b |= 1 << i
 		}
 	}
-	return b
+	c.b = append(c.b, b)
+	return rest
 }
 
-// snapshotReader reads the values that a snapshotWriter wrote. After an error,
-// its methods return zero.
-type snapshotReader struct {
-	b    []byte
-	base instant
-	err  error
-}
-
-func (d *snapshotReader) fail(format string, args ...any) {
-	if d.err == nil {
-		d.err = fmt.Errorf(format, args...)
+// flags codes a byte in which bit i is flags[i], and no other bit is set.
+func (c *codec) flags(flags ...*bool) {
+	if c.bits(0, flags...) != 0 {
+		c.fail("unknown flags")
 	}
-	d.b = nil
 }
 
-func (d *snapshotReader) take(n int) []byte {
-	if n > len(d.b) {
-		d.fail("unexpected end")
-		return nil
-	}
-	b := d.b[:n]
-	d.b = d.b[n:]
-	return b
+// entry reports whether an optional entry is in the snapshot. If so, the caller
+// must code the rest of the entry. An entry begins with an index, and with a
+// subindex if there is one. It is written if present is set.
+//
+// The caller tries all indexes in order. An entry with another index remains
+// unread, which is an error.
+func (c *codec) entry(index int, present bool, subindex ...int) bool {
+	return (present || c.reading) && c.indexes(index, subindex)
 }
 
-func (d *snapshotReader) byte() byte {
-	if b := d.take(1); b != nil {
-		return b[0]
+// indexes implements entry, which is short enough to be inlined.
+func (c *codec) indexes(index int, subindex []int) (present bool) {
+	var buf [2 * binary.MaxVarintLen64]byte
+	prefix := binary.AppendUvarint(buf[:0], uint64(index))
+	for _, i := range subindex {
+		prefix = binary.AppendUvarint(prefix, uint64(i))
 	}
-	return 0
+	if c.reading {
+		c.b, present = bytes.CutPrefix(c.b, prefix)
+		return present
+	}
+	c.b = append(c.b, prefix...)
+	return true
 }
 
-func (d *snapshotReader) uint() uint64 {
-	u, n := binary.Uvarint(d.b)
-	if n <= 0 {
-		d.fail("truncated or too large number")
-		return 0
+// length codes the length of a list whose elements take at least size bytes
+// each, and returns it. If c reads, length sets the list to that many zero
+// elements.
+func length[T any](c *codec, list *[]T, size int) int {
+	n := c.count(len(*list), size)
+	if c.reading && n > 0 {
+		*list = make([]T, n)
 	}
-	d.b = d.b[n:]
-	return u
+	return n
 }
 
-// limited reads a number. It is an error if the number is greater than limit.
-func (d *snapshotReader) limited(limit uint64) uint64 {
-	u := d.uint()
-	if u > limit {
-		d.fail("number %d exceeds %d", u, limit)
-		return 0
+// more reports whether a list has an element i. The list has no length in the
+// snapshot, and ends with the section. If c reads, more appends a zero element.
+func more[T any](c *codec, list *[]T, i int) bool {
+	if !c.reading {
+		return i < len(*list)
 	}
-	return u
+	if len(c.b) == 0 {
+		return false
+	}
+	var zero T
+	*list = append((*list)[:i], zero)
+	return true
 }
 
-// count reads the length of a list whose elements take at least size bytes
-// each. It is an error if the remaining bytes are too few for the list.
-func (d *snapshotReader) count(size int) int { return int(d.limited(uint64(len(d.b) / size))) }
-
-func (d *snapshotReader) int() int64 {
-	i, n := binary.Varint(d.b)
-	if n <= 0 {
-		d.fail("truncated or too large number")
-		return 0
+// chats returns a.chats, and creates it if there is something to read. If the
+// account has no chats, the result is empty and must not be modified.
+func (c *codec) chats(a *Account) *chats {
+	if a.chats == nil && c.reading && len(c.b) > 0 {
+		a.chats = new(chats)
 	}
-	d.b = d.b[n:]
-	return i
+	return cmp.Or(a.chats, &noChats)
 }
 
-func (d *snapshotReader) fixed() uint64 {
-	if b := d.take(8); b != nil {
-		return binary.LittleEndian.Uint64(b)
-	}
-	return 0
-}
-
-func (d *snapshotReader) bytes() []byte  { return d.take(int(d.limited(uint64(len(d.b))))) }
-func (d *snapshotReader) string() string { return string(d.bytes()) }
-func (d *snapshotReader) key() Key       { return Key{Service: d.string(), Node: d.string()} }
-func (d *snapshotReader) instant() instant {
-	u := d.uint()
-	if u == 0 {
-		return 0
-	}
-	u--
-	t := d.base + instant(int64(u>>1)^-int64(u&1))
-	if t == 0 {
-		d.fail("invalid time")
-	}
-	return t
-}
-
-// registration reads an index from the snapshot, and returns the registration
-// at that index of a.regs.
-func (d *snapshotReader) registration(a *Account) *registration {
-	i := d.uint()
-	if i >= uint64(len(a.regs)) {
-		d.fail("there is no registration %d, only %d", i, len(a.regs))
-		return nil
-	}
-	return a.regs[i]
-}
+var noChats chats
