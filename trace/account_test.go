@@ -175,3 +175,17 @@ func TestRecordsChatInfo(t *testing.T) {
 		require.Zero(t, replay.Differences())
 	})
 }
+
+// TestRecordsSessionBeforeRead checks a session that an Engine binds before it
+// has read the Store, because a snapshot contains the registration's key.
+func TestRecordsSessionBeforeRead(t *testing.T) {
+	id, k := push.SessionID{Account: "juliet@example.com", ID: "s1"}, push.Key{Service: "push.example.net"}
+	lines := recordedWith(t, func(o *push.Observer) {
+		d := push.Decision{Account: id.Account}
+		d.Changes = []push.Change{{Key: k, Kind: push.ChangeBound, Session: id.ID, Reason: push.ReasonRestored}}
+		o.Decided(1, time.Now(), push.SessionRestored{Session: id, Bound: k, IsBound: true}, &d, 0)
+		o.Read(id.Account, time.Now(), []push.Registration{{Account: id.Account, Key: k}})
+		o.Decided(2, time.Now(), push.Ping{Account: id.Account}, &push.Decision{Account: id.Account}, 0)
+	})
+	require.True(t, lines[2].Account.Sessions[0].IsBound)
+}

@@ -97,20 +97,24 @@ func (s *shadow) applyEvent(ev push.Event, now time.Time) {
 // applyEffects applies the effects that Account cannot derive from its events,
 // because the Store or a notification has caused them.
 func (s *shadow) applyEffects(e *push.Effects, now time.Time) {
-	// If the Engine has found no registration, the Recorder has not kept the
-	// copy that was loaded. These effects show that the Store was read.
-	if len(e.Changes)+len(e.Advice) > 0 && !s.Loaded() {
-		s.Load(s.Registrations(), now, nil)
-	}
+	unbound := false
 	for _, c := range e.Changes {
 		if c.Kind == push.ChangeRemoved {
 			s.Remove(c.Key, c.Reason, nil)
 		}
+		unbound = unbound || c.Reason == push.ReasonRemoved
 	}
 	for _, a := range e.Advice {
 		// A session that is not extendable is no longer extended.
 		if a.Reason == push.ReasonWoken {
 			s.Handle(push.HibernationStart{Session: a.Session, Until: now}, push.Facts{Now: now}, nil)
 		}
+		unbound = unbound || a.Reason == push.ReasonUnbound
+	}
+	// The Recorder keeps no copy of an empty account, so the Engine can have
+	// read the Store before this copy began. Only such an Engine finds that a
+	// restored session has no registration.
+	if unbound && !s.Loaded() {
+		s.Load(s.Registrations(), now, nil)
 	}
 }
