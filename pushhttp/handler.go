@@ -165,8 +165,8 @@ func (p *Handler) authorized(r *http.Request) (string, bool) {
 // to it, and was not forwarded. The address matters, because a web site can
 // make a browser send requests to this machine under the site's own name.
 //
-// [Config.LoopbackDevelopment] allows only such requests. FromLoopback can guard
-// other pages of the same server, such as metrics.
+// [Config.LoopbackDevelopment] allows only such requests. FromLoopback can
+// guard other pages of the same server, such as metrics.
 func FromLoopback(r *http.Request) bool {
 	for _, h := range []string{"Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Real-Ip", "Via"} {
 		if r.Header.Get(h) != "" {
