@@ -643,15 +643,7 @@ func ParseDisplayed(session SessionID, data []byte) (Displayed, error) {
 		!bytes.Contains(data, []byte(nsChatStates)) {
 		return Displayed{}, errNotDisplayed // a quick check, which most stanzas fail
 	}
-	e, err := stanzaxml.Parse(data)
-	if err != nil {
-		return Displayed{}, err
-	}
-	ev, err := readDisplayed(session, e)
-	if err != nil {
-		return Displayed{}, err
-	}
-	return ev, e.Close()
+	return readDisplayed(session, stanzaxml.Parse(data))
 }
 
 // ReadDisplayed does the same as ParseDisplayed, but reads the stanza from r. r
@@ -662,20 +654,20 @@ func ReadDisplayed(session SessionID, r xml.TokenReader) (Displayed, error) {
 }
 
 // readDisplayed implements ParseDisplayed and ReadDisplayed.
-func readDisplayed(session SessionID, e *stanzaxml.Element) (Displayed, error) {
-	start, err := e.Open()
-	if err != nil {
-		return Displayed{}, err
+func readDisplayed(session SessionID, r *stanzaxml.Reader) (Displayed, error) {
+	if !r.Open() {
+		return Displayed{}, r.Err()
 	}
 	d := Displayed{Account: session.Account, Session: session.ID}
-	switch kind, typ := kindOf(start.Name), stanzaxml.Attribute(start, "type"); {
+	switch kind, typ := kindOf(r), r.SharedAttr("type"); {
 	case kind == KindMessage && typ != "error":
-		err = d.readMessage(e, stanzaxml.Attribute(start, "to"))
+		d.readMessage(r)
 	case kind == KindIQ && typ == "set":
-		err = d.readPublish(e)
+		d.readPublish(r)
 	default:
-		err = errNotDisplayed
+		return Displayed{}, errNotDisplayed
 	}
+	err := r.Close()
 	if err != nil {
 		return Displayed{}, err
 	}
@@ -685,30 +677,22 @@ func readDisplayed(session SessionID, e *stanzaxml.Element) (Displayed, error) {
 	return d, nil
 }
 
-// readMessage sets d.Chat and d.UpTo from the children of a message. The
-// argument to is the address to which the message was sent.
-func (d *Displayed) readMessage(e *stanzaxml.Element, to string) error {
-	open, private := false, false
-	err := e.Children(func(child xml.StartElement) error {
-		switch child.Name {
-		case xml.Name{Space: nsMarkers, Local: "displayed"},
-			xml.Name{Space: nsMarkers, Local: "acknowledged"}:
-			d.UpTo = message.Kept(stanzaxml.Attribute(child, "id"))
-		case xml.Name{Space: nsChatStates, Local: "active"},
-			xml.Name{Space: nsChatStates, Local: "composing"}:
+// readMessage sets d.Chat and d.UpTo from a message, if the message shows that
+// a chat was read.
+func (d *Displayed) readMessage(r *stanzaxml.Reader) {
+	to, open, private := r.SharedAttr("to"), false, false
+	for range r.Children {
+		switch {
+		case r.Is(nsMarkers, "displayed"), r.Is(nsMarkers, "acknowledged"):
+			d.UpTo = message.Kept(r.SharedAttr("id"))
+		case r.Is(nsChatStates, "active"), r.Is(nsChatStates, "composing"):
 			open = true
-		case xml.Name{Space: "http://jabber.org/protocol/muc#user", Local: "x"}:
+		case r.Is("http://jabber.org/protocol/muc#user", "x"):
 			private = true // a private message in a room (XEP-0045 §7.5)
 		}
-		return nil
-	}, nil)
-	switch {
-	case err != nil:
-		return err
-	case d.UpTo == "" && !open:
-		return errNotDisplayed
 	}
 	switch {
+	case d.UpTo == "" && !open:
 	case to == "": // addressed to the account itself (RFC 6121 §8.1.1.1)
 		d.Chat = d.Account
 	case private:
@@ -716,39 +700,27 @@ func (d *Displayed) readMessage(e *stanzaxml.Element, to string) error {
 	default:
 		d.Chat = addr.Bare(to)
 	}
-	return nil
 }
 
-// readPublish sets d.Chat and d.UpTo from the children of an IQ with which a
-// client publishes how far the user has read a chat (XEP-0490 §3.1). The ID of
-// the published item is the address of the chat.
-func (d *Displayed) readPublish(e *stanzaxml.Element) error {
-	in := func(space, local string, found func(xml.StartElement) error) func(xml.StartElement) error {
-		return func(child xml.StartElement) error {
-			if child.Name != (xml.Name{Space: space, Local: local}) {
-				return nil
+// readPublish sets d.Chat and d.UpTo from an IQ, if the IQ publishes how far
+// the user has read a chat (XEP-0490 §4.1). The ID of the published item is the
+// address of the chat.
+func (d *Displayed) readPublish(r *stanzaxml.Reader) {
+	for range r.Named(nsPubsub, "pubsub") {
+		for range r.Named(nsPubsub, "publish") {
+			if r.SharedAttr("node") != nsMDS {
+				continue
 			}
-			return found(child)
+			for range r.Named(nsPubsub, "item") {
+				chat := r.SharedAttr("id")
+				for range r.Named(nsMDS, "displayed") {
+					for range r.Named("urn:xmpp:sid:0", "stanza-id") {
+						if id := message.Kept(r.SharedAttr("id")); id != "" {
+							d.Chat, d.UpTo = chat, id
+						}
+					}
+				}
+			}
 		}
 	}
-	err := e.Children(in(nsPubsub, "pubsub", func(xml.StartElement) error {
-		return e.Children(in(nsPubsub, "publish", func(publish xml.StartElement) error {
-			if stanzaxml.Attribute(publish, "node") != nsMDS {
-				return errNotDisplayed
-			}
-			return e.Children(in(nsPubsub, "item", func(item xml.StartElement) error {
-				d.Chat = stanzaxml.Attribute(item, "id")
-				return e.Children(in(nsMDS, "displayed", func(xml.StartElement) error {
-					return e.Children(in("urn:xmpp:sid:0", "stanza-id", func(id xml.StartElement) error {
-						d.UpTo = message.Kept(stanzaxml.Attribute(id, "id"))
-						return nil
-					}), nil)
-				}), nil)
-			}), nil)
-		}), nil)
-	}), nil)
-	if err == nil && d.UpTo == "" {
-		err = errNotDisplayed
-	}
-	return err
 }

@@ -87,18 +87,7 @@ type Request struct {
 // The returned error wraps ErrNotPush if the stanza is not such a request, or
 // ErrStanza if data is not a stanza.
 func ParseRequest(session SessionID, data []byte) (*Request, error) {
-	e, err := stanzaxml.Parse(data)
-	if err != nil {
-		return nil, err
-	}
-	q, err := readRequest(session, e)
-	if err != nil {
-		return nil, err
-	}
-	if err := e.Close(); err != nil {
-		return nil, err
-	}
-	return q, nil
+	return readRequest(session, stanzaxml.Parse(data))
 }
 
 // ReadRequest does the same as ParseRequest, but reads the stanza from r, which
@@ -109,37 +98,32 @@ func ReadRequest(session SessionID, r xml.TokenReader) (*Request, error) {
 }
 
 // readRequest implements ParseRequest and ReadRequest.
-func readRequest(session SessionID, e *stanzaxml.Element) (*Request, error) {
-	start, err := e.Open()
-	if err != nil {
-		return nil, err
+func readRequest(session SessionID, r *stanzaxml.Reader) (*Request, error) {
+	if !r.Open() {
+		return nil, r.Err()
 	}
-	typ := stanzaxml.Attribute(start, "type")
-	if kindOf(start.Name) != KindIQ || typ != "set" && typ != "get" {
+	typ := r.SharedAttr("type")
+	if kindOf(r) != KindIQ || typ != "set" && typ != "get" {
 		return nil, ErrNotPush
 	}
-	q := &Request{id: stanzaxml.Attribute(start, "id"), from: stanzaxml.Attribute(start, "from"),
-		to: stanzaxml.Attribute(start, "to")}
-	payloads, ours := 0, false
+	q := &Request{id: r.Attr("id"), from: r.Attr("from"), to: r.Attr("to")}
+	payloads := 0
 	var p enable.Payload
-	err = e.Children(func(child xml.StartElement) (err error) {
-		payloads++
-		if payloads > 1 {
-			return nil
+	for range r.Children {
+		if payloads++; payloads > 1 {
+			continue
 		}
-		if ours = IsRequest(child.Name); !ours {
-			return ErrNotPush
+		if !IsRequest(xml.Name{Space: r.Space, Local: r.Local}) {
+			return nil, ErrNotPush
 		}
-		p, err = enable.Read(e, child)
-		if p.Push2 {
+		if p = enable.Read(r); p.Push2 {
 			p.Node = Push2Node
 		}
-		return err
-	}, nil)
-	if err != nil {
+	}
+	if err := r.Close(); err != nil {
 		return nil, err
 	}
-	if !ours {
+	if payloads == 0 {
 		return nil, ErrNotPush
 	}
 	q.validate(session, typ, payloads, &p)
@@ -375,11 +359,7 @@ var errNotNotice = fmt.Errorf("%w: not an affiliation notice", ErrNotPush)
 // The error wraps ErrNotPush if the message is something else, or ErrStanza if
 // data is not a stanza.
 func ParseAffiliation(data []byte) (AffiliationNone, error) {
-	e, err := stanzaxml.Parse(data)
-	if err != nil {
-		return AffiliationNone{}, err
-	}
-	return readAffiliation(e)
+	return readAffiliation(stanzaxml.Parse(data))
 }
 
 // ReadAffiliation does the same as ParseAffiliation, but reads the message from
@@ -390,63 +370,46 @@ func ReadAffiliation(r xml.TokenReader) (AffiliationNone, error) {
 }
 
 // readAffiliation implements ParseAffiliation and ReadAffiliation.
-func readAffiliation(e *stanzaxml.Element) (AffiliationNone, error) {
-	e.Limit = maxNoticeBytes
-	start, err := e.Open()
-	if err != nil {
-		return AffiliationNone{}, err
+func readAffiliation(r *stanzaxml.Reader) (AffiliationNone, error) {
+	if r.Limit = maxNoticeBytes; !r.Open() {
+		return AffiliationNone{}, r.Err()
 	}
-	if kindOf(start.Name) != KindMessage || stanzaxml.Attribute(start, "type") == "error" {
-		return AffiliationNone{}, errNotNotice
-	}
-	account, _ := addr.Prepared(stanzaxml.Attribute(start, "to"))
-	if account == "" || addr.Bare(account) != account {
-		return AffiliationNone{}, errNotNotice
-	}
-	service, _ := addr.Prepared(stanzaxml.Attribute(start, "from"))
-	if service == "" || addr.Bare(service) == account {
+	account, _ := addr.Prepared(r.SharedAttr("to"))
+	service, _ := addr.Prepared(r.SharedAttr("from"))
+	if kindOf(r) != KindMessage || r.SharedAttr("type") == "error" ||
+		account == "" || addr.Bare(account) != account || service == "" || addr.Bare(service) == account {
 		return AffiliationNone{}, errNotNotice
 	}
 	a := AffiliationNone{Account: account, Key: Key{Service: service}}
 	children, pubsubs, found := 0, 0, false
-	affiliation := func(s xml.StartElement, node string) {
-		who, _ := addr.Prepared(stanzaxml.Attribute(s, "jid"))
-		if s.Name == (xml.Name{Space: nsPubsub, Local: "affiliation"}) &&
-			stanzaxml.Attribute(s, "affiliation") == "none" && who == account {
+	readEntry := func(node string) {
+		if r.Is(nsPubsub, "affiliation") && r.SharedAttr("affiliation") == "none" &&
+			addr.Same(r.SharedAttr("jid"), account) {
 			a.Node, found = node, true
 		}
 	}
-	err = e.Children(func(child xml.StartElement) error {
-		children++
-		if children > maxNoticeChildren {
-			return errNotNotice
+	for range r.Children {
+		if children++; children > maxNoticeChildren {
+			return AffiliationNone{}, errNotNotice
 		}
-		if child.Name != (xml.Name{Space: nsPubsub, Local: "pubsub"}) {
-			return nil
+		if !r.Is(nsPubsub, "pubsub") {
+			continue
 		}
 		pubsubs++
-		if pubsubs > 1 {
-			return errNotNotice
-		}
-		node := stanzaxml.Attribute(child, "node")
-		return e.Children(func(child xml.StartElement) error {
-			if child.Name != (xml.Name{Space: nsPubsub, Local: "affiliations"}) {
-				affiliation(child, node)
-				return nil
+		node := r.Attr("node")
+		for range r.Children {
+			if readEntry(node); r.Is(nsPubsub, "affiliations") {
+				node := r.Attr("node") // as in XEP-0060 §8.9.4
+				for range r.Children {
+					readEntry(node)
+				}
 			}
-			// In XEP-0060 §8.9.4, the node is an attribute of this inner
-			// element.
-			inner := stanzaxml.Attribute(child, "node")
-			return e.Children(func(child xml.StartElement) error {
-				affiliation(child, inner)
-				return nil
-			}, nil)
-		}, nil)
-	}, nil)
-	if err != nil {
+		}
+	}
+	if err := r.Close(); err != nil {
 		return AffiliationNone{}, err
 	}
-	if !found || len(a.Node) > MaxNodeBytes {
+	if !found || pubsubs > 1 || len(a.Node) > MaxNodeBytes {
 		return AffiliationNone{}, errNotNotice
 	}
 	return a, nil
@@ -735,43 +698,35 @@ func (r *Router) reply(from, id string, e *ReplyError, message bool) bool {
 // returns false for stanzas that are not replies to a publish. Its errors wrap
 // ErrStanza.
 func (r *Router) HandleReply(iq []byte) (bool, error) {
-	e, err := stanzaxml.Parse(iq)
-	if err != nil {
-		return false, err
-	}
-	return r.readReply(e)
+	return r.readReply(stanzaxml.Parse(iq), true)
 }
 
 // ReadReply does the same as Reply, but reads the stanza from t, which must be
 // positioned before the stanza's start element. It does not always read the
 // stanza to its end.
 func (r *Router) ReadReply(t xml.TokenReader) (bool, error) {
-	return r.readReply(stanzaxml.New(t))
+	return r.readReply(stanzaxml.New(t), false)
 }
 
-// readReply implements HandleReply and ReadReply.
-func (r *Router) readReply(e *stanzaxml.Element) (bool, error) {
-	start, err := e.Open()
-	if err != nil {
-		return false, err
+// readReply implements HandleReply and ReadReply. Unless whole is set, it reads
+// only the start of a result.
+func (r *Router) readReply(x *stanzaxml.Reader, whole bool) (bool, error) {
+	if !x.Open() || !isReply(x) {
+		return false, x.Err()
 	}
-	typ := stanzaxml.Attribute(start, "type")
-	kind := kindOf(start.Name)
-	if !isReply(kind, typ) {
-		return false, nil
-	}
-	from, id, message := stanzaxml.Attribute(start, "from"), stanzaxml.Attribute(start, "id"),
-		kind == KindMessage
-	if !r.isExpected(from, id, message, typ == "result") {
+	sender, id := x.SharedAttr("from"), x.SharedAttr("id")
+	isMessage, isResult := kindOf(x) == KindMessage, x.SharedAttr("type") == "result"
+	if !r.isExpected(sender, id, isMessage, isResult) {
 		return false, nil
 	}
 	var re *ReplyError
-	if typ == "error" {
-		if re, err = readReplyError(e); err != nil {
-			return false, err
-		}
+	if !isResult {
+		re = readReplyError(x)
 	}
-	return r.reply(from, id, re, message), nil
+	if (whole || !isResult) && x.Close() != nil {
+		return false, x.Err()
+	}
+	return r.reply(sender, id, re, isMessage), nil
 }
 
 // ReadReply reads the reply to a publish from r, which must be positioned
@@ -782,55 +737,41 @@ func (r *Router) readReply(e *stanzaxml.Element) (bool, error) {
 // The error wraps ErrNotPush if the stanza is not such a reply, and ErrStanza
 // if r does not contain a stanza.
 func ReadReply(r xml.TokenReader) (from string, e *ReplyError, err error) {
-	el := stanzaxml.New(r)
-	start, err := el.Open()
-	if err != nil {
-		return "", nil, err
+	x := stanzaxml.New(r)
+	if !x.Open() || !isReply(x) {
+		return "", nil, cmp.Or(x.Err(), ErrNotPush)
 	}
-	typ := stanzaxml.Attribute(start, "type")
-	if !isReply(kindOf(start.Name), typ) {
-		return "", nil, ErrNotPush
+	if from = x.Attr("from"); x.SharedAttr("type") == "error" {
+		e = readReplyError(x)
 	}
-	if typ == "error" {
-		e, err = readReplyError(el)
-	}
-	return stanzaxml.Attribute(start, "from"), e, err
+	return from, e, x.Err()
 }
 
-// isReply reports whether a stanza of this kind and type can be the reply to a
+// isReply reports whether the stanza that r has opened can be the reply to a
 // publish. In Push 2.0, the only replies are messages of type error.
-func isReply(k Kind, typ string) bool {
-	return k == KindIQ && (typ == "result" || typ == "error") || k == KindMessage && typ == "error"
+func isReply(r *stanzaxml.Reader) bool {
+	kind, typ := kindOf(r), r.SharedAttr("type")
+	return kind == KindIQ && (typ == "result" || typ == "error") || kind == KindMessage && typ == "error"
 }
 
 // readReplyError reads the error in a stanza of type error (RFC 6120 §8.3). It
 // ignores the other children. Some services include a copy of the publish
 // there.
-func readReplyError(e *stanzaxml.Element) (*ReplyError, error) {
-	re := &ReplyError{}
-	err := e.Children(func(child xml.StartElement) error {
-		if child.Name.Local != "error" || !message.IsStanzaNS(child.Name.Space) || *re != (ReplyError{}) {
-			return nil
+func readReplyError(r *stanzaxml.Reader) *ReplyError {
+	var e ReplyError
+	for range r.Children {
+		if r.Local != "error" || !message.IsStanzaNS(r.Space) || e != (ReplyError{}) {
+			continue
 		}
-		re.Type = stanzaxml.Attribute(child, "type")
-		special := ""
-		err := e.Children(func(child xml.StartElement) error {
-			switch child.Name.Space {
-			case stanza.NSError:
-				if child.Name.Local != "text" && re.Condition == "" {
-					re.Condition = child.Name.Local
-				}
-			case nsPubsub + "#errors":
-				special = child.Name.Local
+		e.Type = r.Attr("type")
+		for range r.Children {
+			if r.Space == stanza.NSError && r.Local != "text" && e.Condition == "" ||
+				r.Is(nsPubsub+"#errors", "payload-too-big") {
+				e.Condition = strings.Clone(r.Local)
 			}
-			return nil
-		}, nil)
-		if special == "payload-too-big" {
-			re.Condition = special
 		}
-		return err
-	}, nil)
-	return re.sanitized(), err
+	}
+	return e.sanitized()
 }
 
 // sanitized returns a copy of e without characters that are unsafe to store or

@@ -1,6 +1,7 @@
 package push
 
 import (
+	"cmp"
 	"encoding/xml"
 	"fmt"
 	"slices"
@@ -175,11 +176,7 @@ func (c *Carbon) UnmarshalText(text []byte) error { return enum.Read("carbon", c
 // comments, processing instructions, document types, and entities other than
 // the predefined ones.
 func ParseStanza(id string, data []byte) (Stanza, error) {
-	var r message.Reader
-	if err := r.Parse(data); err != nil {
-		return Stanza{}, err
-	}
-	return stanzaOf(id, &r)
+	return readStanza(id, stanzaxml.Parse(data))
 }
 
 // ReadStanza reads a stanza from r, such as an *xml.Decoder. r must be
@@ -187,32 +184,26 @@ func ParseStanza(id string, data []byte) (Stanza, error) {
 // matching end element. Handlers of mellium.im/xmpp receive the start element
 // separately. The example shows how to put the start element back, and how to
 // keep the tokens so that the host can route the stanza.
+//
+// Like ParseStanza, ReadStanza refuses comments, processing instructions,
+// document types and duplicate attributes.
 func ReadStanza(id string, r xml.TokenReader) (Stanza, error) {
-	if r == nil {
-		return Stanza{}, fmt.Errorf("%w: %w", ErrStanza, stanzaxml.ErrNoReader)
-	}
-	var m message.Reader
-	if err := m.Read(r); err != nil {
-		return Stanza{}, err
-	}
-	return stanzaOf(id, &m)
+	return readStanza(id, stanzaxml.New(r))
 }
 
-// stanzaOf returns the Stanza for the message that r has read.
-func stanzaOf(id string, r *message.Reader) (Stanza, error) {
-	m := &r.Outer
+// readStanza implements ParseStanza and ReadStanza.
+func readStanza(id string, r *stanzaxml.Reader) (Stanza, error) {
+	m := new(message.Message)
+	kind, err := m.Read(r)
+	if err != nil {
+		return Stanza{}, err
+	}
 	f := featuresOf(m)
-	f.Kind = Kind(r.Kind)
+	f.Kind = Kind(kind)
 	content := f.Content()
 	class := content.Class()
-	if r.IsCarbon {
-		f = featuresOf(&r.Inner)
-		class = Classify(f)
-		if m.From == "" || m.To == "" || addr.Same(addr.Bare(m.From), addr.Bare(m.To)) {
-			m, content = &r.Inner, f.Content()
-		} else { // the copy is forged (XEP-0280 §11), so ignore the message inside
-			content = ContentNone
-		}
+	if m.Forged != nil {
+		content, class = ContentNone, Classify(featuresOf(m.Forged))
 	}
 	open := m.Open
 	if m.Carbon == message.CarbonSent && content == ContentSent && !m.Body {
@@ -236,7 +227,7 @@ func stanzaOf(id string, r *message.Reader) (Stanza, error) {
 		Body:      m.Text(),
 		MessageID: message.Kept(m.ID),
 		Class:     class,
-		Kind:      Kind(r.Kind),
+		Kind:      f.Kind,
 		Content:   content,
 		Archived:  id != "" && m.Archived == id,
 	}
@@ -274,7 +265,7 @@ func detailsOf(m *message.Message, content Content) *Details {
 	call := content == ContentCall || content == ContentCallEnd ||
 		content == ContentInvitation && m.Call.Own != ""
 	private := m.RoomUser && !m.Invitation && !call && m.Type != "groupchat"
-	if content == ContentError || !m.Some && !call && !private {
+	if content == ContentError || !m.HasDetails() && !call && !private {
 		return nil
 	}
 	d := &Details{
@@ -316,8 +307,8 @@ func detailsOf(m *message.Message, content Content) *Details {
 	return d
 }
 
-// kindOf returns the kind of the element with the name n.
-func kindOf(n xml.Name) Kind { return Kind(message.KindOf(n.Space, n.Local)) }
+// kindOf returns the kind of the stanza that r has opened.
+func kindOf(r *stanzaxml.Reader) Kind { return Kind(message.KindOf(r)) }
 
 // Content says what a stanza is about.
 type Content uint8
@@ -878,63 +869,37 @@ func ArchiveID(account string, data []byte) string {
 	if err != nil || account == "" {
 		return ""
 	}
-	s := stanzaxml.Scanner{Src: string(data)}
-	id, depth := "", 0
-	own := false // set if the stanza comes from the account or its server
-	copied := 0  // the number of elements read so far that enclose the message in a carbon copy
-	for s.Next() {
-		switch s.Kind {
-		case stanzaxml.Start:
-			depth++
-			switch {
-			case depth == 1:
-				from := ""
-				for a := range s.Attrs {
-					if a.Name == "from" {
-						from, err = addr.Prepared(a.Value)
-					}
-				}
-				own = err == nil && (from == "" || addr.Bare(from) == account)
-			case own && depth == copied+2 && isCopyStep(depth, s.Space, s.Local):
-				copied++
-			case (depth == 2 || depth == 5 && copied == 3) && s.Local == "stanza-id" &&
-				s.Space == "urn:xmpp:sid:0":
-				var by, value string
-				for a := range s.Attrs {
-					switch a.Name {
-					case "by":
-						by = a.Value
-					case "id":
-						value = a.Value
-					}
-				}
-				if by, err := addr.Prepared(by); err == nil && by == account {
-					id = value
-				}
-			}
-		case stanzaxml.End:
-			depth--
-			copied = min(copied, max(depth-1, 0))
-		}
+	r := stanzaxml.Parse(data)
+	if !r.Open() {
+		return ""
 	}
-	if s.Err() != nil {
+	sender := r.SharedAttr("from")
+	id := readArchiveID(r, account, sender == "" || addr.Same(addr.Bare(sender), account))
+	if r.Close() != nil {
 		return ""
 	}
 	return id
 }
 
-// isCopyStep reports whether an element encloses the message in a carbon copy.
-// The argument depth is the depth of the element, from 2 to 4.
-func isCopyStep(depth int, space, local string) bool {
-	switch depth {
-	case 2:
-		return space == "urn:xmpp:carbons:2" && (local == "received" || local == "sent")
-	case 3:
-		return space == "urn:xmpp:forward:0" && local == "forwarded"
-	case 4:
-		return space != "" && kindOf(xml.Name{Space: space, Local: local}) == KindMessage
+// readArchiveID returns the <stanza-id/> by account of the current element. If
+// mayCopy is set, it also looks into a carbon copy.
+func readArchiveID(r *stanzaxml.Reader, account string, mayCopy bool) (id string) {
+	const nsCarbons = "urn:xmpp:carbons:2"
+	for range r.Children {
+		switch {
+		case r.Is("urn:xmpp:sid:0", "stanza-id") && addr.Same(r.SharedAttr("by"), account):
+			id = r.Attr("id")
+		case mayCopy && (r.Is(nsCarbons, "received") || r.Is(nsCarbons, "sent")):
+			for range r.Named("urn:xmpp:forward:0", "forwarded") {
+				for range r.Children {
+					if r.Space != "" && kindOf(r) == KindMessage {
+						id = cmp.Or(readArchiveID(r, account, false), id)
+					}
+				}
+			}
+		}
 	}
-	return false
+	return id
 }
 
 // The deprecated names are at the end of the package's last file, so that they

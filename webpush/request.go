@@ -187,17 +187,9 @@ func convertRequest(data []byte) (*request, error) {
 // checkLimits returns an error if a stanza exceeds the limits that apply to all
 // stanzas.
 func checkLimits(data []byte) error {
-	e, err := stanzaxml.Parse(data)
-	if err != nil {
-		return err
-	}
-	if _, err := e.Open(); err != nil {
-		return err
-	}
-	if err := e.Children(func(xml.StartElement) error { return nil }, nil); err != nil {
-		return err
-	}
-	return e.Close()
+	r := stanzaxml.Parse(data)
+	r.Open()
+	return r.Close()
 }
 
 func escape(s string) []byte {

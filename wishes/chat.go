@@ -1,7 +1,7 @@
 package wishes
 
 import (
-	"encoding/xml"
+	"cmp"
 	"errors"
 	"fmt"
 
@@ -66,68 +66,59 @@ func (w *NotifyWhen) UnmarshalText(text []byte) error {
 // ParseChatSettings returns nil if data has no <notify/>. Its errors wrap
 // ErrChatSettings or push.ErrStanza.
 func ParseChatSettings(data []byte) ([]ChatSetting, error) {
-	e, err := stanzaxml.Parse(data)
-	if err != nil {
+	r := stanzaxml.Parse(data)
+	var found chatSettings
+	if r.Open() {
+		found.find(r)
+	}
+	if err := cmp.Or(found.err, r.Close()); err != nil {
 		return nil, err
 	}
-	start, err := e.Open()
-	if err != nil {
-		return nil, err
-	}
-	var r chatSettingsReader
-	if err = r.find(e, start); err == nil {
-		err = e.Close()
-	}
-	if err != nil {
-		return nil, err
-	}
-	return r.list, nil
+	return found.list, nil
 }
 
-// chatSettingsReader searches an element for a <notify/>. If there are several,
-// it reads the first one of the newest version.
-type chatSettingsReader struct {
+// chatSettings is the result of a search for a <notify/>. If there are several,
+// it is the first one of the newest version.
+type chatSettings struct {
 	list []ChatSetting // nil if no <notify/> was found
 	ns   string        // namespace of the <notify/> that contained list
+	err  error
 }
 
-// find looks for a <notify/>. This can be the element that begins with start,
-// or an element inside it.
-func (r *chatSettingsReader) find(e *stanzaxml.Element, start xml.StartElement) (err error) {
-	if ns := start.Name.Space; start.Name.Local == "notify" && (ns == NSChatSettings || ns == nsSettingsOld) {
-		if r.list == nil || ns == NSChatSettings && r.ns != ns {
-			r.ns = ns
-			r.list, err = readSettings(e, ns)
+// find looks for a <notify/> in the current element, or the element itself.
+func (c *chatSettings) find(r *stanzaxml.Reader) {
+	if !r.Is(NSChatSettings, "notify") && !r.Is(nsSettingsOld, "notify") {
+		for range r.Children {
+			c.find(r)
 		}
-		return err
+	} else if c.err == nil && (c.list == nil || r.Space == NSChatSettings && c.ns != r.Space) {
+		c.ns = r.Space
+		c.list, c.err = readSettings(r)
 	}
-	return e.Children(func(child xml.StartElement) error { return r.find(e, child) }, nil)
 }
 
-// readSettings reads the children of a <notify/>. The list that it returns is
-// not nil.
-func readSettings(e *stanzaxml.Element, ns string) (list []ChatSetting, err error) {
-	list = []ChatSetting{}
-	err = e.Children(func(child xml.StartElement) error {
-		s := ChatSetting{Category: stanzaxml.Attribute(child, "identity-category"),
-			Type: stanzaxml.Attribute(child, "identity-type")}
+// readSettings reads the children of a <notify/>. Without an error, the list
+// that it returns is not nil.
+func readSettings(r *stanzaxml.Reader) ([]ChatSetting, error) {
+	list, ns := []ChatSetting{}, r.Space
+	for range r.Children {
+		s := ChatSetting{Category: r.Attr("identity-category"), Type: r.Attr("identity-type")}
 		if ns == nsSettingsOld {
-			s.Category, s.Type = clientType(stanzaxml.Attribute(child, "client-type"))
+			s.Category, s.Type = clientType(r.Attr("client-type"))
 		}
 		switch {
-		case child.Name.Space != ns, s.Notify.UnmarshalText([]byte(child.Name.Local)) != nil:
-			return nil
+		case r.Space != ns, s.Notify.UnmarshalText([]byte(r.Local)) != nil:
+			continue
 		case len(list) == MaxChatSettings:
-			return fmt.Errorf("%w: more than %d", ErrChatSettings, MaxChatSettings)
+			return nil, fmt.Errorf("%w: more than %d", ErrChatSettings, MaxChatSettings)
 		case len(s.Category) > maxIdentityBytes || len(s.Type) > maxIdentityBytes:
-			return fmt.Errorf("%w: an identity of more than %d bytes", ErrChatSettings, maxIdentityBytes)
+			return nil, fmt.Errorf("%w: an identity of more than %d bytes", ErrChatSettings, maxIdentityBytes)
 		case s.Category == "" && s.Type != "":
-			return fmt.Errorf("%w: an identity's type without its category", ErrChatSettings)
+			return nil, fmt.Errorf("%w: an identity's type without its category", ErrChatSettings)
 		}
 		list = append(list, s)
-		return nil
-	}, nil)
-	return list, err
+	}
+	return list, nil
 }
 
 // clientType converts the attribute client-type to an identity. Version 0.1 of

@@ -3,7 +3,6 @@
 package enable
 
 import (
-	"encoding/xml"
 	"fmt"
 
 	"mellium.im/xmpp/stanza"
@@ -49,21 +48,30 @@ type Field struct {
 	Values    []string
 }
 
-// Read reads the element with the given start. If the element is a <disable/>,
-// Read only reads its attributes.
-func Read(e *stanzaxml.Element, start xml.StartElement) (p Payload, err error) {
-	p = Payload{Enable: start.Name.Local == "enable", Push2: start.Name.Space == nsPush2}
-	if p.Push2 {
-		if p.Enable {
-			err = p.readPush2(e)
+// Read reads the current element of r. If the element is a <disable/>, Read
+// only reads its attributes.
+func Read(r *stanzaxml.Reader) Payload {
+	p := Payload{Enable: r.Local == "enable", Push2: r.Space == nsPush2}
+	if !p.Push2 {
+		p.Service, p.Node = r.Attr("jid"), r.Attr("node")
+	}
+	switch {
+	case !p.Enable:
+		return p
+	case p.Push2:
+		p.readPush2(r)
+	default:
+		p.readAttributes(r)
+		for range r.Children {
+			if r.Is(nsForm, "x") {
+				p.readForm(r)
+			} else {
+				p.readExtension(r)
+			}
 		}
-		return p, err
 	}
-	p.Service, p.Node = stanzaxml.Attribute(start, "jid"), stanzaxml.Attribute(start, "node")
-	if p.Enable {
-		err = p.readChildren(e, start)
-	}
-	return p, err
+	p.finish()
+	return p
 }
 
 // ServiceName returns the name of the attribute or element that contains the
@@ -88,62 +96,48 @@ func (p *Payload) tooLarge(format string, args ...any) {
 	p.refuse(stanza.NotAcceptable, fmt.Sprintf(format, args...))
 }
 
-// readChildren reads the children of an <enable/> of XEP-0357.
-func (p *Payload) readChildren(e *stanzaxml.Element, start xml.StartElement) error {
-	p.readAttributes(start)
-	err := e.Children(func(child xml.StartElement) error {
-		if child.Name != (xml.Name{Space: nsForm, Local: "x"}) {
-			return p.readExtension(e, child)
-		}
-		if p.hasForm {
-			p.badRequest("there is more than one form")
-			return nil
-		}
-		p.hasForm = true
-		switch stanzaxml.Attribute(child, "type") {
-		case "submit", "form", "":
-			// XEP-0004 requires the type submit. But some clients send the type
-			// form, and the examples of XEP-0357 have no type.
-		default:
-			p.badRequest("the form's type is not submit")
-		}
-		return e.Children(func(child xml.StartElement) error {
-			if child.Name != (xml.Name{Space: nsForm, Local: "field"}) {
-				return nil
-			}
-			return p.readField(e, child)
-		}, nil)
-	}, nil)
-	p.finish()
-	return err
+// readText returns the text of the current element, which must not have
+// children. The argument name describes the element in an error.
+func (p *Payload) readText(r *stanzaxml.Reader, name string, limit int) string {
+	text, hasChildren := r.Text(limit)
+	if hasChildren {
+		p.badRequest(name + " contains elements")
+	}
+	return text
 }
 
-// readField reads a <field/> of the form. A form without fields counts as
-// missing.
-func (p *Payload) readField(e *stanzaxml.Element, start xml.StartElement) error {
-	f := Field{Var: stanzaxml.Attribute(start, "var"), Type: stanzaxml.Attribute(start, "type")}
-	if len(p.Options) == MaxFormFields {
-		p.tooLarge("the form has more than %d fields", MaxFormFields)
+// readForm reads the form with the publish options. A form without fields
+// counts as missing.
+func (p *Payload) readForm(r *stanzaxml.Reader) {
+	if p.hasForm {
+		p.badRequest("there is more than one form")
+		return
 	}
-	p.addFormSize(f.Var, f.Type)
-	if p.Fault != nil {
-		return nil
+	p.hasForm = true
+	switch r.SharedAttr("type") {
+	case "submit", "form", "":
+		// XEP-0004 requires the type submit. But some clients send the type
+		// form, and the examples of XEP-0357 have no type.
+	default:
+		p.badRequest("the form's type is not submit")
 	}
-	err := e.Children(func(child xml.StartElement) error {
-		if child.Name != (xml.Name{Space: nsForm, Local: "value"}) {
-			return nil
+	for range r.Named(nsForm, "field") {
+		f := Field{Var: r.Attr("var"), Type: r.Attr("type")}
+		if len(p.Options) == MaxFormFields {
+			p.tooLarge("the form has more than %d fields", MaxFormFields)
 		}
-		v, err := e.Text(MaxFormBytes, func() { p.badRequest("a value of the form contains elements") })
-		if err != nil {
-			return err
+		if p.addFormSize(f.Var, f.Type); p.Fault != nil {
+			return
 		}
-		if p.addFormSize(v); p.Fault == nil {
+		for range r.Named(nsForm, "value") {
+			v := p.readText(r, "a value of the form", MaxFormBytes)
+			if p.addFormSize(v); p.Fault != nil {
+				return
+			}
 			f.Values = append(f.Values, v)
 		}
-		return nil
-	}, nil)
-	p.Options = append(p.Options, f)
-	return err
+		p.Options = append(p.Options, f)
+	}
 }
 
 // addFormSize adds the lengths of texts to the size of the form.

@@ -1,7 +1,6 @@
 package enable
 
 import (
-	"encoding/xml"
 	"strconv"
 	"strings"
 	"time"
@@ -18,133 +17,112 @@ import (
 const maxServiceBytes = 3072
 
 // readPush2 reads the children of an <enable/> of Push 2.0.
-func (p *Payload) readPush2(e *stanzaxml.Element) error {
+func (p *Payload) readPush2(r *stanzaxml.Reader) {
 	p.Wishes.Push2 = new(wishes.Push2)
-	client, matches := false, 0
-	text := func(name string, limit int) (string, error) {
-		s, err := e.Text(limit, func() { p.badRequest(name + " contains elements") })
-		s = strings.TrimSpace(s)
+	client, matches := "", 0
+	text := func(name string, limit int) string {
+		s := strings.TrimSpace(p.readText(r, name, limit))
 		if len(s) > limit {
 			p.tooLarge("%s is longer than %d bytes", name, limit)
 		} else if stanzaxml.CheckText(s) != nil {
 			p.badRequest(name + " is not text")
 		}
-		return s, err
+		return s
 	}
-	err := e.Children(func(child xml.StartElement) (err error) {
-		if child.Name.Space != nsPush2 {
-			return nil
-		}
-		switch child.Name.Local {
-		case "service":
+	for range r.Children {
+		switch {
+		case r.Is(nsPush2, "service"):
 			if p.Service != "" {
 				p.badRequest("there is more than one service")
 			}
-			p.Service, err = text("service", maxServiceBytes)
-		case "client":
-			if client {
+			p.Service = text("service", maxServiceBytes)
+		case r.Is(nsPush2, "client"):
+			if client != "" {
 				p.badRequest("there is more than one client")
 			}
-			var s string
-			s, err = text("client", wishes.MaxClientBytes)
-			client, p.Wishes.Push2.Client = s != "", wishes.NewSecret(s)
-		case "match":
-			matches++
-			if len(p.Wishes.Push2.Matches) == wishes.MaxMatches {
+			client = text("client", wishes.MaxClientBytes)
+			p.Wishes.Push2.Client = wishes.NewSecret(client)
+		case r.Is(nsPush2, "match"):
+			if matches++; len(p.Wishes.Push2.Matches) == wishes.MaxMatches {
 				p.tooLarge("more than %d matches", wishes.MaxMatches)
-				return nil
+			} else {
+				p.readMatch(r)
 			}
-			err = p.readMatch(e, child)
 		}
-		return err
-	}, nil)
+	}
 	switch {
-	case err != nil:
-	case !client:
+	case client == "":
 		p.badRequest("client is missing")
 	case matches == 0:
 		p.badRequest("match is missing")
 	case len(p.Wishes.Push2.Matches) == 0:
 		p.refuse(stanza.FeatureNotImplemented, "none of the matches is known")
 	}
-	p.finish()
-	return err
 }
 
 // readMatch reads a <match/>. Its <send/> elements say how to send the content
 // of a notification. readMatch uses the first <send/> that it knows. If there
 // is no <send/>, as in an older draft, the notification has no content. If all
 // are unknown, or the profile is unknown, the <match/> is ignored.
-func (p *Payload) readMatch(e *stanzaxml.Element, start xml.StartElement) error {
+func (p *Payload) readMatch(r *stanzaxml.Reader) {
 	var m wishes.Match
-	profile, ok := strings.CutPrefix(stanzaxml.Attribute(start, "profile"), nsMatch)
-	known := ok && m.Profile.UnmarshalText([]byte(profile)) == nil
-	sends, knownSend := false, false
-	err := e.Children(func(child xml.StartElement) error {
+	profile, ok := strings.CutPrefix(r.SharedAttr("profile"), nsMatch)
+	if !ok || m.Profile.UnmarshalText([]byte(profile)) != nil {
+		return
+	}
+	hasSend, hasKnownSend := false, false
+	for range r.Children {
 		switch {
-		case !known:
-		case child.Name == xml.Name{Space: nsPush2, Local: "grace"}:
-			s, err := e.Text(32, func() {})
-			seconds, bad := strconv.ParseUint(strings.TrimSpace(s), 10, 31)
-			if bad != nil {
+		case r.Is(nsPush2, "grace"):
+			s, _ := r.Text(32)
+			seconds, err := strconv.ParseUint(strings.TrimSpace(s), 10, 31)
+			if err != nil {
 				p.badRequest("grace is not a number of seconds")
 			}
 			m.Grace = min(time.Duration(seconds)*time.Second, wishes.MaxGrace)
-			return err
-		case child.Name == xml.Name{Space: nsPush2, Local: "filter"}:
-			return p.readFilter(e, child, &m)
-		case child.Name.Local == "send":
-			sends = true
-			switch {
-			case knownSend: // use the first one that is known
-			case child.Name.Space == nsNotifyOnly:
-				knownSend = true
-			case child.Name.Space == nsEncrypted:
-				knownSend = true
-				return p.readKeys(e, &m)
+		case r.Is(nsPush2, "filter"):
+			p.readFilter(r, &m)
+		case r.Local == "send" && !hasKnownSend:
+			hasSend, hasKnownSend = true, r.Space == nsNotifyOnly || r.Space == nsEncrypted
+			if r.Space == nsEncrypted {
+				m.Send = p.readKeys(r)
 			}
 		}
-		return nil
-	}, nil)
-	if known && (knownSend || !sends) {
+	}
+	if hasKnownSend || !hasSend {
 		p.Wishes.Push2.Matches = append(p.Wishes.Push2.Matches, m)
 	}
-	return err
 }
 
-func (p *Payload) readFilter(e *stanzaxml.Element, start xml.StartElement, m *wishes.Match) error {
-	f := wishes.ChatFilter{JID: p.listedJID(start, len(m.Filters))}
-	err := e.Children(func(child xml.StartElement) error {
-		switch child.Name {
-		case xml.Name{Space: nsPush2, Local: "mention"}:
-			f.Mention = true
-		case xml.Name{Space: nsPush2, Local: "reply"}:
-			f.Reply = true
-		}
-		return nil
-	}, nil)
+// readFilter adds a <filter/> to m.
+func (p *Payload) readFilter(r *stanzaxml.Reader, m *wishes.Match) {
+	f := wishes.ChatFilter{JID: p.listedJID(r, len(m.Filters))}
+	for range r.Children {
+		f.Mention = f.Mention || r.Is(nsPush2, "mention")
+		f.Reply = f.Reply || r.Is(nsPush2, "reply")
+	}
 	if f.JID != "" {
 		m.Filters = append(m.Filters, f)
 	}
-	return err
 }
 
-// readKeys reads the keys for encrypting messages, and sets m.Send.
-func (p *Payload) readKeys(e *stanzaxml.Element, m *wishes.Match) error {
+// readKeys reads the keys for encrypting messages.
+func (p *Payload) readKeys(r *stanzaxml.Reader) *wishes.WebPush {
 	var alg, key string
 	w := &wishes.WebPush{}
-	err := e.Children(func(child xml.StartElement) error {
-		if child.Name.Space != nsEncrypted && child.Name.Space != nsPush2 {
-			return nil
+	for range r.Children {
+		if r.Space != nsEncrypted && r.Space != nsPush2 {
+			continue
 		}
-		s, err := e.Text(wishes.MaxClientBytes, func() { p.badRequest(child.Name.Local + " contains elements") })
+		local, name := r.Local, r.Attr("name")
+		s := p.readText(r, local, wishes.MaxClientBytes)
 		if len(s) > wishes.MaxClientBytes {
-			p.tooLarge("%s is longer than %d bytes", child.Name.Local, wishes.MaxClientBytes)
-			return err
+			p.tooLarge("%s is longer than %d bytes", local, wishes.MaxClientBytes)
+			continue
 		}
 		var bad error
 		var b []byte
-		switch child.Name.Local {
+		switch local {
 		case "ua-public":
 			w.Public, bad = decodeBase64(s)
 		case "auth-secret":
@@ -155,7 +133,7 @@ func (p *Payload) readKeys(e *stanzaxml.Element, m *wishes.Match) error {
 		case "jwt-key":
 			key = s
 		case "jwt-claim":
-			c := wishes.Claim{Name: stanzaxml.Attribute(child, "name"), Value: s}
+			c := wishes.Claim{Name: name, Value: s}
 			switch {
 			case c.Name == "" || stanzaxml.CheckText(c.Name) != nil || stanzaxml.CheckText(c.Value) != nil:
 				p.badRequest("a claim has no name, or is not text")
@@ -169,10 +147,9 @@ func (p *Payload) readKeys(e *stanzaxml.Element, m *wishes.Match) error {
 			}
 		}
 		if bad != nil {
-			p.badRequest(child.Name.Local + " is not base64")
+			p.badRequest(local + " is not base64")
 		}
-		return err
-	}, nil)
+	}
 	switch webpush.Check(w.Public, []byte(w.Auth.Reveal())) {
 	case webpush.ErrPublic:
 		p.badRequest("ua-public is not a raw uncompressed P-256 point")
@@ -184,8 +161,7 @@ func (p *Payload) readKeys(e *stanzaxml.Element, m *wishes.Match) error {
 	} else {
 		p.readTokenKey(w, alg, key)
 	}
-	m.Send = w
-	return err
+	return w
 }
 
 // readTokenKey reads the private key that signs the server's token. It refuses

@@ -2,7 +2,6 @@ package enable
 
 import (
 	"encoding/base64"
-	"encoding/xml"
 	"strconv"
 	"strings"
 
@@ -32,12 +31,12 @@ const (
 )
 
 // readAttributes reads the options in the attributes of the <enable/>.
-func (p *Payload) readAttributes(start xml.StartElement) {
-	switch stanzaxml.Attribute(start, "away") {
+func (p *Payload) readAttributes(r *stanzaxml.Reader) {
+	switch r.Attr("away") {
 	case "true", "1":
 		p.Wishes.Away = true
 	}
-	p.Wishes.Name = stanzaxml.Attribute(start, "name")
+	p.Wishes.Name = r.Attr("name")
 	if len(p.Wishes.Name) > wishes.MaxNameBytes {
 		p.tooLarge("name is longer than %d bytes", wishes.MaxNameBytes)
 	} else if stanzaxml.CheckText(p.Wishes.Name) != nil {
@@ -46,43 +45,35 @@ func (p *Payload) readAttributes(start xml.StartElement) {
 }
 
 // readExtension reads the options in a child of the <enable/>.
-func (p *Payload) readExtension(e *stanzaxml.Element, start xml.StartElement) error {
-	w := &p.Wishes
-	switch start.Name {
-	case xml.Name{Space: NSIgnoreUnknown, Local: "ignore-unknown"}:
+func (p *Payload) readExtension(r *stanzaxml.Reader) {
+	switch w := &p.Wishes; {
+	case r.Is(NSIgnoreUnknown, "ignore-unknown"):
 		w.IgnoreUnknown = true
-	case xml.Name{Space: NSPriority, Local: "priority"}:
+	case r.Is(NSPriority, "priority"):
 		w.Priority = true
-	case xml.Name{Space: NSJingle, Local: "jingle"}:
+	case r.Is(NSJingle, "jingle"):
 		w.Jingle = true
-	case xml.Name{Space: NSMuted, Local: "muted"}:
-		return e.Children(func(child xml.StartElement) error {
-			if child.Name == (xml.Name{Space: NSMuted, Local: "item"}) {
-				if j := p.listedJID(child, len(w.Muted)); j != "" {
-					w.Muted = append(w.Muted, addr.Bare(j))
-				}
+	case r.Is(NSMuted, "muted"):
+		for range r.Named(NSMuted, "item") {
+			if j := p.listedJID(r, len(w.Muted)); j != "" {
+				w.Muted = append(w.Muted, addr.Bare(j))
 			}
-			return nil
-		}, nil)
-	case xml.Name{Space: NSGroupchat, Local: "groupchat"}:
+		}
+	case r.Is(NSGroupchat, "groupchat"):
 		w.Groupchat = true
-		return e.Children(func(child xml.StartElement) error {
-			if child.Name == (xml.Name{Space: NSGroupchat, Local: "room"}) {
-				p.readRoom(child)
-			}
-			return nil
-		}, nil)
-	case xml.Name{Space: NSEncrypt, Local: "encrypt"}:
-		return p.readEncryption(e, start)
+		for range r.Named(NSGroupchat, "room") {
+			p.readRoom(r)
+		}
+	case r.Is(NSEncrypt, "encrypt"):
+		p.readEncryption(r)
 	}
-	return nil
 }
 
 // listedJID returns the attribute "jid" of an element in a list, in prepared
 // form. listed is the number of earlier elements. If the JID is invalid,
 // listedJID returns "", and the caller ignores the element. It does not refuse
 // the request, because the client would then get no notifications at all.
-func (p *Payload) listedJID(start xml.StartElement, listed int) string {
+func (p *Payload) listedJID(r *stanzaxml.Reader, listed int) string {
 	if p.Fault != nil {
 		return ""
 	}
@@ -90,66 +81,63 @@ func (p *Payload) listedJID(start xml.StartElement, listed int) string {
 		p.tooLarge("more than %d JIDs in a list", wishes.MaxListed)
 		return ""
 	}
-	j, _ := addr.Prepared(stanzaxml.Attribute(start, "jid"))
+	j, _ := addr.Prepared(r.SharedAttr("jid"))
 	return j
 }
 
 // readRoom reads a room. An empty nickname is allowed, because the server may
 // know the nickname. Siskin and Snikket for iOS write nick="" if they do not
 // know it (SiskinPushNotificationsModuleProvider).
-func (p *Payload) readRoom(start xml.StartElement) {
+func (p *Payload) readRoom(r *stanzaxml.Reader) {
 	w := &p.Wishes
-	r := wishes.Room{
-		Room: addr.Bare(p.listedJID(start, len(w.Rooms))), Nick: stanzaxml.Attribute(start, "nick"),
+	room := wishes.Room{
+		Room: addr.Bare(p.listedJID(r, len(w.Rooms))), Nick: r.Attr("nick"),
 	}
-	if r.Room == "" || r.Allow.UnmarshalText([]byte(stanzaxml.Attribute(start, "allow"))) != nil {
+	if room.Room == "" || room.Allow.UnmarshalText([]byte(r.Attr("allow"))) != nil {
 		// Messages in a room that is not listed do not cause notifications.
 		// tigase-server treats unknown values in the same way
 		// (GroupchatFilter).
 		return
 	}
-	if strings.TrimSpace(r.Nick) == "" || stanzaxml.CheckText(r.Nick) != nil {
-		r.Nick = ""
+	if strings.TrimSpace(room.Nick) == "" || stanzaxml.CheckText(room.Nick) != nil {
+		room.Nick = ""
 	}
-	w.Rooms = append(w.Rooms, r)
+	w.Rooms = append(w.Rooms, room)
 }
 
 // readEncryption reads the encryption settings for the payload. If the settings
 // are not supported, it refuses the request. Otherwise the payloads would not
 // be encrypted, and the client would reject them as forged.
-func (p *Payload) readEncryption(e *stanzaxml.Element, start xml.StartElement) error {
+func (p *Payload) readEncryption(r *stanzaxml.Reader) {
 	if p.Wishes.Encryption != nil {
 		p.badRequest("there is more than one encryption")
-		return nil
+		return
 	}
-	text, err := e.Text(256, func() {})
-	if err != nil {
-		return err
-	}
-	if alg := stanzaxml.Attribute(start, "alg"); !strings.EqualFold(alg, wishes.AES128GCM) {
+	alg, maxSize := r.SharedAttr("alg"), r.SharedAttr("max-size")
+	text, _ := r.Text(256)
+	if !strings.EqualFold(alg, wishes.AES128GCM) {
 		p.refuse(stanza.FeatureNotImplemented, "the algorithm is not "+wishes.AES128GCM)
-		return nil
+		return
 	}
 	key, err := decodeBase64(text)
 	if err != nil || len(key) != 16 {
 		p.badRequest("the key is not 16 bytes in base64")
-		return nil
+		return
 	}
 	enc := &wishes.Encryption{Algorithm: wishes.AES128GCM, Key: wishes.NewSecret(string(key))}
-	if s := stanzaxml.Attribute(start, "max-size"); s != "" {
-		size, err := strconv.ParseUint(s, 10, 31)
+	if maxSize != "" {
+		size, err := strconv.ParseUint(maxSize, 10, 31)
 		switch {
 		case err != nil:
 			p.badRequest("max-size is not a number of bytes")
-			return nil
+			return
 		case size < wishes.MinPayloadBytes:
 			p.tooLarge("max-size is less than %d bytes", wishes.MinPayloadBytes)
-			return nil
+			return
 		}
 		enc.MaxSize = int(min(size, maxPayloadBytes))
 	}
 	p.Wishes.Encryption = enc
-	return nil
 }
 
 // decodeBase64 decodes both alphabets of base64 (RFC 4648 §4, §5), with or

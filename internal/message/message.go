@@ -122,15 +122,14 @@ type Message struct {
 	ReplyTo, ReplyID string
 	Mentions         []Mention
 	Call             Call
-	// Some is set if any of the fields from Sender to Mentions is set.
-	Some bool
 	// RoomUser is set if the message has an empty room element, as private
 	// messages do.
 	RoomUser bool
+	// Forged is the message in a carbon copy that is not from the account.
+	Forged *Message
 
-	ns           string // namespace of the message element
-	body         string
-	bodyComplete bool // set when further text of bodies is ignored
+	ns   string // namespace of the message element
+	body string
 	// bodyIsFallback is set if the whole body is a fallback text for an element
 	// in Marks.
 	bodyIsFallback bool
@@ -138,7 +137,6 @@ type Message struct {
 	// this message replies. Its length is numQuotations.
 	quotations    [4]span
 	numQuotations int
-	mention       Mention // the mention that is being read
 	// delayedElsewhere is set if a server other than the recipient's own has
 	// delayed the message.
 	delayedElsewhere bool
@@ -174,6 +172,8 @@ type Call struct {
 	Action  CallAction
 	Invite  bool      // set for XEP-0482
 	Media   [2]string // such as "audio" and "video"
+
+	hasRTP, hasFile bool // the content of the Jingle session
 }
 
 // addMedia adds a medium, unless c already has the maximum number.
@@ -195,6 +195,8 @@ const (
 	// are omitted instead of shortened, because a shortened identifier could
 	// identify something else.
 	maxID = 256
+	// maxJID is the length of the longest JID (RFC 7622 §3.1).
+	maxJID = 3071
 )
 
 // Kept returns a copy of an identifier, so that the stanza's memory can be
@@ -219,8 +221,13 @@ func (m *Message) setSent(at time.Time) {
 func (m *Message) addMention(n Mention) {
 	if len(m.Mentions) < maxMentions && n != (Mention{}) {
 		m.Mentions = append(m.Mentions, n)
-		m.Some = true
 	}
+}
+
+// HasDetails reports whether any of the fields from Sender to Mentions is set.
+func (m *Message) HasDetails() bool {
+	return len(m.Sender)+len(m.Target)+len(m.RoomID)+len(m.OccupantID)+len(m.Room)+len(m.Inviter)+
+		len(m.ReplyTo)+len(m.ReplyID)+len(m.Mentions) > 0
 }
 
 // finish sets the fields that depend on several elements. It must be called
@@ -262,15 +269,15 @@ func (m *Message) finish() {
 		m.Invitation = true
 	}
 	if m.Call.Action == CallRetract {
-		m.Retraction, m.Target, m.Some = true, m.Call.ID, true
+		m.Retraction, m.Target = true, m.Call.ID
 	}
 	m.Propose, m.CallEnd = false, false
 }
 
-// Text returns a copy of the body without the quotation of a reply.
+// Text returns the body without the quotation of a reply.
 func (m *Message) Text() string {
 	if m.numQuotations == 0 || m.body == "" {
-		return strings.Clone(m.body)
+		return m.body
 	}
 	var b strings.Builder
 	n := 0

@@ -8,20 +8,17 @@ import (
 	"unicode/utf8"
 )
 
-// Scanner reads the tokens of one stanza in memory. encoding/xml takes several
-// times as long and allocates memory for each token. Scanner only accepts XML
+// scanner reads the tokens of one stanza in memory. encoding/xml takes several
+// times as long and allocates memory for each token. scanner only accepts XML
 // that RFC 6120 §11 allows in a stanza. For such XML, encoding/xml returns the
-// same tokens (see FuzzParseStanza of package push). To use a Scanner, set Src.
-type Scanner struct {
-	// Src is the stanza.
-	Src string
-	// Kind is the kind of the token that Next has read.
-	Kind Kind
-	// Space and Local are the name of the element, if Kind is Start.
+// same tokens (see FuzzParseStanza of package push).
+type scanner struct {
+	// Space and Local are the name of the current element.
 	Space, Local string
 
+	src         string    // the stanza
+	kind        tokenKind // of the current token
 	pos, depth  int
-	err         error
 	selfClosing bool             // the current start tag is also an end tag
 	rawText     string           // the current text, before references are replaced
 	isCDATA     bool             // rawText is from a CDATA section, and has no references
@@ -35,21 +32,19 @@ type Scanner struct {
 	// declarations outside this element.
 	outerDeclarations [MaxDepth]int
 
-	attrs    [maxAttrs]Attr
+	attrs    [maxAttrs]attr
 	numAttrs int
 }
 
-// Kind is the kind of a token.
-type Kind uint8
+type tokenKind uint8
 
 const (
-	Start Kind = iota + 1 // the start of an element
-	Text                  // text
-	End                   // the end of an element
+	startToken tokenKind = iota + 1
+	textToken
+	endToken
 )
 
-// Attr is an attribute.
-type Attr struct{ Name, Value string }
+type attr struct{ name, value string }
 
 // maxDeclarations limits the namespace declarations that apply to an element.
 // Real stanzas have fewer than ten.
@@ -65,80 +60,37 @@ type declaration struct{ prefix, uri string }
 const xmlNS = "http://www.w3.org/XML/1998/namespace"
 
 var (
-	errEOF    = errors.New("unexpected end")
-	errSyntax = errors.New("not well-formed")
+	errEOF       = errors.New("unexpected end")
+	errSyntax    = errors.New("not well-formed")
+	errNoStart   = errors.New("it does not start with an element")
+	errForbidden = errors.New("comments, processing instructions and document types are forbidden in XMPP")
+	errDuplicate = fmt.Errorf("%w: duplicate attribute", errSyntax)
+	errDepth     = fmt.Errorf("elements are nested deeper than %d", MaxDepth)
+	errAttrs     = fmt.Errorf("more than %d attributes", maxAttrs)
 )
 
-// Next reads the next token. It returns false at the end of the stanza and
-// after an error. Err returns that error.
-func (s *Scanner) Next() bool {
-	if s.err != nil {
-		return false
-	}
-	more, err := s.next()
-	if err != nil {
-		s.err = fmt.Errorf("%w: at byte %d: %w", ErrStanza, s.pos, err)
-	}
-	return more && err == nil
-}
-
-// Err returns the first error. It returns nil if the stanza is complete and
-// nothing follows it.
-func (s *Scanner) Err() error { return s.err }
-
-// Attrs returns the attributes of the current element. It omits attributes
-// whose names have a prefix.
-func (s *Scanner) Attrs(yield func(Attr) bool) {
-	for _, a := range s.attrs[:s.numAttrs] {
-		if strings.IndexByte(a.Name, ':') < 0 && !yield(a) {
-			return
-		}
-	}
-}
-
-// Text returns the current text.
-func (s *Scanner) Text() string {
-	if s.isCDATA {
-		return normalizeNewlines(s.rawText)
-	}
-	text, _ := unescape(s.rawText, true) // Next has already checked the text
-	return text
-}
-
-func (s *Scanner) next() (bool, error) {
-	switch {
-	case s.selfClosing:
+// scan reads the next token.
+func (s *scanner) scan() error {
+	if s.selfClosing {
 		s.selfClosing = false
 		s.closeElement()
-		return true, nil
-	case s.Kind == 0:
-		if err := CheckText(s.Src); err != nil {
-			return false, err
-		}
-		s.skipSpace()
-	case s.depth == 0:
-		if s.skipSpace(); s.pos < len(s.Src) {
-			return false, fmt.Errorf("%w: more than one element", errSyntax)
-		}
-		return false, nil
+		return nil
 	}
-	switch rest := s.Src[s.pos:]; {
+	switch rest := s.src[s.pos:]; {
 	case rest == "":
-		return false, errEOF
+		return errEOF
 	case rest[0] != '<' && s.depth == 0:
-		return false, fmt.Errorf("%w: text outside of the element", errSyntax)
+		return fmt.Errorf("%w: text outside of the element", errSyntax)
 	case rest[0] != '<':
-		return true, s.readText()
+		return s.readText()
 	case strings.HasPrefix(rest, "</"):
-		return true, s.endTag()
+		return s.endTag()
 	case strings.HasPrefix(rest, "<![CDATA[") && s.depth > 0:
-		return true, s.cdataSection()
+		return s.cdataSection()
 	case strings.HasPrefix(rest, "<!"), strings.HasPrefix(rest, "<?"):
-		return false, errors.New(
-			"comments, processing instructions and document types are forbidden in XMPP",
-		)
+		return errForbidden
 	}
-	return true, s.startTag()
+	return s.startTag()
 }
 
 // CheckText returns an error if s contains characters that XML forbids.
@@ -161,8 +113,8 @@ func CheckText(s string) error {
 	return nil
 }
 
-func (s *Scanner) skipSpace() {
-	for s.pos < len(s.Src) && isSpace(s.Src[s.pos]) {
+func (s *scanner) skipSpace() {
+	for s.pos < len(s.src) && isSpace(s.src[s.pos]) {
 		s.pos++
 	}
 }
@@ -172,12 +124,12 @@ func isSpace(b byte) bool { return b == ' ' || b == '\t' || b == '\n' || b == '\
 // readName reads the name of an element or attribute. It accepts names with
 // some characters outside ASCII that XML forbids. This is harmless, because
 // package push ignores such names.
-func (s *Scanner) readName() (string, error) {
+func (s *scanner) readName() (string, error) {
 	start := s.pos
-	for s.pos < len(s.Src) && isNameByte(s.Src[s.pos]) {
+	for s.pos < len(s.src) && isNameByte(s.src[s.pos]) {
 		s.pos++
 	}
-	n := s.Src[start:s.pos]
+	n := s.src[start:s.pos]
 	prefix, local, ok := strings.Cut(n, ":")
 	if !ok {
 		local = prefix
@@ -197,7 +149,7 @@ func isNameByte(b byte) bool {
 	return isNameStart(b) || '0' <= b && b <= '9' || b == '-' || b == '.' || b == ':'
 }
 
-func (s *Scanner) startTag() error {
+func (s *scanner) startTag() error {
 	s.pos++
 	name, err := s.readName()
 	if err != nil {
@@ -205,7 +157,7 @@ func (s *Scanner) startTag() error {
 	}
 	d := s.depth
 	if d >= MaxDepth {
-		return fmt.Errorf("elements are nested deeper than %d", MaxDepth)
+		return errDepth
 	}
 	s.openNames[d] = name
 	s.outerDeclarations[d] = s.numDeclarations
@@ -213,10 +165,10 @@ func (s *Scanner) startTag() error {
 	for {
 		before := s.pos
 		s.skipSpace()
-		if s.pos >= len(s.Src) {
+		if s.pos >= len(s.src) {
 			return errEOF
 		}
-		if b := s.Src[s.pos]; b == '>' || b == '/' {
+		if b := s.src[s.pos]; b == '>' || b == '/' {
 			break
 		}
 		if s.pos == before {
@@ -234,66 +186,66 @@ func (s *Scanner) startTag() error {
 		return err
 	}
 	for _, a := range s.attrs[:s.numAttrs] {
-		if strings.IndexByte(a.Name, ':') >= 0 && !strings.HasPrefix(a.Name, "xmlns:") {
-			if _, _, err := s.resolve(a.Name); err != nil {
+		if strings.IndexByte(a.name, ':') >= 0 && !strings.HasPrefix(a.name, "xmlns:") {
+			if _, _, err := s.resolve(a.name); err != nil {
 				return err
 			}
 		}
 	}
-	if s.Src[s.pos] == '/' {
+	if s.src[s.pos] == '/' {
 		s.pos++
-		if s.pos >= len(s.Src) {
+		if s.pos >= len(s.src) {
 			return errEOF
 		}
-		if s.Src[s.pos] != '>' {
+		if s.src[s.pos] != '>' {
 			return fmt.Errorf("%w: a misplaced / in a tag", errSyntax)
 		}
 		s.selfClosing = true
 	}
 	s.pos++
 	s.depth++
-	s.Kind = Start
+	s.kind = startToken
 	return nil
 }
 
 // addAttr adds an attribute or a namespace declaration.
-func (s *Scanner) addAttr(a Attr) error {
+func (s *scanner) addAttr(a attr) error {
 	for _, o := range s.attrs[:s.numAttrs] {
-		if o.Name == a.Name {
-			return fmt.Errorf("%w: duplicate attribute", errSyntax)
+		if o.name == a.name {
+			return errDuplicate
 		}
 	}
 	if s.numAttrs == maxAttrs {
-		return fmt.Errorf("more than %d attributes", maxAttrs)
+		return errAttrs
 	}
 	s.attrs[s.numAttrs] = a
 	s.numAttrs++
-	if a.Name != "xmlns" && !strings.HasPrefix(a.Name, "xmlns:") {
+	if a.name != "xmlns" && !strings.HasPrefix(a.name, "xmlns:") {
 		return nil
 	}
 	if s.numDeclarations == maxDeclarations {
 		return fmt.Errorf("more than %d namespace declarations", maxDeclarations)
 	}
-	prefix := strings.TrimPrefix(strings.TrimPrefix(a.Name, "xmlns"), ":")
-	if prefix != "" && a.Value == "" {
+	prefix := strings.TrimPrefix(strings.TrimPrefix(a.name, "xmlns"), ":")
+	if prefix != "" && a.value == "" {
 		return fmt.Errorf("%w: a prefix without a namespace", errSyntax)
 	}
-	if prefix == "xmlns" || prefix == "xml" && a.Value != xmlNS {
+	if prefix == "xmlns" || prefix == "xml" && a.value != xmlNS {
 		return fmt.Errorf("%w: a prefix that is reserved", errSyntax)
 	}
-	s.declarations[s.numDeclarations] = declaration{prefix, a.Value}
+	s.declarations[s.numDeclarations] = declaration{prefix, a.value}
 	s.numDeclarations++
 	return nil
 }
 
 // closeElement ends the innermost open element.
-func (s *Scanner) closeElement() {
+func (s *scanner) closeElement() {
 	s.depth--
 	s.numDeclarations = s.outerDeclarations[s.depth]
-	s.Kind = End
+	s.kind = endToken
 }
 
-func (s *Scanner) resolve(name string) (space, local string, err error) {
+func (s *scanner) resolve(name string) (space, local string, err error) {
 	prefix, local, ok := strings.Cut(name, ":")
 	if !ok {
 		prefix, local = "", name
@@ -312,41 +264,41 @@ func (s *Scanner) resolve(name string) (space, local string, err error) {
 	return "", "", fmt.Errorf("%w: prefix %.40q is not declared", errSyntax, prefix)
 }
 
-func (s *Scanner) readAttr() (Attr, error) {
+func (s *scanner) readAttr() (attr, error) {
 	name, err := s.readName()
 	if err != nil {
-		return Attr{}, err
+		return attr{}, err
 	}
 	s.skipSpace()
-	if s.pos >= len(s.Src) || s.Src[s.pos] != '=' {
-		return Attr{}, fmt.Errorf("%w: an attribute without a value", errSyntax)
+	if s.pos >= len(s.src) || s.src[s.pos] != '=' {
+		return attr{}, fmt.Errorf("%w: an attribute without a value", errSyntax)
 	}
 	s.pos++
 	s.skipSpace()
-	if s.pos >= len(s.Src) {
-		return Attr{}, errEOF
+	if s.pos >= len(s.src) {
+		return attr{}, errEOF
 	}
-	q := s.Src[s.pos]
+	q := s.src[s.pos]
 	if q != '"' && q != '\'' {
-		return Attr{}, fmt.Errorf("%w: an attribute's value without quotes", errSyntax)
+		return attr{}, fmt.Errorf("%w: an attribute's value without quotes", errSyntax)
 	}
-	end := strings.IndexByte(s.Src[s.pos+1:], q)
+	end := strings.IndexByte(s.src[s.pos+1:], q)
 	if end < 0 {
-		return Attr{}, errEOF
+		return attr{}, errEOF
 	}
-	raw := s.Src[s.pos+1 : s.pos+1+end]
+	raw := s.src[s.pos+1 : s.pos+1+end]
 	if strings.IndexByte(raw, '<') >= 0 {
-		return Attr{}, fmt.Errorf("%w: < in an attribute's value", errSyntax)
+		return attr{}, fmt.Errorf("%w: < in an attribute's value", errSyntax)
 	}
 	value, err := unescape(raw, true)
 	if err != nil {
-		return Attr{}, err
+		return attr{}, err
 	}
 	s.pos += end + 2
-	return Attr{name, value}, nil
+	return attr{name, value}, nil
 }
 
-func (s *Scanner) endTag() error {
+func (s *scanner) endTag() error {
 	if s.depth == 0 {
 		return fmt.Errorf("%w: an end tag without a start tag", errSyntax)
 	}
@@ -359,10 +311,10 @@ func (s *Scanner) endTag() error {
 		return fmt.Errorf("%w: <%.40s> ends as </%.40s>", errSyntax, s.openNames[s.depth-1], name)
 	}
 	s.skipSpace()
-	if s.pos >= len(s.Src) {
+	if s.pos >= len(s.src) {
 		return errEOF
 	}
-	if s.Src[s.pos] != '>' {
+	if s.src[s.pos] != '>' {
 		return fmt.Errorf("%w: an end tag with more than a name", errSyntax)
 	}
 	s.pos++
@@ -370,30 +322,30 @@ func (s *Scanner) endTag() error {
 	return nil
 }
 
-func (s *Scanner) readText() error {
-	end := strings.IndexByte(s.Src[s.pos:], '<')
+func (s *scanner) readText() error {
+	end := strings.IndexByte(s.src[s.pos:], '<')
 	if end < 0 {
 		return errEOF
 	}
-	raw := s.Src[s.pos : s.pos+end]
+	raw := s.src[s.pos : s.pos+end]
 	if strings.Contains(raw, "]]>") {
 		return fmt.Errorf("%w: ]]> in text", errSyntax)
 	}
 	if _, err := unescape(raw, false); err != nil {
 		return err
 	}
-	s.Kind, s.rawText, s.isCDATA = Text, raw, false
+	s.kind, s.rawText, s.isCDATA = textToken, raw, false
 	s.pos += end
 	return nil
 }
 
-func (s *Scanner) cdataSection() error {
+func (s *scanner) cdataSection() error {
 	start := s.pos + len("<![CDATA[")
-	end := strings.Index(s.Src[start:], "]]>")
+	end := strings.Index(s.src[start:], "]]>")
 	if end < 0 {
 		return errEOF
 	}
-	s.Kind, s.rawText, s.isCDATA = Text, s.Src[start:start+end], true
+	s.kind, s.rawText, s.isCDATA = textToken, s.src[start:start+end], true
 	s.pos = start + end + len("]]>")
 	return nil
 }
