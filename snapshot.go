@@ -72,6 +72,7 @@ var sections = []section{
 	{41, codeWritten},
 	{43, codeMissing},
 	{45, codeNormalTimeouts},
+	{47, codeQueuedEarly},
 }
 
 // AppendBinary appends a snapshot of the account to b. Equal accounts have
@@ -655,6 +656,26 @@ func codeNormalTimeouts(c *codec, a *Account) {
 	for i, s := range a.sessions {
 		if c.entry(i, s.normalTimeout != 0) {
 			signed(c, &s.normalTimeout)
+		}
+	}
+}
+
+// codeQueuedEarly codes missingEvents.queuedEarly. Without this section, a
+// stanza that was queued before the snapshot and is archived after it counts as
+// not queued. The device can then be notified of it twice.
+func codeQueuedEarly(c *codec, a *Account) {
+	for i, r := range a.regs {
+		if !c.entry(i, r.missing != nil && r.missing.queuedEarlyAt != 0) {
+			continue
+		}
+		if r.missing == nil {
+			r.missing = missingPool.Get().(*missingEvents)
+		}
+		c.instant(&r.missing.queuedEarlyAt)
+		for j := range r.missing.queuedEarly {
+			f := &r.missing.queuedEarly[j]
+			c.uint32(&f.id, &f.message, &f.from)
+			limited(c, &f.content, math.MaxUint8)
 		}
 	}
 }

@@ -113,8 +113,15 @@ func TestSimulation(t *testing.T) {
 // some seconds with the same names. No message may be assigned to a session
 // that has ended with its node.
 func TestSimulationOfRestarts(t *testing.T) {
-	st := runSeeds(t, simConfig{nodes: 3, parts: 4, accounts: 12, events: orDefault(*simEvents, 5000, 5000), faults: true, restarts: true, snapshotEvery: 300}, seeds(10, 160))
+	cfg := simConfig{nodes: 3, parts: 4, accounts: 12, events: orDefault(*simEvents, 5000, 5000), faults: true, restarts: true, snapshotEvery: 300}
+	st := runSeeds(t, cfg, seeds(10, 160))
 	require.NotZero(t, st.Crashes*st.Restarts)
+	// With these seeds, a new owner begins with a snapshot that was saved after
+	// a stanza was queued and before it was archived.
+	for _, cfg.seed = range []uint64{52, 131} {
+		_, failures := simulate(cfg)
+		require.Empty(t, failures, "seed %d", cfg.seed)
+	}
 }
 
 // TestSimulationFinds checks that the simulation finds errors. Each case breaks
