@@ -21,8 +21,6 @@ type account struct {
 	jid      string // bare
 	password string
 
-	scram scram
-
 	mu       sync.Mutex
 	sessions []*session          // oldest first
 	roster   map[string]*contact // by bare JID
@@ -98,12 +96,15 @@ type session struct {
 	priority    int              // the priority in presence
 	carbons     bool             // the client has enabled carbon copies (XEP-0280)
 	interested  bool             // the client has requested the roster, and gets its changes
-	usesArchive bool             // the client has queried the archive
+	usesArchive bool             // the client fetches missed messages from the archive
 	inactive    bool             // the client has reported that it is inactive (XEP-0352)
 	away, dnd   bool             // as last reported to the push Engine
 	heldBack    []outgoing
 	sm          *smState // nil if stream management is not in use
 	resumeTimer resumeTimer
+	// queried contains the addresses of other archives that the client has
+	// queried.
+	queried map[string]bool
 }
 
 // maxSessions limits the sessions of an account. If a client binds another one,

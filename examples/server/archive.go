@@ -213,7 +213,7 @@ func (x *session) query(iq *element.Element) *element.Element {
 	if err := a.srv.db.Settle(); err != nil {
 		return element.Error(iq, "wait", "internal-server-error")
 	}
-	f, ok := parseFilter(q.Child(element.NSForm, "x"))
+	f, ok := a.parseFilter(q.Child(element.NSForm, "x"))
 	if !ok {
 		return element.Error(iq, "modify", "bad-request")
 	}
@@ -243,6 +243,10 @@ func (x *session) query(iq *element.Element) *element.Element {
 	return element.Result(iq, fin.Add(p.summary))
 }
 
+// startTag is an SQL expression for the start tag of a stored message. In the
+// values of its attributes, the characters > and ' are escaped.
+const startTag = "CAST(substr(xml, 1, instr(xml, x'3e')) AS TEXT)"
+
 // filter is an SQL condition for messages, with its arguments.
 type filter struct {
 	where string
@@ -255,14 +259,20 @@ func (f filter) and(where string, args ...any) filter {
 
 // parseFilter reads the form of a query (XEP-0313 §4.1). It returns false if
 // the form is invalid.
-func parseFilter(form *element.Element) (filter, bool) {
+func (a *account) parseFilter(form *element.Element) (filter, bool) {
 	var f filter
 	if with := form.Field("with"); with != "" {
 		j, err := jid.Parse(with)
 		if err != nil {
 			return f, false
 		}
-		f = f.and("peer = ?", j.Bare().String())
+		if bare := j.Bare().String(); bare != a.jid || j.Resourcepart() == "" {
+			f = f.and("peer = ?", bare)
+		}
+		if j.Resourcepart() != "" { // §4.1.1
+			value := string(element.Escape(nil, j.String())) + "'"
+			f = f.and("(instr("+startTag+", ?) OR instr("+startTag+", ?))", " from='"+value, " to='"+value)
+		}
 	}
 	for field, where := range map[string]string{"start": "at >= ?", "end": "at <= ?"} {
 		if text := form.Field(field); text != "" {

@@ -11,7 +11,7 @@ import (
 )
 
 // With XEP-0388, clients need only one round trip to log in. They can bind a
-// resource and enable features (XEP-0386), or resume a session (XEP-0198 §7),
+// resource and enable features (XEP-0386), or resume a session (XEP-0198 §9),
 // in the same request.
 
 const nsBind2 = "urn:xmpp:bind:0"
@@ -63,6 +63,7 @@ func (s *Server) enterInline(t *stream, in *login) (x *session, done bool, err e
 		}
 		x.carbons = bind.Child(nsCarbons, "enable") != nil
 		x.inactive = bind.Child(nsCSI, "inactive") != nil
+		x.usesArchive = true // XEP-0386 §3.2
 		x.save()
 		s.db.After(func(err error) { // a session that can be resumed must be stored first
 			if err == nil {

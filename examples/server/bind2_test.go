@@ -39,7 +39,11 @@ func TestClientID(t *testing.T) {
 		if phone.JID != first {
 			t.Errorf("bound JID %s, want %s as before", phone.JID, first)
 		}
-		w.ok(phone.Body(w.ctx(), "one"))
+		// It fetches what it has missed from the archive (XEP-0386 §3.2).
+		w.nothing(phone, "an offline message", func(e *element.Element) bool { return peer.BodyOf(e) == "one" })
+		if got := archive(w.t, phone); len(got) != 1 {
+			t.Errorf("the archive contains %q, want one message", got)
+		}
 		romeo.Chat("juliet@localhost", "two")
 		w.ok(phone.Body(w.ctx(), "two"))
 		w.published(time.Minute)

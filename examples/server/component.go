@@ -53,9 +53,10 @@ func (s *Server) ServeComponent(conn net.Conn) {
 
 var errHandshake = errors.New("the component could not log in")
 
-// shakeHands authenticates a component and returns its domain. If the domain
-// already has a connection, shakeHands closes the old one, which is probably
-// dead.
+// shakeHands authenticates a component and returns its domain. A component with
+// its own secret replaces an older connection, which is probably dead. A
+// component with the common secret cannot replace one, because it could be
+// another service.
 func (s *Server) shakeHands(t *stream) (name string, err error) {
 	head, err := t.readHeader(s.domain)
 	if err != nil {
@@ -72,20 +73,40 @@ func (s *Server) shakeHands(t *stream) (name string, err error) {
 	if err != nil {
 		return "", err
 	}
-	sum := sha1.Sum([]byte(id + s.cfg.ComponentSecret))
-	if !shake.Is("", "handshake") || !hmac.Equal([]byte(shake.Text()), []byte(hex.EncodeToString(sum[:]))) {
+	name = to.String()
+	secret, own := s.cfg.ServiceSecrets[name]
+	account := "@" + name // no user has such a name
+	if !own {
+		secret, account = s.cfg.ComponentSecret, "@"
+	}
+	sum := sha1.Sum([]byte(id + secret))
+	right := shake.Is("", "handshake") && hmac.Equal([]byte(shake.Text()), []byte(hex.EncodeToString(sum[:])))
+	if !s.pause(t.conn, account, !right) || !right {
 		t.close("not-authorized")
 		return "", errHandshake
 	}
+	if old := s.component(name); old != nil && !own {
+		old.sendBytes([]byte(" ")) // fails if the other side has forgotten the connection
+		select {
+		case <-old.readEnded:
+		case <-time.After(2 * time.Second):
+		}
+	}
 	s.mu.Lock()
-	old := s.components[to.String()]
-	s.components[to.String()] = t
+	old := s.components[name]
+	if old != nil && !own {
+		s.mu.Unlock()
+		s.log.Warn("component refused, because its name is in use", "domain", name)
+		t.close("conflict")
+		return "", errHandshake
+	}
+	s.components[name] = t
 	t.send(element.New("", "handshake")) // before other goroutines can send stanzas on t
 	s.mu.Unlock()
 	if old != nil {
 		old.close("conflict")
 	}
-	return to.String(), nil
+	return name, nil
 }
 
 func (s *Server) readComponent(t *stream, name string) error {
@@ -101,7 +122,7 @@ func (s *Server) readComponent(t *stream, name string) error {
 			return errHandshake
 		}
 		if st.Name.Space == "" {
-			s.accept(st)
+			s.accept(st.Set("from", from.String()))
 		}
 	}
 }

@@ -58,3 +58,27 @@ func TestComponentMessageIsAtomic(t *testing.T) {
 		}
 	})
 }
+
+// TestServiceSecret checks that a name with its own secret belongs to one
+// component, whether that is connected or not.
+func TestServiceSecret(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, 0)
+		w.srv.cfg.ServiceSecrets = map[string]string{"a.localhost": "a", "b.localhost": "b"}
+		connect := func(domain, secret string) (*peer.PushService, error) {
+			return peer.ConnectService(pipe(w.srv.ServeComponent), domain, secret)
+		}
+		for _, c := range [][2]string{{"a.localhost", "b"}, {"A.localhost", "secret"}, {"c.localhost", "a"}} {
+			if _, err := connect(c[0], c[1]); err == nil {
+				t.Errorf("%s was accepted with the secret %q", c[0], c[1])
+			}
+		}
+		lost, err := connect("a.localhost", "a")
+		w.ok(err)
+		_, err = connect("a.localhost", "a")
+		w.ok(err)
+		if _, err := lost.Next(w.ctx()); err != peer.ErrGone {
+			t.Errorf("the older connection: got %v, want ErrGone", err)
+		}
+	})
+}

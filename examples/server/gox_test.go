@@ -137,8 +137,7 @@ func TestGoXMPP(t *testing.T) {
 		t.Errorf("published %s", got)
 	}
 	phone = goxConnect(t, c2s, "juliet")
-	phone.expect(t, "are you there?")
-	enable("e2")
+	enable("e2") // with XEP-0386, the missed message is only in the archive
 	chat("here you are")
 	phone.expect(t, "here you are")
 	if got := next(1500 * time.Millisecond); got != "nothing" {

@@ -76,7 +76,7 @@ func TestPanicEndsOneStream(t *testing.T) {
 }
 
 // TestSlowConnections uses a connection that sends one byte per second, and one
-// that does not read. Both must be closed after half a minute.
+// that does not read. Both must be closed after negotiateTimeout.
 func TestSlowConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 1)
@@ -118,7 +118,7 @@ func TestUnauthenticatedConnections(t *testing.T) {
 		_, err := romeo.Chat("juliet@localhost", "hello")
 		w.ok(err)
 		w.ok(juliet.Body(w.ctx(), "hello"))
-		time.Sleep(time.Minute)
+		time.Sleep(negotiateTimeout + 5*time.Second)
 		synctest.Wait()
 		w.srv.mu.Lock()
 		n := len(w.srv.streams)

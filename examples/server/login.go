@@ -167,6 +167,9 @@ func onThisMachine(c net.Conn) bool {
 	return !ok || a.IP.IsLoopback()
 }
 
+// maxBindTries limits the tries to bind or resume (RFC 6120 §7.7.3).
+const maxBindTries = 6
+
 // enter returns the session of an authenticated client. It waits until the
 // client binds a resource, which creates a session, or resumes an old session
 // (XEP-0198 §5).
@@ -181,7 +184,7 @@ func (s *Server) enter(t *stream, in *login) (*session, error) {
 		element.New(nsLegacy, "session").Add(element.New(nsLegacy, "optional")),
 		element.New(nsSM, "sm"),
 		element.New(nsCSI, "csi"))
-	for {
+	for range maxBindTries {
 		e, err := t.in.Next()
 		if err != nil {
 			return nil, err
@@ -211,4 +214,6 @@ func (s *Server) enter(t *stream, in *login) (*session, error) {
 			return nil, fmt.Errorf("<%s/> before binding", e.Name.Local)
 		}
 	}
+	t.close("policy-violation")
+	return nil, errors.New("too many tries to bind")
 }

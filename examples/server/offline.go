@@ -1,7 +1,6 @@
 package main
 
 import (
-	"slices"
 	"time"
 
 	"github.com/xmpp-push/push"
@@ -157,13 +156,10 @@ func (x *session) deliverOffline() {
 	a.offline, a.offlineBytes = nil, 0
 	for _, m := range ms {
 		a.removeOffline(m)
-	}
-	if x.usesArchive {
-		// This client fetches missed messages from the archive, and should not
-		// receive them twice.
-		ms = slices.DeleteFunc(ms, func(m *message) bool { return m.archived })
-	}
-	for _, m := range ms {
+		if x.usesArchive && m.archived { // the client should not get it twice
+			a.markAcked(m)
+			continue
+		}
 		var err error
 		if m.el, err = element.Parse(m.xml); err != nil {
 			a.srv.log.Error(

@@ -324,8 +324,19 @@ func TestArchive(t *testing.T) {
 		check(bodies, fin, true, "r0", "r1", "r2", "r3")
 		bodies, fin = query(element.Form("submit", nsMAM, "with", "nurse@localhost"))
 		check(bodies, fin, true, "n0")
+		for with, want := range map[string][]string{
+			"nurse@localhost/n": {"n0"}, "nurse@localhost/other": nil, "juliet@localhost": nil,
+		} {
+			bodies, fin = query(element.Form("submit", nsMAM, "with", with))
+			check(bodies, fin, true, want...)
+		}
 		bodies, fin = query(element.Form("submit", nsMAM, "start", time.Now().Add(-2500*time.Millisecond).UTC().Format(time.RFC3339Nano)))
 		check(bodies, fin, true, "r4", "n0")
+		juliet.Chat("NURSE@localhost/it's", "j0")
+		for _, with := range []string{"nurse@localhost/it's", juliet.JID} {
+			bodies, fin = query(element.Form("submit", nsMAM, "with", with))
+			check(bodies, fin, true, "j0")
+		}
 		if _, err := juliet.Request(w.ctx(), "set", "", element.New(nsMAM, "query").Add(element.New(nsRSM, "set").Add(element.New(nsRSM, "after").Add("?")))); err == nil {
 			t.Error("a query after an unknown message returned no error")
 		}
@@ -574,6 +585,8 @@ func TestRefused(t *testing.T) {
 		"a bad resource":      {in + "<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>" + strings.Repeat("x", 2000) + "</resource></bind></iq>", "<bad-request"},
 		"nothing to resume":   {in + "<resume xmlns='urn:xmpp:sm:3' previd='x' h='0'/>", "<item-not-found"},
 		"wrong counter":       {in + "<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq><enable xmlns='urn:xmpp:sm:3'/><a xmlns='urn:xmpp:sm:3' h='9'/>", "<undefined-condition"},
+		"enabled twice":       {in + "<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq><enable xmlns='urn:xmpp:sm:3'/><enable xmlns='urn:xmpp:sm:3'/>", "<stream:error><policy-violation"},
+		"resuming for ever":   {in + strings.Repeat("<resume xmlns='urn:xmpp:sm:3' previd='x' h='0'/>", 10), "<stream:error><policy-violation"},
 		"an unknown element":  {in + "<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq><x xmlns='urn:example'/>", "<unsupported-stanza-type"},
 		"deep":                {in + strings.Repeat("<a>", 100), "<policy-violation"},
 		"large":               {in + "<message><body>" + strings.Repeat("x", 300_000), "<policy-violation"},
@@ -632,13 +645,12 @@ func TestComponents(t *testing.T) {
 		if _, err := w.svc.Next(w.ctx()); err != peer.ErrGone {
 			t.Errorf("a component with a wrong sender: got %v, want ErrGone", err)
 		}
-		// A new connection replaces one that is lost.
-		one, err := peer.ConnectService(pipe(w.srv.ServeComponent), pushDomain, "secret")
-		w.ok(err)
+		// The common secret does not suffice for a name that is in use.
+		var err error
 		w.svc, err = peer.ConnectService(pipe(w.srv.ServeComponent), pushDomain, "secret")
 		w.ok(err)
-		if _, err := one.Next(w.ctx()); err != peer.ErrGone {
-			t.Errorf("the older connection: got %v, want ErrGone", err)
+		if err := connect(pushDomain, "secret"); err == nil || !strings.Contains(err.Error(), "conflict") {
+			w.t.Fatalf("a second component with the same name: got %v, want a conflict", err)
 		}
 		phone := w.connect("juliet", "phone")
 		w.ok(phone.EnablePush(w.ctx(), pushDomain, "n1", ""))

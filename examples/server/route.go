@@ -2,6 +2,7 @@ package main
 
 import (
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/xmpp-push/push/examples/server/internal/element"
@@ -47,9 +48,11 @@ func (x *session) handleNonza(t *stream, e *element.Element) bool {
 	defer x.acct.lockTransaction()()
 	switch {
 	case e.Is(nsSM, "enable"):
-		if x.sm == nil && x.stream == t {
-			x.transmit(x.enableSM(e))
+		if x.sm != nil { // XEP-0198 §3
+			t.close("policy-violation")
+			return false
 		}
+		x.transmit(x.enableSM(e))
 	case e.Is(nsSM, "r") && x.sm != nil:
 		x.transmit(element.New(nsSM, "a", "h", decimal(x.sm.handled)))
 	case e.Is(nsSM, "a") && x.sm != nil:
@@ -102,6 +105,9 @@ func (x *session) dispatch(st *element.Element) {
 		x.sendReply(element.Error(st, "modify", "jid-malformed"))
 		return
 	}
+	if addressed {
+		st.Set("to", to.String())
+	}
 	switch st.Name.Local {
 	case "presence":
 		s.route(x.presenceOut(st, addressed)...)
@@ -114,6 +120,7 @@ func (x *session) dispatch(st *element.Element) {
 			x.sendReply(reply)
 			return
 		}
+		x.expectResults(st, to)
 		s.route(st)
 	case "message":
 		if !to.Bare().Equal(x.jid.Bare()) {
@@ -203,7 +210,11 @@ func (a *account) receive(st *element.Element, to jid.JID) []*element.Element {
 		a.srv.cluster.toSession(st, to.String()) {
 		return nil
 	}
-	switch st.Name.Local {
+	genuine := a.withoutForgeries(st, direct)
+	if genuine == nil {
+		return []*element.Element{element.Error(st, "cancel", "service-unavailable")}
+	}
+	switch st = genuine; st.Name.Local {
 	case "message":
 		return a.receiveMessage(st, to, direct)
 	case "presence":
@@ -290,7 +301,7 @@ func (a *account) top() []*session {
 // carbons sends carbon copies of a message (XEP-0280) to the sessions that have
 // enabled them and for which include returns true.
 func (a *account) carbons(m *message, direction string, include func(*session) bool) {
-	if !wantsCarbons(m.el) {
+	if !wantsCarbons(m.el) || direction == "received" && isFromOccupant(m.el) {
 		return
 	}
 	for _, x := range a.sessions {
@@ -308,6 +319,14 @@ func (a *account) carbons(m *message, direction string, include func(*session) b
 		}
 		x.send(o)
 	}
+}
+
+// isFromOccupant reports whether a received message is a private message in a
+// room. The room itself sends it to each client that has joined (XEP-0280
+// §6.1).
+func isFromOccupant(st *element.Element) bool {
+	return st.Child(nsRoomUser, "x") != nil && !isInvitation(st) &&
+		strings.Contains(st.Get("from"), "/")
 }
 
 func wantsCarbons(st *element.Element) bool {

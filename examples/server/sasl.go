@@ -2,12 +2,9 @@ package main
 
 import (
 	"crypto/hmac"
-	"crypto/rand"
 	"crypto/sha1"
 	"crypto/sha256"
 	"encoding/base64"
-	"hash"
-	"sync"
 
 	"github.com/xmpp-push/push/examples/server/internal/element"
 	"mellium.im/sasl"
@@ -42,13 +39,19 @@ func (s *Server) authenticate(t *stream, auth *element.Element) (*login, error) 
 		t.send(element.New(space, "failure").Add(element.New(nsSASL, condition)))
 		return nil, t.flush()
 	}
+	var name string // of the account that the client claims to have
 	var a *account
-	find := func(user, authz []byte) *account {
+	// find returns the password of a user. A user without an account has one
+	// that nobody knows, and takes the same steps and time as the others.
+	find := func(user, authz []byte) (password []byte) {
 		j, err := jid.New(string(user), s.domain, "")
-		if err != nil || len(authz) > 0 && string(authz) != j.String() {
-			return nil // this server does not let a user act for another one (RFC 4616 §2)
+		name, a = j.Localpart(), s.account(j)
+		// This server does not let a user act for another one (RFC 4616 §2).
+		if err != nil || a == nil || len(authz) > 0 && string(authz) != a.jid {
+			a = nil
+			return []byte(newID())
 		}
-		return s.account(j)
+		return []byte(a.password)
 	}
 	var mechanism sasl.Mechanism
 	for _, m := range saslMechanisms {
@@ -61,14 +64,15 @@ func (s *Server) authenticate(t *stream, auth *element.Element) (*login, error) 
 	}
 	n := sasl.NewServer(mechanism, func(n *sasl.Negotiator) bool {
 		user, password, authz := n.Credentials()
-		a = find(user, authz)
-		return a != nil && hmac.Equal(password, []byte(a.password))
+		return hmac.Equal(password, find(user, authz))
 	}, sasl.SaltedCredentials(func(user, authz []byte, _ string) ([]byte, []byte, int64, error) {
-		if a = find(user, authz); a == nil {
-			return nil, nil, 0, sasl.ErrAuthn
+		hash := sha256.New
+		if mechanism.Name == sasl.ScramSha1.Name {
+			hash = sha1.New
 		}
-		salt, salted := a.scram.salted(mechanism.Name, a.password)
-		return salt, salted, scramRounds, nil
+		password := find(user, authz)
+		salt := s.salt(name)
+		return salt, sasl.SCRAMSaltPassword(hash, password, salt, scramRounds), scramRounds, nil
 	}))
 	text, given := auth.Text(), auth.Text() != ""
 	if v2 {
@@ -89,7 +93,11 @@ func (s *Server) authenticate(t *stream, auth *element.Element) (*login, error) 
 			t.send(element.New(space, "challenge"))
 		} else {
 			more, out, err := n.Step(in)
-			if err != nil || !more && a == nil {
+			failed := err != nil || !more && a == nil
+			if (failed || !more) && !s.pause(t.conn, name, failed) {
+				return refuse("temporary-auth-failure")
+			}
+			if failed {
 				return refuse("not-authorized")
 			}
 			if !more && v2 {
@@ -131,29 +139,10 @@ func (s *Server) authenticate(t *stream, auth *element.Element) (*login, error) 
 // scramRounds is the number of iterations of SCRAM (RFC 7677 §4).
 const scramRounds = 4096
 
-// scram contains the data that SCRAM derives from an account's password, for
-// each hash function.
-type scram struct {
-	mu   sync.Mutex
-	salt []byte
-	keys map[string][]byte // by mechanism
-}
-
-func (c *scram) salted(mechanism, password string) (salt, key []byte) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.keys == nil {
-		c.salt, c.keys = make([]byte, 16), make(map[string][]byte)
-		rand.Read(c.salt)
-	}
-	key = c.keys[mechanism]
-	if key == nil {
-		var of func() hash.Hash = sha256.New
-		if mechanism == sasl.ScramSha1.Name {
-			of = sha1.New
-		}
-		key = sasl.SCRAMSaltPassword(of, []byte(password), c.salt, scramRounds)
-		c.keys[mechanism] = key
-	}
-	return c.salt, key
+// salt returns the salt for a name. Names without an account have one too, so
+// that SCRAM does not show which accounts exist.
+func (s *Server) salt(name string) []byte {
+	h := hmac.New(sha256.New, []byte(s.saltKey))
+	h.Write([]byte(name))
+	return h.Sum(nil)[:16]
 }

@@ -22,8 +22,12 @@ import (
 
 // Config contains the server's settings.
 type Config struct {
-	Domain          string
+	Domain string
+	// ComponentSecret is the password of the components that are not in
+	// ServiceSecrets. Whoever knows it can use any of their names.
 	ComponentSecret string
+	// ServiceSecrets contains the passwords of single components, by domain.
+	ServiceSecrets map[string]string
 	// AckDelay is how long a client may take to acknowledge a stanza. After
 	// that, the server raises the event push.AckDelayed.
 	AckDelay time.Duration
@@ -73,6 +77,10 @@ type Server struct {
 
 	accounts  sync.Map // of localpart to *account
 	addresses addresses
+	// saltKey is the secret from which the salts of SCRAM are derived.
+	saltKey string
+	// closing is closed when Close begins.
+	closing chan struct{}
 
 	mu         sync.Mutex
 	components map[string]*stream // by domain
@@ -96,6 +104,8 @@ func NewServer(cfg Config) (*Server, error) {
 	s := &Server{
 		cfg: cfg, domain: domain.String(), log: cfg.Logger,
 		components: make(map[string]*stream), streams: make(map[*stream]struct{}),
+		saltKey: newID(), closing: make(chan struct{}),
+		strangers: strangers{pausedUntil: make(map[attempt]time.Time)},
 	}
 	if s.log == nil {
 		s.log = slog.New(slog.DiscardHandler)
@@ -195,6 +205,9 @@ func (s *Server) removeStream(t *stream) {
 // end.
 func (s *Server) Close(ctx context.Context) error {
 	s.mu.Lock()
+	if !s.closed {
+		close(s.closing)
+	}
 	s.closed = true
 	for _, l := range s.listeners {
 		l.Close()
