@@ -32,6 +32,7 @@ func TestLogContainsNoTexts(t *testing.T) {
 		{Room: room, Allow: wishes.RoomMentioned, Nick: "Juliet"}, {Room: other, Allow: wishes.RoomMentioned, Nick: "Jule"},
 	}}
 	onMention := &push.ChatInfo{Nick: "Giulietta", Settings: []wishes.ChatSetting{{Notify: wishes.NotifyOnMention}}}
+	twoNicks := &push.ChatInfo{Nick: "Giulietta", Nicks: []string{"Capulet"}, Settings: onMention.Settings}
 	nobodyKnows := &push.ChatInfo{Settings: onMention.Settings}
 	for _, ev := range []push.Event{
 		push.PushEnable{Session: push.SessionID{Account: juliet}, Key: push.Key{Service: "push.example.net", Node: "tigase"}, Wishes: tigase},
@@ -58,6 +59,10 @@ func TestLogContainsNoTexts(t *testing.T) {
 		{From: set + "/romeo", Body: "hi giulietta", Info: onMention},
 		{From: set + "/romeo", Body: "hi juliet", Info: onMention},
 		{From: set + "/romeo", Body: "hi juliet", Info: nobodyKnows},
+		{From: set + "/romeo", Body: "hi capulet", Info: twoNicks},
+		{From: set + "/romeo", Body: "hi giulietta", Info: twoNicks},
+		{From: set + "/romeo", Body: "hi juliet", Info: twoNicks},
+		{From: set + "/Capulet", Body: "I am giulietta", Info: twoNicks},
 		{From: room + "/romeo", Body: "hi giulietta", Info: onMention},
 		{From: room + "/romeo", Body: "hi both", Info: &push.ChatInfo{Mentioned: push.FactYes}},
 	} {

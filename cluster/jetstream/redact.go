@@ -79,40 +79,29 @@ func (l *localPartition) chatInfo(account string, st *push.Stanza) *push.ChatInf
 		st.Content == push.ContentReaction || info != nil && info.Mentioned != push.FactUnknown {
 		return info
 	}
-	var nicks []string
-	known := push.ChatInfo{}
+	var facts push.ChatInfo
 	if info != nil {
-		known = *info
-		if known.Nick != "" {
-			nicks = append(nicks, known.Nick)
-		}
+		facts = *info
 	}
+	names := push.ChatInfo{Nick: facts.Nick, Nicks: slices.Clip(facts.Nicks)}
 	if st.Type == push.MessageGroupchat {
-		nicks = l.local.Nicks(nicks, account, st.Chat(account))
+		names.Nicks = l.local.Nicks(names.Nicks, account, st.Chat(account))
 	}
-	if len(nicks) == 0 {
+	if names.Nick == "" && len(names.Nicks) == 0 {
 		return info
 	}
-	text := false   // the text mentions the user
-	marked := false // the stanza explicitly mentions the user, or replies to the user
-	always := true  // the result does not depend on whether the user is active
-	for _, nick := range nicks {
-		u := push.Self{Account: account, Nicks: [2]string{nick}, OccupantID: known.OccupantID}
-		with, answers := st.Mentions(&u), st.RepliesTo(&u)
-		u.NoText = true
-		without := st.Mentions(&u)
-		u.Active = true
-		always = always && st.Mentions(&u) == without
-		text = text || with && !without
-		marked = marked || without || answers
-	}
+	u := push.Self{Account: account, Info: &names, OccupantID: facts.OccupantID}
+	withText := st.Mentions(&u)
+	u.NoText = true
+	withoutText := st.Mentions(&u)
+	u.Active = true
 	switch {
-	case text:
-		known.Mentioned = push.FactYes
-	case !marked && always:
-		known.Mentioned = push.FactNo
-	default:
+	case withText && !withoutText:
+		facts.Mentioned = push.FactYes
+	case st.Mentions(&u) || st.RepliesTo(&u): // the owner needs no text to see that
 		return info
+	default:
+		facts.Mentioned = push.FactNo
 	}
-	return &known
+	return new(facts)
 }
