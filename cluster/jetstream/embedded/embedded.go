@@ -35,7 +35,8 @@ type Config struct {
 	// Dir is the directory for all data. Only one server can use it. If another
 	// process still uses it, Start waits for that process to end. If it does
 	// not end in time, Start fails. If empty, a temporary directory is used.
-	// Close removes it, so no data survives the process.
+	// Close removes it, so no data survives the process. Only the user of the
+	// process can read the files.
 	Dir string
 	// Node is the server's name, which must be unique in the cluster. It is
 	// required if Cluster is set. Otherwise the default is "push".
@@ -138,10 +139,10 @@ func start(cfg Config) (*Server, error) {
 // lockDir locks a directory. Two servers that write the same files would
 // destroy them.
 func lockDir(dir string, until time.Time) (*os.File, error) {
-	if err := os.MkdirAll(dir, 0o750); err != nil {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("embedded: Config.Dir: %w", err)
 	}
-	f, err := os.OpenFile(filepath.Join(dir, "push.lock"), os.O_CREATE|os.O_RDWR, 0o640)
+	f, err := os.OpenFile(filepath.Join(dir, "push.lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("embedded: Config.Dir: %w", err)
 	}

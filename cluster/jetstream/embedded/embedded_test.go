@@ -6,10 +6,12 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -77,4 +79,32 @@ func TestServerLogLimitsRepeats(t *testing.T) {
 	l.Warnf("Plaintext passwords detected, use nkeys or bcrypt")
 	assert.Equal(t, oftenEnough+1, strings.Count(out.String(), "\n"))
 	assert.Contains(t, l.recentErrors(), "authentication error")
+}
+
+// TestFilesArePrivate checks that no other user of the machine can read what a
+// server writes. The log contains addresses and the secrets of push services.
+func TestFilesArePrivate(t *testing.T) {
+	if runtime.GOOS == "windows" {
+		t.Skip("files have no permission bits")
+	}
+	t.Parallel()
+	dir := filepath.Join(t.TempDir(), "new")
+	s, err := Start(Config{Dir: dir})
+	require.NoError(t, err)
+	defer s.Close()
+	js, err := jetstream.New(s.Conn())
+	require.NoError(t, err)
+	bucket, err := js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "b"})
+	require.NoError(t, err)
+	_, err = bucket.PutString(t.Context(), "juliet", "secret")
+	require.NoError(t, err)
+	files := 0
+	require.NoError(t, filepath.Walk(dir, func(name string, info os.FileInfo, err error) error {
+		if err == nil { // NATS renames temporary files
+			files++
+			assert.Zero(t, info.Mode().Perm()&0o077, name)
+		}
+		return nil
+	}))
+	assert.Greater(t, files, 5)
 }
