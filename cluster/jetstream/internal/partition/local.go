@@ -24,10 +24,13 @@ type Local struct {
 
 // localSession describes a session of a client that is connected to this node.
 type localSession struct {
-	id         string
-	jid        string
-	client     string
-	bound      *push.Key // the registration of the session's device, or nil
+	id     string
+	jid    string
+	client string
+	// bound is the registration of the session's device, or nil. It cannot be
+	// found by jid or client if the session was resumed from another node,
+	// because both are then empty.
+	bound      *push.Key
 	hibernated bool
 	extended   bool      // see push.SessionRestored
 	until      time.Time // HibernationStart.Until

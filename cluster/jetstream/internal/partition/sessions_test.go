@@ -194,3 +194,19 @@ func TestWaitingAfterDisable(t *testing.T) {
 		assert.Len(t, s.Waiting(), i%2)
 	}
 }
+
+// TestNodeKnowsRegistrationOfSession enables push in a session that was resumed
+// on this node. The node knows neither its client ID nor its resource. The
+// session must keep its registration if the node announces it to an owner that
+// does not know it, or decides alone.
+func TestNodeKnowsRegistrationOfSession(t *testing.T) {
+	id, k := push.SessionID{Account: "juliet@example.com", ID: "s1"}, push.Key{Service: "push.example.net"}
+	l := NewLocal()
+	l.Events(push.HibernationEnd{Session: id}, true)
+	l.Events(push.PushEnable{Session: id, Key: k}, true)
+	for _, announced := range [][]push.SessionRestored{l.Restored(), l.Of(id.Account)} {
+		a := push.NewAccount(id.Account, nil, []push.Registration{{Account: id.Account, Key: k, Client: "/phone"}})
+		a.Handle(announced[0], push.Facts{}, nil)
+		assert.True(t, a.Status(time.Time{}).Sessions[0].IsBound)
+	}
+}
