@@ -13,6 +13,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
+	"github.com/xmpp-push/push/internal/regtest"
 )
 
 // TestAnnounceRegistrationsTogether lets many phones enable push at once, while
@@ -41,4 +42,15 @@ func TestAnnounceRegistrationsTogether(t *testing.T) {
 	}
 	wg.Wait()
 	assert.Less(t, told.Load(), int64(50))
+}
+
+// TestBucketKeepsWholeRegistration checks that an entry of the bucket contains
+// every field of a Registration, including fields that are added later.
+func TestBucketKeepsWholeRegistration(t *testing.T) {
+	want := regtest.Filled("juliet@example.com")
+	entry := bucketEntry{Account: want.Account, Registrations: []push.Registration{want}}
+	var got bucketEntry
+	require.NoError(t, partition.Decode(entry.encode(partition.First), &got))
+	require.Len(t, got.Registrations, 1)
+	assert.True(t, regtest.Same(want, got.Registrations[0]), "want %+v\ngot  %+v", want, got.Registrations[0])
 }

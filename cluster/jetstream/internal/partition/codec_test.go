@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/regtest"
 )
 
 // fill sets v to a random value with few zero fields.
@@ -90,6 +91,28 @@ func TestEventsRoundTrip(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, m, got)
 		}
+	}
+}
+
+// TestKeepsWholeRegistration checks that the log and a snapshot contain every
+// field of a Registration, including fields that are added later.
+func TestKeepsWholeRegistration(t *testing.T) {
+	want := regtest.Filled("juliet@example.com")
+	imported := Import{AccountRemoved: push.AccountRemoved{Account: want.Account}, Registrations: []push.Registration{want}}
+	open := push.SessionOpen{Session: push.SessionID{Account: want.Account, ID: "s1"}}
+	// An account without a session is stored in another form.
+	for _, evs := range [][]push.Event{{imported}, {imported, open}} {
+		data, err := (&Batch{Origin: Origin{"a", 1}, Number: 1, Events: evs}).AppendBinary(nil)
+		require.NoError(t, err)
+		batch, err := ReadBatch(data)
+		require.NoError(t, err)
+		s, restored := New(nil, nil), New(nil, nil)
+		s.Batch(1, time.Now(), batch, new(Out))
+		_, _, err = restored.restore(sealSnapshot(First, s.snapshot(), 1, 0))
+		require.NoError(t, err)
+		got := restored.Registrations(want.Account)
+		require.Len(t, got, 1)
+		assert.True(t, regtest.Same(want, got[0]), "want %+v\ngot  %+v", want, got[0])
 	}
 }
 
