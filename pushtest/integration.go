@@ -55,8 +55,8 @@ type Device interface {
 // devices do not implement it, some tests are skipped.
 type Staller interface {
 	// Stall makes the device keep its connection, but acknowledge no further
-	// stanzas. Integration later calls Cut. Until then, the server may wait for
-	// acknowledgements.
+	// stanzas. Integration later calls Cut or Close. Until then, the server may
+	// wait for acknowledgements.
 	Stall()
 }
 
@@ -77,6 +77,23 @@ type Archiveless interface {
 	Archiveless()
 }
 
+// Unresumable is implemented by a Server without stream management (XEP-0198).
+// If such a server is also [Archiveless], it loses track of a device whose
+// connection is cut while another device stays connected.
+type Unresumable interface {
+	// Unresumable is never called.
+	Unresumable()
+}
+
+// RemoteRooms is implemented by a Server whose users can join rooms of other
+// servers (XEP-0045). Its method Route must deliver presence and messages to
+// full JIDs. If the Server neither implements RemoteRooms nor uses package
+// pushhost, the tests of nicknames are skipped.
+type RemoteRooms interface {
+	// RemoteRooms is never called.
+	RemoteRooms()
+}
+
 // Integration tests whether a server passes the right events to its Engine. It
 // simulates accounts and their devices, and checks the publishes.
 //
@@ -93,10 +110,11 @@ type Archiveless interface {
 //
 // During the test, every new Engine checks whether it is used correctly, as if
 // Strict were set in its [push.Config]. At the end, Integration reports the
-// misuses of the server's Engine ([push.Engine.Misuses]).
+// misuses of the server's Engine ([push.Engine.Misuses]), and those of package
+// pushhost if the server uses it.
 //
 // Each check waits two seconds for unexpected publishes. With a real server,
-// Integration takes about two minutes. In a testing/synctest bubble, it takes
+// Integration takes about three minutes. In a testing/synctest bubble, it takes
 // no time.
 func Integration(
 	t testing.TB, newServer func(t testing.TB, service func(iq []byte) (replies [][]byte)) Server,
@@ -105,12 +123,18 @@ func Integration(
 	watched := probe.Watch()
 	defer func() { // also if a scenario calls Fatalf: a misuse may explain the failure
 		for _, e := range watched() {
-			s.checkMisuses(e.(*push.Engine))
+			s.checkMisuses(e.(checked))
 		}
 	}()
-	s.server = newServer(t, s.serve)
+	func() {
+		started := probe.Watch()
+		defer func() { s.started = started() }()
+		s.server = newServer(t, s.serve)
+	}()
 	_, without := s.server.(Archiveless)
 	s.hasArchive = !without
+	_, without = s.server.(Unresumable)
+	s.canResume = !without
 	for _, c := range []struct {
 		name string
 		play func(s *story)
@@ -119,11 +143,15 @@ func Integration(
 		{"a phone sleeps, is woken, and comes back", storySleep},
 		{"a resumed session is not notified", storyResumed},
 		{"a lost connection notifies of unacknowledged messages", storyStalled},
+		{"a client stops acknowledging and then disconnects", storyStalledClose},
+		{"another device has received a message before all sessions end", storyReceived},
 		{"a message with several events notifies once", storyOnce},
 		{"two clients choose the same id", storySameID},
 		{"two devices in different states", storyTwoDevices},
 		{"phone asleep, laptop online", storyAsleep},
 		{"room, laptop joined, phone away", storyRoom},
+		{"the user writes in a room under another client's nickname", storyNicknames},
+		{"a client leaves a room while another stays", storyLeave},
 		{"the user's own messages do not notify the user", storyOwn},
 		{"a call notifies all devices", storyCall},
 		{"a device that disabled push is not notified", storyDisable},
@@ -138,24 +166,52 @@ func Integration(
 		any := s.published
 		s.mu.Unlock()
 		if !any {
-			s.Fatalf("service received no publish. Check that Connect logs in %s@%s, that Send answers <enable/> with ParseRequest(…).Answer(…), and that the Publisher passes its IQs to service.",
+			s.Fatalf("service received no publish. Check that Connect logs in %s@%s, that Send answers <enable/> with FromClient of package pushhost or ParseRequest(…).Answer(…), that Route reports the message, and that the Publisher passes its IQs to service.",
 				s.account("juliet"), Host)
 		}
 	}
 }
 
-// checkMisuses reports misuses of e, if the server has used e.
-func (s *story) checkMisuses(e *push.Engine) {
-	used := false // otherwise e belongs to another test that runs at the same time
-	for n := 1; n <= s.storyNumber && !used; n++ {
-		account := s.accountIn(n, "juliet") // some servers forget the domain
-		used = probe.Checked(e, account+"@"+Host) || probe.Checked(e, account)
+// checked is an Engine, or a Host of package pushhost.
+type checked interface{ Misuses() []push.MisuseStatus }
+
+// isUsed reports whether the server has used e. Otherwise e belongs to another
+// test that runs at the same time.
+func (s *story) isUsed(e any) bool {
+	hasSeen := probe.Opened
+	if _, ok := e.(*push.Engine); ok {
+		hasSeen = probe.Checked
 	}
-	if !used {
+	for n := 1; n <= s.storyNumber; n++ {
+		account := s.accountIn(n, "juliet") // some servers forget the domain
+		if hasSeen(e, account+"@"+Host) || hasSeen(e, account) {
+			return true
+		}
+	}
+	return false
+}
+
+// usesPushhost reports whether the server uses package pushhost.
+func (s *story) usesPushhost() bool {
+	return slices.ContainsFunc(s.started, func(e any) bool {
+		_, isEngine := e.(*push.Engine)
+		return !isEngine && s.isUsed(e)
+	})
+}
+
+// checkMisuses reports misuses of e, if the server has used e.
+func (s *story) checkMisuses(e checked) {
+	what := "package pushhost"
+	if _, ok := e.(*push.Engine); ok {
+		if what = "the Engine"; s.usesPushhost() { // the Host reports them in its own terms
+			return
+		}
+	}
+	if !s.isUsed(e) {
 		return
 	}
 	for _, m := range e.Misuses() {
-		s.Errorf("the server uses the Engine wrongly, %d times (%s): %s", m.Times, m.Kind, m.Last)
+		s.Errorf("the server uses %s wrongly, %d times (%s): %s", what, m.Times, m.Kind, m.Last)
 	}
 }
 
@@ -163,7 +219,9 @@ func (s *story) checkMisuses(e *push.Engine) {
 type story struct {
 	testing.TB
 	server       Server
+	started      []any  // the Engines and Hosts that were created together with the server
 	hasArchive   bool   // whether the server has an archive
+	canResume    bool   // whether the server has stream management
 	runID        uint32 // random number in the names of accounts and the IDs of stanzas
 	name         string // name of the current scenario
 	storyNumber  int    // number of the current scenario, from 1
@@ -300,342 +358,6 @@ func (s *story) wantPushes(when string, nodes ...string) {
 				node += hint
 			}
 			s.Errorf("%s: %s: unexpected %s to %s", s.name, when, kind, node)
-		}
-	}
-}
-
-// storyReplies tests that replies reach the Publisher. If they do not, it stops
-// all tests, because the others would fail without a useful message.
-func storyReplies(s *story) {
-	s.connectAndEnable("juliet", "phone").Close()
-	for n := 1; n <= 2; n++ {
-		s.server.Route(s.message("juliet", body))
-		for deadline := time.Now().Add(maxWait); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
-			s.mu.Lock()
-			got := len(s.pushes)
-			s.mu.Unlock()
-			if got >= n {
-				break
-			}
-			if got == 1 && time.Until(deadline) < maxWait-secondPublishTime {
-				s.Fatalf(
-					"%s: the push service accepted the first publish, but there is no second one. Check that the server passes IQ results and errors addressed to its domain to Router.HandleReply.",
-					s.name,
-				)
-			}
-		}
-	}
-	s.mu.Lock()
-	s.pushes = nil
-	s.mu.Unlock()
-}
-
-// secondPublishTime limits the time between two publishes. It is shorter than
-// the time for which an Engine waits for a reply. So a second publish within
-// this time shows that the Engine has received the reply to the first.
-const secondPublishTime = 15 * time.Second
-
-// storySameID tests that two messages with the same attribute "id" cause two
-// notifications. The sending clients choose this ID, so it is not unique.
-func storySameID(s *story) {
-	s.connectAndEnable("juliet", "phone").Close()
-	node := s.node("juliet", "phone")
-	for _, from := range []string{"romeo@example.net/orchard", "mercutio@example.net/street"} {
-		s.server.Route(fmt.Appendf(
-			nil, `<message type="chat" from="%s" to="%s@%s" id="1">%s</message>`, from,
-			s.account("juliet"), Host, body,
-		))
-		s.wantPushes("a message of "+from, node+"!")
-	}
-}
-
-func storySleep(s *story) {
-	phone := s.connectAndEnable("juliet", "phone")
-	node := s.node("juliet", "phone")
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes("a message to a connected phone")
-	phone.Cut()
-	s.wantPushes("the connection is lost, with everything acknowledged")
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes("a message to a phone that sleeps", node+"!")
-	s.server.Route(s.message("juliet", chatState))
-	s.wantPushes("a chat state to a phone that sleeps")
-	s.server.Resume(phone)
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes("a message after the resumption")
-	phone.Cut()
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes("a message after the second cut", node+"!")
-	phone.Close()
-	s.wantPushes("the session runs out of time")
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes("a message to a phone without a session", node+"!")
-	phone = s.connect("juliet", "phone")
-	s.enable(phone, "juliet", "phone")
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes("a message after the new login")
-	phone.Close()
-}
-
-// raiseArchived says how to notify a device without a session, while another
-// device has one.
-const raiseArchived = " (raise ArchiveAdded for the message, and SessionClose when a session ends)"
-
-func storyResumed(s *story) {
-	phone := s.connectAndEnable("juliet", "phone")
-	node := s.node("juliet", "phone")
-	phone.Cut()
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes("a message to a phone that sleeps", node+"!")
-	s.server.Resume(phone)
-	// A phone that is connected again is not notified, even if another device
-	// of the account has no session.
-	tablet := s.connectAndEnable("juliet", "tablet")
-	tablet.Close()
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes(
-		"a message to a phone that is back, and a tablet that is not"+raiseArchived,
-		s.ifArchived(s.node("juliet", "tablet")+"!"),
-	)
-	phone.Cut()
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes(
-		"a message to a phone that sleeps and a tablet that is gone"+raiseArchived,
-		node+"!", s.ifArchived(s.node("juliet", "tablet")+"!"),
-	)
-	s.server.Resume(phone)
-	s.wantPushes("the resumption that brings the message")
-	phone.Close()
-}
-
-// wantPush waits for a notification to juliet's device. Then it waits for
-// quietTime, so that an unexpected notification can arrive too.
-func (s *story) wantPush(resource string) {
-	node := s.node("juliet", resource)
-	for deadline := time.Now().Add(maxWait); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
-		s.mu.Lock()
-		found := false
-		for i := range s.pushes {
-			found = found || s.pushes[i].find("publish").attr("node") == node
-		}
-		s.mu.Unlock()
-		if found {
-			time.Sleep(quietTime)
-			return
-		}
-	}
-	s.Errorf("%s: no push to %s", s.name, node)
-}
-
-func storyStalled(s *story) {
-	phone := s.connectAndEnable("juliet", "phone")
-	staller, ok := phone.(Staller)
-	if !ok {
-		s.Log("devices do not implement Staller, skipped: ", s.name)
-		phone.Close()
-		return
-	}
-	node := s.node("juliet", "phone")
-	staller.Stall()
-	s.server.Route(s.message("juliet", body))
-	phone.Cut()
-	s.wantPushes("the connection is lost with a message on the way (list it in HibernationStart)", node+"!")
-	s.server.Resume(phone)
-	phone.Cut()
-	s.wantPushes("the connection is lost after the message was delivered")
-	phone.Close()
-	s.wantPushes("the session is over")
-}
-
-func storyOnce(s *story) {
-	phone := s.connectAndEnable("juliet", "phone")
-	node := s.node("juliet", "phone")
-	phone.Cut()
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes("a message, archived and queued", node+"!")
-	phone.Close()
-	s.wantPushes("the queued message goes to offline storage")
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes("a message, archived and stored offline", node+"!")
-}
-
-func storyTwoDevices(s *story) {
-	phone, laptop := s.connectAndEnable("juliet", "phone"), s.connectAndEnable("juliet", "laptop")
-	phoneNode, laptopNode := s.node("juliet", "phone"), s.node("juliet", "laptop")
-	nurse := s.connectAndEnable("nurse", "phone")
-	nurse.Close()
-	phone.Close()
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes(
-		"a message to a laptop that is connected, and a phone that is not"+raiseArchived,
-		s.ifArchived(phoneNode+"!"),
-	)
-	laptop.Cut()
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes("a message while the laptop sleeps", s.ifArchived(phoneNode+"!"), laptopNode+"!")
-	s.server.Resume(laptop)
-	laptop.Close()
-	s.server.Route(s.message("nurse", body))
-	s.wantPushes("a message to another account", s.node("nurse", "phone")+"!")
-}
-
-// ifArchived returns node for wantPushes. If the server has no archive, it adds
-// a question mark: such a server need not notify a device without a session if
-// another device has a session and may receive the message.
-func (s *story) ifArchived(node string) string {
-	if s.hasArchive {
-		return node
-	}
-	return node + "?"
-}
-
-// storyAsleep tests messages to a hibernated session while another device is
-// connected. Some servers route messages only to connected sessions.
-func storyAsleep(s *story) {
-	phone, laptop := s.connectAndEnable("juliet", "phone"), s.connect("juliet", "laptop")
-	phone.Cut()
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes(
-		"a message to a laptop that is connected, and a phone that sleeps (queue it for the phone too, and raise StanzaQueued)",
-		s.node("juliet", "phone")+"!",
-	)
-	s.server.Resume(phone)
-	s.wantPushes("the phone resumes its session")
-	phone.Close()
-	laptop.Close()
-}
-
-func storyRoom(s *story) {
-	rooms, ok := s.server.(RoomServer)
-	if !ok {
-		s.Log("the server does not implement RoomServer, skipped: ", s.name)
-		return
-	}
-	say := func(joined ...Device) {
-		rooms.Say(
-			s.account("juliet"), joined,
-			fmt.Appendf(nil, `<message type="groupchat" id="%s">%s</message>`, s.id(), body),
-		)
-	}
-	phone, laptop := s.connectAndEnable("juliet", "phone"), s.connectAndEnable("juliet", "laptop")
-	phoneNode, laptopNode := s.node("juliet", "phone"), s.node("juliet", "laptop")
-	say(phone, laptop)
-	s.wantPushes("a room's message while both devices are in it (raise one RoomMessage, with the IDs of both sessions in Joined)")
-	phone.Cut()
-	say(phone, laptop)
-	s.wantPushes("a room's message while the phone, which is in it, sleeps", phoneNode+"!")
-	say(laptop)
-	s.wantPushes("a room's message while the phone, which is not in it, sleeps (raise RoomMessage for each member)", phoneNode+"!")
-	phone.Close()
-	say(laptop)
-	s.wantPushes("a room's message while the phone has no session", phoneNode+"!")
-	say()
-	s.wantPushes("a room's message while no device is in it", phoneNode+"!", laptopNode+"!")
-	laptop.Close()
-}
-
-func storyOwn(s *story) {
-	phone, laptop := s.connectAndEnable("juliet", "phone"), s.connectAndEnable("juliet", "laptop")
-	nurse := s.connectAndEnable("nurse", "phone")
-	phone.Close()
-	nurse.Close()
-	laptop.Send(fmt.Appendf(
-		nil, `<message type="chat" to="romeo@example.net" id="%s">%s</message>`, s.id(), body,
-	))
-	s.wantPushes("the laptop sends a message")
-	laptop.Send(fmt.Appendf(
-		nil, `<message type="chat" to="%s@%s" id="%s">%s</message>`, s.account("nurse"), Host,
-		s.id(), body,
-	))
-	s.wantPushes("the laptop sends a message to another account here", s.node("nurse", "phone")+"!")
-	laptop.Close()
-}
-
-func storyCall(s *story) {
-	phone, laptop := s.connectAndEnable("juliet", "phone"), s.connect("juliet", "laptop")
-	phone.Close()
-	laptopNode := ""
-	// A device that acknowledges the call at once need not be notified.
-	if staller, ok := laptop.(Staller); ok {
-		s.enable(laptop, "juliet", "laptop")
-		staller.Stall()
-		laptopNode = s.node("juliet", "laptop")
-	}
-	s.server.Route(s.message(
-		"juliet",
-		`<propose xmlns="urn:xmpp:jingle-message:0" id="a"/><store xmlns="urn:xmpp:hints"/>`,
-	))
-	s.wantPushes("a call", s.node("juliet", "phone")+"!", laptopNode+"!")
-	s.server.Route(s.message(
-		"juliet",
-		`<retract xmlns="urn:xmpp:jingle-message:0" id="a"/><store xmlns="urn:xmpp:hints"/>`,
-	))
-	s.wantPushes("the caller gives up, so both devices stop ringing", s.node("juliet", "phone"), laptopNode)
-	laptop.Close()
-}
-
-func storyDisable(s *story) {
-	phone := s.connectAndEnable("juliet", "phone")
-	laptop := s.connectAndEnable("juliet", "laptop")
-	laptop.Close()
-	phone.Send(fmt.Appendf(
-		nil, `<iq type="set" id="%s"><disable xmlns="urn:xmpp:push:0" jid="%s" node="%s"/></iq>`,
-		s.id(), Service, s.node("juliet", "phone"),
-	))
-	phone.Cut()
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes("a message after the phone disabled push", s.ifArchived(s.node("juliet", "laptop")+"!"))
-	s.server.Resume(phone)
-	phone.Send(fmt.Appendf(
-		nil, `<iq type="set" id="%s"><disable xmlns="urn:xmpp:push:0" jid="%s"/></iq>`, s.id(),
-		Service,
-	))
-	phone.Close()
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes("a message after push was disabled for all")
-}
-
-func storyGone(s *story) {
-	phone := s.connectAndEnable("juliet", "phone")
-	node := s.node("juliet", "phone")
-	phone.Close()
-	s.mu.Lock()
-	s.failures[node] = errorPayload("cancel", "item-not-found", "")
-	s.mu.Unlock()
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes("a message whose push is refused", node+"!")
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes("a message after that")
-	s.mu.Lock()
-	delete(s.failures, node)
-	s.mu.Unlock()
-	phone = s.connectAndEnable("juliet", "phone")
-	phone.Close()
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes("a message after push was enabled again (pass IQ errors to Router.HandleReply too)", node+"!")
-}
-
-func storyOptions(s *story) {
-	phone := s.connectAndEnable("juliet", "phone")
-	phone.Close()
-	s.server.Route(s.message("juliet", body))
-	s.wantPush("phone")
-	s.mu.Lock()
-	pushed := s.pushes
-	s.pushes = nil
-	s.mu.Unlock()
-	for i := range pushed {
-		iq := &pushed[i]
-		if from, to, typ := iq.attr("from"), iq.attr("to"), iq.attr("type"); from != Host ||
-			to != Service || typ != "set" {
-			s.Errorf("%s: the IQ is %s from %s to %s", s.name, typ, from, to)
-		}
-		want := "{http://jabber.org/protocol/pubsub}publish-options\n" +
-			"  {jabber:x:data}x type=\"submit\"\n" +
-			"    {jabber:x:data}field var=\"FORM_TYPE\"\n      {jabber:x:data}value \"http://jabber.org/protocol/pubsub#publish-options\"\n" +
-			"    {jabber:x:data}field var=\"secret\"\n      {jabber:x:data}value \"s&<\"\n"
-		if got := iq.find("publish-options").String(); got != want {
-			s.Errorf("%s: sent\n%swant\n%s", s.name, got, want)
 		}
 	}
 }

@@ -24,6 +24,7 @@ type server struct {
 	restarted bool
 
 	accounts map[string][]*device // devices by bare JID, from the first session on
+	received map[string]bool      // IDs of messages that a device has acknowledged
 	ids      int
 }
 
@@ -36,7 +37,7 @@ type device struct {
 }
 
 func newServer(t testing.TB, service func([]byte) [][]byte, mistake string) *server {
-	s := &server{TB: t, mistake: mistake, accounts: make(map[string][]*device)}
+	s := &server{TB: t, mistake: mistake, accounts: make(map[string][]*device), received: make(map[string]bool)}
 	s.router = &push.Router{Host: Host, Send: func(_ context.Context, _ string, iq []byte) error {
 		if mistake == "nothing can be sent" {
 			return errors.New("no route")
@@ -136,6 +137,8 @@ func (s *server) Say(account string, joined []Device, message []byte) {
 func (d *device) take(st push.Stanza) {
 	if d.cut || d.stall {
 		d.unacked = append(d.unacked, st)
+	} else if d.mistake != "Offline is raised for received messages" {
+		d.received[st.ID] = true
 	}
 	if d.cut && d.mistake != "messages go to connected sessions only" && d.mistake != offlineInstead || d.mistake == "StanzaQueued is raised for connected sessions" {
 		d.raise(push.StanzaQueued{Session: d.session, Stanza: st})
@@ -238,12 +241,15 @@ func (d *device) Cut() {
 func (d *device) Close() {
 	all := d.accounts[d.session.Account]
 	d.accounts[d.session.Account] = slices.DeleteFunc(all, func(o *device) bool { return o == d })
+	if !d.cut && len(d.unacked) > 0 {
+		d.raise(push.AckDelayed{Session: d.session, Stanzas: d.unacked})
+	}
 	d.raise(push.SessionClose{Session: d.session})
 	for _, st := range d.unacked {
 		if d.mistake == "each copy of a message has another ID" {
 			st.ID += "-offline"
 		}
-		if len(d.accounts[d.session.Account]) == 0 && st.Class != push.ClassPlain {
+		if len(d.accounts[d.session.Account]) == 0 && st.Class != push.ClassPlain && !d.received[st.ID] {
 			d.raise(push.Offline{Account: d.session.Account, Stanza: st})
 		}
 	}
@@ -316,6 +322,75 @@ func TestIntegrationWithoutResumption(t *testing.T) {
 	})
 }
 
+// withNeither has neither an archive nor stream management.
+type withNeither struct{ withoutResumption }
+
+func (withNeither) Archiveless() {}
+func (withNeither) Unresumable() {}
+
+func TestIntegrationWithNeither(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		Integration(t, func(t testing.TB, service func([]byte) [][]byte) Server {
+			return withNeither{withoutResumption{newServer(t, service, archiveless)}}
+		})
+	})
+}
+
+// withRooms is a server whose users can join rooms of other servers.
+type withRooms struct {
+	*server
+	nicks map[string][]string // by account
+}
+
+func (withRooms) RemoteRooms() {}
+
+func (s withRooms) Route(stanza []byte) {
+	s.ids++
+	st, _ := push.ParseStanza(fmt.Sprint("r", s.ids), stanza)
+	account, resource, _ := strings.Cut(own(st.To), "/")
+	room, nick, _ := strings.Cut(st.From, "/")
+	leaves := strings.Contains(string(stanza), "unavailable")
+	switch {
+	case room != remoteRoomJID:
+		s.server.Route(stanza)
+	case st.Kind == push.KindMessage:
+		st.Info = &push.ChatInfo{Nicks: s.nicks[account]}
+		for _, d := range s.accounts[account] {
+			if d.resource == resource {
+				d.take(st)
+			}
+		}
+	case leaves && s.mistake == "all clients leave":
+		s.nicks[account] = nil
+	case leaves && s.mistake != "no client leaves":
+		s.nicks[account] = slices.DeleteFunc(s.nicks[account], func(n string) bool { return n == nick })
+	case s.mistake == "one nickname":
+		s.nicks[account] = []string{nick}
+	default:
+		s.nicks[account] = append(s.nicks[account], nick)
+	}
+}
+
+func TestIntegrationOfNicknames(t *testing.T) {
+	for mistake, want := range map[string]string{
+		"":                  "",
+		"one nickname":      "a message under the phone's nickname: unexpected alert",
+		"all clients leave": "of the phone, which has stayed: unexpected alert",
+		"no client leaves":  "forget a nickname when its client leaves",
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			got := failing(t, func(t testing.TB) {
+				Integration(t, func(t testing.TB, service func([]byte) [][]byte) Server {
+					return withRooms{newServer(t, service, mistake), make(map[string][]string)}
+				})
+			})
+			if !strings.Contains(got, want) || want == "" && got != "" {
+				t.Errorf("%s: Integration reported these failures:\n%s\nwant %q", mistake, got, want)
+			}
+		})
+	}
+}
+
 // offlineInstead is the mistake of a server without an archive that stores
 // messages for hibernated sessions offline, instead of queueing them.
 const offlineInstead = "no archive, and no queue for hibernated sessions"
@@ -330,7 +405,8 @@ func TestIntegrationOfflineInstead(t *testing.T) {
 			})
 		})
 		for line := range strings.SplitSeq(got, "\n") {
-			if !strings.Contains(line, "raise StanzaQueued") {
+			// The tablet of that scenario is notified when its session ends.
+			if !strings.Contains(line, "raise StanzaQueued") && !strings.Contains(line, "both sessions end") {
 				t.Errorf("want only failures that tell the server to raise StanzaQueued, got:\n%s", got)
 			}
 		}
@@ -350,6 +426,8 @@ func TestIntegrationFindsMistakes(t *testing.T) {
 		"no hibernation-end":                            "hibernates already",
 		"no stanza-queued":                              "(missing-event): a message was archived",
 		"messages go to connected sessions only":        "StanzaQueued",
+		"no ack-delayed":                                "raise AckDelayed before SessionClose",
+		"Offline is raised for received messages":       "raise no Offline for a message that a client has acknowledged",
 		"no acknowledged":                               "Acknowledged was never raised",
 		"Groupchat is raised instead of RoomMessage":    "in Joined",
 		"room messages raise nothing":                   "raise RoomMessage",

@@ -28,8 +28,9 @@ func Watch() (stop func() []any) {
 	}
 }
 
-// AddEngine must be called with each new Engine. It reports whether Watch has
-// been called and its function stop has not.
+// AddEngine must be called with each new Engine, and each new Host of package
+// pushhost. It reports whether Watch has been called and its function stop has
+// not.
 func AddEngine(engine any) bool {
 	watchers.Lock()
 	defer watchers.Unlock()

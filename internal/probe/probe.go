@@ -23,6 +23,10 @@ type Sizes struct {
 // registration.
 var CountEvery *time.Duration
 
+// Opened reports whether a Host of package pushhost has checked a session of an
+// account. That package sets the variable.
+var Opened func(host any, account string) bool
+
 // Checked reports whether an Engine has checked events of an account for
 // misuse.
 var Checked func(engine any, account string) bool
