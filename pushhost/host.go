@@ -1,0 +1,310 @@
+// Package pushhost adds push notifications (XEP-0357) to an XMPP server. The
+// server reports what passes through its streams and what it archives. The
+// package raises the events of package push.
+//
+// A small server makes seven calls:
+//
+//   - [New] and [Host.Close] when it starts and stops
+//   - [Host.Open] and [Session.Close] when a session begins and ends
+//   - [Session.FromClient] and [Session.ToClient] for each element of a stream
+//   - [Host.Message] for each message to or from an account
+//
+// A server with stream management (XEP-0198) adds [Session.Disconnected] and
+// [Session.Resumed]. A server without an archive adds [Host.Offline]. With
+// Config.Strict, [Host.Close] returns the calls that are missing or wrong.
+// docs/hosts.md is the guide.
+//
+// # Locks
+//
+// All methods are safe for simultaneous use. The package raises the events of
+// an account in the order of the calls, from a goroutine of its own, and holds
+// no lock meanwhile. So the server can hold its own locks during the calls, and
+// its hooks can take the same locks.
+//
+// The exceptions are the methods that wait for earlier events of the account:
+// [Host.Handle], [Host.Wait], [Host.Close], [Session.Move], and
+// [Session.FromClient] for a request to enable or disable push. Do not call
+// them while you hold a lock that a hook needs.
+package pushhost
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/hostcall"
+	"github.com/xmpp-push/push/internal/probe"
+)
+
+// The files of this package:
+//
+//   - host.go: what a server reports about accounts
+//   - session.go: what a server reports about streams
+//   - queue.go: the stanzas that a client has not acknowledged
+//   - rooms.go: the rooms that clients have joined, and their nicknames
+//   - state.go: sessions that continue in another process
+//   - account.go: the goroutine that raises an account's events
+//   - element.go, stanza.go: the server's XML, and the IDs of stanzas
+//   - strict.go: the mistakes that Config.Strict finds
+
+// Engine receives the events of a Host. *push.Engine and the Node of package
+// cluster/jetstream implement it.
+type Engine interface {
+	push.EventHandler
+	Close(ctx context.Context) error
+}
+
+// Host raises the events of one domain. [New] creates it.
+//
+// The methods of a nil Host do nothing, and so do those of the sessions that it
+// returns. So a server in which push is turned off needs no conditions.
+type Host struct {
+	// AckTimeout is how long a connected client may take to acknowledge a
+	// stanza (XEP-0198 §4). Its device is notified after that time. If zero,
+	// the default of 30 seconds is used. A negative value disables the timeout.
+	// Set AckTimeout before the first call of Open.
+	AckTimeout time.Duration
+
+	engine Engine
+	// parseRequest reads the requests that enable or disable push.
+	parseRequest func(push.SessionID, []byte) (*push.Request, error)
+	// hasChatHook is set if the Engine asks the hook chats for nicknames.
+	hasChatHook bool
+	log         *slog.Logger
+	hostCode    *hostcall.Func // recovers from panics in the package's goroutines
+	strict      *checker       // nil without Config.Strict
+	started     time.Time
+	closed      atomic.Bool
+	accounts    sync.Map // maps bare JIDs in prepared form to *accountState
+}
+
+// New starts an Engine and returns it together with its Host. The argument
+// start is push.New, or a function that joins a cluster. New calls it with cfg,
+// to which it has added the nicknames of rooms.
+//
+// If cfg.Publisher has a method ParseRequest, as that of package webpush does,
+// the Host uses it in place of [push.ParseRequest].
+func New[E Engine](cfg push.Config, start func(push.Config) (E, error)) (*Host, E, error) {
+	var none E
+	if start == nil {
+		return nil, none, errors.New("pushhost: the function start is nil; pass push.New")
+	}
+	h := &Host{
+		parseRequest: push.ParseRequest,
+		log:          hostcall.Logger(cfg.Logger),
+		hostCode:     hostcall.New("an Element or the Engine of package pushhost", cfg.Logger),
+		started:      time.Now(),
+	}
+	if p, ok := cfg.Publisher.(interface {
+		ParseRequest(push.SessionID, []byte) (*push.Request, error)
+	}); ok {
+		h.parseRequest = p.ParseRequest
+	}
+	if !hostcall.IsNil(cfg.Chats) && (cfg.Chats != nil || cfg.Contacts != nil) {
+		cfg.Chats, h.hasChatHook = chats{h, cfg.Chats}, true
+	}
+	engine, err := start(cfg)
+	if err != nil {
+		return nil, none, err
+	}
+	h.engine = engine
+	h.strict = newChecker(h, cfg)
+	if watched := probe.AddEngine(h); !watched && !cfg.Strict {
+		h.strict = nil
+	}
+	return h, engine, nil
+}
+
+// isOff reports whether h is nil, or was not created by New.
+func (h *Host) isOff() bool { return h == nil || h.engine == nil }
+
+// now returns the time since New.
+func (h *Host) now() time.Duration { return time.Since(h.started) }
+
+// accountOf returns the bare JID of an address in prepared form.
+func accountOf(jid string) string { return addr.Spelled(addr.Bare(jid)) }
+
+// Message reports a message to or from an account. Call it for each message
+// that the server accepts, before the message is delivered or right after that.
+// If sender and recipient are different accounts of this server, call it for
+// both. A message that the account has sent should have the client's full JID
+// in its attribute from.
+//
+// archiveID is the ID of the message in the account's archive (XEP-0313), or
+// empty if the message is not archived. The copies that clients receive must
+// contain this ID; see [AddStanzaID].
+//
+// Call Message for a room's message too, for each member and occupant. Devices
+// that have not joined the room are then notified. Do not call it for carbon
+// copies that the server creates, or for results of archive queries.
+//
+// The attribute from must be authenticated, because a push service can remove
+// its registrations with a message (XEP-0357 §8).
+//
+// Message does not keep the element. It waits only if more than 1,024 events of
+// the account are pending, and then for at most 100 milliseconds.
+func (h *Host) Message(account, archiveID string, message Element) {
+	if h.isOff() {
+		return
+	}
+	account = accountOf(account)
+	st := h.stanza(account, message)
+	if archiveID != "" && !isFromRoom(account, &st) {
+		st.ID, st.Archived = archiveID, true
+	}
+	h.strict.message(account, archiveID, &st)
+	ownMessage := st.From == "" && st.To != "" && addr.Bare(st.To) != account ||
+		addr.Bare(st.From) == account
+	if ownMessage && st.From == "" {
+		st.From = account
+	}
+	if st.Class == push.ClassPlain && st.Body == "" && !ownMessage &&
+		(st.Type == push.MessageNormal || st.Type == push.MessageHeadline) {
+		ev, err := push.ParseAffiliation(xmlOf(message))
+		if err == nil && ev.Account == account {
+			h.postMessage(account, "Message", func(a *accountState) { a.raise(ev) })
+			return
+		}
+	}
+	st.ID = orRandom(st.ID)
+	switch {
+	case isFromRoom(account, &st):
+		h.postMessage(account, "Message", func(a *accountState) {
+			joined := a.joined(&st)
+			a.post(func() push.Event {
+				if a.isCopy(st.ID) {
+					return nil
+				}
+				return push.RoomMessage{Account: account, Joined: joined, Stanza: a.withNicks(st)}
+			})
+		})
+	// A message that is not archived reaches only the account's sessions. There
+	// are two reasons to report it nevertheless. A call rings on all devices.
+	// And if the user writes in a chat, the user has read it.
+	case archiveID != "", st.Content == push.ContentCall, st.Content == push.ContentCallEnd,
+		ownMessage && st.Class > push.ClassPlain && addr.Bare(st.To) != account && st.To != "":
+		h.postMessage(account, "Message", func(a *accountState) {
+			a.post(func() push.Event {
+				return push.ArchiveAdded{Account: account, Stanza: a.withNicks(st)}
+			})
+		})
+	}
+}
+
+// Offline reports that a message was put into an account's offline storage
+// (XEP-0160), or a subscription request was stored for it (RFC 6121 §3.1.3).
+// Call it after Message, and also when the server stores the queue of a session
+// that has ended. The call is optional for a message that is in the archive.
+//
+// Offline waits in the same case as Message, and does not keep the element.
+func (h *Host) Offline(account string, message Element) {
+	if h.isOff() {
+		return
+	}
+	account = accountOf(account)
+	st := h.stanza(account, message)
+	st.ID = orRandom(st.ID)
+	h.strict.offline(account, &st)
+	h.postMessage(account, "Offline", func(a *accountState) {
+		a.identifyReceived()
+		a.post(func() push.Event {
+			// A session can end with a copy of a message that another client
+			// has. That client's device must not be notified of it.
+			if a.receivedIDs[st.ID] {
+				return nil
+			}
+			return push.Offline{Account: account, Stanza: a.withNicks(st)}
+		})
+	})
+}
+
+// postMessage calls post with the locked account. It then slows the caller down
+// if the account has too many pending events. The argument method is the name
+// of the calling method.
+func (h *Host) postMessage(account, method string, post func(*accountState)) {
+	a := h.lock(account)
+	if a == nil {
+		h.strict.afterClose(method)
+		return
+	}
+	post(a)
+	a.unlockAndThrottle()
+}
+
+// Handle passes an event to the Engine, after the earlier events of its
+// account. It is for events that the package does not raise, such as
+// push.AccountRemoved. Its results are those of the Engine.
+//
+// Handle implements [push.EventHandler]. So a server that refuses some requests
+// can answer them itself, with [push.ParseRequest] and [Session.ID].
+func (h *Host) Handle(ctx context.Context, ev push.Event) (push.Decision, error) {
+	if h.isOff() {
+		return push.Decision{}, push.ErrClosed
+	}
+	if err := push.CheckEvent(ev); err != nil {
+		return push.Decision{}, err
+	}
+	if err := h.Wait(ctx, ev.Subject().Account); err != nil {
+		return push.Decision{}, err
+	}
+	return h.engine.Handle(ctx, ev)
+}
+
+// Wait waits until the Engine has received the events of all earlier calls for
+// an account. It returns the error of ctx if ctx ends first.
+//
+// The events are otherwise lost if the process is killed at once. So the node
+// of a cluster calls Wait before it confirms a message to its sender.
+func (h *Host) Wait(ctx context.Context, account string) error {
+	if h.isOff() {
+		return nil
+	}
+	a, ok := h.accounts.Load(accountOf(account))
+	if !ok {
+		return nil
+	}
+	return a.(*accountState).wait(ctx)
+}
+
+// Close ends the remaining sessions, raises the pending events, and closes the
+// Engine, which sends the pending notifications until ctx ends. Call it while
+// the server can still send stanzas and receive replies. A session does not end
+// if its State was called, because it can continue after a restart.
+//
+// Close returns the error of the Engine. With Config.Strict, the error also
+// contains the mistakes of the server, and then wraps [push.ErrMisuse].
+func (h *Host) Close(ctx context.Context) error {
+	if h.isOff() {
+		return nil
+	}
+	if !h.closed.Swap(true) {
+		h.strict.closing()
+	}
+	var all []*accountState
+	for _, a := range h.accounts.Range {
+		all = append(all, a.(*accountState))
+	}
+	for _, a := range all {
+		a.shutDown()
+	}
+	var errs []error
+	for _, a := range all {
+		if err := a.wait(ctx); err != nil {
+			errs = append(errs, fmt.Errorf("pushhost: closed with pending events: %w", err))
+			break
+		}
+	}
+	errs = append(errs, h.engine.Close(ctx))
+	if h.strict != nil && h.strict.returnsErrors {
+		for _, m := range h.Misuses() {
+			errs = append(errs, misuseError(m))
+		}
+	}
+	return errors.Join(errs...)
+}
