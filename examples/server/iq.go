@@ -47,6 +47,10 @@ func (x *session) iq(iq *element.Element) *element.Element {
 		reply, out := x.pepIQ(iq)
 		s.route(out...)
 		return reply
+	case name.Space == nsPrivate && own:
+		return x.acct.privateIQ(iq)
+	case name.Space == nsUpload && typ == "get" && s.uploads != "":
+		return x.acct.slotIQ(iq)
 	case name.Space == nsCarbons && typ == "set" && (name.Local == "enable" || name.Local == "disable"):
 		x.acct.mu.Lock()
 		x.carbons = name.Local == "enable"
@@ -95,13 +99,21 @@ func (s *Server) answer(st *element.Element) *element.Element {
 	case typ == "get" && payload.Name.Space == nsPing:
 		return element.Result(st)
 	case typ == "get" && payload.Name.Space == nsDiscoInfo:
+		// profanity 0.13 looks for publish options here, and not at the account
+		// (connection_supports in src/xmpp/connection.c).
 		features := []string{
 			nsDiscoInfo, nsDiscoItems, nsPing, nsCarbons, nsRoster, nsMAM, push.NS, "msgoffline",
+			nsPrivate, nsPubsubOpts,
 		}
 		if s.push.web != nil {
 			features = append(features, webpush.Feature)
 		}
-		return discoInfo(st, [][2]string{{"server", "im"}}, features...)
+		if s.uploads == "" || payload.Get("node") != "" {
+			return discoInfo(st, [][2]string{{"server", "im"}}, features...)
+		}
+		info := discoInfo(st, [][2]string{{"server", "im"}, {"store", "file"}}, append(features, nsUpload)...)
+		info.First().Add(element.Form("result", nsUpload, "max-file-size", decimal(maxFile)))
+		return info
 	case payload.Name.Space == webpush.Feature:
 		return s.push.webServices(st)
 	case typ == "get" && payload.Name.Space == nsDiscoItems:

@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 
@@ -14,19 +15,26 @@ import (
 // displayed markers (XEP-0490), key lists and other data. The server notifies
 // the account's own clients of every change. It also notifies contacts if they
 // may read the node, and does not check whether their clients are interested
-// (XEP-0115).
+// (XEP-0115). Private XML storage (XEP-0049) is a node too.
 
 const (
 	nsPubsub      = "http://jabber.org/protocol/pubsub"
 	nsPubsubOwner = nsPubsub + "#owner"
 	nsPubsubEvent = nsPubsub + "#event"
 	nsPubsubOpts  = nsPubsub + "#publish-options"
+	nsPrivate     = "jabber:iq:private"
 	// maxNodes limits the nodes of an account.
 	maxNodes = 200
 	// maxItems limits the items of a node.
 	maxItems = 1000
 	// maxPEPBytes limits the total size of an account's items.
 	maxPEPBytes = 8 << 20
+	// maxLatestItem limits the size of an item that a client gets without a
+	// change or a request. Clients fetch larger items, such as pictures and
+	// OMEMO bundles, when they need them.
+	maxLatestItem = 8 << 10
+	// maxLatestBytes limits the total size of these items from one account.
+	maxLatestBytes = 64 << 10
 )
 
 // pepNode is a node of an account. The items are in the order in which they
@@ -92,6 +100,12 @@ type pepItem struct {
 	size int
 }
 
+// change returns the content of a notification about the item.
+func (i pepItem) change(node string) *element.Element {
+	return element.New(nsPubsubEvent, "items", "node", node).Add(
+		element.New(nsPubsubEvent, "item", "id", i.id).Add(i.el.First()))
+}
+
 const pepSchema = `
 CREATE TABLE IF NOT EXISTS pep_node (
 	account TEXT NOT NULL,
@@ -116,10 +130,16 @@ func (c nodeConfig) form() *element.Element {
 	if c.silent {
 		latest = "never"
 	}
-	return element.Form("form", nsPubsub+"#node_config", "pubsub#access_model", c.access,
+	form := element.Form("form", nsPubsub+"#node_config", "pubsub#access_model", c.access,
 		"pubsub#max_items", strconv.Itoa(c.max), "pubsub#send_last_published_item", latest,
 		"pubsub#persist_items", "true", "pubsub#deliver_payloads", "true",
 		"pubsub#notify_retract", "true", "pubsub#notify_delete", "true")
+	for _, f := range form.Children()[1:] {
+		// This is the default, but Dino 0.4 skips fields without a type
+		// (0004_data_forms.vala).
+		f.Set("type", "text-single")
+	}
+	return form
 }
 
 // pepSilent is the third step of the schema. Earlier versions did not store
@@ -244,7 +264,8 @@ func (x *session) pepIQ(iq *element.Element) (reply *element.Element, out []*ele
 	case name == "":
 		return element.Error(iq, "modify", "not-acceptable"), nil
 	case action.Is(nsPubsub, "publish"):
-		reply, out := a.publish(iq, name)
+		options := iq.First().Child(nsPubsub, "publish-options").Child(element.NSForm, "x")
+		reply, out := a.publish(iq, name, action.Child(nsPubsub, "item"), options)
 		if name == nsDisplayed && reply.Get("type") == "result" {
 			x.raiseDisplayed(iq)
 		}
@@ -328,11 +349,10 @@ func (a *account) saveNode(name string) {
 		a.jid, name, n.access, n.max, n.silent)
 }
 
-// publish adds an item to a node, or replaces one (XEP-0060 §7.1). The request
-// can contain options. A new node gets them as its settings. An existing node
+// publish adds an item to a node, or replaces one (XEP-0060 §7.1). options is a
+// form or nil. A new node gets the options as its settings. An existing node
 // must already have these settings (§7.1.5).
-func (a *account) publish(iq *element.Element, name string) (*element.Element, []*element.Element) {
-	item := iq.First().Child(nsPubsub, "publish").Child(nsPubsub, "item")
+func (a *account) publish(iq *element.Element, name string, item, options *element.Element) (*element.Element, []*element.Element) {
 	if item == nil || item.First() == nil {
 		return element.Error(iq, "modify", "bad-request"), nil
 	}
@@ -341,7 +361,6 @@ func (a *account) publish(iq *element.Element, name string) (*element.Element, [
 	if n != nil {
 		config = n.nodeConfig
 	}
-	options := iq.First().Child(nsPubsub, "publish-options").Child(element.NSForm, "x")
 	switch wanted, ok := config.with(options); {
 	case !ok:
 		return element.Error(iq, "modify", "not-acceptable"), nil
@@ -376,8 +395,7 @@ func (a *account) publish(iq *element.Element, name string) (*element.Element, [
 	)
 	changed = append(changed, a.trimNode(name)...)
 	a.itemsChanged(name, changed...)
-	out := a.notifyPEP(n, element.New(nsPubsubEvent, "items", "node", name).Add(
-		element.New(nsPubsubEvent, "item", "id", id).Add(item.First())))
+	out := a.notifyPEP(n, kept.change(name))
 	return element.Result(iq, element.New(nsPubsub, "pubsub").Add(
 		element.New(nsPubsub, "publish", "node", name).Add(element.New(nsPubsub, "item", "id", id)))), out
 }
@@ -385,23 +403,63 @@ func (a *account) publish(iq *element.Element, name string) (*element.Element, [
 // notifyPEP notifies the account's connected clients of a change. It returns
 // the notifications for contacts, which the caller must route.
 func (a *account) notifyPEP(n *pepNode, change *element.Element) (out []*element.Element) {
-	event := func(to string) *element.Element {
-		return element.New(
-			"", "message", "type", "headline", "from", a.jid, "to", to,
-		).Add(element.New(nsPubsubEvent, "event").Add(change))
-	}
 	for _, x := range a.sessions {
 		if x.presence != nil {
-			x.sendNew(event(x.jid.String()))
+			x.sendNew(a.pepEvent(x.jid.String(), change))
 		}
 	}
 	for _, bare := range a.contacts(func(c *contact) bool { return c.From }) {
 		if bare != a.jid && a.mayRead(n, bare) {
-			out = append(out, event(bare))
+			out = append(out, a.pepEvent(bare, change))
 		}
 	}
 	return out
 }
+
+// pepEvent returns the notification of a change for the recipient to.
+func (a *account) pepEvent(to string, change *element.Element) *element.Element {
+	return element.New("", "message", "type", "headline", "from", a.jid, "to", to).Add(
+		element.New(nsPubsubEvent, "event").Add(change))
+}
+
+// latestItems returns a notification with the latest item of each node that the
+// bare JID reader may read. New contacts and clients that log in get these
+// (XEP-0163 §4.3.4). Clients learn from them which devices can use OMEMO.
+func (a *account) latestItems(reader, to string) (out []*element.Element) {
+	room := maxLatestBytes
+	for _, name := range slices.Sorted(maps.Keys(a.pep)) {
+		n := a.pep[name]
+		if n.silent || len(n.items) == 0 || reader != a.jid && !a.mayRead(n, reader) {
+			continue
+		}
+		event := a.pepEvent(to, n.items[len(n.items)-1].change(name))
+		if size := event.Size(); size <= min(maxLatestItem, room) {
+			out, room = append(out, event), room-size
+		}
+	}
+	return out
+}
+
+// privateIQ answers a client that reads or writes private XML (XEP-0049). Each
+// element is an item of a private node, so the limits of nodes apply. An
+// account with maxItems elements loses the oldest one.
+func (a *account) privateIQ(iq *element.Element) *element.Element {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	data := iq.First().First()
+	if len(iq.First().Children()) != 1 || data.Name.Space == nsPrivate {
+		return element.Error(iq, "modify", "not-acceptable")
+	}
+	id := data.Name.Local + " " + data.Name.Space
+	if iq.Get("type") == "get" {
+		return element.Result(iq, element.New(nsPrivate, "query").Add(cmp.Or(a.published(nsPrivate, id), data)))
+	}
+	reply, _ := a.publish(iq, nsPrivate, element.New(nsPubsub, "item", "id", id).Add(data), privateOptions)
+	return reply.Without(func(e *element.Element) bool { return e.Is(nsPubsub, "pubsub") })
+}
+
+// privateOptions contains the settings of the node for private XML.
+var privateOptions = nodeConfig{access: "whitelist", max: maxItems, silent: true}.form()
 
 // itemsIQ answers a request for items of a node (XEP-0060 §6.5). requester is
 // the bare JID of the user who has sent the request.
@@ -412,7 +470,11 @@ func (a *account) itemsIQ(iq *element.Element, requester string) *element.Elemen
 	}
 	n := a.pep[get.Get("node")]
 	if n == nil {
-		return element.Error(iq, "cancel", "item-not-found")
+		// profanity 0.13 creates its list of OMEMO devices only after an error
+		// with the old code (XEP-0086; src/xmpp/omemo.c).
+		reply := element.Error(iq, "cancel", "item-not-found")
+		reply.Child("", "error").Set("code", "404")
+		return reply
 	}
 	if requester != a.jid && !a.mayRead(n, requester) {
 		return element.Error(iq, "auth", "not-authorized")

@@ -1,8 +1,12 @@
 package main
 
 import (
+	"context"
 	"fmt"
+	"slices"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/xmpp-push/push/examples/server/internal/element"
 	"github.com/xmpp-push/push/examples/server/internal/peer"
@@ -211,6 +215,11 @@ func TestConfigureNode(t *testing.T) {
 		if form.Get("type") != "form" || form.Field("pubsub#access_model") != "presence" || form.Field("pubsub#max_items") != "5" {
 			t.Errorf("the form is %s", form)
 		}
+		for _, f := range form.Children() {
+			if f.Get("type") == "" {
+				t.Errorf("Dino skips a field without a type: %s", f)
+			}
+		}
 		// Clients return the whole form with some changes.
 		_, err := juliet.Request(w.ctx(), "set", "", element.New(nsPubsubOwner, "pubsub").Add(
 			element.New(nsPubsubOwner, "configure", "node", "keys").Add(form.Copy().Set("type", "submit"))))
@@ -271,4 +280,106 @@ func TestStoredAccessModels(t *testing.T) {
 			t.Errorf("stored access model %q: got %+v, want %q", model, n, want)
 		}
 	}
+}
+
+// events returns the items of which a client was notified since the last call,
+// as "sender node text".
+func (w *world) events(c *peer.Client) (got []string) {
+	for {
+		ctx, cancel := context.WithTimeout(w.ctx(), time.Second)
+		e, err := c.Receive(ctx, func(e *element.Element) bool { return e.Child(nsPubsubEvent, "event") != nil })
+		cancel()
+		if err != nil {
+			return got
+		}
+		items := e.Child(nsPubsubEvent, "event").First()
+		got = append(got, fmt.Sprintf("%s %s %.10s", e.Get("from"), items.Get("node"), items.First().First().Text()))
+	}
+}
+
+// TestLatestItems checks which items new contacts and new clients get.
+func TestLatestItems(t *testing.T) {
+	bubble(t, func(w *world) {
+		juliet, romeo, nurse := w.connect("juliet", "phone"), w.connect("romeo", "balcony"), w.connect("nurse", "n")
+		publish := func(node, id, text string, options ...string) {
+			t.Helper()
+			_, err := juliet.Request(w.ctx(), "set", "", publishing(node, id, text, options...))
+			w.ok(err)
+		}
+		expect := func(c *peer.Client, want ...string) {
+			t.Helper()
+			if got := w.events(c); !slices.Equal(got, want) {
+				t.Errorf("%s got %q, want %q", c.JID, got, want)
+			}
+		}
+		publish("devices", "1", "old", "pubsub#access_model", "open", "pubsub#max_items", "2")
+		publish("devices", "2", "new")
+		publish("private", "1", "secret", "pubsub#access_model", "whitelist")
+		publish("silent", "1", "x", "pubsub#send_last_published_item", "never")
+		publish("large", "1", strings.Repeat("x", maxLatestItem))
+		befriend(w, juliet, "juliet", romeo, "romeo")
+		expect(romeo, "juliet@localhost devices new")
+		tablet := w.connect("romeo", "tablet")
+		expect(tablet, "juliet@localhost devices new")
+		w.ok(tablet.Available())
+		expect(tablet)
+		expect(romeo)
+		expect(w.connect("juliet", "laptop"), "juliet@localhost devices new", "juliet@localhost private secret")
+		w.ok(nurse.Send(element.New("", "presence", "type", "probe", "to", "juliet@localhost")))
+		expect(nurse)
+
+		// A contact with many nodes cannot fill the queue of a session.
+		for i := range 50 {
+			publish(fmt.Sprint("node", i), "1", strings.Repeat("x", maxLatestItem/2))
+		}
+		if n := len(w.events(w.connect("romeo", "watch"))); n < 2 || n > 2*maxLatestBytes/maxLatestItem {
+			t.Errorf("a client got %d items", n)
+		}
+	})
+}
+
+// TestPrivateXML stores bookmarks and notes as older clients do (XEP-0049).
+func TestPrivateXML(t *testing.T) {
+	bubble(t, func(w *world) {
+		juliet, romeo := w.connect("juliet", "phone"), w.connect("romeo", "balcony")
+		befriend(w, juliet, "juliet", romeo, "romeo")
+		query := func(space string, text ...any) *element.Element {
+			return element.New(nsPrivate, "query").Add(element.New(space, "storage").Add(text...))
+		}
+		expect := func(c *peer.Client, space string, text ...any) {
+			t.Helper()
+			reply, err := c.Request(w.ctx(), "get", "", query(space))
+			w.ok(err)
+			if want := query(space, text...).String(); reply.First().String() != want {
+				t.Errorf("%s reads %s, want %s", c.JID, reply, want)
+			}
+		}
+		expect(juliet, "storage:bookmarks")
+		for _, q := range []*element.Element{
+			query("storage:bookmarks", "old"), query("storage:rosternotes", "note"), query("storage:bookmarks", "new"),
+		} {
+			if reply, err := juliet.Request(w.ctx(), "set", "", q); err != nil || reply.First() != nil {
+				t.Fatal(reply, err)
+			}
+		}
+		expect(juliet, "storage:bookmarks", "new")
+		expect(w.connect("juliet", "laptop"), "storage:rosternotes", "note")
+		expect(romeo, "storage:bookmarks")
+		w.refused(romeo, "juliet@localhost", query("storage:bookmarks"), "service-unavailable")
+		w.refused(romeo, "juliet@localhost", reading(nsPrivate), "not-authorized")
+		if got := w.events(romeo); got != nil {
+			t.Errorf("a contact got %q", got)
+		}
+		w.refusedSet(juliet, element.New(nsPrivate, "query"), "not-acceptable")
+		w.refusedSet(juliet, query(nsPrivate), "not-acceptable")
+		w.refusedSet(juliet, query("a").Add(element.New("b", "storage")), "not-acceptable")
+
+		var err error
+		for i := 0; i < 100 && err == nil; i++ {
+			_, err = juliet.Request(w.ctx(), "set", "", query(fmt.Sprint("urn:", i), strings.Repeat("x", 200<<10)))
+		}
+		if err == nil || !strings.Contains(err.Error(), "resource-constraint") {
+			t.Errorf("storing 20 MB: %v", err)
+		}
+	})
 }

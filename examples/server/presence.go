@@ -290,7 +290,7 @@ func (x *session) presenceOut(st *element.Element, addressed bool) []*element.El
 				return nil
 			}
 			c.From, c.Pending = true, nil
-			after = a.presenceFor(bare, "")
+			after = append(a.presenceFor(bare, ""), a.latestItems(bare, bare)...)
 		case "unsubscribe":
 			c.To, c.Asked = false, false
 		case "unsubscribed":
@@ -336,6 +336,7 @@ func (x *session) announce(st *element.Element) []*element.Element {
 		out = append(out, st.Copy().Set("to", bare))
 	}
 	if x.presence != nil && first {
+		out = append(out, a.latestItems(a.jid, x.jid.String())...)
 		for _, bare := range a.contacts(func(c *contact) bool { return c.To }) {
 			out = append(
 				out,
@@ -377,7 +378,7 @@ func (a *account) receivePresence(st *element.Element, direct *session) (out []*
 				"", "presence", "type", "unsubscribed", "from", a.jid, "to", bare,
 			)}
 		}
-		return a.presenceFor(st.Get("from"), "")
+		return append(a.presenceFor(st.Get("from"), ""), a.latestItems(bare, st.Get("from"))...)
 	case "subscribe":
 		c := a.roster[bare]
 		if c != nil && c.From {

@@ -67,6 +67,8 @@ type Server struct {
 	domain string
 	tls    *tls.Config
 	push   *pushHost
+	// uploads is the URL of the upload service. It is empty if there is none.
+	uploads string
 	// cluster is nil for a single server.
 	cluster *clustered
 	// db contains the data that must survive a restart.
@@ -110,7 +112,7 @@ func NewServer(cfg Config) (*Server, error) {
 	if s.log == nil {
 		s.log = slog.New(slog.DiscardHandler)
 	}
-	if s.db, err = keep.Open(cfg.Data, "server.db", []string{schema + pepSchema, numbered, pepSilent},
+	if s.db, err = keep.Open(cfg.Data, "server.db", []string{schema + pepSchema, numbered, pepSilent, uploadSchema},
 		s.log); err != nil {
 		return nil, err
 	}

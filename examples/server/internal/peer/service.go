@@ -13,8 +13,9 @@ import (
 )
 
 const (
-	nsPubsub = "http://jabber.org/protocol/pubsub"
-	nsPush2  = "urn:xmpp:push2:0"
+	nsPubsub    = "http://jabber.org/protocol/pubsub"
+	nsDiscoInfo = "http://jabber.org/protocol/disco#info"
+	nsPush2     = "urn:xmpp:push2:0"
 )
 
 // Publish is a publish that a push service received.
@@ -163,6 +164,13 @@ func (s *PushService) read() {
 				return
 			}
 			continue
+		}
+		if iq.Get("type") == "get" && iq.Child(nsDiscoInfo, "query") != nil {
+			// Clients ask each service of their server when they log in.
+			// profanity publishes its keys only after the last answer.
+			_ = s.Send(element.Result(iq, element.New(nsDiscoInfo, "query").Add(
+				element.New(nsDiscoInfo, "identity", "category", "pubsub", "type", "push"),
+				element.New(nsDiscoInfo, "feature", "var", nsPush))))
 		}
 		pubsub := iq.Child(nsPubsub, "pubsub")
 		if iq.Name.Local != "iq" || iq.Get("type") != "set" || pubsub == nil {

@@ -1,0 +1,156 @@
+package main
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"crypto/tls"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/url"
+	"regexp"
+	"strconv"
+	"time"
+
+	"golang.org/x/net/idna"
+
+	"github.com/xmpp-push/push/examples/server/internal/element"
+)
+
+// This file implements HTTP File Upload (XEP-0363). A client asks the server
+// for a slot, puts a file there, and sends the file's address in a message.
+// Everybody who knows that address can read the file.
+
+const (
+	nsUpload = "urn:xmpp:http:upload:0"
+	// maxFile limits the size of a file, in bytes.
+	maxFile = 10 << 20
+	// maxFileBytes limits the total size of an account's files. Beyond it, the
+	// oldest files are removed. The same limit applies to unused slots.
+	maxFileBytes = 100 << 20
+	// minFileBytes is the size that a smaller file counts as. It limits an
+	// account to 1,600 files.
+	minFileBytes = 64 << 10
+	// maxTransfers limits the files that are in memory for HTTP requests.
+	// Further requests wait.
+	maxTransfers = 16
+	// transferTimeout limits the age of a slot at the start of an upload, and
+	// the time for an HTTP request.
+	transferTimeout = 5 * time.Minute
+)
+
+// uploadSchema is a step of the schema. A slot is a row without data.
+const uploadSchema = `CREATE TABLE upload (
+	n       INTEGER PRIMARY KEY, -- the order
+	id      TEXT NOT NULL UNIQUE, -- see fileID
+	account TEXT NOT NULL, size INTEGER NOT NULL, at INTEGER NOT NULL, data BLOB);
+CREATE INDEX upload_account ON upload (account)`
+
+// harmless matches the media types that a browser shows without running code.
+var harmless = regexp.MustCompile(`^(image/(png|jpeg|gif|webp)$|audio/|video/|text/plain;)`)
+
+// fileID returns the ID under which a file can be read. The secret allows
+// writing the file, and cannot be derived from the ID.
+func fileID(secret string) string { return fmt.Sprintf("%.16x", sha256.Sum256([]byte(secret))) }
+
+// ListenUploads enables uploads, and serves them at addr with HTTPS. It must be
+// called after UseTLS and before clients can connect. Clients reach the service
+// at the server's domain, because the certificate has that name.
+func (s *Server) ListenUploads(addr string) error {
+	l, err := tls.Listen("tcp", addr, s.tls)
+	if err != nil {
+		return err
+	}
+	host, _ := idna.ToASCII(s.domain)
+	s.uploads = fmt.Sprintf("https://%s:%d/", host, l.Addr().(*net.TCPAddr).Port)
+	transfers := make(chan struct{}, maxTransfers)
+	mux := http.NewServeMux()
+	for method, serve := range map[string]http.HandlerFunc{"PUT": s.putFile, "GET": s.getFile} {
+		mux.HandleFunc(method+" /{key}/{name}", func(w http.ResponseWriter, r *http.Request) {
+			transfers <- struct{}{}
+			defer func() { <-transfers }()
+			serve(w, r)
+		})
+	}
+	h := &http.Server{
+		Handler: mux, ErrorLog: slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
+		ReadHeaderTimeout: 10 * time.Second, ReadTimeout: transferTimeout, WriteTimeout: transferTimeout,
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.listeners = append(s.listeners, l)
+	s.serving.Go(func() { _ = h.Serve(l); h.Close() })
+	return nil
+}
+
+// slotIQ answers a client that requests a slot (XEP-0363 §4, §5).
+func (a *account) slotIQ(iq *element.Element) *element.Element {
+	name := iq.First().Get("filename")
+	size, err := strconv.ParseInt(iq.First().Get("size"), 10, 64)
+	if err != nil || size < 1 || name == "" || name == "." || name == ".." || len(name) > 255 {
+		return element.Error(iq, "modify", "bad-request")
+	}
+	if size > maxFile {
+		return element.Error(iq, "modify", "not-acceptable", element.New(nsUpload, "file-too-large").Add(
+			element.New(nsUpload, "max-file-size").Add(decimal(maxFile))))
+	}
+	secret, name := newID(), "/"+url.PathEscape(name)
+	a.srv.db.Do("INSERT INTO upload VALUES (NULL, ?, ?, ?, ?, NULL)", fileID(secret), a.jid, size, time.Now().Unix())
+	a.srv.trimFiles(a.jid)
+	return element.Result(iq, element.New(nsUpload, "slot").Add(
+		element.New(nsUpload, "put", "url", a.srv.uploads+secret+name),
+		element.New(nsUpload, "get", "url", a.srv.uploads+fileID(secret)+name)))
+}
+
+// trimFiles removes an account's oldest files and slots beyond maxFileBytes.
+// Slots are counted separately, so that failed uploads remove no files.
+func (s *Server) trimFiles(account string) {
+	s.db.Do(`DELETE FROM upload WHERE n IN (SELECT n FROM (
+		SELECT n, sum(max(size, ?)) OVER (PARTITION BY length(data) IS NULL ORDER BY n DESC) AS total
+		FROM upload WHERE account = ?) WHERE total > ?)`, minFileBytes, account, maxFileBytes)
+}
+
+// putFile stores the file of a slot (XEP-0363 §6). A slot can be used once.
+func (s *Server) putFile(w http.ResponseWriter, r *http.Request) {
+	id, account := fileID(r.PathValue("key")), ""
+	err := s.db.Read(func(scan func(...any) error) error { return scan(&account) },
+		"SELECT account FROM upload WHERE id = ? AND size = ? AND at > ? AND data IS NULL",
+		id, r.ContentLength, time.Now().Add(-transferTimeout).Unix())
+	if err != nil || account == "" {
+		http.Error(w, "no open slot for a file of this size", http.StatusForbidden)
+		return
+	}
+	data := make([]byte, r.ContentLength)
+	if _, err = io.ReadFull(r.Body, data); err == nil {
+		s.db.Do("UPDATE upload SET data = ? WHERE id = ? AND data IS NULL", data, id)
+		s.trimFiles(account)
+		err = s.db.Settle()
+	}
+	if err != nil {
+		http.Error(w, "the file was not stored", http.StatusServiceUnavailable)
+		return
+	}
+	w.WriteHeader(http.StatusCreated)
+}
+
+// getFile serves a file. The content determines the media type, because the
+// name and the type that the client has stated can be lies.
+func (s *Server) getFile(w http.ResponseWriter, r *http.Request) {
+	var data []byte
+	err := s.db.Read(func(scan func(...any) error) error { return scan(&data) },
+		"SELECT data FROM upload WHERE id = ?", r.PathValue("key"))
+	if err != nil || data == nil {
+		http.NotFound(w, r)
+		return
+	}
+	typ := http.DetectContentType(data)
+	if !harmless.MatchString(typ) {
+		typ = "application/octet-stream"
+	}
+	w.Header().Set("Content-Type", typ)
+	w.Header().Set("X-Content-Type-Options", "nosniff")
+	w.Header().Set("Content-Security-Policy", "default-src 'none'; frame-ancestors 'none'")
+	http.ServeContent(w, r, "", time.Time{}, bytes.NewReader(data))
+}

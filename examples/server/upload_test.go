@@ -1,0 +1,164 @@
+package main
+
+import (
+	"bytes"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"image"
+	"image/png"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+
+	"github.com/xmpp-push/push/examples/server/internal/element"
+	"github.com/xmpp-push/push/examples/server/internal/peer"
+)
+
+// uploader is a server with an upload service, and an HTTP client that trusts
+// it.
+type uploader struct {
+	*world
+	http *http.Client
+}
+
+func newUploader(t *testing.T) *uploader {
+	w := newWorld(t, 2)
+	w.ok(w.srv.UseTLS(""))
+	w.ok(w.srv.ListenUploads("127.0.0.1:0"))
+	roots := x509.NewCertPool()
+	roots.AddCert(w.srv.tls.Certificates[0].Leaf)
+	return &uploader{w, &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}}}}
+}
+
+func slotRequest(name string, size any) *element.Element {
+	return element.New(nsUpload, "request", "filename", name, "size", fmt.Sprint(size), "content-type", "text/html")
+}
+
+func (u *uploader) slot(c *peer.Client, name string, size int) (put, get string) {
+	u.t.Helper()
+	reply, err := c.Request(u.ctx(), "get", "localhost", slotRequest(name, size))
+	u.ok(err)
+	return reply.First().Child(nsUpload, "put").Get("url"), reply.First().Child(nsUpload, "get").Get("url")
+}
+
+// expect sends an HTTP request and checks the status of the response.
+func (u *uploader) expect(status int, method, url, body string) (http.Header, string) {
+	u.t.Helper()
+	req, err := http.NewRequest(method, url, strings.NewReader(body))
+	u.ok(err)
+	req.Header.Set("Content-Type", "text/html")
+	resp, err := u.http.Do(req)
+	u.ok(err)
+	defer resp.Body.Close()
+	got, err := io.ReadAll(resp.Body)
+	u.ok(err)
+	if resp.StatusCode != status {
+		u.t.Errorf("%s %s: %s, want %d", method, url, resp.Status, status)
+	}
+	return resp.Header, string(got)
+}
+
+func (u *uploader) upload(c *peer.Client, name, content string) (get string) {
+	u.t.Helper()
+	put, get := u.slot(c, name, len(content))
+	u.expect(201, "PUT", put, content)
+	return get
+}
+
+// TestUpload checks that only the owner of a slot can write it: once, in time,
+// and with the stated size.
+func TestUpload(t *testing.T) {
+	u := newUploader(t)
+	juliet := u.connect("juliet", "phone")
+	info, err := juliet.Request(u.ctx(), "get", "localhost", element.New(nsDiscoInfo, "query"))
+	u.ok(err)
+	if !strings.Contains(info.String(), "<feature var='"+nsUpload) ||
+		info.First().Child(element.NSForm, "x").Field("max-file-size") != "10485760" {
+		t.Errorf("the server announces %s", info)
+	}
+	put, get := u.slot(juliet, "../a b?#ü.txt", 5)
+	u.expect(404, "GET", get, "")
+	u.expect(403, "PUT", get, "forge")
+	u.expect(403, "PUT", put, "too long")
+	u.expect(403, "PUT", put, "less")
+	u.expect(201, "PUT", put, "hello")
+	u.expect(403, "PUT", put, "again")
+	u.expect(404, "GET", put, "")
+	u.expect(405, "DELETE", get, "")
+	if _, got := u.expect(200, "GET", get, ""); got != "hello" {
+		t.Errorf("the file contains %q", got)
+	}
+	if h, _ := u.expect(200, "HEAD", get, ""); h.Get("Content-Length") != "5" { // Dino asks before it downloads
+		t.Errorf("HEAD: %v", h)
+	}
+	put, _ = u.slot(juliet, "late", 1)
+	u.srv.db.Do("UPDATE upload SET at = at - ?", int(transferTimeout.Seconds()))
+	u.ok(u.srv.db.Settle())
+	u.expect(403, "PUT", put, "x")
+	u.expect(200, "GET", get, "")
+
+	u.refused(juliet, "localhost", slotRequest("a", maxFile+1), "file-too-large")
+	for _, size := range []any{0, -1, "", "1e3", "99999999999999999999"} {
+		u.refused(juliet, "localhost", slotRequest("a", size), "bad-request")
+	}
+	for _, name := range []string{"", ".", "..", strings.Repeat("a", 256)} {
+		u.refused(juliet, "localhost", slotRequest(name, 1), "bad-request")
+	}
+}
+
+// TestUploadTypes checks that a browser runs no uploaded code.
+func TestUploadTypes(t *testing.T) {
+	u := newUploader(t)
+	juliet := u.connect("juliet", "phone")
+	for content, want := range map[string]string{
+		string(picture()):                    "image/png",
+		"Good morrow":                        "text/plain; charset=utf-8",
+		"<html><script>":                     "application/octet-stream",
+		"<?xml version='1.0'?><svg onload=>": "application/octet-stream",
+		"%PDF-1.7":                           "application/octet-stream",
+	} {
+		h, _ := u.expect(200, "GET", u.upload(juliet, "page.html", content), "")
+		if h.Get("Content-Type") != want || h.Get("X-Content-Type-Options") != "nosniff" ||
+			!strings.Contains(h.Get("Content-Security-Policy"), "default-src 'none'") {
+			t.Errorf("%.20q is served with %v, want %s", content, h, want)
+		}
+	}
+}
+
+// TestUploadQuota fills an account. It must lose its own oldest files, and only
+// for files that were really uploaded.
+func TestUploadQuota(t *testing.T) {
+	u := newUploader(t)
+	juliet, romeo := u.connect("juliet", "phone"), u.connect("romeo", "balcony")
+	others, oldest := u.upload(romeo, "a", "his"), u.upload(juliet, "a", "hers")
+	for range 2 * maxFileBytes / maxFile {
+		u.slot(juliet, "unused", maxFile)
+	}
+	u.expect(200, "GET", oldest, "")
+	// These rows stand for files that leave room for two small ones.
+	for i := range maxFileBytes/minFileBytes - 2 {
+		u.srv.db.Do("INSERT INTO upload VALUES (NULL, ?, 'juliet@localhost', 1, 0, x'00')", i)
+	}
+	u.upload(juliet, "a", "fits")
+	u.expect(200, "GET", oldest, "")
+	newest := u.upload(juliet, "a", "too much")
+	u.expect(404, "GET", oldest, "")
+	u.expect(200, "GET", newest, "")
+	u.expect(200, "GET", others, "")
+	u.upload(juliet, "a", strings.Repeat("x", maxFile))
+	var files, slots int
+	u.ok(u.srv.db.Read(func(scan func(...any) error) error { return scan(&files, &slots) },
+		"SELECT count(data), count(*) - count(data) FROM upload WHERE account = 'juliet@localhost'"))
+	if files != (maxFileBytes-maxFile)/minFileBytes+1 || slots > maxFileBytes/maxFile {
+		t.Errorf("the account has %d files and %d slots", files, slots)
+	}
+}
+
+// picture returns a small PNG file.
+func picture() []byte {
+	var b bytes.Buffer
+	png.Encode(&b, image.NewGray(image.Rect(0, 0, 200, 100)))
+	return b.Bytes()
+}
