@@ -20,6 +20,7 @@ var flagValues = map[string]struct {
 	"c2s":              {nil, map[string]string{"nonsense": "address", "127.0.0.1:99999": "port"}},
 	"component":        {nil, map[string]string{"nonsense": "address"}},
 	"websocket":        {[]string{"127.0.0.1:0"}, map[string]string{"nonsense": "address"}},
+	"upload":           {[]string{"127.0.0.1:0"}, map[string]string{"nonsense": "address"}},
 	"inspect":          {[]string{"127.0.0.1:0"}, map[string]string{"nonsense": "address"}},
 	"component-secret": {[]string{"", `"&`}, nil},
 	"user":             {[]string{"a:b:c"}, map[string]string{"juliet": "NAME:PASSWORD", ":x": "NAME:PASSWORD", "a:": "NAME:PASSWORD", "a@b:x": "not the name of an account", "@:x": "not the name"}},

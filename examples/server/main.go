@@ -19,7 +19,7 @@
 //   - server.go, stream.go, tls.go, login.go, sasl.go, bind2.go, websocket.go,
 //     component.go, strangers.go: connections of clients and components
 //   - webpush.go and webpage/: Web Push for browsers, and a client for it
-//   - iq.go, presence.go, pep.go: other features that clients need
+//   - iq.go, presence.go, pep.go, upload.go: other features that clients need
 //   - cluster.go, nodes.go: several servers in a cluster
 //   - demo.go, timeline.go, load.go: the flags -demo and -load
 //   - try.go: what readers need to log in after the demo
@@ -96,19 +96,20 @@ func (u *users) Set(s string) error {
 // options contains the values of the flags.
 type options struct {
 	Config
-	c2s, component  string
-	certificate     string
-	websocket       string
-	webpush         bool
-	database        string
-	record, inspect string
-	history         *pushhttp.History
-	metrics         *pushprometheus.Metrics
-	recorder        *trace.Recorder
-	verbose         bool
-	users           users
-	randomPasswords bool // set if the accounts have a random password
-	demo, once      bool
+	c2s, component    string
+	certificate       string
+	websocket, upload string
+	webpush           bool
+	database          string
+	record, inspect   string
+	history           *pushhttp.History
+	metrics           *pushprometheus.Metrics
+	recorder          *trace.Recorder
+	timeline          *timeline // set after the demo
+	verbose           bool
+	users             users
+	randomPasswords   bool // set if the accounts have a random password
+	demo, once        bool
 	// movable contains the addresses whose ports were not chosen with a flag.
 	movable                   []*string
 	load                      bool
@@ -130,6 +131,7 @@ func parse(args []string, stderr io.Writer) (*options, error) {
 		&o.websocket, "websocket", "",
 		"accept clients with WebSocket (RFC 7395) too, at ws://`ADDR`/xmpp-websocket",
 	)
+	f.StringVar(&o.upload, "upload", "", "let clients share files (XEP-0363), with HTTPS at `ADDR` (with -demo, 127.0.0.1:5281)")
 	f.BoolVar(
 		&o.webpush, "webpush", false,
 		"notify browsers too (Web Push), and serve an example client at http://ADDR/ of -websocket (default 127.0.0.1:5280)",
@@ -185,7 +187,7 @@ func parse(args []string, stderr io.Writer) (*options, error) {
 	)
 	f.StringVar(
 		&o.inspect, "inspect", "",
-		"an address on this machine for pages that show why a phone did not ring, and for /metrics (with -demo, any free port)",
+		"an address on this machine for pages that show why a phone did not ring, and for /metrics (with -demo, 127.0.0.1:5288)",
 	)
 	f.DurationVar(
 		&o.AckDelay, "ack-delay", 30*time.Second,
@@ -263,9 +265,9 @@ func parse(args []string, stderr io.Writer) (*options, error) {
 		}
 	}
 	if o.demo {
-		o.inspect = cmp.Or(o.inspect, "127.0.0.1:5288")
+		o.inspect, o.upload = cmp.Or(o.inspect, "127.0.0.1:5288"), cmp.Or(o.upload, "127.0.0.1:5281")
 		for name, addr := range map[string]*string{
-			"c2s": &o.c2s, "component": &o.component, "inspect": &o.inspect,
+			"c2s": &o.c2s, "component": &o.component, "inspect": &o.inspect, "upload": &o.upload,
 		} {
 			if !given[name] {
 				o.movable = append(o.movable, addr)
@@ -357,7 +359,8 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		for _, addr := range o.movable {
 			*addr = freeAddress(*addr)
 		}
-		o.Observer = newTimeline(stdout).observer()
+		o.timeline = newTimeline(stdout)
+		o.Observer = o.timeline.observer()
 	}
 	if err := serve(ctx, o, stdout); err != nil {
 		fmt.Fprintln(stderr, "server:", err)
@@ -552,6 +555,11 @@ func serve(ctx context.Context, o *options, stdout io.Writer) error {
 		defer listener.Wait()
 		defer leave()
 	}
+	if o.upload != "" {
+		if err := s.ListenUploads(o.upload); err != nil {
+			return err
+		}
+	}
 	clients, err := s.ListenClients(o.c2s)
 	if err != nil {
 		return err
@@ -577,11 +585,12 @@ func serve(ctx context.Context, o *options, stdout io.Writer) error {
 		}
 	}
 	if o.demo {
-		phones, err := givePhones(ctx, s, o, clients, components)
+		phones, err := givePhones(ctx, s, o, components)
 		if err != nil {
 			return err
 		}
 		defer phones.Close()
+		phones.Answer(o.timeline.ring)
 	}
 	if o.inspect != "" {
 		pages, err := inspect(s, o)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/examples/server/internal/peer"
 )
 
 // timeline prints the work of the push Engine: events, decisions with their
@@ -69,6 +70,17 @@ func (t *timeline) chapter(title string) { t.print("\n" + t.paint(bold, title)) 
 // say prints what a user or a push service does.
 func (t *timeline) say(who, what string) { t.line(t.paint(blue, fmt.Sprintf("%-17s", who)), "", what) }
 
+// ring prints what a phone does when its push service receives p. It accepts
+// the publish; see peer.PushService.Answer.
+func (t *timeline) ring(p peer.Publish) (errorType, condition string) {
+	what := "wakes up silently"
+	if p.Alert {
+		what = t.paint(bold, fmt.Sprintf("RINGS, and shows %q", p.Body))
+	}
+	t.say(p.Node+"'s phone", what)
+	return "", ""
+}
+
 // observer returns the Observer that prints the timeline.
 func (t *timeline) observer() *push.Observer {
 	return &push.Observer{
@@ -81,7 +93,11 @@ func (t *timeline) observer() *push.Observer {
 				jid, _ := t.sessions.LoadAndDelete(ev.Session)
 				t.line(ev.Name(), "", t.paint(dim, fmt.Sprint(jid)))
 			case push.Displayed:
-				t.line(ev.Name(), "", t.paint(dim, ev.Chat))
+				t.line(ev.Name(), "", t.paint(dim, ev.Account+" has read the chat with "+ev.Chat))
+			case push.ArchiveAdded:
+				if st := &ev.Stanza; st.Content == push.ContentDisplayed && strings.HasPrefix(st.From, ev.Account+"/") {
+					t.line(ev.Name(), "", t.paint(dim, ev.Account+" has read the chat with "+st.Chat(ev.Account)))
+				}
 			}
 			for _, v := range d.Verdicts {
 				answer := t.paint(dim, "no       ")

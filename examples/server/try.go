@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	_ "embed"
 	"fmt"
 	"io"
 	"net"
@@ -9,34 +10,33 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"text/template"
 
+	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/examples/server/internal/peer"
 )
 
-// After the demo, readers can log in with their own client. This file makes that
-// easy: addresses and the certificate stay the same after a restart, and each
-// account has a phone that can be notified.
+// After the demo, readers can log in with their own client. This file makes
+// that easy: addresses and the certificate stay the same after a restart, and
+// each account has a phone that can be notified.
 
 // useTLS enables STARTTLS with the certificate that the flags select. After the
 // demo, the certificate is in the user's cache folder if there is no other
-// place.
+// place. useTLS sets o.certificate to the file that it uses.
 func useTLS(s *Server, o *options) error {
-	if o.certificate != "" {
-		return s.UseTLS(o.certificate)
+	if o.certificate == "" && o.Data != "" {
+		o.certificate, _ = filepath.Abs(filepath.Join(o.Data, "certificate.pem"))
 	}
-	if o.Data != "" {
-		return s.UseTLS(filepath.Join(o.Data, "certificate.pem"))
-	}
-	if cache, err := os.UserCacheDir(); o.demo && err == nil {
-		if s.UseTLS(filepath.Join(cache, "xmpp-push-demo", s.domain+".pem")) == nil {
-			return nil
+	if cache, err := os.UserCacheDir(); o.certificate == "" && o.demo && err == nil {
+		if file := filepath.Join(cache, "xmpp-push-demo", s.domain+".pem"); s.UseTLS(file) == nil {
+			o.certificate = file
 		}
 	}
-	return s.UseTLS("")
+	return s.UseTLS(o.certificate)
 }
 
-// onThisMachineOnly reports whether only programs on this machine can connect to
-// a server that listens on addr.
+// onThisMachineOnly reports whether only programs on this machine can connect
+// to a server that listens on addr.
 func onThisMachineOnly(addr string) bool {
 	host, _, _ := net.SplitHostPort(addr)
 	ip, err := netip.ParseAddr(host)
@@ -56,53 +56,38 @@ func freeAddress(addr string) string {
 	return net.JoinHostPort(host, "0")
 }
 
-// givePhones connects a push service to the server. Then a phone of each account
-// enables push with it and disconnects, so that it is notified from now on. The
-// node of each registration is the name of the account.
-func givePhones(ctx context.Context, s *Server, o *options, clients, components net.Addr) (*peer.PushService, error) {
+// givePhones connects a push service to the server, and registers a phone of
+// each account there. The phones have no session, so messages notify them. The
+// node of each registration is the name of the account. The timeline shows
+// what the push service receives.
+func givePhones(ctx context.Context, s *Server, o *options, components net.Addr) (*peer.PushService, error) {
+	for a := range s.allAccounts() {
+		name, _, _ := strings.Cut(a.jid, "@")
+		phone, key := push.SessionID{Account: a.jid, ID: newID()}, push.Key{Service: "push." + s.domain, Node: name}
+		for _, ev := range []push.Event{
+			push.SessionOpen{Session: phone, JID: a.jid + "/phone"},
+			push.PushEnable{Session: phone, Key: key}, push.SessionClose{Session: phone},
+		} {
+			if _, err := s.push.engine.Handle(ctx, ev); err != nil {
+				return nil, fmt.Errorf("the phone of %s: %w", a.jid, err)
+			}
+		}
+	}
 	conn, err := net.Dial("tcp", components.String())
 	if err != nil {
 		return nil, err
 	}
-	service, err := peer.ConnectService(conn, "push."+s.domain, o.ComponentSecret)
-	if err != nil {
-		return nil, err
-	}
-	for _, u := range o.users {
-		if err := givePhone(ctx, s, clients, u[0], u[1]); err != nil {
-			service.Close()
-			return nil, fmt.Errorf("the phone of %s: %w", u[0], err)
-		}
-	}
-	return service, nil
+	return peer.ConnectService(conn, "push."+s.domain, o.ComponentSecret)
 }
 
-func givePhone(ctx context.Context, s *Server, clients net.Addr, name, password string) error {
-	conn, err := net.Dial("tcp", clients.String())
-	if err != nil {
-		return err
-	}
-	phone, err := peer.Connect(conn, peer.Login{
-		Domain: s.domain, User: name, Password: password, Resource: "phone",
-	})
-	if err != nil {
-		return err
-	}
-	defer phone.Close()
-	return phone.EnablePush(ctx, "push."+s.domain, strings.ToLower(name), "")
-}
+//go:embed invitation.txt
+var invitation string
 
-// invite says how to log in, and what to do then.
+// invite says how to log in with each client, and what to do then.
 func invite(w io.Writer, s *Server, o *options, clients net.Addr) {
-	_, port, _ := net.SplitHostPort(clients.String())
-	fmt.Fprintf(w, `
-Now it is your turn. Log in as %[1]s, and write to %[2]s@%[3]s. Her phone is away, and rings. For example, with
-profanity, type:
-
-  /connect %[1]s@%[3]s server 127.0.0.1 port %[4]s tls trust
-  /msg %[2]s@%[3]s Hello
-
-This terminal shows what happens. Press Ctrl-C to end.
-
-`, o.users[len(o.users)-1][0], o.users[0][0], s.domain, port)
+	host, port, _ := net.SplitHostPort(clients.String())
+	_ = template.Must(template.New("").Parse(invitation)).Execute(w, map[string]string{
+		"JID": o.users[len(o.users)-1][0] + "@" + s.domain, "Other": o.users[0][0] + "@" + s.domain,
+		"Host": host, "Port": port, "Certificate": o.certificate,
+	})
 }

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/xmpp-push/push/examples/server/internal/element"
 	"github.com/xmpp-push/push/examples/server/internal/peer"
 	"github.com/xmpp-push/push/pushhttp"
 )
@@ -21,7 +22,7 @@ import (
 func TestAfterDemo(t *testing.T) {
 	t.Setenv("XDG_CACHE_HOME", t.TempDir())
 	o, err := parse([]string{"-demo", "-c2s", "127.0.0.1:0", "-component", "127.0.0.1:0",
-		"-inspect", "127.0.0.1:0"}, io.Discard)
+		"-inspect", "127.0.0.1:0", "-upload", "127.0.0.1:0"}, io.Discard)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -29,7 +30,8 @@ func TestAfterDemo(t *testing.T) {
 	defer cancel()
 	var out output
 	o.history = pushhttp.NewHistory(pushhttp.HistoryConfig{})
-	o.Observer = newTimeline(&out).observer()
+	o.timeline = newTimeline(&out)
+	o.Observer = o.timeline.observer()
 	done := make(chan error, 1)
 	go func() { done <- serve(ctx, o, &out) }()
 	port := out.waitFor(t, `/connect romeo@localhost server 127\.0\.0\.1 port (\d+)`)
@@ -42,6 +44,21 @@ func TestAfterDemo(t *testing.T) {
 		t.Fatal(err)
 	}
 	out.waitFor(t, `PUBLISH +(juliet) +to push\.localhost: important`)
+	out.waitFor(t, `(juliet)'s phone +RINGS`)
+	if _, err := romeo.Request(ctx, "get", "push.localhost", element.New(nsDiscoInfo, "query")); err != nil {
+		t.Error("the push service does not describe itself:", err)
+	}
+	// Clients report with a marker or a chat state that the user has read a
+	// chat.
+	for _, c := range [][3]string{
+		{"juliet", "urn:xmpp:chat-markers:0", "displayed"}, {"nurse", "http://jabber.org/protocol/chatstates", "active"},
+	} {
+		if err := romeo.Send(element.New("", "message", "type", "chat", "to", c[0]+"@localhost").Add(
+			element.New(c[1], c[2], "id", "1"))); err != nil {
+			t.Fatal(err)
+		}
+		out.waitFor(t, `romeo@localhost has read the chat with (`+c[0]+`)@localhost`)
+	}
 	romeo.Close()
 	cancel()
 	if err := <-done; err != nil {
