@@ -98,7 +98,7 @@ func (a *account) slotIQ(iq *element.Element) *element.Element {
 	}
 	secret, name := newID(), "/"+url.PathEscape(name)
 	a.srv.db.Do("INSERT INTO upload VALUES (NULL, ?, ?, ?, ?, NULL)", fileID(secret), a.jid, size, time.Now().Unix())
-	a.srv.trimFiles(a.jid)
+	_ = a.srv.trimFiles(a.jid) // if the database is closed, no reply is sent
 	return element.Result(iq, element.New(nsUpload, "slot").Add(
 		element.New(nsUpload, "put", "url", a.srv.uploads+secret+name),
 		element.New(nsUpload, "get", "url", a.srv.uploads+fileID(secret)+name)))
@@ -106,10 +106,13 @@ func (a *account) slotIQ(iq *element.Element) *element.Element {
 
 // trimFiles removes an account's oldest files and slots beyond maxFileBytes.
 // Slots are counted separately, so that failed uploads remove no files.
-func (s *Server) trimFiles(account string) {
+// trimFiles waits for the commit, so that one client cannot queue many of these
+// costly writes.
+func (s *Server) trimFiles(account string) error {
 	s.db.Do(`DELETE FROM upload WHERE n IN (SELECT n FROM (
 		SELECT n, sum(max(size, ?)) OVER (PARTITION BY length(data) IS NULL ORDER BY n DESC) AS total
 		FROM upload WHERE account = ?) WHERE total > ?)`, minFileBytes, account, maxFileBytes)
+	return s.db.Settle()
 }
 
 // putFile stores the file of a slot (XEP-0363 §6). A slot can be used once.
@@ -125,8 +128,7 @@ func (s *Server) putFile(w http.ResponseWriter, r *http.Request) {
 	data := make([]byte, r.ContentLength)
 	if _, err = io.ReadFull(r.Body, data); err == nil {
 		s.db.Do("UPDATE upload SET data = ? WHERE id = ? AND data IS NULL", data, id)
-		s.trimFiles(account)
-		err = s.db.Settle()
+		err = s.trimFiles(account)
 	}
 	if err != nil {
 		http.Error(w, "the file was not stored", http.StatusServiceUnavailable)

@@ -24,12 +24,19 @@ type uploader struct {
 }
 
 func newUploader(t *testing.T) *uploader {
-	w := newWorld(t, 2)
-	w.ok(w.srv.UseTLS(""))
+	s, _, _ := listening(t)
+	w := &world{t: t, srv: s}
 	w.ok(w.srv.ListenUploads("127.0.0.1:0"))
 	roots := x509.NewCertPool()
 	roots.AddCert(w.srv.tls.Certificates[0].Leaf)
 	return &uploader{w, &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}}}}
+}
+
+func (u *uploader) connect(user, resource string) *peer.Client {
+	c, err := peer.Connect(pipe(u.srv.ServeClient),
+		peer.Login{Domain: "localhost", User: user, Password: "pässword", Resource: resource})
+	u.ok(err)
+	return c
 }
 
 func slotRequest(name string, size any) *element.Element {
