@@ -200,6 +200,59 @@ type Policy struct {
 	}
 }
 
+// visitNumbers lists the durations and numbers of p. Each line has a field, its
+// default, and the meaning of a negative value. The method withDefaults sets
+// the defaults of four fields itself, because they depend on other fields or
+// affect them.
+func (p *Policy) visitNumbers(v *numberVisit) {
+	const turnsOff, isError = true, false
+	visitNumber(v, "Delay", &p.Delay, time.Second, turnsOff)
+	visitNumber(v, "MinInterval", &p.MinInterval, time.Second, turnsOff)
+	visitNumber(v, "Expire", &p.Expire, 0, isError)
+	visitNumber(v, "ExpireImportant", &p.ExpireImportant, 0, isError)
+	visitNumber(v, "ExpireUrgent", &p.ExpireUrgent, time.Minute, isError)
+	visitNumber(v, "RetryMin", &p.RetryMin, 5*time.Second, isError)
+	visitNumber(v, "RetryMax", &p.RetryMax, 0, isError)
+	visitNumber(v, "ReplyTimeout", &p.ReplyTimeout, 30*time.Second, isError)
+	visitNumber(v, "Remember", &p.Remember, 1024, isError)
+	visitNumber(v, "RememberFor", &p.RememberFor, 10*time.Minute, isError)
+	visitNumber(v, "MaxResume", &p.MaxResume, 72*time.Hour, turnsOff)
+	visitNumber(v, "WakeBefore", &p.WakeBefore, 0, isError)
+	visitNumber(v, "MaxRegistrations", &p.MaxRegistrations, 5, turnsOff)
+	visitNumber(v, "MaxErrors", &p.MaxErrors, 16, isError)
+	visitNumber(v, "MaxErrorsUnproven", &p.MaxErrorsUnproven, 0, isError)
+	visitNumber(v, "MaxRefusals", &p.MaxRefusals, 12, isError)
+	visitNumber(v, "DisableAfter", &p.DisableAfter, 72*time.Hour, isError)
+	visitNumber(v, "RetryDisabled", &p.RetryDisabled, 0, isError)
+	visitNumber(v, "ServiceInFlight", &p.ServiceInFlight, 64, isError)
+	visitNumber(v, "BreakAfter", &p.BreakAfter, 5, isError)
+	visitNumber(v, "ProbeEvery", &p.ProbeEvery, 10*time.Second, isError)
+	visitNumber(v, "Grace", &p.Grace, 0, isError)
+	visitNumber(v, "ChatInterval", &p.ChatInterval, 0, isError)
+	visitNumber(v, "AskAgain", &p.AskAgain, 10*time.Minute, turnsOff)
+	visitNumber(v, "Causes", &p.Causes, 32, isError)
+}
+
+// numberVisit says what Policy.visitNumbers does with each field. The zero
+// numberVisit validates the fields.
+type numberVisit struct {
+	fill    bool // replace zero by the default, and a negative value by zero
+	restore bool // make a setting that is turned off negative again
+	errs    []error
+}
+
+// visitNumber does the work of v for one field.
+func visitNumber[T int | time.Duration](v *numberVisit, name string, field *T, def T, canBeOff bool) {
+	switch {
+	case v.fill:
+		*field = T(durationOrDefault(time.Duration(*field), time.Duration(def)))
+	case v.restore && canBeOff && *field == 0:
+		*field = -1
+	case !v.restore && !canBeOff && *field < 0:
+		v.errs = append(v.errs, errors.New("push: Policy."+name+" is negative; use 0 for the default"))
+	}
+}
+
 // ServiceTable contains the traits of push services. The key is the JID of the
 // push service.
 type ServiceTable map[string]ServiceTraits
@@ -246,14 +299,7 @@ func (p *Policy) resolve() *Policy {
 // removeDefaults sets them to zero. Settings that are turned off become
 // negative again.
 func (p *Policy) removeDefaults() {
-	for _, d := range []*time.Duration{&p.Delay, &p.MinInterval, &p.MaxResume, &p.AskAgain} {
-		if *d == 0 {
-			*d = -1
-		}
-	}
-	if p.MaxRegistrations == 0 {
-		p.MaxRegistrations = -1
-	}
+	p.visitNumbers(&numberVisit{restore: true})
 	unsetDefault(&p.Expire, p.defaults.expire)
 	unsetDefault(&p.ExpireImportant, p.defaults.important)
 	unsetDefault(&p.RetryMax, p.defaults.retryMax)
@@ -294,39 +340,16 @@ func (p Policy) withDefaults() Policy {
 		p.removeDefaults()
 	}
 	p.resolved = true
-	p.Delay = durationOrDefault(p.Delay, time.Second)
-	p.MinInterval = durationOrDefault(p.MinInterval, time.Second)
 	p.defaults.important = setDefault(&p.ExpireImportant, durationOrDefault(p.Expire, 7*24*time.Hour))
 	p.defaults.expire = setDefault(&p.Expire, 12*time.Hour)
-	p.ExpireImportant = durationOrDefault(p.ExpireImportant, 0)
-	p.Expire = durationOrDefault(p.Expire, 0)
-	p.ExpireUrgent = durationOrDefault(p.ExpireUrgent, time.Minute)
-	p.RetryMin = durationOrDefault(p.RetryMin, 5*time.Second)
 	p.defaults.retryMax = setDefault(&p.RetryMax, 5*time.Minute)
-	p.RetryMax = durationOrDefault(p.RetryMax, 0)
-	p.ReplyTimeout = durationOrDefault(p.ReplyTimeout, 30*time.Second)
-	p.Remember = orDefault(p.Remember, 1024)
-	p.RememberFor = durationOrDefault(p.RememberFor, 10*time.Minute)
-	p.MaxResume = durationOrDefault(p.MaxResume, 72*time.Hour)
-	p.MaxRegistrations = orDefault(p.MaxRegistrations, 5)
-	p.MaxErrors = orDefault(p.MaxErrors, 16)
+	p.visitNumbers(&numberVisit{fill: true})
 	p.defaults.unproven = setDefault(&p.MaxErrorsUnproven, min(12, p.MaxErrors))
-	p.MaxErrorsUnproven = min(max(p.MaxErrorsUnproven, 0), p.MaxErrors)
-	p.MaxRefusals = orDefault(p.MaxRefusals, 12)
-	p.DisableAfter = durationOrDefault(p.DisableAfter, 72*time.Hour)
-	p.ServiceInFlight = orDefault(p.ServiceInFlight, 64)
-	p.BreakAfter = orDefault(p.BreakAfter, 5)
-	p.ProbeEvery = durationOrDefault(p.ProbeEvery, 10*time.Second)
+	p.MaxErrorsUnproven = min(p.MaxErrorsUnproven, p.MaxErrors)
 	p.StandIn = cmp.Or(p.StandIn, "New Message!")
 	if p.NoStandIn {
 		p.StandIn = ""
 	}
-	p.AskAgain = durationOrDefault(p.AskAgain, 10*time.Minute)
-	p.Causes = orDefault(p.Causes, 32)
-	p.WakeBefore = durationOrDefault(p.WakeBefore, 0)
-	p.RetryDisabled = durationOrDefault(p.RetryDisabled, 0)
-	p.Grace = durationOrDefault(p.Grace, 0)
-	p.ChatInterval = durationOrDefault(p.ChatInterval, 0)
 	return p
 }
 
@@ -350,32 +373,9 @@ func durationOrDefault(v, def time.Duration) time.Duration {
 
 // Validate returns an error that lists everything wrong with p, or nil.
 func (p Policy) Validate() error {
-	var errs []error
-	positive := func(name string, v int64) {
-		if v < 0 {
-			errs = append(errs, fmt.Errorf("push: Policy.%s is negative; use 0 for the default", name))
-		}
-	}
-	positive("Expire", int64(p.Expire))
-	positive("ExpireImportant", int64(p.ExpireImportant))
-	positive("ExpireUrgent", int64(p.ExpireUrgent))
-	positive("RetryMin", int64(p.RetryMin))
-	positive("RetryMax", int64(p.RetryMax))
-	positive("ReplyTimeout", int64(p.ReplyTimeout))
-	positive("Remember", int64(p.Remember))
-	positive("RememberFor", int64(p.RememberFor))
-	positive("WakeBefore", int64(p.WakeBefore))
-	positive("MaxErrors", int64(p.MaxErrors))
-	positive("MaxErrorsUnproven", int64(p.MaxErrorsUnproven))
-	positive("MaxRefusals", int64(p.MaxRefusals))
-	positive("DisableAfter", int64(p.DisableAfter))
-	positive("RetryDisabled", int64(p.RetryDisabled))
-	positive("ServiceInFlight", int64(p.ServiceInFlight))
-	positive("BreakAfter", int64(p.BreakAfter))
-	positive("ProbeEvery", int64(p.ProbeEvery))
-	positive("Grace", int64(p.Grace))
-	positive("ChatInterval", int64(p.ChatInterval))
-	positive("Causes", int64(p.Causes))
+	var v numberVisit
+	p.visitNumbers(&v)
+	errs := v.errs
 	if p.Services != nil {
 		for service, t := range *p.Services {
 			if j, err := addr.Prepared(service); err != nil || j != service || service == "" {

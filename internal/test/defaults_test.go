@@ -110,6 +110,9 @@ func (s *source) node(n ast.Node) bool {
 		if len(n.Args) == 2 {
 			s.fill(n.Args[0], n.Args[1])
 		}
+		if len(n.Args) == 5 && nameOf(n.Fun) == "visitnumber" { // the table in policy.go
+			s.fill(n.Args[2], n.Args[3])
+		}
 		if len(n.Args) == 4 { // DurationVar(&o.Field, "flag", 0, "usage")
 			s.flag(n.Args)
 		}
