@@ -68,3 +68,13 @@ func readBack[T interface {
 	require.Error(t, P(&back).UnmarshalText([]byte(v.String())))
 	assert.Equal(t, T(7), back, "UnmarshalText returned an error, but changed the value")
 }
+
+// TestVetoIsNoDelay checks that Verdict.Waits ignores the text of a veto.
+func TestVetoIsNoDelay(t *testing.T) {
+	var d Decision
+	NewAccount(juliet, nil, registered("n1")).Handle(Offline{Account: juliet, Stanza: message("m1")}, Facts{
+		Now: newYear, Veto: func(*Registration, Stanza) string { return "waits, for a moderator" },
+	}, &d)
+	require.Equal(t, ReasonVeto, d.Verdicts[0].Reason)
+	assert.False(t, d.Verdicts[0].Waits())
+}
