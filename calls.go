@@ -30,7 +30,7 @@ const maxCalls = 64
 // events can repeat st, from a queue or from offline storage. With the recorded
 // time, the account knows whether the call can still ring.
 func (a *Account) noteCallStart(st *Stanza, now time.Time) {
-	if st.Class < ClassUrgent || st.ID == "" || len(a.regs)+len(a.sessions) == 0 {
+	if st.ID == "" {
 		return
 	}
 	h := a.hash(st.ID)
@@ -74,16 +74,6 @@ func (a *Account) pruneCalls(now time.Time, maxAge time.Duration) {
 		a.chats.calls = slices.DeleteFunc(a.chats.calls, func(c callStart) bool {
 			return now.Sub(time.Unix(int64(c.at), 0)) > maxAge
 		})
-	}
-}
-
-// markLateCall is called for a stanza that may announce a call. If the call can
-// no longer ring, markLateCall sets q.acceptedOrRejected or q.missedCall.
-func (a *Account) markLateCall(q *question, st *Stanza, now time.Time) {
-	if st.Content == ContentCall && a.stoppedRinging(st) ||
-		q.class == ClassUrgent && a.tooLateToRing(st, now) {
-		q.acceptedOrRejected = a.acceptedOrRejected(st)
-		q.missedCall, q.class = !q.acceptedOrRejected, min(q.class, ClassImportant)
 	}
 }
 
@@ -215,13 +205,14 @@ func (a *Account) notifiedOfCall(st *Stanza, r *registration) bool {
 // The result ringing reports whether r was notified of the call, but not of its
 // end. The result receivesEnd reports whether the device has connected since
 // then and is still connected. The device then receives the end of the call in
-// its session.
-func (a *Account) endCall(q *question, st *Stanza, r *registration, now time.Time,
+// its session. The argument fromBoundSession is set if the event belongs to the
+// session that is bound to r.
+func (a *Account) endCall(st *Stanza, r *registration, fromBoundSession bool, now time.Time,
 	e *Effects) (ringing, receivesEnd bool) {
 	byUser := addr.Bare(st.From) == a.jid()
 	drops, missed := len(e.Drops), false
 	connected, _ := a.sessionState(r)
-	receivesEnd = connected && !q.fromBoundSession
+	receivesEnd = connected && !fromBoundSession
 	for n := range a.endedCallEntries(st) {
 		c := r.notified.Find(n.hash)
 		if c == nil || r.notified.Has(n.endHash()) {

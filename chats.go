@@ -96,6 +96,26 @@ func (a *Account) noteWritten(hash uint32) {
 	a.chats.written = newest(append(others, hash), maxWritten)
 }
 
+// noteOwn records the user's messages in a room. With these records, the
+// account recognises reactions to the messages.
+//
+// noteOwn does not call the host. It uses only what is already known about the
+// user's identity in the room.
+func (a *Account) noteOwn(st *Stanza, i int, f *Facts) {
+	d := st.Details
+	if d == nil || d.RoomID == "" || st.Class < ClassImportant ||
+		!a.policy.AlertReactions && !a.anyClientWants(wantsContent) {
+		return
+	}
+	s := chatFacts{jid: st.chat(a.jid())}
+	if info := a.chatInfo(&s, st, i, f); info != nil {
+		s.info = *info
+	}
+	if s.isFromUser(st) || addr.Bare(addr.Spelled(d.Sender)) == a.jid() {
+		a.noteWritten(a.pairHash(a.hash(s.jid), d.RoomID))
+	}
+}
+
 // hasWritten reports whether noteWritten was recently called with the same
 // hash.
 func (a *Account) hasWritten(hash uint32) bool {
@@ -291,6 +311,15 @@ func (st *Stanza) isTransient() bool {
 		st.Content == ContentDisplayed)
 }
 
+// refers reports whether a stanza can refer to an earlier stanza.
+func (st *Stanza) refers(account string) bool {
+	switch st.Content {
+	case ContentCorrection, ContentRetraction, ContentModeration, ContentReactionRemoval:
+		return true
+	}
+	return strings.HasPrefix(st.From, account) && addr.Bare(st.From) == account
+}
+
 // applyToEarlier checks whether st says something about earlier stanzas. For
 // example, it can correct or retract a message, or show that the user has read
 // a chat. applyToEarlier then updates the notifications of the earlier stanzas.
@@ -449,7 +478,7 @@ func (a *Account) isRoom(chat string) bool {
 
 // handleDisplayed does the same as markRead, but takes the address of the chat
 // in the form that clients publish. For private messages in a room, this is the
-// occupant's full JID (XEP-0490 §3.1).
+// occupant's full JID (XEP-0490 §4.1).
 func (a *Account) handleDisplayed(chat, upTo string, s *session, now time.Time, e *Effects) Reason {
 	if b := addr.Bare(chat); !a.hasRecent(chat) && !a.isRoom(b) && !a.hasMissingIn(chat) {
 		chat = b
@@ -691,7 +720,7 @@ func (a *Account) checkAlert(r *registration, st *Stanza, s *chatFacts, hash uin
 		return 0
 	case st.Content == ContentAttention, st.Content == ContentCall, // a missed call
 		st.Type == MessageGroupchat && st.Content != ContentReaction && s != nil &&
-			s.mentionsUser(st, a.policy):
+			s.mention(st) == FactYes:
 		chat &^= 1 // mark the priority
 	}
 	r.alerts = slices.DeleteFunc(r.alerts, func(c chatAlert) bool {

@@ -2,7 +2,6 @@ package push
 
 import (
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/xmpp-push/push/internal/addr"
@@ -82,7 +81,7 @@ func (a *Account) Handle(ev Event, f Facts, d *Decision) {
 	}
 	d.reset(a.name)
 	d.Answers.Elsewhere = f.Elsewhere
-	switch e := a.withDeviceName(ev).(type) {
+	switch e := ev.(type) {
 	case SessionOpen:
 		a.open(e, f.Now, d)
 	case SessionRestored:
@@ -92,9 +91,9 @@ func (a *Account) Handle(ev Event, f Facts, d *Decision) {
 			d.Reason = ReasonUnknownSession
 		}
 	case PushEnable:
-		a.enable(e, f.Now, d)
+		a.enable(a.withDeviceName(ev).(PushEnable), f.Now, d)
 	case PushDisable:
-		if e.Service == "" {
+		if e = a.withDeviceName(ev).(PushDisable); e.Service == "" {
 			return // the device has no registration of Push 2.0
 		}
 		for _, r := range a.matching(e.Key) {
@@ -104,7 +103,7 @@ func (a *Account) Handle(ev Event, f Facts, d *Decision) {
 		if s := a.session(e.Session.ID); s != nil {
 			s.lastActive = 0 // the connection may be lost
 		}
-		a.judgeSession(onAckDelayed, e.Session.ID, e.Stanzas, &f, d)
+		a.judge(ev, &f, d)
 	case Acknowledged:
 		a.acknowledge(e, d)
 	case SessionActive:
@@ -141,25 +140,21 @@ func (a *Account) Handle(ev Event, f Facts, d *Decision) {
 				s.bound.stale = false
 			}
 		}
-		a.judgeSession(onHibernationStart, e.Session.ID, e.Stanzas, &f, d)
+		a.judge(ev, &f, d)
 		a.withdrawExtensionIfNotified(e.Session.ID, d)
-	case StanzaQueued:
-		a.judgeSession(onStanzaQueued, e.Session.ID, []Stanza{e.Stanza}, &f, d)
 	case HibernationEnd:
-		a.judgeSession(onHibernationEnd, e.Session.ID, nil, &f, d)
+		a.judge(ev, &f, d)
 		if s := a.session(e.Session.ID); s != nil {
 			a.resume(s, f.Now, d)
 		}
-	case ArchiveAdded:
-		a.judgeAccount(onArchiveAdded, &e.Stanza, nil, &f, d)
-	case Offline:
-		a.judgeAccount(onOffline, &e.Stanza, nil, &f, d)
-	case RoomMessage:
-		a.judgeAccount(onGroupchat, &e.Stanza, e.Joined, &f, d)
-	case Groupchat:
-		a.judgeAccount(onGroupchat, &e.Stanza, nil, &f, d)
-	case Ping:
-		a.ping(e, &f, d)
+	case StanzaQueued:
+		a.judge(ev, &f, d)
+	case ArchiveAdded, Offline, RoomMessage, Groupchat, Ping:
+		if len(a.regs)+len(a.sessions) == 0 { // most accounts of a server
+			d.Reason = a.nobody()
+			return
+		}
+		a.judge(ev, &f, d)
 	case AffiliationNone:
 		if r := a.find(e.Key); r != nil {
 			a.remove(r, ReasonRevoked, &d.Effects)
@@ -182,109 +177,6 @@ func (a *Account) clearNotBefore() {
 	}
 }
 
-// judgeSession decides an event of one session. The event can notify only the
-// registration to which the session is bound.
-func (a *Account) judgeSession(on trigger, id string, stanzas []Stanza, f *Facts, d *Decision) {
-	s := a.session(id)
-	if s == nil {
-		d.Reason = ReasonUnknownSession
-		return
-	}
-	for i := range stanzas {
-		a.noteCallStart(&stanzas[i], f.Now)
-	}
-	if len(a.regs) == 0 {
-		d.Reason = a.nobody()
-		return
-	}
-	stanzas = allPrepared(stanzas, a.jid())
-	a.storeAnswers(f)
-	lead := s.bound
-	if lead == nil {
-		lead = a.regs[0]
-	}
-	var q question
-	var facts chatFacts
-	j := judgement{a: a, q: &q, facts: &facts, f: f, d: d}
-	for _, r := range a.regs {
-		q = a.question(on)
-		q.oncePerEvent = lead == r
-		q.ofSession(s, r)
-		j.judge(r, s, stanzas, 0)
-	}
-	a.noteCallEnds(stanzas)
-}
-
-// question returns a question for decide. It sets only the fields that are the
-// same for all registrations.
-func (a *Account) question(on trigger) question {
-	return question{event: on, skipPlain: a.policy.SkipPlain, policy: a.policy}
-}
-
-// ofSession sets the fields of q that depend on the session s of the event and
-// on the registration r.
-func (q *question) ofSession(s *session, r *registration) {
-	q.fromBoundSession, q.sessionUnbound = s.bound == r, s.bound == nil
-	q.superseded = q.sessionUnbound && s.claim != nil && *s.claim == r.Key
-}
-
-// judgeAccount decides an event that concerns all registrations of the account.
-// The argument joined contains the IDs of the sessions that have joined the
-// stanza's room.
-func (a *Account) judgeAccount(on trigger, st *Stanza, joined []string, f *Facts, d *Decision) {
-	if st.Class >= ClassUrgent {
-		a.noteCallStart(st, f.Now)
-	}
-	if len(a.regs) == 0 {
-		d.Reason = a.nobody()
-		return
-	}
-	st = st.prepared(a.jid())
-	one := []Stanza{*st}
-	h := a.hash(st.ID)
-	a.storeAnswers(f)
-	own, away := a.wrote(on, st), len(f.Elsewhere) == 0 && a.allAway()
-	var q question
-	var facts chatFacts
-	j := judgement{a: a, q: &q, facts: &facts, f: f, d: d}
-	for i, r := range a.regs {
-		q = a.question(on)
-		q.oncePerEvent, q.sentByUser, q.allAway = i == 0, own, away
-		a.ofAccount(&q, r, joined, f)
-		j.judge(r, nil, one, h)
-	}
-	facts.report(d)
-	a.noteCallEnds(one)
-}
-
-// ofAccount sets the fields of q for the registration r if the event belongs to
-// no session.
-func (a *Account) ofAccount(q *question, r *registration, joined []string, f *Facts) {
-	if q.event == onGroupchat {
-		q.connected, q.hibernated = a.roomSessionState(r, joined)
-		return
-	}
-	if q.connected, q.hibernated = a.sessionState(r); !q.connected && !q.hibernated {
-		q.connected, q.hibernated = a.movedSessionState(r)
-	}
-	q.connected = q.connected || len(f.Elsewhere) > 0 && slices.Contains(f.Elsewhere, r.Key)
-}
-
-// selects reports whether e selects the registration r.
-func (e *Ping) selects(r *registration) bool {
-	return len(e.Registrations) == 0 || slices.Contains(e.Registrations, r.Key)
-}
-
-// wrote reports whether the event is about an archived stanza that the account
-// has sent.
-func (a *Account) wrote(on trigger, st *Stanza) bool {
-	to := st.To
-	if to == "" {
-		to = st.From // a stanza without a recipient is for the sender's account (RFC 6121 §8.1.1.1)
-	}
-	return on == onArchiveAdded && to != "" && addr.Bare(to) != a.jid()
-}
-
 // nobody returns the reason for a Decision about an account without
 // registrations.
 func (a *Account) nobody() Reason {
@@ -294,67 +186,87 @@ func (a *Account) nobody() Reason {
 	return ReasonNoRegistration
 }
 
-func (a *Account) ping(e Ping, f *Facts, d *Decision) {
+// judge decides an event that can notify devices. It adds a Verdict for each
+// registration to d.
+func (a *Account) judge(ev Event, f *Facts, d *Decision) {
+	var c cause
+	c.read(ev)
+	var s *session
+	if c.ofSession {
+		if s = a.session(c.session); s == nil {
+			d.Reason = ReasonUnknownSession
+			return
+		}
+	}
+	stanzas := c.stanzas()
+	for i := range stanzas {
+		if stanzas[i].Class >= ClassUrgent {
+			a.noteCallStart(&stanzas[i], f.Now)
+		}
+	}
 	if len(a.regs) == 0 {
 		d.Reason = a.nobody()
 		return
 	}
-	var q question
-	j := judgement{a: a, q: &q, f: f, d: d}
-	for _, r := range a.regs {
-		q = a.question(onPing)
-		q.pinged = e.selects(r)
-		j.judge(r, nil, []Stanza{wake}, 0)
+	var j judgement
+	stanzas = j.begin(a, &c, s, f)
+	if len(f.Chats) > 0 {
+		a.storeAnswers(f)
 	}
+	// The stanzas change earlier notifications only once, when they are judged
+	// for this registration.
+	lead := a.regs[0]
+	if s != nil && s.bound != nil {
+		lead = s.bound
+	}
+	for _, r := range a.regs {
+		j.setDevice(&c, r)
+		j.judgeDevice(r, stanzas, r == lead, d)
+	}
+	j.chat.report(d)
+	a.noteCallEnds(stanzas)
 }
 
-// judgement applies the rules to an event, for one registration after the
-// other.
+// judgement is an inquiry that acts on its rulings.
 type judgement struct {
-	a *Account
-	// q contains what the rules need to know. The caller of judge sets the
-	// fields that depend on the event and on the registration.
-	q *question
-	// facts describes the chat of the current stanza. It is nil for a Ping.
-	facts *chatFacts
-	f     *Facts
-	d     *Decision
-
-	r *registration // the current registration
-	v *Verdict      // its Verdict
+	inquiry
+	v *Verdict // the Verdict of the current registration
 	// part is the part of the waiting notification to which stanzas are added.
 	// It is nil if it must be looked up again.
 	part *batch
 	when timing
 }
 
-// judge applies the rules to the stanzas of the event for the registration r,
-// and adds a Verdict to the Decision. It remembers the stanzas that cause a
-// notification, and schedules the notification.
-//
-// The argument from is the session of the event, or nil. The argument hash
-// identifies the stanza if there is only one. If it is zero, judge computes it
-// when needed.
-func (j *judgement) judge(r *registration, from *session, stanzas []Stanza, hash uint64) {
-	a, q, f, d := j.a, j.q, j.f, j.d
+// judgeDevice applies the rules to the stanzas of the event for the current
+// registration r, and adds a Verdict to the Decision. It remembers the stanzas
+// that cause a notification, and schedules the notification. If lead is set,
+// judgeDevice also does the work that is needed only once for each event.
+func (j *judgement) judgeDevice(r *registration, stanzas []Stanza, lead bool, d *Decision) {
+	a, f := j.a, &j.f
 	v := d.add(r.Key)
-	j.r, j.v, j.part, j.when = r, v, nil, timing{}
+	j.v, j.part, j.when = v, nil, timing{}
 	firstID := len(d.ids)
-	q.disabled = !r.Health.Disabled.IsZero() && !a.mayRetry(r, f.Now)
-	q.wishes, q.loud = r.Wishes, a.policy.traits(r.Service).Loud
+	var n ruling
 	if len(stanzas) == 0 {
-		q.skipPlain, q.loud = false, false
-		if v.Rule, v.Reason = decide(q, nil, nil); v.Reason.Notifies() {
+		if v.Rule, v.Reason = decide(&j.situation, &noStanza, nil, &n.terms); v.Reason.Notifies() {
 			v.Reason = ReasonNothing
 		}
 	}
 	for i := range stanzas {
 		st := &stanzas[i]
-		q.ask(st, a.jid())
-		j.updateEarlier(st, i)
-		n := ruling{hash: hash}
-		j.decide(st, i, &n)
-		j.noteExpected(st, n.reason, from == nil)
+		if lead && st.Type == MessageGroupchat {
+			a.noteOwn(st, i, f)
+		}
+		if lead && st.refers(j.account) {
+			a.applyToEarlier(st, f.Now, &d.Effects)
+			j.part = nil
+		}
+		if j.setStanza(st, i); j.endsCall {
+			j.ringing, j.receivesEnd = a.endCall(st, r, j.fromBoundSession, f.Now, &d.Effects)
+			j.part = nil
+		}
+		j.applyRules(st, d, &n)
+		j.noteExpected(st, &n)
 		if n.reason.Notifies() && f.Veto != nil {
 			if text := f.Veto(&r.Registration, *st); text != "" {
 				n.rule, n.reason, n.detail = RuleVeto, ReasonVeto, text
@@ -362,13 +274,13 @@ func (j *judgement) judge(r *registration, from *session, stanzas []Stanza, hash
 			}
 		}
 		if n.reason.Notifies() {
-			j.notify(st, from, &n)
+			j.notify(st, &n)
+			if st.ID != "" {
+				d.ids = append(d.ids, st.ID)
+			}
 		} else {
-			j.skip(st, i, &n)
+			j.skip(st, &n, d)
 		}
-	}
-	if j.facts != nil && from != nil {
-		j.facts.report(d)
 	}
 	if !v.Notify {
 		return
@@ -376,177 +288,123 @@ func (j *judgement) judge(r *registration, from *session, stanzas []Stanza, hash
 	v.Stanzas = d.ids[firstID:len(d.ids):len(d.ids)]
 	if len(r.pace.waiting) > 0 {
 		a.lastRemembered = toInstant(f.Now)
-		a.schedule(q, r, v, j.when, f.Now)
-	}
-}
-
-// ruling is the result of the rules for one stanza.
-type ruling struct {
-	rule   Rule
-	reason Reason
-	detail string
-	hash   uint64 // identifies the stanza, or is zero
-	byChat bool   // set if judgement.facts was used
-}
-
-// updateEarlier applies a stanza that changes or ends something earlier, such
-// as a retraction or the end of a call. This can remove stanzas from the
-// waiting notification. The argument i is the index of the stanza.
-func (j *judgement) updateEarlier(st *Stanza, i int) {
-	a, q, r, now := j.a, j.q, j.r, j.f.Now
-	if q.oncePerEvent {
-		if st.Type == MessageGroupchat {
-			a.noteOwn(st, i, j.f)
-		}
-		if st.refers(a.jid()) {
-			a.applyToEarlier(st, now, &j.d.Effects)
-			j.part = nil
-		}
-	}
-	if st.Content == ContentCall || q.class == ClassUrgent {
-		a.markLateCall(q, st, now)
-	}
-	if st.Content == ContentCallEnd && a.endsCall(st) && !r.notified.Has(a.hash(st.ID)) {
-		q.endsCall = true
-		q.ringing, q.receivesEnd = a.endCall(q, st, r, now, &j.d.Effects)
-		j.part = nil
-	}
-}
-
-// decide applies the rules to the stanza with index i, and writes the result to
-// n. If n.hash is zero, decide computes it when needed.
-func (j *judgement) decide(st *Stanza, i int, n *ruling) {
-	a, q, r := j.a, j.q, j.r
-	q.stale = r.stale
-	n.rule, n.reason = decide(q, st, nil)
-	if (n.reason.Notifies() || n.reason.mayMarkRead(st)) && j.facts != nil && !q.endsCall &&
-		(q.needsMention || a.optionsMatter(r, st, j.f)) {
-		// The chat's settings and the client's options can change the result.
-		a.collectFacts(j.facts, st, i, j.f, j.d)
-		n.byChat, q.originalNotified = true, q.needsMention && a.notifiedOfTarget(st, r)
-		n.rule, n.reason = decide(q, st, j.facts)
-	} else if q.needsMention { // it was not checked whether the stanza mentions the user
-		q.class = st.Class
-	}
-	if n.reason.Notifies() && (st.ID != "" || st.Content == ContentSubscription) {
-		if n.hash == 0 || st.Content == ContentSubscription {
-			n.hash = a.identity(st)
-		}
-		if a.recall(q, st, r, n.hash, j.f.Now); q.notifiedBefore && !q.endsCall {
-			n.rule, n.reason = notifyOnce(q, n.rule, n.reason)
-		}
-	}
-	if n.detail = q.detail; q.missedCall && n.reason.Notifies() && n.detail == "" {
-		n.detail = detailMissed
+		j.schedule()
 	}
 }
 
 // noteExpected records that the host must raise another event for the stanza,
 // or that it has now raised this event (see overdue.go).
-func (j *judgement) noteExpected(st *Stanza, reason Reason, accountWide bool) {
-	switch q := j.q; {
-	case q.class < ClassImportant: // if client state indication holds the stanza back, the host raises no event
-	case reason == ReasonHibernated && j.a.isHibernated(j.r):
-		j.a.expectEvent(j.r, st, j.f.Now)
-	case j.r.missing != nil && accountWide || q.fromBoundSession:
-		j.a.eventRaised(j.r, st, q.fromBoundSession, j.f.Now)
+func (j *judgement) noteExpected(st *Stanza, n *ruling) {
+	switch {
+	case n.class < ClassImportant: // if client state indication holds the stanza back, the host raises no event
+	case n.reason == ReasonHibernated && j.a.isHibernated(j.r):
+		if st.ID == "" || !j.r.notified.Has(j.identity(st)) {
+			j.a.expectEvent(j.r, st, j.fingerprint(st), j.f.Now)
+		}
+	case j.r.missing != nil && j.session == nil || j.fromBoundSession:
+		j.r.eventRaised(j.fingerprint(st), j.fromBoundSession, j.f.Now)
 	}
+}
+
+// fingerprint returns the fingerprint of the current stanza st.
+func (q *inquiry) fingerprint(st *Stanza) fingerprint {
+	if st.Content == ContentSubscription {
+		return q.a.fingerprint(st, q.a.hash(st.ID))
+	}
+	return q.a.fingerprint(st, q.identity(st))
 }
 
 // skip records that a stanza causes no notification. The Verdict shows the
 // reason for the first stanza of the event.
-func (j *judgement) skip(st *Stanza, i int, n *ruling) {
-	a, q, v := j.a, j.q, j.v
+func (j *judgement) skip(st *Stanza, n *ruling, d *Decision) {
+	a, v := j.a, j.v
 	// If the user has sent the message, the room is marked as read. This does
 	// not apply to an unacknowledged stanza, because the device that sent the
 	// message may not have received the other messages.
-	own := n.reason == ReasonReflection && !q.reflectedByMIX
-	late := q.event == onAckDelayed || q.event == onHibernationStart
+	own := n.reason == ReasonReflection && !st.isReflectedByMIX(j.account)
+	late := j.event == onAckDelayed || j.event == onHibernationStart
 	switch {
 	case n.rule == RuleFilter, n.rule == RuleSettings, n.rule == RuleVeto, n.reason.isPlain(), own && late:
 		a.noteSkipped(st)
 	case own:
-		a.handleReflection(st, j.f.Now, &j.d.Effects)
+		a.handleReflection(st, j.f.Now, &d.Effects)
 		j.part = nil
 	}
-	if n.reason == ReasonSeen && q.class >= ClassImportant && !q.connectedSince {
-		j.d.alertedBefore = true
+	if n.reason == ReasonSeen && n.class >= ClassImportant && !j.before.connectedSince {
+		d.alertedBefore = true
 	}
 	if !v.Notify {
-		v.Class = max(v.Class, q.class)
-		if i == 0 {
+		v.Class = max(v.Class, n.class)
+		if j.index == 0 {
 			v.Rule, v.Reason, v.Detail = n.rule, n.reason, n.detail
 		}
 	}
 }
 
 // notify adds a stanza to the waiting notification of the registration.
-func (j *judgement) notify(st *Stanza, from *session, n *ruling) {
-	a, q, r, v, now := j.a, j.q, j.r, j.v, j.f.Now
+func (j *judgement) notify(st *Stanza, n *ruling) {
+	a, r, v, now, hash := j.a, j.r, j.v, j.f.Now, j.hash
 	if !v.Notify {
 		v.Notify, v.Rule, v.Reason, v.Detail = true, n.rule, n.reason, n.detail
-		v.Class, v.Match = ClassPlain, q.match
+		v.Class, v.Match = ClassPlain, n.match
 	}
-	shown := q.class >= ClassImportant
-	if q.class == ClassImportant && a.policy.ChatInterval > 0 {
+	shown := n.class >= ClassImportant
+	if n.class == ClassImportant && a.policy.ChatInterval > 0 {
 		var facts *chatFacts
-		if n.byChat {
-			facts = j.facts
+		if j.byChat {
+			facts = &j.chat
 		}
-		if next := a.checkAlert(r, st, facts, n.hash, q.loud, now); next == 0 {
-		} else if q.loud {
+		if next := a.checkAlert(r, st, facts, hash, j.loud, now); next == 0 {
+		} else if j.loud {
 			j.when.later = max(j.when.later, next)
-		} else if q.class = ClassPlain; v.Detail == "" {
+		} else if n.class = ClassPlain; v.Detail == "" {
 			v.Detail = detailQuietly
 		}
 	}
 	if j.part == nil {
-		j.part = r.pace.batchFrom(from)
+		j.part = r.pace.batchFrom(j.session)
 	}
 	w := j.part
-	v.Class = max(v.Class, q.class)
-	if at := toInstant(now); q.class < ClassUrgent {
-		w.latest[q.class] = at
+	v.Class = max(v.Class, n.class)
+	if at := toInstant(now); n.class < ClassUrgent {
+		w.latest[n.class] = at
 	} else { // a call expires by the time at which the call began
-		w.latest[q.class] = max(w.latest[q.class], toInstant(a.callStartTime(st, now)))
+		w.latest[n.class] = max(w.latest[n.class], toInstant(a.callStartTime(st, now)))
 	}
-	if q.event == onPing { // a Ping has no stanza to count
+	if j.event == onPing { // a Ping has no stanza to count
 		w.wakes = true
 		w.addStanza(0, ClassPlain, j.f.Number, a.policy)
 		return
 	}
-	j.when.ends, w.callEnded = j.when.ends || q.endsCall, w.callEnded || q.endsCall
-	if st.Kind != KindIQ || q.class < ClassImportant { // only this device can answer, wherever the user is
-		j.when.grace = max(j.when.grace, q.grace)
+	j.when.ends, w.callEnded = j.when.ends || j.endsCall, w.callEnded || j.endsCall
+	if st.Kind != KindIQ || n.class < ClassImportant { // only this device can answer, wherever the user is
+		j.when.grace = max(j.when.grace, n.grace)
 	} else if st.Content == ContentConfirmation { // the user is logging in now
 		r.pace.ignoreQuiet = true
 	}
 	v.Count++
-	w.count[q.class]++
-	if st.ID == "" && st.Content != ContentSubscription {
-		n.hash = 0
-	}
-	w.addStanza(n.hash, q.class, j.f.Number, a.policy)
-	mark := n.hash
+	w.count[n.class]++
+	w.addStanza(hash, n.class, j.f.Number, a.policy)
+	mark := hash
 	if shown && st.countsAsUnread() {
 		r.unread++
 		r.pace.hasBadge = true
-		if mark |= seen.Counts; n.hash == 0 {
+		if mark |= seen.Counts; hash == 0 {
 			w.unreadWithoutID++
 		}
 	}
-	if n.hash != 0 {
+	if hash != 0 {
 		j.remember(st, mark, shown)
 	}
-	if (a.policy.IncludeSender || a.policy.IncludeBody) && (q.class >= ClassImportant || w.text == nil) {
-		w.text = &text{toInstant(now), n.hash, st.From, ""}
+	if (a.policy.IncludeSender || a.policy.IncludeBody) && (n.class >= ClassImportant || w.text == nil) {
+		w.text = &text{toInstant(now), hash, st.From, ""}
 		// The body of an encrypted message only says that it is encrypted.
-		if q.class >= ClassImportant && st.Content != ContentEncrypted {
+		if n.class >= ClassImportant && st.Content != ContentEncrypted {
 			w.text.body = st.Body
 		}
 	}
 	if r.Wishes != nil {
-		w.addContent(r, q, st, n.hash, now)
+		w.addContent(&j.situation, st, &n.terms, hash, now)
 	}
 }
 
@@ -555,20 +413,17 @@ func (j *judgement) notify(st *Stanza, from *session, n *ruling) {
 // with its flags. The argument shown reports whether the device shows the
 // notification.
 func (j *judgement) remember(st *Stanza, mark uint64, shown bool) {
-	a, q, r, hash := j.a, j.q, j.r, mark&^seen.Flags
-	if st.ID != "" {
-		j.d.ids = append(j.d.ids, st.ID)
-	}
-	if q.notifiedBefore {
+	a, r, hash := j.a, j.r, j.hash
+	if j.notifiedBefore {
 		r.notifyAgain(hash)
 	} else {
 		a.noteRecent(st, hash)
 	}
-	if q.needsMention && shown && st.Details != nil {
+	if j.needsMention && shown && st.Details != nil {
 		a.noteCorrection(st, hash)
 	}
 	r.remember(mark, j.f.Now, a.policy)
-	if q.missedCall {
+	if j.missedCall {
 		a.noteMissedCall(r, hash, j.f.Now)
 	}
 }
@@ -580,30 +435,31 @@ type timing struct {
 	later instant       // if the push service is loud, the time at which the chat may alert again
 }
 
-// schedule sets the time at which the notification for the verdict v may be
-// sent. If the notification is delayed, schedule adds the reason to v.Detail.
-func (a *Account) schedule(q *question, r *registration, v *Verdict, when timing, now time.Time) {
+// schedule sets the time at which the notification of the current registration
+// may be sent. If the notification is delayed, the Verdict's Detail says why.
+func (j *judgement) schedule() {
+	a, r, v, when, now := j.a, j.r, j.v, j.when, j.f.Now
 	p := &r.pace
 	if v.Class == ClassUrgent && p.waitingClass() < ClassUrgent { // the same event has ended the call
 		v.Class = ClassImportant
 	}
-	due, why := toInstant(now), ""
-	if !when.ends && (q.event == onAckDelayed || q.event == onHibernationStart ||
-		q.event == onStanzaQueued) &&
+	sendAt, why := toInstant(now), ""
+	if !when.ends && (j.event == onAckDelayed || j.event == onHibernationStart ||
+		j.event == onStanzaQueued) &&
 		(v.Class == ClassPlain || v.Class == ClassImportant && a.policy.DelayImportant &&
-			q.event != onHibernationStart) {
-		due += instant(a.policy.Delay)
+			j.event != onHibernationStart) {
+		sendAt += instant(a.policy.Delay)
 	}
-	if v.Class == ClassPlain && !when.ends && q.event != onPing && !a.policy.WakeForAll &&
+	if v.Class == ClassPlain && !when.ends && j.event != onPing && !a.policy.WakeForAll &&
 		(r.Wishes == nil || r.Wishes.Push2 == nil) {
-		due = p.wakeAt(due)
+		sendAt = p.wakeAt(sendAt)
 	}
-	if v.Class == ClassImportant && when.later > due {
-		due, why = when.later, detailInterval
+	if v.Class == ClassImportant && when.later > sendAt {
+		sendAt, why = when.later, detailInterval
 	}
-	p.schedule(due, when.grace)
+	p.schedule(sendAt, when.grace)
 	p.hurry(v.Class, v.Class == ClassUrgent || when.ends)
-	if until := a.quietUntil(r); until > due && !p.cannotWait() {
+	if until := a.quietUntil(r); until > sendAt && !p.cannotWait() {
 		switch until {
 		case never:
 			why = detailDoNotDisturb
@@ -615,322 +471,5 @@ func (a *Account) schedule(q *question, r *registration, v *Verdict, when timing
 	}
 	if v.Detail == "" {
 		v.Detail = why
-	}
-}
-
-// ask sets the fields of q that depend on the stanza.
-func (q *question) ask(st *Stanza, account string) {
-	q.match = 0
-	q.class = min(st.Class, ClassUrgent)
-	q.heldByCSI, q.history, q.noStore = st.Held, st.History, st.NoStore
-	q.reflectedByMIX = st.Type == MessageGroupchat && st.Details != nil &&
-		addr.Bare(addr.Spelled(st.Details.Sender)) == account
-	q.endsCall, q.ringing, q.receivesEnd = false, false, false
-	q.acceptedOrRejected, q.missedCall = false, false
-	q.detail, q.notifiedBefore = "", false
-	q.connectedSince, q.noRepeat, q.pending = false, false, false
-	q.grace = q.policy.Grace
-	q.originalNotified = false
-	if q.needsMention = q.importantIfMentioned(st); q.needsMention {
-		q.class = ClassImportant
-	}
-}
-
-// noteOwn records the user's messages in a room. With these records, the
-// account recognises reactions to the messages.
-//
-// noteOwn does not call the host. It uses only what is already known about the
-// user's identity in the room.
-func (a *Account) noteOwn(st *Stanza, i int, f *Facts) {
-	d := st.Details
-	if d == nil || d.RoomID == "" || st.Class < ClassImportant ||
-		!a.policy.AlertReactions && !a.anyClientWants(wantsContent) {
-		return
-	}
-	s := chatFacts{chat: st.chat(a.jid())}
-	if info := a.info(&s, st, i, f); info != nil {
-		s.info = *info
-	}
-	if s.isFromUser(st) || addr.Bare(addr.Spelled(d.Sender)) == a.jid() {
-		a.noteWritten(a.pairHash(a.hash(s.chat), d.RoomID))
-	}
-}
-
-// importantIfMentioned reports whether the stanza is important only if it
-// mentions the user. This is the case for a correction in a room. It is also
-// the case for a reaction, which counts as a mention if it is to a message of
-// the user.
-//
-// By default a reaction is important only for clients that receive the stanza
-// itself (Push 2.0). Such a client can show it as a reaction. Other clients
-// would show a new message.
-func (q *question) importantIfMentioned(st *Stanza) bool {
-	switch st.Content {
-	case ContentReaction:
-		return q.policy.AlertReactions || wantsContent(q.wishes)
-	case ContentCorrection:
-		return st.Type == MessageGroupchat || q.event == onGroupchat
-	}
-	return false
-}
-
-// recall sets the fields of q that say whether the device of r was notified of
-// the stanza before. The argument h is the hash that identifies the stanza.
-func (a *Account) recall(q *question, st *Stanza, r *registration, h uint64, now time.Time) {
-	if s := r.notified.Find(h); s != nil {
-		q.notifiedBefore, q.connectedSince, q.noRepeat = true, s.Hash&connectedSince != 0, s.Hash&noRepeat != 0
-		if q.connectedSince {
-			q.justDisconnected = now.Sub(time.Unix(int64(r.disconnectedAt), 0)) <= maxOfflineDelay
-			q.pending = r.pace.isWaiting(h)
-		}
-		return
-	}
-	q.notifiedBefore = a.notifiedOfCall(st, r)
-}
-
-// refers reports whether a stanza can refer to an earlier stanza.
-func (st *Stanza) refers(account string) bool {
-	switch st.Content {
-	case ContentCorrection, ContentRetraction, ContentModeration, ContentReactionRemoval:
-		return true
-	}
-	return strings.HasPrefix(st.From, account) && addr.Bare(st.From) == account
-}
-
-// identity returns the hash that identifies a stanza. For a subscription
-// request, this is the hash of the sender. The server repeats such a request
-// until the user answers (RFC 6121 §3.1.3).
-func (a *Account) identity(st *Stanza) uint64 {
-	if st.Content == ContentSubscription {
-		return a.hash("subscribe " + addr.Bare(st.From))
-	}
-	return a.hash(st.ID)
-}
-
-// optionsMatter reports whether the user's settings or the client's options can
-// change the decision on the stanza.
-func (a *Account) optionsMatter(r *registration, st *Stanza, f *Facts) bool {
-	if r.Wishes == nil && st.Info == nil && len(f.Chats) == 0 &&
-		(a.chats == nil || len(a.chats.known) == 0) && (st.Class != ClassUrgent || !a.policy.AskedCallsOnly) {
-		return false
-	}
-	return st.isMessage() || st.Content == ContentSubscription
-}
-
-// collectFacts sets facts for the stanza st, which has the index i in the
-// event. It does nothing if facts already describes this stanza.
-func (a *Account) collectFacts(facts *chatFacts, st *Stanza, i int, f *Facts, d *Decision) {
-	if facts.collected && facts.index == i {
-		return
-	}
-	facts.report(d)
-	*facts = chatFacts{collected: true, index: i, chat: st.chat(a.jid())}
-	facts.self = Self{Account: a.jid(), Active: !a.allAway() && a.online()}
-	facts.acquainted, facts.reactsToUser = a.isAcquainted(st, facts.chat),
-		st.Content == ContentReaction && a.isToUser(st)
-	if info := a.info(facts, st, i, f); info != nil {
-		facts.info, facts.hasInfo = *info, !facts.hookFailed
-		facts.self.Info, facts.self.OccupantID = info, info.OccupantID
-		facts.sentByUser = facts.isFromUser(st)
-	}
-	if st.Type == MessageGroupchat {
-		for _, r := range a.regs {
-			if r.Wishes == nil {
-				continue
-			}
-			if room, ok := r.Wishes.Room(facts.chat); ok {
-				facts.self.addNick(room.Nick)
-			}
-		}
-	}
-}
-
-// info returns what the host knows about the stanza's chat, or nil if nothing
-// is known. The information comes from the event, from f, or from an earlier
-// call of the host's hook.
-func (a *Account) info(facts *chatFacts, st *Stanza, i int, f *Facts) *ChatInfo {
-	if st.Info != nil {
-		return st.Info
-	}
-	for j := range f.Chats {
-		if c := &f.Chats[j]; c.Chat == facts.chat && (c.Stanza == i || c.Stanza < 0) {
-			facts.hookFailed = c.Failed
-			return &c.ChatInfo
-		}
-	}
-	return a.knownInfo(facts.chat, f.Now)
-}
-
-// online reports whether any session is connected.
-func (a *Account) online() bool {
-	return slices.ContainsFunc(a.sessions, func(s *session) bool { return !s.hibernated })
-}
-
-// Asks returns the questions to ask the host before ev is passed to Handle. Put
-// the answers into Facts.Chats. Asks returns a question only if a stanza would
-// cause a notification and the answer is not known yet. Pass the same f as to
-// Handle, but without Chats. Asks does not change the account. A host without
-// the hooks Contacts and Chats need not call it.
-func (a *Account) Asks(ev Event, f Facts) []ChatQuestion {
-	var list []ChatQuestion
-	a.forEachStanza(ev, &f, func(q question, r *registration, st Stanza, _ int) {
-		if q.event != onPing {
-			list = a.asksOne(&q, r, &st, &f, list)
-		}
-	})
-	return list
-}
-
-// asksOne appends the questions for the host about one stanza and one
-// registration to list, and returns the result.
-func (a *Account) asksOne(q *question, r *registration, st *Stanza, f *Facts,
-	list []ChatQuestion) []ChatQuestion {
-	if st.Info != nil || !st.isMessage() && st.Content != ContentSubscription ||
-		st.Content == ContentCallEnd && a.endsCall(st) {
-		return list
-	}
-	a.recall(q, st, r, a.identity(st), f.Now)
-	if _, reason := decide(q, st, nil); !reason.Notifies() && !reason.mayMarkRead(st) {
-		return list
-	}
-	n := ChatQuestion{Chat: st.chat(a.jid()), version: uint32(a.chatChanges) + 1}
-	n.Contact = (r.Wishes != nil && r.Wishes.IgnoreUnknown || st.Content == ContentAttention) &&
-		st.Type != MessageGroupchat && st.mayBeFromStranger(n.Chat) && !a.isAcquainted(st, n.Chat)
-	known := a.knownInfo(n.Chat, f.Now)
-	if known != nil && (!n.Contact || known.Contact != FactUnknown) {
-		return list
-	}
-	for i := range list {
-		if list[i].Chat == n.Chat {
-			list[i].Contact = list[i].Contact || n.Contact
-			return list
-		}
-	}
-	return append(list, n)
-}
-
-// vetoQuestion holds the arguments and the result of a call of
-// Vetoer.VetoStanza.
-type vetoQuestion struct {
-	registration Registration
-	stanza       Stanza
-	why          string
-}
-
-// vetoes holds the results of VetoStanza for one event.
-type vetoes struct {
-	list []vetoQuestion
-	next int // the index at which the method find starts to search
-}
-
-// find returns the entry for a registration and a stanza, or nil.
-func (v *vetoes) find(k Key, st *Stanza) *vetoQuestion {
-	for n := range v.list {
-		i := (v.next + n) % len(v.list)
-		if q := &v.list[i]; q.registration.Key == k && q.stanza == *st {
-			v.next = i + 1
-			return q
-		}
-	}
-	return nil
-}
-
-// veto implements Facts.Veto. It returns the results that v contains.
-func (v *vetoes) veto(r *Registration, st Stanza) string {
-	if q := v.find(r.Key, &st); q != nil {
-		return q.why
-	}
-	return ""
-}
-
-// asksVeto returns the calls of VetoStanza that are needed to decide ev. It
-// omits the calls whose results the argument known already contains. The
-// argument f is the same as for Handle, but without Veto. asksVeto does not
-// change the account.
-func (a *Account) asksVeto(ev Event, f *Facts, known *vetoes) (list []vetoQuestion) {
-	var facts chatFacts
-	var unused Decision
-	a.forEachStanza(ev, f, func(q question, r *registration, st Stanza, i int) {
-		if st.Content == ContentCallEnd && a.endsCall(&st) && !r.notified.Has(a.hash(st.ID)) {
-			q.endsCall, q.ringing = true, a.isRinging(&st, r)
-		}
-		var s *chatFacts
-		if q.event != onPing {
-			if !q.endsCall && a.optionsMatter(r, &st, f) {
-				a.collectFacts(&facts, &st, i, f, &unused)
-				s = &facts
-			}
-			if st.ID != "" || st.Content == ContentSubscription {
-				a.recall(&q, &st, r, a.identity(&st), f.Now)
-			}
-		}
-		if _, reason := decide(&q, &st, s); reason.Notifies() && known.find(r.Key, &st) == nil {
-			list = append(list, vetoQuestion{registration: r.Registration, stanza: st})
-		}
-	})
-	return list
-}
-
-// wake stands for the missing stanza when the rules are applied to a Ping.
-var wake = Stanza{Kind: KindNonza}
-
-// forEachStanza calls visit for each stanza of ev and each registration that
-// may be notified of the stanza. The argument i of visit is the index of the
-// stanza in ev. The arguments q and st are copies, so that they need not be
-// allocated. forEachStanza does not change the account.
-func (a *Account) forEachStanza(ev Event, f *Facts,
-	visit func(q question, r *registration, st Stanza, i int)) {
-	refers := false
-	ask := func(q *question, r *registration, st *Stanza, i int) {
-		refers = refers || st.refers(a.jid())
-		q.disabled = !r.Health.Disabled.IsZero() && !a.mayRetry(r, f.Now)
-		q.wishes, q.loud = r.Wishes, a.policy.traits(r.Service).Loud
-		q.stale = r.stale || refers // an earlier stanza of ev may set r.stale
-		q.ask(st, a.jid())
-		a.markLateCall(q, st, f.Now)
-		visit(*q, r, *st, i)
-	}
-	ofSession := func(on trigger, id string, stanzas []Stanza) {
-		if s := a.session(id); s != nil && s.bound != nil {
-			stanzas = allPrepared(stanzas, a.jid())
-			for i := range stanzas {
-				q := a.question(on)
-				q.ofSession(s, s.bound)
-				ask(&q, s.bound, &stanzas[i], i)
-			}
-		}
-	}
-	ofAccount := func(on trigger, st *Stanza, joined []string) {
-		st = st.prepared(a.jid())
-		own, away := a.wrote(on, st), len(f.Elsewhere) == 0 && a.allAway()
-		for _, r := range a.regs {
-			q := a.question(on)
-			q.sentByUser, q.allAway = own, away
-			a.ofAccount(&q, r, joined, f)
-			ask(&q, r, st, 0)
-		}
-	}
-	switch e := ev.(type) {
-	case AckDelayed:
-		ofSession(onAckDelayed, e.Session.ID, e.Stanzas)
-	case HibernationStart:
-		ofSession(onHibernationStart, e.Session.ID, e.Stanzas)
-	case StanzaQueued:
-		ofSession(onStanzaQueued, e.Session.ID, []Stanza{e.Stanza})
-	case ArchiveAdded:
-		ofAccount(onArchiveAdded, &e.Stanza, nil)
-	case Offline:
-		ofAccount(onOffline, &e.Stanza, nil)
-	case RoomMessage:
-		ofAccount(onGroupchat, &e.Stanza, e.Joined)
-	case Groupchat:
-		ofAccount(onGroupchat, &e.Stanza, nil)
-	case Ping:
-		for _, r := range a.regs {
-			q := a.question(onPing)
-			q.pinged = e.selects(r)
-			ask(&q, r, &wake, 0)
-		}
-	default:
 	}
 }

@@ -57,8 +57,14 @@ type fingerprint struct {
 	content           Content
 }
 
-func (a *Account) fingerprint(st *Stanza) fingerprint {
-	return fingerprint{a.shortHash(st.ID), a.shortHash(st.MessageID), a.shortHash(addr.Bare(st.From)), st.Content}
+// fingerprint returns the fingerprint of st. The argument hash is the hash of
+// the stanza's ID, or zero.
+func (a *Account) fingerprint(st *Stanza, hash uint64) fingerprint {
+	f := fingerprint{0, a.shortHash(st.MessageID), a.shortHash(addr.Bare(st.From)), st.Content}
+	if hash != 0 {
+		f.id = shorten(hash)
+	}
+	return f
 }
 
 // matches reports whether f and o are fingerprints of the same stanza.
@@ -85,11 +91,7 @@ func (m *missingEvents) find(f fingerprint) int {
 
 // expectEvent is called when a stanza was archived while the session bound to r
 // hibernates. It records that the host must still raise StanzaQueued.
-func (a *Account) expectEvent(r *registration, st *Stanza, now time.Time) {
-	if r.notified.Has(a.identity(st)) && st.ID != "" {
-		return
-	}
-	f := a.fingerprint(st)
+func (a *Account) expectEvent(r *registration, st *Stanza, f fingerprint, now time.Time) {
 	if r.missing == nil {
 		r.missing = missingPool.Get().(*missingEvents)
 	}
@@ -114,11 +116,7 @@ func (a *Account) expectEvent(r *registration, st *Stanza, now time.Time) {
 // event belongs to the session that is bound to r. If the stanza of such an
 // event is not in r.missing, it may be archived later, so eventRaised adds it
 // to queuedEarly.
-func (a *Account) eventRaised(r *registration, st *Stanza, ofSession bool, now time.Time) {
-	if r.missing == nil && !ofSession {
-		return
-	}
-	f := a.fingerprint(st)
+func (r *registration) eventRaised(f fingerprint, ofSession bool, now time.Time) {
 	if m := r.missing; m != nil {
 		if i := m.find(f); i >= 0 {
 			m.stanzas = slices.Delete(m.stanzas, i, i+1)

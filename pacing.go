@@ -94,39 +94,39 @@ type pacer struct {
 }
 
 // batchFrom returns the batch of the waiting notification for stanzas of the
-// given session, or for stanzas that belong to no session if from is nil. If
-// there is no such batch, batchFrom adds an empty one. The caller must add
+// session s, or for stanzas that belong to no session if s is nil. If there
+// is no such batch, batchFrom adds an empty one. The caller must add
 // something to it and then call schedule.
-func (p *pacer) batchFrom(from *session) *batch {
+func (p *pacer) batchFrom(s *session) *batch {
 	if len(p.waiting) == 0 {
 		p.due = 0
 	}
 	for i := range p.waiting {
-		if p.waiting[i].from == from {
+		if p.waiting[i].from == s {
 			return &p.waiting[i]
 		}
 	}
 	if n := len(p.waiting); n < cap(p.waiting) { // reuse the memory of a removed batch
 		p.waiting = p.waiting[:n+1]
 		b := &p.waiting[n]
-		*b = batch{from: from, stanzas: b.stanzas[:0]}
+		*b = batch{from: s, stanzas: b.stanzas[:0]}
 		return b
 	}
-	p.waiting = append(p.waiting, batch{from: from})
+	p.waiting = append(p.waiting, batch{from: s})
 	return &p.waiting[len(p.waiting)-1]
 }
 
-// schedule allows the waiting notification to be sent at the time due, or
+// schedule allows the waiting notification to be sent at the time sendAt, or
 // earlier if an earlier call of schedule allowed that. If the user is active on
 // another device, the notification waits until the user has been inactive for
 // the duration grace.
-func (p *pacer) schedule(due instant, grace time.Duration) {
+func (p *pacer) schedule(sendAt instant, grace time.Duration) {
 	if p.due == 0 {
 		p.grace = grace
 	}
 	p.grace = min(p.grace, grace)
-	if p.due == 0 || due < p.due {
-		p.due = due
+	if p.due == 0 || sendAt < p.due {
+		p.due = sendAt
 	}
 	for i := range p.waiting {
 		if b := &p.waiting[i]; b.since == 0 {
@@ -141,10 +141,10 @@ func (p *pacer) schedule(due instant, grace time.Duration) {
 // delay messages and calls.
 const wakeEvery = 20 * time.Second
 
-// wakeAt returns the earliest time, not before due, at which a silent wake-up
-// can be sent.
-func (p *pacer) wakeAt(due instant) instant {
-	return max(due, toInstant(time.Unix(int64(p.lastWake), 0).Add(wakeEvery)))
+// wakeAt returns the earliest time at which a silent wake-up can be sent. The
+// result is not before sendAt.
+func (p *pacer) wakeAt(sendAt instant) instant {
+	return max(sendAt, toInstant(time.Unix(int64(p.lastWake), 0).Add(wakeEvery)))
 }
 
 // next returns the time at which the waiting notification can be sent, or the
@@ -451,11 +451,11 @@ func (p *pacer) cancelRetry(hash uint64) {
 // and returns them. If stanzas of the session are in flight and the publish
 // fails, they are dropped with the given reason and not sent again.
 func (p *pacer) takeSession(s *session, reason Reason) []batch {
-	from := func(b batch) bool { return b.from == s }
-	if i := slices.IndexFunc(p.flight, from); i >= 0 && p.inFlight {
+	ofSession := func(b batch) bool { return b.from == s }
+	if i := slices.IndexFunc(p.flight, ofSession); i >= 0 && p.inFlight {
 		p.flight[i].noRetry, p.flight[i].noRetryReason = true, reason
 	}
-	removed := takeBatches(&p.waiting, from)
+	removed := takeBatches(&p.waiting, ofSession)
 	p.resetIfIdle()
 	return removed
 }
@@ -679,12 +679,12 @@ func (p *pacer) clampTimes(now time.Time, interval time.Duration, policy *Policy
 		min(p.retryAt, toInstant(now.Add(policy.RetryMax)))
 }
 
-// findBatch returns the batch for stanzas of the given session, or for stanzas
-// that belong to no session if from is nil. It ignores batches that must not be
-// sent again. If there is no such batch, findBatch returns nil.
-func findBatch(batches []batch, from *session) *batch {
+// findBatch returns the batch for stanzas of the session s, or for stanzas that
+// belong to no session if s is nil. It ignores batches that must not be sent
+// again. If there is no such batch, findBatch returns nil.
+func findBatch(batches []batch, s *session) *batch {
 	for i := range batches {
-		if b := &batches[i]; b.from == from && !b.noRetry {
+		if b := &batches[i]; b.from == s && !b.noRetry {
 			return b
 		}
 	}

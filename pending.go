@@ -346,32 +346,30 @@ type carriedStanza struct {
 	hash uint64  // hash of the stanza's ID, or zero
 }
 
-// addContent adds the content of a stanza to b.carried, if the client of r has
-// asked for such content.
-func (b *batch) addContent(r *registration, q *question, st *Stanza, hash uint64, now time.Time) {
-	w := r.Wishes
+// addContent adds the content of a stanza to b.carried, if the client has
+// asked for such content. s.wishes must not be nil.
+func (b *batch) addContent(s *situation, st *Stanza, t *terms, hash uint64, now time.Time) {
+	w := s.wishes
 	limit := maxCarried
 	c := carriedStanza{at: toInstant(now), hash: hash}
 	switch {
-	case w == nil:
-		return
 	case w.Push2 != nil:
-		if q.match > len(w.Push2.Matches) { // possible only with a faulty Store
+		if t.match > len(w.Push2.Matches) { // possible only with a faulty Store
 			return
 		}
-		if c.Send = w.Push2.Matches[q.match-1].Send; c.Send == nil {
+		if c.Send = w.Push2.Matches[t.match-1].Send; c.Send == nil {
 			return
 		}
-	case w.Encryption == nil, q.class < ClassImportant && !q.endsCall:
+	case w.Encryption == nil, t.class < ClassImportant && !s.endsCall:
 		return
-	case q.endsCall && len(b.carried) > 0: // there is only room for one stanza, and a message is more useful
+	case s.endsCall && len(b.carried) > 0: // there is only room for one stanza, and a message is more useful
 		return
 	default:
 		limit = 1
 	}
 	c.Stanza = Stanza{
 		From: st.From, To: st.To, Body: st.Body, XML: st.XML, MessageID: st.MessageID,
-		Class: q.class, Kind: st.Kind, Type: st.Type, Content: st.Content,
+		Class: t.class, Kind: st.Kind, Type: st.Type, Content: st.Content,
 	}
 	if len(st.XML) > maxCarriedBytes || w.Push2 == nil {
 		c.Stanza.XML = ""
@@ -379,10 +377,10 @@ func (b *batch) addContent(r *registration, q *question, st *Stanza, hash uint64
 	if d := st.Details; d != nil && (d.Call != nil || d.Private || d.Inviter != "") {
 		c.Stanza.Details = &Details{Call: d.Call, Private: d.Private, Inviter: d.Inviter}
 	}
-	if st.Class == ClassUrgent && q.class < ClassUrgent {
+	if st.Class == ClassUrgent && t.class < ClassUrgent {
 		c.Stanza.markMissed()
 	}
-	if q.event == onArchiveAdded || st.Archived {
+	if s.event == onArchiveAdded || st.Archived {
 		c.Archive = st.ID
 	}
 	b.carried = newest(append(b.carried, c), limit)

@@ -1,6 +1,7 @@
 package push
 
 import (
+	"cmp"
 	"net/url"
 	"slices"
 	"strings"
@@ -46,10 +47,10 @@ import (
 //     notification.
 //   - A plain stanza causes a silent wake-up only if it cannot wait until the
 //     device connects again.
-//   - R11: A device is notified of each stanza only once.
 //
-// If the rules allow a notification, the host can still veto it. The code in
-// pacing.go determines when it is sent.
+// If decide allows a notification, the function notifyOnce applies R11: a
+// device is notified of each stanza only once. After that, the host can still
+// veto the notification. The code in pacing.go determines when it is sent.
 //
 // R1, R5 and R14 determine which registration a session is bound to. They are
 // in session.go. The documentation and the tests use the same numbers.
@@ -59,92 +60,98 @@ import (
 
 // decide applies the rules to the stanza st and one registration. It returns
 // the reason why the device is notified or not, and the rule that gave this
-// result. Reason.Notifies tells the two kinds of reasons apart.
+// result. Reason.Notifies tells the two kinds of reasons apart. decide sets out
+// to the terms of the notification, and does not change the situation s.
 //
-// The argument s describes the chat of the stanza. If s is nil, decide skips
-// the rules that depend on the chat.
-func decide(q *question, st *Stanza, s *chatFacts) (Rule, Reason) {
+// The argument chat describes the chat of the stanza. If chat is nil, decide
+// skips the rules that depend on the chat.
+func decide(s *situation, st *Stanza, chat *chatFacts, out *terms) (Rule, Reason) {
+	*out = terms{class: s.class, grace: s.policy.Grace}
+
 	// R12. If errors of the push service have disabled the registration, its
 	// device is not notified (XEP-0357 §7.1). The method Account.Begin checks
 	// this again before a notification is sent.
-	if q.disabled {
+	if s.disabled {
 		return RuleEnabled, ReasonDisabled
 	}
 	// R13. While a client is inactive, the server can hold back stanzas that
 	// the client does not need at once (XEP-0352). Such a stanza does not wake
 	// the device.
-	if q.heldByCSI {
+	if st.Held {
 		return RuleCSI, ReasonHeld
 	}
 	// R15. When a call has ended, or another device has taken it, the ringing
 	// devices are notified so that they stop ringing (XEP-0353 §3). A device
 	// that has connected since it began to ring is not notified. It receives
 	// the end of the call in its session.
-	if q.endsCall {
-		if !q.ringing {
+	if s.endsCall {
+		if !s.ringing {
 			return RuleCallEnd, ReasonNotRung
 		}
-		if q.receivesEnd {
+		if s.receivesEnd {
 			return RuleCallEnd, ReasonLive
 		}
-		if q.loud { // the push service would alert the user
+		if s.loud { // the push service would alert the user
 			return RuleCallEnd, ReasonLoud
 		}
-		q.match = anyMatch(q.wishes)
+		out.match = anyMatch(s.wishes)
 		return RuleCallEnd, ReasonCallEnded
 	}
 	// A call can arrive late, for example from offline storage. If the user has
 	// accepted or rejected it in the meantime, nobody is notified. If the call
 	// can no longer ring for another reason, the device is notified of a missed
 	// call.
-	if q.acceptedOrRejected {
+	if s.acceptedOrRejected {
 		return RuleCallEnd, ReasonCallOver
 	}
 	// R16. A stanza that is part of a room's history or the result of an
 	// archive query is not new, so it notifies nobody.
-	if q.history {
+	if st.History {
 		return RuleContent, ReasonHistory
 	}
 	// An archived PEP event notifies nobody. The server sends the latest events
 	// to each client that connects (XEP-0163 §5).
-	if q.event == onArchiveAdded && st != nil && st.Content == ContentEvent &&
+	if s.event == onArchiveAdded && st.Content == ContentEvent &&
 		(st.From == "" || strings.Contains(st.From, "@")) {
 		return RuleContent, ReasonPersonalEvent
 	}
 	// A MIX channel sends each message to all participants, including its
 	// author. The author is not notified. The function chatRules does the same
 	// for MUC rooms.
-	if q.reflectedByMIX {
+	if st.isReflectedByMIX(s.account) {
 		return RuleContent, ReasonReflection
 	}
 	// If the user has created a room, some clients also invite the user's other
 	// devices (Conversations).
-	if st != nil && st.Content == ContentInvitation && st.From != "" &&
+	if st.Content == ContentInvitation && st.From != "" &&
 		addr.Bare(st.From) == addr.Bare(st.To) {
 		return RuleContent, ReasonOwn
 	}
 	// R2 to R10. The event determines which devices are notified.
-	rule, reason := eventRules(q)
+	rule, reason := eventRules(s, st)
 	if !reason.Notifies() {
 		return rule, reason
 	}
 	// A correction in a room is important only if it mentions the user, and a
 	// reaction only if it is to a message of the user. If the device was
 	// notified of the message or reaction that the stanza replaces, the stanza
-	// is plain in any case. Until here, q.class was ClassImportant for all of
-	// them.
-	if q.needsMention && s != nil && (q.originalNotified || !s.mentionsUser(st, q.policy)) {
-		q.class = min(st.Class, ClassUrgent)
+	// is plain in any case. The earlier rules treat all of them as important.
+	if s.needsMention && chat != nil && (s.originalNotified || chat.mention(st) != FactYes) {
+		out.class = min(st.Class, ClassUrgent)
+	}
+	// The remaining rules depend on the stanza.
+	if s.withoutStanza {
+		return rule, reason
 	}
 	// R17. The client's options and the user's settings can suppress the
 	// notification.
-	if q.wishes != nil && q.wishes.Push2 != nil && st != nil && q.event != onPing {
-		if rule, reason := matchRules(q, st, s); reason != ReasonNone {
+	if s.wishes != nil && s.wishes.Push2 != nil {
+		if rule, reason := matchRules(s, st, chat, out); reason != ReasonNone {
 			return rule, reason
 		}
 	}
-	if s != nil {
-		if rule, reason := chatRules(q, st, s); reason != ReasonNone {
+	if chat != nil {
+		if rule, reason := chatRules(s, st, chat, out); reason != ReasonNone {
 			return rule, reason
 		}
 	}
@@ -152,39 +159,34 @@ func decide(q *question, st *Stanza, s *chatFacts) (Rule, Reason) {
 	// It can also delay the next notification, because push services limit how
 	// often they notify a device. By default, only the stanzas that worthWaking
 	// describes are worth this cost.
-	if q.class == ClassPlain && q.event != onPing {
+	if out.class == ClassPlain {
 		switch {
-		case q.skipPlain:
+		case s.policy.SkipPlain:
 			return rule, ReasonPlain
-		case q.loud:
+		case s.loud:
 			return rule, ReasonLoud
-		case st != nil && !q.policy.WakeForAll && !worthWaking(q, st):
+		case !s.policy.WakeForAll && !worthWaking(s, st):
 			return rule, ReasonCanWait
 		}
-	}
-	// R11. A device is notified of each stanza only once.
-	if q.notifiedBefore {
-		return notifyOnce(q, rule, reason)
 	}
 	return rule, reason
 }
 
 // notifyOnce applies R11: a device is notified of each stanza only once, even
-// if several events contain the stanza. The method mayRepeat describes the only
-// exception.
+// if several events contain the stanza. The function mayRepeat describes the
+// only exception.
 //
 // Stanzas are identified by their ID. All subscription requests of a contact
 // count as one stanza, and so do all stanzas that announce the same call.
 //
-// notifyOnce is called if the device was notified of the stanza before. The
-// arguments rule and reason are the result of the other rules.
-func notifyOnce(q *question, rule Rule, reason Reason) (Rule, Reason) {
-	if !q.mayRepeat() {
-		q.detail = "" // it belongs to the result of the other rules
-		return RuleOnce, ReasonSeen
+// notifyOnce is called if decide would notify the device, and the device was
+// notified of the stanza before. It changes the ruling n of decide.
+func notifyOnce(s *situation, before earlierNotification, n *ruling) {
+	if mayRepeat(s, before, n.class) {
+		n.detail = detailAgain
+	} else {
+		n.rule, n.reason, n.detail = RuleOnce, ReasonSeen, ""
 	}
-	q.detail = detailAgain
-	return rule, reason
 }
 
 // mayRepeat reports whether the device is notified of a stanza again. This is
@@ -192,18 +194,18 @@ func notifyOnce(q *question, rule Rule, reason Reason) (Rule, Reason) {
 // disconnected again without acknowledging the stanza. For example, iOS lets a
 // woken app run for only half a minute, which may not be enough to fetch all
 // messages (mod_cloud_notify; Monal issue 676).
-func (q *question) mayRepeat() bool {
-	if !q.connectedSince || q.noRepeat || q.pending {
+func mayRepeat(s *situation, before earlierNotification, class Class) bool {
+	if !before.connectedSince || before.noRepeat || before.pending {
 		return false
 	}
-	if q.class == ClassUrgent || q.missedCall { // a call rings only once
+	if class == ClassUrgent || s.missedCall { // a call rings only once
 		return false
 	}
-	switch q.event {
+	switch s.event {
 	case onAckDelayed, onHibernationStart:
 		return true
 	case onOffline: // the session has ended, and the host stores its unacknowledged stanzas
-		return q.justDisconnected && !q.connected
+		return before.justDisconnected && !s.connected
 	default:
 		return false
 	}
@@ -211,81 +213,81 @@ func (q *question) mayRepeat() bool {
 
 // eventRules applies R2 to R10. These rules depend on the kind of event and on
 // the device's sessions.
-func eventRules(q *question) (Rule, Reason) {
-	switch q.event {
+func eventRules(s *situation, st *Stanza) (Rule, Reason) {
+	switch s.event {
 
 	// R2. If a client does not acknowledge stanzas in time, its connection may
 	// be lost. The device is notified of these stanzas. (R2, R3 and R4 are
 	// Gultsch's rule 4a.)
 	case onAckDelayed:
-		return RuleAckDelayed, ifFromBoundSession(q, ReasonUnacknowledged)
+		return RuleAckDelayed, ifFromBoundSession(s, ReasonUnacknowledged)
 
 	// R3. If a connection is lost, the device is notified of the stanzas that
 	// the client has not acknowledged.
 	case onHibernationStart:
-		return RuleHibernation, ifFromBoundSession(q, ReasonConnectionLost)
+		return RuleHibernation, ifFromBoundSession(s, ReasonConnectionLost)
 
 	// R4. If a stanza is queued for a hibernated session, the device is
 	// notified.
 	case onStanzaQueued:
-		return RuleQueued, ifFromBoundSession(q, ReasonQueued)
+		return RuleQueued, ifFromBoundSession(s, ReasonQueued)
 
 	// R5. If a client resumes its session, nobody is notified. The session
 	// delivers the stanzas.
 	case onHibernationEnd:
-		return RuleResumed, ifFromBoundSession(q, ReasonResumed)
+		return RuleResumed, ifFromBoundSession(s, ReasonResumed)
 
 	// R6. If a message to the account is archived, the devices without a
 	// session are notified. Messages that the user has sent notify nobody.
 	// (Gultsch's rule 4b; mod_cloud_notify)
 	case onArchiveAdded:
 		switch {
-		case q.sentByUser:
+		case s.sentByUser:
 			return RuleArchived, ReasonOwn
 		// R9. A call notifies the devices with a session too. Their connections
 		// may be lost without the host knowing it yet, and a call cannot wait.
-		case q.class == ClassUrgent:
+		case s.class == ClassUrgent:
 			return RuleUrgent, ReasonCall
 		// A client can ask to be notified while the user is away in all
 		// connected sessions (tigase:push:away:0).
-		case q.connected && q.allAway && q.wishes != nil && q.wishes.Away:
+		case s.connected && s.wantsAway:
 			return RuleArchived, ReasonAway
 		// A connected device receives the message in its session. If it does
 		// not acknowledge the message, R2 or R3 applies.
-		case q.connected:
+		case s.connected:
 			return RuleArchived, ReasonLive
 		// R4 applies to hibernated sessions.
-		case q.hibernated:
+		case s.hibernated:
 			return RuleArchived, ReasonHibernated
 		}
-		return RuleArchived, unlessNoStore(q, ReasonNoSession)
+		return RuleArchived, unlessNoStore(st, ReasonNoSession)
 
 	// R7. If a message is stored offline, all devices are notified. No session
 	// could receive the message. A device can be connected nevertheless: a
 	// session with a negative priority receives no messages (RFC 6121 §8.5.2).
 	// (Gultsch's rule 4c)
 	case onOffline:
-		if q.class == ClassUrgent { // R9
+		if s.class == ClassUrgent { // R9
 			return RuleUrgent, ReasonCall
 		}
-		return RuleOffline, unlessNoStore(q, ReasonOffline)
+		return RuleOffline, unlessNoStore(st, ReasonOffline)
 
 	// R8. If a room sends a message, the devices that have not joined the room
 	// are notified. The others receive the message in their session, or R2 to
 	// R4 apply.
 	case onGroupchat:
 		switch {
-		case q.connected:
+		case s.connected:
 			return RuleGroupchat, ReasonLive
-		case q.hibernated:
+		case s.hibernated:
 			return RuleGroupchat, ReasonHibernated
 		}
-		return RuleGroupchat, unlessNoStore(q, ReasonGroupchat)
+		return RuleGroupchat, unlessNoStore(st, ReasonGroupchat)
 
 	// R10. The host can wake devices without a stanza. The event Ping lists
 	// these devices.
 	case onPing:
-		if !q.pinged {
+		if !s.pinged {
 			return RulePing, ReasonNotNamed
 		}
 		return RulePing, ReasonPing
@@ -296,8 +298,8 @@ func eventRules(q *question) (Rule, Reason) {
 // unlessNoStore returns reason, or ReasonNoStore if the stanza must not be
 // stored (XEP-0334 §4.2). Without a session and a stored copy, a woken client
 // would find nothing to fetch.
-func unlessNoStore(q *question, reason Reason) Reason {
-	if q.noStore {
+func unlessNoStore(st *Stanza, reason Reason) Reason {
+	if st.NoStore {
 		return ReasonNoStore
 	}
 	return reason
@@ -306,13 +308,13 @@ func unlessNoStore(q *question, reason Reason) Reason {
 // ifFromBoundSession returns reason if the session of the event is bound to the
 // registration. Otherwise the event does not concern the device, and
 // ifFromBoundSession returns why.
-func ifFromBoundSession(q *question, reason Reason) Reason {
+func ifFromBoundSession(s *situation, reason Reason) Reason {
 	switch {
-	case q.fromBoundSession:
+	case s.fromBoundSession:
 		return reason
-	case q.superseded:
+	case s.superseded:
 		return ReasonNewerSession
-	case q.sessionUnbound:
+	case s.sessionUnbound:
 		return ReasonUnbound
 	}
 	return ReasonOtherSession
@@ -323,46 +325,45 @@ func ifFromBoundSession(q *question, reason Reason) Reason {
 // whether their notifications include the encrypted stanza. The device is
 // notified only if at least one match selects the stanza.
 //
-// matchRules sets q.match to the match that determines the notification. A
-// match that includes the encrypted stanza is preferred. If s is nil, the
+// matchRules sets out.match to the match that determines the notification. A
+// match that includes the encrypted stanza is preferred. If chat is nil, the
 // filters of the matches are ignored.
-func matchRules(q *question, st *Stanza, s *chatFacts) (Rule, Reason) {
-	q.match = 0
-	matches := q.wishes.Push2.Matches
+func matchRules(s *situation, st *Stanza, chat *chatFacts, out *terms) (Rule, Reason) {
+	matches := s.wishes.Push2.Matches
 	reason := ReasonNoMatch
 	var grace time.Duration
 	for i := range matches {
 		m := &matches[i]
-		if !profileIncludes(m, q, st) {
+		if !profileIncludes(m, s, st, out.class) {
 			continue
 		}
-		if s != nil {
-			if no := filterReason(m, q, st, s); no != ReasonNone {
+		if chat != nil {
+			if no := filterReason(m, st, chat, out); no != ReasonNone {
 				reason = no
 				continue
 			}
 		}
-		if q.match == 0 || m.Grace < grace {
+		if out.match == 0 || m.Grace < grace {
 			grace = m.Grace
 		}
-		if q.match == 0 || matches[q.match-1].Send == nil && m.Send != nil {
-			q.match = i + 1
+		if out.match == 0 || matches[out.match-1].Send == nil && m.Send != nil {
+			out.match = i + 1
 		}
 	}
-	if q.match == 0 {
+	if out.match == 0 {
 		return RuleFilter, reason
 	}
-	q.grace = max(q.policy.Grace, grace)
+	out.grace = max(s.policy.Grace, grace)
 	return RuleNone, ReasonNone
 }
 
 // profileIncludes reports whether the profile of m selects the stanza. The
 // filters of m can still exclude it.
-func profileIncludes(m *wishes.Match, q *question, st *Stanza) bool {
-	archived := q.event == onArchiveAdded || st.Archived
+func profileIncludes(m *wishes.Match, s *situation, st *Stanza, class Class) bool {
+	archived := s.event == onArchiveAdded || st.Archived
 	switch m.Profile {
 	case wishes.MatchImportant:
-		return q.class >= ClassImportant
+		return class >= ClassImportant
 	case wishes.MatchArchived:
 		return archived
 	case wishes.MatchArchivedWithBody:
@@ -374,18 +375,21 @@ func profileIncludes(m *wishes.Match, q *question, st *Stanza) bool {
 // filterReason applies the filter that m has for the sender of the stanza. If
 // the filter excludes the stanza, filterReason returns the reason. Otherwise it
 // returns ReasonNone.
-func filterReason(m *wishes.Match, q *question, st *Stanza, s *chatFacts) Reason {
+func filterReason(m *wishes.Match, st *Stanza, chat *chatFacts, out *terms) Reason {
 	f, ok := m.Filter(st.From)
 	switch {
 	case !ok:
 		return ReasonNone
 	case !f.Mention && !f.Reply:
 		return ReasonMuted
-	case f.Mention && q.mayMentionUser(st, s), f.Reply && st.RepliesTo(&s.self):
+	case f.Mention && chat.mention(st) != FactNo:
+		out.noteUnknown(chat.mentionDetail)
 		return ReasonNone
-	case f.Reply && st.Type == MessageGroupchat && !s.self.knowsNick() &&
+	case f.Reply && st.RepliesTo(&chat.self):
+		return ReasonNone
+	case f.Reply && st.Type == MessageGroupchat && !chat.self.knowsNick() &&
 		st.Details != nil && st.Details.Reply.To != "": // it may be a reply to the user
-		q.detail = detailNick
+		out.detail = detailNick
 		return ReasonNone
 	}
 	return ReasonNotMentioned
@@ -394,49 +398,49 @@ func filterReason(m *wishes.Match, q *question, st *Stanza, s *chatFacts) Reason
 // chatRules applies the rules that depend on the chat of the stanza. Most of
 // them belong to R17: they are the client's options and the user's settings.
 // If the rules allow the notification, chatRules returns ReasonNone.
-func chatRules(q *question, st *Stanza, s *chatFacts) (Rule, Reason) {
-	room := st.Type == MessageGroupchat || q.event == onGroupchat
+func chatRules(s *situation, st *Stanza, chat *chatFacts, out *terms) (Rule, Reason) {
+	room := st.Type == MessageGroupchat || s.event == onGroupchat
 
 	// R16. A room sends each message to all occupants, including its author.
 	// The author is not notified.
-	if room && s.sentByUser {
+	if room && chat.sentByUser {
 		return RuleContent, ReasonReflection
 	}
-	// A stranger cannot request the user's attention (XEP-0224 §8).
-	if st.Content == ContentAttention && !room && !s.acquainted && s.info.Contact == FactNo {
+	// A stranger cannot request the user's attention (XEP-0224 §7).
+	if st.Content == ContentAttention && !room && !chat.acquainted && chat.info.Contact == FactNo {
 		return RuleContent, ReasonNotContact
 	}
-	if w := q.wishes; w != nil && w.Push2 == nil {
-		if rule, reason := tigaseFilters(q, w, st, s, room); reason != ReasonNone {
+	if w := s.wishes; w != nil && w.Push2 == nil {
+		if rule, reason := tigaseFilters(w, st, chat, room, out); reason != ReasonNone {
 			return rule, reason
 		}
 	}
 	// The policy can limit calls to the devices whose clients have asked for
 	// them (tigase:push:jingle:0).
-	if st.Class == ClassUrgent && q.policy.AskedCallsOnly &&
-		(q.wishes == nil || q.wishes.Push2 == nil && !q.wishes.Jingle) {
+	if st.Class == ClassUrgent && s.policy.AskedCallsOnly &&
+		(s.wishes == nil || s.wishes.Push2 == nil && !s.wishes.Jingle) {
 		return RuleFilter, ReasonNoCalls
 	}
 
 	// The user's settings for the chat (XEP-0492 §3). If the user has not
 	// chosen a setting, public rooms notify only of messages that mention the
 	// user, and all other chats notify of every message.
-	if !s.hasInfo {
-		if s.hookFailed && q.detail == "" {
-			q.detail = detailSettings
+	if !chat.hasInfo {
+		if chat.hookFailed && out.detail == "" {
+			out.detail = detailSettings
 		}
 		return RuleNone, ReasonNone
 	}
 	identity := ""
-	if q.wishes != nil {
-		identity = q.wishes.Identity
+	if s.wishes != nil {
+		identity = s.wishes.Identity
 	}
-	when, set := s.info.When(identity)
-	if identity == "" && q.detail == "" && slices.ContainsFunc(s.info.Settings,
+	when, set := chat.info.When(identity)
+	if identity == "" && out.detail == "" && slices.ContainsFunc(chat.info.Settings,
 		func(c wishes.ChatSetting) bool { return c.Category != "" }) {
-		q.detail = detailIdentity // a setting for one kind of client may apply
+		out.detail = detailIdentity // a setting for one kind of client may apply
 	}
-	if !set && room && s.info.Public == FactYes {
+	if !set && room && chat.info.Public == FactYes {
 		when = wishes.NotifyOnMention
 	}
 	switch {
@@ -444,12 +448,14 @@ func chatRules(q *question, st *Stanza, s *chatFacts) (Rule, Reason) {
 		return RuleSettings, ReasonChatNever
 	// NotifyOnMention has no effect outside of rooms, because every message to
 	// the user counts as a mention there.
-	case when == wishes.NotifyOnMention && room && !st.announcesMembership() &&
-		!q.mayMentionUser(st, s):
-		if !set && q.detail == "" {
-			q.detail = detailPublic
+	case when == wishes.NotifyOnMention && room && !st.announcesMembership():
+		if chat.mention(st) == FactNo {
+			if !set && out.detail == "" {
+				out.detail = detailPublic
+			}
+			return RuleSettings, ReasonNotMentioned
 		}
-		return RuleSettings, ReasonNotMentioned
+		out.noteUnknown(chat.mentionDetail)
 	}
 	return RuleNone, ReasonNone
 }
@@ -457,24 +463,24 @@ func chatRules(q *question, st *Stanza, s *chatFacts) (Rule, Reason) {
 // tigaseFilters applies the filters that the client has set with Tigase's
 // extensions to XEP-0357. If the filters allow the notification, tigaseFilters
 // returns ReasonNone.
-func tigaseFilters(q *question, w *wishes.Wishes, st *Stanza, s *chatFacts, room bool) (Rule, Reason) {
+func tigaseFilters(w *wishes.Wishes, st *Stanza, chat *chatFacts, room bool, out *terms) (Rule, Reason) {
 	// tigase:push:filter:muted:0: people and rooms that the user has muted do
 	// not notify. An invitation does not notify if either the room or the
 	// person who invites is muted.
 	d := st.Details
-	if len(w.Muted) > 0 && (w.Mutes(s.chat) ||
+	if len(w.Muted) > 0 && (w.Mutes(chat.jid) ||
 		d != nil && (d.Room != "" && w.Mutes(addr.Bare(addr.Spelled(d.Room))) ||
 			d.Inviter != "" && w.Mutes(addr.Bare(st.From)))) {
 		return RuleFilter, ReasonMuted
 	}
 	// tigase:push:filter:ignore-unknown:0: strangers do not notify. If the host
 	// does not know whether the sender is a contact, the device is notified.
-	if w.IgnoreUnknown && !room && !s.acquainted && st.mayBeFromStranger(s.chat) {
-		switch s.info.Contact {
+	if w.IgnoreUnknown && !room && !chat.acquainted && st.mayBeFromStranger(chat.jid) {
+		switch chat.info.Contact {
 		case FactNo:
 			return RuleFilter, ReasonNotContact
 		case FactUnknown:
-			q.detail = detailContact
+			out.detail = detailContact
 		}
 	}
 	// tigase:push:filter:groupchat:0: only the rooms that the client has listed
@@ -483,14 +489,17 @@ func tigaseFilters(q *question, w *wishes.Wishes, st *Stanza, s *chatFacts, room
 	if !w.Groupchat || !room || st.announcesMembership() {
 		return RuleNone, ReasonNone
 	}
-	asked, listed := w.Room(s.chat)
+	asked, listed := w.Room(chat.jid)
 	switch {
 	case !listed:
 		return RuleFilter, ReasonRoomNotListed
 	case asked.Allow == wishes.RoomNever:
 		return RuleFilter, ReasonRoomNever
-	case asked.Allow == wishes.RoomMentioned && !q.mayMentionUser(st, s):
-		return RuleFilter, ReasonNotMentioned
+	case asked.Allow == wishes.RoomMentioned:
+		if chat.mention(st) == FactNo {
+			return RuleFilter, ReasonNotMentioned
+		}
+		out.noteUnknown(chat.mentionDetail)
 	}
 	return RuleNone, ReasonNone
 }
@@ -503,9 +512,34 @@ func tigaseFilters(q *question, w *wishes.Wishes, st *Stanza, s *chatFacts, room
 //   - the stanza is an error: a message of the user was not delivered
 //   - the client has asked for such stanzas (Push 2.0)
 //   - the host knows only the ID of the stanza, so the stanza may be important.
-func worthWaking(q *question, st *Stanza) bool {
-	return q.stale || st.Kind == KindIQ || st.Content == ContentError ||
-		q.wishes != nil && q.wishes.Push2 != nil || *st == Stanza{ID: st.ID}
+func worthWaking(s *situation, st *Stanza) bool {
+	return s.stale || st.Kind == KindIQ || st.Content == ContentError ||
+		s.wishes != nil && s.wishes.Push2 != nil || *st == Stanza{ID: st.ID}
+}
+
+// importantIfMentioned reports whether the stanza is important only if it
+// mentions the user. This is the case for a correction in a room. It is also
+// the case for a reaction, which counts as a mention if it is to a message of
+// the user.
+//
+// By default a reaction is important only for clients that receive the stanza
+// itself (Push 2.0). Such a client can show it as a reaction. Other clients
+// would show a new message.
+func importantIfMentioned(s *situation, st *Stanza) bool {
+	switch st.Content {
+	case ContentReaction:
+		return s.policy.AlertReactions || wantsContent(s.wishes)
+	case ContentCorrection:
+		return st.Type == MessageGroupchat || s.event == onGroupchat
+	}
+	return false
+}
+
+// isReflectedByMIX reports whether the account has sent the message to a MIX
+// channel, and the channel sends it back.
+func (st *Stanza) isReflectedByMIX(account string) bool {
+	return st.Type == MessageGroupchat && st.Details != nil &&
+		addr.Bare(addr.Spelled(st.Details.Sender)) == account
 }
 
 // mayBeFromStranger reports whether the sender of the stanza can be a stranger.
@@ -563,12 +597,38 @@ func (r Reason) mayMarkRead(st *Stanza) bool {
 	return reads
 }
 
-// question is the input of the function decide. It describes one stanza, the
-// event that contains the stanza, and one registration of the account. In the
-// comments, "the device" is the device of this registration.
-type question struct {
-	// event is the kind of event.
-	event trigger
+// situation is the input of the function decide. It describes an event, one
+// registration of the account, and one stanza of the event. In the comments,
+// "the device" is the device of this registration.
+type situation struct {
+	account string  // the account's JID in prepared form
+	policy  *Policy // the account's policy
+	event   trigger // the kind of event
+	// withoutStanza is set if the event has no stanza, such as a Ping. The
+	// rules are then applied to noStanza.
+	withoutStanza bool
+	// sentByUser is set if the account has sent the archived stanza.
+	sentByUser bool
+
+	deviceFacts
+	stanzaFacts
+}
+
+// deviceFacts describes a device and its registration.
+type deviceFacts struct {
+	// wishes holds the options that the client sent when it enabled push. It is
+	// nil if there are none.
+	wishes *wishes.Wishes
+	// disabled is set if errors have disabled the registration.
+	disabled bool
+	// loud is set if the push service shows every notification to the user
+	// (ServiceTraits.Loud).
+	loud bool
+	// wantsAway is set if the client has asked to be notified while the user is
+	// away in all connected sessions, and the user is away now.
+	wantsAway bool
+	// pinged is set if the event is a Ping that selects the registration.
+	pinged bool
 
 	// The next three fields are only set if the event belongs to a session.
 
@@ -580,32 +640,26 @@ type question struct {
 	// registration. Then sessionUnbound is set too.
 	superseded bool
 
-	// pinged is set if the event is a Ping that selects the registration.
-	pinged bool
-	// sentByUser is set if the account has sent the archived stanza.
-	sentByUser bool
+	// The next two fields are only set for other events. For a room's message,
+	// only sessions that have joined the room count.
 
-	// The next fields describe the stanza.
+	connected  bool // the device has a connected session
+	hibernated bool // the device has a hibernated session
+}
 
-	// class is the class of the stanza. For a Ping, class is ClassPlain.
+// stanzaFacts describes what a stanza means for a device.
+type stanzaFacts struct {
+	// class is the highest class that the stanza can have.
 	class Class
-	// heldByCSI is set if the stanza is held back because the client is
-	// inactive (client state indication, XEP-0352).
-	heldByCSI bool
-	// history is set if the stanza was sent before, and is now repeated as part
-	// of a room's history or as the result of an archive query.
-	history bool
-	// noStore is set if the stanza must not be stored (XEP-0334).
-	noStore bool
-	// reflectedByMIX is set if the user has sent the message to a MIX channel,
-	// and the channel sends it back.
-	reflectedByMIX bool
 	// needsMention is set for a reaction, and for a correction in a room. Such
 	// a stanza is important only if it mentions the user.
 	needsMention bool
 	// originalNotified is set if the device was notified of the message that
 	// the stanza corrects, or of the reaction that the stanza replaces.
 	originalNotified bool
+	// stale is set if the device shows an outdated message: it was read,
+	// retracted or changed.
+	stale bool
 
 	// The next fields are only set for stanzas about calls.
 
@@ -623,56 +677,36 @@ type question struct {
 	// missedCall is set if the call can no longer ring, and the user has
 	// neither accepted nor rejected it.
 	missedCall bool
+}
 
-	// The next fields describe the device and its registration.
-
-	// disabled is set if errors have disabled the registration.
-	disabled bool
-	// connected is set if the device has a connected session. For a room's
-	// message, only sessions that have joined the room count.
-	connected bool
-	// hibernated is set if the device has a hibernated session. For a room's
-	// message, only sessions that have joined the room count.
-	hibernated bool
-	// loud is set if the push service shows every notification to the user
-	// (ServiceTraits.Loud).
-	loud bool
-	// stale is set if the device shows an outdated message: it was read,
-	// retracted or changed.
-	stale bool
-
-	// notifiedBefore is set if the device was notified of the stanza before.
-	// The next four fields are only used in this case.
-	notifiedBefore bool
+// earlierNotification describes what has happened since a device was notified
+// of a stanza.
+type earlierNotification struct {
 	// connectedSince is set if the device has connected since then.
 	connectedSince bool
 	// noRepeat is set if the device has received the stanza, or if the user has
 	// seen the stanza on another device.
 	noRepeat bool
-	// pending is set if the earlier notification has not been sent yet.
+	// pending is set if the notification has not been sent yet.
 	pending bool
 	// justDisconnected is set if the device was connected until some seconds
 	// ago.
 	justDisconnected bool
+}
 
-	// allAway is set if the account has connected sessions and the user is away
-	// in all of them.
-	allAway bool
-	// skipPlain is Policy.SkipPlain. It is not set if the event has no stanzas.
-	skipPlain bool
-	// oncePerEvent is set for one of the account's registrations. For this
-	// registration, the method judge also does the work that is needed only
-	// once for each event.
-	oncePerEvent bool
+// ruling is the result of the rules for one stanza and one registration.
+type ruling struct {
+	rule   Rule
+	reason Reason
+	terms
+}
 
-	// wishes holds the options that the client sent when it enabled push. It is
-	// nil if there are none.
-	wishes *wishes.Wishes
-	// policy is the policy of the account.
-	policy *Policy
-
-	// match is set by decide for clients with Push 2.0. It is the number of the
-	// match that selects the stanza, counted from 1, or 0 if there is none.
+// terms says how a device is notified of a stanza.
+type terms struct {
+	// class is the class of the stanza for the device.
+	class Class
+	// match is the number of the Push 2.0 match that selects the stanza,
+	// counted from 1, or 0 if there is none.
 	match int
 	// grace is how long the notification waits while the user is active in
 	// another session.
@@ -681,6 +715,12 @@ type question struct {
 	// missing because the host's hook has failed.
 	detail string
 }
+
+// noteUnknown sets t.detail, unless the argument detail is empty.
+func (t *terms) noteUnknown(detail string) { t.detail = cmp.Or(detail, t.detail) }
+
+// noStanza stands for the stanza of an event that has none.
+var noStanza = Stanza{Kind: KindNonza}
 
 // trigger is a kind of event to which the rules apply.
 type trigger uint8
@@ -701,8 +741,8 @@ const (
 type chatFacts struct {
 	// index is the index of the stanza in the event.
 	index int
-	// chat is the bare JID of the chat.
-	chat string
+	// jid is the bare JID of the chat.
+	jid string
 	// info is what the host knows about the chat.
 	info ChatInfo
 	// self is the user's identity in the chat.
@@ -721,80 +761,65 @@ type chatFacts struct {
 	acquainted bool
 	// reactsToUser is set if the stanza is a reaction to a message of the user.
 	reactsToUser bool
+	// skipEncrypted is Policy.SkipEncryptedMentions.
+	skipEncrypted bool
 
-	// mentionChecked is set when checkMention has computed the next two fields.
+	// mentionChecked is set when the method mention has computed the next two
+	// fields.
 	mentionChecked bool
-	// mention says whether the stanza mentions the user.
-	mention Fact
-	// mentionDetail says why mention is unknown.
+	// mentioned says whether the stanza mentions the user.
+	mentioned Fact
+	// mentionDetail says why mentioned is FactUnknown, or is empty.
 	mentionDetail string
 }
 
 // isFromUser reports whether the user has sent a message to a room. It returns
 // false if the user's identity in the room is unknown.
-func (s *chatFacts) isFromUser(st *Stanza) bool {
-	if id := s.info.OccupantID; id != "" && st.Details != nil && st.Details.OccupantID != "" {
+func (c *chatFacts) isFromUser(st *Stanza) bool {
+	if id := c.info.OccupantID; id != "" && st.Details != nil && st.Details.OccupantID != "" {
 		return st.Details.OccupantID == id
 	}
 	room, nick, _ := strings.Cut(st.From, "/")
-	return room == s.chat && s.info.hasNick(nick)
+	return room == c.jid && c.info.hasNick(nick)
 }
 
-// checkMention reports whether a stanza mentions the user. A reply to the user
-// and a reaction to a message of the user count as mentions too. If the first
-// result is FactUnknown, the second result says why.
-func (s *chatFacts) checkMention(st *Stanza, p *Policy) (Fact, string) {
-	if s.mentionChecked {
-		return s.mention, s.mentionDetail
+// mention reports whether the stanza mentions the user. A reply to the user and
+// a reaction to a message of the user count as mentions too. If the result is
+// FactUnknown, c.mentionDetail says why, and the rules assume a mention.
+func (c *chatFacts) mention(st *Stanza) Fact {
+	if c.mentionChecked {
+		return c.mentioned
 	}
-	s.mentionChecked = true
-	s.self.NoText = p.NoTextMentions
+	c.mentionChecked = true
 	switch {
-	case s.info.Mentioned != FactUnknown:
-		s.mention = s.info.Mentioned
+	case c.info.Mentioned != FactUnknown:
+		c.mentioned = c.info.Mentioned
 	case st.Content == ContentReaction:
-		s.mention = FactOf(s.reactsToUser)
-	case st.Mentions(&s.self) || st.RepliesTo(&s.self):
-		s.mention = FactYes
-	case st.Content == ContentEncrypted && !p.SkipEncryptedMentions:
-		s.mentionDetail = detailEncrypted
-	case !s.self.knowsNick() && !p.NoTextMentions && st.Body != "" && st.Content != ContentEncrypted:
-		s.mentionDetail = detailNick
+		c.mentioned = FactOf(c.reactsToUser)
+	case st.Mentions(&c.self) || st.RepliesTo(&c.self):
+		c.mentioned = FactYes
+	case st.Content == ContentEncrypted && !c.skipEncrypted:
+		c.mentionDetail = detailEncrypted
+	case !c.self.knowsNick() && !c.self.NoText && st.Body != "" && st.Content != ContentEncrypted:
+		c.mentionDetail = detailNick
 	case st.Body == "" && (st.Content == ContentText || st.Content == ContentCorrection) &&
-		!p.NoTextMentions: // the host has omitted the text
-		s.mentionDetail = detailText
+		!c.self.NoText: // the host has omitted the text
+		c.mentionDetail = detailText
 	default:
-		s.mention = FactNo
+		c.mentioned = FactNo
 	}
-	return s.mention, s.mentionDetail
-}
-
-// mentionsUser reports whether the stanza certainly mentions the user. See
-// checkMention.
-func (s *chatFacts) mentionsUser(st *Stanza, p *Policy) bool {
-	fact, _ := s.checkMention(st, p)
-	return fact == FactYes
-}
-
-// mayMentionUser reports whether the stanza mentions the user. If this is
-// unknown, mayMentionUser returns true and sets q.detail. See checkMention.
-func (q *question) mayMentionUser(st *Stanza, s *chatFacts) bool {
-	fact, why := s.checkMention(st, q.policy)
-	if fact == FactUnknown {
-		q.detail = why
-	}
-	return fact != FactNo
+	return c.mentioned
 }
 
 // report adds the facts to the Decision's Answers. With them, a replay of the
 // event leads to the same Decision.
-func (s *chatFacts) report(d *Decision) {
-	if s.collected && (s.hasInfo || s.hookFailed || s.mention != FactUnknown) {
-		c := ChatAnswer{Stanza: s.index, Chat: s.chat, Failed: s.hookFailed, ChatInfo: s.info}
-		c.Mentioned = s.mention
-		d.Answers.Chats = append(d.Answers.Chats, c)
+func (c *chatFacts) report(d *Decision) {
+	if c.collected && (c.hasInfo || c.hookFailed || c.mentioned != FactUnknown) {
+		answer := ChatAnswer{Stanza: c.index, Chat: c.jid, Failed: c.hookFailed, ChatInfo: c.info}
+		answer.Mentioned = c.mentioned
+		d.Answers.Chats = append(d.Answers.Chats, answer)
 	}
-	s.collected = false
+	c.collected = false
 }
 
 // detailWaits is the beginning of Verdict.Detail if the notification is

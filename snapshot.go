@@ -644,7 +644,7 @@ func codeMissing(c *codec, a *Account) {
 			if r.missing == nil {
 				r.missing = missingPool.Get().(*missingEvents)
 			}
-			r.missing.stanzas = append(r.missing.stanzas, missingStanza{st, a.fingerprint(&st), s.archivedAt})
+			r.missing.stanzas = append(r.missing.stanzas, missingStanza{st, a.fingerprint(&st, a.hash(st.ID)), s.archivedAt})
 		}
 	}
 }

@@ -31,7 +31,8 @@ func benchAccount(b *testing.B) *Account {
 // each message has a new ID, and notifications are sent and answered after
 // every hundred messages. With ids=new/answers=none, the push service never
 // answers, so all notifications wait. With ids=seen, the devices were already
-// notified of the message.
+// notified of the message. With event=queued, each message is queued for a
+// hibernated session instead.
 func BenchmarkWho(b *testing.B) {
 	ids := make([]string, 1<<16) // an ID is forgotten before it is used again
 	for i := range ids {
@@ -93,6 +94,23 @@ func BenchmarkWho(b *testing.B) {
 			}
 		})
 	}
+	b.Run("registrations=3/event=queued", func(b *testing.B) {
+		a := benchAccount(b)
+		var d Decision
+		a.Handle(HibernationStart{Session: phoneSession}, Facts{Now: newYear}, &d)
+		evs := make([]Event, len(ids))
+		for i, id := range ids {
+			st.ID = id
+			evs[i] = StanzaQueued{Session: phoneSession, Stanza: st}
+		}
+		b.ReportAllocs()
+		for i := 0; b.Loop(); i++ {
+			a.Handle(evs[i%len(evs)], Facts{Now: newYear, Number: uint64(i)}, &d)
+		}
+		if !d.Notifies() {
+			b.Fatal(d.Verdicts)
+		}
+	})
 	b.Run("registrations=3/ids=seen", func(b *testing.B) {
 		a := benchAccount(b)
 		var d Decision

@@ -1,0 +1,412 @@
+package push
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/xmpp-push/push/internal/addr"
+)
+
+// This file leads from an event to the rules. All events that can notify take
+// the same path. The method cause.read says what has happened. An inquiry then
+// prepares the situation for each registration and each stanza, and applies the
+// rules. Account.judge acts on the rulings. Account.preview takes the same
+// steps without acting, to find the questions for the host's hooks.
+
+// cause is an event that can notify devices, in the form that the rules need.
+type cause struct {
+	trigger   trigger
+	ofSession bool     // the event belongs to a session
+	session   string   // the ID of that session
+	joined    []string // the IDs of the sessions that have joined the stanza's room
+	pinged    []Key    // Ping.Registrations
+
+	// The stanza of an event with exactly one stanza is in the field one, so
+	// that no slice is allocated. Other events use the field many.
+	hasOne bool
+	one    [1]Stanza
+	many   []Stanza
+}
+
+// read sets c, which must be zero, to describe ev. It reports whether ev is of
+// a kind that can notify devices.
+func (c *cause) read(ev Event) bool {
+	switch e := ev.(type) {
+	case AckDelayed:
+		c.trigger, c.ofSession, c.session, c.many = onAckDelayed, true, e.Session.ID, e.Stanzas
+	case HibernationStart:
+		c.trigger, c.ofSession, c.session, c.many = onHibernationStart, true, e.Session.ID, e.Stanzas
+	case StanzaQueued:
+		c.trigger, c.ofSession, c.session = onStanzaQueued, true, e.Session.ID
+		c.hasOne, c.one[0] = true, e.Stanza
+	case HibernationEnd:
+		c.trigger, c.ofSession, c.session = onHibernationEnd, true, e.Session.ID
+	case ArchiveAdded:
+		c.trigger, c.hasOne, c.one[0] = onArchiveAdded, true, e.Stanza
+	case Offline:
+		c.trigger, c.hasOne, c.one[0] = onOffline, true, e.Stanza
+	case RoomMessage:
+		c.trigger, c.joined, c.hasOne, c.one[0] = onGroupchat, e.Joined, true, e.Stanza
+	case Groupchat:
+		c.trigger, c.hasOne, c.one[0] = onGroupchat, true, e.Stanza
+	case Ping:
+		c.trigger, c.pinged, c.hasOne, c.one[0] = onPing, e.Registrations, true, noStanza
+	default:
+		return false
+	}
+	return true
+}
+
+// stanzas returns the stanzas of the event.
+func (c *cause) stanzas() []Stanza {
+	if c.hasOne {
+		return c.one[:]
+	}
+	return c.many
+}
+
+// inquiry applies the rules to one event, for one registration and one stanza
+// after the other. Its methods do not change the account.
+type inquiry struct {
+	situation
+	a       *Account
+	f       Facts
+	session *session      // the session of the event, or nil
+	r       *registration // the current registration
+
+	// index is the index of the current stanza in the event.
+	index int
+	// hash identifies the current stanza. It is zero until the method identity
+	// has computed it.
+	hash uint64
+	// chat describes the chat of the current stanza, if chat.collected is set.
+	chat chatFacts
+	// byChat is set if the last ruling has used chat.
+	byChat bool
+	// notifiedBefore is set if the last ruling has found that the device was
+	// notified of the stanza before. The field before then has the details.
+	notifiedBefore bool
+	before         earlierNotification
+}
+
+// begin starts an inquiry about the cause c. The argument s is the session of
+// the event, or nil. begin returns the stanzas with their addresses in prepared
+// form.
+func (q *inquiry) begin(a *Account, c *cause, s *session, f *Facts) []Stanza {
+	q.a, q.f, q.session = a, *f, s
+	q.account, q.policy, q.event = a.jid(), a.policy, c.trigger
+	stanzas := allPrepared(c.stanzas(), q.account)
+	q.withoutStanza = len(stanzas) == 0 || c.trigger == onPing
+	if c.trigger == onArchiveAdded {
+		// A stanza without a recipient is for the sender's account (RFC 6121
+		// §8.1.1.1).
+		if st := &stanzas[0]; st.To != q.account {
+			to := cmp.Or(st.To, st.From)
+			q.sentByUser = to != "" && addr.Bare(to) != q.account
+		}
+	}
+	return stanzas
+}
+
+// setDevice makes r the current registration.
+func (q *inquiry) setDevice(c *cause, r *registration) {
+	a := q.a
+	q.r = r
+	q.deviceFacts = deviceFacts{
+		wishes:   r.Wishes,
+		disabled: !r.Health.Disabled.IsZero() && !a.mayRetry(r, q.f.Now),
+		loud:     a.policy.traits(r.Service).Loud,
+	}
+	switch s := q.session; {
+	case s != nil:
+		q.fromBoundSession, q.sessionUnbound = s.bound == r, s.bound == nil
+		q.superseded = q.sessionUnbound && s.claim != nil && *s.claim == r.Key
+	case q.event == onPing:
+		q.pinged = len(c.pinged) == 0 || slices.Contains(c.pinged, r.Key)
+	case q.event == onGroupchat:
+		q.connected, q.hibernated = a.roomSessionState(r, c.joined)
+	default:
+		if q.connected, q.hibernated = a.sessionState(r); !q.connected && !q.hibernated {
+			q.connected, q.hibernated = a.movedSessionState(r)
+		}
+		if len(q.f.Elsewhere) > 0 {
+			q.connected = q.connected || slices.Contains(q.f.Elsewhere, r.Key)
+		} else if r.Wishes != nil && r.Wishes.Away {
+			q.wantsAway = a.allAway()
+		}
+	}
+}
+
+// setStanza makes st the current stanza. The argument i is its index in the
+// event.
+func (q *inquiry) setStanza(st *Stanza, i int) {
+	a := q.a
+	if q.index != i {
+		q.index, q.hash = i, 0
+	}
+	q.stanzaFacts = stanzaFacts{class: min(st.Class, ClassUrgent), stale: q.r.stale}
+	if q.needsMention = importantIfMentioned(&q.situation, st); q.needsMention {
+		q.class = ClassImportant
+	}
+	if st.Content == ContentCall && a.stoppedRinging(st) ||
+		q.class == ClassUrgent && a.tooLateToRing(st, q.f.Now) {
+		q.acceptedOrRejected = a.acceptedOrRejected(st)
+		q.missedCall, q.class = !q.acceptedOrRejected, min(q.class, ClassImportant)
+	}
+	if st.Content == ContentCallEnd && a.endsCall(st) && !q.r.notified.Has(q.identity(st)) {
+		q.endsCall, q.ringing = true, a.isRinging(st, q.r)
+	}
+}
+
+// identity returns the hash that identifies the current stanza st, or zero if
+// the stanza has no ID. For a subscription request, this is the hash of the
+// sender. The server repeats such a request until the user answers (RFC 6121
+// §3.1.3).
+func (q *inquiry) identity(st *Stanza) uint64 {
+	switch {
+	case q.hash != 0:
+	case st.Content == ContentSubscription:
+		q.hash = q.a.hash("subscribe " + addr.Bare(st.From))
+	default:
+		q.hash = q.a.hash(st.ID)
+	}
+	return q.hash
+}
+
+// applyRules sets n to the ruling on the current stanza st. If d is nil, the
+// rules that depend on the chat are skipped. Otherwise the facts that these
+// rules have used are added to d.Answers.
+func (q *inquiry) applyRules(st *Stanza, d *Decision, n *ruling) {
+	q.byChat, q.notifiedBefore = false, false
+	n.rule, n.reason = decide(&q.situation, st, nil, &n.terms)
+	if d != nil && (n.reason.Notifies() || n.reason.mayMarkRead(st)) && !q.endsCall &&
+		(q.needsMention || q.a.optionsMatter(q.r, st, &q.f)) {
+		// The chat's settings and the client's options can change the result.
+		q.collectFacts(st, d)
+		q.byChat, q.originalNotified = true, q.needsMention && q.a.notifiedOfTarget(st, q.r)
+		n.rule, n.reason = decide(&q.situation, st, &q.chat, &n.terms)
+	} else if q.needsMention { // it was not checked whether the stanza mentions the user
+		n.class = st.Class
+	}
+	if !n.reason.Notifies() {
+		return
+	}
+	if q.identity(st) != 0 {
+		if q.recall(st); q.notifiedBefore && !q.endsCall {
+			notifyOnce(&q.situation, q.before, n)
+		}
+	}
+	if q.missedCall && n.reason.Notifies() && n.detail == "" {
+		n.detail = detailMissed
+	}
+}
+
+// recall finds out whether the device was notified of the current stanza st
+// before.
+func (q *inquiry) recall(st *Stanza) {
+	r := q.r
+	q.before = earlierNotification{}
+	entry := r.notified.Find(q.hash)
+	if entry == nil {
+		q.notifiedBefore = q.a.notifiedOfCall(st, r)
+		return
+	}
+	q.notifiedBefore = true
+	if entry.Hash&connectedSince != 0 {
+		q.before = earlierNotification{
+			connectedSince:   true,
+			noRepeat:         entry.Hash&noRepeat != 0,
+			pending:          r.pace.isWaiting(q.hash),
+			justDisconnected: q.f.Now.Sub(time.Unix(int64(r.disconnectedAt), 0)) <= maxOfflineDelay,
+		}
+	}
+}
+
+// optionsMatter reports whether the user's settings or the client's options can
+// change the decision on the stanza.
+func (a *Account) optionsMatter(r *registration, st *Stanza, f *Facts) bool {
+	if r.Wishes == nil && st.Info == nil && len(f.Chats) == 0 &&
+		(a.chats == nil || len(a.chats.known) == 0) && (st.Class != ClassUrgent || !a.policy.AskedCallsOnly) {
+		return false
+	}
+	return st.isMessage() || st.Content == ContentSubscription
+}
+
+// collectFacts sets q.chat for the current stanza st, unless it is already set.
+// If q.chat describes another stanza, these facts are first added to d.Answers.
+func (q *inquiry) collectFacts(st *Stanza, d *Decision) {
+	a, c := q.a, &q.chat
+	if c.collected && c.index == q.index {
+		return
+	}
+	c.report(d)
+	*c = chatFacts{collected: true, index: q.index, jid: st.chat(q.account)}
+	c.self = Self{Account: q.account, Active: !a.allAway() && a.online(), NoText: a.policy.NoTextMentions}
+	c.skipEncrypted = a.policy.SkipEncryptedMentions
+	c.acquainted, c.reactsToUser = a.isAcquainted(st, c.jid), st.Content == ContentReaction && a.isToUser(st)
+	if info := a.chatInfo(c, st, q.index, &q.f); info != nil {
+		c.info, c.hasInfo = *info, !c.hookFailed
+		c.self.Info, c.self.OccupantID = info, info.OccupantID
+		c.sentByUser = c.isFromUser(st)
+	}
+	if st.Type == MessageGroupchat {
+		for _, r := range a.regs {
+			if r.Wishes == nil {
+				continue
+			}
+			if room, ok := r.Wishes.Room(c.jid); ok {
+				c.self.addNick(room.Nick)
+			}
+		}
+	}
+}
+
+// chatInfo returns what the host knows about the stanza's chat, or nil if
+// nothing is known. The information comes from the event, from f, or from an
+// earlier call of the host's hook.
+func (a *Account) chatInfo(facts *chatFacts, st *Stanza, i int, f *Facts) *ChatInfo {
+	if st.Info != nil {
+		return st.Info
+	}
+	for j := range f.Chats {
+		if c := &f.Chats[j]; c.Chat == facts.jid && (c.Stanza == i || c.Stanza < 0) {
+			facts.hookFailed = c.Failed
+			return &c.ChatInfo
+		}
+	}
+	return a.knownInfo(facts.jid, f.Now)
+}
+
+// online reports whether any session is connected.
+func (a *Account) online() bool {
+	return slices.ContainsFunc(a.sessions, func(s *session) bool { return !s.hibernated })
+}
+
+// preview calls visit for each stanza of ev and each registration that may be
+// notified of the stanza, with the ruling of the rules. It does not change the
+// account. If byChat is false, the rules that depend on the chat are skipped.
+//
+// The arguments st and n of visit are copies, so that they need not be
+// allocated.
+func (a *Account) preview(ev Event, f *Facts, byChat bool, visit func(r *registration, st Stanza, n ruling)) {
+	var c cause
+	if !c.read(ev) {
+		return
+	}
+	var s *session
+	if c.ofSession {
+		if s = a.session(c.session); s == nil {
+			return
+		}
+	}
+	var q inquiry
+	var unused Decision
+	stanzas := q.begin(a, &c, s, f)
+	for _, r := range a.regs {
+		if s != nil && s.bound != r {
+			continue
+		}
+		q.setDevice(&c, r)
+		refers := false
+		for i := range stanzas {
+			st := &stanzas[i]
+			q.setStanza(st, i)
+			// The earlier stanzas of ev have not been applied. They may make
+			// the device stale, and change whether a stanza mentions the user.
+			refers = refers || st.refers(q.account)
+			q.stale = q.stale || refers
+			var d *Decision
+			if byChat && (i == 0 || !q.needsMention) {
+				d = &unused
+			}
+			var n ruling
+			q.applyRules(st, d, &n)
+			visit(r, *st, n)
+		}
+	}
+}
+
+// Asks returns the questions to ask the host before ev is passed to Handle. Put
+// the answers into Facts.Chats. Asks returns a question only if a stanza would
+// cause a notification and the answer is not known yet. Pass the same f as to
+// Handle, but without Chats. Asks does not change the account. A host without
+// the hooks Contacts and Chats need not call it.
+func (a *Account) Asks(ev Event, f Facts) []ChatQuestion {
+	var list []ChatQuestion
+	a.preview(ev, &f, false, func(r *registration, st Stanza, n ruling) {
+		if n.rule != RuleCallEnd && (n.reason.Notifies() || n.reason.mayMarkRead(&st)) {
+			list = a.appendQuestion(list, r, &st, f.Now)
+		}
+	})
+	return list
+}
+
+// appendQuestion appends the question about the chat of st to list, if the
+// answer is needed for r and not known yet. It returns the result.
+func (a *Account) appendQuestion(list []ChatQuestion, r *registration, st *Stanza,
+	now time.Time) []ChatQuestion {
+	if st.Info != nil || !st.isMessage() && st.Content != ContentSubscription {
+		return list
+	}
+	n := ChatQuestion{Chat: st.chat(a.jid()), version: uint32(a.chatChanges) + 1}
+	n.Contact = (r.Wishes != nil && r.Wishes.IgnoreUnknown || st.Content == ContentAttention) &&
+		st.Type != MessageGroupchat && st.mayBeFromStranger(n.Chat) && !a.isAcquainted(st, n.Chat)
+	if info := a.knownInfo(n.Chat, now); info != nil && (!n.Contact || info.Contact != FactUnknown) {
+		return list
+	}
+	for i := range list {
+		if list[i].Chat == n.Chat {
+			list[i].Contact = list[i].Contact || n.Contact
+			return list
+		}
+	}
+	return append(list, n)
+}
+
+// vetoQuestion holds the arguments and the result of a call of
+// Vetoer.VetoStanza.
+type vetoQuestion struct {
+	registration Registration
+	stanza       Stanza
+	why          string
+}
+
+// vetoes holds the results of VetoStanza for one event.
+type vetoes struct {
+	list []vetoQuestion
+	next int // the index at which the method find starts to search
+}
+
+// find returns the entry for a registration and a stanza, or nil.
+func (v *vetoes) find(k Key, st *Stanza) *vetoQuestion {
+	for n := range v.list {
+		i := (v.next + n) % len(v.list)
+		if q := &v.list[i]; q.registration.Key == k && q.stanza == *st {
+			v.next = i + 1
+			return q
+		}
+	}
+	return nil
+}
+
+// veto implements Facts.Veto. It returns the results that v contains.
+func (v *vetoes) veto(r *Registration, st Stanza) string {
+	if q := v.find(r.Key, &st); q != nil {
+		return q.why
+	}
+	return ""
+}
+
+// asksVeto returns the calls of VetoStanza that are needed to decide ev. It
+// omits the calls whose results are already in the argument answers. The
+// argument f is the same as for Handle, but without Veto. asksVeto does not
+// change the account.
+func (a *Account) asksVeto(ev Event, f *Facts, answers *vetoes) (list []vetoQuestion) {
+	a.preview(ev, f, true, func(r *registration, st Stanza, n ruling) {
+		if n.reason.Notifies() && answers.find(r.Key, &st) == nil {
+			list = append(list, vetoQuestion{registration: r.Registration, stanza: st})
+		}
+	})
+	return list
+}
