@@ -157,11 +157,8 @@ func (p *Handler) info(r *http.Request, name string, now time.Time) *accountInfo
 // read sets the fields that depend on the lines and the status.
 func (a *accountInfo) read() {
 	a.track = newTracker(a.lines, &a.status)
-	for i := range a.lines {
-		a.track.follow(&a.lines[i])
-	}
+	a.messages = messagesOf(a.lines, a.track)
 	a.names = namesOf(&a.status, a.track)
-	a.messages = messagesOf(a.lines)
 	addStatus(a.messages, &a.status, a.now)
 }
 

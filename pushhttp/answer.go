@@ -192,6 +192,9 @@ func (a *accountInfo) answers(m *message) (all []answerView) {
 	}
 	if len(all) == 0 && m.nobody != push.ReasonNone {
 		w := wordOf(m.nobody)
+		if m.nobody == push.ReasonNoRegistration && !m.unreceived {
+			w = connectedWord
+		}
 		v := answerView{Mark: w.mark, Label: w.mark.Label(), Text: fill(w.text, "the device", ""),
 			Next: w.next, At: m.at}
 		if m.nobody == push.ReasonNoRegistration {

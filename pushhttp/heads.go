@@ -66,8 +66,9 @@ func groups(ds []deviceView, strips map[push.Key]*strip) (gs []deviceGroup) {
 const maxColumns = 5
 
 // headlines sets the headlines: one for each device with trouble, or one for
-// all devices.
-func (v *accountPage) headlines() {
+// all devices. The argument missed reports whether the user has missed a
+// message for lack of a device.
+func (v *accountPage) headlines(missed bool) {
 	on, limited := 0, 0
 	var first time.Time // when the limit first switched off a device
 	for i := range v.Devices {
@@ -84,6 +85,7 @@ func (v *accountPage) headlines() {
 			on++
 		}
 	}
+	const noDevice = "No device has notifications switched on"
 	notified := "Notifications are on for " + plural(on, "device")
 	if limited > 0 {
 		v.Heads = slices.Insert(v.Heads, 0, phrase("*This server has switched off "+
@@ -103,17 +105,22 @@ func (v *accountPage) headlines() {
 		v.Heads = append(v.Heads[:maxHeads-1],
 			phrase("*and "+plural(len(v.Heads)-maxHeads+1, "more device")+"*"))
 	case len(v.Heads) > 0:
-	case on == 0:
-		v.Heads = append(v.Heads, phrase("*No device has notifications switched on*"))
-	default:
+	case on > 0:
 		v.Heads = append(v.Heads, phrase(notified))
+	case missed:
+		v.Heads = append(v.Heads, phrase("*"+noDevice+"*"))
+	case slices.ContainsFunc(v.Sessions, func(s sessionView) bool { return s.State == "connected" }):
+		v.Heads = append(v.Heads, phrase("Nothing to do: the user is connected"))
+		v.Told.then(noDevice + ". The user needs them only while not connected.")
+	default:
+		v.Heads = append(v.Heads, phrase(noDevice))
 	}
 }
 
 // summary describes the state of the devices, and then one message: the message
 // that was looked up, or else the latest message with trouble.
 func (a *accountInfo) summary(v *accountPage) {
-	v.headlines()
+	v.headlines(slices.ContainsFunc(a.messages, func(m *message) bool { return !m.silent && m.missed() }))
 	m, intro := v.sought, "The closest match is the"
 	if i := slices.IndexFunc(v.Messages, func(m messageView) bool { return m.Trouble }); m == nil && i >= 0 {
 		m, intro = v.Messages[i].message, "The latest problem is with the"

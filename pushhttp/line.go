@@ -39,6 +39,7 @@ type line struct {
 	try   int32
 	room  int32 // the memory that the line uses, in units of lineBytes
 	kind  kind
+	run   uint8 // changes when another Engine begins to use the History
 
 	reason  push.Reason
 	class   push.Class
@@ -90,7 +91,7 @@ func (h *History) add(a *account, at time.Time, l line) *line {
 		}
 	}
 	h.seq++
-	l.account, l.seq, l.nanos = a, h.seq, at.UnixNano()
+	l.account, l.seq, l.nanos, l.run = a, h.seq, at.UnixNano(), uint8(len(h.runs))
 	added := h.spare
 	if h.spare = nil; added == nil {
 		added = new(line)

@@ -19,14 +19,21 @@ type message struct {
 	at     time.Time // when the first event was decided
 	// raised is when the first event was raised. If the event had to wait for
 	// the database, it was decided later.
-	raised     time.Time
-	from       string
-	class      push.Class
-	kind       string
-	silent     bool        // users do not see such messages
-	nobody     push.Reason // why no device was to be notified
+	raised time.Time
+	from   string
+	class  push.Class
+	kind   string
+	silent bool        // users do not see such messages
+	nobody push.Reason // why no device was to be notified
+	// unreceived is set if an event shows that no connection of the user has
+	// received the message. It is only used if the user has no device.
+	unreceived bool
 	deliveries []delivery
 }
+
+// missed reports whether the user neither received the message nor had a device
+// to notify.
+func (m *message) missed() bool { return m.nobody == push.ReasonNoRegistration && m.unreceived }
 
 // delivery is what happened to a message for one device.
 type delivery struct {
@@ -46,14 +53,21 @@ type delivery struct {
 }
 
 // messagesOf returns the messages in an account's history, ordered by their
-// first event.
-func messagesOf(lines []line) (all []*message) {
+// first event. It updates t with each line.
+func messagesOf(lines []line, t *tracker) (all []*message) {
 	byID := make(map[string]*message)
 	byEvent := make(map[uint64][]*message, len(lines)/4)
 	for i := range lines {
 		l := &lines[i]
-		switch l.kind {
+		switch t.follow(l); l.kind {
 		case isEvent:
+			if e, ok := l.event.(push.Acknowledged); ok {
+				for _, id := range e.IDs {
+					if m := byID[id]; m != nil {
+						m.unreceived = false
+					}
+				}
+			}
 			q := trace.Stanzas(l.event)
 			_, ping := l.event.(push.Ping)
 			if ping {
@@ -78,7 +92,8 @@ func messagesOf(lines []line) (all []*message) {
 					all = append(all, m)
 				}
 				m.events = append(m.events, l.number)
-				if l.reason != push.ReasonNone {
+				m.unreceived = m.unreceived || !t.reachesConnection(l.event)
+				if l.reason != push.ReasonNone && m.nobody != push.ReasonOwn {
 					m.nobody = l.reason
 				}
 				if l.reason == push.ReasonNoRegistration && isOwn(l.event) {

@@ -14,6 +14,7 @@ import (
 type tracker struct {
 	devices  map[push.Key]*tracked
 	sessions map[string]*push.SessionStatus
+	run      uint8 // line.run of the latest line
 }
 
 // tracked is the state of a device. The Registration has no options, because
@@ -42,7 +43,7 @@ func newTracker(lines []line, now *push.AccountStatus) *tracker {
 		}
 	}
 	for _, l := range slices.Backward(lines) {
-		switch l.kind {
+		switch t.run = l.run; l.kind {
 		case isChange:
 			d := t.device(l.key)
 			d.registered = l.change != push.ChangeAdded
@@ -128,10 +129,34 @@ func (t *tracker) state(k push.Key) string {
 	return "asleep"
 }
 
+// reachesConnection reports whether a connected session receives the stanzas of
+// an event. If the event belongs to a session, that session has not confirmed
+// them, so only the other sessions count.
+func (t *tracker) reachesConnection(ev push.Event) bool {
+	receives := func(id string) bool { return id != ev.Subject().ID }
+	switch e := ev.(type) {
+	case push.Offline, push.Groupchat, push.Ping:
+		return false
+	case push.RoomMessage:
+		receives = func(id string) bool { return slices.Contains(e.Joined, id) }
+	default:
+	}
+	for id, s := range t.sessions {
+		if !s.Hibernated && receives(id) {
+			return true
+		}
+	}
+	return false
+}
+
 // follow updates the state with the next line.
 func (t *tracker) follow(l *line) {
+	if l.run != t.run { // the sessions have ended with their Engine
+		t.run = l.run
+		clear(t.sessions)
+	}
 	switch {
-	case l.kind == isEvent && l.event.Subject().ID != "":
+	case l.kind == isEvent && l.event.Subject().ID != "" && l.reason != push.ReasonUnknownSession:
 		t.followEvent(l)
 	case l.kind == isChange:
 		d := t.device(l.key)

@@ -73,7 +73,7 @@ func heads(answers []answerView) (hs []sentence) {
 	for i := range answers {
 		a := &answers[i]
 		if !a.Mark.trouble() && a.Mark != MarkWaiting && a.Late == 0 {
-			if a.Mark.mood() == "good" {
+			if a.Sign() == "ok" {
 				notified++
 			}
 			continue

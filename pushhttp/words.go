@@ -27,6 +27,7 @@ const (
 	MarkFailed    Mark = "failed"            // the push service did not accept it
 	MarkTooOld    Mark = "too old"           // dropped because of its age
 	MarkMuted     Mark = "muted"             // the user, the client or the host does not want it
+	MarkOwn       Mark = "sent by the user"  // the user's own messages notify nobody
 	MarkOff       Mark = "switched off"      // the device gets no notifications
 	MarkNobody    Mark = "nobody to tell"    // the account has no device with push
 	MarkUnaware   Mark = "not concerned"     // the event was not about this device
@@ -57,6 +58,10 @@ func (m Mark) Label() string { return cmp.Or(marks[m].label, string(m)) }
 
 var movedWord = word{MarkMoved, "This server has no waiting notification for {device} any more. Its history does not say what happened to the notification. Another node may have taken over the user.",
 	"If this server belongs to a cluster, look up the user on the other nodes."}
+
+// connectedWord is for a message that a user without devices has received.
+var connectedWord = word{MarkShown, "The user was connected and got the message, so no notification was needed.",
+	"No device of this user had notifications switched on. If a phone should ring too, ask the user to switch them on in its app."}
 
 // mood says how the pages show the mark: as "good", "wait", "bad" or neutral
 // ("").
@@ -104,7 +109,7 @@ var reasonWords = map[push.Reason]word{
 	push.ReasonLive: {MarkShown, "{device} is connected: it gets the message on its own connection and needs no notification.",
 		"If the device showed nothing, its app may have chosen not to show the message. If the phone had stopped the app, a notification usually follows within a minute."},
 	push.ReasonHibernated: {MarkWaiting, "{device} is asleep. This server keeps the message for it and notifies it separately.", noneNow},
-	push.ReasonOwn:        {MarkMuted, "The user sent this message, so no device gets a notification.", noneNow},
+	push.ReasonOwn:        {MarkOwn, "The user sent this message, so no device gets a notification.", noneNow},
 	push.ReasonNotNamed:   {MarkUnaware, "This wake-up was for another device.", noneNow},
 	push.ReasonSeen:       {MarkTold, "This server already sent {device} a notification for this message, or will still send it. There is no second one.", noneNow},
 	push.ReasonDisabled:   {MarkOff, "This server had given up on {device}, because its push service no longer accepted notifications for it.", openApp},
@@ -130,7 +135,7 @@ var reasonWords = map[push.Reason]word{
 	push.ReasonNotRung:    {MarkUnaware, "The call is over. {device} is not ringing, so it needs no notification.", noneNow},
 	push.ReasonHistory:    {MarkMuted, "This is an old message that was sent again, for example as part of a room’s history. So no device gets a notification.", noneNow},
 	push.ReasonNoStore:    {MarkMuted, "The sender does not allow servers to store this message. {device} could not fetch it later, so it gets no notification.", noneNow},
-	push.ReasonReflection: {MarkMuted, "The user wrote this message, and the room sent it back. So no device gets a notification.", noneNow},
+	push.ReasonReflection: {MarkOwn, "The user wrote this message, and the room sent it back. So no device gets a notification.", noneNow},
 	push.ReasonMuted:      {MarkMuted, "The user muted the sender or the room on {device}.", inApp},
 	push.ReasonNotContact: {MarkMuted, "The sender is not one of the user’s contacts, so {device} gets no notification.",
 		"The user can add the sender to the contacts, or change the settings of the app."},
