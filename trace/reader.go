@@ -13,9 +13,8 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"mellium.im/xmpp/jid"
-
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -522,16 +521,16 @@ func (r *Reader) event(l *line) (push.Event, error) {
 		if l.Session == "" {
 			return nil, errors.New("session is missing")
 		}
-		j, err := jid.Parse(l.JID)
+		j, err := parseJID(l.JID)
 		if err != nil {
 			return nil, fmt.Errorf("jid: %w", err)
 		}
-		id := push.SessionID{Account: j.Bare().String(), ID: l.Session}
+		id := push.SessionID{Account: addr.Bare(j), ID: l.Session}
 		r.sessions[l.Session] = id.Account
 		if l.Type == "session-open" {
-			return push.SessionOpen{Session: id, JID: j.String(), Client: l.Client}, nil
+			return push.SessionOpen{Session: id, JID: j, Client: l.Client}, nil
 		}
-		e := push.SessionRestored{Session: id, JID: j.String(), Client: l.Client,
+		e := push.SessionRestored{Session: id, JID: j, Client: l.Client,
 			Superseded: l.Superseded, Hibernated: l.Hibernated, Extended: l.Extended,
 			Until: fromMillis(l.Until)}
 		if e.IsBound = l.Service != ""; e.IsBound {
@@ -632,8 +631,8 @@ func (r *Reader) accountEvent(l *line) (push.Event, error) {
 			if chat, err = bareJID("chat", l.Chat); err != nil {
 				return nil, err
 			}
-			if j := jid.MustParse(l.Chat); l.Type == "displayed" { // the chat can be an occupant of a room
-				chat = j.String()
+			if l.Type == "displayed" { // the chat can be an occupant of a room
+				chat = addr.Spelled(l.Chat)
 			}
 		}
 		if l.Type == "chat-changed" {
@@ -670,22 +669,30 @@ func parseKey(service, node string) (push.Key, error) {
 	if k := (push.Key{Service: service, Node: node}); k.IsWebPush() {
 		return k, nil // the service is an origin, not a JID
 	}
-	j, err := jid.Parse(service)
+	j, err := parseJID(service)
 	if err != nil {
 		return push.Key{}, fmt.Errorf("service: %w", err)
 	}
-	return push.Key{Service: j.String(), Node: node}, nil
+	return push.Key{Service: j, Node: node}, nil
+}
+
+// parseJID returns a JID in prepared form.
+func parseJID(s string) (string, error) {
+	if s == "" {
+		return "", errors.New("the JID is empty")
+	}
+	return addr.Parse(s)
 }
 
 func bareJID(field, s string) (string, error) {
 	if s == "" {
 		return "", fmt.Errorf("%s is missing", field)
 	}
-	j, err := jid.Parse(s)
+	j, err := parseJID(s)
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", field, err)
 	}
-	return j.Bare().String(), nil
+	return addr.Bare(j), nil
 }
 
 // queue reads an array of stanzas. It accepts an empty object for an empty
@@ -736,6 +743,8 @@ func (r *Reader) stanza(account string, data json.RawMessage) (push.Stanza, erro
 	if st.Content == push.ContentReactionRemoval && olderReaction(*s.XML) {
 		st.Content = push.ContentReaction
 	}
+	// A Writer marks history with this element, whoever the sender is.
+	st.History = st.History || strings.Contains(*s.XML, `<result xmlns="urn:xmpp:mam:2"/>`)
 	if s.ID != "" {
 		r.remember(seenID{account, s.ID}, st)
 	}

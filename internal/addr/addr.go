@@ -23,12 +23,21 @@ func Prepared(s string) (string, error) {
 
 // Parse returns a JID in prepared form. If s is already prepared, Parse returns
 // s itself.
+//
+// A resource that cannot be prepared is kept as it is, if it is text. Package
+// jid refuses characters that are newer than its tables, such as recent emoji,
+// but servers with other tables route them (RFC 7622 §3.4, RFC 6122 §2.4).
 func Parse(s string) (string, error) {
 	if s == "" || isPrepared(s) {
 		return s, nil
 	}
 	j, err := jid.Parse(s)
 	if err != nil {
+		if bare, resource, _ := strings.Cut(s, "/"); bare != "" && isResourceText(resource) {
+			if bare, err := Parse(bare); err == nil {
+				return bare + "/" + resource, nil
+			}
+		}
 		return "", fmt.Errorf("%q is not a JID: %w", words.Cut(s, 100), err)
 	}
 	p := j.String()
@@ -38,6 +47,14 @@ func Parse(s string) (string, error) {
 		)
 	}
 	return p, nil
+}
+
+// isResourceText reports whether s has the length of a resource, and is text
+// without control characters.
+func isResourceText(s string) bool {
+	return s != "" && len(s) <= 1023 && utf8.ValidString(s) && !strings.ContainsFunc(s, func(r rune) bool {
+		return unicode.IsControl(r) || r == 0xfffe || r == 0xffff
+	})
 }
 
 // PreparedAll returns the JIDs of a list in prepared form. It omits invalid

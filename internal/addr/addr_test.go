@@ -80,6 +80,21 @@ func TestPreparedLetters(t *testing.T) {
 	}
 }
 
+// TestNewerResource checks a character of Unicode 16, and one that no version
+// has assigned. Only a resource is kept as it is.
+func TestNewerResource(t *testing.T) {
+	for _, c := range []string{"\U0001FAE9", "\U000E0FFF"} {
+		p, err := Prepared("Romeo@Example.NET/Phone/" + c)
+		require.NoError(t, err)
+		assert.Equal(t, "romeo@example.net/Phone/"+c, p)
+		assert.Equal(t, p, Spelled(p))
+		for _, s := range []string{c + "@example.net/" + c, "/" + c, "a/\n" + c, "a/" + strings.Repeat(c, 256)} {
+			_, err := Prepared(s)
+			assert.Error(t, err, "%q", s)
+		}
+	}
+}
+
 func TestBareResourceDomain(t *testing.T) {
 	for s, want := range map[string][3]string{
 		"juliet@example.com":            {"juliet@example.com", "", "example.com"},
