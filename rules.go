@@ -800,9 +800,9 @@ func (c *chatFacts) mention(st *Stanza) Fact {
 		c.mentioned = FactYes
 	case st.Content == ContentEncrypted && !c.skipEncrypted:
 		c.mentionDetail = detailEncrypted
-	case !c.self.knowsNick() && !c.self.NoText && st.Body != "" && st.Content != ContentEncrypted:
+	case !c.self.knowsNick() && !c.self.NoText && st.text() != "" && st.Content != ContentEncrypted:
 		c.mentionDetail = detailNick
-	case st.Body == "" && (st.Content == ContentText || st.Content == ContentCorrection) &&
+	case st.text() == "" && (st.Content == ContentText || st.Content == ContentCorrection) &&
 		!c.self.NoText: // the host has omitted the text
 		c.mentionDetail = detailText
 	default:
@@ -902,7 +902,7 @@ func (st *Stanza) Mentions(u *Self) bool {
 	if u.NoText || st.Content == ContentEncrypted {
 		return false
 	}
-	return u.anyNick(func(nick string) bool { return words.Has(st.Body, nick) })
+	return u.anyNick(func(nick string) bool { return words.Has(st.text(), nick) })
 }
 
 // RepliesTo reports whether a message answers a message of the user (XEP-0461).

@@ -56,6 +56,9 @@ type Stanza struct {
 	To string
 	// Body is the text of the message. Push services receive it only if the
 	// policy includes bodies. It is not logged.
+	//
+	// The text of a spoiler (XEP-0382) must not be shown, so its Body is the
+	// hint, or empty. For a form without a text, Body is the form's title.
 	Body string
 	// XML is the XML of the stanza, which is one element. It is used only for
 	// clients that ask for the encrypted stanza (Push 2.0). If XML is empty,
@@ -175,6 +178,13 @@ func (c *Carbon) UnmarshalText(text []byte) error { return enum.Read("carbon", c
 // no reference to data. As required by XMPP (RFC 6120 §11), it refuses
 // comments, processing instructions, document types, and entities other than
 // the predefined ones.
+//
+// The result describes the message inside a carbon copy (XEP-0280) only if the
+// copy is from the recipient's bare JID, or has no from attribute. It describes
+// the message inside a notice of a room (XEP-0452, MUC/Sub) only if the notice
+// is from the room itself. Other wrappers, and forged results of an archive,
+// count as ordinary messages. So a server must set the from attribute of a
+// client's stanza before it parses the stanza for the recipient.
 func ParseStanza(id string, data []byte) (Stanza, error) {
 	return readStanza(id, stanzaxml.Parse(data))
 }
@@ -201,12 +211,9 @@ func readStanza(id string, r *stanzaxml.Reader) (Stanza, error) {
 	f := featuresOf(m)
 	f.Kind = Kind(kind)
 	content := f.Content()
-	class := content.Class()
-	if m.Forged != nil {
-		content, class = ContentNone, Classify(featuresOf(m.Forged))
-	}
+	body, hidden := m.Text()
 	open := m.Open
-	if m.Carbon == message.CarbonSent && content == ContentSent && !m.Body {
+	if m.Carbon == message.CarbonSent && content == ContentSent && (!m.Body || body == "") {
 		// If the user has sent an encrypted message or a file, for example, the
 		// user has the chat open.
 		f.Carbon = CarbonNone
@@ -224,9 +231,9 @@ func readStanza(id string, r *stanzaxml.Reader) (Stanza, error) {
 		ID:        id,
 		From:      from,
 		To:        to,
-		Body:      m.Text(),
+		Body:      body,
 		MessageID: message.Kept(m.ID),
-		Class:     class,
+		Class:     content.Class(),
 		Kind:      f.Kind,
 		Content:   content,
 		Archived:  id != "" && m.Archived == id,
@@ -242,7 +249,19 @@ func readStanza(id string, r *stanzaxml.Reader) (Stanza, error) {
 	st.NoStore = m.NoStore && st.Type != MessageError // hints in errors are ignored (XEP-0334 §4)
 	st.History = m.Replay || m.Delayed
 	st.Details = detailsOf(m, content)
+	if hidden != "" && content != ContentError {
+		st.Details = cmp.Or(st.Details, new(Details))
+		st.Details.hiddenText = hidden
+	}
 	return st, nil
+}
+
+// text returns the text in which to look for mentions.
+func (st *Stanza) text() string {
+	if st.Details != nil && st.Details.hiddenText != "" {
+		return st.Body + "\n" + st.Details.hiddenText
+	}
+	return st.Body
 }
 
 // featuresOf returns the properties that determine a message's content.
@@ -374,7 +393,8 @@ func (c Content) Class() Class {
 
 // Features holds the properties of a stanza that determine its Content and its
 // Class. A host that has its own parser fills in the fields. For a carbon copy,
-// all fields except Carbon describe the message that the copy contains.
+// all fields except Carbon describe the message that the copy contains. A copy
+// that is not from the account is an ordinary message (XEP-0280 §11).
 type Features struct {
 	// Kind says whether the stanza is a message, a presence or an IQ.
 	Kind Kind
@@ -383,12 +403,15 @@ type Features struct {
 	// Type is the type attribute, such as "chat", "groupchat", "headline" or
 	// "error", or "subscribe" for a presence.
 	Type string
-	// Replay is set for a <result/> of urn:xmpp:mam:2 (XEP-0313).
+	// Replay is set for a <result/> of urn:xmpp:mam:2 (XEP-0313) that is from
+	// the account. It is also set for one from another bare JID, such as a
+	// room, if no other field below is set.
 	Replay bool
 	// Propose is set for an incoming call: a <propose/> of
 	// urn:xmpp:jingle-message:0 (XEP-0353), an <invite/> of
 	// urn:xmpp:call-invites:0 (XEP-0482) outside of rooms, or an IQ of type set
 	// that initiates a Jingle session with audio or video (XEP-0166, XEP-0167).
+	// It is not set for a <propose/> that only describes other sessions.
 	Propose bool
 	// CallEnd is set for an element that ends or answers a call: <retract/>,
 	// <reject/>, <finish/>, <accept/>, <proceed/>, <left/>, or an IQ that
@@ -420,8 +443,8 @@ type Features struct {
 	// Encrypted is set for OMEMO with a <payload/>
 	// (eu.siacs.conversations.axolotl, urn:xmpp:omemo:0, :1 or :2), for <x/> of
 	// jabber:x:encrypted (XEP-0027) and for <openpgp/> of urn:xmpp:openpgp:0
-	// (XEP-0373). It is also set for a <body/> with an <encryption/> of
-	// urn:xmpp:eme:0 (XEP-0380) for another encryption method.
+	// (XEP-0373). It is also set for a <body/> or a <store/> hint with an
+	// <encryption/> of urn:xmpp:eme:0 (XEP-0380) for another encryption method.
 	//
 	// With urn:xmpp:omemo:1 and :2, clients also encrypt chat states, receipts
 	// and markers. So Encrypted is set for them only if the message also has a
@@ -434,6 +457,10 @@ type Features struct {
 	// Body is set if there is a <body/> that is not empty. It is not set if the
 	// body is only fallback text (XEP-0428) for an element that has its own
 	// field in Features, such as a reaction.
+	//
+	// Body is also set for a message that only contains a form to answer
+	// (XEP-0004, type form), unless its type is groupchat. An example is a
+	// request for voice to a moderator (XEP-0045 §8.6).
 	Body bool
 	// Displayed is set for <displayed/> of urn:xmpp:chat-markers:0 (XEP-0333)
 	// or urn:xmpp:mds:displayed:0 (XEP-0490).
@@ -596,6 +623,10 @@ type Details struct {
 	Mentions []Mention
 	// Call is set for stanzas that announce, answer or end a call.
 	Call *Call
+
+	// hiddenText is the body of a spoiler. It can mention the user, but no
+	// notification contains it.
+	hiddenText string
 }
 
 // empty reports whether no field is set.
@@ -864,42 +895,20 @@ func FactOf(yes bool) Fact {
 // [Stanza.ID].
 //
 // ArchiveID is for hosts that store only the XML of queued and offline stanzas.
+// The server must remove such elements from the messages that it receives,
+// because any sender can write one. ArchiveID ignores those that cannot be the
+// archive's: those in errors, presences and IQs, and those that contradict each
+// other.
 func ArchiveID(account string, data []byte) string {
 	account, err := addr.Prepared(account)
 	if err != nil || account == "" {
 		return ""
 	}
-	r := stanzaxml.Parse(data)
-	if !r.Open() {
+	m := message.Message{Account: account}
+	if _, err := m.Read(stanzaxml.Parse(data)); err != nil {
 		return ""
 	}
-	sender := r.SharedAttr("from")
-	id := readArchiveID(r, account, sender == "" || addr.Same(addr.Bare(sender), account))
-	if r.Close() != nil {
-		return ""
-	}
-	return id
-}
-
-// readArchiveID returns the <stanza-id/> by account of the current element. If
-// mayCopy is set, it also looks into a carbon copy.
-func readArchiveID(r *stanzaxml.Reader, account string, mayCopy bool) (id string) {
-	const nsCarbons = "urn:xmpp:carbons:2"
-	for range r.Children {
-		switch {
-		case r.Is("urn:xmpp:sid:0", "stanza-id") && addr.Same(r.SharedAttr("by"), account):
-			id = r.Attr("id")
-		case mayCopy && (r.Is(nsCarbons, "received") || r.Is(nsCarbons, "sent")):
-			for range r.Named("urn:xmpp:forward:0", "forwarded") {
-				for range r.Children {
-					if r.Space != "" && kindOf(r) == KindMessage {
-						id = cmp.Or(readArchiveID(r, account, false), id)
-					}
-				}
-			}
-		}
-	}
-	return id
+	return strings.Clone(m.Archived)
 }
 
 // The deprecated names are at the end of the package's last file, so that they

@@ -194,7 +194,7 @@ func (w *Writer) message(x *xmlWriter, st *push.Stanza, ns string) {
 		x.empty("no-store", "xmlns", "urn:xmpp:hints")
 	}
 	room, _, _ := strings.Cut(st.From, "/")
-	if st.History && st.Type == push.MessageGroupchat && content != push.ContentNone {
+	if st.History && st.Type == push.MessageGroupchat && (content != push.ContentNone || room != st.From) {
 		x.empty("delay", "xmlns", "urn:xmpp:delay", "from", address(room))
 	} else if st.History {
 		x.empty("result", "xmlns", "urn:xmpp:mam:2")

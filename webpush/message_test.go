@@ -61,6 +61,7 @@ func TestSummaries(t *testing.T) {
 		want map[string]any
 	}{
 		{"text", messageFrom(romeo+"/orchard", "chat", `<body>Soft!</body>`), "", chat(map[string]any{"body": "Soft!"})},
+		{"a spoiler", messageFrom(romeo, "chat", `<body>Both die.</body><spoiler xmlns="urn:xmpp:spoiler:0"/>`), "", chat(nil)},
 		{"OMEMO", messageFrom(romeo+"/orchard", "chat", omemo), "", chat(nil)},
 		{"a call", messageFrom(romeo+"/orchard", "chat", propose), "", chat(map[string]any{"type": "call", "body": "Incoming call", "from": romeo + "/orchard", "call": "call1"})},
 		{"a contact request", `<presence from="` + romeo + `" to="juliet@capulet.example" type="subscribe"/>`, "",

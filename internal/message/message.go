@@ -88,6 +88,9 @@ type Marks struct {
 // Message is the content of a message. The strings are unchanged parts of the
 // stanza and can have any length. Before you store one, call [Kept].
 type Message struct {
+	// Account is the bare JID of the user, if the caller of Read knows it.
+	Account string
+
 	Marks
 	Carbon             Carbon
 	Type, From, To, ID string
@@ -125,8 +128,6 @@ type Message struct {
 	// RoomUser is set if the message has an empty room element, as private
 	// messages do.
 	RoomUser bool
-	// Forged is the message in a carbon copy that is not from the account.
-	Forged *Message
 
 	ns   string // namespace of the message element
 	body string
@@ -151,6 +152,11 @@ type Message struct {
 	// readChat is the chat in a published marker, which says how far the user
 	// has read that chat (XEP-0490).
 	readChat string
+
+	hasResult           bool // <result/> (XEP-0313)
+	spoiler, hasForm    bool
+	hint, formTitle     string // the texts of the spoiler and the form
+	roomIDs, archiveIDs claimedID
 }
 
 // Mention is a <reference type='mention'/> (XEP-0372) or a <mention/>
@@ -246,7 +252,15 @@ func (m *Message) finish() {
 		!slices.Contains(m.Mentions, everybody) {
 		m.addMention(everybody)
 	}
-	m.Encrypted = m.Encrypted || m.unknownEncryption && m.Body && !m.KeyTransport
+	m.Encrypted = m.Encrypted || m.unknownEncryption && !m.KeyTransport &&
+		(m.Body || m.store && !m.Displayed && !m.Receipt)
+	if m.hasForm && m.Marks == (Marks{}) && m.Type != "groupchat" {
+		m.Body, m.body = true, m.formTitle
+	}
+	// Results come from the account, or from the bare JID of a room or service
+	// (XEP-0313 §8.2). Only the client knows which archives it has asked, so a
+	// result of another sender does not count if the message has other content.
+	m.Replay = m.hasResult && (m.isFromAccount("") || m.Marks == Marks{} && addr.Resource(m.From) == "")
 	if m.readChat != "" && m.Target != "" && addr.Same(m.From, addr.Bare(m.To)) {
 		// A device of the user has published this. It means the same as a
 		// marker that the user has sent to the chat.
@@ -274,8 +288,17 @@ func (m *Message) finish() {
 	m.Propose, m.CallEnd = false, false
 }
 
-// Text returns the body without the quotation of a reply.
-func (m *Message) Text() string {
+// Text returns the text that a notification may show. For a spoiler, that is
+// its hint, and the body is hidden (XEP-0382 §4).
+func (m *Message) Text() (shown, hidden string) {
+	if m.spoiler {
+		return m.hint, m.unquotedBody()
+	}
+	return m.unquotedBody(), ""
+}
+
+// unquotedBody returns the body without the quotation of a reply.
+func (m *Message) unquotedBody() string {
 	if m.numQuotations == 0 || m.body == "" {
 		return m.body
 	}

@@ -41,6 +41,7 @@ const (
 	nsOX        = "urn:xmpp:openpgp:0"
 	nsForward   = "urn:xmpp:forward:0"
 	nsCarbons   = "urn:xmpp:carbons:2"
+	nsForm      = "jabber:x:data"
 	nsMMN       = "urn:xmpp:mmn:0"
 	nsEvent     = "http://jabber.org/protocol/pubsub#event"
 	nsMUCLight  = "urn:xmpp:muclight:0#affiliations"
@@ -59,8 +60,9 @@ const (
 	nsRelay = "http://gultsch.de/xmpp/drafts/unified-push"
 )
 
-// Read reads a stanza into m, which must be zero, and returns its kind. If the
-// stanza wraps another message, m is the wrapped message; see readMessage.
+// Read reads a stanza into m, and returns its kind. All fields of m but Account
+// must be zero. If the stanza wraps another message, m becomes that message;
+// see readMessage.
 func (m *Message) Read(r *stanzaxml.Reader) (Kind, error) {
 	if !r.Open() {
 		return 0, r.Err()
@@ -173,10 +175,11 @@ const (
 // may do so, m becomes the wrapped message. The wrapper can be a carbon copy
 // (XEP-0280), a notice of a mention (XEP-0452), or an event of a room
 // subscription (MUC/Sub of ejabberd). Only the first wrapped message counts.
+// If anybody else has sent the wrapper, it is an ordinary message.
 func (m *Message) readMessage(r *stanzaxml.Reader, at place) {
 	m.ns = r.Space
 	m.readAttrs(r)
-	var inner Message
+	inner := Message{Account: m.Account}
 	carbon, mentioned := CarbonNone, false
 	for range r.Children {
 		switch {
@@ -202,23 +205,29 @@ func (m *Message) readMessage(r *stanzaxml.Reader, at place) {
 	}
 	m.finish()
 	switch {
-	case carbon != CarbonNone:
-		inner.Carbon = carbon
+	case carbon == CarbonReceived && m.isFromAccount(inner.To),
+		carbon == CarbonSent && m.isFromAccount(inner.From):
+		inner.Carbon, inner.Archived = carbon, cmp.Or(inner.Archived, m.Archived)
 		inner.setSent(m.Sent)
-		if m.From == "" || m.To == "" || addr.Same(addr.Bare(m.From), addr.Bare(m.To)) {
-			*m = inner
-		} else { // XEP-0280 §11
-			forged := inner
-			m.Forged = &forged
-		}
-	// A room can only forward its own messages (XEP-0452 §4).
-	case inner.From != "" && addr.Same(addr.Bare(inner.From), addr.Bare(m.From)):
+		*m = inner
+	// Only a room itself can forward messages, and only its own (XEP-0452 §4).
+	// Its occupants cannot.
+	case carbon == CarbonNone && inner.From != "" && m.Type != "error" &&
+		addr.Same(addr.Bare(inner.From), m.From):
 		inner.To, inner.Archived, inner.NoStore = m.To, m.Archived, inner.NoStore || m.NoStore
 		if mentioned && m.To != "" { // also if the text does not contain the nickname
 			inner.addMention(Mention{JID: addr.Bare(m.To)})
 		}
 		*m = inner
 	}
+}
+
+// isFromAccount reports whether the server has sent m in the name of the
+// recipient's account, as it does with carbon copies (XEP-0280 §11). Such a
+// message is from the bare JID, or has no sender (RFC 6120 §8.1.2.1). The
+// argument user counts as the recipient if m names none.
+func (m *Message) isFromAccount(user string) bool {
+	return m.From == "" || addr.Same(m.From, addr.Bare(cmp.Or(m.Account, m.To, user, m.From)))
 }
 
 // readWrapped reads the first message among the children of the current element
@@ -273,7 +282,7 @@ func (m *Message) readChild(r *stanzaxml.Reader) {
 	switch space := r.Space; r.Local {
 	case "body":
 		if space == m.ns && !m.Body { // further bodies are in other languages
-			m.readBody(r)
+			m.body, m.Body = readText(r)
 		}
 	case "subject":
 		m.Subject = m.Subject || space == m.ns
@@ -378,7 +387,12 @@ func (m *Message) readChild(r *stanzaxml.Reader) {
 	case "no-store":
 		m.NoStore = m.NoStore || space == nsHints
 	case "result": // XEP-0313 §4.2
-		m.Replay = m.Replay || space == "urn:xmpp:mam:2"
+		m.hasResult = m.hasResult || space == "urn:xmpp:mam:2"
+	case "spoiler": // XEP-0382; further ones are in other languages
+		if space == "urn:xmpp:spoiler:0" && !m.spoiler {
+			m.spoiler = true
+			m.hint, _ = readText(r)
+		}
 	}
 }
 
@@ -390,16 +404,17 @@ func hasChild(r *stanzaxml.Reader, space, local string) bool {
 	return false
 }
 
-// readBody reads a <body/>, and keeps at most maxBody bytes of it.
-func (m *Message) readBody(r *stanzaxml.Reader) {
-	m.body, _ = r.Text(maxBody)
-	m.Body = m.body != ""
-	if end := maxBody; len(m.body) > end {
-		for end > 0 && !utf8.RuneStart(m.body[end]) {
+// readText returns at most maxBody bytes of the text of the current element,
+// and whether there is a text.
+func readText(r *stanzaxml.Reader) (text string, ok bool) {
+	text, _ = r.Text(maxBody)
+	if end := maxBody; len(text) > end {
+		for end > 0 && !utf8.RuneStart(text[end]) {
 			end--
 		}
-		m.body = strings.Clone(m.body[:end])
+		return strings.Clone(text[:end]), true
 	}
+	return text, text != ""
 }
 
 // isOMEMO reports whether ns is the namespace of a version of XEP-0384.
@@ -435,6 +450,13 @@ func (m *Message) readX(r *stanzaxml.Reader) {
 		}
 	case nsOOB: // XEP-0066
 		m.File = m.File || hasChild(r, nsOOB, "url")
+	case nsForm: // a form to answer, such as a request for voice (XEP-0045 §8.6)
+		if r.SharedAttr("type") == "form" {
+			m.hasForm = true
+			for range r.Named(nsForm, "title") {
+				m.formTitle, _ = readText(r)
+			}
+		}
 	case nsRoomUser:
 		m.readRoomUser(r)
 	case nsMUCLight:
@@ -513,14 +535,18 @@ func (m *Message) readCall(r *stanzaxml.Reader, invite bool) {
 	if video := r.SharedAttr("video"); invite && video != "" && !isFalse(video) {
 		c.Media[1] = "video"
 	}
+	space, described := r.Space, false
 	for range r.Children {
 		if r.Local == "jingle" && m.Propose {
 			c.Session = r.SharedAttr("sid")
 		}
+		described = described || r.Local == "description" && r.Space != space
 		c.readDescription(r)
 	}
-	if m.Propose && c.hasFile && !c.hasRTP { // a file is offered
-		m.Propose, m.File = false, true
+	// Any kind of Jingle session can be proposed (XEP-0353 §3.1). A proposal
+	// that does not name its kind counts as a call.
+	if m.Propose && described && !c.hasRTP {
+		m.Propose, m.File = false, m.File || c.hasFile
 	}
 }
 
@@ -528,15 +554,32 @@ func (m *Message) readCall(r *stanzaxml.Reader, invite bool) {
 func isFalse(s string) bool { return s == "false" || s == "0" }
 
 // readStanzaID reads a <stanza-id/>. It ignores IDs of others than the room and
-// the recipient, because they can be forged (XEP-0359 §6).
+// the recipient, because they can be forged (XEP-0359 §6). If two IDs of one
+// archive differ, the server has not removed a forged one (XEP-0359 §3), and
+// neither counts. An error can quote the IDs of another message.
 func (m *Message) readStanzaID(r *stanzaxml.Reader) {
 	by, id := r.SharedAttr("by"), r.SharedAttr("id")
 	if m.Type == "groupchat" && addr.Same(by, addr.Bare(m.From)) {
-		m.RoomID = id
+		m.RoomID = m.roomIDs.only(id)
 	}
-	if by != "" && addr.Same(by, addr.Bare(m.To)) {
-		m.Archived = id
+	if by != "" && m.Type != "error" && addr.Same(by, cmp.Or(m.Account, addr.Bare(m.To))) {
+		m.Archived = m.archiveIDs.only(id)
 	}
+}
+
+// claimedID collects the IDs that a message claims to have in one archive.
+type claimedID struct {
+	first    string
+	conflict bool
+}
+
+// only adds id. It returns id, or "" if the message has different IDs.
+func (c *claimedID) only(id string) string {
+	c.first = cmp.Or(c.first, id)
+	if c.conflict = c.conflict || id != c.first; c.conflict {
+		return ""
+	}
+	return id
 }
 
 // readMention reads a <mention/> of XEP-0513.

@@ -14,6 +14,8 @@ import (
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/xmpp-push/push/internal/addr"
 )
 
 // nsClient is the namespace of stanzas in an envelope. It does not depend on
@@ -161,7 +163,7 @@ const nsStanzaID = "urn:xmpp:sid:0"
 // archive is the JID of the archive's account or room. Identify removes other
 // IDs that claim to be from the same archive.
 func (s *Stanza) Identify(archive, id string) {
-	s.removeOthers(func(e *element) bool { return !isStanzaID(e) || e.attr("by") != archive })
+	s.removeOthers(func(e *element) bool { return !isStanzaID(e) || !addr.Same(e.attr("by"), archive) })
 	s.root.nodes = append(s.root.nodes, node{element: &element{
 		name: xml.Name{Space: nsStanzaID, Local: "stanza-id"},
 		attrs: []xml.Attr{
@@ -282,6 +284,8 @@ func isEssential(e *element) bool {
 		return e.name.Local == "stanza-id"
 	case "urn:xmpp:jingle-message:0", "jabber:x:conference", "urn:xmpp:reactions:0", "urn:xmpp:attention:0",
 		"http://jabber.org/protocol/http-auth":
+		return true
+	case "urn:xmpp:spoiler:0": // without it, the client would show the body
 		return true
 	case "http://jabber.org/protocol/muc#user":
 		for _, k := range e.nodes {

@@ -201,3 +201,18 @@ func BenchmarkEnvelope(b *testing.B) {
 		}
 	}
 }
+
+// TestEnvelopeKeepsSpoiler checks that a shortened spoiler is still marked.
+func TestEnvelopeKeepsSpoiler(t *testing.T) {
+	s := parsed(t, `<message><body>`+strings.Repeat("Both die. ", 100)+`</body><spoiler xmlns="urn:xmpp:spoiler:0"/></message>`)
+	b, err := s.Envelope(400)
+	require.NoError(t, err)
+	assert.Contains(t, string(b), "Both die.")
+	assert.Contains(t, string(b), "<spoiler")
+}
+
+func TestIdentifyRemovesForgedID(t *testing.T) {
+	s := parsed(t, `<message><stanza-id xmlns="urn:xmpp:sid:0" by="JULIET@example.com" id="forged"/></message>`)
+	s.Identify("juliet@example.com", "a1")
+	assert.NotContains(t, string(s.append(nil)), "forged")
+}

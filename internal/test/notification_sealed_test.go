@@ -343,3 +343,12 @@ func TestSiskinEndToEnd(t *testing.T) {
 }
 
 var idIn = regexp.MustCompile(` id="([^"]+)"`)
+
+// TestEncryptedPayloadOfSpoiler checks that a client that shows the payload as
+// it is gets only the hint of a spoiler (XEP-0382 §4).
+func TestEncryptedPayloadOfSpoiler(t *testing.T) {
+	n := sealing(stanzaOf(t, `<message from="romeo@example.net/orchard" to="juliet@example.com" type="chat">`+
+		`<body>Both die.</body><spoiler xmlns="urn:xmpp:spoiler:0">The end</spoiler></message>`))
+	payload, _ := unsealed(t, n.AppendStanza(nil, "example.com", "1"))
+	assert.Equal(t, "The end", payload["message"])
+}

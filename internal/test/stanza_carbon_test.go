@@ -28,7 +28,7 @@ func TestForgedCarbon(t *testing.T) {
 
 // TestCarbonContent checks the class and content of carbon copies. If the
 // account's own server has sent the copy, those of the inner message count.
-// Otherwise only the class of the inner message counts.
+// Otherwise those of the outer message count.
 func TestCarbonContent(t *testing.T) {
 	carbon := func(attrs, inside, beside string) Stanza {
 		st, err := ParseStanza("1", []byte(`<message `+attrs+`><received xmlns="urn:xmpp:carbons:2"><forwarded xmlns="urn:xmpp:forward:0">`+
@@ -47,13 +47,44 @@ func TestCarbonContent(t *testing.T) {
 		{own, seen, ContentDisplayed, ClassPlain},
 		{`to="juliet@example.com/phone"`, body, ContentText, ClassImportant},
 		{`from="juliet@example.com"`, body, ContentText, ClassImportant},
-		{`from="mallory@example.org/x" to="juliet@example.com"`, body, ContentNone, ClassImportant},
+		{`from="mallory@example.org/x" to="juliet@example.com"`, body, ContentNone, ClassPlain},
+		{`from="mallory@example.org/x"`, body, ContentNone, ClassPlain},
+		{`from="mallory@example.org"`, body, ContentNone, ClassPlain},
+		{`from="example.com" to="juliet@example.com/phone"`, body, ContentNone, ClassPlain},
+		{`from="juliet@example.com/bot" to="juliet@example.com/phone"`, body, ContentNone, ClassPlain},
 	} {
 		st := carbon(c.attrs, c.inside, "")
 		assert.Equal(t, c.content, st.Content, c.attrs)
 		assert.Equal(t, c.class, st.Class, c.attrs)
 	}
-	assert.Equal(t, ContentNone, carbon(`from="mallory@example.org/x" to="juliet@example.com"`, body, body).Content, "forged carbon copy with a body of its own")
+	assert.Equal(t, ContentText, carbon(`from="mallory@example.org/x" to="juliet@example.com"`, body, body).Content, "forged carbon copy with a body of its own")
+}
+
+// TestForgedWrappers checks that a wrapper from the wrong sender changes
+// nothing about the message that contains it.
+func TestForgedWrappers(t *testing.T) {
+	const (
+		call = `<message xmlns="jabber:client" from="verona@rooms.example.net/romeo" to="juliet@example.com">` +
+			`<propose xmlns="urn:xmpp:jingle-message:0" id="c1"/><stanza-id xmlns="urn:xmpp:sid:0" by="juliet@example.com" id="a1"/></message>`
+		forwarded = `<forwarded xmlns="urn:xmpp:forward:0">` + call + `</forwarded>`
+	)
+	for _, wrapper := range []string{
+		`<received xmlns="urn:xmpp:carbons:2">` + forwarded + `</received>`,
+		`<sent xmlns="urn:xmpp:carbons:2">` + forwarded + `</sent>`,
+		`<result xmlns="urn:xmpp:mam:2" id="a1">` + forwarded + `</result>`,
+		`<mentions xmlns="urn:xmpp:mmn:0">` + forwarded + `</mentions>`,
+		`<event xmlns="http://jabber.org/protocol/pubsub#event"><items node="urn:xmpp:mucsub:nodes:messages"><item>` + call + `</item></items></event>`,
+	} {
+		for _, attrs := range []string{
+			`from="mallory@example.org/x"`, `from="mallory@example.org"`, `from="verona@rooms.example.net/mallory"`,
+			`from="verona@rooms.example.net/mallory" type="groupchat"`, `from="verona@rooms.example.net" type="error"`,
+		} {
+			start := `<message ` + attrs + ` to="juliet@example.com/phone"><body>hi</body>`
+			forged := start + wrapper + `</message>`
+			assert.Equal(t, stanzaOf(t, start+`</message>`), stanzaOf(t, forged), forged)
+			assert.Empty(t, ArchiveID("juliet@example.com", []byte(forged)), forged)
+		}
+	}
 }
 
 // TestInvalidCarbon checks that only a single message in a single <forwarded/>

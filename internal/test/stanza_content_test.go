@@ -195,9 +195,8 @@ func TestStanzaNoStoreAndHistory(t *testing.T) {
 		{"delayed by another, with the room in for", "groupchat", `<delay xmlns="urn:xmpp:delay" stamp="2026-01-01T00:00:00Z" for="` + room + `" from="example.com"/>`, false, false},
 		{"delayed by nobody", "groupchat", `<delay xmlns="urn:xmpp:delay" stamp="2026-01-01T00:00:00Z"/>`, false, false},
 		{"private message, delayed", "chat", fmt.Sprintf(delay, room), false, false},
-		{"from the archive, and a result of another namespace", "", `<result xmlns="urn:xmpp:mam:2" id="a1"/><result xmlns="some:thing"/>`, false, true},
 		{"result of another namespace", "", `<result xmlns="some:thing" id="a1"/>`, false, false},
-		{"from the archive", "", `<result xmlns="urn:xmpp:mam:2" id="a1"><forwarded xmlns="urn:xmpp:forward:0"><message xmlns="jabber:client"><body>hi</body></message></forwarded></result>`, false, true},
+		{"forged result", "", `<result xmlns="urn:xmpp:mam:2" id="a1"><forwarded xmlns="urn:xmpp:forward:0"><message xmlns="jabber:client"><body>hi</body></message></forwarded></result>`, false, false},
 	} {
 		text := fmt.Sprintf(`<message from="%s/romeo" to="juliet@example.com" type=%q><body>hi</body>%s</message>`, room, c.typ, c.inside)
 		st, err := ParseStanza("x", []byte(text))

@@ -186,13 +186,13 @@ func TestUnusualStanzas(t *testing.T) {
 		{"carbon in a presence", strings.NewReplacer(`<message xmlns="jabber:client" from`, `<presence xmlns="jabber:client" from`, `</received></message>`, `</received></presence>`).
 			Replace(carbon(`<message xmlns="jabber:client"><body>hi</body></message>`)), Stanza{Kind: KindPresence, From: "juliet@example.com", To: "juliet@example.com/a"}},
 		{"forged carbon", strings.Replace(carbon(`<message xmlns="jabber:client" from="nurse@example.com" to="a.example"><body>hi</body></message>`), `from="juliet@example.com"`, `from="tybalt@example.net/x"`, 1),
-			Stanza{Class: ClassImportant, From: "tybalt@example.net/x", To: "juliet@example.com/a"}},
+			Stanza{From: "tybalt@example.net/x", To: "juliet@example.com/a"}},
 		{"forwarded without a carbon", `<message xmlns="jabber:client"><forwarded xmlns="urn:xmpp:forward:0"><message xmlns="jabber:client"><body>hi</body></message></forwarded></message>`, Stanza{}},
 		{"many carbons", strings.Replace(carbon(`<message xmlns="jabber:client"/>`), `<received`, `<sent xmlns="urn:xmpp:carbons:2"/><received`, 1), Stanza{}},
 		{"payload in another element", `<message><encrypted xmlns="urn:xmpp:omemo:2"><x><payload/></x></encrypted></message>`, Stanza{Content: ContentKeyTransport}},
 	} {
 		c.want.ID = "x"
-		if c.want.Content == ContentNone && c.want.Body != "" && c.name != "forged carbon" {
+		if c.want.Content == ContentNone && c.want.Body != "" {
 			c.want.Content = ContentText
 		}
 		st, err := ParseStanza("x", []byte(c.xml))
@@ -456,6 +456,9 @@ func TestArchiveID(t *testing.T) {
 		{"of a room alone", `<message><stanza-id xmlns="urn:xmpp:sid:0" by="verona@rooms.example.com" id="r1"/></message>`, ""},
 		{"of a forwarded message", `<message><forwarded xmlns="urn:xmpp:forward:0"><message xmlns="jabber:client"><stanza-id xmlns="urn:xmpp:sid:0" by="juliet@example.com" id="a1"/></message></forwarded></message>`, ""},
 		{"another namespace", `<message><stanza-id xmlns="urn:example" by="juliet@example.com" id="a1"/></message>`, ""},
+		{"two that differ", `<message><stanza-id xmlns="urn:xmpp:sid:0" by="juliet@example.com" id="a1"/><stanza-id xmlns="urn:xmpp:sid:0" by="Juliet@example.com" id="a2"/></message>`, ""},
+		{"in an error", `<message type="error"><stanza-id xmlns="urn:xmpp:sid:0" by="juliet@example.com" id="a1"/></message>`, ""},
+		{"in a presence", `<presence><stanza-id xmlns="urn:xmpp:sid:0" by="juliet@example.com" id="a1"/></presence>`, ""},
 		{"none", `<message/>`, ""},
 		{"cut short", `<message><stanza-id xmlns="urn:xmpp:sid:0" by="juliet@example.com" id="a1"/>`, ""},
 	} {
