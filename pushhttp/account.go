@@ -149,6 +149,7 @@ func (p *Handler) info(r *http.Request, name string, now time.Time) *accountInfo
 	if h := p.cfg.History; h != nil {
 		a.lines = h.linesOf(name)
 	}
+	p.hideAccount(a)
 	a.services, _, _ = p.present(r.Context(), now)
 	a.read()
 	return a

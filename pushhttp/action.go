@@ -1,6 +1,7 @@
 package pushhttp
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -58,12 +59,14 @@ func (p *Handler) act(w http.ResponseWriter, r *http.Request, operator, kind str
 		refuse(http.StatusServiceUnavailable, "This server could not read the user’s devices. Try again later.")
 		return
 	}
-	if !slices.ContainsFunc(st.Registrations, func(r push.RegistrationStatus) bool {
-		return r.Key == a.Key
-	}) {
+	i := slices.IndexFunc(st.Registrations, func(r push.RegistrationStatus) bool {
+		return r.Key == a.Key || p.shownKey(r.Key) == a.Key
+	})
+	if i < 0 {
 		refuse(http.StatusNotFound, "The user no longer has this device.")
 		return
 	}
+	a.Key = st.Registrations[i].Key
 	var ev push.Event = push.PushDisable{Session: push.SessionID{Account: a.Account}, Key: a.Key}
 	if kind == "ping" {
 		ev = push.Ping{Account: a.Account, Registrations: []push.Key{a.Key}}
@@ -111,6 +114,7 @@ func (p *Handler) revive(w http.ResponseWriter, r *http.Request, a Action,
 		refuse(http.StatusBadRequest, "This request does not come from a button on these pages. Load the page again, and try once more.")
 		return
 	}
+	a.Service = cmp.Or(p.givenUp(r.Context()).services[a.Service], a.Service)
 	want := push.Revival{Service: a.Service, Cause: r.PostForm.Get("cause")}
 	if since > 0 {
 		want.Since = a.At.Add(-since)
@@ -126,6 +130,6 @@ func (p *Handler) revive(w http.ResponseWriter, r *http.Request, a Action,
 		refuse(http.StatusServiceUnavailable,
 			"This server could not switch on all devices. Its log says why.")
 	default:
-		p.redirect(w, pageURL("service", "name", a.Service, "revived", strconv.Itoa(accounts)))
+		p.redirect(w, pageURL("service", "name", p.shownService(a.Service), "revived", strconv.Itoa(accounts)))
 	}
 }

@@ -115,7 +115,8 @@ func clusterTroubles(st *cluster.Status) (all []trouble) {
 	return all
 }
 
-func clusterOf(st cluster.Status) *clusterView {
+func (p *Handler) clusterView() *clusterView {
+	st := p.cfg.Cluster.Status()
 	sum := st.Sum()
 	v := &clusterView{
 		Node: st.Node, Format: st.Version, Own: sum.Owned, Troubles: clusterTroubles(&st),
@@ -146,6 +147,7 @@ func clusterOf(st cluster.Status) *clusterView {
 		v.Nodes = append(v.Nodes, nodeView{name, "missing", "bad", 0})
 	}
 	for _, pt := range st.Partitions {
+		pt.Err = p.shownText(pt.Err)
 		v.Partitions = append(v.Partitions, partitionView(pt))
 	}
 	return v
@@ -171,7 +173,7 @@ func (p *Handler) cluster(w http.ResponseWriter, r *http.Request, operator strin
 	case !wantsJSON(r):
 		p.redirect(w, "./#cluster")
 	default:
-		v := clusterOf(p.cfg.Cluster.Status())
+		v := p.clusterView()
 		v.page = p.page("Cluster", "cluster", operator)
 		if r.URL.Query().Get("only") == "own" {
 			v.Partitions = slices.DeleteFunc(v.Partitions, func(pt partitionView) bool {

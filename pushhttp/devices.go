@@ -98,7 +98,7 @@ func (d *deviceView) key() push.Key { return push.Key{Service: d.Service, Node: 
 func (a *accountInfo) device(r *push.RegistrationStatus) deviceView {
 	h := &r.Health
 	d := deviceView{
-		Device: a.names.device(r.Key), Enabled: r.Enabled, Client: a.shownID(r.Client), Unread: r.Unread,
+		Device: a.names.device(r.Key), Enabled: r.Enabled, Client: r.Client, Unread: r.Unread,
 		Waiting: r.Waiting, InFlight: r.InFlight, Errors: h.Errors, Refusals: h.Refusals,
 		Succeeded: h.Succeeded, Cause: h.Cause, Asked: a.asked(r.Wishes), NextTry: nextTry(r, a.now),
 	}
@@ -123,7 +123,7 @@ func (a *accountInfo) device(r *push.RegistrationStatus) deviceView {
 	for _, s := range a.status.Sessions {
 		if s.IsBound && s.Bound == r.Key {
 			d.Connected, d.Asleep = d.Connected || !s.Hibernated, d.Asleep || s.Hibernated
-			d.Resource = cmp.Or(a.shownID(s.Resource), d.Resource)
+			d.Resource = cmp.Or(s.Resource, d.Resource)
 		}
 	}
 	return d
@@ -165,7 +165,7 @@ func (a *accountInfo) devices(unavailable bool) (ds []deviceView) {
 		d := &ds[i]
 		if known := a.track.devices[d.key()]; known != nil {
 			d.Seen, d.Told = known.seen, known.notified
-			d.Resource = cmp.Or(d.Resource, a.shownID(known.resource))
+			d.Resource = cmp.Or(d.Resource, known.resource)
 		}
 		if d.Connected {
 			d.Seen = a.now
@@ -214,13 +214,13 @@ func (a *accountInfo) sessions() (out []sessionView) {
 	for _, s := range a.status.Sessions {
 		id := a.shownID(s.ID)
 		v := sessionView{
-			ID: id, Resource: a.shownID(s.Resource), Client: a.shownID(s.Client), Long: s.Extended,
+			ID: id, Resource: s.Resource, Client: s.Client, Long: s.Extended,
 			State: map[bool]string{true: "asleep", false: "connected"}[s.Hibernated],
 			Link:  pageURL("account", "jid", a.jid, "session", id) + "#connection",
 		}
 		// The Engine keeps no resource of a session that has a client ID.
 		if t := a.track.sessions[s.ID]; t != nil && v.Resource == "" {
-			v.Resource = a.shownID(t.Resource)
+			v.Resource = t.Resource
 		}
 		if s.IsBound {
 			d := a.names.device(s.Bound)

@@ -77,7 +77,9 @@ func (p *Handler) lookUp(r *http.Request, what string, at time.Time) string {
 		return ""
 	}
 	services, _, _ := p.present(r.Context(), p.cfg.Now())
-	if i := slices.IndexFunc(services, func(s serviceView) bool { return strings.EqualFold(s.Service, what) }); i >= 0 {
+	if i := slices.IndexFunc(services, func(s serviceView) bool {
+		return strings.EqualFold(s.Service, p.shownService(what))
+	}); i >= 0 {
 		return services[i].Link
 	}
 	address, host := what, ""
@@ -130,22 +132,24 @@ func around(at time.Time) (from, till time.Time) {
 // from the sender match.
 func (p *Handler) search(text, sender string, at time.Time, own bool) (address string) {
 	from, till := around(at)
+	isPseudonym := strings.HasPrefix(text, pseudonymPrefix)
 	start, end, shortened := strings.Cut(text, "…")
 	same := func(name string) bool {
 		return name == text || shortened && start != "" && end != "" &&
 			strings.HasPrefix(name, start) && strings.HasSuffix(name, end)
 	}
 	p.cfg.History.walk(func(l *line) bool {
-		jid := p.shown(l.account.name)
+		jid, k := p.shown(l.account.name), p.shownKey(l.key)
 		switch {
 		case own:
-		case same(l.key.Node):
-			address = pageURL("account", "jid", jid, "device", l.key.Service+" "+l.key.Node)
+		case same(l.key.Node) || same(k.Node):
+			address = pageURL("account", "jid", jid, "device", k.Service+" "+k.Node)
 		case l.kind == isEvent && same(l.event.Subject().ID):
 			address = pageURL("account", "jid", jid, "session", p.shownID(l.event.Subject().ID)) + "#connection"
 		}
 		for _, st := range trace.Stanzas(l.event) {
-			if !own && (same(st.ID) || same(st.MessageID)) || addr.Bare(st.From) == sender && st.ID != "" &&
+			bySender := addr.Bare(st.From) == sender || isPseudonym && p.shown(st.From) == text
+			if !own && (same(st.ID) || same(st.MessageID)) || bySender && st.ID != "" &&
 				st.Kind == push.KindMessage && (at.IsZero() || !l.at().Before(from) && !l.at().After(till)) {
 				address = pageURL("story", "jid", jid, "stanza", p.shownID(st.ID))
 			}

@@ -68,6 +68,7 @@ func (p *Handler) waiters(now time.Time) (all []waiter) {
 		for _, r := range st.Registrations {
 			if late(&r, now) {
 				r.Since = r.Since.UTC()
+				p.hideRegistration(&r.Registration)
 				all = append(all, waiter{st.Account, r})
 			}
 		}
@@ -93,7 +94,9 @@ func users(ws []waiter) int {
 type givenUp struct {
 	all     []push.Registration // the latest first, at most maxGivenUp+1
 	devices int                 // the number of all devices, or zero if it is not known
-	err     error
+	// services maps the names of push services on the pages to their addresses.
+	services map[string]string
+	err      error
 }
 
 const (
@@ -125,10 +128,15 @@ func (p *Handler) givenUp(ctx context.Context) givenUp {
 	if begun.Before(r.till) {
 		return r.last
 	}
-	var g givenUp
+	g := givenUp{services: make(map[string]string)}
 	g.all, g.err = e.Disabled(ctx, maxGivenUp+1)
+	g.all = slices.Clone(g.all)
+	for i, reg := range g.all {
+		p.hideRegistration(&g.all[i])
+		g.services[g.all[i].Service] = reg.Service
+	}
 	if g.err != nil && len(g.all) == 0 { // a node can know a part
-		g.all, g.devices = r.last.all, r.last.devices
+		g.all, g.devices, g.services = r.last.all, r.last.devices, r.last.services
 	} else if c, err := e.Count(ctx); err == nil {
 		g.devices = c.Enabled + c.Untried + c.Failing + c.Disabled
 	}

@@ -116,7 +116,7 @@ func (p *Handler) overview(w http.ResponseWriter, r *http.Request, operator stri
 		}
 	}
 	if p.cfg.Cluster != nil {
-		v.Cluster = clusterOf(p.cfg.Cluster.Status())
+		v.Cluster = p.clusterView()
 	}
 	p.picture(&v, waiting)
 	p.headline(&v, all, waiting, &off)
@@ -184,11 +184,12 @@ type changeView struct {
 const shownChanges = 10
 
 // changeViews returns the latest changes, newest first. resumed is a sentence
-// about the last start. h.mu must be held.
-func (h *History) changeViews(resumed sentence) (vs []changeView) {
+// about the last start. History.mu must be held.
+func (p *Handler) changeViews(resumed sentence) (vs []changeView) {
+	h := p.cfg.History
 	for _, c := range slices.Backward(h.sums.changes) { // newest first, also for the same time
 		v := changeView{At: fromNanos(c.at)}
-		switch {
+		switch c.service = p.shownService(c.service); {
 		case c.off > 0:
 			v.Text = phrase("This server gave up on %v at %v",
 				link{plural(c.off, "device"), pageURL("devices", "q", c.service)}, c.service)
@@ -261,6 +262,9 @@ func (p *Handler) differences(v *overviewPage) (t trouble, ok bool) {
 	v.Differing = len(ds)
 	for _, d := range ds[:min(len(ds), 50)] {
 		at, jid := d.At.UTC().Format(formTime), p.shown(d.Account)
+		if p.cfg.Pseudonyms {
+			d.Text = hiddenText
+		}
 		v.Differences = append(v.Differences,
 			differenceView{d.At, jid, pageURL("account", "jid", jid, "view", "events", "from", at,
 				"to", at), d.Text})

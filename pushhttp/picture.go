@@ -49,8 +49,9 @@ func (p *Handler) picture(v *overviewPage, waiting []waiter) {
 		pic.Since = &mark{X: pic.at(waiting[0].Since)}
 	}
 	services, server := group{Name: "Push services"}, group{Name: "This server"}
+	sums := p.serviceSums()
 	for i := range v.Services {
-		if s := h.sums.services[v.Services[i].Service]; s != nil {
+		if s := sums[v.Services[i].Service]; s != nil {
 			services.Rows = append(services.Rows, pic.service(kept, &s.series, &v.Services[i]))
 		}
 	}
@@ -73,7 +74,7 @@ func (p *Handler) picture(v *overviewPage, waiting []waiter) {
 		pic.Groups[1], pic.Groups[2] = server, services
 	}
 	pic.Groups = slices.DeleteFunc(pic.Groups, func(g group) bool { return len(g.Rows) == 0 })
-	v.Picture, v.Changes = pic, h.changeViews(resumed)
+	v.Picture, v.Changes = pic, p.changeViews(resumed)
 }
 
 // waiting draws the number of late notifications. The History counts a

@@ -5,9 +5,11 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
+	"slices"
 	"strings"
 	"sync"
 
+	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
 	"mellium.im/xmpp/jid"
 )
@@ -17,33 +19,37 @@ import (
 type pseudonyms struct {
 	key []byte
 	mu  sync.Mutex
-	// known maps pseudonyms to JIDs, for the JIDs that an operator has looked
-	// up. The history may not contain these accounts.
-	known map[string]string
+	// lookedUp maps pseudonyms to JIDs, for the JIDs that an operator has
+	// looked up. The history may not contain these accounts.
+	lookedUp map[string]string
 }
 
 func newPseudonyms() pseudonyms { return pseudonyms{key: []byte(rand.Text())} }
 
 const pseudonymPrefix = "user-"
 
-func (n *pseudonyms) of(jid string) string {
-	if jid == "" {
+// of returns the pseudonym of a JID's account.
+func (n *pseudonyms) of(jid string) string { return n.hash(pseudonymPrefix, addr.Bare(jid)) }
+
+// hash returns a pseudonym with the given prefix, or "" for an empty name. The
+// pseudonyms of one name with different prefixes are unrelated.
+func (n *pseudonyms) hash(prefix, name string) string {
+	if name == "" {
 		return ""
 	}
-
 	m := hmac.New(sha256.New, n.key)
-	m.Write([]byte(addr.Bare(jid)))
-	return pseudonymPrefix + hex.EncodeToString(m.Sum(nil)[:8])
+	m.Write([]byte(prefix + name))
+	return prefix + hex.EncodeToString(m.Sum(nil)[:8])
 }
 
 // remember stores the JID of a pseudonym. It stores at most a thousand JIDs.
 func (n *pseudonyms) remember(jid string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.known == nil || len(n.known) >= 1000 {
-		n.known = make(map[string]string)
+	if n.lookedUp == nil || len(n.lookedUp) >= 1000 {
+		n.lookedUp = make(map[string]string)
 	}
-	n.known[n.of(jid)] = jid
+	n.lookedUp[n.of(jid)] = jid
 }
 
 // shown returns a JID as the pages show it.
@@ -58,9 +64,91 @@ func (p *Handler) shown(jid string) string {
 // hosts use JIDs in IDs.
 func (p *Handler) shownID(id string) string {
 	if p.cfg.Pseudonyms && strings.Contains(id, "@") {
-		return "id-" + strings.TrimPrefix(p.names.of(strings.ReplaceAll(id, "/", " ")), pseudonymPrefix)
+		return p.names.hash("id-", id)
 	}
 	return id
+}
+
+// shownService returns the address of a push service as the pages show it. A
+// client can name any JID as its service. Only domains and the origins of Web
+// Push endpoints are shown unchanged.
+func (p *Handler) shownService(service string) string {
+	if p.cfg.Pseudonyms && strings.ContainsAny(strings.TrimPrefix(service, "https://"), "@/") {
+		return p.names.hash("service-", service)
+	}
+	return service
+}
+
+// shownKey returns the key of a registration as the pages show it. A node can
+// be an address or contain a resource.
+func (p *Handler) shownKey(k push.Key) push.Key {
+	if p.cfg.Pseudonyms {
+		return push.Key{Service: p.shownService(k.Service), Node: p.names.hash("device-", k.Node)}
+	}
+	return k
+}
+
+// shownText returns a text from the host as the pages show it. Such a text can
+// contain addresses.
+func (p *Handler) shownText(text string) string {
+	if p.cfg.Pseudonyms && strings.Contains(text, "@") {
+		return hiddenText
+	}
+	return text
+}
+
+// hiddenText replaces a text that can contain addresses.
+const hiddenText = "hidden, because it can contain addresses"
+
+// The methods hide… change copies of what the Engine and the History return,
+// before a page is made from them. They replace keys by pseudonyms, and remove
+// the names that clients have chosen. Accounts and IDs remain, because the
+// pages need them for look-ups. Without Config.Pseudonyms, they change nothing.
+
+func (p *Handler) hideRegistration(r *push.Registration) {
+	if !p.cfg.Pseudonyms {
+		return
+	}
+	r.Key, r.Client, r.Options = p.shownKey(r.Key), "", nil
+	if r.Wishes != nil {
+		r.Wishes = new(*r.Wishes)
+		r.Wishes.Name, r.Wishes.Identity = "", ""
+	}
+}
+
+func (p *Handler) hideAccount(a *accountInfo) {
+	if !p.cfg.Pseudonyms {
+		return
+	}
+	st := &a.status
+	st.Registrations, st.Sessions = slices.Clone(st.Registrations), slices.Clone(st.Sessions)
+	for i := range st.Registrations {
+		p.hideRegistration(&st.Registrations[i].Registration)
+	}
+	for i := range st.Sessions {
+		s := &st.Sessions[i]
+		s.Bound, s.Client, s.Resource = p.shownKey(s.Bound), "", ""
+	}
+	for i := range a.lines {
+		l := &a.lines[i]
+		if l.key = p.shownKey(l.key); l.kind != isAction && !l.operator { // operators have no pseudonyms
+			l.text = p.shownText(l.text)
+		}
+		for j := range l.verdicts {
+			v := &l.verdicts[j]
+			v.Key, v.Detail = p.shownKey(v.Key), p.shownText(v.Detail)
+		}
+		switch e := l.event.(type) {
+		case push.SessionOpen:
+			l.event = push.SessionOpen{Session: e.Session}
+		case push.SessionRestored:
+			e.JID, e.Client, e.Bound = "", "", p.shownKey(e.Bound)
+			l.event = e
+		case push.PushEnable:
+			l.event = push.PushEnable{Session: e.Session}
+		default:
+		}
+	}
 }
 
 // resolve returns the account for a pseudonym or a JID. The JID can have any
@@ -77,10 +165,10 @@ func (p *Handler) resolve(name string) (string, bool) {
 		return name, name != ""
 	}
 	p.names.mu.Lock()
-	known, ok := p.names.known[name]
+	account, ok := p.names.lookedUp[name]
 	p.names.mu.Unlock()
 	if !ok && h != nil {
 		return h.find(func(jid string) bool { return p.names.of(jid) == name })
 	}
-	return known, ok
+	return account, ok
 }

@@ -82,6 +82,7 @@ func serviceOf(st push.ServiceStatus, s *service, waiting []waiter, off *givenUp
 func (p *Handler) serviceViews(now time.Time, waiting []waiter, off *givenUp) (vs []serviceView) {
 	known := make(map[string]push.ServiceStatus)
 	for _, s := range p.cfg.Engine.Services() {
+		s.Service = p.shownService(s.Service)
 		known[s.Service] = s
 	}
 	add := func(name string) {
@@ -102,7 +103,7 @@ func (p *Handler) serviceViews(now time.Time, waiting []waiter, off *givenUp) (v
 	if h := p.cfg.History; h != nil {
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		services, started = h.sums.services, h.began()
+		services, started = p.serviceSums(), h.began()
 		for name := range services {
 			add(name)
 		}
@@ -119,6 +120,16 @@ func (p *Handler) serviceViews(now time.Time, waiting []waiter, off *givenUp) (v
 		return cmp.Or(weight[b.Mood]-weight[a.Mood], strings.Compare(a.Service, b.Service))
 	})
 	return vs
+}
+
+// serviceSums returns the counts of each push service, by its name on the
+// pages. History.mu must be held.
+func (p *Handler) serviceSums() map[string]*service {
+	all := make(map[string]*service, len(p.cfg.History.sums.services))
+	for name, s := range p.cfg.History.sums.services {
+		all[p.shownService(name)] = s
+	}
+	return all
 }
 
 // present returns the current push services, the waiting devices, and the
@@ -187,7 +198,7 @@ func (p *Handler) service(w http.ResponseWriter, r *http.Request, operator strin
 	v.First = summary([]trouble{{phrase("%v %v", name, v.Head), v.Told}})
 	if h := p.cfg.History; h != nil {
 		h.mu.Lock()
-		if s := h.sums.services[name]; s != nil {
+		if s := p.serviceSums()[name]; s != nil {
 			v.Replies, v.Hours = s.replies(v.Now), s.picture(v.Now, h.began())
 			sum := s.last(v.Now, 12)
 			for text, times := range sum.errors {
