@@ -246,7 +246,7 @@ func readStanza(id string, r *stanzaxml.Reader) (Stanza, error) {
 		return st, nil
 	}
 	st.Type = messageTypeOf(m.Type)
-	st.NoStore = m.NoStore && st.Type != MessageError // hints in errors are ignored (XEP-0334 §4)
+	st.NoStore = m.NoStore && st.Type != MessageError // hints in errors are ignored (XEP-0334 §5)
 	st.History = m.Replay || m.Delayed
 	st.Details = detailsOf(m, content)
 	if hidden != "" && content != ContentError {
@@ -275,7 +275,7 @@ func featuresOf(m *message.Message) Features {
 		Receipt:         m.Receipt,
 		Event:           m.Event,
 		ReactionRemoval: m.ReactionRemoval, Attention: m.Attention, Confirmation: m.Confirmation,
-		Relayed: m.Relayed,
+		Relayed: m.Relayed, Push: m.Push,
 	}
 }
 
@@ -358,13 +358,14 @@ const (
 	ContentAttention       // a request for attention without a text (XEP-0224)
 	ContentConfirmation    // a request to confirm a login (XEP-0070)
 	ContentRelayed         // a notification for another app on the user's phone (UnifiedPush)
+	ContentPush            // a publish to a push service, which was addressed to the user
 )
 
 var contents = []string{
 	"none", "text", "encrypted", "call", "invitation", "file", "subscription", "call-end",
 	"correction", "retraction", "moderation", "reaction",
 	"key-transport", "subject", "displayed", "receipt", "sent", "headline", "error", "event",
-	"reaction-removal", "attention", "confirmation", "relayed",
+	"reaction-removal", "attention", "confirmation", "relayed", "push",
 }
 
 // String returns the content's token.
@@ -482,6 +483,10 @@ type Features struct {
 	// Relayed is set for <push/> of http://gultsch.de/xmpp/drafts/unified-push
 	// in an IQ of type set.
 	Relayed bool
+	// Push is set for a publish to a push service: an IQ of type set with a
+	// <notification/> of urn:xmpp:push:0 as its item (XEP-0357 §7), or a
+	// message with a <notification/> of urn:xmpp:push2:0.
+	Push bool
 }
 
 // Content returns what a stanza with the features f is about. If there are
@@ -501,6 +506,8 @@ func (f Features) Content() Content {
 		return ContentConfirmation
 	case f.Kind == KindIQ && f.Relayed:
 		return ContentRelayed
+	case f.Kind == KindIQ && f.Push:
+		return ContentPush
 	case f.Kind != KindMessage:
 		return ContentNone
 	case f.Type == "error": // it can quote the original message
@@ -547,6 +554,8 @@ func (f Features) Content() Content {
 		return ContentDisplayed
 	case f.Receipt:
 		return ContentReceipt
+	case f.Push:
+		return ContentPush
 	}
 	return ContentNone
 }
@@ -609,7 +618,7 @@ type Details struct {
 	// contains both forms of invitation, as with Prosody and ejabberd, it
 	// counts as mediated.
 	Inviter string
-	// Sender is the author of a message in a MIX channel (XEP-0369 §7.1.2), in
+	// Sender is the author of a message in a MIX channel (XEP-0369 §7.1.6), in
 	// prepared form. The author is not notified of the message. In rooms of
 	// other kinds, occupants may be able to forge this value. At worst, the
 	// person named there is not notified.
@@ -747,7 +756,7 @@ func (st *Stanza) chat(account string) string {
 // conversation returns the same as Chat, except for a private message in a
 // room. For such a message, it returns the full JID of the other occupant,
 // because clients publish a separate read marker for each occupant with whom
-// the user exchanges private messages (XEP-0490 §3.1).
+// the user exchanges private messages (XEP-0490 §4.1).
 func (st *Stanza) conversation(account string) string {
 	if st.Details == nil || !st.Details.Private {
 		return st.chat(account)

@@ -83,6 +83,7 @@ type Marks struct {
 	Attention              bool
 	Confirmation           bool
 	Relayed                bool
+	Push                   bool
 }
 
 // Message is the content of a message. The strings are unchanged parts of the

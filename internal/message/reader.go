@@ -42,6 +42,7 @@ const (
 	nsForward   = "urn:xmpp:forward:0"
 	nsCarbons   = "urn:xmpp:carbons:2"
 	nsForm      = "jabber:x:data"
+	nsPubsub    = "http://jabber.org/protocol/pubsub"
 	nsMMN       = "urn:xmpp:mmn:0"
 	nsEvent     = "http://jabber.org/protocol/pubsub#event"
 	nsMUCLight  = "urn:xmpp:muclight:0#affiliations"
@@ -122,7 +123,8 @@ func (m *Message) readAttrs(r *stanzaxml.Reader) {
 
 // readIQ reads an IQ. Three kinds of IQs matter to the user: calls that only
 // use Jingle (XEP-0166), requests to confirm a login (XEP-0070 §4.5), and
-// notifications of other apps (UnifiedPush).
+// notifications of other apps (UnifiedPush). A publish to a push service is
+// recognised so that it causes no other one.
 func (m *Message) readIQ(r *stanzaxml.Reader) {
 	m.readAttrs(r)
 	for range r.Children {
@@ -133,6 +135,12 @@ func (m *Message) readIQ(r *stanzaxml.Reader) {
 			m.Relayed = true
 		case m.Type == "set" && r.Is(nsJingle, "jingle"):
 			m.readJingle(r)
+		case m.Type == "set" && r.Is(nsPubsub, "pubsub"): // XEP-0357 §7
+			for range r.Named(nsPubsub, "publish") {
+				for range r.Named(nsPubsub, "item") {
+					m.Push = m.Push || hasChild(r, "urn:xmpp:push:0", "notification")
+				}
+			}
 		}
 	}
 }
@@ -382,6 +390,8 @@ func (m *Message) readChild(r *stanzaxml.Reader) {
 		m.Attention = m.Attention || space == nsAttention
 	case "confirm": // XEP-0070
 		m.Confirmation = m.Confirmation || space == nsHTTPAuth
+	case "notification":
+		m.Push = m.Push || space == "urn:xmpp:push2:0"
 	case "store":
 		m.store = m.store || space == nsHints
 	case "no-store":
@@ -560,10 +570,10 @@ func isFalse(s string) bool { return s == "false" || s == "0" }
 func (m *Message) readStanzaID(r *stanzaxml.Reader) {
 	by, id := r.SharedAttr("by"), r.SharedAttr("id")
 	if m.Type == "groupchat" && addr.Same(by, addr.Bare(m.From)) {
-		m.RoomID = m.roomIDs.only(id)
+		m.RoomID = m.roomIDs.add(id)
 	}
 	if by != "" && m.Type != "error" && addr.Same(by, cmp.Or(m.Account, addr.Bare(m.To))) {
-		m.Archived = m.archiveIDs.only(id)
+		m.Archived = m.archiveIDs.add(id)
 	}
 }
 
@@ -573,8 +583,8 @@ type claimedID struct {
 	conflict bool
 }
 
-// only adds id. It returns id, or "" if the message has different IDs.
-func (c *claimedID) only(id string) string {
+// add records id. It returns id, or "" if the message has different IDs.
+func (c *claimedID) add(id string) string {
 	c.first = cmp.Or(c.first, id)
 	if c.conflict = c.conflict || id != c.first; c.conflict {
 		return ""
