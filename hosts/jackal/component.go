@@ -1,8 +1,6 @@
 package jackal
 
 import (
-	"strings"
-
 	"github.com/go-kit/log/level"
 	"github.com/jackal-xmpp/stravaganza"
 	"github.com/ortuman/jackal/pkg/hook"
@@ -24,8 +22,7 @@ func (m *Module) componentElement(x *hook.ExecutionContext) error {
 			return hook.ErrStopped
 		}
 	case *stravaganza.Message:
-		m.handleGroupchat(x.Context, e)
-		m.handleAffiliation(x.Context, e, inf.Host)
+		m.messageFrom(inf.Host, "", e)
 	}
 	return nil
 }
@@ -52,13 +49,4 @@ func (m *Module) componentGone(x *hook.ExecutionContext) error {
 		)
 	}
 	return nil
-}
-
-// domainOf returns the domain of a JID.
-func domainOf(jid string) string {
-	bare, _, _ := strings.Cut(jid, "/")
-	if _, d, ok := strings.Cut(bare, "@"); ok {
-		return d
-	}
-	return bare
 }

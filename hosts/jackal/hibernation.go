@@ -1,7 +1,6 @@
 package jackal
 
 import (
-	"context"
 	"errors"
 	"time"
 
@@ -16,19 +15,19 @@ import (
 // same condition as jackal (xep0198, onDisconnect).
 func (m *Module) willHibernate(s *session, inf *hook.C2SStreamInfo) bool {
 	_, failed := inf.DisconnectError.(*streamerror.Error)
-	return m.queue(s) != nil && inf.Presence.IsAvailable() && !failed &&
+	return m.Queues.Get(s.jid) != nil && inf.Presence.IsAvailable() && !failed &&
 		!errors.Is(inf.DisconnectError, xmppparser.ErrStreamClosedByPeer)
 }
 
 // startHibernation is called when a session has lost its connection and can be
 // resumed.
-func (m *Module) startHibernation(ctx context.Context, s *session) {
+func (m *Module) startHibernation(s *session) {
 	m.sessions.mu.Lock()
 	s.stop()
 	s.hibernated = true
 	m.endAfter(s, m.cfg.HibernateTime)
 	m.sessions.mu.Unlock()
-	m.handle(ctx, push.HibernationStart{Session: s.id, Stanzas: m.unacked(s)})
+	s.Disconnected()
 }
 
 // ResumeTimeout implements push.Resumption. jackal has the same timeout for all

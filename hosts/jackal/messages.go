@@ -1,113 +1,103 @@
 package jackal
 
 import (
-	"context"
-	"crypto/rand"
-	"strings"
+	"cmp"
+	"errors"
+	"slices"
 
+	"github.com/go-kit/log/level"
 	"github.com/jackal-xmpp/stravaganza"
+	"github.com/jackal-xmpp/stravaganza/jid"
 	"github.com/ortuman/jackal/pkg/hook"
 	"github.com/ortuman/jackal/pkg/module/xep0313"
-	jackalstream "github.com/ortuman/jackal/pkg/router/stream"
 	"github.com/xmpp-push/push"
 )
 
-// messageArchived is called when a message was stored in an account's archive.
-func (m *Module) messageArchived(x *hook.ExecutionContext) error {
-	inf, ok := x.Info.(*hook.MamInfo)
-	if !ok || inf.Message == nil || inf.Message.GetMessage() == nil {
-		return nil
+// messageWillRoute is called before a message is routed. jackal appends an ID
+// to each copy of the message, and the copies share the array of its children.
+// messageWillRoute clips that array, so that no copy changes after it was sent.
+func messageWillRoute(x *hook.ExecutionContext) error {
+	var e stravaganza.Element
+	switch inf := x.Info.(type) {
+	case *hook.C2SStreamInfo:
+		e = inf.Element
+	case *hook.S2SStreamInfo:
+		e = inf.Element
 	}
-	e := stravaganza.NewBuilderFromProto(inf.Message.GetMessage()).Build()
-	if root(e).child("urn:xmpp:hints", "no-store") != nil {
-		return nil // jackal archives the message despite the hint
+	if msg, ok := e.(*stravaganza.Message); ok {
+		msg.Proto().Elements = slices.Clip(msg.Proto().Elements)
 	}
-	m.handle(
-		x.Context,
-		push.ArchiveAdded{
-			Account: inf.ArchiveID, Stanza: toStanza(inf.ArchiveID, inf.Message.GetId(), e),
-		},
-	)
 	return nil
+}
+
+// messageRouted is called when a message of a client or of another server was
+// routed to the recipient's sessions, and the archives have stored it.
+func (m *Module) messageRouted(x *hook.ExecutionContext) error {
+	receivedID := xep0313.ExtractReceivedArchiveID(x.Context)
+	switch inf := x.Info.(type) {
+	case *hook.C2SStreamInfo:
+		msg := inf.Element.(*stravaganza.Message)
+		if !msg.FromJID().MatchesWithOptions(msg.ToJID(), jid.MatchesBare) {
+			m.message(msg.FromJID(), xep0313.ExtractSentArchiveID(x.Context), msg)
+		}
+		if !msg.IsGroupChat() { // a client is neither a room nor a push service
+			m.messageFrom("", receivedID, msg)
+		}
+	case *hook.S2SStreamInfo:
+		m.messageFrom(inf.Sender, receivedID, inf.Element.(*stravaganza.Message))
+	}
+	return nil
+}
+
+// messageFrom reports a message for its recipient. domain is the authenticated
+// domain of a component or another server. Only a push service of that domain
+// can revoke a registration (XEP-0357 §8).
+func (m *Module) messageFrom(domain, archiveID string, msg *stravaganza.Message) {
+	if msg.FromJID().Domain() != domain {
+		if _, err := push.ReadAffiliation(newTokens(msg)); err == nil {
+			return
+		}
+	}
+	m.message(msg.ToJID(), archiveID, msg)
+}
+
+// message reports a message for its sender or recipient, if user is an account
+// of this server.
+func (m *Module) message(user *jid.JID, archiveID string, msg *stravaganza.Message) {
+	if user.Node() == "" || !m.Hosts.IsLocalHost(user.Domain()) {
+		return
+	}
+	account, n := user.ToBareJID().String(), root(msg)
+	if n.child("urn:xmpp:hints", "no-store") != nil {
+		archiveID = "" // jackal archives the message despite the hint
+	} else if archiveID != "" {
+		// The archive uses the first ID in the message, even if it is by
+		// another account. The clients' copies have the account's own ID.
+		archiveID = cmp.Or(n.stanzaID(account), archiveID)
+	}
+	m.host.Message(account, archiveID, element{msg})
 }
 
 // storedOffline is called when a message was stored offline.
 func (m *Module) storedOffline(x *hook.ExecutionContext) error {
-	inf, ok := x.Info.(*hook.OfflineInfo)
-	if !ok {
-		return nil
-	}
-	account := inf.Message.ToJID().ToBareJID().String()
-	m.handle(x.Context, push.Offline{Account: account, Stanza: toStanza(account, "", inf.Message)})
-	return nil
-}
-
-// remoteMessage is called when another server has sent a message. The
-// recipient's archive has already added its ID to the message.
-func (m *Module) remoteMessage(x *hook.ExecutionContext) error {
-	if inf, ok := x.Info.(*hook.S2SStreamInfo); ok {
-		m.handleGroupchat(x.Context, inf.Element)
-		m.handleAffiliation(x.Context, inf.Element, inf.Sender)
+	if inf, ok := x.Info.(*hook.OfflineInfo); ok {
+		m.host.Offline(inf.Message.ToJID().ToBareJID().String(), element{inf.Message})
 	}
 	return nil
-}
-
-// handleGroupchat handles a room message to an account's bare JID. Rooms send
-// such messages to members who have not joined with any resource.
-func (m *Module) handleGroupchat(ctx context.Context, e stravaganza.Element) {
-	msg, ok := e.(*stravaganza.Message)
-	if !ok || !msg.IsGroupChat() || !msg.ToJID().IsBare() || !m.Hosts.IsLocalHost(msg.ToJID().Domain()) {
-		return
-	}
-	account := msg.ToJID().String()
-	m.handle(ctx, push.RoomMessage{Account: account, Stanza: toStanza(account, rand.Text(), msg)})
-}
-
-// messageRouted is called when a client's message was routed to the recipient's
-// connected sessions.
-func (m *Module) messageRouted(ctx context.Context, _ jackalstream.C2S, inf *hook.C2SStreamInfo) error {
-	m.routeCall(ctx, inf.Element)
-	return nil
-}
-
-// remoteRouted is like messageRouted, for a message from another server.
-func (m *Module) remoteRouted(x *hook.ExecutionContext) error {
-	if inf, ok := x.Info.(*hook.S2SStreamInfo); ok {
-		m.routeCall(x.Context, inf.Element)
-	}
-	return nil
-}
-
-// routeCall raises an ArchiveAdded event if a message announces or ends a call.
-// jackal does not archive these messages, because they have no body. The
-// sender's account gets an event too, because its other devices must stop
-// ringing when one of them takes the call.
-func (m *Module) routeCall(ctx context.Context, e stravaganza.Element) {
-	msg, ok := e.(*stravaganza.Message)
-	if !ok || xep0313.IsMessageArchievable(msg) {
-		return
-	}
-	accounts := []string{msg.ToJID().ToBareJID().String()}
-	if from := msg.FromJID().ToBareJID().String(); from != accounts[0] {
-		accounts = append(accounts, from)
-	}
-	for _, account := range accounts {
-		if _, domain, _ := strings.Cut(account, "@"); !m.Hosts.IsLocalHost(domain) {
-			continue
-		}
-		if st := toStanza(account, rand.Text(), msg); st.Content == push.ContentCall ||
-			st.Content == push.ContentCallEnd {
-			m.handle(ctx, push.ArchiveAdded{Account: account, Stanza: st})
-		}
-	}
 }
 
 // userDeleted is called when an account was deleted. In jackal, each account
-// exists on all hosts of the server.
+// exists on all hosts of the server. userDeleted only logs errors, so that
+// jackal deletes the account's other data.
 func (m *Module) userDeleted(x *hook.ExecutionContext) error {
-	if inf, ok := x.Info.(*hook.UserInfo); ok {
-		for _, host := range m.Hosts.HostNames() {
-			m.handle(x.Context, push.AccountRemoved{Account: inf.Username + "@" + host})
+	inf, ok := x.Info.(*hook.UserInfo)
+	if !ok {
+		return nil
+	}
+	for _, host := range m.Hosts.HostNames() {
+		ev := push.AccountRemoved{Account: inf.Username + "@" + host}
+		if _, err := m.host.Handle(x.Context, ev); err != nil && !errors.Is(err, push.ErrClosed) {
+			level.Warn(m.Logger).Log("msg", "registrations not removed", "account", ev.Account, "err", err)
 		}
 	}
 	return nil

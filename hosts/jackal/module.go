@@ -1,18 +1,16 @@
 // Package jackal adds push notifications (XEP-0357) to jackal, the XMPP server
 // of github.com/ortuman/jackal.
 //
-// A [Module] is a module of jackal. It converts the calls of jackal's hooks to
-// the events of package push. It also raises events for which jackal has no
-// hook. It answers clients that enable or disable push. It sends publishes and
-// receives their replies through jackal's components and streams.
+// A [Module] is a module of jackal. It reports the calls of jackal's hooks to
+// package pushhost, and recognises what jackal has no hook for. It sends
+// publishes and receives their replies through jackal's components and streams.
 //
 // The files:
 //
 //   - sessions.go: the streams of a session, and how sessions begin and end
 //   - hibernation.go, ack.go: sessions whose client does not respond
-//   - messages.go: messages that are archived, stored offline, or sent by a
-//     room
-//   - stanza.go, xml.go: conversion of jackal's elements to stanzas
+//   - messages.go: messages to and from accounts
+//   - xml.go: conversion of jackal's elements to XML tokens
 //   - iq.go, publish.go: the stanzas of XEP-0357
 //   - component.go: external components that reconnect
 //
@@ -21,8 +19,11 @@
 package jackal
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"errors"
+	"log/slog"
 	"sync"
 	"time"
 
@@ -38,6 +39,7 @@ import (
 	"github.com/ortuman/jackal/pkg/router"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/pushhost"
 )
 
 // ModuleName is the name of the module in jackal.
@@ -59,16 +61,17 @@ type Server struct {
 // Config configures a Module. The zero value is ready to use.
 type Config struct {
 	// Push configures the Engine. The module sets its Host, Publisher and
-	// Resumption.
+	// Resumption. If its Logger is nil, warnings and errors go to jackal's log.
 	Push push.Config
 	// AckRequest is how long a stanza may remain unacknowledged before the
 	// module requests an acknowledgement. If zero, the default of 10 seconds is
 	// used. With a negative value, only jackal requests acknowledgements: after
 	// a minute without data from the client, and every 25 stanzas.
 	AckRequest time.Duration
-	// AckDelay is how long a client may take to acknowledge a request. After
-	// that, the module raises an AckDelayed event. If zero, the default of 30
-	// seconds is used.
+	// AckDelay is how long a client may take to answer the module's request.
+	// After that, its device is notified. If zero, the default of 30 seconds is
+	// used. If AckRequest is negative, jackal's WaitForAckTimeout applies
+	// instead.
 	AckDelay time.Duration
 	// HibernateTime is how long a session can be resumed if push cannot wake
 	// its device. If zero, the default of 3 minutes is used. For other
@@ -84,6 +87,7 @@ type Config struct {
 type Module struct {
 	Server
 	cfg      Config
+	host     *pushhost.Host
 	engine   *push.Engine
 	replies  *push.Router
 	sessions sessions
@@ -103,9 +107,9 @@ type registeredHook struct {
 // New returns a module for the server. If cfg is invalid, the error lists all
 // faults. The module's Engine runs until Stop is called.
 func New(s Server, cfg Config) (*Module, error) {
-	cfg.AckRequest = orDefault(cfg.AckRequest, 10*time.Second)
-	cfg.AckDelay = orDefault(cfg.AckDelay, 30*time.Second)
-	cfg.HibernateTime = orDefault(cfg.HibernateTime, 3*time.Minute)
+	cfg.AckRequest = cmp.Or(cfg.AckRequest, 10*time.Second)
+	cfg.AckDelay = cmp.Or(cfg.AckDelay, 30*time.Second)
+	cfg.HibernateTime = cmp.Or(cfg.HibernateTime, 3*time.Minute)
 	if cfg.AckDelay < 0 || cfg.HibernateTime < 0 {
 		return nil, errors.New("jackal: AckDelay and HibernateTime must not be negative; use 0 for the default")
 	}
@@ -116,21 +120,30 @@ func New(s Server, cfg Config) (*Module, error) {
 	m.cfg.Push.Host = m.replies.Host
 	m.cfg.Push.Publisher = m.replies
 	m.cfg.Push.Resumption = m
+	if cfg.Push.Logger == nil {
+		options := &slog.HandlerOptions{Level: slog.LevelWarn}
+		m.cfg.Push.Logger = slog.New(slog.NewTextHandler(warnings{m.Logger}, options))
+	}
 	var err error
-	if m.engine, err = push.New(m.cfg.Push); err != nil {
+	if m.host, m.engine, err = pushhost.New(m.cfg.Push, push.New); err != nil {
 		return nil, err
+	}
+	m.host.AckTimeout = cfg.AckRequest + cfg.AckDelay
+	if cfg.AckRequest < 0 {
+		m.host.AckTimeout = -1 // the client may not have been asked
 	}
 	return m, nil
 }
 
-func orDefault(d, def time.Duration) time.Duration {
-	if d == 0 {
-		return def
-	}
-	return d
+// warnings writes lines to jackal's log.
+type warnings struct{ log kitlog.Logger }
+
+func (w warnings) Write(line []byte) (int, error) {
+	return len(line), level.Warn(w.log).Log("msg", string(bytes.TrimSpace(line)))
 }
 
-// Engine returns the module's Engine, for example to inspect accounts.
+// Engine returns the module's Engine, for example to inspect accounts. The
+// Engine receives its events shortly after jackal's hooks have returned.
 func (m *Module) Engine() *push.Engine { return m.engine }
 
 // Name implements module.Module.
@@ -143,8 +156,7 @@ func (m *Module) StreamFeature(context.Context, string) (stravaganza.Element, er
 func (m *Module) ServerFeatures(context.Context) ([]string, error) { return nil, nil }
 
 // AccountFeatures implements module.Module (XEP-0357 §4.1). The module does not
-// offer Push 2.0, and gives the Engine no access to jackal's contacts and
-// presence.
+// offer Push 2.0, and gives the Engine no access to jackal's contacts.
 func (m *Module) AccountFeatures(context.Context) ([]string, error) {
 	return push.Offer{}.Features(), nil
 }
@@ -159,26 +171,24 @@ func (m *Module) AccountFeatures(context.Context) ([]string, error) {
 // handlers run early, except where they depend on another handler.
 func (m *Module) Start(context.Context) error {
 	const (
-		first      = hook.HighPriority
-		afterQueue = hook.LowPriority // stream management counts the stanza at DefaultPriority
-		// The archive, carbons and offline storage have the three lowest
-		// priorities.
-		beforeMAM = hook.LowestPriority + 3
-		// The archive adds its ID to the message at HighestPriority.
-		afterArchID = hook.HighestPriority - 1
+		first = hook.HighPriority
+		// Stream management counts stanzas at DefaultPriority.
+		afterCounting = hook.LowPriority
+		// The archive has the next higher priority, and offline storage the
+		// next lower one.
+		afterArchive = hook.LowestPriority + 1
 	)
 	m.addHook(hook.C2SStreamBinded, streamHandler(m.streamBound), first)
 	m.addHook(hook.C2SStreamElementReceived, streamHandler(m.elementReceived), first)
-	m.addHook(hook.C2SStreamElementSent, streamHandler(m.elementSent), afterQueue)
+	m.addHook(hook.C2SStreamElementReceived, streamHandler(m.stanzaReceived), afterCounting)
+	m.addHook(hook.C2SStreamElementSent, streamHandler(m.elementSent), first)
 	m.addHook(hook.C2SStreamDisconnected, streamHandler(m.streamDisconnected), first)
-	// before stream management deletes the queue
 	m.addHook(hook.C2SStreamTerminated, streamHandler(m.streamTerminated), first)
 
-	m.addHook(hook.C2SStreamIQReceived, streamHandler(m.iqReceived), hook.LowestPriority)
-	m.addHook(hook.S2SInStreamMessageReceived, m.remoteMessage, afterArchID)
-	m.addHook(hook.C2SStreamMessageRouted, streamHandler(m.messageRouted), beforeMAM)
-	m.addHook(hook.S2SInStreamMessageRouted, m.remoteRouted, beforeMAM)
-	m.addHook(hook.ArchiveMessageArchived, m.messageArchived, first)
+	m.addHook(hook.C2SStreamWillRouteElement, messageWillRoute, hook.LowestPriority)
+	m.addHook(hook.S2SInStreamWillRouteElement, messageWillRoute, hook.LowestPriority)
+	m.addHook(hook.C2SStreamMessageRouted, m.messageRouted, afterArchive)
+	m.addHook(hook.S2SInStreamMessageRouted, m.messageRouted, afterArchive)
 	m.addHook(hook.OfflineMessageArchived, m.storedOffline, first)
 	m.addHook(hook.UserDeleted, m.userDeleted, first)
 
@@ -196,28 +206,22 @@ func (m *Module) addHook(name string, h hook.Handler, p hook.Priority) {
 // Stop closes the Engine and removes the hooks. The Engine sends pending
 // notifications until ctx is done. Call Stop before jackal's own parts are
 // stopped, because it needs components and streams to other servers.
+//
+// With Push.Strict, the error wraps push.ErrMisuse if the module has made a
+// mistake.
 func (m *Module) Stop(ctx context.Context) error {
-	err := m.engine.Close(ctx) // before the hooks are removed, because they receive the replies
+	for _, s := range m.sessions.all() {
+		m.endSession(s)
+	}
+	err := m.host.Close(ctx) // before the hooks are removed, because they receive the replies
 	for _, r := range m.hooks {
 		m.Hooks.RemoveHook(r.name, r.h)
 	}
 	m.hooks = nil
-	m.sessions.removeAll()
 	var unsent *push.UnsentError
-	if errors.As(err, &unsent) {
+	if errors.As(err, &unsent) && !errors.Is(err, push.ErrMisuse) {
 		level.Warn(m.Logger).Log("msg", "notifications not sent", "count", len(unsent.Unsent))
 		return nil
 	}
 	return err
-}
-
-// handle passes an event to the Engine. It only logs errors. If a hook returned
-// an error, jackal would reject the client's stanza.
-func (m *Module) handle(ctx context.Context, ev push.Event) {
-	if _, err := m.engine.Handle(ctx, ev); err != nil && !errors.Is(err, push.ErrClosed) {
-		level.Warn(m.Logger).Log(
-			"msg", "push event not handled", "event", ev.Name(), "account", ev.Subject().Account,
-			"err", err,
-		)
-	}
 }

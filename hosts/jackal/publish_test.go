@@ -43,7 +43,7 @@ func newModule(t *testing.T) (*Module, *remote) {
 	r := &remote{got: make(chan stravaganza.Stanza, 1)}
 	m, err := New(Server{
 		Hosts: hosts, Router: r, Components: component.NewComponents(nil, hooks, log), Queues: streamqueue.NewQueueMap(), Hooks: hooks, Logger: log,
-	}, Config{})
+	}, Config{Push: push.Config{Strict: true}})
 	require.NoError(t, err)
 	require.NoError(t, m.Start(t.Context()))
 	t.Cleanup(func() { require.NoError(t, m.Stop(t.Context())) })

@@ -1,9 +1,10 @@
 package jackal
 
 import (
+	"bytes"
 	"encoding/xml"
+	"errors"
 	"io"
-	"reflect"
 	"strings"
 	"testing"
 
@@ -11,6 +12,7 @@ import (
 	xmppparser "github.com/jackal-xmpp/stravaganza/parser"
 	"github.com/stretchr/testify/require"
 	"github.com/xmpp-push/push"
+	"mellium.im/xmlstream"
 )
 
 const account = "juliet@example.com"
@@ -68,25 +70,14 @@ func TestStanza(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			want, err := push.ParseStanza("id", []byte(text))
 			require.NoError(t, err)
-			e := parse(t, text)
-			require.Equal(t, want, toStanza(account, "id", e))
-
-			read, err := push.ReadStanza("id", newTokens(e))
+			read, err := push.ReadStanza("id", newTokens(parse(t, text)))
 			require.NoError(t, err)
 			require.Equal(t, want, read)
 		})
 	}
 }
 
-// TestUnreadableStanza converts a message that package push refuses. Its
-// recipient must be notified all the same.
-func TestUnreadableStanza(t *testing.T) {
-	const from, to = "romeo@example.net/o", "juliet@example.com"
-	deep := strings.Repeat("<a>", push.MaxStanzaDepth) + strings.Repeat("</a>", push.MaxStanzaDepth)
-	e := parse(t, `<message from='`+from+`' to='`+to+`'>`+deep+`</message>`)
-	require.Equal(t, push.Stanza{ID: "id", From: from, To: to, Class: push.ClassImportant}, toStanza(account, "id", e))
-}
-
+// TestStanzaID checks which ID of a message reaches package pushhost.
 func TestStanzaID(t *testing.T) {
 	sid := func(by, id string) string {
 		return `<stanza-id xmlns='urn:xmpp:sid:0' by='` + by + `' id='` + id + `'/>`
@@ -96,18 +87,25 @@ func TestStanzaID(t *testing.T) {
 	}
 	for _, c := range []struct{ name, text, want string }{
 		{"of the archive", message(sid(account, "a1")), "a1"},
-		{"none", message(""), "own"},
+		{"none", message(""), ""},
 		{"of another account too", message(sid("romeo@example.net", "r1") + sid(account, "a1")), "a1"},
 		{"first of two", message(sid(account, "a1") + sid(account, "a2")), "a1"},
+		{"in a room's message", strings.Replace(message(sid(account, "a1")), "<message", "<message type='groupchat'", 1), ""},
 		{
 			"of the message in a carbon copy",
 			`<message from='juliet@example.com' to='juliet@example.com/t'><received xmlns='urn:xmpp:carbons:2'><forwarded xmlns='urn:xmpp:forward:0'>` +
-				strings.Replace(message(sid(account, "a1")), "<message", "<message xmlns='jabber:client'", 1) + `</forwarded></received></message>`,
+				strings.Replace(message(sid(account, "a1")+sid(account, "a2")), "<message", "<message xmlns='jabber:client'", 1) + `</forwarded></received></message>`,
 			"a1",
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			require.Equal(t, c.want, toStanza(account, "own", parse(t, c.text)).ID)
+			var b bytes.Buffer
+			enc := xml.NewEncoder(&b)
+			_, err := xmlstream.Copy(enc, xmlstream.RemoveAttr(func(_ xml.StartElement, a xml.Attr) bool {
+				return a.Name.Local == "xmlns" // the encoder declares namespaces itself
+			})(newTokens(parse(t, c.text))))
+			require.NoError(t, errors.Join(err, enc.Flush()))
+			require.Equal(t, c.want, push.ArchiveID(account, b.Bytes()))
 		})
 	}
 }
@@ -152,6 +150,7 @@ func describe(tok xml.Token) string {
 	return b.String()
 }
 
+// FuzzStanza checks that the tokens of each element are balanced.
 func FuzzStanza(f *testing.F) {
 	for _, text := range stanzas {
 		f.Add(text)
@@ -161,16 +160,20 @@ func FuzzStanza(f *testing.F) {
 		if err != nil || e == nil {
 			return
 		}
-		// jackal keeps only the last text of an element. So the result can
-		// differ from the original text, and is compared with the result of the
-		// tokens.
-		want, err := push.ReadStanza("id", newTokens(e))
-		if err != nil {
-			return
-		}
-		got := toStanza("", "id", e)
-		if !reflect.DeepEqual(want, got) {
-			t.Errorf("%q:\nwant %+v\n got %+v", text, want, got)
+		depth := 0
+		for r := newTokens(e); ; {
+			tok, err := r.Token()
+			switch tok.(type) {
+			case xml.StartElement:
+				depth++
+			case xml.EndElement:
+				depth--
+			}
+			if err != nil {
+				require.Equal(t, io.EOF, err)
+				require.Zero(t, depth, "%q", text)
+				return
+			}
 		}
 	})
 }

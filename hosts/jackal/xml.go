@@ -9,12 +9,19 @@ import (
 	"github.com/jackal-xmpp/stravaganza"
 )
 
+// element implements pushhost.Element for one of jackal's elements.
+type element struct{ stravaganza.Element }
+
+func (e element) TokenReader() xml.TokenReader { return newTokens(e.Element) }
+
 // node is one of jackal's elements with its expanded name. jackal itself does
 // not resolve namespaces, and stores their declarations as attributes.
 type node struct {
 	*stravaganza.PBElement
 	parent *node
 	name   xml.Name
+	// stamped contains the accounts and rooms whose <stanza-id/> was read.
+	stamped map[string]bool
 }
 
 // root returns an element as the root of its tree.
@@ -92,7 +99,40 @@ func (n *node) child(space, local string) *node {
 	return nil
 }
 
-// tokens reads an element as XML tokens.
+// nsStanzaID is the namespace of the IDs that archives assign (XEP-0359).
+const nsStanzaID = "urn:xmpp:sid:0"
+
+// stanzaID returns the first ID that a message has from an account's archive.
+func (n *node) stanzaID(account string) string {
+	for c := range n.children() {
+		if c.isNamed(nsStanzaID, "stanza-id") && c.attr("by") == account {
+			return c.attr("id")
+		}
+	}
+	return ""
+}
+
+// isExtraID reports whether n is a <stanza-id/> that differs between the copies
+// of a message. It must be called for the children of a message in their order.
+//
+// jackal adds a second ID to a carbon copy, and the sender can choose that one.
+// It also adds an ID to each copy of a room's message, which it never archives.
+func (n *node) isExtraID() bool {
+	if !n.isNamed(nsStanzaID, "stanza-id") || n.parent == nil {
+		return false
+	}
+	msg, by := n.parent, n.attr("by")
+	if msg.stamped == nil {
+		to, _, _ := strings.Cut(msg.attr("to"), "/")
+		msg.stamped = map[string]bool{to: msg.attr("type") == "groupchat"}
+	}
+	extra := msg.stamped[by]
+	msg.stamped[by] = true
+	return extra
+}
+
+// tokens reads an element as XML tokens. It omits extra IDs, because package
+// pushhost uses the last ID of a message.
 type tokens struct {
 	current *node
 	// progress contains, for each open element, how many of its parts were
@@ -111,23 +151,23 @@ func newTokens(e stravaganza.Element) *tokens {
 // Token implements xml.TokenReader.
 func (t *tokens) Token() (xml.Token, error) {
 	n, top := t.current, len(t.progress)-1
-	i := t.progress[top]
-	t.progress[top]++
-	switch {
-	case i == 0 && n.GetText() != "":
-		return xml.CharData(n.GetText()), nil
-	case i == 0:
-		return t.Token()
-	case i <= len(n.Elements):
+	if t.progress[top] == 0 {
+		if t.progress[top]++; n.GetText() != "" {
+			return xml.CharData(n.GetText()), nil
+		}
+	}
+	for t.progress[top] <= len(n.Elements) {
 		up := n
 		if n.name.Local == "" {
 			up = nil
 		}
-		t.current = newNode(up, n.Elements[i-1])
-		t.progress = append(t.progress, 0)
-		return t.current.start(), nil
-	case top == 0:
-		t.progress[top]--
+		c := newNode(up, n.Elements[t.progress[top]-1])
+		if t.progress[top]++; !c.isExtraID() {
+			t.current, t.progress = c, append(t.progress, 0)
+			return c.start(), nil
+		}
+	}
+	if top == 0 {
 		return nil, io.EOF
 	}
 	t.progress = t.progress[:top]

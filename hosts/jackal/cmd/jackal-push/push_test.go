@@ -15,10 +15,11 @@ import (
 	pushjackal "github.com/xmpp-push/push/hosts/jackal"
 )
 
-// quick returns a configuration with short times.
+// quick returns a configuration with short times. Stop fails if the module has
+// misused package pushhost.
 func quick() pushjackal.Config {
 	return pushjackal.Config{
-		Push:       push.Config{Policy: push.Policy{Delay: 20 * time.Millisecond}},
+		Push:       push.Config{Strict: true, Policy: push.Policy{Delay: 20 * time.Millisecond}},
 		AckRequest: 20 * time.Millisecond, AckDelay: 50 * time.Millisecond, HibernateTime: time.Minute,
 	}
 }
@@ -424,6 +425,7 @@ func TestRefused(t *testing.T) {
 		{"set", "", `<enable xmlns='urn:xmpp:push:0' node='n'/>`, "bad-request"},
 		{"set", "", `<enable xmlns='urn:xmpp:push:0' jid='juliet@localhost' node='n'/>`, "bad-request"},
 		{"get", "", `<enable xmlns='urn:xmpp:push:0' jid='push.localhost' node='n'/>`, "not-allowed"},
+		{"set", "", `<enable xmlns='urn:xmpp:push2:0'><service>push.localhost</service><client>c</client></enable>`, "service-unavailable"},
 		{"set", romeo, `<enable xmlns='urn:xmpp:push:0' jid='push.localhost' node='n'/>`, "forbidden"},
 	} {
 		e := c.iq(refused.typ, refused.to, refused.payload)
@@ -468,6 +470,113 @@ func TestComponentMessages(t *testing.T) {
 	r.sync()
 	r.message(juliet, "hello")
 	require.Equal(t, "2", service.next().count)
+}
+
+// TestOwnMessageInRoom writes in a room from the laptop, while the phone
+// sleeps. The two clients have different nicknames.
+func TestOwnMessageInRoom(t *testing.T) {
+	ts, service := ready(t, quick())
+	phone, laptop := ts.login(juliet, nil), ts.login(juliet, nil)
+	phone.enablePush("phone")
+	phone.enableSM()
+	for nick, c := range map[string]*client{"juliet": phone, "jules": laptop} {
+		service.send(`<presence from='room@push.localhost/%s' to='%s'><x xmlns='http://jabber.org/protocol/muc#user'>`+
+			`<status code='110'/></x></presence>`, nick, c.s.LocalAddr())
+		c.await("the room's presence", func(e *element) bool { return e.find("status") != nil })
+	}
+	phone.ack()
+	phone.sync()
+	phone.cut()
+	ts.decided("hibernation-start", juliet)
+	say := func(nick, body string) decision {
+		for _, c := range []*client{laptop, phone} {
+			service.send(`<message type='groupchat' id='%s' from='room@push.localhost/%s' to='%s'><body>%[1]s</body></message>`,
+				body, nick, c.s.LocalAddr())
+		}
+		return ts.decided("stanza-queued", juliet)
+	}
+	require.False(t, say("jules", "mine").notify)
+	require.True(t, say("nurse", "hers").notify)
+	require.Equal(t, "1", service.next().count)
+	service.none()
+}
+
+// TestRevocationByClient checks that an account cannot revoke a registration,
+// even one that names it as push service.
+func TestRevocationByClient(t *testing.T) {
+	ts, _ := ready(t, quick())
+	c, r := ts.login(juliet, nil), ts.login(romeo, nil)
+	c.request(`<enable xmlns='urn:xmpp:push:0' jid='` + r.s.LocalAddr().String() + `' node='n'/>`)
+	r.send(`<message to='%s'><pubsub xmlns='http://jabber.org/protocol/pubsub' node='n'>`+
+		`<affiliation jid='%[1]s' affiliation='none'/></pubsub></message>`, juliet)
+	r.message(juliet, "hello")
+	require.Equal(t, push.ReasonLive.String(), ts.decided("archive-added", juliet).reason)
+}
+
+// TestForeignStanzaID sends a message with an ID of another archive. jackal
+// archives the message under that ID, and adds it to the carbon copy.
+func TestForeignStanzaID(t *testing.T) {
+	ts, service := ready(t, quick())
+	phone, tablet := ts.login(juliet, nil), ts.login(juliet, nil)
+	tablet.enablePush("tablet")
+	tablet.request(`<enable xmlns='urn:xmpp:carbons:2'/>`)
+	tablet.enableSM()
+	tablet.cut()
+	ts.decided("hibernation-start", juliet)
+	r := ts.login(romeo, nil)
+	for _, body := range []string{"one", "two"} {
+		r.message(phone.s.LocalAddr().String(), body, `<stanza-id xmlns='urn:xmpp:sid:0' by='other@localhost' id='same'/>`)
+		require.True(t, ts.decided("stanza-queued", juliet).notify)
+		service.next()
+	}
+}
+
+// TestCarbonsOfBothAccounts checks that a carbon copy keeps its ID when jackal
+// creates the next one.
+func TestCarbonsOfBothAccounts(t *testing.T) {
+	ts, _ := ready(t, quick())
+	phone, tablet := ts.login(juliet, nil), ts.login(juliet, nil)
+	r, laptop := ts.login(romeo, nil), ts.login(romeo, nil)
+	laptop.request(`<enable xmlns='urn:xmpp:carbons:2'/>`)
+	tablet.request(`<enable xmlns='urn:xmpp:carbons:2'/>`)
+	tablet.enablePush("tablet")
+	tablet.enableSM()
+	tablet.cut()
+	ts.decided("hibernation-start", juliet)
+	phone.message(r.s.LocalAddr().String(), "hello", `<origin-id xmlns='urn:xmpp:sid:0' id='o'/>`)
+	copied := ts.login(juliet, tablet).awaitMessage("hello")
+	inner := copied.find("forwarded").find("message").Nodes
+	require.Equal(t, juliet, inner[len(inner)-1].attr("by"))
+}
+
+// TestUncountedError resumes a session that has received an error which jackal
+// does not count. The next message must not get lost.
+func TestUncountedError(t *testing.T) {
+	ts, service := ready(t, quick())
+	c := ts.login(juliet, nil)
+	c.enablePush("phone")
+	c.enableSM()
+	c.message("nobody@localhost", "bounces")
+	c.cut()
+	ts.decided("hibernation-start", juliet)
+	ts.login(romeo, nil).message(juliet, "hello")
+	service.next()
+	ts.login(juliet, c).awaitMessage("hello")
+}
+
+// TestStoredMessages fetches a message from offline storage and from the
+// archive. Neither copy is a new message.
+func TestStoredMessages(t *testing.T) {
+	ts, service := ready(t, quick())
+	ts.login(romeo, nil).message(juliet, "hello")
+	c := ts.login(juliet, nil)
+	c.enablePush("phone")
+	c.enableSM()
+	c.silent.Store(true)
+	c.request(`<query xmlns='urn:xmpp:mam:2'/>`)
+	c.cut()
+	require.False(t, ts.decided("hibernation-start", juliet).notify)
+	service.none()
 }
 
 func TestAccountRemoved(t *testing.T) {

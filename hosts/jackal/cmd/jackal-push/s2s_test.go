@@ -108,7 +108,7 @@ func TestPublishToOtherServer(t *testing.T) {
 	b, err := newServer(other, quick(), kitlog.NewNopLogger())
 	require.NoError(t, err)
 	require.NoError(t, b.Start(t.Context()))
-	defer b.Stop(context.Background())
+	defer func() { require.NoError(t, b.Stop(context.Background())) }()
 
 	cfg := quick()
 	replies := make(chan push.Reply, 16)

@@ -36,7 +36,6 @@ import (
 	usermodel "github.com/ortuman/jackal/pkg/model/user"
 	"github.com/ortuman/jackal/pkg/s2s"
 	"github.com/ortuman/jackal/pkg/storage"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/xmpp-push/push"
 	pushjackal "github.com/xmpp-push/push/hosts/jackal"
@@ -190,7 +189,8 @@ func freePort(t *testing.T) int {
 	}
 }
 
-// stop stops the server. Further calls have no effect.
+// stop stops the server, and fails if Strict has found a mistake. Further calls
+// have no effect.
 func (ts *testServer) stop() {
 	if ts.server == nil {
 		return
@@ -198,7 +198,6 @@ func (ts *testServer) stop() {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	require.NoError(ts.t, ts.server.Stop(ctx))
-	assert.Empty(ts.t, ts.server.push.Engine().Misuses())
 	ts.server = nil
 }
 
