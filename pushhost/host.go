@@ -28,6 +28,7 @@
 package pushhost
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -161,8 +162,10 @@ func (h *Host) Message(account, archiveID string, message Element) {
 	h.strict.message(account, archiveID, &st)
 	ownMessage := st.From == "" && st.To != "" && addr.Bare(st.To) != account ||
 		addr.Bare(st.From) == account
-	if ownMessage && st.From == "" {
-		st.From = account
+	if ownMessage {
+		st.From = cmp.Or(st.From, account)
+	} else {
+		st.To = cmp.Or(st.To, account)
 	}
 	if st.Class == push.ClassPlain && st.Body == "" && !ownMessage &&
 		(st.Type == push.MessageNormal || st.Type == push.MessageHeadline) {

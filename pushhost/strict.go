@@ -75,6 +75,7 @@ type checker struct {
 // These constants are the indexes of checker.counts.
 const (
 	calledOpen = iota
+	newSessions
 	calledClose
 	calledToClient
 	calledFromClient
@@ -189,7 +190,7 @@ func (c *checker) closing() {
 	}
 	never(calledOpen, calledMessage, "Open-missing",
 		"Open was never called; call it when a client has bound a resource")
-	never(calledFromClient, calledOpen, "FromClient-missing",
+	never(calledFromClient, newSessions, "FromClient-missing",
 		"FromClient was never called; call it for each element that a client sends")
 	never(calledToClient, deliverableMessages, "ToClient-missing",
 		"ToClient was never called; call it for each element that is sent to a client")
@@ -321,6 +322,9 @@ func (c *checker) open(s *Session, client *Client) *sessionCheck {
 	}
 	defer c.mu.Unlock()
 	c.counts[calledOpen]++
+	if client.State == nil {
+		c.counts[newSessions]++
+	}
 	if _, err := addr.Parse(client.JID); err != nil || addr.Resource(client.JID) == "" {
 		c.report("Open-jid", "Open was called with %q, which is not a full JID; call it after the resource is bound", words.Cut(client.JID, 100))
 	}

@@ -1,0 +1,99 @@
+package pushhost_test
+
+import (
+	"context"
+	"encoding/xml"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"mellium.im/xmlstream"
+	"mellium.im/xmpp/jid"
+	"mellium.im/xmpp/stanza"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/pushhost"
+)
+
+func TestAddStanzaID(t *testing.T) {
+	const id = `<stanza-id xmlns="urn:xmpp:sid:0" by="juliet@example.com" id="a&amp;"/>`
+	const ofRoom = `<stanza-id xmlns="urn:xmpp:sid:0" by="verona@rooms.example.net" id="1"/>`
+	for message, want := range map[string]string{
+		`<message><body>Hi</body></message>`:                                     `<message><body>Hi</body>` + id + `</message>`,
+		`<message to="a/>"/>`:                                                    `<message to="a/>">` + id + `</message>`,
+		` <c:message xmlns:c="jabber:client" />`:                                 ` <c:message xmlns:c="jabber:client" >` + id + `</c:message>`,
+		`<message>` + ofRoom + `<x>` + id + `</x></message >`:                    `<message>` + ofRoom + `<x>` + id + `</x>` + id + `</message >`,
+		`<message><![CDATA[</message>]]></message>`:                              `<message><![CDATA[</message>]]>` + id + `</message>`,
+		`<message>` + id + `a` + id + `</message>`:                               `<message>a` + id + `</message>`,
+		`<m xmlns:s="urn:xmpp:sid:0"><s:stanza-id by="JULIET@example.com"/></m>`: `<m xmlns:s="urn:xmpp:sid:0">` + id + `</m>`,
+		`<message>`:            `<message>`,
+		`<message/><message/>`: `<message/><message/>`,
+		``:                     ``,
+	} {
+		require.Equal(t, want, string(pushhost.AddStanzaID([]byte(message), juliet, "a&")))
+	}
+	require.Equal(t, `<message></message>`, string(pushhost.AddStanzaID([]byte(`<message>`+id+`</message>`), juliet, "")))
+}
+
+type marshaler func() xml.TokenReader
+
+func (f marshaler) TokenReader() xml.TokenReader { return f() }
+
+func TestTokensOfMellium(t *testing.T) {
+	message := marshaler(func() xml.TokenReader {
+		return stanza.Message{To: jid.MustParse(juliet), Type: stanza.ChatMessage, Lang: "en"}.Wrap(xmlstream.Wrap(
+			xmlstream.Token(xml.CharData("a<b")), xml.StartElement{Name: xml.Name{Local: "body"}}))
+	})
+	st, err := push.ParseStanza("", pushhost.XMLOf(message))
+	require.NoError(t, err)
+	require.Equal(t, "a<b", st.Body)
+
+	endless := marshaler(func() xml.TokenReader {
+		return xmlstream.ReaderFunc(func() (xml.Token, error) { return xml.StartElement{Name: xml.Name{Local: "x"}}, nil })
+	})
+	require.Less(t, len(pushhost.XMLOf(endless)), push.MaxStanzaBytes+10)
+}
+
+// FuzzElement passes any text to each method. For a valid stanza, it also
+// compares bytes with tokens, and checks AddStanzaID.
+func FuzzElement(f *testing.F) {
+	for _, seed := range []pushhost.XML{
+		benchMessage, ack(7), enable("n"), said("romeo", "1", "&lt;"), el(`<message/>`),
+		el(`<presence from="%s/a"><x xmlns="http://jabber.org/protocol/muc#user"><status code="110"/></x></presence>`, room),
+		el(`<c:message xmlns:c="jabber:client" xmlns:o="o" o:a="1" xml:lang="en"><c:body>a</c:body><body xmlns="">b</body></c:message>`),
+		el(`<success><bound><enabled xmlns="urn:xmpp:sm:3"/></bound></success>`),
+		el(`{"id":"s","moved":true,"rooms":{"a":{"nick":"b"}}}`),
+	} {
+		f.Add([]byte(seed))
+	}
+	f.Fuzz(func(t *testing.T, data []byte) {
+		h := hostOf(t, func(_ context.Context, ev push.Event) error {
+			if err := push.CheckEvent(ev); err != nil {
+				t.Error(err)
+			}
+			return nil
+		})
+		for _, e := range []pushhost.Element{pushhost.XML(data), tokens(data)} {
+			s := h.Open(pushhost.Client{JID: juliet + "/phone", State: data, Queue: []pushhost.Element{e}})
+			s.ToClient(e)
+			s.Resumed(0)
+			s.ToClient(e)
+			s.FromClient(e)
+			h.Message(juliet, "", e)
+			h.Offline(juliet, e)
+		}
+		require.NoError(t, h.Close(t.Context()))
+
+		stamped := pushhost.AddStanzaID(data, juliet, "new")
+		want, err := push.ParseStanza("", data)
+		if err != nil || want.Kind != push.KindMessage {
+			return
+		}
+		if got, err := push.ParseStanza("", pushhost.XMLOf(tokens(data))); err == nil { // it can exceed a limit
+			require.Equal(t, want.Class, got.Class)
+			require.Equal(t, want.From, got.From)
+		}
+		if string(stamped) != string(data) {
+			require.Equal(t, "new", push.ArchiveID(juliet, stamped))
+		}
+	})
+}

@@ -1,0 +1,24 @@
+package pushhost
+
+import "maps"
+
+// Sizes returns the sizes of the Host's data structures that are not empty.
+func (h *Host) Sizes() map[string]int {
+	sizes := make(map[string]int)
+	for _, v := range h.accounts.Range {
+		a := v.(*accountState)
+		a.mu.Lock()
+		sizes["accounts"]++
+		sizes["sessions"] += len(a.sessions)
+		sizes["rooms"] += len(a.rooms)
+		for _, s := range a.sessions {
+			sizes["entries"] += len(s.entries)
+		}
+		a.mu.Unlock()
+	}
+	maps.DeleteFunc(sizes, func(_ string, n int) bool { return n == 0 })
+	return sizes
+}
+
+// XMLOf is xmlOf.
+var XMLOf = xmlOf
