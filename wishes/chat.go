@@ -61,7 +61,8 @@ func (w *NotifyWhen) UnmarshalText(text []byte) error {
 // a <notify/>, or an element that contains one, such as a bookmark's
 // <conference/> (XEP-0402) or a pubsub item. If data contains a <notify/> for
 // each of the two versions of the namespace, ParseChatSettings reads the newer
-// version. It ignores unknown settings (XEP-0492 §4).
+// version. It ignores unknown settings (XEP-0492 §4) and settings with an
+// invalid identity, so that the others still apply.
 //
 // ParseChatSettings returns nil if data has no <notify/>. Its errors wrap
 // ErrChatSettings or push.ErrStanza.
@@ -109,12 +110,10 @@ func readSettings(r *stanzaxml.Reader) ([]ChatSetting, error) {
 		switch {
 		case r.Space != ns, s.Notify.UnmarshalText([]byte(r.Local)) != nil:
 			continue
+		case s.Category == "" && s.Type != "", max(len(s.Category), len(s.Type)) > maxIdentityBytes:
+			continue // no client has such an identity
 		case len(list) == MaxChatSettings:
 			return nil, fmt.Errorf("%w: more than %d", ErrChatSettings, MaxChatSettings)
-		case len(s.Category) > maxIdentityBytes || len(s.Type) > maxIdentityBytes:
-			return nil, fmt.Errorf("%w: an identity of more than %d bytes", ErrChatSettings, maxIdentityBytes)
-		case s.Category == "" && s.Type != "":
-			return nil, fmt.Errorf("%w: an identity's type without its category", ErrChatSettings)
 		}
 		list = append(list, s)
 	}
