@@ -561,11 +561,11 @@ func (e *Engine) enableCall(s *shard, en *entry, p *deferredEvent, enable PushEn
 		hook: &e.hooks.enable,
 		run: func(ctx context.Context) (err error) {
 			before, err = e.cfg.Store.Enable(ctx, r, e.policy.MaxRegistrations)
-			corrected := false
+			corrected := r.markShared(before)
 			for i := range before {
 				corrected = r.enableAfter(&before[i]) || corrected
 			}
-			if err == nil && corrected { // store r again with the corrected time
+			if err == nil && corrected { // store the corrected registration
 				_, err = e.cfg.Store.Enable(ctx, r, e.policy.MaxRegistrations)
 			}
 			return err

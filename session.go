@@ -221,18 +221,51 @@ func (s *session) identifiedBy() Reason {
 
 // deviceRegistration returns the enabled registration of the session's device,
 // or nil. If the device has several registrations, it returns the one that was
-// enabled last.
+// enabled last. If several devices share the client ID, the device is unknown
+// until its client enables push, and the result is nil.
 func (a *Account) deviceRegistration(s *session) (found *registration) {
-	if s.device == "" {
-		return nil
-	}
+	shared, count := false, 0
 	for _, r := range a.regs {
-		if r.Client == s.device && r.Health.Disabled.IsZero() &&
-			(found == nil || r.Registration.Enabled.After(found.Registration.Enabled)) {
-			found = r
+		if r.isOfDevice(s.device) {
+			shared, count = shared || r.Client != s.device, count+1
+			if found == nil || r.Enabled.After(found.Enabled) {
+				found = r
+			}
 		}
 	}
+	if shared && count > 1 {
+		return nil
+	}
 	return found
+}
+
+// sharedSuffix is appended to Registration.Client if another device has the
+// same client ID. This happens when a device is set up from the backup of
+// another one.
+const sharedSuffix = " (shared)"
+
+// isOfDevice reports whether r is enabled, and belongs to a device with the
+// given client ID.
+func (r *Registration) isOfDevice(device string) bool {
+	return device != "" && strings.TrimSuffix(r.Client, sharedSuffix) == device && r.Health.Disabled.IsZero()
+}
+
+// markShared is called when r is enabled. The argument before contains the
+// account's registrations. If they prove that two devices have the client ID of
+// r, markShared appends sharedSuffix to r.Client and returns true.
+//
+// The proof is that r is enabled again after another node of its push service
+// was. A single device that has moved to a new node does not return to the old.
+func (r *Registration) markShared(before []Registration) bool {
+	i := slices.IndexFunc(before, func(o Registration) bool { return o.Key == r.Key && o.isOfDevice(r.Client) })
+	shared := i >= 0 && slices.ContainsFunc(before, func(o Registration) bool {
+		return o.Service == r.Service && o.Node != r.Node && o.isOfDevice(r.Client) &&
+			(before[i].Client != r.Client || o.Enabled.After(before[i].Enabled))
+	})
+	if shared {
+		r.Client += sharedSuffix
+	}
+	return shared
 }
 
 // restore adds a session that began in another process, and binds it to its
@@ -278,7 +311,7 @@ func (a *Account) restore(e SessionRestored, now time.Time, d *Decision) {
 		d.addBound(r.Key, s, rule, reason)
 	}
 	if previous != nil {
-		a.rebind(previous, &d.Effects)
+		a.rebind(previous, nil, &d.Effects)
 	}
 	if s.bound == nil {
 		if s.extended && a.loaded {
@@ -334,22 +367,27 @@ func (a *Account) bind(s *session, r *registration, e *Effects) {
 		r.drop(r.pace.takeSession(o, ReasonNewerSession), ReasonNewerSession, "", e)
 	}
 	if previous != nil {
-		a.rebind(previous, e)
+		a.rebind(previous, s, e)
 	}
 }
 
 // rebind is called when a session is no longer bound to r. If other connected
 // sessions claim r, rebind binds the newest of them to r. It does nothing if a
 // session is already bound to r.
-func (a *Account) rebind(r *registration, e *Effects) {
+//
+// The argument moved is the session that has left r for another registration,
+// or nil. It may have taken r from another device with the same client ID. So
+// hibernated sessions with this ID and another resource are considered too.
+func (a *Account) rebind(r *registration, moved *session, e *Effects) {
 	var newest *session
 	for _, s := range a.sessions {
 		if s.bound == r {
 			return
 		}
+		twin := moved != nil && s.device != "" && s.device == moved.device && s.resource != moved.resource
 		// All restored sessions that were superseded have the claimSeq zero.
 		// The last of them counts as the newest.
-		if s.claim != nil && *s.claim == r.Key && !s.hibernated &&
+		if s.claim != nil && *s.claim == r.Key && (!s.hibernated || twin) &&
 			(newest == nil || s.claimSeq >= newest.claimSeq) {
 			newest = s
 		}
@@ -439,7 +477,7 @@ func (a *Account) close(id string, now time.Time, e *Effects) bool {
 	}
 	if s.bound != nil {
 		s.markDisconnected(now)
-		a.rebind(s.bound, e)
+		a.rebind(s.bound, nil, e)
 	}
 	a.clearNotBefore()
 	return true
@@ -616,7 +654,8 @@ func (a *Account) roomSessionState(r *registration, joined []string) (connected,
 // hasMovedFrom reports whether the session's device now uses another
 // registration at the same push service instead of r.
 func (s *session) hasMovedFrom(r *registration) bool {
-	return r.Client != "" && s.bound != nil && s.bound.Service == r.Service && s.device == r.Client
+	return r.Client != "" && s.bound != nil && s.bound.Service == r.Service && s.device == r.Client &&
+		!strings.HasSuffix(s.bound.Client, sharedSuffix)
 }
 
 // movedSessionState is used if no session is bound to r. The device of r may
@@ -749,6 +788,9 @@ func (a *Account) newRegistration(e PushEnable, now time.Time) Registration {
 		Wishes: e.Wishes, Enabled: now.Truncate(time.Millisecond)}
 	if s := a.session(e.Session.ID); s != nil {
 		n.Client = s.device
+	}
+	if len(a.regs) > 1 {
+		n.markShared(a.Registrations())
 	}
 	for _, r := range a.regs {
 		n.enableAfter(&r.Registration)

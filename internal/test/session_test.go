@@ -3,6 +3,7 @@ package test
 import (
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -81,5 +82,23 @@ func TestSessionsThatNeverEnd(t *testing.T) {
 		require.ErrorIs(t, err, ErrMisuse)
 		require.ErrorContains(t, err, "SessionClose")
 		assert.Equal(t, "sessions", e.Misuses()[0].Kind)
+	})
+}
+
+// TestSharedClientIDAfterRestart checks that an Engine stores that two devices
+// have the same client ID, and that the next Engine keeps this knowledge.
+func TestSharedClientIDAfterRestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		config := Config{Publisher: &service{}, Store: struct{ Store }{NewMemoryStore()}} // no method Cached
+		for i, node := range []string{"n1", "n2", "n1", "n1", "n2", "n2"} {
+			e := newEngine(t, config)
+			s := SessionID{Account: juliet, ID: "s" + node}
+			handle(t, e, SessionOpen{Session: s, Client: "c1"}, PushEnable{Session: s, Key: key(node)})
+			d, err := e.Handle(t.Context(), ArchiveAdded{Account: juliet, Stanza: message(fmt.Sprint("m", i))})
+			require.NoError(t, err)
+			assert.Equal(t, i >= 2, d.Notifies(), "login %d: whether the other device is notified", i)
+			require.NoError(t, e.Close(t.Context()))
+			pass(7 * 24 * time.Hour)
+		}
 	})
 }
