@@ -76,7 +76,7 @@ func (a *Account) pairHash(x uint64, id string) uint32 {
 // JID.
 func (a *Account) senderHash(st *Stanza) uint64 {
 	switch {
-	case st.Details != nil && st.Details.Private:
+	case st.isPrivate():
 		return a.hash(st.From)
 	case st.Type != MessageGroupchat:
 		return a.hash(addr.Bare(st.From))
@@ -98,22 +98,26 @@ func (a *Account) noteWritten(hash uint32) {
 
 // noteOwn records the user's messages in a room. With these records, the
 // account recognises reactions to the messages.
-//
-// noteOwn does not call the host. It uses only what is already known about the
-// user's identity in the room.
 func (a *Account) noteOwn(st *Stanza, i int, f *Facts) {
 	d := st.Details
 	if d == nil || d.RoomID == "" || st.Class < ClassImportant ||
 		!a.policy.AlertReactions && !a.anyClientWants(wantsContent) {
 		return
 	}
-	s := chatFacts{jid: st.chat(a.jid())}
-	if info := a.chatInfo(&s, st, i, f); info != nil {
-		s.info = *info
+	if a.isFromOwnNick(st, i, f) || addr.Bare(addr.Spelled(d.Sender)) == a.jid() {
+		a.noteWritten(a.pairHash(a.hash(st.chat(a.jid())), d.RoomID))
 	}
-	if s.isFromUser(st) || addr.Bare(addr.Spelled(d.Sender)) == a.jid() {
-		a.noteWritten(a.pairHash(a.hash(s.jid), d.RoomID))
+}
+
+// isFromOwnNick reports whether a room has sent the stanza on behalf of the
+// user. The argument i is the index of the stanza in its event. isFromOwnNick
+// uses only what is already known about the user's identity in the room.
+func (a *Account) isFromOwnNick(st *Stanza, i int, f *Facts) bool {
+	c := chatFacts{jid: st.chat(a.jid())}
+	if info := a.chatInfo(&c, st, i, f); info != nil {
+		c.info = *info
 	}
+	return c.isFromUser(st)
 }
 
 // hasWritten reports whether noteWritten was recently called with the same
@@ -171,6 +175,37 @@ func (a *Account) notifiedOfTarget(st *Stanza, r *registration) bool {
 		n.chat |= 1 // the user may have read it
 		return t.matches(&n) && r.notified.Has(n.hash)
 	})
+}
+
+// copyWindow is how long after a private message of a room its copies are
+// expected, in seconds. After that, the sender may have used the ID again.
+const copyWindow = 10
+
+// notifiedOfCopy reports whether r was just notified of another copy of st. A
+// room sends a private message to each of the user's clients in the room
+// (XEP-0045 §7.5), and the archive gives each copy its own ID.
+func (a *Account) notifiedOfCopy(st *Stanza, r *registration, now time.Time) bool {
+	if a.chats == nil || !st.isPrivate() || st.Class != ClassImportant || st.MessageID == "" {
+		return false
+	}
+	own := a.recentEntry(st, 0, st.MessageID)
+	return slices.ContainsFunc(a.chats.recent, func(n recentStanza) bool {
+		if n.chat|1 != own.chat || n.message != own.message || n.sender == skippedStanza {
+			return false
+		}
+		first := r.notified.Find(n.hash)
+		return first != nil && now.Unix()-first.At <= copyWindow
+	})
+}
+
+// isPrivate reports whether the stanza is a private message in a room.
+func (st *Stanza) isPrivate() bool { return st.Details != nil && st.Details.Private }
+
+// isPrivateMarker reports whether the stanza is a marker in a private message
+// of a room. Siskin and Beagle mark a public room as read by sending such a
+// marker to the user's own nickname (Room.swift, sendChatMarker).
+func (st *Stanza) isPrivateMarker() bool {
+	return st.Content == ContentDisplayed && st.isPrivate() && st.Details.Target != "" && !st.History
 }
 
 // noteRecent remembers a stanza that causes a notification. The argument h is
@@ -317,16 +352,18 @@ func (st *Stanza) refers(account string) bool {
 	case ContentCorrection, ContentRetraction, ContentModeration, ContentReactionRemoval:
 		return true
 	}
-	return strings.HasPrefix(st.From, account) && addr.Bare(st.From) == account
+	return st.isPrivateMarker() || strings.HasPrefix(st.From, account) && addr.Bare(st.From) == account
 }
 
 // applyToEarlier checks whether st says something about earlier stanzas. For
 // example, it can correct or retract a message, or show that the user has read
 // a chat. applyToEarlier then updates the notifications of the earlier stanzas.
-func (a *Account) applyToEarlier(st *Stanza, now time.Time, e *Effects) {
+// The argument i is the index of the stanza in its event.
+func (a *Account) applyToEarlier(st *Stanza, i int, f *Facts, e *Effects) {
 	if !st.isMessage() || st.Type == MessageError || st.History {
 		return
 	}
+	now := f.Now
 	switch {
 	case addr.Bare(st.From) == a.jid():
 		by := a.sessionOf(addr.Resource(st.From))
@@ -349,14 +386,14 @@ func (a *Account) applyToEarlier(st *Stanza, now time.Time, e *Effects) {
 		// The stanza may be a private message to an occupant of a room, even if
 		// it lacks the element <x/> that says so (XEP-0045 §7.5).
 		chat := st.conversation(a.jid())
-		if b := addr.Bare(st.To); chat == b {
-			if a.hasRecent(st.To) {
-				chat = st.To
-			} else if a.isRoom(b) {
-				return
-			}
+		if chat == addr.Bare(st.To) && (a.hasRecent(st.To) || a.isRoom(chat)) {
+			chat = st.To
 		}
-		a.markRead(chat, upTo, by, now, e)
+		a.markRead(a.markedChat(chat, upTo, now), upTo, by, now, e)
+	case st.isPrivateMarker():
+		if a.isFromOwnNick(st, i, f) {
+			a.markRead(addr.Bare(st.From), st.Details.Target, nil, now, e)
+		}
 	case st.Content == ContentRetraction, st.Content == ContentModeration,
 		st.Content == ContentReactionRemoval:
 		a.handleRetraction(st, e)
@@ -483,7 +520,26 @@ func (a *Account) handleDisplayed(chat, upTo string, s *session, now time.Time, 
 	if b := addr.Bare(chat); !a.hasRecent(chat) && !a.isRoom(b) && !a.hasMissingIn(chat) {
 		chat = b
 	}
-	return a.markRead(chat, upTo, s, now, e)
+	return a.markRead(a.markedChat(chat, upTo, now), upTo, s, now, e)
+}
+
+// markedChat returns the chat that the user has read if the user has sent a
+// marker for the message upTo to the given address. The result is a room if the
+// message is the room's, and the address can be the user's own there (see
+// isPrivateMarker). Otherwise the result is the address itself.
+func (a *Account) markedChat(address, upTo string, now time.Time) string {
+	room, nick, _ := strings.Cut(address, "/")
+	if nick == "" || upTo == "" || a.chats == nil {
+		return address
+	}
+	if info := a.knownInfo(room, now); info != nil && info.Nick != "" && !info.hasNick(nick) {
+		return address
+	}
+	chat, id := a.shortHash(room), a.shortHash(upTo)
+	if slices.ContainsFunc(a.chats.recent, func(n recentStanza) bool { return n.chat == chat && n.roomID == id }) {
+		return room
+	}
+	return address
 }
 
 // markRead marks a chat as read up to the stanza with the ID upTo. If upTo is

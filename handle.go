@@ -258,7 +258,7 @@ func (j *judgement) judgeDevice(r *registration, stanzas []Stanza, lead bool, d 
 			a.noteOwn(st, i, f)
 		}
 		if lead && st.refers(j.account) {
-			a.applyToEarlier(st, f.Now, &d.Effects)
+			a.applyToEarlier(st, i, f, &d.Effects)
 			j.part = nil
 		}
 		if j.setStanza(st, i); j.endsCall {
@@ -325,6 +325,9 @@ func (j *judgement) skip(st *Stanza, n *ruling, d *Decision) {
 	late := j.event == onAckDelayed || j.event == onHibernationStart
 	switch {
 	case n.rule == RuleFilter, n.rule == RuleSettings, n.rule == RuleVeto, n.reason.isPlain(), own && late:
+		a.noteSkipped(st)
+	case j.ofCopy: // later events can contain this copy
+		j.r.remember(j.hash, j.f.Now, a.policy)
 		a.noteSkipped(st)
 	case own:
 		a.handleReflection(st, j.f.Now, &d.Effects)

@@ -88,6 +88,8 @@ type inquiry struct {
 	// notified of the stanza before. The field before then has the details.
 	notifiedBefore bool
 	before         earlierNotification
+	// ofCopy is set if that notification was for another copy of the stanza.
+	ofCopy bool
 }
 
 // begin starts an inquiry about the cause c. The argument s is the session of
@@ -178,7 +180,7 @@ func (q *inquiry) identity(st *Stanza) uint64 {
 // rules that depend on the chat are skipped. Otherwise the facts that these
 // rules have used are added to d.Answers.
 func (q *inquiry) applyRules(st *Stanza, d *Decision, n *ruling) {
-	q.byChat, q.notifiedBefore = false, false
+	q.byChat, q.notifiedBefore, q.ofCopy = false, false, false
 	n.rule, n.reason = decide(&q.situation, st, nil, &n.terms)
 	if d != nil && (n.reason.Notifies() || n.reason.mayMarkRead(st)) && !q.endsCall &&
 		(q.needsMention || q.a.optionsMatter(q.r, st, &q.f)) {
@@ -209,7 +211,8 @@ func (q *inquiry) recall(st *Stanza) {
 	q.before = earlierNotification{}
 	entry := r.notified.Find(q.hash)
 	if entry == nil {
-		q.notifiedBefore = q.a.notifiedOfCall(st, r)
+		q.ofCopy = q.a.notifiedOfCopy(st, r, q.f.Now)
+		q.notifiedBefore = q.ofCopy || q.a.notifiedOfCall(st, r)
 		return
 	}
 	q.notifiedBefore = true
