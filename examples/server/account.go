@@ -4,6 +4,7 @@ import (
 	"iter"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/examples/server/internal/element"
@@ -21,6 +22,16 @@ type account struct {
 	jid      string // bare
 	password string
 
+	// backlog counts the stanzas that wait for the account.
+	backlog backlog
+	// sent is the size of the account's stanzas in all backlogs.
+	sent atomic.Int64
+	// connections is the number of connections that have logged in.
+	connections atomic.Int32
+	// turn contains a value while an element from one of the account's clients
+	// is handled. So many connections get no more of the server than one.
+	turn chan struct{}
+
 	mu       sync.Mutex
 	sessions []*session          // oldest first
 	roster   map[string]*contact // by bare JID
@@ -28,15 +39,13 @@ type account struct {
 	prefs    archivePrefs
 	// offline contains the messages in offline storage, oldest first.
 	offline []*message
-	// offlineBytes is the total size of the messages in offline.
-	offlineBytes int
-	book         chatBook // has its own mutex
+	book    chatBook // has its own mutex
 }
 
 func newAccount(s *Server, j jid.JID, password string) *account {
 	return &account{
 		srv: s, jid: j.String(), password: password, roster: make(map[string]*contact),
-		pep: make(map[string]*pepNode),
+		pep: make(map[string]*pepNode), turn: make(chan struct{}, 1),
 	}
 }
 
@@ -88,6 +97,14 @@ type session struct {
 	// leaving is set when the client is about to resume the session on another
 	// stream.
 	leaving bool
+	// lost is the readEnded of the stream that the session had before it was
+	// hibernated, or nil.
+	lost chan struct{}
+	// waiting is the session's part of the account's backlog.
+	waiting atomic.Int64
+	// overflowed is set when the session is about to end, because its part is
+	// too large.
+	overflowed bool
 
 	// client is the permanent ID that the client has sent (XEP-0388), or empty.
 	client string
@@ -109,7 +126,7 @@ type session struct {
 
 // maxSessions limits the sessions of an account. If a client binds another one,
 // the oldest hibernated session ends, or else the oldest session.
-const maxSessions = 50
+const maxSessions = 16
 
 // outgoing is a stanza for a session.
 type outgoing struct {
@@ -125,6 +142,8 @@ type outgoing struct {
 	// reported is set if the push Engine knows that the stanza is
 	// unacknowledged.
 	reported bool
+	// claim is the stanza's entry in the account's backlog.
+	claim claim
 }
 
 // bind creates a session with the given resource, or returns nil if the
@@ -207,6 +226,10 @@ func (x *session) end(condition string) []*element.Element {
 	x.ended = true
 	a.sessions = slices.DeleteFunc(a.sessions, func(o *session) bool { return o == x })
 	x.resumeTimer.stop()
+	x.uncount(x.heldBack...)
+	if x.sm != nil {
+		x.uncount(x.sm.queue...)
+	}
 	if x.stream != nil {
 		if x.sm != nil && condition != "conflict" { // after a conflict, the device has a new session
 			a.srv.push.closing(x)
@@ -222,7 +245,9 @@ func (x *session) end(condition string) []*element.Element {
 			out = append(out, a.redeliver(o)...)
 		}
 		x.deleteSaved()
+		x.sm.queue = nil
 	}
+	x.heldBack = nil
 	return out
 }
 
@@ -239,7 +264,8 @@ func (a *account) redeliver(o outgoing) []*element.Element {
 			return nil
 		}
 		defer m.compact()
-		return a.deliver(m, a.top())
+		a.deliver(m, a.top())
+		return nil
 	}
 	if name := o.el.Name.Local; name == "iq" || name == "message" && o.el.Get("type") == "groupchat" {
 		if e := element.Error(o.el, "wait", "recipient-unavailable"); e != nil {
@@ -276,6 +302,8 @@ func (x *session) send(o outgoing) {
 	if x.ended {
 		return
 	}
+	x.count(&o)
+	x.endIfOverflowing()
 	if x.inactive && canWait(o.el) {
 		x.holdBack(o)
 		return
@@ -285,6 +313,7 @@ func (x *session) send(o outgoing) {
 		return
 	}
 	x.transmit(o.el)
+	x.uncount(o)
 	if o.msg != nil {
 		x.acct.markAcked(o.msg)
 	}
@@ -334,7 +363,11 @@ const maxHeld = 1000
 // each sender are kept. If there are more than maxHeld stanzas, all are sent.
 func (x *session) holdBack(o outgoing) {
 	x.heldBack = slices.DeleteFunc(x.heldBack, func(h outgoing) bool {
-		return h.el.Name == o.el.Name && h.el.Get("from") == o.el.Get("from")
+		outdated := h.el.Name == o.el.Name && h.el.Get("from") == o.el.Get("from")
+		if outdated {
+			x.uncount(h)
+		}
+		return outdated
 	})
 	if o.msg != nil {
 		x.acct.markAcked(o.msg)
@@ -351,6 +384,8 @@ func (x *session) sendHeldBack() {
 	inactive, held := x.inactive, x.heldBack
 	x.inactive, x.heldBack = false, nil
 	for _, o := range held {
+		x.acct.backlog.remove(o.claim) // send counts the stanza again
+		x.waiting.Add(-int64(o.claim.size))
 		x.send(o)
 	}
 	x.inactive = inactive

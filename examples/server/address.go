@@ -19,6 +19,9 @@ type addresses struct {
 // then cleared.
 const maxAddresses = 10_000
 
+// maxCachedAddress limits the length of an address in the cache, in bytes.
+const maxCachedAddress = 200
+
 func (a *addresses) parse(text string) (jid.JID, error) {
 	a.mu.RLock()
 	j, ok := a.parsed[text]
@@ -27,7 +30,7 @@ func (a *addresses) parse(text string) (jid.JID, error) {
 		return j, nil
 	}
 	j, err := jid.Parse(text)
-	if err != nil {
+	if err != nil || len(text) > maxCachedAddress {
 		return j, err
 	}
 	a.mu.Lock()

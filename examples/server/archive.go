@@ -17,26 +17,17 @@ import (
 const (
 	nsMAM = "urn:xmpp:mam:2"
 	nsRSM = "http://jabber.org/protocol/rsm"
-	// maxArchive is the approximate number of messages that an archive keeps.
-	maxArchive = 10_000
 	// maxPage limits the number of messages in the result of a query.
 	maxPage = 250
 	// maxPageBytes limits the approximate size of the result of a query.
 	maxPageBytes = 1 << 20
-	// An account's archive is trimmed when the account gets a message whose
-	// number is a multiple of trimEvery. All accounts share the numbers.
-	// trimEvery is a prime, so that a regular order of messages cannot prevent
-	// an archive from being trimmed.
-	trimEvery = 997
 )
 
 // archive stores a message in the archive, if it belongs there. It adds the
-// message's ID in the archive (XEP-0359), and removes forged IDs. If offline is
-// set and there is room, the message is also stored offline, in the same write.
+// message's ID in the archive (XEP-0359). If offline is set, the message is also
+// stored offline, in the same write.
 func (a *account) archive(m *message, offline bool) {
-	m.el = m.el.Copy().Without(func(c *element.Element) bool {
-		return c.Is(nsStanID, "stanza-id") && c.Get("by") == a.jid
-	})
+	m.el = m.el.Copy()
 	kept := belongsInArchive(m.el) && a.prefs.shouldArchive(a, a.peerOf(m))
 	if kept {
 		m.el.Add(element.New(nsStanID, "stanza-id", "id", m.id, "by", a.jid))
@@ -48,22 +39,9 @@ func (a *account) archive(m *message, offline bool) {
 		}
 		return
 	}
-	m.archived, m.offline = true, offline && a.fitsOffline(m)
+	m.archived, m.offline = true, offline
 	a.saveMessage(m)
 	a.srv.push.archived(a, m)
-}
-
-// trimArchive removes the oldest messages if the archive has more than
-// maxArchive. Messages that are stored offline or in the queue of a session
-// stay in the database until they are delivered.
-func (a *account) trimArchive() {
-	const (
-		tooOld   = ` AND archived = 1 AND n <= (SELECT n FROM message WHERE account = ?1 AND archived = 1 ORDER BY n DESC LIMIT 1 OFFSET ?2)`
-		unneeded = ` AND NOT offline AND n NOT IN (SELECT q.message FROM session s JOIN queue q ON q.session = s.id WHERE s.account = ?1)`
-	)
-	a.srv.db.Do("DELETE FROM message WHERE account = ?1"+tooOld+unneeded, a.jid, maxArchive)
-	a.srv.db.Do("UPDATE message SET archived = 0 WHERE account = ?1"+tooOld, a.jid, maxArchive)
-	a.srv.db.Do("DELETE FROM message WHERE account = ?1 AND archived = 0"+unneeded, a.jid)
 }
 
 // peerOf returns the bare JID with which the account has exchanged a message.

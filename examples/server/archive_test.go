@@ -1,6 +1,10 @@
 package main
 
 import (
+	"fmt"
+	"io"
+	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -8,32 +12,148 @@ import (
 	"github.com/xmpp-push/push/examples/server/internal/element"
 )
 
-// TestArchiveLimit checks that an archive keeps its latest messages, and older
-// ones that a client still has to receive.
-func TestArchiveLimit(t *testing.T) {
+// rows returns the number of stored messages that meet an SQL condition.
+func (w *world) rows(where string, args ...any) (n int) {
+	w.t.Helper()
+	w.ok(w.srv.db.Settle())
+	w.ok(w.srv.db.Read(func(scan func(...any) error) error { return scan(&n) },
+		"SELECT count(*) FROM message WHERE "+where, args...))
+	return n
+}
+
+// store puts a message into the archive of one of its two parties.
+func (w *world) store(owner, from, to, body string) {
+	a := w.srv.accountNamed(owner)
+	defer a.lockTransaction()()
+	a.archive(&message{id: newID(), at: time.Now(), el: element.New("", "message", "from", from, "to", to).Add(
+		element.New("", "body").Add(body))}, false)
+}
+
+// restart stops the world's server, if there is one, and starts a server with
+// the data in dir. users contains NAME:PASSWORD. The caller must call stop.
+func (w *world) restart(dir string, users ...string) {
+	w.t.Helper()
+	if w.stop != nil {
+		w.stop()
+	}
+	o, err := parse(append([]string{"-data", dir, "-component-secret", "secret"},
+		strings.Fields(strings.Join(append([]string{""}, users...), " -user "))...), io.Discard)
+	w.ok(err)
+	db, err := openStore(w.ctx(), o)
+	w.ok(err)
+	w.srv, err = NewServer(o.Config)
+	w.ok(err)
+	w.stop = func() {
+		w.stop = nil
+		w.ok(w.srv.Close(w.ctx()))
+		w.ok(db.Close())
+		time.Sleep(time.Second) // until the clients have noticed
+	}
+	for _, u := range o.users {
+		w.ok(w.srv.AddAccount(u[0], u[1]))
+	}
+	w.ok(w.srv.restore())
+}
+
+// onDisk runs a test in virtual time. The test starts servers with restart.
+func onDisk(t *testing.T, test func(w *world, dir string)) {
+	t.Helper()
+	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
-		juliet := w.srv.accountNamed("juliet")
-		add := func() *message {
-			m := &message{id: newID(), at: time.Now(), el: element.New("", "message", "from", "romeo@localhost", "to", juliet.jid).Add(element.New("", "body").Add("x"))}
-			juliet.mu.Lock()
-			defer juliet.mu.Unlock()
-			juliet.archive(m, false)
-			return m
-		}
-		waits := add()
-		waits.offline = true
-		juliet.saveMessage(waits)
-		for range 12*trimEvery - 1 {
-			add()
-		}
-		w.ok(w.srv.db.Settle())
-		for where, want := range map[string]int{"archived = 1": maxArchive, "archived = 0": 1, "offline": 1} {
-			var got int
-			w.ok(w.srv.db.Read(func(scan func(...any) error) error { return scan(&got) }, "SELECT count(*) FROM message WHERE account = ? AND "+where, juliet.jid))
-			if got != want {
-				t.Errorf("%d messages are %s, want %d", got, where, want)
+		w := &world{t: t}
+		defer func() {
+			if w.stop != nil {
+				w.stop()
 			}
+		}()
+		test(w, dir)
+	})
+}
+
+// TestArchiveLimit fills an archive with a stranger's messages, with a restart
+// in between. Only the stranger's oldest messages may leave it, and those that
+// are stored offline must still be delivered.
+func TestArchiveLimit(t *testing.T) {
+	t.Parallel()
+	onDisk(t, func(w *world, dir string) {
+		users := []string{"juliet:pw", "romeo:pw", "nurse:pw"}
+		w.restart(dir, users...)
+		nurse := w.connect("nurse", "n")
+		nurse.Chat("juliet@localhost", "waits")
+		w.ok(nurse.Settle(w.ctx()))
+		w.store("juliet", "romeo@localhost/r", "juliet@localhost", "from a friend")
+		w.store("juliet", "juliet@localhost/j", "nurse@localhost", "to the stranger")
+		for i := range 11_500 {
+			if i == 6000 {
+				w.restart(dir, users...)
+			}
+			w.store("juliet", "nurse@localhost/n", "juliet@localhost", "x")
+		}
+		for _, text := range []string{"from a friend", "to the stranger"} {
+			if w.rows("archived AND instr(xml, CAST(? AS BLOB))", text) != 1 {
+				t.Errorf("the message %q has left the archive", text)
+			}
+		}
+		if n := w.rows("account = 'juliet@localhost'"); n < 10_000 || n > 10_500 {
+			t.Errorf("%d messages are stored, want about 10,000", n)
+		}
+		phone := w.connect("juliet", "phone")
+		w.ok(phone.Body(w.ctx(), "waits"))
+		w.ok(phone.Settle(w.ctx()))
+		if n := w.rows("NOT archived"); n != 0 {
+			t.Errorf("%d messages outside the archive are stored after their delivery", n)
+		}
+	})
+}
+
+// TestArchiveQuota writes large messages to many chats, as one user and as the
+// invented users of a component. The archives must keep a limited size, and the
+// user's small chat must stay.
+func TestArchiveQuota(t *testing.T) {
+	t.Parallel()
+	bubble(t, func(w *world) {
+		w.store("juliet", "romeo@localhost/r", "juliet@localhost", "Hi")
+		large := strings.Repeat("x", 200_000)
+		for i := range 150 {
+			w.store("romeo", "romeo@localhost/r", fmt.Sprint("u", i%50, "@localhost"), large)
+			w.store("nurse", fmt.Sprint("u", i, "@", pushDomain), "nurse@localhost", large)
+		}
+		for _, account := range []string{"romeo@localhost", "nurse@localhost"} {
+			if n := w.rows("account = ?", account); n < 100 || n*len(large) > 25<<20 {
+				t.Errorf("the archive of %s has %d large messages", account, n)
+			}
+		}
+		if w.rows("account = 'juliet@localhost'") != 1 {
+			t.Error("the small chat has left the archive")
+		}
+	})
+}
+
+// TestNamespaceBomb sends a message of 62 KiB that has 36 MB when it is written.
+// The server must refuse it. If an earlier version has stored such a message,
+// its recipient must be able to log in and to read the archive.
+func TestNamespaceBomb(t *testing.T) {
+	t.Parallel()
+	onDisk(t, func(w *world, dir string) {
+		w.restart(dir, "juliet:pw", "romeo:pw")
+		bomb := "<message type='chat' from='romeo@localhost/r' to='juliet@localhost' xmlns:p='urn:" +
+			strings.Repeat("n", 4000) + "'><body>bomb</body>" + strings.Repeat("<p:a/>", 9000) + "</message>"
+		romeo := w.connect("romeo", "r")
+		romeo.Chat("juliet@localhost", "before")
+		go romeo.Raw([]byte(bomb))
+		if _, err := romeo.Receive(w.ctx(), withID("never")); err == nil || w.rows("1") != 2 {
+			t.Error("the message was accepted")
+		}
+
+		// Half as many elements still exceed what a stream can hold.
+		el, err := element.Parse([]byte(strings.Replace(bomb, "<p:a/>", "", 4500)))
+		w.ok(err)
+		w.srv.db.Do("INSERT INTO message VALUES (100, 'juliet@localhost', 'b', 'romeo@localhost', 0, ?, 1, 1, 0)", el.AppendAlone(nil))
+		w.restart(dir, "juliet:pw", "romeo:pw")
+		phone := w.connect("juliet", "phone")
+		w.ok(phone.Body(w.ctx(), "bomb"))
+		if got := archive(w.t, phone); !slices.Equal(got, []string{"before", "bomb"}) {
+			t.Errorf("the archive contains %q", got)
 		}
 	})
 }

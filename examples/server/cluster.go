@@ -324,6 +324,12 @@ func (c *clustered) receiveMessage(msg *nats.Msg) {
 	if _, resource, ok := strings.Cut(st.Get("to"), "/"); ok {
 		direct = a.session(resource)
 	}
+	if len(a.sessions) > 0 && !a.admits(st, direct) {
+		if refusal := tooMuch(st); refusal != nil {
+			c.publish("server.node."+b.From, nodeMessage{From: c.name, XML: refusal.AppendAlone(nil)})
+		}
+		return
+	}
 	to := a.recipients(direct, a.top())
 	for _, x := range to {
 		x.send(outgoing{el: st, id: m.id, msg: m})
@@ -393,8 +399,8 @@ func (c *clustered) fetchSession(a *account, previd string) bool {
 			o.msg = &message{id: q.ID, el: el, at: time.UnixMilli(q.MessageAt), unackedCopies: 1}
 		}
 		x.sm.nextSeq++
+		x.count(&o)
 		x.sm.queue = append(x.sm.queue, o)
-		x.sm.queueBytes += o.el.Size()
 	}
 	a.sessions = append(a.sessions, x)
 	p := a.srv.push
@@ -454,6 +460,7 @@ func (c *clustered) sendSession(msg *nats.Msg) {
 				mv.Queue = append(mv.Queue, m)
 			}
 			x.ended = true
+			x.uncount(slices.Concat(x.sm.queue, x.heldBack)...)
 			a.sessions = slices.Delete(a.sessions, i, i+1)
 			x.resumeTimer.stop()
 			x.sm.stopAckTimer()

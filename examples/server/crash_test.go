@@ -180,7 +180,7 @@ func TestServerKilled(t *testing.T) {
 	}
 	live := &bodies{seen: make(map[string]int)}
 	var juliet, romeo *peer.Client
-	sent := 0
+	sent, offline := 0, 0
 	for round := range rounds {
 		p := start(t, dir, args...)
 		service, err := peer.ConnectService(p.dialService(), pushDomain, "s")
@@ -225,7 +225,10 @@ func TestServerKilled(t *testing.T) {
 		}()
 		for time.Now().Before(stop) {
 			romeo.Chat("juliet@localhost", fmt.Sprint("live ", sent))
-			romeo.Chat("nurse@localhost", fmt.Sprint("offline ", sent))
+			if offline < 2000 { // more would exceed the sender's share
+				romeo.Chat("nurse@localhost", fmt.Sprint("offline ", sent))
+				offline++
+			}
 			romeo.Nonza(element.New(nsSM, "r"))
 			sent++
 			time.Sleep(time.Duration(r.IntN(2000)) * time.Microsecond)
@@ -253,14 +256,11 @@ func TestServerKilled(t *testing.T) {
 		t.Fatal(err)
 	}
 	nurse.Available()
-	stored.check(t, "nurse", sent)
-	for _, c := range []*peer.Client{juliet, nurse} {
-		if texts := archive(t, c); len(texts) != sent {
-			t.Errorf("the archive of %s contains %d of %d messages", c.JID, len(texts), sent)
+	stored.check(t, "nurse", offline)
+	for c, want := range map[*peer.Client]int{juliet: sent, nurse: offline, romeo: sent + offline} {
+		if texts := archive(t, c); len(texts) != want {
+			t.Errorf("the archive of %s contains %d of %d messages", c.JID, len(texts), want)
 		}
-	}
-	if texts := archive(t, romeo); len(texts) != 2*sent {
-		t.Errorf("the archive of the sender contains %d of %d messages", len(texts), 2*sent)
 	}
 }
 

@@ -309,8 +309,8 @@ func TestEnableManyNodes(t *testing.T) {
 	})
 }
 
-// TestAccountLimits checks the limits of an account for sessions, contacts,
-// items and offline messages.
+// TestAccountLimits checks the limits of an account for sessions, contacts and
+// items.
 func TestAccountLimits(t *testing.T) {
 	t.Parallel()
 	bubble(t, func(w *world) {
@@ -353,33 +353,6 @@ func TestAccountLimits(t *testing.T) {
 		}
 		if err == nil || !strings.Contains(err.Error(), "resource-constraint") || stored > maxPEPBytes+2*len(large) {
 			t.Errorf("%d bytes published, then %v, want resource-constraint", stored, err)
-		}
-
-		// The queue of a sleeping phone is full. Its session ends, and the
-		// messages are stored offline. If offline storage is full too, the
-		// other messages are only in the archive. Without an archive, the
-		// sender gets an error.
-		w.drop(juliet)
-		const messages = 60
-		for i := range messages {
-			_, err := romeo.Chat("juliet@localhost", fmt.Sprint(i, large))
-			w.ok(err)
-		}
-		w.ok(romeo.Settle(w.ctx()))
-		if n := len(w.srv.sessions("juliet")); n != 0 {
-			t.Errorf("%d sessions, want 0", n)
-		}
-		a := w.srv.accountNamed("juliet")
-		if a.offlineBytes > maxOfflineBytes || len(a.offline) == 0 {
-			t.Errorf("offline storage has %d messages with %d bytes", len(a.offline), a.offlineBytes)
-		}
-		w.ok(romeo.Send(element.New("", "message", "type", "chat", "to", "juliet@localhost").Add(
-			element.New("", "body").Add(large), element.New(nsHints, "no-permanent-store"))))
-		_, err = romeo.Receive(w.ctx(), isError("resource-constraint"))
-		w.ok(err)
-		juliet = w.connect("juliet", "laptop")
-		if texts := archive(w.t, juliet); len(texts) != messages {
-			t.Errorf("the archive contains %d messages, want all", len(texts))
 		}
 		juliet.Close()
 		romeo.Close()

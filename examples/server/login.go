@@ -21,6 +21,10 @@ const (
 	nsBind = "urn:ietf:params:xml:ns:xmpp-bind"
 )
 
+// maxConnections limits the connections of an account, including those that
+// have no session yet, or no longer.
+const maxConnections = 2 * maxSessions
+
 // ServeClient serves the connection of a client until it ends.
 func (s *Server) ServeClient(conn net.Conn) {
 	uncount, ok := s.countStranger(conn)
@@ -47,8 +51,13 @@ func (s *Server) ServeClient(conn net.Conn) {
 		t.conn.Close()
 		return
 	}
-	t.in.Limit(maxStanza)
 	go t.writeLoop()
+	defer in.acct.connections.Add(-1)
+	if in.acct.connections.Add(1) > maxConnections {
+		t.close("policy-violation")
+		<-t.writeEnded
+		return
+	}
 	var x *session
 	err = s.callSafely("binding", func() (err error) { x, err = s.enter(t, in); return err })
 	if err != nil {
@@ -58,6 +67,7 @@ func (s *Server) ServeClient(conn net.Conn) {
 		return
 	}
 	uncount()
+	t.in.Limit(maxStanza)
 	t.conn.SetReadDeadline(time.Time{})
 	err = s.callSafely("a client's stream", func() error { return x.read(t) })
 	if errors.Is(err, element.ErrXML) || errors.Is(err, errBroken) {

@@ -10,13 +10,6 @@ import (
 // This file delivers messages to accounts. If an account has no session for a
 // message, the message is stored offline (XEP-0160).
 
-// These constants limit the number and the total size of an account's offline
-// messages. The queue of a session can hold all of them.
-const (
-	maxOffline      = 10_000
-	maxOfflineBytes = maxQueueBytes / 2
-)
-
 // message is a message to or from an account. Several sessions can hold a copy.
 // The account's mutex guards it.
 type message struct {
@@ -36,11 +29,15 @@ type message struct {
 	unackedCopies int
 	// acked is set if a session has acknowledged its copy.
 	acked bool
-	// archived is set if the message is in the archive, where clients can fetch
-	// it.
+	// archived is set if the message was put into the archive, where clients
+	// can fetch it; see inArchive.
 	archived bool
+	// side is the part of the archive that has the message, or nil.
+	side *side
 	// offline is set if the message is in offline storage.
 	offline bool
+	// claim is the entry of an offline message in the account's backlog.
+	claim claim
 	// n is the number of the message in the database. It is 0 if the message is
 	// not there.
 	n int64
@@ -68,17 +65,16 @@ func (m *message) compact() {
 // saveMessage writes a message to the database, or updates it there.
 func (a *account) saveMessage(m *message) {
 	if m.n != 0 {
-		a.srv.db.Do(
-			"UPDATE message SET archived = ?, offline = ?, taken = ? WHERE n = ?", m.archived,
-			m.offline, m.acked, m.n,
-		)
+		a.srv.db.Do("UPDATE message SET offline = ?, taken = ? WHERE n = ?", m.offline, m.acked, m.n)
 		return
 	}
 	m.n = a.srv.messages.Add(1)
+	peer, xml := a.peerOf(m), m.document()
+	m.archived = m.archived && m.side == nil // a message that has left the archive stays out
 	a.srv.db.Do("INSERT INTO message (n, account, id, peer, at, xml, archived, offline, taken) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)",
-		m.n, a.jid, m.id, a.peerOf(m), m.at.UnixMilli(), m.document(), m.archived, m.offline, m.acked)
-	if m.archived && m.n%trimEvery == 0 {
-		a.trimArchive()
+		m.n, a.jid, m.id, peer, m.at.UnixMilli(), xml, m.archived, m.offline, m.acked)
+	if m.archived {
+		a.enforceQuota(m, peer, len(xml))
 	}
 }
 
@@ -94,7 +90,7 @@ func (a *account) markAcked(m *message) {
 // releaseMessage removes a message from the database if it is no longer needed
 // there.
 func (a *account) releaseMessage(m *message) {
-	if m.n != 0 && !m.archived && !m.offline && m.unackedCopies == 0 {
+	if m.n != 0 && !m.inArchive() && !m.offline && m.unackedCopies == 0 {
 		a.srv.db.Do("DELETE FROM message WHERE n = ?", m.n)
 		m.n = 0
 	}
@@ -106,15 +102,10 @@ func (a *account) mustStoreOffline(m *message, sessions []*session) bool {
 	return len(sessions) == 0 && m.el.Child(nsHints, "no-store") == nil && !a.srv.cluster.hasSessionElsewhere(a.jid)
 }
 
-func (a *account) fitsOffline(m *message) bool {
-	return len(a.offline) < maxOffline && a.offlineBytes+m.el.Size() <= maxOfflineBytes
-}
-
 // deliver sends a message to sessions, or stores the message offline if there
 // are none. If the message is older than a second, deliver adds the time at
-// which it arrived. If offline storage is full, and the message is not in the
-// archive either, deliver returns an error for the sender.
-func (a *account) deliver(m *message, sessions []*session) []*element.Element {
+// which it arrived.
+func (a *account) deliver(m *message, sessions []*session) {
 	el := m.el
 	if late := time.Since(m.at); late > time.Second && el.Child("urn:xmpp:delay", "delay") == nil {
 		el = el.Copy().Add(element.Delay(a.srv.domain, m.at))
@@ -125,27 +116,26 @@ func (a *account) deliver(m *message, sessions []*session) []*element.Element {
 	if !m.offline {
 		if !a.mustStoreOffline(m, sessions) {
 			a.releaseMessage(m)
-			return nil
-		}
-		if !a.fitsOffline(m) {
-			a.releaseMessage(m)
-			if m.archived {
-				return nil
-			}
-			return []*element.Element{element.Error(m.el, "wait", "resource-constraint")}
+			return
 		}
 		m.offline = true
 		a.saveMessage(m)
 	}
-	a.offline = append(a.offline, m)
-	a.offlineBytes += m.el.Size()
+	a.addOffline(m)
 	a.srv.push.offline(a, m)
-	return nil
+}
+
+// addOffline adds a message to the list of offline messages.
+func (a *account) addOffline(m *message) {
+	m.claim = a.srv.claim(m.el.Get("from"), m.el)
+	a.backlog.add(m.claim)
+	a.offline = append(a.offline, m)
 }
 
 // removeOffline records that a message is no longer in offline storage.
 func (a *account) removeOffline(m *message) {
 	m.offline = false
+	a.backlog.remove(m.claim)
 	a.saveMessage(m)
 }
 
@@ -153,10 +143,10 @@ func (a *account) removeOffline(m *message) {
 func (x *session) deliverOffline() {
 	a := x.acct
 	ms := a.offline
-	a.offline, a.offlineBytes = nil, 0
+	a.offline = nil
 	for _, m := range ms {
 		a.removeOffline(m)
-		if x.usesArchive && m.archived { // the client should not get it twice
+		if x.usesArchive && m.inArchive() { // the client should not get it twice
 			a.markAcked(m)
 			continue
 		}

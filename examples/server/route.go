@@ -20,26 +20,33 @@ const (
 // read handles everything that the client sends until the stream ends.
 func (x *session) read(t *stream) error {
 	for {
-		x.acct.srv.db.Room()
 		e, err := t.in.Next()
 		if err != nil {
 			return err
 		}
-		x.acct.mu.Lock()
-		mine := !x.ended && x.stream == t && !x.leaving
-		if mine && e.Name.Space == "" && x.sm != nil {
-			x.sm.handled++
-		}
-		x.acct.mu.Unlock()
-		if !mine {
-			return element.ErrClosed
-		}
-		if e.Name.Space == "" {
-			x.handle(e)
-		} else if !x.handleNonza(t, e) {
+		if !x.handleInTurn(t, e) {
 			return element.ErrClosed
 		}
 	}
+}
+
+// handleInTurn handles an element from the client when it is the account's turn
+// and the database has room. It returns false if the stream must end.
+func (x *session) handleInTurn(t *stream, e *element.Element) bool {
+	x.acct.turn <- struct{}{}
+	defer func() { <-x.acct.turn }()
+	x.acct.srv.db.Room()
+	x.acct.mu.Lock()
+	mine := !x.ended && x.stream == t && !x.leaving
+	if mine && e.Name.Space == "" && x.sm != nil {
+		x.sm.handled++
+	}
+	x.acct.mu.Unlock()
+	if mine && e.Name.Space == "" {
+		x.handle(e)
+		return true
+	}
+	return mine && x.handleNonza(t, e)
 }
 
 // handleNonza handles an element that is not a stanza. It returns false if it
@@ -47,6 +54,8 @@ func (x *session) read(t *stream) error {
 func (x *session) handleNonza(t *stream, e *element.Element) bool {
 	defer x.acct.lockTransaction()()
 	switch {
+	case x.stream != t: // the session has ended meanwhile
+		return false
 	case e.Is(nsSM, "enable"):
 		if x.sm != nil { // XEP-0198 §3
 			t.close("policy-violation")
@@ -54,7 +63,11 @@ func (x *session) handleNonza(t *stream, e *element.Element) bool {
 		}
 		x.transmit(x.enableSM(e))
 	case e.Is(nsSM, "r") && x.sm != nil:
-		x.transmit(element.New(nsSM, "a", "h", decimal(x.sm.handled)))
+		answer := outgoing{el: element.New(nsSM, "a", "h", decimal(x.sm.handled))}
+		x.count(&answer)
+		x.endIfOverflowing()
+		x.transmit(answer.el)
+		x.uncount(answer)
 	case e.Is(nsSM, "a") && x.sm != nil:
 		if !x.acknowledge(e.Get("h")) {
 			t.close("undefined-condition")
@@ -110,6 +123,11 @@ func (x *session) dispatch(st *element.Element) {
 	}
 	switch st.Name.Local {
 	case "presence":
+		if st.Size() > maxPresence {
+			x.sendReply(element.Refusal(st, "modify", "policy-violation",
+				element.New(element.NSStanzas, "text").Add("The presence is too large.")))
+			return
+		}
 		s.route(x.presenceOut(st, addressed)...)
 	case "iq":
 		if !addressed || st.Get("to") == x.acct.jid || to.String() == s.domain {
@@ -146,7 +164,7 @@ func (x *session) archiveSent(st *element.Element) {
 	a := x.acct
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	m := &message{el: st, at: time.Now(), id: newID()}
+	m := &message{el: a.withoutForgeries(st, nil), at: time.Now(), id: newID()}
 	a.archive(m, false)
 	a.srv.cluster.shareMessage(a, m, true)
 	if !m.archived {
@@ -197,7 +215,13 @@ func (s *Server) routeOut(st *element.Element, domain string) []*element.Element
 		}
 		return []*element.Element{element.Error(st, "cancel", "remote-server-not-found")}
 	}
+	c := s.claim(st.Get("from"), st)
+	if c.sender != s.domain && !t.backlog.admits(c, 1) {
+		return []*element.Element{tooMuch(st)}
+	}
+	t.backlog.add(c)
 	t.send(st)
+	t.afterWrite(func() { t.backlog.remove(c) })
 	return nil
 }
 
@@ -213,6 +237,9 @@ func (a *account) receive(st *element.Element, to jid.JID) []*element.Element {
 	genuine := a.withoutForgeries(st, direct)
 	if genuine == nil {
 		return []*element.Element{element.Error(st, "cancel", "service-unavailable")}
+	}
+	if !a.admits(genuine, direct) {
+		return []*element.Element{tooMuch(st)}
 	}
 	switch st = genuine; st.Name.Local {
 	case "message":
@@ -261,10 +288,10 @@ func (a *account) receiveMessage(st *element.Element, to jid.JID, direct *sessio
 	xs := a.recipients(direct, a.top())
 	a.archive(m, a.mustStoreOffline(m, xs))
 	a.srv.cluster.shareMessage(a, m, false)
-	back := a.deliver(m, xs)
+	a.deliver(m, xs)
 	a.carbons(m, "received", func(x *session) bool { return !slices.Contains(xs, x) })
 	m.compact()
-	return back
+	return nil
 }
 
 // recipients returns the sessions that receive a message. If direct is nil,

@@ -79,6 +79,7 @@ type Server struct {
 
 	accounts  sync.Map // of localpart to *account
 	addresses addresses
+	quotas    quotas
 	// saltKey is the secret from which the salts of SCRAM are derived.
 	saltKey string
 	// closing is closed when Close begins.
@@ -107,6 +108,7 @@ func NewServer(cfg Config) (*Server, error) {
 		cfg: cfg, domain: domain.String(), log: cfg.Logger,
 		components: make(map[string]*stream), streams: make(map[*stream]struct{}),
 		saltKey: newID(), closing: make(chan struct{}),
+		quotas:    quotas{authors: make(map[string]*author)},
 		strangers: strangers{pausedUntil: make(map[attempt]time.Time)},
 	}
 	if s.log == nil {

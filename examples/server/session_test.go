@@ -19,6 +19,8 @@ type world struct {
 	t   testing.TB
 	srv *Server
 	svc *peer.PushService
+	// stop stops a server that restart has started. It is nil if none runs.
+	stop func()
 }
 
 const pushDomain = "push.localhost"
@@ -83,6 +85,13 @@ func closing(t testing.TB, s *Server) {
 }
 
 func (w *world) ctx() context.Context { return w.t.Context() }
+
+// soon returns a context that ends after five seconds.
+func (w *world) soon() context.Context {
+	ctx, cancel := context.WithTimeout(w.ctx(), 5*time.Second)
+	w.t.Cleanup(cancel)
+	return ctx
+}
 
 func (w *world) login(user, resource string) peer.Login {
 	return peer.Login{Domain: "localhost", User: user, Password: "pw", Resource: resource, Resumable: true}

@@ -12,13 +12,6 @@ import (
 
 const nsSM = "urn:xmpp:sm:3"
 
-const (
-	// maxQueue limits the number of unacknowledged stanzas of a session.
-	maxQueue = 10_000
-	// maxQueueBytes limits the total size of the unacknowledged stanzas.
-	maxQueueBytes = 8 << 20
-)
-
 // smState is the state of a session's stream management.
 type smState struct {
 	// resumeID is the ID with which the client can resume the session. It is
@@ -32,11 +25,6 @@ type smState struct {
 	acked uint32
 	// queue contains the unacknowledged stanzas to the client, oldest first.
 	queue []outgoing
-	// queueBytes is the total size of the stanzas in queue.
-	queueBytes int
-	// overflowed is set when the queue has become too long. The session is then
-	// about to end.
-	overflowed bool
 	// nextSeq is the sequence number for the next stanza in the database.
 	nextSeq int64
 	// restored is set if the session is from before a restart and was not
@@ -113,14 +101,6 @@ func seconds(d time.Duration) string { return strconv.Itoa(int(d / time.Second))
 // enqueue adds a stanza to the queue. If the client is connected, enqueue also
 // sends the stanza and requests an acknowledgement.
 func (x *session) enqueue(o outgoing) {
-	size := o.el.Size()
-	x.sm.queueBytes += size
-	if !x.sm.overflowed && (len(x.sm.queue) >= maxQueue || x.sm.queueBytes > maxQueueBytes && x.sm.queueBytes != size) {
-		x.sm.overflowed = true
-		// The stanza is not lost. When the session ends, all stanzas in the
-		// queue are delivered elsewhere.
-		go x.endIf("a queue that is too long", "resource-constraint", func() bool { return true })
-	}
 	n := int64(0)
 	if m := o.msg; m != nil {
 		m.unackedCopies++
@@ -201,7 +181,6 @@ func (x *session) acknowledge(h string) bool {
 	}
 	var reported []string
 	for _, o := range x.sm.queue[:inQueue] {
-		x.sm.queueBytes -= o.el.Size()
 		if o.reported {
 			reported = append(reported, o.id)
 		}
@@ -219,6 +198,7 @@ func (x *session) acknowledge(h string) bool {
 		x.acct.srv.db.Do("DELETE FROM queue WHERE session = ? AND seq < ?", x.id.ID, next)
 		x.acct.srv.db.Do("UPDATE session SET acked = ? WHERE id = ?", uint32(n), x.id.ID)
 	}
+	x.uncount(x.sm.queue[:inQueue]...)
 	clear(x.sm.queue[:inQueue])
 	x.sm.queue = x.sm.queue[inQueue:]
 	x.sm.acked = uint32(n)
@@ -229,7 +209,7 @@ func (x *session) acknowledge(h string) bool {
 // hibernate is called when a session that can be resumed has lost its
 // connection.
 func (x *session) hibernate() {
-	x.stream = nil
+	x.stream, x.lost = nil, x.stream.readEnded
 	x.sm.stopAckTimer()
 	x.resumeTimer.start(x.acct.srv.cfg.ResumeTimeout, x.expire)
 	if !x.leaving { // otherwise the client has already connected again
@@ -268,7 +248,7 @@ func (a *account) resume(
 		x, old, ok := a.tryResume(t, req, sendAnswer)
 		switch {
 		case old != nil:
-			<-old.readEnded
+			<-old
 		case ok:
 			return x, nil
 		case x != nil || !a.srv.cluster.fetchSession(a, req.Get("previd")): // the session may have been on another node
@@ -278,12 +258,13 @@ func (a *account) resume(
 }
 
 // tryResume makes one attempt to resume a session. If the session still has a
-// connection, tryResume closes it and returns its stream as old. The caller
-// must then wait for old.readEnded and try again. By then, all stanzas from the
-// old connection are handled, so the count in <resumed/> is right.
+// connection, tryResume closes it and returns its readEnded as old. The caller
+// must then wait for old and try again. By then, all stanzas from the old
+// connection are handled, so the count in <resumed/> is right. The output of
+// that connection is freed too.
 func (a *account) tryResume(
 	t *stream, req *element.Element, sendAnswer func(*session, *element.Element),
-) (x *session, old *stream, ok bool) {
+) (x *session, old chan struct{}, ok bool) {
 	defer a.lockTransaction()()
 	for _, o := range a.sessions {
 		if o.sm != nil && o.sm.resumeID != "" && o.sm.resumeID == req.Get("previd") {
@@ -296,7 +277,14 @@ func (a *account) tryResume(
 	if x.stream != nil {
 		x.leaving = true
 		x.stream.close("conflict")
-		return x, x.stream, false
+		return x, x.stream.readEnded, false
+	}
+	if x.lost != nil {
+		select {
+		case <-x.lost:
+		default:
+			return x, x.lost, false
+		}
 	}
 	return x, nil, x.continueOn(t, req.Get("h"), sendAnswer)
 }

@@ -126,8 +126,42 @@ func toJSON(v any) string {
 // restore reads the stored data. It must be called after all accounts are
 // created and before clients can connect.
 func (s *Server) restore() error {
-	return errors.Join(
-		s.restoreContacts(), s.restorePreferences(), s.restorePEP(), s.restoreMessages(), s.restoreSessions())
+	if err := s.shrinkMessages(); err != nil {
+		return err
+	}
+	sides, err := s.restoreQuotas()
+	return errors.Join(err, s.restoreContacts(), s.restorePreferences(), s.restorePEP(),
+		s.restoreMessages(sides), s.restoreSessions(sides))
+}
+
+// maxStored is the size in bytes that no stored stanza reaches.
+const maxStored = 8 * maxStanza
+
+// shrinkMessages repairs the stanzas that earlier versions have stored with a
+// size that no client can receive. Such a stanza repeats a long namespace in
+// thousands of elements. It keeps its text and its ID.
+func (s *Server) shrinkMessages() error {
+	for table, key := range map[string]string{"message": "n", "queue": "session || seq"} {
+		err := s.db.Read(func(scan func(...any) error) error {
+			var id any
+			var xml []byte
+			if err := scan(&id, &xml); err != nil {
+				return err
+			}
+			el, err := element.Parse(xml)
+			if err != nil {
+				return fmt.Errorf("%s %v: %w", table, id, err)
+			}
+			body, stanzaID := el.Child("", "body"), el.Child(nsStanID, "stanza-id")
+			el.Without(func(c *element.Element) bool { return c != body && c != stanzaID || c.Size() > maxStanza })
+			s.db.Do("UPDATE "+table+" SET xml = ? WHERE "+key+" = ?", xmlOrNil(el), id)
+			return nil
+		}, "SELECT "+key+", xml FROM "+table+" WHERE length(xml) > ?", maxStored)
+		if err != nil {
+			return err
+		}
+	}
+	return s.db.Settle()
 }
 
 // owner returns the account with a bare JID, or nil if it no longer exists.
@@ -185,7 +219,7 @@ func (s *Server) countMessages() error {
 
 // restoreMessages reads the offline messages. Archived messages are only read
 // from the database when a client queries them.
-func (s *Server) restoreMessages() error {
+func (s *Server) restoreMessages(sides map[int64]*side) error {
 	return s.db.Read(func(scan func(...any) error) error {
 		m := &message{offline: true}
 		var owner string
@@ -202,8 +236,8 @@ func (s *Server) restoreMessages() error {
 		if m.el, err = element.Parse(m.xml); err != nil {
 			return fmt.Errorf("message %s of %s: %w", m.id, owner, err)
 		}
-		a.offline = append(a.offline, m)
-		a.offlineBytes += m.el.Size()
+		m.side = sides[m.n]
+		a.addOffline(m)
 		m.compact()
 		return nil
 	}, "SELECT n, account, id, at, xml, archived, taken FROM message WHERE offline ORDER BY n")
@@ -213,7 +247,7 @@ func (s *Server) restoreMessages() error {
 // hibernated, because its client does not know yet that the server was
 // restarted. All other sessions end, and their unacknowledged messages are
 // delivered elsewhere.
-func (s *Server) restoreSessions() error {
+func (s *Server) restoreSessions(sides map[int64]*side) error {
 	type found struct {
 		*session
 		until    time.Time
@@ -264,7 +298,7 @@ func (s *Server) restoreSessions() error {
 	}
 	messages := make(map[int64]*message)
 	for _, x := range all {
-		if err := x.restoreQueue(messages); err != nil {
+		if err := x.restoreQueue(messages, sides); err != nil {
 			return err
 		}
 		x.acct.sessions = append(x.acct.sessions, x.session)
@@ -335,7 +369,7 @@ func (s *Server) repeatEvents(recent time.Time) error {
 
 // restoreQueue reads the unacknowledged stanzas of a session. Several sessions
 // can have copies of the same message.
-func (x *session) restoreQueue(messages map[int64]*message) error {
+func (x *session) restoreQueue(messages map[int64]*message, sides map[int64]*side) error {
 	return x.acct.srv.db.Read(func(scan func(...any) error) error {
 		var seq, n int64
 		var o outgoing
@@ -351,7 +385,7 @@ func (x *session) restoreQueue(messages map[int64]*message) error {
 			if o.msg == nil {
 				o.msg = &message{
 					n: n, id: o.id, at: time.UnixMilli(at), archived: archived, offline: offline,
-					acked: taken,
+					acked: taken, side: sides[n],
 				}
 				if o.msg.el, err = element.Parse(original); err != nil {
 					return err
@@ -371,8 +405,8 @@ func (x *session) restoreQueue(messages map[int64]*message) error {
 		}
 		o.seq = seq
 		x.sm.nextSeq = seq + 1
+		x.count(&o)
 		x.sm.queue = append(x.sm.queue, o)
-		x.sm.queueBytes += o.el.Size()
 		x.sm.restoredCount = len(x.sm.queue)
 		return nil
 	}, `SELECT q.seq, q.id, q.message, q.xml, m.xml, coalesce(m.at, 0), coalesce(m.archived, 0), coalesce(m.offline, 0), coalesce(m.taken, 0)

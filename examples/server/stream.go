@@ -23,9 +23,8 @@ const (
 	maxLoginElement = 16 << 10
 	// maxStanza limits the size of an element after the login, in bytes.
 	maxStanza = 256 << 10
-	// maxOutput limits the data that waits to be written, in bytes. It is large
-	// enough for a session's queue (maxQueueBytes) and for a page of an
-	// archive.
+	// maxOutput limits the data that waits to be written, in bytes. It is larger
+	// than the backlog of an account.
 	maxOutput = 16 << 20
 )
 
@@ -45,6 +44,9 @@ type stream struct {
 	// wake receives a value when writeLoop has something to do.
 	wake chan struct{}
 
+	// backlog counts the stanzas in the output of a component's stream.
+	backlog backlog
+
 	// mu guards the fields below.
 	mu sync.Mutex
 	// output contains the data that waits to be written. It is nil if there is
@@ -55,6 +57,10 @@ type stream struct {
 	frameEnds []int
 	// closing is set when nothing more may be sent.
 	closing bool
+	// stopped is set when writeLoop has returned.
+	stopped bool
+	// written contains the functions to call when the data in output is written.
+	written []func()
 }
 
 func newStream(conn net.Conn, space string) *stream {
@@ -111,11 +117,19 @@ func (t *stream) startTLS(cfg *tls.Config) error {
 func (t *stream) writeLoop() {
 	defer close(t.writeEnded)
 	defer t.conn.Close()
+	var written []func()
+	defer func() {
+		t.mu.Lock()
+		written = append(written, t.written...)
+		t.closing, t.stopped, t.output, t.written = true, true, nil, nil
+		t.mu.Unlock()
+		callAll(written)
+	}()
 	for range t.wake {
 		runtime.Gosched() // let other goroutines add data to output
 		t.mu.Lock()
 		out, ends, closing := t.output, t.frameEnds, t.closing
-		t.output, t.frameEnds = nil, nil
+		written, t.output, t.frameEnds, t.written = t.written, nil, nil, nil
 		t.mu.Unlock()
 		if out != nil {
 			patience := writeTimeout
@@ -130,6 +144,28 @@ func (t *stream) writeLoop() {
 		if closing {
 			return
 		}
+		callAll(written)
+	}
+}
+
+// afterWrite calls f when all data that was sent so far is written or lost.
+// writeLoop must have been started.
+func (t *stream) afterWrite(f func()) {
+	t.mu.Lock()
+	stopped := t.stopped
+	if !stopped {
+		t.written = append(t.written, f)
+		t.wakeWriter()
+	}
+	t.mu.Unlock()
+	if stopped {
+		f()
+	}
+}
+
+func callAll(fs []func()) {
+	for _, f := range fs {
+		f()
 	}
 }
 

@@ -374,6 +374,11 @@ func Error(st *Element, typ, condition string, details ...any) *Element {
 		st.Name.Local == "presence" && t != "subscribe" && t != "probe" {
 		return nil
 	}
+	return Refusal(st, typ, condition, details...)
+}
+
+// Refusal is like Error, but returns a reply for any stanza.
+func Refusal(st *Element, typ, condition string, details ...any) *Element {
 	return New(
 		"", st.Name.Local, "type", "error", "id", st.Get("id"), "from", st.Get("to"), "to",
 		st.Get("from"),

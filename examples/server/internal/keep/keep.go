@@ -24,8 +24,13 @@ import (
 	"github.com/xmpp-push/push/internal/filelock"
 )
 
-// maxBacklog is the number of queued writes above which Room blocks.
-const maxBacklog = 20_000
+// Room blocks if the queue has more than maxBacklog entries, or if their
+// arguments have more than maxBacklogBytes. These limits keep each transaction
+// short, because every write has to wait for the transaction before it.
+const (
+	maxBacklog      = 1000
+	maxBacklogBytes = 1 << 20
+)
 
 // ErrClosed is returned if the Keep was closed before the write was committed.
 var ErrClosed = errors.New("keep: closed")
@@ -61,12 +66,15 @@ type Keep struct {
 	batchMu sync.RWMutex
 
 	wake        chan struct{} // receives a value when the queue has changed
+	hurry       chan struct{} // receives a value when Room blocks
 	stop        chan struct{} // closed by Close
 	writerEnded chan struct{} // closed when the writer has returned
 
 	// mu guards the fields below.
 	mu         sync.Mutex
 	queue      []op
+	queueBytes int  // the size of the arguments in queue
+	batches    int  // the number of times that the queue was emptied
 	committing bool // a batch was taken from the queue and is not committed yet
 	closed     bool
 	drained    *sync.Cond // signals that the queue was emptied, or that the Keep was closed
@@ -126,8 +134,8 @@ var ErrNewer = errors.New("the database was written by a newer version of this p
 func Open(dir, name string, schema []string, log *slog.Logger) (_ *Keep, err error) {
 	k := &Keep{
 		Durable: dir != "", log: log, connFree: make(chan struct{}, 1),
-		prepared: make(map[string]*sql.Stmt),
-		wake:     make(chan struct{}, 1), stop: make(chan struct{}), writerEnded: make(chan struct{}),
+		prepared: make(map[string]*sql.Stmt), hurry: make(chan struct{}, 1),
+		wake: make(chan struct{}, 1), stop: make(chan struct{}), writerEnded: make(chan struct{}),
 	}
 	defer func() {
 		if err != nil && k.lock != nil {
@@ -225,16 +233,23 @@ func (k *Keep) Settle() error {
 	return <-done
 }
 
-// Room blocks while too many writes are queued, for example because the disk is
-// full. Call Room before you read more data from clients, so that the clients
-// wait too.
+// Room blocks until the next transaction begins, if too many writes are queued.
+// Call Room before you handle more data from clients, so that the clients wait
+// too. All callers then continue, so a fast client cannot starve the others.
 func (k *Keep) Room() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	for len(k.queue) > maxBacklog && !k.closed {
+	for batch := k.batches; k.full() && batch == k.batches && !k.closed; {
+		select {
+		case k.hurry <- struct{}{}:
+		default:
+		}
 		k.drained.Wait()
 	}
 }
+
+// full reports whether too many writes are queued. k.mu must be held.
+func (k *Keep) full() bool { return len(k.queue) > maxBacklog || k.queueBytes > maxBacklogBytes }
 
 func (k *Keep) put(o op) {
 	k.mu.Lock()
@@ -246,6 +261,14 @@ func (k *Keep) put(o op) {
 		return
 	}
 	k.queue = append(k.queue, o)
+	for _, arg := range o.args {
+		switch arg := arg.(type) {
+		case []byte:
+			k.queueBytes += len(arg)
+		case string:
+			k.queueBytes += len(arg)
+		}
+	}
 	k.mu.Unlock()
 	select {
 	case k.wake <- struct{}{}:
@@ -264,7 +287,8 @@ func (k *Keep) write() {
 		}
 		k.batchMu.Lock() // wait until all groups of writes are complete
 		k.mu.Lock()
-		batch, k.queue = k.queue, batch[:0]
+		batch, k.queue, k.queueBytes = k.queue, batch[:0], 0
+		k.batches++
 		k.drained.Broadcast()
 		k.committing = len(batch) > 0
 		closed := k.closed
@@ -291,13 +315,16 @@ func (k *Keep) write() {
 		clear(batch)
 		k.mu.Lock()
 		k.committing = false
-		wait := len(batch) >= manyWrites && len(k.queue) <= maxBacklog
+		wait := len(batch) >= manyWrites
 		k.mu.Unlock()
 		if closed {
 			return
 		}
 		if wait {
-			time.Sleep(batchDelay)
+			select {
+			case <-time.After(batchDelay):
+			case <-k.hurry:
+			}
 		}
 	}
 }

@@ -1,0 +1,163 @@
+package main
+
+import (
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"github.com/xmpp-push/push/examples/server/internal/element"
+)
+
+// This file limits the stanzas that wait for a recipient: in offline storage,
+// in the queue of a session, or in the output of a connection. Each waiting
+// stanza counts against its sender. A sender who has used up its share gets an
+// error. The server never drops a stanza to make room for another one.
+
+// All sizes are in bytes of memory; see [element.Element.Size].
+const (
+	// maxBacklog is the size that the senders to one recipient share. A sender
+	// may use a third of what the others have left, and the senders of another
+	// domain half of it together. So the first sender has room for about 2,500
+	// short messages, and there is always room for the next sender.
+	maxBacklog = 8 << 20
+	// maxSent limits the waiting stanzas of an account at all recipients.
+	maxSent = 16 << 20
+	// minShare is the size that a sender may use despite all other limits.
+	minShare = 8 << 10
+	// maxOverflow is the size of an account's backlog at which sessions end.
+	// Only the account itself can cause that, with requests whose answers it
+	// does not read or acknowledge.
+	maxOverflow = 12 << 20
+	// maxPresence limits a client's presence, which is copied to all contacts.
+	maxPresence = 16 << 10
+)
+
+// A claim is the memory that a waiting stanza uses, and who has sent it.
+type claim struct {
+	sender string // bare JID
+	// domain is "@" and the sender's domain, or empty for this server's domain.
+	// A component can invent any number of senders.
+	domain string
+	acct   *account // the sender's account, or nil
+	size   int
+}
+
+// claim returns the claim for a stanza whose sender the server has checked.
+func (s *Server) claim(from string, st *element.Element) claim {
+	const bookkeeping = 256
+	c := claim{size: st.Size() + bookkeeping}
+	c.sender, _, _ = strings.Cut(from, "/")
+	if domain := c.sender[strings.Index(c.sender, "@")+1:]; domain == s.domain {
+		c.acct = s.owner(c.sender)
+	} else if domain != "" {
+		c.domain = "@" + domain
+	}
+	return c
+}
+
+// A backlog counts the stanzas that wait for an account or a component.
+type backlog struct {
+	total atomic.Int64
+
+	mu sync.Mutex
+	by map[string]int // by claim.sender and by claim.domain
+}
+
+// admits reports whether a sender's share has room for copies of a stanza.
+func (b *backlog) admits(c claim, copies int) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	fits := func(key string, room, parts int) bool {
+		others := int(b.total.Load()) - b.by[key]
+		return b.by[key]+copies*c.size <= max(minShare, (room-others)/parts)
+	}
+	if c.acct != nil && c.acct.sent.Load() > maxSent {
+		return fits(c.sender, 0, 1)
+	}
+	return fits(c.sender, maxBacklog, 3) && (c.domain == "" || fits(c.domain, maxBacklog, 2))
+}
+
+func (b *backlog) add(c claim)    { b.change(c, c.size) }
+func (b *backlog) remove(c claim) { b.change(c, -c.size) }
+
+func (b *backlog) change(c claim, size int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.by == nil {
+		b.by = make(map[string]int)
+	}
+	for _, key := range [...]string{c.sender, c.domain} {
+		if b.by[key] += size; key == "" || b.by[key] == 0 {
+			delete(b.by, key)
+		}
+	}
+	b.total.Add(int64(size))
+	if c.acct != nil {
+		c.acct.sent.Add(int64(size))
+	}
+}
+
+// tooMuch returns the error for a stanza that a backlog does not admit.
+func tooMuch(st *element.Element) *element.Element {
+	return element.Error(st, "wait", "policy-violation", element.New(element.NSStanzas, "text").Add(
+		"You have sent too much that has not been received yet."))
+}
+
+// admits reports whether the account has room for a stanza. direct is the
+// session to which the stanza is addressed, or nil.
+func (a *account) admits(st *element.Element, direct *session) bool {
+	c := a.srv.claim(st.Get("from"), st)
+	if direct == nil || st.Name.Local == "message" && wantsCarbons(st) {
+		return a.backlog.admits(c, max(1, len(a.sessions)))
+	}
+	// A room writes to each client separately. Its stanzas for a sleeping phone
+	// must not stop those for a client that is connected.
+	keepsUp := direct.stream != nil && direct.waiting.Load() < maxBacklog/4
+	return c.domain != "" && keepsUp || a.backlog.admits(c, 1)
+}
+
+// count adds a stanza for the session to the account's backlog.
+func (x *session) count(o *outgoing) {
+	from := o.el
+	if o.msg != nil {
+		from = o.msg.el // o.el can be a carbon copy
+	}
+	o.claim = x.acct.srv.claim(from.Get("from"), o.el)
+	x.acct.backlog.add(o.claim)
+	x.waiting.Add(int64(o.claim.size))
+}
+
+// uncount removes stanzas from the backlog as soon as they have left the output
+// of the session's stream. A client can acknowledge stanzas without reading
+// them.
+func (x *session) uncount(os ...outgoing) {
+	claims := make([]claim, len(os))
+	for i := range os {
+		claims[i] = os[i].claim
+	}
+	remove := func() {
+		for _, c := range claims {
+			x.acct.backlog.remove(c)
+			x.waiting.Add(-int64(c.size))
+		}
+	}
+	if t := x.stream; t != nil {
+		x.acct.srv.db.After(func(error) { t.afterWrite(remove) })
+	} else {
+		remove()
+	}
+}
+
+// endIfOverflowing ends the session if the account's backlog is too large, and
+// the session has a large part of it. The session's unacknowledged messages are
+// then delivered elsewhere.
+func (x *session) endIfOverflowing() {
+	if x.overflowed || x.acct.backlog.total.Load() <= maxOverflow || x.waiting.Load() <= maxOverflow/maxSessions {
+		return
+	}
+	x.overflowed = true
+	if x.stream != nil {
+		x.stream.close("resource-constraint")
+	}
+	go x.endIf("a backlog that is too large", "resource-constraint", func() bool { return true })
+}
