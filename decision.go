@@ -481,6 +481,8 @@ const (
 
 	ReasonTooManySessions // the account has too many sessions, so the oldest without a registration counts as closed
 	ReasonPersonalEvent   // R16: the archived stanza is a PEP event (XEP-0163)
+	ReasonServiceIsUser   // R12: the push service is a user of the account's domain
+	ReasonPush            // R16: the stanza is itself a publish to a push service
 )
 
 // reasons describes each Reason. The value of a Reason says nothing about it,
@@ -563,6 +565,8 @@ var reasons = [...]struct {
 	ReasonLoud:            {"loud-service", "push service alerts for everything", false},
 	ReasonTooManySessions: {"too-many-sessions", "too many sessions: one that began long ago counts as over", false},
 	ReasonPersonalEvent:   {"personal-event", "event that only connected clients are sent", false},
+	ReasonServiceIsUser:   {"service-is-user", "push service is a user of this server", false},
+	ReasonPush:            {"push", "stanza is a push itself", false},
 }
 
 // reasonTokens and reasonNotifies are columns of the table reasons.

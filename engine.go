@@ -456,6 +456,9 @@ func check(ev Event) error {
 		if err := ev.Key.checkOptions(ev.Wishes); err != nil {
 			return fmt.Errorf("%w: %w", ErrEvent, err)
 		}
+		if isUserOfDomain(ev.Service, ev.Session.Account) {
+			return fmt.Errorf("%w: the push service is a user of the account's domain", ErrEvent)
+		}
 	}
 	return nil
 }

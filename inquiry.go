@@ -116,9 +116,10 @@ func (q *inquiry) setDevice(c *cause, r *registration) {
 	a := q.a
 	q.r = r
 	q.deviceFacts = deviceFacts{
-		wishes:   r.Wishes,
-		disabled: !r.Health.Disabled.IsZero() && !a.mayRetry(r, q.f.Now),
-		loud:     a.policy.traits(r.Service).Loud,
+		wishes:        r.Wishes,
+		disabled:      !r.Health.Disabled.IsZero() && !a.mayRetry(r, q.f.Now),
+		serviceIsUser: isUserOfDomain(r.Service, a.name),
+		loud:          a.policy.traits(r.Service).Loud,
 	}
 	switch s := q.session; {
 	case s != nil:

@@ -7,6 +7,7 @@ import (
 	"encoding/xml"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -73,9 +74,9 @@ type Request struct {
 //     (as for rosters, RFC 6121 §2.3.3).
 //   - cancel/not-allowed if its type is get
 //   - modify/bad-request if it has no id, if it has more than one payload, if
-//     the jid is missing, invalid or the account's own, if the form is invalid
-//     or repeated, or if another option is invalid, such as a key of the wrong
-//     size
+//     the jid is missing, invalid or that of a user of the account's domain, if
+//     the form is invalid or repeated, or if another option is invalid, such as
+//     a key of the wrong size
 //   - modify/feature-not-implemented if it asks for an unknown encryption
 //     algorithm, or if all its matches of Push 2.0 are unknown
 //   - modify/not-acceptable if a limit is exceeded, or the node is reserved for
@@ -183,6 +184,9 @@ func (q *Request) validate(session SessionID, typ string, payloads int, p *enabl
 	case service.Bare().String() == account:
 		malformed(p.ServiceName() + " is the account itself")
 		return
+	case isUserOfDomain(service.String(), account):
+		malformed(p.ServiceName() + " is a user of this server")
+		return
 	case len(p.Node) > MaxNodeBytes:
 		refuse(stanza.Modify, stanza.NotAcceptable, fmt.Sprintf("node is longer than %d bytes", MaxNodeBytes))
 		return
@@ -206,6 +210,14 @@ func (q *Request) validate(session SessionID, typ string, payloads int, p *enabl
 	} else {
 		q.Event = PushDisable{Session: session, Key: k}
 	}
+}
+
+// isUserOfDomain reports whether the address of a push service is that of a
+// user of the account's domain. The server would send that user the client's
+// texts in its own name.
+func isUserOfDomain(service, account string) bool {
+	_, domain, ok := strings.Cut(addr.Bare(service), "@")
+	return ok && addr.Same(domain, addr.Domain(account))
 }
 
 // optionsOf returns the fields of a form as options for a Registration. It
@@ -807,22 +819,39 @@ func (e *ReplyError) Error() string {
 	return "push: the push service answered " + words.Cut(e.Type, 20) + "/" + words.Cut(e.Condition, 64)
 }
 
-// ReplyOf returns the Reply for an error of a Publisher. A nil *ReplyError
-// stands for a reply of type result.
+// ReplyOf returns the Reply for an error of a Publisher. An error reply is a
+// *ReplyError, a stanza.Error or a *stanza.Error, possibly wrapped. A nil
+// pointer of these types stands for a reply of type result.
 func ReplyOf(err error) Reply {
-	if err == nil {
+	if isNoError(err) {
 		return Reply{}
 	}
-	var r *ReplyError
-	if errors.As(err, &r) {
-		if r == nil {
-			return Reply{}
-		}
-		return Reply{Type: cmp.Or(r.Type, "cancel"), Condition: r.Condition}
+	e, _ := errors.AsType[*ReplyError](err)
+	if s, ok := errors.AsType[stanza.Error](err); e == nil && ok {
+		e = &ReplyError{string(s.Type), string(s.Condition)}
 	}
-	var se stanza.Error
-	if errors.As(err, &se) {
-		return Reply{Type: cmp.Or(string(se.Type), "cancel"), Condition: string(se.Condition)}
+	if s, _ := errors.AsType[*stanza.Error](err); e == nil && s != nil {
+		e = &ReplyError{string(s.Type), string(s.Condition)}
 	}
-	return Reply{Missing: true}
+	if e == nil {
+		return Reply{Missing: true}
+	}
+	return Reply{Type: cmp.Or(e.Type, "cancel"), Condition: e.Condition}
+}
+
+// isNoError reports whether err is nil, or consists only of nil pointers to
+// error replies.
+func isNoError(err error) bool {
+	switch e := err.(type) {
+	case *ReplyError:
+		return e == nil
+	case *stanza.Error:
+		return e == nil
+	case interface{ Unwrap() error }:
+		return e.Unwrap() != nil && isNoError(e.Unwrap())
+	case interface{ Unwrap() []error }:
+		errs := e.Unwrap()
+		return len(errs) > 0 && !slices.ContainsFunc(errs, func(err error) bool { return err == nil || !isNoError(err) })
+	}
+	return err == nil
 }

@@ -26,6 +26,10 @@ func (a *Account) Begin(k Key, now time.Time, e *Effects) (Notification, bool) {
 		return Notification{}, false
 	}
 	p.delayedByHost = false
+	if isUserOfDomain(r.Service, a.name) { // R12
+		r.drop(p.takeAll(), ReasonServiceIsUser, "", e)
+		return Notification{}, false
+	}
 	// A disabled registration is tried again from time to time. This is only
 	// checked before the first try of a notification.
 	if !r.Health.Disabled.IsZero() && p.tries == 0 {

@@ -74,6 +74,11 @@ func decide(s *situation, st *Stanza, chat *chatFacts, out *terms) (Rule, Reason
 	if s.disabled {
 		return RuleEnabled, ReasonDisabled
 	}
+	// The server sends no notifications to its own users as if they were push
+	// services. The Engine refuses such registrations, but a Store can have one.
+	if s.serviceIsUser {
+		return RuleEnabled, ReasonServiceIsUser
+	}
 	// R13. While a client is inactive, the server can hold back stanzas that
 	// the client does not need at once (XEP-0352). Such a stanza does not wake
 	// the device.
@@ -108,6 +113,11 @@ func decide(s *situation, st *Stanza, chat *chatFacts, out *terms) (Rule, Reason
 	// archive query is not new, so it notifies nobody.
 	if st.History {
 		return RuleContent, ReasonHistory
+	}
+	// A push causes no other one. Otherwise two users of different servers who
+	// name each other as their push services would keep both servers busy.
+	if st.Content == ContentPush {
+		return RuleContent, ReasonPush
 	}
 	// An archived PEP event notifies nobody. The server sends the latest events
 	// to each client that connects (XEP-0163 §5).
@@ -621,6 +631,8 @@ type deviceFacts struct {
 	wishes *wishes.Wishes
 	// disabled is set if errors have disabled the registration.
 	disabled bool
+	// serviceIsUser is set if the push service is a user of the same domain.
+	serviceIsUser bool
 	// loud is set if the push service shows every notification to the user
 	// (ServiceTraits.Loud).
 	loud bool

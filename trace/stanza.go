@@ -42,6 +42,11 @@ func (w *Writer) stanza(st *push.Stanza) stanza {
 		x.open("iq", "from", address(st.From), "to", address(st.To), "id", st.MessageID, "type", "set")
 		x.empty("push", "xmlns", "http://gultsch.de/xmpp/drafts/unified-push")
 		x.close("iq")
+	case st.Kind == push.KindIQ && st.Content == push.ContentPush:
+		x.open("iq", "from", address(st.From), "to", address(st.To), "id", st.MessageID, "type", "set")
+		x.b.WriteString(`<pubsub xmlns="http://jabber.org/protocol/pubsub"><publish><item>` +
+			`<notification xmlns="` + push.NS + `"/></item></publish></pubsub>`)
+		x.close("iq")
 	case st.Kind == push.KindIQ && st.Content != push.ContentNone:
 		x.jingle(st)
 	case st.Kind == push.KindIQ:
@@ -159,6 +164,9 @@ func (w *Writer) message(x *xmlWriter, st *push.Stanza, ns string) {
 	case push.ContentSubject:
 		x.empty("subject")
 		standIn = "urn:xmpp:reactions:0" // otherwise a body would make it a text message
+	case push.ContentPush:
+		x.empty("notification", "xmlns", push.NSPush2)
+		standIn = "urn:xmpp:reactions:0"
 	case push.ContentReceipt:
 		x.empty("received", "xmlns", "urn:xmpp:receipts")
 		standIn = "urn:xmpp:receipts"

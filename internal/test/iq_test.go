@@ -198,6 +198,10 @@ var requests = []struct {
 		iq:    set(enableNS + `jid='juliet@example.com/balcony'/>`),
 		reply: refusal("modify", "bad-request", "jid is the account itself"),
 	}, {
+		name:  "another user as the service",
+		iq:    set(enableNS + `jid='Nurse@Example.com/hall'/>`),
+		reply: refusal("modify", "bad-request", "jid is a user of this server"),
+	}, {
 		name:  "addressed to another account",
 		iq:    `<iq type='set' id='x' to='romeo@example.com'>` + enableNS + `jid='push.example.net'/></iq>`,
 		reply: refusalFor(`from="romeo@example.com" id="x"`, "auth", "forbidden", "send this request to your own account"),

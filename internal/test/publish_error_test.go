@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
+	"io"
 	"log/slog"
 	"strings"
 	"testing"
@@ -12,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"mellium.im/xmpp/stanza"
 
 	. "github.com/xmpp-push/push"
 )
@@ -74,3 +77,37 @@ func TestPublisherError(t *testing.T) {
 type errorThatPanics struct{}
 
 func (errorThatPanics) Error() string { panic("an error that panics") }
+
+// TestErrorReplyForms checks each form in which a Publisher can return a reply.
+func TestErrorReplyForms(t *testing.T) {
+	gone := stanza.Error{Type: stanza.Cancel, Condition: stanza.Gone}
+	refused := Reply{Type: "cancel", Condition: "gone"}
+	for i, c := range []struct {
+		err  error
+		want Reply
+	}{
+		{gone, refused}, {&gone, refused}, {&ReplyError{Type: "cancel", Condition: "gone"}, refused},
+		{(*stanza.Error)(nil), Reply{}}, {(*ReplyError)(nil), Reply{}},
+		{errors.Join((*ReplyError)(nil), &gone), refused},
+		{errors.Join((*ReplyError)(nil), io.EOF), Reply{Missing: true}},
+	} {
+		for _, err := range []error{c.err, fmt.Errorf("publish: %w", c.err), errors.Join(c.err)} {
+			assert.Equal(t, c.want, ReplyOf(err), "case %d, %T", i, err)
+		}
+	}
+}
+
+// TestUserAsPushService checks events that the host has made itself.
+func TestUserAsPushService(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := newEngine(t, Config{Publisher: PublisherFunc(func(context.Context, *Notification) error { return nil })})
+		for service, want := range map[string]error{
+			"nurse@example.com": ErrEvent, "nurse@EXAMPLE.com/hall": ErrEvent,
+			"example.com": nil, "example.com/a@example.com": nil, "bot@push.example.com": nil,
+		} {
+			_, err := e.Handle(t.Context(), PushEnable{Session: SessionID{Account: juliet}, Key: Key{Service: service, Node: "n"}})
+			assert.ErrorIs(t, err, want, service)
+		}
+		require.NoError(t, e.Close(t.Context()))
+	})
+}

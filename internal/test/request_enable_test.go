@@ -213,6 +213,7 @@ func TestRefusedWishes(t *testing.T) {
 		{"push2: no client", push2(`<service>push.example.net</service>` + important + `</match>`), "bad-request", "client is missing"},
 		{"push2: empty client", push2(`<service>push.example.net</service><client> </client>` + important + `</match>`), "bad-request", "client is missing"},
 		{"push2: service is no JID", push2(`<service>@</service><client>c</client>` + important + `</match>`), "bad-request", "not a JID"},
+		{"push2: service is another user", push2(`<service>nurse@example.com</service><client>c</client>` + important + `</match>`), "bad-request", "user of this server"},
 		{"push2: service is the account", push2(`<service>juliet@example.com/balcony</service><client>c</client>` + important + `</match>`), "bad-request", "account itself"},
 		{"push2: two services", push2(head + `<service>x.example.net</service>` + important + `</match>`), "bad-request", "more than one service"},
 		{"push2: no match", push2(head), "bad-request", "match is missing"},
