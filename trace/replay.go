@@ -265,12 +265,7 @@ func (r *Replay) configure(c *Config) error {
 	if r.begun && c.Started == r.started && p == *r.policy {
 		return nil // the next file of the same recording
 	}
-	for _, a := range r.accounts {
-		r.queue.Set(&a.node, time.Time{})
-	}
-	for _, s := range r.services {
-		r.queue.Set(&s.node, time.Time{})
-	}
+	r.queue = deadline.Queue[*node]{}
 	clear(r.accounts)
 	clear(r.services)
 	r.policy, r.started, r.begun = &p, c.Started, true
@@ -355,11 +350,8 @@ func (r *Replay) handleEvent(rec *Record, now time.Time) {
 	subject := rec.Event.Subject()
 	name, session := subject.Account, subject.ID
 	if name == "" {
-		no := false
-		r.output(&Line{Kind: "decision", At: rec.At, Event: rec.Number, Type: rec.Type,
-			Session: session, Notify: &no,
-			Rule: push.RuleNone.String(), Reason: push.ReasonUnknownSession.String(),
-			Text: push.ReasonUnknownSession.Sentence()})
+		r.d = push.Decision{Reason: push.ReasonUnknownSession}
+		r.outputDecision(name, rec, session)
 		return
 	}
 	a := r.account(name)
@@ -382,7 +374,7 @@ func (r *Replay) handleEvent(rec *Record, now time.Time) {
 	if r.replies == recordedPublishes { // the Engine does this too, so drops get the recorded times
 		r.keys = a.Due(now, r.keys[:0], &r.d.Effects)
 	}
-	r.outputDecision(a, rec, session)
+	r.outputDecision(name, rec, session)
 	r.outputEffects(a, &r.d.Effects, now)
 	if r.observer.Decided != nil {
 		r.observer.Decided(rec.Number, now, rec.Event, &r.d, 0)
@@ -404,9 +396,9 @@ func (r *Replay) handleEvent(rec *Record, now time.Time) {
 	r.publishDue(a, now)
 }
 
-func (r *Replay) outputDecision(a *account, rec *Record, session string) {
+func (r *Replay) outputDecision(name string, rec *Record, session string) {
 	d := &r.d
-	base := Line{Kind: "decision", At: rec.At, Event: rec.Number, Type: rec.Type, User: a.name}
+	base := Line{Kind: "decision", At: rec.At, Event: rec.Number, Type: rec.Type, User: name}
 	if d.Reason != push.ReasonNone {
 		r.outLine = base
 		r.outLine.Notify, r.outLine.Rule, r.outLine.Reason, r.outLine.Text = &r.notNotified, push.RuleNone.String(),
@@ -527,7 +519,6 @@ func (r *Replay) recordedSent(s *Sent, now time.Time) {
 	e.Reset()
 	r.keys = a.Due(now, r.keys[:0], e)
 	n, ok := a.Begin(s.Key, now, e)
-	r.outputEffects(a, e, now)
 	r.reportEffects(a, e, now)
 	if !ok {
 		if a.mayHavePending(s.Key) { // the notification was restored from the Store
@@ -578,7 +569,6 @@ func (r *Replay) recordedDrop(d *Dropped, now time.Time) {
 	e := &r.replyEffects
 	e.Reset()
 	r.keys = a.Due(now, r.keys[:0], e)
-	r.outputEffects(a, e, now)
 	r.reportEffects(a, e, now)
 	a.addTooOld(e, now)
 	i := slices.IndexFunc(a.tooOldDrops, func(o push.Drop) bool { return o.Key == d.Key && o.Count == d.Count })
@@ -592,7 +582,10 @@ func (r *Replay) recordedDrop(d *Dropped, now time.Time) {
 	}
 }
 
+// reportEffects outputs effects that no event has caused, and passes them to
+// the Observer.
 func (r *Replay) reportEffects(a *account, e *push.Effects, now time.Time) {
+	r.outputEffects(a, e, now)
 	if r.observer.Affected != nil && len(e.Changes)+len(e.Drops)+len(e.Advice) > 0 {
 		r.observer.Affected(a.name, now, e)
 	}
@@ -606,26 +599,13 @@ func (r *Replay) publishDue(a *account, now time.Time) {
 	}
 	r.dueEffects.Reset()
 	r.keys = a.Due(now, r.keys[:0], &r.dueEffects)
-	r.outputEffects(a, &r.dueEffects, now)
 	r.reportEffects(a, &r.dueEffects, now)
-	var first, more *service
 	for _, k := range r.keys {
 		s := r.service(k.Service)
 		s.readyKeys = append(s.readyKeys, readyKey{a, k})
-		if first == nil {
-			first = s
-		} else if s != first {
-			more = s
-		}
 	}
-	switch {
-	case more != nil:
-		keys := append([]push.Key(nil), r.keys...)
-		for _, k := range keys {
-			r.publishReady(r.service(k.Service), now)
-		}
-	case first != nil:
-		r.publishReady(first, now)
+	for _, k := range r.keys {
+		r.publishReady(r.service(k.Service), now)
 	}
 	r.setDeadline(a)
 }
@@ -668,7 +648,6 @@ func (r *Replay) publishReady(s *service, now time.Time) {
 		e := &r.sendEffects
 		e.Reset()
 		n, ok := f.a.Begin(f.k, now, e)
-		r.outputEffects(f.a, e, now)
 		r.reportEffects(f.a, e, now)
 		switch {
 		case !ok:
@@ -684,7 +663,6 @@ func (r *Replay) publishReady(s *service, now time.Time) {
 			if r.observer.Replied != nil {
 				r.observer.Replied(now, &r.lastSent, push.Reply{}, res, 0)
 			}
-			r.outputEffects(f.a, e, now)
 			r.reportEffects(f.a, e, now)
 		}
 		r.setDeadline(f.a)
@@ -753,7 +731,6 @@ func (r *Replay) endPublish(a *account, k push.Key, reply push.Reply, now time.T
 	if r.observer.Replied != nil {
 		r.observer.Replied(now, &f.notification, reply, res, now.Sub(f.sentAt))
 	}
-	r.outputEffects(a, &r.replyEffects, now)
 	r.reportEffects(a, &r.replyEffects, now)
 	if r.replies != recordedPublishes {
 		r.publishReady(s, now)
