@@ -78,3 +78,10 @@ func TestFlagsWithoutEffect(t *testing.T) {
 		assert.Contains(t, stderr, c.says, c.args)
 	}
 }
+
+// TestControlCharacters checks that the ID in a read marker, which a client
+// chooses, cannot control the terminal.
+func TestControlCharacters(t *testing.T) {
+	_, out, _ := command(t, `{"at":1,"type":"displayed","user":"a@example.com","chat":"b@example.com","up_to":"\u001b[2J"}`)
+	assert.Contains(t, out, "up to \uFFFD[2J")
+}

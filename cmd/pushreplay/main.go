@@ -296,44 +296,48 @@ func replay(in io.Reader, stdout, stderr io.Writer, o options) (status int, err 
 		}
 	})
 	read := trace.NewReader(in)
+	err = eachRecord(read, func(rec *trace.Record) error {
+		show.startRecord(rec)
+		if rec.Config == nil {
+			r.Advance(rec.Time())
+		}
+		pending = nil
+		if rec.Config != nil || (show.inRange(rec.At) &&
+			(o.user == "" || rec.Event == nil || rec.Event.Subject().Account == o.user)) {
+			if pending = rec; o.device == "" && !o.trouble {
+				view.record(rec)
+				pending = nil
+			}
+		}
+		return r.Step(rec)
+	})
+	r.Finish()
+	if err != nil && read.Empty() {
+		return 2, err // not a recording
+	}
+	middle, cut := read.Missing()
+	view.end(middle + cut)
+	reportMissing(read, stderr)
+	reportIncomparable(r, stderr)
+	if o.since.isSet && o.until.isSet && o.until.ms <= o.since.ms {
+		fmt.Fprintln(stderr, "pushreplay: -until is not after -since, so no event is shown")
+	}
+	return min(r.Differences(), 1), err
+}
+
+// eachRecord calls step with each line of a trace, until the trace ends or an
+// error occurs.
+func eachRecord(read *trace.Reader, step func(*trace.Record) error) error {
 	for {
 		rec, err := read.Next()
-		if err == nil {
-			show.startRecord(rec)
-			if rec.Config == nil {
-				r.Advance(rec.Time())
-			}
-			pending = nil
-			if rec.Config != nil || (show.inRange(rec.At) &&
-				(o.user == "" || rec.Event == nil || rec.Event.Subject().Account == o.user)) {
-				if pending = rec; o.device == "" && !o.trouble {
-					view.record(rec)
-					pending = nil
-				}
-			}
-			if err = r.Step(rec); err == nil {
-				continue
-			}
-			err = &trace.Error{Line: rec.Line, Err: err}
+		if errors.Is(err, io.EOF) {
+			return nil
+		} else if err != nil {
+			return err
 		}
-		r.Finish()
-		if !errors.Is(err, io.EOF) && read.Empty() {
-			return 2, err // not a recording
+		if err := step(rec); err != nil {
+			return &trace.Error{Line: rec.Line, Err: err}
 		}
-		middle, cut := read.Missing()
-		view.end(middle + cut)
-		reportMissing(read, stderr)
-		reportIncomparable(r, stderr)
-		if o.since.isSet && o.until.isSet && o.until.ms <= o.since.ms {
-			fmt.Fprintln(stderr, "pushreplay: -until is not after -since, so no event is shown")
-		}
-		if !errors.Is(err, io.EOF) {
-			return 2, err
-		}
-		if r.Differences() > 0 {
-			return 1, nil
-		}
-		return 0, nil
 	}
 }
 

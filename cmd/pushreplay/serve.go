@@ -57,25 +57,19 @@ func readAll(in io.Reader, policy settings, stderr io.Writer) (*replayedTrace, e
 		w.replay.Try(policy.apply)
 	}
 	read := trace.NewReader(in)
-	for {
-		rec, err := read.Next()
-		if errors.Is(err, io.EOF) {
-			break
-		}
-		if err == nil {
-			if rec.Decided != nil && w.differences == nil {
-				w.differences = []pushhttp.Difference{}
-			}
-			err = w.replay.Step(rec)
-		}
-		if err != nil {
-			return nil, err
+	err := eachRecord(read, func(rec *trace.Record) error {
+		if rec.Decided != nil && w.differences == nil {
+			w.differences = []pushhttp.Difference{}
 		}
 		if rec.Config == nil {
 			w.lastTime = rec.Time()
 		} else {
 			w.host = rec.Config.Host
 		}
+		return w.replay.Step(rec)
+	})
+	if err != nil {
+		return nil, err
 	}
 	w.replay.Finish()
 	reportMissing(read, stderr)

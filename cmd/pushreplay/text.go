@@ -128,22 +128,12 @@ func (v *textView) describeEvent(e push.Event) string {
 		return who + " " + key(e.Service, e.Node)
 	case push.AffiliationNone:
 		return who + " " + key(e.Service, e.Node)
-	case push.AckDelayed:
-		return who + v.stanzas(e.Stanzas)
 	case push.Acknowledged:
 		return who + " " + strconv.Itoa(len(e.IDs)) + " stanzas"
-	case push.HibernationStart:
-		return who + v.stanzas(e.Stanzas)
-	case push.StanzaQueued:
-		return who + v.stanzas([]push.Stanza{e.Stanza})
-	case push.ArchiveAdded:
-		return who + v.stanzas([]push.Stanza{e.Stanza})
-	case push.Offline:
-		return who + v.stanzas([]push.Stanza{e.Stanza})
+	case push.AckDelayed, push.HibernationStart, push.StanzaQueued, push.ArchiveAdded, push.Offline, push.Groupchat:
+		return who + v.stanzas(trace.Stanzas(e))
 	case push.RoomMessage:
-		return who + " " + strconv.Itoa(len(e.Joined)) + " joined" + v.stanzas([]push.Stanza{e.Stanza})
-	case push.Groupchat:
-		return who + v.stanzas([]push.Stanza{e.Stanza})
+		return who + " " + strconv.Itoa(len(e.Joined)) + " joined" + v.stanzas(trace.Stanzas(e))
 	case push.SessionPresence:
 		switch {
 		case e.DoNotDisturb:
@@ -153,7 +143,7 @@ func (v *textView) describeEvent(e push.Event) string {
 		}
 		return who + " here"
 	case push.Displayed:
-		return who + " " + e.Chat + " up to " + e.UpTo
+		return who + " " + e.Chat + " up to " + printable(e.UpTo)
 	case push.ChatChanged:
 		return who + " " + e.Chat
 	case push.SessionClose, push.SessionActive, push.HibernationEnd, push.Ping, push.AccountRemoved:

@@ -155,19 +155,9 @@ const maxListed = 20
 func comparePolicies(in io.Reader, o options, stdout, stderr io.Writer) error {
 	before, after := newPolicyResult(o.user, func(*push.Policy) {}), newPolicyResult(o.user, o.policy.apply)
 	read := trace.NewReader(in)
-	for {
-		rec, err := read.Next()
-		if errors.Is(err, io.EOF) {
-			break
-		}
-		for _, t := range []*policyResult{before, after} {
-			if err == nil {
-				err = t.Step(rec)
-			}
-		}
-		if err != nil {
-			return err
-		}
+	err := eachRecord(read, func(rec *trace.Record) error { return cmp.Or(before.Step(rec), after.Step(rec)) })
+	if err != nil {
+		return err
 	}
 	before.Finish()
 	after.Finish()
