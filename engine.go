@@ -47,15 +47,16 @@ import (
 // [New] returns an Engine. A nil or zero Engine behaves like a closed Engine. A
 // nil context never ends. An Engine is safe for simultaneous use.
 type Engine struct {
-	cfg           Config
-	policy        *Policy
-	log           *slog.Logger
-	observer      Observer // all Observers without Quick, combined
-	quickObserver Observer // all Observers with Quick, combined
-	hooks         hooks
-	watchdog      watchdog
-	strict        *strictChecker // nil unless Config.Strict is set
-	misuses       misuses
+	cfg    Config
+	policy *Policy
+	log    *slog.Logger
+	// observers contains up to three elements, in the order in which they are
+	// called: the Observers with Quick, the Logger, and the other Observers.
+	observers []*observer
+	hooks     hooks
+	watchdog  watchdog
+	strict    *strictChecker // nil unless Config.Strict is set
+	misuses   misuses
 	// storeCache is the method Cached of the Store, or nil if the Store does
 	// not have this method.
 	storeCache func(account string) ([]Registration, bool)
@@ -129,6 +130,22 @@ func (e *Engine) shard(account string) *shard {
 }
 
 const shardCount = 64
+
+// accounts iterates over the accounts in memory. It holds the mutex of the
+// account's shard while it calls yield.
+func (e *Engine) accounts(yield func(*shard, *entry) bool) {
+	for i := range e.shards {
+		s := &e.shards[i]
+		s.mu.Lock()
+		for _, en := range s.accounts.All() {
+			if !yield(s, en) {
+				s.mu.Unlock()
+				return
+			}
+		}
+		s.mu.Unlock()
+	}
+}
 
 // shard contains the accounts whose names have the same hash modulo shardCount.
 type shard struct {
@@ -275,6 +292,13 @@ func setTimer(t **time.Timer, d time.Duration, f func()) {
 	}
 }
 
+// stopTimer stops t, which can be nil.
+func stopTimer(t *time.Timer) {
+	if t != nil {
+		t.Stop()
+	}
+}
+
 // storedSnapshot describes the snapshot of an account in the Keeper. The
 // shard's mu guards the fields.
 type storedSnapshot struct {
@@ -372,20 +396,22 @@ func (e *Engine) HandleTo(ctx context.Context, ev Event, d *Decision) error {
 			ev = start
 		}
 	}
-	if e.strict != nil {
-		if kept := eventOnHeap(ev); kept != nil {
-			return e.handleStrictly(ctx, kept, d)
-		}
+	if d == nil {
+		d = decisionPool.Get().(*Decision)
+		defer decisionPool.Put(d)
 	}
-	return e.handle(ctx, ev, d)
+	if err := e.handle(ctx, ev, d); err != nil || e.strict == nil {
+		return err
+	}
+	return e.checkStrictly(copyEvent(ev, nil), d)
 }
 
 // The method handle handles an event in these steps:
 //
 //  1. If the account is not in memory, decideUntracked tries to make the
 //     Decision without adding it.
-//  2. Otherwise, lockIfReady or lockOrDefer locks the account's shard. If the
-//     registrations must be read first, lockOrDefer waits for that.
+//  2. Otherwise, lockOrDefer locks the account's shard. If the registrations
+//     must be read first, lockOrDefer waits for that.
 //  3. If the event enables or disables push, changeRegistrations does the rest.
 //     For other events, callDecisionHooks calls the host's hooks.
 //  4. decide makes the Decision and queues the callbacks that report it.
@@ -397,12 +423,9 @@ func (e *Engine) HandleTo(ctx context.Context, ev Event, d *Decision) error {
 // tick (when a timer fires), runStoreQueue (when the Store has returned) and
 // recordReply (when a publish has ended).
 
-// handle does the same as HandleTo, but without the checks of Config.Strict.
+// handle does the same as HandleTo, but without the checks of Config.Strict. d
+// must not be nil.
 func (e *Engine) handle(ctx context.Context, ev Event, d *Decision) error {
-	if d == nil {
-		d = decisionPool.Get().(*Decision)
-		defer decisionPool.Put(d)
-	}
 	subject, n := subjectAndNeeds(ev)
 	name := subject.Account
 	d.reset(name)
@@ -418,12 +441,9 @@ func (e *Engine) handle(ctx context.Context, ev Event, d *Decision) error {
 		// This is the usual case: the account has not enabled push.
 		return nil
 	}
-	en := e.lockIfReady(s, name, n)
+	en, err := e.lockOrDefer(ctx, s, name, ev, n, &cached, d)
 	if en == nil {
-		var err error
-		if en, err = e.lockOrDefer(ctx, s, name, ev, n, cached, d); en == nil {
-			return err // nil if ev was deferred
-		}
+		return err // nil if ev was deferred
 	}
 	if n&changesStore != 0 {
 		return e.changeRegistrations(ctx, s, en, ev, d)
@@ -485,59 +505,28 @@ func (e *Engine) decideUntracked(s *shard, subject SessionID, ev Event, d *Decis
 	return true
 }
 
-// lockIfReady locks s.mu and returns the account, if the Engine can handle an
-// event with needs n now. Otherwise it returns nil and does not lock s.mu.
-func (e *Engine) lockIfReady(s *shard, name string, n needs) *entry {
-	if n&changesStore != 0 {
-		return nil
-	}
-	s.mu.Lock()
-	en := s.accounts.Get(name)
-	if en == nil || s.closing || !en.canDecide(n) {
-		s.mu.Unlock()
-		return nil
-	}
-	return en
-}
-
-// lockOrDefer is called if lockIfReady has returned nil. It adds the account to
-// memory if necessary. Then it locks s.mu and returns the account.
+// lockOrDefer locks s.mu and returns the account. It adds the account to memory
+// if necessary. If ev needs registrations and they are in the Store's cache,
+// lockOrDefer loads them.
 //
 // If the registrations must be read before the Decision on ev, lockOrDefer
 // calls deferEvent instead. It then returns nil and the error of deferEvent.
 // s.mu is only locked if lockOrDefer returns an account.
 func (e *Engine) lockOrDefer(ctx context.Context, s *shard, name string, ev Event, n needs,
-	cached cacheResult, d *Decision) (*entry, error) {
+	cached *cacheResult, d *Decision) (*entry, error) {
 	if n&changesStore != 0 && e.storeStats.activeQueues.Load() >= maxStoreQueues {
 		d.Reason = ReasonStore
 		return nil, fmt.Errorf("%w: too many accounts wait for it", ErrStore)
 	}
-	en, err := e.lockAccount(s, name, n, cached)
-	if err != nil {
-		return nil, err
-	}
-	if n&changesStore == 0 && !en.canDecide(n) {
-		return nil, e.deferEvent(contextOrBackground(ctx), s, en, ev, n, d)
-	}
-	return en, nil
-}
-
-// lockAccount locks s.mu and returns the account. It adds the account to memory
-// if necessary. If the event needs registrations and they are in the Store's
-// cache, lockAccount loads them. After an error, s.mu is not locked.
-func (e *Engine) lockAccount(s *shard, name string, n needs, cached cacheResult) (*entry, error) {
 	s.mu.Lock()
 	en := s.accounts.Get(name)
-	if n&(needsRegistrations|changesStore) == needsRegistrations && (en == nil || !en.Loaded()) &&
-		e.restoring.readsAllowed.Load() {
-		if !cached.ok || cached.registrationChanges != s.registrationChanges.Load() {
-			s.mu.Unlock()
-			cached = e.readCache(s, name)
-			s.mu.Lock()
-			en = s.accounts.Get(name) // it may have changed while s.mu was not held
-		}
-	} else {
-		cached.ok = false
+	useCache := n&(needsRegistrations|changesStore) == needsRegistrations &&
+		(en == nil || !en.Loaded()) && e.restoring.readsAllowed.Load()
+	if useCache && !cached.isCurrent(s) {
+		s.mu.Unlock()
+		*cached = e.readCache(s, name)
+		s.mu.Lock()
+		en = s.accounts.Get(name) // it may have changed while s.mu was not held
 	}
 	if s.closing {
 		s.mu.Unlock()
@@ -546,8 +535,11 @@ func (e *Engine) lockAccount(s *shard, name string, n needs, cached cacheResult)
 	if en == nil {
 		en = s.addAccount(e, name)
 	}
-	if cached.ok && !en.Loaded() && s.registrationChanges.Load() == cached.registrationChanges {
+	if useCache && cached.isCurrent(s) && !en.Loaded() {
 		e.loadRegistrations(en, cached.registrations)
+	}
+	if n&changesStore == 0 && !en.canDecide(n) {
+		return nil, e.deferEvent(contextOrBackground(ctx), s, en, ev, n, d)
 	}
 	return en, nil
 }
@@ -557,6 +549,11 @@ type cacheResult struct {
 	registrations       []Registration
 	ok                  bool
 	registrationChanges uint64 // the value of shard.registrationChanges before the call
+}
+
+// isCurrent reports whether c contains registrations that cannot be outdated.
+func (c *cacheResult) isCurrent(s *shard) bool {
+	return c.ok && c.registrationChanges == s.registrationChanges.Load()
 }
 
 // readCache calls the Store's method Cached, if there is one. The method
@@ -596,9 +593,12 @@ func (e *Engine) decide(s *shard, en *entry, ev Event, f *Facts, d *Decision, bo
 }
 
 // unlockAndDispatch is called after an account has changed. It must be called
-// with s.mu held, and releases s.mu. Then it adds the registrations in keys to
-// the queues of their push services.
+// with s.mu held. It starts the pending callbacks and releases s.mu. Then it
+// adds the registrations in keys to the queues of their push services.
 func (e *Engine) unlockAndDispatch(s *shard, en *entry, now time.Time, keys []Key) {
+	if en.callbacks != nil {
+		e.startCallbacks(s, en, false)
+	}
 	s.reschedule(e, en, now)
 	if len(keys) == 0 {
 		s.mu.Unlock()
@@ -629,7 +629,9 @@ func (e *Engine) tick(s *shard) {
 		if en.storeQueue != nil {
 			e.startDueStoreCalls(s, en, now)
 		}
-		e.updateSnapshotIfDue(s, en, now)
+		if at := en.stored.updateAt; at != 0 && !now.Before(at.time()) {
+			e.updateSnapshot(s, en)
+		}
 		if en.callbacks.hasOnlySkipped() {
 			en.callbacks.requeueSkipped()
 		}
@@ -645,7 +647,6 @@ func (e *Engine) tick(s *shard) {
 		var eff Effects
 		keys = en.Due(now, keys, &eff)
 		e.reportEffects(en, now, &eff, true)
-		e.startCallbacks(s, en, false)
 		e.unlockAndDispatch(s, en, now, keys)
 		s.mu.Lock()
 	}
@@ -707,7 +708,6 @@ func (e *Engine) raiseOverdue(s *shard, en *entry) bool {
 	if _, isClose := ev.(SessionClose); !isClose && d.Notifies() {
 		e.reportMissingEvent(ev)
 	}
-	e.startCallbacks(s, en, false)
 	e.unlockAndDispatch(s, en, now, keys)
 	return true
 }
@@ -753,11 +753,10 @@ func (e *Engine) decideDeferred(s *shard, en *entry) (keys []Key) {
 		}
 		p := l.deferred[0]
 		var f Facts
-		if _, n := subjectAndNeeds(p.ev); n&e.hookNeeds != 0 {
+		if p.needs&e.hookNeeds != 0 {
 			// Send the notifications of earlier events before calling hooks,
 			// which can be slow.
 			if len(keys) > 0 {
-				e.startCallbacks(s, en, false)
 				e.unlockAndDispatch(s, en, e.now(), keys)
 				keys = nil
 				s.mu.Lock()
@@ -785,6 +784,7 @@ func (e *Engine) decideDeferred(s *shard, en *entry) (keys []Key) {
 // read answered, err and callbacks without mu, because they no longer change.
 type deferredEvent struct {
 	ev     Event
+	needs  needs
 	weight int // 1, and more for a large event; see deferredBytes
 	// decision is the variable in which Handle expects the Decision. It is nil
 	// if Handle no longer waits.
@@ -797,8 +797,8 @@ type deferredEvent struct {
 	doneClosed bool
 }
 
-// wake closes p.done. The shard's mu must be held.
-func (p *deferredEvent) wake() {
+// endWait closes p.done. The shard's mu must be held.
+func (p *deferredEvent) endWait() {
 	if !p.doneClosed {
 		p.doneClosed = true
 		close(p.done)
@@ -813,7 +813,7 @@ func (e *Engine) answerHandle(s *shard, en *entry, p *deferredEvent, d *Decision
 		p.answered, p.err = true, err
 		p.callbacks = e.startCallbacks(s, en, true)
 	}
-	p.wake()
+	p.endWait()
 }
 
 // await waits until p.done is closed, and returns nil. It returns an error if
@@ -857,8 +857,16 @@ func (e *Engine) deferEvent(ctx context.Context, s *shard, en *entry, ev Event, 
 		d.Reason = ReasonStore
 		return fmt.Errorf("%w: too many events wait for registrations to be read", ErrStore)
 	}
-	p := &deferredEvent{decision: d, done: make(chan struct{})}
-	p.ev, p.weight = deferredCopy(ev)
+	p := &deferredEvent{needs: n, decision: d, done: make(chan struct{})}
+	size := 0
+	p.ev = copyEvent(ev, func(st Stanza) Stanza {
+		if len(st.XML) > maxCarriedBytes { // too large for a notification
+			st.XML = ""
+		}
+		size += len(st.XML) + len(st.Body)
+		return st
+	})
+	p.weight = 1 + size/deferredBytes
 	l.deferred = append(l.deferred, p)
 	l.weight += p.weight
 	e.deferredCount.Add(1)
@@ -869,7 +877,7 @@ func (e *Engine) deferEvent(ctx context.Context, s *shard, en *entry, ev Event, 
 	// Do not wait for the Decision if only earlier events need the
 	// registrations, or if the Store probably does not return them soon.
 	if n&needsRegistrations == 0 || e.storeStats.unavailable.Load() || l.readDone == nil {
-		p.wake()
+		p.endWait()
 	}
 	s.reschedule(e, en, e.now())
 	s.mu.Unlock()
@@ -881,46 +889,4 @@ func (e *Engine) deferEvent(ctx context.Context, s *shard, en *entry, ev Event, 
 		d.Reason = ReasonDeferred
 	}
 	return p.err
-}
-
-// deferredCopy returns a copy of ev that the Engine can keep, and its weight
-// (see deferredEvent). The copy omits XML that is too large for a notification.
-func deferredCopy(ev Event) (kept Event, weight int) {
-	bytes := 0
-	weigh := func(st *Stanza) {
-		if len(st.XML) > maxCarriedBytes {
-			st.XML = ""
-		}
-		bytes += len(st.XML) + len(st.Body)
-	}
-	switch e := cloneEvent(ev).(type) {
-	case StanzaQueued:
-		weigh(&e.Stanza)
-		kept = e
-	case ArchiveAdded:
-		weigh(&e.Stanza)
-		kept = e
-	case Offline:
-		weigh(&e.Stanza)
-		kept = e
-	case RoomMessage:
-		weigh(&e.Stanza)
-		kept = e
-	case Groupchat:
-		weigh(&e.Stanza)
-		kept = e
-	case AckDelayed:
-		for i := range e.Stanzas {
-			weigh(&e.Stanzas[i])
-		}
-		kept = e
-	case HibernationStart:
-		for i := range e.Stanzas {
-			weigh(&e.Stanzas[i])
-		}
-		kept = e
-	default:
-		kept = e
-	}
-	return kept, 1 + bytes/deferredBytes
 }

@@ -11,6 +11,28 @@ import (
 	"github.com/xmpp-push/push/internal/words"
 )
 
+// observer is an Observer with the hook through which it is called.
+type observer struct {
+	Observer
+	hook *hostcall.Func
+}
+
+// setObservers sets e.observers and e.reportsDecisions.
+func (e *Engine) setObservers() {
+	add := func(hook *hostcall.Func, parts ...*Observer) {
+		if len(parts) > 0 {
+			o := &observer{*Observers(parts...), hook}
+			e.observers = append(e.observers, o)
+			e.reportsDecisions = e.reportsDecisions || o.Decided != nil
+		}
+	}
+	add(&e.hooks.quick, e.cfg.Observer.selectParts(true)...)
+	if e.logsDecisions {
+		add(&e.hooks.logger, &Observer{Decided: e.logDecision})
+	}
+	add(&e.hooks.observer, e.cfg.Observer.selectParts(false)...)
+}
+
 // maxCallbacks limits the pending callbacks of an account. Beyond it, the
 // oldest callbacks are dropped. A call of Resumption is only dropped if there
 // is a newer one for the same session.
@@ -34,7 +56,6 @@ type callbackQueue struct {
 	timedCall // the running call
 	en        *entry
 	pending   []callback // oldest first
-	slow      int        // pending callbacks that are not for quick Observers
 	running   bool       // a callbackRunner exists
 	// generation is the number of callbackRunners that were replaced because a
 	// call was hanging.
@@ -68,7 +89,6 @@ type callback struct {
 	// calls it is nil, and f makes the call.
 	decided *decidedArgs
 	f       func()
-	quick   bool // the callback is for a quick Observer
 }
 
 // These pools contain unused values.
@@ -91,18 +111,6 @@ type waiter struct {
 // call of Resumption, and otherwise empty. The shard's mu must be held.
 func (en *entry) addCallback(h *hostcall.Func, session string, f func()) {
 	en.queueCallback(callback{hook: h, session: session, f: f})
-}
-
-// observe adds a callback for e.quickObserver and another one for e.observer.
-// The callbacks pass the Observer to f. observe omits an Observer for which
-// include returns false. The shard's mu must be held.
-func (e *Engine) observe(en *entry, include func(o *Observer) bool, f func(o *Observer)) {
-	if include(&e.quickObserver) {
-		en.queueCallback(callback{hook: &e.hooks.quick, quick: true, f: func() { f(&e.quickObserver) }})
-	}
-	if include(&e.observer) {
-		en.queueCallback(callback{hook: &e.hooks.observer, f: func() { f(&e.observer) }})
-	}
 }
 
 // queueCallback adds c to the account's callbacks. If there are too many, it
@@ -134,18 +142,12 @@ func (en *entry) getCallbacks() *callbackQueue {
 func (q *callbackQueue) add(c callback) {
 	q.added++
 	q.pending = append(q.pending, c)
-	if !c.quick {
-		q.slow++
-	}
 }
 
 // take removes the oldest pending callback and returns it.
 func (q *callbackQueue) take() callback {
 	c := q.pending[0]
 	q.pending = slices.Delete(q.pending, 0, 1)
-	if !c.quick {
-		q.slow--
-	}
 	return c
 }
 
@@ -210,7 +212,7 @@ func (e *Engine) startCallbacks(s *shard, en *entry, wait bool) callbackRun {
 func (e *Engine) reserveCallbacks(s *shard, en *entry, now time.Time, wait bool) callbackRun {
 	q := en.callbacks
 	if q == nil || q.running || q.borrowed.hook == nil &&
-		(q.slow > 0 || len(q.pending) == 0 || e.hooks.quick.Hanging() > 0) {
+		(len(q.pending) == 0 || slices.ContainsFunc(q.pending, e.isSlow) || e.hooks.quick.Hanging() > 0) {
 		return e.startCallbacks(s, en, wait)
 	}
 	q.running = true
@@ -223,6 +225,9 @@ func (e *Engine) reserveCallbacks(s *shard, en *entry, now time.Time, wait bool)
 	e.watchCall(s, &q.timedCall, now.Add(e.cfg.HookTimeout))
 	return callbackRun{first: first, runner: callbackRunner{e, s, q, q.generation}}
 }
+
+// isSlow reports whether c is not for a quick Observer.
+func (e *Engine) isSlow(c callback) bool { return c.hook != &e.hooks.quick }
 
 // callbackRunner makes the calls of a callbackQueue in one goroutine.
 //
@@ -261,7 +266,7 @@ const maxReserved = 8
 func (r callbackRunner) runReserved(first *callback) {
 	r.call(first)
 	for n := 1; r.hasNext(); n++ {
-		if n == maxReserved || !r.q.pending[0].quick {
+		if n == maxReserved || r.e.isSlow(r.q.pending[0]) {
 			go r.run()
 			r.s.mu.Unlock()
 			return
@@ -318,7 +323,7 @@ func (r callbackRunner) call(c *callback) {
 			go r.run()
 		}
 	}()
-	c.run(r.e)
+	c.run()
 	exited = false
 	r.s.mu.Lock()
 	c.recycle()
@@ -385,7 +390,7 @@ func (q *callbackQueue) releaseIfUnused() {
 }
 
 // run makes the call and recovers a panic.
-func (c *callback) run(e *Engine) {
+func (c *callback) run() {
 	returned := false // stays false after a panic or runtime.Goexit
 	defer func() {
 		if !returned {
@@ -393,11 +398,7 @@ func (c *callback) run(e *Engine) {
 		}
 	}()
 	if args := c.decided; args != nil {
-		o := &e.observer
-		if c.quick {
-			o = &e.quickObserver
-		}
-		o.Decided(args.number, args.at, args.ev, args.d, args.took)
+		args.observer.Decided(args.number, args.at, args.ev, args.d, args.took)
 	} else {
 		c.f()
 	}
@@ -457,25 +458,15 @@ func (q *callbackQueue) overrun(e *Engine, s *shard, _ time.Time) {
 
 // decidedArgs contains the arguments for a call of Observer.Decided.
 type decidedArgs struct {
-	number uint64
-	at     time.Time
-	ev     Event
-	took   time.Duration
+	observer *observer
+	number   uint64
+	at       time.Time
+	ev       Event
+	took     time.Duration
 	// d points to ownDecision, or to the Decision of the caller of Handle (see
 	// callbackQueue.borrowed).
 	d           *Decision
 	ownDecision Decision
-}
-
-// newDecidedArgs returns decidedArgs with ev and a copy of d. The caller must
-// have copied ev.
-func (e *Engine) newDecidedArgs(number uint64, at time.Time, ev Event, d *Decision,
-	took time.Duration) *decidedArgs {
-	args := decidedArgsPool.Get().(*decidedArgs)
-	args.number, args.at, args.ev, args.took = number, at, ev, took
-	d.copyTo(&args.ownDecision)
-	args.d = &args.ownDecision
-	return args
 }
 
 // recycle frees the arguments of a call that has returned.
@@ -498,28 +489,32 @@ func (c *callback) recycle() {
 // mutex, and must not change ev and d before finishCallbacks has returned.
 func (e *Engine) reportDecision(en *entry, number uint64, at time.Time, ev Event, d *Decision,
 	took time.Duration, borrow bool) {
-	if borrow && !e.logsDecisions && e.observer.Decided == nil && en.callbacks == nil &&
-		e.hooks.quick.Hanging() == 0 {
-		// The only callback is for a quick Observer.
-		q := en.getCallbacks()
-		q.borrowedArgs.number, q.borrowedArgs.at, q.borrowedArgs.ev = number, at, eventOnHeap(ev)
-		q.borrowedArgs.took, q.borrowedArgs.d = took, d
-		q.borrowed = callback{hook: &e.hooks.quick, decided: &q.borrowedArgs, quick: true}
-		q.added++
-		return
+	borrow = borrow && en.callbacks == nil && e.hooks.quick.Hanging() == 0 &&
+		!slices.ContainsFunc(e.observers, func(o *observer) bool {
+			return o.Decided != nil && o.hook != &e.hooks.quick
+		})
+	var evCopy Event
+	if borrow { // the only callback is for a quick Observer
+		evCopy = copyEvent(ev, nil)
+	} else {
+		evCopy = copyEvent(ev, unedited)
 	}
-	evCopy := cloneEvent(ev)
-	if e.quickObserver.Decided != nil {
-		args := e.newDecidedArgs(number, at, evCopy, d, took)
-		en.queueCallback(callback{hook: &e.hooks.quick, decided: args, quick: true})
-	}
-	if e.logsDecisions {
-		dCopy := d.clone()
-		en.addCallback(&e.hooks.logger, "", func() { e.logDecision(number, evCopy, dCopy) })
-	}
-	if e.observer.Decided != nil {
-		args := e.newDecidedArgs(number, at, evCopy, d, took)
-		en.queueCallback(callback{hook: &e.hooks.observer, decided: args})
+	for _, o := range e.observers {
+		if o.Decided == nil {
+			continue
+		}
+		var args *decidedArgs
+		if q := en.getCallbacks(); borrow {
+			args = &q.borrowedArgs
+			args.d, q.borrowed = d, callback{hook: o.hook, decided: args}
+			q.added++
+		} else {
+			args = decidedArgsPool.Get().(*decidedArgs)
+			args.d = &args.ownDecision
+			d.copyTo(args.d)
+			en.queueCallback(callback{hook: o.hook, decided: args})
+		}
+		args.observer, args.number, args.at, args.ev, args.took = o, number, at, evCopy, took
 	}
 }
 
@@ -530,28 +525,17 @@ func (e *Engine) reportUntracked(s *shard, name string, ev Event, d *Decision) {
 	number := s.nextNumber()
 	s.mu.Unlock()
 	now := e.now()
-	callQuick := e.quickObserver.Decided != nil
-	if callQuick && e.hooks.quick.Hanging() == 0 {
-		// Call the quick Observer in this goroutine, without copies.
-		callQuick = false
-		heapEvent := eventOnHeap(ev)
-		_ = e.hooks.quick.Guard(func() error {
-			e.quickObserver.Decided(number, now, heapEvent, d, 0)
-			return nil
-		})
-	}
-	if !callQuick && !e.logsDecisions && e.observer.Decided == nil {
-		return
-	}
-	evCopy, dCopy := cloneEvent(ev), d.clone()
-	if e.logsDecisions {
-		e.runHook(&e.hooks.logger, name, func() { e.logDecision(number, evCopy, dCopy) })
-	}
-	if callQuick {
-		e.runHook(&e.hooks.quick, name, func() { e.quickObserver.Decided(number, now, evCopy, dCopy, 0) })
-	}
-	if e.observer.Decided != nil {
-		e.runHook(&e.hooks.observer, name, func() { e.observer.Decided(number, now, evCopy, dCopy, 0) })
+	for _, o := range e.observers {
+		switch {
+		case o.Decided == nil:
+		case o.hook == &e.hooks.quick && o.hook.Hanging() == 0:
+			// Call the quick Observer in this goroutine, without deep copies.
+			ev := copyEvent(ev, nil)
+			_ = o.hook.Guard(func() error { o.Decided(number, now, ev, d, 0); return nil })
+		default:
+			ev, d := copyEvent(ev, unedited), d.clone()
+			e.runHook(o.hook, name, func() { o.Decided(number, now, ev, d, 0) })
+		}
 	}
 }
 
@@ -573,10 +557,10 @@ func (e *Engine) reportEffects(en *entry, at time.Time, eff *Effects, affected b
 		return
 	}
 	effCopy := eff.clone()
-	if affected {
-		e.observe(en, func(o *Observer) bool {
-			return o.Affected != nil
-		}, func(o *Observer) { o.Affected(name, at, effCopy) })
+	for _, o := range e.observers {
+		if affected && o.Affected != nil {
+			en.addCallback(o.hook, "", func() { o.Affected(name, at, effCopy) })
+		}
 	}
 	if e.cfg.Logger != nil {
 		en.addCallback(&e.hooks.logger, "", func() { e.logEffects(name, effCopy) })
@@ -586,13 +570,12 @@ func (e *Engine) reportEffects(en *entry, at time.Time, eff *Effects, affected b
 // reportRead adds the callbacks for registrations that were read from the
 // Store. The shard's mu must be held.
 func (e *Engine) reportRead(en *entry, at time.Time) {
-	if e.observer.Read == nil && e.quickObserver.Read == nil {
-		return
+	for _, o := range e.observers {
+		if o.Read != nil {
+			name, rs := en.name, en.Registrations()
+			en.addCallback(o.hook, "", func() { o.Read(name, at, rs) })
+		}
 	}
-	name, rs := en.name, en.Registrations()
-	e.observe(en, func(o *Observer) bool {
-		return o.Read != nil
-	}, func(o *Observer) { o.Read(name, at, rs) })
 }
 
 func (e *Engine) logEffects(account string, eff *Effects) {
@@ -617,7 +600,7 @@ func (e *Engine) logEffects(account string, eff *Effects) {
 	}
 }
 
-func (e *Engine) logDecision(number uint64, ev Event, d *Decision) {
+func (e *Engine) logDecision(number uint64, _ time.Time, ev Event, d *Decision, _ time.Duration) {
 	ctx := context.Background()
 	if len(d.Verdicts) == 0 {
 		e.log.LogAttrs(ctx, slog.LevelDebug, "push: decision", slog.String("account", d.Account),

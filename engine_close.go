@@ -17,7 +17,6 @@ import (
 	"time"
 	"weak"
 
-	"github.com/xmpp-push/push/internal/hostcall"
 	"github.com/xmpp-push/push/internal/probe"
 )
 
@@ -57,9 +56,6 @@ func New(cfg Config) (*Engine, error) {
 			return nil, err
 		}
 	}
-	if cfg.Observer != nil {
-		e.quickObserver, e.observer = cfg.Observer.split()
-	}
 	if e.log == nil {
 		e.log = slog.New(slog.DiscardHandler)
 	}
@@ -67,7 +63,7 @@ func New(cfg Config) (*Engine, error) {
 		e.logsDecisions = e.log.Enabled(context.Background(), slog.LevelDebug)
 		return nil
 	})
-	e.reportsDecisions = e.observer.Decided != nil || e.quickObserver.Decided != nil || e.logsDecisions
+	e.setObservers()
 	e.reportsEffects = cfg.Resumption != nil || cfg.Logger != nil || cfg.Observer != nil
 	if cfg.Veto != nil || cfg.Chats != nil || cfg.Contacts != nil {
 		e.hookNeeds |= needsRegistrations
@@ -81,11 +77,10 @@ func New(cfg Config) (*Engine, error) {
 		e.shards[i].lastNumber = uint64(i)
 		e.shards[i].timedCalls.next, e.shards[i].timedCalls.prev = &e.shards[i].timedCalls, &e.shards[i].timedCalls
 	}
-	if started := e.quickObserver.Started; started != nil {
-		e.runHook(&e.hooks.quick, "", func() { started(e.start, cfg.Host, cfg.Policy) })
-	}
-	if started := e.observer.Started; started != nil {
-		e.runHook(&e.hooks.observer, "", func() { started(e.start, cfg.Host, cfg.Policy) })
+	for _, o := range e.observers {
+		if o.Started != nil {
+			e.runHook(o.hook, "", func() { o.Started(e.start, cfg.Host, cfg.Policy) })
+		}
 	}
 	e.startRestore()
 	return e, nil
@@ -231,19 +226,13 @@ func (e *Engine) drain(ctx context.Context, sending bool) {
 // unfinished returns up to limit accounts for which isUnfinished returns true.
 // waitsForStore reports whether one of them waits for the Store.
 func (e *Engine) unfinished(limit int) (all []*entry, waitsForStore bool) {
-	for i := 0; i < shardCount && len(all) < limit; i++ {
-		s := &e.shards[i]
-		s.mu.Lock()
-		for _, en := range s.accounts.All() {
-			if e.isUnfinished(en) {
-				all = append(all, en)
-				waitsForStore = waitsForStore || en.waitsForStore()
-			}
-			if len(all) == limit {
+	for _, en := range e.accounts {
+		if e.isUnfinished(en) {
+			waitsForStore = waitsForStore || en.waitsForStore()
+			if all = append(all, en); len(all) == limit {
 				break
 			}
 		}
-		s.mu.Unlock()
 	}
 	return all, waitsForStore
 }
@@ -325,20 +314,19 @@ func (e *Engine) stop() {
 	for i := range e.shards {
 		s := &e.shards[i]
 		s.mu.Lock()
-		if s.timer != nil {
-			s.timer.Stop()
-		}
+		stopTimer(s.timer)
 		s.mu.Unlock()
 	}
-	e.watchdog.stop()
+	e.watchdog.mu.Lock()
+	stopTimer(e.watchdog.timer)
+	e.watchdog.mu.Unlock()
 	e.queues.mu.Lock()
 	defer e.queues.mu.Unlock()
-	if e.queues.sweeper != nil {
-		e.queues.sweeper.Stop()
-	}
+	stopTimer(e.queues.sweeper)
 	for _, q := range e.queues.byName.All() {
 		q.mu.Lock()
-		q.stop()
+		stopTimer(q.retryTimer)
+		stopTimer(q.deadlineTimer)
 		q.mu.Unlock()
 	}
 }
@@ -348,50 +336,45 @@ func (e *Engine) stop() {
 // without a Decision. If there are none, it returns nil.
 func (e *Engine) removeAccounts() error {
 	var lost UnsentError
-	for i := range e.shards {
-		s := &e.shards[i]
-		s.mu.Lock()
-		for name, en := range s.accounts.All() {
-			if l := en.storeQueue; l != nil {
-				for _, p := range l.deferred {
-					if p.decision != nil {
-						p.err, p.decision = ErrClosed, nil // Handle returns this error
-					} else {
-						lost.Undecided = append(lost.Undecided, p.ev)
-					}
-					p.wake()
+	for s, en := range e.accounts {
+		if l := en.storeQueue; l != nil {
+			for _, p := range l.deferred {
+				if p.decision != nil {
+					p.err, p.decision = ErrClosed, nil // Handle returns this error
+				} else {
+					lost.Undecided = append(lost.Undecided, p.ev)
 				}
-				e.deferredCount.Add(-int64(len(l.deferred)))
-				l.deferred = nil
+				p.endWait()
 			}
-			if !en.isSnapshotCurrent() {
-				if en.removedInFlight != nil {
-					for _, d := range *en.removedInFlight {
-						lost.Unsent = append(lost.Unsent, Unsent{Account: name, Drop: d, Asked: true})
-					}
-				}
-				for _, r := range en.regs {
-					if len(r.pace.flight) > 0 {
-						lost.Unsent = append(lost.Unsent,
-							Unsent{Account: name, Drop: r.flightDrop(ReasonClosed, ""), Asked: true})
-						r.pace.flight = nil
-					}
-					var eff Effects
-					r.drop(r.pace.takeAll(), ReasonClosed, "", &eff)
-					for _, d := range eff.Drops {
-						lost.Unsent = append(lost.Unsent, Unsent{Account: name, Drop: d})
-					}
-				}
-			}
-			if q := en.callbacks; q != nil {
-				for _, w := range q.waiters {
-					w.done <- struct{}{}
-				}
-				q.waiters = nil
-			}
-			s.accounts.Delete(name)
+			e.deferredCount.Add(-int64(len(l.deferred)))
+			l.deferred = nil
 		}
-		s.mu.Unlock()
+		if !en.isSnapshotCurrent() {
+			if en.removedInFlight != nil {
+				for _, d := range *en.removedInFlight {
+					lost.Unsent = append(lost.Unsent, Unsent{Account: en.name, Drop: d, Asked: true})
+				}
+			}
+			for _, r := range en.regs {
+				if len(r.pace.flight) > 0 {
+					lost.Unsent = append(lost.Unsent,
+						Unsent{Account: en.name, Drop: r.flightDrop(ReasonClosed, ""), Asked: true})
+					r.pace.flight = nil
+				}
+				var eff Effects
+				r.drop(r.pace.takeAll(), ReasonClosed, "", &eff)
+				for _, d := range eff.Drops {
+					lost.Unsent = append(lost.Unsent, Unsent{Account: en.name, Drop: d})
+				}
+			}
+		}
+		if q := en.callbacks; q != nil {
+			for _, w := range q.waiters {
+				w.done <- struct{}{}
+			}
+			q.waiters = nil
+		}
+		s.accounts.Delete(en.name)
 	}
 	if len(lost.Unsent)+len(lost.Undecided) == 0 {
 		return nil
@@ -434,14 +417,6 @@ func (e *Engine) scheduleSnapshot(en *entry, now time.Time) {
 		// Most notifications are sent before this time, and need no snapshot.
 		usual := max(e.policy.MinInterval, e.policy.Delay)
 		snap.updateAt = toInstant(now.Add(usual + snapshotInterval))
-	}
-}
-
-// updateSnapshotIfDue calls updateSnapshot if the scheduled time has come. The
-// shard's mu must be held.
-func (e *Engine) updateSnapshotIfDue(s *shard, en *entry, now time.Time) {
-	if at := en.stored.updateAt; at != 0 && !now.Before(at.time()) {
-		e.updateSnapshot(s, en)
 	}
 }
 
@@ -489,7 +464,6 @@ func (e *Engine) updateSnapshot(s *shard, en *entry) {
 					snap.updateAt = toInstant(e.now().Add(retryIn(int(snap.fails))))
 					return nil
 				}
-				e.storeStats.unavailable.Store(false)
 				snap.fails, snap.exists, snap.checksum = 0, state != nil, sum
 				return nil
 			},
@@ -558,15 +532,10 @@ func (e *Engine) selectHistories() bool {
 		size int
 	}
 	var all []candidate
-	for i := range e.shards {
-		s := &e.shards[i]
-		s.mu.Lock()
-		for _, en := range s.accounts.All() {
-			if size := en.historySize(); size > 0 && !en.hasUnsent() {
-				all = append(all, candidate{s, en, en.lastRemembered, size})
-			}
+	for s, en := range e.accounts {
+		if size := en.historySize(); size > 0 && !en.hasUnsent() {
+			all = append(all, candidate{s, en, en.lastRemembered, size})
 		}
-		s.mu.Unlock()
 	}
 	slices.SortFunc(all, func(a, b candidate) int { return cmp.Compare(b.at, a.at) })
 	size := 0
@@ -598,30 +567,19 @@ func (a *Account) historySize() (size int) {
 // updateSnapshots calls updateSnapshot for all accounts that need it. It
 // returns when all snapshots are up to date, or when ctx ends.
 func (e *Engine) updateSnapshots(ctx context.Context) {
-	for i := range e.shards {
-		s := &e.shards[i]
-		s.mu.Lock()
-		for _, en := range s.accounts.All() {
-			// Check each account at least once, and try again after earlier
-			// errors.
-			en.stored.upToDate, en.stored.fails = false, 0
-		}
-		s.mu.Unlock()
+	for _, en := range e.accounts {
+		// Check each account at least once, and try again after earlier errors.
+		en.stored.upToDate, en.stored.fails = false, 0
 	}
 	for {
 		var left []*entry
-		for i := range e.shards {
-			s := &e.shards[i]
-			s.mu.Lock()
-			for _, en := range s.accounts.All() {
-				if en.mustUpdateSnapshot() {
-					left = append(left, en)
-					if !en.stored.updating && en.stored.fails == 0 {
-						e.updateSnapshot(s, en)
-					}
+		for s, en := range e.accounts {
+			if en.mustUpdateSnapshot() {
+				left = append(left, en)
+				if !en.stored.updating && en.stored.fails == 0 {
+					e.updateSnapshot(s, en)
 				}
 			}
-			s.mu.Unlock()
 		}
 		if len(left) == 0 {
 			return
@@ -697,24 +655,18 @@ func (e *Engine) restoreAll() {
 	defer timer.Stop()
 	seen := make(map[string]bool)
 	for n := 1; ; n++ {
-		result := make(chan error, 1)
-		go func() { // in a goroutine, because the host's code may call runtime.Goexit
-			err := hostcall.ErrPanicked
-			defer func() { result <- err }()
-			err = e.hooks.kept.Guard(func() error {
-				for k, err := range e.keeper.Kept(e.ctx) {
-					if err != nil {
-						return err
-					}
-					if !seen[k.Account] {
-						seen[k.Account] = true
-						e.restoreOne(k)
-					}
+		err := e.hooks.kept.Call("", 0, func() error {
+			for k, err := range e.keeper.Kept(e.ctx) {
+				if err != nil {
+					return err
 				}
-				return nil
-			})
-		}()
-		err := <-result
+				if !seen[k.Account] {
+					seen[k.Account] = true
+					e.restoreOne(k)
+				}
+			}
+			return nil
+		})
 		e.restoring.allowReads()
 		if n == 1 {
 			e.ops.done()

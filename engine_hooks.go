@@ -319,14 +319,6 @@ func (w *watchdog) schedule(e *Engine, at instant) {
 	setTimer(&w.timer, at.time().Sub(e.now()), e.checkTimedCalls)
 }
 
-func (w *watchdog) stop() {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.timer != nil {
-		w.timer.Stop()
-	}
-}
-
 // checkTimedCalls is called when the watchdog's timer fires. It calls the
 // method overrun of each timedCall that has exceeded its deadline.
 func (e *Engine) checkTimedCalls() {

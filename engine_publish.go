@@ -1,6 +1,7 @@
 package push
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"sync"
@@ -164,16 +165,6 @@ func (q *serviceQueue) idle() bool {
 		q.inHooks+q.inSlowHooks == 0 && len(q.hung) == 0
 }
 
-// stop stops the timers of the queue. q.mu must be held.
-func (q *serviceQueue) stop() {
-	if q.retryTimer != nil {
-		q.retryTimer.Stop()
-	}
-	if q.deadlineTimer != nil {
-		q.deadlineTimer.Stop()
-	}
-}
-
 // dispatch adds registrations of an account to the queues of their push
 // services, and starts the attempts that have a free slot. The caller must not
 // hold a mutex, and must have called e.ops.add.
@@ -200,11 +191,11 @@ func (e *Engine) dispatch(account string, keys []Key) {
 func (e *Engine) enqueue(q *serviceQueue, r ref) {
 	// The urgency does not matter if the notification can be sent at once.
 	if !q.idle() || q.service.Broken() {
-		switch isPhoneCall, preempts := e.urgency(r); {
-		case preempts:
+		switch u := e.urgency(r); {
+		case u.preempts:
 			e.preempt(q, r)
 			return
-		case isPhoneCall && len(q.phoneCalls) < 1024:
+		case u.phoneCall && len(q.phoneCalls) < 1024:
 			q.phoneCalls = append(q.phoneCalls, &attempt{ref: r, phoneCall: true})
 			return
 		}
@@ -215,22 +206,24 @@ func (e *Engine) enqueue(q *serviceQueue, r ref) {
 	}
 }
 
-// urgency describes the waiting notification of a registration. isPhoneCall is
-// true if the notification announces a phone call or its end. preempts is true
-// if the notification must be sent without waiting for the end of the current
-// attempt.
-func (e *Engine) urgency(r ref) (isPhoneCall, preempts bool) {
+// urgency describes the waiting notification of a registration.
+type urgency struct {
+	queued    bool // it waits for its push service
+	phoneCall bool // it announces a phone call or its end
+	preempts  bool // it must be sent without waiting for the end of the current attempt
+}
+
+// urgency returns the zero urgency if the registration is not in memory.
+func (e *Engine) urgency(r ref) urgency {
 	s := e.shard(r.account)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	en := s.accounts.Get(r.account)
-	if en == nil {
-		return false, false
+	if en := s.accounts.Get(r.account); en != nil {
+		if reg := en.find(r.key); reg != nil {
+			return urgency{reg.pace.queued, reg.pace.pressing, reg.pace.inFlight && reg.pace.overtaken}
+		}
 	}
-	if reg := en.find(r.key); reg != nil {
-		return reg.pace.pressing, reg.pace.inFlight && reg.pace.overtaken
-	}
-	return false, false
+	return urgency{}
 }
 
 // preempt cancels the current attempt for a registration, even if the
@@ -270,8 +263,7 @@ func (e *Engine) isPreempted(q *serviceQueue, r ref) bool {
 		return false
 	}
 	delete(q.preempted, r)
-	_, preempts := e.urgency(r) // false if preempt was called for an earlier attempt
-	return preempts
+	return e.urgency(r).preempts // false if preempt was called for an earlier attempt
 }
 
 // compact removes from q.ready the duplicates, and the registrations that have
@@ -282,7 +274,7 @@ func (e *Engine) compact(q *serviceQueue) {
 	seen := make(map[ref]struct{}, len(q.ready)-q.head)
 	left := q.ready[:0]
 	for _, r := range q.ready[q.head:] {
-		if _, twice := seen[r]; !twice && e.queued(r) {
+		if _, twice := seen[r]; !twice && e.urgency(r).queued {
 			seen[r] = struct{}{}
 			left = append(left, r)
 		}
@@ -292,49 +284,32 @@ func (e *Engine) compact(q *serviceQueue) {
 	q.compactAt = max(minCompactAt, 2*len(left))
 }
 
-// queued reports whether a registration still waits for its push service.
-func (e *Engine) queued(r ref) bool {
-	s := e.shard(r.account)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	en := s.accounts.Get(r.account)
-	if en == nil {
-		return false
-	}
-	reg := en.find(r.key)
-	return reg != nil && reg.pace.queued
-}
-
 // startAdmitted starts attempts until the push service has no free slots. q.mu
 // must be held, and the caller must have called e.ops.add.
 func (e *Engine) startAdmitted(q *serviceQueue) {
-	for {
-		a, ok := e.takeAdmitted(q)
-		if !ok {
-			return
-		}
+	for a := e.takeAdmitted(q); a != nil; a = e.takeAdmitted(q) {
 		e.ops.add()
 		go e.runAttempts(q, a)
 	}
 }
 
 // takeAdmitted takes the next attempt from the queue if the push service has a
-// free slot. If the service is broken, takeAdmitted sets the timer for the next
-// try. q.mu must be held.
-func (e *Engine) takeAdmitted(q *serviceQueue) (*attempt, bool) {
+// free slot, and otherwise returns nil. If the service is broken, takeAdmitted
+// sets the timer for the next try. q.mu must be held.
+func (e *Engine) takeAdmitted(q *serviceQueue) *attempt {
 	if len(q.phoneCalls) > 0 && len(q.hung) < maxHung && !e.sendingStopped.Load() && q.service.AdmitCall() {
 		a := q.phoneCalls[0]
 		q.phoneCalls = slices.Delete(q.phoneCalls, 0, 1)
-		return a, true
+		return a
 	}
 	if q.head == len(q.ready) && len(q.prepared) == 0 || len(q.hung) >= maxHung || e.sendingStopped.Load() {
 		if q.idle() {
 			q.idleSince = e.now()
 		}
-		return nil, false
+		return nil
 	}
 	if len(q.prepared) == 0 && q.inHooks >= q.service.limit() {
-		return nil, false
+		return nil
 	}
 	var now time.Time // Admit only needs it if the service is broken
 	if q.service.Broken() {
@@ -345,13 +320,13 @@ func (e *Engine) takeAdmitted(q *serviceQueue) (*attempt, bool) {
 		if !at.IsZero() {
 			setTimer(&q.retryTimer, at.Sub(now), func() { e.lockAndStartAdmitted(q) })
 		}
-		return nil, false
+		return nil
 	}
 	if len(q.prepared) > 0 {
 		a := q.prepared[0]
 		q.prepared[0] = nil
 		q.prepared = q.prepared[1:]
-		return a, true
+		return a
 	}
 	r := q.ready[q.head]
 	if q.head++; q.head > len(q.ready)/2 {
@@ -359,7 +334,7 @@ func (e *Engine) takeAdmitted(q *serviceQueue) (*attempt, bool) {
 		clear(q.ready[n:])
 		q.ready, q.head = q.ready[:n], 0
 	}
-	return &attempt{ref: r}, true
+	return &attempt{ref: r}
 }
 
 // lockAndStartAdmitted locks q.mu and calls startAdmitted.
@@ -491,9 +466,8 @@ func (e *Engine) beginAttempt(q *serviceQueue, a *attempt) (callbacks callbackRu
 // the notification. The caller sets canceled if the notification must not be
 // sent. q.mu must be held.
 func (e *Engine) addSent(q *serviceQueue, a *attempt, now time.Time, canceled bool) {
-	if e.observer.Replied != nil || e.quickObserver.Replied != nil {
-		n := a.n
-		a.observed = &n
+	if slices.ContainsFunc(e.observers, func(o *observer) bool { return o.Replied != nil }) {
+		a.observed = new(a.n)
 	}
 	a.ctx.Parent, a.ctx.Until = e.sendCtx, now.Add(e.policy.ReplyTimeout)
 	a.deadline = a.ctx.Until.Add(hostcall.Grace)
@@ -549,8 +523,8 @@ func (e *Engine) waitsForHung(q *serviceQueue, r ref) bool {
 func (e *Engine) nextAttempt(q *serviceQueue) *attempt {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	a, ok := e.takeAdmitted(q)
-	if ok {
+	a := e.takeAdmitted(q)
+	if a != nil {
 		e.startAdmitted(q)
 	}
 	return a
@@ -653,11 +627,11 @@ func (e *Engine) takeNotification(a *attempt) (callbacks callbackRun, ok bool) {
 	a.phoneCall = a.phoneCall || en.Pressing(a.key)
 	n, ok := en.Begin(a.key, now, &eff)
 	e.reportEffects(en, now, &eff, true)
-	if ok && (e.observer.Sent != nil || e.quickObserver.Sent != nil) {
-		sent := n
-		e.observe(en, func(o *Observer) bool {
-			return o.Sent != nil
-		}, func(o *Observer) { o.Sent(now, &sent) })
+	for _, o := range e.observers {
+		if ok && o.Sent != nil {
+			sent := n
+			en.addCallback(o.hook, "", func() { o.Sent(now, &sent) })
+		}
 	}
 	callbacks = e.reserveCallbacks(s, en, now, false)
 	if !ok {
@@ -829,10 +803,7 @@ func (e *Engine) recordReply(a *attempt, reply Reply) (callbacks callbackRun) {
 	}
 	keys := en.Due(now, buf[:0], &eff)
 	if e.reportsEffects {
-		if logged := e.cfg.Logger != nil && (res.Outcome != OutcomeAccepted ||
-			e.logsDecisions); logged || e.observer.Replied != nil || e.quickObserver.Replied != nil {
-			e.reportReplied(en, a, reply, res, now, logged)
-		}
+		e.reportReplied(en, a, reply, res, now)
 		e.reportEffects(en, now, &eff, true)
 	}
 	callbacks = e.reserveCallbacks(s, en, now, false)
@@ -840,21 +811,19 @@ func (e *Engine) recordReply(a *attempt, reply Reply) (callbacks callbackRun) {
 	return callbacks
 }
 
-// reportReplied adds the callbacks for the result of an attempt. If logged is
-// set, they include the Logger. The shard's mu must be held.
-func (e *Engine) reportReplied(en *entry, a *attempt, reply Reply, res Result, now time.Time,
-	logged bool) {
+// reportReplied adds the callbacks for the result of an attempt. The shard's mu
+// must be held.
+func (e *Engine) reportReplied(en *entry, a *attempt, reply Reply, res Result, now time.Time) {
 	took := now.Sub(a.started)
-	if logged {
+	if e.cfg.Logger != nil && (res.Outcome != OutcomeAccepted || e.logsDecisions) {
+		reply, res := reply, res // allocated only if they are needed
 		en.addCallback(&e.hooks.logger, "", func() { e.logReply(a, reply, res, took) })
 	}
-	if e.observer.Replied != nil || e.quickObserver.Replied != nil {
-		n := a.observed
-		if n == nil { // the notification was not passed to the Publisher
-			n = &a.n
+	n := cmp.Or(a.observed, &a.n) // a.observed is nil if the Publisher was not called
+	for _, o := range e.observers {
+		if o.Replied != nil {
+			reply, res := reply, res
+			en.addCallback(o.hook, "", func() { o.Replied(now, n, reply, res, took) })
 		}
-		e.observe(en, func(o *Observer) bool {
-			return o.Replied != nil
-		}, func(o *Observer) { o.Replied(now, n, reply, res, took) })
 	}
 }

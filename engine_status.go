@@ -216,15 +216,10 @@ func (a *Account) Status(now time.Time) AccountStatus {
 // Each AccountStatus contains only the registrations with pending
 // notifications, and no sessions. Waiting goes through all accounts in memory.
 func (e *Engine) Waiting() (all []AccountStatus) {
-	for i := range e.shards {
-		s := &e.shards[i]
-		s.mu.Lock()
-		for name, en := range s.accounts.All() {
-			if rs := en.Waiting(); rs != nil {
-				all = append(all, AccountStatus{Account: name, Registrations: rs})
-			}
+	for _, en := range e.accounts {
+		if rs := en.Waiting(); rs != nil {
+			all = append(all, AccountStatus{Account: en.name, Registrations: rs})
 		}
-		s.mu.Unlock()
 	}
 	slices.SortFunc(all, func(a, b AccountStatus) int { return strings.Compare(a.Account, b.Account) })
 	return all
@@ -424,15 +419,9 @@ func (s *strictChecker) hasChecked(account string) bool {
 	return s.accounts[account] != nil
 }
 
-// handleStrictly handles an event and checks it for mistakes of the host. If
+// checkStrictly checks an event that was handled for mistakes of the host. If
 // Config.Strict is set, it returns the mistakes as an error.
-func (e *Engine) handleStrictly(ctx context.Context, ev Event, d *Decision) error {
-	if d == nil {
-		d = new(Decision)
-	}
-	if err := e.handle(ctx, ev, d); err != nil {
-		return err
-	}
+func (e *Engine) checkStrictly(ev Event, d *Decision) error {
 	s := e.strict
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -83,6 +83,7 @@ func (st *storeStats) record(method string, at time.Time, took time.Duration, er
 	switch {
 	case errors.Is(err, context.Canceled): // the caller no longer needed the call
 	case err == nil || errors.Is(err, ErrNotRegistered):
+		st.unavailable.Store(false)
 		st.failingSince.Store(0)
 		st.failures.Store(0)
 	default:
@@ -190,7 +191,6 @@ func (e *Engine) runStoreQueue(s *shard, en *entry, interrupted *storeCall) {
 		keys := c.apply(err)
 		c.slot.free()
 		close(c.done)
-		e.startCallbacks(s, en, false)
 		e.unlockAndDispatch(s, en, e.now(), keys)
 	}
 }
@@ -220,10 +220,10 @@ func (e *Engine) runStoreCall(c *storeCall, start time.Time) error {
 func (e *Engine) reportStored(en *entry, c *storeCall, at time.Time, took time.Duration, err error) {
 	name, op := en.name, c.hook.Name
 	e.storeStats.record(op, at, took, err)
-	if e.observer.Stored != nil || e.quickObserver.Stored != nil {
-		e.observe(en, func(o *Observer) bool {
-			return o.Stored != nil
-		}, func(o *Observer) { o.Stored(name, at, op, took, err) })
+	for _, o := range e.observers {
+		if o.Stored != nil {
+			en.addCallback(o.hook, "", func() { o.Stored(name, at, op, took, err) })
+		}
 	}
 	if err != nil && e.cfg.Logger != nil {
 		en.addCallback(&e.hooks.logger, "", func() {
@@ -319,8 +319,16 @@ func (e *Engine) startRead(s *shard, en *entry) <-chan struct{} {
 		l.nextRead = e.now().Add(time.Second)
 		return closedChan
 	}
+	l.readDone = e.queueRead(s, en, func(error) { l.readDone = nil })
+	return l.readDone
+}
+
+// queueRead queues a call of Store.List, after which the deferred events are
+// decided. It returns the channel storeCall.done. The function finished is then
+// called with the Store's error, with s.mu held. s.mu must be held.
+func (e *Engine) queueRead(s *shard, en *entry, finished func(err error)) <-chan struct{} {
 	var rs []Registration
-	l.readDone = e.queueStoreCall(s, en, &storeCall{
+	return e.queueStoreCall(s, en, &storeCall{
 		hook: &e.hooks.list,
 		run: func(ctx context.Context) (err error) {
 			<-e.restoring.readsAllowedChan
@@ -328,22 +336,19 @@ func (e *Engine) startRead(s *shard, en *entry) <-chan struct{} {
 			return err
 		},
 		apply: func(err error) []Key {
-			l.readDone = nil
+			defer finished(err)
 			if err != nil {
-				l.readFails++
-				l.nextRead = e.now().Add(retryIn(l.readFails))
+				e.scheduleReread(en)
 				e.storeStats.unavailable.Store(true)
-				for _, p := range l.deferred {
-					p.wake()
+				for _, p := range en.storeQueue.deferred {
+					p.endWait()
 				}
 				return nil
 			}
-			e.storeStats.unavailable.Store(false)
 			e.loadRegistrations(en, rs)
 			return e.decideDeferred(s, en)
 		},
 	})
-	return l.readDone
 }
 
 // loadRegistrations passes registrations from the Store to the account, and
@@ -415,27 +420,12 @@ func (e *Engine) Refresh(ctx context.Context, account string) error {
 		s.mu.Unlock()
 		return nil
 	}
-	var (
-		rs        []Registration
-		failed    error
-		callbacks callbackRun
-	)
-	done := e.queueStoreCall(s, en, &storeCall{
-		hook: &e.hooks.list,
-		run: func(ctx context.Context) (err error) {
-			rs, err = e.cfg.Store.List(ctx, account)
-			return err
-		},
-		apply: func(err error) []Key {
-			if failed = err; err != nil {
-				e.scheduleReread(en)
-				return nil
-			}
-			e.loadRegistrations(en, rs)
-			keys := e.decideDeferred(s, en)
+	var failed error
+	var callbacks callbackRun
+	done := e.queueRead(s, en, func(err error) {
+		if failed = err; err == nil {
 			callbacks = e.startCallbacks(s, en, true)
-			return keys
-		},
+		}
 	})
 	s.mu.Unlock()
 	select {
@@ -473,13 +463,8 @@ func (e *Engine) RefreshAll(ctx context.Context) error {
 		return errNotCreated
 	}
 	var accounts []string
-	for i := range e.shards {
-		s := &e.shards[i]
-		s.mu.Lock()
-		for name := range s.accounts.All() {
-			accounts = append(accounts, name)
-		}
-		s.mu.Unlock()
+	for _, en := range e.accounts {
+		accounts = append(accounts, en.name)
 	}
 	errs := make([]error, len(accounts))
 	var next atomic.Int64
@@ -511,7 +496,7 @@ func (e *Engine) changeRegistrations(ctx context.Context, s *shard, en *entry, e
 	callCtx, cancel := context.WithCancel(ctx)
 	defer cancel() // if the call of the Store has not started by then, it is not made
 	// Use a copy of ev, so that ev does not escape to the heap.
-	p := &deferredEvent{ev: cloneEvent(ev), decision: d, done: make(chan struct{})}
+	p := &deferredEvent{ev: copyEvent(ev, unedited), decision: d, done: make(chan struct{})}
 	var c *storeCall
 	if enable, ok := en.withDeviceName(p.ev).(PushEnable); ok {
 		c = e.enableCall(s, en, p, enable)
@@ -520,14 +505,13 @@ func (e *Engine) changeRegistrations(ctx context.Context, s *shard, en *entry, e
 	}
 	c.ctx = callCtx
 	// The Store may look at the Health of registrations, so write it first.
-	if l := en.storeQueue; l != nil && len(l.unwritten) > 0 {
-		e.writeNow(s, en)
+	if write := e.writeCall(s, en); write != nil {
+		e.queueStoreCall(s, en, write)
 	}
 	if dis, ok := p.ev.(PushDisable); ok && dis.Node == Push2Node && !en.Loaded() {
 		e.startRead(s, en)
 	}
 	e.queueStoreCall(s, en, c)
-	e.startCallbacks(s, en, false)
 	e.unlockAndDispatch(s, en, e.now(), nil)
 	err := p.await(ctx, s, e.cfg.StoreTimeout+hostcall.Grace, min(hostcall.Grace, e.cfg.StoreTimeout))
 	if !p.answered {
@@ -579,7 +563,6 @@ func (e *Engine) enableCall(s *shard, en *entry, p *deferredEvent, enable PushEn
 				e.finishChange(s, en, p, &d, fmt.Errorf("%w: %w", ErrStore, err))
 				return nil
 			}
-			e.storeStats.unavailable.Store(false)
 			var stored Health // the Health in the Store before this call
 			for i := range before {
 				if before[i].Key == r.Key {
@@ -679,7 +662,6 @@ func (e *Engine) removeCall(s *shard, en *entry, p *deferredEvent) *storeCall {
 				e.finishChange(s, en, p, &d, fmt.Errorf("%w: %w", ErrStore, err))
 				return nil
 			}
-			e.storeStats.unavailable.Store(false)
 			keys, _ = e.decide(s, en, p.ev, new(Facts), &d, false, nil)
 			if _, all := p.ev.(AccountRemoved); all { // there are no registrations to read any more
 				if !en.Loaded() {
@@ -838,15 +820,6 @@ func (e *Engine) startWrite(s *shard, en *entry) {
 	})
 }
 
-// writeNow does the same as startWrite, but needs no slot. So the Store
-// receives the health updates before any call that is queued later. The shard's
-// mu must be held.
-func (e *Engine) writeNow(s *shard, en *entry) {
-	if c := e.writeCall(s, en); c != nil {
-		e.queueStoreCall(s, en, c)
-	}
-}
-
 // writeCall returns the call that writes the health updates to the Store. It
 // returns nil if there are none, or if a write is already running. The shard's
 // mu must be held.
@@ -906,7 +879,6 @@ func (e *Engine) writeCall(s *shard, en *entry) *storeCall {
 				l.nextWrite = e.now().Add(retryIn(l.writeFails))
 				return nil
 			}
-			e.storeStats.unavailable.Store(false)
 			l.writeFails, l.nextWrite = 0, time.Time{}
 			if len(l.unwritten) > 0 {
 				e.startWrite(s, en)

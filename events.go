@@ -485,22 +485,13 @@ func subjectAndNeeds(ev Event) (SessionID, needs) {
 	return SessionID{}, 0
 }
 
-// isKnownEvent reports whether ev is one of the structs of this package, and
-// not a pointer to one. It does not copy ev.
-func isKnownEvent(ev Event) bool {
-	switch ev.(type) {
-	case SessionOpen, SessionRestored, SessionClose, PushEnable, PushDisable, AckDelayed,
-		Acknowledged, SessionActive, SessionPresence, Displayed,
-		ChatChanged, HibernationStart, StanzaQueued, HibernationEnd, ArchiveAdded, Offline,
-		RoomMessage, Groupchat, Ping, AffiliationNone, AccountRemoved:
-		return true
-	}
-	return false
-}
-
-// eventOnHeap returns a copy of ev on the heap. Because of this copy, the
-// events that are passed to Handle need not escape to the heap.
-func eventOnHeap(ev Event) Event {
+// copyEvent returns a copy of ev on the heap. Because of this copy, the events
+// that are passed to Handle need not escape to the heap. The result is nil if
+// ev is not one of the structs of this package.
+//
+// If edit is nil, the copy shares its slices with ev. Otherwise it is a deep
+// copy, in which each stanza is replaced with the result of edit.
+func copyEvent(ev Event, edit stanzaEdit) Event {
 	switch e := ev.(type) {
 	case SessionOpen:
 		return e
@@ -509,12 +500,17 @@ func eventOnHeap(ev Event) Event {
 	case SessionClose:
 		return e
 	case PushEnable:
+		if edit != nil {
+			e.Options = cloneFields(e.Options)
+		}
 		return e
 	case PushDisable:
 		return e
 	case AckDelayed:
+		e.Stanzas = edit.all(e.Stanzas)
 		return e
 	case Acknowledged:
+		e.IDs = cloneIf(edit != nil, e.IDs)
 		return e
 	case SessionActive:
 		return e
@@ -525,20 +521,28 @@ func eventOnHeap(ev Event) Event {
 	case ChatChanged:
 		return e
 	case HibernationStart:
+		e.Stanzas = edit.all(e.Stanzas)
 		return e
 	case StanzaQueued:
+		edit.apply(&e.Stanza)
 		return e
 	case HibernationEnd:
 		return e
 	case ArchiveAdded:
+		edit.apply(&e.Stanza)
 		return e
 	case Offline:
+		edit.apply(&e.Stanza)
 		return e
 	case RoomMessage:
+		edit.apply(&e.Stanza)
+		e.Joined = cloneIf(edit != nil, e.Joined)
 		return e
 	case Groupchat:
+		edit.apply(&e.Stanza)
 		return e
 	case Ping:
+		e.Registrations = cloneIf(edit != nil, e.Registrations)
 		return e
 	case AffiliationNone:
 		return e
@@ -546,6 +550,34 @@ func eventOnHeap(ev Event) Event {
 		return e
 	}
 	return nil
+}
+
+// stanzaEdit changes a stanza for copyEvent. A nil stanzaEdit changes nothing.
+type stanzaEdit func(Stanza) Stanza
+
+// unedited makes copyEvent return a deep copy without changes.
+func unedited(st Stanza) Stanza { return st }
+
+func (edit stanzaEdit) apply(st *Stanza) {
+	if edit != nil {
+		*st = edit(*st)
+	}
+}
+
+// all returns an edited copy of stanzas, or stanzas itself if edit is nil.
+func (edit stanzaEdit) all(stanzas []Stanza) []Stanza {
+	stanzas = cloneIf(edit != nil, stanzas)
+	for i := range stanzas {
+		edit.apply(&stanzas[i])
+	}
+	return stanzas
+}
+
+func cloneIf[T any](clone bool, list []T) []T {
+	if clone {
+		return slices.Clone(list)
+	}
+	return list
 }
 
 // isComplete reports whether ev has all required fields, except for the
@@ -570,13 +602,12 @@ func isComplete(ev Event) bool {
 // [Account.Handle] itself should call CheckEvent first, since Account.Handle
 // ignores incomplete events.
 func CheckEvent(ev Event) error {
-	if ev != nil && !isKnownEvent(ev) {
-		return fmt.Errorf("%w: %v is not an event of this package; pass a struct such as push.SessionOpen{…}, not a pointer to it", ErrEvent, reflect.TypeOf(ev).String())
-	}
 	subject, _ := subjectAndNeeds(ev)
 	switch {
 	case ev == nil:
 		return fmt.Errorf("%w: the event is nil", ErrEvent)
+	case subject.Account == "" && copyEvent(ev, nil) == nil:
+		return fmt.Errorf("%w: %v is not an event of this package; pass a struct such as push.SessionOpen{…}, not a pointer to it", ErrEvent, reflect.TypeOf(ev).String())
 	case subject.Account == "":
 		return fmt.Errorf("%w: the event has no account", ErrEvent)
 	case !isComplete(ev):
@@ -588,32 +619,6 @@ func CheckEvent(ev Event) error {
 		}
 	}
 	return nil
-}
-
-// cloneEvent returns a deep copy of ev.
-func cloneEvent(ev Event) Event {
-	switch e := eventOnHeap(ev).(type) {
-	case AckDelayed:
-		e.Stanzas = slices.Clone(e.Stanzas)
-		return e
-	case HibernationStart:
-		e.Stanzas = slices.Clone(e.Stanzas)
-		return e
-	case Acknowledged:
-		e.IDs = slices.Clone(e.IDs)
-		return e
-	case RoomMessage:
-		e.Joined = slices.Clone(e.Joined)
-		return e
-	case Ping:
-		e.Registrations = slices.Clone(e.Registrations)
-		return e
-	case PushEnable:
-		e.Options = cloneFields(e.Options)
-		return e
-	default:
-		return e
-	}
 }
 
 const (

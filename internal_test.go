@@ -379,7 +379,7 @@ func TestSubjectAndNeeds(t *testing.T) {
 	} {
 		for _, ev := range events {
 			var subject SessionID
-			if isKnownEvent(ev) {
+			if copyEvent(ev, nil) != nil {
 				subject = ev.Subject()
 			}
 			if got, n := subjectAndNeeds(ev); got != subject || n != want {

@@ -456,27 +456,13 @@ func (o *Observer) observers() []*Observer {
 	return []*Observer{o}
 }
 
-// split returns two Observers. The first combines the parts of o whose field
-// Quick is set. The second combines all other parts.
-func (o *Observer) split() (quick, slow Observer) {
-	var qs, ss []*Observer
-	for _, p := range o.observers() {
-		if p.Quick {
-			qs = append(qs, p)
-		} else {
-			ss = append(ss, p)
-		}
+// selectParts returns the parts of o whose field Quick has the given value. o
+// can be nil.
+func (o *Observer) selectParts(quick bool) []*Observer {
+	if o == nil {
+		return nil
 	}
-	return *combineObservers(qs), *combineObservers(ss)
-}
-
-// combineObservers does the same as the function Observers, but returns a
-// single Observer unchanged.
-func combineObservers(os []*Observer) *Observer {
-	if len(os) == 1 {
-		return os[0]
-	}
-	return Observers(os...)
+	return slices.DeleteFunc(slices.Clone(o.observers()), func(p *Observer) bool { return p.Quick != quick })
 }
 
 // both2, both3 and both5 combine two functions with 2, 3 or 5 parameters. The

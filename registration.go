@@ -416,13 +416,6 @@ func (s *MemoryStore) Kept(context.Context) iter.Seq2[Kept, error] {
 	}
 }
 
-// forgetKept deletes the state that Keep has stored for an account.
-func (s *MemoryStore) forgetKept(account string) {
-	s.keptMu.Lock()
-	defer s.keptMu.Unlock()
-	delete(s.kept, account)
-}
-
 // MemoryStore is a Store in memory. After a restart of the process it is empty,
 // and phones are not notified until their clients enable push again. Some
 // clients do that only when the user opens the app. Use a MemoryStore in tests,
@@ -489,9 +482,9 @@ func (s *MemoryStore) Enable(_ context.Context, r Registration, limit int) ([]Re
 }
 
 // Remove implements Store.
-func (s *MemoryStore) Remove(_ context.Context, account string, k Key) (removed []Key, err error) {
+func (s *MemoryStore) Remove(ctx context.Context, account string, k Key) (removed []Key, err error) {
 	if k.Service == "" {
-		s.forgetKept(account)
+		_ = s.Keep(ctx, account, nil) // the error is always nil
 	}
 	sh := s.shard(names.Hash(account))
 	sh.mu.Lock()
@@ -639,21 +632,29 @@ func (s *MemoryStore) Cached(account string) (rs []Registration, ok bool) {
 	return rs, true
 }
 
-// Count returns the number of registrations by state. It reads all of them.
-func (s *MemoryStore) Count(ctx context.Context) (c RegistrationCounts, err error) {
-	ctx = contextOrBackground(ctx)
+// each calls f for all registrations. It returns the error of ctx if ctx ends
+// first.
+func (s *MemoryStore) each(ctx context.Context, f func(Registration)) error {
 	for i := range s.shards {
-		if err := ctx.Err(); err != nil {
-			return RegistrationCounts{}, err
+		if err := contextOrBackground(ctx).Err(); err != nil {
+			return err
 		}
 		sh := &s.shards[i]
 		sh.mu.RLock()
 		for account, packed := range sh.accounts.All() {
 			for _, r := range unpack(account, packed) {
-				c.Add(r.Health)
+				f(r)
 			}
 		}
 		sh.mu.RUnlock()
+	}
+	return nil
+}
+
+// Count returns the number of registrations by state. It reads all of them.
+func (s *MemoryStore) Count(ctx context.Context) (c RegistrationCounts, err error) {
+	if err := s.each(ctx, func(r Registration) { c.Add(r.Health) }); err != nil {
+		return RegistrationCounts{}, err
 	}
 	return c, nil
 }
@@ -742,21 +743,12 @@ func (e *Engine) Disabled(ctx context.Context, limit int) ([]Registration, error
 
 // Disabled implements DisabledLister. It reads all registrations.
 func (s *MemoryStore) Disabled(ctx context.Context, limit int) (all []Registration, err error) {
-	ctx = contextOrBackground(ctx)
-	for i := range s.shards {
-		if err := ctx.Err(); err != nil {
-			return nil, err
+	if err := s.each(ctx, func(r Registration) {
+		if !r.Health.Disabled.IsZero() {
+			all = append(all, r)
 		}
-		sh := &s.shards[i]
-		sh.mu.RLock()
-		for account, packed := range sh.accounts.All() {
-			for _, r := range unpack(account, packed) {
-				if !r.Health.Disabled.IsZero() {
-					all = append(all, r)
-				}
-			}
-		}
-		sh.mu.RUnlock()
+	}); err != nil {
+		return nil, err
 	}
 	slices.SortFunc(all, func(a, b Registration) int {
 		return cmp.Or(b.Health.Disabled.Compare(a.Health.Disabled),
