@@ -11,12 +11,12 @@ import (
 	"mellium.im/xmlstream"
 	"mellium.im/xmpp"
 	"mellium.im/xmpp/jid"
-	"mellium.im/xmpp/mux"
 	"mellium.im/xmpp/stanza"
 	"mellium.im/xmpp/stream"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/mellium"
+	"github.com/xmpp-push/push/pushhost"
 )
 
 // printer writes the reply of a handler to the standard output.
@@ -25,19 +25,25 @@ type printer struct {
 	*xml.Encoder
 }
 
-// A handler of the connection's mux answers the requests of a client.
-func ExampleHandleRequests() {
-	ctx := context.Background()
-	engine, _ := push.New(push.Config{Host: "example.com", Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })})
-	defer engine.Close(ctx)
-	phone := push.SessionID{Account: "juliet@example.com", ID: "c2s-17"}
-	engine.Handle(ctx, push.SessionOpen{Session: phone})
+// A server passes each element of a client to package pushhost, which answers
+// the requests to enable and disable push.
+func Example() {
+	host, _, err := pushhost.New(push.Config{Host: "example.com", Publisher: &mellium.Publisher{}}, push.New)
+	if err != nil {
+		panic(err)
+	}
+	defer host.Close(context.Background())
+	phone := host.Open(pushhost.Client{JID: "juliet@example.com/phone"})
+	defer phone.Close()
 
-	m := mux.New(stanza.NSClient, mellium.HandleRequests(mellium.RequestHandler{
-		Engine: engine,
-		// Each connection has its own mux.
-		Session: func(stanza.IQ) (push.SessionID, bool) { return phone, true },
-	}))
+	handler := xmpp.HandlerFunc(func(t xmlstream.TokenReadEncoder, start *xml.StartElement) error {
+		tokens, err := xmlstream.ReadAll(xmlstream.MultiReader(xmlstream.Token(*start), t))
+		if answer := phone.FromClient(pushhost.Tokens(tokens)); answer != nil {
+			phone.ToClient(answer) // like all that the server sends
+			_, err = answer.WriteXML(t)
+		}
+		return err // otherwise the server handles the tokens
+	})
 
 	// In a server, the session's Serve reads the stream.
 	d := xml.NewDecoder(strings.NewReader(`<iq xmlns="jabber:client" type="set" id="e1"><enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="n1"/></iq>`))
@@ -45,7 +51,7 @@ func ExampleHandleRequests() {
 	start := tok.(xml.StartElement)
 	var out strings.Builder
 	e := xml.NewEncoder(&out)
-	if err := m.HandleXMPP(printer{d, e}, &start); err != nil {
+	if err := handler.HandleXMPP(printer{d, e}, &start); err != nil {
 		fmt.Println(err)
 	}
 	e.Flush()

@@ -3,9 +3,12 @@ package pushhost
 import (
 	"bytes"
 	"encoding/xml"
+	"io"
 	"slices"
 	"strconv"
 	"strings"
+
+	"mellium.im/xmlstream"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
@@ -13,8 +16,9 @@ import (
 )
 
 // Element is one top-level element of a stream, such as a stanza. A server that
-// has its elements as text uses [XML]. Others implement the method, which is
-// that of xmlstream.Marshaler in mellium.im/xmlstream.
+// has its elements as text uses [XML], and one that reads tokens uses [Tokens].
+// Others implement the method, which is that of xmlstream.Marshaler in
+// mellium.im/xmlstream.
 type Element interface {
 	// TokenReader returns the tokens of the element, from its start to its end.
 	// The package can call it several times, and from any goroutine.
@@ -27,6 +31,22 @@ type XML []byte
 
 // TokenReader implements Element.
 func (x XML) TokenReader() xml.TokenReader { return xml.NewDecoder(bytes.NewReader(x)) }
+
+// Tokens contains the tokens of one Element, such as the result of
+// xmlstream.ReadAll.
+type Tokens []xml.Token
+
+// TokenReader implements Element.
+func (t Tokens) TokenReader() xml.TokenReader {
+	return xmlstream.ReaderFunc(func() (xml.Token, error) {
+		if len(t) == 0 {
+			return nil, io.EOF
+		}
+		first := t[0]
+		t = t[1:]
+		return first, nil
+	})
+}
 
 // Parsed is an Element that provides its own [push.Stanza]. A server implements
 // it if it has already parsed the stanza, has its own IDs, or sets Stanza.Held
