@@ -345,10 +345,17 @@ func ExampleStore() {
 	// Output: n1 true message stored offline
 }
 
-// This example imports registrations from another server, such as Prosody with
-// mod_cloud_notify. It writes each registration as an enable request, which
-// ParseRequest checks, and stores it. Then it wakes the devices of each account
-// once, so that they connect.
+// This example imports registrations from another server. Stop that server
+// first, because two servers would notify twice. The example writes each
+// registration as an enable request, which ParseRequest checks, and stores it
+// before it creates the Engine. Set Client and Enabled if the other server has
+// these values. Then the example wakes the devices of each account once. They
+// connect and enable push again, which binds them to their sessions.
+//
+// Prosody's mod_cloud_notify has a table for each user in the store
+// cloud_notify. Its entries have the fields jid, node, client_id, timestamp (in
+// seconds), and options, which is the form as preserialize of util.stanza
+// writes it.
 func ExampleStore_import() {
 	ctx := context.Background()
 	old := []struct {

@@ -141,14 +141,14 @@ func TestPages(t *testing.T) {
 	}
 }
 
-// TestHostsPageListsEvents checks that docs/hosts.md explains for each event
-// when to raise it.
-func TestHostsPageListsEvents(t *testing.T) {
+// TestEventsPage checks that docs/events.md explains for each event when to
+// raise it.
+func TestEventsPage(t *testing.T) {
 	src, err := os.ReadFile("../events.go")
 	if err != nil {
 		t.Fatal(err)
 	}
-	page, err := os.ReadFile("hosts.md")
+	page, err := os.ReadFile("events.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -158,7 +158,7 @@ func TestHostsPageListsEvents(t *testing.T) {
 	}
 	for _, m := range events {
 		if !regexp.MustCompile("(?m)^\\| [^|]*`" + m[1] + "`[^|]*\\|").Match(page) {
-			t.Errorf("hosts.md has no row for %s", m[1])
+			t.Errorf("events.md has no row for %s", m[1])
 		}
 	}
 }
@@ -202,20 +202,20 @@ func TestItalicNamesExist(t *testing.T) {
 	}
 }
 
-// TestExample checks that the README shows the package's Example.
+// TestExample checks that the README shows the Example of package pushhost.
 func TestExample(t *testing.T) {
 	readme, err := os.ReadFile("../README.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	example, err := os.ReadFile("../example_test.go")
+	example, err := os.ReadFile("../pushhost/example_test.go")
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, code, _ := strings.Cut(string(readme), "```go\n")
 	code, _, _ = strings.Cut(code, "```")
 	if code == "" || !strings.Contains(strings.ReplaceAll(string(example), "\n\t", "\n"), "func Example() {\n"+code+"// Output:") {
-		t.Error("the README's first Go code is not the body of Example in example_test.go")
+		t.Error("the README's first Go code is not the body of Example in pushhost/example_test.go")
 	}
 }
 
