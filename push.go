@@ -8,6 +8,9 @@
 //
 // # Start
 //
+// Most servers use package pushhost, which raises the events for them. The
+// guide docs/hosts.md begins there.
+//
 // [New] creates an Engine from a [Config]. Config needs the server's domain and
 // a [Publisher], which sends stanzas to push services. If your server routes
 // stanzas, use a [Router] as the Publisher, and pass replies to
@@ -33,7 +36,7 @@
 //   - rooms: [RoomMessage]
 //
 // [ParseStanza] returns the [Stanza] for an event. A stanza must have the same
-// ID in every event. [ArchiveID] returns a suitable ID. The guide docs/hosts.md
+// ID in every event. [ArchiveID] returns a suitable ID. The page docs/events.md
 // shows where in a server to raise each event.
 //
 // # Why a device was notified or not
