@@ -17,3 +17,43 @@
 // accepts it. The text of messages and the values of publish options are never
 // stored, so no page can show them. JIDs can be replaced by pseudonyms.
 package pushhttp
+
+// A History records what an Engine does:
+//
+//   - history.go: the Observer, and the lines of each account
+//   - line.go: one line, and the limits of its memory
+//   - sums.go: counts for periods of five minutes
+//
+// The Handler answers requests:
+//
+//   - handler.go: Config, access, routes, and rendering as HTML or JSON
+//   - action.go: the buttons
+//   - find.go: the search field
+//   - download.go: an account's history as a trace
+//   - live.go: the current state of the Engine and the Store
+//   - pseudonym.go: what Config.Pseudonyms hides
+//
+// These files interpret the lines of one account:
+//
+//   - track.go: its devices and sessions over time
+//   - messages.go: its messages, and the delivery of each to each device
+//   - answer.go: the result of a delivery in words
+//   - timeline.go: its events, one by one
+//   - explain.go: History.Explain, which needs no Handler
+//
+// These files make the pages, with the files in templates:
+//
+//   - overview.go: the overview; its parts are in headline.go (problems),
+//     picture.go (the chart), recent.go (busy accounts) and cluster.go
+//   - account.go: an account; its parts are in heads.go (headlines),
+//     devices.go, asked.go (the options of a device), strip.go (the chart of a
+//     device) and connection.go
+//   - story.go: one message; way.go draws its way to each device
+//   - service.go: a push service
+//   - lists.go: the lists of accounts, devices and push services
+//
+// All pages use:
+//
+//   - words.go: the sentences for reasons and outcomes
+//   - names.go: how to show names that other people have chosen
+//   - axis.go: the time axis of charts
