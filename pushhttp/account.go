@@ -144,19 +144,19 @@ type accountInfo struct {
 }
 
 func (p *Handler) info(r *http.Request, name string, now time.Time) *accountInfo {
-	a := &accountInfo{Handler: p, jid: p.shown(name), now: now}
+	a := &accountInfo{Handler: p, jid: p.shownJID(name), now: now}
 	a.status, a.err = p.cfg.Engine.Inspect(r.Context(), name)
 	if h := p.cfg.History; h != nil {
 		a.lines = h.linesOf(name)
 	}
 	p.hideAccount(a)
-	a.services, _, _ = p.present(r.Context(), now)
-	a.read()
+	a.services, _, _ = p.currentState(r.Context(), now)
+	a.deriveFields()
 	return a
 }
 
-// read sets the fields that depend on the lines and the status.
-func (a *accountInfo) read() {
+// deriveFields sets the fields that depend on the lines and the status.
+func (a *accountInfo) deriveFields() {
 	a.track = newTracker(a.lines, &a.status)
 	a.messages = messagesOf(a.lines, a.track)
 	a.names = namesOf(&a.status, a.track)
@@ -167,7 +167,7 @@ func (p *Handler) account(w http.ResponseWriter, r *http.Request, operator strin
 	q := r.URL.Query()
 	asked := strings.TrimSpace(q.Get("jid"))
 	name, ok := p.resolve(asked)
-	switch spelt := p.shown(name); {
+	switch spelt := p.shownJID(name); {
 	case asked == "":
 		p.redirect(w, "./")
 		return
@@ -185,7 +185,7 @@ func (p *Handler) account(w http.ResponseWriter, r *http.Request, operator strin
 	st := &a.status
 	if a.err == nil && len(st.Registrations)+len(st.Sessions)+len(a.lines)+st.Deferred == 0 {
 		p.fail(w, r, http.StatusNotFound, operator, p.server()+" knows nothing about "+visible(asked)+
-			". Such a user has no device, no connection and no recent messages here. Check the spelling.", p.near(name))
+			". Such a user has no device, no connection and no recent messages here. Check the spelling.", p.similarNames(name))
 		return
 	}
 	v.Did = map[string]string{
@@ -303,7 +303,7 @@ func (v *accountPage) rows(a *accountInfo) (before uint64) {
 			continue
 		}
 		row := messageView{
-			Key: "m" + strconv.FormatUint(m.number, 10), At: m.at, ID: a.shownID(m.id), From: a.shown(m.from),
+			Key: "m" + strconv.FormatUint(m.number, 10), At: m.at, ID: a.shownID(m.id), From: a.shownJID(m.from),
 			Kind: m.kind, Class: m.class.String(), Silent: m.silent, Story: a.messageLink(m),
 			Sought: m == v.sought, message: m,
 		}

@@ -32,8 +32,9 @@ type reviver interface {
 	Revive(ctx context.Context, r push.Revival) (accounts int, err error)
 }
 
-// act performs the action of a form, and redirects to the page of the form.
-func (p *Handler) act(w http.ResponseWriter, r *http.Request, operator, kind string) {
+// performAction performs the action of a form, and redirects to the page of the
+// form.
+func (p *Handler) performAction(w http.ResponseWriter, r *http.Request, operator, kind string) {
 	refuse := func(status int, why string) { p.fail(w, r, status, operator, why, nil) }
 	switch {
 	case p.cfg.ReadOnly:
@@ -83,7 +84,7 @@ func (p *Handler) act(w http.ResponseWriter, r *http.Request, operator, kind str
 	if p.cfg.History != nil {
 		p.cfg.History.acted(p.cfg.Now(), &a)
 	}
-	p.redirect(w, pageURL("account", "jid", p.shown(a.Account), "did", kind))
+	p.redirect(w, pageURL("account", "jid", p.shownJID(a.Account), "did", kind))
 }
 
 // audit logs an action and calls Config.Audit.

@@ -54,14 +54,14 @@ func (a *answerView) Mood() string {
 // not.
 func (a *answerView) trouble(now time.Time) bool {
 	f := a.delivery
-	return a.Mark.trouble() || a.Mark == MarkWaiting && f.notify != nil && f.status != nil && late(f.status, now)
+	return a.Mark.trouble() || a.Mark == MarkWaiting && f.notify != nil && f.status != nil && isLate(f.status, now)
 }
 
 // State describes the answer in a few words.
 func (a *answerView) State() sentence {
 	switch {
 	case a.Late > 0:
-		return sentence{{Text: lag(a.Late) + " late", Mood: "late"}}
+		return sentence{{Text: roundedSpan(a.Late) + " late", Mood: "late"}}
 	case a.Mark == MarkWaiting && a.delivery.notify != nil:
 		return phrase("*waiting* since %v", a.delivery.notify.at())
 	case a.Mark.trouble():
@@ -139,7 +139,7 @@ func (f *delivery) answer(d Device, now time.Time) answerView {
 			a.At = l.ended()
 		}
 		if a.Text.then("at %v", exact(a.At)); a.Late > 0 {
-			a.Text.say(", " + lag(a.Late) + " after the message")
+			a.Text.say(", " + roundedSpan(a.Late) + " after the message")
 		}
 		if l.try > 1 {
 			a.Text.add(", on try %v", int(l.try))

@@ -10,9 +10,9 @@ import (
 
 const maxAsked = 12
 
-// asked returns a line of text for each option that a device's client has sent.
-// The lines contain no encryption keys.
-func (p *Handler) asked(w *wishes.Wishes) (lines []string) {
+// describeWishes returns a line of text for each option that a device's client
+// has sent. The lines contain no encryption keys.
+func (p *Handler) describeWishes(w *wishes.Wishes) (lines []string) {
 	if w == nil {
 		return nil
 	}
@@ -22,13 +22,13 @@ func (p *Handler) asked(w *wishes.Wishes) (lines []string) {
 		}
 	}
 	say(w.IgnoreUnknown, "only messages from contacts and rooms")
-	say(len(w.Muted) > 0, "no messages from "+firstOf(w.Muted, p.shown))
+	say(len(w.Muted) > 0, "no messages from "+firstOf(w.Muted, p.shownJID))
 	say(w.Groupchat, "only messages from these rooms: "+cmp.Or(firstOf(w.Rooms, func(r wishes.Room) string {
 		nick := cut(r.Nick)
 		if p.cfg.Pseudonyms {
 			nick = "the user"
 		}
-		return p.shown(r.Room) + map[wishes.RoomAllow]string{wishes.RoomMentioned: " (only if " + nick +
+		return p.shownJID(r.Room) + map[wishes.RoomAllow]string{wishes.RoomMentioned: " (only if " + nick +
 			" is mentioned)", wishes.RoomNever: " (never)"}[r.Allow]
 	}), "none"))
 	say(w.Away, "also messages that arrive while the user is away from all connected devices")
@@ -44,7 +44,7 @@ func (p *Handler) asked(w *wishes.Wishes) (lines []string) {
 	for i, m := range w.Push2.Matches {
 		text := "match " + strconv.Itoa(i+1) + ": " + m.Profile.String()
 		if len(m.Filters) > 0 {
-			text += "; fewer from " + firstOf(m.Filters, func(f wishes.ChatFilter) string { return p.shown(f.JID) })
+			text += "; fewer from " + firstOf(m.Filters, func(f wishes.ChatFilter) string { return p.shownJID(f.JID) })
 		}
 		if m.Grace > 0 {
 			text += "; " + m.Grace.String() + " later if the user is active on another device"

@@ -78,22 +78,23 @@ func (a *axis) stretch(from, till time.Time, class string) stretch {
 
 // period returns a stretch for the period with number n. The stretch does not
 // begin before the time kept.
-func (a *axis) period(n int64, kept time.Time, class string) stretch {
+func (a *axis) period(n int64, historyStart time.Time, class string) stretch {
 	from := startOf(n)
-	if from.Before(kept) {
-		from = kept
+	if from.Before(historyStart) {
+		from = historyStart
 	}
 	return a.stretch(from, startOf(n+1), class)
 }
 
-// each calls f with the periods of the axis, oldest first. kept is the start of
-// the history. For the earlier periods, the method returns one stretch.
-func (a *axis) each(kept time.Time, f func(n int64)) (unkept []stretch) {
-	first := max(periodOf(a.From), periodOf(kept))
+// eachPeriod calls f with the periods of the axis, oldest first. historyStart
+// is the start of the history. For the earlier periods, the method returns one
+// stretch.
+func (a *axis) eachPeriod(historyStart time.Time, f func(n int64)) (unkept []stretch) {
+	first := max(periodOf(a.From), periodOf(historyStart))
 	for n := first; n <= periodOf(a.Till); n++ {
 		f(n)
 	}
-	if s := a.stretch(a.From, kept, "unkept"); s.W > 0 {
+	if s := a.stretch(a.From, historyStart, "unkept"); s.W > 0 {
 		s.Tip = "not kept"
 		return []stretch{s}
 	}
@@ -102,10 +103,10 @@ func (a *axis) each(kept time.Time, f func(n int64)) (unkept []stretch) {
 
 // states draws the state of each period. Successive periods with the same state
 // become one stretch.
-func (a *axis) states(kept time.Time, state func(n int64) string) []stretch {
+func (a *axis) states(historyStart time.Time, state func(n int64) string) []stretch {
 	var parts []stretch
-	unkept := a.each(kept, func(n int64) {
-		s := a.period(n, kept, state(n))
+	unkept := a.eachPeriod(historyStart, func(n int64) {
+		s := a.period(n, historyStart, state(n))
 		if last := len(parts) - 1; last >= 0 && parts[last].Class == s.Class {
 			parts[last].W = s.End() - parts[last].X
 		} else {
@@ -124,10 +125,10 @@ type part struct {
 
 // columns draws a column for each period, with the layers on top of each other.
 // It also returns the value of the highest column.
-func (a *axis) columns(s *series, kept time.Time, height float64,
+func (a *axis) columns(s *series, historyStart time.Time, height float64,
 	layers ...part) (drawn []stretch, most uint32) {
-	drawn = a.each(kept, func(n int64) {
-		p, sum := s.read(n), uint32(0)
+	drawn = a.eachPeriod(historyStart, func(n int64) {
+		p, sum := s.readPeriod(n), uint32(0)
 		for _, l := range layers {
 			sum += l.value(&p)
 		}
@@ -136,11 +137,11 @@ func (a *axis) columns(s *series, kept time.Time, height float64,
 	for i := range drawn {
 		drawn[i].H = height
 	}
-	a.each(kept, func(n int64) {
-		p, y := s.read(n), height
+	a.eachPeriod(historyStart, func(n int64) {
+		p, y := s.readPeriod(n), height
 		for _, l := range layers {
 			if times := l.value(&p); times > 0 {
-				c := a.period(n, kept, l.class)
+				c := a.period(n, historyStart, l.class)
 				c.H = float64(times) / float64(most) * height
 				y -= c.H
 				c.Y, c.Tip = y, startOf(n).Format("15:04 UTC: ")+strconv.Itoa(int(times))+" "+l.word

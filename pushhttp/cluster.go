@@ -59,7 +59,7 @@ type partitionView struct {
 // the log.
 const maxLag = 10_000
 
-func running(st *cluster.Status) string {
+func runningNodes(st *cluster.Status) string {
 	verb := "are"
 	if len(st.Nodes) == 1 {
 		verb = "is"
@@ -94,7 +94,7 @@ func clusterTroubles(st *cluster.Status) (all []trouble) {
 		if len(st.Nodes)-2 <= len(st.Missing) {
 			more += " If one more node stops, the cluster accepts no more events, because its log needs more than half of its servers."
 		}
-		say(more, "*Only "+running(st)+"*. Missing: %v", missing)
+		say(more, "*Only "+runningNodes(st)+"*. Missing: %v", missing)
 	}
 	if n.Stuck > 0 {
 		say("The node must not skip data that it cannot read, so it does not handle these partitions. The list below shows the errors.",
@@ -120,7 +120,7 @@ func (p *Handler) clusterView() *clusterView {
 	sum := st.Sum()
 	v := &clusterView{
 		Node: st.Node, Format: st.Version, Own: sum.Owned, Troubles: clusterTroubles(&st),
-		Running: running(&st),
+		Running: runningNodes(&st),
 	}
 	if v.First = summary(v.Troubles); len(v.First) == 0 {
 		v.First.add("%v is connected to all nodes and is fast enough.", st.Node)

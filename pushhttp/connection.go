@@ -57,7 +57,7 @@ func (p *Handler) connection(w http.ResponseWriter, r *http.Request, operator st
 	id := r.FormValue("id")
 	v := connectionPage{
 		page: p.page("Connection "+visible(id), "session", operator),
-		JID:  p.shown(name), ID: id, First: "This connection has ended.",
+		JID:  p.shownJID(name), ID: id, First: "This connection has ended.",
 	}
 	a := p.info(r, name, v.Now)
 	for _, s := range a.sessions() {
@@ -79,7 +79,7 @@ func (p *Handler) connection(w http.ResponseWriter, r *http.Request, operator st
 			numbers[l.number] = true
 		}
 	}
-	v.Entries = a.entries(related(a.lines, numbers))
+	v.Entries = a.entries(linesOfEvents(a.lines, numbers))
 	slices.Reverse(v.Entries)
 	v.More = max(len(v.Entries)-maxStory, 0)
 	v.Entries = v.Entries[:len(v.Entries)-v.More]

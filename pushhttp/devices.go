@@ -100,9 +100,9 @@ func (a *accountInfo) device(r *push.RegistrationStatus) deviceView {
 	d := deviceView{
 		Device: a.names.device(r.Key), Enabled: r.Enabled, Client: r.Client, Unread: r.Unread,
 		Waiting: r.Waiting, InFlight: r.InFlight, Errors: h.Errors, Refusals: h.Refusals,
-		Succeeded: h.Succeeded, Cause: h.Cause, Asked: a.asked(r.Wishes), NextTry: nextTry(r, a.now),
+		Succeeded: h.Succeeded, Cause: h.Cause, Asked: a.describeWishes(r.Wishes), NextTry: nextTry(r, a.now),
 	}
-	if late(r, a.now) {
+	if isLate(r, a.now) {
 		d.WaitsSince = r.Since.UTC()
 	}
 	for _, f := range r.Options[:min(len(r.Options), 32)] {

@@ -62,7 +62,7 @@ func (p *Handler) trace(w http.ResponseWriter, r *http.Request, _ string) {
 
 // writeLines writes lines in the order of time. A publish and its reply share
 // one line in the history. A trace has a line for each.
-func writeLines(to *bytes.Buffer, tw *trace.Writer, name string, lines []line) {
+func writeLines(dst *bytes.Buffer, tw *trace.Writer, name string, lines []line) {
 	type written struct {
 		at   time.Time
 		text []byte
@@ -100,6 +100,6 @@ func writeLines(to *bytes.Buffer, tw *trace.Writer, name string, lines []line) {
 	}
 	slices.SortStableFunc(all, func(a, b written) int { return a.at.Compare(b.at) })
 	for _, l := range all {
-		to.Write(l.text)
+		dst.Write(l.text)
 	}
 }

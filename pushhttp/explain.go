@@ -46,7 +46,7 @@ func (h *History) Explain(id string) (all []Explanation) {
 	slices.Sort(accounts)
 	for _, name := range accounts {
 		a := &accountInfo{Handler: new(Handler), jid: name, now: now, lines: h.linesOf(name)}
-		a.read()
+		a.deriveFields()
 		for _, m := range a.messages {
 			if m.id == id {
 				e := Explanation{Account: name, Kind: m.kind, From: m.from, At: m.at}

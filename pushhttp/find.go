@@ -14,7 +14,8 @@ import (
 	"mellium.im/xmpp/jid"
 )
 
-// find redirects to the page about the text in the search field. That can be:
+// findPage redirects to the page about the text in the search field. That can
+// be:
 //
 //   - a user's JID in any spelling, its local part, or an xmpp: URI
 //   - the JID of a sender without an account here, which leads to the sender's
@@ -24,7 +25,7 @@ import (
 //   - a time, alone, or before or after a JID
 //
 // Long names can be shortened as on the pages.
-func (p *Handler) find(w http.ResponseWriter, r *http.Request, operator string) {
+func (p *Handler) findPage(w http.ResponseWriter, r *http.Request, operator string) {
 	q := r.URL.Query()
 	asked := strings.TrimSpace(q.Get("q"))
 	if asked == "" {
@@ -59,8 +60,8 @@ func (p *Handler) find(w http.ResponseWriter, r *http.Request, operator string) 
 		check = "To look up a user at a certain time, write the address and the time like this: juliet@example.com 14:02, or juliet@example.com 2026-01-31 14:02."
 	}
 	p.fail(w, r, http.StatusNotFound, operator,
-		p.server()+" knows nothing about “"+visible(short(what, 200))+
-			"”. It found no user, message, connection, device or push service with this name. "+check, p.near(what))
+		p.server()+" knows nothing about “"+visible(abbreviate(what, 200))+
+			"”. It found no user, message, connection, device or push service with this name. "+check, p.similarNames(what))
 }
 
 // lookUp returns the address of the page about a text, or "". It searches for
@@ -70,13 +71,13 @@ func (p *Handler) find(w http.ResponseWriter, r *http.Request, operator string) 
 func (p *Handler) lookUp(r *http.Request, what string, at time.Time) string {
 	if strings.HasPrefix(what, pseudonymPrefix) {
 		if name, ok := p.resolve(what); ok && name != what {
-			return accountAt(p.shown(name), at)
+			return accountAt(p.shownJID(name), at)
 		}
 	}
 	if what == "" {
 		return ""
 	}
-	services, _, _ := p.present(r.Context(), p.cfg.Now())
+	services, _, _ := p.currentState(r.Context(), p.cfg.Now())
 	if i := slices.IndexFunc(services, func(s serviceView) bool {
 		return strings.EqualFold(s.Service, p.shownService(what))
 	}); i >= 0 {
@@ -95,9 +96,9 @@ func (p *Handler) lookUp(r *http.Request, what string, at time.Time) string {
 	if err == nil {
 		address = j.Bare().String()
 		name := p.cfg.History.spelling(address)
-		known, sure := p.known(r, name)
+		known, sure := p.knowsAccount(r, name)
 		if known || !sure {
-			target = accountAt(p.shown(name), at)
+			target = accountAt(p.shownJID(name), at)
 		}
 		if known || !sure && named {
 			return target
@@ -109,9 +110,9 @@ func (p *Handler) lookUp(r *http.Request, what string, at time.Time) string {
 	return cmp.Or(p.search(what, address, at, err == nil && named && j.Domainpart() == host), target)
 }
 
-// known reports whether an account has registrations, sessions or a history.
-// sure is false if the database does not answer.
-func (p *Handler) known(r *http.Request, name string) (known, sure bool) {
+// knowsAccount reports whether an account has registrations, sessions or a
+// history. sure is false if the database does not answer.
+func (p *Handler) knowsAccount(r *http.Request, name string) (known, sure bool) {
 	if h := p.cfg.History; h != nil && h.knows(name) {
 		return true, true
 	}
@@ -119,19 +120,19 @@ func (p *Handler) known(r *http.Request, name string) (known, sure bool) {
 	return len(st.Registrations)+len(st.Sessions) > 0, err == nil
 }
 
-// around returns the period in which to search for an event, given the time
-// that a user remembers.
-func around(at time.Time) (from, till time.Time) {
+// searchPeriod returns the period in which to search for an event, given the
+// time that a user remembers.
+func searchPeriod(at time.Time) (from, till time.Time) {
 	return at.Add(-5 * time.Minute), at.Add(10 * time.Minute)
 }
 
 // search returns the address of the page about the latest match in the history,
 // or "". The text can be the ID of a message or session, or the node of a
 // device. Messages from the given sender also match. If a time is given, they
-// match only if they are from around that time. If own is set, only messages
-// from the sender match.
-func (p *Handler) search(text, sender string, at time.Time, own bool) (address string) {
-	from, till := around(at)
+// match only if they are from around that time. If sendersOnly is set, only
+// messages from the sender match.
+func (p *Handler) search(text, sender string, at time.Time, sendersOnly bool) (address string) {
+	from, till := searchPeriod(at)
 	isPseudonym := strings.HasPrefix(text, pseudonymPrefix)
 	start, end, shortened := strings.Cut(text, "…")
 	same := func(name string) bool {
@@ -139,17 +140,17 @@ func (p *Handler) search(text, sender string, at time.Time, own bool) (address s
 			strings.HasPrefix(name, start) && strings.HasSuffix(name, end)
 	}
 	p.cfg.History.walk(func(l *line) bool {
-		jid, k := p.shown(l.account.name), p.shownKey(l.key)
+		jid, k := p.shownJID(l.account.name), p.shownKey(l.key)
 		switch {
-		case own:
+		case sendersOnly:
 		case same(l.key.Node) || same(k.Node):
 			address = pageURL("account", "jid", jid, "device", k.Service+" "+k.Node)
 		case l.kind == isEvent && same(l.event.Subject().ID):
 			address = pageURL("account", "jid", jid, "session", p.shownID(l.event.Subject().ID)) + "#connection"
 		}
 		for _, st := range trace.Stanzas(l.event) {
-			bySender := addr.Bare(st.From) == sender || isPseudonym && p.shown(st.From) == text
-			if !own && (same(st.ID) || same(st.MessageID)) || bySender && st.ID != "" &&
+			bySender := addr.Bare(st.From) == sender || isPseudonym && p.shownJID(st.From) == text
+			if !sendersOnly && (same(st.ID) || same(st.MessageID)) || bySender && st.ID != "" &&
 				st.Kind == push.KindMessage && (at.IsZero() || !l.at().Before(from) && !l.at().After(till)) {
 				address = pageURL("story", "jid", jid, "stanza", p.shownID(st.ID))
 			}
@@ -199,9 +200,9 @@ func splitTime(s string, now time.Time) (rest string, at time.Time) {
 	return s, time.Time{}
 }
 
-// near returns links to accounts and push services whose names are similar to
-// name.
-func (p *Handler) near(name string) (links []link) {
+// similarNames returns links to accounts and push services whose names are
+// similar to name.
+func (p *Handler) similarNames(name string) (links []link) {
 	if p.cfg.History == nil || p.cfg.Pseudonyms {
 		return nil
 	}

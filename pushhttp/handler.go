@@ -186,8 +186,8 @@ func FromLoopback(r *http.Request) bool {
 	if strings.EqualFold(host, "localhost") {
 		return true
 	}
-	to, err := netip.ParseAddr(strings.Trim(host, "[]"))
-	return err == nil && to.Unmap().IsLoopback()
+	target, err := netip.ParseAddr(strings.Trim(host, "[]"))
+	return err == nil && target.Unmap().IsLoopback()
 }
 
 const policy = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
@@ -227,7 +227,7 @@ func (p *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 		r.Body = http.MaxBytesReader(w, r.Body, 64<<10)
-		p.act(w, r, operator, name)
+		p.performAction(w, r, operator, name)
 		return
 	case http.MethodGet, http.MethodHead:
 	default:
@@ -253,7 +253,7 @@ const pageTime = 5 * time.Second
 
 // routes are the pages by the last element of their path.
 var routes = map[string]func(p *Handler, w http.ResponseWriter, r *http.Request, operator string){
-	"": (*Handler).overview, "find": (*Handler).find, "account": (*Handler).account,
+	"": (*Handler).overview, "find": (*Handler).findPage, "account": (*Handler).account,
 	"story":   (*Handler).story,
 	"session": (*Handler).connection, "service": (*Handler).service, "cluster": (*Handler).cluster,
 	"trace":    (*Handler).trace,
@@ -270,9 +270,9 @@ func funcs(now func() time.Time) template.FuncMap {
 	stamp := func(form string) any { return func(t time.Time) template.HTML { return timeTag(t, now(), form) } }
 	return template.FuncMap{
 		"time": stamp("time"), "stamp": stamp("stamp"), "minute": stamp("minute"), "day": day,
-		"span": span, "lag": lag, "times": plural,
-		"capital": capital, "signs": func() []string { return signs }, "name": name,
-		"long": longName, "to": pageURL, "visible": visible,
+		"span": span, "lag": roundedSpan, "times": plural,
+		"capital": capital, "signs": func() []string { return signs }, "name": nameHTML,
+		"long": longNameHTML, "to": pageURL, "visible": visible,
 		"wordy": func(s sentence) template.HTML { return s.html(now()) },
 	}
 }
@@ -302,7 +302,7 @@ func (s sentence) html(now time.Time) (html template.HTML) {
 		case !p.At.IsZero():
 			text = timeTag(p.At, now, cmp.Or(p.Mood, "stamp"))
 		case p.Name != "":
-			text = name(p.Name)
+			text = nameHTML(p.Name)
 		case p.Mood != "":
 			text = template.HTML(`<b class="`+p.Mood+`">`) + text + `</b>`
 		}
@@ -373,8 +373,8 @@ func wantsJSON(r *http.Request) bool {
 	return false
 }
 
-func (p *Handler) redirect(w http.ResponseWriter, to string) {
-	w.Header().Set("Location", to)
+func (p *Handler) redirect(w http.ResponseWriter, target string) {
+	w.Header().Set("Location", target)
 	w.WriteHeader(http.StatusSeeOther)
 }
 

@@ -118,7 +118,7 @@ func (p *Handler) waitingTrouble(waiting []waiter) (t trouble) {
 	for i := range waiting {
 		services[waiting[i].Service] = true
 	}
-	n, first := users(waiting), &waiting[0]
+	n, first := countUsers(waiting), &waiting[0]
 	t.Head.add("*" + plural(n, "user is", "users are") + " waiting*" + p.node() + " for ")
 	if len(services) > 1 {
 		t.Head.say(plural(len(services), "push service"))
@@ -130,7 +130,7 @@ func (p *Handler) waitingTrouble(waiting []waiter) (t trouble) {
 	} else {
 		t.Head.add(" since %v", first.Since)
 	}
-	jid := p.shown(first.account)
+	jid := p.shownJID(first.account)
 	t.More.say(map[bool]string{true: "The users are ", false: "The user is "}[n > 1])
 	t.More.put(link{jid, pageURL("account", "jid", jid)})
 	if n > 1 {
@@ -143,14 +143,14 @@ func (p *Handler) waitingTrouble(waiting []waiter) (t trouble) {
 // trouble returns a headline about a push service that refuses everything or
 // does not answer.
 func (v *serviceView) trouble() (t trouble) {
-	if t.Head.add("%v %v", link{v.Service, v.Link}, v.head()); v.Users > 0 {
+	if t.Head.add("%v %v", link{v.Service, v.Link}, v.headline()); v.Users > 0 {
 		t.Head.say(", which affects " + plural(v.Users, "user"))
 	}
 	if v.Off > 0 {
 		t.More.then("This server has given up on %v.",
 			link{plural(v.Off, "device"), pageURL("devices", "q", v.Service)})
 	}
-	if last := v.last(); last != nil {
+	if last := v.lastError(); last != nil {
 		t.More.then("%v", last)
 	}
 	return t

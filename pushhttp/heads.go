@@ -131,7 +131,7 @@ func (a *accountInfo) summary(v *accountPage) {
 	if m != nil {
 		v.Told.then(intro+" %v", link{m.kind, a.messageLink(m)})
 		if m.from != "" {
-			v.Told.add(" from %v", a.shown(m.from))
+			v.Told.add(" from %v", a.shownJID(m.from))
 		}
 		v.Told.add(" at %v.", exact(m.at))
 		answers := slices.DeleteFunc(a.answers(m), func(a answerView) bool {

@@ -120,12 +120,12 @@ func (h *History) now() time.Time {
 }
 
 func (h *History) decided(number uint64, at time.Time, ev push.Event, d *push.Decision, _ time.Duration) {
-	ev, bytes := h.kept(ev)
+	ev, bytes := h.storedForm(ev)
 	var answers *push.Answers
 	if a := &d.Answers; !a.None() {
 		answers = &push.Answers{Elsewhere: slices.Clone(a.Elsewhere),
 			Vetoes: slices.Clone(a.Vetoes), Chats: slices.Clone(a.Chats)}
-		bytes += size(reflect.ValueOf(answers))
+		bytes += referredBytes(reflect.ValueOf(answers))
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -315,7 +315,7 @@ func (h *History) spelling(address string) string {
 	if h == nil || h.knows(address) {
 		return address
 	}
-	if name, ok := h.find(func(name string) bool { return addr.Same(name, address) }); ok {
+	if name, ok := h.findAccount(func(name string) bool { return addr.Same(name, address) }); ok {
 		return name
 	}
 	return address
@@ -370,7 +370,7 @@ func (h *History) began() time.Time {
 
 // walk calls f with the lines of all accounts, newest first, until f returns
 // false. h.mu is held during each call.
-func (h *History) walk(f func(l *line) bool) { h.each(&h.all, f) }
+func (h *History) walk(f func(l *line) bool) { h.eachLine(&h.all, f) }
 
 // linesOf returns copies of an account's lines, oldest first.
 func (h *History) linesOf(name string) (ls []line) {
@@ -381,7 +381,7 @@ func (h *History) linesOf(name string) (ls []line) {
 	}
 	h.mu.Unlock()
 	if a != nil {
-		h.each(&a.lines, func(l *line) bool {
+		h.eachLine(&a.lines, func(l *line) bool {
 			c := *l
 			c.verdicts = slices.Clone(l.verdicts)
 			for i := range c.verdicts {
@@ -395,10 +395,10 @@ func (h *History) linesOf(name string) (ls []line) {
 	return ls
 }
 
-// each calls f with the given lines, newest first, until f returns false. h.mu
-// is held during each call. After every 512 lines, h.mu is released for a
+// eachLine calls f with the given lines, newest first, until f returns false.
+// h.mu is held during each call. After every 512 lines, h.mu is released for a
 // moment, so that the Engine does not have to wait long.
-func (h *History) each(lines *[]*line, f func(l *line) bool) {
+func (h *History) eachLine(lines *[]*line, f func(l *line) bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	latest := h.seq
@@ -413,8 +413,8 @@ func (h *History) each(lines *[]*line, f func(l *line) bool) {
 	}
 }
 
-// find returns the first account for which f returns true.
-func (h *History) find(f func(name string) bool) (string, bool) {
+// findAccount returns the first account for which f returns true.
+func (h *History) findAccount(f func(name string) bool) (string, bool) {
 	h.mu.Lock()
 	names := slices.Collect(maps.Keys(h.accounts))
 	h.mu.Unlock()

@@ -123,25 +123,25 @@ func (l *line) removed() bool { return l.account == nil }
 // lineBytes is the approximate size of a typical line in memory.
 const lineBytes = 400
 
-// size returns the approximate number of bytes that a value refers to, for
-// example in strings and slices.
-func size(v reflect.Value) (n int) {
+// referredBytes returns the approximate number of bytes that a value refers to,
+// for example in strings and slices.
+func referredBytes(v reflect.Value) (n int) {
 	switch v.Kind() {
 	case reflect.String:
 		return v.Len()
 	case reflect.Pointer:
 		if !v.IsNil() {
-			return int(v.Type().Elem().Size()) + size(v.Elem())
+			return int(v.Type().Elem().Size()) + referredBytes(v.Elem())
 		}
 	case reflect.Slice:
 		n = v.Len() * int(v.Type().Elem().Size())
 		for i := range v.Len() {
-			n += size(v.Index(i))
+			n += referredBytes(v.Index(i))
 		}
 	case reflect.Struct:
 		for i := range v.NumField() {
 			if f := v.Field(i); f.Kind() >= reflect.Array && f.Type() != reflect.TypeFor[time.Time]() {
-				n += size(f)
+				n += referredBytes(f)
 			}
 		}
 	}
@@ -156,10 +156,10 @@ const (
 
 func cut(s string) string { return words.Cut(s, maxText) }
 
-// kept returns an event as the history keeps it, and the approximate size of
-// its data in bytes. The text of messages is replaced by zeros, and the values
-// of publish options by random tokens. Long texts and lists are cut.
-func (h *History) kept(ev push.Event) (kept push.Event, bytes int) {
+// storedForm returns an event as the history keeps it, and the approximate size
+// of its data in bytes. The text of messages is replaced by zeros, and the
+// values of publish options by random tokens. Long texts and lists are cut.
+func (h *History) storedForm(ev push.Event) (kept push.Event, bytes int) {
 	switch e := ev.(type) {
 	case push.StanzaQueued:
 		bytes = removeText(&e.Stanza)
@@ -175,7 +175,7 @@ func (h *History) kept(ev push.Event) (kept push.Event, bytes int) {
 		return e, bytes
 	case push.RoomMessage:
 		e.Joined = firstItems(e.Joined)
-		bytes = removeText(&e.Stanza) + size(reflect.ValueOf(e.Joined))
+		bytes = removeText(&e.Stanza) + referredBytes(reflect.ValueOf(e.Joined))
 		return e, bytes
 	case push.AckDelayed:
 		e.Stanzas = removeTexts(e.Stanzas)
@@ -198,7 +198,7 @@ func (h *History) kept(ev push.Event) (kept push.Event, bytes int) {
 		ev = e
 	default:
 	}
-	return ev, size(reflect.ValueOf(ev))
+	return ev, referredBytes(reflect.ValueOf(ev))
 }
 
 func firstItems[T any](all []T) []T { return slices.Clone(all[:min(len(all), maxQueue)]) }
@@ -222,7 +222,7 @@ func removeText(st *push.Stanza) (bytes int) {
 		st.Details = &own
 	}
 	return len(st.ID) + len(st.From) + len(st.To) + len(st.MessageID) +
-		size(reflect.ValueOf(st.Details)) + size(reflect.ValueOf(st.Info))
+		referredBytes(reflect.ValueOf(st.Details)) + referredBytes(reflect.ValueOf(st.Info))
 }
 
 // zeros replaces the text of messages. Because the length stays the same, a

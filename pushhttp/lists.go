@@ -60,7 +60,7 @@ type waitingView struct {
 }
 
 func (p *Handler) waitingView(w *waiter, now time.Time) waitingView {
-	jid := p.shown(w.account)
+	jid := p.shownJID(w.account)
 	v := waitingView{
 		JID: jid, Link: pageURL("account", "jid", jid), Device: deviceName(&w.Registration),
 		Service: w.Service,
@@ -82,7 +82,7 @@ func (p *Handler) list(w http.ResponseWriter, r *http.Request, operator string) 
 		"waiting": "Waiting", "devices": "Given up"}[kind], "list", operator)
 	switch kind {
 	case "services":
-		all, _, _ := p.present(r.Context(), v.Now)
+		all, _, _ := p.currentState(r.Context(), v.Now)
 		v.Services = rowsOf(&v, q, all, func(s serviceView) bool {
 			return s.Mood == "bad" || s.Mood == "wait"
 		},
@@ -100,7 +100,7 @@ func (p *Handler) list(w http.ResponseWriter, r *http.Request, operator string) 
 			v.Note.say(waitingUnknown)
 		}
 		for _, w := range rowsOf(&v, q, p.waiters(v.Now), nil, func(w waiter) []string {
-			return []string{p.shown(w.account), deviceName(&w.Registration), w.Service, w.Node}
+			return []string{p.shownJID(w.account), deviceName(&w.Registration), w.Service, w.Node}
 		}) {
 			v.Waiting = append(v.Waiting, p.waitingView(&w, v.Now))
 		}
@@ -108,9 +108,9 @@ func (p *Handler) list(w http.ResponseWriter, r *http.Request, operator string) 
 		off := p.givenUp(r.Context())
 		v.Note = off.note()
 		for _, r := range rowsOf(&v, q, off.all, nil, func(r push.Registration) []string {
-			return []string{p.shown(r.Account), deviceName(&r), r.Service, r.Node, r.Health.Cause}
+			return []string{p.shownJID(r.Account), deviceName(&r), r.Service, r.Node, r.Health.Cause}
 		}) {
-			jid := p.shown(r.Account)
+			jid := p.shownJID(r.Account)
 			v.Devices = append(v.Devices, deviceRow{
 				jid, pageURL("account", "jid", jid), Device{r.Service, r.Node, deviceName(&r)},
 				r.Health.Disabled.UTC(), r.Health.Cause,

@@ -36,10 +36,10 @@ type waiter struct {
 // lateAfter is the time after which a notification is late.
 const lateAfter = 10 * time.Second
 
-// late reports whether a device has a late notification. The time for which the
-// policy delays the notification (Policy.Grace, Delay and MinInterval) does not
-// count.
-func late(r *push.RegistrationStatus, now time.Time) bool {
+// isLate reports whether a device has a late notification. The time for which
+// the policy delays the notification (Policy.Grace, Delay and MinInterval) does
+// not count.
+func isLate(r *push.RegistrationStatus, now time.Time) bool {
 	due := r.Since
 	if r.InFlight {
 		due = r.Sent
@@ -66,7 +66,7 @@ func (p *Handler) waiters(now time.Time) (all []waiter) {
 	}
 	for _, st := range e.Waiting() {
 		for _, r := range st.Registrations {
-			if late(&r, now) {
+			if isLate(&r, now) {
 				r.Since = r.Since.UTC()
 				p.hideRegistration(&r.Registration)
 				all = append(all, waiter{st.Account, r})
@@ -79,8 +79,8 @@ func (p *Handler) waiters(now time.Time) (all []waiter) {
 	return all
 }
 
-// users returns the number of accounts of the devices.
-func users(ws []waiter) int {
+// countUsers returns the number of accounts of the devices.
+func countUsers(ws []waiter) int {
 	names := make(map[string]bool, len(ws))
 	for i := range ws {
 		names[ws[i].account] = true
@@ -146,8 +146,8 @@ func (p *Handler) givenUp(ctx context.Context) givenUp {
 	return g
 }
 
-// failing reports whether the Store failed when it was last read.
-func (r *givenUpReader) failing() bool {
+// hasFailed reports whether the Store failed when it was last read.
+func (r *givenUpReader) hasFailed() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.last.err != nil && !errors.Is(r.last.err, push.ErrNoLister)
@@ -203,7 +203,7 @@ func bareName(k push.Key) string {
 	if k.Node == "" {
 		return "device at " + k.Service
 	}
-	return short(k.Node, 24)
+	return abbreviate(k.Node, 24)
 }
 
 // databaseView describes the state of the database.
@@ -233,7 +233,7 @@ func (p *Handler) database(now time.Time) *databaseView {
 	}
 	st := e.Store()
 	v := &databaseView{State: "answers", Deferred: st.Deferred, Unwritten: st.Unwritten}
-	away := st.Away || st.Fails > 1 || p.off.failing()
+	away := st.Away || st.Fails > 1 || p.off.hasFailed()
 	if h := p.cfg.History; h != nil {
 		h.mu.Lock()
 		defer h.mu.Unlock()

@@ -39,8 +39,8 @@ func visible(s string) string {
 // fillers are letters that are invisible.
 var fillers = map[rune]bool{0x115f: true, 0x1160: true, 0x3164: true, 0xffa0: true, 0x2800: true}
 
-// short removes the middle of a name that has more than n characters.
-func short(s string, n int) string {
+// abbreviate removes the middle of a name that has more than n characters.
+func abbreviate(s string, n int) string {
 	r := []rune(s)
 	if len(r) <= n {
 		return s
@@ -48,19 +48,19 @@ func short(s string, n int) string {
 	return string(r[:n*2/3]) + "…" + string(r[len(r)-n/3+1:])
 }
 
-// name returns a name as HTML. The HTML element keeps a name that is written
-// from right to left from changing the order of the text around it. If the name
-// is shortened, the title contains all of it.
-func name(s string) template.HTML { return nameOf(s, maxName) }
+// nameHTML returns a name as HTML. The HTML element keeps a name that is
+// written from right to left from changing the order of the text around it. If
+// the name is shortened, the title contains all of it.
+func nameHTML(s string) template.HTML { return nameOf(s, maxName) }
 
-// longName is like name, but shows more characters.
-func longName(s string) template.HTML { return nameOf(s, 2*maxName) }
+// longNameHTML is like name, but shows more characters.
+func longNameHTML(s string) template.HTML { return nameOf(s, 2*maxName) }
 
 var breaks = strings.NewReplacer("@", "@<wbr>", ".", ".<wbr>")
 
 func nameOf(s string, n int) template.HTML {
 	v := visible(s)
-	cut := short(v, n)
+	cut := abbreviate(v, n)
 	title := ""
 	if cut != v {
 		title = ` title="` + template.HTMLEscapeString(v) + `"`

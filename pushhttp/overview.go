@@ -81,9 +81,9 @@ const (
 
 func (p *Handler) overview(w http.ResponseWriter, r *http.Request, operator string) {
 	v := overviewPage{page: p.page("Overview", "overview", operator)}
-	all, waiting, off := p.present(r.Context(), v.Now)
+	all, waiting, off := p.currentState(r.Context(), v.Now)
 	v.Services = all[:min(len(all), shownServices)]
-	v.Waiting, v.Off, v.Hidden = users(waiting), len(off.all), len(all)-len(v.Services)
+	v.Waiting, v.Off, v.Hidden = countUsers(waiting), len(off.all), len(all)-len(v.Services)
 	v.Database = p.database(v.Now)
 	if h := p.cfg.History; h != nil {
 		v.Reach = h.Reach()
@@ -95,8 +95,8 @@ func (p *Handler) overview(w http.ResponseWriter, r *http.Request, operator stri
 		v.Reasons = h.sums.reasonViews()
 		h.mu.Unlock()
 		v.Problems = p.problems(v.Now)
-		v.Busy = p.busiest(v.Now, "account", "jid", func(l *line, _ string) string { return l.account.name })
-		v.Senders = p.busiest(v.Now, "find", "q", func(l *line, from string) string {
+		v.Busy = p.busiestNames(v.Now, "account", "jid", func(l *line, _ string) string { return l.account.name })
+		v.Senders = p.busiestNames(v.Now, "find", "q", func(l *line, from string) string {
 			if from = addr.Bare(from); from == l.account.name { // a copy for the sender's own archive
 				return ""
 			}
@@ -143,7 +143,7 @@ func (s *sums) reasonViews() (vs []reasonView) {
 
 // figures returns numbers about the last minutes.
 func (s *sums) figures(now time.Time, services []serviceView) []figure {
-	sum := s.all.last(now, 2)
+	sum := s.all.sumOfLast(now, 2)
 	seconds := now.Sub(startOf(sum.start)).Seconds()
 	per := func(n uint32) string { return strconv.FormatFloat(float64(n)/max(seconds, 1), 'f', 2, 64) }
 	answered := sum.accepted + sum.notAccepted()
@@ -261,7 +261,7 @@ func (p *Handler) differences(v *overviewPage) (t trouble, ok bool) {
 	}
 	v.Differing = len(ds)
 	for _, d := range ds[:min(len(ds), 50)] {
-		at, jid := d.At.UTC().Format(formTime), p.shown(d.Account)
+		at, jid := d.At.UTC().Format(formTime), p.shownJID(d.Account)
 		if p.cfg.Pseudonyms {
 			d.Text = hiddenText
 		}

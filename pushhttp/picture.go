@@ -28,10 +28,11 @@ type pictureRow struct {
 	Figure, FigureNote sentence
 }
 
-// hours returns an axis for the last six hours. kept is the start of the
-// history. If the history is shorter than six hours, the axis begins at kept.
-func hours(now, kept time.Time) axis {
-	return axisTo(now, min(now.Sub(kept), periodCount*periodTime))
+// overviewAxis returns an axis for the last six hours. historyStart is the
+// start of the history. If the history is shorter than six hours, the axis
+// begins at historyStart.
+func overviewAxis(now, historyStart time.Time) axis {
+	return axisTo(now, min(now.Sub(historyStart), periodCount*periodTime))
 }
 
 // picture adds the chart and the changes to the overview.
@@ -43,8 +44,8 @@ func (p *Handler) picture(v *overviewPage, waiting []waiter) {
 	resumed := p.resumed()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	kept := h.began()
-	pic := &picture{axis: hours(v.Now, kept)}
+	historyStart := h.began()
+	pic := &picture{axis: overviewAxis(v.Now, historyStart)}
 	if len(waiting) > 0 && waiting[0].Since.After(pic.From) {
 		pic.Since = &mark{X: pic.at(waiting[0].Since)}
 	}
@@ -52,23 +53,23 @@ func (p *Handler) picture(v *overviewPage, waiting []waiter) {
 	sums := p.serviceSums()
 	for i := range v.Services {
 		if s := sums[v.Services[i].Service]; s != nil {
-			services.Rows = append(services.Rows, pic.service(kept, &s.series, &v.Services[i]))
+			services.Rows = append(services.Rows, pic.service(historyStart, &s.series, &v.Services[i]))
 		}
 	}
-	started := kept
+	started := historyStart
 	if n := len(h.runs); n > 0 {
 		started = h.runs[n-1].started.Round(0).UTC()
 	}
 	running := pictureRow{Name: "Running", Kind: "states", Figure: phrase("since %v", started)}
-	running.Parts = pic.states(kept, func(int64) string { return "ok" })
+	running.Parts = pic.states(historyStart, func(int64) string { return "ok" })
 	if c := v.Cluster; c != nil {
 		running.Link, running.FigureNote = "#cluster", phrase(c.Running)
 	}
 	server.Rows = append(server.Rows, running)
 	if v.Database != nil {
-		server.Rows = append(server.Rows, pic.database(kept, &h.sums.store.series, v.Database))
+		server.Rows = append(server.Rows, pic.database(historyStart, &h.sums.store.series, v.Database))
 	}
-	pic.Groups = []group{{Rows: []pictureRow{pic.waiting(h, kept, waiting), pic.accepted(h, kept)}},
+	pic.Groups = []group{{Rows: []pictureRow{pic.waiting(h, historyStart, waiting), pic.accepted(h, historyStart)}},
 		services, server}
 	if v.Database != nil && v.Database.State != "answers" { // trouble comes first
 		pic.Groups[1], pic.Groups[2] = server, services
@@ -80,12 +81,12 @@ func (p *Handler) picture(v *overviewPage, waiting []waiter) {
 // waiting draws the number of late notifications. The History counts a
 // notification only after its reply, so this method adds the notifications that
 // still wait.
-func (pic *picture) waiting(h *History, kept time.Time, waiting []waiter) pictureRow {
+func (pic *picture) waiting(h *History, historyStart time.Time, waiting []waiter) pictureRow {
 	r := pictureRow{Name: "Waiting", Kind: "steps", Figure: phrase("nobody")}
-	if n := users(waiting); n > 0 {
+	if n := countUsers(waiting); n > 0 {
 		r.Figure = phrase("*" + plural(n, "user") + "*")
 	}
-	r.Parts, _ = pic.columns(&h.sums.all, kept, 32, part{"waits", "waited", func(p *period) uint32 {
+	r.Parts, _ = pic.columns(&h.sums.all, historyStart, 32, part{"waits", "waited", func(p *period) uint32 {
 		n := p.waited
 		for i := range waiting {
 			if waiting[i].Since.Before(startOf(p.start + 1)) {
@@ -97,12 +98,12 @@ func (pic *picture) waiting(h *History, kept time.Time, waiting []waiter) pictur
 	return r
 }
 
-func (pic *picture) accepted(h *History, kept time.Time) pictureRow {
+func (pic *picture) accepted(h *History, historyStart time.Time) pictureRow {
 	r := pictureRow{Name: "Accepted", Note: "in 5 minutes", Kind: "bars"}
-	parts, most := pic.columns(&h.sums.all, kept, 64,
+	parts, most := pic.columns(&h.sums.all, historyStart, 64,
 		part{"accepted", "accepted", func(p *period) uint32 { return p.accepted }})
 	n := periodOf(pic.Till) // it has only started
-	last := max(h.sums.all.read(n).accepted, h.sums.all.read(n-1).accepted)
+	last := max(h.sums.all.readPeriod(n).accepted, h.sums.all.readPeriod(n-1).accepted)
 	r.Parts, r.Figure, r.FigureNote = parts, phrase("%v", int(last)), phrase("at most %v", int(most))
 	return r
 }
@@ -122,10 +123,10 @@ func (r *period) state() string {
 	return "nothing"
 }
 
-func (pic *picture) service(kept time.Time, s *series, v *serviceView) pictureRow {
+func (pic *picture) service(historyStart time.Time, s *series, v *serviceView) pictureRow {
 	r := pictureRow{Name: v.Service, Link: v.Link, Kind: "states", Figure: v.state()}
-	r.Parts = pic.states(kept, func(n int64) string {
-		switch p := s.read(n); {
+	r.Parts = pic.states(historyStart, func(n int64) string {
+		switch p := s.readPeriod(n); {
 		case v.Mood != "bad" || v.Since.IsZero() || !startOf(n+1).After(v.Since):
 			return p.state()
 		case v.State == "does not answer":
@@ -141,13 +142,13 @@ func (pic *picture) service(kept time.Time, s *series, v *serviceView) pictureRo
 	return r
 }
 
-func (pic *picture) database(kept time.Time, store *series, v *databaseView) pictureRow {
+func (pic *picture) database(historyStart time.Time, store *series, v *databaseView) pictureRow {
 	r := pictureRow{Name: "Database", Kind: "states", Figure: phrase(v.State)}
 	if v.State != "answers" {
 		r.Figure, r.FigureNote = phrase("*"+v.State+"*"), sinceText(v.Since)
 	}
-	r.Parts = pic.states(kept, func(n int64) string {
-		p := store.read(n)
+	r.Parts = pic.states(historyStart, func(n int64) string {
+		p := store.readPeriod(n)
 		now := v.State != "answers" && !v.Since.IsZero() && startOf(n+1).After(v.Since)
 		switch state := p.state(); {
 		case now && v.State == "slow":
@@ -170,9 +171,9 @@ type servicePicture struct {
 	Most  uint32 // notifications in the busiest five minutes
 }
 
-func (s *series) picture(now, kept time.Time) *servicePicture {
-	p := &servicePicture{axis: hours(now, kept)}
-	p.Parts, p.Most = p.columns(s, kept, 100,
+func (s *series) picture(now, historyStart time.Time) *servicePicture {
+	p := &servicePicture{axis: overviewAxis(now, historyStart)}
+	p.Parts, p.Most = p.columns(s, historyStart, 100,
 		part{"accepted", "accepted", func(p *period) uint32 { return p.accepted }},
 		part{"refused", "not accepted", func(p *period) uint32 { return p.notAccepted() - p.silent }},
 		part{"silent", "not answered", func(p *period) uint32 { return p.silent }})

@@ -28,8 +28,8 @@ func newPseudonyms() pseudonyms { return pseudonyms{key: []byte(rand.Text())} }
 
 const pseudonymPrefix = "user-"
 
-// of returns the pseudonym of a JID's account.
-func (n *pseudonyms) of(jid string) string { return n.hash(pseudonymPrefix, addr.Bare(jid)) }
+// ofAccount returns the pseudonym of a JID's account.
+func (n *pseudonyms) ofAccount(jid string) string { return n.hash(pseudonymPrefix, addr.Bare(jid)) }
 
 // hash returns a pseudonym with the given prefix, or "" for an empty name. The
 // pseudonyms of one name with different prefixes are unrelated.
@@ -49,13 +49,13 @@ func (n *pseudonyms) remember(jid string) {
 	if n.lookedUp == nil || len(n.lookedUp) >= 1000 {
 		n.lookedUp = make(map[string]string)
 	}
-	n.lookedUp[n.of(jid)] = jid
+	n.lookedUp[n.ofAccount(jid)] = jid
 }
 
-// shown returns a JID as the pages show it.
-func (p *Handler) shown(jid string) string {
+// shownJID returns a JID as the pages show it.
+func (p *Handler) shownJID(jid string) string {
 	if p.cfg.Pseudonyms {
-		return p.names.of(jid)
+		return p.names.ofAccount(jid)
 	}
 	return jid
 }
@@ -168,7 +168,7 @@ func (p *Handler) resolve(name string) (string, bool) {
 	account, ok := p.names.lookedUp[name]
 	p.names.mu.Unlock()
 	if !ok && h != nil {
-		return h.find(func(jid string) bool { return p.names.of(jid) == name })
+		return h.findAccount(func(jid string) bool { return p.names.ofAccount(jid) == name })
 	}
 	return account, ok
 }

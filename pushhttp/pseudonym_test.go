@@ -89,7 +89,7 @@ func TestPseudonymsOnAllPages(t *testing.T) {
 		}
 		s.raise(push.PushDisable{Session: push.SessionID{Account: account}, Key: push.Key{Service: appServer, Node: "removed private"}})
 
-		user := p.shown(account)
+		user := p.shownJID(account)
 		todo := []string{"./", "services", "cluster", "trace?jid=" + user, "session?id=restored&jid=" + user}
 		for _, q := range []string{account, service, "gone " + account, "private@rooms.example.net", "private@example.net/private"} {
 			to := s.get("find?q=" + url.QueryEscape(q)).Header().Get("Location")

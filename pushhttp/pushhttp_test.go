@@ -303,7 +303,7 @@ func TestHostileNames(t *testing.T) {
 		st := chat(`<script>alert(4)</script>`, nasty)
 		st.From = `<b onclick=alert(7)>@example.net`
 		s.raise(push.Offline{Account: nasty, Stanza: st})
-		s.pages.act(httptest.NewRecorder(), httptest.NewRequest("POST", "/ping", nil), `<script>`, "ping")
+		s.pages.performAction(httptest.NewRecorder(), httptest.NewRequest("POST", "/ping", nil), `<script>`, "ping")
 		for _, path := range []string{"", "account?jid=" + url.QueryEscape(nasty), "story?jid=" + url.QueryEscape(nasty) + "&stanza=" + url.QueryEscape(st.ID)} {
 			w := s.get(path)
 			require.Equal(t, 200, w.Code)
@@ -523,7 +523,7 @@ func TestHistoryHasNoText(t *testing.T) {
 		push.PushEnable{Options: []push.Field{{Var: "secret", Values: []string{secret}}}},
 	} {
 		before := fmt.Sprintf("%+v", ev)
-		kept, _ := h.kept(ev)
+		kept, _ := h.storedForm(ev)
 		assert.NotContains(t, fmt.Sprintf("%+v", kept), "nobody may read", ev.Name())
 		assert.NotContains(t, fmt.Sprintf("%+v", kept), secret, ev.Name())
 		assert.Equal(t, before, fmt.Sprintf("%+v", ev), "the host's event was changed")
@@ -695,7 +695,7 @@ func TestHistoryOfLargeEvents(t *testing.T) {
 			room += int(l.room)
 			bytes += lineBytes
 			if l.kind == isEvent {
-				bytes += size(reflect.ValueOf(l.event))
+				bytes += referredBytes(reflect.ValueOf(l.event))
 			}
 			perAccount[l.account] += int(l.room)
 		}

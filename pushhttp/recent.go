@@ -20,12 +20,12 @@ type busyView struct {
 	Events   int    `json:"events"`
 }
 
-// busiest returns the five accounts or senders that caused most events in the
-// last 15 minutes. name returns the account or sender of an event, or "". It is
-// called with the event and with the sender of the event's stanza. Each result
-// links to the given page, with the account or sender as the query parameter
-// param.
-func (p *Handler) busiest(now time.Time, page, param string,
+// busiestNames returns the five accounts or senders that caused most events in
+// the last 15 minutes. name returns the account or sender of an event, or "".
+// It is called with the event and with the sender of the event's stanza. Each
+// result links to the given page, with the account or sender as the query
+// parameter param.
+func (p *Handler) busiestNames(now time.Time, page, param string,
 	name func(l *line, from string) string) []busyView {
 	since := now.Add(-15 * time.Minute).UnixNano()
 	all, seen := make(map[string]busyView), make(map[[2]string]bool)
@@ -53,7 +53,7 @@ func (p *Handler) busiest(now time.Time, page, param string,
 	})
 	vs = vs[:min(len(vs), 5)]
 	for i := range vs {
-		vs[i].JID = p.shown(vs[i].JID)
+		vs[i].JID = p.shownJID(vs[i].JID)
 		vs[i].Link = pageURL(page, param, vs[i].JID)
 	}
 	return vs
@@ -104,7 +104,7 @@ func (p *Handler) problems(now time.Time) (vs []problemView) {
 				vs[i].Times++
 			} else if len(vs) < 12 {
 				vs = append(vs, problemView{Problem{l.at(), l.account.name, l.key, what, why, 1},
-					p.shown(l.account.name)})
+					p.shownJID(l.account.name)})
 			}
 		}
 		return l.nanos >= since
@@ -133,7 +133,7 @@ func (p *Handler) accountRows(at time.Time) (rows []accountRow) {
 		if !known {
 			i = len(rows)
 			index[l.account] = i
-			jid := p.shown(l.account.name)
+			jid := p.shownJID(l.account.name)
 			rows = append(rows, accountRow{JID: jid, Link: accountAt(jid, at), Seen: l.at(),
 				Lines: l.account.room})
 		}
@@ -151,7 +151,7 @@ func accountAt(jid string, at time.Time) string {
 	if at.IsZero() {
 		return pageURL("account", "jid", jid)
 	}
-	from, till := around(at)
+	from, till := searchPeriod(at)
 	return pageURL("account", "jid", jid, "at", at.UTC().Format(formTime),
 		"from", from.UTC().Format(formTime), "to", till.UTC().Format(formTime))
 }

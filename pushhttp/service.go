@@ -45,11 +45,11 @@ type serviceView struct {
 // serviceOf describes a push service. waiting contains the devices that wait
 // for it.
 func serviceOf(st push.ServiceStatus, s *service, waiting []waiter, off *givenUp, now time.Time) serviceView {
-	sum := s.last(now, recentPeriods)
+	sum := s.sumOfLast(now, recentPeriods)
 	v := serviceView{
 		Service: st.Service, Link: pageURL("service", "name", st.Service),
 		InFlight: st.InFlight, Waiting: max(st.Waiting, len(waiting)),
-		Users:    max(users(waiting), len(s.users)),
+		Users:    max(countUsers(waiting), len(s.users)),
 		Accepted: sum.accepted, Failed: sum.notAccepted(), P50: sum.answers.text(.5),
 		P99:  sum.answers.text(.99),
 		Last: s.error, LastAt: fromNanos(s.errorAt), Used: fromNanos(s.used),
@@ -132,9 +132,9 @@ func (p *Handler) serviceSums() map[string]*service {
 	return all
 }
 
-// present returns the current push services, the waiting devices, and the
+// currentState returns the current push services, the waiting devices, and the
 // devices that were given up (see givenUp).
-func (p *Handler) present(ctx context.Context, now time.Time) ([]serviceView, []waiter, givenUp) {
+func (p *Handler) currentState(ctx context.Context, now time.Time) ([]serviceView, []waiter, givenUp) {
 	waiting, off := p.waiters(now), p.givenUp(ctx)
 	return p.serviceViews(now, waiting, &off), waiting, off
 }
@@ -181,7 +181,7 @@ const maxRows = 50
 func (p *Handler) service(w http.ResponseWriter, r *http.Request, operator string) {
 	name := r.URL.Query().Get("name")
 	v := servicePage{page: p.page(visible(name), "service", operator)}
-	all, waiting, off := p.present(r.Context(), v.Now)
+	all, waiting, off := p.currentState(r.Context(), v.Now)
 	i := slices.IndexFunc(all, func(s serviceView) bool { return s.Service == name })
 	revived, err := strconv.Atoi(r.URL.Query().Get("revived"))
 	if i < 0 && err == nil { // no device of the service is given up any more
@@ -193,14 +193,14 @@ func (p *Handler) service(w http.ResponseWriter, r *http.Request, operator strin
 		return
 	}
 	v.Service = all[i]
-	v.Head, v.Told, v.Off, v.Causes = v.Service.head(), v.Service.explain(all), v.Service.Off,
+	v.Head, v.Told, v.Off, v.Causes = v.Service.headline(), v.Service.explain(all), v.Service.Off,
 		off.causes(name)
 	v.First = summary([]trouble{{phrase("%v %v", name, v.Head), v.Told}})
 	if h := p.cfg.History; h != nil {
 		h.mu.Lock()
 		if s := p.serviceSums()[name]; s != nil {
 			v.Replies, v.Hours = s.replies(v.Now), s.picture(v.Now, h.began())
-			sum := s.last(v.Now, 12)
+			sum := s.sumOfLast(v.Now, 12)
 			for text, times := range sum.errors {
 				v.Errors = append(v.Errors, conditionView{text, times, meaning(text)})
 			}
@@ -226,9 +226,9 @@ func (p *Handler) service(w http.ResponseWriter, r *http.Request, operator strin
 	p.render(w, r, http.StatusOK, "service", &v)
 }
 
-// head returns the words that follow the service's name in a headline: the
+// headline returns the words that follow the service's name in a headline: the
 // state of the service, and since when it has been in this state.
-func (v *serviceView) head() sentence {
+func (v *serviceView) headline() sentence {
 	switch {
 	case v.Mood == "bad" && !v.Since.IsZero():
 		return phrase(map[string]string{"does not answer": "*has not answered* since %v",
@@ -248,9 +248,9 @@ func (v *serviceView) state() sentence {
 		Mood: map[string]string{"bad": "bad", "wait": "late"}[v.Mood]}}
 }
 
-// last describes the latest error of a push service that has trouble. It
+// lastError describes the latest error of a push service that has trouble. It
 // returns nil if there was no reply.
-func (v *serviceView) last() sentence {
+func (v *serviceView) lastError() sentence {
 	if _, condition, _ := strings.Cut(v.Last, "/"); unreached(condition) {
 		return phrase("This server could not reach the service (%v).", condition)
 	} else if v.State == "does not answer" {
@@ -264,7 +264,7 @@ func (v *serviceView) last() sentence {
 func (v *serviceView) explain(all []serviceView) (s sentence) {
 	switch v.State {
 	case "does not answer":
-		s = v.last()
+		s = v.lastError()
 		if slices.ContainsFunc(all, func(o serviceView) bool {
 			return o.Service != v.Service && o.Accepted > 0
 		}) {
@@ -274,7 +274,7 @@ func (v *serviceView) explain(all []serviceView) (s sentence) {
 		}
 		s.then("This server keeps the notifications, and sends them when the service answers again.")
 	case "refuses everything":
-		s.then("The service answers, so the connection to it works. %v", v.last())
+		s.then("The service answers, so the connection to it works. %v", v.lastError())
 		if v.Off > 0 {
 			s.then("This server has given up on *" + plural(v.Off, "device") +
 				"* because of such answers. They get no notifications until they are switched on again.")

@@ -35,8 +35,8 @@ func (p *Handler) story(w http.ResponseWriter, r *http.Request, operator string)
 	}
 	a := p.info(r, name, v.Now)
 	v.JID = a.jid
-	messages, numbers := a.about(q.Get("stanza"), q.Get("event"), q.Get("publish"))
-	picked := related(a.lines, numbers)
+	messages, numbers := a.selectMessages(q.Get("stanza"), q.Get("event"), q.Get("publish"))
+	picked := linesOfEvents(a.lines, numbers)
 	if len(picked) == 0 {
 		p.fail(w, r, http.StatusNotFound, operator, "The history does not contain this message. It may be too old.", nil)
 		return
@@ -44,7 +44,7 @@ func (p *Handler) story(w http.ResponseWriter, r *http.Request, operator string)
 	for _, m := range messages {
 		if v.At.IsZero() {
 			v.Kind, v.At = m.kind, m.at
-			v.Stanza = &stanzaView{ID: a.shownID(m.id), From: a.shown(m.from), Class: m.class.String()}
+			v.Stanza = &stanzaView{ID: a.shownID(m.id), From: a.shownJID(m.from), Class: m.class.String()}
 		}
 		if len(v.Answers) < maxRows {
 			v.Answers = append(v.Answers, a.answers(m)...)
@@ -54,7 +54,7 @@ func (p *Handler) story(w http.ResponseWriter, r *http.Request, operator string)
 	for i := range v.Answers {
 		v.Answers[i].Way = v.Answers[i].way(v.Now)
 	}
-	v.Heads = heads(v.Answers)
+	v.Heads = storyHeadlines(v.Answers)
 	v.Entries = a.entries(picked)
 	v.More = max(len(v.Entries)-maxStory, 0)
 	v.Entries = v.Entries[:len(v.Entries)-v.More]
@@ -65,9 +65,9 @@ func (p *Handler) story(w http.ResponseWriter, r *http.Request, operator string)
 	p.render(w, r, http.StatusOK, "story", &v)
 }
 
-// about returns the messages to which a stanza, an event or a publish belongs.
-// It also returns the numbers of all events of these messages.
-func (a *accountInfo) about(stanza, event, publish string) (ms []*message, numbers map[uint64]bool) {
+// selectMessages returns the messages to which a stanza, an event or a publish
+// belongs. It also returns the numbers of all events of these messages.
+func (a *accountInfo) selectMessages(stanza, event, publish string) (ms []*message, numbers map[uint64]bool) {
 	numbers = make(map[uint64]bool)
 	number, _ := strconv.ParseUint(event, 10, 64)
 	seq, _ := strconv.ParseUint(publish, 10, 64)

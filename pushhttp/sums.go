@@ -115,8 +115,9 @@ func periodOf(at time.Time) int64 { return at.UnixNano() / int64(periodTime) }
 
 func startOf(n int64) time.Time { return time.Unix(0, n*int64(periodTime)).UTC() }
 
-// at returns period n. It clears an older period that used the same place.
-func (s *series) at(n int64) *period {
+// writablePeriod returns period n. It clears an older period that used the same
+// place.
+func (s *series) writablePeriod(n int64) *period {
 	p := &s[uint64(n)%periodCount] // recordings may have times before 1970
 	if p.start != n {
 		*p = period{start: n}
@@ -124,20 +125,20 @@ func (s *series) at(n int64) *period {
 	return p
 }
 
-// read returns a copy of period n.
-func (s *series) read(n int64) period {
+// readPeriod returns a copy of period n.
+func (s *series) readPeriod(n int64) period {
 	if p := s[uint64(n)%periodCount]; p.start == n {
 		return p
 	}
 	return period{start: n}
 }
 
-// last returns the sum of the given number of periods up to now.
-func (s *series) last(now time.Time, periods int) (sum period) {
+// sumOfLast returns the sum of the given number of periods up to now.
+func (s *series) sumOfLast(now time.Time, periods int) (sum period) {
 	n := periodOf(now)
 	sum.start = n - int64(periods) + 1
 	for i := sum.start; i <= n; i++ {
-		p := s.read(i)
+		p := s.readPeriod(i)
 		sum.add(&p)
 	}
 	return sum
@@ -195,7 +196,7 @@ const (
 // down reports whether the push service accepts nothing. Devices that are gone
 // cause errors too, so a few errors within a minute are not enough.
 func (s *service) down(now time.Time) bool {
-	recent := s.last(now, 2)
+	recent := s.sumOfLast(now, 2)
 	return s.fails >= minFailures && (recent.accepted == 0 ||
 		len(s.users) >= minFailures && now.Sub(fromNanos(s.failing)) >= time.Minute)
 }
@@ -218,7 +219,7 @@ func (s *sums) service(name string, at time.Time) *service {
 }
 
 func (s *sums) decided(at time.Time, d *push.Decision) {
-	p := s.all.at(periodOf(at))
+	p := s.all.writablePeriod(periodOf(at))
 	p.events++
 	for i := range d.Verdicts {
 		v := &d.Verdicts[i]
@@ -236,7 +237,7 @@ func (s *sums) decided(at time.Time, d *push.Decision) {
 
 func (s *sums) sent(at time.Time, n *push.Notification) {
 	if n.Class >= push.ClassUrgent {
-		s.all.at(periodOf(at)).calls++
+		s.all.writablePeriod(periodOf(at)).calls++
 	}
 }
 
@@ -269,8 +270,8 @@ func (s *sums) replied(at time.Time, n *push.Notification, reply push.Reply, out
 		}
 		s.failed(v, at, took, n.Service, n.Account, one.silent > 0)
 	}
-	s.all.at(periodOf(at)).add(&one)
-	v.series.at(periodOf(at)).add(&one)
+	s.all.writablePeriod(periodOf(at)).add(&one)
+	v.series.writablePeriod(periodOf(at)).add(&one)
 }
 
 // accepted records success of a push service or the database.
@@ -323,7 +324,7 @@ func (s *sums) stored(account string, at time.Time, took time.Duration, err erro
 		}
 		s.accepted(&s.store, at, "")
 	}
-	s.store.at(periodOf(at)).add(&one)
+	s.store.writablePeriod(periodOf(at)).add(&one)
 }
 
 // waited counts a notification that was late between the times since and till.
@@ -331,7 +332,7 @@ func (s *sums) waited(since, till time.Time) {
 	s.lastWait = max(s.lastWait, till.UnixNano())
 	last := periodOf(till)
 	for n := max(periodOf(since), last-periodCount+1); n <= last; n++ {
-		s.all.at(n).waited++
+		s.all.writablePeriod(n).waited++
 	}
 }
 
@@ -400,7 +401,7 @@ func (s *series) bars(now time.Time, title string, layers []string, values func(
 	}
 	last := periodOf(now)
 	for n := last - periodCount + 1; n <= last; n++ {
-		p := s.read(n)
+		p := s.readPeriod(n)
 		one := bar{startOf(n), int(periodTime / time.Second), values(&p)}
 		for i, times := range one.Of {
 			b.Layers[i].Total += uint64(times)

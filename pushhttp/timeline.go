@@ -111,7 +111,7 @@ func (a *accountInfo) entries(lines []line) (es []entry) {
 			q := trace.Stanzas(l.event)
 			e.More = max(len(q)-maxListed, 0)
 			for _, st := range q[:len(q)-e.More] {
-				e.Stanzas = append(e.Stanzas, stanzaView{a.shownID(st.ID), a.shown(st.From),
+				e.Stanzas = append(e.Stanzas, stanzaView{a.shownID(st.ID), a.shownJID(st.From),
 					st.Class.String(), st.Held})
 			}
 			for _, d := range l.verdicts {
@@ -232,9 +232,9 @@ func changeText(l *line) string {
 	return withDetail(what+": "+l.reason.Sentence(), l.text)
 }
 
-// related returns the lines of the given events, with their publishes and the
-// consequences.
-func related(lines []line, numbers map[uint64]bool) (out []line) {
+// linesOfEvents returns the lines of the given events, with their publishes and
+// the consequences.
+func linesOfEvents(lines []line, numbers map[uint64]bool) (out []line) {
 	for i := range lines {
 		l := &lines[i]
 		keep := l.number != 0 && numbers[l.number] ||
@@ -253,8 +253,8 @@ func related(lines []line, numbers map[uint64]bool) (out []line) {
 func clock(t time.Time) string { return t.UTC().Format("15:04:05") }
 func day(t time.Time) string   { return t.UTC().Format("2006-01-02") }
 
-// lag returns a duration as text, rounded to seconds.
-func lag(d time.Duration) string {
+// roundedSpan returns a duration as text, rounded to seconds.
+func roundedSpan(d time.Duration) string {
 	if d >= time.Second {
 		d = d.Round(time.Second)
 	}

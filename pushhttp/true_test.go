@@ -431,7 +431,7 @@ func TestDatabaseRow(t *testing.T) {
 	now := time.Date(2026, 1, 31, 12, 0, 0, 0, time.UTC)
 	var s series
 	for i := range 12 {
-		p := s.at(periodOf(now) - int64(i))
+		p := s.writablePeriod(periodOf(now) - int64(i))
 		p.accepted = 1
 		p.answers.add(time.Millisecond)
 	}
@@ -461,7 +461,7 @@ func TestChartsBeginWithTheServer(t *testing.T) {
 	now := time.Date(2026, 1, 31, 12, 4, 0, 0, time.UTC)
 	kept, a := now.Add(-2*time.Minute), axisTo(now, time.Minute)
 	var s series
-	s.at(periodOf(now)).accepted = 1
+	s.writablePeriod(periodOf(now)).accepted = 1
 	columns, _ := a.columns(&s, kept, 10, part{"accepted", "accepted", func(p *period) uint32 { return p.accepted }})
 	for _, drawn := range [][]stretch{a.states(kept, func(int64) string { return "ok" }), columns} {
 		require.Len(t, drawn, 2)

@@ -37,13 +37,13 @@ func (a *answerView) way(now time.Time) way {
 			break
 		}
 		if after := f.notify.at().Sub(f.of.raised); after >= time.Second {
-			here.Note = "after " + lag(after)
+			here.Note = "after " + roundedSpan(after)
 		}
 		there := stop{service, a.Sign(), a.Label, plural(len(f.publishes), "try", "tries")}
 		w := way{Leg: map[string]string{"ok": "ok", "late": "late", "wait": "wait",
-			"stop": "bad"}[there.Sign], Took: lag(a.At.Sub(f.notify.at()))}
+			"stop": "bad"}[there.Sign], Took: roundedSpan(a.At.Sub(f.notify.at()))}
 		if a.Mark == MarkWaiting {
-			w.Took = lag(now.Sub(f.notify.at()))
+			w.Took = roundedSpan(now.Sub(f.notify.at()))
 		}
 		if f.publish.accepted() {
 			there.Text = "accepted" // "alert accepted" does not fit on phones
@@ -65,10 +65,11 @@ func (a *answerView) way(now time.Time) way {
 // maxHeads limits the headlines of a page.
 const maxHeads = 3
 
-// heads returns the headlines for a message. They name the devices that were
-// notified late or not at all. If there are no such devices, the headline says
-// how many devices were notified. The answers must be sorted by mood.
-func heads(answers []answerView) (hs []sentence) {
+// storyHeadlines returns the headlines for a message. They name the devices
+// that were notified late or not at all. If there are no such devices, the
+// headline says how many devices were notified. The answers must be sorted by
+// mood.
+func storyHeadlines(answers []answerView) (hs []sentence) {
 	notified := 0
 	for i := range answers {
 		a := &answers[i]

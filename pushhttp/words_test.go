@@ -80,11 +80,11 @@ func TestNameEscapesCharacters(t *testing.T) {
 		"\u3164":                     "<bdi>⟨U+3164⟩</bdi>",
 		"ジュリエット":                     "<bdi>ジュリエット</bdi>",
 	} {
-		assert.Equal(t, want, string(name(in)), "%q", in)
+		assert.Equal(t, want, string(nameHTML(in)), "%q", in)
 	}
 	long := strings.Repeat("long", 100)
-	assert.Contains(t, string(name(long)), `title="`+long+`"`)
-	assert.Less(t, strings.Index(string(name(long)), "</bdi>")-strings.LastIndex(string(name(long)), `">`), 60)
+	assert.Contains(t, string(nameHTML(long)), `title="`+long+`"`)
+	assert.Less(t, strings.Index(string(nameHTML(long)), "</bdi>")-strings.LastIndex(string(nameHTML(long)), `">`), 60)
 }
 
 // TestDetailWords checks that the pages explain each detail of a

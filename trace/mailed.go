@@ -34,12 +34,12 @@ const (
 )
 
 // openTrace returns a trace in any supported format as lines of text.
-func openTrace(in io.Reader) (*bufio.Reader, error) { return unpack(in, MaxUnpacked) }
+func openTrace(src io.Reader) (*bufio.Reader, error) { return unpack(src, MaxUnpacked) }
 
 // unpack is like openTrace. It limits the unpacked size of a compressed trace
 // to maxBytes.
-func unpack(in io.Reader, maxBytes int64) (*bufio.Reader, error) {
-	r := bufio.NewReaderSize(in, 64<<10)
+func unpack(src io.Reader, maxBytes int64) (*bufio.Reader, error) {
+	r := bufio.NewReaderSize(src, 64<<10)
 	magic, _ := r.Peek(8)
 	switch {
 	case bytes.HasPrefix(magic, []byte{0x1f, 0x8b}):
@@ -78,8 +78,8 @@ func (b *unpackLimiter) Read(p []byte) (int, error) {
 
 // unzip returns the files of a zip archive as one trace. It orders the files by
 // the times of their first events.
-func unzip(in io.Reader, maxBytes int64) (io.Reader, error) {
-	data, err := io.ReadAll(io.LimitReader(in, maxZip+1))
+func unzip(src io.Reader, maxBytes int64) (io.Reader, error) {
+	data, err := io.ReadAll(io.LimitReader(src, maxZip+1))
 	if err != nil {
 		return nil, err
 	}

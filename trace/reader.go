@@ -412,7 +412,7 @@ func (r *Reader) parse(data []byte) (*Record, error) {
 		rec.Account, err = r.account(&l)
 	default:
 		if rec.Event, err = r.event(&l); err == nil {
-			rec.Decided, err = recorded(&l)
+			rec.Decided, err = recordedIn(&l)
 		}
 		r.number++
 		rec.Number = cmp.Or(l.Number, r.number)
@@ -573,7 +573,7 @@ func (r *Reader) sessionEvent(l *line) (push.Event, error) {
 		if err != nil {
 			return nil, err
 		}
-		fields, err := options(l.Options)
+		fields, err := decodeOptions(l.Options)
 		if err != nil {
 			return nil, fmt.Errorf("options: %w", err)
 		}
@@ -786,9 +786,9 @@ func (r *Reader) remember(k seenID, st push.Stanza) {
 	r.latestAccount[k.id] = k.account
 }
 
-// options reads an object that maps field names to a value or to an array of
-// values. It keeps the order of fields.
-func options(data json.RawMessage) ([]push.Field, error) {
+// decodeOptions reads an object that maps field names to a value or to an array
+// of values. It keeps the order of fields.
+func decodeOptions(data json.RawMessage) ([]push.Field, error) {
 	if len(data) == 0 || string(data) == "null" {
 		return nil, nil
 	}

@@ -77,8 +77,8 @@ type veto struct {
 	Text    string `json:"text"`
 }
 
-// recorded returns the decision in an event line, or nil if there is none.
-func recorded(l *line) (*Recorded, error) {
+// recordedIn returns the decision in an event line, or nil if there is none.
+func recordedIn(l *line) (*Recorded, error) {
 	if l.Decided == nil {
 		return nil, nil
 	}

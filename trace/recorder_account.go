@@ -80,7 +80,7 @@ func (r *Reader) account(l *line) (*push.AccountStatus, error) {
 		if err != nil {
 			return nil, err
 		}
-		fields, err := options(t.Options)
+		fields, err := decodeOptions(t.Options)
 		if err != nil {
 			return nil, fmt.Errorf("options: %w", err)
 		}

@@ -43,9 +43,9 @@ func NewWriter(bodies bool) *Writer {
 	return w
 }
 
-// line returns the JSON form of v as a line. The line is valid until the next
-// call.
-func (w *Writer) line(v any) []byte {
+// encodeLine returns the JSON form of v as a line. The line is valid until the
+// next call.
+func (w *Writer) encodeLine(v any) []byte {
 	w.buf.Reset()
 	if err := w.enc.Encode(v); err != nil {
 		return nil
@@ -53,10 +53,10 @@ func (w *Writer) line(v any) []byte {
 	return w.buf.Bytes()
 }
 
-// lineAt is like line, for a line with a time.
+// lineAt is like encodeLine, for a line with a time.
 func (w *Writer) lineAt(at time.Time, l *written) []byte {
 	l.At, l.Nanos = new(at.UnixMilli()), int64(at.Nanosecond())%int64(time.Millisecond)
-	return w.line(l)
+	return w.encodeLine(l)
 }
 
 // registrationLine is like lineAt, for a line about a registration. It returns
@@ -90,7 +90,7 @@ func (w *Writer) Last(started time.Time, host string, p push.Policy, lines int64
 }
 
 func (w *Writer) config(started time.Time, host string, p push.Policy, lines, after int64) []byte {
-	return w.line(struct {
+	return w.encodeLine(struct {
 		Type    string `json:"type"`
 		Host    string `json:"host"`
 		Replies string `json:"replies"`
@@ -123,7 +123,7 @@ func (w *Writer) Event(at time.Time, number uint64, ev push.Event, d *Recorded) 
 		}
 		l.sessionFlags, l.Until = sessionFlags{e.Superseded, e.Hibernated, e.Extended}, millis(e.Until)
 	case push.PushEnable:
-		l.Service, l.Node, l.Options, l.Wishes = e.Service, e.Node, fields(e.Options), e.Wishes
+		l.Service, l.Node, l.Options, l.Wishes = e.Service, e.Node, encodeOptions(e.Options), e.Wishes
 	case push.PushDisable:
 		l.Service, l.Node = e.Service, e.Node
 	case push.AckDelayed:
@@ -240,7 +240,7 @@ func (w *Writer) Account(at time.Time, st *push.AccountStatus) []byte {
 			Client: r.Client, Enabled: millis(r.Enabled), Errors: h.Errors, Refusals: h.Refusals,
 			Failing:   millis(h.Failing),
 			Succeeded: millis(h.Succeeded), Disabled: millis(h.Disabled), Cause: h.Cause,
-			Options: fields(r.Options), Wishes: r.Wishes,
+			Options: encodeOptions(r.Options), Wishes: r.Wishes,
 		}})
 	}
 	for i := range st.Sessions {
@@ -261,8 +261,8 @@ func (w *Writer) Account(at time.Time, st *push.AccountStatus) []byte {
 	return w.lineAt(at, &l)
 }
 
-// fields returns publish options as a JSON object.
-func fields(fs []push.Field) json.RawMessage {
+// encodeOptions returns publish options as a JSON object.
+func encodeOptions(fs []push.Field) json.RawMessage {
 	if fs == nil {
 		return nil
 	}

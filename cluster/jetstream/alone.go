@@ -91,7 +91,7 @@ func (a *aloneDecider) decide(ev push.Event) (push.Decision, bool) {
 		return push.Decision{}, false
 	}
 	account := ev.Subject().Account
-	e, known, err := a.open(account)
+	e, known, err := a.openEngine(account)
 	if err != nil {
 		a.n.warn("event not decided alone", -1, err)
 		return push.Decision{}, false
@@ -130,9 +130,9 @@ func (a *aloneDecider) decide(ev push.Event) (push.Decision, bool) {
 	return d, true
 }
 
-// open returns the Engine, and creates it if necessary. The caller uses the
-// sync.Once to pass the sessions of the account to the Engine.
-func (a *aloneDecider) open(account string) (*push.Engine, *sync.Once, error) {
+// openEngine returns the Engine, and creates it if necessary. The caller uses
+// the sync.Once to pass the sessions of the account to the Engine.
+func (a *aloneDecider) openEngine(account string) (*push.Engine, *sync.Once, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.n.ctx.Err() != nil {

@@ -24,7 +24,7 @@ func TestDecisionTimeout(t *testing.T) {
 	lose := func(do func() error) {
 		t.Helper()
 		holds := make(chan struct{})
-		l.post(func() { <-holds })
+		l.enqueue(func() { <-holds })
 		done := make(chan error, 1)
 		go func() { done <- do() }()
 		waits := func() bool {

@@ -48,7 +48,7 @@ func (n *Node) catchUp(ctx context.Context) error {
 		}
 		return err
 	})
-	if err = n.missing(err); err != nil {
+	if err = n.ignoreDeleted(err); err != nil {
 		return err
 	}
 	n.readRevision = max(n.readRevision, last)
@@ -73,10 +73,10 @@ var errBehind = errors.New("the NATS server that answered has an older state of 
 // Either they were deleted, or the server that was asked is not the leader.
 var errMissing = errors.New("the bucket of registrations lacks entries")
 
-// missing returns nil if catchUp has failed with errMissing for longer than
-// timing.BucketReplaced, because then somebody has deleted the entries by hand.
-// Otherwise it returns err.
-func (n *Node) missing(err error) error {
+// ignoreDeleted returns nil if catchUp has failed with errMissing for longer
+// than timing.BucketReplaced, because then somebody has deleted the entries by
+// hand. Otherwise it returns err.
+func (n *Node) ignoreDeleted(err error) error {
 	switch {
 	case !errors.Is(err, errMissing):
 		n.entriesMissingSince = time.Time{}
@@ -139,7 +139,7 @@ func (n *Node) checkStreams(ctx context.Context, start time.Time, regs *jetstrea
 		l.mu.Lock()
 		l.local.Forget()
 		l.mu.Unlock()
-		l.post(func() { l.owner.LogReplaced(time.Now()) })
+		l.enqueue(func() { l.owner.LogReplaced(time.Now()) })
 	}
 	n.markStale() // the log does not know this node's sessions either
 	return nil

@@ -62,7 +62,7 @@ func (n *Node) startHandOver() {
 	n.startLeaving()
 	n.sendHeartbeat()
 	for _, l := range n.partitions {
-		l.post(func() { l.owner.Want(time.Now(), false) })
+		l.enqueue(func() { l.owner.Want(time.Now(), false) })
 	}
 }
 

@@ -134,7 +134,7 @@ func (n *Node) choosePartitions() {
 	if n.ready(now) && !mustNotTakeOver {
 		for p, l := range n.partitions {
 			want := !leaving && safe && partition.Chosen(live, p) == n.cfg.Node
-			l.post(func() { l.owner.Want(time.Now(), want) })
+			l.enqueue(func() { l.owner.Want(time.Now(), want) })
 		}
 	}
 	if stale && !leaving {

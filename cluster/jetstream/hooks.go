@@ -53,14 +53,14 @@ func (hs *hooks) status() (list []push.HookStatus) {
 	return list
 }
 
-// call runs f, which calls the hook h for an account. It waits at most
+// callHook runs f, which calls the hook h for an account. It waits at most
 // Push.HookTimeout, or until the Node is closed, and reports whether f has
 // returned in time. If the call is not about a single account, account is
 // empty.
 //
 // After a timeout, f may still be running. So f must not access variables that
 // the caller continues to use.
-func (n *Node) call(h *hostcall.Func, account string, f func()) bool {
+func (n *Node) callHook(h *hostcall.Func, account string, f func()) bool {
 	_, err := hostcall.Ask(n.ctx, h, account, n.hookTimeout,
 		func(context.Context) (struct{}, error) { f(); return struct{}{}, nil })
 	return err == nil

@@ -317,7 +317,7 @@ func joinAt(ctx context.Context, cfg Config, clock func() time.Time) (*Node, err
 		common.Veto = func(r *push.Registration, st push.Stanza) string {
 			own := *r
 			var why string
-			if n.call(&n.hooks.vetoStanza, own.Account, func() { why = v.VetoStanza(&own, st) }) {
+			if n.callHook(&n.hooks.vetoStanza, own.Account, func() { why = v.VetoStanza(&own, st) }) {
 				return why
 			}
 			return "" // a missed notification is worse than an extra one
@@ -327,7 +327,7 @@ func joinAt(ctx context.Context, cfg Config, clock func() time.Time) (*Node, err
 		n.partitions = append(n.partitions, newLocalPartition(n, p, me, common))
 	}
 	if n.obs.Started != nil {
-		n.call(&n.hooks.observer, "", func() { n.obs.Started(time.Now(), cfg.Push.Host, cfg.Push.Policy) })
+		n.callHook(&n.hooks.observer, "", func() { n.obs.Started(time.Now(), cfg.Push.Host, cfg.Push.Policy) })
 	}
 	err = n.listen(ctx)
 	// The node may already have had to leave the cluster, for example because

@@ -111,7 +111,7 @@ func TestBeginIncarnationUnderLoad(t *testing.T) {
 		left := make(chan int, 1)
 		sum := 0
 		for _, l := range n.partitions {
-			l.post(func() {
+			l.enqueue(func() {
 				old := 1 // if the partition has no owner at the moment
 				if st := l.owner.State(); st != nil {
 					old = len(slices.DeleteFunc(st.SessionNodes(), func(home partition.Origin) bool { return home != former }))

@@ -67,7 +67,7 @@ func (n *Node) owned(ctx context.Context, f func(s *partition.State)) error {
 	finished := false
 	done := make(chan struct{}, len(n.partitions))
 	for _, l := range n.partitions {
-		l.post(func() {
+		l.enqueue(func() {
 			mu.Lock()
 			defer mu.Unlock()
 			if s := l.owner.State(); s != nil && !finished {

@@ -31,8 +31,8 @@ func (n *Node) receiveAnswer(m *nats.Msg) {
 	n.partitions[a.Partition].deliver(eventID{a.Origin, a.Batch, a.Index}, a.Decision)
 }
 
-// answer sends a Decision to the node that waits for it.
-func (n *Node) answer(a answer) {
+// sendAnswer sends a Decision to the node that waits for it.
+func (n *Node) sendAnswer(a answer) {
 	if a.Origin.Node == n.cfg.Node && n.partitions[a.Partition].deliver(eventID{a.Origin, a.Batch, a.Index},
 		a.Decision) {
 		return
@@ -81,7 +81,7 @@ func (n *Node) deliverAdvice(a push.Advice) {
 	l.local.Advised(a)
 	l.mu.Unlock()
 	if r := n.cfg.Push.Resumption; r != nil {
-		n.call(&n.hooks.resume, a.Session.Account, func() { r.ResumeTimeout(a.Session, a.Timeout, a.Reason) })
+		n.callHook(&n.hooks.resume, a.Session.Account, func() { r.ResumeTimeout(a.Session, a.Timeout, a.Reason) })
 	}
 }
 

@@ -165,7 +165,7 @@ func (n *Node) Export(ctx context.Context, to push.Store) (int, error) {
 			)
 		}
 		for _, reg := range r.Registrations {
-			if err := store(ctx, to, reg); err != nil {
+			if err := storeWithHealth(ctx, to, reg); err != nil {
 				return fmt.Errorf("%s: %w", r.Account, err)
 			}
 			sum++
@@ -179,8 +179,8 @@ func (n *Node) Export(ctx context.Context, to push.Store) (int, error) {
 	return sum, nil
 }
 
-// store writes a registration with its health.
-func store(ctx context.Context, to push.Store, r push.Registration) error {
+// storeWithHealth writes a registration with its health.
+func storeWithHealth(ctx context.Context, to push.Store, r push.Registration) error {
 	h := r.Health
 	r.Health = push.Health{}
 	if _, err := to.Enable(ctx, r, 0); err != nil {

@@ -63,7 +63,7 @@ func (w *world) Tail() {
 		if err != nil && l.n.ctx.Err() == nil {
 			l.n.warn("the newest record of a partition was not read", l.p, err)
 		}
-		l.post(func() {
+		l.enqueue(func() {
 			w.countTimeout(err)
 			l.owner.Tailed(time.Now(), seq, data, err)
 		})
@@ -85,7 +85,7 @@ func (w *world) Append(records []byte, prev uint64) {
 					n.logLimited(slog.LevelInfo,
 						"the log rejected a record of this node; if this is repeated with the same number, run: nats stream cluster step-down "+n.names.stream, l.p, fmt.Errorf("after message %d: %w", prev, err))
 				}
-				l.post(func() {
+				l.enqueue(func() {
 					w.countTimeout(err)
 					l.owner.Appended(time.Now(), seq, err)
 				})
@@ -110,7 +110,7 @@ func (w *world) phaseChanged(was, now partition.Phase) {
 			slog.Int("again", l.owner.Resent))
 		sub, err := n.cfg.Conn.Subscribe(n.names.owner(l.p), func(m *nats.Msg) {
 			account := string(m.Data)
-			l.post(func() {
+			l.enqueue(func() {
 				if s := l.owner.State(); s != nil {
 					_ = m.Respond(partition.Encode(n.version(), s.Inspect(account)))
 				}
@@ -150,21 +150,21 @@ func (w *world) Show(out *partition.Out, replayed bool) {
 		if _, isImport := d.Event.(partition.Import); isImport { // unknown to the Observer
 			if n.obs.Affected != nil {
 				account, at, eff := d.Decision.Account, d.At, d.Decision.Effects
-				n.call(&n.hooks.observer, "", func() { n.obs.Affected(account, at, &eff) })
+				n.callHook(&n.hooks.observer, "", func() { n.obs.Affected(account, at, &eff) })
 			}
 			continue
 		}
 		n.counts.decided.Add(1)
 		if n.obs.Decided != nil {
 			number, at, ev, decision := d.Number, d.At, d.Event, d.Decision
-			n.call(&n.hooks.observer, "", func() { n.obs.Decided(number, at, ev, &decision, 0) })
+			n.callHook(&n.hooks.observer, "", func() { n.obs.Decided(number, at, ev, &decision, 0) })
 		}
 		n.logDecision(d)
 	}
 	if !replayed && n.obs.Affected != nil {
 		for i := range out.Affected {
 			a := out.Affected[i]
-			n.call(&n.hooks.observer, "", func() { n.obs.Affected(a.Account, a.At, &a.Effects) })
+			n.callHook(&n.hooks.observer, "", func() { n.obs.Affected(a.Account, a.At, &a.Effects) })
 		}
 	}
 	if replayed {

@@ -85,7 +85,7 @@ func (l *localPartition) canSkip(ev push.Event, account string) bool {
 	l.mu.Lock()
 	registered := l.local.Registered(account)
 	l.mu.Unlock()
-	return !registered && !l.n.behind()
+	return !registered && !l.n.isBehind()
 }
 
 // queueEvent queues an event for the log. If the log does not know the session
@@ -99,7 +99,7 @@ func (l *localPartition) queueEvent(ev push.Event, wanted bool) *call {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	list := l.local.Events(ev, l.n.behind())
+	list := l.local.Events(ev, l.n.isBehind())
 	if len(list) == 0 {
 		return nil
 	}
@@ -358,14 +358,14 @@ type taskQueue struct {
 	afterTasks func() // called after each group of tasks, or nil
 }
 
-// post adds a function, and starts the goroutine if necessary.
-func (t *taskQueue) post(l *localPartition, do func()) {
+// enqueue adds a function, and starts the goroutine if necessary.
+func (t *taskQueue) enqueue(l *localPartition, task func()) {
 	t.Lock()
 	defer t.Unlock()
 	if t.stopped {
 		return
 	}
-	t.tasks = append(t.tasks, do)
+	t.tasks = append(t.tasks, task)
 	if !t.running {
 		t.running = true
 		l.n.work.Add(1)
@@ -387,8 +387,8 @@ func (t *taskQueue) work() {
 			return
 		}
 		t.Unlock()
-		for _, do := range list {
-			do()
+		for _, task := range list {
+			task()
 		}
 		if t.afterTasks != nil {
 			t.afterTasks()
@@ -409,8 +409,8 @@ func (t *taskQueue) stop() {
 	t.stopped, t.tasks = true, nil
 }
 
-// post adds a function to l.tasks.
-func (l *localPartition) post(do func()) { l.tasks.post(l, do) }
+// enqueue adds a function to l.tasks.
+func (l *localPartition) enqueue(task func()) { l.tasks.enqueue(l, task) }
 
 // afterTasks is called after each group of tasks. It schedules the next call of
 // tick, updates the status of the partition, and reacts to a change of the
@@ -450,7 +450,7 @@ func (l *localPartition) afterTasks() {
 
 // tick makes the owner carry out the actions that are due.
 func (l *localPartition) tick() {
-	l.post(func() {
+	l.enqueue(func() {
 		l.timerAt = time.Time{}
 		l.owner.Tick(time.Now())
 	})

@@ -19,7 +19,7 @@ func (w *world) Publish(ref partition.Ref, note push.Notification) {
 	sent := time.Now()
 	if n.obs.Sent != nil {
 		own := note
-		n.call(&n.hooks.observer, "", func() { n.obs.Sent(sent, &own) })
+		n.callHook(&n.hooks.observer, "", func() { n.obs.Sent(sent, &own) })
 	}
 	g := n.queues.sent(l, ref)
 	n.work.Add(1)
@@ -32,11 +32,11 @@ func (w *world) Publish(ref partition.Ref, note push.Notification) {
 		})
 		n.publishing.Add(-1)
 		took := time.Since(sent)
-		l.post(func() {
+		l.enqueue(func() {
 			res := l.owner.Replied(time.Now(), ref, reply)
 			if n.obs.Replied != nil {
 				own := note
-				n.call(&n.hooks.observer, "", func() { n.obs.Replied(time.Now(), &own, reply, res, took) })
+				n.callHook(&n.hooks.observer, "", func() { n.obs.Replied(time.Now(), &own, reply, res, took) })
 			}
 			n.logReply(&note, reply, res, took)
 		})
@@ -53,13 +53,13 @@ func (n *Node) send(note *push.Notification, onTimeout func()) push.Reply {
 		var unread int
 		var err error
 		account := note.Account
-		if n.call(&n.hooks.unread, account, func() { unread, err = u.Unread(ctx, account) }) && err == nil {
+		if n.callHook(&n.hooks.unread, account, func() { unread, err = u.Unread(ctx, account) }) && err == nil {
 			note.Unread = max(unread, 0)
 		}
 	}
 	if v := n.cfg.Push.Veto; v != nil {
 		own, why := *note, ""
-		if n.call(&n.hooks.vetoPublish, own.Account, func() { why = v.VetoPublish(ctx, &own) }) {
+		if n.callHook(&n.hooks.vetoPublish, own.Account, func() { why = v.VetoPublish(ctx, &own) }) {
 			if why != "" {
 				return push.Reply{Vetoed: why}
 			}

@@ -275,9 +275,9 @@ func TestBehindAfterDisconnect(t *testing.T) {
 		}
 	}
 	sendHeartbeats(4 * time.Second)
-	require.False(t, n.behind())
+	require.False(t, n.isBehind())
 	time.Sleep(700 * time.Millisecond)
-	require.True(t, n.behind())
+	require.True(t, n.isBehind())
 	sendHeartbeats(2 * time.Second)
-	assert.True(t, n.behind())
+	assert.True(t, n.isBehind())
 }

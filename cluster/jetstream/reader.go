@@ -38,7 +38,7 @@ type reader struct {
 	numRequests int
 	timeouts    int           // consecutive requests that no replica has answered
 	leaderUntil time.Time     // until then, all requests go to the leader
-	wake        chan struct{} // signals that there may be new messages
+	wakeUp      chan struct{} // signals that there may be new messages
 
 	// mu guards the fields below.
 	mu            sync.Mutex
@@ -53,22 +53,22 @@ type reader struct {
 	checkRecords bool
 }
 
-func newReader(l *localPartition, from, least uint64) *reader {
-	return &reader{n: l.n, partition: l, minSeq: least, wake: make(chan struct{}, 1), next: from}
+func newReader(l *localPartition, first, least uint64) *reader {
+	return &reader{n: l.n, partition: l, minSeq: least, wakeUp: make(chan struct{}, 1), next: first}
 }
 
 // Read starts to deliver the log of the partition, beginning at a sequence
 // number.
-func (w *world) Read(from uint64) {
+func (w *world) Read(first uint64) {
 	w.Stop()
 	n := w.partition.n
 	ctx, cancel := context.WithCancel(n.ctx)
-	r := newReader(w.partition, from, w.manifest.Epoch)
+	r := newReader(w.partition, first, w.manifest.Epoch)
 	r.deliver = func(m partition.Message) {
 		r.partition.unprocessed.Add(1)
 		r.partition.unprocessedBytes.Add(int64(len(m.Data)))
 		n.counts.read.Add(1)
-		r.partition.post(func() {
+		r.partition.enqueue(func() {
 			r.partition.unprocessed.Add(-1)
 			r.partition.unprocessedBytes.Add(-int64(len(m.Data)))
 			w.mu.Lock()
@@ -152,7 +152,7 @@ func (r *reader) read(ctx context.Context, batchTimeout time.Duration) (err erro
 		// Discard an earlier signal. readSome delivers the messages that caused
 		// it.
 		select {
-		case <-r.wake:
+		case <-r.wakeUp:
 		default:
 		}
 		got, err := r.readSome(ctx, batchTimeout)
@@ -173,7 +173,7 @@ func (r *reader) read(ctx context.Context, batchTimeout time.Duration) (err erro
 			case <-timer.C:
 				r.stopDirect()
 				continue
-			case <-r.wake:
+			case <-r.wakeUp:
 				r.stopDirect()
 			}
 		}
@@ -280,7 +280,7 @@ func (r *reader) receive(m *nats.Msg) {
 // signal wakes the reader because there may be new messages.
 func (r *reader) signal() {
 	select {
-	case r.wake <- struct{}{}:
+	case r.wakeUp <- struct{}{}:
 	default:
 	}
 }

@@ -198,10 +198,10 @@ func TestReaderForwardedEvents(t *testing.T) {
 	// Such an announcement must not cause a request.
 	other := newReader(r.partition, 1, 1)
 	other.receive(nats.NewMsg("push.hint.0"))
-	assert.Empty(t, other.wake)
+	assert.Empty(t, other.wakeUp)
 	r.n.republishes.Store(false)
 	other.receive(nats.NewMsg("push.hint.0"))
-	assert.Len(t, other.wake, 1, "an announcement must wake the reader if NATS does not forward events")
+	assert.Len(t, other.wakeUp, 1, "an announcement must wake the reader if NATS does not forward events")
 	assert.Empty(t, got, "messages were delivered twice")
 }
 

@@ -64,7 +64,7 @@ func (r *bucketEntry) encode(version int) []byte {
 // uptime returns the time since the start of the Node.
 func (n *Node) uptime() time.Duration { return time.Since(n.queues.started) }
 
-// behind reports whether this node may have missed that an account has a
+// isBehind reports whether this node may have missed that an account has a
 // registration.
 //
 // An owner announces a change and waits until each node has confirmed it, but
@@ -78,7 +78,7 @@ func (n *Node) uptime() time.Duration { return time.Since(n.queues.started) }
 // A node that has just joined is behind for a while too. NATS servers that have
 // just connected to each other do not forward all messages yet, so some owners
 // may not know the node.
-func (n *Node) behind() bool {
+func (n *Node) isBehind() bool {
 	now, at := n.uptime(), time.Duration(n.readAt.Load())
 	return n.leaveReason.Load() != nil || at < timing.ConfirmSlow(n.cfg.Lease) ||
 		now-at > timing.Behind(n.cfg.Lease) || now > time.Duration(n.cutOffAt.Load())
@@ -173,7 +173,7 @@ func (n *Node) announceAccounts(l *localPartition, accounts []string, answers []
 		list = append(list, r)
 	}
 	l.announcements.add(list, answers)
-	l.announcer.post(l, func() {
+	l.announcer.enqueue(l, func() {
 		list, answers := l.announcements.take()
 		var failed []string
 		for part := range slices.Chunk(list, announceAtOnce) {
@@ -183,7 +183,7 @@ func (n *Node) announceAccounts(l *localPartition, accounts []string, answers []
 			// If the account's registrations were not written, another node
 			// owns the account now, and sends the answer.
 			if !slices.Contains(failed, a.Decision.Account) {
-				n.answer(a)
+				n.sendAnswer(a)
 			}
 		}
 	})

@@ -78,7 +78,7 @@ const (
 func (qs *serviceQueues) refill(q *serviceQueue) {
 	q.ready, q.refilledAt = nil, time.Now()
 	for _, l := range qs.n.partitions {
-		l.post(func() {
+		l.enqueue(func() {
 			if s := l.owner.State(); s != nil {
 				for _, ref := range s.Waiting() {
 					if ref.Key.Service == q.name {
@@ -128,7 +128,7 @@ func (qs *serviceQueues) sendAdmitted(q *serviceQueue) {
 			continue
 		}
 		qs.admitted[h] = q
-		h.partition.post(func() {
+		h.partition.enqueue(func() {
 			if !h.partition.owner.Begin(time.Now(), h.ref) {
 				qs.cancel(h)
 			}

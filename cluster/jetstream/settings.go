@@ -61,7 +61,7 @@ func (n *Node) checkSettings(start time.Time, streams ...*jetstream.StreamInfo) 
 	if is.unsafe != nil {
 		n.settingFaults.Store(&is)
 		for _, l := range n.partitions {
-			l.post(func() { l.owner.Save(time.Now()) })
+			l.enqueue(func() { l.owner.Save(time.Now()) })
 		}
 		return
 	}

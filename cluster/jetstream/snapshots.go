@@ -41,7 +41,7 @@ func (w *world) Load(epoch uint64) {
 	n := l.n
 	w.request(func(ctx context.Context, timeout time.Duration) {
 		data, m, rev, err := n.loadSnapshot(ctx, timeout, l.p, epoch)
-		l.post(func() {
+		l.enqueue(func() {
 			w.countTimeout(err)
 			if err == nil {
 				w.manifest, w.revision, w.uncertain = m, rev, false
@@ -182,7 +182,7 @@ func (w *world) Save(snapshot []byte, batch, record uint64) {
 		if err != nil && !errors.Is(err, partition.ErrFenced) {
 			n.warn("snapshot was not written", l.p, err)
 		}
-		l.post(func() {
+		l.enqueue(func() {
 			w.countTimeout(err)
 			w.uncertain = err != nil
 			if err == nil {

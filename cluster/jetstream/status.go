@@ -66,7 +66,7 @@ func (n *Node) Status() Status {
 		Snapshots: c.snapshots.Load(), SnapshotBytes: c.snapshotBytes.Load(),
 		Resent: c.resent.Load(), Advice: c.advice.Load(), Lives: c.lives.Load(),
 		Reported: c.reported.Load(),
-		Version:  n.version(), Outdated: n.outdated.Load(), Behind: n.behind(),
+		Version:  n.version(), Outdated: n.outdated.Load(), Behind: n.isBehind(),
 		Refusing: c.refusingSince(),
 	}
 	if c := n.copyStatus.Load(); c != nil {

@@ -169,7 +169,7 @@ func (n *Node) checkStorage(ctx context.Context, log *jetstream.StreamInfo) {
 				"push cluster: the store of NATS is nearly full; events wait until the log has been shortened", slog.String("node", n.cfg.Node), slog.String("store", full.String()))
 		}
 		for _, l := range n.partitions {
-			l.post(func() { l.owner.Shorten(time.Now()) })
+			l.enqueue(func() { l.owner.Shorten(time.Now()) })
 		}
 	case guessed != nil:
 		for _, l := range n.partitions {

@@ -22,7 +22,7 @@ func TestEnableWithoutOwner(t *testing.T) {
 	owner := make(chan struct{})
 	release := sync.OnceFunc(func() { close(owner) })
 	defer release()
-	l.post(func() { <-owner })
+	l.enqueue(func() { <-owner })
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
 	ev := push.PushEnable{Session: push.SessionID{Account: "juliet@example.com"}, Key: push.Key{Service: "push.example.net", Node: "n1"}}
@@ -46,7 +46,7 @@ func TestEnableWithoutOwner(t *testing.T) {
 
 	// The client is not told so either if its node is closed in the meantime.
 	closing := make(chan struct{})
-	l.post(func() { <-closing })
+	l.enqueue(func() { <-closing })
 	told := make(chan error, 1)
 	go func() {
 		_, err := n.Handle(context.Background(), ev)

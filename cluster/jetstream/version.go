@@ -89,7 +89,7 @@ func (n *Node) compareVersions(now time.Time) {
 		go func() {
 			defer n.work.Done()
 			defer n.raisingVersion.Store(false)
-			if err := n.raise(reads); err != nil && n.ctx.Err() == nil {
+			if err := n.raiseVersion(reads); err != nil && n.ctx.Err() == nil {
 				n.warn("format version was not raised", -1, err)
 				sleep(n.ctx, timing.Answer)
 			}
@@ -97,19 +97,19 @@ func (n *Node) compareVersions(now time.Time) {
 	}
 }
 
-// raise sets the format version of the cluster.
-func (n *Node) raise(to int) error {
+// raiseVersion sets the format version of the cluster.
+func (n *Node) raiseVersion(version int) error {
 	ctx, cancel := context.WithTimeout(n.ctx, 2*timing.AnswerLongest)
 	defer cancel()
 	v, rev, err := n.clusterVersion(ctx)
 	if err != nil {
 		return err
 	}
-	if v < to {
-		if _, err := n.snaps.Update(ctx, versionKey, []byte(strconv.Itoa(to)), rev); err != nil {
+	if v < version {
+		if _, err := n.snaps.Update(ctx, versionKey, []byte(strconv.Itoa(version)), rev); err != nil {
 			return err
 		}
-		v = to
+		v = version
 		n.log.LogAttrs(
 			n.ctx, slog.LevelInfo,
 			"push cluster: all nodes can read a later format version; this node writes it from now on",

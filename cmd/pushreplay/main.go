@@ -149,22 +149,22 @@ func run(args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 			fmt.Fprintf(stderr, "pushreplay: -%s has no effect with -%s\n", f.Name, mode)
 		}
 	})
-	in, name, err := openAll(fs.Args(), stdin)
+	src, name, err := openAll(fs.Args(), stdin)
 	if err != nil {
 		fmt.Fprintln(stderr, "pushreplay:", err)
 		return 2
 	}
-	defer in.Close()
+	defer src.Close()
 	status := 0
 	switch {
 	case o.serve != "":
-		err = serve(in, o, stderr)
+		err = serve(src, o, stderr)
 	case o.why != "":
-		status, err = explainQuery(in, o, stdout, stderr)
+		status, err = explainQuery(src, o, stdout, stderr)
 	case len(o.policy) > 0:
-		err = comparePolicies(in, o, stdout, stderr)
+		err = comparePolicies(src, o, stdout, stderr)
 	default:
-		status, err = replay(in, stdout, stderr, o)
+		status, err = replay(src, stdout, stderr, o)
 	}
 	if err != nil {
 		fmt.Fprintf(stderr, "pushreplay: %s: %v\n", printable(name), err)
@@ -179,46 +179,46 @@ type input struct {
 	files []*os.File
 }
 
-func (in *input) Close() {
-	for _, f := range in.files {
+func (src *input) Close() {
+	for _, f := range src.files {
 		f.Close()
 	}
 }
 
 // openAll opens the files and sorts them by the times of their first lines.
-func openAll(names []string, stdin io.Reader) (in *input, name string, err error) {
+func openAll(names []string, stdin io.Reader) (src *input, name string, err error) {
 	if len(names) == 0 || len(names) == 1 && names[0] == "-" {
 		return &input{Reader: stdin}, "-", nil
 	}
-	in = &input{}
+	src = &input{}
 	first := make(map[*os.File]int64)
 	for _, n := range names {
 		f, err := os.Open(n)
 		if err != nil {
-			in.Close()
+			src.Close()
 			if strings.HasPrefix(n, "-") {
 				err = fmt.Errorf("%w; write flags before the names of files", err)
 			}
 			return nil, "", err
 		}
-		in.files = append(in.files, f)
+		src.files = append(src.files, f)
 		if len(names) > 1 {
 			first[f] = trace.FirstTime(f)
 			if _, err := f.Seek(0, io.SeekStart); err != nil {
-				in.Close()
+				src.Close()
 				return nil, "", fmt.Errorf(
 					"%s: several files have to be files, not pipes: %w", printable(n), err,
 				)
 			}
 		}
 	}
-	slices.SortStableFunc(in.files, func(a, b *os.File) int { return cmp.Compare(first[a], first[b]) })
-	rs := make([]io.Reader, len(in.files))
-	for i, f := range in.files {
+	slices.SortStableFunc(src.files, func(a, b *os.File) int { return cmp.Compare(first[a], first[b]) })
+	rs := make([]io.Reader, len(src.files))
+	for i, f := range src.files {
 		rs[i] = f
 	}
-	in.Reader = trace.Join(rs...)
-	return in, strings.Join(names, " "), nil
+	src.Reader = trace.Join(rs...)
+	return src, strings.Join(names, " "), nil
 }
 
 // moment is a time given by a flag. The user can write it as a time of the
@@ -274,7 +274,7 @@ func (m *moment) resolve(first int64, zone *time.Location) {
 	m.relative, m.isTimeOfDay = false, false
 }
 
-func replay(in io.Reader, stdout, stderr io.Writer, o options) (status int, err error) {
+func replay(src io.Reader, stdout, stderr io.Writer, o options) (status int, err error) {
 	out := bufio.NewWriter(stdout)
 	defer out.Flush()
 
@@ -295,7 +295,7 @@ func replay(in io.Reader, stdout, stderr io.Writer, o options) (status int, err 
 			view.line(l)
 		}
 	})
-	read := trace.NewReader(in)
+	read := trace.NewReader(src)
 	err = eachRecord(read, func(rec *trace.Record) error {
 		show.startRecord(rec)
 		if rec.Config == nil {

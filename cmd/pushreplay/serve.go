@@ -37,7 +37,7 @@ type replayedTrace struct {
 
 // readAll replays a trace into a History. It uses the recorded policy with the
 // changes in policy.
-func readAll(in io.Reader, policy settings, stderr io.Writer) (*replayedTrace, error) {
+func readAll(src io.Reader, policy settings, stderr io.Writer) (*replayedTrace, error) {
 	w := &replayedTrace{history: pushhttp.NewHistory(pushhttp.HistoryConfig{
 		Lines: maxHistory, PerAccount: maxHistory,
 	})}
@@ -56,7 +56,7 @@ func readAll(in io.Reader, policy settings, stderr io.Writer) (*replayedTrace, e
 	if len(policy) > 0 {
 		w.replay.Try(policy.apply)
 	}
-	read := trace.NewReader(in)
+	read := trace.NewReader(src)
 	err := eachRecord(read, func(rec *trace.Record) error {
 		if rec.Decided != nil && w.differences == nil {
 			w.differences = []pushhttp.Difference{}
@@ -132,8 +132,8 @@ func (w *replayedTrace) Services() []push.ServiceStatus {
 }
 
 // serve serves the pages of a recording until the command is interrupted.
-func serve(in io.Reader, o options, stderr io.Writer) error {
-	w, err := readAll(in, o.policy, stderr)
+func serve(src io.Reader, o options, stderr io.Writer) error {
+	w, err := readAll(src, o.policy, stderr)
 	if err != nil {
 		return err
 	}

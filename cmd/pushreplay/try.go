@@ -152,9 +152,9 @@ const maxListed = 20
 
 // comparePolicies replays a recording with the recorded policy and with the
 // changes of the flag -policy, and prints the differences.
-func comparePolicies(in io.Reader, o options, stdout, stderr io.Writer) error {
+func comparePolicies(src io.Reader, o options, stdout, stderr io.Writer) error {
 	before, after := newPolicyResult(o.user, func(*push.Policy) {}), newPolicyResult(o.user, o.policy.apply)
-	read := trace.NewReader(in)
+	read := trace.NewReader(src)
 	err := eachRecord(read, func(rec *trace.Record) error { return cmp.Or(before.Step(rec), after.Step(rec)) })
 	if err != nil {
 		return err

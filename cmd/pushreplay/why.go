@@ -18,8 +18,8 @@ import (
 // message. It also accepts everything else that can be looked up in the pages:
 // an account and a time, a sender, a connection, a device's node, or a push
 // service.
-func explainQuery(in io.Reader, o options, stdout, stderr io.Writer) (status int, err error) {
-	w, err := readAll(in, o.policy, stderr)
+func explainQuery(src io.Reader, o options, stdout, stderr io.Writer) (status int, err error) {
+	w, err := readAll(src, o.policy, stderr)
 	if err != nil {
 		return 2, err
 	}

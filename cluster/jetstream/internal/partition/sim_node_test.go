@@ -42,7 +42,7 @@ type simNode struct {
 	caught   time.Time // when the node last began to read the registrations, by its clock
 }
 
-// behind is like Node.behind in package jetstream.
+// behind is like Node.isBehind in package jetstream.
 func (n *simNode) behind() bool {
 	if n.s.cfg.sabotage == "C10" {
 		return false
