@@ -31,6 +31,8 @@ type account struct {
 	// turn contains a value while an element from one of the account's clients
 	// is handled. So many connections get no more of the server than one.
 	turn chan struct{}
+	// transfers contains a value for each HTTP request for one of its files.
+	transfers chan struct{}
 
 	mu       sync.Mutex
 	sessions []*session          // oldest first
@@ -46,6 +48,7 @@ func newAccount(s *Server, j jid.JID, password string) *account {
 	return &account{
 		srv: s, jid: j.String(), password: password, roster: make(map[string]*contact),
 		pep: make(map[string]*pepNode), turn: make(chan struct{}, 1),
+		transfers: make(chan struct{}, maxTransfers),
 	}
 }
 
@@ -97,6 +100,8 @@ type session struct {
 	// leaving is set when the client is about to resume the session on another
 	// stream.
 	leaving bool
+	// inherited is set when the session has got the messages of older sessions.
+	inherited bool
 	// lost is the readEnded of the stream that the session had before it was
 	// hibernated, or nil.
 	lost chan struct{}
@@ -301,6 +306,9 @@ func (a *account) stopTimers() {
 func (x *session) send(o outgoing) {
 	if x.ended {
 		return
+	}
+	if o.msg != nil {
+		o.msg.reached = append(slices.DeleteFunc(o.msg.reached, func(o *session) bool { return o.ended }), x)
 	}
 	x.count(&o)
 	x.endIfOverflowing()

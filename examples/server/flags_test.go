@@ -23,6 +23,7 @@ var flagValues = map[string]struct {
 	"upload":           {[]string{"127.0.0.1:0"}, map[string]string{"nonsense": "address"}},
 	"inspect":          {[]string{"127.0.0.1:0"}, map[string]string{"nonsense": "address"}},
 	"component-secret": {[]string{"", `"&`}, nil},
+	"service":          {[]string{"push.localhost:a:b"}, map[string]string{"push.localhost": "DOMAIN:PASSWORD", ":x": "DOMAIN:PASSWORD"}},
 	"user":             {[]string{"a:b:c"}, map[string]string{"juliet": "NAME:PASSWORD", ":x": "NAME:PASSWORD", "a:": "NAME:PASSWORD", "a@b:x": "not the name of an account", "@:x": "not the name"}},
 	"certificate":      {nil, map[string]string{"/dev/null/x": "not a directory", "main.go": "failed to find any PEM data"}},
 	"data":             {nil, map[string]string{"/dev/null/x": "not a directory"}},

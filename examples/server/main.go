@@ -15,7 +15,9 @@
 //     most events come from here
 //   - route.go, address.go, archive.go, offline.go: delivery of messages, and
 //     the other events
-//   - storage.go: data that survives a restart, and sessions after a restart
+//   - successor.go: messages for a client that has died and logs in again
+//   - backlog.go, quota.go, forged.go: what protects users from each other
+//   - storage.go, owners.go: data that survives a restart, and whose it is
 //   - server.go, stream.go, tls.go, login.go, sasl.go, bind2.go, websocket.go,
 //     component.go, strangers.go: connections of clients and components
 //   - webpush.go and webpage/: Web Push for browsers, and a client for it
@@ -64,6 +66,7 @@ import (
 	"github.com/xmpp-push/push/store/sql/postgres"
 	"github.com/xmpp-push/push/store/sql/sqlite"
 	"github.com/xmpp-push/push/trace"
+	"mellium.im/xmpp/jid"
 )
 
 func main() {
@@ -108,7 +111,6 @@ type options struct {
 	timeline          *timeline // set after the demo
 	verbose           bool
 	users             users
-	randomPasswords   bool // set if the accounts have a random password
 	demo, once        bool
 	// movable contains the addresses whose ports were not chosen with a flag.
 	movable                   []*string
@@ -122,7 +124,7 @@ type options struct {
 }
 
 func parse(args []string, stderr io.Writer) (*options, error) {
-	o := &options{}
+	o := &options{Config: Config{ServiceSecrets: make(map[string]string)}}
 	f := flag.NewFlagSet("server", flag.ContinueOnError)
 	f.SetOutput(stderr)
 	f.StringVar(&o.Domain, "domain", "localhost", "the server's domain")
@@ -165,13 +167,22 @@ func parse(args []string, stderr io.Writer) (*options, error) {
 		&o.ComponentSecret, "component-secret", "",
 		"the password for components; if empty, the server creates and prints one",
 	)
+	f.Func("service", "a component with its own password, as `DOMAIN:PASSWORD`; no other component can use this domain; can be repeated", func(s string) error {
+		name, password, _ := strings.Cut(s, ":")
+		domain, err := jid.New("", name, "")
+		if err != nil || password == "" {
+			return errors.New("want DOMAIN:PASSWORD")
+		}
+		o.ServiceSecrets[domain.String()] = password
+		return nil
+	})
 	f.StringVar(
 		&o.certificate, "certificate", "",
 		"the `FILE` with the certificate and its key in PEM, created if necessary (default in -data)",
 	)
 	f.Var(
 		&o.users, "user",
-		"an account, as `NAME:PASSWORD`; can be repeated (default juliet and romeo)",
+		"an account, as `NAME:PASSWORD`; can be repeated; a name that was missing at a start and returns with another password loses its data (default juliet and romeo)",
 	)
 	f.StringVar(
 		&o.Data, "data", "",
@@ -297,7 +308,7 @@ func parse(args []string, stderr io.Writer) (*options, error) {
 		if o.demo && onThisMachineOnly(o.c2s) {
 			password = "demo" // easy to type, and the same after a restart
 		}
-		o.users, o.randomPasswords = users{{"juliet", password}, {"romeo", password}}, true
+		o.users, o.DefaultAccounts = users{{"juliet", password}, {"romeo", password}}, true
 	}
 	return o, nil
 }
@@ -612,7 +623,7 @@ func serve(ctx context.Context, o *options, stdout io.Writer) error {
 	)
 	fmt.Fprintf(stdout, "components  %s   secret %s\n", components, o.ComponentSecret)
 	for _, u := range o.users {
-		if o.randomPasswords {
+		if o.DefaultAccounts {
 			fmt.Fprintf(stdout, "account     %s@%s   password %s\n", u[0], s.domain, u[1])
 		} else {
 			fmt.Fprintf(stdout, "account     %s@%s\n", u[0], s.domain)

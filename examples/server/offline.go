@@ -27,6 +27,8 @@ type message struct {
 	// unackedCopies is the number of sessions that have not acknowledged their
 	// copy.
 	unackedCopies int
+	// reached contains the sessions that have got a copy.
+	reached []*session
 	// acked is set if a session has acknowledged its copy.
 	acked bool
 	// archived is set if the message was put into the archive, where clients
@@ -139,9 +141,11 @@ func (a *account) removeOffline(m *message) {
 	a.saveMessage(m)
 }
 
-// deliverOffline sends the account's offline messages to the session.
+// deliverOffline sends the account's offline messages to the session, and
+// the messages that older sessions have not acknowledged.
 func (x *session) deliverOffline() {
 	a := x.acct
+	x.inherit()
 	ms := a.offline
 	a.offline = nil
 	for _, m := range ms {

@@ -261,7 +261,7 @@ func (x *session) pepIQ(iq *element.Element) (reply *element.Element, out []*ele
 		return a.configureNode(iq, name), nil
 	case iq.Get("type") == "get":
 		return a.itemsIQ(iq, a.jid), nil
-	case name == "":
+	case name == "" || len(name) > maxName:
 		return element.Error(iq, "modify", "not-acceptable"), nil
 	case action.Is(nsPubsub, "publish"):
 		options := iq.First().Child(nsPubsub, "publish-options").Child(element.NSForm, "x")
@@ -482,9 +482,13 @@ func (a *account) itemsIQ(iq *element.Element, requester string) *element.Elemen
 	found := n.items
 	if asked := get.Children(); len(asked) > 0 {
 		found = nil
+		wanted := make(map[string]bool)
 		for _, item := range asked {
-			if i := n.index(item.Get("id")); i >= 0 {
-				found = append(found, n.items[i])
+			wanted[item.Get("id")] = true
+		}
+		for _, i := range n.items {
+			if wanted[i.id] {
+				found = append(found, i)
 			}
 		}
 	} else if limit, err := strconv.Atoi(get.Get("max_items")); err == nil && limit >= 0 {

@@ -43,6 +43,8 @@ type contact struct {
 const (
 	// maxContacts limits the entries of a roster.
 	maxContacts = 1000
+	// maxName limits the name of a contact or of a node, in bytes.
+	maxName = 1023
 	// maxRequests limits the subscription requests from one domain that wait
 	// for an answer, so that one domain cannot fill the roster.
 	maxRequests = 100
@@ -182,6 +184,8 @@ func (x *session) rosterIQ(iq *element.Element) (reply *element.Element, out []*
 			return element.Error(iq, "cancel", "item-not-found"), nil
 		}
 		out = a.removeContact(bare)
+	} else if len(item.Get("name")) > maxName { // RFC 6121 §2.3.3
+		return element.Error(iq, "modify", "not-acceptable"), nil
 	} else if !a.canAddContact(bare) {
 		return element.Error(iq, "wait", "resource-constraint"), nil
 	} else {

@@ -173,12 +173,11 @@ func TestPriorities(t *testing.T) {
 // out. They must be delivered to another resource that does not have them yet.
 func TestRedeliverAfterTimeout(t *testing.T) {
 	bubble(t, func(w *world) {
-		romeo := w.connect("romeo", "balcony")
+		romeo, desktop := w.connect("romeo", "balcony"), w.connect("juliet", "desktop")
 		phone := w.connect("juliet", "phone")
 		w.drop(phone)
 		romeo.Chat("juliet@localhost/phone", "one")
 		synctest.Wait()
-		desktop := w.connect("juliet", "desktop")
 		romeo.Chat("juliet@localhost", "two") // both resources receive it
 		w.ok(desktop.Body(w.ctx(), "two"))
 		time.Sleep(11 * time.Minute)

@@ -290,6 +290,9 @@ func (a *account) receiveMessage(st *element.Element, to jid.JID, direct *sessio
 	a.srv.cluster.shareMessage(a, m, false)
 	a.deliver(m, xs)
 	a.carbons(m, "received", func(x *session) bool { return !slices.Contains(xs, x) })
+	if direct != nil && (direct.stream == nil || direct.sm != nil && direct.sm.ackOverdue) {
+		direct.bequeath([]outgoing{{msg: m}})
+	}
 	m.compact()
 	return nil
 }

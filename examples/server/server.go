@@ -28,6 +28,9 @@ type Config struct {
 	ComponentSecret string
 	// ServiceSecrets contains the passwords of single components, by domain.
 	ServiceSecrets map[string]string
+	// DefaultAccounts is set if the server has chosen the accounts and their
+	// passwords, and not the operator; see owners.go.
+	DefaultAccounts bool
 	// AckDelay is how long a client may take to acknowledge a stanza. After
 	// that, the server raises the event push.AckDelayed.
 	AckDelay time.Duration
@@ -114,7 +117,7 @@ func NewServer(cfg Config) (*Server, error) {
 	if s.log == nil {
 		s.log = slog.New(slog.DiscardHandler)
 	}
-	if s.db, err = keep.Open(cfg.Data, "server.db", []string{schema + pepSchema, numbered, pepSilent, uploadSchema},
+	if s.db, err = keep.Open(cfg.Data, "server.db", []string{schema + pepSchema, numbered, pepSilent, uploadSchema, ownerSchema},
 		s.log); err != nil {
 		return nil, err
 	}

@@ -138,12 +138,12 @@ func (x *session) startAckTimer() {
 		var timer *time.Timer
 		timer = time.AfterFunc(x.acct.srv.cfg.AckDelay, func() {
 			x.acct.srv.runSafely("a late acknowledgement", func() {
-				x.acct.mu.Lock()
-				defer x.acct.mu.Unlock()
+				defer x.acct.lockTransaction()()
 				if sm.ackTimer == timer {
 					sm.ackTimer = nil
 					sm.ackOverdue = true
 					x.acct.srv.push.ackDelayed(x, 0)
+					x.bequeath(sm.queue)
 				}
 			})
 		})
@@ -214,6 +214,7 @@ func (x *session) hibernate() {
 	x.resumeTimer.start(x.acct.srv.cfg.ResumeTimeout, x.expire)
 	if !x.leaving { // otherwise the client has already connected again
 		x.acct.srv.push.hibernated(x)
+		x.bequeath(x.sm.queue)
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -126,6 +127,9 @@ func toJSON(v any) string {
 // restore reads the stored data. It must be called after all accounts are
 // created and before clients can connect.
 func (s *Server) restore() error {
+	if err := s.checkOwners(); err != nil {
+		return err
+	}
 	if err := s.shrinkMessages(); err != nil {
 		return err
 	}
@@ -302,6 +306,13 @@ func (s *Server) restoreSessions(sides map[int64]*side) error {
 			return err
 		}
 		x.acct.sessions = append(x.acct.sessions, x.session)
+	}
+	for _, x := range all {
+		for _, o := range x.sm.queue {
+			if o.msg != nil && o.msg.reached == nil {
+				o.msg.reached = slices.Clone(x.acct.sessions) // any of them can have had a copy
+			}
+		}
 	}
 	for _, x := range all {
 		left := s.cfg.ResumeTimeout

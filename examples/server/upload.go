@@ -27,15 +27,12 @@ const (
 	nsUpload = "urn:xmpp:http:upload:0"
 	// maxFile limits the size of a file, in bytes.
 	maxFile = 10 << 20
-	// maxFileBytes limits the total size of an account's files. Beyond it, the
-	// oldest files are removed. The same limit applies to unused slots.
-	maxFileBytes = 100 << 20
 	// minFileBytes is the size that a smaller file counts as. It limits an
-	// account to 1,600 files.
+	// account to 1,600 files on a disk.
 	minFileBytes = 64 << 10
-	// maxTransfers limits the files that are in memory for HTTP requests.
-	// Further requests wait.
-	maxTransfers = 16
+	// maxTransfers limits an account's files that are in memory for HTTP
+	// requests. Further requests for its files wait.
+	maxTransfers = 2
 	// transferTimeout limits the age of a slot at the start of an upload, and
 	// the time for an HTTP request.
 	transferTimeout = 5 * time.Minute
@@ -65,12 +62,20 @@ func (s *Server) ListenUploads(addr string) error {
 	}
 	host, _ := idna.ToASCII(s.domain)
 	s.uploads = fmt.Sprintf("https://%s:%d/", host, l.Addr().(*net.TCPAddr).Port)
-	transfers := make(chan struct{}, maxTransfers)
 	mux := http.NewServeMux()
 	for method, serve := range map[string]http.HandlerFunc{"PUT": s.putFile, "GET": s.getFile} {
 		mux.HandleFunc(method+" /{key}/{name}", func(w http.ResponseWriter, r *http.Request) {
-			transfers <- struct{}{}
-			defer func() { <-transfers }()
+			id, owner := r.PathValue("key"), ""
+			_ = s.db.Read(func(scan func(...any) error) error { return scan(&owner) },
+				"SELECT account FROM upload WHERE id IN (?, ?)", id, fileID(id))
+			if a := s.owner(owner); a != nil {
+				select {
+				case a.transfers <- struct{}{}:
+					defer func() { <-a.transfers }()
+				case <-r.Context().Done():
+					return
+				}
+			}
 			serve(w, r)
 		})
 	}
@@ -104,14 +109,22 @@ func (a *account) slotIQ(iq *element.Element) *element.Element {
 		element.New(nsUpload, "get", "url", a.srv.uploads+fileID(secret)+name)))
 }
 
-// trimFiles removes an account's oldest files and slots beyond maxFileBytes.
+// fileQuota returns the total size of the files that an account can have.
+func (s *Server) fileQuota() int {
+	if s.db.Durable {
+		return 10 * maxFile
+	}
+	return 2 * maxFile
+}
+
+// trimFiles removes an account's oldest files and slots beyond fileQuota.
 // Slots are counted separately, so that failed uploads remove no files.
 // trimFiles waits for the commit, so that one client cannot queue many of these
 // costly writes.
 func (s *Server) trimFiles(account string) error {
 	s.db.Do(`DELETE FROM upload WHERE n IN (SELECT n FROM (
 		SELECT n, sum(max(size, ?)) OVER (PARTITION BY length(data) IS NULL ORDER BY n DESC) AS total
-		FROM upload WHERE account = ?) WHERE total > ?)`, minFileBytes, account, maxFileBytes)
+		FROM upload WHERE account = ?) WHERE total > ?)`, minFileBytes, account, s.fileQuota())
 	return s.db.Settle()
 }
 

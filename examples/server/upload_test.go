@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/xmpp-push/push/examples/server/internal/element"
 	"github.com/xmpp-push/push/examples/server/internal/peer"
@@ -140,6 +141,7 @@ func TestUploadQuota(t *testing.T) {
 	u := newUploader(t)
 	juliet, romeo := u.connect("juliet", "phone"), u.connect("romeo", "balcony")
 	others, oldest := u.upload(romeo, "a", "his"), u.upload(juliet, "a", "hers")
+	maxFileBytes := u.srv.fileQuota()
 	for range 2 * maxFileBytes / maxFile {
 		u.slot(juliet, "unused", maxFile)
 	}
@@ -161,6 +163,23 @@ func TestUploadQuota(t *testing.T) {
 	if files != (maxFileBytes-maxFile)/minFileBytes+1 || slots > maxFileBytes/maxFile {
 		t.Errorf("the account has %d files and %d slots", files, slots)
 	}
+}
+
+// TestSlowUploads has one account begin many uploads and finish none. Another
+// account must still be able to share a file.
+func TestSlowUploads(t *testing.T) {
+	u := newUploader(t)
+	u.http.Timeout = 20 * time.Second
+	juliet, romeo := u.connect("juliet", "phone"), u.connect("romeo", "balcony")
+	put, _ := u.slot(romeo, "slow", 1000)
+	for range 20 {
+		at, path, _ := strings.Cut(strings.TrimPrefix(put, "https://"), "/")
+		conn, err := tls.Dial("tcp", at, u.http.Transport.(*http.Transport).TLSClientConfig)
+		u.ok(err)
+		defer conn.Close()
+		fmt.Fprintf(conn, "PUT /%s HTTP/1.1\r\nHost: %s\r\nContent-Length: 1000\r\n\r\n", path, at)
+	}
+	u.expect(200, "GET", u.upload(juliet, "a", "hers"), "")
 }
 
 // picture returns a small PNG file.

@@ -1,0 +1,48 @@
+package main
+
+import "slices"
+
+// A client that dies often logs in again with a new resource. The server cannot
+// recognise it, and keeps the old session until that times out. So each session
+// gets the messages that an older one has not acknowledged, if it has no copy.
+
+// inherit is called when a session has become available.
+func (x *session) inherit() {
+	if !x.inherited {
+		x.inherited = true
+		for _, old := range x.acct.sessions[:slices.Index(x.acct.sessions, x)] {
+			if old.sm != nil {
+				old.passOn(x, old.sm.queue, x.usesArchive)
+			}
+		}
+	}
+}
+
+// bequeath is called for stanzas in the queue of a client that does not answer.
+func (x *session) bequeath(queue []outgoing) {
+	for _, next := range x.acct.sessions[slices.Index(x.acct.sessions, x)+1:] {
+		if next.stream != nil && next.presence != nil {
+			x.passOn(next, queue, false)
+		}
+	}
+}
+
+// passOn sends messages to a session that can belong to the same client. fetches
+// is set if that client fetches them from the archive.
+func (x *session) passOn(next *session, queue []outgoing, fetches bool) {
+	a := x.acct
+	if next.priority < max(0, x.priority) || x.client != "" && x.client != next.client {
+		return
+	}
+	for _, o := range queue {
+		switch m := o.msg; {
+		case m == nil || m.el == nil || slices.Contains(m.reached, next):
+		case !wantsCarbons(m.el) || isFromOccupant(m.el) || a.backlog.total.Load() > maxBacklog:
+		case fetches && m.inArchive():
+			m.reached = append(m.reached, next)
+			a.markAcked(m)
+		case !m.offline:
+			a.deliver(m, []*session{next})
+		}
+	}
+}
