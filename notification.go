@@ -1,6 +1,7 @@
 package push
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/aes"
 	"crypto/cipher"
@@ -9,7 +10,6 @@ import (
 	"encoding/json"
 	"encoding/xml"
 	"errors"
-	"io"
 	"slices"
 	"strconv"
 	"time"
@@ -81,8 +81,6 @@ type Notification struct {
 	standIn string
 }
 
-const nsForm = "jabber:x:data"
-
 // TokenReader implements xmlstream.Marshaler. It returns only the payload of
 // the stanza that publishes n. Use it with functions that wrap a payload in a
 // stanza, such as Session.SendIQElement of mellium.im/xmpp. The payload is a
@@ -90,57 +88,26 @@ const nsForm = "jabber:x:data"
 // result of AppendStanza. For the whole stanza, use the type PublishIQ or
 // PublishMessage.
 func (n *Notification) TokenReader() xml.TokenReader {
-	w := tokenList{tokens: make([]xml.Token, 0, 48)}
-	if n.IsPush2() {
-		n.writeMessage(&w, "")
-		return &w
-	}
-	w.open(nsPubsub, "pubsub")
-	w.open(nsPubsub, "publish", "node", n.Node)
-	w.open(nsPubsub, "item")
-	w.open(NS, "notification")
-	if n.isEncrypted() {
-		n.writeEncrypted(&w)
-	} else {
-		n.writeSummary(&w)
-	}
-	if n.Wishes != nil && n.Wishes.Priority {
-		w.element(enable.NSPriority, "priority", n.priority())
-	}
-	w.close(3)
-	if n.Options != nil {
-		w.open(nsPubsub, "publish-options")
-		w.open(nsForm, "x", "type", "submit")
-		for _, f := range n.Options {
-			w.field(f.Var, f.Type, f.Values...)
-		}
-		w.close(2)
-	}
-	w.close(1)
-	return &w
+	return n.payloadTokens(addr.Domain(n.Account))
 }
 
-// writeSummary adds the form that summarises the notification (XEP-0357 §7).
-func (n *Notification) writeSummary(w *tokenList) {
-	w.open(nsForm, "x", "type", "submit")
-	w.field("FORM_TYPE", "hidden", "urn:xmpp:push:summary")
-	if n.Unread > 0 || n.TellZero {
-		w.field("message-count", "", strconv.Itoa(n.Unread))
-	}
-	if n.wantsEncryption() {
-		w.close(1)
-		return
-	}
-	if n.Pending > 0 {
-		w.field("pending-subscription-count", "", strconv.Itoa(n.Pending))
-	}
-	if n.Sender != "" {
-		w.field("last-message-sender", "", n.Sender)
-	}
-	if n.Body != "" {
-		w.field("last-message-body", "", n.Body)
-	}
-	w.close(1)
+// payloadTokens returns the tokens of the payload in the result of
+// AppendStanza. The argument host is the server's domain.
+func (n *Notification) payloadTokens(host string) xml.TokenReader {
+	d := xml.NewDecoder(bytes.NewReader(n.AppendStanza(make([]byte, 0, 1024), host, "")))
+	_, _ = d.Token() // the start of the stanza, which is well-formed
+	payload := xmlstream.Inner(d)
+	return xmlstream.ReaderFunc(func() (xml.Token, error) {
+		token, err := payload.Token()
+		switch t := token.(type) {
+		case xml.StartElement: // an encoder declares the namespace itself
+			t.Attr = slices.DeleteFunc(t.Attr, func(a xml.Attr) bool { return a.Name.Local == "xmlns" })
+			token = t
+		case xml.CharData: // the decoder uses its memory again
+			token = t.Copy()
+		}
+		return token, err
+	})
 }
 
 // WriteXML implements xmlstream.WriterTo.
@@ -199,13 +166,8 @@ func (p PublishMessage) TokenReader() xml.TokenReader {
 		{Name: xml.Name{Local: "from"}, Value: p.From.String()},
 		{Name: xml.Name{Local: "to"}, Value: p.To.String()}, {Name: xml.Name{Local: "id"}, Value: p.ID},
 	}}
-	payload := p.Notification.TokenReader()
-	if p.Notification.IsPush2() {
-		var w tokenList
-		p.Notification.writeMessage(&w, p.From.String())
-		payload = &w
-	}
-	return xmlstream.Wrap(payload, start)
+	host := cmp.Or(p.From.String(), addr.Domain(p.Notification.Account))
+	return xmlstream.Wrap(p.Notification.payloadTokens(host), start)
 }
 
 // WriteXML implements xmlstream.WriterTo.
@@ -225,67 +187,10 @@ type noNotification struct{}
 
 func (noNotification) Token() (xml.Token, error) { return nil, errNoNotification }
 
-// tokenList is an xml.TokenReader that returns the tokens in a list. Its other
-// methods add tokens to the list.
-type tokenList struct {
-	tokens []xml.Token
-	stack  []xml.Name // names of the open elements, outermost first
-}
-
-// open starts an element. The list attrs contains the name of each attribute,
-// followed by its value. Attributes with an empty value are left out.
-func (l *tokenList) open(space, local string, attrs ...string) {
-	start := xml.StartElement{Name: xml.Name{Space: space, Local: local}}
-	for i := 0; i < len(attrs); i += 2 {
-		if attrs[i+1] != "" {
-			start.Attr = append(start.Attr, xml.Attr{Name: xml.Name{Local: attrs[i]}, Value: attrs[i+1]})
-		}
-	}
-	l.tokens = append(l.tokens, start)
-	l.stack = append(l.stack, start.Name)
-}
-
-// close ends the n innermost open elements.
-func (l *tokenList) close(n int) {
-	for range n {
-		l.tokens = append(l.tokens, xml.EndElement{Name: l.stack[len(l.stack)-1]})
-		l.stack = l.stack[:len(l.stack)-1]
-	}
-}
-
-// element adds an element that contains only text.
-func (l *tokenList) element(space, local, text string, attrs ...string) {
-	l.open(space, local, attrs...)
-	if text != "" {
-		l.tokens = append(l.tokens, xml.CharData(text))
-	}
-	l.close(1)
-}
-
-// field adds a form field with the given name, type and values.
-func (l *tokenList) field(name, typ string, values ...string) {
-	l.open(nsForm, "field", "var", name, "type", typ)
-	for _, v := range values {
-		l.open(nsForm, "value")
-		l.tokens = append(l.tokens, xml.CharData(v))
-		l.close(1)
-	}
-	l.close(1)
-}
-
-// Token implements xml.TokenReader.
-func (l *tokenList) Token() (xml.Token, error) {
-	if len(l.tokens) == 0 {
-		return nil, io.EOF
-	}
-	t := l.tokens[0]
-	l.tokens = l.tokens[1:]
-	return t, nil
-}
-
-// AppendStanza appends to dst the stanza that publishes n. from is the server's
-// domain. The result is an IQ (XEP-0357 §7), or a message for a registration of
-// Push 2.0. id identifies the reply and must not be guessable.
+// AppendStanza appends to dst the stanza that publishes n. The result is an IQ
+// (XEP-0357 §7), or a message for a registration of Push 2.0. The argument from
+// is the server's domain. The argument id identifies the reply, and must not be
+// guessable.
 //
 // A message of Push 2.0 includes only the newest stanza of n.Carried. Use Split
 // to send all of them.
@@ -464,9 +369,9 @@ func (n *Notification) push2Client() string {
 }
 
 // appendMessage appends the message that publishes a notification of Push 2.0.
-func (n *Notification) appendMessage(dst []byte, from, id string) []byte {
+func (n *Notification) appendMessage(dst []byte, host, id string) []byte {
 	dst = append(dst, `<message from="`...)
-	dst = appendEscaped(dst, from)
+	dst = appendEscaped(dst, host)
 	dst = append(dst, `" to="`...)
 	dst = appendEscaped(dst, n.Service)
 	dst = append(dst, `" id="`...)
@@ -478,7 +383,7 @@ func (n *Notification) appendMessage(dst []byte, from, id string) []byte {
 	if voip {
 		dst = append(dst, `<voip/>`...)
 	}
-	if text, token, key := n.encryptedContent(from); text != "" {
+	if text, token, key := n.encryptedContent(host); text != "" {
 		dst = append(dst, `<encrypted xmlns="`+nsEncryptedPayload+`"><payload>`...)
 		dst = append(append(dst, text...), `</payload></encrypted>`...)
 		if token != "" {
@@ -487,27 +392,6 @@ func (n *Notification) appendMessage(dst []byte, from, id string) []byte {
 		}
 	}
 	return append(dst, `</notification></message>`...)
-}
-
-// writeMessage adds the payload of the message that publishes a notification of
-// Push 2.0. The argument from is the server's domain, or empty.
-func (n *Notification) writeMessage(w *tokenList, from string) {
-	w.open(NSPush2, "notification")
-	w.element(NSPush2, "client", n.push2Client())
-	priority, voip := n.push2Priority()
-	w.element(NSPush2, "priority", priority)
-	if voip {
-		w.element(NSPush2, "voip", "")
-	}
-	if text, token, key := n.encryptedContent(cmp.Or(from, addr.Domain(n.Account))); text != "" {
-		w.open(nsEncryptedPayload, "encrypted")
-		w.element(nsEncryptedPayload, "payload", text)
-		w.close(1)
-		if token != "" {
-			w.element(NSPush2, "jwt", token, "key", key)
-		}
-	}
-	w.close(1)
 }
 
 // maxEnvelope limits the size of the content before it is encrypted. Phone
@@ -519,11 +403,11 @@ const maxEnvelope = 2847
 // encryptedContent encrypts the newest stanza in n.Carried and returns it in
 // base64. It also returns a token that identifies the server to the push
 // service (RFC 8292), and the public key that verifies the token. The argument
-// from is the server's domain.
+// host is the server's domain.
 //
 // If the stanza cannot be included, text is empty. The notification then only
 // wakes the client.
-func (n *Notification) encryptedContent(from string) (text, token, key string) {
+func (n *Notification) encryptedContent(host string) (text, token, key string) {
 	if len(n.Carried) == 0 || n.Carried[len(n.Carried)-1].Send == nil {
 		return "", "", ""
 	}
@@ -545,10 +429,10 @@ func (n *Notification) encryptedContent(from string) (text, token, key string) {
 		claims[i] = webpush.Claim(claim)
 	}
 	contact := n.Contact
-	if contact == "" && from != "" && !slices.ContainsFunc(claims, func(c webpush.Claim) bool {
+	if contact == "" && host != "" && !slices.ContainsFunc(claims, func(c webpush.Claim) bool {
 		return c.Name == "sub"
 	}) {
-		contact = "xmpp:" + from
+		contact = "xmpp:" + host
 	}
 	token, public, err := webpush.Token([]byte(c.Send.TokenKey.Reveal()), claims, contact, time.Now())
 	if err != nil {
@@ -754,11 +638,4 @@ func (n *Notification) appendEncrypted(dst []byte) []byte {
 		dst = append(append(append(dst, ` type="`...), typ...), '"')
 	}
 	return append(append(append(dst, '>'), text...), `</encrypted>`...)
-}
-
-// writeEncrypted adds the encrypted payload.
-func (n *Notification) writeEncrypted(w *tokenList) {
-	if iv, typ, text, err := n.encryptPayload(); err == nil {
-		w.element(enable.NSEncrypt, "encrypted", text, "iv", iv, "type", typ)
-	}
 }
