@@ -23,7 +23,7 @@ const MaxChatSettings = 32
 var ErrChatSettings = errors.New("push: unusable chat settings")
 
 // ChatSetting is a setting of a chat for all clients, or for one kind of client
-// (XEP-0492 §3).
+// (XEP-0492 §2).
 type ChatSetting struct {
 	Notify NotifyWhen `json:"notify"`
 	// Category and Type select the clients to which the setting applies, by
@@ -61,7 +61,7 @@ func (w *NotifyWhen) UnmarshalText(text []byte) error {
 // a <notify/>, or an element that contains one, such as a bookmark's
 // <conference/> (XEP-0402) or a pubsub item. If data contains a <notify/> for
 // each of the two versions of the namespace, ParseChatSettings reads the newer
-// version. It ignores unknown settings (XEP-0492 §4) and settings with an
+// version. It ignores unknown settings and settings with an
 // invalid identity, so that the others still apply.
 //
 // ParseChatSettings returns nil if data has no <notify/>. Its errors wrap

@@ -90,7 +90,7 @@ func (s *Server) ListenUploads(addr string) error {
 	return nil
 }
 
-// slotIQ answers a client that requests a slot (XEP-0363 §4, §5).
+// slotIQ answers a client that requests a slot (XEP-0363 §4, §6).
 func (a *account) slotIQ(iq *element.Element) *element.Element {
 	name := iq.First().Get("filename")
 	size, err := strconv.ParseInt(iq.First().Get("size"), 10, 64)
@@ -128,7 +128,7 @@ func (s *Server) trimFiles(account string) error {
 	return s.db.Settle()
 }
 
-// putFile stores the file of a slot (XEP-0363 §6). A slot can be used once.
+// putFile stores the file of a slot (XEP-0363 §7). A slot can be used once.
 func (s *Server) putFile(w http.ResponseWriter, r *http.Request) {
 	id, account := fileID(r.PathValue("key")), ""
 	err := s.db.Read(func(scan func(...any) error) error { return scan(&account) },

@@ -231,7 +231,7 @@ const (
 	envelopeStart = `<envelope xmlns="urn:xmpp:sce:1"><content><forwarded xmlns="urn:xmpp:forward:0">`
 	envelopeEnd   = `</forwarded></content></envelope>`
 	emptyPadding  = `<rpad></rpad>`
-	// maxPadding limits the length of the padding (XEP-0420 §5.2.1).
+	// maxPadding limits the length of the padding (XEP-0420 §4).
 	maxPadding = 200
 )
 

@@ -32,7 +32,7 @@ func Has(text, word string) bool {
 	}
 	last, _ := utf8.DecodeLastRuneInString(word)
 	for line := range strings.Lines(text) {
-		if strings.HasPrefix(line, ">") { // XEP-0393 §5.1.3
+		if strings.HasPrefix(line, ">") { // XEP-0393 §6.1.3
 			continue
 		}
 		before := rune(-1)
