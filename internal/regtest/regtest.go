@@ -12,8 +12,8 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
-// Filled returns a registration of the account in which every field is set. Each
-// field has another value. Times are in full milliseconds.
+// Filled returns a registration of the account in which every field is set.
+// Each field has another value. Times are in full milliseconds.
 func Filled(account string) push.Registration {
 	r := push.Registration{Wishes: &wishes.Wishes{Name: "phone", Muted: []string{"romeo@example.net"}}}
 	n := 0

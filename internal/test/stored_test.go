@@ -70,11 +70,17 @@ func TestWriteAccounts(t *testing.T) {
 	require.NoError(t, os.WriteFile(filepath.Join(to, "juliet.bin"), data, 0o644))
 }
 
-// TestStoredAccounts restores an account that version 59fc106 has written. It
+// TestStoredAccounts restores an account that earlier versions have written. It
 // must have the same state as a new account after the same events, and behave
 // in the same way.
 func TestStoredAccounts(t *testing.T) {
-	data, err := os.ReadFile("testdata/accounts-59fc106/juliet.bin")
+	for _, commit := range []string{"59fc106", "32d324e5"} {
+		t.Run(commit, func(t *testing.T) { checkStoredAccount(t, commit) })
+	}
+}
+
+func checkStoredAccount(t *testing.T, commit string) {
+	data, err := os.ReadFile("testdata/accounts-" + commit + "/juliet.bin")
 	require.NoError(t, err)
 	a, now := asStored(t)
 	b, err := push.RestoreAccount(a.Status(now).Account, nil, data)

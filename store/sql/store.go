@@ -305,8 +305,8 @@ func (s *Store) queryAccount(ctx context.Context, account string) (*sql.Rows, er
 	return s.db.QueryContext(ctx, s.fillTables(selectAccount), account)
 }
 
-// record is a row of the table of registrations. Its Options and Wishes are only
-// in secrets.
+// record is a row of the table of registrations. Its Options and Wishes are
+// only in secrets.
 type record struct {
 	push.Registration
 	secrets

@@ -16,8 +16,8 @@ import (
 
 // Open opens the database file at path. It creates the file if necessary,
 // readable by its owner only. Committed changes survive a power failure
-// (synchronous=FULL), and readers do not wait for writers (WAL). The caller must
-// close the database.
+// (synchronous=FULL), and readers do not wait for writers (WAL). The caller
+// must close the database.
 //
 // Deleted data is overwritten in the file (secure_delete). The write-ahead log
 // beside it, path-wal, can contain that data until the database is closed.
