@@ -101,20 +101,23 @@ func mustShowAll(n *push.Notification, endpoint *url.URL) bool {
 // that the call is over. All silent messages have the same topic, because one
 // of them is enough.
 func (m *message) topicOf(n *push.Notification) string {
-	var what string
+	var name string
 	switch {
 	case m.isSilent():
 		return "wake"
 	case len(n.Carried) > 0:
 		c := &n.Carried[0]
-		what = cmp.Or(callID(&c.Stanza), c.Archive, c.Stanza.MessageID) + " " + c.Stanza.Chat(n.Account)
+		id := cmp.Or(callID(&c.Stanza), c.Archive, c.Stanza.MessageID)
+		if id == "" { // the message would replace others of its chat
+			return ""
+		}
+		name = id + " " + c.Stanza.Chat(n.Account)
 	case len(n.Events) > 0:
-		what = strconv.FormatUint(n.Events[0], 10)
-	}
-	if strings.TrimSpace(what) == "" {
+		name = strconv.FormatUint(n.Events[0], 10)
+	default:
 		return ""
 	}
-	sum := sha256.Sum256([]byte(what))
+	sum := sha256.Sum256([]byte(name))
 	return base64.RawURLEncoding.EncodeToString(sum[:18]) // 24 characters; 32 are allowed
 }
 

@@ -101,6 +101,17 @@ func TestSummaries(t *testing.T) {
 	}
 }
 
+// TestTopicWithoutID checks that messages without any ID do not replace each
+// other while the device is offline.
+func TestTopicWithoutID(t *testing.T) {
+	v, d := newVendor(t), device.New()
+	p, err := webpush.New(v.config(t))
+	require.NoError(t, err)
+	e := asleep(t, p, push.Policy{}, register("https://"+vendorName+"/p/1", d))
+	tell(t, e, "", `<message from="`+romeo+`" to="juliet@capulet.example" type="chat"><body>Soft!</body></message>`)
+	assert.Empty(t, v.wait(t, 1)[0].Header.Get("Topic"))
+}
+
 // fluuxTag returns the tag that Fluux gives to a notification. If a
 // notification with the same tag is still shown, it becomes "2 new messages"
 // (processone/fluux-messenger, utils/pushNotificationCoalesce.ts).
