@@ -529,9 +529,9 @@ type Router struct {
 type openPublish struct {
 	// service is the JID of the push service.
 	service string
-	// message is set if the publish is a message of Push 2.0. The push service
-	// replies to it only if there is an error.
-	message bool
+	// isMessage is set if the publish is a message of Push 2.0. The push
+	// service replies to it only if there is an error.
+	isMessage bool
 	// iq is the stanza. It is only kept so that its memory can be used again.
 	iq []byte
 	// reply receives the reply, which is nil if the publish was accepted. Only
@@ -610,7 +610,7 @@ func (r *Router) publishMessages(ctx context.Context, n *Notification) error {
 	var stanza []byte
 	for i := range parts {
 		id := uuid.New()
-		if !r.add(id, &openPublish{service: n.Service, message: true, reply: replies}) {
+		if !r.add(id, &openPublish{service: n.Service, isMessage: true, reply: replies}) {
 			return ErrTooManyOpen
 		}
 		ids = append(ids, id)
@@ -665,34 +665,34 @@ func (r *Router) take(id string) *openPublish {
 }
 
 // isExpected reports whether a publish waits for a reply with the given sender
-// and ID. The argument message is set if the reply is a message, and not an IQ.
-// The argument ok is set if the reply is not an error.
-func (r *Router) isExpected(from, id string, message, ok bool) bool {
+// and ID. isMessage is set if the reply is a message, and not an IQ. isResult
+// is set if the reply is not an error.
+func (r *Router) isExpected(sender, id string, isMessage, isResult bool) bool {
 	r.mu.Lock()
 	s := r.open[id]
 	var service string
-	if s != nil && s.message == message && !(message && ok) {
+	if s != nil && s.isMessage == isMessage && !(isMessage && isResult) {
 		service = s.service
 	}
 	r.mu.Unlock()
 	if service == "" {
 		return false
 	}
-	return addr.Same(from, service)
+	return addr.Same(sender, service)
 }
 
 // Reply passes the reply to a publish to the Router. It is for servers that
-// have already parsed the stanza. from and id are the attributes of the stanza.
-// e is nil for a result. Reply returns false if no publish waits for the
-// stanza. The host then handles the stanza as usual.
+// have already parsed the stanza. The arguments from and id are its attributes.
+// The argument e is nil for a result. Reply returns false if no publish waits
+// for the stanza. The host then handles the stanza as usual.
 func (r *Router) Reply(from, id string, e *ReplyError) bool {
-	return r.reply(from, id, e, false) || r.reply(from, id, e, true)
+	return r.deliver(from, id, e, false) || r.deliver(from, id, e, true)
 }
 
-// reply passes a reply to the publish that waits for it, and reports whether
+// deliver passes a reply to the publish that waits for it, and reports whether
 // there is one. The arguments are the same as for Reply and isExpected.
-func (r *Router) reply(from, id string, e *ReplyError, message bool) bool {
-	if !r.isExpected(from, id, message, e == nil) {
+func (r *Router) deliver(sender, id string, e *ReplyError, isMessage bool) bool {
+	if !r.isExpected(sender, id, isMessage, e == nil) {
 		return false
 	}
 	s := r.take(id)
@@ -720,9 +720,9 @@ func (r *Router) ReadReply(t xml.TokenReader) (bool, error) {
 	return r.readReply(stanzaxml.New(t), false)
 }
 
-// readReply implements HandleReply and ReadReply. Unless whole is set, it reads
-// only the start of a result.
-func (r *Router) readReply(x *stanzaxml.Reader, whole bool) (bool, error) {
+// readReply implements HandleReply and ReadReply. Unless readAll is set, it
+// reads only the start of a result.
+func (r *Router) readReply(x *stanzaxml.Reader, readAll bool) (bool, error) {
 	if !x.Open() || !isReply(x) {
 		return false, x.Err()
 	}
@@ -735,16 +735,17 @@ func (r *Router) readReply(x *stanzaxml.Reader, whole bool) (bool, error) {
 	if !isResult {
 		re = readReplyError(x)
 	}
-	if (whole || !isResult) && x.Close() != nil {
+	if (readAll || !isResult) && x.Close() != nil {
 		return false, x.Err()
 	}
-	return r.reply(sender, id, re, isMessage), nil
+	return r.deliver(sender, id, re, isMessage), nil
 }
 
 // ReadReply reads the reply to a publish from r, which must be positioned
 // before the stanza's start element. The reply is an IQ of type result or error
-// or, for Push 2.0, a message of type error. from is the sender as written, and
-// e is nil for a result. ReadReply is for a host's own Publisher.
+// or, for Push 2.0, a message of type error. ReadReply returns the attribute
+// from as written, and the error reply, which is nil for a result. It is for a
+// host's own Publisher.
 //
 // The error wraps ErrNotPush if the stanza is not such a reply, and ErrStanza
 // if r does not contain a stanza.

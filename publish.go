@@ -364,7 +364,7 @@ func (a *Account) countError(r *registration, o Outcome, reply Reply, now time.T
 	// If a disabled registration was tried again, any error disables it again.
 	disable := o == OutcomeFatal || !h.Disabled.IsZero()
 	if !disable {
-		at, due := toInstant(now), toInstant(now)
+		at, countsFrom := toInstant(now), toInstant(now)
 		counted := time.Duration(h.Errors+h.Refusals) * countEvery
 		if r.silentOnSuccess() {
 			counted = 0
@@ -372,15 +372,15 @@ func (a *Account) countError(r *registration, o Outcome, reply Reply, now time.T
 		if h.Failing.IsZero() {
 			u.Failing = now.Add(-counted)
 		} else if counted > 0 {
-			due = max(toInstant(h.Failing.Add(counted)), r.pace.countFrom)
+			countsFrom = max(toInstant(h.Failing.Add(counted)), r.pace.countFrom)
 		}
-		if at < due {
+		if at < countsFrom {
 			return u, false
 		}
-		if at-due > instant(countEvery) {
-			due = at // the device was not tried for a while; do not make up for that time
+		if at-countsFrom > instant(countEvery) {
+			countsFrom = at // the device was not tried for a while; do not make up for that time
 		}
-		r.pace.countFrom = due + instant(countEvery)
+		r.pace.countFrom = countsFrom + instant(countEvery)
 	}
 	switch {
 	case r.silentOnSuccess():

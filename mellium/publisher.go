@@ -58,8 +58,8 @@ func (p Publisher) Publish(ctx context.Context, n *push.Notification) error {
 	if p.Session == nil {
 		return errors.New("mellium: Publisher.Session is nil; set it to a session that is served")
 	}
-	own := p.Session.LocalAddr().Bare()
-	from := own
+	sessionJID := p.Session.LocalAddr().Bare()
+	from := sessionJID
 	if p.Host != "" {
 		var err error
 		if from, err = jid.Parse(p.Host); err != nil {
@@ -74,12 +74,12 @@ func (p Publisher) Publish(ctx context.Context, n *push.Notification) error {
 		return fmt.Errorf("%w: %w", errNoReply, ctx.Err())
 	}
 	if !n.IsPush2() {
-		return p.publish(ctx, n, from, to, own)
+		return p.publish(ctx, n, from, to, sessionJID)
 	}
 	parts := n.Split()
 	errs := make(chan error, len(parts))
 	for i := range parts {
-		go func() { errs <- p.publish(ctx, &parts[i], from, to, own) }()
+		go func() { errs <- p.publish(ctx, &parts[i], from, to, sessionJID) }()
 	}
 	var first error
 	for range parts {
@@ -93,7 +93,7 @@ func (p Publisher) Publish(ctx context.Context, n *push.Notification) error {
 // publish sends one stanza and waits for the reply. In Push 2.0, a push service
 // replies to report an error, but not to report success. So if no error arrives
 // within the time Settle, publish returns nil.
-func (p Publisher) publish(ctx context.Context, n *push.Notification, from, to, own jid.JID) error {
+func (p Publisher) publish(ctx context.Context, n *push.Notification, from, to, sessionJID jid.JID) error {
 	// mellium accepts any stanza with the same ID as the reply. So the ID must
 	// not be guessable, and readReply checks the sender.
 	id := rand.Text()
@@ -128,7 +128,7 @@ func (p Publisher) publish(ctx context.Context, n *push.Notification, from, to, 
 			return
 		}
 		defer r.Close()
-		reply, err := readReply(r, to, own)
+		reply, err := readReply(r, to, sessionJID)
 		if err != nil {
 			err = fmt.Errorf("%w: %w", errNoReply, err)
 		}
@@ -213,15 +213,14 @@ func (o *stanzaTokens) Token() (xml.Token, error) {
 	return t, err
 }
 
-// readReply reads the reply to an IQ, and checks that service has sent it. own
-// is the session's own address. If own is the sender of the reply, mellium has
-// removed the attribute "from".
-func readReply(r xml.TokenReader, service, own jid.JID) (*push.ReplyError, error) {
+// readReply reads the reply to an IQ, and checks that service has sent it. If
+// the sender is sessionJID, mellium has removed the attribute "from".
+func readReply(r xml.TokenReader, service, sessionJID jid.JID) (*push.ReplyError, error) {
 	sender, re, err := push.ReadReply(r)
 	if err != nil {
 		return nil, err
 	}
-	from := own
+	from := sessionJID
 	if sender != "" {
 		if from, err = jid.Parse(sender); err != nil {
 			return nil, errWrongSender
