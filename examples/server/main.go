@@ -48,7 +48,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
-	"runtime/debug"
+	"runtime"
 	"strings"
 	"sync"
 	"syscall"
@@ -70,15 +70,14 @@ import (
 )
 
 func main() {
-	if os.Getenv("GOGC") == "" {
-		// Most memory allocated for a stanza is soon free again. Less frequent
-		// garbage collection saves 7 % of the processor time, but raises the
-		// memory use from 50 MB to 95 MB.
-		debug.SetGCPercent(300)
-	}
+	// The ballast makes a small heap seem larger, so that garbage is collected
+	// less often. Unlike a higher GOGC, it does not multiply the memory of a
+	// large heap. Its own pages are never used.
+	ballast := make([]byte, 24<<20)
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	code := run(ctx, os.Args[1:], os.Stdout, os.Stderr)
 	stop()
+	runtime.KeepAlive(ballast)
 	os.Exit(code)
 }
 
