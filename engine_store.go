@@ -537,7 +537,7 @@ var errNoContact = errors.New(`push: Policy.Contact is not a mailto or https URI
 // than the request.
 func (e *Engine) enableCall(s *shard, en *entry, p *deferredEvent, enable PushEnable) *storeCall {
 	var before []Registration
-	r := en.newRegistration(enable, e.now())
+	r, resource := en.newRegistration(enable, e.now()), en.resourceOf(enable.Session.ID)
 	if r.Client == "" {
 		r.Client = en.deferredClient(enable.Session.ID)
 	}
@@ -545,7 +545,7 @@ func (e *Engine) enableCall(s *shard, en *entry, p *deferredEvent, enable PushEn
 		hook: &e.hooks.enable,
 		run: func(ctx context.Context) (err error) {
 			before, err = e.cfg.Store.Enable(ctx, r, e.policy.MaxRegistrations)
-			corrected := r.markShared(before)
+			corrected := r.markShared(before, resource)
 			for i := range before {
 				corrected = r.enableAfter(&before[i]) || corrected
 			}

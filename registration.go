@@ -103,8 +103,8 @@ type Registration struct {
 	// Client identifies the device that enabled the registration last. It is
 	// the client ID of the device's session. If the session has no client ID,
 	// Client is a slash and the resource. If the device is unknown, Client is
-	// empty. If several devices are known to have the same ID, Client can have
-	// the suffix " (shared)".
+	// empty. If several devices are known to have the same ID, " shared:" and a
+	// hash of the resource follow the ID.
 	Client string
 	// Enabled is when the client last enabled the registration. If an account
 	// has too many registrations, the ones that were enabled longest ago are

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"hash/fnv"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -221,51 +222,61 @@ func (s *session) identifiedBy() Reason {
 
 // deviceRegistration returns the enabled registration of the session's device,
 // or nil. If the device has several registrations, it returns the one that was
-// enabled last. If several devices share the client ID, the device is unknown
-// until its client enables push, and the result is nil.
+// enabled last. If devices share a client ID, the resource must match too.
 func (a *Account) deviceRegistration(s *session) (found *registration) {
-	shared, count := false, 0
 	for _, r := range a.regs {
-		if r.isOfDevice(s.device) {
-			shared, count = shared || r.Client != s.device, count+1
-			if found == nil || r.Enabled.After(found.Enabled) {
-				found = r
-			}
+		if r.isOfDevice(s.device) && (r.Client == s.device || r.Client == sharedID(s.device, s.resource)) &&
+			(found == nil || r.Enabled.After(found.Enabled)) {
+			found = r
 		}
-	}
-	if shared && count > 1 {
-		return nil
 	}
 	return found
 }
 
-// sharedSuffix is appended to Registration.Client if another device has the
-// same client ID. This happens when a device is set up from the backup of
-// another one.
-const sharedSuffix = " (shared)"
+// sharedMark follows the client ID in Registration.Client if another device has
+// the same ID. This happens when a device is set up from a backup.
+const sharedMark = " shared:"
+
+// sharedID returns Registration.Client for a device that shares its client ID.
+// The argument resource is the hash of the device's resource.
+func sharedID(device string, resource uint32) string {
+	return device + sharedMark + strconv.FormatUint(uint64(resource), 16)
+}
+
+// isShared reports whether r's device shares its client ID with another one.
+func (r *Registration) isShared() bool { return strings.Contains(r.Client, sharedMark) }
 
 // isOfDevice reports whether r is enabled, and belongs to a device with the
 // given client ID.
 func (r *Registration) isOfDevice(device string) bool {
-	return device != "" && strings.TrimSuffix(r.Client, sharedSuffix) == device && r.Health.Disabled.IsZero()
+	rest, ok := strings.CutPrefix(r.Client, device)
+	return ok && device != "" && (rest == "" || strings.HasPrefix(rest, sharedMark)) && r.Health.Disabled.IsZero()
 }
 
-// markShared is called when r is enabled. The argument before contains the
-// account's registrations. If they prove that two devices have the client ID of
-// r, markShared appends sharedSuffix to r.Client and returns true.
+// markShared is called when a session with the given resource enables r. The
+// argument before contains the account's registrations. If they prove that two
+// devices have r's client ID, markShared changes r.Client and returns true.
 //
 // The proof is that r is enabled again after another node of its push service
 // was. A single device that has moved to a new node does not return to the old.
-func (r *Registration) markShared(before []Registration) bool {
+func (r *Registration) markShared(before []Registration, resource uint32) bool {
 	i := slices.IndexFunc(before, func(o Registration) bool { return o.Key == r.Key && o.isOfDevice(r.Client) })
-	shared := i >= 0 && slices.ContainsFunc(before, func(o Registration) bool {
+	shared := slices.ContainsFunc(before, func(o Registration) bool {
 		return o.Service == r.Service && o.Node != r.Node && o.isOfDevice(r.Client) &&
-			(before[i].Client != r.Client || o.Enabled.After(before[i].Enabled))
+			(o.isShared() || i >= 0 && (before[i].isShared() || o.Enabled.After(before[i].Enabled)))
 	})
 	if shared {
-		r.Client += sharedSuffix
+		r.Client = sharedID(r.Client, resource)
 	}
 	return shared
+}
+
+// resourceOf returns the hash of a session's resource, or zero.
+func (a *Account) resourceOf(id string) uint32 {
+	if s := a.session(id); s != nil {
+		return s.resource
+	}
+	return 0
 }
 
 // restore adds a session that began in another process, and binds it to its
@@ -655,7 +666,7 @@ func (a *Account) roomSessionState(r *registration, joined []string) (connected,
 // registration at the same push service instead of r.
 func (s *session) hasMovedFrom(r *registration) bool {
 	return r.Client != "" && s.bound != nil && s.bound.Service == r.Service && s.device == r.Client &&
-		!strings.HasSuffix(s.bound.Client, sharedSuffix)
+		!s.bound.isShared()
 }
 
 // movedSessionState is used if no session is bound to r. The device of r may
@@ -790,7 +801,7 @@ func (a *Account) newRegistration(e PushEnable, now time.Time) Registration {
 		n.Client = s.device
 	}
 	if len(a.regs) > 1 {
-		n.markShared(a.Registrations())
+		n.markShared(a.Registrations(), a.resourceOf(e.Session.ID))
 	}
 	for _, r := range a.regs {
 		n.enableAfter(&r.Registration)

@@ -132,7 +132,13 @@ func TestEnrollMatchesAccount(t *testing.T) {
 				k.Node = Push2Node + "phone"
 			}
 			a.Handle(PushEnable{Session: s, Key: k}, Facts{Now: now}, &d)
-			n, _, evicted := Enroll(stored, Registration{Account: juliet, Key: k, Client: s.ID, Enabled: now}, limit)
+			client := s.ID
+			for _, o := range a.Registrations() {
+				if o.Key == k {
+					client = o.Client // the ID can be marked as shared
+				}
+			}
+			n, _, evicted := Enroll(stored, Registration{Account: juliet, Key: k, Client: client, Enabled: now}, limit)
 			stored = slices.DeleteFunc(stored, func(o Registration) bool { return o.Key == k || slices.Contains(evicted, o.Key) })
 			// It can be removed if others were enabled at the same time.
 			if !slices.Contains(evicted, k) {
