@@ -164,7 +164,7 @@ func (a *Account) isToUser(st *Stanza) bool {
 }
 
 // notifiedOfTarget reports whether r was notified of the message that st
-// corrects. If st is a reaction, notifiedOfTarget reports whether r was
+// corrects or completes. If st is a reaction, the result says whether r was
 // notified of an earlier reaction of the same sender to the same message.
 func (a *Account) notifiedOfTarget(st *Stanza, r *registration) bool {
 	if a.chats == nil || st.Details == nil || st.Details.Target == "" {
@@ -335,7 +335,7 @@ func (a *Account) addRecent(n recentStanza) {
 // such as calls. If a host has created a Stanza with a Class but without a
 // Content, it counts as a message unless it is plain.
 func (st *Stanza) isMessage() bool {
-	return st.Kind == KindMessage || st.Kind == KindIQ && st.Content != ContentNone ||
+	return st.Kind == KindMessage || st.Kind == KindIQ && st.Content != ContentNone && st.Content != ContentRoutine ||
 		st.Content == ContentNone && st.Class > ClassPlain
 }
 

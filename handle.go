@@ -422,7 +422,7 @@ func (j *judgement) remember(st *Stanza, mark uint64, shown bool) {
 	} else {
 		a.noteRecent(st, hash)
 	}
-	if j.needsMention && shown && st.Details != nil {
+	if j.conditional && shown && st.Details != nil {
 		a.noteCorrection(st, hash)
 	}
 	r.remember(mark, j.f.Now, a.policy)

@@ -149,9 +149,10 @@ func (q *inquiry) setStanza(st *Stanza, i int) {
 		q.index, q.hash = i, 0
 	}
 	q.stanzaFacts = stanzaFacts{class: min(st.Class, ClassUrgent), stale: q.r.stale}
-	if q.needsMention = importantIfMentioned(&q.situation, st); q.needsMention {
+	if q.conditional = isConditional(&q.situation, st); q.conditional {
 		q.class = ClassImportant
 	}
+	q.originalNotified = (q.conditional || st.isSource()) && a.notifiedOfTarget(st, q.r)
 	if st.Content == ContentCall && a.stoppedRinging(st) ||
 		q.class == ClassUrgent && a.tooLateToRing(st, q.f.Now) {
 		q.acceptedOrRejected = a.acceptedOrRejected(st)
@@ -184,12 +185,12 @@ func (q *inquiry) applyRules(st *Stanza, d *Decision, n *ruling) {
 	q.byChat, q.notifiedBefore, q.ofCopy = false, false, false
 	n.rule, n.reason = decide(&q.situation, st, nil, &n.terms)
 	if d != nil && (n.reason.Notifies() || n.reason.mayMarkRead(st)) && !q.endsCall &&
-		(q.needsMention || q.a.optionsMatter(q.r, st, &q.f)) {
+		(q.conditional || q.a.optionsMatter(q.r, st, &q.f)) {
 		// The chat's settings and the client's options can change the result.
 		q.collectFacts(st, d)
-		q.byChat, q.originalNotified = true, q.needsMention && q.a.notifiedOfTarget(st, q.r)
+		q.byChat = true
 		n.rule, n.reason = decide(&q.situation, st, &q.chat, &n.terms)
-	} else if q.needsMention { // it was not checked whether the stanza mentions the user
+	} else if q.conditional { // the condition was not checked
 		n.class = st.Class
 	}
 	if !n.reason.Notifies() {
@@ -317,11 +318,11 @@ func (a *Account) preview(ev Event, f *Facts, byChat bool, visit func(r *registr
 			st := &stanzas[i]
 			q.setStanza(st, i)
 			// The earlier stanzas of ev have not been applied. They may make
-			// the device stale, and change whether a stanza mentions the user.
+			// the device stale, and change whether a condition is met.
 			refers = refers || st.refers(q.account)
 			q.stale = q.stale || refers
 			var d *Decision
-			if byChat && (i == 0 || !q.needsMention) {
+			if byChat && (i == 0 || !q.conditional) {
 				d = &unused
 			}
 			var n ruling
@@ -354,7 +355,8 @@ func (a *Account) appendQuestion(list []ChatQuestion, r *registration, st *Stanz
 		return list
 	}
 	n := ChatQuestion{Chat: st.chat(a.jid()), version: uint32(a.chatChanges) + 1}
-	n.Contact = (r.Wishes != nil && r.Wishes.IgnoreUnknown || st.Content == ContentAttention) &&
+	n.Contact = (r.Wishes != nil && r.Wishes.IgnoreUnknown || st.Content == ContentAttention ||
+		st.isAnnouncement(a.jid())) &&
 		st.Type != MessageGroupchat && st.mayBeFromStranger(n.Chat) && !a.isAcquainted(st, n.Chat)
 	if info := a.knownInfo(n.Chat, now); info != nil && (!n.Contact || info.Contact != FactUnknown) {
 		return list

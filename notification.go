@@ -475,7 +475,7 @@ func (st *Stanza) message() *sce.Stanza {
 	switch st.Content {
 	case ContentCall, ContentCallEnd:
 		return nil
-	case ContentText:
+	case ContentText, ContentHeadline:
 		body = st.Body
 	}
 	return sce.Message(st.From, st.To, st.Type.String(), st.MessageID, body)

@@ -75,7 +75,8 @@ func decide(s *situation, st *Stanza, chat *chatFacts, out *terms) (Rule, Reason
 		return RuleEnabled, ReasonDisabled
 	}
 	// The server sends no notifications to its own users as if they were push
-	// services. The Engine refuses such registrations, but a Store can have one.
+	// services. The Engine refuses such registrations, but a Store can have
+	// one.
 	if s.serviceIsUser {
 		return RuleEnabled, ReasonServiceIsUser
 	}
@@ -142,12 +143,15 @@ func decide(s *situation, st *Stanza, chat *chatFacts, out *terms) (Rule, Reason
 	if !reason.Notifies() {
 		return rule, reason
 	}
-	// A correction in a room is important only if it mentions the user, and a
-	// reaction only if it is to a message of the user. If the device was
-	// notified of the message or reaction that the stanza replaces, the stanza
-	// is plain in any case. The earlier rules treat all of them as important.
-	if s.needsMention && chat != nil && (s.originalNotified || chat.mention(st) != FactYes) {
+	// Some stanzas are important only under a condition. The earlier rules have
+	// treated them as important.
+	if s.conditional && chat != nil && !meetsCondition(s, st, chat) {
 		out.class = min(st.Class, ClassUrgent)
+	}
+	// A file can come in two messages: first its name, then its address
+	// (XEP-0447 §3.3). It alerts only once.
+	if st.isSource() && s.originalNotified {
+		out.class = ClassPlain
 	}
 	// The remaining rules depend on the stanza.
 	if s.withoutStanza {
@@ -377,7 +381,7 @@ func profileIncludes(m *wishes.Match, s *situation, st *Stanza, class Class) boo
 	case wishes.MatchArchived:
 		return archived
 	case wishes.MatchArchivedWithBody:
-		return archived && st.hasBody()
+		return archived && (st.hasBody() || st.isAnnouncement(s.account))
 	}
 	return true
 }
@@ -517,33 +521,61 @@ func tigaseFilters(w *wishes.Wishes, st *Stanza, chat *chatFacts, room bool, out
 // worthWaking reports whether a plain stanza is worth a silent wake-up. This is
 // the case if
 //
-//   - the device shows an outdated message
-//   - the sender waits for an answer (an IQ)
+//   - the device shows an outdated message, or lacks the address of a file
+//   - the sender waits for an answer (most IQs)
 //   - the stanza is an error: a message of the user was not delivered
+//   - the user's own standing in a room or with a contact has changed
 //   - the client has asked for such stanzas (Push 2.0)
 //   - the host knows only the ID of the stanza, so the stanza may be important.
 func worthWaking(s *situation, st *Stanza) bool {
-	return s.stale || st.Kind == KindIQ || st.Content == ContentError ||
-		s.wishes != nil && s.wishes.Push2 != nil || *st == Stanza{ID: st.ID}
+	return s.stale || st.isSource() ||
+		st.Kind == KindIQ && st.Content != ContentRoutine ||
+		st.Content == ContentError ||
+		st.Content == ContentStanding ||
+		s.wishes != nil && s.wishes.Push2 != nil ||
+		*st == Stanza{ID: st.ID}
 }
 
-// importantIfMentioned reports whether the stanza is important only if it
-// mentions the user. This is the case for a correction in a room. It is also
-// the case for a reaction, which counts as a mention if it is to a message of
-// the user.
+// isConditional reports whether a plain stanza is important under the condition
+// that meetsCondition describes.
 //
 // By default a reaction is important only for clients that receive the stanza
 // itself (Push 2.0). Such a client can show it as a reaction. Other clients
 // would show a new message.
-func importantIfMentioned(s *situation, st *Stanza) bool {
+func isConditional(s *situation, st *Stanza) bool {
 	switch st.Content {
 	case ContentReaction:
 		return s.policy.AlertReactions || wantsContent(s.wishes)
 	case ContentCorrection:
 		return st.Type == MessageGroupchat || s.event == onGroupchat
+	case ContentHeadline:
+		return st.isAnnouncement(s.account)
 	}
 	return false
 }
+
+// meetsCondition reports whether a conditional stanza is important.
+//
+// A headline must be from the user's server or from a contact. A correction in
+// a room must mention the user, and a reaction must be to a message of the
+// user. Neither is important if the device was notified of the message or
+// reaction that it replaces.
+func meetsCondition(s *situation, st *Stanza, chat *chatFacts) bool {
+	if st.Content == ContentHeadline {
+		return chat.acquainted || chat.info.Contact == FactYes
+	}
+	return !s.originalNotified && chat.mention(st) == FactYes
+}
+
+// isAnnouncement reports whether the stanza is a headline with a text that the
+// account has not sent itself. Servers and monitoring services send alerts in
+// this form (RFC 6121 §5.2.2).
+func (st *Stanza) isAnnouncement(account string) bool {
+	return st.Content == ContentHeadline && st.Body != "" && addr.Bare(st.From) != account
+}
+
+// isSource reports whether the stanza adds the address to an earlier file.
+func (st *Stanza) isSource() bool { return st.Details != nil && st.Details.Source }
 
 // isReflectedByMIX reports whether the account has sent the message to a MIX
 // channel, and the channel sends it back.
@@ -561,11 +593,12 @@ func (st *Stanza) mayBeFromStranger(chat string) bool {
 		st.Details != nil && st.Details.Inviter != "")
 }
 
-// announcesMembership reports whether the stanza announces that the user was
-// made a member of a room. Such a stanza notifies the user even without a
-// mention, because the user could not choose settings for the room before.
+// announcesMembership reports whether a room announces that the user was made a
+// member, or is none any more. Such a stanza notifies without a mention, and
+// even if the client has not listed the room.
 func (st *Stanza) announcesMembership() bool {
-	return st.Content == ContentInvitation && st.Type == MessageGroupchat && addr.Resource(st.From) == ""
+	return (st.Content == ContentInvitation || st.Content == ContentStanding) &&
+		st.Type == MessageGroupchat && addr.Resource(st.From) == ""
 }
 
 // hasBody reports whether the stanza has something to read: a text, an
@@ -600,7 +633,7 @@ func anyMatch(w *wishes.Wishes) int {
 // a marker. Only the host can know whether the user is the sender. The receiver
 // r is the reason why the stanza notifies nobody.
 func (r Reason) mayMarkRead(st *Stanza) bool {
-	if !r.isPlain() || st.Type != MessageGroupchat {
+	if !r.isPlain() || st.Type != MessageGroupchat && !st.isPrivateMarker() {
 		return false
 	}
 	_, reads := st.marksRead()
@@ -663,11 +696,10 @@ type deviceFacts struct {
 type stanzaFacts struct {
 	// class is the highest class that the stanza can have.
 	class Class
-	// needsMention is set for a reaction, and for a correction in a room. Such
-	// a stanza is important only if it mentions the user.
-	needsMention bool
+	// conditional is set if the stanza is important only under a condition.
+	conditional bool
 	// originalNotified is set if the device was notified of the message that
-	// the stanza corrects, or of the reaction that the stanza replaces.
+	// the stanza corrects or completes, or of the reaction that it replaces.
 	originalNotified bool
 	// stale is set if the device shows an outdated message: it was read,
 	// retracted or changed.
@@ -881,8 +913,9 @@ type Self struct {
 //
 //   - by a reference of type mention (XEP-0372) to the user's JID, or to the
 //     user's address in the room
-//   - by a mention (XEP-0513) of the user or of everybody in the room. It does
-//     not count if it has <noping/>. If it has <active/>, it counts only if
+//   - by a mention (XEP-0513) of the user, of everybody in the room, or of a
+//     group to which the user may belong, such as the moderators. It does not
+//     count if it has <noping/>. If it has <active/>, it counts only if
 //     u.Active is set.
 //   - by the user's nickname as a whole word of the text, unless u.NoText is
 //     set. Letter case does not matter. Mentions ignores quoted lines, links,
@@ -903,7 +936,7 @@ func (st *Stanza) Mentions(u *Self) bool {
 			if !m.NoPing && (!m.Active || u.Active) {
 				return true
 			}
-			silent = true
+			silent = silent || m.Group == ""
 		}
 		if silent {
 			// The sender does not want to notify the user, so a nickname in the
@@ -922,9 +955,18 @@ func (st *Stanza) RepliesTo(u *Self) bool {
 	return u != nil && st.Details != nil && u.hasAddress(st, st.Details.Reply.To)
 }
 
-// isMentionedIn reports whether m mentions the user or everybody in the room.
+// isMentionedIn reports whether m mentions the user, or a group to which the
+// user may belong. The user's roles and hats are unknown. The groups of a room
+// and of a server can have a URI that says which one is meant (XEP-0513 §3.2).
 func (u *Self) isMentionedIn(st *Stanza, m *Mention) bool {
-	if m.Channel {
+	switch {
+	case m.Channel:
+		room := fromURI(m.URI)
+		return room == "" || addr.Same(addr.Bare(room), addr.Bare(st.From))
+	case m.Group == "urn:xmpp:mentions:0#server":
+		server := fromURI(m.URI)
+		return server == "" || addr.Same(server, addr.Domain(u.Account))
+	case m.Group != "":
 		return true
 	}
 	return m.OccupantID != "" && m.OccupantID == u.OccupantID ||

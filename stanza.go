@@ -275,7 +275,7 @@ func featuresOf(m *message.Message) Features {
 		Receipt:         m.Receipt,
 		Event:           m.Event,
 		ReactionRemoval: m.ReactionRemoval, Attention: m.Attention, Confirmation: m.Confirmation,
-		Relayed: m.Relayed, Push: m.Push,
+		Relayed: m.Relayed, Routine: m.Routine, Standing: m.Standing, Push: m.Push,
 	}
 }
 
@@ -292,6 +292,7 @@ func detailsOf(m *message.Message, content Content) *Details {
 		OccupantID: message.Kept(m.OccupantID),
 		Reply:      ReplyTo{message.Kept(m.ReplyTo), message.Kept(m.ReplyID)}, Private: private,
 	}
+	d.Source = m.Source && d.Target != "" && (content == ContentText || content == ContentFile)
 	d.Sender, _ = addr.Prepared(m.Sender)
 	if content == ContentInvitation {
 		d.Room, _ = addr.Prepared(m.Room)
@@ -302,7 +303,7 @@ func detailsOf(m *message.Message, content Content) *Details {
 	}
 	for _, n := range m.Mentions {
 		n.URI, n.JID, n.OccupantID = message.Kept(n.URI), message.Kept(n.JID), message.Kept(n.OccupantID)
-		if n.URI != "" || n.JID != "" || n.OccupantID != "" || n.Channel {
+		if n.Group = message.Kept(n.Group); cmp.Or(n.URI, n.JID, n.OccupantID, n.Group) != "" || n.Channel {
 			d.Mentions = append(d.Mentions, Mention(n))
 		}
 	}
@@ -359,13 +360,15 @@ const (
 	ContentConfirmation    // a request to confirm a login (XEP-0070)
 	ContentRelayed         // a notification for another app on the user's phone (UnifiedPush)
 	ContentPush            // a publish to a push service, which was addressed to the user
+	ContentRoutine         // an IQ for whose answer nobody waits: a result, an error, a ping, a roster push
+	ContentStanding        // the user was removed from a room, a room was destroyed, or a contact has accepted a request
 )
 
 var contents = []string{
 	"none", "text", "encrypted", "call", "invitation", "file", "subscription", "call-end",
 	"correction", "retraction", "moderation", "reaction",
 	"key-transport", "subject", "displayed", "receipt", "sent", "headline", "error", "event",
-	"reaction-removal", "attention", "confirmation", "relayed", "push",
+	"reaction-removal", "attention", "confirmation", "relayed", "push", "routine", "standing",
 }
 
 // String returns the content's token.
@@ -378,8 +381,8 @@ func (c Content) MarshalText() ([]byte, error) { return []byte(c.String()), nil 
 func (c *Content) UnmarshalText(text []byte) error { return enum.Read("content", contents, c, text) }
 
 // Class returns the class of stanzas with this content. A correction in a room
-// can become important if it mentions the user, and a reaction if it is to a
-// message of the user.
+// can become important if it mentions the user, a reaction if it is to a
+// message of the user, and a headline if it is no stranger's and has a text.
 func (c Content) Class() Class {
 	switch c {
 	case ContentCall:
@@ -487,6 +490,13 @@ type Features struct {
 	// <notification/> of urn:xmpp:push:0 as its item (XEP-0357 §7), or a
 	// message with a <notification/> of urn:xmpp:push2:0.
 	Push bool
+	// Routine is set for an IQ with a <ping/> of urn:xmpp:ping (XEP-0199), and
+	// if the account's server announces a change of the roster or the blocklist
+	// (RFC 6121 §2.1.6, XEP-0191). It need not be set for results and errors.
+	Routine bool
+	// Standing is set if a room says that it was destroyed, or that it has
+	// removed or banned the user (XEP-0045, MUC Light).
+	Standing bool
 }
 
 // Content returns what a stanza with the features f is about. If there are
@@ -496,6 +506,10 @@ func (f Features) Content() Content {
 	switch {
 	case f.Kind == KindPresence && f.Type == "subscribe":
 		return ContentSubscription
+	case f.Kind == KindPresence && (f.Type == "subscribed" || f.Standing):
+		return ContentStanding
+	case f.Kind == KindIQ && (f.Type == "result" || f.Type == "error"):
+		return ContentRoutine
 	case f.Kind == KindIQ && f.Propose:
 		return ContentCall
 	case f.Kind == KindIQ && f.CallEnd:
@@ -508,6 +522,8 @@ func (f Features) Content() Content {
 		return ContentRelayed
 	case f.Kind == KindIQ && f.Push:
 		return ContentPush
+	case f.Kind == KindIQ && f.Routine:
+		return ContentRoutine
 	case f.Kind != KindMessage:
 		return ContentNone
 	case f.Type == "error": // it can quote the original message
@@ -556,6 +572,8 @@ func (f Features) Content() Content {
 		return ContentReceipt
 	case f.Push:
 		return ContentPush
+	case f.Standing:
+		return ContentStanding
 	}
 	return ContentNone
 }
@@ -603,9 +621,12 @@ func messageTypeOf(s string) MessageType {
 // 256 bytes are left out.
 type Details struct {
 	// Target identifies the earlier message that the stanza corrects, retracts,
-	// marks as read or reacts to. It is the message's id attribute or stanza-id
-	// (XEP-0359).
+	// marks as read, reacts to or completes. It is the message's id attribute
+	// or stanza-id (XEP-0359).
 	Target string
+	// Source reports whether the stanza adds an address to the file that the
+	// message Target has announced (XEP-0447 §3.3).
+	Source bool
 	// RoomID is the stanza-id that the room gave to the message.
 	RoomID string
 	// OccupantID is the occupant-id of the sender in the room (XEP-0421).
@@ -664,12 +685,15 @@ type Mention struct {
 	JID        string
 	OccupantID string
 	// Channel is set if everybody in the room is mentioned (XEP-0513
-	// mentions='…#channel').
+	// mentions='…#channel'). URI is then empty, or names the room.
 	Channel bool
 	// Active is set if the mention should only notify active users.
 	Active bool
 	// NoPing is set if the mention should notify nobody.
 	NoPing bool
+	// Group is the URI of any other group that is mentioned, such as
+	// "urn:xmpp:mentions:0#moderators", or empty.
+	Group string
 }
 
 // Call describes the call that a stanza announces, answers or ends (XEP-0353,

@@ -257,5 +257,6 @@ var contentNames = map[push.Content]string{
 	push.ContentReactionRemoval: "reaction taken back", push.ContentAttention: "call for attention",
 	push.ContentConfirmation: "request to confirm a login",
 	push.ContentRelayed:      "another app's notification", push.ContentEvent: "published item",
-	push.ContentPush: "push for a push service",
+	push.ContentPush:    "push for a push service",
+	push.ContentRoutine: "reply or ping", push.ContentStanding: "change of membership or contact",
 }

@@ -31,6 +31,12 @@ func (w *Writer) stanza(st *push.Stanza) stanza {
 			"subscribe",
 		)
 		x.close("presence")
+	case st.Kind == push.KindPresence && st.Content == push.ContentStanding:
+		x.open("presence", "from", address(st.From), "to", address(st.To), "id", st.MessageID, "type", "subscribed")
+		x.close("presence")
+	case st.Kind == push.KindIQ && st.Content == push.ContentRoutine:
+		x.open("iq", "from", address(st.From), "to", address(st.To), "id", st.MessageID, "type", "result")
+		x.close("iq")
 	case st.Kind == push.KindPresence:
 		x.open("presence", "from", address(st.From), "to", address(st.To), "id", st.MessageID)
 		x.close("presence")
@@ -154,6 +160,9 @@ func (w *Writer) message(x *xmlWriter, st *push.Stanza, ns string) {
 	case push.ContentConfirmation:
 		x.empty("confirm", "xmlns", nsHTTPAuth)
 		standIn = nsHTTPAuth
+	case push.ContentStanding:
+		x.b.WriteString(`<x xmlns="http://jabber.org/protocol/muc#user"><item affiliation="none"/><status code="101"/></x>`)
+		standIn = "urn:xmpp:reactions:0"
 	case push.ContentEvent:
 		x.empty("event", "xmlns", "http://jabber.org/protocol/pubsub#event")
 	case push.ContentAttention:
@@ -183,7 +192,10 @@ func (w *Writer) message(x *xmlWriter, st *push.Stanza, ns string) {
 	if st.Open {
 		x.empty("active", "xmlns", "http://jabber.org/protocol/chatstates")
 	}
-	if target != "" {
+	if d.Source {
+		x.empty("attach-to", "xmlns", "urn:xmpp:message-attaching:1", "id", target)
+		x.empty("sources", "xmlns", "urn:xmpp:sfs:0")
+	} else if target != "" {
 		x.empty("displayed", "xmlns", "urn:xmpp:chat-markers:0", "id", target)
 	}
 	body := st.Body
@@ -292,13 +304,13 @@ func (w *Writer) details(x *xmlWriter, d *push.Details, room string) {
 			x.empty("reference", "xmlns", "urn:xmpp:reference:0", "type", "mention", "uri", m.URI)
 			continue
 		}
-		channel := ""
+		group := m.Group
 		if m.Channel {
-			channel = "urn:xmpp:mentions:0#channel"
+			group = "urn:xmpp:mentions:0#channel"
 		}
 		x.open(
 			"mention", "xmlns", "urn:xmpp:mentions:0", "jid", m.JID, "occupantid", m.OccupantID,
-			"uri", m.URI, "mentions", channel,
+			"uri", m.URI, "mentions", group,
 		)
 		if m.Active {
 			x.empty("active")

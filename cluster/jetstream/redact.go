@@ -53,8 +53,8 @@ func (l *localPartition) removeTexts(ev push.Event) push.Event {
 	return ev
 }
 
-// removedText replaces the text of a message that the user has sent. It is
-// never shown, because a decision only depends on whether there was a text.
+// removedText replaces the text of a headline, and of a message that the user
+// has sent. A decision on these depends on whether there was a text.
 const removedText = "…"
 
 // removeText is removeTexts for a single stanza.
@@ -64,7 +64,7 @@ func (l *localPartition) removeText(account string, st push.Stanza) push.Stanza 
 		st.Info = l.chatInfo(account, &st)
 	}
 	st.Body, st.XML = "", ""
-	if text != "" && st.Content == push.ContentSent {
+	if text != "" && (st.Content == push.ContentSent || st.Content == push.ContentHeadline) {
 		st.Body = removedText
 	}
 	return st

@@ -84,6 +84,7 @@ type Marks struct {
 	Confirmation           bool
 	Relayed                bool
 	Push                   bool
+	Routine, Standing      bool
 }
 
 // Message is the content of a message. The strings are unchanged parts of the
@@ -129,6 +130,9 @@ type Message struct {
 	// RoomUser is set if the message has an empty room element, as private
 	// messages do.
 	RoomUser bool
+	// Source is set if the message adds an address to the file that the message
+	// Target has announced (XEP-0447 §3.3).
+	Source bool
 
 	ns   string // namespace of the message element
 	body string
@@ -150,6 +154,7 @@ type Message struct {
 	encryptedContent bool
 	store            bool   // <store/> (XEP-0334)
 	originID         string // XEP-0359
+	attachedTo       string // XEP-0367
 	// readChat is the chat in a published marker, which says how far the user
 	// has read that chat (XEP-0490).
 	readChat string
@@ -167,6 +172,7 @@ type Mention struct {
 	URI, JID, OccupantID string
 	Channel              bool
 	Active, NoPing       bool
+	Group                string
 }
 
 // Call describes a call (XEP-0353, XEP-0482, XEP-0166).
@@ -255,6 +261,9 @@ func (m *Message) finish() {
 	}
 	m.Encrypted = m.Encrypted || m.unknownEncryption && !m.KeyTransport &&
 		(m.Body || m.store && !m.Displayed && !m.Receipt)
+	if m.Source = m.Source && m.attachedTo != "" && m.Target == ""; m.Source {
+		m.Target = m.attachedTo
+	}
 	if m.hasForm && m.Marks == (Marks{}) && m.Type != "groupchat" {
 		m.Body, m.body = true, m.formTitle
 	}

@@ -74,6 +74,8 @@ func (m *Message) Read(r *stanzaxml.Reader) (Kind, error) {
 		m.readMessage(r, inStream)
 	case kind == KindIQ:
 		m.readIQ(r)
+	case kind == KindPresence:
+		m.readPresence(r)
 	case IsStanzaNS(r.Space) && isPart(r.Local):
 		return 0, fmt.Errorf("%w: the start element is missing, because it was already read; "+
 			"put it back in front of the rest", stanzaxml.ErrStanza)
@@ -129,6 +131,10 @@ func (m *Message) readIQ(r *stanzaxml.Reader) {
 	m.readAttrs(r)
 	for range r.Children {
 		switch {
+		case m.Type == "get" && r.Is("urn:xmpp:ping", "ping"), // XEP-0199
+			m.Type == "set" && (r.Space == "jabber:iq:roster" || r.Space == "urn:xmpp:blocking") &&
+				m.isFromAccount(""): // RFC 6121 §2.1.6, XEP-0191 §3.3
+			m.Routine = true
 		case m.Type == "get" && r.Is(nsHTTPAuth, "confirm"):
 			m.Confirmation = true
 		case m.Type == "set" && r.Is(nsRelay, "push"):
@@ -143,6 +149,28 @@ func (m *Message) readIQ(r *stanzaxml.Reader) {
 			}
 		}
 	}
+}
+
+// readPresence reads a presence. A room uses one to say that it was destroyed,
+// or has removed an occupant. The status 110 says that the occupant is the user
+// (XEP-0045 §8.2, §9.1, §9.4, §10.9, §11.2).
+func (m *Message) readPresence(r *stanzaxml.Reader) {
+	if m.readAttrs(r); m.Type != "unavailable" {
+		return
+	}
+	self, removed := false, false
+	for range r.Named(nsRoomUser, "x") {
+		for range r.Children {
+			m.Standing = m.Standing || r.Is(nsRoomUser, "destroy")
+			switch r.SharedAttr("code") {
+			case "110":
+				self = true
+			case "301", "307", "321", "322", "332", "333":
+				removed = true
+			}
+		}
+	}
+	m.Standing = m.Standing || self && removed
 }
 
 // readJingle reads the <jingle/> of an IQ.
@@ -357,6 +385,12 @@ func (m *Message) readChild(r *stanzaxml.Reader) {
 		}
 	case "file-sharing": // XEP-0447
 		m.File = m.File || space == nsSFS
+	case "sources":
+		m.Source = m.Source || space == nsSFS
+	case "attach-to": // XEP-0367
+		if space == "urn:xmpp:message-attaching:1" {
+			m.attachedTo = r.SharedAttr("id")
+		}
 	case "reference": // XEP-0372, XEP-0385
 		if space == nsReference {
 			if r.SharedAttr("type") == "mention" {
@@ -475,41 +509,42 @@ func (m *Message) readX(r *stanzaxml.Reader) {
 }
 
 // readRoomUser reads the <x/> of a room. It invites the user (XEP-0045 §7.8.2),
-// says that the user was made a member (§18.1), or marks a private message.
+// says that the user's affiliation has changed (§18.1), or marks a private
+// message.
 func (m *Message) readRoomUser(r *stanzaxml.Reader) {
 	m.RoomUser = true
-	member, changed := false, false
+	affiliation, changed := "", false
 	for range r.Children {
 		m.RoomUser = false // in private messages, the element is empty
 		switch {
 		case r.Is(nsRoomUser, "invite"):
 			m.Invitation, m.Inviter = true, cmp.Or(r.SharedAttr("from"), m.Inviter)
 		case r.Local == "item":
-			member = r.SharedAttr("affiliation") == "member"
+			affiliation = r.SharedAttr("affiliation")
 		case r.Local == "status":
 			changed = changed || r.SharedAttr("code") == "101"
 		}
 	}
-	m.Invitation = m.Invitation || member && changed
+	m.Invitation = m.Invitation || changed && affiliation == "member"
+	m.Standing = changed && (affiliation == "outcast" || affiliation == "none")
 }
 
-// readAffiliations reads a notice of MUC Light. Only a new member gets a notice
-// about one user without a previous version (MUC Light, Changing the occupant
-// list).
+// readAffiliations reads a notice of MUC Light. Only a user who was added or
+// removed gets a notice about one user without a previous version (MUC Light,
+// Changing the occupant list; Destroying a room).
 func (m *Message) readAffiliations(r *stanzaxml.Reader) {
-	member, users := "", 0
+	user, affiliation, users := "", "", 0
 	for range r.Children {
 		switch r.Local {
 		case "prev-version":
 			return
 		case "user":
-			if users++; r.SharedAttr("affiliation") == "member" {
-				member, _ = r.Text(maxJID)
-			}
+			users, affiliation = users+1, r.SharedAttr("affiliation")
+			user, _ = r.Text(maxJID)
 		}
 	}
-	if users == 1 && member != "" && m.Type != "error" && addr.Same(member, addr.Bare(m.To)) {
-		m.Invitation = true
+	if users == 1 && user != "" && m.Type != "error" && addr.Same(user, addr.Bare(m.To)) {
+		m.Invitation, m.Standing = m.Invitation || affiliation == "member", affiliation == "none"
 	}
 }
 
@@ -596,7 +631,10 @@ func (c *claimedID) add(id string) string {
 func (m *Message) readMention(r *stanzaxml.Reader) {
 	n := Mention{
 		JID: r.SharedAttr("jid"), OccupantID: r.SharedAttr("occupantid"), URI: r.SharedAttr("uri"),
-		Channel: r.SharedAttr("mentions") == nsMentions+"#channel",
+		Group: r.SharedAttr("mentions"),
+	}
+	if n.Group == nsMentions+"#channel" {
+		n.Channel, n.Group = true, ""
 	}
 	for range r.Children {
 		n.Active = n.Active || r.Is(nsMentions, "active")

@@ -532,7 +532,7 @@ var readyMade = map[string]string{
 	"room":  `<message from="verona@rooms.example.net/romeo" to="USER" type="groupchat"><body>hi</body></message>`,
 	"sent":  `<message from="USER/balcony" to="romeo@example.net" type="chat"><body>hi</body></message>`,
 	"pres":  `<presence from="romeo@example.net/orchard" to="USER"/>`,
-	"iq":    `<iq from="example.com" to="USER/balcony" type="get" id="1"><ping xmlns="urn:xmpp:ping"/></iq>`,
+	"iq":    `<iq from="example.com" to="USER/balcony" type="get" id="1"><query xmlns="jabber:iq:version"/></iq>`,
 	"sm":    `<r xmlns="urn:xmpp:sm:3"/>`,
 	"anon":  `<message from="romeo@example.net/orchard" to="USER" type="chat"><body>hi</body></message>`,
 }

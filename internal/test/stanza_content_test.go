@@ -148,13 +148,13 @@ var meanings = []struct {
 	{"call proposed with a file", "", `<propose xmlns="urn:xmpp:jingle-message:0" id="c1"><description xmlns="urn:xmpp:jingle:apps:file-transfer:5"/><description xmlns="urn:xmpp:jingle:apps:rtp:1" media="audio"/></propose>`,
 		ContentCall, ClassUrgent, &Details{Call: &Call{ID: "c1", Media: []string{"audio"}}}},
 	{"made a member of a room", "", `<x xmlns="http://jabber.org/protocol/muc#user"><item affiliation="member"/><status code="101"/></x>`, ContentInvitation, ClassImportant, nil},
-	{"removed from a room", "", `<x xmlns="http://jabber.org/protocol/muc#user"><item affiliation="none"/><status code="101"/></x>`, ContentNone, ClassPlain, nil},
+	{"removed from a room", "", `<x xmlns="http://jabber.org/protocol/muc#user"><item affiliation="none"/><status code="101"/></x>`, ContentStanding, ClassPlain, nil},
 	{"unchanged member of a room", "groupchat", `<x xmlns="http://jabber.org/protocol/muc#user"><item affiliation="member"/><status code="104"/></x>`, ContentNone, ClassPlain, nil},
 	{"made a member of a MUC Light", "groupchat", `<x xmlns="urn:xmpp:muclight:0#affiliations"><version>b</version><user affiliation="member">Juliet@example.com</user></x><body/>`, ContentInvitation, ClassImportant, nil},
 	{"created a MUC Light", "groupchat", `<x xmlns="urn:xmpp:muclight:0#affiliations"><version>b</version><user affiliation="owner">juliet@example.com</user></x><body/>`, ContentNone, ClassPlain, nil},
 	{"owner of a MUC Light made a member", "groupchat", `<x xmlns="urn:xmpp:muclight:0#affiliations"><prev-version>a</prev-version><version>b</version><user affiliation="member">juliet@example.com</user></x><body/>`, ContentNone, ClassPlain, nil},
 	{"somebody else made a member of a MUC Light", "groupchat", `<x xmlns="urn:xmpp:muclight:0#affiliations"><version>b</version><user affiliation="member">romeo@example.com</user></x><body/>`, ContentNone, ClassPlain, nil},
-	{"removed from a MUC Light", "groupchat", `<x xmlns="urn:xmpp:muclight:0#affiliations"><user affiliation="none">juliet@example.com</user></x><body/>`, ContentNone, ClassPlain, nil},
+	{"removed from a MUC Light", "groupchat", `<x xmlns="urn:xmpp:muclight:0#affiliations"><user affiliation="none">juliet@example.com</user></x><body/>`, ContentStanding, ClassPlain, nil},
 	{"id in a chat", "chat", `<body>hi</body><stanza-id xmlns="urn:xmpp:sid:0" by="verona@rooms.example.net" id="r1"/>`, ContentText, ClassImportant, nil},
 }
 
@@ -382,8 +382,8 @@ func TestJingle(t *testing.T) {
 		{"set", "session-initiate", `<x><description xmlns="` + rtp + `"/></x>`, ContentNone, nil},
 		{"set", "session-terminate", ``, ContentCallEnd, call(CallFinish)},
 		{"set", "session-info", `<description xmlns="` + rtp + `"/>`, ContentNone, nil},
-		{"error", "session-initiate", `<description xmlns="` + rtp + `"/>`, ContentNone, nil},
-		{"result", "session-terminate", ``, ContentNone, nil},
+		{"error", "session-initiate", `<description xmlns="` + rtp + `"/>`, ContentRoutine, nil},
+		{"result", "session-terminate", ``, ContentRoutine, nil},
 	} {
 		text := `<iq from="romeo@example.net/orchard" to="juliet@example.com/balcony" id="i1" type="` + c.typ + `"><jingle xmlns="urn:xmpp:jingle:1" sid="c1" action="` + c.action + `"><content>` + c.apps + `</content></jingle></iq>`
 		st, err := ParseStanza("x", []byte(text))

@@ -43,8 +43,8 @@ func TestIQContent(t *testing.T) {
 		typ, inside string
 		want        Content
 	}{
-		{"get", confirm, ContentConfirmation}, {"result", confirm, ContentNone}, {"error", confirm, ContentNone},
-		{"set", relayed, ContentRelayed}, {"result", relayed, ContentNone}, {"get", `<query xmlns="jabber:iq:version"/>`, ContentNone},
+		{"get", confirm, ContentConfirmation}, {"result", confirm, ContentRoutine}, {"error", confirm, ContentRoutine},
+		{"set", relayed, ContentRelayed}, {"result", relayed, ContentRoutine}, {"get", `<query xmlns="jabber:iq:version"/>`, ContentNone},
 	} {
 		st, err := ParseStanza("i1", []byte(`<iq from="a.example" to="juliet@example.com/phone" id="1" type="`+c.typ+`">`+c.inside+`</iq>`))
 		require.NoError(t, err)
