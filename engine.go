@@ -57,10 +57,9 @@ type Engine struct {
 	watchdog  watchdog
 	strict    *strictChecker // nil unless Config.Strict is set
 	misuses   misuses
-	// storeCache is the method Cached of the Store, or nil if the Store does
-	// not have this method.
+	// storeCache is the result of cacheOf. It can be nil.
 	storeCache func(account string) ([]Registration, bool)
-	keeper     Keeper // the Store, or nil if it does not implement Keeper
+	keeper     Keeper // the Store or one that it wraps, or nil
 	// hookNeeds contains the needs for which the host has a hook. If an event
 	// has one of them, hooks are called before the Decision.
 	hookNeeds needs

@@ -43,14 +43,10 @@ func New(cfg Config) (*Engine, error) {
 	if e.cfg.Store == nil {
 		e.cfg.Store = NewMemoryStore()
 	}
-	if c, ok := e.cfg.Store.(interface {
-		Cached(account string) ([]Registration, bool)
-	}); ok {
-		e.storeCache = c.Cached
-	}
+	e.storeCache = cacheOf(e.cfg.Store)
 	// Use cfg.Store here, because e.cfg.Store can be the default MemoryStore.
 	// That is a Keeper too, but its snapshots would be lost with the Engine.
-	if k, ok := cfg.Store.(Keeper); ok {
+	if k, ok := ability[Keeper](cfg.Store); ok {
 		e.keeper = k
 		if err := e.claim(); err != nil {
 			return nil, err
@@ -82,9 +78,17 @@ func New(cfg Config) (*Engine, error) {
 			e.runHook(o.hook, "", func() { o.Started(e.start, cfg.Host, cfg.Policy) })
 		}
 	}
+	if cfg.Keep == KeepAll && cfg.Store != nil && e.keeper == nil {
+		e.misuses.add("store", errNoKeeper.Error())
+		e.warn("push: pending notifications will be lost in a restart", "", errNoKeeper)
+	}
 	e.startRestore()
 	return e, nil
 }
+
+// errNoKeeper is logged if Config.Keep cannot have an effect.
+var errNoKeeper = errors.New("push: Config.Keep is KeepAll, but Config.Store is not a Keeper; " +
+	"if it wraps one, give it the method Unwrap() push.Store")
 
 // errNotCreated is returned by the methods of a nil or zero Engine.
 var errNotCreated = fmt.Errorf("%w: it was not created with New, or New returned an error", ErrClosed)

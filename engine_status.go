@@ -322,8 +322,9 @@ func (ms *misuses) add(kind, text string) {
 }
 
 // Misuses returns the mistakes that the embedding server has made so far in
-// using the Engine, ordered by kind. Missing events ("missing-event") are
-// always counted, other mistakes only with Config.Strict.
+// using the Engine, ordered by kind. Missing events ("missing-event") and a
+// Store that does not fit Config.Keep ("store") are always counted, other
+// mistakes only with Config.Strict.
 func (e *Engine) Misuses() []MisuseStatus {
 	e.misuses.mu.Lock()
 	defer e.misuses.mu.Unlock()

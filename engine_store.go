@@ -900,7 +900,7 @@ func (e *Engine) Revive(ctx context.Context, r Revival) (accounts int, err error
 	if e == nil || e.policy == nil {
 		return 0, errNotCreated
 	}
-	s, ok := e.cfg.Store.(Reviver)
+	s, ok := ability[Reviver](e.cfg.Store)
 	if !ok {
 		return 0, ErrNoReviver
 	}

@@ -324,7 +324,8 @@ type Config struct {
 	// and XML. If zero, the default of 65,536 is used, which is about 256 MB.
 	MaxDeferred int
 	// Keep says which pending notifications are stored while the Engine runs,
-	// if the Store is a [Keeper]. The default is KeepLate.
+	// if the Store is a [Keeper]. The default is KeepLate. If Keep is KeepAll
+	// and the Store is not a Keeper, New logs a warning.
 	Keep KeepMode
 
 	// Strict is for development and tests of a host. Handle then returns an

@@ -14,6 +14,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/xmpp-push/push/internal/hostcall"
 	"github.com/xmpp-push/push/internal/names"
 	"github.com/xmpp-push/push/internal/packed"
 	"github.com/xmpp-push/push/wishes"
@@ -295,6 +296,18 @@ func (c *RegistrationCounts) Add(h Health) {
 // Cached returns the result of List if it is known without waiting, and
 // otherwise false. If a Store has this method, the Engine decides most events
 // without starting a goroutine.
+//
+// A Store that wraps another one, for example to count calls, hides the
+// abilities of the inner Store. To keep them, give the wrapper the method
+//
+//	Unwrap() Store
+//
+// The Engine looks for each ability in the wrapper first, then in the result of
+// Unwrap, and so on. The methods of an inner Store are called directly. So a
+// wrapper that renames accounts, adds registrations or encrypts data must
+// implement the abilities itself, and should not have Unwrap. The Engine asks
+// an inner Cached only whether an account has no registrations. It reads all
+// registrations through the wrapper's List.
 type Store interface {
 	// List returns the registrations of an account, including disabled ones, in
 	// any order. For an unknown account, List returns no registrations and no
@@ -318,6 +331,44 @@ type Store interface {
 	// Update applies u to the Health of one registration. It returns
 	// ErrNotRegistered if the registration does not exist.
 	Update(ctx context.Context, account string, k Key, u Update) error
+}
+
+// maxWrappers limits the calls of Unwrap, which could return the Store itself.
+const maxWrappers = 100
+
+// ability returns the outermost Store that implements T: s itself, or one that
+// s wraps.
+func ability[T any](s Store) (found T, ok bool) {
+	for range maxWrappers {
+		found, ok = s.(T)
+		wrapper, wraps := s.(interface{ Unwrap() Store })
+		if ok || !wraps {
+			break
+		}
+		if s = wrapper.Unwrap(); hostcall.IsNil(s) {
+			break
+		}
+	}
+	return found, ok
+}
+
+// cacheOf returns the function that the Engine calls as the method Cached of s.
+// It returns nil if s does not have this ability.
+func cacheOf(s Store) func(account string) ([]Registration, bool) {
+	type cache interface {
+		Cached(account string) ([]Registration, bool)
+	}
+	if c, ok := s.(cache); ok {
+		return c.Cached
+	}
+	inner, ok := ability[cache](s)
+	if !ok {
+		return nil
+	}
+	return func(account string) ([]Registration, bool) {
+		rs, ok := inner.Cached(account)
+		return nil, ok && len(rs) == 0 // the wrapper's List may change rs
+	}
 }
 
 // Update describes a change to a registration's Health.
@@ -733,7 +784,7 @@ func (e *Engine) Disabled(ctx context.Context, limit int) ([]Registration, error
 	if e == nil || e.policy == nil {
 		return nil, errNotCreated
 	}
-	l, ok := e.cfg.Store.(DisabledLister)
+	l, ok := ability[DisabledLister](e.cfg.Store)
 	if !ok {
 		return nil, ErrNoLister
 	}
@@ -765,9 +816,9 @@ func (e *Engine) Count(ctx context.Context) (RegistrationCounts, error) {
 	if e == nil || e.policy == nil {
 		return RegistrationCounts{}, errNotCreated
 	}
-	s, ok := e.cfg.Store.(interface {
+	s, ok := ability[interface {
 		Count(ctx context.Context) (RegistrationCounts, error)
-	})
+	}](e.cfg.Store)
 	if !ok {
 		return RegistrationCounts{}, ErrNoLister
 	}
