@@ -386,7 +386,7 @@ func (e *Engine) Handle(ctx context.Context, ev Event) (Decision, error) {
 // HandleTo does the same as Handle, but writes the Decision to d. The caller
 // can reuse d to save allocations. d may be nil.
 func (e *Engine) HandleTo(ctx context.Context, ev Event, d *Decision) error {
-	if e == nil || e.policy == nil {
+	if !e.use() {
 		return errNotCreated
 	}
 	if e.cfg.Resumption != nil {

@@ -21,9 +21,18 @@ import (
 )
 
 // New returns a running Engine, or an error that lists everything wrong with
-// cfg. An Engine has no goroutines while it has nothing to do. Notifications
-// that the Store kept from an earlier Engine are sent at once, so the Publisher
-// and the hooks can be called before New returns.
+// cfg. An Engine has no goroutines while it has nothing to do.
+//
+// New calls only Observer.Started, the Logger, and the Store's method Unwrap.
+// The notifications that a [Keeper] has kept from an earlier Engine are read
+// and sent at the first call of Handle, Inspect, Resumed, Close or another
+// method that concerns accounts. So the Publisher and the hooks can use a
+// variable that the host sets before that call, such as the result of New.
+//
+// If there is no such call within a second, the Engine starts by itself. The
+// host's code can then run without synchronization with what the caller has
+// done after New, and the race detector can report that. To rule this out, call
+// [Engine.Resumed] as soon as the variables are set.
 func New(cfg Config) (*Engine, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -82,8 +91,30 @@ func New(cfg Config) (*Engine, error) {
 		e.misuses.add("store", errNoKeeper.Error())
 		e.warn("push: pending notifications will be lost in a restart", "", errNoKeeper)
 	}
-	e.startRestore()
+	e.restoring.readsAllowedChan = make(chan struct{})
+	if e.keeper == nil {
+		e.restoring.allowReads()
+	} else {
+		e.ops.add() // for restoreAll
+		e.restoring.waiting.Store(true)
+		e.restoring.timer = time.AfterFunc(restoreAfter, e.startRestore)
+	}
 	return e, nil
+}
+
+// restoreAfter is how long after New an unused Engine calls startRestore.
+const restoreAfter = time.Second
+
+// use is called by the exported methods that concern accounts. It calls
+// startRestore if necessary. It returns false if New has not created e.
+func (e *Engine) use() bool {
+	if e == nil {
+		return false
+	}
+	if e.restoring.waiting.Load() {
+		e.startRestore()
+	}
+	return e.policy != nil
 }
 
 // errNoKeeper is logged if Config.Keep cannot have an effect.
@@ -112,7 +143,7 @@ var errNotCreated = fmt.Errorf("%w: it was not created with New, or New returned
 // first, and then the streams on which the replies arrive. Further calls of
 // Close wait for the first one and return nil, or the error of ctx.
 func (e *Engine) Close(ctx context.Context) error {
-	if e == nil || e.policy == nil {
+	if !e.use() {
 		return errNotCreated
 	}
 	ctx = contextOrBackground(ctx)
@@ -321,6 +352,7 @@ func (e *Engine) stop() {
 		stopTimer(s.timer)
 		s.mu.Unlock()
 	}
+	stopTimer(e.restoring.timer)
 	e.watchdog.mu.Lock()
 	stopTimer(e.watchdog.timer)
 	e.watchdog.mu.Unlock()
@@ -392,8 +424,8 @@ func (e *Engine) removeAccounts() error {
 // the next Engine can send them after a restart.
 //
 // While the Engine runs, updateSnapshot stores the snapshots that Config.Keep
-// requires. Close calls storeSnapshots for the rest. New calls startRestore,
-// which restores the accounts from the snapshots of the previous Engine.
+// requires. Close calls storeSnapshots for the rest. When the next Engine is
+// first used, startRestore restores the accounts from the snapshots.
 
 // snapshotInterval is the minimum time between two updates of an account's
 // snapshot.
@@ -611,6 +643,9 @@ func (e *Engine) updateSnapshots(ctx context.Context) {
 
 // restoreProgress describes what restoreAll has done so far.
 type restoreProgress struct {
+	waiting atomic.Bool // there is a Keeper, and startRestore has not been called
+	timer   *time.Timer // calls startRestore, or nil
+
 	// readsAllowed is set when the Engine may read registrations from the
 	// Store. See restoreAll.
 	readsAllowed     atomic.Bool
@@ -621,15 +656,12 @@ type restoreProgress struct {
 	complete atomic.Bool  // the Keeper has returned all snapshots
 }
 
-// startRestore calls restoreAll if there is a Keeper. It uses a new goroutine
-// if the Keeper can block.
+// startRestore calls restoreAll, unless it has been called before. It uses a
+// new goroutine if the Keeper can block.
 func (e *Engine) startRestore() {
-	e.restoring.readsAllowedChan = make(chan struct{})
-	if e.keeper == nil {
-		e.restoring.allowReads()
+	if !e.restoring.waiting.Swap(false) {
 		return
 	}
-	e.ops.add()
 	if _, ok := e.keeper.(*MemoryStore); ok {
 		e.restoreAll() // a MemoryStore never blocks
 	} else {

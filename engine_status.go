@@ -19,7 +19,7 @@ import (
 // Inspect reads its registrations from the Store. Inspect returns the same
 // errors as Handle.
 func (e *Engine) Inspect(ctx context.Context, account string) (AccountStatus, error) {
-	if e == nil || e.policy == nil {
+	if !e.use() {
 		return AccountStatus{}, errNotCreated
 	}
 	ctx = contextOrBackground(ctx)
@@ -216,6 +216,7 @@ func (a *Account) Status(now time.Time) AccountStatus {
 // Each AccountStatus contains only the registrations with pending
 // notifications, and no sessions. Waiting goes through all accounts in memory.
 func (e *Engine) Waiting() (all []AccountStatus) {
+	e.use()
 	for _, en := range e.accounts {
 		if rs := en.Waiting(); rs != nil {
 			all = append(all, AccountStatus{Account: en.name, Registrations: rs})
@@ -278,8 +279,10 @@ type ResumeStatus struct {
 }
 
 // Resumed returns the status of the notifications that the Engine took over
-// from the previous Engine.
+// from the previous Engine. If the Engine has not begun to read them, it begins
+// now; see [New].
 func (e *Engine) Resumed() ResumeStatus {
+	e.use()
 	k := &e.restoring
 	return ResumeStatus{
 		Keeps: e.keeper != nil, Done: e.keeper == nil || k.complete.Load(),

@@ -781,7 +781,7 @@ var ErrNoLister = errors.New("push: the Store cannot list disabled registrations
 // results. The error is ErrNoLister if the Store is not a DisabledLister, or
 // wraps ErrStore.
 func (e *Engine) Disabled(ctx context.Context, limit int) ([]Registration, error) {
-	if e == nil || e.policy == nil {
+	if !e.use() {
 		return nil, errNotCreated
 	}
 	l, ok := ability[DisabledLister](e.cfg.Store)
@@ -813,7 +813,7 @@ var _ DisabledLister = (*MemoryStore)(nil)
 // Count returns the number of registrations in the Store by state. The error is
 // ErrNoLister if the Store cannot count, or wraps ErrStore.
 func (e *Engine) Count(ctx context.Context) (RegistrationCounts, error) {
-	if e == nil || e.policy == nil {
+	if !e.use() {
 		return RegistrationCounts{}, errNotCreated
 	}
 	s, ok := ability[interface {
