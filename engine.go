@@ -399,10 +399,14 @@ func (e *Engine) HandleTo(ctx context.Context, ev Event, d *Decision) error {
 		d = decisionPool.Get().(*Decision)
 		defer decisionPool.Put(d)
 	}
-	if err := e.handle(ctx, ev, d); err != nil || e.strict == nil {
+	if e.strict == nil {
+		return e.handle(ctx, ev, d)
+	}
+	began := time.Now()
+	if err := e.handle(ctx, ev, d); err != nil {
 		return err
 	}
-	return e.checkStrictly(copyEvent(ev, nil), d)
+	return e.checkStrictly(copyEvent(ev, nil), d, began)
 }
 
 // The method handle handles an event in these steps:

@@ -450,6 +450,9 @@ func (q *callbackQueue) countFinished() {
 // new callbackRunner for the remaining callbacks. s.mu must be held.
 func (q *callbackQueue) overrun(e *Engine, s *shard, _ time.Time) {
 	q.hook.Overran(q.en.name)
+	if e.strict != nil {
+		e.strict.recordSlow(q.hook, q.en.name)
+	}
 	q.generation++
 	q.hanging++
 	q.countFinished()

@@ -113,6 +113,11 @@ func (e *Engine) logPanic(hook, panicked, stack string) {
 // longer than Config.HookTimeout, callHook returns an error.
 func callHook[T any](ctx context.Context, e *Engine, h *hostcall.Func, account string,
 	f func(ctx context.Context) (T, error)) (T, error) {
+	if e.strict != nil {
+		// Do not wait for the whole time limit. If the registrations had to be
+		// read first, Handle gives up before the hook has exceeded it.
+		defer time.AfterFunc(max(e.cfg.HookTimeout/2, 1), func() { e.strict.recordSlow(h, account) }).Stop()
+	}
 	return hostcall.Ask(ctx, h, account, e.cfg.HookTimeout, f)
 }
 

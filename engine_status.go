@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/hostcall"
 	"github.com/xmpp-push/push/internal/probe"
 	"github.com/xmpp-push/push/internal/words"
 )
@@ -346,10 +347,19 @@ type strictChecker struct {
 	seed     maphash.Seed              // for hashes of texts
 	mu       sync.Mutex                // guards the fields below
 	accounts map[string]*strictAccount // by JID in prepared form
+	// slow contains the time at which a hook was last found to be slow for an
+	// account.
+	slow map[slowHook]time.Time
 
 	anyReply   bool   // a push service has replied, so the host passes replies to the Engine
 	unanswered int    // publishes without a reply, while anyReply is not set
 	lastError  string // the Publisher's error for the last of them
+}
+
+// slowHook identifies the calls of a hook for an account.
+type slowHook struct {
+	hook    *hostcall.Func
+	account string
 }
 
 // strictAccount contains what a strictChecker remembers of an account.
@@ -409,7 +419,7 @@ const tooManyUnanswered = 3
 
 func newStrict(p *Policy) *strictChecker {
 	return &strictChecker{policy: p, seed: maphash.MakeSeed(),
-		accounts: make(map[string]*strictAccount)}
+		accounts: make(map[string]*strictAccount), slow: make(map[slowHook]time.Time)}
 }
 
 // hasChecked reports whether s has checked an event of an account. The account
@@ -424,13 +434,20 @@ func (s *strictChecker) hasChecked(account string) bool {
 }
 
 // checkStrictly checks an event that was handled for mistakes of the host. If
-// Config.Strict is set, it returns the mistakes as an error.
-func (e *Engine) checkStrictly(ev Event, d *Decision) error {
+// Config.Strict is set, it returns the mistakes as an error. The argument began
+// is the time at which Handle was called.
+func (e *Engine) checkStrictly(ev Event, d *Decision, began time.Time) error {
 	s := e.strict
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var errs []error
-	for kind, text := range s.check(ev, d) {
+	wrong := s.check(ev, d)
+	if time.Since(began) >= e.cfg.HookTimeout {
+		if names := s.slowHooks(&e.hooks, d.Account, began); names != "" {
+			wrong["hook-timeout"] = fmt.Sprintf("Handle reached Config.HookTimeout (%v) while it waited for the hook %s; a hook must not call the Engine, or wait for a lock that the host holds while it calls Handle; give the hook's data a lock of its own, or release the lock before the call", e.cfg.HookTimeout, names)
+		}
+	}
+	for kind, text := range wrong {
 		e.misuses.add(kind, text)
 		errs = append(errs, fmt.Errorf("%w: %s: %s", ErrMisuse, ev.Name(), text))
 	}
@@ -443,6 +460,31 @@ func (e *Engine) checkStrictly(ev Event, d *Decision) error {
 	}
 	slices.SortFunc(errs, func(a, b error) int { return strings.Compare(a.Error(), b.Error()) })
 	return errors.Join(errs...)
+}
+
+// recordSlow records that a call of a hook has been running for at least half
+// of Config.HookTimeout.
+func (s *strictChecker) recordSlow(hook *hostcall.Func, account string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.slow) >= maxStrict {
+		clear(s.slow)
+	}
+	s.slow[slowHook{hook, account}] = time.Now()
+}
+
+// slowHooks returns the names of the hooks that were slow for an account after
+// the given time. It includes only hooks for which Handle waits. s.mu must be
+// held.
+func (s *strictChecker) slowHooks(hs *hooks, account string, after time.Time) string {
+	var names []string
+	for _, h := range []*hostcall.Func{&hs.liveness, &hs.chats, &hs.contacts, &hs.vetoStanza,
+		&hs.resumption, &hs.observer, &hs.quick, &hs.logger} {
+		if s.slow[slowHook{h, account}].After(after) {
+			names = append(names, h.Name)
+		}
+	}
+	return strings.Join(names, " and ")
 }
 
 // reportMissingEvent is called when the Engine has raised ev in place of the

@@ -335,8 +335,9 @@ type Config struct {
 	//
 	// Strict detects addresses that are not prepared, stanzas without an ID or
 	// with the ID of another stanza, events of sessions that were never opened,
-	// stanzas queued for a session that does not hibernate, and missing events.
-	// It costs some microseconds and memory for each event.
+	// stanzas queued for a session that does not hibernate, missing events, and
+	// hooks for which Handle waits until HookTimeout. It costs some
+	// microseconds and memory for each event.
 	Strict bool
 	// Logger receives log records. Decisions and successful publishes are
 	// logged at LevelDebug, failed publishes at LevelInfo, and disabled
