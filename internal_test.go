@@ -389,6 +389,26 @@ func TestSubjectAndNeeds(t *testing.T) {
 	}
 }
 
+// TestHealthUpdateKeepsFields checks that no field of an Update is lost while
+// it waits for the Store, including fields that are added later.
+func TestHealthUpdateKeepsFields(t *testing.T) {
+	var u Update
+	for field, v := range reflect.ValueOf(&u).Elem().Fields() {
+		switch {
+		case field.Name == "Succeeded": // resets the other fields
+		case v.CanInt():
+			v.SetInt(1)
+		case v.Kind() == reflect.String:
+			v.SetString("text")
+		default:
+			v.Set(reflect.ValueOf(time.Unix(1, 0)))
+		}
+	}
+	var up healthUpdate
+	up.add(u)
+	expect(t, "up.updates()", up.updates(), []Update{u})
+}
+
 // TestDecisionReset checks that a reused Decision keeps no data of the previous
 // event in memory.
 func TestDecisionReset(t *testing.T) {

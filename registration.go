@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"iter"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -599,10 +600,8 @@ func pack(rs []Registration) string {
 	b = packed.AppendInts(b, len(rs), fields, values)
 	for i := range rs {
 		r := &rs[i]
-		b = packed.AppendStrings(b, r.Service, r.Node, r.Client, r.Health.Cause)
-		b = appendTimes(b, r.Enabled, r.Health.Succeeded, r.Health.Disabled, r.Health.Failing)
-		b = binary.AppendVarint(b, int64(r.Health.Errors))
-		b = binary.AppendVarint(b, int64(r.Health.Refusals))
+		b = packed.AppendStrings(b, r.Service, r.Node, r.Client)
+		b = appendHealth(appendTime(b, r.Enabled), &r.Health)
 		if r.Wishes == nil {
 			b = packed.AppendInts(b, 0)
 		} else {
@@ -633,10 +632,8 @@ func unpack(account, all string) []Registration {
 	for i := range rs {
 		r := &rs[i]
 		r.Account = account
-		r.Service, r.Node, r.Client, r.Health.Cause = u.String(), u.String(), u.String(), u.String()
-		r.Enabled, r.Health.Succeeded, r.Health.Disabled, r.Health.Failing = readTime(&u),
-			readTime(&u), readTime(&u), readTime(&u)
-		r.Health.Errors, r.Health.Refusals = int(u.Signed()), int(u.Signed())
+		r.Service, r.Node, r.Client, r.Enabled = u.String(), u.String(), u.String(), readTime(&u)
+		readHealth(&u, &r.Health)
 		if encoded := u.String(); encoded != "" {
 			r.Wishes = new(wishes.Wishes)
 			if err := r.Wishes.UnmarshalBinary([]byte(encoded)); err != nil {
@@ -664,13 +661,48 @@ func unpack(account, all string) []Registration {
 // yearOne is the zero time in Unix seconds.
 const yearOne = -62135596800
 
-// appendTimes appends times in the format that readTime reads.
-func appendTimes(b []byte, ts ...time.Time) []byte {
-	for _, t := range ts {
-		b = binary.AppendUvarint(b, uint64(t.Unix()-yearOne))
-		b = binary.AppendUvarint(b, uint64(t.Nanosecond()))
+// appendHealth appends h in the format that readHealth reads. Usually only
+// h.Succeeded is set. Otherwise appendHealth finds the fields by reflection, so
+// that a new field needs no change here.
+func appendHealth(b []byte, h *Health) []byte {
+	if *h == (Health{Succeeded: h.Succeeded}) {
+		return appendTime(append(b, 0), h.Succeeded)
+	}
+	b = append(b, 1)
+	for v, i := reflect.ValueOf(h).Elem(), 0; i < v.NumField(); i++ {
+		switch f := v.Field(i); {
+		case f.CanInt():
+			b = binary.AppendVarint(b, f.Int())
+		case f.Kind() == reflect.String:
+			b = packed.AppendStrings(b, f.String())
+		default: // another type needs a case here and in readHealth
+			b = appendTime(b, *f.Addr().Interface().(*time.Time))
+		}
 	}
 	return b
+}
+
+func readHealth(u *packed.Decoder, h *Health) {
+	if u.Int() == 0 {
+		h.Succeeded = readTime(u)
+		return
+	}
+	for v, i := reflect.ValueOf(h).Elem(), 0; i < v.NumField(); i++ {
+		switch f := v.Field(i); {
+		case f.CanInt():
+			f.SetInt(u.Signed())
+		case f.Kind() == reflect.String:
+			f.SetString(u.String())
+		default:
+			*f.Addr().Interface().(*time.Time) = readTime(u)
+		}
+	}
+}
+
+// appendTime appends t in the format that readTime reads.
+func appendTime(b []byte, t time.Time) []byte {
+	b = binary.AppendUvarint(b, uint64(t.Unix()-yearOne))
+	return binary.AppendUvarint(b, uint64(t.Nanosecond()))
 }
 
 func readTime(u *packed.Decoder) time.Time {

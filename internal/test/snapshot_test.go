@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/regtest"
 )
 
 // eventful returns an account whose snapshot contains all kinds of data.
@@ -262,6 +263,15 @@ func TestSnapshotRemovedRegistrations(t *testing.T) {
 	require.Len(t, e.Drops, 2)
 	assert.Equal(t, ReasonDisabled, e.Drops[1].Reason)
 	assert.Equal(t, []Key{rs[1].Key}, b.Due(newYear, nil, &e))
+}
+
+// TestSnapshotKeepsRegistration checks that a restored account has each field
+// of its registration, including fields that are added later. A snapshot
+// contains only some of them, and Load must set all.
+func TestSnapshotKeepsRegistration(t *testing.T) {
+	want := regtest.Filled(juliet)
+	b := restored(t, NewAccount(juliet, nil, []Registration{want}), nil, newYear)
+	assert.Equal(t, []Registration{want}, b.Registrations())
 }
 
 // summed returns a snapshot with the given sections and a valid checksum.
