@@ -209,6 +209,7 @@ func TestCallAfterRestart(t *testing.T) {
 		require.NoError(t, e.Close(ctx), "Close failed, although the Store keeps the notification")
 		svc.reset()
 		e = newEngine(t, Config{Publisher: svc, Store: memory})
+		e.Resumed()
 		time.Sleep(100 * time.Millisecond)
 		assert.Equal(t, []string{"0s j urgent 1"}, svc.log())
 		require.NoError(t, e.Close(t.Context()))
