@@ -58,36 +58,8 @@ func (m *Module) handleReply(iq *stravaganza.IQ, domain string) bool {
 	if !iq.IsResult() && !iq.IsError() || iq.FromJID().Domain() != domain {
 		return false
 	}
-	var failure *push.ReplyError
-	if iq.IsError() {
-		failure = replyError(iq)
-	}
-	return m.replies.Reply(iq.FromJID().String(), iq.ID(), failure)
-}
-
-// replyError returns the error in a stanza of type error.
-func replyError(iq *stravaganza.IQ) *push.ReplyError {
-	const nsConditions, nsPubsub = "urn:ietf:params:xml:ns:xmpp-stanzas",
-		"http://jabber.org/protocol/pubsub#errors"
-	r := &push.ReplyError{Type: "cancel", Condition: "undefined-condition"}
-	for e := range root(iq).children() {
-		if e.name.Local != "error" {
-			continue
-		}
-		if t := e.attr("type"); t != "" {
-			r.Type = t
-		}
-		for c := range e.children() {
-			switch {
-			case c.name.Space == nsConditions && c.name.Local != "text":
-				r.Condition = c.name.Local
-			case c.isNamed(nsPubsub, "payload-too-big"):
-				r.Condition = c.name.Local
-				return r
-			}
-		}
-	}
-	return r
+	handled, _ := m.replies.ReadReply(newTokens(iq))
+	return handled
 }
 
 // parseIQ converts an IQ from XML to jackal's type. If the attributes from and
