@@ -17,23 +17,27 @@ import (
 	"github.com/xmpp-push/push/pushhttp"
 )
 
+// serveAfterDemo runs the server as -demo does, but without the story.
+func serveAfterDemo(ctx context.Context, w io.Writer, args ...string) error {
+	o, err := parse(append(args, "-demo", "-component", "127.0.0.1:0", "-inspect", "127.0.0.1:0"), w)
+	if err != nil {
+		return err
+	}
+	o.history = pushhttp.NewHistory(pushhttp.HistoryConfig{})
+	o.timeline = newTimeline(w)
+	o.Observer = o.timeline.observer()
+	return serve(ctx, o, w)
+}
+
 // TestAfterDemo logs in after the demo, as a reader does, and writes to the
 // other account. Its phone must be notified.
 func TestAfterDemo(t *testing.T) {
 	t.Setenv("XDG_CACHE_HOME", t.TempDir())
-	o, err := parse([]string{"-demo", "-c2s", "127.0.0.1:0", "-component", "127.0.0.1:0",
-		"-inspect", "127.0.0.1:0", "-upload", "127.0.0.1:0"}, io.Discard)
-	if err != nil {
-		t.Fatal(err)
-	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	var out output
-	o.history = pushhttp.NewHistory(pushhttp.HistoryConfig{})
-	o.timeline = newTimeline(&out)
-	o.Observer = o.timeline.observer()
 	done := make(chan error, 1)
-	go func() { done <- serve(ctx, o, &out) }()
+	go func() { done <- serveAfterDemo(ctx, &out, "-c2s", "127.0.0.1:0", "-upload", "127.0.0.1:0") }()
 	port := out.waitFor(t, `/connect romeo@localhost server 127\.0\.0\.1 port (\d+)`)
 	romeo, err := peer.Connect(dialTCP(t, "127.0.0.1:"+port),
 		peer.Login{Domain: "localhost", User: "romeo", Password: "demo", Resource: "mine"})
@@ -78,20 +82,23 @@ func (o *output) Write(b []byte) (int, error) {
 	return o.text.Write(b)
 }
 
+func (o *output) String() string {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.text.String()
+}
+
 // waitFor waits until the output matches pattern. It returns the first group of
 // the match.
 func (o *output) waitFor(t *testing.T, pattern string) string {
 	t.Helper()
 	re := regexp.MustCompile(pattern)
 	for end := time.Now().Add(30 * time.Second); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
-		o.mu.Lock()
-		m := re.FindStringSubmatch(o.text.String())
-		o.mu.Unlock()
-		if m != nil {
+		if m := re.FindStringSubmatch(o.String()); m != nil {
 			return m[1]
 		}
 	}
-	t.Fatalf("%s is not in the output:\n%s", pattern, &o.text)
+	t.Fatalf("%s is not in the output:\n%s", pattern, o)
 	return ""
 }
 

@@ -1,0 +1,446 @@
+//go:build linux && !race
+
+package main
+
+import (
+	"bytes"
+	"database/sql"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/xmpp-push/push/examples/server/internal/peer"
+)
+
+// This file lets two people chat after the demo, with programs that Debian has.
+// The test types and clicks as they would. desktop_test.go has the programs
+// that need a screen.
+
+// TestProfanity lets two instances of profanity chat.
+func TestProfanity(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts several processes")
+	}
+	need(t, "profanity tmux", "profanity", "tmux")
+	c := newChat(t, freePort(t), freePort(t))
+	c.run(startProfanity(c, "romeo"), startProfanity(c, "juliet"))
+}
+
+// chatProgram is a client in which romeo or juliet is logged in. Its methods
+// concern the other one of the two.
+type chatProgram interface {
+	// ask adds the contact and asks for its presence.
+	ask()
+	// agree accepts the contact's request, and asks back if necessary.
+	agree()
+	// encrypt opens the chat and enables OMEMO.
+	encrypt()
+	say(text string)
+	// received returns how often a text has arrived with OMEMO.
+	received(text string) int
+	sendFile(path string)
+	// download returns the file that has arrived, or nil.
+	download() []byte
+}
+
+// chat is a server after the demo. Clients reach it through a relay.
+type chat struct {
+	t      *testing.T
+	dir    string
+	db     string // the server's database
+	args   []string
+	server *exec.Cmd
+	out    output // of the server
+	relay  *relay
+	// patience limits each wait. It is much shorter than the time for which the
+	// server keeps a lost session.
+	patience time.Duration
+}
+
+// newChat starts a server at the address c2s, and a relay at the address front.
+func newChat(t *testing.T, front, c2s string) *chat {
+	dir, err := os.MkdirTemp("", "chat") // t.TempDir is too long for sockets, and private
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	c := &chat{t: t, dir: dir, db: dir + "/data/server.db", relay: newRelay(t, front, c2s), patience: time.Minute, args: []string{
+		"-data", dir + "/data", "-certificate", dir + "/certificate.pem", "-c2s", c2s, "-upload", freePort(t),
+	}}
+	c.ok(os.Chmod(dir, 0o755))
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Logf("the server:\n%s", &c.out)
+		}
+	})
+	c.startServer()
+	return c
+}
+
+// TestDemoProcess is the server of a chat.
+func TestDemoProcess(t *testing.T) {
+	args := os.Getenv("SERVER_TEST_DEMO")
+	if args == "" {
+		t.Skip("only runs in a process that a test has started")
+	}
+	t.Fatal(serveAfterDemo(t.Context(), os.Stdout, strings.Split(args, "\n")...))
+}
+
+func (c *chat) startServer() {
+	const ready = "profanity  type"
+	before := strings.Count(c.out.String(), ready)
+	c.server = exec.Command(os.Args[0], "-test.run=^TestDemoProcess$")
+	c.server.Env = append(os.Environ(), "SERVER_TEST_DEMO="+strings.Join(c.args, "\n"))
+	c.server.Stdout, c.server.Stderr = &c.out, &c.out
+	c.start(c.server)
+	c.until("the server runs", func() bool { return strings.Count(c.out.String(), ready) > before })
+}
+
+// run lets romeo and juliet chat.
+func (c *chat) run(romeo, juliet chatProgram) {
+	romeo.ask()
+	juliet.agree()
+	romeo.agree()
+	c.until("both are subscribed", func() bool {
+		return c.query(c.db, `SELECT count(*) FROM contact WHERE json LIKE '%"To":true,"From":true%'`) == "2"
+	})
+	romeo.encrypt()
+	juliet.encrypt()
+
+	var texts []string
+	send := func(text string) {
+		texts = append(texts, text)
+		romeo.say(text + " from romeo")
+		juliet.say(text + " from juliet")
+	}
+	arrived := func() {
+		began, text := time.Now(), texts[len(texts)-1]
+		c.until(fmt.Sprintf("%q has arrived", text), func() bool {
+			return juliet.received(text+" from romeo") > 0 && romeo.received(text+" from juliet") > 0
+		})
+		c.t.Logf("%q has arrived after %.1f s", text, time.Since(began).Seconds())
+	}
+	send("first")
+	arrived()
+	c.out.waitFor(c.t, `(juliet)'s phone +RINGS`)
+
+	file := filepath.Join(c.dir, "picture.png")
+	c.ok(os.WriteFile(file, picture(), 0o644))
+	for _, p := range [][2]chatProgram{{romeo, juliet}, {juliet, romeo}} {
+		p[0].sendFile(file)
+		c.until("the picture has arrived", func() bool { return bytes.Equal(p[1].download(), picture()) })
+	}
+
+	c.relay.freeze(toServer | toClient)
+	send("delayed")
+	c.relay.freeze(0)
+	arrived()
+
+	// libstrophe 0.12.2 does not count stanzas between <enable/> and <enabled/>
+	// (src/event.c). So profanity does not repeat messages that were lost on
+	// their way to the server.
+	_, romeoForgets := romeo.(*profanity)
+	_, julietForgets := juliet.(*profanity)
+	if !romeoForgets && !julietForgets {
+		c.relay.freeze(toServer | toClient)
+		send("lost before the server")
+		c.relay.cut()
+		arrived()
+	}
+
+	sendToServer := func(text string) {
+		stored := func() int {
+			n, _ := strconv.Atoi(c.query(c.db, "SELECT count(*) FROM message WHERE archived AND instr(xml, '<payload>')"))
+			return n
+		}
+		before := stored()
+		c.relay.freeze(toClient)
+		send(text)
+		c.until("both archives have both messages", func() bool { return stored() >= before+4 })
+	}
+	sendToServer("lost behind the server")
+	c.relay.cut()
+	arrived()
+
+	sendToServer("in a killed server")
+	c.ok(c.server.Process.Kill())
+	c.server.Wait()
+	c.relay.cut()
+	c.startServer()
+	arrived()
+
+	send("last")
+	arrived()
+	for _, text := range texts {
+		if j, r := juliet.received(text+" from romeo"), romeo.received(text+" from juliet"); j != 1 || r != 1 {
+			c.t.Errorf("juliet got %q %d times, and romeo %d times", text, j, r)
+		}
+	}
+}
+
+func (c *chat) ok(err error) {
+	c.t.Helper()
+	if err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+// until waits until done returns true.
+func (c *chat) until(what string, done func() bool) {
+	c.t.Helper()
+	for end := time.Now().Add(c.patience); !done(); time.Sleep(100 * time.Millisecond) {
+		if time.Now().After(end) {
+			c.t.Fatalf("waited in vain until %s", what)
+		}
+	}
+}
+
+// untilKeysArePublic waits until everybody can read a user's list of devices
+// and the keys of a device.
+func (c *chat) untilKeysArePublic(user string) {
+	c.t.Helper()
+	c.until("the keys of "+user+" are public", func() bool {
+		return c.query(c.db, `SELECT count(*) FROM pep_node
+			WHERE account = ? AND access = 'open' AND node LIKE '%axolotl%'`, user+"@localhost") == "2"
+	})
+}
+
+// start starts a program. It ends with the test, together with its children.
+func (c *chat) start(cmd *exec.Cmd) {
+	c.t.Helper()
+	if cmd.SysProcAttr == nil {
+		cmd.SysProcAttr = &syscall.SysProcAttr{}
+	}
+	cmd.SysProcAttr.Setpgid, cmd.SysProcAttr.Pdeathsig, cmd.WaitDelay = true, syscall.SIGKILL, time.Second
+	c.ok(cmd.Start())
+	c.t.Cleanup(func() {
+		if cmd.ProcessState == nil {
+			syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
+			cmd.Wait()
+		}
+	})
+}
+
+// query returns a value from another program's SQLite database, or "".
+func (c *chat) query(file, query string, args ...any) (value string) {
+	db, err := sql.Open("sqlite", "file:"+file+"?mode=ro&_pragma=busy_timeout(5000)")
+	c.ok(err)
+	defer db.Close()
+	db.QueryRow(query, args...).Scan(&value)
+	return value
+}
+
+// need skips the test if a program is missing. packages has the names in
+// Debian.
+func need(t *testing.T, packages string, programs ...string) {
+	t.Helper()
+	for _, p := range programs {
+		if _, err := exec.LookPath(p); err != nil {
+			missing(t, p+"; apt-get install "+packages)
+		}
+	}
+}
+
+func freePort(t *testing.T) string {
+	addr, err := peer.FreePort()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return addr
+}
+
+// partner returns the JID of the person with whom user chats.
+func partner(user string) string {
+	return map[string]string{"romeo": "juliet", "juliet": "romeo"}[user] + "@localhost"
+}
+
+// relay is a network between clients and a server that can fail.
+type relay struct {
+	addr string
+
+	mu     sync.Mutex
+	thawed *sync.Cond
+	frozen int // directions
+	conns  []net.Conn
+}
+
+// The directions of a relay.
+const (
+	toServer = 1 << iota
+	toClient
+)
+
+func newRelay(t *testing.T, addr, server string) *relay {
+	l, err := net.Listen("tcp", addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	r := &relay{addr: addr}
+	r.thawed = sync.NewCond(&r.mu)
+	t.Cleanup(func() { l.Close(); r.cut() })
+	go func() {
+		for {
+			front, err := l.Accept()
+			if err != nil {
+				return
+			}
+			back, err := net.Dial("tcp", server)
+			if err != nil {
+				front.Close()
+				continue
+			}
+			r.mu.Lock()
+			r.conns = append(r.conns, front, back)
+			r.mu.Unlock()
+			go r.forward(toClient, front, back)
+			go r.forward(toServer, back, front)
+		}
+	}()
+	return r
+}
+
+func (r *relay) forward(direction int, to io.WriteCloser, from io.Reader) {
+	defer to.Close()
+	for b := make([]byte, 32<<10); ; {
+		n, err := from.Read(b)
+		r.mu.Lock()
+		for r.frozen&direction != 0 {
+			r.thawed.Wait()
+		}
+		r.mu.Unlock()
+		if _, failed := to.Write(b[:n]); err != nil || failed != nil {
+			return
+		}
+	}
+}
+
+// freeze holds back the data in some directions, and lets all other data pass.
+func (r *relay) freeze(directions int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.frozen = directions
+	r.thawed.Broadcast()
+}
+
+// cut closes all connections, and loses the data that was held back. New
+// connections work.
+func (r *relay) cut() {
+	r.mu.Lock()
+	for _, c := range r.conns {
+		c.Close()
+	}
+	r.conns = nil
+	r.mu.Unlock()
+	r.freeze(0)
+}
+
+// profanity is that client in a terminal of tmux.
+type profanity struct {
+	*chat
+	home, other string
+	asked       bool
+	saving      bool // download has started the download
+}
+
+func startProfanity(c *chat, user string) *profanity {
+	p := &profanity{chat: c, home: filepath.Join(c.dir, user), other: partner(user)}
+	c.ok(os.Mkdir(p.home, 0o700))
+	if out, err := p.tmux("-f", os.DevNull, "new-session", "-d", "-x", "250", "-y", "150", "profanity"); err != nil {
+		c.t.Fatal(out, err)
+	}
+	c.t.Cleanup(func() {
+		if c.t.Failed() {
+			log, _ := os.ReadFile(p.home + "/.local/share/profanity/logs/profanity.log")
+			c.t.Logf("the profanity of %s:\n%s\n%s", user, p.screen(), log)
+		}
+		p.tmux("kill-server")
+	})
+	p.enter("Type /help")
+	host, port, _ := net.SplitHostPort(c.relay.addr)
+	connect := strings.Fields(c.out.waitFor(c.t, `profanity  type  (/connect \S+ server \S+ port \S+ .*?)  `))
+	connect[1], connect[3], connect[5] = user+"@localhost", host, port
+	p.enter("Enter password", "/reconnect 1", "/omemo trustmode blind", strings.Join(connect, " "))
+	p.enter("logged in successfully", "demo")
+	p.enter("materials generated", "/omemo gen")
+	c.untilKeysArePublic(user)
+	return p
+}
+
+func (p *profanity) tmux(args ...string) (string, error) {
+	cmd := exec.Command("tmux", append([]string{"-S", p.home + "/tmux"}, args...)...)
+	cmd.Env = []string{"HOME=" + p.home, "PATH=" + os.Getenv("PATH"), "LANG=C.UTF-8"}
+	out, err := cmd.CombinedOutput()
+	return string(out), err
+}
+
+var emptyLines = regexp.MustCompile(`\n\s*\n`)
+
+func (p *profanity) screen() string {
+	out, _ := p.tmux("capture-pane", "-p")
+	return emptyLines.ReplaceAllString(out, "\n")
+}
+
+// enter types lines, and waits until the screen shows the text want.
+func (p *profanity) enter(want string, lines ...string) {
+	p.t.Helper()
+	for _, line := range lines {
+		_, err := p.tmux("send-keys", "-l", line+"\r")
+		p.ok(err)
+	}
+	p.until("profanity shows "+want, func() bool { return strings.Contains(p.screen(), want) })
+}
+
+func (p *profanity) ask() {
+	p.asked = true
+	p.enter("Sent subscription request", "/roster add "+p.other, "/sub request "+p.other)
+}
+
+func (p *profanity) agree() {
+	p.enter("Received authorization request")
+	p.enter("Accepted subscription", "/sub allow "+p.other)
+	if !p.asked {
+		p.ask()
+	}
+}
+
+func (p *profanity) encrypt() {
+	p.enter("[OMEMO]", "/omemo start "+p.other)
+	p.until("profanity has a session", func() bool {
+		files, _ := filepath.Glob(p.home + "/.local/share/profanity/omemo/*/sessions.txt")
+		if len(files) == 0 {
+			return false
+		}
+		sessions, _ := os.ReadFile(files[0])
+		return bytes.Contains(sessions, []byte("["+p.other+"]"))
+	})
+}
+
+func (p *profanity) say(text string) { p.enter("me: "+text, text) }
+
+// received counts lines with "~", which marks messages with OMEMO.
+func (p *profanity) received(text string) int {
+	return len(regexp.MustCompile(`~ \S+: `+text).FindAllString(p.screen(), -1))
+}
+
+func (p *profanity) sendFile(path string) { p.enter("me: aesgcm://", "/sendfile "+path) }
+
+func (p *profanity) download() []byte {
+	file := p.home + "/download"
+	m := regexp.MustCompile(`~ (?:romeo|juliet)\S*: (aesgcm://\S+)`).FindStringSubmatch(p.screen())
+	if m != nil && !p.saving {
+		p.saving = true
+		p.enter("", "/url save "+m[1]+" "+file)
+	}
+	b, _ := os.ReadFile(file)
+	return b
+}
