@@ -145,6 +145,9 @@ func (a *account) removeOffline(m *message) {
 // the messages that older sessions have not acknowledged.
 func (x *session) deliverOffline() {
 	a := x.acct
+	if x.ended { // while its presence was on the way
+		return
+	}
 	x.inherit()
 	ms := a.offline
 	a.offline = nil
