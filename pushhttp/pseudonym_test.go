@@ -109,7 +109,9 @@ func TestPseudonymsOnAllPages(t *testing.T) {
 			w := s.get(path)
 			page := w.Body.String()
 			require.NotEqual(t, 404, w.Code, path)
-			require.Empty(t, regexp.MustCompile(`(?s).{0,80}private`).FindString(path+page+s.get(path, asData).Body.String()), path)
+			if before, _, found := strings.Cut(path+page+s.get(path, asData).Body.String(), "private"); found {
+				t.Fatalf("%s shows a name after %q", path, before[max(len(before)-80, 0):])
+			}
 			if to := w.Header().Get("Location"); to != "" {
 				todo = append(todo, to)
 			}
