@@ -120,8 +120,8 @@ func (e *Engine) Host() string { return e.cfg.Host }
 // turned off are zero.
 func (e *Engine) Policy() Policy { return *e.policy.resolve() }
 
-// now returns the current time. The result never goes back, even if the system
-// clock does.
+// The method now returns the current time. The result never goes back, even if
+// the system clock does.
 func (e *Engine) now() time.Time { return e.wall.Add(time.Since(e.start)) }
 
 func (e *Engine) shard(account string) *shard {
@@ -130,8 +130,8 @@ func (e *Engine) shard(account string) *shard {
 
 const shardCount = 64
 
-// accounts iterates over the accounts in memory. It holds the mutex of the
-// account's shard while it calls yield.
+// The method accounts iterates over the accounts in memory. It holds the mutex
+// of the account's shard while it calls yield.
 func (e *Engine) accounts(yield func(*shard, *entry) bool) {
 	for i := range e.shards {
 		s := &e.shards[i]
@@ -386,7 +386,7 @@ func (e *Engine) Handle(ctx context.Context, ev Event) (Decision, error) {
 // HandleTo does the same as Handle, but writes the Decision to d. The caller
 // can reuse d to save allocations. d may be nil.
 func (e *Engine) HandleTo(ctx context.Context, ev Event, d *Decision) error {
-	if !e.use() {
+	if !e.ensureStarted() {
 		return errNotCreated
 	}
 	if e.cfg.Resumption != nil {
@@ -433,7 +433,7 @@ func (e *Engine) handle(ctx context.Context, ev Event, d *Decision) error {
 	name := subject.Account
 	d.reset(name)
 	if name == "" || n&addsAccount != 0 { // other events have no further required fields
-		if err := check(ev); err != nil {
+		if err := checkEventAndOptions(ev); err != nil {
 			return err
 		}
 	}
@@ -469,9 +469,10 @@ func (e *Engine) handle(ctx context.Context, ev Event, d *Decision) error {
 	return nil
 }
 
-// check returns the error of CheckEvent, if there is one. It also returns an
-// error if ev enables push with options that the registration cannot have.
-func check(ev Event) error {
+// checkEventAndOptions returns the error of CheckEvent, if there is one. It
+// also returns an error if ev enables push with options that the registration
+// cannot have.
+func checkEventAndOptions(ev Event) error {
 	if err := CheckEvent(ev); err != nil {
 		return err
 	}

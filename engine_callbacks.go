@@ -248,35 +248,35 @@ type callbackRunner struct {
 func (r callbackRunner) run() {
 	r.s.mu.Lock()
 	for r.hasNext() {
-		if c, ok := r.next(); ok {
+		if c, ok := r.takeNext(); ok {
 			r.s.mu.Unlock()
-			r.call(&c)
+			r.makeCall(&c)
 		}
 	}
-	r.end()
+	r.retire()
 	r.s.mu.Unlock()
 }
 
 // maxReserved limits the calls of runReserved.
 const maxReserved = 8
 
-// runReserved is called by finishCallbacks. It makes the call first, and then
-// the pending calls of quick Observers. If other calls are pending, or more
-// than maxReserved, it starts a new goroutine for them.
+// runReserved is called by finishCallbacks. It makes the call in the argument
+// first, and then the pending calls of quick Observers. If other calls are
+// pending, or more than maxReserved, it starts a new goroutine for them.
 func (r callbackRunner) runReserved(first *callback) {
-	r.call(first)
+	r.makeCall(first)
 	for n := 1; r.hasNext(); n++ {
 		if n == maxReserved || r.e.isSlow(r.q.pending[0]) {
 			go r.run()
 			r.s.mu.Unlock()
 			return
 		}
-		if c, ok := r.next(); ok {
+		if c, ok := r.takeNext(); ok {
 			r.s.mu.Unlock()
-			r.call(&c)
+			r.makeCall(&c)
 		}
 	}
-	r.end()
+	r.retire()
 	r.s.mu.Unlock()
 }
 
@@ -286,10 +286,10 @@ func (r callbackRunner) isReplaced() bool { return r.q.generation != r.generatio
 // hasNext reports whether r must make another call. r.s.mu must be held.
 func (r callbackRunner) hasNext() bool { return !r.isReplaced() && len(r.q.pending) > 0 }
 
-// next removes the next callback from the queue and starts its time limit. ok
-// is false if the call must not be made, because earlier calls of the same hook
-// are hanging, or because the Engine was closed. r.s.mu must be held.
-func (r callbackRunner) next() (c callback, ok bool) {
+// takeNext removes the next callback from the queue and starts its time limit.
+// ok is false if the call must not be made, because earlier calls of the same
+// hook are hanging, or because the Engine was closed. r.s.mu must be held.
+func (r callbackRunner) takeNext() (c callback, ok bool) {
 	e, q := r.e, r.q
 	if e.closed.Load() {
 		q.dropPending()
@@ -308,17 +308,17 @@ func (r callbackRunner) next() (c callback, ok bool) {
 	return c, true
 }
 
-// call makes the call c. Then it locks r.s.mu and records that the call has
-// returned. r.s.mu must not be held when call is called.
+// makeCall makes the call c. Then it locks r.s.mu and records that the call has
+// returned. r.s.mu must not be held when makeCall is called.
 //
-// If the host's code calls runtime.Goexit, the current goroutine ends, and call
-// starts a new one for the remaining calls.
-func (r callbackRunner) call(c *callback) {
+// If the host's code calls runtime.Goexit, the current goroutine ends, and
+// makeCall starts a new one for the remaining calls.
+func (r callbackRunner) makeCall(c *callback) {
 	exited := true // set to false if the host's code returns or panics
 	defer func() {
 		if exited {
 			r.s.mu.Lock()
-			r.returned(c.hook)
+			r.recordReturn(c.hook)
 			r.s.mu.Unlock()
 			go r.run()
 		}
@@ -327,11 +327,12 @@ func (r callbackRunner) call(c *callback) {
 	exited = false
 	r.s.mu.Lock()
 	c.recycle()
-	r.returned(c.hook)
+	r.recordReturn(c.hook)
 }
 
-// returned records that a call of the hook has returned. r.s.mu must be held.
-func (r callbackRunner) returned(hook *hostcall.Func) {
+// recordReturn records that a call of the hook has returned. r.s.mu must be
+// held.
+func (r callbackRunner) recordReturn(hook *hostcall.Func) {
 	q := r.q
 	if !r.isReplaced() {
 		q.unlink()
@@ -349,8 +350,8 @@ func (r callbackRunner) returned(hook *hostcall.Func) {
 	}
 }
 
-// end is called when r has no more calls to make. r.s.mu must be held.
-func (r callbackRunner) end() {
+// retire is called when r has no more calls to make. r.s.mu must be held.
+func (r callbackRunner) retire() {
 	if r.isReplaced() {
 		return
 	}
@@ -542,9 +543,9 @@ func (e *Engine) reportUntracked(s *shard, name string, ev Event, d *Decision) {
 	}
 }
 
-// reportEffects adds the callbacks for Effects. The caller sets affected if the
-// Effects do not belong to a Decision. The callbacks then include
-// Observer.Affected. The shard's mu must be held.
+// reportEffects adds the callbacks for Effects. The caller sets the argument
+// affected if the Effects do not belong to a Decision. The callbacks then
+// include Observer.Affected. The shard's mu must be held.
 func (e *Engine) reportEffects(en *entry, at time.Time, eff *Effects, affected bool) {
 	if eff.isEmpty() {
 		return

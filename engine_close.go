@@ -55,7 +55,7 @@ func New(cfg Config) (*Engine, error) {
 	e.storeCache = cacheOf(e.cfg.Store)
 	// Use cfg.Store here, because e.cfg.Store can be the default MemoryStore.
 	// That is a Keeper too, but its snapshots would be lost with the Engine.
-	if k, ok := ability[Keeper](cfg.Store); ok {
+	if k, ok := findAbility[Keeper](cfg.Store); ok {
 		e.keeper = k
 		if err := e.claim(); err != nil {
 			return nil, err
@@ -105,9 +105,9 @@ func New(cfg Config) (*Engine, error) {
 // restoreAfter is how long after New an unused Engine calls startRestore.
 const restoreAfter = time.Second
 
-// use is called by the exported methods that concern accounts. It calls
-// startRestore if necessary. It returns false if New has not created e.
-func (e *Engine) use() bool {
+// ensureStarted is called by the exported methods that concern accounts. It
+// calls startRestore if necessary. It returns false if New has not created e.
+func (e *Engine) ensureStarted() bool {
 	if e == nil {
 		return false
 	}
@@ -143,7 +143,7 @@ var errNotCreated = fmt.Errorf("%w: it was not created with New, or New returned
 // first, and then the streams on which the replies arrive. Further calls of
 // Close wait for the first one and return nil, or the error of ctx.
 func (e *Engine) Close(ctx context.Context) error {
-	if !e.use() {
+	if !e.ensureStarted() {
 		return errNotCreated
 	}
 	ctx = contextOrBackground(ctx)
@@ -195,7 +195,7 @@ func (e *Engine) Close(ctx context.Context) error {
 		unclaim(e.keeper, weak.Make(e))
 	}
 	e.cancel()
-	e.stop()
+	e.stopTimers()
 	err := e.removeAccounts()
 	close(e.closeDone)
 	return err
@@ -221,7 +221,7 @@ func (e *Engine) drain(ctx context.Context, sending bool) {
 		var all []*entry
 		if sending {
 			var waitsForStore bool
-			all, waitsForStore = e.unfinished(math.MaxInt)
+			all, waitsForStore = e.unfinishedAccounts(math.MaxInt)
 			// If there is a Keeper, give up when no more notifications can be
 			// sent, because the Keeper stores the rest.
 			//
@@ -250,7 +250,7 @@ func (e *Engine) drain(ctx context.Context, sending bool) {
 				if e.ops.n.Load() > 0 {
 					continue
 				}
-				if left, _ := e.unfinished(1); !sending || len(left) == 0 {
+				if left, _ := e.unfinishedAccounts(1); !sending || len(left) == 0 {
 					return
 				}
 			}
@@ -258,9 +258,9 @@ func (e *Engine) drain(ctx context.Context, sending bool) {
 	}
 }
 
-// unfinished returns up to limit accounts for which isUnfinished returns true.
-// waitsForStore reports whether one of them waits for the Store.
-func (e *Engine) unfinished(limit int) (all []*entry, waitsForStore bool) {
+// unfinishedAccounts returns up to limit accounts for which isUnfinished
+// returns true. waitsForStore reports whether one of them waits for the Store.
+func (e *Engine) unfinishedAccounts(limit int) (all []*entry, waitsForStore bool) {
 	for _, en := range e.accounts {
 		if e.isUnfinished(en) {
 			waitsForStore = waitsForStore || en.waitsForStore()
@@ -344,8 +344,8 @@ func (en *entry) hasUnsent() bool {
 	return false
 }
 
-// stop stops all timers of the Engine.
-func (e *Engine) stop() {
+// stopTimers stops all timers of the Engine.
+func (e *Engine) stopTimers() {
 	for i := range e.shards {
 		s := &e.shards[i]
 		s.mu.Lock()

@@ -33,8 +33,8 @@ type namedHook struct {
 	*hostcall.Func
 }
 
-// all returns all functions.
-func (hs *hooks) all() []namedHook {
+// The method named returns all functions with their names.
+func (hs *hooks) named() []namedHook {
 	return []namedHook{
 		{"Publisher.Publish", &hs.publisher},
 		{"UnreadCounter.Unread", &hs.unread},
@@ -63,7 +63,7 @@ func (hs *hooks) all() []namedHook {
 // init sets the names of the functions. report is called for the first panic of
 // each function.
 func (hs *hooks) init(report func(hook, panicked, stack string)) {
-	for _, h := range hs.all() {
+	for _, h := range hs.named() {
 		h.Name, h.MaxHanging, h.Report = h.name, maxHanging, report
 	}
 }
@@ -87,7 +87,7 @@ type HookStatus struct {
 // Hooks returns the failures of the host's functions so far.
 func (e *Engine) Hooks() []HookStatus {
 	var list []HookStatus
-	for _, h := range e.hooks.all() {
+	for _, h := range e.hooks.named() {
 		if st, wrong := h.Status(); wrong {
 			list = append(list, HookStatus(st))
 		}

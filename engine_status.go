@@ -20,7 +20,7 @@ import (
 // Inspect reads its registrations from the Store. Inspect returns the same
 // errors as Handle.
 func (e *Engine) Inspect(ctx context.Context, account string) (AccountStatus, error) {
-	if !e.use() {
+	if !e.ensureStarted() {
 		return AccountStatus{}, errNotCreated
 	}
 	ctx = contextOrBackground(ctx)
@@ -217,7 +217,7 @@ func (a *Account) Status(now time.Time) AccountStatus {
 // Each AccountStatus contains only the registrations with pending
 // notifications, and no sessions. Waiting goes through all accounts in memory.
 func (e *Engine) Waiting() (all []AccountStatus) {
-	e.use()
+	e.ensureStarted()
 	for _, en := range e.accounts {
 		if rs := en.Waiting(); rs != nil {
 			all = append(all, AccountStatus{Account: en.name, Registrations: rs})
@@ -283,7 +283,7 @@ type ResumeStatus struct {
 // from the previous Engine. If the Engine has not begun to read them, it begins
 // now; see [New].
 func (e *Engine) Resumed() ResumeStatus {
-	e.use()
+	e.ensureStarted()
 	k := &e.restoring
 	return ResumeStatus{
 		Keeps: e.keeper != nil, Done: e.keeper == nil || k.complete.Load(),
@@ -780,7 +780,7 @@ func (e *Engine) sizes() map[string]int {
 		q.mu.Unlock()
 	}
 	e.queues.mu.Unlock()
-	for _, h := range e.hooks.all() {
+	for _, h := range e.hooks.named() {
 		parts["hanging"] += h.Hanging()
 	}
 	e.background.mu.Lock()

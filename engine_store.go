@@ -405,7 +405,7 @@ func validRegistrations(account string, rs []Registration, p *Policy) []Registra
 // waits for the Store until ctx ends, but not longer than Config.StoreTimeout.
 // Refresh returns the same errors as Handle.
 func (e *Engine) Refresh(ctx context.Context, account string) error {
-	if !e.use() {
+	if !e.ensureStarted() {
 		return errNotCreated
 	}
 	ctx = contextOrBackground(ctx)
@@ -459,7 +459,7 @@ func (e *Engine) scheduleReread(en *entry) {
 // has changed accounts and you do not know which. The returned error contains
 // the errors for all accounts.
 func (e *Engine) RefreshAll(ctx context.Context) error {
-	if !e.use() {
+	if !e.ensureStarted() {
 		return errNotCreated
 	}
 	var accounts []string
@@ -897,10 +897,10 @@ var ErrNoReviver = errors.New("push: the Store is not a Reviver")
 // notifications that they missed. If the push service still refuses
 // notifications for a registration, it is disabled again.
 func (e *Engine) Revive(ctx context.Context, r Revival) (accounts int, err error) {
-	if !e.use() {
+	if !e.ensureStarted() {
 		return 0, errNotCreated
 	}
-	s, ok := ability[Reviver](e.cfg.Store)
+	s, ok := findAbility[Reviver](e.cfg.Store)
 	if !ok {
 		return 0, ErrNoReviver
 	}

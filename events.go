@@ -507,7 +507,7 @@ func copyEvent(ev Event, edit stanzaEdit) Event {
 	case PushDisable:
 		return e
 	case AckDelayed:
-		e.Stanzas = edit.all(e.Stanzas)
+		e.Stanzas = edit.applyToAll(e.Stanzas)
 		return e
 	case Acknowledged:
 		e.IDs = cloneIf(edit != nil, e.IDs)
@@ -521,7 +521,7 @@ func copyEvent(ev Event, edit stanzaEdit) Event {
 	case ChatChanged:
 		return e
 	case HibernationStart:
-		e.Stanzas = edit.all(e.Stanzas)
+		e.Stanzas = edit.applyToAll(e.Stanzas)
 		return e
 	case StanzaQueued:
 		edit.apply(&e.Stanza)
@@ -564,8 +564,9 @@ func (edit stanzaEdit) apply(st *Stanza) {
 	}
 }
 
-// all returns an edited copy of stanzas, or stanzas itself if edit is nil.
-func (edit stanzaEdit) all(stanzas []Stanza) []Stanza {
+// applyToAll returns an edited copy of stanzas, or stanzas itself if edit is
+// nil.
+func (edit stanzaEdit) applyToAll(stanzas []Stanza) []Stanza {
 	stanzas = cloneIf(edit != nil, stanzas)
 	for i := range stanzas {
 		edit.apply(&stanzas[i])

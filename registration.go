@@ -337,9 +337,9 @@ type Store interface {
 // maxWrappers limits the calls of Unwrap, which could return the Store itself.
 const maxWrappers = 100
 
-// ability returns the outermost Store that implements T: s itself, or one that
-// s wraps.
-func ability[T any](s Store) (found T, ok bool) {
+// findAbility returns the outermost Store that implements T: s itself, or one
+// that s wraps.
+func findAbility[T any](s Store) (found T, ok bool) {
 	for range maxWrappers {
 		found, ok = s.(T)
 		wrapper, wraps := s.(interface{ Unwrap() Store })
@@ -362,7 +362,7 @@ func cacheOf(s Store) func(account string) ([]Registration, bool) {
 	if c, ok := s.(cache); ok {
 		return c.Cached
 	}
-	inner, ok := ability[cache](s)
+	inner, ok := findAbility[cache](s)
 	if !ok {
 		return nil
 	}
@@ -715,9 +715,9 @@ func (s *MemoryStore) Cached(account string) (rs []Registration, ok bool) {
 	return rs, true
 }
 
-// each calls f for all registrations. It returns the error of ctx if ctx ends
-// first.
-func (s *MemoryStore) each(ctx context.Context, f func(Registration)) error {
+// forEach calls f for all registrations. It returns the error of ctx if ctx
+// ends first.
+func (s *MemoryStore) forEach(ctx context.Context, f func(Registration)) error {
 	for i := range s.shards {
 		if err := contextOrBackground(ctx).Err(); err != nil {
 			return err
@@ -736,7 +736,7 @@ func (s *MemoryStore) each(ctx context.Context, f func(Registration)) error {
 
 // Count returns the number of registrations by state. It reads all of them.
 func (s *MemoryStore) Count(ctx context.Context) (c RegistrationCounts, err error) {
-	if err := s.each(ctx, func(r Registration) { c.Add(r.Health) }); err != nil {
+	if err := s.forEach(ctx, func(r Registration) { c.Add(r.Health) }); err != nil {
 		return RegistrationCounts{}, err
 	}
 	return c, nil
@@ -813,10 +813,10 @@ var ErrNoLister = errors.New("push: the Store cannot list disabled registrations
 // results. The error is ErrNoLister if the Store is not a DisabledLister, or
 // wraps ErrStore.
 func (e *Engine) Disabled(ctx context.Context, limit int) ([]Registration, error) {
-	if !e.use() {
+	if !e.ensureStarted() {
 		return nil, errNotCreated
 	}
-	l, ok := ability[DisabledLister](e.cfg.Store)
+	l, ok := findAbility[DisabledLister](e.cfg.Store)
 	if !ok {
 		return nil, ErrNoLister
 	}
@@ -826,7 +826,7 @@ func (e *Engine) Disabled(ctx context.Context, limit int) ([]Registration, error
 
 // Disabled implements DisabledLister. It reads all registrations.
 func (s *MemoryStore) Disabled(ctx context.Context, limit int) (all []Registration, err error) {
-	if err := s.each(ctx, func(r Registration) {
+	if err := s.forEach(ctx, func(r Registration) {
 		if !r.Health.Disabled.IsZero() {
 			all = append(all, r)
 		}
@@ -845,10 +845,10 @@ var _ DisabledLister = (*MemoryStore)(nil)
 // Count returns the number of registrations in the Store by state. The error is
 // ErrNoLister if the Store cannot count, or wraps ErrStore.
 func (e *Engine) Count(ctx context.Context) (RegistrationCounts, error) {
-	if !e.use() {
+	if !e.ensureStarted() {
 		return RegistrationCounts{}, errNotCreated
 	}
-	s, ok := ability[interface {
+	s, ok := findAbility[interface {
 		Count(ctx context.Context) (RegistrationCounts, error)
 	}](e.cfg.Store)
 	if !ok {

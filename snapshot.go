@@ -165,7 +165,7 @@ func RestoreAccount(name string, p *Policy, data []byte) (*Account, error) {
 // times in the snapshot are relative to the base time.
 func codeHead(c *codec, a *Account) {
 	c.string(&a.name)
-	signed(c, &c.base)
+	codeSigned(c, &c.base)
 	c.instant(&a.lastRemembered, &a.lastSessionEnd)
 	c.uint32(&a.lastClaimSeq)
 }
@@ -181,7 +181,7 @@ func codeHashKey(c *codec, a *Account) {
 // registration by its index in this list, and to a session by its index in the
 // list of codeSessions.
 func codeKeys(c *codec, a *Account) {
-	for i := 0; more(c, &a.regs, i); i++ {
+	for i := 0; hasElement(c, &a.regs, i); i++ {
 		if c.reading {
 			a.regs[i] = &registration{pace: pacer{keyOnly: true}}
 			a.regs[i].Account = a.name
@@ -200,7 +200,7 @@ const (
 )
 
 func codeSessions(c *codec, a *Account) {
-	for i := 0; more(c, &a.sessions, i); i++ {
+	for i := 0; hasElement(c, &a.sessions, i); i++ {
 		if c.reading {
 			a.sessions[i] = new(session)
 		}
@@ -218,7 +218,7 @@ func codeSessions(c *codec, a *Account) {
 		switch claim {
 		case claimsNothing:
 		case claimsBound, claimsKnown:
-			if limited(c, &index, math.MaxInt32); index >= len(a.regs) {
+			if codeNumber(c, &index, math.MaxInt32); index >= len(a.regs) {
 				c.fail("session of an unknown registration")
 			} else if c.reading {
 				if s.claim = &a.regs[index].Key; claim == claimsBound {
@@ -275,12 +275,12 @@ func codeStates(c *codec, a *Account) {
 			lastError != 0 || p.pausedUntil != 0 || len(p.waiting) > 0 || p.inFlight) {
 			continue
 		}
-		limited(c, &r.unread, math.MaxInt32)
+		codeNumber(c, &r.unread, math.MaxInt32)
 		c.instant(&disabled)
 		c.uint32(&r.retriedAt)
 		codeMemory(c, &r.notified)
 		c.flags(&p.inFlight, &p.withoutText)
-		limited(c, &p.tries, math.MaxInt32)
+		codeNumber(c, &p.tries, math.MaxInt32)
 		c.instant(&p.due, &p.pausedUntil, &p.retryAt, &lastError)
 		codeBatches(c, a, &p.waiting)
 		if p.inFlight {
@@ -316,10 +316,10 @@ func codeMemory(c *codec, m *seen.Memory) {
 
 // codeBatches codes the batches of a notification that is waiting or in flight.
 func codeBatches(c *codec, a *Account, batches *[]batch) {
-	for i := range length(c, batches, 11) {
+	for i := range codeLength(c, batches, 11) {
 		b := &(*batches)[i]
 		source := slices.Index(a.sessions, b.from) + 1 // zero for no session
-		limited(c, &source, len(a.sessions))
+		codeNumber(c, &source, len(a.sessions))
 		hasText := b.text != nil
 		c.flags(&b.noRetry, &b.wakes, &hasText)
 		reason := ""
@@ -328,10 +328,10 @@ func codeBatches(c *codec, a *Account, batches *[]batch) {
 		}
 		c.string(&reason)
 		for class := range b.count {
-			limited(c, &b.count[class], math.MaxInt32)
+			codeNumber(c, &b.count[class], math.MaxInt32)
 			c.instant(&b.latest[class])
 		}
-		limited(c, &b.unreadWithoutID, math.MaxInt32)
+		codeNumber(c, &b.unreadWithoutID, math.MaxInt32)
 		if hasText {
 			if c.reading {
 				b.text = new(text)
@@ -363,7 +363,7 @@ func codeBatches(c *codec, a *Account, batches *[]batch) {
 func codeStanzas(c *codec, stanzas *[]pendingStanza) {
 	const hashFollows = 8
 	var event uint64
-	for i := range length(c, stanzas, 2) {
+	for i := range codeLength(c, stanzas, 2) {
 		s := (*stanzas)[i]
 		first := s.hash & seen.Flags
 		if s.hasID() {
@@ -387,7 +387,7 @@ func codeRemoved(c *codec, a *Account) {
 	if c.reading {
 		a.removedInFlight = new([]Drop)
 	}
-	for i := 0; a.removedInFlight != nil && more(c, a.removedInFlight, i); i++ {
+	for i := 0; a.removedInFlight != nil && hasElement(c, a.removedInFlight, i); i++ {
 		c.key(&(*a.removedInFlight)[i].Key)
 	}
 }
@@ -404,10 +404,10 @@ func codeRemovedDrops(c *codec, a *Account) {
 		if c.string(&reason); c.reading && d.Reason.UnmarshalText([]byte(reason)) != nil {
 			d.Reason = ReasonRemoved // the reason is unknown, because a newer version wrote it
 		}
-		limited(c, &d.Class, ClassUrgent)
-		limited(c, &d.Count, math.MaxInt32)
-		for j := range length(c, &d.Events, 1) {
-			limited(c, &d.Events[j], math.MaxUint64)
+		codeNumber(c, &d.Class, ClassUrgent)
+		codeNumber(c, &d.Count, math.MaxInt32)
+		for j := range codeLength(c, &d.Events, 1) {
+			codeNumber(c, &d.Events[j], math.MaxUint64)
 		}
 		if d.Reason == ReasonNone {
 			c.fail("drop without a reason")
@@ -448,7 +448,7 @@ func codeActivity(c *codec, a *Account) {
 // codeRecent codes chats.recent. Without this section, a pending notification
 // is still sent after the user has read the message on another device.
 func codeRecent(c *codec, a *Account) {
-	for i, chats := 0, c.chats(a); more(c, &chats.recent, i); i++ {
+	for i, chats := 0, c.chats(a); hasElement(c, &chats.recent, i); i++ {
 		s := &chats.recent[i]
 		c.fixed(&s.hash)
 		c.uint32(&s.chat, &s.message, &s.roomID, &s.sender)
@@ -458,7 +458,7 @@ func codeRecent(c *codec, a *Account) {
 // codeOldRecent reads section 13, and writes nothing. Older versions wrote
 // chats.recent there. Each entry has a longer hash of the chat, and a time.
 func codeOldRecent(c *codec, a *Account) {
-	for i, chats := 0, c.chats(a); c.reading && more(c, &chats.recent, i); i++ {
+	for i, chats := 0, c.chats(a); c.reading && hasElement(c, &chats.recent, i); i++ {
 		s := &chats.recent[i]
 		var chat uint64
 		c.fixed(&s.hash)
@@ -492,7 +492,7 @@ func codeMemoryFlags(c *codec, a *Account) {
 			continue
 		}
 		c.uint32(&r.disconnectedAt, &connected)
-		for j := range length(c, &noRepeats, 1) {
+		for j := range codeLength(c, &noRepeats, 1) {
 			c.uint32(&noRepeats[j])
 		}
 		if !c.reading {
@@ -528,7 +528,7 @@ func codeLastPublish(c *codec, a *Account) {
 		}
 		c.instant(&p.lastPublish, &p.failingSince)
 	}
-	for i, chats := 0, c.chats(a); more(c, &chats.calls, i); i++ {
+	for i, chats := 0, c.chats(a); hasElement(c, &chats.calls, i); i++ {
 		c.uint(0, 0) // distinguishes a call from a registration
 		c.fixed(&chats.calls[i].hash)
 		c.uint32(&chats.calls[i].at)
@@ -580,12 +580,12 @@ func codeDelays(c *codec, a *Account) {
 			continue
 		}
 		c.instant(&p.notBefore)
-		limited(c, &p.grace, maxDuration)
+		codeNumber(c, &p.grace, maxDuration)
 		if c.flags(&p.delayedByHost, &r.stale, &waiting, &flight); c.reading {
 			setCallEnded(p.waiting, waiting)
 			setCallEnded(p.flight, flight)
 		}
-		for j := range length(c, &r.alerts, 2) {
+		for j := range codeLength(c, &r.alerts, 2) {
 			c.uint32(&r.alerts[j].chat, &r.alerts[j].at)
 		}
 	}
@@ -610,7 +610,7 @@ func setCallEnded(batches []batch, ended bool) {
 // stranger. Also, a reaction to the user's message in a room then causes no
 // notification.
 func codeWritten(c *codec, a *Account) {
-	for i, chats := 0, c.chats(a); more(c, &chats.written, i); i++ {
+	for i, chats := 0, c.chats(a); hasElement(c, &chats.written, i); i++ {
 		c.uint32(&chats.written[i])
 	}
 }
@@ -655,7 +655,7 @@ func codeMissing(c *codec, a *Account) {
 func codeNormalTimeouts(c *codec, a *Account) {
 	for i, s := range a.sessions {
 		if c.entry(i, s.normalTimeout != 0) {
-			signed(c, &s.normalTimeout)
+			codeSigned(c, &s.normalTimeout)
 		}
 	}
 }
@@ -675,7 +675,7 @@ func codeQueuedEarly(c *codec, a *Account) {
 		for j := range r.missing.queuedEarly {
 			f := &r.missing.queuedEarly[j]
 			c.uint32(&f.id, &f.message, &f.from)
-			limited(c, &f.content, math.MaxUint8)
+			codeNumber(c, &f.content, math.MaxUint8)
 		}
 	}
 }
@@ -821,8 +821,8 @@ func unzigzag(u uint64) int64 { return int64(u>>1) ^ -int64(u&1) }
 // each. It is an error if the remaining bytes are too few for the list.
 func (c *codec) count(n, size int) int { return int(c.uint(uint64(n), uint64(len(c.b)/size))) }
 
-// limited codes a number from zero to limit.
-func limited[T ~uint8 | ~int | ~int32 | ~uint32 | ~int64 | ~uint64](c *codec, v *T, limit T) {
+// codeNumber codes a number from zero to limit.
+func codeNumber[T ~uint8 | ~int | ~int32 | ~uint32 | ~int64 | ~uint64](c *codec, v *T, limit T) {
 	if c.reading {
 		*v = T(c.uint(0, uint64(limit)))
 	} else {
@@ -830,8 +830,8 @@ func limited[T ~uint8 | ~int | ~int32 | ~uint32 | ~int64 | ~uint64](c *codec, v 
 	}
 }
 
-// signed codes a number that can be negative.
-func signed[T ~int64](c *codec, v *T) {
+// codeSigned codes a number that can be negative.
+func codeSigned[T ~int64](c *codec, v *T) {
 	if i := c.int(int64(*v)); c.reading {
 		*v = T(i)
 	}
@@ -839,7 +839,7 @@ func signed[T ~int64](c *codec, v *T) {
 
 func (c *codec) uint32(values ...*uint32) {
 	for _, v := range values {
-		limited(c, v, math.MaxUint32)
+		codeNumber(c, v, math.MaxUint32)
 	}
 }
 
@@ -931,10 +931,10 @@ func (c *codec) indexes(index int, subindex []int) (present bool) {
 	return true
 }
 
-// length codes the length of a list whose elements take at least size bytes
-// each, and returns it. If c reads, length sets the list to that many zero
+// codeLength codes the length of a list whose elements take at least size bytes
+// each, and returns it. If c reads, codeLength sets the list to that many zero
 // elements.
-func length[T any](c *codec, list *[]T, size int) int {
+func codeLength[T any](c *codec, list *[]T, size int) int {
 	n := c.count(len(*list), size)
 	if c.reading && n > 0 {
 		*list = make([]T, n)
@@ -942,9 +942,10 @@ func length[T any](c *codec, list *[]T, size int) int {
 	return n
 }
 
-// more reports whether a list has an element i. The list has no length in the
-// snapshot, and ends with the section. If c reads, more appends a zero element.
-func more[T any](c *codec, list *[]T, i int) bool {
+// hasElement reports whether a list has an element i. The list has no length in
+// the snapshot, and ends with the section. If c reads, hasElement appends a
+// zero element.
+func hasElement[T any](c *codec, list *[]T, i int) bool {
 	if !c.reading {
 		return i < len(*list)
 	}

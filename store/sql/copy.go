@@ -63,12 +63,12 @@ func (s *Store) replace(ctx context.Context, src *Store) (registrations int, err
 
 // copyTable replaces the rows of a table with the rows of the same table in
 // another database, and returns their number.
-func copyTable(ctx context.Context, t *tx, source *sql.Tx, to, from *Store, table, columns,
+func copyTable(ctx context.Context, t *tx, source *sql.Tx, dst, src *Store, table, columns,
 	order string) (n int, err error) {
-	if _, err := t.ExecContext(ctx, to.fillTables("DELETE FROM "+table)); err != nil {
+	if _, err := t.ExecContext(ctx, dst.fillTables("DELETE FROM "+table)); err != nil {
 		return 0, err
 	}
-	rows, err := source.QueryContext(ctx, from.fillTables("SELECT "+columns+" FROM "+table+" ORDER BY "+order))
+	rows, err := source.QueryContext(ctx, src.fillTables("SELECT "+columns+" FROM "+table+" ORDER BY "+order))
 	if err != nil {
 		return 0, err
 	}
@@ -92,7 +92,7 @@ func copyTable(ctx context.Context, t *tx, source *sql.Tx, to, from *Store, tabl
 			}
 			fmt.Fprintf(&q, "$%d", i+1)
 		}
-		_, err := t.ExecContext(ctx, to.fillTables(q.String()+")"), values...)
+		_, err := t.ExecContext(ctx, dst.fillTables(q.String()+")"), values...)
 		values = values[:0]
 		return err
 	}

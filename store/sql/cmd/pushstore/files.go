@@ -90,10 +90,10 @@ func restore(
 	})
 }
 
-// withFile opens an SQLite file, upgrades its tables, and calls do with its
+// withFile opens an SQLite file, upgrades its tables, and calls f with its
 // Store.
 func withFile(
-	ctx context.Context, file, prefix string, do func(*sqlstore.Store) (int, error),
+	ctx context.Context, file, prefix string, f func(*sqlstore.Store) (int, error),
 ) (n int, err error) {
 	db, err := sqlite.Open(file)
 	if err != nil {
@@ -104,16 +104,16 @@ func withFile(
 	if err != nil {
 		return 0, err
 	}
-	return do(s)
+	return f(s)
 }
 
-func copyFile(to, from string) error {
-	r, err := os.Open(from)
+func copyFile(dst, src string) error {
+	r, err := os.Open(src)
 	if err != nil {
 		return err
 	}
 	defer r.Close()
-	w, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	w, err := os.OpenFile(dst, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
