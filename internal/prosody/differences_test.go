@@ -211,7 +211,8 @@ func (d *dispute) stillWaits() bool {
 // the default policy. Requests and error messages cannot.
 func (d *dispute) canWait() bool {
 	class, _ := classOf(d.xml, d.classes[d.of()])
-	return d.atOnce && class == "plain" && !strings.HasPrefix(d.xml, "<iq") && !strings.Contains(d.xml, "type='error'")
+	request := strings.HasPrefix(d.xml, "<iq") && !has("type='result'", "'urn:xmpp:ping'")(d.xml)
+	return d.atOnce && class == "plain" && !request && !strings.Contains(d.xml, "type='error'")
 }
 
 func (d *dispute) isHeadlineCall() bool {

@@ -523,7 +523,13 @@ func (g *generator) sendToSession(d *device) {
 	case 1:
 		m = g.stanza("subscribe", `<presence type='subscribe' from='%s' to='%s'/>`, from, s.jid())
 	case 2:
-		m = g.stanza("iq", `<iq type='set' id='x' from='%s' to='%s'><query xmlns='jabber:iq:roster'/></iq>`, from, s.jid())
+		typ, child := "get", `<query xmlns='jabber:iq:version'/>`
+		if from == host {
+			child = `<ping xmlns='urn:xmpp:ping'/>`
+		} else if strings.HasSuffix(from, "/other") {
+			typ = "result"
+		}
+		m = g.stanza("iq", `<iq type='%s' id='x' from='%s' to='%s'>%s</iq>`, typ, from, s.jid(), child)
 	case 3:
 		m = g.jingle("nurse@remote.example/ward", s.jid())
 	default:

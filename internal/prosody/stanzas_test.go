@@ -17,6 +17,9 @@ var classes = []struct {
 	{"a bounced message", "plain", has("type='error'")},
 	{"a copy of the user's own message", "", isSent},
 	{"a call for attention, a login request, another app's notification", "important", has("'urn:xmpp:attention:0'", "'http://jabber.org/protocol/http-auth'", "/unified-push'")},
+	{"a headline of the user's server with a text", "important", func(xml string) bool {
+		return isHeadline(xml) && has("<body>")(xml) && attribute(xml, "from") == host
+	}},
 	{"a headline", "", isHeadline},
 	{"a subscription request", "important", isRequest},
 	{"a call in a carbon copy", "urgent", func(xml string) bool { return isCall(xml) && isCarbon(xml) }},
