@@ -29,7 +29,9 @@ func TestDesktop(t *testing.T) {
 	for _, pair := range [][2]string{{"Gajim", "Dino"}, {"Gajim", "profanity"}, {"profanity", "Dino"}} {
 		t.Run(pair[0]+"-"+pair[1], func(t *testing.T) {
 			c := newChat(t, "127.0.0.1:5222", "127.0.0.2:5222")
-			c.patience = 3 * time.Minute // Dino can take two minutes to connect again
+			// Dino 0.4.2 misses the abrupt end of a TLS connection
+			// (stanza_reader.vala). It notices two minutes later, with a ping.
+			c.patience = 3 * time.Minute
 			c.run(programs[pair[0]](c, "romeo"), programs[pair[1]](c, "juliet"))
 		})
 	}

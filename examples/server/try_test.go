@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"io"
+	"net"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -67,6 +68,22 @@ func TestAfterDemo(t *testing.T) {
 	cancel()
 	if err := <-done; err != nil {
 		t.Error(err)
+	}
+}
+
+// TestInvitation checks the lines for Gajim and Dino, which depend on the port.
+// TestProfanity and TestDesktop follow the lines.
+func TestInvitation(t *testing.T) {
+	for port, want := range map[int]string{
+		5222:  `romeo@localhost; at the warning.*\nDino +run  bwrap .* '/cache/localhost.pem' .* as romeo@localhost\n+$`,
+		15222: `the port 15222 under .*\nDino +cannot log in.*\n+$`,
+	} {
+		var out output
+		o := &options{users: users{{"juliet", "a"}, {"romeo", "b"}}, certificate: "/cache/localhost.pem"}
+		invite(&out, &Server{domain: "localhost"}, o, &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: port})
+		if !regexp.MustCompile(want).MatchString(out.String()) {
+			t.Errorf("with port %d, the invitation is:\n%s", port, &out)
+		}
 	}
 }
 
