@@ -28,8 +28,9 @@ type account struct {
 	sent atomic.Int64
 	// connections is the number of connections that have logged in.
 	connections atomic.Int32
-	// turn contains a value while an element from one of the account's clients
-	// is handled. So many connections get no more of the server than one.
+	// turn contains a value while data from one of the account's clients is
+	// parsed or handled. So many connections get no more of the server than
+	// one.
 	turn chan struct{}
 	// transfers contains a value for each HTTP request for one of its files.
 	transfers chan struct{}

@@ -24,8 +24,8 @@ const (
 )
 
 // archive stores a message in the archive, if it belongs there. It adds the
-// message's ID in the archive (XEP-0359). If offline is set, the message is also
-// stored offline, in the same write.
+// message's ID in the archive (XEP-0359). If offline is set, the message is
+// also stored offline, in the same write.
 func (a *account) archive(m *message, offline bool) {
 	m.el = m.el.Copy()
 	kept := belongsInArchive(m.el) && a.prefs.shouldArchive(a, a.peerOf(m))

@@ -114,12 +114,12 @@ func TestArchiveQuota(t *testing.T) {
 	bubble(t, func(w *world) {
 		w.store("juliet", "romeo@localhost/r", "juliet@localhost", "Hi")
 		large := strings.Repeat("x", 200_000)
-		for i := range 150 {
-			w.store("romeo", "romeo@localhost/r", fmt.Sprint("u", i%50, "@localhost"), large)
+		for i := range 80 {
+			w.store("romeo", "romeo@localhost/r", fmt.Sprint("u", i%30, "@localhost"), large)
 			w.store("nurse", fmt.Sprint("u", i, "@", pushDomain), "nurse@localhost", large)
 		}
 		for _, account := range []string{"romeo@localhost", "nurse@localhost"} {
-			if n := w.rows("account = ?", account); n < 100 || n*len(large) > 25<<20 {
+			if n := w.rows("account = ?", account); n < 50 || n*len(large) > 13<<20 {
 				t.Errorf("the archive of %s has %d large messages", account, n)
 			}
 		}
@@ -129,9 +129,9 @@ func TestArchiveQuota(t *testing.T) {
 	})
 }
 
-// TestNamespaceBomb sends a message of 62 KiB that has 36 MB when it is written.
-// The server must refuse it. If an earlier version has stored such a message,
-// its recipient must be able to log in and to read the archive.
+// TestNamespaceBomb sends a message of 62 KiB that has 36 MB when it is
+// written. The server must refuse it. If an earlier version has stored such a
+// message, its recipient must be able to log in and to read the archive.
 func TestNamespaceBomb(t *testing.T) {
 	t.Parallel()
 	onDisk(t, func(w *world, dir string) {

@@ -21,7 +21,7 @@ const (
 	// short messages, and there is always room for the next sender.
 	maxBacklog = 8 << 20
 	// maxSent limits the waiting stanzas of an account at all recipients.
-	maxSent = 16 << 20
+	maxSent = 8 << 20
 	// minShare is the size that a sender may use despite all other limits.
 	minShare = 8 << 10
 	// maxOverflow is the size of an account's backlog at which sessions end.

@@ -35,9 +35,9 @@ func (w *world) expectTooMuch(c *peer.Client) {
 	}
 }
 
-// TestBacklogHitsSender has a stranger send too much to an account. The stranger
-// must get an error. The account must keep its session, and receive the next
-// message of a friend.
+// TestBacklogHitsSender has a stranger send too much to an account. The
+// stranger must get an error. The account must keep its session, and receive
+// the next message of a friend.
 func TestBacklogHitsSender(t *testing.T) {
 	large := strings.Repeat("x", 250_000)
 	for _, c := range []struct {
@@ -101,8 +101,8 @@ func TestBacklogHitsSender(t *testing.T) {
 }
 
 // TestBacklogOfDomain has a component invent senders and a room write a lot,
-// while a phone sleeps. Users of this server must still reach the phone, and the
-// room must still reach a connected client.
+// while a phone sleeps. Users of this server must still reach the phone, and
+// the room must still reach a connected client.
 func TestBacklogOfDomain(t *testing.T) {
 	bubble(t, func(w *world) {
 		phone, laptop, romeo := w.connect("juliet", "phone"), w.connect("juliet", "laptop"), w.connect("romeo", "balcony")
@@ -150,7 +150,7 @@ func TestBacklogOfComponent(t *testing.T) {
 func TestBacklogOfSender(t *testing.T) {
 	bubble(t, func(w *world) {
 		nurse, juliet := w.connect("nurse", "n"), w.connect("juliet", "phone")
-		for i := range 70 {
+		for i := range 36 {
 			w.ok(w.srv.AddAccount(fmt.Sprint("u", i), "pw"))
 			nurse.Chat(fmt.Sprint("u", i, "@localhost"), strings.Repeat("x", 250_000))
 		}

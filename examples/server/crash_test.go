@@ -50,8 +50,14 @@ type process struct {
 // start starts a server that uses the given folder, and waits until it listens.
 func start(t testing.TB, dir string, args ...string) *process {
 	t.Helper()
-	p := &process{t: t, told: make(map[string]string)}
-	p.cmd = exec.Command(os.Args[0], append([]string{"-data", dir, "-c2s", "127.0.0.1:0", "-component", "127.0.0.1:0", "-component-secret", "s"}, args...)...)
+	return startCommand(t, exec.Command(os.Args[0]), dir, args...)
+}
+
+// startCommand is like start, for a given program.
+func startCommand(t testing.TB, cmd *exec.Cmd, dir string, args ...string) *process {
+	t.Helper()
+	p := &process{t: t, cmd: cmd, told: make(map[string]string)}
+	cmd.Args = append(append(cmd.Args, "-data", dir, "-c2s", "127.0.0.1:0", "-component", "127.0.0.1:0", "-component-secret", "s"), args...)
 	p.cmd.Env = append(os.Environ(), "SERVER_TEST_RUN=1")
 	p.cmd.Stderr = os.Stderr
 	out, err := p.cmd.StdoutPipe()

@@ -53,7 +53,7 @@ func TestPanicEndsOneStream(t *testing.T) {
 		phone, laptop, romeo := w.connect("juliet", "phone"), w.connect("juliet", "laptop"), w.connect("romeo", "balcony")
 		notify := element.New(wishes.NSChatSettings, "notify")
 		for i := range wishes.MaxChatSettings + 1 {
-			notify.Add(element.New(wishes.NSChatSettings, "never", "identity-type", fmt.Sprint("t", i)))
+			notify.Add(element.New(wishes.NSChatSettings, "never", "identity-category", "client", "identity-type", fmt.Sprint("t", i)))
 		}
 		bad := element.New(nsBookmarks, "conference").Add(element.New(nsBookmarks, "extensions").Add(notify))
 		_, err := laptop.Request(w.ctx(), "set", "", element.New(nsPubsub, "pubsub").Add(element.New(nsPubsub, "publish", "node", nsBookmarks).Add(

@@ -143,9 +143,8 @@ sql = { driver = "SQLite3", database = "prosody.sqlite" }
 }
 
 const (
-	loadDomain  = "push.localhost"
-	loadSecret  = "load"
-	loadSenders = 4
+	loadDomain = "push.localhost"
+	loadSecret = "load"
 	// loadInFlight limits the number of messages to offline clients whose
 	// publish has not arrived yet.
 	loadInFlight = 64
@@ -170,6 +169,12 @@ func (l *loadScript) measureOurs(ctx context.Context, name string, args ...strin
 	return l.run(ctx, name)
 }
 
+// senders returns the number of accounts that send the messages. Each has to
+// stay below maxSent, because nobody fetches the messages.
+func (l *loadScript) senders() int {
+	return max(4, (2*l.clients+l.messages+l.rate*l.seconds)/5000+1)
+}
+
 // users returns the names of the accounts. They begin with h for clients that
 // will be hibernated, o for clients that will be offline, and s for senders.
 func (l *loadScript) users() []string {
@@ -177,7 +182,7 @@ func (l *loadScript) users() []string {
 	for i := range l.clients {
 		users = append(users, "h"+strconv.Itoa(i), "o"+strconv.Itoa(i))
 	}
-	for i := range loadSenders {
+	for i := range l.senders() {
 		users = append(users, "s"+strconv.Itoa(i))
 	}
 	return users
@@ -253,7 +258,7 @@ func (l *loadScript) run(ctx context.Context, name string) error {
 	}
 	defer service.Close()
 	var senders []*peer.Client
-	for i := range loadSenders {
+	for i := range l.senders() {
 		c, err := l.login("s"+strconv.Itoa(i), false)
 		if err != nil {
 			return err
@@ -306,7 +311,7 @@ func (l *loadScript) measure(
 	var sending sync.WaitGroup
 	for s, c := range senders {
 		sending.Go(func() {
-			for k := s; k < p.messages; k += loadSenders {
+			for k := s; k < p.messages; k += len(senders) {
 				due := time.Now()
 				if p.rate > 0 {
 					due = began.Add(time.Second * time.Duration(k) / time.Duration(p.rate))

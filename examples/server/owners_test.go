@@ -1,9 +1,11 @@
 package main
 
 import (
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/xmpp-push/push/examples/server/internal/element"
@@ -90,5 +92,39 @@ func TestNameUsedAgain(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+// TestNameUsedAgainInCluster gives a name to a new owner in the folder of a
+// node that an earlier commit has written. The old phone must not be notified.
+func TestNameUsedAgainInCluster(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a node twice")
+	}
+	t.Parallel()
+	w, dir := &world{t: t}, t.TempDir()
+	w.ok(os.CopyFS(dir, os.DirFS("testdata/stored/streams-1")))
+	args := []string{"-node", "n1", "-quiet", "-user", "romeo:pw"}
+	start(t, dir, args...).end(syscall.SIGTERM)
+	p := start(t, dir, append(args, "-user", "juliet:new")...)
+	defer p.end(syscall.SIGTERM)
+	service, err := peer.ConnectService(p.dialService(), pushDomain, "s")
+	w.ok(err)
+	login := folderLogin("juliet", "phone")
+	login.Password = "new"
+	juliet, err := peer.Connect(p.dial(), login)
+	w.ok(err)
+	if got := archive(t, juliet); len(got) > 0 {
+		t.Errorf("the new owner's archive contains %q", got)
+	}
+	w.ok(juliet.EnablePush(w.ctx(), pushDomain, "new", ""))
+	juliet.Close()
+	romeo, err := peer.Connect(p.dial(), folderLogin("romeo", "balcony"))
+	w.ok(err)
+	for range 2 {
+		romeo.Chat("juliet@localhost", "Hi")
+		if pub, err := service.Next(w.ctx()); err != nil || pub.Node != "new" {
+			t.Errorf("published %+v, %v", pub, err)
+		}
 	}
 }

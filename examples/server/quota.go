@@ -18,8 +18,8 @@ const (
 	maxArchive = 10_000
 	// diskQuota and memoryQuota limit the bytes of an author's messages in all
 	// archives, for a database on the disk and in memory. One side may use a
-	// quarter of that.
-	diskQuota, memoryQuota = 256 << 20, 24 << 20
+	// quarter of that. In memory, SQLite needs twice the size of its data.
+	diskQuota, memoryQuota = 256 << 20, 12 << 20
 	// rowBytes and sideBytes are added to the size of a message and of a side.
 	rowBytes, sideBytes = 200, 2 << 10
 	// trimBytes and trimMessages are the excess that is removed in one step.

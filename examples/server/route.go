@@ -19,34 +19,30 @@ const (
 
 // read handles everything that the client sends until the stream ends.
 func (x *session) read(t *stream) error {
+	t.turn = x.acct.turn
+	t.turn <- struct{}{}
+	defer func() { <-t.turn }()
 	for {
 		e, err := t.in.Next()
 		if err != nil {
 			return err
 		}
-		if !x.handleInTurn(t, e) {
+		x.acct.srv.db.Room()
+		x.acct.mu.Lock()
+		mine := !x.ended && x.stream == t && !x.leaving
+		if mine && e.Name.Space == "" && x.sm != nil {
+			x.sm.handled++
+		}
+		x.acct.mu.Unlock()
+		if !mine {
+			return element.ErrClosed
+		}
+		if e.Name.Space == "" {
+			x.handle(e)
+		} else if !x.handleNonza(t, e) {
 			return element.ErrClosed
 		}
 	}
-}
-
-// handleInTurn handles an element from the client when it is the account's turn
-// and the database has room. It returns false if the stream must end.
-func (x *session) handleInTurn(t *stream, e *element.Element) bool {
-	x.acct.turn <- struct{}{}
-	defer func() { <-x.acct.turn }()
-	x.acct.srv.db.Room()
-	x.acct.mu.Lock()
-	mine := !x.ended && x.stream == t && !x.leaving
-	if mine && e.Name.Space == "" && x.sm != nil {
-		x.sm.handled++
-	}
-	x.acct.mu.Unlock()
-	if mine && e.Name.Space == "" {
-		x.handle(e)
-		return true
-	}
-	return mine && x.handleNonza(t, e)
 }
 
 // handleNonza handles an element that is not a stanza. It returns false if it

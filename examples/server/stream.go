@@ -23,8 +23,8 @@ const (
 	maxLoginElement = 16 << 10
 	// maxStanza limits the size of an element after the login, in bytes.
 	maxStanza = 256 << 10
-	// maxOutput limits the data that waits to be written, in bytes. It is larger
-	// than the backlog of an account.
+	// maxOutput limits the data that waits to be written, in bytes. It is
+	// larger than the backlog of an account.
 	maxOutput = 16 << 20
 )
 
@@ -33,6 +33,8 @@ const (
 type stream struct {
 	conn net.Conn
 	in   *element.Reader
+	// turn is account.turn while the reading goroutine serves a session.
+	turn chan struct{}
 	// space is the namespace of the stream's stanzas, such as jabber:client.
 	space string
 	// framed is set for a WebSocket, where each element is a separate message.
@@ -59,16 +61,28 @@ type stream struct {
 	closing bool
 	// stopped is set when writeLoop has returned.
 	stopped bool
-	// written contains the functions to call when the data in output is written.
+	// written contains the functions to call when the data in output is
+	// written.
 	written []func()
 }
 
 func newStream(conn net.Conn, space string) *stream {
 	_, framed := conn.(*socket)
-	return &stream{
-		conn: conn, framed: framed, in: element.NewReader(conn), space: space,
+	t := &stream{
+		conn: conn, framed: framed, space: space,
 		readEnded: make(chan struct{}), wake: make(chan struct{}, 1), writeEnded: make(chan struct{}),
 	}
+	t.in = element.NewReader(t)
+	return t
+}
+
+// Read reads from the connection. It gives up the turn while it waits.
+func (t *stream) Read(b []byte) (int, error) {
+	if t.turn != nil {
+		<-t.turn
+		defer func() { t.turn <- struct{}{} }()
+	}
+	return t.conn.Read(b)
 }
 
 // readHeader reads the other side's stream header and returns it. If that
@@ -108,7 +122,7 @@ func (t *stream) startTLS(cfg *tls.Config) error {
 	if err := c.Handshake(); err != nil {
 		return err
 	}
-	t.conn, t.in = c, element.NewReader(c)
+	t.conn, t.in = c, element.NewReader(t)
 	t.in.Limit(maxLoginElement)
 	return nil
 }

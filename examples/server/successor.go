@@ -27,8 +27,8 @@ func (x *session) bequeath(queue []outgoing) {
 	}
 }
 
-// passOn sends messages to a session that can belong to the same client. fetches
-// is set if that client fetches them from the archive.
+// passOn sends messages to a session that can belong to the same client.
+// fetches is set if that client fetches them from the archive.
 func (x *session) passOn(next *session, queue []outgoing, fetches bool) {
 	a := x.acct
 	if next.priority < max(0, x.priority) || x.client != "" && x.client != next.client {

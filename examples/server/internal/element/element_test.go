@@ -304,3 +304,17 @@ func FuzzReader(f *testing.F) {
 		}
 	})
 }
+
+// TestEndlessAttributes checks that a Reader refuses a tag with too many
+// attributes before it has ended, and accepts a text that looks similar.
+func TestEndlessAttributes(t *testing.T) {
+	attributes := strings.Repeat(" a=''", 10_000)
+	for xml, want := range map[string]error{
+		"<a" + attributes: ErrTooMuch, "<a>text<b" + attributes: ErrTooMuch,
+		"<a>" + attributes + "<b/>" + attributes + "</a>": nil,
+	} {
+		if _, err := NewReader(strings.NewReader(xml)).Next(); !errors.Is(err, want) {
+			t.Errorf("%.20s: got %v, want %v", xml, err, want)
+		}
+	}
+}

@@ -21,9 +21,13 @@ const (
 	maxDepth = 48        // levels of nested elements
 	maxAttr  = 64        // attributes of an element, including declarations
 	// maxGrowth limits the Size of an element, as a multiple of the limit for
-	// received bytes. The XML that Append writes can be longer than the received
-	// XML, which can declare a namespace once and use it in many elements.
+	// received bytes. The XML that Append writes can be longer than the
+	// received XML, which can declare a namespace once and use it in many
+	// elements.
 	maxGrowth = 4
+	// maxEquals limits the characters = in a tag or CDATA section. A Decoder
+	// collects all attributes of a tag before maxAttr can be checked.
+	maxEquals = 2000
 )
 
 // maxIdleBuffer is the size in bytes of the largest element after which a
@@ -66,6 +70,8 @@ type input struct {
 	err    error   // the error that ended the input
 	replay []byte  // bytes to return before those of the Reader
 	copied *[]byte // if not nil, receives a copy of each byte
+	equals int     // number of characters = that the current tag may still have
+	inTag  bool    // the latest < belongs to a token that is not complete
 }
 
 func (in *input) ReadByte() (c byte, err error) {
@@ -79,6 +85,14 @@ func (in *input) ReadByte() (c byte, err error) {
 	}
 	if c, in.err = in.Reader.ReadByte(); in.copied != nil {
 		*in.copied = append(*in.copied, c)
+	}
+	switch {
+	case c == '<':
+		in.inTag, in.equals = true, maxEquals
+	case c == '=' && in.inTag && in.left < math.MaxInt/2: // see Reader.Trust
+		if in.equals--; in.equals < 0 {
+			in.err = ErrTooMuch
+		}
 	}
 	return c, in.err
 }
@@ -245,6 +259,8 @@ func (r *Reader) token() (xml.Token, error) {
 	t, err := r.dec.Token()
 	switch {
 	case err == nil:
+		_, text := t.(xml.CharData) // the Decoder has read the < after a text
+		r.in.inTag = r.in.inTag && text
 		return t, nil
 	case r.in.err != nil:
 		return nil, r.in.err
@@ -286,8 +302,8 @@ func (r *Reader) element(t xml.StartElement) (*Element, error) {
 	return e, nil
 }
 
-// isName reports whether other XML parsers accept s, which encoding/xml has read
-// as a name or as the part of a name after its prefix.
+// isName reports whether other XML parsers accept s, which encoding/xml has
+// read as a name or as the part of a name after its prefix.
 func isName(s string) bool {
 	if s[0] >= utf8.RuneSelf { // rare
 		_, err := xml.NewDecoder(strings.NewReader("<" + s + "/>")).RawToken()
