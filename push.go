@@ -140,8 +140,9 @@ var (
 //
 // The Engine calls Publish from several goroutines, but makes only one call for
 // a registration at a time. Publish returns nil if the service accepted the
-// notification. It returns an error reply as a *ReplyError or a stanza.Error of
-// mellium.im/xmpp, possibly wrapped. Any other error means that there was no
+// notification. It returns an error reply as a *ReplyError, or as a
+// stanza.Error of mellium.im/xmpp or a pointer to one, possibly wrapped. A nil
+// pointer of these types counts as nil. Any other error means that there was no
 // reply. Until Publish returns, it may modify n.
 //
 // Publish should return when ctx is done. ctx is done after

@@ -10,9 +10,9 @@
 //   - [Host.Message] for each message to or from an account
 //
 // A server with stream management (XEP-0198) adds [Session.Disconnected] and
-// [Session.Resumed]. A server without an archive adds [Host.Offline]. With
-// Config.Strict, [Host.Close] returns the calls that are missing or wrong.
-// docs/hosts.md is the guide.
+// [Session.Resumed]. A server that stores stanzas offline without archiving
+// them adds [Host.Offline]. With Config.Strict, [Host.Close] returns the calls
+// that are missing or wrong. docs/hosts.md is the guide.
 //
 // # Locks
 //
@@ -67,9 +67,10 @@ type Engine interface {
 // returns. So a server in which push is turned off needs no conditions.
 type Host struct {
 	// AckTimeout is how long a connected client may take to acknowledge a
-	// stanza (XEP-0198 §4). Its device is notified after that time. If zero,
-	// the default of 30 seconds is used. A negative value disables the timeout.
-	// Set AckTimeout before the first call of Open.
+	// stanza (XEP-0198 §4). Its device is notified after that time. The time
+	// begins with ToClient, so the server must send <r/> soon after a message.
+	// If zero, the default of 30 seconds is used. A negative value disables the
+	// timeout. Set AckTimeout before the first call of Open.
 	AckTimeout time.Duration
 
 	engine Engine
@@ -88,6 +89,9 @@ type Host struct {
 // New starts an Engine and returns it together with its Host. The argument
 // start is push.New, or a function that joins a cluster. New calls it with cfg,
 // to which it has added the nicknames of rooms.
+//
+// Most methods return before the Engine has their events, so errors of the
+// Engine are only logged. Set cfg.Logger to see them.
 //
 // If cfg.Publisher has a method ParseRequest, as that of package webpush does,
 // the Host uses it in place of [push.ParseRequest].
@@ -139,11 +143,15 @@ func accountOf(jid string) string { return addr.Spelled(addr.Bare(jid)) }
 //
 // archiveID is the ID of the message in the account's archive (XEP-0313), or
 // empty if the message is not archived. The copies that clients receive must
-// contain this ID; see [AddStanzaID].
+// contain this ID in their last <stanza-id/> by the account; see [AddStanzaID].
 //
-// Call Message for a room's message too, for each member and occupant. Devices
-// that have not joined the room are then notified. Do not call it for carbon
-// copies that the server creates, or for results of archive queries.
+// Call Message for a room's message too: at least once for the account of each
+// member and occupant, with an empty archiveID. Devices that have not joined
+// the room are then notified. The package knows the user's nickname while a
+// client is in the room. For other members, Config.Chats has to provide it.
+//
+// Carbon copies, results of archive queries and a room's history notify nobody,
+// so the server need not pass them.
 //
 // The attribute from must be authenticated, because a push service can remove
 // its registrations with a message (XEP-0357 §8).
@@ -156,6 +164,9 @@ func (h *Host) Message(account, archiveID string, message Element) {
 	}
 	account = accountOf(account)
 	st := h.stanza(account, message)
+	if isCarbonCopy(account, st.XML) {
+		return
+	}
 	if archiveID != "" && !isFromRoom(account, &st) {
 		st.ID, st.Archived = archiveID, true
 	}
@@ -233,6 +244,7 @@ func (h *Host) Offline(account string, message Element) {
 func (h *Host) postMessage(account, method string, post func(*accountState)) {
 	a := h.lock(account)
 	if a == nil {
+		h.log.Warn("pushhost: the Host is closed, so a message notifies nobody", "account", account)
 		h.strict.afterClose(method)
 		return
 	}
@@ -276,9 +288,10 @@ func (h *Host) Wait(ctx context.Context, account string) error {
 }
 
 // Close ends the remaining sessions, raises the pending events, and closes the
-// Engine, which sends the pending notifications until ctx ends. Call it while
-// the server can still send stanzas and receive replies. A session does not end
-// if its State was called, because it can continue after a restart.
+// Engine, which sends the pending notifications until ctx ends. Call it when
+// the server accepts no more messages, but can still reach push services. A
+// session does not end if its State was called, because it can continue after a
+// restart.
 //
 // Close returns the error of the Engine. With Config.Strict, the error also
 // contains the mistakes of the server, and then wraps [push.ErrMisuse].
@@ -309,5 +322,6 @@ func (h *Host) Close(ctx context.Context) error {
 			errs = append(errs, misuseError(m))
 		}
 	}
+	h.strict.closed()
 	return errors.Join(errs...)
 }

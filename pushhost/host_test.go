@@ -207,11 +207,100 @@ func TestRepliesWakeNobody(t *testing.T) {
 	})
 }
 
+func TestAfterResumption(t *testing.T) {
+	// The server sends its queue again without ToClient. A bot uses one id.
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		bot := func(id string) {
+			m := pushhost.AddStanzaID(el(`<message from="bot@example.net" id="1"><body>Hi</body></message>`), juliet, id)
+			w.Message(juliet, id, pushhost.XML(m))
+			s.ToClient(pushhost.XML(m))
+		}
+		s.Disconnected()
+		bot("a1")
+		w.want("phone")
+		s.Resumed(0)
+		bot("a2")
+		s.FromClient(ack(1))
+		s.Disconnected()
+		w.want("phone")
+	})
+	// The server sends a new stanza before its queue.
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		old := el(`<presence from="romeo@example.net/a"/>`)
+		s.ToClient(old)
+		s.Disconnected()
+		s.Resumed(0)
+		s.ToClient(el(`<presence from="nurse@example.net/a"/>`))
+		s.ToClient(old)
+		w.chat("1", s)
+		s.FromClient(ack(3))
+		time.Sleep(time.Hour)
+		w.want()
+	})
+	// The client is back before the server has noticed the loss.
+	inWorld(t, push.Config{Policy: push.Policy{Delay: 3 * time.Second, DelayImportant: true}}, func(w *world) {
+		s := w.phone("phone")
+		w.chat("1", s)
+		time.Sleep(31 * time.Second)
+		s.Resumed(0)
+		w.want()
+	})
+}
+
+// The user writes in a room and shuts the laptop, while the phone is late.
+func TestFormerNickname(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		phone, laptop := w.phone("phone"), w.login("laptop")
+		join(laptop, "juliet")
+		phone.ToClient(said("juliet", "1", "Bye"))
+		laptop.Close()
+		time.Sleep(time.Minute)
+		w.want()
+		phone.ToClient(said("juliet", "2", "I am somebody else"))
+		w.want("phone")
+	})
+}
+
+func TestStrictFindsSurplus(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		s.ToClient(el(`<presence from="never@sent.example"/>`))
+		for h := range uint32(3) {
+			w.chat(fmt.Sprint(h), s)
+			s.FromClient(ack(h + 1))
+			time.Sleep(time.Minute)
+		}
+		require.ErrorContains(w, w.Close(w.Context()), "ToClient-surplus")
+		w.start()
+	})
+}
+
+// What clients and their contacts do is no mistake of the server.
+func TestStrictBlamesNoPeer(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		for range 2 {
+			s.ToClient(el(`<presence id="p" from="romeo@example.net/a"/>`))
+			s.FromClient(el(`<iq type="get" id="ping"><ping xmlns="urn:xmpp:ping"/></iq>`))
+			time.Sleep(16 * time.Second)
+		}
+		s.FromClient(el(`<presence/>`))
+		w.Message("nurse@example.com", "", el(`<message id="c" from="romeo@example.net/a" to="nurse@example.com">`+
+			`<propose xmlns="urn:xmpp:jingle-message:0" id="c"/></message>`))
+		require.Empty(w, w.Misuses())
+		s.FromClient(ack(2))
+		require.NoError(w, w.Close(w.Context()))
+	})
+}
+
 func TestNewSessionReplacesOld(t *testing.T) {
 	inWorld(t, push.Config{}, func(w *world) {
 		old := w.phone("phone")
 		w.chat("1", old)
 		s := w.login("phone")
+		require.NotNil(w, old.FromClient(enable("other")).Refusal)
 		old.Close()
 		old.Disconnected()
 		w.chat("2", s)
@@ -312,6 +401,19 @@ func TestOwnMessagesWithoutArchive(t *testing.T) {
 		w.want("phone")
 		w.Message(juliet, "", el(`<message from="%s/laptop" to="romeo@example.net/a"><proceed xmlns="urn:xmpp:jingle-message:0" id="c"/></message>`, juliet))
 		w.want("phone silently")
+	})
+}
+
+func TestCarbonCopyIsNoMessage(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		s.Disconnected()
+		carbon := el(`<message from="%s"><received xmlns="urn:xmpp:carbons:2"><forwarded xmlns="urn:xmpp:forward:0">%s</forwarded></received></message>`,
+			juliet, strings.Replace(string(w.chat("1")), "<message", `<message xmlns="jabber:client"`, 1))
+		w.Message(juliet, "2", carbon)
+		s.ToClient(carbon)
+		w.want("phone")
+		require.Equal(w, []string{"1"}, w.notified)
 	})
 }
 

@@ -82,7 +82,7 @@ func playStream(w *world, r *rand.Rand) {
 		case action == 15:
 			time.Sleep(time.Minute)
 			missed()
-			s.FromClient(ack(acknowledge(0)))
+			s.FromClient(ack(acknowledge(sent)))
 		case action < 18:
 			s.Disconnected()
 			away = true

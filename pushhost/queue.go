@@ -37,8 +37,9 @@ type queue struct {
 	// repeats contains the entries that the server may still send again after a
 	// resumption.
 	repeats []entry
-	// repeated is set when ToClient has seen the first of them.
-	repeated bool
+	// formerNicks contains nicknames that the user has given up while there
+	// were entries.
+	formerNicks []formerNick
 
 	// late is set from the deadline until the next acknowledgement.
 	late     bool
@@ -101,6 +102,7 @@ func (s *Session) ackDelayed(stanzas []push.Stanza) push.Event {
 // the function event. The entries before start must have been reported.
 func (s *Session) report(start int, event func([]push.Stanza) push.Event) {
 	a, entries, known := s.account, slices.Clone(s.entries[start:]), s.reported-start
+	formerNicks := s.formerNicks
 	s.reported = len(s.entries)
 	a.post(func() push.Event {
 		stanzas := make([]push.Stanza, 0, len(entries))
@@ -113,7 +115,7 @@ func (s *Session) report(start int, event func([]push.Stanza) push.Event) {
 				s.reportedIDs = append(s.reportedIDs, st.ID)
 			}
 			if !isReply { // nobody else waits for the reply to the client's own request
-				stanzas = append(stanzas, a.withNicks(st))
+				stanzas = append(stanzas, a.withNicks(withFormerNick(st, e.number, formerNicks)))
 			}
 		}
 		return event(stanzas)
@@ -140,6 +142,12 @@ func (s *Session) dequeue(n int, received bool) {
 	if received {
 		s.noteReceived(s.entries[:n])
 	}
+	if n == len(s.entries) {
+		s.repeats, s.formerNicks = nil, nil
+	}
+	for len(s.repeats) > 0 && int32(s.repeats[0].number-s.entries[n].number) < 0 {
+		s.repeats = s.repeats[1:] // the server has sent it again without ToClient
+	}
 	clear(s.entries[:n])
 	switch {
 	case n < len(s.entries):
@@ -154,9 +162,6 @@ func (s *Session) dequeue(n int, received bool) {
 // handleAck handles an <a/> of the client.
 func (s *Session) handleAck(h uint32) {
 	s.check.acknowledged(h)
-	if !s.repeated && h != s.acked { // the server has sent its queue again without ToClient
-		s.repeats = nil
-	}
 	// A disconnected client cannot acknowledge a stanza that was queued after
 	// the loss. So the server has not called Resumed.
 	if s.disconnected && int32(h-s.sentBeforeLoss) > 0 {
@@ -217,7 +222,7 @@ func (s *Session) checkDeadline() {
 		return
 	}
 	s.late = true
-	s.check.unacknowledged()
+	s.check.timedOut()
 	s.report(0, s.ackDelayed)
 }
 
@@ -225,30 +230,28 @@ func (s *Session) checkDeadline() {
 // the queue that the server sends again. It releases account.mu while it reads
 // the elements.
 func (s *Session) skipRepeat(e Element) bool {
-	next := s.repeats[0].Element
+	next := s.repeats[0]
 	s.account.mu.Unlock()
-	same := isRepeat(xmlOf(next), xmlOf(e))
+	same := isRepeat(s.id.Account, xmlOf(next.Element), xmlOf(e))
 	s.account.mu.Lock()
-	if same && len(s.repeats) > 1 {
-		s.repeats, s.repeated = s.repeats[1:], true
-	} else {
-		s.repeats = nil
+	if same && len(s.repeats) > 0 && s.repeats[0].number == next.number {
+		s.repeats = s.repeats[1:]
 	}
 	return same || s.ended
 }
 
 // isRepeat reports whether the stanza again is a repetition of the stanza
 // first. Some servers add a <delay/> to it.
-func isRepeat(first, again []byte) bool {
-	t := tagOf(first)
-	if t != tagOf(again) {
-		return false
+func isRepeat(account string, first, again []byte) bool {
+	if bytes.Equal(first, again) {
+		return true
 	}
-	if end := bytes.LastIndex(first, []byte("</")); t.id == "" && end >= 0 {
-		return bytes.HasPrefix(again, first[:end])
-	}
-	return true
+	return isDelayed(again) && tagOf(first) == tagOf(again) &&
+		push.ArchiveID(account, first) == push.ArchiveID(account, again)
 }
+
+// isDelayed reports whether a stanza has a <delay/> (XEP-0203).
+func isDelayed(data []byte) bool { return bytes.Contains(data, []byte("urn:xmpp:delay")) }
 
 const (
 	// maxReceived is the number of messages in accountState.received at which

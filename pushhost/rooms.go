@@ -96,6 +96,9 @@ func (s *Session) setRoom(room string, o occupant) {
 	a := s.account
 	var all nicknames
 	for _, s := range a.sessions {
+		if joined && len(s.entries) > 0 && len(s.formerNicks) < maxRooms {
+			s.formerNicks = append(s.formerNicks, formerNick{room + "/" + old.Nick, s.numbered})
+		}
 		if o, ok := s.rooms[room]; ok && !slices.Contains(all.nicks, o.Nick) {
 			all = nicknames{append(all.nicks, o.Nick), cmp.Or(all.occupantID, o.ID)}
 		}
@@ -116,6 +119,24 @@ func (s *Session) setRoom(room string, o occupant) {
 		}
 		return push.ChatChanged{Account: a.jid, Chat: room}
 	})
+}
+
+// formerNick is an address in a room that the user had until the entry with the
+// number last was queued.
+type formerNick struct {
+	jid  string
+	last uint32
+}
+
+// withFormerNick returns st with its sender's nickname in Stanza.Info, if that
+// was the user's nickname when the stanza was queued with the given number.
+func withFormerNick(st push.Stanza, number uint32, list []formerNick) push.Stanza {
+	if st.Type == push.MessageGroupchat && slices.ContainsFunc(list, func(n formerNick) bool {
+		return n.jid == st.From && int32(n.last-number) >= 0
+	}) {
+		st.Info = &push.ChatInfo{Nick: addr.Resource(st.From)}
+	}
+	return st
 }
 
 // leaveRooms records that the client is in no room. account.mu must be held.

@@ -107,6 +107,9 @@ func (s *server) wrap(data []byte) pushhost.Element {
 
 func (s *server) Connect(account, resource string) pushtest.Device {
 	d := &device{server: s, jid: account + "@" + pushtest.Host + "/" + resource}
+	if s.bind2 { // the server chooses the resource
+		d.jid += "~1"
+	}
 	d.connect()
 	return d
 }
@@ -303,7 +306,8 @@ type (
 	withNeither struct{ unresumable }
 )
 
-func (d staller) Stall() { d.stalled = true }
+func (d staller) JID() string { return d.jid }
+func (d staller) Stall()      { d.stalled = true }
 
 func (s withSM) Connect(account, resource string) pushtest.Device {
 	return staller{s.server.Connect(account, resource).(*device)}
@@ -378,7 +382,7 @@ func TestStrictNamesTheCall(t *testing.T) {
 	for mistake, want := range map[string]string{
 		"Open missing":               "Open-missing",
 		"Open twice":                 "Close-missing", // its text names Open too
-		"Open late":                  "ToClient-missing",
+		"Open late":                  "ToClient-enabled",
 		"ToClient missing":           "ToClient-missing",
 		"ToClient twice":             "ToClient-twice",
 		"ToClient late":              "ToClient-missing",

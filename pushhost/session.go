@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"time"
 
+	"mellium.im/xmpp/stanza"
+
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/stanzaxml"
@@ -137,17 +139,19 @@ func (s *Session) lock() bool {
 }
 
 // ToClient reports one element that the server sends to the client, or queues
-// for it while it is disconnected. Call it before the element is written, for
-// all stanzas and for <enabled/> of stream management or the <success/> that
-// contains it. Other elements are ignored.
+// for it while it is disconnected. Call it for all stanzas, and for <enabled/>
+// of stream management or the <success/> that contains it. Other elements are
+// ignored.
 //
-// The calls must have the order in which the client receives the elements. If
-// the server holds a stanza back (XEP-0352), call ToClient when the stanza is
-// released. After Resumed, the server can send its queue again with or without
-// ToClient.
+// The calls must have the order in which the client receives the elements. Each
+// must come before the client's acknowledgement reaches FromClient, so call
+// ToClient before the element is written. If the server holds a stanza back
+// (XEP-0352), call ToClient when the stanza is released. After Resumed, the
+// server can send its queue again with or without ToClient.
 //
 // ToClient keeps e, and can read it later from another goroutine. So e must not
-// change afterwards. ToClient never waits for the Engine or the Store.
+// change afterwards, and neither must memory that it shares with other
+// elements. ToClient never waits for the Engine or the Store.
 func (s *Session) ToClient(e Element) {
 	if s.isOff() {
 		return
@@ -253,6 +257,11 @@ func (s *Session) answer(iq []byte) *push.Answer {
 	if err != nil {
 		return nil
 	}
+	if s.lock() {
+		s.account.mu.Unlock()
+	} else { // the registration would belong to no device
+		request.Refusal = &stanza.Error{Type: stanza.Wait, Condition: stanza.UnexpectedRequest}
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
 	defer cancel()
 	answer := request.Answer(ctx, h)
@@ -351,17 +360,14 @@ func (s *Session) Resumed(h uint32) {
 	defer s.account.mu.Unlock()
 	s.check.resumed(h)
 	s.reconnect(h)
-	s.repeats, s.repeated = slices.Clone(s.entries), false
+	s.repeats = slices.Clone(s.entries)
 }
 
 // reconnect marks the session as connected, and handles the client's number of
 // received stanzas. account.mu must be held.
 func (s *Session) reconnect(h uint32) {
-	if s.disconnected {
-		s.disconnected = false
-		s.account.raise(push.HibernationEnd{Session: s.id})
-	}
-	s.restored = false
+	s.disconnected, s.restored = false, false
+	s.account.raise(push.HibernationEnd{Session: s.id})
 	s.acknowledge(h)
 }
 
@@ -369,7 +375,7 @@ func (s *Session) reconnect(h uint32) {
 // connection is lost and it cannot resume the session, or it has not resumed it
 // in time. If the client has not acknowledged a message, its device is
 // notified. Call Close before the server delivers the session's queue elsewhere
-// or stores it offline. Further calls of the session's methods do nothing.
+// or stores it offline. Later calls of the session's methods have no effect.
 //
 // If a new session replaces this one, call Open first. The device is then not
 // notified, because it is connected.

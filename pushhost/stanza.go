@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/base64"
+	"strings"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
@@ -92,6 +93,13 @@ func contentID(st *push.Stanza) string {
 	}
 	sum := sha256.Sum256([]byte(st.From + "\x00" + st.MessageID + "\x00" + st.Content.String() + "\x00" + st.Body))
 	return base64.RawURLEncoding.EncodeToString(sum[:15])
+}
+
+// isCarbonCopy reports whether the server has wrapped a message for one of the
+// account's clients (XEP-0280 §7, §8). Only the server sends from the bare JID.
+func isCarbonCopy(account, message string) bool {
+	return strings.Contains(message, "urn:xmpp:carbons:2") &&
+		strings.Contains(message, "urn:xmpp:forward:0") && addr.Same(tagOf([]byte(message)).from, account)
 }
 
 // orRandom returns id, or a new ID if id is empty.

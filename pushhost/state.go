@@ -25,8 +25,10 @@ type state struct {
 //
 // The state changes with presence to and from the client, and with Disconnected
 // and Resumed. If the server has stored an older state, the device may be
-// notified more often. State can be called after [Host.Close] for a session
-// whose State was called before. It returns nil if the session has ended.
+// notified more often.
+//
+// Once State has been called, [Host.Close] does not end the session, and State
+// can be called after that. State returns nil if the session has ended.
 func (s *Session) State() []byte {
 	if s.isOff() {
 		return nil

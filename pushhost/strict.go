@@ -1,7 +1,6 @@
 package pushhost
 
 import (
-	"bytes"
 	"cmp"
 	"fmt"
 	"hash/maphash"
@@ -28,7 +27,7 @@ func (h *Host) Misuses() []push.MisuseStatus {
 		return nil
 	}
 	list := h.strict.list()
-	if e, ok := h.engine.(interface{ Misuses() []push.MisuseStatus }); ok {
+	if e, ok := h.engine.(withMisuses); ok {
 		for _, m := range e.Misuses() {
 			switch m.Kind {
 			case "acknowledged": // the client has sent no acknowledgement
@@ -44,8 +43,16 @@ func (h *Host) Misuses() []push.MisuseStatus {
 	return list
 }
 
-func misuseError(m push.MisuseStatus) error {
-	return fmt.Errorf("%w: %s (%d times): %s", push.ErrMisuse, m.Kind, m.Times, m.Last)
+// withMisuses is a *push.Engine, or a type that embeds one.
+type withMisuses interface{ Misuses() []push.MisuseStatus }
+
+// misuseError is a mistake in the result of Host.Close.
+type misuseError push.MisuseStatus
+
+func (m misuseError) Unwrap() error { return push.ErrMisuse }
+
+func (m misuseError) Error() string {
+	return fmt.Sprintf("pushhost: %s (%d times): %s", m.Kind, m.Times, m.Last)
 }
 
 // checker finds the mistakes of a server. Its methods, and those of
@@ -63,14 +70,25 @@ type checker struct {
 	mu     sync.Mutex
 	found  map[string]push.MisuseStatus // by kind
 	counts [numCounts]int
+	// isHostClosed is set when Host.Close has returned.
+	isHostClosed bool
 	// messages contains the recent messages.
 	messages map[messageKey]*messageCheck
 	// accounts contains the accounts that have had a session.
 	accounts map[string]bool
 	// unclosed contains the sessions for which the server has called none of
-	// Close, Move and State. The value is set if the package has ended one.
-	unclosed map[*Session]bool
+	// Close, Move and State.
+	unclosed map[*Session]unclosed
 }
+
+// unclosed says what has become of a session that the server has not closed.
+type unclosed uint8
+
+const (
+	stillConnected unclosed = iota
+	stillResumable          // Host.Close ends it, which is no mistake
+	replaced                // the package has ended it
+)
 
 // These constants are the indexes of checker.counts.
 const (
@@ -112,11 +130,11 @@ type messageCheck struct {
 }
 
 func newChecker(h *Host, cfg push.Config) *checker {
-	_, isLocal := h.engine.(*push.Engine)
+	_, isLocal := h.engine.(withMisuses)
 	return &checker{
 		host: h, returnsErrors: cfg.Strict, seesAll: isLocal && cfg.Liveness == nil, seed: maphash.MakeSeed(),
 		found: make(map[string]push.MisuseStatus), messages: make(map[messageKey]*messageCheck),
-		accounts: make(map[string]bool), unclosed: make(map[*Session]bool),
+		accounts: make(map[string]bool), unclosed: make(map[*Session]unclosed),
 	}
 }
 
@@ -147,9 +165,21 @@ func (c *checker) report(kind, format string, args ...any) {
 	}
 }
 
-func (c *checker) afterClose(method string) {
+// closed is called when Host.Close returns. Until then, a server cannot always
+// keep messages from arriving.
+func (c *checker) closed() {
 	if c.lock() {
 		defer c.mu.Unlock()
+		c.isHostClosed = true
+	}
+}
+
+func (c *checker) afterClose(method string) {
+	if !c.lock() {
+		return
+	}
+	defer c.mu.Unlock()
+	if c.isHostClosed {
 		c.report(method+"-late", "%s was called after Host.Close; close the clients' streams first", method)
 	}
 }
@@ -157,7 +187,7 @@ func (c *checker) afterClose(method string) {
 func (c *checker) unreadable(err error) {
 	if c.lock() {
 		defer c.mu.Unlock()
-		c.report("element", "an element cannot be read, so it may notify needlessly; pass exactly one element in each call: %v", err)
+		c.report("element", "an element cannot be read, so it may notify needlessly; unless its sender is at fault, pass exactly one element in each call: %v", err)
 	}
 }
 
@@ -198,8 +228,9 @@ func (c *checker) closing() {
 		never(calledOffline, undeliveredMessages, "Offline-missing",
 			"no message was archived, and Offline was never called; call it for each message that is stored offline")
 	}
-	for s, ended := range c.unclosed {
-		if ended || c.counts[calledClose] == 0 {
+	maps.DeleteFunc(c.unclosed, func(_ *Session, u unclosed) bool { return u == stillResumable })
+	for s, u := range c.unclosed {
+		if u == replaced || c.counts[calledClose] == 0 && len(c.unclosed) >= tooOften {
 			c.report("Close-missing", "Session.Close was not called for %q; call it when a session ends, "+
 				"also if it is replaced or not resumed, and call Open only once for each session", words.Cut(s.jid, 100))
 		}
@@ -260,7 +291,7 @@ func (c *checker) message(account, archiveID string, st *push.Stanza) {
 	}
 	if addr.Bare(st.To) == account && hasSession {
 		c.counts[deliverableMessages]++
-	} else if addr.Bare(st.To) == account {
+	} else if addr.Bare(st.To) == account && st.Class == push.ClassImportant && !st.NoStore {
 		c.counts[undeliveredMessages]++
 		m.awayAt = max(c.host.now(), 1)
 	}
@@ -310,6 +341,10 @@ type sessionCheck struct {
 	queued map[uint64]uint32
 	// receivedHash is the hash of the last stanza of FromClient.
 	receivedHash uint64
+	receivedAt   time.Duration
+	// timeouts is the number of times that the client was late, since it has
+	// last acknowledged all stanzas.
+	timeouts int
 	// justResumed is set from Resumed until the next call.
 	justResumed bool
 	isClosed    bool
@@ -332,7 +367,7 @@ func (c *checker) open(s *Session, client *Client) *sessionCheck {
 		c.accounts[s.id.Account] = true
 	}
 	if len(c.unclosed) < maxChecked {
-		c.unclosed[s] = false
+		c.unclosed[s] = stillConnected
 	}
 	return &sessionCheck{checker: c, s: s, queued: make(map[uint64]uint32)}
 }
@@ -351,9 +386,15 @@ func (k *sessionCheck) unusableState() {
 func (k *sessionCheck) replaced() {
 	if k.lock() {
 		defer k.mu.Unlock()
-		if _, ok := k.unclosed[k.s]; ok {
-			k.unclosed[k.s] = true
-		}
+		k.setUnclosed(replaced)
+	}
+}
+
+// setUnclosed changes the session's entry in k.unclosed, if it has one. k.mu
+// must be held.
+func (k *sessionCheck) setUnclosed(u unclosed) {
+	if _, ok := k.unclosed[k.s]; ok {
+		k.unclosed[k.s] = u
 	}
 }
 
@@ -380,7 +421,8 @@ func (k *sessionCheck) toClient(e Element) (returned func()) {
 	if kind == push.KindMessage {
 		st = k.host.stanza(s.id.Account, e)
 	}
-	hasID := kind != push.KindNonza && tagOf(data).id != ""
+	hasID := (kind == push.KindMessage || kind == push.KindIQ) && tagOf(data).id != ""
+	// For a delayed message, Message may have been called before a restart.
 	isCopy := addr.Bare(tagOf(data).from) == s.id.Account || addr.Bare(st.From) == s.id.Account || isDelayed(data)
 	k.mu.Lock()
 	previous, previousHash := k.sent, k.sentHash
@@ -431,10 +473,6 @@ func (k *sessionCheck) toClient(e Element) (returned func()) {
 	return k.returned
 }
 
-// isDelayed reports whether a message may come from offline storage. Message
-// may then have been called before a restart.
-func isDelayed(data []byte) bool { return bytes.Contains(data, []byte("urn:xmpp:delay")) }
-
 func (k *sessionCheck) returned() { k.sending.Add(-1) }
 
 // fromClient checks a call of FromClient.
@@ -453,12 +491,13 @@ func (k *sessionCheck) fromClient(data []byte) {
 	switch {
 	case s.ended && k.isClosed:
 		k.report("FromClient-late", "FromClient was called after Session.Close; close the session when its stream is read no more")
-	case t.name == "iq" && t.id != "" && hash == k.receivedHash:
+	case t.name == "iq" && t.id != "" && hash == k.receivedHash &&
+		k.host.now()-k.receivedAt < 10*time.Millisecond:
 		k.report("FromClient-twice", "an IQ was passed to FromClient twice; call it once for each element")
 	case s.late && t.name != "a": // the client is connected, so it has probably acknowledged
-		k.counts[missedAcknowledgements] += tooOften
+		k.counts[missedAcknowledgements]++
 	}
-	k.receivedHash = hash
+	k.receivedHash, k.receivedAt = hash, k.host.now()
 }
 
 // The following methods are called with account.mu held.
@@ -472,6 +511,19 @@ func (k *sessionCheck) unacknowledged() {
 	}
 }
 
+// timedOut is called when the client is late.
+func (k *sessionCheck) timedOut() {
+	if !k.lock() {
+		return
+	}
+	defer k.mu.Unlock()
+	k.counts[missedAcknowledgements]++
+	if k.timeouts++; k.timeouts == tooOften {
+		k.report("ToClient-surplus", "a client sends acknowledgements, but never for all stanzas; "+
+			"request one (<r/>) after each message, and call ToClient only for stanzas that the client counts")
+	}
+}
+
 // acknowledged checks an <a/> of the client.
 func (k *sessionCheck) acknowledged(h uint32) {
 	if !k.lock() {
@@ -479,6 +531,9 @@ func (k *sessionCheck) acknowledged(h uint32) {
 	}
 	defer k.mu.Unlock()
 	k.counts[acknowledgements]++
+	if int32(h-k.s.acked) >= int32(len(k.s.entries)) {
+		k.timeouts = 0
+	}
 	if s := k.s; s.disconnected && int32(h-s.sentBeforeLoss) > 0 {
 		k.report("Resumed-missing", "a disconnected client has acknowledged new stanzas; "+
 			"call Resumed when it resumes its session, and do not call Disconnected for its old connection afterwards")
@@ -499,7 +554,7 @@ func (k *sessionCheck) checkNumber(h uint32) {
 }
 
 func (k *sessionCheck) reportNotCounting() {
-	k.report("ToClient-missing", "a session uses stream management, but ToClient has not seen its <enabled/>; "+
+	k.report("ToClient-enabled", "a session uses stream management, but ToClient has not seen its <enabled/>; "+
 		"call Open before that, and pass all elements to ToClient; end a session without stream management with Close")
 }
 
@@ -510,6 +565,7 @@ func (k *sessionCheck) disconnected() {
 	}
 	defer k.mu.Unlock()
 	k.counts[calledDisconnected]++
+	k.setUnclosed(stillResumable)
 	k.justResumed = false
 	switch s := k.s; {
 	case s.disconnected && !s.restored:
@@ -528,6 +584,8 @@ func (k *sessionCheck) resumed(h uint32) {
 	}
 	defer k.mu.Unlock()
 	k.checkNumber(h)
+	k.timeouts = 0
+	k.setUnclosed(stillConnected)
 	switch s := k.s; {
 	case k.justResumed:
 		k.report("Resumed-twice", "Resumed was called twice; call it once for each resumption")

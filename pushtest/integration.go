@@ -39,6 +39,9 @@ type Server interface {
 // Device is a client with a session. A Device immediately acknowledges all
 // stanzas that it receives. It need not store them, because the tests only
 // check publishes.
+//
+// If the server chooses resources itself, the Device must also have a method
+// JID() string, which returns its full JID.
 type Device interface {
 	// Send sends a stanza to the server: a request to enable or disable push,
 	// or a message. The stanza has no attribute "from".
@@ -65,7 +68,8 @@ type Staller interface {
 type RoomServer interface {
 	// Say sends a message from a user of another server to a room. account is a
 	// member of the room. joined lists the account's devices that have joined
-	// the room. message has no attributes "from" and "to".
+	// the room. Say must let them join, and all others leave, even if their
+	// connections are cut. message has no attributes "from" and "to".
 	Say(account string, joined []Device, message []byte)
 }
 
@@ -160,6 +164,7 @@ func Integration(
 	} {
 		s.name = c.name
 		s.storyNumber++
+		s.Log("scenario:", s.name)
 		c.play(s)
 		s.wantPushes("afterwards")
 		s.mu.Lock()
@@ -311,6 +316,10 @@ func (s *story) wantPushes(when string, nodes ...string) {
 	hint := ""
 	if i := strings.Index(when, " ("); i >= 0 {
 		when, hint = when[:i], when[i:]
+	}
+	if s.usesPushhost() && !strings.Contains(hint, "Router") { // the other hints name events
+		hint = " (if no misuse explains it, check that the server calls Message for each message, also of rooms, " +
+			"and sends <r/> after each message and after a resumption)"
 	}
 	want, optional := make(map[string]int), make(map[string]bool)
 	nodes = slices.DeleteFunc(nodes, func(n string) bool {

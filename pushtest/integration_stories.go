@@ -2,6 +2,7 @@ package pushtest
 
 import (
 	"fmt"
+	"html"
 	"time"
 )
 
@@ -280,7 +281,20 @@ func storyRoom(s *story) {
 // have different nicknames.
 type remoteRoom struct {
 	*story
-	phone, laptop Device
+	phone, laptop occupant
+}
+
+// occupant is a device and its full JID, escaped for an attribute.
+type occupant struct {
+	Device
+	jid string
+}
+
+func (s *story) occupant(d Device, resource string) occupant {
+	if named, ok := d.(interface{ JID() string }); ok {
+		return occupant{d, html.EscapeString(named.JID())}
+	}
+	return occupant{d, s.account("juliet") + "@" + Host + "/" + resource}
 }
 
 const remoteRoomJID = "verona@rooms.example.net"
@@ -292,28 +306,30 @@ func joinRemoteRoom(s *story) *remoteRoom {
 		s.Log("the server is Unresumable or does not implement RemoteRooms, skipped: ", s.name)
 		return nil
 	}
-	r := &remoteRoom{s, s.connectAndEnable("juliet", "phone"), s.connect("juliet", "laptop")}
-	r.presence(r.phone, "phone", "capulet", "")
-	r.presence(r.laptop, "laptop", "juliet", "")
+	r := &remoteRoom{
+		s, s.occupant(s.connectAndEnable("juliet", "phone"), "phone"), s.occupant(s.connect("juliet", "laptop"), "laptop"),
+	}
+	r.presence(r.phone, "capulet", "")
+	r.presence(r.laptop, "juliet", "")
 	return r
 }
 
 // presence lets a device join or leave the room (XEP-0045 §7.2, §7.14). The
 // argument typ is the attribute type, or empty.
-func (r *remoteRoom) presence(d Device, resource, nick, typ string) {
+func (r *remoteRoom) presence(d occupant, nick, typ string) {
 	d.Send(fmt.Appendf(nil, `<presence to="%s/%s"%s/>`, remoteRoomJID, nick, typ))
-	r.server.Route(fmt.Appendf(nil, `<presence from="%s/%s" to="%s@%s/%s"%s>`+
+	r.server.Route(fmt.Appendf(nil, `<presence from="%s/%s" to="%s"%s>`+
 		`<x xmlns="http://jabber.org/protocol/muc#user"><item affiliation="member"/><status code="110"/></x></presence>`,
-		remoteRoomJID, nick, r.account("juliet"), Host, resource, typ))
+		remoteRoomJID, nick, d.jid, typ))
 }
 
-// say lets the room send an occupant's message to the given resources.
-func (r *remoteRoom) say(nick string, resources ...string) {
+// say lets the room send an occupant's message to the given devices.
+func (r *remoteRoom) say(nick string, devices ...occupant) {
 	id := r.id()
-	for _, resource := range resources {
-		r.server.Route(fmt.Appendf(nil, `<message type="groupchat" from="%s/%s" to="%s@%s/%s" id="%s">%s`+
-			`<stanza-id xmlns="urn:xmpp:sid:0" by="%[1]s" id="room-%[6]s"/></message>`,
-			remoteRoomJID, nick, r.account("juliet"), Host, resource, id, body))
+	for _, d := range devices {
+		r.server.Route(fmt.Appendf(nil, `<message type="groupchat" from="%s/%s" to="%s" id="%s">%s`+
+			`<stanza-id xmlns="urn:xmpp:sid:0" by="%[1]s" id="room-%[4]s"/></message>`,
+			remoteRoomJID, nick, d.jid, id, body))
 	}
 }
 
@@ -325,11 +341,11 @@ func storyNicknames(s *story) {
 		return
 	}
 	r.phone.Cut()
-	r.say("juliet", "phone", "laptop")
+	r.say("juliet", r.phone, r.laptop)
 	s.wantPushes("a message under the laptop's nickname" + allNicks)
-	r.say("capulet", "phone", "laptop")
+	r.say("capulet", r.phone, r.laptop)
 	s.wantPushes("a message under the phone's nickname" + allNicks)
-	r.say("romeo", "phone", "laptop")
+	r.say("romeo", r.phone, r.laptop)
 	s.wantPushes("a message of another occupant", s.node("juliet", "phone")+"!")
 	r.phone.Close()
 	r.laptop.Close()
@@ -340,11 +356,11 @@ func storyLeave(s *story) {
 	if r == nil {
 		return
 	}
-	r.presence(r.laptop, "laptop", "juliet", ` type="unavailable"`)
+	r.presence(r.laptop, "juliet", ` type="unavailable"`)
 	r.phone.Cut()
-	r.say("capulet", "phone")
+	r.say("capulet", r.phone)
 	s.wantPushes("a message under the nickname of the phone, which has stayed" + allNicks)
-	r.say("juliet", "phone")
+	r.say("juliet", r.phone)
 	s.wantPushes("another occupant has taken the laptop's nickname (forget a nickname when its client leaves)",
 		s.node("juliet", "phone")+"!")
 	r.phone.Close()

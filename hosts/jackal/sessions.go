@@ -143,13 +143,9 @@ func (m *Module) streamBound(ctx context.Context, stm jackalstream.C2S, inf *hoo
 	old, request := ss.byJID[jd], ss.resumeRequests[stm.ID()]
 	if old != nil && old.resuming && request.jid == jd {
 		delete(ss.resumeRequests, stm.ID())
-		hibernated := old.hibernated
 		old.resuming, old.hibernated, old.stream = false, false, stm
 		ss.mu.Unlock()
 		old.Resumed(request.h)
-		if !hibernated { // the device is back, so drop its pending notification
-			_, _ = m.host.Handle(ctx, push.HibernationEnd{Session: old.ID()})
-		}
 		return nil
 	}
 	s := &session{Session: m.host.Open(pushhost.Client{JID: jd}), jid: jd, stream: stm}
