@@ -48,7 +48,6 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"sync"
 	"syscall"
@@ -70,14 +69,9 @@ import (
 )
 
 func main() {
-	// The ballast makes a small heap seem larger, so that garbage is collected
-	// less often. Unlike a higher GOGC, it does not multiply the memory of a
-	// large heap. Its own pages are never used.
-	ballast := make([]byte, 24<<20)
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	code := run(ctx, os.Args[1:], os.Stdout, os.Stderr)
 	stop()
-	runtime.KeepAlive(ballast)
 	os.Exit(code)
 }
 
