@@ -40,6 +40,10 @@ type account struct {
 	roster   map[string]*contact // by bare JID
 	pep      map[string]*pepNode // by name
 	prefs    archivePrefs
+	// replaced is the latest session that has lost its resource to a new one,
+	// and replacedQueue was its queue. See session.inherit.
+	replaced      *session
+	replacedQueue []outgoing
 	// offline contains the messages in offline storage, oldest first.
 	offline []*message
 	book    chatBook // has its own mutex
@@ -166,6 +170,9 @@ func (a *account) bind(
 	defer a.lockTransaction()()
 	var out []*element.Element
 	if old := a.session(j.Resourcepart()); old != nil {
+		if old.sm != nil {
+			a.replaced, a.replacedQueue = old, old.sm.queue
+		}
 		out = old.end("conflict")
 	}
 	if len(a.sessions) >= maxSessions {

@@ -5,11 +5,16 @@ import "slices"
 // A client that dies often logs in again with a new resource. The server cannot
 // recognise it, and keeps the old session until that times out. So each session
 // gets the messages that an older one has not acknowledged, if it has no copy.
+// This includes a session that has ended because the client took its resource.
 
 // inherit is called when a session has become available.
 func (x *session) inherit() {
 	if !x.inherited {
 		x.inherited = true
+		if a := x.acct; a.replaced != nil && a.replaced.jid.Equal(x.jid) {
+			a.replaced.passOn(x, a.replacedQueue, x.usesArchive)
+			a.replaced, a.replacedQueue = nil, nil
+		}
 		for _, old := range x.acct.sessions[:slices.Index(x.acct.sessions, x)] {
 			if old.sm != nil {
 				old.passOn(x, old.sm.queue, x.usesArchive)
