@@ -74,7 +74,8 @@ func (x *session) iq(iq *element.Element) *element.Element {
 // The account must be locked.
 func (s *Server) answerForAccount(a *account, iq *element.Element) *element.Element {
 	if p := iq.First(); p != nil && p.Name.Space == nsPubsub && iq.Get("type") == "get" {
-		return a.itemsForOther(iq)
+		from, _ := s.addresses.parse(iq.Get("from"))
+		return a.itemsIQ(iq, from.Bare().String())
 	}
 	return element.Error(iq, "cancel", "service-unavailable")
 }

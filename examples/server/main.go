@@ -298,7 +298,7 @@ func parse(args []string, stderr io.Writer) (*options, error) {
 	}
 	if len(o.users) == 0 {
 		password := rand.Text()[:8]
-		if o.demo && onThisMachineOnly(o.c2s) {
+		if at, _ := netip.ParseAddrPort(o.c2s); o.demo && at.Addr().IsLoopback() {
 			password = "demo" // easy to type, and the same after a restart
 		}
 		o.users, o.DefaultAccounts = users{{"juliet", password}, {"romeo", password}}, true
@@ -344,11 +344,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		o.history = pushhttp.NewHistory(pushhttp.HistoryConfig{})
 	}
 	if o.demo {
-		var watch *push.Observer
-		if o.history != nil {
-			watch = o.history.Observer()
-		}
-		err := demo(ctx, stdout, watch)
+		err := demo(ctx, stdout, o.history.Observer())
 		if ctx.Err() != nil {
 			return 1 // interrupted
 		}

@@ -8,7 +8,6 @@ import (
 	"strconv"
 
 	"github.com/xmpp-push/push/examples/server/internal/element"
-	"mellium.im/xmpp/jid"
 )
 
 // This file implements personal eventing (XEP-0163) for bookmarks (XEP-0402),
@@ -215,24 +214,11 @@ func (n *pepNode) index(id string) int {
 	return slices.IndexFunc(n.items, func(i pepItem) bool { return i.id == id })
 }
 
-// ids returns the IDs of the items.
-func (n *pepNode) ids() []string {
-	ids := make([]string, len(n.items))
-	for i := range n.items {
-		ids[i] = n.items[i].id
-	}
-	return ids
-}
-
 // published returns the content of an item that the account has published, or
 // nil.
 func (a *account) published(node, id string) *element.Element {
-	n := a.pep[node]
-	if n == nil {
-		return nil
-	}
-	if i := n.index(id); i >= 0 {
-		return n.items[i].el.First()
+	if i := a.pep[node].index(id); i >= 0 {
+		return a.pep[node].items[i].el.First()
 	}
 	return nil
 }
@@ -272,13 +258,10 @@ func (x *session) pepIQ(iq *element.Element) (reply *element.Element, out []*ele
 		return reply, out
 	case action.Is(nsPubsub, "retract"):
 		id := action.Child(nsPubsub, "item").Get("id")
-		if n == nil || n.index(id) < 0 {
+		if n.index(id) < 0 {
 			return element.Error(iq, "cancel", "item-not-found"), nil
 		}
-		i := n.index(id)
-		n.items = slices.Delete(n.items, i, i+1)
-		a.srv.db.Do("DELETE FROM pep_item WHERE account = ? AND node = ? AND id = ?", a.jid, name, id)
-		a.itemsChanged(name, id)
+		a.itemsChanged(name, a.removeItems(name, n.index(id), 1)...)
 		return element.Result(iq), a.notifyPEP(
 			n,
 			element.New(nsPubsubEvent, "items", "node", name).Add(element.New(
@@ -289,9 +272,7 @@ func (x *session) pepIQ(iq *element.Element) (reply *element.Element, out []*ele
 		if n == nil {
 			return element.Error(iq, "cancel", "item-not-found"), nil
 		}
-		gone := n.ids()
-		n.items = nil
-		a.srv.db.Do("DELETE FROM pep_item WHERE account = ? AND node = ?", a.jid, name)
+		gone := a.removeItems(name, 0, len(n.items))
 		if action.Name.Local == "delete" {
 			delete(a.pep, name)
 			a.srv.db.Do("DELETE FROM pep_node WHERE account = ? AND node = ?", a.jid, name)
@@ -325,20 +306,20 @@ func (a *account) configureNode(iq *element.Element, name string) *element.Eleme
 	}
 	n.nodeConfig = config
 	a.saveNode(name)
-	a.itemsChanged(name, a.trimNode(name)...)
+	a.itemsChanged(name, a.removeItems(name, 0, len(n.items)-n.max)...)
 	return element.Result(iq)
 }
 
-// trimNode removes the oldest items of a node that has too many. It returns
-// their IDs.
-func (a *account) trimNode(name string) (removed []string) {
-	n := a.pep[name]
-	for len(n.items) > n.max {
-		a.srv.db.Do("DELETE FROM pep_item WHERE account = ? AND node = ? AND id = ?", a.jid, name, n.items[0].id)
-		removed = append(removed, n.items[0].id)
-		n.items = n.items[1:]
+// removeItems removes count items of a node, from the position start on. It
+// returns their IDs. If count is negative, it removes none.
+func (a *account) removeItems(name string, start, count int) (ids []string) {
+	n, end := a.pep[name], start+max(count, 0)
+	for _, i := range n.items[start:end] {
+		a.srv.db.Do("DELETE FROM pep_item WHERE account = ? AND node = ? AND id = ?", a.jid, name, i.id)
+		ids = append(ids, i.id)
 	}
-	return removed
+	n.items = slices.Delete(n.items, start, end)
+	return ids
 }
 
 // saveNode writes the settings of a node to the database.
@@ -382,7 +363,6 @@ func (a *account) publish(iq *element.Element, name string, item, options *eleme
 		a.saveNode(name)
 	}
 	id := cmp.Or(item.Get("id"), newID())
-	changed := []string{id}
 	kept := pepItem{id: id, el: element.New(nsPubsub, "item", "id", id).Add(item.First())}
 	kept.size = kept.el.Size()
 	if i := n.index(id); i >= 0 {
@@ -393,8 +373,7 @@ func (a *account) publish(iq *element.Element, name string, item, options *eleme
 		"INSERT OR REPLACE INTO pep_item (account, node, id, xml) VALUES (?, ?, ?, ?)", a.jid, name,
 		id, xmlOrNil(kept.el),
 	)
-	changed = append(changed, a.trimNode(name)...)
-	a.itemsChanged(name, changed...)
+	a.itemsChanged(name, append(a.removeItems(name, 0, len(n.items)-n.max), id)...)
 	out := a.notifyPEP(n, kept.change(name))
 	return element.Result(iq, element.New(nsPubsub, "pubsub").Add(
 		element.New(nsPubsub, "publish", "node", name).Add(element.New(nsPubsub, "item", "id", id)))), out
@@ -499,14 +478,4 @@ func (a *account) itemsIQ(iq *element.Element, requester string) *element.Elemen
 		items.Add(i.el)
 	}
 	return element.Result(iq, element.New(nsPubsub, "pubsub").Add(items))
-}
-
-// itemsForOther answers a request for items that is not from the account
-// itself.
-func (a *account) itemsForOther(iq *element.Element) *element.Element {
-	from, err := jid.Parse(iq.Get("from"))
-	if err != nil {
-		return nil
-	}
-	return a.itemsIQ(iq, from.Bare().String())
 }

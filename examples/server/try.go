@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"strings"
@@ -33,14 +32,6 @@ func useTLS(s *Server, o *options) error {
 		}
 	}
 	return s.UseTLS(o.certificate)
-}
-
-// onThisMachineOnly reports whether only programs on this machine can connect
-// to a server that listens on addr.
-func onThisMachineOnly(addr string) bool {
-	host, _, _ := net.SplitHostPort(addr)
-	ip, err := netip.ParseAddr(host)
-	return host == "localhost" || err == nil && ip.IsLoopback()
 }
 
 // freeAddress returns addr, or the same address with another port if another
