@@ -13,13 +13,14 @@ import (
 	"io/fs"
 	"net/url"
 	"os"
-	"path/filepath"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/xmpp-push/push/internal/textfile"
 	crypt "github.com/xmpp-push/push/internal/webpush"
+
+	"github.com/xmpp-push/push/internal/filelock"
 )
 
 // Key is the key pair that identifies a server to push services (RFC 8292,
@@ -154,27 +155,11 @@ func KeyFile(name string) (*Key, error) {
 	if err != nil {
 		return nil, err
 	}
-	f, err := os.CreateTemp(filepath.Dir(name), ".key*") // mode 0600
-	if err != nil {
-		return nil, err
-	}
-	defer os.Remove(f.Name())
-	_, err = f.Write(text)
-	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return nil, err
-	}
-	// Unlike os.Rename, os.Link does not replace an existing file.
-	err = link(f.Name(), name)
-	if err != nil && !errors.Is(err, fs.ErrExist) { // exFAT and some network folders have no hard links
-		err = os.Rename(f.Name(), name)
-	}
-	if err != nil && !errors.Is(err, fs.ErrExist) {
+	if err := filelock.WriteOnce(name, text); err != nil {
 		return nil, err
 	}
 	return readKey(name)
 }
-
-var link = os.Link // replaced by a test
 
 func readKey(name string) (*Key, error) {
 	text, err := os.ReadFile(name)

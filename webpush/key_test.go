@@ -7,15 +7,17 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"github.com/xmpp-push/push/internal/filelock"
 )
 
 // TestKeyFileWithoutLinks creates a key on a file system without hard links,
 // such as exFAT or a network folder.
 func TestKeyFileWithoutLinks(t *testing.T) {
-	link = func(from, to string) error {
+	filelock.Link = func(from, to string) error {
 		return &os.LinkError{Op: "link", Old: from, New: to, Err: errors.ErrUnsupported}
 	}
-	defer func() { link = os.Link }()
+	defer func() { filelock.Link = os.Link }()
 	name := filepath.Join(t.TempDir(), "webpush.key")
 	created, err := KeyFile(name)
 	if err != nil {

@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"golang.org/x/net/idna"
+
+	"github.com/xmpp-push/push/internal/filelock"
 )
 
 // UseTLS enables STARTTLS. The file contains the server's certificate and its
@@ -27,7 +29,9 @@ func (s *Server) UseTLS(file string) error {
 	text, err := os.ReadFile(file)
 	if file == "" || errors.Is(err, fs.ErrNotExist) {
 		if text, err = newCertificate(s.domain); err == nil && file != "" {
-			err = createFile(file, text)
+			if err = errors.Join(os.MkdirAll(filepath.Dir(file), 0o700), filelock.WriteOnce(file, text)); err == nil {
+				text, err = os.ReadFile(file) // another server may have been faster
+			}
 		}
 	}
 	if err != nil {
@@ -68,22 +72,4 @@ func newCertificate(domain string) ([]byte, error) {
 		pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}),
 		pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private})...,
 	), err
-}
-
-// createFile writes a file that only its owner can read. After a crash, the
-// file is complete or does not exist.
-func createFile(name string, text []byte) error {
-	if err := os.MkdirAll(filepath.Dir(name), 0o700); err != nil {
-		return err
-	}
-	f, err := os.CreateTemp(filepath.Dir(name), ".new*") // mode 0600
-	if err != nil {
-		return err
-	}
-	defer os.Remove(f.Name())
-	_, err = f.Write(text)
-	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return err
-	}
-	return os.Rename(f.Name(), name)
 }
