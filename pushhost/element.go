@@ -26,11 +26,16 @@ type Element interface {
 }
 
 // XML is the text of one Element. A stanza need not declare the namespace of
-// its stream.
+// its stream. If an Element embeds XML, the package reads that text.
 type XML []byte
 
 // TokenReader implements Element.
 func (x XML) TokenReader() xml.TokenReader { return xml.NewDecoder(bytes.NewReader(x)) }
+
+// embedsXML is XML, or a type that embeds it.
+type embedsXML interface{ text() []byte }
+
+func (x XML) text() []byte { return x }
 
 // Tokens contains the tokens of one Element, such as the result of
 // xmlstream.ReadAll.
@@ -50,7 +55,7 @@ func (t Tokens) TokenReader() xml.TokenReader {
 
 // Parsed is an Element that provides its own [push.Stanza]. A server implements
 // it if it has already parsed the stanza, has its own IDs, or sets Stanza.Held
-// or Stanza.Info.
+// or Stanza.Info. See also [Read].
 type Parsed interface {
 	Element
 	// Stanza returns the stanza for an account. If Stanza.ID is empty, the
@@ -67,6 +72,8 @@ func kindOf(e Element) (push.Kind, string) {
 		return push.KindNonza, ""
 	case XML:
 		return kindOfName(localName(e))
+	case embedsXML:
+		return kindOfName(localName(e.text()))
 	}
 	for r := e.TokenReader(); r != nil; {
 		t, err := r.Token()
@@ -147,8 +154,8 @@ func xmlOf(e Element) []byte {
 	switch e := e.(type) {
 	case nil:
 		return nil
-	case XML:
-		return e
+	case embedsXML:
+		return e.text()
 	}
 	var b bytes.Buffer
 	var open []xml.Name

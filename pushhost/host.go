@@ -244,7 +244,7 @@ func (h *Host) Offline(account string, message Element) {
 func (h *Host) postMessage(account, method string, post func(*accountState)) {
 	a := h.lock(account)
 	if a == nil {
-		h.log.Warn("pushhost: the Host is closed, so a message notifies nobody", "account", account)
+		h.log.Warn("pushhost: the Host is closed, so an event is lost", "account", account)
 		h.strict.afterClose(method)
 		return
 	}
@@ -252,9 +252,22 @@ func (h *Host) postMessage(account, method string, post func(*accountState)) {
 	a.unlockAndThrottle()
 }
 
-// Handle passes an event to the Engine, after the earlier events of its
-// account. It is for events that the package does not raise, such as
-// push.AccountRemoved. Its results are those of the Engine.
+// Raise passes an event to the Engine, after the earlier events of its account.
+// It is for events that the package does not raise, such as push.ChatChanged.
+// Raise waits in the same case as Message. The event must not change
+// afterwards.
+func (h *Host) Raise(ev push.Event) {
+	if h.isOff() {
+		return
+	}
+	if err := push.CheckEvent(ev); err != nil {
+		h.log.Error("pushhost: the event is unusable", "err", err)
+		return
+	}
+	h.postMessage(accountOf(ev.Subject().Account), "Raise", func(a *accountState) { a.raise(ev) })
+}
+
+// Handle is like Raise, but waits for the Engine and returns its results.
 //
 // Handle implements [push.EventHandler]. So a server that refuses some requests
 // can answer them itself, with [push.ParseRequest] and [Session.ID].

@@ -465,6 +465,9 @@ func TestNicknamesAreAddedToTheHook(t *testing.T) {
 		laptop.Close()
 		phone.ToClient(said("romeo", "3", "Where is juliet?"))
 		w.want()
+		w.Raise(nil)
+		w.Raise(push.Ping{Account: juliet})
+		w.want("phone silently")
 	})
 }
 
@@ -676,6 +679,7 @@ func TestOff(t *testing.T) {
 		s.Close()
 		h.Message(juliet, "1", nil)
 		h.Offline(juliet, nil)
+		h.Raise(push.Ping{Account: juliet})
 		_, err := h.Handle(t.Context(), push.Ping{Account: juliet})
 		require.ErrorIs(t, err, push.ErrClosed)
 		require.NoError(t, h.Wait(t.Context(), juliet))

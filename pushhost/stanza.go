@@ -13,20 +13,19 @@ import (
 
 const nsStanzaID = "urn:xmpp:sid:0"
 
-// stanza returns the push.Stanza of an element for an account. Its ID is empty
-// if nothing identifies the stanza.
-func (h *Host) stanza(account string, e Element) push.Stanza {
-	if p, ok := e.(Parsed); ok {
-		st := p.Stanza(account)
-		if st.ID == "" {
-			identify(&st, account, xmlOf(e))
-		}
-		return st
-	}
-	data := xmlOf(e)
+// Read returns the push.Stanza that the package uses for an account's stanza.
+// It is for a [Parsed] that only adds to it. Unlike [push.ParseStanza], Read
+// sets the ID if the stanza has one, and does not fail: an unreadable message
+// counts as important.
+func Read(account string, stanza XML) push.Stanza {
+	st, _ := read(accountOf(account), stanza)
+	return st
+}
+
+// read implements Read. It also returns why the stanza is unreadable.
+func read(account string, data []byte) (push.Stanza, error) {
 	st, err := push.ParseStanza("", data)
 	if err != nil {
-		h.strict.unreadable(err)
 		t := tagOf(data)
 		kind, _ := kindOfName([]byte(t.name))
 		st = push.Stanza{Kind: kind, From: addr.Spelled(t.from), To: addr.Spelled(t.to), MessageID: t.id}
@@ -38,6 +37,23 @@ func (h *Host) stanza(account string, e Element) push.Stanza {
 		st.XML = string(data)
 	}
 	identify(&st, account, data)
+	return st, err
+}
+
+// stanza returns the push.Stanza of an element for an account. Its ID is empty
+// if nothing identifies the stanza.
+func (h *Host) stanza(account string, e Element) push.Stanza {
+	if p, ok := e.(Parsed); ok {
+		st := p.Stanza(account)
+		if st.ID == "" && st.Kind == push.KindMessage {
+			identify(&st, account, xmlOf(e))
+		}
+		return st
+	}
+	st, err := read(account, xmlOf(e))
+	if err != nil {
+		h.strict.unreadable(err)
+	}
 	return st
 }
 

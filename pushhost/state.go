@@ -23,9 +23,9 @@ type state struct {
 // State returns what the package needs to continue the session after a restart;
 // see [Client]. It contains the client's rooms and nicknames, but no stanzas.
 //
-// The state changes with presence to and from the client, and with Disconnected
-// and Resumed. If the server has stored an older state, the device may be
-// notified more often.
+// The state changes with the client's presence, with a room's presence about
+// the client, and with Disconnected and Resumed. Store it after these. With an
+// older state, the client may count as being in a room that it has left.
 //
 // Once State has been called, [Host.Close] does not end the session, and State
 // can be called after that. State returns nil if the session has ended.
