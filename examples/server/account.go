@@ -5,15 +5,16 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
-	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/examples/server/internal/element"
+	"github.com/xmpp-push/push/pushhost"
 	"mellium.im/xmpp/jid"
 )
 
 // account is a user of this server. The account's mutex also guards its
-// sessions. It is held during each call of the push Engine, so that events keep
-// their order.
+// sessions. It is held during the calls of package pushhost, so that they have
+// the order of the streams.
 //
 // Methods must not route stanzas to other accounts while the mutex is held.
 // Instead, they return these stanzas, and the caller routes them later.
@@ -98,7 +99,8 @@ func (s *Server) sessions(localpart string) []string {
 // session.
 type session struct {
 	acct   *account
-	id     push.SessionID
+	id     string // the key in the database
+	push   *pushhost.Session
 	jid    jid.JID
 	stream *stream // nil while the session is hibernated
 	ended  bool
@@ -125,10 +127,9 @@ type session struct {
 	interested  bool             // the client has requested the roster, and gets its changes
 	usesArchive bool             // the client fetches missed messages from the archive
 	inactive    bool             // the client has reported that it is inactive (XEP-0352)
-	away, dnd   bool             // as last reported to the push Engine
 	heldBack    []outgoing
-	sm          *smState // nil if stream management is not in use
-	resumeTimer resumeTimer
+	sm          *smState    // nil if stream management is not in use
+	resumeTimer *time.Timer // ends the hibernated session
 	// queried contains the addresses of other archives that the client has
 	// queried.
 	queried map[string]bool
@@ -149,9 +150,6 @@ type outgoing struct {
 	msg *message
 	// seq is the stanza's sequence number in the queue of the session.
 	seq int64
-	// reported is set if the push Engine knows that the stanza is
-	// unacknowledged.
-	reported bool
 	// claim is the stanza's entry in the account's backlog.
 	claim claim
 }
@@ -168,6 +166,8 @@ func (a *account) bind(
 		return nil, nil
 	}
 	defer a.lockTransaction()()
+	x := &session{acct: a, id: newID(), jid: j, stream: t, client: client}
+	x.push = a.srv.push.Open(pushhost.Client{JID: j.String(), ID: client}) // before the old session ends
 	var out []*element.Element
 	if old := a.session(j.Resourcepart()); old != nil {
 		if old.sm != nil {
@@ -179,12 +179,7 @@ func (a *account) bind(
 		i := max(0, slices.IndexFunc(a.sessions, func(o *session) bool { return o.stream == nil }))
 		out = append(out, a.sessions[i].end("policy-violation")...)
 	}
-	x := &session{
-		acct: a, id: push.SessionID{Account: a.jid, ID: newID()}, jid: j, stream: t, client: client,
-	}
-	x.resumeTimer.saveDeadline = x.saveResumeDeadline
 	a.sessions = append(a.sessions, x)
-	a.srv.push.opened(x)
 	sendAnswer(x)
 	return x, out
 }
@@ -238,20 +233,17 @@ func (x *session) end(condition string) []*element.Element {
 	a := x.acct
 	x.ended = true
 	a.sessions = slices.DeleteFunc(a.sessions, func(o *session) bool { return o == x })
-	x.resumeTimer.stop()
+	x.stopResumeTimer()
 	x.uncount(x.heldBack...)
 	if x.sm != nil {
 		x.uncount(x.sm.queue...)
 	}
 	if x.stream != nil {
-		if x.sm != nil && condition != "conflict" { // after a conflict, the device has a new session
-			a.srv.push.closing(x)
-		}
 		x.stream.close(condition)
 		x.stream = nil
 	}
 	out := x.announce(element.New("", "presence", "type", "unavailable"))
-	a.srv.push.closed(x) // before the messages are delivered elsewhere, so that they can notify the session's device
+	x.push.Close() // before the messages are delivered elsewhere, so that they can notify the session's device
 	if x.sm != nil {
 		x.sm.stopAckTimer()
 		for _, o := range x.sm.queue {
@@ -302,7 +294,7 @@ func (a *account) stopTimers() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, x := range a.sessions {
-		x.resumeTimer.suspend()
+		x.stopResumeTimer()
 		if x.sm != nil {
 			x.sm.stopAckTimer()
 		}
@@ -324,6 +316,7 @@ func (x *session) send(o outgoing) {
 		x.holdBack(o)
 		return
 	}
+	x.push.ToClient(o.pushElement(x.acct))
 	if x.sm != nil {
 		x.enqueue(o)
 		return
@@ -411,7 +404,6 @@ func (x *session) sendHeldBack() {
 func (x *session) setInactive(inactive bool) {
 	x.inactive = inactive
 	if !inactive {
-		x.acct.srv.push.becameActive(x)
 		x.sendHeldBack()
 	}
 }

@@ -33,15 +33,11 @@ func (a *account) archive(m *message, offline bool) {
 		m.el.Add(element.New(nsStanID, "stanza-id", "id", m.id, "by", a.jid))
 	}
 	m.xml = m.el.AppendAlone(nil)
-	if !kept {
-		if isCall(m.el) { // without this event, a phone that has no session would not ring
-			a.srv.push.archived(a, m)
-		}
-		return
+	if kept {
+		m.archived, m.offline = true, offline
+		a.saveMessage(m)
 	}
-	m.archived, m.offline = true, offline
-	a.saveMessage(m)
-	a.srv.push.archived(a, m)
+	a.reportMessage(m)
 }
 
 // peerOf returns the bare JID with which the account has exchanged a message.

@@ -3,11 +3,13 @@ package main
 import (
 	"cmp"
 	"context"
+	"maps"
 	"slices"
 	"sync"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/examples/server/internal/element"
+	"github.com/xmpp-push/push/pushhost"
 	"github.com/xmpp-push/push/wishes"
 	"mellium.im/xmpp/jid"
 )
@@ -15,16 +17,14 @@ import (
 // This file tells the push Engine what an account knows about a chat:
 //
 //   - whether the other side is a contact (RFC 6121)
-//   - the user's nickname in a room, as the room reported it (rooms.go), or else
-//     from the user's bookmark (XEP-0402)
+//   - the nickname in the user's bookmark (XEP-0402), while no client is in the
+//     room
 //   - the notification settings in the bookmark (XEP-0492)
 //
 // The Engine calls Chat once for each chat, and again after a ChatChanged
-// event. During these calls the account is already locked, because the Engine
-// is handling an event. So the information is in a chatBook, which has its own
-// mutex. A server with a database can read the information from there instead.
-// In a cluster, the Engine does not call Chat, so the server adds the
-// information to each event (addChatInfo).
+// event. In a cluster it does not call Chat, so the server adds the information
+// to each stanza (withChatInfo). The account can be locked then, so the
+// information is in a chatBook, which has its own mutex.
 
 const nsBookmarks = "urn:xmpp:bookmarks:1"
 
@@ -59,12 +59,12 @@ func (a *account) updateChatInfo(chat string) {
 	c, room := a.roster[chat], a.published(nsBookmarks, chat)
 	if c != nil {
 		info.Contact, info.Nick, info.OccupantID = push.FactOf(c.To || c.Wrote), c.Nick, c.Occupant
-		for _, nick := range c.Nicks {
-			info.Nick = nick
-		}
+		info.Nicks = slices.Sorted(maps.Values(c.Nicks)) // for sessions of earlier versions
 	}
 	if room != nil {
-		info.Nick = cmp.Or(info.Nick, room.Child(nsBookmarks, "nick").Text())
+		if len(info.Nicks) == 0 {
+			info.Nick = cmp.Or(info.Nick, room.Child(nsBookmarks, "nick").Text())
+		}
 		info.Settings = a.chatSettings(room)
 	}
 	a.book.mu.Lock()
@@ -83,7 +83,7 @@ func (a *account) updateChatInfo(chat string) {
 // must be locked.
 func (a *account) chatChanged(chat string) {
 	a.updateChatInfo(chat)
-	a.srv.push.raise(push.ChatChanged{Account: a.jid, Chat: chat})
+	a.srv.push.Raise(push.ChatChanged{Account: a.jid, Chat: chat})
 }
 
 // itemsChanged is called when items of a node have changed. The account must be
@@ -110,21 +110,25 @@ func (a *account) chatSettings(bookmark *element.Element) []wishes.ChatSetting {
 	return list
 }
 
-// addChatInfo adds the account's information about the chat to a stanza, if the
-// server is in a cluster.
-func (a *account) addChatInfo(st push.Stanza) push.Stanza {
-	if a.srv.cluster == nil || st.Kind != push.KindMessage && st.Content != push.ContentSubscription {
-		return st
+// pushElement returns the XML of a stanza for package pushhost.
+func (a *account) pushElement(xml []byte) pushhost.Element {
+	if a.srv.cluster == nil {
+		return pushhost.XML(xml)
 	}
-	info := a.chatInfo(st.Chat(a.jid))
-	st.Info = &info
-	return st
+	return withChatInfo{xml, a}
 }
 
-// addChatInfos calls addChatInfo for each stanza.
-func (a *account) addChatInfos(sts []push.Stanza) []push.Stanza {
-	for i := range sts {
-		sts[i] = a.addChatInfo(sts[i])
+// withChatInfo is a stanza together with the account's information about its
+// chat. It implements pushhost.Parsed.
+type withChatInfo struct {
+	pushhost.XML
+	acct *account
+}
+
+func (e withChatInfo) Stanza(account string) push.Stanza {
+	st := pushhost.Read(account, e.XML)
+	if st.Kind == push.KindMessage || st.Content == push.ContentSubscription {
+		st.Info = new(e.acct.chatInfo(st.Chat(account)))
 	}
-	return sts
+	return st
 }

@@ -345,13 +345,13 @@ type movedSession struct {
 	Presence                       []byte
 	Priority                       int
 	Queue                          []movedStanza
+	Push                           []byte // the result of pushhost.Session.Move
 }
 
 type movedStanza struct {
 	ID        string
 	XML       []byte
 	Message   bool
-	Told      bool
 	MessageAt int64
 }
 
@@ -380,7 +380,7 @@ func (c *clustered) fetchSession(a *account, previd string) bool {
 	}
 	defer a.lockTransaction()()
 	x := &session{
-		acct: a, id: push.SessionID{Account: a.jid, ID: mv.ID}, jid: full, client: mv.Client,
+		acct: a, id: mv.ID, jid: full, client: mv.Client,
 		carbons: mv.Carbons, interested: mv.Interested,
 		usesArchive: mv.Archivist, priority: mv.Priority,
 		sm: &smState{resumeID: mv.ResumeID, handled: mv.In, acked: mv.Acked},
@@ -388,13 +388,12 @@ func (c *clustered) fetchSession(a *account, previd string) bool {
 	if len(mv.Presence) > 0 {
 		x.presence, _ = element.Parse(mv.Presence)
 	}
-	x.resumeTimer.saveDeadline = x.saveResumeDeadline
 	for _, q := range mv.Queue {
 		el, err := element.Parse(q.XML)
 		if err != nil {
 			return false
 		}
-		o := outgoing{el: el, id: q.ID, seq: x.sm.nextSeq, reported: q.Told}
+		o := outgoing{el: el, id: q.ID, seq: x.sm.nextSeq}
 		if q.Message {
 			o.msg = &message{id: q.ID, el: el, at: time.UnixMilli(q.MessageAt), unackedCopies: 1}
 		}
@@ -403,10 +402,7 @@ func (c *clustered) fetchSession(a *account, previd string) bool {
 		x.sm.queue = append(x.sm.queue, o)
 	}
 	a.sessions = append(a.sessions, x)
-	p := a.srv.push
-	p.mu.Lock()
-	p.sessions[x.id] = x
-	p.mu.Unlock()
+	x.continuePush(mv.Push)
 	x.save()
 	return true
 }
@@ -442,7 +438,7 @@ func (c *clustered) sendSession(msg *nats.Msg) {
 				continue
 			}
 			mv := movedSession{
-				ID: x.id.ID, Resource: x.jid.Resourcepart(), Client: x.client,
+				ID: x.id, Resource: x.jid.Resourcepart(), Client: x.client,
 				ResumeID: x.sm.resumeID, In: x.sm.handled, Acked: x.sm.acked,
 				Carbons: x.carbons, Interested: x.interested, Archivist: x.usesArchive,
 				Priority: x.priority,
@@ -452,7 +448,7 @@ func (c *clustered) sendSession(msg *nats.Msg) {
 			}
 			for _, o := range x.sm.queue {
 				m := movedStanza{
-					ID: o.id, XML: o.el.AppendAlone(nil), Message: o.msg != nil, Told: o.reported,
+					ID: o.id, XML: o.el.AppendAlone(nil), Message: o.msg != nil,
 				}
 				if o.msg != nil {
 					m.MessageAt = o.msg.at.UnixMilli()
@@ -462,21 +458,17 @@ func (c *clustered) sendSession(msg *nats.Msg) {
 			x.ended = true
 			x.uncount(slices.Concat(x.sm.queue, x.heldBack)...)
 			a.sessions = slices.Delete(a.sessions, i, i+1)
-			x.resumeTimer.stop()
+			x.stopResumeTimer()
 			x.sm.stopAckTimer()
 			x.deleteSaved()
-			p := a.srv.push
-			p.mu.Lock()
-			delete(p.sessions, x.id)
-			delete(p.bindings, x.id)
-			p.mu.Unlock()
 			unlock()
+			mv.Push = x.push.Move()
 			data, err := json.Marshal(mv)
 			if err == nil {
 				err = msg.Respond(data)
 			}
 			if err != nil {
-				c.srv.log.Warn("session not moved", "session", x.id.ID, "err", err)
+				c.srv.log.Warn("session not moved", "session", x.id, "err", err)
 			}
 			return
 		}

@@ -13,6 +13,8 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
+const nsDisplayed = "urn:xmpp:mds:displayed:0"
+
 // demoConfig returns a configuration with short times for the demo. All times
 // are multiplied by slowdown.
 func demoConfig(slowdown time.Duration) Config {

@@ -300,11 +300,10 @@ func TestEnableManyNodes(t *testing.T) {
 		}
 		phone.Close()
 		synctest.Wait()
-		p := w.srv.push
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		if n := len(p.bindings) + len(p.sessions); n != 0 {
-			t.Errorf("%d sessions and bindings are remembered, want none", n)
+		st, err = w.srv.push.engine.Inspect(w.ctx(), "juliet@localhost")
+		w.ok(err)
+		if n := len(st.Sessions); n != 0 {
+			t.Errorf("%d sessions are remembered, want none", n)
 		}
 	})
 }

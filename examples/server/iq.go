@@ -35,8 +35,6 @@ func (x *session) iq(iq *element.Element) *element.Element {
 	}
 	own := iq.Get("to") == "" || iq.Get("to") == x.acct.jid
 	switch name := payload.Name; {
-	case name.Space == push.NS, name.Space == push.NSPush2, s.push.web != nil && webpush.IsRequest(name):
-		return s.push.request(x, iq)
 	case name.Space == nsRoster && own:
 		reply, out := x.rosterIQ(iq)
 		s.route(out...)

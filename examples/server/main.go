@@ -10,11 +10,9 @@
 // The server is for reading and experiments, not for production. It runs in one
 // process and does not connect to other servers. The files:
 //
-//   - push.go: the connection between the server and package push
-//   - account.go, sm.go: sessions, and how they end, hibernate and are resumed;
-//     most events come from here
-//   - route.go, address.go, archive.go, offline.go: delivery of messages, and
-//     the other events
+//   - push.go: the connection between the server and package pushhost
+//   - account.go, sm.go: sessions, and how they end, hibernate and are resumed
+//   - route.go, address.go, archive.go, offline.go: delivery of messages
 //   - successor.go: messages for a client that has died and logs in again
 //   - backlog.go, quota.go, forged.go: what protects users from each other
 //   - storage.go, owners.go: data that survives a restart, and whose it is
@@ -585,7 +583,7 @@ func serve(ctx context.Context, o *options, stdout io.Writer) error {
 		}
 	}
 	if o.demo {
-		phones, err := givePhones(ctx, s, o, components)
+		phones, err := givePhones(s, o, components)
 		if err != nil {
 			return err
 		}

@@ -3,7 +3,6 @@ package main
 import (
 	"time"
 
-	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/examples/server/internal/element"
 )
 
@@ -43,8 +42,6 @@ type message struct {
 	// n is the number of the message in the database. It is 0 if the message is
 	// not there.
 	n int64
-	// pushStanza caches the result of the method stanza.
-	pushStanza push.Stanza
 }
 
 // document returns the message as XML, for the database and for package push.
@@ -61,7 +58,7 @@ func (m *message) compact() {
 		m.xml = nil
 		return
 	}
-	m.xml, m.el, m.pushStanza = m.document(), nil, push.Stanza{}
+	m.xml, m.el = m.document(), nil
 }
 
 // saveMessage writes a message to the database, or updates it there.
@@ -124,7 +121,7 @@ func (a *account) deliver(m *message, sessions []*session) {
 		a.saveMessage(m)
 	}
 	a.addOffline(m)
-	a.srv.push.offline(a, m)
+	a.srv.push.Offline(a.jid, a.pushElement(m.document()))
 }
 
 // addOffline adds a message to the list of offline messages.

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"crypto/hmac"
 	"crypto/sha256"
 	"encoding/json"
@@ -89,8 +90,8 @@ func (s *Server) endAccounts(bares []string) error {
 	}
 	for _, bare := range bares {
 		s.log.Warn("the name has a new owner, and its old data is removed", "account", bare, "copy", path)
-		ctx, cancel := s.push.eventContext()
-		_, err := s.push.engine.Handle(ctx, push.AccountRemoved{Account: bare})
+		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+		_, err := s.push.Handle(ctx, push.AccountRemoved{Account: bare})
 		cancel()
 		if err == nil {
 			err = s.deleteData(bare)

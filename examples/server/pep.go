@@ -251,11 +251,7 @@ func (x *session) pepIQ(iq *element.Element) (reply *element.Element, out []*ele
 		return element.Error(iq, "modify", "not-acceptable"), nil
 	case action.Is(nsPubsub, "publish"):
 		options := iq.First().Child(nsPubsub, "publish-options").Child(element.NSForm, "x")
-		reply, out := a.publish(iq, name, action.Child(nsPubsub, "item"), options)
-		if name == nsDisplayed && reply.Get("type") == "result" {
-			x.raiseDisplayed(iq)
-		}
-		return reply, out
+		return a.publish(iq, name, action.Child(nsPubsub, "item"), options)
 	case action.Is(nsPubsub, "retract"):
 		id := action.Child(nsPubsub, "item").Get("id")
 		if n.index(id) < 0 {

@@ -36,7 +36,8 @@ type contact struct {
 	// Nick is a nickname that an earlier version has stored without the
 	// resource.
 	Nick string `json:",omitempty"`
-	// Occupant is the account's occupant ID in the room.
+	// Occupant is the account's occupant ID in the room. Only earlier versions
+	// have stored it.
 	Occupant string `json:",omitempty"`
 }
 
@@ -327,7 +328,6 @@ func (x *session) announce(st *element.Element) []*element.Element {
 		x.presence = nil
 	}
 	x.save()
-	a.srv.push.announced(x, x.presence)
 	for _, o := range a.sessions {
 		if o.presence != nil || o == x && x.presence != nil {
 			o.sendNew(st.Copy().Set("to", o.jid.String()))
@@ -399,7 +399,7 @@ func (a *account) receivePresence(st *element.Element, direct *session) (out []*
 		a.contact(bare).Pending = st
 		a.saveContact(bare)
 		if len(a.available()) == 0 {
-			a.srv.push.subscriptionKept(a, st)
+			a.srv.push.Offline(a.jid, a.pushElement(st.AppendAlone(nil)))
 		}
 	case "subscribed":
 		c := a.roster[bare]

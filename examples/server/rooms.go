@@ -1,53 +1,49 @@
 package main
 
 import (
-	"cmp"
 	"slices"
 
 	"github.com/xmpp-push/push/examples/server/internal/element"
 	"mellium.im/xmpp/jid"
 )
 
-// A room tells each occupant its nickname, in a presence with status 110
-// (XEP-0045 §7.2.2). This nickname can differ from the one that the client
-// requested, and from the one in the user's bookmark. Each of the user's
-// clients can have another nickname. The push Engine needs all of them to
-// recognise the user's own messages and mentions of the user.
+// When a client becomes unavailable, its server has to tell the rooms in which
+// the client is (RFC 6121 §4.6.3). For that, it needs the client's nicknames. A
+// room tells them in a presence with status 110 (XEP-0045 §7.2.2).
 
-const (
-	nsRoomUser   = "http://jabber.org/protocol/muc#user"
-	nsOccupantID = "urn:xmpp:occupant-id:0"
-)
+const nsRoomUser = "http://jabber.org/protocol/muc#user"
 
-// saveNick records the client's nickname and the account's occupant ID from a
-// room's presence. They are stored with the contacts, because messages from the
-// room can arrive long after this presence, or after a restart.
+// isAboutClient reports whether st is a room's presence about the client that
+// receives it.
+func isAboutClient(st *element.Element) bool {
+	return st.Name.Local == "presence" &&
+		slices.ContainsFunc(st.Child(nsRoomUser, "x").Children(), func(s *element.Element) bool {
+			return s.Is(nsRoomUser, "status") && s.Get("code") == "110"
+		})
+}
+
+// saveNick records the client's nickname from a room's presence. It is stored
+// with the contacts.
 func (x *session) saveNick(st *element.Element, room jid.JID) {
-	typ, user := st.Get("type"), st.Child(nsRoomUser, "x")
-	own := slices.ContainsFunc(user.Children(), func(s *element.Element) bool {
-		return s.Is(nsRoomUser, "status") && s.Get("code") == "110"
-	})
-	if !own || typ != "" && typ != "unavailable" || room.Resourcepart() == "" {
+	typ, nick := st.Get("type"), room.Resourcepart()
+	if !isAboutClient(st) || typ != "" && typ != "unavailable" || nick == "" {
 		return
 	}
-	nick := room.Resourcepart()
 	if typ == "unavailable" { // the client has left the room, or is about to get another nickname
 		nick = ""
 	}
-	x.acct.setNick(room.Bare().String(), x.jid.Resourcepart(), nick, st.Child(nsOccupantID, "occupant-id").Get("id"))
+	x.acct.setNick(room.Bare().String(), x.jid.Resourcepart(), nick)
 }
 
 // setNick changes the nickname that the client with the given resource has in a
 // room. If nick is empty, the client is not in the room.
-func (a *account) setNick(room, resource, nick, occupant string) {
+func (a *account) setNick(room, resource, nick string) {
 	c := a.roster[room]
-	if c == nil && (nick == "" || !a.canAddContact(room)) ||
-		c != nil && c.Nick == "" && c.Nicks[resource] == nick && (occupant == "" || c.Occupant == occupant) {
+	if c == nil && (nick == "" || !a.canAddContact(room)) || c != nil && c.Nick == "" && c.Nicks[resource] == nick {
 		return
 	}
 	c = a.contact(room)
-	c.Nick = ""
-	c.Occupant = cmp.Or(occupant, c.Occupant)
+	c.Nick, c.Occupant = "", ""
 	switch {
 	case nick == "":
 		delete(c.Nicks, resource)
@@ -57,7 +53,7 @@ func (a *account) setNick(room, resource, nick, occupant string) {
 		c.Nicks[resource] = nick
 	}
 	if len(c.Nicks) == 0 {
-		c.Nicks, c.Occupant = nil, ""
+		c.Nicks = nil
 	}
 	a.saveContact(room)
 }
@@ -69,7 +65,7 @@ func (a *account) leaveRooms(resource string) (out []*element.Element) {
 	for _, room := range a.contacts(func(c *contact) bool { return c.Nicks[resource] != "" }) {
 		out = append(out, element.New("", "presence", "type", "unavailable",
 			"from", a.jid+"/"+resource, "to", room+"/"+a.roster[room].Nicks[resource]))
-		a.setNick(room, resource, "", "")
+		a.setNick(room, resource, "")
 	}
 	return out
 }

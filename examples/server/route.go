@@ -1,11 +1,13 @@
 package main
 
 import (
+	"context"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/xmpp-push/push/examples/server/internal/element"
+	"github.com/xmpp-push/push/pushhost"
 	"mellium.im/xmpp/jid"
 )
 
@@ -39,7 +41,10 @@ func (x *session) read(t *stream) error {
 		}
 		if e.Name.Space == "" {
 			x.handle(e)
-		} else if !x.handleNonza(t, e) {
+			continue
+		}
+		x.push.FromClient(pushhost.XML(e.AppendAlone(nil)))
+		if !x.handleNonza(t, e) {
 			return element.ErrClosed
 		}
 	}
@@ -117,6 +122,11 @@ func (x *session) dispatch(st *element.Element) {
 	if addressed {
 		st.Set("to", to.String())
 	}
+	if answer := x.push.FromClient(pushhost.XML(st.AppendAlone(nil))); answer != nil {
+		reply, _ := element.Parse(answer.AppendXML(nil))
+		x.sendReply(reply)
+		return
+	}
 	switch st.Name.Local {
 	case "presence":
 		if st.Size() > maxPresence {
@@ -163,9 +173,6 @@ func (x *session) archiveSent(st *element.Element) {
 	m := &message{el: a.withoutForgeries(st, nil), at: time.Now(), id: newID()}
 	a.archive(m, false)
 	a.srv.cluster.shareMessage(a, m, true)
-	if !m.archived {
-		x.raiseDisplayed(st)
-	}
 	a.markWrittenTo(m)
 	a.carbons(m, "sent", func(o *session) bool { return o != x })
 }
@@ -189,6 +196,9 @@ func (s *Server) route(stanzas ...*element.Element) {
 		default:
 			if a := s.account(to); a != nil {
 				back = a.receive(st, to)
+				if s.cluster != nil && st.Name.Local == "message" { // so that the events survive this node
+					_ = s.push.Wait(context.Background(), a.jid)
+				}
 			} else {
 				back = []*element.Element{element.Error(st, "cancel", "service-unavailable")}
 			}
@@ -274,12 +284,9 @@ func (a *account) receiveMessage(st *element.Element, to jid.JID, direct *sessio
 		}
 		from, err := a.srv.addresses.parse(st.Get("from"))
 		if to.Resourcepart() == "" && err == nil && a.srv.account(from) == nil {
-			a.srv.push.roomMessage(a, m)
+			a.reportMessage(m)
 		}
 		return []*element.Element{element.Error(st, "cancel", "service-unavailable")}
-	}
-	if notice := a.srv.push.revoke(a, st); notice {
-		return nil
 	}
 	xs := a.recipients(direct, a.top())
 	a.archive(m, a.mustStoreOffline(m, xs))

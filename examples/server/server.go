@@ -32,7 +32,7 @@ type Config struct {
 	// passwords, and not the operator; see owners.go.
 	DefaultAccounts bool
 	// AckDelay is how long a client may take to acknowledge a stanza. After
-	// that, the server raises the event push.AckDelayed.
+	// that, its device is notified.
 	AckDelay time.Duration
 	// ResumeTimeout is how long a client can resume its session after a
 	// connection loss (XEP-0198). Meanwhile, the session is hibernated. The
@@ -117,7 +117,7 @@ func NewServer(cfg Config) (*Server, error) {
 	if s.log == nil {
 		s.log = slog.New(slog.DiscardHandler)
 	}
-	if s.db, err = keep.Open(cfg.Data, "server.db", []string{schema + pepSchema, numbered, pepSilent, uploadSchema, ownerSchema},
+	if s.db, err = keep.Open(cfg.Data, "server.db", []string{schema + pepSchema, numbered, pepSilent, uploadSchema, ownerSchema, pushState},
 		s.log); err != nil {
 		return nil, err
 	}
@@ -233,7 +233,7 @@ func (s *Server) Close(ctx context.Context) error {
 	}
 	// Close the Engine after the streams of clients, and before those of
 	// components, because it sends its last notifications to components.
-	err := s.push.engine.Close(ctx)
+	err := s.push.Close(ctx)
 	s.closeStreams(func(*stream) bool { return true })
 	s.serving.Wait()
 	for a := range s.allAccounts() {

@@ -2,10 +2,10 @@ package main
 
 import (
 	"strconv"
-	"sync"
 	"time"
 
 	"github.com/xmpp-push/push/examples/server/internal/element"
+	"github.com/xmpp-push/push/pushhost"
 )
 
 // This file implements stream management (XEP-0198).
@@ -51,6 +51,7 @@ func (x *session) enableSM(enable *element.Element) *element.Element {
 			"max", seconds(x.acct.srv.cfg.ResumeTimeout),
 		)
 	}
+	x.push.ToClient(pushhost.XML(enabled.AppendAlone(nil)))
 	x.save()
 	return enabled
 }
@@ -60,14 +61,12 @@ func (x *session) save() {
 	if x.sm == nil || x.ended {
 		return
 	}
-	b := x.acct.srv.push.bindingOf(x.id)
 	x.acct.srv.db.Do(`INSERT INTO session (id, account, resource, client, resume, handled, acked, presence, carbons, interested, archivist,
-		service, node, bound, superseded)
-		VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT (id) DO UPDATE SET presence = excluded.presence, carbons = excluded.carbons,
-		interested = excluded.interested, archivist = excluded.archivist`,
-		x.id.ID, x.acct.jid, x.jid.Resourcepart(), x.client, x.sm.resumeID, x.sm.handled, x.sm.acked,
-		xmlOrNil(x.presence), x.carbons, x.interested, x.usesArchive,
-		b.Service, b.Node, b.bound, b.superseded)
+		push, service, node, bound, superseded)
+		VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, '', '', 0, 0) ON CONFLICT (id) DO UPDATE SET presence = excluded.presence, carbons = excluded.carbons,
+		interested = excluded.interested, archivist = excluded.archivist, push = excluded.push`,
+		x.id, x.acct.jid, x.jid.Resourcepart(), x.client, x.sm.resumeID, x.sm.handled, x.sm.acked,
+		xmlOrNil(x.presence), x.carbons, x.interested, x.usesArchive, x.push.State())
 }
 
 // saveHandled stores the number of handled stanzas.
@@ -75,24 +74,14 @@ func (x *session) saveHandled() {
 	x.acct.mu.Lock()
 	defer x.acct.mu.Unlock()
 	if x.sm != nil && x.sm.resumeID != "" && !x.ended {
-		x.acct.srv.db.Do("UPDATE session SET handled = ? WHERE id = ?", x.sm.handled, x.id.ID)
+		x.acct.srv.db.Do("UPDATE session SET handled = ? WHERE id = ?", x.sm.handled, x.id)
 	}
-}
-
-// saveResumeDeadline stores the time until which the client can resume the
-// session. For a connected session, deadline is zero.
-func (x *session) saveResumeDeadline(deadline time.Time) {
-	ms := int64(0)
-	if !deadline.IsZero() {
-		ms = deadline.UnixMilli()
-	}
-	x.acct.srv.db.Do("UPDATE session SET until = ? WHERE id = ?", ms, x.id.ID)
 }
 
 // deleteSaved deletes the session from the database.
 func (x *session) deleteSaved() {
-	x.acct.srv.db.Do("DELETE FROM session WHERE id = ?", x.id.ID)
-	x.acct.srv.db.Do("DELETE FROM queue WHERE session = ?", x.id.ID)
+	x.acct.srv.db.Do("DELETE FROM session WHERE id = ?", x.id)
+	x.acct.srv.db.Do("DELETE FROM queue WHERE session = ?", x.id)
 }
 
 // seconds returns d in whole seconds, for an attribute.
@@ -116,9 +105,11 @@ func (x *session) enqueue(o outgoing) {
 	if o.msg == nil || o.el != o.msg.el {
 		ownXML = xmlOrNil(o.el)
 	}
-	x.acct.srv.db.Do("INSERT INTO queue VALUES (?, ?, ?, ?, ?)", x.id.ID, o.seq, o.id, n, ownXML)
+	x.acct.srv.db.Do("INSERT INTO queue VALUES (?, ?, ?, ?, ?)", x.id, o.seq, o.id, n, ownXML)
+	if isAboutClient(o.el) { // it changes the state of x.push
+		x.save()
+	}
 	if x.stream == nil {
-		x.acct.srv.push.queued(x, &x.sm.queue[len(x.sm.queue)-1])
 		return
 	}
 	x.transmit(o.el, element.New(nsSM, "r"))
@@ -126,14 +117,10 @@ func (x *session) enqueue(o outgoing) {
 }
 
 // startAckTimer starts the timer for the next acknowledgement, unless it
-// already runs. If an acknowledgement is already overdue, the latest stanza in
-// the queue counts as late immediately.
+// already runs or has expired. The client's messages are then passed on; see
+// successor.go.
 func (x *session) startAckTimer() {
-	switch {
-	case x.acct.srv.cfg.AckDelay <= 0:
-	case x.sm.ackOverdue:
-		x.acct.srv.push.ackDelayed(x, len(x.sm.queue)-1)
-	case x.sm.ackTimer == nil:
+	if x.acct.srv.cfg.AckDelay > 0 && !x.sm.ackOverdue && x.sm.ackTimer == nil {
 		sm := x.sm
 		var timer *time.Timer
 		timer = time.AfterFunc(x.acct.srv.cfg.AckDelay, func() {
@@ -142,7 +129,6 @@ func (x *session) startAckTimer() {
 				if sm.ackTimer == timer {
 					sm.ackTimer = nil
 					sm.ackOverdue = true
-					x.acct.srv.push.ackDelayed(x, 0)
 					x.bequeath(sm.queue)
 				}
 			})
@@ -179,24 +165,19 @@ func (x *session) acknowledge(h string) bool {
 	if int64(inQueue) > int64(len(x.sm.queue)) {
 		return false
 	}
-	var reported []string
 	for _, o := range x.sm.queue[:inQueue] {
-		if o.reported {
-			reported = append(reported, o.id)
-		}
 		if o.msg != nil {
 			o.msg.unackedCopies--
 			x.acct.markAcked(o.msg)
 		}
 	}
-	x.acct.srv.push.acknowledged(x, reported)
 	if count > 0 {
 		next := x.sm.nextSeq
 		if int(inQueue) < len(x.sm.queue) {
 			next = x.sm.queue[inQueue].seq
 		}
-		x.acct.srv.db.Do("DELETE FROM queue WHERE session = ? AND seq < ?", x.id.ID, next)
-		x.acct.srv.db.Do("UPDATE session SET acked = ? WHERE id = ?", uint32(n), x.id.ID)
+		x.acct.srv.db.Do("DELETE FROM queue WHERE session = ? AND seq < ?", x.id, next)
+		x.acct.srv.db.Do("UPDATE session SET acked = ? WHERE id = ?", uint32(n), x.id)
 	}
 	x.uncount(x.sm.queue[:inQueue]...)
 	clear(x.sm.queue[:inQueue])
@@ -211,17 +192,32 @@ func (x *session) acknowledge(h string) bool {
 func (x *session) hibernate() {
 	x.stream, x.lost = nil, x.stream.readEnded
 	x.sm.stopAckTimer()
-	x.resumeTimer.start(x.acct.srv.cfg.ResumeTimeout, x.expire)
+	x.expireIn(x.acct.srv.cfg.ResumeTimeout)
 	if !x.leaving { // otherwise the client has already connected again
-		x.acct.srv.push.hibernated(x)
+		x.push.Disconnected()
+		x.save()
 		x.bequeath(x.sm.queue)
 	}
 }
 
-// expire ends a session that was not resumed in time. See resumeTimer.onTimeout
-// for stillDue.
-func (x *session) expire(stillDue func() bool) {
-	x.endIf("the end of a session", "", func() bool { return x.stream == nil && stillDue() })
+// expireIn ends the hibernated session if it is not resumed within d.
+func (x *session) expireIn(d time.Duration) {
+	x.stopResumeTimer()
+	x.acct.srv.db.Do("UPDATE session SET until = ? WHERE id = ?", time.Now().Add(d).UnixMilli(), x.id)
+	var timer *time.Timer
+	timer = time.AfterFunc(d, func() {
+		x.endIf("the end of a session", "", func() bool { return x.resumeTimer == timer })
+	})
+	x.resumeTimer = timer
+}
+
+// stopResumeTimer stops the timer of expireIn. The stored time stays valid, so
+// the timer runs again after a restart.
+func (x *session) stopResumeTimer() {
+	if x.resumeTimer != nil {
+		x.resumeTimer.Stop()
+		x.resumeTimer = nil
+	}
 }
 
 // endIf locks the account, and ends the session if stillDue returns true.
@@ -299,8 +295,10 @@ func (x *session) continueOn(t *stream, h string, sendAnswer func(*session, *ele
 		return false
 	}
 	x.stream, x.inactive, x.leaving = t, false, false
-	x.resumeTimer.stop()
-	x.acct.srv.push.resumed(x)
+	x.stopResumeTimer()
+	x.acct.srv.db.Do("UPDATE session SET until = 0 WHERE id = ?", x.id)
+	x.push.Resumed(x.sm.acked)
+	x.save()
 	resumed := element.New(
 		nsSM, "resumed", "previd", x.sm.resumeID, "h", strconv.FormatUint(uint64(x.sm.handled), 10),
 	)
@@ -319,73 +317,4 @@ func (x *session) continueOn(t *stream, h string, sendAnswer func(*session, *ele
 	}
 	x.setInactive(false)
 	return true
-}
-
-// resumeTimer ends a hibernated session that is not resumed in time. It has its
-// own mutex, because the push Engine changes the time while the account is
-// locked.
-type resumeTimer struct {
-	mu    sync.Mutex
-	timer *time.Timer // nil if the timer does not run
-	// onTimeout is called when the timer has expired. It must lock the account,
-	// and then call stillDue. If stillDue returns false, the timer was stopped
-	// or reset meanwhile, and onTimeout must do nothing.
-	onTimeout func(stillDue func() bool)
-	// saveDeadline stores the time at which the timer expires. The time is zero
-	// if the timer was stopped.
-	saveDeadline func(time.Time)
-}
-
-func (w *resumeTimer) start(d time.Duration, onTimeout func(stillDue func() bool)) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.onTimeout = onTimeout
-	w.setTimer(d)
-}
-
-// reset restarts the timer with a new duration, if it is running.
-func (w *resumeTimer) reset(d time.Duration) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.timer != nil {
-		w.setTimer(d)
-	}
-}
-
-func (w *resumeTimer) setTimer(d time.Duration) {
-	if w.timer != nil {
-		w.timer.Stop()
-	}
-	w.saveDeadline(time.Now().Add(d))
-	var timer *time.Timer
-	onTimeout := w.onTimeout
-	timer = time.AfterFunc(d, func() {
-		onTimeout(func() bool {
-			w.mu.Lock()
-			defer w.mu.Unlock()
-			return w.timer == timer
-		})
-	})
-	w.timer = timer
-}
-
-func (w *resumeTimer) stop() {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.timer != nil {
-		w.timer.Stop()
-		w.timer = nil
-		w.saveDeadline(time.Time{})
-	}
-}
-
-// suspend stops the timer when the server stops. The stored deadline stays
-// valid, and the timer runs again after the next start.
-func (w *resumeTimer) suspend() {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.timer != nil {
-		w.timer.Stop()
-		w.timer = nil
-	}
 }

@@ -58,8 +58,8 @@ CREATE TABLE IF NOT EXISTS session ( -- sessions with stream management
 	interested INTEGER NOT NULL,
 	archivist  INTEGER NOT NULL,
 	until      INTEGER NOT NULL DEFAULT 0, -- end of a hibernated session, in milliseconds; 0 if it is connected
-	extended   INTEGER NOT NULL DEFAULT 0, -- set if the push Engine has extended that time
-	service    TEXT NOT NULL, -- the registration of the session
+	extended   INTEGER NOT NULL DEFAULT 0, -- this and the next four columns are no longer used
+	service    TEXT NOT NULL,
 	node       TEXT NOT NULL,
 	bound      INTEGER NOT NULL,
 	superseded INTEGER NOT NULL
@@ -108,6 +108,10 @@ CREATE INDEX message_archive ON message (account, archived, n, id);
 CREATE INDEX message_offline ON message (offline) WHERE offline;
 CREATE INDEX message_at ON message (at);
 `
+
+// pushState is a step of the schema. It adds the result of the method State of
+// each pushhost.Session.
+const pushState = `ALTER TABLE session ADD COLUMN push BLOB`
 
 // xmlOrNil returns the XML of an element for the database. If el is nil, it
 // returns nil.
@@ -254,30 +258,23 @@ func (s *Server) restoreMessages(sides map[int64]*side) error {
 func (s *Server) restoreSessions(sides map[int64]*side) error {
 	type found struct {
 		*session
-		until    time.Time
-		extended bool
-		binding  binding
+		until time.Time
+		state []byte
 	}
 	var all []found
-	recent, err := s.recentTime()
-	if err != nil {
-		return err
-	}
-	err = s.db.Read(func(scan func(...any) error) error {
+	err := s.db.Read(func(scan func(...any) error) error {
 		x := found{session: &session{sm: &smState{restored: true}}}
 		var owner, resource string
 		var deadline int64
 		var presence []byte
-		if err := scan(&owner, &x.id.ID, &resource, &x.client, &x.sm.resumeID, &x.sm.handled,
+		if err := scan(&owner, &x.id, &resource, &x.client, &x.sm.resumeID, &x.sm.handled,
 			&x.sm.acked, &presence, &x.carbons, &x.interested, &x.usesArchive, &deadline,
-			&x.extended, &x.binding.Service, &x.binding.Node, &x.binding.bound,
-			&x.binding.superseded); err != nil {
+			&x.state); err != nil {
 			return err
 		}
 		if x.acct = s.owner(owner); x.acct == nil {
 			return nil
 		}
-		x.id.Account = x.acct.jid
 		var err error
 		if x.jid, err = jid.MustParse(x.acct.jid).WithResource(resource); err != nil {
 			return fmt.Errorf("session %s of %s: %w", resource, owner, err)
@@ -288,15 +285,13 @@ func (s *Server) restoreSessions(sides map[int64]*side) error {
 			}
 			x.priority = priority(x.presence)
 		}
-		x.resumeTimer.saveDeadline = x.saveResumeDeadline
 		if deadline != 0 {
 			x.until = time.UnixMilli(deadline)
 		}
 		all = append(all, x)
 		return nil
 	}, `SELECT account, id, resource, client, resume, handled, acked, presence, carbons, interested, archivist, until,
-		extended, service, node, bound, superseded
-		FROM session ORDER BY n`)
+		push FROM session ORDER BY n`)
 	if err != nil {
 		return err
 	}
@@ -305,7 +300,9 @@ func (s *Server) restoreSessions(sides map[int64]*side) error {
 		if err := x.restoreQueue(messages, sides); err != nil {
 			return err
 		}
+		x.acct.mu.Lock()
 		x.acct.sessions = append(x.acct.sessions, x.session)
+		x.acct.mu.Unlock()
 	}
 	for _, x := range all {
 		for _, o := range x.sm.queue {
@@ -323,33 +320,26 @@ func (s *Server) restoreSessions(sides map[int64]*side) error {
 			left = 0
 		}
 		x.acct.mu.Lock()
-		x.resumeTimer.start(max(left, 0), x.expire)
-		s.push.restored(x.session, x.binding, !x.until.IsZero(), x.extended, recent)
+		x.expireIn(max(left, 0))
+		x.continuePush(x.state)
+		x.save()
 		x.acct.mu.Unlock()
 	}
 	for a := range s.allAccounts() {
 		a.forgetLostNicks()
 	}
-	return s.repeatEvents(recent)
+	return s.repeatEvents()
 }
 
-// recentTime returns a time shortly before the latest message. The server
-// repeats events after that time, because the push Engine may have lost them.
-// If the Engine already knows a stanza, it recognises the ID and does not
-// notify again.
-func (s *Server) recentTime() (time.Time, error) {
-	var newest int64
-	err := s.db.Read(func(scan func(...any) error) error {
-		return scan(&newest)
-	}, "SELECT coalesce(max(at), 0) FROM message")
-	return time.UnixMilli(newest).Add(-recentPeriod), err
-}
-
+// recentPeriod is the time before the latest message whose messages are
+// reported again after a restart, because the push Engine may have lost them.
+// If the Engine knows a message, it recognises the ID and does not notify
+// again.
 const recentPeriod = 10 * time.Second
 
-// repeatEvents repeats the events for messages that were archived or stored
-// offline after the time recent.
-func (s *Server) repeatEvents(recent time.Time) error {
+// repeatEvents reports the messages that were archived or stored offline in the
+// recentPeriod.
+func (s *Server) repeatEvents() error {
 	return s.db.Read(func(scan func(...any) error) error {
 		m := &message{}
 		var owner string
@@ -369,13 +359,13 @@ func (s *Server) repeatEvents(recent time.Time) error {
 		a.mu.Lock()
 		defer a.mu.Unlock()
 		if m.archived {
-			s.push.archived(a, m)
+			a.reportMessage(m)
 		}
 		if m.offline {
-			s.push.offline(a, m)
+			s.push.Offline(a.jid, a.pushElement(xml))
 		}
 		return nil
-	}, "SELECT account, id, at, xml, archived, offline FROM message WHERE at >= ? AND (archived OR offline) ORDER BY n", recent.UnixMilli())
+	}, "SELECT account, id, at, xml, archived, offline FROM message WHERE at >= (SELECT max(at) FROM message) - ? AND (archived OR offline) ORDER BY n", recentPeriod.Milliseconds())
 }
 
 // restoreQueue reads the unacknowledged stanzas of a session. Several sessions
@@ -421,5 +411,5 @@ func (x *session) restoreQueue(messages map[int64]*message, sides map[int64]*sid
 		x.sm.restoredCount = len(x.sm.queue)
 		return nil
 	}, `SELECT q.seq, q.id, q.message, q.xml, m.xml, coalesce(m.at, 0), coalesce(m.archived, 0), coalesce(m.offline, 0), coalesce(m.taken, 0)
-		FROM queue q LEFT JOIN message m ON m.n = q.message WHERE q.session = ? ORDER BY q.seq`, x.id.ID)
+		FROM queue q LEFT JOIN message m ON m.n = q.message WHERE q.session = ? ORDER BY q.seq`, x.id)
 }

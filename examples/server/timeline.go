@@ -94,10 +94,6 @@ func (t *timeline) observer() *push.Observer {
 				t.line(ev.Name(), "", t.paint(dim, fmt.Sprint(jid)))
 			case push.Displayed:
 				t.line(ev.Name(), "", t.paint(dim, ev.Account+" has read the chat with "+ev.Chat))
-			case push.ArchiveAdded:
-				if st := &ev.Stanza; st.Content == push.ContentDisplayed && strings.HasPrefix(st.From, ev.Account+"/") {
-					t.line(ev.Name(), "", t.paint(dim, ev.Account+" has read the chat with "+st.Chat(ev.Account)))
-				}
 			}
 			for _, v := range d.Verdicts {
 				answer := t.paint(dim, "no       ")

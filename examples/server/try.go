@@ -1,7 +1,6 @@
 package main
 
 import (
-	"context"
 	_ "embed"
 	"fmt"
 	"io"
@@ -12,7 +11,9 @@ import (
 	"text/template"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/examples/server/internal/element"
 	"github.com/xmpp-push/push/examples/server/internal/peer"
+	"github.com/xmpp-push/push/pushhost"
 )
 
 // After the demo, readers can log in with their own client. This file makes
@@ -51,17 +52,15 @@ func freeAddress(addr string) string {
 // each account there. The phones have no session, so messages notify them. The
 // node of each registration is the name of the account. The timeline shows
 // what the push service receives.
-func givePhones(ctx context.Context, s *Server, o *options, components net.Addr) (*peer.PushService, error) {
+func givePhones(s *Server, o *options, components net.Addr) (*peer.PushService, error) {
 	for a := range s.allAccounts() {
 		name, _, _ := strings.Cut(a.jid, "@")
-		phone, key := push.SessionID{Account: a.jid, ID: newID()}, push.Key{Service: "push." + s.domain, Node: name}
-		for _, ev := range []push.Event{
-			push.SessionOpen{Session: phone, JID: a.jid + "/phone"},
-			push.PushEnable{Session: phone, Key: key}, push.SessionClose{Session: phone},
-		} {
-			if _, err := s.push.engine.Handle(ctx, ev); err != nil {
-				return nil, fmt.Errorf("the phone of %s: %w", a.jid, err)
-			}
+		phone := s.push.Open(pushhost.Client{JID: a.jid + "/phone"})
+		answer := phone.FromClient(pushhost.XML(element.New("", "iq", "type", "set", "id", "1").Add(
+			element.New(push.NS, "enable", "jid", "push."+s.domain, "node", name)).AppendAlone(nil)))
+		phone.Close()
+		if answer == nil || answer.Refusal != nil {
+			return nil, fmt.Errorf("the phone of %s cannot enable push", a.jid)
 		}
 	}
 	conn, err := net.Dial("tcp", components.String())
