@@ -82,6 +82,8 @@ type registration struct {
 	// stale is set if the device may show an outdated notification. Its message
 	// was retracted, corrected, or read on another device.
 	stale bool
+	// serviceIsUser is the result of isUserOfDomain for the push service.
+	serviceIsUser bool
 	// alerts contains the latest alert of each chat on the device, oldest first
 	// (Policy.ChatInterval).
 	alerts []chatAlert
@@ -200,6 +202,7 @@ func (a *Account) put(n Registration) *registration {
 			a.regs[i].pace.inFlight, a.regs[i].pace.lastClass = true, ClassUrgent
 		}
 	}
+	a.regs[i].serviceIsUser = isUserOfDomain(n.Service, a.name)
 	return a.regs[i]
 }
 

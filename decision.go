@@ -178,16 +178,6 @@ func (d *Decision) reset(account string) {
 	d.Answers.reset()
 }
 
-// add appends a Verdict for the registration k to d, and returns the Verdict.
-func (d *Decision) add(k Key) *Verdict {
-	n := len(d.Verdicts)
-	d.Verdicts = slices.Grow(d.Verdicts, 1)[:n+1]
-	v := &d.Verdicts[n]
-	*v = Verdict{}
-	v.Key = k
-	return v
-}
-
 // orNew returns e, or a new Effects if e is nil.
 func (e *Effects) orNew() *Effects {
 	if e == nil {

@@ -219,7 +219,9 @@ func (a *Account) judge(ev Event, f *Facts, d *Decision) {
 	if s != nil && s.bound != nil {
 		lead = s.bound
 	}
-	for _, r := range a.regs {
+	d.Verdicts = append(d.Verdicts, make([]Verdict, len(a.regs))...)
+	for i, r := range a.regs {
+		j.v = &d.Verdicts[i]
 		j.setDevice(&c, r)
 		j.judgeDevice(r, stanzas, r == lead, d)
 	}
@@ -238,13 +240,13 @@ type judgement struct {
 }
 
 // judgeDevice applies the rules to the stanzas of the event for the current
-// registration r, and adds a Verdict to the Decision. It remembers the stanzas
-// that cause a notification, and schedules the notification. If lead is set,
-// judgeDevice also does the work that is needed only once for each event.
+// registration r, and fills in its Verdict. It remembers the stanzas that cause
+// a notification, and schedules the notification. If lead is set, judgeDevice
+// also does the work that is needed only once for each event.
 func (j *judgement) judgeDevice(r *registration, stanzas []Stanza, lead bool, d *Decision) {
 	a, f := j.a, &j.f
-	v := d.add(r.Key)
-	j.v, j.part, j.when = v, nil, timing{}
+	v := j.v
+	v.Key, j.part, j.when = r.Key, nil, timing{}
 	firstID := len(d.ids)
 	var n ruling
 	if len(stanzas) == 0 {

@@ -118,7 +118,7 @@ func (q *inquiry) setDevice(c *cause, r *registration) {
 	q.deviceFacts = deviceFacts{
 		wishes:        r.Wishes,
 		disabled:      !r.Health.Disabled.IsZero() && !a.mayRetry(r, q.f.Now),
-		serviceIsUser: isUserOfDomain(r.Service, a.name),
+		serviceIsUser: r.serviceIsUser,
 		loud:          a.policy.traits(r.Service).Loud,
 	}
 	switch s := q.session; {
@@ -130,7 +130,7 @@ func (q *inquiry) setDevice(c *cause, r *registration) {
 	case q.event == onGroupchat:
 		q.connected, q.hibernated = a.roomSessionState(r, c.joined)
 	default:
-		if q.connected, q.hibernated = a.sessionState(r); !q.connected && !q.hibernated {
+		if q.connected, q.hibernated = a.sessionState(r); !q.connected && !q.hibernated && r.Client != "" {
 			q.connected, q.hibernated = a.movedSessionState(r)
 		}
 		if len(q.f.Elsewhere) > 0 {
@@ -213,8 +213,10 @@ func (q *inquiry) recall(st *Stanza) {
 	q.before = earlierNotification{}
 	entry := r.notified.Find(q.hash)
 	if entry == nil {
-		q.ofCopy = q.a.notifiedOfCopy(st, r, q.f.Now)
-		q.notifiedBefore = q.ofCopy || q.a.notifiedOfCall(st, r)
+		if st.Details != nil { // other stanzas have no copies
+			q.ofCopy = q.a.notifiedOfCopy(st, r, q.f.Now)
+			q.notifiedBefore = q.ofCopy || q.a.notifiedOfCall(st, r)
+		}
 		return
 	}
 	q.notifiedBefore = true
