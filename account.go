@@ -109,8 +109,11 @@ func NewAccount(name string, p *Policy, rs []Registration) *Account {
 // for the registrations that are known. If the registrations are missing, the
 // Decision has the reason ReasonStore. The event can be passed to Handle again
 // after Load. This does not notify anybody twice.
-func OpenAccount(name string, p *Policy) *Account {
-	a := &Account{name: name, policy: p.resolve()}
+func OpenAccount(name string, p *Policy) *Account { return openAccount(name, p.resolve()) }
+
+// openAccount is OpenAccount for a policy that contains its defaults.
+func openAccount(name string, p *Policy) *Account {
+	a := &Account{name: name, policy: p}
 	if jid := addr.Bare(addr.Spelled(name)); jid != name {
 		a.prepared = new(jid)
 	}

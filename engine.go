@@ -192,7 +192,7 @@ func (s *shard) addAccount(e *Engine, name string) *entry {
 	both := &struct {
 		entry   entry
 		account Account
-	}{account: *OpenAccount(name, e.policy)}
+	}{account: *openAccount(name, e.policy)}
 	en := &both.entry
 	en.Account = &both.account
 	s.accounts.Set(name, en)

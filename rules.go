@@ -633,11 +633,14 @@ func anyMatch(w *wishes.Wishes) int {
 // a marker. Only the host can know whether the user is the sender. The receiver
 // r is the reason why the stanza notifies nobody.
 func (r Reason) mayMarkRead(st *Stanza) bool {
-	if !r.isPlain() || st.Type != MessageGroupchat && !st.isPrivateMarker() {
-		return false
-	}
+	return r.isPlain() && st.isRoomMarker()
+}
+
+// isRoomMarker reports whether the stanza marks a room as read if the user has
+// sent it.
+func (st *Stanza) isRoomMarker() bool {
 	_, reads := st.marksRead()
-	return reads
+	return reads && (st.Type == MessageGroupchat || st.isPrivateMarker())
 }
 
 // situation is the input of the function decide. It describes an event, one
