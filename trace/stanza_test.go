@@ -32,6 +32,9 @@ func FuzzStanzaRoundTrip(f *testing.F) {
 		`<replace xmlns="urn:xmpp:message-correct:0" id="m0"/><body>hi</body>`, `<retract xmlns="urn:xmpp:message-retract:1" id="m0"><moderated xmlns="urn:xmpp:message-moderate:1"/></retract>`,
 		`<retract xmlns="urn:xmpp:message-retract:1" id="m0"/>`, `<reactions xmlns="urn:xmpp:reactions:0" id="m0"><reaction>x</reaction></reactions><body>x</body>`,
 		`<event xmlns="http://jabber.org/protocol/pubsub#event"/>`,
+		`<body>https://a</body><attach-to xmlns="urn:xmpp:message-attaching:1" id="m0"/><sources xmlns="urn:xmpp:sfs:0"/>`,
+		`<x xmlns="urn:xmpp:muclight:0#affiliations"><user affiliation="none">juliet@example.com</user></x>`,
+		`<body>a</body><mention xmlns="urn:xmpp:mentions:0" mentions="urn:xmpp:mentions:0#server" uri="xmpp:a.example"/>`,
 		`<reactions xmlns="urn:xmpp:reactions:0" id="m0"/>`, `<attention xmlns="urn:xmpp:attention:0"/>`, `<attention xmlns="urn:xmpp:attention:0"/><body>hi</body>`,
 		`<attention xmlns="urn:xmpp:attention:0"/><body>hi</body><fallback xmlns="urn:xmpp:fallback:0" for="urn:xmpp:attention:0"/>`,
 		`<attention xmlns="urn:xmpp:attention:0"/><x xmlns="jabber:x:encrypted"/>`, `<attention xmlns="urn:xmpp:attention:0"/><delay xmlns="urn:xmpp:delay" from="a.example"/>`,
@@ -51,6 +54,8 @@ func FuzzStanzaRoundTrip(f *testing.F) {
 	f.Add(`<presence type="subscribe" from="a.example" to="b.example"/>`)
 	f.Add(`<presence from="a.example" to="b.example"/>`)
 	f.Add(`<iq from="a.example" to="b.example"/>`)
+	f.Add(`<iq from="a.example" to="b.example" type="get"><ping xmlns="urn:xmpp:ping"/></iq>`)
+	f.Add(`<presence type="unavailable" from="a.example/n"><x xmlns="http://jabber.org/protocol/muc#user"><destroy/></x></presence>`)
 	f.Add(`<r xmlns="urn:xmpp:sm:3"/>`)
 	f.Add(`<iq from="a.example" to="b.example" type="get"><confirm xmlns="http://jabber.org/protocol/http-auth" id="1"/></iq>`)
 	f.Add(`<iq from="a.example" to="b.example" type="set"><push xmlns="http://gultsch.de/xmpp/drafts/unified-push"/></iq>`)
@@ -73,7 +78,7 @@ func FuzzStanzaRoundTrip(f *testing.F) {
 		out := w.stanza(&st)
 		back, err := push.ParseStanza("x", []byte(*out.XML))
 		require.NoError(t, err, *out.XML)
-		if st.Kind == push.KindIQ && st.Content != push.ContentNone {
+		if st.Kind != push.KindMessage && st.Content != push.ContentNone {
 			assert.Equal(t, st, back, *out.XML)
 			return
 		}

@@ -44,3 +44,17 @@ func TestRemoveTextOfReaction(t *testing.T) {
 	st.Content = push.ContentText
 	assert.Equal(t, push.FactNo, bare(new(push.Policy)).removeText("juliet@example.com", st).Info.Mentioned)
 }
+
+// TestRemoveTextOfHeadline checks that a headline of the user's server still
+// alerts when its text was removed.
+func TestRemoveTextOfHeadline(t *testing.T) {
+	const account = "juliet@example.com"
+	st := bare(new(push.Policy)).removeText(account, push.Stanza{
+		ID: "h1", From: "example.com", Type: push.MessageHeadline, Content: push.ContentHeadline, Body: "maintenance",
+	})
+	assert.NotContains(t, st.Body, "maintenance")
+	var d push.Decision
+	a := push.NewAccount(account, nil, []push.Registration{{Account: account, Key: push.Key{Service: "push.example.net"}}})
+	a.Handle(push.Offline{Account: account, Stanza: st}, push.Facts{}, &d)
+	assert.Equal(t, push.ClassImportant, d.Verdicts[0].Class)
+}
