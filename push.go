@@ -96,8 +96,8 @@ import (
 
 // The files of this package, in a good order to read them:
 //
-//   - rules.go: who is notified, and why. handle.go applies the rules to
-//     events.
+//   - rules.go: who is notified, and why. inquiry.go leads from an event to
+//     the rules, and handle.go acts on their results.
 //   - pacing.go: when a notification is sent. pending.go describes a
 //     notification that waits to be sent.
 //   - policy.go: the settings of the rules.
