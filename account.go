@@ -128,8 +128,8 @@ func (a *Account) jid() string {
 	return a.name
 }
 
-// ready sets the default policy if a is the zero Account.
-func (a *Account) ready() {
+// ensurePolicy sets the default policy if a is the zero Account.
+func (a *Account) ensurePolicy() {
 	if a.policy == nil {
 		a.policy = a.policy.resolve()
 	}
@@ -346,7 +346,7 @@ func (a *Account) Next() time.Time {
 	}
 	for _, r := range a.regs {
 		if len(r.pace.waiting) > 0 {
-			earlier(r.pace.next(a.policy, a.delayedUntil(r)))
+			earlier(r.pace.nextTime(a.policy, a.delayedUntil(r)))
 		}
 	}
 	for _, s := range a.sessions {
@@ -389,7 +389,7 @@ func (a *Account) Due(now time.Time, keys []Key, e *Effects) []Key {
 		case p.overtakes() && toInstant(now) >= p.overtakesAt(held):
 			p.overtaken = true
 			keys = append(keys, r.Key)
-		case len(p.waiting) > 0 && !p.inFlight && !p.queued && !p.keyOnly && !now.Before(p.ready(held)):
+		case len(p.waiting) > 0 && !p.inFlight && !p.queued && !p.keyOnly && !now.Before(p.readyAt(held)):
 			p.queued = true
 			keys = append(keys, r.Key)
 		}
@@ -405,7 +405,7 @@ func (a *Account) Flush(now time.Time) { a.flush(now, true) }
 // the user is active elsewhere or does not want to be disturbed.
 func (a *Account) flush(now time.Time, all bool) {
 	for _, r := range a.regs {
-		r.pace.due, r.pace.pausedUntil, r.pace.retryAt = toInstant(now), 0, 0
+		r.pace.sendAt, r.pace.pausedUntil, r.pace.retryAt = toInstant(now), 0, 0
 		r.pace.ignoreQuiet = all && len(r.pace.waiting) > 0
 		if r.hasMissing() {
 			for i := range r.missing.stanzas {
@@ -447,7 +447,7 @@ func (a *Account) Abandon(reason Reason, e *Effects) {
 // time after the session has ended. The host may then store them offline, which
 // must not notify the device again.
 func (a *Account) Prune(now time.Time) bool {
-	a.ready()
+	a.ensurePolicy()
 	age := a.policy.RememberFor
 	// For some time after the end of a session, the host may raise other events
 	// for its unacknowledged stanzas.

@@ -811,9 +811,9 @@ type chats struct {
 	// recent contains the latest stanzas that have caused notifications, and
 	// later stanzas of the same chats, oldest first.
 	recent []recentStanza
-	// known contains the information that the host has returned about chats.
+	// answers contains the information that the host has returned about chats.
 	// The key is the bare JID of the chat.
-	known map[string]*knownChat
+	answers map[string]*knownChat
 	// calls contains the latest audio and video calls, oldest first.
 	calls []callStart
 	// written contains hashes of the chats in which the user has recently
@@ -828,7 +828,7 @@ type knownChat struct {
 	at   instant // when the host returned info
 }
 
-// maxKnownChats limits the length of chats.known.
+// maxKnownChats limits the length of chats.answers.
 const maxKnownChats = 64
 
 // storeAnswers stores the information that the host has returned about chats,
@@ -842,12 +842,12 @@ func (a *Account) storeAnswers(f *Facts) {
 		if a.chats == nil {
 			a.chats = new(chats)
 		}
-		if a.chats.known == nil || len(a.chats.known) >= maxKnownChats {
-			a.chats.known = make(map[string]*knownChat)
+		if a.chats.answers == nil || len(a.chats.answers) >= maxKnownChats {
+			a.chats.answers = make(map[string]*knownChat)
 		}
 		info := c.ChatInfo
 		info.Mentioned = FactUnknown
-		a.chats.known[c.Chat] = &knownChat{info, toInstant(f.Now)}
+		a.chats.answers[c.Chat] = &knownChat{info, toInstant(f.Now)}
 		a.lastRemembered = toInstant(f.Now) // keep the account in memory
 	}
 }
@@ -858,7 +858,7 @@ func (a *Account) knownInfo(chat string, now time.Time) *ChatInfo {
 	if a.chats == nil {
 		return nil
 	}
-	k, ok := a.chats.known[chat]
+	k, ok := a.chats.answers[chat]
 	if !ok || toInstant(now)-k.at >= instant(a.policy.AskAgain) {
 		return nil
 	}
@@ -871,9 +871,9 @@ func (a *Account) forgetAnswers(chat string) {
 	switch {
 	case a.chats == nil:
 	case chat == "":
-		a.chats.known = nil
+		a.chats.answers = nil
 	default:
-		delete(a.chats.known, chat)
+		delete(a.chats.answers, chat)
 	}
 }
 
@@ -905,12 +905,12 @@ func (a *Account) pruneChats(now time.Time) {
 		}
 	}
 	a.chats.recent = kept
-	for chat, k := range a.chats.known {
+	for chat, k := range a.chats.answers {
 		if toInstant(now)-k.at >= instant(a.policy.AskAgain) {
-			delete(a.chats.known, chat)
+			delete(a.chats.answers, chat)
 		}
 	}
-	if len(a.chats.recent) == 0 && len(a.chats.known) == 0 && len(a.chats.calls) == 0 &&
+	if len(a.chats.recent) == 0 && len(a.chats.answers) == 0 && len(a.chats.calls) == 0 &&
 		len(a.chats.written) == 0 {
 		a.chats = nil
 	}
@@ -950,7 +950,7 @@ func (a *Account) acknowledge(e Acknowledged, d *Decision) {
 			}
 		}
 		r.drop(p.withdraw(func(b *batch) bool {
-			return s.bound == r || b.from == s
+			return s.bound == r || b.session == s
 		}, func(n pendingStanza) bool {
 			_, found := slices.BinarySearch(hashes, n.hash&^seen.Flags)
 			return found

@@ -252,7 +252,7 @@ func (a *Account) status(r *registration) RegistrationStatus {
 	if len(p.waiting) > 0 {
 		// If the user does not want to be disturbed, the end of that is
 		// unknown. The next try is then the time at which the stanzas expire.
-		st.NextTry = earlier(p.ready(a.delayedUntil(r)), lastExpiry(p.waiting, a.policy))
+		st.NextTry = earlier(p.readyAt(a.delayedUntil(r)), lastExpiry(p.waiting, a.policy))
 	}
 	if p.inFlight {
 		st.Sent = p.lastPublish.time()
@@ -763,7 +763,7 @@ func (e *Engine) sizes() map[string]int {
 				parts["snapshots"]++
 			}
 			if c := en.chats; c != nil {
-				parts["chats"] += len(c.recent) + len(c.known)
+				parts["chats"] += len(c.recent) + len(c.answers)
 			}
 			for _, r := range en.regs {
 				parts["remembered"] += r.notified.Len()

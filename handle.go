@@ -32,7 +32,7 @@ type Facts struct {
 // Load adds to e the changes that other nodes have made. At the first call, it
 // also adds a Change for each session that it has bound to a registration.
 func (a *Account) Load(rs []Registration, now time.Time, e *Effects) {
-	a.ready()
+	a.ensurePolicy()
 	e = e.orNew()
 	first := !a.loaded
 	a.loaded = true
@@ -75,7 +75,7 @@ func (a *Account) Load(rs []Registration, now time.Time, e *Effects) {
 // Handle processes an event and writes the Decision to d. It copies all parts
 // of the event that it keeps.
 func (a *Account) Handle(ev Event, f Facts, d *Decision) {
-	a.ready()
+	a.ensurePolicy()
 	if d == nil {
 		d = new(Decision)
 	}
@@ -151,7 +151,7 @@ func (a *Account) Handle(ev Event, f Facts, d *Decision) {
 		a.judge(ev, &f, d)
 	case ArchiveAdded, Offline, RoomMessage, Groupchat, Ping:
 		if len(a.regs)+len(a.sessions) == 0 { // most accounts of a server
-			d.Reason = a.nobody()
+			d.Reason = a.emptyReason()
 			return
 		}
 		a.judge(ev, &f, d)
@@ -177,9 +177,9 @@ func (a *Account) clearNotBefore() {
 	}
 }
 
-// nobody returns the reason for a Decision about an account without
+// emptyReason returns the reason for a Decision about an account without
 // registrations.
-func (a *Account) nobody() Reason {
+func (a *Account) emptyReason() Reason {
 	if !a.loaded {
 		return ReasonStore
 	}
@@ -205,7 +205,7 @@ func (a *Account) judge(ev Event, f *Facts, d *Decision) {
 		}
 	}
 	if len(a.regs) == 0 {
-		d.Reason = a.nobody()
+		d.Reason = a.emptyReason()
 		return
 	}
 	var j judgement

@@ -234,7 +234,7 @@ func (q *inquiry) recall(st *Stanza) {
 // change the decision on the stanza.
 func (a *Account) optionsMatter(r *registration, st *Stanza, f *Facts) bool {
 	if r.Wishes == nil && st.Info == nil && len(f.Chats) == 0 &&
-		(a.chats == nil || len(a.chats.known) == 0) && (st.Class != ClassUrgent || !a.policy.AskedCallsOnly) {
+		(a.chats == nil || len(a.chats.answers) == 0) && (st.Class != ClassUrgent || !a.policy.AskedCallsOnly) {
 		return false
 	}
 	return st.isMessage() || st.Content == ContentSubscription
@@ -249,7 +249,7 @@ func (q *inquiry) collectFacts(st *Stanza, d *Decision) {
 	}
 	c.report(d)
 	*c = chatFacts{collected: true, index: q.index, jid: st.chat(q.account)}
-	c.self = Self{Account: q.account, Active: !a.allAway() && a.online(), NoText: a.policy.NoTextMentions}
+	c.self = Self{Account: q.account, Active: !a.allAway() && a.isOnline(), NoText: a.policy.NoTextMentions}
 	c.skipEncrypted = a.policy.SkipEncryptedMentions
 	c.acquainted, c.reactsToUser = a.isAcquainted(st, c.jid), st.Content == ContentReaction && a.isToUser(st)
 	if info := a.chatInfo(c, st, q.index, &q.f); info != nil {
@@ -285,8 +285,8 @@ func (a *Account) chatInfo(facts *chatFacts, st *Stanza, i int, f *Facts) *ChatI
 	return a.knownInfo(facts.jid, f.Now)
 }
 
-// online reports whether any session is connected.
-func (a *Account) online() bool {
+// isOnline reports whether any session is connected.
+func (a *Account) isOnline() bool {
 	return slices.ContainsFunc(a.sessions, func(s *session) bool { return !s.hibernated })
 }
 

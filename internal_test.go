@@ -52,14 +52,14 @@ func pendingAccount() *Account {
 	r.unread = 2
 	r.notified.Add(8|seen.Counts, time.Unix(1, 0), 9)
 	r.notified.Add(16, time.Unix(1, 0), 9)
-	r.pace.due, r.pace.inFlight = 50, true
+	r.pace.sendAt, r.pace.inFlight = 50, true
 	r.pace.waiting = []batch{{
 		stanzas: []pendingStanza{{hash: 8 | 1, event: 1}}, unreadWithoutID: 1,
 		count: [3]int32{ClassImportant: 2}, latest: [3]instant{ClassImportant: 50},
 	}}
 	r.pace.flight = []batch{
-		{from: a.sessions[0], noRetry: true, wakes: true, stanzas: []pendingStanza{{hash: 16, event: 1}}, count: [3]int32{1}, latest: [3]instant{50}},
-		{from: a.sessions[0], wakes: true, latest: [3]instant{50}},
+		{session: a.sessions[0], noRetry: true, wakes: true, stanzas: []pendingStanza{{hash: 16, event: 1}}, count: [3]int32{1}, latest: [3]instant{50}},
+		{session: a.sessions[0], wakes: true, latest: [3]instant{50}},
 	}
 	return a
 }
@@ -101,7 +101,7 @@ func TestSnapshotInvariants(t *testing.T) {
 		}, false},
 		{"unread below notified", func(_ *Account, r *registration) { r.unread = 1 }, false},
 		{"unreadWithoutID above count", func(_ *Account, r *registration) { r.pace.waiting[0].unreadWithoutID, r.unread = 3, 9 }, false},
-		{"waiting without due", func(_ *Account, r *registration) { r.pace.due = 0 }, false},
+		{"waiting without sendAt", func(_ *Account, r *registration) { r.pace.sendAt = 0 }, false},
 		{"unknown class", func(_ *Account, r *registration) { r.pace.waiting[0].stanzas[0].hash = 8 | 3 }, false},
 		{"stanzas above count", func(_ *Account, r *registration) { r.pace.flight[0].count[ClassPlain] = 0 }, false},
 		{"latest without count", func(_ *Account, r *registration) { r.pace.waiting[0].latest[ClassUrgent] = 50 }, false},
@@ -122,7 +122,7 @@ func TestSnapshotInvariants(t *testing.T) {
 		{"waiting without hashKey", func(a *Account, _ *registration) {
 			*a = *accountWithKeys(1)
 			p := &a.regs[0].pace
-			p.waiting, p.due = []batch{{count: [3]int32{1}, latest: [3]instant{50}, stanzas: []pendingStanza{{hash: 8}}}}, 50
+			p.waiting, p.sendAt = []batch{{count: [3]int32{1}, latest: [3]instant{50}, stanzas: []pendingStanza{{hash: 8}}}}, 50
 		}, false},
 	} {
 		a := pendingAccount()
@@ -151,8 +151,8 @@ func TestSnapshotFields(t *testing.T) {
 		func(_ *Account, r *registration) { r.pace.grace = time.Second },
 		func(_ *Account, r *registration) { r.stale = true },
 		func(_ *Account, r *registration) { r.alerts = []chatAlert{{chat: 1, at: 2}} },
-		func(_ *Account, r *registration) { r.pace.waiting, r.pace.due = wake(false), 50 },
-		func(_ *Account, r *registration) { r.pace.waiting, r.pace.due = wake(true), 50 },
+		func(_ *Account, r *registration) { r.pace.waiting, r.pace.sendAt = wake(false), 50 },
+		func(_ *Account, r *registration) { r.pace.waiting, r.pace.sendAt = wake(true), 50 },
 		func(_ *Account, r *registration) { r.pace.flight, r.pace.inFlight = wake(false), true },
 		func(_ *Account, r *registration) { r.pace.flight, r.pace.inFlight = wake(true), true },
 		func(_ *Account, r *registration) {
@@ -520,7 +520,7 @@ func (i item) addTo(b *batch, policy *Policy) {
 
 // batchOf returns a batch with the given items.
 func batchOf(from *session, policy *Policy, items ...item) batch {
-	b := batch{from: from}
+	b := batch{session: from}
 	for _, i := range items {
 		i.addTo(&b, policy)
 	}
@@ -533,8 +533,8 @@ func describe(batches []batch) string {
 	var all []string
 	for i := range batches {
 		b, s := &batches[i], "none"
-		if b.from != nil {
-			s = b.from.id
+		if b.session != nil {
+			s = b.session.id
 		}
 		s += fmt.Sprint(":", b.total())
 		if b.noRetryReason != ReasonNone {
@@ -780,7 +780,7 @@ func TestPacerWithdraw(t *testing.T) {
 		items := []item{{id: 1 << 3, at: 1}, {id: 2 << 3, at: 1}, {id: 3 << 3, at: 1}, {at: 1}}
 		return []batch{batchOf(mine, policy, items...), batchOf(other, policy, items...)}
 	}
-	isMine := func(b *batch) bool { return b.from == mine }
+	isMine := func(b *batch) bool { return b.session == mine }
 	all := func(pendingStanza) bool { return true }
 	second := func(n pendingStanza) bool { return n.hash&^seen.Flags == 2<<3 || !n.hasID() }
 
@@ -840,7 +840,7 @@ func TestPacerBegin(t *testing.T) {
 // and keeps its list only if another notification is waiting.
 func TestPacerFinish(t *testing.T) {
 	sent := func() []batch {
-		return []batch{{from: &session{}, text: &text{body: "x"}, carried: []carriedStanza{{}}}}
+		return []batch{{session: &session{}, text: &text{body: "x"}, carried: []carriedStanza{{}}}}
 	}
 	p := pacer{flight: sent(), waiting: []batch{{}}, inFlight: true}
 	p.finish()
@@ -856,7 +856,7 @@ func TestDetach(t *testing.T) {
 	policy := (&Policy{}).resolve()
 	s, other := &session{id: "s"}, &session{id: "other"}
 	of := func(from *session, n int32, final bool) batch {
-		return batch{from: from, noRetry: final, count: [3]int32{n}, latest: [3]instant{1}}
+		return batch{session: from, noRetry: final, count: [3]int32{n}, latest: [3]instant{1}}
 	}
 	for _, c := range []struct {
 		batches []batch
@@ -893,12 +893,12 @@ func TestPacerClampTimes(t *testing.T) {
 	}
 	for i, c := range []struct{ p, want pacer }{
 		{
-			pacer{due: at(time.Hour), pausedUntil: at(time.Hour), retryAt: at(time.Hour), waiting: waiting(time.Hour)},
-			pacer{due: at(0), pausedUntil: at(time.Second), retryAt: at(0), waiting: waiting(0)},
+			pacer{sendAt: at(time.Hour), pausedUntil: at(time.Hour), retryAt: at(time.Hour), waiting: waiting(time.Hour)},
+			pacer{sendAt: at(0), pausedUntil: at(time.Second), retryAt: at(0), waiting: waiting(0)},
 		},
 		{
-			pacer{due: at(time.Second), pausedUntil: at(time.Millisecond), retryAt: at(time.Second), waiting: waiting(0)},
-			pacer{due: at(time.Second), pausedUntil: at(time.Millisecond), retryAt: at(time.Second), waiting: waiting(0)},
+			pacer{sendAt: at(time.Second), pausedUntil: at(time.Millisecond), retryAt: at(time.Second), waiting: waiting(0)},
+			pacer{sendAt: at(time.Second), pausedUntil: at(time.Millisecond), retryAt: at(time.Second), waiting: waiting(0)},
 		},
 		{pacer{retryAt: at(time.Hour)}, pacer{retryAt: at(time.Minute)}},
 	} {

@@ -23,8 +23,8 @@ type pacer struct {
 	// flight contains the stanzas of the notification in flight, which was sent
 	// and has no reply yet.
 	flight []batch
-	// due is the earliest time at which the waiting notification may be sent.
-	due instant
+	// sendAt is the earliest time for sending the waiting notification.
+	sendAt instant
 	// pausedUntil is the end of the minimum interval after the last publish
 	// (ServiceTraits.Interval). If the push service has refused a notification,
 	// it is the time until which the device is not notified (see pause).
@@ -99,20 +99,20 @@ type pacer struct {
 // something to it and then call schedule.
 func (p *pacer) batchFrom(s *session) *batch {
 	if len(p.waiting) == 0 {
-		p.due = 0
+		p.sendAt = 0
 	}
 	for i := range p.waiting {
-		if p.waiting[i].from == s {
+		if p.waiting[i].session == s {
 			return &p.waiting[i]
 		}
 	}
 	if n := len(p.waiting); n < cap(p.waiting) { // reuse the memory of a removed batch
 		p.waiting = p.waiting[:n+1]
 		b := &p.waiting[n]
-		*b = batch{from: s, stanzas: b.stanzas[:0]}
+		*b = batch{session: s, stanzas: b.stanzas[:0]}
 		return b
 	}
-	p.waiting = append(p.waiting, batch{from: s})
+	p.waiting = append(p.waiting, batch{session: s})
 	return &p.waiting[len(p.waiting)-1]
 }
 
@@ -121,12 +121,12 @@ func (p *pacer) batchFrom(s *session) *batch {
 // another device, the notification waits until the user has been inactive for
 // the duration grace.
 func (p *pacer) schedule(sendAt instant, grace time.Duration) {
-	if p.due == 0 {
+	if p.sendAt == 0 {
 		p.grace = grace
 	}
 	p.grace = min(p.grace, grace)
-	if p.due == 0 || sendAt < p.due {
-		p.due = sendAt
+	if p.sendAt == 0 || sendAt < p.sendAt {
+		p.sendAt = sendAt
 	}
 	for i := range p.waiting {
 		if b := &p.waiting[i]; b.since == 0 {
@@ -147,16 +147,16 @@ func (p *pacer) wakeAt(sendAt instant) instant {
 	return max(sendAt, toInstant(time.Unix(int64(p.lastWake), 0).Add(wakeEvery)))
 }
 
-// next returns the time at which the waiting notification can be sent, or the
-// time at which its first stanzas expire if that is earlier. It returns zero if
-// no notification is waiting. The argument delayedUntil is the result of
-// Account.delayedUntil.
-func (p *pacer) next(policy *Policy, delayedUntil instant) time.Time {
+// nextTime returns the time at which the waiting notification can be sent, or
+// the time at which its first stanzas expire if that is earlier. It returns
+// zero if no notification is waiting. The argument delayedUntil is the result
+// of Account.delayedUntil.
+func (p *pacer) nextTime(policy *Policy, delayedUntil instant) time.Time {
 	if len(p.waiting) == 0 {
 		return time.Time{}
 	}
 	end := firstExpiry(p.waiting, policy)
-	ready := p.ready(delayedUntil)
+	ready := p.readyAt(delayedUntil)
 	switch {
 	case p.overtakes():
 		ready = p.overtakesAt(delayedUntil).time()
@@ -169,11 +169,11 @@ func (p *pacer) next(policy *Policy, delayedUntil instant) time.Time {
 	return ready
 }
 
-// ready returns the earliest time at which the waiting notification may be
+// readyAt returns the earliest time at which the waiting notification may be
 // sent, provided that no other one is in flight. The argument delayedUntil is
 // the result of Account.delayedUntil.
-func (p *pacer) ready(delayedUntil instant) time.Time {
-	return max(p.due, p.pausedUntil, p.retryAt, delayedUntil).time()
+func (p *pacer) readyAt(delayedUntil instant) time.Time {
+	return max(p.sendAt, p.pausedUntil, p.retryAt, delayedUntil).time()
 }
 
 // never is later than any other instant.
@@ -276,7 +276,7 @@ const overtakeAfter = time.Second
 // publish in flight. The argument delayedUntil is the result of
 // Account.delayedUntil.
 func (p *pacer) overtakesAt(delayedUntil instant) instant {
-	return max(p.due, p.lastPublish+instant(overtakeAfter), delayedUntil)
+	return max(p.sendAt, p.lastPublish+instant(overtakeAfter), delayedUntil)
 }
 
 // hurry is called when stanzas of class c were added to the waiting
@@ -451,7 +451,7 @@ func (p *pacer) cancelRetry(hash uint64) {
 // and returns them. If stanzas of the session are in flight and the publish
 // fails, they are dropped with the given reason and not sent again.
 func (p *pacer) takeSession(s *session, reason Reason) []batch {
-	ofSession := func(b batch) bool { return b.from == s }
+	ofSession := func(b batch) bool { return b.session == s }
 	if i := slices.IndexFunc(p.flight, ofSession); i >= 0 && p.inFlight {
 		p.flight[i].noRetry, p.flight[i].noRetryReason = true, reason
 	}
@@ -580,15 +580,15 @@ func (p *pacer) detachSession(s *session, policy *Policy) {
 
 // detach implements detachSession for the batches of one notification.
 func detach(batches []batch, s *session, policy *Policy) []batch {
-	i := slices.IndexFunc(batches, func(b batch) bool { return b.from == s && !b.noRetry })
+	i := slices.IndexFunc(batches, func(b batch) bool { return b.session == s && !b.noRetry })
 	if i < 0 {
 		return batches
 	}
-	if j := slices.IndexFunc(batches, func(b batch) bool { return b.from == nil && !b.noRetry }); j >= 0 {
+	if j := slices.IndexFunc(batches, func(b batch) bool { return b.session == nil && !b.noRetry }); j >= 0 {
 		batches[j].merge(&batches[i], policy)
 		return slices.Delete(batches, i, i+1)
 	}
-	batches[i].from = nil
+	batches[i].session = nil
 	return batches
 }
 
@@ -624,7 +624,7 @@ func (p *pacer) finish() {
 		p.flight, p.waiting = nil, nil
 	}
 	for i := range p.flight {
-		p.flight[i].from, p.flight[i].text, p.flight[i].carried = nil, nil, nil
+		p.flight[i].session, p.flight[i].text, p.flight[i].carried = nil, nil, nil
 	}
 	p.flight, p.inFlight = p.flight[:0], false
 	p.tries, p.withoutText, p.retryAt = 0, false, 0
@@ -639,7 +639,7 @@ func (p *pacer) retry(now time.Time, delay time.Duration, refused bool, policy *
 	p.waiting, p.flight, p.inFlight = p.flight, nil, false
 	for i := range later {
 		l := &later[i]
-		if j := slices.IndexFunc(p.waiting, func(b batch) bool { return b.from == l.from }); j >= 0 {
+		if j := slices.IndexFunc(p.waiting, func(b batch) bool { return b.session == l.session }); j >= 0 {
 			p.waiting[j].merge(l, policy)
 		} else {
 			p.waiting = append(p.waiting, *l)
@@ -654,7 +654,7 @@ func (p *pacer) retry(now time.Time, delay time.Duration, refused bool, policy *
 		p.retryAt = at
 	}
 	if !moreUrgent {
-		p.due = toInstant(now)
+		p.sendAt = toInstant(now)
 	}
 	p.resetIfIdle()
 }
@@ -667,7 +667,7 @@ func (p *pacer) clampTimes(now time.Time, interval time.Duration, policy *Policy
 		b := &p.waiting[i]
 		for c, at := range b.latest {
 			if at > t {
-				b.latest[c], p.due, p.retryAt = t, min(p.due, t), min(p.retryAt, t)
+				b.latest[c], p.sendAt, p.retryAt = t, min(p.sendAt, t), min(p.retryAt, t)
 			}
 		}
 		if b.text != nil {
@@ -684,7 +684,7 @@ func (p *pacer) clampTimes(now time.Time, interval time.Duration, policy *Policy
 // again. If there is no such batch, findBatch returns nil.
 func findBatch(batches []batch, s *session) *batch {
 	for i := range batches {
-		if b := &batches[i]; b.from == s && !b.noRetry {
+		if b := &batches[i]; b.session == s && !b.noRetry {
 			return b
 		}
 	}

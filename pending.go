@@ -12,8 +12,8 @@ import (
 // batch is a part of a notification that is waiting or in flight. The stanzas
 // of a batch all come from the same session, or all belong to no session.
 type batch struct {
-	// from is the session from which the stanzas came, or nil.
-	from *session
+	// session is the session from which the stanzas came, or nil.
+	session *session
 	// count is the number of stanzas of each class.
 	count [ClassUrgent + 1]int32
 	// unreadWithoutID is the number of unread stanzas without an ID.
@@ -258,7 +258,7 @@ func (b *batch) takeImportant() batch {
 // several of them can share an entry.
 func (b *batch) removeStanzas(classes classSet,
 	match func(pendingStanza) bool) batch {
-	removed := batch{from: b.from, since: b.since}
+	removed := batch{session: b.session, since: b.since}
 	kept := b.stanzas[:0:0]
 	for i, n := range b.stanzas {
 		c := n.class()

@@ -253,7 +253,7 @@ func (a *Account) retry(r *registration, delay time.Duration, refused bool, now 
 		}
 	}
 	p.retry(now, delay, refused, a.policy)
-	if at := p.ready(0); at.Before(lastExpiry(p.waiting, a.policy)) {
+	if at := p.readyAt(0); at.Before(lastExpiry(p.waiting, a.policy)) {
 		return at
 	}
 	return time.Time{}

@@ -191,7 +191,8 @@ func decide(s *situation, st *Stanza, chat *chatFacts, out *terms) (Rule, Reason
 // only exception.
 //
 // Stanzas are identified by their ID. All subscription requests of a contact
-// count as one stanza, and so do all stanzas that announce the same call.
+// count as one stanza. So do all stanzas that announce the same call, and the
+// copies of a room's private message for the user's several clients.
 //
 // notifyOnce is called if decide would notify the device, and the device was
 // notified of the stanza before. It changes the ruling n of decide.

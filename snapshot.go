@@ -281,7 +281,7 @@ func codeStates(c *codec, a *Account) {
 		codeMemory(c, &r.notified)
 		c.flags(&p.inFlight, &p.withoutText)
 		codeNumber(c, &p.tries, math.MaxInt32)
-		c.instant(&p.due, &p.pausedUntil, &p.retryAt, &lastError)
+		c.instant(&p.sendAt, &p.pausedUntil, &p.retryAt, &lastError)
 		codeBatches(c, a, &p.waiting)
 		if p.inFlight {
 			codeBatches(c, a, &p.flight)
@@ -318,7 +318,7 @@ func codeMemory(c *codec, m *seen.Memory) {
 func codeBatches(c *codec, a *Account, batches *[]batch) {
 	for i := range codeLength(c, batches, 11) {
 		b := &(*batches)[i]
-		source := slices.Index(a.sessions, b.from) + 1 // zero for no session
+		source := slices.Index(a.sessions, b.session) + 1 // zero for no session
 		codeNumber(c, &source, len(a.sessions))
 		hasText := b.text != nil
 		c.flags(&b.noRetry, &b.wakes, &hasText)
@@ -346,7 +346,7 @@ func codeBatches(c *codec, a *Account, batches *[]batch) {
 		}
 		b.since = b.earliest()
 		if source > 0 {
-			b.from = a.sessions[source-1]
+			b.session = a.sessions[source-1]
 		}
 		if reason != "" {
 			_ = b.noRetryReason.UnmarshalText([]byte(reason)) // an unknown reason becomes ReasonNone
@@ -710,11 +710,11 @@ func (a *Account) check() error {
 			from := make(map[*session]bool, len(batches))
 			for i := range batches {
 				p := &batches[i]
-				if from[p.from] && !p.noRetry {
+				if from[p.session] && !p.noRetry {
 					return errors.New("two batches of one source")
 				}
 				// The session of a final batch may have been removed.
-				from[p.from] = from[p.from] || !p.noRetry
+				from[p.session] = from[p.session] || !p.noRetry
 				counted += int64(p.unreadWithoutID)
 				if err := p.check(); err != nil {
 					return err
@@ -725,7 +725,7 @@ func (a *Account) check() error {
 		if counted > int64(r.unread) {
 			return errors.New("unread count is lower than the number of unread stanzas")
 		}
-		if len(r.pace.waiting) > 0 && r.pace.due == 0 {
+		if len(r.pace.waiting) > 0 && r.pace.sendAt == 0 {
 			return errors.New("waiting notification without a due time")
 		}
 	}
