@@ -157,6 +157,11 @@ func RecordedOf(d *push.Decision) *Recorded {
 // difference describes how o differs from d. Both are decisions about the same
 // event. If they are equal, it returns "".
 func (d *Recorded) difference(o *Recorded) string {
+	// An Engine or a cluster gives this reason for every event of an account
+	// that it does not have in memory, even if the event cannot notify.
+	if len(o.Verdicts) == 0 && len(d.Verdicts) == 1 && d.Verdicts[0].Reason == push.ReasonNoRegistration.String() {
+		return ""
+	}
 	if len(d.Verdicts) != len(o.Verdicts) {
 		return fmt.Sprintf("%d answers, recorded were %d", len(o.Verdicts), len(d.Verdicts))
 	}
