@@ -494,23 +494,23 @@ func (a *Account) sessionOf(resource string) *session {
 
 // hasRecent reports whether a.chats.recent has an entry for the chat.
 func (a *Account) hasRecent(chat string) bool {
-	if a.chats == nil {
-		return false
-	}
-	h := shorten(a.hash(chat))
-	return slices.ContainsFunc(a.chats.recent, func(n recentStanza) bool { return n.chat == h })
+	return a.anyRecent(chat, func(recentStanza) bool { return true })
 }
 
 // isRoom reports whether a.chats.recent has an entry for the chat that shows
 // that the chat is a room.
 func (a *Account) isRoom(chat string) bool {
+	return a.anyRecent(chat, func(n recentStanza) bool { return n.roomID != 0 })
+}
+
+// anyRecent reports whether match returns true for an entry of the chat in
+// a.chats.recent.
+func (a *Account) anyRecent(chat string, match func(recentStanza) bool) bool {
 	if a.chats == nil {
 		return false
 	}
 	h := shorten(a.hash(chat))
-	return slices.ContainsFunc(a.chats.recent, func(n recentStanza) bool {
-		return n.chat == h && n.roomID != 0
-	})
+	return slices.ContainsFunc(a.chats.recent, func(n recentStanza) bool { return n.chat == h && match(n) })
 }
 
 // handleDisplayed does the same as markRead, but takes the address of the chat
@@ -529,14 +529,13 @@ func (a *Account) handleDisplayed(chat, upTo string, s *session, now time.Time, 
 // isPrivateMarker). Otherwise the result is the address itself.
 func (a *Account) markedChat(address, upTo string, now time.Time) string {
 	room, nick, _ := strings.Cut(address, "/")
-	if nick == "" || upTo == "" || a.chats == nil {
+	if nick == "" || upTo == "" {
 		return address
 	}
 	if info := a.knownInfo(room, now); info != nil && info.Nick != "" && !info.hasNick(nick) {
 		return address
 	}
-	chat, id := a.shortHash(room), a.shortHash(upTo)
-	if slices.ContainsFunc(a.chats.recent, func(n recentStanza) bool { return n.chat == chat && n.roomID == id }) {
+	if id := a.shortHash(upTo); a.anyRecent(room, func(n recentStanza) bool { return n.roomID == id }) {
 		return room
 	}
 	return address

@@ -96,8 +96,10 @@ func (a *Account) Handle(ev Event, f Facts, d *Decision) {
 		if e = a.withDeviceName(ev).(PushDisable); e.Service == "" {
 			return // the device has no registration of Push 2.0
 		}
-		for _, r := range a.matching(e.Key) {
-			a.remove(r, ReasonDisabledByUser, &d.Effects)
+		for _, r := range slices.Clone(a.regs) {
+			if e.Key.Names(r.Key) {
+				a.remove(r, ReasonDisabledByUser, &d.Effects)
+			}
 		}
 	case AckDelayed:
 		if s := a.session(e.Session.ID); s != nil {

@@ -679,11 +679,7 @@ func (s *session) hasMovedFrom(r *registration) bool {
 func (a *Account) movedSessionState(r *registration) (connected, hibernated bool) {
 	for _, s := range a.sessions {
 		if s.hasMovedFrom(r) {
-			if s.hibernated {
-				hibernated = true
-			} else {
-				connected = true
-			}
+			connected, hibernated = connected || !s.hibernated, hibernated || s.hibernated
 		}
 	}
 	return connected, hibernated
@@ -734,18 +730,6 @@ func (a *Account) Remove(k Key, reason Reason, e *Effects) bool {
 		a.remove(r, reason, e.orNew())
 	}
 	return r != nil
-}
-
-// matching returns the registrations that a client disables with the key k (see
-// Key.Names).
-func (a *Account) matching(k Key) []*registration {
-	var rs []*registration
-	for _, r := range a.regs {
-		if k.Names(r.Key) {
-			rs = append(rs, r)
-		}
-	}
-	return rs
 }
 
 // enable adds or replaces a registration and binds the session to it (rule R1).
