@@ -129,7 +129,7 @@ func (p *Handler) revive(w http.ResponseWriter, r *http.Request, a Action,
 		refuse(http.StatusNotImplemented, "This server’s database does not support this. Ask the users to open the app. This switches notifications on again.")
 	case a.Err != nil:
 		refuse(http.StatusServiceUnavailable,
-			"This server could not switch on all devices. Its log says why.")
+			"This server could not enable all devices. Its log says why.")
 	default:
 		p.redirect(w, pageURL("service", "name", p.shownService(a.Service), "revived", strconv.Itoa(accounts)))
 	}

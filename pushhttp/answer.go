@@ -117,7 +117,7 @@ func (f *delivery) outcome() (w word, l *line) {
 func (l *line) label(m Mark) string {
 	if m == MarkOff && (l.kind == isChange && l.change == push.ChangeDisabled ||
 		l.reason == push.ReasonDisabled) {
-		return "given up"
+		return "disabled"
 	}
 	return m.Label()
 }
@@ -160,7 +160,7 @@ func (f *delivery) answer(d Device, now time.Time) answerView {
 		}
 	}
 	if f.refusedBy(f.lost) {
-		a.Text.then("So this server gave up on the device at %v.", exact(f.lost.at()))
+		a.Text.then("So this server disabled the device at %v.", exact(f.lost.at()))
 		if a.Next = openApp; f.status != nil && f.status.Health.Disabled.IsZero() {
 			a.Text.then("Notifications for the device are on again now.")
 			a.Next = noneNow

@@ -53,7 +53,8 @@ func namesOf(st *push.AccountStatus, t *tracker) names {
 type deviceView struct {
 	Device
 	// State is "on", "untried", "failing", "given up" or "switched off". It is
-	// "not known" while the database does not answer.
+	// "not known" while the database does not answer. The pages say "disabled"
+	// for "given up".
 	State string   `json:"state"`
 	Text  sentence `json:"text"`
 	Next  string   `json:"next,omitempty"`
@@ -78,7 +79,7 @@ type deviceView struct {
 	// Limited is set if the device was switched off because the account had too
 	// many devices.
 	Limited bool `json:"over_limit,omitempty"`
-	// Since is when the device was given up or switched off. WaitsSince is the
+	// Since is when the device was disabled or switched off. WaitsSince is the
 	// arrival time of the oldest message that still has a pending notification.
 	Since      time.Time      `json:"since,omitzero"`
 	WaitsSince time.Time      `json:"waiting_since,omitzero"`
@@ -111,7 +112,7 @@ func (a *accountInfo) device(r *push.RegistrationStatus) deviceView {
 	switch {
 	case !h.Disabled.IsZero():
 		d.State, d.Since, d.Next = "given up", h.Disabled.UTC(), openApp
-		d.Text = phrase("This server gave up on the device at %v, because its push service no longer accepted notifications (%v).",
+		d.Text = phrase("This server disabled the device at %v, because its push service no longer accepted notifications (%v).",
 			h.Disabled, cmp.Or(h.Cause, noAnswer))
 	case h.Errors+h.Refusals > 0:
 		d.State, d.Text = "failing", phrase("Its push service has answered with errors%v.", sinceText(h.Failing))
@@ -180,7 +181,7 @@ func (d *deviceView) Now() sentence {
 	case !d.WaitsSince.IsZero():
 		return phrase("*waiting* since %v", d.WaitsSince)
 	case d.Disabled():
-		return phrase("*given up* since %v", d.Since)
+		return phrase("*disabled* since %v", d.Since)
 	case d.State != "on":
 		return phrase(d.State+"%v", sinceText(d.Since))
 	case d.Connected:

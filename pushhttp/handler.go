@@ -271,6 +271,7 @@ func funcs(now func() time.Time) template.FuncMap {
 	return template.FuncMap{
 		"time": stamp("time"), "stamp": stamp("stamp"), "minute": stamp("minute"), "day": day,
 		"span": span, "lag": roundedSpan, "times": plural,
+		"kind":    kindLabel,
 		"capital": capital, "signs": func() []string { return signs }, "name": nameHTML,
 		"long": longNameHTML, "to": pageURL, "visible": visible,
 		"wordy": func(s sentence) template.HTML { return s.html(now()) },

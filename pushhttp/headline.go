@@ -73,7 +73,7 @@ func (p *Handler) allWell(now time.Time, off *givenUp) (t trouble) {
 	}
 	t.Head.add("All is well%v: nobody is waiting"+p.node(), sinceText(well))
 	if n, lately := off.count("", now.Add(-aDay)); n > 0 {
-		t.More.add("This server has given up on %v, %v of them in the last 24 hours.",
+		t.More.add("This server has disabled %v, %v of them in the last 24 hours.",
 			link{plural(n, "device"), "devices"}, lately)
 	}
 	return t
@@ -147,7 +147,7 @@ func (v *serviceView) trouble() (t trouble) {
 		t.Head.say(", which affects " + plural(v.Users, "user"))
 	}
 	if v.Off > 0 {
-		t.More.then("This server has given up on %v.",
+		t.More.then("This server has disabled %v.",
 			link{plural(v.Off, "device"), pageURL("devices", "q", v.Service)})
 	}
 	if last := v.lastError(); last != nil {
@@ -156,8 +156,8 @@ func (v *serviceView) trouble() (t trouble) {
 	return t
 }
 
-// trouble returns a headline if at least a tenth of all devices were given up
-// in the last day. Without a fault, only lost phones are given up, which are
+// trouble returns a headline if at least a tenth of all devices were disabled
+// in the last day. Without a fault, only lost phones are disabled, which are
 // far fewer. The argument failing contains the push services that have a
 // headline of their own. Their devices are not counted.
 func (g *givenUp) trouble(now time.Time, failing map[string]bool) (t trouble) {
@@ -177,7 +177,7 @@ func (g *givenUp) trouble(now time.Time, failing map[string]bool) (t trouble) {
 	if g.devices > 0 {
 		of = " of " + strconv.Itoa(g.devices)
 	}
-	t.Head.add("*This server has given up on "+strconv.Itoa(n)+of+" devices* since %v", lately[n-1].Health.Disabled)
+	t.Head.add("*This server has disabled "+strconv.Itoa(n)+of+" devices* since %v", lately[n-1].Health.Disabled)
 	if len(services) == 1 {
 		name := lately[0].Service
 		t.Head.add(", all at %v", link{name, pageURL("service", "name", name)})

@@ -129,7 +129,7 @@ func (a *accountInfo) summary(v *accountPage) {
 		v.Told.then("There was no message, call or wake-up" + v.Node + " around that time.")
 	}
 	if m != nil {
-		v.Told.then(intro+" %v", link{m.kind, a.messageLink(m)})
+		v.Told.then(intro+" %v", link{kindLabel(m.kind), a.messageLink(m)})
 		if m.from != "" {
 			v.Told.add(" from %v", a.shownJID(m.from))
 		}

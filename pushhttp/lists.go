@@ -32,7 +32,7 @@ type listPage struct {
 	Note     sentence      `json:"note,omitempty"`
 }
 
-// deviceRow is a device that was given up (see givenUp).
+// deviceRow is a device that was disabled (see givenUp).
 type deviceRow struct {
 	JID    string    `json:"jid"`
 	Link   string    `json:"-"`
@@ -79,7 +79,7 @@ func (p *Handler) list(w http.ResponseWriter, r *http.Request, operator string) 
 	q, kind := r.URL.Query(), path.Base(r.URL.Path)
 	v := listPage{Kind: kind, Query: strings.TrimSpace(q.Get("q")), Only: q.Get("only")}
 	v.page = p.page(map[string]string{"services": "Push services", "accounts": "Users",
-		"waiting": "Waiting", "devices": "Given up"}[kind], "list", operator)
+		"waiting": "Waiting", "devices": "Disabled"}[kind], "list", operator)
 	switch kind {
 	case "services":
 		all, _, _ := p.currentState(r.Context(), v.Now)
@@ -131,9 +131,9 @@ func (g *givenUp) note() sentence {
 	case len(g.all) > maxGivenUp:
 		return phrase("This list shows only the latest %v devices.", maxGivenUp)
 	case len(g.all) == 0:
-		return phrase("The server gives up on a device if its push service no longer accepts notifications for it.")
+		return phrase("The server disables a device if its push service no longer accepts notifications for it.")
 	}
-	return phrase("This server gave up on these devices, because their push services no longer accepted notifications for them. Ask the users to open the app. This switches notifications on again.")
+	return phrase("This server disabled these devices, because their push services no longer accepted notifications for them. Ask the users to open the app. This switches notifications on again.")
 }
 
 // rowsOf returns the rows of one page, and sets the links to the other pages.

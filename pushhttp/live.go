@@ -88,9 +88,8 @@ func countUsers(ws []waiter) int {
 	return len(names)
 }
 
-// A device is given up when the Engine disables its registration because of the
-// push service's replies. givenUp contains these devices, as read from the
-// Store.
+// givenUp contains the devices that the Engine has disabled because of their
+// push services' replies, as read from the Store.
 type givenUp struct {
 	all     []push.Registration // the latest first, at most maxGivenUp+1
 	devices int                 // the number of all devices, or zero if it is not known
@@ -104,7 +103,7 @@ const (
 	aDay       = 24 * time.Hour
 )
 
-// givenUpReader reads the devices that were given up. Reading a large Store
+// givenUpReader reads the devices that were disabled. Reading a large Store
 // takes long. So the result is kept for a while: twenty times the duration of
 // the read, but at most 15 seconds. If the Store fails, the previous devices
 // are kept.
@@ -114,7 +113,7 @@ type givenUpReader struct {
 	till time.Time
 }
 
-// givenUp returns the devices that were given up. Its err wraps
+// givenUp returns the devices that were disabled. Its err wraps
 // push.ErrNoLister if the Store cannot list them.
 func (p *Handler) givenUp(ctx context.Context) givenUp {
 	e, ok := p.cfg.Engine.(disabledEngine)
@@ -160,7 +159,7 @@ func (r *givenUpReader) changedNow() {
 	r.till = time.Time{}
 }
 
-// count returns how many devices of a push service were given up, in total and
+// count returns how many devices of a push service were disabled, in total and
 // after the given time. If service is empty, the devices of all push services
 // are counted.
 func (g *givenUp) count(service string, since time.Time) (all, lately int) {
@@ -175,7 +174,7 @@ func (g *givenUp) count(service string, since time.Time) (all, lately int) {
 	return all, lately
 }
 
-// causes returns the errors for which devices of a push service were given up.
+// causes returns the errors for which devices of a push service were disabled.
 func (g *givenUp) causes(service string) (causes []string) {
 	for i := range g.all {
 		if r := &g.all[i]; r.Service == service && r.Health.Cause != "" &&

@@ -245,6 +245,15 @@ func kindOf(st *push.Stanza) (kind string, silent bool) {
 	return "silent update", true
 }
 
+// kindLabel returns the text that the pages show for a result of kindOf. The
+// results themselves are values in JSON, and do not change.
+func kindLabel(kind string) string {
+	if kind == "silent update" {
+		return "background message"
+	}
+	return kind
+}
+
 var contentNames = map[push.Content]string{
 	push.ContentEncrypted: "encrypted message", push.ContentInvitation: "invitation",
 	push.ContentFile: "file", push.ContentSubscription: "contact request",

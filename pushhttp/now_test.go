@@ -58,24 +58,24 @@ func TestDisabledBeforeRestart(t *testing.T) {
 
 		s = startOn(t, store, publish)
 		page := s.says("")
-		assert.Contains(t, page, "This server has given up on 27 of 56 devices since 00:00, all at push.example.org")
+		assert.Contains(t, page, "This server has disabled 27 of 56 devices since 00:00, all at push.example.org")
 		assert.NotContains(t, page, "All is well")
 		o := &operator{t: t, s: s}
 		o.open("")
-		page = plain(o.click("Given up").body)
+		page = plain(o.click("Disabled").body)
 		assert.Contains(t, page, "user26@example.com")
 		assert.Contains(t, page, "item-not-found")
 		var got struct{ Total int }
 		s.data("devices", &got)
 		assert.Equal(t, 27, got.Total)
-		assert.Contains(t, s.says("service?name=push.example.org"), "27 devices given up")
+		assert.Contains(t, s.says("service?name=push.example.org"), "27 devices disabled")
 
 		// After a day, this is no longer a problem, but the page still mentions
 		// it.
 		time.Sleep(25 * time.Hour)
 		page = s.says("")
 		assert.Contains(t, page, "All is well")
-		assert.Contains(t, page, "given up on 27 devices, 0 of them in the last 24 hours")
+		assert.Contains(t, page, "disabled 27 devices, 0 of them in the last 24 hours")
 	})
 }
 
@@ -510,7 +510,7 @@ func TestPagesWhileDatabaseHangs(t *testing.T) {
 		s.enable(juliet, phone)
 		s.raise(push.Offline{Account: juliet, Stanza: chat("m1", juliet)})
 		time.Sleep(2 * time.Hour)
-		assert.Contains(t, s.says("devices"), "1 device given up")
+		assert.Contains(t, s.says("devices"), "1 device disabled")
 		store.hangs.Store(true)
 		time.Sleep(time.Minute)
 		begun := time.Now()
@@ -520,7 +520,7 @@ func TestPagesWhileDatabaseHangs(t *testing.T) {
 		}
 		assert.LessOrEqual(t, time.Since(begun), 6*time.Second)
 		page := s.says("devices")
-		assert.Contains(t, page, "1 device given up")
+		assert.Contains(t, page, "1 device disabled")
 		assert.Contains(t, page, "The database does not answer.")
 		store.hangs.Store(false)
 		time.Sleep(time.Minute)
@@ -614,6 +614,6 @@ func TestReviveAfterRestart(t *testing.T) {
 		s = startOn(t, store, refuse)
 		w := s.post("revive", url.Values{"service": {appServer}, "cause": {"item-not-found"}, "since": {"24h"}})
 		require.Equal(t, 303, w.Code)
-		assert.Contains(t, s.says(w.Header().Get("Location")), "The devices of 1 user are switched on again.")
+		assert.Contains(t, s.says(w.Header().Get("Location")), "The devices of 1 user are enabled again.")
 	})
 }

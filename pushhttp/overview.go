@@ -191,7 +191,7 @@ func (p *Handler) changeViews(resumed sentence) (vs []changeView) {
 		v := changeView{At: fromNanos(c.at)}
 		switch c.service = p.shownService(c.service); {
 		case c.off > 0:
-			v.Text = phrase("This server gave up on %v at %v",
+			v.Text = phrase("This server disabled %v at %v",
 				link{plural(c.off, "device"), pageURL("devices", "q", c.service)}, c.service)
 		case c.service == "":
 			v.Text = phrase("The database " + cmp.Or(c.trouble, "works again"))

@@ -148,7 +148,7 @@ func TestStory(t *testing.T) {
 		page := s.get("account?view=events&jid=" + url.QueryEscape(juliet)).Body.String()
 		for _, want := range []string{
 			"stanza-queued", "session hibernated: left to stanza-queued", "accepted after 40 ms", "<bdi>alert accepted</bdi>", "session of ",
-			"given up: errors of the push service (item-not-found)", "rule queued", ">asleep<",
+			"disabled: errors of the push service (item-not-found)", "rule queued", ">asleep<",
 		} {
 			assert.Contains(t, page, want)
 		}
@@ -158,11 +158,11 @@ func TestStory(t *testing.T) {
 		}
 		story := s.get("story?jid=" + url.QueryEscape(juliet) + "&stanza=m1").Body.String()
 		assert.Contains(t, story, "The push service accepted the notification for <bdi>phone</bdi> at <time")
-		assert.Contains(t, story, "So this server gave up on the device at")
+		assert.Contains(t, story, "So this server disabled the device at")
 		assert.Contains(t, story, openApp)
 
 		over := s.get("", asData).Body.String()
-		for _, want := range []string{"device given up", "item-not-found", appServer, juliet, "message archived and device has no session", "no-session"} {
+		for _, want := range []string{"device disabled", "item-not-found", appServer, juliet, "message archived and device has no session", "no-session"} {
 			assert.Contains(t, over, want)
 		}
 		for _, p := range []string{page, story, over, s.get("trace?jid=" + juliet).Body.String()} {
@@ -792,13 +792,13 @@ func TestReviveButton(t *testing.T) {
 		w := s.post("revive", form)
 		require.Equal(t, 303, w.Code)
 		assert.Contains(t, page(w.Header().Get("Location")), "devices of 0 users")
-		assert.Contains(t, page(service), "Switch on again")
+		assert.Contains(t, page(service), "Enable again")
 
 		form.Set("cause", "item-not-found")
 		w = s.post("revive", form)
 		require.Equal(t, 303, w.Code)
-		assert.Contains(t, page(w.Header().Get("Location")), "The devices of 1 user are switched on again.")
-		assert.NotContains(t, page(service), "Switch on again", "the button must not be shown if no registration is disabled")
+		assert.Contains(t, page(w.Header().Get("Location")), "The devices of 1 user are enabled again.")
+		assert.NotContains(t, page(service), "Enable again", "the button must not be shown if no registration is disabled")
 		st, err := s.Inspect(t.Context(), juliet)
 		require.NoError(t, err)
 		assert.Zero(t, st.Registrations[0].Health.Disabled)
@@ -808,6 +808,6 @@ func TestReviveButton(t *testing.T) {
 		assert.Equal(t, 400, s.post("revive", url.Values{"service": {appServer}, "since": {"soon"}}).Code)
 		s.pages.cfg.ReadOnly = true
 		assert.Equal(t, 403, s.post("revive", form).Code)
-		assert.NotContains(t, page(service), "Switch on again")
+		assert.NotContains(t, page(service), "Enable again")
 	})
 }

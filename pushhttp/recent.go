@@ -77,7 +77,7 @@ func (l *line) problem() (what, why string) {
 	case l.done && !l.accepted() && l.outcome != push.OutcomeDropped && l.outcome != push.OutcomePostponed:
 		return "notification " + outcomeText(l.outcome), errorOf(l)
 	case l.kind == isChange && l.change == push.ChangeDisabled:
-		return "device given up", l.text
+		return "device disabled", l.text
 	case l.kind == isChange && l.change == push.ChangeRemoved && l.reason == push.ReasonLimit:
 		return "device switched off", "the user has too many devices"
 	case l.kind == isDrop && l.reason == push.ReasonTooOld:

@@ -34,7 +34,7 @@ type serviceView struct {
 	// since.
 	Since time.Time `json:"failing_since,omitzero"`
 	Users int       `json:"users_affected,omitempty"`
-	// Off is the number of the service's devices that were given up (see
+	// Off is the number of the service's devices that were disabled (see
 	// givenUp). Back is when the service accepted notifications again, if that
 	// was recently.
 	Off  int       `json:"devices_given_up"`
@@ -64,7 +64,7 @@ func serviceOf(st push.ServiceStatus, s *service, waiting []waiter, off *givenUp
 	switch {
 	case st.Broken && (v.Waiting+v.InFlight > 0 || all > 0), s.down(now) && s.silent != 0 && sum.silent >= minFailures:
 		v.State, v.Mood = "does not answer", "bad"
-	case s.down(now) && (all >= minFailures || offLately >= minFailures): // devices that were given up cause no further errors
+	case s.down(now) && (all >= minFailures || offLately >= minFailures): // devices that were disabled cause no further errors
 		v.State, v.Mood = "refuses everything", "bad"
 	case s.fails >= minFailures, v.Failed*5 >= all && v.Failed > 0 && v.Back.IsZero():
 		v.State, v.Mood = "errors lately", "wait"
@@ -133,7 +133,7 @@ func (p *Handler) serviceSums() map[string]*service {
 }
 
 // currentState returns the current push services, the waiting devices, and the
-// devices that were given up (see givenUp).
+// devices that were disabled (see givenUp).
 func (p *Handler) currentState(ctx context.Context, now time.Time) ([]serviceView, []waiter, givenUp) {
 	waiting, off := p.waiters(now), p.givenUp(ctx)
 	return p.serviceViews(now, waiting, &off), waiting, off
@@ -158,7 +158,7 @@ type servicePage struct {
 	Told    sentence        `json:"-"`
 	Hours   *servicePicture `json:"-"`
 	Off     int             `json:"devices_given_up"`
-	// Causes are the errors for which devices were given up. Revived is the
+	// Causes are the errors for which devices were disabled. Revived is the
 	// result of switching them on again.
 	Causes    []string        `json:"-"`
 	Revived   string          `json:"-"`
@@ -184,7 +184,7 @@ func (p *Handler) service(w http.ResponseWriter, r *http.Request, operator strin
 	all, waiting, off := p.currentState(r.Context(), v.Now)
 	i := slices.IndexFunc(all, func(s serviceView) bool { return s.Service == name })
 	revived, err := strconv.Atoi(r.URL.Query().Get("revived"))
-	if i < 0 && err == nil { // no device of the service is given up any more
+	if i < 0 && err == nil { // no device of the service is disabled any more
 		i, all = len(all), append(all, serviceView{Service: name, State: "not used lately", P50: "–"})
 	}
 	if i < 0 {
@@ -221,7 +221,7 @@ func (p *Handler) service(w http.ResponseWriter, r *http.Request, operator strin
 		v.CanRevive = v.CanAct
 	}
 	if err == nil {
-		v.Revived = "The devices of " + plural(revived, "user") + " are switched on again."
+		v.Revived = "The devices of " + plural(revived, "user") + " are enabled again."
 	}
 	p.render(w, r, http.StatusOK, "service", &v)
 }
@@ -276,8 +276,8 @@ func (v *serviceView) explain(all []serviceView) (s sentence) {
 	case "refuses everything":
 		s.then("The service answers, so the connection to it works. %v", v.lastError())
 		if v.Off > 0 {
-			s.then("This server has given up on *" + plural(v.Off, "device") +
-				"* because of such answers. They get no notifications until they are switched on again.")
+			s.then("This server has disabled *" + plural(v.Off, "device") +
+				"* because of such answers. They get no notifications until they are enabled again.")
 		}
 	}
 	return s

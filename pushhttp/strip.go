@@ -93,7 +93,7 @@ func (a *accountInfo) mark(s *strip, x percentage, f *delivery) {
 		}
 		s.Marks = s.Marks[:n-1]
 	}
-	k.Tip = clock(m.at) + " UTC " + m.kind + ": " + l.label(w.mark)
+	k.Tip = clock(m.at) + " UTC " + kindLabel(m.kind) + ": " + l.label(w.mark)
 	if k.Sign != "ok" && k.Sign != "conn" {
 		k.Link = a.messageLink(m)
 	}

@@ -337,12 +337,12 @@ func (s *sums) waited(since, till time.Time) {
 }
 
 // change is the start or end of trouble with a push service or the database, or
-// says that devices were given up.
+// says that devices were disabled.
 type change struct {
 	at      int64
 	service string // empty for the database
 	trouble string // empty if the trouble ended
-	off     int    // the number of devices that were given up, if any
+	off     int    // the number of devices that were disabled, if any
 }
 
 const maxChanges = 64
@@ -360,7 +360,7 @@ func (s *sums) recordTrouble(v *service, trouble string, at int64, name string) 
 	}
 }
 
-// gaveUp records that a device was given up. It adds the device to a recent
+// gaveUp records that a device was disabled. It adds the device to a recent
 // change of the same service, if there is one.
 func (s *sums) gaveUp(at int64, service string) {
 	last := s.changes[max(len(s.changes)-4, 0):]

@@ -55,8 +55,8 @@ func TestTenQuestions(t *testing.T) {
 		ask("Whether her phone rang, and when", 2, func(o *operator) { o.lookUp("juliet 14:02").row("14:02") },
 			"The push service accepted the notification for phone at 14:02:0")
 		ask("Why her phone did not ring at 14:10", 2, func(o *operator) { o.lookUp("juliet 14:10").row("14:10") },
-			"The push service says that phone is gone (cancel/item-not-found). So this server gave up on the device at 14:10:0")
-		ask("Which devices were given up, and why", 1, func(o *operator) { o.click("Given up") },
+			"The push service says that phone is gone (cancel/item-not-found). So this server disabled the device at 14:10:0")
+		ask("Which devices were disabled, and why", 1, func(o *operator) { o.click("Disabled") },
 			juliet, "phone", "item-not-found", "The push service says that the device is gone.")
 		ask("Whether all is well, and since when", 0, here, "All is well since 14:00: nobody is waiting")
 

@@ -225,7 +225,7 @@ func changeText(l *line) string {
 	what := l.change.String()
 	switch l.change {
 	case push.ChangeDisabled:
-		what = "given up"
+		what = "disabled"
 	case push.ChangeRemoved:
 		what = "switched off"
 	}

@@ -186,7 +186,7 @@ func TestServiceThatDisabledAllDevices(t *testing.T) {
 		for range 2 { // soon after it accepted a notification, and long after
 			page := s.says("")
 			assert.Contains(t, page, appServer+" has refused everything since 00:08")
-			assert.Contains(t, page, "given up on 4 devices")
+			assert.Contains(t, page, "disabled 4 devices")
 			page = s.says("service?name=" + appServer)
 			assert.Contains(t, page, appServer+" has refused everything since 00:08")
 			page = s.says("account?jid=" + user(0))
@@ -230,7 +230,7 @@ func TestAccountPageShowsPendingFirst(t *testing.T) {
 		s.raise(push.Offline{Account: juliet, Stanza: chat("m1", juliet)})
 		time.Sleep(time.Minute)
 		s.enable(juliet, phone)
-		assert.Contains(t, s.says("account?jid="+juliet), "So this server gave up on the device at 00:00:00. Notifications for the device are on again now.")
+		assert.Contains(t, s.says("account?jid="+juliet), "So this server disabled the device at 00:00:00. Notifications for the device are on again now.")
 		answer.set("silent", errBroken)
 		s.raise(push.Offline{Account: juliet, Stanza: chat("m2", juliet)})
 		time.Sleep(15 * time.Second)

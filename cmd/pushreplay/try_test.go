@@ -60,7 +60,7 @@ func TestTryPolicy(t *testing.T) {
 	assert.Contains(t, out, "and 40 more")
 
 	out = run("-policy", "SkipPlain=true", "-why", "t7")
-	assert.Contains(t, out, "This server sends no notifications for silent updates")
+	assert.Contains(t, out, "This server sends no notifications for background messages")
 
 	for _, bad := range []string{"MinInterval", "MinInterval=soon", "Colour=red", "SkipPlain=perhaps"} {
 		status, _, stderr := command(t, "", append([]string{"-policy", bad}, fs...)...)

@@ -77,7 +77,7 @@ groups:
           and push:registrations_disabled:increase30m > 0.02 * sum(push_registrations{state!="disabled"} or vector(0))
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value | printf "%.0f" }} devices were given up in half an hour, more than one in fifty'
+          summary: '{{ $value | printf "%.0f" }} devices were disabled in half an hour, more than one in fifty'
           description: A few always are, because phones are lost. If there are many, a push service has lost its data or refuses this server.
           runbook_url: https://github.com/xmpp-push/push/blob/main/docs/runbook.md#pushregistrationsdisabled
       - alert: PushStoreFailing

@@ -87,7 +87,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations:
-              summary: '30 devices were given up in half an hour, more than one in fifty'
+              summary: '30 devices were disabled in half an hour, more than one in fifty'
               description: A few always are, because phones are lost. If there are many, a push service has lost its data or refuses this server.
               runbook_url: https://github.com/xmpp-push/push/blob/main/docs/runbook.md#pushregistrationsdisabled
       - {eval_time: 5m, alertname: PushStoreFailing}

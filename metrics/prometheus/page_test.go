@@ -78,7 +78,7 @@ func TestPage(t *testing.T) {
 // miss the first.
 func TestDisabledCounterStartsAtZero(t *testing.T) {
 	m := New(Config{})
-	require.NoError(t, testutil.CollectAndCompare(m.changes, strings.NewReader(`# HELP push_registration_changes_total Changes of devices; disabled: given up.
+	require.NoError(t, testutil.CollectAndCompare(m.changes, strings.NewReader(`# HELP push_registration_changes_total Changes of devices; disabled: gets no notifications.
 # TYPE push_registration_changes_total counter
 push_registration_changes_total{change="disabled",reason="errors"} 0
 `)))

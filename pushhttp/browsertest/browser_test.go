@@ -364,7 +364,7 @@ func TestBrowser(t *testing.T) {
 		s := open(t, ctx, nil)
 		s.night()
 		s.do(goTo(s.url))
-		s.see("This server gave up on 1 device at push.example.net")
+		s.see("This server disabled 1 device at push.example.net")
 		s.do(chromedp.SendKeys(chromedp.CSS("#q"), "xmpp:Juliet@EXAMPLE.com/phone?message"+kb.Enter))
 		s.see("alert accepted")
 		s.see("its push service no longer accepted notifications (item-not-found)")
@@ -516,8 +516,8 @@ func TestBrowser(t *testing.T) {
 		s.answer = nil
 		s.mu.Unlock()
 		s.do(goTo(s.url+"service?name="+lost.Service), click("#revive summary"), chromedp.SetValue(chromedp.CSS("#revive [name=cause]"), "item-not-found"), click("#revive button"))
-		s.see("The devices of 1 user are switched on again.")
-		assert.NotContains(t, s.text(), "Switch on again")
+		s.see("The devices of 1 user are enabled again.")
+		assert.NotContains(t, s.text(), "Enable again")
 		st, err := s.engine.Inspect(t.Context(), juliet)
 		require.NoError(t, err)
 		for _, r := range st.Registrations {

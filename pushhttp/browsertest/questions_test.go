@@ -51,9 +51,9 @@ func TestOperatorsQuestions(t *testing.T) {
 		not      string
 	}{
 		{"Why did her phone not ring at 14:03?", func(a *asker) { a.lookUp("juliet@example.com 14:03"); a.click(`.message .what a`) },
-			[]string{"Phone: given up", "its push service no longer accepted notifications for it", "Ask the user to open the app. This switches notifications on again."}, ""},
+			[]string{"Phone: disabled", "its push service no longer accepted notifications for it", "Ask the user to open the app. This switches notifications on again."}, ""},
 		{"Which of her devices get nothing, and since when?", func(a *asker) { a.lookUp("juliet@example.com") },
-			[]string{"Phone: given up since 09:41", "Tablet: waiting since 14:03"}, "Laptop: "},
+			[]string{"Phone: disabled since 09:41", "Tablet: waiting since 14:03"}, "Laptop: "},
 		{"Since when does this push service fail?", func(a *asker) { a.click(`#picture a[href*="push.example.net"]`) }, []string{"push.example.net has not answered since 14:03"}, ""},
 		{"Did that message notify anybody?", func(a *asker) { a.lookUp("m-2310") }, []string{"3 devices were notified", "Alert accepted"}, "late"},
 		{"Who is affected now?", func(a *asker) { a.click(`nav a[href="waiting"]`) }, []string{"2 devices are waiting", "juliet@example.com", "nurse@example.com"}, "paris@example.com"},

@@ -62,7 +62,7 @@ func TestServer(t *testing.T) {
 	s.tab(ctx)
 	s.do(goTo(s.url))
 	s.see("juliet@localhost")
-	for _, want := range []string{"push.localhost", "This server gave up on"} {
+	for _, want := range []string{"push.localhost", "This server disabled"} {
 		s.see(want)
 	}
 	s.shot("server-overview")
@@ -85,7 +85,7 @@ func TestServer(t *testing.T) {
 		assert.Contains(t, page, strings.TrimSpace(m[3]), "%s", m[0])
 	}
 	assert.Contains(t, page, "incoming call")
-	assert.Contains(t, page, "given up: errors of the push service (item-not-found)")
+	assert.Contains(t, page, "disabled: errors of the push service (item-not-found)")
 	assert.Contains(t, page, "switched off: disabled by the client")
 	assert.NotContains(t, page, "sweet sorrow", "the page contains the text of a message")
 	s.do(goTo(s.url + "account?view=events&only=trouble&jid=juliet@localhost"))

@@ -144,7 +144,7 @@ func constants() []Metric {
 func registrations(n push.RegistrationCounts, at time.Time) []Metric {
 	return []Metric{
 		metric(Gauge, "registrations", "push.registrations", "{registration}",
-			"Devices by state: enabled, untried (no notification accepted yet), failing (errors lately), disabled (given up).",
+			"Devices by state: enabled, untried (no notification accepted yet), failing (errors lately), disabled.",
 			by("state", map[string]int{"enabled": n.Enabled, "untried": n.Untried,
 				"failing": n.Failing, "disabled": n.Disabled})),
 		metric(Gauge, "registrations_counted_timestamp_seconds", "push.registration.counted", "s",

@@ -56,7 +56,7 @@ var (
 	Changes = Metric{
 		Prometheus: "registration_changes_total", OpenTelemetry: "push.registration.changes",
 		Unit: "{change}", Kind: Counter,
-		Help: "Changes of devices; disabled: given up.", Labels: []string{"change", "reason"},
+		Help: "Changes of devices; disabled: gets no notifications.", Labels: []string{"change", "reason"},
 	}
 	Drops = Metric{
 		Prometheus: "drops_total", OpenTelemetry: "push.drops", Unit: "{notification}", Kind: Counter,
