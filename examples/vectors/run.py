@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the test vectors of docs/vectors.md against rules written in Python.
+"""Runs the test vectors of README.md against rules written in Python.
 
     python3 run.py vectors.jsonl [SCENARIO...]
 

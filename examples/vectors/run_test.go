@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// TestPython runs the vectors as described in docs/vectors.md, with the basic
+// TestPython runs the vectors as described in README.md, with the basic
 // rules in Python.
 func TestPython(t *testing.T) {
 	if _, err := exec.LookPath("python3"); err != nil {
@@ -18,7 +18,7 @@ func TestPython(t *testing.T) {
 		}
 		t.Skip("this test needs python3")
 	}
-	out, err := exec.Command("python3", "run.py", "../../docs/vectors.jsonl").CombinedOutput()
+	out, err := exec.Command("python3", "run.py", "vectors.jsonl").CombinedOutput()
 	var failed *exec.ExitError // the program does not implement all rules
 	if err != nil && (!errors.As(err, &failed) || failed.ExitCode() != 1) || !regexp.MustCompile(`\n\d+ of \d+ scenarios pass\n$`).Match(out) {
 		t.Fatalf("%v\n%s", err, out)
@@ -31,7 +31,7 @@ func TestPython(t *testing.T) {
 	if !strings.Contains(string(out), "FAIL mention: event 1, groupchat: too much {('push.example.net', 'n1', 'none1')}, too little {}\n") {
 		t.Error("the program does not report the difference")
 	}
-	page, err := os.ReadFile("../../docs/vectors.md")
+	page, err := os.ReadFile("README.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -41,7 +41,7 @@ func TestPython(t *testing.T) {
 	}
 	for _, m := range regexp.MustCompile("(?s)```python\n(.*?)```").FindAllSubmatch(page, -1) {
 		if !strings.Contains(string(program), string(m[1])) {
-			t.Errorf("docs/vectors.md contains code that is not in run.py:\n%s", m[1])
+			t.Errorf("README.md contains code that is not in run.py:\n%s", m[1])
 		}
 	}
 }

@@ -13,7 +13,7 @@ import (
 // told is a notification of a device about a stanza.
 type told struct{ user, service, node, stanza string }
 
-// scenario is one of the test vectors described in docs/vectors.md.
+// scenario is one of the test vectors described in examples/vectors.
 type scenario struct {
 	name  string
 	trace bytes.Buffer
@@ -26,7 +26,7 @@ type scenario struct {
 }
 
 func readVectors(t *testing.T) (list []*scenario) {
-	text, err := os.ReadFile("../../docs/vectors.jsonl")
+	text, err := os.ReadFile("../../examples/vectors/vectors.jsonl")
 	if err != nil {
 		t.Fatal(err)
 	}

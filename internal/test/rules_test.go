@@ -28,7 +28,7 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
-var update = flag.Bool("update", false, "write what the scenarios of testdata/rules give into them, and into docs/vectors.jsonl; read the diff before you commit it")
+var update = flag.Bool("update", false, "write what the scenarios of testdata/rules give into them, and into examples/vectors/vectors.jsonl; read the diff before you commit it")
 
 // TestRules runs the scenarios of testdata/rules. Each line is an action at a
 // time. The indented lines below it are its results.
@@ -270,14 +270,14 @@ func (s *story) line(line, shown string) error {
 			s.sim.account(juliet).Account = OpenAccount(juliet, &s.policy)
 		}
 		slices.SortFunc(s.sim.accounts, func(a, b *simAccount) int { return cmp.Compare(a.name, b.name) })
-		s.vectors.begin(shown)
+		s.vectors.begin()
 	}
 	at := s.start.Add(after)
 	if at.Before(s.lineAt) {
 		return fmt.Errorf("earlier than the line before")
 	}
 	s.sim.advance(at) // print the results of the previous line
-	s.vectors.line(words[1], shown)
+	s.vectors.line(words[1])
 	s.out.WriteString(shown)
 	s.lineAt = at
 	return s.happen(words[1], words[2:])

@@ -19,16 +19,15 @@ import (
 	"github.com/xmpp-push/push/trace"
 )
 
-const vectorsFile = "../../docs/vectors.jsonl"
+const vectorsFile = "../../examples/vectors/vectors.jsonl"
 
-// vectors writes the scenarios in the format of docs/vectors.md, for authors of
-// other servers in any language. Each line has the trace format, with its
+// vectors writes the scenarios in the format of examples/vectors, for authors
+// of other servers in any language. Each line has the trace format, with its
 // results.
 type vectors struct {
 	*story
 	w     *trace.Writer
 	lines []*vector
-	notes string // comments before the next line
 	// ours is set if a scenario is about methods of this library, and not about
 	// the behaviour of a server.
 	ours bool
@@ -38,7 +37,6 @@ type vectors struct {
 type vector struct {
 	Type     string          `json:"type"`
 	Scenario string          `json:"scenario,omitempty"`
-	About    string          `json:"about,omitempty"`
 	Host     string          `json:"host,omitempty"`
 	Replies  string          `json:"replies,omitempty"`
 	Started  int             `json:"started,omitempty"`
@@ -108,30 +106,16 @@ type outcome struct {
 
 func newVectors(s *story) *vectors { return &vectors{story: s, w: trace.NewWriter(true)} }
 
-// comments returns the comments in the lines of a scenario.
-func comments(lines string) string {
-	var found []string
-	for l := range strings.SplitSeq(lines, "\n") {
-		if text, ok := strings.CutPrefix(l, "#"); ok {
-			found = append(found, strings.TrimSpace(text))
-		}
-	}
-	return strings.Join(found, " ")
-}
-
 // line is called before a line of the scenario is run.
-func (v *vectors) line(verb, shown string) {
-	if len(v.lines) > 1 || v.sim.number > 0 { // the first comments are about the whole scenario
-		v.notes = comments(shown)
-	}
+func (v *vectors) line(verb string) {
 	v.ours = v.ours || slices.Contains([]string{"load", "reload", "remove", "flush", "abandon", "prune", "restart"}, verb)
 }
 
 // begin writes the first lines, and records all results from then on.
-func (v *vectors) begin(shown string) {
+func (v *vectors) begin() {
 	policy, err := json.Marshal(trace.Policy(v.policy))
 	require.NoError(v.t, err)
-	v.lines = append(v.lines, &vector{Type: "config", About: comments(shown), Host: "example.com", Replies: "trace", Policy: policy})
+	v.lines = append(v.lines, &vector{Type: "config", Host: "example.com", Replies: "trace", Policy: policy})
 	for _, a := range v.sim.accounts {
 		st := a.Status(v.start)
 		for i := range st.Registrations {
@@ -198,7 +182,6 @@ func (v *vectors) add(data []byte) *vector {
 	in := json.NewDecoder(bytes.NewReader(data))
 	in.DisallowUnknownFields()
 	require.NoError(v.t, in.Decode(l), "%s", data)
-	l.About, v.notes = v.notes, ""
 	v.lines = append(v.lines, l)
 	return l
 }
