@@ -193,7 +193,8 @@ func (noNotification) Token() (xml.Token, error) { return nil, errNoNotification
 // guessable.
 //
 // A message of Push 2.0 includes only the newest stanza of n.Carried. Use Split
-// to send all of them.
+// to send all of them. Its id must be a UUID, because push services pass it on
+// to Apple.
 func (n *Notification) AppendStanza(dst []byte, from, id string) []byte {
 	if n.IsPush2() {
 		return n.appendMessage(dst, from, id)

@@ -453,9 +453,9 @@ const (
 	// an hour is counted. After Policy.MaxRefusals counted errors, the
 	// registration is disabled.
 	OutcomeRefused
-	// OutcomeFailed means that the publish is repeated. At most one such error
-	// an hour is counted. After Policy.MaxErrors counted errors, the
-	// registration is disabled.
+	// OutcomeFailed means that the publish is repeated if the error can be
+	// temporary. At most one such error an hour is counted. After
+	// Policy.MaxErrors counted errors, the registration is disabled.
 	//
 	// With Push 2.0 the publish is not repeated, and the registration is
 	// disabled after Policy.DisableAfter.
