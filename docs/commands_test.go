@@ -59,7 +59,7 @@ func TestCommands(t *testing.T) {
 		t.Fatal(err)
 	}
 	total := 0
-	for _, page := range append(pages, "../README.md", "../pushhttp/README.md", "../store/sql/README.md") {
+	for _, page := range append(pages, readmes...) {
 		for _, c := range commands(t, page) {
 			total++
 			if filepath.Dir(page) == "." {

@@ -16,6 +16,14 @@ import (
 	"github.com/xmpp-push/push"
 )
 
+// readmes lists the pages outside this folder whose names and commands are
+// checked.
+var readmes = []string{
+	"../README.md", "../cluster/jetstream/README.md", "../examples/server/README.md",
+	"../examples/vectors/README.md",
+	"../pushhttp/README.md", "../store/sql/README.md", "../webpush/README.md",
+}
+
 // slug returns the anchor of a heading.
 func slug(heading string) string {
 	var b strings.Builder
@@ -241,7 +249,9 @@ func TestDefaultsOnPages(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		line := regexp.MustCompile(`(?m)^.*` + regexp.QuoteMeta(c.line) + `.*$`).FindString(string(b))
+		// Join the lines of each paragraph. The rows of tables stay apart.
+		joined := regexp.MustCompile(`([^\n])\n([^\n|])`).ReplaceAllString(string(b), "$1 $2")
+		line := regexp.MustCompile(`(?m)^.*` + regexp.QuoteMeta(c.line) + `.*$`).FindString(joined)
 		for _, v := range c.says {
 			if text := words[v]; text == "" || !strings.Contains(strings.ReplaceAll(line, "a week", "7 days"), text) {
 				t.Errorf("%s does not say %v (%q) in the line with %q: %s", c.page, v, text, c.line, line)

@@ -153,7 +153,7 @@ func TestNames(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, page := range append(pages, "../README.md", "../pushhttp/README.md", "../store/sql/README.md") {
+	for _, page := range append(pages, readmes...) {
 		if page == "CHANGELOG.md" { // it mentions names of earlier versions
 			continue
 		}

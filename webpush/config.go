@@ -45,7 +45,7 @@ type Config struct {
 	// If nil, the server connects directly. Environment variables are ignored.
 	//
 	// The proxy resolves the names of push services. The proxy must then
-	// prevent connections to private addresses: see docs/webpush.md.
+	// prevent connections to private addresses: see the README.
 	Proxy *url.URL
 
 	// Resolve returns the addresses of a host. If nil, package net resolves the

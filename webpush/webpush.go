@@ -19,7 +19,7 @@
 //   - It answers requests for the server's key with [Publisher.AnswerServices].
 //   - It announces [Feature] for its domain.
 //
-// docs/webpush.md is for authors of web clients.
+// The README has the details. docs/webpush.md is for authors of web clients.
 package webpush
 
 import (

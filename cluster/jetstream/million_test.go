@@ -19,7 +19,7 @@ import (
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
 )
 
-var accounts = flag.Int("accounts", 500, "number of accounts in TestTakeoverOfMany; docs/cluster.md uses 1000000")
+var accounts = flag.Int("accounts", 500, "number of accounts in TestTakeoverOfMany; the README uses 1000000")
 
 // made is a store with many accounts, each with one phone.
 type made struct{ push.Store }

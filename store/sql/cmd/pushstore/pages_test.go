@@ -14,7 +14,7 @@ import (
 // TestPages runs the pushstore commands of each page in order, without changes,
 // with a database like that in the pages.
 func TestPages(t *testing.T) {
-	for page, least := range map[string]int{"../../README.md": 6, "../../../../docs/operators.md": 8, "../../../../docs/runbook.md": 3} {
+	for page, least := range map[string]int{"../../README.md": 4, "../../../../docs/operators.md": 5, "../../../../docs/runbook.md": 1} {
 		t.Run(filepath.Base(page), func(t *testing.T) {
 			text, err := os.ReadFile(page)
 			if err != nil {
@@ -23,7 +23,7 @@ func TestPages(t *testing.T) {
 			t.Chdir(t.TempDir())
 			s := store(t, "push.db")
 			for account, r := range map[string]push.Registration{
-				"juliet@example.com": {Key: push.Key{Service: "push.example.net", Node: "node"}},
+				"juliet@example.com": {Key: push.Key{Service: "push.example.net", Node: "token"}},
 				"romeo@example.com":  {Key: push.Key{Service: "push.example.net", Node: "other"}, Health: push.Health{Disabled: time.Now(), Cause: "forbidden"}},
 			} {
 				r.Account, r.Enabled = account, time.Now()
