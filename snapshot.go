@@ -73,6 +73,7 @@ var sections = []section{
 	{43, codeMissing},
 	{45, codeNormalTimeouts},
 	{47, codeQueuedEarly},
+	{49, codeCountFrom},
 }
 
 // AppendBinary appends a snapshot of the account to b. Equal accounts have
@@ -676,6 +677,16 @@ func codeQueuedEarly(c *codec, a *Account) {
 			f := &r.missing.queuedEarly[j]
 			c.uint32(&f.id, &f.message, &f.from)
 			codeNumber(c, &f.content, math.MaxUint8)
+		}
+	}
+}
+
+// codeCountFrom codes pacer.countFrom. Without this section, two errors within
+// an hour can both count against a registration.
+func codeCountFrom(c *codec, a *Account) {
+	for i, r := range a.regs {
+		if c.entry(i, r.pace.countFrom != 0) {
+			c.instant(&r.pace.countFrom)
 		}
 	}
 }
