@@ -251,6 +251,9 @@ func (n names) chunks(p int) string { return fmt.Sprintf("$KV.%s.p%d.>", n.snaps
 // Join makes this server a node of the cluster. The first node also creates the
 // streams in JetStream. Join returns when the node can accept events. ctx
 // limits only Join, not the life of the Node.
+//
+// The Node can call the Publisher and the hooks as soon as it has joined. If
+// they use the result of Join, guard that variable with a lock.
 func Join(ctx context.Context, cfg Config) (*Node, error) {
 	return joinAt(ctx, cfg, time.Now)
 }

@@ -219,12 +219,6 @@ func (f *nodes) script() {
 	f.must(phone.Settle(f.ctx))
 	f.say("juliet", "resumed at "+first.name)
 
-	// When a server dies, the other servers decide again about messages to its
-	// sessions, because the sessions may not have received them. This applies
-	// to messages from the last 3 seconds before the server's last sign of
-	// life. Wait until the messages above are older.
-	time.Sleep(3 * time.Second)
-
 	f.t.print(
 		"\n" + first.name + " is killed while the phone is connected to it. Its session is lost, but the next message must ring.",
 	)
