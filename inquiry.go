@@ -3,6 +3,7 @@ package push
 import (
 	"cmp"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/xmpp-push/push/internal/addr"
@@ -255,6 +256,9 @@ func (q *inquiry) collectFacts(st *Stanza, d *Decision) {
 	if info := a.chatInfo(c, st, q.index, &q.f); info != nil {
 		c.info, c.hasInfo = *info, !c.hookFailed
 		c.self.Info, c.self.OccupantID = info, info.OccupantID
+		if len(a.sessions) > 1 && a.isOnline() {
+			c.defaultNick, _, _ = strings.Cut(q.account, "@")
+		}
 		c.sentByUser = c.isFromUser(st)
 	}
 	if st.Type == MessageGroupchat {

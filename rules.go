@@ -796,6 +796,10 @@ type chatFacts struct {
 	// self is the user's identity in the chat.
 	self Self
 
+	// defaultNick is the name of the account if it has several sessions, and
+	// one is connected. Otherwise it is empty.
+	defaultNick string
+
 	// collected is set when the other fields have been filled in.
 	collected bool
 	// hasInfo is set if the host has provided info.
@@ -823,12 +827,16 @@ type chatFacts struct {
 
 // isFromUser reports whether the user has sent a message to a room. It returns
 // false if the user's identity in the room is unknown.
+//
+// If the host knows only one nickname, another client of the user may have the
+// nickname that clients choose by default: the name of the account.
 func (c *chatFacts) isFromUser(st *Stanza) bool {
 	if id := c.info.OccupantID; id != "" && st.Details != nil && st.Details.OccupantID != "" {
 		return st.Details.OccupantID == id
 	}
 	room, nick, _ := strings.Cut(st.From, "/")
-	return room == c.jid && c.info.hasNick(nick)
+	return room == c.jid && (c.info.hasNick(nick) ||
+		nick != "" && nick == c.defaultNick && c.info.Nick != "" && len(c.info.Nicks) == 0)
 }
 
 // mention reports whether the stanza mentions the user. A reply to the user and

@@ -852,6 +852,10 @@ type ChatInfo struct {
 	// Nicks are further nicknames of the user in the room. Each of the user's
 	// clients can have its own nickname. The user is the author of messages
 	// from all of them, and is mentioned by all of them.
+	//
+	// Nicks can repeat Nick. A host that knows all nicknames should do that. If
+	// only Nick is set and another client is connected, a message under the
+	// name of the account counts as the user's too.
 	Nicks []string `json:"nicks,omitempty"`
 	// OccupantID is the user's occupant-id in the room (XEP-0421). The presence
 	// with status 110 contains it too.

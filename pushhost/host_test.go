@@ -471,6 +471,19 @@ func TestNicknamesAreAddedToTheHook(t *testing.T) {
 	})
 }
 
+// The Engine must not guess that a connected laptop has the account's name in
+// the room.
+func TestNamesake(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		phone := w.phone("phone")
+		w.login("laptop")
+		join(phone, "capulet")
+		phone.Disconnected()
+		phone.ToClient(said("juliet", "1", "Hi"))
+		w.want("phone")
+	})
+}
+
 func TestWaysToLeaveARoom(t *testing.T) {
 	for name, leave := range map[string]func(*pushhost.Session){
 		"stays":       nil,

@@ -187,9 +187,7 @@ func (a *accountState) addNicks(info *push.ChatInfo, room string) bool {
 	defer a.mu.Unlock()
 	all, ok := a.rooms[room]
 	for _, nick := range all.nicks {
-		if info.Nick == "" {
-			info.Nick = nick
-		} else if nick != info.Nick && !slices.Contains(info.Nicks, nick) {
+		if info.Nick = cmp.Or(info.Nick, nick); !slices.Contains(info.Nicks, nick) {
 			info.Nicks = append(slices.Clip(info.Nicks), nick)
 		}
 	}
