@@ -36,7 +36,8 @@ import (
 //   - engine_publish.go: how notifications are sent to push services
 //   - engine_close.go: New, Close, and how pending notifications survive a
 //     restart
-//   - engine_status.go: status reports, and the checks of Config.Strict
+//   - engine_status.go: status reports
+//   - engine_strict.go: the checks of Config.Strict
 
 // Engine handles events, decides whom to notify, and publishes. It keeps an
 // account in memory while the account has a session or something is pending. It
