@@ -40,8 +40,12 @@ type accountState struct {
 	// receivedIDs.
 	received []Element
 	// linger keeps the account after a session has ended with a queue, because
-	// the server may now store the queue offline. It is nil otherwise.
+	// the server may now store the queue offline. It also keeps the account
+	// after a failure. It is nil otherwise.
 	linger *time.Timer
+	// failure is the last error of the Engine, and failedAt is its time.
+	failure  error
+	failedAt time.Duration
 	// rooms contains the user's nicknames, by room. Steps change it, so it
 	// agrees with the event that the Engine is handling.
 	rooms map[string]nicknames
@@ -91,6 +95,13 @@ func (h *Host) lock(jid string) *accountState {
 	}
 }
 
+// loadAccount returns the state of an account, or nil if it has none.
+func (h *Host) loadAccount(jid string) *accountState {
+	v, _ := h.accounts.Load(jid)
+	a, _ := v.(*accountState)
+	return a
+}
+
 // removeIfIdle removes the account from its Host if nothing needs it. a.mu must
 // be held.
 func (a *accountState) removeIfIdle() {
@@ -132,8 +143,12 @@ func (a *accountState) unlockAndThrottle() {
 	}
 }
 
-// wait waits until the steps that were posted so far have run.
+// wait waits until the steps that were posted so far have run. a can be
+// nil.
 func (a *accountState) wait(ctx context.Context) error {
+	if a == nil {
+		return nil
+	}
 	if ctx == nil {
 		ctx = context.Background()
 	}
@@ -162,7 +177,7 @@ func (a *accountState) run() {
 		}
 	}()
 	for s, ok := a.next(); ok; s, ok = a.next() {
-		_ = a.host.hostCode.Guard(func() error { a.host.runStep(s); return nil })
+		_ = a.host.hostCode.Guard(func() error { a.runStep(s); return nil })
 	}
 	finished = true
 }
@@ -187,22 +202,29 @@ func (a *accountState) next() (s step, ok bool) {
 }
 
 // runStep passes the event of a step to the Engine, and logs its error.
-func (h *Host) runStep(s step) {
-	ev := s.event()
+func (a *accountState) runStep(s step) {
+	h, ev := a.host, s.event()
 	if ev == nil {
 		return
 	}
 	ctx, cancel := context.WithDeadline(context.Background(), h.started.Add(s.posted+eventTimeout))
 	defer cancel()
 	_, err := h.engine.Handle(ctx, ev)
-	if err != nil && !errors.Is(err, push.ErrMisuse) { // Host.Misuses has these
-		h.log.Error("pushhost: the Engine returned an error", "event", ev.Name(),
-			"account", ev.Subject().Account, "err", err)
+	if err == nil || errors.Is(err, push.ErrMisuse) { // Host.Misuses has these
+		return
 	}
+	h.log.Error("pushhost: the Engine returned an error", "event", ev.Name(), "account", a.jid, "err", err)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.failure, a.failedAt = err, h.now()
+	a.stay()
 }
 
 // stay keeps the account for lingerTime. a.mu must be held.
 func (a *accountState) stay() {
+	if a.host.closed.Load() {
+		return
+	}
 	if a.linger != nil {
 		a.linger.Stop()
 	}

@@ -278,26 +278,35 @@ func (h *Host) Handle(ctx context.Context, ev push.Event) (push.Decision, error)
 	if err := push.CheckEvent(ev); err != nil {
 		return push.Decision{}, err
 	}
-	if err := h.Wait(ctx, ev.Subject().Account); err != nil {
+	if err := h.loadAccount(accountOf(ev.Subject().Account)).wait(ctx); err != nil {
 		return push.Decision{}, err
 	}
 	return h.engine.Handle(ctx, ev)
 }
 
-// Wait waits until the Engine has received the events of all earlier calls for
-// an account. It returns the error of ctx if ctx ends first.
+// Wait waits until the Engine has handled the events of all earlier calls for
+// an account. It returns the error of ctx if ctx ends first. If the Engine has
+// refused an event of the account during the call or in the second before, Wait
+// returns that error. The package gives the Engine 30 seconds for an event, and
+// does not repeat it.
 //
-// The events are otherwise lost if the process is killed at once. So the node
-// of a cluster calls Wait before it confirms a message to its sender.
+// Pending events are lost if the process is killed. So the node of a cluster
+// calls Wait before it confirms a message to its sender. After an error, it can
+// call Message again.
 func (h *Host) Wait(ctx context.Context, account string) error {
 	if h.isOff() {
 		return nil
 	}
-	a, ok := h.accounts.Load(accountOf(account))
-	if !ok {
+	began, a := h.now(), h.loadAccount(accountOf(account))
+	if err := a.wait(ctx); err != nil || a == nil {
+		return err
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.failedAt < began-time.Second {
 		return nil
 	}
-	return a.(*accountState).wait(ctx)
+	return a.failure
 }
 
 // Close ends the remaining sessions, raises the pending events, and closes the

@@ -816,8 +816,22 @@ func TestPendingEventsAreLimited(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 		defer cancel()
 		require.ErrorContains(t, h.Close(ctx), "pending events")
-		require.NoError(t, h.Wait(t.Context(), juliet))
+		require.ErrorIs(t, h.Wait(t.Context(), juliet), context.DeadlineExceeded)
 		require.EqualValues(t, 10_000, handled.Load())
+	})
+}
+
+func TestWaitReturnsRefusal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		refusal := errors.New("no majority")
+		h := hostOf(t, func(context.Context, push.Event) error { return refusal })
+		defer h.Close(t.Context())
+		h.Message(juliet, "1", pushhost.XML(benchMessage))
+		synctest.Wait()
+		require.Equal(t, refusal, h.Wait(t.Context(), juliet))
+		require.NoError(t, h.Wait(t.Context(), "nurse@example.com"))
+		time.Sleep(2 * time.Second)
+		require.NoError(t, h.Wait(t.Context(), juliet))
 	})
 }
 

@@ -223,8 +223,8 @@ func (c chats) Chat(ctx context.Context, account, chat string) (info push.ChatIn
 	if c.server != nil {
 		info, err = c.server.Chat(ctx, account, chat)
 	}
-	if a, ok := c.host.accounts.Load(account); ok {
-		a.(*accountState).addNicks(&info, chat)
+	if a := c.host.loadAccount(account); a != nil {
+		a.addNicks(&info, chat)
 	}
 	return info, err
 }

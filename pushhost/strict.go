@@ -273,8 +273,7 @@ func (c *checker) message(account, archiveID string, st *push.Stanza) {
 		return
 	}
 	hasSession := false
-	if v, ok := c.host.accounts.Load(account); ok {
-		a := v.(*accountState)
+	if a := c.host.loadAccount(account); a != nil {
 		a.mu.Lock()
 		hasSession = len(a.sessions) > 0
 		a.mu.Unlock()
