@@ -149,6 +149,7 @@ func accountOf(jid string) string { return addr.Spelled(addr.Bare(jid)) }
 // member and occupant, with an empty archiveID. Devices that have not joined
 // the room are then notified. The package knows the user's nickname while a
 // client is in the room. For other members, Config.Chats has to provide it.
+// Without a nickname, every text counts as a mention of the user.
 //
 // Carbon copies, results of archive queries and a room's history notify nobody,
 // so the server need not pass them.
@@ -269,8 +270,10 @@ func (h *Host) Raise(ev push.Event) {
 
 // Handle is like Raise, but waits for the Engine and returns its results.
 //
-// Handle implements [push.EventHandler]. So a server that refuses some requests
-// can answer them itself, with [push.ParseRequest] and [Session.ID].
+// Handle implements [push.EventHandler], so a server can refuse some requests
+// to enable push. It reads an IQ with [push.ParseRequest] and [Session.ID], and
+// sets Request.Refusal if necessary. It then sends the result of Request.Answer
+// with the Host, and does not call FromClient for this IQ.
 func (h *Host) Handle(ctx context.Context, ev push.Event) (push.Decision, error) {
 	if h.isOff() {
 		return push.Decision{}, push.ErrClosed

@@ -146,8 +146,9 @@ func (s *Session) lock() bool {
 // The calls must have the order in which the client receives the elements. Each
 // must come before the client's acknowledgement reaches FromClient, so call
 // ToClient before the element is written. If the server holds a stanza back
-// (XEP-0352), call ToClient when the stanza is released. After Resumed, the
-// server can send its queue again with or without ToClient.
+// (XEP-0352), call ToClient when the stanza is released. If such a stanza is in
+// the server's queue from the beginning, pass a [Parsed] that sets Stanza.Held.
+// After Resumed, the server can send its queue again with or without ToClient.
 //
 // ToClient keeps e, and can read it later from another goroutine. So e must not
 // change afterwards, and neither must memory that it shares with other
@@ -376,6 +377,9 @@ func (s *Session) reconnect(h uint32) {
 // in time. If the client has not acknowledged a message, its device is
 // notified. Call Close before the server delivers the session's queue elsewhere
 // or stores it offline. Later calls of the session's methods have no effect.
+//
+// If the server notices late that a session has expired, archived messages
+// notify the device with a delay of two seconds until then.
 //
 // If a new session replaces this one, call Open first. The device is then not
 // notified, because it is connected.
