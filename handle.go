@@ -152,9 +152,13 @@ func (a *Account) Handle(ev Event, f Facts, d *Decision) {
 	case StanzaQueued:
 		a.judge(ev, &f, d)
 	case ArchiveAdded, Offline, RoomMessage, Groupchat, Ping:
-		if len(a.regs)+len(a.sessions) == 0 { // most accounts of a server
-			d.Reason = a.emptyReason()
-			return
+		// Most accounts have no registration. They only need to remember a
+		// call, in case a session enables push before the call ends.
+		if len(a.regs) == 0 {
+			if e, ok := ev.(ArchiveAdded); len(a.sessions) == 0 || ok && e.Stanza.Class < ClassUrgent {
+				d.Reason = a.emptyReason()
+				return
+			}
 		}
 		a.judge(ev, &f, d)
 	case AffiliationNone:
