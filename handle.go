@@ -225,7 +225,8 @@ func (a *Account) judge(ev Event, f *Facts, d *Decision) {
 	if s != nil && s.bound != nil {
 		lead = s.bound
 	}
-	d.Verdicts = append(d.Verdicts, make([]Verdict, len(a.regs))...)
+	d.Verdicts = slices.Grow(d.Verdicts, len(a.regs))[:len(a.regs)]
+	clear(d.Verdicts)
 	for i, r := range a.regs {
 		j.v = &d.Verdicts[i]
 		j.setDevice(&c, r)
