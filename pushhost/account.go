@@ -214,6 +214,7 @@ func (a *accountState) runStep(s step) {
 		return
 	}
 	h.log.Error("pushhost: the Engine returned an error", "event", ev.Name(), "account", a.jid, "err", err)
+	a.roomIDs = nil // the server may repeat a room's message
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.failure, a.failedAt = err, h.now()

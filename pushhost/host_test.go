@@ -824,11 +824,15 @@ func TestPendingEventsAreLimited(t *testing.T) {
 func TestWaitReturnsRefusal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		refusal := errors.New("no majority")
-		h := hostOf(t, func(context.Context, push.Event) error { return refusal })
+		tries := 0
+		h := hostOf(t, func(context.Context, push.Event) error { tries++; return refusal })
 		defer h.Close(t.Context())
-		h.Message(juliet, "1", pushhost.XML(benchMessage))
-		synctest.Wait()
-		require.Equal(t, refusal, h.Wait(t.Context(), juliet))
+		for try := range 2 {
+			h.Message(juliet, "", said("romeo", "1", "Hi"))
+			synctest.Wait()
+			require.Equal(t, refusal, h.Wait(t.Context(), juliet))
+			require.Equal(t, try+1, tries)
+		}
 		require.NoError(t, h.Wait(t.Context(), "nurse@example.com"))
 		time.Sleep(2 * time.Second)
 		require.NoError(t, h.Wait(t.Context(), juliet))
