@@ -263,6 +263,38 @@ func TestFormerNickname(t *testing.T) {
 	})
 }
 
+// The server stores a session's queue some seconds after all sessions have
+// ended. Meanwhile the phone has received the message.
+func TestLateOffline(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		phone, laptop := w.phone("phone"), w.login("laptop")
+		m := w.chat("1", phone, laptop)
+		laptop.Close()
+		phone.FromClient(ack(1))
+		phone.Close()
+		w.want()
+		w.Offline(juliet, m)
+		w.want()
+	})
+}
+
+// If the server forgets Resumed, an acknowledgement shows that the client is
+// back.
+func TestForgottenResumed(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		s.Disconnected()
+		w.chat("1", s)
+		w.want("phone")
+		s.FromClient(ack(1))
+		w.chat("2", s)
+		s.FromClient(ack(2))
+		w.want()
+		require.ErrorContains(w, w.Close(w.Context()), "Resumed-missing")
+		w.start()
+	})
+}
+
 func TestStrictFindsSurplus(t *testing.T) {
 	inWorld(t, push.Config{}, func(w *world) {
 		s := w.phone("phone")
