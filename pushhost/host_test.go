@@ -288,7 +288,6 @@ func TestForgottenResumed(t *testing.T) {
 		w.want("phone")
 		s.FromClient(ack(1))
 		w.chat("2", s)
-		s.FromClient(ack(2))
 		w.want()
 		require.ErrorContains(w, w.Close(w.Context()), "Resumed-missing")
 		w.start()
