@@ -46,6 +46,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"runtime/debug"
 	"strings"
 	"sync"
 	"syscall"
@@ -522,6 +523,11 @@ func serve(ctx context.Context, o *options, stdout io.Writer) error {
 		}
 		o.metrics = pushprometheus.New(pushprometheus.Config{})
 		o.Observer = push.Observers(o.Observer, o.history.Observer(), o.metrics.Observer())
+	}
+	// Without a folder, the database takes memory too. A flood then stays
+	// within 200 MB only if the heap has less room to grow.
+	if o.Data == "" && os.Getenv("GOGC") == "" {
+		defer debug.SetGCPercent(debug.SetGCPercent(50))
 	}
 	s, err := NewServer(o.Config)
 	if err != nil {
