@@ -447,8 +447,8 @@ func (d *story) script() {
 	d.must(phone.DisablePush(ctx, "push.localhost", "phone"))
 	d.closeSession(phone)
 	d.chat(romeo, "romeo", "juliet", "Farewell!")
-	d.expectNoPublish(300 * time.Millisecond)
 	romeo.Close()
+	d.expectNoPublish(300 * time.Millisecond)
 	t.print("\n" + t.paint(
 		green,
 		fmt.Sprintf(
