@@ -2,7 +2,7 @@ module github.com/xmpp-push/push/examples/embed
 
 go 1.26.0
 
-require github.com/xmpp-push/push v0.0.0-20261223070938-40955d6c7386
+require github.com/xmpp-push/push v0.0.0-20261225210628-fc6e4775db06
 
 require (
 	golang.org/x/net v0.61.0 // indirect

@@ -5,7 +5,7 @@ go 1.26.0
 require (
 	github.com/jackc/pgx/v5 v5.12.0
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20261223070938-40955d6c7386
+	github.com/xmpp-push/push v0.0.0-20261225210628-fc6e4775db06
 	mellium.im/xmpp v0.23.0
 	modernc.org/sqlite v1.61.1
 )
