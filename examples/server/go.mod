@@ -7,10 +7,10 @@ require (
 	github.com/nats-io/nats.go v1.55.0
 	github.com/prometheus/client_golang v1.25.0
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20261223070939-c08173cb4650
-	github.com/xmpp-push/push/cluster/jetstream v0.0.0-20261223070939-c08173cb4650
-	github.com/xmpp-push/push/metrics/prometheus v0.0.0-20261223070939-c08173cb4650
-	github.com/xmpp-push/push/store/sql v0.0.0-20261223070939-c08173cb4650
+	github.com/xmpp-push/push v0.0.0-20261225210629-76fd2613d6db
+	github.com/xmpp-push/push/cluster/jetstream v0.0.0-20261225210629-76fd2613d6db
+	github.com/xmpp-push/push/metrics/prometheus v0.0.0-20261225210629-76fd2613d6db
+	github.com/xmpp-push/push/store/sql v0.0.0-20261225210629-76fd2613d6db
 	github.com/xmppo/go-xmpp v0.4.1
 	golang.org/x/net v0.61.0
 	mellium.im/sasl v0.3.2
@@ -50,7 +50,7 @@ require (
 	golang.org/x/sys v0.49.0 // indirect
 	golang.org/x/text v0.43.0 // indirect
 	golang.org/x/time v0.16.0 // indirect
-	golang.org/x/tools v0.51.0 // indirect
+	golang.org/x/tools v0.52.0 // indirect
 	google.golang.org/protobuf v1.36.12 // indirect
 	mellium.im/reader v0.1.0 // indirect
 	modernc.org/libc v1.79.0 // indirect

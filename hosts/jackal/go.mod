@@ -8,8 +8,8 @@ require (
 	github.com/kkyr/fig v0.2.0
 	github.com/ortuman/jackal v0.64.0
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20261223070939-c08173cb4650
-	github.com/xmpp-push/push/store/sql v0.0.0-20261223070939-c08173cb4650
+	github.com/xmpp-push/push v0.0.0-20261225210629-76fd2613d6db
+	github.com/xmpp-push/push/store/sql v0.0.0-20261225210629-76fd2613d6db
 	golang.org/x/net v0.61.0
 	google.golang.org/grpc v1.38.0
 	mellium.im/sasl v0.3.2
@@ -69,7 +69,7 @@ require (
 	golang.org/x/sys v0.49.0 // indirect
 	golang.org/x/text v0.43.0 // indirect
 	golang.org/x/time v0.0.0-20210220033141-f8bda1e9f3ba // indirect
-	golang.org/x/tools v0.51.0 // indirect
+	golang.org/x/tools v0.52.0 // indirect
 	google.golang.org/genproto v0.0.0-20210602131652-f16073e35f0c // indirect
 	google.golang.org/protobuf v1.28.0 // indirect
 	gopkg.in/yaml.v2 v2.4.0 // indirect
