@@ -1,16 +1,11 @@
 package push
 
 import (
-	"bytes"
-	"encoding/xml"
 	"fmt"
 	"reflect"
 	"slices"
 	"time"
 
-	"github.com/xmpp-push/push/internal/addr"
-	"github.com/xmpp-push/push/internal/message"
-	"github.com/xmpp-push/push/internal/stanzaxml"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -349,71 +344,131 @@ type AccountRemoved struct {
 	Account string
 }
 
-func (SessionOpen) Name() string      { return "session-open" }
-func (SessionRestored) Name() string  { return "session-restored" }
-func (SessionClose) Name() string     { return "session-close" }
-func (PushEnable) Name() string       { return "push-enable" }
-func (PushDisable) Name() string      { return "push-disable" }
-func (AckDelayed) Name() string       { return "ack-delayed" }
-func (Acknowledged) Name() string     { return "acknowledged" }
-func (SessionActive) Name() string    { return "session-active" }
-func (SessionPresence) Name() string  { return "session-presence" }
-func (Displayed) Name() string        { return "displayed" }
-func (ChatChanged) Name() string      { return "chat-changed" }
+func (SessionOpen) Name() string { return "session-open" }
+
+func (SessionRestored) Name() string { return "session-restored" }
+
+func (SessionClose) Name() string { return "session-close" }
+
+func (PushEnable) Name() string { return "push-enable" }
+
+func (PushDisable) Name() string { return "push-disable" }
+
+func (AckDelayed) Name() string { return "ack-delayed" }
+
+func (Acknowledged) Name() string { return "acknowledged" }
+
+func (SessionActive) Name() string { return "session-active" }
+
+func (SessionPresence) Name() string { return "session-presence" }
+
+func (Displayed) Name() string { return "displayed" }
+
+func (ChatChanged) Name() string { return "chat-changed" }
+
 func (HibernationStart) Name() string { return "hibernation-start" }
-func (StanzaQueued) Name() string     { return "stanza-queued" }
-func (HibernationEnd) Name() string   { return "hibernation-end" }
-func (ArchiveAdded) Name() string     { return "archive-added" }
-func (Offline) Name() string          { return "offline" }
-func (RoomMessage) Name() string      { return "room-message" }
-func (Groupchat) Name() string        { return "groupchat" }
-func (Ping) Name() string             { return "ping" }
-func (AffiliationNone) Name() string  { return "affiliation-none" }
-func (AccountRemoved) Name() string   { return "account-removed" }
 
-func (e SessionOpen) Subject() SessionID      { return e.Session }
-func (e SessionRestored) Subject() SessionID  { return e.Session }
-func (e SessionClose) Subject() SessionID     { return e.Session }
-func (e PushEnable) Subject() SessionID       { return e.Session }
-func (e PushDisable) Subject() SessionID      { return e.Session }
-func (e AckDelayed) Subject() SessionID       { return e.Session }
-func (e Acknowledged) Subject() SessionID     { return e.Session }
-func (e SessionActive) Subject() SessionID    { return e.Session }
-func (e SessionPresence) Subject() SessionID  { return e.Session }
-func (e Displayed) Subject() SessionID        { return SessionID{Account: e.Account} }
-func (e ChatChanged) Subject() SessionID      { return SessionID{Account: e.Account} }
+func (StanzaQueued) Name() string { return "stanza-queued" }
+
+func (HibernationEnd) Name() string { return "hibernation-end" }
+
+func (ArchiveAdded) Name() string { return "archive-added" }
+
+func (Offline) Name() string { return "offline" }
+
+func (RoomMessage) Name() string { return "room-message" }
+
+func (Groupchat) Name() string { return "groupchat" }
+
+func (Ping) Name() string { return "ping" }
+
+func (AffiliationNone) Name() string { return "affiliation-none" }
+
+func (AccountRemoved) Name() string { return "account-removed" }
+
+func (e SessionOpen) Subject() SessionID { return e.Session }
+
+func (e SessionRestored) Subject() SessionID { return e.Session }
+
+func (e SessionClose) Subject() SessionID { return e.Session }
+
+func (e PushEnable) Subject() SessionID { return e.Session }
+
+func (e PushDisable) Subject() SessionID { return e.Session }
+
+func (e AckDelayed) Subject() SessionID { return e.Session }
+
+func (e Acknowledged) Subject() SessionID { return e.Session }
+
+func (e SessionActive) Subject() SessionID { return e.Session }
+
+func (e SessionPresence) Subject() SessionID { return e.Session }
+
+func (e Displayed) Subject() SessionID { return SessionID{Account: e.Account} }
+
+func (e ChatChanged) Subject() SessionID { return SessionID{Account: e.Account} }
+
 func (e HibernationStart) Subject() SessionID { return e.Session }
-func (e StanzaQueued) Subject() SessionID     { return e.Session }
-func (e HibernationEnd) Subject() SessionID   { return e.Session }
-func (e ArchiveAdded) Subject() SessionID     { return SessionID{Account: e.Account} }
-func (e Offline) Subject() SessionID          { return SessionID{Account: e.Account} }
-func (e RoomMessage) Subject() SessionID      { return SessionID{Account: e.Account} }
-func (e Groupchat) Subject() SessionID        { return SessionID{Account: e.Account} }
-func (e Ping) Subject() SessionID             { return SessionID{Account: e.Account} }
-func (e AffiliationNone) Subject() SessionID  { return SessionID{Account: e.Account} }
-func (e AccountRemoved) Subject() SessionID   { return SessionID{Account: e.Account} }
 
-func (SessionOpen) event()      {}
-func (SessionRestored) event()  {}
-func (SessionClose) event()     {}
-func (PushEnable) event()       {}
-func (PushDisable) event()      {}
-func (AckDelayed) event()       {}
-func (Acknowledged) event()     {}
-func (SessionActive) event()    {}
-func (SessionPresence) event()  {}
-func (Displayed) event()        {}
-func (ChatChanged) event()      {}
+func (e StanzaQueued) Subject() SessionID { return e.Session }
+
+func (e HibernationEnd) Subject() SessionID { return e.Session }
+
+func (e ArchiveAdded) Subject() SessionID { return SessionID{Account: e.Account} }
+
+func (e Offline) Subject() SessionID { return SessionID{Account: e.Account} }
+
+func (e RoomMessage) Subject() SessionID { return SessionID{Account: e.Account} }
+
+func (e Groupchat) Subject() SessionID { return SessionID{Account: e.Account} }
+
+func (e Ping) Subject() SessionID { return SessionID{Account: e.Account} }
+
+func (e AffiliationNone) Subject() SessionID { return SessionID{Account: e.Account} }
+
+func (e AccountRemoved) Subject() SessionID { return SessionID{Account: e.Account} }
+
+func (SessionOpen) event() {}
+
+func (SessionRestored) event() {}
+
+func (SessionClose) event() {}
+
+func (PushEnable) event() {}
+
+func (PushDisable) event() {}
+
+func (AckDelayed) event() {}
+
+func (Acknowledged) event() {}
+
+func (SessionActive) event() {}
+
+func (SessionPresence) event() {}
+
+func (Displayed) event() {}
+
+func (ChatChanged) event() {}
+
 func (HibernationStart) event() {}
-func (StanzaQueued) event()     {}
-func (HibernationEnd) event()   {}
-func (ArchiveAdded) event()     {}
-func (Offline) event()          {}
-func (RoomMessage) event()      {}
-func (Groupchat) event()        {}
-func (Ping) event()             {}
-func (AffiliationNone) event()  {}
-func (AccountRemoved) event()   {}
+
+func (StanzaQueued) event() {}
+
+func (HibernationEnd) event() {}
+
+func (ArchiveAdded) event() {}
+
+func (Offline) event() {}
+
+func (RoomMessage) event() {}
+
+func (Groupchat) event() {}
+
+func (Ping) event() {}
+
+func (AffiliationNone) event() {}
+
+func (AccountRemoved) event() {}
 
 // needs is a set of flags. They say what the Engine needs to decide an event,
 // and what the event can change.
@@ -627,106 +682,3 @@ const (
 	nsMDS        = "urn:xmpp:mds:displayed:0"
 	nsChatStates = "http://jabber.org/protocol/chatstates"
 )
-
-// errNotDisplayed is returned for a stanza that does not show that a chat was
-// read.
-var errNotDisplayed = fmt.Errorf("%w: the stanza does not show that a chat was read", ErrNotPush)
-
-// ParseDisplayed reads a stanza with which a client shows that the user has
-// seen a chat. The argument session is the session that has sent the stanza.
-// The result can be passed to [Engine.Handle]. ParseDisplayed accepts:
-//
-//   - a message with a displayed marker (XEP-0333), whether it is archived or
-//     not
-//   - an IQ that publishes how far the user has read a chat (XEP-0490)
-//   - a message with the chat state active or composing (XEP-0085), which shows
-//     that the user has seen the whole chat.
-//
-// For any other stanza, the error wraps ErrNotPush. If the stanza is malformed,
-// the error wraps ErrStanza.
-func ParseDisplayed(session SessionID, data []byte) (Displayed, error) {
-	if !bytes.Contains(data, []byte(nsMarkers)) && !bytes.Contains(data, []byte(nsMDS)) &&
-		!bytes.Contains(data, []byte(nsChatStates)) {
-		return Displayed{}, errNotDisplayed // a quick check, which most stanzas fail
-	}
-	return readDisplayed(session, stanzaxml.Parse(data))
-}
-
-// ReadDisplayed does the same as ParseDisplayed, but reads the stanza from r. r
-// must be positioned before the stanza's start element. If ReadDisplayed
-// returns an error, it may not have read the whole stanza.
-func ReadDisplayed(session SessionID, r xml.TokenReader) (Displayed, error) {
-	return readDisplayed(session, stanzaxml.New(r))
-}
-
-// readDisplayed implements ParseDisplayed and ReadDisplayed.
-func readDisplayed(session SessionID, r *stanzaxml.Reader) (Displayed, error) {
-	if !r.Open() {
-		return Displayed{}, r.Err()
-	}
-	d := Displayed{Account: session.Account, Session: session.ID}
-	switch kind, typ := kindOf(r), r.SharedAttr("type"); {
-	case kind == KindMessage && typ != "error":
-		d.readMessage(r)
-	case kind == KindIQ && typ == "set":
-		d.readPublish(r)
-	default:
-		return Displayed{}, errNotDisplayed
-	}
-	err := r.Close()
-	if err != nil {
-		return Displayed{}, err
-	}
-	if d.Chat, err = addr.Prepared(d.Chat); err != nil || d.Chat == "" {
-		return Displayed{}, errNotDisplayed
-	}
-	return d, nil
-}
-
-// readMessage sets d.Chat and d.UpTo from a message, if the message shows that
-// a chat was read.
-func (d *Displayed) readMessage(r *stanzaxml.Reader) {
-	to, open, private := r.SharedAttr("to"), false, false
-	for range r.Children {
-		switch {
-		case r.Is(nsMarkers, "displayed"), r.Is(nsMarkers, "acknowledged"):
-			d.UpTo = message.Kept(r.SharedAttr("id"))
-		case r.Is(nsChatStates, "active"), r.Is(nsChatStates, "composing"):
-			open = true
-		case r.Is("http://jabber.org/protocol/muc#user", "x"):
-			private = true // a private message in a room (XEP-0045 §7.5)
-		}
-	}
-	switch {
-	case d.UpTo == "" && !open:
-	case to == "": // addressed to the account itself (RFC 6121 §8.1.1.1)
-		d.Chat = d.Account
-	case private:
-		d.Chat = to
-	default:
-		d.Chat = addr.Bare(to)
-	}
-}
-
-// readPublish sets d.Chat and d.UpTo from an IQ, if the IQ publishes how far
-// the user has read a chat (XEP-0490 §4.1). The ID of the published item is the
-// address of the chat.
-func (d *Displayed) readPublish(r *stanzaxml.Reader) {
-	for range r.Named(nsPubsub, "pubsub") {
-		for range r.Named(nsPubsub, "publish") {
-			if r.SharedAttr("node") != nsMDS {
-				continue
-			}
-			for range r.Named(nsPubsub, "item") {
-				chat := r.SharedAttr("id")
-				for range r.Named(nsMDS, "displayed") {
-					for range r.Named("urn:xmpp:sid:0", "stanza-id") {
-						if id := message.Kept(r.SharedAttr("id")); id != "" {
-							d.Chat, d.UpTo = chat, id
-						}
-					}
-				}
-			}
-		}
-	}
-}

@@ -640,3 +640,8 @@ func (n *Notification) appendEncrypted(dst []byte) []byte {
 	}
 	return append(append(append(dst, '>'), text...), `</encrypted>`...)
 }
+
+const nsPubsub = "http://jabber.org/protocol/pubsub"
+
+// errNoNotification is returned for a nil Notification.
+var errNoNotification = errors.New("push: the Notification is nil; use the one that was passed to the Publisher")

@@ -747,3 +747,11 @@ func jitter(delay time.Duration, account string, k Key, n int) time.Duration {
 	}
 	return delay.Truncate(time.Millisecond)
 }
+
+// earlier returns the earlier of two times. A zero time means never.
+func earlier(t, u time.Time) time.Time {
+	if t.IsZero() || !u.IsZero() && u.Before(t) {
+		return u
+	}
+	return t
+}

@@ -113,29 +113,6 @@ const NS = "urn:xmpp:push:0"
 // NSPush2 is the namespace of Push 2.0. Accounts announce it as a feature.
 const NSPush2 = "urn:xmpp:push2:0"
 
-// Errors that callers can test for with errors.Is.
-var (
-	// ErrClosed is returned after Close. The event had no effect.
-	ErrClosed = errors.New("push: engine is closed")
-	// ErrStore is wrapped by all errors caused by the Store. It is safe to pass
-	// the event to Handle again. The event had no effect, with two exceptions:
-	//
-	//   - If the Store did not confirm a change in time, the change may still
-	//     be made. The error text then says so.
-	//   - If the event removes several registrations, some of them may have
-	//     been removed. Decision.Changes lists them.
-	ErrStore = errors.New("push: store failed")
-	// ErrUnstorable is wrapped by errors of the Store about a value that it can
-	// never accept, for example because the value is too long. The client then
-	// receives an error that tells it not to try again.
-	ErrUnstorable = errors.New("push: the store can never accept this value")
-	// ErrNotRegistered is returned if the registration does not exist.
-	ErrNotRegistered = errors.New("push: not registered")
-	// ErrEvent is wrapped by errors about an event without an account or
-	// another required field.
-	ErrEvent = errors.New("push: unusable event")
-)
-
 // Publisher sends a notification to its push service and waits for the reply.
 //
 // The Engine calls Publish from several goroutines, but makes only one call for

@@ -1,0 +1,144 @@
+package push
+
+import (
+	"cmp"
+	"slices"
+	"time"
+)
+
+// remove removes a registration and drops its waiting notification. If a
+// publish is in flight, a.removedInFlight contains a Drop for the registration
+// until the reply arrives.
+func (a *Account) remove(r *registration, reason Reason, e *Effects) {
+	if r.pace.inFlight && !a.isRemovedInFlight(r.Key) { // the reply will show whether the notification was sent
+		if a.removedInFlight == nil {
+			a.removedInFlight = new([]Drop)
+		}
+		*a.removedInFlight = append(*a.removedInFlight, r.flightDrop(reason, ""))
+	}
+	a.unbind(r, reason, e)
+	r.drop(r.pace.takeWaiting(reason), reason, "", e)
+	a.regs = slices.DeleteFunc(a.regs, func(o *registration) bool { return o == r })
+	e.addChange(r.Key, ChangeRemoved, reason, "")
+}
+
+// Remove removes a registration and reports whether it existed.
+func (a *Account) Remove(k Key, reason Reason, e *Effects) bool {
+	r := a.find(k)
+	if r != nil {
+		a.remove(r, reason, e.orNew())
+	}
+	return r != nil
+}
+
+// enable adds or replaces a registration and binds the session to it (rule R1).
+func (a *Account) enable(e PushEnable, now time.Time, d *Decision) {
+	s := a.session(e.Session.ID)
+	n := a.newRegistration(e, now)
+	kind, reason := ChangeAdded, ReasonEnabled
+	if old := a.find(e.Key); old != nil {
+		kind, reason = ChangeUpdated, ReasonReplaced
+		if !old.Health.Disabled.IsZero() {
+			kind, reason = ChangeEnabled, ReasonReenabled
+		}
+		later := func(o *registration) bool { return o.Enabled.After(old.Enabled) }
+		n, _ = n.renew(old.Registration, a.policy.MaxRegistrations > 0 && slices.ContainsFunc(a.regs, later))
+	}
+	r := a.put(n)
+	if r.pace.wasRefused() { // the client may have corrected the cause of the refusal
+		r.pace.pausedUntil, r.pace.retryAt = 0, 0
+	}
+	d.addChange(e.Key, kind, reason, "")
+	if s != nil {
+		c := &d.Changes[len(d.Changes)-1]
+		c.Session, c.Rule = s.id, RuleBind
+		a.deviceReturned(r, now, &d.Effects)
+		a.bind(s, r, &d.Effects)
+	} else {
+		c := Change{Key: e.Key, Kind: ChangeUnbound, Session: e.Session.ID, Rule: RuleBind,
+			Reason: ReasonUnknownSession}
+		if c.Session == "" {
+			c.Reason = ReasonOperator
+		}
+		d.Changes = append(d.Changes, c)
+	}
+	for _, o := range slices.Clone(a.regs) {
+		if o.sameDevice(r.Registration) {
+			a.remove(o, ReasonReplaced, &d.Effects)
+		}
+	}
+	if len(a.regs) > a.policy.MaxRegistrations {
+		for _, k := range Evict(a.Registrations(), a.policy.MaxRegistrations) {
+			a.remove(a.find(k), ReasonLimit, &d.Effects)
+		}
+	}
+}
+
+// newRegistration returns the registration that the event e enables. Its time
+// is truncated to milliseconds, because databases and recordings do the same.
+// So registrations have the same order everywhere.
+func (a *Account) newRegistration(e PushEnable, now time.Time) Registration {
+	n := Registration{Account: a.name, Key: e.Key, Options: cloneFields(e.Options),
+		Wishes: e.Wishes, Enabled: now.Truncate(time.Millisecond)}
+	if s := a.session(e.Session.ID); s != nil {
+		n.Client = s.device
+	}
+	if len(a.regs) > 1 {
+		n.markShared(a.Registrations(), a.resourceOf(e.Session.ID))
+	}
+	for _, r := range a.regs {
+		n.enableAfter(&r.Registration)
+	}
+	return n
+}
+
+func cloneFields(fs []Field) []Field {
+	c := slices.Clone(fs)
+	for i := range c {
+		c[i].Values = slices.Clone(c[i].Values)
+	}
+	return c
+}
+
+// mayRetry reports whether a disabled registration may be tried again (XEP-0357
+// §7.1, Policy.RetryDisabled).
+func (a *Account) mayRetry(r *registration, now time.Time) bool {
+	after := a.policy.RetryDisabled
+	return after > 0 && now.Sub(r.Health.Disabled) >= after &&
+		now.Sub(time.Unix(int64(r.retriedAt), 0)) >= after
+}
+
+// withDeviceName completes the key in a request of Push 2.0. Such a request
+// does not contain the name of the device, which is a part of Key.Node. An
+// unknown session counts as a separate device. All other events are returned
+// unchanged.
+func (a *Account) withDeviceName(ev Event) Event {
+	switch e := ev.(type) {
+	case PushEnable:
+		if e.Node == Push2Node {
+			e.Node += a.deviceName(e.Session.ID)
+			return e
+		}
+	case PushDisable:
+		if e.Node == Push2Node {
+			e.Node += a.deviceName(e.Session.ID)
+			for _, r := range a.regs {
+				if r.Node == e.Node {
+					e.Service = r.Service
+				}
+			}
+			return e
+		}
+	default:
+	}
+	return ev
+}
+
+// deviceName returns the name of the session's device: the client ID, or else
+// the resource, or else the session's ID.
+func (a *Account) deviceName(session string) string {
+	if s := a.session(session); s != nil {
+		return cmp.Or(s.clientID(), s.deviceResource(), s.id)
+	}
+	return session
+}

@@ -1,0 +1,183 @@
+package push
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+)
+
+// healthUpdate contains changes to the Health of a registration that the Store
+// has not received yet. No caller waits for them. If a write fails, the Engine
+// repeats it until the Store accepts the changes.
+type healthUpdate struct {
+	key          Key
+	lastSuccess  time.Time // when a publish last succeeded, or zero
+	sinceSuccess Update    // all later changes, combined
+}
+
+// add adds a later change to up.
+func (up *healthUpdate) add(u Update) {
+	if !u.Succeeded.IsZero() {
+		up.lastSuccess, up.sinceSuccess = u.Succeeded, Update{}
+		return
+	}
+	up.sinceSuccess.Errors += u.Errors
+	up.sinceSuccess.Refusals += u.Refusals
+	if up.sinceSuccess.Failing.IsZero() {
+		up.sinceSuccess.Failing = u.Failing
+	}
+	if !u.Disabled.IsZero() {
+		up.sinceSuccess.Disabled, up.sinceSuccess.Cause = u.Disabled, u.Cause
+	}
+}
+
+// updates returns the Updates that must be passed to the Store, in this order.
+func (up *healthUpdate) updates() (us []Update) {
+	if !up.lastSuccess.IsZero() {
+		us = append(us, Update{Succeeded: up.lastSuccess})
+	}
+	if up.sinceSuccess != (Update{}) {
+		us = append(us, up.sinceSuccess)
+	}
+	return us
+}
+
+// apply returns the Health that results when the changes are applied to h.
+func (up *healthUpdate) apply(h Health) Health {
+	for _, u := range up.updates() {
+		h = u.Apply(h)
+	}
+	return h
+}
+
+// maxUnwritten limits Engine.unwrittenCount. At the limit, successful publishes
+// are no longer recorded.
+const maxUnwritten = 1 << 17
+
+// queueUpdate adds a change to the health updates of an account, and calls
+// startWrite. The shard's mu must be held.
+func (e *Engine) queueUpdate(s *shard, en *entry, k Key, u Update) {
+	l := en.getStoreQueue()
+	i := slices.IndexFunc(l.unwritten, func(u healthUpdate) bool { return u.key == k })
+	if i < 0 {
+		if !u.Succeeded.IsZero() && e.unwrittenCount.Load() >= maxUnwritten {
+			return
+		}
+		e.unwrittenCount.Add(1)
+		l.unwritten = append(l.unwritten, healthUpdate{key: k})
+		i = len(l.unwritten) - 1
+	}
+	l.unwritten[i].add(u)
+	if l.nextWrite.IsZero() { // otherwise a write is already scheduled
+		e.startWrite(s, en)
+	}
+}
+
+// dropUpdates discards the health updates for which match returns true. Only a
+// function in storeCall.apply may call dropUpdates, because no health updates
+// are being written while such a function runs. The shard's mu must be held.
+func (e *Engine) dropUpdates(en *entry, match func(up *healthUpdate) bool) {
+	l := en.getStoreQueue()
+	for _, list := range []*[]healthUpdate{&l.unwritten, &l.writing} {
+		rest := (*list)[:0]
+		for i := range *list {
+			if up := &(*list)[i]; !match(up) {
+				rest = append(rest, *up)
+			}
+		}
+		e.unwrittenCount.Add(int64(len(rest) - len(*list)))
+		*list = rest
+	}
+}
+
+// startWrite writes the account's health updates to the Store as soon as a
+// background slot is free. The shard's mu must be held.
+func (e *Engine) startWrite(s *shard, en *entry) {
+	l := en.getStoreQueue()
+	if l.waitsForSlot || len(l.writing) > 0 || len(l.unwritten) == 0 {
+		return
+	}
+	l.waitsForSlot = true
+	e.ops.add()
+	e.background.start(func(sl *slot) {
+		s.mu.Lock()
+		l.waitsForSlot = false
+		if c := e.writeCall(s, en); c != nil {
+			c.slot = sl
+			e.queueStoreCall(s, en, c)
+		} else {
+			sl.free()
+		}
+		s.mu.Unlock()
+		e.ops.done()
+	})
+}
+
+// writeCall returns the call that writes the health updates to the Store. It
+// returns nil if there are none, or if a write is already running. The shard's
+// mu must be held.
+func (e *Engine) writeCall(s *shard, en *entry) *storeCall {
+	l := en.storeQueue
+	if l == nil || len(l.writing) > 0 || len(l.unwritten) == 0 {
+		return nil
+	}
+	l.writing, l.unwritten = l.unwritten, nil
+	written := 0     // the number of elements of l.writing that the Store has received
+	removed := false // another process has removed one of the registrations
+	return &storeCall{
+		hook: &e.hooks.update,
+		run: func(ctx context.Context) error {
+			for ; written < len(l.writing); written++ {
+				up := &l.writing[written]
+				for _, u := range up.updates() {
+					err := e.cfg.Store.Update(ctx, en.name, up.key, u)
+					if errors.Is(err, ErrNotRegistered) {
+						removed = true
+						break
+					}
+					if err != nil {
+						return err
+					}
+					if !u.Succeeded.IsZero() {
+						up.lastSuccess = time.Time{}
+					}
+				}
+			}
+			return nil
+		},
+		apply: func(err error) []Key {
+			rest := l.writing[min(written, len(l.writing)):]
+			e.unwrittenCount.Add(int64(len(rest) - len(l.writing)))
+			l.writing = nil
+			for i := range l.unwritten { // add the changes that were made during the call
+				newer := l.unwritten[i]
+				if j := slices.IndexFunc(rest, func(u healthUpdate) bool {
+					return u.key == newer.key
+				}); j >= 0 {
+					for _, u := range newer.updates() {
+						rest[j].add(u)
+					}
+					e.unwrittenCount.Add(-1)
+				} else {
+					rest = append(rest, newer)
+				}
+			}
+			l.unwritten = slices.Clone(rest)
+			if removed {
+				e.startRead(s, en)
+			}
+			if err != nil {
+				e.storeStats.unavailable.Store(true)
+				l.writeFails++
+				l.nextWrite = e.now().Add(retryIn(l.writeFails))
+				return nil
+			}
+			l.writeFails, l.nextWrite = 0, time.Time{}
+			if len(l.unwritten) > 0 {
+				e.startWrite(s, en)
+			}
+			return nil
+		},
+	}
+}

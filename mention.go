@@ -1,0 +1,171 @@
+package push
+
+import (
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/words"
+)
+
+// Self is the user's identity in a chat, for [Stanza.Mentions] and
+// [Stanza.RepliesTo].
+type Self struct {
+	// Account is the user's bare JID.
+	Account string
+	// Nicks are the user's nicknames in the room, as far as known. Empty
+	// nicknames are ignored.
+	Nicks [2]string
+	// OccupantID is the user's occupant-id in the room (XEP-0421), or empty.
+	OccupantID string
+	// Info is what the host knows about the chat, or nil. The nicknames in it
+	// are the user's too.
+	Info *ChatInfo
+	// Active reports whether the user is active on a device now. Some mentions
+	// only count for active users (XEP-0513).
+	Active bool
+	// NoText reports whether to ignore nicknames in the text. Then only
+	// references, replies and mentions by XEP-0513 count.
+	NoText bool
+}
+
+// Mentions reports whether a message mentions the user in one of these ways:
+//
+//   - by a reference of type mention (XEP-0372) to the user's JID, or to the
+//     user's address in the room
+//   - by a mention (XEP-0513) of the user, of everybody in the room, or of a
+//     group to which the user may belong, such as the moderators. It does not
+//     count if it has <noping/>. If it has <active/>, it counts only if
+//     u.Active is set.
+//   - by the user's nickname as a whole word of the text, unless u.NoText is
+//     set. Letter case does not matter. Mentions ignores quoted lines, links,
+//     addresses, and the text after the first 2048 bytes.
+//
+// If u is nil, Mentions returns false.
+func (st *Stanza) Mentions(u *Self) bool {
+	if u == nil {
+		return false
+	}
+	if d := st.Details; d != nil {
+		silent := false
+		for i := range d.Mentions {
+			m := &d.Mentions[i]
+			if !u.isMentionedIn(st, m) {
+				continue
+			}
+			if !m.NoPing && (!m.Active || u.Active) {
+				return true
+			}
+			silent = silent || m.Group == ""
+		}
+		if silent {
+			// The sender does not want to notify the user, so a nickname in the
+			// text does not count either.
+			return false
+		}
+	}
+	if u.NoText || st.Content == ContentEncrypted {
+		return false
+	}
+	return u.anyNick(func(nick string) bool { return words.Has(st.text(), nick) })
+}
+
+// RepliesTo reports whether a message answers a message of the user (XEP-0461).
+func (st *Stanza) RepliesTo(u *Self) bool {
+	return u != nil && st.Details != nil && u.hasAddress(st, st.Details.Reply.To)
+}
+
+// isMentionedIn reports whether m mentions the user, or a group to which the
+// user may belong. The user's roles and hats are unknown. The groups of a room
+// and of a server can have a URI that says which one is meant (XEP-0513 §3.2).
+func (u *Self) isMentionedIn(st *Stanza, m *Mention) bool {
+	switch {
+	case m.Channel:
+		room := fromURI(m.URI)
+		return room == "" || addr.Same(addr.Bare(room), addr.Bare(st.From))
+	case m.Group == "urn:xmpp:mentions:0#server":
+		server := fromURI(m.URI)
+		return server == "" || addr.Same(server, addr.Domain(u.Account))
+	case m.Group != "":
+		return true
+	}
+	return m.OccupantID != "" && m.OccupantID == u.OccupantID ||
+		u.hasAddress(st, m.JID) || u.hasAddress(st, fromURI(m.URI))
+}
+
+// hasAddress reports whether address is a JID of the user's account, or the
+// user's address in the room that has sent st. The address need not be in
+// prepared form.
+func (u *Self) hasAddress(st *Stanza, address string) bool {
+	if address == "" {
+		return false
+	}
+	address, err := addr.Prepared(address)
+	if err != nil {
+		return false
+	}
+	if addr.Bare(address) == addr.Spelled(u.Account) {
+		return true
+	}
+	room, nick, ok := strings.Cut(address, "/")
+	if !ok || room != addr.Bare(st.From) {
+		return false
+	}
+	return u.anyNick(func(n string) bool { return addr.SpelledResource(n) == nick })
+}
+
+// anyNick reports whether match returns true for one of the user's nicknames.
+func (u *Self) anyNick(match func(nick string) bool) bool {
+	is := func(nick string) bool { return nick != "" && match(nick) }
+	return slices.ContainsFunc(u.Nicks[:], is) ||
+		u.Info != nil && (is(u.Info.Nick) || slices.ContainsFunc(u.Info.Nicks, is))
+}
+
+// knowsNick reports whether any nickname of the user is known.
+func (u *Self) knowsNick() bool { return u.anyNick(func(string) bool { return true }) }
+
+// hasNick reports whether a nickname, which must be in prepared form, is the
+// user's. The nicknames from the host may not be in prepared form.
+func (c *ChatInfo) hasNick(nick string) bool {
+	is := func(own string) bool { return own != "" && addr.SpelledResource(own) == nick }
+	return is(c.Nick) || slices.ContainsFunc(c.Nicks, is)
+}
+
+// fromURI returns the address in an xmpp URI (RFC 5122), or "".
+func fromURI(uri string) string {
+	const scheme = "xmpp:"
+	if len(uri) < len(scheme) || !strings.EqualFold(uri[:len(scheme)], scheme) {
+		return ""
+	}
+	uri = uri[len(scheme):]
+	if i := strings.IndexAny(uri, "?#"); i >= 0 {
+		uri = uri[:i]
+	}
+	if strings.HasPrefix(uri, "//") { // skip the authority, which is the account to use
+		if _, rest, ok := strings.Cut(uri[2:], "/"); ok {
+			uri = rest
+		}
+	}
+	address, err := url.PathUnescape(uri)
+	if err != nil {
+		return ""
+	}
+	return address
+}
+
+// addNick adds a nickname.
+func (u *Self) addNick(nick string) {
+	for i := range u.Nicks {
+		if u.Nicks[i] == nick || u.Nicks[i] == "" {
+			u.Nicks[i] = nick
+			return
+		}
+	}
+	var info ChatInfo
+	if u.Info != nil {
+		info = *u.Info
+	}
+	info.Nicks = append(slices.Clip(info.Nicks), nick)
+	u.Info = &info
+}

@@ -1,0 +1,375 @@
+package push
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/xml"
+	"fmt"
+	"strings"
+
+	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/message"
+	"github.com/xmpp-push/push/internal/stanzaxml"
+)
+
+// These constants limit the message that ParseAffiliation reads. A larger
+// message is not treated as an affiliation notice.
+const (
+	maxNoticeBytes    = 8192
+	maxNoticeChildren = 16 // child elements of the message
+)
+
+// errNotNotice is returned for a message that is not an affiliation notice.
+var errNotNotice = fmt.Errorf("%w: not an affiliation notice", ErrNotPush)
+
+// ParseAffiliation reads the message by which a push service announces that an
+// account may no longer publish to a node (XEP-0357 §8). It is sent from the
+// service to the account's bare JID, and has one <pubsub/> with the affiliation
+// "none" for this account.
+//
+// Check that the attribute from contains the sender's real address. Otherwise a
+// forged message could remove a registration. Then pass the event to
+// [Engine.Handle] if the account belongs to the host.
+//
+// The error wraps ErrNotPush if the message is something else, or ErrStanza if
+// data is not a stanza.
+func ParseAffiliation(data []byte) (AffiliationNone, error) {
+	return readAffiliation(stanzaxml.Parse(data))
+}
+
+// ReadAffiliation does the same as ParseAffiliation, but reads the message from
+// r, which must be positioned before the message's start element. After an
+// error it may not have read the whole message.
+func ReadAffiliation(r xml.TokenReader) (AffiliationNone, error) {
+	return readAffiliation(stanzaxml.New(r))
+}
+
+// readAffiliation implements ParseAffiliation and ReadAffiliation.
+func readAffiliation(r *stanzaxml.Reader) (AffiliationNone, error) {
+	if r.Limit = maxNoticeBytes; !r.Open() {
+		return AffiliationNone{}, r.Err()
+	}
+	account, _ := addr.Prepared(r.SharedAttr("to"))
+	service, _ := addr.Prepared(r.SharedAttr("from"))
+	if kindOf(r) != KindMessage || r.SharedAttr("type") == "error" ||
+		account == "" || addr.Bare(account) != account || service == "" || addr.Bare(service) == account {
+		return AffiliationNone{}, errNotNotice
+	}
+	a := AffiliationNone{Account: account, Key: Key{Service: service}}
+	children, pubsubs, found := 0, 0, false
+	readEntry := func(node string) {
+		if r.Is(nsPubsub, "affiliation") && r.SharedAttr("affiliation") == "none" &&
+			addr.Same(r.SharedAttr("jid"), account) {
+			a.Node, found = node, true
+		}
+	}
+	for range r.Children {
+		if children++; children > maxNoticeChildren {
+			return AffiliationNone{}, errNotNotice
+		}
+		if !r.Is(nsPubsub, "pubsub") {
+			continue
+		}
+		pubsubs++
+		node := r.Attr("node")
+		for range r.Children {
+			if readEntry(node); r.Is(nsPubsub, "affiliations") {
+				node := r.Attr("node") // as in XEP-0060 §8.9.4
+				for range r.Children {
+					readEntry(node)
+				}
+			}
+		}
+	}
+	if err := r.Close(); err != nil {
+		return AffiliationNone{}, err
+	}
+	if !found || pubsubs > 1 || len(a.Node) > MaxNodeBytes {
+		return AffiliationNone{}, errNotNotice
+	}
+	return a, nil
+}
+
+// ParseStanza returns the Stanza for XML that consists of one element. It keeps
+// no reference to data. As required by XMPP (RFC 6120 §11), it refuses
+// comments, processing instructions, document types, and entities other than
+// the predefined ones.
+//
+// The result describes the message inside a carbon copy (XEP-0280) only if the
+// copy is from the recipient's bare JID, or has no from attribute. It describes
+// the message inside a notice of a room (XEP-0452, MUC/Sub) only if the notice
+// is from the room itself. Other wrappers, and forged results of an archive,
+// count as ordinary messages. So a server must set the from attribute of a
+// client's stanza before it parses the stanza for the recipient.
+func ParseStanza(id string, data []byte) (Stanza, error) {
+	return readStanza(id, stanzaxml.Parse(data))
+}
+
+// ReadStanza reads a stanza from r, such as an *xml.Decoder. r must be
+// positioned before the stanza's start element. ReadStanza reads up to the
+// matching end element. Handlers of mellium.im/xmpp receive the start element
+// separately. The example shows how to put the start element back, and how to
+// keep the tokens so that the host can route the stanza.
+//
+// Like ParseStanza, ReadStanza refuses comments, processing instructions,
+// document types and duplicate attributes.
+func ReadStanza(id string, r xml.TokenReader) (Stanza, error) {
+	return readStanza(id, stanzaxml.New(r))
+}
+
+// readStanza implements ParseStanza and ReadStanza.
+func readStanza(id string, r *stanzaxml.Reader) (Stanza, error) {
+	m := new(message.Message)
+	kind, err := m.Read(r)
+	if err != nil {
+		return Stanza{}, err
+	}
+	f := featuresOf(m)
+	f.Kind = Kind(kind)
+	content := f.Content()
+	body, hidden := m.Text()
+	open := m.Open
+	if m.Carbon == message.CarbonSent && content == ContentSent && (!m.Body || body == "") {
+		// If the user has sent an encrypted message or a file, for example, the
+		// user has the chat open.
+		f.Carbon = CarbonNone
+		open = open || Classify(f) > ClassPlain
+	}
+	from, err := addr.Prepared(m.From)
+	if err != nil {
+		return Stanza{}, fmt.Errorf("%w: from: %w", ErrStanza, err)
+	}
+	to, err := addr.Prepared(m.To)
+	if err != nil {
+		return Stanza{}, fmt.Errorf("%w: to: %w", ErrStanza, err)
+	}
+	st := Stanza{
+		ID:        id,
+		From:      from,
+		To:        to,
+		Body:      body,
+		MessageID: message.Kept(m.ID),
+		Class:     content.Class(),
+		Kind:      f.Kind,
+		Content:   content,
+		Archived:  id != "" && m.Archived == id,
+	}
+	st.Open = open && st.Kind == KindMessage
+	if st.Kind != KindMessage {
+		if content != ContentNone {
+			st.Details = detailsOf(m, content)
+		}
+		return st, nil
+	}
+	st.Type = messageTypeOf(m.Type)
+	st.NoStore = m.NoStore && st.Type != MessageError // hints in errors are ignored (XEP-0334 §5)
+	st.History = m.Replay || m.Delayed
+	st.Details = detailsOf(m, content)
+	if hidden != "" && content != ContentError {
+		st.Details = cmp.Or(st.Details, new(Details))
+		st.Details.hiddenText = hidden
+	}
+	return st, nil
+}
+
+// featuresOf returns the properties that determine a message's content.
+func featuresOf(m *message.Message) Features {
+	return Features{
+		Carbon: Carbon(m.Carbon), Type: m.Type, Replay: m.Replay, Propose: m.Propose,
+		CallEnd: m.CallEnd, Correction: m.Correction,
+		Retraction: m.Retraction, Moderation: m.Moderation, Reaction: m.Reaction,
+		Invitation: m.Invitation, File: m.File, Encrypted: m.Encrypted,
+		KeyTransport: m.KeyTransport, Subject: m.Subject, Body: m.Body, Displayed: m.Displayed,
+		Receipt:         m.Receipt,
+		Event:           m.Event,
+		ReactionRemoval: m.ReactionRemoval, Attention: m.Attention, Confirmation: m.Confirmation,
+		Relayed: m.Relayed, Routine: m.Routine, Standing: m.Standing, Push: m.Push,
+	}
+}
+
+// detailsOf returns the details of a message, or nil if there are none.
+func detailsOf(m *message.Message, content Content) *Details {
+	call := content == ContentCall || content == ContentCallEnd ||
+		content == ContentInvitation && m.Call.Own != ""
+	private := m.RoomUser && !m.Invitation && !call && m.Type != "groupchat"
+	if content == ContentError || !m.HasDetails() && !call && !private {
+		return nil
+	}
+	d := &Details{
+		Target: message.Kept(m.Target), RoomID: message.Kept(m.RoomID),
+		OccupantID: message.Kept(m.OccupantID),
+		Reply:      ReplyTo{message.Kept(m.ReplyTo), message.Kept(m.ReplyID)}, Private: private,
+	}
+	d.Source = m.Source && d.Target != "" && (content == ContentText || content == ContentFile)
+	d.Sender, _ = addr.Prepared(m.Sender)
+	if content == ContentInvitation {
+		d.Room, _ = addr.Prepared(m.Room)
+		if room, _ := addr.Prepared(addr.Bare(m.From)); d.Room == "" || d.Room == room && m.Inviter != "" { // a mediated invitation
+			d.Room = ""
+			d.Inviter, _ = addr.Prepared(m.Inviter)
+		}
+	}
+	for _, n := range m.Mentions {
+		n.URI, n.JID, n.OccupantID = message.Kept(n.URI), message.Kept(n.JID), message.Kept(n.OccupantID)
+		if n.Group = message.Kept(n.Group); cmp.Or(n.URI, n.JID, n.OccupantID, n.Group) != "" || n.Channel {
+			d.Mentions = append(d.Mentions, Mention(n))
+		}
+	}
+	if call {
+		d.Call = &Call{ID: message.Kept(m.Call.ID), Action: CallAction(m.Call.Action),
+			Invite: m.Call.Invite, Sent: m.Sent}
+		for _, id := range [...]string{m.Call.Own, m.Call.Session} {
+			if id = message.Kept(id); id != "" && id != d.Call.ID {
+				d.Call.OtherIDs = append(d.Call.OtherIDs, id)
+			}
+		}
+		for _, name := range m.Call.Media {
+			if name != "" && len(name) <= 32 {
+				d.Call.Media = append(d.Call.Media, strings.Clone(name))
+			}
+		}
+	}
+	if d.empty() {
+		return nil
+	}
+	return d
+}
+
+// kindOf returns the kind of the stanza that r has opened.
+func kindOf(r *stanzaxml.Reader) Kind { return Kind(message.KindOf(r)) }
+
+// messageTypeOf returns the MessageType for a type attribute.
+func messageTypeOf(s string) MessageType {
+	for i, t := range messageTypes {
+		if s == t {
+			return MessageType(i)
+		}
+	}
+	return MessageNormal
+}
+
+// ArchiveID returns the ID that an account's archive has given to a stanza: the
+// <stanza-id/> by the account (XEP-0359 §3). It returns "" if the stanza has no
+// such element, or if data is not a stanza. For a carbon copy (XEP-0280) sent
+// by the account, it returns the ID of the message inside. Use the result as
+// [Stanza.ID].
+//
+// ArchiveID is for hosts that store only the XML of queued and offline stanzas.
+// The server must remove such elements from the messages that it receives,
+// because any sender can write one. ArchiveID ignores those that cannot be the
+// archive's: those in errors, presences and IQs, and those that contradict each
+// other.
+func ArchiveID(account string, data []byte) string {
+	account, err := addr.Prepared(account)
+	if err != nil || account == "" {
+		return ""
+	}
+	m := message.Message{Account: account}
+	if _, err := m.Read(stanzaxml.Parse(data)); err != nil {
+		return ""
+	}
+	return strings.Clone(m.Archived)
+}
+
+// errNotDisplayed is returned for a stanza that does not show that a chat was
+// read.
+var errNotDisplayed = fmt.Errorf("%w: the stanza does not show that a chat was read", ErrNotPush)
+
+// ParseDisplayed reads a stanza with which a client shows that the user has
+// seen a chat. The argument session is the session that has sent the stanza.
+// The result can be passed to [Engine.Handle]. ParseDisplayed accepts:
+//
+//   - a message with a displayed marker (XEP-0333), whether it is archived or
+//     not
+//   - an IQ that publishes how far the user has read a chat (XEP-0490)
+//   - a message with the chat state active or composing (XEP-0085), which shows
+//     that the user has seen the whole chat.
+//
+// For any other stanza, the error wraps ErrNotPush. If the stanza is malformed,
+// the error wraps ErrStanza.
+func ParseDisplayed(session SessionID, data []byte) (Displayed, error) {
+	if !bytes.Contains(data, []byte(nsMarkers)) && !bytes.Contains(data, []byte(nsMDS)) &&
+		!bytes.Contains(data, []byte(nsChatStates)) {
+		return Displayed{}, errNotDisplayed // a quick check, which most stanzas fail
+	}
+	return readDisplayed(session, stanzaxml.Parse(data))
+}
+
+// ReadDisplayed does the same as ParseDisplayed, but reads the stanza from r. r
+// must be positioned before the stanza's start element. If ReadDisplayed
+// returns an error, it may not have read the whole stanza.
+func ReadDisplayed(session SessionID, r xml.TokenReader) (Displayed, error) {
+	return readDisplayed(session, stanzaxml.New(r))
+}
+
+// readDisplayed implements ParseDisplayed and ReadDisplayed.
+func readDisplayed(session SessionID, r *stanzaxml.Reader) (Displayed, error) {
+	if !r.Open() {
+		return Displayed{}, r.Err()
+	}
+	d := Displayed{Account: session.Account, Session: session.ID}
+	switch kind, typ := kindOf(r), r.SharedAttr("type"); {
+	case kind == KindMessage && typ != "error":
+		d.readMessage(r)
+	case kind == KindIQ && typ == "set":
+		d.readPublish(r)
+	default:
+		return Displayed{}, errNotDisplayed
+	}
+	err := r.Close()
+	if err != nil {
+		return Displayed{}, err
+	}
+	if d.Chat, err = addr.Prepared(d.Chat); err != nil || d.Chat == "" {
+		return Displayed{}, errNotDisplayed
+	}
+	return d, nil
+}
+
+// readMessage sets d.Chat and d.UpTo from a message, if the message shows that
+// a chat was read.
+func (d *Displayed) readMessage(r *stanzaxml.Reader) {
+	to, open, private := r.SharedAttr("to"), false, false
+	for range r.Children {
+		switch {
+		case r.Is(nsMarkers, "displayed"), r.Is(nsMarkers, "acknowledged"):
+			d.UpTo = message.Kept(r.SharedAttr("id"))
+		case r.Is(nsChatStates, "active"), r.Is(nsChatStates, "composing"):
+			open = true
+		case r.Is("http://jabber.org/protocol/muc#user", "x"):
+			private = true // a private message in a room (XEP-0045 §7.5)
+		}
+	}
+	switch {
+	case d.UpTo == "" && !open:
+	case to == "": // addressed to the account itself (RFC 6121 §8.1.1.1)
+		d.Chat = d.Account
+	case private:
+		d.Chat = to
+	default:
+		d.Chat = addr.Bare(to)
+	}
+}
+
+// readPublish sets d.Chat and d.UpTo from an IQ, if the IQ publishes how far
+// the user has read a chat (XEP-0490 §4.1). The ID of the published item is the
+// address of the chat.
+func (d *Displayed) readPublish(r *stanzaxml.Reader) {
+	for range r.Named(nsPubsub, "pubsub") {
+		for range r.Named(nsPubsub, "publish") {
+			if r.SharedAttr("node") != nsMDS {
+				continue
+			}
+			for range r.Named(nsPubsub, "item") {
+				chat := r.SharedAttr("id")
+				for range r.Named(nsMDS, "displayed") {
+					for range r.Named("urn:xmpp:sid:0", "stanza-id") {
+						if id := message.Kept(r.SharedAttr("id")); id != "" {
+							d.Chat, d.UpTo = chat, id
+						}
+					}
+				}
+			}
+		}
+	}
+}

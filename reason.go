@@ -1,0 +1,261 @@
+package push
+
+import "github.com/xmpp-push/push/internal/enum"
+
+// Rule identifies a rule. Later versions can add rules. docs/rules.md describes
+// the rules R1 to R17.
+type Rule uint8
+
+const (
+	RuleNone        Rule = iota // no rule
+	RuleBind                    // R1: a session is bound to the registration that it enabled
+	RuleAckDelayed              // R2: the client does not acknowledge stanzas in time
+	RuleHibernation             // R3: a connection is lost
+	RuleQueued                  // R4: a stanza is queued for a hibernated session
+	RuleResumed                 // R5: a session is resumed
+	RuleArchived                // R6: a message is archived
+	RuleOffline                 // R7: a message is stored offline
+	RuleGroupchat               // R8: a room sends a message to the account
+	RuleUrgent                  // R9: a call
+	RulePing                    // R10: the host wakes a device without a stanza
+	RuleOnce                    // R11: a device is notified of each stanza only once
+	RuleEnabled                 // R12: only enabled registrations are notified
+	RuleCSI                     // R13: client state indication holds the stanza back
+	RuleClient                  // R14: a session is bound to the registration of its device
+	RuleVeto                    // the host's veto
+	RuleCallEnd                 // R15: a call has ended
+	RuleContent                 // R16: the stanza has no news for the device
+	RuleFilter                  // R17: the client's options
+	RuleSettings                // R17: the user's settings for the chat (XEP-0492)
+)
+
+var ruleNames = [...]string{
+	"none", "bind", "ack-delayed", "hibernation", "queued", "resumed", "archived", "offline",
+	"groupchat", "urgent", "ping",
+	"once", "enabled", "csi", "client", "veto",
+	"call-end", "content", "filter", "chat-settings",
+}
+
+// String returns the rule's token, which does not change between versions.
+func (r Rule) String() string { return enum.Token("rule", ruleNames[:], r) }
+
+// MarshalText returns the same token as String.
+func (r Rule) MarshalText() ([]byte, error) { return []byte(r.String()), nil }
+
+// UnmarshalText is the inverse of MarshalText. An unknown token is an error.
+func (r *Rule) UnmarshalText(text []byte) error { return enum.Read("rule", ruleNames[:], r, text) }
+
+// Reason says why a registration is notified or not. Later versions can add
+// reasons.
+type Reason uint8
+
+const (
+	// ReasonNone is the zero Reason. Nothing was decided, and nobody is
+	// notified.
+	ReasonNone Reason = iota
+
+	// Reasons to notify.
+
+	ReasonUnacknowledged // R2: the session did not acknowledge the stanza in time
+	ReasonConnectionLost // R3: the connection was lost with the stanza unacknowledged
+	ReasonQueued         // R4: the stanza was queued for a hibernated session
+	ReasonNoSession      // R6: the message was archived, and the device has no session
+	ReasonOffline        // R7: the message was stored offline
+	ReasonGroupchat      // R8: the device has not joined the room
+	ReasonCall           // R9: an incoming call
+	ReasonPing           // R10: the host wants to wake the device
+	ReasonAway           // R6: the user is away in every connected session (tigase:push:away:0)
+	ReasonCallEnded      // R15: the call has ended, and the device must stop ringing
+	ReasonWake           // the time for resuming the session is almost over (Policy.WakeBefore)
+
+	// Reasons not to notify.
+
+	ReasonNoRegistration // the account has no registration
+	ReasonUnbound        // the session of the event is not bound to a registration
+	ReasonOtherSession   // the registration is not bound to the session of the event
+	ReasonNothing        // the event had no stanzas
+	ReasonLive           // R6, R8, R15: the device receives the stanza in its session
+	ReasonHibernated     // R6, R8: the device has a hibernated session, so R4 applies
+	ReasonOwn            // R6: the account sent the message
+	ReasonNotNamed       // R10: the Ping is for other registrations
+	ReasonSeen           // R11: the device was already notified of the stanza
+	ReasonDisabled       // R12: errors have disabled the registration
+	ReasonHeld           // R13: client state indication holds the stanza back
+	ReasonPlain          // Policy.SkipPlain is set
+	ReasonVeto           // the host vetoed the notification
+	ReasonResumed        // R5: the session was resumed
+	ReasonUnknownSession // the session was never opened, or is closed
+	ReasonStore          // the registrations could not be read or changed
+	ReasonNotRung        // R15: the device does not ring for the call that has ended
+	ReasonCallOver       // R15: the user has accepted or rejected the call
+	ReasonHistory        // R16: the stanza was sent again, for example as part of a room's history
+	ReasonNoStore        // the message must not be stored (XEP-0334), and no session has received it
+	ReasonReflection     // R16: a room sent the user's own message back
+	ReasonMuted          // tigase:push:filter:muted:0: the client muted the sender
+	ReasonNotContact     // tigase:push:filter:ignore-unknown:0: the sender is not a contact
+	ReasonRoomNever      // tigase:push:filter:groupchat:0: the client never wants messages of the room
+	ReasonRoomNotListed  // tigase:push:filter:groupchat:0: the client did not list the room
+	ReasonNotMentioned   // the room notifies only if the user is mentioned
+	ReasonNoMatch        // Push 2.0: no match selects the stanza
+	ReasonChatNever      // XEP-0492: the user wants no notifications for the chat
+	ReasonNoCalls        // Policy.AskedCallsOnly is set, and the client did not ask for calls
+	ReasonDeferred       // the event will be decided when the registrations have been read
+
+	// Reasons for a Drop, a Change or an Advice.
+
+	ReasonTooOld         // the notification is older than Policy.Expire, ExpireImportant or ExpireUrgent allows
+	ReasonRejected       // the push service refused the publish
+	ReasonRemoved        // the registration was removed
+	ReasonEnabled        // the client enabled push
+	ReasonReplaced       // the client enabled the registration again
+	ReasonReenabled      // the client enabled a disabled registration
+	ReasonClientID       // R14: the session was bound to the registration with the same client ID
+	ReasonDisabledByUser // the client disabled push
+	ReasonLimit          // the account had more registrations than Policy.MaxRegistrations
+	ReasonRevoked        // the push service revoked the account's right to publish (XEP-0357 §8)
+	ReasonAccount        // the account was removed
+	ReasonErrors         // too many errors of the push service
+	ReasonRecovered      // the push service accepts a disabled registration again
+	ReasonAsleep         // the session is hibernated, and push can wake its device
+	ReasonWoken          // the device was notified of an important stanza
+	ReasonClosed         // the Engine was closed
+	ReasonAcknowledged   // the session acknowledged the stanza after all
+	ReasonNewerSession   // R1: a newer session of the device is bound to the registration
+	ReasonNewerEnded     // R1: the newer session has ended, so this one is bound again
+	ReasonRestored       // the host has restored the session (SessionRestored)
+	ReasonOperator       // an operator added the registration, without a session
+	ReasonElsewhere      // another server of the cluster changed the registration
+	ReasonRead           // the user has read the message on another device
+	ReasonRetracted      // the message was retracted before the notification was sent
+	ReasonUnknownStanza  // the chat has no known stanza with that ID
+
+	ReasonResource  // R14: the session was bound to the registration with the same resource
+	ReasonToldAgain // R11: a newer notification includes the stanza
+
+	ReasonCanWait // the stanza is plain, and can wait until the device connects again
+	ReasonLoud    // the push service would alert the user for a plain stanza (ServiceTraits.Loud)
+
+	ReasonTooManySessions // the account has too many sessions, so the oldest without a registration counts as closed
+	ReasonPersonalEvent   // R16: the archived stanza is a PEP event (XEP-0163)
+	ReasonServiceIsUser   // R12: the push service is a user of the account's domain
+	ReasonPush            // R16: the stanza is itself a publish to a push service
+)
+
+// reasons describes each Reason. The value of a Reason says nothing about it,
+// so a new constant can be added at the end.
+var reasons = [...]struct {
+	token, sentence string
+	notifies        bool
+}{
+	ReasonNone:           {"none", "nothing decided", false},
+	ReasonUnacknowledged: {"unacknowledged", "stanza not acknowledged in time", true},
+	ReasonConnectionLost: {"connection-lost", "connection lost with unacknowledged stanzas", true},
+	ReasonQueued:         {"queued", "stanza queued for hibernated session", true},
+	ReasonNoSession:      {"no-session", "message archived and device has no session", true},
+	ReasonOffline:        {"stored-offline", "message stored offline", true},
+	ReasonGroupchat:      {"room-not-joined", "room message, and device not in the room", true},
+	ReasonCall:           {"call", "incoming call", true},
+	ReasonPing:           {"wake-up-requested", "wake-up requested", true},
+	ReasonAway:           {"away", "message archived and every session is away", true},
+	ReasonCallEnded:      {"call-ended", "call has ended: stop ringing", true},
+	ReasonWake:           {"resumption-ending", "resumption time is about to run out", true},
+	ReasonNoRegistration: {"no-registration", "no registration", false},
+	ReasonUnbound:        {"not-bound", "no registration bound", false},
+	ReasonOtherSession:   {"other-session", "bound to another session, or none", false},
+	ReasonNothing:        {"no-stanza", "no stanza", false},
+	ReasonLive:           {"session-active", "session active", false},
+	ReasonHibernated:     {"session-hibernated", "session hibernated: left to stanza-queued", false},
+	ReasonOwn:            {"own-message", "own sent message", false},
+	ReasonNotNamed:       {"not-named", "not among those to wake", false},
+	ReasonSeen:           {"already-notified", "already notified", false},
+	ReasonDisabled:       {"disabled", "disabled after errors", false},
+	ReasonHeld:           {"held-back", "held back by client state indication", false},
+	ReasonPlain:          {"plain", "plain stanzas do not notify", false},
+	ReasonVeto:           {"vetoed", "vetoed by the host", false},
+	ReasonResumed:        {"resumed", "session resumed", false},
+	ReasonUnknownSession: {"unknown-session", "session not known", false},
+	ReasonStore:          {"store-failed", "registrations could not be read", false},
+	ReasonNotRung:        {"not-rung", "call has ended, and does not ring there", false},
+	ReasonCallOver:       {"call-over", "call is over already", false},
+	ReasonHistory:        {"history", "history that was sent again", false},
+	ReasonNoStore:        {"no-store", "not stored and held by no session", false},
+	ReasonReflection:     {"own-reflection", "own message reflected by the room", false},
+	ReasonMuted:          {"muted", "muted by the user", false},
+	ReasonNotContact:     {"not-a-contact", "sender is no contact", false},
+	ReasonRoomNever:      {"room-never", "room does not notify by the client's choice", false},
+	ReasonRoomNotListed:  {"room-not-listed", "room is not among those that the client chose", false},
+	ReasonNotMentioned:   {"not-mentioned", "user is not mentioned", false},
+	ReasonNoMatch:        {"no-match", "not among what the client asked for", false},
+	ReasonChatNever:      {"chat-never", "chat does not notify by the user's setting", false},
+	ReasonNoCalls:        {"no-calls", "client did not ask for calls", false},
+	ReasonDeferred:       {"deferred", "left until the registrations can be read", false},
+	ReasonTooOld:         {"too-old", "too old", false},
+	ReasonRejected:       {"rejected", "rejected by the push service", false},
+	ReasonRemoved:        {"registration-removed", "registration removed", false},
+	ReasonEnabled:        {"enabled", "enabled", false},
+	ReasonReplaced:       {"enabled-again", "enabled again", false},
+	ReasonReenabled:      {"enabled-after-errors", "enabled again after errors", false},
+	ReasonClientID:       {"client-id", "known client ID", false},
+	ReasonDisabledByUser: {"disabled-by-client", "disabled by the client", false},
+	ReasonLimit:          {"too-many-registrations", "too many registrations: enabled longest ago", false},
+	ReasonRevoked:        {"revoked", "revoked by the push service", false},
+	ReasonAccount:        {"account-removed", "account removed", false},
+	ReasonErrors:         {"errors", "errors of the push service", false},
+	ReasonRecovered:      {"recovered", "push service accepts it again", false},
+	ReasonAsleep:         {"asleep", "asleep, can be woken by push", false},
+	ReasonWoken:          {"woken", "important notification sent", false},
+	ReasonClosed:         {"engine-closed", "engine closed", false},
+	ReasonAcknowledged:   {"acknowledged", "acknowledged by the session", false},
+	ReasonNewerSession:   {"newer-session", "the device is in a newer session", false},
+	ReasonNewerEnded:     {"newer-session-ended", "the device's newer session has ended", false},
+	ReasonRestored:       {"restored", "session restored by the host", false},
+	ReasonOperator:       {"no-session-named", "enabled without a session", false},
+	ReasonElsewhere:      {"elsewhere", "changed on another node", false},
+	ReasonRead:           {"read", "read on another device", false},
+	ReasonRetracted:      {"retracted", "retracted by its sender or the room", false},
+	ReasonUnknownStanza:  {"unknown-stanza", "stanza not known in that chat", false},
+
+	ReasonResource:        {"resource", "known resource", false},
+	ReasonToldAgain:       {"told-again", "told again by a newer notification", false},
+	ReasonCanWait:         {"can-wait", "can wait until the device is back", false},
+	ReasonLoud:            {"loud-service", "push service alerts for everything", false},
+	ReasonTooManySessions: {"too-many-sessions", "too many sessions: one that began long ago counts as over", false},
+	ReasonPersonalEvent:   {"personal-event", "event that only connected clients are sent", false},
+	ReasonServiceIsUser:   {"service-is-user", "push service is a user of this server", false},
+	ReasonPush:            {"push", "stanza is a push itself", false},
+}
+
+// reasonTokens and reasonNotifies are columns of the table reasons.
+var reasonTokens, reasonNotifies = func() (tokens []string, notifies [256]bool) {
+	for i, r := range reasons {
+		tokens, notifies[i] = append(tokens, r.token), r.notifies
+	}
+	return tokens, notifies
+}()
+
+// Notifies reports whether r is a reason to notify.
+func (r Reason) Notifies() bool { return reasonNotifies[r] }
+
+// isPlain reports whether r says that a stanza does not notify because it is of
+// ClassPlain.
+func (r Reason) isPlain() bool {
+	return r == ReasonPlain || r == ReasonCanWait || r == ReasonLoud
+}
+
+// String returns the reason's token, such as "already-notified", for labels,
+// logs and stored data. Tokens do not change between versions.
+func (r Reason) String() string { return enum.Token("reason", reasonTokens, r) }
+
+// Sentence returns the reason in words. The words can change between versions.
+func (r Reason) Sentence() string {
+	if int(r) < len(reasons) {
+		return reasons[r].sentence
+	}
+	return r.String()
+}
+
+// MarshalText returns the same token as String.
+func (r Reason) MarshalText() ([]byte, error) { return []byte(r.String()), nil }
+
+// UnmarshalText is the inverse of MarshalText. An unknown token is an error.
+func (r *Reason) UnmarshalText(text []byte) error { return enum.Read("reason", reasonTokens, r, text) }

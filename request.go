@@ -1,0 +1,375 @@
+package push
+
+import (
+	"context"
+	"encoding/xml"
+	"errors"
+	"fmt"
+	"strings"
+
+	"mellium.im/xmlstream"
+	"mellium.im/xmpp/jid"
+	"mellium.im/xmpp/stanza"
+
+	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/enable"
+	"github.com/xmpp-push/push/internal/stanzaxml"
+	"github.com/xmpp-push/push/internal/words"
+	"github.com/xmpp-push/push/wishes"
+)
+
+// Limits on the requests of clients. If a request exceeds a limit, the client
+// receives the error modify/not-acceptable.
+const (
+	// MaxNodeBytes limits the length of a node. Some services use device tokens
+	// as nodes, which have some hundred bytes.
+	MaxNodeBytes = 1024
+	// MaxFormFields limits the fields of a publish-options form: 32.
+	MaxFormFields = enable.MaxFormFields
+	// MaxFormBytes limits the size of a publish-options form: 8192 bytes. The
+	// size is the sum of all names, types and values, plus 16 bytes for each
+	// field and value.
+	MaxFormBytes = enable.MaxFormBytes
+)
+
+// EventHandler handles events. *Engine implements it.
+type EventHandler interface {
+	Handle(ctx context.Context, ev Event) (Decision, error)
+}
+
+var _ EventHandler = (*Engine)(nil)
+
+// Request is a request of a client to enable or disable push (XEP-0357 §5, §6,
+// or Push 2.0). ParseRequest and ReadRequest return it. Before the host calls
+// Answer, it can change Event, or set Refusal to refuse the request.
+type Request struct {
+	// Event is the PushEnable or PushDisable to handle. It is nil if the
+	// request is refused.
+	Event Event
+	// Refusal is the error to send to the client, or nil.
+	Refusal *stanza.Error
+
+	id, from, to string // attributes of the request
+	badAccount   error  // set if the host has passed a SessionID without a valid account
+}
+
+// ParseRequest reads a request from the XML of a stanza. session is the
+// authenticated session that sent it.
+//
+// ParseRequest refuses a request with one of these errors (RFC 6120 §8.3):
+//
+//   - auth/forbidden if the from attribute belongs to another account. The to
+//     attribute must be empty, the account's bare JID, or the account's domain
+//     (as for rosters, RFC 6121 §2.3.3).
+//   - cancel/not-allowed if its type is get
+//   - modify/bad-request if it has no id, if it has more than one payload, if
+//     the jid is missing, invalid or that of a user of the account's domain, if
+//     the form is invalid or repeated, or if another option is invalid, such as
+//     a key of the wrong size
+//   - modify/feature-not-implemented if it asks for an unknown encryption
+//     algorithm, or if all its matches of Push 2.0 are unknown
+//   - modify/not-acceptable if a limit is exceeded, or the node is reserved for
+//     Push 2.0
+//
+// In Push 2.0 (urn:xmpp:push2:0) the jid is called service, and the element
+// client is required too. Unknown elements are ignored.
+//
+// The returned error wraps ErrNotPush if the stanza is not such a request, or
+// ErrStanza if data is not a stanza.
+func ParseRequest(session SessionID, data []byte) (*Request, error) {
+	return readRequest(session, stanzaxml.Parse(data))
+}
+
+// ReadRequest does the same as ParseRequest, but reads the stanza from r, which
+// must be positioned before the stanza's start element. It reads up to the end
+// of the stanza.
+func ReadRequest(session SessionID, r xml.TokenReader) (*Request, error) {
+	return readRequest(session, stanzaxml.New(r))
+}
+
+// readRequest implements ParseRequest and ReadRequest.
+func readRequest(session SessionID, r *stanzaxml.Reader) (*Request, error) {
+	if !r.Open() {
+		return nil, r.Err()
+	}
+	typ := r.SharedAttr("type")
+	if kindOf(r) != KindIQ || typ != "set" && typ != "get" {
+		return nil, ErrNotPush
+	}
+	q := &Request{id: r.Attr("id"), from: r.Attr("from"), to: r.Attr("to")}
+	payloads := 0
+	var p enable.Payload
+	for range r.Children {
+		if payloads++; payloads > 1 {
+			continue
+		}
+		if !IsRequest(xml.Name{Space: r.Space, Local: r.Local}) {
+			return nil, ErrNotPush
+		}
+		if p = enable.Read(r); p.Push2 {
+			p.Node = Push2Node
+		}
+	}
+	if err := r.Close(); err != nil {
+		return nil, err
+	}
+	if payloads == 0 {
+		return nil, ErrNotPush
+	}
+	q.validate(session, typ, payloads, &p)
+	return q, nil
+}
+
+// IsRequest reports whether an IQ with a payload of this name is a request for
+// ParseRequest.
+func IsRequest(n xml.Name) bool {
+	return (n.Space == NS || n.Space == NSPush2) && (n.Local == "enable" || n.Local == "disable")
+}
+
+// validate checks the request. It sets q.Event if the request is valid, and
+// otherwise q.Refusal. The argument typ is the type of the IQ, payloads is the
+// number of its payloads, and p is the first of them.
+func (q *Request) validate(session SessionID, typ string, payloads int, p *enable.Payload) {
+	refuse := func(typ stanza.ErrorType, c stanza.Condition, text string) {
+		q.Refusal = &stanza.Error{Type: typ, Condition: c, Text: map[string]string{"en": text}}
+	}
+	malformed := func(text string) { refuse(stanza.Modify, stanza.BadRequest, text) }
+	account, err := addr.Prepared(session.Account) // hosts may write the account in another form
+	if err != nil || account == "" {
+		q.badAccount = fmt.Errorf("%w: the SessionID passed to ParseRequest has the Account %q; set it to the client's bare JID", ErrEvent, words.Cut(session.Account, 100))
+	}
+	if err != nil || !q.isFrom(account) {
+		q.from = "" // send the reply to the session, and not to a forged address
+		refuse(stanza.Auth, stanza.Forbidden, "send this request to your own account")
+		return
+	}
+	if to, err := addr.Prepared(q.to); err != nil || to != "" && to != account && to != addr.Domain(account) {
+		refuse(stanza.Auth, stanza.Forbidden, "send this request to your own account")
+		return
+	}
+	switch {
+	case stanzaxml.CheckText(q.id) != nil || q.id == "":
+		q.id = ""
+		malformed("an IQ needs an id")
+		return
+	case typ == "get":
+		refuse(stanza.Cancel, stanza.NotAllowed, "a request to enable or disable push must have the type set")
+		return
+	case payloads > 1:
+		malformed("an IQ has one payload")
+		return
+	case p.Push2 && !p.Enable:
+		q.Event = PushDisable{Session: session, Key: Key{Node: Push2Node}}
+		return
+	case p.Service == "":
+		malformed(p.ServiceName() + " is missing")
+		return
+	}
+	service, err := jid.Parse(p.Service)
+	switch {
+	case err != nil:
+		malformed(p.ServiceName() + " is not a JID")
+		return
+	case service.Bare().String() == account:
+		malformed(p.ServiceName() + " is the account itself")
+		return
+	case isUserOfDomain(service.String(), account):
+		malformed(p.ServiceName() + " is a user of this server")
+		return
+	case len(p.Node) > MaxNodeBytes:
+		refuse(stanza.Modify, stanza.NotAcceptable, fmt.Sprintf("node is longer than %d bytes", MaxNodeBytes))
+		return
+	case stanzaxml.CheckText(p.Node) != nil:
+		malformed("node is not text")
+		return
+	case !p.Push2 && strings.HasPrefix(p.Node, Push2Node):
+		refuse(stanza.Modify, stanza.NotAcceptable, "node begins with "+Push2Node)
+		return
+	case p.Fault != nil:
+		q.Refusal = p.Fault
+		return
+	}
+	k := Key{Service: service.String(), Node: p.Node}
+	if p.Enable {
+		ev := PushEnable{Session: session, Key: k, Options: optionsOf(p.Options)}
+		if !p.Wishes.Empty() {
+			ev.Wishes = &p.Wishes
+		}
+		q.Event = ev
+	} else {
+		q.Event = PushDisable{Session: session, Key: k}
+	}
+}
+
+// optionsOf returns the fields of a form as options for a Registration. It
+// returns nil if there are no options.
+func optionsOf(fields []enable.Field) (options []Field) {
+	for _, f := range fields {
+		options = append(options, Field{Var: f.Var, Type: f.Type, Values: f.Values})
+	}
+	return options
+}
+
+// isFrom reports whether the request's from attribute is empty or belongs to
+// account.
+func (q *Request) isFrom(account string) bool {
+	from, err := addr.Prepared(q.from)
+	return err == nil && account != "" && (from == "" || addr.Bare(from) == account)
+}
+
+// Answer passes the request to h, unless it is refused, and returns the reply
+// for the client. It waits for the Store.
+//
+// If h returns an error, the client receives wait/internal-server-error, or
+// modify/not-acceptable if the error wraps ErrUnstorable. The
+// documentation of ErrStore says whether the registrations may have changed.
+//
+// With Config.Strict, h can return an error that wraps ErrMisuse. It reports a
+// mistake of the host. The request was handled nevertheless, so the client
+// receives a result. Answer.Err has the error.
+func (q *Request) Answer(ctx context.Context, h EventHandler) *Answer {
+	a := &Answer{Refusal: q.Refusal, Err: q.badAccount, id: q.id, from: q.to, to: q.from}
+	switch {
+	case q.Refusal != nil:
+		return a
+	case q.Event == nil:
+		a.Err = fmt.Errorf("%w: the Request has neither an Event nor a Refusal; create it with ParseRequest or ReadRequest", ErrEvent)
+	case h == nil:
+		a.Err = fmt.Errorf("%w: the EventHandler of Request.Answer is nil; pass the Engine", ErrEvent)
+	default:
+		_, a.Err = h.Handle(ctx, q.Event)
+	}
+	switch {
+	case errors.Is(a.Err, ErrUnstorable):
+		a.Refusal = &stanza.Error{Type: stanza.Modify, Condition: stanza.NotAcceptable,
+			Text: map[string]string{"en": "this server cannot store the push service and node for this account"}}
+	case a.Err != nil && !errors.Is(a.Err, ErrMisuse):
+		a.Refusal = &stanza.Error{Type: stanza.Wait, Condition: stanza.InternalServerError}
+	}
+	return a
+}
+
+// Answer is the reply to a Request. Send it on the session that sent the
+// request.
+type Answer struct {
+	// Refusal is the error to send. If nil, the reply is a result.
+	Refusal *stanza.Error
+	// Err is the error of the Engine, for the host's log. The client does not
+	// receive it. If it wraps ErrMisuse, the request was handled. Err is also
+	// set if the request was refused because the host has passed a SessionID
+	// without a valid account to ParseRequest.
+	Err error
+
+	id, from, to string // attributes of the reply
+}
+
+// start returns the start element of the reply.
+func (a *Answer) start() xml.StartElement {
+	start := xml.StartElement{Name: xml.Name{Local: "iq"}, Attr: make([]xml.Attr, 0, 4)}
+	add := func(name, value string) {
+		if value != "" {
+			start.Attr = append(start.Attr, xml.Attr{Name: xml.Name{Local: name}, Value: value})
+		}
+	}
+	typ := stanza.ResultIQ
+	if a.Refusal != nil {
+		typ = stanza.ErrorIQ
+	}
+	add("type", string(typ))
+	add("to", a.to)
+	add("from", a.from)
+	add("id", a.id)
+	return start
+}
+
+// AppendXML appends the XML of the reply to dst. The reply has no namespace
+// declaration, because it has the namespace of the stream.
+func (a *Answer) AppendXML(dst []byte) []byte {
+	dst = append(dst, `<iq`...)
+	for _, at := range a.start().Attr {
+		dst = append(dst, ' ')
+		dst = append(dst, at.Name.Local...)
+		dst = append(dst, `="`...)
+		dst = appendEscaped(dst, at.Value)
+		dst = append(dst, '"')
+	}
+	if a.Refusal == nil {
+		return append(dst, `/>`...)
+	}
+	dst = append(dst, `><error type="`...)
+	dst = appendEscaped(dst, string(a.Refusal.Type))
+	dst = append(dst, `"><`...)
+	dst = append(dst, a.Refusal.Condition...)
+	dst = append(dst, ` xmlns="`+stanza.NSError+`"/>`...)
+	if text := a.Refusal.Text["en"]; text != "" {
+		dst = append(dst, `<text xmlns="`+stanza.NSError+`" xml:lang="en">`...)
+		dst = appendEscaped(dst, text)
+		dst = append(dst, `</text>`...)
+	}
+	return append(dst, `</error></iq>`...)
+}
+
+// TokenReader implements xmlstream.Marshaler.
+func (a *Answer) TokenReader() xml.TokenReader {
+	if a.Refusal == nil {
+		return xmlstream.Wrap(nil, a.start())
+	}
+	return xmlstream.Wrap(a.Refusal.TokenReader(), a.start())
+}
+
+// WriteXML implements xmlstream.WriterTo.
+func (a *Answer) WriteXML(w xmlstream.TokenWriter) (int, error) {
+	return xmlstream.Copy(w, a.TokenReader())
+}
+
+// MarshalXML implements xml.Marshaler.
+func (a *Answer) MarshalXML(e *xml.Encoder, _ xml.StartElement) error {
+	_, err := a.WriteXML(e)
+	return err
+}
+
+// Offer describes what a host offers its clients in addition to XEP-0357.
+// Filters by JID and by room, priorities, encrypted payloads and calls are
+// always offered. The fields are for features that depend on the host.
+type Offer struct {
+	// Contacts reports whether the host implements Contacts. Clients can then
+	// ask not to be notified of strangers' messages.
+	Contacts bool
+	// Presence reports whether the host raises SessionPresence. Clients can
+	// then ask to be notified while all sessions are away.
+	Presence bool
+	// Push2 reports whether the host passes on requests of Push 2.0, and error
+	// messages of push services.
+	Push2 bool
+	// Archive reports whether the host has an archive (XEP-0313). Push 2.0 can
+	// then notify of archived messages only.
+	Archive bool
+	// Content reports whether the host sets Stanza.XML. Push 2.0 can then
+	// include the encrypted stanza.
+	Content bool
+}
+
+// Features returns the features that an account announces in the disco#info of
+// its bare JID (XEP-0357 §4.1).
+func (o Offer) Features() []string {
+	fs := []string{NS, enable.NSMuted, enable.NSGroupchat, enable.NSPriority, enable.NSEncrypt,
+		"tigase:push:encrypt:" + wishes.AES128GCM, enable.NSJingle}
+	if o.Contacts {
+		fs = append(fs, enable.NSIgnoreUnknown)
+	}
+	if o.Presence {
+		fs = append(fs, enable.NSAway)
+	}
+	if !o.Push2 {
+		return fs
+	}
+	fs = append(fs, NSPush2, NSMatch+wishes.MatchAll.String(), NSMatch+wishes.MatchImportant.String())
+	if o.Archive {
+		fs = append(fs, NSMatch+wishes.MatchArchived.String(), NSMatch+wishes.MatchArchivedWithBody.String())
+	}
+	fs = append(fs, NSNotifyOnly)
+	if o.Content {
+		fs = append(fs, NSEncrypted)
+	}
+	return fs
+}

@@ -1,0 +1,403 @@
+package push
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/xml"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"mellium.im/xmpp/stanza"
+
+	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/message"
+	"github.com/xmpp-push/push/internal/stanzaxml"
+	"github.com/xmpp-push/push/internal/uuid"
+	"github.com/xmpp-push/push/internal/words"
+)
+
+// ErrTooManyOpen is returned if more publishes wait for a reply than
+// Router.Limit allows. The publish was not sent.
+var ErrTooManyOpen = errors.New("push: too many publishes wait for a reply")
+
+// ErrWebPush is returned by a Publisher for a registration with a Web Push
+// endpoint (Key.IsWebPush) if the host does not use package webpush. It counts
+// as a refusal. The registration is disabled if that continues for long.
+var ErrWebPush = fmt.Errorf("push: the registration has a Web Push endpoint, which only package webpush publishes to: %w",
+	&ReplyError{Type: "cancel", Condition: "not-allowed"})
+
+// errNoReply is returned if there is no reply in time.
+var errNoReply = errors.New("push: no reply from the push service")
+
+// Router is a Publisher for servers that route stanzas and receive replies
+// later on any stream. It is safe for simultaneous use. Set its fields before
+// the first use.
+//
+// Call HandleReply, ReadReply or Reply with every IQ of type result or error
+// that is addressed to Host. For Push 2.0, also do so with every message of
+// type error. The Router accepts a reply if its ID and its sender match a
+// pending publish. IDs cannot be guessed. Other stanzas are left to the host.
+type Router struct {
+	// Host is the server's domain. Publishes are sent from it.
+	Host string
+	// Send routes a stanza to a JID. The stanza is an IQ, or for Push 2.0 a
+	// message. The Router calls Send from several goroutines. Send should only
+	// wait until the stanza is queued. iq is valid until Send returns. An error
+	// means that the stanza was not sent.
+	Send func(ctx context.Context, to string, iq []byte) error
+	// Limit is the number of publishes that may wait for a reply. If zero, the
+	// default of 16384 is used.
+	Limit int
+	// Settle is how long to wait for an error after a publish of Push 2.0. Such
+	// a publish is a message, which is answered only in case of an error. If
+	// there is no error in that time, the publish counts as accepted, and later
+	// errors are ignored. Nothing else is published to the registration
+	// meanwhile. If zero, the default of 2 seconds is used: time for a round
+	// trip to the push service, and for another from the push service to a
+	// vendor.
+	Settle time.Duration
+
+	mu sync.Mutex
+	// open contains the publishes that wait for a reply. The key is the ID of
+	// the publish's stanza. mu must be held to use the map.
+	open map[string]*openPublish
+	// free contains unused values of type *openPublish.
+	free sync.Pool
+}
+
+// openPublish is a publish that waits for its reply.
+type openPublish struct {
+	// service is the JID of the push service.
+	service string
+	// isMessage is set if the publish is a message of Push 2.0. The push
+	// service replies to it only if there is an error.
+	isMessage bool
+	// iq is the stanza. It is only kept so that its memory can be used again.
+	iq []byte
+	// reply receives the reply, which is nil if the publish was accepted. Only
+	// the goroutine that has removed the publish from Router.open may send to
+	// reply. The channel has a buffer, so it does not block.
+	reply chan *ReplyError
+}
+
+// Publish implements Publisher.
+func (r *Router) Publish(ctx context.Context, n *Notification) error {
+	switch {
+	case r.Send == nil:
+		return errors.New("push: Router.Send is nil; set it to the function that routes a stanza")
+	case r.Host == "":
+		return errors.New("push: Router.Host is empty; set it to the server's domain")
+	case n == nil:
+		return errNoNotification
+	case ctx == nil:
+		ctx = context.Background()
+	}
+	if n.IsWebPush() {
+		return ErrWebPush
+	}
+	if n.IsPush2() {
+		return r.publishMessages(ctx, n)
+	}
+	s, _ := r.free.Get().(*openPublish)
+	if s == nil {
+		s = &openPublish{reply: make(chan *ReplyError, 1)}
+	}
+	s.service = n.Service
+	id := rand.Text()
+	if !r.add(id, s) {
+		r.free.Put(s)
+		return ErrTooManyOpen
+	}
+	returned := false // whether Send has returned
+	defer func() {
+		if returned {
+			r.free.Put(s)
+		} else { // Send has panicked or called runtime.Goexit
+			r.take(id)
+		}
+	}()
+	s.iq = n.AppendStanza(s.iq[:0], r.Host, id)
+	if err := r.Send(ctx, n.Service, s.iq); err != nil {
+		if r.take(id) == nil {
+			<-s.reply // a reply has arrived nevertheless; empty the channel before s is used again
+		}
+		returned = true
+		return fmt.Errorf("push: publish not sent: %w", err)
+	}
+	returned = true
+	select {
+	case re := <-s.reply:
+		return asError(re)
+	case <-ctx.Done():
+		if r.take(id) == nil {
+			return asError(<-s.reply) // the reply has just arrived
+		}
+		return fmt.Errorf("%w: %w", errNoReply, context.Cause(ctx))
+	}
+}
+
+// publishMessages sends a message for each stanza in the notification, and then
+// waits for error replies.
+func (r *Router) publishMessages(ctx context.Context, n *Notification) error {
+	parts := n.Split()
+	replies := make(chan *ReplyError, len(parts)) // has room for all replies, so that no sender blocks
+	ids := make([]string, 0, len(parts))
+	defer func() {
+		for _, id := range ids {
+			r.take(id)
+		}
+	}()
+	var stanza []byte
+	for i := range parts {
+		id := uuid.New()
+		if !r.add(id, &openPublish{service: n.Service, isMessage: true, reply: replies}) {
+			return ErrTooManyOpen
+		}
+		ids = append(ids, id)
+		stanza = parts[i].AppendStanza(stanza[:0], r.Host, id)
+		if err := r.Send(ctx, n.Service, stanza); err != nil {
+			return fmt.Errorf("push: publish not sent: %w", err)
+		}
+	}
+	settled := time.NewTimer(durationOrDefault(r.Settle, 2*time.Second))
+	defer settled.Stop()
+	select {
+	case re := <-replies:
+		return asError(re)
+	case <-settled.C:
+	case <-ctx.Done(): // the messages were sent, and there was no error in time
+	}
+	return nil
+}
+
+// asError returns re as an error, or nil if re is nil.
+func asError(re *ReplyError) error {
+	if re == nil {
+		return nil // a nil *ReplyError would be a non-nil error
+	}
+	return re
+}
+
+// add adds a publish to r.open. It returns false if r.open already contains too
+// many publishes.
+func (r *Router) add(id string, s *openPublish) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.open == nil {
+		r.open = make(map[string]*openPublish)
+	}
+	if len(r.open) >= orDefault(r.Limit, 16384) {
+		return false
+	}
+	r.open[id] = s
+	return true
+}
+
+// take removes a publish from r.open and returns it. If there is no publish
+// with that ID, take returns nil. Otherwise the caller must send a reply to the
+// publish's channel, unless no goroutine waits for it any more.
+func (r *Router) take(id string) *openPublish {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	s := r.open[id]
+	delete(r.open, id)
+	return s
+}
+
+// isExpected reports whether a publish waits for a reply with the given sender
+// and ID. isMessage is set if the reply is a message, and not an IQ. isResult
+// is set if the reply is not an error.
+func (r *Router) isExpected(sender, id string, isMessage, isResult bool) bool {
+	r.mu.Lock()
+	s := r.open[id]
+	var service string
+	if s != nil && s.isMessage == isMessage && !(isMessage && isResult) {
+		service = s.service
+	}
+	r.mu.Unlock()
+	if service == "" {
+		return false
+	}
+	return addr.Same(sender, service)
+}
+
+// Reply passes the reply to a publish to the Router. It is for servers that
+// have already parsed the stanza. The arguments from and id are its attributes.
+// The argument e is nil for a result. Reply returns false if no publish waits
+// for the stanza. The host then handles the stanza as usual.
+func (r *Router) Reply(from, id string, e *ReplyError) bool {
+	return r.deliver(from, id, e, false) || r.deliver(from, id, e, true)
+}
+
+// deliver passes a reply to the publish that waits for it, and reports whether
+// there is one. The arguments are the same as for Reply and isExpected.
+func (r *Router) deliver(sender, id string, e *ReplyError, isMessage bool) bool {
+	if !r.isExpected(sender, id, isMessage, e == nil) {
+		return false
+	}
+	s := r.take(id)
+	if s == nil {
+		return false
+	}
+	if e != nil {
+		e = e.sanitized()
+	}
+	s.reply <- e
+	return true
+}
+
+// HandleReply does the same as Reply, but parses the XML of the stanza. It
+// returns false for stanzas that are not replies to a publish. Its errors wrap
+// ErrStanza.
+func (r *Router) HandleReply(iq []byte) (bool, error) {
+	return r.readReply(stanzaxml.Parse(iq), true)
+}
+
+// ReadReply does the same as Reply, but reads the stanza from t, which must be
+// positioned before the stanza's start element. It does not always read the
+// stanza to its end.
+func (r *Router) ReadReply(t xml.TokenReader) (bool, error) {
+	return r.readReply(stanzaxml.New(t), false)
+}
+
+// readReply implements HandleReply and ReadReply. Unless readAll is set, it
+// reads only the start of a result.
+func (r *Router) readReply(x *stanzaxml.Reader, readAll bool) (bool, error) {
+	if !x.Open() || !isReply(x) {
+		return false, x.Err()
+	}
+	sender, id := x.SharedAttr("from"), x.SharedAttr("id")
+	isMessage, isResult := kindOf(x) == KindMessage, x.SharedAttr("type") == "result"
+	if !r.isExpected(sender, id, isMessage, isResult) {
+		return false, nil
+	}
+	var re *ReplyError
+	if !isResult {
+		re = readReplyError(x)
+	}
+	if (readAll || !isResult) && x.Close() != nil {
+		return false, x.Err()
+	}
+	return r.deliver(sender, id, re, isMessage), nil
+}
+
+// ReadReply reads the reply to a publish from r, which must be positioned
+// before the stanza's start element. The reply is an IQ of type result or error
+// or, for Push 2.0, a message of type error. ReadReply returns the attribute
+// from as written, and the error reply, which is nil for a result. It is for a
+// host's own Publisher.
+//
+// The error wraps ErrNotPush if the stanza is not such a reply, and ErrStanza
+// if r does not contain a stanza.
+func ReadReply(r xml.TokenReader) (from string, e *ReplyError, err error) {
+	x := stanzaxml.New(r)
+	if !x.Open() || !isReply(x) {
+		return "", nil, cmp.Or(x.Err(), ErrNotPush)
+	}
+	if from = x.Attr("from"); x.SharedAttr("type") == "error" {
+		e = readReplyError(x)
+	}
+	return from, e, x.Err()
+}
+
+// isReply reports whether the stanza that r has opened can be the reply to a
+// publish. In Push 2.0, the only replies are messages of type error.
+func isReply(r *stanzaxml.Reader) bool {
+	kind, typ := kindOf(r), r.SharedAttr("type")
+	return kind == KindIQ && (typ == "result" || typ == "error") || kind == KindMessage && typ == "error"
+}
+
+// readReplyError reads the error in a stanza of type error (RFC 6120 §8.3). It
+// ignores the other children. Some services include a copy of the publish
+// there.
+func readReplyError(r *stanzaxml.Reader) *ReplyError {
+	var e ReplyError
+	for range r.Children {
+		if r.Local != "error" || !message.IsStanzaNS(r.Space) || e != (ReplyError{}) {
+			continue
+		}
+		e.Type = r.Attr("type")
+		for range r.Children {
+			if r.Space == stanza.NSError && r.Local != "text" && e.Condition == "" ||
+				r.Is(nsPubsub+"#errors", "payload-too-big") {
+				e.Condition = strings.Clone(r.Local)
+			}
+		}
+	}
+	return e.sanitized()
+}
+
+// sanitized returns a copy of e without characters that are unsafe to store or
+// to display.
+func (e *ReplyError) sanitized() *ReplyError {
+	s := ReplyError{Type: e.Type, Condition: cmp.Or(e.Condition, "undefined-condition")}
+	switch stanza.ErrorType(s.Type) {
+	case stanza.Cancel, stanza.Modify, stanza.Auth, stanza.Wait, stanza.Continue:
+	default:
+		s.Type = "cancel"
+	}
+	for i := range len(s.Condition) {
+		if b := s.Condition[i]; i == 64 || b != '-' && (b < 'a' || b > 'z') {
+			s.Condition = "undefined-condition"
+			break
+		}
+	}
+	return &s
+}
+
+// ReplyError is an error reply of a push service (RFC 6120 §8.3).
+type ReplyError struct {
+	// Type is "cancel", "modify", "auth", "wait" or "continue". Condition is
+	// the defined condition. If the error also has a condition of XEP-0060 that
+	// Reply.Classify knows, such as "payload-too-big", Condition is that one.
+	Type, Condition string
+}
+
+func (e *ReplyError) Error() string {
+	if e == nil {
+		return "push: nil *ReplyError: the push service accepted the publish"
+	}
+	return "push: the push service answered " + words.Cut(e.Type, 20) + "/" + words.Cut(e.Condition, 64)
+}
+
+// ReplyOf returns the Reply for an error of a Publisher. An error reply is a
+// *ReplyError, a stanza.Error or a *stanza.Error, possibly wrapped. A nil
+// pointer of these types stands for a reply of type result.
+func ReplyOf(err error) Reply {
+	if isNoError(err) {
+		return Reply{}
+	}
+	e, _ := errors.AsType[*ReplyError](err)
+	if s, ok := errors.AsType[stanza.Error](err); e == nil && ok {
+		e = &ReplyError{string(s.Type), string(s.Condition)}
+	}
+	if s, _ := errors.AsType[*stanza.Error](err); e == nil && s != nil {
+		e = &ReplyError{string(s.Type), string(s.Condition)}
+	}
+	if e == nil {
+		return Reply{Missing: true}
+	}
+	return Reply{Type: cmp.Or(e.Type, "cancel"), Condition: e.Condition}
+}
+
+// isNoError reports whether err is nil, or consists only of nil pointers to
+// error replies.
+func isNoError(err error) bool {
+	switch e := err.(type) {
+	case *ReplyError:
+		return e == nil
+	case *stanza.Error:
+		return e == nil
+	case interface{ Unwrap() error }:
+		return e.Unwrap() != nil && isNoError(e.Unwrap())
+	case interface{ Unwrap() []error }:
+		errs := e.Unwrap()
+		return len(errs) > 0 && !slices.ContainsFunc(errs, func(err error) bool { return err == nil || !isNoError(err) })
+	}
+	return err == nil
+}

@@ -1,0 +1,110 @@
+package push
+
+import "time"
+
+// Service limits how many publishes to one push service are in flight. If the
+// push service stops replying, Service admits only one publish at a time. When
+// the push service replies again, the limit starts at one and doubles, so that
+// pending publishes are not all sent at once. The zero Service has the default
+// policy. A Service is not safe for simultaneous use.
+type Service struct {
+	policy *Policy
+	// inFlight is the number of publishes in flight.
+	inFlight int
+	// window is the current limit for inFlight while the service works.
+	window int
+	// failures is the number of consecutive publishes that got no reply.
+	failures int
+	// probes is the number of tries since the service broke. A broken service
+	// is tried with one publish at a time, at longer and longer intervals.
+	probes int
+	// probeAt is the time of the next try of a broken service.
+	probeAt time.Time
+}
+
+// NewService returns a Service for a push service that is assumed to work.
+func NewService(p *Policy) *Service {
+	p = p.resolve()
+	return &Service{policy: p, window: p.ServiceInFlight}
+}
+
+// ready initialises the zero Service.
+func (s *Service) ready() {
+	if s.policy == nil {
+		*s = *NewService(nil)
+	}
+}
+
+// Broken reports whether the service has stopped replying.
+func (s *Service) Broken() bool {
+	s.ready()
+	return s.failures >= s.policy.BreakAfter
+}
+
+// InFlight returns the number of publishes that were admitted and have not
+// ended.
+func (s *Service) InFlight() int { return s.inFlight }
+
+// Admit reports whether a publish may be sent now. If ok is true, the publish
+// counts as in flight. If ok is false, call Admit again at the time retryAt. If
+// retryAt is zero, call it again when a publish has ended.
+func (s *Service) Admit(now time.Time) (ok bool, retryAt time.Time) {
+	if s.Broken() {
+		switch {
+		case s.inFlight > 0:
+			return false, time.Time{}
+		case now.Before(s.probeAt):
+			return false, s.probeAt
+		}
+	} else if s.inFlight >= s.window {
+		return false, time.Time{}
+	}
+	s.inFlight++
+	return true, time.Time{}
+}
+
+// AdmitCall reports whether a publish that announces a call
+// ([Account.Pressing]) may be sent now. Calls have a separate limit of the same
+// size. They are also sent to a broken service, because it may work again.
+func (s *Service) AdmitCall() bool {
+	s.ready()
+	if s.inFlight >= 2*s.policy.ServiceInFlight {
+		return false
+	}
+	s.inFlight++
+	return true
+}
+
+// limit returns how many publishes may be in flight now.
+func (s *Service) limit() int {
+	if s.Broken() {
+		return 1
+	}
+	return s.window
+}
+
+// Cancel takes back an admission for a publish that was not sent.
+func (s *Service) Cancel() { s.inFlight-- }
+
+// Done records the end of a publish. answered reports whether the service
+// replied, even with an error.
+func (s *Service) Done(now time.Time, answered bool) {
+	s.ready()
+	s.inFlight--
+	if answered {
+		if s.Broken() {
+			s.window = 1
+		}
+		s.failures, s.probes = 0, 0
+		if s.window < s.policy.ServiceInFlight {
+			s.window++ // one more for each reply, so the window doubles with each round trip
+		}
+		return
+	}
+	s.failures++
+	if s.Broken() && s.inFlight == 0 {
+		// All publishes that were in flight when the service broke have ended.
+		s.probeAt = now.Add(s.policy.ProbeEvery * time.Duration(min(1<<min(s.probes, 4), 10)))
+		s.probes++
+	}
+}

@@ -1,0 +1,196 @@
+package push
+
+import (
+	"context"
+	"iter"
+	"time"
+
+	"github.com/xmpp-push/push/internal/hostcall"
+)
+
+// RegistrationCounts holds the number of registrations by state.
+type RegistrationCounts struct {
+	Enabled  int // registrations whose last publish succeeded
+	Untried  int // registrations without any success or error
+	Failing  int // enabled registrations with errors
+	Disabled int // disabled registrations
+}
+
+// Add adds a registration with health h.
+func (c *RegistrationCounts) Add(h Health) {
+	switch {
+	case !h.Disabled.IsZero():
+		c.Disabled++
+	case h.Errors+h.Refusals > 0:
+		c.Failing++
+	case h.Succeeded.IsZero():
+		c.Untried++
+	default:
+		c.Enabled++
+	}
+}
+
+// Store stores registrations. An Engine calls it from many goroutines, but
+// makes only one call for an account at a time. Other processes may change the
+// same data at any time.
+//
+// A method may block until ctx is done. The Engine does not wait longer than
+// Config.StoreTimeout. If a method returns an error, either nothing was
+// changed, or the change was being committed and may have been made. It is safe
+// to repeat the call.
+//
+// Implementations must copy arguments that they keep. The caller may modify
+// returned values.
+//
+// A Store can have optional abilities: [Keeper], [Reviver], [DisabledLister]
+// and the method
+//
+//	Cached(account string) (rs []Registration, ok bool)
+//
+// Cached returns the result of List if it is known without waiting, and
+// otherwise false. If a Store has this method, the Engine decides most events
+// without starting a goroutine.
+//
+// A Store that wraps another one, for example to count calls, hides the
+// abilities of the inner Store. To keep them, give the wrapper the method
+//
+//	Unwrap() Store
+//
+// The Engine looks for each ability in the wrapper first, then in the result of
+// Unwrap, and so on. The methods of an inner Store are called directly. So a
+// wrapper that renames accounts, adds registrations or encrypts data must
+// implement the abilities itself, and should not have Unwrap. The Engine asks
+// an inner Cached only whether an account has no registrations. It reads all
+// registrations through the wrapper's List.
+type Store interface {
+	// List returns the registrations of an account, including disabled ones, in
+	// any order. For an unknown account, List returns no registrations and no
+	// error.
+	List(ctx context.Context, account string) ([]Registration, error)
+	// Enable adds r to the account's registrations, or replaces the
+	// registration with the same key. It also removes registrations beyond
+	// limit. Enroll returns the changes to make. A limit below 1 means no
+	// limit.
+	//
+	// Enable returns the registrations that the account had before, as List
+	// would. Reading and changing must be one transaction. The changes must be
+	// durable when Enable returns.
+	Enable(ctx context.Context, r Registration, limit int) (before []Registration, err error)
+	// Remove removes the registrations for which k.Names returns true, and
+	// returns their keys. This includes registrations that cannot be read, and
+	// that List therefore omits. It is not an error if there are no such
+	// registrations. If Remove fails after it has removed some registrations,
+	// it returns their keys together with the error.
+	Remove(ctx context.Context, account string, k Key) (removed []Key, err error)
+	// Update applies u to the Health of one registration. It returns
+	// ErrNotRegistered if the registration does not exist.
+	Update(ctx context.Context, account string, k Key, u Update) error
+}
+
+// maxWrappers limits the calls of Unwrap, which could return the Store itself.
+const maxWrappers = 100
+
+// findAbility returns the outermost Store that implements T: s itself, or one
+// that s wraps.
+func findAbility[T any](s Store) (found T, ok bool) {
+	for range maxWrappers {
+		found, ok = s.(T)
+		wrapper, wraps := s.(interface{ Unwrap() Store })
+		if ok || !wraps {
+			break
+		}
+		if s = wrapper.Unwrap(); hostcall.IsNil(s) {
+			break
+		}
+	}
+	return found, ok
+}
+
+// cacheOf returns the function that the Engine calls as the method Cached of s.
+// It returns nil if s does not have this ability.
+func cacheOf(s Store) func(account string) ([]Registration, bool) {
+	type cache interface {
+		Cached(account string) ([]Registration, bool)
+	}
+	if c, ok := s.(cache); ok {
+		return c.Cached
+	}
+	inner, ok := findAbility[cache](s)
+	if !ok {
+		return nil
+	}
+	return func(account string) ([]Registration, bool) {
+		rs, ok := inner.Cached(account)
+		return nil, ok && len(rs) == 0 // the wrapper's List may change rs
+	}
+}
+
+// Keeper is an optional ability of a Store. It stores pending notifications
+// when an Engine is closed or its process is killed, and returns them to the
+// next Engine. The Engine calls its methods by the same rules as those of a
+// Store.
+//
+// Only one Engine may use a Keeper at a time, because two Engines would both
+// send the stored notifications. The function New returns an error if another
+// Engine in the same process uses the Keeper. If several processes share a
+// database, each process must get back only the state that it stored itself.
+// Package sqlstore has Options.Owner for that.
+type Keeper interface {
+	// Keep replaces the stored state of an account. It must be durable when
+	// Keep returns. If state is nil, Keep deletes the stored state. It is not
+	// an error if nothing was stored.
+	//
+	// The state is an encoded Account. It can contain the text of messages if
+	// the policy lets push services see it. A Store that encrypts registrations
+	// should encrypt it too. When the Store removes all registrations of an
+	// account, it also deletes the account's state.
+	Keep(ctx context.Context, account string, state []byte) error
+	// Kept returns the stored state of each account once, in any order. The
+	// iteration ends after the first error. Keep may be called during the
+	// iteration, even for the account just returned.
+	Kept(ctx context.Context) iter.Seq2[Kept, error]
+}
+
+// Kept is the stored state of one account.
+type Kept struct {
+	Account string
+	State   []byte
+}
+
+// Revival selects disabled registrations. They are to be enabled again after
+// the cause of the errors was fixed, for example when a push service had lost
+// its secrets.
+type Revival struct {
+	// Service is the push service whose errors disabled the registrations.
+	Service string
+	// Cause is the error condition that disabled them, such as "forbidden". If
+	// empty, all conditions are selected.
+	Cause string
+	// Since is when the fault began. Registrations that were disabled before
+	// are not selected. If zero, there is no such limit.
+	Since time.Time
+}
+
+// Chooses reports whether r selects the registration with key k and health h.
+func (r Revival) Chooses(k Key, h Health) bool {
+	return !h.Disabled.IsZero() && k.Service == r.Service &&
+		(r.Cause == "" || h.Cause == r.Cause) && !h.Disabled.Before(r.Since)
+}
+
+// Reviver is an optional ability of a Store: it enables disabled registrations
+// again. MemoryStore and package sqlstore implement it.
+type Reviver interface {
+	// Revive resets the Health of the registrations that r selects, and returns
+	// their accounts. If Revive fails after it has changed some accounts, it
+	// returns these accounts together with the error.
+	Revive(ctx context.Context, r Revival) (accounts []string, err error)
+}
+
+// DisabledLister is an optional ability of a Store. MemoryStore and package
+// sqlstore implement it.
+type DisabledLister interface {
+	// Disabled returns up to limit disabled registrations, the most recently
+	// disabled first. The returned registrations need not include their
+	// Options.
+	Disabled(ctx context.Context, limit int) ([]Registration, error)
+}

@@ -1,0 +1,48 @@
+package push
+
+import "mellium.im/xmpp/disco/info"
+
+// The deprecated names are at the end of the package's last file, so that they
+// come last in the documentation.
+
+// These are the former names of constants.
+//
+// Deprecated: Use the names with a prefix, such as ClassPlain, CarbonNone,
+// ChangeAdded and OutcomeAccepted.
+const (
+	Plain     = ClassPlain
+	Important = ClassImportant
+	Urgent    = ClassUrgent
+
+	NotCarbon      = CarbonNone
+	ReceivedCarbon = CarbonReceived
+	SentCarbon     = CarbonSent
+
+	Added    = ChangeAdded
+	Updated  = ChangeUpdated
+	Bound    = ChangeBound
+	Removed  = ChangeRemoved
+	Disabled = ChangeDisabled
+	Enabled  = ChangeEnabled
+
+	Accepted  = OutcomeAccepted
+	Transient = OutcomeTransient
+	Fatal     = OutcomeFatal
+	Refused   = OutcomeRefused
+	Failed    = OutcomeFailed
+	TooBig    = OutcomeTooBig
+	Dropped   = OutcomeDropped
+)
+
+// Feature is the feature urn:xmpp:push:0. An account announces it if its
+// clients can enable push.
+//
+// Deprecated: Use [Offer.Features], which includes the other features.
+var Feature = info.Feature{Var: NS}
+
+// AppendIQ does the same as AppendStanza.
+//
+// Deprecated: Use [Notification.AppendStanza]. Not every result is an IQ.
+func (n *Notification) AppendIQ(dst []byte, from, id string) []byte {
+	return n.AppendStanza(dst, from, id)
+}
