@@ -8,6 +8,8 @@ import (
 	"github.com/xmpp-push/push/internal/seen"
 )
 
+// This file contains Account, the state of one account, and its timers.
+
 // Account is the state of one account: its registrations and sessions, the
 // stanzas that have already caused notifications, and the pending
 // notifications. It has no clock, goroutines, locks, logs or I/O. The time is

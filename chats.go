@@ -11,6 +11,9 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
+// This file contains what an account remembers about its chats: recent stanzas,
+// the user's own messages, and the answers of the host's hooks.
+
 // recentStanza identifies a stanza that has caused a notification, or a stanza
 // that came later in the same chat. It contains only hashes.
 //

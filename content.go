@@ -2,6 +2,8 @@ package push
 
 import "github.com/xmpp-push/push/internal/enum"
 
+// This file determines the content and the class of a stanza from its features.
+
 // Content says what a stanza is about.
 type Content uint8
 

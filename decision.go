@@ -8,6 +8,8 @@ import (
 	"github.com/xmpp-push/push/internal/enum"
 )
 
+// This file contains the results of an event: Decision, Verdict and Effects.
+
 // Decision is the result of an event. It says which devices are notified, and
 // why. The zero Decision notifies nobody. A Decision can be reused for another
 // event. Its slices are then overwritten.

@@ -6,6 +6,8 @@ import (
 	"time"
 )
 
+// This file adds registrations to an account and removes them.
+
 // remove removes a registration and drops its waiting notification. If a
 // publish is in flight, a.removedInFlight contains a Drop for the registration
 // until the reply arrives.

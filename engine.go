@@ -15,6 +15,8 @@ import (
 	"github.com/xmpp-push/push/internal/probe"
 )
 
+// This file contains the Engine, New, and the shards that hold the accounts.
+//
 // The host is the program that uses the Engine. The Engine calls the host's
 // code in three ways:
 //
@@ -28,16 +30,9 @@ import (
 // makes a Decision, because that is fast. It never holds a mutex while the
 // host's code runs, because that code can be slow or hang.
 //
-// The other files of the Engine are:
-//
-//   - engine_hooks.go: hooks, and the time limits of calls of the host's code
-//   - engine_callbacks.go: callbacks, and the queue in which they wait
-//   - engine_store.go: calls of the Store
-//   - engine_publish.go: how notifications are sent to push services
-//   - engine_close.go: New, Close, and how pending notifications survive a
-//     restart
-//   - engine_status.go: status reports
-//   - engine_strict.go: the checks of Config.Strict
+// An event passes through engine_handle.go, engine_publish.go and
+// engine_attempt.go, in this order. The other files of the Engine also have
+// names that begin with "engine".
 
 // Engine handles events, decides whom to notify, and publishes. It keeps an
 // account in memory while the account has a session or something is pending. It

@@ -10,6 +10,9 @@ import (
 	"github.com/xmpp-push/push/internal/words"
 )
 
+// This file makes one attempt to publish: steps 3 to 5 of the list in
+// engine_publish.go.
+
 // attempt is one try to send a notification. The attempt's goroutine uses most
 // fields without a mutex. The serviceQueue's mu guards next, prev, and the last
 // group of fields.

@@ -11,6 +11,9 @@ import (
 	"github.com/xmpp-push/push/internal/words"
 )
 
+// This file calls the Observer, Resumption and the Logger after the Engine has
+// acted.
+
 // observer is an Observer with the hook through which it is called.
 type observer struct {
 	Observer

@@ -9,6 +9,8 @@ import (
 	"weak"
 )
 
+// This file stops an Engine, and sends or reports what is pending.
+
 // Close stops the Engine. It accepts no more events and sends the pending
 // notifications. It tries again until ctx ends, or for Policy.ReplyTimeout if
 // ctx has no deadline. If the Store is a [Keeper], Close passes the remaining

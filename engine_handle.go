@@ -11,6 +11,9 @@ import (
 	"github.com/xmpp-push/push/internal/names"
 )
 
+// This file leads an event from Engine.Handle to its account. Events that
+// cannot be decided yet wait here.
+
 // decisionPool contains unused Decisions. If the caller of HandleTo passes nil,
 // one of them is used.
 var decisionPool = sync.Pool{New: func() any { return new(Decision) }}

@@ -7,6 +7,8 @@ import (
 	"time"
 )
 
+// This file writes changes of a registration's Health to the Store.
+
 // healthUpdate contains changes to the Health of a registration that the Store
 // has not received yet. No caller waits for them. If a write fails, the Engine
 // repeats it until the Store accepts the changes.

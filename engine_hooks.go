@@ -12,6 +12,9 @@ import (
 	"github.com/xmpp-push/push/internal/words"
 )
 
+// This file calls the host's hooks, and limits the time of all calls of the
+// host's code.
+
 // maxHanging limits the hanging calls of a hook. These are calls that have
 // exceeded their time limit and have not returned yet. At the limit, the hook
 // is not called any more until one of them returns.

@@ -14,6 +14,8 @@ import (
 	"weak"
 )
 
+// This file stores snapshots in a Keeper, and restores them after a restart.
+
 // If the Store is a Keeper, it also stores snapshots of accounts (see
 // snapshot.go). A snapshot contains the account's unsent notifications, so that
 // the next Engine can send them after a restart.

@@ -8,6 +8,8 @@ import (
 	"github.com/xmpp-push/push/internal/names"
 )
 
+// This file contains the queue of each push service.
+//
 // A notification reaches the push service in these steps:
 //
 //  1. dispatch adds the registration to the serviceQueue of its push service.

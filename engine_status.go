@@ -10,6 +10,8 @@ import (
 	"github.com/xmpp-push/push/internal/probe"
 )
 
+// This file contains the Engine's status reports.
+
 // Inspect returns the state of an account. If the account is not in memory,
 // Inspect reads its registrations from the Store. Inspect returns the same
 // errors as Handle.

@@ -13,6 +13,8 @@ import (
 	"github.com/xmpp-push/push/internal/hostcall"
 )
 
+// This file contains the Engine's calls of the Store.
+//
 // The Engine calls the Store for these reasons:
 //
 //   - to read the registrations of an account (startRead)

@@ -14,6 +14,8 @@ import (
 	"github.com/xmpp-push/push/internal/words"
 )
 
+// This file contains the checks of Config.Strict.
+
 // ErrMisuse is wrapped by the errors that Handle returns with Config.Strict.
 // The event was handled, and the Decision is the same as without Strict.
 var ErrMisuse = errors.New("push: the event was handled, but the host made a mistake")

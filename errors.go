@@ -2,6 +2,8 @@ package push
 
 import "errors"
 
+// This file contains the errors that several parts of the package return.
+
 // Errors that callers can test for with errors.Is.
 var (
 	// ErrClosed is returned after Close. The event had no effect.

@@ -9,6 +9,8 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
+// This file contains the events that a host raises.
+
 // An Event is something that has happened on the host's server. The host raises
 // an event by passing it to [Engine.Handle], from any goroutine. Other packages
 // cannot implement Event.

@@ -8,6 +8,9 @@ import (
 	"github.com/xmpp-push/push/internal/seen"
 )
 
+// This file applies an event to an Account, and acts on the rulings of
+// rules.go.
+
 // Facts holds information that the rules may need in addition to the event.
 type Facts struct {
 	// Now is the time. It must not be earlier than in previous calls.

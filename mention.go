@@ -9,6 +9,8 @@ import (
 	"github.com/xmpp-push/push/internal/words"
 )
 
+// This file determines whether a message in a room mentions the user.
+
 // Self is the user's identity in a chat, for [Stanza.Mentions] and
 // [Stanza.RepliesTo].
 type Self struct {

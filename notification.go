@@ -25,6 +25,9 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
+// This file contains Notification, and writes the stanza that a push service
+// receives.
+
 // Notification is a notification to publish to one registration.
 type Notification struct {
 	Account string

@@ -10,6 +10,8 @@ import (
 	"github.com/xmpp-push/push/internal/seen"
 )
 
+// This file determines when a notification is sent.
+
 // pacer decides when the notifications of one registration are sent. At most
 // one notification is in flight, and at most one is waiting. New stanzas are
 // added to the waiting notification. So even if a push service is down for a

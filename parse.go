@@ -12,6 +12,8 @@ import (
 	"github.com/xmpp-push/push/internal/stanzaxml"
 )
 
+// This file reads stanzas, read markers and notices of push services from XML.
+
 // These constants limit the message that ParseAffiliation reads. A larger
 // message is not treated as an affiliation notice.
 const (

@@ -9,6 +9,8 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
+// This file describes a notification that waits to be sent.
+
 // batch is a part of a notification that is waiting or in flight. The stanzas
 // of a batch all come from the same session, or all belong to no session.
 type batch struct {

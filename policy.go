@@ -13,6 +13,8 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
+// This file contains Policy, the settings of the rules.
+
 // Policy adjusts the rules. The zero value is the default policy.
 //
 // If a duration or number is zero, the default in the field's comment is used.

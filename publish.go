@@ -8,6 +8,8 @@ import (
 	"github.com/xmpp-push/push/internal/words"
 )
 
+// This file begins and ends a publish for an Account, and counts errors.
+
 // Begin returns the notification to send for k. It returns false if there is
 // nothing to send, because the notification was dropped, or because the
 // registration was removed or disabled (rule R12). Begin adds dropped

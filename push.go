@@ -94,18 +94,19 @@ import (
 	"github.com/xmpp-push/push/internal/words"
 )
 
+// This file contains Config and the interfaces that a host implements.
+//
 // The files of this package, in a good order to read them:
 //
 //   - rules.go: who is notified, and why. inquiry.go leads from an event to
 //     the rules, and handle.go acts on their results.
-//   - pacing.go: when a notification is sent. pending.go describes a
-//     notification that waits to be sent.
+//   - pacing.go, pending.go: when a notification is sent.
 //   - policy.go: the settings of the rules.
-//   - publish.go: what the reply of a push service means.
 //   - notification.go: the stanza that a push service receives.
-//   - iq.go: requests of clients, and replies that arrive as stanzas.
+//   - reply.go, publish.go: what the reply of a push service means.
+//   - request.go, router.go: the requests of clients, and the way to services.
 //   - account.go, session.go, chats.go, calls.go: the state that the rules use.
-//   - engine.go: the Engine. It lists its other files.
+//   - engine.go: the Engine, which adds the clock, locks and goroutines.
 
 // NS is the namespace of XEP-0357. Accounts announce it as a feature.
 const NS = "urn:xmpp:push:0"

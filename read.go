@@ -10,6 +10,9 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
+// This file withdraws notifications when a message is read, acknowledged,
+// retracted or corrected.
+
 // refers reports whether a stanza can refer to an earlier stanza.
 func (st *Stanza) refers(account string) bool {
 	switch st.Content {

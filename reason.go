@@ -2,6 +2,8 @@ package push
 
 import "github.com/xmpp-push/push/internal/enum"
 
+// This file lists the rules and the reasons of verdicts.
+
 // Rule identifies a rule. Later versions can add rules. docs/rules.md describes
 // the rules R1 to R17.
 type Rule uint8

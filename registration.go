@@ -11,6 +11,8 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
+// This file contains Registration, its Key and its Health.
+
 // Key identifies a registration within its account: a push service and the node
 // that the client was given there (XEP-0357 §5).
 type Key struct {

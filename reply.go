@@ -6,6 +6,8 @@ import (
 	"github.com/xmpp-push/push/internal/enum"
 )
 
+// This file classifies the reply of a push service.
+
 // Reply is the result of a publish. The zero Reply is success.
 type Reply struct {
 	// Missing is set if there was no reply in time, or if the publish could not

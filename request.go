@@ -18,6 +18,9 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
+// This file reads and answers the requests with which clients enable and
+// disable push.
+
 // Limits on the requests of clients. If a request exceeds a limit, the client
 // receives the error modify/not-acceptable.
 const (

@@ -21,6 +21,9 @@ import (
 	"github.com/xmpp-push/push/internal/words"
 )
 
+// This file contains Router, the Publisher for servers that route stanzas, and
+// reads the replies of push services.
+
 // ErrTooManyOpen is returned if more publishes wait for a reply than
 // Router.Limit allows. The publish was not sent.
 var ErrTooManyOpen = errors.New("push: too many publishes wait for a reply")

@@ -2,6 +2,8 @@ package push
 
 import "time"
 
+// This file contains Service, which limits the publishes to one push service.
+
 // Service limits how many publishes to one push service are in flight. If the
 // push service stops replying, Service admits only one publish at a time. When
 // the push service replies again, the limit starts at one and doubles, so that

@@ -10,6 +10,8 @@ import (
 	"github.com/xmpp-push/push/internal/addr"
 )
 
+// This file contains an account's sessions, and binds them to registrations.
+
 // session is the state of a client connection. If the connection is lost, the
 // session remains until it is resumed or closed.
 type session struct {

@@ -8,6 +8,8 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
+// This file contains the input and the output of the rules in rules.go.
+
 // situation is the input of the function decide. It describes an event, one
 // registration of the account, and one stanza of the event. In the comments,
 // "the device" is the device of this registration.

@@ -14,6 +14,8 @@ import (
 	"github.com/xmpp-push/push/internal/seen"
 )
 
+// This file writes and reads snapshots.
+//
 // A snapshot is an encoded Account. It contains the sessions, the pending
 // notifications, the unread counts, and the hashes of stanzas that have caused
 // notifications. With a snapshot, an account can continue after a restart or on

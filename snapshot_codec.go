@@ -8,6 +8,8 @@ import (
 	"math"
 )
 
+// This file encodes and decodes the values in a snapshot.
+
 // A codec writes or reads the values of a snapshot. To code a value means to do
 // whichever of the two the codec does. So one function describes a section for
 // both directions.

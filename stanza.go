@@ -11,6 +11,8 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
+// This file contains Stanza, the facts about a stanza that the rules use.
+
 // Limits on the XML of a stanza. Larger stanzas are refused with [ErrStanza].
 // No server accepts such stanzas from clients.
 const (

@@ -6,6 +6,8 @@ import (
 	"github.com/xmpp-push/push/internal/probe"
 )
 
+// This file reports the state of an Account.
+
 // AccountStatus is the state of an account.
 type AccountStatus struct {
 	Account       string

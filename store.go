@@ -8,6 +8,8 @@ import (
 	"github.com/xmpp-push/push/internal/hostcall"
 )
 
+// This file contains Store and the interfaces that a Store can add.
+
 // RegistrationCounts holds the number of registrations by state.
 type RegistrationCounts struct {
 	Enabled  int // registrations whose last publish succeeded

@@ -18,6 +18,8 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
+// This file contains MemoryStore.
+
 var _ Keeper = (*MemoryStore)(nil)
 
 var _ Reviver = (*MemoryStore)(nil)

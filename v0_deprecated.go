@@ -2,8 +2,8 @@ package push
 
 import "mellium.im/xmpp/disco/info"
 
-// The deprecated names are at the end of the package's last file, so that they
-// come last in the documentation.
+// This file contains the deprecated names. It sorts last, so that they come
+// last in the documentation.
 
 // These are the former names of constants.
 //
