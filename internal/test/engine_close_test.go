@@ -4,10 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
+	"runtime"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
+	"weak"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -15,75 +19,581 @@ import (
 	. "github.com/xmpp-push/push"
 )
 
-// slowDisk is a Keeper whose writes take some time.
-type slowDisk struct{ *MemoryStore }
-
-func (s slowDisk) Keep(ctx context.Context, account string, state []byte) error {
-	time.Sleep(50 * time.Millisecond)
-	return s.MemoryStore.Keep(ctx, account, state)
-}
-
-// TestCloseTimeGrowsLinearly closes Engines with different numbers of accounts.
-// The push service is unavailable, so each account must be written to the
-// Store. The time must grow linearly.
-func TestCloseTimeGrowsLinearly(t *testing.T) {
-	if testing.Short() || raceEnabled {
-		t.Skip("closes with thousands of accounts")
-	}
-	closing := func(accounts int) (took time.Duration) {
-		synctest.Test(t, func(t *testing.T) {
-			down := PublisherFunc(func(context.Context, *Notification) error { return errors.New("down") })
-			e, err := New(Config{Host: "example.com", Publisher: down, Store: slowDisk{NewMemoryStore()}})
-			require.NoError(t, err)
-			for i := range accounts {
-				account := fmt.Sprintf("u%d@example.com", i)
-				handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone}, Offline{Account: account, Stanza: message("m")})
-			}
-			pass(5 * time.Second)
-			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-			defer cancel()
-			began := time.Now()
-			require.NoError(t, e.Close(ctx))
-			took = time.Since(began)
-		})
-		t.Logf("%d accounts: %v", accounts, took)
-		return took
-	}
-	few := closing(500)
-	assert.Less(t, closing(5000), 10*few)
-}
-
-// TestStoreAnswersAfterClose closes the Engine while the Observer hangs and a
-// client enables push. When the Store returns, Handle must not wait for the
-// Observer.
-func TestStoreAnswersAfterClose(t *testing.T) {
+// TestCloseSendsPending checks that Close sends notifications at once that wait
+// for more stanzas, for the interval or for a retry.
+func TestCloseSendsPending(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		e := newEngine(t, Config{
-			Publisher: &service{},
-			Store: &hookedStore{Store: NewMemoryStore(), before: func(_ context.Context, method, _ string) error {
-				if method == "Enable" {
-					time.Sleep(10 * time.Second)
-				}
-				return nil
-			}},
-			Observer: &Observer{Decided: func(_ uint64, _ time.Time, ev Event, _ *Decision, _ time.Duration) {
-				if ev.Name() == "session-active" {
-					time.Sleep(time.Hour)
-				}
-			}},
-		})
-		handle(t, e, SessionOpen{Session: phoneSession})
-		began := time.Now()
-		var all sync.WaitGroup
-		for _, ev := range []Event{PushEnable{Session: phoneSession, Key: phone}, SessionActive{Session: phoneSession}} {
-			all.Go(func() { _, _ = e.Handle(t.Context(), ev) })
+		var svc service
+		failed := false
+		svc.answer = func(n *Notification) error {
+			if n.Node == "retried" && !failed {
+				failed = true
+				return errors.New("no route")
+			}
+			return nil
 		}
+		e := newEngine(t, Config{Publisher: &svc, Policy: Policy{MinInterval: time.Hour, DelayImportant: true}})
+		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: node("delayed")}, StanzaQueued{Session: phoneSession, Stanza: message("m1")})
+		nurse := "nurse@example.com"
+		handle(t, e, PushEnable{Session: SessionID{Account: nurse}, Key: node("retried")}, Offline{Account: nurse, Stanza: message("m1")})
+		romeo := "romeo@example.com"
+		handle(t, e, PushEnable{Session: SessionID{Account: romeo}, Key: node("interval")}, Offline{Account: romeo, Stanza: message("m1")})
+		synctest.Wait()
+		handle(t, e, Offline{Account: romeo, Stanza: message("m2")})
+		synctest.Wait()
+		assert.Len(t, svc.published(), 2)
+		began := time.Now()
+		require.NoError(t, e.Close(t.Context()))
+		assert.Less(t, time.Since(began), time.Microsecond)
+		sent := make(map[string]int)
+		for _, n := range svc.published() {
+			sent[n.Node]++
+		}
+		assert.Equal(t, map[string]int{"delayed": 1, "retried": 2, "interval": 2}, sent)
+	})
+}
+
+// TestCloseWithoutReplies closes an Engine whose push service does not answer.
+func TestCloseWithoutReplies(t *testing.T) {
+	for name, c := range map[string]struct {
+		// Time limit of Close; if negative, its context is already done, and if
+		// zero, there is no limit.
+		wait     time.Duration
+		took     time.Duration
+		accounts int
+		sent     int
+	}{
+		"own timeout":               {wait: 10 * time.Second, took: 9 * time.Second, accounts: 3, sent: 3},
+		"no timeout":                {took: 19 * time.Second, accounts: 3, sent: 3},
+		"canceled context":          {wait: -1, accounts: 3},
+		"more than ServiceInFlight": {wait: 15 * time.Second, took: 14 * time.Second, accounts: 30, sent: 4},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var svc service
+				silent := PublisherFunc(func(ctx context.Context, n *Notification) error {
+					_ = svc.Publish(ctx, n)
+					<-ctx.Done()
+					return ctx.Err()
+				})
+				e := newEngine(t, Config{Publisher: silent, Policy: Policy{Delay: time.Minute, DelayImportant: true, ServiceInFlight: 4, ReplyTimeout: 20 * time.Second}})
+				for i := range c.accounts {
+					s := SessionID{Account: fmt.Sprintf("user%02d@example.com", i), ID: "s"}
+					handle(t, e, SessionOpen{Session: s}, PushEnable{Session: s, Key: phone}, StanzaQueued{Session: s, Stanza: message("m1")}, StanzaQueued{Session: s, Stanza: message("m2")})
+				}
+				ctx, cancel := context.WithCancel(t.Context())
+				if c.wait != 0 {
+					ctx, cancel = context.WithTimeout(t.Context(), c.wait)
+				}
+				defer cancel()
+				began := time.Now()
+				err := e.Close(ctx)
+				assert.Equal(t, c.took, time.Since(began))
+				var unsent *UnsentError
+				require.ErrorAs(t, err, &unsent)
+				require.Len(t, unsent.Unsent, c.accounts)
+				for i, u := range unsent.Unsent {
+					assert.Equal(t, Unsent{Account: fmt.Sprintf("user%02d@example.com", i), Drop: Drop{Key: phone, Class: ClassImportant, Count: 2, Events: u.Events, Reason: ReasonClosed}, Asked: u.Asked}, u)
+					assert.Len(t, u.Events, 2)
+				}
+				assert.Len(t, svc.published(), c.sent)
+				assert.NoError(t, e.Close(t.Context()), "second Close")
+			})
+		})
+	}
+}
+
+// TestConcurrentClose calls Close a second time while the first call waits for
+// a push service that does not answer. The second call must wait for the first
+// one, or until its own context is done.
+func TestConcurrentClose(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := newEngine(t, Config{Publisher: PublisherFunc(func(ctx context.Context, _ *Notification) error { <-ctx.Done(); return ctx.Err() })})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
+		began := time.Now()
+		within := func(d time.Duration) error {
+			ctx, cancel := context.WithTimeout(t.Context(), d)
+			defer cancel()
+			return e.Close(ctx)
+		}
+		var wg sync.WaitGroup
+		wg.Go(func() { assert.Error(t, within(10*time.Second)) })
+		synctest.Wait()
+		assert.ErrorIs(t, within(time.Second), context.DeadlineExceeded)
+		assert.Equal(t, time.Second, time.Since(began))
+		assert.NoError(t, within(time.Hour))
+		assert.Equal(t, 9*time.Second, time.Since(began))
+		wg.Wait()
+	})
+}
+
+// TestCloseWaitsForOverduePublish closes the Engine while a Publisher has
+// exceeded its time. If it returns before Close does, its result must count.
+func TestCloseWaitsForOverduePublish(t *testing.T) {
+	for late, took := range map[time.Duration]time.Duration{90 * time.Second: 50 * time.Second, time.Hour: 119 * time.Second} {
+		t.Run(late.String(), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				defer pass(time.Hour)
+				e := newEngine(t, Config{Publisher: PublisherFunc(func(context.Context, *Notification) error { time.Sleep(late); return nil })})
+				handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
+				pass(40 * time.Second)
+				require.Equal(t, 1, e.Services()[0].Hanging)
+				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+				defer cancel()
+				began := time.Now()
+				err := e.Close(ctx)
+				assert.Equal(t, took, time.Since(began))
+				if late < time.Hour {
+					assert.NoError(t, err)
+					return
+				}
+				var unsent *UnsentError
+				require.ErrorAs(t, err, &unsent)
+				require.Len(t, unsent.Unsent, 1)
+				assert.True(t, unsent.Unsent[0].Asked)
+			})
+		})
+	}
+}
+
+// TestCloseRetries makes a push service or the Store unavailable for hours, so
+// that the Engine rarely tries it. It becomes available soon after Close was
+// called, and Close must notice that.
+func TestCloseRetries(t *testing.T) {
+	for _, away := range []string{"push service", "List", "Update", "Keep"} {
+		t.Run(away, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				down := on()
+				memory := NewMemoryStore()
+				var accounts []string
+				for i := range 10 {
+					accounts = append(accounts, fmt.Sprintf("user%d@example.com", i))
+					keep(t, memory, accounts[i], phone)
+				}
+				var accepted atomic.Int32
+				svc := service{answer: func(*Notification) error {
+					if away == "Keep" || away == "push service" && down.Load() {
+						return errors.New("no route")
+					}
+					accepted.Add(1)
+					return nil
+				}}
+				store := &hookedKeeper{hookedStore{Store: memory, before: failing(away, down)}, memory}
+				e := newEngine(t, Config{Publisher: &svc, Store: store, Keep: KeepAll, Policy: Policy{Expire: 24 * time.Hour}})
+				for _, account := range accounts {
+					handle(t, e, Offline{Account: account, Stanza: message("m1")})
+				}
+				pass(time.Hour)
+				time.AfterFunc(2*time.Second, func() { down.Store(false) })
+				within, took, sent, left := 40*time.Second, 5*time.Second, 10, 0
+				// For Keep, the last quarter of the time is reserved, and it
+				// ends before the next regular try.
+				if away == "Keep" {
+					within, took, sent, left = 10*time.Second, 8*time.Second, 0, 10
+				}
+				ctx, cancel := context.WithTimeout(t.Context(), within)
+				defer cancel()
+				began := time.Now()
+				assert.NoError(t, e.Close(ctx))
+				assert.LessOrEqual(t, time.Since(began), took)
+				assert.EqualValues(t, sent, accepted.Load())
+				for _, err := range memory.Kept(t.Context()) {
+					require.NoError(t, err)
+					left--
+				}
+				assert.Zero(t, left, "number of accounts kept in the Store, want minus got")
+				if away != "Keep" {
+					assert.False(t, stored(t, memory, accounts[0])[0].Health.Succeeded.IsZero())
+				}
+			})
+		})
+	}
+}
+
+// hookedKeeper is a hookedStore that also implements Keeper.
+type hookedKeeper struct {
+	hookedStore
+	keeper Keeper
+}
+
+func (k *hookedKeeper) Keep(ctx context.Context, account string, state []byte) error {
+	if err := k.call(ctx, "Keep", account); err != nil {
+		return err
+	}
+	return k.keeper.Keep(ctx, account, state)
+}
+
+func (k *hookedKeeper) Kept(ctx context.Context) iter.Seq2[Kept, error] { return k.keeper.Kept(ctx) }
+
+// TestCloseDoesNotWaitForDownService checks that an unavailable push service
+// does not delay Close if the Store keeps the pending notifications.
+func TestCloseDoesNotWaitForDownService(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc := service{answer: func(n *Notification) error {
+			if n.Service != phone.Service {
+				return errors.New("no route")
+			}
+			return nil
+		}}
+		store := NewMemoryStore()
+		e := newEngine(t, Config{Publisher: &svc, Store: store})
+		for i := range 100 {
+			account, key := fmt.Sprintf("user%d@example.com", i), phone
+			if i == 0 {
+				key.Service = "down.example"
+			}
+			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: key}, Offline{Account: account, Stanza: message("m1")}, Offline{Account: account, Stanza: message("m2")})
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		began := time.Now()
+		assert.NoError(t, e.Close(ctx))
+		assert.Less(t, time.Since(began), 5*time.Second)
+		var kept []string
+		for k, err := range store.Kept(t.Context()) {
+			require.NoError(t, err)
+			kept = append(kept, k.Account)
+		}
+		assert.Equal(t, []string{"user0@example.com"}, kept)
+	})
+}
+
+// TestCloseLeavesTimeToKeep checks that a quarter of the time for Close is
+// reserved for the Keeper, if a publish is not answered.
+func TestCloseLeavesTimeToKeep(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		memory := NewMemoryStore()
+		slow := func(_ context.Context, method, _ string) error {
+			if method == "Keep" {
+				time.Sleep(2 * time.Second)
+			}
+			return nil
+		}
+		e := newEngine(t, Config{
+			Publisher: PublisherFunc(func(ctx context.Context, _ *Notification) error { <-ctx.Done(); return ctx.Err() }),
+			Store:     &hookedKeeper{hookedStore{Store: memory, before: slow}, memory}, Keep: KeepNone,
+		})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		defer cancel()
+		began := time.Now()
+		assert.NoError(t, e.Close(ctx))
+		assert.Equal(t, 9500*time.Millisecond, time.Since(began).Truncate(100*time.Millisecond))
+	})
+}
+
+// TestCloseIgnoresLateReply uses a Publisher that ignores its context. Close
+// must not wait for it, and its late result must have no effect.
+func TestCloseIgnoresLateReply(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		memory := NewMemoryStore()
+		told := 0
+		e := newEngine(t, Config{
+			Store: struct{ Store }{memory}, Observer: &Observer{Replied: func(time.Time, *Notification, Reply, Result, time.Duration) { told++ }},
+			Publisher: PublisherFunc(func(context.Context, *Notification) error {
+				time.Sleep(time.Minute)
+				return &ReplyError{Type: "cancel", Condition: "item-not-found"}
+			}),
+		})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
 		synctest.Wait()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		_ = e.Close(ctx)
-		all.Wait()
-		assert.Equal(t, 10*time.Second, time.Since(began))
+		began := time.Now()
+		var unsent *UnsentError
+		require.ErrorAs(t, e.Close(ctx), &unsent)
+		assert.Len(t, unsent.Unsent, 1)
+		assert.Equal(t, time.Second, time.Since(began))
 		pass(time.Hour)
+		assert.Equal(t, Health{}, health(t, memory))
+		assert.Zero(t, told)
 	})
+}
+
+// TestCloseStoresLastReply lets a reply arrive while Close gives up the
+// publish. Its effect must still be stored.
+func TestCloseStoresLastReply(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		memory := NewMemoryStore()
+		e := newEngine(t, Config{
+			Publisher: PublisherFunc(func(ctx context.Context, _ *Notification) error {
+				<-ctx.Done()
+				return &ReplyError{Type: "cancel", Condition: "item-not-found"}
+			}),
+			Store: &hookedStore{Store: memory, before: func(ctx context.Context, _, _ string) error { return ctx.Err() }},
+		})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		require.NoError(t, e.Close(ctx))
+		assert.Equal(t, "item-not-found", health(t, memory).Cause)
+	})
+}
+
+// TestCloseWaitsForStore closes an Engine while a client enables push.
+func TestCloseWaitsForStore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		memory := NewMemoryStore()
+		e := newEngine(t, Config{Publisher: &service{}, Store: &hookedStore{Store: memory, before: func(_ context.Context, m, _ string) error {
+			if m == "Enable" {
+				time.Sleep(20 * time.Second)
+			}
+			return nil
+		}}})
+		var wg sync.WaitGroup
+		wg.Go(func() {
+			_, err := e.Handle(t.Context(), PushEnable{Session: phoneSession, Key: phone})
+			assert.NoError(t, err)
+		})
+		synctest.Wait()
+		wg.Go(func() {
+			// Waits for the earlier event.
+			_, err := e.Handle(t.Context(), Offline{Account: juliet, Stanza: message("m1")})
+			assert.NoError(t, err)
+		})
+		synctest.Wait()
+		began := time.Now()
+		require.NoError(t, e.Close(t.Context()))
+		assert.Equal(t, 20*time.Second, time.Since(began))
+		wg.Wait()
+		assert.Len(t, stored(t, memory, juliet), 1)
+	})
+}
+
+func TestClosed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		memory := NewMemoryStore()
+		keep(t, memory, juliet, phone)
+		e := newEngine(t, Config{Publisher: &service{}, Store: memory})
+		handle(t, e, SessionOpen{Session: phoneSession})
+		require.NoError(t, e.Close(t.Context()))
+		for _, ev := range []Event{SessionOpen{Session: phoneSession}, Offline{Account: juliet, Stanza: message("m1")}, Offline{Account: "nurse@example.com", Stanza: message("m1")}, PushEnable{Session: phoneSession, Key: phone}} {
+			d, err := e.Handle(t.Context(), ev)
+			assert.ErrorIs(t, err, ErrClosed)
+			assert.False(t, d.Notifies())
+		}
+		assert.ErrorIs(t, e.HandleTo(t.Context(), Ping{Account: juliet}, nil), ErrClosed)
+		st, err := e.Inspect(t.Context(), juliet)
+		assert.NoError(t, err, "Inspect must read the Store after Close")
+		assert.Len(t, st.Registrations, 1)
+	})
+}
+
+// TestCloseRace closes an Engine under load. Each event must be refused, or its
+// stanza must be published or reported as unsent. The test runs with and
+// without an Observer, because Handle differs between them.
+func TestCloseRace(t *testing.T) {
+	for i := range 16 {
+		var mu sync.Mutex
+		owed, unsure := make(map[string]int), make(map[string]bool)
+		cfg := Config{
+			Policy: Policy{Delay: time.Millisecond, ServiceInFlight: 2},
+			Publisher: PublisherFunc(func(ctx context.Context, n *Notification) error {
+				select {
+				case <-time.After(50 * time.Microsecond):
+				case <-ctx.Done():
+					return ctx.Err()
+				}
+				mu.Lock()
+				defer mu.Unlock()
+				owed[n.Account] -= n.Count
+				return nil
+			}),
+		}
+		if i%2 == 0 {
+			cfg.Observer = &Observer{Decided: func(uint64, time.Time, Event, *Decision, time.Duration) {}}
+		}
+		e := newEngine(t, cfg)
+		var wg sync.WaitGroup
+		for g := range 8 {
+			s := SessionID{Account: fmt.Sprintf("user%d@example.com", g), ID: "s"}
+			handle(t, e, SessionOpen{Session: s}, PushEnable{Session: s, Key: node(fmt.Sprint("n", g%2))})
+			for h := range 2 {
+				wg.Go(func() {
+					for i := 0; ; i++ {
+						st := message(fmt.Sprint("m", h, "-", i))
+						var ev Event = StanzaQueued{Session: s, Stanza: st}
+						if i%2 == 0 {
+							ev = Offline{Account: s.Account, Stanza: st}
+						}
+						d, err := e.Handle(context.Background(), ev)
+						if err != nil {
+							assert.ErrorIs(t, err, ErrClosed)
+							return
+						}
+						mu.Lock()
+						owed[s.Account] += d.Verdicts[0].Count
+						mu.Unlock()
+					}
+				})
+			}
+		}
+		time.Sleep(2 * time.Millisecond) // real time, for the load
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Millisecond)
+		var unsent *UnsentError
+		if err := e.Close(ctx); err != nil {
+			require.ErrorAs(t, err, &unsent)
+			mu.Lock()
+			for _, u := range unsent.Unsent {
+				if u.Asked { // the Engine does not know whether it was accepted
+					unsure[u.Account] = true
+				}
+				owed[u.Account] -= u.Count
+			}
+			mu.Unlock()
+		}
+		cancel()
+		wg.Wait()
+		mu.Lock()
+		for account, n := range owed {
+			assert.True(t, n == 0 || n < 0 && unsure[account], "%s: difference of notified and published stanzas is %d, want 0", account, n)
+		}
+		mu.Unlock()
+	}
+}
+
+// TestCloseReleasesEngine checks that a closed Engine can be garbage collected,
+// because no timer or goroutine refers to it.
+func TestCloseReleasesEngine(t *testing.T) {
+	before := runtime.NumGoroutine()
+	p := func() weak.Pointer[Engine] {
+		e := newEngine(t, Config{
+			Publisher: PublisherFunc(func(context.Context, *Notification) error { return errors.New("no route") }),
+			// Longer than this test.
+			Policy: Policy{RetryMin: time.Hour, RetryMax: time.Hour, ProbeEvery: time.Hour},
+		})
+		for i := range 200 {
+			s := SessionID{Account: fmt.Sprintf("user%d@example.com", i), ID: "s"}
+			handle(t, e, SessionOpen{Session: s}, PushEnable{Session: s, Key: phone}, StanzaQueued{Session: s, Stanza: message("m1")}, Offline{Account: s.Account, Stanza: message("m2")})
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+		defer cancel()
+		assert.Error(t, e.Close(ctx))
+		return weak.Make(e)
+	}()
+	for range 1000 {
+		runtime.GC()
+		if p.Value() == nil && runtime.NumGoroutine() <= before {
+			return
+		}
+		// Let finished goroutines end; the garbage collector does not use
+		// virtual time.
+		time.Sleep(10 * time.Millisecond)
+	}
+	assert.True(t, p.Value() == nil, "the closed Engine was not garbage collected")
+	assert.LessOrEqual(t, runtime.NumGoroutine(), before)
+}
+
+// slowVeto takes long to answer for the stanza m2.
+type slowVeto struct{}
+
+func (slowVeto) VetoStanza(_ *Registration, st Stanza) string {
+	if st.ID == "m2" {
+		time.Sleep(5 * time.Second)
+	}
+	return ""
+}
+
+func (slowVeto) VetoPublish(context.Context, *Notification) string { return "" }
+
+// TestCloseSendsAfterDelayedReply checks a reply that must wait for an earlier
+// event of its account. Notifications that were decided before the reply is
+// handled must then be due, even if only Close triggers them.
+func TestCloseSendsAfterDelayedReply(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc := service{answer: func(*Notification) error { time.Sleep(time.Second); return nil }}
+		e := newEngine(t, Config{Publisher: &svc, Veto: slowVeto{}})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
+		time.Sleep(500 * time.Millisecond)
+		go e.Handle(context.Background(), Offline{Account: juliet, Stanza: message("m2")})
+		time.Sleep(300 * time.Millisecond)
+		require.NoError(t, e.Close(t.Context()))
+		assert.Len(t, svc.published(), 2)
+	})
+}
+
+// TestCloseReportsUnsentAndUndecided closes the Engine while one notification
+// cannot be sent and one event cannot be decided. The error must contain both.
+// Meanwhile, Handle must refuse events, even of accounts in memory.
+func TestCloseReportsUnsentAndUndecided(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		memory := NewMemoryStore()
+		keep(t, memory, "nurse@example.com", phone)
+		e := newEngine(t, Config{
+			Publisher: PublisherFunc(func(context.Context, *Notification) error { return errors.New("no route") }),
+			Store:     &hookedStore{Store: memory, before: failing("List", on())},
+		})
+		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone}, HibernationStart{Session: phoneSession, Stanzas: []Stanza{message("m1")}})
+		late := Offline{Account: "nurse@example.com", Stanza: message("m1")}
+		assert.Equal(t, ReasonDeferred, handle(t, e, late).Reason)
+		var closed error
+		done := make(chan struct{})
+		go func() {
+			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+			defer cancel()
+			closed = e.Close(ctx)
+			close(done)
+		}()
+		synctest.Wait()
+		_, err := e.Handle(t.Context(), StanzaQueued{Session: phoneSession, Stanza: message("m2")})
+		assert.ErrorIs(t, err, ErrClosed)
+		<-done
+		var left *UnsentError
+		require.ErrorAs(t, closed, &left)
+		require.Len(t, left.Unsent, 1)
+		assert.Equal(t, 1, left.Unsent[0].Count)
+		assert.Equal(t, []Event{late}, left.Undecided)
+	})
+}
+
+// TestCloseDuringVeto lets Close return while the host is asked about an event
+// that had waited for the Store. The event must be reported, and the host's
+// answer must have no effect. A pending enable must still succeed.
+func TestCloseDuringVeto(t *testing.T) {
+	for name, enables := range map[string]bool{"read": false, "enabled": true} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				memory := NewMemoryStore()
+				keep(t, memory, juliet, phone)
+				var svc service
+				asked := false
+				e := newEngine(t, Config{
+					Publisher: &svc,
+					Store: listing(memory, func(string) (time.Duration, error) {
+						if enables {
+							return 0, errFault
+						}
+						return 10 * time.Second, nil
+					}),
+					Veto: veto{stanza: func(*Registration, Stanza) string { asked = true; time.Sleep(4 * time.Second); return "" }},
+				})
+				assert.Equal(t, ReasonDeferred, handle(t, e, Offline{Account: juliet, Stanza: message("m1")}).Reason)
+				var enabled chan error
+				if enables {
+					enabled = make(chan error, 1)
+					go func() {
+						d, err := e.Handle(t.Context(), PushEnable{Session: SessionID{Account: juliet}, Key: node("new")})
+						assert.Equal(t, ChangeAdded, d.Changes[0].Kind)
+						enabled <- err
+					}()
+				} else {
+					time.Sleep(6 * time.Second) // Handle has waited for five seconds
+				}
+				synctest.Wait()
+				require.True(t, asked)
+				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+				defer cancel()
+				var unsent *UnsentError
+				require.ErrorAs(t, e.Close(ctx), &unsent)
+				assert.Equal(t, []Event{Offline{Account: juliet, Stanza: message("m1")}}, unsent.Undecided)
+				assert.Empty(t, unsent.Unsent)
+				if enables {
+					assert.NoError(t, <-enabled)
+				}
+				pass(time.Minute)
+				assert.Empty(t, svc.published())
+				assert.Zero(t, e.Store())
+			})
+		})
+	}
 }
