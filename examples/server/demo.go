@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"strings"
 	"time"
 
 	"github.com/xmpp-push/push"
@@ -12,6 +13,8 @@ import (
 	"github.com/xmpp-push/push/examples/server/internal/peer"
 	"github.com/xmpp-push/push/wishes"
 )
+
+// This file contains the story of the flag -demo.
 
 const nsDisplayed = "urn:xmpp:mds:displayed:0"
 
@@ -48,13 +51,16 @@ func sockets(s *Server) (client, component func() (net.Conn, error), err error) 
 	return dial(clients), dial(components), nil
 }
 
-// demo shows how push notifications work. It connects two scripted users and a
+func demo(ctx context.Context, w io.Writer, observer *push.Observer) error {
+	return runDemo(ctx, newTimeline(w), observer)
+}
+
+// runDemo shows how push notifications work. It connects two scripted users and a
 // push service to a server, over real sockets. Instead of the usual seconds and
 // minutes, the server uses short times. If the script fails, the machine may be
-// too slow for them, so demo runs the script again with longer times. If the
-// longest times fail too, demo returns an error.
-func demo(ctx context.Context, w io.Writer, observer *push.Observer) error {
-	t := newTimeline(w)
+// too slow for them, so runDemo runs the script again with longer times. If the
+// longest times fail too, runDemo returns an error.
+func runDemo(ctx context.Context, t *timeline, observer *push.Observer) error {
 	for _, slowdown := range []time.Duration{1, 4, 16} {
 		err := runScript(ctx, t, observer, sockets, slowdown)
 		if err == nil || ctx.Err() != nil {
@@ -107,21 +113,11 @@ func runScript(
 			err = f.error
 		}
 	}()
-	conn, err := component()
-	if err != nil {
-		return err
-	}
-	rooms, err := component()
-	if err != nil {
-		return err
-	}
-	if d.room, err = peer.ConnectRoom(rooms, "verona", "rooms.localhost", "demo"); err != nil {
-		return err
-	}
+	d.room, err = peer.ConnectRoom(d.dial(component), "verona", "rooms.localhost", "demo")
+	d.must(err)
 	defer d.room.Close()
-	if d.service, err = peer.ConnectService(conn, "push.localhost", "demo"); err != nil {
-		return err
-	}
+	d.service, err = peer.ConnectService(d.dial(component), "push.localhost", "demo")
+	d.must(err)
 	defer d.service.Close()
 	d.script()
 	return nil
@@ -135,21 +131,29 @@ type story struct {
 	slowdown time.Duration
 	service  *peer.PushService
 	room     *peer.Room
-	// events receives the names of juliet's events, and "reply" for each reply
-	// to a publish.
+	// events receives the names of Juliet's events, the tokens of the reasons
+	// for her devices, and the token of the outcome of each publish.
 	events chan string
 }
 
-// observer returns the Observer that sends events.
+// observer returns the Observer that fills d.events.
 func (d *story) observer() *push.Observer {
 	return &push.Observer{
-		Decided: func(_ uint64, _ time.Time, ev push.Event, _ *push.Decision, _ time.Duration) {
-			if ev.Subject().Account == "juliet@localhost" {
-				d.events <- ev.Name()
+		Decided: func(_ uint64, _ time.Time, ev push.Event, dec *push.Decision, _ time.Duration) {
+			if dec.Account != "juliet@localhost" {
+				return
+			}
+			d.events <- ev.Name()
+			d.events <- dec.Reason.String()
+			for _, v := range dec.Verdicts {
+				d.events <- v.Reason.String()
+			}
+			for _, drop := range dec.Drops {
+				d.events <- drop.Reason.String()
 			}
 		},
-		Replied: func(time.Time, *push.Notification, push.Reply, push.Result, time.Duration) {
-			d.events <- "reply"
+		Replied: func(_ time.Time, _ *push.Notification, _ push.Reply, res push.Result, _ time.Duration) {
+			d.events <- res.Outcome.String()
 		},
 	}
 }
@@ -163,20 +167,17 @@ func (d *story) must(err error) {
 	}
 }
 
-func (d *story) dial() net.Conn {
-	conn, err := d.client()
+func (d *story) dial(connect func() (net.Conn, error)) net.Conn {
+	conn, err := connect()
 	d.must(err)
 	return conn
 }
 
 func (d *story) connect(user, resource string) *peer.Client {
 	d.t.say(user, "connects as "+resource)
-	c, err := peer.Connect(
-		d.dial(),
-		peer.Login{
-			Domain: "localhost", User: user, Password: "demo", Resource: resource, Resumable: true,
-		},
-	)
+	c, err := peer.Connect(d.dial(d.client), peer.Login{
+		Domain: "localhost", User: user, Password: "demo", Resource: resource, Resumable: true,
+	})
 	d.must(err)
 	d.must(c.EnableCarbons(d.ctx))
 	d.must(c.Available())
@@ -186,7 +187,7 @@ func (d *story) connect(user, resource string) *peer.Client {
 
 func (d *story) resume(c *peer.Client) *peer.Client {
 	d.t.say("phone", "connects again, and resumes its session")
-	n, err := c.Resume(d.dial())
+	n, err := c.Resume(d.dial(d.client))
 	d.must(err)
 	return n
 }
@@ -205,8 +206,7 @@ func (d *story) closeSession(c *peer.Client) {
 	d.waitFor("session-close")
 }
 
-// waitFor waits for an event of juliet's account. name is the name of the
-// event.
+// waitFor waits until d.events receives name.
 func (d *story) waitFor(name string) {
 	for {
 		select {
@@ -215,13 +215,14 @@ func (d *story) waitFor(name string) {
 				return
 			}
 		case <-d.ctx.Done():
-			d.must(fmt.Errorf("the event %s did not occur", name))
+			d.must(fmt.Errorf("the server did not report %q", name))
 		}
 	}
 }
 
-func (d *story) chat(from *peer.Client, who, to, text string) {
-	d.t.say(who, fmt.Sprintf("to %s: %q", to, text))
+func (d *story) chat(from *peer.Client, to, text string) {
+	user, _, _ := strings.Cut(from.JID, "@")
+	d.t.say(user, fmt.Sprintf("to %s: %q", to, text))
 	_, err := from.Chat(to+"@localhost", text)
 	d.must(err)
 }
@@ -233,22 +234,36 @@ func (d *story) say(nick, text string) {
 	d.must(err)
 }
 
-// expectPublish waits for the next publish and its reply, and checks the
-// publish.
-func (d *story) expectPublish(node string, alert bool) {
+// These are the things that the phone can do.
+const (
+	phoneRings = "RINGS"
+	phoneWakes = "wakes up" // silently
+	phoneQuiet = "is quiet"
+)
+
+// see checks a step of the story, and prints it. The Engine must report token,
+// which is a reason or the outcome of a publish that failed. The push service
+// must then receive what makes the phone do as the story says.
+func (d *story) see(token fmt.Stringer, what, phone, why string) {
+	d.waitFor(token.String())
+	if _, failed := token.(push.Outcome); failed {
+		d.expectPublish(true)
+	} else if phone == phoneQuiet {
+		d.expectNoPublish(300 * time.Millisecond)
+	} else {
+		d.expectPublish(phone == phoneRings)
+		d.waitFor(push.OutcomeAccepted.String())
+	}
+	d.t.row(what, phone, why)
+}
+
+// expectPublish waits for the next publish, and checks it.
+func (d *story) expectPublish(alert bool) {
 	p, err := d.service.Next(d.ctx)
-	if err != nil {
-		d.must(fmt.Errorf("no publish to %s: %w", node, err))
+	d.must(err)
+	if p.Node != "phone" || p.Alert != alert || p.From != "localhost" || p.Secret != "s3cret" {
+		d.must(fmt.Errorf("got the publish %+v, want one to the phone (alert: %v)", p, alert))
 	}
-	if p.Node != node || p.Alert != alert {
-		d.must(fmt.Errorf(
-			"published to %s (alert: %v), not to %s (alert: %v)", p.Node, p.Alert, node, alert,
-		))
-	}
-	if p.From != "localhost" || p.Secret != "s3cret" {
-		d.must(fmt.Errorf("the publish came from %q with secret %q", p.From, p.Secret))
-	}
-	d.waitFor("reply")
 }
 
 // expectNoPublish checks that nothing is published for the given duration.
@@ -261,199 +276,177 @@ func (d *story) expectNoPublish(duration time.Duration) {
 	d.must(d.ctx.Err())
 }
 
-func (d *story) enable(c *peer.Client, node string) {
+// enable enables push for a client of Juliet, and returns the client.
+func (d *story) enable(c *peer.Client, node string) *peer.Client {
 	d.t.say(node, "enables push with push.localhost")
 	d.must(c.EnablePush(d.ctx, "push.localhost", node, "s3cret"))
 	d.must(c.Settle(d.ctx))
+	return c
 }
 
+// publish publishes an item to a PEP node of the client's account.
+func (d *story) publish(c *peer.Client, node, id string, payload *element.Element) {
+	_, err := c.Request(d.ctx, "set", "", element.New(nsPubsub, "pubsub").Add(
+		element.New(nsPubsub, "publish", "node", node).Add(
+			element.New(nsPubsub, "item", "id", id).Add(payload))))
+	d.must(err)
+}
+
+// script plays the story. Each of its rows fits into 80 columns.
 func (d *story) script() {
+	const nsCall = "urn:xmpp:jingle-message:0"
+	const lost, closed = "the app has lost its connection", "the app is not connected"
+	const busy, rang = "the push service is busy", "it has already rung for that"
 	t, ctx := d.t, d.ctx
+	t.print("Juliet has a chat app on her phone. If the app cannot get a message, the server\n" +
+		"asks a push service to ring the phone, or to wake it up without a sound.\n" +
+		"The flag -v adds each event and decision to this story.\n\n" +
+		t.paint(bold, fmt.Sprintf(rowFormat, "What happens", "The phone", "Why")))
 
-	t.chapter("1. Juliet's phone enables push. While it is connected, it is not notified.")
+	t.chapter("The app is open.")
 	romeo := d.connect("romeo", "balcony")
-	phone := d.connect("juliet", "phone")
-	d.enable(phone, "phone")
-	d.chat(romeo, "romeo", "juliet", "Good morrow!")
+	phone := d.enable(d.connect("juliet", "phone"), "phone")
+	d.chat(romeo, "juliet", "Good morrow!")
 	d.must(phone.Body(ctx, "Good morrow!"))
-	d.expectNoPublish(200 * time.Millisecond)
-
-	t.chapter("2. The phone stops answering. It does not acknowledge a message, so it is notified.")
+	d.see(push.ReasonLive, "Romeo writes to Juliet.", phoneQuiet, "the app gets the message itself")
 	phone.Deaf()
-	d.chat(romeo, "romeo", "juliet", "Art thou there?")
-	d.expectPublish("phone", true)
+	d.chat(romeo, "juliet", "Art thou there?")
+	d.see(push.ReasonUnacknowledged, "The app hangs. Romeo writes.", phoneRings,
+		"the app does not confirm it")
 
-	t.chapter(
-		"3. The phone loses its connection. It is not notified of the same message again.\n   The next message notifies it at once. The two after that share one notification.",
-	)
+	t.chapter("The connection breaks. The server keeps the messages until the app is back.")
 	d.dropConnection(phone)
-	d.expectNoPublish(300 * time.Millisecond)
-	d.chat(romeo, "romeo", "juliet", "Speak again,")
-	d.expectPublish("phone", true)
-	d.chat(romeo, "romeo", "juliet", "bright angel!")
-	d.chat(romeo, "romeo", "juliet", "for thou art")
-	d.expectPublish("phone", true)
-
-	t.chapter("4. The phone resumes its session, and receives all messages. A waiting notification is dropped.")
-	d.chat(romeo, "romeo", "juliet", "What light through yonder window breaks?")
+	d.see(push.ReasonSeen, "His last message has not arrived.", phoneQuiet, rang)
+	d.chat(romeo, "juliet", "Speak again,")
+	d.see(push.ReasonQueued, "Romeo writes.", phoneRings, lost)
+	d.chat(romeo, "juliet", "bright angel!")
+	d.chat(romeo, "juliet", "for thou art")
+	d.see(push.ReasonQueued, "He adds two quick messages.", phoneRings, "one ring is enough for both")
+	d.chat(romeo, "juliet", "What light through yonder window breaks?")
+	d.waitFor(push.ReasonQueued.String())
 	phone = d.resume(phone)
 	for _, body := range []string{"Art thou there?", "Speak again,", "bright angel!",
 		"for thou art", "What light through yonder window breaks?"} {
 		d.must(phone.Body(ctx, body))
 	}
-	d.expectNoPublish(400 * time.Millisecond)
+	d.see(push.ReasonResumed, "He writes just as the app is back.", phoneQuiet,
+		"the app has fetched the message")
 
-	t.chapter(
-		"5. The phone sleeps. The server keeps its session for days, until a message has alerted the user.\n   Then the session ends, and the message is stored offline. The phone is not notified of it again.",
-	)
+	t.chapter("The connection breaks again, and the app stays away.")
 	d.dropConnection(phone)
-	d.expectNoPublish(1200 * time.Millisecond) // longer than the normal time
-	d.chat(romeo, "romeo", "juliet", "Wilt thou not answer?")
-	d.expectPublish("phone", true)
-	d.expectNoPublish(time.Second)
-
-	t.chapter("6. The phone has no session. A message is archived and stored offline, and the phone is notified once.")
-	d.chat(romeo, "romeo", "juliet", "Good night, good night!")
-	d.expectPublish("phone", true)
-	d.expectNoPublish(300 * time.Millisecond)
-	t.say("phone", "connects again, and fetches the missed messages from the archive")
-	phone = d.connect("juliet", "phone")
-	d.enable(phone, "phone")
+	d.expectNoPublish(1200 * time.Millisecond) // longer than a session without push is kept
+	d.chat(romeo, "juliet", "Wilt thou not answer?")
+	d.see(push.ReasonQueued, "Romeo writes.", phoneRings, lost)
+	d.waitFor("offline")
+	d.see(push.ReasonSeen, "The server stores it for later.", phoneQuiet, rang)
+	d.chat(romeo, "juliet", "Good night, good night!")
+	d.see(push.ReasonNoSession, "Romeo writes again.", phoneRings, closed)
+	phone = d.enable(d.connect("juliet", "phone"), "phone")
+	t.say("phone", "fetches the missed messages from the archive")
 	page := element.New(nsMAM, "query").Add(element.New(nsRSM, "set").Add(
-		element.New(nsRSM, "max").Add("2"), element.New(nsRSM, "before"),
-	))
+		element.New(nsRSM, "max").Add("2"), element.New(nsRSM, "before")))
 	d.must(phone.Send(element.New("", "iq", "type", "set", "id", "q1").Add(page)))
 	d.must(phone.Body(ctx, "Wilt thou not answer?"))
 	d.must(phone.Body(ctx, "Good night, good night!"))
 	d.must(phone.Settle(ctx))
 
-	t.chapter(
-		"7. Juliet has a second device. The laptop receives a message on its connection, and the sleeping phone is notified.\n   When Juliet writes on the laptop, the phone is woken silently.",
-	)
+	t.chapter("Juliet also has a laptop.")
 	laptop := d.connect("juliet", "laptop")
 	d.must(phone.Settle(ctx))
 	d.dropConnection(phone)
-	d.chat(romeo, "romeo", "juliet", "Sleep dwell upon thine eyes")
+	d.chat(romeo, "juliet", "Sleep dwell upon thine eyes")
 	d.must(laptop.Body(ctx, "Sleep dwell upon thine eyes"))
-	d.expectPublish("phone", true)
-	d.chat(laptop, "juliet's laptop", "romeo", "Three words, dear Romeo")
+	d.see(push.ReasonQueued, "Romeo writes. The laptop gets it.", phoneRings,
+		"she may not be at the laptop")
+	d.chat(laptop, "romeo", "Three words, dear Romeo")
 	d.must(romeo.Body(ctx, "Three words, dear Romeo"))
-	d.expectPublish("phone", false)
+	d.see(push.ReasonQueued, "She answers on the laptop.", phoneWakes, "the app must learn that she did")
 	phone = d.resume(phone)
 	d.must(phone.Body(ctx, "Three words, dear Romeo"))
 	d.must(phone.Settle(ctx))
-
-	t.chapter(
-		"8. Romeo calls. All devices are notified at once, even connected ones, because their connection may be dead.",
-	)
 	d.enable(laptop, "laptop")
 	t.say("romeo", "calls juliet")
 	d.must(romeo.Send(element.New("", "message", "type", "chat", "id", "c1", "to", "juliet@localhost").Add(
-		element.New("urn:xmpp:jingle-message:0", "propose", "id", "c1").Add(element.New(
-			"urn:xmpp:jingle:apps:rtp:1", "description", "media", "audio",
-		)),
+		element.New(nsCall, "propose", "id", "c1").Add(
+			element.New("urn:xmpp:jingle:apps:rtp:1", "description", "media", "audio")),
 		element.New(nsHints, "store"))))
 	rung := map[string]bool{}
 	for range 2 {
 		p, err := d.service.Next(ctx)
 		d.must(err)
-		rung[p.Node] = true
-		d.waitFor("reply")
+		rung[p.Node] = p.Alert
+		d.waitFor(push.OutcomeAccepted.String())
 	}
 	if !rung["phone"] || !rung["laptop"] {
 		d.must(fmt.Errorf("only %v rang", rung))
 	}
-
-	t.chapter("9. Juliet takes the call on the laptop. A silent notification makes the phone stop ringing.")
+	t.row("The app is back. Romeo calls.", phoneRings, "a call rings on every device")
 	t.say("juliet's laptop", "takes the call")
-	d.must(laptop.Send(element.New("", "message", "type", "chat", "id", "c2", "to",
-		"romeo@localhost/balcony").Add(
-		element.New("urn:xmpp:jingle-message:0", "proceed", "id", "c1"), element.New(nsHints, "store"))))
-	d.expectPublish("phone", false)
+	d.must(laptop.Send(element.New("", "message", "type", "chat", "id", "c2", "to", romeo.JID).Add(
+		element.New(nsCall, "proceed", "id", "c1"), element.New(nsHints, "store"))))
+	d.see(push.ReasonCallEnded, "She takes the call on the laptop.", phoneWakes, "it must stop ringing")
 	d.must(laptop.DisablePush(ctx, "push.localhost", "laptop"))
 
-	t.chapter("10. Juliet wants to be notified of a room's messages only if they mention her (XEP-0492).")
+	t.chapter("She closes the app. In a group chat, she only wants to hear her name.")
 	d.closeSession(phone)
-	t.say("juliet's laptop", "bookmarks the room, with the nickname Juliet and notifications for mentions")
-	_, err := laptop.Request(ctx, "set", "", element.New(nsPubsub,
-		"pubsub").Add(element.New(nsPubsub, "publish", "node", nsBookmarks).Add(
-		element.New(nsPubsub, "item", "id", d.room.JID).Add(element.New(nsBookmarks, "conference").Add(
-			element.New(nsBookmarks, "nick").Add("Juliet"),
-			element.New(nsBookmarks, "extensions").Add(element.New(wishes.NSChatSettings,
-				"notify").Add(element.New(wishes.NSChatSettings, "on-mention"))))))))
-	d.must(err)
+	t.say("juliet's laptop", "bookmarks the room, with notifications for mentions (XEP-0492)")
+	d.publish(laptop, nsBookmarks, d.room.JID, element.New(nsBookmarks, "conference").Add(
+		element.New(nsBookmarks, "nick").Add("Juliet"),
+		element.New(nsBookmarks, "extensions").Add(element.New(wishes.NSChatSettings, "notify").Add(
+			element.New(wishes.NSChatSettings, "on-mention")))))
 	t.say("verona", "already has a Juliet, and gives the laptop the nickname Juliet_")
 	d.must(d.room.Seat(laptop.JID, "Juliet_", false))
-	_, err = laptop.Receive(ctx, func(e *element.Element) bool {
+	_, err := laptop.Receive(ctx, func(e *element.Element) bool {
 		return e.Name.Local == "presence" && e.Get("from") == d.room.JID+"/Juliet_"
 	})
 	d.must(err)
 	d.say("Juliet_", "I am Juliet, too")
+	d.see(push.ReasonReflection, "She writes there on the laptop.", phoneQuiet, "it is her own message")
 	d.say("nurse", "Where is this girl?")
-	d.expectNoPublish(300 * time.Millisecond)
+	d.see(push.ReasonNotMentioned, "The nurse writes there.", phoneQuiet, "her name is not in the message")
 	d.say("nurse", "Juliet_! come quickly")
-	d.expectPublish("phone", true)
+	d.see(push.ReasonGroupchat, "The nurse writes her name.", phoneRings, "she wants to hear of that")
 
-	t.chapter(
-		"11. The push service is busy, so a notification waits. Meanwhile, Juliet reads the message on the laptop.\n    The notification is not sent again.",
-	)
+	t.chapter("The push service has trouble.")
 	d.service.Answer(func(peer.Publish) (string, string) { return "wait", "resource-constraint" })
-	d.chat(romeo, "romeo", "juliet", "Hist! Juliet, hist!")
-	d.expectPublish("phone", true)
+	d.chat(romeo, "juliet", "Hist! Juliet, hist!")
+	d.see(push.OutcomeTransient, "Romeo writes.", phoneQuiet, busy)
 	said, err := laptop.Receive(ctx, func(e *element.Element) bool {
 		return peer.BodyOf(e) == "Hist! Juliet, hist!"
 	})
 	d.must(err)
 	t.say("juliet's laptop", "displays the message, and reports that to the server (XEP-0490)")
-	_, err = laptop.Request(ctx, "set", "", element.New(nsPubsub,
-		"pubsub").Add(element.New(nsPubsub, "publish", "node", nsDisplayed).Add(
-		element.New(nsPubsub, "item", "id", "romeo@localhost").Add(element.New(nsDisplayed, "displayed").Add(
-			element.New(nsStanID, "stanza-id", "id", said.Child(nsStanID, "stanza-id").Get("id"),
-				"by", "juliet@localhost"))))))
-	d.must(err)
-	d.service.Answer(nil)
-	d.expectNoPublish(800 * time.Millisecond)
+	d.publish(laptop, nsDisplayed, "romeo@localhost", element.New(nsDisplayed, "displayed").Add(
+		said.Child(nsStanID, "stanza-id")))
+	d.expectNoPublish(300 * time.Millisecond) // with the next step, longer than RetryMin
+	d.see(push.ReasonRead, "She reads it on the laptop.", phoneQuiet, "there is no need to try again")
 	d.closeSession(laptop)
-	phone = d.connect("juliet", "phone")
-	d.enable(phone, "phone")
-
-	t.chapter(
-		"12. The push service is busy, and the notification is sent again. Then the push service does not know the phone any more.\n    The phone is not notified until it enables push again.",
-	)
-	d.closeSession(phone)
-	tries := 0
-	d.service.Answer(func(peer.Publish) (string, string) {
-		if tries++; tries == 1 {
-			return "wait", "resource-constraint"
-		}
-		return "", ""
-	})
-	d.chat(romeo, "romeo", "juliet", "Parting is such sweet sorrow")
-	d.expectPublish("phone", true)
-	d.expectPublish("phone", true)
-	d.service.Answer(func(peer.Publish) (string, string) { return "cancel", "item-not-found" })
-	d.chat(romeo, "romeo", "juliet", "that I shall say good night")
-	d.expectPublish("phone", true)
-	d.chat(romeo, "romeo", "juliet", "till it be morrow.")
-	d.expectNoPublish(300 * time.Millisecond)
+	d.chat(romeo, "juliet", "Parting is such sweet sorrow")
+	d.see(push.OutcomeTransient, "Romeo writes again.", phoneQuiet, busy)
 	d.service.Answer(nil)
-	phone = d.connect("juliet", "phone")
-	d.enable(phone, "phone")
+	d.expectPublish(true)
+	d.waitFor(push.OutcomeAccepted.String())
+	t.row("The server tries once more.", phoneRings, "the push service works again")
+
+	t.chapter("The push service no longer knows the phone.")
+	d.service.Answer(func(peer.Publish) (string, string) { return "cancel", "item-not-found" })
+	d.chat(romeo, "juliet", "that I shall say good night")
+	d.see(push.OutcomeFatal, "Romeo writes.", phoneQuiet, "the push service refuses")
+	d.chat(romeo, "juliet", "till it be morrow.")
+	d.see(push.ReasonDisabled, "Romeo writes again.", phoneQuiet, "the server has stopped asking")
+	d.service.Answer(nil)
+	phone = d.enable(d.connect("juliet", "phone"), "phone")
 	d.must(phone.Body(ctx, "till it be morrow."))
 	d.must(phone.Settle(ctx))
 
-	t.chapter("13. The phone disables push. It is not notified any more.")
+	t.chapter("Juliet opens the app, turns notifications off, and closes it.")
 	t.say("phone", "disables push")
 	d.must(phone.DisablePush(ctx, "push.localhost", "phone"))
 	d.closeSession(phone)
-	d.chat(romeo, "romeo", "juliet", "Farewell!")
+	d.chat(romeo, "juliet", "Farewell!")
 	romeo.Close()
-	d.expectNoPublish(300 * time.Millisecond)
-	t.print("\n" + t.paint(
-		green,
-		fmt.Sprintf(
-			"Everything went as expected, in %.1f s. The push service received %d notifications.",
-			time.Since(t.start).Seconds(), len(d.service.Seen()),
-		),
-	))
+	d.see(push.ReasonNoRegistration, "Romeo writes.", phoneQuiet, "she wants no notifications")
+	t.print("\n" + t.paint(green, fmt.Sprintf(
+		"Everything went as expected, in %.1f s. The server sent %d notifications.",
+		time.Since(t.start).Seconds(), len(d.service.Seen()))))
 }

@@ -12,13 +12,17 @@ import (
 	"github.com/xmpp-push/push/examples/server/internal/peer"
 )
 
-// timeline prints the work of the push Engine: events, decisions with their
-// reasons, and publishes.
+// This file prints what happens in the demo.
+
+// timeline prints the story of the demo, and a trace of the push Engine's work:
+// events, decisions with their reasons, and publishes.
 type timeline struct {
 	mu     sync.Mutex
 	w      io.Writer
 	start  time.Time
 	colour bool
+	// brief is set if the trace is left out.
+	brief bool
 	// sessions contains the full JID of each push.SessionID.
 	sessions sync.Map
 }
@@ -55,19 +59,32 @@ func (t *timeline) print(s string) {
 	fmt.Fprintln(t.w, s)
 }
 
-// line prints a line with the time, an event, the node of a registration, and
-// further text.
+// line prints a line of the trace: the time, an event, the node of a
+// registration, and further text.
 func (t *timeline) line(what, of, rest string) {
-	t.print(fmt.Sprintf(
-		"%s  %-17s %-8s %s", t.paint(dim, fmt.Sprintf("%6.2f", time.Since(t.start).Seconds())),
-		what, of, rest,
-	))
+	if !t.brief {
+		at := t.paint(dim, fmt.Sprintf("%6.2f", time.Since(t.start).Seconds()))
+		t.print(fmt.Sprintf("%s  %-17s %-8s %s", at, what, of, rest))
+	}
 }
 
 // chapter prints a heading.
-func (t *timeline) chapter(title string) { t.print("\n" + t.paint(bold, title)) }
+func (t *timeline) chapter(title string) {
+	if t.print("\n" + t.paint(bold, title)); !t.brief {
+		t.print(t.paint(dim, "second  who, or event     device   notified? why"))
+	}
+}
 
-// say prints what a user or a push service does.
+// rowFormat has the columns of the story.
+const rowFormat = "%-37s%-11s%s"
+
+// row prints a step of the story: what happens, what the phone does, and why.
+func (t *timeline) row(what, phone, why string) {
+	colour := map[string]string{phoneRings: green, phoneWakes: blue}[phone]
+	t.print(fmt.Sprintf(rowFormat, "  "+what, t.paint(colour, fmt.Sprintf("%-11s", phone)), why))
+}
+
+// say adds to the trace what a user or a push service does.
 func (t *timeline) say(who, what string) { t.line(t.paint(blue, fmt.Sprintf("%-17s", who)), "", what) }
 
 // ring prints what a phone does when its push service receives p. It accepts
@@ -75,9 +92,9 @@ func (t *timeline) say(who, what string) { t.line(t.paint(blue, fmt.Sprintf("%-1
 func (t *timeline) ring(p peer.Publish) (errorType, condition string) {
 	what := "wakes up silently"
 	if p.Alert {
-		what = t.paint(bold, fmt.Sprintf("RINGS, and shows %q", p.Body))
+		what = t.paint(green, fmt.Sprintf("RINGS, and shows %q", p.Body))
 	}
-	t.say(p.Node+"'s phone", what)
+	t.print(time.Now().Format(time.TimeOnly) + "  " + p.Node + "'s phone " + what)
 	return "", ""
 }
 
@@ -96,13 +113,11 @@ func (t *timeline) observer() *push.Observer {
 				t.line(ev.Name(), "", t.paint(dim, ev.Account+" has read the chat with "+ev.Chat))
 			}
 			for _, v := range d.Verdicts {
-				answer := t.paint(dim, "no       ")
-				colour := dim
+				answer, colour := "no", dim
 				if v.Notify {
-					colour = green
-					answer = t.paint(green, fmt.Sprintf("%-9s", v.Class))
+					answer, colour = v.Class.String(), green
 				}
-				t.line(ev.Name(), v.Node, answer+" "+t.paint(colour, v.Reason.Sentence()))
+				t.line(ev.Name(), v.Node, t.paint(colour, fmt.Sprintf("%-9s %s", answer, v.Reason.Sentence())))
 			}
 			t.effects(&d.Effects)
 		},
@@ -119,10 +134,7 @@ func (t *timeline) observer() *push.Observer {
 		},
 		Replied: func(_ time.Time, n *push.Notification, r push.Reply, res push.Result, _ time.Duration) {
 			if !r.OK() {
-				t.line(
-					"  answer", n.Node,
-					t.paint(red, fmt.Sprintf("%s/%s", r.Type, r.Condition))+": "+res.Outcome.String(),
-				)
+				t.line("  answer", n.Node, t.paint(red, r.Type+"/"+r.Condition)+": "+res.Outcome.String())
 			}
 		},
 	}
@@ -137,10 +149,8 @@ func (t *timeline) effects(e *push.Effects) {
 		t.line("  registration", c.Node, text)
 	}
 	for _, d := range e.Drops {
-		t.line(
-			"  dropped", d.Node,
-			fmt.Sprintf("%s, %s: %s", d.Class, count(d.Count, "stanza"), d.Reason.Sentence()),
-		)
+		t.line("  dropped", d.Node,
+			fmt.Sprintf("%s, %s: %s", d.Class, count(d.Count, "stanza"), d.Reason.Sentence()))
 	}
 	for _, a := range e.Advice {
 		keep := "for the normal time again"
