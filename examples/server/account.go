@@ -130,6 +130,7 @@ type session struct {
 	heldBack    []outgoing
 	sm          *smState    // nil if stream management is not in use
 	resumeTimer *time.Timer // ends the hibernated session
+	interests   interests
 	// queried contains the addresses of other archives that the client has
 	// queried.
 	queried map[string]bool

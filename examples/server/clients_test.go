@@ -46,7 +46,7 @@ func listening(t *testing.T) (s *Server, c2s, component string) {
 			t.Fatal(err)
 		}
 	}
-	if err := s.UseTLS(""); err != nil {
+	if err := s.UseTLS(); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {

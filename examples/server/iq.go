@@ -3,6 +3,7 @@ package main
 import (
 	"sort"
 	"strconv"
+	"strings"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/examples/server/internal/element"
@@ -28,7 +29,8 @@ func (x *session) iq(iq *element.Element) *element.Element {
 	s := x.acct.srv
 	typ, payload := iq.Get("type"), iq.First()
 	if typ != "get" && typ != "set" {
-		return nil // the reply to an unknown request
+		x.setInterests(iq)
+		return nil
 	}
 	if payload == nil {
 		return element.Error(iq, "modify", "bad-request")
@@ -56,26 +58,41 @@ func (x *session) iq(iq *element.Element) *element.Element {
 		x.acct.mu.Unlock()
 		return element.Result(iq)
 	case name.Space == nsDiscoInfo && own && typ == "get":
-		return discoInfo(iq, [][2]string{{"account", "registered"}, {"pubsub", "pep"}},
-			append(x.acct.srv.push.offer().Features(), nsDiscoInfo, nsMAM, nsStanID,
-				nsPubsub+"#publish", nsPubsub+"#publish-options", nsPubsub+"#persistent-items",
-				nsPubsub+"#multi-items", nsPubsub+"#auto-create",
-				nsPubsub+"#retrieve-items", nsPubsub+"#retract-items", nsPubsub+"#delete-nodes",
-				nsPubsub+"#purge-nodes", nsPubsub+"#config-node-max")...)
+		return x.acct.discoInfo(iq)
 	case name.Space == nsLegacy && typ == "set":
 		return element.Result(iq)
 	}
 	return s.answer(iq)
 }
 
-// answerForAccount answers a request that someone else has sent to an account.
-// The account must be locked.
-func (s *Server) answerForAccount(a *account, iq *element.Element) *element.Element {
-	if p := iq.First(); p != nil && p.Name.Space == nsPubsub && iq.Get("type") == "get" {
-		from, _ := s.addresses.parse(iq.Get("from"))
-		return a.itemsIQ(iq, from.Bare().String())
+// discoInfo answers a client's disco#info request for its account, or for a
+// node. Siskin creates a node if it gets an error (PEPBookmarksModule.swift).
+func (a *account) discoInfo(iq *element.Element) *element.Element {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if node := iq.First().Get("node"); a.pep[node] != nil {
+		return discoInfo(iq, node, [][2]string{{"pubsub", "leaf"}}, nsPubsub)
 	}
-	return element.Error(iq, "cancel", "service-unavailable")
+	features := append(a.srv.push.offer().Features(), nsDiscoInfo, nsMAM, nsStanID)
+	for _, f := range pepFeatures {
+		features = append(features, nsPubsub+"#"+f)
+	}
+	return discoInfo(iq, "", [][2]string{{"account", "registered"}, {"pubsub", "pep"}}, features...)
+}
+
+// answerOthers answers a request that someone else has sent to the account. The
+// account must be locked.
+func (a *account) answerOthers(iq *element.Element) []*element.Element {
+	pubsub := iq.Child(nsPubsub, "pubsub")
+	switch ours := pubsub != nil && pubsub == iq.First(); {
+	case ours && iq.Get("type") == "get":
+		from, _, _ := strings.Cut(iq.Get("from"), "/")
+		return []*element.Element{a.itemsIQ(iq, from)}
+	case ours && iq.Get("type") == "set" && isSubscription(pubsub.First()):
+		reply, out := a.subscribeIQ(iq)
+		return append([]*element.Element{reply}, out...)
+	}
+	return []*element.Element{element.Error(iq, "cancel", "service-unavailable")}
 }
 
 // answer handles a stanza to the server, and returns the reply or nil.
@@ -108,16 +125,19 @@ func (s *Server) answer(st *element.Element) *element.Element {
 			features = append(features, webpush.Feature)
 		}
 		if s.uploads == "" || payload.Get("node") != "" {
-			return discoInfo(st, [][2]string{{"server", "im"}}, features...)
+			return discoInfo(st, "", [][2]string{{"server", "im"}}, features...)
 		}
-		info := discoInfo(st, [][2]string{{"server", "im"}, {"store", "file"}}, append(features, nsUpload)...)
+		info := discoInfo(st, "", [][2]string{{"server", "im"}, {"store", "file"}}, append(features, nsUpload)...)
 		info.First().Add(element.Form("result", nsUpload, "max-file-size", decimal(maxFile)))
 		return info
 	case payload.Name.Space == webpush.Feature:
 		return s.push.webServices(st)
 	case typ == "get" && payload.Name.Space == nsDiscoItems:
 		items := element.New(nsDiscoItems, "query")
-		if st.Get("to") == s.domain {
+		if st.Get("to") == s.domain && payload.Get("node") == "" {
+			if s.uploads != "" { // Siskin looks for uploads only here (HttpFileUploadModule.swift)
+				items.Add(element.New(nsDiscoItems, "item", "jid", s.domain))
+			}
 			for _, c := range s.componentNames() {
 				items.Add(element.New(nsDiscoItems, "item", "jid", c))
 			}
@@ -127,11 +147,11 @@ func (s *Server) answer(st *element.Element) *element.Element {
 	return element.Error(st, "cancel", "service-unavailable")
 }
 
-// discoInfo answers a disco#info request (XEP-0030) with pairs of category and
-// type as identities.
-func discoInfo(iq *element.Element, identities [][2]string, features ...string) *element.Element {
-	q := element.New(nsDiscoInfo, "query", "node", iq.First().Get("node"))
-	if q.Get("node") != "" {
+// discoInfo answers a disco#info request (XEP-0030) for node, which may be
+// empty. identities contains pairs of category and type.
+func discoInfo(iq *element.Element, node string, identities [][2]string, features ...string) *element.Element {
+	q := element.New(nsDiscoInfo, "query", "node", node)
+	if iq.First().Get("node") != node {
 		return element.Error(iq, "cancel", "item-not-found")
 	}
 	for _, i := range identities {

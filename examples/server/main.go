@@ -19,7 +19,8 @@
 //   - server.go, stream.go, tls.go, login.go, sasl.go, bind2.go, websocket.go,
 //     component.go, strangers.go: connections of clients and components
 //   - webpush.go and webpage/: Web Push for browsers, and a client for it
-//   - iq.go, presence.go, pep.go, upload.go: other features that clients need
+//   - iq.go, presence.go, pep.go, events.go, upload.go: other features that
+//     clients need
 //   - cluster.go, nodes.go: several servers in a cluster
 //   - demo.go, timeline.go, load.go: the flags -demo and -load
 //   - try.go: what readers need to log in after the demo
@@ -92,7 +93,7 @@ func (u *users) Set(s string) error {
 type options struct {
 	Config
 	c2s, component    string
-	certificate       string
+	certificate, key  string
 	websocket, upload string
 	webpush           bool
 	database          string
@@ -170,8 +171,9 @@ func parse(args []string, stderr io.Writer) (*options, error) {
 	})
 	f.StringVar(
 		&o.certificate, "certificate", "",
-		"the `FILE` with the certificate and its key in PEM, created if necessary (default in -data)",
+		"the `FILE` with the certificate, its chain and its key, read again when it changes; without -key, a missing file is created (default in -data)",
 	)
+	f.StringVar(&o.key, "key", "", "the `FILE` with the key of -certificate, if that is a separate file")
 	f.Var(
 		&o.users, "user",
 		"an account, as `NAME:PASSWORD`; can be repeated; a name that was missing at a start and returns with another password loses its data (default juliet and romeo)",
@@ -288,6 +290,9 @@ func parse(args []string, stderr io.Writer) (*options, error) {
 	}
 	if f.NArg() > 0 {
 		return nil, fmt.Errorf("unexpected argument %q", f.Arg(0))
+	}
+	if o.key != "" && o.certificate == "" {
+		return nil, errors.New("-key needs -certificate")
 	}
 	if o.load && (o.loadClients < 1 || min(o.loadMessages, o.loadRate, o.loadSeconds) < 0) {
 		return nil, errors.New("-load-clients must be at least 1, and -load-messages, -load-rate and -load-seconds not negative")
@@ -609,11 +614,8 @@ func serve(ctx context.Context, o *options, stdout io.Writer) error {
 		)
 	}
 	fmt.Fprintf(stdout, "domain      %s\n", s.domain)
-	fmt.Fprintf(
-		stdout,
-		"clients     %s   STARTTLS with a self-signed certificate; without TLS from this machine only\n",
-		clients,
-	)
+	fmt.Fprintf(stdout, "clients     %s   STARTTLS with %s; without TLS from this machine only\n",
+		clients, s.certificate)
 	fmt.Fprintf(stdout, "components  %s   secret %s\n", components, o.ComponentSecret)
 	for _, u := range o.users {
 		if o.DefaultAccounts {

@@ -2,8 +2,8 @@ package main
 
 import (
 	"cmp"
+	"encoding/json"
 	"fmt"
-	"maps"
 	"slices"
 	"strconv"
 
@@ -11,36 +11,43 @@ import (
 )
 
 // This file implements personal eventing (XEP-0163) for bookmarks (XEP-0402),
-// displayed markers (XEP-0490), key lists and other data. The server notifies
-// the account's own clients of every change. It also notifies contacts if they
-// may read the node, and does not check whether their clients are interested
-// (XEP-0115). Private XML storage (XEP-0049) is a node too.
+// displayed markers (XEP-0490), key lists and other data. Private XML storage
+// (XEP-0049) is a node too. events.go decides who is notified of a change.
 
 const (
-	nsPubsub      = "http://jabber.org/protocol/pubsub"
-	nsPubsubOwner = nsPubsub + "#owner"
-	nsPubsubEvent = nsPubsub + "#event"
-	nsPubsubOpts  = nsPubsub + "#publish-options"
-	nsPrivate     = "jabber:iq:private"
+	nsPubsub       = "http://jabber.org/protocol/pubsub"
+	nsPubsubOwner  = nsPubsub + "#owner"
+	nsPubsubEvent  = nsPubsub + "#event"
+	nsPubsubOpts   = nsPubsub + "#publish-options"
+	nsPubsubErrors = nsPubsub + "#errors"
+	nsPrivate      = "jabber:iq:private"
 	// maxNodes limits the nodes of an account.
 	maxNodes = 200
 	// maxItems limits the items of a node.
 	maxItems = 1000
 	// maxPEPBytes limits the total size of an account's items.
 	maxPEPBytes = 8 << 20
-	// maxLatestItem limits the size of an item that a client gets without a
-	// change or a request. Clients fetch larger items, such as pictures and
-	// OMEMO bundles, when they need them.
-	maxLatestItem = 8 << 10
-	// maxLatestBytes limits the total size of these items from one account.
-	maxLatestBytes = 64 << 10
+	// maxPrivate limits the different elements in a request for private XML.
+	maxPrivate = 16
 )
+
+// pepFeatures contains the features of XEP-0060 that accounts announce. Monal
+// turns PEP and OMEMO off if certain ones are missing (MLIQProcessor.m).
+var pepFeatures = []string{
+	"access-open", "access-presence", "access-whitelist", "auto-create", "auto-subscribe",
+	"config-node", "config-node-max", "create-and-configure", "create-nodes", "delete-items",
+	"delete-nodes", "filtered-notifications", "item-ids", "last-published", "multi-items",
+	"persistent-items", "publish", "publish-options", "purge-nodes", "retract-items",
+	"retrieve-items", "subscribe",
+}
 
 // pepNode is a node of an account. The items are in the order in which they
 // were published.
 type pepNode struct {
 	nodeConfig
 	items []pepItem
+	// subscribers contains the bare JIDs of the accounts that have subscribed.
+	subscribers []string
 }
 
 // nodeConfig contains the settings of a node that clients can change.
@@ -154,7 +161,8 @@ func (s *Server) restorePEP() error {
 	err := s.db.Read(func(scan func(...any) error) error {
 		n := &pepNode{}
 		var owner, name string
-		if err := scan(&owner, &name, &n.access, &n.max, &n.silent); err != nil {
+		var subscribers []byte
+		if err := scan(&owner, &name, &n.access, &n.max, &n.silent, &subscribers); err != nil {
 			return err
 		}
 		switch n.access {
@@ -167,8 +175,8 @@ func (s *Server) restorePEP() error {
 		if a := s.owner(owner); a != nil {
 			a.pep[name] = n
 		}
-		return nil
-	}, "SELECT account, node, access, max, silent FROM pep_node")
+		return json.Unmarshal(subscribers, &n.subscribers)
+	}, "SELECT account, node, access, max, silent, subscribers FROM pep_node")
 	if err != nil {
 		return err
 	}
@@ -223,11 +231,10 @@ func (a *account) published(node, id string) *element.Element {
 	return nil
 }
 
-// mayRead reports whether a user may read a node. The bare JID reader must not
-// be that of the account itself.
+// mayRead reports whether the bare JID reader may read a node.
 func (a *account) mayRead(n *pepNode, reader string) bool {
 	c := a.roster[reader]
-	return n.access == "open" || n.access == "presence" && c != nil && c.From
+	return reader == a.jid || n.access == "open" || n.access == "presence" && c != nil && c.From
 }
 
 // pepIQ answers requests about nodes from the account's own clients. It also
@@ -249,9 +256,16 @@ func (x *session) pepIQ(iq *element.Element) (reply *element.Element, out []*ele
 		return a.itemsIQ(iq, a.jid), nil
 	case name == "" || len(name) > maxName:
 		return element.Error(iq, "modify", "not-acceptable"), nil
+	case isSubscription(action):
+		return a.subscribeIQ(iq)
+	case action.Is(nsPubsub, "create"): // XEP-0060 §8.1
+		if n != nil {
+			return element.Error(iq, "cancel", "conflict"), nil
+		}
+		form := iq.First().Child(nsPubsub, "configure").Child(element.NSForm, "x")
+		return cmp.Or(a.ensureNode(iq, name, form), element.Result(iq)), nil
 	case action.Is(nsPubsub, "publish"):
-		options := iq.First().Child(nsPubsub, "publish-options").Child(element.NSForm, "x")
-		return a.publish(iq, name, action.Child(nsPubsub, "item"), options)
+		return a.publish(iq, name)
 	case action.Is(nsPubsub, "retract"):
 		id := action.Child(nsPubsub, "item").Get("id")
 		if n.index(id) < 0 {
@@ -279,6 +293,10 @@ func (x *session) pepIQ(iq *element.Element) (reply *element.Element, out []*ele
 		)
 	}
 	return element.Error(iq, "cancel", "feature-not-implemented"), nil
+}
+
+func isSubscription(action *element.Element) bool {
+	return action != nil && (action.Is(nsPubsub, "subscribe") || action.Is(nsPubsub, "unsubscribe"))
 }
 
 // configureNode answers a client that reads or changes the settings of a node
@@ -321,116 +339,108 @@ func (a *account) removeItems(name string, start, count int) (ids []string) {
 // saveNode writes the settings of a node to the database.
 func (a *account) saveNode(name string) {
 	n := a.pep[name]
-	a.srv.db.Do(`INSERT INTO pep_node (account, node, access, max, silent) VALUES (?, ?, ?, ?, ?)
-		ON CONFLICT (account, node) DO UPDATE SET access = excluded.access, max = excluded.max, silent = excluded.silent`,
-		a.jid, name, n.access, n.max, n.silent)
+	a.srv.db.Do("INSERT OR REPLACE INTO pep_node VALUES (?, ?, ?, ?, ?, ?)",
+		a.jid, name, n.access, n.max, n.silent, toJSON(n.subscribers))
 }
 
-// publish adds an item to a node, or replaces one (XEP-0060 §7.1). options is a
-// form or nil. A new node gets the options as its settings. An existing node
-// must already have these settings (§7.1.5).
-func (a *account) publish(iq *element.Element, name string, item, options *element.Element) (*element.Element, []*element.Element) {
+// ensureNode creates a node with the settings in form, which may be nil. An
+// existing node must already have these settings (XEP-0060 §7.1.5). ensureNode
+// returns an error reply to iq, or nil.
+func (a *account) ensureNode(iq *element.Element, name string, form *element.Element) *element.Element {
+	n := cmp.Or(a.pep[name], &pepNode{nodeConfig: defaultConfig})
+	switch wanted, ok := n.with(form); {
+	case !ok:
+		return element.Error(iq, "modify", "not-acceptable")
+	case a.pep[name] == nil && len(a.pep) >= maxNodes:
+		return element.Error(iq, "wait", "resource-constraint")
+	case a.pep[name] == nil:
+		n.nodeConfig, a.pep[name] = wanted, n
+		a.saveNode(name)
+	case wanted != n.nodeConfig:
+		return element.Error(iq, "cancel", "conflict", element.New(nsPubsubErrors, "precondition-not-met"))
+	}
+	return nil
+}
+
+// storeItem adds an <item/> to a node, or replaces one. It returns an error
+// reply to iq, or nil.
+func (a *account) storeItem(iq *element.Element, name string, item, options *element.Element) *element.Element {
+	id, n := item.Get("id"), a.pep[name]
+	size, old := a.pepBytes()+item.Size(), n.index(id)
+	if old >= 0 {
+		size -= n.items[old].size
+	}
+	if size > maxPEPBytes {
+		return element.Error(iq, "wait", "resource-constraint")
+	}
+	if refusal := a.ensureNode(iq, name, options); refusal != nil {
+		return refusal
+	}
+	if n = a.pep[name]; old >= 0 {
+		n.items = slices.Delete(n.items, old, old+1)
+	}
+	n.items = append(n.items, pepItem{id, item, item.Size()})
+	a.srv.db.Do(
+		"INSERT OR REPLACE INTO pep_item (account, node, id, xml) VALUES (?, ?, ?, ?)", a.jid, name,
+		id, xmlOrNil(item),
+	)
+	a.itemsChanged(name, append(a.removeItems(name, 0, len(n.items)-n.max), id)...)
+	return nil
+}
+
+// publish answers a client that publishes an item (XEP-0060 §7.1).
+func (a *account) publish(iq *element.Element, name string) (*element.Element, []*element.Element) {
+	item := iq.First().First().Child(nsPubsub, "item")
 	if item == nil || item.First() == nil {
 		return element.Error(iq, "modify", "bad-request"), nil
 	}
-	n := a.pep[name]
-	config := defaultConfig
-	if n != nil {
-		config = n.nodeConfig
-	}
-	switch wanted, ok := config.with(options); {
-	case !ok:
-		return element.Error(iq, "modify", "not-acceptable"), nil
-	case n == nil:
-		config = wanted
-	case wanted != config:
-		return element.Error(iq, "cancel", "conflict", element.New(nsPubsub+"#errors", "precondition-not-met")), nil
-	}
-	size := a.pepBytes() + item.Size()
-	if i := n.index(item.Get("id")); i >= 0 {
-		size -= n.items[i].size
-	}
-	if size > maxPEPBytes || n == nil && len(a.pep) >= maxNodes {
-		return element.Error(iq, "wait", "resource-constraint"), nil
-	}
-	if n == nil {
-		n = &pepNode{nodeConfig: config}
-		a.pep[name] = n
-		a.saveNode(name)
-	}
 	id := cmp.Or(item.Get("id"), newID())
-	kept := pepItem{id: id, el: element.New(nsPubsub, "item", "id", id).Add(item.First())}
-	kept.size = kept.el.Size()
-	if i := n.index(id); i >= 0 {
-		n.items = slices.Delete(n.items, i, i+1)
+	item = element.New(nsPubsub, "item", "id", id).Add(item.First())
+	options := iq.First().Child(nsPubsub, "publish-options").Child(element.NSForm, "x")
+	if refusal := a.storeItem(iq, name, item, options); refusal != nil {
+		return refusal, nil
 	}
-	n.items = append(n.items, kept)
-	a.srv.db.Do(
-		"INSERT OR REPLACE INTO pep_item (account, node, id, xml) VALUES (?, ?, ?, ?)", a.jid, name,
-		id, xmlOrNil(kept.el),
-	)
-	a.itemsChanged(name, append(a.removeItems(name, 0, len(n.items)-n.max), id)...)
-	out := a.notifyPEP(n, kept.change(name))
+	out := a.notifyPEP(a.pep[name], pepItem{id: id, el: item}.change(name))
 	return element.Result(iq, element.New(nsPubsub, "pubsub").Add(
 		element.New(nsPubsub, "publish", "node", name).Add(element.New(nsPubsub, "item", "id", id)))), out
 }
 
-// notifyPEP notifies the account's connected clients of a change. It returns
-// the notifications for contacts, which the caller must route.
-func (a *account) notifyPEP(n *pepNode, change *element.Element) (out []*element.Element) {
-	for _, x := range a.sessions {
-		if x.presence != nil {
-			x.sendNew(a.pepEvent(x.jid.String(), change))
-		}
-	}
-	for _, bare := range a.contacts(func(c *contact) bool { return c.From }) {
-		if bare != a.jid && a.mayRead(n, bare) {
-			out = append(out, a.pepEvent(bare, change))
-		}
-	}
-	return out
-}
-
-// pepEvent returns the notification of a change for the recipient to.
-func (a *account) pepEvent(to string, change *element.Element) *element.Element {
-	return element.New("", "message", "type", "headline", "from", a.jid, "to", to).Add(
-		element.New(nsPubsubEvent, "event").Add(change))
-}
-
-// latestItems returns a notification with the latest item of each node that the
-// bare JID reader may read. New contacts and clients that log in get these
-// (XEP-0163 §4.3.4). Clients learn from them which devices can use OMEMO.
-func (a *account) latestItems(reader, to string) (out []*element.Element) {
-	room := maxLatestBytes
-	for _, name := range slices.Sorted(maps.Keys(a.pep)) {
-		n := a.pep[name]
-		if n.silent || len(n.items) == 0 || reader != a.jid && !a.mayRead(n, reader) {
-			continue
-		}
-		event := a.pepEvent(to, n.items[len(n.items)-1].change(name))
-		if size := event.Size(); size <= min(maxLatestItem, room) {
-			out, room = append(out, event), room-size
-		}
-	}
-	return out
-}
-
-// privateIQ answers a client that reads or writes private XML (XEP-0049). Each
-// element is an item of a private node, so the limits of nodes apply. An
-// account with maxItems elements loses the oldest one.
+// privateIQ answers a client that reads or writes private XML (XEP-0049). The
+// elements with one name are an item of a private node, so the limits of nodes
+// apply. An account with maxItems names loses the oldest one.
 func (a *account) privateIQ(iq *element.Element) *element.Element {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	data := iq.First().First()
-	if len(iq.First().Children()) != 1 || data.Name.Space == nsPrivate {
+	var named pepNode // the elements of the request
+	for _, data := range iq.First().Children() {
+		id := data.Name.Local + " " + data.Name.Space
+		if named.index(id) < 0 {
+			named.items = append(named.items, pepItem{id: id, el: element.New(nsPubsub, "item", "id", id)})
+		}
+		named.items[named.index(id)].el.Add(data)
+		if data.Name.Space == nsPrivate || len(named.items) > maxPrivate {
+			return element.Error(iq, "modify", "not-acceptable")
+		}
+	}
+	if named.items == nil {
 		return element.Error(iq, "modify", "not-acceptable")
 	}
-	id := data.Name.Local + " " + data.Name.Space
-	if iq.Get("type") == "get" {
-		return element.Result(iq, element.New(nsPrivate, "query").Add(cmp.Or(a.published(nsPrivate, id), data)))
+	if iq.Get("type") == "set" {
+		for _, item := range named.items {
+			if refusal := a.storeItem(iq, nsPrivate, item.el, privateOptions); refusal != nil {
+				return refusal
+			}
+		}
+		return element.Result(iq)
 	}
-	reply, _ := a.publish(iq, nsPrivate, element.New(nsPubsub, "item", "id", id).Add(data), privateOptions)
-	return reply.Without(func(e *element.Element) bool { return e.Is(nsPubsub, "pubsub") })
+	query := element.New(nsPrivate, "query")
+	for _, item := range named.items {
+		if i := a.pep[nsPrivate].index(item.id); i >= 0 {
+			item = a.pep[nsPrivate].items[i]
+		}
+		query.Add(item.el.Nodes...)
+	}
+	return element.Result(iq, query)
 }
 
 // privateOptions contains the settings of the node for private XML.
@@ -451,7 +461,7 @@ func (a *account) itemsIQ(iq *element.Element, requester string) *element.Elemen
 		reply.Child("", "error").Set("code", "404")
 		return reply
 	}
-	if requester != a.jid && !a.mayRead(n, requester) {
+	if !a.mayRead(n, requester) {
 		return element.Error(iq, "auth", "not-authorized")
 	}
 	found := n.items

@@ -247,6 +247,43 @@ func TestConfigureNode(t *testing.T) {
 	})
 }
 
+// TestCreateNode saves bookmarks twice as Siskin does: it asks for the node,
+// and creates it if it is missing.
+func TestCreateNode(t *testing.T) {
+	bubble(t, func(w *world) {
+		juliet, romeo := w.connect("juliet", "phone"), w.connect("romeo", "balcony")
+		befriend(w, juliet, "juliet", romeo, "romeo")
+		const node = "storage:bookmarks"
+		creating := func(node, access string) *element.Element {
+			return element.New(nsPubsub, "pubsub").Add(element.New(nsPubsub, "create", "node", node),
+				element.New(nsPubsub, "configure").Add(element.Form("submit", nsPubsub+"#node_config",
+					"pubsub#persist_items", "1", "pubsub#access_model", access)))
+		}
+		for _, text := range []string{"first", "second"} {
+			_, err := juliet.Request(w.ctx(), "get", "juliet@localhost", element.New(nsDiscoInfo, "query", "node", node))
+			if missing := err != nil; missing != (text == "first") {
+				t.Fatal(text, err)
+			} else if missing {
+				_, err = juliet.Request(w.ctx(), "set", "juliet@localhost", creating(node, "whitelist"))
+				w.ok(err)
+			}
+			_, err = juliet.Request(w.ctx(), "set", "", publishing(node, "", text))
+			w.ok(err)
+		}
+		if got, want := w.events(w.connect("juliet", "laptop")), "juliet@localhost "+node+" second"; !slices.Equal(got, []string{want}) {
+			t.Errorf("a new client got %q, want %q", got, want)
+		}
+		w.refused(romeo, "juliet@localhost", reading(node), "not-authorized")
+		w.refusedSet(juliet, creating(node, "open"), "conflict")
+		w.refusedSet(juliet, creating("other", "roster"), "not-acceptable")
+		for i := range maxNodes - 1 {
+			_, err := juliet.Request(w.ctx(), "set", "", creating(fmt.Sprint(i), "open"))
+			w.ok(err)
+		}
+		w.refusedSet(juliet, creating("last", "open"), "resource-constraint")
+	})
+}
+
 // TestStoredAccessModels starts a server with nodes that earlier versions have
 // stored. These accepted any access model.
 func TestStoredAccessModels(t *testing.T) {
@@ -372,9 +409,23 @@ func TestPrivateXML(t *testing.T) {
 		}
 		w.refusedSet(juliet, element.New(nsPrivate, "query"), "not-acceptable")
 		w.refusedSet(juliet, query(nsPrivate), "not-acceptable")
-		w.refusedSet(juliet, query("a").Add(element.New("b", "storage")), "not-acceptable")
+		if got := w.events(juliet); got != nil {
+			t.Errorf("the account got %q", got)
+		}
 
-		var err error
+		// A request can have several elements, also with the same name.
+		several := query("a", "1").Add(element.New("a", "storage").Add("2"), element.New("b", "other").Add("3"))
+		_, err := juliet.Request(w.ctx(), "set", "", several)
+		w.ok(err)
+		reply, err := juliet.Request(w.ctx(), "get", "", query("a").Add(element.New("b", "other")))
+		if err != nil || reply.First().String() != several.String() {
+			t.Errorf("got %s, %v; want %s", reply, err, several)
+		}
+		for i := range maxPrivate {
+			several.Add(element.New("c", fmt.Sprint("x", i)))
+		}
+		w.refusedSet(juliet, several, "not-acceptable")
+
 		for i := 0; i < 100 && err == nil; i++ {
 			_, err = juliet.Request(w.ctx(), "set", "", query(fmt.Sprint("urn:", i), strings.Repeat("x", 200<<10)))
 		}

@@ -339,6 +339,7 @@ func (x *session) announce(st *element.Element) []*element.Element {
 	for _, bare := range a.contacts(func(c *contact) bool { return c.From }) {
 		out = append(out, st.Copy().Set("to", bare))
 	}
+	x.askInterests()
 	if x.presence != nil && first {
 		out = append(out, a.latestItems(a.jid, x.jid.String())...)
 		for _, bare := range a.contacts(func(c *contact) bool { return c.To }) {

@@ -258,7 +258,7 @@ func (a *account) receive(st *element.Element, to jid.JID) []*element.Element {
 		direct.sendNew(st)
 		return nil
 	case to.Resourcepart() == "":
-		return []*element.Element{a.srv.answerForAccount(a, st)}
+		return a.answerOthers(st)
 	}
 	return []*element.Element{element.Error(st, "cancel", "service-unavailable")}
 }
@@ -274,7 +274,9 @@ func (a *account) receiveMessage(st *element.Element, to jid.JID, direct *sessio
 		return nil
 	case "headline":
 		for _, x := range a.recipients(direct, a.available()) {
-			x.send(outgoing{el: st, id: m.id})
+			if x.wants(st) {
+				x.send(outgoing{el: st, id: m.id})
+			}
 		}
 		return nil
 	case "groupchat":

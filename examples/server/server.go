@@ -68,8 +68,10 @@ type Config struct {
 type Server struct {
 	cfg    Config
 	domain string
-	tls    *tls.Config
 	push   *pushHost
+	// tls and certificate are nil until UseTLS is called.
+	tls         *tls.Config
+	certificate *certificate
 	// uploads is the URL of the upload service. It is empty if there is none.
 	uploads string
 	// cluster is nil for a single server.
@@ -117,8 +119,7 @@ func NewServer(cfg Config) (*Server, error) {
 	if s.log == nil {
 		s.log = slog.New(slog.DiscardHandler)
 	}
-	if s.db, err = keep.Open(cfg.Data, "server.db", []string{schema + pepSchema, numbered, pepSilent, uploadSchema, ownerSchema, pushState},
-		s.log); err != nil {
+	if s.db, err = keep.Open(cfg.Data, "server.db", schemaSteps, s.log); err != nil {
 		return nil, err
 	}
 	if err := s.countMessages(); err != nil {

@@ -28,6 +28,11 @@ import (
 // stanzas (session.handle). So after a crash, a client repeats exactly those
 // stanzas that were not stored.
 
+// schemaSteps contains the steps of the schema. Add new ones at the end.
+var schemaSteps = []string{
+	schema + pepSchema, numbered, pepSilent, uploadSchema, ownerSchema, pushState, pepSubscribers,
+}
+
 const schema = `
 CREATE TABLE IF NOT EXISTS message ( -- archived, offline or unacknowledged messages; see numbered
 	n        INTEGER PRIMARY KEY AUTOINCREMENT,

@@ -1,18 +1,24 @@
 package main
 
 import (
+	"bytes"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
+	"encoding/base64"
 	"encoding/pem"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
 	"time"
 
 	"golang.org/x/net/idna"
@@ -20,29 +26,181 @@ import (
 	"github.com/xmpp-push/push/internal/filelock"
 )
 
-// UseTLS enables STARTTLS. The file contains the server's certificate and its
-// private key in PEM. If the file does not exist, UseTLS creates it with a
-// self-signed certificate. Clients remember that they trust a certificate, so
-// it must stay the same after a restart. If file is empty, UseTLS creates a
-// certificate that is not stored.
-func (s *Server) UseTLS(file string) error {
-	text, err := os.ReadFile(file)
-	if file == "" || errors.Is(err, fs.ErrNotExist) {
-		if text, err = newCertificate(s.domain); err == nil && file != "" {
-			if err = errors.Join(os.MkdirAll(filepath.Dir(file), 0o700), filelock.WriteOnce(file, text)); err == nil {
-				text, err = os.ReadFile(file) // another server may have been faster
+// This file reads the server's certificate, or creates a self-signed one.
+
+// maxValidity is the longest validity that Apple's devices accept. They also
+// require the usage serverAuth (support.apple.com/103769).
+const maxValidity = 825 * 24 * time.Hour
+
+// UseTLS enables STARTTLS. Together, the files contain the server's
+// certificate, its issuers and its private key; see parseCertificate. Without
+// files, UseTLS creates a self-signed certificate that is not stored.
+func (s *Server) UseTLS(files ...string) error {
+	c := &certificate{srv: s, files: files}
+	if _, err := c.get(); err != nil {
+		return err
+	}
+	s.certificate = c
+	s.tls = &tls.Config{
+		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return c.get() },
+		MinVersion:     tls.VersionTLS12,
+	}
+	return nil
+}
+
+// certificate is the server's certificate.
+type certificate struct {
+	srv   *Server
+	files []string
+
+	// mu guards the fields below.
+	mu sync.Mutex
+	// current is the latest certificate that was usable.
+	current *tls.Certificate
+	// read is the latest content of the files, or the error of reading them.
+	read string
+}
+
+// get returns the certificate. It reads the files for each connection, so a
+// renewal needs no restart. If they are unusable, for example in the middle of
+// a renewal, get logs that once and returns the previous certificate.
+func (c *certificate) get() (*tls.Certificate, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	var texts [][]byte
+	var err error
+	for _, file := range c.files {
+		text, readErr := os.ReadFile(file)
+		texts, err = append(texts, text), errors.Join(err, readErr)
+	}
+	read := fmt.Sprintf("%s %v", texts, err)
+	if read == c.read {
+		return c.current, nil
+	}
+	if c.read = read; c.files == nil {
+		texts = make([][]byte, 1)
+		texts[0], err = newCertificate(c.srv.domain)
+	}
+	var next *tls.Certificate
+	if err == nil {
+		next, err = parseCertificate(texts)
+	}
+	if err == nil {
+		c.current = next
+		c.warn(next.Leaf)
+		return next, nil
+	}
+	if err = fmt.Errorf("the certificate in %s: %w", strings.Join(c.files, " and "), err); c.current == nil {
+		return nil, err
+	}
+	c.srv.log.Warn("the previous certificate stays in use", "err", err)
+	return c.current, nil
+}
+
+// warn logs why clients and other servers will refuse a certificate.
+func (c *certificate) warn(leaf *x509.Certificate) {
+	name, _ := idna.ToASCII(c.srv.domain)
+	trusted := x509.NewCertPool()
+	trusted.AddCert(leaf) // check only the name, the dates and the usage
+	_, err := leaf.Verify(x509.VerifyOptions{DNSName: name, Roots: trusted})
+	if err == nil && (leaf.NotAfter.Sub(leaf.NotBefore) > maxValidity || leaf.ExtKeyUsage == nil) {
+		err = errors.New("iOS and macOS need the usage serverAuth, and a validity of at most 825 days")
+	}
+	if err != nil {
+		c.srv.log.Warn("clients may refuse the certificate; replace it, or delete a self-signed one",
+			"file", c.files, "err", err)
+	}
+}
+
+// String says who has signed the certificate.
+func (c *certificate) String() string {
+	pair, _ := c.get()
+	if bytes.Equal(pair.Leaf.RawIssuer, pair.Leaf.RawSubject) {
+		return "a self-signed certificate"
+	}
+	return fmt.Sprintf("a certificate of %q, valid until %s", pair.Leaf.Issuer, pair.Leaf.NotAfter.Format(time.DateOnly))
+}
+
+// pemBlock matches a block of PEM. Unlike pem.Decode, it also finds blocks that
+// are indented, follow a byte order mark, or have lost their line ends.
+var pemBlock = regexp.MustCompile(`(?s)-----BEGIN ([A-Z0-9 ]+)-----(.*?)(-----END|$)`)
+
+// parseCertificate finds a private key, its certificate and the issuers of that
+// certificate in the content of files. They can have any order. A file has the
+// format PEM in UTF-8 or UTF-16, or DER.
+func parseCertificate(files [][]byte) (*tls.Certificate, error) {
+	var ders, keys [][]byte
+	for _, file := range files {
+		blocks := pemBlock.FindAllStringSubmatch(strings.ReplaceAll(string(file), "\x00", ""), -1)
+		if blocks == nil {
+			ders = append(ders, file)
+		}
+		for _, b := range blocks {
+			der, err := base64.StdEncoding.DecodeString(strings.Join(strings.Fields(b[2]), ""))
+			if strings.Contains(b[0], "ENCRYPTED") {
+				return nil, errors.New("the private key is encrypted; decrypt it with `openssl pkey -in FILE -out NEW`")
+			} else if err != nil || b[3] == "" {
+				return nil, fmt.Errorf("the block %q is damaged or incomplete", "BEGIN "+b[1])
+			}
+			ders = append(ders, der)
+		}
+	}
+	var certs []*x509.Certificate
+	for _, der := range ders {
+		if c, err := x509.ParseCertificate(der); err == nil {
+			certs = append(certs, c)
+		} else { // X509KeyPair knows all formats of keys
+			keys = append(keys, toPEM("PRIVATE KEY", der))
+		}
+	}
+	if certs == nil {
+		return nil, errors.New("found no certificate in the format PEM or DER; convert PKCS #7 or #12 with openssl")
+	}
+	// A renewed certificate can have the key of the old one.
+	slices.SortStableFunc(certs, func(a, b *x509.Certificate) int { return b.NotAfter.Compare(a.NotAfter) })
+	for _, leaf := range certs {
+		for _, key := range keys {
+			if pair, err := tls.X509KeyPair(toPEM("CERTIFICATE", leaf.Raw), key); err == nil {
+				pair.Certificate = chain(leaf, certs)
+				return &pair, nil
 			}
 		}
 	}
-	if err != nil {
-		return fmt.Errorf("the certificate: %w", err)
+	if keys == nil {
+		return nil, errors.New("found no private key; name its file with -key")
 	}
-	pair, err := tls.X509KeyPair(text, text)
-	if err != nil {
-		return fmt.Errorf("the certificate in %s: %w", file, err)
+	return nil, errors.New("found no private key that belongs to a certificate; -key must name the key, in PEM or DER")
+}
+
+// chain returns leaf and its issuers among others, each followed by its issuer.
+func chain(leaf *x509.Certificate, others []*x509.Certificate) (ders [][]byte) {
+	for {
+		ders = append(ders, leaf.Raw)
+		others = slices.DeleteFunc(others, leaf.Equal)
+		i := slices.IndexFunc(others, func(c *x509.Certificate) bool { return leaf.CheckSignatureFrom(c) == nil })
+		if i < 0 {
+			return ders
+		}
+		leaf = others[i]
 	}
-	s.tls = &tls.Config{Certificates: []tls.Certificate{pair}, MinVersion: tls.VersionTLS12}
-	return nil
+}
+
+func toPEM(typ string, der []byte) []byte {
+	return pem.EncodeToMemory(&pem.Block{Type: typ, Bytes: der})
+}
+
+// createCertificate writes a self-signed certificate and its key to a file,
+// unless the file exists. Clients remember that they trust a certificate, so it
+// must stay the same after a restart.
+func createCertificate(file, domain string) (created bool, err error) {
+	if _, err := os.Lstat(file); !errors.Is(err, fs.ErrNotExist) {
+		return false, err
+	}
+	text, err := newCertificate(domain)
+	if err != nil {
+		return false, err
+	}
+	return true, errors.Join(os.MkdirAll(filepath.Dir(file), 0o700), filelock.WriteOnce(file, text))
 }
 
 // newCertificate returns a self-signed certificate for domain, and its private
@@ -60,16 +218,14 @@ func newCertificate(domain string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	now := time.Now()
+	start := time.Now().Add(-time.Hour)
 	template := &x509.Certificate{
-		Subject:   pkix.Name{CommonName: name},
-		DNSNames:  []string{name},
-		NotBefore: now.Add(-time.Hour),
-		NotAfter:  now.AddDate(10, 0, 0),
+		Subject:     pkix.Name{CommonName: name},
+		DNSNames:    []string{name},
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+		NotBefore:   start,
+		NotAfter:    start.Add(maxValidity - time.Hour),
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
-	return append(
-		pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}),
-		pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private})...,
-	), err
+	return append(toPEM("CERTIFICATE", der), toPEM("PRIVATE KEY", private)...), err
 }

@@ -24,13 +24,29 @@ import (
 // demo, the certificate is in the user's cache folder if there is no other
 // place. useTLS sets o.certificate to the file that it uses.
 func useTLS(s *Server, o *options) error {
-	if o.certificate == "" && o.Data != "" {
+	if o.key != "" {
+		return s.UseTLS(o.certificate, o.key)
+	}
+	named := o.certificate != ""
+	if !named && o.Data != "" {
 		o.certificate, _ = filepath.Abs(filepath.Join(o.Data, "certificate.pem"))
 	}
 	if cache, err := os.UserCacheDir(); o.certificate == "" && o.demo && err == nil {
-		if file := filepath.Join(cache, "xmpp-push-demo", s.domain+".pem"); s.UseTLS(file) == nil {
+		file := filepath.Join(cache, "xmpp-push-demo", s.domain+".pem")
+		if _, err := createCertificate(file, s.domain); err == nil && s.UseTLS(file) == nil {
 			o.certificate = file
+			return nil
 		}
+	}
+	if o.certificate == "" {
+		return s.UseTLS()
+	}
+	// Commands for earlier versions rely on the creation of a named file.
+	if created, err := createCertificate(o.certificate, s.domain); err != nil {
+		return fmt.Errorf("the certificate: %w", err)
+	} else if created && named {
+		s.log.Warn("the file of -certificate did not exist, and now has a new self-signed certificate; "+
+			"if you meant another file, delete this one", "file", o.certificate)
 	}
 	return s.UseTLS(o.certificate)
 }

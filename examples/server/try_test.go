@@ -5,10 +5,7 @@ import (
 	"context"
 	"io"
 	"net"
-	"os"
-	"path/filepath"
 	"regexp"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -117,31 +114,4 @@ func (o *output) waitFor(t *testing.T, pattern string) string {
 	}
 	t.Fatalf("%s is not in the output:\n%s", pattern, o)
 	return ""
-}
-
-// TestCertificate checks that a server has the same certificate after a
-// restart, and that others cannot read its key.
-func TestCertificate(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "new", "certificate.pem")
-	var leaf []byte
-	for round := range 2 {
-		s := &Server{domain: "bücher.example"}
-		if err := s.UseTLS(file); err != nil {
-			t.Fatal(err)
-		}
-		now := s.tls.Certificates[0].Certificate[0]
-		if round == 1 && !bytes.Equal(now, leaf) {
-			t.Error("the certificate is new after a restart")
-		}
-		leaf = now
-	}
-	if st, err := os.Stat(file); err != nil || st.Mode().Perm() != 0o600 && os.PathSeparator == '/' {
-		t.Error(st.Mode(), err)
-	}
-	if err := os.WriteFile(file, []byte("nonsense"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if err := (&Server{}).UseTLS(file); err == nil || !strings.Contains(err.Error(), file) {
-		t.Error("a damaged certificate:", err)
-	}
 }

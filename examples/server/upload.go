@@ -48,6 +48,10 @@ CREATE INDEX upload_account ON upload (account)`
 // harmless matches the media types that a browser shows without running code.
 var harmless = regexp.MustCompile(`^(image/(png|jpeg|gif|webp)$|audio/|video/|text/plain;)`)
 
+// pathSyntax matches the parts of a file's name that would change the path of
+// its URL. Clients and proxies resolve them even if they are escaped.
+var pathSyntax = regexp.MustCompile(`[/\\]|^\.\.?$`)
+
 // fileID returns the ID under which a file can be read. The secret allows
 // writing the file, and cannot be derived from the ID.
 func fileID(secret string) string { return fmt.Sprintf("%.16x", sha256.Sum256([]byte(secret))) }
@@ -63,8 +67,9 @@ func (s *Server) ListenUploads(addr string) error {
 	host, _ := idna.ToASCII(s.domain)
 	s.uploads = fmt.Sprintf("https://%s:%d/", host, l.Addr().(*net.TCPAddr).Port)
 	mux := http.NewServeMux()
-	for method, serve := range map[string]http.HandlerFunc{"PUT": s.putFile, "GET": s.getFile} {
+	for method, serve := range map[string]http.HandlerFunc{"PUT": s.putFile, "GET": s.getFile, "OPTIONS": preflight} {
 		mux.HandleFunc(method+" /{key}/{name}", func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Access-Control-Allow-Origin", "*") // the URL is the only credential
 			id, owner := r.PathValue("key"), ""
 			_ = s.db.Read(func(scan func(...any) error) error { return scan(&owner) },
 				"SELECT account FROM upload WHERE id IN (?, ?)", id, fileID(id))
@@ -90,18 +95,26 @@ func (s *Server) ListenUploads(addr string) error {
 	return nil
 }
 
+// preflight lets clients in browsers transfer files (XEP-0363, "Implementation
+// Notes").
+func preflight(w http.ResponseWriter, _ *http.Request) {
+	w.Header().Set("Access-Control-Allow-Methods", "GET, HEAD, PUT")
+	w.Header().Set("Access-Control-Allow-Headers", "*")
+}
+
 // slotIQ answers a client that requests a slot (XEP-0363 §4, §6).
 func (a *account) slotIQ(iq *element.Element) *element.Element {
-	name := iq.First().Get("filename")
 	size, err := strconv.ParseInt(iq.First().Get("size"), 10, 64)
-	if err != nil || size < 1 || name == "" || name == "." || name == ".." || len(name) > 255 {
-		return element.Error(iq, "modify", "bad-request")
+	name := iq.First().Get("filename")
+	if err != nil || size < 0 || name == "" || len(name) > maxName {
+		return element.Error(iq, "modify", "bad-request", element.New(element.NSStanzas, "text").Add(
+			fmt.Sprintf("A file needs a size in bytes, and a name of 1 to %d bytes.", maxName)))
 	}
 	if size > maxFile {
 		return element.Error(iq, "modify", "not-acceptable", element.New(nsUpload, "file-too-large").Add(
 			element.New(nsUpload, "max-file-size").Add(decimal(maxFile))))
 	}
-	secret, name := newID(), "/"+url.PathEscape(name)
+	secret, name := newID(), "/"+url.PathEscape(pathSyntax.ReplaceAllString(name, "_"))
 	a.srv.db.Do("INSERT INTO upload VALUES (NULL, ?, ?, ?, ?, NULL)", fileID(secret), a.jid, size, time.Now().Unix())
 	_ = a.srv.trimFiles(a.jid) // if the database is closed, no reply is sent
 	return element.Result(iq, element.New(nsUpload, "slot").Add(
@@ -140,7 +153,7 @@ func (s *Server) putFile(w http.ResponseWriter, r *http.Request) {
 	}
 	data := make([]byte, r.ContentLength)
 	if _, err = io.ReadFull(r.Body, data); err == nil {
-		s.db.Do("UPDATE upload SET data = ? WHERE id = ? AND data IS NULL", data, id)
+		s.db.Do("UPDATE upload SET data = coalesce(?, x'') WHERE id = ? AND data IS NULL", data, id)
 		err = s.trimFiles(account)
 	}
 	if err != nil {
@@ -154,9 +167,10 @@ func (s *Server) putFile(w http.ResponseWriter, r *http.Request) {
 // name and the type that the client has stated can be lies.
 func (s *Server) getFile(w http.ResponseWriter, r *http.Request) {
 	var data []byte
-	err := s.db.Read(func(scan func(...any) error) error { return scan(&data) },
-		"SELECT data FROM upload WHERE id = ?", r.PathValue("key"))
-	if err != nil || data == nil {
+	var stored bool // data is nil for an empty file too
+	err := s.db.Read(func(scan func(...any) error) error { return scan(&data, &stored) },
+		"SELECT data, data IS NOT NULL FROM upload WHERE id = ?", r.PathValue("key"))
+	if err != nil || !stored {
 		http.NotFound(w, r)
 		return
 	}

@@ -29,7 +29,7 @@ func newUploader(t *testing.T) *uploader {
 	w := &world{t: t, srv: s}
 	w.ok(w.srv.ListenUploads("127.0.0.1:0"))
 	roots := x509.NewCertPool()
-	roots.AddCert(w.srv.tls.Certificates[0].Leaf)
+	roots.AddCert(w.srv.certificate.current.Leaf)
 	return &uploader{w, &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}}}}
 }
 
@@ -108,11 +108,54 @@ func TestUpload(t *testing.T) {
 	u.expect(200, "GET", get, "")
 
 	u.refused(juliet, "localhost", slotRequest("a", maxFile+1), "file-too-large")
-	for _, size := range []any{0, -1, "", "1e3", "99999999999999999999"} {
+	for _, size := range []any{-1, "", "1e3", "99999999999999999999"} {
 		u.refused(juliet, "localhost", slotRequest("a", size), "bad-request")
 	}
-	for _, name := range []string{"", ".", "..", strings.Repeat("a", 256)} {
-		u.refused(juliet, "localhost", slotRequest(name, 1), "bad-request")
+	for _, name := range []string{"", strings.Repeat("a", maxName+1)} {
+		u.refused(juliet, "localhost", slotRequest(name, 1), "text xmlns='"+element.NSStanzas+"'>A file needs")
+	}
+	for _, name := range []string{"/", ".", "..", `..\..`, "a/", "%2F", strings.Repeat("漢", 255)} {
+		for _, content := range []string{"", "text"} {
+			if _, got := u.expect(200, "GET", u.upload(juliet, name, content), ""); got != content {
+				t.Errorf("the file %q contains %q, want %q", name, got, content)
+			}
+		}
+	}
+}
+
+// TestUploadDiscovery looks for the service among the items of the server, as
+// Siskin does.
+func TestUploadDiscovery(t *testing.T) {
+	u := newUploader(t)
+	juliet := u.connect("juliet", "phone")
+	items, err := juliet.Request(u.ctx(), "get", "localhost", element.New(nsDiscoItems, "query"))
+	u.ok(err)
+	service := items.First().First().Get("jid")
+	info, err := juliet.Request(u.ctx(), "get", service, element.New(nsDiscoInfo, "query"))
+	u.ok(err)
+	if !strings.Contains(info.String(), "<feature var='"+nsUpload) {
+		t.Fatalf("the items are %s, and the first one is %s", items, info)
+	}
+	_, err = juliet.Request(u.ctx(), "get", service, slotRequest("a", 1))
+	u.ok(err)
+}
+
+// TestUploadCORS sends the requests of a client in a browser.
+func TestUploadCORS(t *testing.T) {
+	u := newUploader(t)
+	put, get := u.slot(u.connect("juliet", "browser"), "a", 1)
+	asked, _ := u.expect(200, "OPTIONS", put, "")
+	if !strings.Contains(asked.Get("Access-Control-Allow-Methods"), "PUT") ||
+		asked.Get("Access-Control-Allow-Headers") != "*" {
+		t.Errorf("OPTIONS: %v", asked)
+	}
+	stored, _ := u.expect(201, "PUT", put, "x")
+	refused, _ := u.expect(403, "PUT", put, "x")
+	read, _ := u.expect(200, "GET", get, "")
+	for _, h := range []http.Header{asked, stored, refused, read} {
+		if h.Get("Access-Control-Allow-Origin") != "*" {
+			t.Errorf("a browser hides the response with %v", h)
+		}
 	}
 }
 

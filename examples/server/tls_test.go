@@ -1,0 +1,211 @@
+package main
+
+import (
+	"bytes"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/binary"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+	"unicode/utf16"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// issued is a certificate with its key.
+type issued struct {
+	*x509.Certificate
+	private   *ecdsa.PrivateKey
+	cert, key string // in PEM
+}
+
+// issue returns a certificate for a domain, or for an authority if the name
+// ends with "CA". If by is nil, it is self-signed.
+func issue(t testing.TB, by *issued, name string, changes ...func(*x509.Certificate)) *issued {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	require.NoError(t, err)
+	c := &issued{private: key, Certificate: &x509.Certificate{
+		Subject: pkix.Name{CommonName: name}, BasicConstraintsValid: true, IsCA: strings.HasSuffix(name, "CA"),
+		NotBefore: time.Now().Add(-48 * time.Hour), NotAfter: time.Now().Add(48 * time.Hour),
+	}}
+	if !c.IsCA {
+		c.DNSNames, c.ExtKeyUsage = []string{name}, []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}
+	}
+	for _, change := range changes {
+		change(c.Certificate)
+	}
+	if by == nil {
+		by = c
+	}
+	der, err := x509.CreateCertificate(rand.Reader, c.Certificate, by.Certificate, key.Public(), by.private)
+	require.NoError(t, err)
+	c.Certificate, err = x509.ParseCertificate(der)
+	require.NoError(t, err)
+	private, err := x509.MarshalECPrivateKey(key)
+	require.NoError(t, err)
+	c.cert, c.key = string(toPEM("CERTIFICATE", der)), string(toPEM("EC PRIVATE KEY", private))
+	return c
+}
+
+// written returns the name of a new file with a text.
+func written(t testing.TB, text string) string {
+	file := filepath.Join(t.TempDir(), "file.pem")
+	require.NoError(t, os.WriteFile(file, []byte(text), 0o600))
+	return file
+}
+
+// withTLS returns a server for example.com with a certificate, and its log.
+func withTLS(files ...string) (*Server, *output, error) {
+	log := new(output)
+	s := &Server{domain: "example.com", log: slog.New(slog.NewTextHandler(log, nil))}
+	return s, log, s.UseTLS(files...)
+}
+
+// TestCertificateFiles reads a certificate in the forms that people have.
+func TestCertificateFiles(t *testing.T) {
+	root := issue(t, nil, "Root CA")
+	middle := issue(t, root, "Middle CA")
+	leaf, other := issue(t, middle, "example.com"), issue(t, middle, "example.net")
+	const bom = "\ufeff"
+	all := leaf.cert + middle.cert + leaf.key
+	wide, _ := binary.Append(nil, binary.LittleEndian, utf16.Encode([]rune(bom+all)))
+	private, _ := x509.MarshalPKCS8PrivateKey(leaf.private)
+	for name, texts := range map[string][]string{
+		"together":             {all},
+		"apart":                {leaf.cert + middle.cert, leaf.key},
+		"flags swapped":        {leaf.key, leaf.cert + middle.cert},
+		"same file twice":      {all, all},
+		"key and issuer first": {leaf.key + middle.cert + leaf.cert},
+		"another certificate":  {other.cert + all},
+		"byte order marks":     {bom + leaf.cert + bom + middle.cert, bom + leaf.key},
+		"CRLF":                 {strings.ReplaceAll(all, "\n", "\r\n")},
+		"UTF-16":               {string(wide)},
+		"indented":             {strings.ReplaceAll("\n"+all, "\n", "\n  ")},
+		"no line ends":         {strings.ReplaceAll(all, "\n", "")},
+		"other text":           {"Bag Attributes\n" + string(toPEM("EC PARAMETERS", []byte{6, 0})) + all + "# end"},
+		"key in DER":           {leaf.cert + middle.cert, string(private)},
+		"certificate in DER":   {string(leaf.Raw), middle.cert + leaf.key},
+	} {
+		var files []string
+		for _, text := range texts {
+			files = append(files, written(t, text))
+		}
+		if s, log, err := withTLS(files...); assert.NoError(t, err, name) {
+			assert.Equal(t, [][]byte{leaf.Raw, middle.Raw}, s.certificate.current.Certificate, name)
+			assert.Contains(t, s.certificate.String(), `a certificate of "CN=Middle CA", valid until 2`, name)
+			assert.Empty(t, log.String(), name)
+		}
+	}
+	legacy := strings.Replace(leaf.key, "\n", "\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-256-CBC,00\n\n", 1)
+	for text, want := range map[string]string{
+		"":                    "found no certificate",
+		leaf.key:              "found no certificate",
+		leaf.cert:             "found no private key; name its file with -key",
+		leaf.cert + other.key: "no private key that belongs",
+		leaf.cert + legacy:    "the private key is encrypted",
+		leaf.cert + strings.ReplaceAll(leaf.key, "EC ", "ENCRYPTED "): "the private key is encrypted",
+		all[:len(all)-40]: `"BEGIN EC PRIVATE KEY" is damaged`,
+	} {
+		file := written(t, text)
+		_, _, err := withTLS(file)
+		assert.ErrorContains(t, err, want)
+		assert.ErrorContains(t, err, file)
+	}
+}
+
+func FuzzParseCertificate(f *testing.F) {
+	c := issue(f, nil, "example.com")
+	f.Add([]byte(c.cert), []byte(c.key))
+	f.Add(c.Raw, []byte("-----BEGIN X-----"))
+	f.Fuzz(func(t *testing.T, a, b []byte) {
+		if pair, err := parseCertificate([][]byte{a, b}); err == nil && !bytes.Equal(pair.Leaf.Raw, pair.Certificate[0]) {
+			t.Error("the chain does not begin with the server's certificate")
+		}
+	})
+}
+
+// TestCertificateWarnings uses certificates that clients will refuse.
+func TestCertificateWarnings(t *testing.T) {
+	for want, change := range map[string]func(*x509.Certificate){
+		"valid for example.net, not example.com": func(c *x509.Certificate) { c.DNSNames[0] = "example.net" },
+		"expired":                                func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Hour) },
+		"not yet valid":                          func(c *x509.Certificate) { c.NotBefore = time.Now().Add(time.Hour) },
+		"at most 825 days":                       func(c *x509.Certificate) { c.NotAfter = time.Now().AddDate(10, 0, 0) },
+		"need the usage serverAuth":              func(c *x509.Certificate) { c.ExtKeyUsage = nil },
+	} {
+		c := issue(t, nil, "example.com", change)
+		_, log, err := withTLS(written(t, c.cert+c.key))
+		require.NoError(t, err)
+		assert.Contains(t, log.String(), want)
+	}
+}
+
+// TestCertificateRenewal replaces first the certificate and then its key, while
+// clients connect.
+func TestCertificateRenewal(t *testing.T) {
+	old, next := issue(t, nil, "example.com"), issue(t, nil, "example.com")
+	cert, key := written(t, old.cert), written(t, old.key)
+	s, log, err := withTLS(cert, key)
+	require.NoError(t, err)
+	expect := func(want *issued) {
+		t.Helper()
+		for range 2 {
+			pair, err := s.tls.GetCertificate(&tls.ClientHelloInfo{})
+			require.NoError(t, err)
+			assert.True(t, pair.Leaf.Equal(want.Certificate))
+		}
+	}
+	require.NoError(t, os.Remove(cert))
+	expect(old)
+	require.NoError(t, os.WriteFile(cert, []byte(next.cert), 0o600))
+	expect(old)
+	require.NoError(t, os.WriteFile(key, []byte(next.key), 0o600))
+	expect(next)
+	assert.Equal(t, 2, strings.Count(log.String(), "the previous certificate stays in use"), log)
+}
+
+// TestSelfSigned checks that Apple's devices can trust the server's own
+// certificate, that it is the same after a restart, and that others cannot read
+// its key.
+func TestSelfSigned(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "new", "certificate.pem")
+	var leaves []*x509.Certificate
+	for _, warnings := range []int{1, 0} {
+		log := new(output)
+		s := &Server{domain: "bücher.example", log: slog.New(slog.NewTextHandler(log, nil))}
+		require.NoError(t, useTLS(s, &options{certificate: file}))
+		assert.Equal(t, warnings, strings.Count(log.String(), "\n"), log)
+		assert.Equal(t, warnings, strings.Count(log.String(), "-certificate did not exist"), log)
+		assert.Equal(t, "a self-signed certificate", s.certificate.String())
+		leaves = append(leaves, s.certificate.current.Leaf)
+	}
+	leaf := leaves[0]
+	assert.True(t, leaf.Equal(leaves[1]), "the certificate is new after a restart")
+	assert.True(t, slices.Contains(leaf.ExtKeyUsage, x509.ExtKeyUsageServerAuth))
+	assert.Less(t, leaf.NotAfter.Sub(leaf.NotBefore), 825*24*time.Hour)
+	if st, err := os.Stat(file); err != nil || st.Mode().Perm() != 0o600 && os.PathSeparator == '/' {
+		t.Error(st.Mode(), err)
+	}
+}
+
+// TestMistypedCertificate checks that the server creates no file if the flags
+// show that the operator has a real certificate.
+func TestMistypedCertificate(t *testing.T) {
+	for _, flag := range [][]string{{"-key", "main.go"}} {
+		file := filepath.Join(t.TempDir(), "fulchain.pem")
+		said, code := serves(t, append(flag, "-certificate", file, "-c2s", "127.0.0.1:0", "-component", "127.0.0.1:0"))
+		assert.Equal(t, 1, code)
+		assert.Contains(t, said, "open "+file)
+		assert.NoFileExists(t, file)
+	}
+}
