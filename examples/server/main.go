@@ -101,7 +101,7 @@ type options struct {
 	history           *pushhttp.History
 	metrics           *pushprometheus.Metrics
 	recorder          *trace.Recorder
-	timeline          *timeline // set after the demo
+	timeline          *timeline // set with -demo
 	verbose           bool
 	users             users
 	demo, once        bool
@@ -257,7 +257,7 @@ func parse(args []string, stderr io.Writer) (*options, error) {
 		"with -node: how long a server can be silent before it counts as failed (default 4s)",
 	)
 	f.BoolVar(&o.quiet, "quiet", false, "log only errors")
-	f.BoolVar(&o.verbose, "v", false, "log more")
+	f.BoolVar(&o.verbose, "v", false, "log more, and let -demo show each event and decision")
 	if err := f.Parse(args); err != nil {
 		return nil, err
 	}
@@ -348,7 +348,9 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		o.history = pushhttp.NewHistory(pushhttp.HistoryConfig{})
 	}
 	if o.demo {
-		err := demo(ctx, stdout, o.history.Observer())
+		o.timeline = newTimeline(stdout)
+		o.timeline.brief = !o.verbose
+		err := runDemo(ctx, o.timeline, o.history.Observer())
 		if ctx.Err() != nil {
 			return 1 // interrupted
 		}
@@ -363,7 +365,6 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		for _, addr := range o.movable {
 			*addr = freeAddress(*addr)
 		}
-		o.timeline = newTimeline(stdout)
 		o.Observer = o.timeline.observer()
 	}
 	if err := serve(ctx, o, stdout); err != nil {
