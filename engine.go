@@ -341,6 +341,9 @@ func contextOrBackground(ctx context.Context) context.Context {
 // New returns a running Engine, or an error that lists everything wrong with
 // cfg. An Engine has no goroutines while it has nothing to do.
 //
+// New logs a warning if cfg has no Store, or if a duration is so short that it
+// must lack its unit.
+//
 // New calls only Observer.Started, the Logger, and the Store's method Unwrap.
 // The notifications that a [Keeper] has kept from an earlier Engine are read
 // and sent at the first call of Handle, Inspect, Resumed, Close or another
@@ -409,6 +412,12 @@ func New(cfg Config) (*Engine, error) {
 		e.misuses.add("store", errNoKeeper.Error())
 		e.warn("push: pending notifications will be lost in a restart", "", errNoKeeper)
 	}
+	if cfg.Store == nil {
+		e.warn("push: registrations will be lost in a restart", "", errNoStore)
+	}
+	if err := missingUnits(&cfg); err != nil {
+		e.warn("push: a duration seems to lack its unit", "", err)
+	}
 	e.restoring.readsAllowedChan = make(chan struct{})
 	if e.keeper == nil {
 		e.restoring.allowReads()
@@ -434,6 +443,11 @@ func (e *Engine) ensureStarted() bool {
 	}
 	return e.policy != nil
 }
+
+// errNoStore is logged if Config.Store is nil. See docs/clients.md for the
+// apps.
+var errNoStore = errors.New("push: Config.Store is nil; phones whose apps enable push only once, " +
+	"such as Siskin and Snikket, stay silent after a restart")
 
 // errNoKeeper is logged if Config.Keep cannot have an effect.
 var errNoKeeper = errors.New("push: Config.Keep is KeepAll, but Config.Store is not a Keeper; " +

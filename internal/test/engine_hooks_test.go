@@ -178,6 +178,7 @@ func TestOptionalHooks(t *testing.T) {
 				var svc service
 				var log bytes.Buffer
 				c.cfg.Publisher, c.cfg.Logger = &svc, slog.New(slog.NewTextHandler(&log, nil))
+				c.cfg.Store = NewMemoryStore()
 				e := newEngine(t, c.cfg)
 				handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone, Wishes: &wishes.Wishes{IgnoreUnknown: true}})
 				d := handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m1")})
@@ -218,7 +219,7 @@ func TestHookPanicIsLoggedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var svc service
 		var log bytes.Buffer
-		e := newEngine(t, Config{Publisher: &svc, Logger: slog.New(slog.NewTextHandler(&log, nil)), Unread: unread(func(string) (int, error) { panic("at the disco") })})
+		e := newEngine(t, Config{Store: NewMemoryStore(), Publisher: &svc, Logger: slog.New(slog.NewTextHandler(&log, nil)), Unread: unread(func(string) (int, error) { panic("at the disco") })})
 		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
 		for i := range 3 {
 			handle(t, e, Offline{Account: juliet, Stanza: message(fmt.Sprint(i))})

@@ -655,7 +655,7 @@ func TestLogger(t *testing.T) {
 				log := &lines{level: level}
 				answers := []error{nil, &ReplyError{Type: "wait", Condition: "resource-constraint"}, &ReplyError{Type: "cancel", Condition: "item-not-found"}}
 				var n atomic.Int32
-				e := newEngine(t, Config{Logger: slog.New(log), Publisher: PublisherFunc(func(context.Context, *Notification) error { return answers[n.Add(1)-1] })})
+				e := newEngine(t, Config{Store: NewMemoryStore(), Logger: slog.New(log), Publisher: PublisherFunc(func(context.Context, *Notification) error { return answers[n.Add(1)-1] })})
 				call := message("m3")
 				call.Class = ClassUrgent
 				for _, ev := range []Event{
