@@ -25,7 +25,7 @@ func TestFlags(t *testing.T) {
 		"zone":    {[]string{"Local", "Europe/Berlin"}, map[string]string{"Mars": "no such time zone"}, nil},
 		"why":     {[]string{"", "m1", "juliet@example.com"}, map[string]string{"m9": "This server knows nothing about"}, nil},
 		"serve":   {nil, map[string]string{"nonsense": "address", "127.0.0.1:99999": "port"}, nil}, // see TestServe
-		"policy":  {[]string{"MinInterval=-1s"}, map[string]string{"Expire=-1s": "Policy.Expire", "x": "NAME=VALUE", "MinInterval=30": "a duration such as 30s", "SkipPlain=no": "true or false"}, nil},
+		"policy":  {[]string{"MinInterval=-1s", "max-resume=3d", "delay=off", "Expire=0", "expire_ms=0", "SkipPlain=T", "StandIn=a_ms=b", "Services=push.example.net:20s"}, map[string]string{"Expire=-1s": "Policy.Expire", "x": "NAME=VALUE", "MinInterval=30": "with a unit", "SkipPlain=perhaps": "yes or no", "Grase=1m": "nearest is Grace", "Grace=t": `not "t"`}, nil},
 	}
 	_, _, usage := command(t, "", "-h")
 	for _, m := range regexp.MustCompile(`(?m)^  -(\S+)`).FindAllStringSubmatch(usage, -1) {

@@ -107,7 +107,7 @@ func run(args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	)
 	fs.Func(
 		"policy",
-		"show what another policy would have changed: a field of push.Policy and its `VALUE`, such as MinInterval=30s or SkipPlain=true; can be repeated",
+		"show what another policy would have changed: a `SETTING` such as MinInterval=30s or skip-plain=yes; can be repeated",
 		o.policy.set,
 	)
 	fs.BoolVar(&o.summary, "summary", false, "show only the summary")

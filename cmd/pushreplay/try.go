@@ -2,10 +2,9 @@ package main
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"io"
-	"reflect"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,75 +16,53 @@ import (
 
 // This file implements the flag -policy.
 
-// setting is a new value for a field of a policy.
-type setting struct {
-	name     string // name of the field
-	oldValue string // recorded value, or "" before the first call of apply
-	field    int    // index of the field
-	value    reflect.Value
-}
+// settings are the values of the flag -policy, each as NAME=VALUE.
+type settings []string
 
-// settings are the values of the flag -policy.
-type settings []setting
-
-// set parses NAME=VALUE, such as MinInterval=30s. It also accepts names as in
-// recordings, such as min_interval_ms.
+// set adds a setting, such as MinInterval=30s. Beyond what push.Policy.Set
+// accepts, a name can be written as in recordings, such as min_interval_ms.
 func (s *settings) set(text string) error {
-	name, value, ok := strings.Cut(text, "=")
-	if !ok {
-		return errors.New("write NAME=VALUE, such as MinInterval=30s")
+	if name, value, ok := strings.Cut(text, "_ms="); ok && !strings.Contains(name, "=") {
+		text = name + "=" + value + "ms"
 	}
-	plain := strings.ToLower(strings.ReplaceAll(strings.TrimSuffix(name, "_ms"), "_", ""))
-	t := reflect.TypeFor[push.Policy]()
-	for i := range t.NumField() {
-		f := t.Field(i)
-		if !f.IsExported() || strings.ToLower(f.Name) != plain {
-			continue
+	err := new(push.Policy).Set(text)
+	if name, value, _ := strings.Cut(text, "="); err != nil {
+		// Scripts can rely on the values that package flag accepts, and on zero
+		// for the default of a setting that cannot be off.
+		if d, notDuration := time.ParseDuration(value); notDuration == nil && d == 0 {
+			text = name + "=default"
+		} else if b, notBool := strconv.ParseBool(value); notBool == nil && len(value) == 1 {
+			text = name + "=" + map[bool]string{true: "yes", false: "no"}[b]
 		}
-		v := reflect.New(f.Type).Elem()
-		var err error
-		switch {
-		case f.Type == reflect.TypeFor[time.Duration]():
-			if strings.HasSuffix(name, "_ms") {
-				value += "ms"
-			}
-			var d time.Duration
-			d, err = time.ParseDuration(value)
-			v.SetInt(int64(d))
-		case f.Type.Kind() == reflect.Bool:
-			var b bool
-			b, err = strconv.ParseBool(value)
-			v.SetBool(b)
-		case f.Type.Kind() == reflect.Int:
-			var n int
-			n, err = strconv.Atoi(value)
-			v.SetInt(int64(n))
-		case f.Type.Kind() == reflect.String:
-			v.SetString(value)
-		default:
-			return fmt.Errorf("%s cannot be set here", f.Name)
+		if new(push.Policy).Set(text) != nil {
+			return err
 		}
-		if err != nil {
-			kind := map[reflect.Kind]string{reflect.Int64: "a duration such as 30s", reflect.Int: "a number",
-				reflect.Bool: "true or false"}[f.Type.Kind()]
-			return fmt.Errorf("%s must be %s, not %q", f.Name, kind, value)
-		}
-		*s = append(*s, setting{name: f.Name, field: i, value: v})
-		return nil
 	}
-	return fmt.Errorf("a policy has no %q; its fields are those of push.Policy", name)
+	*s = append(*s, text)
+	return nil
 }
 
-// apply sets the fields of a policy.
+// apply changes a policy.
 func (s settings) apply(p *push.Policy) {
-	v := reflect.ValueOf(p).Elem()
-	for i := range s {
-		if s[i].oldValue == "" {
-			if s[i].oldValue = "the default"; !v.Field(s[i].field).IsZero() || s[i].value.Kind() == reflect.Bool {
-				s[i].oldValue = fmt.Sprint(v.Field(s[i].field))
-			}
+	for _, text := range s {
+		_ = p.Set(text) // the method set has checked it
+	}
+}
+
+// describe prints the settings that s changes in the recorded policy.
+func (s settings) describe(w io.Writer, p push.Policy) {
+	recorded := maps.Collect(p.Settings())
+	s.apply(&p)
+	same := true
+	for name, value := range p.Settings() {
+		if value != recorded[name] {
+			same = false
+			fmt.Fprintf(w, "With %s %s instead of %s\n", name, printable(cmp.Or(value, "none")),
+				printable(cmp.Or(recorded[name], "none")))
 		}
-		v.Field(s[i].field).Set(s[i].value)
+	}
+	if same {
+		fmt.Fprintln(w, "With the same settings as in the recording")
 	}
 }
 
@@ -153,7 +130,9 @@ const maxListed = 20
 // comparePolicies replays a recording with the recorded policy and with the
 // changes of the flag -policy, and prints the differences.
 func comparePolicies(src io.Reader, o options, stdout, stderr io.Writer) error {
-	before, after := newPolicyResult(o.user, func(*push.Policy) {}), newPolicyResult(o.user, o.policy.apply)
+	var recorded push.Policy // the last, if the server was restarted
+	before := newPolicyResult(o.user, func(p *push.Policy) { recorded = *p })
+	after := newPolicyResult(o.user, o.policy.apply)
 	read := trace.NewReader(src)
 	err := eachRecord(read, func(rec *trace.Record) error { return cmp.Or(before.Step(rec), after.Step(rec)) })
 	if err != nil {
@@ -163,9 +142,7 @@ func comparePolicies(src io.Reader, o options, stdout, stderr io.Writer) error {
 	after.Finish()
 	reportMissing(read, stderr)
 
-	for _, s := range o.policy {
-		fmt.Fprintf(stdout, "With %s %v instead of %s\n", s.name, s.value, s.oldValue)
-	}
+	o.policy.describe(stdout, recorded)
 	fmt.Fprintf(stdout, "if each notification is accepted at once:\n\n")
 	row := func(name string, a, b any) { fmt.Fprintf(stdout, "  %-34s %10v  instead of %v\n", name, b, a) }
 	row("notifications of messages", before.sentByClass[push.ClassImportant], after.sentByClass[push.ClassImportant])

@@ -49,7 +49,7 @@ func TestTryPolicy(t *testing.T) {
 		return out
 	}
 	out := run("-policy", "MinInterval=1m")
-	assert.Contains(t, out, "With MinInterval 1m0s instead of")
+	assert.Contains(t, out, "With MinInterval 1m instead of 1s\n")
 	assert.Regexp(t, `notifications of messages +1\d  instead of 60`, out)
 	assert.Contains(t, out, "0 notifications are decided otherwise")
 
