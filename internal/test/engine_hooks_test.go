@@ -229,7 +229,7 @@ func TestHookPanicIsLoggedOnce(t *testing.T) {
 		assert.Equal(t, []HookStatus{{Hook: "UnreadCounter.Unread", Panics: 3}}, e.Hooks())
 		assert.Len(t, svc.published(), 3)
 		assert.Equal(t, 1, strings.Count(log.String(), "level=ERROR"))
-		for _, text := range []string{`hook=UnreadCounter.Unread panic="at the disco"`, "engine_ask_test.go"} {
+		for _, text := range []string{`hook=UnreadCounter.Unread panic="at the disco"`, "engine_hooks_test.go"} {
 			assert.Contains(t, log.String(), text)
 		}
 	})
