@@ -89,6 +89,17 @@ type registration struct {
 	// alerts contains the latest alert of each chat on the device, oldest first
 	// (Policy.ChatInterval).
 	alerts []chatAlert
+	// failure describes the error replies since the last success, or is nil. It
+	// is only for operators, and no rule depends on it.
+	failure *failure
+}
+
+// failure is an error that a push service repeats for one registration. See
+// RegistrationStatus.LastError.
+type failure struct {
+	reply         Reply
+	since         time.Time
+	deviceProblem bool
 }
 
 // NewAccount returns an account with the stored registrations rs. Accounts can

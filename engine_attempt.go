@@ -32,6 +32,7 @@ type attempt struct {
 	expires   time.Time // when the last stanza of the notification expires
 	phoneCall bool      // the notification announces a phone call or its end
 	step      step      // the next step
+	accepted  instant   // serviceQueue.accepted at the end of the attempt
 
 	lostSlot  bool // the Publisher has not returned before the deadline
 	abandoned bool // the Publisher has not returned before the notification expired
@@ -140,10 +141,8 @@ func (e *Engine) addSent(q *serviceQueue, a *attempt, now time.Time, canceled bo
 // send calls the Publisher and returns the reply.
 func (e *Engine) send(a *attempt) (reply Reply) {
 	if err := e.hooks.publisher.Guard(func() error {
-		err := e.cfg.Publisher.Publish(&a.ctx, &a.n)
-		if reply = ReplyOf(err); reply.Missing {
-			reply.Detail = words.Cut(err.Error(), maxDetail)
-		}
+		sent := a.n // the Publisher may keep and modify a.n
+		reply = sent.ReplyOf(e.cfg.Publisher.Publish(&a.ctx, &a.n))
 		return nil
 	}); err != nil {
 		reply = Reply{Missing: true, Detail: words.Cut(err.Error(), maxDetail)}
@@ -155,9 +154,6 @@ func (e *Engine) send(a *attempt) (reply Reply) {
 	}
 	return reply
 }
-
-// maxDetail limits the length of a Publisher's error text in Reply.Detail.
-const maxDetail = 200
 
 // waitsForHung reports whether an earlier attempt for the registration is in
 // q.hung. If so, the registration is added to the queue again when that attempt
@@ -209,6 +205,12 @@ func (e *Engine) finishAttempt(q *serviceQueue, a *attempt, reply Reply) (callba
 			q.service.Done(e.now(), false)
 		}
 	}
+	if reply.OK() {
+		q.accepted = max(q.accepted, toInstant(a.started))
+	} else if reply.Type == "wait" {
+		q.keepUntil = a.started.Add(deviceProblemAfter)
+	}
+	a.accepted = q.accepted
 	q.mu.Unlock()
 	if a.abandoned { // expireAttempts has recorded the result
 		return callbackRun{}
@@ -453,6 +455,7 @@ func (e *Engine) recordReply(a *attempt, reply Reply) (callbacks callbackRun) {
 		en.cancelRetries(a.key, ReasonTooOld)
 	}
 	res := en.End(a.key, reply, now, &eff)
+	res.DeviceProblem = e.noteFailure(en, a, reply, now)
 	if res.Store {
 		e.queueUpdate(s, en, a.key, res.Update)
 	}
@@ -464,6 +467,44 @@ func (e *Engine) recordReply(a *attempt, reply Reply) (callbacks callbackRun) {
 	callbacks = e.reserveCallbacks(s, en, now, false)
 	e.unlockAndDispatch(s, en, now, keys)
 	return callbacks
+}
+
+// deviceProblemAfter is how long a push service must repeat an error of type
+// wait before the error can count as a problem of the device.
+const deviceProblemAfter = 2 * time.Hour
+
+// noteFailure updates registration.failure after a reply, and returns its field
+// deviceProblem. The shard's mu must be held.
+//
+// Errors of type wait never disable a registration. But some services send them
+// for a fault that lasts, such as a field that they do not know (ejabberd issue
+// 2043).
+func (e *Engine) noteFailure(en *entry, a *attempt, reply Reply, now time.Time) bool {
+	r := en.find(a.key)
+	if r != nil && reply.OK() {
+		r.failure = nil
+	}
+	if r == nil || reply.Type == "" {
+		return false
+	}
+	f := r.failure
+	if f == nil || f.reply.Type != reply.Type || f.reply.Condition != reply.Condition {
+		f = &failure{since: now}
+	}
+	r.failure, f.reply = f, reply
+	// A success soon after the first error can precede an outage for everybody.
+	if !f.deviceProblem && reply.Type == "wait" && now.Sub(f.since) >= deviceProblemAfter &&
+		a.accepted > toInstant(f.since.Add(deviceProblemAfter/2)) {
+		f.deviceProblem = true
+		if since := f.since; e.cfg.Logger != nil {
+			en.addCallback(&e.hooks.logger, "", func() {
+				e.log.Warn("push: the push service accepts other devices, but not this one",
+					"account", a.account, "service", a.key.Service, "node", a.key.Node,
+					"error", words.Cut(reply.Condition, 64), "text", reply.Detail, "since", since)
+			})
+		}
+	}
+	return f.deviceProblem
 }
 
 // reportReplied adds the callbacks for the result of an attempt. The shard's mu

@@ -79,6 +79,12 @@ type serviceQueue struct {
 	deadlineTimer    *time.Timer // fires at the earliest deadline of an attempt
 	deadlineTimerSet bool
 
+	// accepted is when the latest successful attempt started, or zero.
+	accepted instant
+	// keepUntil delays the removal of the queue while a device is told to wait,
+	// because noteFailure needs the field accepted.
+	keepUntil time.Time
+
 	idleSince time.Time // when the queue last became idle
 	removed   bool      // the queue was removed from serviceQueues
 }
@@ -145,7 +151,7 @@ func (e *Engine) sweep() {
 	}
 	for name, q := range qs.byName.All() {
 		q.mu.Lock()
-		if q.idle() && now.Sub(q.idleSince) >= removeQueueAfter {
+		if q.idle() && now.Sub(q.idleSince) >= removeQueueAfter && now.After(q.keepUntil) {
 			q.removed = true
 			qs.byName.Delete(name)
 		}

@@ -22,8 +22,9 @@ type Reply struct {
 	// NotBefore is set if the host delayed the notification
 	// (Notification.NotBefore). The notification was not sent.
 	NotBefore time.Time
-	// Detail is the text of the Publisher's error if there was no reply. It is
-	// for logs and Observers only.
+	// Detail is the text of an error reply, shortened and without secrets or
+	// messages. If there was no reply, it is the text of the Publisher's error.
+	// It is for logs and Observers only.
 	Detail string
 }
 
@@ -147,4 +148,7 @@ type Result struct {
 	// something more urgent is sent together with this notification. It is not
 	// an error of the push service.
 	Overtaken bool
+	// DeviceProblem is the new value of RegistrationStatus.DeviceProblem. Only
+	// an Engine sets it.
+	DeviceProblem bool
 }

@@ -7,6 +7,7 @@ import (
 	"encoding/xml"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -15,6 +16,7 @@ import (
 	"mellium.im/xmpp/stanza"
 
 	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/enable"
 	"github.com/xmpp-push/push/internal/message"
 	"github.com/xmpp-push/push/internal/stanzaxml"
 	"github.com/xmpp-push/push/internal/uuid"
@@ -329,16 +331,21 @@ func readReplyError(r *stanzaxml.Reader) *ReplyError {
 			if r.Space == stanza.NSError && r.Local != "text" && e.Condition == "" ||
 				r.Is(nsPubsub+"#errors", "payload-too-big") {
 				e.Condition = strings.Clone(r.Local)
+			} else if r.Is(stanza.NSError, "text") && e.Text == "" {
+				e.Text, _ = r.Text(maxReplyText)
 			}
 		}
 	}
 	return e.sanitized()
 }
 
-// sanitized returns a copy of e without characters that are unsafe to store or
+// maxReplyText limits the text that is read from an error reply, in bytes.
+const maxReplyText = 1024
+
+// sanitized returns a copy of e whose type and condition are safe to store and
 // to display.
 func (e *ReplyError) sanitized() *ReplyError {
-	s := ReplyError{Type: e.Type, Condition: cmp.Or(e.Condition, "undefined-condition")}
+	s := ReplyError{Type: e.Type, Condition: cmp.Or(e.Condition, "undefined-condition"), Text: e.Text}
 	switch stanza.ErrorType(s.Type) {
 	case stanza.Cancel, stanza.Modify, stanza.Auth, stanza.Wait, stanza.Continue:
 	default:
@@ -359,6 +366,10 @@ type ReplyError struct {
 	// the defined condition. If the error also has a condition of XEP-0060 that
 	// Reply.Classify knows, such as "payload-too-big", Condition is that one.
 	Type, Condition string
+	// Text is the service's description of the error, or empty. It can quote
+	// secrets and messages, so Error omits it. [Notification.ReplyOf] returns
+	// it in a form that is safe to log.
+	Text string
 }
 
 func (e *ReplyError) Error() string {
@@ -372,20 +383,55 @@ func (e *ReplyError) Error() string {
 // *ReplyError, a stanza.Error or a *stanza.Error, possibly wrapped. A nil
 // pointer of these types stands for a reply of type result.
 func ReplyOf(err error) Reply {
+	reply, _ := replyAndText(err)
+	return reply
+}
+
+// ReplyOf does the same as the function ReplyOf for a publish of n, and also
+// sets Reply.Detail. It removes the publish options, the node, the sender and
+// the message from the text of an error reply.
+func (n *Notification) ReplyOf(err error) Reply {
+	reply, text := replyAndText(err)
+	if reply.Missing {
+		reply.Detail = words.Cut(err.Error(), maxDetail)
+	} else if text != "" && n != nil {
+		secrets, texts := []string{n.Node, n.push2Client()}, []string{n.Sender}
+		for _, f := range n.Options {
+			if f.Var != enable.FormType {
+				secrets = append(secrets, f.Values...)
+			}
+		}
+		if n.Body != n.standIn {
+			texts = append(texts, n.Body)
+		}
+		reply.Detail = words.Redact(text, maxDetail, secrets, texts)
+	}
+	return reply
+}
+
+// maxDetail limits the length of Reply.Detail, in bytes.
+const maxDetail = 200
+
+// replyAndText implements ReplyOf. It also returns the text of an error reply.
+func replyAndText(err error) (reply Reply, text string) {
 	if isNoError(err) {
-		return Reply{}
+		return Reply{}, ""
 	}
 	e, _ := errors.AsType[*ReplyError](err)
-	if s, ok := errors.AsType[stanza.Error](err); e == nil && ok {
-		e = &ReplyError{string(s.Type), string(s.Condition)}
+	s, _ := errors.AsType[*stanza.Error](err)
+	if value, ok := errors.AsType[stanza.Error](err); ok {
+		s = &value
 	}
-	if s, _ := errors.AsType[*stanza.Error](err); e == nil && s != nil {
-		e = &ReplyError{string(s.Type), string(s.Condition)}
+	if e == nil && s != nil {
+		e = &ReplyError{string(s.Type), string(s.Condition), s.Text["en"]}
+		for _, lang := range slices.Sorted(maps.Keys(s.Text)) {
+			e.Text = cmp.Or(e.Text, s.Text[lang])
+		}
 	}
 	if e == nil {
-		return Reply{Missing: true}
+		return Reply{Missing: true}, ""
 	}
-	return Reply{Type: cmp.Or(e.Type, "cancel"), Condition: e.Condition}
+	return Reply{Type: cmp.Or(e.Type, "cancel"), Condition: e.Condition}, e.Text
 }
 
 // isNoError reports whether err is nil, or consists only of nil pointers to

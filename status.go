@@ -37,6 +37,15 @@ type RegistrationStatus struct {
 	Sent time.Time
 	// Tries is the number of failed publishes of the pending notification.
 	Tries int
+	// LastError is the latest error reply since the last success, or zero. Only
+	// an Engine sets it, and remembers it while the account is in memory.
+	LastError Reply
+	// ErrorSince is when the push service first replied with the type and
+	// condition of LastError.
+	ErrorSince time.Time
+	// DeviceProblem reports whether LastError has had the type wait for at
+	// least two hours, while the service accepted publishes for other devices.
+	DeviceProblem bool
 }
 
 // SessionStatus is the state of a session.
@@ -108,6 +117,9 @@ func (a *Account) status(r *registration) RegistrationStatus {
 		Registration: r.Registration, Unread: int(r.unread), InFlight: p.inFlight, Tries: int(p.tries),
 	}
 	st.Options = cloneFields(r.Options)
+	if f := r.failure; f != nil {
+		st.LastError, st.ErrorSince, st.DeviceProblem = f.reply, f.since, f.deviceProblem
+	}
 	for i := range p.waiting {
 		st.Waiting += p.waiting[i].total()
 		st.Since = earlier(st.Since, p.waiting[i].firstArrival().time())

@@ -20,6 +20,9 @@ const (
 	MaxFormBytes = 8192
 )
 
+// FormType is the name of the field that says what a form is for (XEP-0068).
+const FormType = "FORM_TYPE"
+
 const (
 	nsForm       = "jabber:x:data"
 	nsPush2      = "urn:xmpp:push2:0"

@@ -31,7 +31,7 @@ var errorReplies = []struct {
 }{
 	{"unknown node", `<error type='cancel'><item-not-found xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error>`, push.ReplyError{Type: "cancel", Condition: "item-not-found"}},
 	{"with the publish echoed", `<pubsub xmlns='http://jabber.org/protocol/pubsub'><error type='wait'><gone xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error></pubsub>` +
-		`<error type='auth'><text xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'>no</text><forbidden xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error>`, push.ReplyError{Type: "auth", Condition: "forbidden"}},
+		`<error type='auth'><text xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'>no</text><forbidden xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error>`, push.ReplyError{Type: "auth", Condition: "forbidden", Text: "no"}},
 	{"payload too big", `<error type='modify'><not-acceptable xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/><payload-too-big xmlns='http://jabber.org/protocol/pubsub#errors'/></error>`,
 		push.ReplyError{Type: "modify", Condition: "payload-too-big"}},
 	{"another special condition", `<error type='cancel'><conflict xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/><precondition-not-met xmlns='http://jabber.org/protocol/pubsub#errors'/></error>`,

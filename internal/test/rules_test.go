@@ -174,13 +174,15 @@ type story struct {
 	replies bool
 	unread  bool // juliet's registrations have not been read
 	spell   *speller
+	hooks   []func(*story)
 }
 
 // play runs a scenario, and returns it with its results, both as text and as
-// test vectors. If spell is not nil, no address is normalised.
-func play(t *testing.T, text string, spell *speller) (string, *vectors) {
+// test vectors. If spell is not nil, no address is normalised. The hooks are
+// called before the first event.
+func play(t *testing.T, text string, spell *speller, hooks ...func(*story)) (string, *vectors) {
 	s := &story{
-		t: t, spell: spell, start: time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC),
+		t: t, spell: spell, hooks: hooks, start: time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC),
 		stored: map[string][]Registration{}, users: map[string]string{}, stanzas: map[string]string{}, xml: map[string]string{},
 		answers: map[string]string{"": "ok"}, vetoes: map[string]string{}, chats: map[string]ChatAnswer{}, told: map[string]ChatAnswer{},
 	}
@@ -271,6 +273,9 @@ func (s *story) line(line, shown string) error {
 		}
 		slices.SortFunc(s.sim.accounts, func(a, b *simAccount) int { return cmp.Compare(a.name, b.name) })
 		s.vectors.begin()
+		for _, hook := range s.hooks {
+			hook(s)
+		}
 	}
 	at := s.start.Add(after)
 	if at.Before(s.lineAt) {
