@@ -13,7 +13,6 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
-	"reflect"
 	"regexp"
 	"slices"
 	"strconv"
@@ -34,7 +33,7 @@ var update = flag.Bool("update", false, "write what the scenarios of testdata/ru
 // time. The indented lines below it are its results.
 //
 //	# Comment.
-//	policy Delay=2s                 Sets fields of Policy.
+//	policy Delay=2s                 Calls Policy.Set for each word.
 //	stanza omemo1 <message …        Defines a stanza.
 //	stored n1 errors=2              Adds a registration before the start.
 //	show replies                    Also prints successful replies, and
@@ -475,36 +474,8 @@ func fields(opts map[string]string) (fs []Field) {
 
 func (s *story) setPolicy(settings []string) error {
 	for _, set := range settings {
-		name, value, _ := strings.Cut(set, "=")
-		f := reflect.ValueOf(&s.policy).Elem().FieldByName(name)
-		switch f.Interface().(type) {
-		case *ServiceTable: // format SERVICE:INTERVAL:loud,…
-			t := ServiceTable{}
-			for service := range strings.SplitSeq(value, ",") {
-				words := strings.Split(service, ":")
-				d, err := time.ParseDuration(words[1])
-				if err != nil {
-					return err
-				}
-				t[words[0]] = ServiceTraits{Interval: d, Loud: len(words) > 2}
-			}
-			f.Set(reflect.ValueOf(&t))
-		case time.Duration:
-			d, err := time.ParseDuration(value)
-			if err != nil {
-				return err
-			}
-			f.SetInt(int64(d))
-		case int:
-			n, err := strconv.ParseInt(value, 10, 64)
-			if err != nil {
-				return err
-			}
-			f.SetInt(n)
-		case bool:
-			f.SetBool(value == "true")
-		case string:
-			f.SetString(value)
+		if err := s.policy.Set(set); err != nil {
+			return err
 		}
 	}
 	return nil
