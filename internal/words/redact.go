@@ -31,7 +31,7 @@ func Redact(text string, limit int, secrets, messages []string) string {
 	hidden := make([]bool, len(text))
 	hide := func(start, end int) {
 		for i := start; i < end; i++ {
-			hidden[i] = true
+			hidden[i] = hidden[i] || text[i] != ' ' || i > start && i < end-1
 		}
 	}
 	search := func(private []string, run int) {

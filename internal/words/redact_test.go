@@ -14,14 +14,14 @@ func TestRedact(t *testing.T) {
 	messages := []string{"Parting is such\nsweet <sorrow>", "再见了朋友", "hi"}
 	for text, want := range map[string]string{
 		"Unknown field 'secret'":                           "Unknown field 'secret'",
-		"STARTTLS is required by [2001:db8::2]:5269":       "STARTTLS is required by [2001:db8::2]:5269",
-		"TooManyProviderTokenUpdates, this is error 410":   "TooManyProviderTokenUpdates, this is error 410",
+		"STARTTLS is required by [2001:db8::2]:5269":       "STARTTLS […] required by [2001:db8::2]:5269",
+		"TooManyProviderTokenUpdates, this means 410":      "TooManyProviderTokenUpdates, this means 410",
 		" two\r\n\tlines\x1b[0m\u202e\xff.":                "two lines [0m .",
 		"bad value 'tiger-lily-secret'.":                   "bad value '[…]'.",
 		"bad value TIGER-LIL...":                           "bad value […]...",
 		"sandbox=1, key=k7Qw":                              "sandbox=[…], key=[…]",
-		"not sent: parting is such sweet &lt;sorrow&gt;":   "not sent: […]&lt;[…]&gt;",
-		"banned word: sweet":                               "banned word:[…]",
+		"not sent: parting is such sweet &lt;sorrow&gt;":   "not sent: […] &lt;[…]&gt;",
+		"banned word: sweet":                               "banned word: […]",
 		`body "hi"`:                                        `body "[…]"`,
 		"无效消息再见了":                                          "无效消息[…]",
 		`{"body":"\u518d\u89c1"}`:                          `{"body":"[…]"}`,
