@@ -317,11 +317,11 @@ func (m *Message) readTarget(r *stanzaxml.Reader) { m.Target = cmp.Or(r.SharedAt
 func (m *Message) readChild(r *stanzaxml.Reader) {
 	switch space := r.Space; r.Local {
 	case "body":
-		if space == m.ns && !m.Body { // further bodies are in other languages
+		if m.isOwnNS(space) && !m.Body { // further bodies are in other languages
 			m.body, m.Body = readText(r)
 		}
 	case "subject":
-		m.Subject = m.Subject || space == m.ns
+		m.Subject = m.Subject || m.isOwnNS(space)
 	case "encrypted":
 		if isOMEMO(space) {
 			m.readOMEMO(r)
@@ -439,6 +439,12 @@ func (m *Message) readChild(r *stanzaxml.Reader) {
 		}
 	}
 }
+
+// isOwnNS reports whether a child with the namespace ns belongs to the message
+// itself, as its body does. The two can differ in the XML that a server passes:
+// a stanza inherits the namespace of its stream (RFC 6120 §4.8.2), and a server
+// may change only that of the stanza when it routes it (§4.8.3).
+func (m *Message) isOwnNS(ns string) bool { return ns == m.ns || ns != "" && IsStanzaNS(ns) }
 
 // hasChild reports whether the current element has a child with the given name.
 func hasChild(r *stanzaxml.Reader, space, local string) bool {
