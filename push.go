@@ -101,7 +101,7 @@ import (
 //   - rules.go: who is notified, and why. inquiry.go leads from an event to
 //     the rules, and handle.go acts on their results.
 //   - pacing.go, pending.go: when a notification is sent.
-//   - policy.go: the settings of the rules.
+//   - policy.go, settings.go: the settings of the rules.
 //   - notification.go: the stanza that a push service receives.
 //   - reply.go, publish.go: what the reply of a push service means.
 //   - request.go, router.go: the requests of clients, and the way to services.

@@ -74,8 +74,7 @@ type checker struct {
 	isHostClosed bool
 	// messages contains the recent messages.
 	messages map[messageKey]*messageCheck
-	// accounts contains the accounts that have had a session.
-	accounts map[string]bool
+	accounts map[string]*probe.Calls
 	// unclosed contains the sessions for which the server has called none of
 	// Close, Move and State.
 	unclosed map[*Session]unclosed
@@ -134,19 +133,31 @@ func newChecker(h *Host, cfg push.Config) *checker {
 	return &checker{
 		host: h, returnsErrors: cfg.Strict, seesAll: isLocal && cfg.Liveness == nil, seed: maphash.MakeSeed(),
 		found: make(map[string]push.MisuseStatus), messages: make(map[messageKey]*messageCheck),
-		accounts: make(map[string]bool), unclosed: make(map[*Session]unclosed),
+		accounts: make(map[string]*probe.Calls), unclosed: make(map[*Session]unclosed),
 	}
 }
 
 func init() {
-	probe.Opened = func(host any, account string) bool {
+	probe.Opened = func(host any, account string) bool { return probe.CallsFor(host, account).Open > 0 }
+	probe.CallsFor = func(host any, account string) probe.Calls {
 		c := host.(*Host).strict
 		if !c.lock() {
-			return false
+			return probe.Calls{}
 		}
 		defer c.mu.Unlock()
-		return c.accounts[account]
+		return *c.calls(account)
 	}
+}
+
+// calls returns the counts of an account. c.mu must be held.
+func (c *checker) calls(account string) *probe.Calls {
+	n := c.accounts[account]
+	if n == nil {
+		if n = new(probe.Calls); len(c.accounts) < maxChecked {
+			c.accounts[account] = n
+		}
+	}
+	return n
 }
 
 // lock locks c and returns true, unless c is nil.
@@ -281,7 +292,9 @@ func (c *checker) message(account, archiveID string, st *push.Stanza) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.counts[calledMessage]++
+	c.calls(account).Message++
 	if archiveID != "" {
+		c.calls(account).Archived++
 		c.counts[archivedMessages]++
 	}
 	m := c.messageCheck(account, st)
@@ -313,6 +326,7 @@ func (c *checker) offline(account string, st *push.Stanza) {
 	}
 	defer c.mu.Unlock()
 	c.counts[calledOffline]++
+	c.calls(account).Offline++
 	if m := c.messages[messageKey{account, contentID(st)}]; m != nil && m.awayAt != 0 {
 		if c.host.now()-m.awayAt >= maxMessageDelay && m.archiveID == "" {
 			c.report("Offline-late", "Offline was called more than %v after Message, so devices are notified late; call it at once", maxMessageDelay)
@@ -362,9 +376,7 @@ func (c *checker) open(s *Session, client *Client) *sessionCheck {
 	if _, err := addr.Parse(client.JID); err != nil || addr.Resource(client.JID) == "" {
 		c.report("Open-jid", "Open was called with %q, which is not a full JID; call it after the resource is bound", words.Cut(client.JID, 100))
 	}
-	if len(c.accounts) < maxChecked {
-		c.accounts[s.id.Account] = true
-	}
+	c.calls(s.id.Account).Open++
 	if len(c.unclosed) < maxChecked {
 		c.unclosed[s] = stillConnected
 	}
@@ -403,6 +415,9 @@ func (k *sessionCheck) released(closed bool) {
 	if k.lock() {
 		defer k.mu.Unlock()
 		k.counts[calledClose]++
+		if _, ok := k.unclosed[k.s]; ok {
+			k.calls(k.s.id.Account).Close++
+		}
 		k.isClosed = k.isClosed || closed
 		delete(k.unclosed, k.s)
 	}

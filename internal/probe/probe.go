@@ -27,6 +27,20 @@ var CountEvery *time.Duration
 // account. That package sets the variable.
 var Opened func(host any, account string) bool
 
+// Calls counts the calls that a server has made of package pushhost for one
+// account.
+type Calls struct {
+	Open     int
+	Close    int // sessions for which Close, Move or State was called
+	Message  int
+	Archived int // calls of Message with an archive's ID
+	Offline  int
+}
+
+// CallsFor returns the calls that a Host of package pushhost has checked for an
+// account. That package sets the variable.
+var CallsFor func(host any, account string) Calls
+
 // Checked reports whether an Engine has checked events of an account for
 // misuse.
 var Checked func(engine any, account string) bool
