@@ -10,6 +10,48 @@ import (
 )
 
 // This file determines whether a message in a room mentions the user.
+//
+// A cluster removes texts before the rules see them, and keeps only a nickname
+// of the user that the text contains. A rule that needs more of a text needs a
+// change in internal/redact too.
+
+// mention reports whether the stanza mentions the user. A reply to the user and
+// a reaction to a message of the user count as mentions too. If the result is
+// FactUnknown, c.mentionDetail says why, and the rules assume a mention.
+func (c *chatFacts) mention(st *Stanza) Fact {
+	if c.mentionChecked {
+		return c.mentioned
+	}
+	c.mentionChecked = true
+	switch {
+	case c.info.Mentioned != FactUnknown:
+		c.mentioned = c.info.Mentioned
+	case st.Content == ContentReaction:
+		c.mentioned = FactOf(c.reactsToUser)
+	case st.Mentions(&c.self) || st.RepliesTo(&c.self):
+		c.mentioned = FactYes
+	case st.Content == ContentEncrypted && !c.skipEncrypted:
+		c.mentionDetail = detailEncrypted
+	case st.Content == ContentEncrypted || c.self.NoText || st.text() == "" &&
+		st.Content != ContentText && st.Content != ContentCorrection:
+		c.mentioned = FactNo
+	case !c.self.knowsNick():
+		c.mentionDetail = detailNick
+	case st.text() == "": // the host has omitted the text
+		c.mentionDetail = detailText
+	default:
+		c.mentioned = FactNo
+	}
+	return c.mentioned
+}
+
+// text returns the text in which to look for mentions.
+func (st *Stanza) text() string {
+	if st.Details != nil && st.Details.Hidden != "" {
+		return st.Body + "\n" + st.Details.Hidden
+	}
+	return st.Body
+}
 
 // Self is the user's identity in a chat, for [Stanza.Mentions] and
 // [Stanza.RepliesTo].

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"encoding/xml"
 	"fmt"
+	"reflect"
 	"strings"
 
 	"github.com/xmpp-push/push/internal/addr"
@@ -169,7 +170,7 @@ func readStanza(id string, r *stanzaxml.Reader) (Stanza, error) {
 	st.Details = detailsOf(m, content)
 	if hidden != "" && content != ContentError {
 		st.Details = cmp.Or(st.Details, new(Details))
-		st.Details.hiddenText = hidden
+		st.Details.Hidden = hidden
 	}
 	return st, nil
 }
@@ -231,7 +232,7 @@ func detailsOf(m *message.Message, content Content) *Details {
 			}
 		}
 	}
-	if d.empty() {
+	if reflect.ValueOf(d).Elem().IsZero() {
 		return nil
 	}
 	return d

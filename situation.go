@@ -205,34 +205,6 @@ func (c *chatFacts) isFromUser(st *Stanza) bool {
 		nick != "" && nick == c.defaultNick && c.info.Nick != "" && len(c.info.Nicks) == 0)
 }
 
-// mention reports whether the stanza mentions the user. A reply to the user and
-// a reaction to a message of the user count as mentions too. If the result is
-// FactUnknown, c.mentionDetail says why, and the rules assume a mention.
-func (c *chatFacts) mention(st *Stanza) Fact {
-	if c.mentionChecked {
-		return c.mentioned
-	}
-	c.mentionChecked = true
-	switch {
-	case c.info.Mentioned != FactUnknown:
-		c.mentioned = c.info.Mentioned
-	case st.Content == ContentReaction:
-		c.mentioned = FactOf(c.reactsToUser)
-	case st.Mentions(&c.self) || st.RepliesTo(&c.self):
-		c.mentioned = FactYes
-	case st.Content == ContentEncrypted && !c.skipEncrypted:
-		c.mentionDetail = detailEncrypted
-	case !c.self.knowsNick() && !c.self.NoText && st.text() != "" && st.Content != ContentEncrypted:
-		c.mentionDetail = detailNick
-	case st.text() == "" && (st.Content == ContentText || st.Content == ContentCorrection) &&
-		!c.self.NoText: // the host has omitted the text
-		c.mentionDetail = detailText
-	default:
-		c.mentioned = FactNo
-	}
-	return c.mentioned
-}
-
 // report adds the facts to the Decision's Answers. With them, a replay of the
 // event leads to the same Decision.
 func (c *chatFacts) report(d *Decision) {

@@ -171,14 +171,6 @@ func (c Carbon) MarshalText() ([]byte, error) { return []byte(c.String()), nil }
 // UnmarshalText is the inverse of MarshalText. An unknown token is an error.
 func (c *Carbon) UnmarshalText(text []byte) error { return enum.Read("carbon", carbons, c, text) }
 
-// text returns the text in which to look for mentions.
-func (st *Stanza) text() string {
-	if st.Details != nil && st.Details.hiddenText != "" {
-		return st.Body + "\n" + st.Details.hiddenText
-	}
-	return st.Body
-}
-
 // MessageType is the type of a message (RFC 6121 §5.2.2). Unknown types count
 // as normal.
 type MessageType uint8
@@ -241,17 +233,10 @@ type Details struct {
 	Mentions []Mention
 	// Call is set for stanzas that announce, answer or end a call.
 	Call *Call
-
-	// hiddenText is the body of a spoiler. It can mention the user, but no
-	// notification contains it.
-	hiddenText string
-}
-
-// empty reports whether no field is set.
-func (d *Details) empty() bool {
-	return d.Target == "" && d.RoomID == "" && d.OccupantID == "" && d.Room == "" &&
-		d.Inviter == "" && d.Sender == "" && !d.Private && d.Reply == (ReplyTo{}) &&
-		len(d.Mentions) == 0 && d.Call == nil
+	// Hidden is a text that can mention the user, but that no notification
+	// contains, such as the body of a spoiler (XEP-0382). It is not logged,
+	// and not stored in snapshots.
+	Hidden string `json:"-"`
 }
 
 // ReplyTo identifies the message to which a reply refers (XEP-0461).

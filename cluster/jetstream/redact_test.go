@@ -1,14 +1,21 @@
 package jetstream
 
 import (
-	"fmt"
-	"strings"
+	"bytes"
+	"io"
+	"os"
+	"reflect"
+	"slices"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
+	"github.com/xmpp-push/push/trace"
+	"github.com/xmpp-push/push/wishes"
 )
 
 func bare(p *push.Policy) *localPartition {
@@ -19,42 +26,85 @@ func bare(p *push.Policy) *localPartition {
 // written to the log.
 func TestRedact(t *testing.T) {
 	const text = "parting is such sweet sorrow"
-	st := push.Stanza{ID: "m1", From: "romeo@example.net", Body: text, XML: "<message><body>" + text + "</body></message>", Class: push.ClassImportant}
+	st := push.Stanza{ID: "m1", From: "romeo@example.net", Body: text, XML: "<message><body>" + text + "</body></message>", Class: push.ClassImportant,
+		Details: &push.Details{Hidden: text}}
 	session := push.SessionID{Account: "juliet@example.com", ID: "s1"}
 	for _, ev := range []push.Event{
 		push.ArchiveAdded{Account: session.Account, Stanza: st}, push.Offline{Account: session.Account, Stanza: st}, push.Groupchat{Account: session.Account, Stanza: st},
-		push.StanzaQueued{Session: session, Stanza: st}, push.AckDelayed{Session: session, Stanzas: []push.Stanza{st}},
+		push.RoomMessage{Account: session.Account, Stanza: st}, push.StanzaQueued{Session: session, Stanza: st}, push.AckDelayed{Session: session, Stanzas: []push.Stanza{st}},
 		push.HibernationStart{Session: session, Stanzas: []push.Stanza{st}},
 	} {
-		before := fmt.Sprintf("%+v", ev)
-		assert.NotContains(t, fmt.Sprintf("%+v", bare(new(push.Policy)).redact(ev)), text, ev.Name())
-		assert.Equal(t, before, fmt.Sprintf("%+v", ev), "redact changed the host's event")
-		all := fmt.Sprintf("%+v", bare(&push.Policy{IncludeBody: true}).redact(ev))
-		assert.Equal(t, 2, strings.Count(all, text), ev.Name())
+		inLog := func(p *push.Policy) int {
+			return bytes.Count(partition.AppendEvent(nil, bare(p).redact(ev)), []byte(text))
+		}
+		assert.Zero(t, inLog(new(push.Policy)), ev.Name())
+		assert.Equal(t, 3, inLog(&push.Policy{IncludeBody: true}), ev.Name())
 	}
 }
 
-// TestRemoveTextOfReaction checks that removeText does not set
-// ChatInfo.Mentioned for a reaction. The text of a reaction does not show to
-// whom it is.
-func TestRemoveTextOfReaction(t *testing.T) {
-	info := &push.ChatInfo{Nick: "juliet"}
-	st := push.Stanza{ID: "r1", From: "verona@rooms.example.net/romeo", Type: push.MessageGroupchat, Body: "🌹", Content: push.ContentReaction, Info: info}
-	assert.Equal(t, info, bare(new(push.Policy)).removeText("juliet@example.com", st).Info)
-	st.Content = push.ContentText
-	assert.Equal(t, push.FactNo, bare(new(push.Policy)).removeText("juliet@example.com", st).Info.Mentioned)
+// TestScenariosThroughLog decides the events of the rules' scenarios twice: as
+// they are, and as another node reads them from the log. The verdicts must be
+// the same. The scenarios that the vectors lack run in TestRulesWithoutTexts.
+func TestScenariosThroughLog(t *testing.T) {
+	f, err := os.Open("../../examples/vectors/vectors.jsonl")
+	require.NoError(t, err)
+	defer f.Close()
+	var verdicts [2][]trace.RecordedVerdict
+	var replays [2]*trace.Replay
+	for i := range replays {
+		replays[i] = trace.NewReplay(func(*trace.Line) {})
+		replays[i].Observe(&push.Observer{Decided: func(_ uint64, _ time.Time, _ push.Event, d *push.Decision, _ time.Duration) {
+			verdicts[i] = trace.RecordedOf(d).Verdicts
+		}})
+	}
+	in, node, events := trace.NewReader(f), bare(new(push.Policy)), 0
+	for {
+		rec, err := in.Next()
+		if err == io.EOF {
+			break
+		}
+		require.NoError(t, err)
+		logged := *rec
+		if rec.Event != nil {
+			events++
+			rec.Event = withInfo(rec.Event, &rec.Decided.Answers)
+			account := rec.Event.Subject().Account
+			var rooms []wishes.Room
+			for _, r := range replays[1].Inspect(account, rec.Time()).Registrations {
+				if r.Wishes != nil {
+					rooms = append(rooms, r.Wishes.Rooms...)
+				}
+			}
+			node.local.Register(account, true, uint64(events), rooms...)
+			queue := partition.NewQueue(partition.Origin{Node: "a"})
+			queue.Add(node.redact(rec.Event), false, nil)
+			batch, err := partition.ReadBatch(queue.Next(partition.Version))
+			require.NoError(t, err)
+			logged.Event = batch.Events[0]
+		}
+		require.NoError(t, replays[0].Step(rec))
+		require.NoError(t, replays[1].Step(&logged))
+		assert.Equal(t, verdicts[0], verdicts[1], "line %d of the vectors", rec.Line)
+		verdicts[0], verdicts[1] = nil, nil
+	}
+	require.Greater(t, events, 1000)
 }
 
-// TestRemoveTextOfHeadline checks that a headline of the user's server still
-// alerts when its text was removed.
-func TestRemoveTextOfHeadline(t *testing.T) {
-	const account = "juliet@example.com"
-	st := bare(new(push.Policy)).removeText(account, push.Stanza{
-		ID: "h1", From: "example.com", Type: push.MessageHeadline, Content: push.ContentHeadline, Body: "maintenance",
-	})
-	assert.NotContains(t, st.Body, "maintenance")
-	var d push.Decision
-	a := push.NewAccount(account, nil, []push.Registration{{Account: account, Key: push.Key{Service: "push.example.net"}}})
-	a.Handle(push.Offline{Account: account, Stanza: st}, push.Facts{}, &d)
-	assert.Equal(t, push.ClassImportant, d.Verdicts[0].Class)
+// withInfo moves the answers about chats to Stanza.Info, where the host of a
+// cluster puts them. It omits whether a stanza mentions the user.
+func withInfo(ev push.Event, answers *push.Answers) push.Event {
+	v := reflect.New(reflect.TypeOf(ev)).Elem()
+	v.Set(reflect.ValueOf(ev))
+	stanzas := slices.Clone(trace.Stanzas(ev))
+	for _, c := range answers.Chats {
+		c.Mentioned = push.FactUnknown
+		stanzas[c.Stanza].Info = &c.ChatInfo
+	}
+	answers.Chats = nil
+	if one := v.FieldByName("Stanza"); one.IsValid() {
+		one.Set(reflect.ValueOf(stanzas[0]))
+	} else if len(stanzas) > 0 {
+		v.FieldByName("Stanzas").Set(reflect.ValueOf(stanzas))
+	}
+	return v.Interface().(push.Event)
 }

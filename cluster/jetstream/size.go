@@ -6,6 +6,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
+	"github.com/xmpp-push/push/internal/redact"
 )
 
 // minPayload is the smallest max_payload that a NATS server must allow. It is
@@ -61,7 +62,7 @@ func (l *localPartition) split(ev push.Event) []push.Event {
 			})
 		}
 	}
-	if ev = l.removeTexts(ev); partition.Size(ev) <= partition.MaxEventBytes {
+	if ev = redact.Event(ev, l.local.Nicks); partition.Size(ev) <= partition.MaxEventBytes {
 		return []push.Event{ev}
 	}
 	return nil

@@ -1,0 +1,98 @@
+// Package redact removes the texts of messages from events, for the log of a
+// cluster. It decides nothing. It keeps the little of a text that the rules of
+// package push read, so that they give the same verdicts.
+package redact
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/words"
+)
+
+// removed stands for a text that was removed.
+const removed = "…"
+
+// Nicks appends to list the nicknames that an account's clients have named for
+// a room when they enabled push.
+type Nicks func(list []string, account, room string) []string
+
+// Event returns ev without the texts and the XML of its stanzas. It does not
+// modify the stanzas of ev.
+func Event(ev push.Event, nicks Nicks) push.Event {
+	account := ev.Subject().Account
+	all := func(list []push.Stanza) []push.Stanza {
+		list = slices.Clone(list)
+		for i := range list {
+			stanza(&list[i], account, nicks)
+		}
+		return list
+	}
+	switch ev := ev.(type) {
+	case push.ArchiveAdded:
+		stanza(&ev.Stanza, account, nicks)
+		return ev
+	case push.Offline:
+		stanza(&ev.Stanza, account, nicks)
+		return ev
+	case push.RoomMessage:
+		stanza(&ev.Stanza, account, nicks)
+		return ev
+	case push.Groupchat:
+		stanza(&ev.Stanza, account, nicks)
+		return ev
+	case push.StanzaQueued:
+		stanza(&ev.Stanza, account, nicks)
+		return ev
+	case push.AckDelayed:
+		ev.Stanzas = all(ev.Stanzas)
+		return ev
+	case push.HibernationStart:
+		ev.Stanzas = all(ev.Stanzas)
+		return ev
+	default:
+		return ev
+	}
+}
+
+// stanza removes the texts and the XML of st. Details.Hidden then shows that
+// there was a text, and contains a nickname of the user if the text did.
+func stanza(st *push.Stanza, account string, nicks Nicks) {
+	var d push.Details
+	if st.Details != nil {
+		d = *st.Details
+	}
+	text := st.Body
+	if d.Hidden != "" {
+		text += "\n" + d.Hidden
+	}
+	// For these, the rules ask whether there is a body.
+	if st.Body != "" && (st.Content == push.ContentSent || st.Content == push.ContentHeadline) {
+		st.Body = removed
+	} else {
+		st.Body = ""
+	}
+	if st.XML = ""; text == "" {
+		return
+	}
+	var known []string
+	if info := st.Info; info != nil {
+		known = append(slices.Clone(info.Nicks), info.Nick)
+	}
+	if st.Type == push.MessageGroupchat {
+		known = nicks(known, account, st.Chat(account))
+	}
+	kept := removed
+	if i := slices.IndexFunc(known, func(nick string) bool { return words.Has(text, nick) }); i >= 0 {
+		kept += known[i]
+	} else if st.Content == push.ContentText && cmp.Or(known...) == "" {
+		// The node that decides may know a nickname already. Without a text,
+		// the rules assume a mention.
+		kept = ""
+	}
+	if d.Hidden != kept {
+		d.Hidden = kept
+		st.Details = new(d)
+	}
+}
