@@ -42,7 +42,8 @@
 //
 // The field "xml" of a stanza can be omitted if an earlier line contains a
 // stanza with the same ID and its XML. A Reader remembers the latest 262,144
-// stanzas.
+// stanzas. The fields "held" and "archived" of a stanza set push.Stanza.Held
+// and push.Stanza.Archived.
 //
 // Lines about a session can contain the session's account ("user"). This is
 // necessary if the trace does not contain the start of the session, or if

@@ -231,6 +231,9 @@ type stanza struct {
 	ID   string  `json:"id"`
 	XML  *string `json:"xml"`
 	Held bool    `json:"held,omitempty"`
+	// Archived is Stanza.Archived. It need not be set if the XML contains the
+	// archive's stanza-id.
+	Archived bool `json:"archived,omitempty"`
 }
 
 // Torn returns the number of incomplete lines that were skipped. A file ends
@@ -733,7 +736,7 @@ func (r *Reader) stanza(account string, data json.RawMessage) (push.Stanza, erro
 		if !ok || s.ID == "" {
 			return push.Stanza{}, fmt.Errorf("no xml, and the ID %q was not seen before", shorten(s.ID))
 		}
-		st.Held = s.Held
+		st.Held, st.Archived = s.Held, st.Archived || s.Archived
 		return st, nil
 	}
 	st, err := push.ParseStanza(s.ID, []byte(*s.XML))
@@ -745,6 +748,7 @@ func (r *Reader) stanza(account string, data json.RawMessage) (push.Stanza, erro
 	}
 	// A Writer marks history with this element, whoever the sender is.
 	st.History = st.History || strings.Contains(*s.XML, `<result xmlns="urn:xmpp:mam:2"/>`)
+	st.Archived = st.Archived || s.Archived
 	if s.ID != "" {
 		r.remember(seenID{account, s.ID}, st)
 	}

@@ -157,6 +157,10 @@ func RecordedOf(d *push.Decision) *Recorded {
 // difference describes how o differs from d. Both are decisions about the same
 // event. If they are equal, it returns "".
 func (d *Recorded) difference(o *Recorded) string {
+	// A replay has no Store that could fail.
+	if len(d.Verdicts) == 1 && d.Verdicts[0].Reason == push.ReasonStore.String() {
+		return ""
+	}
 	// An Engine or a cluster gives this reason for every event of an account
 	// that it does not have in memory, even if the event cannot notify.
 	if len(o.Verdicts) == 0 && len(d.Verdicts) == 1 && d.Verdicts[0].Reason == push.ReasonNoRegistration.String() {

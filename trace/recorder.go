@@ -244,6 +244,7 @@ func (r *Recorder) eventDecided(number uint64, at time.Time, ev push.Event, d *p
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	s := r.record(d.Account, at, line)
+	s.storeFailed = s.storeFailed || d.Reason == push.ReasonStore
 	s.applyEvent(ev, at)
 	s.applyEffects(&d.Effects, at)
 	if s.empty(at) && s.accountFile != noAccountLine {
@@ -260,7 +261,11 @@ func (r *Recorder) effectsApplied(account string, at time.Time, e *push.Effects)
 			r.record(account, at, NewWriter(false).Dropped(at, dropped))
 		}
 	}
-	r.shadow(account, at).applyEffects(e, at)
+	s := r.shadow(account, at)
+	// No event shows that the host or the Store has removed a registration.
+	if s.applyEffects(e, at) && s.accountFile > 0 {
+		s.accountFile = noAccountLine
+	}
 }
 
 func (r *Recorder) publishSent(at time.Time, n *push.Notification) {

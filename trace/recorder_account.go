@@ -118,11 +118,18 @@ func (r *Reader) account(l *line) (*push.AccountStatus, error) {
 
 // applyAccount replaces the state of an account by that in an account line. The
 // line does not contain the recent and pending notifications, so replacing the
-// state loses them. To keep them at the start of each file of a recording,
-// applyAccount changes nothing if the state is already the same.
+// state loses them. To keep them, applyAccount changes nothing if the state is
+// already the same, as at the start of each file of a recording. If only the
+// registrations differ, it loads these, as the Engine has done.
 func (r *Replay) applyAccount(st *push.AccountStatus, now time.Time) {
 	if a := r.accounts[st.Account]; a != nil {
 		if sameState(a.Status(now), st) {
+			return
+		}
+		var e push.Effects
+		a.Load(registrationsOf(st), now, &e)
+		if r.reportEffects(a, &e, now); sameState(a.Status(now), st) {
+			r.publishDue(a, now)
 			return
 		}
 		r.forget(a, now)
@@ -149,13 +156,17 @@ func (r *Replay) forget(a *account, now time.Time) {
 	delete(r.accounts, a.name)
 }
 
+// registrationsOf returns the registrations in st.
+func registrationsOf(st *push.AccountStatus) (rs []push.Registration) {
+	for _, reg := range st.Registrations {
+		rs = append(rs, reg.Registration)
+	}
+	return rs
+}
+
 // restore returns an account in the given state.
 func restore(st *push.AccountStatus, p *push.Policy, now time.Time) *push.Account {
-	rs := make([]push.Registration, len(st.Registrations))
-	for i, reg := range st.Registrations {
-		rs[i] = reg.Registration
-	}
-	a := push.NewAccount(st.Account, p, rs)
+	a := push.NewAccount(st.Account, p, registrationsOf(st))
 	var d push.Decision
 	for _, s := range st.Sessions {
 		a.Handle(push.SessionRestored{

@@ -21,6 +21,8 @@ type shadow struct {
 	// accountFile is the number of the last file that has an account line for
 	// this account. If that line is outdated, the value is noAccountLine.
 	accountFile int
+	// storeFailed is set if the Engine has failed to read the registrations.
+	storeFailed bool
 	// lastEvent is the time of the last event.
 	lastEvent time.Time
 }
@@ -60,6 +62,9 @@ func (s *shadow) setRegistrations(rs []push.Registration, now time.Time) bool {
 
 // updateHealth applies the result of a publish to a registration.
 func (s *shadow) updateHealth(k push.Key, u push.Update, now time.Time) {
+	if s.storeFailed && !s.Loaded() { // Load would unbind the sessions that wait for the Store
+		return
+	}
 	rs := s.Registrations()
 	if i := slices.IndexFunc(rs, func(r push.Registration) bool { return r.Key == k }); i >= 0 {
 		rs[i].Health = u.Apply(rs[i].Health)
@@ -95,12 +100,13 @@ func (s *shadow) applyEvent(ev push.Event, now time.Time) {
 }
 
 // applyEffects applies the effects that Account cannot derive from its events,
-// because the Store or a notification has caused them.
-func (s *shadow) applyEffects(e *push.Effects, now time.Time) {
+// because the Store or a notification has caused them. It reports whether it
+// has removed a registration.
+func (s *shadow) applyEffects(e *push.Effects, now time.Time) (removed bool) {
 	unbound := false
 	for _, c := range e.Changes {
 		if c.Kind == push.ChangeRemoved {
-			s.Remove(c.Key, c.Reason, nil)
+			removed = s.Remove(c.Key, c.Reason, nil) || removed
 		}
 		unbound = unbound || c.Reason == push.ReasonRemoved
 	}
@@ -117,4 +123,5 @@ func (s *shadow) applyEffects(e *push.Effects, now time.Time) {
 	if unbound && !s.Loaded() {
 		s.Load(s.Registrations(), now, nil)
 	}
+	return removed
 }

@@ -8,11 +8,10 @@ import (
 	"github.com/xmpp-push/push"
 )
 
-// stanza returns a short XML form of st. If push.ParseStanza reads this XML, it
-// returns a stanza equal to st, with two exceptions. If bodies are not
-// recorded, the text of the body is different. The stanza also has no
-// push.ChatInfo, because the line of the trace stores it in another field, with
-// the answers of the host's hooks.
+// stanza returns the JSON form of st, which contains a short form of its XML. A
+// Reader returns a stanza equal to st for it, with three exceptions. If bodies
+// are not recorded, the texts are different. Stanza.XML is empty. Stanza.Info
+// is nil, because the line stores it with the answers of the host's hooks.
 func (w *Writer) stanza(st *push.Stanza) stanza {
 	x := xmlWriter{}
 	switch {
@@ -65,7 +64,8 @@ func (w *Writer) stanza(st *push.Stanza) stanza {
 		)
 		x.close("r")
 	}
-	return stanza{ID: strings.ToValidUTF8(st.ID, "\uFFFD"), XML: new(x.b.String()), Held: st.Held}
+	return stanza{ID: strings.ToValidUTF8(st.ID, "\uFFFD"), XML: new(x.b.String()), Held: st.Held,
+		Archived: st.Archived}
 }
 
 const (
@@ -199,6 +199,12 @@ func (w *Writer) message(x *xmlWriter, st *push.Stanza, ns string) {
 		x.empty("displayed", "xmlns", "urn:xmpp:chat-markers:0", "id", target)
 	}
 	body := st.Body
+	if d.Hidden != "" {
+		x.open("spoiler", "xmlns", "urn:xmpp:spoiler:0")
+		x.b.WriteString(w.body(body))
+		x.close("spoiler")
+		body = d.Hidden
+	}
 	if body == "" && content == push.ContentText {
 		body = "x" // a host can create a text message without a body
 	}

@@ -1,6 +1,7 @@
 package trace
 
 import (
+	"encoding/json"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -32,6 +33,8 @@ func FuzzStanzaRoundTrip(f *testing.F) {
 		`<replace xmlns="urn:xmpp:message-correct:0" id="m0"/><body>hi</body>`, `<retract xmlns="urn:xmpp:message-retract:1" id="m0"><moderated xmlns="urn:xmpp:message-moderate:1"/></retract>`,
 		`<retract xmlns="urn:xmpp:message-retract:1" id="m0"/>`, `<reactions xmlns="urn:xmpp:reactions:0" id="m0"><reaction>x</reaction></reactions><body>x</body>`,
 		`<event xmlns="http://jabber.org/protocol/pubsub#event"/>`,
+		`<body>a</body><spoiler xmlns="urn:xmpp:spoiler:0">b</spoiler>`, `<body>a</body><spoiler xmlns="urn:xmpp:spoiler:0"/>`,
+		`<body>a</body><stanza-id xmlns="urn:xmpp:sid:0" by="juliet@example.com" id="x"/>`,
 		`<body>https://a</body><attach-to xmlns="urn:xmpp:message-attaching:1" id="m0"/><sources xmlns="urn:xmpp:sfs:0"/>`,
 		`<x xmlns="urn:xmpp:muclight:0#affiliations"><user affiliation="none">juliet@example.com</user></x>`,
 		`<body>a</body><mention xmlns="urn:xmpp:mentions:0" mentions="urn:xmpp:mentions:0#server" uri="xmpp:a.example"/>`,
@@ -76,7 +79,9 @@ func FuzzStanzaRoundTrip(f *testing.F) {
 		}
 		w := NewWriter(true)
 		out := w.stanza(&st)
-		back, err := push.ParseStanza("x", []byte(*out.XML))
+		data, err := json.Marshal(out)
+		require.NoError(t, err)
+		back, err := NewReader(nil).stanza("", data)
 		require.NoError(t, err, *out.XML)
 		if st.Kind != push.KindMessage && st.Content != push.ContentNone {
 			assert.Equal(t, st, back, *out.XML)

@@ -109,7 +109,7 @@ var (
 		"at ns number count unread try events started enabled errors refusals failing succeeded disabled match lines after",
 	)
 	// booleanFields contains the fields of a line whose values are booleans.
-	booleanFields = wordSet("held notify missing important away superseded hibernated extended")
+	booleanFields = wordSet("held archived notify missing important away superseded hibernated extended")
 	// policyTexts contains the fields of a policy whose values are text. All
 	// other fields of a policy are integers or booleans.
 	policyTexts = wordSet("stand_in contact")

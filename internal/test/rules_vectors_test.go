@@ -31,6 +31,7 @@ type vectors struct {
 	// ours is set if a scenario is about methods of this library, and not about
 	// the behaviour of a server.
 	ours bool
+	verb string // the action of the current line
 }
 
 // vector is a line. Raw fields have the trace format.
@@ -82,6 +83,8 @@ type vectorStanza struct {
 	ID   string `json:"id"`
 	XML  string `json:"xml"`
 	Held bool   `json:"held,omitempty"`
+	// Archived is never written, because the XML shows it.
+	Archived bool `json:"archived,omitempty"`
 }
 
 // outcome is a result of a line other than the Decision.
@@ -108,6 +111,7 @@ func newVectors(s *story) *vectors { return &vectors{story: s, w: trace.NewWrite
 
 // line is called before a line of the scenario is run.
 func (v *vectors) line(verb string) {
+	v.verb = verb
 	v.ours = v.ours || slices.Contains([]string{"load", "reload", "remove", "flush", "abandon", "prune", "restart"}, verb)
 }
 
@@ -192,11 +196,12 @@ func (v *vectors) event(a *simAccount, ev Event, d *Decision) {
 		*l.Until -= v.start.UnixMilli() - 1e12
 	}
 	// Use the original stanzas, because a trace contains only a part of them.
+	original := func(st *vectorStanza) { st.XML, st.Archived = v.stamped(v.xml[a.name+" "+st.ID]), false }
 	if l.Stanza != nil {
-		l.Stanza.XML = v.stamped(v.xml[a.name+" "+l.Stanza.ID])
+		original(l.Stanza)
 	}
 	for i := 0; l.Queue != nil && i < len(*l.Queue); i++ {
-		(*l.Queue)[i].XML = v.stamped(v.xml[a.name+" "+(*l.Queue)[i].ID])
+		original(&(*l.Queue)[i])
 	}
 }
 
