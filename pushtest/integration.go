@@ -14,6 +14,8 @@ import (
 )
 
 // Server is a server with an Engine, which the function Integration tests.
+// [Clients] implements it for a server that accepts connections.
+//
 // Integration calls one method at a time. Each method must return when the
 // server has processed the action. The server may send the resulting publishes
 // later. The stanzas that Integration passes to the methods have no namespace
@@ -224,13 +226,14 @@ func (s *story) checkMisuses(e checked) {
 type story struct {
 	testing.TB
 	server       Server
-	started      []any  // the Engines and Hosts that were created together with the server
-	hasArchive   bool   // whether the server has an archive
-	canResume    bool   // whether the server has stream management
-	runID        uint32 // random number in the names of accounts and the IDs of stanzas
-	name         string // name of the current scenario
-	storyNumber  int    // number of the current scenario, from 1
-	stanzaNumber int    // number of stanzas created
+	started      []any   // the Engines and Hosts that were created together with the server
+	client       *client // the first device, if the devices are those of Clients
+	hasArchive   bool    // whether the server has an archive
+	canResume    bool    // whether the server has stream management
+	runID        uint32  // random number in the names of accounts and the IDs of stanzas
+	name         string  // name of the current scenario
+	storyNumber  int     // number of the current scenario, from 1
+	stanzaNumber int     // number of stanzas created
 
 	// mu guards the fields below.
 	mu        sync.Mutex
@@ -271,7 +274,19 @@ func (s *story) accountIn(scenario int, name string) string {
 func (s *story) node(account, resource string) string { return s.account(account) + "/" + resource }
 
 func (s *story) connect(account, resource string) Device {
-	return s.server.Connect(s.account(account), resource)
+	d := s.server.Connect(s.account(account), resource)
+	if c, ok := d.(*client); ok && s.client == nil {
+		s.client = c
+		s.hasArchive, s.canResume = s.hasArchive && c.hasArchive, s.canResume && c.resumeID != ""
+		s.Log("the server has an archive:", s.hasArchive, "and resumes sessions:", s.canResume)
+	}
+	return d
+}
+
+// staller returns d as a Staller, if it can stop acknowledging stanzas.
+func (s *story) staller(d Device) (Staller, bool) {
+	staller, ok := d.(Staller)
+	return staller, ok && (s.client == nil || s.canResume)
 }
 
 // connectAndEnable connects a device and enables push.
@@ -304,6 +319,26 @@ func (s *story) message(account, payload string) []byte {
 const body, chatState = `<body>Wherefore art thou?</body>`,
 	`<composing xmlns="http://jabber.org/protocol/chatstates"/>`
 
+// awaitPushes reports whether s.pushes has n publishes within the given time.
+func (s *story) awaitPushes(n int, limit time.Duration) bool {
+	for deadline := time.Now().Add(limit); ; time.Sleep(10 * time.Millisecond) {
+		s.mu.Lock()
+		ok := len(s.pushes) >= n
+		s.mu.Unlock()
+		if ok || time.Now().After(deadline) {
+			return ok
+		}
+	}
+}
+
+// takePushes returns s.pushes and empties it.
+func (s *story) takePushes() (pushed []element) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	pushed, s.pushes = s.pushes, nil
+	return pushed
+}
+
 // wantPushes checks that exactly the given nodes were notified since the last
 // call. An exclamation mark after a node means that the notification must be
 // visible, and otherwise it must be silent. A question mark at the end means
@@ -327,20 +362,9 @@ func (s *story) wantPushes(when string, nodes ...string) {
 		optional[n] = maybe
 		return maybe || n == "" || n == "!"
 	})
-	for deadline := time.Now().Add(maxWait); len(nodes) > 0 &&
-		time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
-		s.mu.Lock()
-		n := len(s.pushes)
-		s.mu.Unlock()
-		if n >= len(nodes) {
-			break
-		}
-	}
+	s.awaitPushes(len(nodes), maxWait)
 	time.Sleep(quietTime)
-	s.mu.Lock()
-	pushed := s.pushes
-	s.pushes = nil
-	s.mu.Unlock()
+	pushed := s.takePushes()
 	for _, n := range nodes {
 		want[n]++
 	}

@@ -12,26 +12,14 @@ import (
 // all tests, because the others would fail without a useful message.
 func storyReplies(s *story) {
 	s.connectAndEnable("juliet", "phone").Close()
-	for n := 1; n <= 2; n++ {
-		s.server.Route(s.message("juliet", body))
-		for deadline := time.Now().Add(maxWait); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
-			s.mu.Lock()
-			got := len(s.pushes)
-			s.mu.Unlock()
-			if got >= n {
-				break
-			}
-			if got == 1 && time.Until(deadline) < maxWait-secondPublishTime {
-				s.Fatalf(
-					"%s: the push service accepted the first publish, but there is no second one. Check that the server passes IQ results and errors addressed to its domain to Router.HandleReply.",
-					s.name,
-				)
-			}
-		}
+	s.server.Route(s.message("juliet", body))
+	first := s.awaitPushes(1, maxWait)
+	s.server.Route(s.message("juliet", body))
+	if !s.awaitPushes(2, secondPublishTime) && first {
+		s.Fatalf("%s: the push service accepted the first publish, but there is no second one. "+
+			"Check that the server passes IQ results and errors addressed to its domain to Router.HandleReply.", s.name)
 	}
-	s.mu.Lock()
-	s.pushes = nil
-	s.mu.Unlock()
+	s.takePushes()
 }
 
 // secondPublishTime limits the time between two publishes. It is shorter than
@@ -112,30 +100,11 @@ func storyResumed(s *story) {
 	phone.Close()
 }
 
-// wantPush waits for a notification to juliet's device. Then it waits for
-// quietTime, so that an unexpected notification can arrive too.
-func (s *story) wantPush(resource string) {
-	node := s.node("juliet", resource)
-	for deadline := time.Now().Add(maxWait); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
-		s.mu.Lock()
-		found := false
-		for i := range s.pushes {
-			found = found || s.pushes[i].find("publish").attr("node") == node
-		}
-		s.mu.Unlock()
-		if found {
-			time.Sleep(quietTime)
-			return
-		}
-	}
-	s.Errorf("%s: no push to %s", s.name, node)
-}
-
 func storyStalled(s *story) {
 	phone := s.connectAndEnable("juliet", "phone")
-	staller, ok := phone.(Staller)
+	staller, ok := s.staller(phone)
 	if !ok {
-		s.Log("devices do not implement Staller, skipped: ", s.name)
+		s.Log("devices cannot stall, skipped: ", s.name)
 		phone.Close()
 		return
 	}
@@ -155,14 +124,14 @@ func storyStalled(s *story) {
 // The server does not store the message offline, because the laptop has it.
 func storyStalledClose(s *story) {
 	phone, laptop := s.connectAndEnable("juliet", "phone"), s.connect("juliet", "laptop")
-	if staller, ok := phone.(Staller); ok {
+	if staller, ok := s.staller(phone); ok {
 		staller.Stall()
 		s.server.Route(s.message("juliet", body))
 		phone.Close()
 		s.wantPushes("the session ends with a message on the way (raise AckDelayed before SessionClose)",
 			s.node("juliet", "phone")+"!")
 	} else {
-		s.Log("devices do not implement Staller, skipped: ", s.name)
+		s.Log("devices cannot stall, skipped: ", s.name)
 		phone.Close()
 	}
 	laptop.Close()
@@ -302,8 +271,9 @@ const remoteRoomJID = "verona@rooms.example.net"
 // joinRemoteRoom lets both devices join the room. It returns nil if the server
 // cannot be tested with it.
 func joinRemoteRoom(s *story) *remoteRoom {
-	if _, ok := s.server.(RemoteRooms); !ok && !s.usesPushhost() || !s.canResume {
-		s.Log("the server is Unresumable or does not implement RemoteRooms, skipped: ", s.name)
+	if _, ok := s.server.(RemoteRooms); !ok && !s.usesPushhost() || !s.canResume ||
+		s.client != nil && s.client.cfg.Route == nil {
+		s.Log("the server is Unresumable, or lacks RemoteRooms or ClientConfig.Route, skipped: ", s.name)
 		return nil
 	}
 	r := &remoteRoom{
@@ -389,7 +359,7 @@ func storyCall(s *story) {
 	phone.Close()
 	laptopNode := ""
 	// A device that acknowledges the call at once need not be notified.
-	if staller, ok := laptop.(Staller); ok {
+	if staller, ok := s.staller(laptop); ok {
 		s.enable(laptop, "juliet", "laptop")
 		staller.Stall()
 		laptopNode = s.node("juliet", "laptop")
@@ -452,11 +422,10 @@ func storyOptions(s *story) {
 	phone := s.connectAndEnable("juliet", "phone")
 	phone.Close()
 	s.server.Route(s.message("juliet", body))
-	s.wantPush("phone")
-	s.mu.Lock()
-	pushed := s.pushes
-	s.pushes = nil
-	s.mu.Unlock()
+	if !s.awaitPushes(1, maxWait) {
+		s.Errorf("%s: no push to %s", s.name, s.node("juliet", "phone"))
+	}
+	pushed := s.takePushes()
 	for i := range pushed {
 		iq := &pushed[i]
 		if from, to, typ := iq.attr("from"), iq.attr("to"), iq.attr("type"); from != Host ||
