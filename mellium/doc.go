@@ -1,9 +1,22 @@
-// Package mellium connects package push to sessions of mellium.im/xmpp. It
-// provides a Publisher, and handlers for the mux of mellium.im/xmpp.
+// Package mellium adds push notifications to a server that is built on
+// mellium.im/xmpp. The folder examples/mellium has such a server.
 //
-// HandleRequests answers the requests of clients to enable and disable push.
-// HandleAffiliations handles notices from push services that revoke a
-// registration (XEP-0357 §8). Publisher publishes over a session.
+// A [Session] serves a client's stream, and reports it to package pushhost:
 //
-// A host that routes stanzas itself does not need this package.
+//	c := &mellium.Session{Stream: stream, JID: addr}
+//	c.Push = host.Open(pushhost.Client{JID: addr.String()})
+//	defer c.Push.Close()
+//	c.Serve(mux.New(stanza.NSClient, disco.Handle(), mellium.Features(offer)))
+//
+// The server reports each message before it delivers it:
+//
+//	message, err := mellium.Read(t, start)
+//	message = mellium.AddStanzaID(message, account, archiveID)
+//	host.Message(account.String(), archiveID, message)
+//	c.Send(message.TokenReader())
+//
+// A [Publisher] publishes over a stream to a component or another server.
+//
+// [HandleRequests] and [HandleAffiliations] are for a server that raises the
+// events of package push itself, without pushhost.
 package mellium

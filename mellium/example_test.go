@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"strings"
 
 	"mellium.im/xmlstream"
 	"mellium.im/xmpp"
@@ -16,48 +15,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/mellium"
-	"github.com/xmpp-push/push/pushhost"
 )
-
-// printer writes the reply of a handler to the standard output.
-type printer struct {
-	xml.TokenReader
-	*xml.Encoder
-}
-
-// A server passes each element of a client to package pushhost, which answers
-// the requests to enable and disable push.
-func Example() {
-	host, _, err := pushhost.New(push.Config{Host: "example.com", Publisher: &mellium.Publisher{}}, push.New)
-	if err != nil {
-		panic(err)
-	}
-	defer host.Close(context.Background())
-	phone := host.Open(pushhost.Client{JID: "juliet@example.com/phone"})
-	defer phone.Close()
-
-	handler := xmpp.HandlerFunc(func(t xmlstream.TokenReadEncoder, start *xml.StartElement) error {
-		tokens, err := xmlstream.ReadAll(xmlstream.MultiReader(xmlstream.Token(*start), t))
-		if answer := phone.FromClient(pushhost.Tokens(tokens)); answer != nil {
-			phone.ToClient(answer) // like all that the server sends
-			_, err = answer.WriteXML(t)
-		}
-		return err // otherwise the server handles the tokens
-	})
-
-	// In a server, the session's Serve reads the stream.
-	d := xml.NewDecoder(strings.NewReader(`<iq xmlns="jabber:client" type="set" id="e1"><enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="n1"/></iq>`))
-	tok, _ := d.Token()
-	start := tok.(xml.StartElement)
-	var out strings.Builder
-	e := xml.NewEncoder(&out)
-	if err := handler.HandleXMPP(printer{d, e}, &start); err != nil {
-		fmt.Println(err)
-	}
-	e.Flush()
-	fmt.Println(out.String())
-	// Output: <iq type="result" id="e1"></iq>
-}
 
 // A Publisher sends over a session, such as that of a component (XEP-0114), and
 // receives the replies there.

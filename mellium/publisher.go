@@ -112,8 +112,8 @@ func (p Publisher) publish(ctx context.Context, n *push.Notification, from, to, 
 	// middle of this or another stanza, which breaks the stream. So SendIQ gets
 	// its own context, which is cancelled after the stanza has been written and
 	// publish no longer waits for a reply.
-	sending := stoppableContext{context.WithoutCancel(ctx), make(chan struct{})}
-	out := stanzaTokens{TokenReader: tokens, allRead: make(chan struct{})}
+	sending, stop := context.WithCancel(context.WithoutCancel(ctx))
+	out := stanzaTokens{TokenReader: tokens, allRead: make(chan struct{}), stop: stop}
 	type answer struct {
 		reply *push.ReplyError
 		err   error
@@ -158,7 +158,7 @@ func (p Publisher) publish(ctx context.Context, n *push.Notification, from, to, 
 		}
 	}
 	go func() {
-		defer close(sending.stop)
+		defer out.stop()
 		select {
 		case <-out.allRead:
 			p.Session.TokenWriter().Close()    // wait until the stanza is written
@@ -176,28 +176,12 @@ func (p Publisher) publish(ctx context.Context, n *push.Notification, from, to, 
 	return fmt.Errorf("%w: %w", errNoReply, ctx.Err())
 }
 
-// stoppableContext is a context that is cancelled by closing the channel stop.
-type stoppableContext struct {
-	context.Context
-	stop chan struct{}
-}
-
-func (u stoppableContext) Done() <-chan struct{} { return u.stop }
-
-func (u stoppableContext) Err() error {
-	select {
-	case <-u.stop:
-		return context.Canceled
-	default:
-		return nil
-	}
-}
-
 // stanzaTokens reads the tokens of a stanza.
 type stanzaTokens struct {
 	xml.TokenReader
 	depth   int
 	allRead chan struct{} // closed after the last token
+	stop    func()        // makes mellium stop waiting for the reply
 }
 
 func (o *stanzaTokens) Token() (xml.Token, error) {

@@ -1,0 +1,295 @@
+package mellium_test
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/xml"
+	"fmt"
+	"io"
+	"net"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"mellium.im/sasl"
+	"mellium.im/xmlstream"
+	"mellium.im/xmpp"
+	"mellium.im/xmpp/disco"
+	"mellium.im/xmpp/disco/info"
+	"mellium.im/xmpp/jid"
+	"mellium.im/xmpp/mux"
+	"mellium.im/xmpp/stanza"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/mellium"
+	"github.com/xmpp-push/push/pushhost"
+	"github.com/xmpp-push/push/pushtest"
+)
+
+const (
+	nsSM       = "urn:xmpp:sm:3"
+	resumeTime = 10 * time.Minute
+)
+
+// build says how a server works, and what it does wrong.
+type build struct {
+	sm, archive bool
+	// If local is set, the test has neither ClientConfig.Route nor Expire.
+	local   bool
+	mistake string
+}
+
+// server is a server without TLS that chooses the resources itself.
+type server struct {
+	build
+	push *pushhost.Host
+
+	// mu guards clients and their fields.
+	mu      sync.Mutex
+	clients []*client
+}
+
+// client is a session, which can outlive its connection.
+type client struct {
+	*mellium.Session
+	managed         bool
+	received, acked int
+	unacked         []pushhost.Tokens
+	expiry          *time.Timer
+}
+
+// send sends an element. The server's lock must be held.
+func (s *server) send(c *client, e pushhost.Tokens) {
+	c.Send(e.TokenReader())
+	if name := e[0].(xml.StartElement).Name; c.managed && stanza.Is(name, "") {
+		c.unacked = append(c.unacked, e)
+		if name.Local == "message" && s.mistake != "no <r/>" {
+			c.Send(tokens(`<r xmlns="` + nsSM + `"/>`).TokenReader())
+		}
+	}
+}
+
+func (c *client) acknowledge(start xml.StartElement) {
+	h, _ := strconv.Atoi(attr(start, "h"))
+	c.unacked, c.acked = c.unacked[h-c.acked:], h
+}
+
+// end ends a session. The server's lock must be held.
+func (s *server) end(c *client, mistake string) {
+	s.clients = slices.DeleteFunc(s.clients, func(o *client) bool { return o == c })
+	if s.mistake != mistake && s.mistake != "no Close" {
+		c.Push.Close()
+	}
+}
+
+// negotiate returns the stream, the account's name, and the start of <resume/>
+// if the client has sent that.
+func (s *server) negotiate(conn net.Conn) (_ *xmpp.Session, addr jid.JID, resume xml.StartElement, err error) {
+	features := []xmpp.StreamFeature{xmpp.SASLServer(func(n *sasl.Negotiator) bool {
+		name, _, _ := n.Credentials()
+		addr, _ = jid.New(string(name), pushtest.Host, rand.Text())
+		return true
+	}, sasl.Plain), xmpp.BindCustom(func(jid.JID, string) (jid.JID, error) { return addr, nil })}
+	if s.sm {
+		features = append(features, xmpp.StreamFeature{
+			Name: xml.Name{Space: nsSM, Local: "sm"}, Necessary: xmpp.Authn,
+			List: func(_ context.Context, w xmlstream.TokenWriter, start xml.StartElement) (bool, error) {
+				_, err := xmlstream.Copy(w, xmlstream.Wrap(nil, start))
+				return true, err
+			},
+			Negotiate: func(_ context.Context, x *xmpp.Session, _ any) (xmpp.SessionState, io.ReadWriter, error) {
+				r := x.TokenReader()
+				defer r.Close()
+				t, _ := r.Token()
+				resume = t.(xml.StartElement).Copy()
+				return xmpp.Ready, nil, xmlstream.Skip(r)
+			},
+		})
+	}
+	x, err := xmpp.ReceiveSession(context.Background(), conn, xmpp.Secure,
+		xmpp.NewNegotiator(func(*xmpp.Session, *xmpp.StreamConfig) xmpp.StreamConfig {
+			return xmpp.StreamConfig{Features: features}
+		}))
+	return x, addr, resume, err
+}
+
+func (s *server) serve(conn net.Conn) {
+	defer conn.Close()
+	stream, addr, resume, err := s.negotiate(conn)
+	if err != nil {
+		return
+	}
+	c := new(client)
+	session := &mellium.Session{Stream: stream, JID: addr,
+		Received: func(e pushhost.Tokens) {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			switch start := e[0].(xml.StartElement); start.Name {
+			case xml.Name{Space: nsSM, Local: "enable"}:
+				s.send(c, tokens(`<enabled xmlns="`+nsSM+`" resume="true" id="`+c.JID.String()+`"/>`))
+				c.managed, c.received = true, 0
+			case xml.Name{Space: nsSM, Local: "a"}:
+				c.acknowledge(start)
+			default:
+				c.received++
+			}
+		},
+		Reply: func(e pushhost.Tokens) {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			s.send(c, e)
+		},
+	}
+	s.mu.Lock()
+	if id := attr(resume, "previd"); id == "" {
+		session.Push = s.push.Open(pushhost.Client{JID: addr.String()})
+		c.Session, s.clients = session, append(s.clients, c)
+	} else {
+		c = s.clients[slices.IndexFunc(s.clients, func(c *client) bool { return c.JID.String() == id })]
+		c.expiry.Stop()
+		c.acknowledge(resume)
+		c.Push.Resumed(uint32(c.acked))
+		session.JID, session.Push, c.Session = c.JID, c.Push, session
+		again := c.unacked
+		c.unacked = nil
+		s.send(c, tokens(fmt.Sprintf(`<resumed xmlns="%s" previd="%s" h="%d"/>`, nsSM, id, c.received)))
+		for _, e := range again {
+			s.send(c, e)
+		}
+	}
+	s.mu.Unlock()
+
+	own := mux.New(stanza.NSClient, disco.Handle(), mux.Feature(s))
+	if s.mistake != "no Features" {
+		mellium.Features(push.Offer{})(own)
+	}
+	err = session.Serve(xmpp.HandlerFunc(func(t xmlstream.TokenReadEncoder, start *xml.StartElement) error {
+		if start.Name.Local != "message" {
+			return own.HandleXMPP(t, start)
+		}
+		e, err := mellium.Read(t, start)
+		s.route(e)
+		return err
+	}))
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err == nil || !c.managed {
+		s.end(c, "no Close at logout")
+		return
+	}
+	c.Push.Disconnected()
+	c.expiry = time.AfterFunc(resumeTime, func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.end(c, "no Close at expiry")
+	})
+}
+
+func (s *server) ForFeatures(_ string, f func(info.Feature) error) error {
+	if s.archive {
+		return f(info.Feature{Var: "urn:xmpp:mam:2"})
+	}
+	return nil
+}
+
+func (s *server) route(e pushhost.Tokens) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	st, _ := stanza.NewPresence(e[0].(xml.StartElement))
+	isMessage, id := st.XMLName.Local == "message", ""
+	if parsed, _ := push.ReadStanza("", e.TokenReader()); s.archive && parsed.Body != "" && st.Type == "chat" {
+		id = rand.Text()
+	}
+	if isMessage && st.From.Domainpart() == pushtest.Host && s.mistake != "no Message for the sender" {
+		s.push.Message(st.From.String(), id, e)
+	}
+	if st.To.Domainpart() != pushtest.Host {
+		return
+	}
+	if isMessage {
+		e = mellium.AddStanzaID(e, st.To, id)
+		s.push.Message(st.To.String(), id, e)
+	}
+	delivered := false
+	for _, c := range s.clients {
+		if c.JID.Equal(st.To) || c.JID.Bare().Equal(st.To) {
+			s.send(c, e)
+			delivered = true
+		}
+	}
+	if !delivered && !s.archive && s.mistake != "no Offline" {
+		s.push.Offline(st.To.String(), e)
+	}
+}
+
+// start is the argument of pushtest.Integration.
+func (b build) start(t testing.TB, service func([]byte) [][]byte) pushtest.Server {
+	s, router := &server{build: b}, &push.Router{Host: pushtest.Host}
+	router.Send = func(_ context.Context, _ string, iq []byte) error {
+		_, err := router.HandleReply(service(iq)[0])
+		return err
+	}
+	var err error
+	s.push, _, err = pushhost.New(push.Config{Host: pushtest.Host, Publisher: router, Strict: true}, push.New)
+	require.NoError(t, err)
+	t.Cleanup(func() {
+		time.Sleep(2 * resumeTime)
+		if err := s.push.Close(context.Background()); b.mistake == "" {
+			require.NoError(t, err)
+		}
+	})
+	cfg := pushtest.ClientConfig{Dial: func() (net.Conn, error) {
+		near, far := net.Pipe()
+		go s.serve(far)
+		return near, nil
+	}}
+	if !b.local {
+		cfg.Route = func(stanza []byte) { s.route(tokens(string(stanza))) }
+		cfg.Expire = func(string) { time.Sleep(resumeTime) }
+	}
+	return pushtest.Clients(t, cfg)
+}
+
+func TestIntegration(t *testing.T) {
+	for i := range 8 {
+		b := build{sm: i&1 != 0, archive: i&2 != 0, local: i&4 != 0}
+		t.Run(fmt.Sprintf("%+v", b), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { pushtest.Integration(t, b.start) })
+		})
+	}
+}
+
+// failures collects what pushtest.Integration reports.
+type failures struct {
+	testing.TB
+	strings.Builder
+}
+
+func (f *failures) Errorf(format string, args ...any) { fmt.Fprintf(f, format+"\n", args...) }
+func (f *failures) Fatalf(format string, args ...any) { f.Errorf(format, args...); runtime.Goexit() }
+
+func TestIntegrationNamesMistakes(t *testing.T) {
+	for b, want := range map[build]string{
+		{sm: true, mistake: "no <r/>"}: "sends <r/> after each message",
+		{mistake: "no Features"}:       "does not announce push",
+	} {
+		t.Run(fmt.Sprintf("%+v", b), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f, done := &failures{TB: t}, make(chan struct{})
+				go func() {
+					defer close(done)
+					pushtest.Integration(f, b.start)
+				}()
+				<-done
+				require.Contains(t, f.String(), want)
+			})
+		})
+	}
+}

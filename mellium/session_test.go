@@ -1,0 +1,224 @@
+package mellium_test
+
+import (
+	"context"
+	"encoding/xml"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"mellium.im/xmlstream"
+	"mellium.im/xmpp"
+	"mellium.im/xmpp/jid"
+	"mellium.im/xmpp/mux"
+	"mellium.im/xmpp/ping"
+	"mellium.im/xmpp/stanza"
+	"mellium.im/xmpp/stream"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/mellium"
+	"github.com/xmpp-push/push/pushhost"
+)
+
+// newSession returns a Session without push, and the client's end of it.
+func newSession(t *testing.T) (*mellium.Session, net.Conn) {
+	near, far := net.Pipe()
+	t.Cleanup(func() { far.Close() })
+	go fmt.Fprint(far, `<stream:stream xmlns="jabber:client" xmlns:stream="`+stream.NS+`">`)
+	x, err := xmpp.ReceiveSession(context.Background(), near, 0,
+		func(_ context.Context, in, out *stream.Info, s *xmpp.Session, _ any) (xmpp.SessionState, io.ReadWriter, any, error) {
+			in.XMLNS, out.XMLNS = stanza.NSClient, stanza.NSClient
+			r := s.TokenReader()
+			defer r.Close()
+			_, err := r.Token()
+			return xmpp.Ready, nil, nil, err
+		})
+	require.NoError(t, err)
+	return &mellium.Session{Stream: x, JID: jid.MustParse("juliet@example.com/phone")}, far
+}
+
+// exchange serves the input and the end of the stream, and returns the output.
+func exchange(s *mellium.Session, far net.Conn, h xmpp.Handler, input string) (string, error) {
+	go fmt.Fprint(far, input, "</stream:stream>")
+	served := make(chan error, 1)
+	go func() { served <- s.Serve(h); s.Stream.Conn().Close() }()
+	time.Sleep(time.Second) // the client is slow
+	output, _ := io.ReadAll(far)
+	return string(output), <-served
+}
+
+// ids returns the attributes id of all elements in a text.
+func ids(text string) (all []string) {
+	for _, t := range tokens(text) {
+		if start, ok := t.(xml.StartElement); ok && attr(start, "id") != "" {
+			all = append(all, attr(start, "id"))
+		}
+	}
+	return all
+}
+
+func TestAnswersDoNotOvertake(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, far := newSession(t)
+		host, _, err := pushhost.New(push.Config{Host: "example.com", Publisher: mellium.Publisher{}}, push.New)
+		require.NoError(t, err)
+		defer host.Close(t.Context())
+		s.Push = host.Open(pushhost.Client{JID: s.JID.String()})
+		require.NoError(t, s.Send(tokens(`<message id="1"/> <message id="2"/>`).TokenReader()))
+		output, err := exchange(s, far, xmpp.HandlerFunc(func(w xmlstream.TokenReadEncoder, start *xml.StartElement) error {
+			s.Send(tokens(`<message id="4"/>`).TokenReader())
+			defer s.Send(tokens(`<message id="6"/>`).TokenReader())
+			return mux.New(stanza.NSClient, ping.Handle()).HandleXMPP(w, start)
+		}), `<iq type="set" id="3"><enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="n"/></iq>`+
+			`<iq type="get" id="5"><ping xmlns="urn:xmpp:ping"/></iq>`)
+		require.NoError(t, err)
+		require.Equal(t, []string{"1", "2", "3", "4", "5", "6"}, ids(output))
+		require.NotContains(t, output, "error")
+		require.ErrorIs(t, s.Send(tokens(`<message/>`).TokenReader()), xmpp.ErrOutputStreamClosed)
+	})
+}
+
+// TestReportsInStreamOrder lets several goroutines send. The client
+// acknowledges all stanzas but the last that it has received, so a notification
+// must have that one.
+func TestReportsInStreamOrder(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, far := newSession(t)
+		var unacked []string
+		observer := &push.Observer{Decided: func(_ uint64, _ time.Time, ev push.Event, _ *push.Decision, _ time.Duration) {
+			if ev, ok := ev.(push.HibernationStart); ok {
+				for _, st := range ev.Stanzas {
+					unacked = append(unacked, st.MessageID)
+				}
+			}
+		}}
+		host, _, err := pushhost.New(push.Config{Host: "example.com", Publisher: mellium.Publisher{}, Observer: observer}, push.New)
+		require.NoError(t, err)
+		s.Push = host.Open(pushhost.Client{JID: s.JID.String()})
+		s.Send(tokens(`<enabled xmlns="` + nsSM + `"/>`).TokenReader())
+		output, err := exchange(s, far, xmpp.HandlerFunc(func(w xmlstream.TokenReadEncoder, start *xml.StartElement) error {
+			if start.Name.Local != "presence" {
+				return nil
+			}
+			var wg sync.WaitGroup
+			defer wg.Wait()
+			for i := range 100 {
+				wg.Go(func() { s.Send(tokens(`<message id="s` + strconv.Itoa(i) + `"/>`).TokenReader()) })
+				w.Encode(stanza.Message{ID: "h" + strconv.Itoa(i)})
+			}
+			return nil
+		}), `<iq type="set" id="e"><enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="n"/></iq>`+
+			`<presence/><a xmlns="`+nsSM+`" h="50"/>`)
+		require.NoError(t, err)
+		s.Push.Disconnected()
+		require.NoError(t, host.Close(t.Context()))
+		require.Len(t, unacked, 151)
+		require.Equal(t, ids(output)[50:], unacked)
+	})
+}
+
+func TestUnansweredIQs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, far := newSession(t)
+		output, err := exchange(s, far, nil, `<iq type="get" id="none"/> <iq type="set" id="domain" to="example.com"/>`+
+			`<iq type="get" id="account" to="nurse@example.com"/><iq type="get" id="client" to="nurse@example.com/a"/>`+
+			`<iq type="get" id="remote" to="example.net"/><iq type="result" id="result"/><message id="message"/>`)
+		require.NoError(t, err)
+		require.Equal(t, []string{"none", "domain", "account"}, ids(output))
+		require.Equal(t, 3, strings.Count(output, "<service-unavailable"))
+	})
+}
+
+func TestFromCannotBeForged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, far := newSession(t)
+		var got []string
+		s.Received = func(e pushhost.Tokens) { got = append(got, attr(e[0].(xml.StartElement), "from")) }
+		_, err := exchange(s, far, mux.New(stanza.NSClient, mux.MessageFunc(stanza.NormalMessage, xml.Name{},
+			func(m stanza.Message, _ xmlstream.TokenReadEncoder) error {
+				got = append(got, m.From.String())
+				return nil
+			})), `<message xmlns:c="jabber:client" from="push.example.net" c:from="push.example.net"/>`)
+		require.NoError(t, err)
+		require.Equal(t, []string{s.JID.String(), s.JID.String()}, got)
+	})
+}
+
+func TestHandlerEncodes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, far := newSession(t)
+		output, err := exchange(s, far, xmpp.HandlerFunc(func(w xmlstream.TokenReadEncoder, _ *xml.StartElement) error {
+			return errors.Join(
+				w.Encode(ping.IQ{IQ: stanza.IQ{ID: "writer", Type: stanza.GetIQ}}),
+				w.Encode(tokens(`<message id="marshaler"/>`)),
+				w.Encode(tokens(`<message id="reader"/>`).TokenReader()),
+				w.Encode(stanza.Message{ID: "struct"}),
+				w.EncodeElement("text", tokens(`<x id="element"/>`)[0].(xml.StartElement)))
+		}), `<presence/>`)
+		require.NoError(t, err)
+		require.Equal(t, []string{"writer", "marshaler", "reader", "struct", "element"}, ids(output))
+	})
+}
+
+func TestStreamErrors(t *testing.T) {
+	fail := xmpp.HandlerFunc(func(xmlstream.TokenReadEncoder, *xml.StartElement) error { return errors.New("secret") })
+	for input, want := range map[string]string{
+		`<presence/>`: "undefined-condition",
+		`<message>` + strings.Repeat("x", push.MaxStanzaBytes) + `</message>`:      "policy-violation",
+		`<message>` + strings.Repeat("<a/>", push.MaxStanzaBytes/4) + `</message>`: "policy-violation",
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s, far := newSession(t)
+			output, err := exchange(s, far, fail, input)
+			require.Error(t, err)
+			require.Regexp(t, want+".*</stream:stream>$", output)
+			require.NotContains(t, output, "secret")
+		})
+	}
+}
+
+func TestSendRefusesPartOfAnElement(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, far := newSession(t)
+		require.ErrorIs(t, s.Send(tokens(`<message id="1"><body>`).TokenReader()), io.ErrUnexpectedEOF)
+		output, err := exchange(s, far, nil, "")
+		require.NoError(t, err)
+		require.Equal(t, "</stream:stream>", output)
+	})
+}
+
+func TestClientThatDoesNotRead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, far := newSession(t)
+		served := make(chan error)
+		go func() { served <- s.Serve(nil) }()
+		far.SetDeadline(time.Now().Add(time.Minute))
+		_, err := fmt.Fprint(far, strings.Repeat(`<iq type="get" id="1"/>`, 1000))
+		require.Error(t, err, "Serve reads requests although it cannot answer them")
+
+		message := tokens(`<message/>`)
+		for range 1 << 14 {
+			require.NoError(t, s.Send(message.TokenReader()))
+		}
+		require.ErrorContains(t, s.Send(message.TokenReader()), "does not read")
+		require.Error(t, <-served)
+	})
+}
+
+// TestServeEndsIfTheClientDoesNotRead ends the input while a stanza is queued.
+func TestServeEndsIfTheClientDoesNotRead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, far := newSession(t)
+		s.Send(tokens(`<message/>`).TokenReader())
+		go fmt.Fprint(far, "</stream:stream>")
+		require.NoError(t, s.Serve(nil))
+	})
+}
