@@ -1,0 +1,84 @@
+package main
+
+import (
+	"bytes"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/xml"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
+	"mellium.im/xmpp/jid"
+
+	"github.com/xmpp-push/push/pushtest"
+)
+
+// TestIntegration runs in virtual time.
+func TestIntegration(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) { integration(t, net.Pipe) })
+}
+
+func integration(t *testing.T, pipe func() (near, far net.Conn)) {
+	pushtest.Integration(t, func(t testing.TB, service func([]byte) [][]byte) pushtest.Server {
+		link, far := pipe()
+		go otherServer(far, service)
+		s, err := newServer(jid.MustParse(pushtest.Host), selfSigned(t), link, "secret")
+		require.NoError(t, err)
+		go s.link.Serve(s)
+		t.Cleanup(func() { s.push.Close(t.Context()); link.Close() })
+		return pushtest.Clients(t, pushtest.ClientConfig{
+			Dial: func() (net.Conn, error) {
+				near, far := pipe()
+				go s.serve(far)
+				return near, nil
+			},
+			AddAccount: func(name, password string) error { s.passwords.Store(name, password); return nil },
+			Route:      func(stanza []byte) { far.Write(stanza) },
+		})
+	})
+}
+
+// TestIntegrationOverTCP takes four minutes.
+func TestIntegrationOverTCP(t *testing.T) {
+	if os.Getenv("PUSH_TEST_FULL") == "" {
+		t.Skip("set PUSH_TEST_FULL=1")
+	}
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	defer l.Close()
+	integration(t, func() (near, far net.Conn) {
+		return must(net.Dial("tcp", l.Addr().String())), must(l.Accept())
+	})
+}
+
+// otherServer accepts the component, and passes its stanzas to service.
+func otherServer(conn net.Conn, service func([]byte) [][]byte) {
+	defer conn.Close()
+	var text bytes.Buffer
+	d := xml.NewDecoder(io.TeeReader(conn, &text))
+	d.Token()
+	fmt.Fprint(conn, `<s:stream xmlns:s="http://etherx.jabber.org/streams" xmlns="jabber:component:accept" id="1">`)
+	d.Decode(new(struct{}))
+	fmt.Fprint(conn, `<handshake/>`)
+	for start := d.InputOffset(); d.Decode(new(struct{})) == nil; start = d.InputOffset() {
+		for _, reply := range service(text.Bytes()[start:d.InputOffset()]) {
+			conn.Write(reply)
+		}
+	}
+}
+
+func selfSigned(t testing.TB) *tls.Config {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	require.NoError(t, err)
+	der, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{}, &x509.Certificate{}, key.Public(), key)
+	require.NoError(t, err)
+	return &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}}
+}
