@@ -1,6 +1,7 @@
 package mellium_test
 
 import (
+	"bytes"
 	"context"
 	"crypto/rand"
 	"encoding/xml"
@@ -48,7 +49,8 @@ type build struct {
 // server is a server without TLS that chooses the resources itself.
 type server struct {
 	build
-	push *pushhost.Host
+	push   *pushhost.Host
+	remote func(stanza []byte) [][]byte
 
 	// mu guards clients and their fields.
 	mu      sync.Mutex
@@ -207,10 +209,18 @@ func (s *server) route(e pushhost.Tokens) {
 	if parsed, _ := push.ReadStanza("", e.TokenReader()); s.archive && parsed.Body != "" && st.Type == "chat" {
 		id = rand.Text()
 	}
-	if isMessage && st.From.Domainpart() == pushtest.Host && s.mistake != "no Message for the sender" {
+	if isMessage && st.From.Domainpart() == pushtest.Host && s.mistake != "no Message for the sender" &&
+		(st.To.Domainpart() == pushtest.Host || s.mistake != "no Message for other servers") {
 		s.push.Message(st.From.String(), id, e)
 	}
 	if st.To.Domainpart() != pushtest.Host {
+		var text bytes.Buffer
+		w := xml.NewEncoder(&text)
+		xmlstream.Copy(w, xmlstream.RemoveAttr(func(_ xml.StartElement, a xml.Attr) bool {
+			return a.Name.Local == "xmlns"
+		})(xmlstream.Map(xml.CopyToken)(e.TokenReader())))
+		w.Flush()
+		s.remote(text.Bytes())
 		return
 	}
 	if isMessage {
@@ -231,7 +241,7 @@ func (s *server) route(e pushhost.Tokens) {
 
 // start is the argument of pushtest.Integration.
 func (b build) start(t testing.TB, service func([]byte) [][]byte) pushtest.Server {
-	s, router := &server{build: b}, &push.Router{Host: pushtest.Host}
+	s, router := &server{build: b, remote: service}, &push.Router{Host: pushtest.Host}
 	router.Send = func(_ context.Context, _ string, iq []byte) error {
 		_, err := router.HandleReply(service(iq)[0])
 		return err
@@ -272,13 +282,24 @@ type failures struct {
 	strings.Builder
 }
 
+func (f *failures) Log(...any)                        {}
+func (f *failures) Failed() bool                      { return f.Len() > 0 }
 func (f *failures) Errorf(format string, args ...any) { fmt.Fprintf(f, format+"\n", args...) }
 func (f *failures) Fatalf(format string, args ...any) { f.Errorf(format, args...); runtime.Goexit() }
 
 func TestIntegrationNamesMistakes(t *testing.T) {
 	for b, want := range map[build]string{
-		{sm: true, mistake: "no <r/>"}: "sends <r/> after each message",
-		{mistake: "no Features"}:       "does not announce push",
+		{sm: true, mistake: "no <r/>"}:                                               "sends <r/> after each message",
+		{mistake: "no Message for the sender"}:                                       "Host.Message was not called for the sender",
+		{sm: true, archive: true, local: true, mistake: "no Message for the sender"}: "Host.Message was not called for the sender",
+		{mistake: "no Message for other servers"}:                                    "Host.Message was not called for the sender",
+		{mistake: "no Offline"}:                                                      "Host.Offline was not called",
+		{sm: true, mistake: "no Offline"}:                                            "Host.Offline was not called",
+		{mistake: "no Close"}:                                                        "without Session.Close",
+		{archive: true, mistake: "no Close"}:                                         "without Session.Close",
+		{sm: true, archive: true, mistake: "no Close at logout"}:                     "without Session.Close",
+		{sm: true, archive: true, mistake: "no Close at expiry"}:                     "without Session.Close",
+		{mistake: "no Features"}:                                                     "does not announce push",
 	} {
 		t.Run(fmt.Sprintf("%+v", b), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -289,6 +310,11 @@ func TestIntegrationNamesMistakes(t *testing.T) {
 				}()
 				<-done
 				require.Contains(t, f.String(), want)
+				for _, call := range []string{"Host.Message was", "Host.Offline was", "without Session.Close"} {
+					if !strings.Contains(want, call) {
+						require.NotContains(t, f.String(), call)
+					}
+				}
 			})
 		})
 	}

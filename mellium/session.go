@@ -32,8 +32,8 @@ import (
 //
 // A server with stream management (XEP-0198) sets Received and Reply, to count
 // and keep stanzas. When the connection is lost, it calls Push.Disconnected and
-// keeps calling Send. After Push.Resumed, it creates a new Session with the same
-// Push, and passes the unacknowledged stanzas to Send again.
+// keeps calling Send. After Push.Resumed, it creates a new Session with the
+// same Push, and passes the unacknowledged stanzas to Send again.
 type Session struct {
 	// Stream is the client's stream, after a resource is bound. Required.
 	Stream *xmpp.Session
@@ -158,6 +158,7 @@ func (s *Session) Serve(h xmpp.Handler) (err error) {
 	s.Stream.Conn().SetWriteDeadline(time.Now().Add(closeTimeout))
 	if streamErr := stream.UndefinedCondition; err == io.EOF {
 		err = nil
+		s.Push.FromClient(pushhost.XML("</stream:stream>"))
 	} else {
 		errors.As(err, &streamErr)
 		s.Send(streamErr.TokenReader())

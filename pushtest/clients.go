@@ -107,10 +107,10 @@ type client struct {
 	*clients
 	account, resource, jid string
 
-	hasArchive  bool   // whether the account announces an archive
-	resumeID    string // empty if the session cannot be resumed
-	pushRequest []byte // the last request to enable or disable push
-	*stream            // nil without a connection
+	hasArchive bool     // whether the account announces an archive
+	resumeID   string   // empty if the session cannot be resumed
+	requests   [][]byte // the requests to enable or disable push
+	*stream             // nil without a connection
 
 	handled atomic.Uint32 // the number h of XEP-0198 §4
 }
@@ -229,7 +229,11 @@ func (c *client) login() {
 	if c.hasArchive = strings.Contains(info, `var="urn:xmpp:mam:`); !strings.Contains(info, `var="`+push.NS+`"`) {
 		c.check("disco#info", fmt.Errorf("the account does not announce push; add push.Offer.Features to\n%s", info))
 	}
-	c.Send(c.pushRequest) // the server may have chosen another resource
+	requests := c.requests // the server may have chosen another resource
+	c.requests = nil
+	for _, request := range append(requests, nil) {
+		c.Send(request)
+	}
 }
 
 // read reads a stream to its end. It never waits for the server, because a
@@ -307,7 +311,7 @@ func (c *client) Send(stanza []byte) {
 		if reply := c.await("iq", e.attr("id")); reply.attr("type") != "result" {
 			c.check("<"+e.Children[0].XMLName.Local+"/> of push", fmt.Errorf("the server sent\n%s", reply))
 		}
-		c.pushRequest = stanza
+		c.requests = append(c.requests, stanza)
 	}
 	c.discover()
 	c.acknowledge(c.stream)

@@ -103,9 +103,10 @@ type RemoteRooms interface {
 // Integration tests whether a server passes the right events to its Engine. It
 // simulates accounts and their devices, and checks the publishes.
 //
-// Integration calls newServer once. newServer must return a server for the
-// domain Host, and register its cleanup with t.Cleanup. The server's Engine
-// must have the default Policy, except that Delay may be shorter.
+// Integration calls newServer once. newServer must start a server for the
+// domain Host, and register its cleanup with t.Cleanup. It usually returns the
+// result of [Clients]. The server's Engine must have the default Policy, except
+// that Delay may be shorter.
 //
 // The function service simulates all push services. The server must pass every
 // publish to service, whatever the address of the publish is. It must treat the
@@ -117,7 +118,8 @@ type RemoteRooms interface {
 // During the test, every new Engine checks whether it is used correctly, as if
 // Strict were set in its [push.Config]. At the end, Integration reports the
 // misuses of the server's Engine ([push.Engine.Misuses]), and those of package
-// pushhost if the server uses it.
+// pushhost if the server uses it. It also names a missing call of
+// Session.Close or Host.Offline, and of Host.Message for a sender.
 //
 // Each check waits two seconds for unexpected publishes. With a real server,
 // Integration takes about three minutes. In a testing/synctest bubble, it takes
@@ -130,6 +132,9 @@ func Integration(
 	defer func() { // also if a scenario calls Fatalf: a misuse may explain the failure
 		for _, e := range watched() {
 			s.checkMisuses(e.(checked))
+		}
+		if s.isCertain || t.Failed() && s.missingCall != "" {
+			s.Errorf("%s", s.missingCall)
 		}
 	}()
 	func() {
@@ -169,6 +174,7 @@ func Integration(
 		s.Log("scenario:", s.name)
 		c.play(s)
 		s.wantPushes("afterwards")
+		s.findMissingCall()
 		s.mu.Lock()
 		any := s.published
 		s.mu.Unlock()
@@ -185,7 +191,7 @@ type checked interface{ Misuses() []push.MisuseStatus }
 // isUsed reports whether the server has used e. Otherwise e belongs to another
 // test that runs at the same time.
 func (s *story) isUsed(e any) bool {
-	hasSeen := probe.Opened
+	hasSeen := func(host any, account string) bool { return probe.CallsFor(host, account).Open > 0 }
 	if _, ok := e.(*push.Engine); ok {
 		hasSeen = probe.Checked
 	}
@@ -204,6 +210,35 @@ func (s *story) usesPushhost() bool {
 		_, isEngine := e.(*push.Engine)
 		return !isEngine && s.isUsed(e)
 	})
+}
+
+// calls returns the calls of package pushhost for Juliet's account in the
+// current scenario. They are zero if the server does not use that package.
+func (s *story) calls() (sum probe.Calls) {
+	for _, e := range s.started {
+		if _, isEngine := e.(*push.Engine); !isEngine {
+			n := probe.CallsFor(e, s.account("juliet")+"@"+Host)
+			sum = probe.Calls{Open: sum.Open + n.Open, Close: sum.Close + n.Close,
+				Message: sum.Message + n.Message, Archived: sum.Archived + n.Archived, Offline: sum.Offline + n.Offline}
+		}
+	}
+	return sum
+}
+
+// findMissingCall sets s.missingCall after a scenario, when all its sessions
+// have ended. The first scenario sends messages to an account without sessions.
+func (s *story) findMissingCall() {
+	switch n := s.calls(); {
+	case s.missingCall != "":
+	case n.Close < n.Open:
+		s.missingCall = s.name + ": a session has ended without Session.Close; " +
+			"call it after a logout, and when a lost connection is not resumed"
+		// The author's own Devices may be unable to let a session expire.
+		s.isCertain = s.storyNumber == 1 || s.client != nil
+	case s.storyNumber == 1 && n.Message > 0 && n.Archived+n.Offline == 0:
+		s.missingCall = "a message to an account without sessions had no archive ID, " +
+			"and Host.Offline was not called; call it for each message that is stored offline"
+	}
 }
 
 // checkMisuses reports misuses of e, if the server has used e.
@@ -232,6 +267,8 @@ type story struct {
 	canResume    bool    // whether the server has stream management
 	runID        uint32  // random number in the names of accounts and the IDs of stanzas
 	name         string  // name of the current scenario
+	missingCall  string  // the first call of package pushhost that may explain a failure
+	isCertain    bool    // set if missingCall is a failure by itself
 	storyNumber  int     // number of the current scenario, from 1
 	stanzaNumber int     // number of stanzas created
 
@@ -239,6 +276,7 @@ type story struct {
 	mu        sync.Mutex
 	pushes    []element         // publishes since the last call of wantPushes
 	published bool              // set when service has received a publish
+	sentAway  bool              // set when service has received a message with a body
 	failures  map[string]string // maps nodes to the errors with which service replies
 }
 
@@ -253,11 +291,12 @@ func (s *story) serve(iq []byte) [][]byte {
 		s.Errorf("an IQ cannot be parsed: %v\n%q", err, iq)
 		return nil
 	}
-	if e.find("publish").XMLName.Local == "" {
-		return nil // another stanza to a remote server
-	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if e.find("publish").XMLName.Local == "" { // another stanza to a remote server
+		s.sentAway = s.sentAway || e.find("body").Text != "" && e.attr("to") == "romeo@example.net"
+		return nil
+	}
 	s.pushes, s.published = append(s.pushes, e), true
 	return [][]byte{reply(&e, s.failures[e.find("publish").attr("node")])}
 }
@@ -300,6 +339,16 @@ func (s *story) enable(d Device, account, resource string) {
 	d.Send(fmt.Appendf(nil, `<iq type="set" id="%s"><enable xmlns="urn:xmpp:push:0" jid="%s" node="%s"><x xmlns="jabber:x:data" type="submit">`+
 		`<field var="FORM_TYPE"><value>http://jabber.org/protocol/pubsub#publish-options</value></field><field var="secret"><value>s&amp;&lt;</value></field></x></enable></iq>`,
 		s.id(), Service, s.node(account, resource)))
+}
+
+// alive lets a device send a request without an effect, and returns the device.
+// Without stream management, only that shows package pushhost that the device
+// has received the earlier messages.
+func (s *story) alive(d Device) Device {
+	if s.usesPushhost() && (s.client == nil || !s.canResume) {
+		d.Send(fmt.Appendf(nil, `<iq type="set" id="%s"><disable xmlns="urn:xmpp:push:0" jid="%s" node="none"/></iq>`, s.id(), Service))
+	}
+	return d
 }
 
 func (s *story) id() string {

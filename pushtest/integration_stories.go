@@ -46,7 +46,7 @@ func storySleep(s *story) {
 	node := s.node("juliet", "phone")
 	s.server.Route(s.message("juliet", body))
 	s.wantPushes("a message to a connected phone")
-	phone.Cut()
+	s.alive(phone).Cut()
 	s.wantPushes("the connection is lost, with everything acknowledged")
 	s.server.Route(s.message("juliet", body))
 	s.wantPushes("a message to a phone that sleeps", node+"!")
@@ -55,7 +55,7 @@ func storySleep(s *story) {
 	s.server.Resume(phone)
 	s.server.Route(s.message("juliet", body))
 	s.wantPushes("a message after the resumption")
-	phone.Cut()
+	s.alive(phone).Cut()
 	s.server.Route(s.message("juliet", body))
 	s.wantPushes("a message after the second cut", node+"!")
 	phone.Close()
@@ -66,7 +66,7 @@ func storySleep(s *story) {
 	s.enable(phone, "juliet", "phone")
 	s.server.Route(s.message("juliet", body))
 	s.wantPushes("a message after the new login")
-	phone.Close()
+	s.alive(phone).Close()
 }
 
 // raiseArchived says how to notify a device without a session, while another
@@ -89,7 +89,7 @@ func storyResumed(s *story) {
 		"a message to a phone that is back, and a tablet that is not"+raiseArchived,
 		s.ifArchived(s.node("juliet", "tablet")+"!"),
 	)
-	phone.Cut()
+	s.alive(phone).Cut()
 	s.server.Route(s.message("juliet", body))
 	s.wantPushes(
 		"a message to a phone that sleeps and a tablet that is gone"+raiseArchived,
@@ -97,7 +97,7 @@ func storyResumed(s *story) {
 	)
 	s.server.Resume(phone)
 	s.wantPushes("the resumption that brings the message")
-	phone.Close()
+	s.alive(phone).Close()
 }
 
 func storyStalled(s *story) {
@@ -145,7 +145,7 @@ func storyReceived(s *story) {
 	s.server.Route(s.message("juliet", body))
 	s.wantPushes("a message to a connected phone and a tablet that sleeps (queue it for the tablet too, and raise StanzaQueued)",
 		s.ifKept(s.node("juliet", "tablet")+"!"))
-	phone.Close()
+	s.alive(phone).Close()
 	tablet.Close()
 	s.wantPushes("both sessions end (raise no Offline for a message that a client has acknowledged)")
 }
@@ -173,11 +173,11 @@ func storyTwoDevices(s *story) {
 		"a message to a laptop that is connected, and a phone that is not"+raiseArchived,
 		s.ifArchived(phoneNode+"!"),
 	)
-	laptop.Cut()
+	s.alive(laptop).Cut()
 	s.server.Route(s.message("juliet", body))
 	s.wantPushes("a message while the laptop sleeps", s.ifArchived(phoneNode+"!"), laptopNode+"!")
 	s.server.Resume(laptop)
-	laptop.Close()
+	s.alive(laptop).Close()
 	s.server.Route(s.message("nurse", body))
 	s.wantPushes("a message to another account", s.node("nurse", "phone")+"!")
 }
@@ -213,7 +213,7 @@ func storyAsleep(s *story) {
 	)
 	s.server.Resume(phone)
 	s.wantPushes("the phone resumes its session")
-	phone.Close()
+	s.alive(phone).Close()
 	laptop.Close()
 }
 
@@ -233,7 +233,7 @@ func storyRoom(s *story) {
 	phoneNode, laptopNode := s.node("juliet", "phone"), s.node("juliet", "laptop")
 	say(phone, laptop)
 	s.wantPushes("a room's message while both devices are in it (raise one RoomMessage, with the IDs of both sessions in Joined)")
-	phone.Cut()
+	s.alive(phone).Cut()
 	say(phone, laptop)
 	s.wantPushes("a room's message while the phone, which is in it, sleeps", phoneNode+"!")
 	say(laptop)
@@ -243,7 +243,7 @@ func storyRoom(s *story) {
 	s.wantPushes("a room's message while the phone has no session", phoneNode+"!")
 	say()
 	s.wantPushes("a room's message while no device is in it", phoneNode+"!", laptopNode+"!")
-	laptop.Close()
+	s.alive(laptop).Close()
 }
 
 // remoteRoom is a room of another server in which Juliet's phone and laptop
@@ -346,12 +346,20 @@ func storyOwn(s *story) {
 		nil, `<message type="chat" to="romeo@example.net" id="%s">%s</message>`, s.id(), body,
 	))
 	s.wantPushes("the laptop sends a message")
+	before := s.calls()
 	laptop.Send(fmt.Appendf(
 		nil, `<message type="chat" to="%s@%s" id="%s">%s</message>`, s.account("nurse"), Host,
 		s.id(), body,
 	))
 	s.wantPushes("the laptop sends a message to another account here", s.node("nurse", "phone")+"!")
-	laptop.Close()
+	s.alive(laptop).Close()
+	s.mu.Lock()
+	sentAway := s.sentAway // otherwise the server may have refused the first message
+	s.mu.Unlock()
+	if n := s.calls(); n.Open > 0 && (n.Message == before.Message || sentAway && before.Message == 0) {
+		s.Errorf("%s: Host.Message was not called for the sender's account; call it for each message "+
+			"that an account sends, or phones ring for chats that the user has answered", s.name)
+	}
 }
 
 func storyCall(s *story) {

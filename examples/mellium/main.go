@@ -1,7 +1,7 @@
 // Command mellium is a small XMPP server with push notifications, built on
 // mellium.im/xmpp. Its users log in, chat, and get their offline messages. It
-// has no rosters, no archive and no stream management, and drops stanzas that it
-// cannot deliver.
+// has no rosters, no archive and no stream management, and drops stanzas that
+// it cannot deliver.
 //
 // mellium.im/xmpp cannot log in to other servers. So the program is a component
 // (XEP-0114) of a server such as Prosody, which passes on its publishes and all
