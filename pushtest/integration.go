@@ -118,8 +118,8 @@ type RemoteRooms interface {
 // During the test, every new Engine checks whether it is used correctly, as if
 // Strict were set in its [push.Config]. At the end, Integration reports the
 // misuses of the server's Engine ([push.Engine.Misuses]), and those of package
-// pushhost if the server uses it. It also names a missing call of
-// Session.Close or Host.Offline, and of Host.Message for a sender.
+// pushhost if the server uses it. It also names missing calls of that package:
+// Close for a session, Offline, and Message for a sender.
 //
 // Each check waits two seconds for unexpected publishes. With a real server,
 // Integration takes about three minutes. In a testing/synctest bubble, it takes
