@@ -251,7 +251,7 @@ func TestEditedStreamIsReported(t *testing.T) {
 // but waits and logs the reason.
 func TestJoinWaitsForThirdServer(t *testing.T) {
 	t.Parallel()
-	addrs := freeAddrs(t, 3)
+	addrs := freeAddrs(3)
 	run := func(i int) *embedded.Server {
 		return start(t, embedded.Config{Node: fmt.Sprint("s", i), Cluster: addrs[i], Routes: slices.Delete(slices.Clone(addrs), i, i+1), Secret: "s3cret"})
 	}

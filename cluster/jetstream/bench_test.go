@@ -30,7 +30,7 @@ var synced = flag.Bool("sync", false, "in benchmarks, servers sync each append t
 // benchCluster starts servers and nodes in this process.
 func benchCluster(b *testing.B, servers int, wait bool, host push.Config) []*jetstream.Node {
 	b.Helper()
-	addrs := freeAddrs(b, servers)
+	addrs := freeAddrs(servers)
 	nodes := make([]*jetstream.Node, servers)
 	running := make([]*embedded.Server, servers)
 	// Close all nodes before the first server, because a node needs most of the

@@ -93,7 +93,7 @@ func TestEditedRetention(t *testing.T) {
 // and continue.
 func TestEditedCopies(t *testing.T) {
 	t.Parallel()
-	addrs := freeAddrs(t, 3)
+	addrs := freeAddrs(3)
 	var first *embedded.Server
 	for i, addr := range addrs {
 		srv := start(t, embedded.Config{Node: fmt.Sprint("n", i), Cluster: addr, Routes: addrs, Secret: "s3cret"})

@@ -10,7 +10,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"math/rand/v2"
 	"net"
 	"net/http"
 	"os"
@@ -29,6 +28,7 @@ import (
 	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
+	"github.com/xmpp-push/push/internal/freeport"
 )
 
 // This file starts processes, each with an embedded server and a node. The test
@@ -196,28 +196,12 @@ type proc struct {
 	addr string
 }
 
-var nextPort atomic.Int64
-
-// freeAddrs returns addresses for servers that listen later. The ports are
-// below the range that operating systems use for outgoing connections, and no
-// other test uses them. Otherwise a server of another test could join the
-// cluster.
-func freeAddrs(t testing.TB, n int) (addrs []string) {
-	t.Helper()
-	nextPort.CompareAndSwap(0, int64(10000+rand.IntN(20000)))
-	for range 1000 {
-		if len(addrs) == n {
-			return addrs
-		}
-		l, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", 10000+(nextPort.Add(1)-10000)%20000))
-		if err != nil {
-			continue
-		}
-		addrs = append(addrs, l.Addr().String())
-		require.NoError(t, l.Close())
+// freeAddrs returns addresses for servers that listen later.
+func freeAddrs(n int) (addrs []string) {
+	for range n {
+		addrs = append(addrs, freeport.Addr().String())
 	}
-	t.Fatal("no port is free between 10000 and 30000")
-	return nil
+	return addrs
 }
 
 // newFleet prepares n processes. If link is not nil, it returns the address at
@@ -237,7 +221,7 @@ func newFleet(t *testing.T, n int, change func(*childConfig), link func(from, to
 	srv := &http.Server{Handler: http.HandlerFunc(f.publish)}
 	go func() { _ = srv.Serve(l) }()
 	t.Cleanup(func() { _ = srv.Close() })
-	addrs := freeAddrs(t, n)
+	addrs := freeAddrs(n)
 	for i := range n {
 		cfg := childConfig{Name: fmt.Sprint("n", i), Dir: t.TempDir(), Parent: f.url, Partitions: 16}
 		if n > 1 {

@@ -26,6 +26,7 @@ import (
 	"mellium.im/xmpp/stanza"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/freeport"
 	"github.com/xmpp-push/push/mellium"
 )
 
@@ -79,48 +80,25 @@ func prosody(t *testing.T) int {
 	path, err := exec.LookPath("prosody")
 	needPeer(t, err, "install it with: apt-get install prosody")
 	dir := t.TempDir()
-	for try := range 3 { // another process may take the port before Prosody does
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		require.NoError(t, err)
-		port := l.Addr().(*net.TCPAddr).Port
-		l.Close()
-		config := filepath.Join(dir, fmt.Sprintf("prosody-%d.cfg.lua", try))
-		require.NoError(t, os.WriteFile(config, fmt.Appendf(nil, prosodyConfig, filepath.Join(dir, "pid"), dir, port), 0o600))
-		var log bytes.Buffer
-		cmd := exec.Command(path, "-F", "--config", config)
-		cmd.Stdout, cmd.Stderr = &log, &log
-		require.NoError(t, cmd.Start())
-		ended := make(chan struct{})
-		go func() {
-			_ = cmd.Wait()
-			close(ended)
-		}()
-		stop := func() {
-			_ = cmd.Process.Kill()
-			<-ended
+	addr := freeport.Addr()
+	config := filepath.Join(dir, "prosody.cfg.lua")
+	require.NoError(t, os.WriteFile(config, fmt.Appendf(nil, prosodyConfig, filepath.Join(dir, "pid"), dir, addr.Port), 0o600))
+	var log bytes.Buffer
+	cmd := exec.Command(path, "-F", "--config", config)
+	cmd.Stdout, cmd.Stderr = &log, &log
+	require.NoError(t, cmd.Start())
+	t.Cleanup(func() {
+		_ = cmd.Process.Kill()
+		_ = cmd.Wait()
+		if t.Failed() {
+			t.Logf("output of Prosody:\n%s", log.String())
 		}
-		for began := time.Now(); time.Since(began) < 20*time.Second; {
-			if c, err := net.Dial("tcp", fmt.Sprintf("127.0.0.1:%d", port)); err == nil {
-				c.Close()
-				t.Cleanup(func() {
-					stop()
-					if t.Failed() {
-						t.Logf("output of Prosody:\n%s", log.String())
-					}
-				})
-				return port
-			}
-			select {
-			case <-ended:
-				began = time.Time{}
-			case <-time.After(20 * time.Millisecond): // the process has no other way to say that it listens
-			}
-		}
-		stop()
-		t.Logf("Prosody does not listen:\n%s", log.String())
-	}
-	t.Fatal("Prosody does not start")
-	return 0
+	})
+	require.Eventually(t, func() bool {
+		c, err := net.Dial("tcp", addr.String())
+		return err == nil && c.Close() == nil
+	}, time.Minute, 20*time.Millisecond, "Prosody does not listen")
+	return addr.Port
 }
 
 // connect returns a session as a component, served by handler.

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push/internal/freeport"
 )
 
 // link forwards connections to an address until it is cut.
@@ -83,9 +85,7 @@ func election(t *testing.T) time.Duration {
 	}
 	var addrs [servers]string
 	for i := range addrs {
-		l := listen()
-		addrs[i] = l.Addr().String()
-		require.NoError(t, l.Close())
+		addrs[i] = freeport.Addr().String()
 	}
 	var links [servers][]*link // links that begin or end at a server
 	var all [servers]*Server

@@ -18,6 +18,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/xmpp-push/push"
 	"golang.org/x/net/dns/dnsmessage"
+
+	"github.com/xmpp-push/push/internal/freeport"
 )
 
 // srv is a DNS server that only returns the ports of XMPP servers.
@@ -84,7 +86,7 @@ func TestPublishToOtherServer(t *testing.T) {
 	dns := &srv{ports: make(map[string]int)}
 	dns.resolve(t)
 	listen := func(domain string) func(*jackalserver.Config) {
-		port := freePort(t)
+		port := freeport.Addr().Port
 		dns.ports["_xmpp-server._tcp."+domain+"."] = port
 		return func(c *jackalserver.Config) {
 			c.S2S.Listeners = s2s.ListenersConfig{{

@@ -14,7 +14,6 @@ import (
 	"fmt"
 	"io"
 	"math/big"
-	mathrand "math/rand/v2"
 	"net"
 	"os"
 	"path/filepath"
@@ -41,6 +40,8 @@ import (
 	pushjackal "github.com/xmpp-push/push/hosts/jackal"
 	"github.com/xmpp-push/push/trace"
 	"google.golang.org/grpc"
+
+	"github.com/xmpp-push/push/internal/freeport"
 )
 
 const (
@@ -128,7 +129,7 @@ func startWith(t *testing.T, dir string, cfg pushjackal.Config, change func(*jac
 	jc.Modules.Offline.QueueSize, jc.Modules.Mam.QueueSize = 100, 100
 	jc.Modules.Stream.RequestAckInterval, jc.Modules.Stream.WaitForAckTimeout, jc.Modules.Stream.MaxQueueSize = time.Hour, time.Hour, 250
 	port := func() (int, string) {
-		p := freePort(t)
+		p := freeport.Addr().Port
 		return p, fmt.Sprint("127.0.0.1:", p)
 	}
 	client := c2s.ListenerConfig{
@@ -173,20 +174,6 @@ func startWith(t *testing.T, dir string, cfg pushjackal.Config, change func(*jac
 		ts.seen.compare(t, &tape)
 	})
 	return ts
-}
-
-// freePort returns an unused port. It is outside the range that operating
-// systems use for outgoing connections. Otherwise such a connection could take
-// the port before the server listens.
-func freePort(t *testing.T) int {
-	t.Helper()
-	for {
-		port := 10000 + mathrand.IntN(20000)
-		if l, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port)); err == nil {
-			require.NoError(t, l.Close())
-			return port
-		}
-	}
 }
 
 // stop stops the server, and fails if Strict has found a mistake. Further calls

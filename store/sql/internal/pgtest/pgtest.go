@@ -23,6 +23,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/xmpp-push/push/internal/freeport"
 )
 
 // Server is a PostgreSQL server without passwords. It is not safe for
@@ -187,13 +189,7 @@ func (s *Server) Standby(tb testing.TB) *Server {
 
 // prepare returns a server that has a port and an empty directory.
 func prepare(bin string, durable bool) (*Server, error) {
-	s := &Server{bin: bin, durable: durable}
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return nil, err
-	}
-	s.port = l.Addr().(*net.TCPAddr).Port
-	_ = l.Close()
+	s := &Server{bin: bin, durable: durable, port: freeport.Addr().Port}
 	s.URL = fmt.Sprintf("postgres://postgres@127.0.0.1:%d/postgres?sslmode=disable", s.port)
 	if os.Getuid() == 0 { // the server refuses root
 		u, err := user.Lookup("postgres")
@@ -204,6 +200,7 @@ func prepare(bin string, durable bool) (*Server, error) {
 		gid, _ := strconv.Atoi(u.Gid)
 		s.credential = &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}
 	}
+	var err error
 	if s.Dir, err = os.MkdirTemp("", "pgtest"); err != nil {
 		return nil, err
 	}
