@@ -57,11 +57,15 @@ func (d *disk) fail() {
 	require.NoError(d.t, err, "%s", out)
 }
 
+// maxLost is the time whose events docs/cluster.md allows to be lost. NATS
+// begins to write one second after its last write has ended.
+const maxLost = 2 * time.Second
+
 // TestPowerFailure simulates power failures while clients enable push. A
 // registration whose client got a reply must exist afterwards. This applies if
 // all servers run on one machine, if one of three machines fails, and if all
-// fail with Sync set. Without Sync, registrations may be lost if they are less
-// than a second old, plus the time for a write.
+// fail with Sync set. Without Sync, only registrations younger than maxLost may
+// be lost.
 func TestPowerFailure(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -81,15 +85,8 @@ func TestPowerFailure(t *testing.T) {
 	}
 	t.Run("all three", func(t *testing.T) {
 		t.Parallel()
-		// A busy machine may need longer for a write. Without SyncEvery, the
-		// servers would lose everything each time.
-		for _, limit := range []time.Duration{2 * time.Second, 8 * time.Second, 20 * time.Second} {
-			if _, oldest := powerFailure(t, 3, 3, false, limit); oldest <= limit {
-				return
-			}
-			t.Logf("a registration was lost that was older than %v", limit)
-		}
-		t.Error("the servers do not write their data to disk in time")
+		_, oldest := powerFailure(t, 3, 3, false, maxLost)
+		assert.LessOrEqual(t, oldest, maxLost, "age of the oldest registration that was lost")
 	})
 }
 
@@ -145,12 +142,15 @@ func powerFailure(t *testing.T, servers, fail int, always bool, limit time.Durat
 	}
 	time.Sleep(limit + 3*time.Second)
 	require.Eventually(t, func() bool { mu.Lock(); defer mu.Unlock(); return len(list) > 50 }, time.Minute, 10*time.Millisecond)
-	var kills sync.WaitGroup
-	for _, p := range f.procs[:fail] {
-		kills.Go(p.kill)
-	}
-	kills.Wait()
+	// The power fails now. The processes then need some time to exit, in which
+	// they write nothing.
 	failed := time.Now()
+	for _, p := range f.procs[:fail] {
+		require.NoError(t, p.cmd.Process.Kill())
+	}
+	for _, p := range f.procs[:fail] {
+		p.kill()
+	}
 	for _, d := range disks[:fail] {
 		d.fail()
 	}
