@@ -503,6 +503,7 @@ func readPublish(rec *Record, l *line) error {
 		if reply.Condition, reply.Type = l.Condition, l.ErrorType; reply.OK() {
 			return errors.New("error_type and condition are missing")
 		}
+		reply.Detail = l.Error
 	}
 	rec.Reply = &Reply{user, k, reply, l.Outcome}
 	return nil

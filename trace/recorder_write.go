@@ -212,10 +212,11 @@ func (w *Writer) Dropped(at time.Time, d *Dropped) []byte {
 // Reply returns the line of a publish's result. outcome is the token of the
 // push.Outcome, or empty if it is unknown.
 func (w *Writer) Reply(at time.Time, account string, k push.Key, r push.Reply, outcome string) []byte {
-	l := written{Type: "publish-result", Outcome: outcome, NotBefore: millis(r.NotBefore)}
+	l := written{Type: "publish-result", Outcome: outcome, NotBefore: millis(r.NotBefore),
+		Error: strings.ToValidUTF8(r.Detail, "\uFFFD")}
 	switch {
 	case r.Missing:
-		l.Type, l.Missing, l.Error = "publish-error", true, strings.ToValidUTF8(r.Detail, "\uFFFD")
+		l.Type, l.Missing = "publish-error", true
 	case r.Vetoed != "":
 		l.Vetoed = r.Vetoed
 	case !r.OK():

@@ -9,7 +9,6 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
 	"github.com/xmpp-push/push/internal/hostcall"
-	"github.com/xmpp-push/push/internal/words"
 )
 
 // Publish sends a notification.
@@ -88,10 +87,8 @@ func (n *Node) callPublisher(ctx context.Context, note push.Notification, onTime
 		reply := push.Reply{Missing: true, Detail: "the Publisher panicked"}
 		defer func() { replies <- reply }()
 		_ = f.Guard(func() error {
-			err := n.cfg.Push.Publisher.Publish(ctx, &note)
-			if reply = push.ReplyOf(err); reply.Missing {
-				reply.Detail = words.Cut(err.Error(), 200)
-			}
+			sent := note // the Publisher may modify note
+			reply = sent.ReplyOf(n.cfg.Push.Publisher.Publish(ctx, &note))
 			return nil
 		})
 	}()
