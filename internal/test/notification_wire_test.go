@@ -193,7 +193,7 @@ func TestPublishToProsody(t *testing.T) {
 			case len(tt.want) == 0:
 				assert.NoError(t, err, tt.name)
 			case assert.ErrorAs(t, err, &re, tt.name):
-				assert.Contains(t, tt.want, *re, tt.name)
+				assert.Contains(t, tt.want, push.ReplyError{Type: re.Type, Condition: re.Condition}, tt.name)
 			}
 		}
 	}
