@@ -5,12 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
-	"unicode"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/setting"
 )
 
 // Policy is a push.Policy with a JSON form, which config lines contain. The
@@ -22,42 +23,26 @@ import (
 // policy than intended.
 type Policy push.Policy
 
-// policyFields maps the keys to the indexes of the fields of push.Policy.
-var policyFields = func() map[string]int {
-	fields := make(map[string]int)
-	t := reflect.TypeFor[push.Policy]()
-	for i := range t.NumField() {
-		f := t.Field(i)
-		if !f.IsExported() {
-			continue
-		}
-		key := snake(f.Name)
-		if f.Type == reflect.TypeFor[time.Duration]() {
+// wordBoundary matches the two letters between which a key has an underscore.
+var wordBoundary = regexp.MustCompile(`(.)([A-Z])`)
+
+// fields returns the fields of p by their keys.
+func (p *Policy) fields() map[string]reflect.Value {
+	fields := make(map[string]reflect.Value)
+	for name, f := range setting.Fields(p) {
+		key := strings.ToLower(wordBoundary.ReplaceAllString(name, "${1}_$2"))
+		if f.Type() == reflect.TypeFor[time.Duration]() {
 			key += "_ms"
 		}
-		fields[key] = i
+		fields[key] = f
 	}
 	return fields
-}()
-
-// snake returns a field's name in lower case with underscores.
-func snake(name string) string {
-	var b strings.Builder
-	for i, r := range name {
-		if unicode.IsUpper(r) && i > 0 {
-			b.WriteByte('_')
-		}
-		b.WriteRune(unicode.ToLower(r))
-	}
-	return b.String()
 }
 
 // MarshalJSON returns the JSON form of p. Its keys are in alphabetical order.
 func (p Policy) MarshalJSON() ([]byte, error) {
-	v := reflect.ValueOf(push.Policy(p))
 	out := make(map[string]any)
-	for key, i := range policyFields {
-		f := v.Field(i)
+	for key, f := range p.fields() {
 		if f.IsZero() {
 			continue
 		}
@@ -120,16 +105,15 @@ func (p *Policy) UnmarshalJSON(data []byte) error {
 	if err := json.Unmarshal(data, &in); err != nil {
 		return fmt.Errorf("policy is not an object: %w", err)
 	}
-	var out push.Policy
-	v := reflect.ValueOf(&out).Elem()
+	var out Policy
+	fields := out.fields()
 	var errs []error
 	for key, raw := range in {
-		i, ok := policyFields[key]
+		f, ok := fields[key]
 		if !ok {
 			errs = append(errs, fmt.Errorf("policy has no %q", shorten(key)))
 			continue
 		}
-		f := v.Field(i)
 		if f.Type() == reflect.TypeFor[time.Duration]() {
 			var ms int64
 			if err := json.Unmarshal(raw, &ms); err != nil || ms > maxAt || ms < -maxAt {
@@ -152,6 +136,6 @@ func (p *Policy) UnmarshalJSON(data []byte) error {
 	if err := errors.Join(errs...); err != nil {
 		return err
 	}
-	*p = Policy(out)
+	*p = out
 	return nil
 }
