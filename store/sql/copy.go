@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+
+	"github.com/xmpp-push/push"
 )
 
 // Replace deletes the contents of s and copies the contents of source to s, in
@@ -114,6 +116,29 @@ func copyTable(ctx context.Context, t *tx, source *sql.Tx, dst, src *Store, tabl
 		}
 	}
 	return n, errors.Join(rows.Err(), insert())
+}
+
+// Import stores registrations from another server, in one transaction. If s
+// already has one of them, Import replaces it only by one that was enabled
+// later. Import does not limit the registrations of an account. Processes that
+// listen for changes read everything again.
+func (s *Store) Import(ctx context.Context, rs []push.Registration) error {
+	defer s.ForgetAll()
+	query := s.fillTables(upsert + " WHERE excluded.enabled > {registrations}.enabled")
+	return s.write(ctx, "", func(ctx context.Context, t *tx) (err error) {
+		for _, r := range rs {
+			record := record{Registration: r}
+			if len(r.Account)+len(r.Service)+len(r.Node) > MaxKey {
+				err = ErrTooLong
+			} else if record.secrets, err = s.sealer.sealSecrets(&r); err == nil {
+				_, err = t.exec(ctx, query, record.values()...)
+			}
+			if err != nil {
+				return fmt.Errorf("sqlstore: import %s: %w", r.Account, err)
+			}
+		}
+		return s.announce(ctx, t)
+	})
 }
 
 // announceOwner is the owner of a row that Announce changes on SQLite. Other

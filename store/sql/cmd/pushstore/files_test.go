@@ -142,6 +142,8 @@ func testRunningServer(t *testing.T, database string) {
 		t.Errorf("revive printed %s, want 1 accounts", out)
 	}
 	eventually(t, "after revive the server has", "n1(off) n2", has)
+	must(t, "-database", database, "import", "-write", write(t, file, "account,service,node\n"+juliet+",push.example.net,n3"))
+	eventually(t, "after import the server has", "n1(off) n2 n3", has)
 }
 
 // TestRestoreAfterKill checks that files left behind by a killed server do not

@@ -8,6 +8,8 @@
 //	                                enable registrations again
 //	backup FILE                     write all data to a file
 //	restore FILE                    replace all data
+//	import [-write] FILE            add the registrations of another server
+//	exporter prosody|ejabberd       print a program that writes that file
 //	key FILE                        create an encryption key
 //	reseal                          encrypt all data with the current key
 //	migrate                         only create or upgrade the tables
@@ -16,15 +18,16 @@
 // Without a node, delete deletes all registrations of the account at the
 // service. The command revive is for registrations that a fault of the push
 // service has disabled. The command restore reads a backup of any database, or
-// a copy of an SQLite database.
+// a copy of an SQLite database. Without -write, the command import only prints
+// what it would do. The README of package sqlstore describes its file.
 //
 // Servers with a sqlite.Listener or postgres.Listener notice every change.
 // Restart other servers after a change, because they use cached data.
 //
 // A filter consists of one or more of the flags -account, -service, -older and
 // -disabled. -older selects registrations without an enable or a successful
-// publish for this time. The flags of a filter and of revive follow the
-// command. All other flags precede it.
+// publish for this time. The flags of a filter, of revive and of import follow
+// the command. All other flags precede it.
 //
 // The flag -database is the name of a file or a URL, postgres://…. If the URL
 // contains a password, set the environment variable PUSH_DATABASE instead,
@@ -96,15 +99,17 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	})
 	flags.StringVar(
 		&keys.Current, "current", "",
-		"`ID` of the key for reseal; if empty, reseal stores the rows unencrypted",
+		"`ID` of the key for reseal and import; if empty, they store the rows unencrypted",
 	)
 	flags.Usage = func() {
 		fmt.Fprintln(stderr, `Usage: pushstore [flags] list|purge [-account A] [-service S] [-older 720h] [-disabled]
        pushstore [flags] delete ACCOUNT SERVICE [NODE]
        pushstore [flags] revive -service S [-cause CONDITION] [-since 24h]
        pushstore [flags] backup|restore FILE
+       pushstore [flags] import [-write] FILE
        pushstore [flags] reseal|migrate
        pushstore key FILE
+       pushstore exporter prosody|ejabberd
 Flags:`)
 		flags.PrintDefaults()
 	}
@@ -121,6 +126,14 @@ Flags:`)
 			return usage("key needs the name of a new FILE")
 		}
 		return makeKey(flags.Arg(1))
+	}
+	if flags.Arg(0) == "exporter" {
+		text := map[string]string{"prosody": prosodyExporter, "ejabberd": ejabberdExporter}[flags.Arg(1)]
+		if text == "" {
+			return usage("exporter needs prosody or ejabberd")
+		}
+		_, err := io.WriteString(stdout, text)
+		return err
 	}
 	if *database == "" {
 		// This is not the default of the flag, because the usage message would
@@ -210,6 +223,14 @@ Flags:`)
 			}
 			return err
 		}
+	case "import":
+		files := slices.DeleteFunc(slices.Clone(args), func(a string) bool {
+			return a == "-write" || a == "--write"
+		})
+		if len(files) != 1 {
+			return usage("import needs a FILE, and accepts only the flag -write")
+		}
+		command = func(s *sqlstore.Store) error { return importFile(ctx, s, files[0], len(args) > 1, stdout) }
 	case "reseal":
 		command = func(s *sqlstore.Store) error {
 			n, err := s.Reseal(ctx)
@@ -245,10 +266,13 @@ Flags:`)
 		if err := store.Announce(ctx); err != nil {
 			return err
 		}
-		fmt.Fprintln(stdout, "Servers with a Listener have noticed the change. Restart all others.")
+		fmt.Fprintln(stdout, announced)
 	}
 	return nil
 }
+
+// announced is printed after a change.
+const announced = "Servers with a Listener have noticed the change. Restart all others."
 
 func isURL(database string) bool {
 	return strings.HasPrefix(database, "postgres://") || strings.HasPrefix(database, "postgresql://")

@@ -15,7 +15,13 @@ import (
 	"github.com/xmpp-push/push/store/sql/internal/pgtest"
 )
 
-func TestMain(m *testing.M) { os.Exit(pgtest.Run(m)) }
+func TestMain(m *testing.M) {
+	if filepath.Base(os.Args[0]) == "pushstore" { // a shell runs the commands of a page
+		main()
+		return
+	}
+	os.Exit(pgtest.Run(m))
+}
 
 const secret = "xyzzy-the-plain-secret"
 

@@ -32,15 +32,16 @@ func TestPages(t *testing.T) {
 				}
 			}
 			must(t, "-database", "push.db", "backup", "saved.db") // the backup of the operator
+			write(t, "push.csv", sample)
 			n := 0
-			for _, m := range regexp.MustCompile("(?m)^ *(?:export (PUSH_DATABASE)=(\\S+)|(pushstore [^#\n]*))").FindAllStringSubmatch(string(text), -1) {
+			for _, m := range regexp.MustCompile("(?m)^ *(?:export (PUSH_DATABASE)=(\\S+)|(pushstore [^#>\n]*))").FindAllStringSubmatch(string(text), -1) {
 				if m[1] != "" {
 					t.Setenv(m[1], m[2])
 					continue
 				}
 				n++
 				out := must(t, strings.Fields(m[3])[1:]...)
-				t.Logf("%s\n%s", m[3], out)
+				t.Logf("%s\n%.500s", m[3], out)
 			}
 			if n < least {
 				t.Errorf("the page has %d commands, want at least %d", n, least)

@@ -1,0 +1,329 @@
+//go:build linux
+
+package main
+
+import (
+	"bytes"
+	"context"
+	"encoding/base64"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/wishes"
+)
+
+// This file moves phones from the real Prosody and ejabberd, with the commands
+// of docs/operators.md.
+
+// phone is a device that enables push at the old server.
+type phone struct {
+	user, resource, node string
+	options              []push.Field
+}
+
+var phones = []phone{
+	{"juliet", "Julia’s phone", "n1", []push.Field{
+		{Var: "FORM_TYPE", Type: "hidden", Values: []string{"http://jabber.org/protocol/pubsub#publish-options"}},
+		{Var: "secret", Values: []string{secret + ` "a", 'b' \n <&> é;` + "\nend"}},
+	}},
+	{"juliet", "tablet", `0,"7'\`, nil},
+	{"zoë.o-b", "phone", "n3", []push.Field{{Var: "pushModule", Values: []string{"a", "€ — 😀"}}}},
+}
+
+// addOns stores what mod_cloud_notify_encrypted and mod_cloud_notify_filters
+// store, for the first phone. Debian does not have these modules.
+const addOns = `module:hook("cloud_notify/registration", function (event)
+	local r = event.push_info;
+	if r.node ~= "n1" then return; end
+	r.encryption = { algorithm = "aes-128-gcm", key_base64 = "MDEyMzQ1Njc4OWFiY2RlZg==" };
+	r.filter_unknown = true;
+	r.muted_jids = { ["tybalt@example.net"] = true };
+	r.groupchat_rules = { ["ball@rooms.example.net"] = { when = "mentioned", nick = "J" } };
+end);`
+
+var addOnWishes = &wishes.Wishes{
+	IgnoreUnknown: true, Muted: []string{"tybalt@example.net"}, Priority: true, Jingle: true,
+	Groupchat: true, Rooms: []wishes.Room{{Room: "ball@rooms.example.net", Allow: wishes.RoomMentioned, Nick: "J"}},
+	Encryption: &wishes.Encryption{Algorithm: wishes.AES128GCM, Key: wishes.NewSecret("0123456789abcdef")},
+}
+
+func TestImportFromProsody(t *testing.T) {
+	for _, storage := range []string{"internal", "sql"} {
+		t.Run(storage, func(t *testing.T) {
+			m := newMove(t, "prosody prosody-modules lua-dbi-sqlite3",
+				"/usr/bin/prosody", "/usr/lib/prosody/modules/mod_cloud_notify", "/usr/lib/*/lua/*/dbd/sqlite3.so")
+			write(t, filepath.Join(m.dir, "mod_add_ons.lua"), addOns)
+			m.env = append(m.env, "PROSODY_CONFIG="+write(t, filepath.Join(m.dir, "prosody.cfg.lua"), fmt.Sprintf(`
+run_as_root = true
+data_path = %[1]q
+certificates = %[1]q
+plugin_paths = { %[1]q }
+interfaces = { "127.0.0.1" }
+c2s_ports = { %[2]s }
+modules_enabled = { "saslauth", "cloud_notify", "add_ons" }
+modules_disabled = { "s2s", "tls" }
+c2s_require_encryption = false
+allow_unencrypted_plain_auth = true
+storage = %[3]q
+sql = { driver = "SQLite3", database = "prosody.sqlite" }
+VirtualHost "example.com"
+`, m.dir, m.port, storage)))
+			m.shell("prosodyctl register juliet example.com pw; prosodyctl register zoë.o-b example.com pw")
+			stop := m.start("prosody", "-F")
+			m.enable()
+			stop()
+			if storage == "sql" {
+				require.NoDirExists(t, filepath.Join(m.dir, "example%2ecom", "cloud_notify"))
+			}
+			m.page("prosodyctl")
+			m.page("pushstore import")
+			m.check(true)
+		})
+	}
+}
+
+func TestImportFromEjabberd(t *testing.T) {
+	for _, storage := range []string{"mnesia", "sql"} {
+		t.Run(storage, func(t *testing.T) {
+			m := newMove(t, "ejabberd erlang-p1-sqlite3 sqlite3",
+				"/usr/sbin/ejabberdctl", "/usr/bin/sqlite3", "/usr/lib/erlang/lib/*sqlite3*")
+			if os.Getuid() != 0 {
+				missing(t, "ejabberdctl needs the user root")
+			}
+			config := fmt.Sprintf(`
+hosts: [example.com]
+loglevel: warning
+acme: {auto: false}
+listen: [{port: %s, ip: "127.0.0.1", module: ejabberd_c2s}]
+modules: {mod_push: {db_type: %s}}
+`, m.port, storage)
+			if storage == "sql" {
+				config += fmt.Sprintf("sql_type: sqlite\nsql_database: %s/ejabberd.db\nsql_pool_size: 1\n", m.dir)
+				m.shell("sqlite3 ejabberd.db < /usr/share/ejabberd/sql/lite.sql")
+			}
+			write(t, filepath.Join(m.dir, "ejabberd.yml"), config)
+			write(t, filepath.Join(m.dir, "inetrc"), "{lookup, [file]}.\n{host, {127,0,0,1}, [\"localhost\"]}.\n")
+			// The node has its own port on the loopback interface, and no epmd.
+			// The test does not start it with ejabberdctl, which uses epmd.
+			port, cookie := freePort(t), fmt.Sprint("c", rand.Uint64())
+			libraries, _ := filepath.Glob("/usr/lib/*/ejabberd-*")
+			require.NotEmpty(t, libraries)
+			write(t, filepath.Join(m.dir, "ejabberdctl.cfg"),
+				fmt.Sprintf("ERL_DIST_PORT=%s\nERL_OPTIONS='-setcookie %s'\n", port, cookie))
+			m.env = append(m.env, "CONFIG_DIR="+m.dir, "LOGS_DIR="+m.dir, "SPOOL_DIR="+m.dir, "HOME="+m.dir,
+				"EJABBERD_CONFIG_PATH="+m.dir+"/ejabberd.yml", "EJABBERD_LOG_PATH="+m.dir+"/log",
+				"ERL_LIBS="+filepath.Dir(libraries[0]), "ERL_INETRC="+m.dir+"/inetrc")
+			stop := m.start("erl", "-noinput", "-sname", "ejabberd@localhost", "-setcookie", cookie,
+				"-start_epmd", "false", "-erl_epmd_port", port, "-kernel", "inet_dist_use_interface", "{127,0,0,1}",
+				"-mnesia", "dir", `"mnesia"`, "-s", "ejabberd")
+			m.shell("ejabberdctl register juliet example.com pw; ejabberdctl register zoë.o-b example.com pw")
+			m.enable()
+			m.page(map[string]string{"mnesia": "dump_table", "sql": "sqlite3"}[storage])
+			stop()
+			m.page("pushstore import")
+			m.check(false)
+		})
+	}
+}
+
+// move is a move from an old server, whose files are in dir.
+type move struct {
+	t         *testing.T
+	dir, port string
+	env       []string
+}
+
+func missing(t *testing.T, what string) {
+	if os.Getenv("PUSH_REQUIRE_PEERS") == "1" {
+		t.Fatal(what)
+	}
+	t.Skip(what)
+}
+
+// newMove prepares a move. It needs files that match the patterns.
+func newMove(t *testing.T, packages string, patterns ...string) *move {
+	if testing.Short() {
+		t.Skip("starts a server")
+	}
+	for _, pattern := range patterns {
+		if found, _ := filepath.Glob(pattern); found == nil {
+			missing(t, pattern+" is missing; on Debian: apt-get install "+packages)
+		}
+	}
+	// Not t.TempDir, because ejabberdctl reads the folder as another user.
+	dir, err := os.MkdirTemp("", "move")
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	require.NoError(t, os.Chmod(dir, 0o755))
+	self, err := os.Executable()
+	require.NoError(t, err)
+	require.NoError(t, os.Symlink(self, filepath.Join(dir, "pushstore"))) // see TestMain
+	return &move{t, dir, freePort(t), append(os.Environ(), "LC_ALL=C.UTF-8", "PUSH_DATABASE=push.db",
+		"PATH="+dir+":/usr/sbin:"+os.Getenv("PATH"))}
+}
+
+// freePort returns a port below those of outgoing connections.
+func freePort(t *testing.T) string {
+	for range 100 {
+		port := fmt.Sprint(10000 + rand.IntN(20000))
+		if l, err := net.Listen("tcp", "127.0.0.1:"+port); err == nil {
+			require.NoError(t, l.Close())
+			return port
+		}
+	}
+	t.Fatal("no free port")
+	return ""
+}
+
+func (m *move) shell(script string) {
+	m.t.Helper()
+	cmd := exec.CommandContext(m.t.Context(), "sh", "-ec", script)
+	cmd.Dir, cmd.Env = m.dir, m.env
+	out, err := cmd.CombinedOutput()
+	m.t.Logf("%s\n%s", script, out)
+	require.NoError(m.t, err)
+}
+
+// page runs the block of docs/operators.md that contains a text. It changes
+// only the folders of the servers.
+func (m *move) page(text string) {
+	m.t.Helper()
+	page, err := os.ReadFile("../../../../docs/operators.md")
+	require.NoError(m.t, err)
+	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(string(page), -1) {
+		if strings.Contains(block[1], text) {
+			m.shell(strings.NewReplacer("/usr/lib/prosody/modules", m.dir, "/var/lib/ejabberd", m.dir).Replace(block[1]))
+			return
+		}
+	}
+	m.t.Fatalf("the page has no commands with %q", text)
+}
+
+// start starts the old server, and waits until it answers a client.
+func (m *move) start(program string, args ...string) (stop func()) {
+	var log bytes.Buffer
+	ctx, cancel := context.WithCancel(context.Background())
+	cmd := exec.CommandContext(ctx, program, args...)
+	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = m.dir, m.env, &log, &log, 10*time.Second
+	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
+	require.NoError(m.t, cmd.Start())
+	stop = func() { cancel(); _ = cmd.Wait() }
+	m.t.Cleanup(func() { stop(); m.t.Log(&log) })
+	require.Eventually(m.t, func() bool {
+		conn, err := net.Dial("tcp", "127.0.0.1:"+m.port)
+		if err != nil {
+			return false
+		}
+		defer conn.Close()
+		return exchange(conn, streamHeader, "PLAIN") == nil
+	}, 2*time.Minute, 100*time.Millisecond)
+	return stop
+}
+
+const streamHeader = `<stream:stream xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams' to='example.com' version='1.0'>`
+
+// exchange sends a text, and reads until the answer contains want.
+func exchange(conn net.Conn, text, want string) error {
+	_ = conn.SetDeadline(time.Now().Add(time.Minute))
+	_, err := io.WriteString(conn, text)
+	var answer []byte
+	for buf := make([]byte, 4096); err == nil; {
+		var n int
+		n, err = conn.Read(buf)
+		if answer = append(answer, buf[:n]...); bytes.Contains(answer, []byte(want)) {
+			return nil
+		}
+	}
+	return fmt.Errorf("%s got %s: %w", text, answer, err)
+}
+
+// enable lets each phone log in and enable push.
+func (m *move) enable() {
+	escape := strings.NewReplacer("&", "&amp;", "<", "&lt;", "'", "&apos;").Replace
+	for _, p := range phones {
+		form := ""
+		for _, f := range p.options {
+			form += strings.Replace(fmt.Sprintf("<field var='%s' type='%s'>", f.Var, f.Type), " type=''", "", 1)
+			for _, v := range f.Values {
+				form += "<value>" + escape(v) + "</value>"
+			}
+			form += "</field>"
+		}
+		if form != "" {
+			form = "<x xmlns='jabber:x:data' type='submit'>" + form + "</x>"
+		}
+		conn, err := net.Dial("tcp", "127.0.0.1:"+m.port)
+		require.NoError(m.t, err)
+		for _, step := range [][2]string{
+			{streamHeader, "</stream:features>"},
+			{"<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>" +
+				base64.StdEncoding.EncodeToString([]byte("\x00"+p.user+"\x00pw")) + "</auth>", "<success"},
+			{streamHeader, "</stream:features>"},
+			{"<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>" + p.resource +
+				"</resource></bind></iq>", "</iq>"},
+			{"<iq type='set' id='e'><enable xmlns='urn:xmpp:push:0' jid='push.example.net' node='" +
+				escape(p.node) + "'>" + form + "</enable></iq>", "type='result'"},
+		} {
+			require.NoError(m.t, exchange(conn, step[0], step[1]))
+		}
+		require.NoError(m.t, conn.Close())
+	}
+}
+
+// check starts the new server. Each phone must be notified with its options,
+// although it does not enable push again. Only Prosody stores resources and
+// the extensions of Tigase.
+func (m *move) check(fromProsody bool) {
+	t := m.t
+	for i, p := range phones {
+		var sent []push.Notification
+		e, err := push.New(push.Config{
+			Host: "example.com", Store: store(t, filepath.Join(m.dir, "push.db")),
+			Publisher: push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
+				if n.Node == p.node {
+					sent = append(sent, *n)
+				}
+				return nil
+			}),
+		})
+		require.NoError(t, err)
+		account := p.user + "@example.com"
+		session := push.SessionID{Account: account, ID: "c2s"}
+		message := push.Stanza{ID: fmt.Sprint("m", i), From: "romeo@example.net", To: account, Class: push.ClassImportant}
+		// A queued stanza notifies only the session's own device. An archived
+		// one notifies only devices that are not known to be connected.
+		events := []push.Event{push.SessionOpen{Session: session, JID: account + "/" + p.resource}}
+		if fromProsody {
+			events = append(events, push.HibernationStart{Session: session}, push.StanzaQueued{Session: session, Stanza: message})
+		} else {
+			events = append(events, push.ArchiveAdded{Account: account, Stanza: message})
+		}
+		for _, ev := range events {
+			_, err := e.Handle(t.Context(), ev)
+			require.NoError(t, err)
+		}
+		require.NoError(t, e.Close(t.Context()))
+		require.Len(t, sent, 1, p.node)
+		assert.Equal(t, "push.example.net", sent[0].Service)
+		assert.Equal(t, p.options, sent[0].Options)
+		if fromProsody && i == 0 {
+			assert.Equal(t, addOnWishes, sent[0].Wishes)
+		} else {
+			assert.Nil(t, sent[0].Wishes)
+		}
+	}
+}
