@@ -2,9 +2,12 @@ package push_test
 
 import (
 	"context"
+	"encoding/json"
 	"encoding/xml"
 	"errors"
+	"flag"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -345,57 +348,36 @@ func ExampleStore() {
 	// Output: n1 true message stored offline
 }
 
-// This example imports registrations from another server. Stop that server
-// first, because two servers would notify twice. The example writes each
-// registration as an enable request, which ParseRequest checks, and stores it
-// before it creates the Engine. Set Client and Enabled if the other server has
-// these values. Then the example wakes the devices of each account once. They
-// connect and enable push again, which binds them to their sessions.
-//
-// Prosody's mod_cloud_notify has a table for each user in the store
-// cloud_notify. Its entries have the fields jid, node, client_id, timestamp (in
-// seconds), and options, which is the form as preserialize of util.stanza
-// writes it.
-func ExampleStore_import() {
-	ctx := context.Background()
-	old := []struct {
-		account, jid, node, form, client string
-		seconds                          int64
-	}{{
-		"juliet@example.com", "push.example.net", "n1", `<x xmlns="jabber:x:data" type="submit"><field var="FORM_TYPE"><value>` +
-			`http://jabber.org/protocol/pubsub#publish-options</value></field><field var="secret"><value>s3</value></field></x>`, "", 1767225600,
-	}, {
-		"juliet@example.com", "no JID, this", "n2", "", "", 1767225600,
-	}}
-	escape := func(s string) string {
-		var b strings.Builder
-		xml.EscapeText(&b, []byte(s))
-		return b.String()
-	}
-	store := push.NewMemoryStore() // use your own Store, or that of store/sql
-	for _, o := range old {
-		iq := fmt.Sprintf(`<iq type="set" id="i"><enable xmlns="urn:xmpp:push:0" jid="%s" node="%s">%s</enable></iq>`, escape(o.jid), escape(o.node), o.form)
-		req, err := push.ParseRequest(push.SessionID{Account: o.account}, []byte(iq))
-		if err != nil || req.Refusal != nil {
-			fmt.Println("left out:", o.account, o.jid, o.node)
-			continue
-		}
-		ev := req.Event.(push.PushEnable)
-		r := push.Registration{Account: o.account, Key: ev.Key, Options: ev.Options, Client: o.client, Enabled: time.Unix(o.seconds, 0)}
-		if _, err := store.Enable(ctx, r, 5); err != nil {
-			fmt.Println(err)
-		}
+// This example reads settings from a file, the environment and flags. Each
+// overrides the one before. A library for YAML or TOML gives the same map.
+func ExamplePolicy_SetMap() {
+	var file map[string]any
+	json.Unmarshal([]byte(`{"max_resume": "2d", "grace": "1m", "include_sender": true}`), &file)
+
+	var policy push.Policy
+	flags := flag.NewFlagSet("server", flag.ContinueOnError)
+	flags.Func("push", "a push setting, such as grace=30s", policy.Set)
+	if err := errors.Join(
+		policy.SetMap(file),
+		policy.SetEnv("PUSH_POLICY_", []string{"PUSH_POLICY_DELAY=off"}), // os.Environ()
+		flags.Parse([]string{"-push", "grace=30s"}),
+	); err != nil {
+		fmt.Println(err)
 	}
 
-	engine, _ := push.New(push.Config{Host: "example.com", Store: store, Publisher: push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
-		fmt.Println("woken:", n.Account, n.Node)
-		return nil
-	})})
-	engine.Handle(ctx, push.Ping{Account: "juliet@example.com"})
-	engine.Close(ctx)
+	defaults := maps.Collect(push.Policy{}.Settings())
+	for name, value := range policy.Settings() {
+		if value != defaults[name] {
+			fmt.Println(name, value)
+		}
+	}
+	fmt.Println(policy.Set("min_intervall=5s"))
 	// Output:
-	// left out: juliet@example.com no JID, this n2
-	// woken: juliet@example.com n1
+	// Delay off
+	// MaxResume 2d
+	// IncludeSender yes
+	// Grace 30s
+	// push: unknown setting "min_intervall"; the nearest is MinInterval
 }
 
 // If a session can still be resumed after a restart, the host raises

@@ -34,6 +34,7 @@ import (
 //   - Services is a list such as "a.example:20s:loud, b.example:5s", which
 //     replaces the table. A name such as Services.a.example.Interval changes
 //     one trait of one service, whose JID can then contain colons and commas.
+//     A service's entry replaces all its built-in traits.
 //
 // If Set returns an error, p is unchanged. Set does not compare settings with
 // each other; [Policy.Validate] and [New] do.
