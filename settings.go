@@ -140,7 +140,7 @@ func (p *Policy) set(name, value string) (string, error) {
 		err = turnOff(name, f)
 	}
 	if err != nil {
-		return "", fmt.Errorf("Policy.%s %w", name, err)
+		return "", fmt.Errorf("%s %w", "Policy."+name, err)
 	}
 	return name, nil
 }

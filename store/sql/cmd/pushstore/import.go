@@ -100,7 +100,7 @@ var header = regexp.MustCompile(`(?im)^(?:[ "]*account[ "]*([,;\t])|.*([,;\t])[ 
 // readRegistrations reads a file. The errors name the line. They do not quote
 // values, which can be secret.
 func readRegistrations(data []byte) (map[device]push.Registration, error) {
-	// Old editors end a file with ^Z, and joined files contain byte-order marks.
+	// Old editors end a file with ^Z. Joined files contain byte-order marks.
 	text := strings.NewReplacer("\r\n", "\n", "\r", "\n", "\n\ufeff", "\n", "\x1a", "").
 		Replace(string(textfile.UTF8(data)))
 	// Skip titles and the warnings of prosodyctl, but no registration.
