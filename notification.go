@@ -12,6 +12,7 @@ import (
 	"errors"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 	"unicode/utf8"
 
@@ -227,8 +228,17 @@ func (n *Notification) AppendStanza(dst []byte, from, id string) []byte {
 	dst = append(dst, `</notification></item></publish>`...)
 	if n.Options != nil {
 		dst = append(dst, `<publish-options><x xmlns="jabber:x:data" type="submit">`...)
-		for i := range n.Options {
-			f := &n.Options[i]
+		hasFormType := false
+		for _, f := range n.Options {
+			// The field must be hidden (XEP-0068), and an older parser of
+			// fpush insists on that (fpush issue 20). Stored forms can have
+			// faults that ParseRequest refuses.
+			if f.Var == enable.FormType {
+				if hasFormType || len(f.Values) == 0 {
+					continue
+				}
+				hasFormType, f.Type, f.Values = true, "hidden", f.Values[:1]
+			}
 			dst = append(dst, `<field`...)
 			if f.Var != "" {
 				dst = append(dst, ` var="`...)
@@ -242,6 +252,9 @@ func (n *Notification) AppendStanza(dst []byte, from, id string) []byte {
 			}
 			dst = append(dst, '>')
 			for _, v := range f.Values {
+				if f.Var == enable.FormType {
+					v = strings.TrimSpace(v)
+				}
 				dst = append(dst, `<value>`...)
 				dst = appendEscaped(dst, v)
 				dst = append(dst, `</value>`...)
@@ -532,6 +545,11 @@ func (n *Notification) payload() (p tigasePayload, call bool) {
 		return p, false
 	}
 	st := &n.Carried[len(n.Carried)-1].Stanza
+	for i := range n.Carried { // a later message must not hide a call
+		if c := &n.Carried[i].Stanza; c.Class == ClassUrgent {
+			st = c
+		}
+	}
 	p.Type, p.Sender = "chat", addr.Bare(st.From)
 	switch c := st.call(); {
 	// Calls of XEP-0482 are not announced as calls here. They have no Jingle

@@ -4,6 +4,8 @@ package enable
 
 import (
 	"fmt"
+	"slices"
+	"strings"
 
 	"mellium.im/xmpp/stanza"
 
@@ -139,7 +141,27 @@ func (p *Payload) readForm(r *stanzaxml.Reader) {
 			}
 			f.Values = append(f.Values, v)
 		}
+		p.checkField(f)
 		p.Options = append(p.Options, f)
+	}
+}
+
+// checkField refuses a field that makes the form invalid. A push service would
+// refuse each publish, and the app would never learn of it.
+func (p *Payload) checkField(f Field) {
+	hasSpace := func(s string) bool { return s != strings.TrimSpace(s) }
+	switch {
+	case strings.TrimSpace(f.Var) == "" && f.Type != "fixed":
+		p.badRequest("a field of the form has no var attribute (XEP-0004 §3.2)")
+	case hasSpace(f.Type):
+		p.badRequest("the type attribute of a field has white space around it (XEP-0004 §3.3)")
+	case f.Var != FormType:
+	case slices.ContainsFunc(p.Options, func(o Field) bool { return o.Var == FormType }):
+		p.badRequest("the form has more than one field FORM_TYPE (XEP-0004 §3.2)")
+	case len(f.Values) != 1 || f.Values[0] == "":
+		p.badRequest("the field FORM_TYPE must have exactly one value (XEP-0068)")
+	case hasSpace(f.Values[0]):
+		p.badRequest("the value of FORM_TYPE has white space around it; send the form without indentation")
 	}
 }
 

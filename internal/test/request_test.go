@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -123,7 +124,7 @@ var requests = []struct {
 			`<field var='secret'><value>a&lt;b</value></field>` +
 			`<field var='list' type='list-multi'><option><value>no</value></option><value>2</value><value/><value>1</value><value>2</value></field>` +
 			`<field var='lines' type='text-multi'><value>one` + "\n" + `</value></field>` +
-			`<field var='none' type='boolean'/><field><value> x </value></field><field var='secret'/></x></enable>`),
+			`<field var='none' type='boolean'/><field type='fixed'><value> x </value></field><field var='secret'/></x></enable>`),
 		reply: resultX,
 		event: enabled("n1",
 			push.Field{Var: "FORM_TYPE", Type: "hidden", Values: []string{"http://jabber.org/protocol/pubsub#publish-options"}},
@@ -131,7 +132,7 @@ var requests = []struct {
 			push.Field{Var: "list", Type: "list-multi", Values: []string{"2", "", "1", "2"}},
 			push.Field{Var: "lines", Type: "text-multi", Values: []string{"one\n"}},
 			push.Field{Var: "none", Type: "boolean"},
-			push.Field{Values: []string{" x "}},
+			push.Field{Type: "fixed", Values: []string{" x "}},
 			push.Field{Var: "secret"}),
 	}, {
 		name:  "a form of type form",
@@ -253,12 +254,36 @@ var requests = []struct {
 		iq:    set(enableNS + `jid='push.example.net' node='` + strings.Repeat("n", push.MaxNodeBytes+1) + `'/>`),
 		reply: refusal("modify", "not-acceptable", "node is longer than 1024 bytes"),
 	}, {
+		name:  "field without var",
+		iq:    set(enableNS + `jid='push.example.net'>` + formNS + `><field><value>x</value></field></x></enable>`),
+		reply: refusal("modify", "bad-request", "a field of the form has no var attribute (XEP-0004 §3.2)"),
+	}, {
+		name:  "white space around the type of a field",
+		iq:    set(enableNS + `jid='push.example.net'>` + formNS + `><field var='v' type='hidden '/></x></enable>`),
+		reply: refusal("modify", "bad-request", "the type attribute of a field has white space around it (XEP-0004 §3.3)"),
+	}, {
+		name:  "two fields FORM_TYPE",
+		iq:    set(enableNS + `jid='push.example.net'>` + formNS + `><field var='FORM_TYPE'><value>urn:x</value></field><field var='FORM_TYPE'><value>urn:x</value></field></x></enable>`),
+		reply: refusal("modify", "bad-request", "the form has more than one field FORM_TYPE (XEP-0004 §3.2)"),
+	}, {
+		name:  "FORM_TYPE without a value",
+		iq:    set(enableNS + `jid='push.example.net'>` + formNS + `><field var='FORM_TYPE'/></x></enable>`),
+		reply: refusal("modify", "bad-request", "the field FORM_TYPE must have exactly one value (XEP-0068)"),
+	}, {
+		name:  "FORM_TYPE with two values",
+		iq:    set(enableNS + `jid='push.example.net'>` + formNS + `><field var='FORM_TYPE'><value>a</value><value>b</value></field></x></enable>`),
+		reply: refusal("modify", "bad-request", "the field FORM_TYPE must have exactly one value (XEP-0068)"),
+	}, {
+		name:  "white space around FORM_TYPE",
+		iq:    set(enableNS + `jid='push.example.net'>` + formNS + `><field var='FORM_TYPE'><value>&#10;  urn:x </value></field></x></enable>`),
+		reply: refusal("modify", "bad-request", "the value of FORM_TYPE has white space around it; send the form without indentation"),
+	}, {
 		name:  "maximum number of fields",
-		iq:    set(enableNS + `jid='push.example.net'>` + formNS + `>` + strings.Repeat(`<field/>`, push.MaxFormFields) + `</x></enable>`),
-		reply: resultX, event: enabled("", make([]push.Field, push.MaxFormFields)...),
+		iq:    set(enableNS + `jid='push.example.net'>` + formNS + `>` + strings.Repeat(`<field var='v'/>`, push.MaxFormFields) + `</x></enable>`),
+		reply: resultX, event: enabled("", slices.Repeat([]push.Field{{Var: "v"}}, push.MaxFormFields)...),
 	}, {
 		name:  "too many fields",
-		iq:    set(enableNS + `jid='push.example.net'>` + formNS + `>` + strings.Repeat(`<field/>`, push.MaxFormFields+1) + `</x></enable>`),
+		iq:    set(enableNS + `jid='push.example.net'>` + formNS + `>` + strings.Repeat(`<field var='v'/>`, push.MaxFormFields+1) + `</x></enable>`),
 		reply: refusal("modify", "not-acceptable", "the form has more than 32 fields"),
 	}, {
 		name:  "maximum size of a form",
