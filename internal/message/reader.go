@@ -515,24 +515,31 @@ func (m *Message) readX(r *stanzaxml.Reader) {
 }
 
 // readRoomUser reads the <x/> of a room. It invites the user (XEP-0045 §7.8.2),
-// says that the user's affiliation has changed (§18.1), or marks a private
-// message.
+// says that the user's affiliation has changed (§9.4, §18.1) or that the room
+// was destroyed, or marks a private message.
 func (m *Message) readRoomUser(r *stanzaxml.Reader) {
 	m.RoomUser = true
-	affiliation, changed := "", false
+	affiliation, changed, own := "", false, false
 	for range r.Children {
 		m.RoomUser = false // in private messages, the element is empty
 		switch {
 		case r.Is(nsRoomUser, "invite"):
 			m.Invitation, m.Inviter = true, cmp.Or(r.SharedAttr("from"), m.Inviter)
+		case r.Is(nsRoomUser, "destroy"):
+			m.Standing = true
 		case r.Local == "item":
-			affiliation = r.SharedAttr("affiliation")
+			// An item with the address of another member is not about the user.
+			if who := r.SharedAttr("jid"); who == "" || m.To == "" {
+				affiliation = r.SharedAttr("affiliation")
+			} else if addr.Same(addr.Bare(who), addr.Bare(m.To)) {
+				affiliation, own = r.SharedAttr("affiliation"), true
+			}
 		case r.Local == "status":
 			changed = changed || r.SharedAttr("code") == "101"
 		}
 	}
 	m.Invitation = m.Invitation || changed && affiliation == "member"
-	m.Standing = changed && (affiliation == "outcast" || affiliation == "none")
+	m.Standing = m.Standing || (changed || own) && (affiliation == "outcast" || affiliation == "none")
 }
 
 // readAffiliations reads a notice of MUC Light. Only a user who was added or
