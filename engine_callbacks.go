@@ -632,6 +632,7 @@ func (e *Engine) logReply(a *attempt, reply Reply, res Result, took time.Duratio
 		level = slog.LevelInfo
 	}
 	what := words.Cut(reply.Condition, 64)
+	var text []slog.Attr
 	switch {
 	case !reply.NotBefore.IsZero():
 		what = "delayed by the host"
@@ -641,10 +642,12 @@ func (e *Engine) logReply(a *attempt, reply Reply, res Result, took time.Duratio
 		}
 	case reply.Vetoed != "":
 		what = "vetoed by the host"
+	case reply.Detail != "":
+		text = append(text, slog.String("text", reply.Detail))
 	}
-	e.log.LogAttrs(ctx, level, "push: publish "+res.Outcome.String(),
+	e.log.LogAttrs(ctx, level, "push: publish "+res.Outcome.String(), append([]slog.Attr{
 		slog.String("account", a.account), slog.String("service", a.key.Service),
 		slog.String("node", a.key.Node), slog.String("class", a.class.String()),
 		slog.Int("stanzas", int(a.count)), slog.Int("try", int(a.try)),
-		slog.String("error", what), slog.Duration("took", took))
+		slog.String("error", what), slog.Duration("took", took)}, text...)...)
 }

@@ -58,6 +58,7 @@ func TestErrorTextReachesOperator(t *testing.T) {
 			Detail: "Unknown field 'secret' ([…]) for '[…]' of […]"}
 		assert.Equal(t, want, observed)
 		assert.Equal(t, want, statusOf(t, e, juliet).LastError)
+		assert.Contains(t, log.String(), `error=bad-request took=0s text="`+want.Detail+`"`)
 	})
 }
 
