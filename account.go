@@ -46,6 +46,9 @@ type Account struct {
 	// while a publish was in flight. If the publish fails, the Drop is
 	// reported. Usually removedInFlight is nil.
 	removedInFlight *[]Drop
+	// closedBeforeLoad contains the sessions that began and ended before the
+	// registrations were read, for deviceLoggedIn. Usually it is nil.
+	closedBeforeLoad *[]*session
 	// chats contains what the account remembers of its chats and calls. It can
 	// be nil.
 	chats *chats
@@ -383,7 +386,7 @@ func (a *Account) Due(now time.Time, keys []Key, e *Effects) []Key {
 	for _, s := range a.sessions {
 		if s.wakeAt != 0 && toInstant(now) >= s.wakeAt {
 			s.wakeAt = 0
-			if s.bound != nil && !a.policy.traits(s.bound.Service).Loud {
+			if s.bound != nil && !a.policy.traits(s.bound).Loud {
 				w := s.bound.pace.batchFrom(s)
 				w.latest[ClassPlain], w.wakes = toInstant(now), true
 				s.bound.pace.schedule(toInstant(now), 0)
@@ -412,13 +415,16 @@ func (a *Account) Due(now time.Time, keys []Key, e *Effects) []Key {
 
 // Flush makes all pending notifications due, including retries and delayed
 // notifications.
-func (a *Account) Flush(now time.Time) { a.flush(now, true) }
+func (a *Account) Flush(now time.Time) { a.flush(now, true, true) }
 
 // flush does the same as Flush. If all is false, notifications still wait while
-// the user is active elsewhere or does not want to be disturbed.
-func (a *Account) flush(now time.Time, all bool) {
+// the user is active elsewhere or does not want to be disturbed. If refused is
+// false, they still wait for their next try after an error reply.
+func (a *Account) flush(now time.Time, all, refused bool) {
 	for _, r := range a.regs {
-		r.pace.sendAt, r.pace.pausedUntil, r.pace.retryAt = toInstant(now), 0, 0
+		if refused || !r.pace.backsOff(now) {
+			r.pace.sendAt, r.pace.pausedUntil, r.pace.retryAt = toInstant(now), 0, 0
+		}
 		r.pace.ignoreQuiet = all && len(r.pace.waiting) > 0
 		if r.hasMissing() {
 			for i := range r.missing.stanzas {

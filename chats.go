@@ -91,7 +91,8 @@ func (a *Account) senderHash(st *Stanza) uint64 {
 
 // noteWritten records that the user has written something. The argument hash
 // identifies the chat or, in a room, the user's message.
-func (a *Account) noteWritten(hash uint32) {
+func (a *Account) noteWritten(hash uint32, now time.Time) {
+	a.lastRemembered = toInstant(now) // keep the account in memory
 	if a.chats == nil {
 		a.chats = new(chats)
 	}
@@ -108,7 +109,7 @@ func (a *Account) noteOwn(st *Stanza, i int, f *Facts) {
 		return
 	}
 	if a.isFromOwnNick(st, i, f) || addr.Bare(addr.Spelled(d.Sender)) == a.jid() {
-		a.noteWritten(a.pairHash(a.hash(st.chat(a.jid())), d.RoomID))
+		a.noteWritten(a.pairHash(a.hash(st.chat(a.jid())), d.RoomID), f.Now)
 	}
 }
 

@@ -109,7 +109,8 @@ const (
 	// ChangeAdded means that the registration is new.
 	ChangeAdded
 	// ChangeUpdated means that the client enabled push again, which replaces
-	// the options of the registration.
+	// the options of the registration. With ReasonDeviceBack, only Health.Cause
+	// has changed. A host without an Engine must store it.
 	ChangeUpdated
 	// ChangeBound means that a session was bound to the registration although
 	// its client did not enable push in this session.

@@ -103,11 +103,26 @@ func cloneFields(fs []Field) []Field {
 }
 
 // mayRetry reports whether a disabled registration may be tried again (XEP-0357
-// §7.1, Policy.RetryDisabled).
+// §7.1). See Policy.RetryDisabled and deviceLoggedIn.
 func (a *Account) mayRetry(r *registration, now time.Time) bool {
 	after := a.policy.RetryDisabled
-	return after > 0 && now.Sub(r.Health.Disabled) >= after &&
+	return !r.Health.isOff() || after > 0 && now.Sub(r.Health.Disabled) >= after &&
 		now.Sub(time.Unix(int64(r.retriedAt), 0)) >= after
+}
+
+// deviceLoggedIn is called when the client of s has logged in or resumed. If
+// the latest registration of its device is disabled, that one is tried once
+// more (rule R12), and deviceLoggedIn returns it. The login shows that the app
+// is still there, and Siskin and Snikket do not enable push again
+// (PushEventHandler.swift).
+func (a *Account) deviceLoggedIn(s *session, e *Effects) *registration {
+	r := a.latestRegistration(s, true)
+	if r == nil || !r.Health.isOff() {
+		return nil
+	}
+	e.addChange(r.Key, ChangeUpdated, ReasonDeviceBack, r.Health.Cause)
+	r.Health.Cause += backMark
+	return r
 }
 
 // withDeviceName completes the key in a request of Push 2.0. Such a request

@@ -31,6 +31,7 @@ type attempt struct {
 	started   time.Time
 	expires   time.Time // when the last stanza of the notification expires
 	phoneCall bool      // the notification announces a phone call or its end
+	further   bool      // the attempt comes from serviceQueue.further
 	step      step      // the next step
 	accepted  instant   // serviceQueue.accepted at the end of the attempt
 
@@ -193,7 +194,7 @@ func (e *Engine) finishAttempt(q *serviceQueue, a *attempt, reply Reply) (callba
 		e.hooks.publisher.Returned(a.account)
 		delete(q.hung, a.ref)
 		if a.requeue {
-			q.ready = append(q.ready, a.ref)
+			q.first.ready = append(q.first.ready, a.ref)
 		}
 	default:
 		a.prev.next, a.next.prev = a.next, a.prev
@@ -318,7 +319,7 @@ func (e *Engine) hooksAreSlow(q *serviceQueue, a *attempt) {
 }
 
 // prepareAttempt calls the host's hooks for an attempt. Then it adds the
-// attempt to q.prepared or q.phoneCalls, where it waits for a new slot.
+// attempt to its lane or to q.phoneCalls, where it waits for a new slot.
 // Meanwhile the current goroutine can make another attempt, which
 // prepareAttempt returns. The result is nil if there is none.
 //
@@ -340,7 +341,8 @@ func (e *Engine) prepareAttempt(q *serviceQueue, a *attempt) (next *attempt, cal
 	if a.phoneCall {
 		q.phoneCalls = append(q.phoneCalls, a)
 	} else {
-		q.prepared = append(q.prepared, a)
+		l := q.lane(a.further)
+		l.prepared = append(l.prepared, a)
 	}
 	q.mu.Unlock()
 	return e.nextAttempt(q), callbacks
@@ -422,7 +424,7 @@ func (e *Engine) stillWanted(a *attempt) bool {
 	disabled := r.Health.Disabled
 	// If the registration was already disabled when the attempt started, the
 	// attempt is a retry (Policy.RetryDisabled).
-	return disabled.IsZero() || e.policy.RetryDisabled > 0 && disabled.Before(a.started)
+	return !r.Health.isOff() || e.policy.RetryDisabled > 0 && disabled.Before(a.started)
 }
 
 // recordNoReply calls recordReply in a new goroutine, for an attempt without a

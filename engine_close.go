@@ -18,6 +18,9 @@ import (
 // notifications were neither sent nor kept, the error is an *UnsentError that
 // lists them.
 //
+// If a push service has replied to a notification with an error, Close does not
+// shorten the waits between the tries. Without a Keeper, it makes one try more.
+//
 // Close reserves the last part of its time for the Store. If the Store is a
 // Keeper, this part is a quarter of the time, but at most five seconds.
 // Otherwise it is a tenth of the time, but at most one second.
@@ -120,8 +123,10 @@ func (e *Engine) drain(ctx context.Context, sending bool) {
 				time.Since(start) > giveUpAfter {
 				return
 			}
+			// A push service that has replied with an error gets no burst of
+			// tries: one at once, or none if the next Engine will try again.
+			e.flushAll(ctx, all, e.keeper == nil && lastCount == math.MaxInt)
 			lastCount = len(all)
-			e.flushAll(ctx, all)
 		}
 		if idle && len(all) == 0 {
 			return
@@ -162,7 +167,8 @@ func (e *Engine) unfinishedAccounts(limit int) (all []*entry, waitsForStore bool
 // flushAll sends the pending notifications of the given accounts now, and
 // repeats failed calls of the Store. It does not wait for the scheduled times.
 // Afterwards it tries all broken push services again. It stops when ctx ends.
-func (e *Engine) flushAll(ctx context.Context, all []*entry) {
+// For the argument refused, see Account.flush.
+func (e *Engine) flushAll(ctx context.Context, all []*entry, refused bool) {
 	for _, en := range all {
 		if ctx.Err() != nil {
 			break
@@ -176,7 +182,7 @@ func (e *Engine) flushAll(ctx context.Context, all []*entry) {
 				l.nextRead = now
 			}
 		}
-		en.flush(now, e.keeper == nil)
+		en.flush(now, e.keeper == nil, refused)
 		s.reschedule(e, en, now)
 		s.mu.Unlock()
 	}
@@ -196,16 +202,17 @@ func (e *Engine) flushAll(ctx context.Context, all []*entry) {
 
 // isUnfinished reports whether Close must still do something for an account,
 // because it has unsent notifications or waits for the Store. If there is a
-// Keeper, notifications that are delayed (see Account.delayedUntil) do not
-// count. The Keeper stores them. The shard's mu must be held.
+// Keeper, notifications that are delayed (see Account.delayedUntil) or wait
+// after an error reply do not count. The Keeper stores them. The shard's mu
+// must be held.
 func (e *Engine) isUnfinished(en *entry) bool {
 	if en.waitsForStore() {
 		return true
 	}
-	now := toInstant(e.now())
+	now := e.now()
 	for _, r := range en.regs {
 		if r.pace.inFlight || r.hasMissing() || len(r.pace.waiting) > 0 && (e.keeper == nil ||
-			en.delayedUntil(r) <= now) {
+			en.delayedUntil(r) <= toInstant(now) && !r.pace.backsOff(now)) {
 			return true
 		}
 	}

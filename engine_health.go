@@ -76,6 +76,25 @@ func (e *Engine) queueUpdate(s *shard, en *entry, k Key, u Update) {
 	}
 }
 
+// storeLogins writes to the Store which disabled registrations are tried once
+// more because of the effects eff (see Account.deviceLoggedIn). The shard's mu
+// must be held.
+//
+// If a session has ended before the registrations were read, storeLogins starts
+// to read them, unless the Store is in trouble. The next login then has to do.
+func (e *Engine) storeLogins(en *entry, eff *Effects) {
+	for i := range eff.Changes {
+		if c := &eff.Changes[i]; c.Reason == ReasonDeviceBack {
+			h := &en.find(c.Key).Health
+			e.queueUpdate(e.shard(en.name), en, c.Key, Update{Disabled: h.Disabled, Cause: h.Cause})
+		}
+	}
+	if l := en.storeQueue; en.closedBeforeLoad != nil && (l == nil || l.nextRead.IsZero()) &&
+		!e.storeStats.unavailable.Load() && e.storeStats.activeQueues.Load() < maxStoreQueues/4 {
+		e.startRead(e.shard(en.name), en)
+	}
+}
+
 // dropUpdates discards the health updates for which match returns true. Only a
 // function in storeCall.apply may call dropUpdates, because no health updates
 // are being written while such a function runs. The shard's mu must be held.

@@ -373,6 +373,7 @@ func (e *Engine) loadRegistrations(en *entry, rs []Registration) {
 	now := e.now()
 	var eff Effects
 	en.Load(rs, now, &eff)
+	e.storeLogins(en, &eff)
 	if en.restored {
 		en.restored = false
 		en.Interrupted(now, &eff)

@@ -98,6 +98,8 @@ type SessionRestored struct {
 	Extended bool
 	// Until has the same meaning as in HibernationStart.
 	Until time.Time
+	// InRoom has the same meaning as in HibernationStart.
+	InRoom Fact
 }
 
 // SessionClose is raised when a session has ended: it was closed by either
@@ -220,6 +222,11 @@ type HibernationStart struct {
 	// Until if the Engine advises this (see Resumption). If Config.Resumption
 	// is set, the Engine sets Extendable itself.
 	Extendable bool
+	// InRoom says whether the client is an occupant of a room (XEP-0045). If
+	// so, an alert does not end the longer time for resumption, because the
+	// room writes only to its occupants. If InRoom is FactUnknown, the Engine
+	// assumes so once an event has shown a room's message for the session.
+	InRoom Fact
 }
 
 // StanzaQueued is raised when a stanza is queued for a hibernated session.

@@ -146,6 +146,9 @@ func (a *Account) Handle(ev Event, f Facts, d *Decision) {
 			}
 		}
 		a.judge(ev, &f, d)
+		if s := a.session(e.Session.ID); s != nil {
+			s.setInRoom(e.InRoom)
+		}
 		a.withdrawExtensionIfNotified(e.Session.ID, d)
 	case HibernationEnd:
 		a.judge(ev, &f, d)
@@ -219,6 +222,12 @@ func (a *Account) judge(ev Event, f *Facts, d *Decision) {
 	}
 	var j judgement
 	stanzas = j.begin(a, &c, s, f)
+	for _, o := range a.sessions {
+		o.inRoom = o.inRoom || slices.Contains(c.joined, o.id)
+	}
+	for i := 0; s != nil && i < len(stanzas); i++ {
+		s.inRoom = s.inRoom || stanzas[i].isForOccupant(j.account)
+	}
 	if len(f.Chats) > 0 {
 		a.storeAnswers(f)
 	}

@@ -120,7 +120,7 @@ func (q *inquiry) setDevice(c *cause, r *registration) {
 		wishes:        r.Wishes,
 		disabled:      !r.Health.Disabled.IsZero() && !a.mayRetry(r, q.f.Now),
 		serviceIsUser: r.serviceIsUser,
-		loud:          a.policy.traits(r.Service).Loud,
+		loud:          a.policy.traits(r).Loud,
 	}
 	switch s := q.session; {
 	case s != nil:

@@ -136,11 +136,10 @@ func (p *pacer) schedule(sendAt instant, grace time.Duration) {
 	}
 }
 
-// wakeEvery is the minimum time between two silent wake-ups of a device. The
-// push service fpush accepts only one push for a device in 20 seconds
-// (fpush-ratelimit, src/config.rs). If wake-ups used up this limit, they would
-// delay messages and calls.
-const wakeEvery = 20 * time.Second
+// wakeEvery is the minimum time between two silent wake-ups of a device. If
+// wake-ups used up the limit of a push service such as fpush, they would delay
+// messages and calls.
+const wakeEvery = fpushInterval
 
 // wakeAt returns the earliest time at which a silent wake-up can be sent. The
 // result is not before sendAt.
@@ -304,6 +303,11 @@ func (p *pacer) pause(until instant) { p.pausedUntil, p.retryAt = max(p.pausedUn
 // wasRefused reports whether notifications wait because the push service has
 // refused one.
 func (p *pacer) wasRefused() bool { return p.retryAt != 0 && p.pausedUntil >= p.retryAt }
+
+// backsOff reports whether the next try waits because of an error reply.
+func (p *pacer) backsOff(now time.Time) bool {
+	return p.tries > 0 && p.lastError != 0 && p.retryAt > toInstant(now)
+}
 
 // firstExpiry returns the time at which the first of the stanzas expire. All
 // stanzas of the same class in a batch expire together.
@@ -645,6 +649,9 @@ func (p *pacer) retry(now time.Time, delay time.Duration, refused bool, policy *
 		} else {
 			p.waiting = append(p.waiting, *l)
 		}
+	}
+	if p.hasCall() { // a call does not wait for ServiceTraits.Interval
+		p.pausedUntil = 0
 	}
 	switch at := toInstant(now.Add(delay)); {
 	case moreUrgent: // the more urgent stanzas have not been tried yet

@@ -321,8 +321,9 @@ func (b *batch) removeStanzas(classes classSet,
 
 // Carried is a stanza that a notification includes in encrypted form, because
 // the client asked for it. It is kept in memory while the notification is
-// pending, and is not part of snapshots. A notification that is pending during
-// a restart is therefore sent without content.
+// pending. After a restart, a notification of Push 2.0 is sent without content.
+// One with Tigase's encryption still has the sender and the call, but the text
+// only with Policy.IncludeBody.
 type Carried struct {
 	// Stanza is the stanza. Its XML is empty if it was too large to keep.
 	Stanza Stanza
@@ -366,6 +367,8 @@ func (b *batch) addContent(s *situation, st *Stanza, t *terms, hash uint64, now 
 		return
 	case s.endsCall && len(b.carried) > 0: // there is only room for one stanza, and a message is more useful
 		return
+	case len(b.carried) > 0 && b.carried[0].Stanza.Class == ClassUrgent && t.class < ClassUrgent:
+		b.carried = b.carried[:1] // the call stays, and the message is for when it has ended
 	default:
 		limit = 1
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/xmpp-push/push/internal/addr"
@@ -30,7 +31,9 @@ type Policy struct {
 	// receipts and presence wait until the device connects again.
 	WakeForAll bool
 	// Services describes push services that behave differently from most. The
-	// table must not be modified afterwards.
+	// table must not be modified afterwards. An entry replaces the built-in
+	// traits of its service. These are an Interval of 20 s for fpush, the push
+	// service of Monal.
 	Services *ServiceTable
 	// Delay is how long a silent wake-up waits, in case further stanzas follow.
 	// It applies to the events AckDelayed, HibernationStart and StanzaQueued.
@@ -111,11 +114,12 @@ type Policy struct {
 	DisableAfter time.Duration
 	// RetryDisabled is the time after which a disabled registration is tried
 	// again once, with the next notification (XEP-0357 §7.1). By default it is
-	// not tried.
+	// only tried after its device has logged in again.
 	RetryDisabled time.Duration
 
 	// ServiceInFlight limits the publishes that wait for a reply of one push
-	// service. Default 64.
+	// service. A quarter of them is reserved for devices that were not notified
+	// in the last minute. Default 64.
 	ServiceInFlight int
 	// BreakAfter is the number of consecutive publishes without a reply that
 	// make a push service count as broken. The Engine then sends it only one
@@ -169,9 +173,9 @@ type Policy struct {
 	// every message alerts.
 	ChatInterval time.Duration
 	// TellRead sends a silent notification with the new unread count when the
-	// user has read messages on another device. The device can then remove its
-	// alert. At most one such notification is sent in 20 s. By default the
-	// count is only sent with other notifications.
+	// user has read messages on another device, or when they were retracted.
+	// The device can then remove its alert. At most one such notification is
+	// sent in 20 s. By default the count is only sent with other notifications.
 	TellRead bool
 	// AskAgain is how long the result of the hook Config.Chats is reused for
 	// the same chat. Default 10 min. With a negative value, the hook is called
@@ -273,10 +277,28 @@ type ServiceTraits struct {
 	Loud bool
 }
 
-// traits returns the traits of a push service.
-func (p *Policy) traits(service string) (t ServiceTraits) {
+// fpushInterval is the time in which the push service fpush passes one push to
+// a device. It holds a second publish and its reply back until that time has
+// passed, and drops further ones (fpush-ratelimit, src/token_ratelimit.rs and
+// src/config.rs).
+const fpushInterval = 20 * time.Second
+
+// usesFpush reports whether the push service of r is fpush. Monal's services
+// are (Monal, getSelectedPushServerBasedOnLocale). So is a service that needs
+// the publish option pushModule (fpush, src/xmpp/message_loop.rs).
+func (r *Registration) usesFpush() bool {
+	return strings.HasSuffix(r.Service, ".push.monal-im.org") ||
+		slices.ContainsFunc(r.Options, func(f Field) bool { return f.Var == "pushModule" })
+}
+
+// traits returns the traits of the push service of r.
+func (p *Policy) traits(r *registration) (t ServiceTraits) {
+	listed := false
 	if p.Services != nil {
-		t = (*p.Services)[service]
+		t, listed = (*p.Services)[r.Service]
+	}
+	if !listed && r.usesFpush() {
+		t.Interval = fpushInterval
 	}
 	t.Interval = max(t.Interval, p.MinInterval)
 	return t

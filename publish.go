@@ -47,7 +47,7 @@ func (a *Account) Begin(k Key, now time.Time, e *Effects) (Notification, bool) {
 	if p.cannotWait() && toInstant(now) < a.quietUntil(r) {
 		kept = p.takeImportant()
 	}
-	p.begin(now, a.policy.traits(r.Service).Interval)
+	p.begin(now, a.policy.traits(r).Interval)
 	p.waiting = append(p.waiting, kept...)
 	r.stale = false
 	if p.flightAlerts() {
@@ -274,7 +274,7 @@ func (a *Account) Interrupted(now time.Time, e *Effects) {
 		if r.pace.inFlight {
 			a.retry(r, 0, false, now, e)
 		}
-		r.pace.clampTimes(now, a.policy.traits(r.Service).Interval, a.policy)
+		r.pace.clampTimes(now, a.policy.traits(r).Interval, a.policy)
 		r.pace.retryAt, r.pace.failingSince, r.pace.tries = 0, 0, min(r.pace.tries, 1)
 	}
 }

@@ -41,7 +41,7 @@ func (a *Account) applyToEarlier(st *Stanza, i int, f *Facts, e *Effects) {
 			return
 		}
 		if st.makesAcquaintance() && a.anyClientWants(func(w *wishes.Wishes) bool { return w.IgnoreUnknown }) {
-			a.noteWritten(a.shortHash(st.conversation(a.jid())))
+			a.noteWritten(a.shortHash(st.conversation(a.jid())), now)
 		}
 		if st.Content == ContentCallEnd {
 			return
@@ -63,7 +63,7 @@ func (a *Account) applyToEarlier(st *Stanza, i int, f *Facts, e *Effects) {
 		}
 	case st.Content == ContentRetraction, st.Content == ContentModeration,
 		st.Content == ContentReactionRemoval:
-		a.handleRetraction(st, e)
+		a.handleRetraction(st, now, e)
 	case st.Content == ContentCorrection:
 		a.handleCorrection(st)
 	}
@@ -248,7 +248,7 @@ func (a *Account) withdraw(r *registration, hashes []uint64, reason Reason, e *E
 // scheduleCountUpdate schedules a silent notification that updates the unread
 // count on the device.
 func (a *Account) scheduleCountUpdate(r *registration, now time.Time) {
-	if a.policy.traits(r.Service).Loud {
+	if a.policy.traits(r).Loud {
 		return
 	}
 	b := r.pace.batchFrom(nil)
@@ -259,7 +259,7 @@ func (a *Account) scheduleCountUpdate(r *registration, now time.Time) {
 // handleRetraction drops the pending notifications for a stanza that its sender
 // has retracted (XEP-0424) or that a moderator has removed from a room
 // (XEP-0425).
-func (a *Account) handleRetraction(st *Stanza, e *Effects) {
+func (a *Account) handleRetraction(st *Stanza, now time.Time, e *Effects) {
 	a.dropRetractedMissing(st)
 	if a.chats == nil || st.Details == nil || st.Details.Target == "" {
 		return
@@ -276,9 +276,13 @@ func (a *Account) handleRetraction(st *Stanza, e *Effects) {
 	}
 	slices.Sort(hashes)
 	for _, r := range a.regs {
-		unsent := a.withdraw(r, hashes, ReasonRetracted, e) > 0
+		before := r.unread
+		unsent := a.withdraw(r, hashes, ReasonRetracted, e)
+		if a.policy.TellRead && r.unread+unsent < before { // the device shows a count that is too high
+			a.scheduleCountUpdate(r, now)
+		}
 		for _, h := range hashes {
-			if unsent && t.reaction { // the device was not notified, so the next reaction may notify it
+			if unsent > 0 && t.reaction { // the device was not notified, so the next reaction may notify it
 				r.notified.Forget(h)
 			}
 		}

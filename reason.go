@@ -141,6 +141,7 @@ const (
 	ReasonPersonalEvent   // R16: the archived stanza is a PEP event (XEP-0163)
 	ReasonServiceIsUser   // R12: the push service is a user of the account's domain
 	ReasonPush            // R16: the stanza is itself a publish to a push service
+	ReasonDeviceBack      // R12: the device has logged in again, so its disabled registration is tried once more
 )
 
 // reasons describes each Reason. The value of a Reason says nothing about it,
@@ -225,6 +226,7 @@ var reasons = [...]struct {
 	ReasonPersonalEvent:   {"personal-event", "event that only connected clients are sent", false},
 	ReasonServiceIsUser:   {"service-is-user", "push service is a user of this server", false},
 	ReasonPush:            {"push", "stanza is a push itself", false},
+	ReasonDeviceBack:      {"device-back", "device logged in again: tried once more", false},
 }
 
 // reasonTokens and reasonNotifies are columns of the table reasons.

@@ -89,8 +89,9 @@ type Field struct {
 type Registration struct {
 	Account string
 	Key
-	// Options are the publish options. They are sent with each publish,
-	// unchanged. They contain the push service's secret: do not log them.
+	// Options are the publish options. They are sent with each publish, and
+	// only the field FORM_TYPE is corrected there (XEP-0068). They contain the
+	// push service's secret: do not log them.
 	Options []Field
 	// Wishes are further options that the client sent, or nil.
 	Wishes *wishes.Wishes
@@ -127,9 +128,18 @@ type Health struct {
 	// sets Disabled to zero.
 	Disabled time.Time
 	// Cause is the error condition that disabled the registration, such as
-	// "item-not-found".
+	// "item-not-found". If the device has logged in since then, the text
+	// " (device is back)" follows, and the registration is tried once more.
 	Cause string
 }
+
+// backMark follows the condition in Health.Cause if the device has logged in
+// after its registration was disabled. Every Store can keep it there.
+const backMark = " (device is back)"
+
+// isOff reports whether the registration is disabled, and its device has not
+// logged in since then.
+func (h *Health) isOff() bool { return !h.Disabled.IsZero() && !strings.HasSuffix(h.Cause, backMark) }
 
 // RenewAfter limits how often Registration.Enabled is updated if nothing else
 // in the registration changes. Clients enable push on every connect. Without

@@ -31,7 +31,8 @@ import (
 // the following order. If a rule excludes the device, the later rules are not
 // checked.
 //
-//   - R12: A disabled registration is not notified.
+//   - R12: A disabled registration is not notified, except once after its
+//     device has logged in again.
 //   - R13: A stanza that is held back while the client is inactive notifies
 //     nobody.
 //   - R15: The end of a call notifies the devices that ring, and no others. The

@@ -1,6 +1,7 @@
 package push
 
 import (
+	"cmp"
 	"hash/fnv"
 	"slices"
 	"strconv"
@@ -60,6 +61,9 @@ type session struct {
 	// extended is set if the host was advised to keep the hibernated session
 	// for longer than normal.
 	extended bool
+	// inRoom is set if the client is an occupant of a room (XEP-0045). Such a
+	// room sends messages only as long as the session lasts.
+	inRoom bool
 	// extendOnLoad is set if the session was hibernated before the
 	// registrations were read. When they have been read, the host may be
 	// advised to keep the session for longer.
@@ -183,6 +187,7 @@ func (a *Account) open(e SessionOpen, now time.Time, d *Decision) {
 	}
 	a.lastClaimSeq++
 	s.claimSeq = a.lastClaimSeq
+	a.deviceLoggedIn(s, &d.Effects)
 	if r := a.deviceRegistration(s); r != nil {
 		a.deviceReturned(r, now, &d.Effects)
 		a.bind(s, r, &d.Effects)
@@ -221,12 +226,23 @@ func (s *session) identifiedBy() Reason {
 	return ReasonClientID
 }
 
-// deviceRegistration returns the enabled registration of the session's device,
-// or nil. If the device has several registrations, it returns the one that was
-// enabled last. If devices share a client ID, the resource must match too.
-func (a *Account) deviceRegistration(s *session) (found *registration) {
+// deviceRegistration returns the registration through which the session's
+// device can be notified, or nil. It prefers an enabled registration to one
+// that is only tried once more.
+func (a *Account) deviceRegistration(s *session) *registration {
+	if r := a.latestRegistration(s, true); r != nil && !r.Health.isOff() {
+		return cmp.Or(a.latestRegistration(s, false), r)
+	}
+	return a.latestRegistration(s, false)
+}
+
+// latestRegistration returns the registration that the session's device has
+// enabled last, or nil. If devices share a client ID, the resource must match
+// too. Disabled registrations count only if the argument disabled is set.
+func (a *Account) latestRegistration(s *session, disabled bool) (found *registration) {
 	for _, r := range a.regs {
-		if r.isOfDevice(s.device) && (r.Client == s.device || r.Client == sharedID(s.device, s.resource)) &&
+		if s.device != "" && (disabled || r.Health.Disabled.IsZero()) &&
+			(r.Client == s.device || r.isShared() && r.Client == sharedID(s.device, s.resource)) &&
 			(found == nil || r.Enabled.After(found.Enabled)) {
 			found = r
 		}
@@ -286,6 +302,7 @@ func (a *Account) restore(e SessionRestored, now time.Time, d *Decision) {
 	s := a.sessionOrNew(e.Session.ID, now, d)
 	previous := s.bound
 	s.setDevice(e.Client, e.JID)
+	s.setInRoom(e.InRoom)
 	s.bound, s.claim = nil, nil
 	s.hibernated, s.extended = e.Hibernated, e.Hibernated && e.Extended
 	s.extendOnLoad, s.bindOnLoad, s.openedBeforeLoad, s.wakeAt = false, false, false, 0
@@ -310,7 +327,7 @@ func (a *Account) restore(e SessionRestored, now time.Time, d *Decision) {
 		s.claim, s.bindOnLoad = &key, !e.Superseded
 	case r == nil:
 		d.addUnbound(e.Bound, s, ReasonRemoved)
-	case !r.Health.Disabled.IsZero():
+	case r.Health.isOff():
 		d.addUnbound(r.Key, s, ReasonDisabled)
 	case e.Superseded || s.hibernated && a.isConnected(r):
 		s.claim = &r.Key
@@ -413,7 +430,16 @@ func (a *Account) rebind(r *registration, moved *session, e *Effects) {
 // bindEarlierSessions is called when the registrations have been read for the
 // first time. It binds the sessions that began before that.
 func (a *Account) bindEarlierSessions(now time.Time, e *Effects) {
+	if a.closedBeforeLoad != nil {
+		for _, s := range *a.closedBeforeLoad {
+			a.deviceLoggedIn(s, e)
+		}
+		a.closedBeforeLoad = nil
+	}
 	for _, s := range a.sessions {
+		if s.openedBeforeLoad {
+			a.deviceLoggedIn(s, e)
+		}
 		if s.claim == nil {
 			if r := a.deviceRegistration(s); r != nil && s.bindOnLoad {
 				s.claim = &r.Key
@@ -424,7 +450,7 @@ func (a *Account) bindEarlierSessions(now time.Time, e *Effects) {
 		case r == nil:
 			e.addUnbound(*s.claim, s, ReasonRemoved)
 			s.claim = nil
-		case !r.Health.Disabled.IsZero():
+		case r.Health.isOff():
 			e.addUnbound(r.Key, s, ReasonDisabled)
 			s.claim = nil
 		default:
@@ -480,6 +506,10 @@ func (a *Account) close(id string, now time.Time, e *Effects) bool {
 	}
 	s := a.sessions[i]
 	a.sessions = slices.Delete(a.sessions, i, i+1)
+	if s.openedBeforeLoad && s.device != "" {
+		a.closedBeforeLoad = cmp.Or(a.closedBeforeLoad, new([]*session))
+		*a.closedBeforeLoad = newest(append(*a.closedBeforeLoad, s), maxSessions)
+	}
 	a.lastSessionEnd = toInstant(now)
 	if a.lastRemembered != 0 {
 		a.lastRemembered = toInstant(now)
@@ -600,6 +630,9 @@ func (a *Account) withdrawExtensionIfNotified(id string, d *Decision) {
 func (a *Account) resume(s *session, now time.Time, d *Decision) {
 	s.hibernated, s.extended, s.extendOnLoad = false, false, false
 	s.wakeAt, s.resumableUntil, s.normalTimeout = 0, 0, 0
+	if r := a.deviceLoggedIn(s, &d.Effects); r != nil && s.claim == nil {
+		s.claim = &r.Key
+	}
 	if s.bound == nil && s.claim != nil {
 		if r := a.find(*s.claim); r != nil {
 			a.bind(s, r, &d.Effects)
@@ -614,11 +647,26 @@ func (a *Account) resume(s *session, now time.Time, d *Decision) {
 	}
 }
 
+// setInRoom records the host's statement whether the client is in a room.
+func (s *session) setInRoom(f Fact) { s.inRoom = f == FactYes || f == FactUnknown && s.inRoom }
+
+// isForOccupant reports whether a stanza of a session shows that its client is
+// in a room. MIX and MUC Light write to the account, and need no session.
+func (st *Stanza) isForOccupant(account string) bool {
+	d := st.Details
+	return d != nil && d.Private ||
+		st.Type == MessageGroupchat && st.To != account && (d == nil || d.Sender == "")
+}
+
 // withdrawExtension withdraws the advice to keep the session bound to r for
 // longer than normal.
+//
+// An alert does not end the extension of a session that is in a room. The phone
+// may show alerts without waking the app, and the room would be silent after
+// the session (MongooseIM issue 3038).
 func (a *Account) withdrawExtension(r *registration, reason Reason, e *Effects) {
 	for _, s := range a.sessions {
-		if s.bound == r && s.extended {
+		if s.bound == r && s.extended && !(s.inRoom && reason == ReasonWoken) {
 			s.extended = false
 			s.wakeAt = 0
 			e.addAdvice(a.name, s, 0, reason)

@@ -75,13 +75,14 @@ var sections = []section{
 	{45, codeNormalTimeouts},
 	{47, codeQueuedEarly},
 	{49, codeCountFrom},
+	{51, codeCarried},
+	{53, codeInRoom},
 }
 
 // AppendBinary appends a snapshot of the account to b. Equal accounts have
-// equal snapshots. The error is always nil. If the policy includes senders or
-// texts in notifications, a snapshot contains the senders and texts of pending
-// notifications. Protect it like messages. A snapshot does not contain publish
-// options.
+// equal snapshots. The error is always nil. A snapshot can contain the senders
+// of pending notifications, and with Policy.IncludeBody their texts. Protect it
+// like messages. A snapshot does not contain publish options.
 func (a *Account) AppendBinary(b []byte) ([]byte, error) {
 	c := &codec{b: append(b, snapshotVersion, 0, 0, 0, 0)}
 	c.base = max(a.lastRemembered, a.lastSessionEnd)
@@ -626,11 +627,7 @@ func codeMissing(c *codec, a *Account) {
 			var data string
 			if !c.reading {
 				s = r.missing.stanzas[j]
-				if s.XML = ""; !a.policy.IncludeBody {
-					s.Body = ""
-				}
-				encoded, _ := json.Marshal(s.Stanza) // after an error, the reader skips the stanza
-				data = string(encoded)
+				data = a.encodeStanza(s.Stanza)
 			}
 			c.instant(&s.archivedAt)
 			if c.string(&data); !c.reading {
@@ -688,6 +685,54 @@ func codeCountFrom(c *codec, a *Account) {
 	for i, r := range a.regs {
 		if c.entry(i, r.pace.countFrom != 0) {
 			c.instant(&r.pace.countFrom)
+		}
+	}
+}
+
+// codeCarried codes the stanzas that notifications with Tigase's encryption
+// include, in JSON. Siskin and Snikket need the sender to ring or to show an
+// alert (NotificationsManagerHelper.swift). Entries begin as those of
+// codeArrivalTimes do.
+func codeCarried(c *codec, a *Account) {
+	for i, r := range a.regs {
+		for j, batches := range [...][]batch{r.pace.waiting, r.pace.flight} {
+			for k := range batches {
+				b := &batches[k]
+				for n := 0; c.entry(i, n < len(b.carried) && !r.IsPush2(), 2*k+j); n++ {
+					var s carriedStanza
+					var data string
+					if !c.reading {
+						s = b.carried[n]
+						data = a.encodeStanza(s.Stanza)
+					}
+					c.instant(&s.at)
+					c.fixed(&s.hash)
+					// A stanza that cannot be read is from a newer version.
+					if c.string(&data); c.reading && json.Unmarshal([]byte(data), &s.Stanza) == nil &&
+						s.Stanza.Class <= ClassUrgent {
+						b.carried = newest(append(b.carried, s), maxCarried)
+					}
+				}
+			}
+		}
+	}
+}
+
+// encodeStanza returns st in JSON, without the text that must not be stored.
+// After an error it returns "", and readers skip the stanza.
+func (a *Account) encodeStanza(st Stanza) string {
+	if st.XML = ""; !a.policy.IncludeBody {
+		st.Body = ""
+	}
+	data, _ := json.Marshal(st)
+	return string(data)
+}
+
+// codeInRoom codes the field inRoom of each session.
+func codeInRoom(c *codec, a *Account) {
+	for i, s := range a.sessions {
+		if c.entry(i, s.inRoom) && c.reading {
+			s.inRoom = true
 		}
 	}
 }

@@ -401,7 +401,7 @@ func TestServiceLimits(t *testing.T) {
 			}
 		}
 		all("m1")
-		pass(20 * time.Second)
+		pass(2 * time.Minute) // then the next notifications can use all slots again
 		mu.Lock()
 		assert.Equal(t, map[string]int{"a.example": 16, "b.example": 16}, most)
 		assert.Equal(t, 2*accounts, total)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"iter"
 	"runtime"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -595,5 +596,44 @@ func TestCloseDuringVeto(t *testing.T) {
 				assert.Zero(t, e.Store())
 			})
 		})
+	}
+}
+
+// Close does not hurry the tries for a device whose service has just refused
+// it. Without a Keeper it tries once more, because the rest is lost.
+func TestCloseAfterRefusal(t *testing.T) {
+	for _, typ := range []string{"wait/resource-constraint", "auth/forbidden"} {
+		for _, keeps := range []bool{true, false} {
+			synctest.Test(t, func(t *testing.T) {
+				typ, condition, _ := strings.Cut(typ, "/")
+				svc := service{answer: func(*Notification) error { return &ReplyError{Type: typ, Condition: condition} }}
+				var store Store = NewMemoryStore()
+				if !keeps {
+					store = struct{ Store }{store}
+				}
+				e := newEngine(t, Config{Publisher: &svc, Store: store})
+				handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+					Offline{Account: juliet, Stanza: message("m1")})
+				synctest.Wait()
+				ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+				defer cancel()
+				began, err := time.Now(), e.Close(ctx)
+				if !keeps {
+					assert.ErrorAs(t, err, new(*UnsentError))
+					assert.Len(t, svc.published(), 2)
+					return
+				}
+				require.NoError(t, err)
+				assert.Len(t, svc.published(), 1)
+				assert.Less(t, time.Since(began), time.Second)
+
+				var next service
+				e = newEngine(t, Config{Publisher: &next, Store: store})
+				e.Resumed()
+				pass(2 * time.Second)
+				assert.Len(t, next.published(), 1, "the next Engine has not tried again")
+				require.NoError(t, e.Close(t.Context()))
+			})
+		}
 	}
 }

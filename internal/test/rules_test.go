@@ -59,7 +59,7 @@ var update = flag.Bool("update", false, "write what the scenarios of testdata/ru
 //	groupchat, ping, revoked, removed, active s1, presence s1 away|here,
 //	displayed CHAT [UPTO] [session=s1], changed [CHAT],
 //	restored s1 n1 client=c hibernated=1 extended=1 superseded=1,
-//	acknowledged s1 msg1
+//	acknowledged s1 msg1, hibernate s1 inroom=yes|no
 //
 // These actions control the push services. "answers [SERVICE] REPLY" sets the
 // reply to all later publishes. "answer n1 REPLY" answers the publish in
@@ -292,6 +292,7 @@ func (s *story) happen(verb string, args []string) error {
 	args, opts := options(args)
 	user := s.spell.account(cmp.Or(opts["user"], "juliet"))
 	session := func() SessionID { return SessionID{Account: cmp.Or(s.users[args[0]], user), ID: args[0]} }
+	inRoom := map[string]Fact{"yes": FactYes, "no": FactNo}[opts["inroom"]]
 	var e Effects
 	switch verb {
 	case "later":
@@ -302,7 +303,7 @@ func (s *story) happen(verb string, args []string) error {
 		s.users[args[0]] = user
 		e := SessionRestored{
 			Session: session(), JID: user + "/" + args[0], Client: opts["client"], Superseded: opts["superseded"] != "", Hibernated: opts["hibernated"] != "",
-			Extended: opts["extended"] != "",
+			Extended: opts["extended"] != "", InRoom: inRoom,
 		}
 		if e.IsBound = len(args) > 1; e.IsBound {
 			e.Bound = key(args[1])
@@ -332,7 +333,7 @@ func (s *story) happen(verb string, args []string) error {
 		s.sim.event(ChatChanged{Account: user, Chat: strings.Join(args, " ")})
 	case "hibernate":
 		id := session()
-		s.sim.event(HibernationStart{Session: id, Stanzas: s.parse(id.Account, args[1:])})
+		s.sim.event(HibernationStart{Session: id, Stanzas: s.parse(id.Account, args[1:]), InRoom: inRoom})
 	case "queued":
 		id := session()
 		s.sim.event(StanzaQueued{Session: id, Stanza: s.parse(id.Account, args[1:])[0]})
@@ -379,14 +380,14 @@ func (s *story) happen(verb string, args []string) error {
 	case "remove":
 		a := s.sim.account(user)
 		found := a.Remove(key(args[0]), ReasonRemoved, &e)
-		s.effects(a, &e)
+		s.sim.effects(a, &e)
 		if !found {
 			s.print(user, "there is none")
 		}
 	case "load":
 		a := s.sim.account(user)
 		a.Load(s.stored[user], s.sim.now, &e)
-		s.effects(a, &e)
+		s.sim.effects(a, &e)
 		s.sim.settle(a)
 	case "reload":
 		a := s.sim.account(user)
@@ -404,7 +405,7 @@ func (s *story) happen(verb string, args []string) error {
 			rs = append(rs, r)
 		}
 		a.Load(rs, s.sim.now, &e)
-		s.effects(a, &e)
+		s.sim.effects(a, &e)
 	case "restart":
 		a := s.sim.account(user)
 		clear(s.told)
@@ -418,7 +419,7 @@ func (s *story) happen(verb string, args []string) error {
 	case "abandon":
 		a := s.sim.account(user)
 		a.Abandon(ReasonClosed, &e)
-		s.effects(a, &e)
+		s.sim.effects(a, &e)
 	case "prune":
 		idle := "not idle"
 		if s.sim.account(user).Prune(s.sim.now) {
