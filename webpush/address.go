@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/netguard"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -41,7 +42,7 @@ func (p *Publisher) checkEndpoint(text string) (*url.URL, error) {
 func (p *Publisher) allowsService(u *url.URL) bool {
 	if len(p.cfg.Services) == 0 {
 		addr, err := netip.ParseAddr(u.Hostname())
-		return u.Port() == "" && (err != nil || p.mayConnect(addr))
+		return u.Port() == "" && (err != nil || netguard.Allows(p.cfg.Networks, addr))
 	}
 	return p.isListed(u.Host)
 }
@@ -85,7 +86,7 @@ func (p *Publisher) checkTarget(ctx context.Context, target string) error {
 		return errPrivate
 	}
 	for _, a := range addrs {
-		if !p.mayConnect(a) {
+		if !netguard.Allows(p.cfg.Networks, a) {
 			return errPrivate
 		}
 	}
@@ -105,70 +106,4 @@ func isLocalName(host string) bool {
 		return true
 	}
 	return last[0] >= '0' && last[0] <= '9'
-}
-
-// mayConnect reports whether the server may connect to a. It may connect to
-// addresses in Config.Networks, and to public addresses outside the networks of
-// this machine.
-func (p *Publisher) mayConnect(a netip.Addr) bool {
-	a = a.Unmap().WithZone("")
-	for _, n := range p.cfg.Networks {
-		if n.Contains(a) {
-			return true
-		}
-	}
-	if nat64Prefix.Contains(a) {
-		b := a.As16()
-		a = netip.AddrFrom4([4]byte(b[12:]))
-	}
-	return isPublic(a) && !isNeighbour(a)
-}
-
-// nat64Prefix is the prefix of the IPv6 addresses with which machines without
-// IPv4 reach IPv4 addresses. The last four bytes are the IPv4 address. RFC 6052
-// §3.1 forbids private IPv4 addresses here. Some gateways do not enforce this
-// rule, so mayConnect checks the IPv4 address.
-var nat64Prefix = netip.MustParsePrefix("64:ff9b::/96")
-
-// specialNetworks lists networks that are not public and that the methods of
-// netip.Addr do not recognize. Most of them are in IANA's registries of
-// special-purpose addresses (RFC 6890). Others are IPv6 networks for gateways
-// to IPv4. Their addresses contain an IPv4 address, which could be private.
-var specialNetworks = func() (list []netip.Prefix) {
-	for _, s := range strings.Fields(`
-		0.0.0.0/8 100.64.0.0/10 192.0.0.0/24 192.0.2.0/24 192.88.99.0/24
-		198.18.0.0/15 198.51.100.0/24 203.0.113.0/24 240.0.0.0/4
-		64:ff9b:1::/48 100::/64 2001::/23 2001:db8::/32 2002::/16 3fff::/20
-		5f00::/16 fec0::/10 ::/96`) {
-		list = append(list, netip.MustParsePrefix(s))
-	}
-	return list
-}()
-
-func isPublic(a netip.Addr) bool {
-	if !a.IsValid() || !a.IsGlobalUnicast() || a.IsPrivate() {
-		return false
-	}
-	for _, n := range specialNetworks {
-		if n.Contains(a) {
-			return false
-		}
-	}
-	return true
-}
-
-// isNeighbour reports whether a belongs to this machine, or to a network of
-// this machine. Such a network can have public addresses and still be behind a
-// firewall.
-func isNeighbour(a netip.Addr) bool {
-	own, err := net.InterfaceAddrs()
-	if err != nil {
-		return false
-	}
-	for _, o := range own {
-		if n, err := netip.ParsePrefix(o.String()); err == nil && n.Masked().Contains(a) {
-			return true
-		}
-	}
-	return false
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push/internal/hostcall"
+	"github.com/xmpp-push/push/internal/netguard"
 )
 
 const (
@@ -19,23 +20,12 @@ const (
 	// dialTimeout limits the time to connect. The sum of both limits is lower
 	// than Policy.ReplyTimeout, which limits the whole publish.
 	dialTimeout = 10 * time.Second
-	// fallbackDelay is the time after which the next address is tried in
-	// parallel. net.Dialer and RFC 8305 §5 use the same time.
-	fallbackDelay = 300 * time.Millisecond
-	// maxAddresses limits how many addresses of a name are tried.
-	maxAddresses = 8
 )
 
-// keepAlive contains TCP settings that detect a dead idle connection within
-// half a minute. HTTP/1.1 needs them, because only HTTP/2 has pings.
-var keepAlive = net.KeepAliveConfig{
-	Enable: true, Idle: 15 * time.Second, Interval: 5 * time.Second, Count: 3,
-}
-
 // dial connects to the host and port in address. It implements
-// http.Transport.DialContext. It only connects to IP addresses that mayConnect
-// allows. With Config.Proxy, http.Transport calls dial only for the proxy,
-// whose IP addresses are not checked.
+// http.Transport.DialContext. It only connects to IP addresses that package
+// netguard allows. With Config.Proxy, http.Transport calls dial only for the
+// proxy, whose IP addresses are not checked.
 func (p *Publisher) dial(ctx context.Context, _, address string) (net.Conn, error) {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
@@ -49,89 +39,15 @@ func (p *Publisher) dial(ctx context.Context, _, address string) (net.Conn, erro
 	if err != nil {
 		return nil, err
 	}
-	var allowed []netip.AddrPort
-	for _, a := range interleave(addrs) {
-		if len(allowed) < maxAddresses && (p.cfg.Proxy != nil || p.mayConnect(a)) {
-			allowed = append(allowed, netip.AddrPortFrom(a, uint16(number)))
-		}
-	}
+	allowed := netguard.Select(addrs, uint16(number), func(a netip.Addr) bool {
+		return p.cfg.Proxy != nil || netguard.Allows(p.cfg.Networks, a)
+	})
 	if len(allowed) == 0 {
 		return nil, errPrivate
 	}
-	return p.connectFirst(ctx, allowed)
-}
-
-// interleave returns the addresses in an order in which IPv6 and IPv4 addresses
-// alternate. If only IPv6 or only IPv4 works, this costs only one failed
-// attempt (RFC 8305 §4).
-func interleave(addrs []netip.Addr) []netip.Addr {
-	var families [2][]netip.Addr
-	for _, a := range addrs {
-		a = a.Unmap()
-		family := 0
-		if a.Is4() != addrs[0].Unmap().Is4() {
-			family = 1
-		}
-		families[family] = append(families[family], a)
-	}
-	mixed := make([]netip.Addr, 0, len(addrs))
-	for i := range addrs {
-		for _, f := range families {
-			if i < len(f) {
-				mixed = append(mixed, f[i])
-			}
-		}
-	}
-	return mixed
-}
-
-// connectFirst tries to connect to several addresses and returns the first
-// connection that succeeds. It starts the next attempt when an attempt has
-// failed, or after fallbackDelay.
-func (p *Publisher) connectFirst(ctx context.Context, addrs []netip.AddrPort) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	type attempt struct {
-		conn net.Conn
-		err  error
-	}
-	done := make(chan attempt, len(addrs))
-	next := time.NewTimer(0)
-	defer next.Stop()
-	var failed error
-	for started, running := 0, 0; started < len(addrs) || running > 0; {
-		select {
-		case <-next.C:
-			if started == len(addrs) {
-				continue
-			}
-			to := addrs[started]
-			go func() {
-				conn, err := p.connect(ctx, to)
-				done <- attempt{conn, err}
-			}()
-			started++
-			running++
-			next.Reset(fallbackDelay)
-		case a := <-done:
-			running--
-			if a.err == nil {
-				go func() { // close connections that are no longer needed
-					for range running {
-						if late := <-done; late.err == nil {
-							_ = late.conn.Close()
-						}
-					}
-				}()
-				return a.conn, nil
-			}
-			if failed == nil {
-				failed = a.err
-			}
-			next.Reset(0)
-		}
-	}
-	return nil, failed
+	return netguard.ConnectFirst(ctx, allowed, p.connect)
 }
 
 // hostFuncs calls Config.Resolve and Config.Dial, which can panic or hang.
@@ -176,7 +92,7 @@ var errNoConn = errors.New("webpush: Config.Dial returned neither a connection n
 
 func (p *Publisher) connect(ctx context.Context, a netip.AddrPort) (net.Conn, error) {
 	if p.cfg.Dial == nil {
-		d := net.Dialer{KeepAliveConfig: keepAlive}
+		d := net.Dialer{KeepAliveConfig: netguard.KeepAlive}
 		return d.DialContext(ctx, "tcp", a.String())
 	}
 	return hostcall.Ask(ctx, &p.host.dial, p.host.callKey(),
