@@ -1,0 +1,598 @@
+//go:build linux && !race
+
+package pushlink
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/sha1"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/hex"
+	"encoding/pem"
+	"flag"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/pushhost"
+)
+
+// This file tests with Debian's Prosody and ejabberd. They run in a network
+// namespace that has only the loopback interface, so that no packet can leave
+// the machine. The push services are components (XEP-0114) in the test.
+
+const isolatedEnv = "PUSHLINK_ISOLATED"
+
+// isolate reports whether the test runs in the namespace. If not, isolate runs
+// the test there, in a new process with the given arguments.
+func isolate(t testing.TB, args ...string) bool {
+	if os.Getenv(isolatedEnv) != "" {
+		out, err := exec.Command("ip", "link", "set", "lo", "up").CombinedOutput()
+		require.NoError(t, err, "%s", out)
+		require.Len(t, must(net.Interfaces()), 1+tunnels(), "the namespace has another interface")
+		return true
+	}
+	if testing.Short() {
+		t.Skip("starts other servers")
+	}
+	missing := t.Skipf
+	if os.Getenv("PUSH_REQUIRE_PEERS") == "1" {
+		missing = t.Fatalf
+	}
+	for _, program := range []string{"prosody", "erl", "ip", "unshare", ejabberdExample} {
+		_, notInPath := exec.LookPath(program)
+		if _, noFile := os.Stat(program); notInPath != nil && noFile != nil {
+			missing("%s is missing; install prosody, lua-unbound, ejabberd and iproute2", program)
+		}
+	}
+	// All processes in the new PID namespace end when the test's process ends.
+	unshare := []string{"--net", "--pid", "--fork", "--kill-child"}
+	if os.Getuid() != 0 {
+		unshare = append(unshare, "--map-root-user")
+	}
+	if out, err := exec.Command("unshare", append(unshare, "true")...).CombinedOutput(); err != nil {
+		missing("cannot create a network namespace: %v: %s", err, out)
+	}
+	cmd := exec.Command("unshare", append(append(unshare, must(os.Executable())), args...)...)
+	cmd.Env = append(os.Environ(), isolatedEnv+"=1")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	out, err := cmd.CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	if _, isBenchmark := t.(*testing.B); isBenchmark {
+		fmt.Printf("%s\n", bytes.Join(regexp.MustCompile(`(?m)^Benchmark.*`).FindAll(out, -1), []byte("\n")))
+		t.SkipNow() // this process has measured nothing
+	}
+	t.Logf("%s", out)
+	return false
+}
+
+// tunnels returns the number of interfaces that are down. Some kernels add such
+// interfaces to each namespace.
+func tunnels() (n int) {
+	for _, i := range must(net.Interfaces()) {
+		if i.Flags&net.FlagUp == 0 {
+			n++
+		}
+	}
+	return n
+}
+
+// A lab is the namespace, with a DNS server on port 53.
+type lab struct {
+	zone
+	hosts atomic.Uint32
+}
+
+func newLab(t testing.TB) *lab {
+	l := new(lab)
+	conn := must(net.ListenPacket("udp", "127.0.0.1:53"))
+	t.Cleanup(func() { _ = conn.Close() })
+	go func() {
+		query := make([]byte, 1500)
+		for n, from, err := conn.ReadFrom(query); err == nil; n, from, err = conn.ReadFrom(query) {
+			_, _ = conn.WriteTo(l.answer(query[:n]), from)
+		}
+	}()
+	return l
+}
+
+func (l *lab) newAddress() netip.Addr {
+	return netip.AddrFrom4([4]byte{127, 0, 1, byte(l.hosts.Add(1))})
+}
+
+// A server is a Prosody or an ejabberd. It has three push services, whose names
+// say how they are found: by address, by SRV record, and by an SRV record for
+// direct TLS.
+type server struct {
+	*lab
+	name, dir string
+	address   netip.Addr
+	command   func() *exec.Cmd
+	cmd       *exec.Cmd
+
+	mu         sync.Mutex
+	components map[string]*stream
+	publishes  atomic.Int64
+}
+
+var ways = []string{"plain", "srv", "direct"}
+
+func (s *server) service(way string) string { return way + "." + s.name + ".example.net" }
+
+func (s *server) writeFile(name, text string) string {
+	path := filepath.Join(s.dir, name)
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		panic(err)
+	}
+	return path
+}
+
+func certificatePEM(c *tls.Certificate) (text string) {
+	for _, der := range c.Certificate {
+		text += string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
+	}
+	return text
+}
+
+func (l *lab) newServer(t testing.TB, name string) *server {
+	s := &server{lab: l, name: name, dir: t.TempDir(), address: l.newAddress()}
+	host := "host." + name + ".example.net"
+	l.addAddress(s.service("plain"), s.address)
+	l.addAddress(host, s.address)
+	l.addSRV("xmpp-server", s.service("srv"), 1, 1, host) // nothing listens there
+	l.addSRV("xmpp-server", s.service("srv"), 2, 5269, host)
+	l.addSRV("xmpps-server", s.service("direct"), 1, 5270, host)
+	c := ca.issue(host, func(c *x509.Certificate) {
+		c.DNSNames = append(c.DNSNames, s.service("plain"), s.service("srv"), s.service("direct"))
+	})
+	key := &pem.Block{Type: "PRIVATE KEY", Bytes: must(x509.MarshalPKCS8PrivateKey(c.PrivateKey))}
+	s.writeFile("server.pem", certificatePEM(c)+string(pem.EncodeToMemory(key)))
+	s.writeFile("ca.pem", certificatePEM(&ca.root))
+	s.writeFile("empty", "") // no keys for DNSSEC
+	s.writeFile("resolv.conf", "nameserver 127.0.0.1\n")
+	t.Cleanup(func() {
+		s.kill()
+		if log, _ := os.ReadFile(filepath.Join(s.dir, "log")); t.Failed() {
+			t.Logf("the log of %s ends with:\n%s", name, log[max(0, len(log)-2000):])
+		}
+	})
+	return s
+}
+
+// debianProsody contains the settings of Debian's configuration that concern
+// streams between servers.
+const debianProsody = `modules_enabled = { "disco", "saslauth", "tls", "dialback", "limits", "ping" }
+s2s_secure_auth = true
+limits = { s2sin = { rate = "30kb/s" } }
+`
+
+// prosody returns a Prosody with Debian's configuration and the given settings.
+func (l *lab) prosody(t testing.TB, name, settings string) *server {
+	s := l.newServer(t, name)
+	// Only root can read the installed file, and its owner may have changed it.
+	config := debianProsody
+	installed, err := os.ReadFile("/etc/prosody/prosody.cfg.lua")
+	changed, failed := exec.Command("dpkg", "--verify", "prosody").Output()
+	if cmp.Or(err, failed) == nil && !bytes.Contains(changed, []byte("prosody.cfg.lua")) {
+		config, _, _ = strings.Cut(string(installed), "\nVirtualHost")
+	}
+	config += strings.NewReplacer("DIR", s.dir, "ADDRESS", s.address.String()).Replace(`
+		run_as_root = true
+		data_path = "DIR"; pidfile = "DIR/pid"; admin_socket = "DIR/socket"; certificates = "DIR"
+		log = { info = "*console" }
+		interfaces = { "ADDRESS" }; component_interfaces = { "ADDRESS" }
+		s2s_direct_tls_ports = { 5270 }
+		ssl = { cafile = "DIR/ca.pem", certificate = "DIR/server.pem", key = "DIR/server.pem" }
+		unbound = { resolvconf = "DIR/resolv.conf", trustfile = "DIR/empty" }
+		` + settings + "\nVirtualHost \"localhost\"\n")
+	for _, way := range ways {
+		config += fmt.Sprintf("Component %q\ncomponent_secret = \"secret\"\n", s.service(way))
+	}
+	path := s.writeFile("prosody.cfg.lua", config)
+	s.command = func() *exec.Cmd { return exec.Command("prosody", "-F", "--config", path) }
+	return s
+}
+
+// ejabberdExample is the configuration that Debian installs.
+const ejabberdExample = "/usr/share/ejabberd/ejabberd.yml.example"
+
+// ejabberd returns an ejabberd with Debian's configuration. changes contains
+// pairs of an old and a new text.
+func (l *lab) ejabberd(t testing.TB, name string, changes ...string) *server {
+	s := l.newServer(t, name)
+	listen := fmt.Sprintf(`
+listen:
+  - {port: 5270, ip: "%[1]v", module: ejabberd_s2s_in, tls: true}
+  - {port: 5347, ip: "%[1]v", module: ejabberd_service, password: secret, global_routes: false}
+`, s.address)
+	config := strings.NewReplacer(append(changes,
+		"\nlisten:\n", listen, `"::"`, `"`+s.address.String()+`"`,
+		"/etc/ejabberd/ejabberd.pem", s.dir+"/server.pem")...,
+	).Replace(string(must(os.ReadFile(ejabberdExample))))
+	path := s.writeFile("ejabberd.yml", config+"\nca_file: "+s.dir+"/ca.pem\nacme: {auto: false}\n")
+	inetrc := s.writeFile("inetrc", `{resolv_conf, ""}. {nameserver, {127,0,0,1}}. {lookup, [dns]}.`+"\n")
+	libraries := must(filepath.Glob("/usr/lib/*/ejabberd-*"))
+	require.NotEmpty(t, libraries)
+	s.command = func() *exec.Cmd {
+		cmd := exec.Command("erl", "-noinput", "+S", "1", "+sbwt", "none",
+			"-mnesia", "dir", `"`+s.dir+`/db"`, "-s", "ejabberd")
+		cmd.Env = append(os.Environ(), "HOME="+s.dir, "ERL_LIBS="+filepath.Dir(libraries[0]),
+			"ERL_INETRC="+inetrc, "EJABBERD_CONFIG_PATH="+path, "EJABBERD_LOG_PATH="+s.dir+"/ejabberd.log")
+		return cmd
+	}
+	return s
+}
+
+// start starts the server, and connects its push services.
+func (s *server) start(t testing.TB) {
+	log := must(os.OpenFile(filepath.Join(s.dir, "log"), os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600))
+	defer log.Close()
+	s.cmd = s.command()
+	s.cmd.Dir, s.cmd.Stdout, s.cmd.Stderr = s.dir, log, log
+	require.NoError(t, s.cmd.Start())
+	s.components = make(map[string]*stream)
+	for _, way := range ways {
+		require.Eventually(t, func() bool { return s.connect(s.service(way)) },
+			90*time.Second, 100*time.Millisecond, "%s does not start", s.name)
+	}
+}
+
+func (s *server) kill() {
+	if s.cmd != nil {
+		_ = s.cmd.Process.Kill()
+		_ = s.cmd.Wait()
+		s.cmd = nil
+	}
+}
+
+// connect connects a push service. It refuses the node or client "gone".
+func (s *server) connect(domain string) bool {
+	conn, err := net.Dial("tcp", netip.AddrPortFrom(s.address, 5347).String())
+	if err != nil {
+		return false
+	}
+	c := newStream(context.Background(), conn)
+	c.send(`<stream:stream xmlns="jabber:component:accept" xmlns:stream="`+nsStream+`" to="%s">`, domain)
+	header, err := c.readHeader()
+	if err != nil {
+		return false
+	}
+	sum := sha1.Sum([]byte(header.id + "secret"))
+	c.send(`<handshake>%s</handshake>`, hex.EncodeToString(sum[:]))
+	if e, _ := c.read(); e.Local != "handshake" {
+		c.end(nil)
+		return false
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.components[domain] = c
+	go func() {
+		for e, err := c.read(); err == nil; e, err = c.read() {
+			reply := formatIQ("result", e.to, e.from, e.id, nil)
+			switch {
+			case e.typ == "error":
+				continue
+			case bytes.Contains(e.data, []byte("gone")):
+				reply = formatError(e.to, e.from, e.id, "cancel", "item-not-found")
+				reply = []byte("<" + e.Local + string(reply[3:len(reply)-3]) + e.Local + ">")
+			case e.has("command"):
+				reply = formatIQ("result", e.to, e.from, e.id, format(
+					`<command xmlns="http://jabber.org/protocol/commands" status="completed">`+
+						`<note>%s for %s</note></command>`, e.text, e.from))
+			case e.has("notification"):
+				if s.publishes.Add(1); e.Local == "message" {
+					continue
+				}
+			}
+			_, _ = c.Write(reply)
+		}
+	}()
+	return true
+}
+
+// A site is a server with a Link, on a domain of its own. ejabberd remembers
+// failures for each domain.
+type site struct {
+	*Link
+	domain   string
+	listener net.Listener
+	notices  chan push.AffiliationNone
+}
+
+// newSite starts a site. way says how other servers find it.
+func (l *lab) newSite(t testing.TB, way string, changes ...func(*Config)) *site {
+	a, port := l.newAddress(), uint16(5269)
+	s := &site{domain: fmt.Sprintf("site%d.example.com", a.As4()[3]), notices: make(chan push.AffiliationNone, 8)}
+	if way == "plain" {
+		l.addAddress(s.domain, a)
+	} else {
+		port = 15269
+		l.addAddress("host."+s.domain, a)
+		l.addSRV(map[string]string{"srv": "xmpp-server", "direct": "xmpps-server"}[way],
+			s.domain, 1, port, "host."+s.domain)
+	}
+	cfg := Config{
+		Domain: s.domain, Certificate: fixed(ca.issue(s.domain)),
+		Notice: func(n push.AffiliationNone) { s.notices <- n },
+		Roots:  ca.roots, Resolver: l.resolver(), Networks: loopback,
+	}
+	for _, change := range changes {
+		change(&cfg)
+	}
+	s.Link, s.listener = must(New(cfg)), must(net.Listen("tcp", netip.AddrPortFrom(a, port).String()))
+	t.Cleanup(func() { _ = s.Close() })
+	go func() { _ = s.Serve(s.listener) }()
+	return s
+}
+
+func certificate(by *authority, changes ...func(*x509.Certificate)) func(*Config) {
+	return func(cfg *Config) { cfg.Certificate = fixed(by.issue(cfg.Domain, changes...)) }
+}
+
+// story lets an app register, rings it through an Engine, and ends the
+// registration.
+func (s *server) story(t *testing.T, site *site, way string) {
+	service, account := s.service(way), "juliet@"+site.domain
+	require.NoError(t, site.Check(t.Context(), service))
+	reply, err := site.Forward(t.Context(), account+"/phone", command(service))
+	require.NoError(t, err)
+	assert.Contains(t, string(reply), `id="c1"><command `)
+	assert.Contains(t, string(reply), "<note>a&amp;b for "+account+"/phone</note>")
+
+	host, _, err := pushhost.New(push.Config{Host: site.domain, Publisher: site}, push.New)
+	require.NoError(t, err)
+	defer host.Close(t.Context())
+	phone := host.Open(pushhost.Client{JID: account + "/phone"})
+	require.NotNil(t, phone.FromClient(pushhost.XML(
+		`<iq type="set" id="1"><enable xmlns="urn:xmpp:push:0" jid="`+service+`" node="n1"/></iq>`)))
+	phone.Close()
+	before := s.publishes.Load()
+	host.Message(account, "a1", pushhost.XML(
+		`<message from="romeo@example.org" to="`+account+`"><body>Hi</body></message>`))
+	require.Eventually(t, func() bool { return s.publishes.Load() == before+1 }, time.Minute, time.Millisecond)
+
+	gone := notification(account, service)
+	gone.Node = "gone"
+	assert.Equal(t, push.OutcomeFatal, push.ReplyOf(publishNote(site.Link, gone)).Classify())
+	assert.Equal(t, push.OutcomeFatal, push.ReplyOf(publishNote(site.Link, push2(service, "gone"))).Classify())
+	if way == "plain" { // this takes two seconds
+		assert.NoError(t, publishNote(site.Link, push2(service, "c1")))
+		assert.Equal(t, before+2, s.publishes.Load())
+	}
+
+	s.mu.Lock()
+	writeString(s.components[service], notice(service, account))
+	s.mu.Unlock()
+	select {
+	case n := <-site.notices:
+		assert.Equal(t, push.AffiliationNone{Account: account, Key: push.Key{Service: service, Node: "n1"}}, n)
+	case <-time.After(time.Minute):
+		t.Error("the notice has not arrived")
+	}
+}
+
+// stories runs the story in each way.
+func (s *server) stories(t *testing.T, changes ...func(*Config)) {
+	for _, way := range ways {
+		t.Run(way, func(t *testing.T) {
+			back := way
+			if way == "direct" && strings.HasPrefix(s.name, "ejabberd") {
+				back = "srv" // ejabberd 23.01 does not look for direct TLS
+			}
+			s.story(t, s.newSite(t, back, changes...), way)
+		})
+	}
+}
+
+// outages checks that a Link recovers from each outage of the server. The
+// server must close idle streams after a few seconds.
+func (s *server) outages(t *testing.T) {
+	site, service := s.newSite(t, "plain"), s.service("plain")
+	current := func() *outgoing {
+		site.mu.Lock()
+		defer site.mu.Unlock()
+		return site.peers[service].out
+	}
+	ended := func() {
+		select {
+		case <-current().stream.ctx.Done():
+		case <-time.After(time.Minute):
+			t.Fatal("the stream has not ended")
+		}
+	}
+	require.NoError(t, publish(site.Link, service))
+	ended()
+	require.NoError(t, publish(site.Link, service), "after an idle stream was closed")
+
+	require.NoError(t, s.cmd.Process.Signal(syscall.SIGSTOP))
+	ctx, cancel := context.WithTimeout(t.Context(), maxSilence+time.Second)
+	defer cancel()
+	wantFailure(t, site.Publish(ctx, notification(juliet, service)), "does not answer")
+	ended()
+	require.NoError(t, s.cmd.Process.Signal(syscall.SIGCONT))
+	require.NoError(t, publish(site.Link, service), "after the server had stopped answering")
+
+	s.kill()
+	ended()
+	wantFailure(t, publish(site.Link, service), "connect:", "connection refused")
+	s.start(t)
+	time.Sleep(minBackoff)
+	require.NoError(t, publish(site.Link, service), "after a restart")
+}
+
+// faults checks the errors for what operators get wrong.
+func (s *server) faults(t *testing.T, closedPort string) {
+	check := func(site *site) error {
+		err := site.Check(t.Context(), s.service("plain"))
+		t.Log(err)
+		return err
+	}
+	wantFailure(t, check(s.newSite(t, "plain", func(cfg *Config) { cfg.Roots = newAuthority().roots })),
+		"the other server's certificate was refused", "unknown authority")
+	site := s.newSite(t, "plain")
+	_ = site.listener.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+	defer cancel()
+	err := site.Publish(ctx, notification(juliet, s.service("plain")))
+	t.Log(err)
+	wantFailure(t, err, closedPort)
+}
+
+// oddities checks that a user cannot end the stream that all accounts share.
+func (s *server) oddities(t *testing.T) {
+	site, service := s.newSite(t, "plain"), s.service("plain")
+	require.NoError(t, site.Check(t.Context(), service))
+	first := site.peers[service].out
+	try := func(f func(ctx context.Context) error) {
+		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+		defer cancel()
+		_ = f(ctx)
+	}
+	for _, odd := range []string{"\U0001f9a9", "\u05d0a", "\u0221", "\ufffd", "a b", strings.Repeat("ß", 500)} {
+		for _, jid := range []string{odd + "@%s", "a@%s/" + odd} {
+			try(func(ctx context.Context) error {
+				return site.Publish(ctx, notification(juliet, fmt.Sprintf(jid, service)))
+			})
+			try(func(ctx context.Context) error {
+				_, err := site.Forward(ctx, fmt.Sprintf(jid, site.domain), command(service))
+				return err
+			})
+			require.NoError(t, site.Check(t.Context(), service))
+			require.True(t, first == site.peers[service].out, "%.40q has ended the stream", jid)
+		}
+	}
+}
+
+func TestPeers(t *testing.T) {
+	only := "^TestPeers$"
+	if _, sub, ok := strings.Cut(flag.Lookup("test.run").Value.String(), "/"); ok {
+		only += "/" + sub
+	}
+	if !isolate(t, "-test.v", "-test.parallel=8", "-test.timeout=10m", "-test.run", only) {
+		return
+	}
+	l := newLab(t)
+	run := func(name string, f func(t *testing.T, name string)) {
+		t.Run(name, func(t *testing.T) { t.Parallel(); f(t, name) })
+	}
+	run("prosody", func(t *testing.T, name string) {
+		s := l.prosody(t, name, "")
+		s.start(t)
+		s.stories(t)
+		s.oddities(t)
+		s.faults(t, "the publish was sent, but the other server cannot connect back to port 5269")
+		for why, change := range map[string]func(*Config){
+			"expired":           certificate(ca, expired),
+			"unknown authority": certificate(newAuthority()),
+			"is valid for other": certificate(ca, func(c *x509.Certificate) {
+				c.DNSNames, c.Subject.CommonName = []string{"other.example.com"}, "other.example.com"
+			}),
+		} {
+			err := s.newSite(t, "plain", change).Check(t.Context(), s.service("plain"))
+			t.Log(err)
+			wantFailure(t, err, "this server's certificate is not valid", why)
+		}
+		s.components[s.service("srv")].end(nil)
+		site := s.newSite(t, "plain")
+		require.Eventually(t, func() bool {
+			return strings.Contains(fmt.Sprint(site.Check(t.Context(), s.service("srv"))), "service is down")
+		}, time.Minute, 100*time.Millisecond)
+	})
+	run("prosody-no-dialback", func(t *testing.T, name string) {
+		s := l.prosody(t, name, `modules_disabled = { "dialback" }`)
+		s.start(t)
+		s.stories(t)
+	})
+	run("prosody-no-sasl", func(t *testing.T, name string) {
+		s := l.prosody(t, name, `modules_disabled = { "saslauth" }`)
+		s.start(t)
+		s.stories(t)
+		s.faults(t, "dialback: the other server cannot connect back to port 5269")
+	})
+	run("prosody-outages", func(t *testing.T, name string) {
+		s := l.prosody(t, name, `plugin_paths = { "DIR" }; modules_enabled = `+
+			`{ "saslauth", "tls", "dialback", "close_idle" }`)
+		// Prosody keeps idle streams, unless a module closes them.
+		s.writeFile("mod_close_idle.lua", `module:hook("s2s-read-timeout", function() return false end, 9)`)
+		s.writeFile("prosody.cfg.lua", "network_settings = { read_timeout = 4 }\n"+
+			string(must(os.ReadFile(s.dir+"/prosody.cfg.lua"))))
+		s.start(t)
+		s.outages(t)
+	})
+	run("ejabberd", func(t *testing.T, name string) {
+		s := l.ejabberd(t, name)
+		s.start(t)
+		s.stories(t)
+		t.Run("clientAuth", func(t *testing.T) {
+			s.story(t, s.newSite(t, "plain", certificate(ca, withClientAuth)), "srv")
+		})
+		s.oddities(t)
+		s.faults(t, "dialback: the other server cannot connect back to port 5269")
+	})
+	run("ejabberd-no-dialback", func(t *testing.T, name string) {
+		s := l.ejabberd(t, name, "  mod_s2s_dialback: {}\n", "")
+		s.start(t)
+		s.story(t, s.newSite(t, "plain", certificate(ca, withClientAuth)), "srv")
+		err := s.newSite(t, "plain").Check(t.Context(), s.service("plain"))
+		t.Log(err)
+		wantFailure(t, err, "this server's certificate lacks clientAuth")
+	})
+	run("ejabberd-outages", func(t *testing.T, name string) {
+		s := l.ejabberd(t, name, "\ns2s_use_starttls:", "\ns2s_timeout: 4\ns2s_use_starttls:")
+		s.start(t)
+		s.outages(t)
+	})
+}
+
+// BenchmarkProsody publishes from 64 goroutines to a Prosody without a rate
+// limit. It reports the CPU time of both processes for each publish. This
+// process also contains the push service.
+func BenchmarkProsody(b *testing.B) {
+	if !isolate(b, "-test.run=^$", "-test.bench=^BenchmarkProsody$", "-test.benchtime=20000x") {
+		return
+	}
+	s := newLab(b).prosody(b, "prosody", `modules_disabled = { "limits" }`)
+	s.start(b)
+	site, service := s.newSite(b, "plain"), s.service("plain")
+	require.NoError(b, site.Check(b.Context(), service))
+	own := func() time.Duration {
+		var u syscall.Rusage
+		require.NoError(b, syscall.Getrusage(syscall.RUSAGE_SELF, &u))
+		return time.Duration(u.Utime.Nano() + u.Stime.Nano())
+	}
+	before := own()
+	b.ResetTimer()
+	var started atomic.Int64
+	var wg sync.WaitGroup
+	for range 64 {
+		wg.Go(func() {
+			for started.Add(1) <= int64(b.N) {
+				assert.NoError(b, publish(site.Link, service))
+			}
+		})
+	}
+	wg.Wait()
+	b.StopTimer()
+	link, cmd := own()-before, s.cmd
+	s.kill()
+	prosody := cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
+	b.ReportMetric(float64(link.Microseconds())/float64(b.N), "link-µs/op")
+	b.ReportMetric(float64(prosody.Microseconds())/float64(b.N), "prosody-µs/op")
+	assert.Less(b, link, prosody)
+}

@@ -1,0 +1,244 @@
+package pushlink
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/xml"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/stanzaxml"
+	"github.com/xmpp-push/push/internal/words"
+)
+
+// This file sends publishes and requests, and matches their replies.
+
+const (
+	// requestTimeout limits Check and Forward.
+	requestTimeout = 30 * time.Second
+	// maxSilence is the time without any reply after which a timeout ends the
+	// stream.
+	maxSilence = 10 * time.Second
+	// maxStanza limits the size of a publish. Prosody and ejabberd end the
+	// stream, which all accounts share, at 512 KiB.
+	maxStanza = 256 << 10
+)
+
+// A request is an IQ that awaits its reply, but is not a publish.
+type request struct {
+	to    string
+	reply chan []byte // has room for the reply
+}
+
+// Publish implements push.Publisher. All publishes to a domain share one
+// stream, and do not wait for each other.
+//
+// Only an error reply of the push service is returned as a *push.ReplyError.
+// All other errors count as a missing reply, so they never disable a
+// registration. Their text names the step that failed, and the remedy.
+//
+// Push services do not confirm a publish of Push 2.0. So Publish waits 2
+// seconds for an error, and then pings the service over the same stream. Any
+// reply to the ping shows that the publish has arrived.
+func (l *Link) Publish(ctx context.Context, n *push.Notification) error {
+	switch {
+	case n == nil:
+		return errors.New("pushlink: the notification is nil")
+	case n.IsWebPush():
+		return push.ErrWebPush
+	}
+	user := &usageKey{n.Account, "domains of publishes"}
+	return l.exchange(ctx, n.Service, user, "publish", func(ctx context.Context, o *outgoing) error {
+		err := o.peer.router.Publish(context.WithValue(ctx, streamKey{}, o), n)
+		if err == nil && n.IsPush2() {
+			_, err = l.ping(ctx, o, n.Service)
+		}
+		return err
+	})
+}
+
+// Check tests the way to a push service and back, without a phone. It sends a
+// ping to the service's JID, and returns nil if the service replies. Otherwise
+// the error names the step that failed, and the remedy. [Link.Serve] must be
+// running. Check takes at most 30 seconds.
+//
+// Check is for operators. The limits of accounts do not apply to it, and it
+// tries at once even if an attempt has just failed.
+func (l *Link) Check(ctx context.Context, service string) error {
+	ctx, cancel := context.WithTimeout(cmp.Or(ctx, context.Background()), requestTimeout)
+	defer cancel()
+	var reply []byte
+	err := l.exchange(ctx, service, nil, "ping", func(ctx context.Context, o *outgoing) (err error) {
+		reply, err = l.ping(ctx, o, addr.Spelled(service))
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	// A service need not support pings. But its server answers for it with one
+	// of these errors while it is not connected.
+	_, e, _ := push.ReadReply(xml.NewDecoder(bytes.NewReader(reply)))
+	if r := push.ReplyOf(e); r.Type == "wait" || !r.Answered() {
+		return fmt.Errorf("pushlink: %s: the way works, but the service is down; tell its operator: %s/%s",
+			service, r.Type, r.Condition)
+	}
+	return nil
+}
+
+// exchange calls f with the stream to a service. f sends a stanza and awaits
+// the reply. what names the stanza in errors. For user, see streamTo.
+func (l *Link) exchange(
+	ctx context.Context, service string, user *usageKey, what string,
+	f func(context.Context, *outgoing) error,
+) error {
+	ctx = cmp.Or(ctx, context.Background())
+	o, err := l.streamTo(ctx, domainOf(service), user)
+	if err == nil {
+		ctx, cancel := context.WithCancelCause(ctx)
+		defer cancel(nil)
+		defer context.AfterFunc(o.awaiting, func() { cancel(context.Cause(o.awaiting)) })()
+		err = f(ctx, o)
+		switch {
+		case !push.ReplyOf(err).Missing:
+			return err
+		case errors.Is(ctx.Err(), context.DeadlineExceeded):
+			err = fmt.Errorf("%w: %w", l.timedOut(o, what), ctx.Err())
+		case ctx.Err() != nil:
+			err = context.Cause(ctx)
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("pushlink: %s: %w", words.Cut(service, 100), err)
+	}
+	return nil
+}
+
+// timedOut returns the likely reason why a stanza got no reply. It ends the
+// stream if nothing gets a reply any more.
+func (l *Link) timedOut(o *outgoing, what string) error {
+	p := o.peer
+	l.mu.Lock()
+	silent := !o.silentSince.IsZero() && time.Since(o.silentSince) >= maxSilence
+	connected := o.answered || slices.ContainsFunc(l.incoming, func(in *incoming) bool {
+		return slices.Contains(in.domains, p.domain)
+	})
+	refused := p.refused
+	l.mu.Unlock()
+	if silent {
+		l.endStream(o, errors.New("the other server has stopped answering"))
+	}
+	switch {
+	case connected:
+		return fmt.Errorf("the service does not answer the %s; if that lasts, tell its operator", what)
+	case refused != nil:
+		return fmt.Errorf("the %s was sent, but the connection back failed: %w", what, l.refusedOurs(refused))
+	}
+	// Prosody also stays away while its component does not answer.
+	return fmt.Errorf("the %s was sent, but the other server cannot connect back to port 5269, "+
+		"or has no answer; %s", what, openPort)
+}
+
+// streamKey is the key of the *outgoing in the context of Router.Send.
+type streamKey struct{}
+
+// sendPublish implements Router.Send.
+func (l *Link) sendPublish(ctx context.Context, _ string, stanza []byte) error {
+	return l.send(ctx, ctx.Value(streamKey{}).(*outgoing), slices.Clone(stanza))
+}
+
+// send queues a stanza, which must not change afterwards.
+func (l *Link) send(ctx context.Context, o *outgoing, stanza []byte) error {
+	if len(stanza) > maxStanza {
+		return fmt.Errorf("the stanza has more than %d bytes", maxStanza)
+	}
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	l.mu.Lock()
+	if o.silentSince.IsZero() {
+		o.silentSince = time.Now()
+	}
+	l.mu.Unlock()
+	select {
+	case o.queue <- stanza:
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+// ping sends a ping (XEP-0199), and returns the reply.
+func (l *Link) ping(ctx context.Context, o *outgoing, to string) ([]byte, error) {
+	return l.ask(ctx, o, "get", l.cfg.Domain, to, []byte(`<ping xmlns="`+nsPing+`"/>`))
+}
+
+// ask sends an IQ with an ID that cannot be guessed, and returns the reply.
+func (l *Link) ask(ctx context.Context, o *outgoing, typ, from, to string, payload []byte) ([]byte, error) {
+	id, r := rand.Text(), &request{to: to, reply: make(chan []byte, 1)}
+	l.mu.Lock()
+	o.peer.awaited[id] = r
+	l.mu.Unlock()
+	defer func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		delete(o.peer.awaited, id)
+	}()
+	if err := l.send(ctx, o, formatIQ(typ, from, to, id, payload)); err != nil {
+		return nil, err
+	}
+	select {
+	case reply := <-r.reply:
+		return reply, nil
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
+}
+
+func formatIQ(typ, from, to, id string, payload []byte) []byte {
+	iq := format(`<iq type="%s" from="%s" to="%s" id="%s">`, typ, from, to, id)
+	return append(append(iq, payload...), "</iq>"...)
+}
+
+// formatError returns an IQ of type error.
+func formatError(from, to, id, typ, condition string) []byte {
+	return formatIQ("error", from, to, id,
+		format(`<error type="%s"><%s xmlns="`+nsStanzaErrors+`"/></error>`, typ, condition))
+}
+
+// Receive accepts a reply that another node of a cluster has passed to its
+// Config.Broadcast. It ignores replies that this node does not await, so a
+// node may receive its own broadcasts. Receive does not block, and does not
+// keep the slice. It trusts the reply's sender, so pass it nothing else.
+func (l *Link) Receive(reply []byte) { l.deliver(reply) }
+
+// deliver passes a reply to the call that awaits it, and reports whether there
+// is one. The reply's sender must be authenticated.
+func (l *Link) deliver(reply []byte) bool {
+	x := stanzaxml.Parse(reply)
+	x.Open()
+	from, id, isIQ := x.SharedAttr("from"), x.SharedAttr("id"), x.Local == "iq"
+	domain := domainOf(from)
+	if x.Close() != nil {
+		return false
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	p := l.peers[domain]
+	if p == nil {
+		return false
+	}
+	if r := p.awaited[id]; r != nil && isIQ && addr.Same(from, r.to) {
+		delete(p.awaited, id)
+		r.reply <- slices.Clone(reply)
+	} else if ok, _ := p.router.HandleReply(reply); !ok {
+		return false
+	}
+	p.out.answered, p.out.silentSince = true, time.Time{}
+	return true
+}
