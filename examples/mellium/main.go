@@ -130,18 +130,18 @@ func (s *server) setAvailable(c *mellium.Session, available bool) {
 
 // HandleXMPP routes a stanza of a client or of another domain.
 func (s *server) HandleXMPP(t xmlstream.TokenReadEncoder, start *xml.StartElement) error {
-	*start = toClientNS(*start).(xml.StartElement)
 	st, badAddress := stanza.NewPresence(*start)
-	e, err := mellium.Read(xmlstream.Map(toClientNS)(t), start)
-	if err != nil || badAddress != nil || !stanza.Is(start.Name, stanza.NSClient) || st.To.String() == "" {
+	e, err := mellium.Read(t, start)
+	if err != nil || badAddress != nil || !stanza.Is(start.Name, "") || st.To.String() == "" {
 		return err
 	}
+	e = inNamespace(e, stanza.NSClient)
 	isMessage := start.Name.Local == "message"
 	if isMessage && st.From.Domain().Equal(s.domain) && !st.From.Bare().Equal(st.To.Bare()) { // push
 		s.push.Message(st.From.String(), "", e) // push
 	} // push
 	if !st.To.Domain().Equal(s.domain) {
-		return s.link.Send(context.Background(), e.TokenReader())
+		return s.link.Send(context.Background(), inNamespace(e, component.NSAccept).TokenReader())
 	}
 	name := st.To.Localpart()
 	if _, ok := s.passwords.Load(name); !ok {
@@ -166,21 +166,32 @@ func (s *server) HandleXMPP(t xmlstream.TokenReadEncoder, start *xml.StartElemen
 	return nil
 }
 
-// toClientNS moves a token from the namespace of components to that of clients.
-func toClientNS(t xml.Token) xml.Token {
-	if start, ok := t.(xml.StartElement); ok && start.Name.Space == component.NSAccept {
-		return xml.StartElement{Name: xml.Name{Space: stanza.NSClient, Local: start.Name.Local}, Attr: start.Attr}
-	} else if end, ok := t.(xml.EndElement); ok && end.Name.Space == component.NSAccept {
-		return xml.EndElement{Name: xml.Name{Space: stanza.NSClient, Local: end.Name.Local}}
+// inNamespace returns a stanza in the namespace of another stream (RFC 6120
+// §4.8.3). A stanza inside a payload keeps its namespace.
+func inNamespace(e pushhost.Tokens, space string) (result pushhost.Tokens) {
+	old, payloadDepth := e[0].(xml.StartElement).Name.Space, 0
+	for _, t := range e {
+		if start, ok := t.(xml.StartElement); ok && payloadDepth == 0 && start.Name.Space == old {
+			t = xml.StartElement{Name: xml.Name{Space: space, Local: start.Name.Local}, Attr: start.Attr}
+		} else if ok {
+			payloadDepth++
+		} else if end, ok := t.(xml.EndElement); ok && payloadDepth == 0 {
+			t = xml.EndElement{Name: xml.Name{Space: space, Local: end.Name.Local}}
+		} else if ok {
+			payloadDepth--
+		}
+		result = append(result, t)
 	}
-	return t
+	return result
 }
 
 func main() {
 	domain, listen := flag.String("domain", "", "the server's domain"), flag.String("listen", "localhost:5222", "the address for clients")
 	cert, key := flag.String("cert", "", "the file with the certificate"), flag.String("key", "", "the file with its key")
 	via, secret := flag.String("via", "", "the other server's address for components"), flag.String("secret", "", "the component's secret")
-	flag.Parse()
+	if flag.Parse(); flag.NArg() == 0 {
+		log.Fatal("usage: mellium FLAGS NAME:PASSWORD...; -h lists the flags")
+	}
 	cfg := &tls.Config{Certificates: []tls.Certificate{must(tls.LoadX509KeyPair(*cert, *key))}}
 	s := must(newServer(must(jid.Parse(*domain)), cfg, must(net.Dial("tcp", *via)), *secret))
 	for _, account := range flag.Args() {

@@ -15,7 +15,9 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"mellium.im/xmpp/component"
 	"mellium.im/xmpp/jid"
 
 	"github.com/xmpp-push/push/pushtest"
@@ -29,7 +31,7 @@ func TestIntegration(t *testing.T) {
 func integration(t *testing.T, pipe func() (near, far net.Conn)) {
 	pushtest.Integration(t, func(t testing.TB, service func([]byte) [][]byte) pushtest.Server {
 		link, far := pipe()
-		go otherServer(far, service)
+		go otherServer(t, far, service)
 		s, err := newServer(jid.MustParse(pushtest.Host), selfSigned(t), link, "secret")
 		require.NoError(t, err)
 		go s.link.Serve(s)
@@ -59,8 +61,9 @@ func TestIntegrationOverTCP(t *testing.T) {
 	})
 }
 
-// otherServer accepts the component, and passes its stanzas to service.
-func otherServer(conn net.Conn, service func([]byte) [][]byte) {
+// otherServer accepts the component, and passes its stanzas to service. Like
+// Prosody, it refuses stanzas in the namespace of clients.
+func otherServer(t testing.TB, conn net.Conn, service func([]byte) [][]byte) {
 	defer conn.Close()
 	var text bytes.Buffer
 	d := xml.NewDecoder(io.TeeReader(conn, &text))
@@ -68,7 +71,9 @@ func otherServer(conn net.Conn, service func([]byte) [][]byte) {
 	fmt.Fprint(conn, `<s:stream xmlns:s="http://etherx.jabber.org/streams" xmlns="jabber:component:accept" id="1">`)
 	d.Decode(new(struct{}))
 	fmt.Fprint(conn, `<handshake/>`)
-	for start := d.InputOffset(); d.Decode(new(struct{})) == nil; start = d.InputOffset() {
+	var stanza struct{ XMLName xml.Name }
+	for start := d.InputOffset(); d.Decode(&stanza) == nil; start = d.InputOffset() {
+		assert.Equal(t, component.NSAccept, stanza.XMLName.Space)
 		for _, reply := range service(text.Bytes()[start:d.InputOffset()]) {
 			conn.Write(reply)
 		}
