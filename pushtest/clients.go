@@ -59,16 +59,15 @@ func Clients(t testing.TB, cfg ClientConfig) Server {
 	if cfg.Dial == nil {
 		t.Fatal("pushtest: ClientConfig.Dial is nil")
 	}
-	return &clients{t, cfg, strings.ToLower(rand.Text()[:8]), map[string]bool{}, map[string]Device{}}
+	return &clients{t, cfg, strings.ToLower(rand.Text()[:8]), map[string]bool{}}
 }
 
 // clients is the result of Clients.
 type clients struct {
 	testing.TB
 	cfg      ClientConfig
-	secret   string            // the password of all accounts, and the suffix of senders
-	accounts map[string]bool   // the accounts that exist
-	senders  map[string]Device // the devices that stand in for users of other servers
+	secret   string          // the password of all accounts, and the suffix of senders
+	accounts map[string]bool // the accounts that exist
 }
 
 // settleTime is how long a server gets for an action that it does not confirm.
@@ -89,17 +88,16 @@ func (s *clients) Connect(account, resource string) Device {
 func (s *clients) Resume(d Device) { d.(*client).login() }
 
 func (s *clients) Route(stanza []byte) {
-	defer time.Sleep(settleTime)
 	if s.cfg.Route != nil {
 		s.cfg.Route(stanza)
+		time.Sleep(settleTime)
 		return
 	}
 	e, _ := parse(stanza)
 	name, _, _ := strings.Cut(e.attr("from"), "@")
-	if s.senders[name] == nil {
-		s.senders[name] = s.Connect(name+"-"+s.secret, "laptop")
-	}
-	s.senders[name].Send(bytes.Replace(stanza, []byte(` from="`+e.attr("from")+`"`), nil, 1))
+	sender := s.Connect(name+"-"+s.secret, "laptop")
+	sender.Send(bytes.Replace(stanza, []byte(` from="`+e.attr("from")+`"`), nil, 1))
+	sender.Close()
 }
 
 // client is a Device and a Staller.
@@ -132,9 +130,14 @@ func (c *client) check(step string, err error) {
 	}
 }
 
-func (c *client) write(format string, args ...any) {
-	c.conn.SetWriteDeadline(time.Now().Add(maxWait))
-	_, err := fmt.Fprintf(c.conn, format, args...)
+// limit closes the connection after a time, unless stop is called before.
+func (s *stream) limit(d time.Duration) (stop func() bool) {
+	return time.AfterFunc(d, func() { s.raw.Close() }).Stop
+}
+
+func (c *client) write(text string) {
+	defer c.limit(maxWait)()
+	_, err := io.WriteString(c.conn, text)
 	c.check("writing", err)
 }
 
@@ -156,7 +159,8 @@ func next(d *xml.Decoder) (e element, err error) {
 // step writes to the server and returns the next element, which must have one
 // of the given names. It is for the steps before read is started.
 func (c *client) step(d *xml.Decoder, request string, names ...string) element {
-	c.write("%s", request)
+	defer c.limit(maxWait)()
+	c.write(request)
 	e, err := next(d)
 	if err == nil && !slices.Contains(names, e.XMLName.Local) {
 		err = fmt.Errorf("the server sent\n%s", e)
@@ -196,7 +200,6 @@ func (c *client) login() {
 	c.check("Dial", err)
 	c.Cleanup(func() { raw.Close() })
 	c.stream = &stream{raw: raw, conn: raw, replies: make(chan element, 256)}
-	raw.SetDeadline(time.Now().Add(maxWait))
 	d, features := c.open()
 	if features.find("starttls").XMLName.Local != "" {
 		c.step(d, `<starttls xmlns="urn:ietf:params:xml:ns:xmpp-tls"/>`, "proceed")
@@ -205,11 +208,10 @@ func (c *client) login() {
 	}
 	c.authenticate(d, features)
 	d, features = c.open()
-	raw.SetDeadline(time.Time{})
 	go c.read(c.stream, d)
 	if c.resumeID != "" {
-		c.write(`<resume `+nsSM+` previd="%s" h="%d"/>`, html.EscapeString(c.resumeID), c.handled.Load())
-		c.await("resumed", "")
+		c.await("resumed", fmt.Sprintf(`<resume `+nsSM+` previd="%s" h="%d"/>`,
+			html.EscapeString(c.resumeID), c.handled.Load()))
 		c.Send(nil)
 		return
 	}
@@ -218,8 +220,8 @@ func (c *client) login() {
 		c.check("binding", fmt.Errorf("the server sent\n%s", bound))
 	}
 	if strings.Contains(features.String(), "{urn:xmpp:sm:3}sm") {
-		c.write(`<enable ` + nsSM + ` resume="true"/>`)
-		if e := c.await("enabled", ""); e.attr("resume") == "true" || e.attr("resume") == "1" {
+		e := c.await("enabled", `<enable `+nsSM+` resume="true"/>`)
+		if e.attr("resume") == "true" || e.attr("resume") == "1" {
 			c.resumeID = e.attr("id")
 		}
 	}
@@ -269,24 +271,25 @@ func (c *client) acknowledge(s *stream) {
 	}
 }
 
-// await returns the next element with the given name. An IQ must have the ID.
-func (c *client) await(name, id string) element {
-	defer time.AfterFunc(maxWait, func() { c.raw.Close() }).Stop()
+// await sends a request, and returns the next element with the given name. An
+// IQ must have the request's ID.
+func (c *client) await(name, request string) element {
+	c.write(request)
+	sent, _ := parse([]byte(request))
+	defer c.limit(maxWait)()
 	var last element
 	for last = range c.replies {
-		if last.XMLName.Local == name && (name != "iq" || last.attr("id") == id) {
+		if last.XMLName.Local == name && (name != "iq" || last.attr("id") == sent.attr("id")) {
 			return last
 		}
 	}
-	c.check("waiting for <"+name+"/>", fmt.Errorf("the stream has ended or is silent after\n%s", last))
+	c.check("waiting for the reply to "+request, fmt.Errorf("the stream has ended or is silent after\n%s", last))
 	return last
 }
 
 // request sends an IQ to the account, and returns the reply.
 func (c *client) request(attrs, payload string) element {
-	id := rand.Text()
-	c.write(`<iq id="%s" %s>%s</iq>`, id, attrs, payload)
-	return c.await("iq", id)
+	return c.await("iq", `<iq id="`+rand.Text()+`" `+attrs+`>`+payload+`</iq>`)
 }
 
 // discover returns the disco#info of the account. When it returns, the server
@@ -300,18 +303,18 @@ func (c *client) JID() string { return c.jid }
 
 func (c *client) Stall() { c.stalled.Store(true) }
 
+// Send returns when the server has handled the stanza, which can be empty.
 func (c *client) Send(stanza []byte) {
 	if c.cfg.Route == nil {
 		stanza = bytes.Replace(stanza, []byte(`"romeo@example.net"`), []byte(`"romeo-`+c.secret+"@"+Host+`"`), 1)
 	}
-	if len(stanza) > 0 {
-		c.write("%s", stanza)
-	}
-	if e, _ := parse(stanza); e.XMLName.Local == "iq" && e.Children[0].XMLName.Space == push.NS {
-		if reply := c.await("iq", e.attr("id")); reply.attr("type") != "result" {
-			c.check("<"+e.Children[0].XMLName.Local+"/> of push", fmt.Errorf("the server sent\n%s", reply))
+	if bytes.HasPrefix(stanza, []byte("<iq")) && bytes.Contains(stanza, []byte(push.NS)) {
+		if reply := c.await("iq", string(stanza)); reply.attr("type") != "result" {
+			c.check("a request to enable or disable push", fmt.Errorf("the server sent\n%s", reply))
 		}
 		c.requests = append(c.requests, stanza)
+	} else if len(stanza) > 0 {
+		c.write(string(stanza))
 	}
 	c.discover()
 	c.acknowledge(c.stream)
@@ -338,8 +341,8 @@ func (c *client) Close() {
 	default:
 		c.login()
 	}
-	c.write(`</stream:stream>`)
-	c.raw.SetReadDeadline(time.Now().Add(quietTime))
+	defer c.limit(quietTime)()
+	io.WriteString(c.conn, `</stream:stream>`) // the server may have closed an idle connection
 	for range c.replies {
 	}
 	c.Cut()

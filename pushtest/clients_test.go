@@ -1,0 +1,145 @@
+package pushtest
+
+import (
+	"crypto/ed25519"
+	"crypto/pbkdf2"
+	"crypto/rand"
+	"crypto/sha1"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/base64"
+	"encoding/xml"
+	"errors"
+	"fmt"
+	"hash"
+	"net"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"mellium.im/sasl"
+)
+
+// The tests of package mellium run Integration with Clients.
+
+// login is a server that lets a client log in, and answers its IQs.
+type login struct {
+	mechanism sasl.Mechanism
+	hash      func() hash.Hash
+	directTLS bool
+	refuse    string // the name of an element that gets an error
+	ignore    string // the name of an element that gets no answer
+
+	password string
+	conn     net.Conn
+	acks     chan string
+}
+
+func (s *login) config() ClientConfig {
+	s.acks = make(chan string, 16)
+	return ClientConfig{
+		AddAccount: func(_, password string) error { s.password = password; return nil },
+		Dial: func() (near net.Conn, err error) {
+			near, s.conn = net.Pipe()
+			if s.directTLS {
+				public, key, _ := ed25519.GenerateKey(nil)
+				var der []byte
+				der, err = x509.CreateCertificate(rand.Reader, &x509.Certificate{}, &x509.Certificate{}, public, key)
+				s.conn = tls.Server(s.conn, &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}})
+				near = tls.Client(near, &tls.Config{InsecureSkipVerify: true})
+			}
+			go s.serve()
+			return near, err
+		},
+	}
+}
+
+func (s *login) serve() {
+	defer s.conn.Close()
+	negotiator := sasl.NewServer(s.mechanism, func(*sasl.Negotiator) bool { return true },
+		sasl.SaltedCredentials(func([]byte, []byte, string) (salt, key []byte, iterations int64, err error) {
+			key, err = pbkdf2.Key(s.hash, s.password, []byte("salt"), 1, s.hash().Size())
+			return []byte("salt"), key, 1, err
+		}))
+	d := xml.NewDecoder(s.conn)
+	open := func(features string) {
+		d.Token()
+		fmt.Fprintf(s.conn, `<stream><features>%s</features>`, features)
+	}
+	open(`<mechanisms><mechanism>X</mechanism><mechanism>` + s.mechanism.Name + `</mechanism></mechanisms>`)
+	for e, err := next(d); err == nil; e, err = next(d) {
+		switch name := e.XMLName.Local; {
+		case e.find(s.ignore).XMLName.Local != "":
+		case e.find(s.refuse).XMLName.Local != "":
+			fmt.Fprintf(s.conn, `<iq type="error" id=%q><not-allowed/></iq>`, e.attr("id"))
+		case name == "auth" || name == "response":
+			data, _ := base64.StdEncoding.DecodeString(e.Text)
+			more, data, err := negotiator.Step(data)
+			if err != nil {
+				return
+			} else if more {
+				fmt.Fprintf(s.conn, `<challenge>%s</challenge>`, base64.StdEncoding.EncodeToString(data))
+			} else {
+				fmt.Fprint(s.conn, `<success/>`)
+				open(`<sm ` + nsSM + `/>`)
+			}
+		case name == "enable":
+			fmt.Fprint(s.conn, `<enabled `+nsSM+`/>`)
+		case name == "a":
+			s.acks <- e.attr("h")
+		case name == "iq":
+			fmt.Fprintf(s.conn, `<iq type="result" id=%q><jid>j@d/r</jid><feature var="urn:xmpp:push:0"/></iq>`, e.attr("id"))
+		}
+	}
+}
+
+func TestClientsLogIn(t *testing.T) {
+	for _, s := range []*login{
+		{mechanism: sasl.Plain},
+		{mechanism: sasl.Plain, directTLS: true},
+		{mechanism: sasl.ScramSha1, hash: sha1.New},
+		{mechanism: sasl.ScramSha256, hash: sha256.New},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			d := Clients(t, s.config()).Connect("juliet", "phone")
+			defer d.Close()
+			require.Equal(t, "j@d/r", d.(*client).JID())
+			require.Equal(t, "3", <-s.acks)
+			time.Sleep(time.Hour)
+			fmt.Fprint(s.conn, `<message/><r `+nsSM+`/>`)
+			require.Equal(t, "4", <-s.acks)
+		})
+	}
+}
+
+func TestClientsNameTheStep(t *testing.T) {
+	plain := func(s login) ClientConfig { s.mechanism = sasl.Plain; return s.config() }
+	for want, config := range map[string]func() ClientConfig{
+		"Dial is nil": func() ClientConfig { return ClientConfig{} },
+		"juliet/phone: Dial: refused": func() ClientConfig {
+			return ClientConfig{Dial: func() (net.Conn, error) { return nil, errors.New("refused") }}
+		},
+		"AddAccount: full": func() ClientConfig {
+			cfg := plain(login{})
+			cfg.AddAccount = func(string, string) error { return errors.New("full") }
+			return cfg
+		},
+		"waiting for <success/>: the server sent":   func() ClientConfig { return plain(login{refuse: "auth"}) },
+		"waiting for <success/>: io":                func() ClientConfig { return plain(login{ignore: "auth"}) },
+		"binding: the server sent":                  func() ClientConfig { return plain(login{refuse: "bind"}) },
+		"disco#info\"/></iq>: the stream has ended": func() ClientConfig { return plain(login{ignore: "query"}) },
+		"disable push: the server sent":             func() ClientConfig { return plain(login{refuse: "disable"}) },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			got := failing(t, func(t testing.TB) {
+				Clients(t, config()).Connect("juliet", "phone").Send([]byte(`<iq id="1"><disable xmlns="urn:xmpp:push:0"/></iq>`))
+			})
+			if !strings.Contains(got, want) {
+				t.Errorf("got %q, want %q", got, want)
+			}
+		})
+	}
+}
