@@ -39,7 +39,9 @@ func AddStanzaID(message pushhost.Tokens, account jid.JID, id string) (result pu
 		switch t := t.(type) {
 		case xml.StartElement:
 			if depth++; depth == 2 {
-				forged = t.Name == xml.Name{Space: stanza.NSSid, Local: "stanza-id"} &&
+				// The encoder uses the attribute xmlns if the name has no
+				// namespace.
+				forged = t.Name.Local == "stanza-id" && (t.Name.Space == stanza.NSSid || t.Name.Space == "") &&
 					slices.ContainsFunc(t.Attr, func(a xml.Attr) bool {
 						return a.Name.Local == "by" && addr.Same(a.Value, account.Bare().String())
 					})

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/xml"
 	"io"
+	"slices"
 	"strings"
 	"testing"
 
@@ -62,6 +63,11 @@ func FuzzAddStanzaID(f *testing.F) {
 		if !strings.HasPrefix(message, "<") || bytes.Equal(pushhost.AddStanzaID([]byte(message), "a@b", "1"), []byte(message)) {
 			return // not one element
 		}
+		if slices.ContainsFunc(tokens(message), func(t xml.Token) bool {
+			return t == xml.Token(xml.EndElement{Name: xml.Name{Local: "stanza-id"}})
+		}) {
+			return // see TestAddStanzaIDWithEmptyPrefix
+		}
 		for _, id := range []string{"", "a&1"} {
 			e := tokens(message)
 			got := mellium.AddStanzaID(e, jid.MustParse("juliet@example.com/phone"), id)
@@ -70,6 +76,14 @@ func FuzzAddStanzaID(f *testing.F) {
 			require.Equal(t, tokens(message), e)
 		}
 	})
+}
+
+// TestAddStanzaIDWithEmptyPrefix tests an element that only becomes a
+// <stanza-id/> when it is encoded.
+func TestAddStanzaIDWithEmptyPrefix(t *testing.T) {
+	e := tokens(`<message><p:stanza-id xmlns:p="" xmlns="urn:xmpp:sid:0" by="juliet@example.com" id="x"/></message>`)
+	require.Len(t, e, 4)
+	require.Len(t, mellium.AddStanzaID(e, jid.MustParse("juliet@example.com"), ""), 2)
 }
 
 func TestRead(t *testing.T) {
