@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"io"
 	"net"
 	"strings"
 	"time"
@@ -51,15 +50,11 @@ func sockets(s *Server) (client, component func() (net.Conn, error), err error) 
 	return dial(clients), dial(components), nil
 }
 
-func demo(ctx context.Context, w io.Writer, observer *push.Observer) error {
-	return runDemo(ctx, newTimeline(w), observer)
-}
-
-// runDemo shows how push notifications work. It connects two scripted users and a
-// push service to a server, over real sockets. Instead of the usual seconds and
-// minutes, the server uses short times. If the script fails, the machine may be
-// too slow for them, so runDemo runs the script again with longer times. If the
-// longest times fail too, runDemo returns an error.
+// runDemo shows how push notifications work. It connects two scripted users and
+// a push service to a server, over real sockets. Instead of the usual seconds
+// and minutes, the server uses short times. If the script fails, the machine
+// may be too slow for them, so runDemo runs the script again with longer times.
+// If the longest times fail too, runDemo returns an error.
 func runDemo(ctx context.Context, t *timeline, observer *push.Observer) error {
 	for _, slowdown := range []time.Duration{1, 4, 16} {
 		err := runScript(ctx, t, observer, sockets, slowdown)
