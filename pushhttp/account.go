@@ -197,7 +197,8 @@ func (p *Handler) account(w http.ResponseWriter, r *http.Request, operator strin
 		db != nil && db.State == "does not answer")
 	v.Devices = a.devices(v.Unavailable)
 	v.Sessions = a.sessions()
-	v.sought = nearestMessage(a.messages, v.Filter.at)
+	wrong := 0
+	v.sought, wrong = a.nearest(a.messages, v.Filter.at)
 	var strips map[push.Key]*strip
 	if h := p.cfg.History; h != nil {
 		var whole bool
@@ -218,8 +219,9 @@ func (p *Handler) account(w http.ResponseWriter, r *http.Request, operator strin
 		before = v.events(a)
 	} else {
 		before = v.rows(a)
+		v.columns()
 	}
-	a.summary(&v)
+	a.summary(&v, wrong)
 	if before > 0 {
 		v.Older = v.Here("before", strconv.FormatUint(before, 10))
 	}
@@ -255,18 +257,6 @@ func (v *accountPage) Here(change ...string) string {
 	return "account?" + changeQuery(v.query, change...).Encode()
 }
 
-// nearestMessage returns the message that is nearest to a time and less than
-// ten minutes away.
-func nearestMessage(all []*message, at time.Time) (m *message) {
-	nearest := 10 * time.Minute
-	for _, o := range all {
-		if d := o.at.Truncate(time.Minute).Sub(at.Truncate(time.Minute)).Abs(); !o.silent && d < nearest {
-			m, nearest = o, d
-		}
-	}
-	return m
-}
-
 // events adds the events of a page, newest first. If there are older events, it
 // returns the value of filter.Before for the next page. Otherwise it returns
 // zero.
@@ -287,13 +277,7 @@ func (v *accountPage) events(a *accountInfo) (before uint64) {
 // it returns the value of filter.Before for the next page. Otherwise it returns
 // zero.
 func (v *accountPage) rows(a *accountInfo) (before uint64) {
-	f, column := &v.Filter, make(map[string]int)
-	for i := range v.Groups {
-		if g := &v.Groups[i]; !g.Gone() && len(v.Groups) <= maxColumns {
-			v.Columns = append(v.Columns, g.Name)
-			column[g.Key()] = len(v.Columns)
-		}
-	}
+	f := &v.Filter
 	for _, m := range slices.Backward(a.messages) {
 		if f.Before > 0 && m.number >= f.Before || !f.within(m.at) {
 			continue
@@ -308,8 +292,7 @@ func (v *accountPage) rows(a *accountInfo) (before uint64) {
 			Sought: m == v.sought, message: m,
 		}
 		for _, k := range a.answers(m) {
-			if k.Mark != MarkUnaware || len(m.deliveries) < 2 {
-				k.Column = column[k.Key()] - 1
+			if k.concerned() || len(m.deliveries) < 2 {
 				row.Marks = append(row.Marks, k)
 				row.Trouble = row.Trouble || k.trouble(a.now)
 			}
@@ -326,6 +309,26 @@ func (v *accountPage) rows(a *accountInfo) (before uint64) {
 	return 0
 }
 
+// columns gives each device with a result on the page a column. A device that
+// is gone gets one too, so that its results do not stand under another device.
+func (v *accountPage) columns() {
+	for _, row := range v.Messages {
+		for _, k := range row.Marks {
+			if k.Name != "" && len(v.Columns) <= maxColumns && !slices.Contains(v.Columns, k.Name) {
+				v.Columns = append(v.Columns, k.Name)
+			}
+		}
+	}
+	if slices.Sort(v.Columns); len(v.Columns) > maxColumns {
+		v.Columns = nil
+	}
+	for _, row := range v.Messages {
+		for i := range row.Marks {
+			row.Marks[i].Column = slices.Index(v.Columns, row.Marks[i].Name)
+		}
+	}
+}
+
 // includes reports whether the filter includes a message. answers says, for
 // each device, what became of the message.
 func (f *filter) includes(answers []answerView) bool {
@@ -333,7 +336,7 @@ func (f *filter) includes(answers []answerView) bool {
 	return f.Device == "" && !trouble || slices.ContainsFunc(answers, func(a answerView) bool {
 		return (f.Device == "" || a.Key() == f.Device) &&
 			(!trouble || a.Mark.trouble() || a.Mark == MarkWaiting ||
-				f.Only == "trouble" && a.delivery != nil && len(a.delivery.publishes) > 1)
+				f.Only == "trouble" && a.delivery != nil && a.delivery.failures() != nil)
 	})
 }
 

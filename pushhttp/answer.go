@@ -1,6 +1,7 @@
 package pushhttp
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"time"
@@ -28,14 +29,34 @@ type answerView struct {
 	delivery *delivery
 }
 
-// moods contains the results of answerView.Mood, the most interesting first.
-var moods = []string{"bad", "wait", "good", ""}
+// These are the results of answerView.weight, from harmless to bad.
+const (
+	unconcerned = iota
+	fine
+	suppressed
+	delayedOrRetried
+	notNotified
+)
 
-// sortByMood moves the answers about trouble to the front.
-func sortByMood(answers []answerView) {
-	slices.SortStableFunc(answers, func(a, b answerView) int {
-		return slices.Index(moods, a.Mood()) - slices.Index(moods, b.Mood())
-	})
+// weight returns how much the answer matters to somebody who asks why a phone
+// did not ring.
+func (a *answerView) weight(now time.Time) int {
+	switch {
+	case a.trouble(now):
+		return notNotified
+	case a.Late > 0 || a.delivery != nil && a.delivery.failures() != nil:
+		return delayedOrRetried
+	case a.Mark.mood() == "wait":
+		return suppressed
+	case a.Mark.mood() == "good":
+		return fine
+	}
+	return unconcerned
+}
+
+// sortByWeight moves the answers about trouble to the front.
+func sortByWeight(answers []answerView, now time.Time) {
+	slices.SortStableFunc(answers, func(a, b answerView) int { return b.weight(now) - a.weight(now) })
 }
 
 // Mood says how the pages show the answer: as "bad", "wait", "good" or neutral
@@ -55,6 +76,12 @@ func (a *answerView) Mood() string {
 func (a *answerView) trouble(now time.Time) bool {
 	f := a.delivery
 	return a.Mark.trouble() || a.Mark == MarkWaiting && f.notify != nil && f.status != nil && isLate(f.status, now)
+}
+
+// concerned reports whether the answer says more than that the message was not
+// for the device.
+func (a *answerView) concerned() bool {
+	return a.Label != MarkUnaware.Label() || a.delivery != nil && a.delivery.publish != nil
 }
 
 // State describes the answer in a few words.
@@ -78,102 +105,105 @@ func exact(at time.Time) sentence { return sentence{{At: at}} }
 // outcome returns the words for the state of the delivery, and the line of the
 // history that led to this state.
 func (f *delivery) outcome() (w word, l *line) {
-	switch l = f.publish; {
+	switch l = f.last; {
 	case l.accepted() && l.class == push.ClassPlain:
-		return word{MarkWoken, "The push service accepted a silent wake-up for {device}.",
-			"A wake-up shows nothing by itself. The app fetches new messages and decides what to show."}, l
-	case l.accepted():
-		return outcomeWord(l.outcome, ""), l
-	case f.dropped != nil && (l == nil || f.dropped.seq > l.seq && f.dropped.reason != push.ReasonRejected):
-		return wordOf(f.dropped.reason), f.dropped
-	case l != nil && !l.done:
-		w = word{MarkWaiting, "The push service has not answered yet. This server sent the notification for {device}.", noneNow}
-	case l != nil:
-		w = outcomeWord(l.outcome, l.text)
-		if w.mark = MarkFailed; l.retryAt != 0 {
+		return wokenWord, l
+	case l.reason == push.ReasonRead && f.here:
+		return readHereWord, l
+	case l.kind == isDrop:
+		return cmp.Or(dropWords[l.reason], wordOf(l.reason)), l
+	case l.kind == isVerdict:
+		if w = wordOf(l.reason); l == f.notify {
+			w.text += " The notification has not been sent yet."
+		}
+	case !l.done:
+		w = unansweredWord
+	default:
+		if w = outcomeWord(l.outcome, l.text); l.retryAt != 0 {
 			w.mark = MarkWaiting
 		}
-	case f.notify != nil:
-		l = f.notify
-		w = wordOf(l.reason)
-		w.text += " The notification has not been sent yet."
-	default:
-		l = f.skip
-		w = wordOf(l.reason)
 	}
-	switch {
-	case w.mark != MarkWaiting:
-	case f.lost != nil:
-		w = wordOf(f.lost.reason)
-		return word{MarkOff, w.text + " A notification was still waiting at that time.", w.next}, f.lost
-	case f.elsewhere:
+	if w.mark == MarkWaiting && f.elsewhere {
 		return movedWord, f.notify
 	}
 	return w, l
 }
 
-// label returns the text that the pages show for the mark m. l is the line of
-// the history that led to the mark.
-func (l *line) label(m Mark) string {
-	if m == MarkOff && (l.kind == isChange && l.change == push.ChangeDisabled ||
-		l.reason == push.ReasonDisabled) {
-		return "disabled"
+// label returns the text that the pages show for the result of the delivery.
+func (f *delivery) label() string {
+	w, l := f.outcome()
+	if l.kind == isPublish {
+		return w.mark.Label()
 	}
-	return m.Label()
+	return cmp.Or(reasonLabels[l.reason], w.mark.Label())
 }
 
 func (f *delivery) answer(d Device, now time.Time) answerView {
 	w, l := f.outcome()
-	a := answerView{Device: d, Mark: w.mark, Label: l.label(w.mark), Next: w.next, At: l.at(),
-		Late: f.lateness(), delivery: f}
-	if l != f.publish {
+	a := answerView{Device: d, Mark: w.mark, Label: f.label(), Next: w.next,
+		At: cmp.Or(fromNanos(l.end), l.at()), Late: f.lateness(), delivery: f}
+	switch {
+	case l.kind != isPublish:
 		a.Text = fill(w.text, d.Name, l.text)
 		if l.kind == isVerdict && l.text != "" && !strings.Contains(w.text, "{detail}") {
 			a.Text.then("%v", detailText(l.text))
 		}
-		return a
-	}
-	if !l.done || l.accepted() {
-		a.Text = fill(strings.TrimSuffix(w.text, "."), d.Name, "")
-		if l.done {
-			a.At = l.ended()
+		if l.kind == isDrop && w.mark == MarkOff && f.lost != nil {
+			a.Text = phrase("%v. A notification was still waiting at that time.", changeSentence(f.lost, d.Name))
 		}
+		if failed := f.failures(); failed != nil {
+			a.Text.then("Before that, %v", failed)
+		}
+	case !l.done || l.accepted():
+		a.Text = fill(strings.TrimSuffix(w.text, "."), d.Name, "")
 		if a.Text.then("at %v", exact(a.At)); a.Late > 0 {
 			a.Text.say(", " + roundedSpan(a.Late) + " after the message")
 		}
-		if l.try > 1 {
-			a.Text.add(", on try %v", int(l.try))
+		if n := len(f.publishes); n > 1 {
+			a.Text.add(", on try %v", n)
 		}
 		a.Text.say(".")
-		return a
-	}
-	a.At, a.Text = l.ended(), fill(w.text, d.Name, errorOf(l))
-	if l.retryAt != 0 {
+	default:
+		a.Text = fill(w.text, d.Name, errorOf(l))
 		next := l.retry()
 		if f.status != nil {
 			next = nextTry(f.status, now)
 		}
-		if next.After(now) {
+		if l.retryAt != 0 && next.After(now) {
 			a.Text.then("The next try is at %v.", exact(next))
-		} else if !strings.Contains(w.text, triesAgain) {
+		} else if l.retryAt != 0 && !strings.Contains(w.text, triesAgain) {
 			a.Text.then("This server tries again now.")
 		}
-	}
-	if f.refusedBy(f.lost) {
-		a.Text.then("So this server disabled the device at %v.", exact(f.lost.at()))
-		if a.Next = openApp; f.status != nil && f.status.Health.Disabled.IsZero() {
-			a.Text.then("Notifications for the device are on again now.")
-			a.Next = noneNow
+		if f.lost != nil && f.lost.change == push.ChangeDisabled && f.lost.nanos == l.end {
+			a.Text.then("So this server disabled the device at %v.", exact(f.lost.at()))
+			if a.Next = openApp; f.status != nil && f.status.Health.Disabled.IsZero() {
+				a.Text.then("Notifications for the device are on again now.")
+				a.Next = noneNow
+			}
 		}
 	}
 	return a
 }
 
+// failures describes the tries that the push service did not accept. It returns
+// nil if there are none.
+func (f *delivery) failures() sentence {
+	var failed []string
+	for _, l := range f.publishes {
+		if l.done && !l.accepted() {
+			failed = append(failed, errorOf(l))
+		}
+	}
+	if len(failed) == 0 {
+		return nil
+	}
+	return phrase(plural(len(failed), "try", "tries")+" failed: %v.", strings.Join(slices.Compact(failed), ", "))
+}
+
 // answers describes the delivery of a message to each device. If there is no
 // device, it returns one answer, which says why nobody was notified.
 func (a *accountInfo) answers(m *message) (all []answerView) {
-	for i := range m.deliveries {
-		f := &m.deliveries[i]
+	for _, f := range m.deliveries {
 		v := f.answer(a.names.device(f.key), a.now)
 		disabled := v.Mark.trouble() && f.status != nil && !f.status.Health.Disabled.IsZero()
 		if disabled || v.Mark == MarkWaiting {
@@ -192,10 +222,11 @@ func (a *accountInfo) answers(m *message) (all []answerView) {
 	}
 	if len(all) == 0 && m.nobody != push.ReasonNone {
 		w := wordOf(m.nobody)
+		label := w.mark.Label()
 		if m.nobody == push.ReasonNoRegistration && !m.unreceived {
-			w = connectedWord
+			w, label = connectedWord, "the user was connected"
 		}
-		v := answerView{Mark: w.mark, Label: w.mark.Label(), Text: fill(w.text, "the device", ""),
+		v := answerView{Mark: w.mark, Label: label, Text: fill(w.text, "the device", ""),
 			Next: w.next, At: m.at}
 		if m.nobody == push.ReasonNoRegistration {
 			v.Text = append(v.Text, howLost(m.at, a.lines, a.names)...)
@@ -252,14 +283,8 @@ func (f *delivery) whyLate(device string) (s sentence) {
 	} else {
 		s.then("The notification had to wait until %v, because the push service was busy or did not answer.", exact(first))
 	}
-	var failed []string
-	for _, l := range f.publishes {
-		if l.done && !l.accepted() {
-			failed = append(failed, errorOf(l))
-		}
-	}
-	if len(failed) > 0 {
-		s.then(plural(len(failed), "try", "tries")+" failed: %v.", strings.Join(slices.Compact(failed), ", "))
+	if failed := f.failures(); failed != nil {
+		s.then("%v", failed)
 	}
 	return s
 }

@@ -23,28 +23,30 @@ type mark struct {
 	Wide bool
 }
 
-// axisTo returns an axis that ends at till. Its length is at least the given
-// one, but not more than a day.
-func axisTo(till time.Time, length time.Duration) axis {
-	all := []struct {
-		length, every time.Duration
-		name          string
-	}{
-		{15 * time.Minute, 5 * time.Minute, "15 minutes"}, {time.Hour, 10 * time.Minute, "hour"},
-		{3 * time.Hour, 30 * time.Minute, "3 hours"},
-		{6 * time.Hour, time.Hour, "6 hours"}, {12 * time.Hour, 2 * time.Hour, "12 hours"},
-		{24 * time.Hour, 3 * time.Hour, "24 hours"},
+// axisOf returns an axis for the time from the start of the history until till.
+// The axis is at least a second long, and not longer than limit.
+func axisOf(historyStart, till time.Time, limit time.Duration) axis {
+	length := min(max(till.Sub(historyStart), time.Second), limit)
+	a := axis{From: till.Add(-length), Till: till, Span: span(length.Round(time.Second))}
+	every, layout := time.Second, time.TimeOnly
+	for _, factor := range []time.Duration{2, 5, 15, 30, 60, 120, 300, 900, 1800, 3600, 2 * 3600, 6 * 3600} {
+		if length > 5*every {
+			every = factor * time.Second
+		}
 	}
-	for len(all) > 1 && all[0].length < length {
-		all = all[1:]
+	if every >= time.Minute {
+		layout = "15:04"
 	}
-	a := axis{From: till.Add(-all[0].length), Till: till, Span: all[0].name}
-	for t := a.From.UTC().Truncate(all[0].every).Add(all[0].every); a.at(t) < 90; t = t.Add(all[0].every) {
-		m := mark{X: a.at(t), At: t, Text: t.Format("15:04"), Wide: len(a.Marks)%2 == 1}
+	// On a phone, a time needs the outer 8 % of the axis, and the word at its
+	// end another 10 %.
+	for t := a.From.UTC().Truncate(every); a.at(t) < 82; t = t.Add(every) {
+		m := mark{X: a.at(t), At: t, Text: t.Format(layout), Wide: len(a.Marks)%2 == 1}
 		if m.Text == "00:00" {
 			m.Text = t.Format("2 Jan")
 		}
-		a.Marks = append(a.Marks, m)
+		if m.X > 8 {
+			a.Marks = append(a.Marks, m)
+		}
 	}
 	return a
 }
@@ -71,49 +73,24 @@ type stretch struct {
 // End returns the right end.
 func (s stretch) End() percentage { return s.X + s.W }
 
-func (a *axis) stretch(from, till time.Time, class string) stretch {
-	x := max(a.at(from), 0)
-	return stretch{X: x, W: max(min(a.at(till), 100)-x, 0), Class: class}
-}
-
-// period returns a stretch for the period with number n. The stretch does not
-// begin before the time kept.
-func (a *axis) period(n int64, historyStart time.Time, class string) stretch {
-	from := startOf(n)
-	if from.Before(historyStart) {
-		from = historyStart
-	}
-	return a.stretch(from, startOf(n+1), class)
-}
-
-// eachPeriod calls f with the periods of the axis, oldest first. historyStart
-// is the start of the history. For the earlier periods, the method returns one
-// stretch.
-func (a *axis) eachPeriod(historyStart time.Time, f func(n int64)) (unkept []stretch) {
-	first := max(periodOf(a.From), periodOf(historyStart))
-	for n := first; n <= periodOf(a.Till); n++ {
-		f(n)
-	}
-	if s := a.stretch(a.From, historyStart, "unkept"); s.W > 0 {
-		s.Tip = "not kept"
-		return []stretch{s}
-	}
-	return nil
+// period returns a stretch for the part of period n that is on the axis.
+func (a *axis) period(n int64, class string) stretch {
+	x := max(a.at(startOf(n)), 0)
+	return stretch{X: x, W: max(min(a.at(startOf(n+1)), 100)-x, 0), Class: class}
 }
 
 // states draws the state of each period. Successive periods with the same state
 // become one stretch.
-func (a *axis) states(historyStart time.Time, state func(n int64) string) []stretch {
-	var parts []stretch
-	unkept := a.eachPeriod(historyStart, func(n int64) {
-		s := a.period(n, historyStart, state(n))
+func (a *axis) states(state func(n int64) string) (parts []stretch) {
+	for n := periodOf(a.From); n <= periodOf(a.Till); n++ {
+		s := a.period(n, state(n))
 		if last := len(parts) - 1; last >= 0 && parts[last].Class == s.Class {
 			parts[last].W = s.End() - parts[last].X
 		} else {
 			parts = append(parts, s)
 		}
-	})
-	return append(unkept, parts...)
+	}
+	return parts
 }
 
 // part is one layer of a column chart. The chart has a column for each period.
@@ -124,30 +101,23 @@ type part struct {
 }
 
 // columns draws a column for each period, with the layers on top of each other.
-// It also returns the value of the highest column.
-func (a *axis) columns(s *series, historyStart time.Time, height float64,
-	layers ...part) (drawn []stretch, most uint32) {
-	drawn = a.eachPeriod(historyStart, func(n int64) {
+// It also returns the value of the highest column, and the sum of all.
+func (a *axis) columns(s *series, height float64, layers ...part) (drawn []stretch, most, all uint32) {
+	for n := periodOf(a.From); n <= periodOf(a.Till); n++ {
 		p, sum := s.readPeriod(n), uint32(0)
 		for _, l := range layers {
-			sum += l.value(&p)
-		}
-		most = max(most, sum)
-	})
-	for i := range drawn {
-		drawn[i].H = height
-	}
-	a.eachPeriod(historyStart, func(n int64) {
-		p, y := s.readPeriod(n), height
-		for _, l := range layers {
 			if times := l.value(&p); times > 0 {
-				c := a.period(n, historyStart, l.class)
-				c.H = float64(times) / float64(most) * height
-				y -= c.H
-				c.Y, c.Tip = y, startOf(n).Format("15:04 UTC: ")+strconv.Itoa(int(times))+" "+l.word
+				sum += times
+				c := a.period(n, l.class)
+				c.Y, c.H = float64(sum), float64(times)
+				c.Tip = startOf(n).Format("15:04 UTC: ") + strconv.Itoa(int(times)) + " " + l.word
 				drawn = append(drawn, c)
 			}
 		}
-	})
-	return drawn, most
+		most, all = max(most, sum), all+sum
+	}
+	for i, c := range drawn {
+		drawn[i].Y, drawn[i].H = height-c.Y/float64(most)*height, c.H/float64(most)*height
+	}
+	return drawn, most, all
 }

@@ -27,24 +27,28 @@ func (n names) of(k push.Key) string { return cmp.Or(n[k], bareName(k)) }
 func (n names) device(k push.Key) Device { return Device{k.Service, k.Node, n.of(k)} }
 
 // namesOf returns the names of all devices, including removed ones. If several
-// devices have the same name, their nodes are added to the name.
+// devices have the same name, their nodes are added to the name. If that is not
+// enough, their push services are added.
 func namesOf(st *push.AccountStatus, t *tracker) names {
-	n, called := make(names), make(map[string]int)
+	n := make(names)
 	for k, d := range t.devices {
-		n[k] = cmp.Or(d.name, d.resource)
+		n[k] = cmp.Or(d.name, d.resource, bareName(k))
 	}
 	for i := range st.Registrations {
 		r := &st.Registrations[i].Registration
-		if name := deviceName(r); name != bareName(r.Key) || n[r.Key] == "" {
+		if name := deviceName(r); name != bareName(r.Key) {
 			n[r.Key] = name
 		}
 	}
-	for _, name := range n {
-		called[name]++
-	}
-	for k, name := range n {
-		if name != "" && called[name] > 1 {
-			n[k] = name + " " + bareName(k)
+	for _, addition := range []func(push.Key) string{bareName, func(k push.Key) string { return k.Service }} {
+		called := make(map[string]int)
+		for _, name := range n {
+			called[name]++
+		}
+		for k, name := range n {
+			if called[name] > 1 && name != addition(k) {
+				n[k] = name + " (" + addition(k) + ")"
+			}
 		}
 	}
 	return n

@@ -20,11 +20,11 @@ type accountAxis struct {
 // accountAxisOf returns an axis for the last day, or for the part of it that is
 // in the history. If the filter selects an earlier time, the axis ends there.
 func accountAxisOf(now, kept time.Time, f *filter) *accountAxis {
-	a := &accountAxis{axis: axisTo(now, now.Sub(kept)), Now: true}
-	if !f.till.IsZero() && f.till.Before(now) && f.till.Before(a.From.Add(time.Hour)) {
-		a.axis, a.Now = axisTo(f.till, now.Sub(kept)), false
+	a := &accountAxis{axis: axisOf(kept, now, aDay), Now: true}
+	if f.till.After(kept) && now.Sub(f.till) > aDay-time.Hour {
+		a.axis, a.Now = axisOf(kept, f.till, aDay), false
 	}
-	if !f.at.IsZero() {
+	if f.at.Add(time.Minute).After(a.From) {
 		a.Sought = &mark{X: a.at(f.at)}
 	}
 	return a
@@ -53,7 +53,7 @@ func groups(ds []deviceView, strips map[push.Key]*strip) (gs []deviceGroup) {
 	for _, d := range ds {
 		if n := len(gs); n > 0 && d.Gone() && gs[n-1].Gone() && d.Limited == gs[n-1].Limited &&
 			d.Service == gs[n-1].Service && (d.Limited || len(ds) > 8) {
-			gs[n-1].Others = append(gs[n-1].Others, d.Device)
+			gs[n-1].Others, gs[n-1].Strip = append(gs[n-1].Others, d.Device), nil
 			continue
 		}
 		gs = append(gs, deviceGroup{deviceView: d, Strip: strips[d.key()]})
@@ -61,8 +61,8 @@ func groups(ds []deviceView, strips map[push.Key]*strip) (gs []deviceGroup) {
 	return gs
 }
 
-// maxColumns limits the device columns of the table of messages. If an account
-// has more devices, the table has no device columns.
+// maxColumns limits the device columns of the table of messages. If the messages
+// of a page concern more devices, the table has no device columns.
 const maxColumns = 5
 
 // headlines sets the headlines: one for each device with trouble, or one for
@@ -101,10 +101,8 @@ func (v *accountPage) headlines(missed bool) {
 	switch {
 	case v.Unavailable && on == 0:
 		v.Heads = append(v.Heads, phrase("*The database does not answer*, so this server does not know the user’s devices"))
-	case len(v.Heads) > maxHeads:
-		v.Heads = append(v.Heads[:maxHeads-1],
-			phrase("*and "+plural(len(v.Heads)-maxHeads+1, "more device")+"*"))
 	case len(v.Heads) > 0:
+		v.Heads = firstHeads(v.Heads)
 	case on > 0:
 		v.Heads = append(v.Heads, phrase(notified))
 	case missed:
@@ -117,10 +115,39 @@ func (v *accountPage) headlines(missed bool) {
 	}
 }
 
-// summary describes the state of the devices, and then one message: the message
-// that was looked up, or else the latest message with trouble.
-func (a *accountInfo) summary(v *accountPage) {
-	v.headlines(slices.ContainsFunc(a.messages, func(m *message) bool { return !m.silent && m.missed() }))
+// nearest returns the message that best answers a question about a time. Of the
+// minutes with messages, it takes the nearest within ten minutes. Of the
+// messages of that minute, it takes the first with the worst result. wrong is
+// the number of messages of that minute with which something went wrong.
+func (a *accountInfo) nearest(all []*message, at time.Time) (m *message, wrong int) {
+	minute, distance, worst := time.Time{}, 10*time.Minute, -1
+	for _, o := range all {
+		if d := o.at.Truncate(time.Minute).Sub(at.Truncate(time.Minute)).Abs(); !o.silent && d < distance {
+			minute, distance = o.at.Truncate(time.Minute), d
+		}
+	}
+	for _, o := range all {
+		if o.silent || !o.at.Truncate(time.Minute).Equal(minute) {
+			continue
+		}
+		weight := 0
+		for _, k := range a.answers(o) {
+			weight = max(weight, k.weight(a.now))
+		}
+		if weight >= delayedOrRetried {
+			wrong++
+		}
+		if weight > worst {
+			m, worst = o, weight
+		}
+	}
+	return m, wrong
+}
+
+// summary describes the state of the devices, and one message: the message that
+// was looked up, or else the latest message with trouble. If something went
+// wrong in the minute that was looked up, that comes first.
+func (a *accountInfo) summary(v *accountPage, wrong int) {
 	m, intro := v.sought, "The closest match is the"
 	if i := slices.IndexFunc(v.Messages, func(m messageView) bool { return m.Trouble }); m == nil && i >= 0 {
 		m, intro = v.Messages[i].message, "The latest problem is with the"
@@ -128,16 +155,19 @@ func (a *accountInfo) summary(v *accountPage) {
 	if v.sought == nil && !v.Filter.at.IsZero() && len(v.Unkept) == 0 {
 		v.Told.then("There was no message, call or wake-up" + v.Node + " around that time.")
 	}
+	if wrong > 0 {
+		intro = "There was a problem with the"
+	}
 	if m != nil {
 		v.Told.then(intro+" %v", link{kindLabel(m.kind), a.messageLink(m)})
 		if m.from != "" {
 			v.Told.add(" from %v", a.shownJID(m.from))
 		}
 		v.Told.add(" at %v.", exact(m.at))
-		answers := slices.DeleteFunc(a.answers(m), func(a answerView) bool {
-			return a.Mark == MarkUnaware || v.sought == nil && !a.Mark.trouble() && a.Mark != MarkWaiting
+		answers := slices.DeleteFunc(a.answers(m), func(k answerView) bool {
+			return !k.concerned() || v.sought == nil && !k.Mark.trouble() && k.Mark != MarkWaiting
 		})
-		sortByMood(answers)
+		sortByWeight(answers, a.now)
 		next := ""
 		for _, answer := range answers[:min(len(answers), 3)] {
 			v.Told.then("%v", answer.Text)
@@ -149,6 +179,10 @@ func (a *accountInfo) summary(v *accountPage) {
 		if len(answers) > 3 {
 			v.Told.then("The list of messages shows the results for the other devices.")
 		}
+	}
+	v.headlines(slices.ContainsFunc(a.messages, func(m *message) bool { return !m.silent && m.missed() }))
+	if wrong > 0 {
+		v.Heads = slices.Insert(v.Heads, 0, phrase("*"+plural(wrong, "message")+" had a problem* at %v", m.at))
 	}
 	for _, h := range v.Heads {
 		v.First.then("%v.", h)

@@ -161,7 +161,7 @@ func (h *History) effects(a *account, at time.Time, number uint64, e *push.Effec
 		h.add(a, at, line{kind: isChange, number: number, key: c.Key, reason: c.Reason,
 			text: cut(c.Detail), change: c.Kind, extra: c.Session})
 		if c.Kind == push.ChangeDisabled {
-			h.sums.gaveUp(at.UnixNano(), c.Service)
+			h.sums.gaveUp(at.UnixNano(), c.Service, a.name+" "+c.Node)
 		}
 	}
 	for i := range e.Drops {

@@ -45,7 +45,6 @@ type line struct {
 	class   push.Class
 	outcome push.Outcome
 	change  push.ChangeKind
-	notify  bool
 	done    bool // publish: there is a reply
 	// operator is set if an operator switched the device off. The operator's
 	// name is then in the field text.
@@ -72,6 +71,12 @@ const (
 
 // accepted reports whether the line is a publish that was accepted.
 func (l *line) accepted() bool { return l != nil && l.done && l.outcome == push.OutcomeAccepted }
+
+// sent reports whether the line is a publish that the host has neither stopped
+// nor delayed.
+func (l *line) sent() bool {
+	return l.kind == isPublish && l.outcome != push.OutcomeDropped && l.outcome != push.OutcomePostponed
+}
 
 func (l *line) at() time.Time    { return time.Unix(0, l.nanos).UTC() }
 func (l *line) ended() time.Time { return time.Unix(0, l.end).UTC() }

@@ -14,6 +14,7 @@ import (
 // about the same stanza.
 type message struct {
 	id     string    // the ID of the stanza
+	index  int       // its place among the messages of the account
 	number uint64    // the number of the first event
 	events []uint64  // the numbers of all events
 	at     time.Time // when the first event was decided
@@ -28,7 +29,7 @@ type message struct {
 	// unreceived is set if an event shows that no connection of the user has
 	// received the message. It is only used if the user has no device.
 	unreceived bool
-	deliveries []delivery
+	deliveries []*delivery
 }
 
 // missed reports whether the user neither received the message nor had a device
@@ -37,14 +38,22 @@ func (m *message) missed() bool { return m.nobody == push.ReasonNoRegistration &
 
 // delivery is what happened to a message for one device.
 type delivery struct {
-	of        *message
-	key       push.Key
-	notify    *line   // the latest decision to notify the device
-	skip      *line   // the latest decision not to notify the device
-	publishes []*line // the notifications that were sent
-	publish   *line   // the accepted one of publishes, or else the latest
-	dropped   *line   // the line that says that the notification was dropped
+	of  *message
+	key push.Key
+	// last is the verdict, publish or drop that determines the result. It does
+	// not change once a publish was accepted, nor do the next three fields.
+	last      *line
+	notify    *line   // the latest verdict to notify the device
+	publishes []*line // the notifications that were sent to the push service
+	publish   *line   // the latest of publishes
 	lost      *line   // the change that removed or disabled the device before it was notified
+	// pending is the number of the event whose notification is neither accepted
+	// nor dropped, or zero.
+	pending uint64
+	// withdrawn is the number of the latest event that may have made the
+	// notification needless. here is set if it came from the device itself.
+	withdrawn uint64
+	here      bool
 
 	status *push.RegistrationStatus // the current state of the device, or nil
 	// elsewhere is set if the notification was waiting here but is not any
@@ -52,162 +61,214 @@ type delivery struct {
 	elsewhere bool
 }
 
+// collector collects the messages in an account's history.
+type collector struct {
+	*tracker
+	all []*message
+	// byID finds a message by the host's ID. byName finds it by its chat and an
+	// ID that its sender or its room has chosen.
+	byID    map[string]*message
+	byName  map[[2]string]*message
+	pending map[push.Key][]*delivery // in the order of their verdicts
+}
+
 // messagesOf returns the messages in an account's history, ordered by their
 // first event. It updates t with each line.
-func messagesOf(lines []line, t *tracker) (all []*message) {
-	byID := make(map[string]*message)
-	byEvent := make(map[uint64][]*message, len(lines)/4)
+func messagesOf(lines []line, t *tracker) []*message {
+	c := collector{t, nil, map[string]*message{}, map[[2]string]*message{}, map[push.Key][]*delivery{}}
 	for i := range lines {
 		l := &lines[i]
-		switch t.follow(l); l.kind {
-		case isEvent:
-			if e, ok := l.event.(push.Acknowledged); ok {
-				for _, id := range e.IDs {
-					if m := byID[id]; m != nil {
-						m.unreceived = false
-					}
-				}
-			}
-			q := trace.Stanzas(l.event)
-			_, ping := l.event.(push.Ping)
-			if ping {
-				q = make([]push.Stanza, 1)
-			}
-			var mine []*message
-			for j := range q {
-				st := &q[j]
-				m := byID[st.ID]
-				if m == nil {
-					m = &message{id: st.ID, number: l.number, at: l.at(), raised: l.at(),
-						from: st.From, class: st.Class}
-					if l.end != 0 {
-						m.raised = l.ended()
-					}
-					if m.kind, m.silent = kindOf(st); ping {
-						m.kind, m.silent = "wake-up", false
-					}
-					if st.ID != "" {
-						byID[st.ID] = m
-					}
-					all = append(all, m)
-				}
-				m.events = append(m.events, l.number)
-				m.unreceived = m.unreceived || !t.reachesConnection(l.event)
-				if l.reason != push.ReasonNone && m.nobody != push.ReasonOwn {
-					m.nobody = l.reason
-				}
-				if l.reason == push.ReasonNoRegistration && isOwn(l.event) {
-					m.nobody = push.ReasonOwn // the user's own messages never notify
-				}
-				mine = append(mine, m)
-			}
-			byEvent[l.number] = mine
-			for _, v := range l.verdicts {
-				verdict := &line{kind: isVerdict, nanos: l.nanos, key: v.Key, notify: v.Notify,
-					reason: v.Reason, text: v.Detail}
-				for _, m := range mine {
-					m.decided(verdict, len(v.Stanzas) == 0 || slices.Contains(v.Stanzas, m.id))
-				}
-			}
-		case isPublish, isDrop:
-			for _, n := range l.events {
-				for _, m := range byEvent[n] {
-					m.followed(l)
-				}
-			}
-		case isChange:
-			if l.change == push.ChangeDisabled || l.change == push.ChangeRemoved {
-				for _, m := range all[max(0, len(all)-200):] {
-					m.lost(l)
-				}
+		switch t.follow(l); {
+		case l.kind == isEvent:
+			c.addEvent(l)
+		case l.kind == isPublish, l.kind == isDrop:
+			c.settle(l)
+		case l.change == push.ChangeDisabled, l.change == push.ChangeRemoved:
+			for _, f := range c.pending[l.key] {
+				f.lost = l
 			}
 		}
 	}
-	return all
+	return c.all
 }
 
-// decided records a verdict for one device. included is set if the verdict
-// applies to this message, and not only to other messages of the event.
-func (m *message) decided(l *line, included bool) {
-	i := slices.IndexFunc(m.deliveries, func(f delivery) bool { return f.key == l.key })
-	if i < 0 {
-		i = len(m.deliveries)
-		m.deliveries = append(m.deliveries, delivery{of: m, key: l.key})
+// addEvent adds the stanzas of an event, and the verdicts about them.
+func (c *collector) addEvent(l *line) {
+	q, ping := trace.Stanzas(l.event), false
+	elsewhere := l.answers != nil && len(l.answers.Elsewhere) > 0
+	switch e := l.event.(type) {
+	case push.Ping:
+		q, ping = make([]push.Stanza, 1), true
+	case push.Displayed:
+		c.withdraw(l, e.Chat, e.UpTo, true, c.sessions[e.Session])
+	case push.Acknowledged:
+		for _, id := range e.IDs {
+			if m := c.byID[id]; m != nil {
+				m.unreceived = false
+				m.withdraw(l, c.sessions[e.Session.ID])
+			}
+		}
 	}
-	switch f := &m.deliveries[i]; {
-	case l.notify && included:
-		f.notify = l
-	case l.notify: // the device was notified of this message before
-		again := *l
-		again.notify, again.reason = false, push.ReasonSeen
-		f.skip = &again
-	case f.skip == nil || informative(l.reason) || !informative(f.skip.reason):
-		f.skip = l
+	for i := range q {
+		st := &q[i]
+		m, chat, details := c.byID[st.ID], addr.Bare(st.From), cmp.Or(st.Details, new(push.Details))
+		if m == nil || st.ID == "" {
+			m = &message{id: st.ID, index: len(c.all), number: l.number, at: l.at(), from: st.From,
+				class: st.Class, raised: cmp.Or(fromNanos(l.end), l.at())}
+			if m.kind, m.silent = kindOf(st); ping {
+				m.kind, m.silent = "wake-up", false
+			}
+			c.all, c.byID[st.ID] = append(c.all, m), m
+			c.byName[[2]string{chat, st.MessageID}], c.byName[[2]string{chat, details.RoomID}] = m, m
+		}
+		if st.Content == push.ContentRetraction || st.Content == push.ContentModeration {
+			c.withdraw(l, chat, details.Target, false, nil)
+		} else if chat == l.event.Subject().Account {
+			c.withdraw(l, st.To, details.Target, true, c.sessionWhere(func(s *push.SessionStatus) bool {
+				return chat+"/"+s.Resource == st.From
+			}))
+		}
+		m.events = append(m.events, l.number)
+		m.unreceived = m.unreceived || !c.reachesConnection(l.event)
+		if l.reason == push.ReasonNoRegistration && isOwn(l.event) {
+			m.nobody = push.ReasonOwn // the user's own messages never notify
+		} else if l.reason != push.ReasonNone && m.nobody != push.ReasonOwn {
+			m.nobody = l.reason
+		}
+		for _, v := range l.verdicts {
+			verdict := &line{kind: isVerdict, nanos: l.nanos, number: l.number, key: v.Key,
+				reason: v.Reason, text: v.Detail, count: int32(v.Count)}
+			switch {
+			case v.Notify && !ping && !slices.Contains(v.Stanzas, st.ID) && (st.ID != "" || v.Count == len(v.Stanzas)),
+				!v.Notify && i > 0 && informative(v.Reason) && v.Reason != push.ReasonDisabled:
+				verdict.reason, verdict.text = push.ReasonNone, "" // the reason is that of another stanza
+			case v.Reason == push.ReasonLive && c.state(v.Key) != "connected" && !elsewhere &&
+				c.connected(func(k push.Key) bool { return k.Service == v.Service }):
+				verdict.reason = push.ReasonReplaced // the app is connected, but with another token
+			}
+			c.decide(m, verdict)
+		}
+	}
+}
+
+// withdraw records that an event has retracted the message of a chat with the
+// given ID. If read is set, the user may instead have read the chat up to that
+// message, or all of it. s is the user's session that caused the event, or nil.
+func (c *collector) withdraw(event *line, chat, id string, read bool, s *push.SessionStatus) {
+	chat = addr.Bare(chat)
+	last := cmp.Or(c.byID[id], c.byName[[2]string{chat, id}])
+	for _, fs := range c.pending {
+		for _, f := range fs {
+			if m := f.of; addr.Bare(m.from) == chat &&
+				(m == last || read && (id == "" || last == nil || m.index < last.index)) {
+				m.withdraw(event, s)
+			}
+		}
+	}
+}
+
+// withdraw records that an event may have made the notifications of m needless.
+func (m *message) withdraw(event *line, s *push.SessionStatus) {
+	for _, f := range m.deliveries {
+		if here := s != nil && s.IsBound && s.Bound == f.key; f.pending != 0 &&
+			(here || event.event.Name() != "acknowledged") {
+			f.withdrawn, f.here = event.number, here
+		}
+	}
+}
+
+// decide records a verdict about a message for one device.
+func (c *collector) decide(m *message, l *line) {
+	i := slices.IndexFunc(m.deliveries, func(f *delivery) bool { return f.key == l.key })
+	if i < 0 {
+		i, m.deliveries = len(m.deliveries), append(m.deliveries, &delivery{of: m, key: l.key, last: l})
+	}
+	f := m.deliveries[i]
+	if l.reason.Notifies() {
+		if f.pending == 0 {
+			c.pending[l.key] = append(c.pending[l.key], f)
+		}
+		if f.pending, f.withdrawn, f.here = l.number, 0, false; !f.publish.accepted() {
+			f.notify, f.last, f.lost = l, l, nil
+		}
+		return
+	}
+	// A later verdict not to notify only replaces a result that expected the
+	// device to get the message in another way.
+	switch w, _ := f.outcome(); {
+	case f.pending != 0 || !informative(l.reason) || f.here:
+	case w.mark == MarkShown, w.mark == MarkFetched, w.mark == MarkUnaware:
+		f.last = l
 	}
 }
 
 // informative reports whether r explains why the device was not notified. Some
 // reasons only say that the event was about another session.
 func informative(r push.Reason) bool {
-	switch r {
-	case push.ReasonOtherSession, push.ReasonUnbound, push.ReasonNotNamed, push.ReasonNothing,
-		push.ReasonResumed:
-		return false
-	}
-	return true
+	return r != push.ReasonOtherSession && r != push.ReasonUnbound && r != push.ReasonNewerSession
 }
 
-// followed records a publish or a drop.
-func (m *message) followed(l *line) {
-	for i := range m.deliveries {
-		switch f := &m.deliveries[i]; {
-		case f.key != l.key || f.notify == nil: // it contains other messages of the event
-		case l.kind == isDrop:
-			f.dropped = l
-		default:
-			f.publishes = append(f.publishes, l)
-			if !f.publish.accepted() {
-				f.publish = l
-			}
+// settle adds a publish or a drop to the pending deliveries that it concerns.
+//
+// The line lists events, and not messages. It can concern only some messages of
+// an event, and a drop then omits the event. The line also omits old events if
+// there are many. Its count shows how many messages are missing or in excess.
+func (c *collector) settle(l *line) {
+	listed := func(f *delivery) bool { return slices.Contains(l.events, f.pending) }
+	missing := l.count
+	for _, f := range c.pending[l.key] {
+		if listed(f) && f.of.kind != "wake-up" {
+			missing--
 		}
 	}
-}
-
-// lost records that a device was disabled or removed.
-func (m *message) lost(l *line) {
-	for i := range m.deliveries {
-		f := &m.deliveries[i]
-		if f.key != l.key || f.lost != nil {
+	for _, f := range slices.Backward(c.pending[l.key]) {
+		switch {
+		case !listed(f) && (missing <= 0 || !f.fits(l)):
+			continue
+		case !listed(f) && f.of.kind != "wake-up":
+			missing--
+		case missing < 0 && f.notify.count > 1 && !f.fits(l):
+			missing++
 			continue
 		}
-		if w, _ := f.outcome(); w.mark == MarkWaiting || f.refusedBy(l) {
-			f.lost = l
+		if !f.publish.accepted() && (l.reason != push.ReasonRejected || f.publish == nil) {
+			if f.last = l; l.sent() {
+				f.publish, f.publishes = l, append(f.publishes, l)
+			}
+		}
+		if l.kind == isDrop || l.accepted() {
+			f.pending = 0
 		}
 	}
+	c.pending[l.key] = slices.DeleteFunc(c.pending[l.key], func(f *delivery) bool { return f.pending == 0 })
 }
 
-// refusedBy reports whether l records that the device was disabled because of
-// the reply to this message's notification.
-func (f *delivery) refusedBy(l *line) bool {
-	return l != nil && l.change == push.ChangeDisabled && f.publish != nil && f.publish.done &&
-		f.publish.end == l.nanos
+// fits reports whether a publish or a drop can concern the delivery, if the
+// line's events do not tell.
+func (f *delivery) fits(l *line) bool {
+	old := len(l.events) > 0 && f.pending < l.events[0]
+	switch l.reason {
+	case push.ReasonAcknowledged, push.ReasonRead, push.ReasonRetracted:
+		return f.withdrawn != 0 && f.withdrawn == cmp.Or(l.number, f.withdrawn) && f.notify.count > 1
+	case push.ReasonCallEnded:
+		return f.of.kind == "call"
+	case push.ReasonTooOld:
+		return f.of.class <= l.class
+	}
+	// A call can leave the messages behind that wait for a quiet time to end.
+	return old || f.of.class != push.ClassImportant && slices.Contains(l.events, f.pending)
 }
 
 // addStatus adds the current state of the devices.
 func addStatus(all []*message, st *push.AccountStatus, now time.Time) {
 	for _, m := range all {
-		for i := range m.deliveries {
-			f := &m.deliveries[i]
-			j := slices.IndexFunc(st.Registrations, func(r push.RegistrationStatus) bool {
+		for _, f := range m.deliveries {
+			if j := slices.IndexFunc(st.Registrations, func(r push.RegistrationStatus) bool {
 				return r.Key == f.key
-			})
-			if j < 0 {
-				continue
+			}); j >= 0 {
+				f.status = &st.Registrations[j]
+				f.elsewhere = f.pending != 0 && f.status.Since.IsZero() && now.Sub(f.notify.at()) >= lateAfter
 			}
-			w, _ := f.outcome()
-			f.status = &st.Registrations[j]
-			f.elsewhere = w.mark == MarkWaiting && f.notify != nil && f.status.Since.IsZero() &&
-				now.Sub(f.notify.at()) >= lateAfter
 		}
 	}
 }

@@ -118,7 +118,7 @@ func (p *Handler) overview(w http.ResponseWriter, r *http.Request, operator stri
 	if p.cfg.Cluster != nil {
 		v.Cluster = p.clusterView()
 	}
-	p.picture(&v, waiting)
+	p.picture(&v, waiting, &off)
 	p.headline(&v, all, waiting, &off)
 	p.render(w, r, http.StatusOK, "overview", &v)
 }
@@ -185,14 +185,19 @@ const shownChanges = 10
 
 // changeViews returns the latest changes, newest first. resumed is a sentence
 // about the last start. History.mu must be held.
-func (p *Handler) changeViews(resumed sentence) (vs []changeView) {
+func (p *Handler) changeViews(resumed sentence, off *givenUp) (vs []changeView) {
 	h := p.cfg.History
 	for _, c := range slices.Backward(h.sums.changes) { // newest first, also for the same time
 		v := changeView{At: fromNanos(c.at)}
 		switch c.service = p.shownService(c.service); {
 		case c.off > 0:
-			v.Text = phrase("This server disabled %v at %v",
-				link{plural(c.off, "device"), pageURL("devices", "q", c.service)}, c.service)
+			v.Text = phrase("This server disabled "+plural(c.off, "device")+" at %v.", c.service)
+			if n, _ := off.count(c.service, v.At); n > 0 {
+				v.Text.then("%v", link{plural(n, "device is", "devices are") + " disabled there now.",
+					pageURL("devices", "q", c.service)})
+			} else if off.err == nil {
+				v.Text.then("None is disabled there now.")
+			}
 		case c.service == "":
 			v.Text = phrase("The database " + cmp.Or(c.trouble, "works again"))
 		default:

@@ -28,15 +28,8 @@ type pictureRow struct {
 	Figure, FigureNote sentence
 }
 
-// overviewAxis returns an axis for the last six hours. historyStart is the
-// start of the history. If the history is shorter than six hours, the axis
-// begins at historyStart.
-func overviewAxis(now, historyStart time.Time) axis {
-	return axisTo(now, min(now.Sub(historyStart), periodCount*periodTime))
-}
-
 // picture adds the chart and the changes to the overview.
-func (p *Handler) picture(v *overviewPage, waiting []waiter) {
+func (p *Handler) picture(v *overviewPage, waiting []waiter, off *givenUp) {
 	h := p.cfg.History
 	if h == nil {
 		return
@@ -45,7 +38,7 @@ func (p *Handler) picture(v *overviewPage, waiting []waiter) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	historyStart := h.began()
-	pic := &picture{axis: overviewAxis(v.Now, historyStart)}
+	pic := &picture{axis: axisOf(historyStart, v.Now, periodCount*periodTime)}
 	if len(waiting) > 0 && waiting[0].Since.After(pic.From) {
 		pic.Since = &mark{X: pic.at(waiting[0].Since)}
 	}
@@ -53,7 +46,7 @@ func (p *Handler) picture(v *overviewPage, waiting []waiter) {
 	sums := p.serviceSums()
 	for i := range v.Services {
 		if s := sums[v.Services[i].Service]; s != nil {
-			services.Rows = append(services.Rows, pic.service(historyStart, &s.series, &v.Services[i]))
+			services.Rows = append(services.Rows, pic.service(&s.series, &v.Services[i]))
 		}
 	}
 	started := historyStart
@@ -61,32 +54,32 @@ func (p *Handler) picture(v *overviewPage, waiting []waiter) {
 		started = h.runs[n-1].started.Round(0).UTC()
 	}
 	running := pictureRow{Name: "Running", Kind: "states", Figure: phrase("since %v", started)}
-	running.Parts = pic.states(historyStart, func(int64) string { return "ok" })
+	running.Parts = pic.states(func(int64) string { return "ok" })
 	if c := v.Cluster; c != nil {
 		running.Link, running.FigureNote = "#cluster", phrase(c.Running)
 	}
 	server.Rows = append(server.Rows, running)
 	if v.Database != nil {
-		server.Rows = append(server.Rows, pic.database(historyStart, &h.sums.store.series, v.Database))
+		server.Rows = append(server.Rows, pic.database(&h.sums.store.series, v.Database))
 	}
-	pic.Groups = []group{{Rows: []pictureRow{pic.waiting(h, historyStart, waiting), pic.accepted(h, historyStart)}},
+	pic.Groups = []group{{Rows: []pictureRow{pic.waiting(h, waiting), pic.accepted(h)}},
 		services, server}
 	if v.Database != nil && v.Database.State != "answers" { // trouble comes first
 		pic.Groups[1], pic.Groups[2] = server, services
 	}
 	pic.Groups = slices.DeleteFunc(pic.Groups, func(g group) bool { return len(g.Rows) == 0 })
-	v.Picture, v.Changes = pic, p.changeViews(resumed)
+	v.Picture, v.Changes = pic, p.changeViews(resumed, off)
 }
 
 // waiting draws the number of late notifications. The History counts a
 // notification only after its reply, so this method adds the notifications that
 // still wait.
-func (pic *picture) waiting(h *History, historyStart time.Time, waiting []waiter) pictureRow {
+func (pic *picture) waiting(h *History, waiting []waiter) pictureRow {
 	r := pictureRow{Name: "Waiting", Kind: "steps", Figure: phrase("nobody")}
 	if n := countUsers(waiting); n > 0 {
 		r.Figure = phrase("*" + plural(n, "user") + "*")
 	}
-	r.Parts, _ = pic.columns(&h.sums.all, historyStart, 32, part{"waits", "waited", func(p *period) uint32 {
+	r.Parts, _, _ = pic.columns(&h.sums.all, 32, part{"waits", "waited", func(p *period) uint32 {
 		n := p.waited
 		for i := range waiting {
 			if waiting[i].Since.Before(startOf(p.start + 1)) {
@@ -98,13 +91,14 @@ func (pic *picture) waiting(h *History, historyStart time.Time, waiting []waiter
 	return r
 }
 
-func (pic *picture) accepted(h *History, historyStart time.Time) pictureRow {
-	r := pictureRow{Name: "Accepted", Note: "in 5 minutes", Kind: "bars"}
-	parts, most := pic.columns(&h.sums.all, historyStart, 64,
+func (pic *picture) accepted(h *History) pictureRow {
+	parts, most, all := pic.columns(&h.sums.all, 64,
 		part{"accepted", "accepted", func(p *period) uint32 { return p.accepted }})
-	n := periodOf(pic.Till) // it has only started
-	last := max(h.sums.all.readPeriod(n).accepted, h.sums.all.readPeriod(n-1).accepted)
-	r.Parts, r.Figure, r.FigureNote = parts, phrase("%v", int(last)), phrase("at most %v", int(most))
+	r := pictureRow{Name: "Accepted", Note: "in the last " + pic.Span, Kind: "bars", Parts: parts,
+		Figure: phrase(plural(int(all), "notification"))}
+	if len(parts) > 2 {
+		r.FigureNote = phrase("up to %v in 5 minutes", int(most))
+	}
 	return r
 }
 
@@ -123,9 +117,9 @@ func (r *period) state() string {
 	return "nothing"
 }
 
-func (pic *picture) service(historyStart time.Time, s *series, v *serviceView) pictureRow {
+func (pic *picture) service(s *series, v *serviceView) pictureRow {
 	r := pictureRow{Name: v.Service, Link: v.Link, Kind: "states", Figure: v.state()}
-	r.Parts = pic.states(historyStart, func(n int64) string {
+	r.Parts = pic.states(func(n int64) string {
 		switch p := s.readPeriod(n); {
 		case v.Mood != "bad" || v.Since.IsZero() || !startOf(n+1).After(v.Since):
 			return p.state()
@@ -142,12 +136,12 @@ func (pic *picture) service(historyStart time.Time, s *series, v *serviceView) p
 	return r
 }
 
-func (pic *picture) database(historyStart time.Time, store *series, v *databaseView) pictureRow {
+func (pic *picture) database(store *series, v *databaseView) pictureRow {
 	r := pictureRow{Name: "Database", Kind: "states", Figure: phrase(v.State)}
 	if v.State != "answers" {
 		r.Figure, r.FigureNote = phrase("*"+v.State+"*"), sinceText(v.Since)
 	}
-	r.Parts = pic.states(historyStart, func(n int64) string {
+	r.Parts = pic.states(func(n int64) string {
 		p := store.readPeriod(n)
 		now := v.State != "answers" && !v.Since.IsZero() && startOf(n+1).After(v.Since)
 		switch state := p.state(); {
@@ -172,8 +166,8 @@ type servicePicture struct {
 }
 
 func (s *series) picture(now, historyStart time.Time) *servicePicture {
-	p := &servicePicture{axis: overviewAxis(now, historyStart)}
-	p.Parts, p.Most = p.columns(s, historyStart, 100,
+	p := &servicePicture{axis: axisOf(historyStart, now, periodCount*periodTime)}
+	p.Parts, p.Most, _ = p.columns(s, 100,
 		part{"accepted", "accepted", func(p *period) uint32 { return p.accepted }},
 		part{"refused", "not accepted", func(p *period) uint32 { return p.notAccepted() - p.silent }},
 		part{"silent", "not answered", func(p *period) uint32 { return p.silent }})

@@ -74,7 +74,7 @@ type Problem struct {
 // line reports no problem, both texts are empty.
 func (l *line) problem() (what, why string) {
 	switch {
-	case l.done && !l.accepted() && l.outcome != push.OutcomeDropped && l.outcome != push.OutcomePostponed:
+	case l.done && !l.accepted() && l.sent():
 		return "notification " + outcomeText(l.outcome), errorOf(l)
 	case l.kind == isChange && l.change == push.ChangeDisabled:
 		return "device disabled", l.text

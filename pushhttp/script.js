@@ -34,11 +34,11 @@ function times(top) {
   }
 }
 
-// axes writes the times of drawings: hours, and days where one begins.
+// axes writes the times of drawings, and days where one begins.
 function axes(top) {
   for (const t of top.querySelectorAll("text[data-at]")) {
     const date = new Date(t.dataset.at);
-    const hour = new Intl.DateTimeFormat("en-GB", { timeZone: zone, hour: "2-digit", minute: "2-digit", hourCycle: "h23" }).format(date);
+    const hour = clock(date, t.textContent.length === "15:04:05".length ? {} : { second: undefined });
     t.textContent = hour === "00:00" ? new Intl.DateTimeFormat("en-GB", { timeZone: zone, day: "numeric", month: "short" }).format(date) : hour;
   }
 }

@@ -3,7 +3,6 @@ package pushhttp
 import (
 	"net/http"
 	"slices"
-
 	"strconv"
 	"time"
 )
@@ -50,7 +49,7 @@ func (p *Handler) story(w http.ResponseWriter, r *http.Request, operator string)
 			v.Answers = append(v.Answers, a.answers(m)...)
 		}
 	}
-	sortByMood(v.Answers)
+	sortByWeight(v.Answers, v.Now)
 	for i := range v.Answers {
 		v.Answers[i].Way = v.Answers[i].way(v.Now)
 	}

@@ -10,7 +10,7 @@ import (
 // strip is a timeline of one device, usually for a day. It shows the state of
 // the device and the result of each message.
 type strip struct {
-	Ground []stretch // the class is "connected", "asleep", "off" or "unkept"
+	Ground []stretch // the class is "connected", "asleep" or "off"
 	Marks  []stripMark
 }
 
@@ -55,11 +55,9 @@ func (a *accountInfo) strips(v *accountPage) map[push.Key]*strip {
 		}
 	}
 	for i := range v.Devices {
-		k := v.Devices[i].key()
-		strips[k] = new(strip)
-		grounds[k] = stretch{Class: "unkept"}
+		strips[v.Devices[i].key()] = new(strip)
 	}
-	turn(v.Kept)
+	turn(ax.From)
 	for i := range a.lines {
 		if l := &a.lines[i]; l.at().Before(ax.Till) &&
 			(l.kind == isChange || l.kind == isEvent && l.event.Subject().ID != "") {
@@ -69,8 +67,7 @@ func (a *accountInfo) strips(v *accountPage) map[push.Key]*strip {
 	}
 	turn(ax.Till)
 	for _, m := range a.messages {
-		for i := range m.deliveries {
-			f := &m.deliveries[i]
+		for _, f := range m.deliveries {
 			if s := strips[f.key]; s != nil && !m.at.Before(ax.From) && !m.at.After(ax.Till) {
 				a.mark(s, ax.at(m.at), f)
 			}
@@ -81,7 +78,7 @@ func (a *accountInfo) strips(v *accountPage) map[push.Key]*strip {
 
 func (a *accountInfo) mark(s *strip, x percentage, f *delivery) {
 	m := f.of
-	w, l := f.outcome()
+	w, _ := f.outcome()
 	k := stripMark{X: x, Sign: sign(w.mark, f.lateness()), Call: m.kind == "call"}
 	if k.Sign == "" || m.silent && w.mark != MarkFailed { // the ground shows when a device was off
 		return
@@ -93,7 +90,7 @@ func (a *accountInfo) mark(s *strip, x percentage, f *delivery) {
 		}
 		s.Marks = s.Marks[:n-1]
 	}
-	k.Tip = clock(m.at) + " UTC " + kindLabel(m.kind) + ": " + l.label(w.mark)
+	k.Tip = clock(m.at) + " UTC " + kindLabel(m.kind) + ": " + f.label()
 	if k.Sign != "ok" && k.Sign != "conn" {
 		k.Link = a.messageLink(m)
 	}

@@ -340,9 +340,10 @@ func (s *sums) waited(since, till time.Time) {
 // says that devices were disabled.
 type change struct {
 	at      int64
-	service string // empty for the database
-	trouble string // empty if the trouble ended
-	off     int    // the number of devices that were disabled, if any
+	service string   // empty for the database
+	trouble string   // empty if the trouble ended
+	off     int      // the number of devices that were disabled, if any
+	devices []string // some of these devices
 }
 
 const maxChanges = 64
@@ -361,16 +362,16 @@ func (s *sums) recordTrouble(v *service, trouble string, at int64, name string) 
 }
 
 // gaveUp records that a device was disabled. It adds the device to a recent
-// change of the same service, if there is one.
-func (s *sums) gaveUp(at int64, service string) {
+// change of the same service, if there is one that does not count it yet.
+func (s *sums) gaveUp(at int64, service, device string) {
 	last := s.changes[max(len(s.changes)-4, 0):]
 	i := slices.IndexFunc(last, func(c change) bool {
 		return c.off > 0 && c.service == service && at-c.at < int64(time.Hour)
 	})
 	if i < 0 {
-		s.changed(change{at: at, service: service, off: 1})
-	} else {
-		last[i].off++
+		s.changed(change{at: at, service: service, off: 1, devices: []string{device}})
+	} else if c := &last[i]; !slices.Contains(c.devices, device) {
+		c.off, c.devices = c.off+1, append(c.devices[:min(c.off, maxHit)], device)
 	}
 }
 

@@ -90,9 +90,9 @@ func (a *accountInfo) entries(lines []line) (es []entry) {
 	}
 	became := make(map[notification]*delivery)
 	for _, m := range a.messages {
-		for i := range m.deliveries {
-			for _, n := range m.events {
-				became[notification{m.deliveries[i].key, n}] = &m.deliveries[i]
+		for _, f := range m.deliveries {
+			if f.notify != nil {
+				became[notification{f.key, f.notify.number}] = f
 			}
 		}
 	}
@@ -121,8 +121,8 @@ func (a *accountInfo) entries(lines []line) (es []entry) {
 					Reason: d.Reason.Sentence(), Detail: d.Detail, Class: d.Class.String(), Count: d.Count,
 				}
 				if f := became[notification{d.Key, l.number}]; f != nil && d.Notify {
-					w, by := f.outcome()
-					v.Then = []note{{Text: by.label(w.mark), Mood: w.mark.mood()}}
+					w, _ := f.outcome()
+					v.Then = []note{{Text: f.label(), Mood: w.mark.mood()}}
 				}
 				e.Verdicts = append(e.Verdicts, v)
 			}

@@ -3,10 +3,10 @@ package pushhttp
 import (
 	"cmp"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/addr"
 )
 
 // tracker follows the devices and sessions of an account through the lines of
@@ -45,17 +45,22 @@ func newTracker(lines []line, now *push.AccountStatus) *tracker {
 	for _, l := range slices.Backward(lines) {
 		switch t.run = l.run; l.kind {
 		case isChange:
-			d := t.device(l.key)
-			d.registered = l.change != push.ChangeAdded
-			d.Health = push.Health{Succeeded: d.Health.Succeeded}
-			if l.change == push.ChangeEnabled {
-				d.Health.Disabled = l.at()
+			if d := t.device(l.key); !l.binds() {
+				d.registered, d.Health = l.change != push.ChangeAdded, push.Health{Succeeded: d.Health.Succeeded}
+				if l.change == push.ChangeEnabled {
+					d.Health.Disabled = l.at()
+				}
 			}
 			if l.extra != "" {
 				s := t.session(l.extra)
 				s.Bound, s.IsBound = l.key, l.change == push.ChangeUnbound
 			}
 		case isEvent:
+			for _, v := range l.verdicts { // a device can be disabled again after another try
+				if h := &t.device(v.Key).Health; v.Reason == push.ReasonDisabled {
+					h.Disabled = cmp.Or(h.Disabled, l.at())
+				}
+			}
 			id := l.event.Subject().ID
 			if id == "" || l.reason == push.ReasonUnknownSession {
 				continue
@@ -83,6 +88,9 @@ func newTracker(lines []line, now *push.AccountStatus) *tracker {
 	}
 	return t
 }
+
+// binds reports whether a change concerns only a session of its device.
+func (l *line) binds() bool { return l.change == push.ChangeBound || l.change == push.ChangeUnbound }
 
 func (t *tracker) device(k push.Key) *tracked {
 	if t.devices[k] == nil {
@@ -120,13 +128,26 @@ func (t *tracker) state(k push.Key) string {
 		return ""
 	case !d.Health.Disabled.IsZero():
 		return "off"
-	}
-	for _, s := range t.sessions {
-		if s.IsBound && s.Bound == k && !s.Hibernated {
-			return "connected"
-		}
+	case t.connected(func(bound push.Key) bool { return bound == k }):
+		return "connected"
 	}
 	return "asleep"
+}
+
+// sessionWhere returns a session for which f returns true, or nil.
+func (t *tracker) sessionWhere(f func(s *push.SessionStatus) bool) *push.SessionStatus {
+	for _, s := range t.sessions {
+		if f(s) {
+			return s
+		}
+	}
+	return nil
+}
+
+// connected reports whether a connected session is bound to a registration for
+// which f returns true.
+func (t *tracker) connected(f func(k push.Key) bool) bool {
+	return t.sessionWhere(func(s *push.SessionStatus) bool { return s.IsBound && !s.Hibernated && f(s.Bound) }) != nil
 }
 
 // reachesConnection reports whether a connected session receives the stanzas of
@@ -141,12 +162,7 @@ func (t *tracker) reachesConnection(ev push.Event) bool {
 		receives = func(id string) bool { return slices.Contains(e.Joined, id) }
 	default:
 	}
-	for id, s := range t.sessions {
-		if !s.Hibernated && receives(id) {
-			return true
-		}
-	}
-	return false
+	return t.sessionWhere(func(s *push.SessionStatus) bool { return !s.Hibernated && receives(s.ID) }) != nil
 }
 
 // follow updates the state with the next line.
@@ -160,11 +176,14 @@ func (t *tracker) follow(l *line) {
 		t.followEvent(l)
 	case l.kind == isChange:
 		d := t.device(l.key)
-		d.registered = l.change != push.ChangeRemoved
+		if !l.binds() {
+			d.registered, d.Health.Disabled = l.change != push.ChangeRemoved, time.Time{}
+		}
 		if l.change == push.ChangeDisabled {
 			d.Health.Disabled = l.at()
-		} else if l.change != push.ChangeBound && l.change != push.ChangeUnbound {
-			d.Health.Disabled = time.Time{}
+		}
+		for _, s := range t.sessions {
+			s.IsBound = s.IsBound && (s.Bound != l.key || d.registered && d.Health.Disabled.IsZero())
 		}
 		if s := t.sessions[l.extra]; s != nil {
 			if s.Bound, s.IsBound = l.key, l.change != push.ChangeUnbound; s.IsBound {
@@ -180,10 +199,9 @@ func (t *tracker) followEvent(l *line) {
 	s, seen := t.session(l.event.Subject().ID), false
 	switch e := l.event.(type) {
 	case push.SessionOpen:
-		_, s.Resource, _ = strings.Cut(e.JID, "/")
+		s.Resource, s.Hibernated = addr.Resource(e.JID), false
 	case push.SessionRestored:
-		_, s.Resource, _ = strings.Cut(e.JID, "/")
-		s.Bound, s.IsBound, s.Hibernated = e.Bound, e.IsBound, e.Hibernated
+		s.Resource, s.Bound, s.IsBound, s.Hibernated = addr.Resource(e.JID), e.Bound, e.IsBound, e.Hibernated
 	case push.SessionClose:
 		delete(t.sessions, s.ID)
 	case push.PushEnable:

@@ -311,10 +311,14 @@ func TestRegistrationLimit(t *testing.T) {
 // after a restart.
 func TestPendingForRemovedRegistration(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newScene(t, Config{}, nil)
+		s := newScene(t, Config{}, func(context.Context, *push.Notification) error {
+			return &push.ReplyError{Type: "wait", Condition: "resource-constraint"}
+		})
 		s.enable(juliet, phone)
 		s.raise(push.SessionRestored{Session: push.SessionID{Account: juliet, ID: "s1"}, JID: juliet + "/phone", Bound: phone, IsBound: true, Hibernated: true},
 			push.ArchiveAdded{Account: juliet, Stanza: chat("m1", juliet)})
+		assert.Contains(t, s.says("story?stanza=m1&jid="+juliet), "phone: kept for it")
+		time.Sleep(3 * time.Second) // the Engine no longer expects StanzaQueued
 		assert.Contains(t, s.says("account?jid="+juliet), "phone waiting")
 		for i := range 5 {
 			s.enable(juliet, push.Key{Service: "push.example.org", Node: fmt.Sprint("new", i)})
@@ -435,10 +439,10 @@ func TestDatabaseRow(t *testing.T) {
 		p.accepted = 1
 		p.answers.add(time.Millisecond)
 	}
-	pic := &picture{axis: axisTo(now, time.Hour)}
+	pic := &picture{axis: axisOf(now.Add(-time.Hour), now, aDay)}
 	for state, want := range map[string]string{"slow": "slow", "does not answer": "silent", "answers": "ok"} {
 		since := now.Add(-30 * time.Minute)
-		parts := pic.database(pic.From, &s, &databaseView{State: state, Since: since}).Parts
+		parts := pic.database(&s, &databaseView{State: state, Since: since}).Parts
 		last := parts[len(parts)-1]
 		assert.Equal(t, want, last.Class)
 		if state != "answers" {
@@ -456,17 +460,22 @@ func TestWholeDifference(t *testing.T) {
 	})
 }
 
-// Charts begin when the server was started, and not some minutes before.
-func TestChartsBeginWithTheServer(t *testing.T) {
-	now := time.Date(2026, 1, 31, 12, 4, 0, 0, time.UTC)
-	kept, a := now.Add(-2*time.Minute), axisTo(now, time.Minute)
-	var s series
-	s.writablePeriod(periodOf(now)).accepted = 1
-	columns, _ := a.columns(&s, kept, 10, part{"accepted", "accepted", func(p *period) uint32 { return p.accepted }})
-	for _, drawn := range [][]stretch{a.states(kept, func(int64) string { return "ok" }), columns} {
-		require.Len(t, drawn, 2)
-		assert.Equal(t, "unkept", drawn[0].Class)
-		assert.InDelta(t, float64(a.at(kept)), float64(drawn[0].End()), .01)
-		assert.InDelta(t, float64(a.at(kept)), float64(drawn[1].X), .01)
+// TestAxis checks that an axis covers the history, whatever its length, and
+// that its times fit side by side on a phone.
+func TestAxis(t *testing.T) {
+	now := time.Date(2026, 1, 31, 12, 4, 7, 0, time.UTC)
+	for age := 5 * time.Second; age < 3*aDay; age += age / 7 {
+		a := axisOf(now.Add(-age), now, aDay)
+		assert.Equal(t, min(age, aDay), a.Till.Sub(a.From))
+		assert.NotEmpty(t, a.Marks, age)
+		last := percentage(-12)
+		for _, m := range a.Marks {
+			assert.GreaterOrEqual(t, m.X-last, percentage(19.9), age)
+			last = m.X
+		}
+		assert.Less(t, last, percentage(82), age)
+		parts := a.states(func(int64) string { return "ok" })
+		require.Len(t, parts, 1)
+		assert.InDelta(t, 100, float64(parts[0].W), .01, age)
 	}
 }

@@ -14,7 +14,7 @@ type way struct {
 	Stops []stop
 	// Leg is the state of the part between this server and the push service:
 	// "ok", "late", "wait", "bad", or "dots" if nothing was sent. Took is the
-	// time until the reply.
+	// time from the first try to the last reply.
 	Leg, Took string
 	// Direct is set if the device received the message on its own connection.
 	Direct bool
@@ -26,40 +26,32 @@ type stop struct{ X, Sign, Text, Note string }
 
 func (a *answerView) way(now time.Time) way {
 	const server, service, device = "34%", "67%", "98%"
-	here := stop{server, "ok", "notify", ""}
-	f := a.delivery
-	switch a.Mark {
-	case MarkShown, MarkFetched:
+	here, f := stop{server, "ok", "notify", ""}, a.delivery
+	switch {
+	case f != nil && f.publish != nil:
+	case a.Sign() == "conn":
 		here.Text = map[Mark]string{MarkShown: "connected", MarkFetched: "kept for it"}[a.Mark]
 		return way{Direct: true, Stops: []stop{here, {device, "conn", "on its connection", ""}}}
-	case MarkAlerted, MarkWoken, MarkWaiting, MarkFailed, MarkTooOld:
-		if f.notify == nil {
-			break
-		}
-		if after := f.notify.at().Sub(f.of.raised); after >= time.Second {
-			here.Note = "after " + roundedSpan(after)
-		}
-		there := stop{service, a.Sign(), a.Label, plural(len(f.publishes), "try", "tries")}
-		w := way{Leg: map[string]string{"ok": "ok", "late": "late", "wait": "wait",
-			"stop": "bad"}[there.Sign], Took: roundedSpan(a.At.Sub(f.notify.at()))}
-		if a.Mark == MarkWaiting {
-			w.Took = roundedSpan(now.Sub(f.notify.at()))
-		}
-		if f.publish.accepted() {
-			there.Text = "accepted" // "alert accepted" does not fit on phones
-		} else if f.publish != nil {
-			there.Text = cmp.Or(f.publish.text, noAnswer)
-		}
-		if w.Stops = []stop{here, there}; f.publish.accepted() {
-			w.Stops = append(w.Stops, stop{device, "none", "not known", ""})
-		}
-		return w
+	default: // nothing has left this server
+		return way{Leg: "dots", Stops: []stop{{server, cmp.Or(a.Sign(), "none"), a.Label, ""}}}
 	}
-	here.Sign, here.Text = "none", a.Label
-	if a.Mark.trouble() {
-		here.Sign = "stop"
+	if after := f.notify.at().Sub(f.of.raised); after >= time.Second {
+		here.Note = "after " + roundedSpan(after)
 	}
-	return way{Leg: "dots", Stops: []stop{here}}
+	there := stop{service, "stop", cmp.Or(f.publish.text, noAnswer), plural(len(f.publishes), "try", "tries")}
+	w := way{Leg: "bad", Took: roundedSpan(cmp.Or(fromNanos(f.publish.end), now).Sub(f.publishes[0].at()))}
+	var end []stop
+	switch {
+	case f.publish.accepted(): // "alert accepted" does not fit on phones
+		w.Leg, there.Sign, there.Text = a.Sign(), a.Sign(), "accepted"
+		end = []stop{{device, "none", "not known", ""}}
+	case a.Mark == MarkWaiting:
+		w.Leg, there.Sign = "wait", "wait"
+	case a.Mark == MarkFetched:
+		end = []stop{{device, "conn", "", "fetched it"}}
+	}
+	w.Stops = append([]stop{here, there}, end...)
+	return w
 }
 
 // maxHeads limits the headlines of a page.
@@ -67,34 +59,43 @@ const maxHeads = 3
 
 // storyHeadlines returns the headlines for a message. They name the devices
 // that were notified late or not at all. If there are no such devices, the
-// headline says how many devices were notified. The answers must be sorted by
-// mood.
-func storyHeadlines(answers []answerView) (hs []sentence) {
-	notified := 0
+// headline says how many devices were notified, or else why none was. The
+// answers must be sorted by weight.
+func storyHeadlines(answers []answerView) []sentence {
+	var wrong, others []sentence
+	notified := make(map[Device]bool)
 	for i := range answers {
 		a := &answers[i]
-		if !a.Mark.trouble() && a.Mark != MarkWaiting && a.Late == 0 {
-			if a.Sign() == "ok" {
-				notified++
-			}
-			continue
+		head := a.State()
+		if a.Name != "" {
+			head = phrase("%v: %v", a.Name, head)
 		}
-		if len(hs) == maxHeads {
-			hs[maxHeads-1] = phrase("*and more*")
-			break
-		}
-		if hs = append(hs, a.State()); a.Name != "" {
-			hs[len(hs)-1] = phrase("%v: %v", a.Name, a.State())
+		switch {
+		case a.Mark.trouble() || a.Mark == MarkWaiting || a.Late > 0:
+			wrong = append(wrong, head)
+		case a.Sign() == "ok":
+			notified[a.Device] = true
+		case a.concerned() && (a.Mark != MarkShown && a.Mark != MarkOwn || a.delivery != nil && a.delivery.publish != nil):
+			others = append(others, head)
 		}
 	}
 	switch {
-	case len(hs) > 0:
-	case notified > 0:
-		hs = append(hs, phrase(plural(notified, "device was", "devices were")+" notified"))
-	default:
-		hs = append(hs, phrase("No device needed a notification"))
+	case wrong != nil:
+		return firstHeads(wrong)
+	case len(notified) > 0:
+		return []sentence{phrase(plural(len(notified), "device was", "devices were") + " notified")}
+	case others != nil:
+		return firstHeads(others)
 	}
-	return hs
+	return []sentence{phrase("No device needed a notification")}
+}
+
+// firstHeads shortens a list of headlines about devices to maxHeads.
+func firstHeads(hs []sentence) []sentence {
+	if len(hs) <= maxHeads {
+		return hs
+	}
+	return append(hs[:maxHeads-1], phrase("and "+plural(len(hs)-maxHeads+1, "more device")))
 }
 
 // saidIn returns a sentence about the text that a notification contained. It

@@ -18,19 +18,20 @@ import (
 type Mark string
 
 const (
-	MarkAlerted   Mark = "alert accepted"    // the push service accepted a visible notification
-	MarkWoken     Mark = "wake-up accepted"  // the push service accepted a silent notification
-	MarkShown     Mark = "on its connection" // the device is connected and gets the message itself
-	MarkFetched   Mark = "fetched it itself" // the device reconnected before
-	MarkTold      Mark = "told before"       // the device was already notified of the message
-	MarkWaiting   Mark = "waiting"           // not sent yet, or to be sent again
-	MarkFailed    Mark = "failed"            // the push service did not accept it
-	MarkTooOld    Mark = "too old"           // dropped because of its age
-	MarkMuted     Mark = "muted"             // the user, the client or the host does not want it
-	MarkOwn       Mark = "sent by the user"  // the user's own messages notify nobody
-	MarkOff       Mark = "switched off"      // the device gets no notifications
-	MarkNobody    Mark = "nobody to tell"    // the account has no device with push
-	MarkUnaware   Mark = "not concerned"     // the event was not about this device
+	MarkAlerted   Mark = "alert accepted"         // the push service accepted a visible notification
+	MarkWoken     Mark = "wake-up accepted"       // the push service accepted a silent notification
+	MarkShown     Mark = "on its connection"      // the device is connected and gets the message itself
+	MarkFetched   Mark = "fetched it itself"      // the device reconnected before
+	MarkRead      Mark = "read on another device" // the user read it before the device was notified
+	MarkTold      Mark = "told before"            // an earlier notification was about the same
+	MarkWaiting   Mark = "waiting"                // not sent yet, or to be sent again
+	MarkFailed    Mark = "failed"                 // the push service did not accept it
+	MarkTooOld    Mark = "too old"                // dropped because of its age
+	MarkMuted     Mark = "muted"                  // the user, the client or the host does not want it
+	MarkOwn       Mark = "sent by the user"       // the user's own messages notify nobody
+	MarkOff       Mark = "switched off"           // the device gets no notifications
+	MarkNobody    Mark = "nobody to tell"         // the account has no device with push
+	MarkUnaware   Mark = "not concerned"          // the event was not about this device
 	MarkUndecided Mark = "could not be decided"
 	MarkMoved     Mark = "with another node" // another node has the result
 )
@@ -42,7 +43,8 @@ var marks = map[Mark]struct{ mood, sign, label string }{
 	MarkWoken:     {"good", "ok", ""},
 	MarkShown:     {"good", "conn", ""},
 	MarkFetched:   {"good", "conn", ""},
-	MarkTold:      {"good", "ok", "notified before"},
+	MarkRead:      {"good", "", ""},
+	MarkTold:      {"", "", "no second notification"},
 	MarkWaiting:   {"wait", "wait", ""},
 	MarkMuted:     {"wait", "", ""},
 	MarkFailed:    {"bad", "stop", ""},
@@ -58,6 +60,31 @@ func (m Mark) Label() string { return cmp.Or(marks[m].label, string(m)) }
 
 var movedWord = word{MarkMoved, "This server has no waiting notification for {device} any more. Its history does not say what happened to the notification. Another node may have taken over the user.",
 	"If this server belongs to a cluster, look up the user on the other nodes."}
+
+// These words describe results that have no Reason or Outcome of their own.
+var (
+	wokenWord = word{MarkWoken, "The push service accepted a silent wake-up for {device}.",
+		"A wake-up shows nothing by itself. The app fetches new messages and decides what to show."}
+	unansweredWord = word{MarkWaiting, "The push service has not answered yet. This server sent the notification for {device}.", noneNow}
+	readHereWord   = word{MarkFetched, "The user read the message on {device}, so it no longer needed a notification.", noneNow}
+)
+
+// dropWords replaces reasonWords for the reasons that mean something else if a
+// notification is dropped.
+var dropWords = map[push.Reason]word{
+	push.ReasonLive: returnedWord, push.ReasonNewerSession: returnedWord,
+	push.ReasonCallEnded: reasonWords[push.ReasonCallOver],
+}
+
+var returnedWord = word{MarkFetched, "{device} connected again and could fetch the message. It no longer needed a notification.", noneNow}
+
+// reasonLabels replaces the label of a Mark where that label would mislead.
+var reasonLabels = map[push.Reason]string{
+	push.ReasonNone: "no notification", push.ReasonDisabled: "disabled", push.ReasonErrors: "disabled",
+	push.ReasonClosed: "server stopped", push.ReasonRetracted: "deleted", push.ReasonCanWait: "can wait",
+	push.ReasonHeld: "can wait", push.ReasonLoud: "can wait", push.ReasonHistory: "old message",
+	push.ReasonHibernated: "kept for it",
+}
 
 // connectedWord is for a message that a user without devices has received.
 var connectedWord = word{MarkShown, "The user was connected and got the message, so no notification was needed.",
@@ -87,6 +114,8 @@ const (
 // not notified. In the texts, {device} stands for the name of the device, and
 // {detail} for the detail of the reason. Each can be used once.
 var reasonWords = map[push.Reason]word{
+	// A verdict has only one reason, even if its event has several stanzas.
+	push.ReasonNone: {MarkMuted, "This server sent {device} no notification for this message. It decided about several messages at once, and recorded only the reason for another one.", noneNow},
 
 	push.ReasonUnacknowledged: {MarkWaiting, "{device} is connected, but did not confirm the message in time. So it gets a notification.", noneNow},
 	push.ReasonConnectionLost: {MarkWaiting, "{device} lost its connection before it confirmed the message. So it gets a notification.", noneNow},
@@ -105,10 +134,11 @@ var reasonWords = map[push.Reason]word{
 	push.ReasonUnbound:        {MarkUnaware, "This was about a connection that does not use notifications.", noneNow},
 	push.ReasonOtherSession:   {MarkUnaware, "This was about the connection of another device.", noneNow},
 	push.ReasonNewerSession:   {MarkUnaware, "This was about an old connection of {device}. The device has a newer one.", noneNow},
+	push.ReasonReplaced:       {MarkUnaware, "The app on {device} has got a new device token. This was the old one.", noneNow},
 	push.ReasonNothing:        {MarkUnaware, "{device} had confirmed all messages, so it needs no notification.", noneNow},
-	push.ReasonLive: {MarkShown, "{device} is connected: it gets the message on its own connection and needs no notification.",
+	push.ReasonLive: {MarkShown, "{device} was connected. This server sent it the message on its own connection, so it needed no notification.",
 		"If the device showed nothing, its app may have chosen not to show the message. If the phone had stopped the app, a notification usually follows within a minute."},
-	push.ReasonHibernated: {MarkWaiting, "{device} is asleep. This server keeps the message for it and notifies it separately.", noneNow},
+	push.ReasonHibernated: {MarkUnaware, "{device} was asleep, so this server kept the message for its connection. The history has no notification for it.", noneNow},
 	push.ReasonOwn:        {MarkOwn, "The user sent this message, so no device gets a notification.", noneNow},
 	push.ReasonNotNamed:   {MarkUnaware, "This wake-up was for another device.", noneNow},
 	push.ReasonSeen:       {MarkTold, "This server already sent {device} a notification for this message, or will still send it. There is no second one.", noneNow},
@@ -164,7 +194,7 @@ var reasonWords = map[push.Reason]word{
 	push.ReasonClosed:       {MarkTooOld, "This server was stopped before {device} got its notification.", "If the server stores waiting notifications, it sends this one after the next start."},
 	push.ReasonAcknowledged: {MarkFetched, "{device} has now confirmed the message, so it needs no notification.", noneNow},
 	push.ReasonElsewhere:    {MarkUnaware, "Another server changed the settings of {device}.", noneNow},
-	push.ReasonRead:         {MarkFetched, "The user read the message on another device before {device} got a notification.", noneNow},
+	push.ReasonRead:         {MarkRead, "The user read the message on another device before {device} got a notification.", noneNow},
 	push.ReasonRetracted:    {MarkMuted, "The sender or the room deleted the message before {device} got a notification.", noneNow},
 
 	push.ReasonToldAgain: {MarkFetched, "{device} connected and disconnected again in the meantime. It gets a newer notification instead.", noneNow},

@@ -2,6 +2,7 @@ package pushhttp
 
 import (
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -23,7 +24,7 @@ var engineWords = []string{
 // ofSessions contains the reasons for changes of devices and connections. They
 // are never the reason for a Decision about a message.
 var ofSessions = []push.Reason{
-	push.ReasonNone, push.ReasonEnabled, push.ReasonReplaced, push.ReasonReenabled, push.ReasonClientID, push.ReasonResource, push.ReasonRecovered,
+	push.ReasonNone, push.ReasonEnabled, push.ReasonReenabled, push.ReasonClientID, push.ReasonResource, push.ReasonRecovered,
 	push.ReasonAsleep, push.ReasonWoken, push.ReasonNewerSession, push.ReasonNewerEnded, push.ReasonRestored, push.ReasonOperator,
 	push.ReasonUnknownStanza, push.ReasonTooManySessions,
 }
@@ -90,8 +91,13 @@ func TestNameEscapesCharacters(t *testing.T) {
 // TestDetailWords checks that the pages explain each detail of a
 // decision. The texts are unexported constants of package push.
 func TestDetailWords(t *testing.T) {
-	source, err := os.ReadFile("../rules.go")
-	require.NoError(t, err)
+	var source []byte
+	names, _ := filepath.Glob("../*.go")
+	for _, name := range names {
+		text, err := os.ReadFile(name)
+		require.NoError(t, err)
+		source = append(source, text...)
+	}
 	details := regexp.MustCompile(`(?m)^\tdetail\w+ += (detailWaits \+ )?"(.*)"$`).FindAllStringSubmatch(string(source), -1)
 	assert.Len(t, details, len(detailWords)+len(delayWords))
 	for _, d := range details {

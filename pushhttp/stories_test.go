@@ -1,0 +1,314 @@
+package pushhttp
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/trace"
+)
+
+// replayed is a scenario at its end, as an Engine.
+type replayed struct {
+	*trace.Replay
+	now time.Time
+}
+
+func (r *replayed) Handle(context.Context, push.Event) (push.Decision, error) {
+	return push.Decision{}, errors.ErrUnsupported
+}
+
+func (r *replayed) Inspect(_ context.Context, account string) (push.AccountStatus, error) {
+	return r.Replay.Inspect(account, r.now), nil
+}
+
+// TestScenarios plays the scenarios of the rules, and compares the pages with
+// what happened.
+func TestScenarios(t *testing.T) {
+	data, err := os.ReadFile("../examples/vectors/vectors.jsonl")
+	require.NoError(t, err)
+	const config = `{"type":"config",`
+	seen := map[Mark]int{}
+	for _, text := range strings.Split(string(data), config)[1:] {
+		t.Run(regexp.MustCompile(`"scenario":"(.*?)"`).FindStringSubmatch(text)[1], func(t *testing.T) {
+			h, e := NewHistory(HistoryConfig{}), &replayed{Replay: trace.NewReplay(func(*trace.Line) {})}
+			all := map[string]*witness{}
+			of := func(account string) *witness {
+				all[account] = cmp.Or(all[account], new(witness))
+				return all[account]
+			}
+			e.Observe(push.Observers(h.Observer(), &push.Observer{
+				Decided: func(n uint64, at time.Time, ev push.Event, d *push.Decision, _ time.Duration) {
+					of(d.Account).decided(n, at, ev, d)
+				},
+				Sent: func(at time.Time, n *push.Notification) { of(n.Account).sent(at, n) },
+				Replied: func(at time.Time, n *push.Notification, r push.Reply, _ push.Result, _ time.Duration) {
+					w := of(n.Account)
+					i := slices.IndexFunc(w.publishes, func(p *seenPublish) bool {
+						return p.Key == n.Key && p.condition == ""
+					})
+					switch p := w.publishes[i]; {
+					case r.Vetoed != "" || !r.NotBefore.IsZero(): // the Publisher was not called
+						w.publishes = slices.Delete(w.publishes, i, i+1)
+					case r.OK():
+						p.end, p.condition = at, "accepted"
+					default:
+						p.end, p.condition = at, cmp.Or(r.Condition, noAnswer)
+					}
+				},
+			}))
+			for in := trace.NewReader(strings.NewReader(config + text)); ; {
+				rec, err := in.Next()
+				if err != nil {
+					require.EqualError(t, err, "EOF")
+					break
+				}
+				require.NoError(t, e.Step(rec))
+				if rec.Config == nil {
+					e.now = rec.Time()
+					for name, w := range all {
+						w.look(e.now, e.Replay.Inspect(name, e.now))
+					}
+				}
+			}
+			e.now = e.now.Add(lateAfter)
+			e.Advance(e.now)
+			p, err := New(Config{Engine: e, History: h, Authorize: anybody, Now: func() time.Time { return e.now }})
+			require.NoError(t, err)
+			for name, w := range all {
+				w.compare(&scene{t: t, History: h, pages: p}, name, seen)
+			}
+		})
+	}
+	t.Log(seen)
+}
+
+// TestRandomStories plays random stories on an Engine, and compares the pages
+// with what the Publisher and the sessions saw.
+func TestRandomStories(t *testing.T) {
+	seeds, seen := 60, map[Mark]int{}
+	if os.Getenv("PUSH_TEST_FULL") == "1" {
+		seeds = 1000
+	}
+	played := 0
+	for seed := range seeds {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			played++
+			synctest.Test(t, func(t *testing.T) { playRandomStory(t, uint64(seed), seen) })
+		})
+	}
+	for _, m := range []Mark{MarkAlerted, MarkWoken, MarkShown, MarkFetched, MarkRead, MarkWaiting,
+		MarkFailed, MarkTooOld, MarkMuted, MarkOwn, MarkOff, MarkNobody} {
+		assert.True(t, seen[m] > 0 || played < seeds, "no story has the result %q", m)
+	}
+}
+
+// client is an app in a random story.
+type client struct {
+	resource   string
+	key        push.Key
+	session    push.SessionID // zero without a session
+	hibernated bool
+	unacked    []push.Stanza
+}
+
+// randomStory is a server with one account, and a push service.
+type randomStory struct {
+	*scene
+	*witness
+	rand    *rand.Rand
+	clients []*client
+	ids     int
+	reply   string // the error condition of the push service, or ""; guarded by witness.mu
+	sent    []push.Stanza
+	// needless says since when a message needs no notification: for a device
+	// that has acknowledged it, or with the zero Key for all devices.
+	needless map[push.Key]map[string]time.Time
+}
+
+func playRandomStory(t *testing.T, seed uint64, seen map[Mark]int) {
+	s := &randomStory{witness: new(witness), rand: rand.New(rand.NewPCG(seed, 0)),
+		needless: map[push.Key]map[string]time.Time{}}
+	h := NewHistory(HistoryConfig{})
+	e, err := push.New(push.Config{
+		Host: "example.com", Publisher: push.PublisherFunc(s.publish),
+		Policy: push.Policy{IncludeBody: true, MaxRegistrations: 3, Causes: 2 + int(seed%2)*30,
+			Expire: time.Minute, ExpireImportant: 5 * time.Minute, Grace: time.Duration(seed%3) * 10 * time.Second},
+		Observer: push.Observers(h.Observer(), &push.Observer{
+			Decided: func(n uint64, at time.Time, ev push.Event, d *push.Decision, _ time.Duration) {
+				s.witness.decided(n, at, ev, d)
+			},
+		}),
+	})
+	require.NoError(t, err)
+	p, err := New(Config{Engine: e, History: h, Authorize: anybody})
+	require.NoError(t, err)
+	s.scene = &scene{t, e, h, p}
+	for _, name := range []string{"phone", "tablet", "laptop"} {
+		s.clients = append(s.clients, &client{resource: name, key: push.Key{Service: appServer, Node: name}})
+	}
+	for range 70 {
+		s.step(s.clients[s.rand.IntN(len(s.clients))])
+		synctest.Wait()
+		st, err := e.Inspect(t.Context(), juliet)
+		require.NoError(t, err)
+		s.look(time.Now(), st)
+		time.Sleep(time.Duration([]int{7, 7, 310, 1100, 4000, 41_000}[s.rand.IntN(6)]) * time.Millisecond)
+		synctest.Wait()
+	}
+	s.compare(s.scene, juliet, seen)
+	s.compareNeedless()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	e.Close(ctx)
+	time.Sleep(time.Minute)
+}
+
+func (s *randomStory) publish(_ context.Context, n *push.Notification) error {
+	p := s.witness.sent(time.Now(), n)
+	time.Sleep(203 * time.Millisecond)
+	s.witness.mu.Lock()
+	defer s.witness.mu.Unlock()
+	p.end, p.condition = time.Now(), cmp.Or(s.reply, "accepted")
+	switch s.reply {
+	case "":
+		return nil
+	case noAnswer:
+		return errors.New("connection lost")
+	case "resource-constraint":
+		return &push.ReplyError{Type: "wait", Condition: s.reply}
+	}
+	return &push.ReplyError{Type: "cancel", Condition: s.reply}
+}
+
+func (s *randomStory) id(prefix string) string {
+	s.ids++
+	return fmt.Sprint(prefix, s.ids)
+}
+
+// step lets something happen to a client, the account or the push service.
+func (s *randomStory) step(c *client) {
+	open := c.session.ID != ""
+	switch n := s.rand.IntN(24); {
+	case n < 8:
+		s.message(n, c)
+	case n < 10:
+		s.witness.mu.Lock()
+		s.reply = []string{"", "", "", "resource-constraint", "resource-constraint", noAnswer,
+			"item-not-found", "bad-request"}[s.rand.IntN(8)]
+		s.witness.mu.Unlock()
+	case !open && n < 18:
+		c.session, c.hibernated = push.SessionID{Account: juliet, ID: s.id("s")}, false
+		if n == 10 { // the app was installed again
+			c.key.Node = s.id("token")
+		} else if n == 11 {
+			c.resource = s.id("resource")
+		}
+		s.raise(push.SessionOpen{Session: c.session, JID: juliet + "/" + c.resource})
+		if n < 16 {
+			s.raise(push.PushEnable{Session: c.session, Key: c.key})
+		}
+	case !open:
+	case n < 13 || c.hibernated && n < 16:
+		s.raise(push.SessionClose{Session: c.session})
+		for _, st := range c.unacked {
+			s.raise(push.Offline{Account: juliet, Stanza: st})
+		}
+		c.session, c.unacked = push.SessionID{}, nil
+	case c.hibernated && n < 19:
+		c.hibernated = false
+		s.raise(push.HibernationEnd{Session: c.session})
+	case c.hibernated:
+	case n < 16:
+		c.hibernated = true
+		s.raise(push.HibernationStart{Session: c.session, Stanzas: c.unacked})
+	case n < 18:
+		s.raise(push.AckDelayed{Session: c.session, Stanzas: c.unacked})
+	case n < 20:
+		st, _ := s.Inspect(s.t.Context(), juliet)
+		ack := push.Acknowledged{Session: c.session}
+		for _, m := range c.unacked[:s.rand.IntN(len(c.unacked)+1)] {
+			ack.IDs, c.unacked = append(ack.IDs, m.ID), c.unacked[1:]
+			for _, o := range st.Sessions {
+				if o.ID == c.session.ID && o.IsBound {
+					s.noteNeedless(o.Bound, m.ID)
+				}
+			}
+		}
+		s.raise(ack)
+	case n < 22 && len(s.sent) > 0:
+		last := s.sent[max(len(s.sent)-1-s.rand.IntN(3), 0)]
+		s.raise(push.Displayed{Account: juliet, Session: c.session.ID, Chat: last.From, UpTo: last.ID})
+		s.noteNeedless(push.Key{}, last.ID)
+	case n == 22:
+		s.raise(push.PushDisable{Session: c.session, Key: c.key})
+	default: // the app has got a new token
+		c.key.Node = s.id("token")
+		s.raise(push.PushEnable{Session: c.session, Key: c.key})
+	}
+}
+
+// noteNeedless records that a message needs no notification from now on.
+func (s *randomStory) noteNeedless(k push.Key, id string) {
+	if s.needless[k] == nil {
+		s.needless[k] = map[string]time.Time{}
+	}
+	s.needless[k][id] = cmp.Or(s.needless[k][id], time.Now())
+}
+
+// message routes a message to the account, or one that c sends.
+func (s *randomStory) message(kind int, c *client) {
+	id := s.id("m")
+	st := push.Stanza{ID: id, From: []string{"romeo@example.net", "nurse@example.net"}[kind%2], To: juliet,
+		Body: id, Kind: push.KindMessage, Class: push.ClassImportant}
+	switch {
+	case kind == 0 && c.session.ID != "" && !c.hibernated:
+		st.From, st.To = juliet+"/"+c.resource, st.From
+		s.raise(push.ArchiveAdded{Account: juliet, Stanza: st})
+		return
+	case kind == 1:
+		st.Class, st.Body = push.ClassPlain, ""
+		st.Content = []push.Content{push.ContentReceipt, push.ContentError}[s.rand.IntN(2)]
+	case kind == 2 && s.rand.IntN(2) == 0:
+		st.Class, st.Content, st.Body = push.ClassUrgent, push.ContentCall, ""
+	default:
+		s.sent = append(s.sent, st)
+	}
+	s.raise(push.ArchiveAdded{Account: juliet, Stanza: st})
+	for _, c := range s.clients {
+		if c.session.ID != "" {
+			if c.unacked = append(c.unacked, st); c.hibernated {
+				s.raise(push.StanzaQueued{Session: c.session, Stanza: st})
+			}
+		}
+	}
+}
+
+// compareNeedless checks that the pages give no publish to a message that was
+// acknowledged or read while its notification waited. Other messages of the
+// same event can have been published.
+func (s *randomStory) compareNeedless() {
+	for _, m := range s.pages.info(plainRequest(), juliet, time.Now()).messages {
+		for _, f := range m.deliveries {
+			for _, at := range []time.Time{s.needless[f.key][m.id], s.needless[push.Key{}][m.id]} {
+				if !at.IsZero() && f.publish != nil && f.notify.at().Before(at) {
+					assert.False(s.t, f.publish.at().After(at), "%s was not published to %s after %v",
+						m.id, f.key.Node, at)
+				}
+			}
+		}
+	}
+}

@@ -1,0 +1,403 @@
+package pushhttp
+
+// This file compares the pages with what a witness has seen. stories_test.go
+// has the stories.
+
+import (
+	"fmt"
+	"html"
+	"net/http"
+	"net/http/httptest"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/trace"
+)
+
+// witness records what happens to an account. It does not use the History.
+type witness struct {
+	mu        sync.Mutex
+	events    []seenEvent
+	publishes []*seenPublish
+	states    []seenState
+}
+
+type seenEvent struct {
+	push.Event
+	number uint64
+	at     time.Time
+	ids    []string              // of the stanzas
+	wanted map[push.Key][]string // for each registration, the IDs that notify it
+}
+
+type seenPublish struct {
+	push.Notification
+	at, end time.Time
+	// condition is "" while there is no reply, and "accepted" after success.
+	condition string
+}
+
+// seenState has "connected", "asleep" or "off" for each registration.
+type seenState struct {
+	at      time.Time
+	devices map[push.Key]string
+}
+
+func (w *witness) decided(number uint64, at time.Time, ev push.Event, d *push.Decision) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	e := seenEvent{Event: ev, number: number, at: at, wanted: map[push.Key][]string{}}
+	for _, st := range trace.Stanzas(ev) {
+		e.ids = append(e.ids, st.ID)
+	}
+	for _, v := range d.Verdicts {
+		e.wanted[v.Key] = slices.Clone(v.Stanzas)
+	}
+	w.events = append(w.events, e)
+	if len(d.Answers.Elsewhere) > 0 { // connected to another node
+		st := seenState{devices: map[push.Key]string{}}
+		for _, k := range d.Answers.Elsewhere {
+			st.devices[k] = "connected"
+		}
+		w.states = append(w.states, st)
+	}
+}
+
+func (w *witness) sent(at time.Time, n *push.Notification) *seenPublish {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	p := &seenPublish{Notification: *n, at: at}
+	p.Events = slices.Clone(n.Events)
+	w.publishes = append(w.publishes, p)
+	return p
+}
+
+// look records the state of the devices.
+func (w *witness) look(at time.Time, st push.AccountStatus) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	devices := map[push.Key]string{}
+	for _, r := range st.Registrations {
+		devices[r.Key] = "asleep"
+		if slices.ContainsFunc(st.Sessions, func(s push.SessionStatus) bool {
+			return s.IsBound && s.Bound == r.Key && !s.Hibernated
+		}) {
+			devices[r.Key] = "connected"
+		}
+		if !r.Health.Disabled.IsZero() {
+			devices[r.Key] = "off"
+		}
+	}
+	w.states = append(w.states, seenState{at, devices})
+}
+
+// connected reports whether a device was connected at some time between
+// from and till.
+func (w *witness) connected(k push.Key, from, till time.Time) bool {
+	for i, st := range w.states {
+		ended := i+1 < len(w.states) && !w.states[i+1].at.IsZero() && w.states[i+1].at.Before(from)
+		if st.devices[k] == "connected" && (st.at.IsZero() || !ended && !st.at.After(till)) {
+			return true
+		}
+	}
+	return false
+}
+
+// tries returns the publishes that certainly contained a message, and those
+// that possibly did. A publish only lists events, which can have several
+// messages, and it omits old events.
+func (w *witness) tries(k push.Key, id string) (certain, possible []*seenPublish) {
+	for _, p := range w.publishes {
+		sure, may := false, false
+		for _, e := range w.events {
+			if p.Key == k && slices.Contains(e.wanted[k], id) && !e.at.After(p.at) {
+				listed := slices.Contains(p.Events, e.number)
+				sure = sure || listed && len(e.wanted[k]) == 1 && len(e.ids) == 1 || p.Body == id
+				may = may || listed || p.Count > len(p.Events)
+			}
+		}
+		if sure {
+			certain = append(certain, p)
+		}
+		if sure || may {
+			possible = append(possible, p)
+		}
+	}
+	return certain, possible
+}
+
+// shownAnswer and shownRow are the JSON of the pages.
+type shownAnswer struct {
+	Device
+	Mark Mark
+	Text string
+	At   time.Time
+	Late time.Duration `json:"late_ns"`
+}
+
+func (a shownAnswer) key() push.Key  { return push.Key{Service: a.Service, Node: a.Node} }
+func (a shownAnswer) accepted() bool { return a.Mark == MarkAlerted || a.Mark == MarkWoken }
+
+type shownRow struct {
+	At              time.Time
+	ID, Story, Kind string
+	Silent, Trouble bool
+	Devices         []shownAnswer
+}
+
+func plainRequest() *http.Request { return httptest.NewRequest("GET", "/", nil) }
+
+func isAccepted(p *seenPublish) bool { return p.condition == "accepted" }
+
+// compare checks all pages about an account, and counts the marks on them.
+func (w *witness) compare(s *scene, account string, seen map[Mark]int) {
+	if !s.knows(account) {
+		return
+	}
+	var rows []shownRow
+	for path := pageURL("account", "jid", account, "only", "silent"); path != ""; {
+		var page struct {
+			Messages []shownRow
+			Older    string
+		}
+		s.data(path, &page)
+		compareColumns(s, s.get(path).Body.String(), page.Messages)
+		rows, path = append(rows, page.Messages...), page.Older
+	}
+	for _, e := range w.events {
+		for _, id := range e.ids {
+			assert.True(s.t, slices.ContainsFunc(rows, func(r shownRow) bool { return r.ID == id }),
+				"no row for %s", id)
+		}
+	}
+	status, err := s.pages.cfg.Engine.Inspect(s.t.Context(), account)
+	require.NoError(s.t, err)
+	waiting := map[push.Key]int{}
+	for _, row := range rows {
+		for _, a := range row.Devices {
+			if seen[a.Mark]++; a.Mark == MarkWaiting && row.Kind != "wake-up" {
+				waiting[a.key()]++
+			}
+		}
+		if row.ID != "" {
+			w.compareMessage(s, row)
+		}
+	}
+	for _, r := range status.Registrations {
+		pending := r.Waiting
+		for _, p := range w.publishes {
+			if p.Key == r.Key && p.condition == "" {
+				pending += p.Count
+			}
+		}
+		assert.LessOrEqual(s.t, waiting[r.Key], pending, "messages that wait for %s", r.Node)
+	}
+	w.compareCounts(s, rows)
+	w.compareMinutes(s, account, rows)
+	w.compareStrips(s, account)
+}
+
+var (
+	columnHead = regexp.MustCompile(`<span class="c(\d)"><bdi[^>]*>(.*?)</bdi>`)
+	rowMark    = regexp.MustCompile(`<span class="mark [a-z]* (c\d|all)"`)
+	drawing    = regexp.MustCompile(`(?s)<li class="way .*?(<svg height="80".*?</svg>)`)
+)
+
+// compareColumns checks that each result stands under the name of its device.
+func compareColumns(s *scene, page string, rows []shownRow) {
+	heads, named := map[string]string{"all": ""}, map[string]push.Key{}
+	for _, m := range columnHead.FindAllStringSubmatch(page, -1) {
+		heads["c"+m[1]] = html.UnescapeString(strings.ReplaceAll(m[2], "<wbr>", ""))
+	}
+	marks := rowMark.FindAllStringSubmatch(page, -1)
+	for _, row := range rows {
+		for _, a := range row.Devices {
+			if k, ok := named[a.Name]; ok {
+				assert.Equal(s.t, k, a.key(), "two devices are called %s", a.Name)
+			}
+			named[a.Name] = a.key()
+			assert.NotEqual(s.t, a.Node+" "+a.Node, strings.NewReplacer("(", "", ")", "").Replace(a.Name))
+			if len(heads) > 1 {
+				require.NotEmpty(s.t, marks)
+				assert.Equal(s.t, abbreviate(a.Name, maxName), heads[marks[0][1]], "column of %s", row.ID)
+				marks = marks[1:]
+			}
+		}
+	}
+}
+
+// compareMessage checks the page of a message, and that its row agrees.
+func (w *witness) compareMessage(s *scene, row shownRow) {
+	var page struct {
+		Answers []shownAnswer
+		Summary []string
+	}
+	s.data(row.Story, &page)
+	for _, a := range row.Devices {
+		assert.Contains(s.t, page.Answers, a)
+	}
+	drawn := drawing.FindAllStringSubmatch(s.get(row.Story).Body.String(), -1)
+	require.Len(s.t, drawn, min(len(page.Answers), 12))
+	head, notified, needed, wrong := strings.Join(page.Summary, "; "), 0, false, false
+	for i, a := range page.Answers[:len(drawn)] {
+		about := fmt.Sprintf("%s for %s: %s: %s", row.ID, a.Node, a.Mark, a.Text)
+		check := func(ok bool, what string) { assert.True(s.t, ok, "%s\n%s", what, about) }
+		k, picture := a.key(), plain(strings.ReplaceAll(drawn[i][1], "</text>", " </text>"))
+		certain, possible := w.tries(k, row.ID)
+		happened := func(f func(e seenEvent) bool) bool {
+			return slices.ContainsFunc(w.events, func(e seenEvent) bool { return !e.at.Before(row.At) && f(e) })
+		}
+		check(a.Service == "" || happened(func(e seenEvent) bool {
+			_, registered := e.wanted[k]
+			return registered && slices.Contains(e.ids, row.ID)
+		}), "the device did not exist")
+		check(a.accepted() || !slices.ContainsFunc(certain, isAccepted), "a publish was accepted")
+		switch a.Mark {
+		case MarkAlerted, MarkWoken:
+			notified++
+			check(slices.ContainsFunc(possible, func(p *seenPublish) bool {
+				return isAccepted(p) && p.end.Equal(a.At) && (p.Class == push.ClassPlain) == (a.Mark == MarkWoken)
+			}), "no such publish was accepted at that time")
+			check(a.Late > 0 == (a.At.Sub(row.At) >= lateAfter), "wrong delay")
+		case MarkShown:
+			check(a.Service == "" || w.connected(k, row.At, a.At), "the device was not connected")
+		case MarkFetched:
+			check(w.connected(k, row.At, a.At) || happened(func(e seenEvent) bool {
+				return e.Name() == "acknowledged" || e.Name() == "hibernation-end"
+			}), "the device did not come back")
+		case MarkRead:
+			check(happened(func(e seenEvent) bool {
+				return e.Name() == "displayed" || len(e.ids) > 0 && e.ids[0] != row.ID
+			}), "nobody read it")
+		case MarkFailed:
+			check(slices.ContainsFunc(possible, func(p *seenPublish) bool {
+				return !isAccepted(p) && p.end.Equal(a.At) && strings.Contains(a.Text, p.condition)
+			}), "no such publish failed")
+		case MarkMoved:
+			check(false, "there is no other node")
+		}
+		check(!strings.Contains(a.Text, triesAgain) || a.Mark == MarkWaiting, "nothing is tried again")
+
+		// The picture has each try, and the last reply.
+		if i := slices.IndexFunc(certain, isAccepted); i >= 0 {
+			certain = certain[:i+1]
+		}
+		tries := 0
+		if m := regexp.MustCompile(`(\d+) tr(y|ies)`).FindStringSubmatch(picture); m != nil {
+			tries, _ = strconv.Atoi(m[1])
+		}
+		check((len(certain) <= tries || a.accepted()) && tries <= len(possible),
+			fmt.Sprintf("%d to %d tries, but the picture has: %s", len(certain), len(possible), picture))
+		if tries > 0 && tries == len(certain) && tries == len(possible) {
+			last := certain[tries-1].condition
+			check(strings.Contains(picture, last), "the picture lacks "+last)
+			check(strings.Contains(a.Text, strings.Replace(last, noAnswer, "answer", 1)) || a.Mark == MarkWaiting,
+				"the text lacks "+last)
+		}
+		check(strings.Contains(picture, "accepted") == a.accepted(), "the picture has: "+picture)
+		check(!strings.Contains(picture, "on its connection") || a.Mark == MarkShown || a.Mark == MarkFetched,
+			"the picture has: "+picture)
+
+		needed = needed || len(certain) > 0
+		if a.Mark.trouble() || a.Mark == MarkWaiting || a.Late > 0 {
+			wrong = true
+			check(strings.Contains(head, a.Name) || strings.Contains(head, "more device"), "the headline is: "+head)
+		}
+	}
+	if len(page.Answers) > len(drawn) {
+		return
+	}
+	assert.False(s.t, needed && strings.Contains(head, "No device needed"), row.ID)
+	if !wrong && notified > 0 || strings.HasSuffix(head, " notified") {
+		assert.Equal(s.t, plural(notified, "device was", "devices were")+" notified", head, row.ID)
+	}
+}
+
+// compareCounts checks that the pages give an accepted publish as many messages
+// as it had. They can give it fewer if some had been accepted before.
+func (w *witness) compareCounts(s *scene, rows []shownRow) {
+	type reply struct {
+		push.Key
+		at int64
+	}
+	shown, had := map[reply]int{}, map[reply]int{}
+	before := map[push.Key]int{}
+	for _, row := range rows {
+		for _, a := range row.Devices {
+			if a.accepted() && row.Kind != "wake-up" {
+				shown[reply{a.key(), a.At.UnixNano()}]++
+			}
+		}
+	}
+	for _, p := range w.publishes {
+		if isAccepted(p) {
+			had[reply{p.Key, p.end.UnixNano()}] += p.Count
+		}
+	}
+	notified := map[string]bool{}
+	for _, e := range w.events {
+		for k, ids := range e.wanted {
+			for _, id := range ids {
+				if notified[fmt.Sprint(k, id)] {
+					before[k]++
+				}
+				notified[fmt.Sprint(k, id)] = true
+			}
+		}
+	}
+	for r, n := range had {
+		assert.True(s.t, n-before[r.Key] <= shown[r] && shown[r] <= n,
+			"the publish to %s at %s had %d messages, not %d", r.Node, clock(fromNanos(r.at)), n, shown[r])
+	}
+}
+
+// compareMinutes asks about each minute with a message. The answer must begin
+// with a problem if there was one.
+func (w *witness) compareMinutes(s *scene, account string, rows []shownRow) {
+	trouble := map[time.Time][]string{}
+	for _, row := range rows {
+		if minute := row.At.Truncate(time.Minute); row.Trouble && !row.Silent {
+			trouble[minute] = append(trouble[minute], row.Story)
+		}
+	}
+	for minute, stories := range trouble {
+		page := s.get(accountAt(account, minute)).Body.String()
+		first := page[strings.Index(page, `<span class="line">`):strings.Index(page, `<section id="devices">`)]
+		assert.Regexp(s.t, `^ ?\d+ messages? had a problem at .*`+minute.Format("15:04"), plain(first))
+		assert.True(s.t, slices.ContainsFunc(stories, func(story string) bool {
+			return strings.Contains(first, `"`+html.EscapeString(story)+`"`)
+		}), "the answer is about none of %v: %s", stories, plain(first))
+	}
+}
+
+// compareStrips checks the ground of each device's strip shortly after each
+// step.
+func (w *witness) compareStrips(s *scene, account string) {
+	now := s.pages.cfg.Now()
+	a := s.pages.info(plainRequest(), account, now)
+	v := accountPage{Devices: a.devices(false), Axis: &accountAxis{axis: axis{From: w.events[0].at, Till: now}}}
+	strips := a.strips(&v)
+	for i, st := range w.states[:len(w.states)-1] {
+		if st.at.Before(v.Axis.From) || !w.states[i+1].at.After(st.at) {
+			continue
+		}
+		x := v.Axis.at(st.at.Add(100 * time.Microsecond))
+		for k, strip := range strips {
+			state := ""
+			for _, g := range strip.Ground {
+				if g.X <= x && x < g.End() {
+					state = g.Class
+				}
+			}
+			assert.Equal(s.t, st.devices[k], state, "%s at %s", k.Node, st.at.UTC().Format(time.StampMilli))
+		}
+	}
+}
