@@ -221,9 +221,10 @@ func removeTexts(all []push.Stanza) []push.Stanza {
 func removeText(st *push.Stanza) (bytes int) {
 	st.Body = zeros[:min(len(st.Body), len(zeros))]
 	st.ID, st.From, st.To, st.XML = cut(st.ID), cut(st.From), cut(st.To), ""
-	if d := st.Details; d != nil && len(d.Mentions) > 0 { // the answers contain their effect
+	if d := st.Details; d != nil && (len(d.Mentions) > 0 || d.Hidden != "") {
 		own := *d
-		own.Mentions = nil
+		own.Mentions = nil // the answers contain their effect
+		own.Hidden = zeros[:min(len(d.Hidden), len(zeros))]
 		st.Details = &own
 	}
 	return len(st.ID) + len(st.From) + len(st.To) + len(st.MessageID) +

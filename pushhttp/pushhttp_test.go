@@ -517,6 +517,7 @@ func TestAccountPageShowsWishes(t *testing.T) {
 func TestHistoryHasNoText(t *testing.T) {
 	h := NewHistory(HistoryConfig{})
 	st := chat("m1", juliet)
+	st.Details = &push.Details{Hidden: text}
 	for _, ev := range []push.Event{
 		push.StanzaQueued{Stanza: st}, push.ArchiveAdded{Stanza: st}, push.Offline{Stanza: st}, push.Groupchat{Stanza: st}, push.RoomMessage{Stanza: st},
 		push.AckDelayed{Stanzas: []push.Stanza{st}}, push.HibernationStart{Stanzas: []push.Stanza{st}},
@@ -526,6 +527,9 @@ func TestHistoryHasNoText(t *testing.T) {
 		kept, _ := h.storedForm(ev)
 		assert.NotContains(t, fmt.Sprintf("%+v", kept), "nobody may read", ev.Name())
 		assert.NotContains(t, fmt.Sprintf("%+v", kept), secret, ev.Name())
+		for _, st := range trace.Stanzas(kept) {
+			assert.NotContains(t, st.Details.Hidden, "nobody may read", ev.Name())
+		}
 		assert.Equal(t, before, fmt.Sprintf("%+v", ev), "the host's event was changed")
 	}
 }
