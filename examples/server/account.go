@@ -59,12 +59,7 @@ func newAccount(s *Server, j jid.JID, password string) *account {
 }
 
 // account returns the account of a JID on this server, or nil.
-func (s *Server) account(j jid.JID) *account {
-	if j.Domainpart() != s.domain {
-		return nil
-	}
-	return s.accountNamed(j.Localpart())
-}
+func (s *Server) account(j address) *account { return s.owner(j.bare) }
 
 func (s *Server) accountNamed(localpart string) *account {
 	a, _ := s.accounts.Load(localpart)
@@ -101,7 +96,7 @@ type session struct {
 	acct   *account
 	id     string // the key in the database
 	push   *pushhost.Session
-	jid    jid.JID
+	jid    address
 	stream *stream // nil while the session is hibernated
 	ended  bool
 	// leaving is set when the client is about to resume the session on another
@@ -167,7 +162,7 @@ func (a *account) bind(
 		return nil, nil
 	}
 	defer a.lockTransaction()()
-	x := &session{acct: a, id: newID(), jid: j, stream: t, client: client}
+	x := &session{acct: a, id: newID(), jid: newAddress(j), stream: t, client: client}
 	x.push = a.srv.push.Open(pushhost.Client{JID: j.String(), ID: client}) // before the old session ends
 	var out []*element.Element
 	if old := a.session(j.Resourcepart()); old != nil {

@@ -43,10 +43,8 @@ func (a *account) archive(m *message, offline bool) {
 // peerOf returns the bare JID with which the account has exchanged a message.
 func (a *account) peerOf(m *message) string {
 	for _, attr := range []string{"from", "to"} {
-		if j, err := a.srv.addresses.parse(m.el.Get(attr)); err == nil {
-			if bare := j.Bare().String(); bare != a.jid {
-				return bare
-			}
+		if j, err := a.srv.addresses.parse(m.el.Get(attr)); err == nil && j.bare != a.jid {
+			return j.bare
 		}
 	}
 	return a.jid

@@ -380,7 +380,7 @@ func (c *clustered) fetchSession(a *account, previd string) bool {
 	}
 	defer a.lockTransaction()()
 	x := &session{
-		acct: a, id: mv.ID, jid: full, client: mv.Client,
+		acct: a, id: mv.ID, jid: newAddress(full), client: mv.Client,
 		carbons: mv.Carbons, interested: mv.Interested,
 		usesArchive: mv.Archivist, priority: mv.Priority,
 		sm: &smState{resumeID: mv.ResumeID, handled: mv.In, acked: mv.Acked},

@@ -108,7 +108,7 @@ func (a *account) subscribeIQ(iq *element.Element) (*element.Element, []*element
 	named, err := a.srv.addresses.parse(action.Get("jid"))
 	n := a.pep[name]
 	switch {
-	case err != nil || named.Bare().String() != reader:
+	case err != nil || named.bare != reader:
 		return element.Error(iq, "modify", "bad-request", element.New(nsPubsubErrors, "invalid-jid")), nil
 	case n == nil:
 		return element.Error(iq, "cancel", "item-not-found"), nil

@@ -4,7 +4,6 @@ import (
 	"strings"
 
 	"github.com/xmpp-push/push/examples/server/internal/element"
-	"mellium.im/xmpp/jid"
 )
 
 // Some elements mean something only if the recipient's own server has created
@@ -53,7 +52,7 @@ const maxQueried = 500
 
 // expectResults records a client's query of another archive, such as a room's.
 // That archive may then send results to the client.
-func (x *session) expectResults(iq *element.Element, to jid.JID) {
+func (x *session) expectResults(iq *element.Element, to address) {
 	if p := iq.First(); p == nil || !strings.HasPrefix(p.Name.Space, "urn:xmpp:mam:") {
 		return
 	}

@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"runtime/debug"
 	"slices"
 	"strconv"
 	"strings"
@@ -25,6 +26,9 @@ import (
 // lower rate. This server and Prosody are also measured with storage that
 // survives a crash.
 func load(ctx context.Context, w io.Writer, o *options) error {
+	// The clients share the processors with the server, so they save time at the
+	// cost of memory.
+	defer debug.SetGCPercent(debug.SetGCPercent(400))
 	l := &loadScript{clients: o.loadClients, messages: o.loadMessages, rate: o.loadRate, seconds: o.loadSeconds, w: w}
 	fmt.Fprintf(
 		w,

@@ -8,7 +8,6 @@ import (
 
 	"github.com/xmpp-push/push/examples/server/internal/element"
 	"github.com/xmpp-push/push/pushhost"
-	"mellium.im/xmpp/jid"
 )
 
 // This file handles stanzas from clients, and routes stanzas to accounts and
@@ -147,7 +146,7 @@ func (x *session) dispatch(st *element.Element) {
 		x.expectResults(st, to)
 		s.route(st)
 	case "message":
-		if !to.Bare().Equal(x.jid.Bare()) {
+		if to.bare != x.acct.jid {
 			x.archiveSent(st)
 		}
 		s.route(st)
@@ -232,7 +231,7 @@ func (s *Server) routeOut(st *element.Element, domain string) []*element.Element
 }
 
 // receive handles a stanza to the account.
-func (a *account) receive(st *element.Element, to jid.JID) []*element.Element {
+func (a *account) receive(st *element.Element, to address) []*element.Element {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	direct := a.session(to.Resourcepart()) // the session to which the stanza is addressed, or nil
@@ -264,7 +263,7 @@ func (a *account) receive(st *element.Element, to jid.JID) []*element.Element {
 }
 
 // receiveMessage implements RFC 6121 §8.5.2 and §8.5.3.
-func (a *account) receiveMessage(st *element.Element, to jid.JID, direct *session) []*element.Element {
+func (a *account) receiveMessage(st *element.Element, to address, direct *session) []*element.Element {
 	m := &message{el: st, at: time.Now(), id: newID()}
 	switch typ := st.Get("type"); typ {
 	case "error":

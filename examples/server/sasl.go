@@ -45,7 +45,7 @@ func (s *Server) authenticate(t *stream, auth *element.Element) (*login, error) 
 	// that nobody knows, and takes the same steps and time as the others.
 	find := func(user, authz []byte) (password []byte) {
 		j, err := jid.New(string(user), s.domain, "")
-		name, a = j.Localpart(), s.account(j)
+		name, a = j.Localpart(), s.account(newAddress(j))
 		// This server does not let a user act for another one (RFC 4616 §2).
 		if err != nil || a == nil || len(authz) > 0 && string(authz) != a.jid {
 			a = nil

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push/examples/server/internal/element"
-	"mellium.im/xmpp/jid"
 )
 
 // Data that must survive a restart is in a database (package keep). The
@@ -31,6 +30,7 @@ import (
 // schemaSteps contains the steps of the schema. Add new ones at the end.
 var schemaSteps = []string{
 	schema + pepSchema, numbered, pepSilent, uploadSchema, ownerSchema, pushState, pepSubscribers,
+	fewerIndexes,
 }
 
 const schema = `
@@ -117,6 +117,10 @@ CREATE INDEX message_at ON message (at);
 // pushState is a step of the schema. It adds the result of the method State of
 // each pushhost.Session.
 const pushState = `ALTER TABLE session ADD COLUMN push BLOB`
+
+// fewerIndexes is a step of the schema. These indexes slowed each write, and
+// served only the start of the server, which reads the whole table anyway.
+const fewerIndexes = `DROP INDEX message_offline; DROP INDEX message_at`
 
 // xmlOrNil returns the XML of an element for the database. If el is nil, it
 // returns nil.
@@ -281,7 +285,7 @@ func (s *Server) restoreSessions(sides map[int64]*side) error {
 			return nil
 		}
 		var err error
-		if x.jid, err = jid.MustParse(x.acct.jid).WithResource(resource); err != nil {
+		if x.jid, err = s.addresses.parse(owner + "/" + resource); err != nil {
 			return fmt.Errorf("session %s of %s: %w", resource, owner, err)
 		}
 		if presence != nil {

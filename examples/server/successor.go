@@ -11,7 +11,7 @@ import "slices"
 func (x *session) inherit() {
 	if !x.inherited {
 		x.inherited = true
-		if a := x.acct; a.replaced != nil && a.replaced.jid.Equal(x.jid) {
+		if a := x.acct; a.replaced != nil && a.replaced.jid.full == x.jid.full {
 			a.replaced.passOn(x, a.replacedQueue, x.usesArchive)
 			a.replaced, a.replacedQueue = nil, nil
 		}

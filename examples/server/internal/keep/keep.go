@@ -37,9 +37,11 @@ var ErrClosed = errors.New("keep: closed")
 
 // After a batch of at least manyWrites, the writer waits for batchDelay, so
 // that the next batch is larger. In a larger batch, each write needs less time.
+// While nobody waits for the next commit, the writer waits up to idleDelay.
 const (
 	manyWrites = 8
 	batchDelay = 2 * time.Millisecond
+	idleDelay  = 20 * time.Millisecond
 )
 
 // retryAfter is the delay after a failed commit. The usual cause is a full
@@ -67,6 +69,7 @@ type Keep struct {
 
 	wake        chan struct{} // receives a value when the queue has changed
 	hurry       chan struct{} // receives a value when Room blocks
+	awaited     chan struct{} // has a value when somebody waits for the queue
 	stop        chan struct{} // closed by Close
 	writerEnded chan struct{} // closed when the writer has returned
 
@@ -134,7 +137,7 @@ var ErrNewer = errors.New("the database was written by a newer version of this p
 func Open(dir, name string, schema []string, log *slog.Logger) (_ *Keep, err error) {
 	k := &Keep{
 		Durable: dir != "", log: log, connFree: make(chan struct{}, 1),
-		prepared: make(map[string]*sql.Stmt), hurry: make(chan struct{}, 1),
+		prepared: make(map[string]*sql.Stmt), hurry: make(chan struct{}, 1), awaited: make(chan struct{}, 1),
 		wake: make(chan struct{}, 1), stop: make(chan struct{}), writerEnded: make(chan struct{}),
 	}
 	defer func() {
@@ -240,10 +243,8 @@ func (k *Keep) Room() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for batch := k.batches; k.full() && batch == k.batches && !k.closed; {
-		select {
-		case k.hurry <- struct{}{}:
-		default:
-		}
+		signal(k.hurry)
+		signal(k.awaited)
 		k.drained.Wait()
 	}
 }
@@ -269,9 +270,17 @@ func (k *Keep) put(o op) {
 			k.queueBytes += len(arg)
 		}
 	}
+	if o.done != nil {
+		signal(k.awaited)
+	}
 	k.mu.Unlock()
+	signal(k.wake)
+}
+
+// signal puts a value into a channel, unless it has one.
+func signal(c chan struct{}) {
 	select {
-	case k.wake <- struct{}{}:
+	case c <- struct{}{}:
 	default:
 	}
 }
@@ -289,6 +298,9 @@ func (k *Keep) write() {
 		k.mu.Lock()
 		batch, k.queue, k.queueBytes = k.queue, batch[:0], 0
 		k.batches++
+		if len(k.awaited) > 0 {
+			<-k.awaited
+		}
 		k.drained.Broadcast()
 		k.committing = len(batch) > 0
 		closed := k.closed
@@ -324,6 +336,11 @@ func (k *Keep) write() {
 			select {
 			case <-time.After(batchDelay):
 			case <-k.hurry:
+			}
+			select {
+			case <-time.After(idleDelay - batchDelay):
+			case <-k.awaited:
+			case <-k.stop:
 			}
 		}
 	}
