@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/examples/server/internal/peer"
 )
 
@@ -36,7 +37,7 @@ func missing(t *testing.T, what string) {
 func listening(t *testing.T) (s *Server, c2s, component string) {
 	s, err := NewServer(Config{
 		Domain: "localhost", ComponentSecret: "component secret",
-		AckDelay: 3 * time.Second, ResumeTimeout: time.Minute, MaxResume: time.Hour, MaxErrors: 3,
+		AckDelay: 3 * time.Second, ResumeTimeout: time.Minute, Policy: push.Policy{MaxResume: time.Hour, MaxErrors: 3},
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -38,7 +38,7 @@ func TestCrowd(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, err := NewServer(Config{
 			Domain: "localhost", ComponentSecret: "secret",
-			AckDelay: 3 * time.Second, ResumeTimeout: 10 * time.Minute, MaxResume: 72 * time.Hour, MaxErrors: 16,
+			AckDelay: 3 * time.Second, ResumeTimeout: 10 * time.Minute,
 		})
 		if err != nil {
 			t.Fatal(err)

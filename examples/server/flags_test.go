@@ -4,10 +4,16 @@ import (
 	"bytes"
 	"context"
 	"io"
+	"maps"
 	"regexp"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
 )
 
 // flagValues contains valid and invalid values of each flag, with a part of the
@@ -33,7 +39,8 @@ var flagValues = map[string]struct {
 	"ack-delay":        {[]string{"0", "-1s", "1000000h"}, map[string]string{"30": "invalid value"}},
 	"resume-timeout":   {[]string{"0", "-1s", "1000000h"}, map[string]string{"x": "invalid"}},
 	"max-resume":       {[]string{"0", "-1s", "1000000h"}, map[string]string{"x": "invalid"}},
-	"max-errors":       {[]string{"0", "1000000"}, map[string]string{"no": "invalid value", "-1": "MaxErrors is negative"}},
+	"max-errors":       {[]string{"0", "1000000"}, map[string]string{"no": "invalid value", "-1": "cannot be off"}},
+	"policy":           {[]string{"max_resume=3d", "Services=a.example:20s"}, map[string]string{"max-resum=1h": "MaxResume", "delay=30": "unit", "wake-before=9d": "not shorter"}},
 	"strangers":        {[]string{"0", "-1", "1000000"}, map[string]string{"x": "invalid"}},
 	"min-interval":     {[]string{"0", "-1s", "1000000h"}, map[string]string{"x": "invalid"}},
 	"webpush-contact":  {nil, map[string]string{"x": "Config.Contact"}},
@@ -98,6 +105,26 @@ func TestFlags(t *testing.T) {
 			t.Error(load, code, said)
 		}
 	}
+}
+
+// TestPolicyFlags checks that later flags override earlier ones and the
+// environment, and that the older flags have kept their meaning.
+func TestPolicyFlags(t *testing.T) {
+	t.Setenv("PUSH_POLICY_MAX_ERRORS", "5")
+	for args, want := range map[string]push.Policy{
+		"":                                    {MaxErrors: 5},
+		"-policy max-errors=7 -max-resume 3d": {MaxErrors: 7, MaxResume: 72 * time.Hour},
+		"-max-errors 9 -policy MaxResume=1h -min-interval 1.5s": {MaxErrors: 9, MaxResume: time.Hour, MinInterval: 1500 * time.Millisecond},
+		"-max-errors 0 -max-resume 0s -min-interval 0":          {},
+		"-max-resume -1ns -min-interval -1ns":                   {MaxErrors: 5, MaxResume: -1, MinInterval: -1},
+	} {
+		o, err := parse(strings.Fields(args), io.Discard)
+		require.NoError(t, err, args)
+		assert.Equal(t, maps.Collect(want.Settings()), maps.Collect(o.Policy.Settings()), args)
+	}
+	t.Setenv("PUSH_POLICY_DELAY", "30")
+	_, err := parse(nil, io.Discard)
+	assert.ErrorContains(t, err, "unit")
 }
 
 // serves runs the program until it serves clients.

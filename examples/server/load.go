@@ -209,7 +209,7 @@ func (l *loadScript) startServer(ctx context.Context, more ...string) (stop func
 	args := append(
 		[]string{
 			"-c2s", l.c2s, "-component", l.component, "-component-secret", loadSecret,
-			"-min-interval", "-1ns",
+			"-policy", "min-interval=off",
 		},
 		more...,
 	)

@@ -116,8 +116,14 @@ type options struct {
 	quiet                     bool
 }
 
+// policyEnv is the prefix of the environment variables that set the policy.
+const policyEnv = "PUSH_POLICY_"
+
 func parse(args []string, stderr io.Writer) (*options, error) {
 	o := &options{Config: Config{ServiceSecrets: make(map[string]string)}}
+	if err := o.Policy.SetEnv(policyEnv, os.Environ()); err != nil {
+		return nil, err
+	}
 	f := flag.NewFlagSet("server", flag.ContinueOnError)
 	f.SetOutput(stderr)
 	f.StringVar(&o.Domain, "domain", "localhost", "the server's domain")
@@ -201,21 +207,21 @@ func parse(args []string, stderr io.Writer) (*options, error) {
 	f.DurationVar(
 		&o.ResumeTimeout, "resume-timeout", 10*time.Minute, "how long a session can be resumed",
 	)
-	f.DurationVar(
-		&o.MaxResume, "max-resume", 72*time.Hour,
-		"how long a session can be resumed if push can wake its device",
+	f.Func(
+		"policy", "a setting of the push policy, as `NAME=VALUE`, such as min-interval=30s; can be repeated; "+
+			"overrides the variable "+policyEnv+"NAME; docs/operators.md lists the settings", o.Policy.Set,
 	)
-	f.IntVar(
-		&o.MaxErrors, "max-errors", 16,
-		"the number of errors in a row after which a registration is disabled",
-	)
+	for _, name := range []string{"max-resume", "max-errors", "min-interval"} {
+		f.Func(name, "short for -policy "+name+"=`VALUE`, except that 0 means the default", func(value string) error {
+			if d, err := time.ParseDuration(value); err == nil && d == 0 {
+				value = "default"
+			}
+			return o.Policy.Set(name + "=" + value)
+		})
+	}
 	f.IntVar(
 		&o.StrangersPerAddress, "strangers", 0,
 		"how many connections from one address can log in at the same time, except from this machine (default 100; negative: any number)",
-	)
-	f.DurationVar(
-		&o.Policy.MinInterval, "min-interval", 0,
-		"the shortest time between two publishes to one registration (default 1s; negative: none)",
 	)
 	f.BoolVar(
 		&o.demo, "demo", false,

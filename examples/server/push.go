@@ -50,7 +50,7 @@ func newPushHost(s *Server) (*pushHost, error) {
 		Host:          s.domain,
 		Publisher:     p.router,
 		Store:         s.cfg.Store,
-		Policy:        s.cfg.pushPolicy(),
+		Policy:        s.cfg.Policy,
 		Resumption:    p,
 		Subscriptions: p,
 		Chats:         p,
@@ -79,14 +79,6 @@ func newPushHost(s *Server) (*pushHost, error) {
 	}
 	p.AckTimeout = cmp.Or(s.cfg.AckDelay, -1)
 	return p, nil
-}
-
-// pushPolicy returns the Policy for the push Engine. This is c.Policy, except
-// that MaxResume and MaxErrors are those of c.
-func (c *Config) pushPolicy() push.Policy {
-	p := c.Policy
-	p.MaxResume, p.MaxErrors = c.MaxResume, c.MaxErrors
-	return p
 }
 
 // send routes a publish. Unlike stanzas to clients, a publish does not wait

@@ -37,17 +37,14 @@ type Config struct {
 	// connection loss (XEP-0198). Meanwhile, the session is hibernated. The
 	// push Engine can extend this time.
 	ResumeTimeout time.Duration
-	// MaxResume limits the time to which the push Engine extends ResumeTimeout.
-	MaxResume time.Duration
-	// MaxErrors is the number of errors in a row after which a registration is
-	// disabled.
-	MaxErrors int
 	// StrangersPerAddress limits the connections from one address that have not
 	// logged in yet. If zero, 100 is used. A negative value means no limit.
 	// Connections from this machine are not counted.
 	StrangersPerAddress int
-	// Policy contains the other settings of the push policy. Its fields
-	// MaxResume and MaxErrors are not used.
+	// MaxResume and MaxErrors have no effect; see Policy.
+	MaxResume time.Duration
+	MaxErrors int
+	// Policy is the policy of the push Engine.
 	Policy push.Policy
 	// Store stores the push registrations. If nil, they are in memory.
 	Store push.Store

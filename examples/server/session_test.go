@@ -35,7 +35,7 @@ func newWorldLogged(t testing.TB, users int, policy push.Policy, log *slog.Logge
 	s, err := NewServer(Config{
 		Policy: policy,
 		Domain: "localhost", ComponentSecret: "secret",
-		AckDelay: 3 * time.Second, ResumeTimeout: 10 * time.Minute, MaxResume: 72 * time.Hour, MaxErrors: 16,
+		AckDelay: 3 * time.Second, ResumeTimeout: 10 * time.Minute,
 		Logger: log,
 	})
 	if err != nil {

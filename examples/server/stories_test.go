@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/examples/server/internal/element"
 	"github.com/xmpp-push/push/examples/server/internal/peer"
 )
@@ -401,7 +402,7 @@ func TestStories(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s, err := NewServer(Config{
 					Domain: "localhost", ComponentSecret: "secret",
-					AckDelay: 3 * time.Second, ResumeTimeout: 8 * time.Second, MaxResume: 20 * time.Second, MaxErrors: 3,
+					AckDelay: 3 * time.Second, ResumeTimeout: 8 * time.Second, Policy: push.Policy{MaxResume: 20 * time.Second, MaxErrors: 3},
 				})
 				if err != nil {
 					t.Fatal(err)

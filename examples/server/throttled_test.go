@@ -27,9 +27,10 @@ func TestCallAfterReadMarker(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			c.policy.Delay = -1 // otherwise the wake-up and the call would be one publish
+			c.policy.MaxResume, c.policy.MaxErrors = time.Hour, 3
 			s, err := NewServer(Config{
 				Domain: "localhost", ComponentSecret: "secret", Policy: c.policy,
-				AckDelay: time.Minute, ResumeTimeout: time.Minute, MaxResume: time.Hour, MaxErrors: 3,
+				AckDelay: time.Minute, ResumeTimeout: time.Minute,
 			})
 			if err != nil {
 				t.Fatal(err)

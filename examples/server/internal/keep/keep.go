@@ -162,6 +162,7 @@ func Open(dir, name string, schema []string, log *slog.Logger) (_ *Keep, err err
 		}
 		pragmas := url.Values{"_pragma": {
 			"busy_timeout(1000)", "journal_mode(WAL)", "synchronous(FULL)",
+			"wal_autocheckpoint(4000)", // 16 MB; each checkpoint writes the busy pages of an index again
 		}}
 		source = "file:" + (&url.URL{Path: path}).EscapedPath() + "?" + pragmas.Encode()
 	}
