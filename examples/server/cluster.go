@@ -242,7 +242,11 @@ func (c *clustered) toSession(st *element.Element, full string) bool {
 }
 
 func (c *clustered) toComponent(st *element.Element, domain string) bool {
-	return c.forward(st, func(p *nodeInfo) bool { return slices.Contains(p.Components, domain) })
+	return c.forward(st, hasComponent(domain))
+}
+
+func hasComponent(domain string) func(*nodeInfo) bool {
+	return func(p *nodeInfo) bool { return slices.Contains(p.Components, domain) }
 }
 
 // receiveStanza routes a stanza from another node.

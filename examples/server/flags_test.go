@@ -32,7 +32,11 @@ var flagValues = map[string]struct {
 	"service":          {[]string{"push.localhost:a:b"}, map[string]string{"push.localhost": "DOMAIN:PASSWORD", ":x": "DOMAIN:PASSWORD"}},
 	"user":             {[]string{"a:b:c"}, map[string]string{"juliet": "NAME:PASSWORD", ":x": "NAME:PASSWORD", "a:": "NAME:PASSWORD", "a@b:x": "not the name of an account", "@:x": "not the name"}},
 	"certificate":      {nil, map[string]string{"/dev/null/x": "not a directory", "main.go": "found no certificate"}},
-	"key":              {nil, map[string]string{"main.go": "-key needs -certificate"}},
+	"key":              {nil, map[string]string{"main.go": "need -certificate"}},
+	"s2s":              {nil, map[string]string{"127.0.0.1:0": "need -certificate"}},
+	"s2s-network":      {nil, map[string]string{"x": "invalid value"}},
+	"s2s-check":        {nil, map[string]string{"push.localhost": "needs -s2s"}},
+	"s2s-service":      {}, // see TestLink
 	"data":             {nil, map[string]string{"/dev/null/x": "not a directory"}},
 	"database":         {nil, map[string]string{"nonsense": "cannot parse", "postgres:///x?host=/dev/null": "failed to connect"}},
 	"record":           {nil, map[string]string{"/dev/null/x": "not a directory"}},

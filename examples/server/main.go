@@ -7,10 +7,11 @@
 //	go run ./examples/server                  accounts juliet and romeo, for real clients
 //	go run ./examples/server -load            its speed, compared with a real Prosody
 //
-// The server is for reading and experiments, not for production. It runs in one
-// process and does not connect to other servers. The files:
+// The server is for reading and experiments, not for production. It connects to
+// other servers only for push notifications. The files:
 //
 //   - push.go: the connection between the server and package pushhost
+//   - link.go: push services on other domains, with package pushlink
 //   - account.go, sm.go: sessions, and how they end, hibernate and are resumed
 //   - route.go, address.go, archive.go, offline.go: delivery of messages
 //   - successor.go: messages for a client that has died and logs in again
@@ -95,6 +96,7 @@ type options struct {
 	c2s, component    string
 	certificate, key  string
 	websocket, upload string
+	checks            []string // push services to test at the start
 	webpush           bool
 	database          string
 	record, inspect   string
@@ -118,6 +120,18 @@ type options struct {
 
 // policyEnv is the prefix of the environment variables that set the policy.
 const policyEnv = "PUSH_POLICY_"
+
+// appendTo returns the function for a flag that can be repeated.
+func appendTo[T any](list *[]T, parse func(string) (T, error)) func(string) error {
+	return func(s string) error {
+		v, err := parse(s)
+		*list = append(*list, v)
+		return err
+	}
+}
+
+// verbatim is the parser for a flag that takes any text.
+func verbatim(s string) (string, error) { return s, nil }
 
 func parse(args []string, stderr io.Writer) (*options, error) {
 	o := &options{Config: Config{ServiceSecrets: make(map[string]string)}}
@@ -145,15 +159,10 @@ func parse(args []string, stderr io.Writer) (*options, error) {
 		&o.WebPush.KeyFile, "webpush-key", "",
 		"with -webpush: the `FILE` with the server's key, created if necessary; the same on all servers of a cluster (default in -data)",
 	)
-	f.Func("webpush-service", "with -webpush: a `HOST` that clients can use as their push service; others are then refused; can be repeated", func(s string) error {
-		o.WebPush.Config.Services = append(o.WebPush.Config.Services, s)
-		return nil
-	})
-	f.Func("webpush-network", "with -webpush: a private `NETWORK` that has a push service, such as 192.168.1.0/24; can be repeated", func(s string) error {
-		n, err := netip.ParsePrefix(s)
-		o.WebPush.Config.Networks = append(o.WebPush.Config.Networks, n)
-		return err
-	})
+	f.Func("webpush-service", "with -webpush: a `HOST` that clients can use as their push service; others are then refused; can be repeated",
+		appendTo(&o.WebPush.Config.Services, verbatim))
+	f.Func("webpush-network", "with -webpush: a private `NETWORK` that has a push service, such as 192.168.1.0/24; can be repeated",
+		appendTo(&o.WebPush.Config.Networks, netip.ParsePrefix))
 	f.Func("webpush-proxy", "with -webpush: the `URL` of an HTTP proxy for connections to push services, such as http://proxy.example.com:3128", func(s string) (err error) {
 		o.WebPush.Config.Proxy, err = url.Parse(s)
 		return err
@@ -177,9 +186,16 @@ func parse(args []string, stderr io.Writer) (*options, error) {
 	})
 	f.StringVar(
 		&o.certificate, "certificate", "",
-		"the `FILE` with the certificate, its chain and its key, read again when it changes; without -key, a missing file is created (default in -data)",
+		"the `FILE` with the certificate, its chain and its key, read again when it changes; without -key and -s2s, a missing file is created (default in -data)",
 	)
 	f.StringVar(&o.key, "key", "", "the `FILE` with the key of -certificate, if that is a separate file")
+	f.StringVar(&o.S2S, "s2s", "", "reach push services on other domains, whose servers connect back to `ADDR`, such as :5269; needs -certificate")
+	f.Func("s2s-network", "with -s2s: a private `NETWORK` that has a push service, such as 192.168.1.0/24; can be repeated",
+		appendTo(&o.Link.Networks, netip.ParsePrefix))
+	f.Func("s2s-service", "with -s2s: the `DOMAIN` of an allowed push service; others are then refused; can be repeated",
+		appendTo(&o.Link.Services, verbatim))
+	f.Func("s2s-check", "after the start, test the way to the push service `DOMAIN` and back; can be repeated",
+		appendTo(&o.checks, verbatim))
 	f.Var(
 		&o.users, "user",
 		"an account, as `NAME:PASSWORD`; can be repeated; a name that was missing at a start and returns with another password loses its data (default juliet and romeo)",
@@ -229,7 +245,7 @@ func parse(args []string, stderr io.Writer) (*options, error) {
 	)
 	f.BoolVar(
 		&o.once, "once", false,
-		"with -demo: exit after the demo, with code 1 if it failed",
+		"exit after -demo or -s2s-check, with code 1 if that failed",
 	)
 	f.BoolVar(
 		&o.load, "load", false,
@@ -256,7 +272,7 @@ func parse(args []string, stderr io.Writer) (*options, error) {
 		"with -node: the addresses of all other servers, as `HOST:PORT,…`",
 	)
 	f.StringVar(
-		&o.Cluster.Secret, "cluster-secret", "", "with -node: the password that all servers share",
+		&o.Cluster.Secret, "cluster-secret", "", "with -node: the password that all servers share; with -s2s it also signs dialback keys, so use a long random one",
 	)
 	f.DurationVar(
 		&o.Cluster.Lease, "cluster-lease", 0,
@@ -297,8 +313,15 @@ func parse(args []string, stderr io.Writer) (*options, error) {
 	if f.NArg() > 0 {
 		return nil, fmt.Errorf("unexpected argument %q", f.Arg(0))
 	}
-	if o.key != "" && o.certificate == "" {
-		return nil, errors.New("-key needs -certificate")
+	switch {
+	case o.checks != nil && o.S2S == "":
+		return nil, errors.New("-s2s-check needs -s2s")
+	case o.key+o.S2S != "" && o.certificate == "":
+		return nil, errors.New("-key and -s2s need -certificate")
+	case o.key != "":
+		o.Certificate = []string{o.certificate, o.key}
+	case o.S2S != "":
+		o.Certificate = []string{o.certificate}
 	}
 	if o.load && (o.loadClients < 1 || min(o.loadMessages, o.loadRate, o.loadSeconds) < 0) {
 		return nil, errors.New("-load-clients must be at least 1, and -load-messages, -load-rate and -load-seconds not negative")
@@ -623,6 +646,10 @@ func serve(ctx context.Context, o *options, stdout io.Writer) error {
 	fmt.Fprintf(stdout, "domain      %s\n", s.domain)
 	fmt.Fprintf(stdout, "clients     %s   STARTTLS with %s; without TLS from this machine only\n",
 		clients, s.certificate)
+	if s.link != nil {
+		fmt.Fprintf(stdout, "s2s         %s   port 5269 of the domain, or its SRV record _xmpp-server, must lead here\n",
+			s.linkListener.Addr())
+	}
 	fmt.Fprintf(stdout, "components  %s   secret %s\n", components, o.ComponentSecret)
 	for _, u := range o.users {
 		if o.DefaultAccounts {
@@ -633,6 +660,9 @@ func serve(ctx context.Context, o *options, stdout io.Writer) error {
 	}
 	if o.demo {
 		invite(stdout, s, o, clients)
+	}
+	if err := s.checkLink(ctx, stdout, o.checks); o.once && o.checks != nil {
+		return err
 	}
 	<-ctx.Done()
 	return nil

@@ -16,7 +16,8 @@ import (
 //
 //  1. Create a Host (newPushHost). Its Engine sends IQ stanzas through a
 //     push.Router, which calls the server's own function for routing a stanza.
-//     Pass the replies to the Router (reply).
+//     Pass the replies to the Router (reply). A server without federation also
+//     needs link.go.
 //  2. Announce the features of offer for accounts (iq.go).
 //  3. Report sessions (account.go, sm.go), the elements of clients (route.go),
 //     and messages (archive.go, offline.go).
@@ -57,9 +58,12 @@ func newPushHost(s *Server) (*pushHost, error) {
 		Logger:        s.log,
 		Observer:      s.cfg.Observer,
 	}
+	if s.link != nil {
+		cfg.Publisher = p
+	}
 	var err error
 	if s.cfg.WebPush.Contact != "" {
-		if p.web, err = s.newWebPush(p.router); err != nil {
+		if p.web, err = s.newWebPush(cfg.Publisher); err != nil {
 			return nil, err
 		}
 		cfg.Publisher = p.web

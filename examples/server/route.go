@@ -143,6 +143,10 @@ func (x *session) dispatch(st *element.Element) {
 			x.sendReply(reply)
 			return
 		}
+		if s.isRemote(to.Domainpart()) {
+			x.forward(st)
+			return
+		}
 		x.expectResults(st, to)
 		s.route(st)
 	case "message":
@@ -210,8 +214,8 @@ func (s *Server) route(stanzas ...*element.Element) {
 	}
 }
 
-// routeOut sends a stanza to a component. This server does not connect to other
-// servers.
+// routeOut sends a stanza to a component. Other domains are only reached for
+// push notifications; see link.go.
 func (s *Server) routeOut(st *element.Element, domain string) []*element.Element {
 	t := s.component(domain)
 	if t == nil {

@@ -16,6 +16,7 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/examples/server/internal/element"
 	"github.com/xmpp-push/push/examples/server/internal/keep"
+	"github.com/xmpp-push/push/pushlink"
 	"mellium.im/xmpp/jid"
 )
 
@@ -53,14 +54,23 @@ type Config struct {
 	Data     string
 	Observer *push.Observer
 	Logger   *slog.Logger
+	// Certificate contains the files for UseTLS. If nil, NewServer does not call
+	// that method.
+	Certificate []string
+	// S2S is the address for the servers of push services on other domains; see
+	// link.go. It requires Certificate. If empty, the server does not connect to
+	// other domains.
+	S2S string
+	// Link contains further settings for these connections.
+	Link pushlink.Config
 	// WebPush configures Web Push for browsers; see webpush.go.
 	WebPush WebPush
 	// Cluster makes the server a node of a cluster; see cluster.go.
 	Cluster ClusterConfig
 }
 
-// Server is a small XMPP server for clients and components. It does not connect
-// to other servers.
+// Server is a small XMPP server for clients and components. It connects to
+// other servers only for push notifications.
 type Server struct {
 	cfg    Config
 	domain string
@@ -70,6 +80,9 @@ type Server struct {
 	certificate *certificate
 	// uploads is the URL of the upload service. It is empty if there is none.
 	uploads string
+	// link and linkListener are nil without Config.S2S.
+	link         *pushlink.Link
+	linkListener net.Listener
 	// cluster is nil for a single server.
 	cluster *clustered
 	// db contains the data that must survive a restart.
@@ -115,21 +128,29 @@ func NewServer(cfg Config) (*Server, error) {
 	if s.log == nil {
 		s.log = slog.New(slog.DiscardHandler)
 	}
+	if cfg.Certificate != nil {
+		if err := s.UseTLS(cfg.Certificate...); err != nil {
+			return nil, err
+		}
+	}
 	if s.db, err = keep.Open(cfg.Data, "server.db", schemaSteps, s.log); err != nil {
 		return nil, err
 	}
-	if err := s.countMessages(); err != nil {
+	if err = s.countMessages(); err == nil && cfg.S2S != "" {
+		err = s.newLink()
+	}
+	if err == nil {
+		_, err = newPushHost(s)
+	}
+	if err == nil && s.cluster != nil {
+		err = s.cluster.start()
+	}
+	if err == nil && s.link != nil {
+		err = s.serveLink()
+	}
+	if err != nil {
 		s.db.Close()
 		return nil, err
-	}
-	if _, err = newPushHost(s); err != nil {
-		s.db.Close()
-		return nil, err
-	}
-	if s.cluster != nil {
-		if err := s.cluster.start(); err != nil {
-			return nil, err
-		}
 	}
 	return s, nil
 }
@@ -229,8 +250,11 @@ func (s *Server) Close(ctx context.Context) error {
 		defer s.cluster.close()
 	}
 	// Close the Engine after the streams of clients, and before those of
-	// components, because it sends its last notifications to components.
+	// components and the link, which carry its last notifications.
 	err := s.push.Close(ctx)
+	if s.link != nil {
+		s.link.Close()
+	}
 	s.closeStreams(func(*stream) bool { return true })
 	s.serving.Wait()
 	for a := range s.allAccounts() {

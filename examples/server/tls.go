@@ -87,7 +87,7 @@ func (c *certificate) get() (*tls.Certificate, error) {
 	}
 	if err == nil {
 		c.current = next
-		c.warn(next.Leaf)
+		c.warn(next)
 		return next, nil
 	}
 	if err = fmt.Errorf("the certificate in %s: %w", strings.Join(c.files, " and "), err); c.current == nil {
@@ -98,16 +98,26 @@ func (c *certificate) get() (*tls.Certificate, error) {
 }
 
 // warn logs why clients and other servers will refuse a certificate.
-func (c *certificate) warn(leaf *x509.Certificate) {
+func (c *certificate) warn(pair *tls.Certificate) {
+	leaf, given := pair.Leaf, x509.NewCertPool()
+	for _, der := range pair.Certificate {
+		parsed, _ := x509.ParseCertificate(der)
+		given.AddCert(parsed)
+	}
 	name, _ := idna.ToASCII(c.srv.domain)
-	trusted := x509.NewCertPool()
-	trusted.AddCert(leaf) // check only the name, the dates and the usage
-	_, err := leaf.Verify(x509.VerifyOptions{DNSName: name, Roots: trusted})
+	check := x509.VerifyOptions{DNSName: name, Roots: given, Intermediates: given}
+	if c.srv.cfg.S2S != "" { // users can trust a certificate, but other servers need a known authority
+		check.Roots = c.srv.cfg.Link.Roots
+	}
+	_, err := leaf.Verify(check)
+	if errors.As(err, new(x509.UnknownAuthorityError)) {
+		err = fmt.Errorf("%w; other servers need a public authority and the whole chain (fullchain.pem)", err)
+	}
 	if err == nil && (leaf.NotAfter.Sub(leaf.NotBefore) > maxValidity || leaf.ExtKeyUsage == nil) {
 		err = errors.New("iOS and macOS need the usage serverAuth, and a validity of at most 825 days")
 	}
 	if err != nil {
-		c.srv.log.Warn("clients may refuse the certificate; replace it, or delete a self-signed one",
+		c.srv.log.Warn("others may refuse the certificate; replace it, or delete a self-signed one",
 			"file", c.files, "err", err)
 	}
 }

@@ -201,7 +201,7 @@ func TestSelfSigned(t *testing.T) {
 // TestMistypedCertificate checks that the server creates no file if the flags
 // show that the operator has a real certificate.
 func TestMistypedCertificate(t *testing.T) {
-	for _, flag := range [][]string{{"-key", "main.go"}} {
+	for _, flag := range [][]string{{"-key", "main.go"}, {"-s2s", "127.0.0.1:0"}} {
 		file := filepath.Join(t.TempDir(), "fulchain.pem")
 		said, code := serves(t, append(flag, "-certificate", file, "-c2s", "127.0.0.1:0", "-component", "127.0.0.1:0"))
 		assert.Equal(t, 1, code)

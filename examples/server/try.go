@@ -24,8 +24,8 @@ import (
 // demo, the certificate is in the user's cache folder if there is no other
 // place. useTLS sets o.certificate to the file that it uses.
 func useTLS(s *Server, o *options) error {
-	if o.key != "" {
-		return s.UseTLS(o.certificate, o.key)
+	if s.tls != nil { // see Config.Certificate
+		return nil
 	}
 	named := o.certificate != ""
 	if !named && o.Data != "" {
