@@ -23,7 +23,6 @@ func demoConfig(slowdown time.Duration) Config {
 	cfg := Config{
 		Domain: "localhost", ComponentSecret: "demo",
 		AckDelay: slowdown * 400 * time.Millisecond, ResumeTimeout: slowdown * 800 * time.Millisecond,
-		MaxResume: 72 * time.Hour, MaxErrors: 16,
 	}
 	cfg.Policy.Delay, cfg.Policy.MinInterval = slowdown*300*time.Millisecond, slowdown*300*time.Millisecond
 	cfg.Policy.RetryMin = slowdown * 500 * time.Millisecond
