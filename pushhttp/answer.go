@@ -152,7 +152,7 @@ func (f *delivery) answer(d Device, now time.Time) answerView {
 			a.Text = phrase("%v. A notification was still waiting at that time.", changeSentence(f.lost, d.Name))
 		}
 		if failed := f.failures(); failed != nil {
-			a.Text.then("Before that, %v", failed)
+			a.Text.then("Before that, %v%v", failed, quote(f.publish.said))
 		}
 	case !l.done || l.accepted():
 		a.Text = fill(strings.TrimSuffix(w.text, "."), d.Name, "")
@@ -164,7 +164,7 @@ func (f *delivery) answer(d Device, now time.Time) answerView {
 		}
 		a.Text.say(".")
 	default:
-		a.Text = fill(w.text, d.Name, errorOf(l))
+		a.Text = append(fill(w.text, d.Name, errorOf(l)), quote(l.said)...)
 		next := l.retry()
 		if f.status != nil {
 			next = nextTry(f.status, now)
@@ -208,6 +208,9 @@ func (a *accountInfo) answers(m *message) (all []answerView) {
 		disabled := v.Mark.trouble() && f.status != nil && !f.status.Health.Disabled.IsZero()
 		if disabled || v.Mark == MarkWaiting {
 			trouble := serviceTrouble(a.services, f.key.Service)
+			if f.status != nil && f.status.DeviceProblem {
+				trouble, v.Next = phrase(" "+ownProblem, f.status.ErrorSince), ownProblemNext
+			}
 			if v.Text = append(v.Text, trouble...); disabled && trouble != nil {
 				v.Next = "The problem at the push service must be solved first."
 			}
@@ -245,7 +248,7 @@ func howLost(till time.Time, lines []line, ns names) (s sentence) {
 		if l.kind != isChange || l.nanos > till.UnixNano() || seen[l.key] {
 			continue
 		}
-		if seen[l.key] = true; l.change == push.ChangeDisabled || l.change == push.ChangeRemoved {
+		if seen[l.key] = true; l.ends() {
 			s.add(" %v at %v.", changeSentence(l, ns.of(l.key)), exact(l.at()))
 		}
 	}

@@ -3,6 +3,7 @@ package pushhttp
 import (
 	"cmp"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/xmpp-push/push"
@@ -100,8 +101,15 @@ func (d *deviceView) Disabled() bool { return d.State == "given up" }
 
 func (d *deviceView) key() push.Key { return push.Key{Service: d.Service, Node: d.Node} }
 
+// backMark follows the condition in push.Health.Cause if a disabled device has
+// logged in again.
+const backMark = " (device is back)"
+
 func (a *accountInfo) device(r *push.RegistrationStatus) deviceView {
-	h := &r.Health
+	h, said := &r.Health, r.LastError.Detail
+	if l := a.track.device(r.Key).refused; l != nil && !h.Disabled.IsZero() { // the Engine may have forgotten it
+		said = l.said
+	}
 	d := deviceView{
 		Device: a.names.device(r.Key), Enabled: r.Enabled, Client: r.Client, Unread: r.Unread,
 		Waiting: r.Waiting, InFlight: r.InFlight, Errors: h.Errors, Refusals: h.Refusals,
@@ -116,10 +124,17 @@ func (a *accountInfo) device(r *push.RegistrationStatus) deviceView {
 	switch {
 	case !h.Disabled.IsZero():
 		d.State, d.Since, d.Next = "given up", h.Disabled.UTC(), openApp
-		d.Text = phrase("This server disabled the device at %v, because its push service no longer accepted notifications (%v).",
-			h.Disabled, cmp.Or(h.Cause, noAnswer))
-	case h.Errors+h.Refusals > 0:
-		d.State, d.Text = "failing", phrase("Its push service has answered with errors%v.", sinceText(h.Failing))
+		cause, back := strings.CutSuffix(h.Cause, backMark)
+		d.Text = phrase("This server disabled the device at %v, because its push service no longer accepted notifications (%v).%v",
+			h.Disabled, cmp.Or(cause, noAnswer), quote(said))
+		if back {
+			d.Next = "The device has logged in since then, so its next notification is tried once more."
+		}
+	case r.DeviceProblem:
+		d.State, d.Text, d.Next = "failing", phrase(ownProblem+"%v", r.ErrorSince, quote(said)), ownProblemNext
+	case h.Errors+h.Refusals > 0 || said != "":
+		d.State, d.Text = "failing", phrase("Its push service has answered with errors%v.%v",
+			sinceText(cmp.Or(h.Failing, r.ErrorSince)), quote(said))
 	case h.Succeeded.IsZero():
 		d.State, d.Text = "untried", phrase("Notifications are on, but the push service has not accepted one yet.")
 	default:

@@ -107,7 +107,7 @@ func (p *Handler) lookUp(r *http.Request, what string, at time.Time) string {
 	if p.cfg.History == nil {
 		return target
 	}
-	return cmp.Or(p.search(what, address, at, err == nil && named && j.Domainpart() == host), target)
+	return cmp.Or(p.search(r, what, address, at, err == nil && named && j.Domainpart() == host), target)
 }
 
 // knowsAccount reports whether an account has registrations, sessions or a
@@ -129,9 +129,10 @@ func searchPeriod(at time.Time) (from, till time.Time) {
 // search returns the address of the page about the latest match in the history,
 // or "". The text can be the ID of a message or session, or the node of a
 // device. Messages from the given sender also match. If a time is given, they
-// match only if they are from around that time. If sendersOnly is set, only
+// match only if they are from around that time, and the one that went worst for
+// the latest recipient is chosen. If sendersOnly is set, only
 // messages from the sender match.
-func (p *Handler) search(text, sender string, at time.Time, sendersOnly bool) (address string) {
+func (p *Handler) search(r *http.Request, text, sender string, at time.Time, sendersOnly bool) (address string) {
 	from, till := searchPeriod(at)
 	isPseudonym := strings.HasPrefix(text, pseudonymPrefix)
 	start, end, shortened := strings.Cut(text, "…")
@@ -139,6 +140,7 @@ func (p *Handler) search(text, sender string, at time.Time, sendersOnly bool) (a
 		return name == text || shortened && start != "" && end != "" &&
 			strings.HasPrefix(name, start) && strings.HasSuffix(name, end)
 	}
+	recipient, by := "", "" // of the sender's message, if a time is given
 	p.cfg.History.walk(func(l *line) bool {
 		jid, k := p.shownJID(l.account.name), p.shownKey(l.key)
 		switch {
@@ -153,10 +155,20 @@ func (p *Handler) search(text, sender string, at time.Time, sendersOnly bool) (a
 			if !sendersOnly && (same(st.ID) || same(st.MessageID)) || bySender && st.ID != "" &&
 				st.Kind == push.KindMessage && (at.IsZero() || !l.at().Before(from) && !l.at().After(till)) {
 				address = pageURL("story", "jid", jid, "stanza", p.shownID(st.ID))
+				if bySender && !at.IsZero() {
+					recipient, by = l.account.name, addr.Bare(st.From)
+				}
 			}
 		}
 		return address == ""
 	})
+	if recipient != "" {
+		a := p.info(r, recipient, p.cfg.Now())
+		others := func(m *message) bool { return addr.Bare(m.from) != by }
+		if m, _ := a.nearest(slices.DeleteFunc(a.messages, others), at); m != nil {
+			return a.messageLink(m)
+		}
+	}
 	return address
 }
 

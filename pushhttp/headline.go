@@ -1,6 +1,7 @@
 package pushhttp
 
 import (
+	"slices"
 	"strconv"
 	"time"
 
@@ -30,8 +31,10 @@ func (p *Handler) headline(v *overviewPage, services []serviceView, waiting []wa
 	if d := v.Database; d != nil && d.State != "answers" {
 		say(d.trouble())
 	}
-	if len(waiting) > 0 {
-		say(p.waitingTrouble(waiting))
+	for _, own := range []bool{false, true} {
+		if ws := slices.DeleteFunc(slices.Clone(waiting), func(w waiter) bool { return w.DeviceProblem != own }); len(ws) > 0 {
+			say(p.waitingTrouble(ws))
+		}
 	}
 	failing := make(map[string]bool)
 	for i := range services {
@@ -119,20 +122,18 @@ func (p *Handler) waitingTrouble(waiting []waiter) (t trouble) {
 		services[waiting[i].Service] = true
 	}
 	n, first := countUsers(waiting), &waiting[0]
-	t.Head.add("*" + plural(n, "user is", "users are") + " waiting*" + p.node() + " for ")
-	if len(services) > 1 {
-		t.Head.say(plural(len(services), "push service"))
-	} else {
-		t.Head.put(link{first.Service, pageURL("service", "name", first.Service)})
+	t.Head.add("*" + plural(n, "user is", "users are") + " waiting*" + p.node() + " ")
+	switch {
+	case first.DeviceProblem:
+		t.Head.say("because of a problem with the device")
+	case len(services) > 1:
+		t.Head.say("for " + plural(len(services), "push service"))
+	default:
+		t.Head.add("for %v", link{first.Service, pageURL("service", "name", first.Service)})
 	}
-	if n > 1 {
-		t.Head.add(", the first since %v", first.Since)
-	} else {
-		t.Head.add(" since %v", first.Since)
-	}
+	t.Head.add(map[bool]string{true: ", the first"}[n > 1]+" since %v", first.Since)
 	jid := p.shownJID(first.account)
-	t.More.say(map[bool]string{true: "The users are ", false: "The user is "}[n > 1])
-	t.More.put(link{jid, pageURL("account", "jid", jid)})
+	t.More.add(map[bool]string{true: "The users are %v", false: "The user is %v"}[n > 1], link{jid, accountAt(jid, time.Time{})})
 	if n > 1 {
 		t.More.add(" and %v", link{plural(n-1, "more user"), "waiting"})
 	}

@@ -193,7 +193,10 @@ func (h *History) replied(at time.Time, n *push.Notification, reply push.Reply, 
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	a := h.account(n.Account)
-	h.sums.replied(at, n, reply, res.Outcome, took)
+	if reply.Detail = cut(reply.Detail); reply.Missing { // the Publisher's error can contain anything
+		reply.Condition, reply.Detail = noAnswer, ""
+	}
+	h.sums.replied(at, n, reply, res, took)
 	if !n.Since.IsZero() && (n.Try > 1 || at.Sub(n.Since) >= lateAfter) {
 		h.sums.waited(n.Since, at)
 	}
@@ -207,8 +210,8 @@ func (h *History) replied(at time.Time, n *push.Notification, reply push.Reply, 
 		l.retryAt = res.RetryAt.UnixNano()
 	}
 	l.text, l.extra = cut(cmp.Or(reply.Vetoed, reply.Condition)), cut(reply.Type)
-	if reply.Missing {
-		l.text = noAnswer
+	if !l.accepted() {
+		l.said = reply.Detail
 	}
 }
 

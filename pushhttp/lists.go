@@ -114,7 +114,7 @@ func (p *Handler) list(w http.ResponseWriter, r *http.Request, operator string) 
 			v.Devices = append(v.Devices, deviceRow{
 				jid, pageURL("account", "jid", jid), Device{r.Service, r.Node, deviceName(&r)},
 				r.Health.Disabled.UTC(), r.Health.Cause,
-				meaning("cancel/" + r.Health.Cause),
+				meaning("cancel/" + strings.TrimSuffix(r.Health.Cause, backMark)),
 			})
 		}
 	}

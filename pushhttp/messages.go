@@ -83,7 +83,7 @@ func messagesOf(lines []line, t *tracker) []*message {
 			c.addEvent(l)
 		case l.kind == isPublish, l.kind == isDrop:
 			c.settle(l)
-		case l.change == push.ChangeDisabled, l.change == push.ChangeRemoved:
+		case l.ends():
 			for _, f := range c.pending[l.key] {
 				f.lost = l
 			}
@@ -142,7 +142,7 @@ func (c *collector) addEvent(l *line) {
 			case v.Notify && !ping && !slices.Contains(v.Stanzas, st.ID) && (st.ID != "" || v.Count == len(v.Stanzas)),
 				!v.Notify && i > 0 && informative(v.Reason) && v.Reason != push.ReasonDisabled:
 				verdict.reason, verdict.text = push.ReasonNone, "" // the reason is that of another stanza
-			case v.Reason == push.ReasonLive && c.state(v.Key) != "connected" && !elsewhere &&
+			case v.Reason == push.ReasonLive && !elsewhere && !c.connected(func(k push.Key) bool { return k == v.Key }) &&
 				c.connected(func(k push.Key) bool { return k.Service == v.Service }):
 				verdict.reason = push.ReasonReplaced // the app is connected, but with another token
 			}

@@ -104,7 +104,7 @@ func (pic *picture) accepted(h *History) pictureRow {
 
 // state returns the state of a push service or the database in a period.
 func (r *period) state() string {
-	switch failed := r.notAccepted(); {
+	switch failed := r.notAccepted() - r.own; {
 	case r.accepted > 0 && failed > 0 && failed*5 >= r.accepted:
 		return "some"
 	case r.accepted > 0:

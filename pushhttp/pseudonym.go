@@ -124,6 +124,7 @@ func (p *Handler) hideAccount(a *accountInfo) {
 	st.Registrations, st.Sessions = slices.Clone(st.Registrations), slices.Clone(st.Sessions)
 	for i := range st.Registrations {
 		p.hideRegistration(&st.Registrations[i].Registration)
+		st.Registrations[i].LastError.Detail = ""
 	}
 	for i := range st.Sessions {
 		s := &st.Sessions[i]
@@ -133,6 +134,9 @@ func (p *Handler) hideAccount(a *accountInfo) {
 		l := &a.lines[i]
 		if l.key = p.shownKey(l.key); l.kind != isAction && !l.operator { // operators have no pseudonyms
 			l.text = p.shownText(l.text)
+		}
+		if !l.accepted() { // a push service can name anything
+			l.said = ""
 		}
 		for j := range l.verdicts {
 			v := &l.verdicts[j]

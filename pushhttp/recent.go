@@ -142,6 +142,9 @@ func (p *Handler) accountRows(at time.Time) (rows []accountRow) {
 		}
 		return true
 	})
+	if !at.IsZero() { // those with trouble first
+		slices.SortStableFunc(rows, func(a, b accountRow) int { return b.TroubleAt.Compare(a.TroubleAt) })
+	}
 	return rows
 }
 

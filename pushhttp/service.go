@@ -27,6 +27,7 @@ type serviceView struct {
 	P50      string    `json:"p50"`
 	P99      string    `json:"p99"`
 	Last     string    `json:"last_error,omitempty"`
+	Said     string    `json:"last_error_text,omitempty"`
 	LastAt   time.Time `json:"last_error_at,omitzero"`
 	Used     time.Time `json:"used_at,omitzero"`
 	// Since is when the service stopped accepting notifications. Users is the
@@ -52,7 +53,7 @@ func serviceOf(st push.ServiceStatus, s *service, waiting []waiter, off *givenUp
 		Users:    max(countUsers(waiting), len(s.users)),
 		Accepted: sum.accepted, Failed: sum.notAccepted(), P50: sum.answers.text(.5),
 		P99:  sum.answers.text(.99),
-		Last: s.error, LastAt: fromNanos(s.errorAt), Used: fromNanos(s.used),
+		Last: s.error, Said: s.said, LastAt: fromNanos(s.errorAt), Used: fromNanos(s.used),
 		Since: fromNanos(cmp.Or(s.silent, s.failing)),
 	}
 	var offLately int
@@ -66,7 +67,7 @@ func serviceOf(st push.ServiceStatus, s *service, waiting []waiter, off *givenUp
 		v.State, v.Mood = "does not answer", "bad"
 	case s.down(now) && (all >= minFailures || offLately >= minFailures): // devices that were disabled cause no further errors
 		v.State, v.Mood = "refuses everything", "bad"
-	case s.fails >= minFailures, v.Failed*5 >= all && v.Failed > 0 && v.Back.IsZero():
+	case s.fails >= minFailures, (v.Failed-sum.own)*5 >= all && v.Failed > sum.own && v.Back.IsZero():
 		v.State, v.Mood = "errors lately", "wait"
 	case v.Waiting > 0 && v.Back.IsZero():
 		v.State, v.Mood = "busy", "wait"
@@ -92,8 +93,9 @@ func (p *Handler) serviceViews(now time.Time, waiting []waiter, off *givenUp) (v
 	}
 	waits := make(map[string][]waiter)
 	for _, w := range waiting {
-		waits[w.Service] = append(waits[w.Service], w)
-		add(w.Service)
+		if add(w.Service); !w.DeviceProblem {
+			waits[w.Service] = append(waits[w.Service], w)
+		}
 	}
 	for i := range off.all {
 		add(off.all[i].Service)
@@ -112,6 +114,9 @@ func (p *Handler) serviceViews(now time.Time, waiting []waiter, off *givenUp) (v
 		v := serviceOf(st, cmp.Or(services[name], &service{}), waits[name], off, now)
 		if w := waits[name]; v.State == "does not answer" && len(w) > 0 && w[0].Since.Before(started) {
 			v.Since = w[0].Since // it failed before the server was started
+		}
+		if p.cfg.Pseudonyms {
+			v.Said = ""
 		}
 		vs = append(vs, v)
 	}
@@ -252,11 +257,11 @@ func (v *serviceView) state() sentence {
 // returns nil if there was no reply.
 func (v *serviceView) lastError() sentence {
 	if _, condition, _ := strings.Cut(v.Last, "/"); unreached(condition) {
-		return phrase("This server could not reach the service (%v).", condition)
+		return phrase("This server could not reach the service (%v).%v", condition, quote(v.Said))
 	} else if v.State == "does not answer" {
 		return nil
 	}
-	return phrase("Its last answer was %v.", v.Last)
+	return phrase("Its last answer was %v.%v", v.Last, quote(v.Said))
 }
 
 // explain explains the trouble of a push service. It compares the service with
@@ -278,6 +283,10 @@ func (v *serviceView) explain(all []serviceView) (s sentence) {
 		if v.Off > 0 {
 			s.then("This server has disabled *" + plural(v.Off, "device") +
 				"* because of such answers. They get no notifications until they are enabled again.")
+		}
+	default:
+		if v.Said != "" {
+			s.add("Its last error was %v, at %v.%v", v.Last, v.LastAt, quote(v.Said))
 		}
 	}
 	return s

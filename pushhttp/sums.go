@@ -7,6 +7,7 @@ import (
 	"math"
 	"math/bits"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/xmpp-push/push"
@@ -34,10 +35,11 @@ type period struct {
 	waited       uint32 // notifications that were late
 
 	// These fields count the results of publishes, or of calls of the Store.
-	// silent counts the retried and failed publishes that had no answer.
-	accepted, retried, failed, silent uint32
-	answers                           latencies
-	errors                            map[string]uint32
+	// silent counts the retried and failed publishes that had no answer. own
+	// counts those that failed for a problem of their device.
+	accepted, retried, failed, silent, own uint32
+	answers                                latencies
+	errors                                 map[string]uint32
 }
 
 // maxErrors limits the different errors in a period.
@@ -52,6 +54,7 @@ func (p *period) add(o *period) {
 	p.retried += o.retried
 	p.failed += o.failed
 	p.silent += o.silent
+	p.own += o.own
 	for i, n := range o.answers {
 		p.answers[i] += n
 	}
@@ -171,6 +174,7 @@ type service struct {
 	series
 	used    int64  // the time of the latest reply
 	error   string // the latest error
+	said    string // the text of that error
 	errorAt int64
 
 	// The fields below describe the notifications since the last accepted one.
@@ -241,14 +245,14 @@ func (s *sums) sent(at time.Time, n *push.Notification) {
 	}
 }
 
-func (s *sums) replied(at time.Time, n *push.Notification, reply push.Reply, outcome push.Outcome,
+func (s *sums) replied(at time.Time, n *push.Notification, reply push.Reply, res push.Result,
 	took time.Duration) {
 	v := s.service(n.Service, at)
 	var one period
 	if !reply.Missing {
 		one.answers.add(took)
 	}
-	switch outcome {
+	switch res.Outcome {
 	case push.OutcomeDropped, push.OutcomePostponed: // nothing was sent
 		return
 	case push.OutcomeAccepted:
@@ -260,15 +264,17 @@ func (s *sums) replied(at time.Time, n *push.Notification, reply push.Reply, out
 		one.failed = 1
 	}
 	if one.accepted == 0 {
-		v.error, v.errorAt = noAnswer, at.UnixNano()
-		if !reply.Missing {
-			v.error = cut(reply.Type) + "/" + cut(reply.Condition)
-		}
+		v.error = strings.TrimPrefix(cut(reply.Type)+"/"+cut(reply.Condition), "/")
+		v.errorAt, v.said = at.UnixNano(), reply.Detail
 		one.errors = map[string]uint32{v.error: 1}
 		if reply.Missing || unreached(reply.Condition) {
 			one.silent = 1
 		}
-		s.failed(v, at, took, n.Service, n.Account, one.silent > 0)
+		if res.DeviceProblem {
+			one.own = 1
+		} else {
+			s.failed(v, at, took, n.Service, n.Account, one.silent > 0)
+		}
 	}
 	s.all.writablePeriod(periodOf(at)).add(&one)
 	v.series.writablePeriod(periodOf(at)).add(&one)

@@ -27,6 +27,7 @@ type tracked struct {
 	resource string    // the resource of its latest session
 	seen     time.Time // when the device last did something
 	notified time.Time // when a push service last accepted a notification for it
+	refused  *line     // the latest publish since then that failed, or nil
 }
 
 // newTracker returns a tracker for the time before the given lines. It starts
@@ -90,7 +91,12 @@ func newTracker(lines []line, now *push.AccountStatus) *tracker {
 }
 
 // binds reports whether a change concerns only a session of its device.
-func (l *line) binds() bool { return l.change == push.ChangeBound || l.change == push.ChangeUnbound }
+func (l *line) binds() bool {
+	return l.change == push.ChangeBound || l.change == push.ChangeUnbound || l.reason == push.ReasonDeviceBack
+}
+
+// ends reports whether a change disables or removes its device.
+func (l *line) ends() bool { return l.change == push.ChangeDisabled || l.change == push.ChangeRemoved }
 
 func (t *tracker) device(k push.Key) *tracked {
 	if t.devices[k] == nil {
@@ -183,7 +189,7 @@ func (t *tracker) follow(l *line) {
 			d.Health.Disabled = l.at()
 		}
 		for _, s := range t.sessions {
-			s.IsBound = s.IsBound && (s.Bound != l.key || d.registered && d.Health.Disabled.IsZero())
+			s.IsBound = s.IsBound && (s.Bound != l.key || !l.ends())
 		}
 		if s := t.sessions[l.extra]; s != nil {
 			if s.Bound, s.IsBound = l.key, l.change != push.ChangeUnbound; s.IsBound {
@@ -191,7 +197,9 @@ func (t *tracker) follow(l *line) {
 			}
 		}
 	case l.accepted():
-		t.device(l.key).notified = l.ended()
+		t.device(l.key).notified, t.device(l.key).refused = l.ended(), nil
+	case l.done && l.sent():
+		t.device(l.key).refused = l
 	}
 }
 

@@ -108,6 +108,10 @@ const (
 	openApp = "Ask the user to open the app. This switches notifications on again."
 	inApp   = "The user can change this in the app."
 	noneNow = ""
+
+	// ownProblem is for push.RegistrationStatus.DeviceProblem.
+	ownProblem     = "The push service has answered with the same error for this device since %v, while it accepted notifications for others. So the problem is with this device."
+	ownProblemNext = "Ask the user to switch notifications off and on in the app. If that does not help, send the error to the app’s authors."
 )
 
 // reasonWords explains why a device was notified of a message, or why it was
@@ -190,6 +194,7 @@ var reasonWords = map[push.Reason]word{
 		"Opening the app switches this device on again. Another device may then be switched off."},
 	push.ReasonRevoked:      {MarkOff, "The push service withdrew the permission to notify {device}.", openApp},
 	push.ReasonAccount:      {MarkOff, "The user’s account was deleted.", noneNow},
+	push.ReasonDeviceBack:   {MarkOff, "{device} logged in again after this server had disabled it. It gets one more try.", noneNow},
 	push.ReasonErrors:       {MarkOff, "The push service no longer accepted notifications for {device}{detail}, so this server disabled the device.", openApp},
 	push.ReasonClosed:       {MarkTooOld, "This server was stopped before {device} got its notification.", "If the server stores waiting notifications, it sends this one after the next start."},
 	push.ReasonAcknowledged: {MarkFetched, "{device} has now confirmed the message, so it needs no notification.", noneNow},
@@ -215,7 +220,7 @@ func changeSentence(l *line, device string) sentence {
 	if l.operator {
 		return phrase("The operator %v switched off %v", l.text, device)
 	}
-	if text := changeWords[l.change]; text != "" {
+	if text := changeWords[l.change]; text != "" && l.reason != push.ReasonDeviceBack {
 		return phrase(text)
 	}
 	return fill(strings.TrimSuffix(wordOf(l.reason).text, "."), device, l.text)
@@ -317,6 +322,15 @@ func meaning(text string) string {
 	typ, condition, _ := strings.Cut(text, "/")
 	reply := push.Reply{Missing: text == noAnswer, Type: typ, Condition: condition}
 	return fill(outcomeWord(reply.Classify(), cmp.Or(condition, text)).text, "the device", "").String()
+}
+
+// quote returns a sentence with the text of a push service's error, or nil if
+// there is no text.
+func quote(text string) sentence {
+	if text == "" {
+		return nil
+	}
+	return sentence{{Text: " The error’s text is “" + visible(text) + "”."}}
 }
 
 func capital(s string) string {
