@@ -337,7 +337,7 @@ func (s *story) connectAndEnable(account, resource string) Device {
 
 func (s *story) enable(d Device, account, resource string) {
 	d.Send(fmt.Appendf(nil, `<iq type="set" id="%s"><enable xmlns="urn:xmpp:push:0" jid="%s" node="%s"><x xmlns="jabber:x:data" type="submit">`+
-		`<field var="FORM_TYPE"><value>http://jabber.org/protocol/pubsub#publish-options</value></field><field var="secret"><value>s&amp;&lt;</value></field></x></enable></iq>`,
+		`<field var="FORM_TYPE" type="hidden"><value>http://jabber.org/protocol/pubsub#publish-options</value></field><field var="secret"><value>s&amp;&lt;</value></field></x></enable></iq>`,
 		s.id(), Service, s.node(account, resource)))
 }
 

@@ -442,7 +442,7 @@ func storyOptions(s *story) {
 		}
 		want := "{http://jabber.org/protocol/pubsub}publish-options\n" +
 			"  {jabber:x:data}x type=\"submit\"\n" +
-			"    {jabber:x:data}field var=\"FORM_TYPE\"\n      {jabber:x:data}value \"http://jabber.org/protocol/pubsub#publish-options\"\n" +
+			"    {jabber:x:data}field type=\"hidden\" var=\"FORM_TYPE\"\n      {jabber:x:data}value \"http://jabber.org/protocol/pubsub#publish-options\"\n" +
 			"    {jabber:x:data}field var=\"secret\"\n      {jabber:x:data}value \"s&<\"\n"
 		if got := iq.find("publish-options").String(); got != want {
 			s.Errorf("%s: sent\n%swant\n%s", s.name, got, want)
