@@ -1,10 +1,12 @@
 package push
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -13,6 +15,7 @@ import (
 	"github.com/xmpp-push/push/internal/deadline"
 	"github.com/xmpp-push/push/internal/names"
 	"github.com/xmpp-push/push/internal/probe"
+	"github.com/xmpp-push/push/internal/setting"
 )
 
 // This file contains the Engine, New, and the shards that hold the accounts.
@@ -427,6 +430,35 @@ func New(cfg Config) (*Engine, error) {
 		e.restoring.timer = time.AfterFunc(restoreAfter, e.startRestore)
 	}
 	return e, nil
+}
+
+// missingUnits returns an error that lists the durations of cfg that can only
+// be a number without its unit, or nil. Go and encoding/json take such a number
+// for nanoseconds.
+func missingUnits(cfg *Config) error {
+	var found []string
+	check := func(prefix string, fields any) {
+		for name, f := range setting.Fields(fields) {
+			least := time.Millisecond
+			switch name {
+			case "Expire", "ExpireImportant", "MaxResume", "DisableAfter", "RetryDisabled":
+				least = time.Second // these last hours, which are millions of milliseconds
+			}
+			if d, _ := f.Interface().(time.Duration); 0 < d && d < least {
+				found = append(found, prefix+name+" is "+d.String())
+			}
+		}
+	}
+	check("Config.", cfg)
+	check("Policy.", &cfg.Policy)
+	for service, t := range *cmp.Or(cfg.Policy.Services, new(ServiceTable)) {
+		check("Policy.Services["+strconv.Quote(service)+"].", &t)
+	}
+	if found == nil {
+		return nil
+	}
+	return errors.New("push: " + strings.Join(found, ", ") + "; a number without a unit counts as " +
+		"nanoseconds, so multiply it by a unit such as time.Second, or use Policy.SetMap")
 }
 
 // restoreAfter is how long after New an unused Engine calls startRestore.

@@ -1,16 +1,13 @@
 package push
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"iter"
 	"maps"
 	"reflect"
 	"slices"
-	"strconv"
 	"strings"
-	"time"
 
 	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/setting"
@@ -228,33 +225,4 @@ func formatServices(t *ServiceTable) string {
 		list = append(list, item)
 	}
 	return strings.Join(list, ",")
-}
-
-// missingUnits returns an error that lists the durations of cfg that can only
-// be a number without its unit, or nil. Go and encoding/json take such a number
-// for nanoseconds.
-func missingUnits(cfg *Config) error {
-	var found []string
-	check := func(prefix string, fields any) {
-		for name, f := range setting.Fields(fields) {
-			least := time.Millisecond
-			switch name {
-			case "Expire", "ExpireImportant", "MaxResume", "DisableAfter", "RetryDisabled":
-				least = time.Second // these last hours, which are millions of milliseconds
-			}
-			if d, _ := f.Interface().(time.Duration); 0 < d && d < least {
-				found = append(found, prefix+name+" is "+d.String())
-			}
-		}
-	}
-	check("Config.", cfg)
-	check("Policy.", &cfg.Policy)
-	for service, t := range *cmp.Or(cfg.Policy.Services, new(ServiceTable)) {
-		check("Policy.Services["+strconv.Quote(service)+"].", &t)
-	}
-	if found == nil {
-		return nil
-	}
-	return errors.New("push: " + strings.Join(found, ", ") + "; a number without a unit counts as " +
-		"nanoseconds, so multiply it by a unit such as time.Second, or use Policy.SetMap")
 }
