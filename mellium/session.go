@@ -171,8 +171,8 @@ func (s *Session) Serve(h xmpp.Handler) (err error) {
 // handle handles the element that begins with start.
 func (s *Session) handle(h xmpp.Handler, r xml.TokenReader, start xml.StartElement) error {
 	if stanza.Is(start.Name, "") {
-		start.Attr = append(slices.DeleteFunc(start.Attr, func(a xml.Attr) bool { return a.Name.Local == "from" }),
-			xml.Attr{Name: xml.Name{Local: "from"}, Value: s.JID.String()})
+		start.Attr = slices.DeleteFunc(start.Attr, func(a xml.Attr) bool { return a.Name.Local == "from" })
+		start.Attr = append(start.Attr, xml.Attr{Name: xml.Name{Local: "from"}, Value: s.JID.String()})
 	}
 	e, err := Read(r, &start)
 	if err != nil {
@@ -199,7 +199,7 @@ func (s *Session) handle(h xmpp.Handler, r xml.TokenReader, start xml.StartEleme
 	}
 	if to := iq.To; err == nil && unanswered && to.Resourcepart() == "" &&
 		(to.Domainpart() == "" || to.Domainpart() == s.JID.Domainpart()) { // RFC 6120 §10.3.3, §10.5
-		_, err = xmlstream.Copy(w, iq.Error(stanza.Error{Type: stanza.Cancel, Condition: stanza.ServiceUnavailable}))
+		err = w.Encode(iq.Error(stanza.Error{Type: stanza.Cancel, Condition: stanza.ServiceUnavailable}))
 	}
 	if w.emitted { // a client that does not read must not fill the queue
 		s.flush(nil)

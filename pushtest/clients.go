@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"mellium.im/sasl"
+	"mellium.im/xmpp/stanza"
 
 	"github.com/xmpp-push/push"
 )
@@ -176,7 +177,7 @@ func (c *client) open() (*xml.Decoder, element) {
 		`xmlns="jabber:client" xmlns:stream="http://etherx.jabber.org/streams">`, "features")
 }
 
-// authenticate uses the first mechanism that the server offers (RFC 6120 §6.4).
+// authenticate logs in with a mechanism that the server offers (RFC 6120 §6.4).
 func (c *client) authenticate(d *xml.Decoder, features element) {
 	known := []sasl.Mechanism{sasl.Plain, sasl.ScramSha256, sasl.ScramSha1}
 	m := known[max(0, slices.IndexFunc(known, func(m sasl.Mechanism) bool {
@@ -215,7 +216,8 @@ func (c *client) login() {
 		c.Send(nil)
 		return
 	}
-	bound := c.request(`type="set"`, `<bind xmlns="urn:ietf:params:xml:ns:xmpp-bind"><resource>`+c.resource+`</resource></bind>`)
+	bound := c.request(`type="set"`,
+		`<bind xmlns="urn:ietf:params:xml:ns:xmpp-bind"><resource>`+c.resource+`</resource></bind>`)
 	if c.jid = bound.find("jid").Text; c.jid == "" {
 		c.check("binding", fmt.Errorf("the server sent\n%s", bound))
 	}
@@ -228,8 +230,9 @@ func (c *client) login() {
 	c.request(`type="set"`, `<enable xmlns="urn:xmpp:carbons:2"/>`)
 	c.write(`<presence/>`)
 	info := c.discover()
-	if c.hasArchive = strings.Contains(info, `var="urn:xmpp:mam:`); !strings.Contains(info, `var="`+push.NS+`"`) {
-		c.check("disco#info", fmt.Errorf("the account does not announce push; add push.Offer.Features to\n%s", info))
+	c.hasArchive = strings.Contains(info, `var="urn:xmpp:mam:`)
+	if !strings.Contains(info, `var="`+push.NS+`"`) {
+		c.Fatalf("the account does not announce push; add push.Offer.Features to\n%s", info)
 	}
 	requests := c.requests // the server may have chosen another resource
 	c.requests = nil
@@ -238,16 +241,15 @@ func (c *client) login() {
 	}
 }
 
-// read reads a stream to its end. It never waits for the server, because a
-// net.Pipe has no buffer.
+// read reads a stream to its end. It does not write, because a net.Pipe has no
+// buffer, and the server may be writing too.
 func (c *client) read(s *stream, d *xml.Decoder) {
 	defer close(s.replies)
 	for e, err := next(d); err == nil; e, err = next(d) {
-		name := e.XMLName.Local
-		if (name == "iq" || name == "message" || name == "presence") && s.managed.Load() && !s.stalled.Load() {
+		if stanza.Is(e.XMLName, "") && s.managed.Load() && !s.stalled.Load() {
 			c.handled.Add(1)
 		}
-		switch name {
+		switch e.XMLName.Local {
 		case "message", "presence":
 		case "r":
 			go c.acknowledge(s)
@@ -305,7 +307,7 @@ func (c *client) Stall() { c.stalled.Store(true) }
 
 // Send returns when the server has handled the stanza, which can be empty.
 func (c *client) Send(stanza []byte) {
-	if c.cfg.Route == nil {
+	if c.cfg.Route == nil { // the server must not connect to other servers
 		stanza = bytes.Replace(stanza, []byte(`"romeo@example.net"`), []byte(`"romeo-`+c.secret+"@"+Host+`"`), 1)
 	}
 	if bytes.HasPrefix(stanza, []byte("<iq")) && bytes.Contains(stanza, []byte(push.NS)) {

@@ -218,8 +218,8 @@ func (s *story) calls() (sum probe.Calls) {
 	for _, e := range s.started {
 		if _, isEngine := e.(*push.Engine); !isEngine {
 			n := probe.CallsFor(e, s.account("juliet")+"@"+Host)
-			sum = probe.Calls{Open: sum.Open + n.Open, Close: sum.Close + n.Close,
-				Message: sum.Message + n.Message, Archived: sum.Archived + n.Archived, Offline: sum.Offline + n.Offline}
+			sum = probe.Calls{Open: sum.Open + n.Open, Close: sum.Close + n.Close, Message: sum.Message + n.Message,
+				Archived: sum.Archived + n.Archived, Offline: sum.Offline + n.Offline}
 		}
 	}
 	return sum
@@ -346,7 +346,8 @@ func (s *story) enable(d Device, account, resource string) {
 // has received the earlier messages.
 func (s *story) alive(d Device) Device {
 	if s.usesPushhost() && (s.client == nil || !s.canResume) {
-		d.Send(fmt.Appendf(nil, `<iq type="set" id="%s"><disable xmlns="urn:xmpp:push:0" jid="%s" node="none"/></iq>`, s.id(), Service))
+		d.Send(fmt.Appendf(nil, `<iq type="set" id="%s"><disable xmlns="urn:xmpp:push:0" jid="%s" node="none"/></iq>`,
+			s.id(), Service))
 	}
 	return d
 }

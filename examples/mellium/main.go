@@ -62,7 +62,8 @@ type server struct {
 // newServer returns a server that reaches other domains through conn. The
 // caller must call s.link.Serve(s).
 func newServer(domain jid.JID, cfg *tls.Config, conn net.Conn, secret string) (s *server, err error) {
-	s = &server{domain: domain, tls: cfg, sessions: map[*mellium.Session]bool{}, offline: map[string][]pushhost.Tokens{}}
+	s = &server{domain: domain, tls: cfg}
+	s.sessions, s.offline = map[*mellium.Session]bool{}, map[string][]pushhost.Tokens{}
 	if s.link, err = component.NewSession(context.Background(), domain, []byte(secret), conn); err != nil {
 		return nil, err
 	}
@@ -103,10 +104,11 @@ func (s *server) serve(conn net.Conn) {
 	s.mu.Unlock()
 	own := mux.New(stanza.NSClient, disco.Handle(), mellium.Features(push.Offer{Presence: true})) // push
 	c.Serve(xmpp.HandlerFunc(func(t xmlstream.TokenReadEncoder, start *xml.StartElement) error {
-		st, err := stanza.NewPresence(*start) // all stanzas have its attributes
-		if to := st.To.String(); start.Name.Local == "presence" && to == "" {
+		st, _ := stanza.NewPresence(*start) // all stanzas have its attributes
+		to := cmp.Or(st.To.String(), s.domain.String())
+		if start.Name.Local == "presence" && to == s.domain.String() {
 			s.setAvailable(c, st.Type == stanza.AvailablePresence)
-		} else if err != nil || start.Name.Local != "message" && (to == "" || st.To.Equal(s.domain) || st.To.Equal(addr.Bare())) {
+		} else if start.Name.Local == "iq" && (to == s.domain.String() || to == addr.Bare().String()) {
 			return own.HandleXMPP(t, start)
 		}
 		return s.HandleXMPP(t, start)
@@ -132,7 +134,7 @@ func (s *server) setAvailable(c *mellium.Session, available bool) {
 func (s *server) HandleXMPP(t xmlstream.TokenReadEncoder, start *xml.StartElement) error {
 	st, badAddress := stanza.NewPresence(*start)
 	e, err := mellium.Read(t, start)
-	if err != nil || badAddress != nil || !stanza.Is(start.Name, "") || st.To.String() == "" {
+	if err != nil || badAddress != nil || !stanza.Is(start.Name, "") || st.To.Equal(jid.JID{}) {
 		return err
 	}
 	e = inNamespace(e, stanza.NSClient)
@@ -186,9 +188,11 @@ func inNamespace(e pushhost.Tokens, space string) (result pushhost.Tokens) {
 }
 
 func main() {
-	domain, listen := flag.String("domain", "", "the server's domain"), flag.String("listen", "localhost:5222", "the address for clients")
-	cert, key := flag.String("cert", "", "the file with the certificate"), flag.String("key", "", "the file with its key")
-	via, secret := flag.String("via", "", "the other server's address for components"), flag.String("secret", "", "the component's secret")
+	domain := flag.String("domain", "", "the server's domain")
+	listen := flag.String("listen", "localhost:5222", "the address for clients")
+	cert, key := flag.String("cert", "", "a certificate's file"), flag.String("key", "", "its key's file")
+	via := flag.String("via", "", "the other server's address for components")
+	secret := flag.String("secret", "", "the component's secret")
 	if flag.Parse(); flag.NArg() == 0 {
 		log.Fatal("usage: mellium FLAGS NAME:PASSWORD...; -h lists the flags")
 	}
@@ -199,13 +203,12 @@ func main() {
 		s.passwords.Store(name, password)
 	}
 	go func() { log.Fatal("the other server has ended the stream: ", s.link.Serve(s)) }()
-	go func(l net.Listener) {
-		for {
-			go s.serve(must(l.Accept()))
-		}
-	}(must(net.Listen("tcp", *listen)))
+	l := must(net.Listen("tcp", *listen))
 	interrupted, _ := signal.NotifyContext(context.Background(), os.Interrupt)
-	<-interrupted.Done()
+	context.AfterFunc(interrupted, func() { l.Close() })
+	for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
+		go s.serve(conn)
+	}
 	s.push.Close(context.Background()) // push
 }
 
