@@ -30,7 +30,8 @@
 //
 // The other types have these fields:
 //
-//   - hibernation-start: the same fields as ack-delayed
+//   - hibernation-start: the same fields as ack-delayed, and "in_room" ("yes" or
+//     "no") if it is known, which session-restored can have too
 //   - stanza-queued: session and stanza
 //   - offline and groupchat: the same fields as archive-added
 //   - push-disable and affiliation-none: service and node

@@ -209,6 +209,7 @@ type jsonLine[S any] struct {
 	UpTo       string          `json:"up_to,omitempty"`
 	Until      *int64          `json:"until,omitempty"`
 	Extendable bool            `json:"extendable,omitempty"`
+	InRoom     push.Fact       `json:"in_room,omitempty"`
 	Important  bool            `json:"important,omitempty"`
 	sessionFlags
 	*Config // nil unless the line has a field of Config
@@ -536,7 +537,7 @@ func (r *Reader) event(l *line) (push.Event, error) {
 		}
 		e := push.SessionRestored{Session: id, JID: j, Client: l.Client,
 			Superseded: l.Superseded, Hibernated: l.Hibernated, Extended: l.Extended,
-			Until: fromMillis(l.Until)}
+			Until: fromMillis(l.Until), InRoom: l.InRoom}
 		if e.IsBound = l.Service != ""; e.IsBound {
 			e.Bound, err = parseKey(l.Service, l.Node)
 		}
@@ -603,7 +604,7 @@ func (r *Reader) sessionEvent(l *line) (push.Event, error) {
 			return push.AckDelayed{Session: s, Stanzas: sts}, nil
 		}
 		return push.HibernationStart{Session: s, Stanzas: sts, Until: fromMillis(l.Until),
-			Extendable: l.Extendable}, nil
+			Extendable: l.Extendable, InRoom: l.InRoom}, nil
 	case "stanza-queued":
 		st, err := r.stanza(s.Account, l.Stanza)
 		if err != nil {

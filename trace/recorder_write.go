@@ -117,7 +117,7 @@ func (w *Writer) Event(at time.Time, number uint64, ev push.Event, d *Recorded) 
 		l.JID, l.Client = fullJID(e.JID, s.Account), e.Client
 	case push.SessionRestored:
 		l.User = ""
-		l.JID, l.Client = fullJID(e.JID, s.Account), e.Client
+		l.JID, l.Client, l.InRoom = fullJID(e.JID, s.Account), e.Client, e.InRoom
 		if e.IsBound {
 			l.Service, l.Node = e.Bound.Service, e.Bound.Node
 		}
@@ -137,7 +137,8 @@ func (w *Writer) Event(at time.Time, number uint64, ev push.Event, d *Recorded) 
 	case push.ChatChanged:
 		l.Chat = e.Chat
 	case push.HibernationStart:
-		l.Queue, l.Until, l.Extendable = w.queue(e.Stanzas), millis(e.Until), e.Extendable
+		l.Queue, l.InRoom = w.queue(e.Stanzas), e.InRoom
+		l.Until, l.Extendable = millis(e.Until), e.Extendable
 	case push.StanzaQueued:
 		l.Stanza = w.stanza(&e.Stanza)
 	case push.ArchiveAdded:

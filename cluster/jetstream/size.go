@@ -44,8 +44,9 @@ func (l *localPartition) split(ev push.Event) []push.Event {
 	case push.HibernationStart:
 		if n := len(ev.Stanzas); n > 1 {
 			return halves(n, func(from, to int) push.Event {
-				return push.HibernationStart{Session: ev.Session, Stanzas: ev.Stanzas[from:to],
-					Until: ev.Until, Extendable: ev.Extendable}
+				half := ev
+				half.Stanzas = ev.Stanzas[from:to]
+				return half
 			})
 		}
 	case push.Acknowledged:

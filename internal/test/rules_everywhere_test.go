@@ -2,14 +2,18 @@ package test
 
 import (
 	"bytes"
+	"encoding/json"
 	"fmt"
 	"io"
 	"os"
 	"path"
 	"path/filepath"
+	"reflect"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -40,6 +44,9 @@ func eachScenario(t *testing.T, test func(t *testing.T, text string)) {
 	}
 }
 
+// decideOnce is a hook for play that omits the checks of story.again.
+func decideOnce(s *story) { s.sim.before = nil }
+
 // verdictsInto returns a hook for play that appends a line to list for each
 // Decision.
 func verdictsInto(list *[]string) func(*story) {
@@ -58,8 +65,8 @@ func verdictsInto(list *[]string) func(*story) {
 func TestRulesWithoutTexts(t *testing.T) {
 	eachScenario(t, func(t *testing.T, text string) {
 		var want, got []string
-		play(t, text, nil, verdictsInto(&want))
-		play(t, text, nil, verdictsInto(&got), func(s *story) {
+		play(t, text, nil, decideOnce, verdictsInto(&want))
+		play(t, text, nil, decideOnce, verdictsInto(&got), func(s *story) {
 			s.sim.spell = func(ev Event) Event { return withoutTexts(s, ev) }
 		})
 		compare(t, want, got)
@@ -97,30 +104,54 @@ var closes = regexp.MustCompile(`(?m)^\d\S* +(flush|abandon)\b`)
 
 // TestRulesRecorded records each scenario as a Recorder records an Engine, with
 // and without texts, and replays the recording. The replay must have the same
-// verdicts and publishes.
+// events, verdicts and publishes.
 func TestRulesRecorded(t *testing.T) {
 	eachScenario(t, func(t *testing.T, text string) {
 		if end := closes.FindStringIndex(text); end != nil {
 			text = text[:end[0]]
 		}
-		for _, bodies := range []bool{false, true} {
-			var file closingBuffer
-			rec, err := trace.NewRecorder(trace.RecorderConfig{
-				Bodies: bodies, Create: func(string) (io.WriteCloser, error) { return &file, nil },
+		var files [2]closingBuffer
+		var recorders [2]*trace.Recorder
+		var want []string
+		observers := []*Observer{eventsInto(&want)}
+		for i := range files {
+			var err error
+			recorders[i], err = trace.NewRecorder(trace.RecorderConfig{
+				Bodies: i == 1, Create: func(string) (io.WriteCloser, error) { return &files[i], nil },
 			})
 			require.NoError(t, err)
-			play(t, text, nil, func(s *story) { observe(s, rec.Observer()) })
-			require.NoError(t, rec.Close())
-
+			observers = append(observers, recorders[i].Observer())
+		}
+		play(t, text, nil, decideOnce, func(s *story) { observe(s, Observers(observers...)) })
+		for i := range files {
+			require.NoError(t, recorders[i].Close())
 			replay := trace.NewReplay(func(l *trace.Line) {
 				if l.Kind == "difference" {
 					t.Errorf("event %d, %s: %s", l.Event, l.Type, l.Text)
 				}
 			})
-			require.Equal(t, io.EOF, replay.Run(trace.NewReader(&file)))
+			var got []string
+			replay.Observe(eventsInto(&got))
+			require.Equal(t, io.EOF, replay.Run(trace.NewReader(&files[i])))
 			assert.Zero(t, replay.Incomparable())
+			compare(t, want, got)
 		}
 	})
+}
+
+// eventsInto returns an Observer that appends a line to list for each event. It
+// omits the stanzas, and the options that a recording hides.
+func eventsInto(list *[]string) *Observer {
+	return &Observer{Decided: func(_ uint64, _ time.Time, ev Event, _ *Decision, _ time.Duration) {
+		line := ev.Name()
+		for f, v := range reflect.ValueOf(ev).Fields() {
+			if !v.IsZero() && !slices.Contains([]string{"Stanza", "Stanzas", "Options"}, f.Name) {
+				text, _ := json.Marshal(v.Interface())
+				line += fmt.Sprintf(" %s=%s", f.Name, text)
+			}
+		}
+		*list = append(*list, line)
+	}}
 }
 
 type closingBuffer struct{ bytes.Buffer }

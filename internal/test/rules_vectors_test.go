@@ -55,6 +55,7 @@ type vector struct {
 	Extended   bool            `json:"extended,omitempty"`
 	Until      *int64          `json:"until,omitempty"`
 	Extendable bool            `json:"extendable,omitempty"`
+	InRoom     Fact            `json:"in_room,omitempty"`
 	Joined     []string        `json:"joined,omitempty"`
 	Service    string          `json:"service,omitempty"`
 	Node       string          `json:"node,omitempty"`

@@ -34,7 +34,7 @@ var notTexts = strings.Fields(`ID From To MessageID Details.Target Details.RoomI
 func TestStanzaFields(t *testing.T) {
 	var stanzas []Stanza
 	for _, text := range scenarios(t) {
-		play(t, text, nil, func(s *story) {
+		play(t, text, nil, decideOnce, func(s *story) {
 			s.sim.spell = func(ev Event) Event {
 				stanzas = append(stanzas, trace.Stanzas(ev)...)
 				return ev

@@ -34,6 +34,7 @@ type localSession struct {
 	hibernated bool
 	extended   bool      // see push.SessionRestored
 	until      time.Time // HibernationStart.Until
+	inRoom     push.Fact // HibernationStart.InRoom
 	announced  bool      // the log knows the session
 }
 
@@ -160,7 +161,8 @@ func (l *Local) Events(ev push.Event, behind bool) []push.Event {
 		return nil
 	case push.SessionRestored:
 		n := &localSession{id: id.ID, jid: ev.JID, client: ev.Client, hibernated: ev.Hibernated,
-			extended: ev.Extended, until: ev.Until, announced: ev.IsBound || l.Registered(id.Account)}
+			extended: ev.Extended, until: ev.Until, inRoom: ev.InRoom,
+			announced: ev.IsBound || l.Registered(id.Account)}
 		if ev.IsBound {
 			n.bound = &ev.Bound
 		}
@@ -198,7 +200,7 @@ func (l *Local) Events(ev push.Event, behind bool) []push.Event {
 		delete(l.sessions, id.Account)
 	case push.HibernationStart:
 		if s != nil {
-			s.hibernated, s.until = true, ev.Until
+			s.hibernated, s.until, s.inRoom = true, ev.Until, ev.InRoom
 		}
 	case push.HibernationEnd:
 		if s == nil { // the client had the session on another node
@@ -243,7 +245,7 @@ func (l *Local) Advised(a push.Advice) {
 func (s *localSession) restored(account string) push.SessionRestored {
 	ev := push.SessionRestored{
 		Session: push.SessionID{Account: account, ID: s.id}, JID: s.jid, Client: s.client,
-		Hibernated: s.hibernated, Extended: s.extended, Until: s.until,
+		Hibernated: s.hibernated, Extended: s.extended, Until: s.until, InRoom: s.inRoom,
 	}
 	if s.bound != nil {
 		ev.Bound, ev.IsBound = *s.bound, true
