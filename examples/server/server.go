@@ -42,9 +42,6 @@ type Config struct {
 	// logged in yet. If zero, 100 is used. A negative value means no limit.
 	// Connections from this machine are not counted.
 	StrangersPerAddress int
-	// MaxResume and MaxErrors have no effect; see Policy.
-	MaxResume time.Duration
-	MaxErrors int
 	// Policy is the policy of the push Engine.
 	Policy push.Policy
 	// Store stores the push registrations. If nil, they are in memory.
