@@ -310,8 +310,7 @@ func (c *clustered) receiveMessage(msg *nats.Msg) {
 	if err != nil {
 		return
 	}
-	local, _, _ := strings.Cut(b.Account, "@")
-	a := c.srv.accountNamed(local)
+	a := c.srv.owner(b.Account)
 	if a == nil {
 		return
 	}
@@ -418,8 +417,7 @@ func (c *clustered) sendSession(msg *nats.Msg) {
 	if json.Unmarshal(msg.Data, &q) != nil || q.From == c.name {
 		return
 	}
-	local, _, _ := strings.Cut(q.Account, "@")
-	a := c.srv.accountNamed(local)
+	a := c.srv.owner(q.Account)
 	if a == nil {
 		return
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/examples/server/internal/element"
 	"github.com/xmpp-push/push/examples/server/internal/peer"
 	"github.com/xmpp-push/push/pushtest"
@@ -19,11 +20,19 @@ func TestIntegration(t *testing.T) {
 		pushtest.Integration(t, func(t testing.TB, service func(iq []byte) [][]byte) pushtest.Server {
 			s, err := NewServer(Config{
 				Domain: pushtest.Host, ComponentSecret: "secret",
-				AckDelay: time.Second, ResumeTimeout: 10 * time.Minute, MaxResume: time.Hour, MaxErrors: 16,
+				AckDelay: time.Second, ResumeTimeout: 10 * time.Minute, Policy: push.Policy{MaxResume: time.Hour},
 			})
 			require.NoError(t, err)
 			closing(t, s)
-			require.NoError(t, peer.ServeRaw(pipe(s.ServeComponent), pushtest.Service, "secret", service))
+			conn := pipe(s.ServeComponent)
+			_, err = peer.ConnectComponent(conn, pushtest.Service, "secret", func(iq *element.Element) {
+				if iq.Name.Local == "iq" && iq.Get("type") == "set" {
+					for _, b := range service(iq.AppendAlone(nil)) {
+						conn.Write(b)
+					}
+				}
+			})
+			require.NoError(t, err)
 			return pushtest.Clients(t, pushtest.ClientConfig{
 				Dial:       func() (net.Conn, error) { return pipe(s.ServeClient), nil },
 				AddAccount: s.AddAccount,

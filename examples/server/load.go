@@ -30,58 +30,19 @@ func load(ctx context.Context, w io.Writer, o *options) error {
 	// cost of memory.
 	defer debug.SetGCPercent(debug.SetGCPercent(400))
 	l := &loadScript{clients: o.loadClients, messages: o.loadMessages, rate: o.loadRate, seconds: o.loadSeconds, w: w}
-	fmt.Fprintf(
-		w,
-		"hibernated: each of %d hibernated clients gets a message, all at once. Prosody waits a second for more messages before it publishes.\n",
-		l.clients,
-	)
-	fmt.Fprintf(
-		w,
-		"first: each of %d offline clients gets its first message, %d at a time. The server has to read the data of the client.\n",
-		l.clients, loadInFlight,
-	)
-	fmt.Fprintf(w, "offline: the same clients get %d messages, %d at a time.\n", l.messages, loadInFlight)
-	fmt.Fprintf(
-		w,
-		"at rate: they get %d messages per second for %d s. The latency counts from the time at which a message was due.\n",
-		l.rate, l.seconds,
-	)
-	fmt.Fprintf(
-		w,
-		"No server waits between two publishes to a client. By default, this server would wait for a second.\n",
-	)
-	fmt.Fprintf(
-		w,
-		"CPU is the server's processor time for a publish, and load that of this program. Memory is that of the server at the end.\n\n",
-	)
-	fmt.Fprintf(
-		w, "%-28s %-10s %8s %9s %9s %9s %9s %9s %9s %8s\n", "server", "phase", "messages",
-		"publishes", "a second", "p50", "p99", "CPU", "load", "memory",
-	)
-	ours := []struct {
-		name string
-		args func(dir string) []string
-	}{
-		{"ours, in memory", func(string) []string { return nil }},
-		{"ours, SQLite", func(dir string) []string { return []string{"-data", dir} }},
-	}
-	if o.database != "" {
-		ours = append(ours, struct {
-			name string
-			args func(dir string) []string
-		}{"ours, SQLite and PostgreSQL", func(dir string) []string {
-			return []string{"-data", dir, "-database", o.database}
-		}})
-	}
-	for _, v := range ours {
-		if !strings.Contains(v.name, o.loadOnly) {
+	fmt.Fprintf(w, loadLegend, l.clients, loadInFlight, l.messages, l.rate, l.seconds)
+	fmt.Fprintf(w, "%-28s %-10s %8s %9s %9s %9s %9s %9s %9s %8s\n", "server", "phase", "messages",
+		"publishes", "a second", "p50", "p99", "CPU", "load", "memory")
+	for i, name := range []string{"ours, in memory", "ours, SQLite", "ours, SQLite and PostgreSQL"} {
+		if !strings.Contains(name, o.loadOnly) || i == 2 && o.database == "" {
 			continue
 		}
 		dir, err := os.MkdirTemp("", "load")
 		if err != nil {
 			return err
 		}
-		err = l.measureOurs(ctx, v.name, v.args(dir)...)
+		storage := []string{"-data=" + dir, "-database=" + o.database}
+		err = l.measureOurs(ctx, name, storage[:i]...)
 		os.RemoveAll(dir)
 		if err != nil {
 			return err
@@ -91,37 +52,20 @@ func load(ctx context.Context, w io.Writer, o *options) error {
 default_storage = "sql"
 sql = { driver = "SQLite3", database = "prosody.sqlite" }
 `
-	type program interface {
-		PID() int
-		Log() string
-		Stop()
-	}
-	prosody := func(settings string) func() (program, error) {
-		return func() (program, error) {
-			p, err := peer.StartProsody(
-				loadDomain, loadSecret, loadSecret, "limits = {}\n"+settings, l.users()...,
-			)
-			if err != nil {
-				return nil, err
-			}
-			l.c2s, l.component = p.Clients, p.Components
-			return p, nil
+	prosody := func(settings string) func() (*peer.Program, error) {
+		return func() (*peer.Program, error) {
+			return peer.StartProsody(loadDomain, loadSecret, loadSecret, "limits = {}\n"+settings, l.users()...)
 		}
 	}
 	for _, v := range []struct {
 		name  string
-		start func() (program, error)
+		start func() (*peer.Program, error)
 	}{
 		{"Prosody, files", prosody("")},
 		{"Prosody, SQLite", prosody(sqlite)},
 		{"Prosody, SQLite, gen. GC", prosody(sqlite + `gc = { mode = "generational" }`)},
-		{"ejabberd, Mnesia", func() (program, error) {
-			p, err := peer.StartEjabberd(loadDomain, loadSecret, loadSecret, l.users()...)
-			if err != nil {
-				return nil, err
-			}
-			l.c2s, l.component = p.Clients, p.Components
-			return p, nil
+		{"ejabberd, Mnesia", func() (*peer.Program, error) {
+			return peer.StartEjabberd(loadDomain, loadSecret, loadSecret, l.users()...)
 		}},
 	} {
 		if !strings.Contains(v.name, o.loadOnly) {
@@ -135,7 +79,7 @@ sql = { driver = "SQLite3", database = "prosody.sqlite" }
 		if err != nil {
 			return err
 		}
-		l.pid = p.PID()
+		l.c2s, l.component, l.pid = p.Clients, p.Components, p.PID()
 		err = l.run(ctx, v.name)
 		log := p.Log()
 		p.Stop()
@@ -145,6 +89,15 @@ sql = { driver = "SQLite3", database = "prosody.sqlite" }
 	}
 	return nil
 }
+
+const loadLegend = `hibernated: each of %[1]d hibernated clients gets a message, all at once. Prosody waits a second for more messages before it publishes.
+first: each of %[1]d offline clients gets its first message, %[2]d at a time. The server has to read the data of the client.
+offline: the same clients get %[3]d messages, %[2]d at a time.
+at rate: they get %[4]d messages per second for %[5]d s. The latency counts from the time at which a message was due.
+No server waits between two publishes to a client. By default, this server would wait for a second.
+CPU is the server's processor time for a publish, and load that of this program. Memory is that of the server at the end.
+
+`
 
 const (
 	loadDomain = "push.localhost"
@@ -199,20 +152,12 @@ func (l *loadScript) startServer(ctx context.Context, more ...string) (stop func
 		return nil, err
 	}
 	for _, addr := range []*string{&l.c2s, &l.component} {
-		free, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
+		if *addr, err = peer.FreePort(); err != nil {
 			return nil, err
 		}
-		*addr = free.Addr().String()
-		free.Close()
 	}
-	args := append(
-		[]string{
-			"-c2s", l.c2s, "-component", l.component, "-component-secret", loadSecret,
-			"-policy", "min-interval=off",
-		},
-		more...,
-	)
+	args := append(more, "-c2s", l.c2s, "-component", l.component, "-component-secret", loadSecret,
+		"-policy", "min-interval=off")
 	for _, u := range l.users() {
 		args = append(args, "-user", u+":"+loadSecret)
 	}

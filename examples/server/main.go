@@ -77,17 +77,15 @@ func main() {
 }
 
 // users contains the names and passwords given on the command line.
-type users [][2]string
+type users = [][2]string
 
-func (u *users) String() string { return "" }
-
-func (u *users) Set(s string) error {
-	name, password, ok := strings.Cut(s, ":")
-	if !ok || name == "" || password == "" {
-		return errors.New("want NAME:PASSWORD")
+// cutPassword parses the value of the flag -user.
+func cutPassword(s string) ([2]string, error) {
+	name, password, _ := strings.Cut(s, ":")
+	if name == "" || password == "" {
+		return [2]string{}, errors.New("want NAME:PASSWORD")
 	}
-	*u = append(*u, [2]string{name, password})
-	return nil
+	return [2]string{name, password}, nil
 }
 
 // options contains the values of the flags.
@@ -196,9 +194,10 @@ func parse(args []string, stderr io.Writer) (*options, error) {
 		appendTo(&o.Link.Services, verbatim))
 	f.Func("s2s-check", "after the start, test the way to the push service `DOMAIN` and back; can be repeated",
 		appendTo(&o.checks, verbatim))
-	f.Var(
-		&o.users, "user",
+	f.Func(
+		"user",
 		"an account, as `NAME:PASSWORD`; can be repeated; a name that was missing at a start and returns with another password loses its data (default juliet and romeo)",
+		appendTo(&o.users, cutPassword),
 	)
 	f.StringVar(
 		&o.Data, "data", "",

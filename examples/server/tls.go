@@ -71,6 +71,9 @@ func (c *certificate) get() (*tls.Certificate, error) {
 	var err error
 	for _, file := range c.files {
 		text, readErr := os.ReadFile(file)
+		if readErr == nil && len(text) == 0 {
+			readErr = fmt.Errorf("%s is empty", file)
+		}
 		texts, err = append(texts, text), errors.Join(err, readErr)
 	}
 	read := fmt.Sprintf("%s %v", texts, err)

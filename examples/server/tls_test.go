@@ -108,7 +108,7 @@ func TestCertificateFiles(t *testing.T) {
 	}
 	legacy := strings.Replace(leaf.key, "\n", "\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-256-CBC,00\n\n", 1)
 	for text, want := range map[string]string{
-		"":                    "found no certificate",
+		"":                    "is empty",
 		leaf.key:              "found no certificate",
 		leaf.cert:             "found no private key; name its file with -key",
 		leaf.cert + other.key: "no private key that belongs",

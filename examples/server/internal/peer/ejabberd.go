@@ -10,9 +10,6 @@ import (
 	"time"
 )
 
-// Ejabberd is a running ejabberd with mod_push, for comparisons.
-type Ejabberd struct{ Program }
-
 // ErrNoEjabberd is returned if ejabberd is not installed. On Debian: apt-get
 // install ejabberd.
 var ErrNoEjabberd = errors.New("ejabberd; on Debian: apt-get install ejabberd")
@@ -23,7 +20,7 @@ var ErrNoEjabberd = errors.New("ejabberd; on Debian: apt-get install ejabberd")
 // StartEjabberd does not use ejabberdctl, which needs its own user and folders.
 // It starts ejabberd without Erlang's distribution, so ejabberd opens no other
 // ports.
-func StartEjabberd(component, secret, password string, users ...string) (*Ejabberd, error) {
+func StartEjabberd(component, secret, password string, users ...string) (*Program, error) {
 	programs, _ := filepath.Glob("/usr/lib/*/ejabberd-*/ebin/ejabberd.app")
 	erl, err := exec.LookPath("erl")
 	if err != nil || len(programs) == 0 {
@@ -33,7 +30,7 @@ func StartEjabberd(component, secret, password string, users ...string) (*Ejabbe
 	if err != nil {
 		return nil, err
 	}
-	e := &Ejabberd{Program{dir: dir}}
+	e := &Program{dir: dir}
 	if err := e.ports(); err != nil {
 		return nil, err
 	}

@@ -9,9 +9,6 @@ import (
 	"strings"
 )
 
-// Prosody is a running Prosody with mod_cloud_notify, for comparisons.
-type Prosody struct{ Program }
-
 // ErrNoProsody is returned if Prosody is not installed. On Debian: apt-get
 // install prosody prosody-modules.
 var ErrNoProsody = errors.New(
@@ -20,11 +17,11 @@ var ErrNoProsody = errors.New(
 
 const cloudNotify = "/usr/lib/prosody/modules/mod_cloud_notify"
 
-// StartProsody starts Prosody on free ports of the loopback interface, with a
-// component and accounts. All accounts have the same password. settings is
-// added to Prosody's configuration. Call Stop to stop Prosody and to remove its
-// files.
-func StartProsody(component, secret, password, settings string, users ...string) (*Prosody, error) {
+// StartProsody starts Prosody with mod_cloud_notify on free ports of the
+// loopback interface, with a component and accounts. All accounts have the same
+// password. settings is added to Prosody's configuration. Call Stop to stop
+// Prosody and to remove its files.
+func StartProsody(component, secret, password, settings string, users ...string) (*Program, error) {
 	program, err := exec.LookPath("prosody")
 	if err != nil {
 		return nil, ErrNoProsody
@@ -36,7 +33,7 @@ func StartProsody(component, secret, password, settings string, users ...string)
 	if err != nil {
 		return nil, err
 	}
-	p := &Prosody{Program{dir: dir}}
+	p := &Program{dir: dir}
 	accounts := filepath.Join(dir, "data", "localhost", "accounts")
 	if err := os.MkdirAll(accounts, 0o700); err != nil {
 		return nil, err

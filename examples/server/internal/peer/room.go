@@ -15,27 +15,17 @@ type Room struct {
 	// JID is the room's bare JID.
 	JID      string
 	conn     net.Conn
-	in       *element.Reader
 	messages atomic.Int64
 }
 
 // ConnectRoom connects the component of a room to a server's component port.
 // The JID of the room is local@domain.
 func ConnectRoom(conn net.Conn, local, domain, secret string) (*Room, error) {
-	s := &PushService{Domain: domain, conn: conn, in: element.NewReader(conn)}
-	if err := s.shakeHands(secret); err != nil {
-		conn.Close()
+	// The room ignores error replies, which say that a member does not exist.
+	if _, err := ConnectComponent(conn, domain, secret, func(*element.Element) {}); err != nil {
 		return nil, err
 	}
-	r := &Room{JID: local + "@" + domain, conn: conn, in: s.in}
-	go func() { // ignore error replies, which say that a member does not exist
-		for {
-			if _, err := r.in.Next(); err != nil {
-				return
-			}
-		}
-	}()
-	return r, nil
+	return &Room{JID: local + "@" + domain, conn: conn}, nil
 }
 
 // Say sends a message from an occupant to the bare JIDs of the members. It

@@ -52,6 +52,11 @@ type PushService struct {
 
 // ConnectService connects a push service to a server's component port.
 func ConnectService(conn net.Conn, domain, secret string) (*PushService, error) {
+	return connect(conn, domain, secret, (*PushService).read)
+}
+
+// connect authenticates a component, and calls read in a new goroutine.
+func connect(conn net.Conn, domain, secret string, read func(*PushService)) (*PushService, error) {
 	s := &PushService{
 		Domain: domain, conn: conn, in: element.NewReader(conn), readEnded: make(chan struct{}),
 		recorded: make(chan struct{}, 1), messages: make(chan *element.Element, 1024),
@@ -60,7 +65,7 @@ func ConnectService(conn net.Conn, domain, secret string) (*PushService, error) 
 		conn.Close()
 		return nil, err
 	}
-	go s.read()
+	go read(s)
 	return s, nil
 }
 
@@ -253,59 +258,11 @@ func (s *PushService) Close() {
 
 // ConnectComponent connects a component to a server's component port. The
 // component calls got for each received stanza.
-func ConnectComponent(
-	conn net.Conn, domain, secret string, got func(*element.Element),
-) (*PushService, error) {
-	s := &PushService{
-		Domain: domain, conn: conn, in: element.NewReader(conn), readEnded: make(chan struct{}),
-		recorded: make(chan struct{}, 1),
-	}
-	if err := s.shakeHands(secret); err != nil {
-		conn.Close()
-		return nil, err
-	}
-	go func() {
+func ConnectComponent(conn net.Conn, domain, secret string, got func(*element.Element)) (*PushService, error) {
+	return connect(conn, domain, secret, func(s *PushService) {
 		defer close(s.readEnded)
-		for {
-			e, err := s.in.Next()
-			if err != nil {
-				return
-			}
+		for e, err := s.in.Next(); err == nil; e, err = s.in.Next() {
 			got(e)
 		}
-	}()
-	return s, nil
-}
-
-// ServeRaw connects a component to a server's component port. For each IQ
-// request of type set, the component calls reply, and sends the stanzas that
-// reply returns.
-func ServeRaw(conn net.Conn, domain, secret string, reply func(iq []byte) [][]byte) error {
-	s := &PushService{
-		Domain: domain, conn: conn, in: element.NewReader(conn), readEnded: make(chan struct{}),
-		recorded: make(chan struct{}, 1),
-	}
-	if err := s.shakeHands(secret); err != nil {
-		conn.Close()
-		return err
-	}
-	go func() {
-		defer conn.Close()
-		for {
-			iq, err := s.in.Next()
-			if err != nil {
-				return
-			}
-			if iq.Name.Local != "iq" || iq.Get("type") != "set" {
-				continue
-			}
-			for _, b := range reply(iq.AppendAlone(nil)) {
-				e, err := element.Parse(b)
-				if err != nil || s.Send(e) != nil {
-					return
-				}
-			}
-		}
-	}()
-	return nil
+	})
 }
