@@ -49,8 +49,8 @@ type serviceQueue struct {
 	mu      sync.Mutex // guards the fields below
 	service *Service   // grants the slots
 
-	// first is the lane for devices that were not notified within furtherWithin.
-	// further is the lane for the others.
+	// further is the lane for devices that were notified within furtherWithin.
+	// first is the lane for the others, and for retries.
 	first, further lane
 
 	// phoneCalls contains the attempts that announce a phone call or its end,

@@ -53,8 +53,8 @@ type Router struct {
 	// Send routes a stanza to a JID. The stanza is an IQ, or for Push 2.0 a
 	// message. The Router calls Send from several goroutines. Send should only
 	// wait until the stanza is queued. iq is valid until Send returns. ctx ends
-	// with the publish, so do not keep it for a later write. An error means that
-	// the stanza was not sent.
+	// with the publish, so do not keep it for a later write. An error means
+	// that the stanza was not sent.
 	Send func(ctx context.Context, to string, iq []byte) error
 	// Limit is the number of publishes that may wait for a reply. If zero, the
 	// default of 16384 is used.
