@@ -9,6 +9,7 @@ import (
 
 	"github.com/xmpp-push/push/internal/hostcall"
 	"github.com/xmpp-push/push/internal/names"
+	"github.com/xmpp-push/push/internal/shortcut"
 )
 
 // This file leads an event from Engine.Handle to its account. Events that
@@ -50,6 +51,21 @@ func (e *Engine) Handle(ctx context.Context, ev Event) (Decision, error) {
 // HandleTo does the same as Handle, but writes the Decision to d. The caller
 // can reuse d to save allocations. d may be nil.
 func (e *Engine) HandleTo(ctx context.Context, ev Event, d *Decision) error {
+	return e.handleTo(ctx, ev, d, patience{})
+}
+
+// patience says how long an event may wait for the host's code. With the zero
+// value, only Config.HookTimeout limits each call.
+type patience struct {
+	// none is set if the event must not wait at all.
+	none bool
+	// since is set for an event that has waited behind others. It is the time
+	// at which the event happened.
+	since time.Time
+}
+
+// handleTo implements HandleTo.
+func (e *Engine) handleTo(ctx context.Context, ev Event, d *Decision, p patience) error {
 	if !e.ensureStarted() {
 		return errNotCreated
 	}
@@ -64,10 +80,10 @@ func (e *Engine) HandleTo(ctx context.Context, ev Event, d *Decision) error {
 		defer decisionPool.Put(d)
 	}
 	if e.strict == nil {
-		return e.handle(ctx, ev, d)
+		return e.handle(ctx, ev, d, p)
 	}
 	began := time.Now()
-	if err := e.handle(ctx, ev, d); err != nil {
+	if err := e.handle(ctx, ev, d, p); err != nil {
 		return err
 	}
 	return e.checkStrictly(copyEvent(ev, nil), d, began)
@@ -92,7 +108,7 @@ func (e *Engine) HandleTo(ctx context.Context, ev Event, d *Decision) error {
 
 // handle does the same as HandleTo, but without the checks of Config.Strict. d
 // must not be nil.
-func (e *Engine) handle(ctx context.Context, ev Event, d *Decision) error {
+func (e *Engine) handle(ctx context.Context, ev Event, d *Decision, p patience) error {
 	subject, n := subjectAndNeeds(ev)
 	name := subject.Account
 	d.reset(name)
@@ -108,7 +124,7 @@ func (e *Engine) handle(ctx context.Context, ev Event, d *Decision) error {
 		// This is the usual case: the account has not enabled push.
 		return nil
 	}
-	en, err := e.lockOrDefer(ctx, s, name, ev, n, &cached, d)
+	en, err := e.lockOrDefer(ctx, s, name, ev, n, &cached, d, p)
 	if en == nil {
 		return err // nil if ev was deferred
 	}
@@ -116,21 +132,34 @@ func (e *Engine) handle(ctx context.Context, ev Event, d *Decision) error {
 		return e.changeRegistrations(ctx, s, en, ev, d)
 	}
 	var f Facts
-	if n&e.hookNeeds != 0 && !e.callDecisionHooks(s, en, ev, &f) {
+	if p.none {
+		if en.callbacks.isBusy() || n&e.hookNeeds != 0 && e.needsHooks(en, ev, n) {
+			return e.unlockUndecided(s, en, shortcut.ErrWouldWait)
+		}
+	} else if n&e.hookNeeds != 0 && !e.callDecisionHooks(s, en, ev, &f, p.since) {
 		s.mu.Unlock()
 		return ErrClosed
 	}
 	var buf [4]Key
 	keys, now := e.decide(s, en, ev, &f, d, true, buf[:0])
+	e.storeLogins(en, &d.Effects)
 	if q := en.callbacks; !e.reportsDecisions && d.Effects.isEmpty() && (q == nil || q.running) {
 		// No callbacks are necessary.
 		e.unlockAndDispatch(s, en, now, keys)
 		return nil
 	}
-	callbacks := e.reserveCallbacks(s, en, now, true)
+	callbacks := e.reserveCallbacks(s, en, now, !p.none && !e.isFarBehind(p.since))
 	e.unlockAndDispatch(s, en, now, keys)
 	e.finishCallbacks(callbacks)
 	return nil
+}
+
+// unlockUndecided releases s.mu for an event that had no effect, and returns
+// err.
+func (e *Engine) unlockUndecided(s *shard, en *entry, err error) error {
+	s.reschedule(e, en, e.now())
+	s.mu.Unlock()
+	return err
 }
 
 // checkEventAndOptions returns the error of CheckEvent, if there is one. It
@@ -181,7 +210,7 @@ func (e *Engine) decideUntracked(s *shard, subject SessionID, ev Event, d *Decis
 // calls deferEvent instead. It then returns nil and the error of deferEvent.
 // s.mu is only locked if lockOrDefer returns an account.
 func (e *Engine) lockOrDefer(ctx context.Context, s *shard, name string, ev Event, n needs,
-	cached *cacheResult, d *Decision) (*entry, error) {
+	cached *cacheResult, d *Decision, p patience) (*entry, error) {
 	if n&changesStore != 0 && e.storeStats.activeQueues.Load() >= maxStoreQueues {
 		d.Reason = ReasonStore
 		return nil, fmt.Errorf("%w: too many accounts wait for it", ErrStore)
@@ -207,6 +236,9 @@ func (e *Engine) lockOrDefer(ctx context.Context, s *shard, name string, ev Even
 		e.loadRegistrations(en, cached.registrations)
 	}
 	if n&changesStore == 0 && !en.canDecide(n) {
+		if p.none {
+			return nil, e.unlockUndecided(s, en, shortcut.ErrWouldWait)
+		}
 		return nil, e.deferEvent(contextOrBackground(ctx), s, en, ev, n, d)
 	}
 	return en, nil
@@ -364,7 +396,7 @@ func (e *Engine) startRaisingOverdue(s *shard, en *entry) {
 func (e *Engine) raiseOverdue(s *shard, en *entry) bool {
 	var f Facts
 	ev, _ := en.Overdue(e.now())
-	if ev == nil || !e.callDecisionHooks(s, en, ev, &f) {
+	if ev == nil || !e.callDecisionHooks(s, en, ev, &f, time.Time{}) {
 		return false
 	}
 	if next, _ := en.Overdue(e.now()); next != ev { // the host has raised ev in the meantime
@@ -393,6 +425,11 @@ func (e *Engine) raiseOverdue(s *shard, en *entry) bool {
 // maxDeferred limits the waiting events of one account, and Config.MaxDeferred
 // those of all accounts. A large event counts as several, so that the memory is
 // limited too.
+//
+// Events that change a session are never refused. Otherwise a device could
+// count as connected for ever. They may exceed the limits. At twice the limits,
+// the account's oldest events are decided without the registrations, so that
+// they change the sessions but notify nobody.
 
 const (
 	// maxDeferred limits the sum of the weights of an account's deferred
@@ -407,7 +444,7 @@ const (
 // returns the registrations that can now be notified. s.mu must be held.
 // decideDeferred releases it while hooks or callbacks run.
 func (e *Engine) decideDeferred(s *shard, en *entry) (keys []Key) {
-	l := en.getStoreQueue()
+	l, began := en.getStoreQueue(), e.now()
 	for len(l.deferred) > 0 {
 		if q := en.callbacks; q != nil && len(q.pending) > maxCallbacks/2 {
 			// The Decisions add further callbacks. Wait for the pending ones,
@@ -429,19 +466,59 @@ func (e *Engine) decideDeferred(s *shard, en *entry) (keys []Key) {
 				keys = nil
 				s.mu.Lock()
 			}
-			if !e.callDecisionHooks(s, en, p.ev, &f) || len(l.deferred) == 0 {
+			if p.at.After(began) { // the time for which the Store was down is not the hooks' fault
+				began = p.at
+			}
+			if !e.callDecisionHooks(s, en, p.ev, &f, began) || len(l.deferred) == 0 {
 				return nil // Close has removed the deferred events
 			}
 		}
-		var d Decision
-		keys, _ = e.decide(s, en, p.ev, &f, &d, false, keys)
-		l.deferred = slices.Delete(l.deferred, 0, 1)
-		l.weight -= p.weight
-		e.deferredCount.Add(-1)
-		e.deferredWeight.Add(-int64(p.weight))
-		e.answerHandle(s, en, p, &d, nil)
+		keys = e.decideOldest(s, en, &f, keys)
 	}
 	return keys
+}
+
+// decideOldest makes the Decision on the oldest deferred event of an account.
+// It appends to keys as decide does. s.mu must be held.
+func (e *Engine) decideOldest(s *shard, en *entry, f *Facts, keys []Key) []Key {
+	l := en.storeQueue
+	p := l.deferred[0]
+	ev := p.ev
+	if e.now().Sub(p.at) >= time.Second {
+		ev = copyEvent(ev, func(st Stanza) Stanza { return withCallTime(st, p.at) })
+	}
+	var d Decision
+	keys, _ = e.decide(s, en, ev, f, &d, false, keys)
+	e.storeLogins(en, &d.Effects)
+	l.deferred = slices.Delete(l.deferred, 0, 1)
+	l.weight -= p.weight
+	e.deferredCount.Add(-1)
+	e.deferredWeight.Add(-int64(p.weight))
+	e.answerHandle(s, en, p, &d, nil)
+	return keys
+}
+
+// withCallTime returns st with the time at which its call began, so that a call
+// that has waited too long does not ring. Other stanzas are returned as they
+// are.
+func withCallTime(st Stanza, at time.Time) Stanza {
+	if c := st.call(); st.Class == ClassUrgent && c != nil && c.Sent.IsZero() {
+		st.Details = new(*st.Details)
+		st.Details.Call = new(*c)
+		st.Details.Call.Sent = at
+	}
+	return st
+}
+
+// changesSession reports whether ev changes what the Engine knows about a
+// session.
+func changesSession(ev Event) bool {
+	switch ev.(type) {
+	case SessionOpen, SessionRestored, SessionClose, SessionPresence, HibernationStart, HibernationEnd:
+		return true
+	default:
+		return false
+	}
 }
 
 // deferredEvent is an event that waits for the Store. Either the account's
@@ -452,6 +529,7 @@ func (e *Engine) decideDeferred(s *shard, en *entry) (keys []Key) {
 // read answered, err and callbacks without mu, because they no longer change.
 type deferredEvent struct {
 	ev     Event
+	at     time.Time // when the event was deferred
 	needs  needs
 	weight int // 1, and more for a large event; see deferredBytes
 	// decision is the variable in which Handle expects the Decision. It is nil
@@ -519,13 +597,15 @@ func (p *deferredEvent) await(ctx context.Context, s *shard, limit,
 func (e *Engine) deferEvent(ctx context.Context, s *shard, en *entry, ev Event, n needs,
 	d *Decision) error {
 	l := en.getStoreQueue()
-	if l.weight >= maxDeferred || e.deferredWeight.Load() >= int64(e.cfg.MaxDeferred) {
-		s.reschedule(e, en, e.now())
-		s.mu.Unlock()
-		d.Reason = ReasonStore
-		return fmt.Errorf("%w: too many events wait for registrations to be read", ErrStore)
+	exceeds := func(times int) bool {
+		return l.weight/times >= maxDeferred || e.deferredWeight.Load()/int64(times) >= int64(e.cfg.MaxDeferred)
 	}
-	p := &deferredEvent{needs: n, decision: d, done: make(chan struct{})}
+	if exceeds(1) && !changesSession(ev) {
+		d.Reason = ReasonStore
+		return e.unlockUndecided(s, en,
+			fmt.Errorf("%w: too many events wait for registrations to be read", ErrStore))
+	}
+	p := &deferredEvent{at: e.now(), needs: n, decision: d, done: make(chan struct{})}
 	size := 0
 	p.ev = copyEvent(ev, func(st Stanza) Stanza {
 		if len(st.XML) > maxCarriedBytes { // too large for a notification
@@ -535,10 +615,15 @@ func (e *Engine) deferEvent(ctx context.Context, s *shard, en *entry, ev Event, 
 		return st
 	})
 	p.weight = 1 + size/deferredBytes
+	before := l.weight
 	l.deferred = append(l.deferred, p)
 	l.weight += p.weight
 	e.deferredCount.Add(1)
 	e.deferredWeight.Add(int64(p.weight))
+	var keys []Key
+	for l.weight > before && exceeds(2) && !en.Loaded() {
+		keys = e.decideOldest(s, en, new(Facts), keys)
+	}
 	if l.nextRead.IsZero() { // otherwise the next read is already scheduled
 		e.startRead(s, en)
 	}
@@ -547,8 +632,7 @@ func (e *Engine) deferEvent(ctx context.Context, s *shard, en *entry, ev Event, 
 	if n&needsRegistrations == 0 || e.storeStats.unavailable.Load() || l.readDone == nil {
 		p.endWait()
 	}
-	s.reschedule(e, en, e.now())
-	s.mu.Unlock()
+	e.unlockAndDispatch(s, en, e.now(), keys)
 	if p.await(ctx, s, e.cfg.HookTimeout, 0) == hostcall.ErrOverrun {
 		e.storeStats.unavailable.Store(true)
 	}

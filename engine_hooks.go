@@ -2,6 +2,7 @@ package push
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"sync"
@@ -24,8 +25,9 @@ const maxHanging = 256
 // calls the functions through package hostcall, because they can panic, hang or
 // end their goroutine.
 type hooks struct {
-	liveness, contacts, chats, vetoStanza, vetoPublish, unread, subscriptions, publisher,
-	resumption, observer, quick, logger hostcall.Func
+	liveness, contacts, chats, vetoStanza decisionHook
+
+	vetoPublish, unread, subscriptions, publisher, resumption, observer, quick, logger hostcall.Func
 	// The methods of the Store.
 	list, enable, remove, update, keep, kept, disabled, count, revive hostcall.Func
 }
@@ -42,10 +44,10 @@ func (hs *hooks) named() []namedHook {
 		{"Publisher.Publish", &hs.publisher},
 		{"UnreadCounter.Unread", &hs.unread},
 		{"SubscriptionCounter.PendingSubscriptions", &hs.subscriptions},
-		{"Liveness.Elsewhere", &hs.liveness},
-		{"Contacts.Contact", &hs.contacts},
-		{"Chats.Chat", &hs.chats},
-		{"Vetoer.VetoStanza", &hs.vetoStanza},
+		{"Liveness.Elsewhere", &hs.liveness.Func},
+		{"Contacts.Contact", &hs.contacts.Func},
+		{"Chats.Chat", &hs.chats.Func},
+		{"Vetoer.VetoStanza", &hs.vetoStanza.Func},
 		{"Vetoer.VetoPublish", &hs.vetoPublish},
 		{"Resumption.ResumeTimeout", &hs.resumption},
 		{"Observer", &hs.observer},
@@ -157,9 +159,12 @@ func (e *Engine) warn(text, account string, err error) {
 // stores their answers in f. It returns false if the Engine was closed in the
 // meantime.
 //
+// If ev has waited behind other events, since is the time at which it began to
+// wait; see askHook. Otherwise since is zero.
+//
 // s.mu must be held. callDecisionHooks releases it during each call. Meanwhile
 // the Engine can make the Decision on a later event of the account.
-func (e *Engine) callDecisionHooks(s *shard, en *entry, ev Event, f *Facts) bool {
+func (e *Engine) callDecisionHooks(s *shard, en *entry, ev Event, f *Facts, since time.Time) bool {
 	withoutLock := func(callHooks func()) {
 		en.inHooks++
 		e.ops.add()
@@ -170,12 +175,12 @@ func (e *Engine) callDecisionHooks(s *shard, en *entry, ev Event, f *Facts) bool
 		en.inHooks--
 	}
 	if _, n := subjectAndNeeds(ev); n&needsOtherNodes != 0 && e.cfg.Liveness != nil {
-		withoutLock(func() { f.Elsewhere = e.callLiveness(en.name) })
+		withoutLock(func() { f.Elsewhere = e.callLiveness(en.name, since) })
 	}
 	if e.cfg.Chats != nil || e.cfg.Contacts != nil {
 		f.Now = e.now()
 		if questions := en.Asks(ev, *f); len(questions) > 0 {
-			withoutLock(func() { e.callChatHooks(en.name, questions, f) })
+			withoutLock(func() { e.callChatHooks(en.name, questions, f, since) })
 		}
 	}
 	if e.cfg.Veto != nil {
@@ -190,7 +195,7 @@ func (e *Engine) callDecisionHooks(s *shard, en *entry, ev Event, f *Facts) bool
 			}
 			withoutLock(func() {
 				for i := range questions {
-					questions[i].why = e.callVetoStanza(en.name, &questions[i])
+					questions[i].why = e.callVetoStanza(en.name, &questions[i], since)
 				}
 			})
 			answers.list = append(answers.list, questions...)
@@ -199,13 +204,58 @@ func (e *Engine) callDecisionHooks(s *shard, en *entry, ev Event, f *Facts) bool
 	return !e.closed.Load()
 }
 
+// needsHooks reports whether callDecisionHooks would call a hook for ev, which
+// has the needs n. The shard's mu must be held.
+func (e *Engine) needsHooks(en *entry, ev Event, n needs) bool {
+	f := Facts{Now: e.now()}
+	return n&needsOtherNodes != 0 && e.cfg.Liveness != nil ||
+		(e.cfg.Chats != nil || e.cfg.Contacts != nil) && len(en.Asks(ev, f)) > 0 ||
+		e.cfg.Veto != nil && len(en.asksVeto(ev, &f, new(vetoes))) > 0
+}
+
+// isFarBehind reports whether an event that began to wait at the time since has
+// waited so long that the Engine no longer waits for the host's code.
+func (e *Engine) isFarBehind(since time.Time) bool {
+	return !since.IsZero() && time.Since(since)/4 >= e.cfg.HookTimeout
+}
+
+// decisionHook is a hook that is called before a Decision.
+type decisionHook struct {
+	hostcall.Func
+	timedOut atomic.Int64 // when a call last exceeded its time limit, as an instant
+}
+
+// askHook calls a hook for an event that began to wait at the time since, which
+// can be zero.
+//
+// The events of an account wait behind each other, so their timeouts would add
+// up, and a phone call could ring minutes late. So the hook counts as failed if
+// it has timed out while the event waited, or if the event is far behind.
+func askHook[T any](e *Engine, h *decisionHook, account string, since time.Time,
+	f func(ctx context.Context) (T, error)) (v T, err error) {
+	began := e.now()
+	if e.isFarBehind(since) || !since.IsZero() && instant(h.timedOut.Load()) > toInstant(since) &&
+		began.Sub(since) >= e.cfg.HookTimeout/5 {
+		h.Skip()
+		return v, errSkipped
+	}
+	v, err = callHook(e.ctx, e, &h.Func, account, f)
+	if now := e.now(); err != nil && now.Sub(began) >= e.cfg.HookTimeout {
+		h.timedOut.Store(int64(toInstant(now)))
+	}
+	return v, err
+}
+
+// errSkipped is returned by askHook if it has not called the hook.
+var errSkipped = errors.New("push: the hook was not called, because the event has waited too long")
+
 // callLiveness calls the hook Liveness. It returns the registrations that have
 // a session on another node.
-func (e *Engine) callLiveness(account string) []Key {
-	keys, err := callHook(e.ctx, e, &e.hooks.liveness, account, func(ctx context.Context) ([]Key, error) {
+func (e *Engine) callLiveness(account string, since time.Time) []Key {
+	keys, err := askHook(e, &e.hooks.liveness, account, since, func(ctx context.Context) ([]Key, error) {
 		return e.cfg.Liveness.Elsewhere(ctx, account)
 	})
-	if err != nil {
+	if err != nil && err != errSkipped {
 		e.warn("push: Liveness failed", account, err)
 	}
 	return keys
@@ -213,9 +263,9 @@ func (e *Engine) callLiveness(account string) []Key {
 
 // callVetoStanza calls Vetoer.VetoStanza and returns its reason for a veto. It
 // returns "" if there is no veto, or if the call failed.
-func (e *Engine) callVetoStanza(account string, q *vetoQuestion) string {
+func (e *Engine) callVetoStanza(account string, q *vetoQuestion, since time.Time) string {
 	r, st := q.registration, q.stanza // copies, because a hanging call may modify r later
-	why, err := callHook(e.ctx, e, &e.hooks.vetoStanza, account, func(context.Context) (string, error) {
+	why, err := askHook(e, &e.hooks.vetoStanza, account, since, func(context.Context) (string, error) {
 		return e.cfg.Veto.VetoStanza(&r, st), nil
 	})
 	if err != nil {
@@ -226,8 +276,15 @@ func (e *Engine) callVetoStanza(account string, q *vetoQuestion) string {
 
 // callChatHooks calls the hooks Chats and Contacts for each question, and adds
 // the answers to f.Chats.
-func (e *Engine) callChatHooks(account string, questions []ChatQuestion, f *Facts) {
-	var chatsTimeout, contactsTimeout error // see callChatHook
+func (e *Engine) callChatHooks(account string, questions []ChatQuestion, f *Facts, since time.Time) {
+	if since.IsZero() { // each question waits behind the earlier ones
+		since = e.now()
+	}
+	warn := func(name string, err error) {
+		if err != nil && err != errSkipped {
+			e.warn("push: "+name+" failed", account, err)
+		}
+	}
 	for _, q := range questions {
 		if e.cfg.Chats == nil && !q.Contact {
 			continue
@@ -235,41 +292,21 @@ func (e *Engine) callChatHooks(account string, questions []ChatQuestion, f *Fact
 		var info ChatInfo
 		var err error
 		if e.cfg.Chats != nil {
-			info, err = callChatHook(e, &e.hooks.chats, "Chats", account, &chatsTimeout,
-				func(ctx context.Context) (ChatInfo, error) {
-					return e.cfg.Chats.Chat(ctx, account, q.Chat)
-				})
+			info, err = askHook(e, &e.hooks.chats, account, since, func(ctx context.Context) (ChatInfo, error) {
+				return e.cfg.Chats.Chat(ctx, account, q.Chat)
+			})
+			warn("Chats", err)
 		}
 		if q.Contact && e.cfg.Contacts != nil {
-			is, failed := callChatHook(e, &e.hooks.contacts, "Contacts", account, &contactsTimeout,
-				func(ctx context.Context) (bool, error) {
-					return e.cfg.Contacts.Contact(ctx, account, q.Chat)
-				})
-			if failed == nil {
+			is, failed := askHook(e, &e.hooks.contacts, account, since, func(ctx context.Context) (bool, error) {
+				return e.cfg.Contacts.Contact(ctx, account, q.Chat)
+			})
+			if warn("Contacts", failed); failed == nil {
 				info.Contact = FactOf(is)
 			}
 		}
 		f.Chats = append(f.Chats, q.Answer(info, err))
 	}
-}
-
-// callChatHook calls the hook Chats or Contacts, and logs its error. It may be
-// called several times for one event. If a call times out, callChatHook stores
-// the error in *timeout. Then it makes no further calls for the event, and only
-// returns this error. So an event with many chats waits for only one timeout.
-func callChatHook[T any](e *Engine, h *hostcall.Func, name, account string, timeout *error,
-	f func(ctx context.Context) (T, error)) (v T, err error) {
-	if *timeout != nil {
-		return v, *timeout
-	}
-	began := time.Now()
-	if v, err = callHook(e.ctx, e, h, account, f); err != nil {
-		if time.Since(began) >= e.cfg.HookTimeout {
-			*timeout = err
-		}
-		e.warn("push: "+name+" failed", account, err)
-	}
-	return v, err
 }
 
 // timedCall is a running call of the host's code that has a time limit. Each

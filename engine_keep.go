@@ -35,7 +35,7 @@ func (e *Engine) scheduleSnapshot(en *entry, now time.Time) {
 	if snap.updating {
 		return
 	}
-	switch unsent := en.hasUnsent(); {
+	switch unsent := e.needsSnapshot(en); {
 	case !unsent && !snap.exists:
 		snap.updateAt = 0
 	case snap.updateAt != 0: // already scheduled
@@ -51,6 +51,12 @@ func (e *Engine) scheduleSnapshot(en *entry, now time.Time) {
 		usual := max(e.policy.MinInterval, e.policy.Delay)
 		snap.updateAt = toInstant(now.Add(usual + snapshotInterval))
 	}
+}
+
+// needsSnapshot reports whether the account has something to store. The shard's
+// mu must be held.
+func (e *Engine) needsSnapshot(en *entry) bool {
+	return en.hasUnsent() || en.stored.forHistory || e.cfg.Keep == KeepAll && en.hasHistory(e.now())
 }
 
 // snapshotSeed is the seed for the checksums of snapshots.
@@ -69,7 +75,7 @@ func (e *Engine) updateSnapshot(s *shard, en *entry) {
 		defer s.mu.Unlock()
 		var state []byte
 		var sum uint32
-		if en.hasUnsent() || snap.forHistory {
+		if e.needsSnapshot(en) {
 			state, sum = en.snapshot()
 		}
 		if state != nil && sum == snap.checksum {
@@ -123,23 +129,53 @@ func (en *entry) isSnapshotCurrent() bool {
 
 // mustUpdateSnapshot reports whether updateSnapshots must still store or delete
 // the account's snapshot. The shard's mu must be held.
-func (en *entry) mustUpdateSnapshot() bool {
-	if en.hasUnsent() || en.stored.forHistory {
+func (e *Engine) mustUpdateSnapshot(en *entry) bool {
+	if e.needsSnapshot(en) {
 		return !en.stored.upToDate
 	}
 	return en.stored.exists
 }
 
 // The history of an account tells which stanzas its devices were notified of.
-// If a device has a hibernated session, the host may raise events for these
-// stanzas again after a restart. Without the history, the next Engine would
-// notify the device twice. So Close stores the histories of some accounts that
-// have no unsent notifications. These limits keep Close fast.
+// The host may raise events for these stanzas again after a restart. Without
+// the history, the next Engine would notify the device twice. With KeepAll, the
+// Engine stores all histories while it runs. Otherwise Close stores those of
+// some accounts. These limits keep Close fast.
 const (
 	maxHistories    = 10_000      // accounts
 	maxHistoryBytes = 16 << 20    // their estimated size
 	historyTime     = time.Second // to store them
 )
+
+// hasHistory reports whether a device was notified of a stanza that may still
+// be in the queue of a session. The session can be connected or hibernated. It
+// can also have ended a short time ago, because the host then stores its queue
+// offline. The shard's mu must be held.
+func (en *entry) hasHistory(now time.Time) bool {
+	justEnded := en.lastSessionEnd != 0 && now.Sub(en.lastSessionEnd.time()) < en.policy.RememberFor
+	for _, r := range en.regs {
+		if connected, hibernated := en.sessionState(r); connected || hibernated || justEnded {
+			for s := range r.notified.Newest() {
+				if hibernated || s.Hash&noRepeat == 0 {
+					return true
+				}
+			}
+		}
+	}
+	return false
+}
+
+// estimatedSize returns about the size of the account's snapshot, in bytes. The
+// shard's mu must be held.
+func (en *entry) estimatedSize() (size int) {
+	for _, r := range en.regs {
+		size += 256 + 10*r.notified.Len()
+	}
+	if en.chats != nil {
+		size += 28 * len(en.chats.recent)
+	}
+	return size
+}
 
 // storeSnapshots is called by Close. It stores the unsent notifications, and
 // deletes the snapshots that are no longer needed. Then it stores the histories
@@ -166,8 +202,8 @@ func (e *Engine) selectHistories() bool {
 	}
 	var all []candidate
 	for s, en := range e.accounts {
-		if size := en.historySize(); size > 0 && !en.hasUnsent() {
-			all = append(all, candidate{s, en, en.lastRemembered, size})
+		if !e.needsSnapshot(en) && en.hasHistory(e.now()) {
+			all = append(all, candidate{s, en, en.lastRemembered, en.estimatedSize()})
 		}
 	}
 	slices.SortFunc(all, func(a, b candidate) int { return cmp.Compare(b.at, a.at) })
@@ -193,7 +229,7 @@ func (e *Engine) updateSnapshots(ctx context.Context) {
 	for {
 		var left []*entry
 		for s, en := range e.accounts {
-			if en.mustUpdateSnapshot() {
+			if e.mustUpdateSnapshot(en) {
 				left = append(left, en)
 				if !en.stored.updating && en.stored.fails == 0 {
 					e.updateSnapshot(s, en)
@@ -208,7 +244,7 @@ func (e *Engine) updateSnapshots(ctx context.Context) {
 		for len(left) > 0 {
 			s, en := e.shard(left[0].name), left[0]
 			s.mu.Lock()
-			wait := en.stored.updating || en.stored.fails > 0 && en.mustUpdateSnapshot()
+			wait := en.stored.updating || en.stored.fails > 0 && e.mustUpdateSnapshot(en)
 			s.mu.Unlock()
 			if !wait {
 				left = left[1:]

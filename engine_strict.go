@@ -11,6 +11,7 @@ import (
 
 	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/hostcall"
+	"github.com/xmpp-push/push/internal/shortcut"
 	"github.com/xmpp-push/push/internal/words"
 )
 
@@ -107,8 +108,9 @@ type strictAccount struct {
 
 // usedID is an ID that the host has given to a message.
 type usedID struct {
-	id     string
-	events []string // the names of the events in which the host used the ID
+	id       string
+	archived bool     // an archive has chosen the ID, so another ID is another message
+	events   []string // the names of the events in which the host used the ID
 }
 
 // strictSession is an open session.
@@ -173,6 +175,7 @@ func (e *Engine) checkStrictly(ev Event, d *Decision, began time.Time) error {
 		}
 	}
 	for kind, text := range wrong {
+		text = ofAccount(d.Account, text)
 		e.misuses.add(kind, text)
 		errs = append(errs, fmt.Errorf("%w: %s: %s", ErrMisuse, ev.Name(), text))
 	}
@@ -203,8 +206,8 @@ func (s *strictChecker) recordSlow(hook *hostcall.Func, account string) {
 // held.
 func (s *strictChecker) slowHooks(hs *hooks, account string, after time.Time) string {
 	var names []string
-	for _, h := range []*hostcall.Func{&hs.liveness, &hs.chats, &hs.contacts, &hs.vetoStanza,
-		&hs.resumption, &hs.observer, &hs.quick, &hs.logger} {
+	for _, h := range []*hostcall.Func{&hs.liveness.Func, &hs.chats.Func, &hs.contacts.Func,
+		&hs.vetoStanza.Func, &hs.resumption, &hs.observer, &hs.quick, &hs.logger} {
 		if s.slow[slowHook{h, account}].After(after) {
 			names = append(names, h.Name)
 		}
@@ -217,7 +220,7 @@ func (s *strictChecker) slowHooks(hs *hooks, account string, after time.Time) st
 func (e *Engine) reportMissingEvent(ev Event) {
 	text := "a message was archived, or sent by a room, for a hibernated session, and neither StanzaQueued nor Offline was raised for it within two seconds; " +
 		"raise StanzaQueued as soon as a stanza is queued for a hibernated session, and HibernationEnd when a session is resumed; otherwise its device is notified two seconds late"
-	e.misuses.add("missing-event", text)
+	e.misuses.add("missing-event", ofAccount(ev.Subject().Account, text))
 	if s := e.strict; s != nil {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -225,6 +228,11 @@ func (e *Engine) reportMissingEvent(ev Event) {
 			a.missingEvent = text
 		}
 	}
+}
+
+// ofAccount returns the text of a mistake together with its account.
+func ofAccount(account, text string) string {
+	return fmt.Sprintf("account %q: %s", words.Cut(account, 100), text)
 }
 
 // accountJID returns the JID of the event's account in prepared form.
@@ -240,7 +248,7 @@ func (s *strictChecker) check(ev Event, d *Decision) map[string]string {
 		}
 	}
 	jid := func(what, j string) {
-		if _, err := addr.Parse(j); err != nil {
+		if _, err := addr.Routed(j); err != nil {
 			report("jid", "%s %q is not a JID", what, words.Cut(j, 100))
 		}
 	}
@@ -392,7 +400,7 @@ func (s *strictChecker) checkStanza(a *strictAccount, account, event string, st 
 	default:
 		report("account", "a stanza to %q was raised for account %q; raise the event for the account whose archive, queue or offline storage contains the stanza", words.Cut(to, 100), words.Cut(account, 100))
 	}
-	if st.MessageID == "" {
+	if st.MessageID == "" || strings.HasPrefix(st.ID, shortcut.IDPrefix) {
 		return
 	}
 	if st.ID == st.MessageID {
@@ -412,14 +420,15 @@ func (s *strictChecker) checkStanza(a *strictAccount, account, event string, st 
 	}
 	// If a client sends a message again after its connection broke, there are
 	// two messages with two IDs. The same event is then raised for both.
+	archived := st.Archived || st.Details != nil && st.Details.RoomID != "" && strings.HasSuffix(st.ID, st.Details.RoomID)
 	for _, n := range known {
-		if !slices.Contains(n.events, event) {
+		if !slices.Contains(n.events, event) && !(n.archived && archived) {
 			report("stanza-id", "a message had the ID %q in %s and now has the ID %q; use the same ID in every event; otherwise the message can notify a device twice", words.Cut(n.id, 64), n.events[0], words.Cut(st.ID, 64))
 			break
 		}
 	}
 	if len(known) < maxStrictIDs {
-		a.messageIDs[key] = append(known, usedID{st.ID, []string{event}})
+		a.messageIDs[key] = append(known, usedID{st.ID, archived, []string{event}})
 	}
 }
 

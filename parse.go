@@ -52,7 +52,7 @@ func readAffiliation(r *stanzaxml.Reader) (AffiliationNone, error) {
 	if r.Limit = maxNoticeBytes; !r.Open() {
 		return AffiliationNone{}, r.Err()
 	}
-	account, _ := addr.Prepared(r.SharedAttr("to"))
+	account, _ := addr.Routed(r.SharedAttr("to"))
 	service, _ := addr.Prepared(r.SharedAttr("from"))
 	if kindOf(r) != KindMessage || r.SharedAttr("type") == "error" ||
 		account == "" || addr.Bare(account) != account || service == "" || addr.Bare(service) == account {
@@ -105,7 +105,7 @@ func readAffiliation(r *stanzaxml.Reader) (AffiliationNone, error) {
 // count as ordinary messages. So a server must set the from attribute of a
 // client's stanza before it parses the stanza for the recipient.
 func ParseStanza(id string, data []byte) (Stanza, error) {
-	return readStanza(id, stanzaxml.Parse(data))
+	return readStanza(id, "", stanzaxml.Parse(data))
 }
 
 // ReadStanza reads a stanza from r, such as an *xml.Decoder. r must be
@@ -117,12 +117,13 @@ func ParseStanza(id string, data []byte) (Stanza, error) {
 // Like ParseStanza, ReadStanza refuses comments, processing instructions,
 // document types and duplicate attributes.
 func ReadStanza(id string, r xml.TokenReader) (Stanza, error) {
-	return readStanza(id, stanzaxml.New(r))
+	return readStanza(id, "", stanzaxml.New(r))
 }
 
-// readStanza implements ParseStanza and ReadStanza.
-func readStanza(id string, r *stanzaxml.Reader) (Stanza, error) {
-	m := new(message.Message)
+// readStanza implements ParseStanza and ReadStanza. If the argument account is
+// not empty, it implements shortcuts.Parse.
+func readStanza(id, account string, r *stanzaxml.Reader) (Stanza, error) {
+	m := &message.Message{Account: account}
 	kind, err := m.Read(r)
 	if err != nil {
 		return Stanza{}, err
@@ -138,13 +139,18 @@ func readStanza(id string, r *stanzaxml.Reader) (Stanza, error) {
 		f.Carbon = CarbonNone
 		open = open || Classify(f) > ClassPlain
 	}
-	from, err := addr.Prepared(m.From)
+	from, err := addr.Routed(m.From)
 	if err != nil {
 		return Stanza{}, fmt.Errorf("%w: from: %w", ErrStanza, err)
 	}
-	to, err := addr.Prepared(m.To)
-	if err != nil {
-		return Stanza{}, fmt.Errorf("%w: to: %w", ErrStanza, err)
+	to := account
+	if m.To != account {
+		if to, err = addr.Routed(m.To); err != nil {
+			return Stanza{}, fmt.Errorf("%w: to: %w", ErrStanza, err)
+		}
+	}
+	if account != "" {
+		id = strings.Clone(m.Archived)
 	}
 	st := Stanza{
 		ID:        id,
@@ -163,6 +169,9 @@ func readStanza(id string, r *stanzaxml.Reader) (Stanza, error) {
 			st.Details = detailsOf(m, content)
 		}
 		return st, nil
+	}
+	if account != "" {
+		st.XML = r.Source()
 	}
 	st.Type = messageTypeOf(m.Type)
 	st.NoStore = m.NoStore && st.Type != MessageError // hints in errors are ignored (XEP-0334 §5)
@@ -204,12 +213,12 @@ func detailsOf(m *message.Message, content Content) *Details {
 		Reply:      ReplyTo{message.Kept(m.ReplyTo), message.Kept(m.ReplyID)}, Private: private,
 	}
 	d.Source = m.Source && d.Target != "" && (content == ContentText || content == ContentFile)
-	d.Sender, _ = addr.Prepared(m.Sender)
+	d.Sender, _ = addr.Routed(m.Sender)
 	if content == ContentInvitation {
-		d.Room, _ = addr.Prepared(m.Room)
-		if room, _ := addr.Prepared(addr.Bare(m.From)); d.Room == "" || d.Room == room && m.Inviter != "" { // a mediated invitation
+		d.Room, _ = addr.Routed(m.Room)
+		if room, _ := addr.Routed(addr.Bare(m.From)); d.Room == "" || d.Room == room && m.Inviter != "" { // a mediated invitation
 			d.Room = ""
-			d.Inviter, _ = addr.Prepared(m.Inviter)
+			d.Inviter, _ = addr.Routed(m.Inviter)
 		}
 	}
 	for _, n := range m.Mentions {
@@ -263,7 +272,7 @@ func messageTypeOf(s string) MessageType {
 // archive's: those in errors, presences and IQs, and those that contradict each
 // other.
 func ArchiveID(account string, data []byte) string {
-	account, err := addr.Prepared(account)
+	account, err := addr.Routed(account)
 	if err != nil || account == "" {
 		return ""
 	}
@@ -323,7 +332,7 @@ func readDisplayed(session SessionID, r *stanzaxml.Reader) (Displayed, error) {
 	if err != nil {
 		return Displayed{}, err
 	}
-	if d.Chat, err = addr.Prepared(d.Chat); err != nil || d.Chat == "" {
+	if d.Chat, err = addr.Routed(d.Chat); err != nil || d.Chat == "" {
 		return Displayed{}, errNotDisplayed
 	}
 	return d, nil

@@ -292,6 +292,10 @@ type Config struct {
 	// Logger. A call that exceeds it is treated as failed, and its result is
 	// ignored. HookTimeout also limits how long Handle waits for registrations
 	// to be read. If zero, the default of 5 seconds is used.
+	//
+	// Events can wait behind each other, in package pushhost or for the Store.
+	// A hook is not called for such an event if it has timed out meanwhile, or
+	// if the event has waited for four times HookTimeout.
 	HookTimeout time.Duration
 	// StoreTimeout limits each call to the Store. If zero, the default of 30
 	// seconds is used.
@@ -301,6 +305,10 @@ type Config struct {
 	// is reached, or if 256 events of one account wait, Handle returns an error
 	// that wraps ErrStore. An event counts once more for each 4 KB of its text
 	// and XML. If zero, the default of 65,536 is used, which is about 256 MB.
+	//
+	// Events that open, close, hibernate or resume a session, or change its
+	// presence, are not refused. They can take as much memory again. Beyond
+	// that, the oldest events of their account notify nobody.
 	MaxDeferred int
 	// Keep says which pending notifications are stored while the Engine runs,
 	// if the Store is a [Keeper]. The default is KeepLate. If Keep is KeepAll
@@ -536,7 +544,9 @@ const (
 	KeepNone
 	// KeepAll stores all pending notifications in the background, at most once
 	// a second for each account. If the process is killed, the notifications of
-	// about the last second are lost.
+	// about the last second are lost. KeepAll also stores which stanzas of a
+	// session's queue have notified, so that they do not notify again after a
+	// kill.
 	KeepAll
 )
 

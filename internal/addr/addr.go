@@ -5,6 +5,7 @@ package addr
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -57,6 +58,32 @@ func isResourceText(s string) bool {
 	})
 }
 
+// Routed is like Prepared, for an address that a server has already accepted.
+// It also accepts two kinds of addresses that RFC 7622 forbids and servers still
+// route: local parts with symbols (RFC 6122 §A.5), and domains with underscores
+// or misplaced hyphens. Their bare part is only changed to lower case.
+func Routed(s string) (string, error) {
+	p, err := Prepared(s)
+	if err == nil {
+		return p, nil
+	}
+	bare, resource, hasResource := strings.Cut(s, "/")
+	local, domain, hasLocal := strings.Cut(bare, "@")
+	if !hasLocal {
+		domain = local
+	}
+	isPart := func(part string, flag uint8) bool {
+		return isResourceText(part) && !strings.ContainsFunc(part, func(r rune) bool {
+			return unicode.IsSpace(r) || r < utf8.RuneSelf && r != '_' && byteFlags[unicode.ToLower(r)]&flag == 0
+		})
+	}
+	if hasLocal && !isPart(local, localByte) || hasResource && !isResourceText(resource) ||
+		!isPart(domain, domainByte) || slices.Contains(strings.Split(domain, "."), "") {
+		return "", err
+	}
+	return strings.Clone(strings.ToLower(bare) + s[len(bare):]), nil
+}
+
 // PreparedAll returns the JIDs of a list in prepared form. It omits invalid
 // JIDs.
 func PreparedAll(list []string) (all []string) {
@@ -75,6 +102,9 @@ func Spelled(s string) string {
 		return s
 	}
 	if p, err := Parse(s); err == nil {
+		return p
+	}
+	if p, err := Routed(s); err == nil {
 		return p
 	}
 	return s

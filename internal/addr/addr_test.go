@@ -95,6 +95,23 @@ func TestNewerResource(t *testing.T) {
 	}
 }
 
+func TestRouted(t *testing.T) {
+	for s, want := range map[string]string{
+		"Romeo♥@Example.NET/A": "romeo♥@example.net/A", "♥@example.net": "♥@example.net",
+		"romeo@my_host.example": "romeo@my_host.example", "ab--c.example/x": "ab--c.example/x",
+		"Romeo@example.net": "romeo@example.net",
+		// No server routes these.
+		"♥ @a": "", "♥'@a": "", "♥@a@b": "", "@a_b": "", "♥@": "", "♥@a..b": "", "♥@a/": "", "♥@a:1": "", "♥\xff@a": "",
+	} {
+		got, err := Routed(s)
+		assert.Equal(t, want, got, s)
+		assert.Equal(t, want == "", err != nil, s)
+		if want != "" {
+			assert.Equal(t, want, Spelled(s))
+		}
+	}
+}
+
 func TestBareResourceDomain(t *testing.T) {
 	for s, want := range map[string][3]string{
 		"juliet@example.com":            {"juliet@example.com", "", "example.com"},

@@ -84,6 +84,10 @@ func (r *Reader) Close() error {
 	return r.err
 }
 
+// Source returns the bytes that were passed to Parse. Open must have been
+// called.
+func (r *Reader) Source() string { return r.src }
+
 // Err returns the first error, without reading the rest of the stanza.
 func (r *Reader) Err() error { return r.err }
 
