@@ -1,6 +1,7 @@
 package pushhost_test
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"testing"
@@ -46,14 +47,65 @@ func BenchmarkToClient(b *testing.B) {
 	}
 }
 
-// BenchmarkMessage measures an archived message until the Engine has decided
-// it.
+// BenchmarkMessage measures an archived message for a connected client until
+// the Engine has decided it. Each message has a new ID.
 func BenchmarkMessage(b *testing.B) {
 	host, _ := connected(b)
+	ids, messages := archived(1 << 16)
+	b.ReportAllocs()
+	for i := 0; b.Loop(); i++ {
+		host.Message("juliet@example.com", ids[i%len(ids)], messages[i%len(ids)])
+		_ = host.Wait(context.Background(), "juliet@example.com")
+	}
+}
+
+// archived returns n different messages and their IDs.
+func archived(n int) (ids []string, messages []pushhost.XML) {
+	for i := range n {
+		ids = append(ids, fmt.Sprint("a", i))
+		messages = append(messages, bytes.Replace(benchMessage, []byte("a1"), []byte(ids[i]), 1))
+	}
+	return ids, messages
+}
+
+// BenchmarkDelivery adds ToClient and the client's acknowledgement.
+func BenchmarkDelivery(b *testing.B) {
+	host, s := connected(b)
+	ids, messages := archived(1 << 16)
+	b.ReportAllocs()
+	var ack []byte
+	for i := 0; b.Loop(); i++ {
+		host.Message("juliet@example.com", ids[i%len(ids)], messages[i%len(ids)])
+		s.ToClient(messages[i%len(ids)])
+		ack = fmt.Appendf(ack[:0], `<a xmlns="urn:xmpp:sm:3" h="%d"/>`, uint32(i+1))
+		s.FromClient(pushhost.XML(ack))
+	}
+}
+
+// BenchmarkUnregistered measures a message for an account without
+// registrations.
+func BenchmarkUnregistered(b *testing.B) {
+	host, _ := connected(b)
+	var e pushhost.Element = pushhost.XML(benchMessage)
 	b.ReportAllocs()
 	for b.Loop() {
-		host.Message("juliet@example.com", "a1", pushhost.XML(benchMessage))
-		_ = host.Wait(context.Background(), "juliet@example.com")
+		host.Message("nurse@example.com", "a1", e)
+	}
+}
+
+func TestMessageAllocations(t *testing.T) {
+	host, _ := connected(t)
+	ids, messages := archived(1001)
+	i := 0
+	require.LessOrEqual(t, testing.AllocsPerRun(1000, func() {
+		host.Message("juliet@example.com", ids[i], messages[i])
+		i++
+	}), 10.0)
+	var e pushhost.Element = messages[0]
+	host.Open(pushhost.Client{JID: "nurse@example.com/laptop"})
+	require.NoError(t, host.Wait(t.Context(), "nurse@example.com"))
+	for _, account := range []string{"nurse@example.com", "romeo@example.com"} {
+		require.Zero(t, testing.AllocsPerRun(100, func() { host.Message(account, "a1", e) }))
 	}
 }
 

@@ -15,6 +15,8 @@ import (
 	"github.com/xmpp-push/push/internal/stanzaxml"
 )
 
+// This file reads the forms in which a server passes XML.
+
 // Element is one top-level element of a stream, such as a stanza. A server that
 // has its elements as text uses [XML], and one that reads tokens uses [Tokens].
 // Others implement the method, which is that of xmlstream.Marshaler in
@@ -41,8 +43,27 @@ func (x XML) text() []byte { return x }
 // xmlstream.ReadAll.
 type Tokens []xml.Token
 
-// TokenReader implements Element.
+// TokenReader implements Element. The caller can change the attributes of the
+// tokens, as Session.Send of mellium.im/xmpp does.
 func (t Tokens) TokenReader() xml.TokenReader {
+	return xmlstream.Map(func(t xml.Token) xml.Token {
+		if start, ok := t.(xml.StartElement); ok && len(start.Attr) > 0 {
+			return start.Copy()
+		}
+		return t
+	})(t.reader())
+}
+
+// tokensOf returns the tokens of an element to a caller that does not change
+// them.
+func tokensOf(e Element) xml.TokenReader {
+	if t, ok := e.(Tokens); ok {
+		return t.reader()
+	}
+	return e.TokenReader()
+}
+
+func (t Tokens) reader() xml.TokenReader {
 	return xmlstream.ReaderFunc(func() (xml.Token, error) {
 		if len(t) == 0 {
 			return nil, io.EOF
@@ -55,7 +76,9 @@ func (t Tokens) TokenReader() xml.TokenReader {
 
 // Parsed is an Element that provides its own [push.Stanza]. A server implements
 // it if it has already parsed the stanza, has its own IDs, or sets Stanza.Held
-// or Stanza.Info. See also [Read].
+// or Stanza.Info. To make a payload of its own alert the user, it sets
+// Stanza.Class to push.ClassImportant. It passes a Parsed for the message and
+// for each copy. See also [Read].
 type Parsed interface {
 	Element
 	// Stanza returns the stanza for an account. If Stanza.ID is empty, the
@@ -65,19 +88,23 @@ type Parsed interface {
 }
 
 // kindOf returns the kind and the local name of an element. It reads only the
-// name. The name is empty if the package has no use for the element.
+// start tag. The name is empty if the package has no use for the element. It is
+// "request" for an IQ that the recipient must answer (RFC 6120 §8.2.3).
 func kindOf(e Element) (push.Kind, string) {
 	switch e := e.(type) {
 	case nil:
 		return push.KindNonza, ""
 	case XML:
-		return kindOfName(localName(e))
+		return kindOfText(e)
 	case embedsXML:
-		return kindOfName(localName(e.text()))
+		return kindOfText(e.text())
 	}
-	for r := e.TokenReader(); r != nil; {
+	for r := tokensOf(e); r != nil; {
 		t, err := r.Token()
 		if start, ok := t.(xml.StartElement); ok {
+			if typ := attr(start, "type"); start.Name.Local == "iq" && (typ == "get" || typ == "set") {
+				return push.KindIQ, "request"
+			}
 			return kindOfName([]byte(start.Name.Local))
 		}
 		if _, isText := t.(xml.CharData); err != nil || !isText {
@@ -85,6 +112,20 @@ func kindOf(e Element) (push.Kind, string) {
 		}
 	}
 	return push.KindNonza, ""
+}
+
+// kindOfText is kindOf for text.
+func kindOfText(data []byte) (push.Kind, string) {
+	kind, name := kindOfName(localName(data))
+	if kind == push.KindIQ {
+		head, _, _ := bytes.Cut(data, []byte(">"))
+		for _, typ := range [...]string{`="get"`, `='get'`, `="set"`, `='set'`} {
+			if bytes.Contains(head, []byte("type"+typ)) {
+				return kind, "request"
+			}
+		}
+	}
+	return kind, name
 }
 
 func kindOfName(name []byte) (push.Kind, string) {
@@ -96,7 +137,7 @@ func kindOfName(name []byte) (push.Kind, string) {
 	case "iq":
 		return push.KindIQ, "iq"
 	}
-	for _, known := range [...]string{"a", "active", "enabled", "success", "bound", "resumed"} {
+	for _, known := range [...]string{"a", "r", "active", "enabled", "success", "bound", "resumed"} {
 		if string(name) == known {
 			return push.KindNonza, known
 		}
@@ -159,7 +200,7 @@ func xmlOf(e Element) []byte {
 	}
 	var b bytes.Buffer
 	var open []xml.Name
-	for r := e.TokenReader(); r != nil && b.Len() <= push.MaxStanzaBytes; {
+	for r := tokensOf(e); r != nil && b.Len() <= push.MaxStanzaBytes; {
 		t, err := r.Token()
 		switch t := t.(type) {
 		case xml.StartElement:

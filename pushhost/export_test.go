@@ -10,6 +10,8 @@ func (h *Host) Sizes() map[string]int {
 		a.mu.Lock()
 		sizes["accounts"]++
 		sizes["sessions"] += len(a.sessions)
+		sizes["steps"] += len(a.pending)
+		sizes["messages"] += len(a.recent)
 		sizes["rooms"] += len(a.rooms)
 		for _, s := range a.sessions {
 			sizes["entries"] += len(s.entries)

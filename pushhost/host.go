@@ -17,9 +17,10 @@
 // # Locks
 //
 // All methods are safe for simultaneous use. The package raises the events of
-// an account in the order of the calls, from a goroutine of its own, and holds
-// no lock meanwhile. So the server can hold its own locks during the calls, and
-// its hooks can take the same locks.
+// an account in the order of the calls. If an event needs a hook or the Store,
+// the package raises it from a goroutine of its own, and holds no lock
+// meanwhile. So the server can hold its own locks during the calls, and its
+// hooks can take the same locks. An Observer with Quick must not take them.
 //
 // The exceptions are the methods that wait for earlier events of the account:
 // [Host.Handle], [Host.Wait], [Host.Close], [Session.Move], and
@@ -33,6 +34,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -48,10 +50,13 @@ import (
 //   - host.go: what a server reports about accounts
 //   - session.go: what a server reports about streams
 //   - queue.go: the stanzas that a client has not acknowledged
+//   - message.go: the copies of a message, and its ID
+//   - missed.go: the messages that a session never gets
 //   - rooms.go: the rooms that clients have joined, and their nicknames
 //   - state.go: sessions that continue in another process
-//   - account.go: the goroutine that raises an account's events
-//   - element.go, stanza.go: the server's XML, and the IDs of stanzas
+//   - account.go, steps.go: an account, and the way of its events
+//   - repair.go: what follows if an event fails
+//   - element.go, stanza.go: the server's XML
 //   - strict.go: the mistakes that Config.Strict finds
 
 // Engine receives the events of a Host. *push.Engine and the Node of package
@@ -67,13 +72,21 @@ type Engine interface {
 // returns. So a server in which push is turned off needs no conditions.
 type Host struct {
 	// AckTimeout is how long a connected client may take to acknowledge a
-	// stanza (XEP-0198 §4). Its device is notified after that time. The time
+	// message (XEP-0198 §4). Its device is notified after that time. The time
 	// begins with ToClient, so the server must send <r/> soon after a message.
+	// For other stanzas, it begins with the next <r/>. An acknowledgement of
+	// further stanzas starts the time again.
+	//
 	// If zero, the default of 30 seconds is used. A negative value disables the
 	// timeout. Set AckTimeout before the first call of Open.
 	AckTimeout time.Duration
+	// Resending says how the server sends a queue again after a resumption. Set
+	// it before the first call of Open.
+	Resending Resending
 
 	engine Engine
+	// local is the engine if that is a *push.Engine, and otherwise nil.
+	local *push.Engine
 	// parseRequest reads the requests that enable or disable push.
 	parseRequest func(push.SessionID, []byte) (*push.Request, error)
 	// hasChatHook is set if the Engine asks the hook chats for nicknames.
@@ -84,6 +97,10 @@ type Host struct {
 	started     time.Time
 	closed      atomic.Bool
 	accounts    sync.Map // maps bare JIDs in prepared form to *accountState
+	// seesRequests is set if the server passes its <r/> to ToClient.
+	seesRequests atomic.Bool
+	lost         atomic.Int64 // see maxAllLost
+	lastRead     [32]lastRead // by the hash of the account
 }
 
 // New starts an Engine and returns it together with its Host. The argument
@@ -119,8 +136,9 @@ func New[E Engine](cfg push.Config, start func(push.Config) (E, error)) (*Host, 
 		return nil, none, err
 	}
 	h.engine = engine
+	h.local, _ = h.engine.(*push.Engine)
 	h.strict = newChecker(h, cfg)
-	if watched := probe.AddEngine(h); !watched && !cfg.Strict {
+	if h.strict.inTest = probe.AddEngine(h); !h.strict.inTest && !cfg.Strict {
 		h.strict = nil
 	}
 	return h, engine, nil
@@ -132,6 +150,12 @@ func (h *Host) isOff() bool { return h == nil || h.engine == nil }
 // now returns the time since New.
 func (h *Host) now() time.Duration { return time.Since(h.started) }
 
+// ignores reports whether the account's messages need not even be read, because
+// it has no registration.
+func (h *Host) ignores(account string) bool {
+	return h.local != nil && h.strict == nil && direct.Ignores(h.local, account)
+}
+
 // accountOf returns the bare JID of an address in prepared form.
 func accountOf(jid string) string { return addr.Spelled(addr.Bare(jid)) }
 
@@ -141,15 +165,24 @@ func accountOf(jid string) string { return addr.Spelled(addr.Bare(jid)) }
 // both. A message that the account has sent should have the client's full JID
 // in its attribute from.
 //
+// Each call is a new message, even if its text and its attribute id are those
+// of an earlier one. If the server sends a message again on purpose, it passes
+// the same archiveID, or a [Parsed] with the same Stanza.ID. A device is then
+// notified only once.
+//
 // archiveID is the ID of the message in the account's archive (XEP-0313), or
 // empty if the message is not archived. The copies that clients receive must
 // contain this ID in their last <stanza-id/> by the account; see [AddStanzaID].
 //
+// If a session does not get an archived message within AckTimeout, or before
+// its connection ends, its device is notified.
+//
 // Call Message for a room's message too: at least once for the account of each
-// member and occupant, with an empty archiveID. Devices that have not joined
-// the room are then notified. The package knows the user's nickname while a
-// client is in the room. For other members, Config.Chats has to provide it.
-// Without a nickname, every text counts as a mention of the user.
+// member and occupant, with an empty archiveID. Equal messages of a room within
+// two seconds count as one. Devices that have not joined the room are then
+// notified. The package knows the user's nickname while a client is in the
+// room. For other members, Config.Chats has to provide it. Without a nickname,
+// every text counts as a mention of the user.
 //
 // Carbon copies, results of archive queries and a room's history notify nobody,
 // so the server need not pass them.
@@ -163,53 +196,73 @@ func (h *Host) Message(account, archiveID string, message Element) {
 	if h.isOff() {
 		return
 	}
-	account = accountOf(account)
-	st := h.stanza(account, message)
+	if account = accountOf(account); h.ignores(account) {
+		return
+	}
+	st := h.stanza(account, message, false)
 	if isCarbonCopy(account, st.XML) {
 		return
 	}
-	if archiveID != "" && !isFromRoom(account, &st) {
+	fromRoom, own := isFromRoom(account, &st), isOwn(account, &st)
+	if archiveID != "" && !fromRoom {
 		st.ID, st.Archived = archiveID, true
 	}
 	h.strict.message(account, archiveID, &st)
-	ownMessage := st.From == "" && st.To != "" && addr.Bare(st.To) != account ||
-		addr.Bare(st.From) == account
-	if ownMessage {
+	if own {
 		st.From = cmp.Or(st.From, account)
 	} else {
 		st.To = cmp.Or(st.To, account)
 	}
-	if st.Class == push.ClassPlain && st.Body == "" && !ownMessage &&
+	var ev push.Event
+	if st.Class == push.ClassPlain && st.Body == "" && !own &&
 		(st.Type == push.MessageNormal || st.Type == push.MessageHeadline) {
-		ev, err := push.ParseAffiliation(xmlOf(message))
-		if err == nil && ev.Account == account {
-			h.postMessage(account, "Message", func(a *accountState) { a.raise(ev) })
-			return
+		if notice, err := push.ParseAffiliation(xmlOf(message)); err == nil && notice.Account == account {
+			ev = notice
 		}
 	}
-	st.ID = orRandom(st.ID)
-	switch {
-	case isFromRoom(account, &st):
-		h.postMessage(account, "Message", func(a *accountState) {
-			joined := a.joined(&st)
-			a.post(func() push.Event {
-				if a.isCopy(st.ID) {
-					return nil
-				}
-				return push.RoomMessage{Account: account, Joined: joined, Stanza: a.withNicks(st)}
-			})
-		})
-	// A message that is not archived reaches only the account's sessions. There
-	// are two reasons to report it nevertheless. A call rings on all devices.
-	// And if the user writes in a chat, the user has read it.
-	case archiveID != "", st.Content == push.ContentCall, st.Content == push.ContentCallEnd,
-		ownMessage && st.Class > push.ClassPlain && addr.Bare(st.To) != account && st.To != "":
-		h.postMessage(account, "Message", func(a *accountState) {
-			a.post(func() push.Event {
-				return push.ArchiveAdded{Account: account, Stanza: a.withNicks(st)}
-			})
-		})
+	a := h.lockFor(account, "Message")
+	if a == nil {
+		return
 	}
+	switch a.retract(&st); {
+	case ev != nil:
+	case fromRoom:
+		ev = a.roomMessage(&st)
+	default:
+		ev = a.message(&st, archiveID != "", own)
+	}
+	a.raiseAndThrottle(ev)
+}
+
+// message records a message that is not from a room, and returns its event or
+// nil. a.mu must be held.
+func (a *accountState) message(st *push.Stanza, archived, own bool) push.Event {
+	// If the user writes in a chat, the user has read it.
+	writes := own && st.Class > push.ClassPlain && addr.Bare(st.To) != a.jid && st.To != ""
+	if writes {
+		a.read(st.To, "")
+	}
+	// A message that is not archived reaches only the account's sessions. But a
+	// call rings on all devices.
+	hasEvent := archived || writes || st.Content == push.ContentCall || st.Content == push.ContentCallEnd
+	var m *message
+	isNew, now := false, a.host.now()
+	if len(a.sessions) > 0 || st.ID == "" {
+		m, isNew = a.called(st, now)
+	}
+	if !hasEvent {
+		return nil
+	}
+	if st.ID == "" {
+		st.ID = a.name(m, a.sessions)
+	}
+	*st = a.withNicks(*st, a.nicksIn)
+	for _, s := range a.sessions {
+		if isNew && archived && !own {
+			s.expect(m, st, now)
+		}
+	}
+	return push.ArchiveAdded{Account: a.jid, Stanza: *st}
 }
 
 // Offline reports that a message was put into an account's offline storage
@@ -222,35 +275,39 @@ func (h *Host) Offline(account string, message Element) {
 	if h.isOff() {
 		return
 	}
-	account = accountOf(account)
-	st := h.stanza(account, message)
-	st.ID = orRandom(st.ID)
+	if account = accountOf(account); h.ignores(account) {
+		return
+	}
+	st := h.stanza(account, message, true)
 	h.strict.offline(account, &st)
-	h.postMessage(account, "Offline", func(a *accountState) {
-		a.identifyReceived()
-		a.post(func() push.Event {
-			// A session can end with a copy of a message that another client
-			// has. That client's device must not be notified of it.
-			if a.receivedIDs[st.ID] {
-				return nil
-			}
-			return push.Offline{Account: account, Stanza: a.withNicks(st)}
-		})
-	})
+	a := h.lockFor(account, "Offline")
+	if a == nil {
+		return
+	}
+	m := a.stored(&st, h.now())
+	// A session can end with a copy of a message that another client has. That
+	// client's device must not be notified of it.
+	if m != nil && m.left && m.received {
+		a.raiseAndUnlock(nil)
+		return
+	}
+	for _, s := range a.sessions { // the event notifies their devices
+		s.missed = slices.DeleteFunc(s.missed, func(o missed) bool { return o.message == m })
+	}
+	if st.ID == "" {
+		st.ID = a.name(m, nil)
+	}
+	a.raiseAndThrottle(push.Offline{Account: account, Stanza: a.withNicks(st, a.nicksIn)})
 }
 
-// postMessage calls post with the locked account. It then slows the caller down
-// if the account has too many pending events. The argument method is the name
-// of the calling method.
-func (h *Host) postMessage(account, method string, post func(*accountState)) {
+// lockFor is like lock, and reports a late call of the given method.
+func (h *Host) lockFor(account, method string) *accountState {
 	a := h.lock(account)
 	if a == nil {
 		h.log.Warn("pushhost: the Host is closed, so an event is lost", "account", account)
-		h.strict.afterClose(method)
-		return
+		h.strict.afterClose(account, method)
 	}
-	post(a)
-	a.unlockAndThrottle()
+	return a
 }
 
 // Raise passes an event to the Engine, after the earlier events of its account.
@@ -265,7 +322,12 @@ func (h *Host) Raise(ev push.Event) {
 		h.log.Error("pushhost: the event is unusable", "err", err)
 		return
 	}
-	h.postMessage(accountOf(ev.Subject().Account), "Raise", func(a *accountState) { a.raise(ev) })
+	if a := h.lockFor(accountOf(ev.Subject().Account), "Raise"); a != nil {
+		if ev, ok := ev.(push.Displayed); ok {
+			a.read(addr.Spelled(ev.Chat), ev.UpTo)
+		}
+		a.raiseAndThrottle(ev)
+	}
 }
 
 // Handle is like Raise, but waits for the Engine and returns its results.
@@ -290,8 +352,11 @@ func (h *Host) Handle(ctx context.Context, ev push.Event) (push.Decision, error)
 // Wait waits until the Engine has handled the events of all earlier calls for
 // an account. It returns the error of ctx if ctx ends first. If the Engine has
 // refused an event of the account during the call or in the second before, Wait
-// returns that error. The package gives the Engine 30 seconds for an event, and
-// does not repeat it.
+// returns that error. The package gives a cluster 30 seconds for an event.
+//
+// The package does not repeat a refused event. But when the Engine works again,
+// the package corrects its picture of the sessions. If the event had no time or
+// no room, the latest lost message of each chat then notifies all devices.
 //
 // Pending events are lost if the process is killed. So the node of a cluster
 // calls Wait before it confirms a message to its sender. After an error, it can

@@ -100,6 +100,14 @@ func (w *world) want(nodes ...string) {
 	require.ElementsMatch(w, nodes, got)
 }
 
+// forget forgets the notifications so far.
+func (w *world) forget() {
+	synctest.Wait()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.published = nil
+}
+
 // raised returns the events of type E so far.
 func raised[E push.Event](w *world) (list []E) {
 	synctest.Wait()
@@ -339,26 +347,6 @@ func TestNewSessionReplacesOld(t *testing.T) {
 		time.Sleep(time.Hour)
 		w.want()
 		require.Equal(w, []push.SessionClose{{Session: old.ID()}}, raised[push.SessionClose](w))
-	})
-}
-
-// A message without any ID must not be taken for an earlier one with the same
-// text.
-func TestMessagesWithoutID(t *testing.T) {
-	inWorld(t, push.Config{}, func(w *world) {
-		s := w.phone("phone")
-		s.Disconnected()
-		m := el(`<message from="romeo@example.net/a" to="%s"><body>ok</body></message>`, juliet)
-		for range 2 {
-			w.Message(juliet, "", m)
-			s.ToClient(m)
-			w.want("phone")
-		}
-		s.Close()
-		for range 2 {
-			w.Offline(juliet, m)
-			w.want("phone")
-		}
 	})
 }
 

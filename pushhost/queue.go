@@ -4,23 +4,28 @@ import (
 	"bytes"
 	"cmp"
 	"slices"
-	"strconv"
 	"time"
 
 	"github.com/xmpp-push/push"
 )
 
-// queue follows the server's queue of stanzas that a client has not
-// acknowledged (XEP-0198 §4). The stanzas are only parsed when the client is
-// late or disconnected.
+// This file follows the server's queue of stanzas that a client has not
+// acknowledged (XEP-0198 §4).
 //
 // account.mu must be held for the methods in this file, unless their comments
 // say otherwise.
+
+// queue is the part of Session that this file uses.
 type queue struct {
-	// counting is set when stream management is enabled.
+	// counting is set when stream management is enabled. Otherwise the entries
+	// are the messages after which the client has sent nothing.
 	counting bool
-	// acked is the number of stanzas before entries[0], modulo 2^32.
+	// acked is the number of stanzas that the client has acknowledged, modulo
+	// 2^32.
 	acked uint32
+	// forgotten is the number of stanzas between these and entries[0]; see
+	// maxQueue.
+	forgotten uint32
 	// numbered is the number of the latest entry.
 	numbered uint32
 	entries  []entry // oldest first
@@ -34,63 +39,124 @@ type queue struct {
 	// acknowledgement can cover.
 	mayHaveReceived int
 
-	// repeats contains the entries that the server may still send again after a
-	// resumption.
-	repeats []entry
+	// After a resumption, the server may still send repeatsForgotten stanzas
+	// again, and then the entries in repeats.
+	repeatsForgotten uint32
+	repeats          []entry
 	// formerNicks contains nicknames that the user has given up while there
 	// were entries.
 	formerNicks []formerNick
 
+	// awaited is the number of entries that the client was asked to acknowledge.
+	// They are the oldest ones.
+	awaited int
+	// asked is set from an IQ request until the client sends anything.
+	asked bool
+	// deadline is when the client must have done that. It is zero if the client
+	// need not do anything, or is already late.
+	deadline time.Duration
 	// late is set from the deadline until the next acknowledgement.
-	late     bool
-	deadline time.Duration // see Host.now
-	// timer fires at the deadline or earlier. It is not reset for each
-	// acknowledgement, because that is slow.
-	timer        *time.Timer
-	timerRunning bool
+	late bool
 }
 
-// entry is a stanza in a queue.
+// entry is a stanza in a queue. It is read again when the client is late or
+// disconnected.
 type entry struct {
 	Element
-	number uint32
-	kind   push.Kind
+	// message is nil for other stanzas, and if the account had no registration.
+	message  *message
+	sent     time.Duration // the time of ToClient, if there is a message
+	number   uint32
+	kind     push.Kind
+	doubtful bool // see Session.copied
 }
 
-// maxQueue limits the entries of a queue. Beyond it, the oldest are forgotten.
-// Servers end a session earlier, so only one that does not report
-// acknowledgements gets there.
-const maxQueue = 1 << 14
+const (
+	// maxQueue limits the entries of a queue. Beyond it, the oldest are
+	// forgotten, and only counted.
+	maxQueue = 1 << 14
+	// maxUnconfirmed limits the entries without stream management.
+	maxUnconfirmed = 64
+	// writeTimeout is the time after which a connection has failed if a write
+	// has not arrived. Linux gives up after 925 seconds (tcp_retries2 in
+	// Documentation/networking/ip-sysctl.rst).
+	writeTimeout = 16 * time.Minute
+)
 
-// enqueue adds a stanza that the server sends or queues.
-func (s *Session) enqueue(e Element, kind push.Kind) {
-	if !s.counting {
-		s.noteReceived([]entry{{Element: e, kind: kind}})
-		return
+// ackTimeout returns AckTimeout with its default.
+func (h *Host) ackTimeout() time.Duration { return cmp.Or(h.AckTimeout, 30*time.Second) }
+
+// length returns the number of stanzas that the client has not acknowledged.
+func (q *queue) length() uint32 { return q.forgotten + uint32(len(q.entries)) }
+
+// enqueue adds a stanza that the server sends or queues. If e has a message, st
+// is its stanza. enqueue returns an event that the caller must raise, or nil.
+func (s *Session) enqueue(e entry, st *push.Stanza) push.Event {
+	switch {
+	case !s.counting && e.message == nil:
+		return nil
+	case !s.counting:
+		s.confirmOld(e.sent)
+		if len(s.entries) == maxUnconfirmed {
+			s.dequeue(1, false)
+		}
 	}
-	if len(s.entries) >= maxQueue {
+	s.push(e)
+	switch last := len(s.entries) - 1; {
+	case !s.disconnected && !s.late:
+	case e.message == nil || s.reported < last:
+		s.report(s.reported, nil, s.stanzaQueued)
+	default: // there is no need to read the stanza again
+		s.reported++
+		st := s.account.withNicks(*st, s.account.nicksIn)
+		st.ID, st.History = s.name(&s.entries[last]), st.History || e.message.history
+		if s.disconnected {
+			return push.StanzaQueued{Session: s.id, Stanza: st}
+		}
+		return s.ackDelayed([]push.Stanza{st})
+	}
+	return nil
+}
+
+// push appends an entry.
+func (s *Session) push(e entry) {
+	if len(s.entries) == maxQueue {
 		s.dequeue(1, false)
-		s.acked++
+		s.forgotten++
 	}
 	s.numbered++
-	s.entries = append(s.entries, entry{e, s.numbered, kind})
-	switch last := len(s.entries) - 1; {
-	case s.disconnected:
-		s.report(last, s.stanzaQueued)
-	case s.late:
-		s.report(last, s.ackDelayed)
-	case last == 0:
-		s.expectAck()
-	}
+	e.number = s.numbered
+	s.entries = append(s.entries, e)
 }
 
-func (s *Session) stanzaQueued(stanzas []push.Stanza) push.Event {
-	if len(stanzas) == 0 {
-		return nil
+// confirmOld is for a session without stream management. It removes the entries
+// that must have arrived, because the connection has lasted long enough.
+func (s *Session) confirmOld(now time.Duration) {
+	n := 0
+	for n < len(s.entries) && now-s.entries[n].sent >= writeTimeout {
+		n++
 	}
-	return push.StanzaQueued{Session: s.id, Stanza: stanzas[0]}
+	s.dequeue(n, true)
 }
 
+// name returns the ID of an entry's message, and chooses one if necessary.
+func (s *Session) name(e *entry) string {
+	if e.message.id == "" {
+		e.message.id = s.idFor(e.number, e.message.key)
+	}
+	return e.message.id
+}
+
+// stanzaQueued returns the event for a new stanza while the client is
+// disconnected or late. It is called by steps.
+func (s *Session) stanzaQueued(stanzas []push.Stanza, disconnected bool) push.Event {
+	if len(stanzas) == 1 && disconnected {
+		return push.StanzaQueued{Session: s.id, Stanza: stanzas[0]}
+	}
+	return s.ackDelayed(stanzas)
+}
+
+// ackDelayed returns an AckDelayed, or nil if there are no stanzas.
 func (s *Session) ackDelayed(stanzas []push.Stanza) push.Event {
 	if len(stanzas) == 0 {
 		return nil
@@ -98,54 +164,80 @@ func (s *Session) ackDelayed(stanzas []push.Stanza) push.Event {
 	return push.AckDelayed{Session: s.id, Stanzas: stanzas}
 }
 
-// report adds a step that parses s.entries[start:], and raises the result of
-// the function event. The entries before start must have been reported.
-func (s *Session) report(start int, event func([]push.Stanza) push.Event) {
-	a, entries, known := s.account, slices.Clone(s.entries[start:]), s.reported-start
-	formerNicks := s.formerNicks
+// report adds a step that reads s.entries[start:], and appends their stanzas to
+// the argument stanzas. It raises the result of the function event.
+func (s *Session) report(start int, stanzas []push.Stanza, event func([]push.Stanza, bool) push.Event) {
+	a, entries := s.account, s.freeze(s.entries[start:])
+	formerNicks, disconnected := s.formerNicks, s.disconnected
 	s.reported = len(s.entries)
-	a.post(func() push.Event {
-		stanzas := make([]push.Stanza, 0, len(entries))
-		for i, e := range entries {
-			st, isReply := a.host.queuedStanza(a.jid, e)
-			if st.ID == "" {
-				st.ID = s.id.ID + "#" + strconv.FormatUint(uint64(e.number), 10)
-			}
-			if i >= known {
-				s.reportedIDs = append(s.reportedIDs, st.ID)
-			}
-			if !isReply { // nobody else waits for the reply to the client's own request
-				stanzas = append(stanzas, a.withNicks(withFormerNick(st, e.number, formerNicks)))
+	a.post(step{build: func() push.Event {
+		for _, e := range entries {
+			// Nobody else waits for the reply to the client's own request.
+			if st, isReply := s.stanzaOf(e); !isReply {
+				stanzas = append(stanzas, a.withNicks(withFormerNick(st, e.number, formerNicks), a.knownNicks))
 			}
 		}
-		return event(stanzas)
-	})
+		return event(stanzas, disconnected)
+	}})
+}
+
+// frozenEntry is an entry that a step can use without account.mu.
+type frozenEntry struct {
+	entry
+	id      string // of the entry's message
+	history bool
+}
+
+// freeze returns copies of entries for a step.
+func (s *Session) freeze(entries []entry) []frozenEntry {
+	list := make([]frozenEntry, len(entries))
+	for i, e := range entries {
+		if list[i].entry = e; e.message != nil {
+			list[i].id, list[i].history = s.name(&e), e.message.history
+		}
+	}
+	return list
+}
+
+// stanzaOf returns the stanza of an entry with its ID, and whether it is the
+// reply to an IQ. It is called by steps.
+func (s *Session) stanzaOf(e frozenEntry) (st push.Stanza, isReply bool) {
+	st, isReply = s.account.host.queuedStanza(s.id.Account, e.Element, e.kind)
+	if st.ID = cmp.Or(e.id, st.ID); st.ID == "" {
+		st.ID = s.idFor(e.number, contentKey(&st))
+	}
+	st.History = st.History || e.history
+	return st, isReply
 }
 
 // dequeue removes the n oldest entries. The argument received reports whether
 // the client has received them.
 func (s *Session) dequeue(n int, received bool) {
-	if known := min(n, s.reported); known > 0 {
-		s.reported -= known
-		s.account.post(func() push.Event {
-			known := min(known, len(s.reportedIDs))
-			ids := s.reportedIDs[:known:known]
-			if s.reportedIDs = s.reportedIDs[known:]; len(s.reportedIDs) == 0 {
-				s.reportedIDs = nil
-			}
-			if !received {
-				return nil
+	known := min(n, s.reported)
+	s.reported -= known
+	if known > 0 && received {
+		entries := s.freeze(s.entries[:known])
+		s.account.post(step{build: func() push.Event {
+			ids := make([]string, len(entries))
+			for i, e := range entries {
+				if ids[i] = e.id; e.id == "" {
+					st, _ := s.stanzaOf(e)
+					ids[i] = st.ID
+				}
 			}
 			return push.Acknowledged{Session: s.id, IDs: ids}
-		})
+		}})
 	}
-	if received {
-		s.noteReceived(s.entries[:n])
+	for _, e := range s.entries[:n] {
+		if e.message != nil && received {
+			e.message.received = true
+		}
 	}
+	s.awaited = max(s.awaited-n, 0)
 	if n == len(s.entries) {
 		s.repeats, s.formerNicks = nil, nil
 	}
-	for len(s.repeats) > 0 && int32(s.repeats[0].number-s.entries[n].number) < 0 {
+	for len(s.repeats) > 0 && received && int32(s.repeats[0].number-s.entries[n].number) < 0 {
 		s.repeats = s.repeats[1:] // the server has sent it again without ToClient
 	}
 	clear(s.entries[:n])
@@ -159,6 +251,24 @@ func (s *Session) dequeue(n int, received bool) {
 	}
 }
 
+// startCounting is called when stream management begins.
+func (s *Session) startCounting() {
+	if !s.counting {
+		s.dequeue(len(s.entries), true)
+		s.counting, s.numbered = true, 0
+	}
+}
+
+// alive is called when the client has sent something.
+func (s *Session) alive() {
+	if !s.counting {
+		s.dequeue(len(s.entries), true)
+	}
+	if s.asked = false; s.awaited == 0 {
+		s.deadline, s.late = 0, false
+	}
+}
+
 // handleAck handles an <a/> of the client.
 func (s *Session) handleAck(h uint32) {
 	s.check.acknowledged(h)
@@ -168,6 +278,9 @@ func (s *Session) handleAck(h uint32) {
 		s.reconnect(h)
 	} else {
 		s.acknowledge(h)
+	}
+	if s.account.host.Resending != ResendWithToClient {
+		s.repeatsForgotten = 0 // the server has had the time to send them
 	}
 }
 
@@ -179,65 +292,101 @@ func (s *Session) acknowledge(h uint32) {
 	if int32(n) < 0 && s.counting && s.mayHaveReceived < 0 { // an older number that arrives late
 		n, h = 0, s.acked
 	}
-	n = min(n, uint32(len(s.entries)))
+	s.startCounting()
+	// Some clients repeat their number to keep the connection open.
+	if n > 0 || s.late {
+		s.deadline, s.late = 0, false
+	}
+	old := min(n, s.forgotten)
+	s.forgotten -= old
+	n = min(n-old, uint32(len(s.entries)))
 	if s.mayHaveReceived >= 0 {
 		n = min(n, uint32(s.mayHaveReceived))
 	}
 	s.dequeue(int(n), true)
-	s.counting, s.acked, s.mayHaveReceived = true, h, -1
-	s.expectAck()
+	if s.acked, s.mayHaveReceived = h, -1; len(s.entries) == 0 {
+		s.numbered = h
+	}
+	s.startDeadline()
 }
 
-// expectAck gives the client AckTimeout from now on for the next
-// acknowledgement.
+// expectAck is called when the server asks the client to acknowledge all
+// entries.
 func (s *Session) expectAck() {
-	h := s.account.host
-	s.late = false
-	timeout := cmp.Or(h.AckTimeout, 30*time.Second)
-	if timeout < 0 || len(s.entries) == 0 || s.disconnected {
-		return
-	}
-	s.deadline = h.now() + timeout
-	if s.timer == nil {
-		s.timer = time.AfterFunc(timeout, s.checkDeadline)
-	} else if !s.timerRunning {
-		s.timer.Reset(timeout)
-	}
-	s.timerRunning = true
+	s.awaited = len(s.entries)
+	s.startDeadline()
 }
 
-// checkDeadline is called by s.timer. It locks account.mu.
-func (s *Session) checkDeadline() {
-	if !s.lock() {
-		return
+// startDeadline gives the client AckTimeout to do what it was asked to do,
+// unless that time has already begun.
+func (s *Session) startDeadline() {
+	h := s.account.host
+	if s.deadline == 0 && (s.awaited > 0 || s.asked) && s.counting && !s.late && !s.disconnected &&
+		h.ackTimeout() > 0 {
+		s.deadline = h.now() + h.ackTimeout()
+		s.account.tickBy(s.deadline)
 	}
-	defer s.account.mu.Unlock()
-	s.timerRunning = false
-	if s.disconnected || len(s.entries) == 0 {
-		return
-	}
-	if left := s.deadline - s.account.host.now(); left > 0 {
-		s.timer.Reset(left)
-		s.timerRunning = true
-		return
-	}
-	s.late = true
-	s.check.timedOut()
-	s.report(0, s.ackDelayed)
 }
+
+// checkDeadline notifies the device if the client is late.
+func (s *Session) checkDeadline(now time.Duration) {
+	if s.account.isDue(s.deadline, now) {
+		s.deadline, s.late = 0, true
+		s.check.timedOut()
+		s.report(0, nil, func(stanzas []push.Stanza, _ bool) push.Event { return s.ackDelayed(stanzas) })
+	}
+}
+
+// Resending says whether a server calls [Session.ToClient] when it sends the
+// queue of a resumed session again (XEP-0198 §5).
+type Resending uint8
+
+const (
+	// ResendUnknown compares each stanza with the next one of the queue. It can
+	// mistake a new presence or IQ for an equal one in the queue. A later
+	// message then counts as acknowledged too early.
+	ResendUnknown Resending = iota
+	// ResendWithToClient means that the server passes the whole queue to
+	// ToClient again, in order and before any new stanza.
+	ResendWithToClient
+	// ResendWithoutToClient means that the server passes each stanza to
+	// ToClient only once.
+	ResendWithoutToClient
+)
 
 // skipRepeat reports whether e needs no entry, because it is the next stanza of
-// the queue that the server sends again. It releases account.mu while it reads
-// the elements.
-func (s *Session) skipRepeat(e Element) bool {
-	next := s.repeats[0]
-	s.account.mu.Unlock()
-	same := isRepeat(s.id.Account, xmlOf(next.Element), xmlOf(e))
-	s.account.mu.Lock()
+// the queue that the server sends again. If e is a message, st is its stanza.
+// skipRepeat releases account.mu while it reads the elements.
+func (s *Session) skipRepeat(e Element, st *push.Stanza) bool {
+	a := s.account
+	sure := a.host.Resending == ResendWithToClient && !s.disconnected
+	if now := a.host.now(); !sure && st != nil && !hasDelay(st) {
+		isNew := func(m *message) bool { return m.reported && m.isFresh(now) && !m.sentTo.has(s.tag) }
+		if m := a.find(st, now, isNew); m != nil && isNew(m) {
+			return false
+		}
+	}
+	if s.repeatsForgotten > 0 {
+		s.repeatsForgotten--
+		return true
+	}
+	next, same := s.repeats[0], sure
+	if !sure {
+		a.mu.Unlock()
+		same = isRepeat(s.id.Account, xmlOf(next.Element), xmlOf(e))
+		a.mu.Lock()
+	}
 	if same && len(s.repeats) > 0 && s.repeats[0].number == next.number {
 		s.repeats = s.repeats[1:]
 	}
 	return same || s.ended
+}
+
+// expectRepeats is called when the server is about to send the queue again.
+func (s *Session) expectRepeats() {
+	if s.account.host.Resending != ResendWithoutToClient {
+		s.repeatsForgotten, s.repeats = s.forgotten, slices.Clone(s.entries)
+	}
 }
 
 // isRepeat reports whether the stanza again is a repetition of the stanza
@@ -251,53 +400,4 @@ func isRepeat(account string, first, again []byte) bool {
 }
 
 // isDelayed reports whether a stanza has a <delay/> (XEP-0203).
-func isDelayed(data []byte) bool { return bytes.Contains(data, []byte("urn:xmpp:delay")) }
-
-const (
-	// maxReceived is the number of messages in accountState.received at which
-	// they are replaced by their IDs.
-	maxReceived = 16
-	// maxReceivedIDs limits accountState.receivedIDs. If an ID is forgotten, a
-	// device can be notified of a message that it has.
-	maxReceivedIDs = 4096
-)
-
-// noteReceived records that the client has received stanzas. Host.Offline needs
-// to know this only if another session may end with a copy of them.
-func (s *Session) noteReceived(entries []entry) {
-	a := s.account
-	if a.linger == nil &&
-		!slices.ContainsFunc(a.sessions, func(o *Session) bool { return o != s && len(o.entries) > 0 }) {
-		clear(a.received)
-		a.received = a.received[:0]
-		return
-	}
-	for _, e := range entries {
-		if e.kind != push.KindMessage {
-			continue
-		}
-		if a.received = append(a.received, e.Element); len(a.received) == maxReceived {
-			a.identifyReceived()
-		}
-	}
-}
-
-// identifyReceived adds a step that replaces the messages in a.received by
-// their IDs.
-func (a *accountState) identifyReceived() {
-	if len(a.received) == 0 {
-		return
-	}
-	messages := a.received
-	a.received = nil
-	a.post(func() push.Event {
-		if a.receivedIDs == nil || len(a.receivedIDs) >= maxReceivedIDs {
-			a.receivedIDs = make(map[string]bool)
-		}
-		for _, e := range messages {
-			st, _ := a.host.queuedStanza(a.jid, entry{Element: e})
-			a.receivedIDs[st.ID] = true
-		}
-		return nil
-	})
-}
+func isDelayed(data []byte) bool { return bytes.Contains(data, []byte(nsDelay)) }

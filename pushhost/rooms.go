@@ -6,12 +6,15 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/stanzaxml"
 )
 
+// This file follows the rooms that clients have joined.
+//
 // The Engine needs the user's nicknames in a room to recognise the user's own
 // messages, and mentions of the user. A room tells each client its nickname in
 // a presence with status 110 (XEP-0045 §7.2.2). Each client of an account can
@@ -19,6 +22,7 @@ import (
 
 const (
 	nsRoomUser   = "http://jabber.org/protocol/muc#user"
+	nsDelay      = "urn:xmpp:delay"
 	nsOccupantID = "urn:xmpp:occupant-id:0"
 )
 
@@ -29,10 +33,16 @@ const (
 	maxRoomBytes = 512  // the room's address, the nickname and the occupant ID
 )
 
+// historyTime is how long a room may take to send its history to a client that
+// has joined (XEP-0045 §7.2.13).
+const historyTime = 30 * time.Second
+
 // occupant is a client in a room. It is zero if the client has not joined.
 type occupant struct {
 	Nick string `json:"nick"`
 	ID   string `json:"id,omitempty"` // XEP-0421
+	// historyUntil is the time until which the room may send its history.
+	historyUntil time.Duration
 }
 
 // nicknames contains the occupants of all the user's clients in a room.
@@ -51,14 +61,14 @@ func (s *Session) roomPresence(data []byte) {
 		return
 	}
 	from, typ := r.Attr("from"), r.Attr("type")
-	own, id := false, ""
+	own, assigned, id := false, false, ""
 	for range r.Children {
 		switch {
 		case r.Is(nsOccupantID, "occupant-id"):
 			id = r.Attr("id")
 		case r.Is(nsRoomUser, "x"):
 			for range r.Named(nsRoomUser, "status") {
-				own = own || r.Attr("code") == "110"
+				own, assigned = own || r.SharedAttr("code") == "110", assigned || r.SharedAttr("code") == "210"
 			}
 		}
 	}
@@ -67,13 +77,37 @@ func (s *Session) roomPresence(data []byte) {
 		return
 	}
 	defer s.account.mu.Unlock()
+	o, joined := s.rooms[room]
+	asked := nick == s.joining[room] || assigned && s.joining[room] != ""
 	switch {
-	case typ == "" && own:
-		s.setRoom(strings.Clone(room), occupant{strings.Clone(nick), strings.Clone(id)})
+	// Tigase also sends the status 110 about the account's other clients
+	// (PresenceModule.java of tigase-muc). So a client that is in the room only
+	// gets a nickname that it has asked for.
+	case typ == "" && own && (!joined || asked || nick == o.Nick):
+		if asked {
+			delete(s.joining, room)
+		}
+		if !joined || asked {
+			o.historyUntil = s.account.host.now() + historyTime
+		}
+		s.setRoom(strings.Clone(room), occupant{strings.Clone(nick), strings.Clone(id), o.historyUntil})
 	// The presence about a destroyed room has no status (XEP-0045 §10.9).
 	case typ == "unavailable" && s.rooms[room].Nick == nick:
 		s.setRoom(room, occupant{})
 	}
+}
+
+// askForNick records a presence of the client to an address, which can be that
+// of an occupant (XEP-0045 §7.2.1, §7.6). account.mu must be held.
+func (s *Session) askForNick(to string) {
+	room, nick, _ := strings.Cut(strings.Clone(to), "/")
+	if nick == "" || len(to) > maxRoomBytes || s.rooms[room].Nick == nick {
+		return
+	}
+	if s.joining == nil || len(s.joining) >= maxRooms {
+		s.joining = make(map[string]string)
+	}
+	s.joining[room] = nick
 }
 
 // setRoom records that the client has joined or left a room. account.mu must be
@@ -94,18 +128,13 @@ func (s *Session) setRoom(room string, o occupant) {
 		s.rooms[room] = o
 	}
 	a := s.account
-	var all nicknames
 	for _, s := range a.sessions {
 		if joined && len(s.entries) > 0 && len(s.formerNicks) < maxRooms {
 			s.formerNicks = append(s.formerNicks, formerNick{room + "/" + old.Nick, s.numbered})
 		}
-		if o, ok := s.rooms[room]; ok && !slices.Contains(all.nicks, o.Nick) {
-			all = nicknames{append(all.nicks, o.Nick), cmp.Or(all.occupantID, o.ID)}
-		}
 	}
-	a.post(func() push.Event {
-		a.mu.Lock()
-		defer a.mu.Unlock()
+	all := a.nicksIn(room)
+	change := step{begin: func() {
 		switch {
 		case all.nicks == nil:
 			delete(a.rooms, room)
@@ -114,11 +143,29 @@ func (s *Session) setRoom(room string, o occupant) {
 		default:
 			a.rooms[room] = all
 		}
-		if !a.host.hasChatHook {
-			return nil
+	}}
+	if a.host.hasChatHook {
+		change.event = push.ChatChanged{Account: a.jid, Chat: room}
+	}
+	a.post(change)
+}
+
+// nicksIn returns the user's current nicknames in a room. a.mu must be held.
+func (a *accountState) nicksIn(room string) (all nicknames) {
+	for _, s := range a.sessions {
+		if o, ok := s.rooms[room]; ok && !slices.Contains(all.nicks, o.Nick) {
+			all = nicknames{append(all.nicks, o.Nick), cmp.Or(all.occupantID, o.ID)}
 		}
-		return push.ChatChanged{Account: a.jid, Chat: room}
-	})
+	}
+	return all
+}
+
+// knownNicks returns the user's nicknames in a room at the time of the running
+// step. It locks a.mu.
+func (a *accountState) knownNicks(room string) nicknames {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.rooms[room]
 }
 
 // formerNick is an address in a room that the user had until the entry with the
@@ -151,63 +198,60 @@ func isFromRoom(account string, st *push.Stanza) bool {
 	return st.Type == push.MessageGroupchat && st.From != "" && addr.Bare(st.From) != account
 }
 
-// joined returns the IDs of the sessions that receive a room's message. a.mu
+// roomMessage records a message of a room, and returns its event or nil. a.mu
 // must be held.
-func (a *accountState) joined(st *push.Stanza) (ids []string) {
+func (a *accountState) roomMessage(st *push.Stanza) push.Event {
+	now := a.host.now()
+	m, isNew := a.called(st, now)
+	if !isNew {
+		return nil
+	}
+	// The clients of MIX and MUC/Sub do not join. Their server passes each
+	// message on to them (XEP-0405 §2.2).
+	toAll := strings.Contains(st.XML, "urn:xmpp:mix:core:") || strings.Contains(st.XML, "urn:xmpp:mucsub:")
+	var joined []*Session
 	for _, s := range a.sessions {
-		if _, ok := s.rooms[addr.Bare(st.From)]; ok || s.jid == st.To {
-			ids = append(ids, s.id.ID)
+		o, ok := s.rooms[addr.Bare(st.From)]
+		if ok || toAll || s.jid == st.To || m.sentTo.has(s.tag) {
+			joined = append(joined, s)
+		}
+		// In a room that is not anonymous, Openfire names the sender and not the
+		// room in the <delay/> of the history (MUCRoomHistory.java).
+		if now < o.historyUntil && s.jid == st.To && hasDelay(st) {
+			m.history, st.History = true, true
 		}
 	}
-	return ids
+	st.ID = a.name(m, joined)
+	ev := push.RoomMessage{Account: a.jid, Stanza: a.withNicks(*st, a.nicksIn)}
+	for _, s := range joined {
+		ev.Joined = append(ev.Joined, s.id.ID)
+		s.expect(m, &ev.Stanza, now)
+	}
+	return ev
 }
 
-// maxRoomIDs limits accountState.roomIDs. The copies of a message arrive one
-// after another.
-const maxRoomIDs = 16
-
-// isCopy records the ID of a room's message, and reports whether it was known.
-// A room sends a copy to each of the account's clients (XEP-0045 §7.4), but the
-// Engine expects one RoomMessage. It is called by steps.
-func (a *accountState) isCopy(id string) bool {
-	if slices.Contains(a.roomIDs, id) {
-		return true
-	}
-	if len(a.roomIDs) == maxRoomIDs {
-		a.roomIDs = slices.Delete(a.roomIDs, 0, 1)
-	}
-	a.roomIDs = append(a.roomIDs, id)
-	return false
-}
-
-// addNicks adds the user's nicknames in a room to info, and reports whether
-// there are any.
-func (a *accountState) addNicks(info *push.ChatInfo, room string) bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	all, ok := a.rooms[room]
+// addTo adds the nicknames to info.
+func (all nicknames) addTo(info *push.ChatInfo) {
 	for _, nick := range all.nicks {
 		if info.Nick = cmp.Or(info.Nick, nick); !slices.Contains(info.Nicks, nick) {
 			info.Nicks = append(slices.Clip(info.Nicks), nick)
 		}
 	}
 	info.OccupantID = cmp.Or(info.OccupantID, all.occupantID)
-	return ok
 }
 
-// withNicks returns st with the user's nicknames in Stanza.Info. The Engine
-// calls no hooks for a stanza with Info. So if the server has hooks, the
-// nicknames are added to their results instead.
-func (a *accountState) withNicks(st push.Stanza) push.Stanza {
+// withNicks returns st with the user's nicknames in Stanza.Info. The function
+// nicks returns those of a room. The Engine calls no hooks for a stanza with
+// Info. So if the server has hooks, the nicknames are added to their results
+// instead.
+func (a *accountState) withNicks(st push.Stanza, nicks func(room string) nicknames) push.Stanza {
 	if st.Kind != push.KindMessage || st.Info == nil && a.host.hasChatHook {
 		return st
 	}
-	var info push.ChatInfo
-	if st.Info != nil {
-		info = *st.Info
-	}
-	if a.addNicks(&info, st.Chat(a.jid)) {
-		st.Info = new(info)
+	if all := nicks(st.Chat(a.jid)); all.nicks != nil {
+		info := *cmp.Or(st.Info, new(push.ChatInfo))
+		all.addTo(&info)
+		st.Info = &info
 	}
 	return st
 }
@@ -224,7 +268,7 @@ func (c chats) Chat(ctx context.Context, account, chat string) (info push.ChatIn
 		info, err = c.server.Chat(ctx, account, chat)
 	}
 	if a := c.host.loadAccount(account); a != nil {
-		a.addNicks(&info, chat)
+		a.knownNicks(chat).addTo(&info)
 	}
 	return info, err
 }

@@ -424,6 +424,7 @@ func TestStrictNamesTheCall(t *testing.T) {
 					return
 				}
 				require.ErrorIs(t, err, push.ErrMisuse)
+				requireAccounts(t, s.host)
 				require.ErrorContains(t, err, ": "+want+" (")
 			})
 		})

@@ -1,19 +1,24 @@
 package pushhost
 
 import (
+	"bytes"
 	"context"
 	"crypto/rand"
 	"errors"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"mellium.im/xmpp/stanza"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
+	parts "github.com/xmpp-push/push/internal/message"
 	"github.com/xmpp-push/push/internal/stanzaxml"
 )
+
+// This file contains what a server reports about a client's stream.
 
 const (
 	nsSM    = "urn:xmpp:sm:3"
@@ -53,10 +58,9 @@ type Session struct {
 	account *accountState
 	id      push.SessionID
 	jid     string        // in prepared form
+	client  string        // Client.ID
 	check   *sessionCheck // nil without Config.Strict
-
-	// reportedIDs contains the IDs of queue[:reported]. Only steps use it.
-	reportedIDs []string
+	tag     uint8         // differs from the tags of the account's other sessions
 
 	// account.mu guards the fields below.
 	ended        bool
@@ -66,6 +70,9 @@ type Session struct {
 	away, dnd    bool // the client's presence
 	// rooms contains the rooms that the client has joined, by bare JID.
 	rooms map[string]occupant
+	// joining contains the nicknames that the client has asked rooms for.
+	joining map[string]string
+	missed  []missed // oldest first
 	queue
 }
 
@@ -82,17 +89,18 @@ func (h *Host) Open(c Client) *Session {
 	if h.isOff() {
 		return nil
 	}
-	s := &Session{jid: addr.Spelled(c.JID), id: push.SessionID{Account: accountOf(c.JID), ID: rand.Text()}}
+	s := &Session{jid: addr.Spelled(c.JID), client: c.ID}
+	s.id = push.SessionID{Account: accountOf(c.JID), ID: rand.Text()}
 	s.mayHaveReceived = -1
 	s.check = h.strict.open(s, &c)
 	var saved state
-	var entries []entry
+	var entries []savedEntry
 	if c.State != nil {
-		saved, entries = s.decode(&c)
+		saved, entries = s.decode(h, &c)
 	}
 	a := h.lock(s.id.Account)
 	if a == nil {
-		h.strict.afterClose("Open")
+		h.strict.afterClose(s.id.Account, "Open")
 		return nil
 	}
 	defer a.mu.Unlock()
@@ -107,6 +115,7 @@ func (h *Host) Open(c Client) *Session {
 		a.sessions[i].check.replaced()
 		a.sessions[i].end(true)
 	}
+	s.tag = a.freeTag()
 	a.sessions = append(a.sessions, s)
 	if c.State != nil {
 		s.restore(&c, &saved, entries)
@@ -139,16 +148,17 @@ func (s *Session) lock() bool {
 }
 
 // ToClient reports one element that the server sends to the client, or queues
-// for it while it is disconnected. Call it for all stanzas, and for <enabled/>
-// of stream management or the <success/> that contains it. Other elements are
-// ignored.
+// for it while it is disconnected. Call it for all stanzas, and for <r/> and
+// <enabled/> of stream management, or the <success/> that contains <enabled/>.
+// Other elements are ignored.
 //
 // The calls must have the order in which the client receives the elements. Each
 // must come before the client's acknowledgement reaches FromClient, so call
 // ToClient before the element is written. If the server holds a stanza back
 // (XEP-0352), call ToClient when the stanza is released. If such a stanza is in
 // the server's queue from the beginning, pass a [Parsed] that sets Stanza.Held.
-// After Resumed, the server can send its queue again with or without ToClient.
+// After Resumed, the server can send its queue again with or without ToClient;
+// see [Resending].
 //
 // ToClient keeps e, and can read it later from another goroutine. So e must not
 // change afterwards, and neither must memory that it shares with other
@@ -160,28 +170,70 @@ func (s *Session) ToClient(e Element) {
 	if s.check != nil {
 		defer s.check.toClient(e)()
 	}
+	a, h := s.account, s.account.host
 	kind, name := kindOf(e)
+	var st *push.Stanza
+	// Servers need not request acknowledgements for other stanzas than messages.
+	needsAck := kind == push.KindMessage
 	switch kind {
 	case push.KindNonza:
-		if (name == "enabled" || name == "success" || name == "bound") && enablesSM(xmlOf(e)) &&
-			s.lock() {
-			s.counting = true
-			s.account.mu.Unlock()
-		}
+		s.nonzaToClient(e, name)
 		return
 	case push.KindPresence:
-		s.roomPresence(xmlOf(e))
+		data := xmlOf(e)
+		s.roomPresence(data)
+		needsAck = !h.seesRequests.Load() && bytes.Contains(data, []byte("subscribe")) &&
+			tagOf(data).typ == "subscribe"
+	case push.KindMessage:
+		if !h.ignores(a.jid) {
+			read, _ := h.queuedStanza(a.jid, e, kind)
+			st = &read
+		}
 	default:
 	}
 	if !s.lock() {
 		return
 	}
-	if len(s.repeats) > 0 && s.skipRepeat(e) {
-		s.account.mu.Unlock()
+	if (len(s.repeats) > 0 || s.repeatsForgotten > 0) && s.skipRepeat(e, st) {
+		a.mu.Unlock()
 		return
 	}
-	s.enqueue(e, kind)
-	s.account.mu.Unlock()
+	ev := s.enqueue(s.entryOf(e, kind, st, false), st)
+	if s.asked = s.asked || name == "request"; needsAck {
+		s.awaited = len(s.entries)
+	}
+	s.startDeadline()
+	a.raiseAndUnlock(ev)
+}
+
+// entryOf returns the entry for a stanza to the client. st is nil unless the
+// stanza is a message that was read. account.mu must be held.
+func (s *Session) entryOf(e Element, kind push.Kind, st *push.Stanza, restoring bool) entry {
+	n := entry{Element: e, kind: kind}
+	if st != nil && st.History {
+		s.fetched(st.XML)
+	} else if st != nil {
+		n.sent = s.account.host.now()
+		n.message, n.doubtful = s.copied(st, n.sent, restoring)
+	}
+	return n
+}
+
+// nonzaToClient handles an element of the server that is not a stanza.
+func (s *Session) nonzaToClient(e Element, name string) {
+	enables := (name == "enabled" || name == "success" || name == "bound") && enablesSM(xmlOf(e))
+	if !enables && name != "r" || !s.lock() {
+		return
+	}
+	defer s.account.mu.Unlock()
+	if enables {
+		s.startCounting()
+		return
+	}
+	if h := s.account.host; !h.seesRequests.Load() {
+		h.seesRequests.Store(true)
+	}
+	s.expectAck()
 }
 
 // enablesSM reports whether an element starts stream management. With Bind 2,
@@ -219,15 +271,20 @@ func (s *Session) FromClient(e Element) *push.Answer {
 	}
 	data := xmlOf(e)
 	s.check.fromClient(data)
-	switch kind, name := kindOf(XML(data)); kind {
+	if s.lock() {
+		s.alive()
+		s.account.mu.Unlock()
+	}
+	switch kind, name := kindOfText(data); kind {
 	case push.KindIQ:
 		if answer := s.answer(data); answer != nil {
 			return answer
 		}
 		fallthrough
 	case push.KindMessage:
-		if ev, err := push.ParseDisplayed(s.id, data); err == nil {
-			s.raise(ev)
+		if ev, err := push.ParseDisplayed(s.id, data); err == nil && s.lock() {
+			s.account.read(ev.Chat, ev.UpTo)
+			s.account.raiseAndUnlock(ev)
 		}
 	case push.KindPresence:
 		s.presence(data)
@@ -237,14 +294,6 @@ func (s *Session) FromClient(e Element) *push.Answer {
 		}
 	}
 	return nil
-}
-
-// raise raises ev, unless the session has ended.
-func (s *Session) raise(ev push.Event) {
-	if s.lock() {
-		s.account.raise(ev)
-		s.account.mu.Unlock()
-	}
 }
 
 // answer returns the answer to an IQ, or nil if the IQ is not a request for
@@ -278,9 +327,11 @@ func (s *Session) nonza(data []byte) {
 	switch {
 	case !r.Open():
 	case r.Is(nsCSI, "active"):
-		s.raise(push.SessionActive{Session: s.id})
+		if s.lock() {
+			s.account.raiseAndUnlock(push.SessionActive{Session: s.id})
+		}
 	case r.Is(nsSM, "a") || r.Is(nsSM2, "a"):
-		if h, err := strconv.ParseUint(r.Attr("h"), 10, 32); err == nil && s.lock() {
+		if h, err := strconv.ParseUint(strings.TrimSpace(r.SharedAttr("h")), 10, 32); err == nil && s.lock() {
 			s.handleAck(uint32(h))
 			s.account.mu.Unlock()
 		}
@@ -295,7 +346,7 @@ func (s *Session) presence(data []byte) {
 	}
 	to, typ, show := r.Attr("to"), r.Attr("type"), ""
 	for range r.Children {
-		if r.Is("", "show") || r.Is("jabber:client", "show") {
+		if r.Local == "show" && parts.IsStanzaNS(r.Space) {
 			show, _ = r.Text(16)
 		}
 	}
@@ -309,8 +360,12 @@ func (s *Session) presence(data []byte) {
 	case typ == "unavailable": // the server passes it on to all rooms (RFC 6121 §4.6.3)
 		s.leaveRooms()
 		s.setPresence(false, false)
+		s.check.setAvailable(false)
 	case typ == "" && to == "":
 		s.setPresence(show == "away" || show == "xa", show == "dnd")
+		s.check.setAvailable(!bytes.Contains(data, []byte("priority>-")))
+	case typ == "":
+		s.askForNick(addr.Spelled(to))
 	}
 }
 
@@ -335,7 +390,8 @@ func (s *Session) Disconnected() {
 	defer s.account.mu.Unlock()
 	s.check.disconnected()
 	if !s.counting { // the client's next h will tell where it is
-		s.counting, s.mayHaveReceived = true, 0
+		s.startCounting()
+		s.mayHaveReceived = 0
 	}
 	s.hibernate()
 }
@@ -345,10 +401,16 @@ func (s *Session) hibernate() {
 	if s.disconnected {
 		return
 	}
-	s.disconnected, s.repeats = true, nil
-	s.sentBeforeLoss = s.acked + uint32(len(s.entries))
-	s.report(0, func(stanzas []push.Stanza) push.Event {
-		return push.HibernationStart{Session: s.id, Stanzas: stanzas}
+	missed, inRoom := s.takeMissed(), push.FactOf(len(s.rooms) > 0)
+	s.disconnected, s.deadline, s.late = true, 0, false
+	s.sentBeforeLoss = s.acked + s.length()
+	// A server that is sending the queue again may finish that.
+	if s.account.host.Resending != ResendWithToClient {
+		s.repeats = nil
+	}
+	s.repeatsForgotten = 0
+	s.report(0, missed, func(stanzas []push.Stanza, _ bool) push.Event {
+		return push.HibernationStart{Session: s.id, Stanzas: stanzas, InRoom: inRoom}
 	})
 }
 
@@ -361,7 +423,7 @@ func (s *Session) Resumed(h uint32) {
 	defer s.account.mu.Unlock()
 	s.check.resumed(h)
 	s.reconnect(h)
-	s.repeats = slices.Clone(s.entries)
+	s.expectRepeats()
 }
 
 // reconnect marks the session as connected, and handles the client's number of
@@ -370,6 +432,8 @@ func (s *Session) reconnect(h uint32) {
 	s.disconnected, s.restored = false, false
 	s.account.raise(push.HibernationEnd{Session: s.id})
 	s.acknowledge(h)
+	s.asked, s.deadline = false, 0
+	s.expectAck()
 }
 
 // Close reports that the session has ended: the client has logged out, its
@@ -377,6 +441,10 @@ func (s *Session) reconnect(h uint32) {
 // in time. If the client has not acknowledged a message, its device is
 // notified. Call Close before the server delivers the session's queue elsewhere
 // or stores it offline. Later calls of the session's methods have no effect.
+//
+// Without stream management, a message counts as acknowledged when the client
+// sends anything after it, or after 16 minutes. So pass the end tag of the
+// client's stream to FromClient if the client logs out.
 //
 // If the server notices late that a session has expired, archived messages
 // notify the device with a delay of two seconds until then.
@@ -397,9 +465,16 @@ func (s *Session) Close() {
 // end ends the session. If notify is set, the device is notified of the
 // messages that it has not acknowledged. account.mu must be held.
 func (s *Session) end(notify bool) {
+	a, now := s.account, s.account.host.now()
+	if !s.counting {
+		s.confirmOld(now)
+	}
+	if notify {
+		s.reportMissed(s.takeMissed())
+	}
 	if notify && !s.disconnected && len(s.entries) > 0 {
 		s.check.unacknowledged()
-		s.report(0, func(stanzas []push.Stanza) push.Event {
+		s.report(0, nil, func(stanzas []push.Stanza, _ bool) push.Event {
 			// Other stanzas end with the session, so the device cannot fetch
 			// them.
 			return s.ackDelayed(slices.DeleteFunc(stanzas, func(st push.Stanza) bool {
@@ -407,10 +482,13 @@ func (s *Session) end(notify bool) {
 			}))
 		})
 	}
-	if len(s.entries) > 0 {
-		s.account.stay()
+	for _, e := range s.entries {
+		if e.message != nil {
+			e.message.left = true
+			a.remember(e.message, now+leftFor)
+		}
 	}
-	s.account.raise(push.SessionClose{Session: s.id})
+	a.post(step{event: push.SessionClose{Session: s.id}, closes: s})
 	s.leaveRooms()
 	s.stored = false
 	s.remove()
@@ -421,8 +499,7 @@ func (s *Session) end(notify bool) {
 func (s *Session) remove() {
 	a := s.account
 	a.sessions = slices.DeleteFunc(a.sessions, func(o *Session) bool { return o == s })
-	if s.timer != nil {
-		s.timer.Stop()
+	if s.ended, s.repeats, s.missed = true, nil, nil; !s.stored { // State still needs the entries
+		s.entries, s.reported = nil, 0
 	}
-	s.ended, s.entries, s.repeats, s.reported = true, nil, nil, 0
 }

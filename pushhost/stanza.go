@@ -1,15 +1,18 @@
 package pushhost
 
 import (
-	"bytes"
-	"crypto/rand"
+	"cmp"
 	"crypto/sha256"
 	"encoding/base64"
 	"strings"
+	"sync"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/names"
 )
+
+// This file turns elements into values of push.Stanza.
 
 const nsStanzaID = "urn:xmpp:sid:0"
 
@@ -19,12 +22,16 @@ const nsStanzaID = "urn:xmpp:sid:0"
 // counts as important.
 func Read(account string, stanza XML) push.Stanza {
 	st, _ := read(accountOf(account), stanza)
+	if st.ID == "" && st.Kind == push.KindMessage {
+		st.ID = contentID(&st)
+	}
 	return st
 }
 
-// read implements Read. It also returns why the stanza is unreadable.
+// read returns the stanza in data, and why it is unreadable. The stanza has an
+// ID only if an archive or a room has given it one.
 func read(account string, data []byte) (push.Stanza, error) {
-	st, err := push.ParseStanza("", data)
+	st, err := direct.Parse(account, data)
 	if err != nil {
 		t := tagOf(data)
 		kind, _ := kindOfName([]byte(t.name))
@@ -33,72 +40,88 @@ func read(account string, data []byte) (push.Stanza, error) {
 		if kind == push.KindMessage && st.Type != push.MessageError {
 			st.Class = push.ClassImportant // the server delivers it, so the user may want to know
 		}
-	} else if st.Kind == push.KindMessage {
-		st.XML = string(data)
 	}
-	identify(&st, account, data)
+	useRoomID(account, &st)
 	return st, err
 }
 
+// useRoomID sets the ID of st to the one that its room has given it, and
+// reports whether there is one.
+func useRoomID(account string, st *push.Stanza) bool {
+	if !isFromRoom(account, st) || st.Details == nil || st.Details.RoomID == "" {
+		return false
+	}
+	// Two rooms can choose the same ID.
+	st.ID, st.Archived = addr.Bare(st.From)+"#"+st.Details.RoomID, false
+	return true
+}
+
+// lastRead is a message that Host.Message has read. Most copies have the same
+// text, and need not be read again.
+type lastRead struct {
+	mu      sync.Mutex
+	account string
+	stanza  push.Stanza
+}
+
+// maxLastRead limits the text of a lastRead.
+const maxLastRead = 16 << 10
+
 // stanza returns the push.Stanza of an element for an account. Its ID is empty
-// if nothing identifies the stanza.
-func (h *Host) stanza(account string, e Element) push.Stanza {
+// if only the content identifies the stanza. The argument isCopy is set for
+// elements that have probably been passed to Host.Message.
+func (h *Host) stanza(account string, e Element, isCopy bool) (st push.Stanza) {
 	if p, ok := e.(Parsed); ok {
-		st := p.Stanza(account)
-		if st.ID == "" && st.Kind == push.KindMessage {
-			identify(&st, account, xmlOf(e))
+		st = p.Stanza(account)
+		switch {
+		case st.Kind != push.KindMessage:
+		case st.ID == "" && !useRoomID(account, &st):
+			st.ID = push.ArchiveID(account, xmlOf(e))
+			st.Archived = st.Archived || st.ID != ""
+		case !st.Archived && st.ID == contentID(&st): // the result of Read
+			st.ID = ""
 		}
 		return st
 	}
-	st, err := read(account, xmlOf(e))
+	data, last := xmlOf(e), &h.lastRead[names.Hash(account)%uint64(len(h.lastRead))]
+	if isCopy {
+		last.mu.Lock()
+		found := last.account == account && last.stanza.XML == string(data)
+		st = last.stanza
+		if last.mu.Unlock(); found {
+			return st
+		}
+	}
+	st, err := read(account, data)
 	if err != nil {
-		h.strict.unreadable(err)
+		h.strict.unreadable(account, err)
+	} else if st.XML != "" && len(st.XML) <= maxLastRead {
+		last.mu.Lock()
+		last.account, last.stanza = account, st
+		last.mu.Unlock()
 	}
 	return st
 }
 
-// queuedStanza returns the push.Stanza of an entry, and whether it is the reply
-// to an IQ. It is called by steps. If the server's code panics, a message
-// counts as important.
-func (h *Host) queuedStanza(account string, e entry) (st push.Stanza, isReply bool) {
+// queuedStanza returns the push.Stanza of an element for a client, and whether
+// it is the reply to an IQ. If the server's code panics, a message counts as
+// important.
+func (h *Host) queuedStanza(account string, e Element, kind push.Kind) (st push.Stanza, isReply bool) {
 	if h.hostCode.Guard(func() error {
-		if e.kind == push.KindIQ {
-			typ := tagOf(xmlOf(e.Element)).typ
+		if kind == push.KindIQ {
+			typ := tagOf(xmlOf(e)).typ
 			if isReply = typ == "result" || typ == "error"; isReply {
 				return nil
 			}
 		}
-		st = h.stanza(account, e.Element)
+		st = h.stanza(account, e, kind == push.KindMessage)
 		return nil
 	}) != nil {
-		if st.Kind = e.kind; e.kind == push.KindMessage {
+		if st.Kind = kind; kind == push.KindMessage {
 			st.Class = push.ClassImportant
 		}
 	}
 	return st, isReply
-}
-
-// identify sets the ID of a message, so that all its copies have the same one.
-// The argument data is the XML of the message.
-//
-// A message with neither a <stanza-id/> nor an attribute id gets no ID. Its
-// text alone could be that of an earlier message, and it would then notify
-// nobody.
-func identify(st *push.Stanza, account string, data []byte) {
-	if st.Kind != push.KindMessage {
-		return
-	}
-	if isFromRoom(account, st) && st.Details != nil && st.Details.RoomID != "" {
-		st.ID = addr.Bare(st.From) + "#" + st.Details.RoomID // two rooms can choose the same ID
-		return
-	}
-	if bytes.Contains(data, []byte(nsStanzaID)) {
-		if st.ID = push.ArchiveID(account, data); st.ID != "" {
-			st.Archived = true
-			return
-		}
-	}
-	st.ID = contentID(st)
 }
 
 // contentID returns an ID that consists of the sender, the attribute id and the
@@ -111,17 +134,17 @@ func contentID(st *push.Stanza) string {
 	return base64.RawURLEncoding.EncodeToString(sum[:15])
 }
 
+// hasDelay is isDelayed for a message that was read.
+func hasDelay(st *push.Stanza) bool { return strings.Contains(st.XML, nsDelay) }
+
+// isOwn reports whether the account has sent st.
+func isOwn(account string, st *push.Stanza) bool {
+	return addr.Bare(st.From) == account || st.From == "" && addr.Bare(cmp.Or(st.To, account)) != account
+}
+
 // isCarbonCopy reports whether the server has wrapped a message for one of the
 // account's clients (XEP-0280 §7, §8). Only the server sends from the bare JID.
 func isCarbonCopy(account, message string) bool {
 	return strings.Contains(message, "urn:xmpp:carbons:2") &&
 		strings.Contains(message, "urn:xmpp:forward:0") && addr.Same(tagOf([]byte(message)).from, account)
-}
-
-// orRandom returns id, or a new ID if id is empty.
-func orRandom(id string) string {
-	if id == "" {
-		return rand.Text()
-	}
-	return id
 }

@@ -5,9 +5,13 @@ import (
 	"encoding/json"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/shortcut"
 )
+
+// This file lets a session continue in another process.
 
 // state is the result of Session.State, as JSON. Servers store it, so fields
 // can be added, but not changed.
@@ -18,6 +22,16 @@ type state struct {
 	Away      bool                `json:"away,omitempty"`
 	DND       bool                `json:"dnd,omitempty"`
 	Rooms     map[string]occupant `json:"rooms,omitempty"`
+	// IDs contains the IDs that the package has chosen for messages in the
+	// queue, by their numbers.
+	IDs map[uint32]string `json:"ids,omitempty"`
+}
+
+// savedEntry is a stanza of Client.Queue.
+type savedEntry struct {
+	Element
+	kind   push.Kind
+	stanza *push.Stanza // nil unless it is a message
 }
 
 // State returns what the package needs to continue the session after a restart;
@@ -26,6 +40,10 @@ type state struct {
 // The state changes with the client's presence, with a room's presence about
 // the client, and with Disconnected and Resumed. Store it after these. With an
 // older state, the client may count as being in a room that it has left.
+//
+// If messages are not archived, also store the state when the server stops.
+// Otherwise a message that waits for several devices can notify one of them
+// again after the restart.
 //
 // Once State has been called, [Host.Close] does not end the session, and State
 // can be called after that. State returns nil if the session has ended.
@@ -53,6 +71,7 @@ func (s *Session) Move() []byte {
 	}
 	s.check.released(false)
 	data := s.encode(true)
+	s.reportMissed(s.takeMissed())
 	s.end(false)
 	s.account.mu.Unlock()
 	_ = s.account.wait(context.Background()) // each event has a time limit
@@ -61,15 +80,21 @@ func (s *Session) Move() []byte {
 
 // encode returns the session's state. account.mu must be held.
 func (s *Session) encode(moved bool) []byte {
+	ids := make(map[uint32]string)
+	for i := range s.entries {
+		if e := &s.entries[i]; s.counting && e.message != nil && strings.HasPrefix(s.name(e), shortcut.IDPrefix) {
+			ids[s.acked+s.forgotten+uint32(i)+1] = e.message.id
+		}
+	}
 	data, _ := json.Marshal(state{
-		ID: s.id.ID, Connected: !s.disconnected, Moved: moved, Away: s.away, DND: s.dnd, Rooms: s.rooms,
+		ID: s.id.ID, Connected: !s.disconnected, Moved: moved, Away: s.away, DND: s.dnd, Rooms: s.rooms, IDs: ids,
 	})
 	return data
 }
 
 // decode returns the state and the queue of a session that continues, and sets
 // the session's ID. If the state is unusable, decode returns the zero state.
-func (s *Session) decode(c *Client) (saved state, entries []entry) {
+func (s *Session) decode(h *Host, c *Client) (saved state, entries []savedEntry) {
 	if len(c.State) > 0 && (json.Unmarshal(c.State, &saved) != nil || saved.ID == "" || len(saved.ID) > 64) {
 		s.check.unusableState()
 		saved = state{}
@@ -78,40 +103,54 @@ func (s *Session) decode(c *Client) (saved state, entries []entry) {
 		s.id.ID = saved.ID
 	}
 	for _, e := range c.Queue {
-		if kind, _ := kindOf(e); kind != push.KindNonza {
-			entries = append(entries, entry{Element: e, kind: kind})
+		n := savedEntry{Element: e}
+		if n.kind, _ = kindOf(e); n.kind == push.KindMessage {
+			st, _ := h.queuedStanza(s.id.Account, e, n.kind)
+			n.stanza = &st
+		}
+		if n.kind != push.KindNonza {
+			entries = append(entries, n)
 		}
 	}
 	return saved, entries
 }
 
-// restore raises the events for a session that continues. account.mu must be
-// held.
-func (s *Session) restore(c *Client, saved *state, entries []entry) {
-	s.counting, s.acked, s.numbered = true, c.Acked, c.Acked
-	s.disconnected, s.restored = !saved.Connected, true
+// restoredEvent returns the event that tells the Engine about the session.
+// account.mu must be held.
+func (s *Session) restoredEvent() push.Event {
 	// The server may have been advised to keep the session for longer. If not,
 	// the Engine only advises the normal time once more.
-	s.account.raise(push.SessionRestored{
-		Session: s.id, JID: s.jid, Client: c.ID, Hibernated: s.disconnected, Extended: s.disconnected,
-	})
-	s.setPresence(saved.Away, saved.DND)
+	return push.SessionRestored{
+		Session: s.id, JID: s.jid, Client: s.client, Hibernated: s.disconnected, Extended: s.disconnected,
+		InRoom: push.FactOf(len(s.rooms) > 0),
+	}
+}
+
+// restore raises the events for a session that continues. account.mu must be
+// held.
+func (s *Session) restore(c *Client, saved *state, entries []savedEntry) {
+	s.counting, s.acked, s.numbered = true, c.Acked, c.Acked
+	s.disconnected, s.restored = !saved.Connected, true
 	for _, room := range slices.Sorted(maps.Keys(saved.Rooms)) {
 		s.setRoom(room, saved.Rooms[room])
 	}
+	s.account.raise(s.restoredEvent())
+	s.setPresence(saved.Away, saved.DND)
 	for _, e := range entries {
-		s.numbered++
-		e.number = s.numbered
-		s.entries = append(s.entries, e)
+		n := entry{Element: e.Element, kind: e.kind}
+		if n.message = s.restoredCopy(e.stanza, saved.IDs[s.numbered+1]); n.message == nil {
+			n = s.entryOf(e.Element, e.kind, e.stanza, true)
+		}
+		s.push(n)
 		// After a restart, the Engine may have lost the notification. It knows
 		// the stanza if it has not.
 		if s.disconnected && !saved.Moved {
-			s.report(len(s.entries)-1, s.stanzaQueued)
+			s.report(len(s.entries)-1, nil, s.stanzaQueued)
 		}
 	}
 	s.sentBeforeLoss = s.numbered
 	if saved.Moved { // the client is about to resume the session
-		s.report(0, func([]push.Stanza) push.Event { return nil })
+		s.reported = len(s.entries)
 		s.expectAck()
 		return
 	}

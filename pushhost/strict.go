@@ -17,6 +17,8 @@ import (
 	"github.com/xmpp-push/push/internal/words"
 )
 
+// This file finds the mistakes of a server.
+
 // Misuses returns the mistakes that the server has made so far, ordered by
 // kind. The kind names the call, such as "ToClient-missing". The result
 // includes the mistakes that the Engine has found. Most mistakes are only found
@@ -30,11 +32,10 @@ func (h *Host) Misuses() []push.MisuseStatus {
 	if e, ok := h.engine.(withMisuses); ok {
 		for _, m := range e.Misuses() {
 			switch m.Kind {
-			case "acknowledged": // the client has sent no acknowledgement
+			case "acknowledged", // the client has sent no acknowledgement
+				"missing-event", // see sessionCheck.notQueued
+				"hook-timeout":  // a hook can take the server's locks, so it is only slow
 				continue
-			case "missing-event":
-				m.Kind, m.Last = "ToClient-disconnected", "a message was not queued for a disconnected session within two seconds; "+
-					"call ToClient for disconnected sessions as for connected ones, and Close if a session has ended"
 			}
 			list = append(list, m)
 		}
@@ -62,6 +63,9 @@ type checker struct {
 	// returnsErrors is Config.Strict. It is false if only a test of package
 	// pushtest has turned the checks on.
 	returnsErrors bool
+	// inTest is set during a test of package pushtest, in which clients are
+	// known to log in and to get messages.
+	inTest bool
 	// seesAll is set if no other node calls Message for this Host's sessions.
 	seesAll bool
 	seed    maphash.Seed
@@ -70,24 +74,17 @@ type checker struct {
 	mu     sync.Mutex
 	found  map[string]push.MisuseStatus // by kind
 	counts [numCounts]int
+	// examples contains the account that has last added to each count.
+	examples [numCounts]string
 	// isHostClosed is set when Host.Close has returned.
 	isHostClosed bool
 	// messages contains the recent messages.
 	messages map[messageKey]*messageCheck
 	accounts map[string]*probe.Calls
 	// unclosed contains the sessions for which the server has called none of
-	// Close, Move and State.
-	unclosed map[*Session]unclosed
+	// Close, Move and State. The value is set if the package has ended it.
+	unclosed map[*Session]bool
 }
-
-// unclosed says what has become of a session that the server has not closed.
-type unclosed uint8
-
-const (
-	stillConnected unclosed = iota
-	stillResumable          // Host.Close ends it, which is no mistake
-	replaced                // the package has ended it
-)
 
 // These constants are the indexes of checker.counts.
 const (
@@ -97,9 +94,10 @@ const (
 	calledToClient
 	calledFromClient
 	calledDisconnected
-	calledMessage
 	calledOffline
+	allMessages
 	archivedMessages
+	clientMessages      // messages that a client of the account has sent
 	undeliveredMessages // messages that were not archived, for accounts without a session
 	deliverableMessages // messages for accounts with a session
 	acknowledgements
@@ -111,10 +109,13 @@ const (
 const (
 	// tooOften is the number of signs of a mistake that is no longer chance.
 	tooOften = 3
+	// never is the number of chances for a call after which it is missing. A
+	// server can stop before it has had a reason for each call.
+	never = 20
+	// atOnce is the time within which two equal calls are one mistake.
+	atOnce = 10 * time.Millisecond
 	// maxChecked limits each map of the checks.
 	maxChecked = 1 << 16
-	// maxMessageDelay is how long after ToClient the server may call Message.
-	maxMessageDelay = 2 * time.Second
 )
 
 type messageKey struct{ account, content string }
@@ -133,12 +134,11 @@ func newChecker(h *Host, cfg push.Config) *checker {
 	return &checker{
 		host: h, returnsErrors: cfg.Strict, seesAll: isLocal && cfg.Liveness == nil, seed: maphash.MakeSeed(),
 		found: make(map[string]push.MisuseStatus), messages: make(map[messageKey]*messageCheck),
-		accounts: make(map[string]*probe.Calls), unclosed: make(map[*Session]unclosed),
+		accounts: make(map[string]*probe.Calls), unclosed: make(map[*Session]bool),
 	}
 }
 
 func init() {
-	probe.Opened = func(host any, account string) bool { return probe.CallsFor(host, account).Open > 0 }
 	probe.CallsFor = func(host any, account string) probe.Calls {
 		c := host.(*Host).strict
 		if !c.lock() {
@@ -168,9 +168,13 @@ func (c *checker) lock() bool {
 	return c != nil
 }
 
-// report counts a mistake. c.mu must be held.
-func (c *checker) report(kind, format string, args ...any) {
-	m := push.MisuseStatus{Kind: kind, Times: c.found[kind].Times + 1, Last: fmt.Sprintf(format, args...)}
+// count adds one to a count. c.mu must be held.
+func (c *checker) count(i int, account string) { c.counts[i], c.examples[i] = c.counts[i]+1, account }
+
+// reportFor counts a mistake that concerns an account. c.mu must be held.
+func (c *checker) reportFor(account, kind, format string, args ...any) {
+	text := fmt.Sprintf("account %q: ", words.Cut(account, 100)) + fmt.Sprintf(format, args...)
+	m := push.MisuseStatus{Kind: kind, Times: c.found[kind].Times + 1, Last: text}
 	if c.found[kind] = m; m.Times == 1 {
 		go c.host.log.Warn("pushhost: the server has made a mistake", "kind", kind, "what", m.Last)
 	}
@@ -185,21 +189,27 @@ func (c *checker) closed() {
 	}
 }
 
-func (c *checker) afterClose(method string) {
+func (c *checker) afterClose(account, method string) {
 	if !c.lock() {
 		return
 	}
 	defer c.mu.Unlock()
 	if c.isHostClosed {
-		c.report(method+"-late", "%s was called after Host.Close; close the clients' streams first", method)
+		c.reportFor(account, method+"-late", "%s was called after Host.Close; close the clients' streams first", method)
 	}
 }
 
-func (c *checker) unreadable(err error) {
+func (c *checker) unreadable(account string, err error) {
 	if c.lock() {
 		defer c.mu.Unlock()
-		c.report("element", "an element cannot be read, so it may notify needlessly; unless its sender is at fault, pass exactly one element in each call: %v", err)
+		c.reportFor(account, "element", "an element cannot be read, so it may notify needlessly; unless its sender is at fault, pass exactly one element in each call: %v", err)
 	}
+}
+
+// isEnough reports whether a count is too high for a call to be missing by
+// chance. During a test, the argument inTest is enough. c.mu must be held.
+func (c *checker) isEnough(i, inTest int) bool {
+	return c.counts[i] >= never || c.inTest && c.counts[i] >= inTest
 }
 
 // list returns the mistakes that were found so far.
@@ -209,9 +219,9 @@ func (c *checker) list() []push.MisuseStatus {
 	}
 	defer c.mu.Unlock()
 	c.checkMessages(maxMessageDelay)
-	if c.counts[acknowledgements] == 0 && c.counts[missedAcknowledgements] >= tooOften {
+	if c.counts[acknowledgements] == 0 && c.isEnough(missedAcknowledgements, tooOften) {
 		c.counts[missedAcknowledgements] = 0
-		c.report("FromClient-ack", "no <a/> has ever reached FromClient, so connected devices are notified; "+
+		c.reportFor(c.examples[missedAcknowledgements], "FromClient-ack", "no <a/> has ever reached FromClient, so connected devices are notified; "+
 			"pass all elements to FromClient, and request an acknowledgement (<r/>) after each message")
 	}
 	return slices.Collect(maps.Values(c.found))
@@ -224,25 +234,29 @@ func (c *checker) closing() {
 	}
 	defer c.mu.Unlock()
 	c.checkMessages(0)
-	never := func(call, instead int, kind, text string) {
-		if c.counts[call] == 0 && c.counts[instead] > 0 {
-			c.report(kind, "%s", text)
+	missing := func(call, chances int, kind, text string) {
+		if c.counts[call] == 0 && c.isEnough(chances, 1) {
+			c.reportFor(c.examples[chances], kind, "%s", text)
 		}
 	}
-	never(calledOpen, calledMessage, "Open-missing",
-		"Open was never called; call it when a client has bound a resource")
-	never(calledFromClient, newSessions, "FromClient-missing",
+	const open = "Open was never called; call it when a client has bound a resource"
+	if c.inTest {
+		missing(calledOpen, allMessages, "Open-missing", open)
+	} else if c.seesAll {
+		missing(calledOpen, clientMessages, "Open-missing", open)
+	}
+	missing(calledFromClient, newSessions, "FromClient-missing",
 		"FromClient was never called; call it for each element that a client sends")
-	never(calledToClient, deliverableMessages, "ToClient-missing",
+	missing(calledToClient, deliverableMessages, "ToClient-missing",
 		"ToClient was never called; call it for each element that is sent to a client")
 	if c.counts[archivedMessages] == 0 {
-		never(calledOffline, undeliveredMessages, "Offline-missing",
+		missing(calledOffline, undeliveredMessages, "Offline-missing",
 			"no message was archived, and Offline was never called; call it for each message that is stored offline")
 	}
-	maps.DeleteFunc(c.unclosed, func(_ *Session, u unclosed) bool { return u == stillResumable })
-	for s, u := range c.unclosed {
-		if u == replaced || c.counts[calledClose] == 0 && len(c.unclosed) >= tooOften {
-			c.report("Close-missing", "Session.Close was not called for %q; call it when a session ends, "+
+	for s, ended := range c.unclosed {
+		// Host.Close ends the other sessions. But in a test, clients log out.
+		if ended || c.inTest && c.counts[calledClose] == 0 && len(c.unclosed) >= tooOften {
+			c.reportFor(s.id.Account, "Close-missing", "Session.Close was not called for %q; call it when a session ends, "+
 				"also if it is replaced or not resumed, and call Open only once for each session", words.Cut(s.jid, 100))
 		}
 	}
@@ -254,8 +268,8 @@ func (c *checker) checkMessages(age time.Duration) {
 	for key, m := range c.messages {
 		if !m.reported && c.host.now()-m.sentAt >= age {
 			delete(c.messages, key)
-			c.report("Message-missing", "Message was not called for a message to %q; "+
-				"call it for each message, or devices without a session are not notified", words.Cut(key.account, 100))
+			c.reportFor(key.account, "Message-missing", "Message was not called for a message to the account; "+
+				"call it for each message, or devices without a session are not notified")
 		}
 	}
 }
@@ -283,38 +297,41 @@ func (c *checker) message(account, archiveID string, st *push.Stanza) {
 	if c == nil {
 		return
 	}
-	hasSession := false
+	hasSession, failed := false, false
 	if a := c.host.loadAccount(account); a != nil {
 		a.mu.Lock()
-		hasSession = len(a.sessions) > 0
+		hasSession, failed = len(a.sessions) > 0, a.failure != nil
 		a.mu.Unlock()
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.counts[calledMessage]++
+	c.count(allMessages, account)
+	if addr.Bare(st.From) == account && st.From != account {
+		c.count(clientMessages, account)
+	}
 	c.calls(account).Message++
 	if archiveID != "" {
 		c.calls(account).Archived++
-		c.counts[archivedMessages]++
+		c.count(archivedMessages, account)
 	}
 	m := c.messageCheck(account, st)
 	if m == nil {
 		return
 	}
 	if addr.Bare(st.To) == account && hasSession {
-		c.counts[deliverableMessages]++
+		c.count(deliverableMessages, account)
 	} else if addr.Bare(st.To) == account && st.Class == push.ClassImportant && !st.NoStore {
-		c.counts[undeliveredMessages]++
+		c.count(undeliveredMessages, account)
 		m.awayAt = max(c.host.now(), 1)
 	}
 	switch {
-	case m.reported && archiveID != "" && archiveID == m.archiveID:
-		c.report("Message-twice", "Message was called twice for the message %q; call it once for each account", words.Cut(archiveID, 64))
+	case m.reported && archiveID != "" && archiveID == m.archiveID && !failed:
+		c.reportFor(account, "Message-twice", "Message was called twice for the message %q; call it once for each account", words.Cut(archiveID, 64))
 	case m.reported || m.sentID == "":
 	case c.host.now()-m.sentAt >= maxMessageDelay:
-		c.report("Message-late", "Message was called %v after ToClient; call it at once, or devices are notified of messages that they have", (c.host.now() - m.sentAt).Round(time.Second))
+		c.reportFor(account, "Message-late", "Message was called %v after ToClient; call it at once, or devices are notified of messages that they have", (c.host.now() - m.sentAt).Round(time.Second))
 	case archiveID != "" && m.sentID != archiveID:
-		c.reportUnstamped()
+		c.reportUnstamped(account)
 	}
 	m.reported, m.archiveID = true, archiveID
 }
@@ -325,18 +342,18 @@ func (c *checker) offline(account string, st *push.Stanza) {
 		return
 	}
 	defer c.mu.Unlock()
-	c.counts[calledOffline]++
+	c.count(calledOffline, account)
 	c.calls(account).Offline++
 	if m := c.messages[messageKey{account, contentID(st)}]; m != nil && m.awayAt != 0 {
 		if c.host.now()-m.awayAt >= maxMessageDelay && m.archiveID == "" {
-			c.report("Offline-late", "Offline was called more than %v after Message, so devices are notified late; call it at once", maxMessageDelay)
+			c.reportFor(account, "Offline-late", "Offline was called more than %v after Message, so devices are notified late; call it at once", maxMessageDelay)
 		}
 		m.awayAt = 0
 	}
 }
 
-func (c *checker) reportUnstamped() {
-	c.report("AddStanzaID-missing", "a client's copy of a message lacks the ID that was passed to Message, "+
+func (c *checker) reportUnstamped(account string) {
+	c.reportFor(account, "AddStanzaID-missing", "a client's copy of a message lacks the ID that was passed to Message, "+
 		"so it can notify twice; add the ID with AddStanzaID before the message is delivered")
 }
 
@@ -349,9 +366,10 @@ type sessionCheck struct {
 	// sent contains the last element of ToClient, and the hash of its text.
 	sent     Element
 	sentHash uint64
-	// queued contains the hashes of unacknowledged stanzas with an attribute
-	// id, and their numbers.
-	queued map[uint64]uint32
+	sentAt   time.Duration
+	// available is set while the client gets messages to the bare JID (RFC 6121
+	// §8.5.2).
+	available bool
 	// receivedHash is the hash of the last stanza of FromClient.
 	receivedHash uint64
 	receivedAt   time.Duration
@@ -360,6 +378,7 @@ type sessionCheck struct {
 	timeouts int
 	// justResumed is set from Resumed until the next call.
 	justResumed bool
+	resumedAt   time.Duration
 	isClosed    bool
 }
 
@@ -369,22 +388,32 @@ func (c *checker) open(s *Session, client *Client) *sessionCheck {
 		return nil
 	}
 	defer c.mu.Unlock()
-	c.counts[calledOpen]++
+	c.count(calledOpen, s.id.Account)
 	if client.State == nil {
-		c.counts[newSessions]++
+		c.count(newSessions, s.id.Account)
 	}
 	if _, err := addr.Parse(client.JID); err != nil || addr.Resource(client.JID) == "" {
-		c.report("Open-jid", "Open was called with %q, which is not a full JID; call it after the resource is bound", words.Cut(client.JID, 100))
+		c.reportFor(s.id.Account, "Open-jid", "Open was called with %q, which is not a full JID; call it after the resource is bound", words.Cut(client.JID, 100))
 	}
 	c.calls(s.id.Account).Open++
 	if len(c.unclosed) < maxChecked {
-		c.unclosed[s] = stillConnected
+		c.unclosed[s] = false
 	}
-	return &sessionCheck{checker: c, s: s, queued: make(map[uint64]uint32)}
+	return &sessionCheck{checker: c, s: s}
 }
 
 // lock locks the checker and returns true, unless k is nil.
 func (k *sessionCheck) lock() bool { return k != nil && k.checker.lock() }
+
+// report counts a mistake that concerns the session. k.mu must be held.
+func (k *sessionCheck) report(kind, text string) { k.reportFor(k.s.id.Account, kind, "%s", text) }
+
+func (k *sessionCheck) setAvailable(available bool) {
+	if k.lock() {
+		defer k.mu.Unlock()
+		k.available = available
+	}
+}
 
 func (k *sessionCheck) unusableState() {
 	if k.lock() {
@@ -397,15 +426,9 @@ func (k *sessionCheck) unusableState() {
 func (k *sessionCheck) replaced() {
 	if k.lock() {
 		defer k.mu.Unlock()
-		k.setUnclosed(replaced)
-	}
-}
-
-// setUnclosed changes the session's entry in k.unclosed, if it has one. k.mu
-// must be held.
-func (k *sessionCheck) setUnclosed(u unclosed) {
-	if _, ok := k.unclosed[k.s]; ok {
-		k.unclosed[k.s] = u
+		if _, ok := k.unclosed[k.s]; ok {
+			k.unclosed[k.s] = true
+		}
 	}
 }
 
@@ -414,7 +437,7 @@ func (k *sessionCheck) setUnclosed(u unclosed) {
 func (k *sessionCheck) released(closed bool) {
 	if k.lock() {
 		defer k.mu.Unlock()
-		k.counts[calledClose]++
+		k.count(calledClose, k.s.id.Account)
 		if _, ok := k.unclosed[k.s]; ok {
 			k.calls(k.s.id.Account).Close++
 		}
@@ -433,9 +456,10 @@ func (k *sessionCheck) toClient(e Element) (returned func()) {
 	hash := maphash.Bytes(k.seed, data)
 	var st push.Stanza
 	if kind == push.KindMessage {
-		st = k.host.stanza(s.id.Account, e)
+		st = k.host.stanza(s.id.Account, e, true)
 	}
-	hasID := (kind == push.KindMessage || kind == push.KindIQ) && tagOf(data).id != ""
+	// Other stanzas can be equal by chance.
+	isUnique := st.ID != "" || kind == push.KindIQ && tagOf(data).id != ""
 	// For a delayed message, Message may have been called before a restart.
 	isCopy := addr.Bare(tagOf(data).from) == s.id.Account || addr.Bare(st.From) == s.id.Account || isDelayed(data)
 	k.mu.Lock()
@@ -447,7 +471,7 @@ func (k *sessionCheck) toClient(e Element) (returned func()) {
 	defer s.account.mu.Unlock()
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.counts[calledToClient]++
+	k.count(calledToClient, k.s.id.Account)
 	k.justResumed, k.sent = false, nil
 	switch {
 	case overlaps:
@@ -461,18 +485,18 @@ func (k *sessionCheck) toClient(e Element) (returned func()) {
 	if kind == push.KindNonza || s.ended {
 		return k.returned
 	}
-	if s.counting {
-		k.sent, k.sentHash = e, hash
+	// The server may deliver the queue of an ended session to this one.
+	now := k.host.now()
+	if m := s.account.find(&st, now, func(m *message) bool { return m.left }); m != nil && m.left {
+		isCopy = true
 	}
-	if s.counting && hasID && len(s.repeats) == 0 {
-		if len(k.queued) >= maxQueue || len(s.entries) == 0 {
-			clear(k.queued)
-		}
-		if n, ok := k.queued[hash]; ok && int32(n-s.entries[0].number) >= 0 {
-			k.report("ToClient-twice", "a stanza was passed to ToClient twice, so acknowledgements are misread; "+
-				"call ToClient once, and Resumed before the queue is sent again")
-		}
-		k.queued[hash] = s.numbered + 1
+	if previous != nil && hash == previousHash && isUnique && now-k.sentAt < atOnce &&
+		len(s.repeats) == 0 && (kind == push.KindIQ || !isCopy) {
+		k.report("ToClient-twice", "a stanza was passed to ToClient twice, so acknowledgements are misread; "+
+			"call ToClient once, and Resumed before the queue is sent again")
+	}
+	if s.counting {
+		k.sent, k.sentHash, k.sentAt = e, hash, now
 	}
 	if isCopy || s.restored || !k.seesAll || len(s.repeats) > 0 {
 		return k.returned
@@ -480,9 +504,11 @@ func (k *sessionCheck) toClient(e Element) (returned func()) {
 	switch m := k.messageCheck(s.id.Account, &st); {
 	case m == nil:
 	case !m.reported && m.sentID == "":
-		m.sentAt, m.sentID = k.host.now(), st.ID
+		m.sentAt, m.sentID = now, cmp.Or(st.ID, "none")
 	case m.archiveID != "" && !st.Archived && st.ID != m.archiveID:
-		k.reportUnstamped()
+		k.reportUnstamped(s.id.Account)
+	default:
+		m.awayAt = 0
 	}
 	return k.returned
 }
@@ -499,29 +525,44 @@ func (k *sessionCheck) fromClient(data []byte) {
 	defer s.account.mu.Unlock()
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.counts[calledFromClient]++
+	k.count(calledFromClient, k.s.id.Account)
 	k.justResumed = false
 	hash := maphash.Bytes(k.seed, data)
 	switch {
 	case s.ended && k.isClosed:
 		k.report("FromClient-late", "FromClient was called after Session.Close; close the session when its stream is read no more")
 	case t.name == "iq" && t.id != "" && hash == k.receivedHash &&
-		k.host.now()-k.receivedAt < 10*time.Millisecond:
+		k.host.now()-k.receivedAt < atOnce:
 		k.report("FromClient-twice", "an IQ was passed to FromClient twice; call it once for each element")
 	case s.late && t.name != "a": // the client is connected, so it has probably acknowledged
-		k.counts[missedAcknowledgements]++
+		k.count(missedAcknowledgements, k.s.id.Account)
 	}
 	k.receivedHash, k.receivedAt = hash, k.host.now()
 }
 
 // The following methods are called with account.mu held.
 
+// notQueued is called when a disconnected session has not got a message. That
+// is right if the server has given it to another session or stored it, and a
+// room can have removed the client without telling it (XEP-0410).
+func (k *sessionCheck) notQueued(o *missed, now time.Duration) {
+	if !k.lock() {
+		return
+	}
+	defer k.mu.Unlock()
+	if k.available && o.asleep && k.s.disconnected && now-o.message.at >= time.Second && o.Type != push.MessageGroupchat &&
+		o.message.sentTo == (sessionSet{}) {
+		k.report("ToClient-disconnected", "a message was not queued for a disconnected session; "+
+			"call ToClient for disconnected sessions as for connected ones, and Close if a session has ended")
+	}
+}
+
 // unacknowledged is called when a connected client has not acknowledged
 // stanzas.
 func (k *sessionCheck) unacknowledged() {
-	if k.lock() {
+	if k != nil && k.s.awaited > 0 && k.s.counting && k.lock() {
 		defer k.mu.Unlock()
-		k.counts[missedAcknowledgements]++
+		k.count(missedAcknowledgements, k.s.id.Account)
 	}
 }
 
@@ -531,7 +572,7 @@ func (k *sessionCheck) timedOut() {
 		return
 	}
 	defer k.mu.Unlock()
-	k.counts[missedAcknowledgements]++
+	k.count(missedAcknowledgements, k.s.id.Account)
 	if k.timeouts++; k.timeouts == tooOften {
 		k.report("ToClient-surplus", "a client sends acknowledgements, but never for all stanzas; "+
 			"request one (<r/>) after each message, and call ToClient only for stanzas that the client counts")
@@ -544,8 +585,8 @@ func (k *sessionCheck) acknowledged(h uint32) {
 		return
 	}
 	defer k.mu.Unlock()
-	k.counts[acknowledgements]++
-	if int32(h-k.s.acked) >= int32(len(k.s.entries)) {
+	k.count(acknowledgements, k.s.id.Account)
+	if int32(h-k.s.acked) >= int32(k.s.length()) {
 		k.timeouts = 0
 	}
 	if s := k.s; s.disconnected && int32(h-s.sentBeforeLoss) > 0 {
@@ -561,7 +602,7 @@ func (k *sessionCheck) checkNumber(h uint32) {
 	switch s := k.s; {
 	case !s.counting:
 		k.reportNotCounting()
-	case s.mayHaveReceived < 0 && int32(h-s.acked) > int32(len(s.entries)):
+	case s.mayHaveReceived < 0 && int32(h-s.acked) > int32(s.length()):
 		k.report("ToClient-missing", "a client has acknowledged more stanzas than ToClient has seen; "+
 			"call it for each stanza before it is written, including replies and presence")
 	}
@@ -578,16 +619,15 @@ func (k *sessionCheck) disconnected() {
 		return
 	}
 	defer k.mu.Unlock()
-	k.counts[calledDisconnected]++
-	k.setUnclosed(stillResumable)
+	k.count(calledDisconnected, k.s.id.Account)
 	k.justResumed = false
 	switch s := k.s; {
 	case s.disconnected && !s.restored:
 		k.report("Disconnected-twice", "Disconnected was called for a disconnected session; call it once for each lost connection, and Resumed in between")
 	case !s.counting:
 		k.reportNotCounting()
-	case !s.disconnected && len(s.entries) > 0:
-		k.counts[missedAcknowledgements]++
+	case !s.disconnected && s.awaited > 0:
+		k.count(missedAcknowledgements, k.s.id.Account)
 	}
 }
 
@@ -599,17 +639,16 @@ func (k *sessionCheck) resumed(h uint32) {
 	defer k.mu.Unlock()
 	k.checkNumber(h)
 	k.timeouts = 0
-	k.setUnclosed(stillConnected)
 	switch s := k.s; {
-	case k.justResumed:
+	case k.justResumed && k.host.now()-k.resumedAt < atOnce:
 		k.report("Resumed-twice", "Resumed was called twice; call it once for each resumption")
 	case !s.disconnected && !s.restored:
 		// A client can resume its session before the server notices the loss.
-		if k.counts[resumedWhileConnected]++; k.counts[resumedWhileConnected] >= tooOften &&
+		if k.count(resumedWhileConnected, k.s.id.Account); k.isEnough(resumedWhileConnected, tooOften) &&
 			k.counts[calledDisconnected] == 0 {
 			k.report("Disconnected-missing", "sessions are resumed, but Disconnected was never called, "+
 				"so devices are notified late; call it when a connection is lost")
 		}
 	}
-	k.justResumed = true
+	k.justResumed, k.resumedAt = true, k.host.now()
 }

@@ -23,10 +23,6 @@ type Sizes struct {
 // registration.
 var CountEvery *time.Duration
 
-// Opened reports whether a Host of package pushhost has checked a session of an
-// account. That package sets the variable.
-var Opened func(host any, account string) bool
-
 // Calls counts the calls that a server has made of package pushhost for one
 // account.
 type Calls struct {

@@ -1,0 +1,68 @@
+package pushhost_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/pushhost"
+)
+
+func TestSameTextIsANewMessage(t *testing.T) {
+	for _, id := range []string{``, ` id="1"`} {
+		inWorld(t, push.Config{}, func(w *world) {
+			m := el(`<message type="chat" from="bot@example.net/a" to="%s"%s><body>Door open</body></message>`, juliet, id)
+			s := w.phone("phone")
+			s.Disconnected()
+			for range 2 {
+				w.Message(juliet, "", m)
+				s.ToClient(m)
+				w.want("phone")
+				s.ToClient(m)
+				w.Message(juliet, "", m)
+				w.want("phone")
+			}
+			time.Sleep(time.Hour)
+			s.Close()
+			for range 4 { // the queue
+				w.Offline(juliet, m)
+			}
+			w.want()
+			w.Message(juliet, "", m)
+			w.Offline(juliet, m)
+			w.want("phone")
+		})
+	}
+}
+
+// warning is a headline with a payload of the server's own, which the server
+// sends until it is confirmed.
+type warning struct {
+	pushhost.XML
+	id string
+}
+
+func (e warning) Stanza(account string) push.Stanza {
+	st := pushhost.Read(account, e.XML)
+	st.ID, st.Class = e.id, push.ClassImportant
+	return st
+}
+
+func TestOwnPayloadIsSentAgain(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		s.Disconnected()
+		send := func(id string) {
+			m := warning{el(`<message type="headline" from="example.com" to="%s"><alert xmlns="urn:example"/></message>`, juliet), id}
+			w.Message(juliet, "", m)
+			s.ToClient(m)
+			time.Sleep(time.Minute)
+		}
+		send("flood")
+		w.want("phone")
+		send("flood")
+		w.want()
+		send("storm")
+		w.want("phone")
+	})
+}

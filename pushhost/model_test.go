@@ -1,0 +1,539 @@
+package pushhost_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/pushhost"
+)
+
+// TestModel plays random days on random servers that follow docs/hosts.md. The
+// oracle in oracle_test.go judges the notifications, and Strict must report
+// nothing.
+func TestModel(t *testing.T) {
+	seeds := uint64(400)
+	if os.Getenv("PUSH_TEST_FULL") != "" {
+		seeds = 20_000
+	}
+	for seed := range seeds {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { newModel(t, seed).play() })
+		})
+	}
+}
+
+// habits contains what the pages leave to a server.
+type habits struct {
+	archive, streamManagement bool
+	alwaysOffline             bool // calls Offline for archived messages too
+	requestsAll               bool // sends <r/> after all stanzas
+	passesRequests            bool // passes <r/> to ToClient
+	resends                   bool // calls ToClient again after a resumption
+	saysHow                   bool // sets Host.Resending
+	redelivers                bool // gives the queue of an ended session to the others
+	tokens                    bool // does not pass text
+	hook, cluster, strict     bool
+	messageLast               int // of 2 messages, so many are delivered before Message
+	keep                      push.KeepMode
+}
+
+// model is a server with one account, together with its clients.
+type model struct {
+	*testing.T
+	*rand.Rand
+	habits
+	oracle
+	host    *pushhost.Host
+	db      *push.MemoryStore
+	process *process
+	clients []*client
+	offline []outgoing
+	ids     int
+	// The Store, the hook or the cluster fails while down is set.
+	down    atomic.Bool
+	outages sync.WaitGroup
+}
+
+// outgoing is a stanza for a client. Its message is nil unless it should alert.
+type outgoing struct {
+	xml []byte
+	*message
+}
+
+// client is a device, and the server's side of its session.
+type client struct {
+	name    string
+	session *pushhost.Session // nil if it is logged out
+	state   []byte
+	queue   []outgoing
+	acked   uint32
+	// frozen is set while its connection is dead, and cut when the server has
+	// noticed that.
+	frozen, cut       bool
+	available, inRoom bool
+	requested         bool // it has not answered an <r/>
+}
+
+// process is what one process sees of the database and the push service. A
+// process that was killed has no effect on them.
+type process struct {
+	push.Store
+	m      *model
+	killed atomic.Bool
+}
+
+func (p *process) List(ctx context.Context, account string) ([]push.Registration, error) {
+	if p.m.down.Load() && !p.m.cluster {
+		return nil, errors.New("connection refused")
+	}
+	return p.Store.List(ctx, account)
+}
+
+func (p *process) Keep(ctx context.Context, account string, state []byte) error {
+	if p.killed.Load() {
+		return nil
+	}
+	return p.m.db.Keep(ctx, account, state)
+}
+
+func (p *process) Kept(ctx context.Context) iter.Seq2[push.Kept, error] { return p.m.db.Kept(ctx) }
+
+func (p *process) Publish(_ context.Context, n *push.Notification) error {
+	if !p.killed.Load() && n.Class > push.ClassPlain {
+		p.m.rang(n.Node)
+	}
+	return nil
+}
+
+func (p *process) Chat(ctx context.Context, _, _ string) (push.ChatInfo, error) {
+	if p.m.down.Load() {
+		<-ctx.Done()
+	}
+	return push.ChatInfo{}, ctx.Err()
+}
+
+// node is an Engine that accepts no events during an outage, as a cluster.
+type node struct {
+	engine *push.Engine
+	down   *atomic.Bool
+}
+
+func (n node) Close(ctx context.Context) error { return n.engine.Close(ctx) }
+
+func (n node) Handle(ctx context.Context, ev push.Event) (push.Decision, error) {
+	for n.down.Load() && ctx.Err() == nil {
+		time.Sleep(time.Second)
+	}
+	if ctx.Err() != nil {
+		return push.Decision{}, ctx.Err()
+	}
+	return n.engine.Handle(ctx, ev)
+}
+
+func newModel(t *testing.T, seed uint64) *model {
+	m := &model{T: t, Rand: rand.New(rand.NewPCG(seed, 0)), db: push.NewMemoryStore()}
+	m.habits = habits{
+		archive: m.oneIn(2), streamManagement: !m.oneIn(5), alwaysOffline: m.oneIn(2), requestsAll: m.oneIn(2),
+		passesRequests: !m.oneIn(3), resends: m.oneIn(2), saysHow: m.oneIn(2), redelivers: m.oneIn(2),
+		tokens: m.oneIn(5), hook: m.oneIn(3), cluster: m.oneIn(5), strict: !m.oneIn(3), messageLast: m.IntN(3),
+		keep: []push.KeepMode{push.KeepLate, push.KeepNone, push.KeepAll, push.KeepAll}[m.IntN(4)],
+	}
+	m.began = time.Now()
+	m.note("%+v", m.habits)
+	m.start()
+	for _, name := range []string{"laptop", "phone", "tablet"} {
+		c := &client{name: name}
+		m.clients = append(m.clients, c)
+		if m.logIn(c); name != "laptop" {
+			m.send(c, outgoing{xml: c.session.FromClient(m.element(enable(name))).AppendXML(nil)})
+		}
+	}
+	m.settle()
+	return m
+}
+
+func (m *model) oneIn(n int) bool { return m.IntN(n) == 0 }
+
+func (m *model) element(data []byte) pushhost.Element {
+	if m.tokens {
+		return tokens(data)
+	}
+	return pushhost.XML(data)
+}
+
+func (m *model) start() {
+	m.process = &process{Store: m.db, m: m}
+	cfg := push.Config{Host: "example.com", Store: m.process, Publisher: m.process, Keep: m.keep, Strict: m.strict}
+	if m.hook {
+		cfg.Chats = m.process
+	}
+	var err error
+	m.host, _, err = pushhost.New(cfg, func(cfg push.Config) (pushhost.Engine, error) {
+		engine, err := push.New(cfg)
+		if m.cluster {
+			return node{engine, &m.down}, err
+		}
+		return engine, err
+	})
+	require.NoError(m, err)
+	if m.saysHow && m.resends {
+		m.host.Resending = pushhost.ResendWithToClient
+	} else if m.saysHow {
+		m.host.Resending = pushhost.ResendWithoutToClient
+	}
+}
+
+func (m *model) play() {
+	defer func() {
+		if m.Failed() {
+			m.Log("\n" + strings.Join(m.story, "\n"))
+		}
+		m.outages.Wait()
+		_ = m.host.Close(context.Background())
+	}()
+	for range 40 {
+		c := m.clients[m.IntN(len(m.clients))]
+		switch action := m.IntN(30); {
+		case action < 8:
+			m.chat()
+		case action < 10:
+			m.say()
+		case action < 13:
+			m.noise(c)
+		case action == 13:
+			m.reply(c)
+		case action == 14 && m.oneIn(2):
+			m.outage()
+		case action == 15:
+			m.restart()
+		case action < 26:
+			m.change(c)
+		}
+		m.settle()
+		m.sleep([]time.Duration{0, time.Second, 10 * time.Second, time.Minute, time.Minute, time.Hour}[m.IntN(6)])
+	}
+	m.sleep(3 * time.Hour)
+	require.NoError(m, m.host.Close(context.Background()))
+	require.NoError(m, m.judge())
+}
+
+// sleep lets time pass. Without stream management, a write to a dead connection
+// fails after some minutes.
+func (m *model) sleep(d time.Duration) {
+	if !m.streamManagement && d >= time.Minute {
+		time.Sleep(min(d, 5*time.Minute))
+		for _, c := range m.clients {
+			if c.frozen && len(c.queue) > 0 {
+				m.end(c)
+			}
+		}
+	}
+	time.Sleep(d)
+	synctest.Wait()
+}
+
+// change changes the connection of a client.
+func (m *model) change(c *client) {
+	switch n := m.IntN(6); {
+	case c.session == nil, (c.frozen || c.cut) && n == 0:
+		m.logIn(c)
+	case (c.frozen || c.cut) && n == 1:
+		m.end(c)
+	case c.cut, c.frozen && n == 2 && m.streamManagement:
+		m.resume(c)
+	case c.frozen && n == 3:
+		m.note("%s thaws", c.name)
+		c.frozen = false
+	case !c.frozen && n < 2:
+		c.session.FromClient(el(`</stream:stream>`))
+		m.end(c)
+	case !c.frozen && n < 4:
+		m.note("%s freezes", c.name)
+		c.frozen = true
+	case m.streamManagement:
+		m.note("%s is cut", c.name)
+		c.session.Disconnected()
+		c.cut, c.state = true, c.session.State()
+	}
+}
+
+func (m *model) logIn(c *client) {
+	old := *c
+	*c = client{name: c.name, session: m.host.Open(pushhost.Client{JID: juliet + "/" + c.name})}
+	c.available, c.inRoom = !m.oneIn(6), m.oneIn(2)
+	m.note("%s logs in: available %v, in the room %v", c.name, c.available, c.inRoom)
+	m.loggedIn(c.name)
+	if m.streamManagement {
+		c.session.ToClient(m.element(el(`<enabled xmlns="urn:xmpp:sm:3"/>`)))
+	}
+	if c.available {
+		c.session.FromClient(m.element(el(`<presence/>`)))
+		for _, st := range m.offline {
+			m.send(c, outgoing{delayed(st.xml), st.message})
+		}
+		m.offline = nil
+	}
+	if c.inRoom {
+		m.send(c, outgoing{xml: el(`<presence from="%s/juliet"><x xmlns="http://jabber.org/protocol/muc#user">`+
+			`<status code="110"/></x></presence>`, room)})
+	}
+	c.state = c.session.State()
+	if old.session != nil {
+		m.settle()
+		old.session.Close()
+		m.passOn(old.queue)
+	}
+}
+
+func delayed(xml []byte) []byte {
+	return bytes.Replace(xml, []byte(`</message>`),
+		[]byte(`<delay xmlns="urn:xmpp:delay" from="example.com" stamp="2000-01-01T00:00:00Z"/></message>`), 1)
+}
+
+func (m *model) end(c *client) {
+	m.note("%s's session ends", c.name)
+	queue := c.queue
+	c.session.Close()
+	*c = client{name: c.name}
+	m.ended(c.name)
+	m.passOn(queue)
+}
+
+// passOn handles the queue of a session that has ended.
+func (m *model) passOn(queue []outgoing) {
+	for _, st := range queue {
+		if st.message == nil || st.inRoom || !m.streamManagement {
+			continue
+		}
+		if !m.redelivers || !m.deliver(st) {
+			m.store(st)
+		}
+	}
+	m.settle()
+}
+
+func (m *model) store(st outgoing) {
+	m.offline = append(m.offline, st)
+	if !st.archived || m.alwaysOffline {
+		m.note("%s is stored offline", st.name)
+		m.host.Offline(juliet, m.element(st.xml))
+		m.stored(st.message)
+	}
+}
+
+func (m *model) resume(c *client) {
+	m.note("%s resumes", c.name)
+	c.frozen, c.cut = false, false
+	c.session.Resumed(c.acked)
+	c.state = c.session.State()
+	for _, st := range c.queue {
+		if m.resends {
+			c.session.ToClient(m.element(delayed(st.xml)))
+		}
+	}
+	m.request(c)
+}
+
+func (m *model) request(c *client) {
+	if m.passesRequests && m.streamManagement && !c.cut {
+		c.session.ToClient(m.element(el(`<r xmlns="urn:xmpp:sm:3"/>`)))
+	}
+	c.requested = true
+}
+
+func (m *model) send(c *client, st outgoing) {
+	c.session.ToClient(m.element(st.xml))
+	c.queue = append(c.queue, st)
+	if st.message != nil {
+		m.queued(st.message, c.name, m.streamManagement, !c.frozen && !c.cut)
+	}
+	if m.requestsAll || bytes.HasPrefix(st.xml, []byte("<message")) {
+		m.request(c)
+	}
+}
+
+// settle lets the connected clients answer what the server has sent.
+func (m *model) settle() {
+	time.Sleep(50 * time.Millisecond)
+	for _, c := range m.clients {
+		if c.frozen || c.cut || len(c.queue) == 0 {
+			continue
+		}
+		if !m.streamManagement || slices.ContainsFunc(c.queue, func(st outgoing) bool {
+			return bytes.HasPrefix(st.xml, []byte("<iq"))
+		}) {
+			c.session.FromClient(m.element(el(`<iq type="result"/>`)))
+		}
+		if !c.requested && m.streamManagement {
+			continue
+		}
+		c.requested = false
+		for _, st := range c.queue {
+			if st.message != nil {
+				m.received(st.message, c.name)
+			}
+		}
+		if c.acked, c.queue = c.acked+uint32(len(c.queue)), nil; m.streamManagement {
+			c.session.FromClient(m.element(ack(c.acked)))
+		}
+	}
+	synctest.Wait()
+}
+
+// deliver sends a message to the bare JID, and reports whether a session gets
+// it.
+func (m *model) deliver(st outgoing) (delivered bool) {
+	for _, c := range m.clients {
+		if st.inRoom && c.inRoom || !st.inRoom && c.available {
+			m.send(c, st)
+			delivered = true
+		}
+	}
+	return delivered
+}
+
+// route reports and delivers a new message.
+func (m *model) route(st outgoing, archiveID string) {
+	m.note("%s arrives: %s", st.name, st.xml)
+	m.arrived(st.message)
+	last := m.IntN(2) < m.messageLast
+	if !last {
+		m.host.Message(juliet, archiveID, m.element(st.xml))
+	}
+	delivered := m.deliver(st)
+	if last {
+		m.host.Message(juliet, archiveID, m.element(st.xml))
+	}
+	if !delivered && !st.inRoom {
+		m.store(st)
+	}
+}
+
+func (m *model) nextID() string { m.ids++; return fmt.Sprint("m", m.ids) }
+
+// chat routes a message of a person, of a doorbell that always sends the same,
+// or of a script that sets no id.
+func (m *model) chat() {
+	id, archiveID := m.nextID(), ""
+	if m.archive {
+		archiveID = "a" + id
+	}
+	from := []string{"romeo", "doorbell", "script"}[m.IntN(3)]
+	attr := map[string]string{"romeo": ` id="` + id + `"`, "doorbell": ` id="1"`}[from]
+	xml := el(`<message type="chat" from="%s@example.net/a" to="%s"%s><body>Hi</body></message>`, from, juliet, attr)
+	m.route(outgoing{pushhost.AddStanzaID(xml, juliet, archiveID), &message{name: id, chat: from, archived: m.archive}}, archiveID)
+}
+
+// say routes a message of a room, which has an archive if the server has one.
+func (m *model) say() {
+	time.Sleep(2 * time.Second)
+	id := m.nextID()
+	xml := []byte(said("romeo", []string{"1", id}[m.IntN(2)], "Hi"))
+	if m.archive {
+		xml = pushhost.AddStanzaID(xml, room, id)
+	}
+	m.route(outgoing{xml, &message{name: id, chat: room, inRoom: true}}, "")
+}
+
+// noise sends a stanza that should alert nobody.
+func (m *model) noise(c *client) {
+	if c.session == nil {
+		return
+	}
+	from := "nurse@example.net/a"
+	if !m.saysHow && !m.resends { // see ResendUnknown
+		from += m.nextID()
+	}
+	xml := []pushhost.XML{
+		el(`<presence from="%s"/>`, from),
+		el(`<iq type="get" from="%s" id="%s"><query xmlns="jabber:iq:version"/></iq>`, from, m.nextID()),
+		el(`<message type="chat" from="%s" to="%s"><composing xmlns="http://jabber.org/protocol/chatstates"/></message>`, from, juliet),
+	}[m.IntN(3)]
+	if bytes.HasPrefix(xml, []byte("<message")) {
+		m.host.Message(juliet, "", m.element(xml))
+	}
+	m.note("%s gets %s", c.name, xml)
+	m.send(c, outgoing{xml: xml})
+}
+
+// reply lets the user write to Romeo.
+func (m *model) reply(c *client) {
+	if c.session == nil || c.frozen || c.cut {
+		return
+	}
+	m.note("%s replies", c.name)
+	id, archiveID := m.nextID(), ""
+	if m.archive {
+		archiveID = "a" + id
+	}
+	xml := el(`<message xmlns="jabber:client" type="chat" from="%s/%s" to="romeo@example.net" id="%s"><body>Ho</body></message>`,
+		juliet, c.name, id)
+	c.session.FromClient(m.element(xml))
+	xml = pushhost.AddStanzaID(xml, juliet, archiveID)
+	m.host.Message(juliet, archiveID, m.element(xml))
+	m.read("romeo")
+	for _, o := range m.clients {
+		if o != c && o.available {
+			m.send(o, outgoing{xml: el(`<message from="%s"><sent xmlns="urn:xmpp:carbons:2">`+
+				`<forwarded xmlns="urn:xmpp:forward:0">%s</forwarded></sent></message>`, juliet, xml)})
+		}
+	}
+}
+
+func (m *model) outage() {
+	if m.down.Swap(true) {
+		return
+	}
+	d := []time.Duration{10 * time.Second, 3 * time.Minute, 2 * time.Hour}[m.IntN(3)]
+	m.note("an outage of %v begins", d)
+	m.disturbed(d, m.cluster)
+	m.outages.Go(func() { time.Sleep(d); m.down.Store(false) })
+}
+
+// restart stops or kills the server, and continues its sessions in a new one.
+func (m *model) restart() {
+	if m.isDisturbed() {
+		return
+	}
+	time.Sleep(3 * time.Second) // a kill loses and repeats the last seconds
+	kill := m.keep == push.KeepAll && m.oneIn(2)
+	m.note("restart: killed %v", kill)
+	m.process.killed.Store(kill)
+	for _, c := range m.clients {
+		if c.session != nil && !m.streamManagement {
+			m.end(c)
+		}
+	}
+	require.NoError(m, m.host.Close(context.Background()))
+	m.restarted(kill, m.archive)
+	m.start()
+	for _, c := range m.clients {
+		if c.session == nil {
+			continue
+		}
+		if !kill && !m.archive {
+			c.state = c.session.State()
+		}
+		saved := pushhost.Client{JID: juliet + "/" + c.name, State: c.state, Acked: c.acked, Queue: []pushhost.Element{}}
+		for _, st := range c.queue {
+			saved.Queue = append(saved.Queue, m.element(st.xml))
+		}
+		c.session, c.cut = m.host.Open(saved), true
+		c.state = c.session.State()
+	}
+}

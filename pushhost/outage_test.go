@@ -1,0 +1,208 @@
+package pushhost_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/pushhost"
+)
+
+// downStore is a Store whose database can be down.
+type downStore struct {
+	push.Store
+	down atomic.Bool
+}
+
+func (s *downStore) List(ctx context.Context, account string) ([]push.Registration, error) {
+	if s.down.Load() {
+		return nil, errors.New("connection refused")
+	}
+	return s.Store.List(ctx, account)
+}
+
+// The phone reads a busy room while the database is down, and logs out.
+func TestLogoutDuringStoreOutage(t *testing.T) {
+	store := &downStore{Store: push.NewMemoryStore()}
+	inWorld(t, push.Config{Store: store}, func(w *world) {
+		w.phone("phone").Close()
+		time.Sleep(time.Hour) // the account leaves memory
+		store.down.Store(true)
+		s := w.login("phone")
+		join(s, "juliet")
+		for i := range uint32(300) {
+			m := said("romeo", fmt.Sprint(i), "Hi")
+			w.Message(juliet, "", m)
+			s.ToClient(m)
+			s.FromClient(ack(i + 2))
+			time.Sleep(time.Second)
+		}
+		s.Close()
+		w.chat("refused")
+		require.ErrorIs(w, w.Wait(w.Context(), juliet), push.ErrStore)
+		time.Sleep(time.Hour)
+		store.down.Store(false)
+		time.Sleep(time.Minute)
+		require.Contains(w, w.notified, "refused")
+		w.forget()
+		w.chat("1")
+		w.want("phone")
+	})
+}
+
+// A cluster loses the events of a login, a logout and do not disturb.
+func TestSessionsAreRepaired(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := &world{T: t}
+		var down atomic.Bool
+		var err error
+		w.Host, _, err = pushhost.New(push.Config{Host: "example.com", Publisher: w}, func(cfg push.Config) (engineFunc, error) {
+			w.engine, err = push.New(cfg)
+			return func(ctx context.Context, ev push.Event) error {
+				if down.Load() {
+					return errors.New("no majority")
+				}
+				_, err := w.engine.Handle(ctx, ev)
+				return err
+			}, err
+		})
+		require.NoError(t, err)
+		defer w.engine.Close(t.Context())
+		defer w.Close(t.Context())
+		w.phone("tablet").Close()
+		phone, laptop := w.phone("phone"), w.login("laptop")
+		laptop.FromClient(el(`<presence><show>dnd</show></presence>`))
+		synctest.Wait()
+
+		down.Store(true)
+		phone.Close()
+		tablet := w.login("tablet")
+		laptop.FromClient(el(`<presence/>`))
+		time.Sleep(time.Hour + time.Second)
+		down.Store(false)
+		w.chat("1", tablet, laptop) // before the next try of the timer
+		w.want("phone")
+	})
+}
+
+// The Engine hangs and ignores its context, and a sleeping client's queue grows.
+func TestStepsAreLimited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		back := make(chan struct{})
+		var last []push.Event
+		h := hostOf(t, func(_ context.Context, ev push.Event) error {
+			<-back
+			if _, queued := ev.(push.StanzaQueued); !queued {
+				last = append(last, ev)
+			}
+			return nil
+		})
+		gone := h.Open(pushhost.Client{JID: juliet + "/laptop"})
+		synctest.Wait()
+		gone.Close()
+		s := h.Open(pushhost.Client{JID: juliet + "/phone"})
+		s.Disconnected()
+		for range 40_000 {
+			s.ToClient(el(`<presence/>`))
+		}
+		require.Equal(t, 1<<15, h.Sizes()["steps"])
+		close(back)
+		time.Sleep(time.Minute)
+		require.NoError(t, h.Wait(t.Context(), juliet))
+		require.Contains(t, last, push.SessionClose{Session: gone.ID()})
+		require.True(t, slices.ContainsFunc(last, func(ev push.Event) bool {
+			restored, _ := ev.(push.SessionRestored)
+			return restored.Session == s.ID() && restored.Hibernated
+		}))
+		require.NoError(t, h.Close(t.Context()))
+	})
+}
+
+type slowChats time.Duration
+
+func (d slowChats) Chat(ctx context.Context, _, _ string) (push.ChatInfo, error) {
+	select {
+	case <-ctx.Done():
+	case <-time.After(time.Duration(d)):
+	}
+	return push.ChatInfo{}, ctx.Err()
+}
+
+func call() pushhost.XML {
+	return el(`<message from="paris@example.net/a" to="%s"><propose xmlns="urn:xmpp:jingle-message:0" id="c">`+
+		`<description xmlns="urn:xmpp:jingle:apps:rtp:1" media="audio"/></propose></message>`, juliet)
+}
+
+// rangForCall reports whether a device has rung for a call.
+func (w *world) rangForCall() bool {
+	synctest.Wait()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return slices.ContainsFunc(w.published, func(n push.Notification) bool { return n.Class == push.ClassUrgent })
+}
+
+// Rooms say something each second for five minutes, and then somebody calls.
+func TestCallBehindSlowHook(t *testing.T) {
+	for takes, within := range map[time.Duration]time.Duration{time.Hour: 6 * time.Second, 4 * time.Second: 25 * time.Second} {
+		inWorld(t, push.Config{Chats: slowChats(takes)}, func(w *world) {
+			w.phone("phone").Close()
+			for i := range 300 {
+				w.Message(juliet, "", el(`<message type="groupchat" from="%d@rooms.example.net/a"><body>Hi</body></message>`, i))
+				time.Sleep(time.Second)
+			}
+			w.Message(juliet, "", call())
+			time.Sleep(within)
+			require.True(w, w.rangForCall(), takes)
+			require.LessOrEqual(w, w.Sizes()["steps"], 25)
+		})
+	}
+}
+
+func TestCallDuringStoreOutage(t *testing.T) {
+	store := &downStore{Store: push.NewMemoryStore()}
+	inWorld(t, push.Config{Store: store}, func(w *world) {
+		w.phone("phone").Close()
+		time.Sleep(time.Hour)
+		store.down.Store(true)
+		w.Message(juliet, "", call())
+		time.Sleep(20 * time.Minute)
+		store.down.Store(false)
+		time.Sleep(time.Minute)
+		require.False(w, w.rangForCall())
+		w.want("phone") // a missed call
+	})
+}
+
+// The first Engine has not stored the notification, so the second one has to
+// learn of the queue.
+func TestRestartWithoutKeeper(t *testing.T) {
+	inWorld(t, push.Config{Store: struct{ push.Store }{push.NewMemoryStore()}}, func(w *world) {
+		s := w.phone("phone")
+		s.Disconnected()
+		state := s.State()
+		require.NoError(w, w.Close(w.Context()))
+		w.start()
+		m := el(`<message from="romeo@example.net/a" to="%s"><body>Hi</body></message>`, juliet)
+		w.Open(pushhost.Client{JID: juliet + "/phone", State: state, Queue: []pushhost.Element{m}})
+		w.want("phone")
+	})
+}
+
+func TestMovedClientDoesNotResume(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		queue := []pushhost.Element{w.chat("1", s)}
+		w.Open(pushhost.Client{JID: juliet + "/phone", State: s.Move(), Queue: queue})
+		w.want()
+		time.Sleep(30 * time.Second)
+		w.want("phone")
+	})
+}
