@@ -52,8 +52,12 @@ func (d *disk) fail() {
 	_, _, errno := syscall.Syscall(syscall.SYS_IOCTL, f.Fd(), shutdown, uintptr(unsafe.Pointer(&flags)))
 	require.Zero(d.t, errno, "%v", errno)
 	require.NoError(d.t, f.Close())
-	require.NoError(d.t, syscall.Unmount(d.dir, 0))
-	out, err := exec.Command("mount", "-o", "loop", d.image, d.dir).CombinedOutput()
+	require.NoError(d.t, syscall.Unmount(d.dir, syscall.MNT_DETACH))
+	// Another process can keep the failed file system alive, for example in a
+	// mount namespace. Mounting the same file would then return that one.
+	out, err := exec.Command("cp", "--sparse=always", d.image, d.image+"-after").CombinedOutput()
+	require.NoError(d.t, err, "%s", out)
+	out, err = exec.Command("mount", "-o", "loop", d.image+"-after", d.dir).CombinedOutput()
 	require.NoError(d.t, err, "%s", out)
 }
 
@@ -160,6 +164,7 @@ func powerFailure(t *testing.T, servers, fail int, always bool, limit time.Durat
 		wg.Go(p.start)
 	}
 	wg.Wait()
+	require.False(t, t.Failed(), "a server has not started again")
 	f.owned()
 	for i, a := range list {
 		f.must(i, push.ArchiveAdded{Account: a.account, Stanza: push.Stanza{ID: "m1", From: "romeo@example.net/x", To: a.account, Class: push.ClassImportant}})
