@@ -63,10 +63,10 @@ type Config struct {
 	// for a single server without SyncEvery. In a cluster, the other servers
 	// have copies. Set Sync if all servers can lose power at the same time.
 	Sync bool
-	// SyncEvery is the longest time until acknowledged data is written to disk
-	// if Sync is not set. A power failure of all servers can lose the data of
-	// that time. In a cluster, the default is 1 second. The minimum is 1
-	// millisecond. The end of the process never loses data.
+	// SyncEvery is the pause between two writes of acknowledged data to disk if
+	// Sync is not set. A power failure of all servers can lose the data of that
+	// time and of the writes around it. In a cluster, the default is 1 second.
+	// The minimum is 1 millisecond. The end of the process never loses data.
 	SyncEvery time.Duration
 	// MaxBytes limits the size of the data. If zero, the limit depends on the
 	// free space on the disk.
