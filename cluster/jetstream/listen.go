@@ -96,13 +96,11 @@ func (n *Node) listen(ctx context.Context) error {
 
 // every calls f at intervals of d until the Node is closed.
 func (n *Node) every(d time.Duration, f func()) {
-	n.work.Add(1)
-	go func() {
-		defer n.work.Done()
+	n.work.Go(func() {
 		for sleep(n.ctx, d) {
 			f()
 		}
-	}()
+	})
 }
 
 // partitionOf returns the partition of an account.

@@ -48,9 +48,7 @@ func (n *Node) advise(a partition.Advice) {
 		n.deliverAdvice(a.Advice)
 		return
 	}
-	n.work.Add(1)
-	go func() {
-		defer n.work.Done()
+	n.work.Go(func() {
 		ctx, cancel := context.WithTimeout(n.ctx, time.Minute)
 		defer cancel()
 		for missed := 0; ; missed++ {
@@ -62,7 +60,7 @@ func (n *Node) advise(a partition.Advice) {
 				return
 			}
 		}
-	}()
+	})
 }
 
 func (n *Node) receiveAdvice(m *nats.Msg) {

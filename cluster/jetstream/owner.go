@@ -37,13 +37,11 @@ type world struct {
 func (w *world) request(f func(ctx context.Context, timeout time.Duration)) {
 	n := w.partition.n
 	timeout := answerTimeout(w.timeouts)
-	n.work.Add(1)
-	go func() {
-		defer n.work.Done()
+	n.work.Go(func() {
 		ctx, cancel := context.WithTimeout(n.ctx, time.Minute)
 		defer cancel()
 		f(ctx, timeout)
-	}()
+	})
 }
 
 // countTimeout counts consecutive timeouts. The parameter err is the result of

@@ -368,11 +368,9 @@ func (t *taskQueue) enqueue(l *localPartition, task func()) {
 	t.tasks = append(t.tasks, task)
 	if !t.running {
 		t.running = true
-		l.n.work.Add(1)
-		go func() {
-			defer l.n.work.Done()
+		l.n.work.Go(func() {
 			t.work()
-		}()
+		})
 	}
 }
 

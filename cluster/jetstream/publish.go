@@ -21,9 +21,7 @@ func (w *world) Publish(ref partition.Ref, note push.Notification) {
 		n.callHook(&n.hooks.observer, "", func() { n.obs.Sent(sent, &own) })
 	}
 	g := n.queues.sent(l, ref)
-	n.work.Add(1)
-	go func() {
-		defer n.work.Done()
+	n.work.Go(func() {
 		n.publishing.Add(1)
 		reply := n.send(&note, func() {
 			n.queues.done(g, push.Reply{Missing: true})
@@ -40,7 +38,7 @@ func (w *world) Publish(ref partition.Ref, note push.Notification) {
 			n.logReply(&note, reply, res, took)
 		})
 		n.queues.done(g, reply)
-	}()
+	})
 }
 
 // send calls the host's hooks and then the Publisher. It calls onTimeout if the

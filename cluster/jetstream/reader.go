@@ -82,9 +82,7 @@ func (w *world) Read(first uint64) {
 	w.mu.Lock()
 	w.stopReader, w.reader = cancel, r
 	w.mu.Unlock()
-	n.work.Add(1)
-	go func() {
-		defer n.work.Done()
+	n.work.Go(func() {
 		for missed := 0; ctx.Err() == nil; {
 			at := r.position()
 			err := r.read(ctx, answerTimeout(missed))
@@ -98,7 +96,7 @@ func (w *world) Read(first uint64) {
 			n.warn("log was not read", r.partition.p, err)
 			sleep(ctx, 50*time.Millisecond)
 		}
-	}()
+	})
 }
 
 // Stop ends the current reader.

@@ -32,9 +32,7 @@ func (n *Node) checkRepublish(c *jetstream.StreamConfig) {
 // version of this program. If the user of the connection may not change the
 // stream, the stream stays as it is.
 func (n *Node) enableRepublish() {
-	n.work.Add(1)
-	go func() {
-		defer n.work.Done()
+	n.work.Go(func() {
 		ctx, cancel := context.WithTimeout(n.ctx, timing.AnswerLongest)
 		defer cancel()
 		// Read the settings again, because somebody may have edited them while
@@ -50,5 +48,5 @@ func (n *Node) enableRepublish() {
 				"push cluster: the log does not republish events, so each event costs more; for the command that changes this, see Upgrades in docs/cluster.md",
 				slog.String("node", n.cfg.Node), slog.Any("error", err))
 		}
-	}()
+	})
 }

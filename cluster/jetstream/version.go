@@ -85,15 +85,13 @@ func (n *Node) compareVersions(now time.Time) {
 	case others > n.version():
 		n.writeVersion.Store(int64(others))
 	case reads > n.version() && !n.raisingVersion.Swap(true):
-		n.work.Add(1)
-		go func() {
-			defer n.work.Done()
+		n.work.Go(func() {
 			defer n.raisingVersion.Store(false)
 			if err := n.raiseVersion(reads); err != nil && n.ctx.Err() == nil {
 				n.warn("format version was not raised", -1, err)
 				sleep(n.ctx, timing.Answer)
 			}
-		}()
+		})
 	}
 }
 
@@ -139,9 +137,7 @@ func (n *Node) leave(err error) {
 		n.ctx, slog.LevelError, "push cluster: this node has left the cluster",
 		slog.String("node", n.cfg.Node), slog.Any("error", err),
 	)
-	n.work.Add(1)
-	go func() {
-		defer n.work.Done()
+	n.work.Go(func() {
 		n.startHandOver()
 		for until := time.Now().Add(10 * n.cfg.Lease); !n.idle() && time.Now().Before(until); {
 			if !sleep(n.ctx, 10*time.Millisecond) {
@@ -152,5 +148,5 @@ func (n *Node) leave(err error) {
 		n.handedOver = true
 		n.mu.Unlock()
 		n.sendHeartbeat()
-	}()
+	})
 }
