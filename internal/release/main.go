@@ -23,15 +23,14 @@
 package main
 
 import (
-	"archive/tar"
 	"bytes"
 	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
+	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -151,32 +150,13 @@ func checkReady(version string) error {
 
 // checkout writes the files of the current commit to a folder.
 func checkout(dir string) error {
-	out, err := exec.Command("git", "archive", "--format=tar", "HEAD").Output()
-	if err != nil {
+	archive := filepath.Join(dir, "archive.tar")
+	defer os.Remove(archive)
+	if _, err := git("archive", "-o", archive, "HEAD"); err != nil {
 		return err
 	}
-	for r := tar.NewReader(bytes.NewReader(out)); ; {
-		h, err := r.Next()
-		if err == io.EOF {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		name := filepath.Join(dir, filepath.FromSlash(h.Name))
-		switch h.Typeflag {
-		case tar.TypeDir:
-			err = os.MkdirAll(name, 0o755)
-		case tar.TypeReg:
-			var b []byte
-			if b, err = io.ReadAll(r); err == nil {
-				err = os.WriteFile(name, b, os.FileMode(h.Mode)&0o755)
-			}
-		}
-		if err != nil {
-			return err
-		}
-	}
+	_, err := output(exec.Command("tar", "-x", "-f", archive, "-C", dir))
+	return err
 }
 
 // mod is a module of the repository.
@@ -197,6 +177,12 @@ func (m *mod) siblings(ms []*mod) (siblings []*mod) {
 		}
 	}
 	return siblings
+}
+
+// required returns the version of s that m requires. s is one of m's siblings.
+func (m *mod) required(s *mod) string {
+	i := slices.IndexFunc(m.file.Require, func(r *modfile.Require) bool { return r.Mod.Path == s.path })
+	return m.file.Require[i].Mod.Version
 }
 
 // modules returns the modules in a copy of the repository. Each module comes
@@ -371,39 +357,22 @@ func removeCached(version string) error {
 // release. Its parent is the current commit, but it is not on the branch.
 // tagAll adds a tag for each module to the new commit.
 func tagAll(tree, version string, ms []*mod) error {
-	index, err := os.CreateTemp("", "index")
+	repository, err := git("rev-parse", "--absolute-git-dir")
 	if err != nil {
 		return err
 	}
-	index.Close()
-	os.Remove(index.Name()) // git has to create this file itself
-	defer os.Remove(index.Name())
+	// in runs git with the files of tree, and with an index of its own.
 	in := func(args ...string) (string, error) {
 		cmd := exec.Command("git", args...)
-		cmd.Env = append(os.Environ(), "GIT_INDEX_FILE="+index.Name())
+		cmd.Dir, cmd.Env = tree, append(os.Environ(), "GIT_DIR="+repository, "GIT_WORK_TREE="+tree,
+			"GIT_INDEX_FILE="+filepath.Join(tree, ".index"))
 		return output(cmd)
 	}
 	if _, err := in("read-tree", "HEAD"); err != nil {
 		return err
 	}
-	for _, m := range ms {
-		for _, name := range []string{"go.mod", "go.sum"} {
-			path := filepath.Join(m.dir, name)
-			if _, err := os.Stat(path); err != nil {
-				continue // a module without dependencies
-			}
-			blob, err := git("hash-object", "-w", path)
-			if err != nil {
-				return err
-			}
-			inTree := name
-			if m.folder != "." {
-				inTree = m.folder + "/" + name
-			}
-			if _, err := in("update-index", "--add", "--cacheinfo", "100644,"+blob+","+inTree); err != nil {
-				return err
-			}
-		}
+	if _, err := in("add", ":(glob)**/go.mod", ":(glob)**/go.sum"); err != nil {
+		return err
 	}
 	written, err := in("write-tree")
 	if err != nil {
@@ -414,10 +383,7 @@ func tagAll(tree, version string, ms []*mod) error {
 		return err
 	}
 	for _, m := range ms {
-		name := version
-		if m.folder != "." {
-			name = m.folder + "/" + version
-		}
+		name := path.Join(m.folder, version)
 		if _, err := git("tag", "-a", name, commit, "-m", m.path+" "+version); err != nil {
 			return err
 		}

@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strings"
 
-	"golang.org/x/mod/modfile"
 	"golang.org/x/mod/module"
 )
 
@@ -32,10 +31,7 @@ func requireCommitted(step bool) error {
 		if err != nil {
 			return err
 		}
-		stale, err := modulesToUpdate(ms)
-		if err != nil {
-			return err
-		}
+		stale := modulesToUpdate(ms)
 		if len(stale) == 0 {
 			fmt.Println("each module requires what is here")
 			return nil
@@ -63,20 +59,16 @@ func requireCommitted(step bool) error {
 
 // modulesToUpdate returns the modules that require old versions of other
 // modules.
-func modulesToUpdate(ms []*mod) (stale []*mod, err error) {
+func modulesToUpdate(ms []*mod) (stale []*mod) {
 	for _, m := range ms {
 		for _, s := range m.siblings(ms) {
-			at := slices.IndexFunc(m.file.Require, func(r *modfile.Require) bool {
-				return r.Mod.Path == s.path
-			})
-			if rev, err := module.PseudoVersionRev(m.file.Require[at].Mod.Version); err != nil ||
-				!s.unchanged(rev, ms) {
+			if rev, err := module.PseudoVersionRev(m.required(s)); err != nil || !s.unchanged(rev, ms) {
 				stale = append(stale, m)
 				break
 			}
 		}
 	}
-	return stale, nil
+	return stale
 }
 
 // unchanged reports whether the published files of a module are the same in the
@@ -166,11 +158,8 @@ func updateWorkspace(ms []*mod) error {
 	}
 	for _, m := range ms {
 		for _, s := range m.siblings(ms) {
-			at := slices.IndexFunc(m.file.Require, func(r *modfile.Require) bool {
-				return r.Mod.Path == s.path
-			})
-			if add := "-replace=" + s.path + "@" + m.file.Require[at].Mod.Version + "=./" +
-				strings.TrimPrefix(s.folder, "."); !slices.Contains(args, add) {
+			add := "-replace=" + s.path + "@" + m.required(s) + "=./" + strings.TrimPrefix(s.folder, ".")
+			if !slices.Contains(args, add) {
 				args = append(args, add)
 			}
 		}
