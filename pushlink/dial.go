@@ -7,6 +7,7 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/netip"
 	"slices"
@@ -37,11 +38,6 @@ const (
 type target struct {
 	net.SRV
 	directTLS bool // TLS starts at once (XEP-0368)
-}
-
-func dialTCP(ctx context.Context, a netip.AddrPort) (net.Conn, error) {
-	d := net.Dialer{KeepAliveConfig: netguard.KeepAlive}
-	return d.DialContext(ctx, "tcp", a.String())
 }
 
 // open returns an authenticated stream to p.
@@ -127,7 +123,7 @@ func (l *Link) connect(ctx context.Context, t target) (net.Conn, error) {
 // restart opens a new XML stream on s. It returns the features, with the ID of
 // the stream.
 func (l *Link) restart(s *stream, domain string) (element, error) {
-	s.sendHeader(`from="%s" to="%s"`, l.cfg.Domain, domain)
+	s.sendHeader(l.cfg.Domain, domain, "")
 	header, err := s.readHeader()
 	if err != nil {
 		return element{}, err
@@ -167,7 +163,7 @@ func (l *Link) startTLS(s *stream, domain string, direct bool) error {
 // refusedTheirs returns the error for an invalid certificate of another server.
 func refusedTheirs(why error) error {
 	return fmt.Errorf("TLS: the other server's certificate was refused; "+
-		"tell its operator, or trust its issuer: %w", why)
+		"tell its operator, or trust its issuer: %.200q", why)
 }
 
 // refusedOurs adds the fault of this server's certificate to err, if it has
@@ -190,7 +186,7 @@ func (l *Link) login(s *stream, domain string) error {
 	if err != nil {
 		return refused(err)
 	}
-	why := errors.New("it offers neither EXTERNAL nor dialback")
+	why := errors.New("it does not offer EXTERNAL")
 	if strings.Contains(features.text, "EXTERNAL") {
 		s.send(`<auth xmlns="`+nsSASL+`" mechanism="EXTERNAL">%s</auth>`,
 			base64.StdEncoding.EncodeToString([]byte(l.cfg.Domain)))
@@ -220,6 +216,8 @@ func (l *Link) login(s *stream, domain string) error {
 	switch {
 	case e.is(nsDialback, "result") && e.typ == "valid":
 		return nil
+	case err == io.EOF:
+		return refused(why)
 	case e.typ == "invalid":
 		return errors.New("dialback: the key was not confirmed; " +
 			"port 5269 leads to another server, or to a node with another secret")

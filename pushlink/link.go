@@ -48,6 +48,7 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/hostcall"
+	"github.com/xmpp-push/push/internal/netguard"
 )
 
 // This file contains the configuration, and starts and stops a Link.
@@ -114,6 +115,7 @@ type Link struct {
 
 	// mu guards the fields below, and fields of peer, outgoing and incoming.
 	mu        sync.Mutex
+	listeners []net.Listener
 	peers     map[string]*peer // by domain
 	incoming  []*incoming      // oldest first
 	usage     map[usageKey]int // what accounts have used since usageFrom
@@ -155,7 +157,7 @@ func New(cfg Config) (*Link, error) {
 	}
 	cfg.Secret = cmp.Or(cfg.Secret, rand.Text())
 	l := &Link{
-		cfg: cfg, log: hostcall.Logger(cfg.Logger), dial: dialTCP,
+		cfg: cfg, log: hostcall.Logger(cfg.Logger), dial: netguard.Dial,
 		certificateFunc: hostcall.New("pushlink.Config.Certificate", cfg.Logger),
 		noticeFunc:      hostcall.New("pushlink.Config.Notice", cfg.Logger),
 		broadcastFunc:   hostcall.New("pushlink.Config.Broadcast", cfg.Logger),
@@ -178,7 +180,11 @@ func New(cfg Config) (*Link, error) {
 func (l *Link) Close() error {
 	l.mu.Lock()
 	l.stop(errClosed)
+	listeners := l.listeners
 	l.mu.Unlock()
+	for _, listener := range listeners {
+		_ = listener.Close()
+	}
 	l.running.Wait()
 	return nil
 }

@@ -23,9 +23,6 @@ const (
 	// After a failed attempt to open a stream, the Link waits before the next
 	// attempt. The time doubles from minBackoff to maxBackoff.
 	minBackoff, maxBackoff = time.Second, 16 * time.Second
-	// replyGrace is how long replies are awaited after their stream has ended.
-	// They arrive over another connection.
-	replyGrace = 2 * time.Second
 
 	// usagePeriod is the time for which the limits of an account apply.
 	usagePeriod = 10 * time.Minute
@@ -37,6 +34,8 @@ const (
 )
 
 var errLimit = errors.New("the account has sent too much, or to too many domains; try again later")
+
+var errSlow = errors.New("DNS or the other server is slow; check the way to the service")
 
 // A peer is another domain to which the Link sends stanzas.
 type peer struct {
@@ -54,9 +53,6 @@ type peer struct {
 	used    time.Time           // when a stanza was last sent
 	backoff time.Duration
 	retryAt time.Time // no attempt starts before this time
-	// refused is the reason why the latest stream from the domain failed before
-	// it was authenticated, or nil.
-	refused error
 }
 
 // An outgoing is an attempt to open a stream, and then that stream.
@@ -64,21 +60,18 @@ type outgoing struct {
 	peer  *peer
 	ready chan struct{} // closed when stream or err is set
 	queue chan []byte   // stanzas to write
-	// previous is the error of the attempt before this one, or nil.
+	// previous is the error of the attempt before this one, or errSlow.
 	previous error
+
+	// Link.mu guards the fields below. stream and err do not change once ready
+	// is closed.
 
 	stream *stream
 	err    error
-	// awaiting is done when no more replies are expected.
-	awaiting context.Context
-
-	// Link.mu guards the fields below.
-
-	ended    bool // the attempt has failed, or the stream has ended
-	answered bool // the peer has replied since the attempt began
-	// silentSince is when the first stanza after the latest reply was sent. It
-	// is zero if there is no such stanza.
-	silentSince time.Time
+	heard  time.Time // when the peer last replied, or zero
+	// refused is the reason why the latest stream from the peer failed before
+	// it was authenticated, or nil.
+	refused error
 }
 
 // A usageKey identifies a limit of an account. Publishes and requests have
@@ -103,12 +96,9 @@ func (l *Link) use(key usageKey, n, limit int) bool {
 // domain counts against user. If user is nil, the operator asks, and neither
 // that limit nor the backoff applies.
 func (l *Link) streamTo(ctx context.Context, domain string, user *usageKey) (*outgoing, error) {
-	switch {
-	case domain == "" || !isASCII(domain):
-		return nil, errors.New("the address is not a JID with a domain in ASCII")
-	case domain == l.cfg.Domain:
-		return nil, errors.New("the service is on this server's domain; use a push.Router for it")
-	case !l.allows(domain):
+	if domain == "" || !isASCII(domain) || domain == l.cfg.Domain {
+		return nil, errors.New("the address is not a JID on another domain, in ASCII")
+	} else if !l.allows(domain) {
 		return nil, errors.New("the domain is not among the allowed services (Config.Services)")
 	}
 	o, err := l.attempt(domain, user)
@@ -119,7 +109,7 @@ func (l *Link) streamTo(ctx context.Context, domain string, user *usageKey) (*ou
 	case <-o.ready:
 		return o, o.err
 	case <-ctx.Done():
-		return nil, fmt.Errorf("the stream is not open yet: %w", cmp.Or(o.previous, context.Cause(ctx)))
+		return nil, fmt.Errorf("still connecting: %w", o.previous)
 	}
 }
 
@@ -139,9 +129,10 @@ func (l *Link) attempt(domain string, user *usageKey) (*outgoing, error) {
 		p = l.addPeer(domain)
 	}
 	p.used = time.Now()
-	if p.out.ended && (user == nil || !p.used.Before(p.retryAt)) {
+	if o := p.out; o.err != nil && (user == nil || !p.used.Before(p.retryAt)) ||
+		o.stream != nil && o.stream.ctx.Err() != nil {
 		o := &outgoing{peer: p, ready: make(chan struct{}), queue: make(chan []byte, maxQueued)}
-		o.previous, p.out = p.out.err, o
+		o.previous, p.out = cmp.Or(p.out.err, errSlow), o
 		l.running.Go(func() { l.run(o) })
 	}
 	return p.out, nil
@@ -156,8 +147,8 @@ func (l *Link) addPeer(domain string) *peer {
 		old.remove(errors.New("there are streams to too many domains; list the allowed services"))
 		delete(l.peers, old.domain)
 	}
-	p := &peer{domain: domain, out: &outgoing{ended: true}, awaited: make(map[string]*request)}
-	p.router.Host, p.router.Send = l.cfg.Domain, l.sendPublish
+	p := &peer{domain: domain, out: &outgoing{err: errSlow}, awaited: make(map[string]*request)}
+	p.router.Host, p.router.Send = l.cfg.Domain, sendPublish
 	p.ctx, p.remove = context.WithCancelCause(l.ctx)
 	l.peers[domain] = p
 	return p
@@ -167,40 +158,26 @@ func (l *Link) addPeer(domain string) *peer {
 func (l *Link) run(o *outgoing) {
 	p := o.peer
 	s, err := l.open(p)
-	awaiting, giveUp := context.WithCancelCause(p.ctx)
-	defer giveUp(nil)
+	err = cmp.Or(context.Cause(p.ctx), err)
 	l.mu.Lock()
-	o.stream, o.err, o.awaiting = s, cmp.Or(context.Cause(p.ctx), err), awaiting
-	if err == nil {
+	if o.stream, o.err = s, err; err == nil {
 		p.backoff, p.retryAt = 0, time.Time{}
 	} else {
 		p.backoff = min(max(2*p.backoff, minBackoff), maxBackoff)
-		p.retryAt, o.ended = time.Now().Add(p.backoff), true
+		p.retryAt = time.Now().Add(p.backoff)
 	}
 	l.mu.Unlock()
 	close(o.ready)
 	if err != nil {
 		return
 	}
-
 	l.running.Go(o.write)
 	for err == nil { // the other server sends nothing here but errors
 		_, err = s.read()
-		pause(s.ctx, minCost)
+		s.charge(0)
 	}
-	l.endStream(o, err)
-	err = context.Cause(s.ctx)
+	s.end(err)
 	l.log.Debug("pushlink: an outgoing stream has ended", "domain", p.domain, "cause", err)
-	pause(p.ctx, replyGrace)
-	giveUp(fmt.Errorf("the stream ended before the reply: %w", err))
-}
-
-// endStream ends the stream of o, so that the next stanza opens a new one.
-func (l *Link) endStream(o *outgoing, cause error) {
-	l.mu.Lock()
-	o.ended = true
-	l.mu.Unlock()
-	o.stream.end(cause)
 }
 
 // write writes the queued stanzas until the stream ends.
@@ -216,13 +193,5 @@ func (o *outgoing) write() {
 		case <-o.stream.ctx.Done():
 			return
 		}
-	}
-}
-
-// pause waits for d, or until ctx is done.
-func pause(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
 	}
 }

@@ -43,9 +43,17 @@ const isolatedEnv = "PUSHLINK_ISOLATED"
 // the test there, in a new process with the given arguments.
 func isolate(t testing.TB, args ...string) bool {
 	if os.Getenv(isolatedEnv) != "" {
+		require.Equal(t, 1, os.Getpid(), "the process is not in a namespace of its own")
 		out, err := exec.Command("ip", "link", "set", "lo", "up").CombinedOutput()
 		require.NoError(t, err, "%s", out)
-		require.Len(t, must(net.Interfaces()), 1+tunnels(), "the namespace has another interface")
+		// These mounts exist only in the namespace.
+		for name, text := range map[string]string{
+			"resolv.conf": "nameserver 127.0.0.1\n", "nsswitch.conf": "passwd: files\nhosts: files dns\n",
+		} {
+			path := filepath.Join(t.TempDir(), name)
+			require.NoError(t, os.WriteFile(path, []byte(text), 0o644))
+			require.NoError(t, syscall.Mount(path, "/etc/"+name, "", syscall.MS_BIND, ""))
+		}
 		return true
 	}
 	if testing.Short() {
@@ -62,7 +70,7 @@ func isolate(t testing.TB, args ...string) bool {
 		}
 	}
 	// All processes in the new PID namespace end when the test's process ends.
-	unshare := []string{"--net", "--pid", "--fork", "--kill-child"}
+	unshare := []string{"--net", "--mount", "--pid", "--fork", "--kill-child"}
 	if os.Getuid() != 0 {
 		unshare = append(unshare, "--map-root-user")
 	}
@@ -80,17 +88,6 @@ func isolate(t testing.TB, args ...string) bool {
 	}
 	t.Logf("%s", out)
 	return false
-}
-
-// tunnels returns the number of interfaces that are down. Some kernels add such
-// interfaces to each namespace.
-func tunnels() (n int) {
-	for _, i := range must(net.Interfaces()) {
-		if i.Flags&net.FlagUp == 0 {
-			n++
-		}
-	}
-	return n
 }
 
 // A lab is the namespace, with a DNS server on port 53.
@@ -165,7 +162,6 @@ func (l *lab) newServer(t testing.TB, name string) *server {
 	s.writeFile("server.pem", certificatePEM(c)+string(pem.EncodeToMemory(key)))
 	s.writeFile("ca.pem", certificatePEM(&ca.root))
 	s.writeFile("empty", "") // no keys for DNSSEC
-	s.writeFile("resolv.conf", "nameserver 127.0.0.1\n")
 	t.Cleanup(func() {
 		s.kill()
 		if log, _ := os.ReadFile(filepath.Join(s.dir, "log")); t.Failed() {
@@ -199,13 +195,14 @@ func (l *lab) prosody(t testing.TB, name, settings string) *server {
 		interfaces = { "ADDRESS" }; component_interfaces = { "ADDRESS" }
 		s2s_direct_tls_ports = { 5270 }
 		ssl = { cafile = "DIR/ca.pem", certificate = "DIR/server.pem", key = "DIR/server.pem" }
-		unbound = { resolvconf = "DIR/resolv.conf", trustfile = "DIR/empty" }
+		unbound = { resolvconf = "/etc/resolv.conf", trustfile = "DIR/empty" }
 		` + settings + "\nVirtualHost \"localhost\"\n")
 	for _, way := range ways {
 		config += fmt.Sprintf("Component %q\ncomponent_secret = \"secret\"\n", s.service(way))
 	}
-	path := s.writeFile("prosody.cfg.lua", config)
-	s.command = func() *exec.Cmd { return exec.Command("prosody", "-F", "--config", path) }
+	// Prosody fails to warn of a repeated option if the file has a long path.
+	s.writeFile("prosody.cfg.lua", config)
+	s.command = func() *exec.Cmd { return exec.Command("prosody", "-F", "--config", "./prosody.cfg.lua") }
 	return s
 }
 
@@ -226,14 +223,13 @@ listen:
 		"/etc/ejabberd/ejabberd.pem", s.dir+"/server.pem")...,
 	).Replace(string(must(os.ReadFile(ejabberdExample))))
 	path := s.writeFile("ejabberd.yml", config+"\nca_file: "+s.dir+"/ca.pem\nacme: {auto: false}\n")
-	inetrc := s.writeFile("inetrc", `{resolv_conf, ""}. {nameserver, {127,0,0,1}}. {lookup, [dns]}.`+"\n")
 	libraries := must(filepath.Glob("/usr/lib/*/ejabberd-*"))
 	require.NotEmpty(t, libraries)
 	s.command = func() *exec.Cmd {
 		cmd := exec.Command("erl", "-noinput", "+S", "1", "+sbwt", "none",
 			"-mnesia", "dir", `"`+s.dir+`/db"`, "-s", "ejabberd")
 		cmd.Env = append(os.Environ(), "HOME="+s.dir, "ERL_LIBS="+filepath.Dir(libraries[0]),
-			"ERL_INETRC="+inetrc, "EJABBERD_CONFIG_PATH="+path, "EJABBERD_LOG_PATH="+s.dir+"/ejabberd.log")
+			"EJABBERD_CONFIG_PATH="+path, "EJABBERD_LOG_PATH="+s.dir+"/ejabberd.log")
 		return cmd
 	}
 	return s
@@ -353,7 +349,7 @@ func (s *server) story(t *testing.T, site *site, way string) {
 	reply, err := site.Forward(t.Context(), account+"/phone", command(service))
 	require.NoError(t, err)
 	assert.Contains(t, string(reply), `id="c1"><command `)
-	assert.Contains(t, string(reply), "<note>a&amp;b for "+account+"/phone</note>")
+	assert.Contains(t, string(reply), ">a&amp;b for "+account+"/phone</note>")
 
 	host, _, err := pushhost.New(push.Config{Host: site.domain, Publisher: site}, push.New)
 	require.NoError(t, err)
@@ -421,7 +417,7 @@ func (s *server) outages(t *testing.T) {
 	require.NoError(t, publish(site.Link, service), "after an idle stream was closed")
 
 	require.NoError(t, s.cmd.Process.Signal(syscall.SIGSTOP))
-	ctx, cancel := context.WithTimeout(t.Context(), maxSilence+time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), minSilence+time.Second)
 	defer cancel()
 	wantFailure(t, site.Publish(ctx, notification(juliet, service)), "does not answer")
 	ended()
@@ -434,6 +430,13 @@ func (s *server) outages(t *testing.T) {
 	s.start(t)
 	time.Sleep(minBackoff)
 	require.NoError(t, publish(site.Link, service), "after a restart")
+
+	require.NoError(t, site.Close())
+	again := must(New(site.cfg))
+	defer again.Close()
+	listener := must(net.Listen("tcp", site.listener.Addr().String()))
+	go func() { _ = again.Serve(listener) }()
+	require.NoError(t, publish(again, service), "after this server's restart")
 }
 
 // faults checks the errors for what operators get wrong.
@@ -447,7 +450,11 @@ func (s *server) faults(t *testing.T, closedPort string) {
 		"the other server's certificate was refused", "unknown authority")
 	site := s.newSite(t, "plain")
 	_ = site.listener.Close()
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+	wait := 5 * time.Second
+	if strings.HasPrefix(closedPort, "dialback") {
+		wait = time.Minute // Prosody does not answer, so the login has to time out
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), wait)
 	defer cancel()
 	err := site.Publish(ctx, notification(juliet, s.service("plain")))
 	t.Log(err)
@@ -526,12 +533,14 @@ func TestPeers(t *testing.T) {
 		s.faults(t, "dialback: the other server cannot connect back to port 5269")
 	})
 	run("prosody-outages", func(t *testing.T, name string) {
-		s := l.prosody(t, name, `plugin_paths = { "DIR" }; modules_enabled = `+
-			`{ "saslauth", "tls", "dialback", "close_idle" }`)
+		s := l.prosody(t, name, `plugin_paths = { "DIR" }; network_settings = { read_timeout = 4 }
+			modules_enabled = { "saslauth", "tls", "dialback", "close_idle" }`)
 		// Prosody keeps idle streams, unless a module closes them.
-		s.writeFile("mod_close_idle.lua", `module:hook("s2s-read-timeout", function() return false end, 9)`)
-		s.writeFile("prosody.cfg.lua", "network_settings = { read_timeout = 4 }\n"+
-			string(must(os.ReadFile(s.dir+"/prosody.cfg.lua"))))
+		s.writeFile("mod_close_idle.lua", `module:hook_global("server-started", function()
+			for _, host in pairs(prosody.hosts) do
+				host.events.add_handler("s2s-read-timeout", function() return false end, 9)
+			end
+		end)`)
 		s.start(t)
 		s.outages(t)
 	})

@@ -14,7 +14,6 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/stanzaxml"
-	"github.com/xmpp-push/push/internal/words"
 )
 
 // This file sends publishes and requests, and matches their replies.
@@ -22,9 +21,9 @@ import (
 const (
 	// requestTimeout limits Check and Forward.
 	requestTimeout = 30 * time.Second
-	// maxSilence is the time without any reply after which a timeout ends the
-	// stream.
-	maxSilence = 10 * time.Second
+	// minSilence is the least time without any reply after which a timeout ends
+	// the stream.
+	minSilence = time.Second
 	// maxStanza limits the size of a publish. Prosody and ejabberd end the
 	// stream, which all accounts share, at 512 KiB.
 	maxStanza = 256 << 10
@@ -47,10 +46,9 @@ type request struct {
 // seconds for an error, and then pings the service over the same stream. Any
 // reply to the ping shows that the publish has arrived.
 func (l *Link) Publish(ctx context.Context, n *push.Notification) error {
-	switch {
-	case n == nil:
+	if n == nil {
 		return errors.New("pushlink: the notification is nil")
-	case n.IsWebPush():
+	} else if n.IsWebPush() {
 		return push.ErrWebPush
 	}
 	user := &usageKey{n.Account, "domains of publishes"}
@@ -73,22 +71,16 @@ func (l *Link) Publish(ctx context.Context, n *push.Notification) error {
 func (l *Link) Check(ctx context.Context, service string) error {
 	ctx, cancel := context.WithTimeout(cmp.Or(ctx, context.Background()), requestTimeout)
 	defer cancel()
-	var reply []byte
-	err := l.exchange(ctx, service, nil, "ping", func(ctx context.Context, o *outgoing) (err error) {
-		reply, err = l.ping(ctx, o, addr.Spelled(service))
+	return l.exchange(ctx, service, nil, "ping", func(ctx context.Context, o *outgoing) error {
+		reply, err := l.ping(ctx, o, addr.Spelled(service))
+		// A service need not support pings. But its server answers with one of
+		// these errors while the service is not connected.
+		_, e, _ := push.ReadReply(xml.NewDecoder(bytes.NewReader(reply)))
+		if r := push.ReplyOf(e); r.Type == "wait" || !r.Answered() {
+			return fmt.Errorf("the way works, but the service is down; tell its operator: %v", e)
+		}
 		return err
 	})
-	if err != nil {
-		return err
-	}
-	// A service need not support pings. But its server answers for it with one
-	// of these errors while it is not connected.
-	_, e, _ := push.ReadReply(xml.NewDecoder(bytes.NewReader(reply)))
-	if r := push.ReplyOf(e); r.Type == "wait" || !r.Answered() {
-		return fmt.Errorf("pushlink: %s: the way works, but the service is down; tell its operator: %s/%s",
-			service, r.Type, r.Condition)
-	}
-	return nil
 }
 
 // exchange calls f with the stream to a service. f sends a stanza and awaits
@@ -102,36 +94,36 @@ func (l *Link) exchange(
 	if err == nil {
 		ctx, cancel := context.WithCancelCause(ctx)
 		defer cancel(nil)
-		defer context.AfterFunc(o.awaiting, func() { cancel(context.Cause(o.awaiting)) })()
-		err = f(ctx, o)
-		switch {
+		defer context.AfterFunc(o.stream.ctx, func() {
+			cancel(fmt.Errorf("the stream ended before the reply: %w", context.Cause(o.stream.ctx)))
+		})()
+		start := time.Now()
+		switch err = f(ctx, o); {
 		case !push.ReplyOf(err).Missing:
 			return err
-		case errors.Is(ctx.Err(), context.DeadlineExceeded):
-			err = fmt.Errorf("%w: %w", l.timedOut(o, what), ctx.Err())
+		case ctx.Err() == context.DeadlineExceeded:
+			err = fmt.Errorf("%w: %w", l.timedOut(o, what, start), ctx.Err())
 		case ctx.Err() != nil:
 			err = context.Cause(ctx)
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("pushlink: %s: %w", words.Cut(service, 100), err)
+		return fmt.Errorf("pushlink: %.100s: %w", service, err)
 	}
 	return nil
 }
 
 // timedOut returns the likely reason why a stanza got no reply. It ends the
-// stream if nothing gets a reply any more.
-func (l *Link) timedOut(o *outgoing, what string) error {
-	p := o.peer
+// stream if nothing has got a reply since the stanza was sent.
+func (l *Link) timedOut(o *outgoing, what string, sent time.Time) error {
 	l.mu.Lock()
-	silent := !o.silentSince.IsZero() && time.Since(o.silentSince) >= maxSilence
-	connected := o.answered || slices.ContainsFunc(l.incoming, func(in *incoming) bool {
-		return slices.Contains(in.domains, p.domain)
+	heard, refused := o.heard, o.refused
+	connected := !heard.IsZero() || slices.ContainsFunc(l.incoming, func(in *incoming) bool {
+		return slices.Contains(in.domains, o.peer.domain)
 	})
-	refused := p.refused
 	l.mu.Unlock()
-	if silent {
-		l.endStream(o, errors.New("the other server has stopped answering"))
+	if !heard.After(sent) && time.Since(sent) >= minSilence {
+		o.stream.end(errors.New("the other server has stopped answering"))
 	}
 	switch {
 	case connected:
@@ -148,23 +140,15 @@ func (l *Link) timedOut(o *outgoing, what string) error {
 type streamKey struct{}
 
 // sendPublish implements Router.Send.
-func (l *Link) sendPublish(ctx context.Context, _ string, stanza []byte) error {
-	return l.send(ctx, ctx.Value(streamKey{}).(*outgoing), slices.Clone(stanza))
+func sendPublish(ctx context.Context, _ string, stanza []byte) error {
+	return ctx.Value(streamKey{}).(*outgoing).send(ctx, slices.Clone(stanza))
 }
 
 // send queues a stanza, which must not change afterwards.
-func (l *Link) send(ctx context.Context, o *outgoing, stanza []byte) error {
+func (o *outgoing) send(ctx context.Context, stanza []byte) error {
 	if len(stanza) > maxStanza {
 		return fmt.Errorf("the stanza has more than %d bytes", maxStanza)
 	}
-	if ctx.Err() != nil {
-		return context.Cause(ctx)
-	}
-	l.mu.Lock()
-	if o.silentSince.IsZero() {
-		o.silentSince = time.Now()
-	}
-	l.mu.Unlock()
 	select {
 	case o.queue <- stanza:
 		return nil
@@ -189,7 +173,7 @@ func (l *Link) ask(ctx context.Context, o *outgoing, typ, from, to string, paylo
 		defer l.mu.Unlock()
 		delete(o.peer.awaited, id)
 	}()
-	if err := l.send(ctx, o, formatIQ(typ, from, to, id, payload)); err != nil {
+	if err := o.send(ctx, formatIQ(typ, from, to, id, payload)); err != nil {
 		return nil, err
 	}
 	select {
@@ -207,8 +191,8 @@ func formatIQ(typ, from, to, id string, payload []byte) []byte {
 
 // formatError returns an IQ of type error.
 func formatError(from, to, id, typ, condition string) []byte {
-	return formatIQ("error", from, to, id,
-		format(`<error type="%s"><%s xmlns="`+nsStanzaErrors+`"/></error>`, typ, condition))
+	const layout = `<error type="%s"><%s xmlns="urn:ietf:params:xml:ns:xmpp-stanzas"/></error>`
+	return formatIQ("error", from, to, id, format(layout, typ, condition))
 }
 
 // Receive accepts a reply that another node of a cluster has passed to its
@@ -223,14 +207,11 @@ func (l *Link) deliver(reply []byte) bool {
 	x := stanzaxml.Parse(reply)
 	x.Open()
 	from, id, isIQ := x.SharedAttr("from"), x.SharedAttr("id"), x.Local == "iq"
-	domain := domainOf(from)
-	if x.Close() != nil {
-		return false
-	}
+	domain, err := domainOf(from), x.Close()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	p := l.peers[domain]
-	if p == nil {
+	if p == nil || err != nil {
 		return false
 	}
 	if r := p.awaited[id]; r != nil && isIQ && addr.Same(from, r.to) {
@@ -239,6 +220,6 @@ func (l *Link) deliver(reply []byte) bool {
 	} else if ok, _ := p.router.HandleReply(reply); !ok {
 		return false
 	}
-	p.out.answered, p.out.silentSince = true, time.Time{}
+	p.out.heard = time.Now()
 	return true
 }

@@ -2,7 +2,6 @@ package pushlink
 
 import (
 	"cmp"
-	"context"
 	"crypto/hmac"
 	"crypto/rand"
 	"crypto/tls"
@@ -30,11 +29,8 @@ const (
 	// acceptTimeout limits the time until a stream is authenticated.
 	acceptTimeout = 30 * time.Second
 
-	// An element that nobody awaits delays its stream by these times, once the
-	// delays add up to more than a second.
-	byteCost   = time.Second / (1 << 20)
-	minCost    = 256 * byteCost
-	proofCost  = 100 * time.Millisecond // for verifying a certificate
+	// These costs are for stream.charge.
+	proofCost  = 100 * time.Millisecond // of verifying a certificate
 	noticeCost = 10 * time.Millisecond  // a notice can make the Engine read the Store
 )
 
@@ -46,10 +42,9 @@ type incoming struct {
 	// change it, and to read it from other goroutines.
 	domains []string
 
-	claimed   string              // the domain in the header, which is not proven
-	chain     []*x509.Certificate // the other server's certificates
-	keep      func() bool         // cancels acceptTimeout
-	busyUntil time.Time           // see charge
+	claimed string              // the domain in the header, which is not proven
+	chain   []*x509.Certificate // the other server's certificates
+	keep    func() bool         // cancels acceptTimeout
 }
 
 // Serve accepts the streams of other servers, with STARTTLS or direct TLS. The
@@ -57,58 +52,50 @@ type incoming struct {
 // it returns. It returns nil after Close, and an error if something else closes
 // the listener. Serve can be called for several listeners.
 func (l *Link) Serve(listener net.Listener) error {
-	if listener == nil {
-		return errors.New("pushlink: the listener is nil")
-	}
 	defer listener.Close()
 	l.mu.Lock()
-	if l.ctx.Err() != nil {
-		l.mu.Unlock()
-		return nil
-	}
-	l.running.Add(1)
+	l.listeners = append(l.listeners, listener)
 	l.mu.Unlock()
-	defer l.running.Done()
-	defer context.AfterFunc(l.ctx, func() { _ = listener.Close() })()
-	for {
+	for l.ctx.Err() == nil {
 		conn, err := listener.Accept()
 		switch {
 		case err == nil:
 			l.accept(conn)
 		case l.ctx.Err() != nil:
-			return nil
 		case errors.Is(err, net.ErrClosed):
 			return fmt.Errorf("pushlink: %w", err)
 		default: // for example, too many files are open
 			l.log.Debug("pushlink: the listener has failed", "cause", err)
-			pause(l.ctx, 100*time.Millisecond)
+			time.Sleep(100 * time.Millisecond)
 		}
 	}
+	return nil
 }
 
 // accept serves a connection in a new goroutine.
 func (l *Link) accept(conn net.Conn) {
 	in := &incoming{stream: newStream(l.ctx, conn)}
-	if a, err := netip.ParseAddrPort(conn.RemoteAddr().String()); err == nil {
-		ip := a.Addr().Unmap()
-		in.source, _ = ip.Prefix(min(ip.BitLen(), 48))
-	}
+	a, _ := netip.ParseAddrPort(conn.RemoteAddr().String())
+	in.source, _ = a.Addr().Prefix(min(a.Addr().BitLen(), 48))
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if len(l.incoming) >= maxIncoming {
+	if l.ctx.Err() != nil {
+		return
+	} else if len(l.incoming) >= maxIncoming {
 		l.evict()
 	}
 	l.incoming = append(l.incoming, in)
-	l.running.Go(func() { // Serve is running, so Close still waits
-		in.keep = in.endAfter(acceptTimeout)
+	l.running.Go(func() {
 		err := l.serve(in)
-		in.keep()
 		in.end(err)
 		l.log.Debug("pushlink: an incoming stream has ended",
 			"address", conn.RemoteAddr(), "domain", in.claimed, "cause", err)
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		l.incoming = slices.DeleteFunc(l.incoming, func(other *incoming) bool { return other == in })
+		if p := l.peers[in.claimed]; p != nil && len(in.domains) == 0 {
+			p.out.refused = err
+		}
 	})
 }
 
@@ -129,6 +116,8 @@ func (l *Link) evict() {
 
 // serve reads a stream until it ends, and returns the cause.
 func (l *Link) serve(in *incoming) error {
+	in.keep = in.endAfter(acceptTimeout)
+	defer in.keep()
 	err := l.acceptTLS(in)
 	if err == nil {
 		err = l.greet(in, `<mechanisms xmlns="`+nsSASL+`"><mechanism>EXTERNAL</mechanism></mechanisms>`+
@@ -143,25 +132,13 @@ func (l *Link) serve(in *incoming) error {
 	if err == io.EOF {
 		in.send(`</stream:stream>`)
 	}
-	if len(in.domains) == 0 {
-		l.noteRefused(in.claimed, err)
-	}
 	return err
-}
-
-// noteRefused records for the errors of publishes why a stream from a domain
-// has failed. err is nil if a stream was authenticated.
-func (l *Link) noteRefused(domain string, err error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if p := l.peers[domain]; p != nil {
-		p.refused = err
-	}
 }
 
 // refuse sends a stream error (RFC 6120 §4.9), and returns cause.
 func (in *incoming) refuse(condition string, cause error) error {
-	in.send(`<stream:error><%s xmlns="`+nsStreamErrors+`"/></stream:error></stream:stream>`, condition)
+	const ns = "urn:ietf:params:xml:ns:xmpp-streams"
+	in.send(`<stream:error><%s xmlns="%s"/></stream:error></stream:stream>`, condition, ns)
 	return cause
 }
 
@@ -172,11 +149,7 @@ func (l *Link) greet(in *incoming, features string) error {
 		return err
 	}
 	in.claimed = domainOf(header.from)
-	if in.claimed == "" {
-		in.sendHeader(`id="%s" from="%s"`, rand.Text(), l.cfg.Domain)
-	} else {
-		in.sendHeader(`id="%s" from="%s" to="%s"`, rand.Text(), l.cfg.Domain, in.claimed)
-	}
+	in.sendHeader(l.cfg.Domain, in.claimed, rand.Text())
 	if header.to != "" && domainOf(header.to) != l.cfg.Domain {
 		return in.refuse("host-unknown", fmt.Errorf("the stream is for %.100q", header.to))
 	}
@@ -219,17 +192,12 @@ func (l *Link) acceptTLS(in *incoming) error {
 // certificate is valid for it.
 func (l *Link) authenticate(in *incoming, domain string) error {
 	in.charge(proofCost)
-	switch {
-	case slices.Contains(in.domains, domain):
-		return nil
-	case !l.allows(domain) || len(in.domains) == maxDomains:
+	if !l.allows(domain) || len(in.domains) == maxDomains {
 		return fmt.Errorf("%.100q is not an allowed service", domain)
-	}
-	if err := l.verify(in.chain, domain); err != nil {
+	} else if err := l.verify(in.chain, domain); err != nil {
 		return refusedTheirs(err)
 	}
 	in.keep()
-	l.noteRefused(domain, nil)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	in.domains = append(in.domains, domain)
@@ -238,9 +206,7 @@ func (l *Link) authenticate(in *incoming, domain string) error {
 
 // handle handles an element after TLS. An error ends the stream.
 func (l *Link) handle(in *incoming, e element) error {
-	from := domainOf(e.from)
-	toHere := domainOf(e.to) == l.cfg.Domain
-	isReply := e.typ == "result" || e.typ == "error"
+	from, toHere := domainOf(e.from), domainOf(e.to) == l.cfg.Domain
 	switch {
 	case e.is(nsSASL, "auth") && len(in.domains) == 0:
 		// "=" stands for the domain in the header (XEP-0178 §3).
@@ -256,7 +222,7 @@ func (l *Link) handle(in *incoming, e element) error {
 		// The certificate replaces the call back (XEP-0344 §2.4), so strangers
 		// cannot make the Link connect anywhere.
 		err := l.authenticate(in, from)
-		in.send(`<db:result from="%s" to="%s" type="%s"/>`, l.cfg.Domain, e.from, validity(err == nil))
+		in.send(`<db:result from="%s" to="%s" type="%s"/>`, l.cfg.Domain, e.from, validity[err == nil])
 		if len(in.domains) == 0 {
 			return err
 		}
@@ -264,7 +230,7 @@ func (l *Link) handle(in *incoming, e element) error {
 	case e.is(nsDialback, "verify") && toHere:
 		// Servers ask before or after they authenticate themselves.
 		valid := hmac.Equal([]byte(e.text), []byte(l.dialbackKey(from, e.id)))
-		in.send(`<db:verify from="%s" to="%s" id="%s" type="%s"/>`, l.cfg.Domain, e.from, e.id, validity(valid))
+		in.send(`<db:verify from="%s" to="%s" id="%s" type="%s"/>`, l.cfg.Domain, e.from, e.id, validity[valid])
 
 	case len(in.domains) == 0:
 		return in.refuse("not-authorized", errors.New("the other server does not authenticate itself"))
@@ -272,8 +238,8 @@ func (l *Link) handle(in *incoming, e element) error {
 	case e.Space != nsServer || !toHere || !slices.Contains(in.domains, from):
 		// The element is ignored. The stream can still carry replies.
 
-	case !isReply:
-		l.handleUnasked(in, e)
+	case e.typ != "result" && e.typ != "error":
+		l.handleUnasked(in, e, from)
 
 	case l.deliver(e.data):
 		return nil
@@ -282,20 +248,15 @@ func (l *Link) handle(in *incoming, e element) error {
 		reply := slices.Clone(e.data)
 		_ = l.broadcastFunc.Call(from, hostTimeout, func() error { l.cfg.Broadcast(reply); return nil })
 	}
-	in.charge(max(minCost, time.Duration(len(e.data))*byteCost))
+	in.charge(0)
 	return nil
 }
 
-func validity(valid bool) string {
-	if valid {
-		return "valid"
-	}
-	return "invalid"
-}
+// validity contains the values of the attribute type in dialback.
+var validity = map[bool]string{true: "valid", false: "invalid"}
 
 // handleUnasked handles an authenticated stanza that is not a reply.
-func (l *Link) handleUnasked(in *incoming, e element) {
-	from := domainOf(e.from)
+func (l *Link) handleUnasked(in *incoming, e element, from string) {
 	if e.Local == "iq" && (e.typ == "get" || e.typ == "set") {
 		// A request needs an answer (RFC 6120 §8.2.3), but no stream is opened
 		// for that.
@@ -311,16 +272,5 @@ func (l *Link) handleUnasked(in *incoming, e element) {
 	} else if ev, err := push.ParseAffiliation(e.data); err == nil && l.cfg.Notice != nil {
 		_ = l.noticeFunc.Call(from, hostTimeout, func() error { l.cfg.Notice(ev); return nil })
 		in.charge(noticeCost)
-	}
-}
-
-// charge limits the work that a stream causes. It adds cost to the stream's
-// debt, which shrinks with time, and waits while the debt exceeds a second.
-func (in *incoming) charge(cost time.Duration) {
-	now := time.Now()
-	debt := max(in.busyUntil.Sub(now), 0) + cost
-	in.busyUntil = now.Add(debt)
-	if debt > time.Second {
-		pause(in.ctx, debt-time.Second)
 	}
 }

@@ -19,13 +19,11 @@ import (
 // This file reads and writes the elements of an XML stream (RFC 6120 §4).
 
 const (
-	nsServer       = "jabber:server"
-	nsStream       = "http://etherx.jabber.org/streams"
-	nsStreamErrors = "urn:ietf:params:xml:ns:xmpp-streams"
-	nsStanzaErrors = "urn:ietf:params:xml:ns:xmpp-stanzas"
-	nsTLS          = "urn:ietf:params:xml:ns:xmpp-tls"
-	nsSASL         = "urn:ietf:params:xml:ns:xmpp-sasl"
-	nsDialback     = "jabber:server:dialback"
+	nsServer   = "jabber:server"
+	nsStream   = "http://etherx.jabber.org/streams"
+	nsTLS      = "urn:ietf:params:xml:ns:xmpp-tls"
+	nsSASL     = "urn:ietf:params:xml:ns:xmpp-sasl"
+	nsDialback = "jabber:server:dialback"
 )
 
 // These constants limit an element. maxAttrs also counts each "=" in its text.
@@ -53,6 +51,8 @@ type stream struct {
 
 	data  []byte // the element that is being read
 	attrs int    // the number of "=" in data
+
+	busyUntil time.Time // see charge
 }
 
 // newStream returns a stream that ends with ctx at the latest.
@@ -89,10 +89,11 @@ func (s *stream) Write(b []byte) (int, error) {
 // send writes XML as format does. The next read reports an error.
 func (s *stream) send(layout string, args ...string) { _, _ = s.Write(format(layout, args...)) }
 
-// sendHeader opens the stream. attrs is a layout for format.
-func (s *stream) sendHeader(attrs string, args ...string) {
-	s.send(`<?xml version="1.0"?><stream:stream xmlns="`+nsServer+`" xmlns:stream="`+nsStream+
-		`" xmlns:db="`+nsDialback+`" version="1.0" `+attrs+`>`, args...)
+// sendHeader opens the stream. It omits attributes that are empty.
+func (s *stream) sendHeader(from, to, id string) {
+	header := format(`<?xml version="1.0"?><stream:stream xmlns="%s" xmlns:stream="%s" xmlns:db="%s"`+
+		` version="1.0" from="%s" to="%s" id="%s">`, nsServer, nsStream, nsDialback, from, to, id)
+	s.send(strings.NewReplacer(` to=""`, "", ` id=""`, "").Replace(string(header)))
 }
 
 // format replaces each %s in layout by an argument, which it escapes.
@@ -142,13 +143,7 @@ func (s *stream) readHeader() (element, error) {
 
 // read reads the next element. It returns a stream error as an error, and the
 // end of the stream as io.EOF.
-func (s *stream) read() (element, error) {
-	e, err := s.readElement(false)
-	if e.is(nsStream, "error") {
-		return element{}, e.asError()
-	}
-	return e, err
-}
+func (s *stream) read() (element, error) { return s.readElement(false) }
 
 func (s *stream) readElement(header bool) (e element, err error) {
 	s.data, s.attrs = s.data[:0], 0
@@ -160,10 +155,7 @@ func (s *stream) readElement(header bool) (e element, err error) {
 			if depth++; depth > maxDepth {
 				return element{}, errTooBig
 			} else if depth == 1 {
-				e = element{
-					Name: t.Name, from: attr(t, "from"), to: attr(t, "to"),
-					id: attr(t, "id"), typ: attr(t, "type"),
-				}
+				e = elementOf(t)
 			} else if len(e.inner) < 32 {
 				e.inner = append(e.inner, t.Name.Local)
 			}
@@ -175,6 +167,8 @@ func (s *stream) readElement(header bool) (e element, err error) {
 		case xml.EndElement:
 			if depth--; depth < 0 {
 				return element{}, io.EOF
+			} else if depth == 0 && e.is(nsStream, "error") {
+				return element{}, e.asError()
 			} else if depth == 0 {
 				e.data = s.data
 				return e, nil
@@ -189,14 +183,26 @@ func (s *stream) readElement(header bool) (e element, err error) {
 	}
 }
 
-// attr returns the value of an attribute without a prefix, or "".
-func attr(t xml.StartElement, name string) string {
-	for _, a := range t.Attr {
-		if a.Name == (xml.Name{Local: name}) {
-			return a.Value
-		}
+// charge limits the work that a stream causes. It adds the cost of the element
+// that was read last, and extra, to the stream's debt. The debt shrinks with
+// time. charge waits while it exceeds a second.
+func (s *stream) charge(extra time.Duration) {
+	const byteCost, minBytes = time.Second / (1 << 20), 256
+	debt := max(time.Until(s.busyUntil), 0) + extra + byteCost*time.Duration(max(len(s.data), minBytes))
+	s.busyUntil = time.Now().Add(debt)
+	select {
+	case <-time.After(debt - time.Second):
+	case <-s.ctx.Done():
 	}
-	return ""
+}
+
+// elementOf returns an element with the name and the attributes of t.
+func elementOf(t xml.StartElement) element {
+	m := make(map[string]string)
+	for _, a := range t.Attr {
+		m[a.Name.Space+" "+a.Name.Local] = a.Value
+	}
+	return element{Name: t.Name, from: m[" from"], to: m[" to"], id: m[" id"], typ: m[" type"]}
 }
 
 // ReadByte reads a byte of an element, and enforces the limits. It skips white

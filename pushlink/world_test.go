@@ -402,7 +402,7 @@ func (r *remote) serve(in *incoming) error {
 	err := r.acceptTLS(in)
 	if err == nil && r.dialback {
 		_, err = in.readHeader()
-		in.sendHeader(`id="s1"`)
+		in.sendHeader(r.cfg.Domain, "", "s1")
 		in.send(`<stream:features>` + features + `</stream:features>`)
 	} else if err == nil {
 		err = r.greet(in, features)

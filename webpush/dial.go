@@ -92,8 +92,7 @@ var errNoConn = errors.New("webpush: Config.Dial returned neither a connection n
 
 func (p *Publisher) connect(ctx context.Context, a netip.AddrPort) (net.Conn, error) {
 	if p.cfg.Dial == nil {
-		d := net.Dialer{KeepAliveConfig: netguard.KeepAlive}
-		return d.DialContext(ctx, "tcp", a.String())
+		return netguard.Dial(ctx, a)
 	}
 	return hostcall.Ask(ctx, &p.host.dial, p.host.callKey(),
 		dialTimeout, func(ctx context.Context) (net.Conn, error) {

@@ -17,10 +17,16 @@ const (
 	maxAddresses = 8
 )
 
-// KeepAlive contains TCP settings that detect a dead idle connection within
+// keepAlive contains TCP settings that detect a dead idle connection within
 // half a minute. Protocols without pings need them, such as HTTP/1.1.
-var KeepAlive = net.KeepAliveConfig{
+var keepAlive = net.KeepAliveConfig{
 	Enable: true, Idle: 15 * time.Second, Interval: 5 * time.Second, Count: 3,
+}
+
+// Dial connects to an address with TCP. It does not check the address.
+func Dial(ctx context.Context, a netip.AddrPort) (net.Conn, error) {
+	d := net.Dialer{KeepAliveConfig: keepAlive}
+	return d.DialContext(ctx, "tcp", a.String())
 }
 
 // Select returns the addresses to try, in order. It omits addresses for which

@@ -1,0 +1,209 @@
+package pushlink
+
+import (
+	"context"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+const plainHeader = `<stream:stream xmlns="jabber:server" xmlns:stream="` + nsStream + `" version="1.0">`
+
+// script starts a server for the service that writes text, and then nothing.
+func (w *world) script(text string) {
+	l := w.listen(w.addHost(service), 5269)
+	go func() {
+		for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
+			go writeString(conn, text)
+			go func() { _, _ = io.Copy(io.Discard, conn) }()
+		}
+	}()
+}
+
+func TestFailures(t *testing.T) {
+	theirs := func(by *authority, domain string, changes ...func(*x509.Certificate)) func(*world) {
+		return func(w *world) {
+			w.remote(service, func(cfg *Config) { cfg.Certificate = fixed(by.issue(domain, changes...)) })
+		}
+	}
+	const refused = "the other server's certificate was refused"
+	for name, c := range map[string]struct {
+		prepare func(*world)
+		want    []string
+	}{
+		"no record": {func(*world) {}, []string{"DNS: no record for " + service, "check the name"}},
+		"no service": {
+			func(w *world) { w.remote(service); w.addSRV("xmpp-server", service, 0, 0, ".") },
+			[]string{"DNS: its SRV record refuses"},
+		},
+		"refused":  {func(w *world) { w.addHost(service) }, []string{"connect:", "connection refused"}},
+		"firewall": {func(w *world) { w.listen(w.addHost(service), 5269) }, []string{"firewall blocks port 5269"}},
+		"silent":   {func(w *world) { w.script("") }, []string{"stream:", "timeout"}},
+		"HTTP":     {func(w *world) { w.script("HTTP/1.1 400\r\n") }, []string{"does not speak XMPP"}},
+		"other domain": {func(w *world) {
+			w.script(plainHeader + `<stream:error><host-unknown/></stream:error>`)
+		}, []string{"check the name", "host-unknown"}},
+		"no TLS": {func(w *world) {
+			w.script(plainHeader + `<stream:features/><failure xmlns="` + nsTLS + `"/>`)
+		}, []string{"TLS: the other server does not start it"}},
+		"expired":     {theirs(ca, service, expired), []string{refused, "expired"}},
+		"other name":  {theirs(ca, "other.example.net"), []string{refused, "valid for other.example.net"}},
+		"self-signed": {theirs(newAuthority(), service), []string{refused, "unknown authority"}},
+		"name of the SRV target": {func(w *world) {
+			w.addSRV("xmpp-server", service, 0, 5269, "evil.example.org")
+			w.remoteAt(w.listen(w.addHost("evil.example.org"), 5269), service,
+				func(cfg *Config) { cfg.Certificate = fixed(ca.issue("evil.example.org")) })
+		}, []string{refused}},
+		"not welcome": {func(w *world) {
+			w.remote(service, func(cfg *Config) { cfg.Services = []string{"example.org"} })
+		}, []string{"login:", "refused"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(w *world) {
+				c.prepare(w)
+				wantFailure(w, publish(w.home(), service), c.want...)
+			})
+		})
+	}
+}
+
+func TestBrokenResolver(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l := w.home(func(cfg *Config) {
+			cfg.Resolver.Dial = func(context.Context, string, string) (net.Conn, error) {
+				return nil, errors.New("unreachable")
+			}
+		})
+		wantFailure(w, publish(l, service), "DNS: no answer; check this machine's resolver")
+	})
+}
+
+func TestNoWayBack(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l, r := w.newLink(home), w.remote(service)
+		wantFailure(w, publish(l, service), "the publish was sent", "cannot connect back to port 5269", "open that port")
+		assert.Len(w, r.stanzas(), 1)
+		w.remote("dialback.example.net").dialback = true
+		wantFailure(w, publish(l, "dialback.example.net"), "dialback:", "cannot connect back to port 5269")
+	})
+	inWorld(t, func(w *world) {
+		l, r := w.home(), w.remote(service)
+		back := w.newLink(service, func(cfg *Config) { cfg.Certificate = fixed(ca.issue(service, expired)) })
+		r.answerWith(func(element) [][]byte { _, _ = back.streamTo(w.Context(), home, nil); return nil })
+		wantFailure(w, publish(l, service), "the connection back failed", "other server's certificate was refused")
+	})
+}
+
+func TestSRV(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l, a := w.home(), w.addHost("host.example.net")
+		w.addHost(service) // must not be tried
+		w.addSRV("xmpp-server", service, 30, 3, "host.example.net")
+		w.addSRV("xmpps-server", service, 20, 2, "host.example.net")
+		w.addSRV("xmpp-server", service, 10, 1, "host.example.net")
+		w.addSRV("xmpp-server", service, 5, 1, "missing.example.net")
+		w.remoteAt(w.listen(a, 1), service, func(cfg *Config) { cfg.Certificate = fixed(ca.issue(service, expired)) })
+		wantFailure(w, publish(l, service), "expired")
+		at := func(port uint16) netip.AddrPort { return netip.AddrPortFrom(a, port) }
+		assert.Equal(w, []netip.AddrPort{at(1), at(2), at(3)}, w.dialed)
+		w.remoteAt(w.listen(a, 2), service)
+		assert.NoError(w, l.Check(w.Context(), service))
+
+		before := w.dials()
+		for port := range uint16(20) {
+			w.addSRV("xmpp-server", "many.example.org", 1, 100+port, "host.example.net")
+		}
+		assert.Error(w, publish(l, "many.example.org"))
+		assert.Equal(w, maxTargets, w.dials()-before)
+	})
+}
+
+// TestPrivateAddresses has no sockets. It only looks at what would be dialled.
+func TestPrivateAddresses(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l := w.home(func(cfg *Config) { cfg.Networks = nil })
+		for i, a := range []string{"127.0.0.1", "::1", "::ffff:127.0.0.1", "0.0.0.0", "10.1.2.3",
+			"192.168.7.7", "fd12::7", "64:ff9b::7f00:1"} {
+			name := fmt.Sprint("host", i, ".example.org")
+			w.addAddress(name, netip.MustParseAddr(a))
+			w.addSRV("xmpps-server", "srv."+name, 1, 5270, name)
+			wantFailure(w, l.Check(w.Context(), name), "private address", "Config.Networks")
+			wantFailure(w, l.Check(w.Context(), "srv."+name), "private address")
+		}
+		for _, name := range []string{"127.0.0.1", "[::1]", "localhost", "", "@", home, "a.example.org:22"} {
+			wantFailure(w, l.Check(w.Context(), name))
+		}
+		assert.Empty(w, w.dialed)
+	})
+}
+
+func TestServices(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l := w.home(func(cfg *Config) { cfg.Services = []string{"PUSH.example.net"} })
+		w.remote(service)
+		other := w.remote("other.example.net")
+		wantFailure(w, publish(l, "other.example.net"), "Config.Services")
+		assert.Zero(w, w.dials())
+		assert.NoError(w, publish(l, service))
+		_, err := other.streamTo(w.Context(), home, nil)
+		assert.ErrorContains(w, err, "not-authorized")
+	})
+}
+
+func TestBackoff(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l, a := w.home(), w.addHost(service)
+		for range 630 { // attempts after 0, 1, 3, 7, 15, 31 and 47 seconds
+			wantFailure(w, publish(l, service), "connection refused")
+			time.Sleep(100 * time.Millisecond)
+		}
+		assert.Equal(w, 7, w.dials())
+		w.remoteAt(w.listen(a, 5269), service)
+		assert.NoError(w, publish(l, service))
+	})
+}
+
+func TestDomainsOfAccount(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l := w.home()
+		w.remote(service)
+		w.remote("new.example.net")
+		require.NoError(w, publishNote(l, notification("romeo@"+home, service)))
+		for i := range maxNewDomains {
+			wantFailure(w, publish(l, fmt.Sprint("d", i, ".example.org")), "DNS")
+		}
+		wantFailure(w, publish(l, "new.example.net"), "too many domains")
+		assert.NoError(w, publish(l, service), "a known domain")
+		time.Sleep(usagePeriod)
+		assert.NoError(w, publish(l, "new.example.net"))
+	})
+}
+
+// TestManyDomains checks that the streams are limited, and that a service in
+// use keeps its stream.
+func TestManyDomains(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l, r, idle := w.home(), w.remote(service), w.remote("idle.example.net")
+		require.NoError(w, publish(l, "idle.example.net"))
+		for i := range 2 * maxPeers {
+			time.Sleep(time.Millisecond)
+			if i%100 == 0 {
+				require.NoError(w, publish(l, service))
+			}
+			assert.Error(w, publishNote(l, notification(fmt.Sprint(i, juliet), fmt.Sprint("d", i, ".example.org"))))
+		}
+		synctest.Wait()
+		assert.Len(w, l.peers, maxPeers)
+		assert.Len(w, r.accepted(), 1)
+		assert.Error(w, idle.accepted()[0].ctx.Err())
+	})
+}

@@ -1,0 +1,180 @@
+package pushlink
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"log/slog"
+	"net"
+	"net/netip"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/configtest"
+)
+
+func TestConfig(t *testing.T) {
+	valid := Config{Domain: home, Certificate: fixed(ca.issue(home)), Secret: "s"}
+	configtest.Run(t, valid, func(t *testing.T, cfg Config) error {
+		l, err := New(cfg)
+		if err == nil {
+			assert.NoError(t, l.Close())
+		}
+		return err
+	}, map[string]configtest.Values{
+		"Domain": {
+			Works:   []any{"Example.COM.", "localhost", "münchen.example"},
+			Refused: []any{"", juliet, home + "/r", home + ":5269", "https://" + home, "a b"},
+		},
+		"Certificate": {Refused: []any{nil, fixed(nil), fixed(&tls.Certificate{}),
+			func() (*tls.Certificate, error) { return nil, errors.New("no such file") }}},
+		"Services":  {Works: []any{[]string{"Push.example.net"}}, Refused: []any{[]string{""}, []string{"*.example.net"}}},
+		"Networks":  {Works: []any{loopback}, Refused: []any{make([]netip.Prefix, 1)}},
+		"Notice":    {Works: []any{nil}},
+		"Roots":     {Works: []any{nil}},
+		"Resolver":  {Works: []any{nil}},
+		"Logger":    {Works: []any{nil}},
+		"Broadcast": {Works: []any{nil, func([]byte) {}}},
+		"Secret":    {Works: []any{""}},
+	})
+	valid.Secret, valid.Broadcast = "", func([]byte) {}
+	_, err := New(valid)
+	assert.ErrorContains(t, err, "Config.Secret")
+}
+
+func TestClose(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l, r := w.newLink(home), w.remote(service)
+		listener := w.listen(w.addHost(home), 5269)
+		served, published := make(chan error), make(chan error)
+		go func() { served <- l.Serve(listener) }()
+		in := r.logIn()
+		r.answerWith(silence)
+		go func() { published <- publish(l, service) }()
+		synctest.Wait()
+
+		start := time.Now()
+		require.NoError(w, l.Close())
+		assert.Error(w, listener.closed.Err(), "the port is free when Close returns")
+		assert.NoError(w, <-served)
+		wantFailure(w, <-published, "closed")
+		assert.Error(w, drain(in))
+		assert.Zero(w, time.Since(start))
+
+		wantFailure(w, publish(l, service), "closed")
+		assert.NoError(w, l.Serve(w.listen(w.addHost("late"), 5269)))
+		assert.NoError(w, l.Close())
+	})
+}
+
+func TestListenerClosedByHost(t *testing.T) {
+	inWorld(t, func(w *world) {
+		listener := w.listen(w.addHost(home), 5269)
+		listener.close()
+		assert.ErrorIs(w, w.newLink(home).Serve(listener), net.ErrClosed)
+	})
+}
+
+func TestRenewedCertificate(t *testing.T) {
+	inWorld(t, func(w *world) {
+		var current atomic.Pointer[tls.Certificate]
+		current.Store(ca.issue(home, func(c *x509.Certificate) { c.NotAfter = time.Now().Add(time.Hour) }))
+		l := w.home(func(cfg *Config) {
+			cfg.Certificate = func() (*tls.Certificate, error) { return current.Load(), nil }
+		})
+		w.remote(service)
+		w.remote("other.example.net")
+		require.NoError(w, l.Check(w.Context(), service))
+		time.Sleep(2 * time.Hour)
+		wantFailure(w, l.Check(w.Context(), "other.example.net"), "this server's certificate", "expired")
+		current.Store(ca.issue(home))
+		require.NoError(w, l.Check(w.Context(), "other.example.net"), "in both directions")
+	})
+}
+
+// TestFaultyHost uses functions in Config that panic or hang.
+func TestFaultyHost(t *testing.T) {
+	for name, fault := range map[string]func(context.Context){
+		"panic": func(context.Context) { panic("fault") },
+		"hang":  func(ctx context.Context) { <-ctx.Done() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(w *world) {
+				var broken atomic.Bool
+				ctx, release := context.WithCancel(w.Context())
+				c := ca.issue(home)
+				l := w.home(func(cfg *Config) {
+					cfg.Logger, cfg.Secret = slog.New(slog.DiscardHandler), "s"
+					cfg.Notice = func(push.AffiliationNone) { fault(ctx) }
+					cfg.Broadcast = func([]byte) { fault(ctx) }
+					cfg.Certificate = func() (*tls.Certificate, error) {
+						if broken.Load() {
+							fault(ctx)
+						}
+						return c, nil
+					}
+				})
+				r := w.remote(service)
+				for range 10 {
+					r.write(notice(service, juliet))
+					r.write(string(formatIQ("result", service, home, "unknown", nil)))
+				}
+				require.NoError(w, publish(l, service))
+
+				broken.Store(true)
+				w.remote("other.example.net")
+				wantFailure(w, publish(l, "other.example.net"), "Config.Certificate")
+				broken.Store(false)
+				release()
+				synctest.Wait()
+				require.NoError(w, l.Check(w.Context(), "other.example.net"))
+			})
+		})
+	}
+}
+
+// TestCluster publishes at a node that the other server never connects to.
+func TestCluster(t *testing.T) {
+	inWorld(t, func(w *world) {
+		var nodes []*Link
+		node := func(secret string) func(*Config) {
+			return func(cfg *Config) {
+				cfg.Secret, cfg.Broadcast = secret, func(reply []byte) {
+					for _, n := range nodes {
+						n.Receive(reply)
+					}
+				}
+			}
+		}
+		nodes = []*Link{w.home(node("s")), w.newLink(home, node("s")), w.newLink(home, node("s"))}
+		r := w.remote(service)
+		r.dialback = true
+		for _, n := range nodes {
+			require.NoError(w, publish(n, service))
+			require.NoError(w, publishNote(n, push2(service, "c1")))
+			require.NoError(w, n.Check(w.Context(), service))
+			_, err := n.Forward(w.Context(), juliet+"/phone", command(service))
+			require.NoError(w, err)
+		}
+		wantFailure(w, publish(w.newLink(home, node("other")), service), "another secret")
+
+		// The node that receives a reply checks its sender.
+		evil := w.remote("evil.example.org")
+		r.answerWith(func(e element) [][]byte { evil.write(string(result(e)[0])); return nil })
+		wantFailure(w, publish(nodes[1], service), "does not answer")
+	})
+}
+
+// TestDialbackKey uses the example of XEP-0185 §3.
+func TestDialbackKey(t *testing.T) {
+	l := &Link{cfg: Config{Domain: "example.org", Secret: "s3cr3tf0rd14lb4ck"}}
+	assert.Equal(t, "37c69b1cf07a3f67c04a5ef5902fa5114f2c76fe4a2686482ba5b89323075643",
+		l.dialbackKey("xmpp.example.com", "D60000229F"))
+}

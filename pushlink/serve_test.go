@@ -1,0 +1,275 @@
+package pushlink
+
+import (
+	"crypto/tls"
+	"encoding/base64"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"runtime"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+)
+
+const evilDomain = "evil.example.org"
+
+// countNotices starts home, and counts what it passes to its host.
+func (w *world) countNotices() (*Link, *atomic.Int64) {
+	n := new(atomic.Int64)
+	return w.home(func(cfg *Config) { cfg.Notice = func(push.AffiliationNone) { n.Add(1) } }), n
+}
+
+// rawHome connects to the listener of home.
+func (w *world) rawHome(from netip.Addr) net.Conn {
+	a := must(w.resolver().LookupNetIP(w.Context(), "ip4", home+"."))[0].Unmap()
+	conn := must(w.dialFrom(w.Context(), from, netip.AddrPortFrom(a, 5269)))
+	w.Cleanup(func() { _ = conn.Close() })
+	return conn
+}
+
+func source(i int) netip.Addr { return netip.AddrFrom4([4]byte{127, 2, byte(i >> 8), byte(i)}) }
+
+// TestImpostors tries to end a registration in the name of the service.
+func TestImpostors(t *testing.T) {
+	auth := func(name string) string {
+		return `<auth xmlns="` + nsSASL + `" mechanism="EXTERNAL">` +
+			base64.StdEncoding.EncodeToString([]byte(name)) + `</auth>` + plainHeader
+	}
+	dialback := `<db:result from="` + service + `" to="` + home + `">key</db:result>`
+	for _, c := range []struct {
+		name        string
+		certificate *tls.Certificate
+		before      string
+		want        int64
+	}{
+		{"the service with SASL", ca.issue(service), auth(""), 1},
+		{"the service with dialback", ca.issue(service), dialback, 1},
+		{"no login", ca.issue(service), "", 0},
+		{"another domain's certificate", ca.issue(evilDomain), auth(service), 0},
+		{"the same with dialback", ca.issue(evilDomain), dialback, 0},
+		{"another domain's login", ca.issue(evilDomain), auth(evilDomain), 0},
+		{"dialback after that", ca.issue(evilDomain), auth(evilDomain) + strings.Replace(dialback,
+			" from", ` xmlns:db="`+nsDialback+`" from`, 1), 0},
+		{"a result of its own", ca.issue(evilDomain), strings.Replace(dialback, " from", ` type="valid" from`, 1), 0},
+		{"an unknown issuer", newAuthority().issue(service), auth(service), 0},
+		{"an expired certificate", ca.issue(service, expired), dialback, 0},
+		{"no certificate", &tls.Certificate{}, auth(service), 0},
+		{"a stolen certificate without its key",
+			&tls.Certificate{Certificate: ca.issue(service).Certificate, PrivateKey: ca.issue(service).PrivateKey},
+			auth(service), 0},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			inWorld(t, func(w *world) {
+				_, notices := w.countNotices()
+				s := newStream(w.Context(), tls.Client(w.rawHome(source(1)), &tls.Config{
+					ServerName: home, RootCAs: ca.roots, Certificates: []tls.Certificate{*c.certificate},
+				}))
+				s.sendHeader(service, home, "")
+				writeString(s, c.before+notice(service, juliet))
+				go func() { _, _ = io.Copy(io.Discard, s.conn) }()
+				time.Sleep(time.Second)
+				assert.Equal(w, c.want, notices.Load())
+				assert.Equal(w, 1, w.dials(), "a stranger must not make the Link connect")
+			})
+		})
+	}
+}
+
+func TestWithoutTLS(t *testing.T) {
+	inWorld(t, func(w *world) {
+		_, notices := w.countNotices()
+		for text, want := range map[string]string{
+			plainHeader + notice(service, juliet):                    "policy-violation",
+			strings.Replace(plainHeader, ">", ` to="a.example">`, 1): "host-unknown",
+		} {
+			conn := w.rawHome(source(1))
+			writeString(conn, text)
+			assert.Contains(w, string(must(io.ReadAll(conn))), want)
+		}
+
+		// Text that follows <starttls/> must not count as part of the TLS stream.
+		s := newStream(w.Context(), w.rawHome(source(1)))
+		writeString(s, plainHeader+`<starttls xmlns="`+nsTLS+`"/>`+plainHeader+
+			`<result xmlns="`+nsDialback+`" from="`+service+`" to="`+home+`"/>`+notice(service, juliet))
+		must(s.readHeader())
+		must(s.read())
+		must(s.read())
+		require.NoError(w, s.secure(tls.Client(s.conn, w.newLink(service).tlsConfig(home))))
+		time.Sleep(time.Second)
+		assert.Zero(w, notices.Load())
+	})
+}
+
+// TestNoRelay sends what an authenticated server must not get through.
+func TestNoRelay(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l, notices := w.countNotices()
+		evil, r := w.remote(evilDomain), w.remote(service)
+		require.NoError(w, publish(l, service))
+		dials := w.dials() + 1
+		for _, to := range []string{juliet, juliet + "/phone", home, service, "romeo@" + service} {
+			for _, stanza := range []string{
+				`<message from="%s" to="%s"><body>spam</body></message>`,
+				`<presence type="subscribe" from="%s" to="%s"/>`,
+				`<iq type="get" id="1" from="%s" to="%s"><ping xmlns="urn:xmpp:ping"/></iq>`,
+				`<iq type="result" id="1" from="%s" to="%s"/>`,
+			} {
+				evil.write(string(format(stanza, evilDomain, to)))
+			}
+		}
+		evil.write(notice(evilDomain, "romeo@"+service))
+		evil.write(strings.Replace(notice(service, juliet), " from", ` xmlns:x="x" x:from="`+evilDomain+`" from`, 1))
+		time.Sleep(time.Second)
+		assert.Zero(w, notices.Load())
+		assert.Len(w, r.stanzas(), 1)
+		assert.Empty(w, evil.stanzas())
+		assert.Equal(w, dials, w.dials())
+
+		// A request is answered if there is a stream to its sender.
+		r.write(`<iq type="get" id="q" from="` + service + `" to="` + juliet + `"><query xmlns="q"/></iq>`)
+		time.Sleep(time.Second)
+		assert.Equal(w, string(formatError(juliet, service, "q", "cancel", "service-unavailable")), r.stanzas()[1])
+	})
+}
+
+func TestElementLimits(t *testing.T) {
+	for name, c := range map[string]struct {
+		text  string
+		after time.Duration
+	}{
+		"size":        {"<a>" + strings.Repeat("x", maxElement), 0},
+		"depth":       {strings.Repeat("<a>", maxDepth+1), 0},
+		"attributes":  {"<a" + strings.Repeat(` a=""`, maxAttrs+1), 0},
+		"white space": {strings.Repeat(" ", maxElement+1), 0},
+		"text":        {"x", 0},
+		"comment":     {"<!-- -->", 0},
+		"entity":      {`<!DOCTYPE a [<!ENTITY a "b">]>`, 0},
+		"time":        {"<a>", ioTimeout},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(w *world) {
+				w.home()
+				s := w.remote(service).logIn()
+				s.send("\n") // an idle stream stays open
+				time.Sleep(time.Hour)
+				start := time.Now()
+				go writeString(s, c.text)
+				assert.Error(w, drain(s))
+				assert.Equal(w, c.after, time.Since(start))
+			})
+		})
+	}
+}
+
+func TestLoginTime(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.home()
+		start := time.Now()
+		s := must(w.remote(evilDomain).connectHome())
+		for s.ctx.Err() == nil {
+			s.send(`<db:verify from="%s" to="%s" id="1">guess</db:verify>`, service, home)
+			if e, err := s.read(); err == nil {
+				assert.Equal(w, "invalid", e.typ)
+				time.Sleep(7 * time.Second)
+			}
+		}
+		assert.Equal(w, 35*time.Second, time.Since(start))
+	})
+}
+
+func heap() int {
+	synctest.Wait()
+	runtime.GC()
+	runtime.GC()
+	var m runtime.MemStats
+	runtime.ReadMemStats(&m)
+	return int(m.HeapAlloc)
+}
+
+// TestConnectionFlood opens connections that send most of a large element.
+func TestConnectionFlood(t *testing.T) {
+	for name, from := range map[string]func(i int) netip.Addr{
+		"one address":    func(int) netip.Addr { return source(1) },
+		"many addresses": source,
+	} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(w *world) {
+				l, r := w.home(), w.remote(service)
+				require.NoError(w, publish(l, service))
+				back := r.peers[home].out
+				slow := must(w.remote("slow.example.net").connectHome())
+				text := plainHeader + "<a>" + strings.Repeat("x", 4000)
+				var sizes []int
+				for i := range 4 * maxIncoming {
+					conn := must(w.dialFrom(w.Context(), from(i), w.dialed[1]))
+					writeString(conn, text)
+					go func() { _, _ = io.Copy(io.Discard, conn); _ = conn.Close() }()
+					time.Sleep(time.Millisecond) // the runtime then frees stopped timers
+					if (i+1)%maxIncoming == 0 {
+						sizes = append(sizes, heap())
+					}
+				}
+				t.Log("bytes in use:", sizes)
+				assert.Less(w, sizes[3], sizes[0]*11/10)
+				assert.Len(w, l.incoming, maxIncoming)
+				assert.NoError(w, back.stream.ctx.Err(), "an authenticated stream stays")
+				w.remote("new.example.net")
+				assert.NoError(w, publish(l, "new.example.net"))
+				if name == "one address" {
+					slow.send(`<db:result from="slow.example.net" to="%s"/>`, home)
+					assert.Equal(w, "valid", must(slow.read()).typ, "a login from elsewhere stays")
+				}
+			})
+		})
+	}
+}
+
+// TestStanzaFlood sends stanzas that all differ on an authenticated stream.
+func TestStanzaFlood(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l, notices := w.countNotices()
+		w.remote(service)
+		evil := w.remote(evilDomain)
+		evil.answerWith(func(e element) [][]byte { evil.mu.Lock(); evil.received = nil; evil.mu.Unlock(); return result(e) })
+		require.NoError(w, publish(l, evilDomain))
+		s, start := evil.logIn(), time.Now()
+		const rounds = 4000
+		var sizes []int
+		for i := range rounds {
+			user := fmt.Sprint("u", i, "@")
+			writeString(s, notice(evilDomain, user+home)+
+				string(formatIQ("result", evilDomain, home, user, fmt.Appendf(nil, `<p%d:a xmlns:p%[1]d="n"/>`, i)))+
+				string(formatIQ("get", user+evilDomain, home, user, nil)))
+			if (i+1)%(rounds/4) == 0 {
+				sizes = append(sizes, heap())
+				now := time.Now()
+				require.NoError(w, publish(l, service))
+				require.Zero(w, time.Since(now))
+			}
+		}
+		t.Log("bytes in use:", sizes)
+		assert.Less(w, sizes[3], sizes[1]+100_000)
+		assert.Less(w, float64(notices.Load()), 100*(time.Since(start).Seconds()+2))
+		assert.Greater(w, notices.Load(), int64(rounds/2))
+	})
+}
+
+func TestReadRate(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.home()
+		s, start := w.remote(evilDomain).logIn(), time.Now()
+		for range 80 { // 4 MB
+			writeString(s, "<a>"+strings.Repeat("x", 50_000)+"</a>")
+		}
+		assert.InDelta(w, 3, time.Since(start).Seconds(), 0.5)
+	})
+}
