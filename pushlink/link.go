@@ -10,7 +10,7 @@
 // Other servers send their replies over a connection of their own. So port 5269
 // of the domain, or its DNS record _xmpp-server, must lead to [Link.Serve].
 // Both servers need a certificate for their domain. [Link.Check] tests all this
-// without a phone.
+// without a phone. A Link serves one domain, and needs a port of its own.
 //
 // # Limits
 //
@@ -26,7 +26,8 @@
 //     time, and each request counts as at least 1 KiB.
 //   - An element of more than 64 KiB, 32 levels, 1,024 attributes or 30 seconds
 //     ends its stream.
-//   - It reads 1 MiB a second from each stream, besides awaited replies.
+//   - It reads 1 MiB, 4,096 elements or 100 notices a second from each stream.
+//     Replies that this Link awaits do not count.
 package pushlink
 
 import (

@@ -126,6 +126,7 @@ type server struct {
 	mu         sync.Mutex
 	components map[string]*stream
 	publishes  atomic.Int64
+	router     push.Router // gets the replies that reach a component
 }
 
 var ways = []string{"plain", "srv", "direct"}
@@ -282,7 +283,8 @@ func (s *server) connect(domain string) bool {
 		for e, err := c.read(); err == nil; e, err = c.read() {
 			reply := formatIQ("result", e.to, e.from, e.id, nil)
 			switch {
-			case e.typ == "error":
+			case e.typ == "error", e.typ == "result":
+				_, _ = s.router.HandleReply(e.data)
 				continue
 			case bytes.Contains(e.data, []byte("gone")):
 				reply = formatError(e.to, e.from, e.id, "cancel", "item-not-found")
@@ -467,8 +469,9 @@ func (s *server) oddities(t *testing.T) {
 	require.NoError(t, site.Check(t.Context(), service))
 	first := site.peers[service].out
 	try := func(f func(ctx context.Context) error) {
-		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+		ctx, cancel := context.WithCancel(t.Context()) // a deadline could end the stream
 		defer cancel()
+		time.AfterFunc(300*time.Millisecond, cancel)
 		_ = f(ctx)
 	}
 	for _, odd := range []string{"\U0001f9a9", "\u05d0a", "\u0221", "\ufffd", "a b", strings.Repeat("ß", 500)} {
@@ -543,6 +546,21 @@ func TestPeers(t *testing.T) {
 		end)`)
 		s.start(t)
 		s.outages(t)
+	})
+	// This is the alternative to a Link that docs/phone.md describes.
+	run("component", func(t *testing.T, name string) {
+		own, other := l.prosody(t, name, ""), l.prosody(t, "other", "")
+		own.start(t)
+		other.start(t)
+		own.router.Host = own.service("plain")
+		own.router.Send = func(_ context.Context, _ string, iq []byte) error {
+			_, err := own.components[own.router.Host].Write(iq)
+			return err
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		require.NoError(t, own.router.Publish(ctx, notification(juliet, other.service("srv"))))
+		assert.EqualValues(t, 1, other.publishes.Load())
 	})
 	run("ejabberd", func(t *testing.T, name string) {
 		s := l.ejabberd(t, name)

@@ -213,13 +213,13 @@ func TestConnectionFlood(t *testing.T) {
 					conn := must(w.dialFrom(w.Context(), from(i), w.dialed[1]))
 					writeString(conn, text)
 					go func() { _, _ = io.Copy(io.Discard, conn); _ = conn.Close() }()
-					time.Sleep(time.Millisecond) // the runtime then frees stopped timers
 					if (i+1)%maxIncoming == 0 {
 						sizes = append(sizes, heap())
 					}
 				}
 				t.Log("bytes in use:", sizes)
-				assert.Less(w, sizes[3], sizes[0]*11/10)
+				// Virtual time stands still, so the timers of closed pipes remain.
+				assert.Less(w, sizes[3], sizes[0]*13/10)
 				assert.Len(w, l.incoming, maxIncoming)
 				assert.NoError(w, back.stream.ctx.Err(), "an authenticated stream stays")
 				w.remote("new.example.net")

@@ -65,7 +65,8 @@ func newStream(ctx context.Context, conn net.Conn) *stream {
 
 // endAfter ends the stream after d, unless the returned function is called.
 func (s *stream) endAfter(d time.Duration) (stop func() bool) {
-	return time.AfterFunc(d, func() { s.end(fmt.Errorf("timeout after %v", d)) }).Stop
+	end := s.end // a stopped timer can linger, and must not keep the buffers
+	return time.AfterFunc(d, func() { end(fmt.Errorf("timeout after %v", d)) }).Stop
 }
 
 // secure continues the stream with TLS. It discards bytes that were received
