@@ -27,7 +27,7 @@ var wrongKeyErrors = [][]byte{[]byte("VapidPkHashMismatch"), []byte("Unauthorize
 // push.Reply.Classify shows how the Engine handles each reply.
 func (p *Publisher) convertResponse(endpoint *url.URL, resp *http.Response, reason []byte) error {
 	refuse := func(typ, condition string) error {
-		return &push.ReplyError{Type: typ, Condition: condition}
+		return &push.ReplyError{Type: typ, Condition: condition, Text: string(reason)}
 	}
 	pause := func(name string) { p.pauses.add(name, retryAfter(resp, time.Now())) }
 	switch code := resp.StatusCode; code {

@@ -307,6 +307,9 @@ func TestReplies(t *testing.T) {
 					require.NoError(t, err)
 					continue
 				}
+				if c.body != "" {
+					assert.Equal(t, c.body, new(push.Notification).ReplyOf(err).Detail)
+				}
 				r := push.ReplyOf(err)
 				assert.Contains(t, r.Type+"/"+r.Condition, c.want)
 			}
