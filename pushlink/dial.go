@@ -30,8 +30,11 @@ const (
 	loginTimeout = 20 * time.Second
 	// maxTargets limits how many SRV records of a domain are tried.
 	maxTargets = 6
-	// openPort is the remedy if the other server cannot reach the listener.
-	openPort = "open that port, or correct this domain's _xmpp-server record"
+
+	// noWayBack and openPort are the fault and the remedy if the other server
+	// cannot reach the listener.
+	noWayBack = "the other server cannot connect back to port 5269"
+	openPort  = "open that port, or correct this domain's _xmpp-server record"
 )
 
 // A target is a host that accepts streams for a domain.
@@ -42,9 +45,9 @@ type target struct {
 
 // open returns an authenticated stream to p.
 func (l *Link) open(p *peer) (*stream, error) {
-	targets, err := l.lookUp(p), errors.New("DNS: its SRV record refuses all servers; check the name")
+	err := errors.New("DNS: its SRV record refuses servers; check the name")
 	reached := false // whether err is from a target that accepted a connection
-	for i, t := range targets {
+	for i, t := range l.lookUp(p) {
 		conn, failed := l.connect(p.ctx, t)
 		if failed == nil {
 			s := newStream(p.ctx, conn)
@@ -88,7 +91,8 @@ func (l *Link) lookUp(p *peer) []target {
 	if len(targets) == 0 && len(plain) == 0 {
 		return []target{{SRV: net.SRV{Target: p.domain + ".", Port: 5269}}}
 	}
-	slices.SortStableFunc(targets, func(a, b target) int { return int(a.Priority) - int(b.Priority) })
+	byPriority := func(a, b target) int { return cmp.Compare(a.Priority, b.Priority) }
+	slices.SortStableFunc(targets, byPriority)
 	return targets[:min(len(targets), maxTargets)]
 }
 
@@ -98,7 +102,7 @@ func (l *Link) connect(ctx context.Context, t target) (net.Conn, error) {
 	lookup, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	addrs, err := l.cfg.Resolver.LookupNetIP(lookup, "ip", t.Target)
-	if e, ok := errors.AsType[*net.DNSError](err); ok && e.IsNotFound || err == nil && len(addrs) == 0 {
+	if e, ok := errors.AsType[*net.DNSError](err); ok && e.IsNotFound {
 		return nil, fmt.Errorf("DNS: no record for %s; check the name", host)
 	} else if err != nil {
 		return nil, fmt.Errorf("DNS: no answer; check this machine's resolver: %w", err)
@@ -107,15 +111,15 @@ func (l *Link) connect(ctx context.Context, t target) (net.Conn, error) {
 		return netguard.Allows(l.cfg.Networks, a)
 	})
 	if len(allowed) == 0 {
-		return nil, fmt.Errorf("connect: %s has the private address %v; "+
-			"if the service is yours, allow its network (Config.Networks)", host, addrs[0].Unmap())
+		return nil, fmt.Errorf("connect: %s has only private addresses; "+
+			"if the service is yours, allow its network (Config.Networks): %v", host, addrs)
 	}
 	ctx, cancel = context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	conn, err := netguard.ConnectFirst(ctx, allowed, l.dial)
 	if err != nil {
-		return nil, fmt.Errorf("connect: the other server is down, or a firewall blocks port %d: %w",
-			t.Port, err)
+		return nil, fmt.Errorf(
+			"connect: the other server is down, or a firewall blocks port %d: %w", t.Port, err)
 	}
 	return conn, nil
 }
@@ -144,7 +148,7 @@ func (l *Link) startTLS(s *stream, domain string, direct bool) error {
 		config.NextProtos = []string{"xmpp-server"}
 	} else {
 		if _, err := l.restart(s, domain); err != nil {
-			return fmt.Errorf("stream: the other server does not accept it; check the name: %w", err)
+			return fmt.Errorf("stream: the other server refuses it; check the name: %w", err)
 		}
 		s.send(`<starttls xmlns="` + nsTLS + `"/>`)
 		if e, _ := s.read(); !e.is(nsTLS, "proceed") {
@@ -155,7 +159,7 @@ func (l *Link) startTLS(s *stream, domain string, direct bool) error {
 	if e, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
 		return refusedTheirs(e.Err)
 	} else if err != nil {
-		return l.refusedOurs(fmt.Errorf("TLS: the handshake failed; tell the other operator: %w", err))
+		return l.refusedOurs(fmt.Errorf("TLS: the handshake failed; tell its operator: %w", err))
 	}
 	return nil
 }
@@ -222,6 +226,6 @@ func (l *Link) login(s *stream, domain string) error {
 		return errors.New("dialback: the key was not confirmed; " +
 			"port 5269 leads to another server, or to a node with another secret")
 	}
-	return l.refusedOurs(fmt.Errorf("dialback: the other server cannot connect back to port 5269; %s: %w",
-		openPort, cmp.Or(err, e.asError())))
+	why = cmp.Or(err, e.asError())
+	return l.refusedOurs(fmt.Errorf("dialback: %s; %s: %w", noWayBack, openPort, why))
 }

@@ -63,7 +63,7 @@ func (l *Link) Forward(ctx context.Context, from string, iq []byte) (reply []byt
 	ctx, cancel := context.WithTimeout(cmp.Or(ctx, context.Background()), requestTimeout)
 	defer cancel()
 	if err = fmt.Errorf("pushlink: %s: %w", to, errLimit); ok {
-		user := &usageKey{addr.Bare(sender), "domains of requests"}
+		user := &usageKey{addr.Bare(sender), "request domains"}
 		err = l.exchange(ctx, to, user, "request", func(ctx context.Context, o *outgoing) error {
 			data, failed := l.ask(ctx, o, e.typ, sender, to, payload)
 			answer, children, err := parseIQ(data)
@@ -112,7 +112,8 @@ func parseIQ(iq []byte) (e element, children []byte, err error) {
 				t.Name.Space = ""
 			}
 			t.Attr = slices.DeleteFunc(t.Attr, func(a xml.Attr) bool {
-				return a.Name.Space != "" || a.Name.Local == "xmlns" || !plainName.MatchString(a.Name.Local)
+				name := a.Name.Local
+				return a.Name.Space != "" || name == "xmlns" || !plainName.MatchString(name)
 			})
 			if !plainName.MatchString(t.Name.Local) || oddSpace.MatchString(t.Name.Space) {
 				return e, nil, errXML
@@ -120,7 +121,7 @@ func parseIQ(iq []byte) (e element, children []byte, err error) {
 			open, err = append(open, t), w.EncodeToken(t)
 		case xml.EndElement:
 			if len(open) == 0 {
-				// Package xml overlooks some faults, such as duplicate attributes.
+				// Package xml overlooks faults such as duplicate attributes.
 				r := stanzaxml.Parse(iq)
 				r.Open()
 				err = cmp.Or(r.Close(), w.Flush())

@@ -33,9 +33,10 @@ const (
 	maxForwarded = 64 << 10
 )
 
-var errLimit = errors.New("the account has sent too much, or to too many domains; try again later")
-
-var errSlow = errors.New("DNS or the other server is slow; check the way to the service")
+var (
+	errLimit = errors.New("the account has sent too much, or to too many domains; try again later")
+	errSlow  = errors.New("DNS or the other server is slow; check the way to the service")
+)
 
 // A peer is another domain to which the Link sends stanzas.
 type peer struct {
@@ -129,8 +130,8 @@ func (l *Link) attempt(domain string, user *usageKey) (*outgoing, error) {
 		p = l.addPeer(domain)
 	}
 	p.used = time.Now()
-	if o := p.out; o.err != nil && (user == nil || !p.used.Before(p.retryAt)) ||
-		o.stream != nil && o.stream.ctx.Err() != nil {
+	failed, ended := p.out.err != nil, p.out.stream != nil && p.out.stream.ctx.Err() != nil
+	if ended || failed && (user == nil || !p.used.Before(p.retryAt)) {
 		o := &outgoing{peer: p, ready: make(chan struct{}), queue: make(chan []byte, maxQueued)}
 		o.previous, p.out = cmp.Or(p.out.err, errSlow), o
 		l.running.Go(func() { l.run(o) })

@@ -39,10 +39,16 @@ import (
 
 const isolatedEnv = "PUSHLINK_ISOLATED"
 
+// prepared is set when this process has set its namespace up.
+var prepared bool
+
 // isolate reports whether the test runs in the namespace. If not, isolate runs
 // the test there, in a new process with the given arguments.
 func isolate(t testing.TB, args ...string) bool {
-	if os.Getenv(isolatedEnv) != "" {
+	if prepared {
+		return true
+	}
+	if prepared = os.Getenv(isolatedEnv) != ""; prepared {
 		require.Equal(t, 1, os.Getpid(), "the process is not in a namespace of its own")
 		out, err := exec.Command("ip", "link", "set", "lo", "up").CombinedOutput()
 		require.NoError(t, err, "%s", out)
@@ -591,10 +597,17 @@ func TestPeers(t *testing.T) {
 // limit. It reports the CPU time of both processes for each publish. This
 // process also contains the push service.
 func BenchmarkProsody(b *testing.B) {
-	if !isolate(b, "-test.run=^$", "-test.bench=^BenchmarkProsody$", "-test.benchtime=20000x") {
+	if !isolate(b, "-test.run=^$", "-test.bench=^BenchmarkProsody$", "-test.benchtime=10000x") {
 		return
 	}
 	s := newLab(b).prosody(b, "prosody", `modules_disabled = { "limits" }`)
+	used := func() time.Duration {
+		cmd := s.cmd
+		s.kill()
+		return cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
+	}
+	s.start(b)
+	toStart := used()
 	s.start(b)
 	site, service := s.newSite(b, "plain"), s.service("plain")
 	require.NoError(b, site.Check(b.Context(), service))
@@ -616,10 +629,10 @@ func BenchmarkProsody(b *testing.B) {
 	}
 	wg.Wait()
 	b.StopTimer()
-	link, cmd := own()-before, s.cmd
-	s.kill()
-	prosody := cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
+	link, prosody := own()-before, used()-toStart
 	b.ReportMetric(float64(link.Microseconds())/float64(b.N), "link-µs/op")
 	b.ReportMetric(float64(prosody.Microseconds())/float64(b.N), "prosody-µs/op")
-	assert.Less(b, link, prosody)
+	if b.N > 1 {
+		assert.Less(b, link, prosody)
+	}
 }

@@ -42,23 +42,26 @@ type request struct {
 // All other errors count as a missing reply, so they never disable a
 // registration. Their text names the step that failed, and the remedy.
 //
-// Push services do not confirm a publish of Push 2.0. So Publish waits 2
-// seconds for an error, and then pings the service over the same stream. Any
-// reply to the ping shows that the publish has arrived.
+// Push services do not confirm a publish of Push 2.0. So Publish sends a ping
+// after it. Any reply to the ping shows that the publish has arrived. Publish
+// then waits 2 seconds for an error, as push.Router does.
 func (l *Link) Publish(ctx context.Context, n *push.Notification) error {
 	if n == nil {
 		return errors.New("pushlink: the notification is nil")
 	} else if n.IsWebPush() {
 		return push.ErrWebPush
 	}
-	user := &usageKey{n.Account, "domains of publishes"}
-	return l.exchange(ctx, n.Service, user, "publish", func(ctx context.Context, o *outgoing) error {
-		err := o.peer.router.Publish(context.WithValue(ctx, streamKey{}, o), n)
-		if err == nil && n.IsPush2() {
-			_, err = l.ping(ctx, o, n.Service)
+	publish := func(ctx context.Context, o *outgoing) error {
+		send := func(stanza []byte) error {
+			err := o.send(ctx, slices.Clone(stanza))
+			if err == nil && n.IsPush2() {
+				_, err = l.ping(ctx, o, n.Service)
+			}
+			return err
 		}
-		return err
-	})
+		return o.peer.router.Publish(context.WithValue(ctx, sendKey{}, send), n)
+	}
+	return l.exchange(ctx, n.Service, &usageKey{n.Account, "publish domains"}, "publish", publish)
 }
 
 // Check tests the way to a push service and back, without a phone. It sends a
@@ -127,21 +130,22 @@ func (l *Link) timedOut(o *outgoing, what string, sent time.Time) error {
 	}
 	switch {
 	case connected:
-		return fmt.Errorf("the service does not answer the %s; if that lasts, tell its operator", what)
+		return fmt.Errorf("the service does not answer the %s; tell its operator", what)
 	case refused != nil:
-		return fmt.Errorf("the %s was sent, but the connection back failed: %w", what, l.refusedOurs(refused))
+		refused = l.refusedOurs(refused)
+		return fmt.Errorf("the %s was sent, but the connection back failed: %w", what, refused)
 	}
 	// Prosody also stays away while its component does not answer.
-	return fmt.Errorf("the %s was sent, but the other server cannot connect back to port 5269, "+
-		"or has no answer; %s", what, openPort)
+	return fmt.Errorf("the %s was sent, but %s, or has no answer; %s", what, noWayBack, openPort)
 }
 
-// streamKey is the key of the *outgoing in the context of Router.Send.
-type streamKey struct{}
+// sendKey is the key of a context value: the function that sends one publish
+// over the stream that Publish has chosen.
+type sendKey struct{}
 
 // sendPublish implements Router.Send.
 func sendPublish(ctx context.Context, _ string, stanza []byte) error {
-	return ctx.Value(streamKey{}).(*outgoing).send(ctx, slices.Clone(stanza))
+	return ctx.Value(sendKey{}).(func([]byte) error)(stanza)
 }
 
 // send queues a stanza, which must not change afterwards.
@@ -163,7 +167,9 @@ func (l *Link) ping(ctx context.Context, o *outgoing, to string) ([]byte, error)
 }
 
 // ask sends an IQ with an ID that cannot be guessed, and returns the reply.
-func (l *Link) ask(ctx context.Context, o *outgoing, typ, from, to string, payload []byte) ([]byte, error) {
+func (l *Link) ask(
+	ctx context.Context, o *outgoing, typ, from, to string, payload []byte,
+) ([]byte, error) {
 	id, r := rand.Text(), &request{to: to, reply: make(chan []byte, 1)}
 	l.mu.Lock()
 	o.peer.awaited[id] = r

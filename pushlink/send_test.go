@@ -42,6 +42,9 @@ func TestPush2Lost(t *testing.T) {
 	inWorld(t, func(w *world) {
 		l, r := w.home(), w.remote(service)
 		require.NoError(w, publishNote(l, push2(service, "c1")))
+		ctx, cancel := context.WithTimeout(w.Context(), time.Second)
+		defer cancel()
+		require.NoError(w, l.Publish(ctx, push2(service, "c1")), "a short Policy.ReplyTimeout")
 		r.answerWith(silence)
 		wantFailure(w, publishNote(l, push2(service, "c1")), "does not answer")
 		r.answerWith(func(element) [][]byte { r.accepted()[1].end(nil); return nil })

@@ -92,7 +92,7 @@ func (l *Link) accept(conn net.Conn) {
 			"address", conn.RemoteAddr(), "domain", in.claimed, "cause", err)
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		l.incoming = slices.DeleteFunc(l.incoming, func(other *incoming) bool { return other == in })
+		l.incoming = slices.DeleteFunc(l.incoming, func(o *incoming) bool { return o == in })
 		if p := l.peers[in.claimed]; p != nil && len(in.domains) == 0 {
 			p.out.refused = err
 		}
@@ -108,7 +108,8 @@ func (l *Link) evict() {
 		count[in.source]++
 	}
 	old := slices.MaxFunc(l.incoming, func(a, b *incoming) int {
-		return cmp.Or(count[a.source]-count[b.source], min(len(b.domains), 1)-min(len(a.domains), 1))
+		unproven := min(len(b.domains), 1) - min(len(a.domains), 1)
+		return cmp.Or(count[a.source]-count[b.source], unproven)
 	})
 	old.end(errors.New("there are too many connections"))
 	l.incoming = slices.DeleteFunc(l.incoming, func(in *incoming) bool { return in == old })
@@ -120,8 +121,8 @@ func (l *Link) serve(in *incoming) error {
 	defer in.keep()
 	err := l.acceptTLS(in)
 	if err == nil {
-		err = l.greet(in, `<mechanisms xmlns="`+nsSASL+`"><mechanism>EXTERNAL</mechanism></mechanisms>`+
-			`<dialback xmlns="urn:xmpp:features:dialback"><errors/></dialback>`)
+		err = l.greet(in, `<mechanisms xmlns="`+nsSASL+`"><mechanism>EXTERNAL</mechanism>`+
+			`</mechanisms><dialback xmlns="urn:xmpp:features:dialback"><errors/></dialback>`)
 	}
 	for err == nil {
 		var e element
@@ -176,7 +177,7 @@ func (l *Link) acceptTLS(in *incoming) error {
 			return err
 		}
 		if e, err := in.read(); !e.is(nsTLS, "starttls") {
-			return in.refuse("policy-violation", cmp.Or(err, errors.New("the other server does not use TLS")))
+			return in.refuse("policy-violation", cmp.Or(err, errors.New("it does not use TLS")))
 		}
 		in.send(`<proceed xmlns="` + nsTLS + `"/>`)
 	}
@@ -222,7 +223,7 @@ func (l *Link) handle(in *incoming, e element) error {
 		// The certificate replaces the call back (XEP-0344 §2.4), so strangers
 		// cannot make the Link connect anywhere.
 		err := l.authenticate(in, from)
-		in.send(`<db:result from="%s" to="%s" type="%s"/>`, l.cfg.Domain, e.from, validity[err == nil])
+		in.send(`<db:result from="%s" to="%s" type="%s"/>`, e.to, e.from, validity[err == nil])
 		if len(in.domains) == 0 {
 			return err
 		}
@@ -230,10 +231,11 @@ func (l *Link) handle(in *incoming, e element) error {
 	case e.is(nsDialback, "verify") && toHere:
 		// Servers ask before or after they authenticate themselves.
 		valid := hmac.Equal([]byte(e.text), []byte(l.dialbackKey(from, e.id)))
-		in.send(`<db:verify from="%s" to="%s" id="%s" type="%s"/>`, l.cfg.Domain, e.from, e.id, validity[valid])
+		in.send(`<db:verify from="%s" to="%s" id="%s" type="%s"/>`,
+			e.to, e.from, e.id, validity[valid])
 
 	case len(in.domains) == 0:
-		return in.refuse("not-authorized", errors.New("the other server does not authenticate itself"))
+		return in.refuse("not-authorized", errors.New("it does not authenticate itself"))
 
 	case e.Space != nsServer || !toHere || !slices.Contains(in.domains, from):
 		// The element is ignored. The stream can still carry replies.
@@ -246,7 +248,8 @@ func (l *Link) handle(in *incoming, e element) error {
 
 	case l.cfg.Broadcast != nil:
 		reply := slices.Clone(e.data)
-		_ = l.broadcastFunc.Call(from, hostTimeout, func() error { l.cfg.Broadcast(reply); return nil })
+		broadcast := func() error { l.cfg.Broadcast(reply); return nil }
+		_ = l.broadcastFunc.Call(from, hostTimeout, broadcast)
 	}
 	in.charge(0)
 	return nil

@@ -96,7 +96,7 @@ func TestWithoutTLS(t *testing.T) {
 			assert.Contains(w, string(must(io.ReadAll(conn))), want)
 		}
 
-		// Text that follows <starttls/> must not count as part of the TLS stream.
+		// Text after <starttls/> must not count as part of the TLS stream.
 		s := newStream(w.Context(), w.rawHome(source(1)))
 		writeString(s, plainHeader+`<starttls xmlns="`+nsTLS+`"/>`+plainHeader+
 			`<result xmlns="`+nsDialback+`" from="`+service+`" to="`+home+`"/>`+notice(service, juliet))
@@ -218,7 +218,7 @@ func TestConnectionFlood(t *testing.T) {
 					}
 				}
 				t.Log("bytes in use:", sizes)
-				// Virtual time stands still, so the timers of closed pipes remain.
+				// Time stands still, so the timers of closed pipes remain.
 				assert.Less(w, sizes[3], sizes[0]*13/10)
 				assert.Len(w, l.incoming, maxIncoming)
 				assert.NoError(w, back.stream.ctx.Err(), "an authenticated stream stays")

@@ -92,8 +92,9 @@ func (s *stream) send(layout string, args ...string) { _, _ = s.Write(format(lay
 
 // sendHeader opens the stream. It omits attributes that are empty.
 func (s *stream) sendHeader(from, to, id string) {
-	header := format(`<?xml version="1.0"?><stream:stream xmlns="%s" xmlns:stream="%s" xmlns:db="%s"`+
-		` version="1.0" from="%s" to="%s" id="%s">`, nsServer, nsStream, nsDialback, from, to, id)
+	header := format(`<?xml version="1.0"?><stream:stream xmlns="%s" xmlns:stream="%s" `+
+		`xmlns:db="%s" version="1.0" from="%s" to="%s" id="%s">`,
+		nsServer, nsStream, nsDialback, from, to, id)
 	s.send(strings.NewReplacer(` to=""`, "", ` id=""`, "").Replace(string(header)))
 }
 
@@ -171,7 +172,7 @@ func (s *stream) readElement(header bool) (e element, err error) {
 			} else if depth == 0 && e.is(nsStream, "error") {
 				return element{}, e.asError()
 			} else if depth == 0 {
-				e.data = s.data
+				e.data, e.text = s.data, strings.TrimSpace(e.text)
 				return e, nil
 			}
 		case xml.CharData:
@@ -189,7 +190,8 @@ func (s *stream) readElement(header bool) (e element, err error) {
 // time. charge waits while it exceeds a second.
 func (s *stream) charge(extra time.Duration) {
 	const byteCost, minBytes = time.Second / (1 << 20), 256
-	debt := max(time.Until(s.busyUntil), 0) + extra + byteCost*time.Duration(max(len(s.data), minBytes))
+	cost := byteCost * time.Duration(max(len(s.data), minBytes))
+	debt := max(time.Until(s.busyUntil), 0) + cost + extra
 	s.busyUntil = time.Now().Add(debt)
 	select {
 	case <-time.After(debt - time.Second):

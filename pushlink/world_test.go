@@ -435,7 +435,7 @@ func (r *remote) callBack(e element) string {
 		return "error"
 	}
 	defer s.end(nil)
-	s.send(`<db:verify from="%s" to="%s" id="s1">%s</db:verify>`, e.to, e.from, e.text)
+	s.send(`<db:verify from="%s" to="%s" id="s1"> %s </db:verify>`, e.to, e.from, e.text)
 	answer, _ := s.read()
 	return answer.typ
 }
