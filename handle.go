@@ -53,6 +53,7 @@ func (a *Account) Load(rs []Registration, now time.Time, e *Effects) {
 		old := a.find(n.Key)
 		fresh := old == nil
 		wasDisabled := !fresh && !old.Health.Disabled.IsZero()
+		wasBack := wasDisabled && !old.Health.isOff()
 		fromStub := !fresh && old.pace.keyOnly
 		r := a.put(n)
 		disabled := !r.Health.Disabled.IsZero()
@@ -65,7 +66,8 @@ func (a *Account) Load(rs []Registration, now time.Time, e *Effects) {
 		case wasDisabled && !disabled:
 			e.addChange(n.Key, ChangeEnabled, ReasonElsewhere, "")
 		}
-		if disabled && !wasDisabled && !fresh { // if the registration was disabled before, a retry may be waiting
+		// Otherwise a retry may be waiting (Policy.RetryDisabled).
+		if r.Health.isOff() && !fresh && (!wasDisabled || wasBack) {
 			a.unbind(r, ReasonErrors, e)
 			r.drop(r.pace.takeWaiting(ReasonDisabled), ReasonDisabled, "", e)
 		}
@@ -256,6 +258,25 @@ type judgement struct {
 	// It is nil if it must be looked up again.
 	part *batch
 	when timing
+	// later is the latest result of the method after.
+	later map[uint64]bool
+	// passed is the number of stanzas that were removed from later.
+	passed int
+}
+
+// after returns the hashes of the stanzas that follow the one with the index i.
+// The index must not be lower than in the previous call.
+func (j *judgement) after(stanzas []Stanza, i int) map[uint64]bool {
+	if j.later == nil && i+1 < len(stanzas) && j.a.chats != nil {
+		j.later = make(map[uint64]bool)
+		for k := range stanzas {
+			j.later[j.a.hash(stanzas[k].ID)] = true
+		}
+	}
+	for ; j.later != nil && j.passed <= i; j.passed++ {
+		delete(j.later, j.a.hash(stanzas[j.passed].ID))
+	}
+	return j.later
 }
 
 // judgeDevice applies the rules to the stanzas of the event for the current
@@ -279,7 +300,7 @@ func (j *judgement) judgeDevice(r *registration, stanzas []Stanza, lead bool, d 
 			a.noteOwn(st, i, f)
 		}
 		if lead && st.refers(j.account) {
-			a.applyToEarlier(st, i, f, &d.Effects)
+			a.applyToEarlier(st, i, f, j.after(stanzas, i), &d.Effects)
 			j.part = nil
 		}
 		if j.setStanza(st, i); j.endsCall {

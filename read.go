@@ -25,8 +25,9 @@ func (st *Stanza) refers(account string) bool {
 // applyToEarlier checks whether st says something about earlier stanzas. For
 // example, it can correct or retract a message, or show that the user has read
 // a chat. applyToEarlier then updates the notifications of the earlier stanzas.
-// The argument i is the index of the stanza in its event.
-func (a *Account) applyToEarlier(st *Stanza, i int, f *Facts, e *Effects) {
+// The argument i is the index of the stanza in its event. For later, see
+// markRead.
+func (a *Account) applyToEarlier(st *Stanza, i int, f *Facts, later map[uint64]bool, e *Effects) {
 	if !st.isMessage() || st.Type == MessageError || st.History {
 		return
 	}
@@ -56,10 +57,10 @@ func (a *Account) applyToEarlier(st *Stanza, i int, f *Facts, e *Effects) {
 		if chat == addr.Bare(st.To) && (a.hasRecent(st.To) || a.isRoom(chat)) {
 			chat = st.To
 		}
-		a.markRead(a.markedChat(chat, upTo, now), upTo, by, now, e)
+		a.markRead(a.markedChat(chat, upTo, now), upTo, by, later, now, e)
 	case st.isPrivateMarker():
 		if a.isFromOwnNick(st, i, f) {
-			a.markRead(addr.Bare(st.From), st.Details.Target, nil, now, e)
+			a.markRead(addr.Bare(st.From), st.Details.Target, nil, later, now, e)
 		}
 	case st.Content == ContentRetraction, st.Content == ContentModeration,
 		st.Content == ContentReactionRemoval:
@@ -96,7 +97,7 @@ func (st *Stanza) marksRead() (upTo string, reads bool) {
 // of the room.
 func (a *Account) handleReflection(st *Stanza, now time.Time, e *Effects) {
 	if upTo, reads := st.marksRead(); reads {
-		a.markRead(st.conversation(a.jid()), upTo, nil, now, e)
+		a.markRead(st.conversation(a.jid()), upTo, nil, nil, now, e)
 	}
 }
 
@@ -142,7 +143,7 @@ func (a *Account) handleDisplayed(chat, upTo string, s *session, now time.Time, 
 	if b := addr.Bare(chat); !a.hasRecent(chat) && !a.isRoom(b) && !a.hasMissingIn(chat) {
 		chat = b
 	}
-	return a.markRead(a.markedChat(chat, upTo, now), upTo, s, now, e)
+	return a.markRead(a.markedChat(chat, upTo, now), upTo, s, nil, now, e)
 }
 
 // markedChat returns the chat that the user has read if the user has sent a
@@ -167,7 +168,12 @@ func (a *Account) markedChat(address, upTo string, now time.Time) string {
 // empty, the whole chat is read. markRead drops the notifications for the
 // stanzas that were read, and corrects the unread count. The argument s is the
 // session in which the user has read the chat, or nil if it is unknown.
-func (a *Account) markRead(chat, upTo string, s *session, now time.Time, e *Effects) Reason {
+//
+// A session's queue can be reported again, with an old message of the user. The
+// argument later has the hashes of the stanzas behind that one. They stay
+// unread.
+func (a *Account) markRead(chat, upTo string, s *session, later map[uint64]bool, now time.Time,
+	e *Effects) Reason {
 	unknown := ReasonUnknownStanza
 	if a.dropReadMissing(chat, upTo) {
 		unknown = ReasonNone
@@ -178,7 +184,8 @@ func (a *Account) markRead(chat, upTo string, s *session, now time.Time, e *Effe
 	chatHash := a.hash(chat)
 	short := shorten(chatHash)
 	last := len(a.chats.recent) - 1
-	isRead := func(n recentStanza) bool { return n.chat == short && n.sender != callRings } // reading a chat does not stop a call
+	// Reading a chat does not stop a call.
+	isRead := func(n recentStanza) bool { return n.chat == short && n.sender != callRings && !later[n.hash] }
 	if upTo != "" {
 		id, message, room := a.hash(upTo), a.pairHash(chatHash, upTo), a.shortHash(upTo)
 		last = slices.IndexFunc(a.chats.recent, func(n recentStanza) bool {
