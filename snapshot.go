@@ -817,17 +817,3 @@ func (p *batch) check() error {
 	}
 	return nil
 }
-
-// historySize returns the estimated size of the account's history in a
-// snapshot. It returns 0 if the history need not be stored.
-func (a *Account) historySize() (size int) {
-	for _, s := range a.sessions {
-		if s.hibernated && s.bound != nil && s.bound.notified.Len() > 0 {
-			size += 256 + 10*s.bound.notified.Len()
-		}
-	}
-	if size > 0 && a.chats != nil {
-		size += 28 * len(a.chats.recent)
-	}
-	return size
-}
