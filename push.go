@@ -9,14 +9,18 @@
 // # Start
 //
 // Most servers use package pushhost, which raises the events for them. The
-// guide docs/hosts.md begins there.
+// guide docs/hosts.md begins there. Such a server needs ten names of this
+// package:
 //
-// [New] creates an Engine from a [Config]. Config needs the server's domain and
-// a [Publisher], which sends stanzas to push services. If your server routes
-// stanzas, use a [Router] as the Publisher, and pass replies to
-// [Router.HandleReply]. For sessions of mellium.im/xmpp, use package mellium.
-// Call [Engine.Close] before the server stops, so that pending notifications
-// are sent.
+//   - [New] and [Config] create an [Engine]. [Policy] adjusts its rules.
+//   - A [Router] sends publishes through the server, and reads the replies. It
+//     is the usual [Publisher]. Packages pushlink and mellium have others.
+//   - [Offer] lists the features to announce to clients.
+//   - [Answer] is the reply to a client that enables push.
+//   - A [Store] keeps each [Registration] across restarts.
+//
+// The next two sections are for a server that raises events itself. It calls
+// [Engine.Close] before it stops, so that pending notifications are sent.
 //
 // # Clients
 //
@@ -48,7 +52,7 @@
 // # Optional abilities
 //
 // Config has fields for further interfaces, which the host can implement.
-// [Store] keeps registrations across restarts; package sqlstore implements it.
+// Package sqlstore implements [Store].
 // [UnreadCounter], [SubscriptionCounter], [Contacts], [Chats], [Vetoer],
 // [Resumption] and [Liveness] give the Engine access to the host's data.
 //
@@ -72,11 +76,19 @@
 // notifications, or if a client asks for it in encrypted form. It never logs
 // text or publish options.
 //
-// # The core
+// # For adapters and clusters
 //
-// [Account] and [Service] implement the rules. They have no clock, goroutines,
-// locks or I/O. Use them, together with [Facts] and [Result], only if the
-// Engine does not fit your server.
+// A server does not need the following names.
+//
+// [Account] and [Service] implement the rules without a clock, goroutines,
+// locks or I/O. A cluster runs them in place of the Engine, together with
+// [OpenAccount], [RestoreAccount], [CheckEvent], [Facts], [Effects] and
+// [Result].
+//
+// Adapters for XML libraries use [IsRequest], [ReadReply], [PublishIQ],
+// [PublishMessage] and the other functions whose names begin with Read. A new
+// Store uses [Enroll], [Evict] and [Update], and can implement [Keeper],
+// [Reviver] and [DisabledLister].
 package push
 
 import (

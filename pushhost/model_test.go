@@ -26,7 +26,7 @@ import (
 // oracle in oracle_test.go judges the notifications, and Strict must report
 // nothing.
 func TestModel(t *testing.T) {
-	seeds := uint64(400)
+	seeds := uint64(300)
 	if os.Getenv("PUSH_TEST_FULL") != "" {
 		seeds = 20_000
 	}

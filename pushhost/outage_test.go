@@ -206,3 +206,70 @@ func TestMovedClientDoesNotResume(t *testing.T) {
 		w.want("phone")
 	})
 }
+
+// The server closes no session, so the package ends the oldest one.
+func TestOldestSessionEnds(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		w.chat("1", s)
+		for i := range 128 {
+			w.login(fmt.Sprint(i))
+		}
+		w.want("phone")
+		s.Close()
+	})
+}
+
+// A caller that is slowed down continues as soon as the Engine does.
+func TestThrottleEndsWithProgress(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := hostOf(t, func(context.Context, push.Event) error { time.Sleep(time.Millisecond); return nil })
+		for range 3000 {
+			began := time.Now()
+			h.Message(juliet, "1", pushhost.XML(benchMessage))
+			require.Less(t, time.Since(began), 10*time.Millisecond)
+		}
+		require.LessOrEqual(t, h.Sizes()["steps"], 1025)
+		require.NoError(t, h.Close(t.Context()))
+	})
+}
+
+func TestRecentMessagesAreLimited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := hostOf(t, func(context.Context, push.Event) error { return nil })
+		for i := range 40_000 {
+			h.Message(juliet, "", el(`<message id="%d"/>`, i))
+		}
+		require.LessOrEqual(t, h.Sizes()["messages"], 1<<15)
+		time.Sleep(time.Minute)
+		require.Empty(t, h.Sizes())
+	})
+}
+
+// The phone has rung long before the restart, and its message is still in the
+// queue.
+func TestRestartRingsNobodyTwice(t *testing.T) {
+	for _, c := range []struct{ kill, frozen bool }{{false, false}, {false, true}, {true, false}, {true, true}} {
+		m := &model{db: push.NewMemoryStore()}
+		cfg := push.Config{Store: &process{Store: m.db, m: m}}
+		if c.kill {
+			cfg.Keep = push.KeepAll
+		}
+		inWorld(t, cfg, func(w *world) {
+			s := w.phone("phone")
+			if !c.frozen {
+				s.Disconnected()
+			}
+			state, queue := s.State(), []pushhost.Element{w.chat("1", s)}
+			time.Sleep(8 * time.Hour)
+			w.want("phone")
+			w.cfg.Store.(*process).killed.Store(c.kill)
+			require.NoError(w, w.Close(w.Context()))
+			w.cfg.Store = &process{Store: m.db, m: m}
+			w.start()
+			w.Open(pushhost.Client{JID: juliet + "/phone", State: state, Queue: queue})
+			time.Sleep(time.Minute)
+			w.want()
+		})
+	}
+}

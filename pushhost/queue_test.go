@@ -126,3 +126,19 @@ func TestNumberAfterKill(t *testing.T) {
 		w.want("phone")
 	})
 }
+
+// The connection breaks again before the server has sent anything.
+func TestNoRepeatsAfterDisconnected(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		s.ToClient(el(`<presence/>`))
+		s.Resumed(0)
+		s.Disconnected()
+		s.ToClient(el(`<presence/>`))
+		w.chat("1", s)
+		w.want("phone")
+		s.Resumed(2) // the message is still missing
+		time.Sleep(30 * time.Second)
+		w.want("phone")
+	})
+}
