@@ -249,6 +249,7 @@ func (b build) start(t testing.TB, service func([]byte) [][]byte) pushtest.Serve
 	var err error
 	s.push, _, err = pushhost.New(push.Config{Host: pushtest.Host, Publisher: router, Strict: true}, push.New)
 	require.NoError(t, err)
+	s.push.Resending = pushhost.ResendWithToClient
 	t.Cleanup(func() {
 		time.Sleep(2 * resumeTime)
 		if err := s.push.Close(context.Background()); b.mistake == "" {

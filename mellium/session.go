@@ -33,7 +33,8 @@ import (
 // A server with stream management (XEP-0198) sets Received and Reply, to count
 // and keep stanzas. When the connection is lost, it calls Push.Disconnected and
 // keeps calling Send. After Push.Resumed, it creates a new Session with the
-// same Push, and passes the unacknowledged stanzas to Send again.
+// same Push, and passes the unacknowledged stanzas to Send again. It should
+// declare that with [pushhost.ResendWithToClient].
 type Session struct {
 	// Stream is the client's stream, after a resource is bound. Required.
 	Stream *xmpp.Session

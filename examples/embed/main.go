@@ -44,7 +44,11 @@ func newServer(route func(to string, stanza []byte)) (s *server, err error) {
 		return nil
 	}}}
 	s.push, _, err = pushhost.New(push.Config{Host: domain, Publisher: s.router, Strict: true}, push.New) // Strict is for development
-	return s, err
+	if err != nil {
+		return nil, err
+	}
+	s.push.Resending = pushhost.ResendWithoutToClient // see the method resumed
+	return s, nil
 }
 
 // reply is called for each IQ result and error that is addressed to the domain.
