@@ -37,6 +37,7 @@ func FuzzStream(f *testing.F) {
 		notice(evilDomain, juliet), notice(service, juliet), " \n<a b='>'><![CDATA[</a>]]></a> <b/></stream:stream>",
 		`<iq type="get" id="1" from="` + evilDomain + `" to="` + home + `"/>`,
 		`<iq from="` + service + `" from="` + evilDomain + `" to="` + home + `" type="result"/>`,
+		strings.Replace(notice(service, juliet), " to", ` xmlns:x="" x:from="`+evilDomain+`" to`, 1),
 		`<result xmlns="` + nsDialback + `" from="` + service + `" to="` + home + `">k</result>`,
 		`<verify xmlns="` + nsDialback + `" from="` + service + `" to="` + home + `" id="1">k</verify>`,
 		`<stream:error><conflict/><text>x</text></stream:error>`, strings.Repeat("<a>", 40),
