@@ -135,8 +135,10 @@ func (s *Server) answer(st *element.Element) *element.Element {
 	case typ == "get" && payload.Name.Space == nsDiscoItems:
 		items := element.New(nsDiscoItems, "query")
 		if st.Get("to") == s.domain && payload.Get("node") == "" {
-			if s.uploads != "" { // Siskin looks for uploads only here (HttpFileUploadModule.swift)
-				items.Add(element.New(nsDiscoItems, "item", "jid", s.domain))
+			// Siskin looks for uploads only here (HttpFileUploadModule.swift).
+			// If the item is the domain itself, profanity 0.13 cannot use OMEMO.
+			if s.uploads != "" {
+				items.Add(element.New(nsDiscoItems, "item", "jid", s.domain+"/upload"))
 			}
 			for _, c := range s.componentNames() {
 				items.Add(element.New(nsDiscoItems, "item", "jid", c))

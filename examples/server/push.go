@@ -81,7 +81,7 @@ func newPushHost(s *Server) (*pushHost, error) {
 	if p.Host, p.engine, err = pushhost.New(cfg, start); err != nil {
 		return nil, err
 	}
-	p.AckTimeout = cmp.Or(s.cfg.AckDelay, -1)
+	p.AckTimeout, p.Resending = cmp.Or(s.cfg.AckDelay, -1), pushhost.ResendWithoutToClient
 	return p, nil
 }
 

@@ -25,6 +25,9 @@ func (x *session) read(t *stream) error {
 	defer func() { <-t.turn }()
 	for {
 		e, err := t.in.Next()
+		if err == element.ErrClosed {
+			x.push.FromClient(pushhost.XML("</stream:stream>"))
+		}
 		if err != nil {
 			return err
 		}
@@ -135,7 +138,7 @@ func (x *session) dispatch(st *element.Element) {
 		}
 		s.route(x.presenceOut(st, addressed)...)
 	case "iq":
-		if !addressed || st.Get("to") == x.acct.jid || to.String() == s.domain {
+		if !addressed || st.Get("to") == x.acct.jid || to.bare == s.domain {
 			reply := x.iq(st)
 			if st.Get("type") == "set" && s.db.Settle() != nil {
 				return

@@ -112,7 +112,19 @@ func (x *session) enqueue(o outgoing) {
 	if x.stream == nil {
 		return
 	}
-	x.transmit(o.el, element.New(nsSM, "r"))
+	x.transmitAndAsk(o.el)
+}
+
+// ackRequest asks a client for an acknowledgement.
+var (
+	ackRequest                     = element.New(nsSM, "r")
+	ackRequestXML pushhost.Element = pushhost.XML(ackRequest.String())
+)
+
+// transmitAndAsk sends stanzas of the queue, and requests an acknowledgement.
+func (x *session) transmitAndAsk(stanzas ...*element.Element) {
+	x.push.ToClient(ackRequestXML)
+	x.transmit(append(stanzas, ackRequest)...)
 	x.startAckTimer()
 }
 
@@ -312,8 +324,7 @@ func (x *session) continueOn(t *stream, h string, sendAnswer func(*session, *ele
 		for _, o := range x.sm.queue {
 			missed = append(missed, o.el)
 		}
-		x.transmit(append(missed, element.New(nsSM, "r"))...)
-		x.startAckTimer()
+		x.transmitAndAsk(missed...)
 	}
 	x.setInactive(false)
 	return true
