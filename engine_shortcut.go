@@ -29,6 +29,9 @@ func (shortcuts) Handle(e *Engine, ev Event, since time.Time) error {
 // TryHandle is like Engine.Handle, but waits for no hook, Store or slow
 // Observer. If it would have to, it returns shortcut.ErrWouldWait.
 func (shortcuts) TryHandle(e *Engine, ev Event) error {
+	if _, n := subjectAndNeeds(ev); n&changesStore != 0 {
+		return shortcut.ErrWouldWait
+	}
 	for _, o := range e.observers {
 		if o.Decided != nil && (o.hook != &e.hooks.quick || o.hook.Hanging() > 0) {
 			return shortcut.ErrWouldWait

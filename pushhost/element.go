@@ -44,7 +44,7 @@ func (x XML) text() []byte { return x }
 type Tokens []xml.Token
 
 // TokenReader implements Element. The caller can change the attributes of the
-// tokens, as Session.Send of mellium.im/xmpp does.
+// tokens, as the sessions of mellium.im/xmpp do when they send them.
 func (t Tokens) TokenReader() xml.TokenReader {
 	return xmlstream.Map(func(t xml.Token) xml.Token {
 		if start, ok := t.(xml.StartElement); ok && len(start.Attr) > 0 {

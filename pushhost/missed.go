@@ -42,8 +42,10 @@ func (s *Session) expect(m *message, st *push.Stanza, now time.Duration) {
 	}
 	a, due := s.account, time.Duration(0)
 	switch _, inRoom := s.rooms[addr.Bare(st.From)]; {
+	// The Engine notifies after two seconds, unless it mistakes the message for
+	// an equal one; see push.Account.Overdue.
 	case s.disconnected:
-		due = now + maxMessageDelay
+		due = now + maxMessageDelay + time.Second
 	case inRoom: // servers hold such messages back for inactive clients (XEP-0352)
 	case a.host.ackTimeout() > 0:
 		due = now + a.host.ackTimeout()

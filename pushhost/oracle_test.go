@@ -56,7 +56,8 @@ type message struct {
 
 // fate is what has become of a message on one device.
 type fate struct {
-	// due is when the device must have been notified. It is zero if it need not.
+	// due is when the device must have been notified. It is zero if it need
+	// not.
 	due time.Duration
 	// untilEnd is set if nobody can know before the session ends that the
 	// message has not arrived.

@@ -93,7 +93,8 @@ func TestSessionsAreRepaired(t *testing.T) {
 	})
 }
 
-// The Engine hangs and ignores its context, and a sleeping client's queue grows.
+// The Engine hangs and ignores its context, and a sleeping client's queue
+// grows.
 func TestStepsAreLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		back := make(chan struct{})
@@ -272,4 +273,21 @@ func TestRestartRingsNobodyTwice(t *testing.T) {
 			w.want()
 		})
 	}
+}
+
+// stuckRemove is a Store that cannot remove registrations.
+type stuckRemove struct{ push.Store }
+
+func (stuckRemove) Remove(ctx context.Context, _ string, _ push.Key) ([]push.Key, error) {
+	<-ctx.Done()
+	return nil, ctx.Err()
+}
+
+func TestNoticeDoesNotWaitForTheStore(t *testing.T) {
+	inWorld(t, push.Config{Store: stuckRemove{push.NewMemoryStore()}}, func(w *world) {
+		w.phone("phone")
+		began := time.Now()
+		w.Raise(push.AffiliationNone{Account: juliet, Key: push.Key{Service: "push.example.net", Node: "phone"}})
+		require.Zero(w, time.Since(began))
+	})
 }

@@ -47,8 +47,8 @@ type queue struct {
 	// were entries.
 	formerNicks []formerNick
 
-	// awaited is the number of entries that the client was asked to acknowledge.
-	// They are the oldest ones.
+	// awaited is the number of entries that the client was asked to
+	// acknowledge. They are the oldest ones.
 	awaited int
 	// asked is set from an IQ request until the client sends anything.
 	asked bool

@@ -215,8 +215,8 @@ func (a *accountState) roomMessage(st *push.Stanza) push.Event {
 		if ok || toAll || s.jid == st.To || m.sentTo.has(s.tag) {
 			joined = append(joined, s)
 		}
-		// In a room that is not anonymous, Openfire names the sender and not the
-		// room in the <delay/> of the history (MUCRoomHistory.java).
+		// In a room that is not anonymous, Openfire names the sender and not
+		// the room in the <delay/> of the history (MUCRoomHistory.java).
 		if now < o.historyUntil && s.jid == st.To && hasDelay(st) {
 			m.history, st.History = true, true
 		}

@@ -173,7 +173,8 @@ func (s *Session) ToClient(e Element) {
 	a, h := s.account, s.account.host
 	kind, name := kindOf(e)
 	var st *push.Stanza
-	// Servers need not request acknowledgements for other stanzas than messages.
+	// Servers need not request acknowledgements for other stanzas than
+	// messages.
 	needsAck := kind == push.KindMessage
 	switch kind {
 	case push.KindNonza:

@@ -27,6 +27,10 @@ type state struct {
 	IDs map[uint32]string `json:"ids,omitempty"`
 }
 
+// maxSavedIDs limits state.IDs to the newest entries. By default, the Engine
+// remembers no more stanzas.
+const maxSavedIDs = 1024
+
 // savedEntry is a stanza of Client.Queue.
 type savedEntry struct {
 	Element
@@ -81,7 +85,7 @@ func (s *Session) Move() []byte {
 // encode returns the session's state. account.mu must be held.
 func (s *Session) encode(moved bool) []byte {
 	ids := make(map[uint32]string)
-	for i := range s.entries {
+	for i := max(0, len(s.entries)-maxSavedIDs); i < len(s.entries); i++ {
 		if e := &s.entries[i]; s.counting && e.message != nil && strings.HasPrefix(s.name(e), shortcut.IDPrefix) {
 			ids[s.acked+s.forgotten+uint32(i)+1] = e.message.id
 		}

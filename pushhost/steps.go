@@ -40,7 +40,8 @@ type steps struct {
 // A step raises an event. All its fields can be zero.
 type step struct {
 	event push.Event
-	// build returns the event, or nil. It is for events that are costly to make.
+	// build returns the event, or nil. It is for events that are costly to
+	// make.
 	build func() push.Event
 	// begin is called with account.mu held when the step begins or is dropped.
 	begin func()

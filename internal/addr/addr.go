@@ -59,9 +59,10 @@ func isResourceText(s string) bool {
 }
 
 // Routed is like Prepared, for an address that a server has already accepted.
-// It also accepts two kinds of addresses that RFC 7622 forbids and servers still
-// route: local parts with symbols (RFC 6122 §A.5), and domains with underscores
-// or misplaced hyphens. Their bare part is only changed to lower case.
+// It also accepts two kinds of addresses that RFC 7622 forbids and servers
+// still route: local parts with symbols (RFC 6122 §A.5), and domains with
+// underscores or misplaced hyphens. Their bare part is only changed to lower
+// case.
 func Routed(s string) (string, error) {
 	p, err := Prepared(s)
 	if err == nil {
