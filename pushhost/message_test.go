@@ -66,3 +66,23 @@ func TestOwnPayloadIsSentAgain(t *testing.T) {
 		w.want("phone")
 	})
 }
+
+// The laptop's session has just ended with an equal message. The server
+// delivers before it calls Message, so the copy could be from that queue.
+func TestCopyAfterAnotherSessionHasEnded(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		m := el(`<message type="chat" from="bot@example.net/a" to="%s"><body>Door open</body></message>`, juliet)
+		phone, laptop := w.phone("phone"), w.login("laptop")
+		phone.Disconnected()
+		w.Message(juliet, "", m)
+		phone.ToClient(m)
+		laptop.ToClient(m)
+		w.want("phone")
+		laptop.Close()
+		phone.ToClient(m) // the laptop's queue
+		w.want()
+		phone.ToClient(m)
+		w.Message(juliet, "", m)
+		w.want("phone")
+	})
+}
