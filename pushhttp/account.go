@@ -38,6 +38,7 @@ type accountPage struct {
 	Did      string     `json:"-"`
 	query    url.Values
 	sought   *message // the message nearest to the time that was looked up
+	wrong    int      // the number of messages with a problem in the minute of sought
 	// Unavailable is set if the registrations could not be read. Deferred is
 	// the number of events that wait for the registrations. These events are
 	// not on the page.
@@ -197,8 +198,7 @@ func (p *Handler) account(w http.ResponseWriter, r *http.Request, operator strin
 		db != nil && db.State == "does not answer")
 	v.Devices = a.devices(v.Unavailable)
 	v.Sessions = a.sessions()
-	wrong := 0
-	v.sought, wrong = a.nearest(a.messages, v.Filter.at)
+	v.sought, v.wrong = a.nearest(a.messages, v.Filter.at)
 	var strips map[push.Key]*strip
 	if h := p.cfg.History; h != nil {
 		var whole bool
@@ -214,17 +214,12 @@ func (p *Handler) account(w http.ResponseWriter, r *http.Request, operator strin
 		v.Steps = p.steps(a.lines, v.ID)
 	}
 	v.query = changeQuery(q, "before", "", "did", "")
-	before := uint64(0)
-	if v.Filter.Events {
-		before = v.events(a)
-	} else {
-		before = v.rows(a)
-		v.columns()
-	}
-	a.summary(&v, wrong)
-	if before > 0 {
+	list := map[bool]func(*accountInfo) uint64{true: v.events, false: v.rows}[v.Filter.Events]
+	if before := list(a); before > 0 {
 		v.Older = v.Here("before", strconv.FormatUint(before, 10))
 	}
+	v.columns()
+	a.summary(&v)
 	v.Ticket = v.Here("to", cmp.Or(v.Filter.To, v.Now.In(v.Filter.Zone).Add(time.Second).Format(formTime)))
 	if !p.cfg.Pseudonyms && len(a.lines) > 0 {
 		v.Download = pageURL("trace", "jid", asked)

@@ -23,7 +23,6 @@ type answerView struct {
 	// WhyTwice explains why the device may have shown the message twice.
 	WhyTwice sentence `json:"why_twice,omitempty"`
 	Said     string   `json:"notification_text,omitempty"` // about the notification's text
-	Way      way      `json:"-"`
 	// Column is the device's column in the table of messages, from 0, or -1.
 	Column   int `json:"-"`
 	delivery *delivery
@@ -62,13 +61,7 @@ func sortByWeight(answers []answerView, now time.Time) {
 // Mood says how the pages show the answer: as "bad", "wait", "good" or neutral
 // ("").
 func (a *answerView) Mood() string {
-	switch {
-	case a.Late > 0:
-		return "wait"
-	case a.Mark == MarkWaiting:
-		return "bad"
-	}
-	return a.Mark.mood()
+	return cmp.Or(map[string]string{"late": "wait", "wait": "bad"}[a.Sign()], a.Mark.mood())
 }
 
 // trouble reports whether the device should have been notified by now, but was
@@ -207,12 +200,14 @@ func (a *accountInfo) answers(m *message) (all []answerView) {
 		v := f.answer(a.names.device(f.key), a.now)
 		disabled := v.Mark.trouble() && f.status != nil && !f.status.Health.Disabled.IsZero()
 		if disabled || v.Mark == MarkWaiting {
-			trouble := serviceTrouble(a.services, f.key.Service)
+			i := slices.IndexFunc(a.services, func(s serviceView) bool { return s.Service == f.key.Service })
 			if f.status != nil && f.status.DeviceProblem {
-				trouble, v.Next = phrase(" "+ownProblem, f.status.ErrorSince), ownProblemNext
-			}
-			if v.Text = append(v.Text, trouble...); disabled && trouble != nil {
-				v.Next = "The problem at the push service must be solved first."
+				v.Text.then(ownProblem, f.status.ErrorSince)
+				v.Next = ownProblemNext
+			} else if i >= 0 && a.services[i].Mood == "bad" {
+				if v.Text.then("%v.", a.services[i].trouble().Head); disabled {
+					v.Next = "The problem at the push service must be solved first."
+				}
 			}
 		}
 		if v.Late > 0 {
@@ -258,11 +253,8 @@ func howLost(till time.Time, lines []line, ns names) (s sentence) {
 // lateness returns the time from the message until its notification was
 // accepted. It returns zero if the notification was not late.
 func (f *delivery) lateness() time.Duration {
-	if !f.publish.accepted() {
-		return 0
-	}
-	if d := f.publish.ended().Sub(f.of.raised); d >= lateAfter {
-		return d
+	if f.publish.accepted() && f.publish.ended().Sub(f.of.raised) >= lateAfter {
+		return f.publish.ended().Sub(f.of.raised)
 	}
 	return 0
 }
@@ -282,13 +274,11 @@ func (f *delivery) whyLate(device string) (s sentence) {
 	}
 	if held, ok := strings.CutPrefix(f.notify.text, delayed); first.Sub(decided) < long {
 	} else if ok {
-		s.then("This server delayed the notification until %v, because %v.", exact(first), delayText(held))
+		s.then("This server delayed the notification until %v, because "+delayWords[held]+".", exact(first))
 	} else {
 		s.then("The notification had to wait until %v, because the push service was busy or did not answer.", exact(first))
 	}
-	if failed := f.failures(); failed != nil {
-		s.then("%v", failed)
-	}
+	s.then("%v", f.failures())
 	return s
 }
 

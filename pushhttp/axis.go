@@ -79,16 +79,19 @@ func (a *axis) period(n int64, class string) stretch {
 	return stretch{X: x, W: max(min(a.at(startOf(n+1)), 100)-x, 0), Class: class}
 }
 
-// states draws the state of each period. Successive periods with the same state
-// become one stretch.
+// appendStretch appends s, or lengthens the last stretch if s continues it.
+func appendStretch(all []stretch, s stretch) []stretch {
+	if n := len(all) - 1; n >= 0 && all[n].Class == s.Class && s.X-all[n].End() < 1e-9 {
+		all[n].W = s.End() - all[n].X
+		return all
+	}
+	return append(all, s)
+}
+
+// states draws the state of each period.
 func (a *axis) states(state func(n int64) string) (parts []stretch) {
 	for n := periodOf(a.From); n <= periodOf(a.Till); n++ {
-		s := a.period(n, state(n))
-		if last := len(parts) - 1; last >= 0 && parts[last].Class == s.Class {
-			parts[last].W = s.End() - parts[last].X
-		} else {
-			parts = append(parts, s)
-		}
+		parts = appendStretch(parts, a.period(n, state(n)))
 	}
 	return parts
 }

@@ -60,10 +60,7 @@ type partitionView struct {
 const maxLag = 10_000
 
 func runningNodes(st *cluster.Status) string {
-	verb := "are"
-	if len(st.Nodes) == 1 {
-		verb = "is"
-	}
+	verb := map[bool]string{true: "is", false: "are"}[len(st.Nodes) == 1]
 	return fmt.Sprintf("%d of %d nodes %s running", len(st.Nodes), len(st.Nodes)+len(st.Missing), verb)
 }
 
@@ -137,10 +134,7 @@ func (p *Handler) clusterView() *clusterView {
 	count("taken over", int64(sum.Takeovers), "partitions")
 	count("new lives", st.Lives, "times that the others thought this node dead")
 	for _, name := range st.Nodes {
-		state := "alive"
-		if name == st.Node {
-			state = "this node"
-		}
+		state := map[bool]string{true: "this node", false: "alive"}[name == st.Node]
 		v.Nodes = append(v.Nodes, nodeView{name, state, "good", st.Share(name)})
 	}
 	for _, name := range st.Missing {

@@ -81,7 +81,6 @@ func (p *Handler) connection(w http.ResponseWriter, r *http.Request, operator st
 	}
 	v.Entries = a.entries(linesOfEvents(a.lines, numbers))
 	slices.Reverse(v.Entries)
-	v.More = max(len(v.Entries)-maxStory, 0)
-	v.Entries = v.Entries[:len(v.Entries)-v.More]
+	v.Entries, v.More = first(v.Entries, maxStory)
 	p.render(w, r, http.StatusOK, "", &v)
 }

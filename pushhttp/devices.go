@@ -118,7 +118,7 @@ func (a *accountInfo) device(r *push.RegistrationStatus) deviceView {
 	if isLate(r, a.now) {
 		d.WaitsSince = r.Since.UTC()
 	}
-	for _, f := range r.Options[:min(len(r.Options), 32)] {
+	for _, f := range r.Options[:min(len(r.Options), maxFields)] {
 		d.Options = append(d.Options, cut(f.Var))
 	}
 	switch {
@@ -183,10 +183,8 @@ func (a *accountInfo) devices(unavailable bool) (ds []deviceView) {
 	}
 	for i := range ds {
 		d := &ds[i]
-		if known := a.track.devices[d.key()]; known != nil {
-			d.Seen, d.Told = known.seen, known.notified
-			d.Resource = cmp.Or(d.Resource, known.resource)
-		}
+		known := a.track.device(d.key())
+		d.Seen, d.Told, d.Resource = known.seen, known.notified, cmp.Or(d.Resource, known.resource)
 		if d.Connected {
 			d.Seen = a.now
 		}
@@ -234,17 +232,14 @@ func (a *accountInfo) sessions() (out []sessionView) {
 	for _, s := range a.status.Sessions {
 		id := a.shownID(s.ID)
 		v := sessionView{
-			ID: id, Resource: s.Resource, Client: s.Client, Long: s.Extended,
+			ID: id, Client: s.Client, Long: s.Extended,
 			State: map[bool]string{true: "asleep", false: "connected"}[s.Hibernated],
 			Link:  pageURL("account", "jid", a.jid, "session", id) + "#connection",
 		}
 		// The Engine keeps no resource of a session that has a client ID.
-		if t := a.track.sessions[s.ID]; t != nil && v.Resource == "" {
-			v.Resource = t.Resource
-		}
+		v.Resource = cmp.Or(s.Resource, a.track.session(s.ID).Resource)
 		if s.IsBound {
-			d := a.names.device(s.Bound)
-			v.Device = &d
+			v.Device = new(a.names.device(s.Bound))
 		}
 		out = append(out, v)
 	}

@@ -215,14 +215,11 @@ func splitTime(s string, now time.Time) (rest string, at time.Time) {
 // similarNames returns links to accounts and push services whose names are
 // similar to name.
 func (p *Handler) similarNames(name string) (links []link) {
-	if p.cfg.History == nil || p.cfg.Pseudonyms {
-		return nil
-	}
-	local, _, _ := strings.Cut(strings.ToLower(name), "@")
-	if len(local) < 2 || len(local) > 200 {
-		return nil
-	}
 	h := p.cfg.History
+	local, _, _ := strings.Cut(strings.ToLower(name), "@")
+	if h == nil || p.cfg.Pseudonyms || len(local) < 2 || len(local) > 200 {
+		return nil
+	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, n := range slices.Sorted(maps.Keys(h.accounts)) {

@@ -105,17 +105,14 @@ func New(cfg Config) (*Handler, error) {
 		return nil, errors.New("pushhttp: Config.Engine is nil; make the Engine first, and then the Handler")
 	}
 	if cfg.Authorize == nil && !cfg.LoopbackDevelopment {
-		return nil, errors.New(
-			"pushhttp: Config.Authorize is nil; the pages show who talks to whom, so set a function that decides who may see them",
-		)
+		return nil, errors.New("pushhttp: Config.Authorize is nil; the pages show who talks to whom, " +
+			"so set a function that decides who may see them")
 	}
 	cross := http.NewCrossOriginProtection()
 	if cfg.Origin != "" {
 		if err := cross.AddTrustedOrigin(asSent(cfg.Origin)); err != nil {
-			return nil, fmt.Errorf(
-				"pushhttp: Config.Origin: %w; set only scheme, host and port, such as https://admin.example.com",
-				err,
-			)
+			return nil, fmt.Errorf("pushhttp: Config.Origin: %w; set only scheme, host and port, "+
+				"such as https://admin.example.com", err)
 		}
 	}
 	cfg.Logger = hostcall.Logger(cfg.Logger)
@@ -219,11 +216,8 @@ func (p *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			p.cfg.Logger.LogAttrs(r.Context(), slog.LevelWarn,
 				"pushhttp: refused a form sent by another site; if it is a form of these pages and a proxy does not pass on the Host header, set Config.Origin",
 				slog.String("origin", cut(r.Header.Get("Origin"))), slog.String("host", cut(r.Host)))
-			http.Error(
-				w,
-				"Refused: the request seems to come from another website. If you used a button on these pages, ask the server’s operator to read its log. The log says which setting to change.",
-				http.StatusForbidden,
-			)
+			http.Error(w, "Refused: the request seems to come from another website. If you used a button on these pages, "+
+				"ask the server’s operator to read its log. The log says which setting to change.", http.StatusForbidden)
 			return
 		}
 		r.Body = http.MaxBytesReader(w, r.Body, 64<<10)
@@ -271,8 +265,7 @@ func funcs(now func() time.Time) template.FuncMap {
 	return template.FuncMap{
 		"time": stamp("time"), "stamp": stamp("stamp"), "minute": stamp("minute"), "day": day,
 		"span": span, "lag": roundedSpan, "times": plural,
-		"kind":    kindLabel,
-		"capital": capital, "signs": func() []string { return signs }, "name": nameHTML,
+		"kind": kindLabel, "capital": capital, "signs": func() []string { return signs }, "name": nameHTML,
 		"long": longNameHTML, "to": pageURL, "visible": visible,
 		"wordy": func(s sentence) template.HTML { return s.html(now()) },
 	}
@@ -290,10 +283,8 @@ func timeTag(t, now time.Time, form string) template.HTML {
 		layout = "2 Jan " + layout
 	}
 	t = t.UTC()
-	return template.HTML(
-		`<time datetime="` + t.Format("2006-01-02T15:04:05.000Z07:00") + `" data-as="` + form + `">` +
-			t.Format(layout) + `</time>`,
-	)
+	return template.HTML(`<time datetime="` + t.Format("2006-01-02T15:04:05.000Z07:00") +
+		`" data-as="` + form + `">` + t.Format(layout) + `</time>`)
 }
 
 func (s sentence) html(now time.Time) (html template.HTML) {
@@ -396,9 +387,7 @@ func (p *Handler) render(w http.ResponseWriter, r *http.Request, status int, nam
 		err = p.pages.ExecuteTemplate(&b, name, data)
 	}
 	if err != nil {
-		p.cfg.Logger.Error(
-			"pushhttp: cannot render page", slog.String("page", name), slog.Any("error", err),
-		)
+		p.cfg.Logger.Error("pushhttp: cannot render page", "page", name, "error", err)
 		http.Error(w, "This page cannot be shown. The server’s log says why.", http.StatusInternalServerError)
 		return
 	}
@@ -420,13 +409,8 @@ type link struct {
 	To   string `json:"to"`
 }
 
-func (p *Handler) fail(
-	w http.ResponseWriter, r *http.Request, status int, operator, what string, near []link,
-) {
-	title := http.StatusText(status)
-	if status == http.StatusNotFound {
-		title = "Not found"
-	}
+func (p *Handler) fail(w http.ResponseWriter, r *http.Request, status int, operator, what string, near []link) {
+	title := capital(strings.ToLower(http.StatusText(status)))
 	v := messagePage{page: p.page(title, "message", operator), What: what, Near: near}
 	if status == http.StatusNotFound && r.URL.RawQuery != "" {
 		v.Unkept = p.unkept("", time.Unix(0, 1))

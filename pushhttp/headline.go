@@ -13,9 +13,7 @@ type trouble struct{ Head, More sentence }
 func summary(ts []trouble) (s sentence) {
 	for _, t := range ts {
 		s.then("%v.", t.Head)
-		if len(t.More) > 0 {
-			s.then("%v", t.More)
-		}
+		s.then("%v", t.More)
 	}
 	return s
 }
@@ -48,11 +46,9 @@ func (p *Handler) headline(v *overviewPage, services []serviceView, waiting []wa
 	}
 	for _, h := range v.Hooks {
 		if h.Hanging > 0 {
-			say(trouble{
-				phrase("*The server’s own function " + h.Hook + " does not finish*"),
+			say(trouble{phrase("*The server’s own function " + h.Hook + " does not finish*"),
 				phrase(plural(h.Hanging, "call has", "calls have") +
-					" not finished yet. Look at the server’s log, or ask the authors of the server."),
-			})
+					" not finished yet. Look at the server’s log, or ask the authors of the server.")})
 		}
 	}
 	if len(v.Troubles) == 0 {
@@ -75,9 +71,9 @@ func (p *Handler) allWell(now time.Time, off *givenUp) (t trouble) {
 		}
 	}
 	t.Head.add("All is well%v: nobody is waiting"+p.node(), sinceText(well))
-	if n, lately := off.count("", now.Add(-aDay)); n > 0 {
+	if n := len(off.all); n > 0 {
 		t.More.add("This server has disabled %v, %v of them in the last 24 hours.",
-			link{plural(n, "device"), "devices"}, lately)
+			link{plural(n, "device"), "devices"}, off.count("", now.Add(-aDay)))
 	}
 	return t
 }
@@ -96,19 +92,14 @@ func (h *History) wellSince() time.Time {
 }
 
 func (d *databaseView) trouble() (t trouble) {
+	now, since, more := "does not answer", "has not answered", "The server’s log shows the errors."
 	if d.State == "slow" {
-		t.Head = phrase("*The database is slow*")
-		if !d.Since.IsZero() {
-			t.Head = phrase("*The database has been slow* since %v", d.Since)
-		}
-		t.More.then("An answer takes " + span(d.Takes) + " on average.")
-	} else {
-		t.Head = phrase("*The database does not answer*")
-		if !d.Since.IsZero() {
-			t.Head = phrase("*The database has not answered* since %v", d.Since)
-		}
-		t.More.then("The server’s log shows the errors.")
+		now, since, more = "is slow", "has been slow", "An answer takes "+span(d.Takes)+" on average."
 	}
+	if t.Head = phrase("*The database " + now + "*"); !d.Since.IsZero() {
+		t.Head = phrase("*The database "+since+"* since %v", d.Since)
+	}
+	t.More.then(more)
 	t.More.then("Until this is repaired, some users get their notifications late.")
 	if d.Deferred > 0 {
 		t.More.then(plural(d.Deferred, "event is", "events are") + " waiting for the database.")
@@ -117,22 +108,19 @@ func (d *databaseView) trouble() (t trouble) {
 }
 
 func (p *Handler) waitingTrouble(waiting []waiter) (t trouble) {
-	services := make(map[string]bool)
-	for i := range waiting {
-		services[waiting[i].Service] = true
-	}
-	n, first := countUsers(waiting), &waiting[0]
+	services := countDistinct(waiting, func(w waiter) string { return w.Service })
+	n, oldest := countUsers(waiting), &waiting[0]
 	t.Head.add("*" + plural(n, "user is", "users are") + " waiting*" + p.node() + " ")
 	switch {
-	case first.DeviceProblem:
+	case oldest.DeviceProblem:
 		t.Head.say("because of a problem with the device")
-	case len(services) > 1:
-		t.Head.say("for " + plural(len(services), "push service"))
+	case services > 1:
+		t.Head.say("for " + plural(services, "push service"))
 	default:
-		t.Head.add("for %v", link{first.Service, pageURL("service", "name", first.Service)})
+		t.Head.add("for %v", link{oldest.Service, pageURL("service", "name", oldest.Service)})
 	}
-	t.Head.add(map[bool]string{true: ", the first"}[n > 1]+" since %v", first.Since)
-	jid := p.shownJID(first.account)
+	t.Head.add(map[bool]string{true: ", the first"}[n > 1]+" since %v", oldest.Since)
+	jid := p.shownJID(oldest.account)
 	t.More.add(map[bool]string{true: "The users are %v", false: "The user is %v"}[n > 1], link{jid, accountAt(jid, time.Time{})})
 	if n > 1 {
 		t.More.add(" and %v", link{plural(n-1, "more user"), "waiting"})
@@ -151,9 +139,7 @@ func (v *serviceView) trouble() (t trouble) {
 		t.More.then("This server has disabled %v.",
 			link{plural(v.Off, "device"), pageURL("devices", "q", v.Service)})
 	}
-	if last := v.lastError(); last != nil {
-		t.More.then("%v", last)
-	}
+	t.More.then("%v", v.lastError())
 	return t
 }
 
@@ -162,14 +148,9 @@ func (v *serviceView) trouble() (t trouble) {
 // far fewer. The argument failing contains the push services that have a
 // headline of their own. Their devices are not counted.
 func (g *givenUp) trouble(now time.Time, failing map[string]bool) (t trouble) {
-	var lately []push.Registration
-	services := make(map[string]bool)
-	for _, r := range g.all {
-		if now.Sub(r.Health.Disabled) < aDay && !failing[r.Service] {
-			lately = append(lately, r)
-			services[r.Service] = true
-		}
-	}
+	lately := slices.DeleteFunc(slices.Clone(g.all), func(r push.Registration) bool {
+		return now.Sub(r.Health.Disabled) >= aDay || failing[r.Service]
+	})
 	n := len(lately)
 	if n < minFailures || 10*n < g.devices {
 		return t
@@ -179,8 +160,7 @@ func (g *givenUp) trouble(now time.Time, failing map[string]bool) (t trouble) {
 		of = " of " + strconv.Itoa(g.devices)
 	}
 	t.Head.add("*This server has disabled "+strconv.Itoa(n)+of+" devices* since %v", lately[n-1].Health.Disabled)
-	if len(services) == 1 {
-		name := lately[0].Service
+	if name := lately[0].Service; countDistinct(lately, func(r push.Registration) string { return r.Service }) == 1 {
 		t.Head.add(", all at %v", link{name, pageURL("service", "name", name)})
 	}
 	t.More.add("Their push services no longer accept notifications for them. "+

@@ -120,14 +120,12 @@ func (v *accountPage) headlines(missed bool) {
 // messages of that minute, it takes the first with the worst result. wrong is
 // the number of messages of that minute with which something went wrong.
 func (a *accountInfo) nearest(all []*message, at time.Time) (m *message, wrong int) {
-	minute, distance, worst := time.Time{}, 10*time.Minute, -1
+	minute := func(m *message) time.Time { return m.at.Truncate(time.Minute) }
+	distance, worst := 10*time.Minute, 0
 	for _, o := range all {
-		if d := o.at.Truncate(time.Minute).Sub(at.Truncate(time.Minute)).Abs(); !o.silent && d < distance {
-			minute, distance = o.at.Truncate(time.Minute), d
-		}
-	}
-	for _, o := range all {
-		if o.silent || !o.at.Truncate(time.Minute).Equal(minute) {
+		if d := minute(o).Sub(at.Truncate(time.Minute)).Abs(); !o.silent && d < distance {
+			m, wrong, worst, distance = o, 0, 0, d
+		} else if o.silent || m == nil || !minute(o).Equal(minute(m)) {
 			continue
 		}
 		weight := 0
@@ -147,16 +145,15 @@ func (a *accountInfo) nearest(all []*message, at time.Time) (m *message, wrong i
 // summary describes the state of the devices, and one message: the message that
 // was looked up, or else the latest message with trouble. If something went
 // wrong in the minute that was looked up, that comes first.
-func (a *accountInfo) summary(v *accountPage, wrong int) {
+func (a *accountInfo) summary(v *accountPage) {
 	m, intro := v.sought, "The closest match is the"
 	if i := slices.IndexFunc(v.Messages, func(m messageView) bool { return m.Trouble }); m == nil && i >= 0 {
 		m, intro = v.Messages[i].message, "The latest problem is with the"
+	} else if v.wrong > 0 {
+		intro = "There was a problem with the"
 	}
 	if v.sought == nil && !v.Filter.at.IsZero() && len(v.Unkept) == 0 {
 		v.Told.then("There was no message, call or wake-up" + v.Node + " around that time.")
-	}
-	if wrong > 0 {
-		intro = "There was a problem with the"
 	}
 	if m != nil {
 		v.Told.then(intro+" %v", link{kindLabel(m.kind), a.messageLink(m)})
@@ -181,8 +178,8 @@ func (a *accountInfo) summary(v *accountPage, wrong int) {
 		}
 	}
 	v.headlines(slices.ContainsFunc(a.messages, func(m *message) bool { return !m.silent && m.missed() }))
-	if wrong > 0 {
-		v.Heads = slices.Insert(v.Heads, 0, phrase("*"+plural(wrong, "message")+" had a problem* at %v", m.at))
+	if v.wrong > 0 {
+		v.Heads = slices.Insert(v.Heads, 0, phrase("*"+plural(v.wrong, "message")+" had a problem* at %v", m.at))
 	}
 	for _, h := range v.Heads {
 		v.First.then("%v.", h)

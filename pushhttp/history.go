@@ -101,22 +101,24 @@ func (h *History) Observer() *push.Observer {
 func (h *History) start(at time.Time, host string, p push.Policy) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if len(h.runs) > 0 {
-		h.base = h.highest
-	}
-
-	h.runs = append(h.runs, run{at, h.seq, host, p})
+	h.base, h.runs = h.highest, append(h.runs, run{at, h.seq, host, p})
 }
 
 // now returns the time according to the Engine's clock, which all lines use.
 func (h *History) now() time.Time {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if len(h.runs) == 0 {
-		return time.Now()
-	}
-	started := h.runs[len(h.runs)-1].started
+	started := h.latestRun().started
 	return started.Round(0).Add(time.Since(started))
+}
+
+// latestRun returns the latest Engine. If there is none, the result starts now.
+// h.mu must be held.
+func (h *History) latestRun() *run {
+	if len(h.runs) == 0 {
+		return &run{started: time.Now()}
+	}
+	return &h.runs[len(h.runs)-1]
 }
 
 func (h *History) decided(number uint64, at time.Time, ev push.Event, d *push.Decision, _ time.Duration) {
@@ -179,13 +181,11 @@ func (h *History) effects(a *account, at time.Time, number uint64, e *push.Effec
 func (h *History) sent(at time.Time, n *push.Notification) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.sums.sent(at, n)
-	l := line{kind: isPublish, key: n.Key, class: n.Class, count: int32(n.Count), try: int32(n.Try),
-		events: h.numbers(n.Events)}
-	if len(h.runs) > 0 {
-		l.said = saidIn(n, &h.runs[len(h.runs)-1].policy)
+	if n.Class >= push.ClassUrgent {
+		h.sums.all.writablePeriod(periodOf(at)).calls++
 	}
-	h.add(h.account(n.Account), at, l)
+	h.add(h.account(n.Account), at, line{kind: isPublish, key: n.Key, class: n.Class, count: int32(n.Count),
+		try: int32(n.Try), events: h.numbers(n.Events), said: saidIn(n, &h.latestRun().policy)})
 }
 
 func (h *History) replied(at time.Time, n *push.Notification, reply push.Reply, res push.Result,
@@ -318,10 +318,8 @@ func (h *History) spelling(address string) string {
 	if h == nil || h.knows(address) {
 		return address
 	}
-	if name, ok := h.findAccount(func(name string) bool { return addr.Same(name, address) }); ok {
-		return name
-	}
-	return address
+	name, _ := h.findAccount(func(name string) bool { return addr.Same(name, address) })
+	return cmp.Or(name, address)
 }
 
 // Reach describes how far back a History goes. Since is the time of the oldest
@@ -378,23 +376,19 @@ func (h *History) walk(f func(l *line) bool) { h.eachLine(&h.all, f) }
 // linesOf returns copies of an account's lines, oldest first.
 func (h *History) linesOf(name string) (ls []line) {
 	h.mu.Lock()
-	a := h.accounts[name]
-	if a != nil {
-		ls = make([]line, 0, len(a.lines))
-	}
+	a := cmp.Or(h.accounts[name], new(account))
+	ls = make([]line, 0, len(a.lines))
 	h.mu.Unlock()
-	if a != nil {
-		h.eachLine(&a.lines, func(l *line) bool {
-			c := *l
-			c.verdicts = slices.Clone(l.verdicts)
-			for i := range c.verdicts {
-				c.verdicts[i].Stanzas = slices.Clone(c.verdicts[i].Stanzas)
-			}
-			ls = append(ls, c)
-			return true
-		})
-		slices.Reverse(ls)
-	}
+	h.eachLine(&a.lines, func(l *line) bool {
+		c := *l
+		c.verdicts = slices.Clone(l.verdicts)
+		for i := range c.verdicts {
+			c.verdicts[i].Stanzas = slices.Clone(c.verdicts[i].Stanzas)
+		}
+		ls = append(ls, c)
+		return true
+	})
+	slices.Reverse(ls)
 	return ls
 }
 

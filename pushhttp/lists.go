@@ -83,9 +83,7 @@ func (p *Handler) list(w http.ResponseWriter, r *http.Request, operator string) 
 	switch kind {
 	case "services":
 		all, _, _ := p.currentState(r.Context(), v.Now)
-		v.Services = rowsOf(&v, q, all, func(s serviceView) bool {
-			return s.Mood == "bad" || s.Mood == "wait"
-		},
+		v.Services = rowsOf(&v, q, all, func(s serviceView) bool { return s.Mood == "bad" || s.Mood == "wait" },
 			func(s serviceView) []string { return []string{s.Service} })
 	case "accounts":
 		if p.cfg.History == nil {
@@ -141,13 +139,9 @@ func (g *givenUp) note() sentence {
 // "trouble", it selects only rows for which trouble returns true.
 func rowsOf[T any](v *listPage, q url.Values, all []T, trouble func(T) bool,
 	texts func(T) []string) (rows []T) {
+	matches := func(t string) bool { return strings.Contains(strings.ToLower(t), strings.ToLower(v.Query)) }
 	for _, row := range all {
-		if v.Only == "trouble" && trouble != nil && !trouble(row) {
-			continue
-		}
-		if slices.ContainsFunc(texts(row), func(t string) bool {
-			return strings.Contains(strings.ToLower(t), strings.ToLower(v.Query))
-		}) {
+		if (v.Only != "trouble" || trouble == nil || trouble(row)) && slices.ContainsFunc(texts(row), matches) {
 			rows = append(rows, row)
 		}
 	}

@@ -81,9 +81,14 @@ func (p *Handler) waiters(now time.Time) (all []waiter) {
 
 // countUsers returns the number of accounts of the devices.
 func countUsers(ws []waiter) int {
-	names := make(map[string]bool, len(ws))
-	for i := range ws {
-		names[ws[i].account] = true
+	return countDistinct(ws, func(w waiter) string { return w.account })
+}
+
+// countDistinct returns the number of different names that the items have.
+func countDistinct[T any](items []T, name func(T) string) int {
+	names := make(map[string]bool, len(items))
+	for _, item := range items {
+		names[name(item)] = true
 	}
 	return len(names)
 }
@@ -159,27 +164,22 @@ func (r *givenUpReader) changedNow() {
 	r.till = time.Time{}
 }
 
-// count returns how many devices of a push service were disabled, in total and
-// after the given time. If service is empty, the devices of all push services
-// are counted.
-func (g *givenUp) count(service string, since time.Time) (all, lately int) {
+// count returns how many devices of a push service were disabled after the
+// given time. If service is empty, the devices of all push services count.
+func (g *givenUp) count(service string, since time.Time) (n int) {
 	for i := range g.all {
-		if r := &g.all[i]; r.Service == service || service == "" {
-			all++
-			if r.Health.Disabled.After(since) {
-				lately++
-			}
+		if r := &g.all[i]; (r.Service == service || service == "") && r.Health.Disabled.After(since) {
+			n++
 		}
 	}
-	return all, lately
+	return n
 }
 
 // causes returns the errors for which devices of a push service were disabled.
 func (g *givenUp) causes(service string) (causes []string) {
-	for i := range g.all {
-		if r := &g.all[i]; r.Service == service && r.Health.Cause != "" &&
-			!slices.Contains(causes, r.Health.Cause) {
-			causes = append(causes, r.Health.Cause)
+	for _, r := range g.all {
+		if c := r.Health.Cause; r.Service == service && c != "" && !slices.Contains(causes, c) {
+			causes = append(causes, c)
 		}
 	}
 	return causes

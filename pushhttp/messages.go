@@ -3,6 +3,7 @@ package pushhttp
 import (
 	"cmp"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/xmpp-push/push"
@@ -263,9 +264,8 @@ func (f *delivery) fits(l *line) bool {
 func addStatus(all []*message, st *push.AccountStatus, now time.Time) {
 	for _, m := range all {
 		for _, f := range m.deliveries {
-			if j := slices.IndexFunc(st.Registrations, func(r push.RegistrationStatus) bool {
-				return r.Key == f.key
-			}); j >= 0 {
+			same := func(r push.RegistrationStatus) bool { return r.Key == f.key }
+			if j := slices.IndexFunc(st.Registrations, same); j >= 0 {
 				f.status = &st.Registrations[j]
 				f.elsewhere = f.pending != 0 && f.status.Since.IsZero() && now.Sub(f.notify.at()) >= lateAfter
 			}
@@ -276,10 +276,7 @@ func addStatus(all []*message, st *push.AccountStatus, now time.Time) {
 // isOwn reports whether an event says that a message from the account's user
 // was archived (rule R6).
 func isOwn(ev push.Event) bool {
-	e, ok := ev.(push.ArchiveAdded)
-	if !ok {
-		return false
-	}
+	e, _ := ev.(push.ArchiveAdded)
 	to := addr.Bare(cmp.Or(e.Stanza.To, e.Stanza.From))
 	return to != "" && to != e.Account
 }
@@ -309,10 +306,7 @@ func kindOf(st *push.Stanza) (kind string, silent bool) {
 // kindLabel returns the text that the pages show for a result of kindOf. The
 // results themselves are values in JSON, and do not change.
 func kindLabel(kind string) string {
-	if kind == "silent update" {
-		return "background message"
-	}
-	return kind
+	return strings.Replace(kind, "silent update", "background message", 1)
 }
 
 var contentNames = map[push.Content]string{

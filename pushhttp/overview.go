@@ -82,9 +82,8 @@ const (
 func (p *Handler) overview(w http.ResponseWriter, r *http.Request, operator string) {
 	v := overviewPage{page: p.page("Overview", "overview", operator)}
 	all, waiting, off := p.currentState(r.Context(), v.Now)
-	v.Services = all[:min(len(all), shownServices)]
-	v.Waiting, v.Off, v.Hidden = countUsers(waiting), len(off.all), len(all)-len(v.Services)
-	v.Database = p.database(v.Now)
+	v.Services, v.Hidden = first(all, shownServices)
+	v.Waiting, v.Off, v.Database = countUsers(waiting), len(off.all), p.database(v.Now)
 	if h := p.cfg.History; h != nil {
 		v.Reach = h.Reach()
 		h.mu.Lock()
@@ -102,8 +101,7 @@ func (p *Handler) overview(w http.ResponseWriter, r *http.Request, operator stri
 			}
 			return from
 		})
-		rows := p.accountRows(time.Time{})
-		v.Accounts = rows[:min(len(rows), shownAccounts)]
+		v.Accounts, _ = first(p.accountRows(time.Time{}), shownAccounts)
 	}
 	if e, ok := p.cfg.Engine.(interface{ Hooks() []push.HookStatus }); ok {
 		for _, s := range e.Hooks() {
@@ -192,7 +190,7 @@ func (p *Handler) changeViews(resumed sentence, off *givenUp) (vs []changeView) 
 		switch c.service = p.shownService(c.service); {
 		case c.off > 0:
 			v.Text = phrase("This server disabled "+plural(c.off, "device")+" at %v.", c.service)
-			if n, _ := off.count(c.service, v.At); n > 0 {
+			if n := off.count(c.service, time.Time{}); n > 0 {
 				v.Text.then("%v", link{plural(n, "device is", "devices are") + " disabled there now.",
 					pageURL("devices", "q", c.service)})
 			} else if off.err == nil {
@@ -270,9 +268,8 @@ func (p *Handler) differences(v *overviewPage) (t trouble, ok bool) {
 		if p.cfg.Pseudonyms {
 			d.Text = hiddenText
 		}
-		v.Differences = append(v.Differences,
-			differenceView{d.At, jid, pageURL("account", "jid", jid, "view", "events", "from", at,
-				"to", at), d.Text})
+		link := pageURL("account", "jid", jid, "view", "events", "from", at, "to", at)
+		v.Differences = append(v.Differences, differenceView{d.At, jid, link, d.Text})
 	}
 	return trouble{phrase("This version makes a different decision in " + plural(len(ds), "place")),
 		phrase("The list below shows the new and the recorded decisions.")}, true

@@ -37,8 +37,7 @@ func (p *Handler) picture(v *overviewPage, waiting []waiter, off *givenUp) {
 	resumed := p.resumed()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	historyStart := h.began()
-	pic := &picture{axis: axisOf(historyStart, v.Now, periodCount*periodTime)}
+	pic := &picture{axis: axisOf(h.began(), v.Now, periodCount*periodTime)}
 	if len(waiting) > 0 && waiting[0].Since.After(pic.From) {
 		pic.Since = &mark{X: pic.at(waiting[0].Since)}
 	}
@@ -49,11 +48,7 @@ func (p *Handler) picture(v *overviewPage, waiting []waiter, off *givenUp) {
 			services.Rows = append(services.Rows, pic.service(&s.series, &v.Services[i]))
 		}
 	}
-	started := historyStart
-	if n := len(h.runs); n > 0 {
-		started = h.runs[n-1].started.Round(0).UTC()
-	}
-	running := pictureRow{Name: "Running", Kind: "states", Figure: phrase("since %v", started)}
+	running := pictureRow{Name: "Running", Kind: "states", Figure: phrase("since %v", h.latestRun().started.Round(0).UTC())}
 	running.Parts = pic.states(func(int64) string { return "ok" })
 	if c := v.Cluster; c != nil {
 		running.Link, running.FigureNote = "#cluster", phrase(c.Running)

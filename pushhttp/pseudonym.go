@@ -135,7 +135,7 @@ func (p *Handler) hideAccount(a *accountInfo) {
 		if l.key = p.shownKey(l.key); l.kind != isAction && !l.operator { // operators have no pseudonyms
 			l.text = p.shownText(l.text)
 		}
-		if !l.accepted() { // a push service can name anything
+		if !l.accepted() { // the text of an error can name anything
 			l.said = ""
 		}
 		for j := range l.verdicts {

@@ -54,10 +54,9 @@ func serviceOf(st push.ServiceStatus, s *service, waiting []waiter, off *givenUp
 		Accepted: sum.accepted, Failed: sum.notAccepted(), P50: sum.answers.text(.5),
 		P99:  sum.answers.text(.99),
 		Last: s.error, Said: s.said, LastAt: fromNanos(s.errorAt), Used: fromNanos(s.used),
-		Since: fromNanos(cmp.Or(s.silent, s.failing)),
+		Since: fromNanos(cmp.Or(s.silent, s.failing)), Off: off.count(st.Service, time.Time{}),
 	}
-	var offLately int
-	v.Off, offLately = off.count(st.Service, now.Add(-aDay))
+	offLately := off.count(st.Service, now.Add(-aDay))
 	if v.Failed > 0 && s.back > s.errorAt {
 		v.Back = fromNanos(s.back)
 	}
@@ -81,36 +80,30 @@ func serviceOf(st push.ServiceStatus, s *service, waiting []waiter, off *givenUp
 
 // serviceViews returns all push services. Services with trouble come first.
 func (p *Handler) serviceViews(now time.Time, waiting []waiter, off *givenUp) (vs []serviceView) {
-	known := make(map[string]push.ServiceStatus)
-	for _, s := range p.cfg.Engine.Services() {
-		s.Service = p.shownService(s.Service)
-		known[s.Service] = s
-	}
-	add := func(name string) {
-		if known[name].Service == "" {
-			known[name] = push.ServiceStatus{Service: name}
-		}
-	}
-	waits := make(map[string][]waiter)
-	for _, w := range waiting {
-		if add(w.Service); !w.DeviceProblem {
-			waits[w.Service] = append(waits[w.Service], w)
-		}
-	}
-	for i := range off.all {
-		add(off.all[i].Service)
-	}
+	known, waits := make(map[string]push.ServiceStatus), make(map[string][]waiter)
 	var services map[string]*service
-	started := now
+	started, running := now, p.cfg.Engine.Services()
 	if h := p.cfg.History; h != nil {
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		services, started = p.serviceSums(), h.began()
-		for name := range services {
-			add(name)
+	}
+	for name := range services {
+		known[name] = push.ServiceStatus{}
+	}
+	for _, w := range waiting {
+		if known[w.Service] = (push.ServiceStatus{}); !w.DeviceProblem {
+			waits[w.Service] = append(waits[w.Service], w)
 		}
 	}
+	for _, r := range off.all {
+		known[r.Service] = push.ServiceStatus{}
+	}
+	for _, s := range running {
+		known[p.shownService(s.Service)] = s
+	}
 	for name, st := range known {
+		st.Service = name
 		v := serviceOf(st, cmp.Or(services[name], &service{}), waits[name], off, now)
 		if w := waits[name]; v.State == "does not answer" && len(w) > 0 && w[0].Since.Before(started) {
 			v.Since = w[0].Since // it failed before the server was started
@@ -142,17 +135,6 @@ func (p *Handler) serviceSums() map[string]*service {
 func (p *Handler) currentState(ctx context.Context, now time.Time) ([]serviceView, []waiter, givenUp) {
 	waiting, off := p.waiters(now), p.givenUp(ctx)
 	return p.serviceViews(now, waiting, &off), waiting, off
-}
-
-// serviceTrouble returns a sentence about the trouble of a push service, or
-// nil.
-func serviceTrouble(services []serviceView, name string) (s sentence) {
-	for i := range services {
-		if v := &services[i]; v.Service == name && v.Mood == "bad" {
-			s.add(" %v.", v.trouble().Head)
-		}
-	}
-	return s
 }
 
 type servicePage struct {
@@ -220,11 +202,9 @@ func (p *Handler) service(w http.ResponseWriter, r *http.Request, operator strin
 			v.Waiting = append(v.Waiting, p.waitingView(&waiting[i], v.Now))
 		}
 	}
-	v.Hidden = max(len(v.Waiting)-maxRows, 0)
-	v.Waiting = v.Waiting[:len(v.Waiting)-v.Hidden]
-	if _, can := p.cfg.Engine.(reviver); can { // a Node of cluster/jetstream cannot
-		v.CanRevive = v.CanAct
-	}
+	v.Waiting, v.Hidden = first(v.Waiting, maxRows)
+	_, can := p.cfg.Engine.(reviver) // a Node of cluster/jetstream cannot
+	v.CanRevive = can && v.CanAct
 	if err == nil {
 		v.Revived = "The devices of " + plural(revived, "user") + " are enabled again."
 	}

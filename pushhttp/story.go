@@ -50,13 +50,8 @@ func (p *Handler) story(w http.ResponseWriter, r *http.Request, operator string)
 		}
 	}
 	sortByWeight(v.Answers, v.Now)
-	for i := range v.Answers {
-		v.Answers[i].Way = v.Answers[i].way(v.Now)
-	}
 	v.Heads = storyHeadlines(v.Answers)
-	v.Entries = a.entries(picked)
-	v.More = max(len(v.Entries)-maxStory, 0)
-	v.Entries = v.Entries[:len(v.Entries)-v.More]
+	v.Entries, v.More = first(a.entries(picked), maxStory)
 	if v.About = "message " + visible(q.Get("stanza")); q.Get("stanza") == "" {
 		v.About = v.Entries[0].Title + " " + strconv.FormatUint(v.Entries[0].Number, 10)
 	}
@@ -67,18 +62,12 @@ func (p *Handler) story(w http.ResponseWriter, r *http.Request, operator string)
 // selectMessages returns the messages to which a stanza, an event or a publish
 // belongs. It also returns the numbers of all events of these messages.
 func (a *accountInfo) selectMessages(stanza, event, publish string) (ms []*message, numbers map[uint64]bool) {
-	numbers = make(map[uint64]bool)
 	number, _ := strconv.ParseUint(event, 10, 64)
 	seq, _ := strconv.ParseUint(publish, 10, 64)
-	for i := range a.lines {
-		l := &a.lines[i]
-		if l.kind == isEvent && l.number == number {
-			numbers[number] = true
-		}
-		if l.seq == seq {
-			for _, n := range l.events {
-				numbers[n] = true
-			}
+	numbers = map[uint64]bool{number: true}
+	if i := slices.IndexFunc(a.lines, func(l line) bool { return l.seq == seq }); i >= 0 {
+		for _, n := range a.lines[i].events {
+			numbers[n] = true
 		}
 	}
 	for _, m := range a.messages {

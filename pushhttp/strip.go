@@ -41,31 +41,26 @@ func sign(m Mark, late time.Duration) string {
 func (a *accountInfo) strips(v *accountPage) map[push.Key]*strip {
 	ax, t := &v.Axis.axis, newTracker(a.lines, &a.status)
 	strips := make(map[push.Key]*strip)
-	grounds := make(map[push.Key]stretch) // the latest stretch of each strip, without its end
-	turn := func(at time.Time) {          // ends the stretches of devices whose state has changed
-		for k, s := range strips {
-			was, is := grounds[k], t.state(k)
-			if is == was.Class && at.Before(ax.Till) {
-				continue
-			}
-			if was.W = min(ax.at(at), 100) - was.X; was.Class != "" && was.W > 0 {
-				s.Ground = append(s.Ground, was)
-			}
-			grounds[k] = stretch{X: max(ax.at(at), 0), Class: is}
-		}
-	}
 	for i := range v.Devices {
 		strips[v.Devices[i].key()] = new(strip)
 	}
-	turn(ax.From)
+	x := percentage(0)
+	extend := func(till time.Time) { // draws the current states from x until the given time
+		end := min(ax.at(till), 100)
+		for k, s := range strips {
+			if state := t.state(k); state != "" && end > x {
+				s.Ground = appendStretch(s.Ground, stretch{X: x, W: end - x, Class: state})
+			}
+		}
+		x = max(x, end)
+	}
 	for i := range a.lines {
-		if l := &a.lines[i]; l.at().Before(ax.Till) &&
-			(l.kind == isChange || l.kind == isEvent && l.event.Subject().ID != "") {
+		if l := &a.lines[i]; l.kind == isChange || l.kind == isEvent && l.event.Subject().ID != "" {
+			extend(l.at())
 			t.follow(l)
-			turn(l.at())
 		}
 	}
-	turn(ax.Till)
+	extend(ax.Till)
 	for _, m := range a.messages {
 		for _, f := range m.deliveries {
 			if s := strips[f.key]; s != nil && !m.at.Before(ax.From) && !m.at.After(ax.Till) {

@@ -89,18 +89,13 @@ func (l *latencies) quantile(q float64) time.Duration {
 	for _, n := range l {
 		all += uint64(n)
 	}
-	if all == 0 {
-		return 0
-	}
-	left, limit := uint64(math.Ceil(float64(all)*q)), quarter
-	for _, n := range l {
-		if left <= uint64(n) {
-			break
+	left := int64(math.Ceil(float64(all) * q))
+	for i, n := range l {
+		if left -= int64(n); left <= 0 && all > 0 {
+			return quarter << i
 		}
-		left -= uint64(n)
-		limit *= 2
 	}
-	return limit
+	return 0
 }
 
 // text returns an upper limit for the quantile q of the times.
@@ -236,12 +231,6 @@ func (s *sums) decided(at time.Time, d *push.Decision) {
 	}
 	if d.Reason != push.ReasonNone {
 		s.reasons[decision{push.RuleNone, d.Reason}]++
-	}
-}
-
-func (s *sums) sent(at time.Time, n *push.Notification) {
-	if n.Class >= push.ClassUrgent {
-		s.all.writablePeriod(periodOf(at)).calls++
 	}
 }
 
@@ -402,16 +391,13 @@ type bar struct {
 // bars returns a bar chart with a bar for each period. For each period, values
 // returns one value for each layer.
 func (s *series) bars(now time.Time, title string, layers []string, values func(p *period) []uint32) bars {
-	b := bars{Title: title, Unit: "in 5 minutes"}
-	for _, name := range layers {
-		b.Layers = append(b.Layers, layer{Name: name})
-	}
+	b := bars{Title: title, Unit: "in 5 minutes", Layers: make([]layer, len(layers))}
 	last := periodOf(now)
 	for n := last - periodCount + 1; n <= last; n++ {
 		p := s.readPeriod(n)
 		one := bar{startOf(n), int(periodTime / time.Second), values(&p)}
 		for i, times := range one.Of {
-			b.Layers[i].Total += uint64(times)
+			b.Layers[i] = layer{layers[i], b.Layers[i].Total + uint64(times)}
 		}
 		b.Bars = append(b.Bars, one)
 	}

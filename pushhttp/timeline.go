@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/xmpp-push/push"
@@ -108,9 +109,9 @@ func (a *accountInfo) entries(lines []line) (es []entry) {
 			if l.reason != push.ReasonNone {
 				e.Token, e.Reason = l.reason.String(), l.reason.Sentence()
 			}
-			q := trace.Stanzas(l.event)
-			e.More = max(len(q)-maxListed, 0)
-			for _, st := range q[:len(q)-e.More] {
+			var q []push.Stanza
+			q, e.More = first(trace.Stanzas(l.event), maxListed)
+			for _, st := range q {
 				e.Stanzas = append(e.Stanzas, stanzaView{a.shownID(st.ID), a.shownJID(st.From),
 					st.Class.String(), st.Held})
 			}
@@ -120,7 +121,7 @@ func (a *accountInfo) entries(lines []line) (es []entry) {
 					Token:  d.Reason.String(),
 					Reason: d.Reason.Sentence(), Detail: d.Detail, Class: d.Class.String(), Count: d.Count,
 				}
-				if f := became[notification{d.Key, l.number}]; f != nil && d.Notify {
+				if f := became[notification{d.Key, l.number}]; f != nil {
 					w, _ := f.outcome()
 					v.Then = []note{{Text: f.label(), Mood: w.mark.mood()}}
 				}
@@ -176,12 +177,7 @@ func outcomeText(o push.Outcome) string { return cmp.Or(outcomeTexts[o], o.Strin
 // noAnswer is used as the error condition if there was no reply.
 const noAnswer = "no answer"
 
-func errorOf(l *line) string {
-	if l.text != "" && l.extra != "" {
-		return l.extra + "/" + l.text
-	}
-	return l.text + l.extra
-}
+func errorOf(l *line) string { return strings.Trim(l.extra+"/"+l.text, "/") }
 
 func withDetail(text, detail string) string {
 	if detail != "" {
@@ -222,13 +218,7 @@ func changeText(l *line) string {
 	if l.operator {
 		return "switched off by the operator " + l.text
 	}
-	what := l.change.String()
-	switch l.change {
-	case push.ChangeDisabled:
-		what = "disabled"
-	case push.ChangeRemoved:
-		what = "switched off"
-	}
+	what := strings.Replace(l.change.String(), "removed", "switched off", 1)
 	return withDetail(what+": "+l.reason.Sentence(), l.text)
 }
 
@@ -279,6 +269,9 @@ func span(d time.Duration) string {
 	}
 	return unit(d/(24*time.Hour), "d")
 }
+
+// first returns the first n items, and the number of the others.
+func first[T any](all []T, n int) ([]T, int) { return all[:min(len(all), n)], max(len(all)-n, 0) }
 
 // plural returns a number with a noun, such as "1 device" or "2 devices". The
 // plural of the noun is needed only if it is not the singular with an s.

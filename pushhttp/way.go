@@ -24,7 +24,8 @@ type way struct {
 // an element of the list signs, or "none".
 type stop struct{ X, Sign, Text, Note string }
 
-func (a *answerView) way(now time.Time) way {
+// Way returns the diagram for the answer.
+func (a *answerView) Way(now time.Time) way {
 	const server, service, device = "34%", "67%", "98%"
 	here, f := stop{server, "ok", "notify", ""}, a.delivery
 	switch {
@@ -40,17 +41,15 @@ func (a *answerView) way(now time.Time) way {
 	}
 	there := stop{service, "stop", cmp.Or(f.publish.text, noAnswer), plural(len(f.publishes), "try", "tries")}
 	w := way{Leg: "bad", Took: roundedSpan(cmp.Or(fromNanos(f.publish.end), now).Sub(f.publishes[0].at()))}
-	var end []stop
-	switch {
+	switch w.Stops = []stop{here, there}; {
 	case f.publish.accepted(): // "alert accepted" does not fit on phones
-		w.Leg, there.Sign, there.Text = a.Sign(), a.Sign(), "accepted"
-		end = []stop{{device, "none", "not known", ""}}
+		w.Leg, w.Stops[1].Sign, w.Stops[1].Text = a.Sign(), a.Sign(), "accepted"
+		w.Stops = append(w.Stops, stop{device, "none", "not known", ""})
 	case a.Mark == MarkWaiting:
-		w.Leg, there.Sign = "wait", "wait"
+		w.Leg, w.Stops[1].Sign = "wait", "wait"
 	case a.Mark == MarkFetched:
-		end = []stop{{device, "conn", "", "fetched it"}}
+		w.Stops = append(w.Stops, stop{device, "conn", "", "fetched it"})
 	}
-	w.Stops = append([]stop{here, there}, end...)
 	return w
 }
 

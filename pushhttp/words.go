@@ -63,7 +63,8 @@ var movedWord = word{MarkMoved, "This server has no waiting notification for {de
 
 // These words describe results that have no Reason or Outcome of their own.
 var (
-	wokenWord = word{MarkWoken, "The push service accepted a silent wake-up for {device}.",
+	returnedWord = word{MarkFetched, "{device} connected again and could fetch the message. It no longer needed a notification.", noneNow}
+	wokenWord    = word{MarkWoken, "The push service accepted a silent wake-up for {device}.",
 		"A wake-up shows nothing by itself. The app fetches new messages and decides what to show."}
 	unansweredWord = word{MarkWaiting, "The push service has not answered yet. This server sent the notification for {device}.", noneNow}
 	readHereWord   = word{MarkFetched, "The user read the message on {device}, so it no longer needed a notification.", noneNow}
@@ -75,8 +76,6 @@ var dropWords = map[push.Reason]word{
 	push.ReasonLive: returnedWord, push.ReasonNewerSession: returnedWord,
 	push.ReasonCallEnded: reasonWords[push.ReasonCallOver],
 }
-
-var returnedWord = word{MarkFetched, "{device} connected again and could fetch the message. It no longer needed a notification.", noneNow}
 
 // reasonLabels replaces the label of a Mark where that label would mislead.
 var reasonLabels = map[push.Reason]string{
@@ -272,19 +271,12 @@ var detailWords = map[string]string{
 // detailText explains the detail of a decision in a sentence.
 func detailText(detail string) sentence {
 	if why, ok := strings.CutPrefix(detail, delayed); ok {
-		return phrase("This server delayed the notification, because %v.", delayText(why))
+		return phrase("This server delayed the notification, because " + delayWords[why] + ".")
 	}
 	if text := detailWords[detail]; text != "" {
 		return phrase(text)
 	}
 	return phrase("Further information: %v.", detail)
-}
-
-func delayText(why string) sentence {
-	if text := delayWords[why]; text != "" {
-		return phrase(text)
-	}
-	return phrase("%v", why)
 }
 
 func wordOf(r push.Reason) word {
@@ -297,10 +289,8 @@ func wordOf(r push.Reason) word {
 // outcomeWord returns the word for an outcome. condition is the error condition
 // of the reply. It shows whether the push service can be reached.
 func outcomeWord(o push.Outcome, condition string) word {
-	w, ok := outcomeWords[o]
+	w := outcomeWords[o]
 	switch {
-	case !ok:
-		w = word{MarkFailed, "The push service answered: " + o.String() + ".", noneNow}
 	case o != push.OutcomeTransient:
 	case condition == noAnswer:
 		w.text = "The push service did not answer the notification for {device}. This server tries again."
@@ -334,10 +324,8 @@ func quote(text string) sentence {
 }
 
 func capital(s string) string {
-	if s == "" {
-		return s
-	}
-	return strings.ToUpper(s[:1]) + s[1:]
+	n := min(len(s), 1)
+	return strings.ToUpper(s[:n]) + s[n:]
 }
 
 // piece is a part of a sentence. Either Text, Name or At is set.
@@ -361,8 +349,7 @@ func phrase(text string, args ...any) (s sentence) {
 	for i, part := range strings.Split(text, "*") {
 		for j, words := range strings.Split(part, "%v") {
 			if j > 0 {
-				s.put(args[0])
-				args = args[1:]
+				s, args = append(s, pieces(args[0])...), args[1:]
 			}
 			if words != "" {
 				s = append(s, piece{Text: words, Mood: []string{"", "bad"}[i%2]})
@@ -372,33 +359,31 @@ func phrase(text string, args ...any) (s sentence) {
 	return s
 }
 
-func (s *sentence) put(arg any) {
-	var p piece
+// pieces converts an argument of phrase.
+func pieces(arg any) sentence {
 	switch arg := arg.(type) {
 	case time.Time:
-		p = piece{At: arg, Mood: "minute"}
+		return sentence{{At: arg, Mood: "minute"}}
 	case string:
-		p.Name = arg
+		return sentence{{Name: arg}}
 	case link:
-		p = piece{Name: arg.Text, To: arg.To}
+		return sentence{{Name: arg.Text, To: arg.To}}
 	case int:
-		p.Text = strconv.Itoa(arg)
-	case sentence:
-		*s = append(*s, arg...)
-		return
+		return sentence{{Text: strconv.Itoa(arg)}}
 	}
-	*s = append(*s, p)
+	return arg.(sentence)
 }
 
 // add adds the result of phrase.
 func (s *sentence) add(text string, args ...any) { *s = append(*s, phrase(text, args...)...) }
 
-// then is like add, but first adds a space if the sentence is not empty.
+// then is like add, but puts a space between the old and the new text.
 func (s *sentence) then(text string, args ...any) {
-	if len(*s) > 0 {
+	more := phrase(text, args...)
+	if len(*s) > 0 && len(more) > 0 {
 		s.say(" ")
 	}
-	s.add(text, args...)
+	*s = append(*s, more...)
 }
 
 // say adds a text unchanged.
