@@ -73,10 +73,26 @@ type stretch struct {
 // End returns the right end.
 func (s stretch) End() percentage { return s.X + s.W }
 
-// period returns a stretch for the part of period n that is on the axis.
-func (a *axis) period(n int64, class string) stretch {
-	x := max(a.at(startOf(n)), 0)
-	return stretch{X: x, W: max(min(a.at(startOf(n+1)), 100)-x, 0), Class: class}
+// drawnPeriod is a period with its place on an axis.
+type drawnPeriod struct {
+	period
+	stretch
+	end time.Time
+}
+
+// periods returns the periods of s on the axis, oldest first. They are the short
+// ones if those cover the axis.
+func (a *axis) periods(s *series) (all []drawnPeriod) {
+	r, length := &s.ring, periodTime
+	if a.Till.Sub(a.From) < (periodCount-1)*fineTime {
+		r, length = &s.fine, fineTime
+	}
+	for t := a.From.UTC().Truncate(length); !t.After(a.Till); t = t.Add(length) {
+		x, end := max(a.at(t), 0), t.Add(length)
+		place := stretch{X: x, W: min(a.at(end), 100) - x, Tip: clock(t) + " to " + clock(end) + " UTC: "}
+		all = append(all, drawnPeriod{r.readPeriod(t.UnixNano() / int64(length)), place, end})
+	}
+	return all
 }
 
 // appendStretch appends s, or lengthens the last stretch if s continues it.
@@ -89,9 +105,9 @@ func appendStretch(all []stretch, s stretch) []stretch {
 }
 
 // states draws the state of each period.
-func (a *axis) states(state func(n int64) string) (parts []stretch) {
-	for n := periodOf(a.From); n <= periodOf(a.Till); n++ {
-		parts = appendStretch(parts, a.period(n, state(n)))
+func (a *axis) states(s *series, state func(p *drawnPeriod) string) (parts []stretch) {
+	for _, p := range a.periods(s) {
+		parts = appendStretch(parts, stretch{X: p.X, W: p.W, Class: state(&p)})
 	}
 	return parts
 }
@@ -100,21 +116,19 @@ func (a *axis) states(state func(n int64) string) (parts []stretch) {
 // value returns the layer's value for a period.
 type part struct {
 	class, word string
-	value       func(p *period) uint32
+	value       func(p *drawnPeriod) uint32
 }
 
 // columns draws a column for each period, with the layers on top of each other.
 // It also returns the value of the highest column, and the sum of all.
 func (a *axis) columns(s *series, height float64, layers ...part) (drawn []stretch, most, all uint32) {
-	for n := periodOf(a.From); n <= periodOf(a.Till); n++ {
-		p, sum := s.readPeriod(n), uint32(0)
+	for _, p := range a.periods(s) {
+		sum := uint32(0)
 		for _, l := range layers {
 			if times := l.value(&p); times > 0 {
 				sum += times
-				c := a.period(n, l.class)
-				c.Y, c.H = float64(sum), float64(times)
-				c.Tip = startOf(n).Format("15:04 UTC: ") + strconv.Itoa(int(times)) + " " + l.word
-				drawn = append(drawn, c)
+				drawn = append(drawn, stretch{p.X, p.W, l.class, float64(sum), float64(times),
+					p.Tip + strconv.Itoa(int(times)) + " " + l.word})
 			}
 		}
 		most, all = max(most, sum), all+sum

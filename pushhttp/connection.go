@@ -18,15 +18,11 @@ const maxSteps = 30
 // ID as shown on the pages.
 func (p *Handler) steps(lines []line, id string) (steps []stepView) {
 	for i := range lines {
-		l, what := &lines[i], ""
-		switch {
-		case l.kind == isEvent && p.shownID(l.event.Subject().ID) == id:
-			what = stepWords[l.event.Name()]
+		switch l := &lines[i]; {
+		case l.kind == isEvent && p.shownID(l.event.Subject().ID) == id && stepWords[l.event.Name()] != "":
+			steps = append(steps, stepView{l.at(), stepWords[l.event.Name()]})
 		case l.kind == isAdvice && p.shownID(l.extra) == id && l.took > 0:
-			what = "can continue this connection for up to " + span(l.took)
-		}
-		if what != "" {
-			steps = append(steps, stepView{l.at(), what})
+			steps = append(steps, stepView{l.at(), "can continue this connection for up to " + span(l.took)})
 		}
 	}
 	return steps[max(len(steps)-maxSteps, 0):]

@@ -173,8 +173,8 @@ func (a *accountInfo) devices(unavailable bool) (ds []deviceView) {
 		if j < there {
 			continue
 		}
-		if d.State, d.Limited, d.Since = "switched off", l.reason == push.ReasonLimit,
-			l.at(); l.change == push.ChangeRemoved {
+		d.State, d.Limited, d.Since = "switched off", l.reason == push.ReasonLimit, l.at()
+		if l.change == push.ChangeRemoved {
 			d.Text = phrase("%v at %v.", changeSentence(l, d.Name), l.at())
 		} else if unavailable { // it is probably still registered
 			d.State, d.Since = "not known", time.Time{}

@@ -1,6 +1,7 @@
 package pushhttp
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -33,9 +34,7 @@ func (h *History) Explain(id string) (all []Explanation) {
 	var accounts []string
 	var now time.Time // the time of the latest line, since the history can be a recording
 	h.walk(func(l *line) bool {
-		if now.IsZero() {
-			now = l.at()
-		}
+		now = cmp.Or(now, l.at())
 		for _, st := range trace.Stanzas(l.event) {
 			if st.ID == id && !slices.Contains(accounts, l.account.name) {
 				accounts = append(accounts, l.account.name)

@@ -63,9 +63,10 @@ type Config struct {
 	Logger *slog.Logger
 	// Pseudonyms replaces users' JIDs and the nodes of devices by pseudonyms.
 	// It also replaces the address of a push service unless that is a domain or
-	// a web origin. The pages then omit resources, client IDs, and the names of
-	// devices and of publish options. A user has the same pseudonym for the
-	// life of the Handler. An operator can still look up a JID or a node.
+	// a web origin. The pages then omit resources, client IDs, the names of
+	// devices and of publish options, and the texts of push services' errors. A
+	// user has the same pseudonym for the life of the Handler. An operator can
+	// still look up a JID or a node.
 	Pseudonyms bool
 	// Differences lists the events of a recording that a [trace.Replay] decided
 	// differently. If it is not nil, it is shown on the overview page.

@@ -66,9 +66,7 @@ func (p *Handler) allWell(now time.Time, off *givenUp) (t trouble) {
 	}
 	var well time.Time
 	if h := p.cfg.History; h != nil {
-		if well = h.wellSince(); well.After(now) { // the replay of a trace goes on after its end
-			well = now
-		}
+		well = h.wellSince(now)
 	}
 	t.Head.add("All is well%v: nobody is waiting"+p.node(), sinceText(well))
 	if n := len(off.all); n > 0 {
@@ -79,7 +77,8 @@ func (p *Handler) allWell(now time.Time, off *givenUp) (t trouble) {
 }
 
 // wellSince returns the end of the latest problem, or the start of the server.
-func (h *History) wellSince() time.Time {
+// The result is not after now, although the replay of a trace goes on.
+func (h *History) wellSince(now time.Time) time.Time {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	at := max(h.sums.lastWait, h.began().UnixNano())
@@ -88,7 +87,7 @@ func (h *History) wellSince() time.Time {
 			at = max(at, c.at)
 		}
 	}
-	return fromNanos(at)
+	return fromNanos(min(at, now.UnixNano()))
 }
 
 func (d *databaseView) trouble() (t trouble) {
@@ -155,10 +154,7 @@ func (g *givenUp) trouble(now time.Time, failing map[string]bool) (t trouble) {
 	if n < minFailures || 10*n < g.devices {
 		return t
 	}
-	of := ""
-	if g.devices > 0 {
-		of = " of " + strconv.Itoa(g.devices)
-	}
+	of := map[bool]string{true: " of " + strconv.Itoa(g.devices)}[g.devices > 0]
 	t.Head.add("*This server has disabled "+strconv.Itoa(n)+of+" devices* since %v", lately[n-1].Health.Disabled)
 	if name := lately[0].Service; countDistinct(lately, func(r push.Registration) string { return r.Service }) == 1 {
 		t.Head.add(", all at %v", link{name, pageURL("service", "name", name)})

@@ -69,14 +69,11 @@ const maxColumns = 5
 // all devices. The argument missed reports whether the user has missed a
 // message for lack of a device.
 func (v *accountPage) headlines(missed bool) {
-	on, limited := 0, 0
-	var first time.Time // when the limit first switched off a device
+	on, limited := 0, []time.Time(nil) // when the limit switched off devices
 	for i := range v.Devices {
 		d := &v.Devices[i]
 		if d.Limited {
-			if limited++; first.IsZero() || d.Since.Before(first) {
-				first = d.Since
-			}
+			limited = append(limited, d.Since)
 		}
 		if d.Disabled() || !d.WaitsSince.IsZero() {
 			v.Heads = append(v.Heads, phrase("%v: %v", d.Name, d.Now()))
@@ -87,9 +84,9 @@ func (v *accountPage) headlines(missed bool) {
 	}
 	const noDevice = "No device has notifications switched on"
 	notified := "Notifications are on for " + plural(on, "device")
-	if limited > 0 {
+	if limited != nil {
 		v.Heads = slices.Insert(v.Heads, 0, phrase("*This server has switched off "+
-			plural(limited, "device")+"* since %v", first))
+			plural(len(limited), "device")+"* since %v", slices.MinFunc(limited, time.Time.Compare)))
 		v.Told.then("The user has more devices than this server allows (Policy.MaxRegistrations). " +
 			"It keeps the devices whose apps were the last to switch notifications on. " +
 			"To switch another device on again, open its app. " + notified + ".")

@@ -168,6 +168,10 @@ func (h *History) effects(a *account, at time.Time, number uint64, e *push.Effec
 	}
 	for i := range e.Drops {
 		d := &e.Drops[i]
+		if l := a.latest(isPublish, d.Key); l != nil && l.retryAt != 0 && l.since > 0 {
+			h.sums.waited(fromNanos(l.since), at)
+			l.since = 0
+		}
 		h.add(a, at, line{kind: isDrop, number: number, key: d.Key, reason: d.Reason,
 			text: cut(d.Detail), class: d.Class, count: int32(d.Count), events: h.numbers(d.Events)})
 	}
@@ -197,9 +201,6 @@ func (h *History) replied(at time.Time, n *push.Notification, reply push.Reply, 
 		reply.Condition, reply.Detail = noAnswer, ""
 	}
 	h.sums.replied(at, n, reply, res, took)
-	if !n.Since.IsZero() && (n.Try > 1 || at.Sub(n.Since) >= lateAfter) {
-		h.sums.waited(n.Since, at)
-	}
 	l := a.latest(isPublish, n.Key)
 	if l == nil || l.done { // the line of the publish was removed
 		h.forget(a)
@@ -208,6 +209,9 @@ func (h *History) replied(at time.Time, n *push.Notification, reply push.Reply, 
 	l.done, l.outcome, l.took, l.end = true, res.Outcome, took, at.UnixNano()
 	if !res.RetryAt.IsZero() {
 		l.retryAt = res.RetryAt.UnixNano()
+	}
+	if l.since = n.Since.UnixNano(); l.retryAt == 0 && !n.Since.IsZero() && (n.Try > 1 || at.Sub(n.Since) >= lateAfter) {
+		h.sums.waited(n.Since, at)
 	}
 	l.text, l.extra = cut(cmp.Or(reply.Vetoed, reply.Condition)), cut(reply.Type)
 	if !l.accepted() {
@@ -318,8 +322,7 @@ func (h *History) spelling(address string) string {
 	if h == nil || h.knows(address) {
 		return address
 	}
-	name, _ := h.findAccount(func(name string) bool { return addr.Same(name, address) })
-	return cmp.Or(name, address)
+	return cmp.Or(h.findAccount(func(name string) bool { return addr.Same(name, address) }), address)
 }
 
 // Reach describes how far back a History goes. Since is the time of the oldest
@@ -410,13 +413,10 @@ func (h *History) eachLine(lines *[]*line, f func(l *line) bool) {
 	}
 }
 
-// findAccount returns the first account for which f returns true.
-func (h *History) findAccount(f func(name string) bool) (string, bool) {
+// findAccount returns an account for which f returns true, or "".
+func (h *History) findAccount(f func(name string) bool) string {
 	h.mu.Lock()
 	names := slices.Collect(maps.Keys(h.accounts))
 	h.mu.Unlock()
-	if i := slices.IndexFunc(names, f); i >= 0 {
-		return names[i], true
-	}
-	return "", false
+	return append(slices.DeleteFunc(names, func(name string) bool { return !f(name) }), "")[0]
 }

@@ -32,6 +32,7 @@ type line struct {
 
 	took    time.Duration // publish: until the reply; advice: the timeout
 	retryAt int64         // publish: the next try
+	since   int64         // publish: when its oldest stanza arrived; zero after a drop
 	// end is when the reply to a publish arrived. For an event that waited for
 	// the database, end is the time at which the database failed.
 	end   int64

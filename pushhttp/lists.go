@@ -63,8 +63,7 @@ func (p *Handler) waitingView(w *waiter, now time.Time) waitingView {
 	jid := p.shownJID(w.account)
 	v := waitingView{
 		JID: jid, Link: pageURL("account", "jid", jid), Device: deviceName(&w.Registration),
-		Service: w.Service,
-		Since:   w.Since, Tries: w.Tries, Messages: max(w.Waiting, 1), Asked: w.InFlight,
+		Service: w.Service, Since: w.Since, Tries: w.Tries, Messages: max(w.Waiting, 1), Asked: w.InFlight,
 	}
 	if !w.InFlight {
 		v.Next = nextTry(&w.RegistrationStatus, now)

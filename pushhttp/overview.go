@@ -165,13 +165,10 @@ func (s *sums) figures(now time.Time, services []serviceView) []figure {
 }
 
 func percent(n, all uint64) string {
-	switch {
-	case all == 0 || n == 0:
-		return "0\u00a0%"
-	case n*100 < all:
+	if n > 0 && n*100 < all {
 		return "under 1\u00a0%"
 	}
-	return strconv.FormatUint(n*100/all, 10) + "\u00a0%"
+	return strconv.FormatUint(n*100/max(all, 1), 10) + "\u00a0%"
 }
 
 type changeView struct {

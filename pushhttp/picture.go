@@ -48,8 +48,8 @@ func (p *Handler) picture(v *overviewPage, waiting []waiter, off *givenUp) {
 			services.Rows = append(services.Rows, pic.service(&s.series, &v.Services[i]))
 		}
 	}
-	running := pictureRow{Name: "Running", Kind: "states", Figure: phrase("since %v", h.latestRun().started.Round(0).UTC())}
-	running.Parts = pic.states(func(int64) string { return "ok" })
+	running := pictureRow{Name: "Running", Kind: "states", Parts: []stretch{{W: 100, Class: "ok"}},
+		Figure: phrase("since %v", h.latestRun().started.Round(0).UTC())}
 	if c := v.Cluster; c != nil {
 		running.Link, running.FigureNote = "#cluster", phrase(c.Running)
 	}
@@ -67,17 +67,17 @@ func (p *Handler) picture(v *overviewPage, waiting []waiter, off *givenUp) {
 }
 
 // waiting draws the number of late notifications. The History counts a
-// notification only after its reply, so this method adds the notifications that
+// notification only when its wait is over, so this method adds the notifications that
 // still wait.
 func (pic *picture) waiting(h *History, waiting []waiter) pictureRow {
 	r := pictureRow{Name: "Waiting", Kind: "steps", Figure: phrase("nobody")}
 	if n := countUsers(waiting); n > 0 {
 		r.Figure = phrase("*" + plural(n, "user") + "*")
 	}
-	r.Parts, _, _ = pic.columns(&h.sums.all, 32, part{"waits", "waited", func(p *period) uint32 {
+	r.Parts, _, _ = pic.columns(&h.sums.all, 32, part{"waits", "waited", func(p *drawnPeriod) uint32 {
 		n := p.waited
 		for i := range waiting {
-			if waiting[i].Since.Before(startOf(p.start + 1)) {
+			if waiting[i].Since.Before(p.end) {
 				n++
 			}
 		}
@@ -88,11 +88,11 @@ func (pic *picture) waiting(h *History, waiting []waiter) pictureRow {
 
 func (pic *picture) accepted(h *History) pictureRow {
 	parts, most, all := pic.columns(&h.sums.all, 64,
-		part{"accepted", "accepted", func(p *period) uint32 { return p.accepted }})
+		part{"accepted", "accepted", func(p *drawnPeriod) uint32 { return p.accepted }})
 	r := pictureRow{Name: "Accepted", Note: "in the last " + pic.Span, Kind: "bars", Parts: parts,
 		Figure: phrase(plural(int(all), "notification"))}
-	if len(parts) > 2 {
-		r.FigureNote = phrase("up to %v in 5 minutes", int(most))
+	if most < all {
+		r.FigureNote = phrase("up to %v in a column", int(most))
 	}
 	return r
 }
@@ -114,9 +114,9 @@ func (r *period) state() string {
 
 func (pic *picture) service(s *series, v *serviceView) pictureRow {
 	r := pictureRow{Name: v.Service, Link: v.Link, Kind: "states", Figure: v.state()}
-	r.Parts = pic.states(func(n int64) string {
-		switch p := s.readPeriod(n); {
-		case v.Mood != "bad" || v.Since.IsZero() || !startOf(n+1).After(v.Since):
+	r.Parts = pic.states(s, func(p *drawnPeriod) string {
+		switch {
+		case v.Mood != "bad" || v.Since.IsZero() || !p.end.After(v.Since):
 			return p.state()
 		case v.State == "does not answer":
 			return "silent"
@@ -136,9 +136,8 @@ func (pic *picture) database(store *series, v *databaseView) pictureRow {
 	if v.State != "answers" {
 		r.Figure, r.FigureNote = phrase("*"+v.State+"*"), sinceText(v.Since)
 	}
-	r.Parts = pic.states(func(n int64) string {
-		p := store.readPeriod(n)
-		now := v.State != "answers" && !v.Since.IsZero() && startOf(n+1).After(v.Since)
+	r.Parts = pic.states(store, func(p *drawnPeriod) string {
+		now := v.State != "answers" && !v.Since.IsZero() && p.end.After(v.Since)
 		switch state := p.state(); {
 		case now && v.State == "slow":
 			return "slow"
@@ -157,14 +156,14 @@ func (pic *picture) database(store *series, v *databaseView) pictureRow {
 type servicePicture struct {
 	axis
 	Parts []stretch
-	Most  uint32 // notifications in the busiest five minutes
+	Most  uint32 // notifications in the highest column
 }
 
 func (s *series) picture(now, historyStart time.Time) *servicePicture {
 	p := &servicePicture{axis: axisOf(historyStart, now, periodCount*periodTime)}
 	p.Parts, p.Most, _ = p.columns(s, 100,
-		part{"accepted", "accepted", func(p *period) uint32 { return p.accepted }},
-		part{"refused", "not accepted", func(p *period) uint32 { return p.notAccepted() - p.silent }},
-		part{"silent", "not answered", func(p *period) uint32 { return p.silent }})
+		part{"accepted", "accepted", func(p *drawnPeriod) uint32 { return p.accepted }},
+		part{"refused", "not accepted", func(p *drawnPeriod) uint32 { return p.notAccepted() - p.silent }},
+		part{"silent", "not answered", func(p *drawnPeriod) uint32 { return p.silent }})
 	return p
 }

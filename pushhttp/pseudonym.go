@@ -169,10 +169,10 @@ func (p *Handler) resolve(name string) (string, bool) {
 		return name, name != ""
 	}
 	p.names.mu.Lock()
-	account, ok := p.names.lookedUp[name]
+	account := p.names.lookedUp[name]
 	p.names.mu.Unlock()
-	if !ok && h != nil {
-		return h.findAccount(func(jid string) bool { return p.names.ofAccount(jid) == name })
+	if account == "" && h != nil {
+		account = h.findAccount(func(jid string) bool { return p.names.ofAccount(jid) == name })
 	}
-	return account, ok
+	return account, account != ""
 }

@@ -180,8 +180,7 @@ func (p *Handler) service(w http.ResponseWriter, r *http.Request, operator strin
 		return
 	}
 	v.Service = all[i]
-	v.Head, v.Told, v.Off, v.Causes = v.Service.headline(), v.Service.explain(all), v.Service.Off,
-		off.causes(name)
+	v.Head, v.Told, v.Off, v.Causes = all[i].headline(), all[i].explain(all), all[i].Off, off.causes(name)
 	v.First = summary([]trouble{{phrase("%v %v", name, v.Head), v.Told}})
 	if h := p.cfg.History; h != nil {
 		h.mu.Lock()

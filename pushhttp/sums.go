@@ -19,13 +19,15 @@ import (
 const (
 	periodTime  = 5 * time.Minute
 	periodCount = 72
+	// fineTime is the length of the periods for the charts of a young history.
+	fineTime = 5 * time.Second
 	// recentPeriods is the number of periods that determine the state of a push
 	// service. The current period is one of them.
 	recentPeriods = 4
 )
 
-// period contains the counts for five minutes. The counts concern all push
-// services, one push service, or the database.
+// period contains the counts for five minutes, or for fineTime. The counts
+// concern all push services, one push service, or the database.
 type period struct {
 	start int64 // in periods since 1970
 
@@ -55,6 +57,7 @@ func (p *period) add(o *period) {
 	p.failed += o.failed
 	p.silent += o.silent
 	p.own += o.own
+	p.waited += o.waited
 	for i, n := range o.answers {
 		p.answers[i] += n
 	}
@@ -106,8 +109,26 @@ func (l *latencies) text(q float64) string {
 	return "–"
 }
 
-// series contains the periods of the last six hours.
-type series [periodCount]period
+// ring contains the latest periods of one length.
+type ring [periodCount]period
+
+// series contains the periods of the last six hours, and shorter periods for
+// the last six minutes.
+type series struct {
+	ring
+	fine ring
+}
+
+// add adds counts to all periods between two times.
+func (s *series) add(from, till time.Time, counts *period) {
+	for i, r := range [...]*ring{&s.ring, &s.fine} {
+		length := int64([...]time.Duration{periodTime, fineTime}[i])
+		last := till.UnixNano() / length
+		for n := max(from.UnixNano()/length, last-periodCount+1); n <= last; n++ {
+			r.writablePeriod(n).add(counts)
+		}
+	}
+}
 
 func periodOf(at time.Time) int64 { return at.UnixNano() / int64(periodTime) }
 
@@ -115,7 +136,7 @@ func startOf(n int64) time.Time { return time.Unix(0, n*int64(periodTime)).UTC()
 
 // writablePeriod returns period n. It clears an older period that used the same
 // place.
-func (s *series) writablePeriod(n int64) *period {
+func (s *ring) writablePeriod(n int64) *period {
 	p := &s[uint64(n)%periodCount] // recordings may have times before 1970
 	if p.start != n {
 		*p = period{start: n}
@@ -124,7 +145,7 @@ func (s *series) writablePeriod(n int64) *period {
 }
 
 // readPeriod returns a copy of period n.
-func (s *series) readPeriod(n int64) period {
+func (s *ring) readPeriod(n int64) period {
 	if p := s[uint64(n)%periodCount]; p.start == n {
 		return p
 	}
@@ -133,11 +154,9 @@ func (s *series) readPeriod(n int64) period {
 
 // sumOfLast returns the sum of the given number of periods up to now.
 func (s *series) sumOfLast(now time.Time, periods int) (sum period) {
-	n := periodOf(now)
-	sum.start = n - int64(periods) + 1
-	for i := sum.start; i <= n; i++ {
-		p := s.readPeriod(i)
-		sum.add(&p)
+	sum.start = periodOf(now) - int64(periods) + 1
+	for i := range int64(periods) {
+		sum.add(new(s.readPeriod(sum.start + i)))
 	}
 	return sum
 }
@@ -265,8 +284,8 @@ func (s *sums) replied(at time.Time, n *push.Notification, reply push.Reply, res
 			s.failed(v, at, took, n.Service, n.Account, one.silent > 0)
 		}
 	}
-	s.all.writablePeriod(periodOf(at)).add(&one)
-	v.series.writablePeriod(periodOf(at)).add(&one)
+	s.all.add(at, at, &one)
+	v.add(at, at, &one)
 }
 
 // accepted records success of a push service or the database.
@@ -319,16 +338,13 @@ func (s *sums) stored(account string, at time.Time, took time.Duration, err erro
 		}
 		s.accepted(&s.store, at, "")
 	}
-	s.store.writablePeriod(periodOf(at)).add(&one)
+	s.store.add(at, at, &one)
 }
 
-// waited counts a notification that was late between the times since and till.
+// waited counts a late notification, when its wait is over.
 func (s *sums) waited(since, till time.Time) {
 	s.lastWait = max(s.lastWait, till.UnixNano())
-	last := periodOf(till)
-	for n := max(periodOf(since), last-periodCount+1); n <= last; n++ {
-		s.all.writablePeriod(n).waited++
-	}
+	s.all.add(since, till, &period{waited: 1})
 }
 
 // change is the start or end of trouble with a push service or the database, or

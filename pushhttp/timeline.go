@@ -180,10 +180,7 @@ const noAnswer = "no answer"
 func errorOf(l *line) string { return strings.Trim(l.extra+"/"+l.text, "/") }
 
 func withDetail(text, detail string) string {
-	if detail != "" {
-		text += " (" + detail + ")"
-	}
-	return text
+	return strings.TrimSuffix(text+" ("+detail+")", " ()")
 }
 
 // mood says how the pages mark the line: "good", "wait", "bad", or "" for no

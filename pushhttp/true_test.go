@@ -460,6 +460,27 @@ func TestWholeDifference(t *testing.T) {
 	})
 }
 
+// TestYoungCharts checks that the charts of a history of one minute show a
+// failed try and a wait when they happened, and not for the whole minute.
+func TestYoungCharts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newScene(t, Config{}, func(_ context.Context, n *push.Notification) error {
+			if n.Try < 3 {
+				return &push.ReplyError{Type: "wait", Condition: "resource-constraint"}
+			}
+			return nil
+		})
+		time.Sleep(20 * time.Second)
+		s.asleep(juliet, phone)
+		time.Sleep(38 * time.Second)
+		page := s.get("").Body.String()
+		assert.Contains(t, page, "in the last 1 min")
+		assert.Regexp(t, `<rect class="waits" x="33.33%" width="8.33%"`, page)
+		assert.Contains(t, page, "00:00:20 to 00:00:25 UTC: 1 waited")
+		assert.NotRegexp(t, `<rect class="(waits|accepted|ink-late)" x="(\d|[12]\d|[5-9]\d)\.`, page)
+	})
+}
+
 // TestAxis checks that an axis covers the history, whatever its length, and
 // that its times fit side by side on a phone.
 func TestAxis(t *testing.T) {
@@ -474,7 +495,7 @@ func TestAxis(t *testing.T) {
 			last = m.X
 		}
 		assert.Less(t, last, percentage(82), age)
-		parts := a.states(func(int64) string { return "ok" })
+		parts := a.states(new(series), func(*drawnPeriod) string { return "ok" })
 		require.Len(t, parts, 1)
 		assert.InDelta(t, 100, float64(parts[0].W), .01, age)
 	}

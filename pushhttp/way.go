@@ -14,7 +14,7 @@ type way struct {
 	Stops []stop
 	// Leg is the state of the part between this server and the push service:
 	// "ok", "late", "wait", "bad", or "dots" if nothing was sent. Took is the
-	// time from the first try to the last reply.
+	// time from the first try to the last reply, or until now.
 	Leg, Took string
 	// Direct is set if the device received the message on its own connection.
 	Direct bool
@@ -46,7 +46,7 @@ func (a *answerView) Way(now time.Time) way {
 		w.Leg, w.Stops[1].Sign, w.Stops[1].Text = a.Sign(), a.Sign(), "accepted"
 		w.Stops = append(w.Stops, stop{device, "none", "not known", ""})
 	case a.Mark == MarkWaiting:
-		w.Leg, w.Stops[1].Sign = "wait", "wait"
+		w.Leg, w.Stops[1].Sign, w.Took = "wait", "wait", roundedSpan(now.Sub(f.publishes[0].at()))
 	case a.Mark == MarkFetched:
 		w.Stops = append(w.Stops, stop{device, "conn", "", "fetched it"})
 	}

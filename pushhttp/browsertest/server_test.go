@@ -2,6 +2,7 @@ package browsertest
 
 import (
 	"bufio"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -10,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/chromedp/chromedp"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -27,7 +29,7 @@ func startDemo(t *testing.T) (url, told string) {
 	build.Dir = dir
 	out, err := build.CombinedOutput()
 	require.NoError(t, err, "%s", out)
-	cmd := exec.CommandContext(t.Context(), program, "-demo", "-inspect", "127.0.0.1:0")
+	cmd := exec.CommandContext(t.Context(), program, "-demo", "-v", "-quiet", "-inspect", "127.0.0.1:0")
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
 	cmd.WaitDelay = 10 * time.Second
 	cmd.Stderr = os.Stderr
@@ -52,8 +54,14 @@ func startDemo(t *testing.T) (url, told string) {
 
 var answered = regexp.MustCompile(`(?m)^ +[0-9.]+  (ack-delayed|stanza-queued|archive-added|offline|ping) +\S+ +(no|plain|important|urgent) +(.+)$`)
 
+// outside finds texts of drawings that leave the window.
+const outside = `[...document.querySelectorAll("svg text")].filter((t) => {
+	const r = t.getBoundingClientRect();
+	return r.left < 0 || r.right > innerWidth;
+}).map((t) => t.textContent)`
+
 // TestServer checks that the pages show the Decisions that the demo of
-// examples/server prints.
+// examples/server prints, and that their drawings are legible on a phone.
 func TestServer(t *testing.T) {
 	t.Parallel()
 	ctx := browser(t)
@@ -65,10 +73,27 @@ func TestServer(t *testing.T) {
 	for _, want := range []string{"push.localhost", "This server disabled"} {
 		s.see(want)
 	}
-	s.shot("server-overview")
 	s.follow(`#busy a[href$="juliet%40localhost"]`)
 	s.see("call")
-	s.shot("server-account")
+	stories := eval[[]string](s, `["read on another device", "failed", "disabled"].map(result =>
+		[...document.querySelectorAll(".message")].find(m => m.innerText.includes(result)).querySelector("a").href)`)
+	minute := eval[string](s, `document.querySelector(".message.trouble time").dateTime.slice(11, 16)`)
+	widths := []int64{390}
+	if full || os.Getenv("PUSH_SCREENSHOTS") != "" {
+		widths = append(widths, 1200)
+	}
+	for _, width := range widths {
+		for name, address := range map[string]string{
+			"overview": url, "account": url + "account?jid=juliet@localhost", "minute": url + "find?q=juliet+" + minute,
+			"read": stories[0], "failed": stories[1], "disabled": stories[2], "service": url + "service?name=push.localhost",
+			"users": url + "accounts", "services": url + "services", "waiting": url + "waiting", "devices": url + "devices",
+		} {
+			s.do(chromedp.EmulateViewport(width, 800), goTo(address), ready("main"))
+			assert.Empty(t, eval[[]string](s, overlapping+".concat("+outside+")"), "%s at %d px", name, width)
+			s.do(chromedp.EmulateViewport(width, eval[int64](s, `document.documentElement.scrollHeight`)))
+			s.shot(fmt.Sprintf("server-%s-%d", name, width))
+		}
+	}
 	s.do(goTo(s.url + "account?view=events&jid=juliet@localhost"))
 	s.see("archive-added")
 	page := s.text()
