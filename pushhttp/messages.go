@@ -48,9 +48,9 @@ type delivery struct {
 	publishes []*line // the notifications that were sent to the push service
 	publish   *line   // the latest of publishes
 	lost      *line   // the change that removed or disabled the device before it was notified
-	// pending is the number of the event whose notification is neither accepted
-	// nor dropped, or zero.
-	pending uint64
+	// pending is the verdict whose notification is neither accepted nor dropped,
+	// or nil.
+	pending *line
 	// withdrawn is the number of the latest event that may have made the
 	// notification needless. here is set if it came from the device itself.
 	withdrawn uint64
@@ -171,7 +171,7 @@ func (c *collector) withdraw(event *line, chat, id string, read bool, s *push.Se
 // withdraw records that an event may have made the notifications of m needless.
 func (m *message) withdraw(event *line, s *push.SessionStatus) {
 	for _, f := range m.deliveries {
-		if here := s != nil && s.IsBound && s.Bound == f.key; f.pending != 0 &&
+		if here := s != nil && s.IsBound && s.Bound == f.key; f.pending != nil &&
 			(here || event.event.Name() != "acknowledged") {
 			f.withdrawn, f.here = event.number, here
 		}
@@ -186,10 +186,10 @@ func (c *collector) decide(m *message, l *line) {
 	}
 	f := m.deliveries[i]
 	if l.reason.Notifies() {
-		if f.pending == 0 {
+		if f.pending == nil {
 			c.pending[l.key] = append(c.pending[l.key], f)
 		}
-		if f.pending, f.withdrawn, f.here = l.number, 0, false; !f.publish.accepted() {
+		if f.pending, f.withdrawn, f.here = l, 0, false; !f.publish.accepted() {
 			f.notify, f.last, f.lost = l, l, nil
 		}
 		return
@@ -197,7 +197,7 @@ func (c *collector) decide(m *message, l *line) {
 	// A later verdict not to notify only replaces a result that expected the
 	// device to get the message in another way.
 	switch w, _ := f.outcome(); {
-	case f.pending != 0 || !informative(l.reason) || f.here:
+	case f.pending != nil || !informative(l.reason) || f.here:
 	case w.mark == MarkShown, w.mark == MarkFetched, w.mark == MarkUnaware:
 		f.last = l
 	}
@@ -215,7 +215,7 @@ func informative(r push.Reason) bool {
 // an event, and a drop then omits the event. The line also omits old events if
 // there are many. Its count shows how many messages are missing or in excess.
 func (c *collector) settle(l *line) {
-	listed := func(f *delivery) bool { return slices.Contains(l.events, f.pending) }
+	listed := func(f *delivery) bool { return slices.Contains(l.events, f.pending.number) }
 	missing := l.count
 	for _, f := range c.pending[l.key] {
 		if listed(f) && f.of.kind != "wake-up" {
@@ -228,7 +228,7 @@ func (c *collector) settle(l *line) {
 			continue
 		case !listed(f) && f.of.kind != "wake-up":
 			missing--
-		case missing < 0 && f.notify.count > 1 && !f.fits(l):
+		case missing < 0 && f.pending.count > 1 && !f.fits(l):
 			missing++
 			continue
 		}
@@ -238,26 +238,26 @@ func (c *collector) settle(l *line) {
 			}
 		}
 		if l.kind == isDrop || l.accepted() {
-			f.pending = 0
+			f.pending = nil
 		}
 	}
-	c.pending[l.key] = slices.DeleteFunc(c.pending[l.key], func(f *delivery) bool { return f.pending == 0 })
+	c.pending[l.key] = slices.DeleteFunc(c.pending[l.key], func(f *delivery) bool { return f.pending == nil })
 }
 
 // fits reports whether a publish or a drop can concern the delivery, if the
 // line's events do not tell.
 func (f *delivery) fits(l *line) bool {
-	old := len(l.events) > 0 && f.pending < l.events[0]
+	old := len(l.events) > 0 && f.pending.number < l.events[0]
 	switch l.reason {
 	case push.ReasonAcknowledged, push.ReasonRead, push.ReasonRetracted:
-		return f.withdrawn != 0 && f.withdrawn == cmp.Or(l.number, f.withdrawn) && f.notify.count > 1
+		return f.withdrawn != 0 && f.withdrawn == cmp.Or(l.number, f.withdrawn) && f.pending.count > 1
 	case push.ReasonCallEnded:
 		return f.of.kind == "call"
 	case push.ReasonTooOld:
 		return f.of.class <= l.class
 	}
 	// A call can leave the messages behind that wait for a quiet time to end.
-	return old || f.of.class != push.ClassImportant && slices.Contains(l.events, f.pending)
+	return old || f.of.class != push.ClassImportant && slices.Contains(l.events, f.pending.number)
 }
 
 // addStatus adds the current state of the devices.
@@ -267,7 +267,7 @@ func addStatus(all []*message, st *push.AccountStatus, now time.Time) {
 			same := func(r push.RegistrationStatus) bool { return r.Key == f.key }
 			if j := slices.IndexFunc(st.Registrations, same); j >= 0 {
 				f.status = &st.Registrations[j]
-				f.elsewhere = f.pending != 0 && f.status.Since.IsZero() && now.Sub(f.notify.at()) >= lateAfter
+				f.elsewhere = f.pending != nil && f.status.Since.IsZero() && now.Sub(f.notify.at()) >= lateAfter
 			}
 		}
 	}

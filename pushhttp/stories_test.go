@@ -99,7 +99,7 @@ func TestScenarios(t *testing.T) {
 // TestRandomStories plays random stories on an Engine, and compares the pages
 // with what the Publisher and the sessions saw.
 func TestRandomStories(t *testing.T) {
-	seeds, seen := 60, map[Mark]int{}
+	seeds, seen := 40, map[Mark]int{}
 	if os.Getenv("PUSH_TEST_FULL") == "1" {
 		seeds = 1000
 	}

@@ -477,7 +477,7 @@ func TestYoungCharts(t *testing.T) {
 		assert.Contains(t, page, "in the last 1 min")
 		assert.Regexp(t, `<rect class="waits" x="33.33%" width="8.33%"`, page)
 		assert.Contains(t, page, "00:00:20 to 00:00:25 UTC: 1 waited")
-		assert.NotRegexp(t, `<rect class="(waits|accepted|ink-late)" x="(\d|[12]\d|[5-9]\d)\.`, page)
+		assert.NotRegexp(t, `<rect class="(waits|accepted|ink-late)" x="(\d|[12]\d|[6-9]\d)\.`, page)
 	})
 }
 

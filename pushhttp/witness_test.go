@@ -45,7 +45,8 @@ type seenPublish struct {
 	condition string
 }
 
-// seenState has "connected", "asleep" or "off" for each registration.
+// seenState has "connected" or "asleep" for each registration. "off, " precedes
+// that if the registration is disabled.
 type seenState struct {
 	at      time.Time
 	devices map[push.Key]string
@@ -93,7 +94,7 @@ func (w *witness) look(at time.Time, st push.AccountStatus) {
 			devices[r.Key] = "connected"
 		}
 		if !r.Health.Disabled.IsZero() {
-			devices[r.Key] = "off"
+			devices[r.Key] = "off, " + devices[r.Key]
 		}
 	}
 	w.states = append(w.states, seenState{at, devices})
@@ -104,7 +105,7 @@ func (w *witness) look(at time.Time, st push.AccountStatus) {
 func (w *witness) connected(k push.Key, from, till time.Time) bool {
 	for i, st := range w.states {
 		ended := i+1 < len(w.states) && !w.states[i+1].at.IsZero() && w.states[i+1].at.Before(from)
-		if st.devices[k] == "connected" && (st.at.IsZero() || !ended && !st.at.After(till)) {
+		if strings.HasSuffix(st.devices[k], "connected") && (st.at.IsZero() || !ended && !st.at.After(till)) {
 			return true
 		}
 	}
@@ -397,7 +398,8 @@ func (w *witness) compareStrips(s *scene, account string) {
 					state = g.Class
 				}
 			}
-			assert.Equal(s.t, st.devices[k], state, "%s at %s", k.Node, st.at.UTC().Format(time.StampMilli))
+			want, _, _ := strings.Cut(st.devices[k], ",")
+			assert.Equal(s.t, want, state, "%s at %s", k.Node, st.at.UTC().Format(time.StampMilli))
 		}
 	}
 }
