@@ -128,6 +128,7 @@ func New(s Server, cfg Config) (*Module, error) {
 	if m.host, m.engine, err = pushhost.New(m.cfg.Push, push.New); err != nil {
 		return nil, err
 	}
+	m.host.Resending = pushhost.ResendWithoutToClient // see stanzaSent
 	m.host.AckTimeout = cfg.AckRequest + cfg.AckDelay
 	if cfg.AckRequest < 0 {
 		m.host.AckTimeout = -1 // the client may not have been asked
