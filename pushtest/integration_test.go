@@ -424,7 +424,7 @@ func TestIntegrationFindsMistakes(t *testing.T) {
 		"no session-close":                              "SessionClose when a session ends",
 		"no hibernation-start":                          "list it in HibernationStart",
 		"no hibernation-end":                            "hibernates already",
-		"no stanza-queued":                              "(missing-event): a message was archived",
+		"no stanza-queued":                              "neither StanzaQueued nor Offline was raised",
 		"messages go to connected sessions only":        "StanzaQueued",
 		"no ack-delayed":                                "raise AckDelayed before SessionClose",
 		"Offline is raised for received messages":       "raise no Offline for a message that a client has acknowledged",
