@@ -48,7 +48,7 @@ type Account struct {
 	removedInFlight *[]Drop
 	// closedBeforeLoad contains the sessions that began and ended before the
 	// registrations were read, for deviceLoggedIn. Usually it is nil.
-	closedBeforeLoad *[]*session
+	closedBeforeLoad []*session
 	// chats contains what the account remembers of its chats and calls. It can
 	// be nil.
 	chats *chats
@@ -319,12 +319,9 @@ func (r *registration) drop(batches []batch, reason Reason, detail string, e *Ef
 	if len(batches) == 0 {
 		return
 	}
-	d := Drop{Key: r.Key, Reason: reason, Detail: detail}
+	d := Drop{Key: r.Key, Class: highestClass(batches), Reason: reason, Detail: detail}
 	for i := range batches {
 		p := &batches[i]
-		if c, ok := p.class(); ok {
-			d.Class = max(d.Class, c)
-		}
 		d.Count += p.total()
 		r.unread -= p.unreadWithoutID
 		for _, n := range p.stanzas {
@@ -355,18 +352,13 @@ func sortUnique(list *[]uint64) {
 // every call of Handle, Due, Begin and End.
 func (a *Account) Next() time.Time {
 	var next time.Time
-	earlier := func(t time.Time) {
-		if !t.IsZero() && (next.IsZero() || t.Before(next)) {
-			next = t
-		}
-	}
 	for _, r := range a.regs {
 		if len(r.pace.waiting) > 0 {
-			earlier(r.pace.nextTime(a.policy, a.delayedUntil(r)))
+			next = earlier(next, r.pace.nextTime(a.policy, a.delayedUntil(r)))
 		}
 	}
 	for _, s := range a.sessions {
-		earlier(s.wakeAt.time())
+		next = earlier(next, s.wakeAt.time())
 	}
 	return next
 }

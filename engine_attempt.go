@@ -31,7 +31,6 @@ type attempt struct {
 	started   time.Time
 	expires   time.Time // when the last stanza of the notification expires
 	phoneCall bool      // the notification announces a phone call or its end
-	further   bool      // the attempt comes from serviceQueue.further
 	step      step      // the next step
 	accepted  instant   // serviceQueue.accepted at the end of the attempt
 
@@ -194,7 +193,7 @@ func (e *Engine) finishAttempt(q *serviceQueue, a *attempt, reply Reply) (callba
 		e.hooks.publisher.Returned(a.account)
 		delete(q.hung, a.ref)
 		if a.requeue {
-			q.first.ready = append(q.first.ready, a.ref)
+			q.ready = append(q.ready, a.ref)
 		}
 	default:
 		a.prev.next, a.next.prev = a.next, a.prev
@@ -319,7 +318,7 @@ func (e *Engine) hooksAreSlow(q *serviceQueue, a *attempt) {
 }
 
 // prepareAttempt calls the host's hooks for an attempt. Then it adds the
-// attempt to its lane or to q.phoneCalls, where it waits for a new slot.
+// attempt to q.prepared or q.phoneCalls, where it waits for a new slot.
 // Meanwhile the current goroutine can make another attempt, which
 // prepareAttempt returns. The result is nil if there is none.
 //
@@ -341,8 +340,7 @@ func (e *Engine) prepareAttempt(q *serviceQueue, a *attempt) (next *attempt, cal
 	if a.phoneCall {
 		q.phoneCalls = append(q.phoneCalls, a)
 	} else {
-		l := q.lane(a.further)
-		l.prepared = append(l.prepared, a)
+		q.prepared = append(q.prepared, a)
 	}
 	q.mu.Unlock()
 	return e.nextAttempt(q), callbacks
@@ -457,7 +455,7 @@ func (e *Engine) recordReply(a *attempt, reply Reply) (callbacks callbackRun) {
 		en.cancelRetries(a.key, ReasonTooOld)
 	}
 	res := en.End(a.key, reply, now, &eff)
-	res.DeviceProblem = e.noteFailure(en, a, reply, now)
+	res.DeviceProblem = en.find(a.key).noteFailure(reply, a.accepted, now)
 	if res.Store {
 		e.queueUpdate(s, en, a.key, res.Update)
 	}
@@ -475,14 +473,13 @@ func (e *Engine) recordReply(a *attempt, reply Reply) (callbacks callbackRun) {
 // wait before the error can count as a problem of the device.
 const deviceProblemAfter = 2 * time.Hour
 
-// noteFailure updates registration.failure after a reply, and returns its field
-// deviceProblem. The shard's mu must be held.
+// noteFailure updates r.failure after a reply, and returns its field
+// deviceProblem. The argument accepted is serviceQueue.accepted. r can be nil.
 //
 // Errors of type wait never disable a registration. But some services send them
 // for a fault that lasts, such as a field that they do not know (ejabberd issue
 // 2043).
-func (e *Engine) noteFailure(en *entry, a *attempt, reply Reply, now time.Time) bool {
-	r := en.find(a.key)
+func (r *registration) noteFailure(reply Reply, accepted instant, now time.Time) bool {
 	if r != nil && reply.OK() {
 		r.failure = nil
 	}
@@ -495,17 +492,8 @@ func (e *Engine) noteFailure(en *entry, a *attempt, reply Reply, now time.Time) 
 	}
 	r.failure, f.reply = f, reply
 	// A success soon after the first error can precede an outage for everybody.
-	if !f.deviceProblem && reply.Type == "wait" && now.Sub(f.since) >= deviceProblemAfter &&
-		a.accepted > toInstant(f.since.Add(deviceProblemAfter/2)) {
-		f.deviceProblem = true
-		if since := f.since; e.cfg.Logger != nil {
-			en.addCallback(&e.hooks.logger, "", func() {
-				e.log.Warn("push: the push service accepts other devices, but not this one",
-					"account", a.account, "service", a.key.Service, "node", a.key.Node,
-					"error", words.Cut(reply.Condition, 64), "text", reply.Detail, "since", since)
-			})
-		}
-	}
+	f.deviceProblem = f.deviceProblem || reply.Type == "wait" && now.Sub(f.since) >= deviceProblemAfter &&
+		accepted > toInstant(f.since.Add(deviceProblemAfter/2))
 	return f.deviceProblem
 }
 
@@ -516,6 +504,13 @@ func (e *Engine) reportReplied(en *entry, a *attempt, reply Reply, res Result, n
 	if e.cfg.Logger != nil && (res.Outcome != OutcomeAccepted || e.logsDecisions) {
 		reply, res := reply, res // allocated only if they are needed
 		en.addCallback(&e.hooks.logger, "", func() { e.logReply(a, reply, res, took) })
+	}
+	if e.cfg.Logger != nil && res.DeviceProblem {
+		text := reply.Detail
+		en.addCallback(&e.hooks.logger, "", func() {
+			e.log.Warn("push: the push service accepts other devices, but not this one",
+				"account", a.account, "service", a.key.Service, "node", a.key.Node, "text", text)
+		})
 	}
 	n := cmp.Or(a.observed, &a.n) // a.observed is nil if the Publisher was not called
 	for _, o := range e.observers {

@@ -39,8 +39,8 @@ import (
 //
 // Some push services hold their reply back if they have notified the device a
 // moment ago: fpush for up to 20 seconds, and mod_push_appserver for 5. Such
-// further notifications would fill all slots. So they wait in a second lane,
-// which comes after the first and cannot use the last quarter of the slots.
+// further notifications would fill all slots. So they wait until no other
+// notification does, and cannot use the last quarter of the slots.
 
 // serviceQueue contains everything that waits for one push service, and the
 // attempts in flight.
@@ -49,13 +49,24 @@ type serviceQueue struct {
 	mu      sync.Mutex // guards the fields below
 	service *Service   // grants the slots
 
-	// further is the lane for devices that were notified within furtherWithin.
-	// first is the lane for the others, and for retries.
-	first, further lane
+	// ready contains the registrations that may have a notification to send.
+	// The elements before the index head have been removed. There can be
+	// registrations that have nothing to send any more. They are removed when
+	// it is their turn, or by the method compact.
+	ready     []ref
+	head      int
+	compactAt int // the length of ready at which compact is called
+
+	// further contains the registrations that were notified within
+	// furtherWithin, except for retries. takeAdmitted moves them to ready.
+	further []ref
 
 	// phoneCalls contains the attempts that announce a phone call or its end,
 	// and wait for a slot.
 	phoneCalls []*attempt
+	// prepared contains the attempts that wait for a slot after the host's
+	// hooks have returned. They get slots before the registrations in ready.
+	prepared []*attempt
 	// preempted contains registrations whose current attempt must not be sent,
 	// because a more urgent notification replaces it.
 	preempted map[ref]struct{}
@@ -87,32 +98,6 @@ type serviceQueue struct {
 	removed   bool      // the queue was removed from serviceQueues
 }
 
-// lane contains notifications that wait for a slot.
-type lane struct {
-	// ready contains the registrations that may have a notification to send.
-	// The elements before the index head have been removed. There can be
-	// registrations that have nothing to send any more. They are removed when
-	// it is their turn, or by the method compact.
-	ready     []ref
-	head      int
-	compactAt int // the length of ready at which compact is called, if above minCompactAt
-
-	// prepared contains the attempts that wait for a slot after the host's
-	// hooks have returned. They get slots before the registrations in ready.
-	prepared []*attempt
-}
-
-// len returns the number of registrations and attempts in the lane.
-func (l *lane) len() int { return len(l.ready) - l.head + len(l.prepared) }
-
-// lane returns q.further or q.first.
-func (q *serviceQueue) lane(further bool) *lane {
-	if further {
-		return &q.further
-	}
-	return &q.first
-}
-
 // ref identifies a registration.
 type ref struct {
 	account string
@@ -134,10 +119,10 @@ const (
 	slowHooksAfter = 50 * time.Millisecond
 	// removeQueueAfter is how long an unused serviceQueue is kept.
 	removeQueueAfter = 10 * time.Minute
-	// minCompactAt is the length up to which lane.ready is not compacted.
+	// minCompactAt is the minimum of serviceQueue.compactAt.
 	minCompactAt = 1024
 	// furtherWithin is the time after a publish in which the next one for the
-	// device uses serviceQueue.further. With fpush, both can be held back.
+	// device waits in serviceQueue.further. With fpush, both can be held back.
 	furtherWithin = 3 * fpushInterval
 )
 
@@ -156,7 +141,8 @@ func (e *Engine) serviceQueue(name string) *serviceQueue {
 	if q = qs.byName.Get(name); q != nil {
 		return q
 	}
-	q = &serviceQueue{name: name, service: NewService(e.policy), idleSince: e.now()}
+	q = &serviceQueue{name: name, service: NewService(e.policy), compactAt: minCompactAt,
+		idleSince: e.now()}
 	q.sent.next, q.sent.prev = &q.sent, &q.sent
 	qs.byName.Set(name, q)
 	if qs.byName.Len() == 1 {
@@ -191,8 +177,8 @@ func (e *Engine) sweep() {
 // idle reports whether the queue is empty and there are no attempts. q.mu must
 // be held.
 func (q *serviceQueue) idle() bool {
-	return q.service.inFlight == 0 && q.first.len()+q.further.len()+len(q.phoneCalls) == 0 &&
-		q.inHooks+q.inSlowHooks == 0 && len(q.hung) == 0
+	return q.service.inFlight == 0 && q.head == len(q.ready) && len(q.phoneCalls)+len(q.prepared) == 0 &&
+		len(q.further)+q.inHooks+q.inSlowHooks == 0 && len(q.hung) == 0
 }
 
 // dispatch adds registrations of an account to the queues of their push
@@ -219,7 +205,6 @@ func (e *Engine) dispatch(account string, keys []Key) {
 // registration is less urgent than the new notification, enqueue calls preempt
 // instead. q.mu must be held.
 func (e *Engine) enqueue(q *serviceQueue, r ref) {
-	l := &q.first
 	// The urgency does not matter if the notification can be sent at once.
 	if !q.idle() || q.service.Broken() {
 		switch u := e.urgency(r); {
@@ -229,13 +214,14 @@ func (e *Engine) enqueue(q *serviceQueue, r ref) {
 		case u.phoneCall && len(q.phoneCalls) < 1024:
 			q.phoneCalls = append(q.phoneCalls, &attempt{ref: r, phoneCall: true})
 			return
-		case !u.phoneCall && !u.retry && e.now().Sub(u.lastPublish.time()) < furtherWithin:
-			l = &q.further
+		case u.further && !u.phoneCall:
+			q.further = append(q.further, r)
+			return
 		}
 	}
-	l.ready = append(l.ready, r)
-	if len(l.ready)-l.head > max(l.compactAt, minCompactAt) {
-		e.compact(l)
+	q.ready = append(q.ready, r)
+	if len(q.ready)-q.head > q.compactAt {
+		e.compact(q)
 	}
 }
 
@@ -244,9 +230,7 @@ type urgency struct {
 	queued    bool // it waits for its push service
 	phoneCall bool // it announces a phone call or its end
 	preempts  bool // it must be sent without waiting for the end of the current attempt
-	retry     bool // it was tried before
-
-	lastPublish instant // of the registration, or zero
+	further   bool // it belongs in serviceQueue.further
 }
 
 // urgency returns the zero urgency if the registration is not in memory.
@@ -257,7 +241,8 @@ func (e *Engine) urgency(r ref) urgency {
 	if en := s.accounts.Get(r.account); en != nil {
 		if reg := en.find(r.key); reg != nil {
 			p := &reg.pace
-			return urgency{p.queued, p.pressing, p.inFlight && p.overtaken, p.tries > 0, p.lastPublish}
+			return urgency{p.queued, p.pressing, p.inFlight && p.overtaken,
+				p.tries == 0 && e.now().Sub(p.lastPublish.time()) < furtherWithin}
 		}
 	}
 	return urgency{}
@@ -277,7 +262,7 @@ func (e *Engine) preempt(q *serviceQueue, r ref) {
 			return
 		}
 	}
-	for _, list := range []*[]*attempt{&q.phoneCalls, &q.first.prepared, &q.further.prepared} {
+	for _, list := range []*[]*attempt{&q.phoneCalls, &q.prepared} {
 		if i := slices.IndexFunc(*list, func(a *attempt) bool {
 			return a.ref == r && !a.started.IsZero()
 		}); i >= 0 {
@@ -303,22 +288,22 @@ func (e *Engine) isPreempted(q *serviceQueue, r ref) bool {
 	return e.urgency(r).preempts // false if preempt was called for an earlier attempt
 }
 
-// compact removes from l.ready the duplicates, and the registrations that have
+// compact removes from q.ready the duplicates, and the registrations that have
 // nothing to send. Otherwise, while a push service does not reply, a client
-// could fill the queue by enabling and disabling push in a loop. The
-// serviceQueue's mu must be held.
-func (e *Engine) compact(l *lane) {
-	seen := make(map[ref]struct{}, len(l.ready)-l.head)
-	left := l.ready[:0]
-	for _, r := range l.ready[l.head:] {
+// could fill the queue by enabling and disabling push in a loop. q.mu must be
+// held.
+func (e *Engine) compact(q *serviceQueue) {
+	seen := make(map[ref]struct{}, len(q.ready)-q.head)
+	left := q.ready[:0]
+	for _, r := range q.ready[q.head:] {
 		if _, twice := seen[r]; !twice && e.urgency(r).queued {
 			seen[r] = struct{}{}
 			left = append(left, r)
 		}
 	}
-	clear(l.ready[len(left):])
-	l.ready, l.head = left, 0
-	l.compactAt = 2 * len(left)
+	clear(q.ready[len(left):])
+	q.ready, q.head = left, 0
+	q.compactAt = max(minCompactAt, 2*len(left))
 }
 
 // startAdmitted starts attempts until the push service has no free slots. q.mu
@@ -339,16 +324,17 @@ func (e *Engine) takeAdmitted(q *serviceQueue) *attempt {
 		q.phoneCalls = slices.Delete(q.phoneCalls, 0, 1)
 		return a
 	}
-	further := q.first.len() == 0
-	l := q.lane(further)
-	if l.len() == 0 || len(q.hung) >= maxHung || e.sendingStopped.Load() {
+	if limit := q.service.limit(); len(q.further) > 0 && q.head == len(q.ready) &&
+		q.service.inFlight+q.inHooks+q.inSlowHooks+len(q.prepared) < limit-(limit+2)/4 {
+		q.ready, q.further = append(q.ready, q.further[0]), q.further[1:]
+	}
+	if q.head == len(q.ready) && len(q.prepared) == 0 || len(q.hung) >= maxHung || e.sendingStopped.Load() {
 		if q.idle() {
 			q.idleSince = e.now()
 		}
 		return nil
 	}
-	limit := q.service.limit()
-	if len(l.prepared) == 0 && q.inHooks >= limit || further && q.service.inFlight >= limit-(limit+2)/4 {
+	if len(q.prepared) == 0 && q.inHooks >= q.service.limit() {
 		return nil
 	}
 	var now time.Time // Admit only needs it if the service is broken
@@ -362,19 +348,19 @@ func (e *Engine) takeAdmitted(q *serviceQueue) *attempt {
 		}
 		return nil
 	}
-	if len(l.prepared) > 0 {
-		a := l.prepared[0]
-		l.prepared[0] = nil
-		l.prepared = l.prepared[1:]
+	if len(q.prepared) > 0 {
+		a := q.prepared[0]
+		q.prepared[0] = nil
+		q.prepared = q.prepared[1:]
 		return a
 	}
-	r := l.ready[l.head]
-	if l.head++; l.head > len(l.ready)/2 {
-		n := copy(l.ready, l.ready[l.head:])
-		clear(l.ready[n:])
-		l.ready, l.head = l.ready[:n], 0
+	r := q.ready[q.head]
+	if q.head++; q.head > len(q.ready)/2 {
+		n := copy(q.ready, q.ready[q.head:])
+		clear(q.ready[n:])
+		q.ready, q.head = q.ready[:n], 0
 	}
-	return &attempt{ref: r, further: further}
+	return &attempt{ref: r}
 }
 
 // lockAndStartAdmitted locks q.mu and calls startAdmitted.

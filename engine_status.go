@@ -59,15 +59,13 @@ func (e *Engine) Services() []ServiceStatus {
 	var list []ServiceStatus
 	for _, q := range e.queues.byName.All() {
 		q.mu.Lock()
-		for _, l := range [...]*lane{&q.first, &q.further} {
-			if n := l.len(); n > 0 && n <= minCompactAt {
-				e.compact(l) // so that outdated entries are not counted
-			}
+		if n := len(q.ready) - q.head; n > 0 && n <= minCompactAt {
+			e.compact(q) // so that outdated entries are not counted
 		}
 		list = append(list, ServiceStatus{
 			Service: q.name, InFlight: q.service.inFlight,
-			Waiting: q.first.len() + q.further.len() + len(q.phoneCalls) + q.inHooks +
-				q.inSlowHooks, Broken: q.service.Broken(), Hanging: len(q.hung),
+			Waiting: len(q.ready) - q.head + len(q.phoneCalls) + len(q.prepared) + q.inHooks +
+				q.inSlowHooks + len(q.further), Broken: q.service.Broken(), Hanging: len(q.hung),
 		})
 		q.mu.Unlock()
 	}
@@ -221,7 +219,7 @@ func (e *Engine) sizes() map[string]int {
 	parts["services"] = e.queues.byName.Len()
 	for _, q := range e.queues.byName.All() {
 		q.mu.Lock()
-		parts["waiting for services"] += q.first.len() + q.further.len() + len(q.hung) + q.inHooks
+		parts["waiting for services"] += len(q.ready) - q.head + len(q.prepared) + len(q.hung) + q.inHooks + len(q.further)
 		q.mu.Unlock()
 	}
 	e.queues.mu.Unlock()

@@ -142,15 +142,13 @@ func (a *Account) Handle(ev Event, f Facts, d *Decision) {
 		}
 	case HibernationStart:
 		if s := a.session(e.Session.ID); s != nil {
+			s.setInRoom(e.InRoom)
 			a.hibernate(s, e.Until, e.Extendable, f.Now, d)
 			if s.bound != nil && len(e.Stanzas) == 0 { // the device has received everything
 				s.bound.stale = false
 			}
 		}
 		a.judge(ev, &f, d)
-		if s := a.session(e.Session.ID); s != nil {
-			s.setInRoom(e.InRoom)
-		}
 		a.withdrawExtensionIfNotified(e.Session.ID, d)
 	case HibernationEnd:
 		a.judge(ev, &f, d)

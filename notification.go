@@ -230,14 +230,13 @@ func (n *Notification) AppendStanza(dst []byte, from, id string) []byte {
 		dst = append(dst, `<publish-options><x xmlns="jabber:x:data" type="submit">`...)
 		hasFormType := false
 		for _, f := range n.Options {
-			// The field must be hidden (XEP-0068), and an older parser of
-			// fpush insists on that (fpush issue 20). Stored forms can have
-			// faults that ParseRequest refuses.
-			if f.Var == enable.FormType {
-				if hasFormType || len(f.Values) == 0 {
-					continue
-				}
-				hasFormType, f.Type, f.Values = true, "hidden", f.Values[:1]
+			// FORM_TYPE must be hidden (XEP-0068), and an older parser of fpush
+			// insists on that (fpush issue 20). Stored forms can have faults
+			// that ParseRequest refuses.
+			if f.Var == enable.FormType && (hasFormType || len(f.Values) == 0) {
+				continue
+			} else if f.Var == enable.FormType {
+				hasFormType, f.Type, f.Values = true, "hidden", []string{strings.TrimSpace(f.Values[0])}
 			}
 			dst = append(dst, `<field`...)
 			if f.Var != "" {
@@ -252,9 +251,6 @@ func (n *Notification) AppendStanza(dst []byte, from, id string) []byte {
 			}
 			dst = append(dst, '>')
 			for _, v := range f.Values {
-				if f.Var == enable.FormType {
-					v = strings.TrimSpace(v)
-				}
 				dst = append(dst, `<value>`...)
 				dst = appendEscaped(dst, v)
 				dst = append(dst, `</value>`...)

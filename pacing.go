@@ -228,12 +228,7 @@ func (p *pacer) cannotWait() bool {
 // hasCall reports whether the waiting notification announces a call or the end
 // of a call.
 func (p *pacer) hasCall() bool {
-	for i := range p.waiting {
-		if b := &p.waiting[i]; b.latest[ClassUrgent] != 0 || b.callEnded && b.latest[ClassPlain] != 0 {
-			return true
-		}
-	}
-	return false
+	return p.waitingClass() == ClassUrgent || hasCallEnd(p.waiting)
 }
 
 // takeImportant removes the important stanzas from the waiting notification and
@@ -568,11 +563,13 @@ func (p *pacer) resetIfIdle() {
 
 // waitingClass returns the highest class of the waiting stanzas. If no stanza
 // is waiting, it returns ClassPlain.
-func (p *pacer) waitingClass() (class Class) {
-	for i := range p.waiting {
-		if c, ok := p.waiting[i].class(); ok {
-			class = max(class, c)
-		}
+func (p *pacer) waitingClass() Class { return highestClass(p.waiting) }
+
+// highestClass returns the highest class of the stanzas, or ClassPlain.
+func highestClass(batches []batch) (class Class) {
+	for i := range batches {
+		c, _ := batches[i].class()
+		class = max(class, c)
 	}
 	return class
 }
@@ -613,7 +610,7 @@ func (p *pacer) postpone(now time.Time, until instant, policy *Policy) {
 func (p *pacer) begin(now time.Time, interval time.Duration) {
 	p.flight, p.waiting = p.waiting, p.flight[:0]
 	p.inFlight, p.overtaken, p.queued, p.pressing, p.ignoreQuiet = true, false, false, false, false
-	p.lastClass, p.lastPublish = flightClass(p), toInstant(now)
+	p.lastClass, p.lastPublish = highestClass(p.flight), toInstant(now)
 	p.tries++
 	p.retryAt = 0
 	if interval > 0 {

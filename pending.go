@@ -129,12 +129,7 @@ func (b *batch) hasBetterText(o *batch) bool {
 
 // firstArrival returns the time at which the first stanza arrived. If b.since
 // is not set yet, firstArrival returns the same as the method earliest.
-func (b *batch) firstArrival() instant {
-	if b.since != 0 {
-		return b.since
-	}
-	return b.earliest()
-}
+func (b *batch) firstArrival() instant { return cmp.Or(b.since, b.earliest()) }
 
 // earliest returns the earliest time in b.latest.
 func (b *batch) earliest() instant {

@@ -53,7 +53,7 @@ func (a *Account) Begin(k Key, now time.Time, e *Effects) (Notification, bool) {
 	if p.flightAlerts() {
 		r.markAlertsSent(now)
 	}
-	n := Notification{Account: a.name, Key: r.Key, Options: r.Options, Wishes: r.Wishes,
+	n := Notification{Account: a.name, Key: r.Key, Class: p.lastClass, Options: r.Options, Wishes: r.Wishes,
 		Contact: a.policy.Contact, Unread: int(r.unread), Try: int(p.tries), standIn: a.policy.StandIn}
 	if !p.withoutText {
 		n.Carried = p.flightContent()
@@ -61,9 +61,6 @@ func (a *Account) Begin(k Key, now time.Time, e *Effects) (Notification, bool) {
 	var shown *batch
 	for i := range p.flight {
 		f := &p.flight[i]
-		if c, ok := f.class(); ok {
-			n.Class = max(n.Class, c)
-		}
 		n.Count += f.total()
 		if at := f.firstArrival().time(); n.Since.IsZero() || at.Before(n.Since) {
 			n.Since = at
@@ -287,16 +284,6 @@ func (p *pacer) flightAlerts() bool {
 	})
 }
 
-// flightClass returns the highest class of the stanzas in flight.
-func flightClass(p *pacer) (class Class) {
-	for i := range p.flight {
-		if c, ok := p.flight[i].class(); ok {
-			class = max(class, c)
-		}
-	}
-	return class
-}
-
 // blockWindow is the time after an error reply in which the error
 // policy-violation counts as a temporary block. At other times, this error
 // disables the registration.
@@ -317,7 +304,7 @@ func (a *Account) outcomeOf(r *registration, reply Reply, now time.Time) (Outcom
 	if r.silentOnSuccess() {
 		o = a.classifyPush2(r, reply, now)
 	}
-	class := flightClass(p)
+	class := highestClass(p.flight)
 	private := !p.withoutText && (a.policy.IncludeSender ||
 		a.policy.IncludeBody && class >= ClassImportant || p.flightContent() != nil)
 	standIn := !p.withoutText && a.policy.StandIn != "" && class >= ClassImportant
@@ -407,7 +394,7 @@ func (a *Account) countError(r *registration, o Outcome, reply Reply, now time.T
 // flightDrop returns a Drop for the notification in flight. It does not remove
 // the stanzas from r.notified, because they were sent.
 func (r *registration) flightDrop(reason Reason, detail string) Drop {
-	d := Drop{Key: r.Key, Class: flightClass(&r.pace), Reason: reason, Detail: detail}
+	d := Drop{Key: r.Key, Class: highestClass(r.pace.flight), Reason: reason, Detail: detail}
 	for i := range r.pace.flight {
 		d.Count += r.pace.flight[i].total()
 		d.Events = r.pace.flight[i].appendEvents(d.Events)

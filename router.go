@@ -7,7 +7,6 @@ import (
 	"encoding/xml"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -383,40 +382,14 @@ func (e *ReplyError) Error() string {
 // ReplyOf returns the Reply for an error of a Publisher. An error reply is a
 // *ReplyError, a stanza.Error or a *stanza.Error, possibly wrapped. A nil
 // pointer of these types stands for a reply of type result.
-func ReplyOf(err error) Reply {
-	reply, _ := replyAndText(err)
-	return reply
-}
+func ReplyOf(err error) Reply { return (*Notification)(nil).ReplyOf(err) }
 
 // ReplyOf does the same as the function ReplyOf for a publish of n, and also
-// sets Reply.Detail. It removes the publish options, the node, the sender and
-// the message from the text of an error reply.
+// sets Reply.Detail, unless n is nil. It removes the publish options, the node,
+// the sender and the message from the text of an error reply.
 func (n *Notification) ReplyOf(err error) Reply {
-	reply, text := replyAndText(err)
-	if reply.Missing {
-		reply.Detail = words.Cut(err.Error(), maxDetail)
-	} else if text != "" && n != nil {
-		secrets, texts := []string{n.Node, n.push2Client()}, []string{n.Sender}
-		for _, f := range n.Options {
-			if f.Var != enable.FormType {
-				secrets = append(secrets, f.Values...)
-			}
-		}
-		if n.Body != n.standIn {
-			texts = append(texts, n.Body)
-		}
-		reply.Detail = words.Redact(text, maxDetail, secrets, texts)
-	}
-	return reply
-}
-
-// maxDetail limits the length of Reply.Detail, in bytes.
-const maxDetail = 200
-
-// replyAndText implements ReplyOf. It also returns the text of an error reply.
-func replyAndText(err error) (reply Reply, text string) {
 	if isNoError(err) {
-		return Reply{}, ""
+		return Reply{}
 	}
 	e, _ := errors.AsType[*ReplyError](err)
 	s, _ := errors.AsType[*stanza.Error](err)
@@ -424,16 +397,32 @@ func replyAndText(err error) (reply Reply, text string) {
 		s = &value
 	}
 	if e == nil && s != nil {
-		e = &ReplyError{string(s.Type), string(s.Condition), s.Text["en"]}
-		for _, lang := range slices.Sorted(maps.Keys(s.Text)) {
-			e.Text = cmp.Or(e.Text, s.Text[lang])
+		e = &ReplyError{string(s.Type), string(s.Condition), cmp.Or(s.Text["en"], s.Text[""])}
+		for _, text := range s.Text { // any language is better than none
+			e.Text = cmp.Or(e.Text, text)
 		}
 	}
-	if e == nil {
-		return Reply{Missing: true}, ""
+	reply := Reply{Missing: true}
+	if e != nil {
+		reply = Reply{Type: cmp.Or(e.Type, "cancel"), Condition: e.Condition}
 	}
-	return Reply{Type: cmp.Or(e.Type, "cancel"), Condition: e.Condition}, e.Text
+	if n != nil && e == nil {
+		reply.Detail = words.Cut(err.Error(), maxDetail)
+	} else if n != nil && e.Text != "" {
+		secrets := []string{n.Node, n.push2Client()}
+		for _, f := range n.Options {
+			if f.Var != enable.FormType {
+				secrets = append(secrets, f.Values...)
+			}
+		}
+		message := []string{n.Sender, strings.TrimPrefix(n.Body, n.standIn)}
+		reply.Detail = words.Redact(e.Text, maxDetail, secrets, message)
+	}
+	return reply
 }
+
+// maxDetail limits the length of Reply.Detail, in bytes.
+const maxDetail = 200
 
 // isNoError reports whether err is nil, or consists only of nil pointers to
 // error replies.

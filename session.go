@@ -430,16 +430,13 @@ func (a *Account) rebind(r *registration, moved *session, e *Effects) {
 // bindEarlierSessions is called when the registrations have been read for the
 // first time. It binds the sessions that began before that.
 func (a *Account) bindEarlierSessions(now time.Time, e *Effects) {
-	if a.closedBeforeLoad != nil {
-		for _, s := range *a.closedBeforeLoad {
-			a.deviceLoggedIn(s, e)
-		}
-		a.closedBeforeLoad = nil
-	}
-	for _, s := range a.sessions {
+	for _, s := range slices.Concat(a.closedBeforeLoad, a.sessions) {
 		if s.openedBeforeLoad {
 			a.deviceLoggedIn(s, e)
 		}
+	}
+	a.closedBeforeLoad = nil
+	for _, s := range a.sessions {
 		if s.claim == nil {
 			if r := a.deviceRegistration(s); r != nil && s.bindOnLoad {
 				s.claim = &r.Key
@@ -507,8 +504,7 @@ func (a *Account) close(id string, now time.Time, e *Effects) bool {
 	s := a.sessions[i]
 	a.sessions = slices.Delete(a.sessions, i, i+1)
 	if s.openedBeforeLoad && s.device != "" {
-		a.closedBeforeLoad = cmp.Or(a.closedBeforeLoad, new([]*session))
-		*a.closedBeforeLoad = newest(append(*a.closedBeforeLoad, s), maxSessions)
+		a.closedBeforeLoad = newest(append(a.closedBeforeLoad, s), maxSessions)
 	}
 	a.lastSessionEnd = toInstant(now)
 	if a.lastRemembered != 0 {

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"regexp"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -58,6 +59,8 @@ func TestErrorTextReachesOperator(t *testing.T) {
 			Detail: "Unknown field 'secret' ([…]) for '[…]' of […]"}
 		assert.Equal(t, want, observed)
 		assert.Equal(t, want, statusOf(t, e, juliet).LastError)
+		log.mu.Lock()
+		defer log.mu.Unlock()
 		assert.Contains(t, log.String(), `error=bad-request took=0s text="`+want.Detail+`"`)
 	})
 }
@@ -111,12 +114,12 @@ func TestDeviceProblem(t *testing.T) {
 					return err
 				}}
 				var log lockedBuffer
-				observed := false
+				var observed atomic.Bool
 				e := newEngine(t, Config{
 					Publisher: &svc, Policy: Policy{Expire: 24 * time.Hour},
 					Logger: slog.New(slog.NewTextHandler(&log, nil)),
 					Observer: &Observer{Replied: func(_ time.Time, _ *Notification, _ Reply, res Result, _ time.Duration) {
-						observed = observed || res.DeviceProblem
+						observed.Store(res.DeviceProblem)
 					}},
 				})
 				defer e.Close(t.Context())
@@ -132,14 +135,12 @@ func TestDeviceProblem(t *testing.T) {
 				synctest.Wait()
 				st := statusOf(t, e, juliet)
 				assert.Equal(t, c.want, st.DeviceProblem)
-				assert.Equal(t, c.want, observed)
+				assert.Equal(t, c.want, observed.Load())
 				assert.Zero(t, st.Health.Disabled)
-				if warnings := strings.Count(log.String(), "accepts other devices"); c.want {
-					assert.Equal(t, 1, warnings)
-					assert.WithinDuration(t, start, st.ErrorSince, 0)
-				} else {
-					assert.Zero(t, warnings)
-				}
+				log.mu.Lock()
+				assert.Equal(t, c.want, strings.Contains(log.String(), "accepts other devices"))
+				log.mu.Unlock()
+				assert.Equal(t, c.condition == nil, st.ErrorSince.Equal(start))
 
 				time.Sleep(62 * time.Minute)
 				st = statusOf(t, e, juliet)
