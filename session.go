@@ -277,6 +277,9 @@ func (r *Registration) isOfDevice(device string) bool {
 // The proof is that r is enabled again after another node of its push service
 // was. A single device that has moved to a new node does not return to the old.
 func (r *Registration) markShared(before []Registration, resource uint32) bool {
+	if r.isShared() { // the Account has already found it
+		return false
+	}
 	i := slices.IndexFunc(before, func(o Registration) bool { return o.Key == r.Key && o.isOfDevice(r.Client) })
 	shared := slices.ContainsFunc(before, func(o Registration) bool {
 		return o.Service == r.Service && o.Node != r.Node && o.isOfDevice(r.Client) &&
