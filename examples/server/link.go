@@ -56,7 +56,7 @@ func (s *Server) isRemote(domain string) bool {
 		s.component(domain) == nil && s.cluster.findNode(hasComponent(domain)) == ""
 }
 
-// Publish implements push.Publisher. It chooses between the link and the Router.
+// Publish implements push.Publisher. It chooses the link or the Router.
 func (p *pushHost) Publish(ctx context.Context, n *push.Notification) error {
 	if to, err := p.srv.addresses.parse(n.Service); err == nil && p.srv.isRemote(to.Domainpart()) {
 		return p.srv.link.Publish(ctx, n)

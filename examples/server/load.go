@@ -8,11 +8,11 @@ import (
 	"net"
 	"os"
 	"os/exec"
-	"runtime/debug"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/xmpp-push/push/examples/server/internal/peer"
@@ -26,9 +26,6 @@ import (
 // lower rate. This server and Prosody are also measured with storage that
 // survives a crash.
 func load(ctx context.Context, w io.Writer, o *options) error {
-	// The clients share the processors with the server, so they save time at the
-	// cost of memory.
-	defer debug.SetGCPercent(debug.SetGCPercent(400))
 	l := &loadScript{clients: o.loadClients, messages: o.loadMessages, rate: o.loadRate, seconds: o.loadSeconds, w: w}
 	fmt.Fprintf(w, loadLegend, l.clients, loadInFlight, l.messages, l.rate, l.seconds)
 	fmt.Fprintf(w, "%-28s %-10s %8s %9s %9s %9s %9s %9s %9s %8s\n", "server", "phase", "messages",
@@ -110,10 +107,11 @@ const (
 // loadScript measures servers.
 type loadScript struct {
 	w                 io.Writer
-	clients, messages int    // see the flags -load-clients and -load-messages
-	rate, seconds     int    // see the flags -load-rate and -load-seconds
-	c2s, component    string // addresses of the measured server
-	pid               int    // process ID of the measured server
+	clients, messages int                   // see the flags -load-clients and -load-messages
+	rate, seconds     int                   // see the flags -load-rate and -load-seconds
+	c2s, component    string                // addresses of the measured server
+	pid               int                   // process ID of the measured server
+	meter             atomic.Pointer[meter] // of the current phase
 }
 
 // measureOurs measures this server, with the given flags.
@@ -201,7 +199,11 @@ func (l *loadScript) run(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	service, err := peer.ConnectService(conn, loadDomain, loadSecret)
+	service, err := peer.ConnectSink(conn, loadDomain, loadSecret, func(node string) {
+		if m := l.meter.Load(); m != nil {
+			m.published(node)
+		}
+	})
 	if err != nil {
 		return err
 	}
@@ -231,7 +233,7 @@ func (l *loadScript) run(ctx context.Context, name string) error {
 		if p.messages == 0 {
 			continue
 		}
-		if err := l.measure(ctx, name, p, service, senders); err != nil {
+		if err := l.measure(ctx, name, p, senders); err != nil {
 			return err
 		}
 	}
@@ -247,13 +249,11 @@ type phase struct {
 	rate     int    // messages per second, or 0 for the maximum rate
 }
 
-func (l *loadScript) measure(
-	ctx context.Context, name string, p phase, service *peer.PushService, senders []*peer.Client,
-) error {
+func (l *loadScript) measure(ctx context.Context, name string, p phase, senders []*peer.Client) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
 	m := newMeter(p.prefix, l.clients, p.inFlight)
-	service.Answer(m.published)
+	l.meter.Store(m)
 	cpu, _ := usage(l.pid)
 	own, _ := usage(os.Getpid())
 	began := time.Now()
@@ -384,19 +384,18 @@ func (m *meter) next(ctx context.Context, due time.Time) (string, error) {
 	return user, nil
 }
 
-// published records a publish, and answers it with success.
-func (m *meter) published(p peer.Publish) (errorType, condition string) {
+// published records a publish for a client.
+func (m *meter) published(node string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.publishes++
-	if at, ok := m.sentAt[p.Node]; ok {
-		delete(m.sentAt, p.Node)
-		m.latencies = append(m.latencies, p.At.Sub(at))
-		m.lastPublish = p.At
+	if at, ok := m.sentAt[node]; ok {
+		delete(m.sentAt, node)
+		m.lastPublish = time.Now()
+		m.latencies = append(m.latencies, m.lastPublish.Sub(at))
 		<-m.slots
-		m.idle <- p.Node
+		m.idle <- node
 	}
-	return "", ""
 }
 
 // finish waits until the publishes of all messages have arrived, and then a

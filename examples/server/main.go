@@ -48,6 +48,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"runtime"
 	"runtime/debug"
 	"strings"
 	"sync"
@@ -562,6 +563,11 @@ func serve(ctx context.Context, o *options, stdout io.Writer) error {
 	// within 200 MB only if the heap has less room to grow.
 	if o.Data == "" && os.Getenv("GOGC") == "" {
 		defer debug.SetGCPercent(debug.SetGCPercent(50))
+	} else {
+		// The collector counts this untouched memory as live, so it runs less
+		// often while the heap is small. A higher GOGC would multiply a large
+		// heap too.
+		defer runtime.KeepAlive(make([]byte, 32<<20))
 	}
 	s, err := NewServer(o.Config)
 	if err != nil {

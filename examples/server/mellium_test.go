@@ -16,6 +16,7 @@ import (
 	"mellium.im/xmpp/form"
 	"mellium.im/xmpp/history"
 	"mellium.im/xmpp/jid"
+	"mellium.im/xmpp/ping"
 	"mellium.im/xmpp/stanza"
 
 	"github.com/xmpp-push/push"
@@ -122,6 +123,11 @@ func TestMellium(t *testing.T) {
 	}
 	if got := <-juliet.bodies; got != "online" {
 		t.Fatalf("received %q", got)
+	}
+	// Without stream management, only a later stanza shows that a message has
+	// arrived.
+	if err := ping.Send(ctx, juliet.Session, jid.MustParse("localhost")); err != nil {
+		t.Fatal(err)
 	}
 	juliet.Conn().Close()
 	// Without stream management, a message is lost if it is sent before the

@@ -259,7 +259,8 @@ func TestRoomNickname(t *testing.T) {
 		seat("juliet_", false)
 		say("juliet_")
 		say("juliet", "phone alert")
-		seat("capulet", false) // the room assigns another nickname
+		seat("juliet_", true) // the room assigns another nickname (XEP-0045 §7.6)
+		seat("capulet", false)
 		say("capulet")
 		say("juliet_", "phone alert")
 		seat("capulet", true)

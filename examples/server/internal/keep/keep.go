@@ -41,7 +41,7 @@ var ErrClosed = errors.New("keep: closed")
 const (
 	manyWrites = 8
 	batchDelay = 2 * time.Millisecond
-	idleDelay  = 20 * time.Millisecond
+	idleDelay  = 100 * time.Millisecond
 )
 
 // retryAfter is the delay after a failed commit. The usual cause is a full

@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"bytes"
 	"context"
 	"crypto/sha1"
 	"encoding/hex"
@@ -265,4 +266,33 @@ func ConnectComponent(conn net.Conn, domain, secret string, got func(*element.El
 			got(e)
 		}
 	})
+}
+
+// ConnectSink connects a push service that accepts each publish, and calls got
+// with its node. It reads as little XML as it can, because it shares the
+// processors with the server that it measures.
+func ConnectSink(conn net.Conn, domain, secret string, got func(node string)) (*PushService, error) {
+	return connect(conn, domain, secret, func(s *PushService) {
+		defer close(s.readEnded)
+		var input, answers []byte
+		chunk := make([]byte, 64<<10)
+		for n, err := conn.Read(chunk); err == nil; n, err = conn.Read(chunk) {
+			iqs := bytes.Split(append(input, chunk[:n]...), []byte("</iq>"))
+			for _, iq := range iqs[:len(iqs)-1] {
+				answers = element.New("", "iq", "type", "result", "id", attr(iq, "<iq", "id"),
+					"from", domain, "to", attr(iq, "<iq", "from")).Append(answers)
+				got(attr(iq, "<publish ", "node"))
+			}
+			_, _ = conn.Write(answers)
+			input, answers = iqs[len(iqs)-1], answers[:0]
+		}
+	})
+}
+
+// attr returns the first attribute with a name after the beginning of a tag.
+// The value must not contain quotes or references.
+func attr(xml []byte, tag, name string) string {
+	_, rest, _ := bytes.Cut(xml[max(0, bytes.Index(xml, []byte(tag))):], []byte(" "+name+"="))
+	value := bytes.TrimLeft(rest, `"'`)
+	return string(value[:max(0, bytes.IndexAny(value, `"'`))])
 }
