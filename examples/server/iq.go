@@ -136,7 +136,7 @@ func (s *Server) answer(st *element.Element) *element.Element {
 		items := element.New(nsDiscoItems, "query")
 		if st.Get("to") == s.domain && payload.Get("node") == "" {
 			// Siskin looks for uploads only here (HttpFileUploadModule.swift).
-			// If the item is the domain itself, profanity 0.13 cannot use OMEMO.
+			// With the domain as an item, profanity 0.13 cannot use OMEMO.
 			if s.uploads != "" {
 				items.Add(element.New(nsDiscoItems, "item", "jid", s.domain+"/upload"))
 			}

@@ -51,12 +51,12 @@ type Config struct {
 	Data     string
 	Observer *push.Observer
 	Logger   *slog.Logger
-	// Certificate contains the files for UseTLS. If nil, NewServer does not call
-	// that method.
+	// Certificate contains the files for UseTLS. If nil, NewServer does not
+	// call that method.
 	Certificate []string
 	// S2S is the address for the servers of push services on other domains; see
-	// link.go. It requires Certificate. If empty, the server does not connect to
-	// other domains.
+	// link.go. It requires Certificate. If empty, the server does not connect
+	// to other domains.
 	S2S string
 	// Link contains further settings for these connections.
 	Link pushlink.Config
