@@ -80,8 +80,8 @@ type drawnPeriod struct {
 	end time.Time
 }
 
-// periods returns the periods of s on the axis, oldest first. They are the short
-// ones if those cover the axis.
+// periods returns the periods of s on the axis, oldest first. They are the
+// short ones if those cover the axis.
 func (a *axis) periods(s *series) (all []drawnPeriod) {
 	r, length := &s.ring, periodTime
 	if a.Till.Sub(a.From) < (periodCount-1)*fineTime {

@@ -61,8 +61,8 @@ func groups(ds []deviceView, strips map[push.Key]*strip) (gs []deviceGroup) {
 	return gs
 }
 
-// maxColumns limits the device columns of the table of messages. If the messages
-// of a page concern more devices, the table has no device columns.
+// maxColumns limits the device columns of the table of messages. If the
+// messages of a page concern more devices, the table has no device columns.
 const maxColumns = 5
 
 // headlines sets the headlines: one for each device with trouble, or one for

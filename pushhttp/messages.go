@@ -48,8 +48,8 @@ type delivery struct {
 	publishes []*line // the notifications that were sent to the push service
 	publish   *line   // the latest of publishes
 	lost      *line   // the change that removed or disabled the device before it was notified
-	// pending is the verdict whose notification is neither accepted nor dropped,
-	// or nil.
+	// pending is the verdict whose notification is neither accepted nor
+	// dropped, or nil.
 	pending *line
 	// withdrawn is the number of the latest event that may have made the
 	// notification needless. here is set if it came from the device itself.
@@ -216,7 +216,7 @@ func informative(r push.Reason) bool {
 // there are many. Its count shows how many messages are missing or in excess.
 func (c *collector) settle(l *line) {
 	listed := func(f *delivery) bool { return slices.Contains(l.events, f.pending.number) }
-	missing := l.count
+	missing, taken := l.count, int32(0)
 	for _, f := range c.pending[l.key] {
 		if listed(f) && f.of.kind != "wake-up" {
 			missing--
@@ -228,10 +228,11 @@ func (c *collector) settle(l *line) {
 			continue
 		case !listed(f) && f.of.kind != "wake-up":
 			missing--
-		case missing < 0 && f.pending.count > 1 && !f.fits(l):
+		case missing < 0 && f.pending.count > 1 && (taken >= l.count || !f.fits(l)):
 			missing++
 			continue
 		}
+		taken++
 		if !f.publish.accepted() && (l.reason != push.ReasonRejected || f.publish == nil) {
 			if f.last = l; l.sent() {
 				f.publish, f.publishes = l, append(f.publishes, l)

@@ -67,8 +67,8 @@ func (p *Handler) picture(v *overviewPage, waiting []waiter, off *givenUp) {
 }
 
 // waiting draws the number of late notifications. The History counts a
-// notification only when its wait is over, so this method adds the notifications that
-// still wait.
+// notification only when its wait is over, so this method adds the
+// notifications that still wait.
 func (pic *picture) waiting(h *History, waiting []waiter) pictureRow {
 	r := pictureRow{Name: "Waiting", Kind: "steps", Figure: phrase("nobody")}
 	if n := countUsers(waiting); n > 0 {

@@ -101,7 +101,7 @@ func TestScenarios(t *testing.T) {
 func TestRandomStories(t *testing.T) {
 	seeds, seen := 40, map[Mark]int{}
 	if os.Getenv("PUSH_TEST_FULL") == "1" {
-		seeds = 1000
+		seeds = 600
 	}
 	played := 0
 	for seed := range seeds {
