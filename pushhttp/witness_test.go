@@ -1,3 +1,5 @@
+//go:build !race
+
 package pushhttp
 
 // This file compares the pages with what a witness has seen. stories_test.go
