@@ -137,6 +137,12 @@ func (s *Session) checkMissed(now time.Duration) {
 	s.reportMissed(stanzas)
 }
 
+// forgetNotified is called when the session is resumed. It removes the messages
+// that the Engine has notified the device of. They could now notify again.
+func (s *Session) forgetNotified(now time.Duration) {
+	s.missed = slices.DeleteFunc(s.missed, func(o missed) bool { return o.asleep && !o.message.isFresh(now) })
+}
+
 // takeMissed is called when the connection ends. It returns the messages that
 // the device must now be notified of.
 func (s *Session) takeMissed() (stanzas []push.Stanza) {

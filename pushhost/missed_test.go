@@ -103,3 +103,15 @@ func TestWithoutStreamManagement(t *testing.T) {
 		})
 	}
 }
+
+// A sleeping session without presence gets no copy.
+func TestResumedRightAfterTheNotification(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		s.Disconnected()
+		w.chat("1")
+		time.Sleep(2500 * time.Millisecond)
+		s.Resumed(0)
+		w.want("phone")
+	})
+}

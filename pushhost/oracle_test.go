@@ -192,7 +192,7 @@ func (o *oracle) restarted(killed, archive bool) {
 			if killed && (!f.queued || f.untilEnd || f.reasons != nil && o.now()-slices.Max(f.reasons) < time.Second) {
 				o.waive(f)
 			}
-			if f.queued && !f.arrived && (m.mayRepeat || o.isLost(m)) {
+			if f.queued && (m.mayRepeat || !f.arrived && o.isLost(m)) {
 				f.reasons = append(f.reasons, o.now())
 			}
 		}

@@ -431,6 +431,7 @@ func (s *Session) Resumed(h uint32) {
 // received stanzas. account.mu must be held.
 func (s *Session) reconnect(h uint32) {
 	s.disconnected, s.restored = false, false
+	s.forgetNotified(s.account.host.now())
 	s.account.raise(push.HibernationEnd{Session: s.id})
 	s.acknowledge(h)
 	s.asked, s.deadline = false, 0
