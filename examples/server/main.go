@@ -567,7 +567,7 @@ func serve(ctx context.Context, o *options, stdout io.Writer) error {
 		// The collector counts this untouched memory as live, so it runs less
 		// often while the heap is small. A higher GOGC would multiply a large
 		// heap too.
-		defer runtime.KeepAlive(make([]byte, 32<<20))
+		defer runtime.KeepAlive(make([]byte, 16<<20))
 	}
 	s, err := NewServer(o.Config)
 	if err != nil {

@@ -278,6 +278,9 @@ func Escape(dst []byte, s string) []byte { return escape(dst, s, true) }
 // In a value, line ends and tabs must be written as references (XML 1.0
 // §3.3.3).
 func escape(dst []byte, s string, value bool) []byte {
+	if escapedLen(s) == len(s) { // the usual case
+		return append(dst, s...)
+	}
 	for i := range len(s) {
 		switch c := s[i]; c {
 		case '&':

@@ -28,7 +28,7 @@ import (
 // arguments have more than maxBacklogBytes. These limits keep each transaction
 // short, because every write has to wait for the transaction before it.
 const (
-	maxBacklog      = 1000
+	maxBacklog      = 4000
 	maxBacklogBytes = 1 << 20
 )
 
