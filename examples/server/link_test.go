@@ -294,9 +294,10 @@ func TestLinkInCluster(t *testing.T) {
 		<-ready
 	}
 	require.NotContains(t, nodes, (*process)(nil))
-	romeo := l.login(nodes[1], "romeo")
 	for i, user := range users {
-		node := l.register(nodes[(i+1)%3], user)
+		// On another node, the message could overtake the end of the session.
+		p := nodes[(i+1)%3]
+		romeo, node := l.login(p, "romeo"), l.register(p, user)
 		l.ring(romeo, user, node)
 		l.ring(romeo, user, node) // waits for the reply to the first
 	}
