@@ -109,6 +109,7 @@ func (c *collector) addEvent(l *line) {
 				m.withdraw(l, c.sessions[e.Session.ID])
 			}
 		}
+	default:
 	}
 	for i := range q {
 		st := &q[i]
