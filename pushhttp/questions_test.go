@@ -143,7 +143,7 @@ func TestClicksToAnswers(t *testing.T) {
 			{"Juliet says her phone did not ring at 14:02", 2, func(o *operator) { o.lookUp("juliet@example.com 14:02").row("14:02") },
 				[]string{"The push service says that phone is gone (cancel/item-not-found). So this server disabled the device at 14:02:00.", "Ask the user to open the app. This switches notifications on again."}},
 			{"What became of the message with this ID?", 1, func(o *operator) { o.lookUp("m-live") },
-				[]string{"tablet was connected. This server sent it the message on its own connection", "This server had disabled phone"}},
+				[]string{"tablet is connected: it gets the message on its own connection", "This server had disabled phone"}},
 			{"Why was nobody notified of Romeo's message?", 2, func(o *operator) { o.lookUp("Romeo@EXAMPLE.com/balcony").click("message") },
 				[]string{"Nobody was notified, because no device of this user had notifications switched on.", "The app on phone switched notifications off at "}},
 			{"Is it only she, or everybody?", 0, func(*operator) {}, []string{"7 users are waiting for 2 push services, the first since 15:05", "down.example has not answered since 15:11", "refusing.example has refused everything since 15:05"}},

@@ -139,7 +139,7 @@ var reasonWords = map[push.Reason]word{
 	push.ReasonNewerSession:   {MarkUnaware, "This was about an old connection of {device}. The device has a newer one.", noneNow},
 	push.ReasonReplaced:       {MarkUnaware, "The app on {device} has got a new device token. This was the old one.", noneNow},
 	push.ReasonNothing:        {MarkUnaware, "{device} had confirmed all messages, so it needs no notification.", noneNow},
-	push.ReasonLive: {MarkShown, "{device} was connected. This server sent it the message on its own connection, so it needed no notification.",
+	push.ReasonLive: {MarkShown, "{device} is connected: it gets the message on its own connection and needs no notification.",
 		"If the device showed nothing, its app may have chosen not to show the message. If the phone had stopped the app, a notification usually follows within a minute."},
 	push.ReasonHibernated: {MarkUnaware, "{device} was asleep, so this server kept the message for its connection. The history has no notification for it.", noneNow},
 	push.ReasonOwn:        {MarkOwn, "The user sent this message, so no device gets a notification.", noneNow},

@@ -370,7 +370,7 @@ func TestBrowser(t *testing.T) {
 		s.see("its push service no longer accepted notifications (item-not-found)")
 		s.do(click(`.message:last-child .what a`))
 		s.see("The push service accepted the notification for")
-		s.see("sent it the message on its own connection")
+		s.see("it gets the message on its own connection")
 		s.do(chromedp.EmulateViewport(920, 560))
 		s.shot("story")
 		assert.NotContains(t, s.text(), "It is the east")
