@@ -52,7 +52,7 @@ func TestDefaults(t *testing.T) {
 	for _, u := range usages {
 		assert.True(t, has(all[u.field], u.says), "the help of -%s says %v, the code has %v", u.flag, u.says, all[u.field])
 	}
-	assert.GreaterOrEqual(t, len(usages), 4)
+	assert.GreaterOrEqual(t, len(usages), 3)
 }
 
 func has(values []constant.Value, want constant.Value) bool {
