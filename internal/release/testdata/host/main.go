@@ -45,6 +45,9 @@ const juliet = "juliet@example.com"
 // answers is how many publishes were answered.
 var answers atomic.Int32
 
+// inCluster is set when the node takes its turn.
+var inCluster atomic.Bool
+
 // abilities is what a host may have besides.
 type abilities struct{ advised atomic.Int32 }
 
@@ -85,7 +88,8 @@ func main() {
 		_, id, _ := strings.Cut(string(iq), ` id="`)
 		id, _, _ = strings.Cut(id, `"`)
 		reply := `<iq type="result" from="` + to + `" to="example.com" id="` + id + `"/>`
-		if answers.Load() == 2 {
+		// A device that is gone stays gone, also for the try after its login.
+		if answers.Load() >= 2 && !inCluster.Load() {
 			reply = `<iq type="error" from="` + to + `" to="example.com" id="` + id + `"><error type="cancel"><item-not-found xmlns="urn:ietf:params:xml:ns:xmpp-stanzas"/></error></iq>`
 		}
 		go func() {
@@ -120,9 +124,16 @@ func main() {
 	mux.New("", mellium.HandleRequests(mellium.RequestHandler{Engine: engine, Session: func(stanza.IQ) (push.SessionID, bool) { return push.SessionID{}, false }}),
 		mellium.HandleAffiliations(mellium.AffiliationHandler{Engine: engine}))
 
-	for _, h := range []push.EventHandler{engine, node} {
-		live(ctx, h)
+	live(ctx, engine)
+	for range 500 {
+		time.Sleep(10 * time.Millisecond)
+		if must(store.Count(ctx)).Disabled > 0 {
+			break
+		}
 	}
+	time.Sleep(200 * time.Millisecond) // the last try
+	inCluster.Store(true)
+	live(ctx, node)
 	if a.advised.Load() == 0 {
 		panic("no advice on a resumption")
 	}
