@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/configtest"
+	"github.com/xmpp-push/push/internal/test/configtest"
 	"github.com/xmpp-push/push/pushhttp"
 )
 

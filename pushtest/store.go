@@ -19,7 +19,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/regtest"
+	"github.com/xmpp-push/push/internal/test/regtest"
 	"github.com/xmpp-push/push/wishes"
 )
 

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/regtest"
+	"github.com/xmpp-push/push/internal/test/regtest"
 	"github.com/xmpp-push/push/trace"
 )
 

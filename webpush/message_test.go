@@ -19,7 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/webpush/device"
+	"github.com/xmpp-push/push/internal/test/device"
 	"github.com/xmpp-push/push/webpush"
 )
 

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/xmpp-push/push/internal/webpush/device"
+	"github.com/xmpp-push/push/internal/test/device"
 	"github.com/xmpp-push/push/webpush"
 )
 

@@ -31,8 +31,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/configtest"
-	"github.com/xmpp-push/push/internal/webpush/device"
+	"github.com/xmpp-push/push/internal/test/configtest"
+	"github.com/xmpp-push/push/internal/test/device"
 	"github.com/xmpp-push/push/webpush"
 )
 

@@ -9,7 +9,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/configtest"
+	"github.com/xmpp-push/push/internal/test/configtest"
 )
 
 // asked implements hooks that a cluster does not use.

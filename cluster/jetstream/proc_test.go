@@ -28,7 +28,7 @@ import (
 	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
-	"github.com/xmpp-push/push/internal/freeport"
+	"github.com/xmpp-push/push/internal/test/freeport"
 )
 
 // This file starts processes, each with an embedded server and a node. The test

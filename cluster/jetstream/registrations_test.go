@@ -13,7 +13,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
-	"github.com/xmpp-push/push/internal/regtest"
+	"github.com/xmpp-push/push/internal/test/regtest"
 )
 
 // TestAnnounceRegistrationsTogether lets many phones enable push at once, while

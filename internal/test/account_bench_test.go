@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	. "github.com/xmpp-push/push"
-	random "github.com/xmpp-push/push/internal/prosody"
+	random "github.com/xmpp-push/push/internal/test/prosody"
 	"github.com/xmpp-push/push/trace"
 	"github.com/xmpp-push/push/wishes"
 )

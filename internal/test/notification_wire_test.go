@@ -26,7 +26,7 @@ import (
 	"mellium.im/xmpp/stanza"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/freeport"
+	"github.com/xmpp-push/push/internal/test/freeport"
 	"github.com/xmpp-push/push/mellium"
 )
 

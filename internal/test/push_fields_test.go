@@ -10,7 +10,7 @@ import (
 	"time"
 
 	. "github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/configtest"
+	"github.com/xmpp-push/push/internal/test/configtest"
 )
 
 // unhurried is a host whose functions take a moment.

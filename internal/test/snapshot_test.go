@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/regtest"
+	"github.com/xmpp-push/push/internal/test/regtest"
 )
 
 // eventful returns an account whose snapshot contains all kinds of data.

@@ -12,7 +12,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/configtest"
+	"github.com/xmpp-push/push/internal/test/configtest"
 	"github.com/xmpp-push/push/metrics/internal/watchtest"
 )
 

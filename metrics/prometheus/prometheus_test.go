@@ -22,7 +22,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/freeport"
+	"github.com/xmpp-push/push/internal/test/freeport"
 )
 
 // TestPrometheus starts Prometheus with the rules in alerts.yml, and checks

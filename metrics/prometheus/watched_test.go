@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/configtest"
+	"github.com/xmpp-push/push/internal/test/configtest"
 	"github.com/xmpp-push/push/metrics/internal/watchtest"
 )
 

@@ -23,7 +23,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/xmpp-push/push/internal/webpush/device"
+	"github.com/xmpp-push/push/internal/test/device"
 )
 
 // vendor takes the place of the push service that a browser's vendor runs.

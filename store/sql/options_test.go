@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/xmpp-push/push/internal/configtest"
+	"github.com/xmpp-push/push/internal/test/configtest"
 	"github.com/xmpp-push/push/store/sql"
 	"github.com/xmpp-push/push/store/sql/postgres"
 	"github.com/xmpp-push/push/store/sql/sqlite"

@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/xmpp-push/push/internal/freeport"
+	"github.com/xmpp-push/push/internal/test/freeport"
 )
 
 // link forwards connections to an address until it is cut.

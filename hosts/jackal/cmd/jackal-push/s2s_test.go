@@ -19,7 +19,7 @@ import (
 	"github.com/xmpp-push/push"
 	"golang.org/x/net/dns/dnsmessage"
 
-	"github.com/xmpp-push/push/internal/freeport"
+	"github.com/xmpp-push/push/internal/test/freeport"
 )
 
 // srv is a DNS server that only returns the ports of XMPP servers.

@@ -41,7 +41,7 @@ import (
 	"github.com/xmpp-push/push/trace"
 	"google.golang.org/grpc"
 
-	"github.com/xmpp-push/push/internal/freeport"
+	"github.com/xmpp-push/push/internal/test/freeport"
 )
 
 const (

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/regtest"
+	"github.com/xmpp-push/push/internal/test/regtest"
 	"github.com/xmpp-push/push/store/sql"
 	"github.com/xmpp-push/push/store/sql/internal/pgtest"
 	"github.com/xmpp-push/push/store/sql/postgres"

@@ -301,7 +301,7 @@ func (d *dispute) wasSooner() bool {
 // TestExplanations checks that each explanation names a rule or a heading of
 // docs/rules.md.
 func TestExplanations(t *testing.T) {
-	text, err := os.ReadFile("../../docs/rules.md")
+	text, err := os.ReadFile("../../../docs/rules.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -26,7 +26,7 @@ type scenario struct {
 }
 
 func readVectors(t *testing.T) (list []*scenario) {
-	text, err := os.ReadFile("../../examples/vectors/vectors.jsonl")
+	text, err := os.ReadFile("../../../examples/vectors/vectors.jsonl")
 	if err != nil {
 		t.Fatal(err)
 	}

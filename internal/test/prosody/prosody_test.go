@@ -138,7 +138,7 @@ func optionsFor(seed uint64) Options {
 // server.
 func TestRecording(t *testing.T) {
 	needProsody(t)
-	trace, err := os.ReadFile("../../trace/testdata/prosody-0.12.3.jsonl")
+	trace, err := os.ReadFile("../../../trace/testdata/prosody-0.12.3.jsonl")
 	if err != nil {
 		t.Fatal(err)
 	}
