@@ -7,9 +7,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/xmpp-push/push/internal/backlog"
 	"github.com/xmpp-push/push/internal/hostcall"
 	"github.com/xmpp-push/push/internal/names"
-	"github.com/xmpp-push/push/internal/shortcut"
 )
 
 // This file leads an event from Engine.Handle to its account. Events that
@@ -51,21 +51,6 @@ func (e *Engine) Handle(ctx context.Context, ev Event) (Decision, error) {
 // HandleTo does the same as Handle, but writes the Decision to d. The caller
 // can reuse d to save allocations. d may be nil.
 func (e *Engine) HandleTo(ctx context.Context, ev Event, d *Decision) error {
-	return e.handleTo(ctx, ev, d, patience{})
-}
-
-// patience says how long an event may wait for the host's code. With the zero
-// value, only Config.HookTimeout limits each call.
-type patience struct {
-	// none is set if the event must not wait at all.
-	none bool
-	// since is set for an event that has waited behind others. It is the time
-	// at which the event happened.
-	since time.Time
-}
-
-// handleTo implements HandleTo.
-func (e *Engine) handleTo(ctx context.Context, ev Event, d *Decision, p patience) error {
 	if !e.ensureStarted() {
 		return errNotCreated
 	}
@@ -80,10 +65,10 @@ func (e *Engine) handleTo(ctx context.Context, ev Event, d *Decision, p patience
 		defer decisionPool.Put(d)
 	}
 	if e.strict == nil {
-		return e.handle(ctx, ev, d, p)
+		return e.handle(ctx, ev, d)
 	}
 	began := time.Now()
-	if err := e.handle(ctx, ev, d, p); err != nil {
+	if err := e.handle(ctx, ev, d); err != nil {
 		return err
 	}
 	return e.checkStrictly(copyEvent(ev, nil), d, began)
@@ -108,7 +93,7 @@ func (e *Engine) handleTo(ctx context.Context, ev Event, d *Decision, p patience
 
 // handle does the same as HandleTo, but without the checks of Config.Strict. d
 // must not be nil.
-func (e *Engine) handle(ctx context.Context, ev Event, d *Decision, p patience) error {
+func (e *Engine) handle(ctx context.Context, ev Event, d *Decision) error {
 	subject, n := subjectAndNeeds(ev)
 	name := subject.Account
 	d.reset(name)
@@ -124,7 +109,7 @@ func (e *Engine) handle(ctx context.Context, ev Event, d *Decision, p patience) 
 		// This is the usual case: the account has not enabled push.
 		return nil
 	}
-	en, err := e.lockOrDefer(ctx, s, name, ev, n, &cached, d, p)
+	en, err := e.lockOrDefer(ctx, s, name, ev, n, &cached, d)
 	if en == nil {
 		return err // nil if ev was deferred
 	}
@@ -132,11 +117,8 @@ func (e *Engine) handle(ctx context.Context, ev Event, d *Decision, p patience) 
 		return e.changeRegistrations(ctx, s, en, ev, d)
 	}
 	var f Facts
-	if p.none {
-		if en.callbacks.isBusy() || n&e.hookNeeds != 0 && e.needsHooks(en, ev, n) {
-			return e.unlockUndecided(s, en, shortcut.ErrWouldWait)
-		}
-	} else if n&e.hookNeeds != 0 && !e.callDecisionHooks(s, en, ev, &f, p.since) {
+	since := backlog.Since(ctx)
+	if n&e.hookNeeds != 0 && !e.callDecisionHooks(s, en, ev, &f, since) {
 		s.mu.Unlock()
 		return ErrClosed
 	}
@@ -148,7 +130,7 @@ func (e *Engine) handle(ctx context.Context, ev Event, d *Decision, p patience) 
 		e.unlockAndDispatch(s, en, now, keys)
 		return nil
 	}
-	callbacks := e.reserveCallbacks(s, en, now, !p.none && !e.isFarBehind(p.since))
+	callbacks := e.reserveCallbacks(s, en, now, !e.isFarBehind(since))
 	e.unlockAndDispatch(s, en, now, keys)
 	e.finishCallbacks(callbacks)
 	return nil
@@ -210,7 +192,7 @@ func (e *Engine) decideUntracked(s *shard, subject SessionID, ev Event, d *Decis
 // calls deferEvent instead. It then returns nil and the error of deferEvent.
 // s.mu is only locked if lockOrDefer returns an account.
 func (e *Engine) lockOrDefer(ctx context.Context, s *shard, name string, ev Event, n needs,
-	cached *cacheResult, d *Decision, p patience) (*entry, error) {
+	cached *cacheResult, d *Decision) (*entry, error) {
 	if n&changesStore != 0 && e.storeStats.activeQueues.Load() >= maxStoreQueues {
 		d.Reason = ReasonStore
 		return nil, fmt.Errorf("%w: too many accounts wait for it", ErrStore)
@@ -236,9 +218,6 @@ func (e *Engine) lockOrDefer(ctx context.Context, s *shard, name string, ev Even
 		e.loadRegistrations(en, cached.registrations)
 	}
 	if n&changesStore == 0 && !en.canDecide(n) {
-		if p.none {
-			return nil, e.unlockUndecided(s, en, shortcut.ErrWouldWait)
-		}
 		return nil, e.deferEvent(contextOrBackground(ctx), s, en, ev, n, d)
 	}
 	return en, nil

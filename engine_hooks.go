@@ -204,15 +204,6 @@ func (e *Engine) callDecisionHooks(s *shard, en *entry, ev Event, f *Facts, sinc
 	return !e.closed.Load()
 }
 
-// needsHooks reports whether callDecisionHooks would call a hook for ev, which
-// has the needs n. The shard's mu must be held.
-func (e *Engine) needsHooks(en *entry, ev Event, n needs) bool {
-	f := Facts{Now: e.now()}
-	return n&needsOtherNodes != 0 && e.cfg.Liveness != nil ||
-		(e.cfg.Chats != nil || e.cfg.Contacts != nil) && len(en.Asks(ev, f)) > 0 ||
-		e.cfg.Veto != nil && len(en.asksVeto(ev, &f, new(vetoes))) > 0
-}
-
 // isFarBehind reports whether an event that began to wait at the time since has
 // waited so long that the Engine no longer waits for the host's code.
 func (e *Engine) isFarBehind(since time.Time) bool {

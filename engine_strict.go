@@ -11,7 +11,7 @@ import (
 
 	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/hostcall"
-	"github.com/xmpp-push/push/internal/shortcut"
+	"github.com/xmpp-push/push/internal/message"
 	"github.com/xmpp-push/push/internal/words"
 )
 
@@ -400,7 +400,7 @@ func (s *strictChecker) checkStanza(a *strictAccount, account, event string, st 
 	default:
 		report("account", "a stanza to %q was raised for account %q; raise the event for the account whose archive, queue or offline storage contains the stanza", words.Cut(to, 100), words.Cut(account, 100))
 	}
-	if st.MessageID == "" || strings.HasPrefix(st.ID, shortcut.IDPrefix) {
+	if st.MessageID == "" || strings.HasPrefix(st.ID, message.ChosenIDPrefix) {
 		return
 	}
 	if st.ID == st.MessageID {

@@ -108,6 +108,14 @@ func ParseStanza(id string, data []byte) (Stanza, error) {
 	return readStanza(id, "", stanzaxml.Parse(data))
 }
 
+// ParseStanzaFor is like ParseStanza, for a stanza to or from an account. It
+// sets Stanza.ID to the result of [ArchiveID], and Stanza.XML to the text of a
+// message. It reads data only once. The argument account is a bare JID. If it
+// is empty, neither field is set.
+func ParseStanzaFor(account string, data []byte) (Stanza, error) {
+	return readStanza("", addr.Spelled(account), stanzaxml.Parse(data))
+}
+
 // ReadStanza reads a stanza from r, such as an *xml.Decoder. r must be
 // positioned before the stanza's start element. ReadStanza reads up to the
 // matching end element. Handlers of mellium.im/xmpp receive the start element
@@ -121,7 +129,7 @@ func ReadStanza(id string, r xml.TokenReader) (Stanza, error) {
 }
 
 // readStanza implements ParseStanza and ReadStanza. If the argument account is
-// not empty, it implements shortcuts.Parse.
+// not empty, it implements ParseStanzaFor.
 func readStanza(id, account string, r *stanzaxml.Reader) (Stanza, error) {
 	m := &message.Message{Account: account}
 	kind, err := m.Read(r)

@@ -101,12 +101,6 @@ func TestMessageAllocations(t *testing.T) {
 		host.Message("juliet@example.com", ids[i], messages[i])
 		i++
 	}), 10.0)
-	var e pushhost.Element = messages[0]
-	host.Open(pushhost.Client{JID: "nurse@example.com/laptop"})
-	require.NoError(t, host.Wait(t.Context(), "nurse@example.com"))
-	for _, account := range []string{"nurse@example.com", "romeo@example.com"} {
-		require.Zero(t, testing.AllocsPerRun(100, func() { host.Message(account, "a1", e) }))
-	}
 }
 
 func TestToClientAllocatesOnce(t *testing.T) {

@@ -17,10 +17,9 @@
 // # Locks
 //
 // All methods are safe for simultaneous use. The package raises the events of
-// an account in the order of the calls. If an event needs a hook or the Store,
-// the package raises it from a goroutine of its own, and holds no lock
-// meanwhile. So the server can hold its own locks during the calls, and its
-// hooks can take the same locks. An Observer with Quick must not take them.
+// an account in the order of the calls. It raises them from a goroutine of its
+// own, and holds no lock meanwhile. So the server can hold its own locks during
+// the calls, and its hooks, its Observer and its Store can take the same locks.
 //
 // The exceptions are the methods that wait for earlier events of the account:
 // [Host.Handle], [Host.Wait], [Host.Close], [Session.Move], and
@@ -150,12 +149,6 @@ func (h *Host) isOff() bool { return h == nil || h.engine == nil }
 // now returns the time since New.
 func (h *Host) now() time.Duration { return time.Since(h.started) }
 
-// ignores reports whether the account's messages need not even be read, because
-// it has no registration.
-func (h *Host) ignores(account string) bool {
-	return h.local != nil && h.strict == nil && direct.Ignores(h.local, account)
-}
-
 // accountOf returns the bare JID of an address in prepared form.
 func accountOf(jid string) string { return addr.Spelled(addr.Bare(jid)) }
 
@@ -196,9 +189,7 @@ func (h *Host) Message(account, archiveID string, message Element) {
 	if h.isOff() {
 		return
 	}
-	if account = accountOf(account); h.ignores(account) {
-		return
-	}
+	account = accountOf(account)
 	st := h.stanza(account, message, false)
 	if isCarbonCopy(account, st.XML) {
 		return
@@ -275,9 +266,7 @@ func (h *Host) Offline(account string, message Element) {
 	if h.isOff() {
 		return
 	}
-	if account = accountOf(account); h.ignores(account) {
-		return
-	}
+	account = accountOf(account)
 	st := h.stanza(account, message, true)
 	h.strict.offline(account, &st)
 	a := h.lockFor(account, "Offline")

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/shortcut"
+	parts "github.com/xmpp-push/push/internal/message"
 )
 
 // This file finds the message that a copy belongs to.
@@ -101,7 +101,8 @@ func hashOf(parts ...string) uint64 {
 // that the stanza does not notify again. The key is part of it, because a
 // server that was killed can use a number again.
 func (s *Session) idFor(number uint32, key uint64) string {
-	return shortcut.IDPrefix + s.id.ID + "#" + strconv.FormatUint(uint64(number), 10) + suffixOf(key)
+	position := strconv.FormatUint(uint64(number), 10)
+	return parts.ChosenIDPrefix + s.id.ID + "#" + position + suffixOf(key)
 }
 
 // suffixOf returns the end of the IDs that the package chooses for a key.
@@ -119,7 +120,7 @@ func (a *accountState) name(m *message, sessions []*Session) string {
 	switch {
 	case m.id != "":
 	case len(sessions) == 0 || !sessions[i].counting || m.older != nil:
-		m.id = shortcut.IDPrefix + rand.Text() + suffixOf(m.key)
+		m.id = parts.ChosenIDPrefix + rand.Text() + suffixOf(m.key)
 	case m.sentTo.has(sessions[i].tag):
 		m.id = sessions[i].idFor(sessions[i].numbered, m.key)
 	default:

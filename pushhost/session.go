@@ -186,10 +186,8 @@ func (s *Session) ToClient(e Element) {
 		needsAck = !h.seesRequests.Load() && bytes.Contains(data, []byte("subscribe")) &&
 			tagOf(data).typ == "subscribe"
 	case push.KindMessage:
-		if !h.ignores(a.jid) {
-			read, _ := h.queuedStanza(a.jid, e, kind)
-			st = &read
-		}
+		read, _ := h.queuedStanza(a.jid, e, kind)
+		st = &read
 	default:
 	}
 	if !s.lock() {

@@ -31,7 +31,7 @@ func Read(account string, stanza XML) push.Stanza {
 // read returns the stanza in data, and why it is unreadable. The stanza has an
 // ID only if an archive or a room has given it one.
 func read(account string, data []byte) (push.Stanza, error) {
-	st, err := direct.Parse(account, data)
+	st, err := push.ParseStanzaFor(account, data)
 	if err != nil {
 		t := tagOf(data)
 		kind, _ := kindOfName([]byte(t.name))

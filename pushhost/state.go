@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/shortcut"
+	parts "github.com/xmpp-push/push/internal/message"
 )
 
 // This file lets a session continue in another process.
@@ -86,7 +86,7 @@ func (s *Session) Move() []byte {
 func (s *Session) encode(moved bool) []byte {
 	ids := make(map[uint32]string)
 	for i := max(0, len(s.entries)-maxSavedIDs); i < len(s.entries); i++ {
-		if e := &s.entries[i]; s.counting && e.message != nil && strings.HasPrefix(s.name(e), shortcut.IDPrefix) {
+		if e := &s.entries[i]; s.counting && e.message != nil && strings.HasPrefix(s.name(e), parts.ChosenIDPrefix) {
 			ids[s.acked+s.forgotten+uint32(i)+1] = e.message.id
 		}
 	}

@@ -3,27 +3,17 @@ package pushhost
 import (
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/shortcut"
+	"github.com/xmpp-push/push/internal/backlog"
 )
 
 // This file passes an account's events to the Engine.
 //
 // The server's calls change the account and add steps. One goroutine runs the
 // steps in order. It holds no lock while it calls the Engine or a method of an
-// Element. If no step is pending, and the Engine can decide about a message at
-// once, the server's own goroutine raises that event.
-
-// direct contains functions of package push that are not exported.
-var direct = shortcut.Funcs.(interface {
-	Parse(account string, data []byte) (push.Stanza, error)
-	Handle(e *push.Engine, ev push.Event, since time.Time) error
-	TryHandle(e *push.Engine, ev push.Event) error
-	Ignores(e *push.Engine, account string) bool
-})
+// Element.
 
 // steps is the part of accountState that this file uses.
 type steps struct {
@@ -85,39 +75,14 @@ func (a *accountState) post(s step) {
 // raise adds a step that raises ev. a.mu must be held.
 func (a *accountState) raise(ev push.Event) { a.post(step{event: ev}) }
 
-// raiseAndUnlock raises ev, which can be nil, and releases a.mu. It does not
-// wait for the server's hooks or the Store.
+// raiseAndUnlock adds a step that raises ev, unless ev is nil. Then it releases
+// a.mu.
 func (a *accountState) raiseAndUnlock(ev push.Event) {
-	switch {
-	case ev == nil:
-		a.removeIfIdle()
-	case a.running || a.stale || a.host.local == nil:
+	if ev != nil {
 		a.raise(ev)
-	default:
-		a.running = true
-		a.mu.Unlock()
-		a.tryRaise(ev)
-		return
 	}
+	a.removeIfIdle()
 	a.mu.Unlock()
-}
-
-// tryRaise raises ev in the caller's goroutine, or makes it the first step. The
-// caller must have set a.running.
-func (a *accountState) tryRaise(ev push.Event) {
-	var err error
-	defer func() { // also if an Observer calls runtime.Goexit
-		a.mu.Lock()
-		defer a.mu.Unlock()
-		if isFailure(err) { // the step gets a real error again, and logs it
-			a.pending = slices.Insert(a.pending, 0, step{event: ev, posted: a.host.now()})
-		}
-		if a.running = len(a.pending) > 0; a.running {
-			go a.run()
-		}
-		a.removeIfIdle()
-	}()
-	err = direct.TryHandle(a.host.local, ev)
 }
 
 // isFailure reports whether an event has failed. Host.Misuses has the mistakes.
@@ -240,7 +205,8 @@ func (a *accountState) take() (s step) {
 // server's call.
 func (h *Host) handle(ev push.Event, posted time.Duration) error {
 	if h.local != nil { // it limits its waits by itself
-		return direct.Handle(h.local, ev, h.started.Add(posted))
+		ctx := &backlog.Context{Context: context.Background(), Since: h.started.Add(posted)}
+		return h.local.HandleTo(ctx, ev, nil)
 	}
 	ctx, cancel := context.WithDeadline(context.Background(), h.started.Add(posted+eventTimeout))
 	defer cancel()
