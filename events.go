@@ -116,6 +116,29 @@ type SessionRestored struct {
 // (ReasonTooManySessions).
 type SessionClose struct {
 	Session SessionID
+	// Received lists the messages that the client has received lately. Only a
+	// cluster uses it. Leave it nil if the session was hibernated, or if a new
+	// session of the device replaces it.
+	Received *Received
+}
+
+// Received tells a cluster which messages a client has received before its
+// connection ended. An Engine ignores it.
+//
+// In a cluster, one node can accept a message while the recipient's connection
+// ends on another node. The message does not notify the device, because the
+// device still seems connected, and it never reaches the session. So if
+// [SessionClose] or [HibernationStart] has a Received, the cluster checks the
+// important messages of the last 30 seconds. It raises [AckDelayed] for those
+// that were left to the session and are not in the list. If the event has no
+// Received, the cluster assumes that the client has received all messages.
+//
+// The caller must not modify a Received after it has raised the event.
+type Received struct {
+	// IDs are the IDs ([Stanza.ID]) of the important messages that the client
+	// has acknowledged in the last minute, oldest first. That includes messages
+	// of rooms, and results of archive queries. The newest 1,024 are enough.
+	IDs []string
 }
 
 // PushEnable is raised when a client enables push (XEP-0357 §5). [ParseRequest]
@@ -227,6 +250,9 @@ type HibernationStart struct {
 	// room writes only to its occupants. If InRoom is FactUnknown, the Engine
 	// assumes so once an event has shown a room's message for the session.
 	InRoom Fact
+	// Received lists the messages that the client has received lately, or is
+	// nil. Only a cluster uses it.
+	Received *Received
 }
 
 // StanzaQueued is raised when a stanza is queued for a hibernated session.

@@ -364,7 +364,7 @@ func TestSubjectAndNeeds(t *testing.T) {
 	s, account := SessionID{testAccount, "s1"}, testAccount
 	for want, events := range map[needs][]Event{
 		0: {
-			SessionClose{s}, Acknowledged{Session: s}, SessionActive{s}, SessionPresence{Session: s}, ChatChanged{Account: account},
+			SessionClose{Session: s}, Acknowledged{Session: s}, SessionActive{s}, SessionPresence{Session: s}, ChatChanged{Account: account},
 			nil, &Offline{Account: account},
 		},
 		addsAccount: {SessionOpen{Session: s}, SessionRestored{Session: s}},

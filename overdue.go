@@ -233,7 +233,7 @@ func (a *Account) dropRetractedMissing(st *Stanza) {
 // resumed (HibernationStart.Until).
 func (a *Account) Overdue(now time.Time) (ev Event, next time.Time) {
 	if id, at := a.Over(now); id != "" {
-		return SessionClose{SessionID{a.name, id}}, at
+		return SessionClose{Session: SessionID{a.name, id}}, at
 	} else {
 		next = at
 	}
