@@ -58,11 +58,10 @@ func (h AffiliationHandler) isLocalAccount(account string) bool {
 	if h.Account == nil {
 		return true
 	}
-	has, err := hostcall.Ask(context.Background(), accountCalls, account,
-		cmp.Or(h.Timeout, 30*time.Second), func(context.Context) (bool, error) {
-			return h.Account(account), nil
-		})
-	return has && err == nil
+	ask := func(context.Context) (bool, error) { return h.Account(account), nil }
+	timeout := cmp.Or(h.Timeout, defaultTimeout)
+	isLocal, err := hostcall.Ask(context.Background(), accountCalls, account, timeout, ask)
+	return err == nil && isLocal
 }
 
 // HandleMessage implements mux.MessageHandler. It ignores messages that are not
@@ -71,7 +70,10 @@ func (h AffiliationHandler) isLocalAccount(account string) bool {
 // them.
 func (h AffiliationHandler) HandleMessage(_ stanza.Message, t xmlstream.TokenReadEncoder) error {
 	ev, err := push.ReadAffiliation(t)
-	if errors.Is(err, push.ErrNotPush) || errors.Is(err, push.ErrStanza) || !h.isLocalAccount(ev.Account) {
+	if errors.Is(err, push.ErrNotPush) || errors.Is(err, push.ErrStanza) {
+		return nil
+	}
+	if !h.isLocalAccount(ev.Account) {
 		return nil
 	}
 	_, _ = limitedHandler{h.Engine, h.Timeout}.Handle(context.Background(), ev)

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"time"
 
+	"mellium.im/xmlstream"
 	"mellium.im/xmpp"
 	"mellium.im/xmpp/jid"
 	"mellium.im/xmpp/stanza"
@@ -58,122 +59,160 @@ func (p Publisher) Publish(ctx context.Context, n *push.Notification) error {
 	if p.Session == nil {
 		return errors.New("mellium: Publisher.Session is nil; set it to a session that is served")
 	}
-	sessionJID := p.Session.LocalAddr().Bare()
-	from := sessionJID
-	if p.Host != "" {
-		var err error
-		if from, err = jid.Parse(p.Host); err != nil {
-			return fmt.Errorf("mellium: Publisher.Host: %w", err)
-		}
+	from, err := p.sender()
+	if err != nil {
+		return err
 	}
 	to, err := jid.Parse(n.Service)
 	if err != nil {
 		return fmt.Errorf("mellium: the service is not a JID: %w", err)
 	}
 	if ctx.Err() != nil {
-		return fmt.Errorf("%w: %w", errNoReply, ctx.Err())
+		return noReply(ctx.Err())
 	}
 	if !n.IsPush2() {
-		return p.publish(ctx, n, from, to, sessionJID)
+		return p.publishIQ(ctx, n, from, to)
 	}
+
 	parts := n.Split()
 	errs := make(chan error, len(parts))
 	for i := range parts {
-		go func() { errs <- p.publish(ctx, &parts[i], from, to, sessionJID) }()
+		go func() { errs <- p.publishMessage(ctx, &parts[i], from, to) }()
 	}
 	var first error
 	for range parts {
-		if err := <-errs; first == nil {
+		err := <-errs
+		if first == nil {
 			first = err
 		}
 	}
 	return first
 }
 
-// publish sends one stanza and waits for the reply. In Push 2.0, a push service
-// replies to report an error, but not to report success. So if no error arrives
-// within the time Settle, publish returns nil.
-func (p Publisher) publish(ctx context.Context, n *push.Notification, from, to, sessionJID jid.JID) error {
+// sender returns the address in the attribute "from" of publishes.
+func (p Publisher) sender() (jid.JID, error) {
+	if p.Host == "" {
+		return p.Session.LocalAddr().Bare(), nil
+	}
+	from, err := jid.Parse(p.Host)
+	if err != nil {
+		return jid.JID{}, fmt.Errorf("mellium: Publisher.Host: %w", err)
+	}
+	return from, nil
+}
+
+// noReply returns the error of a publish that got no valid reply.
+func noReply(cause error) error {
+	return fmt.Errorf("%w: %w", errNoReply, cause)
+}
+
+// publishIQ sends a publish of XEP-0357, and waits for the reply.
+func (p Publisher) publishIQ(ctx context.Context, n *push.Notification, from, to jid.JID) error {
 	// mellium accepts any stanza with the same ID as the reply. So the ID must
 	// not be guessable, and readReply checks the sender.
-	id := rand.Text()
-	if n.IsPush2() {
-		id = uuid.New()
+	iq := push.PublishIQ{IQ: stanza.IQ{ID: rand.Text(), From: from, To: to}, Notification: n}
+	x := p.start(ctx, p.Session.SendIQ, iq.TokenReader(), to)
+	select {
+	case <-x.done:
+		return x.err
+	case <-ctx.Done():
+		go x.abandon()
+		return noReply(ctx.Err())
 	}
-	send, tokens := p.Session.SendIQ, push.PublishIQ{
-		IQ: stanza.IQ{ID: id, From: from, To: to}, Notification: n,
-	}.TokenReader()
-	if n.IsPush2() {
-		send, tokens = p.Session.SendMessage, push.PublishMessage{
-			Message: stanza.Message{ID: id, From: from, To: to}, Notification: n,
-		}.TokenReader()
+}
+
+// publishMessage sends a notification of Push 2.0. There, a push service
+// replies to report an error, but not to report success. So publishMessage
+// returns nil if the stanza was sent and no error has arrived in time.
+func (p Publisher) publishMessage(
+	ctx context.Context, n *push.Notification, from, to jid.JID,
+) error {
+	message := push.PublishMessage{
+		Message:      stanza.Message{ID: uuid.New(), From: from, To: to},
+		Notification: n,
 	}
-	// When the context of SendIQ is done, mellium stops writing, even in the
-	// middle of this or another stanza, which breaks the stream. So SendIQ gets
-	// its own context, which is cancelled after the stanza has been written and
-	// publish no longer waits for a reply.
-	sending, stop := context.WithCancel(context.WithoutCancel(ctx))
-	out := stanzaTokens{TokenReader: tokens, allRead: make(chan struct{}), stop: stop}
-	type answer struct {
-		reply *push.ReplyError
-		err   error
+	x := p.start(ctx, p.Session.SendMessage, message.TokenReader(), to)
+	select {
+	case <-x.done:
+		return x.err
+	case <-x.stanza.allRead:
+	case <-ctx.Done():
 	}
-	c := make(chan answer, 1)
-	over := make(chan struct{})
-	go func() { // ctx does not interrupt reading a reply
-		defer close(over)
-		r, err := send(sending, &out)
-		if err != nil {
-			c <- answer{nil, fmt.Errorf("mellium: publish not sent: %w", err)}
-			return
-		}
-		defer r.Close()
-		reply, err := readReply(r, to, sessionJID)
-		if err != nil {
-			err = fmt.Errorf("%w: %w", errNoReply, err)
-		}
-		c <- answer{reply, err}
-	}()
-	var sent <-chan struct{}
-	var settled <-chan time.Time
-	if n.IsPush2() {
-		sent = out.allRead
+	if !x.stanza.isRead() {
+		go x.abandon()
+		return noReply(ctx.Err())
 	}
-	for waiting := true; waiting; {
-		select {
-		case a := <-c:
-			if a.err != nil {
-				return a.err
-			}
-			if a.reply != nil {
-				return a.reply
-			}
-			return nil // a nil *ReplyError in an error would not be nil
-		case <-sent:
-			sent, settled = nil, time.After(cmp.Or(p.Settle, 2*time.Second))
-		case <-settled:
-			waiting = false
-		case <-ctx.Done():
-			waiting = false
-		}
+
+	select {
+	case <-x.done:
+		return x.err
+	case <-time.After(cmp.Or(p.Settle, 2*time.Second)):
+	case <-ctx.Done():
+	}
+	go x.abandon()
+	return nil
+}
+
+// An exchange sends a stanza and reads its reply, in a goroutine of its own.
+type exchange struct {
+	session *xmpp.Session
+	stanza  *stanzaTokens
+	cancel  func()        // makes mellium stop waiting for the reply
+	done    chan struct{} // closed when err is set
+	err     error         // the result of the publish
+}
+
+// A sendFunc is the method SendIQ or SendMessage of a session.
+type sendFunc func(context.Context, xml.TokenReader) (xmlstream.TokenReadCloser, error)
+
+// start begins an exchange with a push service.
+//
+// When the context of send is done, mellium stops writing, even in the middle
+// of this or another stanza, which breaks the stream. So the end of ctx does
+// not reach send. A caller that no longer waits calls abandon instead.
+func (p Publisher) start(
+	ctx context.Context, send sendFunc, tokens xml.TokenReader, service jid.JID,
+) *exchange {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	x := &exchange{
+		session: p.Session,
+		stanza:  &stanzaTokens{TokenReader: tokens, allRead: make(chan struct{})},
+		cancel:  cancel,
+		done:    make(chan struct{}),
 	}
 	go func() {
-		defer out.stop()
-		select {
-		case <-out.allRead:
-			p.Session.TokenWriter().Close()    // wait until the stanza is written
-			time.Sleep(100 * time.Millisecond) // and until mellium no longer watches the context
-		case <-over:
-		}
+		defer close(x.done)
+		x.err = x.run(ctx, send, service)
 	}()
-	if n.IsPush2() {
-		select {
-		case <-out.allRead: // sent, without an error so far
-			return nil
-		default:
-		}
+	return x
+}
+
+// run sends the stanza, and returns the error that the reply reports.
+func (x *exchange) run(ctx context.Context, send sendFunc, service jid.JID) error {
+	r, err := send(ctx, x.stanza)
+	if err != nil {
+		return fmt.Errorf("mellium: publish not sent: %w", err)
 	}
-	return fmt.Errorf("%w: %w", errNoReply, ctx.Err())
+	defer r.Close()
+	refusal, err := readReply(r, service, x.session.LocalAddr().Bare())
+	if err != nil {
+		return noReply(err)
+	}
+	if refusal != nil {
+		return refusal
+	}
+	return nil
+}
+
+// abandon ends the exchange as soon as that cannot break the stream.
+func (x *exchange) abandon() {
+	defer x.cancel()
+	select {
+	case <-x.stanza.allRead:
+		x.session.TokenWriter().Close()    // wait until the stanza is written
+		time.Sleep(100 * time.Millisecond) // and until mellium no longer watches the context
+	case <-x.done:
+	}
 }
 
 // stanzaTokens reads the tokens of a stanza.
@@ -181,20 +220,30 @@ type stanzaTokens struct {
 	xml.TokenReader
 	depth   int
 	allRead chan struct{} // closed after the last token
-	stop    func()        // makes mellium stop waiting for the reply
 }
 
-func (o *stanzaTokens) Token() (xml.Token, error) {
-	t, err := o.TokenReader.Token()
+func (s *stanzaTokens) Token() (xml.Token, error) {
+	t, err := s.TokenReader.Token()
 	switch t.(type) {
 	case xml.StartElement:
-		o.depth++
+		s.depth++
 	case xml.EndElement:
-		if o.depth--; o.depth == 0 {
-			close(o.allRead)
+		s.depth--
+		if s.depth == 0 {
+			close(s.allRead)
 		}
 	}
 	return t, err
+}
+
+// isRead reports whether mellium has read the last token.
+func (s *stanzaTokens) isRead() bool {
+	select {
+	case <-s.allRead:
+		return true
+	default:
+		return false
+	}
 }
 
 // readReply reads the reply to an IQ, and checks that service has sent it. If

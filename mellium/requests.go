@@ -77,18 +77,22 @@ var (
 	engineCalls  = hostcall.New("EventHandler.Handle", nil)
 )
 
+// defaultTimeout is the default of the handlers' field Timeout.
+const defaultTimeout = 30 * time.Second
+
 // limitedHandler is an EventHandler with a time limit for each call. The host's
 // EventHandler is not always an Engine, so it may hang.
 type limitedHandler struct {
 	push.EventHandler
-	timeout time.Duration // if zero, 30 seconds
+	timeout time.Duration // if zero, defaultTimeout
 }
 
 func (g limitedHandler) Handle(ctx context.Context, ev push.Event) (push.Decision, error) {
-	return hostcall.Ask(ctx, engineCalls, ev.Subject().Account,
-		cmp.Or(g.timeout, 30*time.Second), func(ctx context.Context) (push.Decision, error) {
-			return g.EventHandler.Handle(ctx, ev)
-		})
+	handle := func(ctx context.Context) (push.Decision, error) {
+		return g.EventHandler.Handle(ctx, ev)
+	}
+	timeout := cmp.Or(g.timeout, defaultTimeout)
+	return hostcall.Ask(ctx, engineCalls, ev.Subject().Account, timeout, handle)
 }
 
 // HandleIQ implements mux.IQHandler. HandleIQ only returns an error if the
@@ -97,23 +101,31 @@ func (g limitedHandler) Handle(ctx context.Context, ev push.Event) (push.Decisio
 func (h RequestHandler) HandleIQ(
 	iq stanza.IQ, t xmlstream.TokenReadEncoder, start *xml.StartElement,
 ) error {
-	if !push.IsRequest(start.Name) || iq.Type != stanza.SetIQ && iq.Type != stanza.GetIQ {
+	if !push.IsRequest(start.Name) || !isRequest(iq) {
 		return nil
 	}
-	var session push.SessionID
-	ok := false
-	if err := sessionCalls.Call("", 0, func() error {
-		session, ok = h.Session(iq)
-		return nil
-	}); err != nil || !ok {
-		session = push.SessionID{}
-	}
-	q, err := push.ReadRequest(session, iq.Wrap(xmlstream.MultiReader(xmlstream.Token(*start), t)))
+	whole := iq.Wrap(xmlstream.MultiReader(xmlstream.Token(*start), t))
+	q, err := push.ReadRequest(h.sender(iq), whole)
 	if err != nil {
 		return err
 	}
 	_, err = q.Answer(context.Background(), limitedHandler{h.Engine, h.Timeout}).WriteXML(t)
 	return err
+}
+
+// sender returns the session that sent an IQ. If h.Session does not know the
+// session or panics, sender returns the zero value, whose requests are refused.
+func (h RequestHandler) sender(iq stanza.IQ) push.SessionID {
+	var session push.SessionID
+	var ok bool
+	err := sessionCalls.Call("", 0, func() error {
+		session, ok = h.Session(iq)
+		return nil
+	})
+	if err != nil || !ok {
+		return push.SessionID{}
+	}
+	return session
 }
 
 // ForFeatures implements info.FeatureIter.

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -201,15 +202,87 @@ func TestClientThatDoesNotRead(t *testing.T) {
 		served := make(chan error)
 		go func() { served <- s.Serve(nil) }()
 		far.SetDeadline(time.Now().Add(time.Minute))
-		_, err := fmt.Fprint(far, strings.Repeat(`<iq type="get" id="1"/>`, 1000))
+		_, err := fmt.Fprint(far, strings.Repeat(`<iq type="get" id="1"/>`, 10_000))
 		require.Error(t, err, "Serve reads requests although it cannot answer them")
 
 		message := tokens(`<message/>`)
-		for range 1 << 14 {
-			require.NoError(t, s.Send(message.TokenReader()))
+		for range 10_000 {
+			require.NoError(t, s.Send(message.TokenReader()), "answers have filled the queue")
 		}
-		require.ErrorContains(t, s.Send(message.TokenReader()), "does not read")
+		for range 10_000 {
+			err = s.Send(message.TokenReader())
+		}
+		require.ErrorContains(t, err, "does not read")
 		require.Error(t, <-served)
+	})
+}
+
+func TestLargeAnswersPauseServe(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, far := newSession(t)
+		large := tokens(`<message>` + strings.Repeat("x", 1<<20) + `</message>`)
+		var answered atomic.Int32
+		go s.Serve(xmpp.HandlerFunc(func(w xmlstream.TokenReadEncoder, _ *xml.StartElement) error {
+			answered.Add(1)
+			return w.Encode(large)
+		}))
+		go fmt.Fprint(far, strings.Repeat(`<presence/>`, 100))
+		synctest.Wait()
+		require.LessOrEqual(t, answered.Load(), int32(8))
+
+		go io.Copy(io.Discard, far)
+		synctest.Wait()
+		require.EqualValues(t, 100, answered.Load())
+	})
+}
+
+// TestServeReadsWhileItWrites sends 200 messages to a phone on a slow link. The
+// phone acknowledges each stanza as it arrives, and also sends requests, whose
+// answers wait behind the messages. The phone must not ring.
+func TestServeReadsWhileItWrites(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, far := newSession(t)
+		var rings atomic.Int32
+		ring := push.PublisherFunc(func(context.Context, *push.Notification) error {
+			rings.Add(1)
+			return nil
+		})
+		host, _, err := pushhost.New(push.Config{Host: "example.com", Publisher: ring}, push.New)
+		require.NoError(t, err)
+		defer host.Close(t.Context())
+		s.Push = host.Open(pushhost.Client{JID: s.JID.String()})
+		s.Push.FromClient(pushhost.XML(`<iq type="set" id="e">
+			<enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="n"/></iq>`))
+		go s.Serve(nil)
+
+		s.Send(tokens(`<enabled xmlns="` + nsSM + `"/>`).TokenReader())
+		body := strings.Repeat("x", 4000)
+		for i := range 200 {
+			message := fmt.Sprintf(`<message type="chat" from="romeo@example.net/a" id="m%d">
+				<body>%s</body></message>`, i, body)
+			require.NoError(t, s.Send(tokens(message).TokenReader()))
+		}
+
+		socket := make(chan string, 1000) // the buffers on the way to the server
+		defer close(socket)
+		go func() {
+			for text := range socket {
+				io.WriteString(far, text)
+			}
+		}()
+		in := xml.NewDecoder(far)
+		for received := 0; received < 200; {
+			token, err := in.RawToken()
+			require.NoError(t, err)
+			if end, ok := token.(xml.EndElement); !ok || end.Name.Local != "message" {
+				continue
+			}
+			received++
+			socket <- fmt.Sprintf(`<a xmlns="%s" h="%d"/>`, nsSM, received)
+			socket <- `<iq type="get" id="p"><ping xmlns="urn:xmpp:ping"/></iq>`
+			time.Sleep(250 * time.Millisecond)
+		}
+		require.Zero(t, rings.Load())
 	})
 }
 
