@@ -22,10 +22,65 @@ type Reply struct {
 	// NotBefore is set if the host delayed the notification
 	// (Notification.NotBefore). The notification was not sent.
 	NotBefore time.Time
-	// Detail is the text of an error reply, shortened and without secrets or
-	// messages. If there was no reply, it is the text of the Publisher's error.
-	// It is for logs and Observers only.
+	// Detail is the text of an error reply. If there was no reply, it is the
+	// text of the Publisher's error. Both are shortened, and contain no secrets
+	// or messages of the notification. Detail is for logs and Observers only.
 	Detail string
+	// Failure says why the reply is missing. It is zero unless Missing is set
+	// and the Publisher has named the cause.
+	Failure Failure
+}
+
+// A Failure is an error with which a Publisher says why a publish has no reply.
+// The Publisher wraps it in an error that describes the cause for the operator:
+//
+//	return fmt.Errorf("%w: %w", push.ErrNotReached, err)
+//
+// An error without a Failure means that the publish may have been sent, and
+// that the push service did not answer. If an error wraps several Failures, the
+// first one counts.
+type Failure uint8
+
+const (
+	// ErrNotReached means that the push service could not be reached, so that
+	// the publish was not sent.
+	ErrNotReached Failure = iota + 1
+	// ErrUnsendable means that the publish was not sent for a cause that has
+	// nothing to do with the push service. For example, the publish is too
+	// large, or its account has reached a limit. The publish is repeated, but
+	// the failure does not count against the service.
+	ErrUnsendable
+	// ErrNoWayBack means that the publish was sent, but that the push service
+	// evidently cannot deliver replies to this server. The device has probably
+	// been notified, so the publish is repeated at most twice. The failure does
+	// not count against the service.
+	ErrNoWayBack
+)
+
+var failures = []string{"", "not-reached", "unsendable", "no-way-back"}
+
+// Error returns a few words that can begin a longer description.
+func (f Failure) Error() string {
+	switch f {
+	case ErrNotReached:
+		return "not reached"
+	case ErrUnsendable:
+		return "cannot be sent"
+	case ErrNoWayBack:
+		return "no way back"
+	}
+	return "no answer"
+}
+
+// MarshalText returns the token of f, such as "not-reached". The token of the
+// zero Failure is empty.
+func (f Failure) MarshalText() ([]byte, error) {
+	return []byte(enum.Token("failure", failures, f)), nil
+}
+
+// UnmarshalText is the inverse of MarshalText. An unknown token is an error.
+func (f *Failure) UnmarshalText(text []byte) error {
+	return enum.Read("failure", failures, f, text)
 }
 
 // OK reports whether the publish was accepted.
@@ -132,7 +187,11 @@ func (r Reply) worthTrying() bool {
 // Answered reports whether the push service replied. [Service.Done] needs this
 // value.
 func (r Reply) Answered() bool {
-	return !r.Missing && r.Condition != "remote-server-timeout" && r.Condition != "remote-server-not-found"
+	switch r.Condition {
+	case "remote-server-timeout", "remote-server-not-found":
+		return false // a server on the way has replied in place of the service
+	}
+	return !r.Missing
 }
 
 // Result describes the effect of a reply. [Account.End] returns it.

@@ -26,8 +26,8 @@ import (
 // reads the replies of push services.
 
 // ErrTooManyOpen is returned if more publishes wait for a reply than
-// Router.Limit allows. The publish was not sent.
-var ErrTooManyOpen = errors.New("push: too many publishes wait for a reply")
+// Router.Limit allows. The publish was not sent. It wraps ErrUnsendable.
+var ErrTooManyOpen = fmt.Errorf("push: %w: too many publishes wait for a reply", ErrUnsendable)
 
 // ErrWebPush is returned by a Publisher for a registration with a Web Push
 // endpoint (Key.IsWebPush) if the host does not use package webpush. It counts
@@ -37,6 +37,12 @@ var ErrWebPush = fmt.Errorf("push: the registration has a Web Push endpoint, whi
 
 // errNoReply is returned if there is no reply in time.
 var errNoReply = errors.New("push: no reply from the push service")
+
+// Errors for a Router that lacks a required field.
+var (
+	errNoSend = errors.New("push: Router.Send is nil; set it to the function that routes a stanza")
+	errNoHost = errors.New("push: Router.Host is empty; set it to the server's domain")
+)
 
 // Router is a Publisher for servers that route stanzas and receive replies
 // later on any stream. It is safe for simultaneous use. Set its fields before
@@ -53,7 +59,8 @@ type Router struct {
 	// message. The Router calls Send from several goroutines. Send should only
 	// wait until the stanza is queued. iq is valid until Send returns. ctx ends
 	// with the publish, so do not keep it for a later write. An error means
-	// that the stanza was not sent.
+	// that the stanza was not sent. It counts as ErrNotReached, unless it wraps
+	// another [Failure].
 	Send func(ctx context.Context, to string, iq []byte) error
 	// Limit is the number of publishes that may wait for a reply. If zero, the
 	// default of 16384 is used.
@@ -94,9 +101,9 @@ type openPublish struct {
 func (r *Router) Publish(ctx context.Context, n *Notification) error {
 	switch {
 	case r.Send == nil:
-		return errors.New("push: Router.Send is nil; set it to the function that routes a stanza")
+		return notSent(errNoSend)
 	case r.Host == "":
-		return errors.New("push: Router.Host is empty; set it to the server's domain")
+		return notSent(errNoHost)
 	case n == nil:
 		return errNoNotification
 	case ctx == nil:
@@ -132,7 +139,7 @@ func (r *Router) Publish(ctx context.Context, n *Notification) error {
 			<-s.reply // a reply has arrived nevertheless; empty the channel before s is used again
 		}
 		returned = true
-		return fmt.Errorf("push: publish not sent: %w", err)
+		return notSent(err)
 	}
 	returned = true
 	select {
@@ -166,7 +173,7 @@ func (r *Router) publishMessages(ctx context.Context, n *Notification) error {
 		ids = append(ids, id)
 		stanza = parts[i].AppendStanza(stanza[:0], r.Host, id)
 		if err := r.Send(ctx, n.Service, stanza); err != nil {
-			return fmt.Errorf("push: publish not sent: %w", err)
+			return notSent(err)
 		}
 	}
 	settled := time.NewTimer(durationOrDefault(r.Settle, 2*time.Second))
@@ -178,6 +185,14 @@ func (r *Router) publishMessages(ctx context.Context, n *Notification) error {
 	case <-ctx.Done(): // the messages were sent, and there was no error in time
 	}
 	return nil
+}
+
+// notSent returns the error for a stanza that was not sent because of err.
+func notSent(err error) error {
+	if _, named := errors.AsType[Failure](err); named {
+		return err
+	}
+	return fmt.Errorf("%w: %w", ErrNotReached, err)
 }
 
 // asError returns re as an error, or nil if re is nil.
@@ -384,45 +399,88 @@ func (e *ReplyError) Error() string {
 // pointer of these types stands for a reply of type result.
 func ReplyOf(err error) Reply { return (*Notification)(nil).ReplyOf(err) }
 
-// ReplyOf does the same as the function ReplyOf for a publish of n, and also
-// sets Reply.Detail, unless n is nil. It removes the publish options, the node,
-// the sender and the message from the text of an error reply.
+// ReplyOf does the same as the function ReplyOf for a publish of n. Unless n is
+// nil, it also sets Reply.Detail and Reply.Failure. It removes the publish
+// options, the node, the sender and the message from the detail.
 func (n *Notification) ReplyOf(err error) Reply {
 	if isNoError(err) {
 		return Reply{}
 	}
-	e, _ := errors.AsType[*ReplyError](err)
-	s, _ := errors.AsType[*stanza.Error](err)
-	if value, ok := errors.AsType[stanza.Error](err); ok {
-		s = &value
-	}
-	if e == nil && s != nil {
-		e = &ReplyError{string(s.Type), string(s.Condition), cmp.Or(s.Text["en"], s.Text[""])}
-		for _, text := range s.Text { // any language is better than none
-			e.Text = cmp.Or(e.Text, text)
+	if e := errorReplyIn(err); e != nil {
+		reply := Reply{Type: cmp.Or(e.Type, "cancel"), Condition: e.Condition}
+		if n != nil && e.Text != "" {
+			reply.Detail = words.Redact(e.Text, maxDetail, n.secrets(), n.message())
 		}
+		return reply
 	}
 	reply := Reply{Missing: true}
-	if e != nil {
-		reply = Reply{Type: cmp.Or(e.Type, "cancel"), Condition: e.Condition}
-	}
-	if n != nil && e == nil {
-		reply.Detail = words.Cut(err.Error(), maxDetail)
-	} else if n != nil && e.Text != "" {
-		secrets := []string{n.Node, n.push2Client()}
-		for _, f := range n.Options {
-			if f.Var != enable.FormType {
-				secrets = append(secrets, f.Values...)
-			}
-		}
-		message := []string{n.Sender, strings.TrimPrefix(n.Body, n.standIn)}
-		reply.Detail = words.Redact(e.Text, maxDetail, secrets, message)
+	if n != nil {
+		reply.Failure, _ = errors.AsType[Failure](err)
+		reply.Detail = n.diagnosis(err)
 	}
 	return reply
 }
 
-// maxDetail limits the length of Reply.Detail, in bytes.
-const maxDetail = 200
+// Limits for the length of Reply.Detail, in bytes.
+const (
+	maxDetail    = 200 // the text of an error reply
+	maxDiagnosis = 500 // the Publisher's error, which may include advice
+)
+
+// errorReplyIn returns the error reply that err wraps, or nil.
+func errorReplyIn(err error) *ReplyError {
+	if e, _ := errors.AsType[*ReplyError](err); e != nil {
+		return e
+	}
+	s, _ := errors.AsType[*stanza.Error](err)
+	if value, ok := errors.AsType[stanza.Error](err); ok {
+		s = &value
+	}
+	if s == nil {
+		return nil
+	}
+	text := cmp.Or(s.Text["en"], s.Text[""])
+	for _, other := range s.Text { // any language is better than none
+		text = cmp.Or(text, other)
+	}
+	return &ReplyError{Type: string(s.Type), Condition: string(s.Condition), Text: text}
+}
+
+// diagnosis returns the text of a Publisher's error, without the secrets and
+// the message of n.
+//
+// words.Redact also hides words that only resemble a quotation, such as the
+// sender's domain. The operator needs such words, so they stay unless the text
+// quotes something private.
+func (n *Notification) diagnosis(err error) string {
+	text := err.Error()
+	isQuoted := func(private string) bool {
+		return len(private) >= 4 && strings.Contains(text, words.Cut(private, 16))
+	}
+	secrets, message := n.secrets(), n.message()
+	quotesXML := strings.Contains(text, "</")
+	if quotesXML || slices.ContainsFunc(slices.Concat(secrets, message), isQuoted) {
+		return words.Redact(text, maxDiagnosis, secrets, message)
+	}
+	return words.Redact(text, maxDiagnosis, nil, nil)
+}
+
+// secrets returns the values of n with which a stranger could notify the
+// device.
+func (n *Notification) secrets() []string {
+	secrets := []string{n.Node, n.push2Client()}
+	for _, f := range n.Options {
+		if f.Var != enable.FormType {
+			secrets = append(secrets, f.Values...)
+		}
+	}
+	return secrets
+}
+
+// message returns the sender and the text of the message that n shows.
+func (n *Notification) message() []string {
+	return []string{n.Sender, strings.TrimPrefix(n.Body, n.standIn)}
+}
 
 // isNoError reports whether err is nil, or consists only of nil pointers to
 // error replies.

@@ -87,7 +87,7 @@
 //	 "answers":{"elsewhere":[{"service":…,"node":…}],"vetoes":[{"service":…,"node":…,"stanza":0,"text":…}],"chats":[…]}}
 //	{"at":t,"type":"publish","user":…,"service":…,"node":…,"class":"important","count":1,"unread":3,"try":2,"events":[4711]}
 //	{"at":t,"type":"publish-result","user":…,"service":…,"node":…,"outcome":"accepted"}          or "vetoed":…
-//	{"at":t,"type":"publish-error",…,"error_type":"wait","condition":…,"error":…,"outcome":"transient"}    or "missing":true
+//	{"at":t,"type":"publish-error",…,"error_type":"wait","condition":…,"error":…,"outcome":"transient"}    or "missing":true,"failure":"not-reached"
 //	{"at":t,"type":"drop","user":…,"service":…,"node":…,"class":"urgent","count":1,"events":[4711]}   too old to be sent
 //
 // If an entry in the list "decided" has no service, it applies to the whole

@@ -188,6 +188,7 @@ type jsonLine[S any] struct {
 	ErrorType  string          `json:"error_type,omitempty"`
 	Condition  string          `json:"condition,omitempty"`
 	Missing    bool            `json:"missing,omitempty"`
+	Failure    string          `json:"failure,omitempty"`
 	Error      string          `json:"error,omitempty"`
 	Vetoed     string          `json:"vetoed,omitempty"`
 	NotBefore  *int64          `json:"not_before,omitempty"`
@@ -499,7 +500,10 @@ func readPublish(rec *Record, l *line) error {
 	case l.Type == "publish-result":
 		reply.Vetoed = l.Vetoed
 	case l.Missing:
-		reply.Missing, reply.Detail = true, l.Error
+		reply.Missing = true
+		reply.Detail = l.Error
+		// A failure that only a later version knows counts as no answer.
+		_ = reply.Failure.UnmarshalText([]byte(l.Failure))
 	default:
 		if reply.Condition, reply.Type = l.Condition, l.ErrorType; reply.OK() {
 			return errors.New("error_type and condition are missing")

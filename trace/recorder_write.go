@@ -217,7 +217,10 @@ func (w *Writer) Reply(at time.Time, account string, k push.Key, r push.Reply, o
 		Error: strings.ToValidUTF8(r.Detail, "\uFFFD")}
 	switch {
 	case r.Missing:
-		l.Type, l.Missing = "publish-error", true
+		failure, _ := r.Failure.MarshalText() // never fails
+		l.Type = "publish-error"
+		l.Missing = true
+		l.Failure = string(failure)
 	case r.Vetoed != "":
 		l.Vetoed = r.Vetoed
 	case !r.OK():

@@ -64,8 +64,9 @@ var update = flag.Bool("update", false, "write what the scenarios of testdata/ru
 // These actions control the push services. "answers [SERVICE] REPLY" sets the
 // reply to all later publishes. "answer n1 REPLY" answers the publish in
 // flight. REPLY is ok, none (no reply in time), lost (not sent),
-// TYPE/CONDITION, veto:TEXT, or quiet-until:TIME, with which the host delays
-// everything except calls. With all-quiet-until:TIME it delays calls too.
+// no-way-back (ErrNoWayBack), TYPE/CONDITION, veto:TEXT, or quiet-until:TIME,
+// with which the host delays everything except calls. With all-quiet-until:TIME
+// it delays calls too.
 //
 // These actions control the host, and apply to all later events: "veto n1|msg1
 // TEXT", "elsewhere n1 …", "wishes {…}" for the settings in requests to enable
@@ -588,6 +589,8 @@ func (s *story) reply(text string) (Reply, time.Duration) {
 		return Reply{Missing: true}, cmp.Or(s.policy.ReplyTimeout, 30*time.Second)
 	case "lost":
 		return Reply{Missing: true}, 0
+	case "no-way-back":
+		return Reply{Missing: true, Failure: ErrNoWayBack}, 0
 	}
 	if why, ok := strings.CutPrefix(text, "veto:"); ok {
 		return Reply{Vetoed: why}, 0
