@@ -87,8 +87,8 @@ type registration struct {
 	// stale is set if the device may show an outdated notification. Its message
 	// was retracted, corrected, or read on another device.
 	stale bool
-	// serviceIsUser is the result of isUserOfDomain for the push service.
-	serviceIsUser bool
+	// barred is the result of Account.barredReason for the push service.
+	barred Reason
 	// alerts contains the latest alert of each chat on the device, oldest first
 	// (Policy.ChatInterval).
 	alerts []chatAlert
@@ -221,7 +221,7 @@ func (a *Account) put(n Registration) *registration {
 			a.regs[i].pace.inFlight, a.regs[i].pace.lastClass = true, ClassUrgent
 		}
 	}
-	a.regs[i].serviceIsUser = isUserOfDomain(n.Service, a.name)
+	a.regs[i].barred = a.barredReason(n.Service)
 	return a.regs[i]
 }
 

@@ -36,12 +36,12 @@ var decisionPool = sync.Pool{New: func() any { return new(Decision) }}
 // The Engine waits for each hook of the host for up to Config.HookTimeout, even
 // if ctx ends earlier. So a veto is never missed.
 //
-// The error is ErrClosed or the error of ctx, or it wraps ErrEvent or ErrStore.
-// If there is an error, the event had no effect, with two exceptions for
-// ErrStore. An event that removes several registrations may have removed some
-// of them; Decision.Changes lists them. If the Store did not answer in time, a
-// request to enable or disable push may still take effect. It is safe to pass
-// the event to Handle again.
+// The error is ErrClosed or the error of ctx, or it wraps ErrEvent, ErrStore or
+// ErrServiceNotAllowed. If there is an error, the event had no effect, with two
+// exceptions for ErrStore. An event that removes several registrations may have
+// removed some of them; Decision.Changes lists them. If the Store did not
+// answer in time, a request to enable or disable push may still take effect. It
+// is safe to pass the event to Handle again.
 func (e *Engine) Handle(ctx context.Context, ev Event) (Decision, error) {
 	var d Decision
 	err := e.HandleTo(ctx, ev, &d)
@@ -114,6 +114,9 @@ func (e *Engine) handle(ctx context.Context, ev Event, d *Decision) error {
 		return err // nil if ev was deferred
 	}
 	if n&changesStore != 0 {
+		if enable, ok := ev.(PushEnable); ok && !e.policy.Allows(enable.Service) {
+			return e.refuseEnable(s, en, enable, d)
+		}
 		return e.changeRegistrations(ctx, s, en, ev, d)
 	}
 	var f Facts
@@ -134,6 +137,19 @@ func (e *Engine) handle(ctx context.Context, ev Event, d *Decision) error {
 	e.unlockAndDispatch(s, en, now, keys)
 	e.finishCallbacks(callbacks)
 	return nil
+}
+
+// refuseEnable reports that a client has asked for a push service that the
+// policy does not allow, and returns the error for Handle. It must be called
+// with s.mu held, and releases s.mu.
+func (e *Engine) refuseEnable(s *shard, en *entry, ev PushEnable, d *Decision) error {
+	keys, now := e.decide(s, en, ev, new(Facts), d, false, nil)
+	callbacks := e.startCallbacks(s, en, true)
+	e.unlockAndDispatch(s, en, now, keys)
+	e.finishCallbacks(callbacks)
+	err := fmt.Errorf("%w: %.100q", ErrServiceNotAllowed, ev.Service)
+	e.warn("push: a client's request to enable push was refused", ev.Session.Account, err)
+	return err
 }
 
 // unlockUndecided releases s.mu for an event that had no effect, and returns

@@ -25,6 +25,10 @@ type Facts struct {
 	// Veto, if not nil, is called for each stanza and each registration that
 	// would be notified of it. A non-empty result is a veto.
 	Veto func(r *Registration, st Stanza) string
+	// Confirmed is set if the event was accepted earlier, such as an event in
+	// the log of a cluster. A PushEnable then adds its registration even if
+	// Policy.AllowedServices has excluded the push service since.
+	Confirmed bool
 }
 
 // Load sets the registrations that are stored for the account. Call it when
@@ -96,6 +100,10 @@ func (a *Account) Handle(ev Event, f Facts, d *Decision) {
 			d.Reason = ReasonUnknownSession
 		}
 	case PushEnable:
+		if !f.Confirmed && !a.policy.Allows(e.Service) {
+			d.Reason = ReasonServiceNotAllowed
+			return
+		}
 		a.enable(a.withDeviceName(ev).(PushEnable), f.Now, d)
 	case PushDisable:
 		if e = a.withDeviceName(ev).(PushDisable); e.Service == "" {

@@ -117,10 +117,10 @@ func (q *inquiry) setDevice(c *cause, r *registration) {
 	a := q.a
 	q.r = r
 	q.deviceFacts = deviceFacts{
-		wishes:        r.Wishes,
-		disabled:      !r.Health.Disabled.IsZero() && !a.mayRetry(r, q.f.Now),
-		serviceIsUser: r.serviceIsUser,
-		loud:          a.policy.traits(r).Loud,
+		wishes:   r.Wishes,
+		disabled: !r.Health.Disabled.IsZero() && !a.mayRetry(r, q.f.Now),
+		barred:   r.barred,
+		loud:     a.policy.traits(r).Loud,
 	}
 	switch s := q.session; {
 	case s != nil:

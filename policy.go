@@ -30,7 +30,21 @@ type Policy struct {
 	// including chat states, receipts and presence. By default, chat states,
 	// receipts and presence wait until the device connects again.
 	WakeForAll bool
-	// Services describes push services that behave differently from most. The
+	// AllowedServices lists the domains of the only push services that the
+	// server uses, separated by commas or spaces:
+	//
+	//	p2.siacs.eu, *.push.monal-im.org, fcm.googleapis.com
+	//
+	// An entry covers the JIDs and the Web Push endpoints at its domain. With
+	// "*." it covers all subdomains instead. An endpoint whose port is not 443
+	// needs an entry with that port, such as ntfy.example.net:8443.
+	//
+	// A client that enables another service is refused. A stored registration
+	// for another service is kept, but not notified (ReasonServiceNotAllowed).
+	// If AllowedServices is empty, all services are allowed.
+	AllowedServices string
+	// Services describes push services that behave differently from most. It
+	// does not limit which services are used; AllowedServices does that. The
 	// table must not be modified afterwards. An entry replaces the built-in
 	// traits of its service. These are an Interval of 20 s for fpush, the push
 	// service of Monal.
@@ -409,6 +423,9 @@ func (p Policy) Validate() error {
 				errs = append(errs, fmt.Errorf("push: Policy.Services has an Interval of %v; it must be between 0 and 1 h", t.Interval))
 			}
 		}
+	}
+	if err := checkAllowedServices(p.AllowedServices); err != nil {
+		errs = append(errs, fmt.Errorf("push: %w", err))
 	}
 	d := p.withDefaults()
 	if d.RetryMax < d.RetryMin {

@@ -27,8 +27,8 @@ func (a *Account) Begin(k Key, now time.Time, e *Effects) (Notification, bool) {
 		return Notification{}, false
 	}
 	p.delayedByHost = false
-	if isUserOfDomain(r.Service, a.name) { // R12
-		r.drop(p.takeAll(), ReasonServiceIsUser, "", e)
+	if reason := a.barredReason(r.Service); reason != ReasonNone { // R12
+		r.drop(p.takeAll(), reason, "", e)
 		return Notification{}, false
 	}
 	// A disabled registration is tried again from time to time. This is only

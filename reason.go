@@ -142,6 +142,8 @@ const (
 	ReasonServiceIsUser   // R12: the push service is a user of the account's domain
 	ReasonPush            // R16: the stanza is itself a publish to a push service
 	ReasonDeviceBack      // R12: the device has logged in again, so its disabled registration is tried once more
+
+	ReasonServiceNotAllowed // R12: the push service is not in Policy.AllowedServices
 )
 
 // reasons describes each Reason. The value of a Reason says nothing about it,
@@ -227,6 +229,8 @@ var reasons = [...]struct {
 	ReasonServiceIsUser:   {"service-is-user", "push service is a user of this server", false},
 	ReasonPush:            {"push", "stanza is a push itself", false},
 	ReasonDeviceBack:      {"device-back", "device logged in again: tried once more", false},
+
+	ReasonServiceNotAllowed: {"service-not-allowed", "push service is not allowed on this server", false},
 }
 
 // reasonTokens and reasonNotifies are columns of the table reasons.

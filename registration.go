@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -287,12 +286,4 @@ func (u Update) Apply(h Health) Health {
 		h.Disabled, h.Cause = u.Disabled, u.Cause
 	}
 	return h
-}
-
-// isUserOfDomain reports whether the address of a push service is that of a
-// user of the account's domain. The server would send that user the client's
-// texts in its own name.
-func isUserOfDomain(service, account string) bool {
-	_, domain, ok := strings.Cut(addr.Bare(service), "@")
-	return ok && addr.Same(domain, addr.Domain(account))
 }

@@ -223,8 +223,11 @@ func (q *Request) isFrom(account string) bool {
 // Answer passes the request to h, unless it is refused, and returns the reply
 // for the client. It waits for the Store.
 //
-// If h returns an error, the client receives wait/internal-server-error, or
-// modify/not-acceptable if the error wraps ErrUnstorable. The
+// If Policy.AllowedServices excludes the push service, the client receives
+// cancel/not-allowed. Answer.Err is nil then, because h logs the refusal.
+//
+// If h returns another error, the client receives wait/internal-server-error,
+// or modify/not-acceptable if the error wraps ErrUnstorable. The
 // documentation of ErrStore says whether the registrations may have changed.
 //
 // With Config.Strict, h can return an error that wraps ErrMisuse. It reports a
@@ -240,7 +243,13 @@ func (q *Request) Answer(ctx context.Context, h EventHandler) *Answer {
 	case h == nil:
 		a.Err = fmt.Errorf("%w: the EventHandler of Request.Answer is nil; pass the Engine", ErrEvent)
 	default:
-		_, a.Err = h.Handle(ctx, q.Event)
+		var d Decision
+		d, a.Err = h.Handle(ctx, q.Event)
+		if d.Reason == ReasonServiceNotAllowed || errors.Is(a.Err, ErrServiceNotAllowed) {
+			a.Err = nil
+			a.Refusal = &stanza.Error{Type: stanza.Cancel, Condition: stanza.NotAllowed,
+				Text: map[string]string{"en": "this server does not allow this push service"}}
+		}
 	}
 	switch {
 	case errors.Is(a.Err, ErrUnstorable):

@@ -31,8 +31,8 @@ import (
 // the following order. If a rule excludes the device, the later rules are not
 // checked.
 //
-//   - R12: A disabled registration is not notified, except once after its
-//     device has logged in again.
+//   - R12: A registration is not notified if its push service is not allowed,
+//     or if errors have disabled it.
 //   - R13: A stanza that is held back while the client is inactive notifies
 //     nobody.
 //   - R15: The end of a call notifies the devices that ring, and no others. The
@@ -66,17 +66,17 @@ import (
 func decide(s *situation, st *Stanza, chat *chatFacts, out *terms) (Rule, Reason) {
 	*out = terms{class: s.class, grace: s.policy.Grace}
 
+	// R12. The server publishes only to the push services that the operator
+	// allows, and never to one of its own users. Clients cannot enable other
+	// services, but the Store can have such a registration from earlier times.
+	if s.barred != ReasonNone {
+		return RuleEnabled, s.barred
+	}
 	// R12. If errors of the push service have disabled the registration, its
 	// device is not notified (XEP-0357 §7.1). The method Account.Begin checks
 	// this again before a notification is sent.
 	if s.disabled {
 		return RuleEnabled, ReasonDisabled
-	}
-	// The server sends no notifications to its own users as if they were push
-	// services. The Engine refuses such registrations, but a Store can have
-	// one.
-	if s.serviceIsUser {
-		return RuleEnabled, ReasonServiceIsUser
 	}
 	// R13. While a client is inactive, the server can hold back stanzas that
 	// the client does not need at once (XEP-0352). Such a stanza does not wake

@@ -598,6 +598,9 @@ func (a *Account) adviseExtension(s *session, now time.Time, e *Effects) {
 	if s.bound == nil || a.policy.MaxResume <= 0 {
 		return
 	}
+	if s.bound.barred == ReasonServiceNotAllowed { // push cannot wake the device
+		return
+	}
 	s.extended = true
 	if s.resumableUntil != 0 {
 		s.normalTimeout = s.resumableUntil.time().Sub(now)

@@ -132,6 +132,9 @@ func (p *Policy) set(name, value string) (string, error) {
 	if name == "Services" {
 		return name, p.setServices(value)
 	}
+	if name == "AllowedServices" {
+		return name, p.setAllowedServices(value)
+	}
 	off, err := setting.Parse(f, value)
 	if off && err == nil {
 		err = turnOff(name, f)
@@ -158,6 +161,17 @@ func turnOff(name string, f reflect.Value) error {
 		}
 	}
 	return errors.New(`cannot be off, zero or negative; for the default, write "default"`)
+}
+
+// setAllowedServices sets p.AllowedServices.
+func (p *Policy) setAllowedServices(list string) error {
+	list = strings.TrimSpace(list)
+	switch strings.ToLower(list) {
+	case "default", "all", "*", "off":
+		list = ""
+	}
+	p.AllowedServices = list
+	return checkAllowedServices(list)
 }
 
 // setServices replaces p.Services by a list such as "a.example:20s:loud".

@@ -34,8 +34,9 @@ type deviceFacts struct {
 	wishes *wishes.Wishes
 	// disabled is set if errors have disabled the registration.
 	disabled bool
-	// serviceIsUser is set if the push service is a user of the same domain.
-	serviceIsUser bool
+	// barred says why the server must not publish to the push service. Usually
+	// it is ReasonNone.
+	barred Reason
 	// loud is set if the push service shows every notification to the user
 	// (ServiceTraits.Loud).
 	loud bool

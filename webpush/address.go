@@ -24,35 +24,49 @@ var (
 	errPrivate  = errors.New("webpush: the push service's name has no address on the public network")
 )
 
-// checkEndpoint parses an endpoint and checks that clients may register it.
-func (p *Publisher) checkEndpoint(text string) (*url.URL, error) {
+// parseEndpoint parses the address of an endpoint.
+func parseEndpoint(text string) (*url.URL, error) {
 	u, err := url.Parse(text)
-	if err != nil || u.Scheme != "https" || u.Hostname() == "" || u.User != nil ||
-		u.Fragment != "" || len(text) > wishes.MaxClientBytes {
+	if err != nil || len(text) > wishes.MaxClientBytes {
+		return nil, errEndpoint
+	}
+	if u.Scheme != "https" || u.Hostname() == "" || u.User != nil || u.Fragment != "" {
 		return nil, errEndpoint
 	}
 	u.Host = strings.TrimSuffix(strings.ToLower(u.Host), ":443")
-	if !p.allowsService(u) {
-		return nil, errService
-	}
 	return u, nil
 }
 
-// allowsService reports whether clients may use the push service at u.
-func (p *Publisher) allowsService(u *url.URL) bool {
-	if len(p.cfg.Services) == 0 {
-		addr, err := netip.ParseAddr(u.Hostname())
-		return u.Port() == "" && (err != nil || netguard.Allows(p.cfg.Networks, addr))
+// originOf returns the push service of an endpoint, as push.Key.Service has it.
+func originOf(endpoint *url.URL) string { return "https://" + endpoint.Host }
+
+// allowsService reports whether the Publisher may send to the push service of
+// an endpoint.
+func (p *Publisher) allowsService(endpoint *url.URL) bool {
+	if len(p.cfg.Services) > 0 || p.cfg.Policy.AllowedServices != "" {
+		return p.isListed(endpoint.Host)
 	}
-	return p.isListed(u.Host)
+	if endpoint.Port() != "" {
+		return false
+	}
+	ip, err := netip.ParseAddr(endpoint.Hostname())
+	isName := err != nil // dial checks the addresses of a name
+	return isName || netguard.Allows(p.cfg.Networks, ip)
 }
 
-// isListed reports whether Config.Services contains host. host includes the
-// port if the port is not 443.
+// isListed reports whether the operator has listed host, and no list excludes
+// it. host includes the port if the port is not 443.
 func (p *Publisher) isListed(host string) bool {
-	for _, s := range p.cfg.Services {
-		s = strings.ToLower(s)
-		if under, ok := strings.CutPrefix(s, "*"); s == host || ok && strings.HasSuffix(host, under) {
+	if !p.cfg.Policy.Allows("https://" + host) {
+		return false
+	}
+	if len(p.cfg.Services) == 0 {
+		return p.cfg.Policy.AllowedServices != ""
+	}
+	for _, entry := range p.cfg.Services {
+		entry = strings.ToLower(entry)
+		suffix, isWildcard := strings.CutPrefix(entry, "*")
+		if entry == host || isWildcard && strings.HasSuffix(host, suffix) {
 			return true
 		}
 	}
@@ -66,7 +80,14 @@ func (p *Publisher) endpointOf(n *push.Notification) (*url.URL, error) {
 	if n.Wishes == nil || n.Wishes.Push2 == nil {
 		return nil, errEndpoint
 	}
-	return p.checkEndpoint(n.Wishes.Push2.Client.Reveal())
+	endpoint, err := parseEndpoint(n.Wishes.Push2.Client.Reveal())
+	if err != nil {
+		return nil, err
+	}
+	if !p.allowsService(endpoint) {
+		return nil, errService
+	}
+	return endpoint, nil
 }
 
 // checkTarget checks a host and port before a proxy connects to them. The proxy

@@ -27,13 +27,19 @@ type Config struct {
 	// and all nodes of a cluster must use the same key. [KeyFile] creates and
 	// stores a key. Required.
 	Key *Key
+	// Policy is the policy of the Engine. The Publisher uses two of its
+	// settings. Policy.Contact replaces Contact. Policy.AllowedServices can
+	// allow endpoints whose port is not 443.
+	Policy push.Policy
 	// Contact is the address at which push services can reach the operator:
-	// "mailto:admin@example.com", or the "https:" address of a page. Required.
-	// Apple's service refuses addresses at localhost.
+	// "mailto:admin@example.com", or the "https:" address of a page. It is
+	// required unless Policy.Contact is such an address. Apple's service
+	// refuses addresses at localhost.
 	Contact string
-	// Services lists the hosts that are allowed in endpoints, such as
-	// "fcm.googleapis.com" or "*.push.apple.com". An entry includes the port if
-	// it is not 443: "push.example.net:8443". If empty, all hosts on the public
+	// Services limits the hosts in endpoints further than
+	// Policy.AllowedServices does, which most servers do not need. An entry is
+	// a host such as "fcm.googleapis.com", "*.push.apple.com" or
+	// "push.example.net:8443". If both lists are empty, all hosts on the public
 	// network are allowed, on port 443.
 	Services []string
 	// Networks lists networks to which the server may connect although they are

@@ -3,7 +3,6 @@ package webpush
 import (
 	"bytes"
 	"encoding/xml"
-	"errors"
 	"fmt"
 	"strings"
 
@@ -76,16 +75,18 @@ func (p *Publisher) setEndpoint(q *push.Request, ev push.PushEnable, r *request)
 		refuse(stanza.Modify, stanza.BadRequest, r.fault)
 		return
 	}
-	u, err := p.checkEndpoint(r.endpoint)
-	switch {
-	case errors.Is(err, errService):
-		refuse(stanza.Cancel, stanza.NotAllowed, err.Error())
-		return
-	case err != nil:
+	u, err := parseEndpoint(r.endpoint)
+	if err != nil {
 		refuse(stanza.Modify, stanza.BadRequest, err.Error())
 		return
 	}
-	ev.Service = "https://" + u.Host
+	ev.Service = originOf(u)
+	// If the policy excludes the service, the Engine refuses the request, so
+	// that the operator sees it.
+	if p.cfg.Policy.Allows(ev.Service) && !p.allowsService(u) {
+		refuse(stanza.Cancel, stanza.NotAllowed, errService.Error())
+		return
+	}
 	w := *ev.Wishes
 	w.Push2 = &wishes.Push2{Client: wishes.NewSecret(u.String()), Matches: w.Push2.Matches}
 	ev.Wishes = &w

@@ -35,6 +35,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	crypt "github.com/xmpp-push/push/internal/webpush"
 )
 
 // Publisher implements push.Publisher. Create it with [New]. It is safe for
@@ -52,6 +53,7 @@ type Publisher struct {
 
 // New returns a Publisher. If cfg is invalid, the error lists all faults.
 func New(cfg Config) (*Publisher, error) {
+	cfg.Contact = chooseContact(cfg.Policy.Contact, cfg.Contact)
 	if err := cfg.check(); err != nil {
 		return nil, err
 	}
@@ -91,6 +93,15 @@ func New(cfg Config) (*Publisher, error) {
 	return p, nil
 }
 
+// chooseContact returns the operator's setting Policy.Contact if push services
+// accept it, and otherwise fallback.
+func chooseContact(setting, fallback string) string {
+	if crypt.ValidContact(setting) {
+		return setting
+	}
+	return fallback
+}
+
 // Close closes connections that are not in use.
 func (p *Publisher) Close() { p.client.CloseIdleConnections() }
 
@@ -109,11 +120,12 @@ func (p *Publisher) Publish(ctx context.Context, n *push.Notification) error {
 	if p.pauses.containsAny(time.Now(), endpoint.Host, endpoint.String()) {
 		return &push.ReplyError{Type: "wait", Condition: "resource-constraint"}
 	}
+	contact := chooseContact(n.Contact, p.cfg.Contact)
 	for _, m := range messages(n) {
 		if m.isSilent() && mustShowAll(n, endpoint) {
 			continue // the device could not show anything for this stanza
 		}
-		if err := p.post(ctx, endpoint, &m); err != nil {
+		if err := p.post(ctx, endpoint, contact, &m); err != nil {
 			return err
 		}
 	}
@@ -124,8 +136,8 @@ func (p *Publisher) Publish(ctx context.Context, n *push.Notification) error {
 // large, post sends the message again with less content. The error is a
 // *push.ReplyError if the push service refused the message, and another error
 // if there was no reply.
-func (p *Publisher) post(ctx context.Context, endpoint *url.URL, m *message) error {
-	token, err := p.tokens.get(m.signingKey(p.cfg.Key), endpoint, p.cfg.Contact, time.Now().Unix())
+func (p *Publisher) post(ctx context.Context, endpoint *url.URL, contact string, m *message) error {
+	token, err := p.tokens.get(m.signingKey(p.cfg.Key), endpoint, contact, time.Now().Unix())
 	if err != nil {
 		return &push.ReplyError{Type: "cancel", Condition: "not-authorized"}
 	}

@@ -631,6 +631,7 @@ func TestConfig(t *testing.T) {
 				"https:", "https:///contact", "http://example.org", "xmpp:example.org",
 			},
 		},
+		"Policy":   {Works: []any{push.Policy{}, push.Policy{AllowedServices: "a.example"}}},
 		"Services": {Works: append(services, nil), Refused: noServices},
 		"Networks": {Works: []any{nil}, Refused: []any{make([]netip.Prefix, 1)}},
 		"Proxy":    {Works: append(proxies, nil), Refused: noProxies},

@@ -409,9 +409,9 @@ func (c *call) wait(ctx context.Context) bool {
 // every node knows the registration.
 //
 // Other errors are push.ErrClosed, ErrVersion, ErrName, errors that wrap
-// push.ErrEvent, and errors that wrap both ErrUnreachable and the error of ctx.
-// With Config.Alone, the error is ErrAlone if this node decided the event
-// alone.
+// push.ErrEvent or push.ErrServiceNotAllowed, and errors that wrap both
+// ErrUnreachable and the error of ctx. With Config.Alone, the error is ErrAlone
+// if this node decided the event alone.
 func (n *Node) Handle(ctx context.Context, ev push.Event) (push.Decision, error) {
 	if n.notJoined() {
 		return push.Decision{}, errNotJoined
@@ -422,6 +422,9 @@ func (n *Node) Handle(ctx context.Context, ev push.Event) (push.Decision, error)
 	ctx = contextOrBackground(ctx)
 	account := ev.Subject().Account
 	d := push.Decision{Account: account}
+	if enable, ok := ev.(push.PushEnable); ok && !n.policy.Allows(enable.Service) {
+		return n.refuseEnable(enable)
+	}
 	l := n.partitions[partition.Of(account, len(n.partitions))]
 	if l.canSkip(ev, account) {
 		n.counts.kept.Add(1)
@@ -491,6 +494,20 @@ func (n *Node) Handle(ctx context.Context, ev push.Event) (push.Decision, error)
 		return n.Handle(ctx, ev) // the Decision was lost, so repeat the event
 	}
 	return d, nil // the event is in the log and will be decided
+}
+
+// refuseEnable reports that a client has asked for a push service that the
+// policy does not allow, and returns the results of Handle. The event is not
+// written to the log, so it has no number, and only this node observes it.
+func (n *Node) refuseEnable(ev push.PushEnable) (push.Decision, error) {
+	d := push.Decision{Account: ev.Session.Account, Reason: push.ReasonServiceNotAllowed}
+	if n.obs.Decided != nil {
+		observed := d
+		n.callHook(&n.hooks.observer, "", func() { n.obs.Decided(0, time.Now(), ev, &observed, 0) })
+	}
+	err := fmt.Errorf("%w: %.100q", push.ErrServiceNotAllowed, ev.Service)
+	n.warn("a client's request to enable push was refused", -1, err)
+	return d, err
 }
 
 // errNotJoined is returned by the methods of a Node that Join has not created.

@@ -121,6 +121,10 @@ func TestPolicyFields(t *testing.T) {
 		"ReplyTimeout": negative, "Remember": negative, "RememberFor": negative, "MaxErrors": negative,
 		"MaxErrorsUnproven": negative, "MaxRefusals": negative, "DisableAfter": negative, "RetryDisabled": negative,
 		"ServiceInFlight": negative, "BreakAfter": negative, "ProbeEvery": negative, "Grace": negative, "ChatInterval": negative, "Causes": negative,
+		"AllowedServices": {
+			Works:   []any{"", "push.example.net", "a.example, *.example.net"},
+			Refused: []any{",", "none", "bot@push.example.net", "\x00"},
+		},
 		"StandIn": {Works: []any{"Neue Nachricht", "\x00<&\xff"}},
 		"Contact": {Works: []any{"", "mailto:ops@example.com", "https://example.com", "ops@example.com", "\x00"}},
 	})

@@ -210,8 +210,8 @@ func TestSettingsPage(t *testing.T) {
 		name, marked, value := row[1], row[2] != "", row[3]
 		listed[name] = value
 		var p Policy
-		canBeOff := p.Set(name+"=0s") == nil && p.StandIn+p.Contact == "" ||
-			p.Set(name+"=-1") == nil && p.StandIn+p.Contact == ""
+		canBeOff := p.Set(name+"=0s") == nil && p.StandIn+p.Contact+p.AllowedServices == "" ||
+			p.Set(name+"=-1") == nil && p.StandIn+p.Contact+p.AllowedServices == ""
 		assert.Equal(t, canBeOff, marked, "whether %s can be off", name)
 	}
 	want := maps.Collect(Policy{}.Settings())

@@ -420,7 +420,10 @@ func (s *State) handle(a *account, d *Decided, out *Out) {
 
 // decide is like handle, but uses the given veto function.
 func (s *State) decide(a *account, d *Decided, out *Out, veto func(*push.Registration, push.Stanza) string) {
-	a.Handle(d.Event, push.Facts{Now: s.now, Number: d.Number, Veto: veto}, &d.Decision)
+	// A node checks Policy.AllowedServices before it writes a PushEnable to the
+	// log. If the setting changes later, the registration must not be lost.
+	facts := push.Facts{Now: s.now, Number: d.Number, Veto: veto, Confirmed: true}
+	a.Handle(d.Event, facts, &d.Decision)
 	if d.Decision.Reason == push.ReasonTooManySessions {
 		a.forgetLocations(s.now)
 	}
