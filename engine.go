@@ -46,6 +46,8 @@ import (
 // [New] returns an Engine. A nil or zero Engine behaves like a closed Engine. A
 // nil context never ends. An Engine is safe for simultaneous use.
 type Engine struct {
+	probePort
+
 	cfg    Config
 	policy *Policy
 	log    *slog.Logger
@@ -368,7 +370,9 @@ func New(cfg Config) (*Engine, error) {
 	e := &Engine{cfg: cfg, policy: cfg.Policy.resolve(), log: cfg.Logger, start: time.Now()}
 	e.wall = e.start.Round(0)
 	e.hooks.init(e.logPanic)
-	if probe.AddEngine(e) || cfg.Strict {
+	e.probePort = probe.NewPort(e.sizes)
+	watched := probe.Watching()
+	if watched || cfg.Strict {
 		e.strict = newStrict(e.policy)
 	}
 	e.ops.idle = make(chan struct{}, 1)
@@ -428,6 +432,9 @@ func New(cfg Config) (*Engine, error) {
 		e.ops.add() // for restoreAll
 		e.restoring.waiting.Store(true)
 		e.restoring.timer = time.AfterFunc(restoreAfter, e.startRestore)
+	}
+	if watched {
+		probe.AddEngine(watchedEngine{e})
 	}
 	return e, nil
 }

@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-
-	"github.com/xmpp-push/push/internal/probe"
 )
 
 // This file contains the Engine's status reports.
@@ -166,75 +164,4 @@ func (e *Engine) Resumed() ResumeStatus {
 		Keeps: e.keeper != nil, Done: e.keeper == nil || k.complete.Load(),
 		Resumed: int(k.restored.Load()), Lost: int(k.failed.Load()),
 	}
-}
-
-func init() {
-	probe.Held = func(e any) map[string]int { return e.(*Engine).sizes() }
-	probe.Largest = func(a any) probe.Sizes { return a.(*Account).largest() }
-	probe.CountEvery = &countEvery
-	probe.Checked = func(e any, account string) bool { return e.(*Engine).strict.hasChecked(account) }
-}
-
-// sizes returns the number of elements in each data structure of the Engine. It
-// implements probe.Held.
-func (e *Engine) sizes() map[string]int {
-	parts := make(map[string]int)
-	for i := range e.shards {
-		s := &e.shards[i]
-		s.mu.Lock()
-		parts["accounts"] += s.accounts.Len()
-		parts["fingerprints"] += s.accounts.Fingerprints()
-		parts["scheduled"] += s.queue.Len()
-		for w := s.timedCalls.next; w != &s.timedCalls; w = w.next {
-			parts["calls"]++
-		}
-		for _, en := range s.accounts.All() {
-			parts["sessions"] += len(en.sessions)
-			parts["registrations"] += len(en.regs)
-			if en.removedInFlight != nil {
-				parts["removed in flight"] += len(*en.removedInFlight)
-			}
-			if en.callbacks != nil {
-				parts["callback queues"]++
-			}
-			if l := en.storeQueue; l != nil {
-				parts["store queues"]++
-				parts["deferred"] += len(l.deferred)
-				parts["unwritten"] += len(l.unwritten) + len(l.writing)
-			}
-			if en.stored.isBusy() || en.stored.updateAt != 0 {
-				parts["snapshots"]++
-			}
-			if c := en.chats; c != nil {
-				parts["chats"] += len(c.recent) + len(c.answers)
-			}
-			for _, r := range en.regs {
-				parts["remembered"] += r.notified.Len()
-				parts["parts"] += len(r.pace.waiting) + len(r.pace.flight)
-			}
-		}
-		s.mu.Unlock()
-	}
-	e.queues.mu.Lock()
-	parts["services"] = e.queues.byName.Len()
-	for _, q := range e.queues.byName.All() {
-		q.mu.Lock()
-		parts["waiting for services"] += len(q.ready) - q.head + len(q.prepared) + len(q.hung) + q.inHooks + len(q.further)
-		q.mu.Unlock()
-	}
-	e.queues.mu.Unlock()
-	for _, h := range e.hooks.named() {
-		parts["hanging"] += h.Hanging()
-	}
-	e.background.mu.Lock()
-	parts["background"] = e.background.running + len(e.background.waiting)
-	e.background.mu.Unlock()
-	parts["counted deferred"], parts["counted unwritten"], parts["operations"] = int(e.deferredCount.Load()),
-		int(e.unwrittenCount.Load()), int(e.ops.n.Load())
-	for what, n := range parts {
-		if n == 0 {
-			delete(parts, what)
-		}
-	}
-	return parts
 }

@@ -150,11 +150,8 @@ func newStrict(p *Policy) *strictChecker {
 }
 
 // hasChecked reports whether s has checked an event of an account. The account
-// must be in prepared form. s can be nil.
+// must be in prepared form.
 func (s *strictChecker) hasChecked(account string) bool {
-	if s == nil {
-		return false
-	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.accounts[account] != nil

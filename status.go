@@ -2,8 +2,6 @@ package push
 
 import (
 	"time"
-
-	"github.com/xmpp-push/push/internal/probe"
 )
 
 // This file reports the state of an Account.
@@ -137,18 +135,4 @@ func (a *Account) status(r *registration) RegistrationStatus {
 		}
 	}
 	return st
-}
-
-// largest returns the sizes of the account's largest registration. It
-// implements probe.Largest.
-func (a *Account) largest() (s probe.Sizes) {
-	for _, r := range a.regs {
-		s.Marks = max(s.Marks, r.notified.Len())
-		s.Memory = max(s.Memory, r.notified.Size())
-		s.Parts = max(s.Parts, len(r.pace.waiting))
-		for _, p := range r.pace.waiting {
-			s.Hashes = max(s.Hashes, len(p.stanzas))
-		}
-	}
-	return s
 }

@@ -136,9 +136,12 @@ func New[E Engine](cfg push.Config, start func(push.Config) (E, error)) (*Host, 
 	}
 	h.engine = engine
 	h.local, _ = h.engine.(*push.Engine)
-	h.strict = newChecker(h, cfg)
-	if h.strict.inTest = probe.AddEngine(h); !h.strict.inTest && !cfg.Strict {
-		h.strict = nil
+	if probe.Watching() {
+		h.strict = newChecker(h, cfg)
+		h.strict.inTest = true
+		probe.AddHost(watchedHost{h})
+	} else if cfg.Strict {
+		h.strict = newChecker(h, cfg)
 	}
 	return h, engine, nil
 }

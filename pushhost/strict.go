@@ -138,15 +138,23 @@ func newChecker(h *Host, cfg push.Config) *checker {
 	}
 }
 
-func init() {
-	probe.CallsFor = func(host any, account string) probe.Calls {
-		c := host.(*Host).strict
-		if !c.lock() {
-			return probe.Calls{}
-		}
-		defer c.mu.Unlock()
-		return *c.calls(account)
+// watchedHost implements probe.Host.
+type watchedHost struct{ h *Host }
+
+func (w watchedHost) HasChecked(account string) bool { return w.Calls(account).Open > 0 }
+
+func (w watchedHost) Calls(account string) probe.Calls {
+	c := w.h.strict
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return *c.calls(account)
+}
+
+func (w watchedHost) Misuses() (list []probe.Misuse) {
+	for _, m := range w.h.Misuses() {
+		list = append(list, probe.Misuse(m))
 	}
+	return list
 }
 
 // calls returns the counts of an account. c.mu must be held.

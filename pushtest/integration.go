@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/probe"
 )
 
@@ -130,9 +129,7 @@ func Integration(
 	s := &story{TB: t, runID: rand.Uint32(), failures: make(map[string]string)}
 	watched := probe.Watch()
 	defer func() { // also if a scenario calls Fatalf: a misuse may explain the failure
-		for _, e := range watched() {
-			s.checkMisuses(e.(checked))
-		}
+		s.checkMisuses(watched())
 		if s.isCertain || t.Failed() && s.missingCall != "" {
 			s.Errorf("%s", s.missingCall)
 		}
@@ -185,19 +182,12 @@ func Integration(
 	}
 }
 
-// checked is an Engine, or a Host of package pushhost.
-type checked interface{ Misuses() []push.MisuseStatus }
-
 // isUsed reports whether the server has used e. Otherwise e belongs to another
 // test that runs at the same time.
-func (s *story) isUsed(e any) bool {
-	hasSeen := func(host any, account string) bool { return probe.CallsFor(host, account).Open > 0 }
-	if _, ok := e.(*push.Engine); ok {
-		hasSeen = probe.Checked
-	}
+func (s *story) isUsed(e probe.Engine) bool {
 	for n := 1; n <= s.storyNumber; n++ {
 		account := s.accountIn(n, "juliet") // some servers forget the domain
-		if hasSeen(e, account+"@"+Host) || hasSeen(e, account) {
+		if e.HasChecked(account+"@"+Host) || e.HasChecked(account) {
 			return true
 		}
 	}
@@ -206,21 +196,19 @@ func (s *story) isUsed(e any) bool {
 
 // usesPushhost reports whether the server uses package pushhost.
 func (s *story) usesPushhost() bool {
-	return slices.ContainsFunc(s.started, func(e any) bool {
-		_, isEngine := e.(*push.Engine)
-		return !isEngine && s.isUsed(e)
-	})
+	return slices.ContainsFunc(s.started.Hosts, func(h probe.Host) bool { return s.isUsed(h) })
 }
 
 // calls returns the calls of package pushhost for Juliet's account in the
 // current scenario. They are zero if the server does not use that package.
 func (s *story) calls() (sum probe.Calls) {
-	for _, e := range s.started {
-		if _, isEngine := e.(*push.Engine); !isEngine {
-			n := probe.CallsFor(e, s.account("juliet")+"@"+Host)
-			sum = probe.Calls{Open: sum.Open + n.Open, Close: sum.Close + n.Close, Message: sum.Message + n.Message,
-				Archived: sum.Archived + n.Archived, Offline: sum.Offline + n.Offline}
-		}
+	for _, h := range s.started.Hosts {
+		n := h.Calls(s.account("juliet") + "@" + Host)
+		sum.Open += n.Open
+		sum.Close += n.Close
+		sum.Message += n.Message
+		sum.Archived += n.Archived
+		sum.Offline += n.Offline
 	}
 	return sum
 }
@@ -241,14 +229,22 @@ func (s *story) findMissingCall() {
 	}
 }
 
-// checkMisuses reports misuses of e, if the server has used e.
-func (s *story) checkMisuses(e checked) {
-	what := "package pushhost"
-	if _, ok := e.(*push.Engine); ok {
-		if what = "the Engine"; s.usesPushhost() { // the Host reports them in its own terms
-			return
-		}
+// checkMisuses reports the mistakes that the server's Engines and Hosts have
+// found.
+func (s *story) checkMisuses(created probe.Created) {
+	for _, h := range created.Hosts {
+		s.reportMisuses("package pushhost", h)
 	}
+	if s.usesPushhost() { // the Host reports the Engine's findings in its own terms
+		return
+	}
+	for _, e := range created.Engines {
+		s.reportMisuses("the Engine", e)
+	}
+}
+
+// reportMisuses reports the mistakes that e has found, if the server uses it.
+func (s *story) reportMisuses(what string, e probe.Engine) {
 	if !s.isUsed(e) {
 		return
 	}
@@ -261,16 +257,16 @@ func (s *story) checkMisuses(e checked) {
 type story struct {
 	testing.TB
 	server       Server
-	started      []any   // the Engines and Hosts that were created together with the server
-	client       *client // the first device, if the devices are those of Clients
-	hasArchive   bool    // whether the server has an archive
-	canResume    bool    // whether the server has stream management
-	runID        uint32  // random number in the names of accounts and the IDs of stanzas
-	name         string  // name of the current scenario
-	missingCall  string  // the first call of package pushhost that may explain a failure
-	isCertain    bool    // set if missingCall is a failure by itself
-	storyNumber  int     // number of the current scenario, from 1
-	stanzaNumber int     // number of stanzas created
+	started      probe.Created // the Engines and Hosts that were created together with the server
+	client       *client       // the first device, if the devices are those of Clients
+	hasArchive   bool          // whether the server has an archive
+	canResume    bool          // whether the server has stream management
+	runID        uint32        // random number in the names of accounts and the IDs of stanzas
+	name         string        // name of the current scenario
+	missingCall  string        // the first call of package pushhost that may explain a failure
+	isCertain    bool          // set if missingCall is a failure by itself
+	storyNumber  int           // number of the current scenario, from 1
+	stanzaNumber int           // number of stanzas created
 
 	// mu guards the fields below.
 	mu        sync.Mutex

@@ -1,42 +1,18 @@
-// Package probe gives the tests in internal/test access to unexported parts of
-// package push. Package push sets the variables.
+// Package probe lets tests in other packages look into an Engine, and into a
+// Host of package pushhost, without adding to the API of these types.
 package probe
 
-import "time"
-
-// Held returns the sizes of an Engine's data structures by name. It omits empty
-// data structures.
-var Held func(engine any) map[string]int
-
-// Largest returns the largest sizes among the registrations of an Account.
-var Largest func(account any) Sizes
-
-// Sizes contains numbers of entries for a registration.
-type Sizes struct {
-	Marks  int // remembered stanzas
-	Memory int // capacity for remembered stanzas
-	Parts  int // parts of the pending notification
-	Hashes int // stanzas in the pending notification
+// Port is embedded in push.Engine. Its only method is not exported, so only
+// this package can reach it.
+type Port struct {
+	sizes func() map[string]int
 }
 
-// CountEvery is the minimum time between two errors that count against a
-// registration.
-var CountEvery *time.Duration
+// NewPort returns a Port for which Sizes calls the given function.
+func NewPort(sizes func() map[string]int) Port { return Port{sizes} }
 
-// Calls counts the calls that a server has made of package pushhost for one
-// account.
-type Calls struct {
-	Open     int
-	Close    int // sessions for which Close, Move or State was called
-	Message  int
-	Archived int // calls of Message with an archive's ID
-	Offline  int
-}
+func (p *Port) port() *Port { return p }
 
-// CallsFor returns the calls that a Host of package pushhost has checked for an
-// account. That package sets the variable.
-var CallsFor func(host any, account string) Calls
-
-// Checked reports whether an Engine has checked events of an account for
-// misuse.
-var Checked func(engine any, account string) bool
+// Sizes returns the number of elements in each data structure of a
+// *push.Engine, by name. It omits empty data structures.
+func Sizes(engine interface{ port() *Port }) map[string]int { return engine.port().sizes() }

@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/probe"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -73,7 +72,7 @@ func TestAccountMemoryIsBounded(t *testing.T) {
 		require.LessOrEqual(t, sizes(a).Memory, 220)
 		require.LessOrEqual(t, sizes(a).Hashes, 200)
 	}
-	assert.Equal(t, probe.Sizes{Marks: 100, Memory: sizes(a).Memory, Parts: 1, Hashes: sizes(a).Hashes}, sizes(a))
+	assert.Equal(t, registrationSizes{Marks: 100, Memory: sizes(a).Memory, Parts: 1, Hashes: sizes(a).Hashes}, sizes(a))
 	a.Abandon(ReasonClosed, &d.Effects)
 	a.Prune(newYear.Add(time.Hour))
 	assert.Zero(t, sizes(a))

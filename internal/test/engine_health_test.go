@@ -201,13 +201,16 @@ type taught struct {
 	over    bool
 }
 
+// taughtTimeout is the StoreTimeout of a taught.
+const taughtTimeout = 3 * time.Hour
+
 func newTaught(t *testing.T, keys ...Key) *taught {
-	countEvery(t, 0)
 	l := &taught{memory: NewMemoryStore(), t: t, answers: map[string]error{}, began: time.Now()}
 	l.given = sync.NewCond(&l.mu)
 	keep(t, l.memory, juliet, keys...)
 	l.Engine = newEngine(t, Config{
-		Policy: Policy{RetryMin: 1, RetryMax: 1, ReplyTimeout: 24 * time.Hour, MaxRefusals: 3},
+		Policy:       Policy{RetryMin: 1, RetryMax: 1, ReplyTimeout: 24 * time.Hour, MaxRefusals: 3},
+		StoreTimeout: taughtTimeout,
 		Publisher: PublisherFunc(func(ctx context.Context, n *Notification) error {
 			defer context.AfterFunc(ctx, l.given.Broadcast)()
 			l.mu.Lock()
@@ -298,17 +301,17 @@ func TestReplyDuringUpdate(t *testing.T) {
 	for _, failure := range []error{nil, errFault} {
 		synctest.Test(t, func(t *testing.T) {
 			l := newTaught(t, node("phone"), node("tablet"))
-			l.set(func() error { time.Sleep(time.Second); return failure })
+			l.set(func() error { time.Sleep(2 * time.Hour); return failure })
 			l.reply(map[string]string{"phone": "forbidden"})
-			time.Sleep(500 * time.Millisecond)
+			time.Sleep(time.Hour) // only one error counts in an hour
 			l.reply(map[string]string{"tablet": ""})
 			l.reply(map[string]string{"phone": "forbidden"})
 			l.reply(map[string]string{"tablet": "forbidden"})
 			assert.Equal(t, 3, l.Store().Unwritten)
-			pass(510 * time.Millisecond)
+			pass(time.Hour + 10*time.Millisecond)
 			l.set(nil)
 			assert.Equal(t, 2, l.Store().Unwritten)
-			pass(2 * time.Second)
+			pass(4 * time.Hour)
 			assert.Equal(t, 2, l.stored("phone").Refusals)
 			assert.Equal(t, 1, l.stored("tablet").Refusals)
 			assert.NotZero(t, l.stored("tablet").Succeeded)
@@ -352,18 +355,19 @@ func TestUpdateRetryDelayResets(t *testing.T) {
 // anew.
 func TestUpdateRetryDelayAfterSuccess(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := newTaught(t, node("phone"))
+		l := newTaught(t, node("phone"), node("tablet"))
 		l.set(fails)
 		l.reply(map[string]string{"phone": "forbidden"})
 		l.set(func() error { time.Sleep(time.Second); return nil })
 		pass(1500 * time.Millisecond)
 		l.set(fails)
-		l.reply(map[string]string{"phone": "forbidden"})
+		l.reply(map[string]string{"tablet": "forbidden"})
 		pass(time.Second)
 		l.set(nil)
 		pass(time.Hour)
 		assert.Equal(t, []time.Duration{0, time.Second, 2 * time.Second, 3 * time.Second}, l.updates)
-		assert.Equal(t, 2, l.stored("phone").Refusals)
+		assert.Equal(t, 1, l.stored("phone").Refusals)
+		assert.Equal(t, 1, l.stored("tablet").Refusals)
 		l.close()
 	})
 }
@@ -414,6 +418,7 @@ func TestReenableDropsErrors(t *testing.T) {
 		},
 		"Store with the errors": func(t *testing.T, l *taught) {
 			for range 3 {
+				time.Sleep(time.Hour) // only one error counts in an hour
 				l.reply(map[string]string{"phone": "forbidden"})
 			}
 			require.NotZero(t, l.stored("phone").Disabled)
@@ -493,9 +498,9 @@ func TestBackgroundUpdateSlots(t *testing.T) {
 func TestUpdateReturnsAfterTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newTaught(t, node("phone"))
-		l.set(func() error { time.Sleep(30*time.Second + 50*time.Millisecond); return nil })
+		l.set(func() error { time.Sleep(taughtTimeout + 50*time.Millisecond); return nil })
 		l.reply(map[string]string{"phone": ""})
-		pass(30 * time.Second)
+		pass(taughtTimeout)
 		assert.Equal(t, StoreStatus{Unwritten: 1, Calling: 1}, l.Store())
 		pass(75 * time.Millisecond)
 		assert.Equal(t, StoreStatus{}, l.Store())

@@ -626,7 +626,6 @@ func TestEviction(t *testing.T) {
 // survive a restart in the Store.
 func TestRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		countEvery(t, 0)
 		svc := service{answer: func(*Notification) error { return &ReplyError{Type: "cancel", Condition: "conflict"} }}
 		memory, policy := NewMemoryStore(), Policy{MaxErrorsUnproven: 3}
 		e := newEngine(t, Config{Publisher: &svc, Store: memory, Policy: policy})
@@ -640,6 +639,7 @@ func TestRestart(t *testing.T) {
 			d := handle(t, e, Offline{Account: juliet, Stanza: message(fmt.Sprint("m", i))})
 			assert.True(t, d.Notifies())
 			restart()
+			time.Sleep(time.Hour) // only one error counts in an hour
 		}
 		h := stored(t, memory, juliet)[0].Health
 		assert.Equal(t, "conflict", h.Cause)
