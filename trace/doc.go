@@ -44,7 +44,9 @@
 // The field "xml" of a stanza can be omitted if an earlier line contains a
 // stanza with the same ID and its XML. A Reader remembers the latest 262,144
 // stanzas. The fields "held" and "archived" of a stanza set push.Stanza.Held
-// and push.Stanza.Archived.
+// and push.Stanza.Archived. The fields "kind", "class" and "content" replace
+// the values that the XML gives, and "no_call" removes Details.Call. A Writer
+// needs them for a Stanza that a host has filled in by hand.
 //
 // Lines about a session can contain the session's account ("user"). This is
 // necessary if the trace does not contain the start of the session, or if

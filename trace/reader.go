@@ -236,6 +236,14 @@ type stanza struct {
 	// Archived is Stanza.Archived. It need not be set if the XML contains the
 	// archive's stanza-id.
 	Archived bool `json:"archived,omitempty"`
+	// Kind, Class and Content are tokens. They are only set if the XML gives
+	// other values, as for a Stanza that a host has filled in by hand.
+	Kind    string `json:"kind,omitempty"`
+	Class   string `json:"class,omitempty"`
+	Content string `json:"content,omitempty"`
+	// NoCall is set if the XML describes a call, but the Stanza had no
+	// Details.Call. Later stanzas cannot refer to such a call.
+	NoCall bool `json:"no_call,omitempty"`
 }
 
 // Torn returns the number of incomplete lines that were skipped. A file ends
@@ -752,6 +760,7 @@ func (r *Reader) stanza(account string, data json.RawMessage) (push.Stanza, erro
 	if st.Content == push.ContentReactionRemoval && olderReaction(*s.XML) {
 		st.Content = push.ContentReaction
 	}
+	s.correct(&st)
 	// A Writer marks history with this element, whoever the sender is.
 	st.History = st.History || strings.Contains(*s.XML, `<result xmlns="urn:xmpp:mam:2"/>`)
 	st.Archived = st.Archived || s.Archived

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"hash/fnv"
 	"io"
@@ -30,8 +31,15 @@ import (
 
 // seeds returns the number of random loads for a test: few, or with
 // PUSH_TEST_FULL=1 all.
+var seedCount = flag.Uint64("seeds", 0, "number of random loads for each test that has them")
+
+// seeds returns the number of random loads for a test: few, or with
+// PUSH_TEST_FULL=1 all, unless the flag -seeds says otherwise.
 func seeds(few, all uint64) uint64 {
-	if os.Getenv("PUSH_TEST_FULL") == "1" {
+	switch {
+	case *seedCount > 0:
+		return *seedCount
+	case os.Getenv("PUSH_TEST_FULL") == "1":
 		return all
 	}
 	return few
@@ -401,7 +409,10 @@ func lines(t *tape) []string {
 // not defined.
 func byAccount(lines []string) []string {
 	slices.SortStableFunc(lines, func(a, b string) int {
-		return cmp.Or(cmp.Compare(a[:18], b[:18]), cmp.Compare(userIn.FindString(a), userIn.FindString(b)))
+		if byTime := cmp.Compare(a[:18], b[:18]); byTime != 0 {
+			return byTime
+		}
+		return cmp.Compare(userIn.FindString(a), userIn.FindString(b))
 	})
 	return lines
 }
@@ -603,119 +614,6 @@ func TestRecorderFullDisk(t *testing.T) {
 			assert.Equal(t, uint64(told), st.Lines+st.Dropped, "each line must be counted as written or as dropped")
 		})
 	}
-}
-
-// TestReplayUsesRecordedReplies checks that a replay uses the recorded
-// publishes and replies with their times. It must give the same Decisions and
-// publishes, even if the Engine was late, push services were slow, or the host
-// vetoed something.
-func TestReplayUsesRecordedReplies(t *testing.T) {
-	for seed := range seeds(12, 40) {
-		synctest.Test(t, func(t *testing.T) {
-			files := tape{}
-			cfg := trace.RecorderConfig{Create: files.create}
-			if seed%2 == 1 {
-				cfg.MaxBytes = 16 << 10
-			}
-			var live []string
-			watch := told(&live)
-			rec, err := trace.NewRecorder(cfg)
-			require.NoError(t, err)
-			policy := push.Policy{Expire: 40 * time.Second, ExpireUrgent: 5 * time.Second, RetryMin: 2 * time.Second, ServiceInFlight: 2, BreakAfter: 2, ProbeEvery: 7 * time.Second}
-			e, err := push.New(push.Config{
-				Host: "example.com", Policy: policy, Publisher: &flaky{count: map[string]int{}}, Observer: push.Observers(rec.Observer(), watch),
-				Veto: moody{}, Liveness: moody{},
-			})
-			require.NoError(t, err)
-			start := time.Now()
-			for i, s := range randomLoad(seed, 300) {
-				time.Sleep(time.Until(start.Add(s.at + time.Duration(i))))
-				synctest.Wait()
-				_, err := e.Handle(t.Context(), s.ev)
-				require.NoError(t, err)
-				synctest.Wait()
-			}
-			time.Sleep(time.Hour)
-			require.NoError(t, e.Close(t.Context()))
-			require.NoError(t, rec.Close())
-			var again []string
-			r := trace.NewReplay(func(l *trace.Line) {
-				if l.Kind == "difference" {
-					t.Errorf("seed %d: difference at %d ms for %s: %s", seed, l.At, l.User, l.Text)
-				}
-			})
-			r.Observe(told(&again))
-			require.ErrorIs(t, r.Run(trace.NewReader(files.joined())), io.EOF)
-			r.Finish()
-			sameLines(t, byAccount(live), byAccount(again), seed)
-		})
-	}
-}
-
-// told returns an Observer that records the actions of an Engine or a replay,
-// as far as both report them at the same time.
-func told(to *[]string) *push.Observer {
-	var mu sync.Mutex
-	note := func(at time.Time, what ...any) {
-		mu.Lock()
-		defer mu.Unlock()
-		*to = append(*to, at.UTC().Format("15:04:05.000000000 ")+fmt.Sprint(what...))
-	}
-	return &push.Observer{
-		Decided: func(number uint64, at time.Time, ev push.Event, d *push.Decision, _ time.Duration) {
-			reason := d.Reason
-			if !mayNotify(ev.Name()) {
-				reason = push.ReasonNone
-			}
-			note(at, number, " ", ev.Name(), " ", d.Account, " ", reason, " ", d.Verdicts, d.Answers, dropped(d.Effects.Drops))
-		},
-		Sent: func(at time.Time, n *push.Notification) {
-			note(at, "sent ", n.Account, n.Key, n.Class, n.Count, n.Try, n.Events)
-		},
-		Replied: func(at time.Time, n *push.Notification, reply push.Reply, res push.Result, took time.Duration) {
-			note(at, "replied ", n.Account, n.Key, reply, res.Outcome, res.RetryAt.IsZero(), took)
-		},
-		Affected: func(account string, at time.Time, e *push.Effects) {
-			if len(e.Drops) > 0 {
-				note(at, "dropped ", account, dropped(e.Drops))
-			}
-		},
-	}
-}
-
-// dropped returns drops without the difference between a call and a missed
-// call. A waiting call becomes a missed call when the Engine next checks it,
-// and a replay does this at other times.
-func dropped(drops []push.Drop) []push.Drop {
-	drops = slices.Clone(drops)
-	for i := range drops {
-		drops[i].Class = min(drops[i].Class, push.ClassImportant)
-	}
-	return drops
-}
-
-// moody is a host that sometimes vetoes a stanza, and has sessions elsewhere.
-type moody struct{}
-
-func (moody) VetoStanza(r *push.Registration, st push.Stanza) string {
-	if strings.HasSuffix(st.ID, "3") && r.Node == "n1" {
-		return "muted"
-	}
-	return ""
-}
-
-func (moody) VetoPublish(_ context.Context, n *push.Notification) string {
-	if n.Node == "n2" && n.Count == 1 && n.Class == push.ClassPlain {
-		return "not at night"
-	}
-	return ""
-}
-
-func (moody) Elsewhere(_ context.Context, account string) ([]push.Key, error) {
-	if strings.HasPrefix(account, "romeo") {
-		return []push.Key{{Service: "push.example.net", Node: "n0"}}, nil
-	}
-	return nil, nil
 }
 
 // TestRecorderInvalidJIDs checks that a recording remains readable,

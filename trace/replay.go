@@ -125,22 +125,27 @@ type account struct {
 	// complete contains the registrations that certainly have no notification
 	// from the time before the recording.
 	complete map[push.Key]bool
-	// tooOldDrops contains the notifications that the replay dropped at the
-	// time tooOldAt because of their age. A notification is removed from the
-	// list when the recorded drop is read.
-	tooOldDrops []push.Drop
-	tooOldAt    time.Time
+	// tooOld counts, for each registration, the stanzas that the replay dropped
+	// at the time tooOldAt because of their age. They are subtracted when the
+	// recorded drop is read.
+	tooOld   map[push.Key]int
+	tooOldAt time.Time
 }
 
-// addTooOld adds the notifications dropped because of their age to tooOldDrops.
+// addTooOld adds the stanzas that were dropped for their age to a.tooOld.
 func (a *account) addTooOld(e *push.Effects, now time.Time) {
 	if !a.tooOldAt.Equal(now) {
-		a.tooOldDrops, a.tooOldAt = a.tooOldDrops[:0], now
+		a.tooOld = nil
+		a.tooOldAt = now
 	}
 	for _, d := range e.Drops {
-		if d.Reason == push.ReasonTooOld {
-			a.tooOldDrops = append(a.tooOldDrops, d)
+		if d.Reason != push.ReasonTooOld {
+			continue
 		}
+		if a.tooOld == nil {
+			a.tooOld = make(map[push.Key]int)
+		}
+		a.tooOld[d.Key] += d.Count
 	}
 }
 
@@ -234,6 +239,9 @@ func (r *Replay) Step(rec *Record) error {
 		}
 	}
 	r.Advance(now)
+	if a := r.accounts[rec.account()]; a != nil && r.replies == recordedPublishes {
+		r.catchUp(a, now)
+	}
 	switch {
 	case rec.Event != nil:
 		r.handleEvent(rec, now)
@@ -247,6 +255,42 @@ func (r *Replay) Step(rec *Record) error {
 		r.recordedDrop(rec.Dropped, now)
 	}
 	return nil
+}
+
+// account returns the account that a line is about, or "".
+func (rec *Record) account() string {
+	switch {
+	case rec.Event != nil:
+		return rec.Event.Subject().Account
+	case rec.Reply != nil:
+		return rec.Reply.User
+	case rec.Account != nil:
+		return rec.Account.Account
+	case rec.Sent != nil:
+		return rec.Sent.User
+	case rec.Dropped != nil:
+		return rec.Dropped.User
+	}
+	return ""
+}
+
+// catchUp does what the timer of the recorded Engine has done for an account
+// before now. Some of that has no line in a recording. For example, a waiting
+// call becomes a missed call when it can no longer ring.
+//
+// The effects are reported with the time now. A timer fires a little late, and
+// now is the time at which it has fired if the line is a drop.
+func (r *Replay) catchUp(a *account, now time.Time) {
+	var last time.Time
+	for at := a.Next(); at.After(last) && !at.After(now); at = a.Next() {
+		e := &r.dueEffects
+		e.Reset()
+		a.Prune(at)
+		r.keys = a.Due(at, r.keys[:0], e)
+		r.reportEffects(a, e, now)
+		a.addTooOld(e, now)
+		last = at
+	}
 }
 
 // configure applies a config line. If the line shows that the server was
@@ -571,15 +615,13 @@ func (r *Replay) recordedDrop(d *Dropped, now time.Time) {
 	r.keys = a.Due(now, r.keys[:0], e)
 	r.reportEffects(a, e, now)
 	a.addTooOld(e, now)
-	i := slices.IndexFunc(a.tooOldDrops, func(o push.Drop) bool { return o.Key == d.Key && o.Count == d.Count })
-	if i >= 0 {
-		a.tooOldDrops = slices.Delete(a.tooOldDrops, i, i+1)
-	} else {
-		r.outputDifference(
-			a, now.UnixMilli(), d.Key, 0, "drop",
-			fmt.Sprintf("nothing is too old, recorded were %d given up", d.Count),
-		)
+	// A wake-up without stanzas is dropped with the count zero.
+	if count, dropped := a.tooOld[d.Key]; dropped && count >= d.Count {
+		a.tooOld[d.Key] -= d.Count
+		return
 	}
+	text := fmt.Sprintf("nothing is too old, recorded were %d given up", d.Count)
+	r.outputDifference(a, now.UnixMilli(), d.Key, 0, "drop", text)
 }
 
 // reportEffects outputs effects that no event has caused, and passes them to

@@ -64,8 +64,52 @@ func (w *Writer) stanza(st *push.Stanza) stanza {
 		)
 		x.close("r")
 	}
-	return stanza{ID: strings.ToValidUTF8(st.ID, "\uFFFD"), XML: new(x.b.String()), Held: st.Held,
-		Archived: st.Archived}
+	s := stanza{
+		ID:       strings.ToValidUTF8(st.ID, "\uFFFD"),
+		XML:      new(x.b.String()),
+		Held:     st.Held,
+		Archived: st.Archived,
+	}
+	s.addCorrections(st)
+	return s
+}
+
+// addCorrections sets the fields of s that say where its XML gives other values
+// than st has. A host can combine values that no XML has.
+func (s *stanza) addCorrections(st *push.Stanza) {
+	parsed, err := push.ParseStanza(s.ID, []byte(*s.XML))
+	if err != nil {
+		return
+	}
+	if parsed.Kind != st.Kind {
+		s.Kind = st.Kind.String()
+	}
+	if parsed.Class != st.Class {
+		s.Class = st.Class.String()
+	}
+	if parsed.Content != st.Content {
+		s.Content = st.Content.String()
+	}
+	s.NoCall = hasCall(&parsed) && !hasCall(st)
+}
+
+func hasCall(st *push.Stanza) bool { return st.Details != nil && st.Details.Call != nil }
+
+// correct applies the corrections in s to the result of parsing its XML. It
+// ignores a token that only a later version knows.
+func (s *stanza) correct(st *push.Stanza) {
+	if s.Kind != "" {
+		_ = st.Kind.UnmarshalText([]byte(s.Kind))
+	}
+	if s.Class != "" {
+		_ = st.Class.UnmarshalText([]byte(s.Class))
+	}
+	if s.Content != "" {
+		_ = st.Content.UnmarshalText([]byte(s.Content))
+	}
+	if s.NoCall && hasCall(st) {
+		st.Details.Call = nil
+	}
 }
 
 const (

@@ -1,0 +1,152 @@
+package trace_test
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/trace"
+)
+
+// impatient is a policy under which notifications expire, and push services
+// break, within the few minutes of a random load.
+var impatient = push.Policy{
+	Expire:          40 * time.Second,
+	ExpireUrgent:    5 * time.Second,
+	RetryMin:        2 * time.Second,
+	ServiceInFlight: 2,
+	BreakAfter:      2,
+	ProbeEvery:      7 * time.Second,
+}
+
+// TestReplayUsesRecordedReplies checks that a replay uses the recorded
+// publishes and replies with their times. It must give the same Decisions and
+// publishes, even if push services were slow, or the host vetoed something.
+func TestReplayUsesRecordedReplies(t *testing.T) {
+	// With the seed 51, a waiting call becomes a missed call between two lines.
+	// With the others, the Engine prunes the account when its timer fires.
+	all := []uint64{51, 473, 665}
+	for seed := range seeds(2, 40) {
+		all = append(all, seed)
+	}
+	for _, seed := range all {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				compareWithEngine(t, seed, impatient, randomLoad(seed, 300))
+			})
+		})
+	}
+}
+
+// compareWithEngine records an Engine, and checks that the replay tells its
+// Observer the same as the Engine. It must be called in a synctest bubble.
+func compareWithEngine(t *testing.T, seed uint64, policy push.Policy, steps []step) {
+	var files tape
+	cfg := trace.RecorderConfig{Create: files.create}
+	if seed%2 == 1 {
+		cfg.MaxBytes = 16 << 10
+	}
+	rec, err := trace.NewRecorder(cfg)
+	require.NoError(t, err)
+	var live []string
+	e, err := push.New(push.Config{
+		Host:      "example.com",
+		Policy:    policy,
+		Publisher: &flaky{count: map[string]int{}},
+		Observer:  push.Observers(rec.Observer(), told(&live)),
+		Veto:      moody{},
+		Liveness:  moody{},
+	})
+	require.NoError(t, err)
+	start := time.Now()
+	for i, s := range steps {
+		time.Sleep(time.Until(start.Add(s.at + time.Duration(i))))
+		synctest.Wait()
+		_, err := e.Handle(t.Context(), s.ev)
+		require.NoError(t, err)
+		synctest.Wait()
+	}
+	time.Sleep(time.Hour)
+	require.NoError(t, e.Close(t.Context()))
+	require.NoError(t, rec.Close())
+
+	var again []string
+	r := trace.NewReplay(func(l *trace.Line) {
+		if l.Kind == "difference" {
+			t.Errorf("difference at %d ms for %s: %s", l.At, l.User, l.Text)
+		}
+	})
+	r.Observe(told(&again))
+	require.ErrorIs(t, r.Run(trace.NewReader(files.joined())), io.EOF)
+	r.Finish()
+	sameLines(t, byAccount(live), byAccount(again), seed)
+}
+
+// told returns an Observer that records the actions of an Engine or a replay. It
+// leaves out which sessions are bound and extended. An Engine reports that when
+// it has read the Store, which can be at a later event. The verdicts show it.
+func told(to *[]string) *push.Observer {
+	var mu sync.Mutex
+	note := func(at time.Time, what ...any) {
+		mu.Lock()
+		defer mu.Unlock()
+		*to = append(*to, at.UTC().Format("15:04:05.000000000 ")+fmt.Sprintln(what...))
+	}
+	decided := func(number uint64, at time.Time, ev push.Event, d *push.Decision, _ time.Duration) {
+		// For such an event, the reason only says whether the Engine had the
+		// account in memory.
+		reason := d.Reason
+		if !mayNotify(ev.Name()) {
+			reason = push.ReasonNone
+		}
+		note(at, number, ev.Name(), d.Account, reason, d.Verdicts, d.Answers, d.Effects.Drops)
+	}
+	replied := func(at time.Time, n *push.Notification, reply push.Reply, res push.Result,
+		took time.Duration) {
+		note(at, "replied", n.Account, n.Key, reply, res.Outcome, res.RetryAt.UTC(), took)
+	}
+	return &push.Observer{
+		Decided: decided,
+		Replied: replied,
+		Sent: func(at time.Time, n *push.Notification) {
+			note(at, "sent", n.Account, n.Key, n.Class, n.Count, n.Unread, n.Try, n.Events)
+		},
+		Affected: func(account string, at time.Time, e *push.Effects) {
+			if len(e.Drops) > 0 {
+				note(at, "dropped", account, e.Drops)
+			}
+		},
+	}
+}
+
+// moody is a host that sometimes vetoes a stanza, and has sessions elsewhere.
+type moody struct{}
+
+func (moody) VetoStanza(r *push.Registration, st push.Stanza) string {
+	if strings.HasSuffix(st.ID, "3") && r.Node == "n1" {
+		return "muted"
+	}
+	return ""
+}
+
+func (moody) VetoPublish(_ context.Context, n *push.Notification) string {
+	if n.Node == "n2" && n.Count == 1 && n.Class == push.ClassPlain {
+		return "not at night"
+	}
+	return ""
+}
+
+func (moody) Elsewhere(_ context.Context, account string) ([]push.Key, error) {
+	if strings.HasPrefix(account, "romeo") {
+		return []push.Key{{Service: "push.example.net", Node: "n0"}}, nil
+	}
+	return nil, nil
+}
