@@ -3,7 +3,6 @@ package main
 import (
 	"crypto/sha256"
 	"encoding/base32"
-	"encoding/base64"
 	"errors"
 	"strings"
 
@@ -31,15 +30,21 @@ func inlineFeatures() *element.Element {
 // address and the results of its other requests.
 func (in *login) success(t *stream, as string, rest ...any) {
 	e := element.New(nsSASL2, "success")
-	if len(in.additionalData) > 0 {
-		e.Add(element.New(nsSASL2, "additional-data").Add(base64.StdEncoding.EncodeToString(in.additionalData)))
+	if in.additionalData != "" {
+		e.Add(saslElement(nsSASL2, "additional-data", in.additionalData))
 	}
-	t.send(e.Add(element.New(nsSASL2, "authorization-identifier").Add(as)).Add(rest...))
+	e.Add(element.New(nsSASL2, "authorization-identifier").Add(as))
+	t.send(e.Add(rest...))
 }
 
-// enterInline handles the requests that a client sent with its login. done is
-// set if the client has a session, or cannot get one on this stream.
-func (s *Server) enterInline(t *stream, in *login) (x *session, done bool, err error) {
+// enterInline handles the requests that a client sent with its login. It
+// returns no session and no error if the client still has to bind a resource.
+//
+// XEP-0386 lets a server drop the offline messages here, because the client can
+// fetch them from the archive. But Conversations queries the archive only if it
+// knows an earlier message (MessageArchiveManager.java, catchup). So the server
+// drops them only after a query; see session.usesArchive.
+func (s *Server) enterInline(t *stream, in *login) (*session, error) {
 	a := in.acct
 	var rest []any
 	if resume := in.request.Child(nsSM, "resume"); resume != nil {
@@ -47,25 +52,20 @@ func (s *Server) enterInline(t *stream, in *login) (x *session, done bool, err e
 			in.success(t, x.jid.String(), resumed) // and no stream features
 		})
 		if x != nil {
-			return x, true, nil
+			return x, nil
 		}
 		rest = append(rest, failed)
 	}
 	bind := in.request.Child(nsBind2, "bind")
 	if bind == nil {
 		in.success(t, a.jid, rest...)
-		return nil, false, nil
+		return nil, nil
 	}
-	x, out := a.bind(t, in.resource(bind.Child(nsBind2, "tag").Text()), in.client, func(x *session) {
-		bound := element.New(nsBind2, "bound")
-		if enable := bind.Child(nsSM, "enable"); enable != nil {
-			bound.Add(x.enableSM(enable))
-		}
-		x.carbons = bind.Child(nsCarbons, "enable") != nil
-		x.inactive = bind.Child(nsCSI, "inactive") != nil
-		x.usesArchive = true // XEP-0386 §3.2
-		x.save()
-		s.db.After(func(err error) { // a session that can be resumed must be stored first
+	resource := in.resource(bind.Child(nsBind2, "tag").Text())
+	x, out := a.bind(t, resource, in.client, func(x *session) {
+		bound := x.enableInline(bind)
+		// A session that can be resumed must be stored first.
+		s.db.After(func(err error) {
 			if err == nil {
 				in.success(t, x.jid.String(), append(rest, bound)...)
 				t.sendStreamElement("features", element.New(nsCSI, "csi"))
@@ -75,9 +75,22 @@ func (s *Server) enterInline(t *stream, in *login) (x *session, done bool, err e
 	s.route(out...)
 	if x == nil {
 		t.close("policy-violation")
-		return nil, true, errors.New("no resource")
+		return nil, errors.New("no resource")
 	}
-	return x, true, nil
+	return x, nil
+}
+
+// enableInline enables the features that a client has requested together with
+// its resource, and returns the answer.
+func (x *session) enableInline(bind *element.Element) *element.Element {
+	bound := element.New(nsBind2, "bound")
+	if enable := bind.Child(nsSM, "enable"); enable != nil {
+		bound.Add(x.enableSM(enable))
+	}
+	x.carbons = bind.Child(nsCarbons, "enable") != nil
+	x.inactive = bind.Child(nsCSI, "inactive") != nil
+	x.save()
+	return bound
 }
 
 // resource returns a resource for a client with the given tag. A client that

@@ -39,8 +39,8 @@ func TestClientID(t *testing.T) {
 		if phone.JID != first {
 			t.Errorf("bound JID %s, want %s as before", phone.JID, first)
 		}
-		// It fetches what it has missed from the archive (XEP-0386 §3.2).
-		w.nothing(phone, "an offline message", func(e *element.Element) bool { return peer.BodyOf(e) == "one" })
+		// It has not queried the archive yet, so it gets the offline message.
+		w.ok(phone.Body(w.ctx(), "one"))
 		if got := archive(w.t, phone); len(got) != 1 {
 			t.Errorf("the archive contains %q, want one message", got)
 		}

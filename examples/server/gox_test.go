@@ -137,7 +137,8 @@ func TestGoXMPP(t *testing.T) {
 		t.Errorf("published %s", got)
 	}
 	phone = goxConnect(t, c2s, "juliet")
-	enable("e2") // with XEP-0386, the missed message is only in the archive
+	phone.expect(t, "are you there?")
+	enable("e2")
 	chat("here you are")
 	phone.expect(t, "here you are")
 	if got := next(1500 * time.Millisecond); got != "nothing" {

@@ -10,11 +10,12 @@ import (
 	"github.com/xmpp-push/push/examples/server/internal/element"
 )
 
-// This server does not use the streams of mellium.im/xmpp, only its JIDs and
-// its SASL package. A Session of mellium.im/xmpp belongs to one connection, and
-// as a server it only supports SASL PLAIN. For stream management, this server
-// must store all outgoing stanzas, and move sessions from one connection to
-// another.
+// This file takes a client from its connection to its session.
+//
+// The server does not use the streams of mellium.im/xmpp. A Session of that
+// package belongs to one connection, and as a server it only supports SASL
+// PLAIN. For stream management, this server must store all outgoing stanzas,
+// and move sessions from one connection to another.
 
 const (
 	nsTLS  = "urn:ietf:params:xml:ns:xmpp-tls"
@@ -43,7 +44,10 @@ func (s *Server) ServeClient(conn net.Conn) {
 	conn.SetDeadline(time.Now().Add(negotiateTimeout))
 	t.in.Limit(maxLoginElement)
 	var in *login
-	err := s.callSafely("login", func() (err error) { in, err = s.login(t); return err })
+	err := s.callSafely("login", func() (err error) {
+		in, err = s.login(t)
+		return err
+	})
 	if err != nil {
 		s.log.Debug("login failed", "remote", conn.RemoteAddr(), "err", err)
 		t.closeWithError(err)
@@ -51,109 +55,132 @@ func (s *Server) ServeClient(conn net.Conn) {
 		t.conn.Close()
 		return
 	}
+
 	go t.writeLoop()
 	defer in.acct.connections.Add(-1)
 	if in.acct.connections.Add(1) > maxConnections {
 		t.close("policy-violation")
-		<-t.writeEnded
-		return
+	} else {
+		err := s.serveSession(t, in, uncount)
+		t.closeWithError(err)
 	}
+	<-t.writeEnded
+}
+
+// serveSession lets an authenticated client begin or resume a session, calls
+// entered, and handles the client's elements. It returns why the stream ended.
+func (s *Server) serveSession(t *stream, in *login, entered func()) error {
 	var x *session
-	err = s.callSafely("binding", func() (err error) { x, err = s.enter(t, in); return err })
+	err := s.callSafely("binding", func() (err error) {
+		x, err = s.enter(t, in)
+		return err
+	})
 	if err != nil {
 		s.log.Debug("no session", "account", in.acct.jid, "err", err)
-		t.closeWithError(err)
-		<-t.writeEnded
-		return
+		return err
 	}
-	uncount()
+	entered()
+
 	t.in.Limit(maxStanza)
 	t.conn.SetReadDeadline(time.Time{})
 	err = s.callSafely("a client's stream", func() error { return x.read(t) })
 	if errors.Is(err, element.ErrXML) || errors.Is(err, errBroken) {
-		t.closeWithError(err)
+		t.closeWithError(err) // before the end of the session closes it without an error
 	}
-	s.runSafely("the end of a client's stream",
-		func() { s.route(x.disconnected(t, errors.Is(err, element.ErrClosed))...) })
-	t.closeWithError(err)
-	<-t.writeEnded
+	closed := errors.Is(err, element.ErrClosed)
+	s.runSafely("the end of a client's stream", func() { s.route(x.disconnected(t, closed)...) })
+	return err
 }
 
 // login is an authenticated client.
 type login struct {
 	acct *account
-	// sasl2 is set if the client uses XEP-0388. The server then still has to
-	// send the success element.
-	sasl2 bool
 	// additionalData is the SASL mechanism's data for the success element.
-	additionalData []byte
-	// request is the client's XEP-0388 request, which can contain further
-	// requests.
+	additionalData string
+	// request is the client's request of XEP-0388, which can contain further
+	// requests. The success element has to answer those, so it is not sent yet.
+	// request is nil if the client has logged in as in RFC 6120.
 	request *element.Element
 	// client is the ID that the client sent with XEP-0388, or empty.
 	client string
 }
 
+// maxLoginTries limits the SASL exchanges on a stream (RFC 6120 §6.4.5).
+const maxLoginTries = 3
+
 // login performs STARTTLS and SASL.
 func (s *Server) login(t *stream) (*login, error) {
-	secure := false
-	for {
-		if err := s.greet(t); err != nil {
-			return nil, err
-		}
-		trusted := secure || onThisMachine(t.conn)
-		var features []*element.Element
-		if !secure && s.tls != nil && !t.framed {
-			start := element.New(nsTLS, "starttls")
-			if !trusted {
-				start.Add(element.New(nsTLS, "required"))
-			}
-			features = append(features, start)
-		}
-		if trusted {
-			features = append(
-				features, mechanisms(nsSASL, "mechanisms"),
-				mechanisms(nsSASL2, "authentication").Add(inlineFeatures()),
-			)
-		}
-		t.sendStreamElement("features", features...)
-		if err := t.flush(); err != nil {
-			return nil, err
-		}
-		for tries := 0; ; tries++ {
-			e, err := t.in.Next()
-			if err != nil {
+	request, err := s.offerLogin(t)
+	if err != nil {
+		return nil, err
+	}
+	for tries := 0; ; tries++ {
+		if request.Is(nsTLS, "starttls") && s.canStartTLS(t) {
+			if err := t.startTLS(s.tls); err != nil {
 				return nil, err
 			}
-			switch {
-			case e.Is(nsTLS, "starttls") && s.tls != nil && !secure && !t.framed:
-				t.send(element.New(nsTLS, "proceed"))
-				if err := t.flush(); err != nil {
-					return nil, err
-				}
-				if err := t.startTLS(s.tls); err != nil {
-					return nil, err
-				}
-				secure = true
-			case (e.Is(nsSASL, "auth") || e.Is(nsSASL2, "authenticate")) && trusted && tries < 3:
-				in, err := s.authenticate(t, e)
-				if err != nil {
-					return nil, err
-				}
-				if in == nil {
-					continue
-				}
-				if in.sasl2 {
-					return in, nil // the client continues on the same stream
-				}
-				return in, s.greet(t)
-			default:
-				t.close("not-authorized")
-				return nil, fmt.Errorf("<%s/> before logging in", e.Name.Local)
-			}
-			break
+			return s.login(t) // a new stream begins
+		}
+		isSASL := request.Is(nsSASL, "auth") || request.Is(nsSASL2, "authenticate")
+		if !isSASL || !t.isPrivate() || tries == maxLoginTries {
+			t.close("not-authorized")
+			return nil, fmt.Errorf("<%s/> before logging in", request.Name.Local)
+		}
+
+		in, err := s.authenticate(t, request)
+		if err == nil {
+			return in, s.confirmLogin(t, in)
+		}
+		failure, ok := errors.AsType[saslFailure](err)
+		if !ok {
+			return nil, err
+		}
+		condition := element.New(nsSASL, string(failure))
+		t.send(element.New(request.Name.Space, "failure").Add(condition))
+		request, err = t.flushAndRead()
+		if err != nil {
+			return nil, err
 		}
 	}
+}
+
+// offerLogin begins a stream, offers STARTTLS and SASL as far as the stream
+// allows them, and returns the client's first element.
+func (s *Server) offerLogin(t *stream) (*element.Element, error) {
+	if err := s.greet(t); err != nil {
+		return nil, err
+	}
+	var features []*element.Element
+	if s.canStartTLS(t) {
+		start := element.New(nsTLS, "starttls")
+		if !t.isPrivate() {
+			start.Add(element.New(nsTLS, "required"))
+		}
+		features = append(features, start)
+	}
+	if t.isPrivate() {
+		features = append(features, saslFeatures(t)...)
+	}
+	t.sendStreamElement("features", features...)
+	return t.flushAndRead()
+}
+
+// canStartTLS reports whether the client may request STARTTLS.
+func (s *Server) canStartTLS(t *stream) bool {
+	return s.tls != nil && !t.hasTLS() && !t.framed
+}
+
+// confirmLogin sends the success element of RFC 6120, and begins a new stream.
+// It does nothing for a client of XEP-0388, whose stream continues.
+func (s *Server) confirmLogin(t *stream, in *login) error {
+	if in.request != nil {
+		return nil
+	}
+	t.send(saslElement(nsSASL, "success", in.additionalData))
+	if err := t.flush(); err != nil {
+		return err
+	}
+	return s.greet(t)
 }
 
 // greet exchanges stream headers.
@@ -184,8 +211,9 @@ const maxBindTries = 6
 // client binds a resource, which creates a session, or resumes an old session
 // (XEP-0198 §5).
 func (s *Server) enter(t *stream, in *login) (*session, error) {
-	if in.sasl2 {
-		if x, done, err := s.enterInline(t, in); done || err != nil {
+	if in.request != nil {
+		x, err := s.enterInline(t, in)
+		if x != nil || err != nil {
 			return x, err
 		}
 	}
@@ -201,24 +229,17 @@ func (s *Server) enter(t *stream, in *login) (*session, error) {
 		}
 		switch {
 		case e.Is("", "iq") && e.Get("type") == "set" && e.Child(nsBind, "bind") != nil:
-			resource := e.Child(nsBind, "bind").Child(nsBind, "resource").Text()
-			x, out := in.acct.bind(t, cmp.Or(resource, newID()), in.client, func(x *session) {
-				t.send(element.Result(
-					e,
-					element.New(nsBind, "bind").Add(element.New(nsBind, "jid").Add(x.jid.String())),
-				))
-			})
-			s.route(out...)
-			if x != nil {
+			if x := s.bindResource(t, in, e); x != nil {
 				return x, nil
 			}
 			t.send(element.Error(e, "modify", "bad-request"))
 		case e.Is(nsSM, "resume"):
-			x, answer := in.acct.resume(t, e, func(_ *session, resumed *element.Element) { t.send(resumed) })
+			sendAnswer := func(_ *session, resumed *element.Element) { t.send(resumed) }
+			x, failed := in.acct.resume(t, e, sendAnswer)
 			if x != nil {
 				return x, nil
 			}
-			t.send(answer)
+			t.send(failed)
 		default:
 			t.close("not-authorized")
 			return nil, fmt.Errorf("<%s/> before binding", e.Name.Local)
@@ -226,4 +247,16 @@ func (s *Server) enter(t *stream, in *login) (*session, error) {
 	}
 	t.close("policy-violation")
 	return nil, errors.New("too many tries to bind")
+}
+
+// bindResource creates the session that an IQ requests (RFC 6120 §7), and sends
+// the result. It returns nil if the resource is invalid.
+func (s *Server) bindResource(t *stream, in *login, iq *element.Element) *session {
+	resource := iq.Child(nsBind, "bind").Child(nsBind, "resource").Text()
+	x, out := in.acct.bind(t, cmp.Or(resource, newID()), in.client, func(x *session) {
+		address := element.New(nsBind, "jid").Add(x.jid.String())
+		t.send(element.Result(iq, element.New(nsBind, "bind").Add(address)))
+	})
+	s.route(out...)
+	return x
 }

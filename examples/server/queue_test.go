@@ -47,7 +47,8 @@ func TestWriteQueue(t *testing.T) {
 // timed out. The client must receive the unacknowledged messages of that
 // session.
 func TestStoredQueue(t *testing.T) {
-	for _, from := range []string{"queue-1", "queue-59fc106", "queue-32d324e5", "queue-8d933180"} {
+	for _, commit := range []string{"1", "59fc106", "32d324e5", "8d933180", "f853e731"} {
+		from := "queue-" + commit
 		t.Run(from, func(t *testing.T) { storedQueue(t, from) })
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"net"
 	"runtime"
 	"sync"
@@ -69,8 +70,12 @@ type stream struct {
 func newStream(conn net.Conn, space string) *stream {
 	_, framed := conn.(*socket)
 	t := &stream{
-		conn: conn, framed: framed, space: space,
-		readEnded: make(chan struct{}), wake: make(chan struct{}, 1), writeEnded: make(chan struct{}),
+		conn:       conn,
+		framed:     framed,
+		space:      space,
+		readEnded:  make(chan struct{}),
+		writeEnded: make(chan struct{}),
+		wake:       make(chan struct{}, 1),
 	}
 	t.in = element.NewReader(t)
 	return t
@@ -106,60 +111,86 @@ func (t *stream) sendHeader(from, id string) {
 		t.send(element.New(nsFraming, "open", "from", from, "id", id, "version", "1.0"))
 		return
 	}
-	h := []byte(
-		`<?xml version='1.0'?><stream:stream xmlns='` + t.space + `' xmlns:stream='` +
-			element.NSStream + `' version='1.0' xml:lang='en' from='`,
-	)
-	h = element.Escape(h, from)
-	h = append(h, "' id='"...)
-	h = element.Escape(h, id)
-	t.sendBytes(append(h, "'>"...))
+	const format = `<?xml version='1.0'?><stream:stream xmlns='%s' xmlns:stream='%s' ` +
+		`version='1.0' xml:lang='en' from='%s' id='%s'>`
+	t.sendBytes(fmt.Appendf(nil, format,
+		t.space, element.NSStream, element.Escape(nil, from), element.Escape(nil, id)))
 }
 
-// startTLS starts TLS. The caller must have called flush.
+// startTLS answers a request for STARTTLS, and performs the handshake.
 func (t *stream) startTLS(cfg *tls.Config) error {
+	t.send(element.New(nsTLS, "proceed"))
+	if err := t.flush(); err != nil {
+		return err
+	}
 	c := tls.Server(t.conn, cfg)
 	if err := c.Handshake(); err != nil {
 		return err
 	}
-	t.conn, t.in = c, element.NewReader(t)
+	t.mu.Lock() // close uses conn in other goroutines
+	t.conn = c
+	t.mu.Unlock()
+	t.in = element.NewReader(t)
 	t.in.Limit(maxLoginElement)
 	return nil
 }
+
+func (t *stream) hasTLS() bool {
+	_, ok := t.conn.(*tls.Conn)
+	return ok
+}
+
+// isPrivate reports whether a password may be sent on the stream.
+func (t *stream) isPrivate() bool { return t.hasTLS() || onThisMachine(t.conn) }
 
 // writeLoop writes output until the stream is closed or the connection is lost.
 func (t *stream) writeLoop() {
 	defer close(t.writeEnded)
 	defer t.conn.Close()
-	var written []func()
-	defer func() {
-		t.mu.Lock()
-		written = append(written, t.written...)
-		t.closing, t.stopped, t.output, t.written = true, true, nil, nil
-		t.mu.Unlock()
-		callAll(written)
-	}()
+	defer t.stop()
 	for range t.wake {
 		runtime.Gosched() // let other goroutines add data to output
 		t.mu.Lock()
-		out, ends, closing := t.output, t.frameEnds, t.closing
-		written, t.output, t.frameEnds, t.written = t.written, nil, nil, nil
+		out, ends := t.takeOutput()
+		closing := t.closing
+		written := t.written
+		t.written = nil
 		t.mu.Unlock()
+
+		var err error
 		if out != nil {
 			patience := writeTimeout
 			if closing {
 				patience = time.Second
 			}
 			t.conn.SetWriteDeadline(time.Now().Add(patience))
-			if err := t.write(out, ends); err != nil {
-				return
-			}
-		}
-		if closing {
-			return
+			err = t.write(out, ends)
 		}
 		callAll(written)
+		if err != nil || closing {
+			return
+		}
 	}
+}
+
+// stop records that nothing more is written.
+func (t *stream) stop() {
+	t.mu.Lock()
+	t.closing = true
+	t.stopped = true
+	t.output = nil
+	written := t.written
+	t.written = nil
+	t.mu.Unlock()
+	callAll(written)
+}
+
+// takeOutput returns output and frameEnds, and empties them. t.mu must be held.
+func (t *stream) takeOutput() (*bytes.Buffer, []int) {
+	out, ends := t.output, t.frameEnds
+	t.output = nil
+	t.frameEnds = nil
+	return out, ends
 }
 
 // afterWrite calls f when all data that was sent so far is written or lost.
@@ -187,13 +218,20 @@ func callAll(fs []func()) {
 // and writeLoop does not run yet.
 func (t *stream) flush() error {
 	t.mu.Lock()
-	out, ends := t.output, t.frameEnds
-	t.output, t.frameEnds = nil, nil
+	out, ends := t.takeOutput()
 	t.mu.Unlock()
 	if out == nil {
 		return nil
 	}
 	return t.write(out, ends)
+}
+
+// flushAndRead calls flush, and returns the other side's next element.
+func (t *stream) flushAndRead() (*element.Element, error) {
+	if err := t.flush(); err != nil {
+		return nil, err
+	}
+	return t.in.Next()
 }
 
 // buffers is a pool of output buffers. Most streams need none most of the time.
@@ -215,13 +253,13 @@ func (t *stream) write(out *bytes.Buffer, ends []int) (err error) {
 }
 
 func (t *stream) send(es ...*element.Element) {
-	var b []byte
 	if t.framed {
 		for _, e := range es {
 			t.sendBytes(e.AppendAlone(nil))
 		}
 		return
 	}
+	var b []byte
 	for _, e := range es {
 		b = e.Append(b)
 	}
