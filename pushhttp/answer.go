@@ -93,8 +93,6 @@ func (a *answerView) State() sentence {
 // Sign returns the answer's symbol, an element of signs, or "" if it has none.
 func (a *answerView) Sign() string { return sign(a.Mark, a.Late) }
 
-func exact(at time.Time) sentence { return sentence{{At: at}} }
-
 // outcome returns the words for the state of the delivery, and the line of the
 // history that led to this state.
 func (f *delivery) outcome() (w word, l *line) {
@@ -171,7 +169,7 @@ func (f *delivery) answer(d Device, now time.Time) answerView {
 			a.Text.then("So this server disabled the device at %v.", exact(f.lost.at()))
 			if a.Next = openApp; f.status != nil && f.status.Health.Disabled.IsZero() {
 				a.Text.then("Notifications for the device are on again now.")
-				a.Next = noneNow
+				a.Next = ""
 			}
 		}
 	}

@@ -2,7 +2,6 @@ package pushhttp
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"embed"
 	"encoding/json"
@@ -270,41 +269,6 @@ func funcs(now func() time.Time) template.FuncMap {
 		"long": longNameHTML, "to": pageURL, "visible": visible,
 		"wordy": func(s sentence) template.HTML { return s.html(now()) },
 	}
-}
-
-// timeTag returns an element with a time, which the script shows in the
-// viewer's zone. The form "minute" omits the seconds, and the form "time" omits
-// the day. In the other forms, the day is shown unless it is today.
-func timeTag(t, now time.Time, form string) template.HTML {
-	layout := "15:04:05"
-	if form == "minute" {
-		layout = "15:04"
-	}
-	if form != "time" && day(t) != day(now) {
-		layout = "2 Jan " + layout
-	}
-	t = t.UTC()
-	return template.HTML(`<time datetime="` + t.Format("2006-01-02T15:04:05.000Z07:00") +
-		`" data-as="` + form + `">` + t.Format(layout) + `</time>`)
-}
-
-func (s sentence) html(now time.Time) (html template.HTML) {
-	for _, p := range s {
-		text := template.HTML(template.HTMLEscapeString(p.Text))
-		switch {
-		case !p.At.IsZero():
-			text = timeTag(p.At, now, cmp.Or(p.Mood, "stamp"))
-		case p.Name != "":
-			text = nameHTML(p.Name)
-		case p.Mood != "":
-			text = template.HTML(`<b class="`+p.Mood+`">`) + text + `</b>`
-		}
-		if p.To != "" {
-			text = template.HTML(`<a href="`+template.HTMLEscapeString(p.To)+`">`) + text + `</a>`
-		}
-		html += text
-	}
-	return html
 }
 
 type page struct {

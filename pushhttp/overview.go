@@ -164,13 +164,6 @@ func (s *sums) figures(now time.Time, services []serviceView) []figure {
 	}
 }
 
-func percent(n, all uint64) string {
-	if n > 0 && n*100 < all {
-		return "under 1\u00a0%"
-	}
-	return strconv.FormatUint(n*100/max(all, 1), 10) + "\u00a0%"
-}
-
 type changeView struct {
 	At   time.Time `json:"at"`
 	Text sentence  `json:"text"`

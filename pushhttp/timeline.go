@@ -237,44 +237,5 @@ func linesOfEvents(lines []line, numbers map[uint64]bool) (out []line) {
 	return out
 }
 
-func clock(t time.Time) string { return t.UTC().Format("15:04:05") }
-func day(t time.Time) string   { return t.UTC().Format("2006-01-02") }
-
-// roundedSpan returns a duration as text, rounded to seconds.
-func roundedSpan(d time.Duration) string {
-	if d >= time.Second {
-		d = d.Round(time.Second)
-	}
-	return span(d)
-}
-
-func span(d time.Duration) string {
-	unit := func(n time.Duration, of string) string { return strconv.Itoa(int(n)) + " " + of }
-	switch {
-	case d < time.Millisecond:
-		return "under 1 ms"
-	case d < time.Second:
-		return unit(d/time.Millisecond, "ms")
-	case d < time.Minute:
-		return strconv.FormatFloat(d.Seconds(), 'g', 3, 64) + " s"
-	case d < time.Hour:
-		return unit(d/time.Minute, "min")
-	case d < 48*time.Hour && d%time.Hour >= time.Minute:
-		return unit(d/time.Hour, "h ") + unit(d%time.Hour/time.Minute, "min")
-	case d < 48*time.Hour:
-		return unit(d/time.Hour, "h")
-	}
-	return unit(d/(24*time.Hour), "d")
-}
-
 // first returns the first n items, and the number of the others.
 func first[T any](all []T, n int) ([]T, int) { return all[:min(len(all), n)], max(len(all)-n, 0) }
-
-// plural returns a number with a noun, such as "1 device" or "2 devices". The
-// plural of the noun is needed only if it is not the singular with an s.
-func plural(n int, singular string, irregular ...string) string {
-	if n == 1 {
-		return "1 " + singular
-	}
-	return strconv.Itoa(n) + " " + append(irregular, singular+"s")[0]
-}
