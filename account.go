@@ -74,6 +74,9 @@ type registration struct {
 	// missing contains archived stanzas for which the host has not raised
 	// StanzaQueued yet. It can be nil.
 	missing *missingEvents
+	// deliveries contains the latest messages that were left to the device's
+	// session, oldest first.
+	deliveries []delivery
 	// unread is the unread count: the number of important and urgent stanzas of
 	// which the device was notified since it was last connected. Stanzas that
 	// were read or retracted do not count.
@@ -472,21 +475,33 @@ func (a *Account) Prune(now time.Time) bool {
 			r.unread -= r.notified.Prune(now, age)
 		}
 		r.pruneMissing(now)
+		r.pruneDeliveries(now, age)
 	}
 	a.pruneCalls(now, age)
 	a.pruneChats(now)
 	return a.Idle(now)
 }
 
-// pruneAt returns the time at which Prune will forget the last remembered
-// stanza. The result is zero if no stanza is remembered.
-func (a *Account) pruneAt() time.Time {
-	if a.lastRemembered == 0 {
-		return time.Time{}
+// pruneAt returns the next time after now at which Prune should be called to
+// free memory. The result is zero if there is no such time.
+func (a *Account) pruneAt(now time.Time) time.Time {
+	var next time.Time
+	if a.lastRemembered != 0 {
+		// The additional second is needed because some times are rounded to
+		// seconds.
+		at := a.lastRemembered.time().Add(a.policy.RememberFor + a.policy.MaxResume + time.Second)
+		if now.Before(at) {
+			next = at
+		}
 	}
-	// The additional second is needed because some times are rounded to
-	// seconds.
-	return a.lastRemembered.time().Add(a.policy.RememberFor + a.policy.MaxResume + time.Second)
+	for _, r := range a.regs {
+		at := r.deliveriesEnd()
+		if !at.IsZero() && !now.Before(at) {
+			at = now.Add(time.Second)
+		}
+		next = earlier(next, at)
+	}
+	return next
 }
 
 // hash returns the hash of a stanza's ID, or zero for the empty string.

@@ -241,8 +241,8 @@ func (s *shard) reschedule(e *Engine, en *entry, now time.Time) {
 		if now.Before(idle) {
 			next = earlier(next, idle)
 		}
-	} else if at := en.pruneAt(); now.Before(at) {
-		next = earlier(next, at)
+	} else {
+		next = earlier(next, en.pruneAt(now))
 	}
 	// If tick will process the account earlier anyway, keep that time. An
 	// unnecessary call of tick costs less than a change of the queue.

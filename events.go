@@ -182,6 +182,12 @@ type PushDisable struct {
 // each further stanza that is sent to the session. Otherwise the device would
 // not be notified of that stanza. The event can contain stanzas of earlier
 // events.
+//
+// A message does not notify if the user has read it on another device, or if it
+// was retracted. The Engine knows that for three minutes after ArchiveAdded or
+// RoomMessage. A host that holds a message back for longer raises AckDelayed
+// with Stanza.Held within that time. The Engine then remembers the message
+// until it is acknowledged.
 type AckDelayed struct {
 	Session SessionID
 	// Stanzas are the unacknowledged stanzas, oldest first. The caller can
@@ -282,6 +288,12 @@ type HibernationEnd struct {
 type ArchiveAdded struct {
 	Account string
 	Stanza  Stanza
+	// NotArchived is set if the host reports a message although it has not
+	// archived it. That is optional. The event then notifies nobody, and its
+	// Decision says why (ReasonNotArchived). But a retraction still cancels a
+	// notification, and the Engine notices if the user reads the message before
+	// a later event reports it. Do not set NotArchived for calls.
+	NotArchived bool
 }
 
 // Offline is raised when a message was put into an account's offline storage

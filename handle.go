@@ -90,9 +90,13 @@ func (a *Account) Handle(ev Event, f Facts, d *Decision) {
 	}
 	d.reset(a.name)
 	d.Answers.Elsewhere = f.Elsewhere
+	for _, r := range a.regs {
+		r.expireDeliveries(f.Now)
+	}
 	switch e := ev.(type) {
 	case SessionOpen:
 		a.open(e, f.Now, d)
+		a.session(e.Session.ID).stopWaiting()
 	case SessionRestored:
 		a.restore(e, f.Now, d)
 	case SessionClose:
@@ -141,7 +145,7 @@ func (a *Account) Handle(ev Event, f Facts, d *Decision) {
 			d.Reason = ReasonUnknownSession
 		}
 	case Displayed:
-		d.Reason = a.handleDisplayed(addr.Spelled(e.Chat), e.UpTo, a.session(e.Session), f.Now, &d.Effects)
+		d.Reason = a.handleDisplayed(e, f.Now, &d.Effects)
 	case ChatChanged:
 		a.chatChanges++
 		a.forgetAnswers(addr.Spelled(e.Chat))
@@ -306,7 +310,7 @@ func (j *judgement) judgeDevice(r *registration, stanzas []Stanza, lead bool, d 
 			a.noteOwn(st, i, f)
 		}
 		if lead && st.refers(j.account) {
-			a.applyToEarlier(st, i, f, j.after(stanzas, i), &d.Effects)
+			j.applyToEarlier(stanzas, i, &d.Effects)
 			j.part = nil
 		}
 		if j.setStanza(st, i); j.endsCall {
@@ -315,6 +319,7 @@ func (j *judgement) judgeDevice(r *registration, stanzas []Stanza, lead bool, d 
 		}
 		j.applyRules(st, d, &n)
 		j.noteExpected(st, &n)
+		j.noteDelivery(st, &n)
 		if n.reason.Notifies() && f.Veto != nil {
 			if text := f.Veto(&r.Registration, *st); text != "" {
 				n.rule, n.reason, n.detail = RuleVeto, ReasonVeto, text

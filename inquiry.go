@@ -23,6 +23,8 @@ type cause struct {
 	joined    []string // the IDs of the sessions that have joined the stanza's room
 	pinged    []Key    // Ping.Registrations
 
+	notArchived bool // ArchiveAdded.NotArchived
+
 	// The stanza of an event with exactly one stanza is in the field one, so
 	// that no slice is allocated. Other events use the field many.
 	hasOne bool
@@ -45,6 +47,7 @@ func (c *cause) read(ev Event) bool {
 		c.trigger, c.ofSession, c.session = onHibernationEnd, true, e.Session.ID
 	case ArchiveAdded:
 		c.trigger, c.hasOne, c.one[0] = onArchiveAdded, true, e.Stanza
+		c.notArchived = e.NotArchived
 	case Offline:
 		c.trigger, c.hasOne, c.one[0] = onOffline, true, e.Stanza
 	case RoomMessage:
@@ -102,6 +105,7 @@ func (q *inquiry) begin(a *Account, c *cause, s *session, f *Facts) []Stanza {
 	stanzas := allPrepared(c.stanzas(), q.account)
 	q.withoutStanza = len(stanzas) == 0 || c.trigger == onPing
 	if c.trigger == onArchiveAdded {
+		q.notArchived = c.notArchived
 		// A stanza without a recipient is for the sender's account (RFC 6121
 		// §8.1.1.1).
 		if st := &stanzas[0]; st.To != q.account {
@@ -122,6 +126,7 @@ func (q *inquiry) setDevice(c *cause, r *registration) {
 		barred:   r.barred,
 		loud:     a.policy.traits(r).Loud,
 	}
+	q.tooManyMissing = r.missing != nil && len(r.missing.stanzas) >= maxMissing
 	switch s := q.session; {
 	case s != nil:
 		q.fromBoundSession, q.sessionUnbound = s.bound == r, s.bound == nil
@@ -201,6 +206,11 @@ func (q *inquiry) applyRules(st *Stanza, d *Decision, n *ruling) {
 		if q.recall(st); q.notifiedBefore && !q.endsCall {
 			notifyOnce(&q.situation, q.before, n)
 		}
+	}
+	if why := q.r.whyObsolete(q.hash, q.f.Now); why != ReasonNone && n.reason.Notifies() {
+		n.rule = RuleOnce
+		n.reason = why
+		n.detail = ""
 	}
 	if q.missedCall && n.reason.Notifies() && n.detail == "" {
 		n.detail = detailMissed

@@ -26,8 +26,8 @@ import (
 // archived. Servers that queue stanzas raise it within milliseconds.
 const overdueAfter = 2 * time.Second
 
-// maxMissing limits the stanzas in missingEvents. The device is notified of all
-// of them at once.
+// maxMissing limits the stanzas in missingEvents. If there are so many, a
+// further stanza notifies the device at once; see leaveToQueue.
 const maxMissing = 64
 
 // missingEvents contains stanzas for the device of one registration. They were
@@ -256,7 +256,7 @@ func (a *Account) Overdue(now time.Time) (ev Event, next time.Time) {
 			return StanzaQueued{SessionID{a.name, a.sessions[i].id}, o.Stanza}, at
 		}
 		// The session has ended, and the device has no other session.
-		return ArchiveAdded{a.name, o.Stanza}, at
+		return ArchiveAdded{Account: a.name, Stanza: o.Stanza}, at
 	}
 	return nil, next
 }

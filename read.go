@@ -22,45 +22,24 @@ func (st *Stanza) refers(account string) bool {
 	return st.isPrivateMarker() || strings.HasPrefix(st.From, account) && addr.Bare(st.From) == account
 }
 
-// applyToEarlier checks whether st says something about earlier stanzas. For
-// example, it can correct or retract a message, or show that the user has read
-// a chat. applyToEarlier then updates the notifications of the earlier stanzas.
-// The argument i is the index of the stanza in its event. For later, see
-// markRead.
-func (a *Account) applyToEarlier(st *Stanza, i int, f *Facts, later map[uint64]bool, e *Effects) {
+// applyToEarlier checks whether the stanza with the index i says something
+// about earlier stanzas. For example, it can correct or retract a message, or
+// show that the user has read a chat. applyToEarlier then updates the
+// notifications of the earlier stanzas.
+func (j *judgement) applyToEarlier(stanzas []Stanza, i int, e *Effects) {
+	a, st, now := j.a, &stanzas[i], j.f.Now
 	if !st.isMessage() || st.Type == MessageError || st.History {
 		return
 	}
-	now := f.Now
+	rd := reading{later: j.after(stanzas, i), isCopy: j.event != onArchiveAdded}
 	switch {
 	case addr.Bare(st.From) == a.jid():
-		by := a.sessionOf(addr.Resource(st.From))
-		if by != nil && !st.isAutomatic() {
-			by.markActive(now)
-		}
-		if addr.Bare(st.To) == a.jid() || st.To == "" {
-			return
-		}
-		if st.makesAcquaintance() && a.anyClientWants(func(w *wishes.Wishes) bool { return w.IgnoreUnknown }) {
-			a.noteWritten(a.shortHash(st.conversation(a.jid())), now)
-		}
-		if st.Content == ContentCallEnd {
-			return
-		}
-		upTo, reads := st.marksRead()
-		if !reads {
-			return
-		}
-		// The stanza may be a private message to an occupant of a room, even if
-		// it lacks the element <x/> that says so (XEP-0045 §7.5).
-		chat := st.conversation(a.jid())
-		if chat == addr.Bare(st.To) && (a.hasRecent(st.To) || a.isRoom(chat)) {
-			chat = st.To
-		}
-		a.markRead(a.markedChat(chat, upTo, now), upTo, by, later, now, e)
+		a.handleOwn(st, rd, now, e)
 	case st.isPrivateMarker():
-		if a.isFromOwnNick(st, i, f) {
-			a.markRead(addr.Bare(st.From), st.Details.Target, nil, later, now, e)
+		if a.isFromOwnNick(st, i, &j.f) {
+			rd.chat = addr.Bare(st.From)
+			rd.upTo = st.Details.Target
+			a.markRead(rd, now, e)
 		}
 	case st.Content == ContentRetraction, st.Content == ContentModeration,
 		st.Content == ContentReactionRemoval:
@@ -69,6 +48,38 @@ func (a *Account) applyToEarlier(st *Stanza, i int, f *Facts, later map[uint64]b
 		a.handleCorrection(st)
 	}
 }
+
+// handleOwn handles a message that the user has sent. The argument rd contains
+// what is known about the message's event.
+func (a *Account) handleOwn(st *Stanza, rd reading, now time.Time, e *Effects) {
+	rd.session = a.sessionOf(addr.Resource(st.From))
+	if rd.session != nil && !st.isAutomatic() {
+		rd.session.markActive(now)
+	}
+	if addr.Bare(st.To) == a.jid() || st.To == "" {
+		return
+	}
+	chat := st.conversation(a.jid())
+	if st.makesAcquaintance() && a.anyClientWants(ignoresStrangers) {
+		a.noteWritten(a.shortHash(chat), now)
+	}
+	upTo, reads := st.marksRead()
+	if !reads || st.Content == ContentCallEnd {
+		return
+	}
+	// The stanza may be a private message to an occupant of a room, even if it
+	// lacks the element <x/> that says so (XEP-0045 §7.5).
+	if chat == addr.Bare(st.To) && (a.hasRecent(st.To) || a.isRoom(chat)) {
+		chat = st.To
+	}
+	rd.chat = a.markedChat(chat, upTo, now)
+	rd.upTo = upTo
+	a.markRead(rd, now, e)
+}
+
+// ignoresStrangers reports whether a client wants no notifications for messages
+// of strangers.
+func ignoresStrangers(w *wishes.Wishes) bool { return w.IgnoreUnknown }
 
 // marksRead is called for a stanza that the user has sent. It reports whether
 // the stanza shows that the user has read the chat.
@@ -97,7 +108,7 @@ func (st *Stanza) marksRead() (upTo string, reads bool) {
 // of the room.
 func (a *Account) handleReflection(st *Stanza, now time.Time, e *Effects) {
 	if upTo, reads := st.marksRead(); reads {
-		a.markRead(st.conversation(a.jid()), upTo, nil, nil, now, e)
+		a.markRead(reading{chat: st.conversation(a.jid()), upTo: upTo, isCopy: true}, now, e)
 	}
 }
 
@@ -115,35 +126,57 @@ func (a *Account) sessionOf(resource string) *session {
 	return nil
 }
 
-// hasRecent reports whether a.chats.recent has an entry for the chat.
+// hasRecent reports whether the account remembers a stanza of the chat.
 func (a *Account) hasRecent(chat string) bool {
 	return a.anyRecent(chat, func(recentStanza) bool { return true })
 }
 
-// isRoom reports whether a.chats.recent has an entry for the chat that shows
-// that the chat is a room.
+// isRoom reports whether the account remembers a stanza that shows that the
+// chat is a room.
 func (a *Account) isRoom(chat string) bool {
 	return a.anyRecent(chat, func(n recentStanza) bool { return n.roomID != 0 })
 }
 
-// anyRecent reports whether match returns true for an entry of the chat in
-// a.chats.recent.
+// anyRecent reports whether match returns true for a stanza of the chat in
+// a.chats.recent, or among the deliveries of a registration.
 func (a *Account) anyRecent(chat string, match func(recentStanza) bool) bool {
-	if a.chats == nil {
+	if !a.remembersStanzas() {
 		return false
 	}
-	h := shorten(a.hash(chat))
-	return slices.ContainsFunc(a.chats.recent, func(n recentStanza) bool { return n.chat == h && match(n) })
+	h := a.shortHash(chat)
+	matches := func(n recentStanza) bool { return n.chat == h && match(n) }
+	if a.chats != nil && slices.ContainsFunc(a.chats.recent, matches) {
+		return true
+	}
+	for _, r := range a.regs {
+		for i := range r.deliveries {
+			if matches(r.deliveries[i].recentStanza) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// remembersStanzas reports whether a.chats.recent or the deliveries of a
+// registration contain anything.
+func (a *Account) remembersStanzas() bool {
+	if a.chats != nil && len(a.chats.recent) > 0 {
+		return true
+	}
+	return slices.ContainsFunc(a.regs, func(r *registration) bool { return len(r.deliveries) > 0 })
 }
 
 // handleDisplayed does the same as markRead, but takes the address of the chat
 // in the form that clients publish. For private messages in a room, this is the
 // occupant's full JID (XEP-0490 §4.1).
-func (a *Account) handleDisplayed(chat, upTo string, s *session, now time.Time, e *Effects) Reason {
+func (a *Account) handleDisplayed(ev Displayed, now time.Time, e *Effects) Reason {
+	chat := addr.Spelled(ev.Chat)
 	if b := addr.Bare(chat); !a.hasRecent(chat) && !a.isRoom(b) && !a.hasMissingIn(chat) {
 		chat = b
 	}
-	return a.markRead(a.markedChat(chat, upTo, now), upTo, s, nil, now, e)
+	chat = a.markedChat(chat, ev.UpTo, now)
+	return a.markRead(reading{chat: chat, upTo: ev.UpTo, session: a.session(ev.Session)}, now, e)
 }
 
 // markedChat returns the chat that the user has read if the user has sent a
@@ -164,70 +197,130 @@ func (a *Account) markedChat(address, upTo string, now time.Time) string {
 	return address
 }
 
-// markRead marks a chat as read up to the stanza with the ID upTo. If upTo is
-// empty, the whole chat is read. markRead drops the notifications for the
-// stanzas that were read, and corrects the unread count. The argument s is the
-// session in which the user has read the chat, or nil if it is unknown.
-//
-// A session's queue can be reported again, with an old message of the user. The
-// argument later has the hashes of the stanzas behind that one. They stay
-// unread.
-func (a *Account) markRead(chat, upTo string, s *session, later map[uint64]bool, now time.Time,
-	e *Effects) Reason {
-	unknown := ReasonUnknownStanza
-	if a.dropReadMissing(chat, upTo) {
-		unknown = ReasonNone
+// reading says which stanzas the user has read.
+type reading struct {
+	chat string
+	// upTo is an ID of the last stanza that the user has read. If it is empty,
+	// the user has read the whole chat.
+	upTo string
+	// session is the session in which the user has read the chat, or nil if it
+	// is unknown.
+	session *session
+	// isCopy is set if the sign of reading is a copy of something that the user
+	// has sent earlier, such as a stanza in a session's queue.
+	isCopy bool
+	// later contains the hashes of the stanzas that follow this copy in its
+	// queue. They stay unread.
+	later map[uint64]bool
+
+	// last contains the hashes by which an entry can match chat and upTo.
+	// markRead sets it.
+	last recentStanza
+}
+
+// covers reports whether n is a stanza of the chat that the user can have read.
+// Reading a chat does not stop a call.
+func (rd *reading) covers(n recentStanza) bool {
+	return n.chat == rd.last.chat && n.sender != callRings && !rd.later[n.hash]
+}
+
+// endsAt reports whether n is the stanza with the ID rd.upTo, which must not be
+// empty.
+func (rd *reading) endsAt(n recentStanza) bool {
+	return rd.covers(n) &&
+		(n.hash == rd.last.hash || n.message == rd.last.message || n.roomID == rd.last.roomID)
+}
+
+// isOn reports whether the user has read the chat on the device of r.
+func (rd *reading) isOn(r *registration) bool { return rd.session != nil && rd.session.bound == r }
+
+// markRead drops the notifications for the stanzas that the user has read, and
+// corrects the unread count. It returns ReasonUnknownStanza if the account
+// knows none of these stanzas, and otherwise ReasonNone.
+func (a *Account) markRead(rd reading, now time.Time, e *Effects) Reason {
+	result := ReasonUnknownStanza
+	if a.dropReadMissing(rd.chat, rd.upTo) {
+		result = ReasonNone
 	}
-	if a.chats == nil || len(a.chats.recent) == 0 {
-		return unknown
+	if !a.remembersStanzas() {
+		return result
 	}
-	chatHash := a.hash(chat)
-	short := shorten(chatHash)
-	last := len(a.chats.recent) - 1
-	// Reading a chat does not stop a call.
-	isRead := func(n recentStanza) bool { return n.chat == short && n.sender != callRings && !later[n.hash] }
-	if upTo != "" {
-		id, message, room := a.hash(upTo), a.pairHash(chatHash, upTo), a.shortHash(upTo)
-		last = slices.IndexFunc(a.chats.recent, func(n recentStanza) bool {
-			return isRead(n) && (n.hash == id || n.message == message || n.roomID == room)
-		})
+	chat := a.hash(rd.chat)
+	rd.last = recentStanza{
+		hash:    a.hash(rd.upTo),
+		chat:    shorten(chat),
+		message: a.pairHash(chat, rd.upTo),
+		roomID:  a.shortHash(rd.upTo),
 	}
 	var buf [16]uint64
-	hashes := buf[:0]
-	for _, n := range a.chats.recent[:last+1] {
-		if isRead(n) {
-			hashes = append(hashes, n.hash)
+	hashes := a.readRecent(&rd, buf[:0])
+	for _, r := range a.regs {
+		var found bool
+		hashes, found = r.readDeliveries(&rd, hashes)
+		if found {
+			result = ReasonNone
 		}
 	}
 	if len(hashes) == 0 {
-		return unknown
+		return result
 	}
-	// Outside of rooms, only reactions can notify again (see notifiedOfTarget).
-	again := a.policy.AlertReactions || a.anyClientWants(wantsContent)
-	kept := a.chats.recent[:0]
-	for i, n := range a.chats.recent {
-		if i <= last && isRead(n) && !n.isCall() {
-			if n.message == 0 || n.sender == skippedStanza || n.sender == short && !again {
-				continue
-			}
-			n.chat &^= 1
-		}
-		kept = append(kept, n)
-	}
-	a.chats.recent = kept
 	slices.Sort(hashes)
 	for _, r := range a.regs {
-		r.alerts = slices.DeleteFunc(r.alerts, func(d chatAlert) bool { return d.chat|1 == short })
-		before := r.unread
-		unsent := a.withdraw(r, hashes, ReasonRead, e)
-		if a.policy.TellRead && r.unread+unsent < before && (s == nil || s.bound != r) { // the device shows a count that is too high
-			a.scheduleCountUpdate(r, now)
-		}
-		if s != nil && s.bound == r {
+		r.forgetAlerts(rd.last.chat)
+		showsTooMany := a.withdrawUnread(r, hashes, e)
+		if rd.isOn(r) {
 			r.stale = false
+		} else if showsTooMany {
+			a.scheduleCountUpdate(r, now)
 		}
 	}
 	return ReasonNone
+}
+
+// withdrawUnread withdraws the notifications for stanzas that the user has
+// read. It reports whether the device must be told its new unread count.
+func (a *Account) withdrawUnread(r *registration, hashes []uint64, e *Effects) bool {
+	before := r.unread
+	unsent := a.withdraw(r, hashes, ReasonRead, e)
+	return a.policy.TellRead && r.unread+unsent < before
+}
+
+// forgetAlerts lets the chat with the given hash alert the user again at once.
+func (r *registration) forgetAlerts(chat uint32) {
+	r.alerts = slices.DeleteFunc(r.alerts, func(c chatAlert) bool { return c.chat|1 == chat })
+}
+
+// readRecent marks the entries of a.chats.recent that the user has read, and
+// appends their hashes to the argument hashes. It removes the entries that are
+// no longer needed.
+func (a *Account) readRecent(rd *reading, hashes []uint64) []uint64 {
+	if a.chats == nil {
+		return hashes
+	}
+	end := len(a.chats.recent)
+	if rd.upTo != "" {
+		end = 1 + slices.IndexFunc(a.chats.recent, rd.endsAt)
+	}
+	// Outside of rooms, only reactions can notify again (see notifiedOfTarget).
+	reactionsNotify := a.policy.AlertReactions || a.anyClientWants(wantsContent)
+	kept := a.chats.recent[:0]
+	for i, n := range a.chats.recent {
+		if i >= end || !rd.covers(n) {
+			kept = append(kept, n)
+			continue
+		}
+		hashes = append(hashes, n.hash)
+		switch {
+		case n.isCall():
+			kept = append(kept, n)
+		case n.message == 0, n.sender == skippedStanza: // nothing can refer to it
+		case n.sender != n.chat || reactionsNotify:
+			n.chat &^= 1
+			kept = append(kept, n)
+		}
+	}
+	a.chats.recent = kept
+	return hashes
 }
 
 // withdraw drops the pending notifications for the stanzas with the given
@@ -268,10 +361,16 @@ func (a *Account) scheduleCountUpdate(r *registration, now time.Time) {
 // (XEP-0425).
 func (a *Account) handleRetraction(st *Stanza, now time.Time, e *Effects) {
 	a.dropRetractedMissing(st)
-	if a.chats == nil || st.Details == nil || st.Details.Target == "" {
+	if !a.remembersStanzas() || st.Details == nil || st.Details.Target == "" {
 		return
 	}
 	t := a.target(st)
+	for _, r := range a.regs {
+		r.retractDeliveries(&t)
+	}
+	if a.chats == nil {
+		return
+	}
 	var hashes []uint64
 	for i := range a.chats.recent {
 		if n := &a.chats.recent[i]; t.matches(n) && !slices.Contains(hashes, n.hash) {
@@ -380,6 +479,11 @@ func (a *Account) acknowledge(e Acknowledged, d *Decision) {
 	if s == nil {
 		d.Reason = ReasonUnknownSession
 		return
+	}
+	if s.bound != nil && s.bound.hasWaitingDelivery() {
+		for _, id := range e.IDs {
+			s.bound.setWaiting(a.hash(id), false)
+		}
 	}
 	var buf [16]uint64
 	var hashes []uint64 // computed on first use

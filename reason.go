@@ -144,6 +144,8 @@ const (
 	ReasonDeviceBack      // R12: the device has logged in again, so its disabled registration is tried once more
 
 	ReasonServiceNotAllowed // R12: the push service is not in Policy.AllowedServices
+
+	ReasonNotArchived // R6: the host has not archived the message
 )
 
 // reasons describes each Reason. The value of a Reason says nothing about it,
@@ -231,6 +233,8 @@ var reasons = [...]struct {
 	ReasonDeviceBack:      {"device-back", "device logged in again: tried once more", false},
 
 	ReasonServiceNotAllowed: {"service-not-allowed", "push service is not allowed on this server", false},
+
+	ReasonNotArchived: {"not-archived", "not archived: left to sessions and offline storage", false},
 }
 
 // reasonTokens and reasonNotifies are columns of the table reasons.

@@ -50,6 +50,10 @@ import (
 // device is notified of each stanza only once. After that, the host can still
 // veto the notification. The code in pacing.go determines when it is sent.
 //
+// R11 also covers a message that a session has not acknowledged. It does not
+// notify the device if the user has read it elsewhere in the meantime, or if it
+// was retracted; see deliveries.go.
+//
 // R1, R5 and R14 determine which registration a session is bound to. They are
 // in session.go. The documentation and the tests use the same numbers.
 //
@@ -257,6 +261,10 @@ func eventRules(s *situation, st *Stanza) (Rule, Reason) {
 		switch {
 		case s.sentByUser:
 			return RuleArchived, ReasonOwn
+		// A device cannot fetch a message that is not archived. It is notified
+		// if its session gets the message, or if the message is stored offline.
+		case s.notArchived:
+			return RuleArchived, ReasonNotArchived
 		// R9. A call notifies the devices with a session too. Their connections
 		// may be lost without the host knowing it yet, and a call cannot wait.
 		case s.class == ClassUrgent:
@@ -271,7 +279,7 @@ func eventRules(s *situation, st *Stanza) (Rule, Reason) {
 			return RuleArchived, ReasonLive
 		// R4 applies to hibernated sessions.
 		case s.hibernated:
-			return RuleArchived, ReasonHibernated
+			return leaveToQueue(s, RuleArchived)
 		}
 		return RuleArchived, unlessNoStore(st, ReasonNoSession)
 
@@ -293,7 +301,7 @@ func eventRules(s *situation, st *Stanza) (Rule, Reason) {
 		case s.connected:
 			return RuleGroupchat, ReasonLive
 		case s.hibernated:
-			return RuleGroupchat, ReasonHibernated
+			return leaveToQueue(s, RuleGroupchat)
 		}
 		return RuleGroupchat, unlessNoStore(st, ReasonGroupchat)
 
@@ -306,6 +314,17 @@ func eventRules(s *situation, st *Stanza) (Rule, Reason) {
 		return RulePing, ReasonPing
 	}
 	return RuleNone, ReasonNone
+}
+
+// leaveToQueue returns the ruling on a new message for a device whose session is
+// hibernated. The message notifies the device when the host queues it (R4). The
+// account can wait for that only for a limited number of messages, so a further
+// message counts as queued at once.
+func leaveToQueue(s *situation, rule Rule) (Rule, Reason) {
+	if s.tooManyMissing && s.class >= ClassImportant {
+		return RuleQueued, ReasonQueued
+	}
+	return rule, ReasonHibernated
 }
 
 // unlessNoStore returns reason, or ReasonNoStore if the stanza must not be

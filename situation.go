@@ -22,6 +22,8 @@ type situation struct {
 	withoutStanza bool
 	// sentByUser is set if the account has sent the archived stanza.
 	sentByUser bool
+	// notArchived is ArchiveAdded.NotArchived.
+	notArchived bool
 
 	deviceFacts
 	stanzaFacts
@@ -45,6 +47,8 @@ type deviceFacts struct {
 	wantsAway bool
 	// pinged is set if the event is a Ping that selects the registration.
 	pinged bool
+	// tooManyMissing is set if registration.missing is full.
+	tooManyMissing bool
 
 	// The next three fields are only set if the event belongs to a session.
 

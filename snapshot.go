@@ -77,6 +77,7 @@ var sections = []section{
 	{49, codeCountFrom},
 	{51, codeCarried},
 	{53, codeInRoom},
+	{55, codeDeliveries},
 }
 
 // AppendBinary appends a snapshot of the account to b. Equal accounts have
@@ -734,6 +735,40 @@ func codeInRoom(c *codec, a *Account) {
 		if c.entry(i, s.inRoom) && c.reading {
 			s.inRoom = true
 		}
+	}
+}
+
+// codeDeliveries codes the deliveries of each registration. Without this
+// section, a device is notified of an unacknowledged message even if the user
+// has read it elsewhere.
+func codeDeliveries(c *codec, a *Account) {
+	for i, r := range a.regs {
+		if !c.entry(i, len(r.deliveries) > 0) {
+			continue
+		}
+		if codeLength(c, &r.deliveries, 14) == 0 || a.hashKey == (seen.Key{}) {
+			c.fail("invalid deliveries")
+		}
+		for j := range r.deliveries {
+			codeDelivery(c, &r.deliveries[j])
+		}
+	}
+}
+
+func codeDelivery(c *codec, d *delivery) {
+	c.fixed(&d.hash)
+	c.uint32(&d.chat, &d.message, &d.roomID, &d.sender, &d.at)
+	obsolete := d.obsolete != ReasonNone
+	retracted := d.obsolete == ReasonRetracted
+	c.flags(&d.waits, &obsolete, &retracted)
+	switch {
+	case !c.reading:
+	case d.hash&^seen.Flags == 0, retracted && !obsolete:
+		c.fail("invalid delivery")
+	case retracted:
+		d.obsolete = ReasonRetracted
+	case obsolete:
+		d.obsolete = ReasonRead
 	}
 }
 

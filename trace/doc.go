@@ -33,7 +33,8 @@
 //   - hibernation-start: the same fields as ack-delayed, and "in_room" ("yes" or
 //     "no") if it is known, which session-restored can have too
 //   - stanza-queued: session and stanza
-//   - offline and groupchat: the same fields as archive-added
+//   - archive-added can have "not_archived":true
+//   - offline and groupchat: the other fields of archive-added
 //   - push-disable and affiliation-none: service and node
 //   - session-close and hibernation-end: session
 //   - account-removed: user

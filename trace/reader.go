@@ -212,6 +212,8 @@ type jsonLine[S any] struct {
 	Extendable bool            `json:"extendable,omitempty"`
 	InRoom     push.Fact       `json:"in_room,omitempty"`
 	Important  bool            `json:"important,omitempty"`
+
+	NotArchived bool `json:"not_archived,omitempty"`
 	sessionFlags
 	*Config // nil unless the line has a field of Config
 }
@@ -668,7 +670,7 @@ func (r *Reader) accountEvent(l *line) (push.Event, error) {
 	}
 	switch l.Type {
 	case "archive-added":
-		return push.ArchiveAdded{Account: user, Stanza: st}, nil
+		return push.ArchiveAdded{Account: user, Stanza: st, NotArchived: l.NotArchived}, nil
 	case "offline":
 		return push.Offline{Account: user, Stanza: st}, nil
 	case "room-message":

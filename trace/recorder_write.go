@@ -143,6 +143,7 @@ func (w *Writer) Event(at time.Time, number uint64, ev push.Event, d *Recorded) 
 		l.Stanza = w.stanza(&e.Stanza)
 	case push.ArchiveAdded:
 		l.Stanza = w.stanza(&e.Stanza)
+		l.NotArchived = e.NotArchived
 	case push.Offline:
 		l.Stanza = w.stanza(&e.Stanza)
 	case push.RoomMessage:

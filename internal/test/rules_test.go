@@ -55,9 +55,9 @@ var update = flag.Bool("update", false, "write what the scenarios of testdata/ru
 // A registration is NODE or NODE@SERVICE. user=romeo selects another account
 // than juliet. The following events exist too:
 //
-//	close, disable, delayed, queued, resume, archived, offline, room,
-//	groupchat, ping, revoked, removed, active s1, presence s1 away|here,
-//	displayed CHAT [UPTO] [session=s1], changed [CHAT],
+//	close, disable, delayed, queued, resume, archived, unarchived, offline,
+//	room, groupchat, ping, revoked, removed, active s1,
+//	presence s1 away|here, displayed CHAT [UPTO] [session=s1], changed [CHAT],
 //	restored s1 n1 client=c hibernated=1 extended=1 superseded=1,
 //	acknowledged s1 msg1, hibernate s1 inroom=yes|no
 //
@@ -342,6 +342,8 @@ func (s *story) happen(verb string, args []string) error {
 		s.sim.event(HibernationEnd{Session: session()})
 	case "archived":
 		s.sim.event(ArchiveAdded{Account: user, Stanza: s.parse(user, args)[0]})
+	case "unarchived":
+		s.sim.event(ArchiveAdded{Account: user, Stanza: s.parse(user, args)[0], NotArchived: true})
 	case "offline":
 		s.sim.event(Offline{Account: user, Stanza: s.parse(user, args)[0]})
 	case "room":

@@ -57,6 +57,7 @@ type vector struct {
 	Extendable bool            `json:"extendable,omitempty"`
 	InRoom     Fact            `json:"in_room,omitempty"`
 	Joined     []string        `json:"joined,omitempty"`
+	Unarchived bool            `json:"not_archived,omitempty"`
 	Service    string          `json:"service,omitempty"`
 	Node       string          `json:"node,omitempty"`
 	Options    json.RawMessage `json:"options,omitempty"`

@@ -267,20 +267,22 @@ type archived struct {
 	Stanza  push.Stanza
 	Room    bool     // this is a RoomMessage
 	Joined  []string // RoomMessage.Joined
+
+	NotArchived bool // ArchiveAdded.NotArchived
 }
 
 func (a archived) event() push.Event {
 	if a.Room {
 		return push.RoomMessage{Account: a.Account, Joined: a.Joined, Stanza: a.Stanza}
 	}
-	return push.ArchiveAdded{Account: a.Account, Stanza: a.Stanza}
+	return push.ArchiveAdded{Account: a.Account, Stanza: a.Stanza, NotArchived: a.NotArchived}
 }
 
 // AppendEvent appends the encoding of an event, as used in a Batch.
 func AppendEvent(b []byte, ev push.Event) []byte {
 	if ev, ok := ev.(push.RoomMessage); ok {
 		return appendValue(appendTag(b, push.ArchiveAdded{}.Name()),
-			archived{ev.Account, ev.Stanza, true, ev.Joined})
+			archived{Account: ev.Account, Stanza: ev.Stanza, Room: true, Joined: ev.Joined})
 	}
 	return appendValue(appendTag(b, ev.Name()), ev)
 }

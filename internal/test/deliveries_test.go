@@ -1,0 +1,78 @@
+package test
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	. "github.com/xmpp-push/push"
+)
+
+// phoneAccount returns an account whose phone has a connected session.
+func phoneAccount(now time.Time) (*Account, SessionID) {
+	a := NewAccount(juliet, nil, nil)
+	s := SessionID{Account: juliet, ID: "s1"}
+	a.Handle(SessionOpen{Session: s}, Facts{Now: now}, nil)
+	a.Handle(PushEnable{Session: s, Key: Key{Service: "push.example.net"}}, Facts{Now: now}, nil)
+	return a, s
+}
+
+func fromRomeo(i int) Stanza {
+	id := fmt.Sprint("m", i)
+	return Stanza{ID: id, From: "romeo@example.net/a", To: juliet, Class: ClassImportant}
+}
+
+// The account cannot wait for any number of StanzaQueued. It must not forget a
+// message without a notification.
+func TestBurstForHibernatedSessionIsNotForgotten(t *testing.T) {
+	now := time.Unix(1e9, 0)
+	a, s := phoneAccount(now)
+	a.Handle(HibernationStart{Session: s}, Facts{Now: now}, nil)
+	var notified []string
+	handle := func(ev Event) {
+		var d Decision
+		a.Handle(ev, Facts{Now: now}, &d)
+		notified = append(notified, d.Verdicts[0].Stanzas...)
+	}
+	var all []string
+	for i := range 200 {
+		all = append(all, fromRomeo(i).ID)
+		handle(ArchiveAdded{Account: juliet, Stanza: fromRomeo(i)})
+	}
+	now = now.Add(time.Minute)
+	for ev, _ := a.Overdue(now); ev != nil; ev, _ = a.Overdue(now) {
+		handle(ev)
+	}
+	require.ElementsMatch(t, all, notified)
+}
+
+// Many later messages do not displace one that the server holds back, and they
+// leave nothing behind.
+func TestDeliveriesAreLimited(t *testing.T) {
+	now := time.Unix(1e9, 0)
+	a, s := phoneAccount(now)
+	size := func() int {
+		snapshot, err := a.MarshalBinary()
+		require.NoError(t, err)
+		return len(snapshot)
+	}
+	held := fromRomeo(0)
+	a.Handle(ArchiveAdded{Account: juliet, Stanza: held}, Facts{Now: now}, nil)
+	held.Held = true
+	a.Handle(AckDelayed{Session: s, Stanzas: []Stanza{held}}, Facts{Now: now}, nil)
+	before := size()
+	for i := range 10_000 {
+		a.Handle(ArchiveAdded{Account: juliet, Stanza: fromRomeo(1 + i)}, Facts{Now: now}, nil)
+	}
+	require.Less(t, size(), 5000)
+	now = now.Add(3 * time.Minute)
+	a.Prune(now)
+	require.Equal(t, before, size())
+
+	a.Handle(Displayed{Account: juliet, Chat: "romeo@example.net"}, Facts{Now: now}, nil)
+	var d Decision
+	a.Handle(HibernationStart{Session: s, Stanzas: []Stanza{fromRomeo(0)}}, Facts{Now: now}, &d)
+	require.Equal(t, ReasonRead, d.Verdicts[0].Reason)
+}
