@@ -1,7 +1,9 @@
 package jetstream
 
 import (
+	"encoding/binary"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/xmpp-push/push"
@@ -24,6 +26,7 @@ var errTooLarge = fmt.Errorf("%w: %w: the event has more than %d bytes", push.Er
 // removes its text. If that does not suffice, the result is nil. l.mu must be
 // held.
 func (l *localPartition) split(ev push.Event) []push.Event {
+	ev = withShortReceived(ev)
 	if partition.Size(ev) <= partition.MaxEventBytes {
 		return []push.Event{ev}
 	}
@@ -67,6 +70,40 @@ func (l *localPartition) split(ev push.Event) []push.Event {
 		return []push.Event{ev}
 	}
 	return nil
+}
+
+// withShortReceived shortens the list of received messages in ev, so that it
+// takes at most half of an event. Others choose the IDs, and must not be able
+// to keep the end of a connection from the log. The device is notified of the
+// messages that are no longer listed.
+func withShortReceived(ev push.Event) push.Event {
+	switch ev := ev.(type) {
+	case push.SessionClose:
+		ev.Received = shortReceived(ev.Received)
+		return ev
+	case push.HibernationStart:
+		ev.Received = shortReceived(ev.Received)
+		return ev
+	default:
+		return ev
+	}
+}
+
+// shortReceived returns the newest IDs of r that fit into half of an event.
+func shortReceived(r *push.Received) *push.Received {
+	if r == nil {
+		return nil
+	}
+	var ids []string
+	room := partition.MaxEventBytes / 2
+	for _, id := range slices.Backward(r.IDs) {
+		if size := len(id) + binary.MaxVarintLen32; size <= room {
+			ids = append(ids, id)
+			room -= size
+		}
+	}
+	slices.Reverse(ids)
+	return &push.Received{IDs: ids}
 }
 
 // checkServer returns an error if NATS lacks something that nodes need. Without

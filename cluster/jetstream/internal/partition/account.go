@@ -18,9 +18,8 @@ type account struct {
 	registered bool // the account has registrations
 	// locations contains the sessions of the account, each with its node.
 	locations []location
-	// recent contains recently archived messages that did not notify a device
-	// because of its session. If the node of the session turns out to be dead,
-	// new Decisions are made for these messages.
+	// recent contains the recent messages that did not notify a device because
+	// of its session, oldest first. See recent.go.
 	recent []recentMessage
 	// lost contains sessions that were closed because their node seemed dead.
 	// If such a session is still open, it gets its registration back.
@@ -42,6 +41,9 @@ type location struct {
 	// when it has confirmed that it no longer has the session. Until then, its
 	// events of the session may be outdated.
 	Left []departure
+	// Since is the number of the event with which the session's connection
+	// began or ended. Earlier messages were not left to this connection.
+	Since uint64
 }
 
 // departure describes the move of a session from a node to another one.
@@ -96,26 +98,15 @@ func (h *location) hasLeft(node string, now time.Time) bool {
 	})
 }
 
-// recentMessage describes an archived message for which a new Decision may be
-// necessary.
-type recentMessage struct {
-	At     time.Time
-	Number uint64 // Decided.Number of the event
-	Event  push.ArchiveAdded
-}
-
 // lostSession describes a session that was closed because its node seemed dead.
 type lostSession struct {
 	At      time.Time
 	Session push.SessionRestored
 }
 
-// Limits for the lists of an account. If a list is full, the oldest element is
+// maxLost limits account.lost. If the list is full, the oldest session is
 // removed.
-const (
-	maxRecent = 512
-	maxLost   = 8
-)
+const maxLost = 8
 
 func (a *account) location(id string) *location {
 	for i := range a.locations {
@@ -135,7 +126,11 @@ func (a *account) dropOld(s *State) {
 		since = s.pause.From.Add(-timing.Recent)
 	}
 	for len(a.recent) > 0 && a.recent[0].At.Before(since) {
+		a.recent[0] = recentMessage{}
 		a.recent = a.recent[1:]
+	}
+	if len(a.recent) == 0 {
+		a.recent = nil // frees the array
 	}
 	for len(a.lost) > 0 && now.Sub(a.lost[0].At) > timing.Lost {
 		a.lost = a.lost[1:]

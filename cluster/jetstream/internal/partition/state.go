@@ -187,7 +187,7 @@ func (s *State) settle(a *account, out *Out) {
 	if _, at := a.Overdue(s.now); !at.IsZero() && (next.IsZero() || at.Before(next)) {
 		next = at
 	}
-	if next.IsZero() && len(a.locations) == 0 {
+	if next.IsZero() && (len(a.locations) == 0 || len(a.recent) > 0) {
 		rest = s.now.Add(time.Minute)
 	}
 	s.queue.Set(a, next)
@@ -306,17 +306,6 @@ func (s *State) overdue(a *account, out *Out) {
 	}
 }
 
-// numberOf returns the number of the event with which a stanza was archived, or
-// 0.
-func (a *account) numberOf(id string) uint64 {
-	for i := range a.recent {
-		if a.recent[i].Event.Stanza.ID == id {
-			return a.recent[i].Number
-		}
-	}
-	return 0
-}
-
 // Batch processes a batch. The parameter seq is the sequence number of the
 // batch in the log, and at is the time at which the log stored it.
 func (s *State) Batch(seq uint64, at time.Time, m *Batch, out *Out) {
@@ -395,18 +384,14 @@ func (s *State) processEvent(d *Decided, out *Out) {
 		}
 		return
 	}
+	connection := a.location(subject.ID).since()
 	if subject.ID != "" && !s.locateSession(a, d, out) {
 		d.Decision.Account, d.Decision.Reason = subject.Account, push.ReasonUnknownSession
 		return
 	}
+	s.notifyOfLost(a, d, connection, out)
 	s.handle(a, d, out)
-	if ev, ok := d.Event.(push.ArchiveAdded); ok && suppressedBySession(&d.Decision) {
-		a.dropOld(s)
-		if len(a.recent) >= maxRecent {
-			a.recent = a.recent[1:]
-		}
-		a.recent = append(a.recent, recentMessage{s.now, d.Number, ev})
-	}
+	s.keepRecent(a, d)
 	if _, ok := d.Event.(push.AccountRemoved); ok {
 		a.locations, a.recent, a.lost = nil, nil, nil
 	}
@@ -429,17 +414,6 @@ func (s *State) decide(a *account, d *Decided, out *Out, veto func(*push.Registr
 	}
 	s.addDue(a, &d.Decision.Effects, out)
 	s.addEffects(a, &d.Decision.Effects, out)
-}
-
-// suppressedBySession reports whether a registration was not notified because
-// its device had a session.
-func suppressedBySession(d *push.Decision) bool {
-	for i := range d.Verdicts {
-		if r := d.Verdicts[i].Reason; r == push.ReasonLive || r == push.ReasonHibernated {
-			return true
-		}
-	}
-	return false
 }
 
 // createsAccount reports whether ev creates the account if the State does not
@@ -484,10 +458,13 @@ func (s *State) locateSession(a *account, d *Decided, out *Out) bool {
 	}
 	switch ev := d.Event.(type) {
 	case push.SessionOpen:
-		s.setLocation(a, location{ID: id, JID: ev.JID, Origin: d.Origin})
+		s.setLocation(a, location{ID: id, JID: ev.JID, Origin: d.Origin, Since: d.Number})
 	case push.SessionRestored:
 		d.Event = a.completeSession(ev, s.now)
-		is := location{ID: id, JID: ev.JID, Origin: d.Origin}
+		is := location{ID: id, JID: ev.JID, Origin: d.Origin, Since: d.Number}
+		if h != nil && h.Origin.Node == d.Origin.Node {
+			is.Since = h.Since // the node only announces the session again
+		}
 		if h != nil && h.Origin.Node != d.Origin.Node {
 			out.Moved = append(out.Moved, Moved{h.Origin.Node, ev.Session})
 			is.Left, is.Origin = h.Left, h.Origin
@@ -509,6 +486,10 @@ func (s *State) locateSession(a *account, d *Decided, out *Out) bool {
 				}
 				h.Origin = d.Origin
 			}
+			switch ev.(type) {
+			case push.HibernationStart, push.HibernationEnd:
+				h.Since = d.Number
+			}
 			break
 		}
 		// Perhaps the session was closed because its node seemed dead. But it
@@ -518,7 +499,7 @@ func (s *State) locateSession(a *account, d *Decided, out *Out) bool {
 			break
 		}
 		back := Decided{Number: d.Number, At: s.now, Event: a.lost[i].Session, Origin: d.Origin}
-		s.setLocation(a, location{ID: id, JID: a.lost[i].Session.JID, Origin: d.Origin})
+		s.setLocation(a, location{ID: id, JID: a.lost[i].Session.JID, Origin: d.Origin, Since: d.Number})
 		s.handle(a, &back, out)
 		out.Decided = append(out.Decided, back)
 	}
@@ -668,38 +649,6 @@ func (s *State) Down(o Origin, cutoff, now time.Time, out *Out) {
 		s.decideAgain(a, cutoff, func(k push.Key) bool { return slices.Contains(lost, k) }, out)
 		s.settle(a, out)
 	}
-}
-
-// decideAgain makes new Decisions for messages that a device should have
-// received in a session that is now lost. The device was not notified of them.
-// decideAgain ignores messages that are older than cutoff, and registrations
-// for which include returns false.
-func (s *State) decideAgain(a *account, cutoff time.Time, include func(push.Key) bool, out *Out) {
-	a.dropOld(s)
-	var left []recentMessage
-	for _, r := range a.recent {
-		if r.At.Before(cutoff) {
-			left = append(left, r) // may be needed for another dead node
-			continue
-		}
-		d := Decided{Number: r.Number, At: s.now, Event: r.Event}
-		s.decide(a, &d, out, func(reg *push.Registration, st push.Stanza) string {
-			switch {
-			case reg.Enabled.After(r.At):
-				return "device was connected later"
-			case !include(reg.Key):
-				return "device was connected elsewhere"
-			case s.veto != nil:
-				return s.veto(reg, st)
-			}
-			return ""
-		})
-		out.Decided = append(out.Decided, d)
-		if suppressedBySession(&d.Decision) {
-			left = append(left, r)
-		}
-	}
-	a.recent = left
 }
 
 // upTo reports whether o and d are the same node, and o is not a later

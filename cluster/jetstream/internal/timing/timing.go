@@ -160,6 +160,11 @@ const (
 	// the device had a session. It is longer than Unacknowledged and a takeover
 	// together.
 	Recent = 5 * Acknowledgement
+	// Overtaking is the time before the end of a connection in which messages
+	// may have been lost on their way to its node. A host lists the received
+	// messages of twice that time (push.Received), because a message can reach
+	// the client before it reaches the log.
+	Overtaking = Acknowledgement / 2
 	// Lost is how long a session of a dead node can still be resumed on another
 	// node.
 	Lost = time.Hour
