@@ -354,6 +354,7 @@ func (j *judgement) noteExpected(st *Stanza, n *ruling) {
 		if st.ID == "" || !j.r.notified.Has(j.identity(st)) {
 			j.a.expectEvent(j.r, st, j.fingerprint(st), j.f.Now)
 		}
+	case j.notArchived, j.hibernated && j.event != onOffline: // it is not the expected event
 	case j.r.missing != nil && j.session == nil || j.fromBoundSession:
 		j.r.eventRaised(j.fingerprint(st), j.fromBoundSession, j.f.Now)
 	}

@@ -292,6 +292,13 @@ var reasonWords = map[push.Reason]word{
 		text: "The sender does not allow servers to store this message. " +
 			"{device} could not fetch it later, so it gets no notification.",
 	},
+	push.ReasonNotArchived: {
+		mark: MarkMuted,
+		text: "This server did not archive the message, so {device} cannot fetch it later. " +
+			"It is notified only if the message is sent to its session, or stored offline.",
+		next: "Switch the archive on for this user. Without it, a device that is " +
+			"logged out misses the messages that another device receives.",
+	},
 	push.ReasonReflection: {
 		mark: MarkOwn,
 		text: "The user wrote this message, and the room sent it back. " +

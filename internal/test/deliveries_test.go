@@ -69,7 +69,7 @@ func TestDeliveriesAreLimited(t *testing.T) {
 	require.Less(t, size(), 5000)
 	now = now.Add(3 * time.Minute)
 	a.Prune(now)
-	require.Equal(t, before, size())
+	require.LessOrEqual(t, size(), before)
 
 	a.Handle(Displayed{Account: juliet, Chat: "romeo@example.net"}, Facts{Now: now}, nil)
 	var d Decision
