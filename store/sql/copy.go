@@ -6,6 +6,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"iter"
 	"strings"
 
 	"github.com/xmpp-push/push"
@@ -46,12 +47,13 @@ func (s *Store) replace(ctx context.Context, src *Store) (registrations int, err
 		return 0, err
 	}
 	defer func() { _ = readTx.Rollback() }()
-	n, err := copyTable(ctx, t, readTx, s, src, "{registrations}", columns, "account, service, node")
+	n, err := copyTable(ctx, t, readTx, s, src, "{registrations}", columns,
+		"account, service, node")
 	if err != nil {
 		return 0, err
 	}
-	if _, err := copyTable(ctx, t, readTx, s, src, "{kept}", "owner, account, state, key_id",
-		"owner, account"); err != nil {
+	_, err = copyTable(ctx, t, readTx, s, src, "{kept}", keptColumns, "owner, account")
+	if err != nil {
 		return 0, err
 	}
 	if err := s.announce(ctx, t); err != nil {
@@ -70,7 +72,8 @@ func copyTable(ctx context.Context, t *tx, source *sql.Tx, dst, src *Store, tabl
 	if _, err := t.ExecContext(ctx, dst.fillTables("DELETE FROM "+table)); err != nil {
 		return 0, err
 	}
-	rows, err := source.QueryContext(ctx, src.fillTables("SELECT "+columns+" FROM "+table+" ORDER BY "+order))
+	rows, err := source.QueryContext(ctx,
+		src.fillTables("SELECT "+columns+" FROM "+table+" ORDER BY "+order))
 	if err != nil {
 		return 0, err
 	}
@@ -123,22 +126,45 @@ func copyTable(ctx context.Context, t *tx, source *sql.Tx, dst, src *Store, tabl
 // later. Import does not limit the registrations of an account. Processes that
 // listen for changes read everything again.
 func (s *Store) Import(ctx context.Context, rs []push.Registration) error {
+	return s.ImportFrom(ctx, func(yield func(push.Registration, error) bool) {
+		for _, r := range rs {
+			if !yield(r, nil) {
+				return
+			}
+		}
+	})
+}
+
+// ImportFrom is like Import, for registrations that are not all in memory. If
+// source yields an error, ImportFrom stores nothing and returns that error. It
+// iterates over source again if it has to repeat the transaction.
+func (s *Store) ImportFrom(ctx context.Context, source iter.Seq2[push.Registration, error]) error {
 	defer s.ForgetAll()
 	query := s.fillTables(upsert + " WHERE excluded.enabled > {registrations}.enabled")
-	return s.write(ctx, "", func(ctx context.Context, t *tx) (err error) {
-		for _, r := range rs {
-			record := record{Registration: r}
-			if len(r.Account)+len(r.Service)+len(r.Node) > MaxKey {
-				err = ErrTooLong
-			} else if record.secrets, err = s.sealer.sealSecrets(&r); err == nil {
-				_, err = t.exec(ctx, query, record.values()...)
-			}
+	return s.write(ctx, "", func(ctx context.Context, t *tx) error {
+		for r, err := range source {
 			if err != nil {
+				return err
+			}
+			if err := s.importOne(ctx, t, query, r); err != nil {
 				return fmt.Errorf("sqlstore: import %s: %w", r.Account, err)
 			}
 		}
 		return s.announce(ctx, t)
 	})
+}
+
+func (s *Store) importOne(ctx context.Context, t *tx, query string, r push.Registration) error {
+	if len(r.Account)+len(r.Service)+len(r.Node) > MaxKey {
+		return ErrTooLong
+	}
+	sealed, err := s.sealer.sealSecrets(&r)
+	if err != nil {
+		return err
+	}
+	row := record{Registration: r, secrets: sealed}
+	_, err = t.exec(ctx, query, row.values()...)
+	return err
 }
 
 // announceOwner is the owner of a row that Announce changes on SQLite. Other
@@ -162,15 +188,16 @@ func (s *Store) announce(ctx context.Context, t *tx) error {
 		_, err := t.ExecContext(ctx, "SELECT pg_notify($1, $2)", s.Channel(), s.senderID+" ")
 		return err
 	}
-	_, err := t.ExecContext(ctx, s.fillTables("INSERT INTO {kept} (owner, account, state, key_id) VALUES ($1, '', $2, '') ON CONFLICT (owner, account) DO UPDATE SET state = excluded.state"),
-		announceOwner, []byte(rand.Text()))
+	_, err := t.ExecContext(ctx, s.fillTables(upsertKept), announceOwner, "",
+		[]byte(rand.Text()), "")
 	return err
 }
 
 // Announced returns a text that changes each time a process calls Announce on
 // SQLite. sqlite.Listener calls Announced regularly.
 func (s *Store) Announced(ctx context.Context) (mark string, err error) {
-	err = s.db.QueryRowContext(ctx, s.fillTables("SELECT state FROM {kept} WHERE owner = $1 AND account = ''"), announceOwner).Scan(&mark)
+	query := s.fillTables("SELECT state FROM {kept} WHERE owner = $1 AND account = ''")
+	err = s.db.QueryRowContext(ctx, query, announceOwner).Scan(&mark)
 	if errors.Is(err, sql.ErrNoRows) {
 		return "", nil
 	}

@@ -15,22 +15,30 @@ type keptRow struct {
 	keyID          string
 }
 
+const (
+	keptColumns = "owner, account, state, key_id"
+	upsertKept  = "INSERT INTO {kept} (" + keptColumns + `) VALUES ($1, $2, $3, $4)
+		ON CONFLICT (owner, account) DO UPDATE SET state = excluded.state, key_id = excluded.key_id`
+	deleteKept = "DELETE FROM {kept} WHERE owner = $1 AND account = $2"
+	// replaceKept changes a row only if it still has the given key and state.
+	replaceKept = `UPDATE {kept} SET state = $1, key_id = $2
+		WHERE owner = $3 AND account = $4 AND key_id = $5 AND state = $6`
+)
+
 // Keep implements push.Keeper. The state is encrypted like the secrets of
 // registrations. Only a process with the same Options.Owner gets it back.
 func (s *Store) Keep(ctx context.Context, account string, state []byte) error {
-	if len(s.options.Owner)+len(account) > MaxKey {
-		return fmt.Errorf("%w: %d bytes, at most %d", ErrTooLong, len(s.options.Owner)+len(account), MaxKey)
+	owner := s.options.Owner
+	if n := len(owner) + len(account); n > MaxKey {
+		return fmt.Errorf("%w: %d bytes, at most %d", ErrTooLong, n, MaxKey)
 	}
 	err := s.write(ctx, account, func(ctx context.Context, t *tx) error {
 		if state == nil {
-			_, err := t.exec(ctx, s.fillTables("DELETE FROM {kept} WHERE owner = $1 AND account = $2"),
-				s.options.Owner, account)
+			_, err := t.exec(ctx, s.fillTables(deleteKept), owner, account)
 			return err
 		}
-		_, err := t.exec(ctx, s.fillTables(`INSERT INTO {kept} (owner, account, state, key_id) VALUES ($1, $2, $3, $4)
-			ON CONFLICT (owner, account) DO UPDATE SET state = excluded.state, key_id = excluded.key_id`),
-			s.options.Owner, account, s.sealer.seal(state, "kept", s.options.Owner, account),
-			s.sealer.current)
+		sealed := s.sealer.seal(state, "kept", owner, account)
+		_, err := t.exec(ctx, s.fillTables(upsertKept), owner, account, sealed, s.sealer.current)
 		return err
 	})
 	if isCharacterError(err) {
@@ -47,8 +55,9 @@ func (s *Store) Keep(ctx context.Context, account string, state []byte) error {
 // and left out.
 func (s *Store) Kept(ctx context.Context) iter.Seq2[push.Kept, error] {
 	return func(yield func(push.Kept, error) bool) {
-		for r, err := range s.keptRows(ctx, "owner = $1 AND account > $2 ORDER BY account",
-			func(last keptRow) []any { return []any{s.options.Owner, last.account} }) {
+		rows := s.keptRows(ctx, "owner = $1 AND account > $2 ORDER BY account",
+			func(last keptRow) []any { return []any{s.options.Owner, last.account} })
+		for r, err := range rows {
 			if err != nil {
 				yield(push.Kept{}, fmt.Errorf("sqlstore: read pending notifications: %w", err))
 				return
@@ -76,10 +85,11 @@ const keptPage = 64
 // argsAfter returns the arguments of the condition.
 func (s *Store) keptRows(ctx context.Context, conditionAndOrder string,
 	argsAfter func(last keptRow) []any) iter.Seq2[keptRow, error] {
-	query := s.fillTables(fmt.Sprint("SELECT owner, account, state, key_id FROM {kept} WHERE ",
+	query := s.fillTables(fmt.Sprint("SELECT ", keptColumns, " FROM {kept} WHERE ",
 		conditionAndOrder, " LIMIT ", keptPage))
 	return func(yield func(keptRow, error) bool) {
-		for last, n := (keptRow{}), keptPage; n == keptPage; {
+		var last keptRow
+		for n := keptPage; n == keptPage; {
 			var page []keptRow
 			err := s.retry(ctx, func() (err error) {
 				page, err = s.keptRowsOnce(ctx, query, argsAfter(last))
@@ -100,7 +110,8 @@ func (s *Store) keptRows(ctx context.Context, conditionAndOrder string,
 	}
 }
 
-func (s *Store) keptRowsOnce(ctx context.Context, query string, args []any) (page []keptRow, err error) {
+func (s *Store) keptRowsOnce(ctx context.Context, query string,
+	args []any) (page []keptRow, err error) {
 	rows, err := s.db.QueryContext(ctx, query, args...)
 	if err != nil {
 		return nil, err
@@ -135,12 +146,13 @@ func (s *Store) resealKept(ctx context.Context) (resealed, unreadable int, err e
 		}
 		n := int64(0)
 		err = s.write(ctx, r.account, func(ctx context.Context, t *tx) error {
-			result, err := t.exec(ctx, s.fillTables("UPDATE {kept} SET state = $1, key_id = $2 WHERE owner = $3 AND account = $4 AND key_id = $5 AND state = $6"),
+			result, err := t.exec(ctx, s.fillTables(replaceKept),
 				s.sealer.seal(state, "kept", r.owner, r.account), s.sealer.current, r.owner,
 				r.account, r.keyID, r.state)
-			if err == nil {
-				n, err = result.RowsAffected()
+			if err != nil {
+				return err
 			}
+			n, err = result.RowsAffected()
 			return err
 		})
 		if err != nil {

@@ -28,19 +28,19 @@ func makeKey(file string) error {
 }
 
 // backup writes all data of a Store to an SQLite file. An existing file is only
-// replaced when the new one is complete.
-func backup(
-	ctx context.Context, s *sqlstore.Store, file, prefix string,
-) (registrations int, err error) {
+// replaced when the new one is complete. backup returns the number of
+// registrations.
+func backup(ctx context.Context, s *sqlstore.Store, file, prefix string) (int, error) {
 	dir, err := os.MkdirTemp(filepath.Dir(file), ".pushstore")
 	if err != nil {
 		return 0, err
 	}
 	defer os.RemoveAll(dir)
 	made := filepath.Join(dir, "push.db")
-	if registrations, err = withFile(ctx, made, prefix, func(to *sqlstore.Store) (int, error) {
+	registrations, err := withFile(ctx, made, prefix, func(to *sqlstore.Store) (int, error) {
 		return to.Replace(ctx, s)
-	}); err != nil {
+	})
+	if err != nil {
 		return 0, err
 	}
 	// SQLite would apply the log of an earlier database to the new file.
@@ -52,10 +52,8 @@ func backup(
 
 // restore replaces all data of a Store with the data of a file, and does not
 // change the file. If there is a write-ahead log beside the file, restore reads
-// the log too.
-func restore(
-	ctx context.Context, s *sqlstore.Store, file, prefix string,
-) (registrations int, err error) {
+// the log too. It returns the number of registrations.
+func restore(ctx context.Context, s *sqlstore.Store, file, prefix string) (int, error) {
 	dir, err := os.MkdirTemp("", "pushstore")
 	if err != nil {
 		return 0, err
@@ -100,7 +98,8 @@ func withFile(
 		return 0, err
 	}
 	defer func() { err = errors.Join(err, db.Close()) }()
-	s, err := sqlstore.Open(ctx, db, sqlstore.SQLite, &sqlstore.Options{Prefix: prefix, CacheSize: -1})
+	s, err := sqlstore.Open(ctx, db, sqlstore.SQLite,
+		&sqlstore.Options{Prefix: prefix, CacheSize: -1})
 	if err != nil {
 		return 0, err
 	}
@@ -119,4 +118,10 @@ func copyFile(dst, src string) error {
 	}
 	_, err = io.Copy(w, r)
 	return errors.Join(err, w.Close())
+}
+
+func sameFile(a, b string) bool {
+	infoA, errA := os.Stat(a)
+	infoB, errB := os.Stat(b)
+	return errA == nil && errB == nil && os.SameFile(infoA, infoB)
 }

@@ -23,6 +23,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/freeport"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -119,7 +120,7 @@ modules: {mod_push: {db_type: %s}}
 			write(t, filepath.Join(m.dir, "inetrc"), "{lookup, [file]}.\n{host, {127,0,0,1}, [\"localhost\"]}.\n")
 			// The node has its own port on the loopback interface, and no epmd.
 			// The test does not start it with ejabberdctl, which uses epmd.
-			port, cookie := freePort(t), fmt.Sprint("c", rand.Uint64())
+			port, cookie := freePort(), fmt.Sprint("c", rand.Uint64())
 			libraries, _ := filepath.Glob("/usr/lib/*/ejabberd-*")
 			require.NotEmpty(t, libraries)
 			write(t, filepath.Join(m.dir, "ejabberdctl.cfg"),
@@ -129,11 +130,19 @@ modules: {mod_push: {db_type: %s}}
 				"ERL_LIBS="+filepath.Dir(libraries[0]), "ERL_INETRC="+m.dir+"/inetrc")
 			stop := m.start("erl", "-noinput", "-sname", "ejabberd@localhost", "-setcookie", cookie,
 				"-start_epmd", "false", "-erl_epmd_port", port, "-kernel", "inet_dist_use_interface", "{127,0,0,1}",
-				"-mnesia", "dir", `"mnesia"`, "-s", "ejabberd")
+				"-mnesia", "dir", `"."`, "-s", "ejabberd")
 			m.shell("ejabberdctl register juliet example.com pw; ejabberdctl register zoë.o-b example.com pw")
 			m.enable()
-			m.page(map[string]string{"mnesia": "dump_table", "sql": "sqlite3"}[storage])
-			stop()
+			if storage == "mnesia" {
+				m.shell("ejabberdctl dump_table " + m.dir + "/push.dump push_session")
+				stop()
+				m.page("escript")
+				// Earlier versions of the page exported a dump.
+				m.shell("escript export.escript push.dump | sort > dump.csv; sort push.csv | cmp - dump.csv")
+			} else {
+				stop()
+				m.page("sqlite3")
+			}
 			m.page("pushstore import")
 			m.check(false)
 		})
@@ -172,22 +181,11 @@ func newMove(t *testing.T, packages string, patterns ...string) *move {
 	self, err := os.Executable()
 	require.NoError(t, err)
 	require.NoError(t, os.Symlink(self, filepath.Join(dir, "pushstore"))) // see TestMain
-	return &move{t, dir, freePort(t), append(os.Environ(), "LC_ALL=C.UTF-8", "PUSH_DATABASE=push.db",
+	return &move{t, dir, freePort(), append(os.Environ(), "LC_ALL=C.UTF-8", "PUSH_DATABASE=push.db",
 		"PATH="+dir+":/usr/sbin:"+os.Getenv("PATH"))}
 }
 
-// freePort returns a port below those of outgoing connections.
-func freePort(t *testing.T) string {
-	for range 100 {
-		port := fmt.Sprint(10000 + rand.IntN(20000))
-		if l, err := net.Listen("tcp", "127.0.0.1:"+port); err == nil {
-			require.NoError(t, l.Close())
-			return port
-		}
-	}
-	t.Fatal("no free port")
-	return ""
-}
+func freePort() string { return fmt.Sprint(freeport.Addr().Port) }
 
 func (m *move) shell(script string) {
 	m.t.Helper()

@@ -1,13 +1,18 @@
 package main
 
 import (
+	"bufio"
+	"bytes"
 	"encoding/binary"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 	"unicode/utf16"
 
@@ -30,6 +35,28 @@ func write(t *testing.T, file, text string) string {
 	t.Helper()
 	require.NoError(t, os.WriteFile(file, []byte(text), 0o644))
 	return file
+}
+
+// device identifies a registration among those of all accounts.
+type device struct {
+	account string
+	push.Key
+}
+
+// readRegistrations returns what an import of data would store in an empty
+// database. Registrations without a time have none in the result either.
+func readRegistrations(data []byte) (map[device]push.Registration, error) {
+	p, err := makePlan(entries(bytes.NewReader(data)))
+	if err != nil {
+		return nil, err
+	}
+	rs := make(map[device]push.Registration)
+	for e := range entries(bytes.NewReader(data)) {
+		if p[keyOf(e.Registration)].line == e.line {
+			rs[device{e.Account, e.Key}] = e.Registration
+		}
+	}
+	return rs, nil
 }
 
 func TestImport(t *testing.T) {
@@ -123,6 +150,14 @@ func TestImportAsSaved(t *testing.T) {
 		"joined":         sample + "\ufeff" + sample,
 		"an older line":  sample + "juliet@example.com,push.example.net,n1,,old,1700000000,\n",
 		"a full JID":     with("juliet@example.com", "juliet@example.com/Julia’s phone", "Julia’s phone", ""),
+		"quotes, spaces": `"` + strings.TrimSuffix(with(",", `" , "`, "\n", "\" \n\""), `"`),
+		"sqlite3":        with(",", "|"),
+		"psql":           with(",", " | ", "options\n", "options\n-----+----\n") + "(2 rows)\n",
+		"COPY":           with(",,", "\t\\N\t", ",\n", "\t\\N\n", ",", "\t", "'", `"`),
+		"mysql":          with(",,", "\tNULL\t", ",\n", "\tNULL\n", ",", "\t"),
+		"in <enable/>":   with(form, "<enable xmlns='urn:xmpp:push:0' jid='push.example.net' node='n1'>"+form+"</enable>"),
+		"in a publish":   with(form, "<publish-options xmlns='"+nsPubSub+"'>"+form+"</publish-options>"),
+		"in both":        with(form, "<enable><publish-options>"+form+"</publish-options></enable>"),
 		"XML over lines": with(form, `"`+strings.ReplaceAll(form, "<field", "\r\n  <field")+`"`),
 	} {
 		got, err := readRegistrations([]byte(text))
@@ -141,14 +176,19 @@ func TestImportErrors(t *testing.T) {
 		device + ",,,,x":                              "line 5: it has 8 columns",
 		device + ",caf\xe9,,":                         "line 5: it is not UTF-8",
 		device + "a\x00,,,":                           "line 5: client or resource",
-		device + ",,1767225600000,":                   "line 5: enabled",
-		device + ",,4000000000,":                      "line 5: enabled",
-		device + ",,01/02/2026,":                      "line 5: enabled",
+		device + ",,2026,":                            "line 5: enabled is before",
+		device + ",,yesterday,":                       "line 5: enabled is not a time",
+		device + ",,2026-02-30,":                      "line 5: enabled is not a time",
+		"a@example.com,push.example.net,NULL,,,,":     "line 5: node is NULL",
+		device + `,,,"a"b`:                            "line 5: a quote within quotes",
+		device + strings.Repeat("x", maxRowBytes):     "line 5: it is longer",
+		device + ",,4000000000,":                      "line 5: enabled is in the future",
+		device + ",,01/02/2026,":                      "line 5: enabled does not show whether the day",
 		device + ",,," + secret:                       "line 5: options is not a form",
 		device + ",,," + form[:len(form)-9]:           "line 5: options is not well-formed",
 		device + ",,,</enable></iq>" + form:           "line 5: options is not",
 		device + `,,,"` + form:                        "line 5",
-		device + ",a,,\n" + device + ",b,,":           "line 6: an earlier line",
+		device + ",a,,\n" + device + ",b,,":           "line 6: line 5 has the same",
 		strings.Repeat("x\n", 1000):                   "line 24: it has 1 columns, but the header has 7\nfurther lines",
 		"x\n" + device + ",,,\"\n" + form + "\"\nx\n": "has 7\nline 8: ",
 	} {
@@ -160,10 +200,149 @@ func TestImportErrors(t *testing.T) {
 	for text, want := range map[string]string{
 		"": "line 1: the file must begin with a header", body: "line 1", body + sample: "line 1",
 		"\naccount,service,node,optoins\n": "line 2: column 4", "account,node,service,Node": "column 4",
-		"account,service\n": "needs the columns",
+		"account,service\n":                      "needs the columns",
+		"account\tservice\tnode\na@b\tc\td\\\\e": "line 2: node has a backslash",
 	} {
 		_, err := readRegistrations([]byte(text))
 		assert.ErrorContains(t, err, want)
+	}
+}
+
+// readOne returns the registration of a file with one further column.
+func readOne(column, value string) (push.Registration, error) {
+	text := fmt.Sprintf("account;service;node;%s\na@example.com;push.example.net;n;\"%s\"\n",
+		column, strings.ReplaceAll(value, `"`, `""`))
+	rs, err := readRegistrations([]byte(text))
+	return rs[device{"a@example.com", push.Key{Service: "push.example.net", Node: "n"}}], err
+}
+
+func TestImportTimes(t *testing.T) {
+	want := time.Date(2026, 1, 15, 13, 30, 0, 0, time.UTC)
+	for _, text := range []string{
+		"1768483800", "1768483800.000000", "1768483800,00", "1768483800000", "1768483800000000",
+		"1768483800000000000", "2026-01-15T13:30:00Z", "2026-01-15t13:30:00z",
+		"2026-01-15 13:30:00Z", "2026-01-15 13:30:00+00", "2026-01-15 14:30:00+0100",
+		"2026-01-15T14:30:00.000+01:00", "2026-01-15 08:00:00-05:30", "2026-01-15 13:30:00 UTC",
+		"2026-01-15 14:30:00 +0100 CET", "2026-01-15 13:30:00", "2026-01-15 13:30",
+		"2026/01/15 13:30", "15.01.2026 13:30", "15/01/2026 13:30:00", "1/15/2026 1:30 PM",
+		"15 Jan 2026 13:30", "January 15, 2026 13:30", "46037.5625",
+	} {
+		r, err := readOne("enabled", text)
+		assert.NoError(t, err, text)
+		assert.Equal(t, want, r.Enabled, text)
+	}
+	r, err := readOne("enabled", "2026-01-15")
+	assert.NoError(t, err)
+	assert.Equal(t, want.Truncate(24*time.Hour), r.Enabled)
+}
+
+func TestImportKeepsQuotedSpaces(t *testing.T) {
+	rs, err := readRegistrations([]byte("account,service,node\n\" a@b \",\" c \",\" n \"\na@b,c, m "))
+	require.NoError(t, err)
+	assert.Contains(t, rs, device{"a@b", push.Key{Service: "c", Node: " n "}})
+	assert.Contains(t, rs, device{"a@b", push.Key{Service: "c", Node: "m"}})
+}
+
+// TestImportDropsNoOption gives options of which a server would ignore a part
+// in a client's request.
+func TestImportDropsNoOption(t *testing.T) {
+	const muted = "<muted xmlns='" + nsMuted + "'>"
+	const rooms = "<groupchat xmlns='" + nsGroupchat + "'>"
+	for _, options := range []string{
+		"<iq>" + form + "</iq>",
+		"<publish-options xmlns='other'>" + form + "</publish-options>",
+		"<enable node='other'>" + form + "</enable>",
+		"<enable jid='other.example.net'>" + form + "</enable>",
+		"<enable secret='" + secret + "'/>",
+		"<enable xmlns:f='jabber:x:data'><f:x/></enable>",
+		"<x><field var='secret'><value>" + secret + "</value></field></x>",
+		"<x xmlns='jabber:x:data'><field var='secret'>" + secret + "</field></x>",
+		"<x xmlns='jabber:x:data'><field xmlns='' var='secret'/></x>",
+		"<x xmlns='jabber:x:data'><item><field var='secret'/></item></x>",
+		"<field xmlns='jabber:x:data' var='secret'/>",
+		form + form,
+		form + "<secret>" + secret + "</secret>",
+		form + secret,
+		muted + "<item/></muted>",
+		muted + "<item jid='@'/></muted>",
+		rooms + "<room jid='ball@example.net' allow='sometimes'/></groupchat>",
+	} {
+		_, err := readOne("options", options)
+		if assert.ErrorContains(t, err, "options", options) {
+			assert.NotContains(t, err.Error(), secret)
+		}
+	}
+	r, err := readOne("options", `<enable away="true" name="a&amp;b">`+form+`</enable>`)
+	require.NoError(t, err)
+	assert.Len(t, r.Options, 1)
+	assert.True(t, r.Wishes.Away)
+	assert.Equal(t, "a&b", r.Wishes.Name)
+}
+
+func TestImportOfChangedFile(t *testing.T) {
+	p, err := makePlan(entries(strings.NewReader(sample)))
+	require.NoError(t, err)
+	s := store(t, filepath.Join(t.TempDir(), "push.db"))
+	changed := entries(strings.NewReader(strings.Replace(sample, "id-1", "id-2", 1)))
+	assert.ErrorContains(t, s.ImportFrom(t.Context(), p.choose(changed)), "file was changed")
+	rs, err := s.List(t.Context(), "juliet@example.com")
+	require.NoError(t, err)
+	assert.Empty(t, rs)
+}
+
+func TestImportFromPipe(t *testing.T) {
+	r, w, err := os.Pipe()
+	require.NoError(t, err)
+	defer r.Close()
+	_, err = w.WriteString(sample)
+	require.NoError(t, err)
+	require.NoError(t, w.Close())
+	content, err := rereadable(r)
+	require.NoError(t, err)
+	assert.EqualValues(t, len(sample), content.Size())
+}
+
+func TestProgress(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var terminal strings.Builder
+		p := &progress{terminal: &terminal}
+		p.begin("quick", 0)
+		time.Sleep(time.Second / 2)
+		p.begin("slow", 200)
+		p.add(50)
+		time.Sleep(1500 * time.Millisecond)
+		p.end()
+		time.Sleep(time.Hour)
+		assert.Equal(t, "\rslow: 1 s, 25 %\r               \r", terminal.String())
+	})
+}
+
+// TestPlanIsSmall checks that a million lines fit into 500 MB. The collector
+// lets the heap grow to twice its live size, and a growing map needs as much
+// again.
+func TestPlanIsSmall(t *testing.T) {
+	const lines = 5000
+	var text bytes.Buffer
+	writeLines(&text, lines)
+	heap := func() int {
+		runtime.GC()
+		var m runtime.MemStats
+		runtime.ReadMemStats(&m)
+		return int(m.HeapAlloc)
+	}
+	before := heap()
+	p, err := makePlan(entries(bytes.NewReader(text.Bytes())))
+	require.NoError(t, err)
+	assert.Less(t, (heap()-before)/lines, 500/4)
+	assert.Len(t, p, lines)
+	runtime.KeepAlive(&text)
+}
+
+// writeLines writes a file with n registrations.
+func writeLines(w io.Writer, n int) {
+	fmt.Fprintln(w, "account,service,node,options")
+	for i := range n {
+		fmt.Fprintf(w, "u%d@example.com,push.example.net,%064x,%s\n", i, i, form)
 	}
 }
 
@@ -194,15 +373,22 @@ func FuzzImport(f *testing.F) {
 	})
 }
 
+// BenchmarkImport imports b.N lines. It reports the memory that the process has
+// taken from the system.
 func BenchmarkImport(b *testing.B) {
-	var text strings.Builder
-	text.WriteString("account,service,node,options\n")
-	for i := range b.N {
-		fmt.Fprintf(&text, "u%d@example.com,push.example.net,n,%s\n", i, form)
-	}
 	b.Chdir(b.TempDir())
-	require.NoError(b, os.WriteFile("push.csv", []byte(text.String()), 0o600))
-	for _, args := range []string{"migrate", "import -write push.csv"} {
-		require.NoError(b, run(b.Context(), strings.Fields("-database push.db "+args), &text, &text))
+	file, err := os.Create("push.csv")
+	require.NoError(b, err)
+	w := bufio.NewWriter(file)
+	writeLines(w, b.N)
+	require.NoError(b, w.Flush())
+	require.NoError(b, file.Close())
+	b.ResetTimer()
+	for _, command := range []string{"migrate", "import -write push.csv"} {
+		args := strings.Fields("-database push.db " + command)
+		require.NoError(b, run(b.Context(), args, io.Discard, io.Discard))
 	}
+	var m runtime.MemStats
+	runtime.ReadMemStats(&m)
+	b.ReportMetric(float64(m.Sys>>20), "MB")
 }

@@ -106,7 +106,7 @@ func testCommands(t *testing.T, database string) {
 		}
 	}
 	var l line
-	if err := json.Unmarshal([]byte(must(t, "-database", database, "list", "-disabled", "-json")), &l); err != nil || l.Cause != "gone" || l.Disabled == nil {
+	if err := json.Unmarshal([]byte(must(t, "-database", database, "list", "-disabled", "-json")), &l); err != nil || l.Cause != "gone" || l.Disabled.IsZero() {
 		t.Errorf("list -json: %+v, %v", l, err)
 	}
 

@@ -1,32 +1,54 @@
 #!/usr/bin/env escript
 %% This script prints the registrations of ejabberd's mod_push for "pushstore
-%% import". It reads a dump of the Mnesia table (include/mod_push.hrl).
+%% import". It reads the Mnesia table (include/mod_push.hrl) of a server that is
+%% stopped, or a file of "ejabberdctl dump_table". It changes neither.
 %%
-%%   ejabberdctl dump_table /var/lib/ejabberd/push.dump push_session
-%%   escript export.escript /var/lib/ejabberd/push.dump > push.csv
+%%   escript export.escript /var/lib/ejabberd/push_session.DAT > push.csv
 %%
 %% "ejabberdctl export2sql" is no alternative. In ejabberd 23.01 it fails
 %% without mod_muc, and waits for an SQL server.
 -mode(compile).
 
-%% The dump and the output are bytes, so that UTF-8 passes unchanged.
-main([Dump]) ->
-    {ok, In} = file:open(Dump, [read, {encoding, latin1}]),
-    {ok, {tables, _}} = io:read(In, ''),
-    Rows = rows(In),
+%% The input and the output are bytes, so that UTF-8 passes unchanged.
+main([File]) ->
+    Sessions = case dets:is_dets_file(File) of
+        true -> read_table(File);
+        false -> read_dump(File);
+        {error, _} -> fail([File, " cannot be read"])
+    end,
     ok = io:setopts([{encoding, latin1}]),
+    Rows = [row(S) || S <- Sessions],
     ok = file:write(standard_io, ["account,service,node,enabled,options\n" | Rows]).
 
-rows(In) ->
-    case io:read(In, '') of
-        eof ->
-            [];
-        {ok, {push_session, {User, Host}, {Mega, Seconds, _}, Service, Node, Form}} ->
-            Enabled = integer_to_list(Mega * 1000000 + Seconds),
-            Cells = [[User, $@, Host], jid(Service), Node, Enabled, xml(Form)],
-            Quoted = [[$", replace(C, [{$", "\"\""}]), $"] || C <- Cells],
-            [lists:join($,, Quoted), $\n | rows(In)]
+fail(Text) ->
+    io:format(standard_error, "~ts~n", [Text]),
+    halt(1).
+
+%% Mnesia keeps this table in a file of dets (src/mod_push_mnesia.erl).
+read_table(File) ->
+    case dets:open_file(table, [{file, File}, {access, read}, {type, bag}, {keypos, 2}]) of
+        {ok, Table} ->
+            dets:foldl(fun(S, All) -> [S | All] end, [], Table);
+        {error, {not_closed, _}} ->
+            fail("The table is not closed. Stop ejabberd; if it was killed, start and stop it.")
     end.
+
+read_dump(File) ->
+    {ok, In} = file:open(File, [read, {encoding, latin1}]),
+    {ok, {tables, _}} = io:read(In, ''),
+    terms(In).
+
+terms(In) ->
+    case io:read(In, '') of
+        eof -> [];
+        {ok, Term} -> [Term | terms(In)]
+    end.
+
+row({push_session, {User, Host}, {Mega, Seconds, _}, Service, Node, Form}) ->
+    Enabled = integer_to_list(Mega * 1000000 + Seconds),
+    Cells = [[User, $@, Host], jid(Service), Node, Enabled, xml(Form)],
+    Quoted = [[$", replace(C, [{$", "\"\""}]), $"] || C <- Cells],
+    [lists:join($,, Quoted), $\n].
 
 jid({User, Host, Resource}) ->
     [[[User, $@] || User /= <<>>], Host, [[$/, Resource] || Resource /= <<>>]].

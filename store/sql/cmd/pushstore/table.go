@@ -1,0 +1,199 @@
+package main
+
+import (
+	"bufio"
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"regexp"
+	"strings"
+
+	"golang.org/x/text/encoding/unicode"
+)
+
+// This file splits the file of an import into rows and cells.
+
+// maxRowBytes limits a row. The options of a registration are much smaller, so
+// a longer row is a quote that is never closed.
+const maxRowBytes = 1 << 20
+
+// A cell is one value of a row.
+type cell struct {
+	text   string // without the spaces around it, unless they were within quotes
+	quoted bool
+}
+
+// A table reads CSV (RFC 4180) with any of the usual separators. Package
+// encoding/csv does not serve here, because it does not report whether a value
+// was in quotes. Only the quotes show whether a space belongs to a device
+// token.
+type table struct {
+	lines     *bufio.Scanner
+	line      int // number of the line that was read last
+	start     int // number of the first line of the row that was read last
+	separator string
+}
+
+func newTable(r io.Reader) *table {
+	lines := bufio.NewScanner(asUTF8(r))
+	lines.Buffer(nil, maxRowBytes)
+	lines.Split(scanLines)
+	return &table{lines: lines}
+}
+
+// asUTF8 converts UTF-16, which PowerShell and Notepad write. It recognises
+// UTF-16 by the byte-order mark, or by a zero byte in the first character.
+func asUTF8(r io.Reader) io.Reader {
+	in := bufio.NewReader(r)
+	first, err := in.Peek(2)
+	switch {
+	case err != nil:
+		return in
+	case string(first) == "\xff\xfe", first[0] != 0 && first[1] == 0:
+		return unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewDecoder().Reader(in)
+	case string(first) == "\xfe\xff", first[0] == 0 && first[1] != 0:
+		return unicode.UTF16(unicode.BigEndian, unicode.UseBOM).NewDecoder().Reader(in)
+	}
+	return in
+}
+
+// scanLines is like bufio.ScanLines, but a CR alone also ends a line.
+func scanLines(data []byte, atEOF bool) (advance int, line []byte, err error) {
+	end := bytes.IndexAny(data, "\r\n")
+	if end >= 0 && end+1 < len(data) && data[end] == '\r' && data[end+1] != '\n' {
+		return end + 1, data[:end], nil
+	}
+	return bufio.ScanLines(data, atEOF)
+}
+
+// readLine returns the next line, or io.EOF.
+func (t *table) readLine() (string, error) {
+	if t.lines.Scan() {
+		t.line++
+		// Joined files contain byte-order marks. Old editors end a file with
+		// ^Z.
+		line := strings.TrimPrefix(t.lines.Text(), "\ufeff")
+		return strings.ReplaceAll(line, "\x1a", ""), nil
+	}
+	err := t.lines.Err()
+	if errors.Is(err, bufio.ErrTooLong) {
+		return "", fmt.Errorf("line %d: it is longer than 1 MB", t.line+1)
+	}
+	if err != nil {
+		return "", err
+	}
+	return "", io.EOF
+}
+
+var (
+	// headerLine matches a line with the column "account", and its separator.
+	headerLine = regexp.MustCompile(
+		`(?i)^(?:[ "]*account[ "]*([,;|\t])|.*([,;|\t])[ "]*account[ "]*$|` +
+			`.*([,;|\t])[ "]*account[ "]*[,;|\t])`)
+	// registrationLine matches a line with a JID and a separator.
+	registrationLine = regexp.MustCompile(`@.*[,;|\t]|[,;|\t].*@`)
+	// decoration matches the lines that psql prints around the rows.
+	decoration = regexp.MustCompile(`^(-[-+]*|\(\d+ rows?\))$`)
+
+	errNoHeader = errors.New(
+		"line 1: the file must begin with a header such as account,service,node,options")
+)
+
+// readHeader returns the header, and learns the separator from it. It skips
+// titles and the warnings of prosodyctl, but no registration.
+func (t *table) readHeader() ([]cell, error) {
+	for {
+		line, err := t.readLine()
+		if err == io.EOF {
+			return nil, errNoHeader
+		}
+		if err != nil {
+			return nil, err
+		}
+		if match := headerLine.FindStringSubmatch(line); match != nil {
+			t.separator = strings.Join(match[1:], "")
+			return t.split(line)
+		}
+		if registrationLine.MatchString(line) {
+			return nil, errNoHeader
+		}
+	}
+}
+
+// readRow returns the next row, or io.EOF.
+func (t *table) readRow() ([]cell, error) {
+	for {
+		line, err := t.readLine()
+		if err != nil {
+			return nil, err
+		}
+		if !decoration.MatchString(line) {
+			return t.split(line)
+		}
+	}
+}
+
+// split returns the cells of the row that begins with line. A quote has a
+// meaning only at the beginning of a cell, since databases write XML
+// attributes into tab-separated files as they are.
+func (t *table) split(line string) ([]cell, error) {
+	t.start = t.line
+	var cells []cell
+	for more := true; more; {
+		var text string
+		inQuotes, quoted := strings.CutPrefix(t.trimLeft(line), `"`)
+		if quoted {
+			var err error
+			text, line, err = t.cutQuoted(inQuotes)
+			if err != nil {
+				return nil, err
+			}
+			line, more = strings.CutPrefix(t.trimLeft(line), t.separator)
+			if !more && line != "" {
+				return nil, fmt.Errorf(`line %d: a quote within quotes must be doubled`, t.line)
+			}
+		} else {
+			text, line, more = strings.Cut(line, t.separator)
+			text = strings.TrimSpace(text)
+		}
+		cells = append(cells, cell{text: text, quoted: quoted})
+	}
+	return cells, nil
+}
+
+// trimLeft removes white space other than the separator.
+func (t *table) trimLeft(s string) string {
+	if t.separator == "\t" {
+		return strings.TrimLeft(s, " \u00a0")
+	}
+	return strings.TrimLeft(s, " \u00a0\t")
+}
+
+// cutQuoted returns the value that begins with s, after its opening quote. It
+// reads further lines until the quote is closed, and also returns the rest of
+// the last line.
+func (t *table) cutQuoted(s string) (text, rest string, err error) {
+	var value strings.Builder
+	for value.Len() < maxRowBytes {
+		before, after, found := strings.Cut(s, `"`)
+		value.WriteString(before)
+		switch {
+		case strings.HasPrefix(after, `"`):
+			value.WriteByte('"')
+			s = after[1:]
+		case found:
+			return value.String(), after, nil
+		default:
+			value.WriteByte('\n')
+			s, err = t.readLine()
+			if err == io.EOF {
+				return "", "", fmt.Errorf("line %d: a quote is not closed", t.start)
+			}
+			if err != nil {
+				return "", "", err
+			}
+		}
+	}
+	return "", "", fmt.Errorf("line %d: a quote is not closed within 1 MB", t.start)
+}

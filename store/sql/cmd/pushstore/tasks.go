@@ -1,0 +1,310 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"mellium.im/xmpp/jid"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/store/sql"
+)
+
+// This file turns the arguments of each command into a task.
+
+// A task is the work of a command that needs the database.
+type task struct {
+	run func(context.Context, *sqlstore.Store) error
+	// step describes work that can take long, for a terminal.
+	step string
+	// creates is set if the task may create the database and upgrade its
+	// tables.
+	creates bool
+	// announces is set if servers have to be notified afterwards.
+	announces bool
+}
+
+func (c *cli) parseTask(command string, args []string) (task, error) {
+	switch command {
+	case "list":
+		return c.listTask(args)
+	case "purge":
+		return c.purgeTask(args)
+	case "delete":
+		return c.deleteTask(args)
+	case "revive":
+		return c.reviveTask(args)
+	case "backup":
+		return c.backupTask(args)
+	case "restore":
+		return c.restoreTask(args)
+	case "import":
+		return c.importTask(args)
+	case "reseal":
+		return task{run: c.reseal, step: "encrypting"}, nil
+	case "migrate":
+		opened := func(context.Context, *sqlstore.Store) error { return nil }
+		return task{run: opened, creates: true}, nil
+	}
+	return task{}, c.usage("no such command: " + command)
+}
+
+func (c *cli) newFlags(command string) *flag.FlagSet {
+	flags := flag.NewFlagSet("pushstore "+command, flag.ContinueOnError)
+	flags.SetOutput(c.stderr)
+	return flags
+}
+
+func (c *cli) listTask(args []string) (task, error) {
+	flags := c.newFlags("list")
+	asJSON := flags.Bool("json", false, "one JSON object a line")
+	filter, err := c.parseFilter(flags, args)
+	if err != nil {
+		return task{}, err
+	}
+	write := writeText
+	if *asJSON {
+		write = writeJSON
+	}
+	run := func(ctx context.Context, s *sqlstore.Store) error {
+		for r, err := range s.All(ctx, filter) {
+			if err != nil {
+				return err
+			}
+			if err := write(c.stdout, r); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	return task{run: run}, nil
+}
+
+func (c *cli) purgeTask(args []string) (task, error) {
+	filter, err := c.parseFilter(c.newFlags("purge"), args)
+	if err != nil {
+		return task{}, err
+	}
+	run := func(ctx context.Context, s *sqlstore.Store) error {
+		n, err := s.Purge(ctx, filter)
+		if errors.Is(err, sqlstore.ErrFilter) {
+			return errors.New(
+				"purge needs at least one of -account, -service, -older and -disabled")
+		}
+		c.printf("%d registrations deleted\n", n)
+		return err
+	}
+	return task{run: run, step: "deleting", announces: true}, nil
+}
+
+// parseFilter adds the flags of a filter to flags, and parses args.
+func (c *cli) parseFilter(flags *flag.FlagSet, args []string) (sqlstore.Filter, error) {
+	var f sqlstore.Filter
+	account := flags.String("account", "", "bare `JID`")
+	service := flags.String("service", "", "`JID` of the push service")
+	flags.BoolVar(&f.Disabled, "disabled", false, "only registrations that errors disabled")
+	older := flags.Duration("older", 0,
+		"only registrations without an enable or a successful publish for this `time`")
+	if err := flags.Parse(args); err != nil {
+		return f, errUsage
+	}
+	if flags.NArg() > 0 {
+		return f, c.refuse(fmt.Sprintf("unexpected %q", flags.Arg(0)))
+	}
+	if *older < 0 { // purge would ignore a negative value and delete more
+		return f, c.refuse(
+			"-older is negative; write 720h for registrations that are older than 30 days")
+	}
+	if *older > 0 {
+		f.Before = time.Now().Add(-*older)
+	}
+	if *account != "" {
+		j, err := parseJID(*account)
+		if err != nil {
+			return f, c.refuse(err.Error())
+		}
+		f.Account = j.Bare().String()
+	}
+	if *service != "" {
+		j, err := parseJID(*service)
+		if err != nil {
+			return f, c.refuse(err.Error())
+		}
+		f.Service = j.String()
+	}
+	return f, nil
+}
+
+func (c *cli) deleteTask(args []string) (task, error) {
+	if len(args) < 2 || len(args) > 3 {
+		return task{}, c.usage("delete needs ACCOUNT SERVICE [NODE]")
+	}
+	account, err := parseJID(args[0])
+	if err != nil {
+		return task{}, c.usage(err.Error())
+	}
+	service, err := parseJID(args[1])
+	if err != nil {
+		return task{}, c.usage(err.Error())
+	}
+	key := push.Key{Service: service.String()}
+	if len(args) == 3 {
+		key.Node = args[2]
+	}
+	run := func(ctx context.Context, s *sqlstore.Store) error {
+		removed, err := s.Remove(ctx, account.Bare().String(), key)
+		c.printf("%d registrations deleted\n", len(removed))
+		if err == nil && len(removed) == 0 {
+			return push.ErrNotRegistered
+		}
+		return err
+	}
+	return task{run: run, announces: true}, nil
+}
+
+func (c *cli) reviveTask(args []string) (task, error) {
+	flags := c.newFlags("revive")
+	service := flags.String("service", "", "`JID` of the push service")
+	cause := flags.String("cause", "",
+		"only registrations disabled by this error `condition`, such as forbidden")
+	since := flags.Duration("since", 0, "only registrations disabled within this `time`")
+	if err := flags.Parse(args); err != nil {
+		return task{}, errUsage
+	}
+	if *service == "" || flags.NArg() > 0 {
+		return task{}, c.refuse("revive needs -service, and accepts only flags")
+	}
+	if *since < 0 {
+		return task{}, c.refuse("-since is negative; write 24h for the last day")
+	}
+	j, err := parseJID(*service)
+	if err != nil {
+		return task{}, c.refuse(err.Error())
+	}
+	r := push.Revival{Service: j.String(), Cause: *cause}
+	// Accept the form auth/forbidden, which the inspector shows.
+	if _, condition, ok := strings.Cut(*cause, "/"); ok {
+		r.Cause = condition
+	}
+	if *since > 0 {
+		r.Since = time.Now().Add(-*since)
+	}
+	run := func(ctx context.Context, s *sqlstore.Store) error {
+		accounts, err := s.Revive(ctx, r)
+		c.printf("%d accounts have registrations that are enabled again\n", len(accounts))
+		if err == nil && len(accounts) == 0 {
+			return c.printCauses(ctx, s, r.Service)
+		}
+		return err
+	}
+	return task{run: run, step: "enabling", announces: true}, nil
+}
+
+// printCauses prints which errors have disabled registrations at a push
+// service. It is called if revive has found no registration.
+func (c *cli) printCauses(ctx context.Context, s *sqlstore.Store, service string) error {
+	causes := make(map[string]int)
+	for reg, err := range s.All(ctx, sqlstore.Filter{Service: service, Disabled: true}) {
+		if err != nil {
+			return err
+		}
+		causes[reg.Health.Cause]++
+	}
+	if len(causes) == 0 {
+		c.printf("No registration at %s is disabled.\n", service)
+	}
+	for _, cause := range slices.Sorted(maps.Keys(causes)) {
+		c.printf("%d registrations at %s were disabled by %q; see -cause and -since\n",
+			causes[cause], service, cause)
+	}
+	return nil
+}
+
+func (c *cli) backupTask(args []string) (task, error) {
+	file, err := c.parseFile("backup", args)
+	if err != nil {
+		return task{}, err
+	}
+	run := func(ctx context.Context, s *sqlstore.Store) error {
+		n, err := backup(ctx, s, file, c.prefix)
+		if err != nil {
+			return err
+		}
+		c.printf("%d registrations written to %s\n", n, file)
+		return nil
+	}
+	return task{run: run, step: "copying"}, nil
+}
+
+func (c *cli) restoreTask(args []string) (task, error) {
+	file, err := c.parseFile("restore", args)
+	if err != nil {
+		return task{}, err
+	}
+	run := func(ctx context.Context, s *sqlstore.Store) error {
+		n, err := restore(ctx, s, file, c.prefix)
+		if err != nil {
+			return err
+		}
+		c.printf("%d registrations written to the database\n", n)
+		return nil
+	}
+	// The operator may have moved a damaged database away.
+	_, err = os.Stat(c.database)
+	missing := !isURL(c.database) && errors.Is(err, os.ErrNotExist)
+	return task{run: run, step: "restoring", creates: missing, announces: true}, nil
+}
+
+// parseFile returns the argument of backup or restore.
+func (c *cli) parseFile(command string, args []string) (string, error) {
+	if len(args) != 1 {
+		return "", c.usage(command + " needs a FILE")
+	}
+	if sameFile(c.database, args[0]) {
+		return "", fmt.Errorf("%s is the database itself", args[0])
+	}
+	return args[0], nil
+}
+
+func (c *cli) importTask(args []string) (task, error) {
+	var files []string
+	write := false
+	for _, arg := range args { // -write can also follow the file
+		if arg == "-write" || arg == "--write" {
+			write = true
+		} else {
+			files = append(files, arg)
+		}
+	}
+	if len(files) != 1 {
+		return task{}, c.usage("import needs a FILE, and accepts only the flag -write")
+	}
+	run := func(ctx context.Context, s *sqlstore.Store) error {
+		return c.importFile(ctx, s, files[0], write)
+	}
+	return task{run: run}, nil
+}
+
+func (c *cli) reseal(ctx context.Context, s *sqlstore.Store) error {
+	n, err := s.Reseal(ctx)
+	c.printf("%d registrations encrypted again\n", n)
+	return err
+}
+
+// parseJID parses a JID. It also accepts an xmpp URI, and surrounding spaces
+// and brackets, because users copy JIDs in such forms.
+func parseJID(text string) (jid.JID, error) {
+	trimmed := strings.Trim(strings.TrimSpace(text), " <>\t")
+	j, err := jid.Parse(strings.TrimPrefix(trimmed, "xmpp:"))
+	if err != nil {
+		return jid.JID{}, fmt.Errorf("%q is not a JID: %w", text, err)
+	}
+	return j, nil
+}
