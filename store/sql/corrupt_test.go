@@ -80,14 +80,17 @@ func TestListenerChangedFails(t *testing.T) {
 			told := make(chan struct{}, 10)
 			l := sqlite.Listener{Store: here, Changed: func(context.Context, string) { told <- struct{}{}; fault() }}
 			go func() { _ = l.Run(ctx) }()
-			time.Sleep(100 * time.Millisecond)
-			for range 2 {
+			// The Listener misses what is announced before it has started.
+			deadline := time.After(time.Minute)
+			for calls := 0; calls < 2; {
 				if err := there.Announce(ctx); err != nil {
 					t.Fatal(err)
 				}
 				select {
 				case <-told:
-				case <-time.After(10 * time.Second):
+					calls++
+				case <-time.After(200 * time.Millisecond):
+				case <-deadline:
 					t.Fatal("Changed was not called")
 				}
 			}

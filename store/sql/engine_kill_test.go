@@ -98,7 +98,7 @@ func TestPendingAfterRestart(t *testing.T) {
 		} else if err != nil {
 			t.Fatal(err)
 		}
-		if took := time.Since(begin); took > 2*time.Second {
+		if took := time.Since(begin); took > promptly {
 			t.Errorf("Close took %v", took)
 		}
 
@@ -218,7 +218,7 @@ func TestPendingAfterKill(t *testing.T) {
 
 				well := newPublisher(false)
 				next := newWaiting(t, s, well, mode)
-				for deadline := time.Now().Add(8 * time.Second); time.Now().Before(deadline) && len(well.counts()) < len(safe); {
+				for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline) && len(well.counts()) < len(safe); {
 					time.Sleep(20 * time.Millisecond)
 				}
 				late, cancel := context.WithTimeout(ctx, 20*time.Second)

@@ -90,23 +90,25 @@ func TestServerCrash(t *testing.T) {
 	s := d.open(t, &sqlstore.Options{CacheSize: -1})
 	var answered sync.Map
 	for round := range 3 {
-		crash := make(chan struct{})
+		busy := make(chan struct{})
+		crash := sync.OnceFunc(func() { close(busy) })
 		var wg sync.WaitGroup
 		for g := range 4 {
 			wg.Go(func() {
+				defer crash() // also if the worker fails early
 				for i := 0; ; i++ {
 					r := registration(account(g), fmt.Sprint(round, "-", i), 0)
 					if _, err := s.Enable(ctx, r, 0); err != nil {
 						return
 					}
 					answered.Store(r.Account+r.Node, true)
-					if g == 0 && i == 20 {
-						close(crash)
+					if i == 20 {
+						crash()
 					}
 				}
 			})
 		}
-		<-crash
+		<-busy
 		d.serverOrNil.Crash()
 		wg.Wait()
 		d.serverOrNil.Start(t)
@@ -122,7 +124,9 @@ func TestServerCrash(t *testing.T) {
 		t.Errorf("the enable of %v was confirmed, but the registration is missing", k)
 		return true
 	})
-	t.Logf("%d registrations survived", n)
+	if n < 3*20 {
+		t.Errorf("only %d enables were made before the crashes", n)
+	}
 }
 
 func TestReadOnly(t *testing.T) {
@@ -340,7 +344,7 @@ func TestContextEndsWhileLocked(t *testing.T) {
 			if err := call(ctx); !errors.Is(err, context.DeadlineExceeded) {
 				t.Errorf("%s: got %v, want the context's error", name, err)
 			}
-			if took := time.Since(begin); took > 2*time.Second {
+			if took := time.Since(begin); took > promptly {
 				t.Errorf("%s took %v", name, took)
 			}
 			cancel()

@@ -25,6 +25,10 @@ import (
 // another process. PUSH_TEST_ROLE contains the name.
 var roles = map[string]func(){}
 
+// promptly is the limit for a call that must not wait for a locked database. It
+// is generous, but shorter than the 10 seconds for which a Store tries again.
+const promptly = 9 * time.Second
+
 func TestMain(m *testing.M) {
 	if role := os.Getenv("PUSH_TEST_ROLE"); role != "" {
 		log.SetFlags(0)

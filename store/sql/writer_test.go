@@ -159,7 +159,7 @@ func TestCanceledChangeIsNotMade(t *testing.T) {
 				if !errors.Is(err, context.DeadlineExceeded) {
 					t.Errorf("enable %d: got %v, want the context's error", i, err)
 				}
-				if took := time.Since(begin); took > 3*time.Second {
+				if took := time.Since(begin); took > promptly {
 					t.Errorf("enable %d took %v", i, took)
 				}
 			})
@@ -196,7 +196,7 @@ func TestLockOfOtherAccount(t *testing.T) {
 	}
 	var wg sync.WaitGroup
 	for range 50 { // more than the number of connections
-		ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+		ctx, cancel := context.WithTimeout(ctx, time.Minute)
 		defer cancel()
 		wg.Go(func() { _ = s.Update(ctx, account(0), registration("", "n1", 0).Key, pushErrors(1)) })
 	}
@@ -207,7 +207,7 @@ func TestLockOfOtherAccount(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if took := time.Since(begin); took > 3*time.Second {
+	if took := time.Since(begin); took > promptly {
 		t.Errorf("10 changes of another account took %v", took)
 	}
 	if err := tx.Rollback(); err != nil {

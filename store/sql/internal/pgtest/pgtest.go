@@ -8,6 +8,7 @@ import (
 	"bufio"
 	"context"
 	"flag"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -63,19 +64,15 @@ func programDir() (string, error) {
 			return dir, nil
 		}
 	}
-	return "", fmt.Errorf("no PostgreSQL server here; install it (Debian: apt-get install postgresql) or put its initdb into PATH")
+	return "", errors.New("no PostgreSQL server here; " +
+		"install it (Debian: apt-get install postgresql) or put its initdb into PATH")
 }
 
 // New starts a server that is stopped at the end of the test. If durable is
-// set, commits are slower, but survive a failure of the machine. If PostgreSQL
-// is not installed, the test is skipped, or fails if PUSH_REQUIRE_PEERS is 1.
+// set, commits are slower, but survive a failure of the machine.
 func New(tb testing.TB, durable bool) *Server {
 	tb.Helper()
-	bin, err := programDir()
-	if err != nil {
-		skipOrFail(tb, err)
-	}
-	s, err := create(bin, durable)
+	s, err := create(needPrograms(tb), durable)
 	if err != nil {
 		tb.Fatal(err)
 	}
@@ -83,12 +80,22 @@ func New(tb testing.TB, durable bool) *Server {
 	return s
 }
 
-func skipOrFail(tb testing.TB, err error) {
+// needPrograms returns the directory of PostgreSQL's programs. It skips the
+// test with -short. If PostgreSQL is not installed, the test is skipped too, or
+// fails if PUSH_REQUIRE_PEERS is 1.
+func needPrograms(tb testing.TB) string {
 	tb.Helper()
-	if os.Getenv("PUSH_REQUIRE_PEERS") == "1" {
+	if testing.Short() {
+		tb.Skip("starts PostgreSQL")
+	}
+	bin, err := programDir()
+	if err != nil && os.Getenv("PUSH_REQUIRE_PEERS") == "1" {
 		tb.Fatal(err)
 	}
-	tb.Skip(err)
+	if err != nil {
+		tb.Skip(err)
+	}
+	return bin
 }
 
 var shared struct {
@@ -104,16 +111,15 @@ func Shared(tb testing.TB) *Server {
 	if url := os.Getenv("PUSH_TEST_POSTGRES"); url != "" {
 		return &Server{URL: url}
 	}
-	bin, err := programDir()
-	if err != nil {
-		skipOrFail(tb, err)
-	}
+	bin := needPrograms(tb)
 	shared.Lock()
 	defer shared.Unlock()
 	if shared.Server == nil {
-		if shared.Server, err = create(bin, false); err != nil {
+		s, err := create(bin, false)
+		if err != nil {
 			tb.Fatal(err)
 		}
+		shared.Server = s
 	}
 	return shared.Server
 }
@@ -146,7 +152,8 @@ var template struct {
 func create(bin string, durable bool) (*Server, error) {
 	template.Do(func() {
 		if template.Server, template.err = prepare(bin, false); template.err == nil {
-			template.err = template.run(filepath.Join(bin, "initdb"), "-D", "data", "-U", "postgres",
+			template.err = template.run(filepath.Join(bin, "initdb"), "-D", "data", "-U",
+				"postgres",
 				"-A", "trust", "-E", "UTF8", "--locale=C.UTF-8", "--no-sync")
 		}
 	})
@@ -237,7 +244,8 @@ func (s *Server) start() error {
 	}
 	// The shell stops the server when the standard input of the shell ends.
 	// So the server also stops if the test is killed.
-	script := `"$@" </dev/null >>log 2>&1 & pid=$!; echo $pid; cat >/dev/null; kill -INT $pid 2>/dev/null; wait $pid`
+	script := `"$@" </dev/null >>log 2>&1 & pid=$!; echo $pid
+		cat >/dev/null; kill -INT $pid 2>/dev/null; wait $pid`
 	s.command = exec.Command("sh", append([]string{"-c", script, "sh",
 		filepath.Join(s.bin, "postgres")}, args...)...)
 	s.command.Dir = s.Dir
@@ -322,7 +330,8 @@ func (s *Server) Pause() (resume func()) {
 		if err != nil {
 			continue
 		}
-		_, rest, _ := strings.Cut(string(data), ") ") // rest begins with the state and the parent's ID
+		// Rest begins with the state and the parent's ID.
+		_, rest, _ := strings.Cut(string(data), ") ")
 		if f := strings.Fields(rest); len(f) > 1 && f[1] == strconv.Itoa(s.pid) {
 			if pid, err := strconv.Atoi(filepath.Base(filepath.Dir(file))); err == nil {
 				signal(pid)
