@@ -31,7 +31,8 @@ type Filter struct {
 // whereClause returns an SQL condition for the fields of f, and the arguments
 // of the condition. It ignores f.Account. The arguments are numbered from n+1.
 func (f Filter) whereClause(n int) (string, []any) {
-	conditions, args := []string{"1 = 1"}, []any(nil)
+	conditions := []string{"1 = 1"}
+	var args []any
 	add := func(condition string, arg any) {
 		args = append(args, arg)
 		conditions = append(conditions, fmt.Sprintf(condition, n+len(args)))
@@ -65,7 +66,8 @@ type span struct{ first, last row }
 
 // inSpan is the SQL condition for the rows of a span. span.args returns the
 // arguments of the condition.
-const inSpan = "(account, service, node) >= ($1, $2, $3) AND (account, service, node) <= ($4, $5, $6)"
+const inSpan = "(account, service, node) >= ($1, $2, $3) AND " +
+	"(account, service, node) <= ($4, $5, $6)"
 
 func (p span) args(more ...any) []any {
 	return append([]any{p.first.account, p.first.Service, p.first.Node, p.last.account,
@@ -75,13 +77,15 @@ func (p span) args(more ...any) []any {
 // pages divides the table of registrations into pages and iterates over them.
 // If account is not empty, the pages contain only rows of that account.
 func (s *Store) pages(ctx context.Context, account string) iter.Seq2[span, error] {
-	query := `SELECT account, service, node FROM {registrations} WHERE (account, service, node) > ($1, $2, $3)`
+	query := `SELECT account, service, node FROM {registrations}
+		WHERE (account, service, node) > ($1, $2, $3)`
 	if account != "" {
 		query += " AND account = $4"
 	}
 	query += fmt.Sprint(" ORDER BY account, service, node LIMIT ", page)
 	return func(yield func(span, error) bool) {
-		for n, p := page, (span{}); n == page; {
+		var p span
+		for n := page; n == page; {
 			args := []any{p.last.account, p.last.Service, p.last.Node}
 			if account != "" {
 				args = append(args, account)
@@ -128,16 +132,7 @@ func (s *Store) All(ctx context.Context, f Filter) iter.Seq2[push.Registration, 
 		for p, err := range s.pages(ctx, f.Account) {
 			var records []record
 			if err == nil {
-				err = s.retry(ctx, func() error {
-					rows, err := s.db.QueryContext(ctx,
-						s.fillTables("SELECT "+columns+" FROM {registrations} WHERE "+inSpan+" AND "+where+
-							" ORDER BY account, service, node"), p.args(args...)...)
-					if err != nil {
-						return err
-					}
-					records, err = scan(rows)
-					return err
-				})
+				records, err = s.readPage(ctx, p, where, args...)
 			}
 			if err != nil {
 				yield(push.Registration{}, fmt.Errorf("sqlstore: list all: %w", err))
@@ -147,6 +142,49 @@ func (s *Store) All(ctx context.Context, f Filter) iter.Seq2[push.Registration, 
 				if !yield(records[i].Registration, nil) {
 					return
 				}
+			}
+		}
+	}
+}
+
+// readPage returns the rows of a page that fulfill an SQL condition, in order.
+// The arguments of the condition are numbered from 7.
+func (s *Store) readPage(ctx context.Context, p span, where string, args ...any) ([]record, error) {
+	query := s.fillTables("SELECT " + columns + " FROM {registrations} WHERE " + inSpan +
+		" AND " + where + " ORDER BY account, service, node")
+	var records []record
+	err := s.retry(ctx, func() error {
+		rows, err := s.db.QueryContext(ctx, query, p.args(args...)...)
+		if err != nil {
+			return err
+		}
+		records, err = scan(rows)
+		return err
+	})
+	return records, err
+}
+
+// changePages runs a statement for each page, and returns the changed rows page
+// by page. The statement must contain inSpan, and its further arguments are
+// numbered from 7. The iteration ends after the first error.
+func (s *Store) changePages(ctx context.Context, account, statement string,
+	args ...any) iter.Seq2[[]row, error] {
+	return func(yield func([]row, error) bool) {
+		for p, err := range s.pages(ctx, account) {
+			if err != nil {
+				yield(nil, err)
+				return
+			}
+			var changed []row
+			err = s.write(ctx, "", func(ctx context.Context, t *tx) (err error) {
+				changed, err = s.execAndNotify(ctx, t, statement, p.args(args...)...)
+				return err
+			})
+			for _, r := range changed {
+				s.cache.forget(r.account)
+			}
+			if !yield(changed, err) || err != nil {
+				return
 			}
 		}
 	}
@@ -165,18 +203,8 @@ func (s *Store) Purge(ctx context.Context, f Filter) (deleted int, err error) {
 		return 0, ErrFilter
 	}
 	where, args := f.whereClause(6)
-	for p, err := range s.pages(ctx, f.Account) {
-		var gone []row
-		if err == nil {
-			err = s.write(ctx, "", func(ctx context.Context, t *tx) (err error) {
-				gone, err = s.execAndNotify(ctx, t, "DELETE FROM {registrations} WHERE "+inSpan+" AND "+
-					where, p.args(args...)...)
-				return err
-			})
-		}
-		for _, r := range gone {
-			s.cache.forget(r.account)
-		}
+	statement := "DELETE FROM {registrations} WHERE " + inSpan + " AND " + where
+	for gone, err := range s.changePages(ctx, f.Account, statement, args...) {
 		if err != nil {
 			return deleted, fmt.Errorf("sqlstore: purge: %w", err)
 		}
@@ -200,10 +228,10 @@ func (s *Store) Purge(ctx context.Context, f Filter) (deleted int, err error) {
 func (s *Store) Reseal(ctx context.Context) (resealed int, err error) {
 	unreadable := 0
 	for p, err := range s.pages(ctx, "") {
-		n, bad := 0, 0
-		if err == nil {
-			n, bad, err = s.resealPage(ctx, p)
+		if err != nil {
+			return resealed, fmt.Errorf("sqlstore: reseal: %w", err)
 		}
+		n, bad, err := s.resealPage(ctx, p)
 		if err != nil {
 			return resealed, fmt.Errorf("sqlstore: reseal: %w", err)
 		}
@@ -223,34 +251,31 @@ func (s *Store) Reseal(ctx context.Context) (resealed int, err error) {
 }
 
 func (s *Store) resealPage(ctx context.Context, p span) (resealed, unreadable int, err error) {
-	var olds []record
-	err = s.retry(ctx, func() error {
-		rows, err := s.db.QueryContext(ctx, s.fillTables("SELECT "+columns+" FROM {registrations} WHERE "+inSpan+
-			" AND key_id <> $7 AND (options IS NOT NULL OR wishes IS NOT NULL) ORDER BY account, service, node"), p.args(s.sealer.current)...)
-		if err != nil {
-			return err
-		}
-		olds, err = scan(rows)
-		return err
-	})
+	const outdated = "key_id <> $7 AND (options IS NOT NULL OR wishes IS NOT NULL)"
+	olds, err := s.readPage(ctx, p, outdated, s.sealer.current)
 	if err != nil || len(olds) == 0 {
 		return 0, 0, err
 	}
 	var news []secrets
 	for _, old := range olds {
 		r := old.Registration
-		sec := old.secrets
 		if err := s.sealer.unsealSecrets(old.secrets, &r); err != nil {
 			s.reportCorrupt(&CorruptError{r.Account, r.Key, err})
 			unreadable++
-		} else if sec, err = s.sealer.sealSecrets(&r); err != nil {
+			news = append(news, old.secrets)
+			continue
+		}
+		sec, err := s.sealer.sealSecrets(&r)
+		if err != nil {
 			return 0, 0, err
 		}
 		news = append(news, sec)
 	}
 	// The condition excludes rows that have changed in the meantime.
-	query := s.fillTables(fmt.Sprintf(`UPDATE {registrations} SET options = $1, wishes = $2, key_id = $3
-		WHERE account = $4 AND service = $5 AND node = $6 AND key_id = $7 AND options %[1]s $8 AND wishes %[1]s $9`, s.dialect.equalOrNull))
+	query := s.fillTables(fmt.Sprintf(`UPDATE {registrations}
+		SET options = $1, wishes = $2, key_id = $3
+		WHERE account = $4 AND service = $5 AND node = $6
+		AND key_id = $7 AND options %[1]s $8 AND wishes %[1]s $9`, s.dialect.equalOrNull))
 	err = s.write(ctx, "", func(ctx context.Context, t *tx) error {
 		resealed = 0
 		for i, old := range olds {

@@ -139,12 +139,15 @@ func (c *cache) forgetAll() {
 
 func (s *cacheShard) clear() {
 	s.entries = make(map[string]*cacheEntry)
-	s.ring.next, s.ring.prev = &s.ring, &s.ring
+	s.ring.next = &s.ring
+	s.ring.prev = &s.ring
 }
 
 func (s *cacheShard) push(e *cacheEntry) {
-	e.prev, e.next = &s.ring, s.ring.next
-	e.prev.next, e.next.prev = e, e
+	e.prev = &s.ring
+	e.next = s.ring.next
+	e.prev.next = e
+	e.next.prev = e
 }
 
 func (s *cacheShard) remove(e *cacheEntry) {
@@ -152,7 +155,10 @@ func (s *cacheShard) remove(e *cacheEntry) {
 	delete(s.entries, e.account)
 }
 
-func (e *cacheEntry) unlink() { e.prev.next, e.next.prev = e.next, e.prev }
+func (e *cacheEntry) unlink() {
+	e.prev.next = e.next
+	e.next.prev = e.prev
+}
 
 // cloneAll returns a deep copy of rs, with three allocations.
 func cloneAll(rs []push.Registration) []push.Registration {
@@ -166,7 +172,8 @@ func cloneAll(rs []push.Registration) []push.Registration {
 			nv += len(rs[i].Options[j].Values)
 		}
 	}
-	fields, values := make([]push.Field, 0, nf), make([]string, 0, nv)
+	fields := make([]push.Field, 0, nf)
+	values := make([]string, 0, nv)
 	rs = slices.Clone(rs)
 	for i := range rs {
 		r := &rs[i]

@@ -12,10 +12,10 @@ import (
 func (s *Store) Count(ctx context.Context) (c push.RegistrationCounts, err error) {
 	err = s.retry(ctx, func() error {
 		return s.db.QueryRowContext(ctx, s.fillTables(`SELECT
-	COALESCE(SUM(CASE WHEN disabled = 0 AND errors + refusals = 0 AND succeeded <> 0 THEN 1 ELSE 0 END), 0),
-	COALESCE(SUM(CASE WHEN disabled = 0 AND errors + refusals = 0 AND succeeded = 0 THEN 1 ELSE 0 END), 0),
-	COALESCE(SUM(CASE WHEN disabled = 0 AND errors + refusals > 0 THEN 1 ELSE 0 END), 0),
-	COALESCE(SUM(CASE WHEN disabled <> 0 THEN 1 ELSE 0 END), 0)
+	count(*) FILTER (WHERE disabled = 0 AND errors + refusals = 0 AND succeeded <> 0),
+	count(*) FILTER (WHERE disabled = 0 AND errors + refusals = 0 AND succeeded = 0),
+	count(*) FILTER (WHERE disabled = 0 AND errors + refusals > 0),
+	count(*) FILTER (WHERE disabled <> 0)
 FROM {registrations}`)).Scan(&c.Enabled, &c.Untried, &c.Failing, &c.Disabled)
 	})
 	if err != nil {

@@ -92,18 +92,21 @@ var postgresDialect = Dialect{
 	lockUpgrade:  "SELECT pg_advisory_xact_lock(hashtextextended('{prefix}migrate', 0))",
 	// Do not use to_regclass. Within a transaction it does not see a table that
 	// another node has just created.
-	hasTable:      "SELECT count(*) FROM pg_catalog.pg_class WHERE relname = $1 AND relkind IN ('r', 'p') AND pg_table_is_visible(oid)",
+	hasTable: `SELECT count(*) FROM pg_catalog.pg_class
+		WHERE relname = $1 AND relkind IN ('r', 'p') AND pg_table_is_visible(oid)`,
 	checkEncoding: "SELECT getdatabaseencoding() <> 'UTF8' AND $1::text || $2 IS NOT NULL",
 	lockAccounts: `WITH patience AS (SELECT set_config('lock_timeout', '100ms', true),
 			set_config('idle_in_transaction_session_timeout', '5s', true))
-		SELECT account FROM patience, json_array_elements_text($2::json) AS account WHERE NOT pg_try_advisory_xact_lock(hashtextextended($1 || account, 0))`,
+		SELECT account FROM patience, json_array_elements_text($2::json) AS account
+		WHERE NOT pg_try_advisory_xact_lock(hashtextextended($1 || account, 0))`,
 	locksAccounts: true,
 	// If a transaction sends notices, PostgreSQL takes a global lock for
 	// its commit. It holds this lock until the log is written to disk and
 	// to the standby (PreCommit_Notify in src/backend/commands/async.c).
 	// lock_timeout would apply to this lock too, so turn it off.
-	beforeCommit:    "SET LOCAL lock_timeout = 0",
-	notifyFormat:    "WITH changed AS (%s) SELECT account, service, node FROM changed WHERE pg_notify($%d, $%d || ' ' || account) IS NOT NULL",
+	beforeCommit: "SET LOCAL lock_timeout = 0",
+	notifyFormat: `WITH changed AS (%s) SELECT account, service, node FROM changed
+		WHERE pg_notify($%d, $%d || ' ' || account) IS NOT NULL`,
 	blockWriters:    "LOCK TABLE {registrations}, {kept} IN SHARE ROW EXCLUSIVE MODE",
 	snapshot:        sql.LevelRepeatableRead,
 	equalOrNull:     "IS NOT DISTINCT FROM",
@@ -140,21 +143,27 @@ func isTransient(err error) bool {
 		switch state {
 		case "40001", "40P01", "55P03": // serialization failure, deadlock, lock timeout
 			return true
-		case "53300": // too many connections, for example because all clients connect again after a restart
+		case "53300":
+			// There are too many connections, for example because all clients
+			// connect again after a restart.
 			return true
-		case "57P01", "57P02", "57P03", "57P05", "25P03": // server stopped, crashed or starting; session closed because it was idle
+		case "57P01", "57P02", "57P03", "57P05", "25P03":
+			// The server has stopped, has crashed or is starting, or it has
+			// closed an idle session.
 			return !maybeCommitted(err)
 		}
 		return isReadOnlyError(err)
 	}
 	// These errors occur if the server has closed an idle connection.
-	for _, lost := range []error{driver.ErrBadConn, io.ErrUnexpectedEOF, syscall.ECONNRESET, syscall.EPIPE} {
+	closed := []error{driver.ErrBadConn, io.ErrUnexpectedEOF, syscall.ECONNRESET, syscall.EPIPE}
+	for _, lost := range closed {
 		if errors.Is(err, lost) {
 			return !maybeCommitted(err)
 		}
 	}
 	text := err.Error() // SQLite's drivers have no common error type
-	return strings.Contains(text, "database is locked") || strings.Contains(text, "database table is locked")
+	return strings.Contains(text, "database is locked") ||
+		strings.Contains(text, "database table is locked")
 }
 
 // isReadOnlyError reports whether PostgreSQL refused a change because the

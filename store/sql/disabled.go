@@ -11,9 +11,10 @@ var _ push.DisabledLister = (*Store)(nil)
 
 // Disabled implements push.DisabledLister. Each call reads the whole table.
 func (s *Store) Disabled(ctx context.Context, limit int) (rs []push.Registration, err error) {
+	query := s.fillTables("SELECT " + columns + ` FROM {registrations} WHERE disabled <> 0
+		ORDER BY disabled DESC, account, service, node LIMIT $1`)
 	err = s.retry(ctx, func() error {
-		rows, err := s.db.QueryContext(ctx, s.fillTables("SELECT "+columns+
-			" FROM {registrations} WHERE disabled <> 0 ORDER BY disabled DESC, account, service, node LIMIT $1"), max(limit, 0))
+		rows, err := s.db.QueryContext(ctx, query, max(limit, 0))
 		if err != nil {
 			return err
 		}

@@ -15,7 +15,8 @@ import (
 
 // ErrKey is wrapped by errors about rows whose encryption key is missing from
 // Options.Keys. Remove a key only after Reseal has returned no error.
-var ErrKey = errors.New("sqlstore: the key that the row is encrypted with is missing from Options.Keys")
+var ErrKey = errors.New(
+	"sqlstore: the key that the row is encrypted with is missing from Options.Keys")
 
 // Keyring encrypts secrets with AES-256-GCM: publish options, the client's
 // options, and pending notifications. Account, service, node and client ID are
@@ -45,11 +46,13 @@ type sealer struct {
 func newSealer(k Keyring) (*sealer, error) {
 	s := &sealer{k.Current, make(map[string]cipher.AEAD)}
 	if _, ok := k.Keys[k.Current]; k.Current != "" && !ok {
-		return nil, fmt.Errorf("sqlstore: Options.Keys has no key with the ID %q of Current", k.Current)
+		return nil,
+			fmt.Errorf("sqlstore: Options.Keys has no key with the ID %q of Current", k.Current)
 	}
 	for id, key := range k.Keys {
 		if id == "" || len(key) != 32 {
-			return nil, fmt.Errorf("sqlstore: Options.Keys has key %q with %d bytes; a key has an ID and 32 random bytes", id, len(key))
+			return nil, fmt.Errorf("sqlstore: Options.Keys has key %q with %d bytes; "+
+				"a key has an ID and 32 random bytes", id, len(key))
 		}
 		block, err := aes.NewCipher(key)
 		if err != nil {
@@ -118,7 +121,9 @@ func (s *sealer) sealSecrets(r *push.Registration) (sec secrets, err error) {
 		if err != nil {
 			return sec, err
 		}
-		sec.wishes = sql.Null[[]byte]{V: s.seal(data, r.Account, r.Service, r.Node, "wishes"), Valid: true}
+		sec.wishes = sql.Null[[]byte]{
+			V: s.seal(data, r.Account, r.Service, r.Node, "wishes"), Valid: true,
+		}
 	}
 	if sec.options.Valid || sec.wishes.Valid {
 		sec.keyID = s.current

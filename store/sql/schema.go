@@ -12,7 +12,8 @@ import (
 
 // ErrNewerSchema is returned by Open if a newer release has upgraded the
 // tables. Run that release on all nodes, or restore a backup.
-var ErrNewerSchema = errors.New("sqlstore: the database has a newer schema than this release knows")
+var ErrNewerSchema = errors.New(
+	"sqlstore: the database has a newer schema than this release knows")
 
 // ErrOlderSchema is returned by Open with Options.KeepSchema if the tables are
 // missing or were made by an older release.
@@ -28,7 +29,8 @@ var migrations embed.FS
 // time, only one of them upgrades the tables. If the tables are up to date,
 // migrate only reads, so the node needs no right to create tables. If
 // keepSchema is set, migrate returns ErrOlderSchema instead of upgrading.
-func migrate(ctx context.Context, db *sql.DB, d *Dialect, prefix string, files fs.FS, keepSchema bool) (err error) {
+func migrate(ctx context.Context, db *sql.DB, d *Dialect, prefix string, files fs.FS,
+	keepSchema bool) (err error) {
 	steps, err := fs.Glob(files, "migrations/"+d.name+"/*.sql")
 	if err != nil {
 		return err
@@ -45,7 +47,9 @@ func migrate(ctx context.Context, db *sql.DB, d *Dialect, prefix string, files f
 		return err
 	}
 	if keepSchema {
-		return fmt.Errorf("%w: the tables with the prefix %q have version %d (0 means that there are none), and this release needs version %d; run `pushstore migrate` to upgrade them", ErrOlderSchema, prefix, version, len(steps))
+		return fmt.Errorf("%w: the tables with the prefix %q have version %d "+
+			"(0 means that there are none), and this release needs version %d; "+
+			"run `pushstore migrate` to upgrade them", ErrOlderSchema, prefix, version, len(steps))
 	}
 	if _, err := conn.ExecContext(ctx, d.beginUpgrade); err != nil {
 		return err
@@ -70,7 +74,8 @@ func migrate(ctx context.Context, db *sql.DB, d *Dialect, prefix string, files f
 		return err
 	}
 	if version == 0 {
-		if err := run("CREATE TABLE IF NOT EXISTS {prefix}schema (version BIGINT NOT NULL)"); err != nil {
+		err := run("CREATE TABLE IF NOT EXISTS {prefix}schema (version BIGINT NOT NULL)")
+		if err != nil {
 			return err
 		}
 		if err := run("INSERT INTO {prefix}schema (version) VALUES (0)"); err != nil {
@@ -99,15 +104,19 @@ func migrate(ctx context.Context, db *sql.DB, d *Dialect, prefix string, files f
 // version that this release supports.
 func schemaVersion(ctx context.Context, conn *sql.Conn, d *Dialect, prefix string,
 	maxVersion int) (version int, err error) {
-	if err := conn.QueryRowContext(ctx, d.hasTable, prefix+"schema").Scan(&version); err != nil ||
-		version == 0 {
+	tables := 0
+	err = conn.QueryRowContext(ctx, d.hasTable, prefix+"schema").Scan(&tables)
+	if err != nil || tables == 0 {
 		return 0, err
 	}
-	if err := conn.QueryRowContext(ctx, "SELECT version FROM "+prefix+"schema").Scan(&version); err != nil {
+	err = conn.QueryRowContext(ctx, "SELECT version FROM "+prefix+"schema").Scan(&version)
+	if err != nil {
 		return 0, explainNameConflict(err, prefix)
 	}
 	if version > maxVersion {
-		return 0, fmt.Errorf("%w: it has version %d, and this release supports up to version %d; start a newer release, or set Options.Prefix if table %sschema belongs to another program",
+		return 0, fmt.Errorf("%w: it has version %d, "+
+			"and this release supports up to version %d; start a newer release, "+
+			"or set Options.Prefix if table %sschema belongs to another program",
 			ErrNewerSchema, version, maxVersion, prefix)
 	}
 	return version, nil
@@ -122,10 +131,12 @@ func explainNameConflict(err error, prefix string) error {
 		taken = true
 	case "": // SQLite's drivers have no common error type
 		text := err.Error()
-		taken = taken || strings.Contains(text, "already exists") || strings.Contains(text, "no such column")
+		taken = taken || strings.Contains(text, "already exists") ||
+			strings.Contains(text, "no such column")
 	}
 	if !taken {
 		return err
 	}
-	return fmt.Errorf("%w: another program has a table whose name begins with %q; set Options.Prefix to a prefix that no other table has", err, prefix)
+	return fmt.Errorf("%w: another program has a table whose name begins with %q; "+
+		"set Options.Prefix to a prefix that no other table has", err, prefix)
 }

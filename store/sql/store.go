@@ -4,8 +4,8 @@
 // The host opens the database and so chooses the driver. The subpackages sqlite
 // and postgres open a database with suitable settings:
 //
-//	db, err := sqlite.Open("push.db")                           // or postgres.Open("postgres://…")
-//	store, err := sqlstore.Open(ctx, db, sqlstore.SQLite, nil)  // or sqlstore.Postgres
+//	db, err := sqlite.Open("push.db")                          // or postgres.Open
+//	store, err := sqlstore.Open(ctx, db, sqlstore.SQLite, nil) // or sqlstore.Postgres
 //	engine, err := push.New(push.Config{Store: store, …})
 //
 // Several processes can use one database at the same time. A process may return
@@ -109,13 +109,17 @@ func (e *CorruptError) Error() string {
 	if e.Key == (push.Key{}) {
 		return fmt.Sprintf("%v with pending notifications of %s: %v", ErrCorrupt, e.Account, e.Err)
 	}
-	return fmt.Sprintf("%v of %s at %s, node %q: %v", ErrCorrupt, e.Account, e.Service, e.Node, e.Err)
+	return fmt.Sprintf("%v of %s at %s, node %q: %v", ErrCorrupt, e.Account, e.Service,
+		e.Node, e.Err)
 }
 
 // reportCorrupt calls Options.Corrupt, and waits at most a second for its
 // return.
 func (s *Store) reportCorrupt(e *CorruptError) {
-	_ = s.corruptHook.Call(e.Account, time.Second, func() error { s.options.Corrupt(e); return nil })
+	_ = s.corruptHook.Call(e.Account, time.Second, func() error {
+		s.options.Corrupt(e)
+		return nil
+	})
 }
 
 // Unwrap returns ErrCorrupt and the cause.
@@ -167,66 +171,98 @@ var (
 // upgrades them. Several nodes may call Open at the same time. o may be nil.
 func Open(ctx context.Context, db *sql.DB, d *Dialect, o *Options) (*Store, error) {
 	if db == nil || d == nil || d.name == "" {
-		return nil, errors.New("sqlstore: Open needs a database and its Dialect, SQLite or Postgres")
+		return nil,
+			errors.New("sqlstore: Open needs a database and its Dialect, SQLite or Postgres")
 	}
-	s := &Store{db: db, dialect: d, senderID: rand.Text(), corruptHook: hostcall.New("Options.Corrupt", nil)}
+	var options Options
 	if o != nil {
-		s.options = *o
+		options = *o
 	}
-	if s.options.Prefix == "" {
-		s.options.Prefix = "push_"
-	}
-	if !regexp.MustCompile(`^[a-z_][a-z0-9_]{0,31}$`).MatchString(s.options.Prefix) {
-		return nil, fmt.Errorf("sqlstore: Options.Prefix %.50q has other characters than lower case letters, digits and underscores, or more than 32", s.options.Prefix)
-	}
-	if s.options.Owner == announceOwner {
-		return nil, fmt.Errorf("sqlstore: Options.Owner %q is reserved", announceOwner)
-	}
-	if len(s.options.Owner) >= MaxKey {
-		return nil, fmt.Errorf("sqlstore: Options.Owner has %d bytes; it must be shorter than %d",
-			len(s.options.Owner), MaxKey)
-	}
-	if s.options.CacheSize == 0 {
-		s.options.CacheSize = 20_000
-	}
-	if s.options.CacheFor == 0 {
-		s.options.CacheFor = time.Minute
-	}
-	if s.options.Corrupt == nil {
-		s.options.Corrupt = func(e *CorruptError) { slog.Default().Error(e.Error()) }
-	}
-	var err error
-	if s.sealer, err = newSealer(s.options.Keys); err != nil {
+	options.setDefaults()
+	if err := options.validate(); err != nil {
 		return nil, err
 	}
-	s.cache = newCache(s.options.CacheSize, s.options.CacheFor)
-	s.tableNames = strings.NewReplacer("{registrations}", s.options.Prefix+"registrations", "{kept}",
-		s.options.Prefix+"kept")
-	s.writer = writer{s: s, active: map[string]bool{}}
-	err = s.retry(ctx, func() (err error) {
-		if err = migrate(ctx, db, d, s.options.Prefix, migrations,
-			s.options.KeepSchema); err == nil && d.prepareStatements {
-			s.accountStmt, err = db.PrepareContext(ctx, s.fillTables(selectAccount))
-		}
-		if err == nil && d.checkEncoding != "" {
-			err = db.QueryRowContext(ctx, d.checkEncoding, s.options.Owner,
-				s.options.Keys.Current).Scan(&s.lacksCharacters)
-		}
-		return err
-	})
-	if isCharacterError(err) {
-		return nil, fmt.Errorf("sqlstore: the database cannot store the characters of Options.Owner or Options.Keys.Current: %w", err)
-	}
-	if isWrongDialect(err) {
-		return nil, fmt.Errorf("sqlstore: the database does not fit the Dialect %s that was passed to Open: %w", d.name, err)
-	}
-	if isPoolerError(err) {
-		return nil, fmt.Errorf("sqlstore: open: %w; a connection pooler in transaction mode is in use; connect without it, or open the URL with default_query_exec_mode=exec", err)
-	}
+	sealer, err := newSealer(options.Keys)
 	if err != nil {
+		return nil, err
+	}
+	s := &Store{
+		db:          db,
+		dialect:     d,
+		options:     options,
+		corruptHook: hostcall.New("Options.Corrupt", nil),
+		sealer:      sealer,
+		cache:       newCache(options.CacheSize, options.CacheFor),
+		senderID:    rand.Text(),
+		tableNames: strings.NewReplacer(
+			"{registrations}", options.Prefix+"registrations", "{kept}", options.Prefix+"kept"),
+	}
+	s.writer = writer{s: s, active: map[string]bool{}}
+	err = s.retry(ctx, func() error { return s.setUp(ctx) })
+	switch {
+	case isCharacterError(err):
+		return nil, fmt.Errorf("sqlstore: the database cannot store the characters of "+
+			"Options.Owner or Options.Keys.Current: %w", err)
+	case isWrongDialect(err):
+		return nil, fmt.Errorf("sqlstore: the database does not fit the Dialect %s "+
+			"that was passed to Open: %w", d.name, err)
+	case isPoolerError(err):
+		return nil, fmt.Errorf("sqlstore: open: %w; a connection pooler in transaction mode is in "+
+			"use; connect without it, or open the URL with default_query_exec_mode=exec", err)
+	case err != nil:
 		return nil, fmt.Errorf("sqlstore: open: %w", err)
 	}
 	return s, nil
+}
+
+func (o *Options) setDefaults() {
+	if o.Prefix == "" {
+		o.Prefix = "push_"
+	}
+	if o.CacheSize == 0 {
+		o.CacheSize = 20_000
+	}
+	if o.CacheFor == 0 {
+		o.CacheFor = time.Minute
+	}
+	if o.Corrupt == nil {
+		o.Corrupt = func(e *CorruptError) { slog.Default().Error(e.Error()) }
+	}
+}
+
+func (o *Options) validate() error {
+	if !regexp.MustCompile(`^[a-z_][a-z0-9_]{0,31}$`).MatchString(o.Prefix) {
+		return fmt.Errorf("sqlstore: Options.Prefix %.50q has other characters than "+
+			"lower case letters, digits and underscores, or more than 32", o.Prefix)
+	}
+	if o.Owner == announceOwner {
+		return fmt.Errorf("sqlstore: Options.Owner %q is reserved", announceOwner)
+	}
+	if len(o.Owner) >= MaxKey {
+		return fmt.Errorf("sqlstore: Options.Owner has %d bytes; it must be shorter than %d",
+			len(o.Owner), MaxKey)
+	}
+	return nil
+}
+
+// setUp upgrades the tables, prepares statements, and checks the encoding of
+// the database.
+func (s *Store) setUp(ctx context.Context) error {
+	err := migrate(ctx, s.db, s.dialect, s.options.Prefix, migrations, s.options.KeepSchema)
+	if err != nil {
+		return err
+	}
+	if s.dialect.prepareStatements {
+		s.accountStmt, err = s.db.PrepareContext(ctx, s.fillTables(selectAccount))
+		if err != nil {
+			return err
+		}
+	}
+	if s.dialect.checkEncoding == "" {
+		return nil
+	}
+	row := s.db.QueryRowContext(ctx, s.dialect.checkEncoding, s.options.Owner, s.sealer.current)
+	return row.Scan(&s.lacksCharacters)
 }
 
 // Stats counts what a Store has done since it was opened.
@@ -246,7 +282,13 @@ type Stats struct {
 
 // Stats returns the counts so far.
 func (s *Store) Stats() Stats {
-	return Stats{s.lists.Load(), s.queries.Load(), s.unchanged.Load(), s.writes.Load(), s.commits.Load()}
+	return Stats{
+		Lists:     s.lists.Load(),
+		Queries:   s.queries.Load(),
+		Unchanged: s.unchanged.Load(),
+		Writes:    s.writes.Load(),
+		Commits:   s.commits.Load(),
+	}
 }
 
 // fillTables returns query with the names of the tables in place of their
@@ -275,10 +317,12 @@ func (s *Store) Cached(account string) ([]push.Registration, bool) { return s.ca
 
 // readAccount reads the registrations of an account from the database and
 // updates the cache.
-func (s *Store) readAccount(ctx context.Context, account string) (rs []push.Registration, err error) {
+func (s *Store) readAccount(ctx context.Context,
+	account string) (rs []push.Registration, err error) {
 	s.queries.Add(1)
 	var records []record
-	ticket, read := s.cache.ticket(account), time.Now()
+	ticket := s.cache.ticket(account)
+	read := time.Now()
 	err = s.retry(ctx, func() error {
 		rows, err := s.queryAccount(ctx, account)
 		if err != nil {
@@ -346,8 +390,10 @@ func (r *record) values() (values []any) {
 var (
 	columns       = joinColumns("%[1]s")
 	selectAccount = "SELECT " + columns + " FROM {registrations} WHERE account = $1"
-	upsert        = "INSERT INTO {registrations} (" + columns + ") VALUES (" + joinColumns("$%[2]d") +
-		") ON CONFLICT (account, service, node) DO UPDATE SET " + joinColumns("%[1]s = excluded.%[1]s")
+	upsert        = "INSERT INTO {registrations} (" + columns + ") VALUES (" +
+		joinColumns("$%[2]d") +
+		") ON CONFLICT (account, service, node) DO UPDATE SET " +
+		joinColumns("%[1]s = excluded.%[1]s")
 )
 
 // joinColumns formats each column with its name and its number.
@@ -456,7 +502,8 @@ func (s *Store) Enable(ctx context.Context, r push.Registration,
 			}
 		}
 		for _, k := range evicted {
-			if _, err := s.execAndNotify(ctx, t, deleteOne, r.Account, k.Service, k.Node); err != nil {
+			if _, err := s.execAndNotify(ctx, t, deleteOne, r.Account, k.Service,
+				k.Node); err != nil {
 				return err
 			}
 		}
@@ -476,17 +523,23 @@ var (
 	deleteOne = deleteAccount + " AND service = $2 AND node = $3"
 )
 
+// removeStatement returns the statement for Remove, and its arguments.
+func removeStatement(account string, k push.Key) (string, []any) {
+	switch {
+	case k.Service == "":
+		return deleteAccount, []any{account}
+	case k.Node == "":
+		return deleteService, []any{account, k.Service}
+	}
+	return deleteOne, []any{account, k.Service, k.Node}
+}
+
 // Remove implements push.Store. It removes unreadable rows too. If it removes
 // all registrations of an account, it also removes the account's pending
 // notifications, whichever process stored them.
-func (s *Store) Remove(ctx context.Context, account string, k push.Key) (removed []push.Key, err error) {
-	query, args := deleteOne, []any{account, k.Service, k.Node}
-	switch {
-	case k.Service == "":
-		query, args = deleteAccount, args[:1]
-	case k.Node == "":
-		query, args = deleteService, args[:2]
-	}
+func (s *Store) Remove(ctx context.Context, account string,
+	k push.Key) (removed []push.Key, err error) {
+	query, args := removeStatement(account, k)
 	defer s.cache.forget(account)
 	err = s.write(ctx, account, func(ctx context.Context, t *tx) (err error) {
 		rows, err := s.execAndNotify(ctx, t, query, args...)
@@ -508,17 +561,29 @@ func (s *Store) Remove(ctx context.Context, account string, k push.Key) (removed
 	return removed, nil
 }
 
+// updateStatement returns the statement for Update without its condition, and
+// its arguments.
+func (s *Store) updateStatement(u push.Update) (string, []any) {
+	if !u.Succeeded.IsZero() {
+		const reset = `UPDATE {registrations}
+			SET errors = 0, refusals = 0, failing = 0, succeeded = $1, disabled = 0, cause = ''`
+		return reset, []any{nanos(u.Succeeded)}
+	}
+	query := `UPDATE {registrations} SET
+		errors = CASE WHEN errors + $1 > 0 THEN errors + $1 ELSE 0 END,
+		refusals = CASE WHEN refusals + $2 > 0 THEN refusals + $2 ELSE 0 END,
+		failing = CASE failing WHEN 0 THEN $3 ELSE failing END`
+	args := []any{u.Errors, u.Refusals, nanos(u.Failing)}
+	if !u.Disabled.IsZero() {
+		query += ", disabled = $4, cause = $5"
+		args = append(args, nanos(u.Disabled), s.storableCause(u.Cause))
+	}
+	return query, args
+}
+
 // Update implements push.Store.
 func (s *Store) Update(ctx context.Context, account string, k push.Key, u push.Update) error {
-	const adds = "UPDATE {registrations} SET errors = CASE WHEN errors + $1 > 0 THEN errors + $1 ELSE 0 END, refusals = CASE WHEN refusals + $2 > 0 THEN refusals + $2 ELSE 0 END, failing = CASE failing WHEN 0 THEN $3 ELSE failing END"
-	query, args := adds, []any{u.Errors, u.Refusals, nanos(u.Failing)}
-	switch {
-	case !u.Succeeded.IsZero():
-		query, args = "UPDATE {registrations} SET errors = 0, refusals = 0, failing = 0, succeeded = $1, disabled = 0, cause = ''", []any{nanos(u.Succeeded)}
-	case !u.Disabled.IsZero():
-		query, args = adds+", disabled = $4, cause = $5",
-			append(args, nanos(u.Disabled), s.storableCause(u.Cause))
-	}
+	query, args := s.updateStatement(u)
 	n := len(args)
 	query += fmt.Sprintf(" WHERE account = $%d AND service = $%d AND node = $%d", n+1, n+2, n+3)
 	args = append(args, account, k.Service, k.Node)
@@ -553,7 +618,8 @@ func (s *Store) storableCause(cause string) string {
 
 // execAndNotify runs a statement that changes rows, and notifies the other
 // nodes. It returns the keys of the changed rows.
-func (s *Store) execAndNotify(ctx context.Context, t *tx, query string, args ...any) (changed []row, err error) {
+func (s *Store) execAndNotify(ctx context.Context, t *tx, query string,
+	args ...any) (changed []row, err error) {
 	query += " RETURNING account, service, node"
 	if s.dialect.notifyFormat != "" {
 		n := len(args)

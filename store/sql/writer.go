@@ -74,6 +74,8 @@ type job struct {
 	result  chan error // receives the result for the caller
 }
 
+func (j *job) isWithdrawn() bool { return j.state == jobWithdrawn }
+
 // batch is a transaction with its jobs.
 type batch struct {
 	jobs    []*job
@@ -81,11 +83,20 @@ type batch struct {
 	cancel  context.CancelFunc
 }
 
+func (b *batch) hasRoomFor(j *job) bool {
+	if len(b.jobs) == 0 {
+		return true
+	}
+	return len(b.jobs) < batchSize && !j.alone && !b.jobs[0].alone
+}
+
 // tx is a transaction with its connection.
 type tx struct {
 	*sql.Tx
-	conn     *sql.Conn
-	prepared map[string]*sql.Stmt // statements by query, or nil if the driver prepares them by itself
+	conn *sql.Conn
+	// prepared contains statements by query. It is nil if the driver prepares
+	// them by itself.
+	prepared map[string]*sql.Stmt
 }
 
 // close rolls back the transaction if it was not committed, and releases the
@@ -133,7 +144,8 @@ func (t *tx) prepare(ctx context.Context, query string) (*sql.Stmt, error) {
 // write changes an account and returns when the change is durable. To make the
 // change, it calls apply in a transaction, possibly several times. If account
 // is empty, the change can concern several accounts.
-func (s *Store) write(ctx context.Context, account string, apply func(ctx context.Context, t *tx) error) error {
+func (s *Store) write(ctx context.Context, account string,
+	apply func(ctx context.Context, t *tx) error) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -202,11 +214,12 @@ func (w *writer) nextBatch() *batch {
 		switch {
 		case j.state == jobWithdrawn:
 			w.withdrawn--
-		case len(b.jobs) == batchSize, w.active[j.account], len(b.jobs) > 0 && (j.alone || b.jobs[0].alone):
+		case w.active[j.account] || !b.hasRoomFor(j):
 			rest = append(rest, j)
 		default:
 			b.jobs = append(b.jobs, j)
-			j.batch, j.queued = b, false
+			j.batch = b
+			j.queued = false
 		}
 	}
 	clear(w.queue[len(rest):])
@@ -239,15 +252,10 @@ func (w *writer) withdraw(j *job) bool {
 	if !j.queued {
 		return true // the job waits for its next try, and is not in the queue
 	}
-	if w.withdrawn++; w.withdrawn > len(w.queue)/2 {
-		rest := w.queue[:0]
-		for _, j := range w.queue {
-			if j.state != jobWithdrawn {
-				rest = append(rest, j)
-			}
-		}
-		clear(w.queue[len(rest):])
-		w.queue, w.withdrawn = rest, 0
+	w.withdrawn++
+	if w.withdrawn > len(w.queue)/2 {
+		w.queue = slices.DeleteFunc(w.queue, (*job).isWithdrawn)
+		w.withdrawn = 0
 	}
 	return true
 }
@@ -265,7 +273,8 @@ func (w *writer) abandon(j *job) {
 // dropCaller records that a caller no longer waits for a transaction. If no
 // other caller waits, dropCaller cancels the transaction. w.mu must be held.
 func (w *writer) dropCaller(b *batch) {
-	if b.callers--; b.callers == 0 && b.cancel != nil {
+	b.callers--
+	if b.callers == 0 && b.cancel != nil {
 		b.cancel()
 	}
 }
@@ -394,11 +403,12 @@ func (w *writer) retryLater(jobs []*job, err error) {
 			}
 			wait = max(wait, j.wait)
 		}
-		j.state, j.lastErr = jobWaits, err
+		j.state = jobWaits
+		j.lastErr = err
 		later = append(later, j)
 	}
 	requeue := func() {
-		later = slices.DeleteFunc(later, func(j *job) bool { return j.state == jobWithdrawn })
+		later = slices.DeleteFunc(later, (*job).isWithdrawn)
 		for _, j := range later {
 			j.queued = true
 		}
@@ -437,7 +447,8 @@ func (s *Store) begin(ctx context.Context) (*tx, error) {
 
 // lockAccounts locks the accounts of the jobs until the transaction ends. It
 // returns the accounts that another process has already locked.
-func (s *Store) lockAccounts(ctx context.Context, t *tx, jobs []*job) (taken map[string]bool, err error) {
+func (s *Store) lockAccounts(ctx context.Context, t *tx,
+	jobs []*job) (taken map[string]bool, err error) {
 	if !s.dialect.locksAccounts {
 		_, err := t.ExecContext(ctx, s.fillTables(s.dialect.lockAccounts))
 		return nil, err

@@ -102,17 +102,21 @@ func newConnector(url string, config *pgx.ConnConfig) driver.Connector {
 	writable := config.Copy()
 	writable.ValidateConnect = pgconn.ValidateConnectTargetSessionAttrsReadWrite
 	const connectedAt = "push: connected"
-	return connector{stdlib.GetConnector(*writable, check), stdlib.GetConnector(*config, check,
-		stdlib.OptionAfterConnect(func(_ context.Context, conn *pgx.Conn) error {
-			conn.PgConn().CustomData()[connectedAt] = time.Now()
-			return nil
-		}),
-		stdlib.OptionResetSession(func(_ context.Context, conn *pgx.Conn) error {
-			if at, _ := conn.PgConn().CustomData()[connectedAt].(time.Time); time.Since(at) > maxStandbyTime {
-				return driver.ErrBadConn
-			}
-			return nil
-		}))}
+	recordTime := stdlib.OptionAfterConnect(func(_ context.Context, conn *pgx.Conn) error {
+		conn.PgConn().CustomData()[connectedAt] = time.Now()
+		return nil
+	})
+	closeOld := stdlib.OptionResetSession(func(_ context.Context, conn *pgx.Conn) error {
+		at, _ := conn.PgConn().CustomData()[connectedAt].(time.Time)
+		if time.Since(at) > maxStandbyTime {
+			return driver.ErrBadConn
+		}
+		return nil
+	})
+	return connector{
+		Connector: stdlib.GetConnector(*writable, check),
+		anyServer: stdlib.GetConnector(*config, check, recordTime, closeOld),
+	}
 }
 
 // choosesServer reports whether the user has set target_session_attrs, or asks
@@ -173,12 +177,17 @@ func (l *Listener) Run(ctx context.Context) error {
 		return fmt.Errorf("postgres: Listener.URL: %w", err)
 	}
 	if !choosesServer(l.URL, config) {
-		config.ValidateConnect = pgconn.ValidateConnectTargetSessionAttrsPrimary // a standby refuses LISTEN
+		// A standby refuses LISTEN.
+		config.ValidateConnect = pgconn.ValidateConnectTargetSessionAttrsPrimary
 	}
-	changed, problem := hostcall.New("Listener.Changed", nil), hostcall.New("Listener.Problem", nil)
+	changed := hostcall.New("Listener.Changed", nil)
+	problem := hostcall.New("Listener.Problem", nil)
 	callChanged := func(account string) {
 		if l.Changed != nil {
-			_ = changed.Call(account, callTimeout, func() error { l.Changed(ctx, account); return nil })
+			_ = changed.Call(account, callTimeout, func() error {
+				l.Changed(ctx, account)
+				return nil
+			})
 		}
 	}
 	wait := retryMin
@@ -222,7 +231,8 @@ func (l *Listener) listen(
 		defer cancel()
 		_ = conn.Close(ctx)
 	}()
-	if _, err := conn.Exec(answers, "LISTEN "+pgx.Identifier{l.Store.Channel()}.Sanitize()); err != nil {
+	channel := pgx.Identifier{l.Store.Channel()}.Sanitize()
+	if _, err := conn.Exec(answers, "LISTEN "+channel); err != nil {
 		return false, err
 	}
 	l.Store.ForgetAll()

@@ -33,7 +33,8 @@ func (l *Listener) Run(ctx context.Context) error {
 	if l.Store == nil {
 		return errors.New("sqlite: Listener.Store is nil")
 	}
-	changed, problem := hostcall.New("Listener.Changed", nil), hostcall.New("Listener.Problem", nil)
+	changed := hostcall.New("Listener.Changed", nil)
+	problem := hostcall.New("Listener.Problem", nil)
 	last, err := l.Store.Announced(ctx)
 	known := err == nil
 	every := time.NewTicker(time.Second)
@@ -52,7 +53,8 @@ func (l *Listener) Run(ctx context.Context) error {
 				_ = problem.Call("", callTimeout, func() error { l.Problem(err); return nil })
 			}
 		case !known || mark != last:
-			known, last = true, mark
+			known = true
+			last = mark
 			l.Store.ForgetAll()
 			if l.Changed != nil {
 				_ = changed.Call("", callTimeout, func() error { l.Changed(ctx, ""); return nil })
