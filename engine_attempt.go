@@ -199,10 +199,10 @@ func (e *Engine) finishAttempt(q *serviceQueue, a *attempt, reply Reply) (callba
 		a.prev.next, a.next.prev = a.next, a.prev
 		if a.canceled && reply.Missing {
 			q.service.Cancel()
-		} else if reply.Answered() {
-			q.service.Done(time.Time{}, true)
+		} else if reply.OK() {
+			q.service.reached() // saves reading the clock
 		} else {
-			q.service.Done(e.now(), false)
+			q.service.End(a.account, reply, e.now())
 		}
 	}
 	if reply.OK() {
@@ -255,7 +255,7 @@ func (e *Engine) expireAttempts(q *serviceQueue) {
 		}
 		q.hung[a.ref] = a
 		e.hooks.publisher.Overran(a.account)
-		q.service.Done(now, false)
+		q.service.End(a.account, Reply{Missing: true}, now)
 		e.ops.done() // so that Close does not wait for the Publisher
 	}
 	for _, a := range q.hung {

@@ -184,8 +184,7 @@ func (r Reply) worthTrying() bool {
 	return false
 }
 
-// Answered reports whether the push service replied. [Service.Done] needs this
-// value.
+// Answered reports whether the push service replied.
 func (r Reply) Answered() bool {
 	switch r.Condition {
 	case "remote-server-timeout", "remote-server-not-found":

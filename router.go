@@ -455,7 +455,8 @@ func errorReplyIn(err error) *ReplyError {
 func (n *Notification) diagnosis(err error) string {
 	text := err.Error()
 	isQuoted := func(private string) bool {
-		return len(private) >= 4 && strings.Contains(text, words.Cut(private, 16))
+		start := private[:min(len(private), 16)]
+		return len(start) >= 4 && strings.Contains(text, start)
 	}
 	secrets, message := n.secrets(), n.message()
 	quotesXML := strings.Contains(text, "</")

@@ -1,6 +1,9 @@
 package push
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // This file contains Service, which limits the publishes to one push service.
 
@@ -15,8 +18,9 @@ type Service struct {
 	inFlight int
 	// window is the current limit for inFlight while the service works.
 	window int
-	// failures is the number of consecutive publishes that got no reply.
-	failures int
+	// silent contains the accounts whose publishes have got no reply since the
+	// last reply of the service. It has at most Policy.BreakAfter elements.
+	silent []string
 	// probes is the number of tries since the service broke. A broken service
 	// is tried with one publish at a time, at longer and longer intervals.
 	probes int
@@ -40,7 +44,7 @@ func (s *Service) ready() {
 // Broken reports whether the service has stopped replying.
 func (s *Service) Broken() bool {
 	s.ready()
-	return s.failures >= s.policy.BreakAfter
+	return len(s.silent) >= s.policy.BreakAfter
 }
 
 // InFlight returns the number of publishes that were admitted and have not
@@ -88,25 +92,60 @@ func (s *Service) limit() int {
 // Cancel takes back an admission for a publish that was not sent.
 func (s *Service) Cancel() { s.inFlight-- }
 
-// Done records the end of a publish. answered reports whether the service
-// replied, even with an error.
-func (s *Service) Done(now time.Time, answered bool) {
-	s.ready()
-	s.inFlight--
-	if answered {
-		if s.Broken() {
-			s.window = 1
-		}
-		s.failures, s.probes = 0, 0
-		if s.window < s.policy.ServiceInFlight {
-			s.window++ // one more for each reply, so the window doubles with each round trip
-		}
-		return
+// End records the end of an account's publish.
+//
+// An account can cause its own publishes to fail, for example with options that
+// the push service ignores. So the missing replies of one account count only
+// once towards Policy.BreakAfter. A publish that the host has vetoed or delayed
+// does not count at all, and neither does ErrUnsendable.
+func (s *Service) End(account string, reply Reply, now time.Time) {
+	switch {
+	case reply.Vetoed != "", !reply.NotBefore.IsZero(), reply.Failure == ErrUnsendable:
+		s.Cancel()
+	case reply.Answered(), reply.Failure == ErrNoWayBack:
+		s.reached()
+	case !s.Broken() && slices.Contains(s.silent, account):
+		s.Cancel()
+	default:
+		s.missed(account, now)
 	}
-	s.failures++
+}
+
+// Done records the end of a publish. answered reports whether the service
+// replied, even with an error. Done counts each missing reply against the
+// service, so that one account can make it count as broken. [Service.End]
+// prevents that.
+func (s *Service) Done(now time.Time, answered bool) {
+	if answered {
+		s.reached()
+	} else {
+		s.missed("", now)
+	}
+}
+
+// reached records the end of a publish that has reached the service.
+func (s *Service) reached() {
+	if s.Broken() {
+		s.window = 1
+	}
+	s.inFlight--
+	s.silent = nil
+	s.probes = 0
+	if s.window < s.policy.ServiceInFlight {
+		s.window++ // one more for each reply, so the window doubles with each round trip
+	}
+}
+
+// missed records the end of an account's publish without a reply.
+func (s *Service) missed(account string, now time.Time) {
+	if !s.Broken() {
+		s.silent = append(s.silent, account)
+	}
+	s.inFlight--
 	if s.Broken() && s.inFlight == 0 {
 		// All publishes that were in flight when the service broke have ended.
-		s.probeAt = now.Add(s.policy.ProbeEvery * time.Duration(min(1<<min(s.probes, 4), 10)))
+		factor := min(1<<min(s.probes, 4), 10)
+		s.probeAt = now.Add(s.policy.ProbeEvery * time.Duration(factor))
 		s.probes++
 	}
 }

@@ -57,7 +57,7 @@ func (p Publisher) Publish(ctx context.Context, n *push.Notification) error {
 		return push.ErrWebPush
 	}
 	if p.Session == nil {
-		return errors.New("mellium: Publisher.Session is nil; set it to a session that is served")
+		return notReached(errors.New("Publisher.Session is nil; set it to a session that is served"))
 	}
 	from, err := p.sender()
 	if err != nil {
@@ -65,7 +65,7 @@ func (p Publisher) Publish(ctx context.Context, n *push.Notification) error {
 	}
 	to, err := jid.Parse(n.Service)
 	if err != nil {
-		return fmt.Errorf("mellium: the service is not a JID: %w", err)
+		return fmt.Errorf("mellium: %w: the service is not a JID: %w", push.ErrUnsendable, err)
 	}
 	if ctx.Err() != nil {
 		return noReply(ctx.Err())
@@ -96,9 +96,14 @@ func (p Publisher) sender() (jid.JID, error) {
 	}
 	from, err := jid.Parse(p.Host)
 	if err != nil {
-		return jid.JID{}, fmt.Errorf("mellium: Publisher.Host: %w", err)
+		return jid.JID{}, notReached(fmt.Errorf("Publisher.Host: %w", err))
 	}
 	return from, nil
+}
+
+// notReached returns the error of a publish that was not sent.
+func notReached(cause error) error {
+	return fmt.Errorf("mellium: %w: %w", push.ErrNotReached, cause)
 }
 
 // noReply returns the error of a publish that got no valid reply.
@@ -190,8 +195,11 @@ func (p Publisher) start(
 // run sends the stanza, and returns the error that the reply reports.
 func (x *exchange) run(ctx context.Context, send sendFunc, service jid.JID) error {
 	r, err := send(ctx, x.stanza)
+	if err != nil && !x.stanza.isRead() {
+		return notReached(err)
+	}
 	if err != nil {
-		return fmt.Errorf("mellium: publish not sent: %w", err)
+		return noReply(err) // the stanza may have been sent
 	}
 	defer r.Close()
 	refusal, err := readReply(r, service, x.session.LocalAddr().Bare())

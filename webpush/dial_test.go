@@ -324,7 +324,9 @@ func TestFaultyResolveAndDial(t *testing.T) {
 		cfg.Dial = func(context.Context, netip.AddrPort) (net.Conn, error) { return nil, nil }
 		p, err := webpush.New(cfg)
 		require.NoError(t, err)
-		assert.ErrorContains(t, publish(t.Context(), t, p, register("https://"+vendorName+"/p/1", device.New())), "Config.Dial")
+		err = publish(t.Context(), t, p, register("https://"+vendorName+"/p/1", device.New()))
+		assert.ErrorContains(t, err, "Config.Dial")
+		assert.ErrorIs(t, err, push.ErrNotReached)
 	})
 }
 

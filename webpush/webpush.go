@@ -30,8 +30,10 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptrace"
 	"net/url"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/xmpp-push/push"
@@ -160,9 +162,9 @@ func (p *Publisher) post(ctx context.Context, endpoint *url.URL, contact string,
 			req.Header.Set("Content-Encoding", "aes128gcm")
 			req.Header.Set("Content-Type", "application/octet-stream")
 		}
-		resp, err := p.client.Do(req)
+		resp, err := p.do(req)
 		if err != nil {
-			return withoutURL(err)
+			return err
 		}
 		// Reading the response to its end lets the connection be used again.
 		reason, _ := io.ReadAll(io.LimitReader(resp.Body, maxResponseBody))
@@ -175,12 +177,23 @@ func (p *Publisher) post(ctx context.Context, endpoint *url.URL, contact string,
 	return &push.ReplyError{Type: "modify", Condition: "payload-too-big"} // RFC 8030 §7.2
 }
 
-// withoutURL removes the endpoint from an error. Whoever knows the endpoint can
-// notify the device.
-func withoutURL(err error) error {
-	var u *url.Error
-	if errors.As(err, &u) {
+// do sends a request. If it has got no connection, the error wraps
+// push.ErrNotReached. The error does not contain the endpoint, because whoever
+// knows the endpoint can notify the device.
+func (p *Publisher) do(req *http.Request) (*http.Response, error) {
+	var connected atomic.Bool
+	ctx := httptrace.WithClientTrace(req.Context(), &httptrace.ClientTrace{
+		GotConn: func(httptrace.GotConnInfo) { connected.Store(true) },
+	})
+	resp, err := p.client.Do(req.WithContext(ctx))
+	if err == nil {
+		return resp, nil
+	}
+	if u, ok := errors.AsType[*url.Error](err); ok {
 		err = u.Err
 	}
-	return fmt.Errorf("webpush: no answer: %w", err)
+	if !connected.Load() {
+		return nil, fmt.Errorf("webpush: %w: %w", push.ErrNotReached, err)
+	}
+	return nil, fmt.Errorf("webpush: no answer: %w", err)
 }

@@ -24,7 +24,7 @@ func (w *world) Publish(ref partition.Ref, note push.Notification) {
 	n.work.Go(func() {
 		n.publishing.Add(1)
 		reply := n.send(&note, func() {
-			n.queues.done(g, push.Reply{Missing: true})
+			n.queues.done(g, ref.Account, push.Reply{Missing: true})
 			g = nil
 		})
 		n.publishing.Add(-1)
@@ -37,7 +37,7 @@ func (w *world) Publish(ref partition.Ref, note push.Notification) {
 			}
 			n.logReply(&note, reply, res, took)
 		})
-		n.queues.done(g, reply)
+		n.queues.done(g, ref.Account, reply)
 	})
 }
 
@@ -78,7 +78,11 @@ func (n *Node) callPublisher(ctx context.Context, note push.Notification, onTime
 	f := &n.hooks.publish
 	if f.Hanging() >= f.MaxHanging {
 		f.Skip()
-		return push.Reply{Missing: true, Detail: "too many earlier calls of the Publisher have not returned"}
+		return push.Reply{
+			Missing: true,
+			Failure: push.ErrUnsendable,
+			Detail:  "too many earlier calls of the Publisher have not returned",
+		}
 	}
 	replies := make(chan push.Reply, 1)
 	go func() {

@@ -160,17 +160,13 @@ func (qs *serviceQueues) sent(l *localPartition, ref partition.Ref) *serviceQueu
 }
 
 // done records the reply to a publish. The parameter q is the result of sent.
-func (qs *serviceQueues) done(q *serviceQueue, reply push.Reply) {
+func (qs *serviceQueues) done(q *serviceQueue, account string, reply push.Reply) {
 	if q == nil {
 		return
 	}
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
-	if reply.Vetoed != "" {
-		q.service.Cancel()
-	} else {
-		q.service.Done(time.Now(), reply.Answered())
-	}
+	q.service.End(account, reply, time.Now())
 	qs.sendAdmitted(q)
 }
 

@@ -19,7 +19,7 @@ func TestServicesThatNeverReply(t *testing.T) {
 	for i := range 1000 {
 		ref := partition.Ref{Account: "juliet@example.com", Key: push.Key{Service: fmt.Sprint("push", i, ".example.net")}}
 		n.queues.enqueue(n.partitions[0], ref)
-		n.queues.done(n.queues.sent(n.partitions[0], ref), push.Reply{Missing: true})
+		n.queues.done(n.queues.sent(n.partitions[0], ref), ref.Account, push.Reply{Missing: true})
 	}
 	assert.Less(t, len(n.Services()), 300)
 }
@@ -32,7 +32,7 @@ func TestQueueOfDeadService(t *testing.T) {
 	n := only(t, Config{Partitions: 1, Lease: time.Second, Push: push.Config{Policy: push.Policy{BreakAfter: 1, ProbeEvery: time.Hour}}})
 	ref := partition.Ref{Account: "juliet@example.com", Key: push.Key{Service: "push.example.net"}}
 	n.queues.enqueue(n.partitions[0], ref)
-	n.queues.done(n.queues.sent(n.partitions[0], ref), push.Reply{Missing: true})
+	n.queues.done(n.queues.sent(n.partitions[0], ref), ref.Account, push.Reply{Missing: true})
 	for i := range longQueue + 1 {
 		ref.Key.Node = fmt.Sprint("n", i)
 		n.queues.enqueue(n.partitions[0], ref)

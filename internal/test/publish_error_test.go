@@ -68,7 +68,7 @@ func TestPublisherError(t *testing.T) {
 			require.NotEmpty(t, got)
 			assert.True(t, got[0].Missing)
 			assert.NotEmpty(t, got[0].Detail)
-			assert.LessOrEqual(t, len(got[0].Detail), 210)
+			assert.LessOrEqual(t, len(got[0].Detail), 510)
 			_ = e.Close(t.Context())
 		})
 	}

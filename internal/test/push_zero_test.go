@@ -32,6 +32,8 @@ import (
 // exportedFuncs contains the package's functions. exported reports missing
 // ones.
 var exportedFuncs = map[string]any{
+	"ParseStanzaFor": ParseStanzaFor,
+
 	"ArchiveID": ArchiveID, "CheckEvent": CheckEvent, "Classify": Classify, "Enroll": Enroll, "Evict": Evict, "FactOf": FactOf, "IsRequest": IsRequest, "New": New, "NewAccount": NewAccount, "NewMemoryStore": NewMemoryStore,
 	"NewService": NewService, "Observers": Observers, "OpenAccount": OpenAccount, "ParseAffiliation": ParseAffiliation, "ParseDisplayed": ParseDisplayed, "ReadDisplayed": ReadDisplayed, "ParseRequest": ParseRequest, "ParseStanza": ParseStanza,
 	"ReadAffiliation": ReadAffiliation, "ReadReply": ReadReply, "ReadRequest": ReadRequest, "ReadStanza": ReadStanza, "ReplyOf": ReplyOf, "RestoreAccount": RestoreAccount,
@@ -44,6 +46,7 @@ var exportedTypes = []any{
 	new(RoomMessage), new(Groupchat), new(HibernationEnd), new(HibernationStart), new(KeepMode), new(Key), new(Kind), new(MemoryStore), new(MessageType), new(Notification), new(Offer), new(Offline),
 	new(Outcome), new(Ping), new(Policy), new(PublishIQ), new(PublishMessage), new(PublisherFunc), new(PushDisable), new(PushEnable), new(Reason), new(RegistrationCounts), new(Reply),
 	new(ReplyError), new(Request), new(Revival), new(Router), new(Rule), new(Service), new(SessionActive), new(SessionClose), new(SessionOpen), new(SessionPresence), new(SessionRestored), new(SessionStatus), new(Stanza),
+	new(Failure),
 	new(StanzaQueued), new(UnsentError), new(Update), new(Verdict),
 }
 

@@ -32,6 +32,8 @@ func TestRouterFailures(t *testing.T) {
 		{nil, 0, "push: no reply from the push service: context canceled"},
 		{errors.New("no route"), push.ErrNotReached, "not reached: no route"},
 		{fmt.Errorf("%w: big", push.ErrUnsendable), push.ErrUnsendable, "cannot be sent: big"},
+		{errors.New("drop meet me on the balcony"), push.ErrNotReached, "not reached: drop […]"},
+		{errors.New("<body>meet me</body>"), push.ErrNotReached, "not reached: <body>[…]</body>"},
 		{
 			errors.New("lost her-device-token with open-sesame and meet me on the balcony"),
 			push.ErrNotReached, "not reached: lost […] with […] and […]",
