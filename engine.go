@@ -16,6 +16,7 @@ import (
 	"github.com/xmpp-push/push/internal/names"
 	"github.com/xmpp-push/push/internal/probe"
 	"github.com/xmpp-push/push/internal/setting"
+	"github.com/xmpp-push/push/internal/summary"
 )
 
 // This file contains the Engine, New, and the shards that hold the accounts.
@@ -58,6 +59,7 @@ type Engine struct {
 	watchdog  watchdog
 	strict    *strictChecker // nil unless Config.Strict is set
 	misuses   misuses
+	warnings  summary.Limiter // for repeated failures
 	// storeCache is the result of cacheOf. It can be nil.
 	storeCache func(account string) ([]Registration, bool)
 	keeper     Keeper // the Store or one that it wraps, or nil
@@ -93,7 +95,8 @@ type Engine struct {
 	cancelSends context.CancelFunc
 
 	queues     serviceQueues
-	background backgroundSlots
+	background slots // for writes of Health and snapshots
+	reads      slots // for reads of registrations
 	storeStats storeStats
 	// deferredCount is the number of events that wait for the Store.
 	deferredCount atomic.Int64
@@ -370,6 +373,9 @@ func New(cfg Config) (*Engine, error) {
 	e := &Engine{cfg: cfg, policy: cfg.Policy.resolve(), log: cfg.Logger, start: time.Now()}
 	e.wall = e.start.Round(0)
 	e.hooks.init(e.logPanic)
+	e.warnings.Report = func(s summary.Summary) { e.logSummary(e.ctx, s) }
+	e.background.limit = maxBackground
+	e.reads.limit = maxReads
 	e.probePort = probe.NewPort(e.sizes)
 	watched := probe.Watching()
 	if watched || cfg.Strict {

@@ -86,6 +86,11 @@ func (e *Engine) Close(ctx context.Context) error {
 	}
 	e.cancel()
 	e.stopTimers()
+	for _, s := range e.warnings.Flush() {
+		if ctx.Err() == nil {
+			e.logSummary(ctx, s)
+		}
+	}
 	err := e.removeAccounts()
 	close(e.closeDone)
 	return err
@@ -275,8 +280,8 @@ func (e *Engine) removeAccounts() error {
 					lost.Undecided = append(lost.Undecided, p.ev)
 				}
 				p.endWait()
+				e.countDeferred(l, p, -1)
 			}
-			e.deferredCount.Add(-int64(len(l.deferred)))
 			l.deferred = nil
 		}
 		if !en.isSnapshotCurrent() {

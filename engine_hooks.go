@@ -5,16 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"sync"
-	"sync/atomic"
 	"time"
 
+	"github.com/xmpp-push/push/internal/backlog"
 	"github.com/xmpp-push/push/internal/hostcall"
+	"github.com/xmpp-push/push/internal/summary"
 	"github.com/xmpp-push/push/internal/words"
 )
 
-// This file calls the host's hooks, and limits the time of all calls of the
-// host's code.
+// This file calls the host's hooks, and logs their failures.
 
 // maxHanging limits the hanging calls of a hook. These are calls that have
 // exceeded their time limit and have not returned yet. At the limit, the hook
@@ -25,7 +24,7 @@ const maxHanging = 256
 // calls the functions through package hostcall, because they can panic, hang or
 // end their goroutine.
 type hooks struct {
-	liveness, contacts, chats, vetoStanza decisionHook
+	liveness, contacts, chats, vetoStanza hostcall.Func
 
 	vetoPublish, unread, subscriptions, publisher, resumption, observer, quick, logger hostcall.Func
 	// The methods of the Store.
@@ -44,10 +43,10 @@ func (hs *hooks) named() []namedHook {
 		{"Publisher.Publish", &hs.publisher},
 		{"UnreadCounter.Unread", &hs.unread},
 		{"SubscriptionCounter.PendingSubscriptions", &hs.subscriptions},
-		{"Liveness.Elsewhere", &hs.liveness.Func},
-		{"Contacts.Contact", &hs.contacts.Func},
-		{"Chats.Chat", &hs.chats.Func},
-		{"Vetoer.VetoStanza", &hs.vetoStanza.Func},
+		{"Liveness.Elsewhere", &hs.liveness},
+		{"Contacts.Contact", &hs.contacts},
+		{"Chats.Chat", &hs.chats},
+		{"Vetoer.VetoStanza", &hs.vetoStanza},
 		{"Vetoer.VetoPublish", &hs.vetoPublish},
 		{"Resumption.ResumeTimeout", &hs.resumption},
 		{"Observer", &hs.observer},
@@ -147,8 +146,21 @@ func (e *Engine) runHook(h *hostcall.Func, account string, f func()) {
 	})
 }
 
-// warn logs a failure of the host's code or configuration.
+// logSummary logs the number of failures that were not logged one by one. It
+// returns when ctx ends at the latest.
+func (e *Engine) logSummary(ctx context.Context, s summary.Summary) {
+	_, _ = callHook(ctx, e, &e.hooks.logger, "", func(context.Context) (struct{}, error) {
+		e.log.LogAttrs(context.Background(), slog.LevelWarn, s.Text(), s.Attrs()...)
+		return struct{}{}, nil
+	})
+}
+
+// warn logs a failure of the host's code or configuration. If there are many
+// with the same text, most of them only appear in a summary.
 func (e *Engine) warn(text, account string, err error) {
+	if e.cfg.Logger == nil || !e.warnings.Admit(text, err) {
+		return
+	}
 	e.runHook(&e.hooks.logger, account, func() {
 		e.log.LogAttrs(context.Background(), slog.LevelWarn, text, slog.String("account", account),
 			slog.Any("error", err))
@@ -159,12 +171,10 @@ func (e *Engine) warn(text, account string, err error) {
 // stores their answers in f. It returns false if the Engine was closed in the
 // meantime.
 //
-// If ev has waited behind other events, since is the time at which it began to
-// wait; see askHook. Otherwise since is zero.
-//
 // s.mu must be held. callDecisionHooks releases it during each call. Meanwhile
 // the Engine can make the Decision on a later event of the account.
-func (e *Engine) callDecisionHooks(s *shard, en *entry, ev Event, f *Facts, since time.Time) bool {
+func (e *Engine) callDecisionHooks(s *shard, en *entry, ev Event, f *Facts,
+	behind *backlog.Backlog) bool {
 	withoutLock := func(callHooks func()) {
 		en.inHooks++
 		e.ops.add()
@@ -175,12 +185,12 @@ func (e *Engine) callDecisionHooks(s *shard, en *entry, ev Event, f *Facts, sinc
 		en.inHooks--
 	}
 	if _, n := subjectAndNeeds(ev); n&needsOtherNodes != 0 && e.cfg.Liveness != nil {
-		withoutLock(func() { f.Elsewhere = e.callLiveness(en.name, since) })
+		withoutLock(func() { f.Elsewhere = e.callLiveness(en.name, behind) })
 	}
 	if e.cfg.Chats != nil || e.cfg.Contacts != nil {
 		f.Now = e.now()
 		if questions := en.Asks(ev, *f); len(questions) > 0 {
-			withoutLock(func() { e.callChatHooks(en.name, questions, f, since) })
+			withoutLock(func() { e.callChatHooks(en.name, questions, f, behind) })
 		}
 	}
 	if e.cfg.Veto != nil {
@@ -195,7 +205,7 @@ func (e *Engine) callDecisionHooks(s *shard, en *entry, ev Event, f *Facts, sinc
 			}
 			withoutLock(func() {
 				for i := range questions {
-					questions[i].why = e.callVetoStanza(en.name, &questions[i], since)
+					questions[i].why = e.callVetoStanza(en.name, &questions[i])
 				}
 			})
 			answers.list = append(answers.list, questions...)
@@ -204,35 +214,18 @@ func (e *Engine) callDecisionHooks(s *shard, en *entry, ev Event, f *Facts, sinc
 	return !e.closed.Load()
 }
 
-// isFarBehind reports whether an event that began to wait at the time since has
-// waited so long that the Engine no longer waits for the host's code.
-func (e *Engine) isFarBehind(since time.Time) bool {
-	return !since.IsZero() && time.Since(since)/4 >= e.cfg.HookTimeout
-}
-
-// decisionHook is a hook that is called before a Decision.
-type decisionHook struct {
-	hostcall.Func
-	timedOut atomic.Int64 // when a call last exceeded its time limit, as an instant
-}
-
-// askHook calls a hook for an event that began to wait at the time since, which
-// can be zero.
-//
-// The events of an account wait behind each other, so their timeouts would add
-// up, and a phone call could ring minutes late. So the hook counts as failed if
-// it has timed out while the event waited, or if the event is far behind.
-func askHook[T any](e *Engine, h *decisionHook, account string, since time.Time,
+// askHook calls a hook before the Decision on an event, unless the event's
+// backlog says to skip it.
+func askHook[T any](e *Engine, h *hostcall.Func, account string, behind *backlog.Backlog,
 	f func(ctx context.Context) (T, error)) (v T, err error) {
-	began := e.now()
-	if e.isFarBehind(since) || !since.IsZero() && instant(h.timedOut.Load()) > toInstant(since) &&
-		began.Sub(since) >= e.cfg.HookTimeout/5 {
+	if behind.Skips(h, e.cfg.HookTimeout) {
 		h.Skip()
 		return v, errSkipped
 	}
-	v, err = callHook(e.ctx, e, &h.Func, account, f)
-	if now := e.now(); err != nil && now.Sub(began) >= e.cfg.HookTimeout {
-		h.timedOut.Store(int64(toInstant(now)))
+	began := time.Now()
+	v, err = callHook(e.ctx, e, h, account, f)
+	if !errors.Is(err, hostcall.ErrHanging) { // otherwise there was no call
+		behind.Record(h, time.Since(began), e.cfg.HookTimeout)
 	}
 	return v, err
 }
@@ -240,25 +233,31 @@ func askHook[T any](e *Engine, h *decisionHook, account string, since time.Time,
 // errSkipped is returned by askHook if it has not called the hook.
 var errSkipped = errors.New("push: the hook was not called, because the event has waited too long")
 
+// warnOfHook logs the error of askHook, unless it is nil or errSkipped.
+func (e *Engine) warnOfHook(text, account string, err error) {
+	if err != nil && err != errSkipped {
+		e.warn(text, account, err)
+	}
+}
+
 // callLiveness calls the hook Liveness. It returns the registrations that have
 // a session on another node.
-func (e *Engine) callLiveness(account string, since time.Time) []Key {
-	keys, err := askHook(e, &e.hooks.liveness, account, since, func(ctx context.Context) ([]Key, error) {
-		return e.cfg.Liveness.Elsewhere(ctx, account)
-	})
-	if err != nil && err != errSkipped {
-		e.warn("push: Liveness failed", account, err)
-	}
+func (e *Engine) callLiveness(account string, behind *backlog.Backlog) []Key {
+	ask := func(ctx context.Context) ([]Key, error) { return e.cfg.Liveness.Elsewhere(ctx, account) }
+	keys, err := askHook(e, &e.hooks.liveness, account, behind, ask)
+	e.warnOfHook("push: Liveness failed", account, err)
 	return keys
 }
 
 // callVetoStanza calls Vetoer.VetoStanza and returns its reason for a veto. It
 // returns "" if there is no veto, or if the call failed.
-func (e *Engine) callVetoStanza(account string, q *vetoQuestion, since time.Time) string {
+//
+// A backlog never skips this hook, because a blocked sender could then make the
+// phone ring by sending enough.
+func (e *Engine) callVetoStanza(account string, q *vetoQuestion) string {
 	r, st := q.registration, q.stanza // copies, because a hanging call may modify r later
-	why, err := askHook(e, &e.hooks.vetoStanza, account, since, func(context.Context) (string, error) {
-		return e.cfg.Veto.VetoStanza(&r, st), nil
-	})
+	ask := func(context.Context) (string, error) { return e.cfg.Veto.VetoStanza(&r, st), nil }
+	why, err := callHook(e.ctx, e, &e.hooks.vetoStanza, account, ask)
 	if err != nil {
 		return ""
 	}
@@ -267,123 +266,37 @@ func (e *Engine) callVetoStanza(account string, q *vetoQuestion, since time.Time
 
 // callChatHooks calls the hooks Chats and Contacts for each question, and adds
 // the answers to f.Chats.
-func (e *Engine) callChatHooks(account string, questions []ChatQuestion, f *Facts, since time.Time) {
-	if since.IsZero() { // each question waits behind the earlier ones
-		since = e.now()
-	}
-	warn := func(name string, err error) {
-		if err != nil && err != errSkipped {
-			e.warn("push: "+name+" failed", account, err)
-		}
-	}
+func (e *Engine) callChatHooks(account string, questions []ChatQuestion, f *Facts,
+	behind *backlog.Backlog) {
 	for _, q := range questions {
 		if e.cfg.Chats == nil && !q.Contact {
 			continue
 		}
-		var info ChatInfo
-		var err error
-		if e.cfg.Chats != nil {
-			info, err = askHook(e, &e.hooks.chats, account, since, func(ctx context.Context) (ChatInfo, error) {
-				return e.cfg.Chats.Chat(ctx, account, q.Chat)
-			})
-			warn("Chats", err)
-		}
+		info, err := e.callChats(account, q.Chat, behind)
 		if q.Contact && e.cfg.Contacts != nil {
-			is, failed := askHook(e, &e.hooks.contacts, account, since, func(ctx context.Context) (bool, error) {
-				return e.cfg.Contacts.Contact(ctx, account, q.Chat)
-			})
-			if warn("Contacts", failed); failed == nil {
-				info.Contact = FactOf(is)
+			if isContact, err := e.callContacts(account, q.Chat, behind); err == nil {
+				info.Contact = FactOf(isContact)
 			}
 		}
 		f.Chats = append(f.Chats, q.Answer(info, err))
 	}
 }
 
-// timedCall is a running call of the host's code that has a time limit. Each
-// shard has a list of its timedCalls, which the shard's mu guards.
-//
-// The watchdog checks all lists with a single timer. A timer for each call
-// would cost more, because almost all calls return at once.
-type timedCall struct {
-	next, prev *timedCall // neighbours in the shard's list, or nil
-	deadline   instant
-	owner      interface {
-		// overrun is called once if the call does not return before the
-		// deadline. s.mu is held.
-		overrun(e *Engine, s *shard, now time.Time)
+// callChats calls the hook Chats, if there is one.
+func (e *Engine) callChats(account, chat string, behind *backlog.Backlog) (ChatInfo, error) {
+	if e.cfg.Chats == nil {
+		return ChatInfo{}, nil
 	}
+	ask := func(ctx context.Context) (ChatInfo, error) { return e.cfg.Chats.Chat(ctx, account, chat) }
+	info, err := askHook(e, &e.hooks.chats, account, behind, ask)
+	e.warnOfHook("push: Chats failed", account, err)
+	return info, err
 }
 
-// watchdog is a timer that calls checkTimedCalls at the earliest deadline of
-// all timedCalls, or earlier.
-type watchdog struct {
-	next  atomic.Int64 // the time for which timer is set, as an instant, or zero
-	mu    sync.Mutex   // guards timer
-	timer *time.Timer
-}
-
-// watchCall adds c to the shard's list of running calls. Call c.unlink when the
-// call has returned. s.mu must be held.
-func (e *Engine) watchCall(s *shard, c *timedCall, deadline time.Time) {
-	c.unlink()
-	c.deadline = toInstant(deadline)
-	c.prev, c.next = &s.timedCalls, s.timedCalls.next
-	c.next.prev, s.timedCalls.next = c, c
-	if next := e.watchdog.next.Load(); next == 0 || int64(c.deadline) < next {
-		e.watchdog.schedule(e, c.deadline)
-	}
-}
-
-// unlink removes c from its list. It does nothing if c is not in a list.
-func (c *timedCall) unlink() {
-	if c.next != nil {
-		c.prev.next, c.next.prev = c.next, c.prev
-		c.next, c.prev = nil, nil
-	}
-}
-
-// schedule sets the timer to the given time, unless it is already set to an
-// earlier time.
-func (w *watchdog) schedule(e *Engine, at instant) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if old := w.next.Load(); old != 0 && old <= int64(at) || e.closed.Load() {
-		return
-	}
-	w.next.Store(int64(at))
-	setTimer(&w.timer, at.time().Sub(e.now()), e.checkTimedCalls)
-}
-
-// checkTimedCalls is called when the watchdog's timer fires. It calls the
-// method overrun of each timedCall that has exceeded its deadline.
-func (e *Engine) checkTimedCalls() {
-	e.ops.add()
-	defer e.ops.done()
-	e.watchdog.next.Store(0)
-	if e.closed.Load() {
-		return
-	}
-	var next instant
-	for i := range e.shards {
-		s := &e.shards[i]
-		s.mu.Lock()
-		now := e.now()
-		var late []*timedCall
-		for c := s.timedCalls.next; c != &s.timedCalls; c = c.next {
-			if c.deadline <= toInstant(now) {
-				late = append(late, c)
-			} else if next == 0 || c.deadline < next {
-				next = c.deadline
-			}
-		}
-		for _, c := range late {
-			c.unlink()
-			c.owner.overrun(e, s, now)
-		}
-		s.mu.Unlock()
-	}
-	if next != 0 {
-		e.watchdog.schedule(e, next)
-	}
+// callContacts calls the hook Contacts.
+func (e *Engine) callContacts(account, jid string, behind *backlog.Backlog) (bool, error) {
+	ask := func(ctx context.Context) (bool, error) { return e.cfg.Contacts.Contact(ctx, account, jid) }
+	isContact, err := askHook(e, &e.hooks.contacts, account, behind, ask)
+	e.warnOfHook("push: Contacts failed", account, err)
+	return isContact, err
 }

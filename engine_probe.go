@@ -38,9 +38,8 @@ func (e *Engine) sizes() map[string]int {
 	for _, h := range e.hooks.named() {
 		sizes["hanging"] += h.Hanging()
 	}
-	e.background.mu.Lock()
-	sizes["background"] = e.background.running + len(e.background.waiting)
-	e.background.mu.Unlock()
+	sizes["background"] = e.background.len()
+	sizes["reads"] = e.reads.len()
 	maps.DeleteFunc(sizes, func(_ string, n int) bool { return n == 0 })
 	return sizes
 }

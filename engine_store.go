@@ -36,19 +36,20 @@ import (
 // guards the fields.
 type storeQueue struct {
 	timedCall              // the running call
-	slot      *slot        // the background slot of the running call, or nil (see backgroundSlots)
+	slot      *slot        // the slot of the running call, or nil
 	calls     []*storeCall // the next calls
 	running   bool         // a goroutine of runStoreQueue exists
 	late      bool         // the running call has exceeded its time limit
 
 	// readDone is closed when the current read of the registrations has ended.
 	// It is nil if no read is in progress.
-	readDone  <-chan struct{}
+	readDone  chan struct{}
 	nextRead  time.Time // when to read the registrations again, or zero
 	readFails int       // consecutive failed reads
 
-	deferred []*deferredEvent // events that wait for the registrations, oldest first
-	weight   int              // the sum of the weights of these events
+	deferred   []*deferredEvent // events that wait for the registrations, oldest first
+	weight     int              // the sum of the weights of these events
+	phoneCalls int              // the number of phone calls among them
 
 	unwritten    []healthUpdate // changes of Health that the Store must still receive
 	writing      []healthUpdate // changes of Health that the running call writes
@@ -67,13 +68,19 @@ type storeCall struct {
 	// registrations that can now be notified. The shard's mu is held.
 	apply func(err error) []Key
 	done  chan struct{} // closed after the call of apply
-	slot  *slot         // the background slot of the call, or nil
+	slot  *slot         // the slot of the call, or nil
 }
 
 // storeStats summarises the calls for all accounts.
 type storeStats struct {
 	activeQueues atomic.Int32 // running goroutines of runStoreQueue
 	unavailable  atomic.Bool  // the last call failed or took too long
+	answeredAt   atomic.Int64 // when a call last succeeded, as an instant
+	// readsFail is set when a read has failed, or any call has exceeded its
+	// time limit. It is reset by a successful read.
+	readsFail atomic.Bool
+	probed    atomic.Int64 // the time of the last read of probeStore, as an instant
+
 	failingSince atomic.Int64 // when the first failed call began, in Unix nanoseconds, or zero
 	failures     atomic.Int64 // failed calls since the last success
 	lastFailed   atomic.Value // the name of the method that failed last
@@ -85,6 +92,7 @@ func (st *storeStats) record(method string, at time.Time, took time.Duration, er
 	switch {
 	case errors.Is(err, context.Canceled): // the caller no longer needed the call
 	case err == nil || errors.Is(err, ErrNotRegistered):
+		st.answeredAt.Store(int64(toInstant(at)))
 		st.unavailable.Store(false)
 		st.failingSince.Store(0)
 		st.failures.Store(0)
@@ -108,10 +116,11 @@ func (en *entry) getStoreQueue() *storeQueue {
 }
 
 // overrun is called when the running call exceeds its time limit. It frees the
-// background slots of this call and of the next ones, so that calls for other
-// accounts can start. The shard's mu must be held.
+// slots of this call and of the next ones, so that calls for other accounts can
+// start. The shard's mu must be held.
 func (l *storeQueue) overrun(e *Engine, _ *shard, _ time.Time) {
 	e.storeStats.unavailable.Store(true)
+	e.storeStats.readsFail.Store(true)
 	l.late = true
 	l.slot.free()
 	for _, c := range l.calls {
@@ -122,7 +131,8 @@ func (l *storeQueue) overrun(e *Engine, _ *shard, _ time.Time) {
 // isBusy reports whether the queue has calls, or anything else waits for the
 // Store. l can be nil.
 func (l *storeQueue) isBusy() bool {
-	return l != nil && (l.running || len(l.calls)+len(l.deferred)+len(l.unwritten) > 0)
+	return l != nil && (l.running || l.readDone != nil ||
+		len(l.calls)+len(l.deferred)+len(l.unwritten) > 0)
 }
 
 // queueStoreCall adds a call to the account's queue. It returns the channel
@@ -227,9 +237,10 @@ func (e *Engine) reportStored(en *entry, c *storeCall, at time.Time, took time.D
 			en.addCallback(o.hook, "", func() { o.Stored(name, at, op, took, err) })
 		}
 	}
-	if err != nil && e.cfg.Logger != nil {
+	const message = "push: store failed"
+	if err != nil && e.cfg.Logger != nil && e.warnings.Admit(message, err) {
 		en.addCallback(&e.hooks.logger, "", func() {
-			e.log.LogAttrs(context.Background(), slog.LevelWarn, "push: store failed",
+			e.log.LogAttrs(context.Background(), slog.LevelWarn, message,
 				slog.String("account", name), slog.String("call", op), slog.Duration("took", took),
 				slog.Any("error", err))
 		})
@@ -253,62 +264,6 @@ func (e *Engine) startDueStoreCalls(s *shard, en *entry, now time.Time) {
 	}
 }
 
-// backgroundSlots limits the concurrent Store calls for which no caller of the
-// Engine waits. These are writes of Health and snapshots.
-type backgroundSlots struct {
-	mu      sync.Mutex    // guards the fields below
-	running int           // slots in use
-	waiting []func(*slot) // functions that wait for a slot
-}
-
-// maxBackground is the number of slots. It is large, because some Stores commit
-// concurrent calls together.
-const maxBackground = 64
-
-// slot is the permission to make one background call. A nil slot stands for a
-// call that needs no permission.
-type slot struct {
-	b     *backgroundSlots
-	freed atomic.Bool
-}
-
-// start calls f in a new goroutine as soon as a slot is free. f must free the
-// slot.
-func (b *backgroundSlots) start(f func(*slot)) {
-	b.mu.Lock()
-	if b.running >= maxBackground {
-		b.waiting = append(b.waiting, f)
-		b.mu.Unlock()
-		return
-	}
-	b.running++
-	b.mu.Unlock()
-	go f(&slot{b: b})
-}
-
-// free frees the slot. If functions are waiting for a slot, free starts the
-// next one. Further calls of free, and calls for a nil slot, do nothing.
-func (sl *slot) free() {
-	if sl == nil || sl.freed.Swap(true) {
-		return
-	}
-	b := sl.b
-	b.mu.Lock()
-	if len(b.waiting) == 0 {
-		b.running--
-		b.mu.Unlock()
-		return
-	}
-	f := b.waiting[0]
-	b.waiting[0] = nil
-	b.waiting = b.waiting[1:]
-	b.mu.Unlock()
-	go f(&slot{b: b})
-}
-
-// closedChan is a closed channel.
-var closedChan = func() chan struct{} { c := make(chan struct{}); close(c); return c }()
-
 // startRead starts to read an account's registrations from the Store, unless
 // this is already in progress. It returns a channel that is closed when the
 // read has succeeded or failed. The shard's mu must be held.
@@ -317,21 +272,36 @@ func (e *Engine) startRead(s *shard, en *entry) <-chan struct{} {
 	if l.readDone != nil {
 		return l.readDone
 	}
-	if e.storeStats.activeQueues.Load() >= maxStoreQueues {
-		l.nextRead = e.now().Add(time.Second)
-		return closedChan
+	l.readDone = make(chan struct{})
+	finished := func(error) {
+		close(l.readDone)
+		l.readDone = nil
 	}
-	l.readDone = e.queueRead(s, en, func(error) { l.readDone = nil })
+	e.ops.add()
+	e.reads.start(func(sl *slot) {
+		defer e.ops.done()
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if e.storeStats.activeQueues.Load() < maxStoreQueues {
+			e.queueRead(s, en, sl, finished)
+			return
+		}
+		sl.free()
+		finished(nil)
+		l.nextRead = e.now().Add(time.Second)
+		s.reschedule(e, en, e.now())
+	})
 	return l.readDone
 }
 
 // queueRead queues a call of Store.List, after which the deferred events are
 // decided. It returns the channel storeCall.done. The function finished is then
 // called with the Store's error, with s.mu held. s.mu must be held.
-func (e *Engine) queueRead(s *shard, en *entry, finished func(err error)) <-chan struct{} {
+func (e *Engine) queueRead(s *shard, en *entry, sl *slot, finished func(err error)) <-chan struct{} {
 	var rs []Registration
 	return e.queueStoreCall(s, en, &storeCall{
 		hook: &e.hooks.list,
+		slot: sl,
 		run: func(ctx context.Context) (err error) {
 			<-e.restoring.readsAllowedChan
 			rs, err = e.cfg.Store.List(ctx, en.name)
@@ -339,6 +309,8 @@ func (e *Engine) queueRead(s *shard, en *entry, finished func(err error)) <-chan
 		},
 		apply: func(err error) []Key {
 			defer finished(err)
+			sl.free() // the hooks for the deferred events can be slow
+			e.storeStats.readsFail.Store(err != nil)
 			if err != nil {
 				e.scheduleReread(en)
 				e.storeStats.unavailable.Store(true)
@@ -425,7 +397,7 @@ func (e *Engine) Refresh(ctx context.Context, account string) error {
 	}
 	var failed error
 	var callbacks callbackRun
-	done := e.queueRead(s, en, func(err error) {
+	done := e.queueRead(s, en, nil, func(err error) {
 		if failed = err; err == nil {
 			callbacks = e.startCallbacks(s, en, true)
 		}
@@ -512,7 +484,7 @@ func (e *Engine) changeRegistrations(ctx context.Context, s *shard, en *entry, e
 		e.queueStoreCall(s, en, write)
 	}
 	if dis, ok := p.ev.(PushDisable); ok && dis.Node == Push2Node && !en.Loaded() {
-		e.startRead(s, en)
+		e.queueRead(s, en, nil, func(error) {}) // see removeCall
 	}
 	e.queueStoreCall(s, en, c)
 	e.unlockAndDispatch(s, en, e.now(), nil)

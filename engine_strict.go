@@ -203,8 +203,8 @@ func (s *strictChecker) recordSlow(hook *hostcall.Func, account string) {
 // held.
 func (s *strictChecker) slowHooks(hs *hooks, account string, after time.Time) string {
 	var names []string
-	for _, h := range []*hostcall.Func{&hs.liveness.Func, &hs.chats.Func, &hs.contacts.Func,
-		&hs.vetoStanza.Func, &hs.resumption, &hs.observer, &hs.quick, &hs.logger} {
+	for _, h := range []*hostcall.Func{&hs.liveness, &hs.chats, &hs.contacts,
+		&hs.vetoStanza, &hs.resumption, &hs.observer, &hs.quick, &hs.logger} {
 		if s.slow[slowHook{h, account}].After(after) {
 			names = append(names, h.Name)
 		}

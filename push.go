@@ -305,18 +305,24 @@ type Config struct {
 	// ignored. HookTimeout also limits how long Handle waits for registrations
 	// to be read. If zero, the default of 5 seconds is used.
 	//
-	// Events can wait behind each other, in package pushhost or for the Store.
-	// A hook is not called for such an event if it has timed out meanwhile, or
-	// if the event has waited for four times HookTimeout.
+	// The events of an account can wait behind each other, in package pushhost
+	// or for the Store. If Chats, Contacts or Liveness times out, it is not
+	// called for the events that were waiting. If such a hook takes a fifth of
+	// HookTimeout or more, and a phone call waits, the hook is not called for
+	// events that have waited for four times HookTimeout. The Vetoer is called
+	// for every event, unless its previous call for the account still hangs.
 	HookTimeout time.Duration
 	// StoreTimeout limits each call to the Store. If zero, the default of 30
 	// seconds is used.
 	StoreTimeout time.Duration
-	// MaxDeferred limits the number of events that wait in memory because the
-	// Store does not return the registrations of their accounts. If this limit
-	// is reached, or if 256 events of one account wait, Handle returns an error
-	// that wraps ErrStore. An event counts once more for each 4 KB of its text
-	// and XML. If zero, the default of 65,536 is used, which is about 256 MB.
+	// MaxDeferred limits the number of events that wait in memory while the
+	// Store fails. The Store fails if it returns errors, or exceeds
+	// StoreTimeout. While it answers, the Engine refuses no event.
+	//
+	// If this limit is reached, or if 256 events of one account wait, Handle
+	// returns an error that wraps ErrStore. An event counts once more for each
+	// 4 KB of its text and XML. If zero, the default of 65,536 is used, which
+	// is about 256 MB.
 	//
 	// Events that open, close, hibernate or resume a session, or change its
 	// presence, are not refused. They can take as much memory again. Beyond
@@ -343,6 +349,9 @@ type Config struct {
 	// registrations and failures of the Store at LevelWarn. Debug records cost
 	// some microseconds for each event. To decide whether to produce them, New
 	// calls Logger.Enabled once. If nil, nothing is logged.
+	//
+	// If the Store or a hook fails again and again, the first three failures
+	// are logged, and then one summary a minute.
 	Logger *slog.Logger
 	// Observer is called with everything that the Engine does. If nil, no calls
 	// are made. Use Observers to combine several.

@@ -18,9 +18,9 @@ type accountState struct {
 	mu       sync.Mutex
 	removed  bool       // set when the account is no longer in Host.accounts
 	sessions []*Session // oldest first
-	steps
+	steps    *steps     // nil if no step is pending or running
+	losses   *losses    // nil if no step has failed lately
 	messages
-	losses
 	// rooms contains the user's nicknames, by room. Steps change it, so it
 	// agrees with the event that the Engine is handling.
 	rooms map[string]nicknames
@@ -64,7 +64,7 @@ func (h *Host) loadAccount(jid string) *accountState {
 // removeIfIdle removes the account from its Host if nothing needs it. a.mu must
 // be held.
 func (a *accountState) removeIfIdle() {
-	if len(a.sessions) == 0 && !a.running && a.tickAt == 0 {
+	if len(a.sessions) == 0 && a.steps == nil && a.tickAt == 0 {
 		a.removed = true
 		a.host.accounts.CompareAndDelete(a.jid, a)
 	}
@@ -109,9 +109,7 @@ func (a *accountState) tick() {
 	if a.isDue(a.sweepAt, now) {
 		a.sweep(now)
 	}
-	if a.isDue(a.repairAt, now) {
-		a.startRepair()
-	}
+	a.checkRepair(now)
 	a.removeIfIdle()
 }
 

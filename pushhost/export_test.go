@@ -10,7 +10,9 @@ func (h *Host) Sizes() map[string]int {
 		a.mu.Lock()
 		sizes["accounts"]++
 		sizes["sessions"] += len(a.sessions)
-		sizes["steps"] += len(a.pending)
+		if a.steps != nil {
+			sizes["steps"] += len(a.steps.pending)
+		}
 		sizes["messages"] += len(a.recent)
 		sizes["rooms"] += len(a.rooms)
 		for _, s := range a.sessions {

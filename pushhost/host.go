@@ -24,7 +24,7 @@
 // The exceptions are the methods that wait for earlier events of the account:
 // [Host.Handle], [Host.Wait], [Host.Close], [Session.Move], and
 // [Session.FromClient] for a request to enable or disable push. Do not call
-// them while you hold a lock that a hook needs.
+// them while you hold a lock that a hook or the Store needs.
 package pushhost
 
 import (
@@ -42,6 +42,7 @@ import (
 	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/hostcall"
 	"github.com/xmpp-push/push/internal/probe"
+	"github.com/xmpp-push/push/internal/summary"
 )
 
 // The files of this package:
@@ -54,6 +55,7 @@ import (
 //   - rooms.go: the rooms that clients have joined, and their nicknames
 //   - state.go: sessions that continue in another process
 //   - account.go, steps.go: an account, and the way of its events
+//   - workers.go: the goroutines that raise the events
 //   - repair.go: what follows if an event fails
 //   - element.go, stanza.go: the server's XML
 //   - strict.go: the mistakes that Config.Strict finds
@@ -98,8 +100,10 @@ type Host struct {
 	accounts    sync.Map // maps bare JIDs in prepared form to *accountState
 	// seesRequests is set if the server passes its <r/> to ToClient.
 	seesRequests atomic.Bool
-	lost         atomic.Int64 // see maxAllLost
-	lastRead     [32]lastRead // by the hash of the account
+	workers      workers
+	failures     summary.Limiter // see logFailure
+	lost         atomic.Int64    // see maxAllLost
+	lastRead     [32]lastRead    // by the hash of the account
 }
 
 // New starts an Engine and returns it together with its Host. The argument
@@ -122,6 +126,8 @@ func New[E Engine](cfg push.Config, start func(push.Config) (E, error)) (*Host, 
 		hostCode:     hostcall.New("an Element or the Engine of package pushhost", cfg.Logger),
 		started:      time.Now(),
 	}
+	h.workers.brake = newBrake()
+	h.failures.Report = h.logSummary
 	if p, ok := cfg.Publisher.(interface {
 		ParseRequest(push.SessionID, []byte) (*push.Request, error)
 	}); ok {
@@ -186,8 +192,11 @@ func accountOf(jid string) string { return addr.Spelled(addr.Bare(jid)) }
 // The attribute from must be authenticated, because a push service can remove
 // its registrations with a message (XEP-0357 §8).
 //
-// Message does not keep the element. It waits only if more than 1,024 events of
-// the account are pending, and then for at most 100 milliseconds.
+// Message does not keep the element. It waits only in a burst: if more than
+// 1,024 events of the account are pending, or events of more than 1,024
+// accounts. It then waits until one of them is done, but at most 100
+// milliseconds. If none was done in that time, the Store or a hook may need a
+// lock of the caller. So further calls do not wait until one is done.
 func (h *Host) Message(account, archiveID string, message Element) {
 	if h.isOff() {
 		return
@@ -296,7 +305,10 @@ func (h *Host) Offline(account string, message Element) {
 func (h *Host) lockFor(account, method string) *accountState {
 	a := h.lock(account)
 	if a == nil {
-		h.log.Warn("pushhost: the Host is closed, so an event is lost", "account", account)
+		const message = "pushhost: the Host is closed, so an event is lost"
+		if h.failures.Admit(message, push.ErrClosed) {
+			h.log.Warn(message, "account", account)
+		}
 		h.strict.afterClose(account, method)
 	}
 	return a
@@ -363,10 +375,7 @@ func (h *Host) Wait(ctx context.Context, account string) error {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.failedAt < began-time.Second {
-		return nil
-	}
-	return a.failure
+	return a.failureSince(began - time.Second)
 }
 
 // Close ends the remaining sessions, raises the pending events, and closes the
@@ -375,11 +384,16 @@ func (h *Host) Wait(ctx context.Context, account string) error {
 // session does not end if its State was called, because it can continue after a
 // restart.
 //
-// Close returns the error of the Engine. With Config.Strict, the error also
-// contains the mistakes of the server, and then wraps [push.ErrMisuse].
+// Close returns the error of the Engine. It also returns an error if the Engine
+// has refused messages during an outage, and still refuses them. With
+// Config.Strict, the error also contains the mistakes of the server, and then
+// wraps [push.ErrMisuse].
 func (h *Host) Close(ctx context.Context) error {
 	if h.isOff() {
 		return nil
+	}
+	if ctx == nil {
+		ctx = context.Background()
 	}
 	if !h.closed.Swap(true) {
 		h.strict.closing()
@@ -390,6 +404,7 @@ func (h *Host) Close(ctx context.Context) error {
 	}
 	for _, a := range all {
 		a.shutDown()
+		a.finishRepair(ctx)
 	}
 	var errs []error
 	for _, a := range all {
@@ -398,7 +413,10 @@ func (h *Host) Close(ctx context.Context) error {
 			break
 		}
 	}
-	errs = append(errs, h.engine.Close(ctx))
+	errs = append(errs, h.lostError(), h.engine.Close(ctx))
+	for _, s := range h.failures.Flush() {
+		h.logSummary(s)
+	}
 	if h.strict != nil && h.strict.returnsErrors {
 		for _, m := range h.Misuses() {
 			errs = append(errs, misuseError(m))

@@ -229,7 +229,7 @@ func (a *accountState) called(st *push.Stanza, now time.Duration) (m *message, i
 	if m.id == "" {
 		m.id = st.ID
 	}
-	isNew = !m.reported || a.failure != nil && a.failedAt >= m.at // see Host.Wait
+	isNew = !m.reported || a.failureSince(m.at) != nil // see Host.Wait
 	m.reported = true
 	return m, isNew
 }

@@ -3,6 +3,7 @@ package pushhost
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -11,23 +12,36 @@ import (
 )
 
 // This file repairs what failed events have left wrong. An event fails if a
-// cluster does not answer, or if too many events wait for the Store.
+// cluster does not answer, or if too many events wait for a Store that fails.
 //
 // The failed events are not kept, because an outage can last for long. Instead,
 // the Engine is told again what the sessions are like now. And the latest lost
 // message of each chat is raised as an offline message, which notifies the
 // devices that it has not notified yet.
 
-// losses is the part of accountState that this file uses.
+// losses describes the failed events of an account. It exists from the first
+// failure until everything is repaired. account.mu guards the fields.
 type losses struct {
+	// failure is the error of the last failed step, and failedAt is its time.
+	failure  error
+	failedAt time.Duration
 	// stale is set if the Engine may be wrong about the sessions.
 	stale bool
 	// unclosed contains the sessions whose SessionClose has failed.
 	unclosed []*Session
-	// lost contains important stanzas of failed events, oldest first.
-	lost []push.Stanza
-	// repairAt is the time of the next try, or zero.
+	// messages contains important stanzas of failed events, oldest first.
+	messages []*lostMessage
+	// repairAt is the time of the next try.
 	repairAt time.Duration
+}
+
+// lostMessage is the stanza of a failed event.
+type lostMessage struct {
+	push.Stanza
+	chat string
+	// personal is set unless it is a room's message that does not seem to
+	// mention the user. Only the Engine knows that for certain.
+	personal bool
 }
 
 const (
@@ -35,25 +49,46 @@ const (
 	repairEvery = 5 * time.Second
 	// repairFor limits the tries, counted from the last failure.
 	repairFor = 24 * time.Hour
-	// maxLost limits losses.lost, and maxAllLost its sum for all accounts.
-	maxLost, maxAllLost = 64, 1 << 16
+	// maxLost limits losses.messages.
+	maxLost = 64
+	// maxAllLost limits the sum of losses.messages for all accounts.
+	maxAllLost = 1 << 16
 )
+
+// isStale reports whether the Engine may be wrong about the sessions. l can be
+// nil.
+func (l *losses) isStale() bool { return l != nil && l.stale }
+
+// failureSince returns the error of the last failed step, or nil if no step has
+// failed at the given time or later. a.mu must be held.
+func (a *accountState) failureSince(at time.Duration) error {
+	if a.losses == nil || a.losses.failedAt < at {
+		return nil
+	}
+	return a.losses.failure
+}
 
 // lose records that a step has failed. a.mu must be held.
 func (a *accountState) lose(s *step, err error) {
-	a.failure, a.failedAt = err, a.host.now()
-	a.planRepair() // it also keeps the account for Host.Wait
+	if a.losses == nil {
+		a.losses = new(losses)
+		a.planRepair() // it also keeps the account for Host.Wait
+	}
+	l := a.losses
+	l.failure = err
+	l.failedAt = a.host.now()
 	if errors.Is(err, push.ErrClosed) || errors.Is(err, push.ErrEvent) {
 		return
 	}
 	// An Engine of package push refuses no event that changes a session.
 	refused := errors.Is(err, push.ErrStore)
-	if !(refused && a.host.local != nil) && (s.event == nil || s.event.Subject().ID != "") {
-		a.stale = true
+	mayChangeSession := s.event == nil || s.event.Subject().ID != ""
+	if mayChangeSession && (!refused || a.host.local == nil) {
+		l.stale = true
 	}
 	// The Engine can only know the oldest of these sessions.
-	if s.closes != nil && len(a.unclosed) < 2*maxSessions {
-		a.unclosed = append(a.unclosed, s.closes)
+	if s.closes != nil && len(l.unclosed) < 2*maxSessions {
+		l.unclosed = append(l.unclosed, s.closes)
 	}
 	if refused || err == errDropped || errors.Is(err, context.DeadlineExceeded) {
 		for _, st := range stanzasOf(s.event) {
@@ -82,57 +117,146 @@ func stanzasOf(ev push.Event) []push.Stanza {
 	}
 }
 
-// keepLost adds st to a.lost if it can alert the user. It replaces an earlier
-// stanza of the same chat. a.mu must be held.
+// keepLost keeps the stanza of a failed event if it can alert the user. It
+// replaces an earlier message of the same chat, unless only that one is
+// personal. a.mu must be held.
 func (a *accountState) keepLost(st push.Stanza) {
 	if st.Class == push.ClassPlain || st.History || st.Held || isOwn(a.jid, &st) {
 		return
 	}
-	st.Class, st.XML = push.ClassImportant, "" // a call is missed by now
-	chat := st.Chat(a.jid)
-	switch i := slices.IndexFunc(a.lost, func(o push.Stanza) bool { return o.Chat(a.jid) == chat }); {
-	case i >= 0:
-		a.lost = slices.Delete(a.lost, i, i+1)
-	case len(a.lost) < maxLost && a.host.lost.Load() < maxAllLost:
-		a.host.lost.Add(1)
-	default:
+	m := &lostMessage{Stanza: st, chat: st.Chat(a.jid)}
+	m.personal = isPersonal(&st, a.nicksIn(m.chat).nicks)
+	m.Class = push.ClassImportant // a call is missed by now
+	m.XML = ""
+	m.ID = strings.Clone(m.ID)
+
+	l := a.losses
+	i := slices.IndexFunc(l.messages, func(o *lostMessage) bool { return o.chat == m.chat })
+	if i >= 0 && l.messages[i].personal && !m.personal {
 		return
 	}
-	st.ID = strings.Clone(st.ID)
-	a.lost = append(a.lost, st)
+	if i < 0 && (len(l.messages) == maxLost || a.host.lost.Load() >= maxAllLost) {
+		a.giveUp(errTooManyLost)
+		i = slices.IndexFunc(l.messages, func(o *lostMessage) bool { return !o.personal })
+		if i < 0 {
+			return
+		}
+	}
+	if i >= 0 {
+		a.forgetLost(l.messages[i])
+	}
+	l.messages = append(l.messages, m)
+	a.host.lost.Add(1)
+}
+
+// isPersonal returns the value of lostMessage.personal. The argument nicks
+// contains the user's nicknames in the chat.
+func isPersonal(st *push.Stanza, nicks []string) bool {
+	if st.Type != push.MessageGroupchat {
+		return true
+	}
+	if d := st.Details; d != nil && (len(d.Mentions) > 0 || d.Reply.To != "") {
+		return true
+	}
+	body := strings.ToLower(st.Body)
+	return slices.ContainsFunc(nicks, func(nick string) bool {
+		return strings.Contains(body, strings.ToLower(nick))
+	})
+}
+
+// forgetLost removes m from the lost messages, if it is there. a.mu must be
+// held.
+func (a *accountState) forgetLost(m *lostMessage) {
+	l := a.losses
+	if i := slices.Index(l.messages, m); i >= 0 {
+		l.messages = slices.Delete(l.messages, i, i+1)
+		a.host.lost.Add(-1)
+	}
+}
+
+// These are the causes for giveUp.
+var (
+	errTooManyLost = errors.New("pushhost: too many messages wait for the Engine to work again")
+	errLostTooLong = errors.New("pushhost: the Engine has not worked for a day")
+)
+
+// giveUp logs that a lost message is not kept. It does not wait for the Logger,
+// because a.mu is held.
+func (a *accountState) giveUp(cause error) {
+	const message = "pushhost: a message will notify nobody"
+	if h := a.host; h.failures.Admit(message, cause) {
+		go h.log.Error(message, "account", a.jid, "err", cause)
+	}
 }
 
 // planRepair plans the next try. a.mu must be held.
 func (a *accountState) planRepair() {
-	if a.repairAt == 0 {
-		a.repairAt = a.host.now() + repairEvery
-		a.tickBy(a.repairAt)
-	}
+	a.losses.repairAt = a.host.now() + repairEvery
+	a.tickBy(a.losses.repairAt)
 }
 
-// startRepair adds a step that makes the next try. a.mu must be held.
-func (a *accountState) startRepair() {
-	a.repairAt = 0
+// checkRepair adds a step that makes the next try, if its time has come. a.mu
+// must be held.
+func (a *accountState) checkRepair(now time.Duration) {
+	l := a.losses
+	if l == nil || !a.isDue(l.repairAt, now) {
+		return
+	}
 	switch {
-	case a.host.now()-a.failedAt > repairFor:
-		a.host.lost.Add(-int64(len(a.lost)))
-		a.losses = losses{}
-	case a.running: // the last try may still fail
+	case a.steps != nil: // the last try may still fail
 		a.planRepair()
-	case a.stale || len(a.lost) > 0:
+	case now-l.failedAt > repairFor:
+		for range l.messages {
+			a.giveUp(errLostTooLong)
+		}
+		a.host.lost.Add(-int64(len(l.messages)))
+		a.losses = nil
+	case l.stale || len(l.messages) > 0:
 		a.planRepair()
 		a.post(step{build: func() push.Event {
-			if now := a.host.now(); a.repairSessions(now, nil) {
-				a.raiseLost(now)
+			if began := a.host.now(); a.repairSessions(began, nil) {
+				a.raiseLost(began)
 			}
 			return nil
 		}})
+	case now-l.failedAt < 2*recentFor: // the server may report the message again
+		a.planRepair()
+	default:
+		a.losses = nil
 	}
 }
 
-// repairSessions tells the Engine the state of all sessions if a.stale is set,
-// and reports whether the Engine knows it now. It is called by steps. The
-// arguments are the fields of the running step.
+// finishRepair adds a step that makes a last try when the Host is closed. The
+// step does nothing if ctx has ended by then.
+func (a *accountState) finishRepair(ctx context.Context) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	// While there are steps, one of them can still be dropped or fail.
+	if a.losses == nil && a.steps == nil {
+		return
+	}
+	a.post(step{build: func() push.Event {
+		if ctx.Err() == nil {
+			a.raiseLost(a.host.now())
+		}
+		return nil
+	}})
+}
+
+// lostError returns an error for Host.Close if there are lost messages.
+func (h *Host) lostError() error {
+	n := h.lost.Load()
+	if n == 0 {
+		return nil
+	}
+	return fmt.Errorf("pushhost: closed with %d messages that the Engine has not accepted; "+
+		"they notify nobody", n)
+}
+
+// repairSessions tells the Engine the state of all sessions if it may be wrong
+// about them, and reports whether the Engine knows it now. It is called by
+// steps, while a.losses is not nil. The arguments are the fields of the running
+// step.
 //
 // Pending steps then repeat some changes, but they end in the same state.
 func (a *accountState) repairSessions(posted time.Duration, closes *Session) bool {
@@ -141,51 +265,75 @@ func (a *accountState) repairSessions(posted time.Duration, closes *Session) boo
 		return false // a cluster ends the sessions of a node that leaves
 	}
 	a.mu.Lock()
-	if !a.stale {
+	l := a.losses
+	if !l.stale {
 		a.mu.Unlock()
 		return true
 	}
-	var events []push.Event
-	for _, s := range a.unclosed {
-		events = append(events, push.SessionClose{Session: s.id})
-	}
-	// The last events of sessions that have ended can still be pending.
-	sessions := []*Session{closes}
-	for i := range a.pending {
-		sessions = append(sessions, a.pending[i].closes)
-	}
-	for _, s := range append(sessions, a.sessions...) {
-		if s != nil {
-			events = append(events, s.restoredEvent(),
-				push.SessionPresence{Session: s.id, Away: s.away, DoNotDisturb: s.dnd})
-		}
-	}
-	closed := len(a.unclosed)
-	a.stale = false
+	l.stale = false
+	unclosed := slices.Clone(l.unclosed)
+	// The last events of sessions that have ended can still be pending. There
+	// can be thousands, and each step makes a try, so they are not copied.
+	ending := a.steps.closing
+	open := slices.Clone(a.sessions)
 	a.mu.Unlock()
 
-	failed := slices.ContainsFunc(events, func(ev push.Event) bool { return isFailure(h.handle(ev, posted)) })
+	ok := a.closeAgain(unclosed, posted) &&
+		(closes == nil || a.openAgain([]*Session{closes}, posted)) &&
+		a.openAgain(ending, posted) &&
+		a.openAgain(open, posted)
+
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.stale = a.stale || failed; !failed {
-		a.unclosed = slices.Delete(a.unclosed, 0, min(closed, len(a.unclosed)))
+	if !ok {
+		l.stale = true
+		return false
 	}
-	return !failed
+	l.unclosed = slices.Delete(l.unclosed, 0, len(unclosed))
+	return true
 }
 
-// raiseLost raises the stanzas in a.lost. It is called by steps.
-func (a *accountState) raiseLost(posted time.Duration) {
-	a.mu.Lock()
-	lost := a.lost
-	a.lost = nil
-	a.host.lost.Add(-int64(len(lost)))
-	a.mu.Unlock()
-	for len(lost) > 0 && !isFailure(a.host.handle(push.Offline{Account: a.jid, Stanza: lost[0]}, posted)) {
-		lost = lost[1:]
+// closeAgain raises SessionClose for each session. It returns false at the
+// first failure.
+func (a *accountState) closeAgain(sessions []*Session, posted time.Duration) bool {
+	for _, s := range sessions {
+		if a.handle(push.SessionClose{Session: s.id}, posted) != nil {
+			return false
+		}
 	}
+	return true
+}
+
+// openAgain raises the events that describe each session as it is now. It
+// returns false at the first failure.
+func (a *accountState) openAgain(sessions []*Session, posted time.Duration) bool {
+	for _, s := range sessions {
+		a.mu.Lock()
+		restored := s.restoredEvent()
+		presence := push.SessionPresence{Session: s.id, Away: s.away, DoNotDisturb: s.dnd}
+		a.mu.Unlock()
+		if a.handle(restored, posted) != nil || a.handle(presence, posted) != nil {
+			return false
+		}
+	}
+	return true
+}
+
+// raiseLost raises the lost messages, until one of them fails. It is called by
+// steps.
+func (a *accountState) raiseLost(posted time.Duration) {
+	var lost []*lostMessage
 	a.mu.Lock()
-	defer a.mu.Unlock()
-	for _, st := range lost {
-		a.keepLost(st)
+	if a.losses != nil {
+		lost = slices.Clone(a.losses.messages)
+	}
+	a.mu.Unlock()
+	for _, m := range lost {
+		if a.handle(push.Offline{Account: a.jid, Stanza: m.Stanza}, posted) != nil {
+			return
+		}
+		a.mu.Lock()
+		a.forgetLost(m)
+		a.mu.Unlock()
 	}
 }

@@ -3,28 +3,35 @@ package pushhost
 import (
 	"context"
 	"errors"
+	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/backlog"
+	"github.com/xmpp-push/push/internal/summary"
 )
 
 // This file passes an account's events to the Engine.
 //
 // The server's calls change the account and add steps. One goroutine runs the
-// steps in order. It holds no lock while it calls the Engine or a method of an
-// Element.
+// steps in order; see workers.go. It holds no lock while it calls the Engine or
+// a method of an Element.
 
-// steps is the part of accountState that this file uses.
+// steps contains the steps of an account. It exists from the first step until
+// all steps have run. account.mu guards the fields, except for ctx.
 type steps struct {
-	pending []step // oldest first
-	running bool   // set while a goroutine runs the steps
-	// progress is closed when the next step begins. It is nil if no caller
-	// waits for that.
-	progress chan struct{}
-	// failure is the last error of the Engine, and failedAt is its time.
-	failure  error
-	failedAt time.Duration
+	pending []step  // oldest first
+	first   [1]step // the memory of pending, until there is a second step
+	// closing contains the sessions of the pending events SessionClose, oldest
+	// first. Its elements never change.
+	closing []*Session
+	// phoneCalls is the number of pending steps that raise a phone call.
+	phoneCalls int
+	// brake is nil until there are maxPending steps.
+	brake *brake
+	// ctx is the context for a local Engine. It belongs to the worker.
+	ctx backlog.Context
 }
 
 // A step raises an event. All its fields can be zero.
@@ -40,36 +47,73 @@ type step struct {
 	posted time.Duration
 }
 
+// isPhoneCall reports whether the step is known to raise an urgent stanza.
+func (s *step) isPhoneCall() bool {
+	return slices.ContainsFunc(stanzasOf(s.event), func(st push.Stanza) bool {
+		return st.Class == push.ClassUrgent
+	})
+}
+
 const (
 	// eventTimeout is the time after which the context of an event ends,
 	// counted from the server's call. It limits the pending events while a
 	// cluster does not answer.
 	eventTimeout = 30 * time.Second
-	// maxPending is the number of steps at which Message and Offline begin to
-	// wait.
+	// maxPending is the number of an account's steps at which Message and
+	// Offline begin to wait.
 	maxPending = 1024
-	// maxThrottle limits that wait. The next step may need a lock of the
-	// caller.
-	maxThrottle = 100 * time.Millisecond
-	// maxSteps limits the pending steps. Beyond it, the oldest are dropped.
+	// maxSteps limits the pending steps. Beyond it, the oldest are dropped, and
+	// repair.go makes up for them.
 	maxSteps = 2 * maxQueue
 )
 
 // errDropped is the error of a step that was dropped.
-var errDropped = errors.New("pushhost: too many events of the account are pending, so one was dropped")
+var errDropped = errors.New("pushhost: too many events of the account are pending, " +
+	"so one was dropped")
 
 // post adds a step. a.mu must be held.
 func (a *accountState) post(s step) {
-	if len(a.pending) >= maxSteps {
-		oldest := a.take()
+	if a.steps == nil {
+		a.steps = &steps{ctx: backlog.Context{Context: context.Background()}}
+		a.steps.pending = a.steps.first[:0]
+		a.host.workers.add(a)
+	}
+	if len(a.steps.pending) >= maxSteps {
+		oldest := a.steps.take()
 		a.lose(&oldest, errDropped)
 	}
 	s.posted = a.host.now()
-	a.pending = append(a.pending, s)
-	if !a.running {
-		a.running = true
-		go a.run()
+	a.steps.add(s)
+}
+
+func (q *steps) add(s step) {
+	q.pending = append(q.pending, s)
+	if s.closes != nil {
+		q.closing = append(q.closing, s.closes)
 	}
+	if s.isPhoneCall() {
+		q.phoneCalls++
+	}
+}
+
+// take removes the oldest step, and begins it.
+func (q *steps) take() step {
+	s := q.pending[0]
+	q.pending[0] = step{}
+	q.pending = q.pending[1:]
+	if len(q.pending) == 0 {
+		q.pending = q.first[:0]
+	}
+	if s.closes != nil {
+		q.closing = q.closing[1:]
+	}
+	if s.isPhoneCall() {
+		q.phoneCalls--
+	}
+	if s.begin != nil {
+		s.begin()
+	}
+	return s
 }
 
 // raise adds a step that raises ev. a.mu must be held.
@@ -85,29 +129,41 @@ func (a *accountState) raiseAndUnlock(ev push.Event) {
 	a.mu.Unlock()
 }
 
-// isFailure reports whether an event has failed. Host.Misuses has the mistakes.
-func isFailure(err error) bool { return err != nil && !errors.Is(err, push.ErrMisuse) }
-
-// raiseAndThrottle is like raiseAndUnlock. If there are too many steps, it then
-// waits until the next one begins.
+// raiseAndThrottle is like raiseAndUnlock. It then waits briefly if the account
+// has too many steps, or if too many accounts have steps.
 func (a *accountState) raiseAndThrottle(ev push.Event) {
-	if len(a.pending) < maxPending || ev == nil {
-		a.raiseAndUnlock(ev)
-		return
+	var b *brake
+	if ev != nil {
+		b = a.brake()
 	}
-	if a.progress == nil {
-		a.progress = make(chan struct{})
-	}
-	progress := a.progress
 	a.raiseAndUnlock(ev)
-	select {
-	case <-progress:
-	case <-time.After(maxThrottle):
+	if b != nil {
+		b.wait()
 	}
 }
 
-// wait waits until the steps that were posted so far have run. a can be
-// nil.
+// brake returns the brake for which a new step has to wait, or nil. a.mu must
+// be held.
+func (a *accountState) brake() *brake {
+	h, q := a.host, a.steps
+	if q == nil || len(q.pending) < maxPending {
+		if h.workers.isCrowded.Load() {
+			return h.workers.brake
+		}
+		return nil
+	}
+	if q.brake == nil {
+		q.brake = newBrake()
+	}
+	if h.local == nil {
+		// The events for a cluster expire while they are pending. So each call
+		// waits, even if earlier ones have waited in vain.
+		q.brake.stalled.Store(false)
+	}
+	return q.brake
+}
+
+// wait waits until the steps that were posted so far have run. a can be nil.
 func (a *accountState) wait(ctx context.Context) error {
 	if a == nil {
 		return nil
@@ -116,7 +172,7 @@ func (a *accountState) wait(ctx context.Context) error {
 		ctx = context.Background()
 	}
 	a.mu.Lock()
-	if !a.running {
+	if a.steps == nil {
 		a.mu.Unlock()
 		return nil
 	}
@@ -131,43 +187,35 @@ func (a *accountState) wait(ctx context.Context) error {
 	}
 }
 
-// run runs the steps until there are none.
-func (a *accountState) run() {
-	growStack(0)
-	finished := false
-	defer func() {
-		if !finished { // the server's code has called runtime.Goexit
-			go a.run()
-		}
-	}()
+// runSteps runs the steps until there are none.
+func (a *accountState) runSteps() {
 	for more := true; more; {
-		_ = a.host.hostCode.Guard(func() error { more = a.runNext(); return nil })
+		_ = a.host.hostCode.Guard(func() error {
+			more = a.runNext()
+			return nil
+		})
 	}
-	finished = true
-}
-
-// growStack makes the stack of a new goroutine as large as the Engine needs it.
-// Otherwise the runtime would copy the stack several times while it is deep,
-// which costs more than the decision.
-//
-//go:noinline
-func growStack(i int) byte {
-	var frame [10 << 10]byte
-	return frame[i]
 }
 
 // runNext runs the oldest step. If there is none, it returns false, and the
 // caller must stop running steps.
 func (a *accountState) runNext() bool {
 	a.mu.Lock()
-	if len(a.pending) == 0 {
-		a.pending, a.running = nil, false
+	q := a.steps
+	if len(q.pending) == 0 {
+		a.steps = nil
 		a.removeIfIdle()
 		a.mu.Unlock()
 		return false
 	}
-	s, stale := a.take(), a.stale
+	q.ctx.CallWaits = q.phoneCalls > 0
+	s := q.take()
+	if q.brake != nil {
+		q.brake.release()
+	}
+	stale := a.losses.isStale()
 	a.mu.Unlock()
+
 	if s.build != nil {
 		s.event = s.build()
 	}
@@ -177,39 +225,46 @@ func (a *accountState) runNext() bool {
 	if stale { // the event must meet the sessions as they are
 		a.repairSessions(s.posted, s.closes)
 	}
-	if err := a.host.handle(s.event, s.posted); isFailure(err) {
+	if err := a.handle(s.event, s.posted); err != nil {
 		a.mu.Lock()
 		a.lose(&s, err)
 		a.mu.Unlock()
-		a.host.log.Error("pushhost: the Engine returned an error",
-			"event", s.event.Name(), "account", a.jid, "err", err)
+		a.host.logFailure("pushhost: the Engine returned an error", err,
+			"event", s.event.Name(), "account", a.jid)
 	}
 	return true
 }
 
-// take removes the oldest step, and begins it. a.mu must be held.
-func (a *accountState) take() (s step) {
-	s, a.pending[0] = a.pending[0], step{}
-	a.pending = a.pending[1:]
-	if a.progress != nil && len(a.pending) < maxPending {
-		close(a.progress)
-		a.progress = nil
+// handle passes an event to the Engine. It is called by steps. The argument
+// posted is the time of the server's call. A mistake of the server is no error
+// here, because the event was handled, and Host.Misuses has the mistake.
+func (a *accountState) handle(ev push.Event, posted time.Duration) (err error) {
+	h := a.host
+	if h.local != nil { // it limits its waits by itself
+		ctx := &a.steps.ctx // only this goroutine can change a.steps now
+		ctx.Since = h.started.Add(posted)
+		err = h.local.HandleTo(ctx, ev, nil)
+	} else {
+		deadline := h.started.Add(posted + eventTimeout)
+		ctx, cancel := context.WithDeadline(context.Background(), deadline)
+		defer cancel()
+		_, err = h.engine.Handle(ctx, ev)
 	}
-	if s.begin != nil {
-		s.begin()
+	if errors.Is(err, push.ErrMisuse) {
+		return nil
 	}
-	return s
+	return err
 }
 
-// handle passes an event to the Engine. The argument posted is the time of the
-// server's call.
-func (h *Host) handle(ev push.Event, posted time.Duration) error {
-	if h.local != nil { // it limits its waits by itself
-		ctx := &backlog.Context{Context: context.Background(), Since: h.started.Add(posted)}
-		return h.local.HandleTo(ctx, ev, nil)
+// logFailure logs an error with the given attributes. If there are many with
+// the same message, most of them only appear in a summary.
+func (h *Host) logFailure(message string, err error, attrs ...any) {
+	if h.failures.Admit(message, err) {
+		h.log.Error(message, append(attrs, "err", err)...)
 	}
-	ctx, cancel := context.WithDeadline(context.Background(), h.started.Add(posted+eventTimeout))
-	defer cancel()
-	_, err := h.engine.Handle(ctx, ev)
-	return err
+}
+
+// logSummary logs the number of failures that were not logged one by one.
+func (h *Host) logSummary(s summary.Summary) {
+	h.log.LogAttrs(context.Background(), slog.LevelError, s.Text(), s.Attrs()...)
 }

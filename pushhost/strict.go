@@ -308,7 +308,7 @@ func (c *checker) message(account, archiveID string, st *push.Stanza) {
 	hasSession, failed := false, false
 	if a := c.host.loadAccount(account); a != nil {
 		a.mu.Lock()
-		hasSession, failed = len(a.sessions) > 0, a.failure != nil
+		hasSession, failed = len(a.sessions) > 0, a.losses != nil
 		a.mu.Unlock()
 	}
 	c.mu.Lock()

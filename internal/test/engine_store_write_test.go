@@ -189,6 +189,9 @@ func TestConcurrentStoreCallsLimit(t *testing.T) {
 			_, err := e.Handle(ended, Offline{Account: fmt.Sprintf("user%d@example.com", i), Stanza: message("m1")})
 			require.NoError(t, err)
 		}
+		synctest.Wait()
+		assert.Equal(t, 256, e.Store().Calling)
+		pass(9 * time.Minute) // further reads begin when the earlier ones time out
 		assert.Equal(t, 4096, e.Store().Calling)
 		d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
 		assert.Equal(t, ReasonDeferred, d.Reason)

@@ -1,0 +1,110 @@
+package push
+
+import (
+	"time"
+
+	"github.com/xmpp-push/push/internal/backlog"
+)
+
+// This file processes the accounts whose time has come.
+
+// tick is called when the timer of a shard fires. It processes the accounts in
+// s.queue whose time has come.
+func (e *Engine) tick(s *shard) {
+	e.ops.add()
+	defer e.ops.done()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.timerAt = time.Time{}
+	now := e.now()
+	for !e.closed.Load() {
+		en, ok := s.queue.Pop(now)
+		if !ok {
+			s.armTimer(e, now)
+			return
+		}
+		if en.storeQueue != nil {
+			e.startDueStoreCalls(s, en, now)
+		}
+		if at := en.stored.updateAt; at != 0 && !now.Before(at.time()) {
+			e.updateSnapshot(s, en)
+		}
+		if en.callbacks.hasOnlySkipped() {
+			en.callbacks.requeueSkipped()
+		}
+		en.Prune(now)
+		var keys []Key
+		for ev, _ := en.Overdue(now); ev != nil; ev, _ = en.Overdue(now) {
+			if _, isClose := ev.(SessionClose); !isClose {
+				e.startRaisingOverdue(s, en)
+				break
+			}
+			keys, _ = e.decide(s, en, ev, new(Facts), new(Decision), false, keys)
+		}
+		var eff Effects
+		keys = en.Due(now, keys, &eff)
+		e.reportEffects(en, now, &eff, true)
+		e.unlockAndDispatch(s, en, now, keys)
+		s.mu.Lock()
+	}
+}
+
+// An overdue event is an event that the host should have raised, but did not.
+// The Engine raises it in place of the host. See Account.Overdue.
+
+// overdueAt returns the time of the account's next overdue event, or zero. If
+// the goroutine of startRaisingOverdue is running, overdueAt ignores the events
+// that this goroutine raises.
+func (en *entry) overdueAt(now time.Time) time.Time {
+	if en.raisingOverdue {
+		_, at := en.Over(now)
+		return at
+	}
+	_, at := en.Overdue(now)
+	return at
+}
+
+// startRaisingOverdue starts a goroutine that raises the overdue events of an
+// account. The method tick does not raise them itself, because the hooks for
+// them can be slow. s.mu must be held.
+func (e *Engine) startRaisingOverdue(s *shard, en *entry) {
+	if en.raisingOverdue {
+		return
+	}
+	en.raisingOverdue = true
+	en.inHooks++
+	e.ops.add()
+	go func() {
+		defer e.ops.done()
+		s.mu.Lock()
+		for e.raiseOverdue(s, en) {
+			s.mu.Lock()
+		}
+		en.raisingOverdue = false
+		en.inHooks--
+		s.reschedule(e, en, e.now())
+		s.mu.Unlock()
+	}()
+}
+
+// raiseOverdue raises one overdue event and returns true. It must be called
+// with s.mu held, and releases s.mu. If there is no overdue event, or if the
+// Engine was closed, raiseOverdue returns false and does not release s.mu.
+func (e *Engine) raiseOverdue(s *shard, en *entry) bool {
+	var f Facts
+	ev, _ := en.Overdue(e.now())
+	if ev == nil || !e.callDecisionHooks(s, en, ev, &f, new(backlog.Backlog)) {
+		return false
+	}
+	if next, _ := en.Overdue(e.now()); next != ev { // the host has raised ev in the meantime
+		s.mu.Unlock()
+		return true
+	}
+	var d Decision
+	keys, now := e.decide(s, en, ev, &f, &d, false, nil)
+	if _, isClose := ev.(SessionClose); !isClose && d.Notifies() {
+		e.reportMissingEvent(ev)
+	}
+	e.unlockAndDispatch(s, en, now, keys)
+	return true
+}
