@@ -8,34 +8,73 @@ import "github.com/xmpp-push/push/internal/enum"
 type Content uint8
 
 const (
-	ContentNone         Content = iota // anything else, such as a chat state or an unknown stanza
-	ContentText                        // a message with text
-	ContentEncrypted                   // an encrypted message (XEP-0384, XEP-0373, XEP-0027)
-	ContentCall                        // an incoming call (XEP-0353 propose, XEP-0482 invite)
-	ContentInvitation                  // an invitation to a room (XEP-0249, XEP-0045 §7.8)
-	ContentFile                        // a shared file or link without text (XEP-0447, XEP-0385, XEP-0066)
-	ContentSubscription                // somebody wants to see the user's presence (RFC 6121 §3.1)
-	ContentCallEnd                     // a call has ended, or somebody has answered it (XEP-0353, XEP-0482)
-	ContentCorrection                  // a correction of an earlier message (XEP-0308)
-	ContentRetraction                  // a retraction of an earlier message (XEP-0424)
-	ContentModeration                  // a room retracts the message of an occupant (XEP-0425)
-	ContentReaction                    // reactions to a message (XEP-0444)
-	ContentKeyTransport                // an OMEMO key, or an encrypted chat state, receipt or marker
-	ContentSubject                     // a room's subject
-	ContentDisplayed                   // a marker: the user has seen a message (XEP-0333, XEP-0490)
-	ContentReceipt                     // a delivery receipt (XEP-0184)
-	ContentSent                        // a message that the user sent on another device (XEP-0280)
-	ContentHeadline                    // a message of type headline (RFC 6121 §5.2.2)
-	ContentError                       // an error, such as an undelivered message (RFC 6120 §8.3)
-	ContentEvent                       // an event of a pubsub node (XEP-0060), such as a PEP event (XEP-0163)
-
-	ContentReactionRemoval // the removal of all reactions of the sender to a message (XEP-0444 §3.2)
-	ContentAttention       // a request for attention without a text (XEP-0224)
-	ContentConfirmation    // a request to confirm a login (XEP-0070)
-	ContentRelayed         // a notification for another app on the user's phone (UnifiedPush)
-	ContentPush            // a publish to a push service, which was addressed to the user
-	ContentRoutine         // an IQ for whose answer nobody waits: a result, an error, a ping, a roster push
-	ContentStanding        // the user was removed from a room, a room was destroyed, or a contact has accepted a request
+	// ContentNone is anything without another Content, such as a chat state or
+	// an unknown stanza.
+	ContentNone Content = iota
+	// ContentText is a message with text.
+	ContentText
+	// ContentEncrypted is an encrypted message (XEP-0384, XEP-0373, XEP-0027).
+	ContentEncrypted
+	// ContentCall is an incoming call (XEP-0353 propose, XEP-0482 invite).
+	ContentCall
+	// ContentInvitation is an invitation to a room (XEP-0249, XEP-0045 §7.8).
+	ContentInvitation
+	// ContentFile is a shared file or link without text (XEP-0447, XEP-0385,
+	// XEP-0066).
+	ContentFile
+	// ContentSubscription is a request to see the user's presence (RFC 6121
+	// §3.1).
+	ContentSubscription
+	// ContentCallEnd says that a call has ended, or that somebody has answered
+	// it (XEP-0353, XEP-0482).
+	ContentCallEnd
+	// ContentCorrection is a correction of an earlier message (XEP-0308).
+	ContentCorrection
+	// ContentRetraction is a retraction of an earlier message (XEP-0424).
+	ContentRetraction
+	// ContentModeration is a room's retraction of an occupant's message
+	// (XEP-0425).
+	ContentModeration
+	// ContentReaction is a reaction to a message (XEP-0444).
+	ContentReaction
+	// ContentKeyTransport is an OMEMO key, or an encrypted chat state, receipt
+	// or marker.
+	ContentKeyTransport
+	// ContentSubject is a room's subject.
+	ContentSubject
+	// ContentDisplayed is a marker, which says that a message was seen
+	// (XEP-0333, XEP-0490).
+	ContentDisplayed
+	// ContentReceipt is a delivery receipt (XEP-0184).
+	ContentReceipt
+	// ContentSent is a message that the user sent on another device (XEP-0280).
+	ContentSent
+	// ContentHeadline is a message of type headline (RFC 6121 §5.2.2).
+	ContentHeadline
+	// ContentError is an error, such as an undelivered message (RFC 6120 §8.3).
+	ContentError
+	// ContentEvent is an event of a pubsub node (XEP-0060), such as a PEP event
+	// (XEP-0163).
+	ContentEvent
+	// ContentReactionRemoval is the removal of all reactions of the sender to a
+	// message (XEP-0444 §3.2).
+	ContentReactionRemoval
+	// ContentAttention is a request for attention without a text (XEP-0224).
+	ContentAttention
+	// ContentConfirmation is a request to confirm a login (XEP-0070).
+	ContentConfirmation
+	// ContentRelayed is a notification for another app on the user's phone
+	// (UnifiedPush).
+	ContentRelayed
+	// ContentPush is a publish to a push service, which was addressed to the
+	// user.
+	ContentPush
+	// ContentRoutine is an IQ for whose answer nobody waits: a result, an
+	// error, a ping, a roster push.
+	ContentRoutine
+	// ContentStanding says that the user was removed from a room, that a room
+	// was destroyed, or that a contact has accepted a request.
+	ContentStanding
 )
 
 var contents = []string{
@@ -52,7 +91,9 @@ func (c Content) String() string { return enum.Token("content", contents, c) }
 func (c Content) MarshalText() ([]byte, error) { return []byte(c.String()), nil }
 
 // UnmarshalText is the inverse of MarshalText. An unknown token is an error.
-func (c *Content) UnmarshalText(text []byte) error { return enum.Read("content", contents, c, text) }
+func (c *Content) UnmarshalText(text []byte) error {
+	return enum.Read("content", contents, c, text)
+}
 
 // Class returns the class of stanzas with this content. A correction in a room
 // can become important if it mentions the user, a reaction if it is to a
@@ -177,36 +218,59 @@ type Features struct {
 // several possible answers, Content returns the most significant one. For
 // example, a retraction takes precedence over a correction.
 func (f Features) Content() Content {
+	switch f.Kind {
+	case KindMessage:
+		return f.messageContent()
+	case KindPresence:
+		return f.presenceContent()
+	case KindIQ:
+		return f.iqContent()
+	}
+	return ContentNone
+}
+
+func (f *Features) presenceContent() Content {
 	switch {
-	case f.Kind == KindPresence && f.Type == "subscribe":
+	case f.Type == "subscribe":
 		return ContentSubscription
-	case f.Kind == KindPresence && (f.Type == "subscribed" || f.Standing):
+	case f.Type == "subscribed" || f.Standing:
 		return ContentStanding
-	case f.Kind == KindIQ && (f.Type == "result" || f.Type == "error"):
+	}
+	return ContentNone
+}
+
+func (f *Features) iqContent() Content {
+	switch {
+	case f.Type == "result" || f.Type == "error":
 		return ContentRoutine
-	case f.Kind == KindIQ && f.Propose:
+	case f.Propose:
 		return ContentCall
-	case f.Kind == KindIQ && f.CallEnd:
+	case f.CallEnd:
 		return ContentCallEnd
-	case f.Kind == KindIQ && f.File:
+	case f.File:
 		return ContentFile
-	case f.Kind == KindIQ && f.Confirmation:
+	case f.Confirmation:
 		return ContentConfirmation
-	case f.Kind == KindIQ && f.Relayed:
+	case f.Relayed:
 		return ContentRelayed
-	case f.Kind == KindIQ && f.Push:
+	case f.Push:
 		return ContentPush
-	case f.Kind == KindIQ && f.Routine:
+	case f.Routine:
 		return ContentRoutine
-	case f.Kind != KindMessage:
-		return ContentNone
+	}
+	return ContentNone
+}
+
+func (f *Features) messageContent() Content {
+	switch {
 	case f.Type == "error": // it can quote the original message
 		return ContentError
 	case f.Replay: // the client requested the archived message
 		return ContentNone
 	case f.Event && !f.Body:
 		return ContentEvent
-	case f.Type == "headline" && !f.Attention: // requests for attention are headlines too (XEP-0224 §4)
+	// Requests for attention are headlines too (XEP-0224 §4).
+	case f.Type == "headline" && !f.Attention:
 		return ContentHeadline
 	case f.CallEnd:
 		return ContentCallEnd
@@ -230,7 +294,8 @@ func (f Features) Content() Content {
 		return ContentInvitation
 	case f.KeyTransport:
 		return ContentKeyTransport
-	case f.Type == "groupchat" && f.Subject && !f.Body: // with a body it is an ordinary message (XEP-0045 §8.1)
+	// With a body, a subject is part of an ordinary message (XEP-0045 §8.1).
+	case f.Type == "groupchat" && f.Subject && !f.Body:
 		return ContentSubject
 	case f.Confirmation:
 		return ContentConfirmation

@@ -22,7 +22,8 @@ type Decision struct {
 	Verdicts []Verdict
 	// Reason says why the event had no effect, for example because the account
 	// has no registration, or because the session is unknown. Usually it is
-	// ReasonNone.
+	// ReasonNone. A PushEnable that the policy refuses has
+	// ReasonServiceNotAllowed.
 	//
 	// Reason is ReasonTooManySessions if the event was handled, but the account
 	// had too many sessions, so that one of them was closed.
@@ -173,10 +174,13 @@ type Drop struct {
 
 // reset prepares d for the next event.
 func (d *Decision) reset(account string) {
-	d.Account, d.Reason, d.alertedBefore = account, ReasonNone, false
+	d.Account = account
+	d.Reason = ReasonNone
+	d.alertedBefore = false
 	clear(d.Verdicts)
 	clear(d.ids)
-	d.Verdicts, d.ids = d.Verdicts[:0], d.ids[:0]
+	d.Verdicts = d.Verdicts[:0]
+	d.ids = d.ids[:0]
 	d.Effects.Reset()
 	d.Answers.reset()
 }
@@ -191,7 +195,9 @@ func (e *Effects) orNew() *Effects {
 
 // Reset empties e so that it can be reused.
 func (e *Effects) Reset() {
-	e.Changes, e.Advice, e.Drops = e.Changes[:0], e.Advice[:0], e.Drops[:0]
+	e.Changes = e.Changes[:0]
+	e.Advice = e.Advice[:0]
+	e.Drops = e.Drops[:0]
 }
 
 // Reached returns the number of registrations that were notified of the event's
@@ -224,39 +230,43 @@ func (e *Effects) isEmpty() bool {
 
 // clone returns a deep copy.
 func (e *Effects) clone() *Effects {
-	c := &Effects{slices.Clone(e.Changes), slices.Clone(e.Advice), slices.Clone(e.Drops)}
+	c := new(Effects)
+	e.copyTo(c)
+	return c
+}
+
+// copyTo makes c a deep copy of e. It reuses the slices of c, which must be
+// empty.
+func (e *Effects) copyTo(c *Effects) {
+	c.Changes = append(c.Changes, e.Changes...)
+	c.Advice = append(c.Advice, e.Advice...)
+	c.Drops = append(c.Drops, e.Drops...)
 	for i := range c.Drops {
 		c.Drops[i].Events = slices.Clone(c.Drops[i].Events)
 	}
-	return c
 }
 
 // clone returns a deep copy.
 func (d *Decision) clone() *Decision {
-	c := *d
-	c.Effects, c.Answers = *d.Effects.clone(), d.Answers.clone()
-	c.Verdicts, c.ids = slices.Clone(d.Verdicts), nil
-	for i := range c.Verdicts {
-		c.Verdicts[i].Stanzas = slices.Clone(c.Verdicts[i].Stanzas)
-	}
-	return &c
+	c := new(Decision)
+	d.copyTo(c)
+	return c
 }
 
-// copyTo makes c a deep copy of d. It does the same as clone, but reuses the
-// slices of c, which must be empty.
+// copyTo makes c a deep copy of d. It reuses the slices of c, which must be
+// empty.
 func (d *Decision) copyTo(c *Decision) {
-	c.Account, c.Reason, c.Answers = d.Account, d.Reason, d.Answers.clone()
-	c.Changes, c.Advice, c.Drops = append(c.Changes, d.Changes...), append(c.Advice, d.Advice...),
-		append(c.Drops, d.Drops...)
-	for i := range c.Drops {
-		c.Drops[i].Events = slices.Clone(c.Drops[i].Events)
-	}
+	c.Account = d.Account
+	c.Reason = d.Reason
+	c.Answers = d.Answers.clone()
+	c.alertedBefore = d.alertedBefore
+	d.Effects.copyTo(&c.Effects)
 	c.Verdicts = append(c.Verdicts, d.Verdicts...)
 	for i := range c.Verdicts {
 		if v := &c.Verdicts[i]; len(v.Stanzas) > 0 {
-			n := len(c.ids)
+			first := len(c.ids)
 			c.ids = append(c.ids, v.Stanzas...)
-			v.Stanzas = c.ids[n:len(c.ids):len(c.ids)]
+			v.Stanzas = slices.Clip(c.ids[first:])
 		}
 	}
 }
@@ -296,7 +306,8 @@ func (a *Answers) reset() {
 	if len(a.Chats)+len(a.Vetoes) > 0 {
 		clear(a.Chats)
 		clear(a.Vetoes)
-		a.Chats, a.Vetoes = a.Chats[:0], a.Vetoes[:0]
+		a.Chats = a.Chats[:0]
+		a.Vetoes = a.Vetoes[:0]
 	}
 }
 
@@ -336,5 +347,11 @@ type ChatQuestion struct {
 // chat. The argument info is what the host knows. If a hook has failed, err is
 // its error, and info contains the part that is known.
 func (q ChatQuestion) Answer(info ChatInfo, err error) ChatAnswer {
-	return ChatAnswer{Stanza: -1, Chat: q.Chat, Failed: err != nil, ChatInfo: info, version: q.version}
+	return ChatAnswer{
+		Stanza:   -1,
+		Chat:     q.Chat,
+		Failed:   err != nil,
+		ChatInfo: info,
+		version:  q.version,
+	}
 }

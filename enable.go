@@ -12,7 +12,8 @@ import (
 // publish is in flight, a.removedInFlight contains a Drop for the registration
 // until the reply arrives.
 func (a *Account) remove(r *registration, reason Reason, e *Effects) {
-	if r.pace.inFlight && !a.isRemovedInFlight(r.Key) { // the reply will show whether the notification was sent
+	// Only the reply will show whether a notification in flight was sent.
+	if r.pace.inFlight && !a.isRemovedInFlight(r.Key) {
 		if a.removedInFlight == nil {
 			a.removedInFlight = new([]Drop)
 		}
@@ -35,43 +36,55 @@ func (a *Account) Remove(k Key, reason Reason, e *Effects) bool {
 
 // enable adds or replaces a registration and binds the session to it (rule R1).
 func (a *Account) enable(e PushEnable, now time.Time, d *Decision) {
-	s := a.session(e.Session.ID)
 	n := a.newRegistration(e, now)
-	kind, reason := ChangeAdded, ReasonEnabled
+	change := Change{Key: e.Key, Kind: ChangeAdded, Reason: ReasonEnabled}
 	if old := a.find(e.Key); old != nil {
-		kind, reason = ChangeUpdated, ReasonReplaced
+		change = Change{Key: e.Key, Kind: ChangeUpdated, Reason: ReasonReplaced}
 		if !old.Health.Disabled.IsZero() {
-			kind, reason = ChangeEnabled, ReasonReenabled
+			change = Change{Key: e.Key, Kind: ChangeEnabled, Reason: ReasonReenabled}
 		}
 		later := func(o *registration) bool { return o.Enabled.After(old.Enabled) }
-		n, _ = n.renew(old.Registration, a.policy.MaxRegistrations > 0 && slices.ContainsFunc(a.regs, later))
+		reordered := a.policy.MaxRegistrations > 0 && slices.ContainsFunc(a.regs, later)
+		n, _ = n.renew(old.Registration, reordered)
 	}
 	r := a.put(n)
 	if r.pace.wasRefused() { // the client may have corrected the cause of the refusal
 		r.pace.pausedUntil, r.pace.retryAt = 0, 0
 	}
-	d.addChange(e.Key, kind, reason, "")
-	if s != nil {
-		c := &d.Changes[len(d.Changes)-1]
-		c.Session, c.Rule = s.id, RuleBind
+	if s := a.session(e.Session.ID); s != nil {
+		change.Session = s.id
+		change.Rule = RuleBind
+		d.Changes = append(d.Changes, change)
 		a.deviceReturned(r, now, &d.Effects)
 		a.bind(s, r, &d.Effects)
 	} else {
-		c := Change{Key: e.Key, Kind: ChangeUnbound, Session: e.Session.ID, Rule: RuleBind,
-			Reason: ReasonUnknownSession}
-		if c.Session == "" {
-			c.Reason = ReasonOperator
-		}
-		d.Changes = append(d.Changes, c)
+		d.Changes = append(d.Changes, change, unboundChange(e))
 	}
+	a.removeDisplaced(r, &d.Effects)
+}
+
+// unboundChange returns the Change for a PushEnable without a known session.
+func unboundChange(e PushEnable) Change {
+	c := Change{Key: e.Key, Kind: ChangeUnbound, Session: e.Session.ID, Rule: RuleBind}
+	if e.Session.ID == "" {
+		c.Reason = ReasonOperator
+	} else {
+		c.Reason = ReasonUnknownSession
+	}
+	return c
+}
+
+// removeDisplaced removes the registrations that have to go because r was
+// enabled: an earlier one of its device, and those beyond the limit.
+func (a *Account) removeDisplaced(r *registration, e *Effects) {
 	for _, o := range slices.Clone(a.regs) {
 		if o.sameDevice(r.Registration) {
-			a.remove(o, ReasonReplaced, &d.Effects)
+			a.remove(o, ReasonReplaced, e)
 		}
 	}
 	if len(a.regs) > a.policy.MaxRegistrations {
 		for _, k := range Evict(a.Registrations(), a.policy.MaxRegistrations) {
-			a.remove(a.find(k), ReasonLimit, &d.Effects)
+			a.remove(a.find(k), ReasonLimit, e)
 		}
 	}
 }
@@ -80,8 +93,13 @@ func (a *Account) enable(e PushEnable, now time.Time, d *Decision) {
 // is truncated to milliseconds, because databases and recordings do the same.
 // So registrations have the same order everywhere.
 func (a *Account) newRegistration(e PushEnable, now time.Time) Registration {
-	n := Registration{Account: a.name, Key: e.Key, Options: cloneFields(e.Options),
-		Wishes: e.Wishes, Enabled: now.Truncate(time.Millisecond)}
+	n := Registration{
+		Account: a.name,
+		Key:     e.Key,
+		Options: cloneFields(e.Options),
+		Wishes:  e.Wishes,
+		Enabled: now.Truncate(time.Millisecond),
+	}
 	if s := a.session(e.Session.ID); s != nil {
 		n.Client = s.device
 	}
@@ -105,9 +123,12 @@ func cloneFields(fs []Field) []Field {
 // mayRetry reports whether a disabled registration may be tried again (XEP-0357
 // §7.1). See Policy.RetryDisabled and deviceLoggedIn.
 func (a *Account) mayRetry(r *registration, now time.Time) bool {
-	after := a.policy.RetryDisabled
-	return !r.Health.isOff() || after > 0 && now.Sub(r.Health.Disabled) >= after &&
-		now.Sub(time.Unix(int64(r.retriedAt), 0)) >= after
+	if !r.Health.isOff() {
+		return true
+	}
+	pause := a.policy.RetryDisabled
+	lastTry := time.Unix(int64(r.retriedAt), 0)
+	return pause > 0 && now.Sub(r.Health.Disabled) >= pause && now.Sub(lastTry) >= pause
 }
 
 // deviceLoggedIn is called when the client of s has logged in or resumed. If

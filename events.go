@@ -1,9 +1,6 @@
 package push
 
 import (
-	"fmt"
-	"reflect"
-	"slices"
 	"time"
 
 	"github.com/xmpp-push/push/wishes"
@@ -319,13 +316,6 @@ type RoomMessage struct {
 	Stanza Stanza
 }
 
-// Groupchat is an older form of RoomMessage, without the field Joined. It
-// notifies every device of the account. New hosts should raise RoomMessage.
-type Groupchat struct {
-	Account string
-	Stanza  Stanza
-}
-
 // Displayed is raised when the user has seen a chat on one of the account's
 // devices. The device reports this with a marker (XEP-0333), or with an item
 // that it publishes to urn:xmpp:mds:displayed:0 (XEP-0490). The messages no
@@ -425,8 +415,6 @@ func (Offline) Name() string { return "offline" }
 
 func (RoomMessage) Name() string { return "room-message" }
 
-func (Groupchat) Name() string { return "groupchat" }
-
 func (Ping) Name() string { return "ping" }
 
 func (AffiliationNone) Name() string { return "affiliation-none" }
@@ -466,8 +454,6 @@ func (e ArchiveAdded) Subject() SessionID { return SessionID{Account: e.Account}
 func (e Offline) Subject() SessionID { return SessionID{Account: e.Account} }
 
 func (e RoomMessage) Subject() SessionID { return SessionID{Account: e.Account} }
-
-func (e Groupchat) Subject() SessionID { return SessionID{Account: e.Account} }
 
 func (e Ping) Subject() SessionID { return SessionID{Account: e.Account} }
 
@@ -509,223 +495,8 @@ func (Offline) event() {}
 
 func (RoomMessage) event() {}
 
-func (Groupchat) event() {}
-
 func (Ping) event() {}
 
 func (AffiliationNone) event() {}
 
 func (AccountRemoved) event() {}
-
-// needs is a set of flags. They say what the Engine needs to decide an event,
-// and what the event can change.
-type needs uint8
-
-const (
-	// needsRegistrations is set if the account's registrations must be read
-	// before the event is decided.
-	needsRegistrations needs = 1 << iota
-	// changesStore is set if the event changes registrations in the Store. The
-	// Engine decides such an event after the Store has confirmed the change.
-	changesStore
-	// addsAccount is set if the event can add the account to memory. Only these
-	// events can have required fields besides the account (see CheckEvent).
-	addsAccount
-	// needsOtherNodes is set if the decision depends on sessions on other nodes
-	// (see Liveness).
-	needsOtherNodes
-)
-
-// subjectAndNeeds returns the subject of ev, and what the Engine needs to
-// decide ev. It does not call ev.Subject, because every event would then escape
-// to the heap.
-func subjectAndNeeds(ev Event) (SessionID, needs) {
-	switch e := ev.(type) {
-	case SessionOpen:
-		return e.Session, addsAccount
-	case SessionRestored:
-		return e.Session, addsAccount
-	case SessionClose:
-		return e.Session, 0
-	case PushEnable:
-		return e.Session, needsRegistrations | changesStore | addsAccount
-	case PushDisable:
-		return e.Session, needsRegistrations | changesStore | addsAccount
-	case AckDelayed:
-		return e.Session, needsRegistrations
-	case Acknowledged:
-		return e.Session, 0
-	case SessionActive:
-		return e.Session, 0
-	case SessionPresence:
-		return e.Session, 0
-	case Displayed:
-		return SessionID{Account: e.Account}, needsRegistrations
-	case ChatChanged:
-		return SessionID{Account: e.Account}, 0
-	case HibernationStart:
-		return e.Session, needsRegistrations
-	case StanzaQueued:
-		return e.Session, needsRegistrations
-	case HibernationEnd:
-		return e.Session, needsRegistrations
-	case ArchiveAdded:
-		return SessionID{Account: e.Account}, needsRegistrations | needsOtherNodes
-	case Offline:
-		return SessionID{Account: e.Account}, needsRegistrations
-	case RoomMessage:
-		return SessionID{Account: e.Account}, needsRegistrations
-	case Groupchat:
-		return SessionID{Account: e.Account}, needsRegistrations
-	case Ping:
-		return SessionID{Account: e.Account}, needsRegistrations
-	case AffiliationNone:
-		return SessionID{Account: e.Account}, needsRegistrations | changesStore | addsAccount
-	case AccountRemoved:
-		return SessionID{Account: e.Account}, needsRegistrations | changesStore | addsAccount
-	}
-	return SessionID{}, 0
-}
-
-// copyEvent returns a copy of ev on the heap. Because of this copy, the events
-// that are passed to Handle need not escape to the heap. The result is nil if
-// ev is not one of the structs of this package.
-//
-// If edit is nil, the copy shares its slices with ev. Otherwise it is a deep
-// copy, in which each stanza is replaced with the result of edit.
-func copyEvent(ev Event, edit stanzaEdit) Event {
-	switch e := ev.(type) {
-	case SessionOpen:
-		return e
-	case SessionRestored:
-		return e
-	case SessionClose:
-		return e
-	case PushEnable:
-		if edit != nil {
-			e.Options = cloneFields(e.Options)
-		}
-		return e
-	case PushDisable:
-		return e
-	case AckDelayed:
-		e.Stanzas = edit.applyToAll(e.Stanzas)
-		return e
-	case Acknowledged:
-		e.IDs = cloneIf(edit != nil, e.IDs)
-		return e
-	case SessionActive:
-		return e
-	case SessionPresence:
-		return e
-	case Displayed:
-		return e
-	case ChatChanged:
-		return e
-	case HibernationStart:
-		e.Stanzas = edit.applyToAll(e.Stanzas)
-		return e
-	case StanzaQueued:
-		edit.apply(&e.Stanza)
-		return e
-	case HibernationEnd:
-		return e
-	case ArchiveAdded:
-		edit.apply(&e.Stanza)
-		return e
-	case Offline:
-		edit.apply(&e.Stanza)
-		return e
-	case RoomMessage:
-		edit.apply(&e.Stanza)
-		e.Joined = cloneIf(edit != nil, e.Joined)
-		return e
-	case Groupchat:
-		edit.apply(&e.Stanza)
-		return e
-	case Ping:
-		e.Registrations = cloneIf(edit != nil, e.Registrations)
-		return e
-	case AffiliationNone:
-		return e
-	case AccountRemoved:
-		return e
-	}
-	return nil
-}
-
-// stanzaEdit changes a stanza for copyEvent. A nil stanzaEdit changes nothing.
-type stanzaEdit func(Stanza) Stanza
-
-// unedited makes copyEvent return a deep copy without changes.
-func unedited(st Stanza) Stanza { return st }
-
-func (edit stanzaEdit) apply(st *Stanza) {
-	if edit != nil {
-		*st = edit(*st)
-	}
-}
-
-// applyToAll returns an edited copy of stanzas, or stanzas itself if edit is
-// nil.
-func (edit stanzaEdit) applyToAll(stanzas []Stanza) []Stanza {
-	stanzas = cloneIf(edit != nil, stanzas)
-	for i := range stanzas {
-		edit.apply(&stanzas[i])
-	}
-	return stanzas
-}
-
-func cloneIf[T any](clone bool, list []T) []T {
-	if clone {
-		return slices.Clone(list)
-	}
-	return list
-}
-
-// isComplete reports whether ev has all required fields, except for the
-// account, which it does not check.
-func isComplete(ev Event) bool {
-	switch ev := ev.(type) {
-	case SessionOpen:
-		return ev.Session.ID != ""
-	case SessionRestored:
-		return ev.Session.ID != ""
-	case PushEnable:
-		return ev.Service != ""
-	case AffiliationNone:
-		return ev.Service != ""
-	default:
-		return true
-	}
-}
-
-// CheckEvent returns an error that wraps ErrEvent if a required field of ev is
-// missing, and otherwise nil. [Engine.Handle] calls it. A host that calls
-// [Account.Handle] itself should call CheckEvent first, since Account.Handle
-// ignores incomplete events.
-func CheckEvent(ev Event) error {
-	subject, _ := subjectAndNeeds(ev)
-	switch {
-	case ev == nil:
-		return fmt.Errorf("%w: the event is nil", ErrEvent)
-	case subject.Account == "" && copyEvent(ev, nil) == nil:
-		return fmt.Errorf("%w: %v is not an event of this package; pass a struct such as push.SessionOpen{…}, not a pointer to it", ErrEvent, reflect.TypeOf(ev).String())
-	case subject.Account == "":
-		return fmt.Errorf("%w: the event has no account", ErrEvent)
-	case !isComplete(ev):
-		switch ev.(type) {
-		case PushEnable, AffiliationNone:
-			return fmt.Errorf("%w: the event has no service", ErrEvent)
-		default:
-			return fmt.Errorf("%w: the event has no session ID", ErrEvent)
-		}
-	}
-	return nil
-}
-
-const (
-	nsMarkers    = "urn:xmpp:chat-markers:0"
-	nsMDS        = "urn:xmpp:mds:displayed:0"
-	nsChatStates = "http://jabber.org/protocol/chatstates"
-)

@@ -37,29 +37,51 @@ type cause struct {
 func (c *cause) read(ev Event) bool {
 	switch e := ev.(type) {
 	case AckDelayed:
-		c.trigger, c.ofSession, c.session, c.many = onAckDelayed, true, e.Session.ID, e.Stanzas
+		c.setSession(onAckDelayed, e.Session)
+		c.many = e.Stanzas
 	case HibernationStart:
-		c.trigger, c.ofSession, c.session, c.many = onHibernationStart, true, e.Session.ID, e.Stanzas
+		c.setSession(onHibernationStart, e.Session)
+		c.many = e.Stanzas
 	case StanzaQueued:
-		c.trigger, c.ofSession, c.session = onStanzaQueued, true, e.Session.ID
-		c.hasOne, c.one[0] = true, e.Stanza
+		c.setSession(onStanzaQueued, e.Session)
+		c.setStanza(&e.Stanza)
 	case HibernationEnd:
-		c.trigger, c.ofSession, c.session = onHibernationEnd, true, e.Session.ID
+		c.setSession(onHibernationEnd, e.Session)
 	case ArchiveAdded:
-		c.trigger, c.hasOne, c.one[0] = onArchiveAdded, true, e.Stanza
+		c.trigger = onArchiveAdded
 		c.notArchived = e.NotArchived
+		c.setStanza(&e.Stanza)
 	case Offline:
-		c.trigger, c.hasOne, c.one[0] = onOffline, true, e.Stanza
+		c.trigger = onOffline
+		c.setStanza(&e.Stanza)
 	case RoomMessage:
-		c.trigger, c.joined, c.hasOne, c.one[0] = onGroupchat, e.Joined, true, e.Stanza
+		c.trigger = onGroupchat
+		c.joined = e.Joined
+		c.setStanza(&e.Stanza)
 	case Groupchat:
-		c.trigger, c.hasOne, c.one[0] = onGroupchat, true, e.Stanza
+		c.trigger = onGroupchat
+		c.setStanza(&e.Stanza)
 	case Ping:
-		c.trigger, c.pinged, c.hasOne, c.one[0] = onPing, e.Registrations, true, noStanza
+		c.trigger = onPing
+		c.pinged = e.Registrations
+		c.setStanza(&noStanza)
 	default:
 		return false
 	}
 	return true
+}
+
+// setSession makes c an event of a session.
+func (c *cause) setSession(kind trigger, session SessionID) {
+	c.trigger = kind
+	c.ofSession = true
+	c.session = session.ID
+}
+
+// setStanza makes c an event with exactly one stanza.
+func (c *cause) setStanza(st *Stanza) {
+	c.hasOne = true
+	c.one[0] = *st
 }
 
 // stanzas returns the stanzas of the event.
@@ -100,20 +122,29 @@ type inquiry struct {
 // the event, or nil. begin returns the stanzas with their addresses in prepared
 // form.
 func (q *inquiry) begin(a *Account, c *cause, s *session, f *Facts) []Stanza {
-	q.a, q.f, q.session = a, *f, s
-	q.account, q.policy, q.event = a.jid(), a.policy, c.trigger
+	q.a = a
+	q.f = *f
+	q.session = s
+	q.account = a.jid()
+	q.policy = a.policy
+	q.event = c.trigger
 	stanzas := allPrepared(c.stanzas(), q.account)
 	q.withoutStanza = len(stanzas) == 0 || c.trigger == onPing
-	if c.trigger == onArchiveAdded {
-		q.notArchived = c.notArchived
-		// A stanza without a recipient is for the sender's account (RFC 6121
-		// §8.1.1.1).
-		if st := &stanzas[0]; st.To != q.account {
-			to := cmp.Or(st.To, st.From)
-			q.sentByUser = to != "" && addr.Bare(to) != q.account
-		}
-	}
+	q.notArchived = c.notArchived
+	q.sentByUser = c.trigger == onArchiveAdded && stanzas[0].isForOtherThan(q.account)
 	return stanzas
+}
+
+// isForOtherThan reports whether somebody else than the account is the
+// recipient of the stanza.
+func (st *Stanza) isForOtherThan(account string) bool {
+	if st.To == account {
+		return false
+	}
+	// A stanza without a recipient is for the sender's account (RFC 6121
+	// §8.1.1.1).
+	to := cmp.Or(st.To, st.From)
+	return to != "" && addr.Bare(to) != account
 }
 
 // setDevice makes r the current registration.
@@ -129,14 +160,16 @@ func (q *inquiry) setDevice(c *cause, r *registration) {
 	q.tooManyMissing = r.missing != nil && len(r.missing.stanzas) >= maxMissing
 	switch s := q.session; {
 	case s != nil:
-		q.fromBoundSession, q.sessionUnbound = s.bound == r, s.bound == nil
+		q.fromBoundSession = s.bound == r
+		q.sessionUnbound = s.bound == nil
 		q.superseded = q.sessionUnbound && s.claim != nil && *s.claim == r.Key
 	case q.event == onPing:
 		q.pinged = len(c.pinged) == 0 || slices.Contains(c.pinged, r.Key)
 	case q.event == onGroupchat:
 		q.connected, q.hibernated = a.roomSessionState(r, c.joined)
 	default:
-		if q.connected, q.hibernated = a.sessionState(r); !q.connected && !q.hibernated && r.Client != "" {
+		q.connected, q.hibernated = a.sessionState(r)
+		if !q.connected && !q.hibernated && r.Client != "" {
 			q.connected, q.hibernated = a.movedSessionState(r)
 		}
 		if len(q.f.Elsewhere) > 0 {
@@ -152,20 +185,29 @@ func (q *inquiry) setDevice(c *cause, r *registration) {
 func (q *inquiry) setStanza(st *Stanza, i int) {
 	a := q.a
 	if q.index != i {
-		q.index, q.hash = i, 0
+		q.index = i
+		q.hash = 0
 	}
-	q.stanzaFacts = stanzaFacts{class: min(st.Class, ClassUrgent), stale: q.r.stale}
-	if q.conditional = isConditional(&q.situation, st); q.conditional {
+	q.stanzaFacts = stanzaFacts{
+		class:       min(st.Class, ClassUrgent),
+		conditional: isConditional(&q.situation, st),
+		stale:       q.r.stale,
+	}
+	if q.conditional {
 		q.class = ClassImportant
 	}
-	q.originalNotified = (q.conditional || st.isSource()) && a.notifiedOfTarget(st, q.r)
-	if st.Content == ContentCall && a.stoppedRinging(st) ||
-		q.class == ClassUrgent && a.tooLateToRing(st, q.f.Now) {
+	if q.conditional || st.isSource() {
+		q.originalNotified = a.notifiedOfTarget(st, q.r)
+	}
+	hasStopped := st.Content == ContentCall && a.stoppedRinging(st)
+	if hasStopped || q.class == ClassUrgent && a.tooLateToRing(st, q.f.Now) {
 		q.acceptedOrRejected = a.acceptedOrRejected(st)
-		q.missedCall, q.class = !q.acceptedOrRejected, min(q.class, ClassImportant)
+		q.missedCall = !q.acceptedOrRejected
+		q.class = min(q.class, ClassImportant)
 	}
 	if st.Content == ContentCallEnd && a.endsCall(st) && !q.r.notified.Has(q.identity(st)) {
-		q.endsCall, q.ringing = true, a.isRinging(st, q.r)
+		q.endsCall = true
+		q.ringing = a.isRinging(st, q.r)
 	}
 }
 
@@ -188,13 +230,12 @@ func (q *inquiry) identity(st *Stanza) uint64 {
 // rules that depend on the chat are skipped. Otherwise the facts that these
 // rules have used are added to d.Answers.
 func (q *inquiry) applyRules(st *Stanza, d *Decision, n *ruling) {
-	q.byChat, q.notifiedBefore, q.ofCopy = false, false, false
+	q.notifiedBefore = false
+	q.ofCopy = false
 	n.rule, n.reason = decide(&q.situation, st, nil, &n.terms)
-	if d != nil && (n.reason.Notifies() || n.reason.mayMarkRead(st)) && !q.endsCall &&
-		(q.conditional || q.a.optionsMatter(q.r, st, &q.f)) {
-		// The chat's settings and the client's options can change the result.
+	q.byChat = d != nil && n.reason.mayDependOnChat(st) && q.chatMatters(st)
+	if q.byChat {
 		q.collectFacts(st, d)
-		q.byChat = true
 		n.rule, n.reason = decide(&q.situation, st, &q.chat, &n.terms)
 	} else if q.conditional { // the condition was not checked
 		n.class = st.Class
@@ -203,18 +244,53 @@ func (q *inquiry) applyRules(st *Stanza, d *Decision, n *ruling) {
 		return
 	}
 	if q.identity(st) != 0 {
-		if q.recall(st); q.notifiedBefore && !q.endsCall {
-			notifyOnce(&q.situation, q.before, n)
-		}
+		q.recall(st)
+	}
+	if q.notifiedBefore && !q.endsCall {
+		notifyOnce(&q.situation, q.before, n)
 	}
 	if why := q.r.whyObsolete(q.hash, q.f.Now); why != ReasonNone && n.reason.Notifies() {
-		n.rule = RuleOnce
-		n.reason = why
-		n.detail = ""
+		n.refuse(RuleOnce, why)
 	}
-	if q.missedCall && n.reason.Notifies() && n.detail == "" {
-		n.detail = detailMissed
+	if q.missedCall && n.reason.Notifies() {
+		n.noteFirst(detailMissed)
 	}
+}
+
+// mayDependOnChat reports whether the facts of the chat can matter for a stanza
+// that has the reason r without them.
+//
+// They can prevent a notification. They can also show that the user has sent a
+// plain stanza to a room, such as a marker, which marks the room as read.
+func (r Reason) mayDependOnChat(st *Stanza) bool {
+	return r.Notifies() || r.isPlain() && st.isRoomMarker()
+}
+
+// isRoomMarker reports whether the stanza marks a room as read if the user has
+// sent it.
+func (st *Stanza) isRoomMarker() bool {
+	_, reads := st.marksRead()
+	return reads && (st.Type == MessageGroupchat || st.isPrivateMarker())
+}
+
+// chatMatters reports whether any rule that depends on the chat can apply to
+// the current stanza st.
+func (q *inquiry) chatMatters(st *Stanza) bool {
+	switch {
+	case q.endsCall:
+		return false
+	case q.conditional:
+		return true
+	}
+	hostKnowsChats := st.Info != nil || len(q.f.Chats) > 0 ||
+		q.a.chats != nil && len(q.a.chats.answers) > 0
+	limitsCall := st.Class == ClassUrgent && q.policy.AskedCallsOnly
+	return (q.r.Wishes != nil || hostKnowsChats || limitsCall) && st.belongsToChat()
+}
+
+// belongsToChat reports whether the settings of a chat apply to the stanza.
+func (st *Stanza) belongsToChat() bool {
+	return st.isMessage() || st.Content == ContentSubscription
 }
 
 // recall finds out whether the device was notified of the current stanza st
@@ -241,16 +317,6 @@ func (q *inquiry) recall(st *Stanza) {
 	}
 }
 
-// optionsMatter reports whether the user's settings or the client's options can
-// change the decision on the stanza.
-func (a *Account) optionsMatter(r *registration, st *Stanza, f *Facts) bool {
-	if r.Wishes == nil && st.Info == nil && len(f.Chats) == 0 &&
-		(a.chats == nil || len(a.chats.answers) == 0) && (st.Class != ClassUrgent || !a.policy.AskedCallsOnly) {
-		return false
-	}
-	return st.isMessage() || st.Content == ContentSubscription
-}
-
 // collectFacts sets q.chat for the current stanza st, unless it is already set.
 // If q.chat describes another stanza, these facts are first added to d.Answers.
 func (q *inquiry) collectFacts(st *Stanza, d *Decision) {
@@ -259,26 +325,43 @@ func (q *inquiry) collectFacts(st *Stanza, d *Decision) {
 		return
 	}
 	c.report(d)
-	*c = chatFacts{collected: true, index: q.index, jid: st.chat(q.account)}
-	c.self = Self{Account: q.account, Active: !a.allAway() && a.isOnline(), NoText: a.policy.NoTextMentions}
-	c.skipEncrypted = a.policy.SkipEncryptedMentions
-	c.acquainted, c.reactsToUser = a.isAcquainted(st, c.jid), st.Content == ContentReaction && a.isToUser(st)
+	*c = chatFacts{
+		collected:     true,
+		index:         q.index,
+		jid:           st.chat(q.account),
+		skipEncrypted: a.policy.SkipEncryptedMentions,
+		reactsToUser:  st.Content == ContentReaction && a.isToUser(st),
+		self: Self{
+			Account: q.account,
+			Active:  !a.allAway() && a.isOnline(),
+			NoText:  a.policy.NoTextMentions,
+		},
+	}
+	c.acquainted = a.isAcquainted(st, c.jid)
 	if info := a.chatInfo(c, st, q.index, &q.f); info != nil {
-		c.info, c.hasInfo = *info, !c.hookFailed
-		c.self.Info, c.self.OccupantID = info, info.OccupantID
+		c.info = *info
+		c.hasInfo = !c.hookFailed
+		c.self.Info = info
+		c.self.OccupantID = info.OccupantID
 		if len(a.sessions) > 1 && a.isOnline() {
 			c.defaultNick, _, _ = strings.Cut(q.account, "@")
 		}
 		c.sentByUser = c.isFromUser(st)
 	}
 	if st.Type == MessageGroupchat {
-		for _, r := range a.regs {
-			if r.Wishes == nil {
-				continue
-			}
-			if room, ok := r.Wishes.Room(c.jid); ok {
-				c.self.addNick(room.Nick)
-			}
+		a.addListedNicks(&c.self, c.jid)
+	}
+}
+
+// addListedNicks adds to self the nicknames in a room that the account's
+// clients have listed in their options.
+func (a *Account) addListedNicks(self *Self, room string) {
+	for _, r := range a.regs {
+		if r.Wishes == nil {
+			continue
+		}
+		if listed, ok := r.Wishes.Room(room); ok {
+			self.addNick(listed.Nick)
 		}
 	}
 }
@@ -304,20 +387,22 @@ func (a *Account) isOnline() bool {
 	return slices.ContainsFunc(a.sessions, func(s *session) bool { return !s.hibernated })
 }
 
+// A visitor receives the ruling n on the stanza st for the registration r. The
+// last two arguments are copies, so that they need not be allocated.
+type visitor func(r *registration, st Stanza, n ruling)
+
 // preview calls visit for each stanza of ev and each registration that may be
 // notified of the stanza, with the ruling of the rules. It does not change the
 // account. If byChat is false, the rules that depend on the chat are skipped.
-//
-// The arguments st and n of visit are copies, so that they need not be
-// allocated.
-func (a *Account) preview(ev Event, f *Facts, byChat bool, visit func(r *registration, st Stanza, n ruling)) {
+func (a *Account) preview(ev Event, f *Facts, byChat bool, visit visitor) {
 	var c cause
 	if !c.read(ev) {
 		return
 	}
 	var s *session
 	if c.ofSession {
-		if s = a.session(c.session); s == nil {
+		s = a.session(c.session)
+		if s == nil {
 			return
 		}
 	}
@@ -356,7 +441,7 @@ func (a *Account) preview(ev Event, f *Facts, byChat bool, visit func(r *registr
 func (a *Account) Asks(ev Event, f Facts) []ChatQuestion {
 	var list []ChatQuestion
 	a.preview(ev, &f, false, func(r *registration, st Stanza, n ruling) {
-		if n.rule != RuleCallEnd && (n.reason.Notifies() || n.reason.mayMarkRead(&st)) {
+		if n.rule != RuleCallEnd && n.reason.mayDependOnChat(&st) {
 			list = a.appendQuestion(list, r, &st, f.Now)
 		}
 	})
@@ -367,23 +452,37 @@ func (a *Account) Asks(ev Event, f Facts) []ChatQuestion {
 // answer is needed for r and not known yet. It returns the result.
 func (a *Account) appendQuestion(list []ChatQuestion, r *registration, st *Stanza,
 	now time.Time) []ChatQuestion {
-	if st.Info != nil || !st.isMessage() && st.Content != ContentSubscription {
+	if st.Info != nil || !st.belongsToChat() {
 		return list
 	}
-	n := ChatQuestion{Chat: st.chat(a.jid()), version: uint32(a.chatChanges) + 1}
-	n.Contact = (r.Wishes != nil && r.Wishes.IgnoreUnknown || st.Content == ContentAttention ||
-		st.isAnnouncement(a.jid())) &&
-		st.Type != MessageGroupchat && st.mayBeFromStranger(n.Chat) && !a.isAcquainted(st, n.Chat)
-	if info := a.knownInfo(n.Chat, now); info != nil && (!n.Contact || info.Contact != FactUnknown) {
+	chat := st.chat(a.jid())
+	contact := a.needsContact(r, st, chat)
+	known := a.knownInfo(chat, now)
+	if known != nil && (!contact || known.Contact != FactUnknown) {
 		return list
 	}
 	for i := range list {
-		if list[i].Chat == n.Chat {
-			list[i].Contact = list[i].Contact || n.Contact
+		if list[i].Chat == chat {
+			list[i].Contact = list[i].Contact || contact
 			return list
 		}
 	}
-	return append(list, n)
+	version := uint32(a.chatChanges) + 1
+	return append(list, ChatQuestion{Chat: chat, Contact: contact, version: version})
+}
+
+// needsContact reports whether the rules for r need the host to say whether the
+// sender of st is a contact. The argument chat is the chat of st.
+func (a *Account) needsContact(r *registration, st *Stanza, chat string) bool {
+	if st.Type == MessageGroupchat {
+		return false
+	}
+	ignoresStrangers := r.Wishes != nil && r.Wishes.IgnoreUnknown
+	onlyForContacts := st.Content == ContentAttention || st.isAnnouncement(a.jid())
+	if !ignoresStrangers && !onlyForContacts {
+		return false
+	}
+	return st.mayBeFromStranger(chat) && !a.isAcquainted(st, chat)
 }
 
 // vetoQuestion holds the arguments and the result of a call of

@@ -23,26 +23,34 @@ func (c *chatFacts) mention(st *Stanza) Fact {
 		return c.mentioned
 	}
 	c.mentionChecked = true
-	switch {
-	case c.info.Mentioned != FactUnknown:
-		c.mentioned = c.info.Mentioned
-	case st.Content == ContentReaction:
-		c.mentioned = FactOf(c.reactsToUser)
-	case st.Mentions(&c.self) || st.RepliesTo(&c.self):
-		c.mentioned = FactYes
-	case st.Content == ContentEncrypted && !c.skipEncrypted:
-		c.mentionDetail = detailEncrypted
-	case st.Content == ContentEncrypted || c.self.NoText || st.text() == "" &&
-		st.Content != ContentText && st.Content != ContentCorrection:
-		c.mentioned = FactNo
-	case !c.self.knowsNick():
-		c.mentionDetail = detailNick
-	case st.text() == "": // the host has omitted the text
-		c.mentionDetail = detailText
-	default:
-		c.mentioned = FactNo
-	}
+	c.mentioned, c.mentionDetail = c.findMention(st)
 	return c.mentioned
+}
+
+// findMention computes the result of mention, and says why it is FactUnknown.
+func (c *chatFacts) findMention(st *Stanza) (mentioned Fact, whyUnknown string) {
+	shouldHaveText := st.Content == ContentText || st.Content == ContentCorrection
+	switch {
+	case c.info.Mentioned != FactUnknown: // the host has said it
+		return c.info.Mentioned, ""
+	case st.Content == ContentReaction:
+		return FactOf(c.reactsToUser), ""
+	case st.Mentions(&c.self) || st.RepliesTo(&c.self):
+		return FactYes, ""
+
+	// No mention was found. The text may still have one that cannot be seen.
+	case st.Content == ContentEncrypted && c.skipEncrypted:
+		return FactNo, ""
+	case st.Content == ContentEncrypted:
+		return FactUnknown, detailEncrypted
+	case c.self.NoText, st.text() == "" && !shouldHaveText:
+		return FactNo, ""
+	case !c.self.knowsNick():
+		return FactUnknown, detailNick
+	case st.text() == "": // the host has omitted the text
+		return FactUnknown, detailText
+	}
+	return FactNo, ""
 }
 
 // text returns the text in which to look for mentions.
@@ -91,8 +99,8 @@ func (st *Stanza) Mentions(u *Self) bool {
 	if u == nil {
 		return false
 	}
+	namedSilently := false
 	if d := st.Details; d != nil {
-		silent := false
 		for i := range d.Mentions {
 			m := &d.Mentions[i]
 			if !u.isMentionedIn(st, m) {
@@ -101,15 +109,12 @@ func (st *Stanza) Mentions(u *Self) bool {
 			if !m.NoPing && (!m.Active || u.Active) {
 				return true
 			}
-			silent = silent || m.Group == ""
-		}
-		if silent {
-			// The sender does not want to notify the user, so a nickname in the
-			// text does not count either.
-			return false
+			namedSilently = namedSilently || m.Group == ""
 		}
 	}
-	if u.NoText || st.Content == ContentEncrypted {
+	// If the sender does not want to notify the user, a nickname in the text
+	// does not count either.
+	if namedSilently || u.NoText || st.Content == ContentEncrypted {
 		return false
 	}
 	return u.anyNick(func(nick string) bool { return words.Has(st.text(), nick) })
@@ -162,8 +167,10 @@ func (u *Self) hasAddress(st *Stanza, address string) bool {
 // anyNick reports whether match returns true for one of the user's nicknames.
 func (u *Self) anyNick(match func(nick string) bool) bool {
 	is := func(nick string) bool { return nick != "" && match(nick) }
-	return slices.ContainsFunc(u.Nicks[:], is) ||
-		u.Info != nil && (is(u.Info.Nick) || slices.ContainsFunc(u.Info.Nicks, is))
+	if slices.ContainsFunc(u.Nicks[:], is) {
+		return true
+	}
+	return u.Info != nil && (is(u.Info.Nick) || slices.ContainsFunc(u.Info.Nicks, is))
 }
 
 // knowsNick reports whether any nickname of the user is known.
@@ -198,7 +205,8 @@ func fromURI(uri string) string {
 	return address
 }
 
-// addNick adds a nickname.
+// addNick adds a nickname. If u.Nicks is full, addNick adds it to a copy of
+// u.Info, because the original belongs to the host.
 func (u *Self) addNick(nick string) {
 	for i := range u.Nicks {
 		if u.Nicks[i] == nick || u.Nicks[i] == "" {

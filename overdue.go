@@ -60,7 +60,11 @@ type fingerprint struct {
 // fingerprint returns the fingerprint of st. The argument hash is the hash of
 // the stanza's ID, or zero.
 func (a *Account) fingerprint(st *Stanza, hash uint64) fingerprint {
-	f := fingerprint{0, a.shortHash(st.MessageID), a.shortHash(addr.Bare(st.From)), st.Content}
+	f := fingerprint{
+		message: a.shortHash(st.MessageID),
+		from:    a.shortHash(addr.Bare(st.From)),
+		content: st.Content,
+	}
 	if hash != 0 {
 		f.id = shorten(hash)
 	}
@@ -81,30 +85,60 @@ func (f fingerprint) matches(o fingerprint) bool {
 // find returns the index in m.stanzas of the stanza with the fingerprint f, or
 // -1. It prefers a stanza with the same ID, and otherwise the oldest one.
 func (m *missingEvents) find(f fingerprint) int {
-	if i := slices.IndexFunc(m.stanzas, func(s missingStanza) bool {
-		return f.id != 0 && s.id == f.id
-	}); i >= 0 {
+	if i := m.findID(f); i >= 0 {
 		return i
 	}
 	return slices.IndexFunc(m.stanzas, func(s missingStanza) bool { return s.matches(f) })
 }
 
-// expectEvent is called when a stanza was archived while the session bound to r
-// hibernates. It records that the host must still raise StanzaQueued.
-func (a *Account) expectEvent(r *registration, st *Stanza, f fingerprint, now time.Time) {
+// findID returns the index in m.stanzas of the stanza with the ID of f, or -1.
+func (m *missingEvents) findID(f fingerprint) int {
+	if f.id == 0 {
+		return -1
+	}
+	return slices.IndexFunc(m.stanzas, func(s missingStanza) bool { return s.id == f.id })
+}
+
+// addQueuedEarly records a stanza that was queued, and may be archived soon.
+func (m *missingEvents) addQueuedEarly(f fingerprint, now time.Time) {
+	copy(m.queuedEarly[1:], m.queuedEarly[:])
+	m.queuedEarly[0] = f
+	m.queuedEarlyAt = toInstant(now)
+}
+
+// hasQueuedEarly reports whether m.queuedEarly is recent enough to count.
+func (m *missingEvents) hasQueuedEarly(now time.Time) bool {
+	return m.queuedEarlyAt != 0 && toInstant(now)-m.queuedEarlyAt < instant(overdueAfter)
+}
+
+// takeQueuedEarly removes a stanza from m.queuedEarly, and reports whether it
+// was there.
+func (m *missingEvents) takeQueuedEarly(f fingerprint, now time.Time) bool {
+	if !m.hasQueuedEarly(now) {
+		return false
+	}
+	for i, queued := range m.queuedEarly {
+		if queued != (fingerprint{}) && queued.matches(f) {
+			m.queuedEarly[i] = fingerprint{}
+			return true
+		}
+	}
+	return false
+}
+
+// ensureMissing returns r.missing, which it creates if necessary.
+func (r *registration) ensureMissing() *missingEvents {
 	if r.missing == nil {
 		r.missing = missingPool.Get().(*missingEvents)
 	}
-	m := r.missing
-	if m.queuedEarlyAt != 0 && toInstant(now)-m.queuedEarlyAt < instant(overdueAfter) {
-		if i := slices.IndexFunc(m.queuedEarly[:], func(c fingerprint) bool {
-			return c != fingerprint{} && c.matches(f)
-		}); i >= 0 {
-			m.queuedEarly[i] = fingerprint{}
-			return
-		}
-	}
-	if slices.ContainsFunc(m.stanzas, func(s missingStanza) bool { return f.id != 0 && s.id == f.id }) {
+	return r.missing
+}
+
+// expectEvent is called when a stanza was archived while the session bound to r
+// hibernates. It records that the host must still raise StanzaQueued.
+func (a *Account) expectEvent(r *registration, st *Stanza, f fingerprint, now time.Time) {
+	m := r.ensureMissing()
+	if m.takeQueuedEarly(f, now) || m.findID(f) >= 0 {
 		return
 	}
 	s := missingStanza{*st, f, toInstant(now)}
@@ -124,25 +158,16 @@ func (r *registration) eventRaised(f fingerprint, ofSession bool, now time.Time)
 			return
 		}
 	}
-	if !ofSession {
-		return
+	if ofSession {
+		r.ensureMissing().addQueuedEarly(f, now)
 	}
-	if r.missing == nil {
-		r.missing = missingPool.Get().(*missingEvents)
-	}
-	m := r.missing
-	copy(m.queuedEarly[1:], m.queuedEarly[:])
-	m.queuedEarly[0], m.queuedEarlyAt = f, toInstant(now)
 }
 
 // pruneMissing frees r.missing if it is empty and no longer needed.
 func (r *registration) pruneMissing(now time.Time) {
-	m := r.missing
-	if m == nil || len(m.stanzas) > 0 ||
-		m.queuedEarlyAt != 0 && toInstant(now)-m.queuedEarlyAt < instant(overdueAfter) {
-		return
+	if m := r.missing; m != nil && len(m.stanzas) == 0 && !m.hasQueuedEarly(now) {
+		r.clearMissing()
 	}
-	r.clearMissing()
 }
 
 // clearMissing removes all stanzas from r.missing and frees it.
@@ -184,21 +209,24 @@ func (a *Account) dropReadMissing(chat, upTo string) (some bool) {
 			continue
 		}
 		list := r.missing.stanzas
-		end := len(list)
+		inChat := func(s missingStanza) bool { return s.conversation(a.jid()) == chat }
+		end := len(list) // the user has read no stanza from this index on
 		if upTo != "" {
 			end = 1 + slices.IndexFunc(list, func(s missingStanza) bool {
-				return s.conversation(a.jid()) == chat &&
-					(s.ID == upTo || s.MessageID == upTo || s.Details != nil && s.Details.RoomID == upTo)
+				return inChat(s) && s.isCalled(upTo)
 			})
 		}
-		i := 0
-		r.missing.stanzas = slices.DeleteFunc(list, func(s missingStanza) bool {
-			i++
-			return i <= end && s.conversation(a.jid()) == chat
-		})
-		some = some || len(r.missing.stanzas) < len(list)
+		kept := len(slices.DeleteFunc(list[:end], inChat))
+		r.missing.stanzas = slices.Delete(list, kept, end)
+		some = some || kept < end
 	}
 	return some
+}
+
+// isCalled reports whether id is one of the IDs by which markers and
+// retractions can refer to s.
+func (s *missingStanza) isCalled(id string) bool {
+	return s.ID == id || s.MessageID == id || s.Details != nil && s.Details.RoomID == id
 }
 
 // dropRetractedMissing is called when st retracts another stanza. It removes
@@ -208,18 +236,20 @@ func (a *Account) dropRetractedMissing(st *Stanza) {
 	if st.Details == nil || st.Details.Target == "" {
 		return
 	}
-	target := st.Details.Target
-	byRoom := st.Content == ContentModeration && st.Type == MessageGroupchat && addr.Resource(st.From) == ""
-	for _, r := range a.regs {
-		if !r.hasMissing() {
-			continue
+	chat := st.conversation(a.jid())
+	// A room can retract any message. Others can only retract their own.
+	fromRoom := st.Type == MessageGroupchat && addr.Resource(st.From) == ""
+	isModeration := fromRoom && st.Content == ContentModeration
+	isRetracted := func(s missingStanza) bool {
+		if s.conversation(a.jid()) != chat || !s.isCalled(st.Details.Target) {
+			return false
 		}
-		r.missing.stanzas = slices.DeleteFunc(r.missing.stanzas, func(s missingStanza) bool {
-			if s.conversation(a.jid()) != st.conversation(a.jid()) || !byRoom && a.senderHash(&s.Stanza) != a.senderHash(st) {
-				return false
-			}
-			return s.MessageID == target || s.ID == target || s.Details != nil && s.Details.RoomID == target
-		})
+		return isModeration || a.senderHash(&s.Stanza) == a.senderHash(st)
+	}
+	for _, r := range a.regs {
+		if r.hasMissing() {
+			r.missing.stanzas = slices.DeleteFunc(r.missing.stanzas, isRetracted)
+		}
 	}
 }
 
@@ -232,10 +262,9 @@ func (a *Account) dropRetractedMissing(st *Stanza) {
 // seconds. It returns a SessionClose for a session that can no longer be
 // resumed (HibernationStart.Until).
 func (a *Account) Overdue(now time.Time) (ev Event, next time.Time) {
-	if id, at := a.Over(now); id != "" {
-		return SessionClose{Session: SessionID{a.name, id}}, at
-	} else {
-		next = at
+	expired, next := a.Over(now)
+	if expired != "" {
+		return SessionClose{Session: SessionID{a.name, expired}}, next
 	}
 	if !a.loaded {
 		return nil, next
@@ -244,19 +273,23 @@ func (a *Account) Overdue(now time.Time) (ev Event, next time.Time) {
 		if !r.hasMissing() {
 			continue
 		}
-		o := &r.missing.stanzas[0]
-		at := o.archivedAt.time().Add(overdueAfter)
-		if now.Before(at) {
-			next = earlier(next, at)
-			continue
+		oldest := &r.missing.stanzas[0]
+		at := oldest.archivedAt.time().Add(overdueAfter)
+		if !now.Before(at) {
+			return a.missingEvent(r, &oldest.Stanza), at
 		}
-		if i := slices.IndexFunc(a.sessions, func(s *session) bool {
-			return s.bound == r && s.hibernated
-		}); i >= 0 {
-			return StanzaQueued{SessionID{a.name, a.sessions[i].id}, o.Stanza}, at
-		}
-		// The session has ended, and the device has no other session.
-		return ArchiveAdded{Account: a.name, Stanza: o.Stanza}, at
+		next = earlier(next, at)
 	}
 	return nil, next
+}
+
+// missingEvent returns the event that notifies r of a stanza in r.missing.
+func (a *Account) missingEvent(r *registration, st *Stanza) Event {
+	for _, s := range a.sessions {
+		if s.bound == r && s.hibernated {
+			return StanzaQueued{Session: SessionID{a.name, s.id}, Stanza: *st}
+		}
+	}
+	// The session has ended, and the device has no other session.
+	return ArchiveAdded{Account: a.name, Stanza: *st}
 }

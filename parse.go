@@ -2,7 +2,6 @@ package push
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/xml"
 	"fmt"
 	"reflect"
@@ -14,6 +13,12 @@ import (
 )
 
 // This file reads stanzas, read markers and notices of push services from XML.
+
+const (
+	nsMarkers    = "urn:xmpp:chat-markers:0"
+	nsMDS        = "urn:xmpp:mds:displayed:0"
+	nsChatStates = "http://jabber.org/protocol/chatstates"
+)
 
 // These constants limit the message that ParseAffiliation reads. A larger
 // message is not treated as an affiliation notice.
@@ -49,48 +54,66 @@ func ReadAffiliation(r xml.TokenReader) (AffiliationNone, error) {
 
 // readAffiliation implements ParseAffiliation and ReadAffiliation.
 func readAffiliation(r *stanzaxml.Reader) (AffiliationNone, error) {
-	if r.Limit = maxNoticeBytes; !r.Open() {
+	r.Limit = maxNoticeBytes
+	if !r.Open() {
 		return AffiliationNone{}, r.Err()
 	}
-	account, _ := addr.Routed(r.SharedAttr("to"))
-	service, _ := addr.Prepared(r.SharedAttr("from"))
-	if kindOf(r) != KindMessage || r.SharedAttr("type") == "error" ||
-		account == "" || addr.Bare(account) != account || service == "" || addr.Bare(service) == account {
+	if kindOf(r) != KindMessage || r.SharedAttr("type") == "error" {
 		return AffiliationNone{}, errNotNotice
 	}
-	a := AffiliationNone{Account: account, Key: Key{Service: service}}
-	children, pubsubs, found := 0, 0, false
-	readEntry := func(node string) {
-		if r.Is(nsPubsub, "affiliation") && r.SharedAttr("affiliation") == "none" &&
-			addr.Same(r.SharedAttr("jid"), account) {
-			a.Node, found = node, true
-		}
+	account, err := addr.Routed(r.SharedAttr("to"))
+	if err != nil || account == "" || addr.Bare(account) != account {
+		return AffiliationNone{}, errNotNotice
 	}
+	service, err := addr.Prepared(r.SharedAttr("from"))
+	if err != nil || service == "" || addr.Bare(service) == account {
+		return AffiliationNone{}, errNotNotice
+	}
+	var children, pubsubs int
+	var node string
+	var found bool
 	for range r.Children {
-		if children++; children > maxNoticeChildren {
+		children++
+		if children > maxNoticeChildren {
 			return AffiliationNone{}, errNotNotice
 		}
-		if !r.Is(nsPubsub, "pubsub") {
-			continue
-		}
-		pubsubs++
-		node := r.Attr("node")
-		for range r.Children {
-			if readEntry(node); r.Is(nsPubsub, "affiliations") {
-				node := r.Attr("node") // as in XEP-0060 §8.9.4
-				for range r.Children {
-					readEntry(node)
-				}
-			}
+		if r.Is(nsPubsub, "pubsub") {
+			pubsubs++
+			node, found = readRevokedNode(r, account)
 		}
 	}
 	if err := r.Close(); err != nil {
 		return AffiliationNone{}, err
 	}
-	if !found || pubsubs > 1 || len(a.Node) > MaxNodeBytes {
+	if !found || pubsubs > 1 || len(node) > MaxNodeBytes {
 		return AffiliationNone{}, errNotNotice
 	}
-	return a, nil
+	return AffiliationNone{Account: account, Key: Key{Service: service, Node: node}}, nil
+}
+
+// readRevokedNode reads a <pubsub/>, and returns the node for which it gives
+// the account the affiliation "none". The <affiliation/> is a child of the
+// <pubsub/> in XEP-0357 §8, and of an <affiliations/> in XEP-0060 §8.9.4.
+func readRevokedNode(r *stanzaxml.Reader, account string) (node string, found bool) {
+	readEntry := func(parentNode string) {
+		isNone := r.Is(nsPubsub, "affiliation") && r.SharedAttr("affiliation") == "none"
+		if isNone && addr.Same(r.SharedAttr("jid"), account) {
+			node = parentNode
+			found = true
+		}
+	}
+	pubsubNode := r.Attr("node")
+	for range r.Children {
+		if !r.Is(nsPubsub, "affiliations") {
+			readEntry(pubsubNode)
+			continue
+		}
+		listNode := r.Attr("node")
+		for range r.Children {
+			readEntry(listNode)
+		}
+	}
+	return node, found
 }
 
 // ParseStanza returns the Stanza for XML that consists of one element. It keeps
@@ -136,30 +159,23 @@ func readStanza(id, account string, r *stanzaxml.Reader) (Stanza, error) {
 	if err != nil {
 		return Stanza{}, err
 	}
-	f := featuresOf(m)
-	f.Kind = Kind(kind)
-	content := f.Content()
-	body, hidden := m.Text()
-	open := m.Open
-	if m.Carbon == message.CarbonSent && content == ContentSent && (!m.Body || body == "") {
-		// If the user has sent an encrypted message or a file, for example, the
-		// user has the chat open.
-		f.Carbon = CarbonNone
-		open = open || Classify(f) > ClassPlain
-	}
 	from, err := addr.Routed(m.From)
 	if err != nil {
 		return Stanza{}, fmt.Errorf("%w: from: %w", ErrStanza, err)
 	}
 	to := account
 	if m.To != account {
-		if to, err = addr.Routed(m.To); err != nil {
+		to, err = addr.Routed(m.To)
+		if err != nil {
 			return Stanza{}, fmt.Errorf("%w: to: %w", ErrStanza, err)
 		}
 	}
 	if account != "" {
 		id = strings.Clone(m.Archived)
 	}
+	f := featuresOf(m, Kind(kind))
+	content := f.Content()
+	body, hidden := m.Text()
 	st := Stanza{
 		ID:        id,
 		From:      from,
@@ -171,7 +187,6 @@ func readStanza(id, account string, r *stanzaxml.Reader) (Stanza, error) {
 		Content:   content,
 		Archived:  id != "" && m.Archived == id,
 	}
-	st.Open = open && st.Kind == KindMessage
 	if st.Kind != KindMessage {
 		if content != ContentNone {
 			st.Details = detailsOf(m, content)
@@ -182,77 +197,149 @@ func readStanza(id, account string, r *stanzaxml.Reader) (Stanza, error) {
 		st.XML = r.Source()
 	}
 	st.Type = messageTypeOf(m.Type)
-	st.NoStore = m.NoStore && st.Type != MessageError // hints in errors are ignored (XEP-0334 §5)
+	// Hints in errors are ignored (XEP-0334 §5).
+	st.NoStore = m.NoStore && st.Type != MessageError
 	st.History = m.Replay || m.Delayed
+	st.Open = m.Open
+	if content == ContentSent && (!m.Body || body == "") {
+		// If the user has sent an encrypted message or a file, for example, the
+		// user has the chat open.
+		f.Carbon = CarbonNone
+		st.Open = st.Open || Classify(f) > ClassPlain
+	}
 	st.Details = detailsOf(m, content)
 	if hidden != "" && content != ContentError {
-		st.Details = cmp.Or(st.Details, new(Details))
+		if st.Details == nil {
+			st.Details = new(Details)
+		}
 		st.Details.Hidden = hidden
 	}
 	return st, nil
 }
 
 // featuresOf returns the properties that determine a message's content.
-func featuresOf(m *message.Message) Features {
+func featuresOf(m *message.Message, kind Kind) Features {
 	return Features{
-		Carbon: Carbon(m.Carbon), Type: m.Type, Replay: m.Replay, Propose: m.Propose,
-		CallEnd: m.CallEnd, Correction: m.Correction,
-		Retraction: m.Retraction, Moderation: m.Moderation, Reaction: m.Reaction,
-		Invitation: m.Invitation, File: m.File, Encrypted: m.Encrypted,
-		KeyTransport: m.KeyTransport, Subject: m.Subject, Body: m.Body, Displayed: m.Displayed,
+		Kind:            kind,
+		Carbon:          Carbon(m.Carbon),
+		Type:            m.Type,
+		Replay:          m.Replay,
+		Propose:         m.Propose,
+		CallEnd:         m.CallEnd,
+		Correction:      m.Correction,
+		Retraction:      m.Retraction,
+		Moderation:      m.Moderation,
+		Reaction:        m.Reaction,
+		Invitation:      m.Invitation,
+		File:            m.File,
+		Encrypted:       m.Encrypted,
+		KeyTransport:    m.KeyTransport,
+		Subject:         m.Subject,
+		Body:            m.Body,
+		Displayed:       m.Displayed,
 		Receipt:         m.Receipt,
 		Event:           m.Event,
-		ReactionRemoval: m.ReactionRemoval, Attention: m.Attention, Confirmation: m.Confirmation,
-		Relayed: m.Relayed, Routine: m.Routine, Standing: m.Standing, Push: m.Push,
+		ReactionRemoval: m.ReactionRemoval,
+		Attention:       m.Attention,
+		Confirmation:    m.Confirmation,
+		Relayed:         m.Relayed,
+		Push:            m.Push,
+		Routine:         m.Routine,
+		Standing:        m.Standing,
 	}
 }
 
 // detailsOf returns the details of a message, or nil if there are none.
 func detailsOf(m *message.Message, content Content) *Details {
-	call := content == ContentCall || content == ContentCallEnd ||
-		content == ContentInvitation && m.Call.Own != ""
-	private := m.RoomUser && !m.Invitation && !call && m.Type != "groupchat"
-	if content == ContentError || !m.HasDetails() && !call && !private {
+	if content == ContentError { // an error can quote another message
+		return nil
+	}
+	invitesRoomToCall := content == ContentInvitation && m.Call.Own != ""
+	isCall := content == ContentCall || content == ContentCallEnd || invitesRoomToCall
+	private := m.RoomUser && !m.Invitation && !isCall && m.Type != "groupchat"
+	if !m.HasDetails() && !isCall && !private {
 		return nil
 	}
 	d := &Details{
-		Target: message.Kept(m.Target), RoomID: message.Kept(m.RoomID),
+		Target:     message.Kept(m.Target),
+		RoomID:     message.Kept(m.RoomID),
 		OccupantID: message.Kept(m.OccupantID),
-		Reply:      ReplyTo{message.Kept(m.ReplyTo), message.Kept(m.ReplyID)}, Private: private,
+		Sender:     routedOrEmpty(m.Sender),
+		Private:    private,
+		Reply:      ReplyTo{To: message.Kept(m.ReplyTo), ID: message.Kept(m.ReplyID)},
+		Mentions:   mentionsOf(m),
 	}
 	d.Source = m.Source && d.Target != "" && (content == ContentText || content == ContentFile)
-	d.Sender, _ = addr.Routed(m.Sender)
 	if content == ContentInvitation {
-		d.Room, _ = addr.Routed(m.Room)
-		if room, _ := addr.Routed(addr.Bare(m.From)); d.Room == "" || d.Room == room && m.Inviter != "" { // a mediated invitation
-			d.Room = ""
-			d.Inviter, _ = addr.Routed(m.Inviter)
-		}
+		d.Room, d.Inviter = invitationOf(m)
 	}
-	for _, n := range m.Mentions {
-		n.URI, n.JID, n.OccupantID = message.Kept(n.URI), message.Kept(n.JID), message.Kept(n.OccupantID)
-		if n.Group = message.Kept(n.Group); cmp.Or(n.URI, n.JID, n.OccupantID, n.Group) != "" || n.Channel {
-			d.Mentions = append(d.Mentions, Mention(n))
-		}
+	if isCall {
+		d.Call = callOf(m)
 	}
-	if call {
-		d.Call = &Call{ID: message.Kept(m.Call.ID), Action: CallAction(m.Call.Action),
-			Invite: m.Call.Invite, Sent: m.Sent}
-		for _, id := range [...]string{m.Call.Own, m.Call.Session} {
-			if id = message.Kept(id); id != "" && id != d.Call.ID {
-				d.Call.OtherIDs = append(d.Call.OtherIDs, id)
-			}
-		}
-		for _, name := range m.Call.Media {
-			if name != "" && len(name) <= 32 {
-				d.Call.Media = append(d.Call.Media, strings.Clone(name))
-			}
-		}
-	}
-	if reflect.ValueOf(d).Elem().IsZero() {
+	if reflect.ValueOf(d).Elem().IsZero() { // all values were invalid or too long
 		return nil
 	}
 	return d
+}
+
+// routedOrEmpty returns an address in prepared form, or "" if it is invalid.
+func routedOrEmpty(address string) string {
+	prepared, err := addr.Routed(address)
+	if err != nil {
+		return ""
+	}
+	return prepared
+}
+
+// invitationOf returns Details.Room for a direct invitation, or Details.Inviter
+// for a mediated one.
+func invitationOf(m *message.Message) (room, inviter string) {
+	room = routedOrEmpty(m.Room)
+	hasBothForms := m.Inviter != "" && room == routedOrEmpty(addr.Bare(m.From))
+	if room == "" || hasBothForms {
+		return "", routedOrEmpty(m.Inviter)
+	}
+	return room, ""
+}
+
+// mentionsOf returns the mentions of a message that name somebody.
+func mentionsOf(m *message.Message) []Mention {
+	var mentions []Mention
+	for _, read := range m.Mentions {
+		n := Mention(read)
+		n.URI = message.Kept(n.URI)
+		n.JID = message.Kept(n.JID)
+		n.OccupantID = message.Kept(n.OccupantID)
+		n.Group = message.Kept(n.Group)
+		if n.Channel || n.URI != "" || n.JID != "" || n.OccupantID != "" || n.Group != "" {
+			mentions = append(mentions, n)
+		}
+	}
+	return mentions
+}
+
+// maxMediaBytes limits the name of a medium, such as "audio".
+const maxMediaBytes = 32
+
+// callOf returns the call that a message announces, answers or ends.
+func callOf(m *message.Message) *Call {
+	c := &Call{
+		ID:     message.Kept(m.Call.ID),
+		Action: CallAction(m.Call.Action),
+		Invite: m.Call.Invite,
+		Sent:   m.Sent,
+	}
+	for _, other := range [...]string{m.Call.Own, m.Call.Session} {
+		if id := message.Kept(other); id != "" && id != c.ID {
+			c.OtherIDs = append(c.OtherIDs, id)
+		}
+	}
+	for _, name := range m.Call.Media {
+		if name != "" && len(name) <= maxMediaBytes {
+			c.Media = append(c.Media, strings.Clone(name))
+		}
+	}
+	return c
 }
 
 // kindOf returns the kind of the stanza that r has opened.
@@ -328,7 +415,9 @@ func readDisplayed(session SessionID, r *stanzaxml.Reader) (Displayed, error) {
 		return Displayed{}, r.Err()
 	}
 	d := Displayed{Account: session.Account, Session: session.ID}
-	switch kind, typ := kindOf(r), r.SharedAttr("type"); {
+	kind := kindOf(r)
+	typ := r.SharedAttr("type")
+	switch {
 	case kind == KindMessage && typ != "error":
 		d.readMessage(r)
 	case kind == KindIQ && typ == "set":
@@ -336,11 +425,11 @@ func readDisplayed(session SessionID, r *stanzaxml.Reader) (Displayed, error) {
 	default:
 		return Displayed{}, errNotDisplayed
 	}
-	err := r.Close()
-	if err != nil {
+	if err := r.Close(); err != nil {
 		return Displayed{}, err
 	}
-	if d.Chat, err = addr.Routed(d.Chat); err != nil || d.Chat == "" {
+	d.Chat = routedOrEmpty(d.Chat)
+	if d.Chat == "" {
 		return Displayed{}, errNotDisplayed
 	}
 	return d, nil
@@ -349,7 +438,8 @@ func readDisplayed(session SessionID, r *stanzaxml.Reader) (Displayed, error) {
 // readMessage sets d.Chat and d.UpTo from a message, if the message shows that
 // a chat was read.
 func (d *Displayed) readMessage(r *stanzaxml.Reader) {
-	to, open, private := r.SharedAttr("to"), false, false
+	to := r.SharedAttr("to")
+	var open, private bool
 	for range r.Children {
 		switch {
 		case r.Is(nsMarkers, "displayed"), r.Is(nsMarkers, "acknowledged"):
@@ -361,7 +451,7 @@ func (d *Displayed) readMessage(r *stanzaxml.Reader) {
 		}
 	}
 	switch {
-	case d.UpTo == "" && !open:
+	case d.UpTo == "" && !open: // nothing was read
 	case to == "": // addressed to the account itself (RFC 6121 §8.1.1.1)
 		d.Chat = d.Account
 	case private:
@@ -381,14 +471,20 @@ func (d *Displayed) readPublish(r *stanzaxml.Reader) {
 				continue
 			}
 			for range r.Named(nsPubsub, "item") {
-				chat := r.SharedAttr("id")
-				for range r.Named(nsMDS, "displayed") {
-					for range r.Named("urn:xmpp:sid:0", "stanza-id") {
-						if id := message.Kept(r.SharedAttr("id")); id != "" {
-							d.Chat, d.UpTo = chat, id
-						}
-					}
-				}
+				d.readItem(r)
+			}
+		}
+	}
+}
+
+// readItem reads one published item for readPublish.
+func (d *Displayed) readItem(r *stanzaxml.Reader) {
+	chat := r.SharedAttr("id")
+	for range r.Named(nsMDS, "displayed") {
+		for range r.Named("urn:xmpp:sid:0", "stanza-id") {
+			if id := message.Kept(r.SharedAttr("id")); id != "" {
+				d.Chat = chat
+				d.UpTo = id
 			}
 		}
 	}

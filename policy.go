@@ -196,12 +196,14 @@ type Policy struct {
 	// for each stanza.
 	AskAgain time.Duration
 
-	// Contact is a URI at which push services can reach the operator, such as
-	// "mailto:ops@example.com". Tokens that identify the server contain it as
-	// the claim sub (RFC 8292 §2.1). Some push services, such as Apple's,
-	// accept only mailto and https. Default: "xmpp:" and the server's domain.
-	// Without a Contact, the Engine logs a warning when a client first asks for
-	// a token.
+	// Contact is a mailto or https URI at which Web Push services can reach the
+	// operator, such as "mailto:ops@example.com". Tokens that identify the
+	// server contain it as the claim sub (RFC 8292 §2.1), in Push 2.0 and in
+	// package webpush.
+	//
+	// Default: "xmpp:" and the server's domain. Some push services, such as
+	// Apple's, refuse that, so the Engine logs a warning when a client first
+	// asks for a token. Package webpush then uses its Config.Contact.
 	Contact string
 
 	// Causes limits the length of Notification.Events. The oldest events are
@@ -211,13 +213,15 @@ type Policy struct {
 	// resolved is set if the method withDefaults has filled in the defaults.
 	// Settings that are turned off are then zero instead of negative.
 	resolved bool
-	// defaults contains the defaults that withDefaults has computed from other
-	// fields. A value is zero if the host has set the field itself. See the
-	// method removeDefaults.
-	defaults struct {
-		expire, important, retryMax time.Duration
-		unproven                    int
-	}
+	defaults derivedDefaults
+}
+
+// derivedDefaults contains the defaults that depend on other fields, or affect
+// them. A value is zero if the host has set the field itself. See
+// Policy.removeDefaults.
+type derivedDefaults struct {
+	expire, important, retryMax time.Duration
+	unproven                    int
 }
 
 // visitNumbers lists the durations and numbers of p. Each line has a field, its
@@ -253,29 +257,51 @@ func (p *Policy) visitNumbers(v *numberVisit) {
 	visitNumber(v, "Causes", &p.Causes, 32, isError)
 }
 
-// numberVisit says what Policy.visitNumbers does with each field. The zero
-// numberVisit validates the fields.
+// numberVisit says what Policy.visitNumbers does with each field.
 type numberVisit struct {
-	fill    bool // replace zero by the default, and a negative value by zero
-	restore bool // make a setting that is turned off negative again
-	errs    []error
+	action numberAction
+	errs   []error // the result of checkNumbers
 }
 
+type numberAction uint8
+
+const (
+	checkNumbers numberAction = iota // report negative values that are errors
+	fillNumbers                      // replace zero by the default, and a negative value by zero
+	restoreOff                       // make a setting that is turned off negative again
+)
+
 // visitNumber does the work of v for one field.
-func visitNumber[T int | time.Duration](v *numberVisit, name string, field *T, def T, canBeOff bool) {
-	switch {
-	case v.fill:
+func visitNumber[T number](v *numberVisit, name string, field *T, def T, canBeOff bool) {
+	switch v.action {
+	case checkNumbers:
+		if *field < 0 && !canBeOff {
+			err := errors.New("push: Policy." + name + " is negative; use 0 for the default")
+			v.errs = append(v.errs, err)
+		}
+	case fillNumbers:
 		*field = T(durationOrDefault(time.Duration(*field), time.Duration(def)))
-	case v.restore && canBeOff && *field == 0:
-		*field = -1
-	case !v.restore && !canBeOff && *field < 0:
-		v.errs = append(v.errs, errors.New("push: Policy."+name+" is negative; use 0 for the default"))
+	case restoreOff:
+		if *field == 0 && canBeOff {
+			*field = -1
+		}
 	}
 }
+
+// number is the type of a numeric setting.
+type number interface{ int | time.Duration }
 
 // ServiceTable contains the traits of push services. The key is the JID of the
 // push service.
 type ServiceTable map[string]ServiceTraits
+
+// all returns the entries of t, which can be nil.
+func (t *ServiceTable) all() ServiceTable {
+	if t == nil {
+		return nil
+	}
+	return *t
+}
 
 // ServiceTraits describes how a push service behaves.
 type ServiceTraits struct {
@@ -306,7 +332,8 @@ func (r *Registration) usesFpush() bool {
 }
 
 // traits returns the traits of the push service of r.
-func (p *Policy) traits(r *registration) (t ServiceTraits) {
+func (p *Policy) traits(r *registration) ServiceTraits {
+	var t ServiceTraits
 	listed := false
 	if p.Services != nil {
 		t, listed = (*p.Services)[r.Service]
@@ -337,7 +364,7 @@ func (p *Policy) resolve() *Policy {
 // removeDefaults sets them to zero. Settings that are turned off become
 // negative again.
 func (p *Policy) removeDefaults() {
-	p.visitNumbers(&numberVisit{restore: true})
+	p.visitNumbers(&numberVisit{action: restoreOff})
 	unsetDefault(&p.Expire, p.defaults.expire)
 	unsetDefault(&p.ExpireImportant, p.defaults.important)
 	unsetDefault(&p.RetryMax, p.defaults.retryMax)
@@ -349,13 +376,14 @@ func (p *Policy) removeDefaults() {
 func (p Policy) asConfigured() Policy {
 	if p.resolved {
 		p.removeDefaults()
-		p.resolved, p.defaults = false, Policy{}.defaults
+		p.resolved = false
+		p.defaults = derivedDefaults{}
 	}
 	return p
 }
 
 // unsetDefault sets a field to zero if it still has its default def.
-func unsetDefault[T int | time.Duration](field *T, def T) {
+func unsetDefault[T number](field *T, def T) {
 	if *field == def {
 		*field = 0
 	}
@@ -363,7 +391,7 @@ func unsetDefault[T int | time.Duration](field *T, def T) {
 
 // setDefault sets a field to its default def if the field is zero. It returns
 // def if it has changed the field, and otherwise zero.
-func setDefault[T int | time.Duration](field *T, def T) T {
+func setDefault[T number](field *T, def T) T {
 	if *field != 0 {
 		return 0
 	}
@@ -378,10 +406,11 @@ func (p Policy) withDefaults() Policy {
 		p.removeDefaults()
 	}
 	p.resolved = true
-	p.defaults.important = setDefault(&p.ExpireImportant, durationOrDefault(p.Expire, 7*24*time.Hour))
+	expireImportant := durationOrDefault(p.Expire, 7*24*time.Hour)
+	p.defaults.important = setDefault(&p.ExpireImportant, expireImportant)
 	p.defaults.expire = setDefault(&p.Expire, 12*time.Hour)
 	p.defaults.retryMax = setDefault(&p.RetryMax, 5*time.Minute)
-	p.visitNumbers(&numberVisit{fill: true})
+	p.visitNumbers(&numberVisit{action: fillNumbers})
 	p.defaults.unproven = setDefault(&p.MaxErrorsUnproven, min(12, p.MaxErrors))
 	p.MaxErrorsUnproven = min(p.MaxErrorsUnproven, p.MaxErrors)
 	p.StandIn = cmp.Or(p.StandIn, "New Message!")
@@ -392,7 +421,7 @@ func (p Policy) withDefaults() Policy {
 }
 
 // orDefault returns def if v is zero, and zero if v is negative.
-func orDefault[T int | time.Duration](v, def T) T {
+func orDefault[T number](v, def T) T {
 	if v == 0 {
 		return def
 	}
@@ -411,29 +440,31 @@ func durationOrDefault(v, def time.Duration) time.Duration {
 
 // Validate returns an error that lists everything wrong with p, or nil.
 func (p Policy) Validate() error {
-	var v numberVisit
-	p.visitNumbers(&v)
-	errs := v.errs
-	if p.Services != nil {
-		for service, t := range *p.Services {
-			if j, err := addr.Prepared(service); err != nil || j != service || service == "" {
-				errs = append(errs, fmt.Errorf("push: Policy.Services has %q, which is not a JID in prepared form", words.Cut(service, 64)))
-			}
-			if t.Interval < 0 || t.Interval > time.Hour {
-				errs = append(errs, fmt.Errorf("push: Policy.Services has an Interval of %v; it must be between 0 and 1 h", t.Interval))
-			}
-		}
+	numbers := numberVisit{action: checkNumbers}
+	p.visitNumbers(&numbers)
+	errs := numbers.errs
+	bad := func(format string, args ...any) {
+		errs = append(errs, fmt.Errorf("push: "+format, args...))
 	}
 	if err := checkAllowedServices(p.AllowedServices); err != nil {
-		errs = append(errs, fmt.Errorf("push: %w", err))
+		bad("%w", err)
+	}
+	for service, traits := range p.Services.all() {
+		if jid, err := addr.Prepared(service); err != nil || jid != service || service == "" {
+			bad("Policy.Services has %q, which is not a JID in prepared form",
+				words.Cut(service, 64))
+		}
+		if traits.Interval < 0 || traits.Interval > time.Hour {
+			bad("Policy.Services has an Interval of %v; it must be between 0 and 1 h",
+				traits.Interval)
+		}
 	}
 	d := p.withDefaults()
 	if d.RetryMax < d.RetryMin {
-		errs = append(errs, fmt.Errorf("push: Policy.RetryMax (%v) is shorter than RetryMin (%v)",
-			d.RetryMax, d.RetryMin))
+		bad("Policy.RetryMax (%v) is shorter than RetryMin (%v)", d.RetryMax, d.RetryMin)
 	}
 	if d.WakeBefore > 0 && d.WakeBefore >= d.MaxResume {
-		errs = append(errs, fmt.Errorf("push: Policy.WakeBefore (%v) is not shorter than MaxResume (%v)", d.WakeBefore, d.MaxResume))
+		bad("Policy.WakeBefore (%v) is not shorter than MaxResume (%v)", d.WakeBefore, d.MaxResume)
 	}
 	return errors.Join(errs...)
 }
@@ -456,7 +487,7 @@ func (p *Policy) maxStanzas() int { return max(p.Remember, p.Causes) }
 // Policy.Contact, but Policy.Contact is missing or invalid. Push services may
 // refuse such a token.
 func (p *Policy) lacksContact(w *wishes.Wishes) bool {
-	if w == nil || w.Push2 == nil || webpush.ValidContact(p.Contact) {
+	if !usesPush2(w) || webpush.ValidContact(p.Contact) {
 		return false
 	}
 	return slices.ContainsFunc(w.Push2.Matches, func(m wishes.Match) bool {

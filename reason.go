@@ -91,11 +91,11 @@ const (
 	ReasonNotRung        // R15: the device does not ring for the call that has ended
 	ReasonCallOver       // R15: the user has accepted or rejected the call
 	ReasonHistory        // R16: the stanza was sent again, for example as part of a room's history
-	ReasonNoStore        // the message must not be stored (XEP-0334), and no session has received it
+	ReasonNoStore        // the message must not be stored (XEP-0334), and no session has it
 	ReasonReflection     // R16: a room sent the user's own message back
 	ReasonMuted          // tigase:push:filter:muted:0: the client muted the sender
 	ReasonNotContact     // tigase:push:filter:ignore-unknown:0: the sender is not a contact
-	ReasonRoomNever      // tigase:push:filter:groupchat:0: the client never wants messages of the room
+	ReasonRoomNever      // tigase:push:filter:groupchat:0: the client has turned the room off
 	ReasonRoomNotListed  // tigase:push:filter:groupchat:0: the client did not list the room
 	ReasonNotMentioned   // the room notifies only if the user is mentioned
 	ReasonNoMatch        // Push 2.0: no match selects the stanza
@@ -105,7 +105,7 @@ const (
 
 	// Reasons for a Drop, a Change or an Advice.
 
-	ReasonTooOld         // the notification is older than Policy.Expire, ExpireImportant or ExpireUrgent allows
+	ReasonTooOld         // the notification has expired (Policy.Expire and its relatives)
 	ReasonRejected       // the push service refused the publish
 	ReasonRemoved        // the registration was removed
 	ReasonEnabled        // the client enabled push
@@ -137,116 +137,128 @@ const (
 	ReasonCanWait // the stanza is plain, and can wait until the device connects again
 	ReasonLoud    // the push service would alert the user for a plain stanza (ServiceTraits.Loud)
 
-	ReasonTooManySessions // the account has too many sessions, so the oldest without a registration counts as closed
-	ReasonPersonalEvent   // R16: the archived stanza is a PEP event (XEP-0163)
-	ReasonServiceIsUser   // R12: the push service is a user of the account's domain
-	ReasonPush            // R16: the stanza is itself a publish to a push service
-	ReasonDeviceBack      // R12: the device has logged in again, so its disabled registration is tried once more
-
+	ReasonTooManySessions   // the account has too many sessions, so an old one counts as closed
+	ReasonPersonalEvent     // R16: the archived stanza is a PEP event (XEP-0163)
+	ReasonServiceIsUser     // R12: the push service is a user of the account's domain
+	ReasonPush              // R16: the stanza is itself a publish to a push service
+	ReasonDeviceBack        // R12: a login gives a disabled registration one more try
 	ReasonServiceNotAllowed // R12: the push service is not in Policy.AllowedServices
-
-	ReasonNotArchived // R6: the host has not archived the message
+	ReasonNotArchived       // R6: the host has not archived the message
 )
 
 // reasons describes each Reason. The value of a Reason says nothing about it,
-// so a new constant can be added at the end.
-var reasons = [...]struct {
-	token, sentence string
-	notifies        bool
-}{
-	ReasonNone:           {"none", "nothing decided", false},
-	ReasonUnacknowledged: {"unacknowledged", "stanza not acknowledged in time", true},
-	ReasonConnectionLost: {"connection-lost", "connection lost with unacknowledged stanzas", true},
-	ReasonQueued:         {"queued", "stanza queued for hibernated session", true},
-	ReasonNoSession:      {"no-session", "message archived and device has no session", true},
-	ReasonOffline:        {"stored-offline", "message stored offline", true},
-	ReasonGroupchat:      {"room-not-joined", "room message, and device not in the room", true},
-	ReasonCall:           {"call", "incoming call", true},
-	ReasonPing:           {"wake-up-requested", "wake-up requested", true},
-	ReasonAway:           {"away", "message archived and every session is away", true},
-	ReasonCallEnded:      {"call-ended", "call has ended: stop ringing", true},
-	ReasonWake:           {"resumption-ending", "resumption time is about to run out", true},
-	ReasonNoRegistration: {"no-registration", "no registration", false},
-	ReasonUnbound:        {"not-bound", "no registration bound", false},
-	ReasonOtherSession:   {"other-session", "bound to another session, or none", false},
-	ReasonNothing:        {"no-stanza", "no stanza", false},
-	ReasonLive:           {"session-active", "session active", false},
-	ReasonHibernated:     {"session-hibernated", "session hibernated: left to stanza-queued", false},
-	ReasonOwn:            {"own-message", "own sent message", false},
-	ReasonNotNamed:       {"not-named", "not among those to wake", false},
-	ReasonSeen:           {"already-notified", "already notified", false},
-	ReasonDisabled:       {"disabled", "disabled after errors", false},
-	ReasonHeld:           {"held-back", "held back by client state indication", false},
-	ReasonPlain:          {"plain", "plain stanzas do not notify", false},
-	ReasonVeto:           {"vetoed", "vetoed by the host", false},
-	ReasonResumed:        {"resumed", "session resumed", false},
-	ReasonUnknownSession: {"unknown-session", "session not known", false},
-	ReasonStore:          {"store-failed", "registrations could not be read", false},
-	ReasonNotRung:        {"not-rung", "call has ended, and does not ring there", false},
-	ReasonCallOver:       {"call-over", "call is over already", false},
-	ReasonHistory:        {"history", "history that was sent again", false},
-	ReasonNoStore:        {"no-store", "not stored and held by no session", false},
-	ReasonReflection:     {"own-reflection", "own message reflected by the room", false},
-	ReasonMuted:          {"muted", "muted by the user", false},
-	ReasonNotContact:     {"not-a-contact", "sender is no contact", false},
-	ReasonRoomNever:      {"room-never", "room does not notify by the client's choice", false},
-	ReasonRoomNotListed:  {"room-not-listed", "room is not among those that the client chose", false},
-	ReasonNotMentioned:   {"not-mentioned", "user is not mentioned", false},
-	ReasonNoMatch:        {"no-match", "not among what the client asked for", false},
-	ReasonChatNever:      {"chat-never", "chat does not notify by the user's setting", false},
-	ReasonNoCalls:        {"no-calls", "client did not ask for calls", false},
-	ReasonDeferred:       {"deferred", "left until the registrations can be read", false},
-	ReasonTooOld:         {"too-old", "too old", false},
-	ReasonRejected:       {"rejected", "rejected by the push service", false},
-	ReasonRemoved:        {"registration-removed", "registration removed", false},
-	ReasonEnabled:        {"enabled", "enabled", false},
-	ReasonReplaced:       {"enabled-again", "enabled again", false},
-	ReasonReenabled:      {"enabled-after-errors", "enabled again after errors", false},
-	ReasonClientID:       {"client-id", "known client ID", false},
-	ReasonDisabledByUser: {"disabled-by-client", "disabled by the client", false},
-	ReasonLimit:          {"too-many-registrations", "too many registrations: enabled longest ago", false},
-	ReasonRevoked:        {"revoked", "revoked by the push service", false},
-	ReasonAccount:        {"account-removed", "account removed", false},
-	ReasonErrors:         {"errors", "errors of the push service", false},
-	ReasonRecovered:      {"recovered", "push service accepts it again", false},
-	ReasonAsleep:         {"asleep", "asleep, can be woken by push", false},
-	ReasonWoken:          {"woken", "important notification sent", false},
-	ReasonClosed:         {"engine-closed", "engine closed", false},
-	ReasonAcknowledged:   {"acknowledged", "acknowledged by the session", false},
-	ReasonNewerSession:   {"newer-session", "the device is in a newer session", false},
-	ReasonNewerEnded:     {"newer-session-ended", "the device's newer session has ended", false},
-	ReasonRestored:       {"restored", "session restored by the host", false},
-	ReasonOperator:       {"no-session-named", "enabled without a session", false},
-	ReasonElsewhere:      {"elsewhere", "changed on another node", false},
-	ReasonRead:           {"read", "read on another device", false},
-	ReasonRetracted:      {"retracted", "retracted by its sender or the room", false},
-	ReasonUnknownStanza:  {"unknown-stanza", "stanza not known in that chat", false},
-
-	ReasonResource:        {"resource", "known resource", false},
-	ReasonToldAgain:       {"told-again", "told again by a newer notification", false},
-	ReasonCanWait:         {"can-wait", "can wait until the device is back", false},
-	ReasonLoud:            {"loud-service", "push service alerts for everything", false},
-	ReasonTooManySessions: {"too-many-sessions", "too many sessions: one that began long ago counts as over", false},
-	ReasonPersonalEvent:   {"personal-event", "event that only connected clients are sent", false},
-	ReasonServiceIsUser:   {"service-is-user", "push service is a user of this server", false},
-	ReasonPush:            {"push", "stanza is a push itself", false},
-	ReasonDeviceBack:      {"device-back", "device logged in again: tried once more", false},
-
-	ReasonServiceNotAllowed: {"service-not-allowed", "push service is not allowed on this server", false},
-
-	ReasonNotArchived: {"not-archived", "not archived: left to sessions and offline storage", false},
+// so a new constant can be added at the end. A reason to notify also needs a
+// line in notifying.
+var reasons = [...]struct{ token, sentence string }{
+	ReasonNone:           {"none", "nothing decided"},
+	ReasonUnacknowledged: {"unacknowledged", "stanza not acknowledged in time"},
+	ReasonConnectionLost: {"connection-lost", "connection lost with unacknowledged stanzas"},
+	ReasonQueued:         {"queued", "stanza queued for hibernated session"},
+	ReasonNoSession:      {"no-session", "message archived and device has no session"},
+	ReasonOffline:        {"stored-offline", "message stored offline"},
+	ReasonGroupchat:      {"room-not-joined", "room message, and device not in the room"},
+	ReasonCall:           {"call", "incoming call"},
+	ReasonPing:           {"wake-up-requested", "wake-up requested"},
+	ReasonAway:           {"away", "message archived and every session is away"},
+	ReasonCallEnded:      {"call-ended", "call has ended: stop ringing"},
+	ReasonWake:           {"resumption-ending", "resumption time is about to run out"},
+	ReasonNoRegistration: {"no-registration", "no registration"},
+	ReasonUnbound:        {"not-bound", "no registration bound"},
+	ReasonOtherSession:   {"other-session", "bound to another session, or none"},
+	ReasonNothing:        {"no-stanza", "no stanza"},
+	ReasonLive:           {"session-active", "session active"},
+	ReasonHibernated:     {"session-hibernated", "session hibernated: left to stanza-queued"},
+	ReasonOwn:            {"own-message", "own sent message"},
+	ReasonNotNamed:       {"not-named", "not among those to wake"},
+	ReasonSeen:           {"already-notified", "already notified"},
+	ReasonDisabled:       {"disabled", "disabled after errors"},
+	ReasonHeld:           {"held-back", "held back by client state indication"},
+	ReasonPlain:          {"plain", "plain stanzas do not notify"},
+	ReasonVeto:           {"vetoed", "vetoed by the host"},
+	ReasonResumed:        {"resumed", "session resumed"},
+	ReasonUnknownSession: {"unknown-session", "session not known"},
+	ReasonStore:          {"store-failed", "registrations could not be read"},
+	ReasonNotRung:        {"not-rung", "call has ended, and does not ring there"},
+	ReasonCallOver:       {"call-over", "call is over already"},
+	ReasonHistory:        {"history", "history that was sent again"},
+	ReasonNoStore:        {"no-store", "not stored and held by no session"},
+	ReasonReflection:     {"own-reflection", "own message reflected by the room"},
+	ReasonMuted:          {"muted", "muted by the user"},
+	ReasonNotContact:     {"not-a-contact", "sender is no contact"},
+	ReasonRoomNever:      {"room-never", "room does not notify by the client's choice"},
+	ReasonRoomNotListed:  {"room-not-listed", "room is not among those that the client chose"},
+	ReasonNotMentioned:   {"not-mentioned", "user is not mentioned"},
+	ReasonNoMatch:        {"no-match", "not among what the client asked for"},
+	ReasonChatNever:      {"chat-never", "chat does not notify by the user's setting"},
+	ReasonNoCalls:        {"no-calls", "client did not ask for calls"},
+	ReasonDeferred:       {"deferred", "left until the registrations can be read"},
+	ReasonTooOld:         {"too-old", "too old"},
+	ReasonRejected:       {"rejected", "rejected by the push service"},
+	ReasonRemoved:        {"registration-removed", "registration removed"},
+	ReasonEnabled:        {"enabled", "enabled"},
+	ReasonReplaced:       {"enabled-again", "enabled again"},
+	ReasonReenabled:      {"enabled-after-errors", "enabled again after errors"},
+	ReasonClientID:       {"client-id", "known client ID"},
+	ReasonDisabledByUser: {"disabled-by-client", "disabled by the client"},
+	ReasonLimit: {
+		"too-many-registrations", "too many registrations: enabled longest ago",
+	},
+	ReasonRevoked:       {"revoked", "revoked by the push service"},
+	ReasonAccount:       {"account-removed", "account removed"},
+	ReasonErrors:        {"errors", "errors of the push service"},
+	ReasonRecovered:     {"recovered", "push service accepts it again"},
+	ReasonAsleep:        {"asleep", "asleep, can be woken by push"},
+	ReasonWoken:         {"woken", "important notification sent"},
+	ReasonClosed:        {"engine-closed", "engine closed"},
+	ReasonAcknowledged:  {"acknowledged", "acknowledged by the session"},
+	ReasonNewerSession:  {"newer-session", "the device is in a newer session"},
+	ReasonNewerEnded:    {"newer-session-ended", "the device's newer session has ended"},
+	ReasonRestored:      {"restored", "session restored by the host"},
+	ReasonOperator:      {"no-session-named", "enabled without a session"},
+	ReasonElsewhere:     {"elsewhere", "changed on another node"},
+	ReasonRead:          {"read", "read on another device"},
+	ReasonRetracted:     {"retracted", "retracted by its sender or the room"},
+	ReasonUnknownStanza: {"unknown-stanza", "stanza not known in that chat"},
+	ReasonResource:      {"resource", "known resource"},
+	ReasonToldAgain:     {"told-again", "told again by a newer notification"},
+	ReasonCanWait:       {"can-wait", "can wait until the device is back"},
+	ReasonLoud:          {"loud-service", "push service alerts for everything"},
+	ReasonTooManySessions: {
+		"too-many-sessions", "too many sessions: one that began long ago counts as over",
+	},
+	ReasonPersonalEvent:     {"personal-event", "event that only connected clients are sent"},
+	ReasonServiceIsUser:     {"service-is-user", "push service is a user of this server"},
+	ReasonPush:              {"push", "stanza is a push itself"},
+	ReasonDeviceBack:        {"device-back", "device logged in again: tried once more"},
+	ReasonServiceNotAllowed: {"service-not-allowed", "push service is not allowed on this server"},
+	ReasonNotArchived:       {"not-archived", "not archived: left to sessions and offline storage"},
 }
 
-// reasonTokens and reasonNotifies are columns of the table reasons.
-var reasonTokens, reasonNotifies = func() (tokens []string, notifies [256]bool) {
-	for i, r := range reasons {
-		tokens, notifies[i] = append(tokens, r.token), r.notifies
+// notifying contains the reasons to notify.
+var notifying = [256]bool{
+	ReasonUnacknowledged: true,
+	ReasonConnectionLost: true,
+	ReasonQueued:         true,
+	ReasonNoSession:      true,
+	ReasonOffline:        true,
+	ReasonGroupchat:      true,
+	ReasonCall:           true,
+	ReasonPing:           true,
+	ReasonAway:           true,
+	ReasonCallEnded:      true,
+	ReasonWake:           true,
+}
+
+// reasonTokens contains the tokens of the table reasons.
+var reasonTokens = func() (tokens []string) {
+	for _, r := range reasons {
+		tokens = append(tokens, r.token)
 	}
-	return tokens, notifies
+	return tokens
 }()
 
 // Notifies reports whether r is a reason to notify.
-func (r Reason) Notifies() bool { return reasonNotifies[r] }
+func (r Reason) Notifies() bool { return notifying[r] }
 
 // isPlain reports whether r says that a stanza does not notify because it is of
 // ClassPlain.
@@ -270,4 +282,6 @@ func (r Reason) Sentence() string {
 func (r Reason) MarshalText() ([]byte, error) { return []byte(r.String()), nil }
 
 // UnmarshalText is the inverse of MarshalText. An unknown token is an error.
-func (r *Reason) UnmarshalText(text []byte) error { return enum.Read("reason", reasonTokens, r, text) }
+func (r *Reason) UnmarshalText(text []byte) error {
+	return enum.Read("reason", reasonTokens, r, text)
+}

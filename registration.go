@@ -48,8 +48,9 @@ func (k Key) silentOnSuccess() bool { return k.IsPush2() && !k.IsWebPush() }
 // checkOptions returns an error if the options w do not fit a registration with
 // key k.
 func (k Key) checkOptions(w *wishes.Wishes) error {
-	if k.IsPush2() != (w != nil && w.Push2 != nil) {
-		return fmt.Errorf("push: Wishes.Push2 must be set if and only if the node begins with %s", Push2Node)
+	if k.IsPush2() != usesPush2(w) {
+		return fmt.Errorf("push: Wishes.Push2 must be set if and only if the node begins with %s",
+			Push2Node)
 	}
 	return w.Validate()
 }
@@ -65,8 +66,17 @@ func (k Key) Compare(o Key) int {
 // registrations of Push 2.0. If k has no service, it stands for all
 // registrations of the account.
 func (k Key) Names(o Key) bool {
-	return k.Service == "" || o.Service == k.Service && (k.Node == "" && !o.IsPush2() ||
-		o.Node == k.Node || k.Node == noNode && o.Node == "")
+	switch {
+	case k.Service == "":
+		return true
+	case k.Service != o.Service:
+		return false
+	case k.Node == "":
+		return !o.IsPush2()
+	case k.Node == noNode && o.Node == "":
+		return true
+	}
+	return k.Node == o.Node
 }
 
 // noNode is a special value of Key.Node in the arguments of Key.Names and
@@ -138,7 +148,9 @@ const backMark = " (device is back)"
 
 // isOff reports whether the registration is disabled, and its device has not
 // logged in since then.
-func (h *Health) isOff() bool { return !h.Disabled.IsZero() && !strings.HasSuffix(h.Cause, backMark) }
+func (h *Health) isOff() bool {
+	return !h.Disabled.IsZero() && !strings.HasSuffix(h.Cause, backMark)
+}
 
 // RenewAfter limits how often Registration.Enabled is updated if nothing else
 // in the registration changes. Clients enable push on every connect. Without
@@ -159,7 +171,8 @@ const RenewAfter = 24 * time.Hour
 // their order.
 func Enroll(before []Registration, r Registration,
 	limit int) (stored Registration, write bool, evicted []Key) {
-	stored, write = r, true
+	stored = r
+	write = true
 	for _, o := range before {
 		if o.sameDevice(r) {
 			evicted = append(evicted, o.Key)
@@ -168,7 +181,8 @@ func Enroll(before []Registration, r Registration,
 	after := slices.Clone(before)
 	if i := slices.IndexFunc(before, func(o Registration) bool { return o.Key == r.Key }); i >= 0 {
 		later := func(o Registration) bool { return o.Enabled.After(before[i].Enabled) }
-		stored, write = r.renew(before[i], limit > 0 && slices.ContainsFunc(before, later))
+		reordered := limit > 0 && slices.ContainsFunc(before, later)
+		stored, write = r.renew(before[i], reordered)
 		after[i] = stored
 	} else {
 		after = append(after, r)
@@ -215,7 +229,9 @@ func (r Registration) renew(old Registration, reordered bool) (stored Registrati
 		r.Health = Health{Succeeded: old.Health.Succeeded}
 		return r, true
 	}
-	if d := r.Enabled.Sub(old.Enabled); r.sameRequest(old) && !reordered && d >= 0 && d < RenewAfter {
+	age := r.Enabled.Sub(old.Enabled)
+	isRecent := age >= 0 && age < RenewAfter
+	if isRecent && !reordered && r.sameRequest(old) {
 		return old, false
 	}
 	r.Health = old.Health
@@ -225,11 +241,18 @@ func (r Registration) renew(old Registration, reordered bool) (stored Registrati
 // sameRequest reports whether r and o contain the same options from the same
 // client.
 func (r Registration) sameRequest(o Registration) bool {
-	return r.Client == o.Client && r.Wishes.Equal(o.Wishes) &&
-		(r.Options == nil) == (o.Options == nil) &&
-		slices.EqualFunc(r.Options, o.Options, func(f, g Field) bool {
-			return f.Var == g.Var && f.Type == g.Type && slices.Equal(f.Values, g.Values)
-		})
+	if r.Client != o.Client || !r.Wishes.Equal(o.Wishes) {
+		return false
+	}
+	// An empty form differs from none.
+	if (r.Options == nil) != (o.Options == nil) {
+		return false
+	}
+	return slices.EqualFunc(r.Options, o.Options, Field.equal)
+}
+
+func (f Field) equal(g Field) bool {
+	return f.Var == g.Var && f.Type == g.Type && slices.Equal(f.Values, g.Values)
 }
 
 // Evict selects registrations to remove if there are more than limit. It
@@ -241,10 +264,12 @@ func Evict(rs []Registration, limit int) []Key {
 	}
 	order := slices.Clone(rs)
 	slices.SortFunc(order, func(a, b Registration) int {
-		if ad, bd := a.Health.Disabled.IsZero(), b.Health.Disabled.IsZero(); ad != bd {
-			if bd {
-				return -1
-			}
+		aWorks := a.Health.Disabled.IsZero()
+		bWorks := b.Health.Disabled.IsZero()
+		switch {
+		case !aWorks && bWorks:
+			return -1
+		case aWorks && !bWorks:
 			return 1
 		}
 		return cmp.Or(a.Enabled.Compare(b.Enabled), a.Key.Compare(b.Key))
@@ -283,7 +308,8 @@ func (u Update) Apply(h Health) Health {
 		h.Failing = u.Failing
 	}
 	if !u.Disabled.IsZero() {
-		h.Disabled, h.Cause = u.Disabled, u.Cause
+		h.Disabled = u.Disabled
+		h.Cause = u.Cause
 	}
 	return h
 }

@@ -103,15 +103,14 @@ func readRequest(session SessionID, r *stanzaxml.Reader) (*Request, error) {
 	payloads := 0
 	var p enable.Payload
 	for range r.Children {
-		if payloads++; payloads > 1 {
+		payloads++
+		if payloads > 1 {
 			continue
 		}
 		if !IsRequest(xml.Name{Space: r.Space, Local: r.Local}) {
 			return nil, ErrNotPush
 		}
-		if p = enable.Read(r); p.Push2 {
-			p.Node = Push2Node
-		}
+		p = enable.Read(r)
 	}
 	if err := r.Close(); err != nil {
 		return nil, err
@@ -119,7 +118,18 @@ func readRequest(session SessionID, r *stanzaxml.Reader) (*Request, error) {
 	if payloads == 0 {
 		return nil, ErrNotPush
 	}
-	q.validate(session, typ, payloads, &p)
+	if p.Push2 {
+		p.Node = Push2Node
+	}
+	account, refusal := q.checkAddresses(session)
+	if refusal == nil {
+		refusal = q.checkIQ(typ, payloads)
+	}
+	if refusal != nil {
+		q.Refusal = refusal
+		return q, nil
+	}
+	q.Event, q.Refusal = requestedEvent(session, account, &p)
 	return q, nil
 }
 
@@ -129,95 +139,129 @@ func IsRequest(n xml.Name) bool {
 	return (n.Space == NS || n.Space == NSPush2) && (n.Local == "enable" || n.Local == "disable")
 }
 
-// validate checks the request. It sets q.Event if the request is valid, and
-// otherwise q.Refusal. The argument typ is the type of the IQ, payloads is the
-// number of its payloads, and p is the first of them.
-func (q *Request) validate(session SessionID, typ string, payloads int, p *enable.Payload) {
-	refuse := func(typ stanza.ErrorType, c stanza.Condition, text string) {
-		q.Refusal = &stanza.Error{Type: typ, Condition: c, Text: map[string]string{"en": text}}
-	}
-	malformed := func(text string) { refuse(stanza.Modify, stanza.BadRequest, text) }
-	account, err := addr.Prepared(session.Account) // hosts may write the account in another form
-	if err != nil || account == "" {
-		q.badAccount = fmt.Errorf("%w: the SessionID passed to ParseRequest has the Account %q; set it to the client's bare JID", ErrEvent, words.Cut(session.Account, 100))
-	}
-	if err != nil || !q.isFrom(account) {
-		q.from = "" // send the reply to the session, and not to a forged address
-		refuse(stanza.Auth, stanza.Forbidden, "send this request to your own account")
-		return
-	}
-	if to, err := addr.Prepared(q.to); err != nil || to != "" && to != account && to != addr.Domain(account) {
-		refuse(stanza.Auth, stanza.Forbidden, "send this request to your own account")
-		return
-	}
-	switch {
-	case stanzaxml.CheckText(q.id) != nil || q.id == "":
-		q.id = ""
-		malformed("an IQ needs an id")
-		return
-	case typ == "get":
-		refuse(stanza.Cancel, stanza.NotAllowed, "a request to enable or disable push must have the type set")
-		return
-	case payloads > 1:
-		malformed("an IQ has one payload")
-		return
-	case p.Push2 && !p.Enable:
-		q.Event = PushDisable{Session: session, Key: Key{Node: Push2Node}}
-		return
-	case p.Service == "":
-		malformed(p.ServiceName() + " is missing")
-		return
-	}
-	service, err := jid.Parse(p.Service)
-	switch {
-	case err != nil:
-		malformed(p.ServiceName() + " is not a JID")
-		return
-	case service.Bare().String() == account:
-		malformed(p.ServiceName() + " is the account itself")
-		return
-	case isUserOfDomain(service.String(), account):
-		malformed(p.ServiceName() + " is a user of this server")
-		return
-	case len(p.Node) > MaxNodeBytes:
-		refuse(stanza.Modify, stanza.NotAcceptable, fmt.Sprintf("node is longer than %d bytes", MaxNodeBytes))
-		return
-	case stanzaxml.CheckText(p.Node) != nil:
-		malformed("node is not text")
-		return
-	case !p.Push2 && strings.HasPrefix(p.Node, Push2Node):
-		refuse(stanza.Modify, stanza.NotAcceptable, "node begins with "+Push2Node)
-		return
-	case p.Fault != nil:
-		q.Refusal = p.Fault
-		return
-	}
-	k := Key{Service: service.String(), Node: p.Node}
-	if p.Enable {
-		ev := PushEnable{Session: session, Key: k, Options: optionsOf(p.Options)}
-		if !p.Wishes.Empty() {
-			ev.Wishes = &p.Wishes
-		}
-		q.Event = ev
-	} else {
-		q.Event = PushDisable{Session: session, Key: k}
-	}
+// newRefusal returns an error for a client.
+func newRefusal(typ stanza.ErrorType, condition stanza.Condition, text string) *stanza.Error {
+	return &stanza.Error{Type: typ, Condition: condition, Text: map[string]string{"en": text}}
 }
 
-// optionsOf returns the fields of a form as options for a Registration. It
-// returns nil if there are no options.
-func optionsOf(fields []enable.Field) (options []Field) {
-	for _, f := range fields {
-		options = append(options, Field{Var: f.Var, Type: f.Type, Values: f.Values})
+// badRequest returns the error for a malformed request.
+func badRequest(text string) *stanza.Error {
+	return newRefusal(stanza.Modify, stanza.BadRequest, text)
+}
+
+// checkAddresses returns the session's account in prepared form, or a refusal
+// if the request is not from and for this account.
+func (q *Request) checkAddresses(session SessionID) (account string, refusal *stanza.Error) {
+	account, err := addr.Prepared(session.Account) // hosts may write the account in another form
+	switch {
+	case err != nil || account == "":
+		q.badAccount = fmt.Errorf("%w: the SessionID passed to ParseRequest has the Account %q; "+
+			"set it to the client's bare JID", ErrEvent, words.Cut(session.Account, 100))
+		q.from = ""
+	case !q.isFrom(account):
+		q.from = "" // send the reply to the session, and not to a forged address
+	case q.isFor(account):
+		return account, nil
 	}
-	return options
+	return "", newRefusal(stanza.Auth, stanza.Forbidden, "send this request to your own account")
 }
 
 // isFrom reports whether the request's from attribute is empty or belongs to
 // account.
 func (q *Request) isFrom(account string) bool {
 	from, err := addr.Prepared(q.from)
-	return err == nil && account != "" && (from == "" || addr.Bare(from) == account)
+	return err == nil && (from == "" || addr.Bare(from) == account)
+}
+
+// isFor reports whether the request's to attribute is empty, the account, or
+// its domain.
+func (q *Request) isFor(account string) bool {
+	to, err := addr.Prepared(q.to)
+	return err == nil && (to == "" || to == account || to == addr.Domain(account))
+}
+
+// checkIQ returns a refusal if the request is no valid IQ of type set. The
+// argument payloads is the number of its children.
+func (q *Request) checkIQ(typ string, payloads int) *stanza.Error {
+	switch {
+	case q.id == "" || stanzaxml.CheckText(q.id) != nil:
+		q.id = ""
+		return badRequest("an IQ needs an id")
+	case typ == "get":
+		return newRefusal(stanza.Cancel, stanza.NotAllowed,
+			"a request to enable or disable push must have the type set")
+	case payloads > 1:
+		return badRequest("an IQ has one payload")
+	}
+	return nil
+}
+
+// requestedEvent returns the event for the payload of a request, or a refusal.
+// The argument account is the session's account in prepared form.
+func requestedEvent(session SessionID, account string, p *enable.Payload) (Event, *stanza.Error) {
+	if p.Push2 && !p.Enable { // a device has only one such registration
+		return PushDisable{Session: session, Key: Key{Node: Push2Node}}, nil
+	}
+	service, refusal := requestedService(account, p)
+	if refusal != nil {
+		return nil, refusal
+	}
+	if refusal := checkNode(p); refusal != nil {
+		return nil, refusal
+	}
+	if p.Fault != nil {
+		return nil, p.Fault
+	}
+	k := Key{Service: service, Node: p.Node}
+	if !p.Enable {
+		return PushDisable{Session: session, Key: k}, nil
+	}
+	ev := PushEnable{Session: session, Key: k, Options: optionsOf(p.Options)}
+	if !p.Wishes.Empty() {
+		ev.Wishes = &p.Wishes
+	}
+	return ev, nil
+}
+
+// requestedService returns the push service of a request in prepared form, or a
+// refusal.
+func requestedService(account string, p *enable.Payload) (string, *stanza.Error) {
+	if p.Service == "" {
+		return "", badRequest(p.ServiceName() + " is missing")
+	}
+	service, err := jid.Parse(p.Service)
+	switch {
+	case err != nil:
+		return "", badRequest(p.ServiceName() + " is not a JID")
+	case service.Bare().String() == account:
+		return "", badRequest(p.ServiceName() + " is the account itself")
+	case isUserOfDomain(service.String(), account):
+		return "", badRequest(p.ServiceName() + " is a user of this server")
+	}
+	return service.String(), nil
+}
+
+// checkNode returns a refusal if the node of a request cannot be stored.
+func checkNode(p *enable.Payload) *stanza.Error {
+	switch {
+	case len(p.Node) > MaxNodeBytes:
+		text := fmt.Sprintf("node is longer than %d bytes", MaxNodeBytes)
+		return newRefusal(stanza.Modify, stanza.NotAcceptable, text)
+	case stanzaxml.CheckText(p.Node) != nil:
+		return badRequest("node is not text")
+	case !p.Push2 && strings.HasPrefix(p.Node, Push2Node):
+		return newRefusal(stanza.Modify, stanza.NotAcceptable, "node begins with "+Push2Node)
+	}
+	return nil
+}
+
+// optionsOf returns the fields of a form as options for a Registration. It
+// returns nil if there are no options.
+func optionsOf(fields []enable.Field) (options []Field) {
+	for _, f := range fields {
+		options = append(options, Field(f))
+	}
+	return options
 }
 
 // Answer passes the request to h, unless it is refused, and returns the reply
@@ -235,30 +279,40 @@ func (q *Request) isFrom(account string) bool {
 // receives a result. Answer.Err has the error.
 func (q *Request) Answer(ctx context.Context, h EventHandler) *Answer {
 	a := &Answer{Refusal: q.Refusal, Err: q.badAccount, id: q.id, from: q.to, to: q.from}
-	switch {
-	case q.Refusal != nil:
+	if q.Refusal != nil {
 		return a
-	case q.Event == nil:
-		a.Err = fmt.Errorf("%w: the Request has neither an Event nor a Refusal; create it with ParseRequest or ReadRequest", ErrEvent)
-	case h == nil:
-		a.Err = fmt.Errorf("%w: the EventHandler of Request.Answer is nil; pass the Engine", ErrEvent)
-	default:
-		var d Decision
-		d, a.Err = h.Handle(ctx, q.Event)
-		if d.Reason == ReasonServiceNotAllowed || errors.Is(a.Err, ErrServiceNotAllowed) {
-			a.Err = nil
-			a.Refusal = &stanza.Error{Type: stanza.Cancel, Condition: stanza.NotAllowed,
-				Text: map[string]string{"en": "this server does not allow this push service"}}
-		}
 	}
+	err := q.handle(ctx, h)
 	switch {
-	case errors.Is(a.Err, ErrUnstorable):
-		a.Refusal = &stanza.Error{Type: stanza.Modify, Condition: stanza.NotAcceptable,
-			Text: map[string]string{"en": "this server cannot store the push service and node for this account"}}
-	case a.Err != nil && !errors.Is(a.Err, ErrMisuse):
+	case errors.Is(err, ErrServiceNotAllowed):
+		a.Refusal = newRefusal(stanza.Cancel, stanza.NotAllowed,
+			"this server does not allow this push service")
+		return a
+	case errors.Is(err, ErrUnstorable):
+		a.Refusal = newRefusal(stanza.Modify, stanza.NotAcceptable,
+			"this server cannot store the push service and node for this account")
+	case err != nil && !errors.Is(err, ErrMisuse):
 		a.Refusal = &stanza.Error{Type: stanza.Wait, Condition: stanza.InternalServerError}
 	}
+	a.Err = err
 	return a
+}
+
+// handle passes the event of the request to h.
+func (q *Request) handle(ctx context.Context, h EventHandler) error {
+	if q.Event == nil {
+		return fmt.Errorf("%w: the Request has neither an Event nor a Refusal; "+
+			"create it with ParseRequest or ReadRequest", ErrEvent)
+	}
+	if h == nil {
+		return fmt.Errorf("%w: the EventHandler of Request.Answer is nil; pass the Engine",
+			ErrEvent)
+	}
+	d, err := h.Handle(ctx, q.Event)
+	if d.Reason == ReasonServiceNotAllowed { // h may only pass on the Decision of an Account
+		return ErrServiceNotAllowed
+	}
+	return err
 }
 
 // Answer is the reply to a Request. Send it on the session that sent the
@@ -364,24 +418,35 @@ type Offer struct {
 // Features returns the features that an account announces in the disco#info of
 // its bare JID (XEP-0357 §4.1).
 func (o Offer) Features() []string {
-	fs := []string{NS, enable.NSMuted, enable.NSGroupchat, enable.NSPriority, enable.NSEncrypt,
-		"tigase:push:encrypt:" + wishes.AES128GCM, enable.NSJingle}
+	features := []string{
+		NS,
+		enable.NSMuted,
+		enable.NSGroupchat,
+		enable.NSPriority,
+		enable.NSEncrypt,
+		"tigase:push:encrypt:" + wishes.AES128GCM,
+		enable.NSJingle,
+	}
 	if o.Contacts {
-		fs = append(fs, enable.NSIgnoreUnknown)
+		features = append(features, enable.NSIgnoreUnknown)
 	}
 	if o.Presence {
-		fs = append(fs, enable.NSAway)
+		features = append(features, enable.NSAway)
 	}
 	if !o.Push2 {
-		return fs
+		return features
 	}
-	fs = append(fs, NSPush2, NSMatch+wishes.MatchAll.String(), NSMatch+wishes.MatchImportant.String())
+	features = append(features, NSPush2)
+	profiles := []wishes.MatchProfile{wishes.MatchAll, wishes.MatchImportant}
 	if o.Archive {
-		fs = append(fs, NSMatch+wishes.MatchArchived.String(), NSMatch+wishes.MatchArchivedWithBody.String())
+		profiles = append(profiles, wishes.MatchArchived, wishes.MatchArchivedWithBody)
 	}
-	fs = append(fs, NSNotifyOnly)
+	for _, profile := range profiles {
+		features = append(features, NSMatch+profile.String())
+	}
+	features = append(features, NSNotifyOnly)
 	if o.Content {
-		fs = append(fs, NSEncrypted)
+		features = append(features, NSEncrypted)
 	}
-	return fs
+	return features
 }

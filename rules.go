@@ -29,7 +29,8 @@ import (
 //
 // The function decide applies the rules to one stanza and one registration, in
 // the following order. If a rule excludes the device, the later rules are not
-// checked.
+// checked. The rules have the same numbers as in docs/rules.md, which explains
+// them in another order.
 //
 //   - R12: A registration is not notified if its push service is not allowed,
 //     or if errors have disabled it.
@@ -37,8 +38,8 @@ import (
 //     nobody.
 //   - R15: The end of a call notifies the devices that ring, and no others. The
 //     later rules do not apply to it.
-//   - R16: A stanza that is sent again, such as a room's history, notifies
-//     nobody.
+//   - R16: A stanza that is no news to the user, such as a room's history,
+//     notifies nobody.
 //   - R2 to R10: The event determines which devices are notified. For example,
 //     an archived message notifies the devices that have no session.
 //   - R17: The client's options and the user's settings can suppress the
@@ -55,7 +56,7 @@ import (
 // was retracted; see deliveries.go.
 //
 // R1, R5 and R14 determine which registration a session is bound to. They are
-// in session.go. The documentation and the tests use the same numbers.
+// in session.go.
 //
 // The sources of the rules are Daniel Gultsch's proposal on the XMPP standards
 // list (2016-02-16), Prosody's mod_cloud_notify, and XEP-0357 version 0.4.1.
@@ -65,8 +66,9 @@ import (
 // result. Reason.Notifies tells the two kinds of reasons apart. decide sets out
 // to the terms of the notification, and does not change the situation s.
 //
-// The argument chat describes the chat of the stanza. If chat is nil, decide
-// skips the rules that depend on the chat.
+// The argument chat describes the chat of the stanza. Collecting these facts
+// costs time, so the caller first passes nil, to learn whether they matter.
+// decide then skips the rules that depend on the chat.
 func decide(s *situation, st *Stanza, chat *chatFacts, out *terms) (Rule, Reason) {
 	*out = terms{class: s.class, grace: s.policy.Grace}
 
@@ -77,8 +79,8 @@ func decide(s *situation, st *Stanza, chat *chatFacts, out *terms) (Rule, Reason
 		return RuleEnabled, s.barred
 	}
 	// R12. If errors of the push service have disabled the registration, its
-	// device is not notified (XEP-0357 §7.1). The method Account.Begin checks
-	// this again before a notification is sent.
+	// device is not notified (XEP-0357 §7.1). Account.Begin checks both parts
+	// of R12 again before a notification is sent.
 	if s.disabled {
 		return RuleEnabled, ReasonDisabled
 	}
@@ -88,65 +90,28 @@ func decide(s *situation, st *Stanza, chat *chatFacts, out *terms) (Rule, Reason
 	if st.Held {
 		return RuleCSI, ReasonHeld
 	}
-	// R15. When a call has ended, or another device has taken it, the ringing
-	// devices are notified so that they stop ringing (XEP-0353 §3). A device
-	// that has connected since it began to ring is not notified. It receives
-	// the end of the call in its session.
+	// R15. The end of a call stops the devices that ring.
 	if s.endsCall {
-		if !s.ringing {
-			return RuleCallEnd, ReasonNotRung
-		}
-		if s.receivesEnd {
-			return RuleCallEnd, ReasonLive
-		}
-		if s.loud { // the push service would alert the user
-			return RuleCallEnd, ReasonLoud
-		}
-		out.match = anyMatch(s.wishes)
-		return RuleCallEnd, ReasonCallEnded
+		return RuleCallEnd, callEndReason(s, out)
 	}
-	// A call can arrive late, for example from offline storage. If the user has
-	// accepted or rejected it in the meantime, nobody is notified. If the call
-	// can no longer ring for another reason, the device is notified of a missed
-	// call.
+	// R15. A call can arrive late, for example from offline storage. If the
+	// user has accepted or rejected it in the meantime, nobody is notified. If
+	// the call can no longer ring for another reason, the later rules treat it
+	// as a message about a missed call.
 	if s.acceptedOrRejected {
 		return RuleCallEnd, ReasonCallOver
 	}
-	// R16. A stanza that is part of a room's history or the result of an
-	// archive query is not new, so it notifies nobody.
-	if st.History {
-		return RuleContent, ReasonHistory
-	}
-	// A push causes no other one. Otherwise two users of different servers who
-	// name each other as their push services would keep both servers busy.
-	if st.Content == ContentPush {
-		return RuleContent, ReasonPush
-	}
-	// An archived PEP event notifies nobody. The server sends the latest events
-	// to each client that connects (XEP-0163 §5).
-	if s.event == onArchiveAdded && st.Content == ContentEvent &&
-		(st.From == "" || strings.Contains(st.From, "@")) {
-		return RuleContent, ReasonPersonalEvent
-	}
-	// A MIX channel sends each message to all participants, including its
-	// author. The author is not notified. The function chatRules does the same
-	// for MUC rooms.
-	if st.isReflectedByMIX(s.account) {
-		return RuleContent, ReasonReflection
-	}
-	// If the user has created a room, some clients also invite the user's other
-	// devices (Conversations).
-	if st.Content == ContentInvitation && st.From != "" &&
-		addr.Bare(st.From) == addr.Bare(st.To) {
-		return RuleContent, ReasonOwn
+	// R16. A stanza that is no news to the user notifies nobody.
+	if reason := noNewsReason(s, st); reason != ReasonNone {
+		return RuleContent, reason
 	}
 	// R2 to R10. The event determines which devices are notified.
 	rule, reason := eventRules(s, st)
-	if !reason.Notifies() {
+	if !reason.Notifies() || s.withoutStanza {
 		return rule, reason
 	}
-	// Some stanzas are important only under a condition. The earlier rules have
-	// treated them as important.
+	// Some stanzas alert only under a condition, such as a reaction to a
+	// message of the user. The earlier rules have treated them as important.
 	if s.conditional && chat != nil && !meetsCondition(s, st, chat) {
 		out.class = min(st.Class, ClassUrgent)
 	}
@@ -155,77 +120,71 @@ func decide(s *situation, st *Stanza, chat *chatFacts, out *terms) (Rule, Reason
 	if st.isSource() && s.originalNotified {
 		out.class = ClassPlain
 	}
-	// The remaining rules depend on the stanza.
-	if s.withoutStanza {
-		return rule, reason
-	}
 	// R17. The client's options and the user's settings can suppress the
 	// notification.
-	if s.wishes != nil && s.wishes.Push2 != nil {
-		if rule, reason := matchRules(s, st, chat, out); reason != ReasonNone {
-			return rule, reason
+	if usesPush2(s.wishes) {
+		if refusal := matchReason(s, st, chat, out); refusal != ReasonNone {
+			return RuleFilter, refusal
 		}
 	}
 	if chat != nil {
-		if rule, reason := chatRules(s, st, chat, out); reason != ReasonNone {
-			return rule, reason
+		if chatRule, refusal := chatRules(s, st, chat, out); refusal != ReasonNone {
+			return chatRule, refusal
 		}
 	}
-	// A plain stanza can only cause a silent wake-up. A wake-up costs battery.
-	// It can also delay the next notification, because push services limit how
-	// often they notify a device. By default, only the stanzas that worthWaking
-	// describes are worth this cost.
+	// A plain stanza can only cause a silent wake-up, and most cause none.
 	if out.class == ClassPlain {
-		switch {
-		case s.policy.SkipPlain:
-			return rule, ReasonPlain
-		case s.loud:
-			return rule, ReasonLoud
-		case !s.policy.WakeForAll && !worthWaking(s, st):
-			return rule, ReasonCanWait
+		if refusal := noWakeUpReason(s, st); refusal != ReasonNone {
+			return rule, refusal
 		}
 	}
 	return rule, reason
 }
 
-// notifyOnce applies R11: a device is notified of each stanza only once, even
-// if several events contain the stanza. The function mayRepeat describes the
-// only exception.
-//
-// Stanzas are identified by their ID. All subscription requests of a contact
-// count as one stanza. So do all stanzas that announce the same call, and the
-// copies of a room's private message for the user's several clients.
-//
-// notifyOnce is called if decide would notify the device, and the device was
-// notified of the stanza before. It changes the ruling n of decide.
-func notifyOnce(s *situation, before earlierNotification, n *ruling) {
-	if mayRepeat(s, before, n.class) {
-		n.detail = detailAgain
-	} else {
-		n.rule, n.reason, n.detail = RuleOnce, ReasonSeen, ""
+// callEndReason applies R15. When a call has ended, or another device has taken
+// it, the ringing devices are notified so that they stop ringing (XEP-0353 §3).
+func callEndReason(s *situation, out *terms) Reason {
+	if !s.ringing {
+		return ReasonNotRung
 	}
+	// A device that has connected since it began to ring receives the end of
+	// the call in its session.
+	if s.receivesEnd {
+		return ReasonLive
+	}
+	// Some push services show every notification. They would alert the user.
+	if s.loud {
+		return ReasonLoud
+	}
+	out.match = anyMatch(s.wishes)
+	return ReasonCallEnded
 }
 
-// mayRepeat reports whether the device is notified of a stanza again. This is
-// the case if the device has connected after the first notification, but has
-// disconnected again without acknowledging the stanza. For example, iOS lets a
-// woken app run for only half a minute, which may not be enough to fetch all
-// messages (mod_cloud_notify; Monal issue 676).
-func mayRepeat(s *situation, before earlierNotification, class Class) bool {
-	if !before.connectedSince || before.noRepeat || before.pending {
-		return false
+// noNewsReason applies R16. It returns why the stanza is no news to the user,
+// or ReasonNone if it may be.
+func noNewsReason(s *situation, st *Stanza) Reason {
+	switch {
+	// A room's history and the results of an archive query are old.
+	case st.History:
+		return ReasonHistory
+	// A push causes no other one. Otherwise two users of different servers who
+	// name each other as their push services would keep both servers busy.
+	case st.Content == ContentPush:
+		return ReasonPush
+	// Nobody needs to fetch an archived PEP event. The server sends the latest
+	// events to each client that connects (XEP-0163 §5).
+	case s.event == onArchiveAdded && st.isPersonalEvent():
+		return ReasonPersonalEvent
+	// A MIX channel sends each message to all participants, including its
+	// author. The function chatRules does the same for MUC rooms.
+	case st.isReflectedByMIX(s.account):
+		return ReasonReflection
+	// If the user has created a room, some clients also invite the user's other
+	// devices (Conversations).
+	case st.Content == ContentInvitation && st.isToSender():
+		return ReasonOwn
 	}
-	if class == ClassUrgent || s.missedCall { // a call rings only once
-		return false
-	}
-	switch s.event {
-	case onAckDelayed, onHibernationStart:
-		return true
-	case onOffline: // the session has ended, and the host stores its unacknowledged stanzas
-		return before.justDisconnected && !s.connected
-	default:
-		return false
-	}
+	return ReasonNone
 }
 
 // eventRules applies R2 to R10. These rules depend on the kind of event and on
@@ -316,10 +275,10 @@ func eventRules(s *situation, st *Stanza) (Rule, Reason) {
 	return RuleNone, ReasonNone
 }
 
-// leaveToQueue returns the ruling on a new message for a device whose session is
-// hibernated. The message notifies the device when the host queues it (R4). The
-// account can wait for that only for a limited number of messages, so a further
-// message counts as queued at once.
+// leaveToQueue returns the ruling on a new message for a device whose session
+// is hibernated. The message notifies the device when the host queues it (R4).
+// The account can wait for that only for a limited number of messages, so a
+// further message counts as queued at once.
 func leaveToQueue(s *situation, rule Rule) (Rule, Reason) {
 	if s.tooManyMissing && s.class >= ClassImportant {
 		return RuleQueued, ReasonQueued
@@ -352,17 +311,19 @@ func ifFromBoundSession(s *situation, reason Reason) Reason {
 	return ReasonOtherSession
 }
 
-// matchRules applies R17 to a client that uses Push 2.0 (urn:xmpp:push2:0).
+// matchReason applies R17 to a client that uses Push 2.0 (urn:xmpp:push2:0).
 // Such a client sends a list of matches. A match selects stanzas, and says
-// whether their notifications include the encrypted stanza. The device is
-// notified only if at least one match selects the stanza.
+// whether their notifications include the encrypted stanza. If no match selects
+// the stanza, matchReason returns why. Otherwise it returns ReasonNone.
 //
-// matchRules sets out.match to the match that determines the notification. A
-// match that includes the encrypted stanza is preferred. If chat is nil, the
-// filters of the matches are ignored.
-func matchRules(s *situation, st *Stanza, chat *chatFacts, out *terms) (Rule, Reason) {
+// If several matches select the stanza, the first one that includes the
+// encrypted stanza determines the notification, or else the first of all. The
+// shortest of their grace periods applies. If chat is nil, the filters of the
+// matches are ignored.
+func matchReason(s *situation, st *Stanza, chat *chatFacts, out *terms) Reason {
 	matches := s.wishes.Push2.Matches
-	reason := ReasonNoMatch
+	refusal := ReasonNoMatch
+	var chosen *wishes.Match
 	var grace time.Duration
 	for i := range matches {
 		m := &matches[i]
@@ -370,23 +331,24 @@ func matchRules(s *situation, st *Stanza, chat *chatFacts, out *terms) (Rule, Re
 			continue
 		}
 		if chat != nil {
-			if no := filterReason(m, st, chat, out); no != ReasonNone {
-				reason = no
+			if reason := filterReason(m, st, chat, out); reason != ReasonNone {
+				refusal = reason
 				continue
 			}
 		}
-		if out.match == 0 || m.Grace < grace {
+		if chosen == nil || m.Grace < grace {
 			grace = m.Grace
 		}
-		if out.match == 0 || matches[out.match-1].Send == nil && m.Send != nil {
+		if chosen == nil || chosen.Send == nil && m.Send != nil {
+			chosen = m
 			out.match = i + 1
 		}
 	}
-	if out.match == 0 {
-		return RuleFilter, reason
+	if chosen == nil {
+		return refusal
 	}
 	out.grace = max(s.policy.Grace, grace)
-	return RuleNone, ReasonNone
+	return ReasonNone
 }
 
 // profileIncludes reports whether the profile of m selects the stanza. The
@@ -419,98 +381,104 @@ func filterReason(m *wishes.Match, st *Stanza, chat *chatFacts, out *terms) Reas
 		return ReasonNone
 	case f.Reply && st.RepliesTo(&chat.self):
 		return ReasonNone
-	case f.Reply && st.Type == MessageGroupchat && !chat.self.knowsNick() &&
-		st.Details != nil && st.Details.Reply.To != "": // it may be a reply to the user
+	// Without the user's nickname, any reply in a room may be one to the user.
+	case f.Reply && st.isReplyInRoom() && !chat.self.knowsNick():
 		out.detail = detailNick
 		return ReasonNone
 	}
 	return ReasonNotMentioned
 }
 
-// chatRules applies the rules that depend on the chat of the stanza. Most of
-// them belong to R17: they are the client's options and the user's settings.
-// If the rules allow the notification, chatRules returns ReasonNone.
+// chatRules applies the rules that depend on the chat of the stanza. If they
+// allow the notification, chatRules returns ReasonNone.
 func chatRules(s *situation, st *Stanza, chat *chatFacts, out *terms) (Rule, Reason) {
-	room := st.Type == MessageGroupchat || s.event == onGroupchat
+	room := s.isInRoom(st)
 
 	// R16. A room sends each message to all occupants, including its author.
 	// The author is not notified.
 	if room && chat.sentByUser {
 		return RuleContent, ReasonReflection
 	}
-	// A stranger cannot request the user's attention (XEP-0224 §7).
-	if st.Content == ContentAttention && !room && !chat.acquainted && chat.info.Contact == FactNo {
+	// R16. A stranger cannot request the user's attention (XEP-0224 §7).
+	if st.Content == ContentAttention && !room && chat.isStranger() {
 		return RuleContent, ReasonNotContact
 	}
-	if w := s.wishes; w != nil && w.Push2 == nil {
-		if rule, reason := tigaseFilters(w, st, chat, room, out); reason != ReasonNone {
-			return rule, reason
+	// R17. The client can set filters with Tigase's extensions to XEP-0357.
+	if s.wishes != nil && !usesPush2(s.wishes) {
+		if reason := tigaseReason(s.wishes, st, chat, room, out); reason != ReasonNone {
+			return RuleFilter, reason
 		}
 	}
-	// The policy can limit calls to the devices whose clients have asked for
-	// them (tigase:push:jingle:0).
-	if st.Class == ClassUrgent && s.policy.AskedCallsOnly &&
-		(s.wishes == nil || s.wishes.Push2 == nil && !s.wishes.Jingle) {
+	// R17. The operator can limit calls to the devices whose clients have asked
+	// for them.
+	if st.Class == ClassUrgent && s.policy.AskedCallsOnly && !wantsCalls(s.wishes) {
 		return RuleFilter, ReasonNoCalls
 	}
-
-	// The user's settings for the chat (XEP-0492 §3). If the user has not
-	// chosen a setting, public rooms notify only of messages that mention the
-	// user, and all other chats notify of every message.
-	if !chat.hasInfo {
-		if chat.hookFailed && out.detail == "" {
-			out.detail = detailSettings
-		}
-		return RuleNone, ReasonNone
-	}
-	identity := ""
-	if s.wishes != nil {
-		identity = s.wishes.Identity
-	}
-	when, set := chat.info.When(identity)
-	if identity == "" && out.detail == "" && slices.ContainsFunc(chat.info.Settings,
-		func(c wishes.ChatSetting) bool { return c.Category != "" }) {
-		out.detail = detailIdentity // a setting for one kind of client may apply
-	}
-	if !set && room && chat.info.Public == FactYes {
-		when = wishes.NotifyOnMention
-	}
-	switch {
-	case when == wishes.NotifyNever:
-		return RuleSettings, ReasonChatNever
-	// NotifyOnMention has no effect outside of rooms, because every message to
-	// the user counts as a mention there.
-	case when == wishes.NotifyOnMention && room && !st.announcesMembership():
-		if chat.mention(st) == FactNo {
-			if !set && out.detail == "" {
-				out.detail = detailPublic
-			}
-			return RuleSettings, ReasonNotMentioned
-		}
-		out.noteUnknown(chat.mentionDetail)
+	// R17. The user can have settings for the chat.
+	if reason := settingsReason(s, st, chat, out); reason != ReasonNone {
+		return RuleSettings, reason
 	}
 	return RuleNone, ReasonNone
 }
 
-// tigaseFilters applies the filters that the client has set with Tigase's
-// extensions to XEP-0357. If the filters allow the notification, tigaseFilters
+// settingsReason applies the user's settings for the chat (XEP-0492 §3). If the
+// user has not chosen a setting, public rooms notify only of messages that
+// mention the user, and all other chats notify of every message. If the device
+// is notified, settingsReason returns ReasonNone.
+func settingsReason(s *situation, st *Stanza, chat *chatFacts, out *terms) Reason {
+	// If the settings are not known, the device is notified.
+	if !chat.hasInfo {
+		if chat.hookFailed {
+			out.noteFirst(detailSettings)
+		}
+		return ReasonNone
+	}
+	// A setting can be for one kind of client, such as phones. If the kind of
+	// this client is not known, such settings are left out.
+	identity := ""
+	if s.wishes != nil {
+		identity = s.wishes.Identity
+	}
+	if identity == "" && chat.info.dependsOnClient() {
+		out.noteFirst(detailIdentity)
+	}
+	room := s.isInRoom(st)
+	when, chosen := chat.info.When(identity)
+	if !chosen && room && chat.info.Public == FactYes {
+		when = wishes.NotifyOnMention
+	}
+	if when == wishes.NotifyNever {
+		return ReasonChatNever
+	}
+	// Outside of rooms, every message to the user counts as a mention.
+	if when != wishes.NotifyOnMention || !room || st.announcesMembership() {
+		return ReasonNone
+	}
+	if chat.mention(st) != FactNo {
+		out.noteUnknown(chat.mentionDetail)
+		return ReasonNone
+	}
+	if !chosen {
+		out.noteFirst(detailPublic)
+	}
+	return ReasonNotMentioned
+}
+
+// tigaseReason applies the filters that the client has set with Tigase's
+// extensions to XEP-0357. If the filters allow the notification, tigaseReason
 // returns ReasonNone.
-func tigaseFilters(w *wishes.Wishes, st *Stanza, chat *chatFacts, room bool, out *terms) (Rule, Reason) {
+func tigaseReason(w *wishes.Wishes, st *Stanza, chat *chatFacts, room bool, out *terms) Reason {
 	// tigase:push:filter:muted:0: people and rooms that the user has muted do
-	// not notify. An invitation does not notify if either the room or the
-	// person who invites is muted.
-	d := st.Details
-	if len(w.Muted) > 0 && (w.Mutes(chat.jid) ||
-		d != nil && (d.Room != "" && w.Mutes(addr.Bare(addr.Spelled(d.Room))) ||
-			d.Inviter != "" && w.Mutes(addr.Bare(st.From)))) {
-		return RuleFilter, ReasonMuted
+	// not notify.
+	if len(w.Muted) > 0 && isMuted(w, st, chat) {
+		return ReasonMuted
 	}
 	// tigase:push:filter:ignore-unknown:0: strangers do not notify. If the host
 	// does not know whether the sender is a contact, the device is notified.
 	if w.IgnoreUnknown && !room && !chat.acquainted && st.mayBeFromStranger(chat.jid) {
 		switch chat.info.Contact {
 		case FactNo:
-			return RuleFilter, ReasonNotContact
+			return ReasonNotContact
 		case FactUnknown:
 			out.detail = detailContact
 		}
@@ -519,39 +487,116 @@ func tigaseFilters(w *wishes.Wishes, st *Stanza, chat *chatFacts, room bool, out
 	// notify. For each room, the client chooses between all messages, mentions
 	// and nothing.
 	if !w.Groupchat || !room || st.announcesMembership() {
-		return RuleNone, ReasonNone
+		return ReasonNone
 	}
 	asked, listed := w.Room(chat.jid)
 	switch {
 	case !listed:
-		return RuleFilter, ReasonRoomNotListed
+		return ReasonRoomNotListed
 	case asked.Allow == wishes.RoomNever:
-		return RuleFilter, ReasonRoomNever
+		return ReasonRoomNever
 	case asked.Allow == wishes.RoomMentioned:
 		if chat.mention(st) == FactNo {
-			return RuleFilter, ReasonNotMentioned
+			return ReasonNotMentioned
 		}
 		out.noteUnknown(chat.mentionDetail)
 	}
-	return RuleNone, ReasonNone
+	return ReasonNone
 }
 
-// worthWaking reports whether a plain stanza is worth a silent wake-up. This is
-// the case if
+// isMuted reports whether the client has muted the chat of the stanza. An
+// invitation belongs to the chat with the person who invites, but it is also
+// muted if its room is.
+func isMuted(w *wishes.Wishes, st *Stanza, chat *chatFacts) bool {
+	if w.Mutes(chat.jid) {
+		return true
+	}
+	d := st.Details
+	if d == nil {
+		return false
+	}
+	if d.Room != "" && w.Mutes(addr.Bare(addr.Spelled(d.Room))) {
+		return true
+	}
+	// A mediated invitation comes from its room (XEP-0045 §7.8.2).
+	return d.Inviter != "" && w.Mutes(addr.Bare(st.From))
+}
+
+// noWakeUpReason returns why a plain stanza causes no silent wake-up, or
+// ReasonNone if it causes one.
 //
-//   - the device shows an outdated message, or lacks the address of a file
-//   - the sender waits for an answer (most IQs)
-//   - the stanza is an error: a message of the user was not delivered
-//   - the user's own standing in a room or with a contact has changed
-//   - the client has asked for such stanzas (Push 2.0)
-//   - the host knows only the ID of the stanza, so the stanza may be important.
+// A wake-up costs battery. It can also delay the next notification, because
+// push services limit how often they notify a device. So by default, a device
+// is only woken for stanzas that cannot wait until it connects again.
+func noWakeUpReason(s *situation, st *Stanza) Reason {
+	switch {
+	case s.policy.SkipPlain:
+		return ReasonPlain
+	// Some push services show every notification. They would alert the user.
+	case s.loud:
+		return ReasonLoud
+	case s.policy.WakeForAll || worthWaking(s, st):
+		return ReasonNone
+	}
+	return ReasonCanWait
+}
+
+// worthWaking reports whether a plain stanza is worth a silent wake-up.
 func worthWaking(s *situation, st *Stanza) bool {
-	return s.stale || st.isSource() ||
-		st.Kind == KindIQ && st.Content != ContentRoutine ||
-		st.Content == ContentError ||
-		st.Content == ContentStanding ||
-		s.wishes != nil && s.wishes.Push2 != nil ||
-		*st == Stanza{ID: st.ID}
+	switch {
+	case s.stale: // the device shows an outdated message
+	case st.isSource(): // the device lacks the address of a file
+	case st.Kind == KindIQ && st.Content != ContentRoutine: // the sender waits for an answer
+	case st.Content == ContentError: // a message of the user was not delivered
+	case st.Content == ContentStanding: // for example, the user was removed from a room
+	case usesPush2(s.wishes): // one of the client's matches has selected the stanza
+	case *st == Stanza{ID: st.ID}: // the host knows only the ID, so the stanza may be important
+	default:
+		return false
+	}
+	return true
+}
+
+// notifyOnce applies R11: a device is notified of each stanza only once, even
+// if several events contain the stanza. The function mayRepeat describes the
+// only exception.
+//
+// Stanzas are identified by their ID. All subscription requests of a contact
+// count as one stanza. So do all stanzas that announce the same call, and the
+// copies of a room's private message for the user's several clients.
+//
+// notifyOnce is called if decide would notify the device, and the device was
+// notified of the stanza before. It changes the ruling n of decide.
+func notifyOnce(s *situation, before earlierNotification, n *ruling) {
+	if mayRepeat(s, before, n.class) {
+		n.detail = detailAgain
+		return
+	}
+	n.refuse(RuleOnce, ReasonSeen)
+}
+
+// mayRepeat reports whether the device is notified of a stanza again. This is
+// the case if the device has connected after the first notification, but has
+// disconnected again without acknowledging the stanza. For example, iOS lets a
+// woken app run for only half a minute, which may not be enough to fetch all
+// messages (mod_cloud_notify; Monal issue 676).
+func mayRepeat(s *situation, before earlierNotification, class Class) bool {
+	if !before.connectedSince || before.noRepeat || before.pending {
+		return false
+	}
+	if class == ClassUrgent || s.missedCall { // a call rings only once
+		return false
+	}
+	switch s.event {
+	case onAckDelayed, onHibernationStart:
+		return true
+	case onOffline:
+		// The session has ended, and the host stores its unacknowledged
+		// stanzas.
+		return before.justDisconnected && !s.connected
+	default:
+		return false
+	}
 }
 
 // isConditional reports whether a plain stanza is important under the condition
@@ -565,7 +610,7 @@ func isConditional(s *situation, st *Stanza) bool {
 	case ContentReaction:
 		return s.policy.AlertReactions || wantsContent(s.wishes)
 	case ContentCorrection:
-		return st.Type == MessageGroupchat || s.event == onGroupchat
+		return s.isInRoom(st)
 	case ContentHeadline:
 		return st.isAnnouncement(s.account)
 	}
@@ -573,16 +618,43 @@ func isConditional(s *situation, st *Stanza) bool {
 }
 
 // meetsCondition reports whether a conditional stanza is important.
-//
-// A headline must be from the user's server or from a contact. A correction in
-// a room must mention the user, and a reaction must be to a message of the
-// user. Neither is important if the device was notified of the message or
-// reaction that it replaces.
 func meetsCondition(s *situation, st *Stanza, chat *chatFacts) bool {
+	// A headline must be from the user's server or from a contact.
 	if st.Content == ContentHeadline {
 		return chat.acquainted || chat.info.Contact == FactYes
 	}
-	return !s.originalNotified && chat.mention(st) == FactYes
+	// A correction or a reaction does not alert a second time for the message
+	// or the reaction that it replaces.
+	if s.originalNotified {
+		return false
+	}
+	// A correction in a room must mention the user. A reaction must be to a
+	// message of the user, which counts as a mention.
+	return chat.mention(st) == FactYes
+}
+
+// The rest of this file defines the words that the rules use.
+
+// isInRoom reports whether st is a message that a room sends to all occupants.
+func (s *situation) isInRoom(st *Stanza) bool {
+	return st.Type == MessageGroupchat || s.event == onGroupchat
+}
+
+// isPersonalEvent reports whether the stanza is an event of an account's pubsub
+// service (XEP-0163), and not of a service with a domain of its own.
+func (st *Stanza) isPersonalEvent() bool {
+	return st.Content == ContentEvent && (st.From == "" || strings.Contains(st.From, "@"))
+}
+
+// isToSender reports whether an account has sent the stanza to itself.
+func (st *Stanza) isToSender() bool {
+	return st.From != "" && addr.Bare(st.From) == addr.Bare(st.To)
+}
+
+// isReplyInRoom reports whether the stanza is a room's message that replies to
+// another one (XEP-0461).
+func (st *Stanza) isReplyInRoom() bool {
+	return st.Type == MessageGroupchat && st.Details != nil && st.Details.Reply.To != ""
 }
 
 // isAnnouncement reports whether the stanza is a headline with a text that the
@@ -603,12 +675,16 @@ func (st *Stanza) isReflectedByMIX(account string) bool {
 }
 
 // mayBeFromStranger reports whether the sender of the stanza can be a stranger.
-// It returns false if the user has sent the stanza, or if a service relays a
-// notification of another app. The client has given the user's address to such
-// a service. The argument chat is the chat of the stanza.
+// The argument chat is the chat of the stanza.
 func (st *Stanza) mayBeFromStranger(chat string) bool {
-	return st.Content != ContentRelayed && (chat == addr.Bare(st.From) ||
-		st.Details != nil && st.Details.Inviter != "")
+	// A service that relays the notifications of another app is no stranger.
+	// The client has given it the user's address.
+	if st.Content == ContentRelayed {
+		return false
+	}
+	// If the chat is not the sender's, the user has sent the stanza, or a room
+	// passes on somebody's invitation.
+	return chat == addr.Bare(st.From) || st.Details != nil && st.Details.Inviter != ""
 }
 
 // announcesMembership reports whether a room announces that the user was made a
@@ -625,12 +701,22 @@ func (st *Stanza) hasBody() bool {
 	return st.Class == ClassImportant || st.Content == ContentCorrection
 }
 
+// usesPush2 reports whether the client has registered with Push 2.0.
+func usesPush2(w *wishes.Wishes) bool { return w != nil && w.Push2 != nil }
+
+// wantsCalls reports whether the client has asked for notifications of calls
+// (tigase:push:jingle:0). In Push 2.0, the matches say that.
+func wantsCalls(w *wishes.Wishes) bool { return usesPush2(w) || w != nil && w.Jingle }
+
 // wantsContent reports whether the client has asked for notifications that
 // include the encrypted stanza (Push 2.0).
 func wantsContent(w *wishes.Wishes) bool {
-	return w != nil && w.Push2 != nil && slices.ContainsFunc(w.Push2.Matches,
-		func(m wishes.Match) bool { return m.Send != nil })
+	return usesPush2(w) && slices.ContainsFunc(w.Push2.Matches, includesStanza)
 }
+
+// includesStanza reports whether the notifications of a match include the
+// encrypted stanza.
+func includesStanza(m wishes.Match) bool { return m.Send != nil }
 
 // anyMatch returns the number of one of the client's matches, counted from 1.
 // It prefers a match that includes the encrypted stanza. If the client does not
@@ -639,24 +725,11 @@ func wantsContent(w *wishes.Wishes) bool {
 // The end of a call is sent even if no match selects it. The notification then
 // uses the options of the match that anyMatch returns.
 func anyMatch(w *wishes.Wishes) int {
-	if w == nil || w.Push2 == nil {
+	if !usesPush2(w) {
 		return 0
 	}
-	i := slices.IndexFunc(w.Push2.Matches, func(m wishes.Match) bool { return m.Send != nil })
-	return max(i, 0) + 1
-}
-
-// mayMarkRead reports whether a stanza that notifies nobody may mark a room as
-// read. A plain stanza does so if the user has sent it to the room, for example
-// a marker. Only the host can know whether the user is the sender. The receiver
-// r is the reason why the stanza notifies nobody.
-func (r Reason) mayMarkRead(st *Stanza) bool {
-	return r.isPlain() && st.isRoomMarker()
-}
-
-// isRoomMarker reports whether the stanza marks a room as read if the user has
-// sent it.
-func (st *Stanza) isRoomMarker() bool {
-	_, reads := st.marksRead()
-	return reads && (st.Type == MessageGroupchat || st.isPrivateMarker())
+	if i := slices.IndexFunc(w.Push2.Matches, includesStanza); i >= 0 {
+		return i + 1
+	}
+	return 1
 }

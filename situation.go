@@ -1,7 +1,6 @@
 package push
 
 import (
-	"cmp"
 	"strings"
 	"time"
 
@@ -120,6 +119,13 @@ type ruling struct {
 	terms
 }
 
+// refuse changes n so that the device is not notified.
+func (n *ruling) refuse(rule Rule, reason Reason) {
+	n.rule = rule
+	n.reason = reason
+	n.detail = ""
+}
+
 // terms says how a device is notified of a stanza.
 type terms struct {
 	// class is the class of the stanza for the device.
@@ -136,7 +142,18 @@ type terms struct {
 }
 
 // noteUnknown sets t.detail, unless the argument detail is empty.
-func (t *terms) noteUnknown(detail string) { t.detail = cmp.Or(detail, t.detail) }
+func (t *terms) noteUnknown(detail string) {
+	if detail != "" {
+		t.detail = detail
+	}
+}
+
+// noteFirst sets t.detail, unless an earlier rule has set it.
+func (t *terms) noteFirst(detail string) {
+	if t.detail == "" {
+		t.detail = detail
+	}
+}
 
 // noStanza stands for the stanza of an event that has none.
 var noStanza = Stanza{Kind: KindNonza}
@@ -206,9 +223,18 @@ func (c *chatFacts) isFromUser(st *Stanza) bool {
 		return st.Details.OccupantID == id
 	}
 	room, nick, _ := strings.Cut(st.From, "/")
-	return room == c.jid && (c.info.hasNick(nick) ||
-		nick != "" && nick == c.defaultNick && c.info.Nick != "" && len(c.info.Nicks) == 0)
+	if room != c.jid || nick == "" {
+		return false
+	}
+	if c.info.hasNick(nick) {
+		return true
+	}
+	knowsOnlyOne := c.info.Nick != "" && len(c.info.Nicks) == 0
+	return knowsOnlyOne && nick == c.defaultNick
 }
+
+// isStranger reports whether the sender is known to be a stranger to the user.
+func (c *chatFacts) isStranger() bool { return !c.acquainted && c.info.Contact == FactNo }
 
 // report adds the facts to the Decision's Answers. With them, a replay of the
 // event leads to the same Decision.

@@ -339,7 +339,8 @@ func (st *Stanza) Chat(account string) string {
 // form.
 func (st *Stanza) chat(account string) string {
 	from := addr.Bare(st.From)
-	if (from == account || from == "" && st.Type != MessageGroupchat) && st.To != "" {
+	sentByUser := from == account || from == "" && st.Type != MessageGroupchat
+	if sentByUser && st.To != "" {
 		return addr.Bare(st.To)
 	}
 	if st.Details != nil && st.Details.Inviter != "" {
@@ -370,7 +371,8 @@ func (st *Stanza) conversation(account string) string {
 // The argument account must be in prepared form. Most stanzas are addressed to
 // the account. Their recipient is then known to be in prepared form.
 func (st *Stanza) prepared(account string) *Stanza {
-	from, to := addr.Spelled(st.From), st.To
+	from := addr.Spelled(st.From)
+	to := st.To
 	if to != account {
 		to = addr.Spelled(to)
 	}
@@ -378,7 +380,8 @@ func (st *Stanza) prepared(account string) *Stanza {
 		return st
 	}
 	c := *st
-	c.From, c.To = from, to
+	c.From = from
+	c.To = to
 	return &c
 }
 
@@ -392,7 +395,8 @@ func allPrepared(stanzas []Stanza, account string) []Stanza {
 			continue
 		}
 		if !cloned {
-			stanzas, cloned = slices.Clone(stanzas), true
+			stanzas = slices.Clone(stanzas)
+			cloned = true
 		}
 		stanzas[i] = *st
 	}
@@ -444,30 +448,37 @@ type ChatInfo struct {
 // if it is unknown. If several settings fit the client, the most specific one
 // applies. Of equally specific settings, the first one applies.
 func (c *ChatInfo) When(identity string) (wishes.NotifyWhen, bool) {
-	category, typ, _ := strings.Cut(identity, "/")
-	best, found := 0, -1
+	when := wishes.NotifyAlways
+	best := 0
 	for i := range c.Settings {
-		s := &c.Settings[i]
-		specific := 1
-		switch {
-		case s.Category == "":
-		case s.Category != category:
-			continue
-		case s.Type == "":
-			specific = 2
-		case s.Type != typ:
-			continue
-		default:
-			specific = 3
-		}
-		if specific > best {
-			best, found = specific, i
+		if rank := rankSetting(&c.Settings[i], identity); rank > best {
+			when = c.Settings[i].Notify
+			best = rank
 		}
 	}
-	if found < 0 {
-		return wishes.NotifyAlways, false
+	return when, best > 0
+}
+
+// rankSetting returns how specific s is for a client with the given identity,
+// from 1 to 3. It returns 0 if s is for other clients.
+func rankSetting(s *wishes.ChatSetting, identity string) int {
+	category, typ, _ := strings.Cut(identity, "/")
+	switch {
+	case s.Category == "":
+		return 1
+	case s.Category == category && s.Type == "":
+		return 2
+	case s.Category == category && s.Type == typ:
+		return 3
 	}
-	return c.Settings[found].Notify, true
+	return 0
+}
+
+// dependsOnClient reports whether any setting is only for one kind of client.
+func (c *ChatInfo) dependsOnClient() bool {
+	return slices.ContainsFunc(c.Settings, func(s wishes.ChatSetting) bool {
+		return s.Category != ""
+	})
 }
 
 // Fact is the answer to a yes-or-no question. The answer can be unknown.

@@ -40,6 +40,21 @@ const (
 // Deprecated: Use [Offer.Features], which includes the other features.
 var Feature = info.Feature{Var: NS}
 
+// Groupchat is a RoomMessage without the field Joined. It notifies every device
+// of the account, even one that receives the message in its session.
+//
+// Deprecated: Raise [RoomMessage].
+type Groupchat struct {
+	Account string
+	Stanza  Stanza
+}
+
+func (Groupchat) Name() string { return "groupchat" }
+
+func (e Groupchat) Subject() SessionID { return SessionID{Account: e.Account} }
+
+func (Groupchat) event() {}
+
 // AppendIQ does the same as AppendStanza.
 //
 // Deprecated: Use [Notification.AppendStanza]. Not every result is an IQ.

@@ -4,6 +4,7 @@
 package message
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"time"
@@ -87,6 +88,27 @@ type Marks struct {
 	Routine, Standing      bool
 }
 
+// Details contains the addresses and IDs that only some messages have. They
+// become part of a [push.Details].
+type Details struct {
+	// Sender is the author, as reported by a MIX channel.
+	Sender string
+	// Target is the ID of the message to which a correction, retraction,
+	// reaction or marker refers.
+	Target string
+	// RoomID is the ID that the room assigned to the message (XEP-0359).
+	RoomID string
+	// OccupantID identifies the sender in the room.
+	OccupantID string
+	// Room is the room of a direct invitation.
+	Room string
+	// Inviter is the user who sent an invitation that the room forwards.
+	Inviter string
+	// ReplyTo and ReplyID are the sender and the ID of the message to which
+	// this message replies.
+	ReplyTo, ReplyID string
+}
+
 // Message is the content of a message. The strings are unchanged parts of the
 // stanza and can have any length. Before you store one, call [Kept].
 type Message struct {
@@ -109,24 +131,9 @@ type Message struct {
 	// Sent is the earliest time in a delay element (XEP-0203), or zero.
 	Sent time.Time
 
-	// Sender is the author, as reported by a MIX channel.
-	Sender string
-	// Target is the ID of the message to which a correction, retraction,
-	// reaction or marker refers.
-	Target string
-	// RoomID is the ID that the room assigned to the message (XEP-0359).
-	RoomID string
-	// OccupantID identifies the sender in the room.
-	OccupantID string
-	// Room is the room of a direct invitation.
-	Room string
-	// Inviter is the user who sent an invitation that the room forwards.
-	Inviter string
-	// ReplyTo and ReplyID are the sender and the ID of the message to which
-	// this message replies.
-	ReplyTo, ReplyID string
-	Mentions         []Mention
-	Call             Call
+	Details
+	Mentions []Mention
+	Call     Call
 	// RoomUser is set if the message has an empty room element, as private
 	// messages do.
 	RoomUser bool
@@ -237,11 +244,8 @@ func (m *Message) addMention(n Mention) {
 	}
 }
 
-// HasDetails reports whether any of the fields from Sender to Mentions is set.
-func (m *Message) HasDetails() bool {
-	return len(m.Sender)+len(m.Target)+len(m.RoomID)+len(m.OccupantID)+len(m.Room)+len(m.Inviter)+
-		len(m.ReplyTo)+len(m.ReplyID)+len(m.Mentions) > 0
-}
+// HasDetails reports whether m has any Details or Mentions.
+func (m *Message) HasDetails() bool { return m.Details != Details{} || len(m.Mentions) > 0 }
 
 // finish sets the fields that depend on several elements. It must be called
 // when the whole message has been read.
@@ -249,40 +253,74 @@ func (m *Message) finish() {
 	// Some clients also encrypt chat states, receipts and markers (Converse,
 	// Kaidan). Only messages that the user should read have <store/>, as
 	// XEP-0420 §10 requires, or a body that says that they are encrypted.
-	m.Encrypted = m.Encrypted || m.encryptedContent && (m.Body || m.store)
-	m.Body = m.Body && !m.bodyIsFallback
-	// If a request for attention was delayed, it is outdated (XEP-0224 §4). A
-	// delay by the recipient's own server does not count, because that server
-	// delays all messages for sleeping clients.
-	m.Attention = m.Attention && !m.delayedElsewhere
-	if everybody := (Mention{Channel: true}); m.Attention && m.Type == "groupchat" &&
-		!slices.Contains(m.Mentions, everybody) {
-		m.addMention(everybody)
+	if m.encryptedContent && (m.Body || m.store) {
+		m.Encrypted = true
 	}
-	m.Encrypted = m.Encrypted || m.unknownEncryption && !m.KeyTransport &&
-		(m.Body || m.store && !m.Displayed && !m.Receipt)
-	if m.Source = m.Source && m.attachedTo != "" && m.Target == ""; m.Source {
+	if m.bodyIsFallback {
+		m.Body = false
+	}
+	if m.unknownEncryption && !m.KeyTransport {
+		isForReading := m.Body || m.store && !m.Displayed && !m.Receipt
+		m.Encrypted = m.Encrypted || isForReading
+	}
+	m.finishAttention()
+	m.Source = m.Source && m.attachedTo != "" && m.Target == ""
+	if m.Source {
 		m.Target = m.attachedTo
 	}
+	// A form counts as a text if the message has nothing else.
 	if m.hasForm && m.Marks == (Marks{}) && m.Type != "groupchat" {
-		m.Body, m.body = true, m.formTitle
+		m.Body = true
+		m.body = m.formTitle
 	}
-	// Results come from the account, or from the bare JID of a room or service
-	// (XEP-0313 §8.2). Only the client knows which archives it has asked, so a
-	// result of another sender does not count if the message has other content.
-	m.Replay = m.hasResult && (m.isFromAccount("") || m.Marks == Marks{} && addr.Resource(m.From) == "")
+	m.Replay = m.hasResult && m.mayBeFromArchive()
 	if m.readChat != "" && m.Target != "" && addr.Same(m.From, addr.Bare(m.To)) {
-		// A device of the user has published this. It means the same as a
-		// marker that the user has sent to the chat.
-		m.Event, m.Displayed, m.Type, m.To = false, true, "", m.readChat
+		m.becomeMarker()
 	}
-	if !m.Call.Invite {
-		return
+	if m.Call.Invite {
+		m.finishInvite()
 	}
+}
+
+// finishAttention decides what a request for attention means (XEP-0224).
+func (m *Message) finishAttention() {
+	// If the request was delayed, it is outdated (§4). A delay by the
+	// recipient's own server does not count, because that server delays all
+	// messages for sleeping clients.
+	if m.delayedElsewhere {
+		m.Attention = false
+	}
+	everybody := Mention{Channel: true}
+	if m.Attention && m.Type == "groupchat" && !slices.Contains(m.Mentions, everybody) {
+		m.addMention(everybody)
+	}
+}
+
+// mayBeFromArchive reports whether a <result/> in m can be real. Results come
+// from the account, or from the bare JID of a room or service (XEP-0313 §8.2).
+// Only the client knows which archives it has asked, so a result of another
+// sender does not count if the message has other content.
+func (m *Message) mayBeFromArchive() bool {
+	if m.isFromAccount("") {
+		return true
+	}
+	return m.Marks == Marks{} && addr.Resource(m.From) == ""
+}
+
+// becomeMarker is called if m says how far the user has read a chat on another
+// device (XEP-0490). That means the same as a marker that the user has sent to
+// the chat, so m becomes one.
+func (m *Message) becomeMarker() {
+	m.Event = false
+	m.Displayed = true
+	m.Type = ""
+	m.To = m.readChat
+}
+
+// finishInvite completes a message about a call of XEP-0482.
+func (m *Message) finishInvite() {
 	if m.Propose {
-		if m.Call.ID = m.originID; m.originID == "" {
-			m.Call.ID = m.ID
-		}
+		m.Call.ID = cmp.Or(m.originID, m.ID)
 	}
 	if m.Type != "groupchat" {
 		return
@@ -293,9 +331,11 @@ func (m *Message) finish() {
 		m.Invitation = true
 	}
 	if m.Call.Action == CallRetract {
-		m.Retraction, m.Target = true, m.Call.ID
+		m.Retraction = true
+		m.Target = m.Call.ID
 	}
-	m.Propose, m.CallEnd = false, false
+	m.Propose = false
+	m.CallEnd = false
 }
 
 // Text returns the text that a notification may show. For a spoiler, that is

@@ -103,7 +103,11 @@ func KindOf(r *stanzaxml.Reader) Kind {
 // IsStanzaNS reports whether ns can be the namespace of a stanza. An empty ns
 // means that the stream has declared the namespace.
 func IsStanzaNS(ns string) bool {
-	return ns == "" || ns == "jabber:client" || ns == "jabber:server" || ns == "jabber:component:accept"
+	switch ns {
+	case "", "jabber:client", "jabber:server", "jabber:component:accept":
+		return true
+	}
+	return false
 }
 
 // isPart reports whether elements with this name only occur inside stanzas (RFC
@@ -119,8 +123,10 @@ func isPart(local string) bool {
 
 // readAttrs reads the attributes that all stanzas have.
 func (m *Message) readAttrs(r *stanzaxml.Reader) {
-	m.From, m.To = r.SharedAttr("from"), r.SharedAttr("to")
-	m.Type, m.ID = r.SharedAttr("type"), r.SharedAttr("id")
+	m.From = r.SharedAttr("from")
+	m.To = r.SharedAttr("to")
+	m.Type = r.SharedAttr("type")
+	m.ID = r.SharedAttr("id")
 }
 
 // readIQ reads an IQ. Three kinds of IQs matter to the user: calls that only
@@ -131,10 +137,11 @@ func (m *Message) readIQ(r *stanzaxml.Reader) {
 	m.readAttrs(r)
 	for range r.Children {
 		switch {
-		case m.Type == "get" && r.Is("urn:xmpp:ping", "ping"), // XEP-0199
-			m.Type == "set" && (r.Space == "jabber:iq:roster" || r.Space == "urn:xmpp:blocking") &&
-				m.isFromAccount(""): // RFC 6121 §2.1.6, XEP-0191 §3.3
+		case m.Type == "get" && r.Is("urn:xmpp:ping", "ping"): // XEP-0199
 			m.Routine = true
+		case m.Type == "set" && (r.Space == "jabber:iq:roster" || r.Space == "urn:xmpp:blocking"):
+			// The server announces a change (RFC 6121 §2.1.6, XEP-0191 §3.3).
+			m.Routine = m.Routine || m.isFromAccount("")
 		case m.Type == "get" && r.Is(nsHTTPAuth, "confirm"):
 			m.Confirmation = true
 		case m.Type == "set" && r.Is(nsRelay, "push"):
@@ -155,10 +162,11 @@ func (m *Message) readIQ(r *stanzaxml.Reader) {
 // or has removed an occupant. The status 110 says that the occupant is the user
 // (XEP-0045 §8.2, §9.1, §9.4, §10.9, §11.2).
 func (m *Message) readPresence(r *stanzaxml.Reader) {
-	if m.readAttrs(r); m.Type != "unavailable" {
+	m.readAttrs(r)
+	if m.Type != "unavailable" {
 		return
 	}
-	self, removed := false, false
+	var self, removed bool
 	for range r.Named(nsRoomUser, "x") {
 		for range r.Children {
 			m.Standing = m.Standing || r.Is(nsRoomUser, "destroy")
@@ -175,16 +183,20 @@ func (m *Message) readPresence(r *stanzaxml.Reader) {
 
 // readJingle reads the <jingle/> of an IQ.
 func (m *Message) readJingle(r *stanzaxml.Reader) {
-	switch id := r.SharedAttr("sid"); r.SharedAttr("action") {
+	id := r.SharedAttr("sid")
+	switch r.SharedAttr("action") {
 	case "session-terminate":
-		m.CallEnd, m.Call = true, Call{ID: id, Action: CallFinish}
+		m.CallEnd = true
+		m.Call = Call{ID: id, Action: CallFinish}
 	case "session-initiate":
 		for range r.Children { // <content/>
 			for range r.Children {
 				m.Call.readDescription(r)
 			}
 		}
-		m.Call.ID, m.Propose, m.File = id, m.Call.hasRTP, m.Call.hasFile && !m.Call.hasRTP
+		m.Call.ID = id
+		m.Propose = m.Call.hasRTP
+		m.File = m.Call.hasFile && !m.Call.hasRTP
 	}
 }
 
@@ -216,7 +228,8 @@ func (m *Message) readMessage(r *stanzaxml.Reader, at place) {
 	m.ns = r.Space
 	m.readAttrs(r)
 	inner := Message{Account: m.Account}
-	carbon, mentioned := CarbonNone, false
+	carbon := CarbonNone
+	mentioned := false
 	for range r.Children {
 		switch {
 		case at == inStream && (r.Is(nsCarbons, "received") || r.Is(nsCarbons, "sent")):
@@ -243,19 +256,34 @@ func (m *Message) readMessage(r *stanzaxml.Reader, at place) {
 	switch {
 	case carbon == CarbonReceived && m.isFromAccount(inner.To),
 		carbon == CarbonSent && m.isFromAccount(inner.From):
-		inner.Carbon, inner.Archived = carbon, cmp.Or(inner.Archived, m.Archived)
-		inner.setSent(m.Sent)
-		*m = inner
+		m.becomeCopied(&inner, carbon)
 	// Only a room itself can forward messages, and only its own (XEP-0452 §4).
 	// Its occupants cannot.
 	case carbon == CarbonNone && inner.From != "" && m.Type != "error" &&
 		addr.Same(addr.Bare(inner.From), m.From):
-		inner.To, inner.Archived, inner.NoStore = m.To, m.Archived, inner.NoStore || m.NoStore
-		if mentioned && m.To != "" { // also if the text does not contain the nickname
-			inner.addMention(Mention{JID: addr.Bare(m.To)})
-		}
-		*m = inner
+		m.becomeForwarded(&inner, mentioned)
 	}
+}
+
+// becomeCopied replaces the carbon copy m by the message that it contains.
+func (m *Message) becomeCopied(inner *Message, carbon Carbon) {
+	inner.Carbon = carbon
+	inner.Archived = cmp.Or(inner.Archived, m.Archived)
+	inner.setSent(m.Sent)
+	*m = *inner
+}
+
+// becomeForwarded replaces a room's notice m by the message that it contains.
+// The argument mentioned is set if the room says that the message mentions the
+// user. That counts even if the text does not contain the nickname.
+func (m *Message) becomeForwarded(inner *Message, mentioned bool) {
+	inner.To = m.To
+	inner.Archived = m.Archived
+	inner.NoStore = inner.NoStore || m.NoStore
+	if mentioned && m.To != "" {
+		inner.addMention(Mention{JID: addr.Bare(m.To)})
+	}
+	*m = *inner
 }
 
 // isFromAccount reports whether the server has sent m in the name of the
@@ -273,7 +301,8 @@ func (m *Message) readWrapped(r *stanzaxml.Reader, at place) bool {
 		// In notices of Prosody, and in the example of XEP-0452, the message
 		// has the namespace of the element around it.
 		inherits := at == inNotice && (r.Space == nsForward || r.Space == nsEvent)
-		if m.ns == "" && r.Local == "message" && (inherits || r.Space != "" && IsStanzaNS(r.Space)) {
+		declares := r.Space != "" && IsStanzaNS(r.Space)
+		if m.ns == "" && r.Local == "message" && (inherits || declares) {
 			m.readMessage(r, at)
 			return true
 		}
@@ -311,9 +340,14 @@ func (m *Message) readSyncedMarker(r *stanzaxml.Reader) {
 }
 
 // readTarget reads the ID of the message to which the current element refers.
-func (m *Message) readTarget(r *stanzaxml.Reader) { m.Target = cmp.Or(r.SharedAttr("id"), m.Target) }
+func (m *Message) readTarget(r *stanzaxml.Reader) {
+	m.Target = cmp.Or(r.SharedAttr("id"), m.Target)
+}
 
-// readChild reads a child of a message.
+// readChild reads a child of a message. It is a flat list of the known names,
+// each with a check of its namespace.
+//
+//gocognit:ignore
 func (m *Message) readChild(r *stanzaxml.Reader) {
 	switch space := r.Space; r.Local {
 	case "body":
@@ -337,11 +371,7 @@ func (m *Message) readChild(r *stanzaxml.Reader) {
 		m.readX(r)
 	case "mix": // XEP-0369
 		if space == nsMIX && m.Type == "groupchat" {
-			for range r.Children {
-				if r.Local == "jid" {
-					m.Sender, _ = r.Text(maxJID)
-				}
-			}
+			m.readMIX(r)
 		}
 	case "event":
 		m.Event = m.Event || space == nsEvent
@@ -356,17 +386,13 @@ func (m *Message) readChild(r *stanzaxml.Reader) {
 		}
 	case "apply-to": // XEP-0422, in older versions of XEP-0424 and XEP-0425
 		if space == nsFasten {
-			id := r.SharedAttr("id")
-			for range r.Children {
-				if moderated := r.Is(nsModerate0, "moderated"); moderated || r.Is(nsRetract0, "retract") {
-					m.Retraction, m.Moderation, m.Target = true, moderated, id
-				}
-			}
+			m.readApplyTo(r)
 		}
 	case "reactions": // XEP-0444
 		if space == nsReactions {
 			m.readTarget(r)
-			m.Reaction, m.ReactionRemoval = true, !hasChild(r, nsReactions, "reaction")
+			m.Reaction = true
+			m.ReactionRemoval = !hasChild(r, nsReactions, "reaction")
 		}
 	case "displayed", "acknowledged":
 		m.Displayed = m.Displayed || space == nsMarkers || space == nsMDS
@@ -393,10 +419,7 @@ func (m *Message) readChild(r *stanzaxml.Reader) {
 		}
 	case "reference": // XEP-0372, XEP-0385
 		if space == nsReference {
-			if r.SharedAttr("type") == "mention" {
-				m.addMention(Mention{URI: r.SharedAttr("uri"), Reference: true})
-			}
-			m.File = m.File || hasChild(r, nsSIMS, "media-sharing")
+			m.readReference(r)
 		}
 	case "mention": // XEP-0513
 		if space == nsMentions {
@@ -404,7 +427,8 @@ func (m *Message) readChild(r *stanzaxml.Reader) {
 		}
 	case "reply": // XEP-0461
 		if space == nsReply {
-			m.ReplyTo, m.ReplyID = r.SharedAttr("to"), r.SharedAttr("id")
+			m.ReplyTo = r.SharedAttr("to")
+			m.ReplyID = r.SharedAttr("id")
 		}
 	case "fallback": // XEP-0428
 		if space == "urn:xmpp:fallback:0" {
@@ -440,6 +464,36 @@ func (m *Message) readChild(r *stanzaxml.Reader) {
 	}
 }
 
+// readMIX reads the author of a message in a MIX channel.
+func (m *Message) readMIX(r *stanzaxml.Reader) {
+	for range r.Children {
+		if r.Local == "jid" {
+			m.Sender, _ = r.Text(maxJID)
+		}
+	}
+}
+
+// readApplyTo reads a retraction or a moderation in its older form.
+func (m *Message) readApplyTo(r *stanzaxml.Reader) {
+	id := r.SharedAttr("id")
+	for range r.Children {
+		moderated := r.Is(nsModerate0, "moderated")
+		if moderated || r.Is(nsRetract0, "retract") {
+			m.Retraction = true
+			m.Moderation = moderated
+			m.Target = id
+		}
+	}
+}
+
+// readReference reads a <reference/>, which mentions somebody or shares a file.
+func (m *Message) readReference(r *stanzaxml.Reader) {
+	if r.SharedAttr("type") == "mention" {
+		m.addMention(Mention{URI: r.SharedAttr("uri"), Reference: true})
+	}
+	m.File = m.File || hasChild(r, nsSIMS, "media-sharing")
+}
+
 // isOwnNS reports whether a child with the namespace ns belongs to the message
 // itself, as its body does. The two can differ in the XML that a server passes:
 // a stanza inherits the namespace of its stream (RFC 6120 §4.8.2), and a server
@@ -458,13 +512,14 @@ func hasChild(r *stanzaxml.Reader, space, local string) bool {
 // and whether there is a text.
 func readText(r *stanzaxml.Reader) (text string, ok bool) {
 	text, _ = r.Text(maxBody)
-	if end := maxBody; len(text) > end {
-		for end > 0 && !utf8.RuneStart(text[end]) {
-			end--
-		}
-		return strings.Clone(text[:end]), true
+	if len(text) <= maxBody {
+		return text, text != ""
 	}
-	return text, text != ""
+	end := maxBody
+	for end > 0 && !utf8.RuneStart(text[end]) {
+		end--
+	}
+	return strings.Clone(text[:end]), true
 }
 
 // isOMEMO reports whether ns is the namespace of a version of XEP-0384.
@@ -480,12 +535,15 @@ func isKnownEncryption(ns string) bool { return isOMEMO(ns) || ns == nsPGP || ns
 // readOMEMO reads an <encrypted/>.
 func (m *Message) readOMEMO(r *stanzaxml.Reader) {
 	m.KeyTransport = true // does not count if the message is also Encrypted
-	encrypted := &m.Encrypted
-	if r.Space == nsOMEMO+"1" || r.Space == nsOMEMO+"2" {
-		encrypted = &m.encryptedContent
-	}
+	encryptsAll := r.Space == nsOMEMO+"1" || r.Space == nsOMEMO+"2"
 	for range r.Children {
-		*encrypted = *encrypted || r.Local == "payload"
+		switch {
+		case r.Local != "payload":
+		case encryptsAll:
+			m.encryptedContent = true
+		default:
+			m.Encrypted = true
+		}
 	}
 }
 
@@ -496,7 +554,8 @@ func (m *Message) readX(r *stanzaxml.Reader) {
 		m.Encrypted = true
 	case nsInvite: // XEP-0249
 		if room := r.SharedAttr("jid"); room != "" {
-			m.Room, m.Invitation = room, true
+			m.Room = room
+			m.Invitation = true
 		}
 	case nsOOB: // XEP-0066
 		m.File = m.File || hasChild(r, nsOOB, "url")
@@ -519,12 +578,15 @@ func (m *Message) readX(r *stanzaxml.Reader) {
 // was destroyed, or marks a private message.
 func (m *Message) readRoomUser(r *stanzaxml.Reader) {
 	m.RoomUser = true
-	affiliation, changed, own := "", false, false
+	var affiliation string
+	var changed bool   // the room says that an affiliation has changed
+	var namesUser bool // an item has the user's address
 	for range r.Children {
 		m.RoomUser = false // in private messages, the element is empty
 		switch {
 		case r.Is(nsRoomUser, "invite"):
-			m.Invitation, m.Inviter = true, cmp.Or(r.SharedAttr("from"), m.Inviter)
+			m.Invitation = true
+			m.Inviter = cmp.Or(r.SharedAttr("from"), m.Inviter)
 		case r.Is(nsRoomUser, "destroy"):
 			m.Standing = true
 		case r.Local == "item":
@@ -532,49 +594,73 @@ func (m *Message) readRoomUser(r *stanzaxml.Reader) {
 			if who := r.SharedAttr("jid"); who == "" || m.To == "" {
 				affiliation = r.SharedAttr("affiliation")
 			} else if addr.Same(addr.Bare(who), addr.Bare(m.To)) {
-				affiliation, own = r.SharedAttr("affiliation"), true
+				affiliation = r.SharedAttr("affiliation")
+				namesUser = true
 			}
 		case r.Local == "status":
 			changed = changed || r.SharedAttr("code") == "101"
 		}
 	}
-	m.Invitation = m.Invitation || changed && affiliation == "member"
-	m.Standing = m.Standing || (changed || own) && (affiliation == "outcast" || affiliation == "none")
+	switch affiliation {
+	case "member":
+		m.Invitation = m.Invitation || changed
+	case "outcast", "none":
+		m.Standing = m.Standing || changed || namesUser
+	}
 }
 
 // readAffiliations reads a notice of MUC Light. Only a user who was added or
 // removed gets a notice about one user without a previous version (MUC Light,
 // Changing the occupant list; Destroying a room).
 func (m *Message) readAffiliations(r *stanzaxml.Reader) {
-	user, affiliation, users := "", "", 0
+	var user, affiliation string
+	users := 0
 	for range r.Children {
 		switch r.Local {
 		case "prev-version":
 			return
 		case "user":
-			users, affiliation = users+1, r.SharedAttr("affiliation")
+			users++
+			affiliation = r.SharedAttr("affiliation")
 			user, _ = r.Text(maxJID)
 		}
 	}
 	if users == 1 && user != "" && m.Type != "error" && addr.Same(user, addr.Bare(m.To)) {
-		m.Invitation, m.Standing = m.Invitation || affiliation == "member", affiliation == "none"
+		m.Invitation = m.Invitation || affiliation == "member"
+		m.Standing = affiliation == "none"
 	}
 }
 
 // readAction reads an element that changes the state of a call, or retracts a
 // message. Their names overlap.
 func (m *Message) readAction(r *stanzaxml.Reader) {
-	switch space, local := r.Space, r.Local; {
-	case space == nsCall && local != "invite" && local != "left": // XEP-0353
-		m.readCall(r, false)
-	case space == nsInvites && local != "propose" && local != "finish" && local != "proceed", // XEP-0482
-		space == nsOldInvite && local != "invite" && local != "left" && local != "proceed":
-		if !m.Propose && !m.CallEnd { // Dino sends an element of each namespace; use the first one
-			m.readCall(r, true)
+	switch r.Space {
+	case nsCall: // XEP-0353
+		if r.Local != "invite" && r.Local != "left" {
+			m.readCall(r, false)
 		}
-	case space == nsRetract && local == "retract": // XEP-0424, XEP-0425
-		m.readTarget(r)
-		m.Retraction, m.Moderation = true, m.Moderation || hasChild(r, nsModerate, "moderated")
+	case nsInvites: // XEP-0482
+		if r.Local != "propose" && r.Local != "finish" && r.Local != "proceed" {
+			m.readInvite(r)
+		}
+	case nsOldInvite:
+		if r.Local != "invite" && r.Local != "left" && r.Local != "proceed" {
+			m.readInvite(r)
+		}
+	case nsRetract: // XEP-0424, XEP-0425
+		if r.Local == "retract" {
+			m.readTarget(r)
+			m.Retraction = true
+			m.Moderation = m.Moderation || hasChild(r, nsModerate, "moderated")
+		}
+	}
+}
+
+// readInvite reads an element of XEP-0482. Dino sends one in each of two
+// namespaces, so only the first counts.
+func (m *Message) readInvite(r *stanzaxml.Reader) {
+	if !m.Propose && !m.CallEnd {
+		m.readCall(r, true)
 	}
 }
 
@@ -583,9 +669,11 @@ func (m *Message) readAction(r *stanzaxml.Reader) {
 func (m *Message) readCall(r *stanzaxml.Reader, invite bool) {
 	c := &m.Call
 	*c = Call{ID: r.SharedAttr("id"), Action: callActionOf(r.Local), Invite: invite}
-	m.Propose, m.CallEnd = c.Action == CallPropose, c.Action != CallPropose
+	m.Propose = c.Action == CallPropose
+	m.CallEnd = !m.Propose
 	if invite && m.Propose {
-		c.ID, c.Own = "", c.ID // finish sets the ID
+		c.Own = c.ID
+		c.ID = "" // finishInvite sets it
 		if !isFalse(r.SharedAttr("audio")) {
 			c.Media[0] = "audio"
 		}
@@ -593,7 +681,8 @@ func (m *Message) readCall(r *stanzaxml.Reader, invite bool) {
 	if video := r.SharedAttr("video"); invite && video != "" && !isFalse(video) {
 		c.Media[1] = "video"
 	}
-	space, described := r.Space, false
+	space := r.Space
+	described := false
 	for range r.Children {
 		if r.Local == "jingle" && m.Propose {
 			c.Session = r.SharedAttr("sid")
@@ -604,7 +693,8 @@ func (m *Message) readCall(r *stanzaxml.Reader, invite bool) {
 	// Any kind of Jingle session can be proposed (XEP-0353 §3.1). A proposal
 	// that does not name its kind counts as a call.
 	if m.Propose && described && !c.hasRTP {
-		m.Propose, m.File = false, m.File || c.hasFile
+		m.Propose = false
+		m.File = m.File || c.hasFile
 	}
 }
 
@@ -616,7 +706,8 @@ func isFalse(s string) bool { return s == "false" || s == "0" }
 // archive differ, the server has not removed a forged one (XEP-0359 §3), and
 // neither counts. An error can quote the IDs of another message.
 func (m *Message) readStanzaID(r *stanzaxml.Reader) {
-	by, id := r.SharedAttr("by"), r.SharedAttr("id")
+	by := r.SharedAttr("by")
+	id := r.SharedAttr("id")
 	if m.Type == "groupchat" && addr.Same(by, addr.Bare(m.From)) {
 		m.RoomID = m.roomIDs.add(id)
 	}
@@ -634,7 +725,10 @@ type claimedID struct {
 // add records id. It returns id, or "" if the message has different IDs.
 func (c *claimedID) add(id string) string {
 	c.first = cmp.Or(c.first, id)
-	if c.conflict = c.conflict || id != c.first; c.conflict {
+	if id != c.first {
+		c.conflict = true
+	}
+	if c.conflict {
 		return ""
 	}
 	return id
@@ -643,11 +737,14 @@ func (c *claimedID) add(id string) string {
 // readMention reads a <mention/> of XEP-0513.
 func (m *Message) readMention(r *stanzaxml.Reader) {
 	n := Mention{
-		JID: r.SharedAttr("jid"), OccupantID: r.SharedAttr("occupantid"), URI: r.SharedAttr("uri"),
-		Group: r.SharedAttr("mentions"),
+		JID:        r.SharedAttr("jid"),
+		OccupantID: r.SharedAttr("occupantid"),
+		URI:        r.SharedAttr("uri"),
+		Group:      r.SharedAttr("mentions"),
 	}
 	if n.Group == nsMentions+"#channel" {
-		n.Channel, n.Group = true, ""
+		n.Channel = true
+		n.Group = ""
 	}
 	for range r.Children {
 		n.Active = n.Active || r.Is(nsMentions, "active")
@@ -659,10 +756,12 @@ func (m *Message) readMention(r *stanzaxml.Reader) {
 // readFallback reads a <fallback/>. Without a range, it concerns the whole
 // body.
 func (m *Message) readFallback(r *stanzaxml.Reader) {
-	ns, start, end := r.SharedAttr("for"), "", ""
+	ns := r.SharedAttr("for")
+	var start, end string
 	for range r.Children {
 		if r.Local == "body" {
-			start, end = r.SharedAttr("start"), r.SharedAttr("end")
+			start = r.SharedAttr("start")
+			end = r.SharedAttr("end")
 		}
 	}
 	switch {
@@ -699,7 +798,8 @@ func bodyPosition(s string) int {
 
 // readDelay reads a <delay/>.
 func (m *Message) readDelay(r *stanzaxml.Reader) {
-	by, account := r.SharedAttr("from"), addr.Bare(m.To)
+	by := r.SharedAttr("from")
+	account := addr.Bare(m.To)
 	if m.Type == "groupchat" && by != "" && addr.Same(addr.Bare(by), addr.Bare(m.From)) {
 		m.Delayed = true
 	}
