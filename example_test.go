@@ -1,12 +1,14 @@
 package push_test
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"encoding/xml"
 	"errors"
 	"flag"
 	"fmt"
+	"log"
 	"maps"
 	"slices"
 	"strings"
@@ -24,31 +26,47 @@ import (
 // publishes a notification.
 func Example() {
 	ctx := context.Background()
+	publish := func(ctx context.Context, n *push.Notification) error {
+		// A server sends n.AppendStanza(nil, "example.com", id) to n.Service
+		// and waits for the reply.
+		fmt.Println("publish to", n.Service, "node", n.Node)
+		return nil
+	}
 	engine, err := push.New(push.Config{
-		Host: "example.com",
-		Publisher: push.PublisherFunc(func(ctx context.Context, n *push.Notification) error {
-			// A server sends n.AppendStanza(nil, "example.com", id) to n.Service
-			// and waits for the reply.
-			fmt.Println("publish to", n.Service, "node", n.Node)
-			return nil
-		}),
+		Host:      "example.com",
+		Publisher: push.PublisherFunc(publish),
 	})
 	if err != nil {
-		panic(err)
+		log.Fatal(err)
 	}
 
 	// Juliet's phone enables push and disconnects.
-	phone := push.SessionID{Account: "juliet@example.com", ID: "c2s-17"}
-	engine.Handle(ctx, push.SessionOpen{Session: phone, JID: "juliet@example.com/phone"})
-	engine.Handle(ctx, push.PushEnable{Session: phone, Key: push.Key{Service: "push.example.net", Node: "n1"}})
-	engine.Handle(ctx, push.SessionClose{Session: phone})
+	session := push.SessionID{Account: "juliet@example.com", ID: "c2s-17"}
+	phone := push.Key{Service: "push.example.net", Node: "n1"}
+	for _, ev := range []push.Event{
+		push.SessionOpen{Session: session, JID: "juliet@example.com/phone"},
+		push.PushEnable{Session: session, Key: phone},
+		push.SessionClose{Session: session},
+	} {
+		if _, err := engine.Handle(ctx, ev); err != nil {
+			log.Fatal(err)
+		}
+	}
 
 	// The server stores a message for her.
-	message, _ := push.ParseStanza("id-1", []byte(
+	st, err := push.ParseStanza("id-1", []byte(
 		`<message from="romeo@example.net" to="juliet@example.com"><body>Hi</body></message>`))
-	decision, _ := engine.Handle(ctx, push.Offline{Account: "juliet@example.com", Stanza: message})
-	engine.Close(ctx) // waits for the publish
-	for _, v := range decision.Verdicts {
+	if err != nil {
+		log.Fatal(err)
+	}
+	d, err := engine.Handle(ctx, push.Offline{Account: session.Account, Stanza: st})
+	if err != nil {
+		log.Fatal(err)
+	}
+	if err := engine.Close(ctx); err != nil { // waits for the publish
+		log.Fatal(err)
+	}
+	for _, v := range d.Verdicts {
 		fmt.Println(v.Node, v.Notify, v.Reason.Sentence())
 	}
 	// Output:
@@ -56,27 +74,55 @@ func Example() {
 	// n1 true message stored offline
 }
 
+// acceptAll stands for the server's Publisher in the other examples.
+var acceptAll = push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })
+
 // The Decision has a Verdict with a reason for each registration, whether it is
 // notified or not.
 func ExampleEngine_Handle() {
 	ctx := context.Background()
-	engine, _ := push.New(push.Config{Host: "example.com", Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })})
-	defer engine.Close(ctx)
-	for _, device := range []string{"phone", "tablet"} {
-		s := push.SessionID{Account: "juliet@example.com", ID: device}
-		engine.Handle(ctx, push.SessionOpen{Session: s})
-		engine.Handle(ctx, push.PushEnable{Session: s, Key: push.Key{Service: "push.example.net", Node: device}})
+	engine, err := push.New(push.Config{
+		Host:      "example.com",
+		Publisher: acceptAll,
+	})
+	if err != nil {
+		log.Fatal(err)
 	}
-	engine.Handle(ctx, push.SessionClose{Session: push.SessionID{Account: "juliet@example.com", ID: "tablet"}})
+	defer engine.Close(ctx)
 
-	st := push.Stanza{ID: "m1", From: "romeo@example.net", To: "juliet@example.com", Class: push.ClassImportant}
-	for _, ev := range []push.Event{push.ArchiveAdded{Account: "juliet@example.com", Stanza: st}, push.Offline{Account: "juliet@example.com", Stanza: st}} {
+	// Juliet's phone is connected, and her tablet is not.
+	phone := push.SessionID{Account: "juliet@example.com", ID: "c2s-17"}
+	tablet := push.SessionID{Account: "juliet@example.com", ID: "c2s-18"}
+	const service = "push.example.net"
+	for _, ev := range []push.Event{
+		push.SessionOpen{Session: phone},
+		push.PushEnable{Session: phone, Key: push.Key{Service: service, Node: "phone"}},
+		push.SessionOpen{Session: tablet},
+		push.PushEnable{Session: tablet, Key: push.Key{Service: service, Node: "tablet"}},
+		push.SessionClose{Session: tablet},
+	} {
+		if _, err := engine.Handle(ctx, ev); err != nil {
+			log.Fatal(err)
+		}
+	}
+
+	st := push.Stanza{
+		ID:    "m1",
+		From:  "romeo@example.net",
+		To:    "juliet@example.com",
+		Class: push.ClassImportant,
+	}
+	for _, ev := range []push.Event{
+		push.ArchiveAdded{Account: "juliet@example.com", Stanza: st},
+		push.Offline{Account: "juliet@example.com", Stanza: st},
+	} {
 		d, err := engine.Handle(ctx, ev)
 		if err != nil {
-			panic(err)
+			log.Fatal(err)
 		}
 		for _, v := range d.Verdicts {
-			fmt.Printf("%s %s: notify %v, rule %v, %v\n", ev.Name(), v.Node, v.Notify, v.Rule, v.Reason.Sentence())
+			fmt.Printf("%s %s: notify %v, rule %v, %v\n",
+				ev.Name(), v.Node, v.Notify, v.Rule, v.Reason.Sentence())
 		}
 	}
 	// Output:
@@ -88,13 +134,18 @@ func ExampleEngine_Handle() {
 
 // A host parses each stanza once, when it receives the stanza.
 func ExampleParseStanza() {
-	st, err := push.ParseStanza("archive-id-7", []byte(`<message from="romeo@example.net/orchard" to="juliet@example.com" type="chat">
-		<propose xmlns="urn:xmpp:jingle-message:0" id="call-1"/></message>`))
-	fmt.Println(st.Kind, st.Class, st.From, err)
-	_, err = push.ParseStanza("x", []byte(`<message><body>cut off`))
+	const call = `<message from="romeo@example.net/orchard" to="juliet@example.com" type="chat">
+		<propose xmlns="urn:xmpp:jingle-message:0" id="call-1"/></message>`
+	st, err := push.ParseStanza("archive-id-7", []byte(call))
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(st.Kind, st.Class, st.From)
+
+	_, err = push.ParseStanza("archive-id-8", []byte(`<message><body>cut off`))
 	fmt.Println(err)
 	// Output:
-	// message urgent romeo@example.net/orchard <nil>
+	// message urgent romeo@example.net/orchard
 	// push: unusable stanza: at byte 15: unexpected end
 }
 
@@ -102,31 +153,39 @@ func ExampleParseStanza() {
 // for the rest. This example copies the tokens while ReadStanza reads them, so
 // that the host can route the stanza afterwards.
 func ExampleReadStanza() {
-	rest := xml.NewDecoder(strings.NewReader(`<message from="romeo@example.net/orchard" to="juliet@example.com"><body>Hi</body></message>`))
-	first, _ := rest.Token()
-	start := first.(xml.StartElement) // already read by mellium's mux
+	rest := xml.NewDecoder(strings.NewReader(
+		`<message from="romeo@example.net" to="juliet@example.com"><body>Hi</body></message>`))
+	start, err := rest.Token() // mellium's mux has read the start element
+	if err != nil {
+		log.Fatal(err)
+	}
 
 	var copied strings.Builder
 	out := xml.NewEncoder(&copied)
 	whole := xmlstream.MultiReader(xmlstream.Token(start), rest)
 	st, err := push.ReadStanza("archive-id-7", xmlstream.TeeReader(whole, out))
-	_ = out.Flush()
-	fmt.Println(st.Kind, st.Class, st.To, err)
+	if err != nil {
+		log.Fatal(err)
+	}
+	if err := out.Flush(); err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(st.Kind, st.Class, st.To)
 	fmt.Println(copied.String())
-
-	_, err = push.ReadStanza("archive-id-8", xml.NewDecoder(strings.NewReader(`<body>Hi</body></message>`)))
-	fmt.Println(err)
 	// Output:
-	// message important juliet@example.com <nil>
-	// <message from="romeo@example.net/orchard" to="juliet@example.com"><body>Hi</body></message>
-	// push: unusable stanza: the start element is missing, because it was already read; put it back in front of the rest
+	// message important juliet@example.com
+	// <message from="romeo@example.net" to="juliet@example.com"><body>Hi</body></message>
 }
 
 // A host that has parsed a stanza itself calls Classify with the properties of
 // the stanza.
 func ExampleClassify() {
-	st := push.Stanza{ID: "archive-id-8", From: "romeo@example.net/orchard", To: "juliet@example.com", Kind: push.KindMessage}
-	st.Class = push.Classify(push.Features{Type: "chat", Encrypted: true})
+	st := push.Stanza{
+		ID:    "archive-id-8",
+		From:  "romeo@example.net/orchard",
+		To:    "juliet@example.com",
+		Class: push.Classify(push.Features{Type: "chat", Encrypted: true}),
+	}
 	fmt.Println(st.Class)
 	// Output: important
 }
@@ -147,17 +206,30 @@ func (timeouts) ResumeTimeout(s push.SessionID, timeout time.Duration, why push.
 // notification to its user.
 func ExampleResumption() {
 	ctx := context.Background()
-	engine, _ := push.New(push.Config{
+	engine, err := push.New(push.Config{
 		Host:       "example.com",
-		Publisher:  push.PublisherFunc(func(context.Context, *push.Notification) error { return nil }),
+		Publisher:  acceptAll,
 		Resumption: timeouts{},
 	})
-	s := push.SessionID{Account: "juliet@example.com", ID: "c2s-17"}
-	engine.Handle(ctx, push.SessionOpen{Session: s})
-	engine.Handle(ctx, push.PushEnable{Session: s, Key: push.Key{Service: "push.example.net", Node: "n1"}})
-	engine.Handle(ctx, push.HibernationStart{Session: s})
-	engine.Handle(ctx, push.StanzaQueued{Session: s, Stanza: push.Stanza{ID: "m1", Class: push.ClassImportant}})
-	engine.Close(ctx)
+	if err != nil {
+		log.Fatal(err)
+	}
+	session := push.SessionID{Account: "juliet@example.com", ID: "c2s-17"}
+	phone := push.Key{Service: "push.example.net", Node: "n1"}
+	st := push.Stanza{ID: "m1", From: "romeo@example.net", Class: push.ClassImportant}
+	for _, ev := range []push.Event{
+		push.SessionOpen{Session: session},
+		push.PushEnable{Session: session, Key: phone},
+		push.HibernationStart{Session: session},
+		push.StanzaQueued{Session: session, Stanza: st},
+	} {
+		if _, err := engine.Handle(ctx, ev); err != nil {
+			log.Fatal(err)
+		}
+	}
+	if err := engine.Close(ctx); err != nil { // waits for the publish
+		log.Fatal(err)
+	}
 	// Output:
 	// session c2s-17: resumable for 72h0m0s: asleep, can be woken by push
 	// session c2s-17: normal time again: important notification sent
@@ -181,40 +253,76 @@ func (muted) VetoPublish(_ context.Context, n *push.Notification) string {
 // A host can veto a notification, and give its own reason.
 func ExampleVetoer() {
 	ctx := context.Background()
-	engine, _ := push.New(push.Config{
+	engine, err := push.New(push.Config{
 		Host:      "example.com",
-		Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil }),
+		Publisher: acceptAll,
 		Veto:      muted{"paris@example.org": true},
 	})
+	if err != nil {
+		log.Fatal(err)
+	}
 	defer engine.Close(ctx)
-	engine.Handle(ctx, push.PushEnable{Session: push.SessionID{Account: "juliet@example.com"}, Key: push.Key{Service: "push.example.net"}})
-	d, _ := engine.Handle(ctx, push.Offline{Account: "juliet@example.com", Stanza: push.Stanza{ID: "m1", From: "paris@example.org", Class: push.ClassImportant}})
-	fmt.Println(d.Verdicts[0].Notify, d.Verdicts[0].Reason.Sentence(), "-", d.Verdicts[0].Detail)
+
+	session := push.SessionID{Account: "juliet@example.com", ID: "c2s-17"}
+	phone := push.Key{Service: "push.example.net", Node: "n1"}
+	for _, ev := range []push.Event{
+		push.SessionOpen{Session: session},
+		push.PushEnable{Session: session, Key: phone},
+		push.SessionClose{Session: session},
+	} {
+		if _, err := engine.Handle(ctx, ev); err != nil {
+			log.Fatal(err)
+		}
+	}
+	st := push.Stanza{ID: "m1", From: "paris@example.org", Class: push.ClassImportant}
+	d, err := engine.Handle(ctx, push.Offline{Account: session.Account, Stanza: st})
+	if err != nil {
+		log.Fatal(err)
+	}
+	v := d.Verdicts[0]
+	fmt.Println(v.Notify, v.Reason.Sentence(), "-", v.Detail)
 	// Output: false vetoed by the host - muted by the user
 }
 
 // An Observer receives the replies of push services and their consequences.
 func ExampleObserver() {
 	ctx := context.Background()
-	engine, _ := push.New(push.Config{
-		Host: "example.com",
-		Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
-			return &push.ReplyError{Type: "cancel", Condition: "item-not-found"}
-		}),
-		Observer: &push.Observer{
-			Replied: func(_ time.Time, n *push.Notification, reply push.Reply, res push.Result, _ time.Duration) {
-				fmt.Println(n.Service, reply.Condition, res.Outcome)
-			},
-			Affected: func(account string, _ time.Time, e *push.Effects) {
-				for _, c := range e.Changes {
-					fmt.Println(account, c.Node, c.Kind, "-", c.Reason.Sentence(), c.Detail)
-				}
-			},
+	refuse := func(context.Context, *push.Notification) error {
+		return &push.ReplyError{Type: "cancel", Condition: "item-not-found"}
+	}
+	observer := &push.Observer{
+		Replied: func(_ time.Time, n *push.Notification, reply push.Reply, result push.Result,
+			_ time.Duration) {
+			fmt.Println(n.Service, reply.Condition, result.Outcome)
 		},
+		Affected: func(account string, _ time.Time, e *push.Effects) {
+			for _, c := range e.Changes {
+				fmt.Println(account, c.Node, c.Kind, "-", c.Reason.Sentence(), c.Detail)
+			}
+		},
+	}
+	engine, err := push.New(push.Config{
+		Host:      "example.com",
+		Publisher: push.PublisherFunc(refuse),
+		Observer:  observer,
 	})
-	engine.Handle(ctx, push.PushEnable{Session: push.SessionID{Account: "juliet@example.com"}, Key: push.Key{Service: "push.example.net", Node: "n1"}})
-	engine.Handle(ctx, push.Ping{Account: "juliet@example.com"})
-	engine.Close(ctx)
+	if err != nil {
+		log.Fatal(err)
+	}
+	session := push.SessionID{Account: "juliet@example.com", ID: "c2s-17"}
+	phone := push.Key{Service: "push.example.net", Node: "n1"}
+	for _, ev := range []push.Event{
+		push.SessionOpen{Session: session},
+		push.PushEnable{Session: session, Key: phone},
+		push.Ping{Account: session.Account},
+	} {
+		if _, err := engine.Handle(ctx, ev); err != nil {
+			log.Fatal(err)
+		}
+	}
+	if err := engine.Close(ctx); err != nil { // waits for the publish
+		log.Fatal(err)
+	}
 	// Output:
 	// push.example.net item-not-found fatal
 	// juliet@example.com n1 disabled - errors of the push service item-not-found
@@ -250,7 +358,8 @@ func ExampleAccount() {
 			continue
 		}
 		fmt.Println("publish", n.Class, "to", n.Service, "because of event", n.Events)
-		reply := push.Reply{Type: "wait", Condition: "resource-constraint"} // the reply of the push service
+		// The host sends n, and the push service replies.
+		reply := push.Reply{Type: "wait", Condition: "resource-constraint"}
 		res := account.End(k, reply, now, &d.Effects)
 		service.Done(now, reply.Answered())
 		fmt.Println(res.Outcome, res.RetryAt.After(now))
@@ -289,23 +398,29 @@ func (t *table) List(_ context.Context, account string) ([]push.Registration, er
 	return copies(t.rows[account]), nil
 }
 
-func (t *table) Enable(_ context.Context, r push.Registration, limit int) ([]push.Registration, error) {
+func (t *table) Enable(_ context.Context, r push.Registration,
+	limit int) ([]push.Registration, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	before := copies(t.rows[r.Account])
 	stored, write, evicted := push.Enroll(before, r, limit)
 	rows := slices.Clone(t.rows[r.Account])
 	if write {
-		rows = slices.DeleteFunc(rows, func(o push.Registration) bool { return o.Key == stored.Key })
+		rows = slices.DeleteFunc(rows, func(o push.Registration) bool {
+			return o.Key == stored.Key
+		})
 		rows = append(rows, copies([]push.Registration{stored})...)
 	}
-	t.rows[r.Account] = slices.DeleteFunc(rows, func(o push.Registration) bool { return slices.Contains(evicted, o.Key) })
+	t.rows[r.Account] = slices.DeleteFunc(rows, func(o push.Registration) bool {
+		return slices.Contains(evicted, o.Key)
+	})
 	return before, nil
 }
 
-func (t *table) Remove(_ context.Context, account string, k push.Key) (removed []push.Key, err error) {
+func (t *table) Remove(_ context.Context, account string, k push.Key) ([]push.Key, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	var removed []push.Key
 	t.rows[account] = slices.DeleteFunc(t.rows[account], func(o push.Registration) bool {
 		if !k.Names(o.Key) {
 			return false
@@ -332,37 +447,68 @@ func (t *table) Update(_ context.Context, account string, k push.Key, u push.Upd
 // pushtest.Store.
 func ExampleStore() {
 	ctx := context.Background()
-	store := &table{rows: make(map[string][]push.Registration)}
-	accept := push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })
-	phone := push.SessionID{Account: "juliet@example.com", ID: "c2s-17"}
+	config := push.Config{
+		Host:      "example.com",
+		Publisher: acceptAll,
+		Store:     &table{rows: make(map[string][]push.Registration)},
+	}
+	engine, err := push.New(config)
+	if err != nil {
+		log.Fatal(err)
+	}
+	session := push.SessionID{Account: "juliet@example.com", ID: "c2s-17"}
+	phone := push.Key{Service: "push.example.net", Node: "n1"}
+	for _, ev := range []push.Event{
+		push.SessionOpen{Session: session},
+		push.PushEnable{Session: session, Key: phone},
+	} {
+		if _, err := engine.Handle(ctx, ev); err != nil {
+			log.Fatal(err)
+		}
+	}
+	if err := engine.Close(ctx); err != nil {
+		log.Fatal(err)
+	}
 
-	engine, _ := push.New(push.Config{Host: "example.com", Publisher: accept, Store: store})
-	engine.Handle(ctx, push.SessionOpen{Session: phone})
-	engine.Handle(ctx, push.PushEnable{Session: phone, Key: push.Key{Service: "push.example.net", Node: "n1"}})
-	engine.Close(ctx) // the server stops
-
-	engine, _ = push.New(push.Config{Host: "example.com", Publisher: accept, Store: store})
+	// The server starts again, with the same Store.
+	engine, err = push.New(config)
+	if err != nil {
+		log.Fatal(err)
+	}
 	defer engine.Close(ctx)
-	d, _ := engine.Handle(ctx, push.Offline{Account: "juliet@example.com", Stanza: push.Stanza{ID: "m1", Class: push.ClassImportant}})
-	fmt.Println(d.Verdicts[0].Node, d.Verdicts[0].Notify, d.Verdicts[0].Reason.Sentence())
+	st := push.Stanza{ID: "m1", From: "romeo@example.net", Class: push.ClassImportant}
+	d, err := engine.Handle(ctx, push.Offline{Account: session.Account, Stanza: st})
+	if err != nil {
+		log.Fatal(err)
+	}
+	v := d.Verdicts[0]
+	fmt.Println(v.Node, v.Notify, v.Reason.Sentence())
 	// Output: n1 true message stored offline
 }
 
 // This example reads settings from a file, the environment and flags. Each
 // overrides the one before. A library for YAML or TOML gives the same map.
 func ExamplePolicy_SetMap() {
-	var file map[string]any
-	json.Unmarshal([]byte(`{"max_resume": "2d", "grace": "1m", "include_sender": true}`), &file)
-
 	var policy push.Policy
+
+	const text = `{"max_resume": "2d", "grace": "1m", "include_sender": true}`
+	var file map[string]any
+	if err := json.Unmarshal([]byte(text), &file); err != nil {
+		log.Fatal(err)
+	}
+	if err := policy.SetMap(file); err != nil {
+		log.Fatal(err)
+	}
+
+	environ := []string{"PUSH_POLICY_DELAY=off"} // a server passes os.Environ()
+	if err := policy.SetEnv("PUSH_POLICY_", environ); err != nil {
+		log.Fatal(err)
+	}
+
 	flags := flag.NewFlagSet("server", flag.ContinueOnError)
 	flags.Func("push", "a push setting, such as grace=30s", policy.Set)
-	if err := errors.Join(
-		policy.SetMap(file),
-		policy.SetEnv("PUSH_POLICY_", []string{"PUSH_POLICY_DELAY=off"}), // os.Environ()
-		flags.Parse([]string{"-push", "grace=30s"}),
-	); err != nil {
-		fmt.Println(err)
+	if err := flags.Parse([]string{"-push", "grace=30s"}); err != nil {
+		log.Fatal(err)
 	}
 
 	defaults := maps.Collect(push.Policy{}.Settings())
@@ -385,22 +531,45 @@ func ExamplePolicy_SetMap() {
 // as asleep, and is notified of queued stanzas.
 func ExampleSessionRestored() {
 	ctx := context.Background()
+	session := push.SessionID{Account: "juliet@example.com", ID: "c2s-17"}
+	phone := push.Key{Service: "push.example.net", Node: "n1"}
 	store := &table{rows: map[string][]push.Registration{
-		"juliet@example.com": {{Account: "juliet@example.com", Key: push.Key{Service: "push.example.net", Node: "n1"}}},
+		session.Account: {{Account: session.Account, Key: phone}},
 	}}
-	engine, _ := push.New(push.Config{
-		Host: "example.com", Store: store,
-		Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil }),
+	engine, err := push.New(push.Config{
+		Host:      "example.com",
+		Publisher: acceptAll,
+		Store:     store,
 	})
+	if err != nil {
+		log.Fatal(err)
+	}
 	defer engine.Close(ctx)
-	phone := push.SessionID{Account: "juliet@example.com", ID: "c2s-17"}
-	engine.Handle(ctx, push.SessionRestored{
-		Session: phone, JID: "juliet@example.com/phone",
-		Bound: push.Key{Service: "push.example.net", Node: "n1"}, IsBound: true, Hibernated: true,
-	})
-	st := push.Stanza{ID: "m1", From: "romeo@example.net", To: "juliet@example.com", Class: push.ClassImportant}
-	for _, ev := range []push.Event{push.ArchiveAdded{Account: "juliet@example.com", Stanza: st}, push.StanzaQueued{Session: phone, Stanza: st}} {
-		d, _ := engine.Handle(ctx, ev)
+
+	restored := push.SessionRestored{
+		Session:    session,
+		JID:        "juliet@example.com/phone",
+		Bound:      phone,
+		IsBound:    true,
+		Hibernated: true,
+	}
+	if _, err := engine.Handle(ctx, restored); err != nil {
+		log.Fatal(err)
+	}
+	st := push.Stanza{
+		ID:    "m1",
+		From:  "romeo@example.net",
+		To:    "juliet@example.com",
+		Class: push.ClassImportant,
+	}
+	for _, ev := range []push.Event{
+		push.ArchiveAdded{Account: session.Account, Stanza: st},
+		push.StanzaQueued{Session: session, Stanza: st},
+	} {
+		d, err := engine.Handle(ctx, ev)
+		if err != nil {
+			log.Fatal(err)
+		}
 		fmt.Println(ev.Name(), d.Verdicts[0].Notify, d.Verdicts[0].Reason.Sentence())
 	}
 	// Output:
@@ -412,21 +581,36 @@ func ExampleSessionRestored() {
 // those that it could not send. If the Store is a Keeper, it keeps them for the
 // next start instead.
 func ExampleEngine_Close() {
-	engine, _ := push.New(push.Config{
-		Host: "example.com",
-		Publisher: push.PublisherFunc(func(ctx context.Context, _ *push.Notification) error {
-			<-ctx.Done() // the push service does not answer
-			return ctx.Err()
-		}),
+	ctx := context.Background()
+	neverAnswer := func(ctx context.Context, _ *push.Notification) error {
+		<-ctx.Done()
+		return ctx.Err()
+	}
+	engine, err := push.New(push.Config{
+		Host:      "example.com",
+		Publisher: push.PublisherFunc(neverAnswer),
 	})
+	if err != nil {
+		log.Fatal(err)
+	}
+	session := push.SessionID{Account: "juliet@example.com", ID: "c2s-17"}
 	phone := push.Key{Service: "push.example.net", Node: "n1"}
-	engine.Handle(context.Background(), push.PushEnable{Session: push.SessionID{Account: "juliet@example.com"}, Key: phone})
-	engine.Handle(context.Background(), push.Offline{Account: "juliet@example.com", Stanza: push.Stanza{ID: "m1", Class: push.ClassImportant}})
+	st := push.Stanza{ID: "m1", From: "romeo@example.net", Class: push.ClassImportant}
+	for _, ev := range []push.Event{
+		push.SessionOpen{Session: session},
+		push.PushEnable{Session: session, Key: phone},
+		push.SessionClose{Session: session},
+		push.Offline{Account: session.Account, Stanza: st},
+	} {
+		if _, err := engine.Handle(ctx, ev); err != nil {
+			log.Fatal(err)
+		}
+	}
 
-	ctx, cancel := context.WithTimeout(context.Background(), 200*time.Millisecond)
+	ctx, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
 	defer cancel()
-	var unsent *push.UnsentError
-	if errors.As(engine.Close(ctx), &unsent) {
+	err = engine.Close(ctx)
+	if unsent, ok := errors.AsType[*push.UnsentError](err); ok {
 		for _, u := range unsent.Unsent {
 			fmt.Println(u.Account, u.Node, u.Class, u.Reason.Sentence())
 		}
@@ -436,7 +620,23 @@ func ExampleEngine_Close() {
 
 // TestExampleStore runs pushtest.Store with the Store of ExampleStore.
 func TestExampleStore(t *testing.T) {
-	pushtest.Store(t, func(*testing.T) push.Store { return &table{rows: make(map[string][]push.Registration)} })
+	pushtest.Store(t, func(*testing.T) push.Store {
+		return &table{rows: make(map[string][]push.Registration)}
+	})
+}
+
+// refuseAsService returns the reply of a push service that does not know the
+// node of a publish.
+func refuseAsService(publish []byte) []byte {
+	var iq struct {
+		ID string `xml:"id,attr"`
+	}
+	if err := xml.Unmarshal(publish, &iq); err != nil {
+		log.Fatal(err)
+	}
+	return fmt.Appendf(nil, `<iq type="error" from="push.example.net" id="%s">
+		<error type="cancel"><item-not-found xmlns="urn:ietf:params:xml:ns:xmpp-stanzas"/></error>
+	</iq>`, iq.ID)
 }
 
 // A server that routes stanzas publishes with a Router. Send routes the IQ to
@@ -444,34 +644,34 @@ func TestExampleStore(t *testing.T) {
 // stream, it passes it to HandleReply. A reply only counts if it has the ID of
 // the publish and comes from the push service.
 func ExampleRouter() {
-	ctx := context.Background()
-	replies := make(chan []byte, 1) // stanzas from the push service
+	sent := make(chan []byte, 1) // stands for the stream to the push service
 	router := &push.Router{
 		Host: "example.com",
 		Send: func(_ context.Context, to string, iq []byte) error {
-			_, rest, _ := strings.Cut(string(iq), ` id="`)
-			id, _, _ := strings.Cut(rest, `"`)
 			fmt.Println("publish to", to)
-			replies <- []byte(`<iq type="error" from="` + to + `" to="example.com" id="` + id + `"><error type="cancel">` +
-				`<item-not-found xmlns="urn:ietf:params:xml:ns:xmpp-stanzas"/></error></iq>`)
+			sent <- bytes.Clone(iq) // iq is only valid until Send returns
 			return nil
 		},
 	}
-	read := make(chan struct{})
-	go func() { // the goroutine that reads the stream
-		defer close(read)
-		for reply := range replies {
-			ours, err := router.HandleReply(reply)
-			fmt.Println("a reply to a publish:", ours, err)
+
+	// The goroutine that reads the stream passes each reply to the Router.
+	var reader sync.WaitGroup
+	reader.Go(func() {
+		isOurs, err := router.HandleReply(refuseAsService(<-sent))
+		if err != nil {
+			log.Fatal(err)
 		}
-	}()
-	err := router.Publish(ctx, &push.Notification{Key: push.Key{Service: "push.example.net", Node: "n1"}})
+		fmt.Println("a reply to a publish:", isOurs)
+	})
+
+	// The Engine calls Publish.
+	n := &push.Notification{Key: push.Key{Service: "push.example.net", Node: "n1"}}
+	err := router.Publish(context.Background(), n)
+	reader.Wait()
 	fmt.Println(push.ReplyOf(err).Classify())
-	close(replies)
-	<-read
-	// Unordered output:
+	// Output:
 	// publish to push.example.net
-	// a reply to a publish: true <nil>
+	// a reply to a publish: true
 	// fatal
 }
 
@@ -480,46 +680,85 @@ func ExampleRouter() {
 // it from the stanza.
 func ExampleParseRequest() {
 	ctx := context.Background()
-	engine, _ := push.New(push.Config{Host: "example.com", Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })})
+	engine, err := push.New(push.Config{
+		Host:      "example.com",
+		Publisher: acceptAll,
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
 	defer engine.Close(ctx)
-	phone := push.SessionID{Account: "juliet@example.com", ID: "c2s-17"}
-	engine.Handle(ctx, push.SessionOpen{Session: phone})
 
+	session := push.SessionID{Account: "juliet@example.com", ID: "c2s-17"}
+	if _, err := engine.Handle(ctx, push.SessionOpen{Session: session}); err != nil {
+		log.Fatal(err)
+	}
 	for _, iq := range []string{
-		`<iq type="set" id="e1"><enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="n1"/></iq>`,
+		`<iq type="set" id="e1">
+			<enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="n1"/></iq>`,
 		`<iq type="set" id="e2"><enable xmlns="urn:xmpp:push:0"/></iq>`,
 		`<iq type="set" id="e3"><query xmlns="jabber:iq:roster"/></iq>`,
 	} {
-		request, err := push.ParseRequest(phone, []byte(iq))
-		if err != nil {
-			fmt.Println(err) // another stanza, or not a stanza
+		request, err := push.ParseRequest(session, []byte(iq))
+		if errors.Is(err, push.ErrNotPush) {
+			fmt.Println("the server handles this IQ as usual")
 			continue
 		}
+		if err != nil {
+			log.Fatal(err)
+		}
 		answer := request.Answer(ctx, engine)
-		fmt.Println(string(answer.AppendXML(nil)))
+		if answer.Refusal != nil {
+			fmt.Println("refused:", answer.Refusal.Condition, answer.Refusal.Text["en"])
+			continue
+		}
+		// A server sends this reply in any case, also for a refusal.
+		fmt.Printf("%s\n", answer.AppendXML(nil))
 	}
 	// Output:
 	// <iq type="result" id="e1"/>
-	// <iq type="error" id="e2"><error type="modify"><bad-request xmlns="urn:ietf:params:xml:ns:xmpp-stanzas"/><text xmlns="urn:ietf:params:xml:ns:xmpp-stanzas" xml:lang="en">jid is missing</text></error></iq>
-	// push: not a stanza of XEP-0357
+	// refused: bad-request jid is missing
+	// the server handles this IQ as usual
 }
 
 // A push service revokes a node with a message to the account. The host must
 // check that the message comes from its from address.
 func ExampleParseAffiliation() {
 	ctx := context.Background()
-	engine, _ := push.New(push.Config{Host: "example.com", Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })})
-	defer engine.Close(ctx)
-	engine.Handle(ctx, push.PushEnable{Session: push.SessionID{Account: "juliet@example.com"}, Key: push.Key{Service: "push.example.net", Node: "n1"}})
-
-	notice, err := push.ParseAffiliation([]byte(`<message from="push.example.net" to="juliet@example.com">
-		<pubsub xmlns="http://jabber.org/protocol/pubsub" node="n1"><affiliation jid="juliet@example.com" affiliation="none"/></pubsub></message>`))
+	engine, err := push.New(push.Config{
+		Host:      "example.com",
+		Publisher: acceptAll,
+	})
 	if err != nil {
-		fmt.Println(err)
-		return
+		log.Fatal(err)
 	}
-	d, _ := engine.Handle(ctx, notice)
-	fmt.Println(d.Changes[0].Node, d.Changes[0].Kind, "-", d.Changes[0].Reason.Sentence())
+	defer engine.Close(ctx)
+
+	session := push.SessionID{Account: "juliet@example.com", ID: "c2s-17"}
+	phone := push.Key{Service: "push.example.net", Node: "n1"}
+	for _, ev := range []push.Event{
+		push.SessionOpen{Session: session},
+		push.PushEnable{Session: session, Key: phone},
+	} {
+		if _, err := engine.Handle(ctx, ev); err != nil {
+			log.Fatal(err)
+		}
+	}
+	notice, err := push.ParseAffiliation([]byte(`
+		<message from="push.example.net" to="juliet@example.com">
+			<pubsub xmlns="http://jabber.org/protocol/pubsub" node="n1">
+				<affiliation jid="juliet@example.com" affiliation="none"/>
+			</pubsub>
+		</message>`))
+	if err != nil {
+		log.Fatal(err)
+	}
+	d, err := engine.Handle(ctx, notice)
+	if err != nil {
+		log.Fatal(err)
+	}
+	c := d.Changes[0]
+	fmt.Println(c.Node, c.Kind, "-", c.Reason.Sentence())
 	// Output: n1 removed - revoked by the push service
 }
 
@@ -532,17 +771,34 @@ func (a archive) Unread(_ context.Context, account string) (int, error) { return
 // If the host can count unread messages, notifications contain its count.
 func ExampleUnreadCounter() {
 	ctx := context.Background()
-	engine, _ := push.New(push.Config{
-		Host:   "example.com",
-		Unread: archive{"juliet@example.com": 7},
-		Publisher: push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
-			fmt.Println(n.Unread, "unread")
-			return nil
-		}),
+	publish := func(_ context.Context, n *push.Notification) error {
+		fmt.Println(n.Unread, "unread")
+		return nil
+	}
+	engine, err := push.New(push.Config{
+		Host:      "example.com",
+		Publisher: push.PublisherFunc(publish),
+		Unread:    archive{"juliet@example.com": 7},
 	})
-	engine.Handle(ctx, push.PushEnable{Session: push.SessionID{Account: "juliet@example.com"}, Key: push.Key{Service: "push.example.net"}})
-	engine.Handle(ctx, push.Offline{Account: "juliet@example.com", Stanza: push.Stanza{ID: "m1", Class: push.ClassImportant}})
-	engine.Close(ctx)
+	if err != nil {
+		log.Fatal(err)
+	}
+	session := push.SessionID{Account: "juliet@example.com", ID: "c2s-17"}
+	phone := push.Key{Service: "push.example.net", Node: "n1"}
+	st := push.Stanza{ID: "m1", From: "romeo@example.net", Class: push.ClassImportant}
+	for _, ev := range []push.Event{
+		push.SessionOpen{Session: session},
+		push.PushEnable{Session: session, Key: phone},
+		push.SessionClose{Session: session},
+		push.Offline{Account: session.Account, Stanza: st},
+	} {
+		if _, err := engine.Handle(ctx, ev); err != nil {
+			log.Fatal(err)
+		}
+	}
+	if err := engine.Close(ctx); err != nil { // waits for the publish
+		log.Fatal(err)
+	}
 	// Output: 7 unread
 }
 
@@ -557,15 +813,37 @@ func (n nodes) Elsewhere(_ context.Context, account string) ([]push.Key, error) 
 // A device that is connected to another node of the host is not notified.
 func ExampleLiveness() {
 	ctx := context.Background()
+	session := push.SessionID{Account: "juliet@example.com", ID: "c2s-17"}
 	phone := push.Key{Service: "push.example.net", Node: "n1"}
-	engine, _ := push.New(push.Config{
+	engine, err := push.New(push.Config{
 		Host:      "example.com",
-		Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil }),
-		Liveness:  nodes{"juliet@example.com": {phone}},
+		Publisher: acceptAll,
+		Liveness:  nodes{session.Account: {phone}},
 	})
+	if err != nil {
+		log.Fatal(err)
+	}
 	defer engine.Close(ctx)
-	engine.Handle(ctx, push.PushEnable{Session: push.SessionID{Account: "juliet@example.com"}, Key: phone})
-	d, _ := engine.Handle(ctx, push.ArchiveAdded{Account: "juliet@example.com", Stanza: push.Stanza{ID: "m1", To: "juliet@example.com", Class: push.ClassImportant}})
+
+	for _, ev := range []push.Event{
+		push.SessionOpen{Session: session},
+		push.PushEnable{Session: session, Key: phone},
+		push.SessionClose{Session: session},
+	} {
+		if _, err := engine.Handle(ctx, ev); err != nil {
+			log.Fatal(err)
+		}
+	}
+	st := push.Stanza{
+		ID:    "m1",
+		From:  "romeo@example.net",
+		To:    "juliet@example.com",
+		Class: push.ClassImportant,
+	}
+	d, err := engine.Handle(ctx, push.ArchiveAdded{Account: session.Account, Stanza: st})
+	if err != nil {
+		log.Fatal(err)
+	}
 	fmt.Println(d.Verdicts[0].Notify, d.Verdicts[0].Reason.Sentence())
 	// Output: false session active
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/setting"
+	"github.com/xmpp-push/push/internal/webpush"
 )
 
 // This file sets and lists the fields of a Policy by name.
@@ -26,8 +27,10 @@ import (
 //   - A bool is yes, no, on, off, true, false, 1 or 0.
 //   - A duration or number can be off, if the setting can be turned off. Unlike
 //     in the field, zero means off too.
-//   - An empty value restores the default. So does the word default, unless the
-//     field is a string.
+//   - An empty value restores the default. So does the word default.
+//   - AllowedServices is a list of domains, or the word all.
+//   - Contact is a URI, or the word none.
+//   - StandIn is a text, but not a word such as off. NoStandIn turns it off.
 //   - Services is a list such as "a.example:20s:loud, b.example:5s", which
 //     replaces the table. A name such as Services.a.example.Interval changes
 //     one trait of one service, whose JID can then contain colons and commas.
@@ -45,12 +48,14 @@ func (p *Policy) Set(nameAndValue string) error {
 
 // SetMap changes the settings that a configuration library has read, for
 // example from JSON, YAML or TOML. Names and values are those of [Policy.Set].
-// A value can also be a number, a bool, a time.Duration or nil, and Services
-// can be a slice of strings. The keys of nested maps are joined with dots:
+// A value can also be a number, a bool, a time.Duration or nil, and a list can
+// be a slice of strings. The keys of nested maps are joined with dots:
 //
 //	min_interval: 30s
+//	allowed_services: [a.example, b.example]
 //	services:
-//	  push.example.net: {interval: 20s, loud: yes}
+//	  a.example: {interval: 20s, loud: yes}
+//	  b.example: 5s
 //
 // The error lists all wrong settings. If there is one, p is unchanged.
 func (p *Policy) SetMap(settings map[string]any) error {
@@ -65,7 +70,7 @@ func (p *Policy) SetMap(settings map[string]any) error {
 	var errs []error
 	given := make(map[string]string)
 	for _, s := range pairs {
-		name, err := q.set(s.Name, s.Value)
+		name, err := q.set(s)
 		if other, ok := given[name]; ok && err == nil {
 			err = fmt.Errorf("%.64q and %.64q are the same setting", other, s.Name)
 		}
@@ -107,9 +112,10 @@ func (p Policy) Settings() iter.Seq2[string, string] {
 		d := p.withDefaults()
 		for name, f := range setting.Fields(&d) {
 			value := setting.Format(f)
-			if t, ok := f.Interface().(*ServiceTable); ok {
-				value = formatServices(t)
-			} else if name == "RetryMax" && d.defaults.retryMax != 0 {
+			switch {
+			case name == "Services":
+				value = formatServices(d.Services)
+			case name == "RetryMax" && d.defaults.retryMax != 0:
 				value = "default"
 			}
 			if !yield(name, value) {
@@ -120,54 +126,94 @@ func (p Policy) Settings() iter.Seq2[string, string] {
 }
 
 // set changes one setting, and returns its name in the usual spelling.
-func (p *Policy) set(name, value string) (string, error) {
-	first, rest, _ := strings.Cut(name, ".")
-	if dot := strings.LastIndexByte(rest, '.'); dot >= 0 && setting.Same(first, "Services") {
-		return p.setTrait(rest[:dot], rest[dot+1:], value)
+func (p *Policy) set(s setting.Pair) (string, error) {
+	first, rest, _ := strings.Cut(s.Name, ".")
+	if rest != "" && setting.Same(first, "Services") {
+		return p.setInServices(rest, s)
 	}
-	name, f, err := setting.Find(p, name)
+	name, f, err := setting.Find(p, s.Name)
 	if err != nil {
 		return "", err
 	}
-	if name == "Services" {
-		return name, p.setServices(value)
+	switch name {
+	case "AllowedServices":
+		return name, p.setAllowedServices(s.Value)
+	case "Services":
+		return name, p.setServices(s.Value)
+	case "StandIn":
+		return name, p.setStandIn(s.Value)
+	case "Contact":
+		return name, p.setContact(s.Value)
 	}
-	if name == "AllowedServices" {
-		return name, p.setAllowedServices(value)
-	}
-	off, err := setting.Parse(f, value)
-	if off && err == nil {
-		err = turnOff(name, f)
-	}
+	off, err := setting.Parse(f, s.Value)
 	if err != nil {
 		return "", fmt.Errorf("%s %w", "Policy."+name, err)
+	}
+	if off {
+		return name, turnOff(name, f)
 	}
 	return name, nil
 }
 
-// turnOff gives f, the field of a Policy with this name, the value that turns
-// the setting off. It finds that value by trying zero and -1.
+// turnOff gives f, the field of a Policy with this name, a value that turns the
+// setting off. f is zero or negative.
 func turnOff(name string, f reflect.Value) error {
-	for _, off := range []int64{0, -1} {
-		var p Policy
-		var v numberVisit
-		reflect.ValueOf(&p).Elem().FieldByName(name).SetInt(off)
-		p.visitNumbers(&v)
-		if v.errs == nil && reflect.ValueOf(p.withDefaults()).FieldByName(name).IsZero() {
-			if off == 0 || f.Int() == 0 {
-				f.SetInt(off)
-			}
-			return nil
-		}
+	field := func(p *Policy) reflect.Value { return reflect.ValueOf(p).Elem().FieldByName(name) }
+	defaults := Policy{}.withDefaults()
+	if field(&defaults).IsZero() { // the setting is off by default
+		f.SetZero()
+		return nil
 	}
-	return errors.New(`cannot be off, zero or negative; for the default, write "default"`)
+	var negative Policy
+	field(&negative).SetInt(-1)
+	if negative.Validate() != nil {
+		return errors.New("Policy." + name +
+			` cannot be off, zero or negative; for the default, write "default"`)
+	}
+	if f.IsZero() {
+		f.SetInt(-1)
+	}
+	return nil
 }
 
-// setAllowedServices sets p.AllowedServices.
+// setStandIn sets p.StandIn. It refuses words that are meant as a switch,
+// because users would see them as the text of each notification.
+func (p *Policy) setStandIn(text string) error {
+	switch {
+	case setting.IsDefault(text):
+		text = ""
+	case setting.IsNo(text), setting.IsNone(text):
+		return fmt.Errorf("Policy.StandIn is a text that users see, and cannot be %.64q; "+
+			"to send no such text, set NoStandIn to yes", text)
+	case setting.IsYes(text):
+		return fmt.Errorf("Policy.StandIn is a text that users see, and cannot be %.64q; "+
+			`for the usual text, write "default"`, text)
+	}
+	p.StandIn = text
+	return nil
+}
+
+// setContact sets p.Contact.
+func (p *Policy) setContact(uri string) error {
+	uri = strings.TrimSpace(uri)
+	switch {
+	case setting.IsDefault(uri), setting.IsNo(uri), setting.IsNone(uri):
+		uri = ""
+	case strings.HasPrefix(uri, "xmpp:"): // like the default
+	case !webpush.ValidContact(uri):
+		return fmt.Errorf("Policy.Contact must be an address such as mailto:ops@example.com "+
+			"or https://example.com/contact, not %.64q", uri)
+	}
+	p.Contact = uri
+	return nil
+}
+
+// setAllowedServices sets p.AllowedServices. The word "none" is refused,
+// because it could mean no list or no service.
 func (p *Policy) setAllowedServices(list string) error {
 	list = strings.TrimSpace(list)
-	switch strings.ToLower(list) {
-	case "default", "all", "*", "off":
+	isAll := strings.EqualFold(list, "all") || list == "*"
+	if isAll || setting.IsDefault(list) || setting.IsNo(list) {
 		list = ""
 	}
 	p.AllowedServices = list
@@ -177,26 +223,60 @@ func (p *Policy) setAllowedServices(list string) error {
 // setServices replaces p.Services by a list such as "a.example:20s:loud".
 func (p *Policy) setServices(list string) error {
 	p.Services = nil
-	if setting.IsDefault(list) {
+	if setting.IsDefault(list) || setting.IsNone(list) {
 		return nil
 	}
 	for item := range strings.SplitSeq(list, ",") {
-		traits := strings.Split(item, ":")
-		if len(traits) == 1 {
+		service, traits, ok := strings.Cut(item, ":")
+		if !ok {
 			return fmt.Errorf(`Policy.Services must be a list such as "a.example:20s:loud, `+
-				`b.example:5s", not %.64q`, list)
+				`b.example:5s", not %.64q; to allow only some push services, set AllowedServices`,
+				list)
 		}
-		for _, trait := range traits[1:] {
-			value := "yes"
-			if _, _, err := setting.Find(new(ServiceTraits), trait); err != nil {
-				trait, value = "Interval", trait
-			}
-			if _, err := p.setTrait(traits[0], trait, value); err != nil {
-				return err
-			}
+		if _, err := p.setTraits(service, traits); err != nil {
+			return err
 		}
 	}
 	return nil
+}
+
+// setInServices changes the setting s, whose name is "Services." and path. The
+// path is a service and a trait, or only a service. setInServices returns the
+// name in the usual spelling.
+func (p *Policy) setInServices(path string, s setting.Pair) (string, error) {
+	dot := strings.LastIndexByte(path, '.')
+	if dot >= 0 && isTrait(path[dot+1:]) {
+		return p.setTrait(path[:dot], path[dot+1:], s.Value)
+	}
+	// A misspelled trait looks like the last label of a domain. So the path
+	// only counts as a service if it is one key of a map.
+	if path == s.Key {
+		return p.setTraits(path, s.Value)
+	}
+	return "", fmt.Errorf("Policy.Services: %.64q does not end with Interval or Loud; write "+
+		"Services.a.example.Interval=20s, or Services=a.example:20s", path)
+}
+
+// isTrait reports whether name is that of a field of ServiceTraits.
+func isTrait(name string) bool {
+	_, _, err := setting.Find(new(ServiceTraits), name)
+	return err == nil
+}
+
+// setTraits changes the traits of a service that a text such as "20s:loud"
+// lists. It returns the name of the last one in the usual spelling.
+func (p *Policy) setTraits(service, traits string) (name string, err error) {
+	for word := range strings.SplitSeq(traits, ":") {
+		if isTrait(word) {
+			name, err = p.setTrait(service, word, "yes")
+		} else {
+			name, err = p.setTrait(service, "Interval", word)
+		}
+		if err != nil {
+			return "", err
+		}
+	}
+	return name, nil
 }
 
 // setTrait changes one trait of a service. It returns the name of that setting
@@ -224,12 +304,11 @@ func (p *Policy) setTrait(service, trait, value string) (string, error) {
 
 // formatServices returns t as a list that setServices reads.
 func formatServices(t *ServiceTable) string {
-	if t == nil {
-		return ""
-	}
 	var list []string
-	for _, item := range slices.Sorted(maps.Keys(*t)) {
-		for name, f := range setting.Fields(new((*t)[item])) {
+	for _, service := range slices.Sorted(maps.Keys(t.all())) {
+		item := service
+		traits := t.all()[service]
+		for name, f := range setting.Fields(&traits) {
 			if f.Kind() != reflect.Bool {
 				item += ":" + setting.Format(f)
 			} else if f.Bool() {

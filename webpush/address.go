@@ -21,7 +21,9 @@ import (
 var (
 	errEndpoint = errors.New("the endpoint is not an https address")
 	errService  = errors.New("this server does not use the endpoint's push service")
-	errPrivate  = errors.New("webpush: the push service's name has no address on the public network")
+	errPrivate  = errors.New(
+		"webpush: the push service's name has no address on the public network",
+	)
 )
 
 // parseEndpoint parses the address of an endpoint.

@@ -81,8 +81,8 @@ func (cfg *Config) check() error {
 		bad("Key is empty; make it with KeyFile, ParseKey or GenerateKey")
 	}
 	if !crypt.ValidContact(cfg.Contact) {
-		bad("Contact is %.80q; set it to an address like mailto:admin@example.com or https://example.com/contact, "+
-			"without spaces or angle brackets", cfg.Contact)
+		bad("Contact is %.80q; set it to an address like mailto:admin@example.com or "+
+			"https://example.com/contact, without spaces or angle brackets", cfg.Contact)
 	}
 	for _, s := range cfg.Services {
 		if why := checkService(s); why != "" {
@@ -94,21 +94,28 @@ func (cfg *Config) check() error {
 			bad("Networks has a prefix that is not valid")
 		}
 	}
-	if u := cfg.Proxy; u != nil && (u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "") {
-		bad("Proxy is %.80q; set it to an address like http://proxy.example.com:3128", u.Redacted())
+	if cfg.Proxy != nil && !isProxy(cfg.Proxy) {
+		bad("Proxy is %.80q; set it to an address like http://proxy.example.com:3128",
+			cfg.Proxy.Redacted())
 	}
 	return errors.Join(errs...)
+}
+
+// isProxy reports whether u can be the address of an HTTP proxy.
+func isProxy(u *url.URL) bool {
+	return (u.Scheme == "http" || u.Scheme == "https") && u.Hostname() != ""
 }
 
 // checkService checks an entry of Config.Services. If no endpoint can match the
 // entry, checkService returns the reason, and otherwise "".
 func checkService(s string) string {
-	host, port := strings.ToLower(s), ""
-	if strings.Contains(strings.TrimPrefix(host, "["), ":") && !strings.HasSuffix(host, "]") {
-		var err error
-		if host, port, err = net.SplitHostPort(host); err != nil {
+	host := strings.ToLower(s)
+	if strings.Contains(host, ":") && !strings.HasSuffix(host, "]") {
+		name, port, err := net.SplitHostPort(host)
+		if err != nil {
 			return "which is not a host, or a host and a port"
 		}
+		host = name
 		number, err := strconv.ParseUint(port, 10, 16)
 		switch {
 		case err != nil || number == 0 || strconv.FormatUint(number, 10) != port:
@@ -124,7 +131,8 @@ func checkService(s string) string {
 	name := strings.TrimPrefix(host, "*.")
 	for label := range strings.SplitSeq(name, ".") {
 		if label == "" || strings.Trim(label, "abcdefghijklmnopqrstuvwxyz0123456789-_") != "" {
-			return "which is not a host name; list each host by itself, such as push.example.net or *.push.example.net"
+			return "which is not a host name; list each host by itself, " +
+				"such as push.example.net or *.push.example.net"
 		}
 	}
 	return ""

@@ -118,12 +118,18 @@ type hostConn struct {
 }
 
 func (c hostConn) Read(b []byte) (n int, err error) {
-	err = c.f.Guard(func() (err error) { n, err = c.Conn.Read(b); return err })
+	err = c.f.Guard(func() (err error) {
+		n, err = c.Conn.Read(b)
+		return err
+	})
 	return n, err
 }
 
 func (c hostConn) Write(b []byte) (n int, err error) {
-	err = c.f.Guard(func() (err error) { n, err = c.Conn.Write(b); return err })
+	err = c.f.Guard(func() (err error) {
+		n, err = c.Conn.Write(b)
+		return err
+	})
 	return n, err
 }
 

@@ -17,10 +17,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/xmpp-push/push/internal/filelock"
 	"github.com/xmpp-push/push/internal/textfile"
 	crypt "github.com/xmpp-push/push/internal/webpush"
-
-	"github.com/xmpp-push/push/internal/filelock"
 )
 
 // Key is the key pair that identifies a server to push services (RFC 8292,
@@ -36,7 +35,7 @@ func GenerateKey() (*Key, error) {
 	if err != nil {
 		return nil, err
 	}
-	return keyOf(k, nil)
+	return keyOf(k)
 }
 
 func newKey(der []byte) (*Key, error) {
@@ -48,6 +47,9 @@ func newKey(der []byte) (*Key, error) {
 }
 
 const pemKey = "PRIVATE KEY"
+
+// errNotKey replaces the errors of parsers, which can quote a part of the key.
+var errNotKey = fmt.Errorf("webpush: %w", crypt.ErrKey)
 
 // ParseKey parses a private key. It accepts the output of MarshalText, PEM
 // files written by openssl, and keys in base64url as printed by tools such as
@@ -81,10 +83,13 @@ func ParseKey(text []byte) (*Key, error) {
 		strings.NewReplacer("+", "-", "/", "_").Replace(string(raw[0])),
 	)
 	if err != nil {
-		return nil, fmt.Errorf("webpush: %w", crypt.ErrKey)
+		return nil, errNotKey
 	}
 	k, err := ecdsa.ParseRawPrivateKey(elliptic.P256(), private)
-	return keyOf(k, err)
+	if err != nil {
+		return nil, errNotKey
+	}
+	return keyOf(k)
 }
 
 func parsePEM(text []byte) (*Key, error) {
@@ -92,14 +97,16 @@ func parsePEM(text []byte) (*Key, error) {
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		switch {
 		case block.Headers["DEK-Info"] != "", block.Type == "ENCRYPTED PRIVATE KEY":
-			return nil, errors.New(
-				"webpush: the private key is protected by a password; remove that with openssl pkey",
-			)
+			return nil, errors.New("webpush: the private key is protected by a password; " +
+				"remove that with openssl pkey")
 		case block.Type == pemKey:
 			return newKey(block.Bytes)
 		case block.Type == "EC PRIVATE KEY":
 			k, err := x509.ParseECPrivateKey(block.Bytes)
-			return keyOf(k, err)
+			if err != nil {
+				return nil, errNotKey
+			}
+			return keyOf(k)
 		case block.Type != "EC PARAMETERS":
 			found = "the PEM has a " + strings.ToLower(block.Type)
 		}
@@ -112,10 +119,7 @@ func isBase64(r rune) bool {
 		strings.ContainsRune("-_+/", r)
 }
 
-func keyOf(k *ecdsa.PrivateKey, err error) (*Key, error) {
-	if err != nil {
-		return nil, fmt.Errorf("webpush: %w", crypt.ErrKey)
-	}
+func keyOf(k *ecdsa.PrivateKey) (*Key, error) {
 	der, err := x509.MarshalPKCS8PrivateKey(k)
 	if err != nil {
 		return nil, err
@@ -181,8 +185,9 @@ type tokens struct {
 }
 
 type tokenKey struct {
-	key    string // the private key that signs the token
-	origin string // the push service
+	key     string // the private key that signs the token
+	origin  string // the push service
+	contact string // the claim sub
 }
 
 type cachedToken struct {
@@ -203,7 +208,7 @@ const maxTokenAge = int64(crypt.TokenFor / time.Second / 2)
 // clock reading. If the system clock was wrong when the server started and was
 // corrected later, get would use a token with a wrong time for hours.
 func (t *tokens) get(pkcs8 string, endpoint *url.URL, contact string, now int64) (string, error) {
-	id := tokenKey{pkcs8, "https://" + endpoint.Host}
+	id := tokenKey{key: pkcs8, origin: originOf(endpoint), contact: contact}
 	t.mu.Lock()
 	made, ok := t.cached[id]
 	t.mu.Unlock()
@@ -216,7 +221,8 @@ func (t *tokens) get(pkcs8 string, endpoint *url.URL, contact string, now int64)
 	if err != nil {
 		return "", err
 	}
-	made = cachedToken{"vapid t=" + token + ", k=" + base64.RawURLEncoding.EncodeToString(public), now}
+	header := "vapid t=" + token + ", k=" + base64.RawURLEncoding.EncodeToString(public)
+	made = cachedToken{header: header, createdAt: now}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.cached == nil || len(t.cached) >= maxTokens {

@@ -193,8 +193,9 @@ func (m *message) bodies() iter.Seq2[[]byte, error] {
 			for i > 0 && len(plain) <= paddedSizes[i-1] {
 				i--
 			}
-			if !yield(crypt.EncryptPadded(nil, m.keys.Public, []byte(m.keys.Auth.Reveal()), plain,
-				paddedSizes[i])) {
+			auth := []byte(m.keys.Auth.Reveal())
+			body, err := crypt.EncryptPadded(nil, m.keys.Public, auth, plain, paddedSizes[i])
+			if !yield(body, err) {
 				return
 			}
 		}

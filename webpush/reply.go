@@ -30,7 +30,8 @@ func (p *Publisher) convertResponse(endpoint *url.URL, resp *http.Response, reas
 		return &push.ReplyError{Type: typ, Condition: condition, Text: string(reason)}
 	}
 	pause := func(name string) { p.pauses.add(name, retryAfter(resp, time.Now())) }
-	switch code := resp.StatusCode; code {
+	code := resp.StatusCode
+	switch code {
 	case http.StatusNotFound, http.StatusGone: // the subscription has ended (RFC 8030 §7.3)
 		return refuse("cancel", "gone")
 	case http.StatusUnauthorized: // the token was refused (RFC 8292 §4.2)
@@ -40,26 +41,27 @@ func (p *Publisher) convertResponse(endpoint *url.URL, resp *http.Response, reas
 	case http.StatusTooManyRequests: // too many messages for this subscription (RFC 8030 §8.4)
 		pause(endpoint.String())
 		return refuse("wait", "resource-constraint")
-	case http.StatusNotAcceptable: // Microsoft's service limits the rate of this server (WNS response codes)
+	case http.StatusNotAcceptable: // Microsoft limits the rate of this server (WNS response codes)
 		pause(endpoint.Host)
 		return refuse("wait", "resource-constraint")
 	case http.StatusServiceUnavailable:
 		pause(endpoint.Host)
 		return refuse("wait", "service-unavailable")
-	default:
-		switch {
-		case code >= 200 && code < 300: // 201, or 202 where a receipt was asked for (RFC 8030 §5)
-			// With this status, Microsoft's service has dropped the message.
-			if resp.Header.Get("X-WNS-NotificationStatus") == "channelthrottled" {
-				pause(endpoint.String())
-				return refuse("wait", "resource-constraint")
-			}
-			return nil
-		case code >= 500, code == http.StatusRequestTimeout, code == http.StatusMisdirectedRequest:
-			return refuse("wait", "internal-server-error")
-		case code >= 300 && code < 400:
-			return refuse("wait", "redirect")
+	case http.StatusRequestTimeout, http.StatusMisdirectedRequest:
+		return refuse("wait", "internal-server-error")
+	}
+	switch {
+	case code >= 200 && code < 300: // 201, or 202 where a receipt was asked for (RFC 8030 §5)
+		// With this status, Microsoft's service has dropped the message.
+		if resp.Header.Get("X-WNS-NotificationStatus") == "channelthrottled" {
+			pause(endpoint.String())
+			return refuse("wait", "resource-constraint")
 		}
+		return nil
+	case code >= 300 && code < 400:
+		return refuse("wait", "redirect")
+	case code >= 500:
+		return refuse("wait", "internal-server-error")
 	}
 	for _, w := range wrongKeyErrors {
 		if bytes.Contains(reason, w) {
@@ -77,7 +79,8 @@ func (p *Publisher) convertResponse(endpoint *url.URL, resp *http.Response, reas
 // contains a monotonic clock reading, and the pause does not last longer if the
 // system clock is set back.
 func retryAfter(resp *http.Response, now time.Time) time.Time {
-	value, wait := strings.TrimSpace(resp.Header.Get("Retry-After")), time.Duration(0)
+	value := strings.TrimSpace(resp.Header.Get("Retry-After"))
+	var wait time.Duration
 	if seconds, err := strconv.ParseUint(value, 10, 31); err == nil {
 		wait = time.Duration(seconds) * time.Second
 	} else if date, err := http.ParseTime(value); err == nil {

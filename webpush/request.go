@@ -43,8 +43,8 @@ func IsRequest(n xml.Name) bool {
 //     Business Edition send. Notifications for these clients contain a summary.
 //
 // An endpoint that is not an https address is refused with modify/bad-request.
-// An endpoint at a push service that Config.Services does not allow is refused
-// with cancel/not-allowed.
+// An endpoint at a push service that is not allowed is refused with
+// cancel/not-allowed, here or by the Engine.
 func (p *Publisher) ParseRequest(session push.SessionID, data []byte) (*push.Request, error) {
 	r, err := convertRequest(data)
 	if err != nil {
@@ -67,7 +67,8 @@ func (p *Publisher) ParseRequest(session push.SessionID, data []byte) (*push.Req
 // event. If it refuses the endpoint, it sets q.Refusal.
 func (p *Publisher) setEndpoint(q *push.Request, ev push.PushEnable, r *request) {
 	refuse := func(typ stanza.ErrorType, condition stanza.Condition, text string) {
-		q.Event, q.Refusal = nil, &stanza.Error{
+		q.Event = nil
+		q.Refusal = &stanza.Error{
 			Type: typ, Condition: condition, Text: map[string]string{"en": text},
 		}
 	}
@@ -162,10 +163,7 @@ func convertRequest(data []byte) (*request, error) {
 		}
 		service.Text = placeholderJID
 		if payload.child("client").Text == "" {
-			payload.Children = append(
-				payload.Children,
-				element{XMLName: xml.Name{Space: push.NSPush2, Local: "client"}, Text: "-"},
-			)
+			payload.Children = append(payload.Children, push2Element("client", "-"))
 		}
 		r.useSignalKeys(payload)
 	default:
@@ -218,7 +216,8 @@ func (e *element) append(dst []byte) []byte {
 
 // push2Element returns an element in the namespace of Push 2.0.
 func push2Element(local, text string, children ...element) element {
-	return element{XMLName: xml.Name{Space: push.NSPush2, Local: local}, Text: text, Children: children}
+	name := xml.Name{Space: push.NSPush2, Local: local}
+	return element{XMLName: name, Text: text, Children: children}
 }
 
 // convertRegistration converts a registration in the format of
@@ -231,7 +230,8 @@ func push2Element(local, text string, children ...element) element {
 // A browser must show a notification for each message, so this client gets no
 // silent messages.
 func (r *request) convertRegistration(payload *element) {
-	notification, body := payload.child("notification"), payload.child("body")
+	notification := payload.child("notification")
+	body := payload.child("body")
 	parts := strings.Split(strings.TrimSpace(notification.child("id").Text), "#")
 	switch {
 	case strings.TrimSpace(notification.child("type").Text) != "webpush":
@@ -239,7 +239,8 @@ func (r *request) convertRegistration(payload *element) {
 	case len(parts) != 3:
 		r.fault = "the notification's id is not endpoint#p256dh#auth"
 	case body.attr("groupchat") == "false":
-		r.fault = "rooms cannot be left out here; the chat's own notification settings can mute them"
+		r.fault = "rooms cannot be left out here; " +
+			"the chat's own notification settings can mute them"
 	}
 	values := []string{payloadSummary}
 	if body.attr("send") == "none" {
@@ -253,15 +254,19 @@ func (r *request) convertRegistration(payload *element) {
 	if r.fault == "" {
 		r.endpoint = parts[0]
 		send = element{
-			XMLName:  xml.Name{Space: push.NSEncrypted, Local: "send"},
-			Children: []element{push2Element("ua-public", parts[1]), push2Element("auth-secret", parts[2])},
+			XMLName: xml.Name{Space: push.NSEncrypted, Local: "send"},
+			Children: []element{
+				push2Element("ua-public", parts[1]),
+				push2Element("auth-secret", parts[2]),
+			},
 		}
 	}
 	match := push2Element("match", "", send)
 	match.Attrs = []xml.Attr{{
 		Name: xml.Name{Local: "profile"}, Value: push.NSMatch + wishes.MatchImportant.String(),
 	}}
-	*payload = push2Element("enable", "", push2Element("service", placeholderJID), push2Element("client", "-"), match)
+	service := push2Element("service", placeholderJID)
+	*payload = push2Element("enable", "", service, push2Element("client", "-"), match)
 }
 
 // useSignalKeys accepts encryption keys from a client that requests messages
@@ -292,6 +297,15 @@ func (r *request) useSignalKeys(enable *element) {
 	r.options = newOption(payloadSignal)
 }
 
+// asksForServices reports whether e is an IQ that requests the server's key.
+func (e *element) asksForServices() bool {
+	if e.XMLName.Local != "iq" || e.attr("type") != "get" || e.attr("id") == "" {
+		return false
+	}
+	services := xml.Name{Space: Feature, Local: "services"}
+	return len(e.Children) == 1 && e.Children[0].XMLName == services
+}
+
 // AnswerServices answers a client's request for the server's key, <services
 // xmlns="p1:push:webpush"/>. It returns false if data is another stanza. host
 // is the server's domain.
@@ -300,16 +314,15 @@ func (p *Publisher) AnswerServices(host string, data []byte) ([]byte, bool) {
 		return nil, false
 	}
 	var iq element
-	if err := xml.Unmarshal(data, &iq); err != nil || iq.XMLName.Local != "iq" ||
-		iq.attr("type") != "get" || iq.attr("id") == "" || len(iq.Children) != 1 ||
-		iq.Children[0].XMLName != (xml.Name{Space: Feature, Local: "services"}) {
+	if xml.Unmarshal(data, &iq) != nil || !iq.asksForServices() {
 		return nil, false
 	}
 	reply := fmt.Appendf(nil, `<iq type="result" id="%s"`, escape(iq.attr("id")))
-	for _, turned := range [][2]string{{"from", "to"}, {"to", "from"}} {
-		if v := iq.attr(turned[0]); v != "" {
-			reply = fmt.Appendf(reply, ` %s="%s"`, turned[1], escape(v))
-		}
+	if client := iq.attr("from"); client != "" {
+		reply = fmt.Appendf(reply, ` to="%s"`, escape(client))
+	}
+	if server := iq.attr("to"); server != "" {
+		reply = fmt.Appendf(reply, ` from="%s"`, escape(server))
 	}
 	return fmt.Appendf(
 		reply, `><services xmlns="%s"><service appid="%s" vapid="%s"/></services></iq>`, Feature,

@@ -27,7 +27,9 @@ const (
 	withoutTitle   = "no-title"
 )
 
-func newOption(values ...string) []push.Field { return []push.Field{{Var: optionName, Values: values}} }
+func newOption(values ...string) []push.Field {
+	return []push.Field{{Var: optionName, Values: values}}
+}
 
 // hasOption reports whether the registration has the publish option optionName
 // with the given value.
@@ -77,7 +79,8 @@ func summarize(n *push.Notification) message {
 	if hasOption(n, withoutTitle) {
 		s.Title = ""
 	}
-	m.topic, m.content = m.topicOf(n), s.marshal
+	m.topic = m.topicOf(n)
+	m.content = s.marshal
 	return m
 }
 
@@ -110,37 +113,49 @@ func shownStanza(n *push.Notification) (st *push.Stanza) {
 // messages.
 func (s *summary) describe(st *push.Stanza, account string, text bool) {
 	from, nick, _ := strings.Cut(st.From, "/")
-	s.From, s.Title, s.Call = from, from, callID(st)
-	switch st.Content {
-	case push.ContentCall:
-		s.Type, s.From, s.Body = "call", st.From, "Incoming call"
+	s.From = from
+	s.Title = from
+	s.Call = callID(st)
+	switch {
+	case st.Content == push.ContentCall:
+		s.Type = "call"
+		s.From = st.From
+		s.Body = "Incoming call"
 		return
-	case push.ContentCallEnd:
-		s.Type, s.From, s.Title, s.Body = "call-end", "", st.Chat(account), "The call is over"
+	case st.Content == push.ContentCallEnd:
+		s.Type = "call-end"
+		s.From = ""
+		s.Title = st.Chat(account)
+		s.Body = "The call is over"
 		return
-	case push.ContentEncrypted: // its body only says that the message is encrypted
-	case push.ContentNone:
-		if st.Details != nil && st.Details.Call != nil { // a missed call
-			s.Body = "Missed call"
-			break
-		}
-		fallthrough
-	default:
-		if st.Body == "" {
-			s.Body = cmp.Or(contentTexts[st.Content], s.Body)
-		} else if text {
-			s.Body = shorten(st.Body, maxBody)
-		}
+	case st.Content == push.ContentEncrypted: // its body only says that it is encrypted
+	case isMissedCall(st):
+		s.Body = "Missed call"
+	case st.Body == "":
+		s.Body = cmp.Or(contentTexts[st.Content], s.Body)
+	case text:
+		s.Body = shorten(st.Body, maxBody)
 	}
-	// A private message in a room comes from the room as well, and so does an
-	// invitation that the room passes on.
-	if st.Type == push.MessageGroupchat || st.Details != nil && (st.Details.Private ||
-		st.Details.Inviter != "") {
+	if isFromRoom(st) {
 		s.Type = "room"
 		if nick != "" {
 			s.Title = nick + " (" + from + ")"
 		}
 	}
+}
+
+// isMissedCall reports whether st is a call that can no longer ring.
+func isMissedCall(st *push.Stanza) bool {
+	return st.Content == push.ContentNone && st.Details != nil && st.Details.Call != nil
+}
+
+// isFromRoom reports whether a room has sent st. That includes a private
+// message in a room, and an invitation that the room passes on.
+func isFromRoom(st *push.Stanza) bool {
+	if st.Type == push.MessageGroupchat {
+		return true
+	}
+	return st.Details != nil && (st.Details.Private || st.Details.Inviter != "")
 }
 
 // marshal returns the summary as JSON. If the JSON is longer than limit bytes,

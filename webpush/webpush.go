@@ -59,7 +59,8 @@ func New(cfg Config) (*Publisher, error) {
 	if err := cfg.check(); err != nil {
 		return nil, err
 	}
-	cfg.Services, cfg.Networks = slices.Clone(cfg.Services), slices.Clone(cfg.Networks)
+	cfg.Services = slices.Clone(cfg.Services)
+	cfg.Networks = slices.Clone(cfg.Networks)
 	p := &Publisher{cfg: cfg, host: newHostFuncs()}
 	transport := &http.Transport{
 		DialContext:       p.dial,
@@ -90,7 +91,9 @@ func New(cfg Config) (*Publisher, error) {
 		Transport: transport,
 		// Follow no redirects. The new address would not be checked, and the
 		// push service could get the message twice.
-		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+		CheckRedirect: func(*http.Request, []*http.Request) error {
+			return http.ErrUseLastResponse
+		},
 	}
 	return p, nil
 }
@@ -108,11 +111,13 @@ func chooseContact(setting, fallback string) string {
 func (p *Publisher) Close() { p.client.CloseIdleConnections() }
 
 // Is reports whether k identifies a registration with a Web Push endpoint.
+//
+// Deprecated: Use [push.Key.IsWebPush].
 func Is(k push.Key) bool { return k.IsWebPush() }
 
 // Publish implements push.Publisher.
 func (p *Publisher) Publish(ctx context.Context, n *push.Notification) error {
-	if n == nil || !Is(n.Key) {
+	if n == nil || !n.IsWebPush() {
 		return p.cfg.Next.Publish(ctx, n)
 	}
 	endpoint, err := p.endpointOf(n)

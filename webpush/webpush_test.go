@@ -663,7 +663,7 @@ func FuzzParseRequest(f *testing.F) {
 			require.NoError(t, push.CheckEvent(ev))
 			require.NoError(t, ev.Wishes.Validate())
 			if strings.Contains(ev.Service, "://") {
-				require.True(t, webpush.Is(push.Key{Service: ev.Service, Node: push.Push2Node + "x"}))
+				require.True(t, push.Key{Service: ev.Service, Node: push.Push2Node + "x"}.IsWebPush())
 			}
 		}
 	})

@@ -92,7 +92,10 @@ func (c *chatSettings) find(r *stanzaxml.Reader) {
 		for range r.Children {
 			c.find(r)
 		}
-	} else if c.err == nil && (c.list == nil || r.Space == NSChatSettings && c.ns != r.Space) {
+		return
+	}
+	isNewer := r.Space == NSChatSettings && c.ns == nsSettingsOld
+	if c.err == nil && (c.list == nil || isNewer) {
 		c.ns = r.Space
 		c.list, c.err = readSettings(r)
 	}
@@ -101,7 +104,8 @@ func (c *chatSettings) find(r *stanzaxml.Reader) {
 // readSettings reads the children of a <notify/>. Without an error, the list
 // that it returns is not nil.
 func readSettings(r *stanzaxml.Reader) ([]ChatSetting, error) {
-	list, ns := []ChatSetting{}, r.Space
+	list := []ChatSetting{}
+	ns := r.Space
 	for range r.Children {
 		s := ChatSetting{Category: r.Attr("identity-category"), Type: r.Attr("identity-type")}
 		if ns == nsSettingsOld {

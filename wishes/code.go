@@ -58,6 +58,7 @@ func (w *Wishes) append(b []byte) []byte {
 		buf = data[:0]
 	}
 	flags := 0
+	// The order is that of the constants flagIgnoreUnknown to flagJingle.
 	for i, set := range [...]bool{w.IgnoreUnknown, w.Groupchat, w.Away, w.Priority, w.Jingle} {
 		if set {
 			flags |= 1 << i
@@ -79,8 +80,8 @@ func (w *Wishes) append(b []byte) []byte {
 		section(tagRoom, packed.AppendStrings(append(buf, byte(r.Allow)), r.Room, r.Nick))
 	}
 	if e := w.Encryption; e != nil {
-		section(tagEncryption, packed.AppendInts(packed.AppendStrings(buf, e.Algorithm,
-			e.Key.Reveal()), max(e.MaxSize, 0)))
+		data := packed.AppendStrings(buf, e.Algorithm, e.Key.Reveal())
+		section(tagEncryption, packed.AppendInts(data, max(e.MaxSize, 0)))
 	}
 	if p := w.Push2; p != nil {
 		section(tagClient, append(buf, p.Client.Reveal()...))
@@ -136,9 +137,11 @@ func (w *Wishes) decode(data string) error {
 		switch tag {
 		case tagFlags:
 			flags := s.Int()
-			n.IgnoreUnknown, n.Groupchat, n.Away = flags&flagIgnoreUnknown != 0,
-				flags&flagGroupchat != 0, flags&flagAway != 0
-			n.Priority, n.Jingle = flags&flagPriority != 0, flags&flagJingle != 0
+			n.IgnoreUnknown = flags&flagIgnoreUnknown != 0
+			n.Groupchat = flags&flagGroupchat != 0
+			n.Away = flags&flagAway != 0
+			n.Priority = flags&flagPriority != 0
+			n.Jingle = flags&flagJingle != 0
 		case tagName:
 			n.Name = s.Rest
 		case tagIdentity:
@@ -150,7 +153,11 @@ func (w *Wishes) decode(data string) error {
 			s.Bad = s.Bad || int(r.Allow) >= len(roomAllowNames)
 			n.Rooms = append(n.Rooms, r)
 		case tagEncryption:
-			n.Encryption = &Encryption{Algorithm: s.String(), Key: NewSecret(s.String()), MaxSize: s.Int()}
+			n.Encryption = &Encryption{
+				Algorithm: s.String(),
+				Key:       NewSecret(s.String()),
+				MaxSize:   s.Int(),
+			}
 		case tagClient, tagMatch:
 			if n.Push2 == nil {
 				n.Push2 = new(Push2)

@@ -10,15 +10,12 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/json"
-	"errors"
-	"fmt"
 	"slices"
 	"sort"
 	"strings"
 	"time"
 
 	"github.com/xmpp-push/push/internal/enum"
-	"github.com/xmpp-push/push/internal/webpush"
 )
 
 // Limits on the options of a registration. A request that exceeds one is
@@ -348,93 +345,4 @@ func (w *Wishes) Equal(o *Wishes) bool {
 		return true
 	}
 	return bytes.Equal(w.append(nil), o.append(nil))
-}
-
-// Validate returns an error that lists all problems of w, or nil if w is valid.
-// An Engine refuses a PushEnable with invalid Wishes. The Wishes that
-// push.ParseRequest returns are always valid. Validate also accepts the
-// placeholders that recordings contain instead of keys.
-func (w *Wishes) Validate() error {
-	if w == nil {
-		return nil
-	}
-	var errs []error
-	bad := func(format string, args ...any) { errs = append(errs, fmt.Errorf("push: "+format, args...)) }
-	if n := len(w.append(nil)); n > MaxWishesBytes {
-		bad("the options have %d bytes; the maximum is %d", n, MaxWishesBytes)
-	}
-	if len(w.Muted) > MaxListed || len(w.Rooms) > MaxListed {
-		bad("a list has more than %d JIDs", MaxListed)
-	}
-	if !slices.IsSorted(w.Muted) {
-		bad("Wishes.Muted is not sorted")
-	}
-	inOrder := func(a, b Room) int { return cmp.Compare(a.Room, b.Room) }
-	if !slices.IsSortedFunc(w.Rooms, inOrder) ||
-		len(slices.CompactFunc(slices.Clone(w.Rooms), func(a, b Room) bool {
-			return a.Room == b.Room
-		})) != len(w.Rooms) {
-		bad("Wishes.Rooms is not sorted, or lists a room twice")
-	}
-	if len(w.Name) > MaxNameBytes || len(w.Identity) > MaxNameBytes {
-		bad("Wishes.Name or Wishes.Identity has more than %d bytes", MaxNameBytes)
-	}
-	if e := w.Encryption; e != nil {
-		if e.Algorithm != AES128GCM {
-			bad("unknown encryption algorithm %.40q", e.Algorithm)
-		} else if len(e.Key.Reveal()) != 16 && !e.Key.isPlaceholder() {
-			bad("the encryption key must have 16 bytes")
-		}
-		if e.MaxSize != 0 && e.MaxSize < MinPayloadBytes {
-			bad("the maximum payload size is %d bytes; it must be at least %d", e.MaxSize, MinPayloadBytes)
-		}
-	}
-	if w.Push2 != nil {
-		errs = append(errs, w.Push2.validate())
-	}
-	return errors.Join(errs...)
-}
-
-func (p *Push2) validate() error {
-	var errs []error
-	bad := func(format string, args ...any) { errs = append(errs, fmt.Errorf("push: "+format, args...)) }
-	if n := len(p.Client.Reveal()); n == 0 || n > MaxClientBytes {
-		bad("Push2.Client has %d bytes; it must have 1 to %d", n, MaxClientBytes)
-	}
-	if n := len(p.Matches); n == 0 || n > MaxMatches {
-		bad("there are %d matches; there must be 1 to %d", n, MaxMatches)
-	}
-	for i := range p.Matches {
-		m := &p.Matches[i]
-		if len(m.Filters) > MaxListed {
-			bad("a match has more than %d filters", MaxListed)
-		}
-		if !slices.IsSortedFunc(m.Filters, func(a, b ChatFilter) int { return cmp.Compare(a.JID, b.JID) }) {
-			bad("Match.Filters is not sorted")
-		}
-		if m.Grace < 0 || m.Grace > MaxGrace {
-			bad("the grace period is %v; it must be 0 to %v", m.Grace, MaxGrace)
-		}
-		s := m.Send
-		if s == nil {
-			continue
-		}
-		if err := webpush.Check(s.Public, []byte(s.Auth.Reveal())); err != nil && !s.Auth.isPlaceholder() {
-			bad("unusable key of the client: %w", err)
-		}
-		if !s.TokenKey.IsZero() && !s.TokenKey.isPlaceholder() {
-			if _, err := webpush.ParseKey([]byte(s.TokenKey.Reveal())); err != nil {
-				bad("unusable key for the token: %w", err)
-			}
-		}
-		if len(s.Claims) > MaxClaims {
-			bad("a match has more than %d claims", MaxClaims)
-		}
-		for _, c := range s.Claims {
-			if c.Name == "" || len(c.Name)+len(c.Value) > MaxClientBytes {
-				bad("a claim has no name, or more than %d bytes", MaxClientBytes)
-			}
-		}
-	}
-	return errors.Join(errs...)
 }

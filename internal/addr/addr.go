@@ -42,7 +42,8 @@ func Parse(s string) (string, error) {
 		return "", fmt.Errorf("%q is not a JID: %w", words.Cut(s, 100), err)
 	}
 	p := j.String()
-	if again, err := jid.Parse(p); err != nil || again.String() != p { // the parser removes only one dot at a time from "a.."
+	// The parser removes only one dot at a time from "a..".
+	if again, err := jid.Parse(p); err != nil || again.String() != p {
 		return "", fmt.Errorf(
 			"%q is not a JID: its prepared form is not that of itself", words.Cut(s, 100),
 		)
@@ -53,7 +54,10 @@ func Parse(s string) (string, error) {
 // isResourceText reports whether s has the length of a resource, and is text
 // without control characters.
 func isResourceText(s string) bool {
-	return s != "" && len(s) <= 1023 && utf8.ValidString(s) && !strings.ContainsFunc(s, func(r rune) bool {
+	if s == "" || len(s) > 1023 || !utf8.ValidString(s) {
+		return false
+	}
+	return !strings.ContainsFunc(s, func(r rune) bool {
 		return unicode.IsControl(r) || r == 0xfffe || r == 0xffff
 	})
 }
@@ -73,16 +77,28 @@ func Routed(s string) (string, error) {
 	if !hasLocal {
 		domain = local
 	}
-	isPart := func(part string, flag uint8) bool {
-		return isResourceText(part) && !strings.ContainsFunc(part, func(r rune) bool {
-			return unicode.IsSpace(r) || r < utf8.RuneSelf && r != '_' && byteFlags[unicode.ToLower(r)]&flag == 0
-		})
+	if hasLocal && !isRoutedPart(local, localByte) {
+		return "", err
 	}
-	if hasLocal && !isPart(local, localByte) || hasResource && !isResourceText(resource) ||
-		!isPart(domain, domainByte) || slices.Contains(strings.Split(domain, "."), "") {
+	if !isRoutedPart(domain, domainByte) || slices.Contains(strings.Split(domain, "."), "") {
+		return "", err
+	}
+	if hasResource && !isResourceText(resource) {
 		return "", err
 	}
 	return strings.Clone(strings.ToLower(bare) + s[len(bare):]), nil
+}
+
+// isRoutedPart reports whether servers route a local part or a domain. The
+// argument flag says which of them part is.
+func isRoutedPart(part string, flag uint8) bool {
+	isForbidden := func(r rune) bool {
+		if r >= utf8.RuneSelf {
+			return unicode.IsSpace(r)
+		}
+		return r != '_' && byteFlags[unicode.ToLower(r)]&flag == 0
+	}
+	return isResourceText(part) && !strings.ContainsFunc(part, isForbidden)
 }
 
 // PreparedAll returns the JIDs of a list in prepared form. It omits invalid
@@ -216,8 +232,11 @@ func isPrepared(s string) bool {
 	if len(s) > 1023 {
 		return false
 	}
-	allowedParts, last, adjacent := uint8(localByte|domainByte), uint8(separatorByte), uint8(0)
-	hasLocal, i := false, 0
+	allowedParts := uint8(localByte | domainByte) // what the bytes so far can be part of
+	last := uint8(separatorByte)                  // the flags of the previous byte
+	adjacent := uint8(0)                          // the flags that two bytes in a row have had
+	hasLocal := false
+	i := 0
 	for i < len(s) && s[i] != '/' {
 		k := byteFlags[s[i]]
 		if k&otherByte == 0 {
@@ -231,7 +250,10 @@ func isPrepared(s string) bool {
 			if hasLocal || i == 0 || allowedParts&localByte == 0 {
 				return false
 			}
-			hasLocal, allowedParts, last, adjacent = true, domainByte, separatorByte, 0
+			hasLocal = true
+			allowedParts = domainByte // the domain begins here
+			last = separatorByte
+			adjacent = 0
 			i++
 			continue
 		}

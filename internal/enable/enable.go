@@ -58,7 +58,8 @@ type Field struct {
 func Read(r *stanzaxml.Reader) Payload {
 	p := Payload{Enable: r.Local == "enable", Push2: r.Space == nsPush2}
 	if !p.Push2 {
-		p.Service, p.Node = r.Attr("jid"), r.Attr("node")
+		p.Service = r.Attr("jid")
+		p.Node = r.Attr("node")
 	}
 	switch {
 	case !p.Enable:
@@ -90,9 +91,10 @@ func (p *Payload) ServiceName() string {
 
 // refuse sets p.Fault, unless it is already set.
 func (p *Payload) refuse(c stanza.Condition, text string) {
-	if p.Fault == nil {
-		p.Fault = &stanza.Error{Type: stanza.Modify, Condition: c, Text: map[string]string{"en": text}}
+	if p.Fault != nil {
+		return
 	}
+	p.Fault = &stanza.Error{Type: stanza.Modify, Condition: c, Text: map[string]string{"en": text}}
 }
 
 func (p *Payload) badRequest(text string) { p.refuse(stanza.BadRequest, text) }
@@ -131,12 +133,14 @@ func (p *Payload) readForm(r *stanzaxml.Reader) {
 		if len(p.Options) == MaxFormFields {
 			p.tooLarge("the form has more than %d fields", MaxFormFields)
 		}
-		if p.addFormSize(f.Var, f.Type); p.Fault != nil {
+		p.addFormSize(f.Var, f.Type)
+		if p.Fault != nil {
 			return
 		}
 		for range r.Named(nsForm, "value") {
 			v := p.readText(r, "a value of the form", MaxFormBytes)
-			if p.addFormSize(v); p.Fault != nil {
+			p.addFormSize(v)
+			if p.Fault != nil {
 				return
 			}
 			f.Values = append(f.Values, v)
@@ -155,13 +159,14 @@ func (p *Payload) checkField(f Field) {
 		p.badRequest("a field of the form has no var attribute (XEP-0004 §3.2)")
 	case hasSpace(f.Type):
 		p.badRequest("the type attribute of a field has white space around it (XEP-0004 §3.3)")
-	case f.Var != FormType:
+	case f.Var != FormType: // the other checks are for FORM_TYPE
 	case slices.ContainsFunc(p.Options, func(o Field) bool { return o.Var == FormType }):
 		p.badRequest("the form has more than one field FORM_TYPE (XEP-0004 §3.2)")
 	case len(f.Values) != 1 || f.Values[0] == "":
 		p.badRequest("the field FORM_TYPE must have exactly one value (XEP-0068)")
 	case hasSpace(f.Values[0]):
-		p.badRequest("the value of FORM_TYPE has white space around it; send the form without indentation")
+		p.badRequest("the value of FORM_TYPE has white space around it; " +
+			"send the form without indentation")
 	}
 }
 

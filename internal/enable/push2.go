@@ -19,39 +19,27 @@ const maxServiceBytes = 3072
 // readPush2 reads the children of an <enable/> of Push 2.0.
 func (p *Payload) readPush2(r *stanzaxml.Reader) {
 	p.Wishes.Push2 = new(wishes.Push2)
-	client, matches := "", 0
-	text := func(name string, limit int) string {
-		s := strings.TrimSpace(p.readText(r, name, limit))
-		if len(s) > limit {
-			p.tooLarge("%s is longer than %d bytes", name, limit)
-		} else if stanzaxml.CheckText(s) != nil {
-			p.badRequest(name + " is not text")
-		}
-		return s
-	}
+	matches := 0
 	for range r.Children {
 		switch {
 		case r.Is(nsPush2, "service"):
 			if p.Service != "" {
 				p.badRequest("there is more than one service")
 			}
-			p.Service = text("service", maxServiceBytes)
+			p.Service = p.readTrimmed(r, "service", maxServiceBytes)
 		case r.Is(nsPush2, "client"):
-			if client != "" {
+			if !p.Wishes.Push2.Client.IsZero() {
 				p.badRequest("there is more than one client")
 			}
-			client = text("client", wishes.MaxClientBytes)
+			client := p.readTrimmed(r, "client", wishes.MaxClientBytes)
 			p.Wishes.Push2.Client = wishes.NewSecret(client)
 		case r.Is(nsPush2, "match"):
-			if matches++; len(p.Wishes.Push2.Matches) == wishes.MaxMatches {
-				p.tooLarge("more than %d matches", wishes.MaxMatches)
-			} else {
-				p.readMatch(r)
-			}
+			matches++
+			p.readMatch(r)
 		}
 	}
 	switch {
-	case client == "":
+	case p.Wishes.Push2.Client.IsZero():
 		p.badRequest("client is missing")
 	case matches == 0:
 		p.badRequest("match is missing")
@@ -60,17 +48,33 @@ func (p *Payload) readPush2(r *stanzaxml.Reader) {
 	}
 }
 
+// readTrimmed is like readText, but removes spaces around the text, and refuses
+// a text of more than limit bytes.
+func (p *Payload) readTrimmed(r *stanzaxml.Reader, name string, limit int) string {
+	s := strings.TrimSpace(p.readText(r, name, limit))
+	if len(s) > limit {
+		p.tooLarge("%s is longer than %d bytes", name, limit)
+	} else if stanzaxml.CheckText(s) != nil {
+		p.badRequest(name + " is not text")
+	}
+	return s
+}
+
 // readMatch reads a <match/>. Its <send/> elements say how to send the content
 // of a notification. readMatch uses the first <send/> that it knows. If there
 // is no <send/>, as in an older draft, the notification has no content. If all
 // are unknown, or the profile is unknown, the <match/> is ignored.
 func (p *Payload) readMatch(r *stanzaxml.Reader) {
+	if len(p.Wishes.Push2.Matches) == wishes.MaxMatches {
+		p.tooLarge("more than %d matches", wishes.MaxMatches)
+		return
+	}
 	var m wishes.Match
 	profile, ok := strings.CutPrefix(r.SharedAttr("profile"), nsMatch)
 	if !ok || m.Profile.UnmarshalText([]byte(profile)) != nil {
 		return
 	}
-	hasSend, hasKnownSend := false, false
+	var hasSend, hasKnownSend bool
 	for range r.Children {
 		switch {
 		case r.Is(nsPush2, "grace"):
@@ -83,7 +87,8 @@ func (p *Payload) readMatch(r *stanzaxml.Reader) {
 		case r.Is(nsPush2, "filter"):
 			p.readFilter(r, &m)
 		case r.Local == "send" && !hasKnownSend:
-			hasSend, hasKnownSend = true, r.Space == nsNotifyOnly || r.Space == nsEncrypted
+			hasSend = true
+			hasKnownSend = r.Space == nsNotifyOnly || r.Space == nsEncrypted
 			if r.Space == nsEncrypted {
 				m.Send = p.readKeys(r)
 			}
@@ -114,40 +119,24 @@ func (p *Payload) readKeys(r *stanzaxml.Reader) *wishes.WebPush {
 		if r.Space != nsEncrypted && r.Space != nsPush2 {
 			continue
 		}
-		local, name := r.Local, r.Attr("name")
+		local := r.Local
+		name := r.Attr("name")
 		s := p.readText(r, local, wishes.MaxClientBytes)
 		if len(s) > wishes.MaxClientBytes {
 			p.tooLarge("%s is longer than %d bytes", local, wishes.MaxClientBytes)
 			continue
 		}
-		var bad error
-		var b []byte
 		switch local {
 		case "ua-public":
-			w.Public, bad = decodeBase64(s)
+			w.Public = p.decodeKey(local, s)
 		case "auth-secret":
-			b, bad = decodeBase64(s)
-			w.Auth = wishes.NewSecret(string(b))
+			w.Auth = wishes.NewSecret(string(p.decodeKey(local, s)))
 		case "jwt-alg":
 			alg = strings.TrimSpace(s)
 		case "jwt-key":
 			key = s
 		case "jwt-claim":
-			c := wishes.Claim{Name: name, Value: s}
-			switch {
-			case c.Name == "" || stanzaxml.CheckText(c.Name) != nil || stanzaxml.CheckText(c.Value) != nil:
-				p.badRequest("a claim has no name, or is not text")
-			case len(w.Claims) == wishes.MaxClaims || len(c.Name)+len(c.Value) > wishes.MaxClientBytes:
-				p.tooLarge(
-					"more than %d claims, or one of more than %d bytes", wishes.MaxClaims,
-					wishes.MaxClientBytes,
-				)
-			default:
-				w.Claims = append(w.Claims, c)
-			}
-		}
-		if bad != nil {
-			p.badRequest(local + " is not base64")
+			p.addClaim(w, wishes.Claim{Name: name, Value: s})
 		}
 	}
 	switch webpush.Check(w.Public, []byte(w.Auth.Reveal())) {
@@ -162,6 +151,28 @@ func (p *Payload) readKeys(r *stanzaxml.Reader) *wishes.WebPush {
 		p.readTokenKey(w, alg, key)
 	}
 	return w
+}
+
+// decodeKey decodes the text of the element with the given name.
+func (p *Payload) decodeKey(name, text string) []byte {
+	key, err := decodeBase64(text)
+	if err != nil {
+		p.badRequest(name + " is not base64")
+	}
+	return key
+}
+
+// addClaim adds a claim for the server's token to w.
+func (p *Payload) addClaim(w *wishes.WebPush, c wishes.Claim) {
+	switch {
+	case c.Name == "" || stanzaxml.CheckText(c.Name) != nil || stanzaxml.CheckText(c.Value) != nil:
+		p.badRequest("a claim has no name, or is not text")
+	case len(w.Claims) == wishes.MaxClaims || len(c.Name)+len(c.Value) > wishes.MaxClientBytes:
+		p.tooLarge("more than %d claims, or one of more than %d bytes",
+			wishes.MaxClaims, wishes.MaxClientBytes)
+	default:
+		w.Claims = append(w.Claims, c)
+	}
 }
 
 // readTokenKey reads the private key that signs the server's token. It refuses

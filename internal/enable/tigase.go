@@ -46,7 +46,8 @@ func (p *Payload) readAttributes(r *stanzaxml.Reader) {
 
 // readExtension reads the options in a child of the <enable/>.
 func (p *Payload) readExtension(r *stanzaxml.Reader) {
-	switch w := &p.Wishes; {
+	w := &p.Wishes
+	switch {
 	case r.Is(NSIgnoreUnknown, "ignore-unknown"):
 		w.IgnoreUnknown = true
 	case r.Is(NSPriority, "priority"):
@@ -113,7 +114,8 @@ func (p *Payload) readEncryption(r *stanzaxml.Reader) {
 		p.badRequest("there is more than one encryption")
 		return
 	}
-	alg, maxSize := r.SharedAttr("alg"), r.SharedAttr("max-size")
+	alg := r.SharedAttr("alg")
+	maxSize := r.SharedAttr("max-size")
 	text, _ := r.Text(256)
 	if !strings.EqualFold(alg, wishes.AES128GCM) {
 		p.refuse(stanza.FeatureNotImplemented, "the algorithm is not "+wishes.AES128GCM)
@@ -163,7 +165,8 @@ func (p *Payload) finish() {
 	if p.Fault != nil {
 		return
 	}
-	if b, _ := p.Wishes.AppendBinary(nil); len(b) > wishes.MaxWishesBytes { // its error is always nil
+	encoded, _ := p.Wishes.AppendBinary(nil) // its error is always nil
+	if len(encoded) > wishes.MaxWishesBytes {
 		p.tooLarge("more than %d bytes of wishes", wishes.MaxWishesBytes)
 	}
 }

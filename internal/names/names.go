@@ -75,7 +75,8 @@ func (m *Map[V]) Delete(name string) {
 		for name, v := range m.values {
 			smaller[name] = v
 		}
-		m.values, m.maxNames = smaller, len(smaller)
+		m.values = smaller
+		m.maxNames = len(smaller)
 	}
 }
 

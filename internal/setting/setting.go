@@ -39,7 +39,8 @@ func Same(a, b string) bool { return fold(a) == fold(b) }
 func Find(p any, name string) (string, reflect.Value, error) {
 	want := fold(name)
 	want = want[:min(len(want), 64)]
-	nearest, least := "", math.MaxInt
+	nearest := ""
+	least := math.MaxInt
 	for field, v := range Fields(p) {
 		have := fold(field)
 		if have == want {
@@ -51,10 +52,12 @@ func Find(p any, name string) (string, reflect.Value, error) {
 			d *= 3
 		}
 		if d < least {
-			nearest, least = field, d
+			nearest = field
+			least = d
 		}
 	}
-	return "", reflect.Value{}, fmt.Errorf("unknown setting %.64q; the nearest is %s", name, nearest)
+	err := fmt.Errorf("unknown setting %.64q; the nearest is %s", name, nearest)
+	return "", reflect.Value{}, err
 }
 
 // distance returns the Levenshtein distance of a and b.
@@ -70,16 +73,30 @@ func distance(a, b string) int {
 			if a[i] != b[j] {
 				diagonal++
 			}
-			diagonal, row[j+1] = row[j+1], min(diagonal, row[j]+1, row[j+1]+1)
+			above := row[j+1]
+			row[j+1] = min(diagonal, row[j]+1, above+1)
+			diagonal = above
 		}
 	}
 	return row[len(b)]
 }
 
 // IsDefault reports whether text asks for the default.
-func IsDefault(text string) bool {
-	text = strings.TrimSpace(text)
-	return text == "" || strings.EqualFold(text, "default")
+func IsDefault(text string) bool { return isOneOf(text, "", "default") }
+
+// IsYes reports whether text is a word for true.
+func IsYes(text string) bool { return isOneOf(text, "yes", "on", "true", "1") }
+
+// IsNo reports whether text is a word for false.
+func IsNo(text string) bool { return isOneOf(text, "no", "off", "false", "0") }
+
+// IsNone reports whether text is the word "none".
+func IsNone(text string) bool { return isOneOf(text, "none") }
+
+// isOneOf reports whether text is one of the words, in any case and with any
+// spaces around it.
+func isOneOf(text string, words ...string) bool {
+	return slices.Contains(words, strings.ToLower(strings.TrimSpace(text)))
 }
 
 // Parse sets f, which is a string, bool, int or time.Duration, to the value of
@@ -87,35 +104,48 @@ func IsDefault(text string) bool {
 // number or duration off; f is then zero or negative. The text of an error
 // continues a sentence that begins with the name of the setting.
 func Parse(f reflect.Value, text string) (off bool, err error) {
-	word := strings.ToLower(strings.TrimSpace(text))
-	no := slices.Contains([]string{"off", "no", "false", "0"}, word)
-	var n int64
 	switch {
 	case f.Kind() == reflect.String:
 		f.SetString(text)
 		return false, nil
-	case no || IsDefault(word):
+	case IsDefault(text):
 		f.SetZero()
-		return no && f.CanInt(), nil
+		return false, nil
 	case f.Kind() == reflect.Bool:
-		if !slices.Contains([]string{"on", "yes", "true", "1"}, word) {
+		if !IsYes(text) && !IsNo(text) {
 			return false, fmt.Errorf("must be yes or no, not %.64q", text)
 		}
-		f.SetBool(true)
+		f.SetBool(IsYes(text))
 		return false, nil
-	case f.Kind() == reflect.Int:
-		if n, err = strconv.ParseInt(word, 10, strconv.IntSize); err != nil {
-			return false, fmt.Errorf("must be a whole number, not %.64q", text)
-		}
-	default:
-		d, ok := parseDuration(word)
-		if n = int64(d); !ok {
-			return false, fmt.Errorf("must be a duration with a unit, such as 30s, 5m, 12h or 3d, "+
-				"not %.64q", text)
-		}
+	}
+	n, err := parseNumber(f.Kind(), text)
+	if err != nil {
+		return false, err
 	}
 	f.SetInt(n)
 	return n <= 0, nil
+}
+
+// parseNumber returns the value of an int or, for other kinds, of a duration. A
+// word such as "off" stands for zero.
+func parseNumber(kind reflect.Kind, text string) (int64, error) {
+	if IsNo(text) {
+		return 0, nil
+	}
+	word := strings.ToLower(strings.TrimSpace(text))
+	if kind == reflect.Int {
+		n, err := strconv.ParseInt(word, 10, strconv.IntSize)
+		if err != nil {
+			return 0, fmt.Errorf("must be a whole number, not %.64q", text)
+		}
+		return n, nil
+	}
+	d, ok := parseDuration(word)
+	if !ok {
+		return 0, fmt.Errorf("must be a duration with a unit, such as 30s, 5m, 12h or 3d, "+
+			"not %.64q", text)
+	}
+	return int64(d), nil
 }
 
 const day = 24 * time.Hour
@@ -133,26 +163,41 @@ var (
 // longUnits. The text must be in lower case.
 func parseDuration(text string) (sum time.Duration, ok bool) {
 	text, negative := strings.CutPrefix(strings.TrimPrefix(text, "+"), "-")
-	for more := true; more; more = text != "" {
+	if text == "" {
+		return 0, false
+	}
+	for text != "" {
 		m := durationPart.FindStringSubmatch(text)
 		if m == nil {
 			return 0, false
 		}
 		text = text[len(m[0]):]
-		unit, factor := m[2], time.Duration(1)
-		if long, ok := longUnits[strings.TrimSuffix(unit, "s")]; ok {
-			unit, factor = "ms", long/time.Millisecond
-		}
-		d, err := time.ParseDuration(m[1] + unit)
-		if err != nil || d > (math.MaxInt64-sum)/factor {
+		part, ok := parsePart(m[1], m[2])
+		if !ok || part > math.MaxInt64-sum {
 			return 0, false
 		}
-		sum += d * factor
+		sum += part
 	}
 	if negative {
 		sum = -sum
 	}
 	return sum, true
+}
+
+// parsePart returns the duration for one number and its unit.
+func parsePart(number, unit string) (time.Duration, bool) {
+	long, isLong := longUnits[strings.TrimSuffix(unit, "s")]
+	if !isLong {
+		d, err := time.ParseDuration(number + unit)
+		return d, err == nil
+	}
+	// Package time reads the fraction, as if the unit were a millisecond.
+	d, err := time.ParseDuration(number + "ms")
+	factor := long / time.Millisecond
+	if err != nil || d > math.MaxInt64/factor {
+		return 0, false
+	}
+	return d * factor, true
 }
 
 // Format returns the value of f as text that Parse reads.
@@ -176,7 +221,11 @@ func Format(f reflect.Value) string {
 }
 
 // Pair is the name and the value of a setting.
-type Pair struct{ Name, Value string }
+type Pair struct {
+	Name, Value string
+	// Key is the key of the innermost map, with which Name ends.
+	Key string
+}
 
 // maxDepth limits the nesting of maps. Some libraries nest a map for each label
 // of a domain.
@@ -185,43 +234,48 @@ const maxDepth = 32
 // Flatten returns the values of nested maps as text. It joins their keys with
 // dots. The result is sorted, with a name before the names that continue it.
 func Flatten(m map[string]any) ([]Pair, error) {
-	pairs, err := appendPairs(nil, "", reflect.ValueOf(m), 0)
+	pairs, err := appendPairs(nil, Pair{}, reflect.ValueOf(m), 0)
 	slices.SortFunc(pairs, func(a, b Pair) int {
 		return strings.Compare(fold(a.Name)+" "+a.Name, fold(b.Name)+" "+b.Name)
 	})
 	return pairs, err
 }
 
-func appendPairs(pairs []Pair, name string, v reflect.Value, depth int) (_ []Pair, err error) {
+// appendPairs appends the settings in v to pairs. The argument at has the name
+// and the key under which v stands.
+func appendPairs(pairs []Pair, at Pair, v reflect.Value, depth int) ([]Pair, error) {
 	if depth > maxDepth {
 		return nil, errors.New("the settings are nested too deeply")
 	}
-	text := ""
 	switch v.Kind() {
-	case reflect.Invalid: // nil
+	case reflect.Invalid: // nil, which stands for the default
 	case reflect.Interface, reflect.Pointer:
-		return appendPairs(pairs, name, v.Elem(), depth+1)
+		return appendPairs(pairs, at, v.Elem(), depth+1)
 	case reflect.Map:
 		for key, value := range v.Seq2() {
-			key := strings.TrimPrefix(fmt.Sprint(name, ".", key), ".")
-			if pairs, err = appendPairs(pairs, key, value, depth+1); err != nil {
+			inner := Pair{Key: fmt.Sprint(key)}
+			inner.Name = strings.TrimPrefix(at.Name+"."+inner.Key, ".")
+			var err error
+			pairs, err = appendPairs(pairs, inner, value, depth+1)
+			if err != nil {
 				return nil, err
 			}
 		}
 		return pairs, nil
 	case reflect.Slice:
-		items := make([]string, v.Len())
-		for i := range items {
-			var ok bool
-			if items[i], ok = v.Index(i).Interface().(string); !ok {
-				return nil, fmt.Errorf("the list %.64q must contain only text", name)
+		var items []string
+		for _, element := range v.Seq2() {
+			item, ok := element.Interface().(string)
+			if !ok {
+				return nil, fmt.Errorf("the list %.64q must contain only text", at.Name)
 			}
+			items = append(items, item)
 		}
-		text = strings.Join(items, ",")
+		at.Value = strings.Join(items, ",")
 	case reflect.Float32, reflect.Float64:
-		text = strconv.FormatFloat(v.Float(), 'f', -1, 64)
+		at.Value = strconv.FormatFloat(v.Float(), 'f', -1, 64)
 	default:
-		text = fmt.Sprint(v)
+		at.Value = fmt.Sprint(v)
 	}
-	return append(pairs, Pair{name, text}), nil
+	return append(pairs, at), nil
 }

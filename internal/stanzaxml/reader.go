@@ -63,7 +63,8 @@ func (r *Reader) Open() bool {
 	case len(r.data) > MaxBytes:
 		r.fail(fmt.Errorf("%d bytes, more than %d", len(r.data), MaxBytes))
 	case r.hasData:
-		r.src, r.data = string(r.data), nil
+		r.src = string(r.data)
+		r.data = nil
 		r.fail(CheckText(r.src))
 		r.skipSpace()
 	case r.tokens == nil:
@@ -78,7 +79,8 @@ func (r *Reader) Open() bool {
 func (r *Reader) Close() error {
 	for r.depth > 0 && r.next() {
 	}
-	if r.skipSpace(); r.hasData && r.pos < len(r.src) && r.err == nil {
+	r.skipSpace()
+	if r.hasData && r.pos < len(r.src) && r.err == nil {
 		r.fail(fmt.Errorf("%w: more than one element", errSyntax))
 	}
 	return r.err
@@ -171,7 +173,8 @@ func (r *Reader) readToken() error {
 	for range 101 { // a TokenReader may return no token and no error
 		if errors.Is(r.tokensErr, io.EOF) {
 			return io.ErrUnexpectedEOF
-		} else if r.tokensErr != nil {
+		}
+		if r.tokensErr != nil {
 			return r.tokensErr
 		}
 		var token xml.Token
@@ -189,9 +192,11 @@ func (r *Reader) readToken() error {
 		case xml.CharData:
 			r.pos += max(len(t), 1)
 			if r.depth > 0 {
-				r.kind, r.charData = textToken, t
+				r.kind = textToken
+				r.charData = t
 				return nil
-			} else if len(bytes.TrimSpace(t)) > 0 {
+			}
+			if len(bytes.TrimSpace(t)) > 0 {
 				return errNoStart
 			}
 		default:
@@ -209,7 +214,10 @@ func (r *Reader) readStart(t xml.StartElement) error {
 	case len(t.Attr) > maxAttrs:
 		return errAttrs
 	}
-	r.kind, r.Space, r.Local, r.numAttrs = startToken, t.Name.Space, t.Name.Local, 0
+	r.kind = startToken
+	r.Space = t.Name.Space
+	r.Local = t.Name.Local
+	r.numAttrs = 0
 	r.depth++
 	r.pos += max(len(r.Space)+len(r.Local), 1)
 	for i, a := range t.Attr {

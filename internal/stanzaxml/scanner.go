@@ -63,8 +63,11 @@ var (
 	errEOF       = errors.New("unexpected end")
 	errSyntax    = errors.New("not well-formed")
 	errNoStart   = errors.New("it does not start with an element")
-	errForbidden = errors.New("comments, processing instructions and document types are forbidden in XMPP")
+	errForbidden = errors.New(
+		"comments, processing instructions and document types are forbidden in XMPP",
+	)
 	errDuplicate = fmt.Errorf("%w: duplicate attribute", errSyntax)
+	errReference = fmt.Errorf("%w: a reference that XMPP does not allow", errSyntax)
 	errDepth     = fmt.Errorf("elements are nested deeper than %d", MaxDepth)
 	errAttrs     = fmt.Errorf("more than %d attributes", maxAttrs)
 )
@@ -161,26 +164,8 @@ func (s *scanner) startTag() error {
 	}
 	s.openNames[d] = name
 	s.outerDeclarations[d] = s.numDeclarations
-	s.numAttrs = 0
-	for {
-		before := s.pos
-		s.skipSpace()
-		if s.pos >= len(s.src) {
-			return errEOF
-		}
-		if b := s.src[s.pos]; b == '>' || b == '/' {
-			break
-		}
-		if s.pos == before {
-			return fmt.Errorf("%w: no space between attributes", errSyntax)
-		}
-		a, err := s.readAttr()
-		if err != nil {
-			return err
-		}
-		if err := s.addAttr(a); err != nil {
-			return err
-		}
+	if err := s.readAttrs(); err != nil {
+		return err
 	}
 	if s.Space, s.Local, err = s.resolve(name); err != nil {
 		return err
@@ -206,6 +191,31 @@ func (s *scanner) startTag() error {
 	s.depth++
 	s.kind = startToken
 	return nil
+}
+
+// readAttrs reads the attributes of a start tag, up to its "/" or ">".
+func (s *scanner) readAttrs() error {
+	s.numAttrs = 0
+	for {
+		before := s.pos
+		s.skipSpace()
+		if s.pos >= len(s.src) {
+			return errEOF
+		}
+		if b := s.src[s.pos]; b == '>' || b == '/' {
+			return nil
+		}
+		if s.pos == before {
+			return fmt.Errorf("%w: no space between attributes", errSyntax)
+		}
+		a, err := s.readAttr()
+		if err != nil {
+			return err
+		}
+		if err := s.addAttr(a); err != nil {
+			return err
+		}
+	}
 }
 
 // addAttr adds an attribute or a namespace declaration.
@@ -334,7 +344,9 @@ func (s *scanner) readText() error {
 	if _, err := unescape(raw, false); err != nil {
 		return err
 	}
-	s.kind, s.rawText, s.isCDATA = textToken, raw, false
+	s.kind = textToken
+	s.rawText = raw
+	s.isCDATA = false
 	s.pos += end
 	return nil
 }
@@ -345,7 +357,9 @@ func (s *scanner) cdataSection() error {
 	if end < 0 {
 		return errEOF
 	}
-	s.kind, s.rawText, s.isCDATA = textToken, s.src[start:start+end], true
+	s.kind = textToken
+	s.rawText = s.src[start : start+end]
+	s.isCDATA = true
 	s.pos = start + end + len("]]>")
 	return nil
 }
@@ -409,15 +423,25 @@ func reference(name string) (rune, error) {
 		return '\'', nil
 	}
 	digits, ok := strings.CutPrefix(name, "#")
+	if !ok {
+		return 0, errReference
+	}
 	base := 10
 	if hex, isHex := strings.CutPrefix(digits, "x"); isHex {
-		digits, base = hex, 16
+		digits = hex
+		base = 16
 	}
-	n, err := strconv.ParseUint(digits, base, 32)
-	r := rune(n)
-	if !ok || err != nil || n > utf8.MaxRune || !utf8.ValidRune(r) || r == 0xfffe || r == 0xffff ||
-		r < ' ' && r != '\t' && r != '\n' && r != '\r' {
-		return 0, fmt.Errorf("%w: a reference that XMPP does not allow", errSyntax)
+	n, err := strconv.ParseUint(digits, base, 31)
+	if err != nil || !isXMLChar(rune(n)) {
+		return 0, errReference
 	}
-	return r, nil
+	return rune(n), nil
+}
+
+// isXMLChar reports whether XML can contain r (XML 1.0 §2.2).
+func isXMLChar(r rune) bool {
+	if r < ' ' {
+		return r == '\t' || r == '\n' || r == '\r'
+	}
+	return utf8.ValidRune(r) && r != 0xfffe && r != 0xffff
 }

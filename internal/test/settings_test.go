@@ -24,30 +24,34 @@ import (
 func TestSet(t *testing.T) {
 	const day = 24 * time.Hour
 	for text, want := range map[string]Policy{
-		"MinInterval=30s":         {MinInterval: 30 * time.Second},
-		"min_interval=1m30s":      {MinInterval: 90 * time.Second},
-		"MIN-INTERVAL = 5 Min\r":  {MinInterval: 5 * time.Minute},
-		"min.interval=500ms":      {MinInterval: 500 * time.Millisecond},
-		"MaxResume=3d":            {MaxResume: 3 * day},
-		"MaxResume=1.5d":          {MaxResume: 36 * time.Hour},
-		"MaxResume=1 day 2 hours": {MaxResume: 26 * time.Hour},
-		"MaxResume=2w":            {MaxResume: 14 * day},
-		"MaxResume=off":           {MaxResume: -1},
-		"MaxResume=-1s":           {MaxResume: -time.Second},
-		"Delay=0":                 {Delay: -1},
-		"Delay=0s":                {Delay: -1},
-		"Delay=default":           {},
-		"Delay=":                  {},
-		"Grace=off":               {},
-		"Grace=-1s":               {},
-		"MaxRegistrations=OFF":    {MaxRegistrations: -1},
-		"MaxErrors=010":           {MaxErrors: 10},
-		"IncludeBody=yes":         {IncludeBody: true},
-		"IncludeBody=On":          {IncludeBody: true},
-		"IncludeBody=no":          {},
-		"StandIn=Post = off":      {StandIn: "Post = off"},
-		"StandIn=default":         {StandIn: "default"},
-		"Services=":               {},
+		"MinInterval=30s":             {MinInterval: 30 * time.Second},
+		"min_interval=1m30s":          {MinInterval: 90 * time.Second},
+		"MIN-INTERVAL = 5 Min\r":      {MinInterval: 5 * time.Minute},
+		"min.interval=500ms":          {MinInterval: 500 * time.Millisecond},
+		"MaxResume=3d":                {MaxResume: 3 * day},
+		"MaxResume=1.5d":              {MaxResume: 36 * time.Hour},
+		"MaxResume=1 day 2 hours":     {MaxResume: 26 * time.Hour},
+		"MaxResume=2w":                {MaxResume: 14 * day},
+		"MaxResume=off":               {MaxResume: -1},
+		"MaxResume=-1s":               {MaxResume: -time.Second},
+		"Delay=0":                     {Delay: -1},
+		"Delay=0s":                    {Delay: -1},
+		"Delay=default":               {},
+		"Delay=":                      {},
+		"Grace=off":                   {},
+		"Grace=-1s":                   {},
+		"MaxRegistrations=OFF":        {MaxRegistrations: -1},
+		"MaxErrors=010":               {MaxErrors: 10},
+		"IncludeBody=yes":             {IncludeBody: true},
+		"IncludeBody=On":              {IncludeBody: true},
+		"IncludeBody=no":              {},
+		"StandIn=Post = off":          {StandIn: "Post = off"},
+		"StandIn=default":             {},
+		"Contact=none":                {},
+		"Contact=Off":                 {},
+		"Contact= mailto:a@b.example": {Contact: "mailto:a@b.example"},
+		"Services=none":               {},
+		"Services=":                   {},
 		"Services=A.example:20s:loud, b.example:Loud,c.example:off": {Services: &ServiceTable{
 			"a.example": {Interval: 20 * time.Second, Loud: true}, "b.example": {Loud: true}, "c.example": {},
 		}},
@@ -78,10 +82,17 @@ func TestSetErrors(t *testing.T) {
 		"MaxErrors=0":                    "Policy.MaxErrors cannot be off",
 		"MaxErrors=1.5":                  "whole number",
 		"TellRead=perhaps":               "yes or no",
-		"Services=a.example":             "a list such as",
+		"Services=a.example":             "to allow only some push services, set AllowedServices",
+		"Services.a.example=20s":         "write Services.a.example.Interval=20s",
+		"StandIn=off":                    "set NoStandIn to yes",
+		"StandIn=None":                   "set NoStandIn to yes",
+		"StandIn=true":                   `write "default"`,
+		"Contact=ops@example.com":        "such as mailto:ops@example.com",
+		"Contact=yes":                    "such as mailto:ops@example.com",
+		"Grace=none":                     "with a unit",
 		"Services=a.example:20":          "with a unit",
 		"Services=a b@c:20s":             "not a JID",
-		"Services.a.example.intervl=20s": "the nearest is Interval",
+		"Services.a.example.intervl=20s": "does not end with Interval or Loud",
 	} {
 		before := Policy{Grace: time.Minute, Expire: time.Hour, Services: &ServiceTable{"z.example": {}}}
 		p := before
@@ -114,6 +125,10 @@ func TestSetFromEverywhere(t *testing.T) {
 		"nested at each dot": {
 			"min": m{"interval": "30s"}, "delay": 0, "remember": new(2000000), "include": m{"body": true},
 			"services": m{"push": m{"example": m{"net": m{"interval": "20s", "loud": true}}}},
+		},
+		"the short form of a service": {
+			"MinInterval": "30s", "Delay": "no", "Remember": "2000000", "IncludeBody": "true",
+			"services": m{"push.example.net": "20s:loud"},
 		},
 		"a list, and a trait": {
 			"MinInterval": "30s", "Delay": "no", "Remember": "2000000", "IncludeBody": "true",
@@ -151,6 +166,10 @@ push: unknown setting "tel_read"; the nearest is TellRead`)
 	cycle["a"], cycle["b"] = cycle, cycle
 	assert.ErrorContains(t, p.SetMap(cycle), "nested too deeply")
 	assert.ErrorContains(t, p.SetMap(map[string]any{"services": []any{cycle}}), "only text")
+	type m = map[string]any
+	assert.ErrorContains(t, p.SetMap(m{"services": m{"a.example": m{"pause": "20s"}}}), "or Loud")
+	assert.ErrorContains(t, p.SetMap(m{"services": m{"a.example": 20}}), "with a unit")
+	assert.ErrorContains(t, p.SetMap(m{"stand_in": false}), "NoStandIn") // "off" in YAML 1.1
 	assert.NoError(t, p.SetMap(nil))
 	assert.Zero(t, p)
 }
@@ -180,7 +199,7 @@ func TestEverySetting(t *testing.T) {
 			case f.Kind() == reflect.Bool:
 				f.SetBool(field.Name != "NoStandIn")
 			case f.Kind() == reflect.String:
-				f.SetString("text")
+				f.SetString("https://a.example") // fits each of these settings
 			case f.Kind() == reflect.Int:
 				f.SetInt(7)
 			case f.Kind() == reflect.Int64:

@@ -139,9 +139,11 @@ func seal(
 	}
 	dst = append(dst, salt...)
 	dst = binary.BigEndian.AppendUint32(dst, recordSize)
-	dst = append(append(dst, byte(len(ours))), ours...)
+	dst = append(dst, byte(len(ours)))
+	dst = append(dst, ours...)
 	record := make([]byte, max(len(plain), size)+1)
-	record[copy(record, plain)] = 2 // the delimiter of the last record; the padding after it is zero
+	copy(record, plain)
+	record[len(plain)] = 2 // the delimiter of the last record; the padding after it is zero
 	return aead.Seal(dst, nonce, record, nil), nil
 }
 

@@ -2,6 +2,7 @@ package words
 
 import (
 	"regexp"
+	"slices"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -27,48 +28,76 @@ var encoded = regexp.MustCompile(`\\u[[:xdigit:]]{4}|%[[:xdigit:]]{2}|&#\w+;|[\w
 func Redact(text string, limit int, secrets, messages []string) string {
 	// Look past the limit, to recognise a quotation that begins just before it.
 	text = oneLine(Cut(text, 4*limit))
-	lower := lowerCase(text)
-	hidden := make([]bool, len(text))
-	hide := func(start, end int) {
-		for i := start; i < end; i++ {
-			hidden[i] = hidden[i] || text[i] != ' ' || i > start && i < end-1
-		}
+	r := redaction{text: text, lower: lowerCase(text), hidden: make([]bool, len(text))}
+	for _, secret := range secrets {
+		r.hideQuotations(secret, secretRun)
 	}
-	search := func(private []string, run int) {
-		for _, p := range private {
-			p = lowerCase(oneLine(p))
-			n := min(run, len(p))
-			for i := 0; n > 0 && i+n <= len(text); i++ {
-				// A very short string also occurs within unrelated words.
-				if strings.Contains(p, lower[i:i+n]) &&
-					(n >= messageRun || endsWord(text, i) && endsWord(text, i+n)) {
-					hide(i, i+n)
-				}
-			}
-		}
+	for _, message := range messages {
+		r.hideQuotations(message, messageRun)
 	}
-	search(secrets, secretRun)
-	search(messages, messageRun)
 	for _, m := range encoded.FindAllStringIndex(text, -1) {
 		if strings.ContainsAny(text[m[0]:m[1]], `0123456789\%&`) {
-			hide(m[0], m[1])
+			r.hide(m[0], m[1])
 		}
 	}
-	var b strings.Builder
-	quoting := false
-	for start, end := 0, 0; start < len(text); start = end {
-		quoted := hidden[start]
-		for end = start + 1; !endsWord(text, end); end++ {
-			quoted = quoted || hidden[end]
+	return Cut(r.result(), limit)
+}
+
+// redaction is a text in which some bytes are marked as hidden.
+type redaction struct {
+	text   string
+	lower  string // text in lower case, with the same length
+	hidden []bool // one for each byte
+}
+
+// hide marks a part of the text, except for spaces at its ends.
+func (r *redaction) hide(start, end int) {
+	for i := start; i < end; i++ {
+		isInner := i > start && i < end-1
+		if r.text[i] != ' ' || isInner {
+			r.hidden[i] = true
 		}
-		if !quoted {
-			b.WriteString(text[start:end])
-		} else if !quoting {
+	}
+}
+
+// hideQuotations marks each run of bytes that private contains too.
+func (r *redaction) hideQuotations(private string, run int) {
+	private = lowerCase(oneLine(private))
+	n := min(run, len(private))
+	if n == 0 {
+		return
+	}
+	for i := 0; i+n <= len(r.text); i++ {
+		if !strings.Contains(private, r.lower[i:i+n]) {
+			continue
+		}
+		// A very short string also occurs within unrelated words.
+		if n >= messageRun || endsWord(r.text, i) && endsWord(r.text, i+n) {
+			r.hide(i, i+n)
+		}
+	}
+}
+
+// result returns the text with one "[…]" for each series of words that have a
+// hidden byte.
+func (r *redaction) result() string {
+	var b strings.Builder
+	afterHidden := false
+	for start := 0; start < len(r.text); {
+		end := start + 1
+		for !endsWord(r.text, end) {
+			end++
+		}
+		isHidden := slices.Contains(r.hidden[start:end], true)
+		if !isHidden {
+			b.WriteString(r.text[start:end])
+		} else if !afterHidden {
 			b.WriteString("[…]")
 		}
-		quoting = quoted
+		afterHidden = isHidden
+		start = end
 	}
-	return Cut(b.String(), limit)
+	return b.String()
 }
 
 // oneLine replaces each run of spaces and unprintable characters by one space.

@@ -23,32 +23,37 @@ func Has(text, word string) bool {
 	if word == "" || len(word) > maxWord {
 		return false
 	}
-	if len(text) > MaxText {
-		text = Cut(text, MaxText) // only the text of stanzas from ParseStanza is certainly short enough
-	}
+	text = Cut(text, MaxText) // only texts from ParseStanza are certainly short enough
 	first, _ := utf8.DecodeRuneInString(word)
 	if !mayContain(text, first) {
 		return false
 	}
-	last, _ := utf8.DecodeLastRuneInString(word)
 	for line := range strings.Lines(text) {
 		if strings.HasPrefix(line, ">") { // XEP-0393 §6.1.3
 			continue
 		}
 		before := rune(-1)
 		for i, r := range line {
-			if sameFold(r, first) && isBoundary(before, r) {
-				if end := foldedPrefix(line[i:], word); end > 0 {
-					if after, _ := utf8.DecodeRuneInString(line[i+end:]); isBoundary(last, after) &&
-						!inLink(line, i, i+end) {
-						return true
-					}
-				}
+			if sameFold(r, first) && isBoundary(before, r) && isWordAt(line, i, word) {
+				return true
 			}
 			before = r
 		}
 	}
 	return false
+}
+
+// isWordAt reports whether the word of line that begins at the index start is
+// word, and is no part of a link.
+func isWordAt(line string, start int, word string) bool {
+	size := foldedPrefix(line[start:], word)
+	if size == 0 {
+		return false
+	}
+	end := start + size
+	last, _ := utf8.DecodeLastRuneInString(word)
+	after, _ := utf8.DecodeRuneInString(line[end:])
+	return isBoundary(last, after) && !inLink(line, start, end)
 }
 
 // mayContain is a quick check that returns false for most texts without r. It
@@ -97,7 +102,8 @@ func sameFold(a, b rune) bool {
 // and b. A word cannot end between two letters, unless their script is written
 // without spaces. This is a simplified form of Unicode Standard Annex 29.
 func isBoundary(a, b rune) bool {
-	if unicode.Is(unicode.Mn, b) || unicode.Is(unicode.Mc, b) || b == '\u200d' { // it modifies the previous character
+	// These characters modify the previous one.
+	if unicode.Is(unicode.Mn, b) || unicode.Is(unicode.Mc, b) || b == '\u200d' {
 		return false
 	}
 	return !isWordRune(a) || !isWordRune(b) || isUnspacedScript(a) || isUnspacedScript(b)
@@ -108,8 +114,8 @@ func isWordRune(r rune) bool {
 	if r < utf8.RuneSelf {
 		return 'a' <= r|0x20 && r|0x20 <= 'z' || '0' <= r && r <= '9' || r == '_'
 	}
-	return r != utf8.RuneError &&
-		(unicode.IsLetter(r) || unicode.IsNumber(r) || unicode.IsMark(r) || unicode.Is(unicode.Pc, r))
+	return unicode.IsLetter(r) || unicode.IsNumber(r) || unicode.IsMark(r) ||
+		unicode.Is(unicode.Pc, r)
 }
 
 // isUnspacedScript reports whether r belongs to a script that is written
