@@ -133,11 +133,13 @@ type Policy struct {
 
 	// ServiceInFlight limits the publishes that wait for a reply of one push
 	// service. A quarter of them is reserved for devices that were not notified
-	// in the last minute. Default 64.
+	// in the last minute. One account uses at most a quarter of them, and at
+	// most 16, or twice as many for calls. Default 64.
 	ServiceInFlight int
-	// BreakAfter is the number of consecutive publishes without a reply that
-	// make a push service count as broken. The Engine then sends it only one
-	// publish at a time. Default 5.
+	// BreakAfter says when a push service counts as broken: when the publishes
+	// of this many accounts have got no reply since its last reply. So one
+	// account cannot break a service for the others. The Engine sends a broken
+	// service only one publish at a time. Default 5.
 	BreakAfter int
 	// ProbeEvery is the time between two publishes to a broken push service.
 	// The time doubles after each publish, but is never longer than 10 *
