@@ -2,6 +2,7 @@ package pushhttp
 
 import (
 	"cmp"
+	"maps"
 	"net/http"
 	"net/url"
 	"slices"
@@ -66,70 +67,6 @@ type messageView struct {
 	message *message
 }
 
-// filter selects messages or events.
-type filter struct {
-	Device   string
-	Only     string // "", "untold", "trouble" or "silent"
-	Events   bool   // show events instead of messages
-	From, To string // as in the form, in Zone
-	Zone     *time.Location
-	Set      bool
-	// at is the time that was looked up. The fields since and till contain the
-	// same times as From and To. If Before is not zero, only messages with a
-	// smaller number are shown.
-	at, since, till time.Time
-	Before          uint64
-}
-
-const (
-	formTime    = "2006-01-02T15:04:05"
-	pageEntries = 50 // messages on a page
-	pageEvents  = 25 // events on a page
-)
-
-func filterOf(q url.Values) filter {
-	f := filter{
-		Device: q.Get("device"), Only: q.Get("only"), From: q.Get("from"), To: q.Get("to"),
-		Events: q.Get("view") == "events", Zone: zoneOf(q.Get("tz")), at: formDate(q.Get("at"), time.UTC),
-	}
-	if f.Only == "no" { // the name in earlier versions
-		f.Only = "untold"
-	}
-	f.since, f.till = formDate(f.From, f.Zone), formDate(f.To, f.Zone)
-	f.Before, _ = strconv.ParseUint(q.Get("before"), 10, 64)
-	f.Set = f.Device != "" || f.Only != "" || f.From != "" || f.To != ""
-	return f
-}
-
-// formDate reads a time from a form. Browsers omit the seconds if they are
-// zero.
-func formDate(s string, zone *time.Location) time.Time {
-	t, err := time.ParseInLocation(formTime, s, zone)
-	if err != nil {
-		t, _ = time.ParseInLocation(formTime[:len("2006-01-02T15:04")], s, zone)
-	}
-	return t
-}
-
-// zoneOf returns a time zone by its name, or by its offset east of UTC in
-// minutes.
-func zoneOf(s string) *time.Location {
-	if m, err := strconv.Atoi(s); err == nil && m > -24*60 && m < 24*60 {
-		return time.FixedZone("", m*60)
-	}
-	if z, err := time.LoadLocation(s); err == nil && s != "Local" && len(s) <= 64 {
-		return z
-	}
-	return time.UTC
-}
-
-// Sought reports whether the filter belongs to a time that was looked up.
-func (f filter) Sought() bool { return !f.at.IsZero() }
-
-func (f *filter) within(at time.Time) bool {
-	return !at.Before(f.since) && (f.till.IsZero() || at.Before(f.till.Add(time.Second)))
-}
-
 // accountInfo contains the state and the history of an account.
 type accountInfo struct {
 	*Handler
@@ -151,9 +88,37 @@ func (p *Handler) info(r *http.Request, name string, now time.Time) *accountInfo
 		a.lines = h.linesOf(name)
 	}
 	p.hideAccount(a)
-	a.services, _, _ = p.currentState(r.Context(), now)
+	a.services = p.currentState(r.Context(), now).services
 	a.deriveFields()
 	return a
+}
+
+// isUnknown reports whether this server certainly knows nothing about the
+// account.
+func (a *accountInfo) isUnknown() bool {
+	st := &a.status
+	return a.err == nil && len(st.Registrations)+len(st.Sessions)+len(a.lines)+st.Deferred == 0
+}
+
+// isUnavailable reports whether the registrations could not be read.
+func (a *accountInfo) isUnavailable() bool {
+	if a.err != nil {
+		return true
+	}
+	if len(a.status.Registrations) > 0 {
+		return false
+	}
+	db := a.database(a.now)
+	return a.status.Deferred > 0 || db != nil && db.State == databaseSilent
+}
+
+const unknownUser = "This server does not know a user with this name. " +
+	"Look up the user’s address instead."
+
+// confirmations contains the sentence that the page shows after each action.
+var confirmations = map[string]string{
+	"ping":    "This server is waking the device. The list of messages shows the result.",
+	"disable": "You have switched the device off. Its app can switch notifications on again.",
 }
 
 // deriveFields sets the fields that depend on the lines and the status.
@@ -164,67 +129,91 @@ func (a *accountInfo) deriveFields() {
 	addStatus(a.messages, &a.status, a.now)
 }
 
+// account serves the page of an account.
 func (p *Handler) account(w http.ResponseWriter, r *http.Request, operator string) {
 	q := r.URL.Query()
 	asked := strings.TrimSpace(q.Get("jid"))
-	name, ok := p.resolve(asked)
-	switch spelt := p.shownJID(name); {
-	case asked == "":
+	if asked == "" {
 		p.redirect(w, "./")
 		return
-	case !ok:
-		p.fail(w, r, http.StatusNotFound, operator, "This server does not know a user with this name. Look up the user’s address instead.", nil)
+	}
+	name, ok := p.resolve(asked)
+	if !ok {
+		p.notFound(w, r, operator, unknownUser)
 		return
-	case spelt != asked: // another spelling, or a JID instead of its pseudonym
+	}
+	if shown := p.shownJID(name); shown != asked {
+		// The operator has used another spelling, or a JID for its pseudonym.
 		p.names.remember(name)
-		p.redirect(w, "account?"+changeQuery(q, "jid", spelt).Encode())
+		p.redirect(w, "account?"+changeQuery(q, "jid", shown).Encode())
 		return
 	}
-	v := accountPage{page: p.page(visible(asked), "account", operator), JID: asked, Whole: true,
-		Filter: filterOf(q)}
+	v := accountPage{
+		page:   p.page(visible(asked), "account", operator),
+		JID:    asked,
+		ID:     q.Get("session"),
+		Whole:  true,
+		Filter: filterOf(q),
+		Did:    confirmations[q.Get("did")],
+		query:  changeQuery(q, "before", "", "did", ""),
+	}
 	a := p.info(r, name, v.Now)
-	st := &a.status
-	if a.err == nil && len(st.Registrations)+len(st.Sessions)+len(a.lines)+st.Deferred == 0 {
-		p.fail(w, r, http.StatusNotFound, operator, p.server()+" knows nothing about "+visible(asked)+
-			". Such a user has no device, no connection and no recent messages here. Check the spelling.", p.similarNames(name))
+	if a.isUnknown() {
+		what := p.server() + " knows nothing about " + visible(asked) + ". " +
+			"Such a user has no device, no connection and no recent messages here. " +
+			"Check the spelling."
+		p.notFound(w, r, operator, what, p.similarNames(name)...)
 		return
 	}
-	v.Did = map[string]string{
-		"ping":    "This server is waking the device. The list of messages shows the result.",
-		"disable": "You have switched the device off. Its app can switch notifications on again.",
-	}[q.Get("did")]
-	db := p.database(v.Now)
-	v.Unavailable = a.err != nil || len(st.Registrations) == 0 && (st.Deferred > 0 ||
-		db != nil && db.State == "does not answer")
+	v.sought, v.wrong = a.nearest(a.messages, v.Filter.at)
+	v.addDevices(a, name)
+	v.addList(a)
+	a.summary(&v)
+	p.render(w, r, http.StatusOK, "account", &v)
+}
+
+// addDevices adds the devices and sessions of the account with the given name,
+// and says how far back its history goes.
+func (v *accountPage) addDevices(a *accountInfo, name string) {
+	v.Unavailable = a.isUnavailable()
+	v.Deferred = a.status.Deferred
 	v.Devices = a.devices(v.Unavailable)
 	v.Sessions = a.sessions()
-	v.sought, v.wrong = a.nearest(a.messages, v.Filter.at)
+	if v.ID != "" {
+		v.Steps = a.steps(a.lines, v.ID)
+	}
 	var strips map[push.Key]*strip
-	if h := p.cfg.History; h != nil {
-		var whole bool
-		if v.Kept, whole = h.keptSince(name); len(a.lines) > 0 {
-			v.Reach, v.Whole = a.lines[0].at(), whole
+	if h := a.cfg.History; h != nil {
+		kept, whole := h.keptSince(name)
+		v.Kept = kept
+		if len(a.lines) > 0 {
+			v.Reach = a.lines[0].at()
+			v.Whole = whole
 		}
-		v.Axis = accountAxisOf(v.Now, v.Kept, &v.Filter)
-		strips = a.strips(&v)
+		v.Unkept = a.unkept(name, v.Filter.till)
+		v.Axis = accountAxisOf(v.Now, kept, &v.Filter)
+		strips = a.strips(v)
 	}
 	v.Groups = groups(v.Devices, strips)
-	v.Deferred, v.Unkept = st.Deferred, p.unkept(name, v.Filter.till)
-	if v.ID = q.Get("session"); v.ID != "" {
-		v.Steps = p.steps(a.lines, v.ID)
+}
+
+// addList adds the messages or the events, and the links below them.
+func (v *accountPage) addList(a *accountInfo) {
+	var before uint64
+	if v.Filter.Events {
+		before = v.events(a)
+	} else {
+		before = v.rows(a)
+		v.columns()
 	}
-	v.query = changeQuery(q, "before", "", "did", "")
-	list := map[bool]func(*accountInfo) uint64{true: v.events, false: v.rows}[v.Filter.Events]
-	if before := list(a); before > 0 {
+	if before > 0 {
 		v.Older = v.Here("before", strconv.FormatUint(before, 10))
 	}
-	v.columns()
-	a.summary(&v)
-	v.Ticket = v.Here("to", cmp.Or(v.Filter.To, v.Now.In(v.Filter.Zone).Add(time.Second).Format(formTime)))
-	if !p.cfg.Pseudonyms && len(a.lines) > 0 {
-		v.Download = pageURL("trace", "jid", asked)
+	afterNow := v.Now.In(v.Filter.Zone).Add(time.Second).Format(formTime)
+	v.Ticket = v.Here("to", cmp.Or(v.Filter.To, afterNow))
+	if !a.cfg.Pseudonyms && len(a.lines) > 0 {
+		v.Download = pageURL("trace", "jid", v.JID)
 	}
-	p.render(w, r, http.StatusOK, "account", &v)
 }
 
 // unkept returns a sentence that says when the history of an account starts, if
@@ -243,7 +232,8 @@ func (p *Handler) unkept(name string, at time.Time) (s sentence) {
 	} else {
 		s.say(", because older entries were deleted")
 	}
-	s.say(". For earlier times, look at the server’s log. If the server makes recordings, the command pushreplay shows these pages for them.")
+	s.say(". For earlier times, look at the server’s log. " +
+		"If the server makes recordings, the command pushreplay shows these pages for them.")
 	return s
 }
 
@@ -256,8 +246,9 @@ func (v *accountPage) Here(change ...string) string {
 // returns the value of filter.Before for the next page. Otherwise it returns
 // zero.
 func (v *accountPage) events(a *accountInfo) (before uint64) {
+	f := &v.Filter
 	for _, e := range slices.Backward(a.entries(a.lines)) {
-		if f := &v.Filter; f.Before > 0 && e.Seq >= f.Before || !f.includesEntry(&e) {
+		if f.isOnNewerPage(e.Seq) || !f.includesEntry(&e) {
 			continue
 		}
 		if len(v.Entries) == pageEvents {
@@ -274,24 +265,15 @@ func (v *accountPage) events(a *accountInfo) (before uint64) {
 func (v *accountPage) rows(a *accountInfo) (before uint64) {
 	f := &v.Filter
 	for _, m := range slices.Backward(a.messages) {
-		if f.Before > 0 && m.number >= f.Before || !f.within(m.at) {
+		if f.isOnNewerPage(m.number) || !f.within(m.at) {
 			continue
 		}
 		if m.silent && f.Only == "" {
 			v.Silent++
 			continue
 		}
-		row := messageView{
-			Key: "m" + strconv.FormatUint(m.number, 10), At: m.at, ID: a.shownID(m.id), From: a.shownJID(m.from),
-			Kind: m.kind, Class: m.class.String(), Silent: m.silent, Story: a.messageLink(m),
-			Sought: m == v.sought, message: m,
-		}
-		for _, k := range a.answers(m) {
-			if k.concerned() || len(m.deliveries) < 2 {
-				row.Marks = append(row.Marks, k)
-				row.Trouble = row.Trouble || k.trouble(a.now)
-			}
-		}
+		row := a.row(m)
+		row.Sought = m == v.sought
 		if !f.includes(row.Marks) {
 			continue
 		}
@@ -304,18 +286,41 @@ func (v *accountPage) rows(a *accountInfo) (before uint64) {
 	return 0
 }
 
+// row returns the row of a message.
+func (a *accountInfo) row(m *message) messageView {
+	row := messageView{
+		Key:     "m" + strconv.FormatUint(m.number, 10),
+		At:      m.at,
+		ID:      a.shownID(m.id),
+		From:    a.shownJID(m.from),
+		Kind:    m.kind,
+		Class:   m.class.String(),
+		Silent:  m.silent,
+		Story:   a.messageLink(m),
+		message: m,
+	}
+	for _, answer := range a.answers(m) {
+		if answer.concerned() || len(m.deliveries) < 2 {
+			row.Marks = append(row.Marks, answer)
+			row.Trouble = row.Trouble || answer.trouble(a.now)
+		}
+	}
+	return row
+}
+
 // columns gives each device with a result on the page a column. A device that
 // is gone gets one too, so that its results do not stand under another device.
 func (v *accountPage) columns() {
+	devices := make(map[string]bool)
 	for _, row := range v.Messages {
-		for _, k := range row.Marks {
-			if k.Name != "" && len(v.Columns) <= maxColumns && !slices.Contains(v.Columns, k.Name) {
-				v.Columns = append(v.Columns, k.Name)
+		for _, answer := range row.Marks {
+			if answer.Name != "" {
+				devices[answer.Name] = true
 			}
 		}
 	}
-	if slices.Sort(v.Columns); len(v.Columns) > maxColumns {
-		v.Columns = nil
+	if len(devices) <= maxColumns {
+		v.Columns = slices.Sorted(maps.Keys(devices))
 	}
 	for _, row := range v.Messages {
 		for i := range row.Marks {
@@ -324,39 +329,9 @@ func (v *accountPage) columns() {
 	}
 }
 
-// includes reports whether the filter includes a message. answers says, for
-// each device, what became of the message.
-func (f *filter) includes(answers []answerView) bool {
-	trouble := f.Only == "untold" || f.Only == "trouble"
-	return f.Device == "" && !trouble || slices.ContainsFunc(answers, func(a answerView) bool {
-		return (f.Device == "" || a.Key() == f.Device) &&
-			(!trouble || a.Mark.trouble() || a.Mark == MarkWaiting ||
-				f.Only == "trouble" && a.delivery != nil && a.delivery.failures() != nil)
-	})
-}
-
 func (a *accountInfo) messageLink(m *message) string {
 	if m.id != "" {
 		return pageURL("story", "jid", a.jid, "stanza", a.shownID(m.id))
 	}
 	return pageURL("story", "jid", a.jid, "event", strconv.FormatUint(m.number, 10))
-}
-
-// changeQuery returns a copy of a query with some fields changed. The changes
-// are pairs of a name and a value. Fields with an empty value are omitted.
-func changeQuery(q url.Values, change ...string) url.Values {
-	c := url.Values{}
-	for name := range q {
-		change = append([]string{name, q.Get(name)}, change...)
-	}
-	for i := 0; i+1 < len(change); i += 2 {
-		if c.Set(change[i], change[i+1]); change[i+1] == "" {
-			c.Del(change[i])
-		}
-	}
-	return c
-}
-
-func pageURL(page string, query ...string) string {
-	return page + "?" + changeQuery(nil, query...).Encode()
 }

@@ -32,105 +32,152 @@ type reviver interface {
 	Revive(ctx context.Context, r push.Revival) (accounts int, err error)
 }
 
-// performAction performs the action of a form, and redirects to the page of the
-// form.
-func (p *Handler) performAction(w http.ResponseWriter, r *http.Request, operator, kind string) {
-	refuse := func(status int, why string) { p.fail(w, r, status, operator, why, nil) }
+// refusal is the reason why an action was not performed.
+type refusal struct {
+	status int // of the response
+	why    string
+}
+
+// badForm is the refusal of a form that these pages cannot have made.
+var badForm = &refusal{http.StatusBadRequest, "This request does not come from a button on " +
+	"these pages. Load the page again, and try once more."}
+
+const devicesUnread = "This server could not read the user’s devices. Try again later."
+
+// post answers the request of a button. kind is the name of its action.
+func (p *Handler) post(w http.ResponseWriter, r *http.Request, operator, kind string) {
+	if err := p.cross.Check(r); err != nil {
+		p.cfg.Logger.LogAttrs(r.Context(), slog.LevelWarn,
+			"pushhttp: refused a form sent by another site; if it is a form of these pages and "+
+				"a proxy does not pass on the Host header, set Config.Origin",
+			slog.String("origin", cut(r.Header.Get("Origin"))), slog.String("host", cut(r.Host)))
+		http.Error(w, "Refused: the request seems to come from another website. "+
+			"If you used a button on these pages, ask the server’s operator to read its log. "+
+			"The log says which setting to change.", http.StatusForbidden)
+		return
+	}
+	r.Body = http.MaxBytesReader(w, r.Body, 64<<10)
+	next, refused := p.performAction(r, operator, kind)
+	if refused != nil {
+		p.fail(w, r, refused.status, operator, refused.why)
+		return
+	}
+	p.redirect(w, next)
+}
+
+// performAction performs the action of a form. It returns the address of the
+// page that shows the result.
+func (p *Handler) performAction(r *http.Request, operator, kind string) (string, *refusal) {
 	switch {
 	case p.cfg.ReadOnly:
-		refuse(http.StatusForbidden, "Refused: these pages can only be read. Their settings do not allow changes.")
-		return
+		return "", &refusal{http.StatusForbidden,
+			"Refused: these pages can only be read. Their settings do not allow changes."}
 	case kind != "ping" && kind != "disable" && kind != "revive":
-		refuse(http.StatusNotFound, "This page does not exist.")
-		return
+		return "", &refusal{http.StatusNotFound, noSuchPage}
 	case r.ParseForm() != nil || r.PostForm.Get("service") == "":
-		refuse(http.StatusBadRequest, "This request does not come from a button on these pages. Load the page again, and try once more.")
-		return
+		return "", badForm
 	}
-	a := Action{At: time.Now(), Operator: operator, Kind: kind,
-		Key: push.Key{Service: r.PostForm.Get("service")}}
+	a := Action{At: time.Now(), Operator: operator, Kind: kind}
+	a.Service = r.PostForm.Get("service")
 	if kind == "revive" {
-		p.revive(w, r, a, refuse)
-		return
+		return p.revive(r, a)
 	}
+	return p.changeDevice(r, a)
+}
+
+// changeDevice wakes the device that a form names, or switches it off.
+func (p *Handler) changeDevice(r *http.Request, a Action) (string, *refusal) {
 	a.Account, _ = p.resolve(r.PostForm.Get("jid"))
 	a.Node = r.PostForm.Get("node")
 	st, err := p.cfg.Engine.Inspect(r.Context(), a.Account)
 	if err != nil {
-		refuse(http.StatusServiceUnavailable, "This server could not read the user’s devices. Try again later.")
-		return
+		return "", &refusal{http.StatusServiceUnavailable, devicesUnread}
 	}
 	i := slices.IndexFunc(st.Registrations, func(r push.RegistrationStatus) bool {
 		return r.Key == a.Key || p.shownKey(r.Key) == a.Key
 	})
 	if i < 0 {
-		refuse(http.StatusNotFound, "The user no longer has this device.")
-		return
+		return "", &refusal{http.StatusNotFound, "The user no longer has this device."}
 	}
 	a.Key = st.Registrations[i].Key
-	var ev push.Event = push.PushDisable{Session: push.SessionID{Account: a.Account}, Key: a.Key}
-	if kind == "ping" {
+	var ev push.Event
+	switch {
+	case a.Kind == "ping":
 		ev = push.Ping{Account: a.Account, Registrations: []push.Key{a.Key}}
-	} else if a.Node == "" && len(st.Registrations) > 1 {
+	case a.Node == "" && len(st.Registrations) > 1:
 		// A PushDisable without a node would remove all registrations of the
 		// service (XEP-0357 §6).
 		ev = push.AffiliationNone{Account: a.Account, Key: a.Key}
+	default:
+		ev = push.PushDisable{Session: push.SessionID{Account: a.Account}, Key: a.Key}
 	}
 	_, a.Err = p.cfg.Engine.Handle(r.Context(), ev)
-	if p.audit(r, a); a.Err != nil {
-		refuse(http.StatusServiceUnavailable, "This server could not make the change. Its log says why.")
-		return
+	p.audit(r, a)
+	if a.Err != nil {
+		return "", &refusal{http.StatusServiceUnavailable,
+			"This server could not make the change. Its log says why."}
 	}
 	if p.cfg.History != nil {
 		p.cfg.History.acted(p.cfg.Now(), &a)
 	}
-	p.redirect(w, pageURL("account", "jid", p.shownJID(a.Account), "did", kind))
+	return pageURL("account", "jid", p.shownJID(a.Account), "did", a.Kind), nil
 }
 
 // audit logs an action and calls Config.Audit.
 func (p *Handler) audit(r *http.Request, a Action, more ...slog.Attr) {
 	p.off.changedNow()
-	p.cfg.Logger.LogAttrs(r.Context(), slog.LevelInfo, "pushhttp: "+a.Kind, append([]slog.Attr{
-		slog.String("operator", a.Operator), slog.String("account", a.Account),
-		slog.String("service", a.Service), slog.String("node", a.Node), slog.Any("error", a.Err),
-	}, more...)...)
+	attrs := []slog.Attr{
+		slog.String("operator", a.Operator),
+		slog.String("account", a.Account),
+		slog.String("service", a.Service),
+		slog.String("node", a.Node),
+		slog.Any("error", a.Err),
+	}
+	p.cfg.Logger.LogAttrs(r.Context(), slog.LevelInfo, "pushhttp: "+a.Kind,
+		append(attrs, more...)...)
 	if p.cfg.Audit == nil {
 		return
 	}
 	// Each action has its own name. Otherwise a call that hangs would prevent
 	// the calls for later actions.
-	err := p.audits.Call(a.At.String(), pageTime, func() error { p.cfg.Audit(a); return nil })
+	err := p.audits.Call(a.At.String(), pageTime, func() error {
+		p.cfg.Audit(a)
+		return nil
+	})
 	if err != nil {
-		p.cfg.Logger.Error("pushhttp: an action may be missing in the audit record", slog.Any("error", err))
+		p.cfg.Logger.Error("pushhttp: an action may be missing in the audit record", "error", err)
 	}
 }
 
 // revive enables the devices that were disabled because of a certain reply of a
 // push service.
-func (p *Handler) revive(w http.ResponseWriter, r *http.Request, a Action,
-	refuse func(status int, why string)) {
-	e, can := p.cfg.Engine.(reviver)
+func (p *Handler) revive(r *http.Request, a Action) (string, *refusal) {
+	e, ok := p.cfg.Engine.(reviver)
+	if !ok {
+		return "", badForm
+	}
 	since, err := time.ParseDuration(r.PostForm.Get("since"))
-	if !can || err != nil || since < 0 {
-		refuse(http.StatusBadRequest, "This request does not come from a button on these pages. Load the page again, and try once more.")
-		return
+	if err != nil || since < 0 {
+		return "", badForm
 	}
 	a.Service = cmp.Or(p.givenUp(r.Context()).services[a.Service], a.Service)
 	want := push.Revival{Service: a.Service, Cause: r.PostForm.Get("cause")}
 	if since > 0 {
 		want.Since = a.At.Add(-since)
 	}
-	accounts := 0
-	accounts, a.Err = e.Revive(r.Context(), want)
+	accounts, err := e.Revive(r.Context(), want)
+	a.Err = err
 	p.audit(r, a, slog.String("cause", want.Cause), slog.Time("since", want.Since),
 		slog.Int("accounts", accounts))
-	switch {
-	case errors.Is(a.Err, push.ErrNoReviver):
-		refuse(http.StatusNotImplemented, "This server’s database does not support this. Ask the users to open the app. This switches notifications on again.")
-	case a.Err != nil:
-		refuse(http.StatusServiceUnavailable,
-			"This server could not enable all devices. Its log says why.")
-	default:
-		p.redirect(w, pageURL("service", "name", p.shownService(a.Service), "revived", strconv.Itoa(accounts)))
+	if errors.Is(err, push.ErrNoReviver) {
+		return "", &refusal{http.StatusNotImplemented,
+			"This server’s database does not support this. " +
+				"Ask the users to open the app. This switches notifications on again."}
 	}
+	if err != nil {
+		return "", &refusal{http.StatusServiceUnavailable,
+			"This server could not enable all devices. Its log says why."}
+	}
+	name := p.shownService(a.Service)
+	return pageURL("service", "name", name, "revived", strconv.Itoa(accounts)), nil
 }

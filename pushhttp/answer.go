@@ -43,7 +43,7 @@ func (a *answerView) weight(now time.Time) int {
 	switch {
 	case a.trouble(now):
 		return notNotified
-	case a.Late > 0 || a.delivery != nil && a.delivery.failures() != nil:
+	case a.Late > 0, a.hadFailures():
 		return delayedOrRetried
 	case a.Mark.mood() == "wait":
 		return suppressed
@@ -53,29 +53,44 @@ func (a *answerView) weight(now time.Time) int {
 	return unconcerned
 }
 
+// wasSent reports whether this server tried to send a notification.
+func (a *answerView) wasSent() bool { return a.delivery != nil && a.delivery.publish != nil }
+
+// hadFailures reports whether a try to notify the device has failed.
+func (a *answerView) hadFailures() bool { return a.delivery != nil && a.delivery.failures() != nil }
+
 // sortByWeight moves the answers about trouble to the front.
 func sortByWeight(answers []answerView, now time.Time) {
-	slices.SortStableFunc(answers, func(a, b answerView) int { return b.weight(now) - a.weight(now) })
+	slices.SortStableFunc(answers, func(a, b answerView) int {
+		return b.weight(now) - a.weight(now)
+	})
 }
 
 // Mood says how the pages show the answer: as "bad", "wait", "good" or neutral
 // ("").
 func (a *answerView) Mood() string {
-	return cmp.Or(map[string]string{"late": "wait", "wait": "bad"}[a.Sign()], a.Mark.mood())
+	switch a.Sign() {
+	case "late":
+		return "wait"
+	case "wait":
+		return "bad"
+	}
+	return a.Mark.mood()
 }
 
 // trouble reports whether the device should have been notified by now, but was
 // not.
 func (a *answerView) trouble(now time.Time) bool {
+	if a.Mark != MarkWaiting {
+		return a.Mark.trouble()
+	}
 	f := a.delivery
-	return a.Mark.trouble() || a.Mark == MarkWaiting && f.notify != nil && f.status != nil && isLate(f.status, now)
+	return f.notify != nil && f.status != nil && isLate(f.status, now)
 }
 
 // concerned reports whether the answer says more than that the message was not
 // for the device.
-func (a *answerView) concerned() bool {
-	return a.Label != MarkUnaware.Label() || a.delivery != nil && a.delivery.publish != nil
-}
+func (a *answerView) concerned() bool { return a.Label != MarkUnaware.Label() || a.wasSent() }
 
 // State describes the answer in a few words.
 func (a *answerView) State() sentence {
@@ -95,8 +110,10 @@ func (a *answerView) Sign() string { return sign(a.Mark, a.Late) }
 
 // outcome returns the words for the state of the delivery, and the line of the
 // history that led to this state.
-func (f *delivery) outcome() (w word, l *line) {
-	switch l = f.last; {
+func (f *delivery) outcome() (word, *line) {
+	l := f.last
+	var w word
+	switch {
 	case l.accepted() && l.class == push.ClassPlain:
 		return wokenWord, l
 	case l.reason == push.ReasonRead && f.here:
@@ -104,13 +121,15 @@ func (f *delivery) outcome() (w word, l *line) {
 	case l.kind == isDrop:
 		return cmp.Or(dropWords[l.reason], wordOf(l.reason)), l
 	case l.kind == isVerdict:
-		if w = wordOf(l.reason); l == f.notify {
+		w = wordOf(l.reason)
+		if l == f.notify {
 			w.text += " The notification has not been sent yet."
 		}
 	case !l.done:
 		w = unansweredWord
 	default:
-		if w = outcomeWord(l.outcome, l.text); l.retryAt != 0 {
+		w = outcomeWord(l.outcome, l.text)
+		if l.retryAt != 0 {
 			w.mark = MarkWaiting
 		}
 	}
@@ -129,51 +148,92 @@ func (f *delivery) label() string {
 	return cmp.Or(reasonLabels[l.reason], w.mark.Label())
 }
 
+// answer describes the result of the delivery to the device d.
 func (f *delivery) answer(d Device, now time.Time) answerView {
 	w, l := f.outcome()
-	a := answerView{Device: d, Mark: w.mark, Label: f.label(), Next: w.next,
-		At: cmp.Or(fromNanos(l.end), l.at()), Late: f.lateness(), delivery: f}
+	a := answerView{
+		Device:   d,
+		Mark:     w.mark,
+		Label:    f.label(),
+		Next:     w.next,
+		At:       cmp.Or(fromNanos(l.end), l.at()),
+		Late:     f.lateness(),
+		delivery: f,
+	}
 	switch {
 	case l.kind != isPublish:
-		a.Text = fill(w.text, d.Name, l.text)
-		if l.kind == isVerdict && l.text != "" && !strings.Contains(w.text, "{detail}") {
-			a.Text.then("%v", detailText(l.text))
-		}
-		if l.kind == isDrop && w.mark == MarkOff && f.lost != nil {
-			a.Text = phrase("%v. A notification was still waiting at that time.", changeSentence(f.lost, d.Name))
-		}
-		if failed := f.failures(); failed != nil {
-			a.Text.then("Before that, %v%v", failed, quote(f.publish.said))
-		}
+		a.describeUnsent(w, l)
 	case !l.done || l.accepted():
-		a.Text = fill(strings.TrimSuffix(w.text, "."), d.Name, "")
-		if a.Text.then("at %v", exact(a.At)); a.Late > 0 {
-			a.Text.say(", " + roundedSpan(a.Late) + " after the message")
-		}
-		if n := len(f.publishes); n > 1 {
-			a.Text.add(", on try %v", n)
-		}
-		a.Text.say(".")
+		a.describeSent(w)
 	default:
-		a.Text = append(fill(w.text, d.Name, errorOf(l)), quote(l.said)...)
+		a.describeFailed(w, l, now)
+	}
+	if a.Late > 0 {
+		a.WhyLate = f.whyLate(d.Name)
+	}
+	if f.publish.accepted() {
+		a.WhyTwice = f.whyTwice()
+		a.Said = f.publish.said
+	}
+	return a
+}
+
+// describeUnsent sets the text for a delivery whose last line is a verdict or a
+// drop.
+func (a *answerView) describeUnsent(w word, l *line) {
+	f := a.delivery
+	a.Text = fill(w.text, a.Name, l.text)
+	if l.kind == isVerdict && l.text != "" && !strings.Contains(w.text, "{detail}") {
+		a.Text.then("%v", detailText(l.text))
+	}
+	if l.kind == isDrop && w.mark == MarkOff && f.lost != nil {
+		a.Text = phrase("%v. A notification was still waiting at that time.",
+			changeSentence(f.lost, a.Name))
+	}
+	if failed := f.failures(); failed != nil {
+		a.Text.then("Before that, %v%v", failed, quote(f.publish.said))
+	}
+}
+
+// describeSent sets the text for a delivery whose last publish was accepted or
+// is in flight.
+func (a *answerView) describeSent(w word) {
+	a.Text = fill(strings.TrimSuffix(w.text, "."), a.Name, "")
+	a.Text.then("at %v", exact(a.At))
+	if a.Late > 0 {
+		a.Text.say(", " + roundedSpan(a.Late) + " after the message")
+	}
+	if n := len(a.delivery.publishes); n > 1 {
+		a.Text.add(", on try %v", n)
+	}
+	a.Text.say(".")
+}
+
+// describeFailed sets the text for a delivery whose last publish l was not
+// accepted.
+func (a *answerView) describeFailed(w word, l *line, now time.Time) {
+	f := a.delivery
+	a.Text = append(fill(w.text, a.Name, errorOf(l)), quote(l.said)...)
+	if l.retryAt != 0 {
 		next := l.retry()
 		if f.status != nil {
 			next = nextTry(f.status, now)
 		}
-		if l.retryAt != 0 && next.After(now) {
+		if next.After(now) {
 			a.Text.then("The next try is at %v.", exact(next))
-		} else if l.retryAt != 0 && !strings.Contains(w.text, triesAgain) {
+		} else if !strings.Contains(w.text, triesAgain) {
 			a.Text.then("This server tries again now.")
 		}
-		if f.lost != nil && f.lost.change == push.ChangeDisabled && f.lost.nanos == l.end {
-			a.Text.then("So this server disabled the device at %v.", exact(f.lost.at()))
-			if a.Next = openApp; f.status != nil && f.status.Health.Disabled.IsZero() {
-				a.Text.then("Notifications for the device are on again now.")
-				a.Next = ""
-			}
-		}
 	}
-	return a
+	if f.lost == nil || f.lost.change != push.ChangeDisabled || f.lost.nanos != l.end {
+		return
+	}
+	a.Text.then("So this server disabled the device at %v.", exact(f.lost.at()))
+	a.Next = openApp
+	if f.status != nil && f.status.Health.Disabled.IsZero() {
+		a.Text.then("Notifications for the device are on again now.")
+		a.Next = ""
+	}
 }
 
 // failures describes the tries that the push service did not accept. It returns
@@ -188,48 +248,61 @@ func (f *delivery) failures() sentence {
 	if len(failed) == 0 {
 		return nil
 	}
-	return phrase(plural(len(failed), "try", "tries")+" failed: %v.", strings.Join(slices.Compact(failed), ", "))
+	tries := plural(len(failed), "try", "tries")
+	return phrase(tries+" failed: %v.", strings.Join(slices.Compact(failed), ", "))
 }
 
 // answers describes the delivery of a message to each device. If there is no
 // device, it returns one answer, which says why nobody was notified.
-func (a *accountInfo) answers(m *message) (all []answerView) {
+func (a *accountInfo) answers(m *message) []answerView {
+	if len(m.deliveries) == 0 && m.nobody != push.ReasonNone {
+		return []answerView{a.whyNobody(m)}
+	}
+	var all []answerView
 	for _, f := range m.deliveries {
 		v := f.answer(a.names.device(f.key), a.now)
-		disabled := v.Mark.trouble() && f.status != nil && !f.status.Health.Disabled.IsZero()
-		if disabled || v.Mark == MarkWaiting {
-			i := slices.IndexFunc(a.services, func(s serviceView) bool { return s.Service == f.key.Service })
-			if f.status != nil && f.status.DeviceProblem {
-				v.Text.then(ownProblem, f.status.ErrorSince)
-				v.Next = ownProblemNext
-			} else if i >= 0 && a.services[i].Mood == "bad" {
-				if v.Text.then("%v.", a.services[i].trouble().Head); disabled {
-					v.Next = "The problem at the push service must be solved first."
-				}
-			}
-		}
-		if v.Late > 0 {
-			v.WhyLate = f.whyLate(v.Name)
-		}
-		if f.publish.accepted() {
-			v.WhyTwice, v.Said = f.whyTwice(), f.publish.said
-		}
-		all = append(all, v)
-	}
-	if len(all) == 0 && m.nobody != push.ReasonNone {
-		w := wordOf(m.nobody)
-		label := w.mark.Label()
-		if m.nobody == push.ReasonNoRegistration && !m.unreceived {
-			w, label = connectedWord, "the user was connected"
-		}
-		v := answerView{Mark: w.mark, Label: label, Text: fill(w.text, "the device", ""),
-			Next: w.next, At: m.at}
-		if m.nobody == push.ReasonNoRegistration {
-			v.Text = append(v.Text, howLost(m.at, a.lines, a.names)...)
-		}
+		a.addCurrentTrouble(&v)
 		all = append(all, v)
 	}
 	return all
+}
+
+// addCurrentTrouble adds to an answer what is wrong with the device or its push
+// service now, if the device is still waiting or disabled.
+func (a *accountInfo) addCurrentTrouble(v *answerView) {
+	status := v.delivery.status
+	disabled := v.Mark.trouble() && status != nil && !status.Health.Disabled.IsZero()
+	if !disabled && v.Mark != MarkWaiting {
+		return
+	}
+	if status != nil && status.DeviceProblem {
+		v.Text.then(ownProblem, status.ErrorSince)
+		v.Next = ownProblemNext
+		return
+	}
+	s := findService(a.services, v.Service)
+	if s == nil || s.Mood != "bad" {
+		return
+	}
+	v.Text.then("%v.", s.trouble().Head)
+	if disabled {
+		v.Next = "The problem at the push service must be solved first."
+	}
+}
+
+// whyNobody returns the answer for a message that concerned no device.
+func (a *accountInfo) whyNobody(m *message) answerView {
+	w := wordOf(m.nobody)
+	label := w.mark.Label()
+	if m.nobody == push.ReasonNoRegistration && !m.unreceived {
+		w = connectedWord
+		label = "the user was connected"
+	}
+	text := fill(w.text, "the device", "")
+	if m.nobody == push.ReasonNoRegistration {
+		text = append(text, howLost(m.at, a.lines, a.names)...)
+	}
+	return answerView{Mark: w.mark, Label: label, Text: text, Next: w.next, At: m.at}
 }
 
 // howLost describes how an account lost its devices. It considers the three
@@ -241,7 +314,8 @@ func howLost(till time.Time, lines []line, ns names) (s sentence) {
 		if l.kind != isChange || l.nanos > till.UnixNano() || seen[l.key] {
 			continue
 		}
-		if seen[l.key] = true; l.ends() {
+		seen[l.key] = true
+		if l.ends() {
 			s.add(" %v at %v.", changeSentence(l, ns.of(l.key)), exact(l.at()))
 		}
 	}
@@ -261,20 +335,24 @@ func (f *delivery) lateness() time.Duration {
 // device.
 func (f *delivery) whyLate(device string) (s sentence) {
 	const long = 5 * time.Second
-	m, decided, first := f.of, f.notify.at(), f.publishes[0].at()
+	m := f.of
 	if m.raised != m.at {
 		s.then("The message had to wait for the database, which did not answer from %v until %v.",
 			exact(m.raised), exact(m.at))
 	}
+	decided := f.notify.at()
 	if decided.Sub(m.at) >= long {
 		s.then("This server decided only at %v to send a notification.", exact(decided))
 		s.then("%v", fill(wordOf(f.notify.reason).text, device, ""))
 	}
-	if held, ok := strings.CutPrefix(f.notify.text, delayed); first.Sub(decided) < long {
-	} else if ok {
-		s.then("This server delayed the notification until %v, because "+delayWords[held]+".", exact(first))
-	} else {
-		s.then("The notification had to wait until %v, because the push service was busy or did not answer.", exact(first))
+	if sent := f.publishes[0].at(); sent.Sub(decided) >= long {
+		if why, ok := strings.CutPrefix(f.notify.text, delayed); ok {
+			s.then("This server delayed the notification until %v, because "+delayWords[why]+".",
+				exact(sent))
+		} else {
+			s.then("The notification had to wait until %v, "+
+				"because the push service was busy or did not answer.", exact(sent))
+		}
 	}
 	s.then("%v", f.failures())
 	return s
@@ -286,7 +364,8 @@ func (f *delivery) whyTwice() sentence {
 	for _, l := range f.publishes {
 		if l != f.publish && l.done && (l.text == noAnswer || l.text == "remote-server-timeout") {
 			return phrase("The device may have shown this message twice. "+
-				"The push service did not answer the notification of %v, but may have delivered it.", exact(l.at()))
+				"The push service did not answer the notification of %v, "+
+				"but may have delivered it.", exact(l.at()))
 		}
 	}
 	return nil

@@ -16,45 +16,70 @@ func (p *Handler) describeWishes(w *wishes.Wishes) (lines []string) {
 	if w == nil {
 		return nil
 	}
-	say := func(asked bool, text string) {
-		if asked {
-			lines = append(lines, text)
+	if w.IgnoreUnknown {
+		lines = append(lines, "only messages from contacts and rooms")
+	}
+	if len(w.Muted) > 0 {
+		lines = append(lines, "no messages from "+firstOf(w.Muted, p.shownJID))
+	}
+	if w.Groupchat {
+		rooms := firstOf(w.Rooms, p.describeRoom)
+		lines = append(lines, "only messages from these rooms: "+cmp.Or(rooms, "none"))
+	}
+	if w.Away {
+		lines = append(lines,
+			"also messages that arrive while the user is away from all connected devices")
+	}
+	if w.Priority {
+		lines = append(lines, "whether a notification is urgent")
+	}
+	if w.Jingle {
+		lines = append(lines, "calls")
+	}
+	if e := w.Encryption; e != nil {
+		lines = append(lines, "the sender and the text, encrypted ("+cut(e.Algorithm)+")")
+	}
+	if w.Identity != "" {
+		lines = append(lines, "the user’s chat settings for "+cut(w.Identity))
+	}
+	if w.Push2 != nil {
+		for i, m := range w.Push2.Matches {
+			lines = append(lines, "match "+strconv.Itoa(i+1)+": "+p.describeMatch(m))
 		}
 	}
-	say(w.IgnoreUnknown, "only messages from contacts and rooms")
-	say(len(w.Muted) > 0, "no messages from "+firstOf(w.Muted, p.shownJID))
-	say(w.Groupchat, "only messages from these rooms: "+cmp.Or(firstOf(w.Rooms, func(r wishes.Room) string {
+	return lines
+}
+
+// describeRoom names a room, and says which of its messages the client wants.
+func (p *Handler) describeRoom(r wishes.Room) string {
+	room := p.shownJID(r.Room)
+	switch r.Allow {
+	case wishes.RoomMentioned:
 		nick := cut(r.Nick)
 		if p.cfg.Pseudonyms {
 			nick = "the user"
 		}
-		return p.shownJID(r.Room) + map[wishes.RoomAllow]string{wishes.RoomMentioned: " (only if " + nick +
-			" is mentioned)", wishes.RoomNever: " (never)"}[r.Allow]
-	}), "none"))
-	say(w.Away, "also messages that arrive while the user is away from all connected devices")
-	say(w.Priority, "whether a notification is urgent")
-	say(w.Jingle, "calls")
-	if w.Encryption != nil {
-		say(true, "the sender and the text, encrypted ("+cut(w.Encryption.Algorithm)+")")
+		return room + " (only if " + nick + " is mentioned)"
+	case wishes.RoomNever:
+		return room + " (never)"
 	}
-	say(w.Identity != "", "the user’s chat settings for "+cut(w.Identity))
-	if w.Push2 == nil {
-		return lines
+	return room
+}
+
+// describeMatch describes a match of Push 2.0.
+func (p *Handler) describeMatch(m wishes.Match) string {
+	text := m.Profile.String()
+	if len(m.Filters) > 0 {
+		chats := firstOf(m.Filters, func(f wishes.ChatFilter) string { return p.shownJID(f.JID) })
+		text += "; fewer from " + chats
 	}
-	for i, m := range w.Push2.Matches {
-		text := "match " + strconv.Itoa(i+1) + ": " + m.Profile.String()
-		if len(m.Filters) > 0 {
-			text += "; fewer from " + firstOf(m.Filters, func(f wishes.ChatFilter) string { return p.shownJID(f.JID) })
-		}
-		if m.Grace > 0 {
-			text += "; " + m.Grace.String() + " later if the user is active on another device"
-		}
-		if m.Send != nil {
-			text += "; with the encrypted message"
-		}
-		lines = append(lines, text)
+	if m.Grace > 0 {
+		text += "; " + m.Grace.String() + " later if the user is active on another device"
 	}
-	return lines
+	if m.Send != nil {
+		text += "; with the encrypted message"
+	}
+	return text
 }
 
 // firstOf returns the names of the first maxAsked items, separated by commas.

@@ -23,17 +23,25 @@ type mark struct {
 	Wide bool
 }
 
+// markIntervals are the possible times between two marks.
+var markIntervals = []time.Duration{
+	time.Second, 2 * time.Second, 5 * time.Second, 15 * time.Second, 30 * time.Second,
+	time.Minute, 2 * time.Minute, 5 * time.Minute, 15 * time.Minute, 30 * time.Minute,
+	time.Hour, 2 * time.Hour, 6 * time.Hour,
+}
+
 // axisOf returns an axis for the time from the start of the history until till.
 // The axis is at least a second long, and not longer than limit.
 func axisOf(historyStart, till time.Time, limit time.Duration) axis {
 	length := min(max(till.Sub(historyStart), time.Second), limit)
 	a := axis{From: till.Add(-length), Till: till, Span: span(length.Round(time.Second))}
-	every, layout := time.Second, time.TimeOnly
-	for _, factor := range []time.Duration{2, 5, 15, 30, 60, 120, 300, 900, 1800, 3600, 2 * 3600, 6 * 3600} {
-		if length > 5*every {
-			every = factor * time.Second
+	var every time.Duration
+	for _, every = range markIntervals {
+		if length <= 5*every {
+			break
 		}
 	}
+	layout := time.TimeOnly
 	if every >= time.Minute {
 		layout = "15:04"
 	}
@@ -83,14 +91,24 @@ type drawnPeriod struct {
 // periods returns the periods of s on the axis, oldest first. They are the
 // short ones if those cover the axis.
 func (a *axis) periods(s *series) (all []drawnPeriod) {
-	r, length := &s.ring, periodTime
+	r := &s.ring
+	length := periodTime
 	if a.Till.Sub(a.From) < (periodCount-1)*fineTime {
-		r, length = &s.fine, fineTime
+		r = &s.fine
+		length = fineTime
 	}
 	for t := a.From.UTC().Truncate(length); !t.After(a.Till); t = t.Add(length) {
-		x, end := max(a.at(t), 0), t.Add(length)
-		place := stretch{X: x, W: min(a.at(end), 100) - x, Tip: clock(t) + " to " + clock(end) + " UTC: "}
-		all = append(all, drawnPeriod{r.readPeriod(t.UnixNano() / int64(length)), place, end})
+		end := t.Add(length)
+		x := max(a.at(t), 0)
+		all = append(all, drawnPeriod{
+			period: r.readPeriod(t.UnixNano() / int64(length)),
+			stretch: stretch{
+				X:   x,
+				W:   min(a.at(end), 100) - x,
+				Tip: clock(t) + " to " + clock(end) + " UTC: ",
+			},
+			end: end,
+		})
 	}
 	return all
 }
@@ -121,20 +139,33 @@ type part struct {
 
 // columns draws a column for each period, with the layers on top of each other.
 // It also returns the value of the highest column, and the sum of all.
-func (a *axis) columns(s *series, height float64, layers ...part) (drawn []stretch, most, all uint32) {
+func (a *axis) columns(
+	s *series, height float64, layers ...part,
+) (drawn []stretch, most, all uint32) {
 	for _, p := range a.periods(s) {
 		sum := uint32(0)
 		for _, l := range layers {
-			if times := l.value(&p); times > 0 {
-				sum += times
-				drawn = append(drawn, stretch{p.X, p.W, l.class, float64(sum), float64(times),
-					p.Tip + strconv.Itoa(int(times)) + " " + l.word})
+			times := l.value(&p)
+			if times == 0 {
+				continue
 			}
+			sum += times
+			drawn = append(drawn, stretch{
+				X:     p.X,
+				W:     p.W,
+				Class: l.class,
+				Y:     float64(sum),
+				H:     float64(times),
+				Tip:   p.Tip + strconv.Itoa(int(times)) + " " + l.word,
+			})
 		}
-		most, all = max(most, sum), all+sum
+		most = max(most, sum)
+		all += sum
 	}
+	// Convert the counts to pixels, now that the highest column is known.
 	for i, c := range drawn {
-		drawn[i].Y, drawn[i].H = height-c.Y/float64(most)*height, c.H/float64(most)*height
+		drawn[i].Y = height - c.Y/float64(most)*height
+		drawn[i].H = c.H / float64(most) * height
 	}
 	return drawn, most, all
 }

@@ -59,92 +59,115 @@ type partitionView struct {
 // the log.
 const maxLag = 10_000
 
+// runningNodes says how many nodes are running.
 func runningNodes(st *cluster.Status) string {
-	verb := map[bool]string{true: "is", false: "are"}[len(st.Nodes) == 1]
-	return fmt.Sprintf("%d of %d nodes %s running", len(st.Nodes), len(st.Nodes)+len(st.Missing), verb)
+	running := len(st.Nodes)
+	verb := "are"
+	if running == 1 {
+		verb = "is"
+	}
+	return fmt.Sprintf("%d of %d nodes %s running", running, running+len(st.Missing), verb)
 }
 
 // clusterTroubles returns the problems of the cluster, the worst first.
 func clusterTroubles(st *cluster.Status) (all []trouble) {
-	say := func(more, head string, args ...any) {
-		all = append(all, trouble{phrase(head, args...), sentence{{Text: more}}})
+	add := func(head sentence, more string) {
+		all = append(all, trouble{Head: head, More: sentence{{Text: more}}})
 	}
 	if st.Outdated {
-		say("The other nodes run a later version of the program. Upgrade this node.",
-			"*This node has left the cluster*")
+		add(phrase("*This node has left the cluster*"),
+			"The other nodes run a later version of the program. Upgrade this node.")
 		return all
 	}
-	n, missing := st.Sum(), strings.Join(st.Missing, ", ")
-	late := slices.DeleteFunc(slices.Clone(st.LateCopies), func(name string) bool {
-		return slices.Contains(st.Missing, name)
-	})
+	missing := strings.Join(st.Missing, ", ")
 	switch {
 	case !st.Refusing.IsZero():
-		more := "Check the NATS servers, their disks, and the network between them."
+		advice := "Check the NATS servers, their disks, and the network between them."
 		if missing != "" {
-			more = "Start one of the missing nodes first: " + missing + "."
+			advice = "Start one of the missing nodes first: " + missing + "."
 		}
-		say("The cluster’s log accepts events only while more than half of its servers run. "+more,
-			"*The cluster has refused this node’s events* since %v", st.Refusing)
+		add(phrase("*The cluster has refused this node’s events* since %v", st.Refusing),
+			"The cluster’s log accepts events only while more than half of its "+
+				"servers run. "+advice)
 	case missing != "":
 		more := "The other nodes have taken over its users."
 		if len(st.Nodes)-2 <= len(st.Missing) {
-			more += " If one more node stops, the cluster accepts no more events, because its log needs more than half of its servers."
+			more += " If one more node stops, the cluster accepts no more events, " +
+				"because its log needs more than half of its servers."
 		}
-		say(more, "*Only "+runningNodes(st)+"*. Missing: %v", missing)
+		add(phrase("*Only "+runningNodes(st)+"*. Missing: %v", missing), more)
 	}
-	if n.Stuck > 0 {
-		say("The node must not skip data that it cannot read, so it does not handle these partitions. The list below shows the errors.",
-			"*This node cannot read "+plural(n.Stuck, "partition")+"*")
+	sum := st.Sum()
+	if sum.Stuck > 0 {
+		add(phrase("*This node cannot read "+plural(sum.Stuck, "partition")+"*"),
+			"The node must not skip data that it cannot read, "+
+				"so it does not handle these partitions. The list below shows the errors.")
 	}
 	for _, fault := range st.Edited {
-		say(fault, "*Somebody has changed the streams in NATS*")
+		add(phrase("*Somebody has changed the streams in NATS*"), fault)
 	}
+	late := slices.DeleteFunc(slices.Clone(st.LateCopies), func(name string) bool {
+		return slices.Contains(st.Missing, name)
+	})
 	if len(late) > 0 && st.Refusing.IsZero() {
-		say("Check their disks first.", "*The cluster’s log is missing or out of date on "+
-			strconv.Itoa(len(late))+" of "+strconv.Itoa(st.Copies)+" servers*: %v",
-			strings.Join(late, ", "))
+		head := fmt.Sprintf("*The cluster’s log is missing or out of date on %d of %d servers*",
+			len(late), st.Copies)
+		add(phrase(head+": %v", strings.Join(late, ", ")), "Check their disks first.")
 	}
-	if n.Lag >= maxLag {
-		say(plural(int(n.Lag), "message")+" are waiting in one partition, so phones get their notifications late.",
-			"*This node is too slow*")
+	if sum.Lag >= maxLag {
+		add(phrase("*This node is too slow*"), plural(int(sum.Lag), "message")+
+			" are waiting in one partition, so phones get their notifications late.")
 	}
 	return all
 }
 
+// clusterView describes the cluster. Config.Cluster must be set.
 func (p *Handler) clusterView() *clusterView {
 	st := p.cfg.Cluster.Status()
-	sum := st.Sum()
 	v := &clusterView{
-		Node: st.Node, Format: st.Version, Own: sum.Owned, Troubles: clusterTroubles(&st),
-		Running: runningNodes(&st),
+		Node:     st.Node,
+		Format:   st.Version,
+		Own:      st.Sum().Owned,
+		Troubles: clusterTroubles(&st),
+		Running:  runningNodes(&st),
+		Figures:  clusterFigures(&st),
 	}
-	if v.First = summary(v.Troubles); len(v.First) == 0 {
+	v.First = summary(v.Troubles)
+	if len(v.Troubles) == 0 {
 		v.First.add("%v is connected to all nodes and is fast enough.", st.Node)
 	}
-	count := func(name string, n int64, note string) {
-		v.Figures = append(v.Figures, figure{Name: name, Value: strconv.FormatInt(n, 10), Note: note})
-	}
-	count("accepted", st.Accepted, "events that came in here and are in the log")
-	count("kept", st.Kept, "events of users without a device")
-	count("decided", st.Decided, "events, as an owner")
-	count("refused", st.Refused, "events that the log did not take in time")
-	count("decided alone", st.Alone, strconv.FormatInt(st.Unreported, 10)+" yet to be reported")
-	count("sent again", st.Resent, "notifications, after a takeover")
-	count("taken over", int64(sum.Takeovers), "partitions")
-	count("new lives", st.Lives, "times that the others thought this node dead")
 	for _, name := range st.Nodes {
-		state := map[bool]string{true: "this node", false: "alive"}[name == st.Node]
-		v.Nodes = append(v.Nodes, nodeView{name, state, "good", st.Share(name)})
+		node := nodeView{Node: name, State: "alive", Mood: "good", Share: st.Share(name)}
+		if name == st.Node {
+			node.State = "this node"
+		}
+		v.Nodes = append(v.Nodes, node)
 	}
 	for _, name := range st.Missing {
-		v.Nodes = append(v.Nodes, nodeView{name, "missing", "bad", 0})
+		v.Nodes = append(v.Nodes, nodeView{Node: name, State: "missing", Mood: "bad"})
 	}
 	for _, pt := range st.Partitions {
 		pt.Err = p.shownText(pt.Err)
 		v.Partitions = append(v.Partitions, partitionView(pt))
 	}
 	return v
+}
+
+// clusterFigures returns what a node has counted since its start.
+func clusterFigures(st *cluster.Status) []figure {
+	count := func(name string, n int64, note string) figure {
+		return figure{Name: name, Value: strconv.FormatInt(n, 10), Note: note}
+	}
+	return []figure{
+		count("accepted", st.Accepted, "events that came in here and are in the log"),
+		count("kept", st.Kept, "events of users without a device"),
+		count("decided", st.Decided, "events, as an owner"),
+		count("refused", st.Refused, "events that the log did not take in time"),
+		count("decided alone", st.Alone, fmt.Sprintf("%d yet to be reported", st.Unreported)),
+		count("sent again", st.Resent, "notifications, after a takeover"),
+		count("taken over", int64(st.Sum().Takeovers), "partitions"),
+		count("new lives", st.Lives, "times that the others thought this node dead"),
+	}
 }
 
 // Wrong returns the partitions that this node should own but does not own, and
@@ -163,7 +186,7 @@ func (v *clusterView) Wrong() (ps []partitionView) {
 func (p *Handler) cluster(w http.ResponseWriter, r *http.Request, operator string) {
 	switch {
 	case p.cfg.Cluster == nil:
-		p.fail(w, r, http.StatusNotFound, operator, "This server does not belong to a cluster.", nil)
+		p.notFound(w, r, operator, "This server does not belong to a cluster.")
 	case !wantsJSON(r):
 		p.redirect(w, "./#cluster")
 	default:

@@ -21,10 +21,10 @@ type Device struct {
 // Key returns the device's key for use in a form.
 func (d Device) Key() string { return d.Service + " " + d.Node }
 
+// names contains the name of each device of an account.
 type names map[push.Key]string
 
-func (n names) of(k push.Key) string { return cmp.Or(n[k], bareName(k)) }
-
+func (n names) of(k push.Key) string     { return cmp.Or(n[k], bareName(k)) }
 func (n names) device(k push.Key) Device { return Device{k.Service, k.Node, n.of(k)} }
 
 // namesOf returns the names of all devices, including removed ones. If several
@@ -41,25 +41,36 @@ func namesOf(st *push.AccountStatus, t *tracker) names {
 			n[r.Key] = name
 		}
 	}
-	for _, addition := range []func(push.Key) string{bareName, func(k push.Key) string { return k.Service }} {
-		called := make(map[string]int)
-		for _, name := range n {
-			called[name]++
-		}
-		for k, name := range n {
-			if called[name] > 1 && name != addition(k) {
-				n[k] = name + " (" + addition(k) + ")"
-			}
-		}
-	}
+	n.tellApart(bareName)
+	n.tellApart(func(k push.Key) string { return k.Service })
 	return n
 }
 
+// tellApart adds the result of addition to each name that several devices have.
+func (n names) tellApart(addition func(push.Key) string) {
+	called := make(map[string]int)
+	for _, name := range n {
+		called[name]++
+	}
+	for k, name := range n {
+		if called[name] > 1 && name != addition(k) {
+			n[k] = name + " (" + addition(k) + ")"
+		}
+	}
+}
+
+// These are the values of deviceView.State.
+const (
+	deviceOn       = "on"
+	deviceUntried  = "untried"
+	deviceFailing  = "failing"
+	deviceDisabled = "given up" // the pages say "disabled"
+	deviceGone     = "switched off"
+	deviceUnknown  = "not known" // while the database does not answer
+)
+
 type deviceView struct {
 	Device
-	// State is "on", "untried", "failing", "given up" or "switched off". It is
-	// "not known" while the database does not answer. The pages say "disabled"
-	// for "given up".
 	State string   `json:"state"`
 	Text  sentence `json:"text"`
 	Next  string   `json:"next,omitempty"`
@@ -96,24 +107,29 @@ type deviceChange struct {
 	Text sentence  `json:"text"`
 }
 
-func (d *deviceView) Gone() bool     { return d.State == "switched off" }
-func (d *deviceView) Disabled() bool { return d.State == "given up" }
-
-func (d *deviceView) key() push.Key { return push.Key{Service: d.Service, Node: d.Node} }
+func (d *deviceView) Gone() bool     { return d.State == deviceGone }
+func (d *deviceView) Disabled() bool { return d.State == deviceDisabled }
+func (d *deviceView) key() push.Key  { return push.Key{Service: d.Service, Node: d.Node} }
 
 // backMark follows the condition in push.Health.Cause if a disabled device has
 // logged in again.
 const backMark = " (device is back)"
 
+// device describes a registered device.
 func (a *accountInfo) device(r *push.RegistrationStatus) deviceView {
-	h, said := &r.Health, r.LastError.Detail
-	if l := a.track.device(r.Key).refused; l != nil && !h.Disabled.IsZero() { // the Engine may have forgotten it
-		said = l.said
-	}
 	d := deviceView{
-		Device: a.names.device(r.Key), Enabled: r.Enabled, Client: r.Client, Unread: r.Unread,
-		Waiting: r.Waiting, InFlight: r.InFlight, Errors: h.Errors, Refusals: h.Refusals,
-		Succeeded: h.Succeeded, Cause: h.Cause, Asked: a.describeWishes(r.Wishes), NextTry: nextTry(r, a.now),
+		Device:    a.names.device(r.Key),
+		Enabled:   r.Enabled,
+		Client:    r.Client,
+		Unread:    r.Unread,
+		Waiting:   r.Waiting,
+		InFlight:  r.InFlight,
+		Errors:    r.Health.Errors,
+		Refusals:  r.Health.Refusals,
+		Succeeded: r.Health.Succeeded,
+		Cause:     r.Health.Cause,
+		Asked:     a.describeWishes(r.Wishes),
+		NextTry:   nextTry(r, a.now),
 	}
 	if isLate(r, a.now) {
 		d.WaitsSince = r.Since.UTC()
@@ -121,75 +137,118 @@ func (a *accountInfo) device(r *push.RegistrationStatus) deviceView {
 	for _, f := range r.Options[:min(len(r.Options), maxFields)] {
 		d.Options = append(d.Options, cut(f.Var))
 	}
-	switch {
-	case !h.Disabled.IsZero():
-		d.State, d.Since, d.Next = "given up", h.Disabled.UTC(), openApp
-		cause, back := strings.CutSuffix(h.Cause, backMark)
-		d.Text = phrase("This server disabled the device at %v, because its push service no longer accepted notifications (%v).%v",
-			h.Disabled, cmp.Or(cause, noAnswer), quote(said))
-		if back {
-			d.Next = "The device has logged in since then, so its next notification is tried once more."
-		}
-	case r.DeviceProblem:
-		d.State, d.Text, d.Next = "failing", phrase(ownProblem+"%v", r.ErrorSince, quote(said)), ownProblemNext
-	case h.Errors+h.Refusals > 0 || said != "":
-		d.State, d.Text = "failing", phrase("Its push service has answered with errors%v.%v",
-			sinceText(cmp.Or(h.Failing, r.ErrorSince)), quote(said))
-	case h.Succeeded.IsZero():
-		d.State, d.Text = "untried", phrase("Notifications are on, but the push service has not accepted one yet.")
-	default:
-		d.State, d.Text = "on", phrase("Notifications are on.")
-	}
+	a.setState(&d, r)
 	for _, s := range a.status.Sessions {
 		if s.IsBound && s.Bound == r.Key {
-			d.Connected, d.Asleep = d.Connected || !s.Hibernated, d.Asleep || s.Hibernated
+			d.Connected = d.Connected || !s.Hibernated
+			d.Asleep = d.Asleep || s.Hibernated
 			d.Resource = cmp.Or(s.Resource, d.Resource)
 		}
 	}
 	return d
 }
 
+// setState sets the state of a registered device, and the texts about it.
+func (a *accountInfo) setState(d *deviceView, r *push.RegistrationStatus) {
+	h := &r.Health
+	said := r.LastError.Detail
+	switch {
+	case !h.Disabled.IsZero():
+		if l := a.track.device(r.Key).refused; l != nil {
+			said = l.said // the Engine may have forgotten it
+		}
+		cause, back := strings.CutSuffix(h.Cause, backMark)
+		d.State = deviceDisabled
+		d.Since = h.Disabled.UTC()
+		d.Text = phrase("This server disabled the device at %v, "+
+			"because its push service no longer accepted notifications (%v).%v",
+			h.Disabled, cmp.Or(cause, noAnswer), quote(said))
+		d.Next = openApp
+		if back {
+			d.Next = "The device has logged in since then, " +
+				"so its next notification is tried once more."
+		}
+	case r.DeviceProblem:
+		d.State = deviceFailing
+		d.Text = phrase(ownProblem+"%v", r.ErrorSince, quote(said))
+		d.Next = ownProblemNext
+	case h.Errors+h.Refusals > 0 || said != "":
+		d.State = deviceFailing
+		d.Text = phrase("Its push service has answered with errors%v.%v",
+			sinceText(cmp.Or(h.Failing, r.ErrorSince)), quote(said))
+	case h.Succeeded.IsZero():
+		d.State = deviceUntried
+		d.Text = phrase("Notifications are on, but the push service has not accepted one yet.")
+	default:
+		d.State = deviceOn
+		d.Text = phrase("Notifications are on.")
+	}
+}
+
 // devices returns the registered devices, then the removed ones that are in the
 // history. If unavailable is set, the registrations could not be read.
-func (a *accountInfo) devices(unavailable bool) (ds []deviceView) {
+func (a *accountInfo) devices(unavailable bool) []deviceView {
+	var all []deviceView
 	for i := range a.status.Registrations {
-		ds = append(ds, a.device(&a.status.Registrations[i]))
+		all = append(all, a.device(&a.status.Registrations[i]))
 	}
-	there := len(ds)
+	registered := len(all)
 	for i := range a.lines {
 		l := &a.lines[i]
 		if l.kind != isChange {
 			continue
 		}
-		j := slices.IndexFunc(ds, func(d deviceView) bool { return d.key() == l.key })
-		if j < 0 {
-			if j = len(ds); j >= maxRows {
-				continue
-			}
-			ds = append(ds, deviceView{Device: a.names.device(l.key)})
-		}
-		d := &ds[j]
-		d.History = append(d.History[max(len(d.History)-7, 0):], deviceChange{l.at(), changeSentence(l, d.Name)})
-		if j < there {
+		j := slices.IndexFunc(all, func(d deviceView) bool { return d.key() == l.key })
+		if j < 0 && len(all) >= maxRows {
 			continue
 		}
-		d.State, d.Limited, d.Since = "switched off", l.reason == push.ReasonLimit, l.at()
-		if l.change == push.ChangeRemoved {
-			d.Text = phrase("%v at %v.", changeSentence(l, d.Name), l.at())
-		} else if unavailable { // it is probably still registered
-			d.State, d.Since = "not known", time.Time{}
-			d.Text = phrase("The database does not answer, so this server does not know whether the device gets notifications.")
+		if j < 0 {
+			j = len(all)
+			all = append(all, deviceView{Device: a.names.device(l.key)})
+		}
+		all[j].addChange(l)
+		if j >= registered {
+			all[j].setGone(l, unavailable)
 		}
 	}
-	for i := range ds {
-		d := &ds[i]
+	for i := range all {
+		d := &all[i]
 		known := a.track.device(d.key())
-		d.Seen, d.Told, d.Resource = known.seen, known.notified, cmp.Or(d.Resource, known.resource)
+		d.Resource = cmp.Or(d.Resource, known.resource)
+		d.Told = known.notified
+		d.Seen = known.seen
 		if d.Connected {
 			d.Seen = a.now
 		}
 	}
-	return ds
+	return all
+}
+
+// maxDeviceChanges limits the changes that are shown of a device.
+const maxDeviceChanges = 8
+
+// addChange adds a change to the history of the device.
+func (d *deviceView) addChange(l *line) {
+	if len(d.History) == maxDeviceChanges {
+		d.History = d.History[1:]
+	}
+	d.History = append(d.History, deviceChange{At: l.at(), Text: changeSentence(l, d.Name)})
+}
+
+// setGone sets the state of a device that has no registration, from its latest
+// change. If unavailable is set, the registrations could not be read.
+func (d *deviceView) setGone(l *line, unavailable bool) {
+	d.State = deviceGone
+	d.Limited = l.reason == push.ReasonLimit
+	d.Since = l.at()
+	if l.change == push.ChangeRemoved {
+		d.Text = phrase("%v at %v.", changeSentence(l, d.Name), l.at())
+	} else if unavailable { // it is probably still registered
+		d.State = deviceUnknown
+		d.Since = time.Time{}
+		d.Text = phrase("The database does not answer, " +
+			"so this server does not know whether the device gets notifications.")
+	}
 }
 
 // Now describes the current state of the device in a few words.
@@ -199,49 +258,37 @@ func (d *deviceView) Now() sentence {
 		return phrase("*waiting* since %v", d.WaitsSince)
 	case d.Disabled():
 		return phrase("*disabled* since %v", d.Since)
-	case d.State != "on":
+	case d.State != deviceOn:
 		return phrase(d.State+"%v", sinceText(d.Since))
 	case d.Connected:
 		return phrase("connected")
 	}
-	s := phrase(map[bool]string{true: "asleep", false: "not connected"}[d.Asleep])
+	s := phrase("not connected")
+	if d.Asleep {
+		s = phrase("asleep")
+	}
 	if !d.Told.IsZero() {
 		s.add(", last notified at %v", d.Told)
 	}
 	return s
 }
 
-func fromNanos(n int64) time.Time {
-	if n == 0 {
-		return time.Time{}
+// deviceName returns the name that a device gave itself, or else its resource,
+// or else its node.
+func deviceName(r *push.Registration) string {
+	if r.Wishes != nil && r.Wishes.Name != "" {
+		return cut(r.Wishes.Name)
 	}
-	return time.Unix(0, n).UTC()
+	if resource, ok := strings.CutPrefix(r.Client, "/"); ok {
+		return cut(resource)
+	}
+	return bareName(r.Key)
 }
 
-type sessionView struct {
-	ID       string  `json:"id"`
-	Resource string  `json:"resource,omitempty"`
-	Client   string  `json:"client,omitempty"`
-	Device   *Device `json:"device,omitempty"`
-	State    string  `json:"state"` // "connected" or "asleep"
-	Long     bool    `json:"extended"`
-	Link     string  `json:"-"`
-}
-
-func (a *accountInfo) sessions() (out []sessionView) {
-	for _, s := range a.status.Sessions {
-		id := a.shownID(s.ID)
-		v := sessionView{
-			ID: id, Client: s.Client, Long: s.Extended,
-			State: map[bool]string{true: "asleep", false: "connected"}[s.Hibernated],
-			Link:  pageURL("account", "jid", a.jid, "session", id) + "#connection",
-		}
-		// The Engine keeps no resource of a session that has a client ID.
-		v.Resource = cmp.Or(s.Resource, a.track.session(s.ID).Resource)
-		if s.IsBound {
-			v.Device = new(a.names.device(s.Bound))
-		}
-		out = append(out, v)
+// bareName returns a name for a device if only its key is known.
+func bareName(k push.Key) string {
+	if k.Node == "" {
+		return "device at " + k.Service
 	}
-	return out
+	return abbreviate(k.Node, 24)
 }

@@ -4,7 +4,9 @@
 //
 //	history := pushhttp.NewHistory(pushhttp.HistoryConfig{})
 //	engine, err := push.New(push.Config{…, Observer: history.Observer()})
-//	pages, err := pushhttp.New(pushhttp.Config{Engine: engine, History: history, Authorize: authorize})
+//	pages, err := pushhttp.New(pushhttp.Config{
+//		Engine: engine, History: history, Authorize: authorize,
+//	})
 //	mux.Handle("/admin/push/", pages)
 //
 // The pages are plain HTML with their own style sheet and script. They work
@@ -20,13 +22,15 @@ package pushhttp
 
 // A History records what an Engine does:
 //
-//   - history.go: the Observer, and the lines of each account
+//   - history.go: the lines of each account
+//   - record.go: the Observer, which adds them
 //   - line.go: one line, and the limits of its memory
-//   - sums.go: counts for periods of five minutes
+//   - sums.go: counts about all accounts; series.go keeps them by time
 //
 // The Handler answers requests:
 //
-//   - handler.go: Config, access, routes, and rendering as HTML or JSON
+//   - handler.go: Config, access and routes
+//   - render.go: writing a page as HTML or JSON
 //   - action.go: the buttons
 //   - find.go: the search field
 //   - download.go: an account's history as a trace
@@ -37,6 +41,7 @@ package pushhttp
 //
 //   - track.go: its devices and sessions over time
 //   - messages.go: its messages, and the delivery of each to each device
+//   - kinds.go: the words for kinds of messages
 //   - answer.go: the result of a delivery in words
 //   - timeline.go: its events, one by one
 //   - explain.go: History.Explain, which needs no Handler
@@ -47,13 +52,15 @@ package pushhttp
 //     picture.go (the chart), recent.go (busy accounts) and cluster.go
 //   - account.go: an account; its parts are in heads.go (headlines),
 //     devices.go, asked.go (the options of a device), strip.go (the chart of a
-//     device) and connection.go
+//     device), filter.go and connection.go
 //   - story.go: one message; way.go draws its way to each device
-//   - service.go: a push service
+//   - service.go: a push service; servicestate.go determines its state
 //   - lists.go: the lists of accounts, devices and push services
 //
 // All pages use:
 //
 //   - words.go: the sentences for reasons and outcomes
+//   - mark.go: the short result of a message for a device
+//   - sentence.go: texts with names, times and links
 //   - names.go: how to show names that other people have chosen
 //   - axis.go: the time axis of charts

@@ -48,13 +48,19 @@ func (h *History) Explain(id string) (all []Explanation) {
 		a.deriveFields()
 		for _, m := range a.messages {
 			if m.id == id {
-				e := Explanation{Account: name, Kind: m.kind, From: m.from, At: m.at}
-				for _, v := range a.answers(m) {
-					e.Answers = append(e.Answers, Answer{v.Device, v.Mark, v.Text.String(), v.Next})
-				}
-				all = append(all, e)
+				all = append(all, a.explanation(m))
 			}
 		}
 	}
 	return all
+}
+
+// explanation returns the Explanation of a message.
+func (a *accountInfo) explanation(m *message) Explanation {
+	e := Explanation{Account: a.jid, Kind: m.kind, From: m.from, At: m.at}
+	for _, v := range a.answers(m) {
+		answer := Answer{Device: v.Device, Mark: v.Mark, Text: v.Text.String(), Next: v.Next}
+		e.Answers = append(e.Answers, answer)
+	}
+	return e
 }

@@ -1,7 +1,6 @@
 package pushhttp
 
 import (
-	"cmp"
 	"maps"
 	"net/http"
 	"slices"
@@ -32,17 +31,7 @@ func (p *Handler) findPage(w http.ResponseWriter, r *http.Request, operator stri
 		p.redirect(w, "./")
 		return
 	}
-	skew := p.skew()
-	now := p.cfg.Now().Add(skew).In(zoneOf(q.Get("tz")))
-	what, at := splitTime(asked, now)
-	if first, rest, _ := strings.Cut(asked, " "); at.IsZero() {
-		if rest, t := splitTime(rest+" "+first, now); !t.IsZero() {
-			what, at = rest, t
-		}
-	}
-	if !at.IsZero() {
-		at = at.Add(-skew) // people read the time from the machine's clock
-	}
+	what, at := p.splitQuestion(asked, zoneOf(q.Get("tz")))
 	if what == "" {
 		p.redirect(w, pageURL("accounts", "at", at.UTC().Format(formTime)))
 		return
@@ -55,13 +44,31 @@ func (p *Handler) findPage(w http.ResponseWriter, r *http.Request, operator stri
 		p.redirect(w, target)
 		return
 	}
-	check := "Check the spelling."
+	advice := "Check the spelling."
 	if strings.Contains(what, " ") {
-		check = "To look up a user at a certain time, write the address and the time like this: juliet@example.com 14:02, or juliet@example.com 2026-01-31 14:02."
+		advice = "To look up a user at a certain time, write the address and the time like this: " +
+			"juliet@example.com 14:02, or juliet@example.com 2026-01-31 14:02."
 	}
-	p.fail(w, r, http.StatusNotFound, operator,
-		p.server()+" knows nothing about “"+visible(abbreviate(what, 200))+
-			"”. It found no user, message, connection, device or push service with this name. "+check, p.similarNames(what))
+	text := p.server() + " knows nothing about “" + visible(abbreviate(what, 200)) + "”. " +
+		"It found no user, message, connection, device or push service with this name. " + advice
+	p.notFound(w, r, operator, text, p.similarNames(what)...)
+}
+
+// splitQuestion separates a time from the end or the beginning of the text in
+// the search field. The time is zero if the text has none.
+func (p *Handler) splitQuestion(asked string, zone *time.Location) (what string, at time.Time) {
+	// People read the time from the machine's clock.
+	skew := p.skew()
+	now := p.cfg.Now().Add(skew).In(zone)
+	what, at = splitTime(asked, now)
+	if at.IsZero() {
+		first, rest, _ := strings.Cut(asked, " ")
+		what, at = splitTime(rest+" "+first, now)
+	}
+	if at.IsZero() {
+		return asked, at
+	}
+	return what, at.Add(-skew)
 }
 
 // lookUp returns the address of the page about a text, or "". It searches for
@@ -69,45 +76,78 @@ func (p *Handler) findPage(w http.ResponseWriter, r *http.Request, operator stri
 // messages and the nodes of devices. Such an ID could be the same text as a
 // user's JID.
 func (p *Handler) lookUp(r *http.Request, what string, at time.Time) string {
+	if what == "" {
+		return ""
+	}
 	if strings.HasPrefix(what, pseudonymPrefix) {
 		if name, ok := p.resolve(what); ok && name != what {
 			return accountAt(p.shownJID(name), at)
 		}
 	}
-	if what == "" {
-		return ""
+	for _, s := range p.currentState(r.Context(), p.cfg.Now()).services {
+		if strings.EqualFold(s.Service, p.shownService(what)) {
+			return s.Link
+		}
 	}
-	services, _, _ := p.currentState(r.Context(), p.cfg.Now())
-	if i := slices.IndexFunc(services, func(s serviceView) bool {
-		return strings.EqualFold(s.Service, p.shownService(what))
-	}); i >= 0 {
-		return services[i].Link
-	}
-	address, host := what, ""
+	host := ""
 	if e, ok := p.cfg.Engine.(interface{ Host() string }); ok {
 		host = e.Host()
 	}
-	named := strings.Contains(what, "@")
-	if !named && host != "" {
-		address += "@" + host // "juliet" alone
+	hasDomain := strings.Contains(what, "@")
+	q := question{text: what, sender: what, at: at}
+	if !hasDomain && host != "" {
+		q.sender += "@" + host // "juliet" alone
 	}
-	j, err := jid.Parse(address)
-	target := ""
-	if err == nil {
-		address = j.Bare().String()
-		name := p.cfg.History.spelling(address)
-		known, sure := p.knowsAccount(r, name)
-		if known || !sure {
-			target = accountAt(p.shownJID(name), at)
-		}
-		if known || !sure && named {
-			return target
-		}
+	j, err := jid.Parse(q.sender)
+	if err != nil {
+		return p.search(r, &q)
 	}
-	if p.cfg.History == nil {
-		return target
+	q.sender = j.Bare().String()
+	q.sendersOnly = hasDomain && j.Domainpart() == host
+	name := p.cfg.History.spelling(q.sender)
+	page := accountAt(p.shownJID(name), at)
+	known, sure := p.knowsAccount(r, name)
+	if known || !sure && hasDomain {
+		return page
 	}
-	return cmp.Or(p.search(r, what, address, at, err == nil && named && j.Domainpart() == host), target)
+	if found := p.search(r, &q); found != "" || sure {
+		return found
+	}
+	return page // the account may be in the database, which does not answer
+}
+
+// question is what an operator searches for in the history.
+type question struct {
+	// text can be the ID of a message or session, the node of a device, or the
+	// pseudonym of a sender.
+	text string
+	// sender is the text as a bare JID.
+	sender string
+	// sendersOnly is set if the text can only mean a sender.
+	sendersOnly bool
+	// at selects the sender's messages from around that time, unless it is
+	// zero.
+	at time.Time
+}
+
+// means reports whether the text means an ID or a node. The text can be
+// shortened as on the pages.
+func (q *question) means(name string) bool {
+	if q.sendersOnly {
+		return false
+	}
+	if name == q.text {
+		return true
+	}
+	start, end, _ := strings.Cut(q.text, "…")
+	return start != "" && end != "" &&
+		strings.HasPrefix(name, start) && strings.HasSuffix(name, end)
+}
+
+// covers reports whether the question is about the time t.
+func (q *question) covers(t time.Time) bool {
+	from, till := searchPeriod(q.at)
+	return q.at.IsZero() || !t.Before(from) && !t.After(till)
 }
 
 // knowsAccount reports whether an account has registrations, sessions or a
@@ -127,94 +167,117 @@ func searchPeriod(at time.Time) (from, till time.Time) {
 }
 
 // search returns the address of the page about the latest match in the history,
-// or "". The text can be the ID of a message or session, or the node of a
-// device. Messages from the given sender also match. If a time is given, they
-// match only if they are from around that time, and the one that went worst for
-// the latest recipient is chosen. If sendersOnly is set, only
-// messages from the sender match.
-func (p *Handler) search(r *http.Request, text, sender string, at time.Time, sendersOnly bool) (address string) {
-	from, till := searchPeriod(at)
-	isPseudonym := strings.HasPrefix(text, pseudonymPrefix)
-	start, end, shortened := strings.Cut(text, "…")
-	same := func(name string) bool {
-		return name == text || shortened && start != "" && end != "" &&
-			strings.HasPrefix(name, start) && strings.HasSuffix(name, end)
+// or "". If the question names a sender and a time, search takes the latest
+// recipient, and chooses the sender's message that went worst for it.
+func (p *Handler) search(r *http.Request, q *question) string {
+	if p.cfg.History == nil {
+		return ""
 	}
-	recipient, by := "", "" // of the sender's message, if a time is given
+	var address, sender, recipient string
 	p.cfg.History.walk(func(l *line) bool {
-		jid, k := p.shownJID(l.account.name), p.shownKey(l.key)
-		switch {
-		case sendersOnly:
-		case same(l.key.Node) || same(k.Node):
-			address = pageURL("account", "jid", jid, "device", k.Service+" "+k.Node)
-		case l.kind == isEvent && same(l.event.Subject().ID):
-			address = pageURL("account", "jid", jid, "session", p.shownID(l.event.Subject().ID)) + "#connection"
-		}
-		for _, st := range trace.Stanzas(l.event) {
-			bySender := addr.Bare(st.From) == sender || isPseudonym && p.shownJID(st.From) == text
-			if !sendersOnly && (same(st.ID) || same(st.MessageID)) || bySender && st.ID != "" &&
-				st.Kind == push.KindMessage && (at.IsZero() || !l.at().Before(from) && !l.at().After(till)) {
-				address = pageURL("story", "jid", jid, "stanza", p.shownID(st.ID))
-				if bySender && !at.IsZero() {
-					recipient, by = l.account.name, addr.Bare(st.From)
-				}
-			}
-		}
+		address, sender = p.match(q, l)
+		recipient = l.account.name
 		return address == ""
 	})
-	if recipient != "" {
-		a := p.info(r, recipient, p.cfg.Now())
-		others := func(m *message) bool { return addr.Bare(m.from) != by }
-		if m, _ := a.nearest(slices.DeleteFunc(a.messages, others), at); m != nil {
-			return a.messageLink(m)
-		}
+	if sender == "" || q.at.IsZero() {
+		return address
+	}
+	a := p.info(r, recipient, p.cfg.Now())
+	fromSender := slices.DeleteFunc(a.messages, func(m *message) bool {
+		return addr.Bare(m.from) != sender
+	})
+	if m, _ := a.nearest(fromSender, q.at); m != nil {
+		return a.messageLink(m)
 	}
 	return address
 }
 
-// splitTime separates a time from the end of a text. It accepts RFC 3339, and
-// 14:02, 14:02:11 or 2:02 pm, with a date before it or a zone after it. Dates
-// can be written as on the pages, or as "yesterday". If a time without a year
-// would be in the future, it means the previous day or year.
+// match returns the address of the page for a line that answers a question, or
+// "". If the line has a message of the sender in question, match also returns
+// the sender's JID.
+func (p *Handler) match(q *question, l *line) (address, sender string) {
+	jid := p.shownJID(l.account.name)
+	isPseudonym := strings.HasPrefix(q.text, pseudonymPrefix)
+	for _, st := range slices.Backward(trace.Stanzas(l.event)) {
+		from := addr.Bare(st.From)
+		bySender := from == q.sender || isPseudonym && p.shownJID(from) == q.text
+		isMessage := st.ID != "" && st.Kind == push.KindMessage
+		if bySender && isMessage && q.covers(l.at()) {
+			return pageURL("story", "jid", jid, "stanza", p.shownID(st.ID)), from
+		}
+		if q.means(st.ID) || q.means(st.MessageID) {
+			return pageURL("story", "jid", jid, "stanza", p.shownID(st.ID)), ""
+		}
+	}
+	if k := p.shownKey(l.key); q.means(l.key.Node) || q.means(k.Node) {
+		return pageURL("account", "jid", jid, "device", k.Service+" "+k.Node), ""
+	}
+	if q.means(l.session()) {
+		return connectionURL(jid, p.shownID(l.session())), ""
+	}
+	return "", ""
+}
+
+// timeLayouts are the forms of times that the search field accepts.
+var timeLayouts = []string{
+	time.RFC3339, "2006-01-02T15:04:05", "2006-01-02T15:04",
+	"2006-01-02 15:04:05", "2006-01-02 15:04",
+	"15:04:05", "15:04",
+	"3:04 pm", "3:04pm", "3:04 PM", "3:04PM",
+	"15:04:05Z07:00", "15:04Z07:00",
+	"15:04:05 UTC", "15:04 UTC",
+	"2006-01-02 15:04:05 UTC", "2006-01-02 15:04 UTC",
+	"2 Jan 15:04:05", "2 Jan 15:04",
+}
+
+// splitTime separates a time from the end of a text. The time has one of the
+// timeLayouts, and its date can also be written as "yesterday".
 func splitTime(s string, now time.Time) (rest string, at time.Time) {
 	fields := strings.Fields(s)
 	if i := len(fields) - 2; i >= 0 && strings.EqualFold(fields[i], "yesterday") {
 		fields[i] = now.AddDate(0, 0, -1).Format(time.DateOnly)
 	}
-	for n := min(3, len(fields)); n > 0; n-- {
-		text := strings.Join(fields[len(fields)-n:], " ")
-		for _, layout := range []string{
-			time.RFC3339, "2006-01-02T15:04:05", "2006-01-02T15:04", "2006-01-02 15:04:05",
-			"2006-01-02 15:04", "15:04:05", "15:04",
-			"3:04 pm", "3:04pm", "3:04 PM", "3:04PM", "15:04:05Z07:00", "15:04Z07:00",
-			"15:04:05 UTC", "15:04 UTC", "2006-01-02 15:04:05 UTC", "2006-01-02 15:04 UTC",
-			"2 Jan 15:04:05", "2 Jan 15:04",
-		} {
-			t, err := time.ParseInLocation(layout, text, now.Location())
-			if err != nil {
-				continue
-			}
-			if t.Year() == 0 {
-				date, years, days := now.In(t.Location()), 0, -1
-				if strings.Contains(layout, "Jan") {
-					date, years, days = t.AddDate(date.Year(), 0, 0), -1, 0
-				}
-				t = time.Date(date.Year(), date.Month(), date.Day(), t.Hour(), t.Minute(),
-					t.Second(), 0, t.Location())
-				if t.After(now) {
-					t = t.AddDate(years, 0, days)
-				}
-			}
-			rest = strings.TrimRight(strings.Join(fields[:len(fields)-n], " "), ",;: ")
+	for i := max(len(fields)-3, 0); i < len(fields); i++ {
+		if t, ok := parseTime(strings.Join(fields[i:], " "), now); ok {
+			rest = strings.TrimRight(strings.Join(fields[:i], " "), ",;: ")
 			return strings.TrimSuffix(rest, " at"), t
 		}
 	}
 	return s, time.Time{}
 }
 
+// parseTime reads a time that has one of the timeLayouts. If the text lacks the
+// year or the whole date, it means the latest such time up to now.
+func parseTime(text string, now time.Time) (t time.Time, ok bool) {
+	for _, layout := range timeLayouts {
+		t, err := time.ParseInLocation(layout, text, now.Location())
+		if err != nil {
+			continue
+		}
+		if t.Year() != 0 {
+			return t, true
+		}
+		year, month, day := now.In(t.Location()).Date()
+		hasDate := strings.Contains(layout, "Jan")
+		if hasDate {
+			_, month, day = t.Date()
+		}
+		t = time.Date(year, month, day, t.Hour(), t.Minute(), t.Second(), 0, t.Location())
+		switch {
+		case !t.After(now):
+			return t, true
+		case hasDate:
+			return t.AddDate(-1, 0, 0), true
+		}
+		return t.AddDate(0, 0, -1), true
+	}
+	return time.Time{}, false
+}
+
 // similarNames returns links to accounts and push services whose names are
 // similar to name.
-func (p *Handler) similarNames(name string) (links []link) {
+func (p *Handler) similarNames(name string) []link {
+	const maxSimilar = 8
 	h := p.cfg.History
 	local, _, _ := strings.Cut(strings.ToLower(name), "@")
 	if h == nil || p.cfg.Pseudonyms || len(local) < 2 || len(local) > 200 {
@@ -222,15 +285,16 @@ func (p *Handler) similarNames(name string) (links []link) {
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for _, n := range slices.Sorted(maps.Keys(h.accounts)) {
-		if l, _, _ := strings.Cut(n, "@"); len(links) < 8 &&
-			(misspelt(l, local) || strings.Contains(l, local)) {
-			links = append(links, link{n, pageURL("account", "jid", n)})
+	var links []link
+	for _, account := range slices.Sorted(maps.Keys(h.accounts)) {
+		other, _, _ := strings.Cut(account, "@")
+		if len(links) < maxSimilar && (misspelt(other, local) || strings.Contains(other, local)) {
+			links = append(links, link{account, pageURL("account", "jid", account)})
 		}
 	}
-	for _, n := range slices.Sorted(maps.Keys(h.sums.services)) {
-		if len(links) < 8 && strings.Contains(n, local) {
-			links = append(links, link{n, pageURL("service", "name", n)})
+	for _, service := range slices.Sorted(maps.Keys(h.sums.services)) {
+		if len(links) < maxSimilar && strings.Contains(service, local) {
+			links = append(links, serviceLink(service))
 		}
 	}
 	return links
@@ -239,11 +303,17 @@ func (p *Handler) similarNames(name string) (links []link) {
 // misspelt reports whether two names differ by one letter, or by two letters
 // that are swapped.
 func misspelt(a, b string) bool {
+	// Remove the beginning and the end that the names have in common.
 	for a != "" && b != "" && a[0] == b[0] {
-		a, b = a[1:], b[1:]
+		a = a[1:]
+		b = b[1:]
 	}
 	for a != "" && b != "" && a[len(a)-1] == b[len(b)-1] {
-		a, b = a[:len(a)-1], b[:len(b)-1]
+		a = a[:len(a)-1]
+		b = b[:len(b)-1]
 	}
-	return len(a) <= 1 && len(b) <= 1 || len(a) == 2 && len(b) == 2 && a[0] == b[1] && a[1] == b[0]
+	if len(a) == 2 && len(b) == 2 {
+		return a[0] == b[1] && a[1] == b[0]
+	}
+	return len(a) <= 1 && len(b) <= 1
 }

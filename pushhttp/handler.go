@@ -1,10 +1,8 @@
 package pushhttp
 
 import (
-	"bytes"
 	"context"
 	"embed"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"html/template"
@@ -18,7 +16,6 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/hostcall"
-	"github.com/xmpp-push/push/metrics"
 )
 
 // Engine is the part of a [push.Engine] that the pages use.
@@ -102,11 +99,12 @@ var files embed.FS
 // New returns a Handler, or an error if cfg is invalid.
 func New(cfg Config) (*Handler, error) {
 	if cfg.Engine == nil || hostcall.IsNil(cfg.Engine) {
-		return nil, errors.New("pushhttp: Config.Engine is nil; make the Engine first, and then the Handler")
+		return nil, errors.New("pushhttp: Config.Engine is nil; " +
+			"make the Engine first, and then the Handler")
 	}
 	if cfg.Authorize == nil && !cfg.LoopbackDevelopment {
-		return nil, errors.New("pushhttp: Config.Authorize is nil; the pages show who talks to whom, " +
-			"so set a function that decides who may see them")
+		return nil, errors.New("pushhttp: Config.Authorize is nil; " +
+			"the pages show who talks to whom, so set a function that decides who may see them")
 	}
 	cross := http.NewCrossOriginProtection()
 	if cfg.Origin != "" {
@@ -116,15 +114,21 @@ func New(cfg Config) (*Handler, error) {
 		}
 	}
 	cfg.Logger = hostcall.Logger(cfg.Logger)
-	p := &Handler{cfg: cfg, cross: cross, names: newPseudonyms(),
-		audits: hostcall.New("Config.Audit", cfg.Logger)}
+	p := &Handler{
+		cfg:    cfg,
+		cross:  cross,
+		names:  newPseudonyms(),
+		audits: hostcall.New("Config.Audit", cfg.Logger),
+	}
 	if cfg.Now == nil {
-		p.wall, p.cfg.Now = time.Now, time.Now
+		p.wall = time.Now
+		p.cfg.Now = time.Now
 		if cfg.History != nil {
 			p.cfg.Now = cfg.History.now
 		}
 	}
-	p.pages = template.Must(template.New("").Funcs(funcs(p.cfg.Now)).ParseFS(files, "templates/*.html"))
+	pages := template.New("").Funcs(funcs(p.cfg.Now))
+	p.pages = template.Must(pages.ParseFS(files, "templates/*.html"))
 	return p, nil
 }
 
@@ -167,7 +171,7 @@ func (p *Handler) authorized(r *http.Request) (string, bool) {
 // [Config.LoopbackDevelopment] allows only such requests. FromLoopback can
 // guard other pages of the same server, such as metrics.
 func FromLoopback(r *http.Request) bool {
-	for _, h := range []string{"Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Real-Ip", "Via"} {
+	for _, h := range proxyHeaders {
 		if r.Header.Get(h) != "" {
 			return false
 		}
@@ -187,7 +191,12 @@ func FromLoopback(r *http.Request) bool {
 	return err == nil && target.Unmap().IsLoopback()
 }
 
-const policy = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
+// proxyHeaders are the headers that show that a request was forwarded.
+var proxyHeaders = []string{"Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Real-Ip", "Via"}
+
+// policy is the Content-Security-Policy of the pages.
+const policy = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; " +
+	"img-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
 
 // Close does nothing.
 //
@@ -212,34 +221,32 @@ func (p *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	_, name := path.Split(r.URL.Path)
 	switch r.Method {
 	case http.MethodPost:
-		if err := p.cross.Check(r); err != nil {
-			p.cfg.Logger.LogAttrs(r.Context(), slog.LevelWarn,
-				"pushhttp: refused a form sent by another site; if it is a form of these pages and a proxy does not pass on the Host header, set Config.Origin",
-				slog.String("origin", cut(r.Header.Get("Origin"))), slog.String("host", cut(r.Host)))
-			http.Error(w, "Refused: the request seems to come from another website. If you used a button on these pages, "+
-				"ask the server’s operator to read its log. The log says which setting to change.", http.StatusForbidden)
-			return
-		}
-		r.Body = http.MaxBytesReader(w, r.Body, 64<<10)
-		p.performAction(w, r, operator, name)
-		return
+		p.post(w, r, operator, name)
 	case http.MethodGet, http.MethodHead:
+		p.get(w, r, operator, name)
 	default:
 		h.Set("Allow", "GET, HEAD, POST")
-		http.Error(w, "These pages accept only GET, HEAD and POST requests.", http.StatusMethodNotAllowed)
-		return
+		http.Error(w, "These pages accept only GET, HEAD and POST requests.",
+			http.StatusMethodNotAllowed)
 	}
+}
+
+const noSuchPage = "This page does not exist."
+
+// get serves the page with the given name.
+func (p *Handler) get(w http.ResponseWriter, r *http.Request, operator, name string) {
 	if len(r.URL.RawQuery) > 16<<10 {
 		http.Error(w, "The address is too long.", http.StatusRequestURITooLong)
 		return
 	}
-	if page := routes[name]; page != nil {
-		ctx, cancel := context.WithTimeout(r.Context(), pageTime)
-		defer cancel()
-		page(p, w, r.WithContext(ctx), operator)
-	} else {
-		p.fail(w, r, http.StatusNotFound, operator, "This page does not exist.", nil)
+	serve := routes[name]
+	if serve == nil {
+		p.notFound(w, r, operator, noSuchPage)
+		return
 	}
+	ctx, cancel := context.WithTimeout(r.Context(), pageTime)
+	defer cancel()
+	serve(p, w, r.WithContext(ctx), operator)
 }
 
 // pageTime limits the time for which a page waits for the database.
@@ -247,139 +254,23 @@ const pageTime = 5 * time.Second
 
 // routes are the pages by the last element of their path.
 var routes = map[string]func(p *Handler, w http.ResponseWriter, r *http.Request, operator string){
-	"": (*Handler).overview, "find": (*Handler).findPage, "account": (*Handler).account,
-	"story":   (*Handler).story,
-	"session": (*Handler).connection, "service": (*Handler).service, "cluster": (*Handler).cluster,
-	"trace":    (*Handler).trace,
-	"services": (*Handler).list, "accounts": (*Handler).list, "devices": (*Handler).list,
+	"":          (*Handler).overview,
+	"find":      (*Handler).findPage,
+	"account":   (*Handler).account,
+	"story":     (*Handler).story,
+	"session":   (*Handler).connection,
+	"service":   (*Handler).service,
+	"cluster":   (*Handler).cluster,
+	"trace":     (*Handler).trace,
+	"services":  (*Handler).list,
+	"accounts":  (*Handler).list,
+	"devices":   (*Handler).list,
 	"waiting":   (*Handler).list,
-	"style.css": (*Handler).file, "script.js": (*Handler).file, "icon.svg": (*Handler).file,
+	"style.css": (*Handler).file,
+	"script.js": (*Handler).file,
+	"icon.svg":  (*Handler).file,
 }
 
 func (p *Handler) file(w http.ResponseWriter, r *http.Request, _ string) {
 	http.ServeFileFS(w, r, files, path.Base(r.URL.Path))
-}
-
-func funcs(now func() time.Time) template.FuncMap {
-	stamp := func(form string) any { return func(t time.Time) template.HTML { return timeTag(t, now(), form) } }
-	return template.FuncMap{
-		"time": stamp("time"), "stamp": stamp("stamp"), "minute": stamp("minute"), "day": day,
-		"span": span, "lag": roundedSpan, "times": plural,
-		"kind": kindLabel, "capital": capital, "signs": func() []string { return signs }, "name": nameHTML,
-		"long": longNameHTML, "to": pageURL, "visible": visible,
-		"wordy": func(s sentence) template.HTML { return s.html(now()) },
-	}
-}
-
-type page struct {
-	Title     string    `json:"title"`
-	Operator  string    `json:"-"`
-	Page      string    `json:"page"` // the template
-	Live      bool      `json:"-"`    // whether the page updates itself
-	NoHistory bool      `json:"no_history,omitempty"`
-	CanAct    bool      `json:"-"`
-	Asked     string    `json:"-"` // the text that was looked up
-	Now       time.Time `json:"at"`
-	// Clock explains a difference between the machine's clock and the times on
-	// the page.
-	Clock string `json:"clock,omitempty"`
-	// Version is the version of package push.
-	Version string `json:"version,omitempty"`
-	Node    string `json:"-"` // see Handler.node
-}
-
-// node returns " at this node" if this server belongs to a cluster.
-func (p *Handler) node() string {
-	if p.cfg.Cluster == nil {
-		return ""
-	}
-	return " at this node"
-}
-
-// server returns the words with which a sentence about this server begins.
-func (p *Handler) server() string {
-	if p.cfg.Cluster == nil {
-		return "This server"
-	}
-	return "This node"
-}
-
-func (p *Handler) page(title, name, operator string) page {
-	clock := ""
-	if skew := p.skew(); skew != 0 {
-		way := map[bool]string{true: "forward", false: "back"}[skew > 0]
-		clock = "This machine’s clock was set " + way + " by " + skew.Abs().String() +
-			" after the server was started, or the machine was suspended. These pages still show the times of the old clock. When you look up a time, use the new clock. A restart of the server corrects the times."
-	}
-	return page{
-		Version: metrics.Version(), Clock: clock, Title: title, Page: name, Operator: operator,
-		NoHistory: p.cfg.History == nil, CanAct: !p.cfg.ReadOnly, Live: true,
-		Now: p.cfg.Now().UTC(), Node: p.node(),
-	}
-}
-
-func wantsJSON(r *http.Request) bool {
-	for part := range strings.SplitSeq(r.Header.Get("Accept"), ",") {
-		switch kind, _, _ := strings.Cut(strings.TrimSpace(part), ";"); kind {
-		case "application/json":
-			return true
-		case "text/html", "*/*":
-			return false
-		}
-	}
-	return false
-}
-
-func (p *Handler) redirect(w http.ResponseWriter, target string) {
-	w.Header().Set("Location", target)
-	w.WriteHeader(http.StatusSeeOther)
-}
-
-// render writes a page. It renders the whole page first, so that an error does
-// not leave half a page.
-func (p *Handler) render(w http.ResponseWriter, r *http.Request, status int, name string, data any) {
-	var b bytes.Buffer
-	h := w.Header()
-	h.Add("Vary", "Accept")
-	var err error
-	if wantsJSON(r) {
-		h.Set("Content-Type", "application/json")
-		enc := json.NewEncoder(&b)
-		enc.SetIndent("", "  ")
-		err = enc.Encode(data)
-	} else {
-		h.Set("Content-Type", "text/html; charset=utf-8")
-		err = p.pages.ExecuteTemplate(&b, name, data)
-	}
-	if err != nil {
-		p.cfg.Logger.Error("pushhttp: cannot render page", "page", name, "error", err)
-		http.Error(w, "This page cannot be shown. The server’s log says why.", http.StatusInternalServerError)
-		return
-	}
-	w.WriteHeader(status)
-	w.Write(b.Bytes())
-}
-
-// messagePage shows an error message and suggestions.
-type messagePage struct {
-	page
-	What string `json:"error"`
-	Near []link `json:"near,omitempty"`
-	// Unkept says how far back the history goes.
-	Unkept sentence `json:"not_kept,omitempty"`
-}
-
-type link struct {
-	Text string `json:"text"`
-	To   string `json:"to"`
-}
-
-func (p *Handler) fail(w http.ResponseWriter, r *http.Request, status int, operator, what string, near []link) {
-	title := capital(strings.ToLower(http.StatusText(status)))
-	v := messagePage{page: p.page(title, "message", operator), What: what, Near: near}
-	if status == http.StatusNotFound && r.URL.RawQuery != "" {
-		v.Unkept = p.unkept("", time.Unix(0, 1))
-	}
-	v.Asked, v.Live = r.FormValue("q")+r.FormValue("jid"), false
-	p.render(w, r, status, "message", &v)
 }

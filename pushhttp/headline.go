@@ -8,8 +8,10 @@ import (
 	"github.com/xmpp-push/push"
 )
 
+// trouble is a headline, and the text below it.
 type trouble struct{ Head, More sentence }
 
+// summary joins headlines and their texts into one text.
 func summary(ts []trouble) (s sentence) {
 	for _, t := range ts {
 		s.then("%v.", t.Head)
@@ -18,51 +20,71 @@ func summary(ts []trouble) (s sentence) {
 	return s
 }
 
+// maxFailing limits the push services that get a headline.
+const maxFailing = 4
+
 // headline sets the headlines of the overview: the current problems, the worst
 // first. If there are no problems, the headline says since when there have been
 // none.
-func (p *Handler) headline(v *overviewPage, services []serviceView, waiting []waiter, off *givenUp) {
-	say := func(t trouble) { v.Troubles = append(v.Troubles, t) }
+func (p *Handler) headline(v *overviewPage, now *current) {
+	var all []trouble
 	if v.Cluster != nil {
-		v.Troubles = v.Cluster.Troubles
+		all = append(all, v.Cluster.Troubles...)
 	}
-	if d := v.Database; d != nil && d.State != "answers" {
-		say(d.trouble())
+	if d := v.Database; d != nil && d.State != databaseAnswers {
+		all = append(all, d.trouble())
 	}
-	for _, own := range []bool{false, true} {
-		if ws := slices.DeleteFunc(slices.Clone(waiting), func(w waiter) bool { return w.DeviceProblem != own }); len(ws) > 0 {
-			say(p.waitingTrouble(ws))
-		}
-	}
+	all = append(all, p.waitingTroubles(now.waiting)...)
 	failing := make(map[string]bool)
-	for i := range services {
-		if s := &services[i]; s.Mood == "bad" && len(failing) < 4 {
+	for i := range now.services {
+		if s := &now.services[i]; s.Mood == "bad" && len(failing) < maxFailing {
 			failing[s.Service] = true
-			say(s.trouble())
+			all = append(all, s.trouble())
 		}
 	}
-	if t := off.trouble(v.Now, failing); t.Head != nil {
-		say(t)
+	if t, ok := now.off.trouble(v.Now, failing); ok {
+		all = append(all, t)
 	}
 	for _, h := range v.Hooks {
 		if h.Hanging > 0 {
-			say(trouble{phrase("*The server’s own function " + h.Hook + " does not finish*"),
-				phrase(plural(h.Hanging, "call has", "calls have") +
-					" not finished yet. Look at the server’s log, or ask the authors of the server.")})
+			all = append(all, h.trouble())
 		}
 	}
-	if len(v.Troubles) == 0 {
-		say(p.allWell(v.Now, off))
+	if len(all) == 0 {
+		all = append(all, p.allWell(v.Now, &now.off))
 	}
-	if t, ok := p.differences(v); ok {
-		v.Troubles = append([]trouble{t}, v.Troubles...)
+	if p.cfg.Differences != nil {
+		all = slices.Insert(all, 0, differencesHeadline(len(p.cfg.Differences)))
 	}
-	v.First = summary(v.Troubles)
+	v.Troubles = all
+	v.First = summary(all)
 }
 
+// differencesHeadline returns the headline for the pages about a recording. n
+// is the number of differences.
+func differencesHeadline(n int) trouble {
+	if n == 0 {
+		return trouble{Head: phrase("This version makes the same decisions as the recording")}
+	}
+	return trouble{
+		Head: phrase("This version makes a different decision in " + plural(n, "place")),
+		More: phrase("The list below shows the new and the recorded decisions."),
+	}
+}
+
+// trouble returns a headline about a function of the host that hangs.
+func (h *hookView) trouble() trouble {
+	return trouble{
+		Head: phrase("*The server’s own function " + h.Hook + " does not finish*"),
+		More: phrase(plural(h.Hanging, "call has", "calls have") +
+			" not finished yet. Look at the server’s log, or ask the authors of the server."),
+	}
+}
+
+// allWell returns the headline for a server without problems.
 func (p *Handler) allWell(now time.Time, off *givenUp) (t trouble) {
 	if _, known := p.cfg.Engine.(waitingEngine); !known {
-		return trouble{phrase("No problem is known"), phrase(waitingUnknown)}
+		return trouble{Head: phrase("No problem is known"), More: phrase(waitingUnknown)}
 	}
 	var well time.Time
 	if h := p.cfg.History; h != nil {
@@ -90,15 +112,23 @@ func (h *History) wellSince(now time.Time) time.Time {
 	return fromNanos(min(at, now.UnixNano()))
 }
 
+// trouble returns a headline about a database that is slow or does not answer.
 func (d *databaseView) trouble() (t trouble) {
-	now, since, more := "does not answer", "has not answered", "The server’s log shows the errors."
-	if d.State == "slow" {
-		now, since, more = "is slow", "has been slow", "An answer takes "+span(d.Takes)+" on average."
+	switch {
+	case d.State == databaseSlow && d.Since.IsZero():
+		t.Head = phrase("*The database is slow*")
+	case d.State == databaseSlow:
+		t.Head = phrase("*The database has been slow* since %v", d.Since)
+	case d.Since.IsZero():
+		t.Head = phrase("*The database does not answer*")
+	default:
+		t.Head = phrase("*The database has not answered* since %v", d.Since)
 	}
-	if t.Head = phrase("*The database " + now + "*"); !d.Since.IsZero() {
-		t.Head = phrase("*The database "+since+"* since %v", d.Since)
+	if d.State == databaseSlow {
+		t.More.then("An answer takes " + span(d.Takes) + " on average.")
+	} else {
+		t.More.then("The server’s log shows the errors.")
 	}
-	t.More.then(more)
 	t.More.then("Until this is repaired, some users get their notifications late.")
 	if d.Deferred > 0 {
 		t.More.then(plural(d.Deferred, "event is", "events are") + " waiting for the database.")
@@ -106,32 +136,59 @@ func (d *databaseView) trouble() (t trouble) {
 	return t
 }
 
+// waitingTroubles returns a headline about the users who wait for their push
+// services, and one about those who wait because of a problem with the device.
+func (p *Handler) waitingTroubles(waiting []waiter) (all []trouble) {
+	var forService, forDevice []waiter
+	for _, w := range waiting {
+		if w.DeviceProblem {
+			forDevice = append(forDevice, w)
+		} else {
+			forService = append(forService, w)
+		}
+	}
+	if len(forService) > 0 {
+		all = append(all, p.waitingTrouble(forService))
+	}
+	if len(forDevice) > 0 {
+		all = append(all, p.waitingTrouble(forDevice))
+	}
+	return all
+}
+
+// waitingTrouble returns a headline about waiting devices, the oldest of which
+// comes first.
 func (p *Handler) waitingTrouble(waiting []waiter) (t trouble) {
 	services := countDistinct(waiting, func(w waiter) string { return w.Service })
-	n, oldest := countUsers(waiting), &waiting[0]
-	t.Head.add("*" + plural(n, "user is", "users are") + " waiting*" + p.node() + " ")
+	users := countUsers(waiting)
+	oldest := &waiting[0]
+	t.Head.add("*" + plural(users, "user is", "users are") + " waiting*" + p.node() + " ")
 	switch {
 	case oldest.DeviceProblem:
 		t.Head.say("because of a problem with the device")
 	case services > 1:
 		t.Head.say("for " + plural(services, "push service"))
 	default:
-		t.Head.add("for %v", link{oldest.Service, pageURL("service", "name", oldest.Service)})
+		t.Head.add("for %v", serviceLink(oldest.Service))
 	}
-	t.Head.add(map[bool]string{true: ", the first"}[n > 1]+" since %v", oldest.Since)
 	jid := p.shownJID(oldest.account)
-	t.More.add(map[bool]string{true: "The users are %v", false: "The user is %v"}[n > 1], link{jid, accountAt(jid, time.Time{})})
-	if n > 1 {
-		t.More.add(" and %v", link{plural(n-1, "more user"), "waiting"})
+	user := link{jid, accountAt(jid, time.Time{})}
+	if users == 1 {
+		t.Head.add(" since %v", oldest.Since)
+		t.More.add("The user is %v.", user)
+	} else {
+		t.Head.add(", the first since %v", oldest.Since)
+		t.More.add("The users are %v and %v.", user, link{plural(users-1, "more user"), "waiting"})
 	}
-	t.More.say(". This server keeps their notifications and tries to send them again.")
+	t.More.then("This server keeps their notifications and tries to send them again.")
 	return t
 }
 
 // trouble returns a headline about a push service that refuses everything or
 // does not answer.
 func (v *serviceView) trouble() (t trouble) {
-	if t.Head.add("%v %v", link{v.Service, v.Link}, v.headline()); v.Users > 0 {
+	t.Head.add("%v %v", serviceLink(v.Service), v.headline())
+	if v.Users > 0 {
 		t.Head.say(", which affects " + plural(v.Users, "user"))
 	}
 	if v.Off > 0 {
@@ -146,20 +203,24 @@ func (v *serviceView) trouble() (t trouble) {
 // in the last day. Without a fault, only lost phones are disabled, which are
 // far fewer. The argument failing contains the push services that have a
 // headline of their own. Their devices are not counted.
-func (g *givenUp) trouble(now time.Time, failing map[string]bool) (t trouble) {
+func (g *givenUp) trouble(now time.Time, failing map[string]bool) (t trouble, ok bool) {
 	lately := slices.DeleteFunc(slices.Clone(g.all), func(r push.Registration) bool {
 		return now.Sub(r.Health.Disabled) >= aDay || failing[r.Service]
 	})
 	n := len(lately)
 	if n < minFailures || 10*n < g.devices {
-		return t
+		return t, false
 	}
-	of := map[bool]string{true: " of " + strconv.Itoa(g.devices)}[g.devices > 0]
-	t.Head.add("*This server has disabled "+strconv.Itoa(n)+of+" devices* since %v", lately[n-1].Health.Disabled)
-	if name := lately[0].Service; countDistinct(lately, func(r push.Registration) string { return r.Service }) == 1 {
-		t.Head.add(", all at %v", link{name, pageURL("service", "name", name)})
+	count := strconv.Itoa(n)
+	if g.devices > 0 {
+		count += " of " + strconv.Itoa(g.devices)
+	}
+	t.Head.add("*This server has disabled "+count+" devices* since %v", lately[n-1].Health.Disabled)
+	if countDistinct(lately, func(r push.Registration) string { return r.Service }) == 1 {
+		t.Head.add(", all at %v", serviceLink(lately[0].Service))
 	}
 	t.More.add("Their push services no longer accept notifications for them. "+
-		"The users must open the app to get notifications again. %v", link{"Show the devices and the reasons", "devices"})
-	return t
+		"The users must open the app to get notifications again. %v",
+		link{"Show the devices and the reasons", "devices"})
+	return t, true
 }

@@ -22,7 +22,7 @@ type accountAxis struct {
 func accountAxisOf(now, kept time.Time, f *filter) *accountAxis {
 	a := &accountAxis{axis: axisOf(kept, now, aDay), Now: true}
 	if f.till.After(kept) && now.Sub(f.till) > aDay-time.Hour {
-		a.axis, a.Now = axisOf(kept, f.till, aDay), false
+		a = &accountAxis{axis: axisOf(kept, f.till, aDay)}
 	}
 	if f.at.Add(time.Minute).After(a.From) {
 		a.Sought = &mark{X: a.at(f.at)}
@@ -43,22 +43,45 @@ func (g *deviceGroup) Count() int { return 1 + len(g.Others) }
 
 // groups groups and sorts an account's devices. Devices with trouble come
 // first, and devices that were switched off last.
-func groups(ds []deviceView, strips map[push.Key]*strip) (gs []deviceGroup) {
-	rank := func(d *deviceView) int {
-		return slices.Index([]bool{d.Disabled(), d.Limited, !d.WaitsSince.IsZero(),
-			d.State != "on" && !d.Gone(), !d.Gone(), true}, true)
-	}
-	ds = slices.Clone(ds)
-	slices.SortStableFunc(ds, func(a, b deviceView) int { return rank(&a) - rank(&b) })
-	for _, d := range ds {
-		if n := len(gs); n > 0 && d.Gone() && gs[n-1].Gone() && d.Limited == gs[n-1].Limited &&
-			d.Service == gs[n-1].Service && (d.Limited || len(ds) > 8) {
-			gs[n-1].Others, gs[n-1].Strip = append(gs[n-1].Others, d.Device), nil
+func groups(devices []deviceView, strips map[push.Key]*strip) []deviceGroup {
+	devices = slices.Clone(devices)
+	slices.SortStableFunc(devices, func(a, b deviceView) int { return a.rank() - b.rank() })
+	var all []deviceGroup
+	for _, d := range devices {
+		mayJoin := len(all) > 0 && (d.Limited || len(devices) > 8)
+		if mayJoin && all[len(all)-1].wentLike(&d) {
+			g := &all[len(all)-1]
+			g.Others = append(g.Others, d.Device)
+			g.Strip = nil
 			continue
 		}
-		gs = append(gs, deviceGroup{deviceView: d, Strip: strips[d.key()]})
+		all = append(all, deviceGroup{deviceView: d, Strip: strips[d.key()]})
 	}
-	return gs
+	return all
+}
+
+// rank returns the place of a device in the list of devices. Lower numbers come
+// first.
+func (d *deviceView) rank() int {
+	switch {
+	case d.Disabled():
+		return 0
+	case d.Limited:
+		return 1
+	case !d.WaitsSince.IsZero():
+		return 2
+	case d.Gone():
+		return 5
+	case d.State != deviceOn:
+		return 3
+	}
+	return 4
+}
+
+// wentLike reports whether two devices of one push service were switched off in
+// the same way.
+func (d *deviceView) wentLike(o *deviceView) bool {
+	return d.Gone() && o.Gone() && d.Limited == o.Limited && d.Service == o.Service
 }
 
 // maxColumns limits the device columns of the table of messages. If the
@@ -69,7 +92,8 @@ const maxColumns = 5
 // all devices. The argument missed reports whether the user has missed a
 // message for lack of a device.
 func (v *accountPage) headlines(missed bool) {
-	on, limited := 0, []time.Time(nil) // when the limit switched off devices
+	on := 0
+	var limited []time.Time // when the limit switched off devices
 	for i := range v.Devices {
 		d := &v.Devices[i]
 		if d.Limited {
@@ -78,16 +102,18 @@ func (v *accountPage) headlines(missed bool) {
 		if d.Disabled() || !d.WaitsSince.IsZero() {
 			v.Heads = append(v.Heads, phrase("%v: %v", d.Name, d.Now()))
 		}
-		if !d.Gone() && !d.Disabled() && d.State != "not known" {
+		if !d.Gone() && !d.Disabled() && d.State != deviceUnknown {
 			on++
 		}
 	}
 	const noDevice = "No device has notifications switched on"
 	notified := "Notifications are on for " + plural(on, "device")
 	if limited != nil {
-		v.Heads = slices.Insert(v.Heads, 0, phrase("*This server has switched off "+
-			plural(len(limited), "device")+"* since %v", slices.MinFunc(limited, time.Time.Compare)))
-		v.Told.then("The user has more devices than this server allows (Policy.MaxRegistrations). " +
+		since := slices.MinFunc(limited, time.Time.Compare)
+		head := "*This server has switched off " + plural(len(limited), "device") + "* since %v"
+		v.Heads = slices.Insert(v.Heads, 0, phrase(head, since))
+		v.Told.then("The user has more devices than this server allows " +
+			"(Policy.MaxRegistrations). " +
 			"It keeps the devices whose apps were the last to switch notifications on. " +
 			"To switch another device on again, open its app. " + notified + ".")
 	}
@@ -95,16 +121,18 @@ func (v *accountPage) headlines(missed bool) {
 		v.Told.then(plural(v.Deferred, "event is", "events are") +
 			" waiting for the database. This page does not show them yet.")
 	}
+	isConnected := func(s sessionView) bool { return s.State == "connected" }
 	switch {
 	case v.Unavailable && on == 0:
-		v.Heads = append(v.Heads, phrase("*The database does not answer*, so this server does not know the user’s devices"))
+		v.Heads = append(v.Heads, phrase("*The database does not answer*, "+
+			"so this server does not know the user’s devices"))
 	case len(v.Heads) > 0:
 		v.Heads = firstHeads(v.Heads)
 	case on > 0:
 		v.Heads = append(v.Heads, phrase(notified))
 	case missed:
 		v.Heads = append(v.Heads, phrase("*"+noDevice+"*"))
-	case slices.ContainsFunc(v.Sessions, func(s sessionView) bool { return s.State == "connected" }):
+	case slices.ContainsFunc(v.Sessions, isConnected):
 		v.Heads = append(v.Heads, phrase("Nothing to do: the user is connected"))
 		v.Told.then(noDevice + ". The user needs them only while not connected.")
 	default:
@@ -117,69 +145,101 @@ func (v *accountPage) headlines(missed bool) {
 // messages of that minute, it takes the first with the worst result. wrong is
 // the number of messages of that minute with which something went wrong.
 func (a *accountInfo) nearest(all []*message, at time.Time) (m *message, wrong int) {
-	minute := func(m *message) time.Time { return m.at.Truncate(time.Minute) }
-	distance, worst := 10*time.Minute, 0
-	for _, o := range all {
-		if d := minute(o).Sub(at.Truncate(time.Minute)).Abs(); !o.silent && d < distance {
-			m, wrong, worst, distance = o, 0, 0, d
-		} else if o.silent || m == nil || !minute(o).Equal(minute(m)) {
-			continue
-		}
+	worst := -1
+	for _, o := range nearestMinute(all, at) {
 		weight := 0
-		for _, k := range a.answers(o) {
-			weight = max(weight, k.weight(a.now))
+		for _, answer := range a.answers(o) {
+			weight = max(weight, answer.weight(a.now))
 		}
 		if weight >= delayedOrRetried {
 			wrong++
 		}
 		if weight > worst {
-			m, worst = o, weight
+			m = o
+			worst = weight
 		}
 	}
 	return m, wrong
+}
+
+// nearestMinute returns the visible messages of the minute that is nearest to
+// the given time, and less than ten minutes away.
+func nearestMinute(all []*message, at time.Time) []*message {
+	var found []*message
+	var foundMinute time.Time
+	shortest := 10 * time.Minute
+	for _, m := range all {
+		if m.silent {
+			continue
+		}
+		minute := m.at.Truncate(time.Minute)
+		if d := minute.Sub(at.Truncate(time.Minute)).Abs(); d < shortest {
+			found = []*message{m}
+			foundMinute = minute
+			shortest = d
+		} else if minute.Equal(foundMinute) {
+			found = append(found, m)
+		}
+	}
+	return found
 }
 
 // summary describes the state of the devices, and one message: the message that
 // was looked up, or else the latest message with trouble. If something went
 // wrong in the minute that was looked up, that comes first.
 func (a *accountInfo) summary(v *accountPage) {
-	m, intro := v.sought, "The closest match is the"
-	if i := slices.IndexFunc(v.Messages, func(m messageView) bool { return m.Trouble }); m == nil && i >= 0 {
-		m, intro = v.Messages[i].message, "The latest problem is with the"
-	} else if v.wrong > 0 {
-		intro = "There was a problem with the"
-	}
-	if v.sought == nil && !v.Filter.at.IsZero() && len(v.Unkept) == 0 {
+	if v.sought == nil && v.Filter.Sought() && len(v.Unkept) == 0 {
 		v.Told.then("There was no message, call or wake-up" + v.Node + " around that time.")
 	}
-	if m != nil {
-		v.Told.then(intro+" %v", link{kindLabel(m.kind), a.messageLink(m)})
-		if m.from != "" {
-			v.Told.add(" from %v", a.shownJID(m.from))
-		}
-		v.Told.add(" at %v.", exact(m.at))
-		answers := slices.DeleteFunc(a.answers(m), func(k answerView) bool {
-			return !k.concerned() || v.sought == nil && !k.Mark.trouble() && k.Mark != MarkWaiting
-		})
-		sortByWeight(answers, a.now)
-		next := ""
-		for _, answer := range answers[:min(len(answers), 3)] {
-			v.Told.then("%v", answer.Text)
-			if answer.Mark.trouble() && answer.Next != "" && answer.Next != next {
-				next = answer.Next
-				v.Told.then(next)
-			}
-		}
-		if len(answers) > 3 {
-			v.Told.then("The list of messages shows the results for the other devices.")
-		}
+	latest := slices.IndexFunc(v.Messages, func(m messageView) bool { return m.Trouble })
+	switch {
+	case v.wrong > 0:
+		a.describe(v, "There was a problem with the", v.sought)
+	case v.sought != nil:
+		a.describe(v, "The closest match is the", v.sought)
+	case latest >= 0:
+		a.describe(v, "The latest problem is with the", v.Messages[latest].message)
 	}
-	v.headlines(slices.ContainsFunc(a.messages, func(m *message) bool { return !m.silent && m.missed() }))
+	missed := slices.ContainsFunc(a.messages, func(m *message) bool {
+		return !m.silent && m.missed()
+	})
+	v.headlines(missed)
 	if v.wrong > 0 {
-		v.Heads = slices.Insert(v.Heads, 0, phrase("*"+plural(v.wrong, "message")+" had a problem* at %v", m.at))
+		head := phrase("*"+plural(v.wrong, "message")+" had a problem* at %v", v.sought.at)
+		v.Heads = slices.Insert(v.Heads, 0, head)
 	}
 	for _, h := range v.Heads {
 		v.First.then("%v.", h)
 	}
 	v.First.then("%v", v.Told)
+}
+
+// describe adds sentences about a message to the text below the headlines. They
+// begin with intro, and give the results for at most three devices.
+func (a *accountInfo) describe(v *accountPage, intro string, m *message) {
+	v.Told.then(intro+" %v", link{kindLabel(m.kind), a.messageLink(m)})
+	if m.from != "" {
+		v.Told.add(" from %v", a.shownJID(m.from))
+	}
+	v.Told.add(" at %v.", exact(m.at))
+	var answers []answerView
+	for _, answer := range a.answers(m) {
+		notNotified := answer.Mark.trouble() || answer.Mark == MarkWaiting
+		if answer.concerned() && (m == v.sought || notNotified) {
+			answers = append(answers, answer)
+		}
+	}
+	sortByWeight(answers, a.now)
+	answers, more := first(answers, 3)
+	next := ""
+	for _, answer := range answers {
+		v.Told.then("%v", answer.Text)
+		if answer.Mark.trouble() && answer.Next != "" && answer.Next != next {
+			next = answer.Next
+			v.Told.then(next)
+		}
+	}
+	if more > 0 {
+		v.Told.then("The list of messages shows the results for the other devices.")
+	}
 }

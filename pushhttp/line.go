@@ -1,6 +1,7 @@
 package pushhttp
 
 import (
+	"cmp"
 	"reflect"
 	"slices"
 	"time"
@@ -63,12 +64,42 @@ const (
 	isEvent   kind = iota
 	isVerdict      // made by messagesOf; the history has verdicts in the lines of events
 	isPublish
-
 	isChange
 	isDrop
 	isAdvice
 	isAction
 )
+
+// setVerdicts copies the verdicts about an event into its line.
+func (l *line) setVerdicts(verdicts []push.Verdict) {
+	l.verdicts = append(l.verdict[:0], verdicts...)
+	ids := l.stanza[:0]
+	for i := range l.verdicts {
+		v := &l.verdicts[i]
+		from := len(ids)
+		for _, id := range v.Stanzas[:min(len(v.Stanzas), maxQueue)] {
+			ids = append(ids, cut(id))
+		}
+		v.Stanzas = ids[from:]
+		v.Detail = cut(v.Detail)
+	}
+}
+
+// setReply completes the line of a publish.
+func (l *line) setReply(at time.Time, reply push.Reply, res push.Result, took time.Duration) {
+	l.done = true
+	l.end = at.UnixNano()
+	l.took = took
+	l.outcome = res.Outcome
+	l.text = cut(cmp.Or(reply.Vetoed, reply.Condition))
+	l.extra = cut(reply.Type)
+	if !res.RetryAt.IsZero() {
+		l.retryAt = res.RetryAt.UnixNano()
+	}
+	if !l.accepted() {
+		l.said = reply.Detail
+	}
+}
 
 // accepted reports whether the line is a publish that was accepted.
 func (l *line) accepted() bool { return l != nil && l.done && l.outcome == push.OutcomeAccepted }
@@ -76,7 +107,35 @@ func (l *line) accepted() bool { return l != nil && l.done && l.outcome == push.
 // sent reports whether the line is a publish that the host has neither stopped
 // nor delayed.
 func (l *line) sent() bool {
-	return l.kind == isPublish && l.outcome != push.OutcomeDropped && l.outcome != push.OutcomePostponed
+	return l.kind == isPublish &&
+		l.outcome != push.OutcomeDropped && l.outcome != push.OutcomePostponed
+}
+
+// binds reports whether a change concerns only a session of its device.
+func (l *line) binds() bool {
+	return l.change == push.ChangeBound || l.change == push.ChangeUnbound ||
+		l.reason == push.ReasonDeviceBack
+}
+
+// ends reports whether a change disables or removes its device.
+func (l *line) ends() bool {
+	return l.change == push.ChangeDisabled || l.change == push.ChangeRemoved
+}
+
+// session returns the ID of the session that an event is about, or "".
+func (l *line) session() string {
+	if l.kind != isEvent {
+		return ""
+	}
+	return l.event.Subject().ID
+}
+
+// fromNanos converts a time of a line. Zero stays zero.
+func fromNanos(n int64) time.Time {
+	if n == 0 {
+		return time.Time{}
+	}
+	return time.Unix(0, n).UTC()
 }
 
 func (l *line) at() time.Time    { return time.Unix(0, l.nanos).UTC() }
@@ -87,40 +146,61 @@ func (l *line) retry() time.Time { return fromNanos(l.retryAt) }
 // many lines, add first removes the oldest ones. h.mu must be held.
 func (h *History) add(a *account, at time.Time, l line) *line {
 	l.room++
-	for a.room > 0 && a.room+int(l.room) > h.cfg.PerAccount {
-		h.removeOldest(a)
-	}
-	for h.room > 0 && h.room+int(l.room) > h.cfg.Lines {
-		oldest := h.all[0].account
-		if h.removeOldest(oldest); oldest != a {
-			h.forget(oldest)
-		}
-	}
+	h.makeRoom(a, int(l.room))
 	h.seq++
-	l.account, l.seq, l.nanos, l.run = a, h.seq, at.UnixNano(), uint8(len(h.runs))
+	l.seq = h.seq
+	l.account = a
+	l.nanos = at.UnixNano()
+	l.run = uint8(len(h.runs))
+
 	added := h.spare
-	if h.spare = nil; added == nil {
+	h.spare = nil
+	if added == nil {
 		added = new(line)
 	}
 	*added = l
-	h.all, a.lines = append(h.all, added), append(a.lines, added)
-	h.lines, h.room, a.room = h.lines+1, h.room+int(l.room), a.room+int(l.room)
+	h.all = append(h.all, added)
+	h.lines++
+	h.room += int(l.room)
+	a.lines = append(a.lines, added)
+	a.room += int(l.room)
 	return added
+}
+
+// makeRoom removes old lines until a new line of an account fits.
+func (h *History) makeRoom(a *account, room int) {
+	for a.room > 0 && a.room+room > h.cfg.PerAccount {
+		h.removeOldest(a)
+	}
+	for h.room > 0 && h.room+room > h.cfg.Lines {
+		oldest := h.all[0].account
+		h.removeOldest(oldest)
+		if oldest != a {
+			h.forget(oldest)
+		}
+	}
 }
 
 // removeOldest removes the oldest line of an account. The line stays in h.all
 // until the older lines in h.all have been removed.
 func (h *History) removeOldest(a *account) {
 	l := a.lines[0]
-	a.lines[0], a.lines = nil, a.lines[1:]
-	h.lines, h.room, a.room = h.lines-1, h.room-int(l.room), a.room-int(l.room)
-	a.evicted, h.evicted = true, true
 	l.account = nil
+	a.lines[0] = nil
+	a.lines = a.lines[1:]
+	a.room -= int(l.room)
+	a.evicted = true
+	h.lines--
+	h.room -= int(l.room)
+	h.evicted = true
+
 	if len(h.all) > h.lines+h.lines/4 {
 		h.all = slices.DeleteFunc(h.all, (*line).removed)
 	}
 	for len(h.all) > 0 && h.all[0].removed() {
-		h.spare, h.all[0], h.all = h.all[0], nil, h.all[1:]
+		h.spare = h.all[0]
+		h.all[0] = nil
+		h.all = h.all[1:]
 	}
 }
 
@@ -146,7 +226,9 @@ func referredBytes(v reflect.Value) (n int) {
 		}
 	case reflect.Struct:
 		for i := range v.NumField() {
-			if f := v.Field(i); f.Kind() >= reflect.Array && f.Type() != reflect.TypeFor[time.Time]() {
+			f := v.Field(i)
+			isNumber := f.Kind() < reflect.Array
+			if !isNumber && f.Type() != reflect.TypeFor[time.Time]() {
 				n += referredBytes(f)
 			}
 		}
@@ -158,6 +240,7 @@ const (
 	maxText   = 256 // bytes of each text from clients and servers
 	maxQueue  = 256 // stanzas or other items of an event
 	maxFields = 32  // publish options of a registration
+	maxValues = 8   // values of a publish option
 )
 
 func cut(s string) string { return words.Cut(s, maxText) }
@@ -199,7 +282,8 @@ func (h *History) storedForm(ev push.Event) (kept push.Event, bytes int) {
 		e.Options = h.mask.Fields(e.Options[:min(len(e.Options), maxFields)])
 		for i := range e.Options {
 			o := &e.Options[i]
-			o.Var, o.Values = cut(o.Var), o.Values[:min(len(o.Values), 8)]
+			o.Var = cut(o.Var)
+			o.Values = o.Values[:min(len(o.Values), maxValues)]
 		}
 		ev = e
 	default:
@@ -221,7 +305,10 @@ func removeTexts(all []push.Stanza) []push.Stanza {
 // the remaining data in bytes.
 func removeText(st *push.Stanza) (bytes int) {
 	st.Body = zeros[:min(len(st.Body), len(zeros))]
-	st.ID, st.From, st.To, st.XML = cut(st.ID), cut(st.From), cut(st.To), ""
+	st.XML = ""
+	st.ID = cut(st.ID)
+	st.From = cut(st.From)
+	st.To = cut(st.To)
 	if d := st.Details; d != nil && (len(d.Mentions) > 0 || d.Hidden != "") {
 		own := *d
 		own.Mentions = nil // the answers contain their effect
@@ -235,3 +322,31 @@ func removeText(st *push.Stanza) (bytes int) {
 // zeros replaces the text of messages. Because the length stays the same, a
 // replay makes the same decisions.
 var zeros = string(make([]byte, 2048))
+
+// latest returns the latest line of kind k about a device, or nil. It only
+// searches the last 4,096 lines. That is enough, because a publish gets its
+// reply before so many lines are added.
+func (a *account) latest(k kind, device push.Key) *line {
+	for _, l := range slices.Backward(a.lines[max(len(a.lines)-4096, 0):]) {
+		if l.kind == k && l.key == device {
+			return l
+		}
+	}
+	return nil
+}
+
+// postponed returns zero if the decision on an event of the account was made
+// without delay. If the event had to wait for the database, postponed returns
+// the time at which the database failed. The argument decided is the time of
+// the decision.
+func (a *account) postponed(decided time.Time) int64 {
+	const atOnce = 100 * time.Millisecond // from reading the account to deciding its events
+	if a.outage.ended == 0 {
+		return 0
+	}
+	if decided.UnixNano()-a.outage.ended <= int64(atOnce) {
+		return a.outage.began
+	}
+	a.outage = outage{}
+	return 0
+}

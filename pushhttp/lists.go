@@ -1,6 +1,7 @@
 package pushhttp
 
 import (
+	"context"
 	"errors"
 	"net/http"
 	"net/url"
@@ -30,6 +31,7 @@ type listPage struct {
 	Next     string        `json:"next,omitempty"`
 	Before   string        `json:"-"`
 	Note     sentence      `json:"note,omitempty"`
+	query    url.Values
 }
 
 // deviceRow is a device that was disabled (see givenUp).
@@ -62,8 +64,14 @@ type waitingView struct {
 func (p *Handler) waitingView(w *waiter, now time.Time) waitingView {
 	jid := p.shownJID(w.account)
 	v := waitingView{
-		JID: jid, Link: pageURL("account", "jid", jid), Device: deviceName(&w.Registration),
-		Service: w.Service, Since: w.Since, Tries: w.Tries, Messages: max(w.Waiting, 1), Asked: w.InFlight,
+		JID:      jid,
+		Link:     pageURL("account", "jid", jid),
+		Device:   deviceName(&w.Registration),
+		Service:  w.Service,
+		Since:    w.Since,
+		Tries:    w.Tries,
+		Messages: max(w.Waiting, 1),
+		Asked:    w.InFlight,
 	}
 	if !w.InFlight {
 		v.Next = nextTry(&w.RegistrationStatus, now)
@@ -71,91 +79,141 @@ func (p *Handler) waitingView(w *waiter, now time.Time) waitingView {
 	return v
 }
 
+// listTitles contains the title of each list, by the last element of its path.
+var listTitles = map[string]string{
+	"services": "Push services",
+	"accounts": "Users",
+	"waiting":  "Waiting",
+	"devices":  "Disabled",
+}
+
 // listRows is the number of rows on a page.
 const listRows = 50
 
+// list serves the pages with lists.
 func (p *Handler) list(w http.ResponseWriter, r *http.Request, operator string) {
-	q, kind := r.URL.Query(), path.Base(r.URL.Path)
-	v := listPage{Kind: kind, Query: strings.TrimSpace(q.Get("q")), Only: q.Get("only")}
-	v.page = p.page(map[string]string{"services": "Push services", "accounts": "Users",
-		"waiting": "Waiting", "devices": "Disabled"}[kind], "list", operator)
+	q := r.URL.Query()
+	kind := path.Base(r.URL.Path)
+	v := listPage{
+		page:  p.page(listTitles[kind], "list", operator),
+		Kind:  kind,
+		Query: strings.TrimSpace(q.Get("q")),
+		Only:  q.Get("only"),
+		query: q,
+	}
 	switch kind {
 	case "services":
-		all, _, _ := p.currentState(r.Context(), v.Now)
-		v.Services = rowsOf(&v, q, all, func(s serviceView) bool { return s.Mood == "bad" || s.Mood == "wait" },
-			func(s serviceView) []string { return []string{s.Service} })
+		p.listServices(r.Context(), &v)
 	case "accounts":
-		if p.cfg.History == nil {
-			break
-		}
-		v.At = formDate(q.Get("at"), time.UTC)
-		v.Accounts = rowsOf(&v, q, p.accountRows(v.At), func(a accountRow) bool { return a.Trouble != "" },
-			func(a accountRow) []string { return []string{a.JID, a.Trouble} })
-		v.Note = p.unkept("", v.At)
+		p.listAccounts(&v)
 	case "waiting":
-		if _, known := p.cfg.Engine.(waitingEngine); !known {
-			v.Note.say(waitingUnknown)
-		}
-		for _, w := range rowsOf(&v, q, p.waiters(v.Now), nil, func(w waiter) []string {
-			return []string{p.shownJID(w.account), deviceName(&w.Registration), w.Service, w.Node}
-		}) {
-			v.Waiting = append(v.Waiting, p.waitingView(&w, v.Now))
-		}
+		p.listWaiting(&v)
 	case "devices":
-		off := p.givenUp(r.Context())
-		v.Note = off.note()
-		for _, r := range rowsOf(&v, q, off.all, nil, func(r push.Registration) []string {
-			return []string{p.shownJID(r.Account), deviceName(&r), r.Service, r.Node, r.Health.Cause}
-		}) {
-			jid := p.shownJID(r.Account)
-			v.Devices = append(v.Devices, deviceRow{
-				jid, pageURL("account", "jid", jid), Device{r.Service, r.Node, deviceName(&r)},
-				r.Health.Disabled.UTC(), r.Health.Cause,
-				meaning("cancel/" + strings.TrimSuffix(r.Health.Cause, backMark)),
-			})
-		}
+		p.listDisabled(r.Context(), &v)
 	}
 	p.render(w, r, http.StatusOK, "list", &v)
+}
+
+func (p *Handler) listServices(ctx context.Context, v *listPage) {
+	v.Services = rowsOf(v, p.currentState(ctx, v.Now).services, func(s *serviceView) bool {
+		hasTrouble := s.Mood == "bad" || s.Mood == "wait"
+		return (v.Only != "trouble" || hasTrouble) && v.matches(s.Service)
+	})
+}
+
+func (p *Handler) listAccounts(v *listPage) {
+	if p.cfg.History == nil {
+		return
+	}
+	v.At = formDate(v.query.Get("at"), time.UTC)
+	v.Note = p.unkept("", v.At)
+	v.Accounts = rowsOf(v, p.accountRows(v.At), func(a *accountRow) bool {
+		return (v.Only != "trouble" || a.Trouble != "") && v.matches(a.JID, a.Trouble)
+	})
+}
+
+func (p *Handler) listWaiting(v *listPage) {
+	if _, known := p.cfg.Engine.(waitingEngine); !known {
+		v.Note.say(waitingUnknown)
+	}
+	rows := rowsOf(v, p.waiters(v.Now), func(w *waiter) bool {
+		return v.matches(p.shownJID(w.account), deviceName(&w.Registration), w.Service, w.Node)
+	})
+	for i := range rows {
+		v.Waiting = append(v.Waiting, p.waitingView(&rows[i], v.Now))
+	}
+}
+
+func (p *Handler) listDisabled(ctx context.Context, v *listPage) {
+	off := p.givenUp(ctx)
+	v.Note = off.note()
+	rows := rowsOf(v, off.all, func(r *push.Registration) bool {
+		return v.matches(p.shownJID(r.Account), deviceName(r), r.Service, r.Node, r.Health.Cause)
+	})
+	for _, r := range rows {
+		jid := p.shownJID(r.Account)
+		v.Devices = append(v.Devices, deviceRow{
+			JID:    jid,
+			Link:   pageURL("account", "jid", jid),
+			Device: Device{Service: r.Service, Node: r.Node, Name: deviceName(&r)},
+			Since:  r.Health.Disabled.UTC(),
+			Cause:  r.Health.Cause,
+			Means:  meaning("cancel/" + strings.TrimSuffix(r.Health.Cause, backMark)),
+		})
+	}
+}
+
+// matches reports whether one of the texts contains what the operator has
+// searched for.
+func (v *listPage) matches(texts ...string) bool {
+	return slices.ContainsFunc(texts, func(text string) bool {
+		return strings.Contains(strings.ToLower(text), strings.ToLower(v.Query))
+	})
 }
 
 // note returns a sentence that introduces the list of devices.
 func (g *givenUp) note() sentence {
 	switch {
 	case errors.Is(g.err, push.ErrNoLister):
-		return phrase("This page cannot show the devices, because the server’s database does not list them.")
+		return phrase("This page cannot show the devices, because the server’s database does " +
+			"not list them.")
 	case g.err != nil:
 		return phrase("*The database does not answer.*")
 	case len(g.all) > maxGivenUp:
 		return phrase("This list shows only the latest %v devices.", maxGivenUp)
 	case len(g.all) == 0:
-		return phrase("The server disables a device if its push service no longer accepts notifications for it.")
+		return phrase("The server disables a device if its push service no longer accepts " +
+			"notifications for it.")
 	}
-	return phrase("This server disabled these devices, because their push services no longer accepted notifications for them. Ask the users to open the app. This switches notifications on again.")
+	return phrase("This server disabled these devices, because their push services no longer " +
+		"accepted notifications for them. Ask the users to open the app. " +
+		"This switches notifications on again.")
 }
 
-// rowsOf returns the rows of one page, and sets the links to the other pages.
-// It selects the rows with a text that contains v.Query. If v.Only is
-// "trouble", it selects only rows for which trouble returns true.
-func rowsOf[T any](v *listPage, q url.Values, all []T, trouble func(T) bool,
-	texts func(T) []string) (rows []T) {
-	matches := func(t string) bool { return strings.Contains(strings.ToLower(t), strings.ToLower(v.Query)) }
-	for _, row := range all {
-		if (v.Only != "trouble" || trouble == nil || trouble(row)) && slices.ContainsFunc(texts(row), matches) {
-			rows = append(rows, row)
+// rowsOf selects the rows for which include returns true. It returns those of
+// the requested page, and sets the links to the other pages.
+func rowsOf[T any](v *listPage, all []T, include func(*T) bool) []T {
+	var rows []T
+	for i := range all {
+		if include(&all[i]) {
+			rows = append(rows, all[i])
 		}
 	}
 	v.Total = len(rows)
-	from, _ := strconv.Atoi(q.Get("from"))
-	v.From = max(min(from, (v.Total-1)/listRows*listRows), 0)
+	from, _ := strconv.Atoi(v.query.Get("from"))
+	lastPage := (v.Total - 1) / listRows * listRows
+	v.From = max(min(from, lastPage), 0)
 	end := min(v.From+listRows, v.Total)
-	page := func(from int) string {
-		return v.Kind + "?" + changeQuery(q, "from", strconv.Itoa(from)).Encode()
-	}
 	if end < v.Total {
-		v.Next = page(end)
+		v.Next = v.pageFrom(end)
 	}
 	if v.From > 0 {
-		v.Before = page(max(v.From-listRows, 0))
+		v.Before = v.pageFrom(max(v.From-listRows, 0))
 	}
 	return rows[v.From:end]
+}
+
+// pageFrom returns the address of the page that begins with the given row.
+func (v *listPage) pageFrom(row int) string {
+	return v.Kind + "?" + changeQuery(v.query, "from", strconv.Itoa(row)).Encode()
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -25,7 +24,22 @@ type (
 	}
 )
 
-const waitingUnknown = "These pages cannot show who is waiting, because the server does not provide this information."
+const waitingUnknown = "These pages cannot show who is waiting, " +
+	"because the server does not provide this information."
+
+// current is the state of the server at one time.
+type current struct {
+	services []serviceView // those with trouble first
+	waiting  []waiter      // the oldest first
+	off      givenUp
+}
+
+// currentState returns the state of the server.
+func (p *Handler) currentState(ctx context.Context, now time.Time) *current {
+	c := &current{waiting: p.waiters(now), off: p.givenUp(ctx)}
+	c.services = p.serviceViews(now, c.waiting, &c.off)
+	return c
+}
 
 // waiter is a device that waits for a notification.
 type waiter struct {
@@ -74,7 +88,8 @@ func (p *Handler) waiters(now time.Time) (all []waiter) {
 		}
 	}
 	slices.SortFunc(all, func(a, b waiter) int {
-		return cmp.Or(a.Since.Compare(b.Since), cmp.Compare(a.account, b.account), a.Key.Compare(b.Key))
+		byDevice := cmp.Or(cmp.Compare(a.account, b.account), a.Key.Compare(b.Key))
+		return cmp.Or(a.Since.Compare(b.Since), byDevice)
 	})
 	return all
 }
@@ -132,20 +147,24 @@ func (p *Handler) givenUp(ctx context.Context) givenUp {
 	if begun.Before(r.till) {
 		return r.last
 	}
-	g := givenUp{services: make(map[string]string)}
-	g.all, g.err = e.Disabled(ctx, maxGivenUp+1)
-	g.all = slices.Clone(g.all)
-	for i, reg := range g.all {
-		p.hideRegistration(&g.all[i])
-		g.services[g.all[i].Service] = reg.Service
+	disabled, err := e.Disabled(ctx, maxGivenUp+1)
+	g := r.last
+	if err == nil || len(disabled) > 0 { // a node can know a part
+		g = givenUp{services: make(map[string]string)}
+		for _, reg := range disabled {
+			address := reg.Service
+			p.hideRegistration(&reg)
+			g.all = append(g.all, reg)
+			g.services[reg.Service] = address
+		}
+		if c, err := e.Count(ctx); err == nil {
+			g.devices = c.Enabled + c.Untried + c.Failing + c.Disabled
+		}
 	}
-	if g.err != nil && len(g.all) == 0 { // a node can know a part
-		g.all, g.devices, g.services = r.last.all, r.last.devices, r.last.services
-	} else if c, err := e.Count(ctx); err == nil {
-		g.devices = c.Enabled + c.Untried + c.Failing + c.Disabled
-	}
+	g.err = err
 	if ctx.Err() != context.Canceled { // the browser did not leave the page
-		r.last, r.till = g, time.Now().Add(min(20*time.Since(begun), 15*time.Second))
+		r.last = g
+		r.till = time.Now().Add(min(20*time.Since(begun), 15*time.Second))
 	}
 	return g
 }
@@ -168,12 +187,20 @@ func (r *givenUpReader) changedNow() {
 // given time. If service is empty, the devices of all push services count.
 func (g *givenUp) count(service string, since time.Time) (n int) {
 	for i := range g.all {
-		if r := &g.all[i]; (r.Service == service || service == "") && r.Health.Disabled.After(since) {
+		r := &g.all[i]
+		if (service == "" || r.Service == service) && r.Health.Disabled.After(since) {
 			n++
 		}
 	}
 	return n
 }
+
+// These are the values of databaseView.State.
+const (
+	databaseAnswers = "answers"
+	databaseSlow    = "slow"
+	databaseSilent  = "does not answer"
+)
 
 // causes returns the errors for which devices of a push service were disabled.
 func (g *givenUp) causes(service string) (causes []string) {
@@ -185,29 +212,8 @@ func (g *givenUp) causes(service string) (causes []string) {
 	return causes
 }
 
-// deviceName returns the name that a device gave itself, or else its resource,
-// or else its node.
-func deviceName(r *push.Registration) string {
-	if r.Wishes != nil && r.Wishes.Name != "" {
-		return cut(r.Wishes.Name)
-	}
-	if resource, ok := strings.CutPrefix(r.Client, "/"); ok {
-		return cut(resource)
-	}
-	return bareName(r.Key)
-}
-
-// bareName returns a name for a device if only its key is known.
-func bareName(k push.Key) string {
-	if k.Node == "" {
-		return "device at " + k.Service
-	}
-	return abbreviate(k.Node, 24)
-}
-
 // databaseView describes the state of the database.
 type databaseView struct {
-	// State is "answers", "slow" or "does not answer".
 	State string    `json:"state"`
 	Since time.Time `json:"failing_since,omitzero"`
 	// Call is the method of the Store that failed most recently.
@@ -231,18 +237,29 @@ func (p *Handler) database(now time.Time) *databaseView {
 		return nil
 	}
 	st := e.Store()
-	v := &databaseView{State: "answers", Deferred: st.Deferred, Unwritten: st.Unwritten}
-	away := st.Away || st.Fails > 1 || p.off.hasFailed()
-	if h := p.cfg.History; h != nil {
-		h.mu.Lock()
-		defer h.mu.Unlock()
-		if s := &h.sums; s.takes >= slowDatabase && !s.store.down(now) &&
-			now.Sub(fromNanos(s.lastSlow)) < periodTime {
-			v.State, v.Takes, v.Since, away = "slow", s.takes, fromNanos(s.slow), false
-		}
-	}
-	if away {
-		v.State, v.Call, v.Since = "does not answer", st.Failed, st.Failing
+	v := &databaseView{State: databaseAnswers, Deferred: st.Deferred, Unwritten: st.Unwritten}
+	if takes, since, slow := p.cfg.History.slowStore(now); slow {
+		v.State = databaseSlow
+		v.Takes = takes
+		v.Since = since
+	} else if st.Away || st.Fails > 1 || p.off.hasFailed() {
+		v.State = databaseSilent
+		v.Call = st.Failed
+		v.Since = st.Failing
 	}
 	return v
+}
+
+// slowStore reports whether the Store answers slowly. If so, it returns the
+// average time of an answer, and since when the Store has been slow. h can be
+// nil.
+func (h *History) slowStore(now time.Time) (takes time.Duration, since time.Time, slow bool) {
+	if h == nil {
+		return 0, time.Time{}, false
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	s := &h.sums
+	isRecent := now.Sub(fromNanos(s.lastSlow)) < periodTime
+	return s.takes, fromNanos(s.slow), s.takes >= slowDatabase && isRecent && !s.store.down(now)
 }

@@ -3,7 +3,6 @@ package pushhttp
 import (
 	"cmp"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/xmpp-push/push"
@@ -76,10 +75,16 @@ type collector struct {
 // messagesOf returns the messages in an account's history, ordered by their
 // first event. It updates t with each line.
 func messagesOf(lines []line, t *tracker) []*message {
-	c := collector{t, nil, map[string]*message{}, map[[2]string]*message{}, map[push.Key][]*delivery{}}
+	c := collector{
+		tracker: t,
+		byID:    make(map[string]*message),
+		byName:  make(map[[2]string]*message),
+		pending: make(map[push.Key][]*delivery),
+	}
 	for i := range lines {
 		l := &lines[i]
-		switch t.follow(l); {
+		t.follow(l)
+		switch {
 		case l.kind == isEvent:
 			c.addEvent(l)
 		case l.kind == isPublish, l.kind == isDrop:
@@ -95,13 +100,12 @@ func messagesOf(lines []line, t *tracker) []*message {
 
 // addEvent adds the stanzas of an event, and the verdicts about them.
 func (c *collector) addEvent(l *line) {
-	q, ping := trace.Stanzas(l.event), false
-	elsewhere := l.answers != nil && len(l.answers.Elsewhere) > 0
+	stanzas := trace.Stanzas(l.event)
 	switch e := l.event.(type) {
 	case push.Ping:
-		q, ping = make([]push.Stanza, 1), true
+		stanzas = make([]push.Stanza, 1)
 	case push.Displayed:
-		c.withdraw(l, e.Chat, e.UpTo, true, c.sessions[e.Session])
+		c.read(l, e.Chat, e.UpTo, c.sessions[e.Session])
 	case push.Acknowledged:
 		for _, id := range e.IDs {
 			if m := c.byID[id]; m != nil {
@@ -111,96 +115,201 @@ func (c *collector) addEvent(l *line) {
 		}
 	default:
 	}
-	for i := range q {
-		st := &q[i]
-		m, chat, details := c.byID[st.ID], addr.Bare(st.From), cmp.Or(st.Details, new(push.Details))
-		if m == nil || st.ID == "" {
-			m = &message{id: st.ID, index: len(c.all), number: l.number, at: l.at(), from: st.From,
-				class: st.Class, raised: cmp.Or(fromNanos(l.end), l.at())}
-			if m.kind, m.silent = kindOf(st); ping {
-				m.kind, m.silent = "wake-up", false
-			}
-			c.all, c.byID[st.ID] = append(c.all, m), m
-			c.byName[[2]string{chat, st.MessageID}], c.byName[[2]string{chat, details.RoomID}] = m, m
+	for i := range stanzas {
+		st := &stanzas[i]
+		m := c.messageOf(l, st)
+		c.withdrawBy(l, st)
+		m.addEvent(l)
+		if !c.reachesConnection(l.event) {
+			m.unreceived = true
 		}
-		if st.Content == push.ContentRetraction || st.Content == push.ContentModeration {
-			c.withdraw(l, chat, details.Target, false, nil)
-		} else if chat == l.event.Subject().Account {
-			c.withdraw(l, st.To, details.Target, true, c.sessionWhere(func(s *push.SessionStatus) bool {
-				return chat+"/"+s.Resource == st.From
-			}))
-		}
-		m.events = append(m.events, l.number)
-		m.unreceived = m.unreceived || !c.reachesConnection(l.event)
-		if l.reason == push.ReasonNoRegistration && isOwn(l.event) {
-			m.nobody = push.ReasonOwn // the user's own messages never notify
-		} else if l.reason != push.ReasonNone && m.nobody != push.ReasonOwn {
-			m.nobody = l.reason
-		}
-		for _, v := range l.verdicts {
-			verdict := &line{kind: isVerdict, nanos: l.nanos, number: l.number, key: v.Key,
-				reason: v.Reason, text: v.Detail, count: int32(v.Count)}
-			switch {
-			case v.Notify && !ping && !slices.Contains(v.Stanzas, st.ID) && (st.ID != "" || v.Count == len(v.Stanzas)),
-				!v.Notify && i > 0 && informative(v.Reason) && v.Reason != push.ReasonDisabled:
-				verdict.reason, verdict.text = push.ReasonNone, "" // the reason is that of another stanza
-			case v.Reason == push.ReasonLive && !elsewhere && !c.connected(func(k push.Key) bool { return k == v.Key }) &&
-				c.connected(func(k push.Key) bool { return k.Service == v.Service }):
-				verdict.reason = push.ReasonReplaced // the app is connected, but with another token
-			}
-			c.decide(m, verdict)
+		for j := range l.verdicts {
+			c.decide(m, c.verdictLine(l, &l.verdicts[j], m, i))
 		}
 	}
 }
 
-// withdraw records that an event has retracted the message of a chat with the
-// given ID. If read is set, the user may instead have read the chat up to that
-// message, or all of it. s is the user's session that caused the event, or nil.
-func (c *collector) withdraw(event *line, chat, id string, read bool, s *push.SessionStatus) {
+// messageOf returns the message for a stanza of an event. It adds a message if
+// the stanza is new or has no ID.
+func (c *collector) messageOf(event *line, st *push.Stanza) *message {
+	if m := c.byID[st.ID]; m != nil && st.ID != "" {
+		return m
+	}
+	m := &message{
+		id:     st.ID,
+		index:  len(c.all),
+		number: event.number,
+		at:     event.at(),
+		raised: cmp.Or(fromNanos(event.end), event.at()),
+		from:   st.From,
+		class:  st.Class,
+		kind:   kindWakeUp,
+	}
+	if _, isPing := event.event.(push.Ping); !isPing {
+		m.kind, m.silent = kindOf(st)
+	}
+	c.all = append(c.all, m)
+	c.byID[st.ID] = m
+	chat := addr.Bare(st.From)
+	c.byName[[2]string{chat, st.MessageID}] = m
+	c.byName[[2]string{chat, detailsOf(st).RoomID}] = m
+	return m
+}
+
+// detailsOf returns the Details of a stanza, which can be empty.
+func detailsOf(st *push.Stanza) *push.Details { return cmp.Or(st.Details, new(push.Details)) }
+
+// addEvent records that an event is about m.
+func (m *message) addEvent(l *line) {
+	m.events = append(m.events, l.number)
+	switch {
+	case l.reason == push.ReasonNoRegistration && isOwn(l.event):
+		m.nobody = push.ReasonOwn // the user's own messages never notify
+	case l.reason != push.ReasonNone && m.nobody != push.ReasonOwn:
+		m.nobody = l.reason
+	}
+}
+
+// verdictLine returns a line with what the verdict v says about the message m.
+// The message is the stanza with the given index in its event.
+func (c *collector) verdictLine(event *line, v *push.Verdict, m *message, index int) *line {
+	l := &line{
+		kind:   isVerdict,
+		nanos:  event.nanos,
+		number: event.number,
+		key:    v.Key,
+		count:  int32(v.Count),
+	}
+	if isAboutOther(v, m, index) {
+		return l
+	}
+	l.reason = v.Reason
+	l.text = v.Detail
+	onOtherNode := event.answers != nil && len(event.answers.Elsewhere) > 0
+	if v.Reason == push.ReasonLive && !onOtherNode && c.hasNewToken(v.Key) {
+		l.reason = push.ReasonReplaced
+	}
+	return l
+}
+
+// isAboutOther reports whether the reason of a verdict is that of another
+// stanza of the event than m. index is the place of m in the event.
+func isAboutOther(v *push.Verdict, m *message, index int) bool {
+	switch {
+	case !v.Notify:
+		return index > 0 && informative(v.Reason) && v.Reason != push.ReasonDisabled
+	case m.kind == kindWakeUp, slices.Contains(v.Stanzas, m.id):
+		return false
+	}
+	// The verdict counts stanzas without an ID, but does not list them.
+	return m.id != "" || v.Count == len(v.Stanzas)
+}
+
+// hasNewToken reports whether the app of a device is connected, but with
+// another registration at the same push service.
+func (c *collector) hasNewToken(device push.Key) bool {
+	return !c.connected(func(k push.Key) bool { return k == device }) &&
+		c.connected(func(k push.Key) bool { return k.Service == device.Service })
+}
+
+// withdrawBy records the effect of a stanza on earlier messages. A stanza can
+// retract a message. If the user has sent it, the user has read the chat.
+func (c *collector) withdrawBy(event *line, st *push.Stanza) {
+	sender := addr.Bare(st.From)
+	target := detailsOf(st).Target
+	switch {
+	case st.Content == push.ContentRetraction, st.Content == push.ContentModeration:
+		if m := c.find(sender, target); m != nil && addr.Bare(m.from) == sender {
+			m.withdraw(event, nil)
+		}
+	case sender == event.event.Subject().Account:
+		s := c.sessionWhere(func(s *push.SessionStatus) bool {
+			return sender+"/"+s.Resource == st.From
+		})
+		c.read(event, st.To, target, s)
+	}
+}
+
+// find returns the message of a chat that has the given ID, or nil.
+func (c *collector) find(chat, id string) *message {
+	return cmp.Or(c.byID[id], c.byName[[2]string{chat, id}])
+}
+
+// read records that the user may have read a chat up to the message with the
+// given ID. If that message is unknown, the user may have read all of the chat.
+// s is the user's session that caused the event, or nil.
+func (c *collector) read(event *line, chat, id string, s *push.SessionStatus) {
 	chat = addr.Bare(chat)
-	last := cmp.Or(c.byID[id], c.byName[[2]string{chat, id}])
-	for _, fs := range c.pending {
-		for _, f := range fs {
-			if m := f.of; addr.Bare(m.from) == chat &&
-				(m == last || read && (id == "" || last == nil || m.index < last.index)) {
-				m.withdraw(event, s)
+	last := len(c.all)
+	if m := c.find(chat, id); m != nil && id != "" {
+		last = m.index
+	}
+	for _, deliveries := range c.pending {
+		for _, f := range deliveries {
+			if addr.Bare(f.of.from) == chat && f.of.index <= last {
+				f.of.withdraw(event, s)
 			}
 		}
 	}
 }
 
 // withdraw records that an event may have made the notifications of m needless.
+// s is the user's session that caused the event, or nil.
 func (m *message) withdraw(event *line, s *push.SessionStatus) {
+	_, isAck := event.event.(push.Acknowledged)
 	for _, f := range m.deliveries {
-		if here := s != nil && s.IsBound && s.Bound == f.key; f.pending != nil &&
-			(here || event.event.Name() != "acknowledged") {
-			f.withdrawn, f.here = event.number, here
+		here := s != nil && s.IsBound && s.Bound == f.key
+		if f.pending != nil && (here || !isAck) {
+			f.withdrawn = event.number
+			f.here = here
 		}
 	}
 }
 
 // decide records a verdict about a message for one device.
 func (c *collector) decide(m *message, l *line) {
-	i := slices.IndexFunc(m.deliveries, func(f *delivery) bool { return f.key == l.key })
-	if i < 0 {
-		i, m.deliveries = len(m.deliveries), append(m.deliveries, &delivery{of: m, key: l.key, last: l})
+	f := m.deliveryTo(l.key)
+	if f == nil {
+		f = &delivery{of: m, key: l.key, last: l}
+		m.deliveries = append(m.deliveries, f)
 	}
-	f := m.deliveries[i]
 	if l.reason.Notifies() {
 		if f.pending == nil {
 			c.pending[l.key] = append(c.pending[l.key], f)
 		}
-		if f.pending, f.withdrawn, f.here = l, 0, false; !f.publish.accepted() {
-			f.notify, f.last, f.lost = l, l, nil
-		}
+		f.startWaiting(l)
+		return
+	}
+	if f.pending != nil || f.here || !informative(l.reason) {
 		return
 	}
 	// A later verdict not to notify only replaces a result that expected the
 	// device to get the message in another way.
-	switch w, _ := f.outcome(); {
-	case f.pending != nil || !informative(l.reason) || f.here:
-	case w.mark == MarkShown, w.mark == MarkFetched, w.mark == MarkUnaware:
+	w, _ := f.outcome()
+	if w.mark == MarkShown || w.mark == MarkFetched || w.mark == MarkUnaware {
 		f.last = l
+	}
+}
+
+// deliveryTo returns the delivery of m to a device, or nil.
+func (m *message) deliveryTo(device push.Key) *delivery {
+	for _, f := range m.deliveries {
+		if f.key == device {
+			return f
+		}
+	}
+	return nil
+}
+
+// startWaiting records a verdict to notify the device.
+func (f *delivery) startWaiting(verdict *line) {
+	f.pending = verdict
+	f.withdrawn = 0
+	f.here = false
+	if !f.publish.accepted() {
+		f.notify = verdict
+		f.last = verdict
+		f.lost = nil
 	}
 }
 
@@ -216,60 +325,84 @@ func informative(r push.Reason) bool {
 // an event, and a drop then omits the event. The line also omits old events if
 // there are many. Its count shows how many messages are missing or in excess.
 func (c *collector) settle(l *line) {
-	listed := func(f *delivery) bool { return slices.Contains(l.events, f.pending.number) }
-	missing, taken := l.count, int32(0)
-	for _, f := range c.pending[l.key] {
-		if listed(f) && f.of.kind != "wake-up" {
+	pending := c.pending[l.key]
+	missing := l.count // negative if the events have more messages than the line
+	for _, f := range pending {
+		if f.isListedIn(l) && f.of.kind != kindWakeUp {
 			missing--
 		}
 	}
-	for _, f := range slices.Backward(c.pending[l.key]) {
+	taken := int32(0)
+	for _, f := range slices.Backward(pending) {
+		listed := f.isListedIn(l)
 		switch {
-		case !listed(f) && (missing <= 0 || !f.fits(l)):
+		case !listed && (missing <= 0 || !f.fits(l)):
 			continue
-		case !listed(f) && f.of.kind != "wake-up":
+		case !listed && f.of.kind != kindWakeUp:
 			missing--
 		case missing < 0 && f.pending.count > 1 && (taken >= l.count || !f.fits(l)):
 			missing++
 			continue
 		}
 		taken++
-		if !f.publish.accepted() && (l.reason != push.ReasonRejected || f.publish == nil) {
-			if f.last = l; l.sent() {
-				f.publish, f.publishes = l, append(f.publishes, l)
-			}
-		}
-		if l.kind == isDrop || l.accepted() {
-			f.pending = nil
+		f.settle(l)
+	}
+	c.pending[l.key] = slices.DeleteFunc(pending, func(f *delivery) bool {
+		return f.pending == nil
+	})
+}
+
+// isListedIn reports whether a publish or a drop lists the event for which the
+// device waits.
+func (f *delivery) isListedIn(l *line) bool { return slices.Contains(l.events, f.pending.number) }
+
+// settle records a publish or a drop that concerns the delivery.
+func (f *delivery) settle(l *line) {
+	// The reply to a rejected publish says more than the drop that follows it.
+	repeatsReply := l.reason == push.ReasonRejected && f.publish != nil
+	if !f.publish.accepted() && !repeatsReply {
+		f.last = l
+		if l.sent() {
+			f.publish = l
+			f.publishes = append(f.publishes, l)
 		}
 	}
-	c.pending[l.key] = slices.DeleteFunc(c.pending[l.key], func(f *delivery) bool { return f.pending == nil })
+	if l.kind == isDrop || l.accepted() {
+		f.pending = nil
+	}
 }
 
 // fits reports whether a publish or a drop can concern the delivery, if the
 // line's events do not tell.
 func (f *delivery) fits(l *line) bool {
-	old := len(l.events) > 0 && f.pending.number < l.events[0]
 	switch l.reason {
 	case push.ReasonAcknowledged, push.ReasonRead, push.ReasonRetracted:
-		return f.withdrawn != 0 && f.withdrawn == cmp.Or(l.number, f.withdrawn) && f.pending.count > 1
+		sameEvent := l.number == 0 || l.number == f.withdrawn
+		return f.withdrawn != 0 && sameEvent && f.pending.count > 1
 	case push.ReasonCallEnded:
-		return f.of.kind == "call"
+		return f.of.kind == kindCall
 	case push.ReasonTooOld:
 		return f.of.class <= l.class
 	}
+	if len(l.events) > 0 && f.pending.number < l.events[0] {
+		return true // the line omits old events
+	}
 	// A call can leave the messages behind that wait for a quiet time to end.
-	return old || f.of.class != push.ClassImportant && slices.Contains(l.events, f.pending.number)
+	return f.of.class != push.ClassImportant && f.isListedIn(l)
 }
 
 // addStatus adds the current state of the devices.
 func addStatus(all []*message, st *push.AccountStatus, now time.Time) {
-	for _, m := range all {
-		for _, f := range m.deliveries {
-			same := func(r push.RegistrationStatus) bool { return r.Key == f.key }
-			if j := slices.IndexFunc(st.Registrations, same); j >= 0 {
-				f.status = &st.Registrations[j]
-				f.elsewhere = f.pending != nil && f.status.Since.IsZero() && now.Sub(f.notify.at()) >= lateAfter
+	for i := range st.Registrations {
+		r := &st.Registrations[i]
+		for _, m := range all {
+			f := m.deliveryTo(r.Key)
+			if f == nil {
+				continue
+			}
+			f.status = r
+			if f.pending != nil && r.Since.IsZero() {
+				f.elsewhere = now.Sub(f.notify.at()) >= lateAfter
 			}
 		}
 	}
@@ -281,48 +414,4 @@ func isOwn(ev push.Event) bool {
 	e, _ := ev.(push.ArchiveAdded)
 	to := addr.Bare(cmp.Or(e.Stanza.To, e.Stanza.From))
 	return to != "" && to != e.Account
-}
-
-// kindOf returns a word for a stanza, and whether it is silent. Users do not
-// see silent stanzas.
-func kindOf(st *push.Stanza) (kind string, silent bool) {
-	switch {
-	case st.Content == push.ContentCall || st.Class >= push.ClassUrgent:
-		return "call", false
-	case st.Content == push.ContentCallEnd:
-		return "end of a call", true
-	case contentNames[st.Content] != "":
-		return contentNames[st.Content], st.Class < push.ClassImportant
-	case st.Class >= push.ClassImportant:
-		return "message", false
-	case st.Kind == push.KindPresence:
-		return "presence", true
-	case st.Kind == push.KindIQ:
-		return "request", true
-	case st.Kind == push.KindNonza:
-		return "stream element", true
-	}
-	return "silent update", true
-}
-
-// kindLabel returns the text that the pages show for a result of kindOf. The
-// results themselves are values in JSON, and do not change.
-func kindLabel(kind string) string {
-	return strings.Replace(kind, "silent update", "background message", 1)
-}
-
-var contentNames = map[push.Content]string{
-	push.ContentEncrypted: "encrypted message", push.ContentInvitation: "invitation",
-	push.ContentFile: "file", push.ContentSubscription: "contact request",
-	push.ContentCorrection: "correction", push.ContentRetraction: "retraction",
-	push.ContentModeration: "moderation", push.ContentReaction: "reaction",
-	push.ContentKeyTransport: "key exchange", push.ContentSubject: "room subject",
-	push.ContentDisplayed: "read marker", push.ContentReceipt: "receipt",
-	push.ContentSent: "sent by the user", push.ContentHeadline: "headline",
-	push.ContentError:           "bounced message",
-	push.ContentReactionRemoval: "reaction taken back", push.ContentAttention: "call for attention",
-	push.ContentConfirmation: "request to confirm a login",
-	push.ContentRelayed:      "another app's notification", push.ContentEvent: "published item",
-	push.ContentPush:    "push for a push service",
-	push.ContentRoutine: "reply or ping", push.ContentStanding: "change of membership or contact",
 }

@@ -10,28 +10,27 @@ import (
 // maxName is the number of characters that are shown of a name.
 const maxName = 44
 
-// Some characters are invisible or change the direction of text. visible
-// replaces such characters of a name by their code points. It keeps at most two
-// combining marks for each character. Other people choose the names, and could
-// use such characters to hide something.
+// visible replaces the characters of a name that are invisible or change the
+// direction of text by their code points. It keeps at most two combining marks
+// for each character. Other people choose the names, and could use such
+// characters to hide something.
 func visible(s string) string {
-
 	var b strings.Builder
-	marks := 0
+	combining := 0
 	for _, r := range s {
-		switch {
-		case unicode.In(r, unicode.Mn, unicode.Me):
-			if marks++; marks > 2 {
-				continue
+		if unicode.In(r, unicode.Mn, unicode.Me) {
+			combining++
+			if combining <= 2 {
+				b.WriteRune(r)
 			}
-			b.WriteRune(r)
 			continue
-		case r == ' ' || unicode.IsGraphic(r) && !unicode.Is(unicode.Zs, r) && !fillers[r]:
+		}
+		combining = 0
+		if r == ' ' || unicode.IsGraphic(r) && !unicode.Is(unicode.Zs, r) && !fillers[r] {
 			b.WriteRune(r)
-		default:
+		} else {
 			fmt.Fprintf(&b, "⟨U+%04X⟩", r)
 		}
-		marks = 0
 	}
 	return b.String()
 }
@@ -53,7 +52,7 @@ func abbreviate(s string, n int) string {
 // the name is shortened, the title contains all of it.
 func nameHTML(s string) template.HTML { return nameOf(s, maxName) }
 
-// longNameHTML is like name, but shows more characters.
+// longNameHTML is like nameHTML, but shows more characters.
 func longNameHTML(s string) template.HTML { return nameOf(s, 2*maxName) }
 
 var breaks = strings.NewReplacer("@", "@<wbr>", ".", ".<wbr>")

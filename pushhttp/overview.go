@@ -2,6 +2,7 @@ package pushhttp
 
 import (
 	"cmp"
+	"fmt"
 	"net/http"
 	"slices"
 	"strconv"
@@ -9,7 +10,6 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/addr"
 )
 
 // overviewPage describes the current state and the last hours of the server.
@@ -79,30 +79,14 @@ const (
 	shownReasons  = 20
 )
 
+// overview serves the first page.
 func (p *Handler) overview(w http.ResponseWriter, r *http.Request, operator string) {
 	v := overviewPage{page: p.page("Overview", "overview", operator)}
-	all, waiting, off := p.currentState(r.Context(), v.Now)
-	v.Services, v.Hidden = first(all, shownServices)
-	v.Waiting, v.Off, v.Database = countUsers(waiting), len(off.all), p.database(v.Now)
-	if h := p.cfg.History; h != nil {
-		v.Reach = h.Reach()
-		h.mu.Lock()
-		v.Figures = h.sums.figures(v.Now, all)
-		v.Decisions = h.sums.all.bars(v.Now, "Decisions", []string{"to notify", "not to"},
-			func(p *period) []uint32 { return []uint32{p.notify, p.skip} })
-		v.Publishes = h.sums.all.replies(v.Now)
-		v.Reasons = h.sums.reasonViews()
-		h.mu.Unlock()
-		v.Problems = p.problems(v.Now)
-		v.Busy = p.busiestNames(v.Now, "account", "jid", func(l *line, _ string) string { return l.account.name })
-		v.Senders = p.busiestNames(v.Now, "find", "q", func(l *line, from string) string {
-			if from = addr.Bare(from); from == l.account.name { // a copy for the sender's own archive
-				return ""
-			}
-			return from
-		})
-		v.Accounts, _ = first(p.accountRows(time.Time{}), shownAccounts)
-	}
+	now := p.currentState(r.Context(), v.Now)
+	v.Services, v.Hidden = first(now.services, shownServices)
+	v.Waiting = countUsers(now.waiting)
+	v.Off = len(now.off.all)
+	v.Database = p.database(v.Now)
 	if e, ok := p.cfg.Engine.(interface{ Hooks() []push.HookStatus }); ok {
 		for _, s := range e.Hooks() {
 			v.Hooks = append(v.Hooks, hookView(s))
@@ -116,48 +100,78 @@ func (p *Handler) overview(w http.ResponseWriter, r *http.Request, operator stri
 	if p.cfg.Cluster != nil {
 		v.Cluster = p.clusterView()
 	}
-	p.picture(&v, waiting, &off)
-	p.headline(&v, all, waiting, &off)
+	if p.cfg.History != nil {
+		p.addHistory(&v, now)
+	}
+	p.addDifferences(&v)
+	p.headline(&v, now)
 	p.render(w, r, http.StatusOK, "overview", &v)
 }
 
+// addHistory adds the parts of the overview that come from the History.
+func (p *Handler) addHistory(v *overviewPage, now *current) {
+	h := p.cfg.History
+	v.Reach = h.Reach()
+	v.Problems = p.problems(v.Now)
+	v.Busy = p.busiestNames(v.Now, "account", "jid", recipientOf)
+	v.Senders = p.busiestNames(v.Now, "find", "q", senderOf)
+	v.Accounts, _ = first(p.accountRows(time.Time{}), shownAccounts)
+	resumed := p.resumed()
+
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	v.Figures = h.sums.figures(v.Now, now.services)
+	v.Decisions = h.sums.all.bars(v.Now, "Decisions", []string{"to notify", "not to"},
+		func(p *period) []uint32 { return []uint32{p.notify, p.skip} })
+	v.Publishes = h.sums.all.replies(v.Now)
+	v.Reasons = h.sums.reasonViews()
+	v.Picture = p.picture(v, now.waiting)
+	v.Changes = p.changeViews(resumed, &now.off)
+}
+
 // reasonViews returns the reasons of decisions, the most frequent first.
-func (s *sums) reasonViews() (vs []reasonView) {
+func (s *sums) reasonViews() []reasonView {
 	all := uint64(0)
-	for d, n := range s.reasons {
+	for _, n := range s.reasons {
 		all += n
-		vs = append(vs, reasonView{d.rule.String(), d.reason.String(), d.reason.Sentence(),
-			d.reason.Notifies(), n, ""})
 	}
-	slices.SortFunc(vs, func(a, b reasonView) int {
-		return cmp.Or(cmp.Compare(b.Times, a.Times), strings.Compare(a.Token+a.Rule, b.Token+b.Rule))
+	var views []reasonView
+	for d, n := range s.reasons {
+		views = append(views, reasonView{
+			Rule:   d.rule.String(),
+			Token:  d.reason.String(),
+			Reason: d.reason.Sentence(),
+			Notify: d.reason.Notifies(),
+			Times:  n,
+			Part:   percent(n, all),
+		})
+	}
+	slices.SortFunc(views, func(a, b reasonView) int {
+		byName := strings.Compare(a.Token+a.Rule, b.Token+b.Rule)
+		return cmp.Or(cmp.Compare(b.Times, a.Times), byName)
 	})
-	vs = vs[:min(len(vs), shownReasons)]
-	for i := range vs {
-		vs[i].Part = percent(vs[i].Times, all)
-	}
-	return vs
+	return views[:min(len(views), shownReasons)]
 }
 
 // figures returns numbers about the last minutes.
 func (s *sums) figures(now time.Time, services []serviceView) []figure {
 	sum := s.all.sumOfLast(now, 2)
-	seconds := now.Sub(startOf(sum.start)).Seconds()
-	per := func(n uint32) string { return strconv.FormatFloat(float64(n)/max(seconds, 1), 'f', 2, 64) }
+	seconds := max(now.Sub(startOf(sum.start)).Seconds(), 1)
+	rate := func(n uint32) string { return fmt.Sprintf("%.2f", float64(n)/seconds) }
 	answered := sum.accepted + sum.notAccepted()
 	waiting, silent := 0, 0
 	for i := range services {
 		waiting += services[i].InFlight + services[i].Waiting
-		if services[i].State == "does not answer" {
+		if services[i].State == serviceSilent {
 			silent++
 		}
 	}
 	const lately = "in the last 5 to 10 minutes"
 	return []figure{
-		{"events", per(sum.events), "/s", lately},
-		{"decided to notify", per(sum.notify), "/s",
-			"of " + per(sum.notify+sum.skip) + " decisions a second"},
-		{"sent", per(answered), "/s", plural(int(sum.calls), "call") + " " + lately},
+		{"events", rate(sum.events), "/s", lately},
+		{"decided to notify", rate(sum.notify), "/s",
+			"of " + rate(sum.notify+sum.skip) + " decisions a second"},
+		{"sent", rate(answered), "/s", plural(int(sum.calls), "call") + " " + lately},
 		{"not accepted", percent(uint64(sum.notAccepted()), uint64(answered)), "", lately},
 		{"due or in flight", strconv.Itoa(waiting), "", "now"},
 		{"services that do not answer", strconv.Itoa(silent), "", "now"},
@@ -176,23 +190,8 @@ const shownChanges = 10
 func (p *Handler) changeViews(resumed sentence, off *givenUp) (vs []changeView) {
 	h := p.cfg.History
 	for _, c := range slices.Backward(h.sums.changes) { // newest first, also for the same time
-		v := changeView{At: fromNanos(c.at)}
-		switch c.service = p.shownService(c.service); {
-		case c.off > 0:
-			v.Text = phrase("This server disabled "+plural(c.off, "device")+" at %v.", c.service)
-			if n := off.count(c.service, time.Time{}); n > 0 {
-				v.Text.then("%v", link{plural(n, "device is", "devices are") + " disabled there now.",
-					pageURL("devices", "q", c.service)})
-			} else if off.err == nil {
-				v.Text.then("None is disabled there now.")
-			}
-		case c.service == "":
-			v.Text = phrase("The database " + cmp.Or(c.trouble, "works again"))
-		default:
-			v.Text = phrase("%v "+cmp.Or(c.trouble, "accepts notifications again"),
-				link{c.service, pageURL("service", "name", c.service)})
-		}
-		vs = append(vs, v)
+		c.service = p.shownService(c.service)
+		vs = append(vs, changeView{At: fromNanos(c.at), Text: c.sentence(off)})
 	}
 	for i, run := range h.runs {
 		v := changeView{At: run.started.Round(0).UTC(), Text: phrase("This server was started.")}
@@ -205,6 +204,26 @@ func (p *Handler) changeViews(resumed sentence, off *givenUp) (vs []changeView) 
 	return vs[:min(len(vs), shownChanges)]
 }
 
+// sentence describes the change. off contains the devices that are disabled
+// now.
+func (c *change) sentence(off *givenUp) sentence {
+	if c.off == 0 && c.service == "" {
+		return phrase("The database " + cmp.Or(c.trouble, "works again"))
+	}
+	if c.off == 0 {
+		what := cmp.Or(c.trouble, "accepts notifications again")
+		return phrase("%v "+what, serviceLink(c.service))
+	}
+	s := phrase("This server disabled "+plural(c.off, "device")+" at %v.", c.service)
+	if n := off.count(c.service, time.Time{}); n > 0 {
+		text := plural(n, "device is", "devices are") + " disabled there now."
+		s.then("%v", link{text, pageURL("devices", "q", c.service)})
+	} else if off.err == nil {
+		s.then("None is disabled there now.")
+	}
+	return s
+}
+
 // resumed describes what happened to the notifications that were waiting when
 // the server was last stopped.
 func (p *Handler) resumed() (s sentence) {
@@ -214,13 +233,15 @@ func (p *Handler) resumed() (s sentence) {
 	}
 	switch st := e.Resumed(); {
 	case !st.Keeps:
-		s.say("Any notifications that were waiting before are lost, because the server does not store them")
+		s.say("Any notifications that were waiting before are lost, " +
+			"because the server does not store them")
 	case !st.Done:
 		s.say("It is still reading the notifications that were waiting")
 	case st.Resumed+st.Lost == 0:
 		s.say("No notifications were waiting")
 	case st.Lost == 0:
-		s.say("Notifications for " + plural(st.Resumed, "user") + " were waiting, and none were lost")
+		s.say("Notifications for " + plural(st.Resumed, "user") +
+			" were waiting, and none were lost")
 	default:
 		s.add("Notifications for " + plural(st.Resumed+st.Lost, "user") +
 			" were waiting. *Those for " + plural(st.Lost, "user") + " were lost*")
@@ -244,23 +265,20 @@ type differenceView struct {
 	Text string    `json:"text"`
 }
 
-// differences adds the first 50 of Config.Differences to the page, and returns
-// a headline about all of them. ok is false if the pages are not about a
-// recording.
-func (p *Handler) differences(v *overviewPage) (t trouble, ok bool) {
-	ds := p.cfg.Differences
-	if len(ds) == 0 {
-		return trouble{Head: phrase("This version makes the same decisions as the recording")}, ds != nil
-	}
-	v.Differing = len(ds)
-	for _, d := range ds[:min(len(ds), 50)] {
-		at, jid := d.At.UTC().Format(formTime), p.shownJID(d.Account)
+// addDifferences adds the first of Config.Differences to the page.
+func (p *Handler) addDifferences(v *overviewPage) {
+	v.Differing = len(p.cfg.Differences)
+	for _, d := range p.cfg.Differences[:min(v.Differing, maxRows)] {
+		at := d.At.UTC().Format(formTime)
+		jid := p.shownJID(d.Account)
 		if p.cfg.Pseudonyms {
 			d.Text = hiddenText
 		}
-		link := pageURL("account", "jid", jid, "view", "events", "from", at, "to", at)
-		v.Differences = append(v.Differences, differenceView{d.At, jid, link, d.Text})
+		v.Differences = append(v.Differences, differenceView{
+			At:   d.At,
+			JID:  jid,
+			Link: pageURL("account", "jid", jid, "view", "events", "from", at, "to", at),
+			Text: d.Text,
+		})
 	}
-	return trouble{phrase("This version makes a different decision in " + plural(len(ds), "place")),
-		phrase("The list below shows the new and the recorded decisions.")}, true
 }

@@ -109,10 +109,13 @@ func (p *Handler) hideRegistration(r *push.Registration) {
 	if !p.cfg.Pseudonyms {
 		return
 	}
-	r.Key, r.Client, r.Options = p.shownKey(r.Key), "", nil
+	r.Key = p.shownKey(r.Key)
+	r.Client = ""
+	r.Options = nil
 	if r.Wishes != nil {
 		r.Wishes = new(*r.Wishes)
-		r.Wishes.Name, r.Wishes.Identity = "", ""
+		r.Wishes.Name = ""
+		r.Wishes.Identity = ""
 	}
 }
 
@@ -121,58 +124,77 @@ func (p *Handler) hideAccount(a *accountInfo) {
 		return
 	}
 	st := &a.status
-	st.Registrations, st.Sessions = slices.Clone(st.Registrations), slices.Clone(st.Sessions)
+	st.Registrations = slices.Clone(st.Registrations)
 	for i := range st.Registrations {
 		p.hideRegistration(&st.Registrations[i].Registration)
 		st.Registrations[i].LastError.Detail = ""
 	}
+	st.Sessions = slices.Clone(st.Sessions)
 	for i := range st.Sessions {
 		s := &st.Sessions[i]
-		s.Bound, s.Client, s.Resource = p.shownKey(s.Bound), "", ""
+		s.Bound = p.shownKey(s.Bound)
+		s.Client = ""
+		s.Resource = ""
 	}
 	for i := range a.lines {
-		l := &a.lines[i]
-		if l.key = p.shownKey(l.key); l.kind != isAction && !l.operator { // operators have no pseudonyms
-			l.text = p.shownText(l.text)
-		}
-		if !l.accepted() { // the text of an error can name anything
-			l.said = ""
-		}
-		for j := range l.verdicts {
-			v := &l.verdicts[j]
-			v.Key, v.Detail = p.shownKey(v.Key), p.shownText(v.Detail)
-		}
-		switch e := l.event.(type) {
-		case push.SessionOpen:
-			l.event = push.SessionOpen{Session: e.Session}
-		case push.SessionRestored:
-			e.JID, e.Client, e.Bound = "", "", p.shownKey(e.Bound)
-			l.event = e
-		case push.PushEnable:
-			l.event = push.PushEnable{Session: e.Session}
-		default:
-		}
+		p.hideLine(&a.lines[i])
+	}
+}
+
+func (p *Handler) hideLine(l *line) {
+	l.key = p.shownKey(l.key)
+	if l.kind != isAction && !l.operator { // operators have no pseudonyms
+		l.text = p.shownText(l.text)
+	}
+	if !l.accepted() { // the text of an error can name anything
+		l.said = ""
+	}
+	for i := range l.verdicts {
+		v := &l.verdicts[i]
+		v.Key = p.shownKey(v.Key)
+		v.Detail = p.shownText(v.Detail)
+	}
+	switch e := l.event.(type) {
+	case push.SessionOpen:
+		l.event = push.SessionOpen{Session: e.Session}
+	case push.SessionRestored:
+		e.JID = ""
+		e.Client = ""
+		e.Bound = p.shownKey(e.Bound)
+		l.event = e
+	case push.PushEnable:
+		l.event = push.PushEnable{Session: e.Session}
+	default:
 	}
 }
 
 // resolve returns the account for a pseudonym or a JID. The JID can have any
 // spelling and a resource.
 func (p *Handler) resolve(name string) (string, bool) {
+	isPseudonym := strings.HasPrefix(name, pseudonymPrefix) && !strings.Contains(name, "@")
+	if p.cfg.Pseudonyms && isPseudonym {
+		account := p.resolvePseudonym(name)
+		return account, account != ""
+	}
 	h := p.cfg.History
-	if !p.cfg.Pseudonyms || !strings.HasPrefix(name, pseudonymPrefix) || strings.Contains(name, "@") {
-		if h != nil && h.knows(name) {
-			return name, true // the host's own spelling
-		}
-		if j, err := jid.Parse(name); err == nil && j.Localpart() != "" {
-			return h.spelling(j.Bare().String()), true
-		}
-		return name, name != ""
+	if h != nil && h.knows(name) {
+		return name, true // the host's own spelling
 	}
+	if j, err := jid.Parse(name); err == nil && j.Localpart() != "" {
+		return h.spelling(j.Bare().String()), true
+	}
+	return name, name != ""
+}
+
+// resolvePseudonym returns the account that has a pseudonym, or "".
+func (p *Handler) resolvePseudonym(pseudonym string) string {
 	p.names.mu.Lock()
-	account := p.names.lookedUp[name]
+	account := p.names.lookedUp[pseudonym]
 	p.names.mu.Unlock()
-	if account == "" && h != nil {
-		account = h.findAccount(func(jid string) bool { return p.names.ofAccount(jid) == name })
+	if account != "" || p.cfg.History == nil {
+		return account
 	}
-	return account, account != ""
+	return p.cfg.History.findAccount(func(jid string) bool {
+		return p.names.ofAccount(jid) == pseudonym
+	})
 }

@@ -303,7 +303,7 @@ func TestHostileNames(t *testing.T) {
 		st := chat(`<script>alert(4)</script>`, nasty)
 		st.From = `<b onclick=alert(7)>@example.net`
 		s.raise(push.Offline{Account: nasty, Stanza: st})
-		s.pages.performAction(httptest.NewRecorder(), httptest.NewRequest("POST", "/ping", nil), `<script>`, "ping")
+		s.pages.post(httptest.NewRecorder(), httptest.NewRequest("POST", "/ping", nil), `<script>`, "ping")
 		for _, path := range []string{"", "account?jid=" + url.QueryEscape(nasty), "story?jid=" + url.QueryEscape(nasty) + "&stanza=" + url.QueryEscape(st.ID)} {
 			w := s.get(path)
 			require.Equal(t, 200, w.Code)

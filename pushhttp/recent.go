@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/trace"
 )
 
@@ -21,34 +22,42 @@ type busyView struct {
 }
 
 // busiestNames returns the five accounts or senders that caused most events in
-// the last 15 minutes. name returns the account or sender of an event, or "".
+// the last 15 minutes. nameOf returns the account or sender of an event, or "".
 // It is called with the event and with the sender of the event's stanza. Each
 // result links to the given page, with the account or sender as the query
 // parameter param.
-func (p *Handler) busiestNames(now time.Time, page, param string,
-	name func(l *line, from string) string) []busyView {
+func (p *Handler) busiestNames(
+	now time.Time, page, param string, nameOf func(l *line, from string) string,
+) []busyView {
 	since := now.Add(-15 * time.Minute).UnixNano()
-	all, seen := make(map[string]busyView), make(map[[2]string]bool)
+	counts := make(map[string]busyView)
+	seen := make(map[[2]string]bool) // by name and stanza ID
 	p.cfg.History.walk(func(l *line) bool {
-		if l.kind != isEvent || l.nanos < since {
-			return l.nanos >= since
+		if l.nanos < since {
+			return false
+		}
+		if l.kind != isEvent {
+			return true
 		}
 		var st push.Stanza
-		if sts := trace.Stanzas(l.event); len(sts) == 1 {
-			st = sts[0]
+		if stanzas := trace.Stanzas(l.event); len(stanzas) == 1 {
+			st = stanzas[0]
 		}
-		if n := name(l, st.From); n != "" {
-			v, message := all[n], [2]string{n, st.ID}
-			v.JID, v.Events = n, v.Events+1
-			if st.ID != "" && !seen[message] {
-				seen[message] = true
-				v.Messages++
-			}
-			all[n] = v
+		name := nameOf(l, st.From)
+		if name == "" {
+			return true
 		}
+		v := counts[name]
+		v.JID = name
+		v.Events++
+		if message := [2]string{name, st.ID}; st.ID != "" && !seen[message] {
+			seen[message] = true
+			v.Messages++
+		}
+		counts[name] = v
 		return true
 	})
-	vs := slices.SortedFunc(maps.Values(all), func(a, b busyView) int {
+	vs := slices.SortedFunc(maps.Values(counts), func(a, b busyView) int {
 		return cmp.Or(b.Events-a.Events, strings.Compare(a.JID, b.JID))
 	})
 	vs = vs[:min(len(vs), 5)]
@@ -57,6 +66,18 @@ func (p *Handler) busiestNames(now time.Time, page, param string,
 		vs[i].Link = pageURL(page, param, vs[i].JID)
 	}
 	return vs
+}
+
+// recipientOf returns the account of an event.
+func recipientOf(l *line, _ string) string { return l.account.name }
+
+// senderOf returns the sender of an event's stanza. It returns "" if the stanza
+// is a copy for the sender's own archive.
+func senderOf(l *line, from string) string {
+	if sender := addr.Bare(from); sender != l.account.name {
+		return sender
+	}
+	return ""
 }
 
 // Problem is an event that may need an operator's attention.
@@ -97,19 +118,35 @@ func (p *Handler) problems(now time.Time) (vs []problemView) {
 	since := now.Add(-time.Hour).UnixNano()
 	p.cfg.History.walk(func(l *line) bool {
 		if what, why := l.problem(); what != "" {
-			i := slices.IndexFunc(vs, func(v problemView) bool {
-				return v.Service == l.key.Service && v.What == what && v.Why == why
+			vs = addProblem(vs, Problem{
+				At:      l.at(),
+				Account: l.account.name,
+				Key:     l.key,
+				What:    what,
+				Why:     why,
+				Times:   1,
 			})
-			if i >= 0 {
-				vs[i].Times++
-			} else if len(vs) < 12 {
-				vs = append(vs, problemView{Problem{l.at(), l.account.name, l.key, what, why, 1},
-					p.shownJID(l.account.name)})
-			}
 		}
 		return l.nanos >= since
 	})
+	for i := range vs {
+		vs[i].Shown = p.shownJID(vs[i].Account)
+	}
 	return vs
+}
+
+// addProblem counts a problem that is in the list, or adds it if there is room.
+func addProblem(vs []problemView, p Problem) []problemView {
+	for i := range vs {
+		if v := &vs[i]; v.Service == p.Service && v.What == p.What && v.Why == p.Why {
+			v.Times++
+			return vs
+		}
+	}
+	if len(vs) == 12 {
+		return vs
+	}
+	return append(vs, problemView{Problem: p})
 }
 
 type accountRow struct {
@@ -134,16 +171,23 @@ func (p *Handler) accountRows(at time.Time) (rows []accountRow) {
 			i = len(rows)
 			index[l.account] = i
 			jid := p.shownJID(l.account.name)
-			rows = append(rows, accountRow{JID: jid, Link: accountAt(jid, at), Seen: l.at(),
-				Lines: l.account.room})
+			rows = append(rows, accountRow{
+				JID:   jid,
+				Link:  accountAt(jid, at),
+				Seen:  l.at(),
+				Lines: l.account.room,
+			})
 		}
 		if what, why := l.problem(); what != "" && rows[i].Trouble == "" {
-			rows[i].Trouble, rows[i].TroubleAt = strings.TrimSuffix(what+": "+why, ": "), l.at()
+			rows[i].Trouble = strings.TrimSuffix(what+": "+why, ": ")
+			rows[i].TroubleAt = l.at()
 		}
 		return true
 	})
 	if !at.IsZero() { // those with trouble first
-		slices.SortStableFunc(rows, func(a, b accountRow) int { return b.TroubleAt.Compare(a.TroubleAt) })
+		slices.SortStableFunc(rows, func(a, b accountRow) int {
+			return b.TroubleAt.Compare(a.TroubleAt)
+		})
 	}
 	return rows
 }

@@ -29,7 +29,7 @@ func (p *Handler) story(w http.ResponseWriter, r *http.Request, operator string)
 	v := storyPage{page: p.page("Message", "story", operator)}
 	name, ok := p.resolve(q.Get("jid"))
 	if !ok || p.cfg.History == nil {
-		p.fail(w, r, http.StatusNotFound, operator, "This server does not know a user with this name. Look up the user’s address instead.", nil)
+		p.notFound(w, r, operator, unknownUser)
 		return
 	}
 	a := p.info(r, name, v.Now)
@@ -37,14 +37,20 @@ func (p *Handler) story(w http.ResponseWriter, r *http.Request, operator string)
 	messages, numbers := a.selectMessages(q.Get("stanza"), q.Get("event"), q.Get("publish"))
 	picked := linesOfEvents(a.lines, numbers)
 	if len(picked) == 0 {
-		p.fail(w, r, http.StatusNotFound, operator, "The history does not contain this message. It may be too old.", nil)
+		p.notFound(w, r, operator, "The history does not contain this message. It may be too old.")
 		return
 	}
-	for _, m := range messages {
-		if v.At.IsZero() {
-			v.Kind, v.At = m.kind, m.at
-			v.Stanza = &stanzaView{ID: a.shownID(m.id), From: a.shownJID(m.from), Class: m.class.String()}
+	if len(messages) > 0 {
+		m := messages[0]
+		v.Kind = m.kind
+		v.At = m.at
+		v.Stanza = &stanzaView{
+			ID:    a.shownID(m.id),
+			From:  a.shownJID(m.from),
+			Class: m.class.String(),
 		}
+	}
+	for _, m := range messages {
 		if len(v.Answers) < maxRows {
 			v.Answers = append(v.Answers, a.answers(m)...)
 		}
@@ -52,7 +58,9 @@ func (p *Handler) story(w http.ResponseWriter, r *http.Request, operator string)
 	sortByWeight(v.Answers, v.Now)
 	v.Heads = storyHeadlines(v.Answers)
 	v.Entries, v.More = first(a.entries(picked), maxStory)
-	if v.About = "message " + visible(q.Get("stanza")); q.Get("stanza") == "" {
+	if id := q.Get("stanza"); id != "" {
+		v.About = "message " + visible(id)
+	} else {
 		v.About = v.Entries[0].Title + " " + strconv.FormatUint(v.Entries[0].Number, 10)
 	}
 	v.Title = capital(v.About)
@@ -61,25 +69,27 @@ func (p *Handler) story(w http.ResponseWriter, r *http.Request, operator string)
 
 // selectMessages returns the messages to which a stanza, an event or a publish
 // belongs. It also returns the numbers of all events of these messages.
-func (a *accountInfo) selectMessages(stanza, event, publish string) (ms []*message, numbers map[uint64]bool) {
+func (a *accountInfo) selectMessages(stanza, event, publish string) ([]*message, map[uint64]bool) {
+	// An argument that is not a number gives zero, which selects nothing.
 	number, _ := strconv.ParseUint(event, 10, 64)
 	seq, _ := strconv.ParseUint(publish, 10, 64)
-	numbers = map[uint64]bool{number: true}
+	numbers := map[uint64]bool{number: true}
 	if i := slices.IndexFunc(a.lines, func(l line) bool { return l.seq == seq }); i >= 0 {
 		for _, n := range a.lines[i].events {
 			numbers[n] = true
 		}
 	}
+	var selected []*message
 	for _, m := range a.messages {
-		if stanza != "" && a.shownID(m.id) == stanza ||
-			slices.ContainsFunc(m.events, func(n uint64) bool { return numbers[n] }) {
-			ms = append(ms, m)
+		hasID := stanza != "" && a.shownID(m.id) == stanza
+		if hasID || slices.ContainsFunc(m.events, func(n uint64) bool { return numbers[n] }) {
+			selected = append(selected, m)
 		}
 	}
-	for _, m := range ms {
+	for _, m := range selected {
 		for _, n := range m.events {
 			numbers[n] = true
 		}
 	}
-	return ms, numbers
+	return selected, numbers
 }

@@ -38,32 +38,20 @@ func sign(m Mark, late time.Duration) string {
 	return marks[m].sign
 }
 
+// strips returns a strip for each device of a page.
 func (a *accountInfo) strips(v *accountPage) map[push.Key]*strip {
-	ax, t := &v.Axis.axis, newTracker(a.lines, &a.status)
 	strips := make(map[push.Key]*strip)
 	for i := range v.Devices {
 		strips[v.Devices[i].key()] = new(strip)
 	}
-	x := percentage(0)
-	extend := func(till time.Time) { // draws the current states from x until the given time
-		end := min(ax.at(till), 100)
-		for k, s := range strips {
-			if state := t.state(k); state != "" && end > x {
-				s.Ground = appendStretch(s.Ground, stretch{X: x, W: end - x, Class: state})
-			}
-		}
-		x = max(x, end)
-	}
-	for i := range a.lines {
-		if l := &a.lines[i]; l.kind == isChange || l.kind == isEvent && l.event.Subject().ID != "" {
-			extend(l.at())
-			t.follow(l)
-		}
-	}
-	extend(ax.Till)
+	ax := &v.Axis.axis
+	a.drawGround(strips, ax)
 	for _, m := range a.messages {
+		if m.at.Before(ax.From) || m.at.After(ax.Till) {
+			continue
+		}
 		for _, f := range m.deliveries {
-			if s := strips[f.key]; s != nil && !m.at.Before(ax.From) && !m.at.After(ax.Till) {
+			if s := strips[f.key]; s != nil {
 				a.mark(s, ax.at(m.at), f)
 			}
 		}
@@ -71,23 +59,57 @@ func (a *accountInfo) strips(v *accountPage) map[push.Key]*strip {
 	return strips
 }
 
+// drawGround draws the states of the devices over time.
+func (a *accountInfo) drawGround(strips map[push.Key]*strip, ax *axis) {
+	t := newTracker(a.lines, &a.status)
+	x := percentage(0)
+	// extend draws the current states from x until the given time.
+	extend := func(till time.Time) {
+		end := min(ax.at(till), 100)
+		if end <= x {
+			return
+		}
+		for k, s := range strips {
+			if state := t.state(k); state != "" {
+				s.Ground = appendStretch(s.Ground, stretch{X: x, W: end - x, Class: state})
+			}
+		}
+		x = end
+	}
+	for i := range a.lines {
+		if l := &a.lines[i]; l.kind == isChange || l.session() != "" {
+			extend(l.at())
+			t.follow(l)
+		}
+	}
+	extend(ax.Till)
+}
+
+// mark adds the result of a delivery to a strip, at the place x.
 func (a *accountInfo) mark(s *strip, x percentage, f *delivery) {
 	m := f.of
 	w, _ := f.outcome()
-	k := stripMark{X: x, Sign: sign(w.mark, f.lateness()), Call: m.kind == "call"}
-	if k.Sign == "" || m.silent && w.mark != MarkFailed { // the ground shows when a device was off
+	k := stripMark{X: x, Sign: sign(w.mark, f.lateness()), Call: m.kind == kindCall}
+	if k.Sign == "" || m.silent && w.mark != MarkFailed {
 		return
 	}
-	if n := len(s.Marks); n > 0 && x-s.Marks[n-1].X < 100.0/maxMarks {
-		if d := slices.Index(signs, k.Sign) - slices.Index(signs, s.Marks[n-1].Sign); d < 0 ||
-			d == 0 && !k.Call {
+	if last := len(s.Marks) - 1; last >= 0 && x-s.Marks[last].X < 100.0/maxMarks {
+		if !k.hides(&s.Marks[last]) {
 			return
 		}
-		s.Marks = s.Marks[:n-1]
+		s.Marks = s.Marks[:last]
 	}
 	k.Tip = clock(m.at) + " UTC " + kindLabel(m.kind) + ": " + f.label()
 	if k.Sign != "ok" && k.Sign != "conn" {
 		k.Link = a.messageLink(m)
 	}
 	s.Marks = append(s.Marks, k)
+}
+
+// hides reports whether k replaces an earlier mark if only one of them fits.
+func (k *stripMark) hides(earlier *stripMark) bool {
+	if k.Sign == earlier.Sign {
+		return k.Call
+	}
+	return slices.Index(signs, k.Sign) > slices.Index(signs, earlier.Sign)
 }

@@ -84,92 +84,144 @@ type note struct {
 const maxListed = 12
 
 // entries returns the entries for the given lines, in the same order.
-func (a *accountInfo) entries(lines []line) (es []entry) {
-	type notification struct {
-		push.Key
-		number uint64
-	}
-	became := make(map[notification]*delivery)
+func (a *accountInfo) entries(lines []line) []entry {
+	results := make(map[notification]*delivery)
 	for _, m := range a.messages {
 		for _, f := range m.deliveries {
 			if f.notify != nil {
-				became[notification{f.key, f.notify.number}] = f
+				results[notification{f.key, f.notify.number}] = f
 			}
 		}
 	}
+	var all []entry
 	for i := range lines {
 		l := &lines[i]
-		seq := strconv.FormatUint(l.seq, 10)
-		e := entry{ID: "e" + seq, Seq: l.seq, At: l.at()}
+		var e entry
 		switch l.kind {
 		case isEvent:
-			e.Kind, e.Title, e.Number, e.Session = "event", l.event.Name(), l.number,
-				a.shownID(l.event.Subject().ID)
-			e.Story = pageURL("story", "jid", a.jid, "event", strconv.FormatUint(l.number, 10))
-			if l.reason != push.ReasonNone {
-				e.Token, e.Reason = l.reason.String(), l.reason.Sentence()
-			}
-			var q []push.Stanza
-			q, e.More = first(trace.Stanzas(l.event), maxListed)
-			for _, st := range q {
-				e.Stanzas = append(e.Stanzas, stanzaView{a.shownID(st.ID), a.shownJID(st.From),
-					st.Class.String(), st.Held})
-			}
-			for _, d := range l.verdicts {
-				v := verdictView{
-					Device: a.names.device(d.Key), Notify: d.Notify, Rule: d.Rule.String(),
-					Token:  d.Reason.String(),
-					Reason: d.Reason.Sentence(), Detail: d.Detail, Class: d.Class.String(), Count: d.Count,
-				}
-				if f := became[notification{d.Key, l.number}]; f != nil {
-					w, _ := f.outcome()
-					v.Then = []note{{Text: f.label(), Mood: w.mark.mood()}}
-				}
-				e.Verdicts = append(e.Verdicts, v)
-			}
+			e = a.eventEntry(l, results)
 		case isPublish:
-			v := &publishView{
-				Device: a.names.device(l.key), Class: l.class.String(), Count: int(l.count), Try: int(l.try),
-				Done: l.done, Text: errorOf(l), Mood: l.mood(), Took: l.took, Retry: l.retry(),
-			}
-			if l.done {
-				v.Token, v.Outcome = l.outcome.String(), outcomeText(l.outcome)
-			}
-			for _, n := range l.events[:min(len(l.events), maxListed)] {
-				v.Causes = append(v.Causes, cause{n})
-			}
-			e.Kind, e.Title, e.Publish = "publish", "publish", v
-			if len(l.events) > 0 {
-				e.Story = pageURL("story", "jid", a.jid, "publish", seq)
-			}
+			e = a.publishEntry(l)
 		case isAction:
-			e.Kind, e.Title = "action", l.extra
-			e.Notes = []note{{"", a.names.of(l.key),
-				map[string]string{"ping": "woken", "disable": "switched off"}[l.extra] + " by " + l.text}}
+			e = a.actionEntry(l)
 		case isChange, isDrop:
-			n := note{l.mood(), a.names.of(l.key), changeText(l)}
-			e.Kind, e.Title = "other", "registration "+l.change.String()
-			if l.kind == isDrop {
-				e.Title, n.Text = "dropped", withDetail(plural(int(l.count), "stanza")+" dropped: "+
-					l.reason.Sentence(), l.text)
-			}
-			if last := len(es) - 1; last >= 0 && l.number != 0 && es[last].Number == l.number {
-				es[last].Notes = append(es[last].Notes, n) // an effect of the event
+			e = a.effectEntry(l)
+			// The effects of an event are part of the event's entry.
+			if last := len(all) - 1; last >= 0 && l.number != 0 && all[last].Number == l.number {
+				all[last].Notes = append(all[last].Notes, e.Notes...)
 				continue
 			}
-			e.Notes = []note{n}
 		default:
 			continue
 		}
-		es = append(es, e)
+		e.ID = "e" + strconv.FormatUint(l.seq, 10)
+		e.Seq = l.seq
+		e.At = l.at()
+		all = append(all, e)
 	}
-	return es
+	return all
 }
 
+// eventEntry returns the entry for an event. results has the deliveries to
+// which the verdicts have led.
+func (a *accountInfo) eventEntry(l *line, results map[notification]*delivery) entry {
+	stanzas, more := first(trace.Stanzas(l.event), maxListed)
+	e := entry{
+		Kind:    "event",
+		Title:   l.event.Name(),
+		Story:   pageURL("story", "jid", a.jid, "event", strconv.FormatUint(l.number, 10)),
+		Number:  l.number,
+		Session: a.shownID(l.session()),
+		More:    more,
+	}
+	if l.reason != push.ReasonNone {
+		e.Token = l.reason.String()
+		e.Reason = l.reason.Sentence()
+	}
+	for _, st := range stanzas {
+		e.Stanzas = append(e.Stanzas, stanzaView{
+			ID:    a.shownID(st.ID),
+			From:  a.shownJID(st.From),
+			Class: st.Class.String(),
+			Held:  st.Held,
+		})
+	}
+	for _, v := range l.verdicts {
+		view := verdictView{
+			Device: a.names.device(v.Key),
+			Notify: v.Notify,
+			Rule:   v.Rule.String(),
+			Token:  v.Reason.String(),
+			Reason: v.Reason.Sentence(),
+			Detail: v.Detail,
+			Class:  v.Class.String(),
+			Count:  v.Count,
+		}
+		if f := results[notification{v.Key, l.number}]; f != nil {
+			w, _ := f.outcome()
+			view.Then = []note{{Text: f.label(), Mood: w.mark.mood()}}
+		}
+		e.Verdicts = append(e.Verdicts, view)
+	}
+	return e
+}
+
+// publishEntry returns the entry for a publish.
+func (a *accountInfo) publishEntry(l *line) entry {
+	v := &publishView{
+		Device: a.names.device(l.key),
+		Class:  l.class.String(),
+		Count:  int(l.count),
+		Try:    int(l.try),
+		Done:   l.done,
+		Text:   errorOf(l),
+		Mood:   l.mood(),
+		Took:   l.took,
+		Retry:  l.retry(),
+	}
+	if l.done {
+		v.Token = l.outcome.String()
+		v.Outcome = outcomeText(l.outcome)
+	}
+	for _, n := range l.events[:min(len(l.events), maxListed)] {
+		v.Causes = append(v.Causes, cause{n})
+	}
+	e := entry{Kind: "publish", Title: "publish", Publish: v}
+	if len(l.events) > 0 {
+		e.Story = pageURL("story", "jid", a.jid, "publish", strconv.FormatUint(l.seq, 10))
+	}
+	return e
+}
+
+// actionEntry returns the entry for the action of an operator.
+func (a *accountInfo) actionEntry(l *line) entry {
+	done := "switched off"
+	if l.extra == "ping" {
+		done = "woken"
+	}
+	n := note{Device: a.names.of(l.key), Text: done + " by " + l.text}
+	return entry{Kind: "action", Title: l.extra, Notes: []note{n}}
+}
+
+// effectEntry returns the entry for a change or a drop.
+func (a *accountInfo) effectEntry(l *line) entry {
+	n := note{Mood: l.mood(), Device: a.names.of(l.key)}
+	if l.kind == isChange {
+		n.Text = changeText(l)
+		return entry{Kind: "other", Title: "registration " + l.change.String(), Notes: []note{n}}
+	}
+	n.Text = withDetail(plural(int(l.count), "stanza")+" dropped: "+l.reason.Sentence(), l.text)
+	return entry{Kind: "other", Title: "dropped", Notes: []note{n}}
+}
+
+// outcomeTexts describes those outcomes whose tokens an operator would not
+// understand.
 var outcomeTexts = map[push.Outcome]string{
-	push.OutcomeTransient: "not accepted yet", push.OutcomeFatal: "refused for good",
-	push.OutcomeTooBig:  "too long, sent again without the text",
-	push.OutcomeDropped: "stopped by the server’s settings", push.OutcomePostponed: "delayed by the server’s settings",
+	push.OutcomeTransient: "not accepted yet",
+	push.OutcomeFatal:     "refused for good",
+	push.OutcomeTooBig:    "too long, sent again without the text",
+	push.OutcomeDropped:   "stopped by the server’s settings",
+	push.OutcomePostponed: "delayed by the server’s settings",
 }
 
 func outcomeText(o push.Outcome) string { return cmp.Or(outcomeTexts[o], o.String()) }
@@ -177,19 +229,25 @@ func outcomeText(o push.Outcome) string { return cmp.Or(outcomeTexts[o], o.Strin
 // noAnswer is used as the error condition if there was no reply.
 const noAnswer = "no answer"
 
+// errorOf returns the type and condition of the error that a publish got.
 func errorOf(l *line) string { return strings.Trim(l.extra+"/"+l.text, "/") }
 
+// withDetail adds a detail in brackets to a text.
 func withDetail(text, detail string) string {
-	return strings.TrimSuffix(text+" ("+detail+")", " ()")
+	if detail == "" {
+		return text
+	}
+	return text + " (" + detail + ")"
 }
 
 // mood says how the pages mark the line: "good", "wait", "bad", or "" for no
 // mark.
 func (l *line) mood() string {
-	switch what, _ := l.problem(); {
-	case l.accepted(), l.kind == isChange && (l.change == push.ChangeAdded || l.change == push.ChangeEnabled):
+	problem, _ := l.problem()
+	switch {
+	case l.accepted(), l.change == push.ChangeAdded, l.change == push.ChangeEnabled:
 		return "good"
-	case what != "", l.kind == isChange && l.change == push.ChangeRemoved:
+	case problem != "", l.change == push.ChangeRemoved:
 		return "bad"
 	case l.kind == isChange, l.kind == isAdvice:
 		return ""
@@ -199,15 +257,33 @@ func (l *line) mood() string {
 
 // includesEntry reports whether the filter includes an entry.
 func (f *filter) includesEntry(e *entry) bool {
-	isBad := func(n note) bool { return n.Mood == "bad" }
-	mine := f.Device == "" || e.Publish != nil && e.Publish.Key() == f.Device
-	bad := e.Publish != nil && e.Publish.Done && e.Publish.Mood != "good" ||
-		slices.ContainsFunc(e.Notes, isBad)
-	for _, v := range e.Verdicts {
-		mine = mine || v.Key() == f.Device
-		bad = bad || slices.ContainsFunc(v.Then, isBad)
+	if f.Device != "" && !e.concerns(f.Device) {
+		return false
 	}
-	return f.within(e.At) && mine && (bad || f.Only != "trouble" && f.Only != "untold")
+	return f.within(e.At) && (!f.wantsTrouble() || e.hasTrouble())
+}
+
+// concerns reports whether the entry has a publish or a verdict for a device.
+// The argument is a result of Device.Key.
+func (e *entry) concerns(device string) bool {
+	if e.Publish != nil {
+		return e.Publish.Key() == device
+	}
+	return slices.ContainsFunc(e.Verdicts, func(v verdictView) bool { return v.Key() == device })
+}
+
+// hasTrouble reports whether something went wrong in the entry or after it.
+func (e *entry) hasTrouble() bool {
+	if e.Publish != nil {
+		return e.Publish.Done && e.Publish.Mood != "good"
+	}
+	isBad := func(n note) bool { return n.Mood == "bad" }
+	for _, v := range e.Verdicts {
+		if slices.ContainsFunc(v.Then, isBad) {
+			return true
+		}
+	}
+	return slices.ContainsFunc(e.Notes, isBad)
 }
 
 // changeText returns a sentence about the change of a device.
@@ -224,18 +300,34 @@ func changeText(l *line) string {
 func linesOfEvents(lines []line, numbers map[uint64]bool) (out []line) {
 	for i := range lines {
 		l := &lines[i]
-		keep := l.number != 0 && numbers[l.number] ||
-			slices.ContainsFunc(l.events, func(n uint64) bool { return numbers[n] }) ||
-			// The reply to a publish can disable a device. Such a change has
-			// the time of the reply.
-			l.kind == isChange && l.number == 0 && slices.ContainsFunc(out[max(0, len(out)-16):],
-				func(o line) bool { return o.done && o.key == l.key && o.end == l.nanos })
-		if keep {
+		isEffect := l.number != 0 && numbers[l.number]
+		isResult := slices.ContainsFunc(l.events, func(n uint64) bool { return numbers[n] })
+		if isEffect || isResult || followsReply(l, out[max(0, len(out)-16):]) {
 			out = append(out, *l)
 		}
 	}
 	return out
 }
 
+// followsReply reports whether l is a change that the reply to one of the
+// earlier lines has caused. Such a change has the time of the reply.
+func followsReply(l *line, earlier []line) bool {
+	if l.kind != isChange || l.number != 0 {
+		return false
+	}
+	return slices.ContainsFunc(earlier, func(o line) bool {
+		return o.done && o.key == l.key && o.end == l.nanos
+	})
+}
+
 // first returns the first n items, and the number of the others.
-func first[T any](all []T, n int) ([]T, int) { return all[:min(len(all), n)], max(len(all)-n, 0) }
+func first[T any](all []T, n int) ([]T, int) {
+	n = min(len(all), n)
+	return all[:n], len(all) - n
+}
+
+// notification identifies the verdict of an event about one device.
+type notification struct {
+	push.Key
+	number uint64
+}

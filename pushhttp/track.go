@@ -33,70 +33,91 @@ type tracked struct {
 // newTracker returns a tracker for the time before the given lines. It starts
 // with the current state and undoes the lines, the latest first.
 func newTracker(lines []line, now *push.AccountStatus) *tracker {
-	t := &tracker{devices: make(map[push.Key]*tracked), sessions: make(map[string]*push.SessionStatus)}
+	t := &tracker{
+		devices:  make(map[push.Key]*tracked),
+		sessions: make(map[string]*push.SessionStatus),
+	}
 	for _, r := range now.Registrations {
-		t.devices[r.Key] = &tracked{registered: true, Registration: push.Registration{
-			Account: r.Account, Key: r.Key, Client: r.Client, Enabled: r.Enabled, Health: r.Health}}
+		d := t.device(r.Key)
+		d.registered = true
+		d.Account = r.Account
+		d.Client = r.Client
+		d.Enabled = r.Enabled
+		d.Health = r.Health
 	}
 	for _, s := range now.Sessions {
-		if t.sessions[s.ID] = &s; s.IsBound {
+		t.sessions[s.ID] = &s
+		if s.IsBound {
 			t.device(s.Bound).resource = s.Resource
 		}
 	}
-	for _, l := range slices.Backward(lines) {
-		switch t.run = l.run; l.kind {
+	for i := range slices.Backward(lines) {
+		l := &lines[i]
+		t.run = l.run
+		switch l.kind {
 		case isChange:
-			if d := t.device(l.key); !l.binds() {
-				d.registered, d.Health = l.change != push.ChangeAdded, push.Health{Succeeded: d.Health.Succeeded}
-				if l.change == push.ChangeEnabled {
-					d.Health.Disabled = l.at()
-				}
-			}
-			if l.extra != "" {
-				s := t.session(l.extra)
-				s.Bound, s.IsBound = l.key, l.change == push.ChangeUnbound
-			}
+			t.undoChange(l)
 		case isEvent:
-			for _, v := range l.verdicts { // a device can be disabled again after another try
-				if h := &t.device(v.Key).Health; v.Reason == push.ReasonDisabled {
-					h.Disabled = cmp.Or(h.Disabled, l.at())
-				}
-			}
-			id := l.event.Subject().ID
-			if id == "" || l.reason == push.ReasonUnknownSession {
-				continue
-			}
-			s := t.session(id)
-			for _, v := range l.verdicts {
-				switch v.Reason {
-				case push.ReasonUnbound, push.ReasonOtherSession, push.ReasonDisabled, push.ReasonHeld:
-				default: // the event concerns the session's device
-					if !s.IsBound {
-						s.Bound, s.IsBound = v.Key, true
-					}
-				}
-			}
-			switch l.event.(type) {
-			case push.SessionOpen, push.SessionRestored:
-				delete(t.sessions, id)
-			case push.HibernationStart:
-				s.Hibernated = false
-			case push.HibernationEnd:
-				s.Hibernated = true
-			default:
-			}
+			t.undoEvent(l)
 		}
 	}
 	return t
 }
 
-// binds reports whether a change concerns only a session of its device.
-func (l *line) binds() bool {
-	return l.change == push.ChangeBound || l.change == push.ChangeUnbound || l.reason == push.ReasonDeviceBack
+// undoChange restores the state before the change of a device.
+func (t *tracker) undoChange(l *line) {
+	d := t.device(l.key)
+	if !l.binds() {
+		d.registered = l.change != push.ChangeAdded
+		d.Health = push.Health{Succeeded: d.Health.Succeeded}
+		if l.change == push.ChangeEnabled {
+			d.Health.Disabled = l.at()
+		}
+	}
+	if l.extra != "" {
+		s := t.session(l.extra)
+		s.Bound = l.key
+		s.IsBound = l.change == push.ChangeUnbound
+	}
 }
 
-// ends reports whether a change disables or removes its device.
-func (l *line) ends() bool { return l.change == push.ChangeDisabled || l.change == push.ChangeRemoved }
+// undoEvent restores the state before an event.
+func (t *tracker) undoEvent(l *line) {
+	for _, v := range l.verdicts {
+		// A disabled device can get another try, and be disabled again.
+		h := &t.device(v.Key).Health
+		if v.Reason == push.ReasonDisabled && h.Disabled.IsZero() {
+			h.Disabled = l.at()
+		}
+	}
+	if l.session() == "" || l.reason == push.ReasonUnknownSession {
+		return
+	}
+	s := t.session(l.session())
+	if i := slices.IndexFunc(l.verdicts, showsBinding); i >= 0 && !s.IsBound {
+		s.Bound = l.verdicts[i].Key
+		s.IsBound = true
+	}
+	switch l.event.(type) {
+	case push.SessionOpen, push.SessionRestored:
+		delete(t.sessions, s.ID)
+	case push.HibernationStart:
+		s.Hibernated = false
+	case push.HibernationEnd:
+		s.Hibernated = true
+	default:
+	}
+}
+
+// showsBinding reports whether a verdict about the event of a session shows
+// that the session is bound to the verdict's registration.
+func showsBinding(v push.Verdict) bool {
+	switch v.Reason {
+	case push.ReasonUnbound, push.ReasonOtherSession, push.ReasonDisabled, push.ReasonHeld:
+		return false
+	}
+	return true
+}
 
 func (t *tracker) device(k push.Key) *tracked {
 	if t.devices[k] == nil {
@@ -117,7 +138,8 @@ func (t *tracker) status(account string) *push.AccountStatus {
 	st := &push.AccountStatus{Account: account}
 	for _, d := range t.devices {
 		if d.registered {
-			st.Registrations = append(st.Registrations, push.RegistrationStatus{Registration: d.Registration})
+			r := push.RegistrationStatus{Registration: d.Registration}
+			st.Registrations = append(st.Registrations, r)
 		}
 	}
 	for _, s := range t.sessions {
@@ -153,7 +175,10 @@ func (t *tracker) sessionWhere(f func(s *push.SessionStatus) bool) *push.Session
 // connected reports whether a connected session is bound to a registration for
 // which f returns true.
 func (t *tracker) connected(f func(k push.Key) bool) bool {
-	return t.sessionWhere(func(s *push.SessionStatus) bool { return s.IsBound && !s.Hibernated && f(s.Bound) }) != nil
+	s := t.sessionWhere(func(s *push.SessionStatus) bool {
+		return s.IsBound && !s.Hibernated && f(s.Bound)
+	})
+	return s != nil
 }
 
 // reachesConnection reports whether a connected session receives the stanzas of
@@ -168,7 +193,8 @@ func (t *tracker) reachesConnection(ev push.Event) bool {
 		receives = func(id string) bool { return slices.Contains(e.Joined, id) }
 	default:
 	}
-	return t.sessionWhere(func(s *push.SessionStatus) bool { return !s.Hibernated && receives(s.ID) }) != nil
+	s := t.sessionWhere(func(s *push.SessionStatus) bool { return !s.Hibernated && receives(s.ID) })
+	return s != nil
 }
 
 // follow updates the state with the next line.
@@ -178,38 +204,59 @@ func (t *tracker) follow(l *line) {
 		clear(t.sessions)
 	}
 	switch {
-	case l.kind == isEvent && l.event.Subject().ID != "" && l.reason != push.ReasonUnknownSession:
+	case l.session() != "" && l.reason != push.ReasonUnknownSession:
 		t.followEvent(l)
 	case l.kind == isChange:
-		d := t.device(l.key)
-		if !l.binds() {
-			d.registered, d.Health.Disabled = l.change != push.ChangeRemoved, time.Time{}
-		}
-		if l.change == push.ChangeDisabled {
-			d.Health.Disabled = l.at()
-		}
-		for _, s := range t.sessions {
-			s.IsBound = s.IsBound && (s.Bound != l.key || !l.ends())
-		}
-		if s := t.sessions[l.extra]; s != nil {
-			if s.Bound, s.IsBound = l.key, l.change != push.ChangeUnbound; s.IsBound {
-				d.resource, d.seen = cmp.Or(s.Resource, d.resource), l.at()
-			}
-		}
+		t.followChange(l)
 	case l.accepted():
-		t.device(l.key).notified, t.device(l.key).refused = l.ended(), nil
+		d := t.device(l.key)
+		d.notified = l.ended()
+		d.refused = nil
 	case l.done && l.sent():
 		t.device(l.key).refused = l
 	}
 }
 
+// followChange updates the state with the change of a device.
+func (t *tracker) followChange(l *line) {
+	d := t.device(l.key)
+	if !l.binds() {
+		d.registered = l.change != push.ChangeRemoved
+		d.Health.Disabled = time.Time{}
+	}
+	if l.change == push.ChangeDisabled {
+		d.Health.Disabled = l.at()
+	}
+	for _, s := range t.sessions {
+		if l.ends() && s.Bound == l.key {
+			s.IsBound = false
+		}
+	}
+	s := t.sessions[l.extra]
+	if s == nil {
+		return
+	}
+	s.Bound = l.key
+	s.IsBound = l.change != push.ChangeUnbound
+	if s.IsBound {
+		d.resource = cmp.Or(s.Resource, d.resource)
+		d.seen = l.at()
+	}
+}
+
+// followEvent updates the state with an event of a session.
 func (t *tracker) followEvent(l *line) {
-	s, seen := t.session(l.event.Subject().ID), false
+	s := t.session(l.session())
+	seen := false
 	switch e := l.event.(type) {
 	case push.SessionOpen:
-		s.Resource, s.Hibernated = addr.Resource(e.JID), false
+		s.Resource = addr.Resource(e.JID)
+		s.Hibernated = false
 	case push.SessionRestored:
-		s.Resource, s.Bound, s.IsBound, s.Hibernated = addr.Resource(e.JID), e.Bound, e.IsBound, e.Hibernated
+		s.Resource = addr.Resource(e.JID)
+		s.Bound = e.Bound
+		s.IsBound = e.IsBound
+		s.Hibernated = e.Hibernated
 	case push.SessionClose:
 		delete(t.sessions, s.ID)
 	case push.PushEnable:
@@ -219,7 +266,8 @@ func (t *tracker) followEvent(l *line) {
 	case push.HibernationStart: // the device can have been gone for a while
 		s.Hibernated = true
 	case push.HibernationEnd:
-		seen, s.Hibernated = true, false
+		s.Hibernated = false
+		seen = true
 	case push.Acknowledged, push.SessionActive, push.SessionPresence:
 		seen = true
 	default:

@@ -24,33 +24,63 @@ type way struct {
 // an element of the list signs, or "none".
 type stop struct{ X, Sign, Text, Note string }
 
+// These are the places of the stops, from left to right.
+const (
+	atServer  = "34%"
+	atService = "67%"
+	atDevice  = "98%"
+)
+
 // Way returns the diagram for the answer.
 func (a *answerView) Way(now time.Time) way {
-	const server, service, device = "34%", "67%", "98%"
-	here, f := stop{server, "ok", "notify", ""}, a.delivery
-	switch {
-	case f != nil && f.publish != nil:
-	case a.Sign() == "conn":
-		here.Text = map[Mark]string{MarkShown: "connected", MarkFetched: "kept for it"}[a.Mark]
-		return way{Direct: true, Stops: []stop{here, {device, "conn", "on its connection", ""}}}
-	default: // nothing has left this server
-		return way{Leg: "dots", Stops: []stop{{server, cmp.Or(a.Sign(), "none"), a.Label, ""}}}
+	if !a.wasSent() {
+		return a.wayWithoutPush()
 	}
+	f := a.delivery
+	began := f.publishes[0].at()
+	server := stop{X: atServer, Sign: "ok", Text: "notify"}
 	if after := f.notify.at().Sub(f.of.raised); after >= time.Second {
-		here.Note = "after " + roundedSpan(after)
+		server.Note = "after " + roundedSpan(after)
 	}
-	there := stop{service, "stop", cmp.Or(f.publish.text, noAnswer), plural(len(f.publishes), "try", "tries")}
-	w := way{Leg: "bad", Took: roundedSpan(cmp.Or(fromNanos(f.publish.end), now).Sub(f.publishes[0].at()))}
-	switch w.Stops = []stop{here, there}; {
-	case f.publish.accepted(): // "alert accepted" does not fit on phones
-		w.Leg, w.Stops[1].Sign, w.Stops[1].Text = a.Sign(), a.Sign(), "accepted"
-		w.Stops = append(w.Stops, stop{device, "none", "not known", ""})
+	service := stop{
+		X:    atService,
+		Sign: "stop",
+		Text: cmp.Or(f.publish.text, noAnswer),
+		Note: plural(len(f.publishes), "try", "tries"),
+	}
+	ended := cmp.Or(fromNanos(f.publish.end), now)
+	w := way{Leg: "bad", Took: roundedSpan(ended.Sub(began))}
+	var device []stop
+	switch {
+	case f.publish.accepted():
+		w.Leg = a.Sign()
+		service.Sign = a.Sign()
+		service.Text = "accepted" // "alert accepted" does not fit on phones
+		device = []stop{{X: atDevice, Sign: "none", Text: "not known"}}
 	case a.Mark == MarkWaiting:
-		w.Leg, w.Stops[1].Sign, w.Took = "wait", "wait", roundedSpan(now.Sub(f.publishes[0].at()))
+		w.Leg = "wait"
+		w.Took = roundedSpan(now.Sub(began))
+		service.Sign = "wait"
 	case a.Mark == MarkFetched:
-		w.Stops = append(w.Stops, stop{device, "conn", "", "fetched it"})
+		device = []stop{{X: atDevice, Sign: "conn", Note: "fetched it"}}
 	}
+	w.Stops = append([]stop{server, service}, device...)
 	return w
+}
+
+// wayWithoutPush returns the diagram for a message whose notification has not
+// left this server.
+func (a *answerView) wayWithoutPush() way {
+	if a.Sign() != "conn" {
+		server := stop{X: atServer, Sign: cmp.Or(a.Sign(), "none"), Text: a.Label}
+		return way{Leg: "dots", Stops: []stop{server}}
+	}
+	server := stop{X: atServer, Sign: "ok", Text: "connected"}
+	if a.Mark == MarkFetched {
+		server.Text = "kept for it"
+	}
+	device := stop{X: atDevice, Sign: "conn", Text: "on its connection"}
+	return way{Direct: true, Stops: []stop{server, device}}
 }
 
 // maxHeads limits the headlines of a page.
@@ -69,12 +99,13 @@ func storyHeadlines(answers []answerView) []sentence {
 		if a.Name != "" {
 			head = phrase("%v: %v", a.Name, head)
 		}
+		needless := (a.Mark == MarkShown || a.Mark == MarkOwn) && !a.wasSent()
 		switch {
 		case a.Mark.trouble() || a.Mark == MarkWaiting || a.Late > 0:
 			wrong = append(wrong, head)
 		case a.Sign() == "ok":
 			notified[a.Device] = true
-		case a.concerned() && (a.Mark != MarkShown && a.Mark != MarkOwn || a.delivery != nil && a.delivery.publish != nil):
+		case a.concerned() && !needless:
 			others = append(others, head)
 		}
 	}
@@ -108,5 +139,8 @@ func saidIn(n *push.Notification, p *push.Policy) string {
 	case p.IncludeBody && n.Body != "" && n.Body != cmp.Or(p.StandIn, "New Message!"):
 		return "The notification contained the text of the message."
 	}
-	return "The notification only said “New Message!” or something similar, because this server does not send texts to push services (Policy.IncludeBody). The app fetches the text itself. If the phone never shows the text, check whether it lets the app run in the background."
+	return "The notification only said “New Message!” or something similar, " +
+		"because this server does not send texts to push services (Policy.IncludeBody). " +
+		"The app fetches the text itself. If the phone never shows the text, " +
+		"check whether it lets the app run in the background."
 }

@@ -1,0 +1,203 @@
+package pushhttp
+
+import (
+	"bytes"
+	"encoding/json"
+	"html/template"
+	"maps"
+	"net/http"
+	"net/url"
+	"strings"
+	"time"
+
+	"github.com/xmpp-push/push/metrics"
+)
+
+// funcs returns the functions that the templates call.
+func funcs(now func() time.Time) template.FuncMap {
+	return template.FuncMap{
+		"time":    func(t time.Time) template.HTML { return timeTag(t, now(), "time") },
+		"stamp":   func(t time.Time) template.HTML { return timeTag(t, now(), "stamp") },
+		"minute":  func(t time.Time) template.HTML { return timeTag(t, now(), "minute") },
+		"wordy":   func(s sentence) template.HTML { return s.html(now()) },
+		"signs":   func() []string { return signs },
+		"day":     day,
+		"span":    span,
+		"lag":     roundedSpan,
+		"times":   plural,
+		"kind":    kindLabel,
+		"capital": capital,
+		"name":    nameHTML,
+		"long":    longNameHTML,
+		"to":      pageURL,
+		"visible": visible,
+	}
+}
+
+type page struct {
+	Title     string    `json:"title"`
+	Operator  string    `json:"-"`
+	Page      string    `json:"page"` // the template
+	Live      bool      `json:"-"`    // whether the page updates itself
+	NoHistory bool      `json:"no_history,omitempty"`
+	CanAct    bool      `json:"-"`
+	Asked     string    `json:"-"` // the text that was looked up
+	Now       time.Time `json:"at"`
+	// Clock explains a difference between the machine's clock and the times on
+	// the page.
+	Clock string `json:"clock,omitempty"`
+	// Version is the version of package push.
+	Version string `json:"version,omitempty"`
+	Node    string `json:"-"` // see Handler.node
+}
+
+// node returns " at this node" if this server belongs to a cluster.
+func (p *Handler) node() string {
+	if p.cfg.Cluster == nil {
+		return ""
+	}
+	return " at this node"
+}
+
+// server returns the words with which a sentence about this server begins.
+func (p *Handler) server() string {
+	if p.cfg.Cluster == nil {
+		return "This server"
+	}
+	return "This node"
+}
+
+// page returns the fields that all pages have. name is the page's template.
+func (p *Handler) page(title, name, operator string) page {
+	return page{
+		Title:     title,
+		Page:      name,
+		Operator:  operator,
+		Live:      true,
+		NoHistory: p.cfg.History == nil,
+		CanAct:    !p.cfg.ReadOnly,
+		Now:       p.cfg.Now().UTC(),
+		Clock:     clockNote(p.skew()),
+		Version:   metrics.Version(),
+		Node:      p.node(),
+	}
+}
+
+// clockNote explains a result of Handler.skew, unless that is zero.
+func clockNote(skew time.Duration) string {
+	if skew == 0 {
+		return ""
+	}
+	direction := "forward"
+	if skew < 0 {
+		direction = "back"
+	}
+	return "This machine’s clock was set " + direction + " by " + skew.Abs().String() +
+		" after the server was started, or the machine was suspended. " +
+		"These pages still show the times of the old clock. " +
+		"When you look up a time, use the new clock. A restart of the server corrects the times."
+}
+
+// wantsJSON reports whether a request prefers JSON to HTML.
+func wantsJSON(r *http.Request) bool {
+	for part := range strings.SplitSeq(r.Header.Get("Accept"), ",") {
+		kind, _, _ := strings.Cut(strings.TrimSpace(part), ";")
+		switch kind {
+		case "application/json":
+			return true
+		case "text/html", "*/*":
+			return false
+		}
+	}
+	return false
+}
+
+func (p *Handler) redirect(w http.ResponseWriter, target string) {
+	w.Header().Set("Location", target)
+	w.WriteHeader(http.StatusSeeOther)
+}
+
+// render writes a page. It renders the whole page first, so that an error does
+// not leave half a page.
+func (p *Handler) render(
+	w http.ResponseWriter, r *http.Request, status int, name string, data any,
+) {
+	var b bytes.Buffer
+	h := w.Header()
+	h.Add("Vary", "Accept")
+	var err error
+	if wantsJSON(r) {
+		h.Set("Content-Type", "application/json")
+		enc := json.NewEncoder(&b)
+		enc.SetIndent("", "  ")
+		err = enc.Encode(data)
+	} else {
+		h.Set("Content-Type", "text/html; charset=utf-8")
+		err = p.pages.ExecuteTemplate(&b, name, data)
+	}
+	if err != nil {
+		p.cfg.Logger.Error("pushhttp: cannot render page", "page", name, "error", err)
+		http.Error(w, "This page cannot be shown. The server’s log says why.",
+			http.StatusInternalServerError)
+		return
+	}
+	w.WriteHeader(status)
+	w.Write(b.Bytes())
+}
+
+// messagePage shows an error message and suggestions.
+type messagePage struct {
+	page
+	What string `json:"error"`
+	Near []link `json:"near,omitempty"`
+	// Unkept says how far back the history goes.
+	Unkept sentence `json:"not_kept,omitempty"`
+}
+
+type link struct {
+	Text string `json:"text"`
+	To   string `json:"to"`
+}
+
+// fail writes a page that says what went wrong. near links to what the operator
+// may have meant.
+func (p *Handler) fail(
+	w http.ResponseWriter, r *http.Request, status int, operator, what string, near ...link,
+) {
+	title := capital(strings.ToLower(http.StatusText(status)))
+	v := messagePage{page: p.page(title, "message", operator), What: what, Near: near}
+	v.Asked = r.FormValue("q") + r.FormValue("jid")
+	v.Live = false
+	if status == http.StatusNotFound && r.URL.RawQuery != "" {
+		longAgo := time.Unix(0, 1)
+		v.Unkept = p.unkept("", longAgo)
+	}
+	p.render(w, r, status, "message", &v)
+}
+
+// notFound is like fail, with the status 404.
+func (p *Handler) notFound(
+	w http.ResponseWriter, r *http.Request, operator, what string, near ...link,
+) {
+	p.fail(w, r, http.StatusNotFound, operator, what, near...)
+}
+
+// changeQuery returns a copy of a query with some fields changed. The changes
+// are pairs of a name and a value. Fields with an empty value are omitted.
+func changeQuery(q url.Values, change ...string) url.Values {
+	changed := url.Values{}
+	for name := range q {
+		changed.Set(name, q.Get(name))
+	}
+	for i := 0; i+1 < len(change); i += 2 {
+		changed.Set(change[i], change[i+1])
+	}
+	maps.DeleteFunc(changed, func(_ string, values []string) bool { return values[0] == "" })
+	return changed
+}
+
+// pageURL returns the address of a page. The query consists of pairs of a name
+// and a value.
+func pageURL(page string, query ...string) string {
+	return page + "?" + changeQuery(nil, query...).Encode()
+}
