@@ -46,23 +46,34 @@ func (c *Counts) Watch(r Registrations) {
 func (c *Counts) Get() (n push.RegistrationCounts, at time.Time, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if r := c.source; r != nil && !c.running && time.Since(c.lastTry) >= countInterval {
-		c.running, c.lastTry = true, time.Now()
-		go func() {
-			ctx, cancel := context.WithTimeout(context.Background(), countInterval)
-			defer cancel()
-			var n push.RegistrationCounts
-			err := hostcall.ErrPanicked // also if Count ends the goroutine
-			defer func() {
-				c.mu.Lock()
-				defer c.mu.Unlock()
-				c.running = false
-				if err == nil {
-					c.lastCount, c.countedAt = n, time.Now()
-				}
-			}()
-			err = countHook.Guard(func() (err error) { n, err = r.Count(ctx); return err })
-		}()
+	if c.source != nil && !c.running && time.Since(c.lastTry) >= countInterval {
+		c.running = true
+		c.lastTry = time.Now()
+		go c.count(c.source)
 	}
 	return c.lastCount, c.countedAt, !c.countedAt.IsZero()
+}
+
+// count counts the registrations, and keeps the result if there is one.
+func (c *Counts) count(source Registrations) {
+	// This also runs if Count ends the goroutine.
+	defer func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.running = false
+	}()
+	ctx, cancel := context.WithTimeout(context.Background(), countInterval)
+	defer cancel()
+	var n push.RegistrationCounts
+	err := countHook.Guard(func() (err error) {
+		n, err = source.Count(ctx)
+		return err
+	})
+	if err != nil {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.lastCount = n
+	c.countedAt = time.Now()
 }

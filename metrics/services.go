@@ -5,6 +5,7 @@ import (
 	"hash/maphash"
 	"math"
 	"math/bits"
+	"slices"
 	"sync"
 	"time"
 	"unicode/utf8"
@@ -66,8 +67,11 @@ type failures struct {
 // tenth of the number of accounts for which the service accepted publishes in
 // the hour before.
 func (f *failures) refusesAll(now time.Time) bool {
+	if f.refused == 0 || now.Sub(f.lastRefusal) >= refusalTime {
+		return false
+	}
 	// The factor is 12 and not 10, because accepted.size is an estimate.
-	return f.refused > 0 && 12*f.refused >= f.accepted.size() && now.Sub(f.lastRefusal) < refusalTime
+	return 12*f.refused >= f.accepted.size()
 }
 
 // distinctNames estimates how many different names were added to it (linear
@@ -115,11 +119,9 @@ func (s *Services) Name(service string) string {
 	if known {
 		return service
 	}
-	for _, l := range s.Listed {
-		if l == service {
-			s.add(service, false)
-			return service
-		}
+	if slices.Contains(s.Listed, service) {
+		s.add(service, false)
+		return service
 	}
 	return Other
 }
@@ -135,30 +137,35 @@ func (s *Services) Accepted(service string) {
 	}
 }
 
-func (s *Services) add(service string, extra bool) {
+// add gives a service its own name. A service that is unlisted gets it only if
+// Max allows that.
+func (s *Services) add(service string, unlisted bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.names[service] || extra && s.unlisted >= s.Max {
+	if s.names[service] || unlisted && s.unlisted >= s.Max {
 		return
 	}
 	if s.names == nil {
 		s.names = make(map[string]bool)
 	}
 	s.names[service] = true
-	if extra {
+	if unlisted {
 		s.unlisted++
 	}
 }
 
 // Replied records the result of a publish. If the service gets its own name
 // because of this result, Replied returns the name, and otherwise "".
-func (s *Services) Replied(at time.Time, n *push.Notification, outcome push.Outcome) (named string) {
+func (s *Services) Replied(
+	at time.Time, n *push.Notification, outcome push.Outcome,
+) (named string) {
 	before := s.Name(n.Service)
 	switch outcome {
 	case push.OutcomeAccepted:
 		s.Accepted(n.Service)
 		s.addAccepted(at, n)
-	case push.OutcomeDropped, push.OutcomePostponed, push.OutcomeTooBig: // not caused by the service, or sent again at once
+	case push.OutcomeDropped, push.OutcomePostponed, push.OutcomeTooBig:
+		// The host has stopped the publish, or it is sent again at once.
 	default:
 		if s.addFailure(at, n, outcome != push.OutcomeTransient) >= minAccounts {
 			s.Accepted(n.Service)
@@ -170,6 +177,8 @@ func (s *Services) Replied(at time.Time, n *push.Notification, outcome push.Outc
 	return ""
 }
 
+// addAccepted records that a service accepted a publish, which ends its
+// failures.
 func (s *Services) addAccepted(at time.Time, n *push.Notification) {
 	s.failedMu.Lock()
 	defer s.failedMu.Unlock()
@@ -178,7 +187,8 @@ func (s *Services) addAccepted(at time.Time, n *push.Notification) {
 	clear(f.accounts)
 	f.refused = 0
 	if at.Sub(f.acceptedSince) > refusalTime {
-		f.acceptedSince, f.accepted = at, distinctNames{}
+		f.acceptedSince = at
+		f.accepted = distinctNames{}
 	}
 	f.accepted.add(n.Account)
 }

@@ -68,7 +68,9 @@ const maxWaiting = 1 << 18
 func (w *Waiting) Started() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.started, w.waiting, w.inFlight = time.Now(), nil, nil
+	w.started = time.Now()
+	w.waiting = nil
+	w.inFlight = nil
 }
 
 // Now returns the time according to the Engine's clock, which all notifications

@@ -3,7 +3,7 @@
 //	t, err := pushotel.New(pushotel.Config{Meter: meter, Tracer: tracer})
 //	engine, err := push.New(push.Config{…, Observer: t.Observer()})
 //	t.Watch(engine)
-//	t.Handle(ctx, engine, ev) // instead of engine.Handle, if ctx has a span of the server
+//	t.Handle(ctx, engine, ev) // instead of engine.Handle, if ctx has a span
 //
 // WatchRegistrations, WatchRecorder, WatchHistory and WatchCluster add further
 // metrics. They need a Meter.
@@ -30,13 +30,11 @@ package pushotel
 import (
 	"context"
 	"errors"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"go.opentelemetry.io/otel/attribute"
-	"go.opentelemetry.io/otel/codes"
 	"go.opentelemetry.io/otel/metric"
 	"go.opentelemetry.io/otel/trace"
 
@@ -88,98 +86,14 @@ type Telemetry struct {
 	parents map[string][]parent
 }
 
-// parent is the span of a caller of Handle.
-type parent struct {
-	event  string // name of the event that the caller passed
-	stanza string // result of stanzaOf for the event
-	span   trace.SpanContext
-}
-
-// Handler handles events. A [push.Engine] implements it.
-type Handler interface {
-	Handle(ctx context.Context, ev push.Event) (push.Decision, error)
-}
-
-// Handle passes an event to the Engine. The event's span becomes a child of the
-// span in ctx. If the span in ctx is not sampled, or the event is unusable,
-// Handle only calls e.Handle.
-func (t *Telemetry) Handle(ctx context.Context, e Handler, ev push.Event) (push.Decision, error) {
-	span := trace.SpanContextFromContext(ctx)
-	if t.cfg.Tracer == nil || !span.IsSampled() || push.CheckEvent(ev) != nil {
-		return e.Handle(ctx, ev)
-	}
-	account, p := ev.Subject().Account, parent{ev.Name(), stanzaOf(ev), span}
-	t.mu.Lock()
-	t.parents[account] = append(t.parents[account], p)
-	t.mu.Unlock()
-	defer func() {
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		t.takeParent(account, func(o parent) bool {
-			return o.event == p.event && o.stanza == p.stanza && o.span.Equal(p.span)
-		})
-	}()
-	return e.Handle(ctx, ev)
-}
-
-// takeParent removes the first parent of an account for which match returns
-// true, and returns its span. t.mu must be held.
-func (t *Telemetry) takeParent(account string, match func(parent) bool) trace.SpanContext {
-	ps := t.parents[account]
-	i := slices.IndexFunc(ps, match)
-	if i < 0 {
-		return trace.SpanContext{}
-	}
-	span := ps[i].span
-	if ps = slices.Delete(ps, i, i+1); len(ps) == 0 {
-		delete(t.parents, account)
-	} else {
-		t.parents[account] = ps
-	}
-	return span
-}
-
-// stanzaOf returns a text that distinguishes an event from other events with
-// the same name. For most events with a stanza, it is the ID of the stanza.
-func stanzaOf(ev push.Event) string {
-	switch e := ev.(type) {
-	case push.ArchiveAdded:
-		return e.Stanza.ID
-	case push.Offline:
-		return e.Stanza.ID
-	case push.RoomMessage:
-		return e.Stanza.ID
-	case push.Groupchat:
-		return e.Stanza.ID
-	case push.StanzaQueued:
-		return e.Session.ID + " " + e.Stanza.ID
-	default:
-		return ev.Subject().ID
-	}
-}
-
 // Engine returns the status of push services. A [push.Engine] implements it.
 type Engine interface {
 	Services() []push.ServiceStatus
 }
 
-// maxCauses limits the number of events in Telemetry.causes. The spans of
-// publishes have no link to older events.
-const maxCauses = 8192
-
-// maxFlights limits the number of publishes in Telemetry.flights. Further
-// publishes have no span.
-const maxFlights = 8192
-
 // rules and reasons are the dimensions of Telemetry.byVerdict. Rules and
 // reasons with higher numbers are not cached.
 const rules, reasons = 32, 128
-
-// flight identifies a publish that waits for a reply.
-type flight struct {
-	account string
-	key     push.Key
-}
 
 // New returns a Telemetry for one Engine. It returns an error if an instrument
 // cannot be created.
@@ -188,7 +102,9 @@ func New(cfg Config) (*Telemetry, error) {
 		cfg.MaxServices = 20
 	}
 	t := &Telemetry{
-		cfg: cfg, causes: make(map[uint64]trace.SpanContext), flights: make(map[flight]trace.Span),
+		cfg:     cfg,
+		causes:  make(map[uint64]trace.SpanContext),
+		flights: make(map[flight]trace.Span),
 		parents: make(map[string][]parent),
 	}
 	t.sources.Services.Listed = addr.PreparedAll(cfg.Services)
@@ -200,16 +116,20 @@ func New(cfg Config) (*Telemetry, error) {
 	for _, name := range metrics.Events {
 		t.byEvent[name] = with(attribute.String("push.event", name))
 	}
+	return t, errors.Join(t.createInstruments(), t.registerSources())
+}
+
+// createInstruments creates the instruments for what the Observer reports.
+func (t *Telemetry) createInstruments() error {
 	var errs []error
 	counter := func(m table.Metric) metric.Int64Counter {
-		c, err := cfg.Meter.Int64Counter(m.OpenTelemetry, unit(m), description(m))
+		c, err := t.cfg.Meter.Int64Counter(m.OpenTelemetry, unit(m), description(m))
 		errs = append(errs, err)
 		return c
 	}
 	histogram := func(m table.Metric) metric.Float64Histogram {
-		h, err := cfg.Meter.Float64Histogram(
-			m.OpenTelemetry, unit(m), description(m), metric.WithExplicitBucketBoundaries(m.Buckets...),
-		)
+		buckets := metric.WithExplicitBucketBoundaries(m.Buckets...)
+		h, err := t.cfg.Meter.Float64Histogram(m.OpenTelemetry, unit(m), description(m), buckets)
 		errs = append(errs, err)
 		return h
 	}
@@ -223,8 +143,7 @@ func New(cfg Config) (*Telemetry, error) {
 	t.delivery = histogram(table.DeliveryTime)
 	t.stored = histogram(table.StoreTime)
 	t.deciding = histogram(table.DecisionTime)
-	errs = append(errs, t.registerSources())
-	return t, errors.Join(errs...)
+	return errors.Join(errs...)
 }
 
 // Watch sets the Engine whose push services and hooks are shown. Without a call
@@ -238,16 +157,21 @@ func (t *Telemetry) Watch(e Engine) {
 func (t *Telemetry) Observer() *push.Observer {
 	o := &push.Observer{}
 	if t.cfg.Meter != nil {
-		o = push.Observers(o, &push.Observer{Started: func(time.Time, string,
-			push.Policy) {
-			t.sources.Waits.Started()
-		}, Decided: t.countDecided, Stored: t.countStored, Affected: t.countAffected,
-			Sent: t.countSent, Replied: t.countReplied})
+		o = push.Observers(o, &push.Observer{
+			Started:  func(time.Time, string, push.Policy) { t.sources.Waits.Started() },
+			Decided:  t.countDecided,
+			Stored:   t.countStored,
+			Affected: t.countAffected,
+			Sent:     t.countSent,
+			Replied:  t.countReplied,
+		})
 	}
 	if t.cfg.Tracer != nil {
-		o = push.Observers(
-			o, &push.Observer{Decided: t.traceDecided, Sent: t.traceSent, Replied: t.traceReplied},
-		)
+		o = push.Observers(o, &push.Observer{
+			Decided: t.traceDecided,
+			Sent:    t.traceSent,
+			Replied: t.traceReplied,
+		})
 	}
 	return o
 }
@@ -270,29 +194,43 @@ var (
 	process = attribute.String(operationType, "process")
 )
 
+// with returns the options that give a count its attributes.
 func with(kv ...attribute.KeyValue) []metric.AddOption {
 	return []metric.AddOption{metric.WithAttributeSet(attribute.NewSet(kv...))}
 }
 
+// add adds one to a counter.
 func add(c metric.Int64Counter, kv ...attribute.KeyValue) { c.Add(background, 1, with(kv...)...) }
+
+// record adds a duration to a histogram.
+func record(h metric.Float64Histogram, d time.Duration, kv ...attribute.KeyValue) {
+	h.Record(background, d.Seconds(), metric.WithAttributeSet(attribute.NewSet(kv...)))
+}
 
 // verdictAttributes returns the attributes of a verdict. The index of byVerdict
 // does not contain notify, because notify depends on the reason.
-func (t *Telemetry) verdictAttributes(notify bool, rule push.Rule, reason push.Reason) []metric.AddOption {
-	known := int(rule) < rules && int(reason) < reasons && notify == reason.Notifies()
-	if known {
-		if o := t.byVerdict[int(rule)*reasons+int(reason)].Load(); o != nil {
-			return *o
-		}
+func (t *Telemetry) verdictAttributes(
+	notify bool, rule push.Rule, reason push.Reason,
+) []metric.AddOption {
+	if int(rule) >= rules || int(reason) >= reasons || notify != reason.Notifies() {
+		return withVerdict(notify, rule, reason)
 	}
-	o := with(
-		attribute.Bool("push.notify", notify), attribute.String("push.rule", rule.String()),
+	cached := &t.byVerdict[int(rule)*reasons+int(reason)]
+	if o := cached.Load(); o != nil {
+		return *o
+	}
+	o := withVerdict(notify, rule, reason)
+	cached.Store(&o)
+	return o
+}
+
+// withVerdict is like Telemetry.verdictAttributes, without the cache.
+func withVerdict(notify bool, rule push.Rule, reason push.Reason) []metric.AddOption {
+	return with(
+		attribute.Bool("push.notify", notify),
+		attribute.String("push.rule", rule.String()),
 		attribute.String("push.reason", reason.String()),
 	)
-	if known {
-		t.byVerdict[int(rule)*reasons+int(reason)].Store(&o)
-	}
-	return o
 }
 
 func (t *Telemetry) countDecided(
@@ -320,10 +258,10 @@ func (t *Telemetry) countAffected(account string, _ time.Time, e *push.Effects) 
 
 func (t *Telemetry) countEffects(e *push.Effects) {
 	for i := range e.Changes {
-		add(
-			t.changes, attribute.String("push.change", e.Changes[i].Kind.String()),
-			attribute.String("push.reason", e.Changes[i].Reason.String()),
-		)
+		c := &e.Changes[i]
+		add(t.changes,
+			attribute.String("push.change", c.Kind.String()),
+			attribute.String("push.reason", c.Reason.String()))
 	}
 	for i := range e.Drops {
 		add(t.drops, attribute.String("push.reason", e.Drops[i].Reason.String()))
@@ -335,7 +273,7 @@ func (t *Telemetry) countStored(_ string, _ time.Time, call string, took time.Du
 	if err != nil && !errors.Is(err, push.ErrNotRegistered) {
 		attributes = append(attributes, attribute.String(errorType, "_OTHER"))
 	}
-	t.stored.Record(background, took.Seconds(), metric.WithAttributeSet(attribute.NewSet(attributes...)))
+	record(t.stored, took, attributes...)
 }
 
 func (t *Telemetry) countSent(_ time.Time, n *push.Notification) { t.sources.Waits.Sent(n) }
@@ -373,110 +311,9 @@ func (t *Telemetry) countReplied(
 			attributes = append(attributes, attribute.String(errorType, f))
 		}
 		add(t.publishes, append(attributes, class)...)
-		t.took.Record(background, took.Seconds(),
-			metric.WithAttributeSet(attribute.NewSet(append(attributes, send)...)))
+		record(t.took, took, append(attributes, send)...)
 	}
 	if late, ok := t.sources.Waits.Replied(at, n, res); ok {
-		t.delivery.Record(
-			background, late.Seconds(),
-			metric.WithAttributeSet(attribute.NewSet(system, service, class)),
-		)
+		record(t.delivery, late, system, service, class)
 	}
-}
-
-// traceDecided creates the span of an event that causes a notification.
-func (t *Telemetry) traceDecided(
-	number uint64, at time.Time, ev push.Event, d *push.Decision, took time.Duration,
-) {
-	if !d.Notifies() {
-		return
-	}
-	t.mu.Lock()
-	above := t.takeParent(d.Account, func(p parent) bool {
-		return p.event == ev.Name() && p.stanza == stanzaOf(ev)
-	})
-	t.mu.Unlock()
-	ctx := background
-	if above.IsValid() {
-		ctx = trace.ContextWithSpanContext(background, above)
-	}
-	_, span := t.cfg.Tracer.Start(ctx, ev.Name(), trace.WithTimestamp(at),
-		trace.WithSpanKind(trace.SpanKindConsumer), trace.WithAttributes(
-			system, process, attribute.String(operationName, ev.Name()),
-			attribute.String("push.event", ev.Name()), attribute.Int64("push.number", int64(number)),
-			attribute.Int("push.registrations", len(d.Verdicts)),
-		))
-	span.End(trace.WithTimestamp(at.Add(took)))
-	sc := span.SpanContext()
-	if !sc.IsSampled() {
-		return
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	delete(t.causes, t.causeNumbers[t.oldestCause])
-	t.causeNumbers[t.oldestCause] = number
-	t.oldestCause = (t.oldestCause + 1) % maxCauses
-	t.causes[number] = sc
-}
-
-func (t *Telemetry) traceSent(at time.Time, n *push.Notification) {
-	var links []trace.Link
-	t.mu.Lock()
-	full := len(t.flights) >= maxFlights
-	for _, number := range n.Events {
-		if sc, ok := t.causes[number]; ok {
-			links = append(links, trace.Link{SpanContext: sc})
-		}
-	}
-	t.mu.Unlock()
-	if full {
-		return
-	}
-	ctx := background
-	if len(links) == 1 && len(n.Events) == 1 {
-		ctx = trace.ContextWithSpanContext(background, links[0].SpanContext)
-	}
-	service := t.sources.Services.Name(n.Service)
-	_, span := t.cfg.Tracer.Start(ctx, "publish "+service, trace.WithTimestamp(at),
-		trace.WithSpanKind(trace.SpanKindClient), trace.WithLinks(links...),
-		trace.WithAttributes(
-			system, publish, send, attribute.String(destination, service),
-			attribute.String("push.class", n.Class.String()),
-			attribute.Int("messaging.batch.message_count", n.Count), attribute.Int("push.try", n.Try),
-		))
-	f := flight{n.Account, n.Key}
-	t.mu.Lock()
-	old := t.flights[f]
-	t.flights[f] = span
-	t.mu.Unlock()
-	if old != nil {
-		old.End(trace.WithTimestamp(at)) // the registration was removed before the reply
-	}
-}
-
-func (t *Telemetry) traceReplied(
-	at time.Time, n *push.Notification, reply push.Reply, res push.Result, _ time.Duration,
-) {
-	if res.Outcome == push.OutcomeAccepted {
-		t.sources.Services.Accepted(n.Service)
-	}
-	f := flight{n.Account, n.Key}
-	t.mu.Lock()
-	span := t.flights[f]
-	delete(t.flights, f)
-	t.mu.Unlock()
-	if span == nil {
-		return
-	}
-	span.SetAttributes(attribute.String("push.outcome", res.Outcome.String()))
-	switch {
-	case reply.OK(), !wasSent(res):
-	case reply.Missing:
-		span.SetAttributes(attribute.String(errorType, failure(reply, res)))
-		span.SetStatus(codes.Error, "no answer")
-	default:
-		span.SetAttributes(attribute.String(errorType, reply.Condition))
-		span.SetStatus(codes.Error, reply.Type+"/"+reply.Condition)
-	}
-	span.End(trace.WithTimestamp(at))
 }

@@ -74,7 +74,9 @@ func (t *Telemetry) registerSources() error {
 		default:
 			i, err = t.cfg.Meter.Int64ObservableGauge(m.OpenTelemetry, unit(m), description(m))
 		}
-		errs, all, instruments[m.OpenTelemetry] = append(errs, err), append(all, i), i
+		errs = append(errs, err)
+		all = append(all, i)
+		instruments[m.OpenTelemetry] = i
 	}
 	if err := errors.Join(errs...); err != nil {
 		return err

@@ -1,6 +1,8 @@
 // Package pushprometheus exports metrics of a push Engine to Prometheus.
 //
-//	m := pushprometheus.New(pushprometheus.Config{Services: []string{"push.example.net"}})
+//	m := pushprometheus.New(pushprometheus.Config{
+//		Services: []string{"push.example.net"},
+//	})
 //	engine, err := push.New(push.Config{…, Observer: m.Observer()})
 //	m.Watch(engine)
 //	prometheus.MustRegister(m)
@@ -103,16 +105,23 @@ func New(cfg Config) *Metrics {
 		m.invalid = prometheus.NewInvalidDesc(
 			fmt.Errorf("pushprometheus: Config.Namespace %q is not valid UTF-8", cfg.Namespace))
 	}
+	m.createMetrics(cfg.Namespace)
+	m.createSeries()
+	return m
+}
+
+// createMetrics creates all metrics, without their time series.
+func (m *Metrics) createMetrics(namespace string) {
 	counter := func(d table.Metric) *prometheus.CounterVec {
 		c := prometheus.NewCounterVec(prometheus.CounterOpts{
-			Namespace: cfg.Namespace, Name: d.Prometheus, Help: d.Help,
+			Namespace: namespace, Name: d.Prometheus, Help: d.Help,
 		}, d.Labels)
 		m.collected = append(m.collected, c)
 		return c
 	}
 	histogram := func(d table.Metric) *prometheus.HistogramVec {
 		h := prometheus.NewHistogramVec(prometheus.HistogramOpts{
-			Namespace: cfg.Namespace, Name: d.Prometheus, Help: d.Help, Buckets: d.Buckets,
+			Namespace: namespace, Name: d.Prometheus, Help: d.Help, Buckets: d.Buckets,
 		}, d.Labels)
 		m.collected = append(m.collected, h)
 		return h
@@ -129,14 +138,18 @@ func New(cfg Config) *Metrics {
 	m.latency = histogram(table.DeliveryTime)
 	m.stored = histogram(table.StoreTime)
 	for _, d := range table.All() {
-		name := prometheus.BuildFQName(cfg.Namespace, "", d.Prometheus)
+		name := prometheus.BuildFQName(namespace, "", d.Prometheus)
 		m.descs[d.Prometheus] = prometheus.NewDesc(name, d.Help, d.Labels, nil)
 	}
+}
+
+// createSeries creates the time series that have to exist from the start. If a
+// series began with the first fault, the function rate would not count that
+// fault.
+func (m *Metrics) createSeries() {
 	for _, name := range metrics.Events {
 		m.byEvent[name] = m.events.WithLabelValues(name)
 	}
-	// Create these series now. Otherwise they would begin with the first fault,
-	// and rate would not count that fault.
 	m.changes.WithLabelValues(push.ChangeDisabled.String(), push.ReasonErrors.String())
 	for _, s := range m.sources.Services.Listed {
 		m.createReplySeries(m.sources.Services.Name(s))
@@ -145,7 +158,6 @@ func New(cfg Config) *Metrics {
 	for _, call := range metrics.Calls {
 		m.unstored.WithLabelValues(call)
 	}
-	return m
 }
 
 // createReplySeries creates the time series for the replies of a service. With
@@ -166,74 +178,95 @@ func (m *Metrics) Watch(e Engine) {
 // Observer returns the Observer to pass to the Engine.
 func (m *Metrics) Observer() *push.Observer {
 	return &push.Observer{
-		Quick:   true,
-		Started: func(time.Time, string, push.Policy) { m.sources.Waits.Started() },
-		Decided: func(_ uint64, at time.Time, ev push.Event, d *push.Decision, took time.Duration) {
-			if c := m.byEvent[ev.Name()]; c != nil {
-				c.Inc()
-			}
-			if took > 0 {
-				m.deciding.Observe(took.Seconds())
-			}
-			for i := range d.Verdicts {
-				v := &d.Verdicts[i]
-				m.verdictCounter(v.Notify, v.Rule, v.Reason).Inc()
-			}
-			if d.Reason != push.ReasonNone {
-				m.verdictCounter(false, push.RuleNone, d.Reason).Inc()
-			}
-			m.effects(&d.Effects)
-			m.sources.Waits.Decided(at, d)
-		},
-		Stored: func(_ string, _ time.Time, call string, took time.Duration, err error) {
-			m.stored.WithLabelValues(call).Observe(took.Seconds())
-			if err != nil && !errors.Is(err, push.ErrNotRegistered) {
-				m.unstored.WithLabelValues(call).Inc()
-			}
-		},
-		Affected: func(account string, _ time.Time, e *push.Effects) {
-			m.effects(e)
-			m.sources.Waits.Affected(account, e)
-		},
-		Sent: func(_ time.Time, n *push.Notification) {
-			m.sources.Waits.Sent(n)
-			m.publishes.WithLabelValues(m.sources.Services.Name(n.Service), n.Class.String()).Inc()
-		},
-		Replied: func(at time.Time, n *push.Notification, reply push.Reply, res push.Result,
-			took time.Duration) {
-			if named := m.sources.Services.Replied(at, n, res.Outcome); named != "" {
-				m.createReplySeries(named)
-			}
-			name := m.sources.Services.Name(n.Service)
-			m.replies.WithLabelValues(name, res.Outcome.String()).Inc()
-			if !reply.Missing && reply.Vetoed == "" && reply.NotBefore.IsZero() {
-				m.took.WithLabelValues(name).Observe(took.Seconds())
-			}
-			if late, ok := m.sources.Waits.Replied(at, n, res); ok {
-				m.latency.WithLabelValues(name, n.Class.String()).Observe(late.Seconds())
-			}
-		},
+		Quick:    true,
+		Started:  func(time.Time, string, push.Policy) { m.sources.Waits.Started() },
+		Decided:  m.countDecided,
+		Stored:   m.countStored,
+		Affected: m.countAffected,
+		Sent:     m.countSent,
+		Replied:  m.countReplied,
+	}
+}
+
+func (m *Metrics) countDecided(
+	_ uint64, at time.Time, ev push.Event, d *push.Decision, took time.Duration,
+) {
+	if c := m.byEvent[ev.Name()]; c != nil {
+		c.Inc()
+	}
+	if took > 0 {
+		m.deciding.Observe(took.Seconds())
+	}
+	for i := range d.Verdicts {
+		v := &d.Verdicts[i]
+		m.verdictCounter(v.Notify, v.Rule, v.Reason).Inc()
+	}
+	if d.Reason != push.ReasonNone {
+		m.verdictCounter(false, push.RuleNone, d.Reason).Inc()
+	}
+	m.effects(&d.Effects)
+	m.sources.Waits.Decided(at, d)
+}
+
+func (m *Metrics) countStored(_ string, _ time.Time, call string, took time.Duration, err error) {
+	m.stored.WithLabelValues(call).Observe(took.Seconds())
+	if err != nil && !errors.Is(err, push.ErrNotRegistered) {
+		m.unstored.WithLabelValues(call).Inc()
+	}
+}
+
+func (m *Metrics) countAffected(account string, _ time.Time, e *push.Effects) {
+	m.effects(e)
+	m.sources.Waits.Affected(account, e)
+}
+
+func (m *Metrics) countSent(_ time.Time, n *push.Notification) {
+	m.sources.Waits.Sent(n)
+	m.publishes.WithLabelValues(m.sources.Services.Name(n.Service), n.Class.String()).Inc()
+}
+
+func (m *Metrics) countReplied(
+	at time.Time, n *push.Notification, reply push.Reply, res push.Result, took time.Duration,
+) {
+	if named := m.sources.Services.Replied(at, n, res.Outcome); named != "" {
+		m.createReplySeries(named)
+	}
+	name := m.sources.Services.Name(n.Service)
+	m.replies.WithLabelValues(name, res.Outcome.String()).Inc()
+	if !reply.Missing && reply.Vetoed == "" && reply.NotBefore.IsZero() {
+		m.took.WithLabelValues(name).Observe(took.Seconds())
+	}
+	if late, ok := m.sources.Waits.Replied(at, n, res); ok {
+		m.latency.WithLabelValues(name, n.Class.String()).Observe(late.Seconds())
 	}
 }
 
 // verdictCounter returns the counter of a verdict. The index of byVerdict does
 // not contain notify, because notify depends on the reason.
-func (m *Metrics) verdictCounter(notify bool, rule push.Rule, reason push.Reason) prometheus.Counter {
-	known := int(rule) < rules && int(reason) < reasons && notify == reason.Notifies()
-	if known {
-		if c := m.byVerdict[int(rule)*reasons+int(reason)].Load(); c != nil {
-			return *c
-		}
+func (m *Metrics) verdictCounter(
+	notify bool, rule push.Rule, reason push.Reason,
+) prometheus.Counter {
+	if int(rule) >= rules || int(reason) >= reasons || notify != reason.Notifies() {
+		return m.lookUpVerdict(notify, rule, reason)
 	}
-	yes := "no"
-	if notify {
-		yes = "yes"
+	cached := &m.byVerdict[int(rule)*reasons+int(reason)]
+	if c := cached.Load(); c != nil {
+		return *c
 	}
-	c := m.decisions.WithLabelValues(yes, rule.String(), reason.String())
-	if known {
-		m.byVerdict[int(rule)*reasons+int(reason)].Store(&c)
-	}
+	c := m.lookUpVerdict(notify, rule, reason)
+	cached.Store(&c)
 	return c
+}
+
+// lookUpVerdict is like verdictCounter, without the cache.
+func (m *Metrics) lookUpVerdict(
+	notify bool, rule push.Rule, reason push.Reason,
+) prometheus.Counter {
+	label := "no"
+	if notify {
+		label = "yes"
+	}
+	return m.decisions.WithLabelValues(label, rule.String(), reason.String())
 }
 
 func (m *Metrics) effects(e *push.Effects) {

@@ -43,22 +43,37 @@ func Read(path string) (rows []Row, attributes Attributes, err error) {
 			cells[i] = strings.TrimSpace(cells[i])
 		}
 		switch {
-		case len(cells) == 6 && strings.HasPrefix(cells[0], "`"):
-			r := Row{name(cells[0]), name(cells[1]), cells[2], cells[3], nil, cells[5]}
-			for l := range strings.SplitSeq(cells[4], ", ") {
-				if l != "" {
-					r.Labels = append(r.Labels, name(l))
-				}
-			}
-			slices.Sort(r.Labels)
-			rows = append(rows, r)
-		case len(cells) == 2 && strings.HasPrefix(cells[0], "`") &&
-			strings.HasPrefix(cells[1], "`") && strings.Count(line, "`") == 4 &&
-			!strings.HasPrefix(cells[0], "`push_"):
+		case !isName(cells[0]):
+		case len(cells) == 6:
+			rows = append(rows, rowOf(cells))
+		case len(cells) == 2 && isName(cells[1]):
 			attributes[name(cells[0])] = name(cells[1])
 		}
 	}
 	return rows, attributes, nil
+}
+
+// rowOf converts a row of a table of metrics.
+func rowOf(cells []string) Row {
+	r := Row{
+		Prometheus:    name(cells[0]),
+		OpenTelemetry: name(cells[1]),
+		Kind:          cells[2],
+		Unit:          cells[3],
+		Answers:       cells[5],
+	}
+	for label := range strings.SplitSeq(cells[4], ", ") {
+		if label != "" {
+			r.Labels = append(r.Labels, name(label))
+		}
+	}
+	slices.Sort(r.Labels)
+	return r
+}
+
+// isName reports whether a cell contains only one name in backquotes.
+func isName(cell string) bool {
+	return cell == "`"+name(cell)+"`" && !strings.Contains(name(cell), "`")
 }
 
 func name(cell string) string { return strings.Trim(cell, "`") }

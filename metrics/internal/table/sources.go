@@ -65,22 +65,27 @@ func (s *Sources) Read() []Metric {
 		registered = registrations(n, at)
 	}
 	now := s.Waits.Now()
+	getServices := func(e Engine) map[string]metrics.Service {
+		return s.Services.Now(now, e.Services(), &s.Waits)
+	}
+	listServices := func(all map[string]metrics.Service) []Metric { return services(now, all) }
 	return slices.Concat(
 		constants(),
 		registered,
 		read(&s.Recorder, "Recorder", Recorder.Stats, recorder),
 		read(&s.History, "History", History.Reach, history),
 		read(&s.Cluster, "Cluster", Cluster.Status, node),
-		read(&s.Engine, "Hooks", func(e Engine) []push.HookStatus {
-			if h, ok := e.(interface{ Hooks() []push.HookStatus }); ok {
-				return h.Hooks()
-			}
-			return nil
-		}, hooks),
-		read(&s.Engine, "Services", func(e Engine) map[string]metrics.Service {
-			return s.Services.Now(now, e.Services(), &s.Waits)
-		}, func(all map[string]metrics.Service) []Metric { return services(now, all) }),
+		read(&s.Engine, "Hooks", hooksOf, hooks),
+		read(&s.Engine, "Services", getServices, listServices),
 	)
+}
+
+// hooksOf returns the faults of the host's code, if the Engine reports them.
+func hooksOf(e Engine) []push.HookStatus {
+	if h, ok := e.(interface{ Hooks() []push.HookStatus }); ok {
+		return h.Hooks()
+	}
+	return nil
 }
 
 // All returns all metrics that Read can return. Their values have no meaning.
@@ -99,8 +104,11 @@ type series struct {
 }
 
 // one returns a series of one point without labels.
-func one[N int | int64 | float64](n N) series { return series{points: []Point{{Value: float64(n)}}} }
+func one[N int | int64 | float64](n N) series {
+	return series{points: []Point{{Value: float64(n)}}}
+}
 
+// truth returns a series with the value 1 for true, and 0 for false.
 func truth(b bool) series {
 	if b {
 		return one(1)
@@ -118,8 +126,15 @@ func by[N int | int64 | uint64 | float64](label string, values map[string]N) ser
 }
 
 func metric(kind Kind, prometheus, openTelemetry, unit, help string, s series) Metric {
-	return Metric{Prometheus: prometheus, OpenTelemetry: openTelemetry, Unit: unit, Help: help,
-		Kind: kind, Labels: s.labels, Points: s.points}
+	return Metric{
+		Prometheus:    prometheus,
+		OpenTelemetry: openTelemetry,
+		Unit:          unit,
+		Help:          help,
+		Kind:          kind,
+		Labels:        s.labels,
+		Points:        s.points,
+	}
 }
 
 func (m Metric) described(openTelemetry string) Metric {
@@ -136,17 +151,22 @@ func constants() []Metric {
 		metric(Gauge, "build_info", "push.build.info", "1",
 			"The version of the library, as the program that it is built into has it.",
 			by("version", map[string]int{metrics.Version(): 1})),
-		metric(Gauge, "reason_info", "push.reason.info", "1", "The sentence of each reason, by its token.",
-			sentences),
+		metric(Gauge, "reason_info", "push.reason.info", "1",
+			"The sentence of each reason, by its token.", sentences),
 	}
 }
 
 func registrations(n push.RegistrationCounts, at time.Time) []Metric {
 	return []Metric{
 		metric(Gauge, "registrations", "push.registrations", "{registration}",
-			"Devices by state: enabled, untried (no notification accepted yet), failing (errors lately), disabled.",
-			by("state", map[string]int{"enabled": n.Enabled, "untried": n.Untried,
-				"failing": n.Failing, "disabled": n.Disabled})),
+			"Devices by state: enabled, untried (no notification accepted yet), "+
+				"failing (errors lately), disabled.",
+			by("state", map[string]int{
+				"enabled":  n.Enabled,
+				"untried":  n.Untried,
+				"failing":  n.Failing,
+				"disabled": n.Disabled,
+			})),
 		metric(Gauge, "registrations_counted_timestamp_seconds", "push.registration.counted", "s",
 			"When the devices were counted.", one(at.Unix()),
 		).described("When the registrations were counted, since 1970-01-01 UTC."),
@@ -157,7 +177,10 @@ func recorder(st trace.RecorderStats) []Metric {
 	return []Metric{
 		metric(Counter, "recorder_lines_total", "push.recorder.lines", "{line}",
 			"Lines of the recording: written, lost, unreadable.", by("result", map[string]uint64{
-				"written": st.Lines, "lost": st.Dropped, "unreadable": st.Unreadable})),
+				"written":    st.Lines,
+				"lost":       st.Dropped,
+				"unreadable": st.Unreadable,
+			})),
 		metric(Gauge, "recorder_failing", "push.recorder.failing", "1",
 			"Whether the recording cannot be written now.", truth(st.Failing),
 		).described("Whether the recording cannot be written now: 1 or 0."),
@@ -178,7 +201,8 @@ func history(r pushhttp.Reach) []Metric {
 }
 
 func hooks(all []push.HookStatus) []Metric {
-	faults, hanging := series{labels: []string{"hook", "kind"}}, make(map[string]int)
+	faults := series{labels: []string{"hook", "kind"}}
+	hanging := make(map[string]int)
 	for _, h := range all {
 		hanging[h.Hook] = h.Hanging
 		faults.points = append(faults.points,
@@ -188,7 +212,8 @@ func hooks(all []push.HookStatus) []Metric {
 	}
 	return []Metric{
 		metric(Counter, "hook_faults_total", "push.hook.faults", "{fault}",
-			"Faults of the server's own functions: panics, calls that took too long, and calls not made because others hang.",
+			"Faults of the server's own functions: panics, calls that took too long, "+
+				"and calls not made because others hang.",
 			faults),
 		metric(Gauge, "hook_hanging", "push.hook.hanging", "{call}",
 			"Calls of the server's own functions that have not returned.", by("hook", hanging)),
@@ -214,7 +239,8 @@ func services(now time.Time, all map[string]metrics.Service) []Metric {
 			"Users with waiting notifications.",
 			each(func(s metrics.Service) float64 { return float64(s.Accounts) })),
 		metric(Gauge, "service_refused_accounts", "push.service.refused_accounts", "{account}",
-			"Users whose notifications were refused since the service last accepted one; 0 an hour after the last refusal.",
+			"Users whose notifications were refused since the service last accepted one; 0 an "+
+				"hour after the last refusal.",
 			each(func(s metrics.Service) float64 { return float64(s.Refused) })),
 		metric(Gauge, "service_broken", "push.service.broken", "{service}",
 			"Push services under this name that do not answer.",
@@ -226,7 +252,8 @@ func services(now time.Time, all map[string]metrics.Service) []Metric {
 }
 
 func node(st cluster.Status) []Metric {
-	n, refusing := st.Sum(), 0.0
+	n := st.Sum()
+	refusing := 0.0
 	if !st.Refusing.IsZero() {
 		refusing = max(time.Since(st.Refusing).Seconds(), 1)
 	}
@@ -234,10 +261,11 @@ func node(st cluster.Status) []Metric {
 		metric(Gauge, "cluster_nodes", "push.cluster.nodes", "{node}",
 			"Nodes as this one sees them: alive, or missing (stopped without leaving the cluster).",
 			by("state", map[string]int{"alive": len(st.Nodes), "missing": len(st.Missing)})),
-		metric(Gauge, "cluster_partitions_configured", "push.cluster.partitions_configured", "{partition}",
-			"Partitions of the cluster.", one(len(st.Partitions))),
+		metric(Gauge, "cluster_partitions_configured", "push.cluster.partitions_configured",
+			"{partition}", "Partitions of the cluster.", one(len(st.Partitions))),
 		metric(Gauge, "cluster_partitions", "push.cluster.partitions", "{partition}",
-			"Partitions at this node: owned, taking (being taken over), stuck (with something that it cannot read).",
+			"Partitions at this node: owned, taking (being taken over), "+
+				"stuck (with something that it cannot read).",
 			by("state", map[string]int{"owned": n.Owned, "taking": n.Taking, "stuck": n.Stuck})),
 		metric(Gauge, "cluster_lag_messages", "push.cluster.lag", "{message}",
 			"Unread messages of the log, in the partition of this node that has most.", one(n.Lag)),
@@ -246,8 +274,10 @@ func node(st cluster.Status) []Metric {
 		metric(Gauge, "cluster_sessions", "push.cluster.sessions", "{session}",
 			"Sessions that this node has.", one(st.Sessions)),
 		metric(Gauge, "cluster_behind", "push.cluster.behind", "1",
-			"Whether the node may not know all devices, and asks the owners of all users.", truth(st.Behind),
-		).described("Whether the node may not know all devices, and asks the owners of all users: 1 or 0."),
+			"Whether the node may not know all devices, and asks the owners of "+
+				"all users.", truth(st.Behind),
+		).described("Whether the node may not know all devices, " +
+			"and asks the owners of all users: 1 or 0."),
 		metric(Gauge, "cluster_copies", "push.cluster.copies", "{server}",
 			"Servers that keep the log.", one(st.Copies)),
 		metric(Gauge, "cluster_late_copies", "push.cluster.late_copies", "{server}",
@@ -255,22 +285,33 @@ func node(st cluster.Status) []Metric {
 		metric(Gauge, "cluster_edited_settings", "push.cluster.edited_settings", "{setting}",
 			"Edited settings in NATS that may lose events.", one(len(st.Edited))),
 		metric(Gauge, "cluster_refusing_seconds", "push.cluster.refusing", "s",
-			"How long the log has accepted no event of this node; 0 if it accepts them.", one(refusing)),
+			"How long the log has accepted no event of this node; 0 if it "+
+				"accepts them.", one(refusing)),
 		metric(Gauge, "cluster_outdated", "push.cluster.outdated", "1",
 			"Whether the node has left because it needs an upgrade.", truth(st.Outdated),
 		).described("Whether the node has left because it needs an upgrade: 1 or 0."),
 		metric(Gauge, "cluster_version", "push.cluster.version", "1",
 			"The version of what this node writes.", one(st.Version)),
 		metric(Gauge, "cluster_unreported_events", "push.cluster.unreported", "{event}",
-			"Events that this node decided alone and that are not in the log yet.", one(st.Unreported)),
+			"Events that this node decided alone and that are not in "+
+				"the log yet.", one(st.Unreported)),
 		metric(Gauge, "cluster_in_flight", "push.cluster.in_flight", "{publish}",
 			"Notifications of this node without a reply yet.", one(n.InFlight)),
 		metric(Fraction, "cluster_takeover_seconds", "push.cluster.takeover", "s",
 			"How long the slowest recent takeover of a partition took.", one(n.Slowest.Seconds())),
 		metric(Counter, "cluster_events_total", "push.cluster.events", "{event}",
-			"Events: kept (of users without devices), accepted (in the log), refused (not accepted by the log in time), alone (decided by this node during a cut), reported (of those, in the log since), decided (by this node as an owner).",
-			by("result", map[string]int64{"kept": st.Kept, "accepted": st.Accepted,
-				"refused": st.Refused, "alone": st.Alone, "reported": st.Reported, "decided": st.Decided})),
+			"Events: kept (of users without devices), accepted (in the log), "+
+				"refused (not accepted by the log in time), alone (decided by this node during "+
+				"a cut), reported (of those, in the log since), "+
+				"decided (by this node as an owner).",
+			by("result", map[string]int64{
+				"kept":     st.Kept,
+				"accepted": st.Accepted,
+				"refused":  st.Refused,
+				"alone":    st.Alone,
+				"reported": st.Reported,
+				"decided":  st.Decided,
+			})),
 		metric(Counter, "cluster_appends_total", "push.cluster.appends", "{append}",
 			"Appends to the log by this node.", one(st.Appends)),
 		metric(Counter, "cluster_appended_bytes_total", "push.cluster.appended", "By",
@@ -282,7 +323,8 @@ func node(st cluster.Status) []Metric {
 		metric(Counter, "cluster_snapshot_bytes_total", "push.cluster.snapshot.size", "By",
 			"Bytes of the snapshots.", one(st.SnapshotBytes)),
 		metric(Counter, "cluster_resent_total", "push.cluster.resent", "{publish}",
-			"Notifications sent again because their owner had ended before the reply was in the log.",
+			"Notifications sent again because their owner had ended before the reply was "+
+				"in the log.",
 			one(st.Resent)),
 		metric(Counter, "cluster_lives_total", "push.cluster.lives", "{life}",
 			"How often other nodes considered this one dead.", one(st.Lives)),

@@ -38,14 +38,37 @@ func (s *Source) Hooks() []push.HookStatus {
 	return []push.HookStatus{{Hook: "Publisher.Publish", Panics: 1}}
 }
 
-func (s *Source) Waiting() []push.AccountStatus { s.call("Waiting"); return nil }
-func (s *Source) Stats() trace.RecorderStats    { s.call("Stats"); return trace.RecorderStats{} }
-func (s *Source) Reach() pushhttp.Reach         { s.call("Reach"); return pushhttp.Reach{} }
-func (s *Source) Status() cluster.Status        { s.call("Status"); return cluster.Status{} }
+func (s *Source) Waiting() []push.AccountStatus {
+	s.call("Waiting")
+	return nil
+}
+
+func (s *Source) Stats() trace.RecorderStats {
+	s.call("Stats")
+	return trace.RecorderStats{}
+}
+
+func (s *Source) Reach() pushhttp.Reach {
+	s.call("Reach")
+	return pushhttp.Reach{}
+}
+
+func (s *Source) Status() cluster.Status {
+	s.call("Status")
+	return cluster.Status{}
+}
 
 func (s *Source) Count(context.Context) (push.RegistrationCounts, error) {
 	s.call("Count")
 	return push.RegistrationCounts{}, nil
+}
+
+// faults contains the ways in which a method can fail. A method that hangs
+// returns when free is closed.
+var faults = map[string]func(free chan struct{}){
+	"panics": func(chan struct{}) { panic("the host's") },
+	"exits":  func(chan struct{}) { runtime.Goexit() },
+	"hangs":  func(free chan struct{}) { <-free },
 }
 
 // Run tests an exporter with a Source. In turn, it makes each method of the
@@ -57,47 +80,57 @@ func (s *Source) Count(context.Context) (push.RegistrationCounts, error) {
 //
 // start starts an exporter for s, and returns a function that collects the
 // names of all metrics.
-func Run(t *testing.T, metrics map[string]string, start func(t *testing.T, s *Source) func() []string) {
-	for method, missing := range metrics {
-		for how, fault := range map[string]func(free chan struct{}){
-			"panics": func(chan struct{}) { panic("the host's") },
-			"exits":  func(chan struct{}) { runtime.Goexit() },
-			"hangs":  func(free chan struct{}) { <-free },
-		} {
+func Run(
+	t *testing.T, metrics map[string]string, start func(t *testing.T, s *Source) func() []string,
+) {
+	for method := range metrics {
+		for how, fault := range faults {
 			t.Run(method+" "+how, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					free := make(chan struct{})
 					s := &Source{fault: func() { fault(free) }}
 					s.broken.Store(method)
 					collect := start(t, s)
-					has := func(wants func(metric string) bool) {
-						t.Helper()
-						names := collect()
-						for _, m := range metrics {
-							if slices.Contains(names, m) != wants(m) {
-								t.Errorf("%s: got %t, want %t", m, !wants(m), wants(m))
-							}
-						}
-					}
-					collect() // start to count registrations in the background
-					for range 2 {
-						time.Sleep(time.Minute)
-						began := time.Now()
-						has(func(m string) bool { return m != missing })
-						if took := time.Since(began); took > 0 {
-							t.Errorf("a function that hangs is called again: %v", took)
-						}
-					}
+					checkFault(t, collect, metrics, metrics[method])
 					s.broken.Store("")
 					close(free)
-					for range 2 {
-						time.Sleep(time.Minute)
-						collect()
-						synctest.Wait()
-					}
-					has(func(string) bool { return true })
+					checkRecovery(t, collect, metrics)
 				})
 			})
+		}
+	}
+}
+
+// checkFault checks that an exporter omits only the missing metric, and that it
+// waits only once for a method that hangs.
+func checkFault(t *testing.T, collect func() []string, metrics map[string]string, missing string) {
+	collect() // start to count registrations in the background
+	for range 2 {
+		time.Sleep(time.Minute)
+		began := time.Now()
+		checkNames(t, collect(), metrics, missing)
+		if took := time.Since(began); took > 0 {
+			t.Errorf("a function that hangs is called again: %v", took)
+		}
+	}
+}
+
+// checkRecovery checks that an exporter has all metrics again after a fault.
+func checkRecovery(t *testing.T, collect func() []string, metrics map[string]string) {
+	for range 2 {
+		time.Sleep(time.Minute)
+		collect()
+		synctest.Wait()
+	}
+	checkNames(t, collect(), metrics, "")
+}
+
+// checkNames checks that names contains all metrics but the missing one.
+func checkNames(t *testing.T, names []string, metrics map[string]string, missing string) {
+	t.Helper()
+	for _, m := range metrics {
+		if got, want := slices.Contains(names, m), m != missing; got != want {
+			t.Errorf("%s: got %t, want %t", m, got, want)
 		}
 	}
 }
