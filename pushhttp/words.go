@@ -62,6 +62,9 @@ var reasonLabels = map[push.Reason]string{
 	push.ReasonLoud:       "can wait",
 	push.ReasonHistory:    "old message",
 	push.ReasonHibernated: "kept for it",
+
+	push.ReasonNotArchived:       "not archived",
+	push.ReasonServiceNotAllowed: "service not allowed",
 }
 
 // connectedWord is for a message that a user without devices has received.
@@ -82,6 +85,8 @@ type word struct {
 const (
 	openApp = "Ask the user to open the app. This switches notifications on again."
 	inApp   = "The user can change this in the app."
+
+	allowService = "If you trust that push service, add it to the setting AllowedServices."
 
 	// ownProblem is for push.RegistrationStatus.DeviceProblem.
 	ownProblem = "The push service has answered with the same error for this device since " +
@@ -295,9 +300,16 @@ var reasonWords = map[push.Reason]word{
 	push.ReasonNotArchived: {
 		mark: MarkMuted,
 		text: "This server did not archive the message, so {device} cannot fetch it later. " +
-			"It is notified only if the message is sent to its session, or stored offline.",
+			"The device had no connection for which this server kept the message. " +
+			"So it gets no notification.",
 		next: "Switch the archive on for this user. Without it, a device that is " +
 			"logged out misses the messages that another device receives.",
+	},
+	push.ReasonServiceNotAllowed: {
+		mark: MarkOff,
+		text: "{device} uses a push service that this server does not allow, " +
+			"so it gets no notification.",
+		next: allowService,
 	},
 	push.ReasonReflection: {
 		mark: MarkOwn,

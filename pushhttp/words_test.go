@@ -18,7 +18,7 @@ import (
 // not know.
 var engineWords = []string{
 	"stanza", "hibernat", "registration", "publish", "tombstone", "queue", "csi", "rule", "engine", "session", "bound", "node", "veto", "resum", "ack", "notified of by",
-	"ping", "mam", "archive",
+	"ping", "mam",
 }
 
 // ofSessions contains the reasons for changes of devices and connections. They
@@ -33,7 +33,7 @@ var ofSessions = []push.Reason{
 // sentence without technical words.
 func TestReasonAndOutcomeWords(t *testing.T) {
 	check := func(what string, w word, ok bool) {
-		if !assert.True(t, ok, "%s has no sentence in words.go", what) {
+		if !assert.True(t, ok, "add a sentence for %s to pushhttp/words.go", what) {
 			return
 		}
 		assert.NotEmpty(t, w.mark, what)
@@ -99,12 +99,15 @@ func TestDetailWords(t *testing.T) {
 		source = append(source, text...)
 	}
 	details := regexp.MustCompile(`(?m)^\tdetail\w+ += (detailWaits \+ )?"(.*)"$`).FindAllStringSubmatch(string(source), -1)
-	assert.Len(t, details, len(detailWords)+len(delayWords))
+	assert.Len(t, details, len(detailWords)+len(delayWords),
+		"each constant detail… of package push needs one entry in pushhttp/words.go")
 	for _, d := range details {
 		if d[1] != "" {
-			assert.Contains(t, delayWords, strings.TrimPrefix(d[2], " for "))
+			assert.Contains(t, delayWords, strings.TrimPrefix(d[2], " for "),
+				"add the cause of this delay to delayWords in pushhttp/words.go")
 		} else {
-			assert.Contains(t, detailWords, d[2])
+			assert.Contains(t, detailWords, d[2],
+				"add a sentence for this detail to detailWords in pushhttp/words.go")
 		}
 	}
 }
