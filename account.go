@@ -187,7 +187,7 @@ func (a *Account) idleAt() (time.Time, bool) {
 	}
 	for _, r := range a.regs {
 		p := &r.pace
-		if p.queued || p.inFlight || len(p.waiting) > 0 || r.hasMissing() {
+		if p.state != paceIdle || len(p.waiting) > 0 || r.hasMissing() {
 			return time.Time{}, false
 		}
 		if t := p.pausedUntil.time(); t.After(at) {
@@ -221,7 +221,7 @@ func (a *Account) put(n Registration) *registration {
 		// The registration may have been removed before. If a publish from that
 		// time is still in flight, the new registration waits for its reply.
 		if a.isRemovedInFlight(n.Key) {
-			a.regs[i].pace.inFlight, a.regs[i].pace.lastClass = true, ClassUrgent
+			a.regs[i].pace.awaitEarlier()
 		}
 	}
 	a.regs[i].barred = a.barredReason(n.Service)
@@ -351,63 +351,6 @@ func sortUnique(list *[]uint64) {
 	*list = slices.Compact(*list)
 }
 
-// Next returns when to call Due. Zero means never. The result can change with
-// every call of Handle, Due, Begin and End.
-func (a *Account) Next() time.Time {
-	var next time.Time
-	for _, r := range a.regs {
-		if len(r.pace.waiting) > 0 {
-			next = earlier(next, r.pace.nextTime(a.policy, a.delayedUntil(r)))
-		}
-	}
-	for _, s := range a.sessions {
-		next = earlier(next, s.wakeAt.time())
-	}
-	return next
-}
-
-// Due drops notifications that are too old, and appends to keys the
-// registrations to notify. The caller calls Begin for each of them as soon as
-// [Service.Admit] allows it. Until then, Due does not return the registration
-// again, unless the device must be notified of an incoming phone call.
-//
-// Due also returns a registration with a publish in flight if a more urgent
-// notification waits, such as a call. The caller should then stop waiting for
-// the reply and call End with Reply{Missing: true}. Or the caller may continue
-// to wait. After End, Due returns the registration again. The next notification
-// then includes the stanzas of the unanswered one too.
-func (a *Account) Due(now time.Time, keys []Key, e *Effects) []Key {
-	e = e.orNew()
-	for _, s := range a.sessions {
-		if s.wakeAt != 0 && toInstant(now) >= s.wakeAt {
-			s.wakeAt = 0
-			if s.bound != nil && !a.policy.traits(s.bound).Loud {
-				w := s.bound.pace.batchFrom(s)
-				w.latest[ClassPlain], w.wakes = toInstant(now), true
-				s.bound.pace.schedule(toInstant(now), 0)
-				e.addAdvice(a.name, s, a.policy.WakeBefore, ReasonWake)
-			}
-		}
-	}
-	for _, r := range a.regs {
-		p := &r.pace
-		if len(p.waiting) == 0 {
-			continue
-		}
-		a.dropExpired(r, now, e)
-		held := a.delayedUntil(r)
-		switch {
-		case p.overtakes() && toInstant(now) >= p.overtakesAt(held):
-			p.overtaken = true
-			keys = append(keys, r.Key)
-		case len(p.waiting) > 0 && !p.inFlight && !p.queued && !p.keyOnly && !now.Before(p.readyAt(held)):
-			p.queued = true
-			keys = append(keys, r.Key)
-		}
-	}
-	return keys
-}
-
 // Flush makes all pending notifications due, including retries and delayed
 // notifications.
 func (a *Account) Flush(now time.Time) { a.flush(now, true, true) }
@@ -471,7 +414,7 @@ func (a *Account) Prune(now time.Time) bool {
 	}
 	for _, r := range a.regs {
 		// Pending stanzas must be remembered, so that they are not added twice.
-		if !r.pace.inFlight && len(r.pace.waiting) == 0 {
+		if !r.pace.pending() {
 			r.unread -= r.notified.Prune(now, age)
 		}
 		r.pruneMissing(now)
@@ -513,12 +456,4 @@ func (a *Account) hash(id string) uint64 {
 		a.hashKey = seen.NewKey()
 	}
 	return a.hashKey.Hash(id)
-}
-
-// Pressing reports whether the waiting notification of a registration announces
-// a new call or the end of a call. If so, use [Service.AdmitCall] for this
-// notification.
-func (a *Account) Pressing(k Key) bool {
-	r := a.find(k)
-	return r != nil && r.pace.pressing
 }

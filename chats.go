@@ -453,7 +453,7 @@ func (a *Account) checkAlert(r *registration, st *Stanza, s *chatFacts, hash uin
 func (a *Account) allAway() bool {
 	some := false
 	for _, s := range a.sessions {
-		if !s.hibernated {
+		if !s.hibernated() {
 			if !s.away {
 				return false
 			}

@@ -13,7 +13,7 @@ import (
 // until the reply arrives.
 func (a *Account) remove(r *registration, reason Reason, e *Effects) {
 	// Only the reply will show whether a notification in flight was sent.
-	if r.pace.inFlight && !a.isRemovedInFlight(r.Key) {
+	if r.pace.inFlight() && !a.isRemovedInFlight(r.Key) {
 		if a.removedInFlight == nil {
 			a.removedInFlight = new([]Drop)
 		}

@@ -216,7 +216,7 @@ func (e *Engine) isUnfinished(en *entry) bool {
 	}
 	now := e.now()
 	for _, r := range en.regs {
-		if r.pace.inFlight || r.hasMissing() || len(r.pace.waiting) > 0 && (e.keeper == nil ||
+		if r.pace.inFlight() || r.hasMissing() || len(r.pace.waiting) > 0 && (e.keeper == nil ||
 			en.delayedUntil(r) <= toInstant(now) && !r.pace.backsOff(now)) {
 			return true
 		}
@@ -236,7 +236,7 @@ func (en *entry) waitsForStore() bool {
 // missingEvents). The shard's mu must be held.
 func (en *entry) hasUnsent() bool {
 	for _, r := range en.regs {
-		if len(r.pace.waiting) > 0 || r.pace.inFlight || r.hasMissing() {
+		if r.pace.pending() || r.hasMissing() {
 			return true
 		}
 	}

@@ -241,8 +241,12 @@ func (e *Engine) urgency(r ref) urgency {
 	if en := s.accounts.Get(r.account); en != nil {
 		if reg := en.find(r.key); reg != nil {
 			p := &reg.pace
-			return urgency{p.queued, p.pressing, p.inFlight && p.overtaken,
-				p.tries == 0 && e.now().Sub(p.lastPublish.time()) < furtherWithin}
+			return urgency{
+				queued:    p.state == paceQueued,
+				phoneCall: p.pressing(),
+				preempts:  p.state == paceOvertaken,
+				further:   p.tries == 0 && e.now().Sub(p.lastPublish.time()) < furtherWithin,
+			}
 		}
 	}
 	return urgency{}

@@ -197,7 +197,7 @@ func (a *Account) Handle(ev Event, f Facts, d *Decision) {
 // these notifications.
 func (a *Account) clearNotBefore() {
 	for _, r := range a.regs {
-		r.pace.notBefore, r.pace.delayedByHost = 0, false
+		r.pace.endHostDelay()
 	}
 }
 

@@ -384,7 +384,7 @@ func (a *Account) chatInfo(facts *chatFacts, st *Stanza, i int, f *Facts) *ChatI
 
 // isOnline reports whether any session is connected.
 func (a *Account) isOnline() bool {
-	return slices.ContainsFunc(a.sessions, func(s *session) bool { return !s.hibernated })
+	return slices.ContainsFunc(a.sessions, func(s *session) bool { return !s.hibernated() })
 }
 
 // A visitor receives the ruling n on the stanza st for the registration r. The

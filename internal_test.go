@@ -52,7 +52,7 @@ func pendingAccount() *Account {
 	r.unread = 2
 	r.notified.Add(8|seen.Counts, time.Unix(1, 0), 9)
 	r.notified.Add(16, time.Unix(1, 0), 9)
-	r.pace.sendAt, r.pace.inFlight = 50, true
+	r.pace.sendAt, r.pace.state = 50, paceInFlight
 	r.pace.waiting = []batch{{
 		stanzas: []pendingStanza{{hash: 8 | 1, event: 1}}, unreadWithoutID: 1,
 		count: [3]int32{ClassImportant: 2}, latest: [3]instant{ClassImportant: 50},
@@ -153,8 +153,8 @@ func TestSnapshotFields(t *testing.T) {
 		func(_ *Account, r *registration) { r.alerts = []chatAlert{{chat: 1, at: 2}} },
 		func(_ *Account, r *registration) { r.pace.waiting, r.pace.sendAt = wake(false), 50 },
 		func(_ *Account, r *registration) { r.pace.waiting, r.pace.sendAt = wake(true), 50 },
-		func(_ *Account, r *registration) { r.pace.flight, r.pace.inFlight = wake(false), true },
-		func(_ *Account, r *registration) { r.pace.flight, r.pace.inFlight = wake(true), true },
+		func(_ *Account, r *registration) { r.pace.flight, r.pace.state = wake(false), paceInFlight },
+		func(_ *Account, r *registration) { r.pace.flight, r.pace.state = wake(true), paceInFlight },
 		func(_ *Account, r *registration) {
 			for i := range 40 { // so many that the memory has an index
 				r.notified.Add(uint64(i+1)<<3, time.Unix(int64(i), 0), 1024)
@@ -761,8 +761,7 @@ func TestPacerTakeExpired(t *testing.T) {
 		expect(t, "p.takeExpired() before", describe(p.takeExpired(start.Add(c.after-1), policy)), "")
 		expired := p.takeExpired(start.Add(c.after), policy)
 		if expect(t, "p.takeExpired()", describe(expired), c.from); !t.Failed() {
-			class, _ := expired[0].class()
-			expect(t, "class", class, c.wantClass)
+			expect(t, "class", expired[0].class(), c.wantClass)
 		}
 	}
 	expect(t, "p.waiting", describe(p.waiting), "")
@@ -788,42 +787,35 @@ func TestPacerWithdraw(t *testing.T) {
 	expect(t, "p.withdraw()", describe(p.withdraw(isMine, second, ReasonRead)), "mine:1")
 	expect(t, "p.waiting", describe(p.waiting), "mine:3 other:4")
 
-	p = pacer{flight: batches(), inFlight: true}
+	p = pacer{flight: batches(), state: paceInFlight}
 	expect(t, "p.withdraw() in flight", describe(p.withdraw(isMine, second, ReasonRead)), "")
 	expect(t, "p.takeCancelled()", describe(p.takeCancelled()), "mine:1:read")
 	expect(t, "p.flight", describe(p.flight), "mine:3:read other:4")
 	p.withdraw(isMine, all, ReasonRetracted)
 	expect(t, "p.takeCancelled() again", describe(p.takeCancelled()), "mine:2:retracted")
-	p = pacer{flight: []batch{batchOf(mine, policy, item{id: 8, at: 1})}, inFlight: true}
+	p = pacer{flight: []batch{batchOf(mine, policy, item{id: 8, at: 1})}, state: paceInFlight}
 	p.withdraw(isMine, all, ReasonRead)
 	expect(t, "p.takeCancelled() of all stanzas", describe(p.takeCancelled()), "mine:1:read")
 	expect(t, "p.flight", describe(p.flight), "")
 
-	p = pacer{flight: batches(), waiting: batches(), inFlight: true}
+	p = pacer{flight: batches(), waiting: batches(), state: paceInFlight}
 	expect(t, "p.takeSession()", describe(p.takeSession(mine, ReasonResumed)), "mine:4")
 	expect(t, "p.waiting", describe(p.waiting), "other:4")
 	p.withdraw(isMine, second, ReasonRead) // does not change the reason
 	expect(t, "p.takeCancelled()", describe(p.takeCancelled()), "mine:4:resumed!")
 	expect(t, "p.flight", describe(p.flight), "other:4")
-
-	// Without a publish in flight, p.flight can contain stanzas of an earlier
-	// one.
-	p = pacer{flight: batches()}
-	p.withdraw(isMine, second, ReasonRead)
-	p.takeSession(mine, ReasonResumed)
-	expect(t, "p.takeCancelled() without a publish", describe(p.takeCancelled()), "")
 }
 
 // TestPacerTakeWaiting checks that takeWaiting prevents a retry of the publish
 // in flight.
 func TestPacerTakeWaiting(t *testing.T) {
-	for inFlight, want := range map[bool]string{true: "none:0:resumed! none:0:disabled!", false: "none:0:resumed! none:0"} {
-		p := pacer{flight: []batch{{noRetryReason: ReasonResumed, noRetry: true}, {}}, waiting: []batch{{}}, inFlight: inFlight}
-		expect(t, "p.takeWaiting()", describe(p.takeWaiting(ReasonDisabled)), "none:0")
-		expect(t, "p.waiting", describe(p.waiting), "")
-		expect(t, fmt.Sprintf("p.flight with inFlight = %v", inFlight), describe(p.flight), want)
-	}
-	p := pacer{waiting: []batch{{}}, tries: 3, withoutText: true, failingSince: 7, retryAt: 9}
+	flight := []batch{{noRetryReason: ReasonResumed, noRetry: true}, {}}
+	p := pacer{flight: flight, waiting: []batch{{}}, state: paceInFlight}
+	expect(t, "p.takeWaiting()", describe(p.takeWaiting(ReasonDisabled)), "none:0")
+	expect(t, "p.waiting", describe(p.waiting), "")
+	expect(t, "p.flight", describe(p.flight), "none:0:resumed! none:0:disabled!")
+
+	p = pacer{waiting: []batch{{}}, tries: 3, withoutText: true, failingSince: 7, retryAt: 9}
 	p.takeAll()
 	expect(t, "p after takeAll", p, pacer{})
 }
@@ -842,10 +834,10 @@ func TestPacerFinish(t *testing.T) {
 	sent := func() []batch {
 		return []batch{{session: &session{}, text: &text{body: "x"}, carried: []carriedStanza{{}}}}
 	}
-	p := pacer{flight: sent(), waiting: []batch{{}}, inFlight: true}
+	p := pacer{flight: sent(), waiting: []batch{{}}, state: paceInFlight}
 	p.finish()
 	expect(t, "p.flight[:1]", p.flight[:1], []batch{{}})
-	p = pacer{flight: sent(), waiting: make([]batch, 0, 4), inFlight: true}
+	p = pacer{flight: sent(), waiting: make([]batch, 0, 4), state: paceInFlight}
 	p.finish()
 	expect(t, "p", p, pacer{})
 }
@@ -877,10 +869,10 @@ func TestDetach(t *testing.T) {
 	expect(t, "countUpdate(batches)", countUpdate(batches), nil)
 }
 
-// TestPacerClampTimes checks that no notification waits for a time far in the
-// future after the clock was set back. All other times must stay the same.
-func TestPacerClampTimes(t *testing.T) {
-	policy := (&Policy{MinInterval: time.Second, RetryMax: time.Minute}).resolve()
+// TestPacerRestart checks that no notification waits for a time far in the
+// future after the clock was set back. A retry is due at once. All other times
+// must stay the same.
+func TestPacerRestart(t *testing.T) {
 	now := time.Unix(1000, 0)
 	at := func(after time.Duration) instant { return toInstant(now.Add(after)) }
 	// waiting returns two batches. The first has an important stanza and a text
@@ -894,15 +886,15 @@ func TestPacerClampTimes(t *testing.T) {
 	for i, c := range []struct{ p, want pacer }{
 		{
 			pacer{sendAt: at(time.Hour), pausedUntil: at(time.Hour), retryAt: at(time.Hour), waiting: waiting(time.Hour)},
-			pacer{sendAt: at(0), pausedUntil: at(time.Second), retryAt: at(0), waiting: waiting(0)},
+			pacer{sendAt: at(0), pausedUntil: at(time.Second), waiting: waiting(0)},
 		},
 		{
 			pacer{sendAt: at(time.Second), pausedUntil: at(time.Millisecond), retryAt: at(time.Second), waiting: waiting(0)},
-			pacer{sendAt: at(time.Second), pausedUntil: at(time.Millisecond), retryAt: at(time.Second), waiting: waiting(0)},
+			pacer{sendAt: at(time.Second), pausedUntil: at(time.Millisecond), waiting: waiting(0)},
 		},
-		{pacer{retryAt: at(time.Hour)}, pacer{retryAt: at(time.Minute)}},
+		{pacer{retryAt: at(time.Hour)}, pacer{}},
 	} {
-		c.p.clampTimes(now, policy.MinInterval, policy)
+		c.p.restart(now, time.Second)
 		expect(t, fmt.Sprintf("case %d: p", i), c.p, c.want)
 	}
 }

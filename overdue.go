@@ -286,7 +286,7 @@ func (a *Account) Overdue(now time.Time) (ev Event, next time.Time) {
 // missingEvent returns the event that notifies r of a stanza in r.missing.
 func (a *Account) missingEvent(r *registration, st *Stanza) Event {
 	for _, s := range a.sessions {
-		if s.bound == r && s.hibernated {
+		if s.bound == r && s.hibernated() {
 			return StanzaQueued{Session: SessionID{a.name, s.id}, Stanza: *st}
 		}
 	}

@@ -79,6 +79,15 @@ type classSet [ClassUrgent + 1]bool
 // hasID reports whether the stanza has an ID.
 func (n pendingStanza) hasID() bool { return n.hash > seen.Flags }
 
+// idHash returns the hash of the stanza's ID, or zero if it has none.
+func (n pendingStanza) idHash() uint64 { return n.hash &^ seen.Flags }
+
+// isCancelled reports whether the stanza has noRetryFlag.
+func (n pendingStanza) isCancelled() bool { return n.hash&noRetryFlag != 0 }
+
+// matchNone selects no stanza.
+func matchNone(pendingStanza) bool { return false }
+
 // text is the text that a notification shows. It comes from one stanza.
 type text struct {
 	at           instant // when the stanza arrived
@@ -99,17 +108,54 @@ func (i instant) time() time.Time {
 	return time.Unix(0, int64(i-1))
 }
 
-// class returns the highest class in the batch. The second result is false if
-// the batch is empty.
-func (b *batch) class() (Class, bool) {
-	for c := ClassUrgent; ; c-- {
+// toSeconds returns t in seconds since 1970. The result is never zero, which
+// means that there is no time.
+func toSeconds(t time.Time) uint32 { return uint32(max(t.Unix(), 1)) }
+
+// fromSeconds is the inverse of toSeconds.
+func fromSeconds(s uint32) time.Time { return time.Unix(int64(s), 0) }
+
+// class returns the highest class in the batch, or ClassPlain if the batch is
+// empty.
+func (b *batch) class() Class {
+	for c := ClassUrgent; c > ClassPlain; c-- {
 		if b.latest[c] != 0 {
-			return c, true
-		}
-		if c == ClassPlain {
-			return ClassPlain, false
+			return c
 		}
 	}
+	return ClassPlain
+}
+
+// isEmpty reports whether the batch gives no reason to notify the device.
+func (b *batch) isEmpty() bool { return b.latest == [len(b.latest)]instant{} }
+
+// hasExpired reports whether the batch has stanzas of class c that are too old
+// to be sent.
+func (b *batch) hasExpired(c Class, now instant, policy *Policy) bool {
+	return b.latest[c] != 0 && now >= b.latest[c]+instant(policy.expire(c))
+}
+
+// cancel ensures that the batch, which is in flight, is not sent again.
+func (b *batch) cancel(reason Reason) {
+	b.noRetry = true
+	b.noRetryReason = reason
+}
+
+// cancelStanza ensures that b.stanzas[i], which is in flight, is not sent
+// again.
+func (b *batch) cancelStanza(i int, reason Reason) {
+	b.stanzas[i].hash |= noRetryFlag
+	if !b.noRetry {
+		b.noRetryReason = reason
+	}
+}
+
+// removeCancelled removes the stanzas for which cancelStanza was called, and
+// returns them in a new batch.
+func (b *batch) removeCancelled() batch {
+	removed := b.removeStanzas(classSet{}, pendingStanza.isCancelled)
+	removed.noRetryReason = b.noRetryReason
+	return removed
 }
 
 // hasBetterText reports whether a notification should show the text of b and
@@ -119,10 +165,9 @@ func (b *batch) hasBetterText(o *batch) bool {
 	if b.text == nil || o == nil || o.text == nil {
 		return b.text != nil
 	}
-	c, _ := b.class()
-	d, _ := o.class()
-	if shown := c >= ClassImportant; shown != (d >= ClassImportant) {
-		return shown
+	important := b.class() >= ClassImportant
+	if important != (o.class() >= ClassImportant) {
+		return important
 	}
 	return b.text.at >= o.text.at
 }
@@ -190,7 +235,7 @@ func (b *batch) markMissed(match func(pendingStanza) bool) bool {
 		s.hash = s.hash&^classBits | uint64(ClassImportant)
 		n++
 		for j := range b.carried {
-			if c := &b.carried[j]; c.hash == s.hash&^seen.Flags {
+			if c := &b.carried[j]; c.hash == s.idHash() {
 				c.Stanza.markMissed()
 			}
 		}
@@ -203,7 +248,8 @@ func (b *batch) markMissed(match func(pendingStanza) bool) bool {
 	}
 	b.count[ClassImportant] += n
 	b.latest[ClassImportant] = max(b.latest[ClassImportant], b.latest[ClassUrgent])
-	if b.count[ClassUrgent] -= n; b.count[ClassUrgent] == 0 {
+	b.count[ClassUrgent] -= n
+	if b.count[ClassUrgent] == 0 {
 		b.latest[ClassUrgent] = 0
 	}
 	return true
@@ -213,7 +259,9 @@ func (b *batch) markMissed(match func(pendingStanza) bool) bool {
 // a client ring. The caller and the Details stay, because they identify the
 // call.
 func (st *Stanza) markMissed() {
-	st.Class, st.Content, st.XML = ClassImportant, ContentNone, ""
+	st.Class = ClassImportant
+	st.Content = ContentNone
+	st.XML = ""
 }
 
 // addStanza adds a stanza to b.stanzas. The argument hash is the hash of the
@@ -234,10 +282,9 @@ func (b *batch) addStanza(hash uint64, c Class, event uint64, policy *Policy) {
 // takeImportant removes the important stanzas and returns them in a new batch.
 // The new batch also has their text and content.
 func (b *batch) takeImportant() batch {
-	shown, all := b.text, b.carried
-	kept := b.removeStanzas(classSet{ClassImportant: true}, func(pendingStanza) bool {
-		return false
-	})
+	shown := b.text
+	all := b.carried
+	kept := b.removeStanzas(classSet{ClassImportant: true}, matchNone)
 	if b.text == nil {
 		kept.text = shown
 	}
@@ -253,32 +300,9 @@ func (b *batch) takeImportant() batch {
 // stanzas of the given classes, and the stanzas for which match returns true.
 // The function match must not select stanzas that came without an ID, because
 // several of them can share an entry.
-func (b *batch) removeStanzas(classes classSet,
-	match func(pendingStanza) bool) batch {
-	removed := batch{session: b.session, since: b.since}
-	kept := b.stanzas[:0:0]
-	for i, n := range b.stanzas {
-		c := n.class()
-		if !classes[c] && !match(n) {
-			if removed.stanzas != nil {
-				kept = append(kept, n)
-			}
-			continue
-		}
-		if removed.stanzas == nil {
-			kept = append(kept, b.stanzas[:i]...)
-		}
-		removed.stanzas = append(removed.stanzas, n)
-		removed.count[c]++
-		removed.latest[c] = b.latest[c]
-	}
-	for c := range classes {
-		if classes[c] {
-			removed.count[c], removed.latest[c] = b.count[c], b.latest[c]
-		}
-	}
-	removed.wakes = b.wakes && classes[ClassPlain]
-	if _, some := removed.class(); !some {
+func (b *batch) removeStanzas(classes classSet, match func(pendingStanza) bool) batch {
+	removed, kept := b.selectStanzas(classes, match)
+	if removed.isEmpty() {
 		return removed
 	}
 	if removed.stanzas != nil {
@@ -290,28 +314,64 @@ func (b *batch) removeStanzas(classes classSet,
 		if b.count[c] == 0 && (Class(c) != ClassPlain || !b.wakes) {
 			b.latest[c] = 0
 		}
-		if Class(c) >= ClassImportant {
-			// Several stanzas without an ID can share an entry, so count the
-			// others and subtract them.
-			withoutID := removed.count[c]
-			for _, n := range removed.stanzas {
-				if (n.hasID() || n.hash&noRetryFlag != 0) && n.class() == Class(c) {
-					withoutID--
-				}
-			}
-			removed.unreadWithoutID += min(max(withoutID, 0), b.unreadWithoutID-removed.unreadWithoutID)
-		}
 	}
+	withoutID := removed.countWithoutID(ClassImportant) + removed.countWithoutID(ClassUrgent)
+	removed.unreadWithoutID = min(withoutID, b.unreadWithoutID)
 	b.unreadWithoutID -= removed.unreadWithoutID
 	if b.carried != nil {
-		b.removeContent(classes, removed.stanzas)
+		b.removeContent(classes, &removed)
 	}
-	if b.text != nil && slices.ContainsFunc(removed.stanzas, func(n pendingStanza) bool {
-		return n.hash&^seen.Flags == b.text.hash
-	}) {
+	if b.text != nil && removed.contains(b.text.hash) {
 		b.text = nil
 	}
 	return removed
+}
+
+// selectStanzas returns the stanzas that removeStanzas removes, without
+// changing b. If there are any, kept contains the other stanzas.
+func (b *batch) selectStanzas(
+	classes classSet, match func(pendingStanza) bool,
+) (selected batch, kept []pendingStanza) {
+	selected = batch{session: b.session, since: b.since, wakes: b.wakes && classes[ClassPlain]}
+	for i, n := range b.stanzas {
+		c := n.class()
+		if !classes[c] && !match(n) {
+			if selected.stanzas != nil {
+				kept = append(kept, n)
+			}
+			continue
+		}
+		if selected.stanzas == nil {
+			kept = append(kept, b.stanzas[:i]...)
+		}
+		selected.stanzas = append(selected.stanzas, n)
+		selected.count[c]++
+		selected.latest[c] = b.latest[c]
+	}
+	for c, whole := range classes {
+		if whole { // b.stanzas does not list all stanzas
+			selected.count[c] = b.count[c]
+			selected.latest[c] = b.latest[c]
+		}
+	}
+	return selected, kept
+}
+
+// countWithoutID returns the number of stanzas of class c that came without an
+// ID. Several of them can share an entry, so it subtracts the other stanzas.
+func (b *batch) countWithoutID(c Class) int32 {
+	count := b.count[c]
+	for _, n := range b.stanzas {
+		if n.class() == c && (n.hasID() || n.isCancelled()) {
+			count--
+		}
+	}
+	return max(count, 0)
+}
+
+// contains reports whether the batch has a stanza whose ID has this hash.
+func (b *batch) contains(hash uint64) bool {
+	return slices.ContainsFunc(b.stanzas, func(n pendingStanza) bool { return n.idHash() == hash })
 }
 
 // Carried is a stanza that a notification includes in encrypted form, because
@@ -387,11 +447,10 @@ func (b *batch) addContent(s *situation, st *Stanza, t *terms, hash uint64, now 
 }
 
 // removeContent removes the content of removed stanzas from b.carried. These
-// are all stanzas of the given classes, and the stanzas in the list removed.
-func (b *batch) removeContent(classes classSet, removed []pendingStanza) {
+// are all stanzas of the given classes, and the stanzas in the batch removed.
+func (b *batch) removeContent(classes classSet, removed *batch) {
 	b.carried = slices.DeleteFunc(b.carried, func(c carriedStanza) bool {
-		return classes[c.Stanza.Class] || c.hash != 0 && slices.ContainsFunc(removed,
-			func(n pendingStanza) bool { return n.hash&^seen.Flags == c.hash })
+		return classes[c.Stanza.Class] || c.hash != 0 && removed.contains(c.hash)
 	})
 }
 

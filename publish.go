@@ -4,7 +4,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/xmpp-push/push/internal/seen"
 	"github.com/xmpp-push/push/internal/words"
 )
 
@@ -17,32 +16,10 @@ import (
 func (a *Account) Begin(k Key, now time.Time, e *Effects) (Notification, bool) {
 	e = e.orNew()
 	r := a.find(k)
-	if r == nil {
+	if r == nil || !a.prepareWaiting(r, now, e) {
 		return Notification{}, false
 	}
 	p := &r.pace
-	p.queued = false
-	// The notification may have been delayed since Due returned k.
-	if p.inFlight || len(p.waiting) == 0 || toInstant(now) < a.delayedUntil(r) {
-		return Notification{}, false
-	}
-	p.delayedByHost = false
-	if reason := a.barredReason(r.Service); reason != ReasonNone { // R12
-		r.drop(p.takeAll(), reason, "", e)
-		return Notification{}, false
-	}
-	// A disabled registration is tried again from time to time. This is only
-	// checked before the first try of a notification.
-	if !r.Health.Disabled.IsZero() && p.tries == 0 {
-		if !a.mayRetry(r, now) {
-			r.drop(p.takeAll(), ReasonDisabled, "", e)
-			return Notification{}, false
-		}
-		r.retriedAt = uint32(max(now.Unix(), 1))
-	}
-	if a.dropExpired(r, now, e); len(p.waiting) == 0 {
-		return Notification{}, false
-	}
 	var kept []batch
 	if p.cannotWait() && toInstant(now) < a.quietUntil(r) {
 		kept = p.takeImportant()
@@ -53,18 +30,61 @@ func (a *Account) Begin(k Key, now time.Time, e *Effects) (Notification, bool) {
 	if p.flightAlerts() {
 		r.markAlertsSent(now)
 	}
-	n := Notification{Account: a.name, Key: r.Key, Class: p.lastClass, Options: r.Options, Wishes: r.Wishes,
-		Contact: a.policy.Contact, Unread: int(r.unread), Try: int(p.tries), standIn: a.policy.StandIn}
-	if !p.withoutText {
-		n.Carried = p.flightContent()
+	if p.lastClass == ClassPlain {
+		p.lastWake = toSeconds(now)
+	}
+	var n Notification
+	a.describeFlight(r, &n)
+	return n, true
+}
+
+// prepareWaiting drops the waiting stanzas of r that must not be sent. It
+// reports whether any are left that can be sent now.
+func (a *Account) prepareWaiting(r *registration, now time.Time, e *Effects) bool {
+	p := &r.pace
+	p.dequeue()
+	// The notification may have been delayed since Due returned its key.
+	if p.inFlight() || len(p.waiting) == 0 || toInstant(now) < a.delayedUntil(r) {
+		return false
+	}
+	p.resetPriority(priorityDelayed)
+	if reason := a.barredReason(r.Service); reason != ReasonNone { // R12
+		r.drop(p.takeAll(), reason, "", e)
+		return false
+	}
+	// A disabled registration is tried again from time to time. This is only
+	// checked before the first try of a notification.
+	if !r.Health.Disabled.IsZero() && p.tries == 0 {
+		if !a.mayRetry(r, now) {
+			r.drop(p.takeAll(), ReasonDisabled, "", e)
+			return false
+		}
+		r.retriedAt = toSeconds(now)
+	}
+	a.dropExpired(r, now, e)
+	return len(p.waiting) > 0
+}
+
+// describeFlight sets n to the notification that r has in flight.
+func (a *Account) describeFlight(r *registration, n *Notification) {
+	p := &r.pace
+	*n = Notification{
+		Account:  a.name,
+		Key:      r.Key,
+		Class:    p.lastClass,
+		Unread:   int(r.unread),
+		TellZero: p.hasBadge,
+		Options:  r.Options,
+		Wishes:   r.Wishes,
+		Contact:  a.policy.Contact,
+		Since:    firstArrival(p.flight).time(),
+		Try:      int(p.tries),
+		standIn:  a.policy.StandIn,
 	}
 	var shown *batch
 	for i := range p.flight {
 		f := &p.flight[i]
 		n.Count += f.total()
-		if at := f.firstArrival().time(); n.Since.IsZero() || at.Before(n.Since) {
-			n.Since = at
-		}
 		n.TellZero = n.TellZero || f.updatesCount
 		n.CallEnd = n.CallEnd || f.callEnded
 		n.Events = f.appendEvents(n.Events)
@@ -72,27 +92,23 @@ func (a *Account) Begin(k Key, now time.Time, e *Effects) (Notification, bool) {
 			shown = f
 		}
 	}
-	if shown != nil {
-		n.Sender, n.Body = shown.text.sender, shown.text.body
-	}
-	if n.Class == ClassPlain {
-		p.lastWake = uint32(max(now.Unix(), 1))
-	}
-	n.TellZero = n.TellZero || p.hasBadge
 	if !slices.IsSorted(n.Events) {
 		sortUnique(&n.Events)
 	}
 	n.Events = newest(n.Events, a.policy.Causes)
-	if !a.policy.IncludeSender || p.withoutText {
-		n.Sender = ""
+	if p.withoutText {
+		return
 	}
-	if !a.policy.IncludeBody || p.withoutText {
-		n.Body = ""
+	n.Carried = p.flightContent()
+	if shown != nil && a.policy.IncludeSender {
+		n.Sender = shown.text.sender
 	}
-	if n.Body == "" && n.Class >= ClassImportant && !p.withoutText {
+	if shown != nil && a.policy.IncludeBody {
+		n.Body = shown.text.body
+	}
+	if n.Body == "" && n.Class >= ClassImportant {
 		n.Body = a.policy.StandIn
 	}
-	return n, true
 }
 
 // markAlertsSent is called when a notification that alerts the user is sent. It
@@ -100,7 +116,7 @@ func (a *Account) Begin(k Key, now time.Time, e *Effects) (Notification, bool) {
 func (r *registration) markAlertsSent(now time.Time) {
 	for i := range r.alerts {
 		if r.alerts[i].at == 0 {
-			r.alerts[i].at = uint32(max(now.Unix(), 1))
+			r.alerts[i].at = toSeconds(now)
 		}
 	}
 }
@@ -115,7 +131,7 @@ func (a *Account) dropExpired(r *registration, now time.Time, e *Effects) {
 	if p.markMissed(now, a.policy, nil) {
 		for i := range p.waiting {
 			for _, n := range p.waiting[i].stanzas {
-				a.noteMissedCall(r, n.hash&^seen.Flags, now)
+				a.noteMissedCall(r, n.idHash(), now)
 			}
 		}
 	}
@@ -140,7 +156,7 @@ func (b *batch) appendEvents(events []uint64) []uint64 {
 // disabling a registration. Errors in between are ignored. So a registration is
 // only disabled if the errors continue for a long time, no matter how often it
 // was tried.
-var countEvery = time.Hour
+const countEvery = time.Hour
 
 // succeededEvery is the minimum time between two updates of Health.Succeeded.
 const succeededEvery = 24 * time.Hour
@@ -150,87 +166,124 @@ const succeededEvery = 24 * time.Hour
 // notifications that were dropped, and how long the host should keep sessions.
 func (a *Account) End(k Key, reply Reply, now time.Time, e *Effects) Result {
 	e = e.orNew()
-	res := Result{Outcome: reply.Classify()}
-	r := a.find(k)
-	if a.isRemovedInFlight(k) { // the registration was removed; r is a new one with the same key, or nil
-		d := a.takeRemovedInFlight(k)
-		if r != nil {
-			r.pace.inFlight = false
-		}
-		if res.Outcome == OutcomeDropped {
-			d.Reason, d.Detail = ReasonVeto, reply.Vetoed
-		}
-		if res.Outcome != OutcomeAccepted {
-			e.addDrop(d)
-		}
-		return res
+	if a.isRemovedInFlight(k) {
+		return a.endRemoved(k, reply, e)
 	}
-	if r == nil || !r.pace.inFlight {
-		return res
+	r := a.find(k)
+	if r == nil || !r.pace.inFlight() {
+		return Result{Outcome: reply.Classify()}
 	}
 	p := &r.pace
-	res.Overtaken = p.overtaken && reply.Missing
-	var wait time.Duration
-	res.Outcome, wait = a.outcomeOf(r, reply, now)
-	h := &r.Health
-	switch res.Outcome {
-	case OutcomePostponed:
-		for _, removed := range p.takeCancelled() {
-			r.drop([]batch{removed}, removed.noRetryReason, "", e)
-		}
-		p.postpone(now, toInstant(reply.NotBefore), a.policy)
-		if len(p.waiting) > 0 {
-			res.RetryAt = p.notBefore.time()
-		}
+	outcome, wait := a.outcomeOf(r, reply, now)
+	res := Result{Outcome: outcome, Overtaken: p.state == paceOvertaken && reply.Missing}
+	switch outcome {
 	case OutcomeAccepted:
-		disabled := !h.Disabled.IsZero()
-		if h.Errors > 0 || h.Refusals > 0 || disabled || !h.Failing.IsZero() ||
-			now.Sub(h.Succeeded) >= succeededEvery {
-			res.Store, res.Update = true, Update{Succeeded: now}
-			*h = res.Update.Apply(*h)
-		}
-		if disabled {
-			e.addChange(k, ChangeEnabled, ReasonRecovered, "")
-		}
-		if p.flightAlerts() {
-			a.withdrawExtension(r, ReasonWoken, e)
-		}
-		p.lastError, p.failingSince = 0, 0
-		p.finish()
+		a.endAccepted(r, now, &res, e)
 	case OutcomeTransient:
-		if r.silentOnSuccess() && !reply.Missing && h.Failing.IsZero() {
-			res.Store, res.Update = true, Update{Failing: now}
-			*h = res.Update.Apply(*h)
+		if r.silentOnSuccess() && !reply.Missing && r.Health.Failing.IsZero() {
+			r.updateHealth(Update{Failing: now}, &res)
 		}
 		res.RetryAt = a.retry(r, wait, false, now, e)
 	case OutcomeTooBig:
 		p.pausedUntil = 0 // the device was not notified
 		p.withoutText = true
 		res.RetryAt = a.retry(r, 0, false, now, e)
+	case OutcomePostponed:
+		r.dropCancelled(e)
+		p.postpone(now, toInstant(reply.NotBefore), a.policy)
+		if len(p.waiting) > 0 {
+			res.RetryAt = p.notBefore.time()
+		}
 	case OutcomeDropped:
-		e.Drops = append(e.Drops, r.flightDrop(ReasonVeto, reply.Vetoed))
 		r.alerts = nil
-		p.finish()
+		r.giveUp(ReasonVeto, reply.Vetoed, e)
 	default:
-		if res.Update, res.Store = a.countError(r, res.Outcome, reply, now); res.Store {
-			*h = res.Update.Apply(*h)
-		}
-		if h.Disabled.IsZero() && reply.worthTrying() && !r.silentOnSuccess() {
-			res.RetryAt = a.retry(r, wait, true, now, e)
-			break
-		}
-		e.Drops = append(e.Drops, r.flightDrop(ReasonRejected, reply.Condition))
-		p.finish()
-		if res.Update.Disabled.IsZero() {
-			p.pause(toInstant(now.Add(wait)))
-		} else {
-			p.failingSince = 0
-			e.addChange(k, ChangeDisabled, ReasonErrors, h.Cause)
-			a.unbind(r, ReasonErrors, e)
-			r.drop(p.takeAll(), ReasonDisabled, h.Cause, e)
-		}
+		a.endError(r, reply, wait, now, &res, e)
 	}
 	return res
+}
+
+// endRemoved implements End for a registration that was removed while its
+// publish was in flight.
+func (a *Account) endRemoved(k Key, reply Reply, e *Effects) Result {
+	if r := a.find(k); r != nil { // a new registration has the same key
+		r.pace.endEarlier()
+	}
+	d := a.takeRemovedInFlight(k)
+	outcome := reply.Classify()
+	if outcome == OutcomeDropped {
+		d.Reason = ReasonVeto
+		d.Detail = reply.Vetoed
+	}
+	if outcome != OutcomeAccepted {
+		e.addDrop(d)
+	}
+	return Result{Outcome: outcome}
+}
+
+// endAccepted implements End for a publish that the push service has accepted.
+func (a *Account) endAccepted(r *registration, now time.Time, res *Result, e *Effects) {
+	p := &r.pace
+	h := &r.Health
+	disabled := !h.Disabled.IsZero()
+	failing := h.Errors > 0 || h.Refusals > 0 || !h.Failing.IsZero()
+	if disabled || failing || now.Sub(h.Succeeded) >= succeededEvery {
+		r.updateHealth(Update{Succeeded: now}, res)
+	}
+	if disabled {
+		e.addChange(r.Key, ChangeEnabled, ReasonRecovered, "")
+	}
+	if p.flightAlerts() {
+		a.withdrawExtension(r, ReasonWoken, e)
+	}
+	p.lastError = 0
+	p.failingSince = 0
+	p.finish()
+}
+
+// endError implements End for an error reply that counts against the
+// registration. The next publish for r has to wait for the duration wait.
+func (a *Account) endError(
+	r *registration, reply Reply, wait time.Duration, now time.Time, res *Result, e *Effects,
+) {
+	p := &r.pace
+	if u, counts := a.countError(r, res.Outcome, reply, now); counts {
+		r.updateHealth(u, res)
+	}
+	if r.Health.Disabled.IsZero() && reply.worthTrying() && !r.silentOnSuccess() {
+		res.RetryAt = a.retry(r, wait, true, now, e)
+		return
+	}
+	r.giveUp(ReasonRejected, reply.Condition, e)
+	if res.Update.Disabled.IsZero() {
+		p.pause(toInstant(now.Add(wait)))
+		return
+	}
+	p.failingSince = 0
+	e.addChange(r.Key, ChangeDisabled, ReasonErrors, r.Health.Cause)
+	a.unbind(r, ReasonErrors, e)
+	r.drop(p.takeAll(), ReasonDisabled, r.Health.Cause, e)
+}
+
+// updateHealth applies u to the Health of r, and notes in res that the Store
+// needs it too.
+func (r *registration) updateHealth(u Update, res *Result) {
+	r.Health = u.Apply(r.Health)
+	res.Store = true
+	res.Update = u
+}
+
+// giveUp ends the publish in flight, and drops its notification.
+func (r *registration) giveUp(reason Reason, detail string, e *Effects) {
+	e.Drops = append(e.Drops, r.flightDrop(reason, detail))
+	r.pace.finish()
+}
+
+// dropCancelled drops the stanzas in flight that must not be sent again.
+func (r *registration) dropCancelled(e *Effects) {
+	for _, removed := range r.pace.takeCancelled() {
+		r.drop([]batch{removed}, removed.noRetryReason, "", e)
+	}
 }
 
 // retry prepares another try of the notification in flight, after the given
@@ -242,9 +295,7 @@ func (a *Account) End(k Key, reply Reply, now time.Time, e *Effects) Result {
 func (a *Account) retry(r *registration, delay time.Duration, refused bool, now time.Time,
 	e *Effects) time.Time {
 	p := &r.pace
-	for _, removed := range p.takeCancelled() {
-		r.drop([]batch{removed}, removed.noRetryReason, "", e)
-	}
+	r.dropCancelled(e)
 	for i := range r.alerts { // the device has not alerted the user yet
 		if int64(r.alerts[i].at) >= p.lastPublish.time().Unix() {
 			r.alerts[i].at = 0
@@ -266,13 +317,13 @@ func (a *Account) retry(r *registration, delay time.Duration, refused bool, now 
 func (a *Account) Interrupted(now time.Time, e *Effects) {
 	e = e.orNew()
 	a.reportRemovedInFlight(e)
-	a.lastRemembered, a.lastSessionEnd = min(a.lastRemembered, toInstant(now)), min(a.lastSessionEnd, toInstant(now))
+	a.lastRemembered = min(a.lastRemembered, toInstant(now))
+	a.lastSessionEnd = min(a.lastSessionEnd, toInstant(now))
 	for _, r := range a.regs {
-		if r.pace.inFlight {
+		if r.pace.inFlight() {
 			a.retry(r, 0, false, now, e)
 		}
-		r.pace.clampTimes(now, a.policy.traits(r).Interval, a.policy)
-		r.pace.retryAt, r.pace.failingSince, r.pace.tries = 0, 0, min(r.pace.tries, 1)
+		r.pace.restart(now, a.policy.traits(r).Interval)
 	}
 }
 
@@ -280,7 +331,7 @@ func (a *Account) Interrupted(now time.Time, e *Effects) {
 // Stanzas that must not be sent again do not count.
 func (p *pacer) flightAlerts() bool {
 	return slices.ContainsFunc(p.flight, func(f batch) bool {
-		return p.inFlight && !f.noRetry && (f.latest[ClassImportant] != 0 || f.latest[ClassUrgent] != 0)
+		return !f.noRetry && f.class() >= ClassImportant
 	})
 }
 
@@ -300,75 +351,85 @@ const blockWindow = time.Hour
 // also zero if a more urgent notification is waiting for the end of this
 // publish.
 func (a *Account) outcomeOf(r *registration, reply Reply, now time.Time) (Outcome, time.Duration) {
-	p, o := &r.pace, reply.Classify()
-	if r.silentOnSuccess() {
-		o = a.classifyPush2(r, reply, now)
+	p := &r.pace
+	o := a.classify(r, reply, now)
+	if o == OutcomeAccepted || o == OutcomeDropped || o == OutcomePostponed {
+		return o, 0
 	}
-	class := highestClass(p.flight)
-	private := !p.withoutText && (a.policy.IncludeSender ||
-		a.policy.IncludeBody && class >= ClassImportant || p.flightContent() != nil)
-	standIn := !p.withoutText && a.policy.StandIn != "" && class >= ClassImportant
-	since := now.Sub(time.Unix(int64(p.lastError), 0))
-	switch {
-	case o == OutcomeFatal && reply.Condition == "not-acceptable" && private:
-		o = OutcomeTooBig // the push service may have refused the sender or the body
-	case o == OutcomeTooBig && !private && !standIn:
-		o = OutcomeFailed
-	case o == OutcomeFatal && reply.Condition == "policy-violation" && since < blockWindow:
+	sinceError := now.Sub(fromSeconds(p.lastError))
+	if o == OutcomeFatal && reply.Condition == "policy-violation" && sinceError < blockWindow {
 		block := 10 * time.Minute
-		if since >= block/2 {
+		if sinceError >= block/2 {
 			block *= 2
 		}
 		return OutcomeTransient, block + jitter(block/2, a.jid(), r.Key, int(p.tries))
 	}
-	if o == OutcomePostponed {
+	if reply.Answered() {
+		p.lastError = toSeconds(now)
+	}
+	if p.state == paceOvertaken {
 		return o, 0
 	}
-	if o != OutcomeAccepted && o != OutcomeDropped && reply.Answered() {
-		p.lastError = uint32(max(now.Unix(), 1))
-	}
-	if o == OutcomeAccepted || o == OutcomeDropped || p.overtaken {
-		return o, 0
-	}
-	wait := a.policy.backoff(a.jid(), r.Key, int(p.tries))
 	// Two tries of a notification are at most an hour apart (see
 	// Policy.minRetryWait). If the last error is older, it belongs to an
 	// earlier notification.
-	if p.failingSince == 0 || p.tries == 1 && since > time.Hour {
+	if p.failingSince == 0 || p.tries == 1 && sinceError > time.Hour {
 		p.failingSince = toInstant(now)
 	}
-	if class < ClassUrgent || o != OutcomeTransient { // an audio or video call cannot wait longer
-		wait = max(wait, jitter(a.policy.minRetryWait(now.Sub(p.failingSince.time())), a.jid(), r.Key, int(p.tries)))
+	wait := a.policy.backoff(a.jid(), r.Key, int(p.tries))
+	if o == OutcomeTransient && highestClass(p.flight) == ClassUrgent {
+		return o, wait // an audio or video call cannot wait longer
 	}
-	return o, wait
+	least := a.policy.minRetryWait(now.Sub(p.failingSince.time()))
+	return o, max(wait, jitter(least, a.jid(), r.Key, int(p.tries)))
+}
+
+// classify does the same as Reply.Classify, but also considers the protocol of
+// r and the content of its notification.
+func (a *Account) classify(r *registration, reply Reply, now time.Time) Outcome {
+	if r.silentOnSuccess() {
+		return a.classifyPush2(r, reply, now)
+	}
+	o := reply.Classify()
+	if o != OutcomeFatal && o != OutcomeTooBig {
+		return o
+	}
+	private, standIn := r.pace.flightTexts(a.policy)
+	switch {
+	case o == OutcomeFatal && reply.Condition == "not-acceptable" && private:
+		return OutcomeTooBig // the push service may have refused the sender or the body
+	case o == OutcomeTooBig && !private && !standIn:
+		return OutcomeFailed // there is nothing to leave out
+	}
+	return o
+}
+
+// flightTexts reports whether the notification in flight can include a sender,
+// a body or encrypted content, and whether it can include Policy.StandIn.
+func (p *pacer) flightTexts(policy *Policy) (private, standIn bool) {
+	if p.withoutText {
+		return false, false
+	}
+	alerts := highestClass(p.flight) >= ClassImportant
+	private = policy.IncludeSender || policy.IncludeBody && alerts || p.flightContent() != nil
+	return private, alerts && policy.StandIn != ""
 }
 
 // countError returns the change to the Health of r after an error. If there
 // were enough errors, the change disables the registration. If the error comes
 // too soon after the previous one, it does not count, and the second result is
 // false.
-func (a *Account) countError(r *registration, o Outcome, reply Reply, now time.Time) (u Update, counts bool) {
+func (a *Account) countError(
+	r *registration, o Outcome, reply Reply, now time.Time,
+) (u Update, counts bool) {
 	h := &r.Health
 	// If a disabled registration was tried again, any error disables it again.
 	disable := o == OutcomeFatal || !h.Disabled.IsZero()
 	if !disable {
-		at, countsFrom := toInstant(now), toInstant(now)
-		counted := time.Duration(h.Errors+h.Refusals) * countEvery
-		if r.silentOnSuccess() {
-			counted = 0
-		}
-		if h.Failing.IsZero() {
-			u.Failing = now.Add(-counted)
-		} else if counted > 0 {
-			countsFrom = max(toInstant(h.Failing.Add(counted)), r.pace.countFrom)
-		}
-		if at < countsFrom {
+		u.Failing, counts = r.spaceErrors(now)
+		if !counts {
 			return u, false
 		}
-		if at-countsFrom > instant(countEvery) {
-			countsFrom = at // the device was not tried for a while; do not make up for that time
-		}
-		r.pace.countFrom = countsFrom + instant(countEvery)
 	}
 	switch {
 	case r.silentOnSuccess():
@@ -386,9 +447,36 @@ func (a *Account) countError(r *registration, o Outcome, reply Reply, now time.T
 		disable = disable || h.Errors+1 >= limit
 	}
 	if disable {
-		u.Disabled, u.Cause = now, words.Cut(reply.Condition, 64)
+		u.Disabled = now
+		u.Cause = words.Cut(reply.Condition, 64)
 	}
 	return u, true
+}
+
+// spaceErrors reports whether an error at the time now counts (see countEvery),
+// and if so sets the time from which the next one does. If Health.Failing is
+// not set yet, failing is its value.
+func (r *registration) spaceErrors(now time.Time) (failing time.Time, counts bool) {
+	h := &r.Health
+	counted := time.Duration(h.Errors+h.Refusals) * countEvery
+	if r.silentOnSuccess() {
+		counted = 0
+	}
+	at := toInstant(now)
+	countsFrom := at
+	if h.Failing.IsZero() {
+		failing = now.Add(-counted)
+	} else if counted > 0 {
+		countsFrom = max(toInstant(h.Failing.Add(counted)), r.pace.countFrom)
+	}
+	if at < countsFrom {
+		return time.Time{}, false
+	}
+	if at-countsFrom > instant(countEvery) {
+		countsFrom = at // the device was not tried for a while; do not make up for that time
+	}
+	r.pace.countFrom = countsFrom + instant(countEvery)
+	return failing, true
 }
 
 // flightDrop returns a Drop for the notification in flight. It does not remove

@@ -489,7 +489,7 @@ func (a *Account) acknowledge(e Acknowledged, d *Decision) {
 	var hashes []uint64 // computed on first use
 	for _, r := range a.regs {
 		p := &r.pace
-		if len(p.waiting) == 0 && !p.inFlight && r.unread == 0 && (s.bound != r || r.notified.Len() == 0) {
+		if !p.pending() && r.unread == 0 && (s.bound != r || r.notified.Len() == 0) {
 			continue
 		}
 		if hashes == nil {

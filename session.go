@@ -1,17 +1,11 @@
 package push
 
 import (
-	"cmp"
-	"hash/fnv"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
-
-	"github.com/xmpp-push/push/internal/addr"
 )
 
-// This file contains an account's sessions, and binds them to registrations.
+// This file contains an account's sessions and their states.
 
 // session is the state of a client connection. If the connection is lost, the
 // session remains until it is resumed or closed.
@@ -53,44 +47,114 @@ type session struct {
 	// claimed a registration. Of several sessions that claim the same
 	// registration, the newest has the highest value.
 	claimSeq uint32
-	// hibernated is set if the connection is lost and the session can be
-	// resumed (XEP-0198).
-	hibernated bool
-	away       bool // the client's presence is away
-	dnd        bool // the client's presence is do not disturb
-	// extended is set if the host was advised to keep the hibernated session
-	// for longer than normal.
-	extended bool
+	// state says whether the session is connected, and how long it is kept if
+	// it is not.
+	state sessionState
+	away  bool // the client's presence is away
+	dnd   bool // the client's presence is do not disturb
 	// inRoom is set if the client is an occupant of a room (XEP-0045). Such a
 	// room sends messages only as long as the session lasts.
 	inRoom bool
-	// extendOnLoad is set if the session was hibernated before the
-	// registrations were read. When they have been read, the host may be
-	// advised to keep the session for longer.
-	extendOnLoad bool
-	// bindOnLoad is set if the session is not bound to a registration because
-	// the registrations have not been read yet.
-	bindOnLoad bool
-	// openedBeforeLoad is set if the host raised SessionOpen for the session
-	// before the registrations were read.
-	openedBeforeLoad bool
+	// onLoad is the work that waits until the registrations have been read.
+	onLoad loadWork
 	// noClientID is set if the session has no client ID. Then the field device
 	// contains a slash and the resource.
 	noClientID bool
 }
 
+// sessionState is the state of a session. In all states but sessionConnected,
+// the session is hibernated: its connection is lost, and the client can resume
+// it (XEP-0198).
+type sessionState uint8
+
+const (
+	// sessionConnected means that the client has a connection.
+	sessionConnected sessionState = iota
+	// sessionHibernated means that the host keeps the session for its normal
+	// time.
+	sessionHibernated
+	// sessionUndecided means that the session was hibernated before the
+	// registrations were read. They decide whether it is extended.
+	sessionUndecided
+	// sessionExtended means that the host was advised to keep the session for
+	// longer than normal.
+	sessionExtended
+)
+
+// loadWork says what must be done for a session when the registrations have
+// been read.
+type loadWork struct {
+	bind  bool // look for the registration of the session's device
+	login bool // call deviceLoggedIn, because the host has raised SessionOpen
+}
+
+// hibernated reports whether the session's connection is lost.
+func (s *session) hibernated() bool { return s.state != sessionConnected }
+
+// extended reports whether the session is in the state sessionExtended.
+func (s *session) extended() bool { return s.state == sessionExtended }
+
+// resetState enters a state, and clears the times of the previous one.
+func (s *session) resetState(state sessionState) {
+	s.state = state
+	s.wakeAt = 0
+	s.resumableUntil = 0
+	s.normalTimeout = 0
+}
+
+// becomeConnected enters the state sessionConnected.
+func (s *session) becomeConnected() { s.resetState(sessionConnected) }
+
+// becomeHibernated enters the state sessionHibernated. The session expires at
+// the time until, which is zero if the host has not given it.
+func (s *session) becomeHibernated(until time.Time) {
+	s.resetState(sessionHibernated)
+	if !until.IsZero() {
+		s.resumableUntil = toInstant(until)
+	}
+}
+
+// becomeExtended makes a hibernated session last for Policy.MaxResume.
+func (s *session) becomeExtended(now time.Time, policy *Policy) {
+	s.state = sessionExtended
+	if s.resumableUntil != 0 {
+		s.normalTimeout = s.resumableUntil.time().Sub(now)
+		s.resumableUntil = toInstant(now.Add(policy.MaxResume))
+	}
+	s.scheduleWake(now, policy)
+}
+
+// scheduleWake sets s.wakeAt for an extension that begins now.
+func (s *session) scheduleWake(now time.Time, policy *Policy) {
+	if policy.WakeBefore > 0 {
+		s.wakeAt = toInstant(now.Add(policy.MaxResume - policy.WakeBefore))
+	}
+}
+
+// endExtension leads from sessionExtended back to sessionHibernated, and
+// advises the host to apply its normal timeout. In other states it does
+// nothing.
+func (a *Account) endExtension(s *session, reason Reason, e *Effects) {
+	if !s.extended() {
+		return
+	}
+	s.state = sessionHibernated
+	s.wakeAt = 0
+	e.addAdvice(a.name, s, 0, reason)
+}
+
 // noteTraffic is called when the client has sent something. It records that the
 // device is connected.
 func (s *session) noteTraffic() {
-	if s.bound != nil && !s.hibernated {
+	if s.bound != nil && !s.hibernated() {
 		s.bound.markConnected()
 	}
 }
 
 // markDisconnected records that the session's device loses its connection now.
 func (s *session) markDisconnected(now time.Time) {
-	if s.bound != nil && !s.hibernated {
-		s.bound.disconnectedAt = uint32(max(now.Unix(), 1))
+	if s.bound != nil && !s.hibernated() {
+		s.bound.disconnectedAt = toSeconds(now)
 	}
 }
 
@@ -99,34 +163,7 @@ func (s *session) markDisconnected(now time.Time) {
 const maxOfflineDelay = 10 * time.Second
 
 // markActive records that the user is active in the session now.
-func (s *session) markActive(now time.Time) { s.lastActive = uint32(max(now.Unix(), 1)) }
-
-// resourceHash returns the hash of a resource, or zero for the empty string.
-func resourceHash(s string) uint32 {
-	if s == "" {
-		return 0
-	}
-	h := fnv.New32a()
-	h.Write([]byte(s))
-	return h.Sum32() | 1
-}
-
-// clientID returns the session's client ID, or "" if it has none.
-func (s *session) clientID() string {
-	if s.noClientID {
-		return ""
-	}
-	return s.device
-}
-
-// deviceResource returns the session's resource if the session has no client
-// ID. Otherwise it returns "".
-func (s *session) deviceResource() string {
-	if !s.noClientID {
-		return ""
-	}
-	return strings.TrimPrefix(s.device, "/")
-}
+func (s *session) markActive(now time.Time) { s.lastActive = toSeconds(now) }
 
 // session returns the session with the given ID, or nil.
 func (a *Account) session(id string) *session {
@@ -155,10 +192,9 @@ func (a *Account) sessionOrNew(id string, now time.Time, d *Decision) *session {
 		return s
 	}
 	if len(a.sessions) >= maxSessions {
-		if i := slices.IndexFunc(a.sessions, func(o *session) bool { return o.bound == nil }); i >= 0 {
-			if o := a.sessions[i]; o.extended {
-				d.addAdvice(a.name, o, 0, ReasonTooManySessions)
-			}
+		i := slices.IndexFunc(a.sessions, func(o *session) bool { return o.bound == nil })
+		if i >= 0 {
+			a.endExtension(a.sessions[i], ReasonTooManySessions, &d.Effects)
 			a.close(a.sessions[i].id, now, &d.Effects)
 			d.Reason = ReasonTooManySessions
 		}
@@ -174,129 +210,25 @@ func (a *Account) sessionOrNew(id string, now time.Time, d *Decision) *session {
 func (a *Account) open(e SessionOpen, now time.Time, d *Decision) {
 	s := a.sessionOrNew(e.Session.ID, now, d)
 	s.setDevice(e.Client, e.JID)
-	if s.hibernated { // the host has reused the ID by mistake; the new session is connected
-		s.hibernated, s.extendOnLoad = false, false
-		s.wakeAt, s.resumableUntil, s.normalTimeout = 0, 0, 0
-		if s.extended {
-			s.extended = false
-			d.addAdvice(a.name, s, 0, ReasonNewerSession)
-		}
+	if s.hibernated() { // the host has reused the ID by mistake; the new session is connected
+		a.endExtension(s, ReasonNewerSession, &d.Effects)
+		s.becomeConnected()
 		if s.bound != nil {
 			a.deviceReturned(s.bound, now, &d.Effects)
 		}
 	}
-	a.lastClaimSeq++
-	s.claimSeq = a.lastClaimSeq
+	s.claimSeq = a.nextClaimSeq()
 	a.deviceLoggedIn(s, &d.Effects)
-	if r := a.deviceRegistration(s); r != nil {
-		a.deviceReturned(r, now, &d.Effects)
-		a.bind(s, r, &d.Effects)
-		d.addBound(r.Key, s, RuleClient, s.identifiedBy())
-	} else {
-		s.bindOnLoad, s.openedBeforeLoad = !a.loaded, !a.loaded
-	}
-}
-
-// setDevice sets the fields that identify the session's device.
-func (s *session) setDevice(client, jid string) {
-	s.device, s.noClientID = deviceOf(client, jid), client == ""
-	s.resource = resourceHash(addr.Resource(addr.Spelled(jid)))
-	if s.noClientID {
-		s.device = strings.Clone(s.device) // the copy does not keep the whole JID in memory
-	}
-}
-
-// deviceOf returns the string that identifies the device of a session, in the
-// form of [Registration.Client]. If there is no client ID, deviceOf uses the
-// resource. This works because clients that enable push only once use the same
-// resource each time (Siskin, Snikket for iOS).
-func deviceOf(client, jid string) string {
-	if client != "" || addr.Resource(jid) == "" {
-		return client
-	}
-	return jid[len(addr.Bare(jid)):]
-}
-
-// identifiedBy returns ReasonClientID if the client ID identifies the session's
-// device, and ReasonResource if the resource does.
-func (s *session) identifiedBy() Reason {
-	if s.noClientID {
-		return ReasonResource
-	}
-	return ReasonClientID
-}
-
-// deviceRegistration returns the registration through which the session's
-// device can be notified, or nil. It prefers an enabled registration to one
-// that is only tried once more.
-func (a *Account) deviceRegistration(s *session) *registration {
-	if r := a.latestRegistration(s, true); r != nil && !r.Health.isOff() {
-		return cmp.Or(a.latestRegistration(s, false), r)
-	}
-	return a.latestRegistration(s, false)
-}
-
-// latestRegistration returns the registration that the session's device has
-// enabled last, or nil. If devices share a client ID, the resource must match
-// too. Disabled registrations count only if the argument disabled is set.
-func (a *Account) latestRegistration(s *session, disabled bool) (found *registration) {
-	for _, r := range a.regs {
-		if s.device != "" && (disabled || r.Health.Disabled.IsZero()) &&
-			(r.Client == s.device || r.isShared() && r.Client == sharedID(s.device, s.resource)) &&
-			(found == nil || r.Enabled.After(found.Enabled)) {
-			found = r
+	r := a.deviceRegistration(s)
+	if r == nil {
+		if !a.loaded {
+			s.onLoad = loadWork{bind: true, login: true}
 		}
+		return
 	}
-	return found
-}
-
-// sharedMark follows the client ID in Registration.Client if another device has
-// the same ID. This happens when a device is set up from a backup.
-const sharedMark = " shared:"
-
-// sharedID returns Registration.Client for a device that shares its client ID.
-// The argument resource is the hash of the device's resource.
-func sharedID(device string, resource uint32) string {
-	return device + sharedMark + strconv.FormatUint(uint64(resource), 16)
-}
-
-// isShared reports whether r's device shares its client ID with another one.
-func (r *Registration) isShared() bool { return strings.Contains(r.Client, sharedMark) }
-
-// isOfDevice reports whether r is enabled, and belongs to a device with the
-// given client ID.
-func (r *Registration) isOfDevice(device string) bool {
-	rest, ok := strings.CutPrefix(r.Client, device)
-	return ok && device != "" && (rest == "" || strings.HasPrefix(rest, sharedMark)) && r.Health.Disabled.IsZero()
-}
-
-// markShared is called when a session with the given resource enables r. The
-// argument before contains the account's registrations. If they prove that two
-// devices have r's client ID, markShared changes r.Client and returns true.
-//
-// The proof is that r is enabled again after another node of its push service
-// was. A single device that has moved to a new node does not return to the old.
-func (r *Registration) markShared(before []Registration, resource uint32) bool {
-	if r.isShared() { // the Account has already found it
-		return false
-	}
-	i := slices.IndexFunc(before, func(o Registration) bool { return o.Key == r.Key && o.isOfDevice(r.Client) })
-	shared := slices.ContainsFunc(before, func(o Registration) bool {
-		return o.Service == r.Service && o.Node != r.Node && o.isOfDevice(r.Client) &&
-			(o.isShared() || i >= 0 && (before[i].isShared() || o.Enabled.After(before[i].Enabled)))
-	})
-	if shared {
-		r.Client = sharedID(r.Client, resource)
-	}
-	return shared
-}
-
-// resourceOf returns the hash of a session's resource, or zero.
-func (a *Account) resourceOf(id string) uint32 {
-	if s := a.session(id); s != nil {
-		return s.resource
-	}
-	return 0
+	a.deviceReturned(r, now, &d.Effects)
+	a.bind(s, r, &d.Effects)
+	d.addBound(r.Key, s, RuleClient, s.identifiedBy())
 }
 
 // restore adds a session that began in another process, and binds it to its
@@ -306,63 +238,30 @@ func (a *Account) restore(e SessionRestored, now time.Time, d *Decision) {
 	previous := s.bound
 	s.setDevice(e.Client, e.JID)
 	s.setInRoom(e.InRoom)
-	s.bound, s.claim = nil, nil
-	s.hibernated, s.extended = e.Hibernated, e.Hibernated && e.Extended
-	s.extendOnLoad, s.bindOnLoad, s.openedBeforeLoad, s.wakeAt = false, false, false, 0
-	if s.resumableUntil = 0; s.hibernated && !e.Until.IsZero() {
-		s.resumableUntil = toInstant(e.Until)
+	s.forgetRegistration()
+	if e.Hibernated {
+		s.becomeHibernated(e.Until)
+	} else {
+		s.becomeConnected()
 	}
-	if s.claimSeq = 0; !s.hibernated && !e.Superseded { // with zero, the claim counts as the oldest
-		a.lastClaimSeq++
-		s.claimSeq = a.lastClaimSeq
+	if e.Hibernated && e.Extended {
+		s.state = sessionExtended // e.Until already includes the extension
 	}
-	r, rule, reason := a.deviceRegistration(s), RuleClient, s.identifiedBy()
-	if e.IsBound {
-		r, rule, reason = a.find(e.Bound), RuleBind, ReasonRestored
-	} else if e.Superseded {
-		r = nil
+	if !e.Hibernated && !e.Superseded {
+		s.claimSeq = a.nextClaimSeq()
 	}
-	switch {
-	case r == nil && !e.IsBound:
-		s.bindOnLoad = !a.loaded && !e.Superseded
-	case r == nil && !a.loaded:
-		key := e.Bound
-		s.claim, s.bindOnLoad = &key, !e.Superseded
-	case r == nil:
-		d.addUnbound(e.Bound, s, ReasonRemoved)
-	case r.Health.isOff():
-		d.addUnbound(r.Key, s, ReasonDisabled)
-	case e.Superseded || s.hibernated && a.isConnected(r):
-		s.claim = &r.Key
-		d.addUnbound(r.Key, s, ReasonNewerSession)
-	default:
-		if !s.hibernated {
-			r.resetUnread()
-		}
-		a.bind(s, r, &d.Effects)
-		d.addBound(r.Key, s, rule, reason)
-	}
+	a.bindRestored(s, e, d)
 	if previous != nil {
 		a.rebind(previous, nil, &d.Effects)
 	}
-	if s.bound == nil {
-		if s.extended && a.loaded {
-			s.extended = false
-			d.addAdvice(a.name, s, 0, ReasonUnbound)
-		}
-		return
+	switch {
+	case s.bound == nil && a.loaded:
+		a.endExtension(s, ReasonUnbound, &d.Effects)
+	case s.bound != nil && s.extended():
+		// It is unknown when the session was hibernated. Assume that it happens
+		// now.
+		s.scheduleWake(now, a.policy)
 	}
-	// It is unknown when the session was hibernated. Assume that it happens
-	// now.
-	if s.extended && a.policy.WakeBefore > 0 {
-		s.wakeAt = toInstant(now.Add(a.policy.MaxResume - a.policy.WakeBefore))
-	}
-}
-
-// isConnected reports whether the session bound to r is connected.
-func (a *Account) isConnected(r *registration) bool {
-	connected, _ := a.sessionState(r)
-	return connected
 }
 
 // deviceReturned is called when r's device has connected again. It drops the
@@ -371,127 +270,9 @@ func (a *Account) deviceReturned(r *registration, now time.Time, e *Effects) {
 	r.markConnected()
 	r.resetUnread()
 	if !r.pace.cannotWait() && toInstant(now) < a.quietUntil(r) {
-		r.drop(takeBatches(&r.pace.waiting, func(batch) bool { return true }), ReasonLive, "", e)
+		all := func(batch) bool { return true }
+		r.drop(takeBatches(&r.pace.waiting, all), ReasonLive, "", e)
 		r.pace.resetIfIdle()
-	}
-}
-
-// bind binds s to r (rule R1). If another session was bound to r, bind unbinds
-// it and drops its notifications. Events of that session no longer notify the
-// device.
-//
-// If s was bound to another registration before, bind calls rebind for that
-// registration.
-func (a *Account) bind(s *session, r *registration, e *Effects) {
-	previous := s.bound
-	a.lastClaimSeq++
-	s.bound, s.claim, s.claimSeq, s.bindOnLoad = r, &r.Key, a.lastClaimSeq, false
-	for _, o := range a.sessions {
-		if o == s || o.bound != r {
-			continue
-		}
-		o.bound = nil
-		e.addUnbound(r.Key, o, ReasonNewerSession)
-		if o.extended {
-			o.extended, o.wakeAt = false, 0
-			e.addAdvice(a.name, o, 0, ReasonNewerSession)
-		}
-		r.drop(r.pace.takeSession(o, ReasonNewerSession), ReasonNewerSession, "", e)
-	}
-	if previous != nil {
-		a.rebind(previous, s, e)
-	}
-}
-
-// rebind is called when a session is no longer bound to r. If other connected
-// sessions claim r, rebind binds the newest of them to r. It does nothing if a
-// session is already bound to r.
-//
-// The argument moved is the session that has left r for another registration,
-// or nil. It may have taken r from another device with the same client ID. So
-// hibernated sessions with this ID and another resource are considered too.
-func (a *Account) rebind(r *registration, moved *session, e *Effects) {
-	var newest *session
-	for _, s := range a.sessions {
-		if s.bound == r {
-			return
-		}
-		twin := moved != nil && s.device != "" && s.device == moved.device && s.resource != moved.resource
-		// All restored sessions that were superseded have the claimSeq zero.
-		// The last of them counts as the newest.
-		if s.claim != nil && *s.claim == r.Key && (!s.hibernated || twin) &&
-			(newest == nil || s.claimSeq >= newest.claimSeq) {
-			newest = s
-		}
-	}
-	if newest != nil {
-		newest.bound = r
-		e.addBound(r.Key, newest, RuleBind, ReasonNewerEnded)
-	}
-}
-
-// bindEarlierSessions is called when the registrations have been read for the
-// first time. It binds the sessions that began before that.
-func (a *Account) bindEarlierSessions(now time.Time, e *Effects) {
-	for _, s := range slices.Concat(a.closedBeforeLoad, a.sessions) {
-		if s.openedBeforeLoad {
-			a.deviceLoggedIn(s, e)
-		}
-	}
-	a.closedBeforeLoad = nil
-	for _, s := range a.sessions {
-		if s.claim == nil {
-			if r := a.deviceRegistration(s); r != nil && s.bindOnLoad {
-				s.claim = &r.Key
-			}
-			continue
-		}
-		switch r := a.find(*s.claim); {
-		case r == nil:
-			e.addUnbound(*s.claim, s, ReasonRemoved)
-			s.claim = nil
-		case r.Health.isOff():
-			e.addUnbound(r.Key, s, ReasonDisabled)
-			s.claim = nil
-		default:
-			s.claim = &r.Key
-		}
-	}
-	for _, r := range a.regs {
-		var newest, current *session
-		for _, s := range a.sessions {
-			switch {
-			case s.bound == r:
-				current = s
-			case s.bindOnLoad && s.claim == &r.Key && (newest == nil || s.claimSeq >= newest.claimSeq):
-				newest = s
-			}
-		}
-		if newest == nil || current != nil && current.claimSeq > newest.claimSeq {
-			continue
-		}
-		if newest.openedBeforeLoad {
-			r.markConnected()
-		}
-		if !newest.hibernated {
-			r.resetUnread()
-		}
-		a.bind(newest, r, e)
-		if newest.device != "" && newest.device == r.Client {
-			e.addBound(r.Key, newest, RuleClient, newest.identifiedBy())
-		} else {
-			e.addBound(r.Key, newest, RuleBind, ReasonRestored)
-		}
-	}
-	for _, s := range a.sessions {
-		s.bindOnLoad, s.openedBeforeLoad = false, false
-		if s.extendOnLoad {
-			s.extendOnLoad = false
-			a.adviseExtension(s, now, e)
-		} else if s.extended && s.bound == nil {
-			s.extended, s.wakeAt = false, 0
-			e.addAdvice(a.name, s, 0, ReasonUnbound)
-		}
 	}
 }
 
@@ -506,7 +287,7 @@ func (a *Account) close(id string, now time.Time, e *Effects) bool {
 	}
 	s := a.sessions[i]
 	a.sessions = slices.Delete(a.sessions, i, i+1)
-	if s.openedBeforeLoad && s.device != "" {
+	if s.onLoad.login && s.device != "" {
 		a.closedBeforeLoad = newest(append(a.closedBeforeLoad, s), maxSessions)
 	}
 	a.lastSessionEnd = toInstant(now)
@@ -547,213 +328,4 @@ func (a *Account) closeRestoredSessions(now time.Time, e *Effects) {
 	for _, r := range delayed {
 		r.pace.notBefore = toInstant(now.Add(reconnectTime))
 	}
-}
-
-// hibernate marks the session as hibernated. If the session is bound to a
-// registration and the host can extend it, hibernate advises the host to keep
-// it for longer than normal. The arguments until and extendable are the fields
-// of HibernationStart.
-func (a *Account) hibernate(s *session, until time.Time, extendable bool, now time.Time,
-	d *Decision) {
-	s.markDisconnected(now)
-	a.clearNotBefore()
-	s.hibernated, s.extended, s.wakeAt = true, false, 0
-	if s.resumableUntil, s.normalTimeout = 0, 0; !until.IsZero() {
-		if s.resumableUntil = toInstant(until); !extendable {
-			return
-		}
-	}
-	s.extendOnLoad = !a.loaded && s.bound == nil
-	a.adviseExtension(s, now, &d.Effects)
-}
-
-// Over returns a session that can no longer be resumed according to
-// HibernationStart.Until. If there is no such session, next is the earliest
-// time at which a session will end in this way, or zero. The caller should pass
-// a SessionClose for the returned session to Handle.
-func (a *Account) Over(now time.Time) (session string, next time.Time) {
-	for _, s := range a.sessions {
-		if s.resumableUntil == 0 {
-			continue
-		}
-		if s.normalTimeout != 0 && !s.extended { // the advice was withdrawn, so the normal timeout begins now
-			s.resumableUntil, s.normalTimeout = toInstant(now.Add(s.normalTimeout)), 0
-		}
-		at := s.resumableUntil.time()
-		if !now.Before(at) {
-			return s.id, at
-		}
-		if next.IsZero() || at.Before(next) {
-			next = at
-		}
-	}
-	return "", next
-}
-
-// adviseExtension advises the host to keep a hibernated session for longer than
-// normal. Usually a phone connects only after the user has seen a notification,
-// and the session should last until then. Prosody's mod_cloud_notify and
-// ejabberd's mod_push_keepalive do the same.
-func (a *Account) adviseExtension(s *session, now time.Time, e *Effects) {
-	if s.bound == nil || a.policy.MaxResume <= 0 {
-		return
-	}
-	if s.bound.barred == ReasonServiceNotAllowed { // push cannot wake the device
-		return
-	}
-	s.extended = true
-	if s.resumableUntil != 0 {
-		s.normalTimeout = s.resumableUntil.time().Sub(now)
-		s.resumableUntil = toInstant(now.Add(a.policy.MaxResume))
-	}
-	if a.policy.WakeBefore > 0 {
-		s.wakeAt = toInstant(now.Add(a.policy.MaxResume - a.policy.WakeBefore))
-	}
-	e.addAdvice(a.name, s, a.policy.MaxResume, ReasonAsleep)
-}
-
-// withdrawExtensionIfNotified is called after a session was hibernated. The
-// advice to keep the session for longer is normally withdrawn when the next
-// important notification is sent. If the device was already notified of all
-// important stanzas that the session has not acknowledged, there may be no such
-// notification. The advice is then withdrawn at once.
-func (a *Account) withdrawExtensionIfNotified(id string, d *Decision) {
-	if !d.alertedBefore {
-		return
-	}
-	if r := a.session(id).bound; r.pace.waitingClass() < ClassImportant && !r.pace.flightAlerts() {
-		a.withdrawExtension(r, ReasonWoken, &d.Effects)
-	}
-}
-
-// resume marks the session as connected. It drops the session's pending
-// notifications, because the client now receives the stanzas in the session
-// (rule R5).
-func (a *Account) resume(s *session, now time.Time, d *Decision) {
-	s.hibernated, s.extended, s.extendOnLoad = false, false, false
-	s.wakeAt, s.resumableUntil, s.normalTimeout = 0, 0, 0
-	if r := a.deviceLoggedIn(s, &d.Effects); r != nil && s.claim == nil {
-		s.claim = &r.Key
-	}
-	if s.bound == nil && s.claim != nil {
-		if r := a.find(*s.claim); r != nil {
-			a.bind(s, r, &d.Effects)
-			d.addBound(r.Key, s, RuleBind, ReasonResumed)
-		}
-	}
-	for _, r := range a.regs {
-		r.drop(r.pace.takeSession(s, ReasonResumed), ReasonResumed, "", &d.Effects)
-	}
-	if s.bound != nil {
-		a.deviceReturned(s.bound, now, &d.Effects)
-	}
-}
-
-// setInRoom records the host's statement whether the client is in a room.
-func (s *session) setInRoom(f Fact) { s.inRoom = f == FactYes || f == FactUnknown && s.inRoom }
-
-// isForOccupant reports whether a stanza of a session shows that its client is
-// in a room. MIX and MUC Light write to the account, and need no session.
-func (st *Stanza) isForOccupant(account string) bool {
-	d := st.Details
-	return d != nil && d.Private ||
-		st.Type == MessageGroupchat && st.To != account && (d == nil || d.Sender == "")
-}
-
-// withdrawExtension withdraws the advice to keep the session bound to r for
-// longer than normal.
-//
-// An alert does not end the extension of a session that is in a room. The phone
-// may show alerts without waking the app, and the room would be silent after
-// the session (MongooseIM issue 3038).
-func (a *Account) withdrawExtension(r *registration, reason Reason, e *Effects) {
-	for _, s := range a.sessions {
-		if s.bound == r && s.extended && !(s.inRoom && reason == ReasonWoken) {
-			s.extended = false
-			s.wakeAt = 0
-			e.addAdvice(a.name, s, 0, reason)
-		}
-	}
-}
-
-// unbind is called when r is removed or disabled. Afterwards no session is
-// bound to r, and no session.claim contains the key of r.
-func (a *Account) unbind(r *registration, reason Reason, e *Effects) {
-	a.withdrawExtension(r, reason, e)
-	for _, s := range a.sessions {
-		if s.bound == r {
-			s.bound = nil
-		}
-		if s.claim != nil && *s.claim == r.Key {
-			s.claim = nil
-		}
-	}
-}
-
-// sessionState reports whether the session bound to r is connected, and whether
-// it is hibernated. If no session is bound to r, both results are false.
-func (a *Account) sessionState(r *registration) (connected, hibernated bool) {
-	for _, s := range a.sessions {
-		if s.bound == r {
-			return !s.hibernated, s.hibernated
-		}
-	}
-	return false, false
-}
-
-// roomSessionState reports whether r's device has a connected session that has
-// joined a room, and whether it has a hibernated one. The argument joined
-// contains the IDs of the sessions that have joined the room.
-func (a *Account) roomSessionState(r *registration, joined []string) (connected, hibernated bool) {
-	for _, s := range a.sessions {
-		if (s.bound == r || s.hasMovedFrom(r)) && slices.Contains(joined, s.id) {
-			connected, hibernated = connected || !s.hibernated, hibernated || s.hibernated
-		}
-	}
-	return connected, hibernated
-}
-
-// hasMovedFrom reports whether the session's device now uses another
-// registration at the same push service instead of r.
-func (s *session) hasMovedFrom(r *registration) bool {
-	return r.Client != "" && s.bound != nil && s.bound.Service == r.Service && s.device == r.Client &&
-		!s.bound.isShared()
-}
-
-// movedSessionState is used if no session is bound to r. The device of r may
-// now use another registration at the same push service. It is then notified
-// through that registration, and not through r.
-//
-// The results report whether the device has a connected session, and whether it
-// has a hibernated one. If errors have disabled the other registration, both
-// results are false, and the device is notified through r again.
-func (a *Account) movedSessionState(r *registration) (connected, hibernated bool) {
-	for _, s := range a.sessions {
-		if s.hasMovedFrom(r) {
-			connected, hibernated = connected || !s.hibernated, hibernated || s.hibernated
-		}
-	}
-	return connected, hibernated
-}
-
-func (e *Effects) addChange(k Key, kind ChangeKind, reason Reason, detail string) {
-	e.Changes = append(e.Changes, Change{Key: k, Kind: kind, Reason: reason, Detail: detail})
-}
-
-// addBound records that s was bound to the registration with key k.
-func (e *Effects) addBound(k Key, s *session, rule Rule, reason Reason) {
-	e.Changes = append(e.Changes, Change{Key: k, Kind: ChangeBound, Session: s.id, Rule: rule,
-		Reason: reason})
-}
-
-// addUnbound records that s is no longer bound to the registration with key k.
-func (e *Effects) addUnbound(k Key, s *session, reason Reason) {
-	e.Changes = append(e.Changes, Change{Key: k, Kind: ChangeUnbound, Session: s.id, Rule: RuleBind,
-		Reason: reason})
-}
-
-// addAdvice advises the host how long to keep the hibernated session s. If the
-// timeout is zero, the host should keep it for its normal time.
-func (e *Effects) addAdvice(account string, s *session, timeout time.Duration, reason Reason) {
-	e.Advice = append(e.Advice, Advice{SessionID{account, s.id}, timeout, reason})
 }

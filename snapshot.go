@@ -212,9 +212,11 @@ func codeSessions(c *codec, a *Account) {
 		device := cmp.Or(s.clientID(), s.deviceResource())
 		c.string(&s.id, &device)
 		claim, index := claimOf(a, s)
-		claim = c.bits(claim, nil, nil, &s.hibernated, &s.extended, &s.extendOnLoad, &s.noClientID,
-			&s.bindOnLoad)
+		hibernated, extended, undecided := s.hibernated(), s.extended(), s.state == sessionUndecided
+		claim = c.bits(claim, nil, nil, &hibernated, &extended, &undecided, &s.noClientID,
+			&s.onLoad.bind)
 		if c.reading {
+			s.state = sessionStateOf(hibernated, extended, undecided)
 			if s.device = device; s.noClientID && device != "" {
 				s.device = "/" + device
 			}
@@ -240,6 +242,19 @@ func codeSessions(c *codec, a *Account) {
 		c.uint32(&s.claimSeq)
 		c.instant(&s.wakeAt)
 	}
+}
+
+// sessionStateOf returns the state that the flags of a session stand for.
+func sessionStateOf(hibernated, extended, undecided bool) sessionState {
+	switch {
+	case !hibernated:
+		return sessionConnected
+	case extended:
+		return sessionExtended
+	case undecided:
+		return sessionUndecided
+	}
+	return sessionHibernated
 }
 
 // claimOf returns which kind of registration s claims. If the account has this
@@ -276,18 +291,22 @@ func codeStates(c *codec, a *Account) {
 			lastError = toInstant(time.Unix(int64(p.lastError), 0))
 		}
 		if !c.entry(i, r.unread != 0 || r.retriedAt != 0 || r.notified.Len() > 0 || disabled != 0 ||
-			lastError != 0 || p.pausedUntil != 0 || len(p.waiting) > 0 || p.inFlight) {
+			lastError != 0 || p.pausedUntil != 0 || p.pending()) {
 			continue
 		}
 		codeNumber(c, &r.unread, math.MaxInt32)
 		c.instant(&disabled)
 		c.uint32(&r.retriedAt)
 		codeMemory(c, &r.notified)
-		c.flags(&p.inFlight, &p.withoutText)
+		inFlight := p.inFlight()
+		c.flags(&inFlight, &p.withoutText)
+		if c.reading && inFlight {
+			p.state = paceInFlight
+		}
 		codeNumber(c, &p.tries, math.MaxInt32)
 		c.instant(&p.sendAt, &p.pausedUntil, &p.retryAt, &lastError)
 		codeBatches(c, a, &p.waiting)
-		if p.inFlight {
+		if inFlight {
 			codeBatches(c, a, &p.flight)
 		}
 		if c.reading {
@@ -520,11 +539,19 @@ func codeMemoryFlags(c *codec, a *Account) {
 func codeLastPublish(c *codec, a *Account) {
 	for i, r := range a.regs {
 		p := &r.pace
-		if !c.entry(2*i+1, p.inFlight || p.failingSince != 0 || p.pressing ||
+		if !c.entry(2*i+1, p.inFlight() || p.failingSince != 0 || p.pressing() ||
 			p.pausedUntil != 0 && p.lastClass != ClassPlain) {
 			continue
 		}
-		class := Class(c.bits(byte(p.lastClass)<<2, &p.pressing, &p.overtaken) >> 2)
+		pressing, overtaken := p.pressing(), p.state == paceOvertaken
+		class := Class(c.bits(byte(p.lastClass)<<2, &pressing, &overtaken) >> 2)
+		if c.reading && pressing {
+			p.priority = priorityPressing
+		}
+		// Earlier versions kept the flag after the end of the publish.
+		if c.reading && overtaken && p.inFlight() {
+			p.overtake()
+		}
 		if class > ClassUrgent {
 			c.fail("last publish with an unknown class")
 		} else if c.reading {
@@ -585,7 +612,12 @@ func codeDelays(c *codec, a *Account) {
 		}
 		c.instant(&p.notBefore)
 		codeNumber(c, &p.grace, maxDuration)
-		if c.flags(&p.delayedByHost, &r.stale, &waiting, &flight); c.reading {
+		delayed := p.priority == priorityDelayed
+		c.flags(&delayed, &r.stale, &waiting, &flight)
+		if c.reading {
+			if delayed {
+				p.priority = priorityDelayed
+			}
 			setCallEnded(p.waiting, waiting)
 			setCallEnded(p.flight, flight)
 		}
@@ -830,7 +862,7 @@ func (a *Account) check() error {
 // check returns an error if the counters and times of a batch do not
 // match its stanzas.
 func (p *batch) check() error {
-	if _, ok := p.class(); !ok {
+	if p.isEmpty() {
 		return errors.New("empty batch")
 	}
 	var named [ClassUrgent + 1]int32

@@ -86,7 +86,7 @@ func (a *Account) Status(now time.Time) AccountStatus {
 	}
 	for _, s := range a.sessions {
 		ss := SessionStatus{ID: s.id, Client: s.clientID(), Resource: s.deviceResource(),
-			Hibernated: s.hibernated, Extended: s.extended, Away: s.away, DoNotDisturb: s.dnd}
+			Hibernated: s.hibernated(), Extended: s.extended(), Away: s.away, DoNotDisturb: s.dnd}
 		if s.bound != nil {
 			ss.Bound, ss.IsBound = s.bound.Key, true
 		} else if s.claim != nil {
@@ -101,7 +101,7 @@ func (a *Account) Status(now time.Time) AccountStatus {
 // flight.
 func (a *Account) Waiting() (rs []RegistrationStatus) {
 	for _, r := range a.regs {
-		if len(r.pace.waiting) > 0 || r.pace.inFlight {
+		if r.pace.pending() {
 			rs = append(rs, a.status(r))
 		}
 	}
@@ -112,7 +112,7 @@ func (a *Account) Waiting() (rs []RegistrationStatus) {
 func (a *Account) status(r *registration) RegistrationStatus {
 	p := &r.pace
 	st := RegistrationStatus{
-		Registration: r.Registration, Unread: int(r.unread), InFlight: p.inFlight, Tries: int(p.tries),
+		Registration: r.Registration, Unread: int(r.unread), InFlight: p.inFlight(), Tries: int(p.tries),
 	}
 	st.Options = cloneFields(r.Options)
 	if f := r.failure; f != nil {
@@ -127,7 +127,7 @@ func (a *Account) status(r *registration) RegistrationStatus {
 		// unknown. The next try is then the time at which the stanzas expire.
 		st.NextTry = earlier(p.readyAt(a.delayedUntil(r)), lastExpiry(p.waiting, a.policy))
 	}
-	if p.inFlight {
+	if p.inFlight() {
 		st.Sent = p.lastPublish.time()
 		st.Tries = max(st.Tries-1, 0)
 		for i := range p.flight {
