@@ -61,7 +61,8 @@ func TestGet(t *testing.T) {
 		dir := t.TempDir()
 		do(dir, "mod", "init", "example.com/outsider")
 		do(dir, "get", m.path+"@main")
-		list := exec.Command("go", "list", "-f", `{{if eq .Name "main"}}{{.ImportPath}}{{end}}`, "./...")
+		list := exec.Command("go", "list", "-f",
+			`{{if eq .Name "main"}}{{.ImportPath}}{{end}}`, "./...")
 		list.Dir = m.dir
 		out, err := list.Output()
 		if err != nil {

@@ -45,7 +45,8 @@ import (
 func main() {
 	proxy := flag.String("proxy", "", "make a module proxy in this `folder`")
 	tag := flag.Bool("tag", false, "make the release's commit and its tags")
-	commits := flag.Bool("require", false, "commit go.mod files that require the other modules as they are committed")
+	commits := flag.Bool("require", false,
+		"commit go.mod files that require the other modules as they are committed")
 	step := flag.Bool("step", false, "with -require: one commit at most")
 	asPushed := flag.Bool("pushed", false, "run a command for which what is committed is pushed")
 	flag.Parse()
@@ -70,7 +71,8 @@ func run(proxy string, tag bool, version string) error {
 	}
 	if semver.Canonical(version) != version || version == "" ||
 		semver.Major(version) != "v0" && semver.Major(version) != "v1" {
-		return fmt.Errorf("%q is not a version such as v0.1.0 (from v2 on, import paths change)", version)
+		return fmt.Errorf("%q is not a version such as v0.1.0 (from v2 on, import paths change)",
+			version)
 	}
 	if err := changeToTop(); err != nil {
 		return err
@@ -181,7 +183,9 @@ func (m *mod) siblings(ms []*mod) (siblings []*mod) {
 
 // required returns the version of s that m requires. s is one of m's siblings.
 func (m *mod) required(s *mod) string {
-	i := slices.IndexFunc(m.file.Require, func(r *modfile.Require) bool { return r.Mod.Path == s.path })
+	i := slices.IndexFunc(m.file.Require, func(r *modfile.Require) bool {
+		return r.Mod.Path == s.path
+	})
 	return m.file.Require[i].Mod.Version
 }
 
@@ -213,9 +217,10 @@ func modules(tree string) ([]*mod, error) {
 	for len(sorted) < len(ms) {
 		before := len(sorted)
 		for _, m := range ms {
-			if !slices.Contains(sorted, m) && !slices.ContainsFunc(m.siblings(ms), func(s *mod) bool {
-				return !slices.Contains(sorted, s)
-			}) {
+			if !slices.Contains(sorted, m) &&
+				!slices.ContainsFunc(m.siblings(ms), func(s *mod) bool {
+					return !slices.Contains(sorted, s)
+				}) {
 				sorted = append(sorted, m)
 			}
 		}
@@ -274,7 +279,8 @@ func (m *mod) release(proxy, version string, ms []*mod) error {
 		return err
 	}
 	var archive bytes.Buffer
-	if err := zip.CreateFromDir(&archive, module.Version{Path: m.path, Version: version}, m.dir); err != nil {
+	if err := zip.CreateFromDir(&archive, module.Version{Path: m.path, Version: version},
+		m.dir); err != nil {
 		return err
 	}
 	info, err := json.Marshal(struct {
@@ -364,7 +370,8 @@ func tagAll(tree, version string, ms []*mod) error {
 	// in runs git with the files of tree, and with an index of its own.
 	in := func(args ...string) (string, error) {
 		cmd := exec.Command("git", args...)
-		cmd.Dir, cmd.Env = tree, append(os.Environ(), "GIT_DIR="+repository, "GIT_WORK_TREE="+tree,
+		cmd.Dir = tree
+		cmd.Env = append(os.Environ(), "GIT_DIR="+repository, "GIT_WORK_TREE="+tree,
 			"GIT_INDEX_FILE="+filepath.Join(tree, ".index"))
 		return output(cmd)
 	}

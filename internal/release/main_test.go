@@ -60,7 +60,8 @@ func TestUseReleasedModules(t *testing.T) {
 		t.Fatal(err)
 	}
 	do("go", "mod", "init", "example.com/outsider")
-	do("go", "get", "github.com/xmpp-push/push@"+version, "github.com/xmpp-push/push/store/sql@"+version, "github.com/xmpp-push/push/metrics/prometheus@"+version)
+	do("go", "get", "github.com/xmpp-push/push@"+version, "github.com/xmpp-push/push/store/sql@"+
+		version, "github.com/xmpp-push/push/metrics/prometheus@"+version)
 	do("go", "mod", "tidy")
 	if out := do("go", "run", "."); !strings.Contains(out, "notified: true") {
 		t.Errorf("the program printed %s, want \"notified: true\"", out)
@@ -96,14 +97,17 @@ func TestTag(t *testing.T) {
 		}
 	}
 	t.Chdir(copied)
-	if err := run("", true, version); err == nil || !strings.Contains(err.Error(), "CHANGELOG.md has no section") {
-		t.Fatalf("run without a section in the changelog: error %v, want one about CHANGELOG.md", err)
+	if err := run("", true, version); err == nil ||
+		!strings.Contains(err.Error(), "CHANGELOG.md has no section") {
+		t.Fatalf("run without a section in the changelog: error %v, want one about CHANGELOG.md",
+			err)
 	}
 	changes, err := os.ReadFile("docs/CHANGELOG.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile("docs/CHANGELOG.md", append(changes, "\n## "+version+"\n"...), 0o644); err != nil {
+	if err := os.WriteFile("docs/CHANGELOG.md", append(changes, "\n## "+version+"\n"...),
+		0o644); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := git("commit", "-qam", "changelog"); err != nil {
@@ -117,14 +121,19 @@ func TestTag(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if strings.Contains(gomod, "replace") || !strings.Contains(gomod, "github.com/xmpp-push/push "+version) {
-			t.Errorf("store/sql/go.mod at tag %s must require the new version, without a replace line:\n%s", tag, gomod)
+		if strings.Contains(gomod, "replace") ||
+			!strings.Contains(gomod, "github.com/xmpp-push/push "+version) {
+			t.Errorf("store/sql/go.mod at tag %s must require the new version, without a replace line:\n%s",
+				tag, gomod)
 		}
 	}
-	if branch, err := git("show", "HEAD:store/sql/go.mod"); err != nil || strings.Contains(branch, version) {
+	if branch, err := git("show", "HEAD:store/sql/go.mod"); err != nil ||
+		strings.Contains(branch, version) {
 		t.Errorf("run changed store/sql/go.mod on the branch, or git show failed: %v", err)
 	}
-	if err := run("", true, version); err == nil || !strings.Contains(err.Error(), "there already") {
-		t.Errorf("run with an existing version: error %v, want one that contains \"there already\"", err)
+	if err := run("", true, version); err == nil ||
+		!strings.Contains(err.Error(), "there already") {
+		t.Errorf("run with an existing version: error %v, want one that contains \"there already\"",
+			err)
 	}
 }

@@ -23,7 +23,8 @@ const address = "github.com/xmpp-push/push"
 // module only after the modules that it requires have been updated and
 // committed. If step is set, requireCommitted returns after the first commit.
 func requireCommitted(step bool) error {
-	if status, err := git("status", "--porcelain", "--untracked-files=no"); err != nil || status != "" {
+	if status, err := git("status", "--porcelain", "--untracked-files=no"); err != nil ||
+		status != "" {
 		return errors.Join(err, errors.New("there are changes that are not committed"))
 	}
 	for {
@@ -38,7 +39,9 @@ func requireCommitted(step bool) error {
 		}
 		var names []string
 		for _, m := range stale {
-			if !slices.ContainsFunc(m.siblings(ms), func(s *mod) bool { return slices.Contains(stale, s) }) {
+			if !slices.ContainsFunc(m.siblings(ms), func(s *mod) bool {
+				return slices.Contains(stale, s)
+			}) {
 				names = append(names, m.folder)
 			}
 		}
@@ -62,7 +65,8 @@ func requireCommitted(step bool) error {
 func modulesToUpdate(ms []*mod) (stale []*mod) {
 	for _, m := range ms {
 		for _, s := range m.siblings(ms) {
-			if rev, err := module.PseudoVersionRev(m.required(s)); err != nil || !s.unchanged(rev, ms) {
+			if rev, err := module.PseudoVersionRev(m.required(s)); err != nil ||
+				!s.unchanged(rev, ms) {
 				stale = append(stale, m)
 				break
 			}
@@ -158,7 +162,8 @@ func updateWorkspace(ms []*mod) error {
 	}
 	for _, m := range ms {
 		for _, s := range m.siblings(ms) {
-			add := "-replace=" + s.path + "@" + m.required(s) + "=./" + strings.TrimPrefix(s.folder, ".")
+			add := "-replace=" + s.path + "@" + m.required(s) + "=./" +
+				strings.TrimPrefix(s.folder, ".")
 			if !slices.Contains(args, add) {
 				args = append(args, add)
 			}
@@ -183,7 +188,9 @@ func runAsPushed(args []string) error {
 	if cmd.Env, err = cloneAsRemote(dir); err != nil {
 		return err
 	}
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
+	cmd.Stdin = os.Stdin
+	cmd.Stdout = os.Stdout
+	cmd.Stderr = os.Stderr
 	return cmd.Run()
 }
 

@@ -3,9 +3,6 @@
 // .ci/apidiff calls this command.
 //
 //	apidiff COMMIT...
-//
-// The command keeps the files of earlier commits in the user's cache folder, so
-// that the go command can reuse its build cache.
 package main
 
 import (
@@ -47,11 +44,7 @@ func run(commits []string) (broken bool, err error) {
 		return false, err
 	}
 	for _, commit := range commits {
-		tree, err := checkout(top, commit)
-		if err != nil {
-			return false, err
-		}
-		before, err := load(tree)
+		before, err := loadCommit(top, commit)
 		if err != nil {
 			return false, fmt.Errorf("%s: %w", commit, err)
 		}
@@ -59,51 +52,40 @@ func run(commits []string) (broken bool, err error) {
 		for _, b := range breaks {
 			fmt.Println(b)
 		}
-		fmt.Printf("%d packages of %s: %d changes break a program\n", len(before), commit, len(breaks))
+		fmt.Printf("%d packages of %s: %d changes break a program\n", len(before), commit,
+			len(breaks))
 		broken = broken || len(breaks) > 0
 	}
 	return broken, nil
 }
 
-// checkout returns a folder with the files of a commit.
-func checkout(top, commit string) (string, error) {
+// loadCommit returns the packages of a commit that external programs can
+// import.
+func loadCommit(top, commit string) (map[string]*types.Package, error) {
 	hash, err := output(top, "git", "rev-parse", "--verify", "--quiet", commit+"^{commit}")
 	if err != nil {
-		return "", fmt.Errorf("%s is no commit of this clone; a shallow one gets it with git fetch --unshallow --tags", commit)
+		return nil, errors.New("this clone lacks the commit; " +
+			"if it is shallow, run git fetch --unshallow --tags")
 	}
 	cache, err := os.UserCacheDir()
 	if err != nil {
-		return "", err
+		return nil, err
 	}
-	dir := filepath.Join(cache, "push-apidiff", hash)
-	if _, err := os.Stat(dir); err == nil {
-		return dir, nil
+	// The folder has the same name each time, so that the go command can reuse
+	// its build cache.
+	tree := filepath.Join(cache, "push-apidiff-"+hash)
+	if err := os.MkdirAll(tree, 0o755); err != nil {
+		return nil, err
 	}
-	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
-		return "", err
-	}
-	unfinished, err := os.MkdirTemp(filepath.Dir(dir), "new")
-	if err != nil {
-		return "", err
-	}
-	defer os.RemoveAll(unfinished)
-	archive := filepath.Join(unfinished, "tar")
-	tree := filepath.Join(unfinished, "tree")
+	defer os.RemoveAll(tree)
+	archive := filepath.Join(tree, "tar")
 	if _, err := output(top, "git", "archive", "--format=tar", "-o", archive, hash); err != nil {
-		return "", err
-	}
-	if err := os.Mkdir(tree, 0o755); err != nil {
-		return "", err
+		return nil, err
 	}
 	if _, err := output(tree, "tar", "-xf", archive); err != nil {
-		return "", err
+		return nil, err
 	}
-	if err := os.Rename(tree, dir); err != nil {
-		if _, there := os.Stat(dir); there != nil { // if dir exists, another run has created it meanwhile
-			return "", err
-		}
-	}
-	return dir, nil
+	return load(tree)
 }
 
 // load returns the packages of a workspace that external programs can import.

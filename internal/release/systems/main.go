@@ -33,7 +33,9 @@ func run(systems []string) error {
 	}
 	var patterns []string
 	for _, m := range work.Use {
-		if !strings.HasPrefix(m.DiskPath, "./hosts/") { // the servers to which these modules belong need not support all systems
+		// The servers to which these modules belong need not support all
+		// systems.
+		if !strings.HasPrefix(m.DiskPath, "./hosts/") {
 			patterns = append(patterns, m.DiskPath+"/...")
 		}
 	}
