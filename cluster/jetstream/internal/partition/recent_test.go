@@ -77,6 +77,11 @@ func TestMessageOvertakesEndOfConnection(t *testing.T) {
 	receipt := fromRomeo("receipt")
 	receipt.Stanza.Class = push.ClassPlain
 	receipt.Stanza.Content = push.ContentReceipt
+	retraction := fromRomeo("retraction")
+	retraction.Stanza.Class = push.ClassPlain
+	retraction.Stanza.Content = push.ContentRetraction
+	retraction.Stanza.Details = &push.Details{Target: "m1"}
+	read := push.Displayed{Account: julietsPhone.Account, Chat: "romeo@example.net", UpTo: "m1"}
 	resumed := []push.Event{
 		push.HibernationStart{Session: julietsPhone, Received: &push.Received{IDs: []string{"m1"}}},
 		push.HibernationEnd{Session: julietsPhone},
@@ -124,6 +129,16 @@ func TestMessageOvertakesEndOfConnection(t *testing.T) {
 		atB:      []push.Event{push.SessionRestored{Session: julietsPhone}},
 		received: &push.Received{},
 		want:     []string{"m1"},
+	}, {
+		name:     "read on another device",
+		atA:      []push.Event{fromRomeo("m1"), fromRomeo("m2"), read},
+		received: &push.Received{},
+		want:     []string{"m2"},
+	}, {
+		name:     "retracted",
+		atA:      []push.Event{fromRomeo("m1"), fromRomeo("m2"), retraction},
+		received: &push.Received{},
+		want:     []string{"m2"},
 	}}
 	for _, tt := range tests {
 		for _, end := range []push.Event{
