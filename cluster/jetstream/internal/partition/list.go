@@ -2,9 +2,69 @@ package partition
 
 import (
 	"iter"
+	"slices"
 
 	"github.com/xmpp-push/push"
 )
+
+// This file lists the contents of a State.
+
+// Inspect returns the status of an account.
+func (s *State) Inspect(name string) push.AccountStatus {
+	a := s.accounts[name]
+	if a == nil {
+		packed, ok := s.packed[name]
+		if !ok {
+			return push.AccountStatus{Account: name}
+		}
+		a = s.unpack(name, packed)
+	}
+	return a.Status(s.now)
+}
+
+// Registrations returns the registrations of an account.
+func (s *State) Registrations(name string) []push.Registration {
+	if a := s.accounts[name]; a != nil {
+		return a.Registrations()
+	}
+	if packed, ok := s.packed[name]; ok {
+		return s.unpack(name, packed).Registrations()
+	}
+	return nil
+}
+
+// Registered returns the sorted names of the accounts that have registrations.
+func (s *State) Registered() []string {
+	list := make([]string, 0, len(s.packed))
+	for name := range s.packed {
+		list = append(list, name)
+	}
+	for name, a := range s.accounts {
+		if a.registered {
+			list = append(list, name)
+		}
+	}
+	slices.Sort(list)
+	return list
+}
+
+// Size returns the number of accounts, and how many of them are not packed.
+func (s *State) Size() (accounts, active int) {
+	return len(s.accounts) + len(s.packed), len(s.accounts)
+}
+
+// Waiting returns the registrations with a notification that can be sent and
+// whose publish has not started.
+func (s *State) Waiting() []Ref { return sortedRefs(s.ready) }
+
+func sortedRefs(m map[Ref]bool) []Ref {
+	list := make([]Ref, 0, len(m))
+	for r := range m {
+		list = append(list, r)
+	}
+	slices.SortFunc(list, Ref.Compare)
+	return list
+}
 
 // Undelivered returns the accounts with a pending notification or a publish in
 // flight, in any order.

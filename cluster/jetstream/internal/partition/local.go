@@ -47,7 +47,8 @@ func NewLocal() *Local {
 // Register records whether an account has registrations, and the rooms in which
 // its clients use a nickname. It returns false and ignores the change if a
 // change with a higher revision is already known.
-func (l *Local) Register(account string, registered bool, revision uint64, rooms ...wishes.Room) bool {
+func (l *Local) Register(account string, registered bool, revision uint64,
+	rooms ...wishes.Room) bool {
 	hash := Hash(account)
 	if l.registered[hash] > revision {
 		return false
@@ -133,7 +134,9 @@ func (l *Local) add(account string, n *localSession) {
 }
 
 func (l *Local) remove(id push.SessionID) {
-	list := slices.DeleteFunc(l.sessions[id.Account], func(s *localSession) bool { return s.id == id.ID })
+	list := slices.DeleteFunc(l.sessions[id.Account], func(s *localSession) bool {
+		return s.id == id.ID
+	})
 	if len(list) == 0 {
 		delete(l.sessions, id.Account)
 	} else {
@@ -148,76 +151,111 @@ func (l *Local) remove(id push.SessionID) {
 // If behind is set, this node may have missed changes of registrations. Events
 // then assumes that the account has registrations.
 func (l *Local) Events(ev push.Event, behind bool) []push.Event {
+	if enable, ok := ev.(push.PushEnable); ok {
+		return l.enable(enable)
+	}
+	if !l.apply(ev, behind) {
+		return nil
+	}
+	return []push.Event{ev}
+}
+
+// enable is Events for a PushEnable.
+func (l *Local) enable(ev push.PushEnable) []push.Event {
+	s := l.session(ev.Session)
+	if s == nil {
+		return []push.Event{ev}
+	}
+	s.bound = new(ev.Key)
+	if s.announced {
+		return []push.Event{ev}
+	}
+	s.announced = true
+	first := s.restored(ev.Session.Account)
+	first.IsBound = false // ev binds the session
+	first.Bound = push.Key{}
+	return []push.Event{first, ev}
+}
+
+// apply updates the sessions of this node for an event other than PushEnable.
+// It reports whether the log needs the event.
+func (l *Local) apply(ev push.Event, behind bool) (needed bool) {
 	id := ev.Subject()
-	may := behind || l.Registered(id.Account)
+	registered := l.Registered(id.Account)
+	needed = registered || behind
 	s := l.session(id)
 	switch ev := ev.(type) {
 	case push.SessionOpen:
-		n := &localSession{id: id.ID, jid: ev.JID, client: ev.Client, announced: l.Registered(id.Account)}
-		l.add(id.Account, n)
-		if n.announced {
-			return []push.Event{ev}
-		}
-		return nil
+		s = &localSession{id: id.ID, jid: ev.JID, client: ev.Client, announced: registered}
+		l.add(id.Account, s)
 	case push.SessionRestored:
-		n := &localSession{id: id.ID, jid: ev.JID, client: ev.Client, hibernated: ev.Hibernated,
-			extended: ev.Extended, until: ev.Until, inRoom: ev.InRoom,
-			announced: ev.IsBound || l.Registered(id.Account)}
-		if ev.IsBound {
-			n.bound = &ev.Bound
-		}
-		l.add(id.Account, n)
-		if n.announced {
-			return []push.Event{ev}
-		}
-		return nil
+		s = newRestored(ev)
+		s.announced = registered || ev.IsBound
+		l.add(id.Account, s)
 	case push.SessionClose:
 		l.remove(id)
-		if s != nil && s.announced || s == nil && may {
-			return []push.Event{ev}
-		}
-		return nil
-	case push.PushEnable:
-		if s == nil {
-			return []push.Event{ev}
-		}
-		k := ev.Key
-		s.bound = &k
-		if s.announced {
-			return []push.Event{ev}
-		}
-		s.announced = true
-		first := s.restored(id.Account)
-		first.IsBound, first.Bound = false, push.Key{}
-		return []push.Event{first, ev}
 	case push.PushDisable:
-		for _, s := range l.sessions[id.Account] {
-			if s.bound != nil && s.bound.Service == ev.Service && (ev.Node == "" || s.bound.Node == ev.Node) {
-				s.bound = nil
-			}
-		}
+		l.unbind(ev)
+		// The event concerns the account, even if the log lacks its session.
+		return needed || s != nil && s.announced
 	case push.AccountRemoved:
 		delete(l.sessions, id.Account)
 	case push.HibernationStart:
 		if s != nil {
-			s.hibernated, s.until, s.inRoom = true, ev.Until, ev.InRoom
+			s.hibernate(ev)
 		}
 	case push.HibernationEnd:
 		if s == nil { // the client had the session on another node
-			s = &localSession{id: id.ID, announced: may}
+			s = &localSession{id: id.ID, announced: needed}
 			l.add(id.Account, s)
 		}
-		s.hibernated, s.extended, s.until = false, false, time.Time{}
+		s.resume()
 	}
 	if s != nil && id.ID != "" {
-		if _, disable := ev.(push.PushDisable); !disable && !s.announced {
-			return nil
+		return s.announced
+	}
+	return needed
+}
+
+// unbind forgets that sessions are bound to the registrations that ev disables.
+func (l *Local) unbind(ev push.PushDisable) {
+	for _, s := range l.sessions[ev.Session.Account] {
+		if s.bound == nil || s.bound.Service != ev.Service {
+			continue
+		}
+		if ev.Node == "" || s.bound.Node == ev.Node {
+			s.bound = nil
 		}
 	}
-	if !may && (s == nil || !s.announced) {
-		return nil
+}
+
+// newRestored returns the session that ev describes.
+func newRestored(ev push.SessionRestored) *localSession {
+	s := &localSession{
+		id:         ev.Session.ID,
+		jid:        ev.JID,
+		client:     ev.Client,
+		hibernated: ev.Hibernated,
+		extended:   ev.Extended,
+		until:      ev.Until,
+		inRoom:     ev.InRoom,
 	}
-	return []push.Event{ev}
+	if ev.IsBound {
+		s.bound = new(ev.Bound)
+	}
+	return s
+}
+
+func (s *localSession) hibernate(ev push.HibernationStart) {
+	s.hibernated = true
+	s.until = ev.Until
+	s.inRoom = ev.InRoom
+}
+
+func (s *localSession) resume() {
+	s.hibernated = false
+	s.extended = false
+	s.until = time.Time{}
 }
 
 // Moved removes a session that has moved to another node or can no longer be

@@ -71,10 +71,7 @@ type peer struct {
 	joining bool // can also be from a report of another node
 	leaving bool
 	gone    bool
-	version int
-	writes  int
-	lease   time.Duration
-	quick   bool
+	program
 
 	// notListening is set when NATS has reported that nobody is listening under
 	// the node's name.
@@ -82,6 +79,26 @@ type peer struct {
 	// returned is set if the node counted as dead and then gave a sign of life
 	// in the same incarnation.
 	returned bool
+}
+
+// program describes the program that a node runs, and its settings. The fields
+// are copied from a Heartbeat.
+type program struct {
+	version int
+	writes  int
+	lease   time.Duration
+	quick   bool
+}
+
+// noteSign records a sign of life that has arrived at the time at, and was sent
+// at the time sent.
+func (p *peer) noteSign(at, sent time.Time) {
+	p.lastSign = at
+	p.suspended = 0
+	p.notListening = false
+	if sent.After(p.lastSignSent) {
+		p.lastSignSent = sent
+	}
 }
 
 // Heartbeat shows that a node is alive, and describes the node.
@@ -179,8 +196,8 @@ func (m *Members) dead(now time.Time, p *peer) bool {
 // these nodes and passes the result to Pinged.
 func (m *Members) SilentNodes(now time.Time) (names []string) {
 	for name, p := range m.peers {
-		if silent := m.silent(now, p); silent >= timing.Silence(m.lease) &&
-			silent < timing.ComeBack(m.lease) && !p.gone {
+		silent := m.silent(now, p)
+		if silent >= timing.Silence(m.lease) && silent < timing.ComeBack(m.lease) && !p.gone {
 			names = append(names, name)
 		}
 	}
@@ -201,10 +218,7 @@ func (m *Members) Pinged(sentAt, now time.Time, node string, answered bool) {
 	}
 	p.notListening = !answered
 	if answered && sentAt.After(p.lastSign) {
-		p.lastSign, p.suspended = sentAt, 0
-		if sentAt.After(p.lastSignSent) {
-			p.lastSignSent = sentAt
-		}
+		p.noteSign(sentAt, sentAt)
 	}
 }
 
@@ -231,14 +245,24 @@ func (m *Members) ReceiveHeartbeat(now time.Time, b *Heartbeat) bool {
 		return false // a late heartbeat of a former incarnation
 	}
 	m.endFormer(b.Origin, p)
-	back := b.Incarnation == p.incarnation && (p.returned || m.dead(now, p))
-	said := p.sentAt(now, b)
-	*p = peer{incarnation: b.Incarnation, lastSign: now, lastHeartbeat: now, lastSignSent: said, uptime: b.Up,
-		uptimeAt: said, joining: b.Joining, leaving: b.Leaving, gone: b.Gone, version: b.Version,
-		writes: b.Writes, lease: b.Lease, quick: b.Quick, returned: back}
+	returned := b.Incarnation == p.incarnation && (p.returned || m.dead(now, p))
+	sent := p.sentAt(now, b)
+	*p = peer{
+		incarnation:   b.Incarnation,
+		lastSign:      now,
+		lastSignSent:  sent,
+		lastHeartbeat: now,
+		uptime:        b.Up,
+		uptimeAt:      sent,
+		joining:       b.Joining,
+		leaving:       b.Leaving,
+		gone:          b.Gone,
+		program:       program{b.Version, b.Writes, b.Lease, b.Quick},
+		returned:      returned,
+	}
 	m.updateLease(now)
 	for _, s := range b.Seen {
-		m.seenByOther(now, said, s)
+		m.seenByOther(now, sent, s)
 	}
 	return slices.Contains(b.Dead, m.me)
 }
@@ -252,10 +276,12 @@ func (m *Members) ReceiveHeartbeat(now time.Time, b *Heartbeat) bool {
 // adds a sixteenth more than the difference. The result is never later than the
 // current time.
 func (p *peer) sentAt(now time.Time, b *Heartbeat) time.Time {
-	if d := b.Up - p.uptime; p.uptime > 0 && d > 0 && SameStart(b.Incarnation, p.incarnation) {
-		if at := p.uptimeAt.Add(d + d/16); at.Before(now) {
-			return at
-		}
+	d := b.Up - p.uptime
+	if p.uptime <= 0 || d <= 0 || !SameStart(b.Incarnation, p.incarnation) {
+		return now
+	}
+	if at := p.uptimeAt.Add(d + d/16); at.Before(now) {
+		return at
 	}
 	return now
 }
@@ -264,27 +290,26 @@ func (p *peer) sentAt(now time.Time, b *Heartbeat) time.Time {
 // ignores reports that are older than a lease. The parameter reportedAt is the
 // time at which the other node sent the report.
 func (m *Members) seenByOther(now, reportedAt time.Time, s Seen) {
-	at, sure := now.Add(-max(s.Age, 0)), reportedAt.Add(-max(s.Age, 0))
+	age := max(s.Age, 0)
+	if s.Node == m.me.Node || age >= m.lease {
+		return
+	}
+	at := now.Add(-age)
 	p := m.peers[s.Node]
 	switch {
-	case s.Node == m.me.Node || now.Sub(at) >= m.lease:
-		return
 	case p == nil:
-		m.peers[s.Node] = &peer{incarnation: s.Incarnation, lastSign: at, lastSignSent: sure, joining: s.Joining}
-		return
-	case s.Incarnation < p.incarnation || s.Incarnation == p.incarnation && (p.gone || !at.After(p.lastSign)):
-		return
-	case s.Incarnation > p.incarnation: // a new incarnation
+		p = &peer{incarnation: s.Incarnation, joining: s.Joining}
+		m.peers[s.Node] = p
+	case s.Incarnation > p.incarnation:
 		m.endFormer(s.Origin, p)
-		*p = peer{incarnation: s.Incarnation, lastSign: at, lastSignSent: sure, joining: s.Joining,
-			version: p.version, writes: p.writes, lease: p.lease, quick: p.quick}
+		*p = peer{incarnation: s.Incarnation, joining: s.Joining, program: p.program}
+	case s.Incarnation < p.incarnation, p.gone, !at.After(p.lastSign):
+		return
 	default:
 		p.returned = p.returned || m.dead(now, p)
-		p.lastSign, p.suspended, p.joining, p.notListening = at, 0, p.joining && s.Joining, false
-		if sure.After(p.lastSignSent) {
-			p.lastSignSent = sure
-		}
+		p.joining = p.joining && s.Joining
 	}
+	p.noteSign(at, reportedAt.Add(-age))
 }
 
 // BeginIncarnation begins another incarnation of this node.
@@ -316,14 +341,22 @@ func FirstIncarnation(former uint64, now time.Time) uint64 {
 func (m *Members) Heartbeat(now time.Time, leaving bool) *Heartbeat {
 	m.noticeSuspension(now)
 	m.updateLease(now)
-	b := &Heartbeat{Origin: m.me, Version: Version, Quick: true, Leaving: leaving, Lease: m.ownLease,
-		Up: now.Sub(m.started)}
+	b := &Heartbeat{
+		Origin:  m.me,
+		Lease:   m.ownLease,
+		Quick:   true,
+		Up:      now.Sub(m.started),
+		Version: Version,
+		Leaving: leaving,
+	}
 	for name, p := range m.peers {
-		if gone := m.silent(now, p); p.returned || m.dead(now, p) && gone < timing.ComeBack(m.lease) {
-			b.Dead = append(b.Dead, Origin{name, p.incarnation})
+		origin := Origin{name, p.incarnation}
+		mayComeBack := m.silent(now, p) < timing.ComeBack(m.lease)
+		if p.returned || m.dead(now, p) && mayComeBack {
+			b.Dead = append(b.Dead, origin)
 		}
-		if age := now.Sub(p.lastHeartbeat); age < m.lease && !p.leaving && !p.gone {
-			b.Seen = append(b.Seen, Seen{Origin{name, p.incarnation}, now.Sub(p.lastSignSent), p.joining})
+		if now.Sub(p.lastHeartbeat) < m.lease && !p.leaving && !p.gone {
+			b.Seen = append(b.Seen, Seen{origin, now.Sub(p.lastSignSent), p.joining})
 		}
 	}
 	slices.SortFunc(b.Seen, func(a, b Seen) int { return cmp.Compare(a.Node, b.Node) })
@@ -375,9 +408,10 @@ func (m *Members) endFormer(o Origin, was *peer) {
 // is the time of its last sign of life.
 func (m *Members) Ended(o Origin, lastSign time.Time) {
 	list := m.former[o.Node]
-	i, known := slices.BinarySearchFunc(list, o.Incarnation, func(e formerIncarnation, life uint64) int {
-		return cmp.Compare(e.number, life)
-	})
+	byNumber := func(e formerIncarnation, number uint64) int {
+		return cmp.Compare(e.number, number)
+	}
+	i, known := slices.BinarySearchFunc(list, o.Incarnation, byNumber)
 	if known {
 		if lastSign.After(list[i].lastSign) {
 			list[i].lastSign = lastSign
@@ -478,13 +512,16 @@ func (m *Members) LogReached(now time.Time) {
 // The heartbeats of some nodes may then still be on their way. So an
 // announcement must wait until this node knows all of its receivers.
 func (m *Members) Recovering(now time.Time) bool {
-	return now.Sub(m.logReachedAt) > timing.Silence(m.lease) || now.Sub(m.logReachableSince) < timing.Silence(m.lease)
+	silence := timing.Silence(m.lease)
+	return now.Sub(m.logReachedAt) > silence || now.Sub(m.logReachableSince) < silence
 }
 
 // MustNotTakeOver reports whether this node must not take over the partitions
 // of silent nodes. If Recovering and MayBeCutOff are both true, these nodes may
 // be alive.
-func (m *Members) MustNotTakeOver(now time.Time) bool { return m.MayBeCutOff(now) && m.Recovering(now) }
+func (m *Members) MustNotTakeOver(now time.Time) bool {
+	return m.MayBeCutOff(now) && m.Recovering(now)
+}
 
 // Receivers returns the names of the nodes to which changes of registrations
 // must be announced. These are the nodes that may still use outdated data.
@@ -537,7 +574,7 @@ func (m *Members) Live(now time.Time) []string {
 func (m *Members) Missing(now time.Time) []string {
 	var names []string
 	for name, p := range m.peers {
-		if silent := m.silent(now, p); m.dead(now, p) && silent < 24*time.Hour && !p.leaving && !p.gone {
+		if m.dead(now, p) && m.silent(now, p) < 24*time.Hour && !p.leaving && !p.gone {
 			names = append(names, name)
 		}
 	}

@@ -76,6 +76,8 @@ type When struct {
 	Now   time.Time // time of the owner's clock
 }
 
+func (w When) position() When { return w }
+
 type (
 	// Claim makes its writer the owner. It does not contain a When, because its
 	// sequence number in the log is its position.
@@ -142,10 +144,11 @@ type Alone struct {
 // necessary. It is necessary if ev ends a session and had to wait too long for
 // the log.
 func Late(ev push.Event, waited time.Duration) push.Event {
-	if end, ok := ev.(push.SessionClose); ok && waited >= timing.Late {
-		return Alone{AccountRemoved: push.AccountRemoved{Account: end.Session.Account}, Late: waited}
+	end, ok := ev.(push.SessionClose)
+	if !ok || waited < timing.Late {
+		return nil
 	}
-	return nil
+	return Alone{AccountRemoved: push.AccountRemoved{Account: end.Session.Account}, Late: waited}
 }
 
 // Name returns "alone".
@@ -169,24 +172,35 @@ type Notified struct {
 }
 
 // records contains all kinds of records.
-var records = kinds(map[string]any{"claim": Claim{}, "release": Release{}, "begin": Begin{},
-	"end": End{}, "down": Down{}, "tick": Tick{}})
+var records = kinds(map[string]any{
+	"claim":   Claim{},
+	"release": Release{},
+	"begin":   Begin{},
+	"end":     End{},
+	"down":    Down{},
+	"tick":    Tick{},
+})
 
 // events contains all kinds of events. A test compares it with package push.
-var events = func() map[string]reflect.Type {
-	m := make(map[string]any)
-	for _, ev := range []push.Event{
-		push.SessionOpen{}, push.SessionClose{}, push.PushEnable{}, push.PushDisable{},
-		push.AckDelayed{}, push.HibernationStart{}, push.StanzaQueued{},
-		Alone{}, Import{}, push.HibernationEnd{}, push.ArchiveAdded{}, push.Offline{},
-		push.RoomMessage{}, push.Groupchat{}, push.Ping{}, push.AffiliationNone{}, push.AccountRemoved{},
-		push.SessionRestored{}, push.Acknowledged{}, push.ChatChanged{}, push.Displayed{},
-		push.SessionActive{}, push.SessionPresence{},
-	} {
-		m[ev.Name()] = ev
+var events = eventKinds(
+	push.SessionOpen{}, push.SessionRestored{}, push.SessionClose{},
+	push.SessionActive{}, push.SessionPresence{},
+	push.PushEnable{}, push.PushDisable{}, push.AffiliationNone{}, push.AccountRemoved{},
+	push.AckDelayed{}, push.Acknowledged{},
+	push.HibernationStart{}, push.StanzaQueued{}, push.HibernationEnd{},
+	push.ArchiveAdded{}, push.Offline{}, push.RoomMessage{}, push.Groupchat{}, push.Ping{},
+	push.ChatChanged{}, push.Displayed{},
+	Alone{}, Import{},
+)
+
+// eventKinds returns the types of events by their names.
+func eventKinds(list ...push.Event) map[string]reflect.Type {
+	types := make(map[string]reflect.Type)
+	for _, ev := range list {
+		types[ev.Name()] = reflect.TypeOf(ev)
 	}
-	return kinds(m)
-}()
+	return types
+}
 
 // kinds returns the types of the values in m.
 func kinds(m map[string]any) map[string]reflect.Type {
@@ -220,28 +234,20 @@ func (r *reader) origin() Origin { return Origin{r.string(), r.uint()} }
 
 // start reads the format version and the kind of a message.
 func (r *reader) start(kind byte) {
-	if len(r.b) < 2 {
+	r.version()
+	if r.byte() != kind {
 		r.fail(errMalformed)
-		return
 	}
-	r.version(r.b[0])
-	if r.err != nil {
-		return
-	}
-	if r.b[1] != kind {
-		r.fail(errMalformed)
-		return
-	}
-	r.b = r.b[2:]
 }
 
-// version checks a format version.
-func (r *reader) version(v byte) {
-	switch {
+// version reads a format version, and checks it.
+func (r *reader) version() {
+	switch v := int(r.byte()); {
 	case v < First:
 		r.fail(errMalformed)
-	case int(v) > Version:
-		r.fail(fmt.Errorf("%w: version %d, and this program reads up to %d", ErrUnknown, v, Version))
+	case v > Version:
+		const format = "%w: version %d, and this program reads up to %d"
+		r.fail(fmt.Errorf(format, ErrUnknown, v, Version))
 	}
 }
 
@@ -315,7 +321,8 @@ func (r *reader) event() push.Event {
 
 // AppendBatch appends the encoding of a batch with n events. The parameter raw
 // contains the events, encoded with AppendEvent.
-func AppendBatch(b []byte, version int, o Origin, number uint64, wanted []int, n int, raw []byte) []byte {
+func AppendBatch(b []byte, version int, o Origin, number uint64, wanted []int,
+	n int, raw []byte) []byte {
 	b = appendOrigin(append(b, byte(version), kindBatch), o)
 	b = binary.AppendUvarint(b, number)
 	b = binary.AppendUvarint(b, uint64(len(wanted)))

@@ -102,25 +102,37 @@ func (q *Queue) Next(version int) []byte {
 	if q.flight != nil || len(q.waiting) == 0 {
 		return nil
 	}
-	n, size := 0, 0
-	for n < len(q.waiting) && n < MaxEvents && (n == 0 || size+len(q.waiting[n].raw) <= maxBatchBytes) {
-		size += len(q.waiting[n].raw)
-		n++
-	}
+	n, size := q.nextSize()
 	q.lastNumber++
 	q.flight = slices.Clone(q.waiting[:n])
 	q.waiting = slices.Delete(q.waiting, 0, n)
 	var wanted []int
 	raw := make([]byte, 0, size)
 	for i, e := range q.flight {
-		e.Origin, e.Batch, e.Index = q.me, q.lastNumber, i
+		e.Origin = q.me
+		e.Batch = q.lastNumber
+		e.Index = i
 		if e.Wanted {
 			wanted = append(wanted, i)
 		}
 		raw = append(raw, e.raw...)
 	}
-	q.flightData = AppendBatch(make([]byte, 0, size+len(q.me.Node)+24), version, q.me, q.lastNumber, wanted, n, raw)
+	buf := make([]byte, 0, size+len(q.me.Node)+24)
+	q.flightData = AppendBatch(buf, version, q.me, q.lastNumber, wanted, n, raw)
 	return q.flightData
+}
+
+// nextSize returns how many of the waiting events fit into the next batch, and
+// their total size. The first event always fits.
+func (q *Queue) nextSize() (n, size int) {
+	for _, e := range q.waiting {
+		if n == MaxEvents || n > 0 && size+e.Size() > maxBatchBytes {
+			break
+		}
+		n++
+		size += e.Size()
+	}
+	return n, size
 }
 
 // InFlight returns the events in flight.
@@ -129,7 +141,8 @@ func (q *Queue) InFlight() []*QueuedEvent { return q.flight }
 // Acknowledged records that the log has acknowledged the batch in flight.
 func (q *Queue) Acknowledged(now time.Time) {
 	q.unverified = append(q.unverified, acknowledged{q.flightData, now})
-	for q.unverifiedBytes += len(q.flightData); q.unverifiedBytes > maxUnverified; {
+	q.unverifiedBytes += len(q.flightData)
+	for q.unverifiedBytes > maxUnverified {
 		q.dropOldestUnverified()
 	}
 }

@@ -1,7 +1,6 @@
 package partition
 
 import (
-	"math"
 	"slices"
 	"time"
 
@@ -34,7 +33,10 @@ const maxRecent = 512
 
 // event returns the event with which the message arrived.
 func (m *recentMessage) event() push.Event {
-	return archived{m.Event.Account, m.Event.Stanza, m.Room, m.Joined}.event()
+	if m.Room {
+		return push.RoomMessage{Account: m.Event.Account, Joined: m.Joined, Stanza: m.Event.Stanza}
+	}
+	return m.Event
 }
 
 // weight orders messages by the harm of forgetting them.
@@ -101,20 +103,11 @@ func (a *account) numberOf(id string) uint64 {
 	return 0
 }
 
-// since returns h.Since. If h is nil, the session is unknown, and the result is
-// higher than the number of any event.
-func (h *location) since() uint64 {
-	if h == nil {
-		return math.MaxUint64
-	}
-	return h.Since
-}
-
-// notifyOfLost is called before the event end is decided. If that event ends a
-// connection and lists what the client has received, notifyOfLost raises
-// AckDelayed for the other messages that were just left to the connection. The
-// connection began with the event that has the number since.
-func (s *State) notifyOfLost(a *account, end *Decided, since uint64, out *Out) {
+// notifyOfLost is called before the event end, which ends the connection of the
+// session h, is decided. If the event lists what the client has received,
+// notifyOfLost raises AckDelayed for the other messages that were just left to
+// the connection.
+func (s *State) notifyOfLost(a *account, h *location, end *Decided, out *Out) {
 	accounted, ok := accountedFor(end.Event)
 	if !ok {
 		return
@@ -123,7 +116,7 @@ func (s *State) notifyOfLost(a *account, end *Decided, since uint64, out *Out) {
 	oldest := s.now.Add(-timing.Overtaking)
 	for i := range a.recent {
 		m := &a.recent[i]
-		if m.Number <= since || m.At.Before(oldest) || !m.mustReach(session.ID) {
+		if m.Number <= h.Since || m.At.Before(oldest) || !m.mustReach(session.ID) {
 			continue
 		}
 		st := m.Event.Stanza

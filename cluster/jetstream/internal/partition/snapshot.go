@@ -3,6 +3,7 @@ package partition
 import (
 	"encoding/binary"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -56,7 +57,23 @@ func (a *account) pack() []byte {
 	return appendValue(nil, storedAccount{Name: a.name, Registrations: a.Registrations()})
 }
 
-// unpack returns the account that was encoded by pack or snapshot. It panics if
+// encode returns the encoding of the whole account.
+func (a *account) encode() []byte {
+	state, err := a.AppendBinary(nil)
+	if err != nil {
+		panic(fmt.Sprintf("partition: account %q: %v", a.name, err))
+	}
+	return appendValue(nil, storedAccount{
+		Name:          a.name,
+		Registrations: a.Registrations(),
+		State:         state,
+		Homes:         a.locations,
+		Recent:        a.recent,
+		Lost:          a.lost,
+	})
+}
+
+// unpack returns the account that was encoded by pack or encode. It panics if
 // the encoding is invalid. This cannot happen, because this process has created
 // or checked the encoding.
 func (s *State) unpack(name string, packed []byte) *account {
@@ -104,28 +121,16 @@ func (s *State) snapshot() []byte {
 		return strings.Compare(a.Origin.Node, b.Origin.Node)
 	})
 	b := appendValue(nil, h)
-	names := make([]string, 0, len(s.accounts)+len(s.packed))
-	for name := range s.accounts {
-		names = append(names, name)
-	}
-	for name := range s.packed {
-		names = append(names, name)
-	}
+	names := slices.Collect(maps.Keys(s.accounts))
+	names = slices.AppendSeq(names, maps.Keys(s.packed))
 	slices.Sort(names)
 	b = binary.AppendUvarint(b, uint64(len(names)))
 	for _, name := range names {
 		packed, ok := s.packed[name]
 		if !ok {
-			a := s.accounts[name]
-			st := storedAccount{Name: name, Registrations: a.Registrations(), Homes: a.locations,
-				Recent: a.recent, Lost: a.lost}
-			var err error
-			if st.State, err = a.AppendBinary(nil); err != nil {
-				panic(fmt.Sprintf("partition: account %q: %v", name, err))
-			}
-			packed = appendValue(nil, st)
+			packed = s.accounts[name].encode()
 		}
-		b = append(binary.AppendUvarint(b, uint64(len(packed))), packed...)
+		b = appendBytes(b, packed)
 	}
 	return b
 }
@@ -147,7 +152,8 @@ func sealSnapshot(version int, state []byte, batchSeq, recordSeq uint64) []byte 
 func (s *State) restore(data []byte) (batchSeq, recordSeq uint64, err error) {
 	r := &reader{b: data}
 	r.start(kindSnapshot)
-	batchSeq, recordSeq = r.uint(), r.uint()
+	batchSeq = r.uint()
+	recordSeq = r.uint()
 	var h snapshotHeader
 	readValue(r, &h)
 	n := r.count()
@@ -171,7 +177,25 @@ func (s *State) restore(data []byte) (batchSeq, recordSeq uint64, err error) {
 	if err := r.done(); err != nil {
 		return 0, 0, err
 	}
-	s.Seq, s.now, s.pause, s.owner = batchSeq, h.Now, h.Pause, h.Owner
+	s.Seq = batchSeq
+	s.applyHeader(&h)
+	for _, e := range list {
+		if e.a.idle(s.now) && e.a.registered {
+			s.packed[e.name] = e.packed
+			continue
+		}
+		e.a.idleItem.a = e.a
+		s.accounts[e.name] = e.a
+		s.settle(e.a)
+	}
+	return batchSeq, recordSeq, nil
+}
+
+// applyHeader sets the fields of the State that h contains.
+func (s *State) applyHeader(h *snapshotHeader) {
+	s.now = h.Now
+	s.pause = h.Pause
+	s.owner = h.Owner
 	for _, w := range h.Origins {
 		s.lastBatches[w.Origin.Node] = &lastBatch{w.Origin.Incarnation, w.Number}
 	}
@@ -181,15 +205,4 @@ func (s *State) restore(data []byte) (batchSeq, recordSeq uint64, err error) {
 	for _, ref := range h.Flights {
 		s.inFlight[ref] = true
 	}
-	var out Out
-	for _, e := range list {
-		if e.a.idle(s.now) && e.a.registered {
-			s.packed[e.name] = e.packed
-			continue
-		}
-		e.a.idleItem.a = e.a
-		s.accounts[e.name] = e.a
-		s.settle(e.a, &out)
-	}
-	return batchSeq, recordSeq, nil
 }

@@ -84,6 +84,11 @@ type Out struct {
 	Resent int
 }
 
+func (o *Out) isEmpty() bool {
+	return len(o.Decided) == 0 && len(o.Affected) == 0 && len(o.Advice) == 0 &&
+		len(o.Moved) == 0 && len(o.Ready) == 0 && len(o.Changed) == 0
+}
+
 // Advice is a push.Advice for a session, with the node that has the session.
 type Advice struct {
 	Node string
@@ -102,7 +107,7 @@ type State struct {
 	// Seq is the sequence number of the last processed batch or Claim.
 	Seq    uint64
 	policy *push.Policy
-	veto   func(r *push.Registration, st push.Stanza) string
+	veto   vetoFunc
 	now    time.Time
 	pause  pause
 	owner  Origin
@@ -115,12 +120,15 @@ type State struct {
 	// queue contains the accounts with a pending action, ordered by the time of
 	// that action.
 	queue deadline.Queue[*account]
-	// idleQueue contains the accounts that may be idle soon, ordered by the
-	// time at which to check that. Idle accounts are packed.
+	// idleQueue contains the accounts that may soon need less memory, ordered
+	// by the time at which to prune them. Idle accounts are then packed.
 	idleQueue deadline.Queue[*idleItem]
 	ready     map[Ref]bool // registrations with a notification that can be sent
 	inFlight  map[Ref]bool // registrations with a publish in progress
 }
+
+// vetoFunc is the type of [push.Facts.Veto].
+type vetoFunc = func(r *push.Registration, st push.Stanza) string
 
 // pause describes the last period of more than pauseAfter without messages in
 // the log. Perhaps no node was running in that period.
@@ -133,12 +141,24 @@ type lastBatch struct {
 	Incarnation, Number uint64
 }
 
+// includes reports whether m is the batch b, or an earlier one of its node.
+func (b *lastBatch) includes(m *Batch) bool {
+	if m.Incarnation != b.Incarnation {
+		return m.Incarnation < b.Incarnation
+	}
+	return m.Number <= b.Number
+}
+
 // New returns the State of an empty log.
-func New(policy *push.Policy, veto func(r *push.Registration, st push.Stanza) string) *State {
+func New(policy *push.Policy, veto vetoFunc) *State {
 	return &State{
-		policy: policy, veto: veto, lastBatches: make(map[string]*lastBatch),
-		accounts: make(map[string]*account), packed: make(map[string][]byte),
-		ready: make(map[Ref]bool), inFlight: make(map[Ref]bool),
+		policy:      policy,
+		veto:        veto,
+		lastBatches: make(map[string]*lastBatch),
+		accounts:    make(map[string]*account),
+		packed:      make(map[string][]byte),
+		ready:       make(map[Ref]bool),
+		inFlight:    make(map[Ref]bool),
 	}
 }
 
@@ -173,7 +193,7 @@ func (s *State) account(name string, create bool) *account {
 // settle must be called after each change of an account. It schedules the next
 // action of the account. If nothing is left to do for the account, settle packs
 // it, or removes it if it has no registrations.
-func (s *State) settle(a *account, out *Out) {
+func (s *State) settle(a *account) {
 	if a.idle(s.now) {
 		s.queue.Set(a, time.Time{})
 		s.idleQueue.Set(&a.idleItem, time.Time{})
@@ -183,15 +203,22 @@ func (s *State) settle(a *account, out *Out) {
 		}
 		return
 	}
-	next, rest := a.Next(), time.Time{}
-	if _, at := a.Overdue(s.now); !at.IsZero() && (next.IsZero() || at.Before(next)) {
-		next = at
-	}
-	if next.IsZero() && (len(a.locations) == 0 || len(a.recent) > 0) {
-		rest = s.now.Add(time.Minute)
-	}
+	_, overdueAt := a.Overdue(s.now)
+	next := earlier(a.Next(), overdueAt)
 	s.queue.Set(a, next)
-	s.idleQueue.Set(&a.idleItem, rest)
+	var pruneAt time.Time
+	if next.IsZero() && (len(a.locations) == 0 || len(a.recent) > 0) {
+		pruneAt = s.now.Add(time.Minute)
+	}
+	s.idleQueue.Set(&a.idleItem, pruneAt)
+}
+
+// earlier returns the earlier of two times. The zero time stands for never.
+func earlier(a, b time.Time) time.Time {
+	if a.IsZero() || !b.IsZero() && b.Before(a) {
+		return b
+	}
+	return a
 }
 
 // addDue adds to out.Ready the registrations of an account whose notification
@@ -232,6 +259,14 @@ func (s *State) addAffected(a *account, eff push.Effects, out *Out) {
 	}
 }
 
+// proceed is called after an account has changed without an event, with the
+// effects eff. It adds these effects and the due notifications to out.
+func (s *State) proceed(a *account, eff push.Effects, out *Out) {
+	s.addDue(a, &eff, out)
+	s.addAffected(a, eff, out)
+	s.settle(a)
+}
+
 // Advance moves the time of the State forward. It carries out the actions that
 // become due, in order and each at its own time.
 //
@@ -243,30 +278,22 @@ func (s *State) Advance(to time.Time, out *Out) {
 		s.pause = pause{s.now, to}
 	}
 	for {
-		at, rest := s.queue.Next(), s.idleQueue.Next()
-		isRest := at.IsZero() || !rest.IsZero() && rest.Before(at)
-		if isRest {
-			at = rest
-		}
+		at := earlier(s.queue.Next(), s.idleQueue.Next())
 		if at.IsZero() || at.After(to) {
 			break
 		}
 		if at.After(s.now) {
 			s.now = at
 		}
-		if isRest {
-			r, _ := s.idleQueue.Pop(at)
-			r.a.Prune(s.now)
-			r.a.dropOld(s)
-			s.settle(r.a, out)
+		if a, ok := s.queue.Pop(at); ok {
+			s.overdue(a, out)
+			s.proceed(a, push.Effects{}, out)
 			continue
 		}
-		a, _ := s.queue.Pop(at)
-		s.overdue(a, out)
-		var eff push.Effects
-		s.addDue(a, &eff, out)
-		s.addAffected(a, eff, out)
-		s.settle(a, out)
+		item, _ := s.idleQueue.Pop(at)
+		item.a.Prune(s.now)
+		item.a.dropOld(s)
+		s.settle(item.a)
 	}
 	if to.After(s.now) {
 		s.now = to
@@ -293,9 +320,7 @@ func (s *State) overdue(a *account, out *Out) {
 			if d.Origin != (Origin{}) {
 				out.Moved = append(out.Moved, Moved{d.Origin.Node, ev.Session})
 			}
-			a.locations = slices.DeleteFunc(a.locations, func(h location) bool {
-				return h.ID == ev.Session.ID
-			})
+			a.removeLocation(ev.Session.ID)
 		case push.StanzaQueued:
 			d.Number = a.numberOf(ev.Stanza.ID)
 		case push.ArchiveAdded:
@@ -311,30 +336,36 @@ func (s *State) overdue(a *account, out *Out) {
 func (s *State) Batch(seq uint64, at time.Time, m *Batch, out *Out) {
 	s.Advance(at, out)
 	s.Seq = seq
-	w := s.lastBatches[m.Node]
-	if w == nil {
-		w = &lastBatch{}
-		s.lastBatches[m.Node] = w
+	last := s.lastBatches[m.Node]
+	if last == nil {
+		last = &lastBatch{}
+		s.lastBatches[m.Node] = last
 	}
-	if m.Incarnation < w.Incarnation || m.Incarnation == w.Incarnation && m.Number <= w.Number {
+	if last.includes(m) {
 		// Either the node has repeated a batch that the State already includes,
 		// or this is a late batch from a former incarnation of the node.
 		return
 	}
-	w.Incarnation, w.Number = m.Incarnation, m.Number
+	*last = lastBatch{m.Incarnation, m.Number}
 	for i, ev := range m.Events {
-		d := Decided{Number: seq*MaxEvents + uint64(i), At: s.now, Event: ev, Origin: m.Origin,
-			Batch: m.Number, Index: i, Wanted: slices.Contains(m.Wanted, i)}
-		if alone, ok := ev.(Alone); ok {
-			s.notifiedAlone(alone, out)
-			continue
+		d := Decided{
+			Number: seq*MaxEvents + uint64(i),
+			At:     s.now,
+			Event:  ev,
+			Origin: m.Origin,
+			Batch:  m.Number,
+			Index:  i,
+			Wanted: slices.Contains(m.Wanted, i),
 		}
-		if old, ok := ev.(Import); ok {
-			s.importRegistrations(&d, old, out)
-			out.Decided = append(out.Decided, d)
-			continue
+		switch ev := ev.(type) {
+		case Alone:
+			s.notifiedAlone(ev, out)
+			continue // it has no Decision
+		case Import:
+			s.importRegistrations(&d, ev, out)
+		default:
+			s.processEvent(&d, out)
 		}
-		s.processEvent(&d, out)
 		out.Decided = append(out.Decided, d)
 	}
 }
@@ -353,7 +384,7 @@ func (s *State) notifiedAlone(ev Alone, out *Out) {
 	if ev.Late > 0 {
 		s.decideAgain(a, s.now.Add(-ev.Late), func(push.Key) bool { return true }, out)
 	}
-	s.settle(a, out)
+	s.settle(a)
 }
 
 // importRegistrations adds the imported registrations that the account does not
@@ -364,38 +395,37 @@ func (s *State) importRegistrations(d *Decided, ev Import, out *Out) {
 	list := a.Registrations()
 	for _, r := range ev.Registrations {
 		r.Account = ev.Account
-		if !slices.ContainsFunc(list, func(has push.Registration) bool { return has.Key == r.Key }) {
+		sameKey := func(has push.Registration) bool { return has.Key == r.Key }
+		if !slices.ContainsFunc(list, sameKey) {
 			list = append(list, r)
 		}
 	}
 	a.Load(list, s.now, &d.Decision.Effects)
 	s.addEffects(a, &d.Decision.Effects, out)
-	s.settle(a, out)
+	s.settle(a)
 }
 
 // processEvent makes the Decision on an event.
 func (s *State) processEvent(d *Decided, out *Out) {
 	subject := d.Event.Subject()
+	d.Decision.Account = subject.Account
 	a := s.account(subject.Account, createsAccount(d.Event))
+	if subject.ID != "" && (a == nil || !s.locateSession(a, d, out)) {
+		d.Decision.Reason = push.ReasonUnknownSession
+		return
+	}
 	if a == nil {
-		d.Decision.Account, d.Decision.Reason = subject.Account, push.ReasonNoRegistration
-		if subject.ID != "" {
-			d.Decision.Reason = push.ReasonUnknownSession
-		}
+		d.Decision.Reason = push.ReasonNoRegistration
 		return
 	}
-	connection := a.location(subject.ID).since()
-	if subject.ID != "" && !s.locateSession(a, d, out) {
-		d.Decision.Account, d.Decision.Reason = subject.Account, push.ReasonUnknownSession
-		return
-	}
-	s.notifyOfLost(a, d, connection, out)
 	s.handle(a, d, out)
 	s.keepRecent(a, d)
 	if _, ok := d.Event.(push.AccountRemoved); ok {
-		a.locations, a.recent, a.lost = nil, nil, nil
+		a.locations = nil
+		a.recent = nil
+		a.lost = nil
 	}
-	s.settle(a, out)
+	s.settle(a)
 }
 
 // handle passes an event to the account and adds the results to out.
@@ -404,7 +434,7 @@ func (s *State) handle(a *account, d *Decided, out *Out) {
 }
 
 // decide is like handle, but uses the given veto function.
-func (s *State) decide(a *account, d *Decided, out *Out, veto func(*push.Registration, push.Stanza) string) {
+func (s *State) decide(a *account, d *Decided, out *Out, veto vetoFunc) {
 	// A node checks Policy.AllowedServices before it writes a PushEnable to the
 	// log. If the setting changes later, the registration must not be lost.
 	facts := push.Facts{Now: s.now, Number: d.Number, Veto: veto, Confirmed: true}
@@ -425,125 +455,6 @@ func createsAccount(ev push.Event) bool {
 	default:
 		return false
 	}
-}
-
-// locateSession records which node has the session of an event. Normally, this
-// is the node that sent the event. But if the session has moved to another node
-// and the sender does not know that yet, locateSession returns false, and the
-// event must be ignored.
-func (s *State) locateSession(a *account, d *Decided, out *Out) bool {
-	id := d.Event.Subject().ID
-	h := a.location(id)
-	// An empty Acknowledged confirms that the session has moved (see
-	// Local.Moved).
-	if ack, ok := d.Event.(push.Acknowledged); ok && len(ack.IDs) == 0 && (h == nil || h.Origin.Node != d.Origin.Node) {
-		if h != nil {
-			h.confirmLeft(d.Origin.Node)
-		}
-		return false
-	}
-	if h.hasLeft(d.Origin.Node, s.now) {
-		switch ev := d.Event.(type) {
-		case push.SessionOpen: // a new session with the same ID
-		case push.HibernationEnd:
-			if !h.returned(d) {
-				return false
-			}
-		case push.SessionRestored:
-			out.Moved = append(out.Moved, Moved{d.Origin.Node, ev.Session})
-			return false
-		default:
-			return false
-		}
-	}
-	switch ev := d.Event.(type) {
-	case push.SessionOpen:
-		s.setLocation(a, location{ID: id, JID: ev.JID, Origin: d.Origin, Since: d.Number})
-	case push.SessionRestored:
-		d.Event = a.completeSession(ev, s.now)
-		is := location{ID: id, JID: ev.JID, Origin: d.Origin, Since: d.Number}
-		if h != nil && h.Origin.Node == d.Origin.Node {
-			is.Since = h.Since // the node only announces the session again
-		}
-		if h != nil && h.Origin.Node != d.Origin.Node {
-			out.Moved = append(out.Moved, Moved{h.Origin.Node, ev.Session})
-			is.Left, is.Origin = h.Left, h.Origin
-			is.moveTo(d.Origin, s.lastBatches[h.Origin.Node], s.now)
-		}
-		s.setLocation(a, is)
-	case push.SessionClose:
-		if h != nil && h.Origin.Node != d.Origin.Node {
-			return false
-		}
-		a.locations = slices.DeleteFunc(a.locations, func(h location) bool { return h.ID == id })
-		a.lost = slices.DeleteFunc(a.lost, func(l lostSession) bool { return l.Session.Session.ID == id })
-	default:
-		if h != nil {
-			if _, resumed := ev.(push.HibernationEnd); resumed || h.Origin.Node == d.Origin.Node {
-				if h.Origin.Node != d.Origin.Node {
-					out.Moved = append(out.Moved, Moved{h.Origin.Node, d.Event.Subject()})
-					h.moveTo(d.Origin, s.lastBatches[h.Origin.Node], s.now)
-				}
-				h.Origin = d.Origin
-			}
-			switch ev.(type) {
-			case push.HibernationStart, push.HibernationEnd:
-				h.Since = d.Number
-			}
-			break
-		}
-		// Perhaps the session was closed because its node seemed dead. But it
-		// is still open, on the same node or on another one.
-		i := slices.IndexFunc(a.lost, func(l lostSession) bool { return l.Session.Session.ID == id })
-		if i < 0 {
-			break
-		}
-		back := Decided{Number: d.Number, At: s.now, Event: a.lost[i].Session, Origin: d.Origin}
-		s.setLocation(a, location{ID: id, JID: a.lost[i].Session.JID, Origin: d.Origin, Since: d.Number})
-		s.handle(a, &back, out)
-		out.Decided = append(out.Decided, back)
-	}
-	return true
-}
-
-// completeSession adds information about a session to ev, with which a node
-// announces the session. The State may know more about the session than the
-// node, because the log contains every push-enable.
-func (a *account) completeSession(ev push.SessionRestored, now time.Time) push.SessionRestored {
-	known := push.SessionRestored{}
-	if i := slices.IndexFunc(a.lost, func(l lostSession) bool { return l.Session.Session == ev.Session }); i >= 0 {
-		known = a.lost[i].Session
-	} else if h := a.location(ev.Session.ID); h != nil {
-		for _, ss := range a.Status(now).Sessions {
-			if ss.ID == h.ID {
-				known = restoredAs(a.name, *h, &ss)
-			}
-		}
-	}
-	if known.Session.ID == "" {
-		return ev
-	}
-	known.Hibernated, known.Extended, known.Until = ev.Hibernated, ev.Extended, ev.Until
-	return known
-}
-
-// setLocation records which node has a session.
-func (s *State) setLocation(a *account, n location) {
-	a.lost = slices.DeleteFunc(a.lost, func(l lostSession) bool { return l.Session.Session.ID == n.ID })
-	if h := a.location(n.ID); h != nil {
-		*h = n
-		return
-	}
-	a.locations = append(a.locations, n)
-}
-
-// forgetLocations removes the locations of sessions that a.Account no longer
-// has.
-func (a *account) forgetLocations(now time.Time) {
-	sessions := a.Status(now).Sessions
-	a.locations = slices.DeleteFunc(a.locations, func(h location) bool {
-		return !slices.ContainsFunc(sessions, func(s push.SessionStatus) bool { return s.ID == h.ID })
-	})
 }
 
 // Record processes a record of an owner. The parameter seq is the sequence
@@ -575,9 +486,7 @@ func (s *State) retryInterrupted(out *Out) {
 		if a := s.account(ref.Account, false); a != nil {
 			var eff push.Effects
 			a.Interrupted(s.now, &eff)
-			s.addDue(a, &eff, out)
-			s.addAffected(a, eff, out)
-			s.settle(a, out)
+			s.proceed(a, eff, out)
 		}
 	}
 	clear(s.inFlight)
@@ -598,7 +507,7 @@ func (s *State) Begin(ref Ref, now time.Time, out *Out) (push.Notification, bool
 		s.inFlight[ref] = true
 	}
 	s.addAffected(a, eff, out)
-	s.settle(a, out)
+	s.settle(a)
 	return n, ok
 }
 
@@ -615,151 +524,6 @@ func (s *State) End(ref Ref, reply push.Reply, now time.Time, out *Out) push.Res
 	if res.Store {
 		out.Changed = append(out.Changed, a.name)
 	}
-	s.addDue(a, &eff, out)
-	s.addAffected(a, eff, out)
-	s.settle(a, out)
+	s.proceed(a, eff, out)
 	return res
-}
-
-// Down closes the sessions of a dead node. Because of these sessions, some
-// messages have notified nobody. Down makes new Decisions for these messages,
-// unless they are older than cutoff.
-func (s *State) Down(o Origin, cutoff, now time.Time, out *Out) {
-	s.Advance(now, out)
-	for _, name := range s.accountsOn(o) {
-		a := s.accounts[name]
-		status := a.Status(s.now)
-		var lost []push.Key
-		for _, h := range slices.Clone(a.locations) {
-			if !h.Origin.upTo(o) {
-				continue
-			}
-			for _, ss := range status.Sessions {
-				if ss.ID == h.ID {
-					a.rememberLost(s.now, h, &ss)
-					lost = append(lost, ss.Bound)
-				}
-			}
-			d := Decided{At: s.now, Event: push.SessionClose{Session: push.SessionID{Account: name,
-				ID: h.ID}}, Origin: h.Origin}
-			a.locations = slices.DeleteFunc(a.locations, func(x location) bool { return x.ID == h.ID })
-			s.handle(a, &d, out)
-			out.Decided = append(out.Decided, d)
-		}
-		s.decideAgain(a, cutoff, func(k push.Key) bool { return slices.Contains(lost, k) }, out)
-		s.settle(a, out)
-	}
-}
-
-// upTo reports whether o and d are the same node, and o is not a later
-// incarnation than d.
-func (o Origin) upTo(d Origin) bool { return o.Node == d.Node && o.Incarnation <= d.Incarnation }
-
-// accountsOn returns the sorted names of the accounts with sessions on a node,
-// in the given incarnation or an earlier one.
-func (s *State) accountsOn(o Origin) []string {
-	var list []string
-	for name, a := range s.accounts {
-		if slices.ContainsFunc(a.locations, func(h location) bool { return h.Origin.upTo(o) }) {
-			list = append(list, name)
-		}
-	}
-	slices.Sort(list)
-	return list
-}
-
-// SessionNodes returns the incarnations of nodes that have sessions in this
-// partition.
-func (s *State) SessionNodes() []Origin {
-	seen := make(map[Origin]bool)
-	for _, a := range s.accounts {
-		for _, h := range a.locations {
-			seen[h.Origin] = true
-		}
-	}
-	list := make([]Origin, 0, len(seen))
-	for o := range seen {
-		list = append(list, o)
-	}
-	slices.SortFunc(list, func(a, b Origin) int {
-		return cmp.Or(cmp.Compare(a.Node, b.Node), cmp.Compare(a.Incarnation, b.Incarnation))
-	})
-	return list
-}
-
-// rememberLost records a session of a dead node, in case the session is still
-// open.
-func (a *account) rememberLost(now time.Time, h location, ss *push.SessionStatus) {
-	l := lostSession{now, restoredAs(a.name, h, ss)}
-	if len(a.lost) >= maxLost {
-		a.lost = a.lost[1:]
-	}
-	a.lost = append(a.lost, l)
-}
-
-// restoredAs returns a SessionRestored that describes the current state of a
-// session.
-func restoredAs(account string, h location, ss *push.SessionStatus) push.SessionRestored {
-	return push.SessionRestored{
-		Session: push.SessionID{Account: account, ID: h.ID}, JID: h.JID, Client: ss.Client,
-		Bound: ss.Bound, IsBound: ss.IsBound,
-		Superseded: ss.Superseded, Hibernated: ss.Hibernated, Extended: ss.Extended,
-	}
-}
-
-// Inspect returns the status of an account.
-func (s *State) Inspect(name string) push.AccountStatus {
-	a := s.accounts[name]
-	if a == nil {
-		packed, ok := s.packed[name]
-		if !ok {
-			return push.AccountStatus{Account: name}
-		}
-		a = s.unpack(name, packed)
-	}
-	return a.Status(s.now)
-}
-
-// Registrations returns the registrations of an account.
-func (s *State) Registrations(name string) []push.Registration {
-	if a := s.accounts[name]; a != nil {
-		return a.Registrations()
-	}
-	if packed, ok := s.packed[name]; ok {
-		return s.unpack(name, packed).Registrations()
-	}
-	return nil
-}
-
-// Registered returns the sorted names of the accounts that have registrations.
-func (s *State) Registered() []string {
-	list := make([]string, 0, len(s.packed))
-	for name := range s.packed {
-		list = append(list, name)
-	}
-	for name, a := range s.accounts {
-		if a.registered {
-			list = append(list, name)
-		}
-	}
-	slices.Sort(list)
-	return list
-}
-
-// Size returns the number of accounts, and how many of them are not packed.
-func (s *State) Size() (accounts, active int) {
-	return len(s.accounts) + len(s.packed), len(s.accounts)
-}
-
-// Waiting returns the registrations with a notification that can be sent and
-// whose publish has not started.
-func (s *State) Waiting() []Ref { return sortedRefs(s.ready) }
-
-func sortedRefs(m map[Ref]bool) []Ref {
-	list := make([]Ref, 0, len(m))
-	for r := range m {
-		list = append(list, r)
-	}
-	slices.SortFunc(list, Ref.Compare)
-	return list
 }

@@ -1,0 +1,378 @@
+package partition
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
+)
+
+// This file records which node has a session, and closes the sessions of dead
+// nodes.
+
+// location describes a session and the node that has it.
+type location struct {
+	ID     string
+	JID    string
+	Origin Origin
+	// Left contains the nodes that had the session before. A node is removed
+	// when it has confirmed that it no longer has the session. Until then, its
+	// events of the session may be outdated.
+	Left []departure
+	// Since is the number of the event with which the session's connection
+	// began or ended. Earlier messages were not left to this connection.
+	Since uint64
+}
+
+// departure describes the move of a session from a node to another one.
+type departure struct {
+	Node string
+	At   time.Time
+	// Incarnation and Number identify the newest batch of the node that was in
+	// the log when the session moved.
+	Incarnation, Number uint64
+}
+
+// moveTo records that the session has moved to another node. The parameter last
+// is the newest batch from the previous node.
+func (h *location) moveTo(to Origin, last *lastBatch, now time.Time) {
+	h.confirmLeft(to.Node)
+	l := departure{Node: h.Origin.Node, At: now}
+	if last != nil {
+		l.Incarnation = last.Incarnation
+		l.Number = last.Number
+	}
+	h.Left = slices.DeleteFunc(h.Left, func(l departure) bool {
+		return now.Sub(l.At) >= timing.Leaving
+	})
+	h.Left = append(h.Left, l)
+	h.Origin = to
+}
+
+// confirmLeft records that a node has confirmed that it no longer has the
+// session.
+func (h *location) confirmLeft(node string) {
+	h.Left = slices.DeleteFunc(h.Left, func(l departure) bool { return l.Node == node })
+}
+
+// returned reports whether the event d, a HibernationEnd, shows that the
+// session has returned to a former node. That node may not know that the
+// session was on another node in the meantime.
+//
+// The event must have been raised after the session had moved away. At that
+// time, one batch of the node may have been in flight, and more events may have
+// been waiting for the next batch. So d must be in a later batch than these
+// two.
+func (h *location) returned(d *Decided) bool {
+	return slices.ContainsFunc(h.Left, func(l departure) bool {
+		return l.Node == d.Origin.Node && l.Number > 0 && l.Incarnation == d.Origin.Incarnation &&
+			d.Batch > l.Number+2
+	})
+}
+
+// hasLeft reports whether the session has moved away from a node that has not
+// confirmed this yet.
+func (h *location) hasLeft(node string, now time.Time) bool {
+	return h != nil && slices.ContainsFunc(h.Left, func(l departure) bool {
+		return l.Node == node && now.Sub(l.At) < timing.Leaving
+	})
+}
+
+// lostSession describes a session that was closed because its node seemed dead.
+type lostSession struct {
+	At      time.Time
+	Session push.SessionRestored
+}
+
+// maxLost limits account.lost. If the list is full, the oldest session is
+// removed.
+const maxLost = 8
+
+// location returns the location of a session, or nil.
+func (a *account) location(id string) *location {
+	for i := range a.locations {
+		if a.locations[i].ID == id {
+			return &a.locations[i]
+		}
+	}
+	return nil
+}
+
+// setLocation records which node has a session.
+func (a *account) setLocation(n location) {
+	a.removeLost(n.ID)
+	if h := a.location(n.ID); h != nil {
+		*h = n
+		return
+	}
+	a.locations = append(a.locations, n)
+}
+
+func (a *account) removeLocation(id string) {
+	a.locations = slices.DeleteFunc(a.locations, func(h location) bool { return h.ID == id })
+}
+
+// forgetLocations removes the locations of sessions that a.Account no longer
+// has.
+func (a *account) forgetLocations(now time.Time) {
+	sessions := a.Status(now).Sessions
+	a.locations = slices.DeleteFunc(a.locations, func(h location) bool {
+		return findSession(sessions, h.ID) == nil
+	})
+}
+
+// findSession returns the session with the given ID, or nil.
+func findSession(sessions []push.SessionStatus, id string) *push.SessionStatus {
+	for i := range sessions {
+		if sessions[i].ID == id {
+			return &sessions[i]
+		}
+	}
+	return nil
+}
+
+// findLost returns a session that was closed because its node seemed dead.
+func (a *account) findLost(id string) (push.SessionRestored, bool) {
+	for _, l := range a.lost {
+		if l.Session.Session.ID == id {
+			return l.Session, true
+		}
+	}
+	return push.SessionRestored{}, false
+}
+
+func (a *account) removeLost(id string) {
+	a.lost = slices.DeleteFunc(a.lost, func(l lostSession) bool {
+		return l.Session.Session.ID == id
+	})
+}
+
+// isOn reports whether the session is known, and is on the given node.
+func (h *location) isOn(node string) bool { return h != nil && h.Origin.Node == node }
+
+// locateSession records which node has the session of an event. Normally, this
+// is the node that sent the event. But if the session has moved to another node
+// and the sender does not know that yet, locateSession returns false, and the
+// event must be ignored.
+func (s *State) locateSession(a *account, d *Decided, out *Out) bool {
+	id := d.Event.Subject().ID
+	h := a.location(id)
+	if s.isOutdated(h, d, out) {
+		return false
+	}
+	switch ev := d.Event.(type) {
+	case push.SessionOpen:
+		a.setLocation(location{ID: id, JID: ev.JID, Origin: d.Origin, Since: d.Number})
+	case push.SessionRestored:
+		d.Event = a.completeSession(ev, s.now)
+		next := location{ID: id, JID: ev.JID, Origin: d.Origin, Since: d.Number}
+		if h.isOn(d.Origin.Node) {
+			next.Since = h.Since // the node only announces the session again
+		} else if h != nil {
+			s.move(h, d, out)
+			next.Left = h.Left
+		}
+		a.setLocation(next)
+	case push.SessionClose:
+		if h != nil {
+			s.notifyOfLost(a, h, d, out)
+		}
+		a.removeLocation(id)
+		a.removeLost(id)
+	default:
+		if h == nil {
+			s.reopenLost(a, d, out)
+		} else {
+			s.followSession(a, h, d, out)
+		}
+	}
+	return true
+}
+
+// isOutdated reports whether the event d comes from a node that no longer has
+// the session h. h is nil if the session is unknown.
+func (s *State) isOutdated(h *location, d *Decided, out *Out) bool {
+	node := d.Origin.Node
+	hasLeft := h.hasLeft(node, s.now)
+	switch ev := d.Event.(type) {
+	case push.Acknowledged:
+		// An empty Acknowledged confirms that the session has moved (see
+		// Local.Moved).
+		if len(ev.IDs) == 0 && !h.isOn(node) {
+			if h != nil {
+				h.confirmLeft(node)
+			}
+			return true
+		}
+	case push.SessionOpen:
+		return false // a new session with the same ID
+	case push.HibernationEnd:
+		return hasLeft && !h.returned(d)
+	case push.SessionRestored:
+		if hasLeft {
+			out.Moved = append(out.Moved, Moved{node, ev.Session})
+		}
+	case push.SessionClose:
+		return hasLeft || h != nil && !h.isOn(node)
+	}
+	return hasLeft
+}
+
+// move records that the session h is now on the node that has sent the event d.
+func (s *State) move(h *location, d *Decided, out *Out) {
+	from := h.Origin.Node
+	out.Moved = append(out.Moved, Moved{from, d.Event.Subject()})
+	h.moveTo(d.Origin, s.lastBatches[from], s.now)
+}
+
+// followSession updates the location of a session for an event that neither
+// begins nor ends it.
+func (s *State) followSession(a *account, h *location, d *Decided, out *Out) {
+	switch d.Event.(type) {
+	case push.HibernationStart:
+		s.notifyOfLost(a, h, d, out)
+		h.Since = d.Number
+	case push.HibernationEnd:
+		if !h.isOn(d.Origin.Node) {
+			s.move(h, d, out)
+		}
+		h.Since = d.Number
+	}
+	if h.isOn(d.Origin.Node) {
+		h.Origin = d.Origin // the node may have begun another incarnation
+	}
+}
+
+// reopenLost is called for an event of an unknown session. Perhaps the session
+// was closed because its node seemed dead. Then it is still open, on the same
+// node or on another one, and reopenLost restores it.
+func (s *State) reopenLost(a *account, d *Decided, out *Out) {
+	id := d.Event.Subject().ID
+	ev, ok := a.findLost(id)
+	if !ok {
+		return
+	}
+	a.setLocation(location{ID: id, JID: ev.JID, Origin: d.Origin, Since: d.Number})
+	restored := Decided{Number: d.Number, At: s.now, Event: ev, Origin: d.Origin}
+	s.handle(a, &restored, out)
+	out.Decided = append(out.Decided, restored)
+}
+
+// completeSession adds information about a session to ev, with which a node
+// announces the session. The State may know more about the session than the
+// node, because the log contains every push-enable.
+func (a *account) completeSession(ev push.SessionRestored, now time.Time) push.SessionRestored {
+	known, ok := a.findLost(ev.Session.ID)
+	if !ok {
+		h := a.location(ev.Session.ID)
+		if h == nil {
+			return ev
+		}
+		status := findSession(a.Status(now).Sessions, h.ID)
+		if status == nil {
+			return ev
+		}
+		known = restoredAs(a.name, *h, status)
+	}
+	known.Hibernated = ev.Hibernated
+	known.Extended = ev.Extended
+	known.Until = ev.Until
+	return known
+}
+
+// Down closes the sessions of a dead node. Because of these sessions, some
+// messages have notified nobody. Down makes new Decisions for these messages,
+// unless they are older than cutoff.
+func (s *State) Down(o Origin, cutoff, now time.Time, out *Out) {
+	s.Advance(now, out)
+	for _, name := range s.accountsOn(o) {
+		a := s.accounts[name]
+		lost := s.closeSessionsOn(o, a, out)
+		s.decideAgain(a, cutoff, func(k push.Key) bool { return slices.Contains(lost, k) }, out)
+		s.settle(a)
+	}
+}
+
+// closeSessionsOn closes the sessions that an account has on a dead node. It
+// returns the registrations to which they were bound.
+func (s *State) closeSessionsOn(o Origin, a *account, out *Out) (bound []push.Key) {
+	sessions := a.Status(s.now).Sessions
+	for _, h := range slices.Clone(a.locations) {
+		if !h.Origin.upTo(o) {
+			continue
+		}
+		if status := findSession(sessions, h.ID); status != nil {
+			a.rememberLost(s.now, h, status)
+			bound = append(bound, status.Bound)
+		}
+		a.removeLocation(h.ID)
+		ev := push.SessionClose{Session: push.SessionID{Account: a.name, ID: h.ID}}
+		d := Decided{At: s.now, Event: ev, Origin: h.Origin}
+		s.handle(a, &d, out)
+		out.Decided = append(out.Decided, d)
+	}
+	return bound
+}
+
+// upTo reports whether o and d are the same node, and o is not a later
+// incarnation than d.
+func (o Origin) upTo(d Origin) bool { return o.Node == d.Node && o.Incarnation <= d.Incarnation }
+
+// accountsOn returns the sorted names of the accounts with sessions on a node,
+// in the given incarnation or an earlier one.
+func (s *State) accountsOn(o Origin) []string {
+	var list []string
+	for name, a := range s.accounts {
+		if slices.ContainsFunc(a.locations, func(h location) bool { return h.Origin.upTo(o) }) {
+			list = append(list, name)
+		}
+	}
+	slices.Sort(list)
+	return list
+}
+
+// SessionNodes returns the incarnations of nodes that have sessions in this
+// partition.
+func (s *State) SessionNodes() []Origin {
+	seen := make(map[Origin]bool)
+	for _, a := range s.accounts {
+		for _, h := range a.locations {
+			seen[h.Origin] = true
+		}
+	}
+	list := make([]Origin, 0, len(seen))
+	for o := range seen {
+		list = append(list, o)
+	}
+	slices.SortFunc(list, func(a, b Origin) int {
+		return cmp.Or(cmp.Compare(a.Node, b.Node), cmp.Compare(a.Incarnation, b.Incarnation))
+	})
+	return list
+}
+
+// rememberLost records a session of a dead node, in case the session is still
+// open.
+func (a *account) rememberLost(now time.Time, h location, ss *push.SessionStatus) {
+	l := lostSession{now, restoredAs(a.name, h, ss)}
+	if len(a.lost) >= maxLost {
+		a.lost = a.lost[1:]
+	}
+	a.lost = append(a.lost, l)
+}
+
+// restoredAs returns a SessionRestored that describes the current state of a
+// session.
+func restoredAs(account string, h location, ss *push.SessionStatus) push.SessionRestored {
+	return push.SessionRestored{
+		Session:    push.SessionID{Account: account, ID: h.ID},
+		JID:        h.JID,
+		Client:     ss.Client,
+		Bound:      ss.Bound,
+		IsBound:    ss.IsBound,
+		Superseded: ss.Superseded,
+		Hibernated: ss.Hibernated,
+		Extended:   ss.Extended,
+	}
+}
