@@ -181,6 +181,7 @@ func TestWrongUse(t *testing.T) {
 		assert.Empty(t, unmade.Services())
 		assert.Empty(t, unmade.Hooks())
 		assert.Empty(t, unmade.Host())
+		assert.Empty(t, unmade.Owner(juliet))
 		assert.Empty(t, unmade.Policy())
 		require.NoError(t, unmade.Close(t.Context()))
 	}
@@ -220,4 +221,16 @@ func TestSeveralNodes(t *testing.T) {
 	assert.Equal(t, 1, svc.next(t, time.Minute).Count)
 	time.Sleep(1200 * time.Millisecond)
 	assert.Equal(t, 2, svc.count())
+
+	// All nodes name the one that has Juliet's registration.
+	require.EventuallyWithT(t, func(c *assert.CollectT) {
+		for _, n := range nodes {
+			counts, err := n.Count(t.Context())
+			require.NoError(c, err)
+			for _, asked := range nodes {
+				named := asked.Owner(juliet) == n.Status().Node
+				assert.Equal(c, counts != push.RegistrationCounts{}, named)
+			}
+		}
+	}, time.Minute, 50*time.Millisecond)
 }

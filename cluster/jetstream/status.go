@@ -96,6 +96,19 @@ func (n *Node) Status() Status {
 	return st
 }
 
+// Owner returns the name of the node that should own an account, as far as this
+// node knows. During a takeover, that node may not decide for the account yet.
+// Owner sends no request.
+func (n *Node) Owner(account string) string {
+	if n.notJoined() {
+		return ""
+	}
+	n.mu.Lock()
+	live := n.members.Live(time.Now())
+	n.mu.Unlock()
+	return partition.Chosen(live, partition.Of(account, len(n.partitions)))
+}
+
 // Hooks returns the failures of the host's functions. It omits functions that
 // have not failed.
 func (n *Node) Hooks() []push.HookStatus {
