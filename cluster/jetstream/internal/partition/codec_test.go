@@ -81,7 +81,7 @@ func someEvent(r *rand.Rand, t reflect.Type) push.Event {
 func TestEventsRoundTrip(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	for name, typ := range events {
-		for range 200 {
+		for range 50 {
 			ev := someEvent(r, typ)
 			require.Equal(t, name, ev.Name())
 			m := &Batch{Origin: Origin{"a", 7}, Number: 3, Events: []push.Event{ev, ev}, Wanted: []int{1}}

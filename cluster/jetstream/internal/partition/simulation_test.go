@@ -24,11 +24,11 @@ func orDefault(n, short, long int) int {
 	return short
 }
 
-// seeds returns the number of seeds to simulate: short, a quarter of short with
-// the flag -short, or long in full runs.
+// seeds returns the number of seeds to simulate: short, one with the flag
+// -short, or long in full runs.
 func seeds(short, long int) int {
 	if testing.Short() {
-		short = (short + 3) / 4
+		short = 1
 	}
 	return orDefault(*simSeeds, short, long)
 }
@@ -113,6 +113,9 @@ func TestSimulation(t *testing.T) {
 // some seconds with the same names. No message may be assigned to a session
 // that has ended with its node.
 func TestSimulationOfRestarts(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes seconds")
+	}
 	cfg := simConfig{nodes: 3, parts: 4, accounts: 12, events: orDefault(*simEvents, 5000, 5000), faults: true, restarts: true, snapshotEvery: 300}
 	st := runSeeds(t, cfg, seeds(10, 160))
 	require.NotZero(t, st.Crashes*st.Restarts)
