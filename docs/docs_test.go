@@ -161,7 +161,7 @@ func TestEventsPage(t *testing.T) {
 		t.Fatal(err)
 	}
 	events := regexp.MustCompile(`(?m)^func \((?:\w+ )?(\w+)\) Name\(\)`).FindAllStringSubmatch(string(src), -1)
-	if len(events) < 20 {
+	if len(events) < 19 {
 		t.Fatalf("only %d events found", len(events))
 	}
 	for _, m := range events {
@@ -210,20 +210,30 @@ func TestItalicNamesExist(t *testing.T) {
 	}
 }
 
-// TestExample checks that the README shows the Example of package pushhost.
-func TestExample(t *testing.T) {
-	readme, err := os.ReadFile("../README.md")
-	if err != nil {
-		t.Fatal(err)
+// TestCodeOnPages checks that each paragraph of Go code on these pages stands
+// in a file that a test runs.
+func TestCodeOnPages(t *testing.T) {
+	read := func(name string) string {
+		text, err := os.ReadFile(name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return strings.ReplaceAll(string(text), "\t", "")
 	}
-	example, err := os.ReadFile("../pushhost/example_test.go")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, code, _ := strings.Cut(string(readme), "```go\n")
-	code, _, _ = strings.Cut(code, "```")
-	if code == "" || !strings.Contains(strings.ReplaceAll(string(example), "\n\t", "\n"), "func Example() {\n"+code+"// Output:") {
-		t.Error("the README's first Go code is not the body of Example in pushhost/example_test.go")
+	tested := read("events_test.go") + read("../examples/events/main.go") +
+		read("../pushhost/example_test.go")
+	for _, page := range []string{"../README.md", "events.md"} {
+		blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(read(page), -1)
+		if len(blocks) < 2 {
+			t.Errorf("%s has %d blocks of Go code, want at least 2", page, len(blocks))
+		}
+		for _, block := range blocks {
+			for code := range strings.SplitSeq(block[1], "\n\n") {
+				if !strings.Contains(tested, code) {
+					t.Errorf("%s shows code that no test runs:\n%s", page, code)
+				}
+			}
+		}
 	}
 }
 

@@ -39,7 +39,7 @@ var known = map[place]bool{
 	{"x", nsForm, "field"}:     false,
 	{"field", nsForm, "value"}: true,
 
-	// These parts of a form are for people, and are not submitted (XEP-0004 §3).
+	// These parts of a form are only for people to read (XEP-0004 §3).
 	{"x", nsForm, "title"}:        true,
 	{"x", nsForm, "instructions"}: true,
 	{"field", nsForm, "desc"}:     true,
