@@ -425,9 +425,20 @@ func (a *Account) Prune(now time.Time) bool {
 	return a.Idle(now)
 }
 
-// pruneAt returns the next time after now at which Prune should be called to
-// free memory. The result is zero if there is no such time.
-func (a *Account) pruneAt(now time.Time) time.Time {
+// NextPrune returns a time after now at which to call Prune, or zero if that is
+// not necessary. The result can change with every call of Handle, Due, Begin,
+// End and Prune.
+//
+// Later Decisions can depend on what Prune has forgotten. An Engine calls Prune
+// at the earliest result of NextPrune since its previous call of Prune. A
+// caller that does the same gets the same Decisions.
+func (a *Account) NextPrune(now time.Time) time.Time {
+	if idle, ok := a.idleAt(); ok {
+		if now.Before(idle) {
+			return idle
+		}
+		return time.Time{}
+	}
 	var next time.Time
 	if a.lastRemembered != 0 {
 		// The additional second is needed because some times are rounded to

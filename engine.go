@@ -175,6 +175,9 @@ type entry struct {
 	deadline.Item // the position in shard.queue
 	*Account
 	stored storedSnapshot
+	// pruneAt is when the method tick calls Prune, or zero. It does so at no
+	// other time, so that a replay can do the same (see Account.NextPrune).
+	pruneAt instant
 	// inHooks is the number of events for which hooks are running. While it is
 	// not zero, the account stays in memory.
 	inHooks int
@@ -233,19 +236,16 @@ func (s *shard) reschedule(e *Engine, en *entry, now time.Time) {
 	if en.callbacks.hasOnlySkipped() {
 		next = earlier(next, now.Add(e.cfg.HookTimeout))
 	}
-	if idle, ok := en.idleAt(); ok {
-		if !now.Before(idle) && !en.isBusy() {
-			s.queue.Set(en, time.Time{})
-			if s.accounts.Get(en.name) == en {
-				s.accounts.Delete(en.name)
-			}
-			return
+	if en.Idle(now) && !en.isBusy() {
+		s.queue.Set(en, time.Time{})
+		if s.accounts.Get(en.name) == en {
+			s.accounts.Delete(en.name)
 		}
-		if now.Before(idle) {
-			next = earlier(next, idle)
-		}
-	} else {
-		next = earlier(next, en.pruneAt(now))
+		return
+	}
+	if at := earlier(en.pruneAt.time(), en.NextPrune(now)); !at.IsZero() {
+		en.pruneAt = toInstant(at)
+		next = earlier(next, at)
 	}
 	// If tick will process the account earlier anyway, keep that time. An
 	// unnecessary call of tick costs less than a change of the queue.

@@ -32,7 +32,10 @@ func (e *Engine) tick(s *shard) {
 		if en.callbacks.hasOnlySkipped() {
 			en.callbacks.requeueSkipped()
 		}
-		en.Prune(now)
+		if en.pruneAt != 0 && !now.Before(en.pruneAt.time()) {
+			en.pruneAt = 0
+			en.Prune(now)
+		}
 		var keys []Key
 		for ev, _ := en.Overdue(now); ev != nil; ev, _ = en.Overdue(now) {
 			if _, isClose := ev.(SessionClose); !isClose {

@@ -114,7 +114,8 @@ type account struct {
 	name      string
 	node      node
 	flights   map[push.Key]*flight
-	lastPrune time.Time
+	lastPrune time.Time // for other traces than recordings
+	pruneAt   time.Time // when the recorded Engine has called Prune next, or zero
 	// startUnknown is set if the account existed before the trace began. Its
 	// earlier notifications are then unknown.
 	startUnknown bool
@@ -254,6 +255,9 @@ func (r *Replay) Step(rec *Record) error {
 	case rec.Dropped != nil && r.replies == recordedPublishes:
 		r.recordedDrop(rec.Dropped, now)
 	}
+	if a := r.accounts[rec.account()]; a != nil {
+		a.schedulePrune(now)
+	}
 	return nil
 }
 
@@ -282,15 +286,41 @@ func (rec *Record) account() string {
 // now is the time at which it has fired if the line is a drop.
 func (r *Replay) catchUp(a *account, now time.Time) {
 	var last time.Time
-	for at := a.Next(); at.After(last) && !at.After(now); at = a.Next() {
+	for {
+		at := earlier(a.Next(), a.pruneAt)
+		if !at.After(last) || at.After(now) {
+			return
+		}
+		last = at
+		if at.Equal(a.pruneAt) {
+			a.pruneAt = time.Time{}
+			a.Prune(at)
+		}
 		e := &r.dueEffects
 		e.Reset()
-		a.Prune(at)
 		r.keys = a.Due(at, r.keys[:0], e)
 		r.reportEffects(a, e, now)
 		a.addTooOld(e, now)
-		last = at
+		a.schedulePrune(at)
 	}
+}
+
+// schedulePrune is called after the account has changed. It chooses the time
+// for Prune as an Engine does.
+func (a *account) schedulePrune(now time.Time) {
+	if a.Idle(now) { // an Engine removes the account from memory
+		a.pruneAt = time.Time{}
+		return
+	}
+	a.pruneAt = earlier(a.pruneAt, a.NextPrune(now))
+}
+
+// earlier returns the earlier of two times. The zero time stands for never.
+func earlier(a, b time.Time) time.Time {
+	if a.IsZero() || !b.IsZero() && b.Before(a) {
+		return b
+	}
+	return a
 }
 
 // configure applies a config line. If the line shows that the server was

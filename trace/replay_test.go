@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"strings"
 	"sync"
 	"testing"
@@ -32,8 +33,8 @@ var impatient = push.Policy{
 // publishes, even if push services were slow, or the host vetoed something.
 func TestReplayUsesRecordedReplies(t *testing.T) {
 	// With the seed 51, a waiting call becomes a missed call between two lines.
-	// With the others, the Engine prunes the account when its timer fires.
-	all := []uint64{51, 473, 665}
+	// With the others, it matters when the Engine has pruned the account.
+	all := []uint64{51, 279, 461, 473, 551, 665, 768, 875, 917}
 	for seed := range seeds(2, 40) {
 		all = append(all, seed)
 	}
@@ -44,6 +45,47 @@ func TestReplayUsesRecordedReplies(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestReplayFollowsTimers is like TestReplayUsesRecordedReplies. Its policy
+// gives the Engine's timer more to do that has no line in a recording, and its
+// stanzas have any content with any class.
+func TestReplayFollowsTimers(t *testing.T) {
+	policy := impatient
+	policy.MaxResume = 30 * time.Second
+	policy.WakeBefore = 10 * time.Second
+	policy.RememberFor = 20 * time.Second
+	policy.Grace = 15 * time.Second
+	policy.RetryDisabled = 30 * time.Second
+	for seed := range seeds(4, 40) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				compareWithEngine(t, seed, policy, withContents(seed, randomLoad(seed, 300)))
+			})
+		})
+	}
+}
+
+// withContents gives a random content to the stanzas of archived and queued
+// messages.
+func withContents(seed uint64, steps []step) []step {
+	rnd := rand.New(rand.NewPCG(seed, 1))
+	contents := []push.Content{
+		push.ContentText, push.ContentEncrypted, push.ContentCall, push.ContentCallEnd,
+		push.ContentFile, push.ContentReceipt, push.ContentSubscription, push.ContentError,
+	}
+	for i := range steps {
+		content := contents[rnd.IntN(len(contents))]
+		switch ev := steps[i].ev.(type) {
+		case push.ArchiveAdded:
+			ev.Stanza.Content = content
+			steps[i].ev = ev
+		case push.StanzaQueued:
+			ev.Stanza.Content = content
+			steps[i].ev = ev
+		}
+	}
+	return steps
 }
 
 // compareWithEngine records an Engine, and checks that the replay tells its

@@ -92,11 +92,13 @@ func withoutTexts(s *story, ev Event) Event {
 }
 
 // idleScenarios contains the scenarios that depend on something that an Engine
-// forgets when it removes an idle account from memory. Forgetting it costs at
-// most one more notification. These scenarios are recorded with such removals.
+// forgets when it prunes an account, or removes an idle one from memory.
+// Forgetting it costs at most one more notification. These scenarios are
+// recorded in the same way.
 var idleScenarios = map[string]string{
 	"missed-call":          "a call of a week ago",
 	"reply-retry-disabled": "when a disabled registration was last tried",
+	"story-flood":          "a notification of a week ago",
 }
 
 // closes matches the actions of an Engine that is closed. Its recording ends.
@@ -163,7 +165,7 @@ func observe(s *story, o *Observer) {
 	sim := s.sim
 	if idleScenarios[path.Base(s.t.Name())] != "" {
 		sim.spell = func(ev Event) Event {
-			if a := sim.account(ev.Subject().Account); a.Idle(sim.now) {
+			if a := sim.account(ev.Subject().Account); a.Prune(sim.now) {
 				a.Account = NewAccount(a.name, sim.policy, a.Registrations())
 			}
 			return ev
