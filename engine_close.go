@@ -310,6 +310,7 @@ func (e *Engine) removeAccounts() error {
 			q.waiters = nil
 		}
 		s.accounts.Delete(en.name)
+		s.queue.Set(en, time.Time{})
 	}
 	if len(lost.Unsent)+len(lost.Undecided) == 0 {
 		return nil

@@ -160,6 +160,7 @@ func (e *Engine) queueStoreCall(s *shard, en *entry, c *storeCall) <-chan struct
 // called again in a new one. interrupted is then the call that has ended the
 // old goroutine, and counts as failed. Otherwise interrupted is nil.
 func (e *Engine) runStoreQueue(s *shard, en *entry, interrupted *storeCall) {
+	hostcall.GrowStack()
 	var c *storeCall
 	ended := false
 	defer func() {

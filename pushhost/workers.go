@@ -4,6 +4,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/xmpp-push/push/internal/hostcall"
 )
 
 // This file gives goroutines to the accounts that have steps, and slows down a
@@ -90,7 +92,7 @@ func (w *workers) takeWaiting() *accountState {
 // work is a worker of the given round. It runs the steps of a, and then those
 // of waiting accounts.
 func (w *workers) work(a *accountState, round int) {
-	growStack(0)
+	hostcall.GrowStack()
 	defer func() {
 		if a != nil { // the server's code has called runtime.Goexit
 			go w.work(a, round)
@@ -116,16 +118,6 @@ func (w *workers) next(round int) *accountState {
 		return nil
 	}
 	return w.takeWaiting()
-}
-
-// growStack makes the stack of a new goroutine as large as the Engine needs it.
-// Otherwise the runtime would copy the stack several times while it is deep,
-// which costs more than the decision.
-//
-//go:noinline
-func growStack(i int) byte {
-	var frame [10 << 10]byte
-	return frame[i]
 }
 
 // A brake slows down the server while too much work is pending. For each piece

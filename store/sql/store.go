@@ -149,11 +149,13 @@ type Store struct {
 	// sends.
 	senderID string
 	writer   writer
+	reader   reader
 	// tableNames replaces placeholders such as {kept} with the names of tables.
 	tableNames *strings.Replacer
-	// accountStmt is the prepared form of selectAccount. It is nil if the
-	// driver prepares statements by itself. Closing the database closes it.
-	accountStmt *sql.Stmt
+	// accountStmt and accountsStmt are the prepared forms of selectAccount and
+	// selectAccounts. They are nil with PostgreSQL, whose driver prepares
+	// statements by itself. Closing the database closes them.
+	accountStmt, accountsStmt *sql.Stmt
 	// lacksCharacters is set if the encoding of the database does not have all
 	// characters.
 	lacksCharacters bool
@@ -257,6 +259,10 @@ func (s *Store) setUp(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		s.accountsStmt, err = s.db.PrepareContext(ctx, s.fillTables(selectAccounts))
+		if err != nil {
+			return err
+		}
 	}
 	if s.dialect.checkEncoding == "" {
 		return nil
@@ -320,17 +326,9 @@ func (s *Store) Cached(account string) ([]push.Registration, bool) { return s.ca
 func (s *Store) readAccount(ctx context.Context,
 	account string) (rs []push.Registration, err error) {
 	s.queries.Add(1)
-	var records []record
 	ticket := s.cache.ticket(account)
 	read := time.Now()
-	err = s.retry(ctx, func() error {
-		rows, err := s.queryAccount(ctx, account)
-		if err != nil {
-			return err
-		}
-		records, err = scan(rows)
-		return err
-	})
+	records, err := s.readRecords(ctx, account)
 	if err != nil {
 		return nil, err
 	}

@@ -1,0 +1,12 @@
+package hostcall
+
+// GrowStack makes the stack of a new goroutine as large as a decision of the
+// Engine needs it. Otherwise the runtime would copy the stack several times
+// while it is deep, which costs more than the decision.
+func GrowStack() { useStack(0) }
+
+//go:noinline
+func useStack(i int) byte {
+	var frame [10 << 10]byte
+	return frame[i]
+}

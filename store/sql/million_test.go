@@ -1,0 +1,161 @@
+package sqlstore_test
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"log/slog"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/pushhost"
+)
+
+var phones = flag.Int("phones", 20_000, "the number of phones in BenchmarkMillion")
+
+// BenchmarkMillion puts many phones to sleep on one server with SQLite, and
+// writes to each of them. Then it restarts the server, and writes to each
+// again. It reports the time of each part, and the heap afterwards. A million
+// phones take about ten minutes:
+//
+//	go test -run '^$' -bench Million -benchtime 1x -timeout 1h -phones 1000000
+func BenchmarkMillion(b *testing.B) {
+	for b.Loop() {
+		playMillion(b, newSQLite(b), *phones, func(name string, part func()) {
+			began := time.Now()
+			part()
+			b.ReportMetric(time.Since(began).Seconds(), name+"-s")
+			runtime.GC()
+			var stats runtime.MemStats
+			runtime.ReadMemStats(&stats)
+			b.ReportMetric(float64(stats.HeapAlloc>>20), name+"-MB")
+		})
+	}
+}
+
+// TestMillion is a small BenchmarkMillion.
+func TestMillion(t *testing.T) {
+	n := 10_000
+	if testing.Short() {
+		n = 500
+	}
+	playMillion(t, newSQLite(t).fast(), n, func(_ string, part func()) { part() })
+}
+
+// playMillion fails if a phone stays silent, or if the server logs a warning.
+// It passes each part of the story to the function run.
+func playMillion(tb testing.TB, d database, phones int, run func(name string, part func())) {
+	s := &bigServer{TB: tb, database: d, sessions: make([]*pushhost.Session, phones)}
+	s.start()
+	run("asleep", func() { s.forEach(s.enableAndSleep) })
+	run("message", func() { s.writeToEach("a1") })
+	run("stop", s.stop)
+	run("restart", func() {
+		s.start()
+		s.writeToEach("a2")
+	})
+	s.stop()
+	if n := s.warnings.Load(); n > 0 {
+		tb.Errorf("the log has %d warnings and errors", n)
+	}
+}
+
+// bigServer is a server at which each account has one phone.
+type bigServer struct {
+	testing.TB
+	database database
+	host     *pushhost.Host
+	sessions []*pushhost.Session // by the number of the account; nil after a restart
+	rang     atomic.Int64
+	warnings atomic.Int64
+}
+
+func (s *bigServer) start() {
+	var err error
+	s.host, _, err = pushhost.New(push.Config{
+		Host:      "example.com",
+		Publisher: s,
+		Store:     s.database.open(s, nil),
+		Logger:    slog.New(slog.NewTextHandler(s, &slog.HandlerOptions{Level: slog.LevelWarn})),
+		// The Store answers, so this limit must not matter.
+		MaxDeferred: 10,
+	}, push.New)
+	if err != nil {
+		s.Fatal(err)
+	}
+}
+
+func (s *bigServer) stop() {
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
+	defer cancel()
+	if err := s.host.Close(ctx); err != nil {
+		s.Errorf("Close: %.200s", err)
+	}
+	s.host = nil
+	clear(s.sessions)
+}
+
+// Publish implements push.Publisher.
+func (s *bigServer) Publish(context.Context, *push.Notification) error {
+	s.rang.Add(1)
+	return nil
+}
+
+// Write receives a line of the log.
+func (s *bigServer) Write(line []byte) (int, error) {
+	if s.warnings.Add(1) <= 10 {
+		s.Logf("%s", line)
+	}
+	return len(line), nil
+}
+
+// forEach calls f with the number of each account, from 64 goroutines.
+func (s *bigServer) forEach(f func(i int)) {
+	const goroutines = 64
+	var all sync.WaitGroup
+	for first := range goroutines {
+		all.Go(func() {
+			for i := first; i < len(s.sessions); i += goroutines {
+				f(i)
+			}
+		})
+	}
+	all.Wait()
+}
+
+func (s *bigServer) enableAndSleep(i int) {
+	enable := fmt.Sprintf(`<iq type="set" id="1">`+
+		`<enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="n%d"/></iq>`, i)
+	session := s.host.Open(pushhost.Client{JID: account(i) + "/phone"})
+	session.ToClient(pushhost.XML(`<enabled xmlns="urn:xmpp:sm:3" id="x" resume="true"/>`))
+	session.ToClient(session.FromClient(pushhost.XML(enable)))
+	session.FromClient(pushhost.XML(`<a xmlns="urn:xmpp:sm:3" h="1"/>`))
+	session.Disconnected()
+	s.sessions[i] = session
+}
+
+// writeToEach archives a message for each account, and waits until all phones
+// have rung. It fails if no further phone rings for a minute.
+func (s *bigServer) writeToEach(id string) {
+	s.rang.Store(0)
+	s.forEach(func(i int) {
+		m := pushhost.XML(fmt.Sprintf(`<message type="chat" from="romeo@example.net/a" to="%[1]s">`+
+			`<body>Hi</body><stanza-id xmlns="urn:xmpp:sid:0" by="%[1]s" id="%[2]s"/></message>`,
+			account(i), id))
+		s.host.Message(account(i), id, m)
+		s.sessions[i].ToClient(m)
+	})
+	var rang int64
+	for lastRing := time.Now(); rang < int64(len(s.sessions)); time.Sleep(10 * time.Millisecond) {
+		if n := s.rang.Load(); n > rang {
+			rang = n
+			lastRing = time.Now()
+		} else if time.Since(lastRing) > time.Minute {
+			s.Fatalf("%d of %d phones have rung", rang, len(s.sessions))
+		}
+	}
+}

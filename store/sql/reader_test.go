@@ -1,0 +1,58 @@
+package sqlstore_test
+
+import (
+	"reflect"
+	"sync"
+	"testing"
+	"testing/synctest"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/store/sql"
+)
+
+// Many callers read while the database has no free connection. Each must get
+// the registrations of its own account, from few queries.
+func TestReadsAreGrouped(t *testing.T) {
+	const accounts = 100
+	d := newSQLite(t).fast()
+	options := &sqlstore.Options{CacheSize: -1, Keys: keyring("k1", "k1")}
+	name := func(i int) string { return account(i) + "\x00\xff" }
+	s := d.open(t, options)
+	want := make([][]push.Registration, accounts)
+	for i := range accounts {
+		for _, node := range []string{"phone", "tablet"}[:i%3] {
+			mustEnable(t, s, registration(name(i), node, 0), 0)
+		}
+		want[i] = mustList(t, s, name(i))
+	}
+
+	synctest.Test(t, func(t *testing.T) {
+		db := d.handle(t)
+		db.SetMaxOpenConns(1)
+		s, err := d.tryOpen(db, options)
+		if err != nil {
+			t.Fatal(err)
+		}
+		conn, err := db.Conn(ctx)
+		if err != nil {
+			t.Fatal(err)
+		}
+		var callers sync.WaitGroup
+		for n := range 2 * accounts {
+			callers.Go(func() {
+				got, err := s.List(ctx, name(n/2))
+				if err != nil || !reflect.DeepEqual(got, want[n/2]) {
+					t.Errorf("List(%q) = %v, %v; want %v", name(n/2), got, err, want[n/2])
+				}
+			})
+		}
+		synctest.Wait()
+		if err := conn.Close(); err != nil {
+			t.Error(err)
+		}
+		callers.Wait()
+		if n := db.Stats().WaitCount; n > 10 {
+			t.Errorf("%d queries have waited for the connection, want at most 10", n)
+		}
+	})
+}
