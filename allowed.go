@@ -122,7 +122,7 @@ func isDomain(s string) bool {
 		return err == nil
 	}
 	// Package jid accepts more characters than DNS does.
-	if s == "" || strings.ContainsAny(s, `!"#$%&'()*+:;<=>?[\]^{|}~`) {
+	if s == "" || s[0] == '-' || strings.ContainsAny(s, `!"#$%&'()*+:;<=>?[\]^{|}~`) {
 		return false
 	}
 	prepared, err := addr.Routed(s)

@@ -113,6 +113,8 @@ func (p Policy) Settings() iter.Seq2[string, string] {
 		for name, f := range setting.Fields(&d) {
 			value := setting.Format(f)
 			switch {
+			case name == "AllowedServices" && value == "":
+				value = "all"
 			case name == "Services":
 				value = formatServices(d.Services)
 			case name == "RetryMax" && d.defaults.retryMax != 0:

@@ -85,9 +85,11 @@ func TestPolicyValidate(t *testing.T) {
 		}
 		f.SetInt(-1)
 		if slices.Contains(off, name) {
-			assert.NoError(t, p.Validate(), name)
+			assert.NoError(t, p.Validate(), "%s needs turnsOff in visitNumbers of policy.go", name)
 		} else {
-			assert.ErrorContains(t, p.Validate(), "Policy."+name+" is negative")
+			assert.ErrorContains(t, p.Validate(), "Policy."+name+" is negative",
+				"add a line for %s to visitNumbers in policy.go; if a negative value turns the "+
+					"setting off, add its name to the list off in this test", name)
 		}
 	}
 	for _, c := range []struct {

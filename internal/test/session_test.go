@@ -102,3 +102,6 @@ func TestSharedClientIDAfterRestart(t *testing.T) {
 		}
 	})
 }
+
+// key returns the key of a registration at push.example.net.
+func key(node string) Key { return Key{Service: "push.example.net", Node: node} }

@@ -13,6 +13,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -217,26 +218,61 @@ func TestEverySetting(t *testing.T) {
 	assert.Equal(t, want, got)
 }
 
-// TestSettingsPage compares the table in docs/operators.md with the code.
+// TestSettingsPage compares the settings in docs/operators.md with the code.
 func TestSettingsPage(t *testing.T) {
 	page, err := os.ReadFile("../../docs/operators.md")
 	require.NoError(t, err)
 	_, section, _ := strings.Cut(string(page), "\n## Settings\n")
 	section, _, _ = strings.Cut(section, "\n## ")
+	// A setting is a row of a table, or an item such as "- `Name` (default `1s`".
+	entry := regexp.MustCompile(
+		"(?m)^[|-] `(\\w+)` (?:\\| |\\(default )(?:`([^`]+)`|none)([^|)]*)")
 	listed := make(map[string]string)
-	rows := regexp.MustCompile("(?m)^\\| `(\\w+)`(\\*?) \\| (?:`([^`]+)`|none)")
-	for _, row := range rows.FindAllStringSubmatch(section, -1) {
-		name, marked, value := row[1], row[2] != "", row[3]
+	for _, m := range entry.FindAllStringSubmatch(section, -1) {
+		name, value, rest := m[1], m[2], m[3]
 		listed[name] = value
-		var p Policy
-		canBeOff := p.Set(name+"=0s") == nil && p.StandIn+p.Contact+p.AllowedServices == "" ||
-			p.Set(name+"=-1") == nil && p.StandIn+p.Contact+p.AllowedServices == ""
-		assert.Equal(t, canBeOff, marked, "whether %s can be off", name)
+		canBeOff := new(Policy).Set(name+"=-1s") == nil || new(Policy).Set(name+"=-1") == nil
+		if name != "StandIn" && value != "off" {
+			assert.Equal(t, canBeOff, strings.Contains(rest, "can be `off`"),
+				"whether the default of %s is followed by \", can be `off`\"", name)
+		}
 	}
 	want := maps.Collect(Policy{}.Settings())
 	e, _ := startLogged(t, Config{})
 	want["RetryMax"] = strings.TrimSuffix(e.Policy().RetryMax.String(), "0s")
-	assert.Equal(t, want, listed)
+	assert.Equal(t, want, listed, "docs/operators.md must have each setting with its default")
+}
+
+// policyWith returns a Policy with one setting.
+func policyWith(t *testing.T, setting string) (p Policy) {
+	require.NoError(t, p.Set(setting))
+	return p
+}
+
+func TestSetReplyTimeout(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		waited := make(chan time.Duration, 100)
+		silent := PublisherFunc(func(ctx context.Context, _ *Notification) error {
+			began := time.Now()
+			<-ctx.Done()
+			waited <- time.Since(began)
+			return ctx.Err()
+		})
+		e := newEngine(t, Config{Publisher: silent, Policy: policyWith(t, "reply_timeout=7s")})
+		handle(t, e, PushEnable{Session: phoneSession, Key: phone}, Ping{Account: juliet})
+		assert.Equal(t, 7*time.Second, <-waited)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		assert.Error(t, e.Close(ctx), "the wake-up is still unsent")
+	})
+}
+
+func TestSetContact(t *testing.T) {
+	var svc service
+	e := newEngine(t, Config{Publisher: &svc, Policy: policyWith(t, "contact=mailto:a@b.example")})
+	handle(t, e, PushEnable{Session: phoneSession, Key: phone}, Ping{Account: juliet})
+	require.NoError(t, e.Close(t.Context()))
+	assert.Equal(t, "mailto:a@b.example", svc.published()[0].Contact)
 }
 
 // startLogged returns an Engine, and what New has logged.

@@ -17,7 +17,7 @@ import (
 // receives neither the text of a message nor the client's key.
 func TestEncryptedCallAfterRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const key = "sixteen byte key"
+		key := string(sealKey)
 		w := &wishes.Wishes{Encryption: &wishes.Encryption{Algorithm: wishes.AES128GCM, Key: wishes.NewSecret(key)}}
 		call := Stanza{ID: "m0", From: "romeo@example.net/orchard", To: juliet, Class: ClassUrgent,
 			Content: ContentCall, Details: &Details{Call: &Call{ID: "c1", Media: []string{"audio"}}}}
@@ -41,7 +41,10 @@ func TestEncryptedCallAfterRestart(t *testing.T) {
 		require.Len(t, up.published(), 1)
 		wire := string(up.published()[0].AppendStanza(nil, "example.com", "1"))
 		assert.Contains(t, wire, `type="voip"`)
-		assert.JSONEq(t, `{"unread":2,"sender":"romeo@example.net/orchard","type":"call","sid":"c1","media":["audio"]}`,
-			string(decrypted(t, w, wire)))
+		payload, _ := unsealed(t, []byte(wire))
+		assert.Equal(t, map[string]any{
+			"unread": 2.0, "sender": "romeo@example.net/orchard", "type": "call", "sid": "c1",
+			"media": []any{"audio"},
+		}, payload)
 	})
 }

@@ -1,4 +1,4 @@
-package test
+package rules
 
 import (
 	"fmt"
@@ -27,7 +27,7 @@ func TestHealthFields(t *testing.T) {
 		{"trace", "Reader.account", ""},
 		{"trace", "sameState", ""},
 	} {
-		words := wordsOf(t, "../../"+place.dir, place.function)
+		words := wordsOf(t, "../../../"+place.dir, place.function)
 		if words == nil {
 			t.Errorf("%s has no function %s", place.dir, place.function)
 			continue

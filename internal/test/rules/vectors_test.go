@@ -1,4 +1,4 @@
-package test
+package rules
 
 import (
 	"bytes"
@@ -19,7 +19,7 @@ import (
 	"github.com/xmpp-push/push/trace"
 )
 
-const vectorsFile = "../../examples/vectors/vectors.jsonl"
+const vectorsFile = "../../../examples/vectors/vectors.jsonl"
 
 // vectors writes the scenarios in the format of examples/vectors, for authors
 // of other servers in any language. Each line has the trace format, with its

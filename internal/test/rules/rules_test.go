@@ -1,4 +1,7 @@
-package test
+// Package rules tests the business rules with scenarios and random stories. It
+// is a small package of its own, so that it builds quickly after a rule has
+// changed.
+package rules
 
 import (
 	"bytes"
@@ -29,8 +32,10 @@ import (
 
 var update = flag.Bool("update", false, "write what the scenarios of testdata/rules give into them, and into examples/vectors/vectors.jsonl; read the diff before you commit it")
 
-// TestRules runs the scenarios of testdata/rules. Each line is an action at a
-// time. The indented lines below it are its results.
+var newYear = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
+
+// TestRules runs the scenarios of ../testdata/rules. Each line is an action at
+// a time. The indented lines below it are its results.
 //
 //	# Comment.
 //	policy Delay=2s                 Calls Policy.Set for each word.
@@ -81,7 +86,7 @@ var update = flag.Bool("update", false, "write what the scenarios of testdata/ru
 // Events are numbered from 1. Publishes and drops list the numbers of their
 // events.
 func TestRules(t *testing.T) {
-	files, err := filepath.Glob("testdata/rules/*.txt")
+	files, err := filepath.Glob("../testdata/rules/*.txt")
 	require.NoError(t, err)
 	require.NotEmpty(t, files)
 	var all strings.Builder
@@ -182,7 +187,7 @@ type story struct {
 // called before the first event.
 func play(t *testing.T, text string, spell *speller, hooks ...func(*story)) (string, *vectors) {
 	s := &story{
-		t: t, spell: spell, hooks: hooks, start: time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC),
+		t: t, spell: spell, hooks: hooks, start: newYear,
 		stored: map[string][]Registration{}, users: map[string]string{}, stanzas: map[string]string{}, xml: map[string]string{},
 		answers: map[string]string{"": "ok"}, vetoes: map[string]string{}, chats: map[string]ChatAnswer{}, told: map[string]ChatAnswer{},
 	}

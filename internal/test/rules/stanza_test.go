@@ -1,4 +1,4 @@
-package test
+package rules
 
 import (
 	"bytes"
@@ -164,9 +164,9 @@ func sampleWith(name string) Stanza {
 // numbers. Each has the same name and value in both packages.
 func TestEnumsOfMessage(t *testing.T) {
 	for _, name := range []string{"Kind", "Carbon", "CallAction"} {
-		want := constantsOf(t, "../..", name)
+		want := constantsOf(t, "../../..", name)
 		require.NotEmpty(t, want, name)
-		assert.Equal(t, want, constantsOf(t, "../message", name), "push.%s and message.%s", name, name)
+		assert.Equal(t, want, constantsOf(t, "../../message", name), "push.%s and message.%s", name, name)
 	}
 }
 

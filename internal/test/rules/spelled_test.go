@@ -1,4 +1,4 @@
-package test
+package rules
 
 import (
 	"math/rand/v2"
@@ -22,7 +22,7 @@ func TestRulesUnnormalizedAddresses(t *testing.T) {
 	if *update {
 		t.Skip("TestRules writes the scenarios that this test reads")
 	}
-	files, err := filepath.Glob("testdata/rules/*.txt")
+	files, err := filepath.Glob("../testdata/rules/*.txt")
 	require.NoError(t, err)
 	require.NotEmpty(t, files)
 	for i, file := range files {
@@ -146,7 +146,7 @@ func TestUnnormalizedAddresses(t *testing.T) {
 		require.Equal(t, ContentAttention, kept.Content)
 	})
 	account := func(p *Policy) *Account {
-		return NewAccount(anna, p, []Registration{{Account: anna, Key: phone}})
+		return NewAccount(anna, p, []Registration{{Account: anna, Key: key("phone")}})
 	}
 	t.Run("nickname", func(t *testing.T) {
 		said := st("r1", `<message from="verona@rooms.example.net/Jürgen" to="anna@bücher.example" type="groupchat"><body>hi</body></message>`)

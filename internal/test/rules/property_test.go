@@ -1,4 +1,4 @@
-package test
+package rules
 
 import (
 	"cmp"
@@ -15,6 +15,7 @@ import (
 	"pgregory.net/rapid"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/accountsize"
 )
 
 // step is an action in a random story. The meaning of its numbers depends on
@@ -575,7 +576,7 @@ func (b *book) prune(a *simAccount) {
 // registration.
 func (b *book) bounds() {
 	for _, a := range b.s.accounts {
-		size := sizes(a.Account)
+		size := accountsize.Of(a.Account)
 		require.LessOrEqual(b.t, size.Marks, b.policy.Remember)
 		require.LessOrEqual(b.t, size.Memory, 2*b.policy.Remember+32)
 		require.LessOrEqual(b.t, size.Hashes, 2*b.policy.Remember)
