@@ -440,7 +440,8 @@ func TestPolicyWithDefaults(t *testing.T) {
 		}
 		f.SetInt(-1)
 		if got := reflect.ValueOf(p.withDefaults()).Field(i).Int(); got < 0 {
-			t.Errorf("withDefaults changes %s from -1 to %d", name, got)
+			t.Errorf("add a line for Policy.%s to visitNumbers in policy.go", name)
+			continue
 		}
 		if f.Type() == reflect.TypeFor[time.Duration]() {
 			f.SetInt(math.MaxInt64)
