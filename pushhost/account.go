@@ -4,6 +4,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/xmpp-push/push/internal/deadline"
 )
 
 // This file contains the state of an account, and its timer.
@@ -13,6 +15,8 @@ import (
 type accountState struct {
 	host *Host
 	jid  string
+	// Item is the account's place in Host.ticker, whose lock guards it.
+	deadline.Item
 
 	// mu guards the fields below, and the fields of the account's sessions.
 	mu       sync.Mutex
@@ -25,9 +29,8 @@ type accountState struct {
 	// agrees with the event that the Engine is handling.
 	rooms map[string]nicknames
 
-	// timer calls tick at the time tickAt, which is zero if no call is planned.
+	// tickAt is when Host.ticker calls tick. It is zero if no call is planned.
 	// Like all times of this package, it is a result of Host.now.
-	timer  *time.Timer
 	tickAt time.Duration
 }
 
@@ -73,18 +76,14 @@ func (a *accountState) removeIfIdle() {
 // tickBy makes sure that tick is called at the time at, or earlier. The account
 // stays until then. a.mu must be held.
 //
-// The timer is never stopped or put off, because that is slow. So tick is often
-// called with nothing to do.
+// A planned call is never cancelled or put off, because that is slow. So tick
+// is often called with nothing to do.
 func (a *accountState) tickBy(at time.Duration) {
 	if a.tickAt != 0 && a.tickAt <= at || a.host.closed.Load() {
 		return
 	}
 	a.tickAt = at
-	if d := max(at-a.host.now(), 1); a.timer == nil {
-		a.timer = time.AfterFunc(d, a.tick)
-	} else {
-		a.timer.Reset(d)
-	}
+	a.host.ticker.plan(a, at)
 }
 
 // isDue reports whether the time at has come. If it is still ahead, isDue plans
@@ -103,8 +102,9 @@ func (a *accountState) tick() {
 	a.tickAt = 0
 	now := a.host.now()
 	for _, s := range a.sessions {
-		s.checkDeadline(now)
+		s.checkQueue(now)
 		s.checkMissed(now)
+		s.expireReceived(now)
 	}
 	if a.isDue(a.sweepAt, now) {
 		a.sweep(now)
@@ -119,15 +119,13 @@ func (a *accountState) shutDown() {
 	defer a.mu.Unlock()
 	for _, s := range slices.Clone(a.sessions) {
 		if s.stored {
-			s.reportMissed(s.takeMissed())
+			s.reportBeforeLeaving()
 			s.remove()
 		} else {
-			s.end(true)
+			s.notifyAndEnd()
 		}
 	}
-	if a.timer != nil {
-		a.timer.Stop()
-	}
 	a.tickAt = 0
+	a.host.ticker.cancel(a)
 	a.removeIfIdle()
 }

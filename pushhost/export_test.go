@@ -13,10 +13,12 @@ func (h *Host) Sizes() map[string]int {
 		if a.steps != nil {
 			sizes["steps"] += len(a.steps.pending)
 		}
-		sizes["messages"] += len(a.recent)
+		sizes["messages"] += a.recent.len()
 		sizes["rooms"] += len(a.rooms)
 		for _, s := range a.sessions {
 			sizes["entries"] += len(s.entries)
+			sizes["missed"] += len(s.missed)
+			sizes["received"] += len(s.received)
 		}
 		a.mu.Unlock()
 	}

@@ -33,7 +33,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -48,13 +47,19 @@ import (
 // The files of this package:
 //
 //   - host.go: what a server reports about accounts
-//   - session.go: what a server reports about streams
+//   - session.go: what a server reports about the life of a session
+//   - stream.go: what a server reports about the elements of a stream
 //   - queue.go: the stanzas that a client has not acknowledged
+//   - report.go: the events for these stanzas
+//   - resend.go: the stanzas that are sent again after a resumption
 //   - message.go: the copies of a message, and its ID
 //   - missed.go: the messages that a session never gets
+//   - result.go: the messages that a client fetches from an archive
+//   - received.go: the messages that a client has received, for a cluster
 //   - rooms.go: the rooms that clients have joined, and their nicknames
 //   - state.go: sessions that continue in another process
 //   - account.go, steps.go: an account, and the way of its events
+//   - ticker.go: the timer of all accounts
 //   - workers.go: the goroutines that raise the events
 //   - repair.go: what follows if an event fails
 //   - element.go, stanza.go: the server's XML
@@ -101,6 +106,7 @@ type Host struct {
 	// seesRequests is set if the server passes its <r/> to ToClient.
 	seesRequests atomic.Bool
 	workers      workers
+	ticker       ticker
 	failures     summary.Limiter // see logFailure
 	lost         atomic.Int64    // see maxAllLost
 	lastRead     [32]lastRead    // by the hash of the account
@@ -126,6 +132,7 @@ func New[E Engine](cfg push.Config, start func(push.Config) (E, error)) (*Host, 
 		hostCode:     hostcall.New("an Element or the Engine of package pushhost", cfg.Logger),
 		started:      time.Now(),
 	}
+	h.ticker.now = h.now
 	h.workers.brake = newBrake()
 	h.failures.Report = h.logSummary
 	if p, ok := cfg.Publisher.(interface {
@@ -177,7 +184,9 @@ func accountOf(jid string) string { return addr.Spelled(addr.Bare(jid)) }
 // contain this ID in their last <stanza-id/> by the account; see [AddStanzaID].
 //
 // If a session does not get an archived message within AckTimeout, or before
-// its connection ends, its device is notified.
+// its connection ends, its device is notified. A result of an archive query
+// counts as a copy. A message that is not archived notifies a device only if
+// the device's session gets a copy, or if the server calls Offline.
 //
 // Call Message for a room's message too: at least once for the account of each
 // member and occupant, with an empty archiveID. Equal messages of a room within
@@ -185,6 +194,10 @@ func accountOf(jid string) string { return addr.Spelled(addr.Bare(jid)) }
 // notified. The package knows the user's nickname while a client is in the
 // room. For other members, Config.Chats has to provide it. Without a nickname,
 // every text counts as a mention of the user.
+//
+// A server can hold a room's messages back while a client is inactive
+// (XEP-0352). They notify the client's device when the connection ends, or when
+// more than 64 have waited for over a minute.
 //
 // Carbon copies, results of archive queries and a room's history notify nobody,
 // so the server need not pass them.
@@ -216,56 +229,67 @@ func (h *Host) Message(account, archiveID string, message Element) {
 	} else {
 		st.To = cmp.Or(st.To, account)
 	}
-	var ev push.Event
-	if st.Class == push.ClassPlain && st.Body == "" && !own &&
-		(st.Type == push.MessageNormal || st.Type == push.MessageHeadline) {
-		if notice, err := push.ParseAffiliation(xmlOf(message)); err == nil && notice.Account == account {
-			ev = notice
-		}
+	var notice push.Event
+	if !own {
+		notice = affiliationNotice(account, &st, message)
 	}
 	a := h.lockFor(account, "Message")
 	if a == nil {
 		return
 	}
-	switch a.retract(&st); {
-	case ev != nil:
+	switch {
+	case notice != nil:
+		a.raiseAndThrottle(notice)
 	case fromRoom:
-		ev = a.roomMessage(&st)
+		a.raiseAndThrottle(a.roomMessage(&st))
 	default:
-		ev = a.message(&st, archiveID != "", own)
+		a.raiseAndThrottle(a.message(&st, archiveID != "", own))
 	}
-	a.raiseAndThrottle(ev)
+}
+
+// affiliationNotice returns the event for a message with which a push service
+// removes a registration of the account (XEP-0357 §8). For other messages it
+// returns nil. The argument st is the stanza of the element.
+func affiliationNotice(account string, st *push.Stanza, e Element) push.Event {
+	if st.Class != push.ClassPlain || st.Body != "" {
+		return nil
+	}
+	if st.Type != push.MessageNormal && st.Type != push.MessageHeadline {
+		return nil
+	}
+	notice, err := push.ParseAffiliation(xmlOf(e))
+	if err != nil || notice.Account != account {
+		return nil
+	}
+	return notice
 }
 
 // message records a message that is not from a room, and returns its event or
 // nil. a.mu must be held.
 func (a *accountState) message(st *push.Stanza, archived, own bool) push.Event {
-	// If the user writes in a chat, the user has read it.
-	writes := own && st.Class > push.ClassPlain && addr.Bare(st.To) != a.jid && st.To != ""
-	if writes {
-		a.read(st.To, "")
-	}
-	// A message that is not archived reaches only the account's sessions. But a
-	// call rings on all devices.
-	hasEvent := archived || writes || st.Content == push.ContentCall || st.Content == push.ContentCallEnd
+	now := a.host.now()
 	var m *message
-	isNew, now := false, a.host.now()
+	var isNew bool
 	if len(a.sessions) > 0 || st.ID == "" {
 		m, isNew = a.called(st, now)
 	}
-	if !hasEvent {
+	// A message that is not archived reaches only the account's sessions. But a
+	// call rings on all devices.
+	isCall := st.Content == push.ContentCall || st.Content == push.ContentCallEnd
+	notArchived := !archived && !isCall
+	if notArchived && !mayAlert(st) && !mayWithdraw(st) {
 		return nil
 	}
 	if st.ID == "" {
-		st.ID = a.name(m, a.sessions)
+		st.ID = m.name(a.sessions)
 	}
 	*st = a.withNicks(*st, a.nicksIn)
-	for _, s := range a.sessions {
-		if isNew && archived && !own {
+	if isNew && archived && !own {
+		for _, s := range a.sessions {
 			s.expect(m, st, now)
 		}
 	}
-	return push.ArchiveAdded{Account: a.jid, Stanza: *st}
+	return push.ArchiveAdded{Account: a.jid, Stanza: *st, NotArchived: notArchived}
 }
 
 // Offline reports that a message was put into an account's offline storage
@@ -292,11 +316,13 @@ func (h *Host) Offline(account string, message Element) {
 		a.raiseAndUnlock(nil)
 		return
 	}
-	for _, s := range a.sessions { // the event notifies their devices
-		s.missed = slices.DeleteFunc(s.missed, func(o missed) bool { return o.message == m })
+	for _, s := range a.sessions {
+		s.storedOffline(m)
 	}
-	if st.ID == "" {
-		st.ID = a.name(m, nil)
+	if st.ID == "" && m != nil {
+		st.ID = m.name(nil)
+	} else if st.ID == "" {
+		st.ID = randomID(keyOf(&st))
 	}
 	a.raiseAndThrottle(push.Offline{Account: account, Stanza: a.withNicks(st, a.nicksIn)})
 }
@@ -327,9 +353,6 @@ func (h *Host) Raise(ev push.Event) {
 		return
 	}
 	if a := h.lockFor(accountOf(ev.Subject().Account), "Raise"); a != nil {
-		if ev, ok := ev.(push.Displayed); ok {
-			a.read(addr.Spelled(ev.Chat), ev.UpTo)
-		}
 		a.raiseAndThrottle(ev)
 	}
 }

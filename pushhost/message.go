@@ -2,9 +2,9 @@ package pushhost
 
 import (
 	"crypto/rand"
+	"iter"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/xmpp-push/push"
@@ -22,9 +22,57 @@ import (
 
 // messages is the part of accountState that this file uses.
 type messages struct {
-	// recent contains the newest message for each key; see keyOf.
-	recent  map[uint64]*message
+	recent  messageIndex
 	sweepAt time.Duration // when to remove old messages, or zero
+}
+
+// messageIndex contains the newest message for each key; see keyOf. Most
+// accounts have only one recent message, which needs no map.
+type messageIndex struct {
+	one  *message
+	more map[uint64]*message
+}
+
+// newest returns the newest message with a key, or nil.
+func (x *messageIndex) newest(key uint64) *message {
+	if x.one != nil && x.one.key == key {
+		return x.one
+	}
+	return x.more[key]
+}
+
+// set makes m the newest message with its key.
+func (x *messageIndex) set(m *message) {
+	switch {
+	case x.one != nil && x.one.key == m.key, x.len() == 0:
+		x.one = m
+	case x.more == nil:
+		x.more = map[uint64]*message{m.key: m}
+	default:
+		x.more[m.key] = m
+	}
+}
+
+// len returns the number of keys.
+func (x *messageIndex) len() int {
+	if x.one == nil {
+		return len(x.more)
+	}
+	return len(x.more) + 1
+}
+
+// all returns the newest message of each key.
+func (x messageIndex) all() iter.Seq[*message] {
+	return func(yield func(*message) bool) {
+		if x.one != nil && !yield(x.one) {
+			return
+		}
+		for _, m := range x.more {
+			if !yield(m) {
+				return
+			}
+		}
+	}
 }
 
 // message is a message of an account.
@@ -67,7 +115,8 @@ const (
 	leftFor = time.Minute
 	// maxRecent limits the keys of messages.recent, and maxEqual the messages
 	// of a key. If a message is forgotten, it can notify twice.
-	maxRecent, maxEqual = 2 * maxQueue, 64
+	maxRecent = 2 * maxQueue
+	maxEqual  = 64
 )
 
 // keyOf returns a hash of the ID of st, or of its content if it has no ID.
@@ -108,23 +157,45 @@ func (s *Session) idFor(number uint32, key uint64) string {
 // suffixOf returns the end of the IDs that the package chooses for a key.
 func suffixOf(key uint64) string { return "#" + strconv.FormatUint(key>>32, 36) }
 
+// randomID returns a new ID for a message with the given key.
+func randomID(key uint64) string { return parts.ChosenIDPrefix + rand.Text() + suffixOf(key) }
+
+// claimID returns an ID for a message that has, or probably gets, the given
+// number in the session's queue. If the session did not get the last message
+// that has claimed the number, two equal messages would have the same ID. So
+// the ID is then random.
+func (s *Session) claimID(number uint32, key uint64) string {
+	if !isBefore(s.named, number) {
+		return randomID(key)
+	}
+	s.named = number
+	return s.idFor(number, key)
+}
+
+// name returns the ID of an entry's message, and chooses one if necessary.
+func (s *Session) name(e *entry) string {
+	if e.message.id == "" {
+		e.message.id = s.claimID(e.number, e.message.key)
+	}
+	return e.message.id
+}
+
 // name returns the ID of m for an event that belongs to no session, and chooses
-// one if necessary. m can be nil. The argument sessions contains the sessions
-// that get a copy. If possible, the ID is the one that idFor returns for such a
-// copy after a restart.
-func (a *accountState) name(m *message, sessions []*Session) string {
-	if m == nil {
-		m = new(message)
+// one if necessary. The argument sessions contains the sessions that get a
+// copy. If possible, the ID is the one that idFor returns for such a copy after
+// a restart.
+func (m *message) name(sessions []*Session) string {
+	if m.id != "" {
+		return m.id
 	}
 	i := max(slices.IndexFunc(sessions, func(s *Session) bool { return s.disconnected }), 0)
 	switch {
-	case m.id != "":
 	case len(sessions) == 0 || !sessions[i].counting || m.older != nil:
-		m.id = parts.ChosenIDPrefix + rand.Text() + suffixOf(m.key)
+		m.id = randomID(m.key)
 	case m.sentTo.has(sessions[i].tag):
-		m.id = sessions[i].idFor(sessions[i].numbered, m.key)
+		m.id = sessions[i].claimID(sessions[i].numbered, m.key)
 	default:
-		m.id = sessions[i].idFor(sessions[i].numbered+1, m.key)
+		m.id = sessions[i].claimID(sessions[i].numbered+1, m.key)
 	}
 	return m.id
 }
@@ -139,19 +210,22 @@ func (a *accountState) remember(m *message, until time.Duration) {
 		a.sweepAt = a.host.now() + recentFor
 		a.tickBy(a.sweepAt)
 	}
-	if a.recent == nil || len(a.recent) >= maxRecent {
-		a.recent = make(map[uint64]*message)
+	if a.recent.len() >= maxRecent {
+		a.recent = messageIndex{}
 	}
+	newest := a.recent.newest(m.key)
 	n := 0
-	for o := a.recent[m.key]; o != nil; o = o.older {
+	for o := newest; o != nil; o = o.older {
 		if o == m {
 			return
 		}
-		if n++; n == maxEqual {
+		n++
+		if n == maxEqual {
 			o.older = nil
 		}
 	}
-	m.older, a.recent[m.key] = a.recent[m.key], m
+	m.older = newest
+	a.recent.set(m)
 }
 
 // add returns a new recent message for st.
@@ -163,32 +237,42 @@ func (a *accountState) add(st *push.Stanza, now time.Duration) *message {
 
 // sweep forgets old messages.
 func (a *accountState) sweep(now time.Duration) {
-	for key, newest := range a.recent {
-		for link := &newest; *link != nil; {
-			if m := *link; m.until <= now {
-				*link, m.older = m.older, nil
-			} else {
-				link = &m.older
-			}
-		}
-		if a.recent[key] = newest; newest == nil {
-			delete(a.recent, key)
+	before := a.recent
+	a.recent = messageIndex{} // a map does not shrink
+	for m := range before.all() {
+		if m := m.withoutExpired(now); m != nil {
+			a.recent.set(m)
 		}
 	}
-	if a.sweepAt = 0; len(a.recent) == 0 {
-		a.recent = nil
-	} else {
+	a.sweepAt = 0
+	if a.recent.len() > 0 {
 		a.sweepAt = now + recentFor
 		a.tickBy(a.sweepAt)
 	}
+}
+
+// withoutExpired removes the expired messages from the list that begins with m,
+// and returns the first of the remaining ones.
+func (m *message) withoutExpired(now time.Duration) *message {
+	if m == nil {
+		return nil
+	}
+	rest := m.older.withoutExpired(now)
+	if m.until <= now {
+		m.older = nil
+		return rest
+	}
+	m.older = rest
+	return m
 }
 
 // find returns the recent message that st can be a copy of, or nil. A message
 // with an ID is always the same. Among equal messages without one, find
 // considers those for which isFree returns true. It returns the oldest fresh
 // one, or else the oldest one.
-func (a *accountState) find(st *push.Stanza, now time.Duration, isFree func(*message) bool) (found *message) {
-	for m := a.recent[keyOf(st)]; m != nil; m = m.older {
+func (a *accountState) find(st *push.Stanza, now time.Duration,
+	isFree func(*message) bool) (found *message) {
+	for m := a.recent.newest(keyOf(st)); m != nil; m = m.older {
 		switch {
 		case st.ID != "":
 			if m.id == st.ID {
@@ -208,7 +292,7 @@ func (a *accountState) called(st *push.Stanza, now time.Duration) (m *message, i
 	// The server may have delivered the message first.
 	isUnreported := func(m *message) bool { return !m.reported && m.isFresh(now) }
 	m = a.find(st, now, isUnreported)
-	if m == nil && st.ID != "" && len(a.recent) > 0 { // and without its ID
+	if m == nil && st.ID != "" && a.recent.len() > 0 { // and without its ID
 		unstamped := *st
 		unstamped.ID = ""
 		m = a.find(&unstamped, now, isUnreported)
@@ -234,22 +318,40 @@ func (a *accountState) called(st *push.Stanza, now time.Duration) (m *message, i
 	return m, isNew
 }
 
-// copied returns the message that a copy for the session belongs to. doubtful
-// is set if the copy can also be of an equal message that the server has not
-// reported yet. The argument restoring is set for a stanza of Client.Queue.
-func (s *Session) copied(st *push.Stanza, now time.Duration, restoring bool) (m *message, doubtful bool) {
-	a := s.account
-	if m = s.delivered(st); m == nil {
-		m = a.find(st, now, func(m *message) bool {
-			switch {
-			case m.sentTo.has(s.tag):
-				return false
-			case m.offline && !m.isFresh(now):
-				return hasDelay(st)
-			}
-			return m.isFresh(now) || m.left || m.old && restoring
-		})
+// entryOfCopy returns the entry for a message to the client. The argument
+// restoring is set for a stanza of Client.Queue.
+func (s *Session) entryOfCopy(e Element, st *push.Stanza, now time.Duration, restoring bool) entry {
+	expected, isExpected := s.delivered(st)
+	m := expected.message
+	if !isExpected {
+		m = s.messageOfCopy(st, now, restoring)
 	}
+	if s.isPrivate(st) {
+		s.deliveredPrivately(st, now)
+	}
+	n := entry{Element: e, message: m, sent: now, kind: push.KindMessage, mayAlert: mayAlert(st)}
+	n.doubtful = m.left || m.offline || m.sentTo.has(s.tag)
+	m.sentTo.add(s.tag)
+	if isExpected {
+		n.isOld = expected.held
+	} else if n.mayAlert && m.id != "" { // without an ID, the Engine cannot know the message
+		n.isOld = m.left || m.offline || s.hasMissedSome || hasDelay(st)
+	}
+	return n
+}
+
+// messageOfCopy returns the message for a copy that is not in s.missed.
+func (s *Session) messageOfCopy(st *push.Stanza, now time.Duration, restoring bool) *message {
+	a := s.account
+	m := a.find(st, now, func(m *message) bool {
+		switch {
+		case m.sentTo.has(s.tag):
+			return false
+		case m.offline && !m.isFresh(now):
+			return hasDelay(st)
+		}
+		return m.isFresh(now) || m.left || m.old && restoring
+	})
 	if m == nil { // the server delivers the queue of an ended session
 		m = a.find(st, now, func(m *message) bool { return m.left && !m.offline })
 	}
@@ -257,24 +359,19 @@ func (s *Session) copied(st *push.Stanza, now time.Duration, restoring bool) (m 
 		m = a.add(st, now)
 		m.old = restoring
 	}
-	doubtful = m.left || m.offline || m.sentTo.has(s.tag)
-	m.sentTo.add(s.tag)
-	return m, doubtful
+	return m
 }
 
 // restoredCopy returns the message of a stanza in Client.Queue that had the
-// given ID in the last process. It returns nil if st is nil, or id is not its
-// ID.
+// given ID in the last process.
 func (s *Session) restoredCopy(st *push.Stanza, id string) *message {
-	if st == nil || !strings.HasSuffix(id, suffixOf(keyOf(st))) {
-		return nil
-	}
 	a, now := s.account, s.account.host.now()
 	m := a.find(st, now, func(m *message) bool { return m.id == id })
 	if m == nil {
 		m = a.add(st, now)
 	}
-	m.id, m.old = id, true
+	m.id = id
+	m.old = true
 	m.sentTo.add(s.tag)
 	return m
 }
@@ -286,12 +383,15 @@ func (s *Session) claimDoubtful(m *message) {
 	if last < 0 {
 		return
 	}
-	if e := &s.entries[last]; e.doubtful && e.message.key == m.key && m.at-e.sent < maxMessageDelay {
-		e.message, e.doubtful = m, false
-		m.sentTo.add(s.tag)
-		if s.reported > last {
-			s.report(last, nil, s.stanzaQueued)
-		}
+	e := &s.entries[last]
+	if !e.doubtful || e.message.key != m.key || m.at-e.sent >= maxMessageDelay {
+		return
+	}
+	e.message = m
+	e.doubtful = false
+	m.sentTo.add(s.tag)
+	if s.reported > last {
+		s.reportLast(nil)
 	}
 }
 
@@ -313,7 +413,7 @@ func (a *accountState) freeTag() (tag uint8) {
 	for slices.ContainsFunc(a.sessions, func(s *Session) bool { return s.tag == tag }) {
 		tag++
 	}
-	for _, m := range a.recent {
+	for m := range a.recent.all() {
 		for ; m != nil; m = m.older {
 			m.sentTo.remove(tag)
 		}

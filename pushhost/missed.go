@@ -6,7 +6,6 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
-	"github.com/xmpp-push/push/internal/stanzaxml"
 )
 
 // This file finds the messages that a session never gets.
@@ -14,8 +13,12 @@ import (
 // The Engine does not notify a device of a message if the device has a session,
 // because it expects the session to get the message. But a session gets nothing
 // before it has sent presence (RFC 6121 §8.5.2), and it can end before the
-// delivery. So each session remembers the message until its copy reaches
-// ToClient. Otherwise the message counts as not acknowledged.
+// delivery. So each session remembers the message until a copy reaches
+// ToClient. From then on, the session's queue follows the message. If no copy
+// comes, the message is reported as not acknowledged.
+//
+// This file does not look whether the user has read a message meanwhile, or
+// whether it was retracted. The Engine knows that, and then notifies nobody.
 //
 // account.mu must be held for the methods in this file.
 
@@ -23,15 +26,26 @@ import (
 type missed struct {
 	push.Stanza
 	message *message
-	// due is when the device is notified. If zero, it is notified when the
+	// due is when the message is reported. If zero, it is reported when the
 	// connection ends.
 	due time.Duration
 	// asleep is set if the session was disconnected at the time of the message.
 	asleep bool
+	// held is set when the Engine was told that the server holds the message
+	// back; see reportHeld.
+	held bool
 }
 
-// maxMissed limits Session.missed. Beyond it, the oldest are forgotten.
-const maxMissed = 64
+const (
+	// maxMissed limits Session.missed, and maxHeld the messages in it that are
+	// held back. Beyond a limit, the oldest message is reported early.
+	maxMissed = 1024
+	maxHeld   = 64
+	// heldAfter is the age from which a missed message counts as held back. The
+	// Engine learns of that before the message is twice as old, which is within
+	// the three minutes that [push.AckDelayed] allows.
+	heldAfter = time.Minute
+)
 
 // expect records that the session should get a message that the Engine is
 // notified of.
@@ -40,123 +54,230 @@ func (s *Session) expect(m *message, st *push.Stanza, now time.Duration) {
 	if st.Class != push.ClassImportant || st.History || st.NoStore || m.sentTo.has(s.tag) {
 		return
 	}
-	a, due := s.account, time.Duration(0)
-	switch _, inRoom := s.rooms[addr.Bare(st.From)]; {
+	if s.isForOtherClient(st) && s.account.privateCopies(st, now).sentTo.has(s.tag) {
+		s.noteReceived(st.ID)
+		return
+	}
+	if len(s.missed) == maxMissed {
+		s.reportMissed([]push.Stanza{s.removeMissed(0).Stanza})
+	}
+	o := missed{Stanza: *st, message: m, due: s.dueTime(st, now), asleep: s.disconnected}
+	s.missed = append(s.missed, o)
+	if o.due != 0 {
+		s.account.tickBy(o.due)
+	}
+	s.account.tickBy(now + 2*heldAfter)
+}
+
+// dueTime returns the value of missed.due for a new message.
+func (s *Session) dueTime(st *push.Stanza, now time.Duration) time.Duration {
+	timeout := s.account.host.ackTimeout()
+	switch {
 	// The Engine notifies after two seconds, unless it mistakes the message for
 	// an equal one; see push.Account.Overdue.
 	case s.disconnected:
-		due = now + maxMessageDelay + time.Second
-	case inRoom: // servers hold such messages back for inactive clients (XEP-0352)
-	case a.host.ackTimeout() > 0:
-		due = now + a.host.ackTimeout()
+		return now + maxMessageDelay + time.Second
+	// Servers hold a room's messages back for inactive clients (XEP-0352).
+	case st.Type == push.MessageGroupchat && s.isInRoom(st.From):
+		return 0
+	case timeout > 0:
+		return now + timeout
 	}
-	if len(s.missed) == maxMissed {
-		s.missed[0] = missed{}
-		s.missed = s.missed[1:]
-	}
-	s.missed = append(s.missed, missed{*st, m, due, s.disconnected})
-	a.isDue(due, now)
+	return 0
 }
 
-// delivered is called with a copy for the session. If the session expects it,
-// delivered returns its message.
-func (s *Session) delivered(st *push.Stanza) *message {
-	i := slices.IndexFunc(s.missed, func(o missed) bool { return o.ID == st.ID })
-	if i < 0 && !st.Archived && len(s.missed) > 0 { // the server has not added the ID
-		i = slices.IndexFunc(s.missed, func(o missed) bool {
-			return o.From == st.From && o.MessageID == st.MessageID && o.Body == st.Body && o.Content == st.Content
-		})
+// removeMissed removes s.missed[i] and returns it.
+func (s *Session) removeMissed(i int) missed {
+	o := s.missed[i]
+	switch {
+	case len(s.missed) == 1:
+		s.missed = nil
+	case i == 0: // the usual case need not move the others
+		s.missed[0] = missed{}
+		s.missed = s.missed[1:]
+	default:
+		s.missed = slices.Delete(s.missed, i, i+1)
+	}
+	return o
+}
+
+// dropMissed removes the messages for which drop returns true.
+func (s *Session) dropMissed(drop func(*missed) bool) {
+	kept := s.missed[:0]
+	for i := range s.missed {
+		if !drop(&s.missed[i]) {
+			kept = append(kept, s.missed[i])
+		}
+	}
+	clear(s.missed[len(kept):])
+	switch {
+	case len(kept) == 0:
+		s.missed = nil
+	case len(kept) < cap(kept)/4: // a burst must not keep its memory
+		s.missed = slices.Clone(kept)
+	default:
+		s.missed = kept
+	}
+}
+
+// indexOfMissed returns the index in s.missed of the first message for which
+// match returns true, or -1.
+func (s *Session) indexOfMissed(match func(*missed) bool) int {
+	for i := range s.missed {
+		if match(&s.missed[i]) {
+			return i
+		}
+	}
+	return -1
+}
+
+// delivered is called with a copy for the session. If the session expects the
+// copy, delivered removes its message from s.missed and returns it.
+func (s *Session) delivered(st *push.Stanza) (o missed, ok bool) {
+	i := s.indexOfMissed(func(o *missed) bool { return o.ID == st.ID })
+	if i < 0 && !st.Archived { // the server has not added the ID
+		i = s.indexOfMissed(func(o *missed) bool { return hasSameContent(&o.Stanza, st) })
 	}
 	if i < 0 {
-		return nil
+		return missed{}, false
 	}
-	m := s.missed[i].message
-	s.missed = slices.Delete(s.missed, i, i+1)
-	if len(s.missed) == 0 && cap(s.missed) > 1 { // a burst must not keep its memory
-		s.missed = nil
+	return s.removeMissed(i), true
+}
+
+// hasSameContent reports whether two stanzas can be copies of one message.
+func hasSameContent(a, b *push.Stanza) bool {
+	return a.From == b.From && a.MessageID == b.MessageID &&
+		a.Content == b.Content && a.Body == b.Body
+}
+
+// A room sends a private message to each of the occupant's clients (XEP-0045
+// §7.5). The server passes each copy to Message, and its archive gives each
+// copy an ID. A session that gets its own copy does not wait for the others.
+
+// isPrivate reports whether st is a private message in a room that the client
+// has joined.
+func (s *Session) isPrivate(st *push.Stanza) bool {
+	return st.Type != push.MessageGroupchat && s.isInRoom(st.From) && addr.Resource(st.From) != ""
+}
+
+// isForOtherClient reports whether st is a private message in one of the
+// client's rooms, and is addressed to another client.
+func (s *Session) isForOtherClient(st *push.Stanza) bool {
+	return s.isPrivate(st) && st.To != s.jid
+}
+
+// privateCopies returns a message that stands for all recent copies of the
+// private message st. Its field sentTo says which sessions have one.
+func (a *accountState) privateCopies(st *push.Stanza, now time.Duration) *message {
+	key := ^contentKey(st) // no real message has this key
+	if m := a.recent.newest(key); m != nil && m.isFresh(now) {
+		return m
 	}
+	m := &message{key: key, at: now}
+	a.remember(m, now+recentFor)
 	return m
 }
 
-// fetched is called with a message to the client that is not new. If it is the
-// result of an archive query (XEP-0313 §4.2), the session has got that message.
-func (s *Session) fetched(text string) {
-	if len(s.missed) == 0 {
-		return
-	}
-	if r := stanzaxml.Parse([]byte(text)); r.Open() {
-		for range r.Named("urn:xmpp:mam:2", "result") {
-			id := r.SharedAttr("id")
-			s.missed = slices.DeleteFunc(s.missed, func(o missed) bool { return o.hasID(id) })
+// deliveredPrivately is called when the session gets a private message.
+func (s *Session) deliveredPrivately(st *push.Stanza, now time.Duration) {
+	s.account.privateCopies(st, now).sentTo.add(s.tag)
+	s.dropMissed(func(o *missed) bool {
+		isCopy := o.To != s.jid && hasSameContent(&o.Stanza, st)
+		if isCopy {
+			s.noteReceived(o.ID)
 		}
+		return isCopy
+	})
+}
+
+// storedOffline is called when the server stores m offline. That notifies the
+// device, so the session no longer waits for m.
+func (s *Session) storedOffline(m *message) {
+	if i := s.indexOfMissed(func(o *missed) bool { return o.message == m }); i >= 0 {
+		s.removeMissed(i)
+		s.hasMissedSome = true
 	}
 }
 
-// hasID reports whether a client can refer to the message by id.
-func (m *missed) hasID(id string) bool {
-	return id != "" && (m.ID == id || m.MessageID == id || m.Details != nil && m.Details.RoomID == id)
-}
-
-// read is called when the user has read a chat, as in [push.Displayed]. No
-// device needs these messages any more.
-func (a *accountState) read(chat, upTo string) {
-	for _, s := range a.sessions {
-		inChat := func(o missed) bool { return o.Chat(a.jid) == addr.Bare(chat) }
-		n := len(s.missed)
-		if upTo != "" {
-			n = 1 + slices.IndexFunc(s.missed, func(o missed) bool { return inChat(o) && o.hasID(upTo) })
-		}
-		s.missed = slices.DeleteFunc(s.missed, func(o missed) bool { n--; return n >= 0 && inChat(o) })
-	}
-}
-
-// retract is called with a message that may take an earlier one back
-// (XEP-0424).
-func (a *accountState) retract(st *push.Stanza) {
-	for _, s := range a.sessions {
-		if st.Content == push.ContentRetraction && st.Details != nil {
-			s.missed = slices.DeleteFunc(s.missed, func(o missed) bool {
-				return o.hasID(st.Details.Target) && addr.Bare(o.From) == addr.Bare(st.From) &&
-					(o.Type != push.MessageGroupchat || o.From == st.From)
-			})
-		}
-	}
-}
-
-// checkMissed notifies the device of the messages whose time has come.
+// checkMissed reports the messages whose time has come.
 func (s *Session) checkMissed(now time.Duration) {
 	var stanzas []push.Stanza
-	s.missed = slices.DeleteFunc(s.missed, func(o missed) bool {
+	s.dropMissed(func(o *missed) bool {
 		due := s.account.isDue(o.due, now)
 		if due {
-			s.check.notQueued(&o, now)
+			s.check.notQueued(o, now)
 			stanzas = append(stanzas, o.Stanza)
 		}
 		return due
 	})
+	s.reportMissed(stanzas)
+
+	i := s.indexOfMissed(func(o *missed) bool { return !o.held })
+	if i >= 0 && s.account.isDue(s.missed[i].message.at+2*heldAfter, now) {
+		s.reportHeld(now)
+	}
+}
+
+// reportHeld tells the Engine which old messages the session still waits for.
+// That notifies nobody. But the Engine would otherwise forget these messages,
+// and no longer notice if the user reads them.
+func (s *Session) reportHeld(now time.Duration) {
+	old := s.indexOfMissed(func(o *missed) bool { return now-o.message.at < heldAfter })
+	if old < 0 {
+		old = len(s.missed)
+	} else {
+		s.account.tickBy(s.missed[old].message.at + 2*heldAfter)
+	}
+	var stanzas []push.Stanza
+	for ; old > maxHeld; old-- {
+		stanzas = append(stanzas, s.removeMissed(0).Stanza)
+	}
+	for i := range old {
+		if o := &s.missed[i]; !o.held {
+			o.held = true
+			st := o.Stanza
+			st.Held = true
+			stanzas = append(stanzas, st)
+		}
+	}
 	s.reportMissed(stanzas)
 }
 
 // forgetNotified is called when the session is resumed. It removes the messages
 // that the Engine has notified the device of. They could now notify again.
 func (s *Session) forgetNotified(now time.Duration) {
-	s.missed = slices.DeleteFunc(s.missed, func(o missed) bool { return o.asleep && !o.message.isFresh(now) })
+	s.dropMissed(func(o *missed) bool { return o.asleep && !o.message.isFresh(now) })
 }
 
 // takeMissed is called when the connection ends. It returns the messages that
 // the device must now be notified of.
 func (s *Session) takeMissed() (stanzas []push.Stanza) {
-	for _, o := range s.missed {
-		s.check.notQueued(&o, s.account.host.now())
+	for i := range s.missed {
+		o := &s.missed[i]
+		s.check.notQueued(o, s.account.host.now())
 		stanzas = append(stanzas, o.Stanza)
+		s.hasMissedSome = true
 	}
 	s.missed = nil
 	return stanzas
 }
 
-// reportMissed raises an event for the result of takeMissed.
+// reportMissed raises an event for messages that the session has not got.
 func (s *Session) reportMissed(stanzas []push.Stanza) {
 	if ev := s.ackDelayed(stanzas); ev != nil {
+		s.hasMissedSome = true
 		s.account.raise(ev)
 	}
+}
+
+// reportBeforeLeaving is called when the session continues in another process.
+// It reports the messages that only this process knows the client to lack.
+func (s *Session) reportBeforeLeaving() {
+	stanzas := s.takeMissed()
+	for _, e := range s.entries {
+		if r, ok := e.Element.(*result); ok && r.missed != nil {
+			stanzas = append(stanzas, *r.missed)
+		}
+	}
+	s.reportMissed(stanzas)
 }

@@ -1,6 +1,9 @@
 package pushhost_test
 
 import (
+	"cmp"
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -113,5 +116,335 @@ func TestResumedRightAfterTheNotification(t *testing.T) {
 		time.Sleep(2500 * time.Millisecond)
 		s.Resumed(0)
 		w.want("phone")
+	})
+}
+
+// result returns the result of an archive query for a message. The archive is
+// the account's if from is empty.
+func result(from, id string, m pushhost.XML) pushhost.XML {
+	inner := strings.Replace(string(m), "<message ", `<message xmlns="jabber:client" `, 1)
+	return el(`<message from="%s" to="%s/phone"><result xmlns="urn:xmpp:mam:2" id="%s">`+
+		`<forwarded xmlns="urn:xmpp:forward:0">%s</forwarded></result></message>`,
+		cmp.Or(from, juliet), juliet, id, inner)
+}
+
+// archivedInRoom returns a room's message to which the room has given an ID.
+func archivedInRoom(id, text string) pushhost.XML {
+	return pushhost.AddStanzaID(said("romeo", "g"+id, text), room, id)
+}
+
+// The phone catches up with the archive before it sends presence.
+func TestArchiveResultCountsWhenAcknowledged(t *testing.T) {
+	type ending func(*world, *pushhost.Session)
+	for name, c := range map[string]struct {
+		end   ending
+		rings bool
+	}{
+		"acknowledged":       {func(_ *world, s *pushhost.Session) { s.FromClient(ack(1)) }, false},
+		"connection is lost": {func(_ *world, s *pushhost.Session) { s.Disconnected() }, true},
+		"session ends":       {func(_ *world, s *pushhost.Session) { s.Close() }, true},
+		"session moves":      {func(_ *world, s *pushhost.Session) { s.Move() }, true},
+		"time passes":        {func(*world, *pushhost.Session) {}, true},
+		"server stops": {func(w *world, s *pushhost.Session) {
+			s.State()
+			require.NoError(w, w.Close(w.Context()))
+		}, true},
+	} {
+		for kind, wrap := range map[string]func(pushhost.XML) pushhost.Element{
+			"text":   func(m pushhost.XML) pushhost.Element { return m },
+			"parsed": func(m pushhost.XML) pushhost.Element { return parsed{tokens: tokens(m)} },
+		} {
+			t.Run(name+"/"+kind, func(t *testing.T) {
+				inWorld(t, push.Config{}, func(w *world) {
+					s := w.phone("phone")
+					m := w.chat("1")
+					time.Sleep(29 * time.Second)
+					s.ToClient(wrap(result("", "1", m)))
+					w.want()
+					c.end(w, s)
+					time.Sleep(time.Hour)
+					w.want(map[bool][]string{true: {"phone"}}[c.rings]...)
+				})
+			})
+		}
+	}
+}
+
+func TestResultOfAnotherArchive(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		s.ToClient(result("tybalt@example.net", "1", w.chat("1")))
+		s.FromClient(ack(1))
+		time.Sleep(time.Minute)
+		w.want("phone")
+
+		join(s, "juliet")
+		fetched, inHistory := archivedInRoom("2", "Hi"), archivedInRoom("3", "Ho")
+		w.Message(juliet, "", fetched)
+		w.Message(juliet, "", inHistory)
+		s.ToClient(result(room, "2", fetched))
+		delay := `<delay xmlns="urn:xmpp:delay" from="` + room + `" stamp="2000-01-01T00:00:00Z"/>`
+		s.ToClient(el("%s", strings.Replace(string(inHistory), "<body>", delay+"<body>", 1)))
+		s.FromClient(ack(4))
+		w.Message(juliet, "", archivedInRoom("4", "Ha"))
+		s.ToClient(result("padua@rooms.example.net", "4", fetched))
+		s.FromClient(ack(5))
+		s.Close()
+		w.want("phone")
+		require.Equal(w, []string{"1", room + "#4"}, w.notified)
+	})
+}
+
+// The notification of a missed message waits, because the user does not want to
+// be disturbed. Then the phone gets the message and acknowledges it.
+func TestMissedMessageArrivesLate(t *testing.T) {
+	for name, send := range map[string]func(*world, *pushhost.Session, pushhost.XML){
+		"copy":   func(_ *world, s *pushhost.Session, m pushhost.XML) { s.ToClient(m) },
+		"result": func(_ *world, s *pushhost.Session, m pushhost.XML) { s.ToClient(result("", "1", m)) },
+	} {
+		for _, stored := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, " stored=", stored), func(t *testing.T) {
+				inWorld(t, push.Config{}, func(w *world) {
+					s, laptop := w.phone("phone"), w.login("laptop")
+					laptop.FromClient(el(`<presence><show>dnd</show></presence>`))
+					m := w.chat("1")
+					if stored {
+						w.Offline(juliet, m)
+					}
+					time.Sleep(time.Hour)
+					send(w, s, m)
+					s.FromClient(ack(1))
+					laptop.Close()
+					w.want()
+					require.Equal(w, []string{"1"}, w.notified)
+				})
+			})
+		}
+	}
+}
+
+// A room sends a private message to each client of the occupant, and the
+// archive gives each copy an ID.
+func TestPrivateMessageInRoom(t *testing.T) {
+	for name, c := range map[string]struct {
+		copies []string
+		want   []string
+	}{
+		"laptop first": {copies: []string{"laptop", "phone"}},
+		"phone first":  {copies: []string{"phone", "laptop"}},
+		"only laptop":  {copies: []string{"laptop"}, want: []string{"phone"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, push.Config{}, func(w *world) {
+				clients := map[string]*pushhost.Session{"phone": w.phone("phone")}
+				clients["laptop"] = w.login("laptop")
+				for _, s := range clients {
+					join(s, "juliet")
+					s.FromClient(ack(1))
+				}
+				for _, to := range c.copies {
+					m := pushhost.XML(pushhost.AddStanzaID(whispered(to, "p1"), juliet, to))
+					w.Message(juliet, to, m)
+					clients[to].ToClient(m)
+					clients[to].FromClient(ack(2))
+				}
+				time.Sleep(30 * time.Second)
+				w.want(c.want...)
+				time.Sleep(6 * time.Hour)
+				clients["phone"].Disconnected()
+				w.want()
+			})
+		})
+	}
+}
+
+// whispered returns a private message in the room for one of Juliet's clients.
+func whispered(resource, id string) pushhost.XML {
+	return el(`<message type="chat" from="%s/romeo" to="%s/%s" id="%s"><body>Psst</body>`+
+		`<x xmlns="http://jabber.org/protocol/muc#user"/></message>`, room, juliet, resource, id)
+}
+
+// The server holds a room's message back for the inactive phone. Much later it
+// becomes unnecessary to notify of it.
+func TestHeldMessageBecomesObsolete(t *testing.T) {
+	for name, play := range map[string]func(*world, *pushhost.Session){
+		"marker": func(_ *world, laptop *pushhost.Session) {
+			laptop.FromClient(el(`<message type="groupchat" to="%s">`+
+				`<displayed xmlns="urn:xmpp:chat-markers:0" id="1"/></message>`, room))
+		},
+		"event": func(w *world, _ *pushhost.Session) {
+			_, err := w.Handle(w.Context(), push.Displayed{Account: juliet, Chat: room})
+			require.NoError(w, err)
+		},
+		"answer": func(w *world, _ *pushhost.Session) {
+			w.Message(juliet, "", el(`<message type="groupchat" from="%s/laptop" to="%s">`+
+				`<body>Ho</body></message>`, juliet, room))
+		},
+		"private marker": func(w *world, _ *pushhost.Session) {
+			w.Message(juliet, "", el(`<message type="chat" from="%s/juliet" to="%s/phone">`+
+				`<displayed xmlns="urn:xmpp:chat-markers:0" id="1"/>`+
+				`<x xmlns="http://jabber.org/protocol/muc#user"/></message>`, room, juliet))
+		},
+		"moderation": func(w *world, _ *pushhost.Session) {
+			w.Message(juliet, "", el(`<message type="groupchat" from="%s">`+
+				`<retract xmlns="urn:xmpp:message-retract:1" id="1">`+
+				`<moderated xmlns="urn:xmpp:message-moderate:1"/></retract></message>`, room))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, push.Config{}, func(w *world) {
+				phone, laptop := w.phone("phone"), w.login("laptop")
+				join(phone, "juliet")
+				w.Message(juliet, "", archivedInRoom("1", "Hi"))
+				time.Sleep(5 * time.Hour)
+				play(w, laptop)
+				time.Sleep(5 * time.Hour)
+				phone.Close()
+				w.want()
+			})
+		})
+	}
+}
+
+// The phone's queue contains the copy of an answer. A message that came after
+// the answer has not been read.
+func TestMissedMessageAfterAnAnswer(t *testing.T) {
+	for _, end := range []func(*pushhost.Session){
+		(*pushhost.Session).Close, (*pushhost.Session).Disconnected,
+	} {
+		inWorld(t, push.Config{}, func(w *world) {
+			s := w.phone("phone")
+			answer := el(`<message xmlns="jabber:client" type="chat" from="%s/laptop" `+
+				`to="romeo@example.net"><body>Ho</body></message>`, juliet)
+			w.Message(juliet, "1", answer)
+			s.ToClient(el(`<message from="%s"><sent xmlns="urn:xmpp:carbons:2">`+
+				`<forwarded xmlns="urn:xmpp:forward:0">%s</forwarded></sent></message>`,
+				juliet, answer))
+			w.chat("2")
+			end(s)
+			w.want("phone")
+		})
+	}
+}
+
+// Without an archive, the Engine still learns of messages and retractions.
+func TestMessagesThatAreNotArchived(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		w.phone("tablet").Close()
+		s := w.phone("phone")
+		for _, content := range []string{
+			`<body>Hi</body>`,
+			`<composing xmlns="http://jabber.org/protocol/chatstates"/>`,
+			`<displayed xmlns="urn:xmpp:chat-markers:0" id="j1"/>`,
+			`<retract xmlns="urn:xmpp:message-retract:1" id="r1"/>`,
+		} {
+			m := el(`<message type="chat" from="romeo@example.net/a" to="%s" id="r1">%s</message>`,
+				juliet, content)
+			w.Message(juliet, "", m)
+			s.ToClient(m)
+		}
+		time.Sleep(time.Minute)
+		w.want()
+		events := raised[push.ArchiveAdded](w)
+		require.Len(w, events, 2)
+		require.True(w, events[0].NotArchived && events[1].NotArchived)
+	})
+}
+
+// A mention in a public room is followed by so many other stanzas that the list
+// of the mention is full.
+func TestFullListLosesNoMention(t *testing.T) {
+	public := chatsFunc(func(string) push.ChatInfo { return push.ChatInfo{Public: push.FactYes} })
+	for name, c := range map[string]struct {
+		later       int
+		pause       time.Duration
+		sent, plain bool // the stanzas reach ToClient; the later ones are presence
+		noSM        bool
+	}{
+		"held back":            {later: 70, pause: 5 * time.Second},
+		"burst":                {later: 1030},
+		"queue":                {later: 16_390, sent: true, plain: true},
+		"no stream management": {later: 1030, sent: true, noSM: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, push.Config{Chats: public}, func(w *world) {
+				s := w.Open(pushhost.Client{JID: juliet + "/phone"})
+				if !c.noSM {
+					s.ToClient(el(`<enabled xmlns="urn:xmpp:sm:3"/>`))
+				}
+				s.FromClient(enable("phone"))
+				join(s, "juliet")
+				for i := range 1 + c.later {
+					m := said("romeo", fmt.Sprint(i), "Hi")
+					switch {
+					case i == 0:
+						m = said("romeo", "0", "juliet: look")
+						w.Message(juliet, "", m)
+					case c.plain:
+						m = el(`<presence/>`)
+					default:
+						w.Message(juliet, "", m)
+					}
+					if c.sent {
+						s.ToClient(m)
+					}
+					time.Sleep(c.pause)
+				}
+				time.Sleep(3 * time.Minute)
+				w.want("phone")
+				require.LessOrEqual(w, w.Sizes()["missed"], 64)
+				s.Close()
+				w.want()
+			})
+		})
+	}
+}
+
+// Without stream management, chat states do not displace a message.
+func TestUnimportantEntriesGoFirst(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.Open(pushhost.Client{JID: juliet + "/phone"})
+		s.FromClient(enable("phone"))
+		w.chat("1", s)
+		for range 1030 {
+			s.ToClient(el(`<message type="chat" from="nurse@example.net/a">` +
+				`<composing xmlns="http://jabber.org/protocol/chatstates"/></message>`))
+		}
+		w.want()
+		require.Equal(w, 1024, w.Sizes()["entries"])
+		s.Close()
+		w.want("phone")
+	})
+}
+
+// A bot without IDs repeats its alert. The server holds the room's messages
+// back for the laptop, and the phone is logged out.
+func TestEqualAlertsOfARoom(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		w.phone("phone").Close()
+		join(w.login("laptop"), "juliet")
+		for range 3 {
+			w.Message(juliet, "", el(`<message type="groupchat" from="%s/bot">`+
+				`<body>Door open</body></message>`, room))
+			w.want("phone")
+			time.Sleep(time.Minute)
+		}
+	})
+}
+
+// The account enables push for the first time after it has received a message.
+func TestFirstEnableAfterAMessage(t *testing.T) {
+	inWorld(t, push.Config{Store: struct{ push.Store }{push.NewMemoryStore()}}, func(w *world) {
+		s := w.login("phone")
+		join(s, "juliet")
+		m := said("romeo", "1", "Hi")
+		w.Message(juliet, "", m)
+		s.ToClient(m)
+		w.chat("1", s)
+		s.FromClient(ack(3))
+		s.FromClient(enable("phone"))
+		time.Sleep(time.Minute)
+		s.Disconnected()
+		w.want()
 	})
 }

@@ -101,6 +101,9 @@ func (a *accountState) lose(s *step, err error) {
 func stanzasOf(ev push.Event) []push.Stanza {
 	switch ev := ev.(type) {
 	case push.ArchiveAdded:
+		if ev.NotArchived { // a device could not fetch it
+			return nil
+		}
 		return []push.Stanza{ev.Stanza}
 	case push.Offline:
 		return []push.Stanza{ev.Stanza}

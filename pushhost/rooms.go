@@ -193,6 +193,13 @@ func (s *Session) leaveRooms() {
 	}
 }
 
+// isInRoom reports whether the client has joined the room of an address.
+// account.mu must be held.
+func (s *Session) isInRoom(jid string) bool {
+	_, joined := s.rooms[addr.Bare(jid)]
+	return joined
+}
+
 // isFromRoom reports whether st is a message that a room sends to the account.
 func isFromRoom(account string, st *push.Stanza) bool {
 	return st.Type == push.MessageGroupchat && st.From != "" && addr.Bare(st.From) != account
@@ -221,7 +228,7 @@ func (a *accountState) roomMessage(st *push.Stanza) push.Event {
 			m.history, st.History = true, true
 		}
 	}
-	st.ID = a.name(m, joined)
+	st.ID = m.name(joined)
 	ev := push.RoomMessage{Account: a.jid, Stanza: a.withNicks(*st, a.nicksIn)}
 	for _, s := range joined {
 		ev.Joined = append(ev.Joined, s.id.ID)

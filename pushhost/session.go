@@ -1,31 +1,15 @@
 package pushhost
 
 import (
-	"bytes"
-	"context"
 	"crypto/rand"
-	"errors"
 	"slices"
-	"strconv"
-	"strings"
-	"time"
-
-	"mellium.im/xmpp/stanza"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
-	parts "github.com/xmpp-push/push/internal/message"
-	"github.com/xmpp-push/push/internal/stanzaxml"
 )
 
-// This file contains what a server reports about a client's stream.
-
-const (
-	nsSM    = "urn:xmpp:sm:3"
-	nsSM2   = "urn:xmpp:sm:2"
-	nsCSI   = "urn:xmpp:csi:0"
-	nsBind2 = "urn:xmpp:bind:0"
-)
+// This file contains what a server reports about the life of a session: its
+// beginning, the loss of its connection, its resumption, and its end.
 
 // Client describes the client of a session.
 type Client struct {
@@ -68,11 +52,15 @@ type Session struct {
 	restored     bool // set from Open with a State until the session is resumed
 	stored       bool // set when State has been called
 	away, dnd    bool // the client's presence
+	// hasMissedSome is set if the device may have been notified of a message
+	// that is not in the queue. The session can still get such a message.
+	hasMissedSome bool
 	// rooms contains the rooms that the client has joined, by bare JID.
 	rooms map[string]occupant
 	// joining contains the nicknames that the client has asked rooms for.
-	joining map[string]string
-	missed  []missed // oldest first
+	joining  map[string]string
+	missed   []missed  // oldest first
+	received []receipt // oldest first
 	queue
 }
 
@@ -89,14 +77,18 @@ func (h *Host) Open(c Client) *Session {
 	if h.isOff() {
 		return nil
 	}
-	s := &Session{jid: addr.Spelled(c.JID), client: c.ID}
-	s.id = push.SessionID{Account: accountOf(c.JID), ID: rand.Text()}
-	s.mayHaveReceived = -1
+	s := &Session{
+		id:     push.SessionID{Account: accountOf(c.JID), ID: rand.Text()},
+		jid:    addr.Spelled(c.JID),
+		client: c.ID,
+		queue:  queue{mayHaveReceived: -1},
+	}
 	s.check = h.strict.open(s, &c)
 	var saved state
-	var entries []savedEntry
+	var queued []outgoing
 	if c.State != nil {
-		saved, entries = s.decode(h, &c)
+		saved = s.decode(c.State)
+		queued = h.readQueue(s.id.Account, c.Queue)
 	}
 	a := h.lock(s.id.Account)
 	if a == nil {
@@ -104,25 +96,30 @@ func (h *Host) Open(c Client) *Session {
 		return nil
 	}
 	defer a.mu.Unlock()
-	s.account = a
-	if i := slices.IndexFunc(a.sessions, func(o *Session) bool {
-		return o.jid == s.jid || o.id == s.id
-	}); i >= 0 {
-		a.sessions[i].check.replaced()
-		a.sessions[i].end(false) // the device is connected, and needs no notification
-	} else if len(a.sessions) >= maxSessions {
-		i := max(0, slices.IndexFunc(a.sessions, func(o *Session) bool { return o.disconnected }))
-		a.sessions[i].check.replaced()
-		a.sessions[i].end(true)
-	}
-	s.tag = a.freeTag()
-	a.sessions = append(a.sessions, s)
+	a.addSession(s)
 	if c.State != nil {
-		s.restore(&c, &saved, entries)
+		s.restore(&c, &saved, queued)
 	} else {
 		a.raise(push.SessionOpen{Session: s.id, JID: s.jid, Client: c.ID})
 	}
 	return s
+}
+
+// addSession adds a new session to the account, and ends the session that it
+// replaces. a.mu must be held.
+func (a *accountState) addSession(s *Session) {
+	isReplaced := func(o *Session) bool { return o.jid == s.jid || o.id == s.id }
+	if i := slices.IndexFunc(a.sessions, isReplaced); i >= 0 {
+		a.sessions[i].check.replaced()
+		a.sessions[i].end(nil) // the device is connected, and needs no notification
+	} else if len(a.sessions) >= maxSessions {
+		i := max(0, slices.IndexFunc(a.sessions, func(o *Session) bool { return o.disconnected }))
+		a.sessions[i].check.replaced()
+		a.sessions[i].notifyAndEnd()
+	}
+	s.account = a
+	s.tag = a.freeTag()
+	a.sessions = append(a.sessions, s)
 }
 
 // ID returns the ID that the session has in the Engine, for example in calls of
@@ -145,235 +142,6 @@ func (s *Session) lock() bool {
 		return false
 	}
 	return true
-}
-
-// ToClient reports one element that the server sends to the client, or queues
-// for it while it is disconnected. Call it for all stanzas, and for <r/> and
-// <enabled/> of stream management, or the <success/> that contains <enabled/>.
-// Other elements are ignored.
-//
-// The calls must have the order in which the client receives the elements. Each
-// must come before the client's acknowledgement reaches FromClient, so call
-// ToClient before the element is written. If the server holds a stanza back
-// (XEP-0352), call ToClient when the stanza is released. If such a stanza is in
-// the server's queue from the beginning, pass a [Parsed] that sets Stanza.Held.
-// After Resumed, the server can send its queue again with or without ToClient;
-// see [Resending].
-//
-// ToClient keeps e, and can read it later from another goroutine. So e must not
-// change afterwards, and neither must memory that it shares with other
-// elements. ToClient never waits for the Engine or the Store.
-func (s *Session) ToClient(e Element) {
-	if s.isOff() {
-		return
-	}
-	if s.check != nil {
-		defer s.check.toClient(e)()
-	}
-	a, h := s.account, s.account.host
-	kind, name := kindOf(e)
-	var st *push.Stanza
-	// Servers need not request acknowledgements for other stanzas than
-	// messages.
-	needsAck := kind == push.KindMessage
-	switch kind {
-	case push.KindNonza:
-		s.nonzaToClient(e, name)
-		return
-	case push.KindPresence:
-		data := xmlOf(e)
-		s.roomPresence(data)
-		needsAck = !h.seesRequests.Load() && bytes.Contains(data, []byte("subscribe")) &&
-			tagOf(data).typ == "subscribe"
-	case push.KindMessage:
-		read, _ := h.queuedStanza(a.jid, e, kind)
-		st = &read
-	default:
-	}
-	if !s.lock() {
-		return
-	}
-	if (len(s.repeats) > 0 || s.repeatsForgotten > 0) && s.skipRepeat(e, st) {
-		a.mu.Unlock()
-		return
-	}
-	ev := s.enqueue(s.entryOf(e, kind, st, false), st)
-	if s.asked = s.asked || name == "request"; needsAck {
-		s.awaited = len(s.entries)
-	}
-	s.startDeadline()
-	a.raiseAndUnlock(ev)
-}
-
-// entryOf returns the entry for a stanza to the client. st is nil unless the
-// stanza is a message that was read. account.mu must be held.
-func (s *Session) entryOf(e Element, kind push.Kind, st *push.Stanza, restoring bool) entry {
-	n := entry{Element: e, kind: kind}
-	if st != nil && st.History {
-		s.fetched(st.XML)
-	} else if st != nil {
-		n.sent = s.account.host.now()
-		n.message, n.doubtful = s.copied(st, n.sent, restoring)
-	}
-	return n
-}
-
-// nonzaToClient handles an element of the server that is not a stanza.
-func (s *Session) nonzaToClient(e Element, name string) {
-	enables := (name == "enabled" || name == "success" || name == "bound") && enablesSM(xmlOf(e))
-	if !enables && name != "r" || !s.lock() {
-		return
-	}
-	defer s.account.mu.Unlock()
-	if enables {
-		s.startCounting()
-		return
-	}
-	if h := s.account.host; !h.seesRequests.Load() {
-		h.seesRequests.Store(true)
-	}
-	s.expectAck()
-}
-
-// enablesSM reports whether an element starts stream management. With Bind 2,
-// <enabled/> is inside <bound/>, which is inside <success/> (XEP-0198 §9.1).
-func enablesSM(data []byte) bool {
-	r := stanzaxml.Parse(data)
-	var search func() bool
-	search = func() bool {
-		if r.Is(nsSM, "enabled") || r.Is(nsSM2, "enabled") {
-			return true
-		}
-		for range r.Children {
-			if search() {
-				return true
-			}
-		}
-		return false
-	}
-	return r.Open() && search()
-}
-
-// requestTimeout limits how long FromClient waits to answer a request.
-const requestTimeout = time.Minute
-
-// FromClient reports one element that the client has sent, before the server
-// handles it. Call it for all elements, including <a/> of stream management.
-//
-// If the element is a request to enable or disable push, FromClient waits for
-// the Store and returns the answer. The server then sends the answer to the
-// client like any other stanza, and does not handle the request itself.
-// Otherwise FromClient returns nil without waiting. It does not keep e.
-func (s *Session) FromClient(e Element) *push.Answer {
-	if s.isOff() {
-		return nil
-	}
-	data := xmlOf(e)
-	s.check.fromClient(data)
-	if s.lock() {
-		s.alive()
-		s.account.mu.Unlock()
-	}
-	switch kind, name := kindOfText(data); kind {
-	case push.KindIQ:
-		if answer := s.answer(data); answer != nil {
-			return answer
-		}
-		fallthrough
-	case push.KindMessage:
-		if ev, err := push.ParseDisplayed(s.id, data); err == nil && s.lock() {
-			s.account.read(ev.Chat, ev.UpTo)
-			s.account.raiseAndUnlock(ev)
-		}
-	case push.KindPresence:
-		s.presence(data)
-	case push.KindNonza:
-		if name == "a" || name == "active" {
-			s.nonza(data)
-		}
-	}
-	return nil
-}
-
-// answer returns the answer to an IQ, or nil if the IQ is not a request for
-// this server to enable or disable push.
-func (s *Session) answer(iq []byte) *push.Answer {
-	h := s.account.host
-	if to := addr.Spelled(tagOf(iq).to); to != "" && to != s.id.Account && to != addr.Domain(s.id.Account) {
-		return nil
-	}
-	request, err := h.parseRequest(s.id, iq)
-	if err != nil {
-		return nil
-	}
-	if s.lock() {
-		s.account.mu.Unlock()
-	} else { // the registration would belong to no device
-		request.Refusal = &stanza.Error{Type: stanza.Wait, Condition: stanza.UnexpectedRequest}
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
-	defer cancel()
-	answer := request.Answer(ctx, h)
-	if answer.Err != nil && !errors.Is(answer.Err, push.ErrMisuse) {
-		h.log.Error("pushhost: a client's request failed", "account", s.id.Account, "err", answer.Err)
-	}
-	return answer
-}
-
-// nonza handles an element of the client that is not a stanza.
-func (s *Session) nonza(data []byte) {
-	r := stanzaxml.Parse(data)
-	switch {
-	case !r.Open():
-	case r.Is(nsCSI, "active"):
-		if s.lock() {
-			s.account.raiseAndUnlock(push.SessionActive{Session: s.id})
-		}
-	case r.Is(nsSM, "a") || r.Is(nsSM2, "a"):
-		if h, err := strconv.ParseUint(strings.TrimSpace(r.SharedAttr("h")), 10, 32); err == nil && s.lock() {
-			s.handleAck(uint32(h))
-			s.account.mu.Unlock()
-		}
-	}
-}
-
-// presence handles a presence of the client (RFC 6121 §4).
-func (s *Session) presence(data []byte) {
-	r := stanzaxml.Parse(data)
-	if !r.Open() {
-		return
-	}
-	to, typ, show := r.Attr("to"), r.Attr("type"), ""
-	for range r.Children {
-		if r.Local == "show" && parts.IsStanzaNS(r.Space) {
-			show, _ = r.Text(16)
-		}
-	}
-	if r.Close() != nil || !s.lock() {
-		return
-	}
-	defer s.account.mu.Unlock()
-	switch {
-	case typ == "unavailable" && to != "": // XEP-0045 §7.14
-		s.setRoom(accountOf(to), occupant{})
-	case typ == "unavailable": // the server passes it on to all rooms (RFC 6121 §4.6.3)
-		s.leaveRooms()
-		s.setPresence(false, false)
-		s.check.setAvailable(false)
-	case typ == "" && to == "":
-		s.setPresence(show == "away" || show == "xa", show == "dnd")
-		s.check.setAvailable(!bytes.Contains(data, []byte("priority>-")))
-	case typ == "":
-		s.askForNick(addr.Spelled(to))
-	}
-}
-
-// setPresence records the client's presence. account.mu must be held.
-func (s *Session) setPresence(away, dnd bool) {
-	if away != s.away || dnd != s.dnd {
-		s.away, s.dnd = away, dnd
-		s.account.raise(push.SessionPresence{Session: s.id, Away: away, DoNotDisturb: dnd})
-	}
 }
 
 // Disconnected reports that the connection is lost, and that the client can
@@ -400,16 +168,25 @@ func (s *Session) hibernate() {
 	if s.disconnected {
 		return
 	}
-	missed, inRoom := s.takeMissed(), push.FactOf(len(s.rooms) > 0)
-	s.disconnected, s.deadline, s.late = true, 0, false
+	missed := s.takeMissed()
+	ev := push.HibernationStart{
+		Session:  s.id,
+		InRoom:   push.FactOf(len(s.rooms) > 0),
+		Received: s.lastReceived(),
+	}
+	s.disconnected = true
+	s.stopDeadline()
 	s.sentBeforeLoss = s.acked + s.length()
 	// A server that is sending the queue again may finish that.
 	if s.account.host.Resending != ResendWithToClient {
 		s.repeats = nil
 	}
 	s.repeatsForgotten = 0
-	s.report(0, missed, func(stanzas []push.Stanza, _ bool) push.Event {
-		return push.HibernationStart{Session: s.id, Stanzas: stanzas, InRoom: inRoom}
+	// The missed messages come last. Otherwise a copy of the user's own message
+	// in the queue would mark them as read.
+	s.reportFrom(0, func(queued []push.Stanza) push.Event {
+		ev.Stanzas = append(queued, missed...)
+		return ev
 	})
 }
 
@@ -428,11 +205,13 @@ func (s *Session) Resumed(h uint32) {
 // reconnect marks the session as connected, and handles the client's number of
 // received stanzas. account.mu must be held.
 func (s *Session) reconnect(h uint32) {
-	s.disconnected, s.restored = false, false
+	s.disconnected = false
+	s.restored = false
 	s.forgetNotified(s.account.host.now())
 	s.account.raise(push.HibernationEnd{Session: s.id})
 	s.acknowledge(h)
-	s.asked, s.deadline = false, 0
+	s.asked = false
+	s.deadline = 0
 	s.expectAck()
 }
 
@@ -457,38 +236,46 @@ func (s *Session) Close() {
 	}
 	s.check.released(true)
 	if s.lock() {
-		s.end(true)
+		s.notifyAndEnd()
 		s.account.mu.Unlock()
 	}
 }
 
-// end ends the session. If notify is set, the device is notified of the
-// messages that it has not acknowledged. account.mu must be held.
-func (s *Session) end(notify bool) {
-	a, now := s.account, s.account.host.now()
+// notifyAndEnd notifies the device of the messages that it has not received,
+// and ends the session. account.mu must be held.
+func (s *Session) notifyAndEnd() {
 	if !s.counting {
-		s.confirmOld(now)
+		s.confirmOld(s.account.host.now())
 	}
-	if notify {
-		s.reportMissed(s.takeMissed())
-	}
-	if notify && !s.disconnected && len(s.entries) > 0 {
+	missed := s.takeMissed()
+	if s.disconnected || len(s.entries) == 0 {
+		s.reportMissed(missed)
+	} else {
 		s.check.unacknowledged()
-		s.report(0, nil, func(stanzas []push.Stanza, _ bool) push.Event {
+		s.reportFrom(0, func(queued []push.Stanza) push.Event {
 			// Other stanzas end with the session, so the device cannot fetch
 			// them.
-			return s.ackDelayed(slices.DeleteFunc(stanzas, func(st push.Stanza) bool {
+			queued = slices.DeleteFunc(queued, func(st push.Stanza) bool {
 				return st.Kind != push.KindMessage
-			}))
+			})
+			return s.ackDelayed(append(queued, missed...))
 		})
 	}
+	s.end(s.lastReceived())
+}
+
+// end ends the session without a notification. The argument received is the
+// field of the SessionClose. account.mu must be held.
+func (s *Session) end(received *push.Received) {
+	a := s.account
+	now := a.host.now()
 	for _, e := range s.entries {
-		if e.message != nil {
+		if e.message != nil && !e.isResult() {
 			e.message.left = true
 			a.remember(e.message, now+leftFor)
 		}
 	}
-	a.post(step{event: push.SessionClose{Session: s.id}, closes: s})
+	a.post(step{event: push.SessionClose{Session: s.id, Received: received}, closes: s})
 	s.leaveRooms()
 	s.stored = false
 	s.remove()
@@ -499,7 +286,12 @@ func (s *Session) end(notify bool) {
 func (s *Session) remove() {
 	a := s.account
 	a.sessions = slices.DeleteFunc(a.sessions, func(o *Session) bool { return o == s })
-	if s.ended, s.repeats, s.missed = true, nil, nil; !s.stored { // State still needs the entries
-		s.entries, s.reported = nil, 0
+	s.ended = true
+	s.repeats = nil
+	s.missed = nil
+	s.received = nil
+	if !s.stored { // otherwise State still needs the entries
+		s.entries = nil
+		s.reported = 0
 	}
 }

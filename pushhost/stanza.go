@@ -51,10 +51,14 @@ func useRoomID(account string, st *push.Stanza) bool {
 	if !isFromRoom(account, st) || st.Details == nil || st.Details.RoomID == "" {
 		return false
 	}
-	// Two rooms can choose the same ID.
-	st.ID, st.Archived = addr.Bare(st.From)+"#"+st.Details.RoomID, false
+	st.ID = roomMessageID(addr.Bare(st.From), st.Details.RoomID)
+	st.Archived = false
 	return true
 }
+
+// roomMessageID returns Stanza.ID for a message to which a room has given an
+// ID. Two rooms can choose the same ID.
+func roomMessageID(room, id string) string { return room + "#" + id }
 
 // lastRead is a message that Host.Message has read. Most copies have the same
 // text, and need not be read again.
@@ -132,6 +136,30 @@ func contentID(st *push.Stanza) string {
 	}
 	sum := sha256.Sum256([]byte(st.From + "\x00" + st.MessageID + "\x00" + st.Content.String() + "\x00" + st.Body))
 	return base64.RawURLEncoding.EncodeToString(sum[:15])
+}
+
+// mayAlert reports whether a message can alert the user. The Engine decides
+// whether it does.
+func mayAlert(st *push.Stanza) bool {
+	switch st.Content {
+	case push.ContentReaction, push.ContentCorrection, push.ContentHeadline:
+		return true
+	default:
+		return st.Class > push.ClassPlain
+	}
+}
+
+// mayWithdraw reports whether a message that cannot alert the user can end the
+// need to notify of an earlier one. The Engine decides whether it does.
+func mayWithdraw(st *push.Stanza) bool {
+	switch st.Content {
+	case push.ContentRetraction, push.ContentModeration, push.ContentReactionRemoval:
+		return true
+	case push.ContentDisplayed: // the user's own marker can come back through a room
+		return st.Details != nil && st.Details.Private
+	default:
+		return false
+	}
 }
 
 // hasDelay is isDelayed for a message that was read.

@@ -31,12 +31,8 @@ type state struct {
 // remembers no more stanzas.
 const maxSavedIDs = 1024
 
-// savedEntry is a stanza of Client.Queue.
-type savedEntry struct {
-	Element
-	kind   push.Kind
-	stanza *push.Stanza // nil unless it is a message
-}
+// maxIDBytes limits state.ID. The IDs that Open chooses are shorter.
+const maxIDBytes = 64
 
 // State returns what the package needs to continue the session after a restart;
 // see [Client]. It contains the client's rooms and nicknames, but no stanzas.
@@ -75,8 +71,8 @@ func (s *Session) Move() []byte {
 	}
 	s.check.released(false)
 	data := s.encode(true)
-	s.reportMissed(s.takeMissed())
-	s.end(false)
+	s.reportBeforeLeaving()
+	s.end(nil)
 	s.account.mu.Unlock()
 	_ = s.account.wait(context.Background()) // each event has a time limit
 	return data
@@ -84,39 +80,58 @@ func (s *Session) Move() []byte {
 
 // encode returns the session's state. account.mu must be held.
 func (s *Session) encode(moved bool) []byte {
-	ids := make(map[uint32]string)
-	for i := max(0, len(s.entries)-maxSavedIDs); i < len(s.entries); i++ {
-		if e := &s.entries[i]; s.counting && e.message != nil && strings.HasPrefix(s.name(e), parts.ChosenIDPrefix) {
-			ids[s.acked+s.forgotten+uint32(i)+1] = e.message.id
-		}
-	}
-	data, _ := json.Marshal(state{
-		ID: s.id.ID, Connected: !s.disconnected, Moved: moved, Away: s.away, DND: s.dnd, Rooms: s.rooms, IDs: ids,
+	data, _ := json.Marshal(state{ // these types cannot fail
+		ID:        s.id.ID,
+		Connected: !s.disconnected,
+		Moved:     moved,
+		Away:      s.away,
+		DND:       s.dnd,
+		Rooms:     s.rooms,
+		IDs:       s.chosenIDs(),
 	})
 	return data
 }
 
-// decode returns the state and the queue of a session that continues, and sets
-// the session's ID. If the state is unusable, decode returns the zero state.
-func (s *Session) decode(h *Host, c *Client) (saved state, entries []savedEntry) {
-	if len(c.State) > 0 && (json.Unmarshal(c.State, &saved) != nil || saved.ID == "" || len(saved.ID) > 64) {
+// chosenIDs returns the value of state.IDs. account.mu must be held.
+func (s *Session) chosenIDs() map[uint32]string {
+	if !s.counting {
+		return nil
+	}
+	ids := make(map[uint32]string)
+	first := s.acked + s.forgotten + 1 // the number of s.entries[0]
+	for i := max(0, len(s.entries)-maxSavedIDs); i < len(s.entries); i++ {
+		e := &s.entries[i]
+		if e.message != nil && strings.HasPrefix(s.name(e), parts.ChosenIDPrefix) {
+			ids[first+uint32(i)] = e.message.id
+		}
+	}
+	return ids
+}
+
+// decode returns the state of a session that continues, and sets the session's
+// ID. If the state is empty or unusable, decode returns the zero state.
+func (s *Session) decode(data []byte) state {
+	if len(data) == 0 {
+		return state{}
+	}
+	var saved state
+	err := json.Unmarshal(data, &saved)
+	if err != nil || saved.ID == "" || len(saved.ID) > maxIDBytes {
 		s.check.unusableState()
-		saved = state{}
+		return state{}
 	}
-	if saved.ID != "" {
-		s.id.ID = saved.ID
-	}
-	for _, e := range c.Queue {
-		n := savedEntry{Element: e}
-		if n.kind, _ = kindOf(e); n.kind == push.KindMessage {
-			st, _ := h.queuedStanza(s.id.Account, e, n.kind)
-			n.stanza = &st
-		}
-		if n.kind != push.KindNonza {
-			entries = append(entries, n)
+	s.id.ID = saved.ID
+	return saved
+}
+
+// readQueue returns the stanzas of Client.Queue.
+func (h *Host) readQueue(account string, queue []Element) (list []outgoing) {
+	for _, e := range queue {
+		if kind, name := kindOf(e); kind != push.KindNonza {
+			list = append(list, h.readOutgoing(account, e, kind, name))
 		}
 	}
-	return saved, entries
+	return list
 }
 
 // restoredEvent returns the event that tells the Engine about the session.
@@ -125,33 +140,43 @@ func (s *Session) restoredEvent() push.Event {
 	// The server may have been advised to keep the session for longer. If not,
 	// the Engine only advises the normal time once more.
 	return push.SessionRestored{
-		Session: s.id, JID: s.jid, Client: s.client, Hibernated: s.disconnected, Extended: s.disconnected,
-		InRoom: push.FactOf(len(s.rooms) > 0),
+		Session:    s.id,
+		JID:        s.jid,
+		Client:     s.client,
+		Hibernated: s.disconnected,
+		Extended:   s.disconnected,
+		InRoom:     push.FactOf(len(s.rooms) > 0),
 	}
 }
 
 // restore raises the events for a session that continues. account.mu must be
 // held.
-func (s *Session) restore(c *Client, saved *state, entries []savedEntry) {
-	s.counting, s.acked, s.numbered = true, c.Acked, c.Acked
-	s.disconnected, s.restored = !saved.Connected, true
+func (s *Session) restore(c *Client, saved *state, queued []outgoing) {
+	s.counting = true
+	s.acked = c.Acked
+	s.numbered = c.Acked
+	s.named = c.Acked
+	s.disconnected = !saved.Connected
+	s.restored = true
 	for _, room := range slices.Sorted(maps.Keys(saved.Rooms)) {
 		s.setRoom(room, saved.Rooms[room])
 	}
 	s.account.raise(s.restoredEvent())
 	s.setPresence(saved.Away, saved.DND)
-	for _, e := range entries {
-		n := entry{Element: e.Element, kind: e.kind}
-		if n.message = s.restoredCopy(e.stanza, saved.IDs[s.numbered+1]); n.message == nil {
-			n = s.entryOf(e.Element, e.kind, e.stanza, true)
+	for i := range queued {
+		s.push(s.restoredEntry(&queued[i], saved.IDs[s.numbered+1]))
+		if e := &s.entries[len(s.entries)-1]; e.message != nil {
+			s.name(e) // while its number is still free
 		}
-		s.push(n)
 		// After a restart, the Engine may have lost the notification. It knows
 		// the stanza if it has not.
 		if s.disconnected && !saved.Moved {
-			s.report(len(s.entries)-1, nil, s.stanzaQueued)
+			s.reportLast(nil)
 		}
 	}
+	// In the last process, a message that the session never got may have
+	// claimed the next number.
+	s.named = s.numbered + 1
 	s.sentBeforeLoss = s.numbered
 	if saved.Moved { // the client is about to resume the session
 		s.reported = len(s.entries)
@@ -159,7 +184,23 @@ func (s *Session) restore(c *Client, saved *state, entries []savedEntry) {
 		return
 	}
 	if c.Queue != nil { // a server that was killed may not have stored the last stanzas
-		s.mayHaveReceived = len(entries)
+		s.mayHaveReceived = len(queued)
 	}
 	s.hibernate()
+}
+
+// restoredEntry returns the entry for a stanza of Client.Queue. The argument id
+// is the ID that the state has for its number, or empty. account.mu must be
+// held.
+func (s *Session) restoredEntry(out *outgoing, id string) entry {
+	st := out.message()
+	if st == nil || !strings.HasSuffix(id, suffixOf(keyOf(st))) {
+		return s.entryOf(out, true)
+	}
+	return entry{
+		Element:  out.Element,
+		message:  s.restoredCopy(st, id),
+		kind:     push.KindMessage,
+		mayAlert: mayAlert(st),
+	}
 }

@@ -1,0 +1,144 @@
+package pushhost_test
+
+import (
+	"context"
+	"fmt"
+	"runtime"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/pushhost"
+)
+
+// inCluster runs a test with an Engine that is not a *push.Engine.
+func inCluster(t *testing.T, test func(w *world)) {
+	synctest.Test(t, func(t *testing.T) {
+		w := &world{T: t}
+		w.Host = hostOf(t, func(_ context.Context, ev push.Event) error {
+			w.mu.Lock()
+			defer w.mu.Unlock()
+			w.events = append(w.events, ev)
+			return nil
+		})
+		defer w.Close(t.Context())
+		test(w)
+	})
+}
+
+func TestClusterLearnsWhatWasReceived(t *testing.T) {
+	inCluster(t, func(w *world) {
+		s := w.login("phone")
+		join(s, "juliet")
+		w.chat("old", s)
+		s.FromClient(ack(2))
+		time.Sleep(40 * time.Second)
+		w.chat("live", s)
+		s.ToClient(archivedInRoom("1", "Hi")) // another node has called Message
+		s.ToClient(result("", "fetched", said("romeo", "2", "Ho")))
+		s.ToClient(el(`<message type="chat" from="nurse@example.net/a"/>`))
+		w.Message(juliet, "laptop's", whispered("laptop", "p1"))
+		s.ToClient(pushhost.XML(pushhost.AddStanzaID(whispered("phone", "p1"), juliet, "own")))
+		s.FromClient(ack(7))
+		w.chat("unacknowledged", s)
+		time.Sleep(20 * time.Second)
+		s.Disconnected()
+		want := &push.Received{IDs: []string{"laptop's", "live", room + "#1", "fetched", "own"}}
+		require.Equal(w, want, raised[push.HibernationStart](w)[0].Received)
+		s.Close()
+		require.Nil(w, raised[push.SessionClose](w)[0].Received)
+
+		w.login("phone")
+		s = w.login("phone")
+		require.Nil(w, raised[push.SessionClose](w)[1].Received, "the device is connected")
+		for i := range 1030 {
+			w.chat(fmt.Sprint(i), s)
+		}
+		s.FromClient(ack(1030))
+		state := s.State()
+		s.Close()
+		ids := raised[push.SessionClose](w)[2].Received.IDs
+		require.Len(w, ids, 1024)
+		require.Equal(w, "1029", ids[1023])
+
+		w.Open(pushhost.Client{JID: juliet + "/phone", State: state})
+		require.Nil(w, raised[push.HibernationStart](w)[1].Received, "another process knew that")
+		w.login("laptop").Close()
+		require.Equal(w, new(push.Received), raised[push.SessionClose](w)[3].Received)
+	})
+}
+
+func TestReceivedMessagesExpire(t *testing.T) {
+	inCluster(t, func(w *world) {
+		s := w.login("phone")
+		for h := range uint32(3) {
+			w.chat(fmt.Sprint(h), s)
+			time.Sleep(20 * time.Second)
+			s.FromClient(ack(h + 1))
+		}
+		time.Sleep(time.Minute)
+		synctest.Wait()
+		require.Equal(w, map[string]int{"accounts": 1, "sessions": 1}, w.Sizes())
+	})
+}
+
+// liveBytes returns the size of the objects in use.
+func liveBytes() int {
+	synctest.Wait()
+	runtime.GC()
+	runtime.GC() // pools are emptied in two steps
+	var m runtime.MemStats
+	runtime.ReadMemStats(&m)
+	return int(m.HeapAlloc)
+}
+
+// The Host and the Engine together keep nothing of a message that has arrived.
+func TestOldMessagesCostNoMemory(t *testing.T) {
+	const accounts = 200
+	for _, sm := range []bool{true, false} {
+		synctest.Test(t, func(t *testing.T) {
+			w := &world{T: t, cfg: push.Config{Host: "example.com"}}
+			w.cfg.Publisher = w
+			w.start()
+			defer w.Close(t.Context())
+			sessions := make([]*pushhost.Session, accounts)
+			for i := range sessions {
+				sessions[i] = w.Open(pushhost.Client{JID: fmt.Sprint(i, "@example.com/phone")})
+				if sm {
+					sessions[i].ToClient(el(`<enabled xmlns="urn:xmpp:sm:3"/>`))
+				}
+				sessions[i].FromClient(enable("phone"))
+			}
+			var sent uint32
+			heapAfter := func(messages int) int {
+				for range messages {
+					sent++
+					for _, s := range sessions {
+						deliverTo(w, s, fmt.Sprint(sent))
+						if sm {
+							s.FromClient(ack(sent))
+						}
+					}
+					time.Sleep(time.Second)
+				}
+				time.Sleep(map[bool]time.Duration{true: 4, false: 17}[sm] * time.Minute)
+				return liveBytes()
+			}
+			before := heapAfter(1)
+			require.Less(t, (heapAfter(40)-before)/accounts, 400, "bytes for each account")
+			require.Empty(t, w.published)
+		})
+	}
+}
+
+// deliverTo archives a message for the account of a session, and sends it.
+func deliverTo(w *world, s *pushhost.Session, id string) {
+	account := s.ID().Account
+	m := el(`<message type="chat" from="romeo@example.net/a" to="%s"><body>Hi</body>`+
+		`<stanza-id xmlns="urn:xmpp:sid:0" by="%[1]s" id="%s"/></message>`, account, id)
+	w.Message(account, id, m)
+	s.ToClient(m)
+}

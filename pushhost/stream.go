@@ -1,0 +1,303 @@
+package pushhost
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"strconv"
+	"strings"
+	"time"
+
+	"mellium.im/xmpp/stanza"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/addr"
+	parts "github.com/xmpp-push/push/internal/message"
+	"github.com/xmpp-push/push/internal/stanzaxml"
+)
+
+// This file contains what a server reports about the elements of a client's
+// stream.
+
+const (
+	nsSM  = "urn:xmpp:sm:3"
+	nsSM2 = "urn:xmpp:sm:2"
+	nsCSI = "urn:xmpp:csi:0"
+)
+
+// ToClient reports one element that the server sends to the client, or queues
+// for it while it is disconnected. Call it for all stanzas, and for <r/> and
+// <enabled/> of stream management, or the <success/> that contains <enabled/>.
+// Other elements are ignored.
+//
+// The calls must have the order in which the client receives the elements. Each
+// must come before the client's acknowledgement reaches FromClient, so call
+// ToClient before the element is written. If the server holds a stanza back
+// (XEP-0352), call ToClient when the stanza is released. If such a stanza is in
+// the server's queue from the beginning, pass a [Parsed] that sets Stanza.Held.
+// After Resumed, the server can send its queue again with or without ToClient;
+// see [Resending].
+//
+// ToClient keeps e, and can read it later from another goroutine. So e must not
+// change afterwards, and neither must memory that it shares with other
+// elements. ToClient never waits for the Engine or the Store.
+func (s *Session) ToClient(e Element) {
+	if s.isOff() {
+		return
+	}
+	if s.check != nil {
+		defer s.check.toClient(e)()
+	}
+	kind, name := kindOf(e)
+	if kind == push.KindNonza {
+		s.nonzaToClient(e, name)
+		return
+	}
+	out := s.account.host.readOutgoing(s.id.Account, e, kind, name)
+	if out.kind == push.KindPresence {
+		s.roomPresence(xmlOf(e))
+	}
+	if !s.lock() {
+		return
+	}
+	defer s.account.mu.Unlock()
+	st := out.message()
+	if s.skipRepeat(e, st) {
+		return
+	}
+	s.enqueue(s.entryOf(&out, false), st)
+	if out.isRequest {
+		s.asked = true
+	}
+	// Servers need not request acknowledgements for other stanzas than
+	// messages. If the package sees no requests, it has to assume one.
+	if kind == push.KindMessage || out.isSubscription && !s.account.host.seesRequests.Load() {
+		s.awaited = len(s.entries)
+	}
+	s.startDeadline()
+}
+
+// outgoing is a stanza to the client, with all that the package needs to know
+// about it. So no method of the Element is called while account.mu is held.
+type outgoing struct {
+	Element
+	kind           push.Kind
+	isRequest      bool        // it is an IQ that the client must answer
+	isSubscription bool        // it is a subscription request
+	stanza         push.Stanza // only set for a message
+	old            oldMessage  // only set if stanza.History is
+}
+
+// message returns the stanza if it is a message, and otherwise nil.
+func (out *outgoing) message() *push.Stanza {
+	if out.kind != push.KindMessage {
+		return nil
+	}
+	return &out.stanza
+}
+
+// readOutgoing reads a stanza to the client. The arguments kind and name are
+// the results of kindOf.
+func (h *Host) readOutgoing(account string, e Element, kind push.Kind, name string) outgoing {
+	out := outgoing{Element: e, kind: kind, isRequest: name == "request"}
+	switch kind {
+	case push.KindPresence:
+		data := xmlOf(e)
+		if bytes.Contains(data, []byte("subscribe")) {
+			out.isSubscription = tagOf(data).typ == "subscribe"
+		}
+	case push.KindMessage:
+		out.stanza, _ = h.queuedStanza(account, e, kind)
+		if out.stanza.History {
+			out.old = oldMessageIn(account, e, &out.stanza)
+		}
+	default:
+	}
+	return out
+}
+
+// entryOf returns the entry for a stanza to the client. The argument restoring
+// is set for a stanza of Client.Queue. account.mu must be held.
+func (s *Session) entryOf(out *outgoing, restoring bool) entry {
+	st := out.message()
+	if st == nil {
+		mayAlert := out.isRequest || out.isSubscription
+		return entry{Element: out.Element, kind: out.kind, mayAlert: mayAlert}
+	}
+	now := s.account.host.now()
+	if st.History {
+		return s.entryOfResult(out.Element, out.old, now)
+	}
+	return s.entryOfCopy(out.Element, st, now, restoring)
+}
+
+// nonzaToClient handles an element of the server that is not a stanza.
+func (s *Session) nonzaToClient(e Element, name string) {
+	switch name {
+	case "enabled", "success", "bound":
+		if enablesSM(xmlOf(e)) && s.lock() {
+			s.startCounting()
+			s.account.mu.Unlock()
+		}
+	case "r":
+		// Most calls only read the flag, so that they do not slow each other.
+		if h := s.account.host; !h.seesRequests.Load() {
+			h.seesRequests.Store(true)
+		}
+		if s.lock() {
+			s.expectAck()
+			s.account.mu.Unlock()
+		}
+	}
+}
+
+// enablesSM reports whether an element starts stream management. With Bind 2,
+// <enabled/> is inside <bound/>, which is inside <success/> (XEP-0198 §9.1).
+func enablesSM(data []byte) bool {
+	r := stanzaxml.Parse(data)
+	var search func() bool
+	search = func() bool {
+		if r.Is(nsSM, "enabled") || r.Is(nsSM2, "enabled") {
+			return true
+		}
+		for range r.Children {
+			if search() {
+				return true
+			}
+		}
+		return false
+	}
+	return r.Open() && search()
+}
+
+// requestTimeout limits how long FromClient waits to answer a request.
+const requestTimeout = time.Minute
+
+// FromClient reports one element that the client has sent, before the server
+// handles it. Call it for all elements, including <a/> of stream management.
+//
+// If the element is a request to enable or disable push, FromClient waits for
+// the Store and returns the answer. The server then sends the answer to the
+// client like any other stanza, and does not handle the request itself.
+// Otherwise FromClient returns nil without waiting. It does not keep e.
+func (s *Session) FromClient(e Element) *push.Answer {
+	if s.isOff() {
+		return nil
+	}
+	data := xmlOf(e)
+	s.check.fromClient(data)
+	if s.lock() {
+		s.alive()
+		s.account.mu.Unlock()
+	}
+	switch kind, name := kindOfText(data); kind {
+	case push.KindIQ:
+		if answer := s.answer(data); answer != nil {
+			return answer
+		}
+		s.marker(data)
+	case push.KindMessage:
+		s.marker(data)
+	case push.KindPresence:
+		s.presence(data)
+	case push.KindNonza:
+		if name == "a" || name == "active" {
+			s.nonza(data)
+		}
+	}
+	return nil
+}
+
+// marker raises Displayed if a stanza of the client shows that the user has
+// read a chat.
+func (s *Session) marker(data []byte) {
+	if ev, err := push.ParseDisplayed(s.id, data); err == nil && s.lock() {
+		s.account.raiseAndUnlock(ev)
+	}
+}
+
+// answer returns the answer to an IQ, or nil if the IQ is not a request for
+// this server to enable or disable push.
+func (s *Session) answer(iq []byte) *push.Answer {
+	h := s.account.host
+	to := addr.Spelled(tagOf(iq).to)
+	if to != "" && to != s.id.Account && to != addr.Domain(s.id.Account) {
+		return nil
+	}
+	request, err := h.parseRequest(s.id, iq)
+	if err != nil {
+		return nil
+	}
+	if s.lock() {
+		s.account.mu.Unlock()
+	} else { // the registration would belong to no device
+		request.Refusal = &stanza.Error{Type: stanza.Wait, Condition: stanza.UnexpectedRequest}
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
+	defer cancel()
+	answer := request.Answer(ctx, h)
+	if answer.Err != nil && !errors.Is(answer.Err, push.ErrMisuse) {
+		h.log.Error("pushhost: a client's request failed",
+			"account", s.id.Account, "err", answer.Err)
+	}
+	return answer
+}
+
+// nonza handles an element of the client that is not a stanza.
+func (s *Session) nonza(data []byte) {
+	r := stanzaxml.Parse(data)
+	switch {
+	case !r.Open():
+	case r.Is(nsCSI, "active"):
+		if s.lock() {
+			s.account.raiseAndUnlock(push.SessionActive{Session: s.id})
+		}
+	case r.Is(nsSM, "a") || r.Is(nsSM2, "a"):
+		h, err := strconv.ParseUint(strings.TrimSpace(r.SharedAttr("h")), 10, 32)
+		if err == nil && s.lock() {
+			s.handleAck(uint32(h))
+			s.account.mu.Unlock()
+		}
+	}
+}
+
+// presence handles a presence of the client (RFC 6121 §4).
+func (s *Session) presence(data []byte) {
+	r := stanzaxml.Parse(data)
+	if !r.Open() {
+		return
+	}
+	to, typ := r.Attr("to"), r.Attr("type")
+	var show string
+	for range r.Children {
+		if r.Local == "show" && parts.IsStanzaNS(r.Space) {
+			show, _ = r.Text(16)
+		}
+	}
+	if r.Close() != nil || !s.lock() {
+		return
+	}
+	defer s.account.mu.Unlock()
+	switch {
+	case typ == "unavailable" && to != "": // XEP-0045 §7.14
+		s.setRoom(accountOf(to), occupant{})
+	case typ == "unavailable": // the server passes it on to all rooms (RFC 6121 §4.6.3)
+		s.leaveRooms()
+		s.setPresence(false, false)
+		s.check.setAvailable(false)
+	case typ == "" && to == "":
+		s.setPresence(show == "away" || show == "xa", show == "dnd")
+		s.check.setAvailable(!bytes.Contains(data, []byte("priority>-")))
+	case typ == "":
+		s.askForNick(addr.Spelled(to))
+	}
+}
+
+// setPresence records the client's presence. account.mu must be held.
+func (s *Session) setPresence(away, dnd bool) {
+	if away != s.away || dnd != s.dnd {
+		s.away = away
+		s.dnd = dnd
+		s.account.raise(push.SessionPresence{Session: s.id, Away: away, DoNotDisturb: dnd})
+	}
+}
