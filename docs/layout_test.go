@@ -188,9 +188,18 @@ func TestNamedFilesExist(t *testing.T) {
 			t.Errorf("CONTRIBUTING.md names %s, which does not exist", m[1])
 		}
 	}
+	lists := func(name string) bool { return strings.Contains(string(page), "`"+name+"`") }
 	for name := range rootFiles(t, token.NewFileSet()) {
-		if !strings.HasPrefix(name, "engine_") {
-			assert.True(t, strings.Contains(string(page), "`"+name+"`"), "the table of CONTRIBUTING.md lacks %s", name)
+		first, _, _ := strings.Cut(name, "_")
+		if !lists(name) && !lists(first+".go") {
+			t.Errorf("add %s to the first table of CONTRIBUTING.md", name)
+		}
+	}
+	packages, err := os.ReadDir("../internal")
+	require.NoError(t, err)
+	for _, p := range packages {
+		if !lists("internal/" + p.Name()) {
+			t.Errorf("add internal/%s to the table of packages in CONTRIBUTING.md", p.Name())
 		}
 	}
 }
