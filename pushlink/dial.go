@@ -4,10 +4,8 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"encoding/base64"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"net/netip"
 	"slices"
@@ -17,24 +15,18 @@ import (
 	"github.com/xmpp-push/push/internal/netguard"
 )
 
-// This file opens a stream to another server, and authenticates this server.
-// Errors name the step and the remedy first, because the Engine keeps only the
-// first 200 bytes.
+// This file finds another server, connects to it, and negotiates TLS. Errors
+// name the step and the remedy first, because the Engine keeps only the
+// beginning of a long error.
 
 const (
 	// stepTimeout limits each of these steps: to look up SRV records, to look
 	// up addresses, to connect, and to negotiate TLS.
 	stepTimeout = 10 * time.Second
-	// loginTimeout limits the time to authenticate. It is shorter than the
-	// default of Policy.ReplyTimeout, so that a publish can return the error.
-	loginTimeout = 20 * time.Second
 	// maxTargets limits how many SRV records of a domain are tried.
 	maxTargets = 6
-
-	// noWayBack and openPort are the fault and the remedy if the other server
-	// cannot reach the listener.
-	noWayBack = "the other server cannot connect back to port 5269"
-	openPort  = "open that port, or correct this domain's _xmpp-server record"
+	// defaultPort is the port of a domain without an SRV record.
+	defaultPort = 5269
 )
 
 // A target is a host that accepts streams for a domain.
@@ -43,68 +35,103 @@ type target struct {
 	directTLS bool // TLS starts at once (XEP-0368)
 }
 
-// open returns an authenticated stream to p.
+func (t target) host() string { return strings.TrimSuffix(t.Target, ".") }
+
+// open returns an authenticated stream to p. If all targets fail, it returns
+// the error of the first one that accepted a connection, since that error says
+// the most.
 func (l *Link) open(p *peer) (*stream, error) {
-	err := errors.New("DNS: its SRV record refuses servers; check the name")
-	reached := false // whether err is from a target that accepted a connection
-	for i, t := range l.lookUp(p) {
-		conn, failed := l.connect(p.ctx, t)
-		if failed == nil {
-			s := newStream(p.ctx, conn)
-			if failed = l.startTLS(s, p.domain, t.directTLS); failed == nil {
-				failed = l.login(s, p.domain)
-			}
-			if failed == nil {
-				return s, nil
-			}
-			s.end(failed)
+	var refusals, unreachable []error
+	for _, t := range l.lookUp(p.ctx, p.domain) {
+		conn, err := l.connect(p.ctx, t)
+		if err != nil {
+			unreachable = append(unreachable, err)
+			continue
 		}
-		if i == 0 || conn != nil && !reached {
-			err, reached = failed, conn != nil
+		s := newStream(p.ctx, conn)
+		err = l.startTLS(s, p.domain, t.directTLS)
+		if err == nil {
+			err = l.login(s, p.domain)
 		}
+		if err == nil {
+			s.trust()
+			return s, nil
+		}
+		s.close(err)
+		refusals = append(refusals, err)
 	}
-	return nil, err
+	switch {
+	case p.ctx.Err() != nil:
+		return nil, context.Cause(p.ctx)
+	case len(refusals) > 0:
+		return nil, refusals[0]
+	case len(unreachable) > 0:
+		return nil, unreachable[0]
+	}
+	return nil, errors.New("DNS: its SRV record refuses servers; check the name")
 }
 
-// lookUp returns the targets of p in the order to try them (RFC 6120 §3.2,
-// XEP-0368 §3).
-func (l *Link) lookUp(p *peer) []target {
-	ctx, cancel := context.WithTimeout(p.ctx, stepTimeout)
+// lookUp returns the targets of a domain in the order to try them (RFC 6120
+// §3.2, XEP-0368 §3). There are none if the domain refuses all servers.
+func (l *Link) lookUp(ctx context.Context, domain string) []target {
+	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
-	// The final dot turns off the search domains of this machine. After an
-	// error, the domain's own address is tried.
+	name := domain + "." // the dot turns off the search domains of this machine
 	find := func(service string) []*net.SRV {
-		_, records, _ := l.cfg.Resolver.LookupSRV(ctx, service, "tcp", p.domain+".")
+		// After an error, the domain's own address is tried.
+		_, records, _ := l.cfg.Resolver.LookupSRV(ctx, service, "tcp", name)
 		return records
 	}
 	direct := make(chan []*net.SRV, 1)
 	go func() { direct <- find("xmpps-server") }()
 	plain := find("xmpp-server")
-	var targets []target
-	for i, records := range [][]*net.SRV{<-direct, plain} {
-		for _, r := range records {
-			if r.Target != "." {
-				targets = append(targets, target{*r, i == 0})
-			}
-		}
-	}
+
+	targets := append(targetsOf(<-direct, true), targetsOf(plain, false)...)
 	if len(targets) == 0 && len(plain) == 0 {
-		return []target{{SRV: net.SRV{Target: p.domain + ".", Port: 5269}}}
+		return []target{{SRV: net.SRV{Target: name, Port: defaultPort}}}
 	}
 	byPriority := func(a, b target) int { return cmp.Compare(a.Priority, b.Priority) }
 	slices.SortStableFunc(targets, byPriority)
 	return targets[:min(len(targets), maxTargets)]
 }
 
+// targetsOf returns the targets in SRV records. The target "." means that the
+// service is not offered (RFC 2782).
+func targetsOf(records []*net.SRV, directTLS bool) []target {
+	var targets []target
+	for _, r := range records {
+		if r.Target != "." {
+			targets = append(targets, target{SRV: *r, directTLS: directTLS})
+		}
+	}
+	return targets
+}
+
 // connect connects to one of the allowed addresses of t.
 func (l *Link) connect(ctx context.Context, t target) (net.Conn, error) {
-	host := strings.TrimSuffix(t.Target, ".")
-	lookup, cancel := context.WithTimeout(ctx, stepTimeout)
+	addrs, err := l.allowedAddresses(ctx, t)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
-	addrs, err := l.cfg.Resolver.LookupNetIP(lookup, "ip", t.Target)
-	if e, ok := errors.AsType[*net.DNSError](err); ok && e.IsNotFound {
-		return nil, fmt.Errorf("DNS: no record for %s; check the name", host)
-	} else if err != nil {
+	conn, err := netguard.ConnectFirst(ctx, addrs, l.dial)
+	if err != nil {
+		const text = "connect: the other server is down, or a firewall blocks port %d: %w"
+		return nil, fmt.Errorf(text, t.Port, err)
+	}
+	return conn, nil
+}
+
+// allowedAddresses returns the addresses of t to which the Link may connect.
+func (l *Link) allowedAddresses(ctx context.Context, t target) ([]netip.AddrPort, error) {
+	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
+	defer cancel()
+	addrs, err := l.cfg.Resolver.LookupNetIP(ctx, "ip", t.Target)
+	if isNotFound(err) {
+		return nil, fmt.Errorf("DNS: no record for %s; check the name", t.host())
+	}
+	if err != nil {
 		return nil, fmt.Errorf("DNS: no answer; check this machine's resolver: %w", err)
 	}
 	allowed := netguard.Select(addrs, t.Port, func(a netip.Addr) bool {
@@ -112,120 +139,87 @@ func (l *Link) connect(ctx context.Context, t target) (net.Conn, error) {
 	})
 	if len(allowed) == 0 {
 		return nil, fmt.Errorf("connect: %s has only private addresses; "+
-			"if the service is yours, allow its network (Config.Networks): %v", host, addrs)
+			"if the service is yours, allow its network (Config.Networks): %v", t.host(), addrs)
 	}
-	ctx, cancel = context.WithTimeout(ctx, stepTimeout)
-	defer cancel()
-	conn, err := netguard.ConnectFirst(ctx, allowed, l.dial)
-	if err != nil {
-		return nil, fmt.Errorf(
-			"connect: the other server is down, or a firewall blocks port %d: %w", t.Port, err)
-	}
-	return conn, nil
+	return allowed, nil
 }
 
-// restart opens a new XML stream on s. It returns the features, with the ID of
-// the stream.
-func (l *Link) restart(s *stream, domain string) (element, error) {
-	s.sendHeader(l.cfg.Domain, domain, "")
-	header, err := s.readHeader()
-	if err != nil {
-		return element{}, err
-	}
-	features, err := s.read()
-	if !features.is(nsStream, "features") {
-		return element{}, cmp.Or(err, errNotXMPP)
-	}
-	features.id = header.id
-	return features, nil
+// isNotFound reports whether err says that DNS does not know a name.
+func isNotFound(err error) bool {
+	e, ok := errors.AsType[*net.DNSError](err)
+	return ok && e.IsNotFound
 }
 
 // startTLS negotiates TLS, and verifies the other server's certificate.
 func (l *Link) startTLS(s *stream, domain string, direct bool) error {
-	defer s.endAfter(stepTimeout)()
-	config := l.tlsConfig(domain)
+	stop := s.endAfter(stepTimeout)
+	defer stop()
+	return l.negotiateTLS(s, l.tlsConfig(domain), direct)
+}
+
+// negotiateTLS negotiates TLS with the server config.ServerName.
+func (l *Link) negotiateTLS(s *stream, config *tls.Config, direct bool) error {
 	if direct {
 		config.NextProtos = []string{"xmpp-server"}
-	} else {
-		if _, err := l.restart(s, domain); err != nil {
-			return fmt.Errorf("stream: the other server refuses it; check the name: %w", err)
-		}
-		s.send(`<starttls xmlns="` + nsTLS + `"/>`)
-		if e, _ := s.read(); !e.is(nsTLS, "proceed") {
-			return errors.New("TLS: the other server does not start it; tell its operator")
-		}
+	} else if err := l.requestTLS(s, config.ServerName); err != nil {
+		return err
 	}
 	err := s.secure(tls.Client(s.conn, config))
 	if e, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
-		return refusedTheirs(e.Err)
-	} else if err != nil {
+		return fmt.Errorf("%w: %.200q", refusedTheirs(e.Err), e.Err)
+	}
+	if err != nil {
 		return l.refusedOurs(fmt.Errorf("TLS: the handshake failed; tell its operator: %w", err))
 	}
 	return nil
 }
 
-// refusedTheirs returns the error for an invalid certificate of another server.
-func refusedTheirs(why error) error {
-	return fmt.Errorf("TLS: the other server's certificate was refused; "+
-		"tell its operator, or trust its issuer: %.200q", why)
+// requestTLS opens a stream without TLS, and asks for TLS (RFC 6120 §5.4).
+func (l *Link) requestTLS(s *stream, domain string) error {
+	if _, err := l.restart(s, domain); err != nil {
+		return refusedStream(err)
+	}
+	s.send(`<starttls xmlns="%s"/>`, nsTLS)
+	answer, _ := s.read()
+	if !answer.is(nsTLS, "proceed") {
+		return errors.New("TLS: the other server does not start it; tell its operator")
+	}
+	return nil
 }
 
-// refusedOurs adds the fault of this server's certificate to err, if it has
-// one. Other servers seldom say why they refuse a certificate.
-func (l *Link) refusedOurs(err error) error {
-	if _, fault := l.checkOwn(); fault != nil {
-		return fmt.Errorf("%w (%w)", fault, err)
+// refusedStream returns the error for a stream that could not be opened.
+func refusedStream(cause error) error {
+	if isUnknownHost(cause) {
+		// ejabberd knows the domain of a component only while it is connected.
+		return fmt.Errorf("stream: the other server does not serve this domain now; "+
+			"the service is down, or its name is wrong: %w", cause)
 	}
-	return err
+	return fmt.Errorf("stream: the other server does not open one; tell its operator: %w", cause)
 }
 
-// login authenticates this server with SASL EXTERNAL (XEP-0178 §3), or else
-// with dialback (XEP-0220 §2.1).
-func (l *Link) login(s *stream, domain string) error {
-	defer s.endAfter(loginTimeout)()
-	refused := func(why error) error {
-		return l.refusedOurs(fmt.Errorf("login: refused; ask the other server's operator: %w", why))
-	}
-	features, err := l.restart(s, domain)
+func isUnknownHost(err error) bool {
+	e, ok := errors.AsType[*remoteError](err)
+	return ok && slices.Contains(e.conditions, "host-unknown")
+}
+
+// A greeting is what the other server sends when a stream is opened.
+type greeting struct {
+	header, features element
+}
+
+// restart opens a new XML stream on s.
+func (l *Link) restart(s *stream, domain string) (greeting, error) {
+	s.sendHeader(l.cfg.Domain, domain, "")
+	header, err := s.readHeader()
 	if err != nil {
-		return refused(err)
+		return greeting{}, err
 	}
-	why := errors.New("it does not offer EXTERNAL")
-	if strings.Contains(features.text, "EXTERNAL") {
-		s.send(`<auth xmlns="`+nsSASL+`" mechanism="EXTERNAL">%s</auth>`,
-			base64.StdEncoding.EncodeToString([]byte(l.cfg.Domain)))
-		e, err := s.read()
-		if e.is(nsSASL, "success") {
-			if _, err = l.restart(s, domain); err == nil {
-				return nil
-			}
-		}
-		if err != nil {
-			return refused(err)
-		}
-		// ejabberd before 25.07 offers EXTERNAL, and then refuses a certificate
-		// without clientAuth (ejabberd#4392). The stream stays open.
-		why = e.asError()
+	features, err := s.read()
+	if err != nil {
+		return greeting{}, err
 	}
-	if !features.has("dialback") {
-		if clientAuth, fault := l.checkOwn(); fault == nil && !clientAuth {
-			return fmt.Errorf("login: this server's certificate lacks clientAuth and was refused; "+
-				"the other server needs dialback or an update: %w", why)
-		}
-		return refused(why)
+	if !features.is(nsStream, "features") {
+		return greeting{}, errNotXMPP
 	}
-	key := l.dialbackKey(domain, features.id)
-	s.send(`<db:result from="%s" to="%s">%s</db:result>`, l.cfg.Domain, domain, key)
-	e, err := s.read()
-	switch {
-	case e.is(nsDialback, "result") && e.typ == "valid":
-		return nil
-	case err == io.EOF:
-		return refused(why)
-	case e.typ == "invalid":
-		return errors.New("dialback: the key was not confirmed; " +
-			"port 5269 leads to another server, or to a node with another secret")
-	}
-	why = cmp.Or(err, e.asError())
-	return l.refusedOurs(fmt.Errorf("dialback: %s; %s: %w", noWayBack, openPort, why))
+	return greeting{header, features}, nil
 }

@@ -6,17 +6,23 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"net/netip"
+	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
 )
 
-const plainHeader = `<stream:stream xmlns="jabber:server" xmlns:stream="` + nsStream + `" version="1.0">`
+const plainHeader = `<stream:stream xmlns="jabber:server" xmlns:stream="` + nsStream +
+	`" version="1.0">`
 
 // script starts a server for the service that writes text, and then nothing.
 func (w *world) script(text string) {
@@ -32,7 +38,9 @@ func (w *world) script(text string) {
 func TestFailures(t *testing.T) {
 	theirs := func(by *authority, domain string, changes ...func(*x509.Certificate)) func(*world) {
 		return func(w *world) {
-			w.remote(service, func(cfg *Config) { cfg.Certificate = fixed(by.issue(domain, changes...)) })
+			w.remote(service, func(cfg *Config) {
+				cfg.Certificate = fixed(by.issue(domain, changes...))
+			})
 		}
 	}
 	const refused = "the other server's certificate was refused"
@@ -45,19 +53,39 @@ func TestFailures(t *testing.T) {
 			func(w *world) { w.remote(service); w.addSRV("xmpp-server", service, 0, 0, ".") },
 			[]string{"DNS: its SRV record refuses"},
 		},
-		"refused":  {func(w *world) { w.addHost(service) }, []string{"connect:", "connection refused"}},
-		"firewall": {func(w *world) { w.listen(w.addHost(service), 5269) }, []string{"firewall blocks port 5269"}},
-		"silent":   {func(w *world) { w.script("") }, []string{"stream:", "timeout"}},
-		"HTTP":     {func(w *world) { w.script("HTTP/1.1 400\r\n") }, []string{"does not speak XMPP"}},
+		"refused": {func(w *world) {
+			w.addHost(service)
+		}, []string{"connect:", "connection refused"}},
+		"firewall": {func(w *world) {
+			w.listen(w.addHost(service), 5269)
+		}, []string{"firewall blocks port 5269"}},
+		"silent": {func(w *world) { w.script("") }, []string{"stream:", "timeout"}},
+		"HTTP": {func(w *world) {
+			w.script("HTTP/1.1 400\r\n")
+		}, []string{"does not speak XMPP"}},
 		"other domain": {func(w *world) {
 			w.script(plainHeader + `<stream:error><host-unknown/></stream:error>`)
-		}, []string{"check the name", "host-unknown"}},
+		}, []string{"the service is down, or its name is wrong", "host-unknown"}},
+		"shutdown": {func(w *world) {
+			w.script(plainHeader +
+				`<stream:error><system-shutdown/><text>Bye</text></stream:error>`)
+		}, []string{`does not open one; tell its operator: it says "system-shutdown Bye"`}},
+		"no features": {
+			func(w *world) { w.script(plainHeader + `<message/>`) },
+			[]string{"does not speak XMPP"},
+		},
+		"no handshake": {func(w *world) {
+			w.script(plainHeader + `<stream:features/><proceed xmlns="` + nsTLS + `"/>`)
+		}, []string{"TLS: the handshake failed", "timeout after 10s"}},
+		"only for clients": {theirs(ca, service, func(c *x509.Certificate) {
+			c.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
+		}), []string{refused + ": it is not valid"}},
 		"no TLS": {func(w *world) {
 			w.script(plainHeader + `<stream:features/><failure xmlns="` + nsTLS + `"/>`)
 		}, []string{"TLS: the other server does not start it"}},
-		"expired":     {theirs(ca, service, expired), []string{refused, "expired"}},
-		"other name":  {theirs(ca, "other.example.net"), []string{refused, "valid for other.example.net"}},
-		"self-signed": {theirs(newAuthority(), service), []string{refused, "unknown authority"}},
+		"expired":     {theirs(ca, service, expired), []string{refused + ": it has expired"}},
+		"other name":  {theirs(ca, "other.example.net"), []string{refused + ": it is for another name", "valid for other.example.net"}},
+		"self-signed": {theirs(newAuthority(), service), []string{refused, "trust its issuer", "unknown authority"}},
 		"name of the SRV target": {func(w *world) {
 			w.addSRV("xmpp-server", service, 0, 5269, "evil.example.org")
 			w.remoteAt(w.listen(w.addHost("evil.example.org"), 5269), service,
@@ -70,7 +98,7 @@ func TestFailures(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, func(w *world) {
 				c.prepare(w)
-				wantFailure(w, publish(w.home(), service), c.want...)
+				wantCause(w, publish(w.home(), service), push.ErrNotReached, c.want...)
 			})
 		})
 	}
@@ -87,19 +115,37 @@ func TestBrokenResolver(t *testing.T) {
 	})
 }
 
-func TestNoWayBack(t *testing.T) {
+// TestStillConnecting lets a publish give up before the attempt to connect.
+func TestStillConnecting(t *testing.T) {
 	inWorld(t, func(w *world) {
-		l, r := w.newLink(home), w.remote(service)
-		wantFailure(w, publish(l, service), "the publish was sent", "cannot connect back to port 5269", "open that port")
-		assert.Len(w, r.stanzas(), 1)
-		w.remote("dialback.example.net").dialback = true
-		wantFailure(w, publish(l, "dialback.example.net"), "dialback:", "cannot connect back to port 5269")
+		l := w.home()
+		w.listen(w.addHost(service), 5269)
+		impatiently := func() error {
+			ctx, cancel := context.WithTimeout(w.Context(), time.Second)
+			defer cancel()
+			return l.Publish(ctx, notification(juliet, service))
+		}
+		wantCause(w, impatiently(), push.ErrNotReached, "still connecting: DNS or the other")
+		time.Sleep(time.Minute)
+		wantCause(w, impatiently(), push.ErrNotReached, "still connecting: connect:")
+
+		time.AfterFunc(time.Second, func() { _ = l.Close() })
+		wantCause(w, publish(l, service), push.ErrNotReached, "the Link is closed")
 	})
+}
+
+func TestUnusableAddresses(t *testing.T) {
 	inWorld(t, func(w *world) {
-		l, r := w.home(), w.remote(service)
-		back := w.newLink(service, func(cfg *Config) { cfg.Certificate = fixed(ca.issue(service, expired)) })
-		r.answerWith(func(element) [][]byte { _, _ = back.streamTo(w.Context(), home, nil); return nil })
-		wantFailure(w, publish(l, service), "the connection back failed", "other server's certificate was refused")
+		l := w.home()
+		for address, want := range map[string]string{
+			"xn--bcher-kva.example":         "internationalized domains are not supported",
+			"push@" + home:                  "this server's own domain",
+			"a b":                           "not a valid JID",
+			strings.Repeat("a.", 127) + "a": "not a valid JID",
+		} {
+			wantCause(w, l.Check(w.Context(), address), push.ErrNotReached, want)
+		}
+		wantFailure(w, l.Check(w.Context(), strings.Repeat("a.", 126)+"a"), "DNS")
 	})
 }
 
@@ -111,7 +157,9 @@ func TestSRV(t *testing.T) {
 		w.addSRV("xmpps-server", service, 20, 2, "host.example.net")
 		w.addSRV("xmpp-server", service, 10, 1, "host.example.net")
 		w.addSRV("xmpp-server", service, 5, 1, "missing.example.net")
-		w.remoteAt(w.listen(a, 1), service, func(cfg *Config) { cfg.Certificate = fixed(ca.issue(service, expired)) })
+		w.remoteAt(w.listen(a, 1), service, func(cfg *Config) {
+			cfg.Certificate = fixed(ca.issue(service, expired))
+		})
 		wantFailure(w, publish(l, service), "expired")
 		at := func(port uint16) netip.AddrPort { return netip.AddrPortFrom(a, port) }
 		assert.Equal(w, []netip.AddrPort{at(1), at(2), at(3)}, w.dialed)
@@ -139,7 +187,9 @@ func TestPrivateAddresses(t *testing.T) {
 			wantFailure(w, l.Check(w.Context(), name), "private address", "Config.Networks")
 			wantFailure(w, l.Check(w.Context(), "srv."+name), "private address")
 		}
-		for _, name := range []string{"127.0.0.1", "[::1]", "localhost", "", "@", home, "a.example.org:22"} {
+		for _, name := range []string{
+			"127.0.0.1", "[::1]", "localhost", "", "@", home, "a.example.org:22",
+		} {
 			wantFailure(w, l.Check(w.Context(), name))
 		}
 		assert.Empty(w, w.dialed)
@@ -147,28 +197,68 @@ func TestPrivateAddresses(t *testing.T) {
 }
 
 func TestServices(t *testing.T) {
+	for setting, restrict := range map[string]func(*Config){
+		"Config.Services":        func(cfg *Config) { cfg.Services = []string{"PUSH.example.net"} },
+		"Policy.AllowedServices": func(cfg *Config) { cfg.Policy.AllowedServices = service },
+	} {
+		t.Run(setting, func(t *testing.T) {
+			inWorld(t, func(w *world) {
+				const otherDomain = "other.example.net"
+				var log journal
+				l := w.home(restrict, log.at(slog.LevelWarn))
+				w.remote(service)
+				other := w.remote(otherDomain)
+				wantFailure(w, publish(l, otherDomain), setting)
+
+				reply, err := l.Forward(w.Context(), phone, command(otherDomain))
+				assert.ErrorIs(w, err, push.ErrServiceNotAllowed)
+				assert.ErrorIs(w, err, push.ErrNotPush)
+				assert.Contains(w, string(reply), `<error type="cancel"><not-allowed `)
+				assert.Regexp(w, "WARN.*"+juliet+".*"+otherDomain+".*"+setting, log.String())
+				assert.Zero(w, w.dials())
+
+				assert.NoError(w, publish(l, service))
+				_, err = other.streamTo(w.Context(), home, nil)
+				assert.ErrorContains(w, err, "not-authorized")
+			})
+		})
+	}
+}
+
+// TestConfigIsCopied changes the slices of a Config after New.
+func TestConfigIsCopied(t *testing.T) {
 	inWorld(t, func(w *world) {
-		l := w.home(func(cfg *Config) { cfg.Services = []string{"PUSH.example.net"} })
+		services, networks := []string{service}, slices.Clone(loopback)
+		l := w.home(func(cfg *Config) {
+			cfg.Services = services
+			cfg.Networks = networks
+		})
+		clear(services)
+		clear(networks)
 		w.remote(service)
-		other := w.remote("other.example.net")
-		wantFailure(w, publish(l, "other.example.net"), "Config.Services")
-		assert.Zero(w, w.dials())
 		assert.NoError(w, publish(l, service))
-		_, err := other.streamTo(w.Context(), home, nil)
-		assert.ErrorContains(w, err, "not-authorized")
 	})
 }
 
 func TestBackoff(t *testing.T) {
 	inWorld(t, func(w *world) {
 		l, a := w.home(), w.addHost(service)
-		for range 630 { // attempts after 0, 1, 3, 7, 15, 31 and 47 seconds
+		for range 63 { // attempts after 0, 1, 3, 7, 15, 31 and 47 seconds
 			wantFailure(w, publish(l, service), "connection refused")
-			time.Sleep(100 * time.Millisecond)
+			time.Sleep(time.Second)
 		}
 		assert.Equal(w, 7, w.dials())
-		w.remoteAt(w.listen(a, 5269), service)
+		listener := w.listen(a, 5269)
+		r := w.remoteAt(listener, service)
 		assert.NoError(w, publish(l, service))
+
+		listener.close()
+		r.accepted()[0].close(nil)
+		synctest.Wait()
+		wantFailure(w, publish(l, service), "connection refused")
+		w.remoteAt(w.listen(a, 5269), service)
+		time.Sleep(minBackoff)
+		assert.NoError(w, publish(l, service), "a success resets the backoff")
 	})
 }
 
@@ -181,7 +271,8 @@ func TestDomainsOfAccount(t *testing.T) {
 		for i := range maxNewDomains {
 			wantFailure(w, publish(l, fmt.Sprint("d", i, ".example.org")), "DNS")
 		}
-		wantFailure(w, publish(l, "new.example.net"), "too many domains")
+		wantCause(w, publish(l, "new.example.net"), push.ErrUnsendable, "too many domains")
+		wantFailure(w, l.Check(w.Context(), "unknown.example.net"), "DNS")
 		assert.NoError(w, publish(l, service), "a known domain")
 		time.Sleep(usagePeriod)
 		assert.NoError(w, publish(l, "new.example.net"))
@@ -194,12 +285,13 @@ func TestManyDomains(t *testing.T) {
 	inWorld(t, func(w *world) {
 		l, r, idle := w.home(), w.remote(service), w.remote("idle.example.net")
 		require.NoError(w, publish(l, "idle.example.net"))
-		for i := range 2 * maxPeers {
+		for i := range maxPeers + 1 {
 			time.Sleep(time.Millisecond)
 			if i%100 == 0 {
 				require.NoError(w, publish(l, service))
 			}
-			assert.Error(w, publishNote(l, notification(fmt.Sprint(i, juliet), fmt.Sprint("d", i, ".example.org"))))
+			assert.Error(w, publishNote(l,
+				notification(fmt.Sprint(i, juliet), fmt.Sprint("d", i, ".example.org"))))
 		}
 		synctest.Wait()
 		assert.Len(w, l.peers, maxPeers)

@@ -1,138 +1,170 @@
 package pushlink
 
 import (
-	"bytes"
-	"cmp"
 	"context"
 	"encoding/xml"
 	"errors"
 	"fmt"
-	"regexp"
-	"slices"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/message"
-	"github.com/xmpp-push/push/internal/stanzaxml"
 )
 
 // This file forwards the requests with which apps register at their service.
 
-const nsPing = "urn:xmpp:ping"
+const (
+	// maxRequest limits the size of a client's request.
+	maxRequest = 16 << 10
+	// minRequest is the least number of bytes that a request counts as.
+	minRequest = 1 << 10
+)
 
-// maxRequest limits the size of a client's request. minRequest is the least
-// number of bytes that a request counts as.
-const maxRequest, minRequest = 16 << 10, 1 << 10
+// commandName is the payload of a command (XEP-0050). Conversations, Siskin and
+// Snikket register at their push service with a command.
+var commandName = xml.Name{Space: "http://jabber.org/protocol/commands", Local: "command"}
 
 // forwarded contains the payloads that Forward accepts, with the type of their
-// IQ. Conversations, Siskin and Snikket register with commands (XEP-0050).
-var forwarded = map[string]string{
-	"http://jabber.org/protocol/commands command":  "set",
-	"http://jabber.org/protocol/disco#info query":  "get",
-	"http://jabber.org/protocol/disco#items query": "get",
-	nsPing + " ping": "get",
+// IQ.
+var forwarded = map[xml.Name]string{
+	commandName: "set",
+	{Space: "http://jabber.org/protocol/disco#info", Local: "query"}:  "get",
+	{Space: "http://jabber.org/protocol/disco#items", Local: "query"}: "get",
+	{Space: nsPing, Local: "ping"}:                                    "get",
 }
 
 // Forward sends a client's IQ to another domain, and returns the reply for the
 // client. Most apps need that to register at their push service. from is the
 // client's full JID. It replaces the IQ's attribute from.
 //
-// Call Forward for each IQ of a client to another domain. It forwards only
-// commands (XEP-0050), service discovery and pings, of at most 16 KiB, and only
-// to a JID that is a domain. For other stanzas, err wraps push.ErrNotPush.
-// Forward blocks for up to 30 seconds, so call it in a new goroutine. It limits
-// the requests of each account.
+// Call Forward for each IQ of a client to another domain. Do not call it for
+// the server's own components or its other domains. Forward blocks for up to 30
+// seconds, so call it in a new goroutine. It limits the requests of each
+// account.
+//
+// Forward accepts only commands (XEP-0050), service discovery and pings, of at
+// most 16 KiB, and only to a JID that is a domain. For other stanzas, err wraps
+// push.ErrNotPush and names the cause. If the domain is not an allowed push
+// service, err also wraps push.ErrServiceNotAllowed.
 //
 // If reply is not nil, send it to the client, even if there is an error. It is
 // then an IQ of type error. err is for the operator, and not for the client.
 // reply is nil only if iq is not an IQ of type get or set.
+//
+// An app whose command fails gets no notifications, and seldom tells its user.
+// So Forward also reports such a failure to Config.Logger.
 func (l *Link) Forward(ctx context.Context, from string, iq []byte) (reply []byte, err error) {
-	e, payload, err := parseIQ(iq)
-	if e.Local != "iq" || !message.IsStanzaNS(e.Space) || e.typ != "get" && e.typ != "set" {
-		return nil, fmt.Errorf("pushlink: %w: not a request", push.ErrNotPush)
+	r, fault := parseIQ(iq)
+	if !r.isRequest() || !message.IsStanzaNS(r.Space) {
+		return nil, refuse(errors.New("it is not an IQ of type get or set"))
 	}
-	sender, to := addr.Spelled(from), domainOf(e.to)
-	if err != nil || len(e.inner) != 1 || forwarded[e.inner[0]] != e.typ || len(iq) > maxRequest ||
-		!l.allows(to) || !addr.Same(e.to, to) || domainOf(from) != l.cfg.Domain {
-		return formatError(e.to, from, e.id, "cancel", "remote-server-not-found"),
-			fmt.Errorf("pushlink: %w: not a user's request to an allowed service", push.ErrNotPush)
+	u := user{account: addr.Bare(addr.Spelled(from)), purpose: forQuery}
+	if len(r.payloads) > 0 && r.payloads[0] == commandName {
+		u.purpose = forCommand
 	}
-	l.mu.Lock()
-	ok := l.use(usageKey{addr.Bare(sender), "bytes"}, max(len(payload), minRequest), maxForwarded)
-	l.mu.Unlock()
-	ctx, cancel := context.WithTimeout(cmp.Or(ctx, context.Background()), requestTimeout)
-	defer cancel()
-	if err = fmt.Errorf("pushlink: %s: %w", to, errLimit); ok {
-		user := &usageKey{addr.Bare(sender), "request domains"}
-		err = l.exchange(ctx, to, user, "request", func(ctx context.Context, o *outgoing) error {
-			data, failed := l.ask(ctx, o, e.typ, sender, to, payload)
-			answer, children, err := parseIQ(data)
-			reply = formatIQ(answer.typ, e.to, from, e.id, children)
-			return cmp.Or(failed, err)
-		})
+
+	switch {
+	case len(iq) > maxRequest:
+		err = refuse(fmt.Errorf("%w: it has more than %d bytes", errTooLarge, maxRequest))
+	case fault != nil:
+		err = refuse(fault)
+	default:
+		reply, err = l.forward(orBackground(ctx), u, from, r)
 	}
-	if errors.Is(err, errLimit) {
-		reply = formatError(e.to, from, e.id, "wait", "resource-constraint")
-	} else if err != nil {
-		reply = formatError(e.to, from, e.id, "wait", "remote-server-timeout")
+	if err != nil {
+		typ, condition := conditionOf(err)
+		l.warn(u, r.to, err)
+		return formatError(r.to, from, r.id, typ, condition), err
 	}
-	return reply, err
+	if refusal := errorIn(reply); refusal != nil {
+		l.warn(u, r.to, refusal)
+	}
+	return reply, nil
 }
 
-var (
-	errXML = errors.New("the XML is too large, or not well-formed, or has an unusual name")
-
-	plainName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_.-]*$`)
-	// oddSpace matches characters that parsers use as separators, and the
-	// namespaces that must not be declared (Namespaces in XML 1.0 §3).
-	oddSpace = regexp.MustCompile(`[^!-~]|^http://www.w3.org/(XML/1998/namespace|2000/xmlns/)$`)
-)
-
-// parseIQ returns an IQ and the XML of its children, which fits into any
-// stream. e.inner contains the namespace and the name of each child.
-//
-// One fault in a client's XML would end the stream that all accounts share, and
-// parsers differ in what they accept. So parseIQ writes the XML anew, without
-// prefixes, and accepts only names in ASCII.
-func parseIQ(iq []byte) (e element, children []byte, err error) {
-	var out bytes.Buffer
-	d, w := xml.NewDecoder(bytes.NewReader(iq)), xml.NewEncoder(&out)
-	var open []xml.StartElement // the open descendants
-	for err == nil && len(open) < maxDepth && out.Len() <= 2*maxElement {
-		token, _ := d.Token()
-		switch t := token.(type) {
-		case xml.StartElement:
-			if e.Local == "" {
-				e = elementOf(t)
-				continue
-			} else if len(open) == 0 {
-				e.inner = append(e.inner, t.Name.Space+" "+t.Name.Local)
-			}
-			if message.IsStanzaNS(t.Name.Space) {
-				t.Name.Space = ""
-			}
-			t.Attr = slices.DeleteFunc(t.Attr, func(a xml.Attr) bool {
-				name := a.Name.Local
-				return a.Name.Space != "" || name == "xmlns" || !plainName.MatchString(name)
-			})
-			if !plainName.MatchString(t.Name.Local) || oddSpace.MatchString(t.Name.Space) {
-				return e, nil, errXML
-			}
-			open, err = append(open, t), w.EncodeToken(t)
-		case xml.EndElement:
-			if len(open) == 0 {
-				// Package xml overlooks faults such as duplicate attributes.
-				r := stanzaxml.Parse(iq)
-				r.Open()
-				err = cmp.Or(r.Close(), w.Flush())
-				return e, out.Bytes(), err
-			}
-			open, err = open[:len(open)-1], w.EncodeToken(open[len(open)-1].End())
-		case xml.CharData:
-			err = w.EncodeToken(t)
-		default:
-			err = errXML
-		}
+// forward sends a well-formed request of the client from, and returns the
+// reply.
+func (l *Link) forward(ctx context.Context, u user, from string, r parsedIQ) ([]byte, error) {
+	if err := l.checkRequest(from, r); err != nil {
+		return nil, refuse(err)
 	}
-	return e, nil, errXML
+	to := domainOf(r.to)
+	l.mu.Lock()
+	ok := spend(&l.usageOf(u).bytes, max(len(r.children), minRequest), maxForwarded)
+	l.mu.Unlock()
+	if !ok {
+		return nil, fmt.Errorf("pushlink: %s: %w", to, errForwarded)
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	var data []byte
+	err := l.exchange(ctx, u, to, func(ctx context.Context, c *call) (err error) {
+		data, err = c.ask(ctx, r.typ, addr.Spelled(from), to, r.children)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	answer, err := parseIQ(data)
+	if err != nil {
+		return nil, fmt.Errorf("pushlink: %s: its reply cannot be passed on: %v", to, err)
+	}
+	return formatIQ(answer.typ, r.to, from, r.id, answer.children), nil
+}
+
+// checkRequest returns why a request must not be forwarded, or nil.
+func (l *Link) checkRequest(from string, r parsedIQ) error {
+	to := domainOf(r.to)
+	switch {
+	case domainOf(from) != l.cfg.Domain:
+		return fmt.Errorf("its sender %.100q is not on %s", from, l.cfg.Domain)
+	case len(r.payloads) != 1:
+		return fmt.Errorf("it has %d payloads instead of one", len(r.payloads))
+	case forwarded[r.payloads[0]] != r.typ:
+		return errors.New("it is not a command, a query of service discovery or a ping")
+	case to != "" && !addr.Same(r.to, to):
+		return fmt.Errorf("its recipient %.100q is not a domain", r.to)
+	}
+	if err := l.checkDomain(to); err != nil {
+		return fmt.Errorf("%.100q: %w", r.to, err)
+	}
+	return checkStanza(r.children)
+}
+
+// refuse returns the error for a stanza that Forward does not accept.
+func refuse(cause error) error {
+	return fmt.Errorf("pushlink: %w: %w", push.ErrNotPush, cause)
+}
+
+// conditionOf returns the stanza error that a client gets for err.
+func conditionOf(err error) (typ, condition string) {
+	switch {
+	case errors.Is(err, push.ErrServiceNotAllowed):
+		return "cancel", "not-allowed"
+	case errors.Is(err, errTooLarge):
+		return "modify", "policy-violation"
+	case errors.Is(err, errXML):
+		return "modify", "bad-request"
+	case errors.Is(err, push.ErrNotPush):
+		return "cancel", "remote-server-not-found"
+	case errors.Is(err, errLimit):
+		return "wait", "resource-constraint"
+	}
+	return "wait", "remote-server-timeout"
+}
+
+// warn tells the operator that a command has failed. Clients send queries to
+// many domains that have nothing to do with push, so those are not logged.
+func (l *Link) warn(u user, service string, cause error) {
+	if u.purpose != forCommand {
+		return
+	}
+	l.mu.Lock()
+	ok := spend(&l.usageOf(u).warnings, 1, maxWarnings)
+	l.mu.Unlock()
+	if ok {
+		l.log.Warn("pushlink: a command has failed, so an app may be unable to register for push",
+			"account", u.account, "service", domainOf(service), "cause", cause)
+	}
 }

@@ -10,22 +10,23 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/xmpp-push/push/internal/hostcall"
 )
 
 // This file contains the proofs of a domain: certificates and dialback keys.
 
+var errNoCertificate = errors.New("no certificate was presented")
+
 // certificate returns this server's certificate.
 func (l *Link) certificate() (*tls.Certificate, error) {
-	c, err := hostcall.Ask(context.Background(), l.certificateFunc, "", hostTimeout,
-		func(context.Context) (*tls.Certificate, error) { return l.cfg.Certificate() })
-	if err == nil && (c == nil || len(c.Certificate) == 0 || c.PrivateKey == nil) {
-		err = errors.New("the certificate or its key is missing")
-	}
+	get := func(context.Context) (*tls.Certificate, error) { return l.cfg.Certificate() }
+	c, err := hostcall.Ask(context.Background(), l.certificateFunc, "", hostTimeout, get)
 	if err != nil {
 		return nil, fmt.Errorf("Config.Certificate failed: %w", err)
+	}
+	if c == nil || len(c.Certificate) == 0 || c.PrivateKey == nil {
+		return nil, errors.New("Config.Certificate failed: the certificate or its key is missing")
 	}
 	return c, nil
 }
@@ -34,7 +35,9 @@ func (l *Link) certificate() (*tls.Certificate, error) {
 // server's domain if this server connects.
 func (l *Link) tlsConfig(domain string) *tls.Config {
 	return &tls.Config{
-		ServerName: domain, RootCAs: l.cfg.Roots, MinVersion: tls.VersionTLS12,
+		ServerName: domain,
+		RootCAs:    l.cfg.Roots,
+		MinVersion: tls.VersionTLS12,
 		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 			return l.certificate()
 		},
@@ -51,10 +54,12 @@ func (l *Link) tlsConfig(domain string) *tls.Config {
 // verify checks that chain is valid for a server of the domain.
 func (l *Link) verify(chain []*x509.Certificate, domain string) error {
 	if len(chain) == 0 {
-		return errors.New("no certificate was presented")
+		return errNoCertificate
 	}
 	options := x509.VerifyOptions{
-		DNSName: domain, Roots: l.cfg.Roots, Intermediates: x509.NewCertPool(),
+		DNSName:       domain,
+		Roots:         l.cfg.Roots,
+		Intermediates: x509.NewCertPool(),
 	}
 	for _, c := range chain[1:] {
 		options.Intermediates.AddCert(c)
@@ -63,27 +68,56 @@ func (l *Link) verify(chain []*x509.Certificate, domain string) error {
 	return err
 }
 
-// checkOwn returns a fault for which other servers would refuse this server's
-// certificate, or nil. It also reports whether the certificate has the usage
-// clientAuth.
-func (l *Link) checkOwn() (clientAuth bool, err error) {
+// refusedTheirs returns the error for an invalid certificate of another server.
+// It does not include the text of cause, which quotes the certificate.
+func refusedTheirs(cause error) error {
+	advice := "it is not valid; tell its operator"
+	switch e := cause.(type) {
+	case x509.HostnameError:
+		advice = "it is for another name; tell its operator"
+	case x509.UnknownAuthorityError:
+		advice = "its issuer is unknown, or its chain lacks an intermediate; " +
+			"tell its operator, or trust its issuer"
+	case x509.CertificateInvalidError:
+		if e.Reason == x509.Expired {
+			advice = "it has expired, or a clock is wrong; tell its operator"
+		}
+	}
+	if cause == errNoCertificate {
+		advice = "it has presented none; tell its operator"
+	}
+	return errors.New("TLS: the other server's certificate was refused: " + advice)
+}
+
+// refusedOurs adds the fault of this server's certificate to err, if it has
+// one. Other servers seldom say why they refuse a certificate.
+func (l *Link) refusedOurs(err error) error {
+	if _, fault := l.checkCertificate(); fault != nil {
+		return fmt.Errorf("%w (%w)", fault, err)
+	}
+	return err
+}
+
+// checkCertificate returns this server's certificate, or a fault for which
+// other servers would refuse it.
+func (l *Link) checkCertificate() (*x509.Certificate, error) {
 	c, err := l.certificate()
 	if err != nil {
-		return false, err
+		return nil, err
 	}
 	chain, err := x509.ParseCertificates(slices.Concat(c.Certificate...))
-	if err == nil && isASCII(l.cfg.Domain) {
+	if err == nil && isASCII(l.cfg.Domain) { // certificates contain only ASCII names
 		err = l.verify(chain, l.cfg.Domain)
 	}
 	if err != nil {
-		return false, fmt.Errorf("this server's certificate is not valid; replace it: %w", err)
+		return nil, fmt.Errorf("this server's certificate is not valid; replace it: %w", err)
 	}
-	usage := chain[0].ExtKeyUsage
-	return len(usage) == 0 || slices.Contains(usage, x509.ExtKeyUsageClientAuth), nil
+	return chain[0], nil
 }
 
-func isASCII(s string) bool {
-	return !strings.ContainsFunc(s, func(r rune) bool { return r < ' ' || r > '~' })
+// allowsClientAuth reports whether the client of a TLS connection may use c.
+func allowsClientAuth(c *x509.Certificate) bool {
+	return len(c.ExtKeyUsage) == 0 || slices.Contains(c.ExtKeyUsage, x509.ExtKeyUsageClientAuth)
 }
 
 // dialbackKey returns the key for the stream with the given ID from this server

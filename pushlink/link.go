@@ -5,33 +5,47 @@
 //
 // A [Link] sends publishes, and forwards the commands with which apps register
 // at their push service. It accepts only the replies to these, and the notices
-// of XEP-0357 §8. Nobody can send a stanza to a user through it.
+// with which a push service ends a registration (XEP-0357 §8). Nobody can send
+// a stanza to a user through it.
 //
 // Other servers send their replies over a connection of their own. So port 5269
 // of the domain, or its DNS record _xmpp-server, must lead to [Link.Serve].
 // Both servers need a certificate for their domain. [Link.Check] tests all this
 // without a phone. A Link serves one domain, and needs a port of its own.
 //
-// # Limits
+// # Limits for accounts
 //
-// Users can name any domain as their push service, and anybody can connect to
-// the listener. So a Link has these limits:
+// Users can name any domain as their push service, and all accounts share the
+// stream to that domain. So a Link has these limits:
 //
-//   - It connects only to public addresses and to Config.Networks.
-//   - It has at most 256 outgoing and 512 incoming connections. A further
-//     outgoing connection replaces the least recently used one. A further
-//     incoming connection replaces one from the address that has the most.
-//   - In 10 minutes, the publishes of an account can lead to 16 new domains,
-//     and so can its forwarded requests. An account can forward 64 KiB in that
-//     time, and each request counts as at least 1 KiB.
-//   - An element of more than 64 KiB, 32 levels, 1,024 attributes or 30 seconds
-//     ends its stream.
+//   - It connects only to public addresses and to Config.Networks. It cannot
+//     reach a domain whose name has letters outside ASCII.
+//   - It has streams to at most 256 domains. A further domain replaces the one
+//     that was used longest ago.
+//   - In 10 minutes, the publishes of an account can lead to 16 new domains.
+//     So can its commands, and so can its other requests.
+//   - In that time, an account can forward 64 KiB of commands, and as much of
+//     other requests. Each counts as at least 1 KiB.
+//   - It sends no stanza of more than 48 KiB or 900 elements, or with a tag of
+//     more than 8 KiB.
+//   - Accounts take turns on a stream. If the other server reads 30 kB a second,
+//     as Prosody does, one account delays the others by at most two seconds.
+//
+// # Limits for other servers
+//
+// Anybody can connect to the listener. So a Link also has these limits:
+//
+//   - It accepts 512 connections, of which 384 can be authenticated. A further
+//     connection replaces the oldest one of the address that has the most. A
+//     further login does the same for certificates.
+//   - An element can have 64 KiB, 32 levels and 1,024 attributes. A larger one
+//     ends a stream that is not authenticated, and is skipped otherwise.
+//   - An element that is not complete after 30 seconds ends its stream.
 //   - It reads 1 MiB, 4,096 elements or 100 notices a second from each stream.
 //     Replies that this Link awaits do not count.
 package pushlink
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/tls"
@@ -71,8 +85,12 @@ type Config struct {
 	// ignored.
 	Notice func(push.AffiliationNone)
 
-	// Services lists the domains with which the Link exchanges stanzas, such as
-	// "p2.siacs.eu". If empty, all domains are allowed.
+	// Policy is the same as in push.Config. The Link uses only its field
+	// AllowedServices, and exchanges no stanzas with other domains than those.
+	Policy push.Policy
+	// Services restricts the domains further, to those that it lists, such as
+	// "p2.siacs.eu". If empty, it restricts nothing. Prefer Policy, with which
+	// the Engine also refuses a client that enables push at another service.
 	Services []string
 	// Networks lists networks to which the Link may connect although they are
 	// not public. Set Networks if you run your own push service in such a
@@ -83,9 +101,10 @@ type Config struct {
 	Roots *x509.CertPool
 	// Resolver looks up other domains. If nil, net.DefaultResolver is used.
 	Resolver *net.Resolver
-	// Logger receives a record at LevelDebug when a connection ends, and one at
-	// LevelError when a function in Config panics. If nil, only panics are
-	// logged, to slog.Default.
+	// Logger receives a record at LevelDebug when a connection ends, at
+	// LevelWarn when a forwarded command fails, and at LevelError when a
+	// function in Config panics. An account causes at most four warnings in 10
+	// minutes. If nil, only panics are logged, to slog.Default.
 	Logger *slog.Logger
 
 	// Broadcast is for clusters, where a reply can arrive at another node than
@@ -116,10 +135,10 @@ type Link struct {
 
 	// mu guards the fields below, and fields of peer, outgoing and incoming.
 	mu        sync.Mutex
-	listeners []net.Listener
+	listeners []*portListener
 	peers     map[string]*peer // by domain
 	incoming  []*incoming      // oldest first
-	usage     map[usageKey]int // what accounts have used since usageFrom
+	usage     map[user]*usage  // what accounts have used since usageFrom
 	usageFrom time.Time
 }
 
@@ -134,54 +153,75 @@ var errClosed = errors.New("the Link is closed")
 // Create the listener for [Link.Serve] before the first publish. If ejabberd
 // cannot connect back once, it does not try again for up to five minutes.
 func New(cfg Config) (*Link, error) {
-	var errs []error
-	bad := func(format string, args ...any) {
-		errs = append(errs, fmt.Errorf("pushlink: Config."+format, args...))
-	}
-	prepare := func(field, s string) string {
-		domain := domainOf(s)
-		if domain == "" || strings.ContainsAny(s, "@/") {
-			bad("%s: %.80q is not a domain; give one like example.com", field, s)
-		}
-		return domain
-	}
-	cfg.Domain = prepare("Domain", cfg.Domain)
-	cfg.Services, cfg.Networks = slices.Clone(cfg.Services), slices.Clone(cfg.Networks)
-	for i, s := range cfg.Services {
-		cfg.Services[i] = prepare("Services", s)
-	}
-	if slices.ContainsFunc(cfg.Networks, func(n netip.Prefix) bool { return !n.IsValid() }) {
-		bad("Networks has a prefix that is not valid")
-	}
-	if cfg.Broadcast != nil && cfg.Secret == "" {
-		bad("Secret is empty; give all nodes of the cluster the same random text")
-	}
-	cfg.Secret = cmp.Or(cfg.Secret, rand.Text())
+	errs := cfg.prepare()
 	l := &Link{
-		cfg: cfg, log: hostcall.Logger(cfg.Logger), dial: netguard.Dial,
+		cfg:             cfg,
+		log:             hostcall.Logger(cfg.Logger),
 		certificateFunc: hostcall.New("pushlink.Config.Certificate", cfg.Logger),
 		noticeFunc:      hostcall.New("pushlink.Config.Notice", cfg.Logger),
 		broadcastFunc:   hostcall.New("pushlink.Config.Broadcast", cfg.Logger),
+		dial:            netguard.Dial,
 		peers:           make(map[string]*peer),
 	}
-	if cfg.Certificate == nil {
-		bad("Certificate is nil; set it to a function that returns the domain's certificate")
-	} else if _, err := l.certificate(); err != nil {
-		errs = append(errs, fmt.Errorf("pushlink: %w", err))
+	if cfg.Certificate != nil {
+		if _, err := l.certificate(); err != nil {
+			errs = append(errs, fmt.Errorf("pushlink: %w", err))
+		}
 	}
-	if err := errors.Join(errs...); err != nil {
-		return nil, err
+	if len(errs) > 0 {
+		return nil, errors.Join(errs...)
 	}
 	l.ctx, l.stop = context.WithCancelCause(context.Background())
 	return l, nil
 }
 
-// Close closes all listeners and connections. Calls that wait for a reply then
-// fail, so close the pushhost.Host or the Engine first. Close returns nil.
+// prepare sets defaults, brings domains into their prepared form, and copies
+// the slices. It returns an error for each field that is not valid.
+func (cfg *Config) prepare() []error {
+	var errs []error
+	invalid := func(format string, args ...any) {
+		errs = append(errs, fmt.Errorf("pushlink: Config."+format, args...))
+	}
+	prepareDomain := func(field, s string) string {
+		domain := domainOf(s)
+		if domain == "" || strings.ContainsAny(s, "@/") {
+			invalid("%s: %.80q is not a domain; give one like example.com", field, s)
+		}
+		return domain
+	}
+
+	cfg.Domain = prepareDomain("Domain", cfg.Domain)
+	if cfg.Certificate == nil {
+		invalid("Certificate is nil; set it to a function that returns the domain's certificate")
+	}
+	if err := cfg.Policy.Validate(); err != nil {
+		invalid("Policy: %w", err)
+	}
+	cfg.Services = slices.Clone(cfg.Services)
+	for i, s := range cfg.Services {
+		cfg.Services[i] = prepareDomain("Services", s)
+	}
+	cfg.Networks = slices.Clone(cfg.Networks)
+	if slices.ContainsFunc(cfg.Networks, func(n netip.Prefix) bool { return !n.IsValid() }) {
+		invalid("Networks has a prefix that is not valid")
+	}
+	if cfg.Secret == "" {
+		if cfg.Broadcast != nil {
+			invalid("Secret is empty; give all nodes of the cluster the same random text")
+		}
+		cfg.Secret = rand.Text()
+	}
+	return errs
+}
+
+// Close ends all streams, and closes the listeners. Calls that wait for a reply
+// then fail, so close the pushhost.Host or the Engine first. Close waits for up
+// to a second if another server does not read the end of its stream. It returns
+// nil.
 func (l *Link) Close() error {
 	l.mu.Lock()
 	l.stop(errClosed)
-	listeners := l.listeners
+	listeners := slices.Clone(l.listeners)
 	l.mu.Unlock()
 	for _, listener := range listeners {
 		_ = listener.Close()
@@ -201,8 +241,34 @@ func domainOf(jid string) string {
 	return domain
 }
 
-// allows reports whether the Link may exchange stanzas with a domain.
-func (l *Link) allows(domain string) bool {
-	return domain != "" && domain != l.cfg.Domain &&
-		(len(l.cfg.Services) == 0 || slices.Contains(l.cfg.Services, domain))
+// checkDomain returns why the Link must not exchange stanzas with a domain, or
+// nil. The domain is a result of domainOf.
+func (l *Link) checkDomain(domain string) error {
+	switch {
+	case domain == "":
+		return errors.New("the address is not a valid JID")
+	case domain == l.cfg.Domain:
+		return errors.New("the address is on this server's own domain; route to it locally")
+	case !l.cfg.Policy.Allows(domain):
+		return push.ErrServiceNotAllowed
+	case len(l.cfg.Services) > 0 && !slices.Contains(l.cfg.Services, domain):
+		return notListedError{}
+	case !isASCII(domain):
+		// The standard library cannot convert such a name for DNS.
+		return errors.New("internationalized domains are not supported, even with the prefix xn--")
+	}
+	return nil
+}
+
+// notListedError is push.ErrServiceNotAllowed with the name of another setting.
+type notListedError struct{}
+
+func (notListedError) Error() string {
+	return "the domain is not among the allowed services (Config.Services)"
+}
+
+func (notListedError) Unwrap() error { return push.ErrServiceNotAllowed }
+
+func isASCII(s string) bool {
+	return !strings.ContainsFunc(s, func(r rune) bool { return r > '~' })
 }

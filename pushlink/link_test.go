@@ -34,9 +34,15 @@ func TestConfig(t *testing.T) {
 			Refused: []any{"", juliet, home + "/r", home + ":5269", "https://" + home, "a b"},
 		},
 		"Certificate": {Refused: []any{nil, fixed(nil), fixed(&tls.Certificate{}),
+			fixed(&tls.Certificate{PrivateKey: ca.root.PrivateKey}),
+			fixed(&tls.Certificate{Certificate: ca.root.Certificate}),
 			func() (*tls.Certificate, error) { return nil, errors.New("no such file") }}},
-		"Services":  {Works: []any{[]string{"Push.example.net"}}, Refused: []any{[]string{""}, []string{"*.example.net"}}},
-		"Networks":  {Works: []any{loopback}, Refused: []any{make([]netip.Prefix, 1)}},
+		"Services": {Works: []any{[]string{"Push.example.net"}}, Refused: []any{[]string{""}, []string{"*.example.net"}}},
+		"Networks": {Works: []any{loopback}, Refused: []any{make([]netip.Prefix, 1)}},
+		"Policy": {
+			Works:   []any{push.Policy{AllowedServices: "*.example.net"}},
+			Refused: []any{push.Policy{AllowedServices: "a@b/c"}},
+		},
 		"Notice":    {Works: []any{nil}},
 		"Roots":     {Works: []any{nil}},
 		"Resolver":  {Works: []any{nil}},
@@ -69,7 +75,9 @@ func TestClose(t *testing.T) {
 		assert.Zero(w, time.Since(start))
 
 		wantFailure(w, publish(l, service), "closed")
-		assert.NoError(w, l.Serve(w.listen(w.addHost("late"), 5269)))
+		late := w.listen(w.addHost("late"), 5269)
+		assert.NoError(w, l.Serve(late))
+		assert.Error(w, late.closed.Err())
 		assert.NoError(w, l.Close())
 	})
 }
@@ -78,14 +86,46 @@ func TestListenerClosedByHost(t *testing.T) {
 	inWorld(t, func(w *world) {
 		listener := w.listen(w.addHost(home), 5269)
 		listener.close()
-		assert.ErrorIs(w, w.newLink(home).Serve(listener), net.ErrClosed)
+		l := w.newLink(home)
+		assert.ErrorIs(w, l.Serve(listener), net.ErrClosed)
+		w.remote(service)
+		wantFailure(w, l.Check(w.Context(), service), "this server does not listen")
+	})
+}
+
+// failing is a listener whose first calls of Accept fail.
+type failing struct {
+	net.Listener
+	failures int
+}
+
+func (f *failing) Accept() (net.Conn, error) {
+	if f.failures > 0 {
+		f.failures--
+		return nil, errors.New("too many open files")
+	}
+	return f.Listener.Accept()
+}
+
+func TestListenerFailsForAWhile(t *testing.T) {
+	inWorld(t, func(w *world) {
+		var log journal
+		l := w.newLink(home, log.at(slog.LevelDebug))
+		go l.Serve(&failing{w.listen(w.addHost(home), 5269), 3})
+		w.remote(service)
+		start := time.Now()
+		assert.NoError(w, publish(l, service))
+		assert.Equal(w, 3*acceptPause, time.Since(start))
+		assert.Contains(w, log.String(), "too many open files")
 	})
 }
 
 func TestRenewedCertificate(t *testing.T) {
 	inWorld(t, func(w *world) {
 		var current atomic.Pointer[tls.Certificate]
-		current.Store(ca.issue(home, func(c *x509.Certificate) { c.NotAfter = time.Now().Add(time.Hour) }))
+		current.Store(ca.issue(home, func(c *x509.Certificate) {
+			c.NotAfter = time.Now().Add(time.Hour)
+		}))
 		l := w.home(func(cfg *Config) {
 			cfg.Certificate = func() (*tls.Certificate, error) { return current.Load(), nil }
 		})
@@ -93,7 +133,8 @@ func TestRenewedCertificate(t *testing.T) {
 		w.remote("other.example.net")
 		require.NoError(w, l.Check(w.Context(), service))
 		time.Sleep(2 * time.Hour)
-		wantFailure(w, l.Check(w.Context(), "other.example.net"), "this server's certificate", "expired")
+		wantFailure(w, l.Check(w.Context(), "other.example.net"), "this server's certificate",
+			"expired")
 		current.Store(ca.issue(home))
 		require.NoError(w, l.Check(w.Context(), "other.example.net"), "in both directions")
 	})
@@ -163,7 +204,8 @@ func TestCluster(t *testing.T) {
 			_, err := n.Forward(w.Context(), juliet+"/phone", command(service))
 			require.NoError(w, err)
 		}
-		wantFailure(w, publish(w.newLink(home, node("other")), service), "another secret")
+		wantFailure(w, publish(w.newLink(home, node("other")), service), "another secret",
+			"the key was not confirmed")
 
 		// The node that receives a reply checks its sender.
 		evil := w.remote("evil.example.org")

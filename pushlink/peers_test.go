@@ -54,7 +54,8 @@ func isolate(t testing.TB, args ...string) bool {
 		require.NoError(t, err, "%s", out)
 		// These mounts exist only in the namespace.
 		for name, text := range map[string]string{
-			"resolv.conf": "nameserver 127.0.0.1\n", "nsswitch.conf": "passwd: files\nhosts: files dns\n",
+			"resolv.conf":   "nameserver 127.0.0.1\n",
+			"nsswitch.conf": "passwd: files\nhosts: files dns\n",
 		} {
 			path := filepath.Join(t.TempDir(), name)
 			require.NoError(t, os.WriteFile(path, []byte(text), 0o644))
@@ -80,7 +81,8 @@ func isolate(t testing.TB, args ...string) bool {
 	if os.Getuid() != 0 {
 		unshare = append(unshare, "--map-root-user")
 	}
-	if out, err := exec.Command("unshare", append(unshare, "true")...).CombinedOutput(); err != nil {
+	if out, err := exec.Command("unshare",
+		append(unshare, "true")...).CombinedOutput(); err != nil {
 		missing("cannot create a network namespace: %v: %s", err, out)
 	}
 	cmd := exec.Command("unshare", append(append(unshare, must(os.Executable())), args...)...)
@@ -89,7 +91,8 @@ func isolate(t testing.TB, args ...string) bool {
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s", out)
 	if _, isBenchmark := t.(*testing.B); isBenchmark {
-		fmt.Printf("%s\n", bytes.Join(regexp.MustCompile(`(?m)^Benchmark.*`).FindAll(out, -1), []byte("\n")))
+		fmt.Printf("%s\n",
+			bytes.Join(regexp.MustCompile(`(?m)^Benchmark.*`).FindAll(out, -1), []byte("\n")))
 		t.SkipNow() // this process has measured nothing
 	}
 	t.Logf("%s", out)
@@ -154,6 +157,11 @@ func certificatePEM(c *tls.Certificate) (text string) {
 	return text
 }
 
+func keyPairPEM(c *tls.Certificate) string {
+	key := &pem.Block{Type: "PRIVATE KEY", Bytes: must(x509.MarshalPKCS8PrivateKey(c.PrivateKey))}
+	return certificatePEM(c) + string(pem.EncodeToMemory(key))
+}
+
 func (l *lab) newServer(t testing.TB, name string) *server {
 	s := &server{lab: l, name: name, dir: t.TempDir(), address: l.newAddress()}
 	host := "host." + name + ".example.net"
@@ -165,8 +173,9 @@ func (l *lab) newServer(t testing.TB, name string) *server {
 	c := ca.issue(host, func(c *x509.Certificate) {
 		c.DNSNames = append(c.DNSNames, s.service("plain"), s.service("srv"), s.service("direct"))
 	})
-	key := &pem.Block{Type: "PRIVATE KEY", Bytes: must(x509.MarshalPKCS8PrivateKey(c.PrivateKey))}
-	s.writeFile("server.pem", certificatePEM(c)+string(pem.EncodeToMemory(key)))
+	s.writeFile("server.pem", keyPairPEM(c))
+	c.Certificate = c.Certificate[:1]
+	s.writeFile("no-chain.pem", keyPairPEM(c))
 	s.writeFile("ca.pem", certificatePEM(&ca.root))
 	s.writeFile("empty", "") // no keys for DNSSEC
 	t.Cleanup(func() {
@@ -209,7 +218,9 @@ func (l *lab) prosody(t testing.TB, name, settings string) *server {
 	}
 	// Prosody fails to warn of a repeated option if the file has a long path.
 	s.writeFile("prosody.cfg.lua", config)
-	s.command = func() *exec.Cmd { return exec.Command("prosody", "-F", "--config", "./prosody.cfg.lua") }
+	s.command = func() *exec.Cmd {
+		return exec.Command("prosody", "-F", "--config", "./prosody.cfg.lua")
+	}
 	return s
 }
 
@@ -244,7 +255,8 @@ listen:
 
 // start starts the server, and connects its push services.
 func (s *server) start(t testing.TB) {
-	log := must(os.OpenFile(filepath.Join(s.dir, "log"), os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600))
+	log := must(os.OpenFile(filepath.Join(s.dir, "log"),
+		os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600))
 	defer log.Close()
 	s.cmd = s.command()
 	s.cmd.Dir, s.cmd.Stdout, s.cmd.Stderr = s.dir, log, log
@@ -271,7 +283,8 @@ func (s *server) connect(domain string) bool {
 		return false
 	}
 	c := newStream(context.Background(), conn)
-	c.send(`<stream:stream xmlns="jabber:component:accept" xmlns:stream="`+nsStream+`" to="%s">`, domain)
+	c.send(`<stream:stream xmlns="jabber:component:accept" xmlns:stream="`+nsStream+`" to="%s">`,
+		domain)
 	header, err := c.readHeader()
 	if err != nil {
 		return false
@@ -321,15 +334,26 @@ type site struct {
 
 // newSite starts a site. way says how other servers find it.
 func (l *lab) newSite(t testing.TB, way string, changes ...func(*Config)) *site {
-	a, port := l.newAddress(), uint16(5269)
-	s := &site{domain: fmt.Sprintf("site%d.example.com", a.As4()[3]), notices: make(chan push.AffiliationNone, 8)}
+	a := l.newAddress()
 	if way == "plain" {
+		s := l.startSite(t, netip.AddrPortFrom(a, 5269), changes...)
 		l.addAddress(s.domain, a)
-	} else {
-		port = 15269
-		l.addAddress("host."+s.domain, a)
-		l.addSRV(map[string]string{"srv": "xmpp-server", "direct": "xmpps-server"}[way],
-			s.domain, 1, port, "host."+s.domain)
+		return s
+	}
+	const port = 15269
+	s := l.startSite(t, netip.AddrPortFrom(a, port), changes...)
+	record := map[string]string{"srv": "xmpp-server", "direct": "xmpps-server"}[way]
+	l.addAddress("host."+s.domain, a)
+	l.addSRV(record, s.domain, 1, port, "host."+s.domain)
+	return s
+}
+
+// startSite starts a site that has no DNS records yet.
+func (l *lab) startSite(t testing.TB, address netip.AddrPort, changes ...func(*Config)) *site {
+	s := &site{
+		domain:   fmt.Sprintf("site%d.example.com", address.Addr().As4()[3]),
+		listener: must(net.Listen("tcp", address.String())),
+		notices:  make(chan push.AffiliationNone, 8),
 	}
 	cfg := Config{
 		Domain: s.domain, Certificate: fixed(ca.issue(s.domain)),
@@ -339,7 +363,7 @@ func (l *lab) newSite(t testing.TB, way string, changes ...func(*Config)) *site 
 	for _, change := range changes {
 		change(&cfg)
 	}
-	s.Link, s.listener = must(New(cfg)), must(net.Listen("tcp", netip.AddrPortFrom(a, port).String()))
+	s.Link = must(New(cfg))
 	t.Cleanup(func() { _ = s.Close() })
 	go func() { _ = s.Serve(s.listener) }()
 	return s
@@ -364,17 +388,21 @@ func (s *server) story(t *testing.T, site *site, way string) {
 	defer host.Close(t.Context())
 	phone := host.Open(pushhost.Client{JID: account + "/phone"})
 	require.NotNil(t, phone.FromClient(pushhost.XML(
-		`<iq type="set" id="1"><enable xmlns="urn:xmpp:push:0" jid="`+service+`" node="n1"/></iq>`)))
+		`<iq type="set" id="1"><enable xmlns="urn:xmpp:push:0" jid="`+service+
+			`" node="n1"/></iq>`)))
 	phone.Close()
 	before := s.publishes.Load()
 	host.Message(account, "a1", pushhost.XML(
 		`<message from="romeo@example.org" to="`+account+`"><body>Hi</body></message>`))
-	require.Eventually(t, func() bool { return s.publishes.Load() == before+1 }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool {
+		return s.publishes.Load() == before+1
+	}, time.Minute, time.Millisecond)
 
 	gone := notification(account, service)
 	gone.Node = "gone"
 	assert.Equal(t, push.OutcomeFatal, push.ReplyOf(publishNote(site.Link, gone)).Classify())
-	assert.Equal(t, push.OutcomeFatal, push.ReplyOf(publishNote(site.Link, push2(service, "gone"))).Classify())
+	assert.Equal(t, push.OutcomeFatal,
+		push.ReplyOf(publishNote(site.Link, push2(service, "gone"))).Classify())
 	if way == "plain" { // this takes two seconds
 		assert.NoError(t, publishNote(site.Link, push2(service, "c1")))
 		assert.Equal(t, before+2, s.publishes.Load())
@@ -385,7 +413,8 @@ func (s *server) story(t *testing.T, site *site, way string) {
 	s.mu.Unlock()
 	select {
 	case n := <-site.notices:
-		assert.Equal(t, push.AffiliationNone{Account: account, Key: push.Key{Service: service, Node: "n1"}}, n)
+		assert.Equal(t,
+			push.AffiliationNone{Account: account, Key: push.Key{Service: service, Node: "n1"}}, n)
 	case <-time.After(time.Minute):
 		t.Error("the notice has not arrived")
 	}
@@ -448,25 +477,46 @@ func (s *server) outages(t *testing.T) {
 }
 
 // faults checks the errors for what operators get wrong.
-func (s *server) faults(t *testing.T, closedPort string) {
+func (s *server) faults(t *testing.T, closedPort push.Failure) {
 	check := func(site *site) error {
 		err := site.Check(t.Context(), s.service("plain"))
 		t.Log(err)
 		return err
 	}
-	wantFailure(t, check(s.newSite(t, "plain", func(cfg *Config) { cfg.Roots = newAuthority().roots })),
+	wantFailure(t, check(s.newSite(t, "plain", func(cfg *Config) {
+		cfg.Roots = newAuthority().roots
+	})),
 		"the other server's certificate was refused", "unknown authority")
 	site := s.newSite(t, "plain")
 	_ = site.listener.Close()
-	wait := 5 * time.Second
-	if strings.HasPrefix(closedPort, "dialback") {
-		wait = time.Minute // Prosody does not answer, so the login has to time out
+	wantCause(t, check(site), closedPort, "cannot connect back: DNS leads to port 5269")
+}
+
+// wrongRecords checks the errors for a server that listens on port 5271, and
+// whose records do not say so.
+func (s *server) wrongRecords(t *testing.T) {
+	var wg sync.WaitGroup
+	for want, addRecords := range map[string]func(domain string, a netip.Addr){
+		"add an A or AAAA record": func(string, netip.Addr) {},
+		`has the target "."`: func(domain string, _ netip.Addr) {
+			s.addSRV("xmpp-server", domain, 0, 0, ".")
+		},
+		"this server listens on port 5271": func(domain string, a netip.Addr) {
+			s.addAddress(domain, a)
+			s.addSRV("xmpp-server", domain, 0, 5272, domain)
+		},
+	} {
+		a := s.newAddress()
+		site := s.startSite(t, netip.AddrPortFrom(a, 5271))
+		addRecords(site.domain, a)
+		wg.Go(func() {
+			err := site.Check(t.Context(), s.service("plain"))
+			t.Log(err)
+			assert.ErrorContains(t, err, want)
+			assert.NotContains(t, fmt.Sprint(err), "5269")
+		})
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), wait)
-	defer cancel()
-	err := site.Publish(ctx, notification(juliet, s.service("plain")))
-	t.Log(err)
-	wantFailure(t, err, closedPort)
+	wg.Wait()
 }
 
 // oddities checks that a user cannot end the stream that all accounts share.
@@ -480,7 +530,9 @@ func (s *server) oddities(t *testing.T) {
 		time.AfterFunc(300*time.Millisecond, cancel)
 		_ = f(ctx)
 	}
-	for _, odd := range []string{"\U0001f9a9", "\u05d0a", "\u0221", "\ufffd", "a b", strings.Repeat("ß", 500)} {
+	for _, odd := range []string{
+		"\U0001f9a9", "\u05d0a", "\u0221", "\ufffd", "a b", strings.Repeat("ß", 500),
+	} {
 		for _, jid := range []string{odd + "@%s", "a@%s/" + odd} {
 			try(func(ctx context.Context) error {
 				return site.Publish(ctx, notification(juliet, fmt.Sprintf(jid, service)))
@@ -512,12 +564,14 @@ func TestPeers(t *testing.T) {
 		s.start(t)
 		s.stories(t)
 		s.oddities(t)
-		s.faults(t, "the publish was sent, but the other server cannot connect back to port 5269")
+		s.faults(t, push.ErrNoWayBack)
+		s.wrongRecords(t)
 		for why, change := range map[string]func(*Config){
 			"expired":           certificate(ca, expired),
 			"unknown authority": certificate(newAuthority()),
 			"is valid for other": certificate(ca, func(c *x509.Certificate) {
-				c.DNSNames, c.Subject.CommonName = []string{"other.example.com"}, "other.example.com"
+				c.DNSNames, c.Subject.CommonName = []string{"other.example.com"},
+					"other.example.com"
 			}),
 		} {
 			err := s.newSite(t, "plain", change).Check(t.Context(), s.service("plain"))
@@ -527,7 +581,8 @@ func TestPeers(t *testing.T) {
 		s.components[s.service("srv")].end(nil)
 		site := s.newSite(t, "plain")
 		require.Eventually(t, func() bool {
-			return strings.Contains(fmt.Sprint(site.Check(t.Context(), s.service("srv"))), "service is down")
+			return strings.Contains(fmt.Sprint(site.Check(t.Context(), s.service("srv"))),
+				"service is down")
 		}, time.Minute, 100*time.Millisecond)
 	})
 	run("prosody-no-dialback", func(t *testing.T, name string) {
@@ -539,7 +594,7 @@ func TestPeers(t *testing.T) {
 		s := l.prosody(t, name, `modules_disabled = { "saslauth" }`)
 		s.start(t)
 		s.stories(t)
-		s.faults(t, "dialback: the other server cannot connect back to port 5269")
+		s.faults(t, push.ErrNotReached)
 	})
 	run("prosody-outages", func(t *testing.T, name string) {
 		s := l.prosody(t, name, `plugin_paths = { "DIR" }; network_settings = { read_timeout = 4 }
@@ -576,7 +631,13 @@ func TestPeers(t *testing.T) {
 			s.story(t, s.newSite(t, "plain", certificate(ca, withClientAuth)), "srv")
 		})
 		s.oddities(t)
-		s.faults(t, "dialback: the other server cannot connect back to port 5269")
+		s.faults(t, push.ErrNotReached)
+		s.components[s.service("srv")].end(nil)
+		site := s.newSite(t, "plain")
+		require.Eventually(t, func() bool {
+			err := site.Check(t.Context(), s.service("srv"))
+			return strings.Contains(fmt.Sprint(err), "service is down")
+		}, time.Minute, 100*time.Millisecond)
 	})
 	run("ejabberd-no-dialback", func(t *testing.T, name string) {
 		s := l.ejabberd(t, name, "  mod_s2s_dialback: {}\n", "")

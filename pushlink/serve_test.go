@@ -5,6 +5,7 @@ import (
 	"encoding/base64"
 	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"net/netip"
 	"runtime"
@@ -71,7 +72,8 @@ func TestImpostors(t *testing.T) {
 			inWorld(t, func(w *world) {
 				_, notices := w.countNotices()
 				s := newStream(w.Context(), tls.Client(w.rawHome(source(1)), &tls.Config{
-					ServerName: home, RootCAs: ca.roots, Certificates: []tls.Certificate{*c.certificate},
+					ServerName: home, RootCAs: ca.roots,
+					Certificates: []tls.Certificate{*c.certificate},
 				}))
 				s.sendHeader(service, home, "")
 				writeString(s, c.before+notice(service, juliet))
@@ -90,16 +92,22 @@ func TestWithoutTLS(t *testing.T) {
 		for text, want := range map[string]string{
 			plainHeader + notice(service, juliet):                    "policy-violation",
 			strings.Replace(plainHeader, ">", ` to="a.example">`, 1): "host-unknown",
+			"GET / HTTP/1.1\r\n":                                     "not-well-formed",
+			"<html>":                                                 "invalid-namespace",
+			plainHeader + "<!-- -->":                                 "restricted-xml",
+			"<a" + strings.Repeat(` b=""`, maxAttrs+1):               "policy-violation",
 		} {
 			conn := w.rawHome(source(1))
 			writeString(conn, text)
-			assert.Contains(w, string(must(io.ReadAll(conn))), want)
+			assert.Regexp(w, "<stream:stream .*<stream:error><"+want,
+				string(must(io.ReadAll(conn))))
 		}
 
 		// Text after <starttls/> must not count as part of the TLS stream.
 		s := newStream(w.Context(), w.rawHome(source(1)))
 		writeString(s, plainHeader+`<starttls xmlns="`+nsTLS+`"/>`+plainHeader+
-			`<result xmlns="`+nsDialback+`" from="`+service+`" to="`+home+`"/>`+notice(service, juliet))
+			`<result xmlns="`+nsDialback+`" from="`+service+`" to="`+home+`"/>`+
+			notice(service, juliet))
 		must(s.readHeader())
 		must(s.read())
 		must(s.read())
@@ -127,7 +135,10 @@ func TestNoRelay(t *testing.T) {
 			}
 		}
 		evil.write(notice(evilDomain, "romeo@"+service))
-		evil.write(strings.Replace(notice(service, juliet), " from", ` xmlns:x="x" x:from="`+evilDomain+`" from`, 1))
+		evil.write(strings.Replace(notice(evilDomain, juliet), " from",
+			` xmlns="jabber:client" from`, 1))
+		evil.write(strings.Replace(notice(service, juliet), " from",
+			` xmlns:x="x" x:from="`+evilDomain+`" from`, 1))
 		time.Sleep(time.Second)
 		assert.Zero(w, notices.Load())
 		assert.Len(w, r.stanzas(), 1)
@@ -135,37 +146,191 @@ func TestNoRelay(t *testing.T) {
 		assert.Equal(w, dials, w.dials())
 
 		// A request is answered if there is a stream to its sender.
-		r.write(`<iq type="get" id="q" from="` + service + `" to="` + juliet + `"><query xmlns="q"/></iq>`)
+		r.write(string(formatIQ("get", service, juliet, strings.Repeat("q", maxTag), nil)))
+		r.write(`<iq type="get" id="q" from="` + service + `" to="` + juliet +
+			`"><query xmlns="q"/></iq>`)
 		time.Sleep(time.Second)
-		assert.Equal(w, string(formatError(juliet, service, "q", "cancel", "service-unavailable")), r.stanzas()[1])
+		assert.Equal(w, string(formatError(juliet, service, "q", "cancel", "service-unavailable")),
+			r.stanzas()[1])
 	})
 }
 
+// TestElementLimits sends elements at and beyond each limit, and then a key.
 func TestElementLimits(t *testing.T) {
-	for name, c := range map[string]struct {
-		text  string
-		after time.Duration
-	}{
-		"size":        {"<a>" + strings.Repeat("x", maxElement), 0},
-		"depth":       {strings.Repeat("<a>", maxDepth+1), 0},
-		"attributes":  {"<a" + strings.Repeat(` a=""`, maxAttrs+1), 0},
-		"white space": {strings.Repeat(" ", maxElement+1), 0},
-		"text":        {"x", 0},
-		"comment":     {"<!-- -->", 0},
-		"entity":      {`<!DOCTYPE a [<!ENTITY a "b">]>`, 0},
-		"time":        {"<a>", ioTimeout},
+	sized := func(n int) string { return "<a>" + strings.Repeat("x", n-len("<a></a>")) + "</a>" }
+	attrs := func(n int) string { return "<a" + strings.Repeat(` b=""`, n) + "/>" }
+	for name, c := range map[string]struct{ largest, tooLarge string }{
+		"size":       {sized(maxElement), sized(maxElement + 1)},
+		"depth":      {nested(maxDepth), nested(maxDepth + 1)},
+		"attributes": {attrs(maxAttrs), attrs(maxAttrs + 1)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, func(w *world) {
 				w.home()
-				s := w.remote(service).logIn()
-				s.send("\n") // an idle stream stays open
-				time.Sleep(time.Hour)
-				start := time.Now()
-				go writeString(s, c.text)
-				assert.Error(w, drain(s))
-				assert.Equal(w, c.after, time.Since(start))
+				r := w.remote(service)
+				for text, want := range map[string]string{
+					c.largest:  "not-authorized",
+					c.tooLarge: "policy-violation",
+				} {
+					stranger := must(r.connectHome())
+					go writeString(stranger, text)
+					assert.ErrorContains(w, drain(stranger), want)
+				}
+
+				s := r.logIn()
+				writeString(s, c.tooLarge)
+				s.send(`<db:verify from="%s" to="%s" id="1"/>`, service, home)
+				assert.Equal(w, "invalid", must(s.read()).typ, "an authenticated stream stays")
 			})
+		})
+	}
+}
+
+func TestUnfinishedElement(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.home()
+		s := w.remote(service).logIn()
+		s.send("<a/>\n") // an idle stream stays open
+		time.Sleep(time.Hour)
+		start := time.Now()
+		s.send("<a>")
+		assert.ErrorContains(w, drain(s), "connection-timeout")
+		assert.Equal(w, ioTimeout, time.Since(start))
+	})
+}
+
+// TestClosingTag checks that the Link answers a closing tag (RFC 6120 §4.4).
+func TestClosingTag(t *testing.T) {
+	inWorld(t, func(w *world) {
+		var log journal
+		l := w.home(log.at(slog.LevelDebug))
+		s := w.remote(service).logIn()
+		s.send("</stream:stream>")
+		assert.Equal(w, "</stream:stream>", remainder(s))
+		synctest.Wait()
+		assert.Regexp(w, "an incoming stream has ended.*"+service, log.String())
+		assert.Empty(w, l.incoming)
+	})
+}
+
+// TestSharedStream logs in several domains on one stream (XEP-0220 §2.6).
+func TestSharedStream(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.home()
+		r := w.remote(service, func(cfg *Config) {
+			cfg.Certificate = fixed(ca.issue("*.example.net"))
+		})
+		logIn := func(s *stream, domain string) string {
+			s.send(`<db:result from="%s" to="%s"/>`, domain, home)
+			return must(s.read()).typ
+		}
+		s, start := must(r.connectHome()), time.Now()
+		assert.Equal(w, "valid", logIn(s, service))
+		assert.Equal(w, "invalid", logIn(s, evilDomain))
+		for i := range maxDomains - 1 {
+			assert.Equal(w, "valid", logIn(s, fmt.Sprint("d", i, ".example.net")))
+		}
+		assert.Equal(w, "invalid", logIn(s, "last.example.net"))
+		assert.Greater(w, time.Since(start), 5*proofCost, "logins are costly")
+
+		s, start = must(r.connectHome()), time.Now()
+		assert.Equal(w, "invalid", logIn(s, evilDomain))
+		assert.Equal(w, io.EOF, drain(s))
+		assert.Zero(w, time.Since(start))
+	})
+}
+
+// addStreams lets l have n more authenticated streams, without their cost.
+func addStreams(l *Link, n int, identity func(i int) (domain, certificate string)) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for i := range n {
+		domain, certificate := identity(i)
+		in := &incoming{stream: new(stream), domains: []string{domain}, origin: certificate}
+		in.end = func(error) {}
+		l.incoming = append(l.incoming, in)
+	}
+}
+
+// TestStrangersLogins lets a stranger take all room for authenticated streams.
+func TestStrangersLogins(t *testing.T) {
+	name := func(i int) string { return fmt.Sprint(i, ".", evilDomain) }
+	for title, c := range map[string]struct {
+		identity func(i int) (domain, certificate string)
+		peers    []string
+	}{
+		"one certificate": {identity: func(i int) (string, string) { return name(i), "c" }},
+		"many certificates": {
+			identity: func(i int) (string, string) { return name(i), name(i) },
+			peers:    []string{service},
+		},
+		"a peer": {
+			identity: func(i int) (string, string) { return evilDomain, name(i) },
+			peers:    []string{evilDomain},
+		},
+	} {
+		t.Run(title, func(t *testing.T) {
+			inWorld(t, func(w *world) {
+				l, r := w.home(), w.remote(service)
+				oldest := must(r.streamTo(w.Context(), home, nil)).stream
+				for _, domain := range c.peers {
+					_ = publish(l, domain)
+				}
+				addStreams(l, maxAuthenticated-1, c.identity)
+				newest := must(w.remote("new.example.net").streamTo(w.Context(), home, nil)).stream
+				synctest.Wait()
+				assert.NoError(w, oldest.ctx.Err())
+				assert.NoError(w, newest.ctx.Err())
+				assert.Len(w, l.incoming, maxAuthenticated)
+			})
+		})
+	}
+}
+
+// TestStrangersConnections lets a stranger take all room for logins.
+func TestStrangersConnections(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l := w.home()
+		addStreams(l, maxIncoming-3, func(int) (string, string) { return service, "c" })
+		var streams []*stream
+		for _, from := range []string{"127.2.0.1", "fd00:0:1:1::1", "fd00:0:1:2::1", "127.2.0.2"} {
+			s := newStream(w.Context(), w.rawHome(netip.MustParseAddr(from)))
+			writeString(s, plainHeader)
+			must(s.readHeader())
+			streams = append(streams, s)
+		}
+		assert.ErrorContains(w, drain(streams[1]), "resource-constraint")
+		synctest.Wait()
+		assert.Len(w, l.incoming, maxIncoming)
+	})
+}
+
+// TestCosts sends elements of each kind that the Link does not await.
+func TestCosts(t *testing.T) {
+	const least = time.Second / 4096
+	for text, cost := range map[string]time.Duration{
+		notice(service, juliet):                                 noticeCost + least,
+		`<message from="` + service + `" to="` + juliet + `"/>`: least,
+		`<db:verify to="` + home + `"/>`:                        least,
+		`<db:result to="other.example.com"/>`:                   least,
+		"<a>" + strings.Repeat("x", 4089) + "</a>":              16 * least,
+		strings.Repeat(" ", 4092) + "<a/>":                      16 * least,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			l := must(New(Config{
+				Domain:      home,
+				Certificate: fixed(ca.issue(home)),
+				Notice:      func(push.AffiliationNone) {},
+			}))
+			const n = 20
+			in := &incoming{stream: replay(t, strings.Repeat(text, n)), domains: []string{service}}
+			in.waive()
+			start := time.Now()
+			in.busyUntil = start.Add(time.Second) // the free second is used up
+			for range n {
+				require.NoError(t, l.handle(in, must(in.read())))
+			}
+			assert.InEpsilon(t, n*cost, time.Since(start), 0.02, "%.60s", text)
 		})
 	}
 }
@@ -197,6 +362,7 @@ func heap() int {
 
 // TestConnectionFlood opens connections that send most of a large element.
 func TestConnectionFlood(t *testing.T) {
+	skipIfShort(t)
 	for name, from := range map[string]func(i int) netip.Addr{
 		"one address":    func(int) netip.Addr { return source(1) },
 		"many addresses": source,
@@ -235,11 +401,17 @@ func TestConnectionFlood(t *testing.T) {
 
 // TestStanzaFlood sends stanzas that all differ on an authenticated stream.
 func TestStanzaFlood(t *testing.T) {
+	skipIfShort(t)
 	inWorld(t, func(w *world) {
 		l, notices := w.countNotices()
 		w.remote(service)
 		evil := w.remote(evilDomain)
-		evil.answerWith(func(e element) [][]byte { evil.mu.Lock(); evil.received = nil; evil.mu.Unlock(); return result(e) })
+		evil.answerWith(func(e element) [][]byte {
+			evil.mu.Lock()
+			evil.received = nil
+			evil.mu.Unlock()
+			return result(e)
+		})
 		require.NoError(w, publish(l, evilDomain))
 		s, start := evil.logIn(), time.Now()
 		const rounds = 4000
@@ -247,7 +419,8 @@ func TestStanzaFlood(t *testing.T) {
 		for i := range rounds {
 			user := fmt.Sprint("u", i, "@")
 			writeString(s, notice(evilDomain, user+home)+
-				string(formatIQ("result", evilDomain, home, user, fmt.Appendf(nil, `<p%d:a xmlns:p%[1]d="n"/>`, i)))+
+				string(formatIQ("result", evilDomain, home, user,
+					fmt.Appendf(nil, `<p%d:a xmlns:p%[1]d="n"/>`, i)))+
 				string(formatIQ("get", user+evilDomain, home, user, nil)))
 			if (i+1)%(rounds/4) == 0 {
 				sizes = append(sizes, heap())
@@ -264,6 +437,7 @@ func TestStanzaFlood(t *testing.T) {
 }
 
 func TestReadRate(t *testing.T) {
+	skipIfShort(t)
 	inWorld(t, func(w *world) {
 		w.home()
 		s, start := w.remote(evilDomain).logIn(), time.Now()

@@ -3,232 +3,337 @@ package pushlink
 import (
 	"bufio"
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/xml"
 	"errors"
 	"fmt"
-	"io"
 	"net"
-	"slices"
-	"strings"
+	"os"
 	"time"
 )
 
-// This file reads and writes the elements of an XML stream (RFC 6120 §4).
+// This file reads, writes and ends an XML stream (RFC 6120 §4).
 
 const (
-	nsServer   = "jabber:server"
-	nsStream   = "http://etherx.jabber.org/streams"
-	nsTLS      = "urn:ietf:params:xml:ns:xmpp-tls"
-	nsSASL     = "urn:ietf:params:xml:ns:xmpp-sasl"
-	nsDialback = "jabber:server:dialback"
+	// ioTimeout limits the time to read an element, and the time of a write.
+	ioTimeout = 30 * time.Second
+	// closeTimeout limits the time to write the end of a stream.
+	closeTimeout = time.Second
 )
 
-// These constants limit an element. maxAttrs also counts each "=" in its text.
-const maxElement, maxDepth, maxAttrs = 64 << 10, 32, 1024
+// A streamError ends a stream, and tells the other server why (RFC 6120 §4.9).
+type streamError struct {
+	condition string // for the other server
+	text      string // for the operator
+}
 
-// ioTimeout limits the time to read an element, and the time of a write.
-const ioTimeout = 30 * time.Second
+func (e *streamError) Error() string { return e.text }
 
 var (
-	errNotXMPP = errors.New("the other side does not speak XMPP")
-	errTooBig  = errors.New("the other side sent too large an element")
+	errNotXMPP    = &streamError{"not-well-formed", "the other side does not speak XMPP"}
+	errNotStream  = &streamError{"invalid-namespace", "the other side does not speak XMPP"}
+	errRestricted = &streamError{"restricted-xml", "the other side sent XML that XMPP forbids"}
+	errTooBig     = &streamError{"policy-violation", "the other side sent too large an element"}
+	errUnfinished = &streamError{"connection-timeout", "the other side left an element open"}
 )
 
 // A stream is a connection to another server. One goroutine can read while
-// another writes.
+// others write.
 type stream struct {
 	// ctx is done when the stream has ended. Its cause is the argument of end.
 	ctx context.Context
-	// end ends the stream, and closes the connection.
+	// end ends the stream. Another goroutine then writes the closing tag, and
+	// closes the connection.
 	end context.CancelCauseFunc
+	// closed is closed after the connection.
+	closed chan struct{}
 
-	conn net.Conn
-	r    *bufio.Reader
-	d    *xml.Decoder // reads from the method ReadByte
+	// writing contains a value while a goroutine writes or changes the two
+	// fields below. It is a lock for which a writer can stop waiting.
+	writing chan struct{}
+	conn    net.Conn
+	isOpen  bool // the header has been written to conn, and no write has failed
 
-	data  []byte // the element that is being read
-	attrs int    // the number of "=" in data
+	// Only the goroutine that reads uses the fields below.
 
-	busyUntil time.Time // see charge
+	r         *bufio.Reader
+	framer    framer       // reads from the method ReadByte
+	frame     bytes.Reader // the latest result of framer
+	decoder   *xml.Decoder // reads from frame, and knows the header's namespaces
+	unpaid    int          // the bytes that were read since the last charge
+	busyUntil time.Time    // see charge
 }
 
 // newStream returns a stream that ends with ctx at the latest.
 func newStream(ctx context.Context, conn net.Conn) *stream {
-	s := &stream{conn: conn, r: bufio.NewReader(conn)}
+	s := &stream{
+		closed:  make(chan struct{}),
+		writing: make(chan struct{}, 1),
+		conn:    conn,
+		r:       bufio.NewReader(conn),
+	}
+	s.framer.r = s
 	s.ctx, s.end = context.WithCancelCause(ctx)
-	context.AfterFunc(s.ctx, func() { _ = conn.Close() })
+	context.AfterFunc(s.ctx, func() { s.finish(conn) })
 	return s
+}
+
+// finish writes the end of the stream (RFC 6120 §4.4), and closes the
+// connection. raw is the connection without TLS.
+//
+// finish does not wait for the other server's closing tag. A server that ends a
+// stream because of a flood or a silence has no use for further input.
+func (s *stream) finish(raw net.Conn) {
+	defer close(s.closed)
+	giveUp := time.AfterFunc(closeTimeout, func() { _ = raw.Close() })
+	defer giveUp.Stop()
+	s.writing <- struct{}{} // for ever
+	if s.isOpen {
+		_ = s.conn.SetWriteDeadline(time.Time{})
+		_, _ = s.conn.Write(formatEnd(context.Cause(s.ctx)))
+	}
+	_ = s.conn.Close()
+}
+
+// formatEnd returns the closing tag, after a stream error if cause is one.
+func formatEnd(cause error) []byte {
+	e, ok := errors.AsType[*streamError](cause)
+	if !ok {
+		return []byte(`</stream:stream>`)
+	}
+	const layout = `<stream:error><%s xmlns="%s"/></stream:error></stream:stream>`
+	return format(layout, e.condition, nsStreamErrors)
+}
+
+// close ends the stream, and waits until the connection is closed.
+func (s *stream) close(cause error) {
+	s.end(cause)
+	<-s.closed
+}
+
+// fail ends the stream because of err. It returns the cause of the end, which
+// is another error if the stream had already ended.
+func (s *stream) fail(err error) error {
+	s.end(err)
+	return context.Cause(s.ctx)
 }
 
 // endAfter ends the stream after d, unless the returned function is called.
 func (s *stream) endAfter(d time.Duration) (stop func() bool) {
 	end := s.end // a stopped timer can linger, and must not keep the buffers
-	return time.AfterFunc(d, func() { end(fmt.Errorf("timeout after %v", d)) }).Stop
+	timer := time.AfterFunc(d, func() {
+		end(&streamError{"connection-timeout", fmt.Sprint("timeout after ", d)})
+	})
+	return timer.Stop
 }
+
+// lock takes s.writing. It returns an error if the stream ends first.
+func (s *stream) lock() error {
+	select {
+	case s.writing <- struct{}{}:
+		return nil
+	case <-s.ctx.Done():
+		return context.Cause(s.ctx)
+	}
+}
+
+func (s *stream) unlock() { <-s.writing }
 
 // secure continues the stream with TLS. It discards bytes that were received
 // before the handshake, because nothing protects them (RFC 6120 §5.4.3.3).
 func (s *stream) secure(conn *tls.Conn) error {
-	s.conn, s.r = conn, bufio.NewReader(conn)
-	err := conn.Handshake()
-	return cmp.Or(context.Cause(s.ctx), err)
+	if err := s.lock(); err != nil {
+		return err
+	}
+	s.conn = conn
+	s.isOpen = false
+	s.unlock()
+	s.r = bufio.NewReader(conn)
+	if err := conn.Handshake(); err != nil {
+		return s.fail(err)
+	}
+	return nil
 }
 
 // Write writes to the connection. An error ends the stream.
 func (s *stream) Write(b []byte) (int, error) {
+	if err := s.lock(); err != nil {
+		return 0, err
+	}
+	defer s.unlock()
 	_ = s.conn.SetWriteDeadline(time.Now().Add(ioTimeout))
 	n, err := s.conn.Write(b)
+	s.isOpen = err == nil // the first write to a connection is the header
 	if err != nil {
-		s.end(err)
+		return n, s.fail(err)
 	}
-	return n, err
+	return n, nil
 }
 
-// send writes XML as format does. The next read reports an error.
-func (s *stream) send(layout string, args ...string) { _, _ = s.Write(format(layout, args...)) }
+// send writes XML as format does. If that fails, the next read fails too.
+func (s *stream) send(layout string, args ...string) {
+	_, _ = s.Write(format(layout, args...))
+}
 
-// sendHeader opens the stream. It omits attributes that are empty.
+// sendHeader opens the stream. It omits to and id if they are empty.
 func (s *stream) sendHeader(from, to, id string) {
-	header := format(`<?xml version="1.0"?><stream:stream xmlns="%s" xmlns:stream="%s" `+
-		`xmlns:db="%s" version="1.0" from="%s" to="%s" id="%s">`,
-		nsServer, nsStream, nsDialback, from, to, id)
-	s.send(strings.NewReplacer(` to=""`, "", ` id=""`, "").Replace(string(header)))
-}
-
-// format replaces each %s in layout by an argument, which it escapes.
-func format(layout string, args ...string) []byte {
-	var b bytes.Buffer
-	for _, arg := range args {
-		var text string
-		text, layout, _ = strings.Cut(layout, "%s")
-		b.WriteString(text)
-		_ = xml.EscapeText(&b, []byte(arg))
+	const start = `<?xml version="1.0"?><stream:stream version="1.0" ` +
+		`xmlns="%s" xmlns:stream="%s" xmlns:db="%s" from="%s"`
+	header := format(start, nsServer, nsStream, nsDialback, from)
+	if to != "" {
+		header = append(header, format(` to="%s"`, to)...)
 	}
-	b.WriteString(layout)
-	return b.Bytes()
-}
-
-// An element is a child of the stream, or the stream's header.
-type element struct {
-	xml.Name
-	from, to, id, typ string
-	// inner contains the local names of the first descendants, and text the
-	// first bytes of all text.
-	inner []string
-	text  string
-	// data is the element's XML. It is valid until the next read.
-	data []byte
-}
-
-func (e *element) is(space, local string) bool { return e.Space == space && e.Local == local }
-
-// has reports whether e has a descendant with the local name.
-func (e *element) has(local string) bool { return slices.Contains(e.inner, local) }
-
-// asError returns the condition and the text of an error that e contains.
-func (e *element) asError() error {
-	names := slices.DeleteFunc(e.inner, func(s string) bool { return s == "text" || s == "error" })
-	return fmt.Errorf("it says %.160q", strings.TrimSpace(strings.Join(names, " ")+" "+e.text))
+	if id != "" {
+		header = append(header, format(` id="%s"`, id)...)
+	}
+	_, _ = s.Write(append(header, '>'))
 }
 
 // readHeader reads the header of a new XML stream.
 func (s *stream) readHeader() (element, error) {
-	s.d = xml.NewDecoder(struct { // the Decoder only calls ReadByte
-		io.Reader
-		io.ByteReader
-	}{nil, s})
-	return s.readElement(true)
+	s.decoder = xml.NewDecoder(&s.frame)
+	token, err := s.readTag()
+	if _, isDeclaration := token.(xml.ProcInst); isDeclaration {
+		token, err = s.readTag()
+	}
+	if err != nil {
+		return element{}, err
+	}
+	start, _ := token.(xml.StartElement)
+	header := elementOf(start)
+	if !header.is(nsStream, "stream") {
+		return element{}, errNotStream
+	}
+	return header, nil
 }
 
-// read reads the next element. It returns a stream error as an error, and the
-// end of the stream as io.EOF.
-func (s *stream) read() (element, error) { return s.readElement(false) }
-
-func (s *stream) readElement(header bool) (e element, err error) {
-	s.data, s.attrs = s.data[:0], 0
-	_ = s.conn.SetReadDeadline(time.Time{})
-	for depth := 0; ; {
-		token, _ := s.d.Token()
-		switch t := token.(type) {
-		case xml.StartElement:
-			if depth++; depth > maxDepth {
-				return element{}, errTooBig
-			} else if depth == 1 {
-				e = elementOf(t)
-			} else if len(e.inner) < 32 {
-				e.inner = append(e.inner, t.Name.Local)
-			}
-			if header && !e.is(nsStream, "stream") {
-				return element{}, errNotXMPP
-			} else if header {
-				return e, nil
-			}
-		case xml.EndElement:
-			if depth--; depth < 0 {
-				return element{}, io.EOF
-			} else if depth == 0 && e.is(nsStream, "error") {
-				return element{}, e.asError()
-			} else if depth == 0 {
-				e.data, e.text = s.data, strings.TrimSpace(e.text)
-				return e, nil
-			}
-		case xml.CharData:
-			e.text += string(t[:min(len(t), 512-len(e.text))])
-		default: // an error, or XML that RFC 6120 §11.1 forbids
-			if _, declaration := t.(xml.ProcInst); !declaration || !header {
-				return element{}, cmp.Or(context.Cause(s.ctx), errNotXMPP)
-			}
-		}
+func (s *stream) readTag() (xml.Token, error) {
+	if err := s.awaitTag(); err != nil {
+		return nil, err
 	}
+	data, err := s.framer.readTag()
+	if err != nil {
+		return nil, err
+	}
+	s.frame.Reset(data)
+	token, err := s.decoder.Token()
+	if err != nil {
+		return nil, errNotXMPP
+	}
+	return token, nil
 }
 
-// charge limits the work that a stream causes. It adds the cost of the element
-// that was read last, and extra, to the stream's debt. The debt shrinks with
-// time. charge waits while it exceeds a second.
-func (s *stream) charge(extra time.Duration) {
-	const byteCost, minBytes = time.Second / (1 << 20), 256
-	cost := byteCost * time.Duration(max(len(s.data), minBytes))
-	debt := max(time.Until(s.busyUntil), 0) + cost + extra
-	s.busyUntil = time.Now().Add(debt)
-	select {
-	case <-time.After(debt - time.Second):
-	case <-s.ctx.Done():
+// trust records that the other server is authenticated. From now on, an element
+// beyond the limits does not end the stream. The other server passes on the
+// stanzas of its users, and quotes those of ours in errors (RFC 6120 §8.3.1).
+// Neither must be able to end a stream that all accounts share.
+func (s *stream) trust() { s.framer.skips = true }
+
+// read reads the next element. It returns a stream error of the other server as
+// an error, and the end of the stream as io.EOF. Each error ends the stream.
+func (s *stream) read() (element, error) {
+	e, err := s.readElement()
+	if err != nil {
+		return element{}, s.fail(err)
 	}
+	return e, nil
 }
 
-// elementOf returns an element with the name and the attributes of t.
-func elementOf(t xml.StartElement) element {
-	m := make(map[string]string)
-	for _, a := range t.Attr {
-		m[a.Name.Space+" "+a.Name.Local] = a.Value
+func (s *stream) readElement() (element, error) {
+	if err := s.awaitTag(); err != nil {
+		return element{}, err
 	}
-	return element{Name: t.Name, from: m[" from"], to: m[" to"], id: m[" id"], typ: m[" type"]}
-}
-
-// ReadByte reads a byte of an element, and enforces the limits. It skips white
-// space between elements. An error ends the stream.
-func (s *stream) ReadByte() (byte, error) {
-	b, err := s.r.ReadByte()
-	if len(s.data) == 0 {
-		for n := 0; err == nil && b <= ' ' && n < maxElement; n++ {
-			b, err = s.r.ReadByte()
-		}
-		_ = s.conn.SetReadDeadline(time.Now().Add(ioTimeout))
+	data, err := s.framer.readElement()
+	if err != nil || data == nil {
+		return element{}, err
 	}
-	if s.data = append(s.data, b); b == '=' {
-		s.attrs++
-	}
+	s.frame.Reset(data)
+	e, err := decodeElement(s.decoder)
 	switch {
 	case err != nil:
-		s.end(err)
-	case s.data[0] != '<':
-		err = errNotXMPP
-	case len(s.data) > maxElement || s.attrs > maxAttrs:
-		err = errTooBig
-		s.end(err)
+		return element{}, err
+	case e.is(nsStream, "error"):
+		return element{}, e.asError()
+	case s.framer.tooBig:
+		return standIn(e), nil
 	}
-	return b, err
+	e.data = data
+	return e, nil
+}
+
+// standIn returns the element that replaces a skipped one. A reply becomes an
+// error, so that its request does not count as unanswered. Anything else
+// becomes the zero element, which is ignored.
+func standIn(skipped element) element {
+	if !skipped.isReply() {
+		return element{}
+	}
+	e := skipped
+	e.typ = "error"
+	payload := formatCondition("cancel", "undefined-condition")
+	e.data = formatStanza(e.Local, e.typ, e.from, e.to, e.id, payload)
+	return e
+}
+
+// awaitTag skips white space until a tag begins, however long that takes. The
+// rest of the element then has to arrive within ioTimeout.
+func (s *stream) awaitTag() error {
+	_ = s.conn.SetReadDeadline(time.Time{})
+	for {
+		b, err := s.ReadByte()
+		if err != nil {
+			return err
+		}
+		switch b {
+		case ' ', '\t', '\r', '\n':
+		case '<':
+			_ = s.conn.SetReadDeadline(time.Now().Add(ioTimeout))
+			return s.r.UnreadByte()
+		default:
+			return errNotXMPP
+		}
+	}
+}
+
+// ReadByte reads a byte from the connection. An error ends the stream.
+func (s *stream) ReadByte() (byte, error) {
+	s.unpaid++
+	if s.unpaid > maxElement { // white space, or an element that is skipped
+		s.charge(0)
+	}
+	b, err := s.r.ReadByte()
+	switch {
+	case err == nil:
+		return b, nil
+	case errors.Is(err, os.ErrDeadlineExceeded):
+		return 0, s.fail(errUnfinished)
+	}
+	return 0, s.fail(err)
+}
+
+// charge limits the work that a stream causes. It adds the cost of the bytes
+// that were read, and extra, to the stream's debt. The debt shrinks with time.
+// charge waits while it exceeds a second.
+func (s *stream) charge(extra time.Duration) {
+	const (
+		byteCost = time.Second / (1 << 20)
+		minBytes = 256 // the least that an element counts as
+	)
+	cost := byteCost*time.Duration(max(s.unpaid, minBytes)) + extra
+	s.unpaid = 0
+	debt := max(time.Until(s.busyUntil), 0) + cost
+	s.busyUntil = time.Now().Add(debt)
+	sleep(s.ctx, debt-time.Second)
+}
+
+// waive takes the place of charge for an element that the Link has asked for.
+func (s *stream) waive() { s.unpaid = 0 }
+
+// sleep waits for d, or until ctx is done.
+func sleep(ctx context.Context, d time.Duration) {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
 }

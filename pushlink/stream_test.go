@@ -8,8 +8,10 @@ import (
 	"strings"
 	"testing"
 	"testing/iotest"
+	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
@@ -29,18 +31,85 @@ func (playback) Close() error                     { return nil }
 func (playback) SetReadDeadline(time.Time) error  { return nil }
 func (playback) SetWriteDeadline(time.Time) error { return nil }
 
+// replay returns a stream that reads a header and then text.
+func replay(t testing.TB, text string) *stream {
+	header := strings.Replace(plainHeader, ">", ` xmlns:db="`+nsDialback+`">`, 1)
+	s := newStream(t.Context(), playback{r: strings.NewReader(header + text)})
+	must(s.readHeader())
+	return s
+}
+
+// TestRead reads from an authenticated stream.
+func TestRead(t *testing.T) {
+	const skipped = ""
+	deep := nested(maxDepth)
+	for text, want := range map[string]string{
+		`<a b="/>" c='"'>'</a>`:                                           `<a b="/>" c='"'>'</a>`,
+		`<a><![CDATA[]></a><!--]]]></a >`:                                 `<a><![CDATA[]></a><!--]]]></a >`,
+		"\r\n\t <a><b/>/</a>":                                             `<a><b/>/</a>`,
+		`<message>` + deep + `</message>`:                                 skipped,
+		`<iq type="get">` + deep + `</iq>`:                                skipped,
+		`<iq type="error"` + strings.Repeat(` b=""`, maxAttrs) + `></iq>`: skipped,
+		`<iq type="result" from="f" to="t" id="1">` + deep + `</iq>`: string(
+			formatError("f", "t", "1", "cancel", "undefined-condition")),
+	} {
+		s := replay(t, text+`<next a=""/>`)
+		s.trust()
+		assert.Equal(t, want, string(must(s.read()).data), "%.60s", text)
+		assert.Equal(t, `<next a=""/>`, string(must(s.read()).data), "after %.60s", text)
+	}
+}
+
+func TestReadFails(t *testing.T) {
+	for text, want := range map[string]error{
+		"</stream:stream>":               io.EOF,
+		"<a><b>":                         io.EOF,
+		"x":                              errNotXMPP,
+		"<![CDATA[x]]>":                  errNotXMPP,
+		"<a>&b;</a>":                     errNotXMPP,
+		"<?xml version='1.0'?>":          errRestricted,
+		"<a><?b > ?></a>":                errRestricted,
+		`<!DOCTYPE a [<!ENTITY a "b">]>`: errRestricted,
+	} {
+		_, err := replay(t, text).read()
+		assert.Equal(t, want, err, text)
+	}
+}
+
+// TestSummaryIsLimited checks what an element keeps of a large content.
+func TestSummaryIsLimited(t *testing.T) {
+	e := must(replay(t, "<a>"+strings.Repeat("<b>0123456789</b>", 100)+"</a>").read())
+	assert.Len(t, e.inner, maxInner)
+	assert.Len(t, e.text, maxText)
+}
+
+// TestSkippingIsCharged checks that a stream waits even within an element.
+func TestSkippingIsCharged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := replay(t, "<a>"+strings.Repeat("x", 2*maxElement)+"</a>")
+		s.trust()
+		start := time.Now()
+		s.busyUntil = start.Add(time.Second)
+		must(s.read())
+		assert.InEpsilon(t, time.Second/8, time.Since(start), 0.02)
+		assert.Len(t, s.framer.data, maxElement)
+	})
+}
+
 // FuzzStream reads a stream from an authenticated server. The elements must be
 // the input's own bytes. The parser of stanzas must see the sender that the
 // Link has checked.
 func FuzzStream(f *testing.F) {
 	for _, text := range []string{
-		notice(evilDomain, juliet), notice(service, juliet), " \n<a b='>'><![CDATA[</a>]]></a> <b/></stream:stream>",
+		notice(evilDomain, juliet), notice(service, juliet),
+		" \n<a b='>'><![CDATA[</a>]]></a> <b/></stream:stream>",
 		`<iq type="get" id="1" from="` + evilDomain + `" to="` + home + `"/>`,
 		`<iq from="` + service + `" from="` + evilDomain + `" to="` + home + `" type="result"/>`,
 		strings.Replace(notice(service, juliet), " to", ` xmlns:x="" x:from="`+evilDomain+`" to`, 1),
 		`<result xmlns="` + nsDialback + `" from="` + service + `" to="` + home + `">k</result>`,
 		`<verify xmlns="` + nsDialback + `" from="` + service + `" to="` + home + `" id="1">k</verify>`,
-		`<stream:error><conflict/><text>x</text></stream:error>`, strings.Repeat("<a>", 40),
+		`<stream:error><conflict/><text>x</text></stream:error>`,
+		`<iq type="result" from="` + evilDomain + `" to="` + home + `">` + nested(40) + `</iq>`,
 	} {
 		f.Add([]byte(`<?xml version='1.0'?>` + "\n" + plainHeader + text))
 	}
@@ -62,14 +131,22 @@ func FuzzStream(f *testing.F) {
 		in := &incoming{stream: s, domains: []string{evilDomain}}
 		senders = nil
 		_, err := s.readHeader()
+		s.trust()
 		for err == nil {
 			var e element
-			if e, err = s.read(); err == nil {
-				_, rest, found := bytes.Cut(data, e.data)
-				require.True(t, found && e.data[0] == '<' && e.data[len(e.data)-1] == '>', "%q", e.data)
-				data, s.busyUntil = rest, time.Time{}
-				err = l.handle(in, e)
+			e, err = s.read()
+			if err != nil {
+				break
 			}
+			if !s.framer.tooBig {
+				_, rest, found := bytes.Cut(data, e.data)
+				require.True(t, found && e.data[0] == '<' && e.data[len(e.data)-1] == '>',
+					"%q", e.data)
+				require.Zero(t, s.frame.Len(), "the framer and the decoder disagree on %q", e.data)
+				data = rest
+			}
+			s.busyUntil = time.Time{}
+			err = l.handle(in, e)
 		}
 		require.Equal(t, []string{evilDomain}, in.domains)
 		for _, sender := range senders {

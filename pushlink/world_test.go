@@ -10,6 +10,7 @@ import (
 	"crypto/x509/pkix"
 	"encoding/binary"
 	"io"
+	"log/slog"
 	"net"
 	"net/netip"
 	"os"
@@ -91,7 +92,8 @@ var ca = newAuthority()
 func (a *authority) issue(domain string, changes ...func(*x509.Certificate)) *tls.Certificate {
 	template := &x509.Certificate{
 		Subject: pkix.Name{CommonName: domain}, DNSNames: []string{domain},
-		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+		KeyUsage:    x509.KeyUsageDigitalSignature,
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}
 	for _, change := range changes {
 		change(template)
@@ -173,18 +175,21 @@ func (z *zone) answer(query []byte) []byte {
 
 // resolver returns a Resolver that asks z, without a socket.
 func (z *zone) resolver() *net.Resolver {
-	return &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
-		client, server := net.Pipe()
-		go func() {
-			defer server.Close()
-			query := make([]byte, 1500)
-			if n, err := server.Read(query); err == nil {
-				reply := z.answer(query[2:n])
-				_, _ = server.Write(append(binary.BigEndian.AppendUint16(nil, uint16(len(reply))), reply...))
-			}
-		}()
-		return client, nil
-	}}
+	return &net.Resolver{PreferGo: true,
+		Dial: func(context.Context, string, string) (net.Conn, error) {
+			client, server := net.Pipe()
+			go func() {
+				defer server.Close()
+				query := make([]byte, 1500)
+				if n, err := server.Read(query); err == nil {
+					reply := z.answer(query[2:n])
+					_, _ = server.Write(append(binary.BigEndian.AppendUint16(nil,
+						uint16(len(reply))),
+						reply...))
+				}
+			}()
+			return client, nil
+		}}
 }
 
 // A world is a network in memory. Nothing in it uses a socket.
@@ -196,6 +201,13 @@ type world struct {
 	listeners map[netip.AddrPort]*listener
 	dialed    []netip.AddrPort
 	hosts     uint16 // the number of addresses in use
+}
+
+// skipIfShort skips a test that takes much longer than the others.
+func skipIfShort(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes long")
+	}
 }
 
 // inWorld runs f with virtual time.
@@ -237,6 +249,8 @@ func (w *world) listen(a netip.Addr, port uint16) *listener {
 
 func (l *listener) Close() error { l.close(); return nil }
 
+func (l *listener) Addr() net.Addr { return net.TCPAddrFromAddrPort(l.address) }
+
 func (l *listener) Accept() (net.Conn, error) {
 	select {
 	case c := <-l.conns:
@@ -257,7 +271,8 @@ func (c addressed) RemoteAddr() net.Addr {
 }
 
 // dialFrom connects to a listener. Like TCP, the connection has buffers.
-func (w *world) dialFrom(ctx context.Context, from netip.Addr, to netip.AddrPort) (net.Conn, error) {
+func (w *world) dialFrom(ctx context.Context, from netip.Addr,
+	to netip.AddrPort) (net.Conn, error) {
 	w.mu.Lock()
 	l := w.listeners[to]
 	w.dialed = append(w.dialed, to)
@@ -381,6 +396,17 @@ func (r *remote) answerWith(answer func(e element) [][]byte) {
 	r.answer = answer
 }
 
+// count returns how many of the stanzas that r has received contain text.
+func (r *remote) count(text string) int {
+	n := 0
+	for _, stanza := range r.stanzas() {
+		if strings.Contains(stanza, text) {
+			n++
+		}
+	}
+	return n
+}
+
 func (r *remote) stanzas() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -463,10 +489,7 @@ func (r *remote) logIn() *stream {
 // write sends XML to home, unless home cannot be reached.
 func (r *remote) write(xml string) {
 	if o, err := r.streamTo(r.ctx, home, nil); err == nil {
-		select {
-		case o.queue <- []byte(xml):
-		case <-o.stream.ctx.Done():
-		}
+		writeString(o.stream, xml)
 	}
 }
 
@@ -478,10 +501,19 @@ func drain(s *stream) (err error) {
 	return err
 }
 
+// remainder returns the bytes that arrive until the connection ends.
+func remainder(s *stream) string {
+	_ = s.conn.SetReadDeadline(time.Now().Add(time.Minute))
+	data, _ := io.ReadAll(s.r)
+	return string(data)
+}
+
 func writeString(w io.Writer, s string) { _, _ = io.WriteString(w, s) }
 
 func notification(account, service string) *push.Notification {
-	return &push.Notification{Account: account, Key: push.Key{Service: service, Node: "n1"}, Unread: 1}
+	return &push.Notification{
+		Account: account, Key: push.Key{Service: service, Node: "n1"}, Unread: 1,
+	}
 }
 
 // publish publishes for Juliet with the Engine's time limit.
@@ -500,7 +532,42 @@ func wantFailure(t testing.TB, err error, texts ...string) {
 	require.Error(t, err)
 	require.Equal(t, push.OutcomeTransient, push.ReplyOf(err).Classify(), err)
 	for _, text := range texts {
-		require.Contains(t, err.Error()[:min(len(err.Error()), 200)], text)
+		require.Contains(t, new(push.Notification).ReplyOf(err).Detail, text)
+	}
+}
+
+// wantCause is like wantFailure, and also checks how the Engine counts err.
+func wantCause(t testing.TB, err error, want push.Failure, texts ...string) {
+	t.Helper()
+	wantFailure(t, err, texts...)
+	require.Equal(t, want, new(push.Notification).ReplyOf(err).Failure, err)
+}
+
+// unanswered is the push.Failure of a publish that the service does not answer.
+const unanswered = push.Failure(0)
+
+// A journal collects the records of a logger.
+type journal struct {
+	mu   sync.Mutex
+	text strings.Builder
+}
+
+func (j *journal) Write(b []byte) (int, error) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return j.text.Write(b)
+}
+
+func (j *journal) String() string {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return j.text.String()
+}
+
+// at returns a change of Config that logs to j.
+func (j *journal) at(level slog.Level) func(*Config) {
+	return func(cfg *Config) {
+		cfg.Logger = slog.New(slog.NewTextHandler(j, &slog.HandlerOptions{Level: level}))
 	}
 }
 

@@ -25,6 +25,7 @@ const maxForwards = 16
 func (s *Server) newLink() (err error) {
 	cfg := s.cfg.Link
 	cfg.Domain, cfg.Certificate, cfg.Logger = s.domain, s.certificate.get, s.log
+	cfg.Policy = s.cfg.Policy
 	cfg.Notice = func(ev push.AffiliationNone) {
 		if s.owner(ev.Account) != nil {
 			s.push.Raise(ev)

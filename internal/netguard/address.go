@@ -24,7 +24,7 @@ func Allows(networks []netip.Prefix, a netip.Addr) bool {
 		b := a.As16()
 		a = netip.AddrFrom4([4]byte(b[12:]))
 	}
-	return isPublic(a) && !isNeighbour(a)
+	return IsPublic(a) && !isNeighbour(a)
 }
 
 // nat64Prefix is the prefix of the IPv6 addresses with which machines without
@@ -48,7 +48,9 @@ var specialNetworks = func() (list []netip.Prefix) {
 	return list
 }()
 
-func isPublic(a netip.Addr) bool {
+// IsPublic reports whether a can be reached from the internet. Unlike Allows,
+// it accepts the public addresses of this machine.
+func IsPublic(a netip.Addr) bool {
 	if !a.IsValid() || !a.IsGlobalUnicast() || a.IsPrivate() {
 		return false
 	}

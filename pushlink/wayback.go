@@ -1,0 +1,156 @@
+package pushlink
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/xmpp-push/push"
+)
+
+// This file finds out why a stream brings no replies.
+//
+// One address of the domain may ignore its stanzas, the connection may be dead,
+// or the other server may be unable to connect back with its replies. So when a
+// stream has been quiet for a while, the Link pings the domain. If any reply
+// arrives, the stream works. Otherwise the Link ends it, and the next stanza
+// opens a new one. If the other server has not connected back either, the way
+// back counts as closed until it does.
+
+const (
+	// probeAfter is how long a stream may be quiet before the Link pings.
+	probeAfter = 2 * time.Second
+	// probeTimeout is how long the Link then waits for any reply.
+	probeTimeout = 8 * time.Second
+	// minSilence is the least time that a stanza has to wait for its reply
+	// before the way back is blamed.
+	minSilence = time.Second
+	// refusalLifetime is how long a failed login explains a closed way back.
+	// ejabberd waits for up to five minutes before it connects again.
+	refusalLifetime = 10 * time.Minute
+)
+
+var errSilent = errors.New("the other server has stopped answering")
+
+// wayBack is what the Link knows about the way from a peer to this server.
+type wayBack struct {
+	hasWorked bool // the peer has logged in or replied at some time
+	isClosed  bool // a probe has found the way closed
+
+	// own is the result of the latest check of this server's port.
+	own portCheck
+	// refusal is why a server that gave the peer's name failed to log in, at
+	// the time refusedAt. Anybody can give that name, so refusal contains no
+	// text of the other side.
+	refusal   error
+	refusedAt time.Time
+}
+
+// recordSuccess records that the way works, and forgets its earlier faults.
+func (w *wayBack) recordSuccess() { *w = wayBack{hasWorked: true} }
+
+// watch probes a stream whenever it is quiet, until the stream ends.
+func (l *Link) watch(o *outgoing) {
+	for {
+		select {
+		case <-o.probeTimer.C:
+			l.probe(o)
+		case <-o.stream.ctx.Done():
+			return
+		}
+	}
+}
+
+// probe pings the peer, and ends the stream if there is no reply to anything.
+func (l *Link) probe(o *outgoing) {
+	p := o.peer
+	l.mu.Lock()
+	before := o.replies
+	if !l.hasConnectedBack(o) {
+		l.running.Go(func() { l.recordPortCheck(p) })
+	}
+	l.mu.Unlock()
+
+	ctx, cancel := context.WithTimeout(o.stream.ctx, probeTimeout)
+	defer cancel()
+	c := &call{link: l, out: o, user: user{purpose: forPing}}
+	_, _ = c.ping(ctx, p.domain) // any reply counts, and not only this one
+	<-ctx.Done()
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if o.replies == before && o.stream.ctx.Err() == nil {
+		p.wayBack.isClosed = l.seemsClosed(o)
+		o.stream.end(errSilent)
+	}
+}
+
+func (l *Link) recordPortCheck(p *peer) {
+	result := l.checkPort(p.ctx)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	p.wayBack.own = result
+}
+
+// hasConnectedBack reports whether the peer has a stream to this server, or has
+// replied since the stream o was opened. l.mu must be held.
+func (l *Link) hasConnectedBack(o *outgoing) bool {
+	isFromPeer := func(in *incoming) bool { return slices.Contains(in.domains, o.peer.domain) }
+	return o.replies > 0 || slices.ContainsFunc(l.incoming, isFromPeer)
+}
+
+// seemsClosed reports whether a closed way back is the likely reason why the
+// stream o brings no replies. l.mu must be held.
+func (l *Link) seemsClosed(o *outgoing) bool {
+	w := &o.peer.wayBack
+	switch {
+	case l.hasConnectedBack(o):
+		return false
+	case w.isClosed, w.own.fault != nil, w.recentRefusal() != nil:
+		return true
+	}
+	// In a cluster, the peer may have a stream to another node.
+	return l.cfg.Broadcast == nil || !w.hasWorked
+}
+
+func (w *wayBack) recentRefusal() error {
+	if time.Since(w.refusedAt) > refusalLifetime {
+		return nil
+	}
+	return w.refusal
+}
+
+func (l *Link) isWayBackClosed(p *peer) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return p.wayBack.isClosed
+}
+
+// whyNoReply returns the likely reason why the stanza of c has got no reply. It
+// wraps push.ErrNoWayBack if the other server cannot connect back.
+func (l *Link) whyNoReply(c *call) error {
+	l.mu.Lock()
+	isClosed := l.seemsClosed(c.out)
+	w := c.out.peer.wayBack
+	l.mu.Unlock()
+	if !isClosed || time.Since(c.sentAt) < minSilence {
+		return fmt.Errorf("the service does not answer the %s; tell its operator", c.purpose)
+	}
+	return fmt.Errorf("%w: the %s was sent, but %w", push.ErrNoWayBack, c.purpose, l.advice(w))
+}
+
+// advice returns the cause of a closed way back, and the remedy.
+func (l *Link) advice(w wayBack) error {
+	refusal := w.recentRefusal()
+	if refusal == nil {
+		return w.own.advice()
+	}
+	refusal = fmt.Errorf("a connection back in the service's name failed: %w",
+		l.refusedOurs(refusal))
+	if w.own.fault != nil {
+		return fmt.Errorf("%w; also, %w", w.own.advice(), refusal)
+	}
+	return refusal
+}
