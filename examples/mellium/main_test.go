@@ -20,10 +20,12 @@ import (
 	"mellium.im/xmpp/component"
 	"mellium.im/xmpp/jid"
 
+	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/pushtest"
 )
 
-// TestIntegration runs in virtual time.
+// TestIntegration runs in virtual time. TestMelliumExample in package pushlink
+// runs the command itself, with -s2s and with -via.
 func TestIntegration(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { integration(t, net.Pipe) })
 }
@@ -32,18 +34,23 @@ func integration(t *testing.T, pipe func() (near, far net.Conn)) {
 	pushtest.Integration(t, func(t testing.TB, service func([]byte) [][]byte) pushtest.Server {
 		link, far := pipe()
 		go otherServer(t, far, service)
-		s, err := newServer(jid.MustParse(pushtest.Host), selfSigned(t), link, "secret")
-		require.NoError(t, err)
-		go s.link.Serve(s)
-		t.Cleanup(func() { s.push.Close(t.Context()); link.Close() })
+		s := newServer(jid.MustParse(pushtest.Host), selfSigned(t))
+		require.NoError(t, s.startComponent(link, push.Policy{}, "secret"))
+		t.Cleanup(func() {
+			s.close(t.Context())
+			link.Close()
+		})
 		return pushtest.Clients(t, pushtest.ClientConfig{
 			Dial: func() (net.Conn, error) {
 				near, far := pipe()
 				go s.serve(far)
 				return near, nil
 			},
-			AddAccount: func(name, password string) error { s.passwords.Store(name, password); return nil },
-			Route:      func(stanza []byte) { far.Write(stanza) },
+			AddAccount: func(name, password string) error {
+				s.addAccount(name, password)
+				return nil
+			},
+			Route: func(stanza []byte) { far.Write(stanza) },
 		})
 	})
 }
@@ -57,7 +64,11 @@ func TestIntegrationOverTCP(t *testing.T) {
 	require.NoError(t, err)
 	defer l.Close()
 	integration(t, func() (near, far net.Conn) {
-		return must(net.Dial("tcp", l.Addr().String())), must(l.Accept())
+		near, err := net.Dial("tcp", l.Addr().String())
+		require.NoError(t, err)
+		far, err = l.Accept()
+		require.NoError(t, err)
+		return near, far
 	})
 }
 
@@ -68,7 +79,8 @@ func otherServer(t testing.TB, conn net.Conn, service func([]byte) [][]byte) {
 	var text bytes.Buffer
 	d := xml.NewDecoder(io.TeeReader(conn, &text))
 	d.Token()
-	fmt.Fprint(conn, `<s:stream xmlns:s="http://etherx.jabber.org/streams" xmlns="jabber:component:accept" id="1">`)
+	fmt.Fprint(conn,
+		`<s:stream xmlns:s="http://etherx.jabber.org/streams" xmlns="jabber:component:accept" id="1">`)
 	d.Decode(new(struct{}))
 	fmt.Fprint(conn, `<handshake/>`)
 	var stanza struct{ XMLName xml.Name }
@@ -80,10 +92,11 @@ func otherServer(t testing.TB, conn net.Conn, service func([]byte) [][]byte) {
 	}
 }
 
-func selfSigned(t testing.TB) *tls.Config {
+func selfSigned(t testing.TB) tls.Certificate {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)
-	der, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{}, &x509.Certificate{}, key.Public(), key)
+	der, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{}, &x509.Certificate{},
+		key.Public(), key)
 	require.NoError(t, err)
-	return &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}}
+	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
 }

@@ -1,0 +1,143 @@
+package main
+
+import (
+	"context"
+	"crypto/tls"
+	"encoding/xml"
+	"fmt"
+	"log"
+	"log/slog"
+	"net"
+	"net/netip"
+	"slices"
+
+	"mellium.im/xmlstream"
+	"mellium.im/xmpp"
+	"mellium.im/xmpp/component"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/mellium"
+	"github.com/xmpp-push/push/pushhost"
+	"github.com/xmpp-push/push/pushlink"
+)
+
+// This file starts push, and connects the server to other domains. A server
+// needs only one of startLink and startComponent.
+
+// startLink starts push with package pushlink. The servers of push services
+// connect to listener with their replies.
+func (s *server) startLink(listener net.Listener, p push.Policy, networks []netip.Prefix) error {
+	link, err := pushlink.New(pushlink.Config{
+		Domain:      s.domain.String(),
+		Certificate: func() (*tls.Certificate, error) { return &s.certificate, nil },
+		Notice:      func(n push.AffiliationNone) { s.push.Raise(n) },
+		Policy:      p,
+		Networks:    networks,
+		Logger:      slog.Default(),
+	})
+	if err != nil {
+		return err
+	}
+	s.link = link
+	if err := s.startPush(link, p); err != nil {
+		return err
+	}
+	go func() {
+		if err := link.Serve(listener); err != nil {
+			s.fail(err)
+		}
+	}()
+	return nil
+}
+
+// check tests the way to a push service and back, and logs the result.
+func (s *server) check(ctx context.Context, service string) {
+	if err := s.link.Check(ctx, service); err != nil {
+		log.Printf("check failed: %v", err)
+		return
+	}
+	log.Printf("check passed: %s has replied", service)
+}
+
+// startComponent starts push as a component of the server behind conn.
+func (s *server) startComponent(conn net.Conn, p push.Policy, secret string) error {
+	via, err := component.NewSession(context.Background(), s.domain, []byte(secret), conn)
+	if err != nil {
+		return fmt.Errorf("logging in as a component: %w", err)
+	}
+	s.via = via
+	if err := s.startPush(mellium.Publisher{Session: via}, p); err != nil {
+		return err
+	}
+	go func() {
+		err := via.Serve(xmpp.HandlerFunc(s.handleRemote))
+		s.fail(fmt.Errorf("the other server has ended the stream: %v", err))
+	}()
+	return nil
+}
+
+func (s *server) startPush(publisher push.Publisher, p push.Policy) error {
+	host, _, err := pushhost.New(push.Config{
+		Host:      s.domain.String(),
+		Publisher: publisher,
+		Policy:    p,
+		Logger:    slog.Default(),
+	}, push.New)
+	s.push = host
+	return err
+}
+
+// close stops push. The Host still sends pending notifications, so the Link is
+// closed after it.
+func (s *server) close(ctx context.Context) error {
+	if s.link != nil {
+		defer s.link.Close()
+	}
+	return s.push.Close(ctx)
+}
+
+// sendRemote sends a stanza of the client c to another domain.
+func (s *server) sendRemote(c *mellium.Session, e pushhost.Tokens) error {
+	if s.link != nil {
+		// The Link carries only the requests with which apps register.
+		c.Forward(s.link, e)
+		return nil
+	}
+	return s.via.Send(context.Background(), inNamespace(e, component.NSAccept).TokenReader())
+}
+
+// handleRemote handles a stanza from another domain to the component.
+func (s *server) handleRemote(t xmlstream.TokenReadEncoder, start *xml.StartElement) error {
+	st, ok, err := readStanza(t, start)
+	if ok && st.to.Domain().Equal(s.domain) {
+		s.deliver(st)
+	}
+	return err
+}
+
+// inNamespace returns a stanza in the namespace of another stream (RFC 6120
+// §4.8.3). A stanza inside a payload keeps its namespace.
+func inNamespace(e pushhost.Tokens, space string) pushhost.Tokens {
+	old := e[0].(xml.StartElement).Name.Space
+	result := slices.Clone(e)
+	payloadDepth := 0
+	for i, token := range result {
+		switch t := token.(type) {
+		case xml.StartElement:
+			if payloadDepth > 0 || t.Name.Space != old {
+				payloadDepth++
+				continue
+			}
+			t.Name.Space = space
+			result[i] = t
+		case xml.EndElement:
+			if payloadDepth > 0 {
+				payloadDepth--
+				continue
+			}
+			t.Name.Space = space
+			result[i] = t
+		}
+	}
+	return result
+}

@@ -1,0 +1,298 @@
+package main
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/subtle"
+	"crypto/tls"
+	"encoding/xml"
+	"log"
+	"net"
+	"sync"
+	"time"
+
+	"mellium.im/sasl"
+	"mellium.im/xmlstream"
+	"mellium.im/xmpp"
+	"mellium.im/xmpp/disco"
+	"mellium.im/xmpp/jid"
+	"mellium.im/xmpp/mux"
+	"mellium.im/xmpp/stanza"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/mellium"
+	"github.com/xmpp-push/push/pushhost"
+	"github.com/xmpp-push/push/pushlink"
+)
+
+// This file serves clients, and routes their stanzas.
+
+// maxOffline limits the offline messages of an account. The oldest are dropped.
+const maxOffline = 100
+
+type server struct {
+	domain      jid.JID
+	certificate tls.Certificate
+	own         *mux.ServeMux // answers the IQs for the server itself
+	failed      chan error    // receives the first error that stops the server
+
+	push *pushhost.Host
+	// One of link and via leads to other domains.
+	link *pushlink.Link
+	via  *xmpp.Session
+
+	// mu guards the fields below.
+	mu        sync.Mutex
+	passwords map[string]string            // by name
+	sessions  map[*mellium.Session]bool    // those that have sent presence map to true
+	offline   map[string][]pushhost.Tokens // by name
+}
+
+// newServer returns a server without accounts. Call startLink or startComponent
+// before it serves clients.
+func newServer(domain jid.JID, certificate tls.Certificate) *server {
+	// Push: announce the feature, so that clients enable it.
+	features := mellium.Features(push.Offer{Presence: true})
+	return &server{
+		domain:      domain,
+		certificate: certificate,
+		own:         mux.New(stanza.NSClient, disco.Handle(), features),
+		failed:      make(chan error, 1),
+		passwords:   make(map[string]string),
+		sessions:    make(map[*mellium.Session]bool),
+		offline:     make(map[string][]pushhost.Tokens),
+	}
+}
+
+// fail stops the server, unless it has already failed.
+func (s *server) fail(err error) {
+	select {
+	case s.failed <- err:
+	default:
+	}
+}
+
+func (s *server) addAccount(name, password string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.passwords[name] = password
+}
+
+func (s *server) isPassword(name string, password []byte) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	want, ok := s.passwords[name]
+	return ok && subtle.ConstantTimeCompare(password, []byte(want)) == 1
+}
+
+// accept serves the clients that connect to listener.
+func (s *server) accept(listener net.Listener) {
+	for {
+		conn, err := listener.Accept()
+		if err != nil {
+			s.fail(err)
+			return
+		}
+		go func() {
+			if err := s.serve(conn); err != nil {
+				log.Printf("client at %v: %v", conn.RemoteAddr(), err)
+			}
+		}()
+	}
+}
+
+// serve serves a client until its connection ends.
+func (s *server) serve(conn net.Conn) error {
+	defer conn.Close()
+	stream, addr, err := s.logIn(conn)
+	if err != nil {
+		return err
+	}
+
+	// Push: a mellium.Session reports what the client sends and receives. It
+	// also answers the requests to enable and disable push.
+	c := &mellium.Session{Stream: stream, JID: addr}
+	c.Push = s.push.Open(pushhost.Client{JID: addr.String()})
+	defer c.Push.Close()
+
+	s.addSession(c)
+	defer s.removeSession(c)
+	handle := func(t xmlstream.TokenReadEncoder, start *xml.StartElement) error {
+		return s.handleClient(c, t, start)
+	}
+	return c.Serve(xmpp.HandlerFunc(handle))
+}
+
+// logIn negotiates a client's stream, and returns it with the client's JID.
+func (s *server) logIn(conn net.Conn) (*xmpp.Session, jid.JID, error) {
+	var addr jid.JID
+	authenticate := func(n *sasl.Negotiator) bool {
+		name, password, _ := n.Credentials()
+		account, err := s.domain.WithLocal(string(name))
+		if err != nil || !s.isPassword(account.Localpart(), password) {
+			return false
+		}
+		addr = account
+		return true
+	}
+	bind := func(_ jid.JID, resource string) (jid.JID, error) {
+		if resource == "" {
+			resource = rand.Text()
+		}
+		full, err := addr.WithResource(resource)
+		if err != nil {
+			return jid.JID{}, err
+		}
+		addr = full
+		return full, nil
+	}
+
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	stream, err := xmpp.ReceiveClientSession(ctx, jid.JID{}, conn,
+		xmpp.StartTLS(&tls.Config{Certificates: []tls.Certificate{s.certificate}}),
+		xmpp.SASLServer(authenticate, sasl.Plain),
+		xmpp.BindCustom(bind),
+	)
+	return stream, addr, err
+}
+
+// addSession adds a session, and disconnects an older one with the same JID.
+func (s *server) addSession(c *mellium.Session) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for old := range s.sessions {
+		if old.JID.Equal(c.JID) {
+			go old.Stream.Conn().Close() // closing TLS can block
+		}
+	}
+	s.sessions[c] = false
+}
+
+func (s *server) removeSession(c *mellium.Session) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.sessions, c)
+}
+
+// handleClient handles an element of the client c.
+func (s *server) handleClient(
+	c *mellium.Session, t xmlstream.TokenReadEncoder, start *xml.StartElement,
+) error {
+	to := attribute(start, "to")
+	isForServer := to == "" || to == s.domain.String()
+	switch {
+	case start.Name.Local == "presence" && isForServer:
+		s.setAvailable(c, attribute(start, "type") == "")
+		return nil
+	case start.Name.Local == "iq" && (isForServer || to == c.JID.Bare().String()):
+		return s.own.HandleXMPP(t, start)
+	}
+
+	st, ok, err := readStanza(t, start)
+	if !ok {
+		return err
+	}
+	if st.isMessage && !st.to.Bare().Equal(c.JID.Bare()) {
+		// Push: report a sent message too. It shows that the sender has read
+		// the chat.
+		s.push.Message(c.JID.String(), "", st.tokens)
+	}
+	if !st.to.Domain().Equal(s.domain) {
+		return s.sendRemote(c, st.tokens)
+	}
+	s.deliver(st)
+	return nil
+}
+
+// setAvailable handles a client's presence, and sends it the offline messages.
+func (s *server) setAvailable(c *mellium.Session, available bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.sessions[c] = available
+	if !available {
+		return
+	}
+	name := c.JID.Localpart()
+	for len(s.offline[name]) > 0 {
+		if err := c.Send(s.offline[name][0].TokenReader()); err != nil {
+			return // the rest waits for the next login
+		}
+		s.offline[name] = s.offline[name][1:]
+	}
+	delete(s.offline, name)
+}
+
+// deliver delivers a stanza to an account of this server.
+func (s *server) deliver(st routedStanza) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	name := st.to.Localpart()
+	if _, exists := s.passwords[name]; !exists {
+		return
+	}
+	if st.isMessage {
+		// Push: remove forged stanza IDs, and report the message before it is
+		// delivered. A server with an archive passes its ID instead of "".
+		st.tokens = mellium.AddStanzaID(st.tokens, st.to, "")
+		s.push.Message(st.to.String(), "", st.tokens)
+	}
+
+	delivered := false
+	for c, available := range s.sessions {
+		getsChats := available && c.JID.Localpart() == name
+		if c.JID.Equal(st.to) || st.isChat && getsChats {
+			if err := c.Send(st.tokens.TokenReader()); err == nil {
+				delivered = true
+			}
+		}
+	}
+	if delivered || !st.isChat {
+		return
+	}
+	if len(s.offline[name]) == maxOffline {
+		s.offline[name] = s.offline[name][1:]
+	}
+	s.offline[name] = append(s.offline[name], st.tokens)
+	// Push: report that the message was stored.
+	s.push.Offline(st.to.String(), st.tokens)
+}
+
+// A routedStanza is a stanza with what the server needs to route it.
+type routedStanza struct {
+	tokens    pushhost.Tokens // in the namespace of clients
+	to        jid.JID
+	isMessage bool
+	isChat    bool // a message for all clients of the account
+}
+
+// readStanza reads the element that begins with start. ok is false if there is
+// an error, or if the element is not a stanza with a valid recipient.
+func readStanza(r xml.TokenReader, start *xml.StartElement) (st routedStanza, ok bool, err error) {
+	tokens, err := mellium.Read(r, start)
+	if err != nil {
+		return routedStanza{}, false, err
+	}
+	to, invalid := jid.Parse(attribute(start, "to"))
+	if invalid != nil || !stanza.Is(start.Name, "") {
+		return routedStanza{}, false, nil
+	}
+	typ := attribute(start, "type")
+	isMessage := start.Name.Local == "message"
+	return routedStanza{
+		tokens:    inNamespace(tokens, stanza.NSClient),
+		to:        to,
+		isMessage: isMessage,
+		isChat:    isMessage && (typ == "" || typ == "normal" || typ == "chat"),
+	}, true, nil
+}
+
+// attribute returns the value of an attribute, or "".
+func attribute(start *xml.StartElement, name string) string {
+	for _, a := range start.Attr {
+		if a.Name == (xml.Name{Local: name}) {
+			return a.Value
+		}
+	}
+	return ""
+}
