@@ -63,7 +63,7 @@ import (
 //   - workers.go: the goroutines that raise the events
 //   - repair.go: what follows if an event fails
 //   - element.go, stanza.go: the server's XML
-//   - strict.go: the mistakes that Config.Strict finds
+//   - strict.go and the files named like it: what Config.Strict finds
 
 // Engine receives the events of a Host. *push.Engine and the Node of package
 // cluster/jetstream implement it.

@@ -46,7 +46,8 @@ func (s *Session) ToClient(e Element) {
 		return
 	}
 	if s.check != nil {
-		defer s.check.toClient(e)()
+		defer s.check.toClientReturns()
+		s.check.toClient(e)
 	}
 	kind, name := kindOf(e)
 	if kind == push.KindNonza {

@@ -5,19 +5,17 @@ import (
 	"fmt"
 	"hash/maphash"
 	"maps"
-	"runtime"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/probe"
 	"github.com/xmpp-push/push/internal/words"
 )
 
-// This file finds the mistakes of a server.
+// This file collects the mistakes of a server, and finds the calls that the
+// server never makes.
 
 // Misuses returns the mistakes that the server has made so far, ordered by
 // kind. The kind names the call, such as "ToClient-missing". The result
@@ -78,8 +76,10 @@ type checker struct {
 	examples [numCounts]string
 	// isHostClosed is set when Host.Close has returned.
 	isHostClosed bool
-	// messages contains the recent messages.
+	// messages contains the recent messages, by their contentID.
 	messages map[messageKey]*messageCheck
+	// archived contains the contentKey of recent messages, by their archive ID.
+	archived map[messageKey]uint64
 	accounts map[string]*probe.Calls
 	// unclosed contains the sessions for which the server has called none of
 	// Close, Move and State. The value is set if the package has ended it.
@@ -98,8 +98,10 @@ const (
 	allMessages
 	archivedMessages
 	clientMessages      // messages that a client of the account has sent
-	undeliveredMessages // messages that were not archived, for accounts without a session
+	undeliveredMessages // messages for accounts without a session
 	deliverableMessages // messages for accounts with a session
+	expectedMessages    // messages for accounts with a session that has sent presence
+	messagesToClient    // messages that ToClient has seen
 	acknowledgements
 	missedAcknowledgements // signs that a client has sent an <a/> that the package has not seen
 	resumedWhileConnected
@@ -118,23 +120,18 @@ const (
 	maxChecked = 1 << 16
 )
 
-type messageKey struct{ account, content string }
-
-// messageCheck contains the calls for one message.
-type messageCheck struct {
-	reported  bool          // set by Message
-	archiveID string        // the argument of Message
-	awayAt    time.Duration // the time of Message, if the account had no session
-	sentAt    time.Duration // the time of ToClient, if that was called first
-	sentID    string        // the ID that the message had then
-}
-
 func newChecker(h *Host, cfg push.Config) *checker {
 	_, isLocal := h.engine.(withMisuses)
 	return &checker{
-		host: h, returnsErrors: cfg.Strict, seesAll: isLocal && cfg.Liveness == nil, seed: maphash.MakeSeed(),
-		found: make(map[string]push.MisuseStatus), messages: make(map[messageKey]*messageCheck),
-		accounts: make(map[string]*probe.Calls), unclosed: make(map[*Session]bool),
+		host:          h,
+		returnsErrors: cfg.Strict,
+		seesAll:       isLocal && cfg.Liveness == nil,
+		seed:          maphash.MakeSeed(),
+		found:         make(map[string]push.MisuseStatus),
+		messages:      make(map[messageKey]*messageCheck),
+		archived:      make(map[messageKey]uint64),
+		accounts:      make(map[string]*probe.Calls),
+		unclosed:      make(map[*Session]bool),
 	}
 }
 
@@ -159,33 +156,44 @@ func (w watchedHost) Misuses() (list []probe.Misuse) {
 
 // calls returns the counts of an account. c.mu must be held.
 func (c *checker) calls(account string) *probe.Calls {
-	n := c.accounts[account]
-	if n == nil {
-		if n = new(probe.Calls); len(c.accounts) < maxChecked {
-			c.accounts[account] = n
-		}
+	if n := c.accounts[account]; n != nil {
+		return n
+	}
+	n := new(probe.Calls)
+	if len(c.accounts) < maxChecked {
+		c.accounts[account] = n
 	}
 	return n
 }
 
 // lock locks c and returns true, unless c is nil.
 func (c *checker) lock() bool {
-	if c != nil {
-		c.mu.Lock()
+	if c == nil {
+		return false
 	}
-	return c != nil
+	c.mu.Lock()
+	return true
 }
 
 // count adds one to a count. c.mu must be held.
-func (c *checker) count(i int, account string) { c.counts[i], c.examples[i] = c.counts[i]+1, account }
+func (c *checker) count(i int, account string) {
+	c.counts[i]++
+	c.examples[i] = account
+}
 
 // reportFor counts a mistake that concerns an account. c.mu must be held.
 func (c *checker) reportFor(account, kind, format string, args ...any) {
-	text := fmt.Sprintf("account %q: ", words.Cut(account, 100)) + fmt.Sprintf(format, args...)
+	text := ofAccount(account, fmt.Sprintf(format, args...))
 	m := push.MisuseStatus{Kind: kind, Times: c.found[kind].Times + 1, Last: text}
-	if c.found[kind] = m; m.Times == 1 {
+	c.found[kind] = m
+	if m.Times == 1 {
 		go c.host.log.Warn("pushhost: the server has made a mistake", "kind", kind, "what", m.Last)
 	}
+}
+
+// ofAccount returns the text of a mistake together with its account.
+func ofAccount(account, text string) string {
+	return fmt.Sprintf("account %q: %s", words.Cut(account, 100), text)
 }
 
 // closed is called when Host.Close returns. Until then, a server cannot always
@@ -197,20 +205,24 @@ func (c *checker) closed() {
 	}
 }
 
+// afterClose is called if the server calls a method of a closed Host.
 func (c *checker) afterClose(account, method string) {
 	if !c.lock() {
 		return
 	}
 	defer c.mu.Unlock()
 	if c.isHostClosed {
-		c.reportFor(account, method+"-late", "%s was called after Host.Close; close the clients' streams first", method)
+		c.reportFor(account, method+"-late",
+			"%s was called after Host.Close; close the clients' streams first", method)
 	}
 }
 
+// unreadable is called for an element that is not a stanza.
 func (c *checker) unreadable(account string, err error) {
 	if c.lock() {
 		defer c.mu.Unlock()
-		c.reportFor(account, "element", "an element cannot be read, so it may notify needlessly; unless its sender is at fault, pass exactly one element in each call: %v", err)
+		c.reportFor(account, "element", "an element cannot be read, so it may notify needlessly; "+
+			"unless its sender is at fault, pass exactly one element in each call: %v", err)
 	}
 }
 
@@ -229,11 +241,26 @@ func (c *checker) list() []push.MisuseStatus {
 	c.checkMessages(maxMessageDelay)
 	if c.counts[acknowledgements] == 0 && c.isEnough(missedAcknowledgements, tooOften) {
 		c.counts[missedAcknowledgements] = 0
-		c.reportFor(c.examples[missedAcknowledgements], "FromClient-ack", "no <a/> has ever reached FromClient, so connected devices are notified; "+
-			"pass all elements to FromClient, and request an acknowledgement (<r/>) after each message")
+		c.reportFor(c.examples[missedAcknowledgements], "FromClient-ack",
+			"no <a/> has ever reached FromClient, so connected devices are notified; "+
+				"pass all elements to FromClient, "+
+				"and request an acknowledgement (<r/>) after each message")
 	}
-	return slices.Collect(maps.Values(c.found))
+	found := maps.Clone(c.found)
+	// This mistake is not recorded, because the next call can disprove it.
+	if c.counts[messagesToClient] == 0 && c.counts[expectedMessages] >= tooOften {
+		const kind = "ToClient-missing"
+		text := "messages have arrived for clients, but ToClient has seen none; " + callToClient
+		text = ofAccount(c.examples[expectedMessages], text)
+		found[kind] = push.MisuseStatus{Kind: kind, Times: max(found[kind].Times, 1), Last: text}
+	}
+	return slices.Collect(maps.Values(found))
 }
+
+// callToClient is the advice for a server that writes past ToClient.
+const callToClient = "call it for each element before it is written, " +
+	"including replies and presence; " +
+	"with package mellium, write with Session.Send, and never with Stream.Send"
 
 // closing reports the calls that the server has never made.
 func (c *checker) closing() {
@@ -242,421 +269,46 @@ func (c *checker) closing() {
 	}
 	defer c.mu.Unlock()
 	c.checkMessages(0)
-	missing := func(call, chances int, kind, text string) {
-		if c.counts[call] == 0 && c.isEnough(chances, 1) {
-			c.reportFor(c.examples[chances], kind, "%s", text)
-		}
-	}
-	const open = "Open was never called; call it when a client has bound a resource"
-	if c.inTest {
-		missing(calledOpen, allMessages, "Open-missing", open)
-	} else if c.seesAll {
-		missing(calledOpen, clientMessages, "Open-missing", open)
-	}
-	missing(calledFromClient, newSessions, "FromClient-missing",
+	c.checkOpen()
+	c.checkCall(calledFromClient, newSessions, "FromClient-missing",
 		"FromClient was never called; call it for each element that a client sends")
-	missing(calledToClient, deliverableMessages, "ToClient-missing",
-		"ToClient was never called; call it for each element that is sent to a client")
+	c.checkCall(calledToClient, deliverableMessages, "ToClient-missing",
+		"ToClient was never called; "+callToClient)
 	if c.counts[archivedMessages] == 0 {
-		missing(calledOffline, undeliveredMessages, "Offline-missing",
-			"no message was archived, and Offline was never called; call it for each message that is stored offline")
+		c.checkCall(calledOffline, undeliveredMessages, "Offline-missing",
+			"no message was archived, and Offline was never called; "+
+				"call it for each message that is stored offline")
 	}
+	// Host.Close ends the remaining sessions. But in a test, clients log out.
+	neverCloses := c.inTest && c.counts[calledClose] == 0 && len(c.unclosed) >= tooOften
 	for s, ended := range c.unclosed {
-		// Host.Close ends the other sessions. But in a test, clients log out.
-		if ended || c.inTest && c.counts[calledClose] == 0 && len(c.unclosed) >= tooOften {
-			c.reportFor(s.id.Account, "Close-missing", "Session.Close was not called for %q; call it when a session ends, "+
-				"also if it is replaced or not resumed, and call Open only once for each session", words.Cut(s.jid, 100))
+		if ended || neverCloses {
+			c.reportFor(s.id.Account, "Close-missing", "Session.Close was not called for %q; "+
+				"call it when a session ends, also if it is replaced or not resumed, "+
+				"and call Open only once for each session", words.Cut(s.jid, 100))
 		}
 	}
 }
 
-// checkMessages reports the messages that were sent to a client at least age
-// ago, and for which Message was not called. c.mu must be held.
-func (c *checker) checkMessages(age time.Duration) {
-	for key, m := range c.messages {
-		if !m.reported && c.host.now()-m.sentAt >= age {
-			delete(c.messages, key)
-			c.reportFor(key.account, "Message-missing", "Message was not called for a message to the account; "+
-				"call it for each message, or devices without a session are not notified")
-		}
-	}
-}
-
-// messageCheck returns the calls for a message, or nil if the message cannot be
-// recognised or is not important. c.mu must be held.
-func (c *checker) messageCheck(account string, st *push.Stanza) *messageCheck {
-	key := messageKey{account, contentID(st)}
-	if key.content == "" || st.Class == push.ClassPlain || st.Kind != push.KindMessage ||
-		st.Type == push.MessageGroupchat || st.Type == push.MessageHeadline {
-		return nil
-	}
-	if len(c.messages) >= maxChecked {
-		c.checkMessages(maxMessageDelay)
-		clear(c.messages)
-	}
-	if c.messages[key] == nil {
-		c.messages[key] = new(messageCheck)
-	}
-	return c.messages[key]
-}
-
-// message checks a call of Message.
-func (c *checker) message(account, archiveID string, st *push.Stanza) {
-	if c == nil {
-		return
-	}
-	hasSession, failed := false, false
-	if a := c.host.loadAccount(account); a != nil {
-		a.mu.Lock()
-		hasSession, failed = len(a.sessions) > 0, a.losses != nil
-		a.mu.Unlock()
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.count(allMessages, account)
-	if addr.Bare(st.From) == account && st.From != account {
-		c.count(clientMessages, account)
-	}
-	c.calls(account).Message++
-	if archiveID != "" {
-		c.calls(account).Archived++
-		c.count(archivedMessages, account)
-	}
-	m := c.messageCheck(account, st)
-	if m == nil {
-		return
-	}
-	if addr.Bare(st.To) == account && hasSession {
-		c.count(deliverableMessages, account)
-	} else if addr.Bare(st.To) == account && st.Class == push.ClassImportant && !st.NoStore {
-		c.count(undeliveredMessages, account)
-		m.awayAt = max(c.host.now(), 1)
-	}
-	switch {
-	case m.reported && archiveID != "" && archiveID == m.archiveID && !failed:
-		c.reportFor(account, "Message-twice", "Message was called twice for the message %q; call it once for each account", words.Cut(archiveID, 64))
-	case m.reported || m.sentID == "":
-	case c.host.now()-m.sentAt >= maxMessageDelay:
-		c.reportFor(account, "Message-late", "Message was called %v after ToClient; call it at once, or devices are notified of messages that they have", (c.host.now() - m.sentAt).Round(time.Second))
-	case archiveID != "" && m.sentID != archiveID:
-		c.reportUnstamped(account)
-	}
-	m.reported, m.archiveID = true, archiveID
-}
-
-// offline checks a call of Offline.
-func (c *checker) offline(account string, st *push.Stanza) {
-	if !c.lock() {
-		return
-	}
-	defer c.mu.Unlock()
-	c.count(calledOffline, account)
-	c.calls(account).Offline++
-	if m := c.messages[messageKey{account, contentID(st)}]; m != nil && m.awayAt != 0 {
-		if c.host.now()-m.awayAt >= maxMessageDelay && m.archiveID == "" {
-			c.reportFor(account, "Offline-late", "Offline was called more than %v after Message, so devices are notified late; call it at once", maxMessageDelay)
-		}
-		m.awayAt = 0
-	}
-}
-
-func (c *checker) reportUnstamped(account string) {
-	c.reportFor(account, "AddStanzaID-missing", "a client's copy of a message lacks the ID that was passed to Message, "+
-		"so it can notify twice; add the ID with AddStanzaID before the message is delivered")
-}
-
-// sessionCheck finds the mistakes in the calls for one session.
-type sessionCheck struct {
-	*checker
-	s       *Session
-	sending atomic.Int32 // the number of calls of ToClient that have not returned
-
-	// sent contains the last element of ToClient, and the hash of its text.
-	sent     Element
-	sentHash uint64
-	sentAt   time.Duration
-	// available is set while the client gets messages to the bare JID (RFC 6121
-	// §8.5.2).
-	available bool
-	// receivedHash is the hash of the last stanza of FromClient.
-	receivedHash uint64
-	receivedAt   time.Duration
-	// timeouts is the number of times that the client was late, since it has
-	// last acknowledged all stanzas.
-	timeouts int
-	// justResumed is set from Resumed until the next call.
-	justResumed bool
-	resumedAt   time.Duration
-	isClosed    bool
-}
-
-// open checks a call of Open, and returns the checks for its session.
-func (c *checker) open(s *Session, client *Client) *sessionCheck {
-	if !c.lock() {
-		return nil
-	}
-	defer c.mu.Unlock()
-	c.count(calledOpen, s.id.Account)
-	if client.State == nil {
-		c.count(newSessions, s.id.Account)
-	}
-	if _, err := addr.Parse(client.JID); err != nil || addr.Resource(client.JID) == "" {
-		c.reportFor(s.id.Account, "Open-jid", "Open was called with %q, which is not a full JID; call it after the resource is bound", words.Cut(client.JID, 100))
-	}
-	c.calls(s.id.Account).Open++
-	if len(c.unclosed) < maxChecked {
-		c.unclosed[s] = false
-	}
-	return &sessionCheck{checker: c, s: s}
-}
-
-// lock locks the checker and returns true, unless k is nil.
-func (k *sessionCheck) lock() bool { return k != nil && k.checker.lock() }
-
-// report counts a mistake that concerns the session. k.mu must be held.
-func (k *sessionCheck) report(kind, text string) { k.reportFor(k.s.id.Account, kind, "%s", text) }
-
-func (k *sessionCheck) setAvailable(available bool) {
-	if k.lock() {
-		defer k.mu.Unlock()
-		k.available = available
-	}
-}
-
-func (k *sessionCheck) unusableState() {
-	if k.lock() {
-		defer k.mu.Unlock()
-		k.report("Open-state", "Client.State is not a result of State or Move, so the session's nicknames and presence are lost")
-	}
-}
-
-// replaced is called when the package ends the session.
-func (k *sessionCheck) replaced() {
-	if k.lock() {
-		defer k.mu.Unlock()
-		if _, ok := k.unclosed[k.s]; ok {
-			k.unclosed[k.s] = true
-		}
-	}
-}
-
-// released is called for Close, Move and State. The argument closed is set for
-// Close.
-func (k *sessionCheck) released(closed bool) {
-	if k.lock() {
-		defer k.mu.Unlock()
-		k.count(calledClose, k.s.id.Account)
-		if _, ok := k.unclosed[k.s]; ok {
-			k.calls(k.s.id.Account).Close++
-		}
-		k.isClosed = k.isClosed || closed
-		delete(k.unclosed, k.s)
-	}
-}
-
-// toClient checks a call of ToClient. The caller must call the result when it
-// returns.
-func (k *sessionCheck) toClient(e Element) (returned func()) {
-	overlaps := k.sending.Add(1) > 1
-	runtime.Gosched() // so that simultaneous calls overlap more often
-	s, data := k.s, xmlOf(e)
-	kind, name := kindOf(e)
-	hash := maphash.Bytes(k.seed, data)
-	var st push.Stanza
-	if kind == push.KindMessage {
-		st = k.host.stanza(s.id.Account, e, true)
-	}
-	// Other stanzas can be equal by chance.
-	isUnique := st.ID != "" || kind == push.KindIQ && tagOf(data).id != ""
-	// For a delayed message, Message may have been called before a restart.
-	isCopy := addr.Bare(tagOf(data).from) == s.id.Account || addr.Bare(st.From) == s.id.Account || isDelayed(data)
-	k.mu.Lock()
-	previous, previousHash := k.sent, k.sentHash
-	k.mu.Unlock()
-	changed := previous != nil && maphash.Bytes(k.seed, xmlOf(previous)) != previousHash
-
-	s.account.mu.Lock()
-	defer s.account.mu.Unlock()
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.count(calledToClient, k.s.id.Account)
-	k.justResumed, k.sent = false, nil
-	switch {
-	case overlaps:
-		k.report("ToClient-concurrent", "ToClient was called from two goroutines at once; "+
-			"call it under the lock that orders the session's stanzas, or acknowledgements are misread")
-	case changed:
-		k.report("ToClient-changed", "an element has changed after ToClient; pass a copy if the server reuses its buffers")
-	case name == "resumed" && s.disconnected:
-		k.report("Resumed-missing", "<resumed/> was sent to a disconnected session; call Resumed before that")
-	}
-	if kind == push.KindNonza || s.ended {
-		return k.returned
-	}
-	// The server may deliver the queue of an ended session to this one.
-	now := k.host.now()
-	if m := s.account.find(&st, now, func(m *message) bool { return m.left }); m != nil && m.left {
-		isCopy = true
-	}
-	if previous != nil && hash == previousHash && isUnique && now-k.sentAt < atOnce &&
-		len(s.repeats) == 0 && (kind == push.KindIQ || !isCopy) {
-		k.report("ToClient-twice", "a stanza was passed to ToClient twice, so acknowledgements are misread; "+
-			"call ToClient once, and Resumed before the queue is sent again")
-	}
-	if s.counting {
-		k.sent, k.sentHash, k.sentAt = e, hash, now
-	}
-	if isCopy || s.restored || !k.seesAll || len(s.repeats) > 0 {
-		return k.returned
-	}
-	switch m := k.messageCheck(s.id.Account, &st); {
-	case m == nil:
-	case !m.reported && m.sentID == "":
-		m.sentAt, m.sentID = now, cmp.Or(st.ID, "none")
-	case m.archiveID != "" && !st.Archived && st.ID != m.archiveID:
-		k.reportUnstamped(s.id.Account)
-	default:
-		m.awayAt = 0
-	}
-	return k.returned
-}
-
-func (k *sessionCheck) returned() { k.sending.Add(-1) }
-
-// fromClient checks a call of FromClient.
-func (k *sessionCheck) fromClient(data []byte) {
-	if k == nil {
-		return
-	}
-	t, s := tagOf(data), k.s
-	s.account.mu.Lock()
-	defer s.account.mu.Unlock()
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.count(calledFromClient, k.s.id.Account)
-	k.justResumed = false
-	hash := maphash.Bytes(k.seed, data)
-	switch {
-	case s.ended && k.isClosed:
-		k.report("FromClient-late", "FromClient was called after Session.Close; close the session when its stream is read no more")
-	case t.name == "iq" && t.id != "" && hash == k.receivedHash &&
-		k.host.now()-k.receivedAt < atOnce:
-		k.report("FromClient-twice", "an IQ was passed to FromClient twice; call it once for each element")
-	case s.late && t.name != "a": // the client is connected, so it has probably acknowledged
-		k.count(missedAcknowledgements, k.s.id.Account)
-	}
-	k.receivedHash, k.receivedAt = hash, k.host.now()
-}
-
-// The following methods are called with account.mu held.
-
-// notQueued is called when a disconnected session has not got a message. That
-// is right if the server has given it to another session or stored it, and a
-// room can have removed the client without telling it (XEP-0410).
-func (k *sessionCheck) notQueued(o *missed, now time.Duration) {
-	if !k.lock() {
-		return
-	}
-	defer k.mu.Unlock()
-	if k.available && o.asleep && k.s.disconnected && now-o.message.at >= time.Second && o.Type != push.MessageGroupchat &&
-		o.message.sentTo == (sessionSet{}) {
-		k.report("ToClient-disconnected", "a message was not queued for a disconnected session; "+
-			"call ToClient for disconnected sessions as for connected ones, and Close if a session has ended")
-	}
-}
-
-// unacknowledged is called when a connected client has not acknowledged
-// stanzas.
-func (k *sessionCheck) unacknowledged() {
-	if k != nil && k.s.awaited > 0 && k.s.counting && k.lock() {
-		defer k.mu.Unlock()
-		k.count(missedAcknowledgements, k.s.id.Account)
-	}
-}
-
-// timedOut is called when the client is late.
-func (k *sessionCheck) timedOut() {
-	if !k.lock() {
-		return
-	}
-	defer k.mu.Unlock()
-	k.count(missedAcknowledgements, k.s.id.Account)
-	if k.timeouts++; k.timeouts == tooOften {
-		k.report("ToClient-surplus", "a client sends acknowledgements, but never for all stanzas; "+
-			"request one (<r/>) after each message, and call ToClient only for stanzas that the client counts")
-	}
-}
-
-// acknowledged checks an <a/> of the client.
-func (k *sessionCheck) acknowledged(h uint32) {
-	if !k.lock() {
-		return
-	}
-	defer k.mu.Unlock()
-	k.count(acknowledgements, k.s.id.Account)
-	if int32(h-k.s.acked) >= int32(k.s.length()) {
-		k.timeouts = 0
-	}
-	if s := k.s; s.disconnected && int32(h-s.sentBeforeLoss) > 0 {
-		k.report("Resumed-missing", "a disconnected client has acknowledged new stanzas; "+
-			"call Resumed when it resumes its session, and do not call Disconnected for its old connection afterwards")
-	}
-	k.checkNumber(h)
-}
-
-// checkNumber checks the number of stanzas that the client has received. k.mu
+// checkCall reports a mistake if the server has never made a call, although it
+// has had enough chances. The first two arguments are indexes of c.counts. c.mu
 // must be held.
-func (k *sessionCheck) checkNumber(h uint32) {
-	switch s := k.s; {
-	case !s.counting:
-		k.reportNotCounting()
-	case s.mayHaveReceived < 0 && int32(h-s.acked) > int32(s.length()):
-		k.report("ToClient-missing", "a client has acknowledged more stanzas than ToClient has seen; "+
-			"call it for each stanza before it is written, including replies and presence")
+func (c *checker) checkCall(call, chances int, kind, text string) {
+	if c.counts[call] == 0 && c.isEnough(chances, 1) {
+		c.reportFor(c.examples[chances], kind, "%s", text)
 	}
 }
 
-func (k *sessionCheck) reportNotCounting() {
-	k.report("ToClient-enabled", "a session uses stream management, but ToClient has not seen its <enabled/>; "+
-		"call Open before that, and pass all elements to ToClient; end a session without stream management with Close")
-}
-
-// disconnected checks a call of Disconnected.
-func (k *sessionCheck) disconnected() {
-	if !k.lock() {
-		return
+// checkOpen reports a mistake if clients have logged in, but the server has
+// never called Open. c.mu must be held.
+func (c *checker) checkOpen() {
+	const text = "Open was never called; call it when a client has bound a resource, " +
+		"and pass the client's elements to the Session that it returns"
+	switch {
+	case c.counts[calledOpen] > 0:
+	case c.inTest && c.counts[allMessages] > 0:
+		c.reportFor(c.examples[allMessages], "Open-missing", text)
+	case c.seesAll && c.counts[clientMessages] >= tooOften:
+		c.reportFor(c.examples[clientMessages], "Open-missing", text)
 	}
-	defer k.mu.Unlock()
-	k.count(calledDisconnected, k.s.id.Account)
-	k.justResumed = false
-	switch s := k.s; {
-	case s.disconnected && !s.restored:
-		k.report("Disconnected-twice", "Disconnected was called for a disconnected session; call it once for each lost connection, and Resumed in between")
-	case !s.counting:
-		k.reportNotCounting()
-	case !s.disconnected && s.awaited > 0:
-		k.count(missedAcknowledgements, k.s.id.Account)
-	}
-}
-
-// resumed checks a call of Resumed.
-func (k *sessionCheck) resumed(h uint32) {
-	if !k.lock() {
-		return
-	}
-	defer k.mu.Unlock()
-	k.checkNumber(h)
-	k.timeouts = 0
-	switch s := k.s; {
-	case k.justResumed && k.host.now()-k.resumedAt < atOnce:
-		k.report("Resumed-twice", "Resumed was called twice; call it once for each resumption")
-	case !s.disconnected && !s.restored:
-		// A client can resume its session before the server notices the loss.
-		if k.count(resumedWhileConnected, k.s.id.Account); k.isEnough(resumedWhileConnected, tooOften) &&
-			k.counts[calledDisconnected] == 0 {
-			k.report("Disconnected-missing", "sessions are resumed, but Disconnected was never called, "+
-				"so devices are notified late; call it when a connection is lost")
-		}
-	}
-	k.justResumed, k.resumedAt = true, k.host.now()
 }

@@ -56,6 +56,65 @@ func TestStrictAcceptsCorrectServers(t *testing.T) {
 	}
 }
 
+// mistakesOf returns the error of Close after a story.
+func mistakesOf(t *testing.T, play func(w *world)) (err error) {
+	inWorld(t, push.Config{}, func(w *world) {
+		play(w)
+		err = w.Close(w.Context())
+		requireAccounts(t, w.Host)
+		w.start()
+	})
+	return err
+}
+
+// A server without stream management passes only its replies to ToClient.
+func TestStrictFindsMessagesPastToClient(t *testing.T) {
+	play := func(presence string, passed int) error {
+		return mistakesOf(t, func(w *world) {
+			s := w.Open(pushhost.Client{JID: juliet + "/phone"})
+			s.ToClient(s.FromClient(enable("phone")))
+			s.FromClient(pushhost.XML(presence))
+			for i := range 3 {
+				if m := w.chat(fmt.Sprint(i)); i < passed {
+					s.ToClient(m)
+				}
+			}
+		})
+	}
+	err := play(`<presence/>`, 0)
+	require.ErrorContains(t, err, "ToClient-missing")
+	require.ErrorContains(t, err, "Stream.Send")
+	require.NoError(t, play(`<presence/>`, 1))
+	require.NoError(t, play(`<presence><priority>-1</priority></presence>`, 0))
+}
+
+func TestStrictFindsReusedArchiveID(t *testing.T) {
+	play := func(account, id string) error {
+		return mistakesOf(t, func(w *world) {
+			w.chat("1")
+			time.Sleep(time.Minute)
+			w.Message(account, "1", el(`<message type="chat" from="romeo@example.net/a" id="%s">`+
+				`<body>Hi</body></message>`, id))
+		})
+	}
+	require.ErrorContains(t, play(juliet, "r2"), "Message-archiveID")
+	require.NoError(t, play(juliet, "r1"), "the server sends a message again on purpose")
+	require.NoError(t, play("nurse@example.com", "r2"), "each account has its own archive")
+}
+
+func TestStrictFindsMissingOpen(t *testing.T) {
+	play := func(from string, n int) error {
+		return mistakesOf(t, func(w *world) {
+			for range n {
+				w.Message(juliet, "", el(`<message from="%s" to="romeo@example.net"/>`, from))
+			}
+		})
+	}
+	require.ErrorContains(t, play(juliet+"/phone", 3), "Open-missing")
+	require.NoError(t, play(juliet+"/phone", 2))
+	require.NoError(t, play(juliet, 3), "the server itself writes in the user's name")
+}
+
 // requireAccounts checks that each mistake names an account.
 func requireAccounts(t *testing.T, h *pushhost.Host) {
 	for _, m := range h.Misuses() {
