@@ -4,14 +4,10 @@ import (
 	"bytes"
 	"encoding/xml"
 	"io"
-	"slices"
-	"strconv"
-	"strings"
 
 	"mellium.im/xmlstream"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/stanzaxml"
 )
 
@@ -99,19 +95,30 @@ func kindOf(e Element) (push.Kind, string) {
 	case embedsXML:
 		return kindOfText(e.text())
 	}
-	for r := tokensOf(e); r != nil; {
+	start, ok := startOf(tokensOf(e))
+	if !ok {
+		return push.KindNonza, ""
+	}
+	typ := attr(start, "type")
+	if start.Name.Local == "iq" && (typ == "get" || typ == "set") {
+		return push.KindIQ, "request"
+	}
+	return kindOfName([]byte(start.Name.Local))
+}
+
+// startOf returns the start tag in r, which can be nil. Only text may come
+// before the tag.
+func startOf(r xml.TokenReader) (xml.StartElement, bool) {
+	for r != nil {
 		t, err := r.Token()
 		if start, ok := t.(xml.StartElement); ok {
-			if typ := attr(start, "type"); start.Name.Local == "iq" && (typ == "get" || typ == "set") {
-				return push.KindIQ, "request"
-			}
-			return kindOfName([]byte(start.Name.Local))
+			return start, true
 		}
 		if _, isText := t.(xml.CharData); err != nil || !isText {
 			break
 		}
 	}
-	return push.KindNonza, ""
+	return xml.StartElement{}, false
 }
 
 // kindOfText is kindOf for text.
@@ -128,6 +135,10 @@ func kindOfText(data []byte) (push.Kind, string) {
 	return kind, name
 }
 
+// nonzas contains the names of the other elements that the package reads.
+var nonzas = [...]string{"a", "r", "active", "enabled", "success", "bound", "resumed"}
+
+// kindOfName is kindOf for the local name of an element.
 func kindOfName(name []byte) (push.Kind, string) {
 	switch string(name) {
 	case "message":
@@ -137,7 +148,7 @@ func kindOfName(name []byte) (push.Kind, string) {
 	case "iq":
 		return push.KindIQ, "iq"
 	}
-	for _, known := range [...]string{"a", "r", "active", "enabled", "success", "bound", "resumed"} {
+	for _, known := range nonzas {
 		if string(name) == known {
 			return push.KindNonza, known
 		}
@@ -164,16 +175,21 @@ type tag struct{ name, from, to, id, typ string }
 
 // tagOf returns the start tag in data, even if the rest is not well-formed.
 func tagOf(data []byte) tag {
-	t := tag{name: string(localName(data))}
+	var get func(name string) string
 	if r := stanzaxml.Parse(data); r.Open() {
-		t.from, t.to, t.id, t.typ = r.Attr("from"), r.Attr("to"), r.Attr("id"), r.Attr("type")
-		return t
+		get = r.Attr
+	} else {
+		first, _ := xml.NewDecoder(bytes.NewReader(bytes.TrimSpace(data))).RawToken()
+		start, _ := first.(xml.StartElement) // without a start tag, all attributes are empty
+		get = func(name string) string { return attr(start, name) }
 	}
-	first, _ := xml.NewDecoder(bytes.NewReader(bytes.TrimSpace(data))).RawToken()
-	start, _ := first.(xml.StartElement)
-	t.from, t.to = attr(start, "from"), attr(start, "to")
-	t.id, t.typ = attr(start, "id"), attr(start, "type")
-	return t
+	return tag{
+		name: string(localName(data)),
+		from: get("from"),
+		to:   get("to"),
+		id:   get("id"),
+		typ:  get("type"),
+	}
 }
 
 // attr returns the value of an attribute without a prefix.
@@ -184,157 +200,4 @@ func attr(start xml.StartElement, name string) string {
 		}
 	}
 	return ""
-}
-
-// xmlOf returns the text of an element. If its tokens end early or exceed
-// push.MaxStanzaBytes, the text is incomplete, and parsers refuse it.
-//
-// xml.Encoder would declare a namespace twice if a token has it both in its
-// name and as an attribute, as the tokens of xml.Decoder do.
-func xmlOf(e Element) []byte {
-	switch e := e.(type) {
-	case nil:
-		return nil
-	case embedsXML:
-		return e.text()
-	}
-	var b bytes.Buffer
-	var open []xml.Name
-	for r := tokensOf(e); r != nil && b.Len() <= push.MaxStanzaBytes; {
-		t, err := r.Token()
-		switch t := t.(type) {
-		case xml.StartElement:
-			outer := ""
-			if len(open) > 0 {
-				outer = open[len(open)-1].Space
-			}
-			open = append(open, writeStart(&b, t, outer))
-		case xml.CharData:
-			if len(open) > 0 {
-				_ = xml.EscapeText(&b, t)
-			}
-		case xml.EndElement:
-			if len(open) == 0 {
-				return b.Bytes()
-			}
-			b.WriteString("</" + open[len(open)-1].Local + ">")
-			if open = open[:len(open)-1]; len(open) == 0 {
-				return b.Bytes()
-			}
-		}
-		if t == nil || err != nil {
-			break
-		}
-	}
-	return b.Bytes()
-}
-
-// writeStart writes a start tag, and returns the name of its element. The
-// argument outer is the namespace of the parent.
-func writeStart(b *bytes.Buffer, start xml.StartElement, outer string) xml.Name {
-	name := start.Name
-	if name.Space == "" {
-		name.Space = attr(start, "xmlns")
-	}
-	b.WriteString("<" + name.Local)
-	if name.Space == "" {
-		name.Space = outer
-	} else if name.Space != outer {
-		writeAttr(b, "xmlns", name.Space)
-	}
-	for i, a := range start.Attr {
-		switch a.Name.Space {
-		case "":
-			if a.Name.Local != "xmlns" {
-				writeAttr(b, a.Name.Local, a.Value)
-			}
-		case "xmlns":
-		case "xml", "http://www.w3.org/XML/1998/namespace":
-			writeAttr(b, "xml:"+a.Name.Local, a.Value)
-		default:
-			prefix := "n" + strconv.Itoa(i)
-			writeAttr(b, "xmlns:"+prefix, a.Name.Space)
-			writeAttr(b, prefix+":"+a.Name.Local, a.Value)
-		}
-		if b.Len() > push.MaxStanzaBytes {
-			break
-		}
-	}
-	b.WriteByte('>')
-	return name
-}
-
-func writeAttr(b *bytes.Buffer, name, value string) {
-	b.WriteString(" " + name + `="`)
-	_ = xml.EscapeText(b, []byte(value))
-	b.WriteByte('"')
-}
-
-// AddStanzaID returns a copy of a message with the ID that an account's archive
-// has given to it (XEP-0359). It removes other IDs in the account's name, which
-// the sender has forged (XEP-0359 §3). If id is empty, it only removes them.
-//
-// Use the result for [Host.Message], and for all copies that the account's
-// clients receive. If message is not one well-formed element, AddStanzaID
-// returns it unchanged.
-func AddStanzaID(message []byte, account, id string) []byte {
-	var b bytes.Buffer
-	d := xml.NewDecoder(bytes.NewReader(message))
-	copied, depth := 0, 0
-	for {
-		before := int(d.InputOffset())
-		t, err := d.Token()
-		if err != nil || depth > push.MaxStanzaDepth {
-			return message
-		}
-		switch t := t.(type) {
-		case xml.StartElement:
-			if depth != 1 || t.Name != (xml.Name{Space: nsStanzaID, Local: "stanza-id"}) ||
-				!slices.ContainsFunc(t.Attr, func(a xml.Attr) bool {
-					return a.Name.Local == "by" && addr.Same(a.Value, account)
-				}) {
-				depth++
-				continue
-			}
-			if d.Skip() != nil {
-				return message
-			}
-			b.Write(message[copied:before])
-			copied = int(d.InputOffset())
-		case xml.EndElement:
-			if depth--; depth > 0 {
-				continue
-			}
-			end := message[before:d.InputOffset()]
-			if len(bytes.TrimSpace(message[d.InputOffset():])) > 0 {
-				return message
-			}
-			b.Write(message[copied:before])
-			if len(end) == 0 { // the element is one tag, which ends with "/>"
-				end = endTagOf(b.Bytes())
-				b.Truncate(b.Len() - 2)
-				b.WriteByte('>')
-			}
-			writeStanzaID(&b, account, id)
-			b.Write(end)
-			return b.Bytes()
-		case xml.Comment, xml.ProcInst, xml.Directive: // RFC 6120 §11.1
-			return message
-		}
-	}
-}
-
-// endTagOf returns the end tag for the start tag in data.
-func endTagOf(data []byte) []byte {
-	_, name, _ := strings.Cut(string(data), "<")
-	return []byte("</" + name[:strings.IndexAny(name, " \t\r\n/")] + ">")
-}
-
-func writeStanzaID(w *bytes.Buffer, account, id string) {
-	if id != "" {
-		w.WriteString(`<stanza-id xmlns="` + nsStanzaID + `"`)
-		writeAttr(w, "by", account)
-		writeAttr(w, "id", id)
-		w.WriteString("/>")
-	}
 }

@@ -62,7 +62,7 @@ import (
 //   - ticker.go: the timer of all accounts
 //   - workers.go: the goroutines that raise the events
 //   - repair.go: what follows if an event fails
-//   - element.go, stanza.go: the server's XML
+//   - element.go, write.go, stanza.go, stanzaid.go: the server's XML
 //   - strict.go and the files named like it: what Config.Strict finds
 
 // Engine receives the events of a Host. *push.Engine and the Node of package
@@ -141,7 +141,8 @@ func New[E Engine](cfg push.Config, start func(push.Config) (E, error)) (*Host, 
 		h.parseRequest = p.ParseRequest
 	}
 	if !hostcall.IsNil(cfg.Chats) && (cfg.Chats != nil || cfg.Contacts != nil) {
-		cfg.Chats, h.hasChatHook = chats{h, cfg.Chats}, true
+		cfg.Chats = chats{h, cfg.Chats}
+		h.hasChatHook = true
 	}
 	engine, err := start(cfg)
 	if err != nil {
@@ -219,9 +220,11 @@ func (h *Host) Message(account, archiveID string, message Element) {
 	if isCarbonCopy(account, st.XML) {
 		return
 	}
-	fromRoom, own := isFromRoom(account, &st), isOwn(account, &st)
+	fromRoom := isFromRoom(account, &st)
+	own := isOwn(account, &st)
 	if archiveID != "" && !fromRoom {
-		st.ID, st.Archived = archiveID, true
+		st.ID = archiveID
+		st.Archived = true
 	}
 	h.strict.message(account, archiveID, &st)
 	if own {
@@ -392,7 +395,8 @@ func (h *Host) Wait(ctx context.Context, account string) error {
 	if h.isOff() {
 		return nil
 	}
-	began, a := h.now(), h.loadAccount(accountOf(account))
+	began := h.now()
+	a := h.loadAccount(accountOf(account))
 	if err := a.wait(ctx); err != nil || a == nil {
 		return err
 	}

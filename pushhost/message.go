@@ -365,7 +365,8 @@ func (s *Session) messageOfCopy(st *push.Stanza, now time.Duration, restoring bo
 // restoredCopy returns the message of a stanza in Client.Queue that had the
 // given ID in the last process.
 func (s *Session) restoredCopy(st *push.Stanza, id string) *message {
-	a, now := s.account, s.account.host.now()
+	a := s.account
+	now := a.host.now()
 	m := a.find(st, now, func(m *message) bool { return m.id == id })
 	if m == nil {
 		m = a.add(st, now)

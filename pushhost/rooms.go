@@ -51,50 +51,88 @@ type nicknames struct {
 	occupantID string
 }
 
-// roomPresence handles a presence to the client.
-func (s *Session) roomPresence(data []byte) {
+// roomPresence is a presence that a room can have sent about an occupant.
+type roomPresence struct {
+	room, nick string
+	typ        string // the attribute type
+	occupantID string
+	own        bool // status 110: it is about the user
+	assigned   bool // status 210: the room has chosen the nickname
+}
+
+// parseRoomPresence reads a presence to the client. It returns false if the
+// presence cannot mean that the client has joined or left a room.
+func parseRoomPresence(data []byte) (p roomPresence, ok bool) {
 	if !bytes.Contains(data, []byte("110")) && !bytes.Contains(data, []byte("unavailable")) {
-		return
+		return p, false
 	}
 	r := stanzaxml.Parse(data)
 	if !r.Open() {
-		return
+		return p, false
 	}
-	from, typ := r.Attr("from"), r.Attr("type")
-	own, assigned, id := false, false, ""
+	p.room, p.nick, _ = strings.Cut(addr.Spelled(r.Attr("from")), "/")
+	p.typ = r.Attr("type")
 	for range r.Children {
-		switch {
-		case r.Is(nsOccupantID, "occupant-id"):
-			id = r.Attr("id")
-		case r.Is(nsRoomUser, "x"):
-			for range r.Named(nsRoomUser, "status") {
-				own, assigned = own || r.SharedAttr("code") == "110", assigned || r.SharedAttr("code") == "210"
-			}
+		if r.Is(nsOccupantID, "occupant-id") {
+			p.occupantID = r.Attr("id")
+		} else if r.Is(nsRoomUser, "x") {
+			p.readStatus(r)
 		}
 	}
-	room, nick, _ := strings.Cut(addr.Spelled(from), "/")
-	if r.Close() != nil || nick == "" || !s.lock() {
+	return p, r.Close() == nil && p.nick != ""
+}
+
+// readStatus reads the status codes in the element <x/>.
+func (p *roomPresence) readStatus(r *stanzaxml.Reader) {
+	for range r.Named(nsRoomUser, "status") {
+		switch r.SharedAttr("code") {
+		case "110":
+			p.own = true
+		case "210":
+			p.assigned = true
+		}
+	}
+}
+
+// presenceToClient handles a presence to the client.
+func (s *Session) presenceToClient(data []byte) {
+	p, ok := parseRoomPresence(data)
+	if !ok || !s.lock() {
 		return
 	}
 	defer s.account.mu.Unlock()
-	o, joined := s.rooms[room]
-	asked := nick == s.joining[room] || assigned && s.joining[room] != ""
 	switch {
+	case p.typ == "" && p.own:
+		s.enterRoom(&p)
+	// The presence about a destroyed room has no status (XEP-0045 §10.9).
+	case p.typ == "unavailable" && s.rooms[p.room].Nick == p.nick:
+		s.setRoom(p.room, occupant{})
+	}
+}
+
+// enterRoom handles a room's presence about the user. account.mu must be held.
+func (s *Session) enterRoom(p *roomPresence) {
+	old, joined := s.rooms[p.room]
+	wanted := s.joining[p.room]
+	asked := p.nick == wanted || p.assigned && wanted != ""
 	// Tigase also sends the status 110 about the account's other clients
 	// (PresenceModule.java of tigase-muc). So a client that is in the room only
 	// gets a nickname that it has asked for.
-	case typ == "" && own && (!joined || asked || nick == o.Nick):
-		if asked {
-			delete(s.joining, room)
-		}
-		if !joined || asked {
-			o.historyUntil = s.account.host.now() + historyTime
-		}
-		s.setRoom(strings.Clone(room), occupant{strings.Clone(nick), strings.Clone(id), o.historyUntil})
-	// The presence about a destroyed room has no status (XEP-0045 §10.9).
-	case typ == "unavailable" && s.rooms[room].Nick == nick:
-		s.setRoom(room, occupant{})
+	if joined && !asked && p.nick != old.Nick {
+		return
 	}
+	if asked {
+		delete(s.joining, p.room)
+	}
+	o := occupant{
+		Nick:         strings.Clone(p.nick),
+		ID:           strings.Clone(p.occupantID),
+		historyUntil: old.historyUntil,
+	}
+	if !joined || asked {
+		o.historyUntil = s.account.host.now() + historyTime
+	}
+	s.setRoom(strings.Clone(p.room), o)
 }
 
 // askForNick records a presence of the client to an address, which can be that
@@ -127,12 +165,25 @@ func (s *Session) setRoom(room string, o occupant) {
 	default:
 		s.rooms[room] = o
 	}
-	a := s.account
+	if joined {
+		s.account.noteFormerNick(room + "/" + old.Nick)
+	}
+	s.account.publishNicks(room)
+}
+
+// noteFormerNick records that the stanzas in all queues are from a time at
+// which the user had the given address in a room. a.mu must be held.
+func (a *accountState) noteFormerNick(jid string) {
 	for _, s := range a.sessions {
-		if joined && len(s.entries) > 0 && len(s.formerNicks) < maxRooms {
-			s.formerNicks = append(s.formerNicks, formerNick{room + "/" + old.Nick, s.numbered})
+		if len(s.entries) > 0 && len(s.formerNicks) < maxRooms {
+			s.formerNicks = append(s.formerNicks, formerNick{jid, s.numbered})
 		}
 	}
+}
+
+// publishNicks adds a step from which on the Engine sees the user's current
+// nicknames in a room. a.mu must be held.
+func (a *accountState) publishNicks(room string) {
 	all := a.nicksIn(room)
 	change := step{begin: func() {
 		switch {
@@ -154,7 +205,8 @@ func (s *Session) setRoom(room string, o occupant) {
 func (a *accountState) nicksIn(room string) (all nicknames) {
 	for _, s := range a.sessions {
 		if o, ok := s.rooms[room]; ok && !slices.Contains(all.nicks, o.Nick) {
-			all = nicknames{append(all.nicks, o.Nick), cmp.Or(all.occupantID, o.ID)}
+			all.nicks = append(all.nicks, o.Nick)
+			all.occupantID = cmp.Or(all.occupantID, o.ID)
 		}
 	}
 	return all
@@ -179,7 +231,7 @@ type formerNick struct {
 // was the user's nickname when the stanza was queued with the given number.
 func withFormerNick(st push.Stanza, number uint32, list []formerNick) push.Stanza {
 	if st.Type == push.MessageGroupchat && slices.ContainsFunc(list, func(n formerNick) bool {
-		return n.jid == st.From && int32(n.last-number) >= 0
+		return n.jid == st.From && !isBefore(n.last, number)
 	}) {
 		st.Info = &push.ChatInfo{Nick: addr.Resource(st.From)}
 	}
@@ -215,7 +267,8 @@ func (a *accountState) roomMessage(st *push.Stanza) push.Event {
 	}
 	// The clients of MIX and MUC/Sub do not join. Their server passes each
 	// message on to them (XEP-0405 §2.2).
-	toAll := strings.Contains(st.XML, "urn:xmpp:mix:core:") || strings.Contains(st.XML, "urn:xmpp:mucsub:")
+	toAll := strings.Contains(st.XML, "urn:xmpp:mix:core:") ||
+		strings.Contains(st.XML, "urn:xmpp:mucsub:")
 	var joined []*Session
 	for _, s := range a.sessions {
 		o, ok := s.rooms[addr.Bare(st.From)]
@@ -225,7 +278,8 @@ func (a *accountState) roomMessage(st *push.Stanza) push.Event {
 		// In a room that is not anonymous, Openfire names the sender and not
 		// the room in the <delay/> of the history (MUCRoomHistory.java).
 		if now < o.historyUntil && s.jid == st.To && hasDelay(st) {
-			m.history, st.History = true, true
+			m.history = true
+			st.History = true
 		}
 	}
 	st.ID = m.name(joined)
@@ -240,7 +294,8 @@ func (a *accountState) roomMessage(st *push.Stanza) push.Event {
 // addTo adds the nicknames to info.
 func (all nicknames) addTo(info *push.ChatInfo) {
 	for _, nick := range all.nicks {
-		if info.Nick = cmp.Or(info.Nick, nick); !slices.Contains(info.Nicks, nick) {
+		info.Nick = cmp.Or(info.Nick, nick)
+		if !slices.Contains(info.Nicks, nick) {
 			info.Nicks = append(slices.Clip(info.Nicks), nick)
 		}
 	}

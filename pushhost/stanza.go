@@ -1,7 +1,6 @@
 package pushhost
 
 import (
-	"cmp"
 	"crypto/sha256"
 	"encoding/base64"
 	"strings"
@@ -13,8 +12,6 @@ import (
 )
 
 // This file turns elements into values of push.Stanza.
-
-const nsStanzaID = "urn:xmpp:sid:0"
 
 // Read returns the push.Stanza that the package uses for an account's stanza.
 // It is for a [Parsed] that only adds to it. Unlike [push.ParseStanza], Read
@@ -33,16 +30,24 @@ func Read(account string, stanza XML) push.Stanza {
 func read(account string, data []byte) (push.Stanza, error) {
 	st, err := push.ParseStanzaFor(account, data)
 	if err != nil {
-		t := tagOf(data)
-		kind, _ := kindOfName([]byte(t.name))
-		st = push.Stanza{Kind: kind, From: addr.Spelled(t.from), To: addr.Spelled(t.to), MessageID: t.id}
-		_ = st.Type.UnmarshalText([]byte(t.typ))
-		if kind == push.KindMessage && st.Type != push.MessageError {
-			st.Class = push.ClassImportant // the server delivers it, so the user may want to know
-		}
+		return unreadableStanza(data), err
 	}
 	useRoomID(account, &st)
-	return st, err
+	return st, nil
+}
+
+// unreadableStanza returns what the start tag says about an unreadable stanza.
+// A message counts as important. The server delivers it, so the user may want
+// to know.
+func unreadableStanza(data []byte) push.Stanza {
+	t := tagOf(data)
+	st := push.Stanza{From: addr.Spelled(t.from), To: addr.Spelled(t.to), MessageID: t.id}
+	st.Kind, _ = kindOfName([]byte(t.name))
+	_ = st.Type.UnmarshalText([]byte(t.typ)) // an unknown type counts as normal
+	if st.Kind == push.KindMessage && st.Type != push.MessageError {
+		st.Class = push.ClassImportant
+	}
+	return st
 }
 
 // useRoomID sets the ID of st to the one that its room has given it, and
@@ -71,38 +76,58 @@ type lastRead struct {
 // maxLastRead limits the text of a lastRead.
 const maxLastRead = 16 << 10
 
+// get returns the stanza if it was read from the same text for the account.
+func (l *lastRead) get(account string, data []byte) (push.Stanza, bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.stanza, l.account == account && l.stanza.XML == string(data)
+}
+
+// set replaces the stanza, unless st has no text or is too long.
+func (l *lastRead) set(account string, st *push.Stanza) {
+	if st.XML == "" || len(st.XML) > maxLastRead {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.account = account
+	l.stanza = *st
+}
+
 // stanza returns the push.Stanza of an element for an account. Its ID is empty
 // if only the content identifies the stanza. The argument isCopy is set for
 // elements that have probably been passed to Host.Message.
-func (h *Host) stanza(account string, e Element, isCopy bool) (st push.Stanza) {
+func (h *Host) stanza(account string, e Element, isCopy bool) push.Stanza {
 	if p, ok := e.(Parsed); ok {
-		st = p.Stanza(account)
-		switch {
-		case st.Kind != push.KindMessage:
-		case st.ID == "" && !useRoomID(account, &st):
-			st.ID = push.ArchiveID(account, xmlOf(e))
-			st.Archived = st.Archived || st.ID != ""
-		case !st.Archived && st.ID == contentID(&st): // the result of Read
-			st.ID = ""
-		}
-		return st
+		return parsedStanza(account, p)
 	}
-	data, last := xmlOf(e), &h.lastRead[names.Hash(account)%uint64(len(h.lastRead))]
+	data := xmlOf(e)
+	last := &h.lastRead[names.Hash(account)%uint64(len(h.lastRead))]
 	if isCopy {
-		last.mu.Lock()
-		found := last.account == account && last.stanza.XML == string(data)
-		st = last.stanza
-		if last.mu.Unlock(); found {
+		if st, ok := last.get(account, data); ok {
 			return st
 		}
 	}
 	st, err := read(account, data)
 	if err != nil {
 		h.strict.unreadable(account, err)
-	} else if st.XML != "" && len(st.XML) <= maxLastRead {
-		last.mu.Lock()
-		last.account, last.stanza = account, st
-		last.mu.Unlock()
+		return st
+	}
+	last.set(account, &st)
+	return st
+}
+
+// parsedStanza is Host.stanza for an element that provides its own stanza.
+func parsedStanza(account string, p Parsed) push.Stanza {
+	st := p.Stanza(account)
+	if st.Kind != push.KindMessage {
+		return st
+	}
+	if st.ID == "" && !useRoomID(account, &st) {
+		st.ID = push.ArchiveID(account, xmlOf(p))
+		st.Archived = st.Archived || st.ID != ""
+	} else if !st.Archived && st.ID == contentID(&st) { // the result of Read
+		st.ID = ""
 	}
 	return st
 }
@@ -110,22 +135,28 @@ func (h *Host) stanza(account string, e Element, isCopy bool) (st push.Stanza) {
 // queuedStanza returns the push.Stanza of an element for a client, and whether
 // it is the reply to an IQ. If the server's code panics, a message counts as
 // important.
-func (h *Host) queuedStanza(account string, e Element, kind push.Kind) (st push.Stanza, isReply bool) {
-	if h.hostCode.Guard(func() error {
-		if kind == push.KindIQ {
-			typ := tagOf(xmlOf(e)).typ
-			if isReply = typ == "result" || typ == "error"; isReply {
-				return nil
-			}
+func (h *Host) queuedStanza(account string, e Element,
+	kind push.Kind) (st push.Stanza, isReply bool) {
+	err := h.hostCode.Guard(func() error {
+		isReply = kind == push.KindIQ && isIQReply(xmlOf(e))
+		if !isReply {
+			st = h.stanza(account, e, kind == push.KindMessage)
 		}
-		st = h.stanza(account, e, kind == push.KindMessage)
 		return nil
-	}) != nil {
-		if st.Kind = kind; kind == push.KindMessage {
-			st.Class = push.ClassImportant
-		}
+	})
+	if err == nil {
+		return st, isReply
 	}
-	return st, isReply
+	if kind == push.KindMessage {
+		return push.Stanza{Kind: kind, Class: push.ClassImportant}, false
+	}
+	return push.Stanza{Kind: kind}, false
+}
+
+// isIQReply reports whether an IQ answers a request (RFC 6120 §8.2.3).
+func isIQReply(iq []byte) bool {
+	typ := tagOf(iq).typ
+	return typ == "result" || typ == "error"
 }
 
 // contentID returns an ID that consists of the sender, the attribute id and the
@@ -134,7 +165,8 @@ func contentID(st *push.Stanza) string {
 	if st.MessageID == "" {
 		return ""
 	}
-	sum := sha256.Sum256([]byte(st.From + "\x00" + st.MessageID + "\x00" + st.Content.String() + "\x00" + st.Body))
+	content := []string{st.From, st.MessageID, st.Content.String(), st.Body}
+	sum := sha256.Sum256([]byte(strings.Join(content, "\x00")))
 	return base64.RawURLEncoding.EncodeToString(sum[:15])
 }
 
@@ -167,12 +199,16 @@ func hasDelay(st *push.Stanza) bool { return strings.Contains(st.XML, nsDelay) }
 
 // isOwn reports whether the account has sent st.
 func isOwn(account string, st *push.Stanza) bool {
-	return addr.Bare(st.From) == account || st.From == "" && addr.Bare(cmp.Or(st.To, account)) != account
+	if st.From == "" { // a client has sent it, unless it is for the account itself
+		return st.To != "" && addr.Bare(st.To) != account
+	}
+	return addr.Bare(st.From) == account
 }
 
 // isCarbonCopy reports whether the server has wrapped a message for one of the
 // account's clients (XEP-0280 §7, §8). Only the server sends from the bare JID.
 func isCarbonCopy(account, message string) bool {
 	return strings.Contains(message, "urn:xmpp:carbons:2") &&
-		strings.Contains(message, "urn:xmpp:forward:0") && addr.Same(tagOf([]byte(message)).from, account)
+		strings.Contains(message, "urn:xmpp:forward:0") &&
+		addr.Same(tagOf([]byte(message)).from, account)
 }

@@ -56,7 +56,7 @@ func (s *Session) ToClient(e Element) {
 	}
 	out := s.account.host.readOutgoing(s.id.Account, e, kind, name)
 	if out.kind == push.KindPresence {
-		s.roomPresence(xmlOf(e))
+		s.presenceToClient(xmlOf(e))
 	}
 	if !s.lock() {
 		return
@@ -268,7 +268,8 @@ func (s *Session) presence(data []byte) {
 	if !r.Open() {
 		return
 	}
-	to, typ := r.Attr("to"), r.Attr("type")
+	to := r.Attr("to")
+	typ := r.Attr("type")
 	var show string
 	for range r.Children {
 		if r.Local == "show" && parts.IsStanzaNS(r.Space) {

@@ -183,7 +183,8 @@ func (k *sessionCheck) toClient(e Element) {
 // checkStanza checks a call of ToClient with a stanza. account.mu and k.mu must
 // be held.
 func (k *sessionCheck) checkStanza(sent *sentElement) {
-	s, now := k.s, k.host.now()
+	s := k.s
+	now := k.host.now()
 	// The server may deliver the queue of an ended session to this one.
 	m := s.account.find(&sent.stanza, now, func(m *message) bool { return m.left })
 	isCopy := sent.isCopy || m != nil && m.left
@@ -213,7 +214,8 @@ func (k *sessionCheck) fromClient(data []byte) {
 	if k == nil {
 		return
 	}
-	t, s := tagOf(data), k.s
+	s := k.s
+	t := tagOf(data)
 	s.account.mu.Lock()
 	defer s.account.mu.Unlock()
 	k.mu.Lock()
