@@ -332,7 +332,8 @@ func (r *registration) drop(batches []batch, reason Reason, detail string, e *Ef
 			if h := n.hash &^ seen.Flags; h != 0 {
 				r.uncount(h)
 				switch reason {
-				case ReasonAcknowledged, ReasonRead, ReasonRetracted, ReasonCallEnded:
+				case ReasonAcknowledged, ReasonRead, ReasonRetracted, ReasonCallEnded,
+					ReasonProbablyRang:
 					// The device need not be notified again.
 				default:
 					r.notified.Forget(h)

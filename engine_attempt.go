@@ -3,6 +3,7 @@ package push
 import (
 	"cmp"
 	"context"
+	"log/slog"
 	"slices"
 	"time"
 
@@ -53,6 +54,7 @@ const (
 	stepHooks              // call the host's hooks
 	stepCheck              // check whether the notification may still be sent
 	stepSend               // call the Publisher
+	stepRefuse             // record that the account may not call the Publisher
 	stepFinish             // record that the notification was not sent
 	stepNext               // continue with another attempt
 )
@@ -82,6 +84,8 @@ func (e *Engine) runAttempts(q *serviceQueue, a *attempt) {
 		case stepSend:
 			a.step = stepFinish
 			callbacks = e.finishAttempt(q, a, e.send(a))
+		case stepRefuse:
+			callbacks = e.finishAttempt(q, a, replyTooManyHung)
 		case stepFinish:
 			callbacks = e.finishAttempt(q, a, Reply{Missing: true})
 		case stepNext:
@@ -132,10 +136,35 @@ func (e *Engine) addSent(q *serviceQueue, a *attempt, now time.Time, canceled bo
 	if !q.deadlineTimerSet {
 		e.setDeadlineTimer(q)
 	}
-	a.step = stepSend
-	if e.isPreempted(q, a.ref) || canceled {
-		a.canceled, a.step = true, stepFinish
+	switch {
+	case e.isPreempted(q, a.ref) || canceled:
+		a.canceled = true
+		a.step = stepFinish
+	case q.hasTooManyHung(a.account):
+		a.step = stepRefuse
+	default:
+		a.step = stepSend
 	}
+}
+
+// replyTooManyHung is the reply to an attempt for which hasTooManyHung is true.
+var replyTooManyHung = Reply{
+	Missing: true,
+	Failure: ErrUnsendable,
+	Detail:  "cannot be sent: too many calls of the Publisher for this account have not returned",
+}
+
+// hasTooManyHung reports whether the account has used up its part of q.hung.
+// Policy.share does not ensure that, because the account no longer knows of an
+// abandoned attempt. q.mu must be held.
+func (q *serviceQueue) hasTooManyHung(account string) bool {
+	n := 0
+	for r := range q.hung {
+		if r.account == account {
+			n++
+		}
+	}
+	return n >= maxShare
 }
 
 // send calls the Publisher and returns the reply.
@@ -519,4 +548,46 @@ func (e *Engine) reportReplied(en *entry, a *attempt, reply Reply, res Result, n
 			en.addCallback(o.hook, "", func() { o.Replied(now, n, reply, res, took) })
 		}
 	}
+}
+
+// logReply logs the result of an attempt.
+func (e *Engine) logReply(a *attempt, reply Reply, res Result, took time.Duration) {
+	level := slog.LevelInfo
+	switch {
+	case res.Outcome == OutcomeAccepted:
+		level = slog.LevelDebug
+	case reply.Failure == ErrNoWayBack && res.RetryAt.IsZero():
+		level = slog.LevelWarn // only the operator can open the way
+	}
+	attrs := []slog.Attr{
+		slog.String("account", a.account),
+		slog.String("service", a.key.Service),
+		slog.String("node", a.key.Node),
+		slog.String("class", a.class.String()),
+		slog.Int("stanzas", int(a.count)),
+		slog.Int("try", int(a.try)),
+		slog.String("error", reply.problem()),
+		slog.Duration("took", took),
+	}
+	if reply.Detail != "" && !reply.Missing {
+		attrs = append(attrs, slog.String("text", reply.Detail))
+	}
+	e.log.LogAttrs(context.Background(), level, "push: publish "+res.Outcome.String(), attrs...)
+}
+
+// problem says for the log why a publish was not accepted.
+func (r Reply) problem() string {
+	switch {
+	case !r.NotBefore.IsZero():
+		return "delayed by the host"
+	case r.Failure != 0:
+		return r.Detail // contains the words of the Failure
+	case r.Missing && r.Detail != "":
+		return "no answer: " + r.Detail
+	case r.Missing:
+		return "no answer"
+	case r.Vetoed != "":
+		return "vetoed by the host"
+	}
+	return words.Cut(r.Condition, 64)
 }

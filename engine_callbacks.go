@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push/internal/hostcall"
-	"github.com/xmpp-push/push/internal/words"
 )
 
 // This file calls the Observer, Resumption and the Logger after the Engine has
@@ -624,30 +623,4 @@ func (e *Engine) logDecision(number uint64, _ time.Time, ev Event, d *Decision, 
 			slog.String("class", v.Class.String()), slog.String("rule", v.Rule.String()),
 			slog.String("reason", v.Reason.String()), slog.Int("stanzas", v.Count))
 	}
-}
-
-func (e *Engine) logReply(a *attempt, reply Reply, res Result, took time.Duration) {
-	ctx, level := context.Background(), slog.LevelDebug
-	if res.Outcome != OutcomeAccepted {
-		level = slog.LevelInfo
-	}
-	what := words.Cut(reply.Condition, 64)
-	var text []slog.Attr
-	switch {
-	case !reply.NotBefore.IsZero():
-		what = "delayed by the host"
-	case reply.Missing:
-		if what = "no answer"; reply.Detail != "" {
-			what += ": " + reply.Detail
-		}
-	case reply.Vetoed != "":
-		what = "vetoed by the host"
-	case reply.Detail != "":
-		text = append(text, slog.String("text", reply.Detail))
-	}
-	e.log.LogAttrs(ctx, level, "push: publish "+res.Outcome.String(), append([]slog.Attr{
-		slog.String("account", a.account), slog.String("service", a.key.Service),
-		slog.String("node", a.key.Node), slog.String("class", a.class.String()),
-		slog.Int("stanzas", int(a.count)), slog.Int("try", int(a.try)),
-		slog.String("error", what), slog.Duration("took", took)}, text...)...)
 }

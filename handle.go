@@ -418,10 +418,7 @@ func (j *judgement) notify(st *Stanza, n *ruling) {
 			v.Detail = detailQuietly
 		}
 	}
-	if j.part == nil {
-		j.part = r.pace.batchFrom(j.session)
-	}
-	w := j.part
+	w := j.batchFor(st, n.class)
 	v.Class = max(v.Class, n.class)
 	if at := toInstant(now); n.class < ClassUrgent {
 		w.latest[n.class] = at
@@ -463,6 +460,19 @@ func (j *judgement) notify(st *Stanza, n *ruling) {
 	if r.Wishes != nil {
 		w.addContent(&j.situation, st, &n.terms, hash, now)
 	}
+}
+
+// batchFor returns the part of the waiting notification to which the stanza st
+// of class c is added.
+func (j *judgement) batchFor(st *Stanza, c Class) *batch {
+	if j.r.needsPush(st, c) {
+		j.part = nil // batchFrom can move it
+		return j.r.pace.batchFrom(nil)
+	}
+	if j.part == nil {
+		j.part = j.r.pace.batchFrom(j.session)
+	}
+	return j.part
 }
 
 // remember records the ID of a stanza that causes a notification, so that the

@@ -75,6 +75,9 @@ type Notification struct {
 	Events []uint64
 	// Since is the time of the first of these events.
 	Since time.Time
+	// Due is when the delays ended that the user, the host or the policy
+	// wanted, such as do not disturb. Without such a delay it equals Since.
+	Due time.Time
 	// Try is the number of this try, starting at 1.
 	Try int
 	// NotBefore can be set by Vetoer.VetoPublish to delay the notification

@@ -39,6 +39,9 @@ type pacer struct {
 	// notBefore is the time until which the host has delayed the notification
 	// (Notification.NotBefore), or zero.
 	notBefore instant
+	// wantedUntil is the end of the latest delay that the user, the host or the
+	// policy has wanted. It is only for operators, and is not in snapshots.
+	wantedUntil instant
 	// grace is how long the user must have been inactive on other devices
 	// before the notification is sent (Policy.Grace). If the waiting stanzas
 	// have different grace periods, the shortest one applies.
@@ -59,6 +62,8 @@ type pacer struct {
 	state paceState
 	// priority says whether calls in the waiting notification have to wait.
 	priority priority
+	// ring says whether the pending call has probably rung already.
+	ring ringEvidence
 	// hasBadge is set if the device may show a badge with the number of unread
 	// messages. Notifications then include this number even if it is zero, so
 	// that the device removes the badge.
@@ -267,6 +272,7 @@ func (p *pacer) hurry(c Class, pressing bool) {
 	if pressing {
 		p.priority = priorityPressing
 		p.tries = min(p.tries, 1) // if this try fails, the next one follows soon
+		p.ring = ringEvidence{}
 		p.dequeue()
 	}
 	if pressing || c > p.lastClass {
@@ -296,6 +302,7 @@ func (p *pacer) endBackoff() {
 func (p *pacer) forgetTries() {
 	p.tries = 0
 	p.withoutText = false
+	p.ring = ringEvidence{}
 }
 
 // resetIfIdle resets the delays if no notification is waiting. If none is in

@@ -11,9 +11,18 @@ import (
 // every call of Handle, Due, Begin and End.
 func (a *Account) Next() time.Time {
 	var next time.Time
-	for _, r := range a.regs {
-		if len(r.pace.waiting) > 0 {
-			next = earlier(next, r.pace.nextTime(a.policy, a.delayedUntil(r)))
+	var share shareCounter
+	for i, r := range a.regs {
+		p := &r.pace
+		if len(p.waiting) == 0 {
+			continue
+		}
+		next = earlier(next, firstExpiry(p.waiting, a.policy))
+		switch {
+		case p.overtakes():
+			next = earlier(next, p.overtakesAt(a.delayedUntil(r)).time())
+		case p.canQueue() && share.admits(a, i):
+			next = earlier(next, p.readyAt(a.delayedUntil(r)))
 		}
 	}
 	for _, s := range a.sessions {
@@ -27,6 +36,10 @@ func (a *Account) Next() time.Time {
 // [Service.Admit] allows it. Until then, Due does not return the registration
 // again, unless the device must be notified of an incoming phone call.
 //
+// An account may use only a part of a push service's slots (see
+// Policy.ServiceInFlight). Due returns further registrations of that service
+// after End.
+//
 // Due also returns a registration with a publish in flight if a more urgent
 // notification waits, such as a call. The caller should then stop waiting for
 // the reply and call End with Reply{Missing: true}. Or the caller may continue
@@ -39,19 +52,22 @@ func (a *Account) Due(now time.Time, keys []Key, e *Effects) []Key {
 			a.wakeBeforeExpiry(s, now, e)
 		}
 	}
-	for _, r := range a.regs {
+	var share shareCounter
+	for i, r := range a.regs {
 		p := &r.pace
 		if len(p.waiting) == 0 {
 			continue
 		}
 		a.dropExpired(r, now, e)
 		held := a.delayedUntil(r)
+		p.noteWantedDelay(held, now)
 		switch {
 		case p.overtakes() && toInstant(now) >= p.overtakesAt(held):
 			p.overtake()
 			keys = append(keys, r.Key)
-		case p.canQueue() && !now.Before(p.readyAt(held)):
+		case p.canQueue() && !now.Before(p.readyAt(held)) && share.admits(a, i):
 			p.queue()
+			share.used++
 			keys = append(keys, r.Key)
 		}
 	}
@@ -111,33 +127,36 @@ func (p *pacer) wakeAt(sendAt instant) instant {
 	return max(sendAt, toInstant(fromSeconds(p.lastWake).Add(wakeEvery)))
 }
 
-// nextTime returns the time at which the waiting notification can be sent, or
-// the time at which its first stanzas expire if that is earlier. It returns
-// zero if no notification is waiting. The argument delayedUntil is the result
-// of Account.delayedUntil.
-func (p *pacer) nextTime(policy *Policy, delayedUntil instant) time.Time {
-	if len(p.waiting) == 0 {
-		return time.Time{}
-	}
-	end := firstExpiry(p.waiting, policy)
-	ready := p.readyAt(delayedUntil)
-	switch {
-	case p.overtakes():
-		ready = p.overtakesAt(delayedUntil).time()
-	case !p.canQueue():
-		return end
-	}
-	if end.Before(ready) {
-		return end
-	}
-	return ready
-}
-
 // readyAt returns the earliest time at which the waiting notification may be
 // sent, provided that no other one is in flight. The argument delayedUntil is
 // the result of Account.delayedUntil.
 func (p *pacer) readyAt(delayedUntil instant) time.Time {
 	return max(p.sendAt, p.pausedUntil, p.retryAt, delayedUntil).time()
+}
+
+// noteWantedDelay updates p.wantedUntil. The argument delayedUntil is the result
+// of Account.delayedUntil.
+func (p *pacer) noteWantedDelay(delayedUntil instant, now time.Time) {
+	if p.inFlight() {
+		return
+	}
+	until := max(p.sendAt, delayedUntil)
+	if p.tries == 0 && !p.wasRefused() { // otherwise the pause is due to a failure
+		until = max(until, p.pausedUntil)
+	}
+	if until <= toInstant(now) {
+		until = min(p.wantedUntil, toInstant(now)) // a delay can end early
+	}
+	p.wantedUntil = until
+}
+
+// waitingDue returns when the waiting notification should be sent, or should
+// have been. See RegistrationStatus.Due.
+func (p *pacer) waitingDue() instant { return max(firstArrival(p.waiting), p.wantedUntil) }
+
+// flightDue returns when the notification in flight should have been sent.
+func (p *pacer) flightDue() instant {
+	return min(max(firstArrival(p.flight), p.wantedUntil), p.lastPublish)
 }
 
 // never is later than any other instant.

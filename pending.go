@@ -82,6 +82,9 @@ func (n pendingStanza) hasID() bool { return n.hash > seen.Flags }
 // idHash returns the hash of the stanza's ID, or zero if it has none.
 func (n pendingStanza) idHash() uint64 { return n.hash &^ seen.Flags }
 
+// isCall reports whether the stanza announces a call that can still ring.
+func (n pendingStanza) isCall() bool { return n.class() == ClassUrgent }
+
 // isCancelled reports whether the stanza has noRetryFlag.
 func (n pendingStanza) isCancelled() bool { return n.hash&noRetryFlag != 0 }
 
@@ -209,7 +212,7 @@ func (b *batch) merge(o *batch, policy *Policy) {
 	b.wakes = b.wakes || o.wakes
 	b.updatesCount = b.updatesCount || o.updatesCount
 	b.callEnded = b.callEnded || o.callEnded
-	b.carried = newest(append(b.carried, o.carried...), maxCarried)
+	b.carried = trimCarried(append(b.carried, o.carried...))
 	b.stanzas = newest(append(b.stanzas, o.stanzas...), policy.maxStanzas())
 }
 
@@ -404,46 +407,77 @@ type carriedStanza struct {
 	hash uint64  // hash of the stanza's ID, or zero
 }
 
+// isCall reports whether the stanza announces a call that can still ring.
+func (c *carriedStanza) isCall() bool { return c.Stanza.Class == ClassUrgent }
+
+// trimCarried removes the oldest stanzas from list, so that at most maxCarried
+// are left. It removes calls last, because a device only rings for a call that
+// the notification includes.
+func trimCarried(list []carriedStanza) []carriedStanza {
+	over := len(list) - maxCarried
+	if over <= 0 {
+		return list
+	}
+	list = slices.DeleteFunc(list, func(c carriedStanza) bool {
+		if over == 0 || c.isCall() {
+			return false
+		}
+		over--
+		return true
+	})
+	return newest(list, maxCarried)
+}
+
 // addContent adds the content of a stanza to b.carried, if the client has
 // asked for such content. s.wishes must not be nil.
 func (b *batch) addContent(s *situation, st *Stanza, t *terms, hash uint64, now time.Time) {
 	w := s.wishes
-	limit := maxCarried
 	c := carriedStanza{at: toInstant(now), hash: hash}
 	switch {
 	case w.Push2 != nil:
 		if t.match > len(w.Push2.Matches) { // possible only with a faulty Store
 			return
 		}
-		if c.Send = w.Push2.Matches[t.match-1].Send; c.Send == nil {
+		c.Send = w.Push2.Matches[t.match-1].Send
+		if c.Send == nil {
 			return
 		}
 	case w.Encryption == nil, t.class < ClassImportant && !s.endsCall:
 		return
-	case s.endsCall && len(b.carried) > 0: // there is only room for one stanza, and a message is more useful
-		return
-	case len(b.carried) > 0 && b.carried[0].Stanza.Class == ClassUrgent && t.class < ClassUrgent:
-		b.carried = b.carried[:1] // the call stays, and the message is for when it has ended
+	case s.endsCall && len(b.carried) > 0:
+		return // Tigase's payload has room for one stanza, and a message is more useful
 	default:
-		limit = 1
+		// The payload shows the newest call. The newest other stanza is kept
+		// too, in case the call is dropped.
+		isCall := t.class == ClassUrgent
+		b.carried = slices.DeleteFunc(b.carried, func(o carriedStanza) bool {
+			return o.isCall() == isCall
+		})
 	}
-	c.Stanza = Stanza{
-		From: st.From, To: st.To, Body: st.Body, XML: st.XML, MessageID: st.MessageID,
-		Class: t.class, Kind: st.Kind, Type: st.Type, Content: st.Content,
-	}
+	c.Stanza = st.content(t.class)
 	if len(st.XML) > maxCarriedBytes || w.Push2 == nil {
 		c.Stanza.XML = ""
-	}
-	if d := st.Details; d != nil && (d.Call != nil || d.Private || d.Inviter != "") {
-		c.Stanza.Details = &Details{Call: d.Call, Private: d.Private, Inviter: d.Inviter}
-	}
-	if st.Class == ClassUrgent && t.class < ClassUrgent {
-		c.Stanza.markMissed()
 	}
 	if s.event == onArchiveAdded || st.Archived {
 		c.Archive = st.ID
 	}
-	b.carried = newest(append(b.carried, c), limit)
+	b.carried = trimCarried(append(b.carried, c))
+}
+
+// content returns the parts of st that a notification can include. The argument
+// class is the stanza's class for the device.
+func (st *Stanza) content(class Class) Stanza {
+	c := Stanza{
+		From: st.From, To: st.To, Body: st.Body, XML: st.XML, MessageID: st.MessageID,
+		Class: class, Kind: st.Kind, Type: st.Type, Content: st.Content,
+	}
+	if d := st.Details; d != nil && (d.Call != nil || d.Private || d.Inviter != "") {
+		c.Details = &Details{Call: d.Call, Private: d.Private, Inviter: d.Inviter}
+	}
+	if st.Class == ClassUrgent && class < ClassUrgent {
+		c.markMissed()
+	}
+	return c
 }
 
 // removeContent removes the content of removed stanzas from b.carried. These
@@ -465,7 +499,7 @@ func (p *pacer) flightContent() []Carried {
 		return nil
 	}
 	slices.SortStableFunc(all, func(a, b carriedStanza) int { return cmp.Compare(a.at, b.at) })
-	all = newest(all, maxCarried)
+	all = trimCarried(all)
 	cs := make([]Carried, len(all))
 	for i := range all {
 		cs[i] = all[i].Carried

@@ -133,8 +133,8 @@ type Policy struct {
 
 	// ServiceInFlight limits the publishes that wait for a reply of one push
 	// service. A quarter of them is reserved for devices that were not notified
-	// in the last minute. One account uses at most a quarter of them, and at
-	// most 16, or twice as many for calls. Default 64.
+	// in the last minute. One account uses at most half of them, and at most
+	// 16. Its calls can use half as many again. Default 64.
 	ServiceInFlight int
 	// BreakAfter says when a push service counts as broken: when the publishes
 	// of this many accounts have got no reply since its last reply. So one

@@ -78,6 +78,7 @@ func (a *Account) describeFlight(r *registration, n *Notification) {
 		Wishes:   r.Wishes,
 		Contact:  a.policy.Contact,
 		Since:    firstArrival(p.flight).time(),
+		Due:      p.flightDue().time(),
 		Try:      int(p.tries),
 		standIn:  a.policy.StandIn,
 	}
@@ -176,14 +177,12 @@ func (a *Account) End(k Key, reply Reply, now time.Time, e *Effects) Result {
 	p := &r.pace
 	outcome, wait := a.outcomeOf(r, reply, now)
 	res := Result{Outcome: outcome, Overtaken: p.state == paceOvertaken && reply.Missing}
+	r.noteCallReply(reply, e)
 	switch outcome {
 	case OutcomeAccepted:
 		a.endAccepted(r, now, &res, e)
 	case OutcomeTransient:
-		if r.silentOnSuccess() && !reply.Missing && r.Health.Failing.IsZero() {
-			r.updateHealth(Update{Failing: now}, &res)
-		}
-		res.RetryAt = a.retry(r, wait, false, now, e)
+		a.endTransient(r, reply, wait, now, &res, e)
 	case OutcomeTooBig:
 		p.pausedUntil = 0 // the device was not notified
 		p.withoutText = true
@@ -239,6 +238,25 @@ func (a *Account) endAccepted(r *registration, now time.Time, res *Result, e *Ef
 	p.lastError = 0
 	p.failingSince = 0
 	p.finish()
+}
+
+// maxTriesWithoutWayBack limits the tries of a notification whose publishes end
+// with ErrNoWayBack.
+const maxTriesWithoutWayBack = 3
+
+// endTransient implements End for a publish that is repeated after the duration
+// wait, and does not count against the registration.
+func (a *Account) endTransient(
+	r *registration, reply Reply, wait time.Duration, now time.Time, res *Result, e *Effects,
+) {
+	if reply.Failure == ErrNoWayBack && r.pace.tries >= maxTriesWithoutWayBack {
+		r.giveUp(ReasonNoWayBack, "", e)
+		return
+	}
+	if r.silentOnSuccess() && !reply.Missing && r.Health.Failing.IsZero() {
+		r.updateHealth(Update{Failing: now}, res)
+	}
+	res.RetryAt = a.retry(r, wait, false, now, e)
 }
 
 // endError implements End for an error reply that counts against the
@@ -302,7 +320,8 @@ func (a *Account) retry(r *registration, delay time.Duration, refused bool, now 
 		}
 	}
 	p.retry(now, delay, refused, a.policy)
-	if at := p.readyAt(0); at.Before(lastExpiry(p.waiting, a.policy)) {
+	at := p.readyAt(toInstant(now))
+	if at.Before(lastExpiry(p.waiting, a.policy)) {
 		return at
 	}
 	return time.Time{}

@@ -511,7 +511,7 @@ func (a *Account) acknowledge(e Acknowledged, d *Decision) {
 			return s.bound == r || b.session == s
 		}, func(n pendingStanza) bool {
 			_, found := slices.BinarySearch(hashes, n.hash&^seen.Flags)
-			return found
+			return found && !r.mustRing(n)
 		}, ReasonAcknowledged), ReasonAcknowledged, "", &d.Effects)
 	}
 	s.noteTraffic()

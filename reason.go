@@ -144,6 +144,8 @@ const (
 	ReasonDeviceBack        // R12: a login gives a disabled registration one more try
 	ReasonServiceNotAllowed // R12: the push service is not in Policy.AllowedServices
 	ReasonNotArchived       // R6: the host has not archived the message
+	ReasonNoWayBack         // the publish was sent, but no reply can come back (ErrNoWayBack)
+	ReasonProbablyRang      // the call's publish has no reply, but has probably made the device ring
 )
 
 // reasons describes each Reason. The value of a Reason says nothing about it,
@@ -232,6 +234,8 @@ var reasons = [...]struct{ token, sentence string }{
 	ReasonDeviceBack:        {"device-back", "device logged in again: tried once more"},
 	ReasonServiceNotAllowed: {"service-not-allowed", "push service is not allowed on this server"},
 	ReasonNotArchived:       {"not-archived", "not archived: left to sessions and offline storage"},
+	ReasonNoWayBack:         {"no-way-back", "sent, but no reply can come back"},
+	ReasonProbablyRang:      {"probably-rang", "call has probably rung: not sent again"},
 }
 
 // notifying contains the reasons to notify.

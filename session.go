@@ -269,6 +269,7 @@ func (a *Account) restore(e SessionRestored, now time.Time, d *Decision) {
 func (a *Account) deviceReturned(r *registration, now time.Time, e *Effects) {
 	r.markConnected()
 	r.resetUnread()
+	r.noteCallDevice(e)
 	if !r.pace.cannotWait() && toInstant(now) < a.quietUntil(r) {
 		all := func(batch) bool { return true }
 		r.drop(takeBatches(&r.pace.waiting, all), ReasonLive, "", e)

@@ -1,6 +1,11 @@
 package push
 
-import "time"
+import (
+	"slices"
+	"time"
+
+	"github.com/xmpp-push/push/wishes"
+)
 
 // This file hibernates and resumes sessions (XEP-0198, rule R5), and advises
 // the host how long to keep them.
@@ -26,7 +31,7 @@ func (a *Account) hibernate(s *session, until time.Time, extendable bool, now ti
 
 // resume marks the session as connected. It drops the session's pending
 // notifications, because the client now receives the stanzas in the session
-// (rule R5).
+// (rule R5). Some calls are an exception; see calls_repeat.go.
 func (a *Account) resume(s *session, now time.Time, d *Decision) {
 	s.becomeConnected()
 	if r := a.deviceLoggedIn(s, &d.Effects); r != nil && s.claim == nil {
@@ -101,15 +106,31 @@ func (a *Account) withdrawExtensionIfNotified(id string, d *Decision) {
 // withdrawExtension withdraws the advice to keep the session bound to r for
 // longer than normal.
 //
-// An alert does not end the extension of a session that is in a room. The phone
-// may show alerts without waking the app, and the room would be silent after
-// the session (MongooseIM issue 3038).
+// An alert (ReasonWoken) does not end the extension in two cases. If the session
+// is in a room, the room would be silent after the session (MongooseIM issue
+// 3038). If the app shows alerts from the notification's content, it does not
+// connect for them. Its contacts would then see it offline, and their clients
+// would no longer offer to call it (snikket-ios issue 206).
 func (a *Account) withdrawExtension(r *registration, reason Reason, e *Effects) {
 	for _, s := range a.sessions {
-		if s.bound == r && !(s.inRoom && reason == ReasonWoken) {
-			a.endExtension(s, reason, e)
+		if s.bound != r || reason == ReasonWoken && (s.inRoom || r.showsContent()) {
+			continue
 		}
+		a.endExtension(s, reason, e)
 	}
+}
+
+// showsContent reports whether r's client has asked for notifications that
+// contain the encrypted message.
+func (r *registration) showsContent() bool {
+	w := r.Wishes
+	if w == nil {
+		return false
+	}
+	if w.Push2 == nil {
+		return w.Encryption != nil
+	}
+	return slices.ContainsFunc(w.Push2.Matches, func(m wishes.Match) bool { return m.Send != nil })
 }
 
 // setInRoom records the host's statement whether the client is in a room.

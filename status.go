@@ -30,6 +30,13 @@ type RegistrationStatus struct {
 	// Since is when the oldest pending stanza arrived, or zero if no stanza is
 	// pending. Stanzas in flight count as pending.
 	Since time.Time
+	// Due is when the pending notification should be sent, or should have been.
+	// It is the end of the last delay that was wanted, or else Since. A delay is
+	// wanted if the user is active elsewhere or does not want to be disturbed,
+	// or if the host (Notification.NotBefore) or the policy asks for it. While
+	// such a delay lasts, Due is in the future. Retries and queues do not change
+	// Due. It is zero if nothing is pending.
+	Due time.Time
 	// Sent is when the publish in flight was sent. It is zero if no publish is
 	// in flight.
 	Sent time.Time
@@ -85,14 +92,28 @@ func (a *Account) Status(now time.Time) AccountStatus {
 		st.Registrations = append(st.Registrations, a.status(r))
 	}
 	for _, s := range a.sessions {
-		ss := SessionStatus{ID: s.id, Client: s.clientID(), Resource: s.deviceResource(),
-			Hibernated: s.hibernated(), Extended: s.extended(), Away: s.away, DoNotDisturb: s.dnd}
-		if s.bound != nil {
-			ss.Bound, ss.IsBound = s.bound.Key, true
-		} else if s.claim != nil {
-			ss.Bound, ss.Superseded = *s.claim, true
-		}
-		st.Sessions = append(st.Sessions, ss)
+		st.Sessions = append(st.Sessions, s.status())
+	}
+	return st
+}
+
+// status returns the state of the session.
+func (s *session) status() SessionStatus {
+	st := SessionStatus{
+		ID:           s.id,
+		Client:       s.clientID(),
+		Resource:     s.deviceResource(),
+		Hibernated:   s.hibernated(),
+		Extended:     s.extended(),
+		Away:         s.away,
+		DoNotDisturb: s.dnd,
+	}
+	if s.bound != nil {
+		st.Bound = s.bound.Key
+		st.IsBound = true
+	} else if s.claim != nil {
+		st.Bound = *s.claim
+		st.Superseded = true
 	}
 	return st
 }
@@ -112,27 +133,34 @@ func (a *Account) Waiting() (rs []RegistrationStatus) {
 func (a *Account) status(r *registration) RegistrationStatus {
 	p := &r.pace
 	st := RegistrationStatus{
-		Registration: r.Registration, Unread: int(r.unread), InFlight: p.inFlight(), Tries: int(p.tries),
+		Registration: r.Registration,
+		Unread:       int(r.unread),
+		InFlight:     p.inFlight(),
+		Since:        earlier(firstArrival(p.waiting).time(), firstArrival(p.flight).time()),
+		Tries:        int(p.tries),
 	}
 	st.Options = cloneFields(r.Options)
 	if f := r.failure; f != nil {
-		st.LastError, st.ErrorSince, st.DeviceProblem = f.reply, f.since, f.deviceProblem
+		st.LastError = f.reply
+		st.ErrorSince = f.since
+		st.DeviceProblem = f.deviceProblem
 	}
 	for i := range p.waiting {
 		st.Waiting += p.waiting[i].total()
-		st.Since = earlier(st.Since, p.waiting[i].firstArrival().time())
 	}
 	if len(p.waiting) > 0 {
 		// If the user does not want to be disturbed, the end of that is
-		// unknown. The next try is then the time at which the stanzas expire.
-		st.NextTry = earlier(p.readyAt(a.delayedUntil(r)), lastExpiry(p.waiting, a.policy))
+		// unknown. The time at which the stanzas expire is used instead.
+		expiry := lastExpiry(p.waiting, a.policy)
+		st.NextTry = earlier(p.readyAt(a.delayedUntil(r)), expiry)
+		st.Due = earlier(p.waitingDue().time(), expiry)
+	}
+	if len(p.flight) > 0 {
+		st.Due = p.flightDue().time()
 	}
 	if p.inFlight() {
 		st.Sent = p.lastPublish.time()
 		st.Tries = max(st.Tries-1, 0)
-		for i := range p.flight {
-			st.Since = earlier(st.Since, p.flight[i].firstArrival().time())
-		}
 	}
 	return st
 }

@@ -305,6 +305,18 @@ var reasonWords = map[push.Reason]word{
 		next: "Switch the archive on for this user. Without it, a device that is " +
 			"logged out misses the messages that another device receives.",
 	},
+	push.ReasonNoWayBack: {
+		mark: MarkFailed,
+		text: "The notification for {device} was sent, but the push service cannot reply " +
+			"to this server. The device has probably got it, so it is not sent again.",
+		next: "Make this server reachable for the push service. " +
+			"Until then, each notification can arrive three times.",
+	},
+	push.ReasonProbablyRang: {
+		mark: MarkMuted,
+		text: "The call was sent to {device} without an answer, but has probably made it ring. " +
+			"It is not sent again, because the app would then decline the call.",
+	},
 	push.ReasonServiceNotAllowed: {
 		mark: MarkOff,
 		text: "{device} uses a push service that this server does not allow, " +

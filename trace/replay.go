@@ -786,7 +786,7 @@ func (r *Replay) endPublish(a *account, k push.Key, reply push.Reply, now time.T
 		a.addTooOld(&r.replyEffects, now)
 	}
 	s := r.service(k.Service)
-	s.gate.Done(now, reply.Answered())
+	s.gate.End(a.name, reply, now)
 	if !reply.OK() {
 		l := &Line{Kind: "reply", At: now.UnixMilli(), User: a.name, Service: k.Service, Node: &k.Node,
 			Reason: res.Outcome.String(), Detail: reply.Condition}

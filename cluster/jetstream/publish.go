@@ -135,10 +135,14 @@ func (n *Node) logReply(note *push.Notification, reply push.Reply, res push.Resu
 	if res.Outcome != push.OutcomeAccepted {
 		level = slog.LevelInfo
 	}
+	if reply.Failure == push.ErrNoWayBack && res.RetryAt.IsZero() {
+		level = slog.LevelWarn // only the operator can open the way
+	}
 	if n.log.Enabled(n.ctx, level) {
 		n.log.LogAttrs(n.ctx, level, "push: publish "+res.Outcome.String(),
 			slog.String("account", note.Account), slog.String("service", note.Service),
 			slog.String("registration", note.Node), slog.String("class", note.Class.String()),
-			slog.Int("stanzas", note.Count), slog.Int("try", note.Try), slog.Duration("took", took))
+			slog.Int("stanzas", note.Count), slog.Int("try", note.Try), slog.Duration("took", took),
+			slog.String("text", reply.Detail))
 	}
 }

@@ -132,22 +132,23 @@ func TestEngineWaiting(t *testing.T) {
 // are no longer listed as waiting.
 func TestServicesAfterDisable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		e, err := New(Config{Host: "example.com", Policy: Policy{MaxRegistrations: -1, ServiceInFlight: 1}, Publisher: PublisherFunc(func(ctx context.Context, _ *Notification) error {
+		e, err := New(Config{Host: "example.com", Policy: Policy{ServiceInFlight: 1}, Publisher: PublisherFunc(func(ctx context.Context, _ *Notification) error {
 			<-ctx.Done()
 			return ctx.Err()
 		})})
 		require.NoError(t, err)
 		const n = 250
 		for i := range n {
-			_, err := e.Handle(t.Context(), PushEnable{Session: SessionID{Account: juliet}, Key: Key{Service: "push.example.net", Node: fmt.Sprint(i)}})
-			require.NoError(t, err)
+			user := SessionID{Account: fmt.Sprintf("user%d@example.com", i)}
+			handle(t, e, PushEnable{Session: user, Key: phone})
+			handle(t, e, Offline{Account: user.Account, Stanza: message("m")})
 		}
-		_, err = e.Handle(t.Context(), Offline{Account: juliet, Stanza: Stanza{ID: "m", Class: ClassImportant}})
-		require.NoError(t, err)
 		time.Sleep(5 * time.Minute)
 		require.Greater(t, e.Services()[0].Waiting, 200)
-		_, err = e.Handle(t.Context(), PushDisable{Session: SessionID{Account: juliet}, Key: Key{Service: "push.example.net"}})
-		require.NoError(t, err)
+		for i := range n {
+			user := SessionID{Account: fmt.Sprintf("user%d@example.com", i)}
+			handle(t, e, PushDisable{Session: user, Key: phone})
+		}
 		assert.Zero(t, e.Services()[0].Waiting)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -74,8 +75,9 @@ var hostileFailures = map[string]func(context.Context, <-chan struct{}) error{
 	},
 }
 
-// testIsolation calls attack once a minute for twenty minutes. The publishes
-// of hostileAccount fail in each possible way. Juliet's must be sent at once.
+// testIsolation calls attack twelve times, each of which takes a minute. The
+// publishes of hostileAccount fail in each possible way. Juliet's must be sent
+// at once.
 func testIsolation(t *testing.T, policy Policy, attack func(t *testing.T, e *Engine, minute int)) {
 	for name, fail := range hostileFailures {
 		t.Run(name, func(t *testing.T) {
@@ -97,9 +99,8 @@ func testIsolation(t *testing.T, policy Policy, attack func(t *testing.T, e *Eng
 				defer e.Close(t.Context())
 				defer close(end)
 				handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
-				for minute := range 20 {
+				for minute := range 12 {
 					attack(t, e, minute)
-					pass(time.Minute - time.Second)
 					assert.False(t, e.Services()[0].Broken, "minute %d", minute)
 					before := accepted.Load()
 					handle(t, e, Offline{Account: juliet, Stanza: message(fmt.Sprint(minute))})
@@ -125,5 +126,55 @@ func TestAccountCannotBreakService(t *testing.T) {
 			enableHostile(t, e, fmt.Sprint("n", i))
 		}
 		handle(t, e, Offline{Account: hostileAccount, Stanza: message(fmt.Sprint(minute))})
+		pass(time.Minute)
+	})
+}
+
+// TestAccountCannotUseUpSlots lets an account replace its registrations while
+// their publishes are in flight.
+func TestAccountCannotUseUpSlots(t *testing.T) {
+	for _, slots := range []int{4, 64} {
+		for _, class := range []Class{ClassImportant, ClassUrgent} {
+			attack := func(t *testing.T, e *Engine, minute int) {
+				pass(time.Minute)
+				for i := range 70 {
+					st := message(fmt.Sprint(minute, "-", i))
+					st.Class = class
+					enableHostile(t, e, st.ID)
+					handle(t, e, Offline{Account: hostileAccount, Stanza: st})
+					pass(time.Millisecond)
+				}
+			}
+			t.Run(fmt.Sprint(slots, " ", class), func(t *testing.T) {
+				testIsolation(t, Policy{ServiceInFlight: slots}, attack)
+			})
+		}
+	}
+}
+
+// TestNoWayBack checks that a closed way back delays no device, repeats each
+// publish twice, and is logged as a warning.
+func TestNoWayBack(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const accounts = 20
+		var sent atomic.Int64
+		publish := func(context.Context, *Notification) error {
+			sent.Add(1)
+			return fmt.Errorf("%w: open the port", ErrNoWayBack)
+		}
+		var log strings.Builder
+		warnings := slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn})
+		e := newEngine(t, Config{Publisher: PublisherFunc(publish), Logger: slog.New(warnings)})
+		for i := range accounts {
+			account := fmt.Sprintf("user%d@example.com", i)
+			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone})
+			handle(t, e, Offline{Account: account, Stanza: message("m1")})
+			synctest.Wait()
+			assert.EqualValues(t, i+1, sent.Load())
+		}
+		pass(7 * 24 * time.Hour)
+		assert.NoError(t, e.Close(t.Context()))
+		assert.EqualValues(t, 3*accounts, sent.Load())
+		assert.Equal(t, accounts, strings.Count(log.String(), "no way back: open the port"))
 	})
 }

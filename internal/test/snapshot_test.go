@@ -96,6 +96,7 @@ func compareLivesBut(t testing.TB, a, b *Account, now, before time.Time) {
 			n2, ok2 := b.Begin(k, now, &d2.Effects)
 			if n1.Since.Before(before) {
 				n1.Since = n2.Since
+				n1.Due = n2.Due
 			}
 			require.Equal(t, n1, n2)
 			require.Equal(t, ok1, ok2)
@@ -368,6 +369,7 @@ func TestSnapshotGolden(t *testing.T) {
 func undated(st AccountStatus) AccountStatus {
 	for i := range st.Registrations {
 		st.Registrations[i].Since, st.Registrations[i].Sent = time.Time{}, time.Time{}
+		st.Registrations[i].Due = time.Time{} // depends on Since
 	}
 	return st
 }

@@ -68,10 +68,10 @@ var newYear = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 //
 // These actions control the push services. "answers [SERVICE] REPLY" sets the
 // reply to all later publishes. "answer n1 REPLY" answers the publish in
-// flight. REPLY is ok, none (no reply in time), lost (not sent),
-// no-way-back (ErrNoWayBack), TYPE/CONDITION, veto:TEXT, or quiet-until:TIME,
-// with which the host delays everything except calls. With all-quiet-until:TIME
-// it delays calls too.
+// flight. REPLY is ok, none (no reply in time), lost (an error at once),
+// not-reached and no-way-back (see Failure), TYPE/CONDITION, veto:TEXT, or
+// quiet-until:TIME, with which the host delays everything except calls. With
+// all-quiet-until:TIME it delays calls too.
 //
 // These actions control the host, and apply to all later events: "veto n1|msg1
 // TEXT", "elsewhere n1 …", "wishes {…}" for the settings in requests to enable
@@ -596,6 +596,8 @@ func (s *story) reply(text string) (Reply, time.Duration) {
 		return Reply{Missing: true}, cmp.Or(s.policy.ReplyTimeout, 30*time.Second)
 	case "lost":
 		return Reply{Missing: true}, 0
+	case "not-reached":
+		return Reply{Missing: true, Failure: ErrNotReached}, 0
 	case "no-way-back":
 		return Reply{Missing: true, Failure: ErrNoWayBack}, 0
 	}

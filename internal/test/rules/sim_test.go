@@ -219,7 +219,7 @@ func (s *sim) end(f *flight) {
 	if f.recalled {
 		v.gate.Cancel()
 	} else {
-		v.gate.Done(s.now, f.reply.Vetoed != "" || f.reply.Answered())
+		v.gate.End(f.a.name, f.reply, s.now)
 	}
 	s.replied(f, res)
 	s.effects(f.a, &e)

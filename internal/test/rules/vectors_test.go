@@ -71,6 +71,7 @@ type vector struct {
 	ErrorType  string          `json:"error_type,omitempty"`
 	Condition  string          `json:"condition,omitempty"`
 	Missing    bool            `json:"missing,omitempty"`
+	Failure    string          `json:"failure,omitempty"`
 	Vetoed     string          `json:"vetoed,omitempty"`
 	NotBefore  *int64          `json:"not_before,omitempty"`
 	Queue      *[]vectorStanza `json:"queue,omitempty"`
