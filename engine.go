@@ -3,23 +3,17 @@ package push
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
-	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/xmpp-push/push/internal/deadline"
-	"github.com/xmpp-push/push/internal/names"
 	"github.com/xmpp-push/push/internal/probe"
-	"github.com/xmpp-push/push/internal/setting"
 	"github.com/xmpp-push/push/internal/summary"
 )
 
-// This file contains the Engine, New, and the shards that hold the accounts.
+// This file contains the Engine and New.
 //
 // The host is the program that uses the Engine. The Engine calls the host's
 // code in three ways:
@@ -35,8 +29,9 @@ import (
 // host's code runs, because that code can be slow or hang.
 //
 // An event passes through engine_handle.go, engine_publish.go and
-// engine_attempt.go, in this order. The other files of the Engine also have
-// names that begin with "engine".
+// engine_attempt.go, in this order. If it has to wait for the Store, it stays
+// in engine_defer.go meanwhile. The other files of the Engine also have names
+// that begin with "engine".
 
 // Engine handles events, decides whom to notify, and publishes. It keeps an
 // account in memory while the account has a session or something is pending. It
@@ -128,197 +123,6 @@ func (e *Engine) Policy() Policy { return *e.policy.resolve() }
 // the system clock does.
 func (e *Engine) now() time.Time { return e.wall.Add(time.Since(e.start)) }
 
-func (e *Engine) shard(account string) *shard {
-	return &e.shards[names.Hash(account)%shardCount]
-}
-
-const shardCount = 64
-
-// The method accounts iterates over the accounts in memory. It holds the mutex
-// of the account's shard while it calls yield.
-func (e *Engine) accounts(yield func(*shard, *entry) bool) {
-	for i := range e.shards {
-		s := &e.shards[i]
-		s.mu.Lock()
-		for _, en := range s.accounts.All() {
-			if !yield(s, en) {
-				s.mu.Unlock()
-				return
-			}
-		}
-		s.mu.Unlock()
-	}
-}
-
-// shard contains the accounts whose names have the same hash modulo shardCount.
-type shard struct {
-	mu       sync.Mutex // guards the fields below and the accounts
-	accounts names.Map[*entry]
-	// queue contains the accounts for which the method tick must do something
-	// later, ordered by time.
-	queue      deadline.Queue[*entry]
-	timer      *time.Timer // calls tick
-	timerAt    time.Time   // when timer fires, or zero
-	lastNumber uint64      // the result of the last call of nextNumber
-	// registrationChanges counts the changes to registrations of the shard's
-	// accounts. If the count changes during a call of the Store's method
-	// Cached, the result of the call may be outdated.
-	registrationChanges atomic.Uint64
-	closing             bool // the shard accepts no more events
-	// timedCalls is the head of the list of running calls with a time limit.
-	timedCalls timedCall
-	_          [64]byte // keeps the mutexes of two shards in different cache lines
-}
-
-// entry is an account in memory.
-type entry struct {
-	deadline.Item // the position in shard.queue
-	*Account
-	stored storedSnapshot
-	// pruneAt is when the method tick calls Prune, or zero. It does so at no
-	// other time, so that a replay can do the same (see Account.NextPrune).
-	pruneAt instant
-	// inHooks is the number of events for which hooks are running. While it is
-	// not zero, the account stays in memory.
-	inHooks int
-	// raisingOverdue is set while the goroutine of startRaisingOverdue runs.
-	raisingOverdue bool
-	// restored is set when the account is restored from a snapshot. It is reset
-	// when the registrations have been read.
-	restored bool
-	// callbacks contains the pending callbacks. It is nil if there are none.
-	callbacks *callbackQueue
-	// storeQueue contains the pending Store calls. It is nil if there are none.
-	storeQueue *storeQueue
-}
-
-// addAccount adds an account without sessions and registrations to the shard.
-// s.mu must be held.
-func (s *shard) addAccount(e *Engine, name string) *entry {
-	name = strings.Clone(name) // name may refer to a whole stanza
-	both := &struct {
-		entry   entry
-		account Account
-	}{account: *openAccount(name, e.policy)}
-	en := &both.entry
-	en.Account = &both.account
-	s.accounts.Set(name, en)
-	return en
-}
-
-// canDecide reports whether the Engine can already make the Decision on an
-// event with the needs n. If not, the event must wait until the Store has
-// returned the account's registrations. The shard's mu must be held.
-func (en *entry) canDecide(n needs) bool {
-	return (en.Loaded() || n&needsRegistrations == 0) &&
-		(en.storeQueue == nil || len(en.storeQueue.deferred) == 0)
-}
-
-// nextNumber returns a number for a new event. Each event of an Engine gets a
-// different number. s.mu must be held.
-func (s *shard) nextNumber() uint64 {
-	s.lastNumber += shardCount
-	return s.lastNumber
-}
-
-// reschedule is called after an account has changed. It sets the time at which
-// the method tick must process the account next. If the account is no longer
-// needed, reschedule removes it from memory instead. s.mu must be held.
-func (s *shard) reschedule(e *Engine, en *entry, now time.Time) {
-	next := earlier(en.Next(), en.overdueAt(now))
-	if e.keeper != nil {
-		e.scheduleSnapshot(en, now)
-		next = earlier(next, en.stored.updateAt.time())
-	}
-	if l := en.storeQueue; l != nil {
-		next = earlier(next, earlier(l.nextRead, l.nextWrite))
-	}
-	if en.callbacks.hasOnlySkipped() {
-		next = earlier(next, now.Add(e.cfg.HookTimeout))
-	}
-	if en.Idle(now) && !en.isBusy() {
-		s.queue.Set(en, time.Time{})
-		if s.accounts.Get(en.name) == en {
-			s.accounts.Delete(en.name)
-		}
-		return
-	}
-	if at := earlier(en.pruneAt.time(), en.NextPrune(now)); !at.IsZero() {
-		en.pruneAt = toInstant(at)
-		next = earlier(next, at)
-	}
-	// If tick will process the account earlier anyway, keep that time. An
-	// unnecessary call of tick costs less than a change of the queue.
-	if at := en.At(); next.IsZero() || at.IsZero() || next.Before(at) {
-		s.queue.Set(en, next)
-		s.armTimer(e, now)
-	}
-}
-
-// isBusy reports whether any hooks, callbacks or Store calls of the account are
-// running or pending. The shard's mu must be held.
-func (en *entry) isBusy() bool {
-	return en.inHooks > 0 || en.callbacks.isBusy() || en.storeQueue.isBusy() || en.stored.isBusy()
-}
-
-// armTimer sets the shard's timer to the earliest time in s.queue. s.mu must be
-// held.
-func (s *shard) armTimer(e *Engine, now time.Time) {
-	next := s.queue.Next()
-	if next.IsZero() || !s.timerAt.IsZero() && !next.Before(s.timerAt) || e.closed.Load() {
-		return
-	}
-	s.timerAt = next
-	setTimer(&s.timer, next.Sub(now), func() { e.tick(s) })
-}
-
-// setTimer makes the timer t call f in its own goroutine after d. If *t is nil,
-// setTimer creates the timer. Otherwise it only changes the time, and ignores
-// f.
-//
-// setTimer never passes zero to package time. In a test with testing/synctest,
-// the timer would then call f at once, which occasionally crashes the race
-// detector (Go 1.26).
-func setTimer(t **time.Timer, d time.Duration, f func()) {
-	if d = max(d, 1); *t == nil {
-		*t = time.AfterFunc(d, f)
-	} else {
-		(*t).Reset(d)
-	}
-}
-
-// stopTimer stops t, which can be nil.
-func stopTimer(t *time.Timer) {
-	if t != nil {
-		t.Stop()
-	}
-}
-
-// storedSnapshot describes the snapshot of an account in the Keeper. The
-// shard's mu guards the fields.
-type storedSnapshot struct {
-	// updateAt is the time of the next update. It is zero during an update, and
-	// if no update is necessary.
-	updateAt instant
-	// checksum is the checksum of the stored snapshot. It is zero if the last
-	// update failed, because the content is then unknown.
-	checksum uint32
-	exists   bool // the Keeper has a snapshot
-	updating bool // an update is running
-	// upToDate is set when updateSnapshot has found that the stored snapshot is
-	// already the current one.
-	upToDate bool
-	// forHistory makes Close store a snapshot even if the account has no unsent
-	// notifications (see selectHistories).
-	forHistory bool
-	fails      uint8 // consecutive failed updates
-}
-
-// isBusy reports whether the Keeper has a snapshot or is being called. The
-// account then stays in memory, so that the snapshot is deleted when it is no
-// longer needed.
-func (k *storedSnapshot) isBusy() bool { return k.exists || k.updating }
-
 // opCounter counts the running operations of an Engine. An operation is
 // anything that may call the host's code or change an account. Close waits
 // until no operation is running.
@@ -334,6 +138,17 @@ func (c *opCounter) done() {
 		select {
 		case c.idle <- struct{}{}:
 		default:
+		}
+	}
+}
+
+// wait waits until no operation is running, or until ctx ends.
+func (c *opCounter) wait(ctx context.Context) {
+	for c.n.Load() > 0 {
+		select {
+		case <-c.idle:
+		case <-ctx.Done():
+			return
 		}
 	}
 }
@@ -366,38 +181,68 @@ func New(cfg Config) (*Engine, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
+	e := newEngine(cfg)
+	if err := e.setStore(cfg.Store); err != nil {
+		return nil, err
+	}
+	e.setHooks()
+	for _, o := range e.observers {
+		if o.Started != nil {
+			e.runHook(o.hook, "", func() { o.Started(e.start, e.cfg.Host, e.cfg.Policy) })
+		}
+	}
+	e.warnOfConfig(&cfg)
+	e.planRestore()
+	return e, nil
+}
+
+// newEngine returns an Engine without a Store and hooks.
+func newEngine(cfg Config) *Engine {
 	cfg.HookTimeout = durationOrDefault(cfg.HookTimeout, 5*time.Second)
 	cfg.StoreTimeout = durationOrDefault(cfg.StoreTimeout, 30*time.Second)
 	cfg.MaxDeferred = orDefault(cfg.MaxDeferred, 1<<16)
 	cfg.Policy = cfg.Policy.asConfigured() // passed to Observers
-	e := &Engine{cfg: cfg, policy: cfg.Policy.resolve(), log: cfg.Logger, start: time.Now()}
-	e.wall = e.start.Round(0)
-	e.hooks.init(e.logPanic)
-	e.warnings.Report = func(s summary.Summary) { e.logSummary(e.ctx, s) }
-	e.background.limit = maxBackground
-	e.reads.limit = maxReads
-	e.probePort = probe.NewPort(e.sizes)
-	watched := probe.Watching()
-	if watched || cfg.Strict {
-		e.strict = newStrict(e.policy)
+	start := time.Now()
+	e := &Engine{
+		cfg:        cfg,
+		policy:     cfg.Policy.resolve(),
+		log:        cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)),
+		start:      start,
+		wall:       start.Round(0),
+		closeDone:  make(chan struct{}),
+		ops:        opCounter{idle: make(chan struct{}, 1)},
+		background: slots{limit: maxBackground},
+		reads:      slots{limit: maxReads},
 	}
-	e.ops.idle = make(chan struct{}, 1)
-	e.closeDone = make(chan struct{})
-	if e.cfg.Store == nil {
+	e.probePort = probe.NewPort(e.sizes)
+	e.ctx, e.cancel = context.WithCancel(context.Background())
+	e.sendCtx, e.cancelSends = context.WithCancel(e.ctx)
+	for i := range e.shards {
+		e.shards[i].init(i)
+	}
+	return e
+}
+
+// setStore makes e use a Store and its optional abilities. The argument store
+// can be nil.
+func (e *Engine) setStore(store Store) error {
+	if store == nil {
+		// A MemoryStore is a Keeper too, but the snapshots in this one would be
+		// lost with the Engine.
 		e.cfg.Store = NewMemoryStore()
+	} else {
+		e.keeper, _ = findAbility[Keeper](store)
 	}
 	e.storeCache = cacheOf(e.cfg.Store)
-	// Use cfg.Store here, because e.cfg.Store can be the default MemoryStore.
-	// That is a Keeper too, but its snapshots would be lost with the Engine.
-	if k, ok := findAbility[Keeper](cfg.Store); ok {
-		e.keeper = k
-		if err := e.claim(); err != nil {
-			return nil, err
-		}
-	}
-	if e.log == nil {
-		e.log = slog.New(slog.DiscardHandler)
-	}
+	return e.claim()
+}
+
+// setHooks prepares the calls of the host's hooks, Observer and Logger, and the
+// checks of Config.Strict.
+func (e *Engine) setHooks() {
+	cfg := &e.cfg
+	e.hooks.init(e.logPanic)
+	e.warnings.Report = func(s summary.Summary) { e.logSummary(e.ctx, s) }
 	_ = e.hooks.logger.Guard(func() error {
 		e.logsDecisions = e.log.Enabled(context.Background(), slog.LevelDebug)
 		return nil
@@ -410,72 +255,13 @@ func New(cfg Config) (*Engine, error) {
 	if cfg.Liveness != nil {
 		e.hookNeeds |= needsOtherNodes
 	}
-	e.ctx, e.cancel = context.WithCancel(context.Background())
-	e.sendCtx, e.cancelSends = context.WithCancel(e.ctx)
-	for i := range e.shards {
-		e.shards[i].lastNumber = uint64(i)
-		e.shards[i].timedCalls.next, e.shards[i].timedCalls.prev = &e.shards[i].timedCalls, &e.shards[i].timedCalls
-	}
-	for _, o := range e.observers {
-		if o.Started != nil {
-			e.runHook(o.hook, "", func() { o.Started(e.start, cfg.Host, cfg.Policy) })
-		}
-	}
-	if cfg.Keep == KeepAll && cfg.Store != nil && e.keeper == nil {
-		e.misuses.add("store", errNoKeeper.Error())
-		e.warn("push: pending notifications will be lost in a restart", "", errNoKeeper)
-	}
-	if cfg.Store == nil {
-		e.warn("push: registrations will be lost in a restart", "", errNoStore)
-	}
-	if err := missingUnits(&cfg); err != nil {
-		e.warn("push: a duration seems to lack its unit", "", err)
-	}
-	e.restoring.readsAllowedChan = make(chan struct{})
-	if e.keeper == nil {
-		e.restoring.allowReads()
-	} else {
-		e.ops.add() // for restoreAll
-		e.restoring.waiting.Store(true)
-		e.restoring.timer = time.AfterFunc(restoreAfter, e.startRestore)
-	}
-	if watched {
+	if probe.Watching() {
+		e.strict = newStrict(e.policy)
 		probe.AddEngine(watchedEngine{e})
+	} else if cfg.Strict {
+		e.strict = newStrict(e.policy)
 	}
-	return e, nil
 }
-
-// missingUnits returns an error that lists the durations of cfg that can only
-// be a number without its unit, or nil. Go and encoding/json take such a number
-// for nanoseconds.
-func missingUnits(cfg *Config) error {
-	var found []string
-	check := func(prefix string, fields any) {
-		for name, f := range setting.Fields(fields) {
-			least := time.Millisecond
-			switch name {
-			case "Expire", "ExpireImportant", "MaxResume", "DisableAfter", "RetryDisabled":
-				least = time.Second // these last hours, which are millions of milliseconds
-			}
-			if d, _ := f.Interface().(time.Duration); 0 < d && d < least {
-				found = append(found, prefix+name+" is "+d.String())
-			}
-		}
-	}
-	check("Config.", cfg)
-	check("Policy.", &cfg.Policy)
-	for service, t := range *cmp.Or(cfg.Policy.Services, new(ServiceTable)) {
-		check("Policy.Services["+strconv.Quote(service)+"].", &t)
-	}
-	if found == nil {
-		return nil
-	}
-	return errors.New("push: " + strings.Join(found, ", ") + "; a number without a unit counts as " +
-		"nanoseconds, so multiply it by a unit such as time.Second, or use Policy.SetMap")
-}
-
-// restoreAfter is how long after New an unused Engine calls startRestore.
-const restoreAfter = time.Second
 
 // ensureStarted is called by the exported methods that concern accounts. It
 // calls startRestore if necessary. It returns false if New has not created e.
@@ -489,14 +275,6 @@ func (e *Engine) ensureStarted() bool {
 	return e.policy != nil
 }
 
-// errNoStore is logged if Config.Store is nil. See docs/clients.md for the
-// apps.
-var errNoStore = errors.New("push: Config.Store is nil; phones whose apps enable push only once, " +
-	"such as Siskin and Snikket, stay silent after a restart")
-
-// errNoKeeper is logged if Config.Keep cannot have an effect.
-var errNoKeeper = errors.New("push: Config.Keep is KeepAll, but Config.Store is not a Keeper; " +
-	"if it wraps one, give it the method Unwrap() push.Store")
-
 // errNotCreated is returned by the methods of a nil or zero Engine.
-var errNotCreated = fmt.Errorf("%w: it was not created with New, or New returned an error", ErrClosed)
+var errNotCreated = fmt.Errorf("%w: it was not created with New, or New returned an error",
+	ErrClosed)

@@ -2,6 +2,7 @@ package push
 
 import (
 	"context"
+	"fmt"
 	"math"
 	"slices"
 	"strings"
@@ -37,19 +38,8 @@ func (e *Engine) Close(ctx context.Context) error {
 		return errNotCreated
 	}
 	ctx = contextOrBackground(ctx)
-	deadline, limited := ctx.Deadline()
-	if e.closing.Swap(true) { // another call of Close has stopped the Engine, or is stopping it
-		select {
-		case <-e.closeDone:
-			return nil
-		case <-ctx.Done():
-		}
-		select {
-		case <-e.closeDone:
-			return nil
-		default:
-			return ctx.Err()
-		}
+	if e.closing.Swap(true) {
+		return e.waitUntilClosed(ctx)
 	}
 	for i := range e.shards {
 		s := &e.shards[i]
@@ -57,27 +47,8 @@ func (e *Engine) Close(ctx context.Context) error {
 		s.closing = true
 		s.mu.Unlock()
 	}
-	now := time.Now()
-	end := now.Add(e.policy.ReplyTimeout)
-	if limited {
-		end = deadline
-	}
-	reserved := min(end.Sub(now)/10, time.Second) // for the Store
-	if e.keeper != nil {
-		reserved = min(end.Sub(now)/4, 5*time.Second)
-	}
 	if ctx.Err() == nil {
-		sending, stop := context.WithDeadline(ctx, end.Add(-reserved))
-		e.drain(sending, true)
-		stop()
-		e.sendingStopped.Store(true)
-		e.cancelSends()
-		storing, stop := context.WithDeadline(ctx, end)
-		e.drain(storing, false) // waits until the results of the canceled publishes are recorded
-		if e.keeper != nil {
-			e.storeSnapshots(storing)
-		}
-		stop()
+		e.sendAndStore(ctx)
 	}
 	e.sendingStopped.Store(true)
 	e.closed.Store(true)
@@ -96,15 +67,83 @@ func (e *Engine) Close(ctx context.Context) error {
 	return err
 }
 
+// waitUntilClosed waits for the first call of Close. It returns the error of
+// ctx only if that call has not finished.
+func (e *Engine) waitUntilClosed(ctx context.Context) error {
+	select {
+	case <-e.closeDone:
+	case <-ctx.Done():
+	}
+	select {
+	case <-e.closeDone:
+		return nil
+	default:
+		return ctx.Err()
+	}
+}
+
+// sendAndStore sends the pending notifications, and stores those that remain.
+// It divides the time of ctx as the comment of Close says.
+func (e *Engine) sendAndStore(ctx context.Context) {
+	now := time.Now()
+	end, limited := ctx.Deadline()
+	if !limited {
+		end = now.Add(e.policy.ReplyTimeout)
+	}
+	reserved := min(end.Sub(now)/10, time.Second) // for the Store
+	if e.keeper != nil {
+		reserved = min(end.Sub(now)/4, 5*time.Second)
+	}
+	sending, stop := context.WithDeadline(ctx, end.Add(-reserved))
+	defer stop()
+	e.sendPending(sending)
+	e.sendingStopped.Store(true)
+	e.cancelSends()
+
+	storing, stop := context.WithDeadline(ctx, end)
+	defer stop()
+	e.ops.wait(storing) // until the results of the canceled publishes are recorded
+	if e.keeper != nil {
+		e.storeSnapshots(storing)
+	}
+}
+
+// UnsentError is returned by Close if notifications were neither sent nor
+// stored, or if events were not decided.
+type UnsentError struct {
+	// Unsent lists the notifications, ordered by account.
+	Unsent []Unsent
+	// Undecided lists the events that were not decided because the Store did
+	// not return the registrations of their accounts. The events of an account
+	// are in order. They can be passed to another Engine.
+	Undecided []Event
+}
+
+// Unsent is a notification that was not sent before the Engine was closed.
+type Unsent struct {
+	Account string
+	Drop
+	// Asked reports whether the notification was sent, but the push service has
+	// not replied. It may have accepted the notification.
+	Asked bool
+}
+
+func (e *UnsentError) Error() string {
+	if len(e.Undecided) > 0 {
+		return fmt.Sprintf("push: closed with %d notifications unsent and %d events undecided",
+			len(e.Unsent), len(e.Undecided))
+	}
+	return fmt.Sprintf("push: closed with %d notifications unsent", len(e.Unsent))
+}
+
 // giveUpAfter is the minimum time for which Close tries to send notifications.
 // If it has not succeeded by then, it can give up. It does not give up earlier,
 // because the push service may be restarting at the same time as the server.
 const giveUpAfter = 3 * time.Second
 
-// drain waits until no operation is running, or until ctx ends. If sending is
-// set, drain also sends all pending notifications. It returns earlier if they
-// probably cannot be sent.
-func (e *Engine) drain(ctx context.Context, sending bool) {
+// sendPending sends all pending notifications, in rounds. It returns when no
+// work is left, when ctx ends, or when the rest probably cannot be sent.
+func (e *Engine) sendPending(ctx context.Context) {
 	start := time.Now()
 	lastCount := math.MaxInt // the number of unfinished accounts in the previous round
 	maxWait := 5 * time.Second
@@ -113,44 +152,47 @@ func (e *Engine) drain(ctx context.Context, sending bool) {
 	}
 	for wait := 250 * time.Millisecond; ctx.Err() == nil; wait = min(2*wait, maxWait) {
 		idle := e.ops.n.Load() == 0
-		var all []*entry
-		if sending {
-			var waitsForStore bool
-			all, waitsForStore = e.unfinishedAccounts(math.MaxInt)
-			// If there is a Keeper, give up when no more notifications can be
-			// sent, because the Keeper stores the rest.
-			//
-			// Without a Keeper, unsent notifications are lost. So give up only
-			// if this Engine has never sent a notification. The host then
-			// probably cannot reach any push service.
-			mayGiveUp := e.keeper != nil || e.sendFailed.Load() && !e.sendWorked.Load()
-			if idle && mayGiveUp && !waitsForStore && len(all) >= lastCount &&
-				time.Since(start) > giveUpAfter {
-				return
-			}
-			// A push service that has replied with an error gets no burst of
-			// tries: one at once, or none if the next Engine will try again.
-			e.flushAll(ctx, all, e.keeper == nil && lastCount == math.MaxInt)
-			lastCount = len(all)
-		}
-		if idle && len(all) == 0 {
+		all, waitsForStore := e.unfinishedAccounts(math.MaxInt)
+		isStuck := idle && !waitsForStore && len(all) >= lastCount
+		if isStuck && e.mayGiveUp() && time.Since(start) > giveUpAfter {
 			return
 		}
-		nextRound := time.After(wait)
-		for waiting := true; waiting; {
-			select {
-			case <-ctx.Done():
-				return
-			case <-nextRound:
-				waiting = false
-			case <-e.ops.idle:
-				if e.ops.n.Load() > 0 {
-					continue
-				}
-				if left, _ := e.unfinishedAccounts(1); !sending || len(left) == 0 {
-					return
-				}
-			}
+		// A push service that has replied with an error gets no burst of tries:
+		// one at once, or none if the next Engine will try again.
+		e.flushAll(ctx, all, e.keeper == nil && lastCount == math.MaxInt)
+		lastCount = len(all)
+		if idle && len(all) == 0 || e.finishesWithin(ctx, wait) {
+			return
+		}
+	}
+}
+
+// mayGiveUp reports whether Close may stop sending when it makes no progress.
+//
+// If there is a Keeper, it stores the rest. Without one, unsent notifications
+// are lost. So Close gives up only if this Engine has never sent a
+// notification. The host then probably cannot reach any push service.
+func (e *Engine) mayGiveUp() bool {
+	return e.keeper != nil || e.sendFailed.Load() && !e.sendWorked.Load()
+}
+
+// finishesWithin waits until no work is left, and returns true. It returns
+// false if ctx ends or the given time passes first.
+func (e *Engine) finishesWithin(ctx context.Context, limit time.Duration) bool {
+	over := time.After(limit)
+	for {
+		select {
+		case <-ctx.Done():
+			return false
+		case <-over:
+			return false
+		case <-e.ops.idle:
+		}
+		if e.ops.n.Load() > 0 {
+			continue
+		}
+		if left, _ := e.unfinishedAccounts(1); len(left) == 0 {
+			return true
 		}
 	}
 }
@@ -161,7 +203,8 @@ func (e *Engine) unfinishedAccounts(limit int) (all []*entry, waitsForStore bool
 	for _, en := range e.accounts {
 		if e.isUnfinished(en) {
 			waitsForStore = waitsForStore || en.waitsForStore()
-			if all = append(all, en); len(all) == limit {
+			all = append(all, en)
+			if len(all) == limit {
 				break
 			}
 		}
@@ -216,8 +259,14 @@ func (e *Engine) isUnfinished(en *entry) bool {
 	}
 	now := e.now()
 	for _, r := range en.regs {
-		if r.pace.inFlight() || r.hasMissing() || len(r.pace.waiting) > 0 && (e.keeper == nil ||
-			en.delayedUntil(r) <= toInstant(now) && !r.pace.backsOff(now)) {
+		if r.pace.inFlight() || r.hasMissing() {
+			return true
+		}
+		if len(r.pace.waiting) == 0 {
+			continue
+		}
+		isDelayed := en.delayedUntil(r) > toInstant(now) || r.pace.backsOff(now)
+		if e.keeper == nil || !isDelayed {
 			return true
 		}
 	}
@@ -272,36 +321,9 @@ func (e *Engine) stopTimers() {
 func (e *Engine) removeAccounts() error {
 	var lost UnsentError
 	for s, en := range e.accounts {
-		if l := en.storeQueue; l != nil {
-			for _, p := range l.deferred {
-				if p.decision != nil {
-					p.err, p.decision = ErrClosed, nil // Handle returns this error
-				} else {
-					lost.Undecided = append(lost.Undecided, p.ev)
-				}
-				p.endWait()
-				e.countDeferred(l, p, -1)
-			}
-			l.deferred = nil
-		}
+		lost.Undecided = append(lost.Undecided, e.dropDeferred(en)...)
 		if !en.isSnapshotCurrent() {
-			if en.removedInFlight != nil {
-				for _, d := range *en.removedInFlight {
-					lost.Unsent = append(lost.Unsent, Unsent{Account: en.name, Drop: d, Asked: true})
-				}
-			}
-			for _, r := range en.regs {
-				if len(r.pace.flight) > 0 {
-					lost.Unsent = append(lost.Unsent,
-						Unsent{Account: en.name, Drop: r.flightDrop(ReasonClosed, ""), Asked: true})
-					r.pace.flight = nil
-				}
-				var eff Effects
-				r.drop(r.pace.takeAll(), ReasonClosed, "", &eff)
-				for _, d := range eff.Drops {
-					lost.Unsent = append(lost.Unsent, Unsent{Account: en.name, Drop: d})
-				}
-			}
+			lost.Unsent = append(lost.Unsent, en.dropUnsent()...)
 		}
 		if q := en.callbacks; q != nil {
 			for _, w := range q.waiters {
@@ -315,6 +337,53 @@ func (e *Engine) removeAccounts() error {
 	if len(lost.Unsent)+len(lost.Undecided) == 0 {
 		return nil
 	}
-	slices.SortStableFunc(lost.Unsent, func(a, b Unsent) int { return strings.Compare(a.Account, b.Account) })
+	slices.SortStableFunc(lost.Unsent, func(a, b Unsent) int {
+		return strings.Compare(a.Account, b.Account)
+	})
 	return &lost
+}
+
+// dropDeferred removes the deferred events of an account. If Handle still waits
+// for an event, it returns ErrClosed. dropDeferred returns the other events.
+// The shard's mu must be held.
+func (e *Engine) dropDeferred(en *entry) (undecided []Event) {
+	l := en.storeQueue
+	if l == nil {
+		return nil
+	}
+	for _, p := range l.deferred {
+		if p.decision != nil {
+			p.decision = nil
+			p.err = ErrClosed
+		} else {
+			undecided = append(undecided, p.ev)
+		}
+		p.endWait()
+		e.countDeferred(l, p, -1)
+	}
+	l.deferred = nil
+	return undecided
+}
+
+// dropUnsent removes the notifications of an account that are pending or in
+// flight, and returns them. The shard's mu must be held.
+func (en *entry) dropUnsent() (list []Unsent) {
+	if en.removedInFlight != nil {
+		for _, d := range *en.removedInFlight {
+			list = append(list, Unsent{Account: en.name, Drop: d, Asked: true})
+		}
+	}
+	for _, r := range en.regs {
+		if len(r.pace.flight) > 0 {
+			d := r.flightDrop(ReasonClosed, "")
+			list = append(list, Unsent{Account: en.name, Drop: d, Asked: true})
+			r.pace.flight = nil
+		}
+		var eff Effects
+		r.drop(r.pace.takeAll(), ReasonClosed, "", &eff)
+		for _, d := range eff.Drops {
+			list = append(list, Unsent{Account: en.name, Drop: d})
+		}
+	}
+	return list
 }

@@ -128,7 +128,8 @@ func withCallTime(st Stanza, at time.Time) Stanza {
 // session.
 func changesSession(ev Event) bool {
 	switch ev.(type) {
-	case SessionOpen, SessionRestored, SessionClose, SessionPresence, HibernationStart, HibernationEnd:
+	case SessionOpen, SessionRestored, SessionClose, SessionPresence,
+		HibernationStart, HibernationEnd:
 		return true
 	default:
 		return false
@@ -171,8 +172,10 @@ func (p *deferredEvent) endWait() {
 // them. s.mu must be held.
 func (e *Engine) answerHandle(s *shard, en *entry, p *deferredEvent, d *Decision, err error) {
 	if p.decision != nil {
-		*p.decision, p.decision = *d, nil
-		p.answered, p.err = true, err
+		*p.decision = *d
+		p.decision = nil
+		p.answered = true
+		p.err = err
 		p.callbacks = e.startCallbacks(s, en, true)
 	}
 	p.endWait()
@@ -234,7 +237,8 @@ func (e *Engine) deferEvent(ctx context.Context, s *shard, en *entry, ev Event, 
 	// Do not wait for the Decision if only earlier events need the
 	// registrations, or if the Store probably does not return them soon.
 	loaded := en.Loaded()
-	if n&needsRegistrations == 0 || !loaded && (l.readDone == nil || e.storeStats.unavailable.Load()) {
+	mayAnswerSoon := loaded || l.isReading() && !e.storeStats.unavailable.Load()
+	if n&needsRegistrations == 0 || !mayAnswerSoon {
 		p.endWait()
 	}
 	e.unlockAndDispatch(s, en, e.now(), keys)

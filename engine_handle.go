@@ -103,7 +103,8 @@ func (e *Engine) handle(ctx context.Context, ev Event, d *Decision) error {
 	hash := names.Hash(name)
 	s := &e.shards[hash%shardCount]
 	var cached cacheResult
-	if s.accounts.Lacks(hash) && n&addsAccount == 0 && e.decideUntracked(s, subject, ev, d, &cached) {
+	isUntracked := s.accounts.Lacks(hash) && n&addsAccount == 0
+	if isUntracked && e.decideUntracked(s, subject, ev, d, &cached) {
 		// This is the usual case: the account has not enabled push.
 		return nil
 	}
@@ -129,8 +130,8 @@ func (e *Engine) handle(ctx context.Context, ev Event, d *Decision) error {
 	var buf [4]Key
 	keys, now := e.decide(s, en, ev, &f, d, true, buf[:0])
 	e.storeLogins(en, &d.Effects)
-	if q := en.callbacks; !e.reportsDecisions && d.Effects.isEmpty() && (q == nil || q.running) {
-		// No callbacks are necessary.
+	isQuiet := !e.reportsDecisions && d.Effects.isEmpty() // the event has no callbacks
+	if q := en.callbacks; isQuiet && (q == nil || q.running) {
 		e.unlockAndDispatch(s, en, now, keys)
 		return nil
 	}
@@ -138,19 +139,6 @@ func (e *Engine) handle(ctx context.Context, ev Event, d *Decision) error {
 	e.unlockAndDispatch(s, en, now, keys)
 	e.finishCallbacks(callbacks)
 	return nil
-}
-
-// refuseEnable reports that a client has asked for a push service that the
-// policy does not allow, and returns the error for Handle. It must be called
-// with s.mu held, and releases s.mu.
-func (e *Engine) refuseEnable(s *shard, en *entry, ev PushEnable, d *Decision) error {
-	keys, now := e.decide(s, en, ev, new(Facts), d, false, nil)
-	callbacks := e.startCallbacks(s, en, true)
-	e.unlockAndDispatch(s, en, now, keys)
-	e.finishCallbacks(callbacks)
-	err := fmt.Errorf("%w: %.100q", ErrServiceNotAllowed, ev.Service)
-	e.warn("push: a client's request to enable push was refused", ev.Session.Account, err)
-	return err
 }
 
 // checkEventAndOptions returns the error of CheckEvent, if there is one. It
@@ -182,10 +170,12 @@ func (e *Engine) decideUntracked(s *shard, subject SessionID, ev Event, d *Decis
 	}
 	if subject.ID != "" { // the session is unknown, because its account would be in memory
 		d.Reason = ReasonUnknownSession
-	} else if *cached = e.readCache(s, subject.Account); cached.ok && len(cached.registrations) == 0 {
-		d.Reason = ReasonNoRegistration
 	} else {
-		return false
+		*cached = e.readCache(s, subject.Account)
+		if !cached.ok || len(cached.registrations) > 0 {
+			return false
+		}
+		d.Reason = ReasonNoRegistration
 	}
 	if e.reportsDecisions {
 		e.reportUntracked(s, subject.Account, ev, d)
@@ -236,7 +226,7 @@ func (e *Engine) lockOrDefer(ctx context.Context, s *shard, name string, ev Even
 type cacheResult struct {
 	registrations       []Registration
 	ok                  bool
-	registrationChanges uint64 // the value of shard.registrationChanges before the call
+	registrationChanges uint64 // shard.registrationChanges before the call
 }
 
 // isCurrent reports whether c contains registrations that cannot be outdated.
@@ -268,7 +258,8 @@ func (e *Engine) readCache(s *shard, account string) (c cacheResult) {
 func (e *Engine) decide(s *shard, en *entry, ev Event, f *Facts, d *Decision, borrow bool,
 	keys []Key) ([]Key, time.Time) {
 	now := e.now()
-	f.Now, f.Number = now, s.nextNumber()
+	f.Now = now
+	f.Number = s.nextNumber()
 	en.Handle(ev, *f, d)
 	keys = en.Due(now, keys, &d.Effects)
 	if e.reportsEffects {

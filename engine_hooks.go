@@ -3,7 +3,6 @@ package push
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"time"
 
@@ -24,9 +23,12 @@ const maxHanging = 256
 // calls the functions through package hostcall, because they can panic, hang or
 // end their goroutine.
 type hooks struct {
+	// The hooks for a Decision.
 	liveness, contacts, chats, vetoStanza hostcall.Func
-
-	vetoPublish, unread, subscriptions, publisher, resumption, observer, quick, logger hostcall.Func
+	// The Publisher, and the hooks for a publish.
+	publisher, vetoPublish, unread, subscriptions hostcall.Func
+	// The callbacks.
+	resumption, observer, quick, logger hostcall.Func
 	// The methods of the Store.
 	list, enable, remove, update, keep, kept, disabled, count, revive hostcall.Func
 }
@@ -68,7 +70,9 @@ func (hs *hooks) named() []namedHook {
 // each function.
 func (hs *hooks) init(report func(hook, panicked, stack string)) {
 	for _, h := range hs.named() {
-		h.Name, h.MaxHanging, h.Report = h.name, maxHanging, report
+		h.Name = h.name
+		h.MaxHanging = maxHanging
+		h.Report = report
 	}
 }
 
@@ -120,21 +124,12 @@ func callHook[T any](ctx context.Context, e *Engine, h *hostcall.Func, account s
 	if e.strict != nil {
 		// Do not wait for the whole time limit. If the registrations had to be
 		// read first, Handle gives up before the hook has exceeded it.
-		defer time.AfterFunc(max(e.cfg.HookTimeout/2, 1), func() { e.strict.recordSlow(h, account) }).Stop()
+		slow := time.AfterFunc(max(e.cfg.HookTimeout/2, 1), func() {
+			e.strict.recordSlow(h, account)
+		})
+		defer slow.Stop()
 	}
 	return hostcall.Ask(ctx, h, account, e.cfg.HookTimeout, f)
-}
-
-// callStoreMethod calls a method of the Store that does not concern a single
-// account. If ctx ends or the call takes longer than limit, callStoreMethod
-// returns an error.
-func callStoreMethod[T any](ctx context.Context, h *hostcall.Func, limit time.Duration,
-	f func(ctx context.Context) (T, error)) (T, error) {
-	v, err := hostcall.Ask(contextOrBackground(ctx), h, "", limit, f)
-	if err != nil {
-		err = fmt.Errorf("%w: %w", ErrStore, err)
-	}
-	return v, err
 }
 
 // runHook calls a function of the host that has no result. It returns after
@@ -243,7 +238,9 @@ func (e *Engine) warnOfHook(text, account string, err error) {
 // callLiveness calls the hook Liveness. It returns the registrations that have
 // a session on another node.
 func (e *Engine) callLiveness(account string, behind *backlog.Backlog) []Key {
-	ask := func(ctx context.Context) ([]Key, error) { return e.cfg.Liveness.Elsewhere(ctx, account) }
+	ask := func(ctx context.Context) ([]Key, error) {
+		return e.cfg.Liveness.Elsewhere(ctx, account)
+	}
 	keys, err := askHook(e, &e.hooks.liveness, account, behind, ask)
 	e.warnOfHook("push: Liveness failed", account, err)
 	return keys
@@ -287,7 +284,9 @@ func (e *Engine) callChats(account, chat string, behind *backlog.Backlog) (ChatI
 	if e.cfg.Chats == nil {
 		return ChatInfo{}, nil
 	}
-	ask := func(ctx context.Context) (ChatInfo, error) { return e.cfg.Chats.Chat(ctx, account, chat) }
+	ask := func(ctx context.Context) (ChatInfo, error) {
+		return e.cfg.Chats.Chat(ctx, account, chat)
+	}
 	info, err := askHook(e, &e.hooks.chats, account, behind, ask)
 	e.warnOfHook("push: Chats failed", account, err)
 	return info, err
@@ -295,7 +294,9 @@ func (e *Engine) callChats(account, chat string, behind *backlog.Backlog) (ChatI
 
 // callContacts calls the hook Contacts.
 func (e *Engine) callContacts(account, jid string, behind *backlog.Backlog) (bool, error) {
-	ask := func(ctx context.Context) (bool, error) { return e.cfg.Contacts.Contact(ctx, account, jid) }
+	ask := func(ctx context.Context) (bool, error) {
+		return e.cfg.Contacts.Contact(ctx, account, jid)
+	}
 	isContact, err := askHook(e, &e.hooks.contacts, account, behind, ask)
 	e.warnOfHook("push: Contacts failed", account, err)
 	return isContact, err

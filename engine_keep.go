@@ -3,19 +3,13 @@ package push
 import (
 	"cmp"
 	"context"
-	"errors"
 	"hash/maphash"
-	"reflect"
-	"runtime"
 	"slices"
-	"sync"
-	"sync/atomic"
 	"time"
-	"weak"
 )
 
-// This file stores snapshots in a Keeper, and restores them after a restart.
-
+// This file stores snapshots in a Keeper.
+//
 // If the Store is a Keeper, it also stores snapshots of accounts (see
 // snapshot.go). A snapshot contains the account's unsent notifications, so that
 // the next Engine can send them after a restart.
@@ -23,6 +17,31 @@ import (
 // While the Engine runs, updateSnapshot stores the snapshots that Config.Keep
 // requires. Close calls storeSnapshots for the rest. When the next Engine is
 // first used, startRestore restores the accounts from the snapshots.
+
+// storedSnapshot describes the snapshot of an account in the Keeper. The
+// shard's mu guards the fields.
+type storedSnapshot struct {
+	// updateAt is the time of the next update. It is zero during an update, and
+	// if no update is necessary.
+	updateAt instant
+	// checksum is the checksum of the stored snapshot. It is zero if the last
+	// update failed, because the content is then unknown.
+	checksum uint32
+	exists   bool // the Keeper has a snapshot
+	updating bool // an update is running
+	// upToDate is set when updateSnapshot has found that the stored snapshot is
+	// already the current one.
+	upToDate bool
+	// forHistory makes Close store a snapshot even if the account has no unsent
+	// notifications (see selectHistories).
+	forHistory bool
+	fails      uint8 // consecutive failed updates
+}
+
+// isBusy reports whether the Keeper has a snapshot or is being called. The
+// account then stays in memory, so that the snapshot is deleted when it is no
+// longer needed.
+func (k *storedSnapshot) isBusy() bool { return k.exists || k.updating }
 
 // snapshotInterval is the minimum time between two updates of an account's
 // snapshot.
@@ -66,48 +85,75 @@ var snapshotSeed = maphash.MakeSeed()
 // slot is free. If the account has nothing to store by then, updateSnapshot
 // deletes the stored snapshot. The shard's mu must be held.
 func (e *Engine) updateSnapshot(s *shard, en *entry) {
-	snap := &en.stored
-	snap.updating, snap.updateAt = true, 0
+	en.stored.updating = true
+	en.stored.updateAt = 0
 	e.ops.add()
 	e.background.start(func(sl *slot) {
 		defer e.ops.done()
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		var state []byte
-		var sum uint32
-		if e.needsSnapshot(en) {
-			state, sum = en.snapshot()
-		}
-		if state != nil && sum == snap.checksum {
-			snap.upToDate = true
+		if c := e.keepCall(s, en); c != nil {
+			c.slot = sl
+			e.queueStoreCall(s, en, c)
+		} else {
 			sl.free()
-			s.reschedule(e, en, e.now()) // schedules no update, because updating is still set
-			snap.updating = false
-			return
 		}
-		if state == nil && !snap.exists {
-			snap.updating, snap.upToDate = false, false
-			sl.free()
-			s.reschedule(e, en, e.now())
-			return
-		}
-		e.queueStoreCall(s, en, &storeCall{
-			hook: &e.hooks.keep,
-			slot: sl,
-			run:  func(ctx context.Context) error { return e.keeper.Keep(ctx, en.name, state) },
-			apply: func(err error) []Key {
-				snap.updating = false
-				if err != nil { // the Keeper may have made the change in spite of the error
-					snap.fails = min(snap.fails+1, 10)
-					snap.exists, snap.checksum = snap.exists || state != nil, 0
-					snap.updateAt = toInstant(e.now().Add(retryIn(int(snap.fails))))
-					return nil
-				}
-				snap.fails, snap.exists, snap.checksum = 0, state != nil, sum
-				return nil
-			},
-		})
 	})
+}
+
+// keepCall returns the call of Keeper.Keep for updateSnapshot. If no call is
+// necessary, it ends the update and returns nil. s.mu must be held.
+func (e *Engine) keepCall(s *shard, en *entry) *storeCall {
+	snap := &en.stored
+	var state []byte
+	var sum uint32
+	if e.needsSnapshot(en) {
+		state, sum = en.snapshot()
+	}
+	if state != nil && sum == snap.checksum {
+		snap.upToDate = true
+		s.reschedule(e, en, e.now()) // schedules no update, because updating is still set
+		snap.updating = false
+		return nil
+	}
+	if state == nil && !snap.exists {
+		snap.upToDate = false
+		snap.updating = false
+		s.reschedule(e, en, e.now())
+		return nil
+	}
+	return &storeCall{
+		hook: &e.hooks.keep,
+		run:  func(ctx context.Context) error { return e.keeper.Keep(ctx, en.name, state) },
+		apply: func(err error) []Key {
+			if err != nil {
+				snap.updateFailed(state != nil, e.now())
+			} else {
+				snap.updated(state != nil, sum)
+			}
+			return nil
+		},
+	}
+}
+
+// updated records that the Keeper has stored a snapshot with the given
+// checksum. If stored is not set, it has deleted the snapshot instead.
+func (k *storedSnapshot) updated(stored bool, checksum uint32) {
+	k.updating = false
+	k.fails = 0
+	k.exists = stored
+	k.checksum = checksum
+}
+
+// updateFailed records that the Keeper has returned an error, and plans the
+// next try. The Keeper may have made the change in spite of the error. So if
+// the call was to store a snapshot, one may exist now.
+func (k *storedSnapshot) updateFailed(stored bool, now time.Time) {
+	k.updating = false
+	k.fails = min(k.fails+1, 10)
+	k.exists = k.exists || stored
+	k.checksum = 0
+	k.updateAt = toInstant(now.Add(retryIn(int(k.fails))))
 }
 
 // snapshot returns a snapshot of the account and its checksum. The shard's mu
@@ -209,7 +255,8 @@ func (e *Engine) selectHistories() bool {
 	slices.SortFunc(all, func(a, b candidate) int { return cmp.Compare(b.at, a.at) })
 	size := 0
 	for i, c := range all {
-		if size += c.size; i == maxHistories || size > maxHistoryBytes {
+		size += c.size
+		if i == maxHistories || size > maxHistoryBytes {
 			break
 		}
 		c.s.mu.Lock()
@@ -224,7 +271,8 @@ func (e *Engine) selectHistories() bool {
 func (e *Engine) updateSnapshots(ctx context.Context) {
 	for _, en := range e.accounts {
 		// Check each account at least once, and try again after earlier errors.
-		en.stored.upToDate, en.stored.fails = false, 0
+		en.stored.upToDate = false
+		en.stored.fails = 0
 	}
 	for {
 		var left []*entry
@@ -241,181 +289,30 @@ func (e *Engine) updateSnapshots(ctx context.Context) {
 		}
 		// Wait for the accounts one after another. The Keeper is called for
 		// them in about the same order.
-		for len(left) > 0 {
-			s, en := e.shard(left[0].name), left[0]
-			s.mu.Lock()
-			wait := en.stored.updating || en.stored.fails > 0 && e.mustUpdateSnapshot(en)
-			s.mu.Unlock()
-			if !wait {
-				left = left[1:]
-				continue
-			}
-			select {
-			case <-ctx.Done():
+		for _, en := range left {
+			if !e.waitForSnapshot(ctx, en) {
 				return
-			case <-e.ops.idle:
-			case <-time.After(10 * time.Millisecond):
 			}
 		}
 	}
 }
 
-// restoreProgress describes what restoreAll has done so far.
-type restoreProgress struct {
-	waiting atomic.Bool // there is a Keeper, and startRestore has not been called
-	timer   *time.Timer // calls startRestore, or nil
-
-	// readsAllowed is set when the Engine may read registrations from the
-	// Store. See restoreAll.
-	readsAllowed     atomic.Bool
-	readsAllowedChan chan struct{} // closed when readsAllowed is set
-
-	restored atomic.Int64 // accounts that were restored
-	failed   atomic.Int64 // accounts that could not be restored
-	complete atomic.Bool  // the Keeper has returned all snapshots
-}
-
-// startRestore calls restoreAll, unless it has been called before. It uses a
-// new goroutine if the Keeper can block.
-func (e *Engine) startRestore() {
-	if !e.restoring.waiting.Swap(false) {
-		return
-	}
-	if _, ok := e.keeper.(*MemoryStore); ok {
-		e.restoreAll() // a MemoryStore never blocks
-	} else {
-		go e.restoreAll()
-	}
-}
-
-// allowReads sets readsAllowed.
-func (p *restoreProgress) allowReads() {
-	if !p.readsAllowed.Swap(true) {
-		close(p.readsAllowedChan)
-	}
-}
-
-// restoreAll restores the accounts from the snapshots in the Keeper. After an
-// error, it tries again until the Engine is closed. The caller must have called
-// e.ops.add. restoreAll calls e.ops.done after the first try, because Close
-// does not wait for further ones.
-//
-// An account must be restored before its registrations are read. So the Engine
-// reads no registrations at first, and events have to wait. To limit this
-// delay, the Engine starts to read registrations after Config.StoreTimeout or
-// after the first error, whichever is earlier. If the registrations of an
-// account are read before it is restored, its snapshot is ignored.
-func (e *Engine) restoreAll() {
-	timer := time.AfterFunc(e.cfg.StoreTimeout, e.restoring.allowReads)
-	defer timer.Stop()
-	seen := make(map[string]bool)
-	for n := 1; ; n++ {
-		err := e.hooks.kept.Call("", 0, func() error {
-			for k, err := range e.keeper.Kept(e.ctx) {
-				if err != nil {
-					return err
-				}
-				if !seen[k.Account] {
-					seen[k.Account] = true
-					e.restoreOne(k)
-				}
-			}
-			return nil
-		})
-		e.restoring.allowReads()
-		if n == 1 {
-			e.ops.done()
+// waitForSnapshot waits while the snapshot of an account is being updated, or a
+// failed update is to be repeated. It returns false if ctx ends first.
+func (e *Engine) waitForSnapshot(ctx context.Context, en *entry) bool {
+	s := e.shard(en.name)
+	for {
+		s.mu.Lock()
+		wait := en.stored.updating || en.stored.fails > 0 && e.mustUpdateSnapshot(en)
+		s.mu.Unlock()
+		if !wait {
+			return true
 		}
-		if err == nil || e.ctx.Err() != nil {
-			e.restoring.complete.Store(err == nil)
-			return
-		}
-		e.warn("push: stored notifications cannot be read", "", err)
 		select {
-		case <-time.After(retryIn(n)):
-		case <-e.ctx.Done():
-			return
+		case <-ctx.Done():
+			return false
+		case <-e.ops.idle:
+		case <-time.After(10 * time.Millisecond):
 		}
-	}
-}
-
-// restoreOne restores the account of a snapshot.
-func (e *Engine) restoreOne(k Kept) {
-	now := e.now()
-	a, err := RestoreAccount(k.Account, e.policy, k.State)
-	if err != nil {
-		e.warn("push: stored notifications of an account cannot be read", k.Account, err)
-		e.restoring.failed.Add(1)
-		return
-	}
-	var eff Effects
-	a.closeRestoredSessions(now, &eff)
-	s := e.shard(k.Account)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	en := s.accounts.Get(k.Account)
-	if en != nil && en.Loaded() {
-		e.restoring.failed.Add(1)
-		return // the Engine may already have made Decisions without the snapshot
-	}
-	e.restoring.restored.Add(1)
-	if en == nil {
-		en = s.addAccount(e, k.Account)
-	}
-	a.sessions = en.sessions // the sessions that were opened since New was called
-	en.Account = a
-	en.stored.exists, en.restored = true, true
-	e.reportEffects(en, now, &eff, true)
-	e.startCallbacks(s, en, false)
-	if en.hasUnsent() {
-		e.startRead(s, en)
-	}
-	s.reschedule(e, en, now)
-}
-
-// keeperClaims contains the Engine that uses each Keeper of this process. The
-// pointers are weak, so that an Engine that was not closed can still be garbage
-// collected.
-var keeperClaims = struct {
-	sync.Mutex
-	of map[Keeper]weak.Pointer[Engine]
-}{of: make(map[Keeper]weak.Pointer[Engine])}
-
-// errClaimed is returned by New if another open Engine uses the Keeper.
-var errClaimed = errors.New("push: Config.Store is a Keeper that another open Engine uses, and both would send the stored notifications; close that Engine first, " +
-	"or give each Engine its own Store, or one that is not a Keeper: struct{ push.Store }{store}")
-
-// claim reserves the Keeper for e. It returns an error if another open Engine
-// uses the Keeper, because both would send the stored notifications and
-// overwrite each other's snapshots.
-//
-// claim cannot detect Engines of other processes. If several processes share a
-// database, the operator must separate them, for example with the field Owner
-// of sqlstore's Options.
-func (e *Engine) claim() error {
-	k := e.keeper
-	if k == nil || !reflect.ValueOf(k).Comparable() {
-		return nil
-	}
-	keeperClaims.Lock()
-	defer keeperClaims.Unlock()
-	if o := keeperClaims.of[k].Value(); o != nil && !o.closed.Load() {
-		return errClaimed
-	}
-	own := weak.Make(e)
-	keeperClaims.of[k] = own
-	runtime.AddCleanup(e, func(own weak.Pointer[Engine]) { unclaim(k, own) }, own)
-	return nil
-}
-
-// unclaim releases the Keeper k if it is reserved for the Engine own.
-func unclaim(k Keeper, own weak.Pointer[Engine]) {
-	if !reflect.ValueOf(k).Comparable() {
-		return
-	}
-	keeperClaims.Lock()
-	defer keeperClaims.Unlock()
-	if keeperClaims.of[k] == own {
-		delete(keeperClaims.of, k)
 	}
 }

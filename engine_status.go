@@ -96,11 +96,14 @@ type StoreStatus struct {
 func (e *Engine) Store() StoreStatus {
 	c := &e.storeStats
 	st := StoreStatus{
-		Away: c.unavailable.Load(), Deferred: int(e.deferredCount.Load()), Unwritten: int(e.unwrittenCount.Load()),
-		Calling: int(c.activeQueues.Load()), Fails: int(c.failures.Load()),
+		Away:      c.unavailable.Load(),
+		Deferred:  int(e.deferredCount.Load()),
+		Unwritten: int(e.unwrittenCount.Load()),
+		Calling:   int(c.activeQueues.Load()),
+		Fails:     int(c.failures.Load()),
 	}
 	if at := c.failingSince.Load(); at != 0 {
-		st.Failing = time.Unix(0, at)
+		st.Failing = instant(at).time()
 		st.Failed, _ = c.lastFailed.Load().(string)
 	}
 	return st

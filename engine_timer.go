@@ -23,32 +23,61 @@ func (e *Engine) tick(s *shard) {
 			s.armTimer(e, now)
 			return
 		}
-		if en.storeQueue != nil {
-			e.startDueStoreCalls(s, en, now)
-		}
-		if at := en.stored.updateAt; at != 0 && !now.Before(at.time()) {
-			e.updateSnapshot(s, en)
-		}
-		if en.callbacks.hasOnlySkipped() {
-			en.callbacks.requeueSkipped()
-		}
-		if en.pruneAt != 0 && !now.Before(en.pruneAt.time()) {
-			en.pruneAt = 0
-			en.Prune(now)
-		}
-		var keys []Key
-		for ev, _ := en.Overdue(now); ev != nil; ev, _ = en.Overdue(now) {
-			if _, isClose := ev.(SessionClose); !isClose {
-				e.startRaisingOverdue(s, en)
-				break
-			}
-			keys, _ = e.decide(s, en, ev, new(Facts), new(Decision), false, keys)
-		}
-		var eff Effects
-		keys = en.Due(now, keys, &eff)
-		e.reportEffects(en, now, &eff, true)
+		keys := e.tickAccount(s, en, now)
 		e.unlockAndDispatch(s, en, now, keys)
 		s.mu.Lock()
+	}
+}
+
+// tickAccount does everything for an account whose time has come. It returns
+// the registrations that can now be notified. s.mu must be held.
+func (e *Engine) tickAccount(s *shard, en *entry, now time.Time) (keys []Key) {
+	if en.storeQueue != nil {
+		e.startDueStoreCalls(s, en, now)
+	}
+	if at := en.stored.updateAt; at != 0 && !now.Before(at.time()) {
+		e.updateSnapshot(s, en)
+	}
+	if en.callbacks.hasOnlySkipped() {
+		en.callbacks.requeueSkipped()
+	}
+	if en.pruneAt != 0 && !now.Before(en.pruneAt.time()) {
+		en.pruneAt = 0
+		en.Prune(now)
+	}
+	for ev, _ := en.Overdue(now); ev != nil; ev, _ = en.Overdue(now) {
+		if _, isClose := ev.(SessionClose); !isClose {
+			e.startRaisingOverdue(s, en)
+			break
+		}
+		keys, _ = e.decide(s, en, ev, new(Facts), new(Decision), false, keys)
+	}
+	var eff Effects
+	keys = en.Due(now, keys, &eff)
+	e.reportEffects(en, now, &eff, true)
+	return keys
+}
+
+// setTimer makes the timer t call f in its own goroutine after d. If *t is nil,
+// setTimer creates the timer. Otherwise it only changes the time, and ignores
+// f.
+//
+// setTimer never passes zero to package time. In a test with testing/synctest,
+// the timer would then call f at once, which occasionally crashes the race
+// detector (Go 1.26).
+func setTimer(t **time.Timer, d time.Duration, f func()) {
+	d = max(d, 1)
+	if *t == nil {
+		*t = time.AfterFunc(d, f)
+	} else {
+		(*t).Reset(d)
+	}
+}
+
+// stopTimer stops t, which can be nil.
+func stopTimer(t *time.Timer) {
+	if t != nil {
+		t.Stop()
 	}
 }
 

@@ -101,7 +101,8 @@ func findAbility[T any](s Store) (found T, ok bool) {
 		if ok || !wraps {
 			break
 		}
-		if s = wrapper.Unwrap(); hostcall.IsNil(s) {
+		s = wrapper.Unwrap()
+		if hostcall.IsNil(s) {
 			break
 		}
 	}

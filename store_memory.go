@@ -4,57 +4,22 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"encoding/binary"
 	"iter"
 	"maps"
-	"reflect"
 	"slices"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/xmpp-push/push/internal/names"
-	"github.com/xmpp-push/push/internal/packed"
-	"github.com/xmpp-push/push/wishes"
 )
 
 // This file contains MemoryStore.
 
-var _ Keeper = (*MemoryStore)(nil)
-
-var _ Reviver = (*MemoryStore)(nil)
-
-var _ DisabledLister = (*MemoryStore)(nil)
-
-// Keep implements Keeper. The state is available to a later Engine in the same
-// process.
-func (s *MemoryStore) Keep(_ context.Context, account string, state []byte) error {
-	s.keptMu.Lock()
-	defer s.keptMu.Unlock()
-	switch {
-	case state == nil:
-		delete(s.kept, account)
-	case s.kept == nil:
-		s.kept = map[string][]byte{strings.Clone(account): bytes.Clone(state)}
-	default:
-		s.kept[strings.Clone(account)] = bytes.Clone(state)
-	}
-	return nil
-}
-
-// Kept implements Keeper. It returns accounts in alphabetical order.
-func (s *MemoryStore) Kept(context.Context) iter.Seq2[Kept, error] {
-	return func(yield func(Kept, error) bool) {
-		s.keptMu.Lock()
-		all := maps.Clone(s.kept)
-		s.keptMu.Unlock()
-		for _, account := range slices.Sorted(maps.Keys(all)) {
-			if !yield(Kept{account, bytes.Clone(all[account])}, nil) {
-				return
-			}
-		}
-	}
-}
+var (
+	_ Keeper         = (*MemoryStore)(nil)
+	_ Reviver        = (*MemoryStore)(nil)
+	_ DisabledLister = (*MemoryStore)(nil)
+)
 
 // MemoryStore is a Store in memory. After a restart of the process it is empty,
 // and phones are not notified until their clients enable push again. Some
@@ -122,13 +87,14 @@ func (s *MemoryStore) Enable(_ context.Context, r Registration, limit int) ([]Re
 }
 
 // Remove implements Store.
-func (s *MemoryStore) Remove(ctx context.Context, account string, k Key) (removed []Key, err error) {
+func (s *MemoryStore) Remove(ctx context.Context, account string, k Key) ([]Key, error) {
 	if k.Service == "" {
 		_ = s.Keep(ctx, account, nil) // the error is always nil
 	}
 	sh := s.shard(names.Hash(account))
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
+	var removed []Key
 	rs := slices.DeleteFunc(unpack(account, sh.accounts.Get(account)), func(r Registration) bool {
 		if k.Names(r.Key) {
 			removed = append(removed, r.Key)
@@ -170,131 +136,38 @@ func (sh *memoryShard) set(account string, rs []Registration) {
 // findRegistration returns the index of the registration with key k, or the
 // index at which to insert it.
 func findRegistration(rs []Registration, k Key) (int, bool) {
-	return slices.BinarySearchFunc(rs, k, func(r Registration, k Key) int { return r.Key.Compare(k) })
+	compare := func(r Registration, k Key) int { return r.Key.Compare(k) }
+	return slices.BinarySearchFunc(rs, k, compare)
 }
 
-// pack encodes the registrations of one account, to save memory. The strings
-// that unpack returns are parts of the encoded string. So unpack makes only
-// three allocations, even for many registrations.
-func pack(rs []Registration) string {
-	fields, values := 0, 0
-	for i := range rs {
-		fields += len(rs[i].Options)
-		for _, f := range rs[i].Options {
-			values += len(f.Values)
-		}
+// Keep implements Keeper. The state is available to a later Engine in the same
+// process.
+func (s *MemoryStore) Keep(_ context.Context, account string, state []byte) error {
+	s.keptMu.Lock()
+	defer s.keptMu.Unlock()
+	switch {
+	case state == nil:
+		delete(s.kept, account)
+	case s.kept == nil:
+		s.kept = map[string][]byte{strings.Clone(account): bytes.Clone(state)}
+	default:
+		s.kept[strings.Clone(account)] = bytes.Clone(state)
 	}
-	b := make([]byte, 0, 256)
-	b = packed.AppendInts(b, len(rs), fields, values)
-	for i := range rs {
-		r := &rs[i]
-		b = packed.AppendStrings(b, r.Service, r.Node, r.Client)
-		b = appendHealth(appendTime(b, r.Enabled), &r.Health)
-		if r.Wishes == nil {
-			b = packed.AppendInts(b, 0)
-		} else {
-			encoded, _ := r.Wishes.AppendBinary(nil) // the error is always nil
-			b = append(packed.AppendInts(b, len(encoded)), encoded...)
-		}
-		if r.Options == nil {
-			b = packed.AppendInts(b, 0)
-			continue
-		}
-		b = packed.AppendInts(b, len(r.Options)+1)
-		for _, f := range r.Options {
-			b = packed.AppendStrings(b, f.Var, f.Type)
-			b = packed.AppendInts(b, len(f.Values))
-			b = packed.AppendStrings(b, f.Values...)
-		}
-	}
-	return string(b)
+	return nil
 }
 
-func unpack(account, all string) []Registration {
-	if all == "" {
-		return nil
-	}
-	u := packed.Decoder{Rest: all}
-	rs := make([]Registration, u.Int())
-	fields, values := make([]Field, u.Int()), make([]string, u.Int())
-	for i := range rs {
-		r := &rs[i]
-		r.Account = account
-		r.Service, r.Node, r.Client, r.Enabled = u.String(), u.String(), u.String(), readTime(&u)
-		readHealth(&u, &r.Health)
-		if encoded := u.String(); encoded != "" {
-			r.Wishes = new(wishes.Wishes)
-			if err := r.Wishes.UnmarshalBinary([]byte(encoded)); err != nil {
-				panic(err) // pack has written invalid data
-			}
-		}
-		n := u.Int() - 1
-		if n < 0 {
-			continue
-		}
-		r.Options, fields = fields[:n:n], fields[n:]
-		for j := range r.Options {
-			f := &r.Options[j]
-			f.Var, f.Type = u.String(), u.String()
-			n := u.Int()
-			f.Values, values = values[:n:n], values[n:]
-			for k := range f.Values {
-				f.Values[k] = u.String()
+// Kept implements Keeper. It returns accounts in alphabetical order.
+func (s *MemoryStore) Kept(context.Context) iter.Seq2[Kept, error] {
+	return func(yield func(Kept, error) bool) {
+		s.keptMu.Lock()
+		all := maps.Clone(s.kept)
+		s.keptMu.Unlock()
+		for _, account := range slices.Sorted(maps.Keys(all)) {
+			if !yield(Kept{account, bytes.Clone(all[account])}, nil) {
+				return
 			}
 		}
 	}
-	return rs
-}
-
-// yearOne is the zero time in Unix seconds.
-const yearOne = -62135596800
-
-// appendHealth appends h in the format that readHealth reads. Usually only
-// h.Succeeded is set. Otherwise appendHealth finds the fields by reflection, so
-// that a new field needs no change here.
-func appendHealth(b []byte, h *Health) []byte {
-	if *h == (Health{Succeeded: h.Succeeded}) {
-		return appendTime(append(b, 0), h.Succeeded)
-	}
-	b = append(b, 1)
-	for v, i := reflect.ValueOf(h).Elem(), 0; i < v.NumField(); i++ {
-		switch f := v.Field(i); {
-		case f.CanInt():
-			b = binary.AppendVarint(b, f.Int())
-		case f.Kind() == reflect.String:
-			b = packed.AppendStrings(b, f.String())
-		default: // another type needs a case here and in readHealth
-			b = appendTime(b, *f.Addr().Interface().(*time.Time))
-		}
-	}
-	return b
-}
-
-func readHealth(u *packed.Decoder, h *Health) {
-	if u.Int() == 0 {
-		h.Succeeded = readTime(u)
-		return
-	}
-	for v, i := reflect.ValueOf(h).Elem(), 0; i < v.NumField(); i++ {
-		switch f := v.Field(i); {
-		case f.CanInt():
-			f.SetInt(u.Signed())
-		case f.Kind() == reflect.String:
-			f.SetString(u.String())
-		default:
-			*f.Addr().Interface().(*time.Time) = readTime(u)
-		}
-	}
-}
-
-// appendTime appends t in the format that readTime reads.
-func appendTime(b []byte, t time.Time) []byte {
-	b = binary.AppendUvarint(b, uint64(t.Unix()-yearOne))
-	return binary.AppendUvarint(b, uint64(t.Nanosecond()))
-}
-
-func readTime(u *packed.Decoder) time.Time {
-	return time.Unix(int64(u.Uint64())+yearOne, int64(u.Uint64())).UTC()
 }
 
 // Cached returns the result of List and true. See Store.
@@ -336,10 +209,12 @@ func (s *MemoryStore) Revive(_ context.Context, r Revival) (accounts []string, e
 		sh := &s.shards[i]
 		sh.mu.Lock()
 		for account, packed := range sh.accounts.All() {
-			rs, found := unpack(account, packed), false
+			rs := unpack(account, packed)
+			found := false
 			for i := range rs {
 				if r.Chooses(rs[i].Key, rs[i].Health) {
-					rs[i].Health, found = Health{Succeeded: rs[i].Health.Succeeded}, true
+					rs[i].Health = Health{Succeeded: rs[i].Health.Succeeded}
+					found = true
 				}
 			}
 			if found {
@@ -354,11 +229,12 @@ func (s *MemoryStore) Revive(_ context.Context, r Revival) (accounts []string, e
 
 // Disabled implements DisabledLister. It reads all registrations.
 func (s *MemoryStore) Disabled(ctx context.Context, limit int) (all []Registration, err error) {
-	if err := s.forEach(ctx, func(r Registration) {
+	err = s.forEach(ctx, func(r Registration) {
 		if !r.Health.Disabled.IsZero() {
 			all = append(all, r)
 		}
-	}); err != nil {
+	})
+	if err != nil {
 		return nil, err
 	}
 	slices.SortFunc(all, func(a, b Registration) int {
