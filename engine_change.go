@@ -137,9 +137,9 @@ func (e *Engine) storeRegistration(ctx context.Context, r *Registration,
 }
 
 // resetHealth is called when the Store has enabled the registration with key k.
-// If that is new or was disabled, the Store must not keep or receive its earlier
-// errors. The argument before contains the registrations that the Store had.
-// s.mu must be held.
+// If that is new or was disabled, the Store must not keep or receive its
+// earlier errors. The argument before contains the registrations that the Store
+// had. s.mu must be held.
 func (e *Engine) resetHealth(s *shard, en *entry, k Key, before []Registration) {
 	old := en.find(k)
 	if old != nil && old.Health.Disabled.IsZero() {

@@ -23,12 +23,7 @@ func (e *Engine) Inspect(ctx context.Context, account string) (AccountStatus, er
 	en := s.accounts.Get(account)
 	if en == nil {
 		s.mu.Unlock()
-		rs, err := callHook(ctx, e, &e.hooks.list, account,
-			func(ctx context.Context) ([]Registration, error) { return e.cfg.Store.List(ctx, account) })
-		if err != nil {
-			return AccountStatus{}, fmt.Errorf("%w: %w", ErrStore, err)
-		}
-		return NewAccount(account, e.policy, validRegistrations(account, rs, e.policy)).Status(e.now()), nil
+		return e.inspectStored(ctx, account)
 	}
 	if !en.Loaded() && (en.storeQueue == nil || en.storeQueue.nextRead.IsZero()) {
 		done := e.startRead(s, en)
@@ -49,6 +44,19 @@ func (e *Engine) Inspect(ctx context.Context, account string) (AccountStatus, er
 	return st, nil
 }
 
+// inspectStored returns the state of an account that is not in memory.
+func (e *Engine) inspectStored(ctx context.Context, account string) (AccountStatus, error) {
+	list := func(ctx context.Context) ([]Registration, error) {
+		return e.cfg.Store.List(ctx, account)
+	}
+	rs, err := callHook(ctx, e, &e.hooks.list, account, list)
+	if err != nil {
+		return AccountStatus{}, fmt.Errorf("%w: %w", ErrStore, err)
+	}
+	rs = validRegistrations(account, rs, e.policy)
+	return NewAccount(account, e.policy, rs).Status(e.now()), nil
+}
+
 // Services returns the state of the push services that have been used lately,
 // ordered by name.
 func (e *Engine) Services() []ServiceStatus {
@@ -67,7 +75,9 @@ func (e *Engine) Services() []ServiceStatus {
 		})
 		q.mu.Unlock()
 	}
-	slices.SortFunc(list, func(a, b ServiceStatus) int { return strings.Compare(a.Service, b.Service) })
+	slices.SortFunc(list, func(a, b ServiceStatus) int {
+		return strings.Compare(a.Service, b.Service)
+	})
 	return list
 }
 
@@ -138,7 +148,9 @@ func (e *Engine) Waiting() (all []AccountStatus) {
 			all = append(all, AccountStatus{Account: en.name, Registrations: rs})
 		}
 	}
-	slices.SortFunc(all, func(a, b AccountStatus) int { return strings.Compare(a.Account, b.Account) })
+	slices.SortFunc(all, func(a, b AccountStatus) int {
+		return strings.Compare(a.Account, b.Account)
+	})
 	return all
 }
 

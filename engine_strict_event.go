@@ -285,7 +285,8 @@ func (c *eventCheck) checkIDStays(st *Stanza) {
 			cutID(st.ID))
 		return
 	}
-	a, event := c.account, c.ev.Name()
+	a := c.account
+	event := c.ev.Name()
 	if len(a.messageIDs) >= maxStrictTexts {
 		clear(a.messageIDs)
 	}

@@ -101,8 +101,9 @@ func appendHealth(b []byte, h *Health) []byte {
 		return appendTime(append(b, 0), h.Succeeded)
 	}
 	b = append(b, 1)
-	for _, f := range reflect.ValueOf(h).Elem().Fields() {
-		switch {
+	v := reflect.ValueOf(h).Elem()
+	for i := range v.NumField() {
+		switch f := v.Field(i); {
 		case f.CanInt():
 			b = binary.AppendVarint(b, f.Int())
 		case f.Kind() == reflect.String:
@@ -119,8 +120,9 @@ func readHealth(u *packed.Decoder, h *Health) {
 		h.Succeeded = readTime(u)
 		return
 	}
-	for _, f := range reflect.ValueOf(h).Elem().Fields() {
-		switch {
+	v := reflect.ValueOf(h).Elem()
+	for i := range v.NumField() {
+		switch f := v.Field(i); {
 		case f.CanInt():
 			f.SetInt(u.Signed())
 		case f.Kind() == reflect.String:

@@ -248,8 +248,8 @@ func outage() (beforeList func(context.Context) error, over *atomic.Bool) {
 	}, over
 }
 
-// withFullQueue returns a crowd whose Engine refuses messages, because its Store
-// fails.
+// withFullQueue returns a crowd whose Engine refuses messages, because its
+// Store fails.
 func withFullQueue(t *testing.T) (c *crowd, over *atomic.Bool) {
 	beforeList, over := outage()
 	c = newCrowd(t, push.Config{MaxDeferred: 1}, beforeList)

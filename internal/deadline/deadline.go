@@ -50,7 +50,8 @@ func (q *Queue[E]) Set(e E, at time.Time) {
 	case it.index > 0 && it.at == at.UnixNano():
 	default:
 		q.seq++
-		it.at, it.seq = at.UnixNano(), q.seq
+		it.at = at.UnixNano()
+		it.seq = q.seq
 		if it.index > 0 {
 			heap.Fix(&q.h, it.index-1)
 		} else {
@@ -91,7 +92,8 @@ func (h entries[E]) Less(i, j int) bool {
 }
 func (h entries[E]) Swap(i, j int) {
 	h[i], h[j] = h[j], h[i]
-	h[i].item().index, h[j].item().index = i+1, j+1
+	h[i].item().index = i + 1
+	h[j].item().index = j + 1
 }
 func (h *entries[E]) Push(x any) {
 	e := x.(E)

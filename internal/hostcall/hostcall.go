@@ -27,7 +27,8 @@ const Grace = 100 * time.Millisecond
 var (
 	ErrPanicked = errors.New("push: the host's code panicked")
 	ErrOverrun  = errors.New("push: the host's code did not return in time")
-	ErrHanging  = errors.New("push: the host's code was not called, because earlier calls have not returned")
+	ErrHanging  = errors.New("push: the host's code was not called, " +
+		"because earlier calls have not returned")
 )
 
 // Func is a function of the host. Its exported fields must be set before the
@@ -105,7 +106,8 @@ func (f *Func) Overran(account string) {
 func (f *Func) Returned(account string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.hangingByAccount[account]--; f.hangingByAccount[account] == 0 {
+	f.hangingByAccount[account]--
+	if f.hangingByAccount[account] == 0 {
 		delete(f.hangingByAccount, account)
 	}
 	f.hanging.Add(-1)
@@ -155,7 +157,9 @@ func Ask[T any](
 		v   T
 		err error
 	}
-	var decided atomic.Bool // set when the result is ready or the time is over, whichever comes first
+	// decided is set when the result is ready or the time is over, whichever
+	// comes first.
+	var decided atomic.Bool
 	answers := make(chan answer, 1)
 	go func() {
 		defer cancel()

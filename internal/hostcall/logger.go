@@ -24,8 +24,11 @@ func New(name string, l *slog.Logger) *Func {
 		if to == nil {
 			to = slog.Default()
 		}
-		Logger(to).Error("push: the host's code panicked; later panics of this function are only counted",
-			slog.String("function", name), slog.String("panic", panicked[:min(len(panicked), 200)]),
+		const message = "push: the host's code panicked; " +
+			"later panics of this function are only counted"
+		Logger(to).Error(message,
+			slog.String("function", name),
+			slog.String("panic", panicked[:min(len(panicked), 200)]),
 			slog.String("stack", stack))
 	}}
 }
@@ -41,12 +44,17 @@ type guardedHandler struct {
 }
 
 func (h *guardedHandler) Enabled(ctx context.Context, level slog.Level) (enabled bool) {
-	_ = h.calls.Guard(func() error { enabled = h.next.Enabled(ctx, level); return nil })
+	_ = h.calls.Guard(func() error {
+		enabled = h.next.Enabled(ctx, level)
+		return nil
+	})
 	return enabled
 }
 
 func (h *guardedHandler) Handle(ctx context.Context, r slog.Record) error {
-	return h.calls.Call("", logTimeout, func() error { return h.next.Handle(context.WithoutCancel(ctx), r) })
+	return h.calls.Call("", logTimeout, func() error {
+		return h.next.Handle(context.WithoutCancel(ctx), r)
+	})
 }
 
 func (h *guardedHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
@@ -59,6 +67,9 @@ func (h *guardedHandler) WithGroup(name string) slog.Handler {
 
 func (h *guardedHandler) with(derive func() slog.Handler) slog.Handler {
 	d := &guardedHandler{h.next, h.calls}
-	_ = h.calls.Guard(func() error { d.next = derive(); return nil })
+	_ = h.calls.Guard(func() error {
+		d.next = derive()
+		return nil
+	})
 	return d
 }

@@ -425,6 +425,7 @@ func TestCloseRace(t *testing.T) {
 						mu.Lock()
 						owed[s.Account] += d.Verdicts[0].Count
 						mu.Unlock()
+						runtime.Gosched() // otherwise Close waits long for a processor
 					}
 				})
 			}
