@@ -72,6 +72,10 @@ type Config struct {
 	// Keep says which pending notifications are stored while the Engine runs,
 	// if the Store is a [Keeper]. The default is KeepLate. If Keep is KeepAll
 	// and the Store is not a Keeper, New logs a warning.
+	//
+	// Close also stores which stanzas in the queues of sessions have notified,
+	// so that they do not notify again after a restart. Unless Keep is KeepAll,
+	// it does so for at most 10,000 accounts, and spends at most a second.
 	Keep KeepMode
 
 	// Strict is for development and tests of a host. Handle then returns an

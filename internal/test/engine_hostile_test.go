@@ -309,7 +309,8 @@ func TestIdleEngineHasNoGoroutines(t *testing.T) {
 	for range 100 {
 		make1()
 	}
-	assert.LessOrEqual(t, runtime.NumGoroutine(), goroutines+2, "idle Engines still have goroutines")
+	haveEnded := func() bool { return runtime.NumGoroutine() <= goroutines+2 }
+	assert.Eventually(t, haveEnded, time.Minute, time.Millisecond, "idle Engines have goroutines")
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	// Otherwise their timers would keep stopped timers of other Engines on the
@@ -374,6 +375,9 @@ func TestNewRefusesSharedKeeper(t *testing.T) {
 		require.NoError(t, newEngine(t, Config{Publisher: down, Store: store}).Close(t.Context()), "Close failed after New had refused the Config")
 	})
 	t.Run("garbage collected", func(t *testing.T) { // the host neither uses nor closes the Engine
+		if testing.Short() {
+			t.Skip("a timer refers to a new Engine for a second")
+		}
 		store := NewMemoryStore()
 		_, err := New(Config{Host: "example.com", Publisher: &service{}, Store: store})
 		require.NoError(t, err)

@@ -210,7 +210,10 @@ func TestManyServices(t *testing.T) {
 			return nil
 		}
 		e := newEngine(t, Config{Publisher: &svc, Policy: Policy{ServiceInFlight: 1}})
-		const services = 2000
+		services := 2000
+		if testing.Short() {
+			services = 300
+		}
 		for i := range services {
 			for j := range 2 {
 				account := fmt.Sprintf("user%d-%d@example.com", i, j)

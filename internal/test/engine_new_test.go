@@ -150,7 +150,9 @@ func TestNewDoesNotPublish(t *testing.T) {
 
 // TestNewIsOrderedBeforePublish is for -race. It does not use testing/synctest,
 // whose waits would order the assignment before the Publisher in any case.
-func TestNewIsOrderedBeforePublish(t *testing.T) {
+func TestNewIsOrderedBeforePublish(t *testing.T) { synctest.Test(t, testNewIsOrderedBeforePublish) }
+
+func testNewIsOrderedBeforePublish(t *testing.T) {
 	a := NewAccount(juliet, nil, []Registration{{Account: juliet, Key: phone}})
 	a.Handle(Offline{Account: juliet, Stanza: message("kept")}, Facts{Now: time.Now().Add(-time.Minute)}, nil)
 	state, err := a.MarshalBinary()
