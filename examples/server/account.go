@@ -54,9 +54,13 @@ type account struct {
 
 func newAccount(s *Server, j jid.JID, password string) *account {
 	return &account{
-		srv: s, jid: j.String(), password: password, roster: make(map[string]*contact),
-		pep: make(map[string]*pepNode), turn: make(chan struct{}, 1),
+		srv:       s,
+		jid:       j.String(),
+		password:  password,
+		turn:      make(chan struct{}, 1),
 		transfers: make(chan struct{}, maxTransfers),
+		roster:    make(map[string]*contact),
+		pep:       make(map[string]*pepNode),
 	}
 }
 
@@ -165,21 +169,33 @@ func (a *account) bind(
 	}
 	defer a.lockTransaction()()
 	x := &session{acct: a, id: newID(), jid: newAddress(j), stream: t, client: client}
-	x.push = a.srv.push.Open(pushhost.Client{JID: j.String(), ID: client}) // before the old session ends
+	// The new session is reported before the old one ends.
+	x.push = a.srv.push.Open(pushhost.Client{JID: j.String(), ID: client})
 	var out []*element.Element
 	if old := a.session(j.Resourcepart()); old != nil {
 		if old.sm != nil {
-			a.replaced, a.replacedQueue = old, old.sm.queue
+			a.replaced = old
+			a.replacedQueue = old.sm.queue
 		}
 		out = old.end("conflict")
 	}
 	if len(a.sessions) >= maxSessions {
-		i := max(0, slices.IndexFunc(a.sessions, func(o *session) bool { return o.stream == nil }))
-		out = append(out, a.sessions[i].end("policy-violation")...)
+		out = append(out, a.leastNeededSession().end("policy-violation")...)
 	}
 	a.sessions = append(a.sessions, x)
 	sendAnswer(x)
 	return x, out
+}
+
+// leastNeededSession returns the oldest hibernated session, or else the oldest
+// session.
+func (a *account) leastNeededSession() *session {
+	for _, x := range a.sessions {
+		if x.stream == nil {
+			return x
+		}
+	}
+	return a.sessions[0]
 }
 
 // lockTransaction locks the account, and begins a group of writes that are
@@ -204,6 +220,19 @@ func (a *account) session(resource string) *session {
 	return nil
 }
 
+// resumableSession returns the session with an ID for resumptions, or nil.
+func (a *account) resumableSession(id string) *session {
+	for _, x := range a.sessions {
+		if x.isResumable() && x.sm.resumeID == id {
+			return x
+		}
+	}
+	return nil
+}
+
+// isResumable reports whether the session outlasts a lost connection.
+func (x *session) isResumable() bool { return x.sm != nil && x.sm.resumeID != "" }
+
 // disconnected is called when the connection of a session has ended. closed is
 // set if the client has closed its stream before.
 func (x *session) disconnected(t *stream, closed bool) []*element.Element {
@@ -214,7 +243,7 @@ func (x *session) disconnected(t *stream, closed bool) []*element.Element {
 	case x.acct.srv.stopping.Load() && x.sm != nil: // the server ends the stream, not the client
 		x.stream = nil
 		return nil
-	case (!closed || x.leaving) && x.sm != nil && x.sm.resumeID != "":
+	case x.isResumable() && (!closed || x.leaving):
 		x.hibernate()
 		return nil
 	}
@@ -241,7 +270,9 @@ func (x *session) end(condition string) []*element.Element {
 		x.stream = nil
 	}
 	out := x.announce(element.New("", "presence", "type", "unavailable"))
-	x.push.Close() // before the messages are delivered elsewhere, so that they can notify the session's device
+	// The end is reported before the messages are delivered elsewhere, so that
+	// they can notify the session's device.
+	x.push.Close()
 	if x.sm != nil {
 		x.sm.stopAckTimer()
 		for _, o := range x.sm.queue {
@@ -270,10 +301,12 @@ func (a *account) redeliver(o outgoing) []*element.Element {
 		a.deliver(m, a.top())
 		return nil
 	}
-	if name := o.el.Name.Local; name == "iq" || name == "message" && o.el.Get("type") == "groupchat" {
-		if e := element.Error(o.el, "wait", "recipient-unavailable"); e != nil {
-			return []*element.Element{e}
-		}
+	isGroupchat := o.el.Name.Local == "message" && o.el.Get("type") == "groupchat"
+	if o.el.Name.Local != "iq" && !isGroupchat {
+		return nil
+	}
+	if e := element.Error(o.el, "wait", "recipient-unavailable"); e != nil {
+		return []*element.Element{e}
 	}
 	return nil
 }
@@ -306,7 +339,7 @@ func (x *session) send(o outgoing) {
 		return
 	}
 	if o.msg != nil {
-		o.msg.reached = append(slices.DeleteFunc(o.msg.reached, func(o *session) bool { return o.ended }), x)
+		o.msg.addReached(x)
 	}
 	x.count(&o)
 	x.endIfOverflowing()
@@ -388,8 +421,10 @@ func (x *session) holdBack(o outgoing) {
 
 // sendHeldBack sends the stanzas that were held back.
 func (x *session) sendHeldBack() {
-	inactive, held := x.inactive, x.heldBack
-	x.inactive, x.heldBack = false, nil
+	held := x.heldBack
+	x.heldBack = nil
+	inactive := x.inactive
+	x.inactive = false // or send would hold the stanzas back again
 	for _, o := range held {
 		x.acct.backlog.remove(o.claim) // send counts the stanza again
 		x.waiting.Add(-int64(o.claim.size))

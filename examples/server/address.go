@@ -18,6 +18,14 @@ func newAddress(j jid.JID) address { return address{j, j.String(), j.Bare().Stri
 
 func (a address) String() string { return a.full }
 
+// domainOf returns the domain of a bare JID.
+func domainOf(bare string) string {
+	if _, domain, ok := strings.Cut(bare, "@"); ok {
+		return domain
+	}
+	return bare
+}
+
 // addresses caches the results of jid.Parse. Most addresses in stanzas have
 // occurred before, and preparing an address (RFC 7622) takes longer than
 // reading a whole stanza.
@@ -41,8 +49,12 @@ func (a *addresses) parse(text string) (address, error) {
 		return j, nil
 	}
 	parsed, err := jid.Parse(text)
-	if j = newAddress(parsed); err != nil || len(text) > maxCachedAddress {
-		return j, err
+	if err != nil {
+		return address{}, err
+	}
+	j = newAddress(parsed)
+	if len(text) > maxCachedAddress {
+		return j, nil
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -15,8 +15,10 @@ import (
 // preferences for it (XEP-0441).
 
 const (
-	nsMAM = "urn:xmpp:mam:2"
-	nsRSM = "http://jabber.org/protocol/rsm"
+	nsMAM     = "urn:xmpp:mam:2"
+	nsRSM     = "http://jabber.org/protocol/rsm"
+	nsForward = "urn:xmpp:forward:0"
+	nsCall    = "urn:xmpp:jingle-message:0"
 	// maxPage limits the number of messages in the result of a query.
 	maxPage = 250
 	// maxPageBytes limits the approximate size of the result of a query.
@@ -34,7 +36,8 @@ func (a *account) archive(m *message, offline bool) {
 	}
 	m.xml = m.el.AppendAlone(nil)
 	if kept {
-		m.archived, m.offline = true, offline
+		m.archived = true
+		m.offline = offline
 		a.saveMessage(m)
 	}
 	a.reportMessage(m)
@@ -71,30 +74,22 @@ func belongsInArchive(st *element.Element) bool {
 
 // isCall reports whether a message belongs to a call (XEP-0353, XEP-0482).
 func isCall(st *element.Element) bool {
-	return st.Child("urn:xmpp:jingle-message:0", "") != nil ||
-		st.Child("urn:xmpp:call-invites:0", "") != nil
+	return st.Child(nsCall, "") != nil || st.Child("urn:xmpp:call-invites:0", "") != nil
 }
 
 // isInvitation reports whether a message is an invitation that a room has
 // forwarded (XEP-0045 §7.8.2).
 func isInvitation(st *element.Element) bool {
-	return st.Child("http://jabber.org/protocol/muc#user", "x").Child(
-		"http://jabber.org/protocol/muc#user", "invite",
-	) != nil
+	return st.Child(nsRoomUser, "x").Child(nsRoomUser, "invite") != nil
 }
 
 // archiveIQ answers requests to the archive from the account's own clients.
 func (x *session) archiveIQ(iq *element.Element) *element.Element {
-	get := iq.Get("type") == "get"
 	switch iq.First().Name.Local {
 	case "query":
-		if get {
-			return element.Result(
-				iq,
-				element.New(nsMAM, "query").Add(element.Form(
-					"form", nsMAM, "with", "", "start", "", "end", "",
-				)),
-			)
+		if iq.Get("type") == "get" {
+			form := element.Form("form", nsMAM, "with", "", "start", "", "end", "")
+			return element.Result(iq, element.New(nsMAM, "query").Add(form))
 		}
 		return x.query(iq)
 	case "prefs":
@@ -133,41 +128,61 @@ func (x *session) prefsIQ(iq *element.Element) *element.Element {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if iq.Get("type") == "set" {
-		set := iq.First()
-		p := archivePrefs{Default: set.Get("default")}
-		if !slices.Contains([]string{"always", "never", "roster"}, p.Default) {
-			return element.Error(iq, "modify", "bad-request")
+		if refusal := a.setPrefs(iq); refusal != nil {
+			return refusal
 		}
-		for list, jids := range map[string]*[]string{"always": &p.Always, "never": &p.Never} {
-			for _, c := range set.Child(nsMAM, list).Children() {
-				j, err := jid.Parse(c.Text())
-				if err != nil {
-					return element.Error(iq, "modify", "jid-malformed")
-				}
-				*jids = append(*jids, j.Bare().String())
-			}
+	}
+	list := func(name string, jids []string) *element.Element {
+		e := element.New(nsMAM, name)
+		for _, j := range jids {
+			e.Add(element.New(nsMAM, "jid").Add(j))
 		}
-		if len(p.Always)+len(p.Never) > 1000 {
-			return element.Error(iq, "cancel", "not-acceptable")
-		}
-		a.prefs = p
-		a.srv.db.Do(
-			"INSERT INTO preference VALUES (?, ?) ON CONFLICT (account) DO UPDATE SET json = excluded.json",
-			a.jid, toJSON(p),
-		)
+		return e
 	}
 	prefs := element.New(nsMAM, "prefs", "default", cmp.Or(a.prefs.Default, "always"))
-	for _, l := range []struct {
-		name string
-		jids []string
-	}{{"always", a.prefs.Always}, {"never", a.prefs.Never}} {
-		list := element.New(nsMAM, l.name)
-		for _, j := range l.jids {
-			list.Add(element.New(nsMAM, "jid").Add(j))
-		}
-		prefs.Add(list)
-	}
+	prefs.Add(list("always", a.prefs.Always), list("never", a.prefs.Never))
 	return element.Result(iq, prefs)
+}
+
+// maxPrefs limits the JIDs in an account's archive preferences.
+const maxPrefs = 1000
+
+// setPrefs changes the archive preferences. It returns an error reply to iq, or
+// nil.
+func (a *account) setPrefs(iq *element.Element) *element.Element {
+	set := iq.First()
+	mode := set.Get("default")
+	if mode != "always" && mode != "never" && mode != "roster" {
+		return element.Error(iq, "modify", "bad-request")
+	}
+	always, err := bareJIDs(set.Child(nsMAM, "always"))
+	if err != nil {
+		return element.Error(iq, "modify", "jid-malformed")
+	}
+	never, err := bareJIDs(set.Child(nsMAM, "never"))
+	if err != nil {
+		return element.Error(iq, "modify", "jid-malformed")
+	}
+	if len(always)+len(never) > maxPrefs {
+		return element.Error(iq, "cancel", "not-acceptable")
+	}
+	a.prefs = archivePrefs{Default: mode, Always: always, Never: never}
+	a.srv.db.Do(`INSERT INTO preference VALUES (?, ?)
+		ON CONFLICT (account) DO UPDATE SET json = excluded.json`, a.jid, toJSON(a.prefs))
+	return nil
+}
+
+// bareJIDs returns the bare JIDs in the children of a list, which may be nil.
+func bareJIDs(list *element.Element) ([]string, error) {
+	var bares []string
+	for _, child := range list.Children() {
+		j, err := jid.Parse(child.Text())
+		if err != nil {
+			return nil, err
+		}
+		bares = append(bares, j.Bare().String())
+	}
+	return bares, nil
 }
 
 // archived is a message that was read from the archive.
@@ -190,12 +205,12 @@ func (x *session) query(iq *element.Element) *element.Element {
 		return element.Error(iq, "modify", "bad-request")
 	}
 	p, err := a.page(f, q.Child(nsRSM, "set"))
+	if err == errNotArchived {
+		return element.Error(iq, "cancel", "item-not-found")
+	}
 	if err != nil {
 		a.srv.log.Error("archive", "account", a.jid, "err", err)
 		return element.Error(iq, "wait", "internal-server-error")
-	}
-	if p == nil {
-		return element.Error(iq, "cancel", "item-not-found")
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -204,9 +219,10 @@ func (x *session) query(iq *element.Element) *element.Element {
 		x.save()
 	}
 	for _, m := range p.items {
-		x.sendNew(element.New("", "message", "from", a.jid, "to", x.jid.String()).Add(
-			element.New(nsMAM, "result", "id", m.id, "queryid", q.Get("queryid")).Add(
-				element.New("urn:xmpp:forward:0", "forwarded").Add(element.Delay("", m.at), m.el))))
+		forwarded := element.New(nsForward, "forwarded").Add(element.Delay("", m.at), m.el)
+		result := element.New(nsMAM, "result", "id", m.id, "queryid", q.Get("queryid"))
+		message := element.New("", "message", "from", a.jid, "to", x.jid.String())
+		x.sendNew(message.Add(result.Add(forwarded)))
 	}
 	fin := element.New(nsMAM, "fin")
 	if p.complete {
@@ -229,10 +245,15 @@ func (f filter) and(where string, args ...any) filter {
 	return filter{f.where + " AND " + where, append(slices.Clip(f.args), args...)}
 }
 
+// wholeArchive returns the filter for all messages in the account's archive.
+func (a *account) wholeArchive() filter {
+	return filter{"account = ? AND archived = 1", []any{a.jid}}
+}
+
 // parseFilter reads the form of a query (XEP-0313 §4.1). It returns false if
 // the form is invalid.
 func (a *account) parseFilter(form *element.Element) (filter, bool) {
-	var f filter
+	f := a.wholeArchive()
 	if with := form.Field("with"); with != "" {
 		j, err := jid.Parse(with)
 		if err != nil {
@@ -243,7 +264,8 @@ func (a *account) parseFilter(form *element.Element) (filter, bool) {
 		}
 		if j.Resourcepart() != "" { // §4.1.1
 			value := string(element.Escape(nil, j.String())) + "'"
-			f = f.and("(instr("+startTag+", ?) OR instr("+startTag+", ?))", " from='"+value, " to='"+value)
+			const either = "(instr(" + startTag + ", ?) OR instr(" + startTag + ", ?))"
+			f = f.and(either, " from='"+value, " to='"+value)
 		}
 	}
 	for field, where := range map[string]string{"start": "at >= ?", "end": "at <= ?"} {
@@ -258,98 +280,130 @@ func (a *account) parseFilter(form *element.Element) (filter, bool) {
 	return f, true
 }
 
-// errPageFull ends the reading of rows when a page is complete.
-var errPageFull = errors.New("enough")
+var (
+	// errNotArchived is returned if a query names an unknown message.
+	errNotArchived = errors.New("the archive has no such message")
+	// errPageFull ends the reading of rows when a page is full.
+	errPageFull = errors.New("enough")
+)
 
+// A page is the result of a query.
 type page struct {
 	items    []archived
-	complete bool
-	summary  *element.Element
+	complete bool             // whether no further messages match
+	summary  *element.Element // the element <set/> of XEP-0059
 }
 
 // page returns a page of the messages that match f (XEP-0059). rsm can limit
 // the page to the first messages after a certain message, or to the last
-// messages before one. If the archive does not contain that message, page
-// returns nil.
+// messages before one.
 func (a *account) page(f filter, rsm *element.Element) (*page, error) {
 	size := maxPage
 	if n, err := strconv.Atoi(rsm.Child(nsRSM, "max").Text()); err == nil && n >= 0 {
 		size = min(n, size)
 	}
-	f = filter{"account = ? AND archived = 1" + f.where, append([]any{a.jid}, f.args...)}
-	number := func(sql string, f filter) (n int64, err error) {
-		err = a.srv.db.Read(func(scan func(...any) error) error {
-			return scan(&n)
-		}, "SELECT "+sql+" FROM message WHERE "+f.where, f.args...)
-		return n, err
-	}
-	all, err := number("count(*)", f)
+	part, err := a.bound(f, "n > ?", rsm.Child(nsRSM, "after").Text())
 	if err != nil {
 		return nil, err
 	}
-	part := f
 	before := rsm.Child(nsRSM, "before")
-	for _, bound := range []struct {
-		at    *element.Element
-		where string
-	}{{rsm.Child(nsRSM, "after"), "n > ?"}, {before, "n < ?"}} {
-		id := bound.at.Text()
-		if id == "" {
-			continue
-		}
-		n, err := number(
-			"coalesce(max(n), 0)",
-			filter{"account = ? AND archived = 1 AND id = ?", []any{a.jid, id}},
-		)
-		if n == 0 || err != nil {
-			return nil, err
-		}
-		part = part.and(bound.where, n)
+	part, err = a.bound(part, "n < ?", before.Text())
+	if err != nil {
+		return nil, err
 	}
+	p, err := a.readPage(part, size, before != nil)
+	if err != nil {
+		return nil, err
+	}
+	p.summary, err = a.summarize(f, p.items)
+	if err != nil {
+		return nil, err
+	}
+	return p, nil
+}
+
+// bound adds a condition to f, whose argument is the number of the message with
+// an ID. If id is empty, bound returns f.
+func (a *account) bound(f filter, condition, id string) (filter, error) {
+	if id == "" {
+		return f, nil
+	}
+	n, err := a.aggregate("coalesce(max(n), 0)", a.wholeArchive().and("id = ?", id))
+	if err != nil {
+		return filter{}, err
+	}
+	if n == 0 {
+		return filter{}, errNotArchived
+	}
+	return f.and(condition, n), nil
+}
+
+// aggregate returns the value of an SQL expression, such as count(*), for the
+// messages that match f.
+func (a *account) aggregate(expression string, f filter) (int64, error) {
+	var n int64
+	err := a.srv.db.ReadValue(&n, "SELECT "+expression+" FROM message WHERE "+f.where, f.args...)
+	return n, err
+}
+
+// readPage reads up to size messages that match f: the first ones, or the last
+// ones if fromEnd is set. It reads fewer if they exceed maxPageBytes.
+func (a *account) readPage(f filter, size int, fromEnd bool) (*page, error) {
 	order := "n"
-	if before != nil {
+	if fromEnd {
 		order = "n DESC"
 	}
+	query := "SELECT n, id, at, xml FROM message WHERE " + f.where + " ORDER BY " + order
+	p := &page{}
 	bytes := 0
-	p := &page{summary: element.New(nsRSM, "set").Add(element.New(nsRSM, "count").Add(
-		strconv.FormatInt(all, 10),
-	))}
-	err = a.srv.db.Read(func(scan func(...any) error) error {
+	err := a.srv.db.Read(func(scan func(...any) error) error {
 		var m archived
 		var at int64
 		var xml []byte
-		err := scan(&m.n, &m.id, &at, &xml)
-		if bytes += len(xml); err == nil && bytes > maxPageBytes && len(p.items) > 0 {
-			size = min(size, len(p.items)) // the page is full, and there are more messages
-			p.items = append(p.items, m)
+		if err := scan(&m.n, &m.id, &at, &xml); err != nil {
+			return err
+		}
+		bytes += len(xml)
+		if len(p.items) == size || len(p.items) > 0 && bytes > maxPageBytes {
 			return errPageFull
 		}
-		if err == nil {
-			m.el, err = element.Parse(xml)
+		el, err := element.Parse(xml)
+		if err != nil {
+			return err
 		}
+		m.el = el
 		m.at = time.UnixMilli(at)
 		p.items = append(p.items, m)
-		return err
-	}, "SELECT n, id, at, xml FROM message WHERE "+part.where+" ORDER BY "+order+" LIMIT ?",
-		append(part.args, size+1)...)
+		return nil
+	}, query+" LIMIT ?", append(f.args, size+1)...)
 	if err != nil && err != errPageFull {
 		return nil, err
 	}
-	p.complete = len(p.items) <= size
-	p.items = p.items[:min(size, len(p.items))]
-	if before != nil {
+	p.complete = err == nil
+	if fromEnd {
 		slices.Reverse(p.items)
 	}
-	if len(p.items) > 0 {
-		first, last := p.items[0], p.items[len(p.items)-1]
-		index, err := number("count(*)", f.and("n < ?", first.n))
-		if err != nil {
-			return nil, err
-		}
-		p.summary.Add(
-			element.New(nsRSM, "first", "index", strconv.FormatInt(index, 10)).Add(first.id),
-			element.New(nsRSM, "last").Add(last.id),
-		)
-	}
 	return p, nil
+}
+
+// summarize says where items stand among all messages that match f.
+func (a *account) summarize(f filter, items []archived) (*element.Element, error) {
+	all, err := a.aggregate("count(*)", f)
+	if err != nil {
+		return nil, err
+	}
+	set := element.New(nsRSM, "set")
+	set.Add(element.New(nsRSM, "count").Add(strconv.FormatInt(all, 10)))
+	if len(items) == 0 {
+		return set, nil
+	}
+	first, last := items[0], items[len(items)-1]
+	index, err := a.aggregate("count(*)", f.and("n < ?", first.n))
+	if err != nil {
+		return nil, err
+	}
+	return set.Add(
+		element.New(nsRSM, "first", "index", strconv.FormatInt(index, 10)).Add(first.id),
+		element.New(nsRSM, "last").Add(last.id),
+	), nil
 }

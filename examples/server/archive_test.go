@@ -50,7 +50,7 @@ func (w *world) restart(dir string, users ...string) {
 		time.Sleep(time.Second) // until the clients have noticed
 	}
 	for _, u := range o.users {
-		w.ok(w.srv.AddAccount(u[0], u[1]))
+		w.ok(w.srv.AddAccount(u.name, u.password))
 	}
 	w.ok(w.srv.restore())
 }
@@ -74,6 +74,9 @@ func onDisk(t *testing.T, test func(w *world, dir string)) {
 // in between. Only the stranger's oldest messages may leave it, and those that
 // are stored offline must still be delivered.
 func TestArchiveLimit(t *testing.T) {
+	if testing.Short() {
+		t.Skip("stores ten thousand messages")
+	}
 	t.Parallel()
 	onDisk(t, func(w *world, dir string) {
 		users := []string{"juliet:pw", "romeo:pw", "nurse:pw"}
@@ -110,6 +113,9 @@ func TestArchiveLimit(t *testing.T) {
 // invented users of a component. The archives must keep a limited size, and the
 // user's small chat must stay.
 func TestArchiveQuota(t *testing.T) {
+	if testing.Short() {
+		t.Skip("stores megabytes")
+	}
 	t.Parallel()
 	bubble(t, func(w *world) {
 		w.store("juliet", "romeo@localhost/r", "juliet@localhost", "Hi")
@@ -133,6 +139,9 @@ func TestArchiveQuota(t *testing.T) {
 // written. The server must refuse it. If an earlier version has stored such a
 // message, its recipient must be able to log in and to read the archive.
 func TestNamespaceBomb(t *testing.T) {
+	if testing.Short() {
+		t.Skip("stores megabytes")
+	}
 	t.Parallel()
 	onDisk(t, func(w *world, dir string) {
 		w.restart(dir, "juliet:pw", "romeo:pw")

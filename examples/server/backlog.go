@@ -47,7 +47,7 @@ func (s *Server) claim(from string, st *element.Element) claim {
 	const bookkeeping = 256
 	c := claim{size: st.Size() + bookkeeping}
 	c.sender, _, _ = strings.Cut(from, "/")
-	if domain := c.sender[strings.Index(c.sender, "@")+1:]; domain == s.domain {
+	if domain := domainOf(c.sender); domain == s.domain {
 		c.acct = s.owner(c.sender)
 	} else if domain != "" {
 		c.domain = "@" + domain
@@ -87,7 +87,11 @@ func (b *backlog) change(c claim, size int) {
 		b.by = make(map[string]int)
 	}
 	for _, key := range [...]string{c.sender, c.domain} {
-		if b.by[key] += size; key == "" || b.by[key] == 0 {
+		if key == "" {
+			continue
+		}
+		b.by[key] += size
+		if b.by[key] == 0 {
 			delete(b.by, key)
 		}
 	}
@@ -99,8 +103,8 @@ func (b *backlog) change(c claim, size int) {
 
 // tooMuch returns the error for a stanza that a backlog does not admit.
 func tooMuch(st *element.Element) *element.Element {
-	return element.Error(st, "wait", "policy-violation", element.New(element.NSStanzas, "text").Add(
-		"You have sent too much that has not been received yet."))
+	text := element.ErrorText("You have sent too much that has not been received yet.")
+	return element.Error(st, "wait", "policy-violation", text)
 }
 
 // admits reports whether the account has room for a stanza. direct is the
@@ -152,7 +156,9 @@ func (x *session) uncount(os ...outgoing) {
 // the session has a large part of it. The session's unacknowledged messages are
 // then delivered elsewhere.
 func (x *session) endIfOverflowing() {
-	if x.overflowed || x.acct.backlog.total.Load() <= maxOverflow || x.waiting.Load() <= maxOverflow/maxSessions {
+	tooLarge := x.acct.backlog.total.Load() > maxOverflow
+	hasLargePart := x.waiting.Load() > maxOverflow/maxSessions
+	if x.overflowed || !tooLarge || !hasLargePart {
 		return
 	}
 	x.overflowed = true

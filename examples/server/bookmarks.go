@@ -56,11 +56,14 @@ func (a *account) chatInfo(chat string) push.ChatInfo {
 // updateChatInfo updates the information about a chat in the chatBook.
 func (a *account) updateChatInfo(chat string) {
 	var info push.ChatInfo
-	c, room := a.roster[chat], a.published(nsBookmarks, chat)
+	c := a.roster[chat]
 	if c != nil {
-		info.Contact, info.Nick, info.OccupantID = push.FactOf(c.To || c.Wrote), c.Nick, c.Occupant
+		info.Contact = push.FactOf(c.To || c.Wrote)
+		info.Nick = c.Nick
+		info.OccupantID = c.Occupant
 		info.Nicks = slices.Sorted(maps.Values(c.Nicks)) // for sessions of earlier versions
 	}
+	room := a.published(nsBookmarks, chat)
 	if room != nil {
 		if len(info.Nicks) == 0 {
 			info.Nick = cmp.Or(info.Nick, room.Child(nsBookmarks, "nick").Text())

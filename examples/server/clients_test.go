@@ -66,8 +66,8 @@ func listening(t *testing.T) (s *Server, c2s, component string) {
 	return s, port(s.ListenClients("127.0.0.1:0")), port(s.ListenComponents("127.0.0.1:0"))
 }
 
-// script runs a program that exits with 0 if all is well.
-func script(t *testing.T, name string, args ...string) {
+// runProgram runs a program that exits with 0 if all is well.
+func runProgram(t *testing.T, name string, args ...string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 90*time.Second)
 	defer cancel()
@@ -426,15 +426,21 @@ func TestClients(t *testing.T) {
 
 // TestSlixmpp runs a longer scenario with clients and a component of slixmpp.
 func TestSlixmpp(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts another program")
+	}
 	t.Parallel()
 	command := python("slixmpp", "python3-slixmpp", "slixmpp_life.py")(t)
 	_, c2s, component := listening(t)
-	script(t, command[0], append(command[1:], c2s, component, "component secret", "pässword")...)
+	runProgram(t, command[0], append(command[1:], c2s, component, "component secret", "pässword")...)
 }
 
 // TestDemo runs the demo, which is the first command in the README.
 // TestDemoReplays also runs it, in virtual time.
 func TestDemo(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes eight seconds of real time")
+	}
 	var out, errs bytes.Buffer
 	if code := run(t.Context(), []string{"-demo", "-once"}, &out, &errs); code != 0 {
 		t.Errorf("exit code %d\n%s%s", code, &out, &errs)

@@ -111,7 +111,10 @@ func joinCluster(s *Server, cfg push.Config) (*clustered, error) {
 		return nil, err
 	}
 	c := &clustered{
-		srv: s, name: cc.Node, nats: srv, others: make(map[string]*nodeInfo),
+		srv:       s,
+		name:      cc.Node,
+		nats:      srv,
+		others:    make(map[string]*nodeInfo),
 		iqOrigins: make(map[[2]string]string),
 	}
 	// The other nodes may start later. Meanwhile, Join logs what it is waiting
@@ -131,12 +134,17 @@ func joinCluster(s *Server, cfg push.Config) (*clustered, error) {
 // start begins to exchange messages with the other nodes.
 func (c *clustered) start() error {
 	conn := c.nats.Conn()
-	for subject, f := range map[string]func(*nats.Msg){
-		"server.presence": c.receiveNodeInfo, "server.message": c.receiveMessage, "server.resume": c.sendSession,
+	handlers := map[string]nats.MsgHandler{
+		"server.presence":       c.receiveNodeInfo,
+		"server.message":        c.receiveMessage,
+		"server.resume":         c.receiveResumeRequest,
 		"server.node." + c.name: c.receiveStanza,
-	} {
-		f := func(m *nats.Msg) { c.srv.runSafely("another node's "+subject, func() { f(m) }) }
-		if _, err := conn.Subscribe(subject, f); err != nil {
+	}
+	for subject, handle := range handlers {
+		_, err := conn.Subscribe(subject, func(m *nats.Msg) {
+			c.srv.runSafely("another node's "+subject, func() { handle(m) })
+		})
+		if err != nil {
 			return err
 		}
 	}
@@ -231,10 +239,16 @@ func (c *clustered) hasSessionElsewhere(account string) bool {
 // false if there is no such node.
 func (c *clustered) forward(st *element.Element, match func(*nodeInfo) bool) bool {
 	node := c.findNode(match)
-	if node != "" {
-		c.publish("server.node."+node, nodeMessage{From: c.name, XML: st.AppendAlone(nil)})
+	if node == "" {
+		return false
 	}
-	return node != ""
+	c.sendTo(node, st)
+	return true
+}
+
+// sendTo sends a stanza to a node, which routes it.
+func (c *clustered) sendTo(node string, st *element.Element) {
+	c.publish("server.node."+node, nodeMessage{From: c.name, XML: st.AppendAlone(nil)})
 }
 
 func (c *clustered) toSession(st *element.Element, full string) bool {
@@ -278,25 +292,29 @@ func (c *clustered) returnReply(st *element.Element) bool {
 	node := c.iqOrigins[key]
 	delete(c.iqOrigins, key)
 	c.mu.Unlock()
-	if node != "" {
-		c.publish("server.node."+node, nodeMessage{From: c.name, XML: st.AppendAlone(nil)})
+	if node == "" {
+		return false
 	}
-	return node != ""
+	c.sendTo(node, st)
+	return true
 }
 
 // shareMessage sends a message to the other nodes. Each node has its own copy
 // of the account's archive, and delivers the message to the account's sessions
 // there. sent is set if the account has sent the message.
 func (c *clustered) shareMessage(a *account, m *message, sent bool) {
-	if c != nil {
-		c.publish(
-			"server.message",
-			nodeMessage{
-				From: c.name, XML: m.el.AppendAlone(nil), Account: a.jid, ID: m.id,
-				At: m.at.UnixMilli(), Stored: m.archived, Sent: sent,
-			},
-		)
+	if c == nil {
+		return
 	}
+	c.publish("server.message", nodeMessage{
+		From:    c.name,
+		XML:     m.el.AppendAlone(nil),
+		Account: a.jid,
+		ID:      m.id,
+		At:      m.at.UnixMilli(),
+		Stored:  m.archived,
+		Sent:    sent,
+	})
 }
 
 // receiveMessage handles a message from another node. That node has already
@@ -329,7 +347,7 @@ func (c *clustered) receiveMessage(msg *nats.Msg) {
 	}
 	if len(a.sessions) > 0 && !a.admits(st, direct) {
 		if refusal := tooMuch(st); refusal != nil {
-			c.publish("server.node."+b.From, nodeMessage{From: c.name, XML: refusal.AppendAlone(nil)})
+			c.sendTo(b.From, refusal)
 		}
 		return
 	}
@@ -383,10 +401,15 @@ func (c *clustered) fetchSession(a *account, previd string) bool {
 	}
 	defer a.lockTransaction()()
 	x := &session{
-		acct: a, id: mv.ID, jid: newAddress(full), client: mv.Client,
-		carbons: mv.Carbons, interested: mv.Interested,
-		usesArchive: mv.Archivist, priority: mv.Priority,
-		sm: &smState{resumeID: mv.ResumeID, handled: mv.In, acked: mv.Acked},
+		acct:        a,
+		id:          mv.ID,
+		jid:         newAddress(full),
+		client:      mv.Client,
+		carbons:     mv.Carbons,
+		interested:  mv.Interested,
+		usesArchive: mv.Archivist,
+		priority:    mv.Priority,
+		sm:          &smState{resumeID: mv.ResumeID, handled: mv.In, acked: mv.Acked},
 	}
 	if len(mv.Presence) > 0 {
 		x.presence, _ = element.Parse(mv.Presence)
@@ -410,9 +433,9 @@ func (c *clustered) fetchSession(a *account, previd string) bool {
 	return true
 }
 
-// sendSession answers a resumeRequest from another node, if this node has the
-// session.
-func (c *clustered) sendSession(msg *nats.Msg) {
+// receiveResumeRequest answers a resumeRequest from another node, if this node
+// has the session.
+func (c *clustered) receiveResumeRequest(msg *nats.Msg) {
 	var q resumeRequest
 	if json.Unmarshal(msg.Data, &q) != nil || q.From == c.name {
 		return
@@ -421,58 +444,80 @@ func (c *clustered) sendSession(msg *nats.Msg) {
 	if a == nil {
 		return
 	}
-	go func() { // it may have to wait for a connection to end
-		for {
-			unlock := a.lockTransaction()
-			i := slices.IndexFunc(a.sessions, func(x *session) bool {
-				return x.sm != nil && x.sm.resumeID == q.Previd
-			})
-			if i < 0 {
-				unlock()
-				return
-			}
-			x := a.sessions[i]
-			if old := x.stream; old != nil { // the client has noticed the connection loss before this server
-				x.leaving = true
-				old.close("conflict")
-				unlock()
-				<-old.readEnded
-				continue
-			}
-			mv := movedSession{
-				ID: x.id, Resource: x.jid.Resourcepart(), Client: x.client,
-				ResumeID: x.sm.resumeID, In: x.sm.handled, Acked: x.sm.acked,
-				Carbons: x.carbons, Interested: x.interested, Archivist: x.usesArchive,
-				Priority: x.priority,
-			}
-			if x.presence != nil {
-				mv.Presence = x.presence.AppendAlone(nil)
-			}
-			for _, o := range x.sm.queue {
-				m := movedStanza{
-					ID: o.id, XML: o.el.AppendAlone(nil), Message: o.msg != nil,
-				}
-				if o.msg != nil {
-					m.MessageAt = o.msg.at.UnixMilli()
-				}
-				mv.Queue = append(mv.Queue, m)
-			}
-			x.ended = true
-			x.uncount(slices.Concat(x.sm.queue, x.heldBack)...)
-			a.sessions = slices.Delete(a.sessions, i, i+1)
-			x.stopResumeTimer()
-			x.sm.stopAckTimer()
-			x.deleteSaved()
+	go c.sendSession(msg, a, q.Previd) // it may have to wait for a connection to end
+}
+
+// sendSession removes a session from this node, and sends it as the answer to a
+// request.
+func (c *clustered) sendSession(request *nats.Msg, a *account, previd string) {
+	x, mv := a.takeSession(previd)
+	if x == nil {
+		return
+	}
+	mv.Push = x.push.Move()
+	data, err := json.Marshal(mv)
+	if err == nil {
+		err = request.Respond(data)
+	}
+	if err != nil {
+		c.srv.log.Warn("session not moved", "session", x.id, "err", err)
+	}
+}
+
+// takeSession removes the session that a client wants to resume on another
+// node, and returns it with its data. It returns nil if there is none.
+func (a *account) takeSession(previd string) (*session, movedSession) {
+	for {
+		unlock := a.lockTransaction()
+		x := a.resumableSession(previd)
+		if x == nil {
 			unlock()
-			mv.Push = x.push.Move()
-			data, err := json.Marshal(mv)
-			if err == nil {
-				err = msg.Respond(data)
-			}
-			if err != nil {
-				c.srv.log.Warn("session not moved", "session", x.id, "err", err)
-			}
-			return
+			return nil, movedSession{}
 		}
-	}()
+		if x.stream == nil {
+			mv := x.moveAway()
+			unlock()
+			return x, mv
+		}
+		// The client has noticed the connection loss before this server.
+		readEnded := x.leaveStream()
+		unlock()
+		<-readEnded
+	}
+}
+
+// moveAway ends a hibernated session without any effect on its messages or
+// presence, and returns its data.
+func (x *session) moveAway() movedSession {
+	mv := movedSession{
+		ID:         x.id,
+		Resource:   x.jid.Resourcepart(),
+		Client:     x.client,
+		ResumeID:   x.sm.resumeID,
+		In:         x.sm.handled,
+		Acked:      x.sm.acked,
+		Carbons:    x.carbons,
+		Interested: x.interested,
+		Archivist:  x.usesArchive,
+		Priority:   x.priority,
+	}
+	if x.presence != nil {
+		mv.Presence = x.presence.AppendAlone(nil)
+	}
+	for _, o := range x.sm.queue {
+		m := movedStanza{ID: o.id, XML: o.el.AppendAlone(nil)}
+		if o.msg != nil {
+			m.Message = true
+			m.MessageAt = o.msg.at.UnixMilli()
+		}
+		mv.Queue = append(mv.Queue, m)
+	}
+
+	x.ended = true
+	x.uncount(slices.Concat(x.sm.queue, x.heldBack)...)
+	x.acct.sessions = slices.DeleteFunc(x.acct.sessions, func(o *session) bool { return o == x })
+	x.stopResumeTimer()
+	x.sm.stopAckTimer()
+	x.deleteSaved()
+	return mv
 }

@@ -16,39 +16,35 @@ import (
 // ServeComponent serves the connection of an external component (XEP-0114),
 // such as a push service.
 func (s *Server) ServeComponent(conn net.Conn) {
-	uncount, ok := s.countStranger(conn)
-	if !ok {
-		conn.Close()
-		return
-	}
-	defer uncount()
-	t := newStream(conn, element.NSComponent)
-	if !s.addStream(t) {
-		conn.Close()
-		return
-	}
-	defer s.removeStream(t)
-	defer close(t.readEnded)
-	conn.SetDeadline(time.Now().Add(negotiateTimeout))
-	t.in.Limit(maxLoginElement)
-	go t.writeLoop()
+	s.serveStream(conn, element.NSComponent, func(t *stream, loggedIn func()) {
+		go t.writeLoop()
+		err := s.serveComponent(t, loggedIn)
+		t.closeWithError(err)
+		<-t.writeEnded
+	})
+}
+
+// serveComponent authenticates a component, calls loggedIn, and routes the
+// component's stanzas. It returns why the stream ended.
+func (s *Server) serveComponent(t *stream, loggedIn func()) error {
 	var name string
-	err := s.callSafely("a component's login", func() (err error) { name, err = s.shakeHands(t); return err })
-	if err == nil {
-		uncount()
-		t.conn.SetReadDeadline(time.Time{})
-		t.in.Limit(maxStanza)
-		s.log.Info("component connected", "domain", name)
-		err = s.callSafely("a component's stream", func() error { return s.readComponent(t, name) })
-		s.mu.Lock()
-		if s.components[name] == t {
-			delete(s.components, name)
-		}
-		s.mu.Unlock()
-		s.log.Info("component disconnected", "domain", name, "err", err)
+	err := s.callSafely("a component's login", func() (err error) {
+		name, err = s.shakeHands(t)
+		return err
+	})
+	if err != nil {
+		return err
 	}
-	t.closeWithError(err)
-	<-t.writeEnded
+	loggedIn()
+	s.log.Info("component connected", "domain", name)
+	err = s.callSafely("a component's stream", func() error { return s.readComponent(t, name) })
+	s.mu.Lock()
+	if s.components[name] == t {
+		delete(s.components, name)
+	}
+	s.mu.Unlock()
+	s.log.Info("component disconnected", "domain", name, "err", err)
+	return err
 }
 
 var errHandshake = errors.New("the component could not log in")
@@ -77,10 +73,12 @@ func (s *Server) shakeHands(t *stream) (name string, err error) {
 	secret, own := s.cfg.ServiceSecrets[name]
 	account := "@" + name // no user has such a name
 	if !own {
-		secret, account = s.cfg.ComponentSecret, "@"
+		secret = s.cfg.ComponentSecret
+		account = "@"
 	}
 	sum := sha1.Sum([]byte(id + secret))
-	right := shake.Is("", "handshake") && hmac.Equal([]byte(shake.Text()), []byte(hex.EncodeToString(sum[:])))
+	want := hex.EncodeToString(sum[:])
+	right := shake.Is("", "handshake") && hmac.Equal([]byte(shake.Text()), []byte(want))
 	if !s.pause(t.conn, account, !right) || !right {
 		t.close("not-authorized")
 		return "", errHandshake

@@ -39,6 +39,9 @@ func overTCP(t *testing.T, dir string) (*world, func(user, resource string) *pee
 // session. The laptop only reports this by a chat state, which is not archived.
 // The next notification must not count the messages of that chat.
 func TestChatOpenElsewhere(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes seconds of real time")
+	}
 	t.Parallel()
 	w, login := overTCP(t, t.TempDir())
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
@@ -72,6 +75,9 @@ func TestChatOpenElsewhere(t *testing.T) {
 // receive the reaction. When the reaction is removed, the phone must not be
 // notified.
 func TestReactionsByPush2(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes seconds of real time")
+	}
 	t.Parallel()
 	w, login := overTCP(t, t.TempDir())
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)

@@ -48,6 +48,7 @@ type process struct {
 }
 
 // start starts a server that uses the given folder, and waits until it listens.
+// With -short, it skips the test.
 func start(t testing.TB, dir string, args ...string) *process {
 	t.Helper()
 	return startCommand(t, exec.Command(os.Args[0]), dir, args...)
@@ -56,6 +57,9 @@ func start(t testing.TB, dir string, args ...string) *process {
 // startCommand is like start, for a given program.
 func startCommand(t testing.TB, cmd *exec.Cmd, dir string, args ...string) *process {
 	t.Helper()
+	if testing.Short() {
+		t.Skip("starts a process")
+	}
 	p := &process{t: t, cmd: cmd, told: make(map[string]string)}
 	cmd.Args = append(append(cmd.Args, "-data", dir, "-c2s", "127.0.0.1:0", "-component", "127.0.0.1:0", "-component-secret", "s"), args...)
 	p.cmd.Env = append(os.Environ(), "SERVER_TEST_RUN=1")
@@ -167,10 +171,7 @@ func archive(t testing.TB, c *peer.Client) (texts []string) {
 func TestServerKilled(t *testing.T) {
 	t.Parallel()
 	rounds := 6
-	switch {
-	case testing.Short():
-		rounds = 3
-	case os.Getenv("PUSH_TEST_FULL") == "1":
+	if os.Getenv("PUSH_TEST_FULL") == "1" {
 		rounds = 50
 	}
 	seed := *seedFlag

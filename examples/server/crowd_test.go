@@ -21,6 +21,9 @@ import (
 // arrive. In the end, every message must have arrived exactly once. Clients
 // that were not connected must have been woken.
 func TestCrowd(t *testing.T) {
+	if testing.Short() {
+		t.Skip("has a hundred clients")
+	}
 	t.Parallel()
 	clients := 100
 	if os.Getenv("PUSH_TEST_FULL") == "1" {

@@ -3,8 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"net"
-	"strings"
 	"time"
 
 	"github.com/xmpp-push/push"
@@ -20,21 +18,24 @@ const nsDisplayed = "urn:xmpp:mds:displayed:0"
 // demoConfig returns a configuration with short times for the demo. All times
 // are multiplied by slowdown.
 func demoConfig(slowdown time.Duration) Config {
-	cfg := Config{
-		Domain: "localhost", ComponentSecret: "demo",
-		AckDelay: slowdown * 400 * time.Millisecond, ResumeTimeout: slowdown * 800 * time.Millisecond,
+	return Config{
+		Domain:          "localhost",
+		ComponentSecret: "demo",
+		AckDelay:        slowdown * 400 * time.Millisecond,
+		ResumeTimeout:   slowdown * 800 * time.Millisecond,
+		Policy: push.Policy{
+			Delay:       slowdown * 300 * time.Millisecond,
+			MinInterval: slowdown * 300 * time.Millisecond,
+			RetryMin:    slowdown * 500 * time.Millisecond,
+		},
 	}
-	cfg.Policy.Delay, cfg.Policy.MinInterval = slowdown*300*time.Millisecond, slowdown*300*time.Millisecond
-	cfg.Policy.RetryMin = slowdown * 500 * time.Millisecond
-	return cfg
 }
 
-// dialers returns functions that connect to a server as a client and as a
-// component.
-type dialers func(*Server) (client, component func() (net.Conn, error), err error)
+// A transport returns the dialers for the clients and components of a server.
+type transport func(*Server) (client, component dialer, err error)
 
-// sockets implements dialers with real sockets.
-func sockets(s *Server) (client, component func() (net.Conn, error), err error) {
+// sockets is the transport with real sockets.
+func sockets(s *Server) (client, component dialer, err error) {
 	clients, err := s.ListenClients("127.0.0.1:0")
 	if err != nil {
 		return nil, nil, err
@@ -43,10 +44,7 @@ func sockets(s *Server) (client, component func() (net.Conn, error), err error) 
 	if err != nil {
 		return nil, nil, err
 	}
-	dial := func(a net.Addr) func() (net.Conn, error) {
-		return func() (net.Conn, error) { return net.Dial("tcp", a.String()) }
-	}
-	return dial(clients), dial(components), nil
+	return dialAddress(clients.String()), dialAddress(components.String()), nil
 }
 
 // runDemo shows how push notifications work. It connects two scripted users and
@@ -55,79 +53,81 @@ func sockets(s *Server) (client, component func() (net.Conn, error), err error) 
 // may be too slow for them, so runDemo runs the script again with longer times.
 // If the longest times fail too, runDemo returns an error.
 func runDemo(ctx context.Context, t *timeline, observer *push.Observer) error {
-	for _, slowdown := range []time.Duration{1, 4, 16} {
+	const maxSlowdown = 16
+	for slowdown := time.Duration(1); ; slowdown *= 4 {
 		err := runScript(ctx, t, observer, sockets, slowdown)
 		if err == nil || ctx.Err() != nil {
 			return err
 		}
-		t.print(t.paint(red, "\nUnexpected result: ") + err.Error())
-		if slowdown == 16 {
+		t.unexpected(err)
+		if slowdown == maxSlowdown {
 			return err
 		}
-		t.print("This machine may be busy. The demo starts again, with waiting times that are four times as long.")
+		t.print("This machine may be busy. The demo starts again, " +
+			"with waiting times that are four times as long.")
 	}
-	return nil
 }
 
 // runScript runs the script of the demo once. observer can be nil.
 func runScript(
-	ctx context.Context, t *timeline, observer *push.Observer, connect dialers, slowdown time.Duration,
-) (err error) {
+	ctx context.Context, t *timeline, observer *push.Observer,
+	via transport, slowdown time.Duration,
+) error {
 	ctx, cancel := context.WithTimeout(ctx, slowdown*30*time.Second)
 	defer cancel()
-	// The buffer is larger than the number of events in the demo.
-	d := &story{ctx: ctx, t: t, slowdown: slowdown, events: make(chan string, 1000)}
+	d := &story{
+		script:   script{ctx: ctx, t: t},
+		slowdown: slowdown,
+		events:   make(chan string, 1000), // more than the demo has
+	}
 	cfg := demoConfig(slowdown)
 	cfg.Observer = push.Observers(t.observer(), d.observer(), observer)
 	s, err := NewServer(cfg)
 	if err != nil {
 		return err
 	}
+	defer closeServer(s)
 	for _, name := range []string{"juliet", "romeo"} {
 		if err := s.AddAccount(name, "demo"); err != nil {
 			return err
 		}
 	}
-	defer func() {
-		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
-		defer cancel()
-		s.Close(ctx)
-	}()
-	var component func() (net.Conn, error)
-	if d.client, component, err = connect(s); err != nil {
+	client, component, err := via(s)
+	if err != nil {
 		return err
 	}
-	// A step that fails panics with a failure.
-	defer func() {
-		if r := recover(); r != nil {
-			f, ok := r.(failure)
-			if !ok {
-				panic(r)
-			}
-			err = f.error
-		}
-	}()
-	d.room, err = peer.ConnectRoom(d.dial(component), "verona", "rooms.localhost", "demo")
-	d.must(err)
+	d.dial = client
+
+	conn, err := component()
+	if err != nil {
+		return err
+	}
+	d.room, err = peer.ConnectRoom(conn, "verona", "rooms.localhost", "demo")
+	if err != nil {
+		return err
+	}
 	defer d.room.Close()
-	d.service, err = peer.ConnectService(d.dial(component), "push.localhost", "demo")
-	d.must(err)
+	d.service = d.connectService(component)
+	if d.err != nil {
+		return d.err
+	}
 	defer d.service.Close()
-	d.script()
-	return nil
+	d.play()
+	return d.err
 }
 
 // story is a run of the demo's script.
 type story struct {
-	ctx      context.Context
-	t        *timeline
-	client   func() (net.Conn, error)
+	script
+	dial     dialer
 	slowdown time.Duration
 	service  *peer.PushService
 	room     *peer.Room
 	// events receives the names of Juliet's events, the tokens of the reasons
 	// for her devices, and the token of the outcome of each publish.
 	events chan string
+
+	romeo, phone, laptop *peer.Client
 }
 
 // observer returns the Observer that fills d.events.
@@ -146,86 +146,110 @@ func (d *story) observer() *push.Observer {
 				d.events <- drop.Reason.String()
 			}
 		},
-		Replied: func(_ time.Time, _ *push.Notification, _ push.Reply, res push.Result, _ time.Duration) {
+		Replied: func(
+			_ time.Time, _ *push.Notification, _ push.Reply, res push.Result, _ time.Duration,
+		) {
 			d.events <- res.Outcome.String()
 		},
 	}
 }
 
-// failure is an unexpected result.
-type failure struct{ error }
-
-func (d *story) must(err error) {
-	if err != nil {
-		panic(failure{err})
-	}
-}
-
-func (d *story) dial(connect func() (net.Conn, error)) net.Conn {
-	conn, err := connect()
-	d.must(err)
-	return conn
-}
-
+// connect returns a new client that is available and gets carbon copies.
 func (d *story) connect(user, resource string) *peer.Client {
-	d.t.say(user, "connects as "+resource)
-	c, err := peer.Connect(d.dial(d.client), peer.Login{
-		Domain: "localhost", User: user, Password: "demo", Resource: resource, Resumable: true,
-	})
-	d.must(err)
-	d.must(c.EnableCarbons(d.ctx))
-	d.must(c.Available())
-	d.must(c.Settle(d.ctx))
+	d.say(user, "connects as "+resource)
+	c := d.login(d.dial, user, resource)
+	d.step(func() error { return c.EnableCarbons(d.ctx) })
+	d.step(c.Available)
+	d.settle(c)
 	return c
 }
 
-func (d *story) resume(c *peer.Client) *peer.Client {
-	d.t.say("phone", "connects again, and resumes its session")
-	n, err := c.Resume(d.dial(d.client))
-	d.must(err)
-	return n
+// enable enables push for a client of Juliet.
+func (d *story) enable(c *peer.Client, node string) {
+	d.say(node, "enables push with push.localhost")
+	d.enablePush(c, node)
+	d.settle(c)
 }
 
-// dropConnection breaks a client's connection, and waits until the server has
+// openApp begins a new session on the phone.
+func (d *story) openApp() {
+	d.phone = d.connect("juliet", "phone")
+	d.enable(d.phone, "phone")
+}
+
+// resumeApp continues the phone's session on a new connection.
+func (d *story) resumeApp() {
+	d.say("phone", "connects again, and resumes its session")
+	d.phone = d.resume(d.dial, d.phone)
+}
+
+// dropConnection breaks the phone's connection, and waits until the server has
 // noticed that.
-func (d *story) dropConnection(c *peer.Client) {
-	c.Drop()
+func (d *story) dropConnection() {
+	d.do(d.phone.Drop)
 	d.waitFor("hibernation-start")
 }
 
 // closeSession ends a client's session, and waits until the server has noticed
 // that.
 func (d *story) closeSession(c *peer.Client) {
-	c.Close()
+	d.do(c.Close)
 	d.waitFor("session-close")
 }
 
 // waitFor waits until d.events receives name.
 func (d *story) waitFor(name string) {
-	for {
-		select {
-		case n := <-d.events:
-			if n == name {
-				return
+	d.step(func() error {
+		for {
+			select {
+			case n := <-d.events:
+				if n == name {
+					return nil
+				}
+			case <-d.ctx.Done():
+				return fmt.Errorf("the server did not report %q", name)
 			}
-		case <-d.ctx.Done():
-			d.must(fmt.Errorf("the server did not report %q", name))
 		}
-	}
+	})
 }
 
-func (d *story) chat(from *peer.Client, to, text string) {
-	user, _, _ := strings.Cut(from.JID, "@")
-	d.t.say(user, fmt.Sprintf("to %s: %q", to, text))
-	_, err := from.Chat(to+"@localhost", text)
-	d.must(err)
+// romeoWrites sends a message from Romeo to Juliet.
+func (d *story) romeoWrites(text string) {
+	d.say("romeo", fmt.Sprintf("to juliet: %q", text))
+	d.write(d.romeo, "juliet", text)
 }
 
-// say sends a message to the room as the occupant nick.
-func (d *story) say(nick, text string) {
-	d.t.say(nick, fmt.Sprintf("in the room: %q", text))
-	_, err := d.room.Say(nick, text, "juliet@localhost")
-	d.must(err)
+// inRoom sends a message to the room as the occupant nick.
+func (d *story) inRoom(nick, text string) {
+	d.say(nick, fmt.Sprintf("in the room: %q", text))
+	d.step(func() error {
+		_, err := d.room.Say(nick, text, "juliet@localhost")
+		return err
+	})
+}
+
+// laptopPublishes publishes an item to a PEP node of Juliet's account.
+func (d *story) laptopPublishes(node, id string, payload *element.Element) {
+	item := element.New(nsPubsub, "item", "id", id).Add(payload)
+	publish := element.New(nsPubsub, "publish", "node", node).Add(item)
+	d.step(func() error {
+		_, err := d.laptop.Request(d.ctx, "set", "", element.New(nsPubsub, "pubsub").Add(publish))
+		return err
+	})
+}
+
+// laptopReceives waits for a stanza for which match returns true.
+func (d *story) laptopReceives(match func(*element.Element) bool) (st *element.Element) {
+	d.step(func() (err error) {
+		st, err = d.laptop.Receive(d.ctx, match)
+		return err
+	})
+	return st
+}
+
+// serviceRefuses lets the push service answer with an error from now on.
+func (d *story) serviceRefuses(errorType, condition string) {
+	d.service.Answer(func(peer.Publish) (string, string) { return errorType, condition })
 }
 
 // These are the things that the phone can do.
@@ -235,212 +259,289 @@ const (
 	phoneQuiet = "is quiet"
 )
 
-// see checks a step of the story, and prints it. The Engine must report token,
-// which is a reason or the outcome of a publish that failed. The push service
-// must then receive what makes the phone do as the story says.
-func (d *story) see(token fmt.Stringer, what, phone, why string) {
-	d.waitFor(token.String())
-	if _, failed := token.(push.Outcome); failed {
-		d.expectPublish(true)
-	} else if phone == phoneQuiet {
+// These reasons occur in several rows of the story.
+const (
+	whyLost = "the app has lost its connection"
+	whyBusy = "the push service is busy"
+	whyRang = "it has already rung for that"
+)
+
+func (d *story) chapter(title string) {
+	d.do(func() { d.t.chapter(title) })
+}
+
+func (d *story) row(what, phone, why string) {
+	d.do(func() { d.t.row(what, phone, why) })
+}
+
+// see checks a row of the story, and prints it. The Engine must report the
+// reason. The push service must then receive what makes the phone do as the
+// story says.
+func (d *story) see(reason push.Reason, what, phone, why string) {
+	d.waitFor(reason.String())
+	if phone == phoneQuiet {
 		d.expectNoPublish(300 * time.Millisecond)
 	} else {
 		d.expectPublish(phone == phoneRings)
 		d.waitFor(push.OutcomeAccepted.String())
 	}
-	d.t.row(what, phone, why)
+	d.row(what, phone, why)
+}
+
+// seeFailure is like see, for a publish that the push service does not accept.
+func (d *story) seeFailure(outcome push.Outcome, what, why string) {
+	d.waitFor(outcome.String())
+	d.expectPublish(true)
+	d.row(what, phoneQuiet, why)
 }
 
 // expectPublish waits for the next publish, and checks it.
 func (d *story) expectPublish(alert bool) {
-	p, err := d.service.Next(d.ctx)
-	d.must(err)
-	if p.Node != "phone" || p.Alert != alert || p.From != "localhost" || p.Secret != "s3cret" {
-		d.must(fmt.Errorf("got the publish %+v, want one to the phone (alert: %v)", p, alert))
-	}
+	d.step(func() error {
+		p, err := d.service.Next(d.ctx)
+		if err != nil {
+			return err
+		}
+		if p.Node != "phone" || p.Alert != alert || p.From != "localhost" || p.Secret != "s3cret" {
+			return fmt.Errorf("got the publish %+v, want one to the phone (alert: %v)", p, alert)
+		}
+		return nil
+	})
 }
 
 // expectNoPublish checks that nothing is published for the given duration.
 func (d *story) expectNoPublish(duration time.Duration) {
-	ctx, cancel := context.WithTimeout(d.ctx, d.slowdown*duration)
-	defer cancel()
-	if p, err := d.service.Next(ctx); err == nil {
-		d.must(fmt.Errorf("unexpected publish to %s", p.Node))
-	}
-	d.must(d.ctx.Err())
+	d.step(func() error {
+		ctx, cancel := context.WithTimeout(d.ctx, d.slowdown*duration)
+		defer cancel()
+		if p, err := d.service.Next(ctx); err == nil {
+			return fmt.Errorf("unexpected publish to %s", p.Node)
+		}
+		return d.ctx.Err()
+	})
 }
 
-// enable enables push for a client of Juliet, and returns the client.
-func (d *story) enable(c *peer.Client, node string) *peer.Client {
-	d.t.say(node, "enables push with push.localhost")
-	d.must(c.EnablePush(d.ctx, "push.localhost", node, "s3cret"))
-	d.must(c.Settle(d.ctx))
-	return c
+// expectBothRing waits for the publishes to the phone and to the laptop.
+func (d *story) expectBothRing() {
+	d.step(func() error {
+		rung := make(map[string]bool)
+		for range 2 {
+			p, err := d.service.Next(d.ctx)
+			if err != nil {
+				return err
+			}
+			rung[p.Node] = p.Alert
+		}
+		if !rung["phone"] || !rung["laptop"] {
+			return fmt.Errorf("only %v rang", rung)
+		}
+		return nil
+	})
+	d.waitFor(push.OutcomeAccepted.String())
+	d.waitFor(push.OutcomeAccepted.String())
 }
 
-// publish publishes an item to a PEP node of the client's account.
-func (d *story) publish(c *peer.Client, node, id string, payload *element.Element) {
-	_, err := c.Request(d.ctx, "set", "", element.New(nsPubsub, "pubsub").Add(
-		element.New(nsPubsub, "publish", "node", node).Add(
-			element.New(nsPubsub, "item", "id", id).Add(payload))))
-	d.must(err)
-}
-
-// script plays the story. Each of its rows fits into 80 columns.
-func (d *story) script() {
-	const nsCall = "urn:xmpp:jingle-message:0"
-	const lost, closed = "the app has lost its connection", "the app is not connected"
-	const busy, rang = "the push service is busy", "it has already rung for that"
-	t, ctx := d.t, d.ctx
-	t.print("Juliet has a chat app on her phone. If the app cannot get a message, the server\n" +
+// play plays the story. Each of its rows fits into 80 columns.
+func (d *story) play() {
+	d.print("Juliet has a chat app on her phone. If the app cannot get a message, the server\n" +
 		"asks a push service to ring the phone, or to wake it up without a sound.\n" +
 		"The flag -v adds each event and decision to this story.\n\n" +
-		t.paint(bold, fmt.Sprintf(rowFormat, "What happens", "The phone", "Why")))
+		d.t.paint(bold, fmt.Sprintf(rowFormat, "What happens", "The phone", "Why")))
+	d.appIsOpen()
+	d.connectionBreaks()
+	d.appStaysAway()
+	d.withLaptop()
+	d.call()
+	d.groupChat()
+	d.serviceIsBusy()
+	d.serviceForgets()
+	d.pushIsOff()
+	d.print("\n" + d.t.paint(green, fmt.Sprintf(
+		"Everything went as expected, in %.1f s. The server sent %d notifications.",
+		time.Since(d.t.start).Seconds(), len(d.service.Seen()))))
+}
 
-	t.chapter("The app is open.")
-	romeo := d.connect("romeo", "balcony")
-	phone := d.enable(d.connect("juliet", "phone"), "phone")
-	d.chat(romeo, "juliet", "Good morrow!")
-	d.must(phone.Body(ctx, "Good morrow!"))
+func (d *story) appIsOpen() {
+	d.chapter("The app is open.")
+	d.romeo = d.connect("romeo", "balcony")
+	d.openApp()
+	d.romeoWrites("Good morrow!")
+	d.receive(d.phone, "Good morrow!")
 	d.see(push.ReasonLive, "Romeo writes to Juliet.", phoneQuiet, "the app gets the message itself")
-	phone.Deaf()
-	d.chat(romeo, "juliet", "Art thou there?")
+
+	d.do(d.phone.Deaf)
+	d.romeoWrites("Art thou there?")
 	d.see(push.ReasonUnacknowledged, "The app hangs. Romeo writes.", phoneRings,
 		"the app does not confirm it")
+}
 
-	t.chapter("The connection breaks. The server keeps the messages until the app is back.")
-	d.dropConnection(phone)
-	d.see(push.ReasonSeen, "His last message has not arrived.", phoneQuiet, rang)
-	d.chat(romeo, "juliet", "Speak again,")
-	d.see(push.ReasonQueued, "Romeo writes.", phoneRings, lost)
-	d.chat(romeo, "juliet", "bright angel!")
-	d.chat(romeo, "juliet", "for thou art")
-	d.see(push.ReasonQueued, "He adds two quick messages.", phoneRings, "one ring is enough for both")
-	d.chat(romeo, "juliet", "What light through yonder window breaks?")
+func (d *story) connectionBreaks() {
+	d.chapter("The connection breaks. The server keeps the messages until the app is back.")
+	d.dropConnection()
+	d.see(push.ReasonSeen, "His last message has not arrived.", phoneQuiet, whyRang)
+
+	d.romeoWrites("Speak again,")
+	d.see(push.ReasonQueued, "Romeo writes.", phoneRings, whyLost)
+
+	d.romeoWrites("bright angel!")
+	d.romeoWrites("for thou art")
+	d.see(push.ReasonQueued, "He adds two quick messages.", phoneRings,
+		"one ring is enough for both")
+
+	d.romeoWrites("What light through yonder window breaks?")
 	d.waitFor(push.ReasonQueued.String())
-	phone = d.resume(phone)
-	for _, body := range []string{"Art thou there?", "Speak again,", "bright angel!",
-		"for thou art", "What light through yonder window breaks?"} {
-		d.must(phone.Body(ctx, body))
-	}
+	d.resumeApp()
+	d.receive(d.phone, "Art thou there?", "Speak again,", "bright angel!", "for thou art",
+		"What light through yonder window breaks?")
 	d.see(push.ReasonResumed, "He writes just as the app is back.", phoneQuiet,
 		"the app has fetched the message")
+}
 
-	t.chapter("The connection breaks again, and the app stays away.")
-	d.dropConnection(phone)
+func (d *story) appStaysAway() {
+	d.chapter("The connection breaks again, and the app stays away.")
+	d.dropConnection()
 	d.expectNoPublish(1200 * time.Millisecond) // longer than a session without push is kept
-	d.chat(romeo, "juliet", "Wilt thou not answer?")
-	d.see(push.ReasonQueued, "Romeo writes.", phoneRings, lost)
-	d.waitFor("offline")
-	d.see(push.ReasonSeen, "The server stores it for later.", phoneQuiet, rang)
-	d.chat(romeo, "juliet", "Good night, good night!")
-	d.see(push.ReasonNoSession, "Romeo writes again.", phoneRings, closed)
-	phone = d.enable(d.connect("juliet", "phone"), "phone")
-	t.say("phone", "fetches the missed messages from the archive")
-	page := element.New(nsMAM, "query").Add(element.New(nsRSM, "set").Add(
-		element.New(nsRSM, "max").Add("2"), element.New(nsRSM, "before")))
-	d.must(phone.Send(element.New("", "iq", "type", "set", "id", "q1").Add(page)))
-	d.must(phone.Body(ctx, "Wilt thou not answer?"))
-	d.must(phone.Body(ctx, "Good night, good night!"))
-	d.must(phone.Settle(ctx))
+	d.romeoWrites("Wilt thou not answer?")
+	d.see(push.ReasonQueued, "Romeo writes.", phoneRings, whyLost)
 
-	t.chapter("Juliet also has a laptop.")
-	laptop := d.connect("juliet", "laptop")
-	d.must(phone.Settle(ctx))
-	d.dropConnection(phone)
-	d.chat(romeo, "juliet", "Sleep dwell upon thine eyes")
-	d.must(laptop.Body(ctx, "Sleep dwell upon thine eyes"))
+	d.waitFor("offline")
+	d.see(push.ReasonSeen, "The server stores it for later.", phoneQuiet, whyRang)
+
+	d.romeoWrites("Good night, good night!")
+	d.see(push.ReasonNoSession, "Romeo writes again.", phoneRings, "the app is not connected")
+
+	d.openApp()
+	d.say("phone", "fetches the missed messages from the archive")
+	lastTwo := element.New(nsRSM, "set").Add(
+		element.New(nsRSM, "max").Add("2"),
+		element.New(nsRSM, "before"),
+	)
+	query := element.New(nsMAM, "query").Add(lastTwo)
+	d.send(d.phone, element.New("", "iq", "type", "set", "id", "q1").Add(query))
+	d.receive(d.phone, "Wilt thou not answer?", "Good night, good night!")
+	d.settle(d.phone)
+}
+
+func (d *story) withLaptop() {
+	d.chapter("Juliet also has a laptop.")
+	d.laptop = d.connect("juliet", "laptop")
+	d.settle(d.phone)
+	d.dropConnection()
+	d.romeoWrites("Sleep dwell upon thine eyes")
+	d.receive(d.laptop, "Sleep dwell upon thine eyes")
 	d.see(push.ReasonQueued, "Romeo writes. The laptop gets it.", phoneRings,
 		"she may not be at the laptop")
-	d.chat(laptop, "romeo", "Three words, dear Romeo")
-	d.must(romeo.Body(ctx, "Three words, dear Romeo"))
-	d.see(push.ReasonQueued, "She answers on the laptop.", phoneWakes, "the app must learn that she did")
-	phone = d.resume(phone)
-	d.must(phone.Body(ctx, "Three words, dear Romeo"))
-	d.must(phone.Settle(ctx))
-	d.enable(laptop, "laptop")
-	t.say("romeo", "calls juliet")
-	d.must(romeo.Send(element.New("", "message", "type", "chat", "id", "c1", "to", "juliet@localhost").Add(
-		element.New(nsCall, "propose", "id", "c1").Add(
-			element.New("urn:xmpp:jingle:apps:rtp:1", "description", "media", "audio")),
-		element.New(nsHints, "store"))))
-	rung := map[string]bool{}
-	for range 2 {
-		p, err := d.service.Next(ctx)
-		d.must(err)
-		rung[p.Node] = p.Alert
-		d.waitFor(push.OutcomeAccepted.String())
-	}
-	if !rung["phone"] || !rung["laptop"] {
-		d.must(fmt.Errorf("only %v rang", rung))
-	}
-	t.row("The app is back. Romeo calls.", phoneRings, "a call rings on every device")
-	t.say("juliet's laptop", "takes the call")
-	d.must(laptop.Send(element.New("", "message", "type", "chat", "id", "c2", "to", romeo.JID).Add(
-		element.New(nsCall, "proceed", "id", "c1"), element.New(nsHints, "store"))))
-	d.see(push.ReasonCallEnded, "She takes the call on the laptop.", phoneWakes, "it must stop ringing")
-	d.must(laptop.DisablePush(ctx, "push.localhost", "laptop"))
 
-	t.chapter("She closes the app. In a group chat, she only wants to hear her name.")
-	d.closeSession(phone)
-	t.say("juliet's laptop", "bookmarks the room, with notifications for mentions (XEP-0492)")
-	d.publish(laptop, nsBookmarks, d.room.JID, element.New(nsBookmarks, "conference").Add(
+	const answer = "Three words, dear Romeo"
+	d.say("juliet", fmt.Sprintf("to romeo: %q", answer))
+	d.write(d.laptop, "romeo", answer)
+	d.receive(d.romeo, answer)
+	d.see(push.ReasonQueued, "She answers on the laptop.", phoneWakes,
+		"the app must learn that she did")
+
+	d.resumeApp()
+	d.receive(d.phone, answer)
+	d.settle(d.phone)
+}
+
+// call continues the chapter of withLaptop.
+func (d *story) call() {
+	message := func(id, to string, payload *element.Element) *element.Element {
+		st := element.New("", "message", "type", "chat", "id", id, "to", to)
+		return st.Add(payload, element.New(nsHints, "store"))
+	}
+	d.enable(d.laptop, "laptop")
+	d.say("romeo", "calls juliet")
+	audio := element.New("urn:xmpp:jingle:apps:rtp:1", "description", "media", "audio")
+	propose := element.New(nsCall, "propose", "id", "c1").Add(audio)
+	d.send(d.romeo, message("c1", "juliet@localhost", propose))
+	d.expectBothRing()
+	d.row("The app is back. Romeo calls.", phoneRings, "a call rings on every device")
+
+	d.say("juliet's laptop", "takes the call")
+	proceed := element.New(nsCall, "proceed", "id", "c1")
+	d.send(d.laptop, message("c2", "romeo@localhost/balcony", proceed))
+	d.see(push.ReasonCallEnded, "She takes the call on the laptop.", phoneWakes,
+		"it must stop ringing")
+	d.step(func() error { return d.laptop.DisablePush(d.ctx, "push.localhost", "laptop") })
+}
+
+func (d *story) groupChat() {
+	d.chapter("She closes the app. In a group chat, she only wants to hear her name.")
+	d.closeSession(d.phone)
+	d.say("juliet's laptop", "bookmarks the room, with notifications for mentions (XEP-0492)")
+	notify := element.New(wishes.NSChatSettings, "notify")
+	notify.Add(element.New(wishes.NSChatSettings, "on-mention"))
+	d.laptopPublishes(nsBookmarks, d.room.JID, element.New(nsBookmarks, "conference").Add(
 		element.New(nsBookmarks, "nick").Add("Juliet"),
-		element.New(nsBookmarks, "extensions").Add(element.New(wishes.NSChatSettings, "notify").Add(
-			element.New(wishes.NSChatSettings, "on-mention")))))
-	t.say("verona", "already has a Juliet, and gives the laptop the nickname Juliet_")
-	d.must(d.room.Seat(laptop.JID, "Juliet_", false))
-	_, err := laptop.Receive(ctx, func(e *element.Element) bool {
+		element.New(nsBookmarks, "extensions").Add(notify),
+	))
+	d.say("verona", "already has a Juliet, and gives the laptop the nickname Juliet_")
+	d.step(func() error { return d.room.Seat(d.laptop.JID, "Juliet_", false) })
+	d.laptopReceives(func(e *element.Element) bool {
 		return e.Name.Local == "presence" && e.Get("from") == d.room.JID+"/Juliet_"
 	})
-	d.must(err)
-	d.say("Juliet_", "I am Juliet, too")
-	d.see(push.ReasonReflection, "She writes there on the laptop.", phoneQuiet, "it is her own message")
-	d.say("nurse", "Where is this girl?")
-	d.see(push.ReasonNotMentioned, "The nurse writes there.", phoneQuiet, "her name is not in the message")
-	d.say("nurse", "Juliet_! come quickly")
-	d.see(push.ReasonGroupchat, "The nurse writes her name.", phoneRings, "she wants to hear of that")
 
-	t.chapter("The push service has trouble.")
-	d.service.Answer(func(peer.Publish) (string, string) { return "wait", "resource-constraint" })
-	d.chat(romeo, "juliet", "Hist! Juliet, hist!")
-	d.see(push.OutcomeTransient, "Romeo writes.", phoneQuiet, busy)
-	said, err := laptop.Receive(ctx, func(e *element.Element) bool {
+	d.inRoom("Juliet_", "I am Juliet, too")
+	d.see(push.ReasonReflection, "She writes there on the laptop.", phoneQuiet,
+		"it is her own message")
+
+	d.inRoom("nurse", "Where is this girl?")
+	d.see(push.ReasonNotMentioned, "The nurse writes there.", phoneQuiet,
+		"her name is not in the message")
+
+	d.inRoom("nurse", "Juliet_! come quickly")
+	d.see(push.ReasonGroupchat, "The nurse writes her name.", phoneRings,
+		"she wants to hear of that")
+}
+
+func (d *story) serviceIsBusy() {
+	d.chapter("The push service has trouble.")
+	d.serviceRefuses("wait", "resource-constraint")
+	d.romeoWrites("Hist! Juliet, hist!")
+	d.seeFailure(push.OutcomeTransient, "Romeo writes.", whyBusy)
+
+	said := d.laptopReceives(func(e *element.Element) bool {
 		return peer.BodyOf(e) == "Hist! Juliet, hist!"
 	})
-	d.must(err)
-	t.say("juliet's laptop", "displays the message, and reports that to the server (XEP-0490)")
-	d.publish(laptop, nsDisplayed, "romeo@localhost", element.New(nsDisplayed, "displayed").Add(
-		said.Child(nsStanID, "stanza-id")))
+	d.say("juliet's laptop", "displays the message, and reports that to the server (XEP-0490)")
+	displayed := element.New(nsDisplayed, "displayed").Add(said.Child(nsStanID, "stanza-id"))
+	d.laptopPublishes(nsDisplayed, "romeo@localhost", displayed)
 	d.expectNoPublish(300 * time.Millisecond) // with the next step, longer than RetryMin
-	d.see(push.ReasonRead, "She reads it on the laptop.", phoneQuiet, "there is no need to try again")
-	d.closeSession(laptop)
-	d.chat(romeo, "juliet", "Parting is such sweet sorrow")
-	d.see(push.OutcomeTransient, "Romeo writes again.", phoneQuiet, busy)
+	d.see(push.ReasonRead, "She reads it on the laptop.", phoneQuiet,
+		"there is no need to try again")
+
+	d.closeSession(d.laptop)
+	d.romeoWrites("Parting is such sweet sorrow")
+	d.seeFailure(push.OutcomeTransient, "Romeo writes again.", whyBusy)
+
 	d.service.Answer(nil)
 	d.expectPublish(true)
 	d.waitFor(push.OutcomeAccepted.String())
-	t.row("The server tries once more.", phoneRings, "the push service works again")
+	d.row("The server tries once more.", phoneRings, "the push service works again")
+}
 
-	t.chapter("The push service no longer knows the phone.")
-	d.service.Answer(func(peer.Publish) (string, string) { return "cancel", "item-not-found" })
-	d.chat(romeo, "juliet", "that I shall say good night")
-	d.see(push.OutcomeFatal, "Romeo writes.", phoneQuiet, "the push service refuses")
-	d.chat(romeo, "juliet", "till it be morrow.")
+func (d *story) serviceForgets() {
+	d.chapter("The push service no longer knows the phone.")
+	d.serviceRefuses("cancel", "item-not-found")
+	d.romeoWrites("that I shall say good night")
+	d.seeFailure(push.OutcomeFatal, "Romeo writes.", "the push service refuses")
+
+	d.romeoWrites("till it be morrow.")
 	d.see(push.ReasonDisabled, "Romeo writes again.", phoneQuiet, "the server has stopped asking")
-	d.service.Answer(nil)
-	phone = d.enable(d.connect("juliet", "phone"), "phone")
-	d.must(phone.Body(ctx, "till it be morrow."))
-	d.must(phone.Settle(ctx))
 
-	t.chapter("Juliet opens the app, turns notifications off, and closes it.")
-	t.say("phone", "disables push")
-	d.must(phone.DisablePush(ctx, "push.localhost", "phone"))
-	d.closeSession(phone)
-	d.chat(romeo, "juliet", "Farewell!")
-	romeo.Close()
+	d.service.Answer(nil)
+	d.openApp()
+	d.receive(d.phone, "till it be morrow.")
+	d.settle(d.phone)
+}
+
+func (d *story) pushIsOff() {
+	d.chapter("Juliet opens the app, turns notifications off, and closes it.")
+	d.say("phone", "disables push")
+	d.step(func() error { return d.phone.DisablePush(d.ctx, "push.localhost", "phone") })
+	d.closeSession(d.phone)
+	d.romeoWrites("Farewell!")
+	d.do(d.romeo.Close)
 	d.see(push.ReasonNoRegistration, "Romeo writes.", phoneQuiet, "she wants no notifications")
-	t.print("\n" + t.paint(green, fmt.Sprintf(
-		"Everything went as expected, in %.1f s. The server sent %d notifications.",
-		time.Since(t.start).Seconds(), len(d.service.Seen()))))
 }

@@ -45,6 +45,9 @@ func stopDisk(t *testing.T, dir string) (goOn func()) {
 // or shown in the archive before it was committed. Phones that connect in the
 // meantime must get their messages right after the commit.
 func TestNotifyBeforeCommit(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes seconds of real time")
+	}
 	t.Parallel()
 	const patience = time.Minute
 	dir := t.TempDir()

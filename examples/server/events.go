@@ -49,13 +49,14 @@ func (x *session) askInterests() {
 	if caps == nil || version == x.interests.version {
 		return
 	}
-	x.interests.version, x.interests.request = version, newID()
+	x.interests.version = version
+	x.interests.request = newID()
 	if x.interests.nodes == nil {
 		x.interests.nodes = map[string]bool{} // setInterests sends the latest items
 	}
-	x.sendNew(element.New(
-		"", "iq", "type", "get", "id", x.interests.request, "from", x.acct.jid, "to", x.jid.String(),
-	).Add(element.New(nsDiscoInfo, "query", "node", version)))
+	iq := element.New("", "iq",
+		"type", "get", "id", x.interests.request, "from", x.acct.jid, "to", x.jid.String())
+	x.sendNew(iq.Add(element.New(nsDiscoInfo, "query", "node", version)))
 }
 
 // setInterests handles a client's reply, if it answers askInterests. It then
@@ -67,7 +68,8 @@ func (x *session) setInterests(reply *element.Element) {
 		a.mu.Unlock()
 		return
 	}
-	x.interests.request, x.interests.nodes = "", nil
+	x.interests.request = ""
+	x.interests.nodes = nil
 	if reply.Get("type") == "result" {
 		x.interests.nodes = make(map[string]bool)
 		for _, f := range reply.First().Children() {
@@ -103,36 +105,43 @@ func (x *session) wants(st *element.Element) bool {
 // are not contacts (MLOMEMO.m). subscribeIQ also returns stanzas to route.
 func (a *account) subscribeIQ(iq *element.Element) (*element.Element, []*element.Element) {
 	action := iq.First().First()
-	name, on := action.Get("node"), action.Name.Local == "subscribe"
 	reader, _, _ := strings.Cut(iq.Get("from"), "/")
 	named, err := a.srv.addresses.parse(action.Get("jid"))
+	if err != nil || named.bare != reader {
+		invalid := element.New(nsPubsubErrors, "invalid-jid")
+		return element.Error(iq, "modify", "bad-request", invalid), nil
+	}
+	name := action.Get("node")
 	n := a.pep[name]
-	switch {
-	case err != nil || named.bare != reader:
-		return element.Error(iq, "modify", "bad-request", element.New(nsPubsubErrors, "invalid-jid")), nil
-	case n == nil:
+	if n == nil {
 		return element.Error(iq, "cancel", "item-not-found"), nil
-	case on && (a.srv.owner(reader) == nil || !a.mayRead(n, reader)):
-		// A component could invent any number of subscribers.
+	}
+	subscribes := action.Name.Local == "subscribe"
+	// Only accounts can subscribe. A component could invent any number of
+	// subscribers.
+	if subscribes && (a.srv.owner(reader) == nil || !a.mayRead(n, reader)) {
 		return element.Error(iq, "auth", "not-authorized"), nil
 	}
-	state, latest := "none", []*element.Element(nil)
+
+	subscription := element.New(nsPubsub, "subscription",
+		"node", name, "jid", named.String(), "subid", subID, "subscription", "none")
+	var latest []*element.Element
 	n.subscribers = slices.DeleteFunc(n.subscribers, func(s string) bool { return s == reader })
-	if on {
+	if subscribes {
 		n.subscribers = append(n.subscribers, reader)
-		state, latest = "subscribed", a.latestItem(name, reader, named.String())
+		subscription.Set("subscription", "subscribed")
+		latest = a.latestItem(name, reader, named.String())
 	}
 	a.saveNode(name)
-	return element.Result(iq, element.New(nsPubsub, "pubsub").Add(element.New(
-		nsPubsub, "subscription", "node", name, "jid", named.String(), "subid", subID, "subscription", state,
-	))), latest
+	return element.Result(iq, element.New(nsPubsub, "pubsub").Add(subscription)), latest
 }
 
 // notifyPEP notifies the account's connected clients of a change. It returns
 // the notifications for others, which the caller must route.
 func (a *account) notifyPEP(n *pepNode, change *element.Element) (out []*element.Element) {
 	for _, x := range a.sessions {
-		if event := a.pepEvent(n, a.jid, x.jid.String(), change); x.presence != nil && x.wants(event) {
+		event := a.pepEvent(n, a.jid, x.jid.String(), change)
+		if x.presence != nil && x.wants(event) {
 			x.sendNew(event)
 		}
 	}
@@ -148,11 +157,14 @@ func (a *account) notifyPEP(n *pepNode, change *element.Element) (out []*element
 
 // pepEvent returns the notification of a change for the address to, whose bare
 // JID is reader. For a subscriber, it names the subscription (XEP-0060 §7.1.2).
-func (a *account) pepEvent(n *pepNode, reader, to string, change *element.Element) *element.Element {
+func (a *account) pepEvent(
+	n *pepNode, reader, to string, change *element.Element,
+) *element.Element {
 	event := element.New("", "message", "type", "headline", "from", a.jid, "to", to).Add(
 		element.New(nsPubsubEvent, "event").Add(change))
 	if slices.Contains(n.subscribers, reader) {
-		event.Add(element.New(nsSHIM, "headers").Add(element.New(nsSHIM, "header", "name", "SubID").Add(subID)))
+		header := element.New(nsSHIM, "header", "name", "SubID").Add(subID)
+		event.Add(element.New(nsSHIM, "headers").Add(header))
 	}
 	return event
 }
@@ -175,7 +187,8 @@ func (a *account) latestItems(reader, to string) (out []*element.Element) {
 	for _, name := range slices.Sorted(maps.Keys(a.pep)) {
 		for _, event := range a.latestItem(name, reader, to) {
 			if size := event.Size(); size <= min(maxLatestItem, room) {
-				out, room = append(out, event), room-size
+				out = append(out, event)
+				room -= size
 			}
 		}
 	}

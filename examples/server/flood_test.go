@@ -113,14 +113,14 @@ func TestFlood(t *testing.T) {
 				var waits, work []time.Duration
 				for end := time.Now().Add(length); time.Now().Before(end) || len(waits) < 5; time.Sleep(50 * time.Millisecond) {
 					began := time.Now()
-					before, _ := usage(p.cmd.Process.Pid)
+					before := usageOf(p.cmd.Process.Pid).cpu
 					ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 					romeo.Chat("juliet@localhost", "still there?")
 					if err := juliet.Body(ctx, "still there?"); err != nil {
 						t.Fatalf("%s: %v", f.name, err)
 					}
 					cancel()
-					after, _ := usage(p.cmd.Process.Pid)
+					after := usageOf(p.cmd.Process.Pid).cpu
 					work = append(work, after-before)
 					waits = append(waits, time.Since(began).Round(time.Millisecond))
 				}

@@ -94,6 +94,9 @@ func (g *goxClient) expect(t *testing.T, want ...string) {
 // TestGoXMPP uses a client that enables push, disconnects, is woken, and
 // connects again.
 func TestGoXMPP(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes seconds of real time")
+	}
 	t.Parallel()
 	srv, c2s, components := listening(t)
 	service, err := peer.ConnectService(dialTCP(t, "127.0.0.1:"+components), pushDomain, "component secret")

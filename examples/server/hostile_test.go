@@ -284,6 +284,9 @@ func TestResumeConcurrently(t *testing.T) {
 
 // TestEnableManyNodes enables push repeatedly with new nodes.
 func TestEnableManyNodes(t *testing.T) {
+	if testing.Short() {
+		t.Skip("sends thousands of requests")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorldLogged(t, 1, push.Policy{}, nil)
 		phone := w.connect("juliet", "phone")
@@ -311,6 +314,9 @@ func TestEnableManyNodes(t *testing.T) {
 // TestAccountLimits checks the limits of an account for sessions, contacts and
 // items.
 func TestAccountLimits(t *testing.T) {
+	if testing.Short() {
+		t.Skip("fills each limit")
+	}
 	t.Parallel()
 	bubble(t, func(w *world) {
 		for i := range 3 * maxSessions {

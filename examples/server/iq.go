@@ -27,11 +27,12 @@ func decimal(n uint32) string { return strconv.FormatUint(uint64(n), 10) }
 // nil if there is nothing to answer.
 func (x *session) iq(iq *element.Element) *element.Element {
 	s := x.acct.srv
-	typ, payload := iq.Get("type"), iq.First()
+	typ := iq.Get("type")
 	if typ != "get" && typ != "set" {
 		x.setInterests(iq)
 		return nil
 	}
+	payload := iq.First()
 	if payload == nil {
 		return element.Error(iq, "modify", "bad-request")
 	}
@@ -51,11 +52,8 @@ func (x *session) iq(iq *element.Element) *element.Element {
 		return x.acct.privateIQ(iq)
 	case name.Space == nsUpload && typ == "get" && s.uploads != "":
 		return x.acct.slotIQ(iq)
-	case name.Space == nsCarbons && typ == "set" && (name.Local == "enable" || name.Local == "disable"):
-		x.acct.mu.Lock()
-		x.carbons = name.Local == "enable"
-		x.save()
-		x.acct.mu.Unlock()
+	case typ == "set" && (payload.Is(nsCarbons, "enable") || payload.Is(nsCarbons, "disable")):
+		x.setCarbons(name.Local == "enable")
 		return element.Result(iq)
 	case name.Space == nsDiscoInfo && own && typ == "get":
 		return x.acct.discoInfo(iq)
@@ -65,19 +63,27 @@ func (x *session) iq(iq *element.Element) *element.Element {
 	return s.answer(iq)
 }
 
+// setCarbons records whether the client wants carbon copies (XEP-0280).
+func (x *session) setCarbons(on bool) {
+	x.acct.mu.Lock()
+	defer x.acct.mu.Unlock()
+	x.carbons = on
+	x.save()
+}
+
 // discoInfo answers a client's disco#info request for its account, or for a
 // node. Siskin creates a node if it gets an error (PEPBookmarksModule.swift).
 func (a *account) discoInfo(iq *element.Element) *element.Element {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if node := iq.First().Get("node"); a.pep[node] != nil {
-		return discoInfo(iq, node, [][2]string{{"pubsub", "leaf"}}, nsPubsub)
+		return discoInfo(iq, node, []identity{{"pubsub", "leaf"}}, nsPubsub)
 	}
 	features := append(a.srv.push.offer().Features(), nsDiscoInfo, nsMAM, nsStanID)
 	for _, f := range pepFeatures {
 		features = append(features, nsPubsub+"#"+f)
 	}
-	return discoInfo(iq, "", [][2]string{{"account", "registered"}, {"pubsub", "pep"}}, features...)
+	return discoInfo(iq, "", []identity{{"account", "registered"}, {"pubsub", "pep"}}, features...)
 }
 
 // answerOthers answers a request that someone else has sent to the account. The
@@ -115,49 +121,65 @@ func (s *Server) answer(st *element.Element) *element.Element {
 	case typ == "get" && payload.Name.Space == nsPing:
 		return element.Result(st)
 	case typ == "get" && payload.Name.Space == nsDiscoInfo:
-		// profanity 0.13 looks for publish options here, and not at the account
-		// (connection_supports in src/xmpp/connection.c).
-		features := []string{
-			nsDiscoInfo, nsDiscoItems, nsPing, nsCarbons, nsRoster, nsMAM, push.NS, "msgoffline",
-			nsPrivate, nsPubsubOpts,
-		}
-		if s.push.web != nil {
-			features = append(features, webpush.Feature)
-		}
-		if s.uploads == "" || payload.Get("node") != "" {
-			return discoInfo(st, "", [][2]string{{"server", "im"}}, features...)
-		}
-		info := discoInfo(st, "", [][2]string{{"server", "im"}, {"store", "file"}}, append(features, nsUpload)...)
-		info.First().Add(element.Form("result", nsUpload, "max-file-size", decimal(maxFile)))
-		return info
+		return s.discoInfo(st)
+	case typ == "get" && payload.Name.Space == nsDiscoItems:
+		return s.discoItems(st)
 	case payload.Name.Space == webpush.Feature:
 		return s.push.webServices(st)
-	case typ == "get" && payload.Name.Space == nsDiscoItems:
-		items := element.New(nsDiscoItems, "query")
-		if st.Get("to") == s.domain && payload.Get("node") == "" {
-			// Siskin looks for uploads only here (HttpFileUploadModule.swift).
-			// With the domain as an item, profanity 0.13 cannot use OMEMO.
-			if s.uploads != "" {
-				items.Add(element.New(nsDiscoItems, "item", "jid", s.domain+"/upload"))
-			}
-			for _, c := range s.componentNames() {
-				items.Add(element.New(nsDiscoItems, "item", "jid", c))
-			}
-		}
-		return element.Result(st, items)
 	}
 	return element.Error(st, "cancel", "service-unavailable")
 }
 
-// discoInfo answers a disco#info request (XEP-0030) for node, which may be
-// empty. identities contains pairs of category and type.
-func discoInfo(iq *element.Element, node string, identities [][2]string, features ...string) *element.Element {
+// discoInfo answers a disco#info request for the server.
+func (s *Server) discoInfo(iq *element.Element) *element.Element {
+	// profanity 0.13 looks for publish options here, and not at the account
+	// (connection_supports in src/xmpp/connection.c).
+	features := []string{
+		nsDiscoInfo, nsDiscoItems, nsPing, nsCarbons, nsRoster, nsMAM, push.NS, "msgoffline",
+		nsPrivate, nsPubsubOpts,
+	}
+	if s.push.web != nil {
+		features = append(features, webpush.Feature)
+	}
+	if s.uploads == "" || iq.First().Get("node") != "" {
+		return discoInfo(iq, "", []identity{{"server", "im"}}, features...)
+	}
+	features = append(features, nsUpload)
+	info := discoInfo(iq, "", []identity{{"server", "im"}, {"store", "file"}}, features...)
+	info.First().Add(element.Form("result", nsUpload, "max-file-size", decimal(maxFile)))
+	return info
+}
+
+// discoItems answers a disco#items request for the server.
+func (s *Server) discoItems(iq *element.Element) *element.Element {
+	items := element.New(nsDiscoItems, "query")
+	if iq.Get("to") != s.domain || iq.First().Get("node") != "" {
+		return element.Result(iq, items)
+	}
+	// Siskin looks for uploads only here (HttpFileUploadModule.swift). With the
+	// domain as an item, profanity 0.13 cannot use OMEMO.
+	if s.uploads != "" {
+		items.Add(element.New(nsDiscoItems, "item", "jid", s.domain+"/upload"))
+	}
+	for _, c := range s.componentNames() {
+		items.Add(element.New(nsDiscoItems, "item", "jid", c))
+	}
+	return element.Result(iq, items)
+}
+
+// An identity says what kind of entity has an address (XEP-0030 §3.1).
+type identity struct{ category, typ string }
+
+// discoInfo answers a disco#info request for node, which may be empty.
+func discoInfo(
+	iq *element.Element, node string, identities []identity, features ...string,
+) *element.Element {
 	q := element.New(nsDiscoInfo, "query", "node", node)
 	if iq.First().Get("node") != node {
 		return element.Error(iq, "cancel", "item-not-found")
 	}
 	for _, i := range identities {
-		q.Add(element.New(nsDiscoInfo, "identity", "category", i[0], "type", i[1]))
+		q.Add(element.New(nsDiscoInfo, "identity", "category", i.category, "type", i.typ))
 	}
 	sort.Strings(features)
 	for _, f := range features {

@@ -7,16 +7,40 @@ import (
 	"io"
 	"net"
 	"os"
-	"os/exec"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/xmpp-push/push/examples/server/internal/element"
 	"github.com/xmpp-push/push/examples/server/internal/peer"
 )
+
+// This file implements the flag -load.
+
+const (
+	loadDomain = "push.localhost"
+	loadSecret = "load"
+	// loadInFlight limits the number of messages to offline clients whose
+	// publish has not arrived yet.
+	loadInFlight = 64
+	// loadRow has the columns of the table.
+	loadRow = "%-28s %-10s %8v %9v %9v %9v %9v %9v %9v %8v\n"
+)
+
+const loadLegend = `hibernated: each of %[1]d hibernated clients gets a message, all at once.
+    Prosody waits a second for more messages before it publishes.
+first: each of %[1]d offline clients gets its first message, %[2]d at a time.
+    The server has to read the data of the client.
+offline: the same clients get %[3]d messages, %[2]d at a time.
+at rate: they get %[4]d messages per second for %[5]d s.
+    The latency counts from the time at which a message was due.
+No server waits between two publishes to a client. By default, this server
+would wait for a second. CPU is the server's processor time for a publish, and
+load that of this program. Memory is that of the server at the end.
+
+`
 
 // load compares this server with a real Prosody with mod_cloud_notify and a
 // real ejabberd with mod_push. It starts one server after the other, each in
@@ -26,49 +50,21 @@ import (
 // lower rate. This server and Prosody are also measured with storage that
 // survives a crash.
 func load(ctx context.Context, w io.Writer, o *options) error {
-	l := &loadScript{clients: o.loadClients, messages: o.loadMessages, rate: o.loadRate, seconds: o.loadSeconds, w: w}
+	l := &loadScript{
+		w:        w,
+		clients:  o.loadClients,
+		messages: o.loadMessages,
+		rate:     o.loadRate,
+		seconds:  o.loadSeconds,
+	}
 	fmt.Fprintf(w, loadLegend, l.clients, loadInFlight, l.messages, l.rate, l.seconds)
-	fmt.Fprintf(w, "%-28s %-10s %8s %9s %9s %9s %9s %9s %9s %8s\n", "server", "phase", "messages",
-		"publishes", "a second", "p50", "p99", "CPU", "load", "memory")
-	for i, name := range []string{"ours, in memory", "ours, SQLite", "ours, SQLite and PostgreSQL"} {
-		if !strings.Contains(name, o.loadOnly) || i == 2 && o.database == "" {
+	fmt.Fprintf(w, loadRow, "server", "phase", "messages", "publishes", "a second",
+		"p50", "p99", "CPU", "load", "memory")
+	for _, c := range candidates(o.database, l.users()) {
+		if !strings.Contains(c.name, o.loadOnly) {
 			continue
 		}
-		dir, err := os.MkdirTemp("", "load")
-		if err != nil {
-			return err
-		}
-		storage := []string{"-data=" + dir, "-database=" + o.database}
-		err = l.measureOurs(ctx, name, storage[:i]...)
-		os.RemoveAll(dir)
-		if err != nil {
-			return err
-		}
-	}
-	const sqlite = `
-default_storage = "sql"
-sql = { driver = "SQLite3", database = "prosody.sqlite" }
-`
-	prosody := func(settings string) func() (*peer.Program, error) {
-		return func() (*peer.Program, error) {
-			return peer.StartProsody(loadDomain, loadSecret, loadSecret, "limits = {}\n"+settings, l.users()...)
-		}
-	}
-	for _, v := range []struct {
-		name  string
-		start func() (*peer.Program, error)
-	}{
-		{"Prosody, files", prosody("")},
-		{"Prosody, SQLite", prosody(sqlite)},
-		{"Prosody, SQLite, gen. GC", prosody(sqlite + `gc = { mode = "generational" }`)},
-		{"ejabberd, Mnesia", func() (*peer.Program, error) {
-			return peer.StartEjabberd(loadDomain, loadSecret, loadSecret, l.users()...)
-		}},
-	} {
-		if !strings.Contains(v.name, o.loadOnly) {
-			continue
-		}
-		p, err := v.start()
+		server, err := c.start()
 		if errors.Is(err, peer.ErrNoProsody) || errors.Is(err, peer.ErrNoEjabberd) {
 			fmt.Fprintf(w, "missing: %v\n", err)
 			continue
@@ -76,168 +72,90 @@ sql = { driver = "SQLite3", database = "prosody.sqlite" }
 		if err != nil {
 			return err
 		}
-		l.c2s, l.component, l.pid = p.Clients, p.Components, p.PID()
-		err = l.run(ctx, v.name)
-		log := p.Log()
-		p.Stop()
+		run := &loadRun{loadScript: l, name: c.name, server: server}
+		err = run.measure(ctx)
+		log := server.Log()
+		server.Stop()
 		if err != nil {
-			return fmt.Errorf("%w\n%s", err, log)
+			return fmt.Errorf("%s: %w\n%s", c.name, err, log)
 		}
 	}
 	return nil
 }
 
-const loadLegend = `hibernated: each of %[1]d hibernated clients gets a message, all at once. Prosody waits a second for more messages before it publishes.
-first: each of %[1]d offline clients gets its first message, %[2]d at a time. The server has to read the data of the client.
-offline: the same clients get %[3]d messages, %[2]d at a time.
-at rate: they get %[4]d messages per second for %[5]d s. The latency counts from the time at which a message was due.
-No server waits between two publishes to a client. By default, this server would wait for a second.
-CPU is the server's processor time for a publish, and load that of this program. Memory is that of the server at the end.
-
-`
-
-const (
-	loadDomain = "push.localhost"
-	loadSecret = "load"
-	// loadInFlight limits the number of messages to offline clients whose
-	// publish has not arrived yet.
-	loadInFlight = 64
-)
-
-// loadScript measures servers.
-type loadScript struct {
-	w                 io.Writer
-	clients, messages int                   // see the flags -load-clients and -load-messages
-	rate, seconds     int                   // see the flags -load-rate and -load-seconds
-	c2s, component    string                // addresses of the measured server
-	pid               int                   // process ID of the measured server
-	meter             atomic.Pointer[meter] // of the current phase
+// A candidate is a server that load measures.
+type candidate struct {
+	name  string
+	start func() (*peer.Program, error)
 }
 
-// measureOurs measures this server, with the given flags.
-func (l *loadScript) measureOurs(ctx context.Context, name string, args ...string) error {
-	stop, err := l.startServer(ctx, args...)
-	if err != nil {
-		return err
-	}
-	defer stop()
-	return l.run(ctx, name)
-}
-
-// senders returns the number of accounts that send the messages. Each has to
-// stay below maxSent, because nobody fetches the messages.
-func (l *loadScript) senders() int {
-	return max(4, (2*l.clients+l.messages+l.rate*l.seconds)/5000+1)
-}
-
-// users returns the names of the accounts. They begin with h for clients that
-// will be hibernated, o for clients that will be offline, and s for senders.
-func (l *loadScript) users() []string {
-	var users []string
-	for i := range l.clients {
-		users = append(users, "h"+strconv.Itoa(i), "o"+strconv.Itoa(i))
-	}
-	for i := range l.senders() {
-		users = append(users, "s"+strconv.Itoa(i))
-	}
-	return users
-}
-
-// startServer runs this program as a server.
-func (l *loadScript) startServer(ctx context.Context, more ...string) (stop func(), err error) {
-	program, err := os.Executable()
-	if err != nil {
-		return nil, err
-	}
-	for _, addr := range []*string{&l.c2s, &l.component} {
-		if *addr, err = peer.FreePort(); err != nil {
-			return nil, err
+// candidates returns the servers, each with the given accounts. database is the
+// value of the flag -database.
+func candidates(database string, users []string) []candidate {
+	ours := func(flags ...string) func() (*peer.Program, error) {
+		flags = append(flags, "-policy", "min-interval=off")
+		return func() (*peer.Program, error) {
+			return peer.StartSelf(loadSecret, loadSecret, flags, users...)
 		}
 	}
-	args := append(more, "-c2s", l.c2s, "-component", l.component, "-component-secret", loadSecret,
-		"-policy", "min-interval=off")
-	for _, u := range l.users() {
-		args = append(args, "-user", u+":"+loadSecret)
-	}
-	cmd := exec.CommandContext(ctx, program, args...)
-	if err := cmd.Start(); err != nil {
-		return nil, err
-	}
-	l.pid = cmd.Process.Pid
-	stop = func() {
-		cmd.Process.Signal(os.Interrupt)
-		cmd.Wait()
-	}
-	for range 1200 { // wait up to a minute, because a slow disk needs time to create the accounts
-		if conn, err := net.Dial("tcp", l.component); err == nil {
-			conn.Close()
-			return stop, nil
+	prosody := func(settings ...string) func() (*peer.Program, error) {
+		config := "limits = {}\n" + strings.Join(settings, "\n")
+		return func() (*peer.Program, error) {
+			return peer.StartProsody(loadDomain, loadSecret, loadSecret, config, users...)
 		}
-		time.Sleep(50 * time.Millisecond)
 	}
-	stop()
-	return nil, errors.New("the server does not start")
-}
+	ejabberd := func() (*peer.Program, error) {
+		return peer.StartEjabberd(loadDomain, loadSecret, loadSecret, users...)
+	}
+	const sqlite = `default_storage = "sql"
+		sql = { driver = "SQLite3", database = "prosody.sqlite" }`
 
-func (l *loadScript) login(user string, resumable bool) (*peer.Client, error) {
-	conn, err := net.Dial("tcp", l.c2s)
-	if err != nil {
-		return nil, err
+	all := []candidate{
+		{"ours, in memory", ours()},
+		{"ours, SQLite", ours("-data", "data")},
 	}
-	return peer.Connect(
-		conn,
-		peer.Login{
-			Domain: "localhost", User: user, Password: loadSecret, Resource: "r",
-			Resumable: resumable,
-		},
+	if database != "" {
+		start := ours("-data", "data", "-database", database)
+		all = append(all, candidate{"ours, SQLite and PostgreSQL", start})
+	}
+	return append(all,
+		candidate{"Prosody, files", prosody()},
+		candidate{"Prosody, SQLite", prosody(sqlite)},
+		candidate{"Prosody, SQLite, gen. GC", prosody(sqlite, `gc = { mode = "generational" }`)},
+		candidate{"ejabberd, Mnesia", ejabberd},
 	)
 }
 
-// run measures the server at l.c2s.
-func (l *loadScript) run(ctx context.Context, name string) error {
-	conn, err := net.Dial("tcp", l.component)
-	if err != nil {
-		return err
+// loadScript contains what is the same for each server.
+type loadScript struct {
+	w                 io.Writer
+	clients, messages int // see the flags -load-clients and -load-messages
+	rate, seconds     int // see the flags -load-rate and -load-seconds
+}
+
+// The names of the accounts begin with these letters.
+const (
+	hibernatedPrefix = "h"
+	offlinePrefix    = "o"
+	senderPrefix     = "s"
+)
+
+// senderCount returns the number of accounts that send the messages. Each has
+// to stay below maxSent, because nobody fetches the messages.
+func (l *loadScript) senderCount() int {
+	return max(4, (2*l.clients+l.messages+l.rate*l.seconds)/5000+1)
+}
+
+// users returns the names of the accounts.
+func (l *loadScript) users() []string {
+	var users []string
+	for i := range l.clients {
+		users = append(users, hibernatedPrefix+strconv.Itoa(i), offlinePrefix+strconv.Itoa(i))
 	}
-	service, err := peer.ConnectSink(conn, loadDomain, loadSecret, func(node string) {
-		if m := l.meter.Load(); m != nil {
-			m.published(node)
-		}
-	})
-	if err != nil {
-		return err
+	for i := range l.senderCount() {
+		users = append(users, senderPrefix+strconv.Itoa(i))
 	}
-	defer service.Close()
-	var senders []*peer.Client
-	for i := range l.senders() {
-		c, err := l.login("s"+strconv.Itoa(i), false)
-		if err != nil {
-			return err
-		}
-		defer c.Drop()
-		senders = append(senders, c)
-	}
-	if err := l.prepare(ctx, "h", (*peer.Client).Drop); err != nil {
-		return fmt.Errorf("%s: %w", name, err)
-	}
-	if err := l.prepare(ctx, "o", (*peer.Client).Close); err != nil {
-		return fmt.Errorf("%s: %w", name, err)
-	}
-	time.Sleep(time.Second) // until the server has noticed that the clients have disconnected
-	for _, p := range []phase{
-		{"hibernated", "h", l.clients, l.clients, 0},
-		{"first", "o", l.clients, min(loadInFlight, l.clients), 0},
-		{"offline", "o", l.messages, min(loadInFlight, l.clients), 0},
-		{"at rate", "o", l.rate * l.seconds, l.clients, l.rate},
-	} {
-		if p.messages == 0 {
-			continue
-		}
-		if err := l.measure(ctx, name, p, senders); err != nil {
-			return err
-		}
-	}
-	return nil
+	return users
 }
 
 // phase is a part of the measurement.
@@ -249,179 +167,184 @@ type phase struct {
 	rate     int    // messages per second, or 0 for the maximum rate
 }
 
-func (l *loadScript) measure(ctx context.Context, name string, p phase, senders []*peer.Client) error {
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
-	defer cancel()
-	m := newMeter(p.prefix, l.clients, p.inFlight)
-	l.meter.Store(m)
-	cpu, _ := usage(l.pid)
-	own, _ := usage(os.Getpid())
-	began := time.Now()
-	var sending sync.WaitGroup
-	for s, c := range senders {
-		sending.Go(func() {
-			for k := s; k < p.messages; k += len(senders) {
-				due := time.Now()
-				if p.rate > 0 {
-					due = began.Add(time.Second * time.Duration(k) / time.Duration(p.rate))
-					time.Sleep(time.Until(due))
-				}
-				user, err := m.next(ctx, due)
-				if err != nil {
-					return
-				}
-				c.Chat(user+"@localhost", "message "+strconv.Itoa(k))
-			}
-		})
+func (l *loadScript) phases() []phase {
+	inFlight := min(loadInFlight, l.clients)
+	return []phase{
+		{"hibernated", hibernatedPrefix, l.clients, l.clients, 0},
+		{"first", offlinePrefix, l.clients, inFlight, 0},
+		{"offline", offlinePrefix, l.messages, inFlight, 0},
+		{"at rate", offlinePrefix, l.rate * l.seconds, l.clients, l.rate},
 	}
-	sending.Wait()
-	err := m.finish(ctx)
-	latencies, publishes, last := m.result()
-	cpuAfter, memory := usage(l.pid)
-	ownAfter, _ := usage(os.Getpid())
-	each := func(spent time.Duration) string {
-		if len(latencies) == 0 || cpuAfter == 0 {
-			return "-"
-		}
-		return (spent / time.Duration(len(latencies))).Round(time.Microsecond).String()
-	}
-	fmt.Fprintf(l.w, "%-28s %-10s %8d %9d %9.0f %9s %9s %9s %9s %8s\n", name, p.name, p.messages, publishes,
-		float64(len(latencies))/last.Sub(began).Seconds(), percentile(latencies, 50),
-		percentile(latencies, 99), each(cpuAfter-cpu), each(ownAfter-own), memory)
+}
+
+// loadRun measures one server.
+type loadRun struct {
+	*loadScript
+	name    string
+	server  *peer.Program
+	senders []*peer.Client
+	meter   atomic.Pointer[meter] // of the current phase
+	// fail ends the run with a cause.
+	fail context.CancelCauseFunc
+}
+
+// measure prepares the clients, and measures each phase.
+func (r *loadRun) measure(ctx context.Context) error {
+	ctx, r.fail = context.WithCancelCause(ctx)
+	defer r.fail(nil)
+	conn, err := net.Dial("tcp", r.server.Components)
 	if err != nil {
-		return fmt.Errorf(
-			"%s: %d of %d messages were never notified", name, p.messages-len(latencies),
-			p.messages,
-		)
+		return err
+	}
+	service, err := peer.ConnectSink(conn, loadDomain, loadSecret, func(node string) {
+		if m := r.meter.Load(); m != nil {
+			m.published(node)
+		}
+	})
+	if err != nil {
+		return err
+	}
+	defer service.Close()
+	go func() {
+		<-service.Done()
+		r.fail(errors.New("the server has closed the connection of the push service"))
+	}()
+	for i := range r.senderCount() {
+		c, err := r.login(senderPrefix+strconv.Itoa(i), false)
+		if err != nil {
+			return err
+		}
+		defer c.Drop()
+		go r.watchSender(ctx, c)
+		r.senders = append(r.senders, c)
+	}
+	if err := r.prepare(ctx, hibernatedPrefix, (*peer.Client).Drop); err != nil {
+		return err
+	}
+	if err := r.prepare(ctx, offlinePrefix, (*peer.Client).Close); err != nil {
+		return err
+	}
+	time.Sleep(time.Second) // until the server has noticed that the clients have disconnected
+
+	for _, p := range r.phases() {
+		if p.messages == 0 {
+			continue
+		}
+		if err := r.measurePhase(ctx, p); err != nil {
+			return err
+		}
 	}
 	return nil
 }
 
-// usage returns the processor time and the memory of a process. It only works
-// on Linux.
-func usage(pid int) (cpu time.Duration, memory string) {
-	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+func (r *loadRun) login(user string, resumable bool) (*peer.Client, error) {
+	conn, err := net.Dial("tcp", r.server.Clients)
 	if err != nil {
-		return 0, "-"
+		return nil, err
 	}
-	_, rest, _ := strings.Cut(string(stat), ") ") // the program's name may contain spaces
-	f := strings.Fields(rest)
-	if len(f) < 22 {
-		return 0, "-"
-	}
-	user, _ := strconv.Atoi(f[11])
-	system, _ := strconv.Atoi(f[12])
-	pages, _ := strconv.Atoi(f[21])
-	// The times are in ticks of 10 ms on Linux (man 5 proc).
-	return time.Duration(user+system) * 10 * time.Millisecond, fmt.Sprintf(
-		"%d MB", pages*os.Getpagesize()>>20,
-	)
+	return peer.Connect(conn, peer.Login{
+		Domain: "localhost", User: user, Password: loadSecret, Resource: "r", Resumable: resumable,
+	})
 }
 
-// prepare connects the clients whose names begin with prefix, and enables push
-// for them. Then it calls disconnect for each client.
-func (l *loadScript) prepare(ctx context.Context, prefix string, disconnect func(*peer.Client)) error {
+// watchSender ends the run if the server refuses a message of the sender, or
+// closes its connection. The missing publishes would not show that cause.
+func (r *loadRun) watchSender(ctx context.Context, c *peer.Client) {
+	refusal, err := c.Receive(ctx, func(e *element.Element) bool {
+		return e.Get("type") == "error"
+	})
+	if err != nil {
+		r.fail(fmt.Errorf("the sender %s: %w", c.User(), err))
+		return
+	}
+	r.fail(fmt.Errorf("the server refuses a message: %s", refusal))
+}
+
+// prepare enables push for the clients whose names begin with prefix, several
+// at a time. It calls disconnect for each client.
+func (r *loadRun) prepare(ctx context.Context, prefix string, disconnect func(*peer.Client)) error {
+	const workers = 8
 	var group sync.WaitGroup
-	errs := make([]error, 8)
-	for worker := range errs {
+	for worker := range workers {
 		group.Go(func() {
-			for i := worker; i < l.clients && errs[worker] == nil; i += len(errs) {
-				user := prefix + strconv.Itoa(i)
-				c, err := l.login(user, true)
-				if err == nil {
-					c.Available()
-					err = c.EnablePush(ctx, loadDomain, user, "")
+			for i := worker; i < r.clients && ctx.Err() == nil; i += workers {
+				if err := r.prepareClient(ctx, prefix+strconv.Itoa(i), disconnect); err != nil {
+					r.fail(err)
 				}
-				if err == nil {
-					time.Sleep(5 * time.Millisecond) // for the last acknowledgement
-					disconnect(c)
-				}
-				errs[worker] = err
 			}
 		})
 	}
 	group.Wait()
-	return errors.Join(errs...)
+	return context.Cause(ctx)
 }
 
-// meter measures the time from each message to its publish. To know which
-// publish belongs to which message, it lets each client have only one message
-// without a publish.
-type meter struct {
-	idle  chan string   // clients to which a message can be sent
-	slots chan struct{} // contains a value for each message whose publish has not arrived yet
-
-	mu          sync.Mutex
-	sentAt      map[string]time.Time // when the message to each client was sent
-	latencies   []time.Duration
-	publishes   int
-	lastPublish time.Time
+func (r *loadRun) prepareClient(
+	ctx context.Context, user string, disconnect func(*peer.Client),
+) error {
+	c, err := r.login(user, true)
+	if err != nil {
+		return err
+	}
+	defer disconnect(c)
+	if err := c.Available(); err != nil {
+		return err
+	}
+	if err := c.EnablePush(ctx, loadDomain, user, ""); err != nil {
+		return err
+	}
+	// A stanza without an acknowledgement would cause a publish of its own.
+	return c.Settle(ctx)
 }
 
-func newMeter(prefix string, clients, inFlight int) *meter {
-	m := &meter{
-		idle: make(chan string, clients), slots: make(chan struct{}, inFlight),
-		sentAt: make(map[string]time.Time),
+// measurePhase sends the messages of a phase, and prints its row. A phase that
+// has not ended gets no row, because its figures would mean nothing.
+func (r *loadRun) measurePhase(ctx context.Context, p phase) error {
+	m := newMeter(p.prefix, r.clients, p.inFlight, r.fail)
+	r.meter.Store(m)
+	serverBefore := usageOf(r.server.PID())
+	ownBefore := usageOf(os.Getpid())
+	began := time.Now()
+	var sending sync.WaitGroup
+	for i := range r.senders {
+		sending.Go(func() {
+			if err := r.send(ctx, p, i, began); err != nil {
+				r.fail(err)
+			}
+		})
 	}
-	for i := range clients {
-		m.idle <- prefix + strconv.Itoa(i)
+	sending.Wait()
+	got, err := m.finish(ctx)
+	if err != nil {
+		return fmt.Errorf("phase %q: %d of %d messages were sent, and %d notified: %w",
+			p.name, got.sent, p.messages, len(got.latencies), err)
 	}
-	return m
-}
 
-// next waits until another message may be sent, and returns its recipient. The
-// latency of the message is measured from the time due.
-func (m *meter) next(ctx context.Context, due time.Time) (string, error) {
-	select {
-	case m.slots <- struct{}{}:
-	case <-ctx.Done():
-		return "", ctx.Err()
-	}
-	user := <-m.idle
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.sentAt[user] = due
-	return user, nil
-}
-
-// published records a publish for a client.
-func (m *meter) published(node string) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.publishes++
-	if at, ok := m.sentAt[node]; ok {
-		delete(m.sentAt, node)
-		m.lastPublish = time.Now()
-		m.latencies = append(m.latencies, m.lastPublish.Sub(at))
-		<-m.slots
-		m.idle <- node
-	}
-}
-
-// finish waits until the publishes of all messages have arrived, and then a
-// little longer for superfluous publishes.
-func (m *meter) finish(ctx context.Context) error {
-	for range cap(m.slots) {
-		select {
-		case m.slots <- struct{}{}:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
-	time.Sleep(1500 * time.Millisecond)
+	server := usageOf(r.server.PID())
+	own := usageOf(os.Getpid())
+	perSecond := float64(p.messages) / got.lastPublish.Sub(began).Seconds()
+	fmt.Fprintf(r.w, loadRow, r.name, p.name, p.messages, got.publishes, int(perSecond),
+		got.percentile(50), got.percentile(99),
+		server.cpuSince(serverBefore, p.messages), own.cpuSince(ownBefore, p.messages),
+		server.megabytes())
 	return nil
 }
 
-func (m *meter) result() (latencies []time.Duration, publishes int, last time.Time) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	slices.Sort(m.latencies)
-	return m.latencies, m.publishes, m.lastPublish
-}
-
-func percentile(sorted []time.Duration, p int) string {
-	if len(sorted) == 0 {
-		return "-"
+// send sends the part of a phase's messages that belongs to one sender.
+func (r *loadRun) send(ctx context.Context, p phase, sender int, began time.Time) error {
+	c := r.senders[sender]
+	for k := sender; k < p.messages; k += len(r.senders) {
+		due := time.Now()
+		if p.rate > 0 {
+			due = began.Add(time.Second * time.Duration(k) / time.Duration(p.rate))
+			time.Sleep(time.Until(due))
+		}
+		user, err := r.meter.Load().next(ctx, due)
+		if err != nil {
+			return err
+		}
+		if _, err := c.Chat(user+"@localhost", "message "+strconv.Itoa(k)); err != nil {
+			return fmt.Errorf("the sender %s: %w", c.User(), err)
+		}
 	}
-	return sorted[min(len(sorted)-1, len(sorted)*p/100)].Round(100 * time.Microsecond).String()
+	return nil
 }

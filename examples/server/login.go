@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"time"
 
 	"github.com/xmpp-push/push/examples/server/internal/element"
 )
@@ -28,28 +27,17 @@ const maxConnections = 2 * maxSessions
 
 // ServeClient serves the connection of a client until it ends.
 func (s *Server) ServeClient(conn net.Conn) {
-	uncount, ok := s.countStranger(conn)
-	if !ok {
-		conn.Close()
-		return
-	}
-	defer uncount()
-	t := newStream(conn, element.NSClient)
-	if !s.addStream(t) {
-		conn.Close()
-		return
-	}
-	defer s.removeStream(t)
-	defer close(t.readEnded)
-	conn.SetDeadline(time.Now().Add(negotiateTimeout))
-	t.in.Limit(maxLoginElement)
+	s.serveStream(conn, element.NSClient, s.serveClient)
+}
+
+func (s *Server) serveClient(t *stream, loggedIn func()) {
 	var in *login
 	err := s.callSafely("login", func() (err error) {
 		in, err = s.login(t)
 		return err
 	})
 	if err != nil {
-		s.log.Debug("login failed", "remote", conn.RemoteAddr(), "err", err)
+		s.log.Debug("login failed", "remote", t.conn.RemoteAddr(), "err", err)
 		t.closeWithError(err)
 		t.flush()
 		t.conn.Close()
@@ -61,15 +49,15 @@ func (s *Server) ServeClient(conn net.Conn) {
 	if in.acct.connections.Add(1) > maxConnections {
 		t.close("policy-violation")
 	} else {
-		err := s.serveSession(t, in, uncount)
+		err := s.serveSession(t, in, loggedIn)
 		t.closeWithError(err)
 	}
 	<-t.writeEnded
 }
 
 // serveSession lets an authenticated client begin or resume a session, calls
-// entered, and handles the client's elements. It returns why the stream ended.
-func (s *Server) serveSession(t *stream, in *login, entered func()) error {
+// loggedIn, and handles the client's elements. It returns why the stream ended.
+func (s *Server) serveSession(t *stream, in *login, loggedIn func()) error {
 	var x *session
 	err := s.callSafely("binding", func() (err error) {
 		x, err = s.enter(t, in)
@@ -79,10 +67,8 @@ func (s *Server) serveSession(t *stream, in *login, entered func()) error {
 		s.log.Debug("no session", "account", in.acct.jid, "err", err)
 		return err
 	}
-	entered()
+	loggedIn()
 
-	t.in.Limit(maxStanza)
-	t.conn.SetReadDeadline(time.Time{})
 	err = s.callSafely("a client's stream", func() error { return x.read(t) })
 	if errors.Is(err, element.ErrXML) || errors.Is(err, errBroken) {
 		t.closeWithError(err) // before the end of the session closes it without an error

@@ -127,7 +127,7 @@ func TestRestart(t *testing.T) {
 
 // pipes connects to a server without sockets, so that the test can use virtual
 // time.
-func pipes(s *Server) (client, component func() (net.Conn, error), err error) {
+func pipes(s *Server) (client, component dialer, err error) {
 	client = func() (net.Conn, error) { return pipe(s.ServeClient), nil }
 	component = func() (net.Conn, error) { return pipe(s.ServeComponent), nil }
 	return client, component, nil

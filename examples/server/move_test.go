@@ -25,6 +25,9 @@ import (
 // PUSH_TEST_POSTGRES is the URL of a PostgreSQL database, the test also uses
 // that one, and writes to it.
 func TestFromDatabaseToClusterAndBack(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a cluster")
+	}
 	t.Parallel()
 	databases := map[string]func(t *testing.T, name string) (*sql.DB, *sqlstore.Dialect){
 		"SQLite": func(t *testing.T, name string) (*sql.DB, *sqlstore.Dialect) {

@@ -10,231 +10,340 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
+	"sync"
 	"time"
 
+	"github.com/xmpp-push/push/examples/server/internal/element"
 	"github.com/xmpp-push/push/examples/server/internal/peer"
 )
+
+// This file contains the story of the flags -demo and -nodes.
 
 // nodesDemo shows a cluster of several servers, each in its own process. A
 // phone, the sender of messages and the push service connect to different
 // servers. Then the phone's session moves to another server, and a server is
-// killed.
-func nodesDemo(ctx context.Context, w io.Writer, n int) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, 90*time.Second)
-	defer cancel()
-	self, err := os.Executable()
+// killed. With the flag -inspect, the other servers then run until ctx is done.
+func nodesDemo(ctx context.Context, o *options, stdout, stderr io.Writer) error {
+	program, err := os.Executable()
 	if err != nil {
 		return err
 	}
-	f := &nodes{ctx: ctx, t: newTimeline(w), self: self}
-	defer func() {
-		for _, p := range f.list {
-			p.kill()
+	t := newTimeline(stdout)
+	c := &demoCluster{program: program, inspect: o.inspect}
+	if o.verbose && !o.quiet {
+		c.log = stderr
+	}
+	defer c.stop()
+
+	t.print(fmt.Sprintf("%d servers start, each in its own process with an embedded NATS. "+
+		"Nothing else is needed.", o.nodes))
+	if err := playNodes(ctx, t, c, o.nodes); err != nil {
+		t.unexpected(err)
+		c.stop()
+		for _, p := range c.nodes {
+			t.print(fmt.Sprintf("%s logged:\n%s", p.name, &p.log))
 		}
-		if r := recover(); r != nil {
-			fail, ok := r.(failure)
-			if !ok {
-				panic(r)
-			}
-			err = fail.error
-			f.t.print(f.t.paint(red, "\nUnexpected result: ") + err.Error())
-			for _, p := range f.list {
-				f.t.print(fmt.Sprintf("%s logged:\n%s", p.name, &p.log))
-			}
-		}
-	}()
-	f.start(n)
-	f.script()
+		return fmt.Errorf("the demo failed: %w", err)
+	}
+
+	if o.inspect == "" {
+		t.print("\nTo see these decisions in a browser, add -inspect 127.0.0.1:5288.")
+		return nil
+	}
+	t.print("")
+	for _, p := range c.nodes[1:] {
+		t.print("inspector   " + p.inspector + "   of " + p.name + ": look up juliet@localhost")
+	}
+	if !o.once {
+		t.print("These servers run until you press Ctrl-C.")
+		<-ctx.Done()
+	}
 	return nil
 }
 
-type nodes struct {
-	ctx  context.Context
-	t    *timeline
-	self string // this program
-	list []*nodeProcess
+// playNodes starts n servers and plays the story.
+func playNodes(ctx context.Context, t *timeline, c *demoCluster, n int) error {
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Minute)
+	defer cancel()
+	if err := c.start(ctx, n); err != nil {
+		return err
+	}
+	t.start = time.Now()
+	d := &nodesStory{script: script{ctx: ctx, t: t}}
+	d.play(c.nodes[0], c.nodes[1], c.nodes[n-1])
+	return d.err
+}
+
+// demoCluster runs servers as processes.
+type demoCluster struct {
+	program string // this program
+	// inspect is the address of the second server's inspector, because the
+	// story kills the first server. Further servers use free ports. If inspect
+	// is empty, there are no inspectors.
+	inspect string
+	// log, if not nil, receives each event and decision of the servers.
+	log   io.Writer
+	logMu sync.Mutex
+
+	nodes []*nodeProcess
 }
 
 // nodeProcess is one of the servers.
 type nodeProcess struct {
-	name                string
-	cmd                 *exec.Cmd
-	clients, components string
-	// log contains the server's log. It is only shown if the demo fails,
+	name string
+	cmd  *exec.Cmd
+	// The addresses that the server has printed.
+	clients, components, inspector string
+	// log contains the server's errors. They are only shown if the demo fails,
 	// because servers log errors when another server is killed.
 	log bytes.Buffer
 }
 
-func (p *nodeProcess) kill() {
-	if p.cmd != nil {
-		_ = p.cmd.Process.Kill()
-		_ = p.cmd.Wait()
-		p.cmd = nil
-	}
-}
-
-func (f *nodes) must(err error) {
-	if err != nil {
-		panic(failure{err})
-	}
-}
-
-func (f *nodes) say(who, what string) { f.t.say(who, what) }
-
-// start starts the servers and waits until they are ready.
-func (f *nodes) start(n int) {
+// start starts n servers and waits until they are ready.
+func (c *demoCluster) start(ctx context.Context, n int) error {
 	addrs := make([]string, n)
 	for i := range addrs {
-		var err error
-		addrs[i], err = peer.FreePort()
-		f.must(err)
+		addr, err := peer.FreePort()
+		if err != nil {
+			return err
+		}
+		addrs[i] = addr
 	}
-	f.t.print(fmt.Sprintf(
-		"%d servers start, each in its own process with an embedded NATS. Nothing else is needed.", n,
-	))
 	ready := make(chan error, n)
 	for i := range n {
 		p := &nodeProcess{name: fmt.Sprint("server", i+1)}
-		routes := make([]string, 0, n-1)
-		for j, a := range addrs {
-			if j != i {
-				routes = append(routes, a)
-			}
-		}
-		p.cmd = exec.CommandContext(f.ctx, f.self, "-node", p.name, "-cluster", addrs[i], "-routes",
-			strings.Join(routes, ","), "-cluster-secret", "demo", "-cluster-lease", "1500ms",
-			"-c2s", "127.0.0.1:0", "-component", "127.0.0.1:0", "-component-secret", "demo",
-			"-user", "juliet:demo", "-user", "romeo:demo", "-resume-timeout", "5s", "-quiet")
+		p.cmd = exec.Command(c.program, c.flags(p.name, i, addrs)...)
 		p.cmd.Stderr = &p.log
+		if c.log != nil {
+			p.cmd.Stderr = &nodeLog{cluster: c, name: p.name}
+		}
 		out, err := p.cmd.StdoutPipe()
-		f.must(err)
-		f.must(p.cmd.Start())
-		f.list = append(f.list, p)
-		go func() { ready <- p.read(out) }()
+		if err != nil {
+			return err
+		}
+		if err := p.cmd.Start(); err != nil {
+			return err
+		}
+		c.nodes = append(c.nodes, p)
+		go func() {
+			ready <- p.readAddresses(out)
+			io.Copy(io.Discard, out)
+		}()
 	}
-	for range f.list {
-		f.must(<-ready)
+	for range n {
+		select {
+		case err := <-ready:
+			if err != nil {
+				return err
+			}
+		case <-ctx.Done():
+			return ctx.Err()
+		}
 	}
-	f.t.start = time.Now()
+	return nil
 }
 
-// read reads the addresses at which the server listens.
-func (p *nodeProcess) read(out io.Reader) error {
-	sc := bufio.NewScanner(out)
-	for sc.Scan() {
-		if w := strings.Fields(sc.Text()); len(w) > 1 && w[0] == "clients" {
-			p.clients = w[1]
-		} else if len(w) > 1 && w[0] == "components" {
-			p.components = w[1]
-			go func() { _, _ = io.Copy(io.Discard, out) }()
+// flags returns the flags of server i. addrs contains the address at which each
+// server accepts the others.
+func (c *demoCluster) flags(name string, i int, addrs []string) []string {
+	others := slices.Concat(addrs[:i], addrs[i+1:])
+	flags := []string{
+		"-node", name, "-cluster", addrs[i], "-routes", strings.Join(others, ","),
+		"-cluster-secret", "demo", "-cluster-lease", "1500ms",
+		"-c2s", "127.0.0.1:0", "-component", "127.0.0.1:0", "-component-secret", "demo",
+		"-user", "juliet:demo", "-user", "romeo:demo", "-resume-timeout", "5s",
+	}
+	if c.log != nil {
+		flags = append(flags, "-v")
+	} else {
+		flags = append(flags, "-quiet")
+	}
+	switch {
+	case c.inspect == "":
+	case i == 1:
+		flags = append(flags, "-inspect", c.inspect)
+	case i > 1:
+		host, _, _ := net.SplitHostPort(c.inspect) // the second server reports a wrong address
+		flags = append(flags, "-inspect", net.JoinHostPort(host, "0"))
+	}
+	return flags
+}
+
+// stop kills the servers that still run.
+func (c *demoCluster) stop() {
+	for _, p := range c.nodes {
+		p.kill()
+	}
+}
+
+func (p *nodeProcess) kill() {
+	if p.cmd.ProcessState == nil {
+		p.cmd.Process.Kill()
+		p.cmd.Wait()
+	}
+}
+
+// readAddresses reads the addresses at which the server listens.
+func (p *nodeProcess) readAddresses(out io.Reader) error {
+	lines := bufio.NewScanner(out)
+	for lines.Scan() {
+		words := strings.Fields(lines.Text())
+		if len(words) < 2 {
+			continue
+		}
+		switch words[0] {
+		case "inspector":
+			p.inspector = words[1]
+		case "clients":
+			p.clients = words[1]
+		case "components": // the last address
+			p.components = words[1]
 			return nil
 		}
 	}
 	return errors.New(p.name + " does not start")
 }
 
-func (f *nodes) dial(addr string) net.Conn {
-	conn, err := net.Dial("tcp", addr)
-	f.must(err)
-	return conn
+// nodeLog writes the log of a server to demoCluster.log, with the server's name
+// before each line.
+type nodeLog struct {
+	cluster *demoCluster
+	name    string
+	rest    []byte // the beginning of the next line
 }
 
-func (f *nodes) connect(p *nodeProcess, user, resource string) *peer.Client {
-	f.say(user, "connects to "+p.name+" as "+resource)
-	c, err := peer.Connect(
-		f.dial(p.clients),
-		peer.Login{
-			Domain: "localhost", User: user, Password: "demo", Resource: resource, Resumable: true,
-		},
-	)
-	f.must(err)
-	f.must(c.Available())
-	f.must(c.Settle(f.ctx))
-	return c
-}
-
-// expectPublish waits for a publish and checks that it is the only one.
-//
-// If killed is set, a server was killed, and a second publish is allowed. The
-// other servers then decide again about the messages of the last minute,
-// because they do not know which of these messages the phone has received.
-func (f *nodes) expectPublish(s *peer.PushService, within time.Duration, killed bool) {
-	ctx, cancel := context.WithTimeout(f.ctx, within)
-	defer cancel()
-	p, err := s.Next(ctx)
-	f.must(err)
-	f.say("push", "the phone rings: "+p.Body+" (count "+p.Count+")")
-	quiet, stop := context.WithTimeout(f.ctx, 700*time.Millisecond)
-	defer stop()
-	if p, err := s.Next(quiet); err == nil && !killed {
-		f.must(fmt.Errorf("the phone rings again: %+v", p))
+func (l *nodeLog) Write(b []byte) (int, error) {
+	l.cluster.logMu.Lock()
+	defer l.cluster.logMu.Unlock()
+	l.rest = append(l.rest, b...)
+	for {
+		line, rest, ok := bytes.Cut(l.rest, []byte("\n"))
+		if !ok {
+			return len(b), nil
+		}
+		fmt.Fprintf(l.cluster.log, "%s: %s\n", l.name, line)
+		l.rest = rest
 	}
 }
 
-func (f *nodes) script() {
-	first, second, third := f.list[0], f.list[1], f.list[len(f.list)-1]
-	service, err := peer.ConnectService(f.dial(third.components), "push.localhost", "demo")
-	f.must(err)
-	defer service.Close()
-	f.say("push", "push.localhost connects to "+third.name)
-	time.Sleep(1200 * time.Millisecond) // until the other servers know that
-	phone := f.connect(first, "juliet", "phone")
-	f.must(phone.EnablePush(f.ctx, "push.localhost", "n1", "s3cret"))
-	f.say("juliet", "enables push at "+first.name+". All servers know this before she gets the answer.")
-	romeo := f.connect(second, "romeo", "orchard")
-	time.Sleep(1200 * time.Millisecond)
+// nodesStory is a run of the story.
+type nodesStory struct {
+	script
+	service *peer.PushService
+}
 
-	f.t.print(
-		"\nA message arrives at another server. It is delivered to the phone, and nothing is pushed.",
-	)
-	_, err = romeo.Chat("juliet@localhost", "But soft, what light")
-	f.must(err)
-	f.must(phone.Body(f.ctx, "But soft, what light"))
-	f.must(phone.Settle(f.ctx))
+// connect returns a new client of a server.
+func (d *nodesStory) connect(p *nodeProcess, user, resource string) *peer.Client {
+	d.say(user, "connects to "+p.name+" as "+resource)
+	c := d.login(dialAddress(p.clients), user, resource)
+	d.step(c.Available)
+	d.settle(c)
+	return c
+}
 
-	f.t.print(
-		"\nThe phone loses its connection. The next message rings once, at whichever server it arrives.",
-	)
-	phone.Drop()
-	time.Sleep(300 * time.Millisecond)
-	_, err = romeo.Chat("juliet@localhost", "through yonder window breaks?")
-	f.must(err)
-	f.expectPublish(service, 10*time.Second, false)
+// moveTo resumes the phone's session at a server.
+func (d *nodesStory) moveTo(p *nodeProcess, phone *peer.Client) *peer.Client {
+	phone = d.resume(dialAddress(p.clients), phone)
+	d.settle(phone)
+	d.say("juliet", "resumed at "+p.name)
+	return phone
+}
 
-	f.t.print(
-		"\nThe phone connects to another server. Its session moves there, with all missed messages.",
-	)
-	phone, err = phone.Resume(f.dial(second.clients))
-	f.must(err)
-	f.must(phone.Body(f.ctx, "through yonder window breaks?"))
-	f.must(phone.Settle(f.ctx))
-	f.say("juliet", "resumed at "+second.name)
-	phone.Drop()
-	time.Sleep(300 * time.Millisecond)
-	romeo.Close()
-	romeo = f.connect(third, "romeo", "balcony")
-	phone, err = phone.Resume(f.dial(first.clients))
-	f.must(err)
-	f.must(phone.Settle(f.ctx))
-	f.say("juliet", "resumed at "+first.name)
+// waitUntilKnown waits until the servers know of the push service and of a
+// client's session. They tell each other of those once a second. A request to
+// the service and its reply arrive only after that.
+func (d *nodesStory) waitUntilKnown(c *peer.Client) {
+	d.step(func() error {
+		for d.ctx.Err() == nil {
+			try, cancel := context.WithTimeout(d.ctx, 200*time.Millisecond)
+			_, err := c.Request(try, "get", "push.localhost", element.New(nsDiscoInfo, "query"))
+			if err == nil {
+				cancel()
+				return nil
+			}
+			<-try.Done()
+			cancel()
+		}
+		return errors.New("the servers do not learn of each other's clients")
+	})
+}
 
-	f.t.print(
-		"\n" + first.name + " is killed while the phone is connected to it. Its session is lost, but the next message must ring.",
-	)
-	first.kill()
+// expectRing waits for a publish.
+func (d *nodesStory) expectRing() {
+	d.step(func() error {
+		ctx, cancel := context.WithTimeout(d.ctx, time.Minute)
+		defer cancel()
+		p, err := d.service.Next(ctx)
+		if err != nil {
+			return fmt.Errorf("the phone does not ring: %w", err)
+		}
+		d.t.say("push", "the phone rings: "+p.Body+" (count "+p.Count+")")
+		return nil
+	})
+}
+
+// expectSilence checks that nothing is published for a moment.
+func (d *nodesStory) expectSilence() {
+	d.step(func() error {
+		ctx, cancel := context.WithTimeout(d.ctx, 700*time.Millisecond)
+		defer cancel()
+		if p, err := d.service.Next(ctx); err == nil {
+			return fmt.Errorf("the phone rings again: %+v", p)
+		}
+		return nil
+	})
+}
+
+func (d *nodesStory) play(first, second, third *nodeProcess) {
+	d.service = d.connectService(dialAddress(third.components))
+	if d.err != nil {
+		return
+	}
+	defer d.service.Close()
+	d.say("push", "push.localhost connects to "+third.name)
+	phone := d.connect(first, "juliet", "phone")
+	d.waitUntilKnown(phone)
+	d.enablePush(phone, "n1")
+	d.say("juliet", "enables push at "+first.name+
+		". All servers know this before she gets the answer.")
+	romeo := d.connect(second, "romeo", "orchard")
+	d.waitUntilKnown(romeo)
+
+	d.print("\nA message arrives at another server. " +
+		"It is delivered to the phone, and nothing is pushed.")
+	d.write(romeo, "juliet", "But soft, what light")
+	d.receive(phone, "But soft, what light")
+	d.settle(phone)
+
+	d.print("\nThe phone loses its connection. " +
+		"The next message rings once, at whichever server it arrives.")
+	d.do(phone.Drop)
+	d.write(romeo, "juliet", "through yonder window breaks?")
+	d.expectRing()
+	d.expectSilence()
+
+	d.print("\nThe phone connects to another server. " +
+		"Its session moves there, with all missed messages.")
+	phone = d.moveTo(second, phone)
+	d.receive(phone, "through yonder window breaks?")
+	d.do(phone.Drop)
+	d.do(romeo.Close)
+	romeo = d.connect(third, "romeo", "balcony")
+	phone = d.moveTo(first, phone)
+
+	d.print("\n" + first.name + " is killed while the phone is connected to it. " +
+		"Its session is lost, but the next message must ring.")
+	d.do(first.kill)
 	killed := time.Now()
-	_, err = romeo.Chat("juliet@localhost", "Call me but love")
-	f.must(err)
-	f.expectPublish(service, 20*time.Second, true)
-	f.say(
-		"",
-		fmt.Sprintf(
-			"that was within %.1f s of the kill. The other servers have chosen new leaders, and taken over.",
-			time.Since(killed).Seconds()-0.7,
-		),
-	)
-	phone = f.connect(second, "juliet", "phone")
-	phone.Close()
-	romeo.Close()
+	d.write(romeo, "juliet", "Call me but love")
+	// The phone may ring more than once here. The other servers do not know
+	// which messages of the last minute it has received.
+	d.expectRing()
+	d.say("", fmt.Sprintf("that was within %.1f s of the kill. The other servers have chosen "+
+		"new leaders, and taken over.", time.Since(killed).Seconds()))
+	phone = d.connect(second, "juliet", "phone")
+	d.do(phone.Close)
+	d.do(romeo.Close)
 }

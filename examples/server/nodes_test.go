@@ -2,6 +2,8 @@ package main
 
 import (
 	"fmt"
+	"io"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -12,6 +14,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push/examples/server/internal/peer"
 )
 
 // TestNodesDemo runs the demo with several servers. It uses a phone at one
@@ -31,6 +35,39 @@ func TestNodesDemo(t *testing.T) {
 	assert.Equal(t, 2, strings.Count(string(out), "the phone rings"), "%s", out)
 	assert.NotContains(t, string(out), "level=", "the demo's output must not contain log lines")
 	t.Logf("%v", time.Since(start))
+}
+
+// TestNodesDemoWithInspector adds the flags -inspect and -v. After the story,
+// each server that is still alive must serve its pages.
+func TestNodesDemoWithInspector(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts processes")
+	}
+	t.Parallel()
+	addr, err := peer.FreePort()
+	require.NoError(t, err)
+	var out output
+	cmd := exec.Command(buildServer(t), "-demo", "-nodes", "3", "-v", "-inspect", addr)
+	cmd.Stdout = &out
+	cmd.Stderr = &out
+	require.NoError(t, cmd.Start())
+	defer func() {
+		cmd.Process.Signal(os.Interrupt)
+		assert.NoError(t, cmd.Wait())
+	}()
+
+	second := out.waitFor(t, `inspector +(\S+) +of server2`)
+	third := out.waitFor(t, `inspector +(\S+) +of server3`)
+	assert.Equal(t, "http://"+addr+"/", second)
+	for _, inspector := range []string{second, third} {
+		reply, err := http.Get(inspector + "account?jid=juliet@localhost")
+		require.NoError(t, err)
+		page, err := io.ReadAll(reply.Body)
+		reply.Body.Close()
+		require.NoError(t, err)
+		assert.Contains(t, string(page), "push.localhost")
+	}
+	assert.Regexp(t, `(?m)^server\d: .*level=DEBUG.*juliet@localhost`, out.String())
 }
 
 // buildServer builds the server once, without the race detector. With it,
@@ -65,14 +102,12 @@ func TestSlixmppResumesOnOtherNode(t *testing.T) {
 	}
 	t.Parallel()
 	command := python("slixmpp", "python3-slixmpp", "slixmpp_life.py")(t)
-	f := &nodes{ctx: t.Context(), t: newTimeline(t.Output()), self: buildServer(t)}
-	t.Cleanup(func() {
-		for _, p := range f.list {
-			p.kill()
-		}
-	})
-	f.start(3)
+	c := &demoCluster{program: buildServer(t)}
+	t.Cleanup(c.stop)
+	require.NoError(t, c.start(t.Context(), 3))
+	first, second, third := c.nodes[0], c.nodes[1], c.nodes[2]
 	port := func(addr string) string { return addr[strings.LastIndexByte(addr, ':')+1:] }
-	time.Sleep(1500 * time.Millisecond)
-	script(t, command[0], append(command[1:], port(f.list[0].clients), port(f.list[2].components), "demo", "demo", port(f.list[1].clients))...)
+	args := append(command[1:],
+		port(first.clients), port(third.components), "demo", "demo", port(second.clients))
+	runProgram(t, command[0], args...)
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"slices"
 	"time"
 
 	"github.com/xmpp-push/push/examples/server/internal/element"
@@ -58,19 +59,29 @@ func (m *message) compact() {
 		m.xml = nil
 		return
 	}
-	m.xml, m.el = m.document(), nil
+	m.xml = m.document()
+	m.el = nil
+}
+
+// addReached records that a session gets a copy of the message.
+func (m *message) addReached(x *session) {
+	m.reached = slices.DeleteFunc(m.reached, func(o *session) bool { return o.ended })
+	m.reached = append(m.reached, x)
 }
 
 // saveMessage writes a message to the database, or updates it there.
 func (a *account) saveMessage(m *message) {
 	if m.n != 0 {
-		a.srv.db.Do("UPDATE message SET offline = ?, taken = ? WHERE n = ?", m.offline, m.acked, m.n)
+		a.srv.db.Do("UPDATE message SET offline = ?, taken = ? WHERE n = ?",
+			m.offline, m.acked, m.n)
 		return
 	}
 	m.n = a.srv.messages.Add(1)
-	peer, xml := a.peerOf(m), m.document()
+	peer := a.peerOf(m)
+	xml := m.document()
 	m.archived = m.archived && m.side == nil // a message that has left the archive stays out
-	a.srv.db.Do("INSERT INTO message (n, account, id, peer, at, xml, archived, offline, taken) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)",
+	a.srv.db.Do(`INSERT INTO message (n, account, id, peer, at, xml, archived, offline, taken)
+		VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)`,
 		m.n, a.jid, m.id, peer, m.at.UnixMilli(), xml, m.archived, m.offline, m.acked)
 	if m.archived {
 		a.enforceQuota(m, peer, len(xml))
@@ -98,7 +109,10 @@ func (a *account) releaseMessage(m *message) {
 // mustStoreOffline reports whether to store a message offline, because there is
 // no session for it.
 func (a *account) mustStoreOffline(m *message, sessions []*session) bool {
-	return len(sessions) == 0 && m.el.Child(nsHints, "no-store") == nil && !a.srv.cluster.hasSessionElsewhere(a.jid)
+	if len(sessions) > 0 || m.el.Child(nsHints, "no-store") != nil {
+		return false
+	}
+	return !a.srv.cluster.hasSessionElsewhere(a.jid)
 }
 
 // deliver sends a message to sessions, or stores the message offline if there
@@ -106,7 +120,7 @@ func (a *account) mustStoreOffline(m *message, sessions []*session) bool {
 // which it arrived.
 func (a *account) deliver(m *message, sessions []*session) {
 	el := m.el
-	if late := time.Since(m.at); late > time.Second && el.Child("urn:xmpp:delay", "delay") == nil {
+	if time.Since(m.at) > time.Second && el.Child("urn:xmpp:delay", "delay") == nil {
 		el = el.Copy().Add(element.Delay(a.srv.domain, m.at))
 	}
 	for _, x := range sessions {
@@ -154,13 +168,13 @@ func (x *session) deliverOffline() {
 			a.markAcked(m)
 			continue
 		}
-		var err error
-		if m.el, err = element.Parse(m.xml); err != nil {
-			a.srv.log.Error(
-				"a message that cannot be read again", "account", a.jid, "id", m.id, "err", err,
-			)
+		el, err := element.Parse(m.xml)
+		if err != nil {
+			a.srv.log.Error("a message that cannot be read again",
+				"account", a.jid, "id", m.id, "err", err)
 			continue
 		}
+		m.el = el
 		a.deliver(m, []*session{x})
 		m.compact()
 	}

@@ -38,9 +38,34 @@ func (s *Server) checkOwners() error {
 	if !s.db.Durable {
 		return nil
 	}
-	hash := func(a *account, salt string) []byte {
-		return sasl.SCRAMSaltPassword(sha256.New, []byte(a.password), []byte(salt), scramRounds)
+	ended, err := s.findEndedAccounts()
+	if err != nil {
+		return err
 	}
+	if len(ended) > 0 {
+		if err := s.endAccounts(ended); err != nil {
+			return err
+		}
+	}
+	for a := range s.allAccounts() {
+		if s.cfg.DefaultAccounts { // their passwords say nothing about the owner
+			s.db.Do("INSERT OR IGNORE INTO owner (account) VALUES (?)", a.jid)
+		} else {
+			salt := newID()
+			s.db.Do("INSERT OR REPLACE INTO owner VALUES (?, ?, ?, 0)", a.jid, salt, a.hash(salt))
+		}
+	}
+	return s.db.Settle()
+}
+
+// hash returns the hash of the account's password.
+func (a *account) hash(salt string) []byte {
+	return sasl.SCRAMSaltPassword(sha256.New, []byte(a.password), []byte(salt), scramRounds)
+}
+
+// findEndedAccounts returns the bare JIDs that have returned with another
+// password. It also records which accounts are missing now.
+func (s *Server) findEndedAccounts() ([]string, error) {
 	var ended []string
 	err := s.db.Read(func(scan func(...any) error) error {
 		var bare, salt string
@@ -49,58 +74,57 @@ func (s *Server) checkOwners() error {
 		if err := scan(&bare, &salt, &old, &missing); err != nil {
 			return err
 		}
-		if a := s.owner(bare); a == nil {
+		a := s.owner(bare)
+		switch {
+		case a == nil:
 			s.db.Do("UPDATE owner SET missing = 1 WHERE account = ?", bare)
-		} else if missing && !s.cfg.DefaultAccounts && !hmac.Equal(old, hash(a, salt)) {
+		case missing && !s.cfg.DefaultAccounts && !hmac.Equal(old, a.hash(salt)):
 			ended = append(ended, bare)
 		}
 		return nil
 	}, "SELECT account, salt, hash, missing FROM owner")
-	if err == nil && len(ended) > 0 {
-		err = s.endAccounts(ended)
-	}
-	if err != nil {
-		return err
-	}
-	for a := range s.allAccounts() {
-		if s.cfg.DefaultAccounts { // their passwords say nothing about the owner
-			s.db.Do("INSERT OR IGNORE INTO owner (account) VALUES (?)", a.jid)
-		} else {
-			salt := newID()
-			s.db.Do("INSERT OR REPLACE INTO owner VALUES (?, ?, ?, 0)", a.jid, salt, hash(a, salt))
-		}
-	}
-	return s.db.Settle()
+	return ended, err
 }
 
 // endAccounts removes all data of accounts. The operator may have mistyped a
 // password, so endAccounts first makes a copy of the database.
 func (s *Server) endAccounts(bares []string) error {
-	backup, err := os.CreateTemp(s.cfg.Data, "server.db."+time.Now().UTC().Format("20060102")+"-")
-	if err != nil {
-		return err
-	}
-	backup.Close()
-	path, err := filepath.Abs(backup.Name())
-	if err == nil {
-		err = s.db.Read(nil, "VACUUM INTO ?", path)
-	}
+	backup, err := s.copyDatabase()
 	if err != nil {
 		return fmt.Errorf("copying the database: %w", err)
 	}
 	for _, bare := range bares {
-		s.log.Warn("the name has a new owner, and its old data is removed", "account", bare, "copy", path)
-		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-		_, err := s.push.Handle(ctx, push.AccountRemoved{Account: bare})
-		cancel()
-		if err == nil {
-			err = s.deleteData(bare)
-		}
-		if err != nil {
+		s.log.Warn("the name has a new owner, and its old data is removed",
+			"account", bare, "copy", backup)
+		if err := s.endAccount(bare); err != nil {
 			return fmt.Errorf("removing %s: %w", bare, err)
 		}
 	}
 	return nil
+}
+
+// copyDatabase copies the database to a new file, and returns its path.
+func (s *Server) copyDatabase() (string, error) {
+	file, err := os.CreateTemp(s.cfg.Data, "server.db."+time.Now().UTC().Format("20060102")+"-")
+	if err != nil {
+		return "", err
+	}
+	file.Close()
+	path, err := filepath.Abs(file.Name())
+	if err != nil {
+		return "", err
+	}
+	return path, s.db.Read(nil, "VACUUM INTO ?", path)
+}
+
+// endAccount removes an account's push registrations and its other data.
+func (s *Server) endAccount(bare string) error {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	if _, err := s.push.Handle(ctx, push.AccountRemoved{Account: bare}); err != nil {
+		return err
+	}
+	return s.deleteData(bare)
 }
 
 // deleteData deletes an account's rows from each table that has the column
@@ -115,7 +139,8 @@ func (s *Server) deleteData(bare string) error {
 		if err := json.Unmarshal([]byte(text), &c); err != nil {
 			return err
 		}
-		s.db.Do("UPDATE contact SET json = ? WHERE account = ? AND jid = ?", toJSON(contact{Name: c.Name}), owner, bare)
+		s.db.Do("UPDATE contact SET json = ? WHERE account = ? AND jid = ?",
+			toJSON(contact{Name: c.Name}), owner, bare)
 		return nil
 	}, "SELECT account, json FROM contact WHERE jid = ?", bare)
 	if err != nil {
@@ -125,11 +150,11 @@ func (s *Server) deleteData(bare string) error {
 	s.db.Do("DELETE FROM queue WHERE session IN (SELECT id FROM session WHERE account = ?)", bare)
 	return s.db.Read(func(scan func(...any) error) error {
 		var table string
-		err := scan(&table)
-		if err == nil {
-			s.db.Do("DELETE FROM "+table+" WHERE account = ?", bare)
+		if err := scan(&table); err != nil {
+			return err
 		}
-		return err
+		s.db.Do("DELETE FROM "+table+" WHERE account = ?", bare)
+		return nil
 	}, `SELECT t.name FROM sqlite_schema t, pragma_table_info(t.name) c
 		WHERE t.type = 'table' AND c.name = 'account'`)
 }

@@ -74,30 +74,37 @@ func (c nodeConfig) with(form *element.Element) (nodeConfig, bool) {
 		if !f.Is(element.NSForm, "field") {
 			continue
 		}
-		ok := true
-		switch value := f.Child(element.NSForm, "value").Text(); f.Get("var") {
-		case "FORM_TYPE":
-		case "pubsub#access_model":
-			c.access, ok = value, value == "open" || value == "presence" || value == "whitelist"
-		case "pubsub#max_items":
-			n, err := strconv.Atoi(value)
-			if value == "max" {
-				n, err = maxItems, nil
-			}
-			c.max, ok = min(n, maxItems), err == nil && n > 0
-		case "pubsub#send_last_published_item":
-			c.silent, ok = value == "never", value == "never" || value == "on_sub_and_presence"
-		case "pubsub#persist_items", "pubsub#deliver_payloads", "pubsub#deliver_notifications",
-			"pubsub#notify_retract", "pubsub#notify_delete":
-			ok = value == "1" || value == "true"
-		default:
-			ok = false
-		}
-		if !ok {
+		if !c.set(f.Get("var"), f.Child(element.NSForm, "value").Text()) {
 			return c, false
 		}
 	}
 	return c, true
+}
+
+// set applies a field of a form, and reports whether the server supports it.
+func (c *nodeConfig) set(field, value string) bool {
+	switch field {
+	case "FORM_TYPE":
+		return true
+	case "pubsub#access_model":
+		c.access = value
+		return value == "open" || value == "presence" || value == "whitelist"
+	case "pubsub#max_items":
+		if value == "max" {
+			c.max = maxItems
+			return true
+		}
+		n, err := strconv.Atoi(value)
+		c.max = min(n, maxItems)
+		return err == nil && n > 0
+	case "pubsub#send_last_published_item":
+		c.silent = value == "never"
+		return value == "never" || value == "on_sub_and_presence"
+	case "pubsub#persist_items", "pubsub#deliver_payloads", "pubsub#deliver_notifications",
+		"pubsub#notify_retract", "pubsub#notify_delete":
+		return value == "1" || value == "true"
+	}
+	return false
 }
 
 type pepItem struct {
@@ -248,7 +255,6 @@ func (x *session) pepIQ(iq *element.Element) (reply *element.Element, out []*ele
 		return element.Error(iq, "modify", "bad-request"), nil
 	}
 	name := action.Get("node")
-	n := a.pep[name]
 	switch {
 	case action.Is(nsPubsubOwner, "configure"):
 		return a.configureNode(iq, name), nil
@@ -258,41 +264,61 @@ func (x *session) pepIQ(iq *element.Element) (reply *element.Element, out []*ele
 		return element.Error(iq, "modify", "not-acceptable"), nil
 	case isSubscription(action):
 		return a.subscribeIQ(iq)
-	case action.Is(nsPubsub, "create"): // XEP-0060 §8.1
-		if n != nil {
-			return element.Error(iq, "cancel", "conflict"), nil
-		}
-		form := iq.First().Child(nsPubsub, "configure").Child(element.NSForm, "x")
-		return cmp.Or(a.ensureNode(iq, name, form), element.Result(iq)), nil
+	case action.Is(nsPubsub, "create"):
+		return a.createNode(iq, name), nil
 	case action.Is(nsPubsub, "publish"):
 		return a.publish(iq, name)
 	case action.Is(nsPubsub, "retract"):
-		id := action.Child(nsPubsub, "item").Get("id")
-		if n.index(id) < 0 {
-			return element.Error(iq, "cancel", "item-not-found"), nil
-		}
-		a.itemsChanged(name, a.removeItems(name, n.index(id), 1)...)
-		return element.Result(iq), a.notifyPEP(
-			n,
-			element.New(nsPubsubEvent, "items", "node", name).Add(element.New(
-				nsPubsubEvent, "retract", "id", id,
-			)),
-		)
-	case action.Is(nsPubsubOwner, "delete") || action.Is(nsPubsubOwner, "purge"):
-		if n == nil {
-			return element.Error(iq, "cancel", "item-not-found"), nil
-		}
-		gone := a.removeItems(name, 0, len(n.items))
-		if action.Name.Local == "delete" {
-			delete(a.pep, name)
-			a.srv.db.Do("DELETE FROM pep_node WHERE account = ? AND node = ?", a.jid, name)
-		}
-		a.itemsChanged(name, gone...)
-		return element.Result(iq), a.notifyPEP(
-			n, element.New(nsPubsubEvent, action.Name.Local, "node", name),
-		)
+		return a.retract(iq, name)
+	case action.Is(nsPubsubOwner, "delete"), action.Is(nsPubsubOwner, "purge"):
+		return a.clearNode(iq, name)
 	}
 	return element.Error(iq, "cancel", "feature-not-implemented"), nil
+}
+
+// createNode answers a client that creates a node (XEP-0060 §8.1).
+func (a *account) createNode(iq *element.Element, name string) *element.Element {
+	if a.pep[name] != nil {
+		return element.Error(iq, "cancel", "conflict")
+	}
+	form := iq.First().Child(nsPubsub, "configure").Child(element.NSForm, "x")
+	if refusal := a.ensureNode(iq, name, form); refusal != nil {
+		return refusal
+	}
+	return element.Result(iq)
+}
+
+// retract answers a client that removes an item (XEP-0060 §7.2).
+func (a *account) retract(iq *element.Element, name string) (*element.Element, []*element.Element) {
+	n := a.pep[name]
+	id := iq.First().First().Child(nsPubsub, "item").Get("id")
+	i := n.index(id)
+	if i < 0 {
+		return element.Error(iq, "cancel", "item-not-found"), nil
+	}
+	a.itemsChanged(name, a.removeItems(name, i, 1)...)
+	change := element.New(nsPubsubEvent, "items", "node", name)
+	change.Add(element.New(nsPubsubEvent, "retract", "id", id))
+	return element.Result(iq), a.notifyPEP(n, change)
+}
+
+// clearNode answers a client that deletes a node, or purges its items (XEP-0060
+// §8.4, §8.5).
+func (a *account) clearNode(
+	iq *element.Element, name string,
+) (*element.Element, []*element.Element) {
+	n := a.pep[name]
+	if n == nil {
+		return element.Error(iq, "cancel", "item-not-found"), nil
+	}
+	gone := a.removeItems(name, 0, len(n.items))
+	action := iq.First().First().Name.Local
+	if action == "delete" {
+		delete(a.pep, name)
+		a.srv.db.Do("DELETE FROM pep_node WHERE account = ? AND node = ?", a.jid, name)
+	}
+	a.itemsChanged(name, gone...)
+	return element.Result(iq), a.notifyPEP(n, element.New(nsPubsubEvent, action, "node", name))
 }
 
 func isSubscription(action *element.Element) bool {
@@ -327,9 +353,11 @@ func (a *account) configureNode(iq *element.Element, name string) *element.Eleme
 // removeItems removes count items of a node, from the position start on. It
 // returns their IDs. If count is negative, it removes none.
 func (a *account) removeItems(name string, start, count int) (ids []string) {
-	n, end := a.pep[name], start+max(count, 0)
+	n := a.pep[name]
+	end := start + max(count, 0)
 	for _, i := range n.items[start:end] {
-		a.srv.db.Do("DELETE FROM pep_item WHERE account = ? AND node = ? AND id = ?", a.jid, name, i.id)
+		a.srv.db.Do("DELETE FROM pep_item WHERE account = ? AND node = ? AND id = ?",
+			a.jid, name, i.id)
 		ids = append(ids, i.id)
 	}
 	n.items = slices.Delete(n.items, start, end)
@@ -346,29 +374,40 @@ func (a *account) saveNode(name string) {
 // ensureNode creates a node with the settings in form, which may be nil. An
 // existing node must already have these settings (XEP-0060 §7.1.5). ensureNode
 // returns an error reply to iq, or nil.
-func (a *account) ensureNode(iq *element.Element, name string, form *element.Element) *element.Element {
-	n := cmp.Or(a.pep[name], &pepNode{nodeConfig: defaultConfig})
-	switch wanted, ok := n.with(form); {
+func (a *account) ensureNode(
+	iq *element.Element, name string, form *element.Element,
+) *element.Element {
+	n := a.pep[name]
+	current := defaultConfig
+	if n != nil {
+		current = n.nodeConfig
+	}
+	wanted, ok := current.with(form)
+	switch {
 	case !ok:
 		return element.Error(iq, "modify", "not-acceptable")
-	case a.pep[name] == nil && len(a.pep) >= maxNodes:
+	case n == nil && len(a.pep) >= maxNodes:
 		return element.Error(iq, "wait", "resource-constraint")
-	case a.pep[name] == nil:
-		n.nodeConfig, a.pep[name] = wanted, n
+	case n == nil:
+		a.pep[name] = &pepNode{nodeConfig: wanted}
 		a.saveNode(name)
-	case wanted != n.nodeConfig:
-		return element.Error(iq, "cancel", "conflict", element.New(nsPubsubErrors, "precondition-not-met"))
+	case wanted != current:
+		notMet := element.New(nsPubsubErrors, "precondition-not-met")
+		return element.Error(iq, "cancel", "conflict", notMet)
 	}
 	return nil
 }
 
 // storeItem adds an <item/> to a node, or replaces one. It returns an error
 // reply to iq, or nil.
-func (a *account) storeItem(iq *element.Element, name string, item, options *element.Element) *element.Element {
-	id, n := item.Get("id"), a.pep[name]
-	size, old := a.pepBytes()+item.Size(), n.index(id)
+func (a *account) storeItem(
+	iq *element.Element, name string, item, options *element.Element,
+) *element.Element {
+	id := item.Get("id")
+	size := a.pepBytes() + item.Size()
+	old := a.pep[name].index(id)
 	if old >= 0 {
-		size -= n.items[old].size
+		size -= a.pep[name].items[old].size
 	}
 	if size > maxPEPBytes {
 		return element.Error(iq, "wait", "resource-constraint")
@@ -376,15 +415,16 @@ func (a *account) storeItem(iq *element.Element, name string, item, options *ele
 	if refusal := a.ensureNode(iq, name, options); refusal != nil {
 		return refusal
 	}
-	if n = a.pep[name]; old >= 0 {
+
+	n := a.pep[name]
+	if old >= 0 {
 		n.items = slices.Delete(n.items, old, old+1)
 	}
 	n.items = append(n.items, pepItem{id, item, item.Size()})
-	a.srv.db.Do(
-		"INSERT OR REPLACE INTO pep_item (account, node, id, xml) VALUES (?, ?, ?, ?)", a.jid, name,
-		id, xmlOrNil(item),
-	)
-	a.itemsChanged(name, append(a.removeItems(name, 0, len(n.items)-n.max), id)...)
+	a.srv.db.Do("INSERT OR REPLACE INTO pep_item (account, node, id, xml) VALUES (?, ?, ?, ?)",
+		a.jid, name, id, xmlOrNil(item))
+	removed := a.removeItems(name, 0, len(n.items)-n.max)
+	a.itemsChanged(name, append(removed, id)...)
 	return nil
 }
 
@@ -401,8 +441,9 @@ func (a *account) publish(iq *element.Element, name string) (*element.Element, [
 		return refusal, nil
 	}
 	out := a.notifyPEP(a.pep[name], pepItem{id: id, el: item}.change(name))
-	return element.Result(iq, element.New(nsPubsub, "pubsub").Add(
-		element.New(nsPubsub, "publish", "node", name).Add(element.New(nsPubsub, "item", "id", id)))), out
+	published := element.New(nsPubsub, "publish", "node", name)
+	published.Add(element.New(nsPubsub, "item", "id", id))
+	return element.Result(iq, element.New(nsPubsub, "pubsub").Add(published)), out
 }
 
 // privateIQ answers a client that reads or writes private XML (XEP-0049). The
@@ -415,7 +456,8 @@ func (a *account) privateIQ(iq *element.Element) *element.Element {
 	for _, data := range iq.First().Children() {
 		id := data.Name.Local + " " + data.Name.Space
 		if named.index(id) < 0 {
-			named.items = append(named.items, pepItem{id: id, el: element.New(nsPubsub, "item", "id", id)})
+			item := element.New(nsPubsub, "item", "id", id)
+			named.items = append(named.items, pepItem{id: id, el: item})
 		}
 		named.items[named.index(id)].el.Add(data)
 		if data.Name.Space == nsPrivate || len(named.items) > maxPrivate {

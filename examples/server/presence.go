@@ -82,10 +82,8 @@ func (a *account) saveContact(bare string) {
 		delete(a.roster, bare)
 	}
 	if c := a.roster[bare]; c != nil {
-		a.srv.db.Do(
-			"INSERT INTO contact VALUES (?, ?, ?) ON CONFLICT (account, jid) DO UPDATE SET json = excluded.json",
-			a.jid, bare, toJSON(c),
-		)
+		a.srv.db.Do(`INSERT INTO contact VALUES (?, ?, ?)
+			ON CONFLICT (account, jid) DO UPDATE SET json = excluded.json`, a.jid, bare, toJSON(c))
 	} else {
 		a.srv.db.Do("DELETE FROM contact WHERE account = ? AND jid = ?", a.jid, bare)
 	}
@@ -105,6 +103,13 @@ func (a *account) markWrittenTo(m *message) {
 	}
 	a.contact(to).Wrote = true
 	a.saveContact(to)
+}
+
+// stopReceiving records that the account does not get the contact's presence,
+// and no longer asks for it.
+func (c *contact) stopReceiving() {
+	c.To = false
+	c.Asked = false
 }
 
 func (c *contact) subscription() string {
@@ -134,7 +139,8 @@ func (c *contact) item(bare string) *element.Element {
 	if !c.To && !c.From && !c.Asked && c.Name == "" {
 		return nil
 	}
-	item := element.New(nsRoster, "item", "jid", bare, "name", c.Name, "subscription", c.subscription())
+	item := element.New(nsRoster, "item",
+		"jid", bare, "name", c.Name, "subscription", c.subscription())
 	if c.Asked {
 		item.Set("ask", "subscribe")
 	}
@@ -184,33 +190,41 @@ func (x *session) rosterIQ(iq *element.Element) (reply *element.Element, out []*
 		if c == nil || c.item(bare) == nil {
 			return element.Error(iq, "cancel", "item-not-found"), nil
 		}
-		out = a.removeContact(bare)
-	} else if len(item.Get("name")) > maxName { // RFC 6121 §2.3.3
-		return element.Error(iq, "modify", "not-acceptable"), nil
-	} else if !a.canAddContact(bare) {
-		return element.Error(iq, "wait", "resource-constraint"), nil
-	} else {
-		c := a.contact(bare)
-		c.Name = cmp.Or(item.Get("name"), j.Localpart(), bare)
-		a.saveContact(bare)
-		a.rosterPush(c.item(bare))
+		return element.Result(iq), a.removeContact(bare)
 	}
-	return element.Result(iq), out
+	if len(item.Get("name")) > maxName { // RFC 6121 §2.3.3
+		return element.Error(iq, "modify", "not-acceptable"), nil
+	}
+	if !a.canAddContact(bare) {
+		return element.Error(iq, "wait", "resource-constraint"), nil
+	}
+	a.contact(bare).Name = cmp.Or(item.Get("name"), j.Localpart(), bare)
+	a.contactChanged(bare)
+	return element.Result(iq), nil
+}
+
+// contactChanged saves an entry of the roster, and notifies the account's
+// clients.
+func (a *account) contactChanged(bare string) {
+	item := a.roster[bare].item(bare)
+	a.saveContact(bare)
+	a.rosterPush(item)
+}
+
+// newPresence returns a presence without children.
+func newPresence(typ, from, to string) *element.Element {
+	return element.New("", "presence", "type", typ, "from", from, "to", to)
 }
 
 // removeContact removes a contact from the roster, and ends the subscriptions
 // in both directions (RFC 6121 §2.5.2). It returns the stanzas for the contact.
 func (a *account) removeContact(bare string) (out []*element.Element) {
 	c := a.roster[bare]
-	send := func(typ string) {
-		out = append(out, element.New("", "presence", "type", typ, "from", a.jid, "to", bare))
-	}
 	if c.From || c.Pending != nil {
-		out = a.endSubscription(bare)
-		send("unsubscribed")
+		out = append(a.endSubscription(bare), newPresence("unsubscribed", a.jid, bare))
 	}
 	if c.To || c.Asked {
-		send("unsubscribe")
+		out = append(out, newPresence("unsubscribe", a.jid, bare))
 	}
 	*c = contact{Nicks: c.Nicks, Nick: c.Nick, Occupant: c.Occupant}
 	a.saveContact(bare)
@@ -225,7 +239,8 @@ func (a *account) removeContact(bare string) (out []*element.Element) {
 func (a *account) endSubscription(bare string) []*element.Element {
 	c := a.roster[bare]
 	subscribed := c.From
-	c.From, c.Pending = false, nil
+	c.From = false
+	c.Pending = nil
 	if !subscribed {
 		return nil
 	}
@@ -278,34 +293,41 @@ func (x *session) presenceOut(st *element.Element, addressed bool) []*element.El
 	if err != nil {
 		return nil
 	}
-	bare := to.Bare().String()
 	switch typ {
 	case "subscribe", "subscribed", "unsubscribe", "unsubscribed":
-		if !a.canAddContact(bare) {
-			return []*element.Element{element.Error(st, "wait", "resource-constraint")}
-		}
-		c := a.contact(bare)
-		var before, after []*element.Element
-		switch typ {
-		case "subscribe":
-			c.Name = cmp.Or(c.Name, to.Localpart(), bare) // with a name, it stays in the roster if the contact refuses
-			c.Asked = !c.To
-		case "subscribed":
-			if c.Pending == nil {
-				return nil
-			}
-			c.From, c.Pending = true, nil
-			after = append(a.presenceFor(bare, ""), a.latestItems(bare, bare)...)
-		case "unsubscribe":
-			c.To, c.Asked = false, false
-		case "unsubscribed":
-			before = a.endSubscription(bare)
-		}
-		a.saveContact(bare)
-		a.rosterPush(c.item(bare))
-		return slices.Concat(before, []*element.Element{st.Copy().Set("from", a.jid).Set("to", bare)}, after)
+		return a.subscriptionOut(st, to.Bare())
 	}
 	return []*element.Element{st}
+}
+
+// subscriptionOut handles a presence with which a client changes a subscription
+// (RFC 6121 §3). It returns stanzas to route.
+func (a *account) subscriptionOut(st *element.Element, to jid.JID) []*element.Element {
+	bare := to.String()
+	if !a.canAddContact(bare) {
+		return []*element.Element{element.Error(st, "wait", "resource-constraint")}
+	}
+	c := a.contact(bare)
+	out := []*element.Element{st.Copy().Set("from", a.jid).Set("to", bare)}
+	switch st.Get("type") {
+	case "subscribe":
+		// With a name, the entry stays in the roster if the contact refuses.
+		c.Name = cmp.Or(c.Name, to.Localpart(), bare)
+		c.Asked = !c.To
+	case "subscribed":
+		if c.Pending == nil {
+			return nil
+		}
+		c.From = true
+		c.Pending = nil
+		out = slices.Concat(out, a.presenceFor(bare, ""), a.latestItems(bare, bare))
+	case "unsubscribe":
+		c.stopReceiving()
+	case "unsubscribed":
+		out = append(a.endSubscription(bare), out...)
+	}
+	a.contactChanged(bare)
+	return out
 }
 
 // announce stores a session's presence and sends it to the account's other
@@ -317,22 +339,21 @@ func (x *session) announce(st *element.Element) []*element.Element {
 	var out []*element.Element
 	if st.Get("type") == "unavailable" {
 		out = a.leaveRooms(x.jid.Resourcepart())
-	}
-	switch {
-	case st.Get("type") == "":
+		if first { // nobody has seen the client as available
+			return out
+		}
+		x.presence = nil
+	} else {
 		x.presence = st
 		x.priority = priority(st)
-	case first:
-		return out
-	default:
-		x.presence = nil
 	}
 	x.save()
 	for _, o := range a.sessions {
-		if o.presence != nil || o == x && x.presence != nil {
-			o.sendNew(st.Copy().Set("to", o.jid.String()))
+		if o.presence == nil {
+			continue
 		}
-		if first && o != x && o.presence != nil {
+		o.sendNew(st.Copy().Set("to", o.jid.String()))
+		if first && o != x {
 			x.sendNew(o.presence.Copy().Set("to", x.jid.String()))
 		}
 	}
@@ -340,20 +361,26 @@ func (x *session) announce(st *element.Element) []*element.Element {
 		out = append(out, st.Copy().Set("to", bare))
 	}
 	x.askInterests()
-	if x.presence != nil && first {
-		out = append(out, a.latestItems(a.jid, x.jid.String())...)
-		for _, bare := range a.contacts(func(c *contact) bool { return c.To }) {
-			out = append(
-				out,
-				element.New("", "presence", "type", "probe", "from", x.jid.String(), "to", bare),
-			)
-		}
-		for _, bare := range a.contacts(func(c *contact) bool { return c.Pending != nil }) {
-			x.sendNew(a.roster[bare].Pending)
-		}
+	if first {
+		out = append(out, x.welcome()...)
 	}
 	if x.presence != nil && x.priority >= 0 {
 		x.deliverOffline()
+	}
+	return out
+}
+
+// welcome is called when a client has become available. It sends the requests
+// for subscriptions that wait for an answer. It returns the latest items of the
+// account, and the probes for the presence of contacts.
+func (x *session) welcome() []*element.Element {
+	a := x.acct
+	out := a.latestItems(a.jid, x.jid.String())
+	for _, bare := range a.contacts(func(c *contact) bool { return c.To }) {
+		out = append(out, newPresence("probe", x.jid.String(), bare))
+	}
+	for _, bare := range a.contacts(func(c *contact) bool { return c.Pending != nil }) {
+		x.sendNew(a.roster[bare].Pending)
 	}
 	return out
 }
@@ -375,62 +402,70 @@ func (a *account) receivePresence(st *element.Element, direct *session) (out []*
 	if direct != nil {
 		direct.saveNick(st, from)
 	}
-	switch typ := st.Get("type"); typ {
+	c := a.roster[bare]
+	isSubscribed := c != nil && c.From
+	switch st.Get("type") {
 	case "probe":
-		c := a.roster[bare]
-		if c == nil || !c.From {
-			return []*element.Element{element.New(
-				"", "presence", "type", "unsubscribed", "from", a.jid, "to", bare,
-			)}
+		if !isSubscribed {
+			return []*element.Element{newPresence("unsubscribed", a.jid, bare)}
 		}
 		return append(a.presenceFor(st.Get("from"), ""), a.latestItems(bare, st.Get("from"))...)
 	case "subscribe":
-		c := a.roster[bare]
-		if c != nil && c.From {
-			return []*element.Element{element.New(
-				"", "presence", "type", "subscribed", "from", a.jid, "to", bare,
-			)}
+		if isSubscribed {
+			return []*element.Element{newPresence("subscribed", a.jid, bare)}
 		}
 		if c == nil && !a.canStoreRequest(from) {
 			return []*element.Element{element.Error(st, "wait", "resource-constraint")}
 		}
-		if st.Size() > maxRequestSize {
-			st = element.New("", "presence", "type", typ, "from", bare, "to", a.jid)
-		}
-		a.contact(bare).Pending = st
-		a.saveContact(bare)
-		if len(a.available()) == 0 {
-			a.srv.push.Offline(a.jid, a.pushElement(st.AppendAlone(nil)))
-		}
+		st = a.storeRequest(st, bare)
 	case "subscribed":
-		c := a.roster[bare]
 		if c == nil || !c.Asked {
 			return nil
 		}
-		c.To, c.Asked = true, false
-		a.saveContact(bare)
-		a.rosterPush(c.item(bare))
-	case "unsubscribe", "unsubscribed":
-		c := a.roster[bare]
+		c.To = true
+		c.Asked = false
+		a.contactChanged(bare)
+	case "unsubscribe":
 		if c == nil {
 			return nil
 		}
-		if typ == "unsubscribe" {
-			out = a.endSubscription(bare)
-		} else {
-			c.To, c.Asked = false, false
+		out = a.endSubscription(bare)
+		a.contactChanged(bare)
+	case "unsubscribed":
+		if c == nil {
+			return nil
 		}
-		a.saveContact(bare)
-		a.rosterPush(c.item(bare))
+		c.stopReceiving()
+		a.contactChanged(bare)
 	}
+	a.deliverPresence(st, direct)
+	return out
+}
+
+// storeRequest stores a contact's request for a subscription, and returns the
+// stanza that it has stored.
+func (a *account) storeRequest(st *element.Element, bare string) *element.Element {
+	if st.Size() > maxRequestSize {
+		st = newPresence("subscribe", bare, a.jid)
+	}
+	a.contact(bare).Pending = st
+	a.saveContact(bare)
+	if len(a.available()) == 0 {
+		a.srv.push.Offline(a.jid, a.pushElement(st.AppendAlone(nil)))
+	}
+	return st
+}
+
+// deliverPresence sends a presence to the session to which it is addressed. If
+// direct is nil, all available sessions get it.
+func (a *account) deliverPresence(st *element.Element, direct *session) {
 	if direct != nil {
 		direct.sendNew(st)
-		return out
+		return
 	}
 	for _, x := range a.sessions {
 		if x.presence != nil {
 			x.sendNew(st)
 		}
 	}
-	return out
 }

@@ -41,6 +41,9 @@ func TestBubbleFails(t *testing.T) {
 		})
 		return
 	}
+	if testing.Short() {
+		t.Skip("starts a process")
+	}
 	t.Parallel()
 	cmd := exec.Command(os.Args[0], "-test.run", "^TestBubbleFails$|^TestRouting$", "-test.v", "-test.count=1")
 	cmd.Env = append(os.Environ(), "PUSH_TEST_FAIL=1")

@@ -61,28 +61,46 @@ func newPushHost(s *Server) (*pushHost, error) {
 	if s.link != nil {
 		cfg.Publisher = p
 	}
-	var err error
 	if s.cfg.WebPush.Contact != "" {
-		if p.web, err = s.newWebPush(cfg.Publisher); err != nil {
+		web, err := s.newWebPush(cfg.Publisher)
+		if err != nil {
 			return nil, err
 		}
-		cfg.Publisher = p.web
+		p.web = web
+		cfg.Publisher = web
 	}
-	start := func(cfg push.Config) (pushEngine, error) { return push.New(cfg) }
 	if s.cfg.Cluster.Node != "" {
-		cfg.Store, cfg.Chats, cfg.Subscriptions = nil, nil, nil // a cluster stores the registrations itself, and does not call the other hooks
-		start = func(cfg push.Config) (_ pushEngine, err error) {
-			if s.cluster, err = joinCluster(s, cfg); err != nil {
-				return nil, err
-			}
-			return s.cluster.node, nil
-		}
+		// A cluster stores the registrations itself, and does not call these
+		// hooks.
+		cfg.Store = nil
+		cfg.Chats = nil
+		cfg.Subscriptions = nil
 	}
-	if p.Host, p.engine, err = pushhost.New(cfg, start); err != nil {
+
+	var err error
+	p.Host, p.engine, err = pushhost.New(cfg, s.startEngine)
+	if err != nil {
 		return nil, err
 	}
-	p.AckTimeout, p.Resending = cmp.Or(s.cfg.AckDelay, -1), pushhost.ResendWithoutToClient
+	p.Resending = pushhost.ResendWithoutToClient
+	p.AckTimeout = s.cfg.AckDelay
+	if s.cfg.AckDelay == 0 {
+		p.AckTimeout = -1 // no timeout; zero would select the default
+	}
 	return p, nil
+}
+
+// startEngine starts a push.Engine, or a node of a cluster in its place.
+func (s *Server) startEngine(cfg push.Config) (pushEngine, error) {
+	if s.cfg.Cluster.Node == "" {
+		return push.New(cfg)
+	}
+	c, err := joinCluster(s, cfg)
+	if err != nil {
+		return nil, err
+	}
+	s.cluster = c
+	return c.node, nil
 }
 
 // send routes a publish. Unlike stanzas to clients, a publish does not wait
@@ -174,8 +192,11 @@ func (o *outgoing) pushElement(a *account) pushhost.Element {
 // node. Earlier versions have no state, which is then nil.
 func (x *session) continuePush(state []byte) {
 	c := pushhost.Client{
-		JID: x.jid.String(), ID: x.client,
-		State: append([]byte{}, state...), Acked: x.sm.acked, Queue: []pushhost.Element{},
+		JID:   x.jid.String(),
+		ID:    x.client,
+		State: append([]byte{}, state...), // not nil, because the session continues
+		Acked: x.sm.acked,
+		Queue: []pushhost.Element{},
 	}
 	for _, o := range x.sm.queue {
 		c.Queue = append(c.Queue, o.pushElement(x.acct))

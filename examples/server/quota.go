@@ -19,11 +19,14 @@ const (
 	// diskQuota and memoryQuota limit the bytes of an author's messages in all
 	// archives, for a database on the disk and in memory. One side may use a
 	// quarter of that. In memory, SQLite needs twice the size of its data.
-	diskQuota, memoryQuota = 256 << 20, 12 << 20
+	diskQuota   = 256 << 20
+	memoryQuota = 12 << 20
 	// rowBytes and sideBytes are added to the size of a message and of a side.
-	rowBytes, sideBytes = 200, 2 << 10
+	rowBytes  = 200
+	sideBytes = 2 << 10
 	// trimBytes and trimMessages are the excess that is removed in one step.
-	trimBytes, trimMessages = 256 << 10, 200
+	trimBytes    = 256 << 10
+	trimMessages = 200
 )
 
 // quotas contains the size of each archived message.
@@ -57,12 +60,14 @@ type row struct {
 // countArchived adds a message in the account's archive to the quota of its
 // author. sent is set if the account has written it. s.quotas.mu must be held.
 func (a *account) countArchived(peer string, sent bool, r row) (*author, *side) {
-	q, name := &a.srv.quotas, peer
-	if domain := peer[strings.Index(peer, "@")+1:]; sent {
+	name := peer
+	switch domain := domainOf(peer); {
+	case sent:
 		name = a.jid
-	} else if domain != a.srv.domain {
+	case domain != a.srv.domain:
 		name = domain + " " + a.jid
 	}
+	q := &a.srv.quotas
 	w := q.authors[name]
 	if w == nil {
 		w = &author{sides: make(map[[2]string]*side)}
@@ -76,20 +81,24 @@ func (a *account) countArchived(peer string, sent bool, r row) (*author, *side) 
 		w.size += sideBytes
 	}
 	r.size += rowBytes
-	d.rows, d.size, w.size = append(d.rows, r), d.size+r.size, w.size+r.size
+	d.rows = append(d.rows, r)
+	d.size += r.size
+	w.size += r.size
 	return w, d
 }
 
 // enforceQuota counts a message that was just archived. Then it removes old
 // messages of the same author if necessary, first from the largest sides.
 func (a *account) enforceQuota(m *message, peer string, size int) {
-	s, quota := a.srv, memoryQuota
+	s := a.srv
+	quota := memoryQuota
 	if s.db.Durable {
 		quota = diskQuota
 	}
 	s.quotas.mu.Lock()
 	defer s.quotas.mu.Unlock()
-	w, d := a.countArchived(peer, strings.HasPrefix(m.el.Get("from"), a.jid+"/"), row{m.n, size})
+	sent := strings.HasPrefix(m.el.Get("from"), a.jid+"/")
+	w, d := a.countArchived(peer, sent, row{m.n, size})
 	m.side = d
 	if len(d.rows) >= maxArchive+trimMessages || d.size > quota/4+trimBytes {
 		s.trim(w, d, func() bool { return len(d.rows) > maxArchive || d.size > quota/4 })
@@ -114,17 +123,22 @@ func (s *Server) trim(w *author, d *side, tooLarge func() bool) {
 	var removed []int64
 	for tooLarge() {
 		r := d.rows[0]
-		d.rows, d.size, w.size = d.rows[1:], d.size-r.size, w.size-r.size
+		d.rows = d.rows[1:]
+		d.size -= r.size
+		w.size -= r.size
 		d.trimmed.Store(r.n)
 		removed = append(removed, r.n)
 	}
-	if d.rows = slices.Clone(d.rows); len(d.rows) == 0 {
+	d.rows = slices.Clone(d.rows) // to free the removed rows
+	if len(d.rows) == 0 {
 		delete(w.sides, d.chat)
 		w.size -= sideBytes
 	}
-	s.db.Do("UPDATE message SET archived = 0 WHERE n IN (SELECT value FROM json_each(?))", toJSON(removed))
+	s.db.Do("UPDATE message SET archived = 0 WHERE n IN (SELECT value FROM json_each(?))",
+		toJSON(removed))
 	s.db.Do(`DELETE FROM message WHERE account = ?1 AND archived = 0 AND NOT offline AND n NOT IN
-		(SELECT q.message FROM session s JOIN queue q ON q.session = s.id WHERE s.account = ?1)`, d.chat[0])
+		(SELECT q.message FROM session s JOIN queue q ON q.session = s.id WHERE s.account = ?1)`,
+		d.chat[0])
 }
 
 // inArchive reports whether the message is still in the archive.
@@ -145,10 +159,13 @@ func (s *Server) restoreQuotas() (waiting map[int64]*side, err error) {
 		if err := scan(&r.n, &r.size, &owner, &peer, &sent, &waits); err != nil {
 			return err
 		}
-		if a := s.owner(owner); a != nil {
-			if _, d := a.countArchived(peer, sent, r); waits {
-				waiting[r.n] = d
-			}
+		a := s.owner(owner)
+		if a == nil {
+			return nil
+		}
+		_, d := a.countArchived(peer, sent, r)
+		if waits {
+			waiting[r.n] = d
 		}
 		return nil
 	}, `SELECT n, length(xml), account, peer, instr(`+startTag+`, ' from=''' || account || '/') > 0,

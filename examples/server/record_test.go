@@ -17,6 +17,9 @@ import (
 // TestRecordingContinues checks that the server logs when it cannot write a
 // recording, and continues the recording when there is space again.
 func TestRecordingContinues(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes a second of real time")
+	}
 	if _, err := os.Stat("/dev/full"); err != nil {
 		t.Skip("this system has no /dev/full")
 	}

@@ -25,25 +25,31 @@ func isAboutClient(st *element.Element) bool {
 // saveNick records the client's nickname from a room's presence. It is stored
 // with the contacts.
 func (x *session) saveNick(st *element.Element, room jid.JID) {
-	typ, nick := st.Get("type"), room.Resourcepart()
-	if !isAboutClient(st) || typ != "" && typ != "unavailable" || nick == "" {
+	nick := room.Resourcepart()
+	if !isAboutClient(st) || nick == "" {
 		return
 	}
-	if typ == "unavailable" { // the client has left the room, or is about to get another nickname
-		nick = ""
+	switch st.Get("type") {
+	case "":
+		x.acct.setNick(room.Bare().String(), x.jid.Resourcepart(), nick)
+	case "unavailable": // the client has left the room, or is about to get another nickname
+		x.acct.setNick(room.Bare().String(), x.jid.Resourcepart(), "")
 	}
-	x.acct.setNick(room.Bare().String(), x.jid.Resourcepart(), nick)
 }
 
 // setNick changes the nickname that the client with the given resource has in a
 // room. If nick is empty, the client is not in the room.
 func (a *account) setNick(room, resource, nick string) {
 	c := a.roster[room]
-	if c == nil && (nick == "" || !a.canAddContact(room)) || c != nil && c.Nick == "" && c.Nicks[resource] == nick {
+	if c == nil && (nick == "" || !a.canAddContact(room)) {
+		return
+	}
+	if c != nil && c.Nick == "" && c.Nicks[resource] == nick { // nothing changes
 		return
 	}
 	c = a.contact(room)
-	c.Nick, c.Occupant = "", ""
+	c.Nick = "" // this and Occupant are from earlier versions
+	c.Occupant = ""
 	switch {
 	case nick == "":
 		delete(c.Nicks, resource)
@@ -63,8 +69,8 @@ func (a *account) setNick(room, resource, nick string) {
 // §4.6.3).
 func (a *account) leaveRooms(resource string) (out []*element.Element) {
 	for _, room := range a.contacts(func(c *contact) bool { return c.Nicks[resource] != "" }) {
-		out = append(out, element.New("", "presence", "type", "unavailable",
-			"from", a.jid+"/"+resource, "to", room+"/"+a.roster[room].Nicks[resource]))
+		occupant := room + "/" + a.roster[room].Nicks[resource]
+		out = append(out, newPresence("unavailable", a.jid+"/"+resource, occupant))
 		a.setNick(room, resource, "")
 	}
 	return out

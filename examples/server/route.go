@@ -32,13 +32,7 @@ func (x *session) read(t *stream) error {
 			return err
 		}
 		x.acct.srv.db.Room()
-		x.acct.mu.Lock()
-		mine := !x.ended && x.stream == t && !x.leaving
-		if mine && e.Name.Space == "" && x.sm != nil {
-			x.sm.handled++
-		}
-		x.acct.mu.Unlock()
-		if !mine {
+		if !x.takeFrom(t, e) {
 			return element.ErrClosed
 		}
 		if e.Name.Space == "" {
@@ -50,6 +44,20 @@ func (x *session) read(t *stream) error {
 			return element.ErrClosed
 		}
 	}
+}
+
+// takeFrom reports whether t is still the session's stream. If so, and e is a
+// stanza, takeFrom counts it for stream management.
+func (x *session) takeFrom(t *stream, e *element.Element) bool {
+	x.acct.mu.Lock()
+	defer x.acct.mu.Unlock()
+	if x.ended || x.leaving || x.stream != t {
+		return false
+	}
+	if e.Name.Space == "" && x.sm != nil {
+		x.sm.handled++
+	}
+	return true
 }
 
 // handleNonza handles an element that is not a stanza. It returns false if it
@@ -132,31 +140,37 @@ func (x *session) dispatch(st *element.Element) {
 	switch st.Name.Local {
 	case "presence":
 		if st.Size() > maxPresence {
-			x.sendReply(element.Refusal(st, "modify", "policy-violation",
-				element.New(element.NSStanzas, "text").Add("The presence is too large.")))
+			text := element.ErrorText("The presence is too large.")
+			x.sendReply(element.Refusal(st, "modify", "policy-violation", text))
 			return
 		}
 		s.route(x.presenceOut(st, addressed)...)
 	case "iq":
-		if !addressed || st.Get("to") == x.acct.jid || to.bare == s.domain {
-			reply := x.iq(st)
-			if st.Get("type") == "set" && s.db.Settle() != nil {
-				return
-			}
-			x.sendReply(reply)
-			return
-		}
-		if s.isRemote(to.Domainpart()) {
-			x.forward(st)
-			return
-		}
-		x.expectResults(st, to)
-		s.route(st)
+		x.dispatchIQ(st, to)
 	case "message":
 		if to.bare != x.acct.jid {
 			x.archiveSent(st)
 		}
 		s.route(st)
+	}
+}
+
+// dispatchIQ answers an IQ from the client, or routes it. to is the zero value
+// for an IQ without an address.
+func (x *session) dispatchIQ(iq *element.Element, to address) {
+	s := x.acct.srv
+	switch {
+	case to.full == "" || to.full == x.acct.jid || to.bare == s.domain:
+		reply := x.iq(iq)
+		if iq.Get("type") == "set" && s.db.Settle() != nil {
+			return // the change was not stored
+		}
+		x.sendReply(reply)
+	case s.isRemote(to.Domainpart()):
+		x.forward(iq)
+	default:
+		x.expectResults(iq, to)
+		s.route(iq)
 	}
 }
 
@@ -189,32 +203,37 @@ func (s *Server) route(stanzas ...*element.Element) {
 	for len(stanzas) > 0 {
 		st := stanzas[0]
 		stanzas = stanzas[1:]
-		to, err := s.addresses.parse(st.Get("to"))
-		if err != nil {
-			continue // a reply to a stanza without a sender
-		}
-		var back []*element.Element
-		switch {
-		case to.Domainpart() != s.domain:
-			back = s.routeOut(st, to.Domainpart())
-		case to.Localpart() == "":
-			back = []*element.Element{s.answer(st)}
-		default:
-			if a := s.account(to); a != nil {
-				back = a.receive(st, to)
-				if s.cluster != nil && st.Name.Local == "message" { // so that the events survive this node
-					_ = s.push.Wait(context.Background(), a.jid)
-				}
-			} else {
-				back = []*element.Element{element.Error(st, "cancel", "service-unavailable")}
-			}
-		}
-		for _, b := range back {
-			if b != nil {
-				stanzas = append(stanzas, b)
+		for _, reply := range s.routeOne(st) {
+			if reply != nil {
+				stanzas = append(stanzas, reply)
 			}
 		}
 	}
+}
+
+// routeOne delivers a stanza, and returns the replies. Those can be nil.
+func (s *Server) routeOne(st *element.Element) []*element.Element {
+	to, err := s.addresses.parse(st.Get("to"))
+	if err != nil {
+		return nil // a reply to a stanza without a sender
+	}
+	if to.Domainpart() != s.domain {
+		return s.routeOut(st, to.Domainpart())
+	}
+	if to.Localpart() == "" {
+		return []*element.Element{s.answer(st)}
+	}
+	a := s.account(to)
+	if a == nil {
+		return []*element.Element{element.Error(st, "cancel", "service-unavailable")}
+	}
+	replies := a.receive(st, to)
+	if s.cluster != nil && st.Name.Local == "message" {
+		// Wait until the events are in the cluster's log, so that they survive
+		// this node.
+		_ = s.push.Wait(context.Background(), a.jid)
+	}
+	return replies
 }
 
 // routeOut sends a stanza to a component. Other domains are only reached for
@@ -253,7 +272,8 @@ func (a *account) receive(st *element.Element, to address) []*element.Element {
 	if !a.admits(genuine, direct) {
 		return []*element.Element{tooMuch(st)}
 	}
-	switch st = genuine; st.Name.Local {
+	st = genuine
+	switch st.Name.Local {
 	case "message":
 		return a.receiveMessage(st, to, direct)
 	case "presence":
@@ -270,9 +290,11 @@ func (a *account) receive(st *element.Element, to address) []*element.Element {
 }
 
 // receiveMessage implements RFC 6121 §8.5.2 and §8.5.3.
-func (a *account) receiveMessage(st *element.Element, to address, direct *session) []*element.Element {
+func (a *account) receiveMessage(
+	st *element.Element, to address, direct *session,
+) []*element.Element {
 	m := &message{el: st, at: time.Now(), id: newID()}
-	switch typ := st.Get("type"); typ {
+	switch st.Get("type") {
 	case "error":
 		if direct != nil {
 			direct.send(outgoing{el: st, id: m.id})
@@ -349,12 +371,11 @@ func (a *account) carbons(m *message, direction string, include func(*session) b
 		if !x.carbons || !include(x) {
 			continue
 		}
-		o := outgoing{
-			id: m.id,
-			el: element.New("", "message", "from", a.jid, "to", x.jid.String(), "type", m.el.Get("type")).Add(
-				element.New(nsCarbons, direction).Add(element.New("urn:xmpp:forward:0",
-					"forwarded").Add(m.el))),
-		}
+		forwarded := element.New(nsForward, "forwarded").Add(m.el)
+		carbon := element.New("", "message",
+			"from", a.jid, "to", x.jid.String(), "type", m.el.Get("type"))
+		carbon.Add(element.New(nsCarbons, direction).Add(forwarded))
+		o := outgoing{id: m.id, el: carbon}
 		if direction == "received" {
 			o.msg = m // a client that has acknowledged the copy does not need the message again
 		}

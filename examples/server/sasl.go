@@ -163,7 +163,9 @@ func (x *saslExchange) plain(message string) error {
 	if len(parts) != 3 {
 		return errNotAuthorized
 	}
-	actFor, user, password := parts[0], parts[1], parts[2]
+	actFor := parts[0]
+	user := parts[1]
+	password := parts[2]
 	if !hmac.Equal([]byte(password), x.identify(user, actFor)) {
 		return errNotAuthorized
 	}

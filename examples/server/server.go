@@ -116,11 +116,15 @@ func NewServer(cfg Config) (*Server, error) {
 	}
 	cfg.ResumeTimeout = max(cfg.ResumeTimeout, 0) // the value is sent to clients
 	s := &Server{
-		cfg: cfg, domain: domain.String(), log: cfg.Logger,
-		components: make(map[string]*stream), streams: make(map[*stream]struct{}),
-		saltKey: newID(), closing: make(chan struct{}),
-		quotas:    quotas{authors: make(map[string]*author)},
-		strangers: strangers{pausedUntil: make(map[attempt]time.Time)},
+		cfg:        cfg,
+		domain:     domain.String(),
+		log:        cfg.Logger,
+		quotas:     quotas{authors: make(map[string]*author)},
+		saltKey:    newID(),
+		closing:    make(chan struct{}),
+		components: make(map[string]*stream),
+		streams:    make(map[*stream]struct{}),
+		strangers:  strangers{pausedUntil: make(map[attempt]time.Time)},
 	}
 	if s.log == nil {
 		s.log = slog.New(slog.DiscardHandler)
@@ -130,26 +134,39 @@ func NewServer(cfg Config) (*Server, error) {
 			return nil, err
 		}
 	}
-	if s.db, err = keep.Open(cfg.Data, "server.db", schemaSteps, s.log); err != nil {
+	s.db, err = keep.Open(cfg.Data, "server.db", schemaSteps, s.log)
+	if err != nil {
 		return nil, err
 	}
-	if err = s.countMessages(); err == nil && cfg.S2S != "" {
-		err = s.newLink()
-	}
-	if err == nil {
-		_, err = newPushHost(s)
-	}
-	if err == nil && s.cluster != nil {
-		err = s.cluster.start()
-	}
-	if err == nil && s.link != nil {
-		err = s.serveLink()
-	}
-	if err != nil {
+	if err := s.start(); err != nil {
 		s.db.Close()
 		return nil, err
 	}
 	return s, nil
+}
+
+// start starts the push Engine, and the parts that it publishes through.
+func (s *Server) start() error {
+	if err := s.countMessages(); err != nil {
+		return err
+	}
+	if s.cfg.S2S != "" {
+		if err := s.newLink(); err != nil {
+			return err
+		}
+	}
+	if _, err := newPushHost(s); err != nil {
+		return err
+	}
+	if s.cluster != nil {
+		if err := s.cluster.start(); err != nil {
+			return err
+		}
+	}
+	if s.link != nil {
+		return s.serveLink()
+	}
+	return nil
 }
 
 // AddAccount creates an account.
@@ -164,7 +181,9 @@ func (s *Server) AddAccount(name, password string) error {
 
 // ListenClients accepts clients at addr, and returns the actual address. If the
 // port in addr is 0, a free port is used.
-func (s *Server) ListenClients(addr string) (net.Addr, error) { return s.listen(addr, s.ServeClient) }
+func (s *Server) ListenClients(addr string) (net.Addr, error) {
+	return s.listen(addr, s.ServeClient)
+}
 
 // ListenComponents is like ListenClients, for components (XEP-0114).
 func (s *Server) ListenComponents(addr string) (net.Addr, error) {
@@ -176,30 +195,65 @@ func (s *Server) listen(addr string, serve func(net.Conn)) (net.Addr, error) {
 	if err != nil {
 		return nil, err
 	}
+	s.serveListener(l, func() { s.acceptLoop(l, serve) })
+	return l.Addr(), nil
+}
+
+// serveListener calls serve in a new goroutine. Close closes l, and waits for
+// serve to return.
+func (s *Server) serveListener(l net.Listener, serve func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.listeners = append(s.listeners, l)
-	s.serving.Add(1)
-	go func() {
-		defer s.serving.Done()
-		var said time.Time
-		for {
-			conn, err := l.Accept()
-			if errors.Is(err, net.ErrClosed) {
-				return
-			}
-			if err != nil {
-				if time.Since(said) > time.Minute { // the error can occur ten times a second, so log it at most once a minute
-					said = time.Now()
-					s.log.Warn("accept failed", "err", err)
-				}
-				time.Sleep(100 * time.Millisecond) // the usual cause is a lack of file descriptors
-				continue
-			}
-			go serve(conn)
+	s.serving.Go(serve)
+}
+
+// acceptLoop calls serve for each connection, until l is closed.
+func (s *Server) acceptLoop(l net.Listener, serve func(net.Conn)) {
+	var logged time.Time
+	for {
+		conn, err := l.Accept()
+		if errors.Is(err, net.ErrClosed) {
+			return
 		}
-	}()
-	return l.Addr(), nil
+		if err == nil {
+			go serve(conn)
+			continue
+		}
+		// The usual cause is a lack of file descriptors, which can last.
+		if time.Since(logged) > time.Minute {
+			logged = time.Now()
+			s.log.Warn("accept failed", "err", err)
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
+}
+
+// serveStream calls serve with the stream of a new connection, unless the
+// server refuses the connection. space is the namespace of the stream's
+// stanzas. The limits for strangers apply until serve calls loggedIn.
+func (s *Server) serveStream(conn net.Conn, space string, serve func(t *stream, loggedIn func())) {
+	uncount, ok := s.countStranger(conn)
+	if !ok {
+		conn.Close()
+		return
+	}
+	defer uncount()
+	t := newStream(conn, space)
+	if !s.addStream(t) {
+		conn.Close()
+		return
+	}
+	defer s.removeStream(t)
+	defer close(t.readEnded)
+
+	conn.SetDeadline(time.Now().Add(negotiateTimeout))
+	t.in.Limit(maxLoginElement)
+	serve(t, func() {
+		uncount()
+		t.conn.SetReadDeadline(time.Time{})
+		t.in.Limit(maxStanza)
+	})
 }
 
 // addStream registers a stream. It returns false if the server is closed.

@@ -25,6 +25,9 @@ var seedFlag = flag.Uint64("seed", 1, "the first seed of random tests")
 func TestMissedMessagesNotify(t *testing.T) {
 	t.Parallel()
 	stories := 30
+	if testing.Short() {
+		stories = 3
+	}
 	if os.Getenv("PUSH_TEST_FULL") == "1" {
 		stories = 300
 	}

@@ -47,9 +47,9 @@ func (x *session) enableSM(enable *element.Element) *element.Element {
 	enabled := element.New(nsSM, "enabled")
 	if r := enable.Get("resume"); r == "true" || r == "1" {
 		x.sm.resumeID = newID()
-		enabled.Set("resume", "true").Set("id", x.sm.resumeID).Set(
-			"max", seconds(x.acct.srv.cfg.ResumeTimeout),
-		)
+		enabled.Set("resume", "true")
+		enabled.Set("id", x.sm.resumeID)
+		enabled.Set("max", seconds(x.acct.srv.cfg.ResumeTimeout))
 	}
 	x.push.ToClient(pushhost.XML(enabled.AppendAlone(nil)))
 	x.save()
@@ -61,10 +61,16 @@ func (x *session) save() {
 	if x.sm == nil || x.ended {
 		return
 	}
-	x.acct.srv.db.Do(`INSERT INTO session (id, account, resource, client, resume, handled, acked, presence, carbons, interested, archivist,
-		push, service, node, bound, superseded)
-		VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, '', '', 0, 0) ON CONFLICT (id) DO UPDATE SET presence = excluded.presence, carbons = excluded.carbons,
-		interested = excluded.interested, archivist = excluded.archivist, push = excluded.push`,
+	const query = `
+		INSERT INTO session (
+			id, account, resource, client, resume, handled, acked,
+			presence, carbons, interested, archivist, push,
+			service, node, bound, superseded)
+		VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, '', '', 0, 0)
+		ON CONFLICT (id) DO UPDATE SET
+			presence = excluded.presence, carbons = excluded.carbons,
+			interested = excluded.interested, archivist = excluded.archivist, push = excluded.push`
+	x.acct.srv.db.Do(query,
 		x.id, x.acct.jid, x.jid.Resourcepart(), x.client, x.sm.resumeID, x.sm.handled, x.sm.acked,
 		xmlOrNil(x.presence), x.carbons, x.interested, x.usesArchive, x.push.State())
 }
@@ -73,7 +79,7 @@ func (x *session) save() {
 func (x *session) saveHandled() {
 	x.acct.mu.Lock()
 	defer x.acct.mu.Unlock()
-	if x.sm != nil && x.sm.resumeID != "" && !x.ended {
+	if x.isResumable() && !x.ended {
 		x.acct.srv.db.Do("UPDATE session SET handled = ? WHERE id = ?", x.sm.handled, x.id)
 	}
 }
@@ -132,21 +138,22 @@ func (x *session) transmitAndAsk(stanzas ...*element.Element) {
 // already runs or has expired. The client's messages are then passed on; see
 // successor.go.
 func (x *session) startAckTimer() {
-	if x.acct.srv.cfg.AckDelay > 0 && !x.sm.ackOverdue && x.sm.ackTimer == nil {
-		sm := x.sm
-		var timer *time.Timer
-		timer = time.AfterFunc(x.acct.srv.cfg.AckDelay, func() {
-			x.acct.srv.runSafely("a late acknowledgement", func() {
-				defer x.acct.lockTransaction()()
-				if sm.ackTimer == timer {
-					sm.ackTimer = nil
-					sm.ackOverdue = true
-					x.bequeath(sm.queue)
-				}
-			})
-		})
-		sm.ackTimer = timer
+	s, sm := x.acct.srv, x.sm
+	if s.cfg.AckDelay <= 0 || sm.ackOverdue || sm.ackTimer != nil {
+		return
 	}
+	var timer *time.Timer
+	expire := func() {
+		defer x.acct.lockTransaction()()
+		if sm.ackTimer != timer { // it was stopped too late
+			return
+		}
+		sm.ackTimer = nil
+		sm.ackOverdue = true
+		x.bequeath(sm.queue)
+	}
+	timer = time.AfterFunc(s.cfg.AckDelay, func() { s.runSafely("a late acknowledgement", expire) })
+	sm.ackTimer = timer
 }
 
 func (m *smState) stopAckTimer() {
@@ -202,7 +209,8 @@ func (x *session) acknowledge(h string) bool {
 // hibernate is called when a session that can be resumed has lost its
 // connection.
 func (x *session) hibernate() {
-	x.stream, x.lost = nil, x.stream.readEnded
+	x.lost = x.stream.readEnded
+	x.stream = nil
 	x.sm.stopAckTimer()
 	x.expireIn(x.acct.srv.cfg.ResumeTimeout)
 	if !x.leaving { // otherwise the client has already connected again
@@ -215,7 +223,8 @@ func (x *session) hibernate() {
 // expireIn ends the hibernated session if it is not resumed within d.
 func (x *session) expireIn(d time.Duration) {
 	x.stopResumeTimer()
-	x.acct.srv.db.Do("UPDATE session SET until = ? WHERE id = ?", time.Now().Add(d).UnixMilli(), x.id)
+	until := time.Now().Add(d)
+	x.acct.srv.db.Do("UPDATE session SET until = ? WHERE id = ?", until.UnixMilli(), x.id)
 	var timer *time.Timer
 	timer = time.AfterFunc(d, func() {
 		x.endIf("the end of a session", "", func() bool { return x.resumeTimer == timer })
@@ -234,15 +243,15 @@ func (x *session) stopResumeTimer() {
 
 // endIf locks the account, and ends the session if stillDue returns true.
 func (x *session) endIf(what, condition string, stillDue func() bool) {
-	x.acct.srv.runSafely(what, func() {
-		x.acct.srv.route(func() []*element.Element {
-			defer x.acct.lockTransaction()()
-			if x.ended || !stillDue() {
-				return nil
-			}
-			return x.end(condition)
-		}()...)
-	})
+	end := func() []*element.Element {
+		defer x.acct.lockTransaction()()
+		if x.ended || !stillDue() {
+			return nil
+		}
+		return x.end(condition)
+	}
+	s := x.acct.srv
+	s.runSafely(what, func() { s.route(end()...) })
 }
 
 // resume continues a session on the stream of an authenticated client. When the
@@ -260,8 +269,12 @@ func (a *account) resume(
 			<-old
 		case ok:
 			return x, nil
-		case x != nil || !a.srv.cluster.fetchSession(a, req.Get("previd")): // the session may have been on another node
+		case x != nil: // the client's count is wrong
 			return nil, failed
+		default: // the session may be on another node
+			if !a.srv.cluster.fetchSession(a, req.Get("previd")) {
+				return nil, failed
+			}
 		}
 	}
 }
@@ -275,18 +288,12 @@ func (a *account) tryResume(
 	t *stream, req *element.Element, sendAnswer func(*session, *element.Element),
 ) (x *session, old chan struct{}, ok bool) {
 	defer a.lockTransaction()()
-	for _, o := range a.sessions {
-		if o.sm != nil && o.sm.resumeID != "" && o.sm.resumeID == req.Get("previd") {
-			x = o
-		}
-	}
+	x = a.resumableSession(req.Get("previd"))
 	if x == nil {
 		return nil, nil, false
 	}
 	if x.stream != nil {
-		x.leaving = true
-		x.stream.close("conflict")
-		return x, x.stream.readEnded, false
+		return x, x.leaveStream(), false
 	}
 	if x.lost != nil {
 		select {
@@ -298,22 +305,31 @@ func (a *account) tryResume(
 	return x, nil, x.continueOn(t, req.Get("h"), sendAnswer)
 }
 
+// leaveStream closes the session's stream, because the client is about to
+// resume the session on another one. It returns the stream's readEnded.
+func (x *session) leaveStream() chan struct{} {
+	x.leaving = true
+	x.stream.close("conflict")
+	return x.stream.readEnded
+}
+
 // continueOn continues a hibernated session on a new stream, and sends the
 // stanzas that the client missed. h is the number of stanzas that the client
 // says it has received.
-func (x *session) continueOn(t *stream, h string, sendAnswer func(*session, *element.Element)) bool {
+func (x *session) continueOn(
+	t *stream, h string, sendAnswer func(*session, *element.Element),
+) bool {
 	if !x.acknowledge(h) {
 		t.close("undefined-condition")
 		return false
 	}
-	x.stream, x.inactive, x.leaving = t, false, false
+	x.stream = t
+	x.leaving = false
 	x.stopResumeTimer()
 	x.acct.srv.db.Do("UPDATE session SET until = 0 WHERE id = ?", x.id)
 	x.push.Resumed(x.sm.acked)
 	x.save()
-	resumed := element.New(
-		nsSM, "resumed", "previd", x.sm.resumeID, "h", strconv.FormatUint(uint64(x.sm.handled), 10),
-	)
+	resumed := element.New(nsSM, "resumed", "previd", x.sm.resumeID, "h", decimal(x.sm.handled))
 	x.acct.srv.db.After(func(err error) {
 		if err == nil {
 			sendAnswer(x, resumed)

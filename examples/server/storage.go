@@ -43,7 +43,7 @@ CREATE TABLE IF NOT EXISTS message ( -- archived, offline or unacknowledged mess
 	xml      BLOB NOT NULL,
 	archived INTEGER NOT NULL,
 	offline  INTEGER NOT NULL,
-	taken    INTEGER NOT NULL DEFAULT 0, -- set if one session has acknowledged the message, and others have not
+	taken    INTEGER NOT NULL DEFAULT 0, -- set if only some sessions have acknowledged the message
 	UNIQUE (account, id)
 );
 CREATE INDEX IF NOT EXISTS message_archive ON message (account, archived, n);
@@ -62,7 +62,7 @@ CREATE TABLE IF NOT EXISTS session ( -- sessions with stream management
 	carbons    INTEGER NOT NULL,
 	interested INTEGER NOT NULL,
 	archivist  INTEGER NOT NULL,
-	until      INTEGER NOT NULL DEFAULT 0, -- end of a hibernated session, in milliseconds; 0 if it is connected
+	until      INTEGER NOT NULL DEFAULT 0, -- end of a hibernated session, in milliseconds, or 0
 	extended   INTEGER NOT NULL DEFAULT 0, -- this and the next four columns are no longer used
 	service    TEXT NOT NULL,
 	node       TEXT NOT NULL,
@@ -104,9 +104,12 @@ CREATE TABLE numbered (
 	offline  INTEGER NOT NULL,
 	taken    INTEGER NOT NULL
 );
-INSERT INTO numbered SELECT n, account, id, peer, at, xml, archived, offline, taken FROM message ORDER BY n;
+INSERT INTO numbered
+	SELECT n, account, id, peer, at, xml, archived, offline, taken FROM message ORDER BY n;
 UPDATE queue SET message = coalesce( -- this column was 1 for a message, and now contains its number
-	(SELECT m.n FROM session s JOIN message m ON m.account = s.account AND m.id = queue.id WHERE s.id = queue.session), 0) WHERE message;
+	(SELECT m.n FROM session s JOIN message m ON m.account = s.account AND m.id = queue.id
+		WHERE s.id = queue.session), 0)
+	WHERE message;
 DROP TABLE message;
 ALTER TABLE numbered RENAME TO message;
 CREATE INDEX message_archive ON message (account, archived, n, id);
@@ -169,8 +172,12 @@ func (s *Server) shrinkMessages() error {
 			if err != nil {
 				return fmt.Errorf("%s %v: %w", table, id, err)
 			}
-			body, stanzaID := el.Child("", "body"), el.Child(nsStanID, "stanza-id")
-			el.Without(func(c *element.Element) bool { return c != body && c != stanzaID || c.Size() > maxStanza })
+			body := el.Child("", "body")
+			stanzaID := el.Child(nsStanID, "stanza-id")
+			el.Without(func(c *element.Element) bool {
+				needed := c == body || c == stanzaID
+				return !needed || c.Size() > maxStanza
+			})
 			s.db.Do("UPDATE "+table+" SET xml = ? WHERE "+key+" = ?", xmlOrNil(el), id)
 			return nil
 		}, "SELECT "+key+", xml FROM "+table+" WHERE length(xml) > ?", maxStored)
@@ -228,8 +235,9 @@ func (s *Server) restorePreferences() error {
 // countMessages finds the highest message number in use.
 func (s *Server) countMessages() error {
 	var newest int64
-	err := s.db.Read(func(scan func(...any) error) error { return scan(&newest) },
-		"SELECT max(coalesce((SELECT max(n) FROM message), 0), coalesce((SELECT max(message) FROM queue), 0))")
+	err := s.db.ReadValue(&newest, `SELECT max(
+		coalesce((SELECT max(n) FROM message), 0),
+		coalesce((SELECT max(message) FROM queue), 0))`)
 	s.messages.Store(newest)
 	return err
 }
@@ -265,42 +273,7 @@ func (s *Server) restoreMessages(sides map[int64]*side) error {
 // restarted. All other sessions end, and their unacknowledged messages are
 // delivered elsewhere.
 func (s *Server) restoreSessions(sides map[int64]*side) error {
-	type found struct {
-		*session
-		until time.Time
-		state []byte
-	}
-	var all []found
-	err := s.db.Read(func(scan func(...any) error) error {
-		x := found{session: &session{sm: &smState{restored: true}}}
-		var owner, resource string
-		var deadline int64
-		var presence []byte
-		if err := scan(&owner, &x.id, &resource, &x.client, &x.sm.resumeID, &x.sm.handled,
-			&x.sm.acked, &presence, &x.carbons, &x.interested, &x.usesArchive, &deadline,
-			&x.state); err != nil {
-			return err
-		}
-		if x.acct = s.owner(owner); x.acct == nil {
-			return nil
-		}
-		var err error
-		if x.jid, err = s.addresses.parse(owner + "/" + resource); err != nil {
-			return fmt.Errorf("session %s of %s: %w", resource, owner, err)
-		}
-		if presence != nil {
-			if x.presence, err = element.Parse(presence); err != nil {
-				return fmt.Errorf("presence of %s: %w", x.jid, err)
-			}
-			x.priority = priority(x.presence)
-		}
-		if deadline != 0 {
-			x.until = time.UnixMilli(deadline)
-		}
-		all = append(all, x)
-		return nil
-	}, `SELECT account, id, resource, client, resume, handled, acked, presence, carbons, interested, archivist, until,
-		push FROM session ORDER BY n`)
+	all, err := s.readSessions()
 	if err != nil {
 		return err
 	}
@@ -321,15 +294,8 @@ func (s *Server) restoreSessions(sides map[int64]*side) error {
 		}
 	}
 	for _, x := range all {
-		left := s.cfg.ResumeTimeout
-		if !x.until.IsZero() {
-			left = time.Until(x.until)
-		}
-		if x.sm.resumeID == "" {
-			left = 0
-		}
 		x.acct.mu.Lock()
-		x.expireIn(max(left, 0))
+		x.expireIn(x.timeLeft())
 		x.continuePush(x.state)
 		x.save()
 		x.acct.mu.Unlock()
@@ -338,6 +304,60 @@ func (s *Server) restoreSessions(sides map[int64]*side) error {
 		a.forgetLostNicks()
 	}
 	return s.repeatEvents()
+}
+
+// storedSession is a session from the database.
+type storedSession struct {
+	*session
+	until int64  // when it ends, in Unix milliseconds; 0 if it was connected
+	state []byte // the result of pushhost.Session.State
+}
+
+// timeLeft returns how long the session can still be resumed.
+func (x storedSession) timeLeft() time.Duration {
+	switch {
+	case !x.isResumable():
+		return 0
+	case x.until == 0:
+		return x.acct.srv.cfg.ResumeTimeout
+	}
+	return max(0, time.Until(time.UnixMilli(x.until)))
+}
+
+// readSessions reads the sessions of the existing accounts, without their
+// queues.
+func (s *Server) readSessions() ([]storedSession, error) {
+	const query = `
+		SELECT account, id, resource, client, resume, handled, acked,
+			presence, carbons, interested, archivist, until, push
+		FROM session ORDER BY n`
+	var all []storedSession
+	err := s.db.Read(func(scan func(...any) error) error {
+		x := storedSession{session: &session{sm: &smState{restored: true}}}
+		var owner, resource string
+		var presence []byte
+		err := scan(&owner, &x.id, &resource, &x.client, &x.sm.resumeID, &x.sm.handled, &x.sm.acked,
+			&presence, &x.carbons, &x.interested, &x.usesArchive, &x.until, &x.state)
+		if err != nil {
+			return err
+		}
+		x.acct = s.owner(owner)
+		if x.acct == nil {
+			return nil
+		}
+		if x.jid, err = s.addresses.parse(owner + "/" + resource); err != nil {
+			return fmt.Errorf("session %s of %s: %w", resource, owner, err)
+		}
+		if presence != nil {
+			if x.presence, err = element.Parse(presence); err != nil {
+				return fmt.Errorf("presence of %s: %w", x.jid, err)
+			}
+			x.priority = priority(x.presence)
+		}
+		all = append(all, x)
+		return nil
+	}, query)
+	return all, err
 }
 
 // recentPeriod is the time before the latest message whose messages are
@@ -349,6 +369,9 @@ const recentPeriod = 10 * time.Second
 // repeatEvents reports the messages that were archived or stored offline in the
 // recentPeriod.
 func (s *Server) repeatEvents() error {
+	const query = `
+		SELECT account, id, at, xml, archived, offline FROM message
+		WHERE at >= (SELECT max(at) FROM message) - ? AND (archived OR offline) ORDER BY n`
 	return s.db.Read(func(scan func(...any) error) error {
 		m := &message{}
 		var owner string
@@ -374,12 +397,17 @@ func (s *Server) repeatEvents() error {
 			s.push.Offline(a.jid, a.pushElement(xml))
 		}
 		return nil
-	}, "SELECT account, id, at, xml, archived, offline FROM message WHERE at >= (SELECT max(at) FROM message) - ? AND (archived OR offline) ORDER BY n", recentPeriod.Milliseconds())
+	}, query, recentPeriod.Milliseconds())
 }
 
 // restoreQueue reads the unacknowledged stanzas of a session. Several sessions
 // can have copies of the same message.
 func (x *session) restoreQueue(messages map[int64]*message, sides map[int64]*side) error {
+	const query = `
+		SELECT q.seq, q.id, q.message, q.xml, m.xml, coalesce(m.at, 0),
+			coalesce(m.archived, 0), coalesce(m.offline, 0), coalesce(m.taken, 0)
+		FROM queue q LEFT JOIN message m ON m.n = q.message
+		WHERE q.session = ? ORDER BY q.seq`
 	return x.acct.srv.db.Read(func(scan func(...any) error) error {
 		var seq, n int64
 		var o outgoing
@@ -419,6 +447,5 @@ func (x *session) restoreQueue(messages map[int64]*message, sides map[int64]*sid
 		x.sm.queue = append(x.sm.queue, o)
 		x.sm.restoredCount = len(x.sm.queue)
 		return nil
-	}, `SELECT q.seq, q.id, q.message, q.xml, m.xml, coalesce(m.at, 0), coalesce(m.archived, 0), coalesce(m.offline, 0), coalesce(m.taken, 0)
-		FROM queue q LEFT JOIN message m ON m.n = q.message WHERE q.session = ? ORDER BY q.seq`, x.id)
+	}, query, x.id)
 }

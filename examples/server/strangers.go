@@ -43,7 +43,8 @@ const (
 // the password is right.
 func (s *Server) pause(conn net.Conn, name string, wrong bool) bool {
 	from, _ := countingKey(conn)
-	c, key := &s.strangers, attempt{from, name}
+	key := attempt{from, name}
+	c := &s.strangers
 	c.mu.Lock()
 	wait := max(0, time.Until(c.pausedUntil[key]))
 	ok := wait < maxPause
@@ -93,7 +94,8 @@ func (s *Server) countStranger(conn net.Conn) (uncount func(), ok bool) {
 	return sync.OnceFunc(func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		if c.counts[at]--; c.counts[at] == 0 {
+		c.counts[at]--
+		if c.counts[at] == 0 {
 			delete(c.counts, at)
 		}
 	}), true

@@ -9,16 +9,19 @@ import "slices"
 
 // inherit is called when a session has become available.
 func (x *session) inherit() {
-	if !x.inherited {
-		x.inherited = true
-		if a := x.acct; a.replaced != nil && a.replaced.jid.full == x.jid.full {
-			a.replaced.passOn(x, a.replacedQueue, x.usesArchive)
-			a.replaced, a.replacedQueue = nil, nil
-		}
-		for _, old := range x.acct.sessions[:slices.Index(x.acct.sessions, x)] {
-			if old.sm != nil {
-				old.passOn(x, old.sm.queue, x.usesArchive)
-			}
+	if x.inherited {
+		return
+	}
+	x.inherited = true
+	a := x.acct
+	if a.replaced != nil && a.replaced.jid.full == x.jid.full {
+		a.replaced.passOn(x, a.replacedQueue, x.usesArchive)
+		a.replaced = nil
+		a.replacedQueue = nil
+	}
+	for _, old := range a.sessions[:slices.Index(a.sessions, x)] {
+		if old.sm != nil {
+			old.passOn(x, old.sm.queue, x.usesArchive)
 		}
 	}
 }
@@ -36,13 +39,23 @@ func (x *session) bequeath(queue []outgoing) {
 // fetches is set if that client fetches them from the archive.
 func (x *session) passOn(next *session, queue []outgoing, fetches bool) {
 	a := x.acct
-	if next.priority < max(0, x.priority) || x.client != "" && x.client != next.client {
+	isOtherClient := x.client != "" && x.client != next.client
+	if isOtherClient || next.priority < max(0, x.priority) {
 		return
 	}
 	for _, o := range queue {
-		switch m := o.msg; {
-		case m == nil || m.el == nil || slices.Contains(m.reached, next):
-		case !wantsCarbons(m.el) || isFromOccupant(m.el) || a.backlog.total.Load() > maxBacklog:
+		m := o.msg
+		if m == nil || m.el == nil || slices.Contains(m.reached, next) {
+			continue
+		}
+		// A message that other clients must not get as a copy stays here too.
+		if !wantsCarbons(m.el) || isFromOccupant(m.el) {
+			continue
+		}
+		if a.backlog.total.Load() > maxBacklog {
+			continue
+		}
+		switch {
 		case fetches && m.inArchive():
 			m.reached = append(m.reached, next)
 			a.markAcked(m)

@@ -23,10 +23,8 @@ func (s *Server) callSafely(what string, f func() error) (err error) {
 	defer func() {
 		if r := recover(); r != nil {
 			err = fmt.Errorf("%w: %v", errBroken, r)
-			s.log.Error(
-				"this server's code panicked", "in", what, "panic", r, "stack",
-				string(debug.Stack()),
-			)
+			s.log.Error("this server's code panicked",
+				"in", what, "panic", r, "stack", string(debug.Stack()))
 		}
 	}()
 	return f()
@@ -34,5 +32,8 @@ func (s *Server) callSafely(what string, f func() error) (err error) {
 
 // runSafely is like callSafely, for functions that return no error.
 func (s *Server) runSafely(what string, f func()) {
-	_ = s.callSafely(what, func() error { f(); return nil })
+	_ = s.callSafely(what, func() error {
+		f()
+		return nil
+	})
 }

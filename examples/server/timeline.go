@@ -70,9 +70,15 @@ func (t *timeline) line(what, of, rest string) {
 
 // chapter prints a heading.
 func (t *timeline) chapter(title string) {
-	if t.print("\n" + t.paint(bold, title)); !t.brief {
+	t.print("\n" + t.paint(bold, title))
+	if !t.brief {
 		t.print(t.paint(dim, "second  who, or event     device   notified? why"))
 	}
+}
+
+// unexpected prints why a demo has failed.
+func (t *timeline) unexpected(err error) {
+	t.print(t.paint(red, "\nUnexpected result: ") + err.Error())
 }
 
 // rowFormat has the columns of the story.
@@ -85,7 +91,9 @@ func (t *timeline) row(what, phone, why string) {
 }
 
 // say adds to the trace what a user or a push service does.
-func (t *timeline) say(who, what string) { t.line(t.paint(blue, fmt.Sprintf("%-17s", who)), "", what) }
+func (t *timeline) say(who, what string) {
+	t.line(t.paint(blue, fmt.Sprintf("%-17s", who)), "", what)
+}
 
 // ring prints what a phone does when its push service receives p. It accepts
 // the publish; see peer.PushService.Answer.
@@ -101,42 +109,54 @@ func (t *timeline) ring(p peer.Publish) (errorType, condition string) {
 // observer returns the Observer that prints the timeline.
 func (t *timeline) observer() *push.Observer {
 	return &push.Observer{
-		Decided: func(_ uint64, _ time.Time, ev push.Event, d *push.Decision, _ time.Duration) {
-			switch ev := ev.(type) {
-			case push.SessionOpen:
-				t.sessions.Store(ev.Session, ev.JID)
-				t.line(ev.Name(), "", t.paint(dim, ev.JID))
-			case push.SessionClose:
-				jid, _ := t.sessions.LoadAndDelete(ev.Session)
-				t.line(ev.Name(), "", t.paint(dim, fmt.Sprint(jid)))
-			case push.Displayed:
-				t.line(ev.Name(), "", t.paint(dim, ev.Account+" has read the chat with "+ev.Chat))
-			}
-			for _, v := range d.Verdicts {
-				answer, colour := "no", dim
-				if v.Notify {
-					answer, colour = v.Class.String(), green
-				}
-				t.line(ev.Name(), v.Node, t.paint(colour, fmt.Sprintf("%-9s %s", answer, v.Reason.Sentence())))
-			}
-			t.effects(&d.Effects)
-		},
+		Decided:  t.decided,
 		Affected: func(_ string, _ time.Time, e *push.Effects) { t.effects(e) },
-		Sent: func(_ time.Time, n *push.Notification) {
-			text := fmt.Sprintf("to %s: %s, %s", n.Service, n.Class, count(n.Count, "stanza"))
-			if n.Unread > 0 {
-				text += fmt.Sprintf(", message-count %d", n.Unread)
-			}
-			if n.Try > 1 {
-				text += fmt.Sprintf(", try %d", n.Try)
-			}
-			t.line(t.paint(yellow, fmt.Sprintf("%-17s", "PUBLISH")), n.Node, text)
-		},
-		Replied: func(_ time.Time, n *push.Notification, r push.Reply, res push.Result, _ time.Duration) {
-			if !r.OK() {
-				t.line("  answer", n.Node, t.paint(red, r.Type+"/"+r.Condition)+": "+res.Outcome.String())
-			}
-		},
+		Sent:     t.sent,
+		Replied:  t.replied,
+	}
+}
+
+func (t *timeline) decided(
+	_ uint64, _ time.Time, ev push.Event, d *push.Decision, _ time.Duration,
+) {
+	switch ev := ev.(type) {
+	case push.SessionOpen:
+		t.sessions.Store(ev.Session, ev.JID)
+		t.line(ev.Name(), "", t.paint(dim, ev.JID))
+	case push.SessionClose:
+		jid, _ := t.sessions.LoadAndDelete(ev.Session)
+		t.line(ev.Name(), "", t.paint(dim, fmt.Sprint(jid)))
+	case push.Displayed:
+		t.line(ev.Name(), "", t.paint(dim, ev.Account+" has read the chat with "+ev.Chat))
+	}
+	for _, v := range d.Verdicts {
+		answer, colour := "no", dim
+		if v.Notify {
+			answer = v.Class.String()
+			colour = green
+		}
+		text := fmt.Sprintf("%-9s %s", answer, v.Reason.Sentence())
+		t.line(ev.Name(), v.Node, t.paint(colour, text))
+	}
+	t.effects(&d.Effects)
+}
+
+func (t *timeline) sent(_ time.Time, n *push.Notification) {
+	text := fmt.Sprintf("to %s: %s, %s", n.Service, n.Class, count(n.Count, "stanza"))
+	if n.Unread > 0 {
+		text += fmt.Sprintf(", message-count %d", n.Unread)
+	}
+	if n.Try > 1 {
+		text += fmt.Sprintf(", try %d", n.Try)
+	}
+	t.line(t.paint(yellow, fmt.Sprintf("%-17s", "PUBLISH")), n.Node, text)
+}
+
+func (t *timeline) replied(
+	_ time.Time, n *push.Notification, r push.Reply, res push.Result, _ time.Duration,
+) {
+	if !r.OK() {
+		t.line("  answer", n.Node, t.paint(red, r.Type+"/"+r.Condition)+": "+res.Outcome.String())
 	}
 }
 

@@ -67,62 +67,95 @@ type certificate struct {
 func (c *certificate) get() (*tls.Certificate, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	var texts [][]byte
-	var err error
-	for _, file := range c.files {
-		text, readErr := os.ReadFile(file)
-		if readErr == nil && len(text) == 0 {
-			readErr = fmt.Errorf("%s is empty", file)
-		}
-		texts, err = append(texts, text), errors.Join(err, readErr)
-	}
+	texts, err := readFiles(c.files)
 	read := fmt.Sprintf("%s %v", texts, err)
 	if read == c.read {
 		return c.current, nil
 	}
-	if c.read = read; c.files == nil {
-		texts = make([][]byte, 1)
-		texts[0], err = newCertificate(c.srv.domain)
-	}
-	var next *tls.Certificate
+	c.read = read
 	if err == nil {
-		next, err = parseCertificate(texts)
+		err = c.replace(texts)
 	}
 	if err == nil {
-		c.current = next
-		c.warn(next)
-		return next, nil
+		return c.current, nil
 	}
-	if err = fmt.Errorf("the certificate in %s: %w", strings.Join(c.files, " and "), err); c.current == nil {
+	err = fmt.Errorf("the certificate in %s: %w", strings.Join(c.files, " and "), err)
+	if c.current == nil {
 		return nil, err
 	}
 	c.srv.log.Warn("the previous certificate stays in use", "err", err)
 	return c.current, nil
 }
 
-// warn logs why clients and other servers will refuse a certificate.
-func (c *certificate) warn(pair *tls.Certificate) {
-	leaf, given := pair.Leaf, x509.NewCertPool()
-	for _, der := range pair.Certificate {
-		parsed, _ := x509.ParseCertificate(der)
-		given.AddCert(parsed)
+// readFiles returns the content of each file, which must not be empty.
+func readFiles(files []string) ([][]byte, error) {
+	var texts [][]byte
+	for _, file := range files {
+		text, err := os.ReadFile(file)
+		if err != nil {
+			return nil, err
+		}
+		if len(text) == 0 {
+			return nil, fmt.Errorf("%s is empty", file)
+		}
+		texts = append(texts, text)
 	}
-	name, _ := idna.ToASCII(c.srv.domain)
-	check := x509.VerifyOptions{DNSName: name, Roots: given, Intermediates: given}
-	if c.srv.cfg.S2S != "" { // users can trust a certificate, but other servers need a known authority
-		check.Roots = c.srv.cfg.Link.Roots
+	return texts, nil
+}
+
+// replace sets c.current to the certificate in the content of files. Without
+// files, it creates one. c.mu must be held.
+func (c *certificate) replace(texts [][]byte) error {
+	if len(texts) == 0 {
+		text, err := newCertificate(c.srv.domain)
+		if err != nil {
+			return err
+		}
+		texts = [][]byte{text}
 	}
-	_, err := leaf.Verify(check)
-	if errors.As(err, new(x509.UnknownAuthorityError)) {
-		err = fmt.Errorf("%w; other servers need a public authority and the whole chain (fullchain.pem)", err)
-	}
-	if err == nil && (leaf.NotAfter.Sub(leaf.NotBefore) > maxValidity || leaf.ExtKeyUsage == nil) {
-		err = errors.New("iOS and macOS need the usage serverAuth, and a validity of at most 825 days")
-	}
+	pair, err := parseCertificate(texts)
 	if err != nil {
+		return err
+	}
+	c.current = pair
+	if err := c.check(pair); err != nil {
 		c.srv.log.Warn("others may refuse the certificate; replace it, or delete a self-signed one",
 			"file", c.files, "err", err)
 	}
+	return nil
+}
+
+// check returns why clients or other servers will refuse a certificate, or nil.
+func (c *certificate) check(pair *tls.Certificate) error {
+	given := x509.NewCertPool()
+	for _, der := range pair.Certificate {
+		parsed, err := x509.ParseCertificate(der)
+		if err != nil {
+			return err
+		}
+		given.AddCert(parsed)
+	}
+	name, _ := idna.ToASCII(c.srv.domain)
+	options := x509.VerifyOptions{DNSName: name, Roots: given, Intermediates: given}
+	// Users can trust any certificate, but other servers need a known
+	// authority.
+	if c.srv.cfg.S2S != "" {
+		options.Roots = c.srv.cfg.Link.Roots
+	}
+	leaf := pair.Leaf
+	_, err := leaf.Verify(options)
+	if errors.As(err, new(x509.UnknownAuthorityError)) {
+		return fmt.Errorf("%w; other servers need a public authority "+
+			"and the whole chain (fullchain.pem)", err)
+	}
+	if err != nil {
+		return err
+	}
+	if leaf.NotAfter.Sub(leaf.NotBefore) > maxValidity || leaf.ExtKeyUsage == nil {
+		return errors.New("iOS and macOS need the usage serverAuth, " +
+			"and a validity of at most 825 days")
+	}
+	return nil
 }
 
 // String says who has signed the certificate.
@@ -131,7 +164,8 @@ func (c *certificate) String() string {
 	if bytes.Equal(pair.Leaf.RawIssuer, pair.Leaf.RawSubject) {
 		return "a self-signed certificate"
 	}
-	return fmt.Sprintf("a certificate of %q, valid until %s", pair.Leaf.Issuer, pair.Leaf.NotAfter.Format(time.DateOnly))
+	return fmt.Sprintf("a certificate of %q, valid until %s",
+		pair.Leaf.Issuer, pair.Leaf.NotAfter.Format(time.DateOnly))
 }
 
 // pemBlock matches a block of PEM. Unlike pem.Decode, it also finds blocks that
@@ -142,22 +176,15 @@ var pemBlock = regexp.MustCompile(`(?s)-----BEGIN ([A-Z0-9 ]+)-----(.*?)(-----EN
 // certificate in the content of files. They can have any order. A file has the
 // format PEM in UTF-8 or UTF-16, or DER.
 func parseCertificate(files [][]byte) (*tls.Certificate, error) {
-	var ders, keys [][]byte
+	var ders [][]byte
 	for _, file := range files {
-		blocks := pemBlock.FindAllStringSubmatch(strings.ReplaceAll(string(file), "\x00", ""), -1)
-		if blocks == nil {
-			ders = append(ders, file)
+		found, err := decodeBlocks(file)
+		if err != nil {
+			return nil, err
 		}
-		for _, b := range blocks {
-			der, err := base64.StdEncoding.DecodeString(strings.Join(strings.Fields(b[2]), ""))
-			if strings.Contains(b[0], "ENCRYPTED") {
-				return nil, errors.New("the private key is encrypted; decrypt it with `openssl pkey -in FILE -out NEW`")
-			} else if err != nil || b[3] == "" {
-				return nil, fmt.Errorf("the block %q is damaged or incomplete", "BEGIN "+b[1])
-			}
-			ders = append(ders, der)
-		}
+		ders = append(ders, found...)
 	}
+	var keys [][]byte
 	var certs []*x509.Certificate
 	for _, der := range ders {
 		if c, err := x509.ParseCertificate(der); err == nil {
@@ -167,10 +194,17 @@ func parseCertificate(files [][]byte) (*tls.Certificate, error) {
 		}
 	}
 	if certs == nil {
-		return nil, errors.New("found no certificate in the format PEM or DER; convert PKCS #7 or #12 with openssl")
+		return nil, errors.New("found no certificate in the format PEM or DER; " +
+			"convert PKCS #7 or #12 with openssl")
 	}
-	// A renewed certificate can have the key of the old one.
-	slices.SortStableFunc(certs, func(a, b *x509.Certificate) int { return b.NotAfter.Compare(a.NotAfter) })
+	if keys == nil {
+		return nil, errors.New("found no private key; name its file with -key")
+	}
+	// A renewed certificate can have the key of the old one, so the latest one
+	// comes first.
+	slices.SortStableFunc(certs, func(a, b *x509.Certificate) int {
+		return b.NotAfter.Compare(a.NotAfter)
+	})
 	for _, leaf := range certs {
 		for _, key := range keys {
 			if pair, err := tls.X509KeyPair(toPEM("CERTIFICATE", leaf.Raw), key); err == nil {
@@ -179,10 +213,33 @@ func parseCertificate(files [][]byte) (*tls.Certificate, error) {
 			}
 		}
 	}
-	if keys == nil {
-		return nil, errors.New("found no private key; name its file with -key")
+	return nil, errors.New("found no private key that belongs to a certificate; " +
+		"-key must name the key, in PEM or DER")
+}
+
+// decodeBlocks returns the DER in each block of a PEM file. A file without such
+// blocks is taken to be DER itself.
+func decodeBlocks(file []byte) ([][]byte, error) {
+	text := strings.ReplaceAll(string(file), "\x00", "") // from UTF-16
+	blocks := pemBlock.FindAllStringSubmatch(text, -1)
+	if blocks == nil {
+		return [][]byte{file}, nil
 	}
-	return nil, errors.New("found no private key that belongs to a certificate; -key must name the key, in PEM or DER")
+	var ders [][]byte
+	for _, b := range blocks {
+		if strings.Contains(b[0], "ENCRYPTED") {
+			return nil, errors.New("the private key is encrypted; " +
+				"decrypt it with `openssl pkey -in FILE -out NEW`")
+		}
+		encoded := strings.Join(strings.Fields(b[2]), "")
+		der, err := base64.StdEncoding.DecodeString(encoded)
+		hasEnd := b[3] != ""
+		if err != nil || !hasEnd {
+			return nil, fmt.Errorf("the block %q is damaged or incomplete", "BEGIN "+b[1])
+		}
+		ders = append(ders, der)
+	}
+	return ders, nil
 }
 
 // chain returns leaf and its issuers among others, each followed by its issuer.
@@ -190,7 +247,9 @@ func chain(leaf *x509.Certificate, others []*x509.Certificate) (ders [][]byte) {
 	for {
 		ders = append(ders, leaf.Raw)
 		others = slices.DeleteFunc(others, leaf.Equal)
-		i := slices.IndexFunc(others, func(c *x509.Certificate) bool { return leaf.CheckSignatureFrom(c) == nil })
+		i := slices.IndexFunc(others, func(c *x509.Certificate) bool {
+			return leaf.CheckSignatureFrom(c) == nil
+		})
 		if i < 0 {
 			return ders
 		}
@@ -213,7 +272,10 @@ func createCertificate(file, domain string) (created bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	return true, errors.Join(os.MkdirAll(filepath.Dir(file), 0o700), filelock.WriteOnce(file, text))
+	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
+		return false, err
+	}
+	return true, filelock.WriteOnce(file, text)
 }
 
 // newCertificate returns a self-signed certificate for domain, and its private
@@ -240,5 +302,8 @@ func newCertificate(domain string) ([]byte, error) {
 		NotAfter:    start.Add(maxValidity - time.Hour),
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
-	return append(toPEM("CERTIFICATE", der), toPEM("PRIVATE KEY", private)...), err
+	if err != nil {
+		return nil, err
+	}
+	return append(toPEM("CERTIFICATE", der), toPEM("PRIVATE KEY", private)...), nil
 }

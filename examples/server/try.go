@@ -28,27 +28,49 @@ func useTLS(s *Server, o *options) error {
 		return nil
 	}
 	named := o.certificate != ""
-	if !named && o.Data != "" {
-		o.certificate, _ = filepath.Abs(filepath.Join(o.Data, "certificate.pem"))
-	}
-	if cache, err := os.UserCacheDir(); o.certificate == "" && o.demo && err == nil {
-		file := filepath.Join(cache, "xmpp-push-demo", s.domain+".pem")
-		if _, err := createCertificate(file, s.domain); err == nil && s.UseTLS(file) == nil {
-			o.certificate = file
-			return nil
+	switch {
+	case named:
+	case o.Data != "":
+		file, err := filepath.Abs(filepath.Join(o.Data, "certificate.pem"))
+		if err != nil {
+			return err
 		}
-	}
-	if o.certificate == "" {
+		o.certificate = file
+	case o.demo:
+		file, err := useCachedCertificate(s)
+		if err != nil { // a certificate that changes with each start will do
+			return s.UseTLS()
+		}
+		o.certificate = file
+		return nil
+	default:
 		return s.UseTLS()
 	}
+
 	// Commands for earlier versions rely on the creation of a named file.
-	if created, err := createCertificate(o.certificate, s.domain); err != nil {
+	created, err := createCertificate(o.certificate, s.domain)
+	if err != nil {
 		return fmt.Errorf("the certificate: %w", err)
-	} else if created && named {
-		s.log.Warn("the file of -certificate did not exist, and now has a new self-signed certificate; "+
-			"if you meant another file, delete this one", "file", o.certificate)
+	}
+	if created && named {
+		s.log.Warn("the file of -certificate did not exist, and now has a new self-signed "+
+			"certificate; if you meant another file, delete this one", "file", o.certificate)
 	}
 	return s.UseTLS(o.certificate)
+}
+
+// useCachedCertificate enables STARTTLS with a self-signed certificate in the
+// user's cache folder, and returns its file.
+func useCachedCertificate(s *Server) (string, error) {
+	cache, err := os.UserCacheDir()
+	if err != nil {
+		return "", err
+	}
+	file := filepath.Join(cache, "xmpp-push-demo", s.domain+".pem")
+	if _, err := createCertificate(file, s.domain); err != nil {
+		return "", err
+	}
+	return file, s.UseTLS(file)
 }
 
 // freeAddress returns addr, or the same address with another port if another
@@ -71,9 +93,10 @@ func freeAddress(addr string) string {
 func givePhones(s *Server, o *options, components net.Addr) (*peer.PushService, error) {
 	for a := range s.allAccounts() {
 		name, _, _ := strings.Cut(a.jid, "@")
+		enable := element.New(push.NS, "enable", "jid", "push."+s.domain, "node", name)
+		iq := element.New("", "iq", "type", "set", "id", "1").Add(enable)
 		phone := s.push.Open(pushhost.Client{JID: a.jid + "/phone"})
-		answer := phone.FromClient(pushhost.XML(element.New("", "iq", "type", "set", "id", "1").Add(
-			element.New(push.NS, "enable", "jid", "push."+s.domain, "node", name)).AppendAlone(nil)))
+		answer := phone.FromClient(pushhost.XML(iq.AppendAlone(nil)))
 		phone.Close()
 		if answer == nil || answer.Refusal != nil {
 			return nil, fmt.Errorf("the phone of %s cannot enable push", a.jid)
@@ -93,7 +116,10 @@ var invitation string
 func invite(w io.Writer, s *Server, o *options, clients net.Addr) {
 	host, port, _ := net.SplitHostPort(clients.String())
 	_ = template.Must(template.New("").Parse(invitation)).Execute(w, map[string]string{
-		"JID": o.users[len(o.users)-1][0] + "@" + s.domain, "Other": o.users[0][0] + "@" + s.domain,
-		"Host": host, "Port": port, "Certificate": o.certificate,
+		"JID":         o.users[len(o.users)-1].name + "@" + s.domain,
+		"Other":       o.users[0].name + "@" + s.domain,
+		"Host":        host,
+		"Port":        port,
+		"Certificate": o.certificate,
 	})
 }

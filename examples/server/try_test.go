@@ -76,7 +76,7 @@ func TestInvitation(t *testing.T) {
 		15222: `the port 15222 under .*\nDino +cannot log in.*\n+$`,
 	} {
 		var out output
-		o := &options{users: users{{"juliet", "a"}, {"romeo", "b"}}, certificate: "/cache/localhost.pem"}
+		o := &options{users: []credentials{{"juliet", "a"}, {"romeo", "b"}}, certificate: "/cache/localhost.pem"}
 		invite(&out, &Server{domain: "localhost"}, o, &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: port})
 		if !regexp.MustCompile(want).MatchString(out.String()) {
 			t.Errorf("with port %d, the invitation is:\n%s", port, &out)
@@ -107,7 +107,7 @@ func (o *output) String() string {
 func (o *output) waitFor(t *testing.T, pattern string) string {
 	t.Helper()
 	re := regexp.MustCompile(pattern)
-	for end := time.Now().Add(30 * time.Second); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
+	for end := time.Now().Add(3 * time.Minute); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
 		if m := re.FindStringSubmatch(o.String()); m != nil {
 			return m[1]
 		}

@@ -67,32 +67,46 @@ func (s *Server) ListenUploads(addr string) error {
 	host, _ := idna.ToASCII(s.domain)
 	s.uploads = fmt.Sprintf("https://%s:%d/", host, l.Addr().(*net.TCPAddr).Port)
 	mux := http.NewServeMux()
-	for method, serve := range map[string]http.HandlerFunc{"PUT": s.putFile, "GET": s.getFile, "OPTIONS": preflight} {
-		mux.HandleFunc(method+" /{key}/{name}", func(w http.ResponseWriter, r *http.Request) {
-			w.Header().Set("Access-Control-Allow-Origin", "*") // the URL is the only credential
-			id, owner := r.PathValue("key"), ""
-			_ = s.db.Read(func(scan func(...any) error) error { return scan(&owner) },
-				"SELECT account FROM upload WHERE id IN (?, ?)", id, fileID(id))
-			if a := s.owner(owner); a != nil {
-				select {
-				case a.transfers <- struct{}{}:
-					defer func() { <-a.transfers }()
-				case <-r.Context().Done():
-					return
-				}
-			}
-			serve(w, r)
-		})
-	}
+	mux.Handle("PUT /{key}/{name}", s.transfer(s.putFile))
+	mux.Handle("GET /{key}/{name}", s.transfer(s.getFile))
+	mux.Handle("OPTIONS /{key}/{name}", s.transfer(preflight))
 	h := &http.Server{
-		Handler: mux, ErrorLog: slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
-		ReadHeaderTimeout: 10 * time.Second, ReadTimeout: transferTimeout, WriteTimeout: transferTimeout,
+		Handler:           mux,
+		ErrorLog:          slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
+		ReadHeaderTimeout: 10 * time.Second,
+		ReadTimeout:       transferTimeout,
+		WriteTimeout:      transferTimeout,
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.listeners = append(s.listeners, l)
-	s.serving.Go(func() { _ = h.Serve(l); h.Close() })
+	s.serveListener(l, func() {
+		h.Serve(l)
+		h.Close()
+	})
 	return nil
+}
+
+// transfer returns a handler that calls serve as soon as the file's account has
+// fewer than maxTransfers requests.
+func (s *Server) transfer(serve http.HandlerFunc) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Access-Control-Allow-Origin", "*") // the URL is the only credential
+		key := r.PathValue("key")
+		var owner string
+		err := s.db.ReadValue(&owner,
+			"SELECT account FROM upload WHERE id IN (?, ?)", key, fileID(key))
+		if err != nil {
+			http.Error(w, "the database fails", http.StatusServiceUnavailable)
+			return
+		}
+		if a := s.owner(owner); a != nil {
+			select {
+			case a.transfers <- struct{}{}:
+				defer func() { <-a.transfers }()
+			case <-r.Context().Done():
+				return
+			}
+		}
+		serve(w, r)
+	}
 }
 
 // preflight lets clients in browsers transfer files (XEP-0363, "Implementation
@@ -107,19 +121,23 @@ func (a *account) slotIQ(iq *element.Element) *element.Element {
 	size, err := strconv.ParseInt(iq.First().Get("size"), 10, 64)
 	name := iq.First().Get("filename")
 	if err != nil || size < 0 || name == "" || len(name) > maxName {
-		return element.Error(iq, "modify", "bad-request", element.New(element.NSStanzas, "text").Add(
-			fmt.Sprintf("A file needs a size in bytes, and a name of 1 to %d bytes.", maxName)))
+		text := fmt.Sprintf("A file needs a size in bytes, and a name of 1 to %d bytes.", maxName)
+		return element.Error(iq, "modify", "bad-request", element.ErrorText(text))
 	}
 	if size > maxFile {
-		return element.Error(iq, "modify", "not-acceptable", element.New(nsUpload, "file-too-large").Add(
-			element.New(nsUpload, "max-file-size").Add(decimal(maxFile))))
+		limit := element.New(nsUpload, "max-file-size").Add(decimal(maxFile))
+		tooLarge := element.New(nsUpload, "file-too-large").Add(limit)
+		return element.Error(iq, "modify", "not-acceptable", tooLarge)
 	}
-	secret, name := newID(), "/"+url.PathEscape(pathSyntax.ReplaceAllString(name, "_"))
-	a.srv.db.Do("INSERT INTO upload VALUES (NULL, ?, ?, ?, ?, NULL)", fileID(secret), a.jid, size, time.Now().Unix())
+	secret := newID()
+	a.srv.db.Do("INSERT INTO upload VALUES (NULL, ?, ?, ?, ?, NULL)",
+		fileID(secret), a.jid, size, time.Now().Unix())
 	_ = a.srv.trimFiles(a.jid) // if the database is closed, no reply is sent
+	path := "/" + url.PathEscape(pathSyntax.ReplaceAllString(name, "_"))
 	return element.Result(iq, element.New(nsUpload, "slot").Add(
-		element.New(nsUpload, "put", "url", a.srv.uploads+secret+name),
-		element.New(nsUpload, "get", "url", a.srv.uploads+fileID(secret)+name)))
+		element.New(nsUpload, "put", "url", a.srv.uploads+secret+path),
+		element.New(nsUpload, "get", "url", a.srv.uploads+fileID(secret)+path),
+	))
 }
 
 // fileQuota returns the total size of the files that an account can have.
@@ -136,15 +154,17 @@ func (s *Server) fileQuota() int {
 // costly writes.
 func (s *Server) trimFiles(account string) error {
 	s.db.Do(`DELETE FROM upload WHERE n IN (SELECT n FROM (
-		SELECT n, sum(max(size, ?)) OVER (PARTITION BY length(data) IS NULL ORDER BY n DESC) AS total
+		SELECT n,
+			sum(max(size, ?)) OVER (PARTITION BY length(data) IS NULL ORDER BY n DESC) AS total
 		FROM upload WHERE account = ?) WHERE total > ?)`, minFileBytes, account, s.fileQuota())
 	return s.db.Settle()
 }
 
 // putFile stores the file of a slot (XEP-0363 §7). A slot can be used once.
 func (s *Server) putFile(w http.ResponseWriter, r *http.Request) {
-	id, account := fileID(r.PathValue("key")), ""
-	err := s.db.Read(func(scan func(...any) error) error { return scan(&account) },
+	id := fileID(r.PathValue("key"))
+	var account string
+	err := s.db.ReadValue(&account,
 		"SELECT account FROM upload WHERE id = ? AND size = ? AND at > ? AND data IS NULL",
 		id, r.ContentLength, time.Now().Add(-transferTimeout).Unix())
 	if err != nil || account == "" {
@@ -152,11 +172,12 @@ func (s *Server) putFile(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	data := make([]byte, r.ContentLength)
-	if _, err = io.ReadFull(r.Body, data); err == nil {
-		s.db.Do("UPDATE upload SET data = coalesce(?, x'') WHERE id = ? AND data IS NULL", data, id)
-		err = s.trimFiles(account)
+	if _, err := io.ReadFull(r.Body, data); err != nil {
+		http.Error(w, "the file was not stored", http.StatusServiceUnavailable)
+		return
 	}
-	if err != nil {
+	s.db.Do("UPDATE upload SET data = coalesce(?, x'') WHERE id = ? AND data IS NULL", data, id)
+	if err := s.trimFiles(account); err != nil {
 		http.Error(w, "the file was not stored", http.StatusServiceUnavailable)
 		return
 	}

@@ -39,7 +39,9 @@ type WebPush struct {
 // are not for browsers to others.
 func (s *Server) newWebPush(others push.Publisher) (*webpush.Publisher, error) {
 	cfg := s.cfg.WebPush.Config
-	cfg.Next, cfg.Contact = others, s.cfg.WebPush.Contact
+	cfg.Next = others
+	cfg.Contact = s.cfg.WebPush.Contact
+	cfg.Policy = s.cfg.Policy
 	file := s.cfg.WebPush.KeyFile
 	if file == "" && s.cfg.Data != "" {
 		file = filepath.Join(s.cfg.Data, "webpush.key")
@@ -59,14 +61,18 @@ func (s *Server) newWebPush(others push.Publisher) (*webpush.Publisher, error) {
 // webServices answers a client that requests the server's key. Its browser
 // needs the key to subscribe to notifications.
 func (p *pushHost) webServices(iq *element.Element) *element.Element {
-	if p.web != nil {
-		if reply, ok := p.web.AnswerServices(p.srv.domain, iq.AppendAlone(nil)); ok {
-			if e, err := element.Parse(reply); err == nil {
-				return e
-			}
-		}
+	if p.web == nil {
+		return element.Error(iq, "cancel", "service-unavailable")
 	}
-	return element.Error(iq, "cancel", "service-unavailable")
+	text, ok := p.web.AnswerServices(p.srv.domain, iq.AppendAlone(nil))
+	if !ok {
+		return element.Error(iq, "cancel", "service-unavailable")
+	}
+	reply, err := element.Parse(text)
+	if err != nil {
+		return element.Error(iq, "wait", "internal-server-error")
+	}
+	return reply
 }
 
 // servePage serves the example client in the folder webpage.
@@ -77,12 +83,12 @@ func (s *Server) servePage(mux *http.ServeMux) {
 	}
 	pages := http.FileServerFS(files)
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set(
-			"Content-Security-Policy",
-			"default-src 'self'; style-src 'unsafe-inline'; connect-src 'self' ws: wss:; frame-ancestors 'none'",
-		)
+		w.Header().Set("Content-Security-Policy", "default-src 'self'; "+
+			"style-src 'unsafe-inline'; connect-src 'self' ws: wss:; frame-ancestors 'none'")
 		w.Header().Set("X-Content-Type-Options", "nosniff")
 		pages.ServeHTTP(w, r)
 	})
-	mux.HandleFunc("/domain", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, s.domain) })
+	mux.HandleFunc("/domain", func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprintln(w, s.domain)
+	})
 }

@@ -31,11 +31,12 @@ func (s *Server) ListenWebSocket(addr string) (net.Addr, error) {
 	if s.push.web != nil {
 		s.servePage(mux)
 	}
-	h := &http.Server{Handler: mux, ReadHeaderTimeout: negotiateTimeout, IdleTimeout: negotiateTimeout}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.listeners = append(s.listeners, l)
-	s.serving.Go(func() { _ = h.Serve(l) })
+	h := &http.Server{
+		Handler:           mux,
+		ReadHeaderTimeout: negotiateTimeout,
+		IdleTimeout:       negotiateTimeout,
+	}
+	s.serveListener(l, func() { h.Serve(l) })
 	return l.Addr(), nil
 }
 

@@ -147,7 +147,8 @@ func (e *Element) Child(space, local string) *Element {
 		return nil
 	}
 	for _, n := range e.Nodes {
-		if c, ok := n.(*Element); ok && c.Name.Space == space && (local == "" || c.Name.Local == local) {
+		c, ok := n.(*Element)
+		if ok && c.Name.Space == space && (local == "" || c.Name.Local == local) {
 			return c
 		}
 	}
@@ -207,7 +208,10 @@ func (e *Element) String() string { return string(e.Append(nil)) }
 func (e *Element) Append(dst []byte) []byte { return e.append(slices.Grow(dst, initialSize), "") }
 
 // AppendAlone appends the XML of e to dst, as a separate document.
-func (e *Element) AppendAlone(dst []byte) []byte { return e.append(slices.Grow(dst, initialSize), "?") }
+func (e *Element) AppendAlone(dst []byte) []byte {
+	// No element has the namespace "?", so e declares its own.
+	return e.append(slices.Grow(dst, initialSize), "?")
+}
 
 // initialSize is the initial buffer size for the XML of an element, in bytes.
 // Most stanzas are smaller.
@@ -355,26 +359,31 @@ func (e *Element) Field(name string) string {
 // is the JID of the server that has delayed the stanza, and t the time at which
 // the stanza arrived there.
 func Delay(server string, t time.Time) *Element {
-	return New(
-		"urn:xmpp:delay", "delay", "from", server, "stamp",
-		t.UTC().Format("2006-01-02T15:04:05.000Z"),
-	)
+	stamp := t.UTC().Format("2006-01-02T15:04:05.000Z")
+	return New("urn:xmpp:delay", "delay", "from", server, "stamp", stamp)
+}
+
+// reply returns a stanza without children that answers st.
+func reply(st *Element, local, typ string) *Element {
+	return New("", local,
+		"type", typ, "id", st.Get("id"), "from", st.Get("to"), "to", st.Get("from"))
 }
 
 // Result returns the result stanza for an IQ request.
 func Result(iq *Element, payload ...any) *Element {
-	return New(
-		"", "iq", "type", "result", "id", iq.Get("id"), "from", iq.Get("to"), "to", iq.Get("from"),
-	).Add(payload...)
+	return reply(iq, "iq", "result").Add(payload...)
 }
 
 // Error returns the error reply to a stanza (RFC 6120 §8.3), or nil if the
 // stanza must not be answered. details contains conditions that are specific to
 // the application.
 func Error(st *Element, typ, condition string, details ...any) *Element {
-	t := st.Get("type")
-	if t == "error" || st.Name.Local == "iq" && t == "result" ||
-		st.Name.Local == "presence" && t != "subscribe" && t != "probe" {
+	switch t := st.Get("type"); {
+	case t == "error":
+		return nil
+	case st.Name.Local == "iq" && t == "result":
+		return nil
+	case st.Name.Local == "presence" && t != "subscribe" && t != "probe":
 		return nil
 	}
 	return Refusal(st, typ, condition, details...)
@@ -382,9 +391,9 @@ func Error(st *Element, typ, condition string, details ...any) *Element {
 
 // Refusal is like Error, but returns a reply for any stanza.
 func Refusal(st *Element, typ, condition string, details ...any) *Element {
-	return New(
-		"", st.Name.Local, "type", "error", "id", st.Get("id"), "from", st.Get("to"), "to",
-		st.Get("from"),
-	).
-		Add(New("", "error", "type", typ).Add(New(NSStanzas, condition)).Add(details...))
+	e := New("", "error", "type", typ).Add(New(NSStanzas, condition)).Add(details...)
+	return reply(st, st.Name.Local, "error").Add(e)
 }
+
+// ErrorText returns a detail for Error that explains the error to a person.
+func ErrorText(text string) *Element { return New(NSStanzas, "text").Add(text) }

@@ -3,7 +3,6 @@ package element
 import (
 	"bufio"
 	"bytes"
-	"cmp"
 	"encoding/xml"
 	"errors"
 	"fmt"
@@ -76,21 +75,26 @@ type input struct {
 
 func (in *input) ReadByte() (c byte, err error) {
 	if len(in.replay) > 0 {
-		c, in.replay = in.replay[0], in.replay[1:]
+		c = in.replay[0]
+		in.replay = in.replay[1:]
 		return c, nil
 	}
-	if in.left--; in.left < 0 {
+	in.left--
+	if in.left < 0 {
 		in.err = ErrTooMuch
 		return 0, in.err
 	}
-	if c, in.err = in.Reader.ReadByte(); in.copied != nil {
+	c, in.err = in.Reader.ReadByte()
+	if in.copied != nil {
 		*in.copied = append(*in.copied, c)
 	}
 	switch {
 	case c == '<':
-		in.inTag, in.equals = true, maxEquals
+		in.inTag = true
+		in.equals = maxEquals
 	case c == '=' && in.inTag && in.left < math.MaxInt/2: // see Reader.Trust
-		if in.equals--; in.equals < 0 {
+		in.equals--
+		if in.equals < 0 {
 			in.err = ErrTooMuch
 		}
 	}
@@ -114,7 +118,11 @@ func (r *Reader) Buffered() int { return r.in.Buffered() }
 
 // Restart prepares the Reader for the header of a new stream on the same
 // connection.
-func (r *Reader) Restart() { r.space, r.header, r.dec = "", nil, nil }
+func (r *Reader) Restart() {
+	r.space = ""
+	r.header = nil
+	r.dec = nil
+}
 
 // Trust removes the limits, for XML that this program has written. Such XML can
 // exceed them, even if the XML from which it was created did not.
@@ -170,7 +178,11 @@ func (r *Reader) Header() (*Element, error) {
 // startOfStream returns the start tag of the stream.
 func (r *Reader) startOfStream() (xml.StartElement, error) {
 	for {
-		switch t, err := r.token(); t := t.(type) {
+		t, err := r.token()
+		if err != nil {
+			return xml.StartElement{}, err
+		}
+		switch t := t.(type) {
 		case xml.StartElement:
 			return t, nil
 		case xml.CharData:
@@ -179,36 +191,60 @@ func (r *Reader) startOfStream() (xml.StartElement, error) {
 				return xml.StartElement{}, errNotAllowed
 			}
 		default:
-			return xml.StartElement{}, cmp.Or(err, errNotAllowed)
+			return xml.StartElement{}, errNotAllowed
 		}
 	}
 }
 
 // begin prepares the Reader for the next element.
 func (r *Reader) begin() {
-	r.in.left, r.size = r.maxSize, 0
-	if r.dec == nil {
-		r.dec = xml.NewDecoder(&r.in)
-		if r.in.replay = r.header; r.header != nil {
-			_, _ = r.startOfStream() // the header was valid when it arrived
-		}
+	r.in.left = r.maxSize
+	r.size = 0
+	if r.dec != nil {
+		return
+	}
+	r.dec = xml.NewDecoder(&r.in)
+	r.in.replay = r.header
+	if r.header != nil {
+		_, _ = r.startOfStream() // the header was valid when it arrived
 	}
 }
 
 // Next reads the next element. It ignores white space, which clients send to
 // keep the connection alive.
 func (r *Reader) Next() (*Element, error) {
+	if err := r.skipSpace(); err != nil {
+		return nil, err
+	}
+	r.begin()
+	e, err := r.readTree()
+	if err != nil {
+		return nil, err
+	}
+	if r.maxSize-r.in.left > maxIdleBuffer {
+		r.dec = nil
+	}
+	if e.Is(NSFraming, "close") {
+		return nil, ErrClosed
+	}
+	return e, nil
+}
+
+// skipSpace waits for a byte that is not white space.
+func (r *Reader) skipSpace() error {
 	for {
 		c, err := r.in.Reader.ReadByte()
 		if err != nil {
-			return nil, err
+			return err
 		}
 		if strings.IndexByte(" \t\r\n", c) < 0 {
-			break
+			return r.in.UnreadByte()
 		}
 	}
-	_ = r.in.UnreadByte()
-	r.begin()
+}
+
+// readTree reads the tokens of an element and its descendants.
+func (r *Reader) readTree() (*Element, error) {
 	var open []*Element // without an end tag so far
 	for {
 		t, err := r.token()
@@ -224,21 +260,15 @@ func (r *Reader) Next() (*Element, error) {
 			if len(open) > 0 {
 				open[len(open)-1].Add(e)
 			}
-			if open = append(open, e); len(open) > maxDepth && !r.trusted {
-				return nil, fmt.Errorf("%w: elements are nested deeper than %d", ErrTooMuch, maxDepth)
-			}
+			open = append(open, e)
 		case xml.EndElement:
-			if len(open) > 1 {
-				open = open[:len(open)-1]
-				continue
-			}
-			if r.maxSize-r.in.left > maxIdleBuffer {
-				r.dec = nil
-			}
-			if len(open) == 0 || open[0].Is(NSFraming, "close") {
+			switch len(open) {
+			case 0:
 				return nil, ErrClosed
+			case 1:
+				return open[0], nil
 			}
-			return open[0], nil
+			open = open[:len(open)-1]
 		case xml.CharData:
 			if len(open) > 0 && len(t) > 0 {
 				open[len(open)-1].Add(string(t))
@@ -247,10 +277,24 @@ func (r *Reader) Next() (*Element, error) {
 		default:
 			return nil, errNotAllowed
 		}
-		if r.size/maxGrowth > r.maxSize && !r.trusted {
-			return nil, fmt.Errorf("%w: it would become longer than it was", ErrTooMuch)
+		if err := r.checkLimits(len(open)); err != nil {
+			return nil, err
 		}
 	}
+}
+
+// checkLimits returns an error if the element that is being read is too large.
+// depth is the number of its open tags.
+func (r *Reader) checkLimits(depth int) error {
+	switch {
+	case r.trusted:
+		return nil
+	case depth > maxDepth:
+		return fmt.Errorf("%w: elements are nested deeper than %d", ErrTooMuch, maxDepth)
+	case r.size/maxGrowth > r.maxSize:
+		return fmt.Errorf("%w: it would become longer than it was", ErrTooMuch)
+	}
+	return nil
 }
 
 // token returns the next token. If the input has ended, token returns the
@@ -275,7 +319,8 @@ func (r *Reader) element(t xml.StartElement) (*Element, error) {
 	if len(t.Attr) > maxAttr && !r.trusted {
 		return nil, fmt.Errorf("%w: more than %d attributes", ErrTooMuch, maxAttr)
 	}
-	e := &Element{Name: t.Name, Attr: make([]xml.Attr, 0, len(t.Attr)+1)} // most callers set one more
+	// Most callers set one more attribute.
+	e := &Element{Name: t.Name, Attr: make([]xml.Attr, 0, len(t.Attr)+1)}
 	valid := isName(t.Name.Local) && isNamespace(t.Name.Space)
 	for _, a := range t.Attr {
 		if a.Name.Space == "xmlns" || a.Name == (xml.Name{Local: "xmlns"}) {
@@ -283,9 +328,11 @@ func (r *Reader) element(t xml.StartElement) (*Element, error) {
 			continue
 		}
 		if a.Name.Space != nsXML && !isNamespace(a.Name.Space) {
-			a.Name.Space, valid = "", false
+			a.Name.Space = ""
+			valid = false
 		}
-		if isName(a.Name.Local) && !slices.ContainsFunc(e.Attr, func(b xml.Attr) bool { return a.Name == b.Name }) {
+		repeated := slices.ContainsFunc(e.Attr, func(b xml.Attr) bool { return a.Name == b.Name })
+		if isName(a.Name.Local) && !repeated {
 			e.Attr = append(e.Attr, a)
 		} else {
 			valid = false

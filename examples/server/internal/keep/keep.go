@@ -16,6 +16,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"time"
 
@@ -136,9 +137,15 @@ var ErrNewer = errors.New("the database was written by a newer version of this p
 // change anything if the tables already exist.
 func Open(dir, name string, schema []string, log *slog.Logger) (_ *Keep, err error) {
 	k := &Keep{
-		Durable: dir != "", log: log, connFree: make(chan struct{}, 1),
-		prepared: make(map[string]*sql.Stmt), hurry: make(chan struct{}, 1), awaited: make(chan struct{}, 1),
-		wake: make(chan struct{}, 1), stop: make(chan struct{}), writerEnded: make(chan struct{}),
+		Durable:     dir != "",
+		log:         log,
+		connFree:    make(chan struct{}, 1),
+		prepared:    make(map[string]*sql.Stmt),
+		wake:        make(chan struct{}, 1),
+		hurry:       make(chan struct{}, 1),
+		awaited:     make(chan struct{}, 1),
+		stop:        make(chan struct{}),
+		writerEnded: make(chan struct{}),
 	}
 	defer func() {
 		if err != nil && k.lock != nil {
@@ -147,31 +154,17 @@ func Open(dir, name string, schema []string, log *slog.Logger) (_ *Keep, err err
 	}()
 	source := "file::memory:"
 	if k.Durable {
-		if err := os.MkdirAll(dir, 0o700); err != nil {
+		if source, err = k.createFile(dir, name); err != nil {
 			return nil, err
 		}
-		path, err := filepath.Abs(filepath.Join(dir, name))
-		if err != nil {
-			return nil, err
-		}
-		if k.lock, err = lockFile(path + ".lock"); err != nil {
-			return nil, err
-		}
-		if err := filelock.Create(path); err != nil {
-			return nil, err
-		}
-		pragmas := url.Values{"_pragma": {
-			"busy_timeout(1000)", "journal_mode(WAL)", "synchronous(FULL)",
-			"wal_autocheckpoint(4000)", // 16 MB; each checkpoint writes the busy pages of an index again
-		}}
-		source = "file:" + (&url.URL{Path: path}).EscapedPath() + "?" + pragmas.Encode()
 	}
 	k.drained = sync.NewCond(&k.mu)
 	if k.db, err = sql.Open("sqlite", source); err != nil {
 		return nil, err
 	}
 	k.db.SetMaxIdleConns(4)
-	if k.conn, err = k.db.Conn(context.Background()); err == nil {
+	k.conn, err = k.db.Conn(context.Background())
+	if err == nil {
 		err = k.migrate(schema)
 	}
 	if err != nil {
@@ -181,6 +174,31 @@ func Open(dir, name string, schema []string, log *slog.Logger) (_ *Keep, err err
 	k.connFree <- struct{}{}
 	go k.write()
 	return k, nil
+}
+
+// createFile sets k.lock, and creates the database's file if necessary. It
+// returns the name of the data source for sql.Open.
+func (k *Keep) createFile(dir, name string) (string, error) {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return "", err
+	}
+	path, err := filepath.Abs(filepath.Join(dir, name))
+	if err != nil {
+		return "", err
+	}
+	if k.lock, err = lockFile(path + ".lock"); err != nil {
+		return "", err
+	}
+	if err := filelock.Create(path); err != nil {
+		return "", err
+	}
+	pragmas := url.Values{"_pragma": {
+		"busy_timeout(1000)", "journal_mode(WAL)", "synchronous(FULL)",
+		// These are 16 MB. Each checkpoint writes the busy pages of an index
+		// again, so checkpoints should be rare.
+		"wal_autocheckpoint(4000)",
+	}}
+	return "file:" + (&url.URL{Path: path}).EscapedPath() + "?" + pragmas.Encode(), nil
 }
 
 // migrate applies the steps of the schema that the file does not have yet.
@@ -194,7 +212,8 @@ func (k *Keep) migrate(schema []string) error {
 		return ErrNewer
 	}
 	for ; version < len(schema); version++ {
-		step := fmt.Sprintf("BEGIN IMMEDIATE; %s; PRAGMA user_version = %d; COMMIT", schema[version], version+1)
+		step := fmt.Sprintf("BEGIN IMMEDIATE; %s; PRAGMA user_version = %d; COMMIT",
+			schema[version], version+1)
 		if _, err := k.conn.ExecContext(ctx, step); err != nil {
 			return fmt.Errorf("step %d: %w", version+1, err)
 		}
@@ -295,30 +314,11 @@ func (k *Keep) write() {
 		case <-k.wake:
 		case <-k.stop:
 		}
-		k.batchMu.Lock() // wait until all groups of writes are complete
-		k.mu.Lock()
-		batch, k.queue, k.queueBytes = k.queue, batch[:0], 0
-		k.batches++
-		if len(k.awaited) > 0 {
-			<-k.awaited
-		}
-		k.drained.Broadcast()
-		k.committing = len(batch) > 0
-		closed := k.closed
-		k.mu.Unlock()
-		k.batchMu.Unlock()
+		var closed bool
+		batch, closed = k.takeQueue(batch[:0])
 		err := k.commit(batch)
-		for err != nil && !closed {
-			k.log.Error(
-				"data cannot be stored; nothing is acknowledged until that is possible again",
-				"err", err,
-			)
-			select {
-			case <-time.After(retryAfter):
-			case <-k.stop:
-				closed = true
-			}
-			err = k.commit(batch)
+		if err != nil && !closed {
+			closed, err = k.retry(batch, err)
 		}
 		for _, o := range batch {
 			if o.done != nil {
@@ -328,32 +328,67 @@ func (k *Keep) write() {
 		clear(batch)
 		k.mu.Lock()
 		k.committing = false
-		wait := len(batch) >= manyWrites
 		k.mu.Unlock()
 		if closed {
 			return
 		}
-		if wait {
-			select {
-			case <-time.After(batchDelay):
-			case <-k.hurry:
-			}
-			select {
-			case <-time.After(idleDelay - batchDelay):
-			case <-k.awaited:
-			case <-k.stop:
-			}
+		if len(batch) >= manyWrites {
+			k.waitForMore()
 		}
+	}
+}
+
+// takeQueue returns the queue, and replaces it by an empty one. It first waits
+// until all groups of writes are complete.
+func (k *Keep) takeQueue(empty []op) (batch []op, closed bool) {
+	k.batchMu.Lock()
+	defer k.batchMu.Unlock()
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	batch = k.queue
+	k.queue = empty
+	k.queueBytes = 0
+	k.batches++
+	k.committing = len(batch) > 0
+	if len(k.awaited) > 0 {
+		<-k.awaited
+	}
+	k.drained.Broadcast()
+	return batch, k.closed
+}
+
+// retry repeats a commit that has failed with err, until it succeeds or the
+// Keep is closed.
+func (k *Keep) retry(batch []op, err error) (closed bool, _ error) {
+	for err != nil && !closed {
+		k.log.Error("data cannot be stored; nothing is acknowledged until that is possible again",
+			"err", err)
+		select {
+		case <-time.After(retryAfter):
+		case <-k.stop:
+			closed = true
+		}
+		err = k.commit(batch)
+	}
+	return closed, err
+}
+
+// waitForMore lets the queue grow after a large batch; see manyWrites.
+func (k *Keep) waitForMore() {
+	select {
+	case <-time.After(batchDelay):
+	case <-k.hurry:
+	}
+	select {
+	case <-time.After(idleDelay - batchDelay):
+	case <-k.awaited:
+	case <-k.stop:
 	}
 }
 
 // commit commits all writes of a batch. If one fails, it commits none.
 func (k *Keep) commit(batch []op) (err error) {
-	writes := false
-	for i := range batch {
-		writes = writes || batch[i].query != ""
-	}
-	if !writes {
+	if !slices.ContainsFunc(batch, func(o op) bool { return o.query != "" }) {
 		return nil
 	}
 	<-k.connFree
@@ -416,6 +451,12 @@ func (k *Keep) Read(row func(scan func(...any) error) error, query string, args 
 		}
 	}
 	return rows.Err()
+}
+
+// ReadValue is like Read, for a query with one column. It stores the value in
+// *dest, which stays as it is if there is no row.
+func (k *Keep) ReadValue(dest any, query string, args ...any) error {
+	return k.Read(func(scan func(...any) error) error { return scan(dest) }, query, args...)
 }
 
 // Close commits the queued writes and closes the database.

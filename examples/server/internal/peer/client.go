@@ -59,15 +59,20 @@ type Client struct {
 	ackMu        sync.Mutex    // held while an acknowledgement is sent
 
 	// mu guards the fields below.
-	mu           sync.Mutex
-	resumeID     string
-	handled      uint32             // number of received stanzas
-	inbox        []*element.Element // received stanzas that Receive has not returned
-	sent         []*element.Element // sent stanzas that the server has not acknowledged
-	acked        uint32             // number of sent stanzas that the server has acknowledged
-	acksReceived int                // number of acknowledgements from the server
-	deaf         bool               // see the method Deaf
-	abandoned    bool               // see the method Abandon
+	mu sync.Mutex
+	sessionState
+	acksReceived int  // number of acknowledgements from the server
+	deaf         bool // see the method Deaf
+	abandoned    bool // see the method Abandon
+}
+
+// sessionState is what a Client takes over when it resumes a session.
+type sessionState struct {
+	resumeID string
+	handled  uint32             // number of received stanzas
+	inbox    []*element.Element // received stanzas that Receive has not returned
+	sent     []*element.Element // sent stanzas that the server has not acknowledged
+	acked    uint32             // number of sent stanzas that the server has acknowledged
 }
 
 // ErrGone is returned after the connection has ended.
@@ -76,37 +81,58 @@ var ErrGone = errors.New("connection is gone")
 // Connect logs in on a new connection and binds the resource.
 func Connect(conn net.Conn, l Login) (*Client, error) {
 	c := newClient(conn, l)
-	if l.Client != "" {
-		return c, c.connectInline()
+	enter := c.connectInline
+	if l.Client == "" {
+		enter = c.connectInSteps
 	}
+	if err := enter(); err != nil {
+		conn.Close()
+		return nil, err
+	}
+	c.run()
+	return c, nil
+}
+
+// connectInSteps logs in, binds a resource, and enables stream management.
+func (c *Client) connectInSteps() error {
 	if err := c.authenticate(); err != nil {
-		conn.Close()
-		return nil, err
+		return err
 	}
-	c.write(element.New("", "iq", "type", "set", "id", "bind").Add(
-		element.New(nsBind, "bind").Add(element.New(nsBind, "resource").Add(l.Resource))))
-	e, err := c.in.Next()
+	bind := element.New(nsBind, "bind").Add(element.New(nsBind, "resource").Add(c.login.Resource))
+	bound, err := c.exchange(element.New("", "iq", "type", "set", "id", "bind").Add(bind))
 	if err != nil {
-		conn.Close()
-		return nil, err
+		return err
 	}
-	c.JID = e.Child(nsBind, "bind").Child(nsBind, "jid").Text()
+	c.JID = bound.Child(nsBind, "bind").Child(nsBind, "jid").Text()
 	if c.JID == "" {
-		conn.Close()
-		return nil, fmt.Errorf("no resource: %s", e)
+		return fmt.Errorf("no resource: %s", bound)
 	}
-	if l.Resumable {
-		c.write(element.New(nsSM, "enable", "resume", "true"))
-		if e, err = c.in.Next(); err != nil || !e.Is(nsSM, "enabled") {
-			conn.Close()
-			return nil, fmt.Errorf("no stream management: %v %w", e, err)
-		}
-		c.resumeID = e.Get("id")
+	if !c.login.Resumable {
+		return nil
 	}
-	conn.SetDeadline(time.Time{})
+	enabled, err := c.exchange(element.New(nsSM, "enable", "resume", "true"))
+	if err != nil {
+		return fmt.Errorf("no stream management: %w", err)
+	}
+	if !enabled.Is(nsSM, "enabled") {
+		return fmt.Errorf("no stream management: %s", enabled)
+	}
+	c.resumeID = enabled.Get("id")
+	return nil
+}
+
+// exchange sends an element during the login, and returns the server's answer.
+func (c *Client) exchange(request *element.Element) (*element.Element, error) {
+	// If the write fails, the server may still have sent the cause.
+	_ = c.write(request)
+	return c.in.Next()
+}
+
+// run starts the goroutines of a client that has a session.
+func (c *Client) run() {
+	c.conn.SetDeadline(time.Time{})
 	go c.read()
 	go c.acknowledge()
-	return c, nil
 }
 
 // User returns the name of the account.
@@ -114,8 +140,15 @@ func (c *Client) User() string { return c.login.User }
 
 func newClient(conn net.Conn, l Login) *Client {
 	conn.SetDeadline(time.Now().Add(30 * time.Second))
-	c := &Client{login: l, conn: conn, deaf: l.Deaf, in: element.NewReader(conn), readEnded: make(chan struct{}),
-		received: make(chan struct{}, 1), ackRequested: make(chan struct{}, 1)}
+	c := &Client{
+		login:        l,
+		conn:         conn,
+		in:           element.NewReader(conn),
+		readEnded:    make(chan struct{}),
+		received:     make(chan struct{}, 1),
+		ackRequested: make(chan struct{}, 1),
+		deaf:         l.Deaf,
+	}
 	c.in.Trust()
 	return c
 }
@@ -135,38 +168,52 @@ func (c *Client) ResumeAs(conn net.Conn, l Login) (*Client, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	n := newClient(conn, l)
-	n.JID, n.resumeID, n.handled, n.sent, n.acked, n.inbox = c.JID, c.resumeID, c.handled, c.sent,
-		c.acked, c.inbox
-	resume := element.New(
-		nsSM, "resume", "previd", n.resumeID, "h", strconv.FormatUint(uint64(n.handled), 10),
-	)
-	var e *element.Element
-	var err error
-	if l.Client != "" {
-		if e, err = n.authenticateInline(resume); err == nil {
-			e = e.Child(nsSM, "resumed")
-		}
-	} else {
-		if err := n.authenticate(); err != nil {
-			conn.Close()
-			return nil, err
-		}
-		n.write(resume)
-		e, err = n.in.Next()
-	}
-	if err != nil || e == nil || !e.Is(nsSM, "resumed") {
+	n.JID = c.JID
+	n.sessionState = c.sessionState
+	resumed, err := n.requestResumption()
+	if err != nil {
 		conn.Close()
-		return nil, fmt.Errorf("not resumed: %v %w", e, err)
+		return nil, fmt.Errorf("not resumed: %w", err)
 	}
-	n.acknowledged(e.Get("h"))
+	n.acknowledged(resumed.Get("h"))
 	for _, st := range n.sent {
 		n.write(st)
 	}
-	conn.SetDeadline(time.Time{})
 	n.signalReceived()
-	go n.read()
-	go n.acknowledge()
+	n.run()
 	return n, nil
+}
+
+// requestResumption logs in, and returns the server's element <resumed/>.
+func (c *Client) requestResumption() (*element.Element, error) {
+	h := strconv.FormatUint(uint64(c.handled), 10)
+	resume := element.New(nsSM, "resume", "previd", c.resumeID, "h", h)
+	if c.login.Client != "" {
+		success, err := c.authenticateInline(resume)
+		if err != nil {
+			return nil, err
+		}
+		if resumed := success.Child(nsSM, "resumed"); resumed != nil {
+			return resumed, nil
+		}
+		return nil, errors.New(success.String())
+	}
+	if err := c.authenticate(); err != nil {
+		return nil, err
+	}
+	answer, err := c.exchange(resume)
+	if err != nil {
+		return nil, err
+	}
+	if !answer.Is(nsSM, "resumed") {
+		return nil, errors.New(answer.String())
+	}
+	return answer, nil
+}
+
+// plain returns the message of the SASL mechanism PLAIN, in Base64.
+func (l Login) plain() string {
+	return base64.StdEncoding.EncodeToString([]byte("\x00" + l.User + "\x00" + l.Password))
 }
 
 // authenticate opens the stream and logs in with SASL PLAIN.
@@ -174,11 +221,7 @@ func (c *Client) authenticate() error {
 	if _, err := c.open(); err != nil {
 		return err
 	}
-	plain := base64.StdEncoding.EncodeToString([]byte(
-		"\x00" + c.login.User + "\x00" + c.login.Password,
-	))
-	c.write(element.New(nsSASL, "auth", "mechanism", "PLAIN").Add(plain))
-	e, err := c.in.Next()
+	e, err := c.exchange(element.New(nsSASL, "auth", "mechanism", "PLAIN").Add(c.login.plain()))
 	if err != nil {
 		return err
 	}
@@ -196,21 +239,23 @@ func (c *Client) authenticateInline(request *element.Element) (*element.Element,
 	if err != nil {
 		return nil, err
 	}
-	if features.Child(nsSASL2, "authentication").Child(nsSASL2, "inline").Child(nsBind2, "bind") == nil {
+	inline := features.Child(nsSASL2, "authentication").Child(nsSASL2, "inline")
+	if inline.Child(nsBind2, "bind") == nil {
 		return nil, fmt.Errorf("no XEP-0388 with XEP-0386: %s", features)
 	}
-	plain := base64.StdEncoding.EncodeToString([]byte(
-		"\x00" + c.login.User + "\x00" + c.login.Password,
+	software := element.New(nsSASL2, "software").Add("peer")
+	e, err := c.exchange(element.New(nsSASL2, "authenticate", "mechanism", "PLAIN").Add(
+		element.New(nsSASL2, "initial-response").Add(c.login.plain()),
+		element.New(nsSASL2, "user-agent", "id", c.login.Client).Add(software),
+		request,
 	))
-	c.write(element.New(nsSASL2, "authenticate", "mechanism", "PLAIN").Add(
-		element.New(nsSASL2, "initial-response").Add(plain),
-		element.New(nsSASL2, "user-agent", "id", c.login.Client).Add(element.New(nsSASL2,
-			"software").Add("peer")), request))
-	e, err := c.in.Next()
-	if err == nil && !e.Is(nsSASL2, "success") {
-		err = fmt.Errorf("not logged in: %s", e)
+	if err != nil {
+		return nil, err
 	}
-	return e, err
+	if !e.Is(nsSASL2, "success") {
+		return nil, fmt.Errorf("not logged in: %s", e)
+	}
+	return e, nil
 }
 
 // connectInline logs in and binds a resource in one step.
@@ -222,35 +267,25 @@ func (c *Client) connectInline() error {
 		bind.Add(element.New(nsSM, "enable", "resume", "true"))
 	}
 	success, err := c.authenticateInline(bind)
-	if err == nil {
-		bound := success.Child(nsBind2, "bound")
-		c.JID, c.resumeID = success.Child(
-			nsSASL2, "authorization-identifier",
-		).Text(), bound.Child(nsSM, "enabled").Get("id")
-		if bound == nil || c.login.Resumable && c.resumeID == "" {
-			err = fmt.Errorf("not bound: %s", success)
-		} else {
-			_, err = c.in.Next() // the features
-		}
-	}
 	if err != nil {
-		c.conn.Close()
 		return err
 	}
-	c.conn.SetDeadline(time.Time{})
-	go c.read()
-	go c.acknowledge()
-	return nil
+	bound := success.Child(nsBind2, "bound")
+	c.JID = success.Child(nsSASL2, "authorization-identifier").Text()
+	c.resumeID = bound.Child(nsSM, "enabled").Get("id")
+	if bound == nil || c.login.Resumable && c.resumeID == "" {
+		return fmt.Errorf("not bound: %s", success)
+	}
+	_, err = c.in.Next() // the features
+	return err
 }
 
 // open opens a stream and returns its features.
 func (c *Client) open() (*element.Element, error) {
 	c.in.Restart()
-	fmt.Fprintf(
-		c.conn,
-		"<?xml version='1.0'?><stream:stream xmlns='jabber:client' xmlns:stream='%s' version='1.0' to='%s'>",
-		element.NSStream, c.login.Domain,
-	)
+	const header = "<?xml version='1.0'?>" +
+		"<stream:stream xmlns='jabber:client' xmlns:stream='%s' version='1.0' to='%s'>"
+	fmt.Fprintf(c.conn, header, element.NSStream, c.login.Domain)
 	if _, err := c.in.Header(); err != nil {
 		return nil, err
 	}
@@ -271,10 +306,10 @@ func (c *Client) read() {
 	for {
 		e, err := c.in.Next()
 		c.mu.Lock()
-		if err != nil && !c.abandoned {
-			close(c.readEnded)
-		}
 		if err != nil {
+			if !c.abandoned {
+				close(c.readEnded)
+			}
 			c.mu.Unlock()
 			return
 		}
@@ -322,7 +357,8 @@ func (c *Client) sendAck(more ...*element.Element) error {
 	c.ackMu.Lock()
 	defer c.ackMu.Unlock()
 	c.mu.Lock()
-	h, deaf := strconv.FormatUint(uint64(c.handled), 10), c.deaf
+	h := strconv.FormatUint(uint64(c.handled), 10)
+	deaf := c.deaf
 	c.mu.Unlock()
 	if deaf && len(more) == 0 { // Deaf was called after the server's request
 		return nil
@@ -427,7 +463,8 @@ func (c *Client) Request(
 	ctx context.Context, typ, to string, payload *element.Element,
 ) (*element.Element, error) {
 	id := rand.Text()[:10]
-	if err := c.Send(element.New("", "iq", "type", typ, "id", id, "to", to).Add(payload)); err != nil {
+	iq := element.New("", "iq", "type", typ, "id", id, "to", to).Add(payload)
+	if err := c.Send(iq); err != nil {
 		return nil, err
 	}
 	reply, err := c.Receive(ctx, func(e *element.Element) bool {
@@ -442,7 +479,8 @@ func (c *Client) Request(
 // Settle waits until all stanzas in both directions are received and
 // acknowledged.
 func (c *Client) Settle(ctx context.Context) error {
-	if _, err := c.Request(ctx, "get", c.login.Domain, element.New("urn:xmpp:ping", "ping")); err != nil {
+	ping := element.New("urn:xmpp:ping", "ping")
+	if _, err := c.Request(ctx, "get", c.login.Domain, ping); err != nil {
 		return err
 	}
 	c.mu.Lock()
@@ -482,7 +520,8 @@ func (c *Client) EnablePush(ctx context.Context, service, node, secret string) e
 
 // DisablePush disables push notifications that EnablePush has enabled.
 func (c *Client) DisablePush(ctx context.Context, service, node string) error {
-	_, err := c.Request(ctx, "set", "", element.New(nsPush, "disable", "jid", service, "node", node))
+	disable := element.New(nsPush, "disable", "jid", service, "node", node)
+	_, err := c.Request(ctx, "set", "", disable)
 	return err
 }
 

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"sync"
 	"syscall"
 	"time"
 )
@@ -18,15 +19,29 @@ import (
 type Program struct {
 	Clients, Components string // addresses
 	cmd                 *exec.Cmd
+	exited              chan struct{} // closed when the process has ended
 	dir                 string
 }
 
-func (p *Program) ports() (err error) {
-	if p.Clients, err = FreePort(); err != nil {
-		return err
+// startTimeout limits each wait for a program that starts. A slow disk needs
+// time to create the accounts.
+const startTimeout = 2 * time.Minute
+
+// newProgram returns a Program with its ports and its folder.
+func newProgram(name string) (*Program, error) {
+	clients, err := FreePort()
+	if err != nil {
+		return nil, err
 	}
-	p.Components, err = FreePort()
-	return err
+	components, err := FreePort()
+	if err != nil {
+		return nil, err
+	}
+	dir, err := os.MkdirTemp("", name)
+	if err != nil {
+		return nil, err
+	}
+	return &Program{Clients: clients, Components: components, dir: dir}, nil
 }
 
 // start starts the program and waits until it accepts clients and components.
@@ -36,19 +51,40 @@ func (p *Program) start(cmd *exec.Cmd) error {
 	if err := cmd.Start(); err != nil {
 		return err
 	}
-	for range 300 {
-		if conn, err := net.Dial("tcp", p.Components); err == nil {
-			conn.Close()
-			if conn, err = net.Dial("tcp", p.Clients); err == nil {
-				conn.Close()
-				return nil
-			}
+	p.exited = make(chan struct{})
+	go func() {
+		cmd.Wait()
+		close(p.exited)
+	}()
+	return p.waitUntil(func() bool { return accepts(p.Components) && accepts(p.Clients) })
+}
+
+// waitUntil waits until ready returns true. If the program exits or takes too
+// long, waitUntil stops it and returns its log as an error.
+func (p *Program) waitUntil(ready func() bool) error {
+	timeout := time.After(startTimeout)
+	for !ready() {
+		select {
+		case <-time.After(50 * time.Millisecond):
+			continue
+		case <-p.exited:
+		case <-timeout:
 		}
-		time.Sleep(100 * time.Millisecond)
+		log := p.Log()
+		p.Stop()
+		return errors.New(log)
 	}
-	log := p.Log()
-	p.Stop()
-	return errors.New(log)
+	return nil
+}
+
+// accepts reports whether a program listens at addr.
+func accepts(addr string) bool {
+	conn, err := net.Dial("tcp", addr)
+	if err != nil {
+		return false
+	}
+	conn.Close()
+	return true
 }
 
 func port(addr string) string {
@@ -56,18 +92,26 @@ func port(addr string) string {
 	return port
 }
 
+// usedPorts contains the ports that FreePort has returned.
+var usedPorts sync.Map
+
 // FreePort returns an address with a free port, for another program. The port
 // is outside the range that operating systems use for outgoing connections. So
-// no such connection can use the port before the program does.
-func FreePort() (addr string, err error) {
+// no such connection can use the port before the program does. FreePort returns
+// no port twice, because its first program may not be listening yet.
+func FreePort() (string, error) {
 	for range 100 {
-		var l net.Listener
-		if l, err = net.Listen("tcp", fmt.Sprint("127.0.0.1:", 10000+rand.IntN(20000))); err == nil {
+		port := 10000 + rand.IntN(20000)
+		if _, used := usedPorts.LoadOrStore(port, true); used {
+			continue
+		}
+		l, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port))
+		if err == nil {
 			l.Close()
 			return l.Addr().String(), nil
 		}
 	}
-	return "", err
+	return "", errors.New("no free port at 127.0.0.1")
 }
 
 // Log returns the program's warnings and errors.
@@ -87,13 +131,11 @@ func (p *Program) PID() int { return p.cmd.Process.Pid }
 // Stop stops the program and removes its folder.
 func (p *Program) Stop() {
 	p.cmd.Process.Signal(syscall.SIGTERM)
-	done := make(chan struct{})
-	go func() { p.cmd.Wait(); close(done) }()
 	select {
-	case <-done:
+	case <-p.exited:
 	case <-time.After(10 * time.Second):
 		p.cmd.Process.Kill()
-		<-done
+		<-p.exited
 	}
 	os.RemoveAll(p.dir)
 }

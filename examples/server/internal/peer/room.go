@@ -8,6 +8,8 @@ import (
 	"github.com/xmpp-push/push/examples/server/internal/element"
 )
 
+const nsRoomUser = "http://jabber.org/protocol/muc#user"
+
 // Room is a component with one room (XEP-0045). It sends messages to the bare
 // JIDs of members, as rooms do for members that have not joined. It only
 // implements what the demo and the tests need.
@@ -33,12 +35,14 @@ func ConnectRoom(conn net.Conn, local, domain, secret string) (*Room, error) {
 func (r *Room) Say(nick, body string, members ...string) (string, error) {
 	id := "r" + strconv.FormatInt(r.messages.Add(1), 10)
 	for _, m := range members {
-		st := element.New("", "message", "type", "groupchat", "from", r.JID+"/"+nick, "to", m, "id",
-			"said-"+id).Add(
+		st := element.New("", "message",
+			"type", "groupchat", "from", r.JID+"/"+nick, "to", m, "id", "said-"+id)
+		st.Add(
 			element.New("", "body").Add(body),
 			element.New("urn:xmpp:sid:0", "stanza-id", "by", r.JID, "id", id),
-			element.New("urn:xmpp:occupant-id:0", "occupant-id", "id", "occupant-"+nick))
-		if _, err := r.conn.Write(st.Append(nil)); err != nil {
+			element.New("urn:xmpp:occupant-id:0", "occupant-id", "id", "occupant-"+nick),
+		)
+		if err := r.send(st); err != nil {
 			return "", err
 		}
 	}
@@ -48,33 +52,32 @@ func (r *Room) Say(nick, body string, members ...string) (string, error) {
 // Seat tells a client the nickname that the room has given it (XEP-0045
 // §7.2.2). If left is set, Seat tells the client that it has left the room.
 func (r *Room) Seat(client, nick string, left bool) error {
-	const ns = "http://jabber.org/protocol/muc#user"
-	typ := ""
+	st := element.New("", "presence", "from", r.JID+"/"+nick, "to", client)
 	if left {
-		typ = "unavailable"
+		st.Set("type", "unavailable")
 	}
-	_, err := r.conn.Write(element.New("", "presence", "from", r.JID+"/"+nick, "to", client, "type", typ).Add(
-		element.New(ns, "x").Add(element.New(ns, "item", "affiliation", "member", "role",
-			"participant"), element.New(ns, "status", "code", "110"))).Append(nil))
-	return err
+	return r.send(st.Add(element.New(nsRoomUser, "x").Add(
+		element.New(nsRoomUser, "item", "affiliation", "member", "role", "participant"),
+		element.New(nsRoomUser, "status", "code", "110"),
+	)))
 }
 
 // Whisper sends a private message from an occupant to a member (XEP-0045 §7.5).
 func (r *Room) Whisper(nick, body, member string) error {
-	st := element.New("", "message", "type", "chat", "from", r.JID+"/"+nick, "to", member, "id",
-		"whispered-"+strconv.FormatInt(r.messages.Add(1), 10)).Add(
-		element.New("", "body").Add(body), element.New("http://jabber.org/protocol/muc#user", "x"))
-	_, err := r.conn.Write(st.Append(nil))
-	return err
+	id := "whispered-" + strconv.FormatInt(r.messages.Add(1), 10)
+	st := element.New("", "message", "type", "chat", "from", r.JID+"/"+nick, "to", member, "id", id)
+	return r.send(st.Add(element.New("", "body").Add(body), element.New(nsRoomUser, "x")))
 }
 
 // Invite forwards an invitation without text (XEP-0045 §7.8.2).
 func (r *Room) Invite(from, to string) error {
-	const ns = "http://jabber.org/protocol/muc#user"
-	_, err := r.conn.Write(
-		element.New("", "message", "from", r.JID, "to",
-			to).Add(element.New(ns, "x").Add(element.New(ns, "invite", "from", from))).Append(nil),
-	)
+	invite := element.New(nsRoomUser, "invite", "from", from)
+	st := element.New("", "message", "from", r.JID, "to", to)
+	return r.send(st.Add(element.New(nsRoomUser, "x").Add(invite)))
+}
+
+func (r *Room) send(st *element.Element) error {
+	_, err := r.conn.Write(st.Append(nil))
 	return err
 }
 

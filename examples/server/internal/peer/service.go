@@ -59,8 +59,12 @@ func ConnectService(conn net.Conn, domain, secret string) (*PushService, error) 
 // connect authenticates a component, and calls read in a new goroutine.
 func connect(conn net.Conn, domain, secret string, read func(*PushService)) (*PushService, error) {
 	s := &PushService{
-		Domain: domain, conn: conn, in: element.NewReader(conn), readEnded: make(chan struct{}),
-		recorded: make(chan struct{}, 1), messages: make(chan *element.Element, 1024),
+		Domain:    domain,
+		conn:      conn,
+		in:        element.NewReader(conn),
+		readEnded: make(chan struct{}),
+		recorded:  make(chan struct{}, 1),
+		messages:  make(chan *element.Element, 1024),
 	}
 	if err := s.shakeHands(secret); err != nil {
 		conn.Close()
@@ -159,52 +163,71 @@ func (s *PushService) read() {
 				return
 			}
 			s.record(answered...)
-			answers, answered = answers[:0], answered[:0]
+			answers = answers[:0]
+			answered = answered[:0]
 		}
-		iq, err := s.in.Next()
+		st, err := s.in.Next()
 		if err != nil {
 			return
 		}
-		if n := iq.Child(nsPush2, "notification"); iq.Name.Local == "message" && n != nil {
-			if err := s.storeMessage(iq); err != nil {
-				return
-			}
-			continue
+		switch {
+		case st.Name.Local == "message" && st.Child(nsPush2, "notification") != nil:
+			err = s.storeMessage(st)
+		case st.Get("type") == "get" && st.Child(nsDiscoInfo, "query") != nil:
+			err = s.describe(st)
+		case st.Get("type") == "set" && st.Child(nsPubsub, "pubsub") != nil:
+			p := readPublish(st)
+			answers = s.answer(st, p).Append(answers)
+			answered = append(answered, p)
 		}
-		if iq.Get("type") == "get" && iq.Child(nsDiscoInfo, "query") != nil {
-			// Clients ask each service of their server when they log in.
-			// profanity publishes its keys only after the last answer.
-			_ = s.Send(element.Result(iq, element.New(nsDiscoInfo, "query").Add(
-				element.New(nsDiscoInfo, "identity", "category", "pubsub", "type", "push"),
-				element.New(nsDiscoInfo, "feature", "var", nsPush))))
+		if err != nil {
+			return
 		}
-		pubsub := iq.Child(nsPubsub, "pubsub")
-		if iq.Name.Local != "iq" || iq.Get("type") != "set" || pubsub == nil {
-			continue
-		}
-		publish := pubsub.Child(nsPubsub, "publish")
-		form := publish.Child(nsPubsub, "item").Child(nsPush, "notification").Child(element.NSForm, "x")
-		p := Publish{
-			At: time.Now(), From: iq.Get("from"), ID: iq.Get("id"),
-			Count: form.Field("message-count"), Requests: form.Field("pending-subscription-count"),
-			Body:   form.Field("last-message-body"),
-			Secret: pubsub.Child(nsPubsub, "publish-options").Child(element.NSForm, "x").Field("secret"),
-		}
-		if publish != nil {
-			p.Node = publish.Get("node")
-		}
-		p.Alert = p.Body != ""
-		s.mu.Lock()
-		reply := s.reply
-		s.mu.Unlock()
-		answer := element.Result(iq)
-		if reply != nil {
-			if typ, condition := reply(p); condition != "" {
-				answer = element.Error(iq, typ, condition)
-			}
-		}
-		answers, answered = answer.Append(answers), append(answered, p)
 	}
+}
+
+// describe answers a disco#info request. Clients ask each service of their
+// server when they log in. profanity publishes its keys only after the last
+// answer.
+func (s *PushService) describe(iq *element.Element) error {
+	return s.Send(element.Result(iq, element.New(nsDiscoInfo, "query").Add(
+		element.New(nsDiscoInfo, "identity", "category", "pubsub", "type", "push"),
+		element.New(nsDiscoInfo, "feature", "var", nsPush),
+	)))
+}
+
+// readPublish returns the content of an IQ with a publish.
+func readPublish(iq *element.Element) Publish {
+	pubsub := iq.Child(nsPubsub, "pubsub")
+	publish := pubsub.Child(nsPubsub, "publish")
+	notification := publish.Child(nsPubsub, "item").Child(nsPush, "notification")
+	summary := notification.Child(element.NSForm, "x")
+	options := pubsub.Child(nsPubsub, "publish-options").Child(element.NSForm, "x")
+	body := summary.Field("last-message-body")
+	return Publish{
+		At:       time.Now(),
+		From:     iq.Get("from"),
+		ID:       iq.Get("id"),
+		Node:     publish.Get("node"),
+		Count:    summary.Field("message-count"),
+		Requests: summary.Field("pending-subscription-count"),
+		Secret:   options.Field("secret"),
+		Body:     body,
+		Alert:    body != "",
+	}
+}
+
+// answer returns the reply to a publish; see Answer.
+func (s *PushService) answer(iq *element.Element, p Publish) *element.Element {
+	s.mu.Lock()
+	reply := s.reply
+	s.mu.Unlock()
+	if reply != nil {
+		if typ, condition := reply(p); condition != "" {
+			return element.Error(iq, typ, condition)
+		}
+	}
+	return element.Result(iq)
 }
 
 func (s *PushService) record(ps ...Publish) {
@@ -251,6 +274,9 @@ func (s *PushService) Send(st *element.Element) error {
 	return err
 }
 
+// Done returns a channel that is closed when the connection has ended.
+func (s *PushService) Done() <-chan struct{} { return s.readEnded }
+
 // Close ends the connection.
 func (s *PushService) Close() {
 	s.conn.Close()
@@ -259,10 +285,16 @@ func (s *PushService) Close() {
 
 // ConnectComponent connects a component to a server's component port. The
 // component calls got for each received stanza.
-func ConnectComponent(conn net.Conn, domain, secret string, got func(*element.Element)) (*PushService, error) {
+func ConnectComponent(
+	conn net.Conn, domain, secret string, got func(*element.Element),
+) (*PushService, error) {
 	return connect(conn, domain, secret, func(s *PushService) {
 		defer close(s.readEnded)
-		for e, err := s.in.Next(); err == nil; e, err = s.in.Next() {
+		for {
+			e, err := s.in.Next()
+			if err != nil {
+				return
+			}
 			got(e)
 		}
 	})
@@ -271,20 +303,33 @@ func ConnectComponent(conn net.Conn, domain, secret string, got func(*element.El
 // ConnectSink connects a push service that accepts each publish, and calls got
 // with its node. It reads as little XML as it can, because it shares the
 // processors with the server that it measures.
-func ConnectSink(conn net.Conn, domain, secret string, got func(node string)) (*PushService, error) {
+func ConnectSink(
+	conn net.Conn, domain, secret string, got func(node string),
+) (*PushService, error) {
 	return connect(conn, domain, secret, func(s *PushService) {
 		defer close(s.readEnded)
 		var input, answers []byte
 		chunk := make([]byte, 64<<10)
-		for n, err := conn.Read(chunk); err == nil; n, err = conn.Read(chunk) {
-			iqs := bytes.Split(append(input, chunk[:n]...), []byte("</iq>"))
-			for _, iq := range iqs[:len(iqs)-1] {
-				answers = element.New("", "iq", "type", "result", "id", attr(iq, "<iq", "id"),
-					"from", domain, "to", attr(iq, "<iq", "from")).Append(answers)
-				got(attr(iq, "<publish ", "node"))
+		for {
+			n, err := conn.Read(chunk)
+			if err != nil {
+				return
 			}
-			_, _ = conn.Write(answers)
-			input, answers = iqs[len(iqs)-1], answers[:0]
+			iqs := bytes.Split(append(input, chunk[:n]...), []byte("</iq>"))
+			last := len(iqs) - 1 // this one is not complete
+			input = iqs[last]
+			answers = answers[:0]
+			for _, iq := range iqs[:last] {
+				id := attr(iq, "<iq", "id")
+				sender := attr(iq, "<iq", "from")
+				result := element.New("", "iq",
+					"type", "result", "id", id, "from", domain, "to", sender)
+				answers = result.Append(answers)
+				got(attr(iq, "<publish", "node"))
+			}
+			if _, err := conn.Write(answers); err != nil {
+				return
+			}
 		}
 	})
 }
@@ -292,7 +337,12 @@ func ConnectSink(conn net.Conn, domain, secret string, got func(node string)) (*
 // attr returns the first attribute with a name after the beginning of a tag.
 // The value must not contain quotes or references.
 func attr(xml []byte, tag, name string) string {
-	_, rest, _ := bytes.Cut(xml[max(0, bytes.Index(xml, []byte(tag))):], []byte(" "+name+"="))
+	_, rest, _ := bytes.Cut(xml, []byte(tag))
+	_, rest, _ = bytes.Cut(rest, []byte(" "+name+"="))
 	value := bytes.TrimLeft(rest, `"'`)
-	return string(value[:max(0, bytes.IndexAny(value, `"'`))])
+	end := bytes.IndexAny(value, `"'`)
+	if end < 0 {
+		return ""
+	}
+	return string(value[:end])
 }
