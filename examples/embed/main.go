@@ -29,7 +29,7 @@ type server struct {
 // session is a client's session. After a connection loss, the client can resume
 // it for some time (XEP-0198).
 type session struct {
-	*server
+	srv    *server
 	jid    string
 	push   *pushhost.Session
 	stream func(element []byte) // nil while the connection is lost
@@ -38,17 +38,25 @@ type session struct {
 
 // newServer returns a server. The function route sends a stanza to another
 // server or a component.
-func newServer(route func(to string, stanza []byte)) (s *server, err error) {
-	s = &server{router: &push.Router{Host: domain, Send: func(_ context.Context, to string, stanza []byte) error {
-		route(to, slices.Clone(stanza))
-		return nil
-	}}}
-	s.push, _, err = pushhost.New(push.Config{Host: domain, Publisher: s.router, Strict: true}, push.New) // Strict is for development
+func newServer(route func(to string, stanza []byte)) (*server, error) {
+	router := &push.Router{
+		Host: domain,
+		Send: func(_ context.Context, to string, stanza []byte) error {
+			route(to, slices.Clone(stanza))
+			return nil
+		},
+	}
+	cfg := push.Config{
+		Host:      domain,
+		Publisher: router,
+		Strict:    true, // reports the server's mistakes; for development
+	}
+	host, _, err := pushhost.New(cfg, push.New)
 	if err != nil {
 		return nil, err
 	}
-	s.push.Resending = pushhost.ResendWithoutToClient // see the method resumed
-	return s, nil
+	host.Resending = pushhost.ResendWithoutToClient // see the method resumed
+	return &server{push: host, router: router}, nil
 }
 
 // reply is called for each IQ result and error that is addressed to the domain.
@@ -63,7 +71,8 @@ func (s *server) reply(stanza []byte) {
 func (s *server) open(jid string, stream func([]byte)) *session {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	x := &session{server: s, jid: jid, push: s.push.Open(pushhost.Client{JID: jid}), stream: stream}
+	x := &session{srv: s, jid: jid, stream: stream}
+	x.push = s.push.Open(pushhost.Client{JID: jid})
 	s.sessions = append(s.sessions, x)
 	x.send([]byte(`<enabled xmlns="urn:xmpp:sm:3" resume="true"/>`))
 	return x
@@ -72,23 +81,26 @@ func (s *server) open(jid string, stream func([]byte)) *session {
 // receive is called for each element of the client. It returns false if the
 // server still has to handle the element.
 func (x *session) receive(element []byte) bool {
-	answer := x.push.FromClient(pushhost.XML(element)) // can wait for the Store, so x.mu is not held
-	if answer != nil {
-		x.mu.Lock()
-		defer x.mu.Unlock()
-		x.send(answer.AppendXML(nil))
+	// FromClient can wait for the Store, so the lock is not held yet.
+	answer := x.push.FromClient(pushhost.XML(element))
+	if answer == nil {
+		return false
 	}
-	return answer != nil
+	x.srv.mu.Lock()
+	defer x.srv.mu.Unlock()
+	x.send(answer.AppendXML(nil))
+	return true
 }
 
-// send sends an element to the client. x.mu must be held.
+// send sends an element to the client. x.srv.mu must be held.
 func (x *session) send(element []byte) {
 	x.push.ToClient(pushhost.XML(element))
 	if x.stream == nil {
 		x.queue = append(x.queue, element)
-	} else {
-		x.stream(element) // a real server adds <r/>, and keeps a stanza until it is acknowledged
+		return
 	}
+	// A real server adds <r/>, and keeps a stanza until it is acknowledged.
+	x.stream(element)
 }
 
 // deliver is called for each stanza to an account, and for each message from
@@ -114,49 +126,78 @@ func (s *server) deliver(account, to string, stanza []byte, archived bool) {
 
 // lost is called when the connection is lost and the session can be resumed.
 func (x *session) lost() {
-	x.mu.Lock()
-	defer x.mu.Unlock()
+	x.srv.mu.Lock()
+	defer x.srv.mu.Unlock()
 	x.stream = nil
 	x.push.Disconnected()
 }
 
 // resumed is called for <resume h="…"/>.
 func (x *session) resumed(h uint32, stream func([]byte)) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
+	x.srv.mu.Lock()
+	defer x.srv.mu.Unlock()
 	x.push.Resumed(h)
 	for _, stanza := range x.queue {
 		stream(stanza)
 	}
-	x.stream, x.queue = stream, nil
+	x.queue = nil
+	x.stream = stream
 }
 
 // closed is called when the client has logged out, or has not resumed the
 // session in time.
 func (x *session) closed() {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	x.sessions = slices.DeleteFunc(x.sessions, func(o *session) bool { return o == x })
+	s := x.srv
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.sessions = slices.DeleteFunc(s.sessions, func(o *session) bool { return o == x })
 	x.push.Close()
 }
 
+// The stanzas of the story in main.
+const (
+	enable = `<iq type="set" id="1">` +
+		`<enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="token"/></iq>`
+	message = `<message from="romeo@example.net/orchard" to="juliet@example.com" ` +
+		`type="chat" id="m1"><body>Hi</body></message>`
+)
+
+// acceptPublishes plays a push service that accepts each publish.
+func acceptPublishes(s *server, publishes <-chan []byte) {
+	for stanza := range publishes {
+		iq, err := push.ParseStanza("", stanza)
+		if err != nil {
+			log.Print(err)
+			continue
+		}
+		const result = `<iq type="result" from="%s" to="%s" id="%s"/>`
+		s.reply(fmt.Appendf(nil, result, iq.To, domain, iq.MessageID))
+	}
+}
+
 func main() {
-	var s *server
-	s, err := newServer(func(to string, stanza []byte) { // a push service that accepts all publishes
+	publishes := make(chan []byte)
+	s, err := newServer(func(to string, stanza []byte) {
 		fmt.Printf("to %s: %s\n", to, stanza)
-		iq, _ := push.ParseStanza("", stanza)
-		s.reply(fmt.Appendf(nil, `<iq type="result" from="%s" to="%s" id="%s"/>`, to, domain, iq.MessageID))
+		publishes <- stanza
 	})
 	if err != nil {
 		log.Fatal(err)
 	}
+	go acceptPublishes(s, publishes)
+
+	// Juliet's phone enables push and loses its connection. Then Romeo writes.
 	const juliet = "juliet@" + domain
-	phone := s.open(juliet+"/phone", func(element []byte) { fmt.Printf("to the phone: %s\n", element) })
-	phone.receive([]byte(`<iq type="set" id="1"><enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="token"/></iq>`))
+	phone := s.open(juliet+"/phone", func(element []byte) {
+		fmt.Printf("to the phone: %s\n", element)
+	})
+	phone.receive([]byte(enable))
 	phone.lost()
-	s.deliver(juliet, juliet, []byte(`<message from="romeo@example.net/orchard" to="juliet@example.com" type="chat" id="m1"><body>Hi</body></message>`), true)
+	s.deliver(juliet, juliet, []byte(message), true)
 	phone.closed()
-	if err := s.push.Close(context.Background()); err != nil { // sends the pending notifications
+
+	// Close sends the pending notifications.
+	if err := s.push.Close(context.Background()); err != nil {
 		log.Fatal(err)
 	}
 }

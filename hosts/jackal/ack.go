@@ -20,7 +20,10 @@ func (m *Module) stanzaSent(s *session, e stravaganza.Element) {
 	}
 	// After a resumption, jackal sends its queue again. New stanzas can come
 	// first, so package pushhost could not recognise the repetitions.
-	if !slices.ContainsFunc(q.Elements(), func(q streamqueue.Element) bool { return q.Stanza == e }) {
+	isRepeated := slices.ContainsFunc(q.Elements(), func(queued streamqueue.Element) bool {
+		return queued.Stanza == e
+	})
+	if !isRepeated {
 		s.ToClient(element{e})
 	}
 	// jackal does not count some of its own errors, but the client does. jackal
@@ -42,12 +45,13 @@ func (m *Module) stanzaSent(s *session, e stravaganza.Element) {
 // notice a lost phone. And if a client does not answer jackal's own request,
 // jackal disconnects the client and discards its unacknowledged stanzas.
 func (m *Module) requestAck(s *session) {
-	if m.cfg.AckRequest < 0 || s.hibernated || s.requestTimer != nil {
+	if m.cfg.AckRequest < 0 || s.state != connected || s.requestTimer != nil {
 		return
 	}
 	stm := s.stream
 	s.requestTimer = time.AfterFunc(m.cfg.AckRequest, func() {
-		stm.SendElement(stravaganza.NewBuilder("r").WithAttribute(stravaganza.Namespace, nsSM).Build())
+		request := stravaganza.NewBuilder("r").WithAttribute(stravaganza.Namespace, nsSM)
+		stm.SendElement(request.Build())
 	})
 }
 
@@ -64,7 +68,8 @@ func (m *Module) ackReceived(s *session, a stravaganza.Element) error {
 	q.Acknowledge(uint32(h))
 	m.sessions.mu.Lock()
 	defer m.sessions.mu.Unlock()
-	if stopTimer(&s.requestTimer); q.Len() > 0 {
+	stopTimer(&s.requestTimer)
+	if q.Len() > 0 {
 		m.requestAck(s)
 	}
 	return hook.ErrStopped

@@ -1,6 +1,8 @@
 package jackal
 
 import (
+	"context"
+
 	"github.com/go-kit/log/level"
 	"github.com/jackal-xmpp/stravaganza"
 	"github.com/ortuman/jackal/pkg/hook"
@@ -35,18 +37,25 @@ func (m *Module) componentGone(x *hook.ExecutionContext) error {
 	if !ok {
 		return nil
 	}
-	host, ok := m.components.LoadAndDelete(inf.ID)
-	if !ok || !m.Components.IsComponentHost(host.(string)) {
+	stored, ok := m.components.LoadAndDelete(inf.ID)
+	if !ok {
 		return nil
 	}
-	err := m.Components.UnregisterComponent(x.Context, host.(string))
-	if err == nil {
-		err = m.External.UnregisterComponentHost(x.Context, host.(string))
-	}
-	if err != nil {
+	host := stored.(string)
+	if err := m.unregister(x.Context, host); err != nil {
 		level.Warn(m.Logger).Log(
-			"msg", "component not unregistered", "component_host", host, "err", err,
-		)
+			"msg", "component not unregistered", "component_host", host, "err", err)
 	}
 	return nil
+}
+
+// unregister removes a component's host from jackal, if it is registered.
+func (m *Module) unregister(ctx context.Context, host string) error {
+	if !m.Components.IsComponentHost(host) {
+		return nil
+	}
+	if err := m.Components.UnregisterComponent(ctx, host); err != nil {
+		return err
+	}
+	return m.External.UnregisterComponentHost(ctx, host)
 }

@@ -15,8 +15,11 @@ import (
 // same condition as jackal (xep0198, onDisconnect).
 func (m *Module) willHibernate(s *session, inf *hook.C2SStreamInfo) bool {
 	_, failed := inf.DisconnectError.(*streamerror.Error)
-	return m.Queues.Get(s.jid) != nil && inf.Presence.IsAvailable() && !failed &&
-		!errors.Is(inf.DisconnectError, xmppparser.ErrStreamClosedByPeer)
+	closed := errors.Is(inf.DisconnectError, xmppparser.ErrStreamClosedByPeer)
+	if failed || closed {
+		return false
+	}
+	return m.Queues.Get(s.jid) != nil && inf.Presence.IsAvailable()
 }
 
 // startHibernation is called when a session has lost its connection and can be
@@ -24,7 +27,9 @@ func (m *Module) willHibernate(s *session, inf *hook.C2SStreamInfo) bool {
 func (m *Module) startHibernation(s *session) {
 	m.sessions.mu.Lock()
 	s.stop()
-	s.hibernated = true
+	if s.state == connected {
+		s.state = hibernated
+	}
 	m.endAfter(s, m.cfg.HibernateTime)
 	m.sessions.mu.Unlock()
 	s.Disconnected()
@@ -39,7 +44,7 @@ func (m *Module) ResumeTimeout(id push.SessionID, timeout time.Duration, _ push.
 	}
 	m.sessions.mu.Lock()
 	defer m.sessions.mu.Unlock()
-	if s := m.sessions.byID[id]; s != nil && s.hibernated && !s.resuming {
+	if s := m.sessions.byID[id]; s != nil && s.state == hibernated {
 		m.endAfter(s, timeout)
 	}
 }
@@ -60,7 +65,7 @@ func (m *Module) endAfter(s *session, d time.Duration) {
 	stm := s.stream
 	s.endTimer = time.AfterFunc(d, func() {
 		m.sessions.mu.Lock()
-		still := s.hibernated && !s.resuming && s.stream == stm
+		still := s.state == hibernated && s.stream == stm
 		m.sessions.mu.Unlock()
 		if still {
 			stm.Disconnect(nil) // jackal's hook then calls streamTerminated

@@ -1,32 +1,35 @@
 package jackal
 
 import (
-	"cmp"
 	"context"
 
 	"github.com/jackal-xmpp/stravaganza"
 	"github.com/ortuman/jackal/pkg/hook"
-	jackalstream "github.com/ortuman/jackal/pkg/router/stream"
 	"github.com/xmpp-push/push"
 )
 
 // stanzaReceived is called when a client has sent an element that stream
 // management has not handled. It answers requests to enable or disable push.
-func (m *Module) stanzaReceived(ctx context.Context, stm jackalstream.C2S, inf *hook.C2SStreamInfo) error {
+func (m *Module) stanzaReceived(ctx context.Context, stm stream, inf *hook.C2SStreamInfo) error {
 	s := m.sessions.byStream(stm)
 	e, ok := inf.Element.(stravaganza.Stanza)
 	if s == nil || !ok {
 		return nil
 	}
 	// The module cannot send the publishes of Push 2.0, so jackal refuses it.
-	if n := root(e); n.child(push.NSPush2, "enable") != nil || n.child(push.NSPush2, "disable") != nil {
+	n := root(e)
+	if n.child(push.NSPush2, "enable") != nil || n.child(push.NSPush2, "disable") != nil {
 		return nil
 	}
 	if a := s.FromClient(element{e}); a != nil {
-		return cmp.Or(m.answer(ctx, e, a), hook.ErrStopped)
+		if err := m.answer(ctx, e, a); err != nil {
+			return err
+		}
+		return hook.ErrStopped
 	}
 	// jackal calls no further hook for a message to a component.
-	if msg, ok := e.(*stravaganza.Message); ok && m.Components.IsComponentHost(msg.ToJID().Domain()) {
+	msg, ok := e.(*stravaganza.Message)
+	if ok && m.Components.IsComponentHost(msg.ToJID().Domain()) {
 		m.message(msg.FromJID(), "", msg)
 	}
 	return nil
@@ -49,8 +52,9 @@ func (m *Module) ProcessIQ(ctx context.Context, iq *stravaganza.IQ) error {
 // answer sends the answer to a request.
 func (m *Module) answer(ctx context.Context, request stravaganza.Stanza, a *push.Answer) error {
 	reply, err := parseIQ(a.AppendXML(nil), request.ToJID().String(), request.FromJID().String())
-	if err == nil {
-		_, err = m.Router.Route(ctx, reply)
+	if err != nil {
+		return err
 	}
+	_, err = m.Router.Route(ctx, reply)
 	return err
 }

@@ -67,7 +67,8 @@ func (m *Module) message(user *jid.JID, archiveID string, msg *stravaganza.Messa
 	if user.Node() == "" || !m.Hosts.IsLocalHost(user.Domain()) {
 		return
 	}
-	account, n := user.ToBareJID().String(), root(msg)
+	account := user.ToBareJID().String()
+	n := root(msg)
 	if n.child("urn:xmpp:hints", "no-store") != nil {
 		archiveID = "" // jackal archives the message despite the hint
 	} else if archiveID != "" {
@@ -96,8 +97,10 @@ func (m *Module) userDeleted(x *hook.ExecutionContext) error {
 	}
 	for _, host := range m.Hosts.HostNames() {
 		ev := push.AccountRemoved{Account: inf.Username + "@" + host}
-		if _, err := m.host.Handle(x.Context, ev); err != nil && !errors.Is(err, push.ErrClosed) {
-			level.Warn(m.Logger).Log("msg", "registrations not removed", "account", ev.Account, "err", err)
+		_, err := m.host.Handle(x.Context, ev)
+		if err != nil && !errors.Is(err, push.ErrClosed) {
+			level.Warn(m.Logger).Log(
+				"msg", "registrations not removed", "account", ev.Account, "err", err)
 		}
 	}
 	return nil

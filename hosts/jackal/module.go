@@ -111,7 +111,8 @@ func New(s Server, cfg Config) (*Module, error) {
 	cfg.AckDelay = cmp.Or(cfg.AckDelay, 30*time.Second)
 	cfg.HibernateTime = cmp.Or(cfg.HibernateTime, 3*time.Minute)
 	if cfg.AckDelay < 0 || cfg.HibernateTime < 0 {
-		return nil, errors.New("jackal: AckDelay and HibernateTime must not be negative; use 0 for the default")
+		return nil, errors.New("jackal: AckDelay and HibernateTime must not be negative; " +
+			"use 0 for the default")
 	}
 	m := &Module{Server: s, cfg: cfg}
 	m.Logger = kitlog.With(s.Logger, "module", ModuleName, "xep", "0357")
@@ -151,7 +152,9 @@ func (m *Module) Engine() *push.Engine { return m.engine }
 func (m *Module) Name() string { return ModuleName }
 
 // StreamFeature implements module.Module. Push has no stream feature.
-func (m *Module) StreamFeature(context.Context, string) (stravaganza.Element, error) { return nil, nil }
+func (m *Module) StreamFeature(context.Context, string) (stravaganza.Element, error) {
+	return nil, nil
+}
 
 // ServerFeatures implements module.Module. Push is a feature of accounts.
 func (m *Module) ServerFeatures(context.Context) ([]string, error) { return nil, nil }

@@ -44,10 +44,12 @@ func (m *Module) send(ctx context.Context, to string, xml []byte) error {
 // remoteIQ is called when another server has sent an IQ, which can be the reply
 // to a publish.
 func (m *Module) remoteIQ(x *hook.ExecutionContext) error {
-	if inf, ok := x.Info.(*hook.S2SStreamInfo); ok {
-		if iq, ok := inf.Element.(*stravaganza.IQ); ok {
-			m.handleReply(iq, inf.Sender)
-		}
+	inf, ok := x.Info.(*hook.S2SStreamInfo)
+	if !ok {
+		return nil
+	}
+	if iq, ok := inf.Element.(*stravaganza.IQ); ok {
+		m.handleReply(iq, inf.Sender)
 	}
 	return nil
 }
@@ -55,7 +57,8 @@ func (m *Module) remoteIQ(x *hook.ExecutionContext) error {
 // handleReply handles the reply to a publish. It returns false if iq is not a
 // reply to a publish. domain is the authenticated domain of the sender.
 func (m *Module) handleReply(iq *stravaganza.IQ, domain string) bool {
-	if !iq.IsResult() && !iq.IsError() || iq.FromJID().Domain() != domain {
+	isReply := iq.IsResult() || iq.IsError()
+	if !isReply || iq.FromJID().Domain() != domain {
 		return false
 	}
 	handled, _ := m.replies.ReadReply(newTokens(iq))
@@ -92,6 +95,6 @@ func escape(e *stravaganza.PBElement) {
 }
 
 var escaper = strings.NewReplacer(
-	"&", "&amp;", "<", "&lt;", ">", "&gt;", `'`, "&#39;", `"`, "&#34;", "\t", "&#x9;", "\n",
-	"&#xA;", "\r", "&#xD;",
+	"&", "&amp;", "<", "&lt;", ">", "&gt;", `'`, "&#39;", `"`, "&#34;",
+	"\t", "&#x9;", "\n", "&#xA;", "\r", "&#xD;",
 )

@@ -21,6 +21,21 @@ import (
 // nsSM is the namespace of stream management (XEP-0198).
 const nsSM = "urn:xmpp:sm:3"
 
+// stream is jackal's stream of a client.
+type stream = jackalstream.C2S
+
+// A sessionState says whether a session has a connection.
+type sessionState int
+
+const (
+	connected sessionState = iota
+	// A hibernated session has lost its connection, and can be resumed.
+	hibernated
+	// A resuming session has no stream. Its stream was sent "conflict", because
+	// another stream has asked to resume the session.
+	resuming
+)
+
 // A session lasts from the binding of a resource until the session can no
 // longer be resumed. It can outlive its stream. When a client resumes a
 // session, the session continues on a new stream. jackal then calls the hook
@@ -53,13 +68,8 @@ type session struct {
 	jid string
 
 	// sessions.mu guards the fields below.
-	stream jackalstream.C2S // the latest stream of the session
-	// hibernated is set while the session has no connection and can be resumed.
-	hibernated bool
-	// resuming is set when the session's stream was sent "conflict", because
-	// another stream asked to resume the session. The session then has no
-	// stream.
-	resuming bool
+	stream stream // the latest stream of the session
+	state  sessionState
 	// endTimer ends a hibernated session.
 	endTimer *time.Timer
 	// requestTimer requests an acknowledgement. It is kept until the client
@@ -110,25 +120,28 @@ func (ss *sessions) all() []*session {
 }
 
 // byStream returns the session of a stream, or nil.
-func (ss *sessions) byStream(stm jackalstream.C2S) *session {
+func (ss *sessions) byStream(stm stream) *session {
 	if !stm.IsBinded() {
 		return nil
 	}
 	jd := stm.JID().String()
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
-	if s := ss.byJID[jd]; s != nil && s.stream == stm && !s.resuming {
+	if s := ss.byJID[jd]; s != nil && s.stream == stm && s.state != resuming {
 		return s
 	}
 	return nil
 }
 
 // streamHandler converts a handler for client streams to a hook.Handler.
-func streamHandler(h func(context.Context, jackalstream.C2S, *hook.C2SStreamInfo) error) hook.Handler {
+func streamHandler(h func(context.Context, stream, *hook.C2SStreamInfo) error) hook.Handler {
 	return func(x *hook.ExecutionContext) error {
-		stm, ok := x.Sender.(jackalstream.C2S)
-		inf, ok2 := x.Info.(*hook.C2SStreamInfo)
-		if !ok || !ok2 {
+		stm, ok := x.Sender.(stream)
+		if !ok {
+			return nil
+		}
+		inf, ok := x.Info.(*hook.C2SStreamInfo)
+		if !ok {
 			return nil
 		}
 		return h(x.Context, stm, inf)
@@ -137,19 +150,23 @@ func streamHandler(h func(context.Context, jackalstream.C2S, *hook.C2SStreamInfo
 
 // streamBound is called when a client has bound a resource or resumed a session
 // on a stream.
-func (m *Module) streamBound(ctx context.Context, stm jackalstream.C2S, inf *hook.C2SStreamInfo) error {
-	ss, jd := &m.sessions, inf.JID.String()
+func (m *Module) streamBound(_ context.Context, stm stream, inf *hook.C2SStreamInfo) error {
+	jd := inf.JID.String()
+	ss := &m.sessions
 	ss.mu.Lock()
-	old, request := ss.byJID[jd], ss.resumeRequests[stm.ID()]
-	if old != nil && old.resuming && request.jid == jd {
+	old := ss.byJID[jd]
+	request := ss.resumeRequests[stm.ID()]
+	if old != nil && old.state == resuming && request.jid == jd {
 		delete(ss.resumeRequests, stm.ID())
-		old.resuming, old.hibernated, old.stream = false, false, stm
+		old.state = connected
+		old.stream = stm
 		ss.mu.Unlock()
 		old.Resumed(request.h)
 		return nil
 	}
 	s := &session{Session: m.host.Open(pushhost.Client{JID: jd}), jid: jd, stream: stm}
-	ss.byJID[jd], ss.byID[s.ID()] = s, s
+	ss.byJID[jd] = s
+	ss.byID[s.ID()] = s
 	ss.mu.Unlock()
 	if old != nil {
 		m.endSession(old) // jackal has ended the session without calling a hook
@@ -159,7 +176,7 @@ func (m *Module) streamBound(ctx context.Context, stm jackalstream.C2S, inf *hoo
 
 // elementReceived is called when a client has sent an element. It handles
 // elements of stream management.
-func (m *Module) elementReceived(_ context.Context, stm jackalstream.C2S, inf *hook.C2SStreamInfo) error {
+func (m *Module) elementReceived(_ context.Context, stm stream, inf *hook.C2SStreamInfo) error {
 	m.notResumed(stm)
 	e := inf.Element
 	if e.Attribute(stravaganza.Namespace) != nsSM {
@@ -200,12 +217,12 @@ func resumedJID(previd string) string {
 // resuming a session there. If the client has asked to resume a session on this
 // stream, the request has failed. notResumed then ends the session, unless the
 // session continues on its old stream.
-func (m *Module) notResumed(stm jackalstream.C2S) {
+func (m *Module) notResumed(stm stream) {
 	ss := &m.sessions
 	ss.mu.Lock()
 	s := ss.byJID[ss.resumeRequests[stm.ID()].jid]
 	delete(ss.resumeRequests, stm.ID())
-	failed := s != nil && s.resuming
+	failed := s != nil && s.state == resuming
 	ss.mu.Unlock()
 	if failed {
 		m.endSession(s)
@@ -214,8 +231,9 @@ func (m *Module) notResumed(stm jackalstream.C2S) {
 
 // elementSent is called when jackal has sent an element on a stream, even if
 // the stream has no connection.
-func (m *Module) elementSent(_ context.Context, stm jackalstream.C2S, inf *hook.C2SStreamInfo) error {
-	s, e := m.sessions.byStream(stm), inf.Element
+func (m *Module) elementSent(_ context.Context, stm stream, inf *hook.C2SStreamInfo) error {
+	s := m.sessions.byStream(stm)
+	e := inf.Element
 	switch name := e.Name(); {
 	case name == "failed" && e.Attribute(stravaganza.Namespace) == nsSM:
 		m.notResumed(stm)
@@ -233,21 +251,31 @@ func (m *Module) elementSent(_ context.Context, stm jackalstream.C2S, inf *hook.
 // streamFailed is called when jackal has sent a stream error to a session.
 // jackal does not hibernate such a session.
 func (m *Module) streamFailed(s *session, e stravaganza.Element) {
-	resuming := false
 	m.sessions.mu.Lock()
-	for _, request := range m.sessions.resumeRequests {
-		resuming = resuming || request.jid == s.jid && e.Child("conflict") != nil
-	}
-	s.resuming = resuming
 	s.stop()
+	moves := e.Child("conflict") != nil && m.sessions.isRequested(s)
+	if moves {
+		s.state = resuming
+	}
 	m.sessions.mu.Unlock()
-	if !resuming {
+	if !moves {
 		m.endSession(s)
 	}
 }
 
+// isRequested reports whether a client has asked to resume s. ss.mu must be
+// held.
+func (ss *sessions) isRequested(s *session) bool {
+	for _, request := range ss.resumeRequests {
+		if request.jid == s.jid {
+			return true
+		}
+	}
+	return false
+}
+
 // streamDisconnected is called when a stream has lost or closed its connection.
-func (m *Module) streamDisconnected(_ context.Context, stm jackalstream.C2S, inf *hook.C2SStreamInfo) error {
+func (m *Module) streamDisconnected(_ context.Context, stm stream, inf *hook.C2SStreamInfo) error {
 	m.notResumed(stm)
 	switch s := m.sessions.byStream(stm); {
 	case s == nil:
@@ -260,7 +288,7 @@ func (m *Module) streamDisconnected(_ context.Context, stm jackalstream.C2S, inf
 }
 
 // streamTerminated is called when jackal removes a stream.
-func (m *Module) streamTerminated(_ context.Context, stm jackalstream.C2S, _ *hook.C2SStreamInfo) error {
+func (m *Module) streamTerminated(_ context.Context, stm stream, _ *hook.C2SStreamInfo) error {
 	if s := m.sessions.byStream(stm); s != nil {
 		m.endSession(s)
 	}

@@ -121,7 +121,8 @@ func (n *node) isExtraID() bool {
 	if !n.isNamed(nsStanzaID, "stanza-id") || n.parent == nil {
 		return false
 	}
-	msg, by := n.parent, n.attr("by")
+	msg := n.parent
+	by := n.attr("by")
 	if msg.stamped == nil {
 		to, _, _ := strings.Cut(msg.attr("to"), "/")
 		msg.stamped = map[string]bool{to: msg.attr("type") == "groupchat"}
@@ -134,47 +135,50 @@ func (n *node) isExtraID() bool {
 // tokens reads an element as XML tokens. It omits extra IDs, because package
 // pushhost uses the last ID of a message.
 type tokens struct {
-	current *node
-	// progress contains, for each open element, how many of its parts were
-	// read. The first part is the text, and the others are the children.
-	progress []int
+	root *node         // nil after its start tag was read
+	open []openElement // the elements whose end tags are still to be read
+}
+
+// openElement says how much of an element's content was read. The text comes
+// before the children.
+type openElement struct {
+	*node
+	textRead     bool
+	childrenRead int
 }
 
 // newTokens returns a tokens that reads an element.
-func newTokens(e stravaganza.Element) *tokens {
-	return &tokens{
-		current:  &node{PBElement: &stravaganza.PBElement{Elements: []*stravaganza.PBElement{e.Proto()}}},
-		progress: []int{1},
-	}
-}
+func newTokens(e stravaganza.Element) *tokens { return &tokens{root: root(e)} }
 
 // Token implements xml.TokenReader.
 func (t *tokens) Token() (xml.Token, error) {
-	n, top := t.current, len(t.progress)-1
-	if t.progress[top] == 0 {
-		if t.progress[top]++; n.GetText() != "" {
-			return xml.CharData(n.GetText()), nil
-		}
+	if n := t.root; n != nil {
+		t.root = nil
+		return t.enter(n), nil
 	}
-	for t.progress[top] <= len(n.Elements) {
-		up := n
-		if n.name.Local == "" {
-			up = nil
-		}
-		c := newNode(up, n.Elements[t.progress[top]-1])
-		if t.progress[top]++; !c.isExtraID() {
-			t.current, t.progress = c, append(t.progress, 0)
-			return c.start(), nil
-		}
-	}
-	if top == 0 {
+	if len(t.open) == 0 {
 		return nil, io.EOF
 	}
-	t.progress = t.progress[:top]
-	if t.current = n.parent; t.current == nil {
-		t.current, t.progress[0] = &node{PBElement: &stravaganza.PBElement{}}, 1
+	e := &t.open[len(t.open)-1]
+	if !e.textRead && e.GetText() != "" {
+		e.textRead = true
+		return xml.CharData(e.GetText()), nil
 	}
-	return xml.EndElement{Name: n.name}, nil
+	for e.childrenRead < len(e.Elements) {
+		child := newNode(e.node, e.Elements[e.childrenRead])
+		e.childrenRead++
+		if !child.isExtraID() {
+			return t.enter(child), nil
+		}
+	}
+	t.open = t.open[:len(t.open)-1]
+	return xml.EndElement{Name: e.name}, nil
+}
+
+// enter returns the start tag of n, whose content is read next.
+func (t *tokens) enter(n *node) xml.StartElement {
+	t.open = append(t.open, openElement{node: n})
+	return n.start()
 }
 
 func (n *node) start() xml.StartElement {

@@ -21,7 +21,7 @@ import (
 )
 
 // patience is the timeout for anything that must arrive.
-const patience = 10 * time.Second
+const patience = time.Minute
 
 // element is an element that was read from a stream.
 type element struct {

@@ -64,8 +64,11 @@ func run(ctx context.Context, file string) error {
 		return err
 	}
 	log := jackallog.NewDefaultLogger(cfg.Logger.Level, cfg.Logger.Format)
-	policy := push.Policy{MaxResume: own.MaxResume, IncludeSender: own.IncludeSender,
-		IncludeBody: own.IncludeBody}
+	policy := push.Policy{
+		MaxResume:     own.MaxResume,
+		IncludeSender: own.IncludeSender,
+		IncludeBody:   own.IncludeBody,
+	}
 	pc := pushjackal.Config{
 		Push:          push.Config{Policy: policy},
 		AckRequest:    own.AckRequest,
@@ -113,7 +116,11 @@ func load(file string) (jackalserver.Config, pushConfig, error) {
 	if file == "" {
 		return cfg, own.Push, errors.New("no configuration file; use -config FILE")
 	}
-	where := []fig.Option{fig.File(filepath.Base(file)), fig.Dirs(filepath.Dir(file)), fig.UseEnv("jackal")}
+	where := []fig.Option{
+		fig.File(filepath.Base(file)),
+		fig.Dirs(filepath.Dir(file)),
+		fig.UseEnv("jackal"),
+	}
 	err := errors.Join(fig.Load(&cfg, where...), fig.Load(&own, where...))
 	return cfg, own.Push, err
 }

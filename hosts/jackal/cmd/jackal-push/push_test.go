@@ -483,6 +483,9 @@ func TestOwnMessageInRoom(t *testing.T) {
 		service.send(`<presence from='room@push.localhost/%s' to='%s'><x xmlns='http://jabber.org/protocol/muc#user'>`+
 			`<status code='110'/></x></presence>`, nick, c.s.LocalAddr())
 		c.await("the room's presence", func(e *element) bool { return e.find("status") != nil })
+		// jackal calls its hook after it has sent the presence. Only then does
+		// the module know the nickname.
+		c.sync()
 	}
 	phone.ack()
 	phone.sync()

@@ -9,7 +9,6 @@ import (
 	"github.com/ortuman/jackal/pkg/c2s"
 	connmanager "github.com/ortuman/jackal/pkg/cluster/connmanager"
 	"github.com/ortuman/jackal/pkg/cluster/kv"
-	"github.com/ortuman/jackal/pkg/cluster/memberlist"
 	"github.com/ortuman/jackal/pkg/cluster/resourcemanager"
 	clusterrouter "github.com/ortuman/jackal/pkg/cluster/router"
 	"github.com/ortuman/jackal/pkg/component"
@@ -58,18 +57,21 @@ type part interface {
 }
 
 // newServer assembles a server. Call Start to run it.
-func newServer(cfg jackalserver.Config, push pushjackal.Config, log kitlog.Logger) (*server, error) {
+func newServer(
+	cfg jackalserver.Config, push pushjackal.Config, log kitlog.Logger,
+) (*server, error) {
 	s := &server{hooks: hook.NewHooks()}
 	add := func(p part) { s.parts = append(s.parts, p) }
 
 	// jackal requires the parts of a cluster even for a single node. With
-	// kv.NewNop they do nothing.
+	// kv.NewNop they do nothing. The list of members is left out, because it
+	// fails on a machine without a network address (kv_memberlist.go,
+	// getHostIP), and nothing else needs it.
 	members := kv.NewNop()
 	conns := connmanager.NewManager(s.hooks, log)
 	resources := resourcemanager.NewKVManager(members, s.hooks, log)
 	add(conns)
 	add(resources)
-	add(memberlist.NewKVMemberList(cfg.Cluster.Server.Port, members, s.hooks, log))
 
 	peppers, err := pepper.NewKeys(cfg.Peppers)
 	if err != nil {
@@ -115,7 +117,8 @@ func newServer(cfg jackalserver.Config, push pushjackal.Config, log kitlog.Logge
 	if err != nil {
 		return nil, err
 	}
-	cfg.Modules.Stream.HibernateTime = max(cfg.Modules.Stream.HibernateTime, s.push.MaxHibernateTime())
+	sm := &cfg.Modules.Stream
+	sm.HibernateTime = max(sm.HibernateTime, s.push.MaxHibernateTime())
 
 	modules := module.NewModules([]module.Module{
 		roster.New(routes, hosts, resources, store, s.hooks, log),
