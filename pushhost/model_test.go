@@ -46,11 +46,29 @@ type habits struct {
 	resends                   bool // calls ToClient again after a resumption
 	saysHow                   bool // sets Host.Resending
 	redelivers                bool // gives the queue of an ended session to the others
-	tokens                    bool // does not pass text
+	holdsBack                 bool // delays a room's messages for inactive clients
+	floods                    bool // once gets more stanzas than the package's lists take
+	vetoes                    bool // has the hook Veto
+	form                      form
 	hook, cluster, strict     bool
 	messageLast               int // of 2 messages, so many are delivered before Message
 	keep                      push.KeepMode
 }
+
+// form says how a server passes its elements.
+type form int
+
+const (
+	asText form = iota
+	asTokens
+	asResultOfRead // a Parsed that returns the result of pushhost.Read
+	asOwnStanza    // a Parsed without an ID and a text
+)
+
+// readByPackage is a Parsed that adds nothing to pushhost.Read.
+type readByPackage struct{ pushhost.XML }
+
+func (e readByPackage) Stanza(account string) push.Stanza { return pushhost.Read(account, e.XML) }
 
 // model is a server with one account, together with its clients.
 type model struct {
@@ -58,12 +76,13 @@ type model struct {
 	*rand.Rand
 	habits
 	oracle
-	host    *pushhost.Host
-	db      *push.MemoryStore
-	process *process
-	clients []*client
-	offline []outgoing
-	ids     int
+	host     *pushhost.Host
+	db       *push.MemoryStore
+	process  *process
+	clients  []*client
+	offline  []outgoing
+	archived []archivedMessage // oldest first
+	ids      int
 	// The Store, the hook or the cluster fails while down is set.
 	down    atomic.Bool
 	outages sync.WaitGroup
@@ -75,17 +94,28 @@ type outgoing struct {
 	*message
 }
 
+// archivedMessage is a message in the archive of the account or the room.
+type archivedMessage struct {
+	outgoing
+	by, id string
+}
+
+// isResult reports whether st is the result of an archive query.
+func (st outgoing) isResult() bool { return bytes.Contains(st.xml, []byte("urn:xmpp:mam:2")) }
+
 // client is a device, and the server's side of its session.
 type client struct {
 	name    string
 	session *pushhost.Session // nil if it is logged out
 	state   []byte
 	queue   []outgoing
+	held    []outgoing // see habits.holdsBack
 	acked   uint32
 	// frozen is set while its connection is dead, and cut when the server has
 	// noticed that.
 	frozen, cut       bool
 	available, inRoom bool
+	inactive          bool
 	requested         bool // it has not answered an <r/>
 }
 
@@ -127,6 +157,18 @@ func (p *process) Chat(ctx context.Context, _, _ string) (push.ChatInfo, error) 
 	return push.ChatInfo{}, ctx.Err()
 }
 
+// spammer is the sender of floods. The server vetoes its messages.
+const spammer = "spam@example.net/a"
+
+func (*process) VetoStanza(_ *push.Registration, st push.Stanza) string {
+	if st.From == spammer {
+		return "spam"
+	}
+	return ""
+}
+
+func (*process) VetoPublish(context.Context, *push.Notification) string { return "" }
+
 // node is an Engine that accepts no events during an outage, as a cluster.
 type node struct {
 	engine *push.Engine
@@ -150,9 +192,12 @@ func newModel(t *testing.T, seed uint64) *model {
 	m.habits = habits{
 		archive: m.oneIn(2), streamManagement: !m.oneIn(5), alwaysOffline: m.oneIn(2), requestsAll: m.oneIn(2),
 		passesRequests: !m.oneIn(3), resends: m.oneIn(2), saysHow: m.oneIn(2), redelivers: m.oneIn(2),
-		tokens: m.oneIn(5), hook: m.oneIn(3), cluster: m.oneIn(5), strict: !m.oneIn(3), messageLast: m.IntN(3),
-		keep: []push.KeepMode{push.KeepLate, push.KeepNone, push.KeepAll, push.KeepAll}[m.IntN(4)],
+		hook: m.oneIn(3), cluster: m.oneIn(5), strict: !m.oneIn(3), messageLast: m.IntN(3),
+		keep:      []push.KeepMode{push.KeepLate, push.KeepNone, push.KeepAll, push.KeepAll}[m.IntN(4)],
+		form:      []form{asText, asText, asTokens, asResultOfRead, asOwnStanza}[m.IntN(5)],
+		holdsBack: m.oneIn(3), floods: m.oneIn(25),
 	}
+	m.vetoes = m.floods || m.oneIn(5)
 	m.began = time.Now()
 	m.note("%+v", m.habits)
 	m.start()
@@ -170,10 +215,16 @@ func newModel(t *testing.T, seed uint64) *model {
 func (m *model) oneIn(n int) bool { return m.IntN(n) == 0 }
 
 func (m *model) element(data []byte) pushhost.Element {
-	if m.tokens {
+	switch m.form {
+	case asTokens:
 		return tokens(data)
+	case asResultOfRead:
+		return readByPackage{data}
+	case asOwnStanza:
+		return parsed{tokens: data}
+	default:
+		return pushhost.XML(data)
 	}
-	return pushhost.XML(data)
 }
 
 func (m *model) start() {
@@ -181,6 +232,9 @@ func (m *model) start() {
 	cfg := push.Config{Host: "example.com", Store: m.process, Publisher: m.process, Keep: m.keep, Strict: m.strict}
 	if m.hook {
 		cfg.Chats = m.process
+	}
+	if m.vetoes {
+		cfg.Veto = m.process
 	}
 	var err error
 	m.host, _, err = pushhost.New(cfg, func(cfg push.Config) (pushhost.Engine, error) {
@@ -208,7 +262,7 @@ func (m *model) play() {
 	}()
 	for range 40 {
 		c := m.clients[m.IntN(len(m.clients))]
-		switch action := m.IntN(30); {
+		switch action := m.IntN(37); {
 		case action < 8:
 			m.chat()
 		case action < 10:
@@ -223,11 +277,22 @@ func (m *model) play() {
 			m.restart()
 		case action < 26:
 			m.change(c)
+		case action < 29:
+			m.query(c)
+		case action < 31:
+			m.whisper()
+		case action < 33:
+			m.mark(c)
+		case action == 33 && m.floods:
+			m.flood()
 		}
 		m.settle()
 		m.sleep([]time.Duration{0, time.Second, 10 * time.Second, time.Minute, time.Minute, time.Hour}[m.IntN(6)])
 	}
 	m.sleep(3 * time.Hour)
+	for _, c := range m.clients {
+		m.dropHeld(c)
+	}
 	require.NoError(m, m.host.Close(context.Background()))
 	require.NoError(m, m.judge())
 }
@@ -269,6 +334,7 @@ func (m *model) change(c *client) {
 		m.note("%s is cut", c.name)
 		c.session.Disconnected()
 		c.cut, c.state = true, c.session.State()
+		m.release(c)
 	}
 }
 
@@ -276,7 +342,9 @@ func (m *model) logIn(c *client) {
 	old := *c
 	*c = client{name: c.name, session: m.host.Open(pushhost.Client{JID: juliet + "/" + c.name})}
 	c.available, c.inRoom = !m.oneIn(6), m.oneIn(2)
-	m.note("%s logs in: available %v, in the room %v", c.name, c.available, c.inRoom)
+	c.inactive = m.holdsBack && m.oneIn(2)
+	m.note("%s logs in: available %v, in the room %v, inactive %v",
+		c.name, c.available, c.inRoom, c.inactive)
 	m.loggedIn(c.name)
 	if m.streamManagement {
 		c.session.ToClient(m.element(el(`<enabled xmlns="urn:xmpp:sm:3"/>`)))
@@ -308,6 +376,7 @@ func delayed(xml []byte) []byte {
 func (m *model) end(c *client) {
 	m.note("%s's session ends", c.name)
 	queue := c.queue
+	m.dropHeld(c)
 	c.session.Close()
 	*c = client{name: c.name}
 	m.ended(c.name)
@@ -317,7 +386,7 @@ func (m *model) end(c *client) {
 // passOn handles the queue of a session that has ended.
 func (m *model) passOn(queue []outgoing) {
 	for _, st := range queue {
-		if st.message == nil || st.inRoom || !m.streamManagement {
+		if st.message == nil || st.inRoom || st.private || st.isResult() || !m.streamManagement {
 			continue
 		}
 		if !m.redelivers || !m.deliver(st) {
@@ -356,11 +425,34 @@ func (m *model) request(c *client) {
 	c.requested = true
 }
 
+// release sends the messages that the server has held back for a client.
+func (m *model) release(c *client) {
+	held := c.held
+	c.held = nil
+	for _, st := range held {
+		m.send(c, st)
+	}
+}
+
+// dropHeld is called when the client will never get these messages.
+func (m *model) dropHeld(c *client) {
+	for _, st := range c.held {
+		m.neverSent(st.message, c.name)
+	}
+	c.held = nil
+}
+
 func (m *model) send(c *client, st outgoing) {
+	if st.message != nil && !st.isResult() {
+		m.release(c) // a message must not overtake others
+	}
 	c.session.ToClient(m.element(st.xml))
 	c.queue = append(c.queue, st)
-	if st.message != nil {
-		m.queued(st.message, c.name, m.streamManagement, !c.frozen && !c.cut)
+	prompt := !c.frozen && !c.cut
+	if st.isResult() {
+		m.fetched(st.message, c.name, m.streamManagement, prompt)
+	} else if st.message != nil {
+		m.queued(st.message, c.name, m.streamManagement, prompt)
 	}
 	if m.requestsAll || bytes.HasPrefix(st.xml, []byte("<message")) {
 		m.request(c)
@@ -399,7 +491,10 @@ func (m *model) settle() {
 // it.
 func (m *model) deliver(st outgoing) (delivered bool) {
 	for _, c := range m.clients {
-		if st.inRoom && c.inRoom || !st.inRoom && c.available {
+		if st.inRoom && c.inRoom && c.inactive && !c.cut {
+			c.held = append(c.held, st)
+			m.heldBack(st.message, c.name)
+		} else if st.inRoom && c.inRoom || !st.inRoom && c.available {
 			m.send(c, st)
 			delivered = true
 		}
@@ -436,7 +531,12 @@ func (m *model) chat() {
 	from := []string{"romeo", "doorbell", "script"}[m.IntN(3)]
 	attr := map[string]string{"romeo": ` id="` + id + `"`, "doorbell": ` id="1"`}[from]
 	xml := el(`<message type="chat" from="%s@example.net/a" to="%s"%s><body>Hi</body></message>`, from, juliet, attr)
-	m.route(outgoing{pushhost.AddStanzaID(xml, juliet, archiveID), &message{name: id, chat: from, archived: m.archive}}, archiveID)
+	st := outgoing{xml: pushhost.AddStanzaID(xml, juliet, archiveID)}
+	st.message = &message{name: id, chat: from, archived: m.archive}
+	if m.archive {
+		m.archived = append(m.archived, archivedMessage{st, juliet, archiveID})
+	}
+	m.route(st, archiveID)
 }
 
 // say routes a message of a room, which has an archive if the server has one.
@@ -444,10 +544,103 @@ func (m *model) say() {
 	time.Sleep(2 * time.Second)
 	id := m.nextID()
 	xml := []byte(said("romeo", []string{"1", id}[m.IntN(2)], "Hi"))
+	st := outgoing{xml, &message{name: id, chat: room, inRoom: true}}
 	if m.archive {
-		xml = pushhost.AddStanzaID(xml, room, id)
+		st.xml = pushhost.AddStanzaID(xml, room, id)
+		m.archived = append(m.archived, archivedMessage{st, room, id})
 	}
-	m.route(outgoing{xml, &message{name: id, chat: room, inRoom: true}}, "")
+	m.route(st, "")
+}
+
+// whisper routes a private message of an occupant. The room sends a copy to
+// each client that has joined it, and the archive gives each copy an ID.
+func (m *model) whisper() {
+	private := &message{name: m.nextID(), chat: "occupant", archived: m.archive, private: true}
+	joined := slices.DeleteFunc(slices.Clone(m.clients), func(c *client) bool { return !c.inRoom })
+	if len(joined) == 0 {
+		return
+	}
+	m.note("%s is whispered", private.name)
+	m.arrived(private)
+	for _, i := range m.Perm(len(joined)) {
+		c, archiveID := joined[i], ""
+		if m.archive {
+			archiveID = private.name + c.name
+		}
+		xml := pushhost.AddStanzaID(whispered(c.name, private.name), juliet, archiveID)
+		last := m.IntN(2) < m.messageLast
+		if last {
+			m.send(c, outgoing{xml, private})
+		}
+		m.host.Message(juliet, archiveID, m.element(xml))
+		if !last {
+			m.send(c, outgoing{xml, private})
+		}
+	}
+}
+
+// query answers a client's query for the latest messages in the archives. Its
+// connection may have died since it has asked.
+func (m *model) query(c *client) {
+	if c.session == nil || c.cut {
+		return
+	}
+	for _, a := range m.archived[max(len(m.archived)-3, 0):] {
+		m.note("%s fetches %s", c.name, a.name)
+		m.send(c, outgoing{result(a.by, a.id, a.xml), a.message})
+	}
+}
+
+// mark lets the user read a chat up to the latest archived message that the
+// client has.
+func (m *model) mark(c *client) {
+	if c.session == nil || c.frozen || c.cut {
+		return
+	}
+	for _, a := range slices.Backward(m.archived) {
+		if !a.fates[c.name].arrived {
+			continue
+		}
+		chat := a.chat
+		if !a.inRoom {
+			chat += "@example.net"
+		}
+		m.note("%s marks %s", c.name, a.name)
+		c.session.FromClient(m.element(el(`<iq type="set" id="%s">`+
+			`<pubsub xmlns="http://jabber.org/protocol/pubsub">`+
+			`<publish node="urn:xmpp:mds:displayed:0"><item id="%s">`+
+			`<displayed xmlns="urn:xmpp:mds:displayed:0">`+
+			`<stanza-id xmlns="urn:xmpp:sid:0" id="%s"/></displayed></item></publish></pubsub></iq>`,
+			m.nextID(), chat, a.id)))
+		m.read(a.chat, a.message, c.name)
+		return
+	}
+}
+
+// flood routes so many messages that the lists of the package are full.
+func (m *model) flood() {
+	if !slices.ContainsFunc(m.clients, func(c *client) bool { return c.session != nil }) {
+		return
+	}
+	m.note("a flood arrives")
+	m.flooded(m.archive)
+	for range 1030 {
+		id, archiveID := m.nextID(), ""
+		if m.archive {
+			archiveID = "a" + id
+		}
+		xml := el(`<message type="chat" from="%s" to="%s" id="%s"><body>Buy</body></message>`,
+			spammer, juliet, id)
+		xml = pushhost.AddStanzaID(xml, juliet, archiveID)
+		m.host.Message(juliet, archiveID, m.element(xml))
+		for _, c := range m.clients {
+			if c.available {
+				m.send(c, outgoing{xml: xml})
+			}
+		}
+	}
+	m.flooded(m.archive) // the package may have slowed the server down
+	m.floods = false
 }
 
 // noise sends a stanza that should alert nobody.
@@ -486,7 +679,7 @@ func (m *model) reply(c *client) {
 	c.session.FromClient(m.element(xml))
 	xml = pushhost.AddStanzaID(xml, juliet, archiveID)
 	m.host.Message(juliet, archiveID, m.element(xml))
-	m.read("romeo")
+	m.read("romeo", nil, c.name)
 	for _, o := range m.clients {
 		if o != c && o.available {
 			m.send(o, outgoing{xml: el(`<message from="%s"><sent xmlns="urn:xmpp:carbons:2">`+
@@ -518,6 +711,7 @@ func (m *model) restart() {
 		if c.session != nil && !m.streamManagement {
 			m.end(c)
 		}
+		m.dropHeld(c)
 	}
 	require.NoError(m, m.host.Close(context.Background()))
 	m.restarted(kill, m.archive)

@@ -13,7 +13,7 @@ import (
 //   - A message that a device can get is received by it, read elsewhere, or
 //     notifies it in time.
 //   - Each notification is for a message of its own that the device has not
-//     received at once.
+//     received at once, and that the user has not just read elsewhere.
 type oracle struct {
 	began    time.Time
 	story    []string
@@ -47,11 +47,15 @@ type span struct {
 type message struct {
 	name, chat       string
 	archived, inRoom bool
+	private          bool // it is a private message in the room
 	at               time.Duration
 	fates            map[string]*fate // by device
 	// mayRepeat is set if a kill has lost which devices the message has
 	// notified, or if a notified device has come back without acknowledging it.
 	mayRepeat bool
+	// displaced is set if a restart or a flood may have made the Engine forget
+	// that the user has read the message.
+	displaced bool
 }
 
 // fate is what has become of a message on one device.
@@ -67,7 +71,16 @@ type fate struct {
 	queued, arrived bool
 	// forgotten is set if a restart has lost that the message has arrived.
 	forgotten bool
+	// readAt is when the user has read the message on another device, or zero.
+	readAt time.Duration
+	// mayRingAtEnd is set if the end of the session is a reason to ring.
+	mayRingAtEnd bool
+	held         bool // the server has held the message back
 }
+
+// remembered is how long the Engine knows whether the user has read a message
+// that is not held back.
+const remembered = 3*time.Minute - time.Second
 
 func (o *oracle) now() time.Duration { return time.Since(o.began) }
 
@@ -87,7 +100,7 @@ func (o *oracle) rang(device string) {
 // owe records that the device must be notified, unless it gets the message.
 func (o *oracle) owe(f *fate) {
 	f.reasons = append(f.reasons, o.now())
-	if f.due == 0 && !f.arrived {
+	if f.due == 0 && !f.arrived && f.readAt == 0 {
 		f.due = o.now() + inTime
 	}
 }
@@ -114,9 +127,48 @@ func (o *oracle) queued(m *message, device string, acknowledges, prompt bool) {
 	switch f.queued = true; {
 	case !prompt:
 		o.owe(f)
-		f.untilEnd = !acknowledges
+		f.untilEnd = !acknowledges && f.readAt == 0
 	case m.at == o.now():
 		f.reasons = nil
+	}
+}
+
+// fetched records that the server sends a message as the result of a query. A
+// device that still lacks the message gets new time to acknowledge it.
+func (o *oracle) fetched(m *message, device string, acknowledges, prompt bool) {
+	f := m.fates[device]
+	if prompt || f.arrived || f.queued {
+		return
+	}
+	f.reasons = append(f.reasons, o.now())
+	if f.due > o.now() || f.untilEnd {
+		f.due = o.now() + inTime
+		f.untilEnd = !acknowledges
+	}
+	f.mayRingAtEnd = !acknowledges
+}
+
+// heldBack records that the server does not send a message yet.
+func (o *oracle) heldBack(m *message, device string) {
+	*m.fates[device] = fate{held: true}
+}
+
+// neverSent records that the server gives up a message that it has held back.
+func (o *oracle) neverSent(m *message, device string) {
+	o.owe(m.fates[device])
+}
+
+// flooded records that the package's lists are full. A message that has to
+// leave a list notifies early.
+func (o *oracle) flooded(archive bool) {
+	for _, m := range o.messages {
+		m.displaced = true
+		m.mayRepeat = m.mayRepeat || !archive // its ID can be lost
+		for _, f := range m.fates {
+			if !f.arrived {
+				f.reasons = append(f.reasons, o.now())
+			}
+		}
 	}
 }
 
@@ -140,12 +192,26 @@ func (o *oracle) stored(m *message) {
 	}
 }
 
-func (o *oracle) read(chat string) {
+// read records that the user has read a chat on a device, up to the message
+// last. If last is nil, the user has read the whole chat. The device itself may
+// lack some of the messages, and can still be notified of them.
+func (o *oracle) read(chat string, last *message, device string) {
 	for _, m := range o.messages {
-		for _, f := range m.fates {
-			if m.chat == chat {
+		for name, f := range m.fates {
+			if m.chat != chat {
+				continue
+			}
+			if name != device && f.readAt == 0 {
+				f.readAt = o.now()
+				f.mayRingAtEnd = f.mayRingAtEnd || f.untilEnd
+			}
+			// The reading device's pending notifications are dropped too.
+			if name != device || o.now()-m.at >= 30*time.Second || f.queued || o.isDisturbed() {
 				o.waive(f)
 			}
+		}
+		if m == last {
+			break
 		}
 	}
 }
@@ -164,6 +230,8 @@ func (o *oracle) ended(device string) {
 		if f := m.fates[device]; f.untilEnd {
 			f.untilEnd, f.due = false, 0
 			o.owe(f)
+		} else if f.mayRingAtEnd && !f.arrived {
+			f.reasons = append(f.reasons, o.now())
 		}
 	}
 }
@@ -187,6 +255,7 @@ func (o *oracle) extend(t time.Duration) time.Duration {
 func (o *oracle) restarted(killed, archive bool) {
 	for _, m := range o.messages {
 		m.mayRepeat = m.mayRepeat || killed && !archive
+		m.displaced = true
 		for _, f := range m.fates {
 			f.forgotten = f.arrived
 			if killed && (!f.queued || f.untilEnd || f.reasons != nil && o.now()-slices.Max(f.reasons) < time.Second) {
@@ -237,12 +306,28 @@ func (o *oracle) judge() error {
 
 // explains reports whether a ring can be for m.
 func (o *oracle) explains(m *message, r ring) bool {
+	if o.isKnownAsRead(m, r) {
+		return false
+	}
 	if f := m.fates[r.device]; o.isLost(m) && f.queued && f.reasons != nil && r.at >= m.at {
 		return true
 	}
 	return slices.ContainsFunc(m.fates[r.device].reasons, func(at time.Duration) bool {
 		return at <= r.at && r.at <= o.extend(at+inTime)
 	})
+}
+
+// isKnownAsRead reports whether the Engine must have known at the time of a
+// ring that the user has read m on another device.
+func (o *oracle) isKnownAsRead(m *message, r ring) bool {
+	f := m.fates[r.device]
+	if f.readAt == 0 || r.at <= f.readAt || m.displaced || !m.archived && !m.inRoom {
+		return false
+	}
+	disturbed := slices.ContainsFunc(o.outages, func(s span) bool {
+		return s.from <= r.at && m.at <= s.to
+	})
+	return !disturbed && r.at-m.at < remembered
 }
 
 // isLost reports whether an outage may have lost the events of m.
