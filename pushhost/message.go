@@ -91,7 +91,7 @@ type message struct {
 	reported bool // Message was called
 	offline  bool // Offline was called
 	received bool // a client has received a copy
-	left     bool // a session has ended with a copy in its queue
+	left     bool // a connection has ended before its client had a copy
 	old      bool // it is from before a restart
 	delayed  bool // it has a <delay/>, for example from offline storage
 	history  bool // it is part of a room's history

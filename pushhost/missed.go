@@ -252,11 +252,18 @@ func (s *Session) forgetNotified(now time.Duration) {
 // takeMissed is called when the connection ends. It returns the messages that
 // the device must now be notified of.
 func (s *Session) takeMissed() (stanzas []push.Stanza) {
+	now := s.account.host.now()
 	for i := range s.missed {
 		o := &s.missed[i]
-		s.check.notQueued(o, s.account.host.now())
+		s.check.notQueued(o, now)
 		stanzas = append(stanzas, o.Stanza)
 		s.hasMissedSome = true
+		// The server may now queue the messages that it has held back. Such a
+		// copy must get the same ID.
+		if o.due == 0 {
+			o.message.left = true
+			s.account.remember(o.message, now+recentFor)
+		}
 	}
 	s.missed = nil
 	return stanzas

@@ -432,6 +432,24 @@ func TestEqualAlertsOfARoom(t *testing.T) {
 	})
 }
 
+// When the connection is lost, the server queues what it has held back.
+func TestHeldMessageWithoutIDNotifiesOnce(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		join(s, "juliet")
+		w.Message(juliet, "", said("romeo", "1", "Hi"))
+		time.Sleep(time.Hour)
+		s.Disconnected()
+		w.want("phone")
+		s.Resumed(1)
+		w.Message(juliet, "", said("romeo", "1", "Hi"))
+		time.Sleep(time.Hour)
+		s.Disconnected()
+		s.ToClient(said("romeo", "1", "Hi"))
+		w.want("phone")
+	})
+}
+
 // The account enables push for the first time after it has received a message.
 func TestFirstEnableAfterAMessage(t *testing.T) {
 	inWorld(t, push.Config{Store: struct{ push.Store }{push.NewMemoryStore()}}, func(w *world) {

@@ -258,6 +258,10 @@ func (o *oracle) restarted(killed, archive bool) {
 		m.displaced = true
 		for _, f := range m.fates {
 			f.forgotten = f.arrived
+			if f.readAt != 0 && !f.arrived { // the Engine stores no message that was read
+				m.mayRepeat = true
+				f.reasons = append(f.reasons, o.now())
+			}
 			if killed && (!f.queued || f.untilEnd || f.reasons != nil && o.now()-slices.Max(f.reasons) < time.Second) {
 				o.waive(f)
 			}

@@ -140,7 +140,7 @@ func TestWriteSessions(t *testing.T) {
 // TestStoredSessions continues the sessions that earlier commits have stored.
 // Each must have its ID, presence, nickname, occupant ID and queue.
 func TestStoredSessions(t *testing.T) {
-	for _, commit := range []string{"8d933180"} {
+	for _, commit := range []string{"8d933180", "f853e731"} {
 		data, err := os.ReadFile("testdata/sessions-" + commit + "/sessions.json")
 		require.NoError(t, err)
 		var all map[string]storedSession
