@@ -361,7 +361,7 @@ func ExampleAccount() {
 		// The host sends n, and the push service replies.
 		reply := push.Reply{Type: "wait", Condition: "resource-constraint"}
 		res := account.End(k, reply, now, &d.Effects)
-		service.Done(now, reply.Answered())
+		service.End(n.Account, reply, now)
 		fmt.Println(res.Outcome, res.RetryAt.After(now))
 	}
 	// Output:

@@ -224,7 +224,7 @@ func TestSettingsPage(t *testing.T) {
 	require.NoError(t, err)
 	_, section, _ := strings.Cut(string(page), "\n## Settings\n")
 	section, _, _ = strings.Cut(section, "\n## ")
-	// A setting is a row of a table, or an item such as "- `Name` (default `1s`".
+	// A setting is a row of a table, or an item of a list.
 	entry := regexp.MustCompile(
 		"(?m)^[|-] `(\\w+)` (?:\\| |\\(default )(?:`([^`]+)`|none)([^|)]*)")
 	listed := make(map[string]string)
