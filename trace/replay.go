@@ -2,8 +2,8 @@ package trace
 
 import (
 	"fmt"
+	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/xmpp-push/push"
@@ -111,14 +111,19 @@ type node struct {
 
 type account struct {
 	*push.Account
-	name      string
-	node      node
-	flights   map[push.Key]*flight
-	lastPrune time.Time // for other traces than recordings
-	pruneAt   time.Time // when the recorded Engine has called Prune next, or zero
+	name    string
+	node    node
+	flights map[push.Key]*flight
+	// lastPrune is when Prune was called last. It is not used for recordings.
+	lastPrune time.Time
+	// pruneAt is when the recorded Engine has called Prune next, or zero.
+	pruneAt time.Time
 	// startUnknown is set if the account existed before the trace began. Its
 	// earlier notifications are then unknown.
 	startUnknown bool
+	// queued contains the registrations that Due has returned in the replay of
+	// a recording, and that have no publish line yet.
+	queued []push.Key
 	// excluded is set if decisions for this account cannot be compared. This is
 	// the case if a notification was pending when the recording began, because
 	// the recording does not contain this notification.
@@ -171,9 +176,12 @@ type readyKey struct {
 // NewReplay returns a Replay that calls the function output for each line of
 // its output. The Line is only valid until this function returns.
 func NewReplay(output func(*Line)) *Replay {
-	r := &Replay{output: output, accounts: make(map[string]*account), services: make(map[string]*service)}
-	r.policy = &push.Policy{Causes: 4096}
-	return r
+	return &Replay{
+		output:   output,
+		policy:   &push.Policy{Causes: 4096},
+		accounts: make(map[string]*account),
+		services: make(map[string]*service),
+	}
 }
 
 // Observe sets an Observer. The replay calls it in the same way as an Engine
@@ -200,16 +208,15 @@ func (r *Replay) Inspect(account string, now time.Time) push.AccountStatus {
 // name.
 func (r *Replay) Services() []push.ServiceStatus {
 	list := make([]push.ServiceStatus, 0, len(r.services))
-	for name, s := range r.services {
-		list = append(
-			list,
-			push.ServiceStatus{
-				Service: name, InFlight: s.gate.InFlight(), Waiting: len(s.readyKeys),
-				Broken: s.gate.Broken(),
-			},
-		)
+	for _, name := range slices.Sorted(maps.Keys(r.services)) {
+		s := r.services[name]
+		list = append(list, push.ServiceStatus{
+			Service:  name,
+			InFlight: s.gate.InFlight(),
+			Waiting:  len(s.readyKeys),
+			Broken:   s.gate.Broken(),
+		})
 	}
-	slices.SortFunc(list, func(a, b push.ServiceStatus) int { return strings.Compare(a.Service, b.Service) })
 	return list
 }
 
@@ -255,7 +262,8 @@ func (r *Replay) Step(rec *Record) error {
 	case rec.Dropped != nil && r.replies == recordedPublishes:
 		r.recordedDrop(rec.Dropped, now)
 	}
-	if a := r.accounts[rec.account()]; a != nil {
+	if a := r.accounts[rec.account()]; a != nil && r.replies == recordedPublishes {
+		a.dequeueEmpty(now)
 		a.schedulePrune(now)
 	}
 	return nil
@@ -298,11 +306,38 @@ func (r *Replay) catchUp(a *account, now time.Time) {
 		}
 		e := &r.dueEffects
 		e.Reset()
-		r.keys = a.Due(at, r.keys[:0], e)
+		a.queueDue(at, e)
 		r.reportEffects(a, e, now)
 		a.addTooOld(e, now)
+		a.dequeueEmpty(at)
 		a.schedulePrune(at)
 	}
+}
+
+// queueDue calls Due where the recorded Engine has called it.
+func (a *account) queueDue(now time.Time, e *push.Effects) {
+	a.queued = a.Due(now, a.queued, e)
+}
+
+// dequeueEmpty calls Begin for the queued registrations whose notification was
+// dropped. The recorded Engine has done that too, but there was no publish to
+// record. Without the call, the account would never be idle again.
+func (a *account) dequeueEmpty(now time.Time) {
+	if len(a.queued) == 0 {
+		return
+	}
+	waiting := a.Waiting()
+	a.queued = slices.DeleteFunc(a.queued, func(k push.Key) bool {
+		if hasRegistration(waiting, k) {
+			return false
+		}
+		a.Begin(k, now, nil)
+		return true
+	})
+}
+
+func hasRegistration(list []push.RegistrationStatus, k push.Key) bool {
+	return slices.ContainsFunc(list, func(r push.RegistrationStatus) bool { return r.Key == k })
 }
 
 // schedulePrune is called after the account has changed. It chooses the time
@@ -446,7 +481,7 @@ func (r *Replay) handleEvent(rec *Record, now time.Time) {
 	r.addMissingState(a, rec, now)
 	a.Handle(rec.Event, facts, &r.d)
 	if r.replies == recordedPublishes { // the Engine does this too, so drops get the recorded times
-		r.keys = a.Due(now, r.keys[:0], &r.d.Effects)
+		a.queueDue(now, &r.d.Effects)
 	}
 	r.outputDecision(name, rec, session)
 	r.outputEffects(a, &r.d.Effects, now)
@@ -591,7 +626,8 @@ func (r *Replay) recordedSent(s *Sent, now time.Time) {
 	}
 	e := &r.sendEffects
 	e.Reset()
-	r.keys = a.Due(now, r.keys[:0], e)
+	a.queueDue(now, e)
+	a.queued = slices.DeleteFunc(a.queued, func(k push.Key) bool { return k == s.Key })
 	n, ok := a.Begin(s.Key, now, e)
 	r.reportEffects(a, e, now)
 	if !ok {
@@ -642,7 +678,7 @@ func (r *Replay) recordedDrop(d *Dropped, now time.Time) {
 	a := r.account(d.User)
 	e := &r.replyEffects
 	e.Reset()
-	r.keys = a.Due(now, r.keys[:0], e)
+	a.queueDue(now, e)
 	r.reportEffects(a, e, now)
 	a.addTooOld(e, now)
 	// A wake-up without stanzas is dropped with the count zero.
@@ -782,7 +818,7 @@ func (r *Replay) endPublish(a *account, k push.Key, reply push.Reply, now time.T
 		a.markComplete(k)
 	}
 	if r.replies == recordedPublishes { // the Engine does this too
-		r.keys = a.Due(now, r.keys[:0], &r.replyEffects)
+		a.queueDue(now, &r.replyEffects)
 		a.addTooOld(&r.replyEffects, now)
 	}
 	s := r.service(k.Service)
