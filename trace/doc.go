@@ -10,23 +10,33 @@
 //
 // Each event of package push has a line. The field "type" is the event's name,
 // as returned by push.Event.Name. The field "at" is the time in milliseconds
-// since any fixed moment. Times never decrease from one line to the next. For
-// example:
+// since any fixed moment. Times never decrease from one line to the next. The
+// first line can be a config line. In the examples, long lines are wrapped:
 //
-//	{"type":"config","host":"example.com","replies":"ok","policy":{…}}            optional, first line
-//	{"at":t,"type":"session-open","session":"s1","jid":"juliet@example.com/phone","client":"…"}
-//	{"at":t,"type":"push-enable","session":"s1","service":"push.example.net","node":"n1","options":{"secret":"…"}}
-//	{"at":t,"type":"session-restored","session":"s1","jid":…,"client":…,"service":…,"node":…,"superseded":true,"hibernated":true,"extended":true}
+//	{"type":"config","host":"example.com","replies":"ok","policy":{…}}
+//	{"at":t,"type":"session-open","session":"s1",
+//	 "jid":"juliet@example.com/phone","client":"…"}
+//	{"at":t,"type":"push-enable","session":"s1","service":"push.example.net",
+//	 "node":"n1","options":{"secret":"…"}}
+//	{"at":t,"type":"session-restored","session":"s1","jid":…,"client":…,
+//	 "service":…,"node":…,"superseded":true,"hibernated":true,"extended":true}
 //	{"at":t,"type":"acknowledged","session":"s1","ids":["m1","m2"]}
 //	{"at":t,"type":"session-active","session":"s1"}
 //	{"at":t,"type":"session-presence","session":"s1","away":true}
-//	{"at":t,"type":"displayed","user":"juliet@example.com","chat":"romeo@example.net","up_to":"m1","session":"s1"}
-//	{"at":t,"type":"chat-changed","user":"juliet@example.com","chat":"romeo@example.net"}
-//	{"at":t,"type":"ack-delayed","session":"s1","queue":[{"id":"m1","xml":"<message …"}]}
-//	{"at":t,"type":"archive-added","user":"juliet@example.com","stanza":{"id":"m1","held":true}}
-//	{"at":t,"type":"room-message","user":"juliet@example.com","joined":["s1"],"stanza":{"id":"m2","xml":"<message …"}}
-//	{"at":t,"type":"publish-error","user":…,"service":…,"node":…,"error_type":"cancel","condition":"gone"}
-//	{"at":t,"type":"observed-push","user":…,"service":…,"node":…,"important":true,"stanza":"m1"}
+//	{"at":t,"type":"displayed","user":"juliet@example.com",
+//	 "chat":"romeo@example.net","up_to":"m1","session":"s1"}
+//	{"at":t,"type":"chat-changed","user":"juliet@example.com",
+//	 "chat":"romeo@example.net"}
+//	{"at":t,"type":"ack-delayed","session":"s1","queue":[{"id":"m1",
+//	 "xml":"<message …"}]}
+//	{"at":t,"type":"archive-added","user":"juliet@example.com",
+//	 "stanza":{"id":"m1","held":true}}
+//	{"at":t,"type":"room-message","user":"juliet@example.com",
+//	 "joined":["s1"],"stanza":{"id":"m2","xml":"<message …"}}
+//	{"at":t,"type":"publish-error","user":…,"service":…,"node":…,
+//	 "error_type":"cancel","condition":"gone"}
+//	{"at":t,"type":"observed-push","user":…,"service":…,"node":…,
+//	 "important":true,"stanza":"m1"}
 //
 // The other types have these fields:
 //
@@ -69,8 +79,10 @@
 // An account line describes an account as it was before the trace began:
 //
 //	{"at":t,"type":"account","user":"juliet@example.com",
-//	 "registrations":[{"service":…,"node":…,"client":…,"enabled":t,"errors":0,"refusals":0,"succeeded":t,"disabled":t,"cause":…}],
-//	 "sessions":[{"session":"s1","client":…,"service":…,"node":…,"superseded":true,"hibernated":true,"extended":true}]}
+//	 "registrations":[{"service":…,"node":…,"client":…,"enabled":t,
+//	 "errors":0,"refusals":0,"succeeded":t,"disabled":t,"cause":…}],
+//	 "sessions":[{"session":"s1","client":…,"service":…,"node":…,
+//	 "superseded":true,"hibernated":true,"extended":true}]}
 //
 // # Recordings
 //
@@ -78,7 +90,9 @@
 // recording also contains the Engine's decisions and publishes. In its config
 // line, the field "replies" is "recorded". A replay of a recording publishes at
 // the recorded times, and compares its own decisions with the recorded ones
-// ([Replay.Differences]). This works even if the Engine was overloaded.
+// ([Replay.Differences]). This works even if push services or hooks were slow.
+// The replay assumes that the Engine's timer was on time. If an event arrived
+// while the timer was late, the replay can report a difference.
 //
 // Times are in milliseconds. In a recording, the field "ns" contains the
 // remaining nanoseconds. Event lines contain the number of the event, the
@@ -86,12 +100,23 @@
 // ("answers"):
 //
 //	{"at":t,"ns":…,"type":"archive-added",…,"number":4711,
-//	 "decided":[{"service":…,"node":…,"notify":true,"class":"important","rule":"archived","reason":"no-session","stanzas":["m1"],"count":1}],
-//	 "answers":{"elsewhere":[{"service":…,"node":…}],"vetoes":[{"service":…,"node":…,"stanza":0,"text":…}],"chats":[…]}}
-//	{"at":t,"type":"publish","user":…,"service":…,"node":…,"class":"important","count":1,"unread":3,"try":2,"events":[4711]}
-//	{"at":t,"type":"publish-result","user":…,"service":…,"node":…,"outcome":"accepted"}          or "vetoed":…
-//	{"at":t,"type":"publish-error",…,"error_type":"wait","condition":…,"error":…,"outcome":"transient"}    or "missing":true,"failure":"not-reached"
-//	{"at":t,"type":"drop","user":…,"service":…,"node":…,"class":"urgent","count":1,"events":[4711]}   too old to be sent
+//	 "decided":[{"service":…,"node":…,"notify":true,"class":"important",
+//	 "rule":"archived","reason":"no-session","stanzas":["m1"],"count":1}],
+//	 "answers":{"elsewhere":[{"service":…,"node":…}],"vetoes":[{"service":…,
+//	 "node":…,"stanza":0,"text":…}],"chats":[…]}}
+//	{"at":t,"type":"publish","user":…,"service":…,"node":…,
+//	 "class":"important","count":1,"unread":3,"try":2,"events":[4711]}
+//	{"at":t,"type":"publish-result","user":…,"service":…,"node":…,
+//	 "outcome":"accepted"}
+//	{"at":t,"type":"publish-error",…,"error_type":"wait","condition":…,
+//	 "error":…,"outcome":"transient"}
+//	{"at":t,"type":"drop","user":…,"service":…,"node":…,"class":"urgent",
+//	 "count":1,"events":[4711]}
+//
+// A publish-result line has the field "vetoed" if the host has stopped the
+// publish. A publish-error line has "missing":true if there was no reply, and
+// can then have the token of a push.Failure in the field "failure". A drop line
+// describes a notification that was too old to be sent.
 //
 // If an entry in the list "decided" has no service, it applies to the whole
 // account: {"reason":"no-registration"}.

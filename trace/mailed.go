@@ -60,6 +60,21 @@ func unpack(src io.Reader, maxBytes int64) (*bufio.Reader, error) {
 	return decodeText(r)
 }
 
+// truncatedGzip reads a gzip file that can be truncated. It reports a premature
+// end as io.EOF.
+type truncatedGzip struct{ r io.Reader }
+
+func (u *truncatedGzip) Read(p []byte) (int, error) {
+	n, err := u.r.Read(p)
+	if errors.Is(err, io.ErrUnexpectedEOF) {
+		err = io.EOF
+	}
+	return n, err
+}
+
+var errUnpackedSize = fmt.Errorf(
+	"the unpacked data has more than %d GiB, so it cannot be a recording", MaxUnpacked>>30)
+
 // unpackLimiter is a reader of unpacked data. It returns an error if there are
 // more bytes than allowed.
 type unpackLimiter struct {
@@ -69,9 +84,9 @@ type unpackLimiter struct {
 
 func (b *unpackLimiter) Read(p []byte) (int, error) {
 	n, err := b.r.Read(p)
-	if b.remaining -= int64(n); b.remaining < 0 {
-		return 0, fmt.Errorf("the unpacked data has more than %d GiB, so it cannot be a recording",
-			MaxUnpacked>>30)
+	b.remaining -= int64(n)
+	if b.remaining < 0 {
+		return 0, errUnpackedSize
 	}
 	return n, err
 }
@@ -79,68 +94,92 @@ func (b *unpackLimiter) Read(p []byte) (int, error) {
 // unzip returns the files of a zip archive as one trace. It orders the files by
 // the times of their first events.
 func unzip(src io.Reader, maxBytes int64) (io.Reader, error) {
-	data, err := io.ReadAll(io.LimitReader(src, maxZip+1))
+	z, err := readZip(src)
 	if err != nil {
 		return nil, err
 	}
-	if len(data) > maxZip {
-		return nil, fmt.Errorf("the zip has more than %d MiB; unpack it, and pass the files", maxZip>>20)
-	}
-	z, err := zip.NewReader(bytes.NewReader(data), int64(len(data)))
-	if err != nil {
-		return nil, errors.New("the zip is incomplete or damaged, because its list of files is missing")
-	}
-	if len(z.File) > maxZipFiles {
-		return nil, fmt.Errorf("a zip of more than %d files", maxZipFiles)
-	}
-	type member struct {
-		*zip.File
-		at int64
-	}
-	var ms []member
+	var files []*zip.File
+	firstTimes := make(map[*zip.File]int64)
 	remaining := maxBytes
 	for _, f := range z.File {
-		base := path.Base(f.Name)
-		if f.FileInfo().IsDir() || strings.HasPrefix(base, ".") || strings.HasPrefix(f.Name, "__MACOSX/") {
+		if isHidden(f) {
 			continue
 		}
 		if f.Name == "[Content_Types].xml" {
-			return nil, errors.New(
-				"this is a file of an office program; send the original recording",
-			)
+			return nil, errors.New("this is a file of an office program; " +
+				"send the original recording")
 		}
 		if f.Flags&1 != 0 {
 			return nil, errors.New("the zip has a password; send it without one")
 		}
-		if remaining -= int64(min(f.UncompressedSize64, 1<<62)); remaining < 0 {
-			return nil, fmt.Errorf(
-				"the unpacked data has more than %d GiB, so it cannot be a recording", MaxUnpacked>>30,
-			)
+		remaining -= int64(min(f.UncompressedSize64, 1<<62))
+		if remaining < 0 {
+			return nil, errUnpackedSize
 		}
-		r, err := f.Open()
-		if err != nil {
-			return nil, fmt.Errorf("zip: %w", err)
+		if firstTimes[f], err = firstTimeInZip(f); err != nil {
+			return nil, err
 		}
-		at, err := firstTime(r)
-		r.Close()
-		if wrong := (*Error)(nil); errors.As(err, &wrong) {
-			return nil, fmt.Errorf("%q in the zip: line %d: %w", shorten(base), wrong.Line, wrong.Err)
-		}
-		ms = append(ms, member{f, at})
+		files = append(files, f)
 	}
-	if len(ms) == 0 {
+	if len(files) == 0 {
 		return nil, errors.New("the zip is empty")
 	}
-	slices.SortStableFunc(ms, func(a, b member) int { return cmp.Compare(a.at, b.at) })
-	rs := make([]io.Reader, len(ms))
-	for i, m := range ms {
-		r, err := m.Open()
+	slices.SortStableFunc(files, func(a, b *zip.File) int {
+		return cmp.Compare(firstTimes[a], firstTimes[b])
+	})
+	rs := make([]io.Reader, len(files))
+	for i, f := range files {
+		r, err := f.Open()
 		if err != nil {
 			return nil, fmt.Errorf("zip: %w", err)
 		}
 		rs[i] = &unpackLimiter{r, maxBytes}
 	}
 	return Join(rs...), nil
+}
+
+// readZip reads a zip archive into memory.
+func readZip(src io.Reader) (*zip.Reader, error) {
+	data, err := io.ReadAll(io.LimitReader(src, maxZip+1))
+	if err != nil {
+		return nil, err
+	}
+	if len(data) > maxZip {
+		const format = "the zip has more than %d MiB; unpack it, and pass the files"
+		return nil, fmt.Errorf(format, maxZip>>20)
+	}
+	z, err := zip.NewReader(bytes.NewReader(data), int64(len(data)))
+	if err != nil {
+		return nil, errors.New("the zip is incomplete or damaged, " +
+			"because its list of files is missing")
+	}
+	if len(z.File) > maxZipFiles {
+		return nil, fmt.Errorf("a zip of more than %d files", maxZipFiles)
+	}
+	return z, nil
+}
+
+// isHidden reports whether f is a folder, or a file that the sender's system
+// has added to the archive.
+func isHidden(f *zip.File) bool {
+	return f.FileInfo().IsDir() || strings.HasPrefix(path.Base(f.Name), ".") ||
+		strings.HasPrefix(f.Name, "__MACOSX/")
+}
+
+// firstTimeInZip is like FirstTime, but returns an error for a line that cannot
+// be read.
+func firstTimeInZip(f *zip.File) (int64, error) {
+	r, err := f.Open()
+	if err != nil {
+		return 0, fmt.Errorf("zip: %w", err)
+	}
+	defer r.Close()
+	at, err := firstTime(r)
+	if wrong, ok := errors.AsType[*Error](err); ok {
+		name := shorten(path.Base(f.Name))
+		return 0, fmt.Errorf("%q in the zip: line %d: %w", name, wrong.Line, wrong.Err)
+	}
+	return at, nil
 }
 
 // FirstTime returns the time of the first event in a trace, in milliseconds. If
@@ -170,26 +209,32 @@ func decodeText(r *bufio.Reader) (*bufio.Reader, error) {
 	switch {
 	case bytes.HasPrefix(head, []byte{0xef, 0xbb, 0xbf}):
 		_, _ = r.Discard(3)
-	case bytes.HasPrefix(head, []byte{0xff, 0xfe}), len(head) > 3 && head[0] != 0 && head[1] == 0 &&
-		head[3] == 0:
+	case bytes.HasPrefix(head, []byte{0xff, 0xfe}), isASCII16(head, 0, 1):
 		r = bufio.NewReaderSize(&utf16Reader{r: r, lowByte: 0, highByte: 1}, 64<<10)
-	case bytes.HasPrefix(head, []byte{0xfe, 0xff}), len(head) > 3 && head[0] == 0 && head[1] != 0 &&
-		head[2] == 0:
+	case bytes.HasPrefix(head, []byte{0xfe, 0xff}), isASCII16(head, 1, 0):
 		r = bufio.NewReaderSize(&utf16Reader{r: r, lowByte: 1, highByte: 0}, 64<<10)
 	}
 	head, _ = r.Peek(sniffBytes)
 	if err := foreignFormat(head); err != nil {
 		return nil, err
 	}
-	if bytes.IndexByte(head, '\n') < 0 && bytes.IndexByte(head, '\r') >= 0 { // line ends of classic Mac OS
+	// Classic Mac OS ends lines with a carriage return.
+	if bytes.IndexByte(head, '\n') < 0 && bytes.IndexByte(head, '\r') >= 0 {
 		r = bufio.NewReaderSize(&newlineReader{r}, 64<<10)
 		head, _ = r.Peek(sniffBytes)
 	}
 	first, _, _ := bytes.Cut(bytes.TrimLeft(head, " \t\r\n"), []byte("\n"))
-	if first = bytes.TrimSpace(first); len(first) > 0 && (first[0] == '[' || string(first) == "{") {
+	first = bytes.TrimSpace(first)
+	if len(first) > 0 && (first[0] == '[' || string(first) == "{") {
 		return bufio.NewReaderSize(newObjectReader(r, first[0] == '['), 64<<10), nil
 	}
 	return r, nil
+}
+
+// isASCII16 reports whether head begins with two ASCII characters in UTF-16.
+// The arguments low and high are the positions of the bytes in each pair.
+func isASCII16(head []byte, low, high int) bool {
+	return len(head) >= 4 && head[low] != 0 && head[high] == 0 && head[high+2] == 0
 }
 
 // foreignFormat checks the first bytes of a file. If they belong to a format
@@ -199,11 +244,11 @@ func foreignFormat(head []byte) error {
 	for _, f := range []struct{ begins, what string }{
 		{"<!doctype", "this is a web page: log in, and download the recording again"},
 		{"<html", "this is a web page: log in, and download the recording again"},
-		{"\"{\"\"", "this was saved as CSV by a spreadsheet: send the recording as it was written"},
-		{"type,", "this was saved as CSV by a spreadsheet: send the recording as it was written"},
-		{"at,", "this was saved as CSV by a spreadsheet: send the recording as it was written"},
-		{"{\\rtf", "this was saved by a word processor: send the recording as it was written"},
-		{"%pdf", "this is a PDF: send the recording as it was written"},
+		{"\"{\"\"", "this was saved as CSV by a spreadsheet: " + sendOriginal},
+		{"type,", "this was saved as CSV by a spreadsheet: " + sendOriginal},
+		{"at,", "this was saved as CSV by a spreadsheet: " + sendOriginal},
+		{"{\\rtf", "this was saved by a word processor: " + sendOriginal},
+		{"%pdf", "this is a PDF: " + sendOriginal},
 		{"bzh", "this is compressed with bzip2: unpack it, or pack it with gzip or zip"},
 		{"sqlite format 3", "this is a database, and not a recording"},
 		{"\xfd7zxz", "this is compressed with xz: unpack it, or pack it with gzip or zip"},
@@ -239,10 +284,28 @@ func (w *utf16Reader) readUnit() (rune, error) {
 		}
 		return 0, err
 	}
-	u := rune(b[w.lowByte]) | rune(b[w.highByte])<<8
+	u := w.unit(b)
 	_, _ = w.r.Discard(2)
 	return u, nil
 }
+
+// completePair returns the character that begins with the surrogate c. If the
+// next unit does not belong to c, it returns c.
+func (w *utf16Reader) completePair(c rune) rune {
+	next, err := w.r.Peek(2)
+	if err != nil {
+		return c
+	}
+	pair := utf16.DecodeRune(c, w.unit(next))
+	if pair == utf8.RuneError {
+		return c
+	}
+	_, _ = w.r.Discard(2)
+	return pair
+}
+
+// unit returns the value of a pair of bytes.
+func (w *utf16Reader) unit(b []byte) rune { return rune(b[w.lowByte]) | rune(b[w.highByte])<<8 }
 
 func (w *utf16Reader) Read(p []byte) (int, error) {
 	for len(w.out) < len(p) && len(w.out) < 4096 {
@@ -254,13 +317,7 @@ func (w *utf16Reader) Read(p []byte) (int, error) {
 			break
 		}
 		if utf16.IsSurrogate(c) {
-			if next, err := w.r.Peek(2); err == nil {
-				if pair := utf16.DecodeRune(c,
-					rune(next[w.lowByte])|rune(next[w.highByte])<<8); pair != utf8.RuneError {
-					_, _ = w.r.Discard(2)
-					c = pair
-				}
-			}
+			c = w.completePair(c)
 		}
 		if c == 0xfeff && !w.begun {
 			w.begun = true

@@ -89,24 +89,20 @@ func recordedIn(l *line) (*Recorded, error) {
 			v.Detail, v.Stanzas, v.Count,
 		}
 	}
-	if a := l.Answers; a != nil {
-		for _, e := range a.Elsewhere {
-			d.Answers.Elsewhere = append(
-				d.Answers.Elsewhere, push.Key{Service: e.Service, Node: e.Node},
-			)
+	if l.Answers == nil {
+		return d, nil
+	}
+	a := &d.Answers
+	a.Chats = l.Answers.Chats
+	for _, e := range l.Answers.Elsewhere {
+		a.Elsewhere = append(a.Elsewhere, push.Key{Service: e.Service, Node: e.Node})
+	}
+	for _, v := range l.Answers.Vetoes {
+		if v.Text == "" {
+			return nil, errors.New("a veto without its text")
 		}
-		for _, v := range a.Vetoes {
-			if v.Text == "" {
-				return nil, errors.New("a veto without its text")
-			}
-			d.Answers.Vetoes = append(
-				d.Answers.Vetoes,
-				push.VetoAnswer{
-					Key: push.Key{Service: v.Service, Node: v.Node}, Stanza: v.Stanza, Text: v.Text,
-				},
-			)
-		}
-		d.Answers.Chats = a.Chats
+		k := push.Key{Service: v.Service, Node: v.Node}
+		a.Vetoes = append(a.Vetoes, push.VetoAnswer{Key: k, Stanza: v.Stanza, Text: v.Text})
 	}
 	return d, nil
 }
@@ -154,16 +150,21 @@ func RecordedOf(d *push.Decision) *Recorded {
 	return r
 }
 
+// isOnly reports whether d consists of one verdict with the given reason.
+func (d *Recorded) isOnly(reason push.Reason) bool {
+	return len(d.Verdicts) == 1 && d.Verdicts[0].Reason == reason.String()
+}
+
 // difference describes how o differs from d. Both are decisions about the same
 // event. If they are equal, it returns "".
 func (d *Recorded) difference(o *Recorded) string {
 	// A replay has no Store that could fail.
-	if len(d.Verdicts) == 1 && d.Verdicts[0].Reason == push.ReasonStore.String() {
+	if d.isOnly(push.ReasonStore) {
 		return ""
 	}
 	// An Engine or a cluster gives this reason for every event of an account
 	// that it does not have in memory, even if the event cannot notify.
-	if len(o.Verdicts) == 0 && len(d.Verdicts) == 1 && d.Verdicts[0].Reason == push.ReasonNoRegistration.String() {
+	if len(o.Verdicts) == 0 && d.isOnly(push.ReasonNoRegistration) {
 		return ""
 	}
 	if len(d.Verdicts) != len(o.Verdicts) {

@@ -90,7 +90,7 @@ type Recorder struct {
 	cfg  RecorderConfig
 	mask *Mask // masks publish options
 
-	mu       sync.Mutex // guards the fields below, up to policy
+	mu       sync.Mutex // guards the fields below, up to engine
 	accounts map[string]*shadow
 	// fileNumber is the number of the file that will contain the next line
 	// added to the queue.
@@ -100,13 +100,17 @@ type Recorder struct {
 	fileFull    bool // the current file has reached MaxBytes
 	stats       RecorderStats
 	closed      bool
-	// started is the time at which the Engine was started.
-	started time.Time
-	host    string       // the Engine's host
-	policy  *push.Policy // the Engine's policy
+	engine      engineInfo
 
 	pending    chan struct{} // gets a value when a line is queued and when closed is set
 	writerDone chan struct{} // closed when writeFiles returns
+}
+
+// engineInfo is what a config line says about the recorded Engine.
+type engineInfo struct {
+	started time.Time
+	host    string
+	policy  *push.Policy // never changes
 }
 
 // RecorderStats counts the lines and files of a Recorder.
@@ -138,14 +142,17 @@ func NewRecorder(cfg RecorderConfig) (*Recorder, error) {
 	if cfg.MaxBytes < 0 {
 		cfg.MaxBytes = math.MaxInt64
 	}
-	for name, v := range map[string]int{"QueueLines": cfg.QueueLines, "QueueBytes": cfg.QueueBytes} {
-		if v < 0 {
-			return nil, fmt.Errorf("trace: RecorderConfig.%s is negative; leave it 0 for the default", name)
-		}
+	const negative = "trace: RecorderConfig.%s is negative; leave it 0 for the default"
+	if cfg.QueueLines < 0 {
+		return nil, fmt.Errorf(negative, "QueueLines")
+	}
+	if cfg.QueueBytes < 0 {
+		return nil, fmt.Errorf(negative, "QueueBytes")
 	}
 	cfg.MaxBytes = cmp.Or(cfg.MaxBytes, 64<<20)
 	cfg.MaxFiles = cmp.Or(cfg.MaxFiles, 10)
-	cfg.QueueLines = max(cmp.Or(cfg.QueueLines, 16384), 2) // an event can need a line for its account
+	// An event can need a second line for its account.
+	cfg.QueueLines = max(cmp.Or(cfg.QueueLines, 16384), 2)
 	cfg.QueueBytes = cmp.Or(cfg.QueueBytes, 16<<20)
 	if cfg.Create == nil {
 		if cfg.Dir == "" {
@@ -164,8 +171,14 @@ func NewRecorder(cfg RecorderConfig) (*Recorder, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	r := &Recorder{cfg: cfg, accounts: make(map[string]*shadow), fileNumber: 1, policy: new(push.Policy),
-		pending: make(chan struct{}, 1), writerDone: make(chan struct{})}
+	r := &Recorder{
+		cfg:        cfg,
+		accounts:   make(map[string]*shadow),
+		fileNumber: 1,
+		engine:     engineInfo{policy: new(push.Policy)},
+		pending:    make(chan struct{}, 1),
+		writerDone: make(chan struct{}),
+	}
 	if !cfg.Options {
 		r.mask = NewMask()
 	}
@@ -193,7 +206,8 @@ func (r *Recorder) Close() error {
 	case <-r.writerDone:
 		return r.Stats().Err
 	case <-time.After(closeTimeout):
-		return errors.New("trace: the last lines were not written, because a file or RecorderConfig.Create does not return")
+		return errors.New("trace: the last lines were not written, " +
+			"because a file or RecorderConfig.Create does not return")
 	}
 }
 
@@ -202,8 +216,15 @@ const closeTimeout = 30 * time.Second
 
 // Observer returns the Observer to pass to the Engine.
 func (r *Recorder) Observer() *push.Observer {
-	return &push.Observer{Quick: true, Started: r.engineStarted, Read: r.registrationsRead, Decided: r.eventDecided,
-		Affected: r.effectsApplied, Sent: r.publishSent, Replied: r.publishReplied}
+	return &push.Observer{
+		Quick:    true,
+		Started:  r.engineStarted,
+		Read:     r.registrationsRead,
+		Decided:  r.eventDecided,
+		Affected: r.effectsApplied,
+		Sent:     r.publishSent,
+		Replied:  r.publishReplied,
+	}
 }
 
 // engineStarted is called when an Engine starts. It discards the state of the
@@ -211,8 +232,8 @@ func (r *Recorder) Observer() *push.Observer {
 func (r *Recorder) engineStarted(at time.Time, host string, p push.Policy) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	again := !r.started.IsZero()
-	r.started, r.host, r.policy = at, host, &p
+	again := !r.engine.started.IsZero()
+	r.engine = engineInfo{at, host, &p}
 	if again {
 		clear(r.accounts)
 		r.fileFull = true
@@ -226,7 +247,8 @@ func (r *Recorder) registrationsRead(account string, at time.Time, rs []push.Reg
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if s := r.shadow(account, at); s.setRegistrations(rs, at) && s.accountFile > 0 {
+	s := r.shadow(account, at)
+	if s.setRegistrations(rs, at) && s.accountFile > 0 {
 		s.accountFile = noAccountLine
 	}
 }
@@ -235,7 +257,8 @@ func (r *Recorder) registrationsRead(account string, at time.Time, rs []push.Reg
 // current file is outdated.
 const noAccountLine = -1
 
-func (r *Recorder) eventDecided(number uint64, at time.Time, ev push.Event, d *push.Decision, _ time.Duration) {
+func (r *Recorder) eventDecided(number uint64, at time.Time, ev push.Event, d *push.Decision,
+	_ time.Duration) {
 	if e, ok := ev.(push.PushEnable); ok {
 		e.Options = r.mask.Fields(e.Options)
 		ev = e
@@ -269,18 +292,20 @@ func (r *Recorder) effectsApplied(account string, at time.Time, e *push.Effects)
 }
 
 func (r *Recorder) publishSent(at time.Time, n *push.Notification) {
-	line := NewWriter(false).Sent(at, &Sent{n.Account, n.Key, n.Class.String(), n.Count, n.Try, n.Unread, n.Events})
+	sent := &Sent{n.Account, n.Key, n.Class.String(), n.Count, n.Try, n.Unread, n.Events}
+	line := NewWriter(false).Sent(at, sent)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.record(n.Account, at, line)
 }
 
-func (r *Recorder) publishReplied(at time.Time, n *push.Notification, reply push.Reply, res push.Result,
-	_ time.Duration) {
+func (r *Recorder) publishReplied(at time.Time, n *push.Notification, reply push.Reply,
+	res push.Result, _ time.Duration) {
 	line := NewWriter(false).Reply(at, n.Account, n.Key, reply, res.Outcome.String())
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if s := r.record(n.Account, at, line); res.Store {
+	s := r.record(n.Account, at, line)
+	if res.Store {
 		s.updateHealth(n.Key, res.Update, at)
 	}
 }
@@ -290,7 +315,7 @@ func (r *Recorder) publishReplied(at time.Time, n *push.Notification, reply push
 func (r *Recorder) shadow(account string, at time.Time) *shadow {
 	s := r.accounts[account]
 	if s == nil {
-		s = &shadow{Account: push.OpenAccount(account, r.policy)}
+		s = &shadow{Account: push.OpenAccount(account, r.engine.policy)}
 		r.accounts[account] = s
 	}
 	s.lastEvent = at
@@ -321,9 +346,10 @@ func (r *Recorder) record(account string, at time.Time, line []byte) *shadow {
 // removeIdle removes the copies of accounts that have been idle for so long
 // that the Engine has removed them from memory too.
 func (r *Recorder) removeIdle(now time.Time) {
-	p := r.policy
-	age := time.Hour + 2*(cmp.Or(p.RememberFor, 10*time.Minute)+
-		max(p.Expire, cmp.Or(p.ExpireImportant, p.Expire, 7*24*time.Hour))+max(p.MinInterval, 0))
+	p := r.engine.policy
+	remembered := cmp.Or(p.RememberFor, 10*time.Minute)
+	pending := max(p.Expire, cmp.Or(p.ExpireImportant, p.Expire, 7*24*time.Hour))
+	age := time.Hour + 2*(remembered+pending+max(p.MinInterval, 0))
 	for name, s := range r.accounts {
 		if now.Sub(s.lastEvent) > age && s.Idle(now) {
 			delete(r.accounts, name)
@@ -350,6 +376,7 @@ func (r *Recorder) enqueue(s *shadow, at time.Time, line []byte) bool {
 	return true
 }
 
+// signal wakes the goroutine that writes the files.
 func (r *Recorder) signal() {
 	select {
 	case r.pending <- struct{}{}:

@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/hostcall"
 )
 
@@ -22,14 +21,26 @@ type files struct {
 	log        *slog.Logger
 	fileNumber int // the number in the name of the latest file
 
-	// The fields below describe the current file.
+	// current describes the file that is being written, or the last one.
+	current
+	nextRequested bool // set when requestNext was called
 
-	file     *hostFile // nil if no file is open
+	lastFlush time.Time
+	lastSync  time.Time
+
+	// failing is set after a failure. Nothing is written until retryAt.
+	failing bool
+	retryAt time.Time
+	// retryWait is the time between attempts. It doubles with each attempt.
+	retryWait time.Duration
+	lostLines uint64 // number of lines lost since the failure
+}
+
+// current describes one file of a recording.
+type current struct {
+	file     *hostFile // nil if the file is not open
 	fileName string
-	// started, host and policy are in the file's config line.
-	started time.Time
-	host    string
-	policy  push.Policy
+	engine   engineInfo // as in the file's config line
 	// buf contains the lines that are not yet written to the file. If the file
 	// is compressed, the lines go through gzip into buf.
 	buf             bytes.Buffer
@@ -39,19 +50,8 @@ type files struct {
 	wholeBytes      int64     // size of the file up to the end of its last whole line
 	fileBytes       int64     // total size of the lines, before compression
 	lastTime        time.Time // time of the last line; times never decrease in a trace
-	nextRequested   bool      // set when requestNext was called
+	unsynced        bool      // set when something was written after the last sync
 	oldFilesRemoved bool      // set when removeOldFiles has looked for old files
-
-	lastFlush time.Time
-	lastSync  time.Time
-	unsynced  bool // set when something was written after the last sync
-
-	// failing is set after a failure. Nothing is written until retryAt.
-	failing bool
-	retryAt time.Time
-	// retryWait is the time between attempts. It doubles with each attempt.
-	retryWait time.Duration
-	lostLines uint64 // number of lines lost since the failure
 }
 
 const (
@@ -73,7 +73,10 @@ type hostFile struct {
 }
 
 func (f *hostFile) Write(b []byte) (n int, err error) {
-	err = f.code.Call("", 0, func() (err error) { n, err = f.WriteCloser.Write(b); return err })
+	err = f.code.Call("", 0, func() (err error) {
+		n, err = f.WriteCloser.Write(b)
+		return err
+	})
 	return min(max(n, 0), len(b)), err
 }
 
@@ -101,8 +104,10 @@ func (f *hostFile) Truncate(size int64) error {
 func (r *Recorder) writeFiles() {
 	defer close(r.writerDone)
 	f := files{
-		recorder: r, encoder: NewWriter(false),
-		guard: hostcall.New("RecorderConfig.Create", r.cfg.Logger), log: hostcall.Logger(r.cfg.Logger),
+		recorder: r,
+		encoder:  NewWriter(false),
+		guard:    hostcall.New("RecorderConfig.Create", r.cfg.Logger),
+		log:      hostcall.Logger(r.cfg.Logger),
 	}
 	timer := time.NewTimer(time.Hour)
 	timer.Stop()
@@ -148,7 +153,8 @@ func (f *files) writeEntry(e *entry) {
 	}
 	at, line := e.at, e.line
 	if at.Before(f.lastTime) { // a line of another account has overtaken this one
-		at, line = f.lastTime, withTime(line, f.lastTime)
+		at = f.lastTime
+		line = withTime(line, at)
 	}
 	if f.file == nil && !f.createFile(at) {
 		f.countLost(1)
@@ -169,8 +175,9 @@ func (f *files) writeEntry(e *entry) {
 // withTime returns a copy of a line with another time. The fields of the time
 // are the only ones before the type.
 func withTime(line []byte, at time.Time) []byte {
-	return fmt.Appendf(nil, `{"at":%d,"ns":%d%s`, at.UnixMilli(), at.Nanosecond()%int(time.Millisecond),
-		line[bytes.Index(line, []byte(`,"type":`)):])
+	rest := line[bytes.Index(line, []byte(`,"type":`)):]
+	nanos := at.Nanosecond() % int(time.Millisecond)
+	return fmt.Appendf(nil, `{"at":%d,"ns":%d%s`, at.UnixMilli(), nanos, rest)
 }
 
 func (f *files) writeLine(line []byte) {
@@ -182,29 +189,35 @@ func (f *files) writeLine(line []byte) {
 	f.buf.Write(line)
 }
 
+// createFile begins a file whose first line has the time at. It reports whether
+// it has succeeded.
 func (f *files) createFile(at time.Time) bool {
-	f.recorder.mu.Lock()
-	started, host, policy := f.recorder.started, f.recorder.host, *f.recorder.policy
-	f.recorder.mu.Unlock()
+	cfg := &f.recorder.cfg
 	f.fileNumber++
-	f.fileName = fmt.Sprintf("push-%s-%04d.jsonl", at.UTC().Format("20060102T150405.000"), f.fileNumber)
-	if f.recorder.cfg.Compress {
-		f.fileName += ".gz"
+	stamp := at.UTC().Format("20060102T150405.000")
+	name := fmt.Sprintf("push-%s-%04d.jsonl", stamp, f.fileNumber)
+	if cfg.Compress {
+		name += ".gz"
 	}
-	c := &hostFile{code: f.guard}
-	err := f.guard.Call("", 0, func() (err error) { c.WriteCloser, err = f.recorder.cfg.Create(f.fileName); return err })
+	f.recorder.mu.Lock()
+	engine := f.recorder.engine
+	f.recorder.mu.Unlock()
+	f.current = current{fileName: name, engine: engine, lastTime: at}
+	file := &hostFile{code: f.guard}
+	err := f.guard.Call("", 0, func() (err error) {
+		file.WriteCloser, err = cfg.Create(name)
+		return err
+	})
 	if err != nil {
 		f.abandonFile(err)
 		return false
 	}
-	f.file, f.fileBytes, f.wholeBytes, f.lastTime, f.nextRequested, f.oldFilesRemoved = c, 0, 0, at, false, false
-	f.buf.Reset()
-	f.bufferedLines, f.fileLines = 0, 0
-	if f.recorder.cfg.Compress {
+	f.file = file
+	f.nextRequested = false
+	if cfg.Compress {
 		f.gzip = gzip.NewWriter(&f.buf)
 	}
-	f.writeLine(f.encoder.Config(started, host, policy))
-	f.started, f.host, f.policy = started, host, policy
+	f.writeLine(f.encoder.Config(engine.started, engine.host, *engine.policy))
 	f.updateStats(func(s *RecorderStats) { s.Files++ })
 	return true
 }
@@ -237,7 +250,8 @@ func (f *files) syncFile() {
 		f.abandonFile(err)
 		return
 	}
-	f.lastSync, f.unsynced = time.Now(), false
+	f.lastSync = time.Now()
+	f.unsynced = false
 }
 
 // flush writes the buffered lines. If only some of them can be written, flush
@@ -259,35 +273,45 @@ func (f *files) flush() {
 		err = io.ErrShortWrite
 	}
 	if err != nil {
-		whole := 0
-		if !f.recorder.cfg.Compress {
-			whole = bytes.LastIndexByte(b[:min(n, len(b))], '\n') + 1
-		}
-		kept := uint64(bytes.Count(b[:whole], []byte{'\n'}))
-		if f.wholeBytes == 0 && kept > 0 {
-			kept-- // do not count the config line
-		}
-		f.wholeBytes += int64(whole)
-		f.updateStats(func(s *RecorderStats) { s.Lines += kept; s.Bytes += int64(whole) })
-		lost := f.bufferedLines - min(kept, f.bufferedLines)
-		f.abandonFile(err)
-		f.countLost(lost)
+		f.writeFailed(b[:n], err)
 		return
 	}
-	f.wholeBytes += int64(n)
-	lines := f.bufferedLines
+	f.countWritten(f.bufferedLines, n)
+	f.updateStats(func(s *RecorderStats) { s.Failing = false })
 	f.buf.Reset()
-	f.bufferedLines, f.unsynced = 0, true
-	f.updateStats(func(s *RecorderStats) { s.Lines += lines; s.Bytes += int64(n); s.Failing = false })
+	f.bufferedLines = 0
+	f.unsynced = true
 	if f.lostLines > 0 {
-		f.log.Info(
-			"trace: recording continues", slog.String("file", f.fileName),
-			slog.Uint64("lines_lost", f.lostLines),
-		)
+		f.log.Info("trace: recording continues", "file", f.fileName, "lines_lost", f.lostLines)
 		f.lostLines = 0
 	}
 	f.retryWait = 0
 	f.removeOldFiles()
+}
+
+// writeFailed abandons the file after only a part of the buffer was written.
+func (f *files) writeFailed(written []byte, err error) {
+	whole := 0
+	if !f.recorder.cfg.Compress {
+		whole = bytes.LastIndexByte(written, '\n') + 1
+	}
+	kept := uint64(bytes.Count(written[:whole], []byte{'\n'}))
+	if f.wholeBytes == 0 && kept > 0 {
+		kept-- // do not count the config line
+	}
+	f.countWritten(kept, whole)
+	lost := f.bufferedLines - min(kept, f.bufferedLines)
+	f.abandonFile(err)
+	f.countLost(lost)
+}
+
+// countWritten counts whole lines that are in the file now.
+func (f *files) countWritten(lines uint64, size int) {
+	f.wholeBytes += int64(size)
+	f.updateStats(func(s *RecorderStats) {
+		s.Lines += lines
+		s.Bytes += int64(size)
+	})
 }
 
 // removeOldFiles removes the oldest files as soon as the newest file has
@@ -330,10 +354,8 @@ func (f *files) abandonFile(err error) {
 		if f.wholeBytes == 0 && f.recorder.cfg.Dir != "" {
 			os.Remove(filepath.Join(f.recorder.cfg.Dir, f.fileName))
 		}
-		f.file = nil
 	}
-	f.buf.Reset()
-	f.gzip, f.bufferedLines, f.unsynced = nil, 0, false
+	f.current = current{fileName: f.fileName, lastTime: f.lastTime}
 	if f.retryWait == 0 {
 		f.log.Error(
 			"trace: recording stopped, events are lost until a file can be written again",
@@ -341,8 +363,12 @@ func (f *files) abandonFile(err error) {
 		)
 	}
 	f.retryWait = min(max(2*f.retryWait, retryMin), retryMax)
-	f.failing, f.retryAt = true, time.Now().Add(f.retryWait)
-	f.updateStats(func(s *RecorderStats) { s.Err, s.Failing = err, true })
+	f.failing = true
+	f.retryAt = time.Now().Add(f.retryWait)
+	f.updateStats(func(s *RecorderStats) {
+		s.Err = err
+		s.Failing = true
+	})
 }
 
 // countLost counts n lines as lost.
@@ -361,9 +387,11 @@ func (f *files) requestNext() {
 	}
 }
 
+// closeFile writes the rest of the current file, and closes it. Each step can
+// fail, which sets f.file to nil.
 func (f *files) closeFile() {
 	if f.file != nil && f.fileLines > 0 {
-		f.writeLine(f.encoder.Last(f.started, f.host, f.policy, f.fileLines))
+		f.writeLine(f.encoder.Last(f.engine.started, f.engine.host, *f.engine.policy, f.fileLines))
 	}
 	if f.file != nil && f.gzip != nil {
 		f.gzip.Close()
@@ -378,55 +406,12 @@ func (f *files) closeFile() {
 			f.updateStats(func(s *RecorderStats) { s.Err = err })
 		}
 	}
-	f.file, f.gzip, f.nextRequested = nil, nil, false
+	f.file = nil
+	f.nextRequested = false
 }
 
 func (f *files) updateStats(add func(*RecorderStats)) {
 	f.recorder.mu.Lock()
 	add(&f.recorder.stats)
 	f.recorder.mu.Unlock()
-}
-
-// Join returns one trace that consists of the given files of a recording. The
-// files must be in the order in which they were written. Each file can be
-// compressed, and can end in the middle of a line.
-func Join(rs ...io.Reader) io.Reader {
-	parts := make([]io.Reader, len(rs))
-	for i, r := range rs {
-		parts[i] = &part{in: r, isLastFile: i == len(rs)-1}
-	}
-	return io.MultiReader(parts...)
-}
-
-// part reads one of the files passed to Join.
-type part struct {
-	in io.Reader // the file
-	r  io.Reader // the trace in the file, or nil until the first Read
-	// err is the error that occurred when in was opened. It is kept because a
-	// bufio.Reader returns an error only once.
-	err        error
-	lastByte   byte
-	isLastFile bool
-}
-
-func (p *part) Read(b []byte) (int, error) {
-	if p.r == nil && p.err == nil {
-		r, err := openTrace(p.in)
-		p.r, p.err, p.lastByte = r, err, '\n'
-	}
-	if p.err != nil {
-		return 0, p.err
-	}
-	n, err := p.r.Read(b)
-	if n > 0 {
-		p.lastByte = b[n-1]
-	}
-	if n == 0 && err == io.EOF && p.lastByte != '\n' && len(b) > 0 && !p.isLastFile {
-		b[0], p.lastByte = '\n', '\n'
-		return 1, nil
-	}
-	if n > 0 && err == io.EOF {
-		err = nil
-	}
-	return n, err
 }

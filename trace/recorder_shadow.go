@@ -43,8 +43,10 @@ func (s *shadow) status(now time.Time) *push.AccountStatus {
 
 // findSession returns the session with the given ID, or nil.
 func findSession(sessions []push.SessionStatus, id string) *push.SessionStatus {
-	if i := slices.IndexFunc(sessions, func(o push.SessionStatus) bool { return o.ID == id }); i >= 0 {
-		return &sessions[i]
+	for i := range sessions {
+		if sessions[i].ID == id {
+			return &sessions[i]
+		}
 	}
 	return nil
 }
@@ -91,7 +93,8 @@ func (s *shadow) applyEvent(ev push.Event, now time.Time) {
 		return
 	}
 	s.Handle(ev, push.Facts{Now: now}, nil)
-	if id := ev.Subject(); jid != "" {
+	if jid != "" {
+		id := ev.Subject()
 		s.sessions = s.status(now).Sessions
 		if o := findSession(s.sessions, id.ID); o != nil {
 			o.Resource = addr.Resource(fullJID(jid, id.Account))
@@ -113,7 +116,8 @@ func (s *shadow) applyEffects(e *push.Effects, now time.Time) (removed bool) {
 	for _, a := range e.Advice {
 		// A session that is not extendable is no longer extended.
 		if a.Reason == push.ReasonWoken {
-			s.Handle(push.HibernationStart{Session: a.Session, Until: now}, push.Facts{Now: now}, nil)
+			ev := push.HibernationStart{Session: a.Session, Until: now}
+			s.Handle(ev, push.Facts{Now: now}, nil)
 		}
 		unbound = unbound || a.Reason == push.ReasonUnbound
 	}

@@ -10,52 +10,6 @@ import (
 	"github.com/xmpp-push/push/internal/deadline"
 )
 
-// Line is one line of a replay's output. Kind determines which fields are set.
-type Line struct {
-	// Kind is "decision", "publish", "reply", "registration", "resume-timeout",
-	// "drop" or "difference". A line of kind "difference" means that this
-	// replay did something else than the recorded server: it made another
-	// decision, sent another notification, or handled a reply in another way.
-	// Text then describes the difference.
-	Kind string `json:"kind"`
-	// At is the time in the trace, in milliseconds.
-	At int64 `json:"at"`
-	// Event is the number of the event to which a decision belongs.
-	Event uint64 `json:"event,omitempty"`
-	Type  string `json:"type,omitempty"`
-	User  string `json:"user,omitempty"`
-	// Session is set for a resume-timeout, for a decision about an unknown
-	// session, and if a session gained or lost a registration.
-	Session string `json:"session,omitempty"`
-	Service string `json:"service,omitempty"`
-	// Node is nil if there is no registration.
-	Node   *string `json:"node,omitempty"`
-	Notify *bool   `json:"notify,omitempty"`
-	Class  string  `json:"class,omitempty"`
-	Rule   string  `json:"rule,omitempty"`
-	// Match is the number of the match element that accepted the stanza
-	// (Push 2.0). The first element of a registration has the number 1.
-	Match  int    `json:"match,omitempty"`
-	Change string `json:"change,omitempty"`
-	// In a line of kind "resume-timeout", Seconds is how long the host should
-	// keep the session resumable. 0 means the host's normal timeout.
-	Seconds *int64 `json:"seconds,omitempty"`
-	// Reason is the token of a push.Reason. In a line of kind "reply", it is
-	// the token of a push.Outcome. Text contains the reason in words.
-	Reason string `json:"reason,omitempty"`
-	Text   string `json:"text,omitempty"`
-	// Detail contains further information, such as the error condition that
-	// disabled a registration.
-	Detail  string   `json:"detail,omitempty"`
-	Stanzas []string `json:"stanzas,omitempty"`
-	Count   *int     `json:"count,omitempty"`
-	// Events are the numbers of the events that caused a publish or drop.
-	Events []uint64 `json:"events,omitempty"`
-	// Try is the number of the attempt to publish. It is 0 for the first
-	// attempt.
-	Try int `json:"try,omitempty"`
-}
-
 // Replay decides the events of a trace, using the times in the trace. The same
 // trace always gives the same lines. A Replay is not safe for simultaneous use.
 type Replay struct {
@@ -136,23 +90,6 @@ type account struct {
 	// recorded drop is read.
 	tooOld   map[push.Key]int
 	tooOldAt time.Time
-}
-
-// addTooOld adds the stanzas that were dropped for their age to a.tooOld.
-func (a *account) addTooOld(e *push.Effects, now time.Time) {
-	if !a.tooOldAt.Equal(now) {
-		a.tooOld = nil
-		a.tooOldAt = now
-	}
-	for _, d := range e.Drops {
-		if d.Reason != push.ReasonTooOld {
-			continue
-		}
-		if a.tooOld == nil {
-			a.tooOld = make(map[push.Key]int)
-		}
-		a.tooOld[d.Key] += d.Count
-	}
 }
 
 // flight is a publish without a reply.
@@ -286,70 +223,6 @@ func (rec *Record) account() string {
 	return ""
 }
 
-// catchUp does what the timer of the recorded Engine has done for an account
-// before now. Some of that has no line in a recording. For example, a waiting
-// call becomes a missed call when it can no longer ring.
-//
-// The effects are reported with the time now. A timer fires a little late, and
-// now is the time at which it has fired if the line is a drop.
-func (r *Replay) catchUp(a *account, now time.Time) {
-	var last time.Time
-	for {
-		at := earlier(a.Next(), a.pruneAt)
-		if !at.After(last) || at.After(now) {
-			return
-		}
-		last = at
-		if at.Equal(a.pruneAt) {
-			a.pruneAt = time.Time{}
-			a.Prune(at)
-		}
-		e := &r.dueEffects
-		e.Reset()
-		a.queueDue(at, e)
-		r.reportEffects(a, e, now)
-		a.addTooOld(e, now)
-		a.dequeueEmpty(at)
-		a.schedulePrune(at)
-	}
-}
-
-// queueDue calls Due where the recorded Engine has called it.
-func (a *account) queueDue(now time.Time, e *push.Effects) {
-	a.queued = a.Due(now, a.queued, e)
-}
-
-// dequeueEmpty calls Begin for the queued registrations whose notification was
-// dropped. The recorded Engine has done that too, but there was no publish to
-// record. Without the call, the account would never be idle again.
-func (a *account) dequeueEmpty(now time.Time) {
-	if len(a.queued) == 0 {
-		return
-	}
-	waiting := a.Waiting()
-	a.queued = slices.DeleteFunc(a.queued, func(k push.Key) bool {
-		if hasRegistration(waiting, k) {
-			return false
-		}
-		a.Begin(k, now, nil)
-		return true
-	})
-}
-
-func hasRegistration(list []push.RegistrationStatus, k push.Key) bool {
-	return slices.ContainsFunc(list, func(r push.RegistrationStatus) bool { return r.Key == k })
-}
-
-// schedulePrune is called after the account has changed. It chooses the time
-// for Prune as an Engine does.
-func (a *account) schedulePrune(now time.Time) {
-	if a.Idle(now) { // an Engine removes the account from memory
-		a.pruneAt = time.Time{}
-		return
-	}
-	a.pruneAt = earlier(a.pruneAt, a.NextPrune(now))
-}
-
 // earlier returns the earlier of two times. The zero time stands for never.
 func earlier(a, b time.Time) time.Time {
 	if a.IsZero() || !b.IsZero() && b.Before(a) {
@@ -377,16 +250,18 @@ func (r *Replay) configure(c *Config) error {
 	r.queue = deadline.Queue[*node]{}
 	clear(r.accounts)
 	clear(r.services)
-	r.policy, r.started, r.begun = &p, c.Started, true
-	switch c.Replies {
-	case "trace":
+	r.policy = &p
+	r.started = c.Started
+	r.begun = true
+	r.startMissing = false
+	switch {
+	case r.changePolicy != nil:
+		r.replies = alwaysAccepted
+	case c.Replies == "trace":
 		r.replies = tracedReplies
-	case "recorded":
+	case c.Replies == "recorded":
 		r.replies = recordedPublishes
 	default:
-		r.replies = alwaysAccepted
-	}
-	if r.startMissing = false; r.changePolicy != nil {
 		r.replies = alwaysAccepted
 	}
 	if r.observer.Started != nil {
@@ -421,11 +296,11 @@ func (r *Replay) Advance(now time.Time) {
 // Finish advances the time until nothing more can be sent. If a notification
 // waits for a reply that the trace does not contain, it remains pending.
 func (r *Replay) Finish() {
+	if r.replies == recordedPublishes {
+		return
+	}
 	var last time.Time
 	for range 10000 {
-		if r.replies == recordedPublishes {
-			return
-		}
 		at := r.queue.Next()
 		if at.IsZero() || !last.IsZero() && at.Sub(last) > 24*time.Hour {
 			return
@@ -435,6 +310,7 @@ func (r *Replay) Finish() {
 	}
 }
 
+// overdueReplies returns the sorted keys of the publishes whose reply is late.
 func overdueReplies(flights map[push.Key]*flight, now time.Time) (keys []push.Key) {
 	for k, f := range flights {
 		if !f.replyDeadline.IsZero() && !now.Before(f.replyDeadline) {
@@ -455,12 +331,12 @@ func (r *Replay) account(name string) *account {
 	return a
 }
 
+// handleEvent decides the event of a line.
 func (r *Replay) handleEvent(rec *Record, now time.Time) {
-	subject := rec.Event.Subject()
-	name, session := subject.Account, subject.ID
+	name := rec.Event.Subject().Account
 	if name == "" {
 		r.d = push.Decision{Reason: push.ReasonUnknownSession}
-		r.outputDecision(name, rec, session)
+		r.outputDecision(rec)
 		return
 	}
 	a := r.account(name)
@@ -476,27 +352,21 @@ func (r *Replay) handleEvent(rec *Record, now time.Time) {
 	}
 	if rec.Decided != nil {
 		facts.Chats = rec.Decided.Answers.Chats
-		facts.Elsewhere, facts.Veto = recordedAnswers(rec.Event, &rec.Decided.Answers)
+		facts.Elsewhere = rec.Decided.Answers.Elsewhere
+		facts.Veto = recordedVeto(rec.Event, rec.Decided.Answers.Vetoes)
 	}
 	r.addMissingState(a, rec, now)
 	a.Handle(rec.Event, facts, &r.d)
-	if r.replies == recordedPublishes { // the Engine does this too, so drops get the recorded times
+	if r.replies == recordedPublishes {
 		a.queueDue(now, &r.d.Effects)
 	}
-	r.outputDecision(name, rec, session)
+	r.outputDecision(rec)
 	r.outputEffects(a, &r.d.Effects, now)
 	if r.observer.Decided != nil {
 		r.observer.Decided(rec.Number, now, rec.Event, &r.d, 0)
 	}
 	if rec.Decided != nil && canNotify(rec.Type) {
-		if text := rec.Decided.difference(RecordedOf(&r.d)); text != "" {
-			for _, v := range rec.Decided.Verdicts {
-				if v.Reason == push.ReasonSeen.String() && a.mayHavePending(v.Key) {
-					r.excludeAccount(a) // it was notified, or is to be, since before the recording
-				}
-			}
-			r.outputDifference(a, rec.At, push.Key{}, rec.Number, rec.Type, text)
-		}
+		r.compareDecision(a, rec)
 	}
 	if _, gone := rec.Event.(push.AccountRemoved); gone && r.replies != recordedPublishes {
 		r.forget(a, now)
@@ -505,198 +375,12 @@ func (r *Replay) handleEvent(rec *Record, now time.Time) {
 	r.publishDue(a, now)
 }
 
-func (r *Replay) outputDecision(name string, rec *Record, session string) {
-	d := &r.d
-	base := Line{Kind: "decision", At: rec.At, Event: rec.Number, Type: rec.Type, User: name}
-	if d.Reason != push.ReasonNone {
-		r.outLine = base
-		r.outLine.Notify, r.outLine.Rule, r.outLine.Reason, r.outLine.Text = &r.notNotified, push.RuleNone.String(),
-			d.Reason.String(), d.Reason.Sentence()
-		if d.Reason == push.ReasonUnknownSession {
-			r.outLine.Session = session
-		}
-		r.output(&r.outLine)
-		return
-	}
-	for i := range d.Verdicts {
-		v := &d.Verdicts[i]
-		r.outLine = base
-		l := &r.outLine
-		l.Service, l.Node, l.Notify = v.Service, &v.Node, &v.Notify
-		l.Class, l.Rule, l.Reason, l.Text, l.Detail = v.Class.String(), v.Rule.String(),
-			v.Reason.String(), v.Reason.Sentence(), v.Detail
-		l.Stanzas, l.Match = v.Stanzas, v.Match
-		r.output(l)
-	}
-}
-
-func (r *Replay) outputEffects(a *account, e *push.Effects, now time.Time) {
-	at := now.UnixMilli()
-	for i := range e.Changes {
-		c := &e.Changes[i]
-		if c.Kind == push.ChangeAdded && r.replies == recordedPublishes {
-			a.markComplete(c.Key)
-		}
-		r.outLine = Line{Kind: "registration", At: at, User: a.name, Service: c.Service, Node: &c.Node,
-			Change: c.Kind.String(), Session: c.Session, Reason: c.Reason.String(),
-			Text: c.Reason.Sentence(), Detail: c.Detail}
-		r.output(&r.outLine)
-	}
-	for i := range e.Drops {
-		d := &e.Drops[i]
-		r.outLine = Line{Kind: "drop", At: at, User: a.name, Service: d.Service, Node: &d.Node,
-			Class:  d.Class.String(),
-			Reason: d.Reason.String(), Text: d.Reason.Sentence(), Detail: d.Detail, Count: &d.Count,
-			Events: d.Events}
-		r.output(&r.outLine)
-	}
-	for i := range e.Advice {
-		ad := &e.Advice[i]
-		r.seconds = int64(ad.Timeout / time.Second)
-		r.outLine = Line{
-			Kind: "resume-timeout", At: at, User: a.name, Session: ad.Session.ID,
-			Seconds: &r.seconds, Reason: ad.Reason.String(), Text: ad.Reason.Sentence(),
-		}
-		r.output(&r.outLine)
-	}
-}
-
-// canNotify reports whether events of this type can cause a notification. The
-// decisions about other events are not compared, because they depend on whether
-// the Engine had the account in memory.
-func canNotify(eventType string) bool {
-	switch eventType {
-	case "session-open", "session-restored", "session-close", "push-enable", "push-disable",
-		"affiliation-none", "account-removed":
-		return false
-	}
-	return true
-}
-
-// recordedAnswers returns the recorded results of the host's hooks. These are
-// the registrations that are bound to a session on another node, and a function
-// that repeats the recorded vetoes. If there are no vetoes, the function is
-// nil.
-func recordedAnswers(
-	ev push.Event, a *push.Answers,
-) ([]push.Key, func(*push.Registration, push.Stanza) string) {
-	if len(a.Vetoes) == 0 {
-		return a.Elsewhere, nil
-	}
-	// The Engine calls the host for each registration, in the order of the
-	// stanzas. The recorded answers omit the calls that the Engine did not need
-	// to make.
-	queue := Stanzas(ev)
-	return a.Elsewhere, func(reg *push.Registration, st push.Stanza) string {
-		for _, v := range a.Vetoes {
-			if v.Key == reg.Key && (v.Stanza < len(queue) && queue[v.Stanza].ID == st.ID || len(queue) == 0) {
-				return v.Text
-			}
-		}
-		return ""
-	}
-}
-
-// outputDifference outputs a difference between the replay and the recording.
-// It does nothing for accounts that are excluded from the comparison.
-func (r *Replay) outputDifference(a *account, at int64, k push.Key, number uint64, what, text string) {
-	if a.excluded {
-		return
-	}
-	r.differences++
-	if a.startUnknown {
-		text += "; the account was there before the recording began, which may be why"
-	}
-	r.outLine = Line{
-		Kind: "difference", At: at, Event: number, Type: what, User: a.name, Service: k.Service,
-		Text: "differs from the recorded decision: " + text,
-	}
-	if k != (push.Key{}) {
-		r.outLine.Node = &k.Node
-	}
-	r.output(&r.outLine)
-}
-
-// recordedSent repeats a recorded publish, and compares the notification with
-// the recorded one.
-func (r *Replay) recordedSent(s *Sent, now time.Time) {
-	a := r.account(s.User)
-	if _, busy := a.flights[s.Key]; busy { // the line with the reply is missing
-		r.endPublish(a, s.Key, push.Reply{Missing: true}, now)
-	}
-	e := &r.sendEffects
-	e.Reset()
-	a.queueDue(now, e)
-	a.queued = slices.DeleteFunc(a.queued, func(k push.Key) bool { return k == s.Key })
-	n, ok := a.Begin(s.Key, now, e)
-	r.reportEffects(a, e, now)
-	if !ok {
-		if a.mayHavePending(s.Key) { // the notification was restored from the Store
-			r.excludeAccount(a)
-		}
-		r.outputDifference(a, now.UnixMilli(), s.Key, 0, "publish", "nothing to send, recorded was a publish")
-		return
-	}
-	if n.Class.String() != s.Class || n.Count != s.Count || n.Try != s.Try {
-		if a.mayHavePending(s.Key) && (s.Count > n.Count || s.Try > n.Try) {
-			r.excludeAccount(a)
-		}
-		r.outputDifference(a, now.UnixMilli(), s.Key, 0, "publish",
-			fmt.Sprintf("%s of %d, try %d; recorded was %s of %d, try %d", n.Class, n.Count, n.Try,
-				s.Class, s.Count, s.Try))
-	}
-	if s.Unread > 0 {
-		n.Unread = s.Unread
-	}
-	r.service(s.Service).gate.Admit(now)
-	r.outputPublish(n, now)
-	r.addFlight(a, now, time.Time{})
-}
-
-// outputPublish outputs a publish and stores the notification in r.lastSent.
-func (r *Replay) outputPublish(n push.Notification, now time.Time) {
-	r.lastSent = n
-	r.outLine = Line{Kind: "publish", At: now.UnixMilli(), User: n.Account, Service: n.Service, Node: &r.lastSent.Node,
-		Class: n.Class.String(), Count: &r.lastSent.Count, Events: n.Events, Try: laterTry(n.Try)}
-	r.output(&r.outLine)
-	if r.observer.Sent != nil {
-		r.observer.Sent(now, &r.lastSent)
-	}
-}
-
 // addFlight records that the publish of r.lastSent has no reply yet.
-func (r *Replay) addFlight(a *account, now, giveUp time.Time) {
+func (r *Replay) addFlight(a *account, now, deadline time.Time) {
 	if a.flights == nil {
 		a.flights = make(map[push.Key]*flight)
 	}
-	a.flights[r.lastSent.Key] = &flight{notification: r.lastSent, sentAt: now, replyDeadline: giveUp}
-}
-
-// recordedDrop handles a recorded drop. It checks that the replay also drops
-// the notification at this time.
-func (r *Replay) recordedDrop(d *Dropped, now time.Time) {
-	a := r.account(d.User)
-	e := &r.replyEffects
-	e.Reset()
-	a.queueDue(now, e)
-	r.reportEffects(a, e, now)
-	a.addTooOld(e, now)
-	// A wake-up without stanzas is dropped with the count zero.
-	if count, dropped := a.tooOld[d.Key]; dropped && count >= d.Count {
-		a.tooOld[d.Key] -= d.Count
-		return
-	}
-	text := fmt.Sprintf("nothing is too old, recorded were %d given up", d.Count)
-	r.outputDifference(a, now.UnixMilli(), d.Key, 0, "drop", text)
-}
-
-// reportEffects outputs effects that no event has caused, and passes them to
-// the Observer.
-func (r *Replay) reportEffects(a *account, e *push.Effects, now time.Time) {
-	r.outputEffects(a, e, now)
-	if r.observer.Affected != nil && len(e.Changes)+len(e.Drops)+len(e.Advice) > 0 {
-		r.observer.Affected(a.name, now, e)
-	}
+	a.flights[r.lastSent.Key] = &flight{r.lastSent, now, deadline}
 }
 
 // publishDue publishes the notifications of an account that are due, and sets
@@ -718,12 +402,11 @@ func (r *Replay) publishDue(a *account, now time.Time) {
 	r.setDeadline(a)
 }
 
+// setDeadline sets the time at which Advance must process the account.
 func (r *Replay) setDeadline(a *account) {
 	next := a.Next()
 	for _, f := range a.flights {
-		if !f.replyDeadline.IsZero() && (next.IsZero() || f.replyDeadline.Before(next)) {
-			next = f.replyDeadline
-		}
+		next = earlier(next, f.replyDeadline)
 	}
 	r.queue.Set(&a.node, next)
 }
@@ -784,13 +467,7 @@ func (r *Replay) replyTimeout() time.Duration {
 	return 30 * time.Second
 }
 
-func laterTry(try int) int {
-	if try <= 1 {
-		return 0
-	}
-	return try
-}
-
+// handleReply ends the publish that a line answers.
 func (r *Replay) handleReply(rep *Reply, now time.Time) {
 	a := r.accounts[rep.User]
 	if a == nil {
@@ -801,14 +478,13 @@ func (r *Replay) handleReply(rep *Reply, now time.Time) {
 	}
 	res := r.endPublish(a, rep.Key, rep.Reply, now)
 	if rep.Outcome != "" && res.Outcome.String() != rep.Outcome {
-		r.outputDifference(
-			a, now.UnixMilli(), rep.Key, 0, "reply",
-			fmt.Sprintf("%s, recorded was %s", res.Outcome, rep.Outcome),
-		)
+		text := fmt.Sprintf("%s, recorded was %s", res.Outcome, rep.Outcome)
+		r.outputDifference(a, differenceAt(now, rep.Key, "reply", text))
 	}
 	r.publishDue(a, now)
 }
 
+// endPublish passes the reply to a publish in flight to the account.
 func (r *Replay) endPublish(a *account, k push.Key, reply push.Reply, now time.Time) push.Result {
 	f := a.flights[k]
 	delete(a.flights, k)
@@ -817,24 +493,14 @@ func (r *Replay) endPublish(a *account, k push.Key, reply push.Reply, now time.T
 	if reply.OK() && r.replies == recordedPublishes {
 		a.markComplete(k)
 	}
-	if r.replies == recordedPublishes { // the Engine does this too
+	if r.replies == recordedPublishes {
 		a.queueDue(now, &r.replyEffects)
 		a.addTooOld(&r.replyEffects, now)
 	}
 	s := r.service(k.Service)
 	s.gate.End(a.name, reply, now)
 	if !reply.OK() {
-		l := &Line{Kind: "reply", At: now.UnixMilli(), User: a.name, Service: k.Service, Node: &k.Node,
-			Reason: res.Outcome.String(), Detail: reply.Condition}
-		switch {
-		case !reply.NotBefore.IsZero():
-			l.Detail = "held back by the host"
-		case reply.Missing:
-			l.Detail = "no answer"
-		case reply.Vetoed != "":
-			l.Detail = reply.Vetoed
-		}
-		r.output(l)
+		r.outputFailure(a, k, reply, res, now)
 	}
 	if r.observer.Replied != nil {
 		r.observer.Replied(now, &f.notification, reply, res, now.Sub(f.sentAt))

@@ -1,6 +1,7 @@
 package trace
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -31,7 +32,8 @@ func (rec *Record) inRecordingOnly() bool {
 // lines are missing.
 func (r *Replay) beginWithoutConfig(rec *Record, now time.Time) error {
 	r.begun = true
-	if r.startMissing = rec.inRecordingOnly(); r.startMissing {
+	r.startMissing = rec.inRecordingOnly()
+	if r.startMissing {
 		r.replies = recordedPublishes
 	}
 	if r.changePolicy != nil {
@@ -40,7 +42,8 @@ func (r *Replay) beginWithoutConfig(rec *Record, now time.Time) error {
 		if err := p.Validate(); err != nil {
 			return fmt.Errorf("policy: %w", err)
 		}
-		r.policy, r.replies = &p, alwaysAccepted
+		r.policy = &p
+		r.replies = alwaysAccepted
 	}
 	if r.observer.Started != nil {
 		r.observer.Started(now, "", *r.policy)
@@ -54,64 +57,84 @@ func (r *Replay) addMissingState(a *account, rec *Record, now time.Time) {
 	if !r.startMissing || rec.Decided == nil {
 		return
 	}
+	g := guess{AccountStatus: a.Status(now)}
 	id := rec.Event.Subject().ID
-	st, more := a.Status(now), false
-	bind := func(id string, k push.Key, hibernated bool) {
-		known := func(s push.SessionStatus) bool { return s.ID == id }
-		if id != "" && !slices.ContainsFunc(st.Sessions, known) {
-			st.Sessions = append(
-				st.Sessions,
-				push.SessionStatus{ID: id, Bound: k, IsBound: k != (push.Key{}), Hibernated: hibernated},
-			)
-			more = true
-		}
-	}
+	knowsSession := canNotify(rec.Type)
 	var own push.Key // the registration of the event's session
 	for i := range rec.Decided.Verdicts {
 		v := &rec.Decided.Verdicts[i]
+		if v.Reason == push.ReasonUnknownSession.String() {
+			knowsSession = false
+		}
 		if v.Key == (push.Key{}) {
 			continue
 		}
-		if !slices.ContainsFunc(st.Registrations, func(r push.RegistrationStatus) bool {
-			return r.Key == v.Key
-		}) {
-			reg := push.Registration{
-				Account: a.name, Key: v.Key, Enabled: now, Health: push.Health{Succeeded: now},
-			}
-			if v.Reason == push.ReasonDisabled.String() {
-				reg.Health = push.Health{Disabled: now}
-			}
-			st.Registrations = append(st.Registrations, push.RegistrationStatus{Registration: reg})
-			more = true
-		}
-		bound := slices.ContainsFunc(st.Sessions, func(s push.SessionStatus) bool {
-			return s.IsBound && s.Bound == v.Key
-		})
+		g.addRegistration(v, now)
 		switch v.Reason {
 		case push.ReasonOtherSession.String(), push.ReasonUnbound.String():
 		case push.ReasonLive.String(), push.ReasonHibernated.String():
-			if id == "" && !bound { // assume that the device has a session
-				bind("before "+v.Service+" "+v.Node, v.Key, v.Reason == push.ReasonHibernated.String())
+			if id == "" {
+				g.assumeSession(v.Key, v.Reason == push.ReasonHibernated.String())
 			}
 		default:
-			if own == (push.Key{}) {
-				own = v.Key
-			}
+			own = cmp.Or(own, v.Key)
 		}
 	}
-	if canNotify(rec.Type) && !slices.ContainsFunc(rec.Decided.Verdicts,
-		func(v RecordedVerdict) bool { return v.Reason == push.ReasonUnknownSession.String() }) {
+	if id != "" && knowsSession {
 		// The event shows the actual session of the device, so remove the
 		// assumed one.
-		st.Sessions = slices.DeleteFunc(st.Sessions, func(s push.SessionStatus) bool {
-			return id != "" && s.ID != id && s.Bound == own && strings.HasPrefix(s.ID, "before ")
+		g.Sessions = slices.DeleteFunc(g.Sessions, func(s push.SessionStatus) bool {
+			return s.ID != id && s.Bound == own && strings.HasPrefix(s.ID, assumedPrefix)
 		})
-		bind(id, own, rec.Type == "stanza-queued" || rec.Type == "hibernation-end")
+		g.addSession(id, own, rec.Type == "stanza-queued" || rec.Type == "hibernation-end")
 	}
-	if more {
-		a.Account, a.startUnknown = restore(&st, r.policy, now), true
+	if g.added {
+		a.Account = restore(&g.AccountStatus, r.policy, now)
+		a.startUnknown = true
 		r.excludeAccount(a)
 	}
+}
+
+// guess is the state that an account must have had, by a recorded decision.
+type guess struct {
+	push.AccountStatus
+	added bool // the state has something that the replay did not know
+}
+
+// assumedPrefix begins the ID of a session that no line has named.
+const assumedPrefix = "before "
+
+// addRegistration adds the registration of a verdict, unless it is known.
+func (g *guess) addRegistration(v *RecordedVerdict, now time.Time) {
+	if hasRegistration(g.Registrations, v.Key) {
+		return
+	}
+	reg := push.Registration{Account: g.Account, Key: v.Key, Enabled: now}
+	if v.Reason == push.ReasonDisabled.String() {
+		reg.Health.Disabled = now
+	} else {
+		reg.Health.Succeeded = now
+	}
+	g.Registrations = append(g.Registrations, push.RegistrationStatus{Registration: reg})
+	g.added = true
+}
+
+// assumeSession adds a session for a registration, unless one is bound to it.
+func (g *guess) assumeSession(k push.Key, hibernated bool) {
+	isBound := func(s push.SessionStatus) bool { return s.IsBound && s.Bound == k }
+	if !slices.ContainsFunc(g.Sessions, isBound) {
+		g.addSession(assumedPrefix+k.Service+" "+k.Node, k, hibernated)
+	}
+}
+
+// addSession adds a session that is bound to k, unless it is known.
+func (g *guess) addSession(id string, k push.Key, hibernated bool) {
+	if findSession(g.Sessions, id) != nil {
+		return
+	}
+	s := push.SessionStatus{ID: id, Bound: k, IsBound: k != (push.Key{}), Hibernated: hibernated}
+	g.Sessions = append(g.Sessions, s)
+	g.added = true
 }
 
 // Waiting returns the accounts with pending notifications or publishes in

@@ -1,6 +1,7 @@
 package trace
 
 import (
+	"cmp"
 	"encoding/xml"
 	"strings"
 	"time"
@@ -13,7 +14,7 @@ import (
 // are not recorded, the texts are different. Stanza.XML is empty. Stanza.Info
 // is nil, because the line stores it with the answers of the host's hooks.
 func (w *Writer) stanza(st *push.Stanza) stanza {
-	x := xmlWriter{}
+	var x xmlWriter
 	switch {
 	case st.Kind == push.KindMessage && st.Content == push.ContentSent:
 		own, _, _ := strings.Cut(st.From, "/")
@@ -24,44 +25,12 @@ func (w *Writer) stanza(st *push.Stanza) stanza {
 		x.close("forwarded", "sent", "message")
 	case st.Kind == push.KindMessage, st.Content == push.ContentNone && st.Class > push.ClassPlain:
 		w.message(&x, st, "")
-	case st.Content == push.ContentSubscription:
-		x.open(
-			"presence", "from", address(st.From), "to", address(st.To), "id", st.MessageID, "type",
-			"subscribe",
-		)
-		x.close("presence")
-	case st.Kind == push.KindPresence && st.Content == push.ContentStanding:
-		x.open("presence", "from", address(st.From), "to", address(st.To), "id", st.MessageID, "type", "subscribed")
-		x.close("presence")
-	case st.Kind == push.KindIQ && st.Content == push.ContentRoutine:
-		x.open("iq", "from", address(st.From), "to", address(st.To), "id", st.MessageID, "type", "result")
-		x.close("iq")
-	case st.Kind == push.KindPresence:
-		x.open("presence", "from", address(st.From), "to", address(st.To), "id", st.MessageID)
-		x.close("presence")
-	case st.Kind == push.KindIQ && st.Content == push.ContentConfirmation:
-		x.open("iq", "from", address(st.From), "to", address(st.To), "id", st.MessageID, "type", "get")
-		x.empty("confirm", "xmlns", nsHTTPAuth)
-		x.close("iq")
-	case st.Kind == push.KindIQ && st.Content == push.ContentRelayed:
-		x.open("iq", "from", address(st.From), "to", address(st.To), "id", st.MessageID, "type", "set")
-		x.empty("push", "xmlns", "http://gultsch.de/xmpp/drafts/unified-push")
-		x.close("iq")
-	case st.Kind == push.KindIQ && st.Content == push.ContentPush:
-		x.open("iq", "from", address(st.From), "to", address(st.To), "id", st.MessageID, "type", "set")
-		x.b.WriteString(`<pubsub xmlns="http://jabber.org/protocol/pubsub"><publish><item>` +
-			`<notification xmlns="` + push.NS + `"/></item></publish></pubsub>`)
-		x.close("iq")
-	case st.Kind == push.KindIQ && st.Content != push.ContentNone:
-		x.jingle(st)
+	case st.Kind == push.KindPresence, st.Content == push.ContentSubscription:
+		x.presence(st)
 	case st.Kind == push.KindIQ:
-		x.open("iq", "from", address(st.From), "to", address(st.To), "id", st.MessageID)
-		x.close("iq")
+		x.iq(st)
 	default:
-		x.open(
-			"r", "xmlns", "urn:xmpp:sm:3", "from", address(st.From), "to", address(st.To), "id",
-			st.MessageID,
-		)
+		x.openStanza("r", "urn:xmpp:sm:3", st, "")
 		x.close("r")
 	}
 	s := stanza{
@@ -125,110 +94,60 @@ func address(s string) string {
 	return s
 }
 
+// openStanza writes the start tag of a stanza.
+func (x *xmlWriter) openStanza(name, ns string, st *push.Stanza, typ string) {
+	x.open(name, "xmlns", ns, "from", address(st.From), "to", address(st.To),
+		"id", st.MessageID, "type", typ)
+}
+
+func (x *xmlWriter) presence(st *push.Stanza) {
+	typ := ""
+	switch st.Content {
+	case push.ContentSubscription:
+		typ = "subscribe"
+	case push.ContentStanding:
+		typ = "subscribed"
+	}
+	x.openStanza("presence", "", st, typ)
+	x.close("presence")
+}
+
+func (x *xmlWriter) iq(st *push.Stanza) {
+	switch st.Content {
+	case push.ContentNone:
+		x.openStanza("iq", "", st, "")
+	case push.ContentRoutine:
+		x.openStanza("iq", "", st, "result")
+	case push.ContentConfirmation:
+		x.openStanza("iq", "", st, "get")
+		x.empty("confirm", "xmlns", nsHTTPAuth)
+	case push.ContentRelayed:
+		x.openStanza("iq", "", st, "set")
+		x.empty("push", "xmlns", "http://gultsch.de/xmpp/drafts/unified-push")
+	case push.ContentPush:
+		x.openStanza("iq", "", st, "set")
+		x.b.WriteString(`<pubsub xmlns="http://jabber.org/protocol/pubsub"><publish><item>` +
+			`<notification xmlns="` + push.NS + `"/></item></publish></pubsub>`)
+	default:
+		x.openStanza("iq", "", st, "set")
+		x.jingle(st)
+	}
+	x.close("iq")
+}
+
 // message writes a message element in the namespace ns.
 func (w *Writer) message(x *xmlWriter, st *push.Stanza, ns string) {
-	d := st.Details
-	if d == nil {
-		d = &push.Details{}
+	var d push.Details
+	if st.Details != nil {
+		d = *st.Details
 	}
 	typ := ""
 	if st.Type != push.MessageNormal {
 		typ = st.Type.String()
 	}
-	content := st.Content
-	if content == push.ContentNone && st.Class > push.ClassPlain { // a host can create a Stanza with only a class
-		switch {
-		case st.Class == push.ClassUrgent:
-			content = push.ContentCall
-		case st.Class == push.ClassImportant && st.Body != "":
-			content = push.ContentText
-		case st.Class == push.ClassImportant:
-			content = push.ContentEncrypted
-		}
-	}
-	x.open(
-		"message", "xmlns", ns, "from", address(st.From), "to", address(st.To), "id", st.MessageID,
-		"type", typ,
-	)
-	target, standIn := d.Target, ""
-	switch content {
-	case push.ContentEncrypted:
-		x.empty("x", "xmlns", "jabber:x:encrypted")
-	case push.ContentCall, push.ContentCallEnd:
-		call := d.Call
-		if call == nil {
-			call = &push.Call{}
-		}
-		if call.Invite {
-			x.callInvite(content == push.ContentCall, call)
-			break
-		}
-		x.open(call.Action.String(), "xmlns", "urn:xmpp:jingle-message:0", "id", call.ID)
-		for _, m := range call.Media {
-			x.empty("description", "xmlns", "urn:xmpp:jingle:apps:rtp:1", "media", m)
-		}
-		x.close(call.Action.String())
-	case push.ContentInvitation:
-		if d.Call != nil {
-			x.callInvite(true, d.Call)
-		} else if d.Room != "" {
-			x.empty("x", "xmlns", "jabber:x:conference", "jid", address(d.Room))
-		} else {
-			x.open("x", "xmlns", "http://jabber.org/protocol/muc#user")
-			x.empty("invite", "from", address(d.Inviter))
-			x.close("x")
-		}
-	case push.ContentFile:
-		x.empty("file-sharing", "xmlns", "urn:xmpp:sfs:0")
-		standIn = "urn:xmpp:sfs:0"
-	case push.ContentCorrection:
-		x.empty("replace", "xmlns", "urn:xmpp:message-correct:0", "id", target)
-		target = ""
-	case push.ContentRetraction, push.ContentModeration:
-		x.open("retract", "xmlns", "urn:xmpp:message-retract:1", "id", target)
-		if content == push.ContentModeration {
-			x.empty("moderated", "xmlns", "urn:xmpp:message-moderate:1")
-		}
-		x.close("retract")
-		target = ""
-	case push.ContentReaction:
-		x.open("reactions", "xmlns", "urn:xmpp:reactions:0", "id", target)
-		x.empty("reaction")
-		x.close("reactions")
-		target = ""
-	case push.ContentReactionRemoval:
-		// Do not write an empty element; see olderReaction.
-		x.open("reactions", "xmlns", "urn:xmpp:reactions:0", "id", target)
-		x.close("reactions")
-		target = ""
-	case push.ContentConfirmation:
-		x.empty("confirm", "xmlns", nsHTTPAuth)
-		standIn = nsHTTPAuth
-	case push.ContentStanding:
-		x.b.WriteString(`<x xmlns="http://jabber.org/protocol/muc#user"><item affiliation="none"/><status code="101"/></x>`)
-		standIn = "urn:xmpp:reactions:0"
-	case push.ContentEvent:
-		x.empty("event", "xmlns", "http://jabber.org/protocol/pubsub#event")
-	case push.ContentAttention:
-		x.empty("attention", "xmlns", nsAttention)
-		standIn = nsAttention
-	case push.ContentKeyTransport:
-		x.empty("encrypted", "xmlns", "urn:xmpp:omemo:2")
-	case push.ContentSubject:
-		x.empty("subject")
-		standIn = "urn:xmpp:reactions:0" // otherwise a body would make it a text message
-	case push.ContentPush:
-		x.empty("notification", "xmlns", push.NSPush2)
-		standIn = "urn:xmpp:reactions:0"
-	case push.ContentReceipt:
-		x.empty("received", "xmlns", "urn:xmpp:receipts")
-		standIn = "urn:xmpp:receipts"
-	case push.ContentDisplayed:
-		x.empty("displayed", "xmlns", "urn:xmpp:chat-markers:0", "id", target)
-		target, standIn = "", "urn:xmpp:chat-markers:0"
-	case push.ContentNone:
-		standIn = "urn:xmpp:reactions:0"
-	}
+	content := contentOf(st)
+	x.openStanza("message", ns, st, typ)
+	target, fallbackFor := x.content(content, &d)
 	if st.Type == push.MessageHeadline && st.Class >= push.ClassImportant &&
 		content != push.ContentAttention {
 		x.empty("attention", "xmlns", nsAttention)
@@ -252,28 +171,150 @@ func (w *Writer) message(x *xmlWriter, st *push.Stanza, ns string) {
 	if body == "" && content == push.ContentText {
 		body = "x" // a host can create a text message without a body
 	}
-	if body != "" {
-		x.open("body")
-		x.b.WriteString(w.body(body))
-		x.close("body")
-		if standIn != "" {
-			x.empty("fallback", "xmlns", "urn:xmpp:fallback:0", "for", standIn)
-		}
-	}
+	x.body(w.body(body), fallbackFor)
 	if st.NoStore {
 		x.empty("no-store", "xmlns", "urn:xmpp:hints")
 	}
 	room, _, _ := strings.Cut(st.From, "/")
-	if st.History && st.Type == push.MessageGroupchat && (content != push.ContentNone || room != st.From) {
+	if st.History {
+		x.history(st, content, room)
+	}
+	x.details(&d, room)
+	x.close("message")
+}
+
+// contentOf returns the content that the XML of a message gets. If a host has
+// created the Stanza with only a class, that is some content of this class.
+func contentOf(st *push.Stanza) push.Content {
+	switch {
+	case st.Content != push.ContentNone:
+		return st.Content
+	case st.Class == push.ClassUrgent:
+		return push.ContentCall
+	case st.Class == push.ClassImportant && st.Body != "":
+		return push.ContentText
+	case st.Class == push.ClassImportant:
+		return push.ContentEncrypted
+	}
+	return push.ContentNone
+}
+
+// body writes an escaped text, unless it is empty. If fallbackFor is not empty,
+// the text only stands for the element with this namespace (XEP-0428).
+func (x *xmlWriter) body(escaped, fallbackFor string) {
+	if escaped == "" {
+		return
+	}
+	x.open("body")
+	x.b.WriteString(escaped)
+	x.close("body")
+	if fallbackFor != "" {
+		x.empty("fallback", "xmlns", "urn:xmpp:fallback:0", "for", fallbackFor)
+	}
+}
+
+// history writes an element that shows that a message is not new.
+func (x *xmlWriter) history(st *push.Stanza, content push.Content, room string) {
+	if st.Type == push.MessageGroupchat && (content != push.ContentNone || room != st.From) {
 		x.empty("delay", "xmlns", "urn:xmpp:delay", "from", address(room))
-	} else if st.History {
+	} else {
 		x.empty("result", "xmlns", "urn:xmpp:mam:2")
 	}
-	if d.Call != nil && !d.Call.Sent.IsZero() {
-		x.empty("delay", "xmlns", "urn:xmpp:delay", "stamp", d.Call.Sent.UTC().Format(time.RFC3339Nano))
+}
+
+// content writes the element that gives a message its content. It returns
+// d.Target unless the element contains it, and the argument for the method
+// body.
+func (x *xmlWriter) content(content push.Content, d *push.Details) (target, fallbackFor string) {
+	target = d.Target
+	switch content {
+	case push.ContentEncrypted:
+		x.empty("x", "xmlns", "jabber:x:encrypted")
+	case push.ContentCall, push.ContentCallEnd:
+		x.call(content == push.ContentCall, cmp.Or(d.Call, new(push.Call)))
+	case push.ContentInvitation:
+		x.invitation(d)
+	case push.ContentFile:
+		x.empty("file-sharing", "xmlns", "urn:xmpp:sfs:0")
+		fallbackFor = "urn:xmpp:sfs:0"
+	case push.ContentCorrection:
+		x.empty("replace", "xmlns", "urn:xmpp:message-correct:0", "id", target)
+		target = ""
+	case push.ContentRetraction, push.ContentModeration:
+		x.open("retract", "xmlns", "urn:xmpp:message-retract:1", "id", target)
+		if content == push.ContentModeration {
+			x.empty("moderated", "xmlns", "urn:xmpp:message-moderate:1")
+		}
+		x.close("retract")
+		target = ""
+	case push.ContentReaction:
+		x.open("reactions", "xmlns", "urn:xmpp:reactions:0", "id", target)
+		x.empty("reaction")
+		x.close("reactions")
+		target = ""
+	case push.ContentReactionRemoval:
+		// Do not write an empty element; see olderReaction.
+		x.open("reactions", "xmlns", "urn:xmpp:reactions:0", "id", target)
+		x.close("reactions")
+		target = ""
+	case push.ContentConfirmation:
+		x.empty("confirm", "xmlns", nsHTTPAuth)
+		fallbackFor = nsHTTPAuth
+	case push.ContentStanding:
+		x.b.WriteString(`<x xmlns="http://jabber.org/protocol/muc#user">` +
+			`<item affiliation="none"/><status code="101"/></x>`)
+		fallbackFor = "urn:xmpp:reactions:0"
+	case push.ContentEvent:
+		x.empty("event", "xmlns", "http://jabber.org/protocol/pubsub#event")
+	case push.ContentAttention:
+		x.empty("attention", "xmlns", nsAttention)
+		fallbackFor = nsAttention
+	case push.ContentKeyTransport:
+		x.empty("encrypted", "xmlns", "urn:xmpp:omemo:2")
+	case push.ContentSubject:
+		x.empty("subject")
+		fallbackFor = "urn:xmpp:reactions:0" // otherwise a body would make it a text message
+	case push.ContentPush:
+		x.empty("notification", "xmlns", push.NSPush2)
+		fallbackFor = "urn:xmpp:reactions:0"
+	case push.ContentReceipt:
+		x.empty("received", "xmlns", "urn:xmpp:receipts")
+		fallbackFor = "urn:xmpp:receipts"
+	case push.ContentDisplayed:
+		x.empty("displayed", "xmlns", "urn:xmpp:chat-markers:0", "id", target)
+		target = ""
+		fallbackFor = "urn:xmpp:chat-markers:0"
+	case push.ContentNone:
+		fallbackFor = "urn:xmpp:reactions:0"
 	}
-	w.details(x, d, room)
-	x.close("message")
+	return target, fallbackFor
+}
+
+// call writes an element that proposes, answers or ends a call (XEP-0353).
+func (x *xmlWriter) call(propose bool, call *push.Call) {
+	if call.Invite {
+		x.callInvite(propose, call)
+		return
+	}
+	x.open(call.Action.String(), "xmlns", "urn:xmpp:jingle-message:0", "id", call.ID)
+	for _, m := range call.Media {
+		x.empty("description", "xmlns", "urn:xmpp:jingle:apps:rtp:1", "media", m)
+	}
+	x.close(call.Action.String())
+}
+
+// invitation writes an invitation to a room or to a call.
+func (x *xmlWriter) invitation(d *push.Details) {
+	switch {
+	case d.Call != nil:
+		x.callInvite(true, d.Call)
+	case d.Room != "":
+		x.empty("x", "xmlns", "jabber:x:conference", "jid", address(d.Room))
+	default:
+		x.open("x", "xmlns", "http://jabber.org/protocol/muc#user")
+		x.empty("invite", "from", address(d.Inviter))
+		x.close("x")
+	}
 }
 
 // callInvite writes an invitation to a call (XEP-0482). If propose is false, it
@@ -305,16 +346,17 @@ func (x *xmlWriter) callInvite(propose bool, call *push.Call) {
 	x.empty("origin-id", "xmlns", "urn:xmpp:sid:0", "id", call.ID)
 }
 
-// jingle writes an IQ that starts or ends a call, or offers a file.
+// jingle writes the child of an IQ that starts or ends a call, or offers a
+// file.
 func (x *xmlWriter) jingle(st *push.Stanza) {
-	call, action := &push.Call{}, "session-initiate"
-	if st.Details != nil && st.Details.Call != nil {
+	call := new(push.Call)
+	if hasCall(st) {
 		call = st.Details.Call
 	}
+	action := "session-initiate"
 	if st.Content == push.ContentCallEnd {
 		action = "session-terminate"
 	}
-	x.open("iq", "from", address(st.From), "to", address(st.To), "id", st.MessageID, "type", "set")
 	x.open("jingle", "xmlns", "urn:xmpp:jingle:1", "action", action, "sid", call.ID)
 	x.open("content")
 	switch {
@@ -326,11 +368,15 @@ func (x *xmlWriter) jingle(st *push.Stanza) {
 	for _, m := range call.Media {
 		x.empty("description", "xmlns", "urn:xmpp:jingle:apps:rtp:1", "media", m)
 	}
-	x.close("content", "jingle", "iq")
+	x.close("content", "jingle")
 }
 
 // details writes the fields of d that do not depend on the stanza's content.
-func (w *Writer) details(x *xmlWriter, d *push.Details, room string) {
+func (x *xmlWriter) details(d *push.Details, room string) {
+	if d.Call != nil && !d.Call.Sent.IsZero() {
+		stamp := d.Call.Sent.UTC().Format(time.RFC3339Nano)
+		x.empty("delay", "xmlns", "urn:xmpp:delay", "stamp", stamp)
+	}
 	if d.RoomID != "" {
 		x.empty("stanza-id", "xmlns", "urn:xmpp:sid:0", "by", address(room), "id", d.RoomID)
 	}

@@ -105,11 +105,11 @@ func withoutText(err error) error {
 
 var (
 	// integerFields contains the fields of a line whose values are integers.
-	integerFields = wordSet(
-		"at ns number count unread try events started enabled errors refusals failing succeeded disabled match lines after",
-	)
+	integerFields = wordSet(`at ns number count unread try events started enabled
+		errors refusals failing succeeded disabled match lines after`)
 	// booleanFields contains the fields of a line whose values are booleans.
-	booleanFields = wordSet("held archived notify missing important away superseded hibernated extended")
+	booleanFields = wordSet(`held archived notify missing important away
+		superseded hibernated extended`)
 	// policyTexts contains the fields of a policy whose values are text. All
 	// other fields of a policy are integers or booleans.
 	policyTexts = wordSet("stand_in contact")
@@ -128,72 +128,102 @@ func wordSet(s string) map[string]bool {
 // text. Everything else, including the order of fields, stays the same. If
 // there is nothing to correct, it returns nil.
 func correctTypes(data []byte) []byte {
-	type level struct {
-		object, policy, key bool
-		name                string
-	}
-	dec := json.NewDecoder(bytes.NewReader(data))
-	dec.UseNumber()
-	var stack []level
-	var out []byte
-	done := 0 // number of bytes of data that have been copied to out
-	for {
-		from := int(dec.InputOffset())
-		tok, err := dec.Token()
-		if err != nil {
-			break
-		}
-		till := int(dec.InputOffset())
-		top := &level{}
-		if len(stack) > 0 {
-			top = &stack[len(stack)-1]
-		}
-		if top.object && !top.key {
-			if name, ok := tok.(string); ok {
-				top.name, top.key = name, true
-				continue
-			}
-		}
-		top.key = false
-		if d, ok := tok.(json.Delim); ok {
-			if d == '{' || d == '[' {
-				l := level{object: d == '{', policy: top.name == "policy" && d == '{'}
-				if d == '[' {
-					l.name, l.policy = top.name, top.policy
-				}
-				stack = append(stack, l)
-			} else if len(stack) > 0 {
-				stack = stack[:len(stack)-1]
-			}
-			continue
-		}
-		text, quoted := tok.(string)
-		if n, ok := tok.(json.Number); ok {
-			text = n.String()
-		} else if !quoted {
-			continue
-		}
-		isNumber := integerFields[top.name] || top.policy && !policyTexts[top.name]
-		isFlag := booleanFields[top.name] || top.policy && !policyTexts[top.name]
-		put := ""
-		if whole, ok := wholeNumber(text); ok && isNumber && (quoted || whole != text) {
-			put = whole
-		} else if lower := strings.ToLower(text); quoted && isFlag && (lower == "true" || lower == "false") {
-			put = lower
-		}
-		if put == "" {
-			continue
-		}
-		for from < till && strings.IndexByte(" \t\r\n:,", data[from]) >= 0 {
-			from++
-		}
-		out = append(append(out, data[done:from]...), put...)
-		done = till
-	}
-	if done == 0 {
+	c := corrector{data: data, dec: json.NewDecoder(bytes.NewReader(data))}
+	c.dec.UseNumber()
+	// An error ends the corrections. The caller finds it again.
+	_ = c.value(field{}, 0)
+	if c.copied == 0 {
 		return nil
 	}
-	return append(out, data[done:]...)
+	return append(c.out, data[c.copied:]...)
+}
+
+// corrector implements correctTypes.
+type corrector struct {
+	data   []byte
+	dec    *json.Decoder // reads data
+	out    []byte        // the result so far
+	copied int           // number of bytes of data that out replaces
+}
+
+// field describes the field of an object to which a value belongs.
+type field struct {
+	name     string
+	inPolicy bool
+}
+
+// maxDepth limits the nesting of a line, as package json does.
+const maxDepth = 10000
+
+// value corrects the next value, with all values inside it.
+func (c *corrector) value(f field, depth int) error {
+	if depth > maxDepth {
+		return errors.New("nested too deeply")
+	}
+	from := int(c.dec.InputOffset())
+	token, err := c.dec.Token()
+	if err != nil {
+		return err
+	}
+	switch token := token.(type) {
+	case json.Delim:
+		return c.elements(f, token == '{', depth+1)
+	case string:
+		c.replace(from, f.correct(token, true))
+	case json.Number:
+		c.replace(from, f.correct(token.String(), false))
+	}
+	return nil
+}
+
+// elements corrects the rest of an array or object, which is the value of f.
+func (c *corrector) elements(f field, isObject bool, depth int) error {
+	for c.dec.More() {
+		inner := f
+		if isObject {
+			key, err := c.dec.Token()
+			if err != nil {
+				return err
+			}
+			inner.name, _ = key.(string)
+			inner.inPolicy = f.name == "policy"
+		}
+		if err := c.value(inner, depth); err != nil {
+			return err
+		}
+	}
+	_, err := c.dec.Token() // the closing bracket
+	return err
+}
+
+// replace replaces the last token with text, unless text is empty. The previous
+// token has ended at the offset from.
+func (c *corrector) replace(from int, text string) {
+	if text == "" {
+		return
+	}
+	end := int(c.dec.InputOffset())
+	token := bytes.TrimLeft(c.data[from:end], " \t\r\n:,")
+	c.out = append(c.out, c.data[c.copied:end-len(token)]...)
+	c.out = append(c.out, text...)
+	c.copied = end
+}
+
+// correct returns the JSON that should stand for a text or a number in the
+// field, or "" if the value needs no correction.
+func (f field) correct(value string, quoted bool) string {
+	isSetting := f.inPolicy && !policyTexts[f.name]
+	if isSetting || integerFields[f.name] {
+		if whole, ok := wholeNumber(value); ok && (quoted || whole != value) {
+			return whole
+		}
+	}
+	if isSetting || booleanFields[f.name] {
+		if lower := strings.ToLower(value); lower == "true" || lower == "false" {
+			return lower
+		}
+	}
+	return ""
 }
 
 // wholeNumber returns s as a JSON integer. If s is not an integer, it returns

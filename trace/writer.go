@@ -55,7 +55,8 @@ func (w *Writer) encodeLine(v any) []byte {
 
 // lineAt is like encodeLine, for a line with a time.
 func (w *Writer) lineAt(at time.Time, l *written) []byte {
-	l.At, l.Nanos = new(at.UnixMilli()), int64(at.Nanosecond())%int64(time.Millisecond)
+	l.At = new(at.UnixMilli())
+	l.Nanos = int64(at.Nanosecond()) % int64(time.Millisecond)
 	return w.encodeLine(l)
 }
 
@@ -65,7 +66,8 @@ func (w *Writer) registrationLine(at time.Time, account string, k push.Key, l *w
 	if !isReadable(account) || !isReadableKey(k) {
 		return nil
 	}
-	l.User, l.Service, l.Node = account, k.Service, k.Node
+	l.User = account
+	l.setKey(k)
 	return w.lineAt(at, l)
 }
 
@@ -104,41 +106,55 @@ func (w *Writer) config(started time.Time, host string, p push.Policy, lines, af
 // Event returns the line of an event with its number and decision. d may be
 // nil.
 func (w *Writer) Event(at time.Time, number uint64, ev push.Event, d *Recorded) []byte {
-	l := written{Type: ev.Name(), Number: number}
-	l.Decided, l.Answers = d.jsonForm()
-	s := ev.Subject()
-	if !isReadable(s.Account) || strings.Contains(s.Account, "/") {
+	if !isReadableEvent(ev) {
 		return nil
 	}
-	l.User, l.Session = s.Account, s.ID
+	s := ev.Subject()
+	l := written{Type: ev.Name(), Number: number, User: s.Account, Session: s.ID}
+	l.Decided, l.Answers = d.jsonForm()
+	w.addFields(&l, ev)
+	return w.lineAt(at, &l)
+}
+
+// addFields sets the fields of l that depend on the kind of event. It leaves
+// out push.Received. A cluster raises further events because of it, and these
+// have their own lines.
+func (w *Writer) addFields(l *written, ev push.Event) {
 	switch e := ev.(type) {
 	case push.SessionOpen:
-		l.User = ""
-		l.JID, l.Client = fullJID(e.JID, s.Account), e.Client
+		l.setClient(e.JID, e.Client)
 	case push.SessionRestored:
-		l.User = ""
-		l.JID, l.Client, l.InRoom = fullJID(e.JID, s.Account), e.Client, e.InRoom
+		l.setClient(e.JID, e.Client)
 		if e.IsBound {
-			l.Service, l.Node = e.Bound.Service, e.Bound.Node
+			l.setKey(e.Bound)
 		}
-		l.sessionFlags, l.Until = sessionFlags{e.Superseded, e.Hibernated, e.Extended}, millis(e.Until)
+		l.sessionFlags = sessionFlags{e.Superseded, e.Hibernated, e.Extended}
+		l.Until = millis(e.Until)
+		l.InRoom = e.InRoom
 	case push.PushEnable:
-		l.Service, l.Node, l.Options, l.Wishes = e.Service, e.Node, encodeOptions(e.Options), e.Wishes
+		l.setKey(e.Key)
+		l.Options = encodeOptions(e.Options)
+		l.Wishes = e.Wishes
 	case push.PushDisable:
-		l.Service, l.Node = e.Service, e.Node
+		l.setKey(e.Key)
 	case push.AckDelayed:
 		l.Queue = w.queue(e.Stanzas)
 	case push.Acknowledged:
 		l.IDs = validTexts(e.IDs)
 	case push.SessionPresence:
-		l.Away, l.Dnd = e.Away, e.DoNotDisturb
+		l.Away = e.Away
+		l.Dnd = e.DoNotDisturb
 	case push.Displayed:
-		l.Session, l.Chat, l.UpTo = e.Session, e.Chat, strings.ToValidUTF8(e.UpTo, "\uFFFD")
+		l.Session = e.Session
+		l.Chat = e.Chat
+		l.UpTo = strings.ToValidUTF8(e.UpTo, "\uFFFD")
 	case push.ChatChanged:
 		l.Chat = e.Chat
 	case push.HibernationStart:
-		l.Queue, l.InRoom = w.queue(e.Stanzas), e.InRoom
-		l.Until, l.Extendable = millis(e.Until), e.Extendable
+		l.Queue = w.queue(e.Stanzas)
+		l.Until = millis(e.Until)
+		l.Extendable = e.Extendable
+		l.InRoom = e.InRoom
 	case push.StanzaQueued:
 		l.Stanza = w.stanza(&e.Stanza)
 	case push.ArchiveAdded:
@@ -147,7 +163,8 @@ func (w *Writer) Event(at time.Time, number uint64, ev push.Event, d *Recorded) 
 	case push.Offline:
 		l.Stanza = w.stanza(&e.Stanza)
 	case push.RoomMessage:
-		l.Stanza, l.Joined = w.stanza(&e.Stanza), validTexts(e.Joined)
+		l.Stanza = w.stanza(&e.Stanza)
+		l.Joined = validTexts(e.Joined)
 	case push.Groupchat:
 		l.Stanza = w.stanza(&e.Stanza)
 	case push.Ping:
@@ -155,29 +172,45 @@ func (w *Writer) Event(at time.Time, number uint64, ev push.Event, d *Recorded) 
 			l.Targets = append(l.Targets, target{Service: k.Service, Node: k.Node})
 		}
 	case push.AffiliationNone:
-		l.Service, l.Node = e.Service, e.Node
-	case push.SessionClose, push.SessionActive, push.HibernationEnd, push.AccountRemoved: // these have only a subject
+		l.setKey(e.Key)
+	case push.SessionClose, push.SessionActive, push.HibernationEnd, push.AccountRemoved:
+		// These have only a subject.
 	}
-	switch k := (push.Key{Service: l.Service, Node: l.Node}); ev.(type) {
-	case push.PushEnable, push.PushDisable, push.AffiliationNone:
-		if !isReadableKey(k) && !(k.Service == "" && k.IsPush2()) {
-			return nil
-		}
+}
+
+// isReadableEvent reports whether a Reader would accept the line of ev.
+func isReadableEvent(ev push.Event) bool {
+	s := ev.Subject()
+	if !isReadable(s.Account) || strings.Contains(s.Account, "/") {
+		return false
+	}
+	switch e := ev.(type) {
+	case push.PushEnable:
+		return isReadableRequest(e.Key)
+	case push.PushDisable:
+		return isReadableRequest(e.Key)
+	case push.AffiliationNone:
+		return isReadableRequest(e.Key)
 	case push.SessionRestored:
-		if l.Session == "" || k.Service != "" && !isReadableKey(k) {
-			return nil
-		}
-	case push.Displayed, push.ChatChanged:
-		if _, changed := ev.(push.ChatChanged); !isReadable(l.Chat) && !(changed && l.Chat == "") {
-			return nil
-		}
-	case push.Ping, push.ArchiveAdded, push.Offline, push.RoomMessage, push.Groupchat, push.AccountRemoved:
+		hasKey := e.IsBound && e.Bound.Service != ""
+		return s.ID != "" && (!hasKey || isReadableKey(e.Bound))
+	case push.Displayed:
+		return isReadable(e.Chat)
+	case push.ChatChanged:
+		return e.Chat == "" || isReadable(e.Chat)
+	case push.Ping, push.ArchiveAdded, push.Offline, push.RoomMessage, push.AccountRemoved:
+		return true
+	case push.Groupchat:
+		return true
 	default:
-		if l.Session == "" {
-			return nil
-		}
+		return s.ID != ""
 	}
-	return w.lineAt(at, &l)
+}
+
+// isReadableRequest is like isReadableKey, for the key in a request. A request
+// of Push 2.0 need not name a service.
+func isReadableRequest(k push.Key) bool {
+	return isReadableKey(k) || k.Service == "" && k.IsPush2()
 }
 
 // validTexts returns a copy of list with U+FFFD instead of invalid UTF-8.
@@ -213,7 +246,8 @@ func (w *Writer) Dropped(at time.Time, d *Dropped) []byte {
 
 // Reply returns the line of a publish's result. outcome is the token of the
 // push.Outcome, or empty if it is unknown.
-func (w *Writer) Reply(at time.Time, account string, k push.Key, r push.Reply, outcome string) []byte {
+func (w *Writer) Reply(at time.Time, account string, k push.Key, r push.Reply,
+	outcome string) []byte {
 	l := written{Type: "publish-result", Outcome: outcome, NotBefore: millis(r.NotBefore),
 		Error: strings.ToValidUTF8(r.Detail, "\uFFFD")}
 	switch {
@@ -225,7 +259,9 @@ func (w *Writer) Reply(at time.Time, account string, k push.Key, r push.Reply, o
 	case r.Vetoed != "":
 		l.Vetoed = r.Vetoed
 	case !r.OK():
-		l.Type, l.ErrorType, l.Condition = "publish-error", r.Type, r.Condition
+		l.Type = "publish-error"
+		l.ErrorType = r.Type
+		l.Condition = r.Condition
 	}
 	return w.registrationLine(at, account, k, &l)
 }
@@ -284,7 +320,7 @@ func encodeOptions(fs []push.Field) json.RawMessage {
 		} else {
 			v, _ = json.Marshal(append([]string{}, f.Values...))
 		}
-		out = append(append(append(out, name...), ':'), v...)
+		out = fmt.Appendf(out, "%s:%s", name, v)
 	}
 	return append(out, '}')
 }

@@ -1,7 +1,6 @@
 package trace
 
 import (
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -68,6 +67,7 @@ func fromMillis(ms *int64) time.Time {
 	return time.UnixMilli(*ms)
 }
 
+// account reads an account line.
 func (r *Reader) account(l *line) (*push.AccountStatus, error) {
 	user, err := bareJID("user", l.User)
 	if err != nil {
@@ -75,45 +75,77 @@ func (r *Reader) account(l *line) (*push.AccountStatus, error) {
 	}
 	st := &push.AccountStatus{Account: user}
 	for i := range l.Targets {
-		t := &l.Targets[i]
-		k, err := parseKey(t.Service, t.Node)
+		reg, err := l.Targets[i].registration(user)
 		if err != nil {
 			return nil, err
 		}
-		fields, err := decodeOptions(t.Options)
-		if err != nil {
-			return nil, fmt.Errorf("options: %w", err)
-		}
-		st.Registrations = append(st.Registrations, push.RegistrationStatus{Registration: push.Registration{
-			Account: user, Key: k, Options: fields, Client: t.Client, Wishes: t.Wishes,
-			Enabled: fromMillis(t.Enabled),
-			Health: push.Health{
-				Errors: t.Errors, Refusals: t.Refusals, Failing: fromMillis(t.Failing),
-				Succeeded: fromMillis(t.Succeeded), Disabled: fromMillis(t.Disabled),
-				Cause: t.Cause,
-			},
-		}})
+		st.Registrations = append(st.Registrations, push.RegistrationStatus{Registration: reg})
 	}
 	for i := range l.Sessions {
-		s := &l.Sessions[i]
-		if s.Session == "" {
-			return nil, errors.New("a session without its ID")
+		s, err := l.Sessions[i].status()
+		if err != nil {
+			return nil, err
 		}
-		ss := push.SessionStatus{
-			ID: s.Session, Client: s.Client, Resource: s.Resource, Away: s.Away,
-			DoNotDisturb: s.Dnd, Hibernated: s.Hibernated, Extended: s.Extended,
-		}
-		if s.Service != "" {
-			if ss.Bound, err = parseKey(s.Service, *cmp.Or(s.Node, new(""))); err != nil {
-				return nil, err
-			}
-			ss.Superseded = s.Superseded
-			ss.IsBound = !s.Superseded
-		}
-		r.sessions[s.Session] = user
-		st.Sessions = append(st.Sessions, ss)
+		r.sessions[s.ID] = user
+		st.Sessions = append(st.Sessions, s)
 	}
 	return st, nil
+}
+
+// registration returns the registration that t describes.
+func (t *target) registration(account string) (push.Registration, error) {
+	k, err := parseKey(t.Service, t.Node)
+	if err != nil {
+		return push.Registration{}, err
+	}
+	options, err := decodeOptions(t.Options)
+	if err != nil {
+		return push.Registration{}, fmt.Errorf("options: %w", err)
+	}
+	return push.Registration{
+		Account: account,
+		Key:     k,
+		Options: options,
+		Client:  t.Client,
+		Wishes:  t.Wishes,
+		Enabled: fromMillis(t.Enabled),
+		Health: push.Health{
+			Errors:    t.Errors,
+			Refusals:  t.Refusals,
+			Failing:   fromMillis(t.Failing),
+			Succeeded: fromMillis(t.Succeeded),
+			Disabled:  fromMillis(t.Disabled),
+			Cause:     t.Cause,
+		},
+	}, nil
+}
+
+// status returns the session that s describes.
+func (s *sessionState) status() (push.SessionStatus, error) {
+	if s.Session == "" {
+		return push.SessionStatus{}, errors.New("a session without its ID")
+	}
+	status := push.SessionStatus{
+		ID:           s.Session,
+		Client:       s.Client,
+		Resource:     s.Resource,
+		Away:         s.Away,
+		DoNotDisturb: s.Dnd,
+		Hibernated:   s.Hibernated,
+		Extended:     s.Extended,
+	}
+	if s.Service == "" {
+		return status, nil
+	}
+	node := ""
+	if s.Node != nil {
+		node = *s.Node
+	}
+	var err error
+	status.Bound, err = parseKey(s.Service, node)
+	status.Superseded = s.Superseded
+	status.IsBound = !s.Superseded
+	return status, err
 }
 
 // applyAccount replaces the state of an account by that in an account line. The
@@ -128,7 +160,8 @@ func (r *Replay) applyAccount(st *push.AccountStatus, now time.Time) {
 		}
 		var e push.Effects
 		a.Load(registrationsOf(st), now, &e)
-		if r.reportEffects(a, &e, now); sameState(a.Status(now), st) {
+		r.reportEffects(a, &e, now)
+		if sameState(a.Status(now), st) {
 			r.publishDue(a, now)
 			return
 		}
@@ -151,7 +184,8 @@ func (r *Replay) forget(a *account, now time.Time) {
 		r.service(k.Service).gate.Done(now, true)
 	}
 	r.queue.Set(&a.node, time.Time{})
-	a.Account = push.NewAccount(a.name, r.policy, nil) // a service's ready list can still refer to a
+	// The ready list of a service can still refer to a.
+	a.Account = push.NewAccount(a.name, r.policy, nil)
 	a.flights = nil
 	delete(r.accounts, a.name)
 }
@@ -167,22 +201,22 @@ func registrationsOf(st *push.AccountStatus) (rs []push.Registration) {
 // restore returns an account in the given state.
 func restore(st *push.AccountStatus, p *push.Policy, now time.Time) *push.Account {
 	a := push.NewAccount(st.Account, p, registrationsOf(st))
-	var d push.Decision
+	facts := push.Facts{Now: now}
 	for _, s := range st.Sessions {
+		id := push.SessionID{Account: st.Account, ID: s.ID}
 		a.Handle(push.SessionRestored{
-			Session: push.SessionID{Account: st.Account, ID: s.ID},
-			JID:     st.Account + "/" + s.Resource, Client: s.Client,
-			Bound: s.Bound, IsBound: s.IsBound || s.Superseded,
-			Superseded: s.Superseded || !s.IsBound, Hibernated: s.Hibernated, Extended: s.Extended,
-		}, push.Facts{Now: now}, &d)
+			Session:    id,
+			JID:        st.Account + "/" + s.Resource,
+			Client:     s.Client,
+			Bound:      s.Bound,
+			IsBound:    s.IsBound || s.Superseded,
+			Superseded: s.Superseded || !s.IsBound,
+			Hibernated: s.Hibernated,
+			Extended:   s.Extended,
+		}, facts, nil)
 		if s.Away || s.DoNotDisturb {
-			a.Handle(
-				push.SessionPresence{
-					Session: push.SessionID{Account: st.Account, ID: s.ID}, Away: s.Away,
-					DoNotDisturb: s.DoNotDisturb,
-				},
-				push.Facts{Now: now}, &d,
-			)
+			ev := push.SessionPresence{Session: id, Away: s.Away, DoNotDisturb: s.DoNotDisturb}
+			a.Handle(ev, facts, nil)
 		}
 	}
 	return a
@@ -190,21 +224,32 @@ func restore(st *push.AccountStatus, p *push.Policy, now time.Time) *push.Accoun
 
 // sameState reports whether two states lead to the same decisions. The
 // registrations must have been enabled in the same order, but the times can
-// differ. For all other times, sameState only compares whether they are zero.
+// differ.
 func sameState(a push.AccountStatus, b *push.AccountStatus) bool {
-	return slices.EqualFunc(a.Registrations, b.Registrations, func(x, y push.RegistrationStatus) bool {
-		h, g := x.Health, y.Health
-		return x.Key == y.Key && x.Client == y.Client && h.Errors == g.Errors &&
-			h.Refusals == g.Refusals &&
-			h.Failing.IsZero() == g.Failing.IsZero() &&
-			h.Succeeded.IsZero() == g.Succeeded.IsZero() &&
-			h.Disabled.IsZero() == g.Disabled.IsZero() && h.Cause == g.Cause
-	}) && slices.Equal(byAge(a), byAge(*b)) &&
-		slices.EqualFunc(a.Sessions, b.Sessions, func(x, y push.SessionStatus) bool {
-			x.Resource = y.Resource // an Account does not keep it for sessions with a client ID
-			x.Extended = y.Extended // it can change at any time during a publish
-			return x == y
-		})
+	return slices.EqualFunc(a.Registrations, b.Registrations, sameRegistration) &&
+		slices.Equal(byAge(a), byAge(*b)) &&
+		slices.EqualFunc(a.Sessions, b.Sessions, sameSession)
+}
+
+func sameRegistration(x, y push.RegistrationStatus) bool {
+	return x.Key == y.Key && x.Client == y.Client && sameHealth(x.Health, y.Health)
+}
+
+// sameHealth compares two Healths. Of their times, it only compares whether
+// they are zero.
+func sameHealth(x, y push.Health) bool {
+	return x.Errors == y.Errors &&
+		x.Refusals == y.Refusals &&
+		x.Cause == y.Cause &&
+		x.Failing.IsZero() == y.Failing.IsZero() &&
+		x.Succeeded.IsZero() == y.Succeeded.IsZero() &&
+		x.Disabled.IsZero() == y.Disabled.IsZero()
+}
+
+func sameSession(x, y push.SessionStatus) bool {
+	x.Resource = y.Resource // an Account does not keep it for sessions with a client ID
+	x.Extended = y.Extended // it can change at any time during a publish
+	return x == y
 }
 
 // byAge returns the keys of the registrations in the order in which push.Evict

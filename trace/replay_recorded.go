@@ -1,0 +1,201 @@
+package trace
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/xmpp-push/push"
+)
+
+// This file repeats what a recorded Engine has done, and compares the results.
+
+// catchUp does what the timer of the recorded Engine has done for an account
+// before now. Some of that has no line in a recording. For example, a waiting
+// call becomes a missed call when it can no longer ring.
+//
+// The effects are reported with the time now. A timer fires a little late, and
+// now is the time at which it has fired if the line is a drop.
+func (r *Replay) catchUp(a *account, now time.Time) {
+	var last time.Time
+	for {
+		at := earlier(a.Next(), a.pruneAt)
+		if !at.After(last) || at.After(now) {
+			return
+		}
+		last = at
+		if at.Equal(a.pruneAt) {
+			a.pruneAt = time.Time{}
+			a.Prune(at)
+		}
+		e := &r.dueEffects
+		e.Reset()
+		a.queueDue(at, e)
+		r.reportEffects(a, e, now)
+		a.addTooOld(e, now)
+		a.dequeueEmpty(at)
+		a.schedulePrune(at)
+	}
+}
+
+// queueDue calls Due where the recorded Engine has called it.
+func (a *account) queueDue(now time.Time, e *push.Effects) {
+	a.queued = a.Due(now, a.queued, e)
+}
+
+// dequeueEmpty calls Begin for the queued registrations whose notification was
+// dropped. The recorded Engine has done that too, but there was no publish to
+// record. Without the call, the account would never be idle again.
+func (a *account) dequeueEmpty(now time.Time) {
+	if len(a.queued) == 0 {
+		return
+	}
+	waiting := a.Waiting()
+	a.queued = slices.DeleteFunc(a.queued, func(k push.Key) bool {
+		if hasRegistration(waiting, k) {
+			return false
+		}
+		a.Begin(k, now, nil)
+		return true
+	})
+}
+
+func hasRegistration(list []push.RegistrationStatus, k push.Key) bool {
+	return slices.ContainsFunc(list, func(r push.RegistrationStatus) bool { return r.Key == k })
+}
+
+// schedulePrune is called after the account has changed. It chooses the time
+// for Prune as an Engine does.
+func (a *account) schedulePrune(now time.Time) {
+	if a.Idle(now) { // an Engine removes the account from memory
+		a.pruneAt = time.Time{}
+		return
+	}
+	a.pruneAt = earlier(a.pruneAt, a.NextPrune(now))
+}
+
+// canNotify reports whether events of this type can cause a notification. The
+// decisions about other events are not compared, because they depend on whether
+// the Engine had the account in memory.
+func canNotify(eventType string) bool {
+	switch eventType {
+	case "session-open", "session-restored", "session-close", "push-enable", "push-disable",
+		"affiliation-none", "account-removed":
+		return false
+	}
+	return true
+}
+
+// compareDecision compares r.d with the recorded decision about an event.
+func (r *Replay) compareDecision(a *account, rec *Record) {
+	text := rec.Decided.difference(RecordedOf(&r.d))
+	if text == "" {
+		return
+	}
+	for _, v := range rec.Decided.Verdicts {
+		// The stanza may have notified the device before the recording began.
+		if v.Reason == push.ReasonSeen.String() && a.mayHavePending(v.Key) {
+			r.excludeAccount(a)
+		}
+	}
+	r.outputDifference(a, Line{At: rec.At, Event: rec.Number, Type: rec.Type, Text: text})
+}
+
+// recordedVeto returns a function that repeats the host's vetoes of the stanzas
+// of an event. It returns nil if there are none.
+func recordedVeto(ev push.Event,
+	vetoes []push.VetoAnswer) func(*push.Registration, push.Stanza) string {
+	if len(vetoes) == 0 {
+		return nil
+	}
+	stanzas := Stanzas(ev)
+	return func(reg *push.Registration, st push.Stanza) string {
+		for _, v := range vetoes {
+			if v.Key != reg.Key {
+				continue
+			}
+			// A Ping has no stanza.
+			if len(stanzas) == 0 || hasID(stanzas, v.Stanza, st.ID) {
+				return v.Text
+			}
+		}
+		return ""
+	}
+}
+
+// hasID reports whether stanzas[i] exists and has the given ID.
+func hasID(stanzas []push.Stanza, i int, id string) bool {
+	return i >= 0 && i < len(stanzas) && stanzas[i].ID == id
+}
+
+// recordedSent repeats a recorded publish, and compares the notification with
+// the recorded one.
+func (r *Replay) recordedSent(s *Sent, now time.Time) {
+	a := r.account(s.User)
+	if _, busy := a.flights[s.Key]; busy { // the line with the reply is missing
+		r.endPublish(a, s.Key, push.Reply{Missing: true}, now)
+	}
+	e := &r.sendEffects
+	e.Reset()
+	a.queueDue(now, e)
+	a.queued = slices.DeleteFunc(a.queued, func(k push.Key) bool { return k == s.Key })
+	n, ok := a.Begin(s.Key, now, e)
+	r.reportEffects(a, e, now)
+	if !ok {
+		if a.mayHavePending(s.Key) { // the notification was restored from the Store
+			r.excludeAccount(a)
+		}
+		const text = "nothing to send, recorded was a publish"
+		r.outputDifference(a, differenceAt(now, s.Key, "publish", text))
+		return
+	}
+	if n.Class.String() != s.Class || n.Count != s.Count || n.Try != s.Try {
+		if a.mayHavePending(s.Key) && (s.Count > n.Count || s.Try > n.Try) {
+			r.excludeAccount(a)
+		}
+		text := fmt.Sprintf("%s of %d, try %d; recorded was %s of %d, try %d",
+			n.Class, n.Count, n.Try, s.Class, s.Count, s.Try)
+		r.outputDifference(a, differenceAt(now, s.Key, "publish", text))
+	}
+	if s.Unread > 0 {
+		n.Unread = s.Unread
+	}
+	r.service(s.Service).gate.Admit(now)
+	r.outputPublish(n, now)
+	r.addFlight(a, now, time.Time{})
+}
+
+// recordedDrop handles a recorded drop. It checks that the replay also drops
+// the notification at this time.
+func (r *Replay) recordedDrop(d *Dropped, now time.Time) {
+	a := r.account(d.User)
+	e := &r.replyEffects
+	e.Reset()
+	a.queueDue(now, e)
+	r.reportEffects(a, e, now)
+	a.addTooOld(e, now)
+	// A wake-up without stanzas is dropped with the count zero.
+	if count, dropped := a.tooOld[d.Key]; dropped && count >= d.Count {
+		a.tooOld[d.Key] -= d.Count
+		return
+	}
+	text := fmt.Sprintf("nothing is too old, recorded were %d given up", d.Count)
+	r.outputDifference(a, differenceAt(now, d.Key, "drop", text))
+}
+
+// addTooOld adds the stanzas that were dropped for their age to a.tooOld.
+func (a *account) addTooOld(e *push.Effects, now time.Time) {
+	if !a.tooOldAt.Equal(now) {
+		a.tooOld = nil
+		a.tooOldAt = now
+	}
+	for _, d := range e.Drops {
+		if d.Reason != push.ReasonTooOld {
+			continue
+		}
+		if a.tooOld == nil {
+			a.tooOld = make(map[push.Key]int)
+		}
+		a.tooOld[d.Key] += d.Count
+	}
+}
