@@ -44,12 +44,9 @@ func readAll(src io.Reader, policy settings, stderr io.Writer) (*replayedTrace, 
 	w.replay = trace.NewReplay(func(l *trace.Line) {
 		if l.Kind == "difference" {
 			text := strings.TrimPrefix(l.Text, "differs from the recorded decision: ")
-			w.differences = append(
-				w.differences,
-				pushhttp.Difference{
-					At: time.UnixMilli(l.At), Account: l.User, Text: l.Type + ": " + text,
-				},
-			)
+			w.differences = append(w.differences, pushhttp.Difference{
+				At: time.UnixMilli(l.At), Account: l.User, Text: l.Type + ": " + text,
+			})
 		}
 	})
 	w.replay.Observe(w.history.Observer())
@@ -75,11 +72,9 @@ func readAll(src io.Reader, policy settings, stderr io.Writer) (*replayedTrace, 
 	reportMissing(read, stderr)
 	reportIncomparable(w.replay, stderr)
 	if n := w.replay.Differences(); n > 0 {
-		fmt.Fprintf(
-			stderr,
-			"pushreplay: this version makes a different decision than recorded in %s; the pages show the decisions of this version (pushreplay -trouble lists the differences)\n",
-			plural(n, "place"),
-		)
+		warnf(stderr, "this version makes a different decision than recorded in %s; "+
+			"the pages show the decisions of this version "+
+			"(pushreplay -trouble lists the differences)", plural(n, "place"))
 	}
 	return w, nil
 }

@@ -2,12 +2,9 @@ package main
 
 import (
 	"bufio"
-	"cmp"
 	"fmt"
 	"io"
-	"maps"
 	"os"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -38,8 +35,13 @@ func newTextView(w *bufio.Writer, color, quiet bool, zone *time.Location) *textV
 	return v
 }
 
+// palette contains the escape sequences of a terminal.
 type palette struct{ dim, bold, green, red, yellow, cyan, off string }
 
+// paint returns a text in a colour of the palette.
+func (c palette) paint(color, text string) string { return color + text + c.off }
+
+// wantColor reports whether to use colours, by the flag -color and the output.
 func wantColor(when string, w io.Writer) bool {
 	switch when {
 	case "always":
@@ -94,8 +96,9 @@ func (v *textView) record(rec *trace.Record) {
 	if rec.Event == nil {
 		return
 	}
-	v.printf("%s%s%s  %s#%d %s%s %s\n", v.c.dim, v.timeColumn(rec.At), v.c.off, v.c.bold, rec.Number,
-		rec.Type, v.c.off, v.describeEvent(rec.Event))
+	at := v.dim(v.timeColumn(rec.At))
+	name := v.c.paint(v.c.bold, fmt.Sprintf("#%d %s", rec.Number, rec.Type))
+	v.printf("%s  %s %s\n", at, name, v.describeEvent(rec.Event))
 }
 
 // describeEvent returns the account, session, device and stanzas of an event.
@@ -130,7 +133,8 @@ func (v *textView) describeEvent(e push.Event) string {
 		return who + " " + key(e.Service, e.Node)
 	case push.Acknowledged:
 		return who + " " + strconv.Itoa(len(e.IDs)) + " stanzas"
-	case push.AckDelayed, push.HibernationStart, push.StanzaQueued, push.ArchiveAdded, push.Offline, push.Groupchat:
+	case push.AckDelayed, push.HibernationStart, push.StanzaQueued, push.ArchiveAdded,
+		push.Offline, push.Groupchat:
 		return who + v.stanzas(trace.Stanzas(e))
 	case push.RoomMessage:
 		return who + " " + strconv.Itoa(len(e.Joined)) + " joined" + v.stanzas(trace.Stanzas(e))
@@ -196,69 +200,83 @@ func (v *textView) line(l *trace.Line) {
 	v.sum.line(l)
 	indent := strings.Repeat(" ", margin)
 	if l.Kind != "decision" && l.At != v.lastTime {
-		indent = v.c.dim + v.timeColumn(l.At) + v.c.off + "  "
+		indent = v.dim(v.timeColumn(l.At)) + "  "
 	}
+	if text := v.describeLine(l); text != "" {
+		v.printf("%s%s\n", indent, text)
+	}
+}
+
+// describeLine returns the text for a result of the replay.
+func (v *textView) describeLine(l *trace.Line) string {
+	c := v.c
 	switch l.Kind {
 	case "decision":
-		switch {
-		case l.Node == nil:
-			v.printf("%s%s·  nobody: %s%s\n", indent, v.c.dim, l.Text, v.c.off)
-		case *l.Notify:
-			by := "  rule " + l.Rule
-			if l.Match > 0 {
-				by += fmt.Sprint(", match ", l.Match)
-			}
-			v.printf("%s%s✓  notify%s %s: %s%s%s\n", indent, v.c.green, v.c.off,
-				key(l.Service, *l.Node), l.Text, detail(l.Detail), v.dim(by))
-		default:
-			v.printf("%s%s✗  not%s    %s: %s%s%s\n", indent, v.c.red, v.c.off,
-				key(l.Service, *l.Node), l.Text, detail(l.Detail), v.dim("  rule "+l.Rule))
-		}
+		return v.describeDecision(l)
 	case "publish":
-		again := ""
+		text := fmt.Sprintf("%s %s: %s, %s", c.paint(c.cyan, "→  publish"), accountAndDevice(l),
+			c.paint(v.classColor(l.Class), l.Class), plural(*l.Count, "stanza"))
 		if l.Try > 1 {
-			again = fmt.Sprintf(", try %d", l.Try)
+			text += fmt.Sprintf(", try %d", l.Try)
 		}
-		v.printf("%s%s→  publish%s %s: %s%s%s, %s%s%s\n", indent, v.c.cyan, v.c.off, accountAndDevice(l),
-			v.classColor(l.Class), l.Class, v.c.off, plural(*l.Count, "stanza"), again,
-			v.dim("  for "+numbers(l.Events)))
+		return text + v.dim("  for "+numbers(l.Events))
 	case "reply":
-		v.printf("%s%s←  %s%s %s%s\n", indent, v.c.red, l.Reason, v.c.off, accountAndDevice(l), detail(l.Detail))
+		return c.paint(c.red, "←  "+l.Reason) + " " + accountAndDevice(l) + detail(l.Detail)
 	case "registration":
-		session := ""
+		text := c.paint(c.cyan, "⚙  "+l.Change) + " " + accountAndDevice(l)
 		if l.Session != "" {
-			session = " session " + printable(l.Session)
+			text += " session " + printable(l.Session)
 		}
-		v.printf("%s%s⚙  %s%s %s%s: %s%s\n", indent, v.c.cyan, l.Change, v.c.off, accountAndDevice(l), session,
-			l.Text, detail(l.Detail))
+		return text + ": " + l.Text + detail(l.Detail)
 	case "drop":
-		v.printf("%s%s⌫  dropped%s %s: %s, %s%s%s\n", indent, v.c.yellow, v.c.off, accountAndDevice(l),
-			plural(*l.Count, "stanza"), l.Text, detail(l.Detail), v.dim("  of "+numbers(l.Events)))
+		text := fmt.Sprintf("%s %s: %s, %s", c.paint(c.yellow, "⌫  dropped"), accountAndDevice(l),
+			plural(*l.Count, "stanza"), l.Text)
+		return text + detail(l.Detail) + v.dim("  of "+numbers(l.Events))
 	case "difference":
-		where := ""
+		text := "≠  "
 		if l.Event != 0 {
-			where = fmt.Sprintf("#%d ", l.Event)
+			text += fmt.Sprintf("#%d ", l.Event)
 		}
 		if l.Node != nil {
-			where += key(l.Service, *l.Node) + " "
+			text += key(l.Service, *l.Node) + " "
 		}
-		v.printf("%s%s≠  %s%s%s%s\n", indent, v.c.red, where, l.Type+" ", printable(l.Text), v.c.off)
+		return c.paint(c.red, text+l.Type+" "+printable(l.Text))
 	case "resume-timeout":
 		limit := "the host's normal time"
 		if *l.Seconds > 0 {
 			limit = (time.Duration(*l.Seconds) * time.Second).String()
 		}
-		v.printf("%s%s⏱  session %s may be resumed for %s: %s%s\n", indent, v.c.dim,
-			printable(l.Session), limit, l.Text, v.c.off)
+		return v.dim(fmt.Sprintf("⏱  session %s may be resumed for %s: %s",
+			printable(l.Session), limit, l.Text))
 	}
+	return ""
 }
 
-func (v *textView) dim(s string) string { return v.c.dim + s + v.c.off }
+// describeDecision returns the text for a line of the kind "decision".
+func (v *textView) describeDecision(l *trace.Line) string {
+	if l.Node == nil {
+		return v.dim("·  nobody: " + l.Text)
+	}
+	text := key(l.Service, *l.Node) + ": " + l.Text + detail(l.Detail)
+	rule := "  rule " + l.Rule
+	if !*l.Notify {
+		return v.c.paint(v.c.red, "✗  not") + "    " + text + v.dim(rule)
+	}
+	if l.Match > 0 {
+		rule += fmt.Sprint(", match ", l.Match)
+	}
+	return v.c.paint(v.c.green, "✓  notify") + " " + text + v.dim(rule)
+}
+
+func (v *textView) dim(s string) string { return v.c.paint(v.c.dim, s) }
 
 // accountAndDevice returns the account and device that a line is about. It is
 // used for lines that are not always shown directly below their event.
-func accountAndDevice(l *trace.Line) string { return printable(l.User) + " " + key(l.Service, *l.Node) }
+func accountAndDevice(l *trace.Line) string {
+	return printable(l.User) + " " + key(l.Service, *l.Node)
+}
 
+// key returns the name of a device.
 func key(service, node string) string {
 	if node == "" {
 		return printable(service)
@@ -273,6 +291,7 @@ func detail(s string) string {
 	return " (" + printable(s) + ")"
 }
 
+// numbers returns the first numbers of a list of events.
 func numbers(events []uint64) string {
 	if len(events) == 0 {
 		return "no event"
@@ -291,12 +310,24 @@ func numbers(events []uint64) string {
 	return b.String()
 }
 
+// plural returns a number with its noun, such as "2 lines".
 func plural(n int, what string) string {
 	if n == 1 {
 		return "1 " + what
 	}
 	return strconv.Itoa(n) + " " + what + "s"
 }
+
+// verb returns the form of a word for n things.
+func verb(n int, one, more string) string {
+	if n == 1 {
+		return one
+	}
+	return more
+}
+
+// are returns the beginning of a sentence, such as "2 lines are".
+func are(n int, what string) string { return plural(n, what) + " " + verb(n, "is", "are") }
 
 // abbreviate removes the middle of a long name.
 func abbreviate(s string) string {
@@ -316,147 +347,4 @@ func printable(s string) string {
 		}
 		return r
 	}, s)
-}
-
-// summary counts the results of a trace.
-type summary struct {
-	events      int
-	accounts    map[string]bool
-	first, last int64          // times of the first and the last record
-	started     bool           // first is set
-	publishes   map[string]int // first attempts by class
-	retries     int
-	notifiedBy  map[string]int // decisions to notify a device, by reason
-	skippedBy   map[string]int // decisions not to notify a device, by reason
-	drops       map[string]int // dropped notifications by reason
-	failures    map[string]int // failed publishes by error
-	differences int
-	recorded    bool            // the trace contains decisions to compare with
-	notified    map[string]bool // pairs of a device and a stanza that were notified
-	observed    map[string]int  // notifications of the recorded server, by device and stanza
-}
-
-// maxTracked limits the entries in each of the maps accounts, notified and
-// observed of a summary.
-const maxTracked = 1 << 18
-
-func newSummary() summary {
-	return summary{accounts: map[string]bool{}, publishes: map[string]int{}, notifiedBy: map[string]int{},
-		skippedBy: map[string]int{}, drops: map[string]int{},
-		failures: map[string]int{}, notified: map[string]bool{}, observed: map[string]int{}}
-}
-
-func (s *summary) record(rec *trace.Record) {
-	if rec.Config != nil {
-		return
-	}
-	if !s.started {
-		s.started, s.first = true, rec.At
-	}
-	s.last = rec.At
-	s.recorded = s.recorded || rec.Decided != nil
-	if rec.Event != nil {
-		s.events++
-		if len(s.accounts) < maxTracked {
-			s.accounts[rec.Event.Subject().Account] = true
-		}
-	}
-	if o := rec.Observed; o != nil && len(s.observed) < maxTracked {
-		s.observed[device(o.User, o.Service, o.Node, o.Stanza)]++
-	}
-}
-
-func device(parts ...string) string { return strings.Join(parts, "\x00") }
-
-func (s *summary) line(l *trace.Line) {
-	switch l.Kind {
-	case "decision":
-		if *l.Notify {
-			s.notifiedBy[l.Text]++
-			for _, id := range l.Stanzas {
-				if len(s.notified) < maxTracked {
-					s.notified[device(l.User, l.Service, *l.Node, id)] = true
-				}
-			}
-		} else {
-			s.skippedBy[l.Text]++
-		}
-	case "publish":
-		if l.Try > 1 {
-			s.retries++
-		} else {
-			s.publishes[l.Class]++
-		}
-	case "drop":
-		s.drops[l.Text]++
-	case "difference":
-		s.differences++
-	case "reply":
-		s.failures[l.Reason+detail(l.Detail)]++
-	}
-}
-
-func (v *textView) end(missing int) {
-	s := &v.sum
-	w, c := v.w, v.c
-	fmt.Fprintf(w, "\n%sSummary%s  %s on %s in %v\n", c.bold, c.off, plural(s.events, "event"),
-		plural(len(s.accounts), "account"),
-		(time.Duration(s.last-s.first) * time.Millisecond).Round(time.Second))
-	total := s.publishes["urgent"] + s.publishes["important"] + s.publishes["plain"]
-	publishes := plural(total, "publish")
-	if total != 1 {
-		publishes = fmt.Sprintf("%d publishes", total)
-	}
-	fmt.Fprintf(w, "\n  %s→ %s%s: %d urgent, %d important, %d plain; sent again %d times\n", c.cyan,
-		publishes, c.off,
-		s.publishes["urgent"], s.publishes["important"], s.publishes["plain"], s.retries)
-	table(w, c.green, c.off, "✓ notified, by reason", s.notifiedBy)
-	table(w, c.red, c.off, "✗ not notified, by reason", s.skippedBy)
-	table(w, c.yellow, c.off, "⌫ dropped, by reason", s.drops)
-	table(w, c.red, c.off, "← replies that were no success", s.failures)
-	switch {
-	case s.differences > 0:
-		fmt.Fprintf(w, "\n  %s≠ %s from what was recorded%s\n", c.red,
-			plural(s.differences, "difference"), c.off)
-	case s.recorded && missing > 0:
-		fmt.Fprintf(w, "\n  What is there is decided and sent as it was recorded; %s %s missing.\n",
-			plural(missing, "line"), verb(missing, "is", "are"))
-	case s.recorded:
-		fmt.Fprintf(w, "\n  Everything is decided and sent as it was recorded.\n")
-	}
-	v.compare()
-}
-
-// compare prints how the decisions differ from the notifications that the
-// recorded server sent by its own rules.
-func (v *textView) compare() {
-	s := &v.sum
-	if len(s.observed) == 0 {
-		return
-	}
-	var all, same, twice, missing int
-	for d, n := range s.observed {
-		all += n
-		twice += n - 1
-		if s.notified[d] {
-			same++
-		} else {
-			missing++
-		}
-	}
-	fmt.Fprintf(v.w, "\n  The recorded server pushed %d times: for %d stanzas that are notified here too, %d times for one it had pushed already,\n"+
-		"  and for %d that are not notified here.\n", all, same, twice, missing)
-}
-
-func table(w io.Writer, color, off, title string, counts map[string]int) {
-	if len(counts) == 0 {
-		return
-	}
-	fmt.Fprintf(w, "\n  %s%s%s\n", color, title, off)
-	keys := slices.SortedFunc(maps.Keys(counts), func(a, b string) int {
-		return cmp.Or(cmp.Compare(counts[b], counts[a]), cmp.Compare(a, b))
-	})
-	for _, k := range keys {
-		fmt.Fprintf(w, "  %6d  %s\n", counts[k], printable(k))
-	}
 }

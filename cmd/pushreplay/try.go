@@ -6,7 +6,6 @@ import (
 	"io"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -26,20 +25,31 @@ func (s *settings) set(text string) error {
 		text = name + "=" + value + "ms"
 	}
 	err := new(push.Policy).Set(text)
-	if name, value, _ := strings.Cut(text, "="); err != nil {
-		// Scripts can rely on the values that package flag accepts, and on zero
-		// for the default of a setting that cannot be off.
-		if d, notDuration := time.ParseDuration(value); notDuration == nil && d == 0 {
-			text = name + "=default"
-		} else if b, notBool := strconv.ParseBool(value); notBool == nil && len(value) == 1 {
-			text = name + "=" + map[bool]string{true: "yes", false: "no"}[b]
-		}
+	if err != nil {
+		text = respell(text)
 		if new(push.Policy).Set(text) != nil {
 			return err
 		}
 	}
 	*s = append(*s, text)
 	return nil
+}
+
+// respell translates a setting that push.Policy.Set has refused. Scripts can
+// rely on the values that package flag accepts, and on zero for the default of
+// a setting that cannot be off.
+func respell(text string) string {
+	name, value, _ := strings.Cut(text, "=")
+	if d, err := time.ParseDuration(value); err == nil && d == 0 {
+		return name + "=default"
+	}
+	switch value {
+	case "1", "t", "T":
+		return name + "=yes"
+	case "f", "F":
+		return name + "=no"
+	}
+	return text
 }
 
 // apply changes a policy.
@@ -87,31 +97,37 @@ type verdictKey struct {
 }
 
 func newPolicyResult(user string, change func(*push.Policy)) *policyResult {
-	t := &policyResult{user: user, verdicts: make(map[verdictKey]push.Verdict), eventTimes: make(map[uint64]time.Time)}
-	t.Replay = trace.NewReplay(func(*trace.Line) {})
+	t := &policyResult{
+		Replay:     trace.NewReplay(func(*trace.Line) {}),
+		user:       user,
+		verdicts:   make(map[verdictKey]push.Verdict),
+		eventTimes: make(map[uint64]time.Time),
+	}
 	t.Try(change)
-	t.Observe(&push.Observer{
-		Decided: func(number uint64, at time.Time, _ push.Event, d *push.Decision, _ time.Duration) {
-			if user != "" && d.Account != user {
-				return
-			}
-			for _, v := range d.Verdicts {
-				v.Stanzas = nil
-				t.verdicts[verdictKey{number, d.Account, v.Key}] = v
-				t.eventTimes[number] = at
-			}
-		},
-		Sent: func(at time.Time, n *push.Notification) {
-			if user != "" && n.Account != user {
-				return
-			}
-			t.sentByClass[min(n.Class, push.ClassUrgent)]++
-			if n.Class >= push.ClassImportant {
-				t.delays = append(t.delays, at.Sub(n.Since))
-			}
-		},
-	})
+	t.Observe(&push.Observer{Decided: t.decided, Sent: t.sent})
 	return t
+}
+
+func (t *policyResult) decided(number uint64, at time.Time, _ push.Event, d *push.Decision,
+	_ time.Duration) {
+	if t.user != "" && d.Account != t.user {
+		return
+	}
+	for _, v := range d.Verdicts {
+		v.Stanzas = nil
+		t.verdicts[verdictKey{number, d.Account, v.Key}] = v
+		t.eventTimes[number] = at
+	}
+}
+
+func (t *policyResult) sent(at time.Time, n *push.Notification) {
+	if t.user != "" && n.Account != t.user {
+		return
+	}
+	t.sentByClass[min(n.Class, push.ClassUrgent)]++
+	if n.Class >= push.ClassImportant {
+		t.delays = append(t.delays, at.Sub(n.Since))
+	}
 }
 
 // delayQuantile returns the time within which a fraction q of the notifications
@@ -121,7 +137,8 @@ func (t *policyResult) delayQuantile(q float64) time.Duration {
 		return 0
 	}
 	slices.Sort(t.delays)
-	return t.delays[min(int(q*float64(len(t.delays))), len(t.delays)-1)].Round(100 * time.Millisecond)
+	i := min(int(q*float64(len(t.delays))), len(t.delays)-1)
+	return t.delays[i].Round(100 * time.Millisecond)
 }
 
 // maxListed limits the number of differences that are printed.
@@ -134,7 +151,12 @@ func comparePolicies(src io.Reader, o options, stdout, stderr io.Writer) error {
 	before := newPolicyResult(o.user, func(p *push.Policy) { recorded = *p })
 	after := newPolicyResult(o.user, o.policy.apply)
 	read := trace.NewReader(src)
-	err := eachRecord(read, func(rec *trace.Record) error { return cmp.Or(before.Step(rec), after.Step(rec)) })
+	err := eachRecord(read, func(rec *trace.Record) error {
+		if err := before.Step(rec); err != nil {
+			return err
+		}
+		return after.Step(rec)
+	})
 	if err != nil {
 		return err
 	}
@@ -144,36 +166,55 @@ func comparePolicies(src io.Reader, o options, stdout, stderr io.Writer) error {
 
 	o.policy.describe(stdout, recorded)
 	fmt.Fprintf(stdout, "if each notification is accepted at once:\n\n")
-	row := func(name string, a, b any) { fmt.Fprintf(stdout, "  %-34s %10v  instead of %v\n", name, b, a) }
-	row("notifications of messages", before.sentByClass[push.ClassImportant], after.sentByClass[push.ClassImportant])
-	row("notifications of calls", before.sentByClass[push.ClassUrgent], after.sentByClass[push.ClassUrgent])
-	row("silent wake-ups", before.sentByClass[push.ClassPlain], after.sentByClass[push.ClassPlain])
+	printTotals(stdout, before, after)
+	printChangedVerdicts(stdout, before, after, o.zone)
+	return nil
+}
+
+// printTotals prints the numbers and delays of notifications with two policies.
+func printTotals(w io.Writer, before, after *policyResult) {
+	row := func(name string, was, is any) {
+		fmt.Fprintf(w, "  %-34s %10v  instead of %v\n", name, is, was)
+	}
+	count := func(name string, class push.Class) {
+		row(name, before.sentByClass[class], after.sentByClass[class])
+	}
+	count("notifications of messages", push.ClassImportant)
+	count("notifications of calls", push.ClassUrgent)
+	count("silent wake-ups", push.ClassPlain)
 	row("half of the messages within", before.delayQuantile(.5), after.delayQuantile(.5))
 	row("99 % of the messages within", before.delayQuantile(.99), after.delayQuantile(.99))
+}
 
-	var other []verdictKey
+// printChangedVerdicts prints the devices that only one of two policies
+// notifies of an event.
+func printChangedVerdicts(w io.Writer, before, after *policyResult, zone *time.Location) {
+	var changed []verdictKey
 	for k, v := range before.verdicts {
 		if after.verdicts[k].Notify != v.Notify {
-			other = append(other, k)
+			changed = append(changed, k)
 		}
 	}
-	slices.SortFunc(other, func(a, b verdictKey) int {
-		return cmp.Or(before.eventTimes[a.event].Compare(before.eventTimes[b.event]), cmp.Compare(a.event, b.event),
-			a.key.Compare(b.key))
+	times := before.eventTimes
+	slices.SortFunc(changed, func(a, b verdictKey) int {
+		return cmp.Or(
+			times[a.event].Compare(times[b.event]),
+			cmp.Compare(a.event, b.event),
+			a.key.Compare(b.key),
+		)
 	})
-	fmt.Fprintf(stdout, "\n%s decided otherwise\n", plural(len(other), "notification")+
-		verb(len(other), " is", " are"))
-	for _, k := range other[:min(len(other), maxListed)] {
-		v, word := after.verdicts[k], "no longer"
+	fmt.Fprintf(w, "\n%s decided otherwise\n", are(len(changed), "notification"))
+	for _, k := range changed[:min(len(changed), maxListed)] {
+		v := after.verdicts[k]
+		word := "no longer"
 		if v.Notify {
 			word = "now"
 		}
-		fmt.Fprintf(stdout, "  %s  %s  %s %s notified: %s\n",
-			before.eventTimes[k.event].In(o.zone).Format("2006-01-02 15:04:05"), printable(k.account),
+		fmt.Fprintf(w, "  %s  %s  %s %s notified: %s\n",
+			times[k.event].In(zone).Format(time.DateTime), printable(k.account),
 			key(k.key.Service, k.key.Node), word, v.Reason.Sentence())
 	}
-	if more := len(other) - maxListed; more > 0 {
-		fmt.Fprintf(stdout, "  and %d more\n", more)
+	if more := len(changed) - maxListed; more > 0 {
+		fmt.Fprintf(w, "  and %d more\n", more)
 	}
-	return nil
 }

@@ -45,7 +45,7 @@ func explainQuery(src io.Reader, o options, stdout, stderr io.Writer) (status in
 		return printExplanations(all, o, stdout, stderr), nil
 	}
 	if p.Error != "" {
-		fmt.Fprintf(stderr, "pushreplay: %s\n", printable(strings.TrimSpace(p.Error+" "+p.NotKept)))
+		warnf(stderr, "%s", printable(strings.TrimSpace(p.Error+" "+p.NotKept)))
 		for _, n := range p.Near {
 			fmt.Fprintf(stderr, "  perhaps %s\n", printable(n.Text))
 		}
@@ -59,10 +59,12 @@ func explainQuery(src io.Reader, o options, stdout, stderr io.Writer) (status in
 // status.
 func printExplanations(all []pushhttp.Explanation, o options, stdout, stderr io.Writer) int {
 	if o.user != "" {
-		all = slices.DeleteFunc(all, func(e pushhttp.Explanation) bool { return e.Account != o.user })
+		all = slices.DeleteFunc(all, func(e pushhttp.Explanation) bool {
+			return e.Account != o.user
+		})
 	}
 	if len(all) == 0 {
-		fmt.Fprintf(stderr, "pushreplay: nothing is known of %s\n", printable(strings.TrimSpace(o.why+" "+o.user)))
+		warnf(stderr, "nothing is known of %s", printable(strings.TrimSpace(o.why+" "+o.user)))
 		return 1
 	}
 	for _, e := range all {

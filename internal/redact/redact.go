@@ -4,7 +4,6 @@
 package redact
 
 import (
-	"cmp"
 	"slices"
 
 	"github.com/xmpp-push/push"
@@ -73,26 +72,41 @@ func stanza(st *push.Stanza, account string, nicks Nicks) {
 	} else {
 		st.Body = ""
 	}
-	if st.XML = ""; text == "" {
+	st.XML = ""
+	if text == "" {
 		return
 	}
-	var known []string
-	if info := st.Info; info != nil {
-		known = append(slices.Clone(info.Nicks), info.Nick)
-	}
-	if st.Type == push.MessageGroupchat {
-		known = nicks(known, account, st.Chat(account))
-	}
-	kept := removed
-	if i := slices.IndexFunc(known, func(nick string) bool { return words.Has(text, nick) }); i >= 0 {
-		kept += known[i]
-	} else if st.Content == push.ContentText && cmp.Or(known...) == "" {
-		// The node that decides may know a nickname already. Without a text,
-		// the rules assume a mention.
-		kept = ""
-	}
+	kept := keptOf(text, st, knownNicks(st, account, nicks))
 	if d.Hidden != kept {
 		d.Hidden = kept
 		st.Details = new(d)
 	}
+}
+
+// knownNicks returns the user's nicknames in the chat of st. Some can be empty.
+func knownNicks(st *push.Stanza, account string, nicks Nicks) []string {
+	var known []string
+	if st.Info != nil {
+		known = append(slices.Clone(st.Info.Nicks), st.Info.Nick)
+	}
+	if st.Type == push.MessageGroupchat {
+		known = nicks(known, account, st.Chat(account))
+	}
+	return known
+}
+
+// keptOf returns what Details.Hidden keeps of the text of st.
+func keptOf(text string, st *push.Stanza, nicks []string) string {
+	for _, nick := range nicks {
+		if words.Has(text, nick) {
+			return removed + nick
+		}
+	}
+	hasNick := slices.ContainsFunc(nicks, func(nick string) bool { return nick != "" })
+	if st.Content == push.ContentText && !hasNick {
+		// The node that decides may know a nickname already. Without a text,
+		// the rules assume a mention.
+		return ""
+	}
+	return removed
 }

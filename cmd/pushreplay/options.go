@@ -1,0 +1,175 @@
+package main
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/xmpp-push/push/internal/addr"
+)
+
+// This file contains the flags.
+
+// options contains the values of the flags.
+type options struct {
+	format, color, user, device, why, serve string
+	since, until                            moment
+	summary, trouble                        bool
+	policy                                  settings
+
+	zoneName string
+	zone     *time.Location // set by prepare
+}
+
+const usage = `usage: pushreplay [flags] [TRACE…]
+
+Replays traces of an XMPP server and explains who is notified, when, and why.
+
+`
+
+// flags returns the flags that set the fields of o.
+func (o *options) flags(stderr io.Writer) *flag.FlagSet {
+	fs := flag.NewFlagSet("pushreplay", flag.ContinueOnError)
+	fs.SetOutput(stderr)
+	fs.Usage = func() {
+		fmt.Fprint(stderr, usage)
+		fs.PrintDefaults()
+	}
+	fs.StringVar(&o.format, "format", "text",
+		"output `format`: text, or json with one object a line")
+	fs.StringVar(&o.color, "color", "auto", "`when` to use colour: auto, always or never")
+	fs.StringVar(&o.user, "user", "", "show only this account's events (a bare `JID`)")
+	fs.StringVar(&o.device, "device", "",
+		"show only lines about this device: a `NODE`, a push service, or SERVICE/NODE")
+	fs.BoolVar(&o.trouble, "trouble", false,
+		"show only problems: errors, dropped notifications, accounts without a device, "+
+			"and differences")
+	fs.Func("since",
+		"show only events from this `time` on: a duration after the first line (90s), "+
+			"milliseconds as in the trace, 14:02, or RFC 3339",
+		o.since.set)
+	fs.Func("until",
+		"show only events before this `time`, in the same format as -since", o.until.set)
+	fs.StringVar(&o.zoneName, "zone", "UTC",
+		"time `zone` for input and output: Local, or a name such as Europe/Berlin")
+	fs.StringVar(&o.why, "why", "",
+		"explain what happened to the message with this `STANZA` ID, or to anything else "+
+			`that the inspector can look up: "juliet@example.com 14:02", a sender, `+
+			"a connection, a device's node, a push service, a time")
+	fs.StringVar(&o.serve, "serve", "",
+		"serve the inspector's pages for the trace at this local `ADDRESS`, such as localhost:8080")
+	fs.Func("policy",
+		"show what another policy would have changed: a `SETTING` such as MinInterval=30s "+
+			"or skip-plain=yes; can be repeated",
+		o.policy.set)
+	fs.BoolVar(&o.summary, "summary", false, "show only the summary")
+	return fs
+}
+
+// prepare checks the values of the flags, and converts them.
+func (o *options) prepare() error {
+	if o.format != "text" && o.format != "json" {
+		return fmt.Errorf("-format %q: it can be text or json", o.format)
+	}
+	zone, err := time.LoadLocation(o.zoneName)
+	if err != nil {
+		return fmt.Errorf("-zone %q: no such time zone", o.zoneName)
+	}
+	o.zone = zone
+	user, err := addr.Parse(o.user)
+	if err != nil {
+		return fmt.Errorf("-user: %w", err)
+	}
+	o.user = addr.Bare(user)
+	return nil
+}
+
+// reportUnused warns of the flags that have no effect.
+func (o *options) reportUnused(fs *flag.FlagSet, stderr io.Writer) {
+	if !slices.Contains([]string{"auto", "always", "never"}, o.color) {
+		warnf(stderr, "-color %q has no effect: it can be auto, always or never", o.color)
+	}
+	mode, used := o.mode()
+	fs.Visit(func(f *flag.Flag) {
+		if mode != "" && !slices.Contains(used, f.Name) {
+			warnf(stderr, "-%s has no effect with -%s", f.Name, mode)
+		}
+	})
+}
+
+// mode returns the flag that determines the kind of output, and all flags that
+// have an effect on this output. For the usual output, mode returns "", and all
+// flags have an effect.
+func (o *options) mode() (mode string, used []string) {
+	switch {
+	case o.serve != "":
+		return "serve", []string{"serve", "policy"}
+	case o.why != "":
+		return "why", []string{"why", "policy", "user", "zone"}
+	case len(o.policy) > 0:
+		return "policy", []string{"policy", "user", "zone"}
+	case o.format == "json":
+		used = []string{"format", "user", "device", "trouble", "since", "until", "zone"}
+		return "format json", used
+	}
+	return "", nil
+}
+
+// moment is a time given by a flag. The user can write it as a time of the
+// trace, a time of day, or a duration after the first line.
+type moment struct {
+	isSet       bool   // the flag was used
+	text        string // value of the flag
+	ms          int64
+	relative    bool          // ms is a duration after the first line
+	timeOfDay   time.Duration // time since midnight, if isTimeOfDay is set
+	isTimeOfDay bool
+}
+
+func (m *moment) set(s string) error {
+	*m = moment{isSet: true, text: s}
+	var err error
+	if m.ms, err = strconv.ParseInt(s, 10, 64); err == nil {
+		return nil
+	}
+	if d, err := time.ParseDuration(s); err == nil {
+		m.ms = d.Milliseconds()
+		m.relative = true
+		return nil
+	}
+	if t, err := time.Parse(time.RFC3339, s); err == nil {
+		m.ms = t.UnixMilli()
+		return nil
+	}
+	for _, layout := range []string{"15:04", "15:04:05", "15:04:05.000"} {
+		if t, err := time.Parse(layout, s); err == nil {
+			m.timeOfDay = t.Sub(t.Truncate(24 * time.Hour))
+			m.isTimeOfDay = true
+			return nil
+		}
+	}
+	return errors.New("neither a duration such as 90s, nor milliseconds, " +
+		"nor a time such as 14:02 or 2026-11-22T10:13:00Z")
+}
+
+// resolve sets m.ms to a time of the trace. first is the time of the trace's
+// first line.
+func (m *moment) resolve(first int64, zone *time.Location) {
+	switch {
+	case m.relative:
+		m.ms += first
+	case m.isTimeOfDay:
+		day := time.UnixMilli(first).In(zone)
+		at := time.Date(day.Year(), day.Month(), day.Day(), 0, 0, 0, 0, zone).Add(m.timeOfDay)
+		if at.Before(day.Truncate(time.Minute)) { // the trace continues past midnight
+			at = at.AddDate(0, 0, 1)
+		}
+		m.ms = at.UnixMilli()
+	}
+	m.relative = false
+	m.isTimeOfDay = false
+}
