@@ -33,14 +33,16 @@ import (
 // PUSH_TEST_FULL=1 all.
 var seedCount = flag.Uint64("seeds", 0, "number of random loads for each test that has them")
 
-// seeds returns the number of random loads for a test: few, or with
-// PUSH_TEST_FULL=1 all, unless the flag -seeds says otherwise.
+// seeds returns the number of random loads for a test: few, two with -short, or
+// all with PUSH_TEST_FULL=1. The flag -seeds chooses any number.
 func seeds(few, all uint64) uint64 {
 	switch {
 	case *seedCount > 0:
 		return *seedCount
 	case os.Getenv("PUSH_TEST_FULL") == "1":
 		return all
+	case testing.Short():
+		return 2
 	}
 	return few
 }

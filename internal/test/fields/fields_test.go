@@ -60,7 +60,7 @@ Health        store/sql:Store.Update
 Health        store/sql:record.columns
 Health        trace:Reader.account
 Health        trace:Writer.Account
-Health        trace:sameState
+Health        trace:sameHealth
 Update        Update.Apply
 Update        healthUpdate.add
 
