@@ -132,9 +132,10 @@ func compareWithEngine(t *testing.T, seed uint64, policy push.Policy, steps []st
 	sameLines(t, byAccount(live), byAccount(again), seed)
 }
 
-// told returns an Observer that records the actions of an Engine or a replay. It
-// leaves out which sessions are bound and extended. An Engine reports that when
-// it has read the Store, which can be at a later event. The verdicts show it.
+// told returns an Observer that records the actions of an Engine or a replay.
+// It leaves out which sessions are bound and extended. An Engine reports that
+// when it has read the Store, which can be at a later event. The verdicts show
+// the bindings.
 func told(to *[]string) *push.Observer {
 	var mu sync.Mutex
 	note := func(at time.Time, what ...any) {
