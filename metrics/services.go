@@ -244,13 +244,13 @@ type Service struct {
 	InFlight int
 	// Broken is the number of services that do not answer.
 	Broken int
-	// Waiting is the number of registrations with a pending notification. This
-	// includes notifications that wait for the next attempt.
+	// Waiting is the number of registrations whose notification waits. See the
+	// type [Waiting] for which notifications count.
 	Waiting int
 	// Accounts is the number of accounts that have such registrations.
 	Accounts int
-	// Since is the time of the decision for the oldest pending notification. It
-	// is zero if no notification is pending.
+	// Since is when the oldest of these notifications was due. It is zero if no
+	// notification waits.
 	Since time.Time
 	// Refused is the number of accounts that were refused since the last
 	// publish was accepted. It is 0 an hour after the last refusal.
@@ -261,7 +261,7 @@ type Service struct {
 	Refused int
 }
 
-// Age returns the time since Since, or zero if no notification is pending.
+// Age returns the time since Since, or zero if no notification waits.
 func (s Service) Age(now time.Time) time.Duration {
 	if s.Since.IsZero() {
 		return 0
@@ -281,7 +281,7 @@ func (s *Services) Now(now time.Time, engine []push.ServiceStatus, w *Waiting) m
 		f(&n)
 		all[name] = n
 	}
-	waits := w.statusByService()
+	waits := w.statusByService(now)
 	for _, e := range engine {
 		// Do not wait for several failures. The Engine sends a broken service
 		// only one notification at a time, so they would take minutes.
@@ -290,7 +290,9 @@ func (s *Services) Now(now time.Time, engine []push.ServiceStatus, w *Waiting) m
 		}
 		change(e.Service, func(n *Service) {
 			n.InFlight += e.InFlight
-			n.Waiting += max(e.Waiting-waits[e.Service].Waiting, 0) // restored from an earlier process
+			if w.engine.Load() == nil { // w lacks what an earlier process has left
+				n.Waiting += max(e.Waiting-waits[e.Service].Waiting, 0)
+			}
 			if e.Broken {
 				n.Broken++
 			}

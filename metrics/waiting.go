@@ -1,19 +1,26 @@
 package metrics
 
 import (
+	"cmp"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/late"
 )
 
-// Waiting counts pending notifications, and measures how long they have waited.
+// Waiting counts the notifications that wait, and measures for how long.
 //
 // If the Engine passed to [Waiting.Watch] has a method Waiting, the type
-// Waiting uses the results of that method. Otherwise it uses what an Observer
-// reports. It then lacks notifications that were pending before a restart, and
-// does not notice that another node has taken over an account.
+// Waiting uses the results of that method. It then counts the same
+// notifications as package pushhttp: those that have failed once, or have been
+// due for ten seconds. A delay that the user, the host or the policy wants does
+// not count.
+//
+// Otherwise it counts the pending notifications that an Observer reports. It
+// then lacks those that were pending before a restart, and does not notice that
+// another node has taken over an account.
 //
 // The zero Waiting is ready to use. It is safe for simultaneous use.
 type Waiting struct {
@@ -105,14 +112,16 @@ func (w *Waiting) Decided(at time.Time, d *push.Decision) {
 	w.Affected(d.Account, &d.Effects)
 }
 
-func (w *Waiting) add(k device, at time.Time) {
+// add records that a device has been waiting since the given time. w.mu must be
+// held.
+func (w *Waiting) add(k device, since time.Time) {
 	if w.waiting == nil {
 		w.waiting = make(map[device]time.Time)
 	}
-	if old, ok := w.waiting[k]; ok && !at.Before(old) || !ok && len(w.waiting) >= maxWaiting {
-		return
+	old, known := w.waiting[k]
+	if known && since.Before(old) || !known && len(w.waiting) < maxWaiting {
+		w.waiting[k] = since
 	}
-	w.waiting[k] = at
 }
 
 // Affected records dropped notifications and removed registrations.
@@ -155,13 +164,14 @@ func (w *Waiting) Sent(n *push.Notification) {
 }
 
 // Replied records the result of a publish. If the publish was accepted, Replied
-// returns the time since the first event that caused it. ok is false if the
-// publish was not accepted, or if this time is unknown.
+// returns the time since its notification was due. ok is false if the publish
+// was not accepted, or if this time is unknown.
 func (w *Waiting) Replied(
 	at time.Time, n *push.Notification, res push.Result,
 ) (took time.Duration, ok bool) {
 	if w.engine.Load() != nil {
-		return at.Sub(n.Since), res.Outcome == push.OutcomeAccepted && !n.Since.IsZero()
+		due := cmp.Or(n.Due, n.Since)
+		return max(at.Sub(due), 0), res.Outcome == push.OutcomeAccepted && !due.IsZero()
 	}
 	k := device{n.Account, n.Key}
 	w.mu.Lock()
@@ -180,55 +190,67 @@ func (w *Waiting) Replied(
 	return 0, false
 }
 
-// ByService returns, for each service, the time of its oldest pending
-// notification.
+// ByService returns, for each service, since when its oldest notification has
+// been waiting.
 func (w *Waiting) ByService() map[string]time.Time {
 	out := make(map[string]time.Time)
-	for service, n := range w.statusByService() {
+	for service, n := range w.statusByService(w.Now()) {
 		out[service] = n.Since
 	}
 	return out
 }
 
-// statusByService returns the pending notifications by service. While the first
-// attempt of a notification waits for its reply, the notification is not
-// counted in Service.Waiting, but affects Service.Since.
-func (w *Waiting) statusByService() map[string]Service {
-	out, accounts := make(map[string]Service), make(map[device]bool)
-	count := func(k device, since time.Time, waits bool) {
-		n := out[k.key.Service]
-		if n.Since.IsZero() || since.Before(n.Since) {
-			n.Since = since
-		}
-		if waits {
-			n.Waiting++
-			if owner := (device{k.account, push.Key{Service: k.key.Service}}); !accounts[owner] {
-				accounts[owner] = true
-				n.Accounts++
-			}
-		}
-		out[k.key.Service] = n
-	}
+// statusByService returns the waiting notifications by service.
+func (w *Waiting) statusByService(now time.Time) map[string]Service {
+	t := tally{services: make(map[string]Service), accounts: make(map[[2]string]bool)}
 	if e := w.engine.Load(); e != nil {
 		for _, st := range (*e).Waiting() {
 			for i := range st.Registrations {
-				r := &st.Registrations[i]
-				count(device{st.Account, r.Key}, r.Since, !r.InFlight || r.Tries > 0)
+				if r := &st.Registrations[i]; late.Is(r, now) {
+					t.add(device{st.Account, r.Key}, late.Due(r))
+				}
 			}
 		}
-		return out
+		return t.services
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for k, since := range w.waiting {
-		count(k, since, true)
+		t.add(k, since)
 	}
 	for k, f := range w.inFlight {
-		if _, more := w.waiting[k]; more {
-			count(k, f.since, false)
+		if _, counted := w.waiting[k]; f.isRetry && !counted {
+			t.add(k, f.since)
 		} else {
-			count(k, f.since, f.isRetry)
+			t.addAge(k, f.since)
 		}
 	}
-	return out
+	return t.services
+}
+
+// tally adds up the waiting devices of each service.
+type tally struct {
+	services map[string]Service
+	accounts map[[2]string]bool // the pairs of service and account that were counted
+}
+
+// add counts a device that has been waiting since the given time.
+func (t *tally) add(k device, since time.Time) {
+	s := t.services[k.key.Service]
+	s.Waiting++
+	if pair := [2]string{k.key.Service, k.account}; !t.accounts[pair] {
+		t.accounts[pair] = true
+		s.Accounts++
+	}
+	t.services[k.key.Service] = s
+	t.addAge(k, since)
+}
+
+// addAge is like add, but only changes the age of the oldest notification.
+func (t *tally) addAge(k device, since time.Time) {
+	s := t.services[k.key.Service]
+	if s.Since.IsZero() || since.Before(s.Since) {
+		s.Since = since
+	}
+	t.services[k.key.Service] = s
 }

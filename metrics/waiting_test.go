@@ -64,9 +64,9 @@ func TestWaitingWatch(t *testing.T) {
 	assert.Empty(t, w.ByService(), "ByService returned an account that the Engine does not list")
 	r := push.RegistrationStatus{Registration: push.Registration{Key: k}, Since: now.Add(-time.Hour), InFlight: true}
 	e = asked{{Account: d.Account, Registrations: []push.RegistrationStatus{r}}}
-	assert.Equal(t, Service{Since: r.Since}, w.statusByService()[k.Service], "an account must not count as waiting during the first try")
+	assert.Empty(t, w.statusByService(r.Since.Add(time.Second)), "the first try has just begun")
 	e[0].Registrations[0].Tries = 2
-	assert.Equal(t, Service{Since: r.Since, Waiting: 1, Accounts: 1}, w.statusByService()[k.Service])
+	assert.Equal(t, Service{Since: r.Since, Waiting: 1, Accounts: 1}, w.statusByService(now)[k.Service])
 	took, ok := w.Replied(now, &push.Notification{Key: k, Since: r.Since}, push.Result{})
 	assert.True(t, ok)
 	assert.Equal(t, time.Hour, took)
@@ -84,20 +84,20 @@ func TestWaitingAccounts(t *testing.T) {
 	again := push.Result{Outcome: push.OutcomeTransient, RetryAt: now.Add(time.Minute)}
 	for i, node := range []string{"phone", "tablet"} {
 		w.Sent(n(node, 1)) // an earlier process had made this Decision
-		assert.Equal(t, i, w.statusByService()[service].Waiting)
+		assert.Equal(t, i, w.statusByService(now)[service].Waiting)
 		_, ok := w.Replied(now, n(node, 1), again)
 		assert.False(t, ok)
 	}
-	assert.Equal(t, 2, w.statusByService()[service].Waiting)
-	assert.Equal(t, 1, w.statusByService()[service].Accounts)
+	assert.Equal(t, 2, w.statusByService(now)[service].Waiting)
+	assert.Equal(t, 1, w.statusByService(now)[service].Accounts)
 	w.Sent(n("phone", 2))
-	assert.Equal(t, 2, w.statusByService()[service].Waiting, "the account must count as waiting during the second try")
+	assert.Equal(t, 2, w.statusByService(now)[service].Waiting, "the account must count as waiting during the second try")
 	w.Affected("juliet@example.com", &push.Effects{Changes: []push.Change{{Key: n("phone", 1).Key, Kind: push.ChangeRemoved}}})
-	assert.Equal(t, 1, w.statusByService()[service].Waiting)
+	assert.Equal(t, 1, w.statusByService(now)[service].Waiting)
 	_, _ = w.Replied(now, n("phone", 2), again)
-	assert.Equal(t, 1, w.statusByService()[service].Waiting, "a removed registration must not count after a late reply")
+	assert.Equal(t, 1, w.statusByService(now)[service].Waiting, "a removed registration must not count after a late reply")
 	w.Started()
-	assert.Empty(t, w.statusByService())
+	assert.Empty(t, w.statusByService(now))
 }
 
 // TestWaitingNow checks that Now does not depend on the system clock after the

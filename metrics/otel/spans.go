@@ -76,6 +76,7 @@ func stanzaOf(ev push.Event) string {
 		return e.Stanza.ID
 	case push.RoomMessage:
 		return e.Stanza.ID
+	//lint:ignore SA1019 older hosts still raise it
 	case push.Groupchat:
 		return e.Stanza.ID
 	case push.StanzaQueued:
@@ -190,7 +191,7 @@ func (t *Telemetry) traceReplied(
 	case reply.OK(), !wasSent(res):
 	case reply.Missing:
 		span.SetAttributes(attribute.String(errorType, failure(reply, res)))
-		span.SetStatus(codes.Error, "no answer")
+		span.SetStatus(codes.Error, reply.Failure.Error())
 	default:
 		span.SetAttributes(attribute.String(errorType, reply.Condition))
 		span.SetStatus(codes.Error, reply.Type+"/"+reply.Condition)

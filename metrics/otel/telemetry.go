@@ -18,13 +18,15 @@
 // caused the publish.
 //
 // Names, attributes and span kinds follow the semantic conventions for
-// messaging, with messaging.system "xmpp_push". In metrics, error.type is
-// "timeout" for a publish without a reply, "overtaken" if the Engine stopped
-// waiting because it had something more urgent to send, and otherwise the
-// outcome of the reply. Attributes that the conventions do not define begin
-// with "push.". Reasons, outcomes and similar values have the tokens of
-// package push. Attributes never contain accounts or nodes. For the names of
-// push services, see [Config.Services].
+// messaging, with messaging.system "xmpp_push". Attributes that the conventions
+// do not define begin with "push.". Reasons, outcomes and similar values have
+// the tokens of package push. Attributes never contain accounts or nodes. For
+// the names of push services, see [Config.Services].
+//
+// In metrics, error.type is the outcome of a publish that has a reply. Without
+// a reply, it is the token of the [push.Failure], such as "not-reached", or
+// else "timeout". It is "overtaken" if the Engine stopped waiting because it
+// had something more urgent to send.
 package pushotel
 
 import (
@@ -286,6 +288,9 @@ func failure(reply push.Reply, res push.Result) string {
 		return ""
 	case res.Overtaken:
 		return "overtaken"
+	case reply.Failure != 0:
+		token, _ := reply.Failure.MarshalText() // it cannot fail
+		return string(token)
 	case reply.Missing:
 		return "timeout"
 	}

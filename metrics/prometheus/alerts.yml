@@ -16,8 +16,8 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.service }} does not answer, and {{ $value | printf "%.0f" }} users are waiting'
-          description: Their notifications are kept and tried again, those of calls for a minute. First check this server’s connection to the push service.
+          summary: '{{ $labels.service }} is not reached or does not answer, and {{ $value | printf "%.0f" }} users are waiting'
+          description: Their notifications are kept and tried again, those of calls for a minute. The inspector’s page of the push service shows the cause.
           runbook_url: https://github.com/xmpp-push/push/blob/main/docs/runbook.md#pushservicenotanswering
       - alert: PushServiceRefusesEverything
         expr: |
@@ -51,7 +51,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.service }} accepts one notification in twenty only after {{ $value | humanizeDuration }} or more'
-          description: The time counts from the message, with waiting and retries. Phones ring late.
+          description: The time includes queues and retries, but no delay that the user or the policy wants. Phones ring late.
           runbook_url: https://github.com/xmpp-push/push/blob/main/docs/runbook.md#pushdeliveryslow
       - alert: PushWaitingTooLong
         expr: |
@@ -61,8 +61,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'a notification for {{ $labels.service }} has been waiting for {{ $value | humanizeDuration }}'
-          description: The push service answers others, or fewer than three users are waiting. Usually only one device is affected.
+          description: The push service answers others, or only a few users are waiting. Usually only one device is affected.
           runbook_url: https://github.com/xmpp-push/push/blob/main/docs/runbook.md#pushwaitingtoolong
+      - alert: PushNoWayBack
+        expr: sum(increase(push_drops_total{reason="no-way-back"}[1h])) > 2
+        labels: {severity: warning}
+        annotations:
+          summary: 'a push service cannot connect back to this server, for {{ $value | printf "%.0f" }} notifications in an hour'
+          description: Notifications go out, but no reply arrives. Phones probably ring, up to three times for each message.
+          runbook_url: https://github.com/xmpp-push/push/blob/main/docs/runbook.md#pushnowayback
       # increase ignores the first value of a time series. If the time series is younger than 30 minutes, its whole value is
       # an increase, so this rule adds it.
       - record: push:registrations_disabled:increase30m

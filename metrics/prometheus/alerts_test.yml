@@ -16,8 +16,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, service: push.example.net}
             exp_annotations:
-              summary: 'push.example.net does not answer, and 7 users are waiting'
-              description: Their notifications are kept and tried again, those of calls for a minute. First check this server’s connection to the push service.
+              summary: 'push.example.net is not reached or does not answer, and 7 users are waiting'
+              description: Their notifications are kept and tried again, those of calls for a minute. The inspector’s page of the push service shows the cause.
               runbook_url: https://github.com/xmpp-push/push/blob/main/docs/runbook.md#pushservicenotanswering
   # A phone that was thrown away, or two, page nobody. On another node the service may accept.
   - interval: 1m
@@ -71,7 +71,7 @@ tests:
           - exp_labels: {severity: warning, service: push.example.net}
             exp_annotations:
               summary: 'push.example.net accepts one notification in twenty only after 24s or more'
-              description: The time counts from the message, with waiting and retries. Phones ring late.
+              description: The time includes queues and retries, but no delay that the user or the policy wants. Phones ring late.
               runbook_url: https://github.com/xmpp-push/push/blob/main/docs/runbook.md#pushdeliveryslow
       - eval_time: 38m
         alertname: PushWaitingTooLong
@@ -79,7 +79,7 @@ tests:
           - exp_labels: {severity: warning, service: push.example.net}
             exp_annotations:
               summary: 'a notification for push.example.net has been waiting for 1h 16m 0s'
-              description: The push service answers others, or fewer than three users are waiting. Usually only one device is affected.
+              description: The push service answers others, or only a few users are waiting. Usually only one device is affected.
               runbook_url: https://github.com/xmpp-push/push/blob/main/docs/runbook.md#pushwaitingtoolong
       - {eval_time: 4m, alertname: PushRegistrationsDisabled}
       - eval_time: 20m

@@ -17,6 +17,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
@@ -46,6 +47,10 @@ type fault struct {
 	// record is set if the server has a recorder. It fails while the fault
 	// lasts.
 	record bool
+	// doNotDisturb is set if all users are on "do not disturb" for 50 minutes
+	// of each hour. grace is set if they are active on a laptop once every ten
+	// minutes, which delays their notifications (Policy.Grace).
+	doNotDisturb, grace bool
 	// always is set if the fault cannot begin after normal load.
 	always bool
 	// lasts is how long the fault lasts. If zero, it does not end.
@@ -73,6 +78,24 @@ var faults = []fault{{
 	name:    "no fault",
 	devices: 100,
 	rings:   map[time.Duration][]string{5 * time.Minute: nil, 30 * time.Minute: nil, time.Hour: nil},
+}, {
+	name:    "users do not want to be disturbed",
+	devices: 30, doNotDisturb: true, always: true,
+	rings: map[time.Duration][]string{48 * time.Minute: nil, 62 * time.Minute: nil},
+}, {
+	name:    "users are active on their laptops",
+	devices: 30, grace: true, always: true,
+	rings: map[time.Duration][]string{20 * time.Minute: nil, 40 * time.Minute: nil},
+}, {
+	name:    "a push service is not reached",
+	devices: 10,
+	publish: always(push.ErrNotReached), lasts: 10 * time.Minute,
+	rings: map[time.Duration][]string{6 * time.Minute: {notAnswering}, 30 * time.Minute: nil},
+}, {
+	name:    "a push service cannot connect back",
+	devices: 3,
+	publish: always(push.ErrNoWayBack), lasts: 10 * time.Minute,
+	rings: map[time.Duration][]string{6 * time.Minute: {"PushNoWayBack"}, 75 * time.Minute: nil},
 }, {
 	name:    "a push service has lost its data",
 	devices: 10,
@@ -303,7 +326,7 @@ func (f *fault) run(t *testing.T, used map[string]bool, normal, every time.Durat
 		_, err := memory.Enable(t.Context(), r, 0)
 		require.NoError(t, err)
 	}
-	e, err := push.New(push.Config{Host: "example.com", Store: away{memory, f, now}, Observer: m.Observer(), Publisher: push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
+	e, err := push.New(push.Config{Host: "example.com", Store: away{memory, f, now}, Observer: m.Observer(), Policy: push.Policy{Grace: 3 * time.Minute}, Publisher: push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
 		if f.publish != nil && now() {
 			return f.publish(n)
 		}
@@ -320,6 +343,7 @@ func (f *fault) run(t *testing.T, used map[string]bool, normal, every time.Durat
 		defer close(done)
 		begin := time.Now()
 		for n := 0; time.Since(begin) < until; n++ {
+			f.useLaptops(t, e, n)
 			for i := range f.devices + f.others {
 				if i >= f.devices { // each minute, other accounts receive a message
 					i += n * f.others
@@ -344,6 +368,30 @@ func (f *fault) run(t *testing.T, used map[string]bool, normal, every time.Durat
 	_ = e.Close(ctx)
 	time.Sleep(time.Hour) // wait for slow publishes
 	return series
+}
+
+// useLaptops raises the events of the users' laptops in the given minute.
+func (f *fault) useLaptops(t *testing.T, e *push.Engine, minute int) {
+	if !f.doNotDisturb && !f.grace {
+		return
+	}
+	for i := range f.devices {
+		var events []push.Event
+		if minute == 0 {
+			events = append(events, push.SessionOpen{Session: laptop(i), JID: user(i) + "/laptop"})
+		}
+		if f.doNotDisturb {
+			busy := minute%60 < 50
+			events = append(events, push.SessionPresence{Session: laptop(i), DoNotDisturb: busy})
+		}
+		if f.grace && minute%10 == 0 {
+			events = append(events, push.SessionActive{Session: laptop(i)})
+		}
+		for _, ev := range events {
+			_, err := e.Handle(t.Context(), ev)
+			assert.NoError(t, err)
+		}
+	}
 }
 
 // gather adds a server's current metrics to series. It omits metrics that the

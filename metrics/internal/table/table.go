@@ -105,7 +105,7 @@ var (
 		OpenTelemetry: "push.delivery.duration",
 		Unit:          "s",
 		Kind:          Histogram,
-		Help: "Time from the event until the push service accepted its notification, " +
+		Help: "Time from when a notification was due until the push service accepted it, " +
 			"with waiting and retries.",
 		Labels:  []string{"service", "class"},
 		Buckets: []float64{.01, .05, .1, .5, 1, 2.5, 5, 10, 30, 60, 300, 1800, 7200, 43200},

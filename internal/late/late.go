@@ -1,0 +1,37 @@
+// Package late decides which pending notifications count as waiting. The
+// metrics, their alerts and the inspector use it, so that they agree.
+package late
+
+import (
+	"time"
+
+	"github.com/xmpp-push/push"
+)
+
+// After is how long a notification may be due before it counts as waiting. Most
+// notifications are accepted much sooner.
+const After = 10 * time.Second
+
+// Is reports whether the pending notification of a registration counts as
+// waiting: it has failed once, or it has been due for the time After. A
+// notification that is delayed on purpose does not count.
+func Is(r *push.RegistrationStatus, now time.Time) bool {
+	due := Due(r)
+	if due.IsZero() || due.After(now) {
+		return false
+	}
+	return r.Tries > 0 || now.Sub(due) >= After
+}
+
+// Due returns when the pending notification of a registration is or was due. It
+// returns zero if none is pending.
+func Due(r *push.RegistrationStatus) time.Time {
+	switch {
+	case !r.Due.IsZero():
+		return r.Due
+	// The status can come from an older node of a cluster, which lacks Due.
+	case r.Tries == 0 && r.NextTry.After(r.Since):
+		return r.NextTry
+	}
+	return r.Since
+}
