@@ -2,6 +2,7 @@ package pushhttp
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"net/http"
 	"net/url"
@@ -15,7 +16,10 @@ import (
 
 type accountPage struct {
 	page
-	JID      string        `json:"jid"`
+	JID string `json:"jid"`
+	// Owner is the node that owns the account, unless that is this node.
+	Owner    string        `json:"owner,omitempty"`
+	Refused  barredList    `json:"services_not_allowed,omitempty"`
 	Reach    time.Time     `json:"history_since,omitzero"`
 	Whole    bool          `json:"history_whole"`
 	First    sentence      `json:"summary"`
@@ -53,11 +57,19 @@ type accountPage struct {
 
 // messageView is a row of the table of messages.
 type messageView struct {
-	Key     string       `json:"-"`
-	At      time.Time    `json:"at"`
-	ID      string       `json:"id,omitempty"`
-	From    string       `json:"from,omitempty"`
-	Kind    string       `json:"kind"`
+	Key   string    `json:"-"`
+	At    time.Time `json:"at"`
+	ID    string    `json:"id,omitempty"`
+	From  string    `json:"from,omitempty"`
+	To    string    `json:"to,omitempty"` // if the user has sent the message
+	Kind  string    `json:"kind"`
+	Label string    `json:"-"`
+	// Earlier is set if the message arrived before the history starts, at the
+	// time At or later.
+	Earlier  bool   `json:"before_history,omitempty"`
+	TimeNote string `json:"-"`
+	// Count is the number of messages if the row stands for earlier messages.
+	Count   int          `json:"count,omitempty"`
 	Class   string       `json:"class"`
 	Silent  bool         `json:"silent,omitempty"`
 	Trouble bool         `json:"trouble"`
@@ -73,7 +85,9 @@ type accountInfo struct {
 	jid      string // as shown on the pages
 	now      time.Time
 	status   push.AccountStatus
-	err      error // the error of Inspect
+	err      error             // the error of Inspect
+	owner    string            // the node that owns the account, unless that is this node
+	barred   map[push.Key]bool // whether a device's push service is not allowed
 	lines    []line
 	track    *tracker
 	names    names
@@ -82,10 +96,16 @@ type accountInfo struct {
 }
 
 func (p *Handler) info(r *http.Request, name string, now time.Time) *accountInfo {
-	a := &accountInfo{Handler: p, jid: p.shownJID(name), now: now}
+	a := &accountInfo{Handler: p, jid: p.shownJID(name), now: now, owner: p.ownerOf(name)}
+	// The status is read first. A notification that begins in between then has
+	// its events in the lines.
 	a.status, a.err = p.cfg.Engine.Inspect(r.Context(), name)
 	if h := p.cfg.History; h != nil {
 		a.lines = h.linesOf(name)
+	}
+	a.barred = make(map[push.Key]bool)
+	for _, r := range a.status.Registrations {
+		a.barred[p.shownKey(r.Key)] = !p.allows(r.Service)
 	}
 	p.hideAccount(a)
 	a.services = p.currentState(r.Context(), now).services
@@ -124,7 +144,11 @@ var confirmations = map[string]string{
 // deriveFields sets the fields that depend on the lines and the status.
 func (a *accountInfo) deriveFields() {
 	a.track = newTracker(a.lines, &a.status)
-	a.messages = messagesOf(a.lines, a.track)
+	own := &a.status
+	if a.owner != "" {
+		own = new(push.AccountStatus) // the owner's pages have the pending messages
+	}
+	a.messages = messagesOf(a.lines, a.track, own)
 	a.names = namesOf(&a.status, a.track)
 	addStatus(a.messages, &a.status, a.now)
 }
@@ -175,6 +199,8 @@ func (p *Handler) account(w http.ResponseWriter, r *http.Request, operator strin
 // addDevices adds the devices and sessions of the account with the given name,
 // and says how far back its history goes.
 func (v *accountPage) addDevices(a *accountInfo, name string) {
+	v.Owner = a.owner
+	v.Refused = a.refusedServices()
 	v.Unavailable = a.isUnavailable()
 	v.Deferred = a.status.Deferred
 	v.Devices = a.devices(v.Unavailable)
@@ -289,15 +315,23 @@ func (v *accountPage) rows(a *accountInfo) (before uint64) {
 // row returns the row of a message.
 func (a *accountInfo) row(m *message) messageView {
 	row := messageView{
-		Key:     "m" + strconv.FormatUint(m.number, 10),
-		At:      m.at,
-		ID:      a.shownID(m.id),
-		From:    a.shownJID(m.from),
-		Kind:    m.kind,
-		Class:   m.class.String(),
-		Silent:  m.silent,
-		Story:   a.messageLink(m),
-		message: m,
+		Key:      "m" + strconv.FormatUint(m.number, 10),
+		At:       m.at,
+		ID:       a.shownID(m.id),
+		From:     a.shownJID(m.from),
+		To:       a.shownJID(m.to),
+		Kind:     m.kind,
+		Label:    m.label(),
+		Earlier:  m.earlier,
+		TimeNote: m.timeNote(),
+		Count:    m.count,
+		Class:    m.class.String(),
+		Silent:   m.silent,
+		Story:    a.messageLink(m),
+		message:  m,
+	}
+	if m.kind == kindEarlier {
+		row.Key = fmt.Sprintf("earlier%d-%d", m.at.UnixNano(), m.count)
 	}
 	for _, answer := range a.answers(m) {
 		if answer.concerned() || len(m.deliveries) < 2 {
@@ -329,9 +363,13 @@ func (v *accountPage) columns() {
 	}
 }
 
+// messageLink returns the address of the page about a message.
 func (a *accountInfo) messageLink(m *message) string {
-	if m.id != "" {
+	switch {
+	case m.id != "":
 		return pageURL("story", "jid", a.jid, "stanza", a.shownID(m.id))
+	case m.kind == kindEarlier:
+		return pageURL("story", "jid", a.jid, "earlier", strconv.FormatInt(m.at.UnixNano(), 10))
 	}
 	return pageURL("story", "jid", a.jid, "event", strconv.FormatUint(m.number, 10))
 }

@@ -7,12 +7,13 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/late"
 )
 
 type answerView struct {
 	Device
 	Mark  Mark      `json:"mark"`
-	Label string    `json:"-"`
+	Label string    `json:"label"`
 	Text  sentence  `json:"text"`
 	Next  string    `json:"next,omitempty"` // what the user or operator can do
 	At    time.Time `json:"at,omitzero"`
@@ -24,8 +25,9 @@ type answerView struct {
 	WhyTwice sentence `json:"why_twice,omitempty"`
 	Said     string   `json:"notification_text,omitempty"` // about the notification's text
 	// Column is the device's column in the table of messages, from 0, or -1.
-	Column   int `json:"-"`
-	delivery *delivery
+	Column    int `json:"-"`
+	delivery  *delivery
+	isDelayed bool // on purpose
 }
 
 // These are the results of answerView.weight, from harmless to bad.
@@ -69,10 +71,10 @@ func sortByWeight(answers []answerView, now time.Time) {
 // Mood says how the pages show the answer: as "bad", "wait", "good" or neutral
 // ("").
 func (a *answerView) Mood() string {
-	switch a.Sign() {
-	case "late":
+	switch {
+	case a.Late > 0, a.isDelayed:
 		return "wait"
-	case "wait":
+	case a.Mark == MarkWaiting:
 		return "bad"
 	}
 	return a.Mark.mood()
@@ -85,7 +87,7 @@ func (a *answerView) trouble(now time.Time) bool {
 		return a.Mark.trouble()
 	}
 	f := a.delivery
-	return f.notify != nil && f.status != nil && isLate(f.status, now)
+	return f.notify != nil && f.status != nil && late.Is(f.status, now)
 }
 
 // concerned reports whether the answer says more than that the message was not
@@ -97,6 +99,8 @@ func (a *answerView) State() sentence {
 	switch {
 	case a.Late > 0:
 		return sentence{{Text: roundedSpan(a.Late) + " late", Mood: "late"}}
+	case a.isDelayed:
+		return phrase("delayed on purpose since %v", a.delivery.notify.at())
 	case a.Mark == MarkWaiting && a.delivery.notify != nil:
 		return phrase("*waiting* since %v", a.delivery.notify.at())
 	case a.Mark.trouble():
@@ -120,11 +124,15 @@ func (f *delivery) outcome() (word, *line) {
 		return readHereWord, l
 	case l.kind == isDrop:
 		return cmp.Or(dropWords[l.reason], wordOf(l.reason)), l
+	case f.isRepeated():
+		return repeatedWord, l
+	case l == f.notify && f.of.earlier:
+		w = untriedWord
+	case l == f.notify:
+		w = wordOf(l.reason)
+		w.text += " The notification has not been sent yet."
 	case l.kind == isVerdict:
 		w = wordOf(l.reason)
-		if l == f.notify {
-			w.text += " The notification has not been sent yet."
-		}
 	case !l.done:
 		w = unansweredWord
 	default:
@@ -142,23 +150,29 @@ func (f *delivery) outcome() (word, *line) {
 // label returns the text that the pages show for the result of the delivery.
 func (f *delivery) label() string {
 	w, l := f.outcome()
-	if l.kind == isPublish {
-		return w.mark.Label()
+	switch {
+	case f.isRepeated():
+		return "decided earlier"
+	case w.mark == MarkWaiting && f.delayed:
+		return "delayed"
+	case reasonLabels[l.reason] != "":
+		return reasonLabels[l.reason]
 	}
-	return cmp.Or(reasonLabels[l.reason], w.mark.Label())
+	return w.mark.Label()
 }
 
 // answer describes the result of the delivery to the device d.
 func (f *delivery) answer(d Device, now time.Time) answerView {
 	w, l := f.outcome()
 	a := answerView{
-		Device:   d,
-		Mark:     w.mark,
-		Label:    f.label(),
-		Next:     w.next,
-		At:       cmp.Or(fromNanos(l.end), l.at()),
-		Late:     f.lateness(),
-		delivery: f,
+		Device:    d,
+		Mark:      w.mark,
+		Label:     f.label(),
+		Next:      w.next,
+		At:        cmp.Or(fromNanos(l.end), l.at()),
+		Late:      f.lateness(),
+		delivery:  f,
+		isDelayed: w.mark == MarkWaiting && f.delayed,
 	}
 	switch {
 	case l.kind != isPublish:
@@ -213,7 +227,11 @@ func (a *answerView) describeSent(w word) {
 // accepted.
 func (a *answerView) describeFailed(w word, l *line, now time.Time) {
 	f := a.delivery
-	a.Text = append(fill(w.text, a.Name, errorOf(l)), quote(l.said)...)
+	detail := errorOf(l)
+	if conditionOf(detail) == "" {
+		detail = "" // the text says the same
+	}
+	a.Text = append(fill(w.text, a.Name, detail), quote(l.said)...)
 	if l.retryAt != 0 {
 		next := l.retry()
 		if f.status != nil {
@@ -341,18 +359,23 @@ func (f *delivery) whyLate(device string) (s sentence) {
 			exact(m.raised), exact(m.at))
 	}
 	decided := f.notify.at()
-	if decided.Sub(m.at) >= long {
+	if decided.Sub(m.at) >= long && !m.earlier {
 		s.then("This server decided only at %v to send a notification.", exact(decided))
 		s.then("%v", fill(wordOf(f.notify.reason).text, device, ""))
 	}
-	if sent := f.publishes[0].at(); sent.Sub(decided) >= long {
-		if why, ok := strings.CutPrefix(f.notify.text, delayed); ok {
-			s.then("This server delayed the notification until %v, because "+delayWords[why]+".",
-				exact(sent))
-		} else {
-			s.then("The notification had to wait until %v, "+
-				"because the push service was busy or did not answer.", exact(sent))
-		}
+	sent := f.publishes[0].at()
+	why, wasDelayed := strings.CutPrefix(f.notify.text, delayed)
+	switch {
+	case sent.Sub(decided) < long:
+	case m.earlier:
+		s.then("The history does not show what happened to the notification before %v.",
+			exact(sent))
+	case wasDelayed:
+		s.then("This server delayed the notification until %v, because "+delayWords[why]+".",
+			exact(sent))
+	default:
+		s.then("The notification had to wait until %v, because the push service was busy, "+
+			"or other notifications to it had failed.", exact(sent))
 	}
 	s.then("%v", f.failures())
 	return s
@@ -362,11 +385,18 @@ func (f *delivery) whyLate(device string) (s sentence) {
 // nil if there is no such reason.
 func (f *delivery) whyTwice() sentence {
 	for _, l := range f.publishes {
-		if l != f.publish && l.done && (l.text == noAnswer || l.text == "remote-server-timeout") {
+		if l != f.publish && l.mayHaveArrived() {
 			return phrase("The device may have shown this message twice. "+
 				"The push service did not answer the notification of %v, "+
 				"but may have delivered it.", exact(l.at()))
 		}
 	}
 	return nil
+}
+
+// mayHaveArrived reports whether a publish has failed, but may nevertheless
+// have reached its push service. Some servers also use remote-server-timeout
+// for a request without an answer.
+func (l *line) mayHaveArrived() bool {
+	return l.text == noAnswer || l.text == noWayBack || l.text == "remote-server-timeout"
 }

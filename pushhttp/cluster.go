@@ -17,6 +17,29 @@ type Cluster interface {
 	Status() cluster.Status
 }
 
+// ownerOf returns the name of the node that owns an account, if that is another
+// node. Otherwise it returns "".
+func (p *Handler) ownerOf(account string) string {
+	c, ok := p.cfg.Cluster.(interface{ Owner(account string) string })
+	if !ok {
+		return ""
+	}
+	if owner := c.Owner(account); owner != p.cfg.Cluster.Status().Node {
+		return owner
+	}
+	return ""
+}
+
+// ownerNote sends the operator to the node that owns an account. It returns nil
+// if the owner is "".
+func ownerNote(owner string) sentence {
+	if owner == "" {
+		return nil
+	}
+	return phrase("The node %v owns this user: it decides and sends the notifications. "+
+		"Look up the user on its pages to see the messages.", owner)
+}
+
 // clusterView describes the cluster as this node sees it. The overview contains
 // it, and the page "cluster" returns it as JSON.
 type clusterView struct {

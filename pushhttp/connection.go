@@ -22,6 +22,8 @@ func (p *Handler) steps(lines []line, id string) (steps []stepView) {
 		l := &lines[i]
 		what := ""
 		switch {
+		case l.refusesEnable() && p.shownID(l.session()) == id:
+			what = "asked for notifications through a push service that is not allowed"
 		case l.kind == isEvent && p.shownID(l.session()) == id:
 			what = stepWords[l.event.Name()]
 		case l.kind == isAdvice && p.shownID(l.extra) == id && l.took > 0:
@@ -92,7 +94,7 @@ func (p *Handler) connection(w http.ResponseWriter, r *http.Request, operator st
 			numbers[l.number] = true
 		}
 	}
-	entries := a.entries(linesOfEvents(a.lines, numbers))
+	entries := a.entries(linesOf(a.lines, numbers, nil))
 	slices.Reverse(entries)
 	v.Entries, v.More = first(entries, maxStory)
 	p.render(w, r, http.StatusOK, "", &v)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/late"
 )
 
 // Device is a registration as shown on the pages.
@@ -65,6 +66,7 @@ const (
 	deviceUntried  = "untried"
 	deviceFailing  = "failing"
 	deviceDisabled = "given up" // the pages say "disabled"
+	deviceBarred   = "service not allowed"
 	deviceGone     = "switched off"
 	deviceUnknown  = "not known" // while the database does not answer
 )
@@ -95,8 +97,8 @@ type deviceView struct {
 	// Limited is set if the device was switched off because the account had too
 	// many devices.
 	Limited bool `json:"over_limit,omitempty"`
-	// Since is when the device was disabled or switched off. WaitsSince is the
-	// arrival time of the oldest message that still has a pending notification.
+	// Since is when the device was disabled or switched off. WaitsSince is when
+	// its notification was due, if it counts as waiting.
 	Since      time.Time      `json:"since,omitzero"`
 	WaitsSince time.Time      `json:"waiting_since,omitzero"`
 	History    []deviceChange `json:"history,omitempty"`
@@ -109,7 +111,11 @@ type deviceChange struct {
 
 func (d *deviceView) Gone() bool     { return d.State == deviceGone }
 func (d *deviceView) Disabled() bool { return d.State == deviceDisabled }
-func (d *deviceView) key() push.Key  { return push.Key{Service: d.Service, Node: d.Node} }
+
+// CanWake reports whether this server would send the device a notification.
+func (d *deviceView) CanWake() bool { return !d.Disabled() && d.State != deviceBarred }
+
+func (d *deviceView) key() push.Key { return push.Key{Service: d.Service, Node: d.Node} }
 
 // backMark follows the condition in push.Health.Cause if a disabled device has
 // logged in again.
@@ -131,8 +137,8 @@ func (a *accountInfo) device(r *push.RegistrationStatus) deviceView {
 		Asked:     a.describeWishes(r.Wishes),
 		NextTry:   nextTry(r, a.now),
 	}
-	if isLate(r, a.now) {
-		d.WaitsSince = r.Since.UTC()
+	if late.Is(r, a.now) {
+		d.WaitsSince = late.Due(r).UTC()
 	}
 	for _, f := range r.Options[:min(len(r.Options), maxFields)] {
 		d.Options = append(d.Options, cut(f.Var))
@@ -151,18 +157,20 @@ func (a *accountInfo) device(r *push.RegistrationStatus) deviceView {
 // setState sets the state of a registered device, and the texts about it.
 func (a *accountInfo) setState(d *deviceView, r *push.RegistrationStatus) {
 	h := &r.Health
-	said := r.LastError.Detail
+	f, since := a.failureOf(r)
 	switch {
+	case a.barred[r.Key]:
+		d.State = deviceBarred
+		d.Text = phrase("This server does not allow the device’s push service, " +
+			"so it sends the device no notifications.")
+		d.Next = allowService
 	case !h.Disabled.IsZero():
-		if l := a.track.device(r.Key).refused; l != nil {
-			said = l.said // the Engine may have forgotten it
-		}
 		cause, back := strings.CutSuffix(h.Cause, backMark)
 		d.State = deviceDisabled
 		d.Since = h.Disabled.UTC()
 		d.Text = phrase("This server disabled the device at %v, "+
 			"because its push service no longer accepted notifications (%v).%v",
-			h.Disabled, cmp.Or(cause, noAnswer), quote(said))
+			h.Disabled, cmp.Or(cause, noAnswer), quote(f.said))
 		d.Next = openApp
 		if back {
 			d.Next = "The device has logged in since then, " +
@@ -170,12 +178,11 @@ func (a *accountInfo) setState(d *deviceView, r *push.RegistrationStatus) {
 		}
 	case r.DeviceProblem:
 		d.State = deviceFailing
-		d.Text = phrase(ownProblem+"%v", r.ErrorSince, quote(said))
+		d.Text = phrase(ownProblem+"%v", r.ErrorSince, quote(f.said))
 		d.Next = ownProblemNext
-	case h.Errors+h.Refusals > 0 || said != "":
+	case f.error != "" || h.Errors+h.Refusals > 0:
 		d.State = deviceFailing
-		d.Text = phrase("Its push service has answered with errors%v.%v",
-			sinceText(cmp.Or(h.Failing, r.ErrorSince)), quote(said))
+		d.Text = phrase(failingWords[f.fault]+"%v.%v", sinceText(since), quote(f.said))
 	case h.Succeeded.IsZero():
 		d.State = deviceUntried
 		d.Text = phrase("Notifications are on, but the push service has not accepted one yet.")
@@ -183,6 +190,31 @@ func (a *accountInfo) setState(d *deviceView, r *push.RegistrationStatus) {
 		d.State = deviceOn
 		d.Text = phrase("Notifications are on.")
 	}
+}
+
+// failingWords describes a device whose notifications fail. A time can follow.
+var failingWords = map[fault]string{
+	faultRefused:    "Its push service has answered with errors",
+	faultSilent:     "Its push service has not answered",
+	faultUnreached:  "This server has not reached its push service",
+	faultNoWayBack:  "Its push service has been unable to connect back to this server",
+	faultUnsendable: "This server has been unable to send its notifications",
+}
+
+// failureOf returns how the latest publish to a device has failed, and since
+// when its publishes have failed in this way. The failure is zero if the
+// publish was accepted or is not known.
+func (a *accountInfo) failureOf(r *push.RegistrationStatus) (failure, time.Time) {
+	d := a.track.device(r.Key)
+	switch {
+	case d.failed != nil && d.failed.failure().fault != faultRefused && a.owner == "":
+		return d.failed.failure(), d.failingSince
+	case !r.LastError.OK():
+		return failureOf(shownReply(r.LastError)), cmp.Or(r.Health.Failing, r.ErrorSince)
+	case d.failed != nil && a.owner == "":
+		return d.failed.failure(), cmp.Or(r.Health.Failing, d.failingSince)
+	}
+	return failure{}, r.Health.Failing
 }
 
 // devices returns the registered devices, then the removed ones that are in the
@@ -258,6 +290,8 @@ func (d *deviceView) Now() sentence {
 		return phrase("*waiting* since %v", d.WaitsSince)
 	case d.Disabled():
 		return phrase("*disabled* since %v", d.Since)
+	case d.State == deviceBarred, d.State == deviceFailing:
+		return phrase("*" + d.State + "*")
 	case d.State != deviceOn:
 		return phrase(d.State+"%v", sinceText(d.Since))
 	case d.Connected:

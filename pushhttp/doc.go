@@ -41,6 +41,7 @@ package pushhttp
 //
 //   - track.go: its devices and sessions over time
 //   - messages.go: its messages, and the delivery of each to each device
+//   - earlier.go: messages that arrived before the history starts
 //   - kinds.go: the words for kinds of messages
 //   - answer.go: the result of a delivery in words
 //   - timeline.go: its events, one by one
@@ -55,11 +56,13 @@ package pushhttp
 //     device), filter.go and connection.go
 //   - story.go: one message; way.go draws its way to each device
 //   - service.go: a push service; servicestate.go determines its state
+//   - barred.go: push services that are not allowed
 //   - lists.go: the lists of accounts, devices and push services
 //
 // All pages use:
 //
 //   - words.go: the sentences for reasons and outcomes
+//   - fault.go: the ways in which a publish can fail
 //   - mark.go: the short result of a message for a device
 //   - sentence.go: texts with names, times and links
 //   - names.go: how to show names that other people have chosen

@@ -126,12 +126,12 @@ func writeLines(dst *bytes.Buffer, tw *trace.Writer, name string, lines []line) 
 // reply returns the reply to a publish, without its text.
 func (l *line) reply() push.Reply {
 	switch {
-	case l.extra == "" && l.text == noAnswer:
-		return push.Reply{Missing: true}
 	case l.outcome == push.OutcomeDropped:
 		return push.Reply{Vetoed: l.text}
 	case l.outcome == push.OutcomePostponed:
 		return push.Reply{NotBefore: l.retry()}
+	case l.extra == "":
+		return parseReply(l.text)
 	}
 	return push.Reply{Type: l.extra, Condition: l.text}
 }

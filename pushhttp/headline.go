@@ -37,7 +37,8 @@ func (p *Handler) headline(v *overviewPage, now *current) {
 	all = append(all, p.waitingTroubles(now.waiting)...)
 	failing := make(map[string]bool)
 	for i := range now.services {
-		if s := &now.services[i]; s.Mood == "bad" && len(failing) < maxFailing {
+		s := &now.services[i]
+		if (s.Mood == "bad" || s.State == serviceErrors) && len(failing) < maxFailing {
 			failing[s.Service] = true
 			all = append(all, s.trouble())
 		}
@@ -51,7 +52,7 @@ func (p *Handler) headline(v *overviewPage, now *current) {
 		}
 	}
 	if len(all) == 0 {
-		all = append(all, p.allWell(v.Now, &now.off))
+		all = append(all, p.allWell(v, &now.off))
 	}
 	if p.cfg.Differences != nil {
 		all = slices.Insert(all, 0, differencesHeadline(len(p.cfg.Differences)))
@@ -81,19 +82,32 @@ func (h *hookView) trouble() trouble {
 	}
 }
 
-// allWell returns the headline for a server without problems.
-func (p *Handler) allWell(now time.Time, off *givenUp) (t trouble) {
+// allWell returns the headline for a server at which nobody waits. It says that
+// all is well only if no section of the page lists a problem.
+func (p *Handler) allWell(v *overviewPage, off *givenUp) (t trouble) {
 	if _, known := p.cfg.Engine.(waitingEngine); !known {
 		return trouble{Head: phrase("No problem is known"), More: phrase(waitingUnknown)}
 	}
-	var well time.Time
-	if h := p.cfg.History; h != nil {
-		well = h.wellSince(now)
+	nobody := "Nobody is waiting" + p.node()
+	switch {
+	case v.Cluster != nil && len(v.Cluster.Wrong()) > 0:
+		t.Head.add(nobody+", but %v", link{"some partitions have problems", "#cluster"})
+	case len(v.Hooks) > 0:
+		t.Head.add(nobody+", but %v", link{"the server’s program has had problems", "#hooks"})
+	case len(v.Misuses) > 0:
+		t.Head.add(nobody+", but %v", link{"the server’s program makes mistakes", "#misuses"})
+	case p.cfg.History == nil:
+		t.Head.add("All is well: nobody is waiting" + p.node())
+	default:
+		t.Head.add("All is well since %v: nobody is waiting"+p.node(),
+			p.cfg.History.wellSince(v.Now))
 	}
-	t.Head.add("All is well%v: nobody is waiting"+p.node(), sinceText(well))
 	if n := len(off.all); n > 0 {
 		t.More.add("This server has disabled %v, %v of them in the last 24 hours.",
-			link{plural(n, "device"), "devices"}, off.count("", now.Add(-aDay)))
+			link{plural(n, "device"), "devices"}, off.count("", v.Now.Add(-aDay)))
+	}
+	if len(v.Barred) > 0 {
+		t.More.then("Some apps use %v.", link{"push services that are not allowed", "#barred"})
 	}
 	return t
 }
@@ -136,22 +150,24 @@ func (d *databaseView) trouble() (t trouble) {
 	return t
 }
 
-// waitingTroubles returns a headline about the users who wait for their push
-// services, and one about those who wait because of a problem with the device.
+// waitingTroubles returns a headline for each cause for which users wait: their
+// push services, their devices, or this server.
 func (p *Handler) waitingTroubles(waiting []waiter) (all []trouble) {
-	var forService, forDevice []waiter
+	var forService, forDevice, forServer []waiter
 	for _, w := range waiting {
-		if w.DeviceProblem {
+		switch {
+		case w.DeviceProblem:
 			forDevice = append(forDevice, w)
-		} else {
+		case w.failure.fault == faultUnsendable:
+			forServer = append(forServer, w)
+		default:
 			forService = append(forService, w)
 		}
 	}
-	if len(forService) > 0 {
-		all = append(all, p.waitingTrouble(forService))
-	}
-	if len(forDevice) > 0 {
-		all = append(all, p.waitingTrouble(forDevice))
+	for _, group := range [][]waiter{forService, forDevice, forServer} {
+		if len(group) > 0 {
+			all = append(all, p.waitingTrouble(group))
+		}
 	}
 	return all
 }
@@ -166,6 +182,8 @@ func (p *Handler) waitingTrouble(waiting []waiter) (t trouble) {
 	switch {
 	case oldest.DeviceProblem:
 		t.Head.say("because of a problem with the device")
+	case oldest.failure.fault == faultUnsendable:
+		t.Head.say("because this server cannot send the notification")
 	case services > 1:
 		t.Head.say("for " + plural(services, "push service"))
 	default:
@@ -181,11 +199,13 @@ func (p *Handler) waitingTrouble(waiting []waiter) (t trouble) {
 		t.More.add("The users are %v and %v.", user, link{plural(users-1, "more user"), "waiting"})
 	}
 	t.More.then("This server keeps their notifications and tries to send them again.")
+	if oldest.hasOwnProblem() {
+		t.More.add("%v", quote(oldest.failure.said))
+	}
 	return t
 }
 
-// trouble returns a headline about a push service that refuses everything or
-// does not answer.
+// trouble returns a headline about a push service at which notifications fail.
 func (v *serviceView) trouble() (t trouble) {
 	t.Head.add("%v %v", serviceLink(v.Service), v.headline())
 	if v.Users > 0 {
@@ -195,7 +215,7 @@ func (v *serviceView) trouble() (t trouble) {
 		t.More.then("This server has disabled %v.",
 			link{plural(v.Off, "device"), pageURL("devices", "q", v.Service)})
 	}
-	t.More.then("%v", v.lastError())
+	t.More.then("%v", v.failure.sentence())
 	return t
 }
 

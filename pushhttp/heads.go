@@ -64,7 +64,7 @@ func groups(devices []deviceView, strips map[push.Key]*strip) []deviceGroup {
 // first.
 func (d *deviceView) rank() int {
 	switch {
-	case d.Disabled():
+	case !d.CanWake():
 		return 0
 	case d.Limited:
 		return 1
@@ -99,12 +99,17 @@ func (v *accountPage) headlines(missed bool) {
 		if d.Limited {
 			limited = append(limited, d.Since)
 		}
-		if d.Disabled() || !d.WaitsSince.IsZero() {
+		if !d.CanWake() || d.State == deviceFailing || !d.WaitsSince.IsZero() {
 			v.Heads = append(v.Heads, phrase("%v: %v", d.Name, d.Now()))
 		}
-		if !d.Gone() && !d.Disabled() && d.State != deviceUnknown {
+		if !d.Gone() && d.CanWake() && d.State != deviceUnknown {
 			on++
 		}
+	}
+	for i := range v.Refused {
+		t := v.Refused[i].trouble()
+		v.Heads = append(v.Heads, t.Head)
+		v.Told.then("%v", t.More)
 	}
 	const noDevice = "No device has notifications switched on"
 	notified := "Notifications are on for " + plural(on, "device")
@@ -123,6 +128,9 @@ func (v *accountPage) headlines(missed bool) {
 	}
 	isConnected := func(s sessionView) bool { return s.State == "connected" }
 	switch {
+	case v.Unavailable && on == 0 && v.Owner != "":
+		v.Heads = append(v.Heads, phrase("*The node that owns the user does not answer*, "+
+			"so this node does not know the user’s devices"))
 	case v.Unavailable && on == 0:
 		v.Heads = append(v.Heads, phrase("*The database does not answer*, "+
 			"so this server does not know the user’s devices"))
@@ -188,6 +196,7 @@ func nearestMinute(all []*message, at time.Time) []*message {
 // was looked up, or else the latest message with trouble. If something went
 // wrong in the minute that was looked up, that comes first.
 func (a *accountInfo) summary(v *accountPage) {
+	v.Told = ownerNote(a.owner)
 	if v.sought == nil && v.Filter.Sought() && len(v.Unkept) == 0 {
 		v.Told.then("There was no message, call or wake-up" + v.Node + " around that time.")
 	}
@@ -217,8 +226,10 @@ func (a *accountInfo) summary(v *accountPage) {
 // describe adds sentences about a message to the text below the headlines. They
 // begin with intro, and give the results for at most three devices.
 func (a *accountInfo) describe(v *accountPage, intro string, m *message) {
-	v.Told.then(intro+" %v", link{kindLabel(m.kind), a.messageLink(m)})
-	if m.from != "" {
+	v.Told.then(intro+" %v", link{m.label(), a.messageLink(m)})
+	if m.to != "" {
+		v.Told.add(" to %v", a.shownJID(m.to))
+	} else if m.from != "" {
 		v.Told.add(" from %v", a.shownJID(m.from))
 	}
 	v.Told.add(" at %v.", exact(m.at))

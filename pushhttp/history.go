@@ -188,6 +188,24 @@ func (h *History) keptSince(name string) (since time.Time, start bool) {
 	return h.began(), true
 }
 
+// latestFailure returns the failure of the latest publish to a device that has
+// ended. The result is zero if that publish was accepted or is not in the
+// history. h can be nil.
+func (h *History) latestFailure(name string, device push.Key) failure {
+	if h == nil {
+		return failure{}
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	a := cmp.Or(h.accounts[name], new(account))
+	for _, l := range slices.Backward(a.recent()) {
+		if l.done && l.sent() && l.key == device {
+			return l.failure()
+		}
+	}
+	return failure{}
+}
+
 // began returns the time at which the first Engine that used the History was
 // started. If no Engine has used it, began returns the current time. h.mu must
 // be held.

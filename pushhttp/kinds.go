@@ -10,6 +10,8 @@ import (
 const (
 	kindCall   = "call"
 	kindWakeUp = "wake-up"
+	// kindEarlier stands for messages whose events are not in the history.
+	kindEarlier = "earlier message"
 )
 
 // kindOf returns a word for a stanza, and whether it is silent. Users do not
@@ -38,6 +40,14 @@ func kindOf(st *push.Stanza) (kind string, silent bool) {
 // results themselves are values in JSON, and do not change.
 func kindLabel(kind string) string {
 	return strings.Replace(kind, "silent update", "background message", 1)
+}
+
+// label returns the text that the pages show for the kind of m.
+func (m *message) label() string {
+	if m.count > 1 {
+		return plural(m.count, m.kind)
+	}
+	return kindLabel(m.kind)
 }
 
 // contentNames contains the result of kindOf for each Content that has its own.

@@ -21,7 +21,7 @@ type line struct {
 	number  uint64 // the number of the event
 	account *account
 	event   push.Event // without text of messages and values of options
-	key     push.Key
+	key     push.Key   // the device; an event has one only if it is a refused PushEnable
 	// verdicts and answers are copied from the Decision about an event. answers
 	// is nil if no hook of the host returned anything.
 	verdicts []push.Verdict
@@ -33,7 +33,8 @@ type line struct {
 
 	took    time.Duration // publish: until the reply; advice: the timeout
 	retryAt int64         // publish: the next try
-	since   int64         // publish: when its oldest stanza arrived; zero after a drop
+	since   int64         // publish: when its oldest stanza arrived
+	due     int64         // publish: since when it has been due, until its wait is counted
 	// end is when the reply to a publish arrived. For an event that waited for
 	// the database, end is the time at which the database failed.
 	end   int64
@@ -93,9 +94,7 @@ func (l *line) setReply(at time.Time, reply push.Reply, res push.Result, took ti
 	l.outcome = res.Outcome
 	l.text = cut(cmp.Or(reply.Vetoed, reply.Condition))
 	l.extra = cut(reply.Type)
-	if !res.RetryAt.IsZero() {
-		l.retryAt = res.RetryAt.UnixNano()
-	}
+	l.retryAt = toNanos(res.RetryAt)
 	if !l.accepted() {
 		l.said = reply.Detail
 	}
@@ -122,12 +121,26 @@ func (l *line) ends() bool {
 	return l.change == push.ChangeDisabled || l.change == push.ChangeRemoved
 }
 
+// refusesEnable reports whether the line is a client's request for a push
+// service that the policy does not allow.
+func (l *line) refusesEnable() bool {
+	return l.kind == isEvent && l.reason == push.ReasonServiceNotAllowed
+}
+
 // session returns the ID of the session that an event is about, or "".
 func (l *line) session() string {
 	if l.kind != isEvent {
 		return ""
 	}
 	return l.event.Subject().ID
+}
+
+// toNanos converts a time for a line. Zero stays zero.
+func toNanos(t time.Time) int64 {
+	if t.IsZero() {
+		return 0
+	}
+	return t.UnixNano()
 }
 
 // fromNanos converts a time of a line. Zero stays zero.
@@ -259,6 +272,7 @@ func (h *History) storedForm(ev push.Event) (kept push.Event, bytes int) {
 	case push.Offline:
 		bytes = removeText(&e.Stanza)
 		return e, bytes
+	//lint:ignore SA1019 older hosts still raise it
 	case push.Groupchat:
 		bytes = removeText(&e.Stanza)
 		return e, bytes
@@ -319,15 +333,18 @@ func removeText(st *push.Stanza) (bytes int) {
 		referredBytes(reflect.ValueOf(st.Details)) + referredBytes(reflect.ValueOf(st.Info))
 }
 
+// recent returns the latest lines of an account. They are enough to find a
+// publish, because it gets its reply before so many lines are added.
+func (a *account) recent() []*line { return a.lines[max(len(a.lines)-4096, 0):] }
+
 // zeros replaces the text of messages. Because the length stays the same, a
 // replay makes the same decisions.
 var zeros = string(make([]byte, 2048))
 
-// latest returns the latest line of kind k about a device, or nil. It only
-// searches the last 4,096 lines. That is enough, because a publish gets its
-// reply before so many lines are added.
+// latest returns the latest of the recent lines of kind k about a device, or
+// nil.
 func (a *account) latest(k kind, device push.Key) *line {
-	for _, l := range slices.Backward(a.lines[max(len(a.lines)-4096, 0):]) {
+	for _, l := range slices.Backward(a.recent()) {
 		if l.kind == k && l.key == device {
 			return l
 		}

@@ -19,6 +19,7 @@ import (
 type listPage struct {
 	page
 	Kind     string        `json:"-"`
+	Head     string        `json:"-"`
 	Query    string        `json:"query,omitempty"`
 	Only     string        `json:"only,omitempty"`
 	At       time.Time     `json:"around,omitzero"`
@@ -46,15 +47,17 @@ type deviceRow struct {
 
 // waitingView describes a device that waits for a notification.
 type waitingView struct {
-	JID    string `json:"jid"`
-	Link   string `json:"-"`
-	Device string `json:"device"`
-	// Since is when the oldest waiting message arrived. Tries is the number of
-	// failed notifications for the waiting messages.
-	Service  string    `json:"service"`
+	JID     string `json:"jid"`
+	Link    string `json:"-"`
+	Device  string `json:"device"`
+	Service string `json:"service"`
+	// Since is when the notification was due. Tries is the number of times that
+	// it has failed.
 	Since    time.Time `json:"since"`
 	Tries    int       `json:"tries"`
 	Messages int       `json:"messages"`
+	// Error says how the latest try has failed, if that is known.
+	Error string `json:"last_error,omitempty"`
 	// Asked is set while the reply of the push service is awaited.
 	Asked bool `json:"asked"`
 	// Next is the time of the next try. It is zero if other devices come first.
@@ -71,6 +74,7 @@ func (p *Handler) waitingView(w *waiter, now time.Time) waitingView {
 		Since:    w.Since,
 		Tries:    w.Tries,
 		Messages: max(w.Waiting, 1),
+		Error:    w.failure.error,
 		Asked:    w.InFlight,
 	}
 	if !w.InFlight {
@@ -97,6 +101,7 @@ func (p *Handler) list(w http.ResponseWriter, r *http.Request, operator string) 
 	v := listPage{
 		page:  p.page(listTitles[kind], "list", operator),
 		Kind:  kind,
+		Head:  listTitles[kind],
 		Query: strings.TrimSpace(q.Get("q")),
 		Only:  q.Get("only"),
 		query: q,
@@ -135,6 +140,7 @@ func (p *Handler) listAccounts(v *listPage) {
 func (p *Handler) listWaiting(v *listPage) {
 	if _, known := p.cfg.Engine.(waitingEngine); !known {
 		v.Note.say(waitingUnknown)
+		return
 	}
 	rows := rowsOf(v, p.waiters(v.Now), func(w *waiter) bool {
 		return v.matches(p.shownJID(w.account), deviceName(&w.Registration), w.Service, w.Node)
@@ -142,6 +148,8 @@ func (p *Handler) listWaiting(v *listPage) {
 	for i := range rows {
 		v.Waiting = append(v.Waiting, p.waitingView(&rows[i], v.Now))
 	}
+	v.Head = v.countHeadline("device is waiting", "devices are waiting", "Nobody is waiting")
+	v.Head += v.Node
 }
 
 func (p *Handler) listDisabled(ctx context.Context, v *listPage) {
@@ -150,6 +158,9 @@ func (p *Handler) listDisabled(ctx context.Context, v *listPage) {
 	rows := rowsOf(v, off.all, func(r *push.Registration) bool {
 		return v.matches(p.shownJID(r.Account), deviceName(r), r.Service, r.Node, r.Health.Cause)
 	})
+	if off.err == nil || v.Total > 0 {
+		v.Head = v.countHeadline("device disabled", "devices disabled", "No device is disabled")
+	}
 	for _, r := range rows {
 		jid := p.shownJID(r.Account)
 		v.Devices = append(v.Devices, deviceRow{
@@ -169,6 +180,18 @@ func (v *listPage) matches(texts ...string) bool {
 	return slices.ContainsFunc(texts, func(text string) bool {
 		return strings.Contains(strings.ToLower(text), strings.ToLower(v.Query))
 	})
+}
+
+// countHeadline returns the headline of a list of devices. one and many
+// describe the devices, and none says that there are no such devices.
+func (v *listPage) countHeadline(one, many, none string) string {
+	switch {
+	case v.Total > 0:
+		return plural(v.Total, one, many)
+	case v.Query != "":
+		return v.Title // there may be others that do not match
+	}
+	return none
 }
 
 // note returns a sentence that introduces the list of devices.

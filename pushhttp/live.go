@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/late"
 )
 
 // This file reads the current state from the Engine and the Store when a page
@@ -41,27 +42,22 @@ func (p *Handler) currentState(ctx context.Context, now time.Time) *current {
 	return c
 }
 
-// waiter is a device that waits for a notification.
+// waiter is a device that waits for a notification. Its field Since is when the
+// notification was due.
 type waiter struct {
 	account string
 	push.RegistrationStatus
+	failure failure // of the latest try; zero if it is not known
 }
 
-// lateAfter is the time after which a notification is late.
-const lateAfter = 10 * time.Second
-
-// isLate reports whether a device has a late notification. The time for which
-// the policy delays the notification (Policy.Grace, Delay and MinInterval) does
-// not count.
-func isLate(r *push.RegistrationStatus, now time.Time) bool {
-	due := r.Since
-	if r.InFlight {
-		due = r.Sent
-	} else if r.NextTry.After(due) {
-		due = r.NextTry
-	}
-	return !r.Since.IsZero() && (r.Tries > 0 || now.Sub(due) >= lateAfter)
+// hasOwnProblem reports whether the device waits for a reason that has nothing
+// to do with its push service.
+func (w waiter) hasOwnProblem() bool {
+	return w.DeviceProblem || w.failure.fault == faultUnsendable
 }
+
+// lateAfter is the time after which an accepted notification counts as late.
+const lateAfter = late.After
 
 // nextTry returns the time of the next try. It returns zero if the notification
 // is due now, or waits for the end of the user's "do not disturb".
@@ -80,10 +76,8 @@ func (p *Handler) waiters(now time.Time) (all []waiter) {
 	}
 	for _, st := range e.Waiting() {
 		for _, r := range st.Registrations {
-			if isLate(&r, now) {
-				r.Since = r.Since.UTC()
-				p.hideRegistration(&r.Registration)
-				all = append(all, waiter{st.Account, r})
+			if late.Is(&r, now) {
+				all = append(all, p.waiter(st.Account, r))
 			}
 		}
 	}
@@ -92,6 +86,35 @@ func (p *Handler) waiters(now time.Time) (all []waiter) {
 		return cmp.Or(a.Since.Compare(b.Since), byDevice)
 	})
 	return all
+}
+
+// waiter returns a device of an account that waits for a notification.
+func (p *Handler) waiter(account string, r push.RegistrationStatus) waiter {
+	w := waiter{account: account, RegistrationStatus: r}
+	if r.Tries > 0 {
+		// The Engine remembers only error replies, and no missing ones.
+		w.failure = p.cfg.History.latestFailure(account, r.Key)
+		if w.failure.error == "" && !r.LastError.OK() {
+			w.failure = failureOf(shownReply(r.LastError))
+		}
+	}
+	w.Since = late.Due(&r).UTC()
+	p.hideRegistration(&w.Registration)
+	p.hideFailure(&w.failure)
+	return w
+}
+
+// allows reports whether the policy allows a push service. It reports true if
+// the policy is not known.
+func (p *Handler) allows(service string) bool {
+	var policy push.Policy
+	if e, ok := p.cfg.Engine.(interface{ Policy() push.Policy }); ok {
+		policy = e.Policy()
+	} else if h := p.cfg.History; h != nil {
+		runs := h.allRuns()
+		policy = runs[len(runs)-1].policy
+	}
+	return policy.Allows(service)
 }
 
 // countUsers returns the number of accounts of the devices.

@@ -55,7 +55,7 @@ var marks = map[Mark]struct{ mood, sign, label string }{
 	MarkRead:      {mood: "good"},
 	MarkTold:      {label: "no second notification"},
 	MarkWaiting:   {mood: "wait", sign: "wait"},
-	MarkMuted:     {mood: "wait"},
+	MarkMuted:     {mood: "wait", label: "no notification"},
 	MarkFailed:    {mood: "bad", sign: "stop"},
 	MarkTooOld:    {mood: "bad", sign: "stop"},
 	MarkOff:       {mood: "bad", sign: "stop"},

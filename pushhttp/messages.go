@@ -7,6 +7,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/late"
 	"github.com/xmpp-push/push/trace"
 )
 
@@ -21,11 +22,16 @@ type message struct {
 	// raised is when the first event was raised. If the event had to wait for
 	// the database, it was decided later.
 	raised time.Time
-	from   string
-	class  push.Class
-	kind   string
-	silent bool        // users do not see such messages
-	nobody push.Reason // why no device was to be notified
+	// earlier is set if the message arrived before the history starts. It then
+	// arrived at the time at, or later. See earlier.go.
+	earlier bool
+	count   int // for kindEarlier: the number of messages
+	from    string
+	to      string // set only if the user has sent the message
+	class   push.Class
+	kind    string
+	silent  bool        // users do not see such messages
+	nobody  push.Reason // why no device was to be notified
 	// unreceived is set if an event shows that no connection of the user has
 	// received the message. It is only used if the user has no device.
 	unreceived bool
@@ -59,6 +65,9 @@ type delivery struct {
 	// elsewhere is set if the notification was waiting here but is not any
 	// more. Another node of the cluster then has the result.
 	elsewhere bool
+	// delayed is set while the notification waits for a delay that the user,
+	// the host or the policy wants.
+	delayed bool
 }
 
 // collector collects the messages in an account's history.
@@ -70,11 +79,12 @@ type collector struct {
 	byID    map[string]*message
 	byName  map[[2]string]*message
 	pending map[push.Key][]*delivery // in the order of their verdicts
+	earlier []*earlierPart
 }
 
 // messagesOf returns the messages in an account's history, ordered by their
-// first event. It updates t with each line.
-func messagesOf(lines []line, t *tracker) []*message {
+// first event. It updates t with each line. st is the current state.
+func messagesOf(lines []line, t *tracker, st *push.AccountStatus) []*message {
 	c := collector{
 		tracker: t,
 		byID:    make(map[string]*message),
@@ -93,9 +103,13 @@ func messagesOf(lines []line, t *tracker) []*message {
 			for _, f := range c.pending[l.key] {
 				f.lost = l
 			}
+			if part := c.pendingEarlier(l.key); part != nil {
+				part.lost = l
+			}
 		}
 	}
-	return c.all
+	c.addUntried(st)
+	return append(c.placeEarlier(), c.all...)
 }
 
 // addEvent adds the stanzas of an event, and the verdicts about them.
@@ -142,6 +156,7 @@ func (c *collector) messageOf(event *line, st *push.Stanza) *message {
 		at:     event.at(),
 		raised: cmp.Or(fromNanos(event.end), event.at()),
 		from:   st.From,
+		to:     recipientOfSent(event.event.Subject().Account, st),
 		class:  st.Class,
 		kind:   kindWakeUp,
 	}
@@ -158,6 +173,16 @@ func (c *collector) messageOf(event *line, st *push.Stanza) *message {
 
 // detailsOf returns the Details of a stanza, which can be empty.
 func detailsOf(st *push.Stanza) *push.Details { return cmp.Or(st.Details, new(push.Details)) }
+
+// recipientOfSent returns the recipient of a stanza that the account's user has
+// sent to somebody else. For other stanzas, it returns "".
+func recipientOfSent(account string, st *push.Stanza) string {
+	byUser := st.From == "" || addr.Same(addr.Bare(st.From), account)
+	if !byUser || addr.Same(addr.Bare(st.To), account) {
+		return ""
+	}
+	return st.To
+}
 
 // addEvent records that an event is about m.
 func (m *message) addEvent(l *line) {
@@ -186,8 +211,11 @@ func (c *collector) verdictLine(event *line, v *push.Verdict, m *message, index 
 	l.reason = v.Reason
 	l.text = v.Detail
 	onOtherNode := event.answers != nil && len(event.answers.Elsewhere) > 0
-	if v.Reason == push.ReasonLive && !onOtherNode && c.hasNewToken(v.Key) {
+	switch {
+	case v.Reason == push.ReasonLive && !onOtherNode && c.hasNewToken(v.Key):
 		l.reason = push.ReasonReplaced
+	case v.Reason == push.ReasonNotArchived && c.state(v.Key) == "connected":
+		l.reason = push.ReasonLive // a connected device needs no archive
 	}
 	return l
 }
@@ -286,7 +314,9 @@ func (c *collector) decide(m *message, l *line) {
 	// A later verdict not to notify only replaces a result that expected the
 	// device to get the message in another way.
 	w, _ := f.outcome()
-	if w.mark == MarkShown || w.mark == MarkFetched || w.mark == MarkUnaware {
+	switch {
+	case w.mark == MarkShown, w.mark == MarkFetched, w.mark == MarkUnaware,
+		f.last.reason == push.ReasonNotArchived:
 		f.last = l
 	}
 }
@@ -326,12 +356,8 @@ func informative(r push.Reason) bool {
 // there are many. Its count shows how many messages are missing or in excess.
 func (c *collector) settle(l *line) {
 	pending := c.pending[l.key]
-	missing := l.count // negative if the events have more messages than the line
-	for _, f := range pending {
-		if f.isListedIn(l) && f.of.kind != kindWakeUp {
-			missing--
-		}
-	}
+	count := l.count - c.settleEarlier(l)
+	missing := count - c.countListed(l) // negative if the events have more messages
 	taken := int32(0)
 	for _, f := range slices.Backward(pending) {
 		listed := f.isListedIn(l)
@@ -340,7 +366,7 @@ func (c *collector) settle(l *line) {
 			continue
 		case !listed && f.of.kind != kindWakeUp:
 			missing--
-		case missing < 0 && f.pending.count > 1 && (taken >= l.count || !f.fits(l)):
+		case missing < 0 && f.pending.count > 1 && (taken >= count || !f.fits(l)):
 			missing++
 			continue
 		}
@@ -350,6 +376,17 @@ func (c *collector) settle(l *line) {
 	c.pending[l.key] = slices.DeleteFunc(pending, func(f *delivery) bool {
 		return f.pending == nil
 	})
+}
+
+// countListed returns the number of pending messages whose events a publish or
+// a drop lists.
+func (c *collector) countListed(l *line) (n int32) {
+	for _, f := range c.pending[l.key] {
+		if f.isListedIn(l) && f.of.kind != kindWakeUp {
+			n++
+		}
+	}
+	return n
 }
 
 // isListedIn reports whether a publish or a drop lists the event for which the
@@ -384,6 +421,9 @@ func (f *delivery) fits(l *line) bool {
 	case push.ReasonTooOld:
 		return f.of.class <= l.class
 	}
+	if len(l.events) == 0 && l.kind == isPublish {
+		return true // its events are those of an earlier Engine
+	}
 	if len(l.events) > 0 && f.pending.number < l.events[0] {
 		return true // the line omits old events
 	}
@@ -401,6 +441,7 @@ func addStatus(all []*message, st *push.AccountStatus, now time.Time) {
 				continue
 			}
 			f.status = r
+			f.delayed = late.Due(r).After(now)
 			if f.pending != nil && r.Since.IsZero() {
 				f.elsewhere = now.Sub(f.notify.at()) >= lateAfter
 			}

@@ -112,7 +112,7 @@ func (e takenOver) Inspect(ctx context.Context, account string) (push.AccountSta
 	st, err := e.Engine.Inspect(ctx, account)
 	for i := range st.Registrations {
 		r := &st.Registrations[i]
-		r.Waiting, r.InFlight, r.Since, r.NextTry = 0, false, time.Time{}, time.Time{}
+		*r = push.RegistrationStatus{Registration: r.Registration}
 	}
 	return st, err
 }
@@ -379,10 +379,12 @@ func TestDoNotDisturb(t *testing.T) {
 		time.Sleep(time.Hour)
 		assert.Contains(t, s.says(""), "All is well")
 		page := s.get("account?jid=" + juliet).Body.String()
-		assert.Contains(t, plain(page), "phone waiting")
+		assert.Contains(t, plain(page), "phone delayed")
+		assert.Contains(t, s.says("story?stanza=m1&jid="+juliet), "phone: delayed on purpose")
 		assert.NotContains(t, page, "2262", "the page shows the latest possible time as the next try")
 		s.raise(push.SessionPresence{Session: laptop})
 		time.Sleep(10 * time.Minute)
+		assert.Contains(t, s.says(""), "All is well since 00:00")
 		assert.Contains(t, s.says("story?stanza=m1&jid="+juliet), "This server delayed the notification until 01:00:00, because the user did not want to be disturbed.")
 	})
 }

@@ -36,6 +36,7 @@ type overviewPage struct {
 	Accounts    []accountRow     `json:"accounts"`
 	Busy        []busyView       `json:"busiest_accounts,omitempty"`
 	Senders     []busyView       `json:"busiest_senders,omitempty"`
+	Barred      barredList       `json:"services_not_allowed,omitempty"`
 	Off         int              `json:"devices_given_up"`
 	Hooks       []hookView       `json:"hooks,omitempty"`
 	Misuses     []misuseView     `json:"misuses,omitempty"`
@@ -113,6 +114,7 @@ func (p *Handler) addHistory(v *overviewPage, now *current) {
 	h := p.cfg.History
 	v.Reach = h.Reach()
 	v.Problems = p.problems(v.Now)
+	v.Barred = p.barred()
 	v.Busy = p.busiestNames(v.Now, "account", "jid", recipientOf)
 	v.Senders = p.busiestNames(v.Now, "find", "q", senderOf)
 	v.Accounts, _ = first(p.accountRows(time.Time{}), shownAccounts)
@@ -162,7 +164,7 @@ func (s *sums) figures(now time.Time, services []serviceView) []figure {
 	waiting, silent := 0, 0
 	for i := range services {
 		waiting += services[i].InFlight + services[i].Waiting
-		if services[i].State == serviceSilent {
+		if services[i].isAway() {
 			silent++
 		}
 	}
@@ -195,6 +197,9 @@ func (p *Handler) changeViews(resumed sentence, off *givenUp) (vs []changeView) 
 	}
 	for i, run := range h.runs {
 		v := changeView{At: run.started.Round(0).UTC(), Text: phrase("This server was started.")}
+		if i > 0 {
+			v.Text = phrase("This server was started again.")
+		}
 		if len(resumed) > 0 && i == len(h.runs)-1 {
 			v.Text.then("%v.", resumed)
 		}

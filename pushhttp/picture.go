@@ -10,7 +10,7 @@ import (
 // services and of this server.
 type picture struct {
 	axis
-	Since  *mark // when the oldest waiting message arrived
+	Since  *mark // when the oldest waiting notification was due
 	Groups []group
 }
 
@@ -120,25 +120,24 @@ func (p *period) state() string {
 		return "some"
 	case p.accepted > 0:
 		return "ok"
-	case p.silent*2 > failed:
+	case failed == 0:
+		return "nothing"
+	case p.faults[faultUnreached]*2 > failed:
+		return "unreached"
+	case (p.unanswered()+p.faults[faultUnreached])*2 > failed:
 		return "silent"
-	case failed > 0:
-		return "refuses"
 	}
-	return "nothing"
+	return "refuses"
 }
 
 // service draws the states of a push service.
 func (pic *picture) service(s *series, v *serviceView) pictureRow {
 	r := pictureRow{Name: v.Service, Link: v.Link, Kind: "states", Figure: v.state()}
 	r.Parts = pic.states(s, func(p *drawnPeriod) string {
-		switch {
-		case v.Mood != "bad" || v.Since.IsZero() || !p.end.After(v.Since):
-			return p.state()
-		case v.State == serviceSilent:
-			return "silent"
+		if v.Mood == "bad" && !v.Since.IsZero() && p.end.After(v.Since) {
+			return serviceWords[v.State].drawn
 		}
-		return "refuses"
+		return p.state()
 	})
 	if v.Mood == "bad" {
 		r.FigureNote = sinceText(v.Since)
@@ -180,12 +179,12 @@ type servicePicture struct {
 // picture returns the chart of a push service's replies.
 func (s *series) picture(now, historyStart time.Time) *servicePicture {
 	accepted := func(p *drawnPeriod) uint32 { return p.accepted }
-	refused := func(p *drawnPeriod) uint32 { return p.notAccepted() - p.silent }
-	silent := func(p *drawnPeriod) uint32 { return p.silent }
+	refused := func(p *drawnPeriod) uint32 { return p.faults[faultRefused] }
 	p := &servicePicture{axis: axisOf(historyStart, now, periodCount*periodTime)}
 	p.Parts, p.Most, _ = p.columns(s, 100,
 		part{"accepted", "accepted", accepted},
-		part{"refused", "not accepted", refused},
-		part{"silent", "not answered", silent})
+		part{"refused", "refused", refused},
+		part{"silent", "not answered", (*drawnPeriod).unanswered},
+		part{"unreached", "did not reach the service", (*drawnPeriod).unsent})
 	return p
 }

@@ -119,6 +119,12 @@ func (p *Handler) hideRegistration(r *push.Registration) {
 	}
 }
 
+func (p *Handler) hideFailure(f *failure) {
+	if p.cfg.Pseudonyms {
+		f.said = "" // the text of an error can name anything
+	}
+}
+
 func (p *Handler) hideAccount(a *accountInfo) {
 	if !p.cfg.Pseudonyms {
 		return

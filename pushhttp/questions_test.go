@@ -205,7 +205,7 @@ func TestFind(t *testing.T) {
 		mercutio, room := from("w1", "mercutio@example.net/x"), from("w2", "verona@rooms.example.net/tybalt")
 		s.raise(push.Offline{Account: juliet, Stanza: mercutio})
 		time.Sleep(time.Hour)
-		s.raise(push.Offline{Account: juliet, Stanza: from("w3", "mercutio@example.net/x")}, push.Groupchat{Account: juliet, Stanza: room})
+		s.raise(push.Offline{Account: juliet, Stanza: from("w3", "mercutio@example.net/x")}, push.RoomMessage{Account: juliet, Stanza: room})
 		for what, want := range map[string]string{
 			"mercutio@example.net": "w3", "Mercutio@example.net/y": "w3", "mercutio@example.net 00:04": "w1", "mercutio@example.net 00:58": "w3", "verona@rooms.example.net": "w2",
 		} {
@@ -335,7 +335,7 @@ func TestServiceOutOfReach(t *testing.T) {
 		assert.Len(t, got.Waiting, 3)
 		assert.Contains(t, w.Body.String(), "This server could not reach the push service")
 		w = s.get("story?stanza=m&jid=u1@example.com", func(r *http.Request) { r.Header.Set("Accept", "application/json") })
-		assert.Contains(t, w.Body.String(), "This server could not reach the push service with the notification for u1@example.com (cancel/remote-server-not-found). It tries again. The next try is at ")
+		assert.Contains(t, w.Body.String(), "This server could not reach the push service with the notification for u1@example.com (cancel/remote-server-not-found). The next try is at ")
 	})
 }
 

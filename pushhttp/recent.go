@@ -101,6 +101,8 @@ func (l *line) problem() (what, why string) {
 		return "device disabled", l.text
 	case l.kind == isChange && l.change == push.ChangeRemoved && l.reason == push.ReasonLimit:
 		return "device switched off", "the user has too many devices"
+	case l.refusesEnable():
+		return "request for notifications refused", "the push service is not allowed"
 	case l.kind == isDrop && l.reason == push.ReasonTooOld:
 		return "notification dropped", "it had to wait for too long"
 	}

@@ -1,6 +1,7 @@
 package pushhttp
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"reflect"
@@ -49,7 +50,9 @@ func (h *History) decided(
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	number += h.base
+	if number != 0 { // a node does not number an event that it refuses
+		number += h.base
+	}
 	h.highest = max(h.highest, number)
 	h.sums.decided(at, d)
 	a := h.account(d.Account)
@@ -63,6 +66,9 @@ func (h *History) decided(
 		room:    int32(len(d.Verdicts) + bytes/lineBytes),
 	})
 	l.setVerdicts(d.Verdicts)
+	if e, ok := ev.(push.PushEnable); ok && l.refusesEnable() {
+		l.key = push.Key{Service: cut(e.Service), Node: cut(e.Node)}
+	}
 	h.effects(a, at, number, &d.Effects)
 }
 
@@ -95,9 +101,9 @@ func (h *History) effects(a *account, at time.Time, number uint64, e *push.Effec
 	}
 	for i := range e.Drops {
 		d := &e.Drops[i]
-		if l := a.latest(isPublish, d.Key); l != nil && l.retryAt != 0 && l.since > 0 {
-			h.sums.waited(fromNanos(l.since), at)
-			l.since = 0
+		if l := a.latest(isPublish, d.Key); l != nil && l.due != 0 {
+			h.sums.waited(fromNanos(l.due), at)
+			l.due = 0
 		}
 		h.add(a, at, line{
 			kind:   isDrop,
@@ -128,13 +134,15 @@ func (h *History) sent(at time.Time, n *push.Notification) {
 	if n.Class >= push.ClassUrgent {
 		h.sums.all.writablePeriod(periodOf(at)).calls++
 	}
-	h.add(h.account(n.Account), at, line{
+	a := h.account(n.Account)
+	h.add(a, at, line{
 		kind:   isPublish,
 		key:    n.Key,
 		class:  n.Class,
 		count:  int32(n.Count),
 		try:    int32(n.Try),
-		events: h.numbers(n.Events),
+		since:  toNanos(n.Since),
+		events: h.eventsOf(a, n),
 		said:   saidIn(n, &h.latestRun().policy),
 	})
 }
@@ -143,11 +151,7 @@ func (h *History) sent(at time.Time, n *push.Notification) {
 func (h *History) replied(
 	at time.Time, n *push.Notification, reply push.Reply, res push.Result, took time.Duration,
 ) {
-	reply.Detail = cut(reply.Detail)
-	if reply.Missing {
-		reply.Condition = noAnswer
-		reply.Detail = "" // the Publisher's error can contain anything
-	}
+	reply = shownReply(reply)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	a := h.account(n.Account)
@@ -158,10 +162,14 @@ func (h *History) replied(
 		return
 	}
 	l.setReply(at, reply, res, took)
-	l.since = n.Since.UnixNano()
-	wasLate := !n.Since.IsZero() && (n.Try > 1 || at.Sub(n.Since) >= lateAfter)
-	if wasLate && res.RetryAt.IsZero() {
-		h.sums.waited(n.Since, at)
+	due := cmp.Or(n.Due, n.Since)
+	if due.IsZero() || !l.sent() {
+		return
+	}
+	if !res.RetryAt.IsZero() {
+		l.due = due.UnixNano() // the wait is counted when it is over
+	} else if n.Try > 1 || at.Sub(due) >= lateAfter {
+		h.sums.waited(due, at)
 	}
 }
 
@@ -214,4 +222,24 @@ func (h *History) numbers(events []uint64) []uint64 {
 		out[i] += h.base
 	}
 	return out
+}
+
+// eventsOf returns the numbers of the events that have caused a notification.
+// h.mu must be held.
+func (h *History) eventsOf(a *account, n *push.Notification) []uint64 {
+	numbers := h.numbers(n.Events)
+	if len(h.runs) == 0 || !n.Since.Before(h.latestRun().started) {
+		return numbers
+	}
+	// The notification is older than the Engine. Some of its numbers are those
+	// of the previous Engine, and can mean other events now.
+	causes := make(map[uint64]bool)
+	for _, l := range a.recent() {
+		for i := range l.verdicts {
+			if v := &l.verdicts[i]; v.Notify && v.Key == n.Key && l.seq > h.latestRun().seq {
+				causes[l.number] = true
+			}
+		}
+	}
+	return slices.DeleteFunc(numbers, func(number uint64) bool { return !causes[number] })
 }

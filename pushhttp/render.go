@@ -25,7 +25,6 @@ func funcs(now func() time.Time) template.FuncMap {
 		"span":    span,
 		"lag":     roundedSpan,
 		"times":   plural,
-		"kind":    kindLabel,
 		"capital": capital,
 		"name":    nameHTML,
 		"long":    longNameHTML,

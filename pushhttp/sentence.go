@@ -109,16 +109,20 @@ func (s sentence) String() string {
 // fill converts the text of a word to a sentence. It replaces {device} by the
 // name of the device, and {detail} by the detail in brackets.
 func fill(text, device, detail string) sentence {
-	var more sentence
-	if detail != "" {
-		more = phrase(" (%v)", detail)
-	}
 	text = strings.NewReplacer("{device}", "%v", "{detail}", "%v").Replace(text)
-	return phrase(text, device, more)
+	return phrase(text, device, inBrackets(detail))
 }
 
-// quote returns a sentence with the text of a push service's error, or nil if
-// there is no text.
+// inBrackets returns a space and a name in brackets, or nil for an empty name.
+func inBrackets(name string) sentence {
+	if name == "" {
+		return nil
+	}
+	return phrase(" (%v)", name)
+}
+
+// quote returns a sentence with the text of an error, or nil if there is no
+// text.
 func quote(text string) sentence {
 	if text == "" {
 		return nil

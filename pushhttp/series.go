@@ -30,11 +30,12 @@ type period struct {
 	waited       uint32 // notifications that were late
 
 	// These fields count the results of publishes, or of calls of the Store.
-	// silent counts the retried and failed publishes that had no answer. own
-	// counts those that failed for a problem of their device.
-	accepted, retried, failed, silent, own uint32
-	answers                                latencies
-	errors                                 map[string]uint32
+	// faults counts the retried and failed publishes by their fault. own counts
+	// those whose failure says nothing about the push service.
+	accepted, retried, failed, own uint32
+	faults                         [faultUnsendable + 1]uint32
+	answers                        latencies
+	errors                         map[string]uint32
 }
 
 // maxErrors limits the different errors in a period.
@@ -48,9 +49,11 @@ func (p *period) add(o *period) {
 	p.accepted += o.accepted
 	p.retried += o.retried
 	p.failed += o.failed
-	p.silent += o.silent
 	p.own += o.own
 	p.waited += o.waited
+	for i, n := range o.faults {
+		p.faults[i] += n
+	}
 	for i, n := range o.answers {
 		p.answers[i] += n
 	}
@@ -66,6 +69,12 @@ func (p *period) add(o *period) {
 }
 
 func (p *period) notAccepted() uint32 { return p.retried + p.failed }
+
+// unanswered returns the number of publishes that were sent, but had no answer.
+func (p *period) unanswered() uint32 { return p.faults[faultSilent] + p.faults[faultNoWayBack] }
+
+// unsent returns the number of publishes that did not get to the push service.
+func (p *period) unsent() uint32 { return p.faults[faultUnreached] + p.faults[faultUnsendable] }
 
 // latencies counts answers by their time. Element 0 counts the answers that
 // took at most a quarter of a millisecond. The limit of each further element is

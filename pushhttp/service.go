@@ -25,6 +25,7 @@ type servicePage struct {
 	Replies   bars            `json:"replies"`
 	Errors    []conditionView `json:"errors"`
 	Waiting   []waitingView   `json:"waiting"`
+	Users     int             `json:"users_waiting"`
 	Hidden    int             `json:"waiting_more,omitempty"`
 }
 
@@ -67,6 +68,7 @@ func (p *Handler) service(w http.ResponseWriter, r *http.Request, operator strin
 			v.Waiting = append(v.Waiting, p.waitingView(&now.waiting[i], v.Now))
 		}
 	}
+	v.Users = countDistinct(v.Waiting, func(w waitingView) string { return w.JID })
 	v.Waiting, v.Hidden = first(v.Waiting, maxRows)
 	p.addReplies(&v)
 	p.render(w, r, http.StatusOK, "service", &v)

@@ -11,23 +11,72 @@ import (
 
 // These are the values of serviceView.State.
 const (
-	serviceAnswers = "answers"
-	serviceBusy    = "busy"
-	serviceErrors  = "errors lately"
-	serviceRefuses = "refuses everything"
-	serviceSilent  = "does not answer"
-	serviceUnused  = "not used lately"
+	serviceAnswers   = "answers"
+	serviceBusy      = "busy"
+	serviceErrors    = "errors lately"
+	serviceRefuses   = "refuses everything"
+	serviceSilent    = "does not answer"
+	serviceUnreached = "not reached"
+	serviceNoWayBack = "cannot answer"
+	serviceUnused    = "not used lately"
 )
 
-// serviceWords says how the pages show each state: its mood, the words that
-// follow the service's name, and the words that a time follows.
-var serviceWords = map[string]struct{ mood, now, since string }{
+// downStates contains the state of a service whose notifications all fail.
+var downStates = map[fault]string{
+	faultRefused:   serviceRefuses,
+	faultSilent:    serviceSilent,
+	faultUnreached: serviceUnreached,
+	faultNoWayBack: serviceNoWayBack,
+}
+
+// serviceWords says how the pages show each state.
+var serviceWords = map[string]struct {
+	mood  string
+	now   string // follows the name of the service
+	since string // stands between the name and "since"
+	began string // describes the change to this state
+	drawn string // the class in a chart
+}{
 	serviceAnswers: {mood: "good", now: "answers"},
 	serviceBusy:    {mood: "wait", now: "is busy"},
-	serviceErrors:  {mood: "wait", now: "answers with errors"},
-	serviceRefuses: {mood: "bad", now: "refuses everything", since: "has refused everything"},
-	serviceSilent:  {mood: "bad", now: "does not answer", since: "has not answered"},
+	serviceErrors:  {mood: "wait"}, // see errorWords
 	serviceUnused:  {now: "has not been used lately"},
+	serviceRefuses: {
+		mood:  "bad",
+		now:   "refuses everything",
+		since: "has refused everything",
+		began: "began to refuse everything",
+		drawn: "refuses",
+	},
+	serviceSilent: {
+		mood:  "bad",
+		now:   "does not answer",
+		since: "has not answered",
+		began: "stopped answering",
+		drawn: "silent",
+	},
+	serviceUnreached: {
+		mood:  "bad",
+		now:   "is not reached",
+		since: "has not been reached",
+		began: "could no longer be reached",
+		drawn: "unreached",
+	},
+	serviceNoWayBack: {
+		mood:  "bad",
+		now:   "cannot connect back",
+		since: "has been unable to connect back",
+		began: "could no longer connect back",
+		drawn: "silent",
+	},
+}
+
+// errorWords describes a service at which only some notifications fail.
+var errorWords = map[fault]string{
+	faultRefused:   "answers with errors",
+	faultSilent:    "does not always answer",
+	faultUnreached: "is not always reached",
+	faultNoWayBack: "cannot always connect back",
 }
 
 // serviceView describes a push service. Its numbers are of the last 15 to 20
@@ -57,6 +106,8 @@ type serviceView struct {
 	Off  int       `json:"devices_given_up"`
 	Back time.Time `json:"accepting_since,omitzero"`
 	Link string    `json:"-"`
+	// failure is the reason for the state, if notifications fail.
+	failure failure
 }
 
 // serviceOf describes a push service. waiting contains the devices that wait
@@ -69,43 +120,85 @@ func serviceOf(
 		Service:  st.Service,
 		Link:     serviceURL(st.Service),
 		InFlight: st.InFlight,
-		Waiting:  max(st.Waiting, len(waiting)),
-		Users:    max(countUsers(waiting), len(s.users)),
+		Waiting:  len(waiting),
 		Accepted: sum.accepted,
 		Failed:   sum.notAccepted(),
 		P50:      sum.answers.text(.5),
 		P99:      sum.answers.text(.99),
-		Last:     s.error,
-		Said:     s.said,
-		LastAt:   fromNanos(s.errorAt),
+		Last:     s.last.error,
+		Said:     s.last.said,
+		LastAt:   fromNanos(s.lastAt),
 		Used:     fromNanos(s.used),
-		Since:    fromNanos(cmp.Or(s.silent, s.failing)),
+		Since:    fromNanos(s.streak.since),
 		Off:      off.count(st.Service, time.Time{}),
+		failure:  s.last,
 	}
-	if v.Failed > 0 && s.back > s.errorAt {
+	if v.Failed > 0 && s.back > s.lastAt {
 		v.Back = fromNanos(s.back)
 	}
-	all := v.Accepted + v.Failed
-	isUsed := v.Waiting+v.InFlight > 0 || all > 0
-	// Devices that were disabled cause no further errors.
-	hasDisabled := off.count(st.Service, now.Add(-aDay)) >= minFailures
-	manyFail := v.Failed > sum.own && (v.Failed-sum.own)*5 >= all
+	waiting = slices.DeleteFunc(slices.Clone(waiting), waiter.hasOwnProblem)
+	v.Users = max(countUsers(waiting), len(s.streak.users))
+	retried := slices.IndexFunc(waiting, func(w waiter) bool { return w.Tries > 0 })
 	switch {
-	case st.Broken && isUsed, s.down(now) && s.silent != 0 && sum.silent >= minFailures:
-		v.State = serviceSilent
-	case s.down(now) && (all >= minFailures || hasDisabled):
-		v.State = serviceRefuses
-	case s.fails >= minFailures, manyFail && v.Back.IsZero():
+	case s.streak.fails > 0:
+		v.failure = s.streak.last
+	case retried >= 0 && waiting[retried].failure.error != "":
+		v.failure = waiting[retried].failure
+	case st.Broken || v.failure.fault == faultUnsendable:
+		v.failure = failure{fault: faultSilent, error: noAnswer}
+	}
+	switch {
+	case v.isDown(st.Broken, s, off, now):
+		v.State = downStates[v.failure.fault]
+	case retried >= 0 && v.failure.error != "" && v.Back.IsZero(), s.failsOften(&sum):
 		v.State = serviceErrors
-	case v.Waiting > 0 && v.Back.IsZero():
+	case len(waiting) > 0 && v.Back.IsZero():
 		v.State = serviceBusy
-	case all > 0:
+	case sum.accepted+sum.faults[faultRefused] > 0:
 		v.State = serviceAnswers
 	default:
 		v.State = serviceUnused
 	}
 	v.Mood = serviceWords[v.State].mood
 	return v
+}
+
+// isDown reports whether no notification gets through to the service, or no
+// answer back from it. broken is the Engine's opinion.
+func (v *serviceView) isDown(broken bool, s *service, off *givenUp, now time.Time) bool {
+	all := v.Accepted + v.Failed
+	isUsed := v.Waiting+v.InFlight > 0 || all > 0
+	switch {
+	case broken && isUsed:
+		return true
+	case s.streak.fails == 0:
+		return false
+	case v.failure.fault == faultRefused:
+		// Devices that were disabled cause no further errors.
+		hasDisabled := off.count(v.Service, now.Add(-aDay)) >= minFailures
+		return s.down(now) && (all >= minFailures || hasDisabled)
+	case v.failure.fault == faultNoWayBack:
+		// The Engine soon gives up, so nothing else reminds the operator.
+		isUsed = now.Sub(v.LastAt) < aDay
+	}
+	// A refusal can be about one device, but these faults cannot. So one is
+	// enough, unless the service has accepted other notifications.
+	return isUsed && (v.Accepted == 0 || s.down(now))
+}
+
+// isAway reports whether the service is not reached or does not answer.
+func (v *serviceView) isAway() bool {
+	return v.State == serviceSilent || v.State == serviceUnreached
+}
+
+// failsOften reports whether the latest notification to the service has failed,
+// and so have several others. sum contains the service's recent periods.
+func (s *service) failsOften(sum *period) bool {
+	failed := sum.notAccepted() - sum.own
+	if s.streak.fails == 0 || failed < minFailures {
+		return false
+	}
+	return s.streak.fails >= minFailures || failed*5 >= sum.accepted+failed
 }
 
 // serviceURL returns the address of the page about a push service.
@@ -130,9 +223,7 @@ func (p *Handler) serviceViews(now time.Time, waiting []waiter, off *givenUp) []
 	waitingAt := make(map[string][]waiter)
 	for _, w := range waiting {
 		known[w.Service] = push.ServiceStatus{}
-		if !w.DeviceProblem {
-			waitingAt[w.Service] = append(waitingAt[w.Service], w)
-		}
+		waitingAt[w.Service] = append(waitingAt[w.Service], w)
 	}
 	for _, r := range off.all {
 		known[r.Service] = push.ServiceStatus{}
@@ -158,12 +249,13 @@ func (p *Handler) serviceViews(now time.Time, waiting []waiter, off *givenUp) []
 		st.Service = name
 		waiting := waitingAt[name]
 		v := serviceOf(st, cmp.Or(sums[name], &service{}), waiting, off, now)
-		if v.State == serviceSilent && len(waiting) > 0 && waiting[0].Since.Before(started) {
+		if v.isAway() && len(waiting) > 0 && waiting[0].Since.Before(started) {
 			v.Since = waiting[0].Since // it failed before the server was started
 		}
 		if p.cfg.Pseudonyms {
 			v.Said = ""
 		}
+		p.hideFailure(&v.failure)
 		all = append(all, v)
 	}
 	weight := map[string]int{"bad": 3, "wait": 2, "good": 1}
@@ -199,6 +291,9 @@ func (v *serviceView) headline() sentence {
 // in a sentence.
 func (v *serviceView) state() sentence {
 	p := piece{Text: serviceWords[v.State].now}
+	if v.State == serviceErrors {
+		p.Text = errorWords[v.failure.fault]
+	}
 	switch v.Mood {
 	case "bad":
 		p.Mood = "bad"
@@ -208,44 +303,36 @@ func (v *serviceView) state() sentence {
 	return sentence{p}
 }
 
-// lastError describes the latest error of a push service that has trouble. It
-// returns nil if there was no reply.
-func (v *serviceView) lastError() sentence {
-	_, condition, _ := strings.Cut(v.Last, "/")
-	switch {
-	case unreached(condition):
-		return phrase("This server could not reach the service (%v).%v", condition, quote(v.Said))
-	case v.State == serviceSilent:
-		return nil
-	}
-	return phrase("Its last answer was %v.%v", v.Last, quote(v.Said))
-}
-
 // explain explains the trouble of a push service. It compares the service with
 // the others to find out whether the trouble is on this server.
 func (v *serviceView) explain(all []serviceView) (s sentence) {
 	switch v.State {
-	case serviceSilent:
-		s = v.lastError()
+	case serviceSilent, serviceUnreached:
+		s = v.failure.sentence()
 		othersAnswer := slices.ContainsFunc(all, func(o serviceView) bool {
 			return o.Service != v.Service && o.Accepted > 0
 		})
 		if othersAnswer {
 			s.then("Other push services answer, so this server’s own connection works. " +
 				"The problem is at this push service, or on the way to it.")
-		} else {
+		} else if v.failure.said == "" {
 			s.then("No other push service has answered lately. " +
 				"Check this server’s own connection first.")
 		}
-		s.then("This server keeps the notifications, and sends them when the service " +
-			"answers again.")
+		s.then("This server keeps the notifications, " +
+			"and sends them when the service answers again.")
+	case serviceNoWayBack:
+		s = v.failure.sentence()
+		s.then("Phones probably ring, and some ring more than once. " +
+			"Check this server’s DNS records, its port for other servers, and its certificate.")
 	case serviceRefuses:
-		s.then("The service answers, so the connection to it works. %v", v.lastError())
+		s.then("The service answers, so the connection to it works. %v", v.failure.sentence())
 		if v.Off > 0 {
-			s.then("This server has disabled *" + plural(v.Off, "device") +
-				"* because of such answers. They get no notifications until they are " +
-				"enabled again.")
+			s.then("This server has disabled *" + plural(v.Off, "device") + "* because of " +
+				"such answers. They get no notifications until they are enabled again.")
 		}
+	case serviceErrors:
+		s = v.failure.sentence()
 	default:
 		if v.Said != "" {
 			s.add("Its last error was %v, at %v.%v", v.Last, v.LastAt, quote(v.Said))

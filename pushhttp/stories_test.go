@@ -40,6 +40,9 @@ func (r *replayed) Inspect(_ context.Context, account string) (push.AccountStatu
 // TestScenarios plays the scenarios of the rules, and compares the pages with
 // what happened.
 func TestScenarios(t *testing.T) {
+	if testing.Short() {
+		t.Skip("renders the pages of several hundred scenarios")
+	}
 	data, err := os.ReadFile("../examples/vectors/vectors.jsonl")
 	require.NoError(t, err)
 	const config = `{"type":"config",`
@@ -68,7 +71,8 @@ func TestScenarios(t *testing.T) {
 					case r.OK():
 						p.end, p.condition = at, "accepted"
 					default:
-						p.end, p.condition = at, cmp.Or(r.Condition, noAnswer)
+						p.end = at
+						p.condition = cmp.Or(r.Condition, missingReplies[r.Failure], noAnswer)
 					}
 				},
 			}))
@@ -101,7 +105,11 @@ func TestScenarios(t *testing.T) {
 // TestRandomStories plays random stories on an Engine, and compares the pages
 // with what the Publisher and the sessions saw.
 func TestRandomStories(t *testing.T) {
-	seeds, seen := 40, map[Mark]int{}
+	seen := map[Mark]int{}
+	seeds := 40
+	if testing.Short() {
+		seeds = 4
+	}
 	if os.Getenv("PUSH_TEST_FULL") == "1" {
 		seeds = 600
 	}
@@ -113,8 +121,8 @@ func TestRandomStories(t *testing.T) {
 		})
 	}
 	for _, m := range []Mark{MarkAlerted, MarkWoken, MarkShown, MarkFetched, MarkRead, MarkWaiting,
-		MarkFailed, MarkTooOld, MarkMuted, MarkOwn, MarkOff, MarkNobody} {
-		assert.True(t, seen[m] > 0 || played < seeds, "no story has the result %q", m)
+		MarkFailed, MarkTooOld, MarkMuted, MarkOwn, MarkOff, MarkNobody, earlierRows} {
+		assert.True(t, seen[m] > 0 || played < 40, "no story has the result %q", m)
 	}
 }
 
@@ -144,39 +152,80 @@ type randomStory struct {
 func playRandomStory(t *testing.T, seed uint64, seen map[Mark]int) {
 	s := &randomStory{witness: new(witness), rand: rand.New(rand.NewPCG(seed, 0)),
 		needless: map[push.Key]map[string]time.Time{}}
-	h := NewHistory(HistoryConfig{})
-	e, err := push.New(push.Config{
-		Host: "example.com", Publisher: push.PublisherFunc(s.publish),
-		Policy: push.Policy{IncludeBody: true, MaxRegistrations: 3, Causes: 2 + int(seed%2)*30,
-			Expire: time.Minute, ExpireImportant: 5 * time.Minute, Grace: time.Duration(seed%3) * 10 * time.Second},
-		Observer: push.Observers(h.Observer(), &push.Observer{
+	cfg := push.Config{
+		Publisher: push.PublisherFunc(s.publish),
+		Store:     push.NewMemoryStore(),
+		Policy: push.Policy{
+			IncludeBody:      true,
+			MaxRegistrations: 3,
+			Causes:           2 + int(seed%2)*30,
+			Expire:           time.Minute,
+			ExpireImportant:  5 * time.Minute,
+			Grace:            time.Duration(seed%3) * 10 * time.Second,
+		},
+		Observer: &push.Observer{
 			Decided: func(n uint64, at time.Time, ev push.Event, d *push.Decision, _ time.Duration) {
 				s.witness.decided(n, at, ev, d)
 			},
-		}),
-	})
-	require.NoError(t, err)
-	p, err := New(Config{Engine: e, History: h, Authorize: anybody})
-	require.NoError(t, err)
-	s.scene = &scene{t, e, h, p}
+		},
+	}
+	s.scene = startWith(t, cfg)
 	for _, name := range []string{"phone", "tablet", "laptop"} {
 		s.clients = append(s.clients, &client{resource: name, key: push.Key{Service: appServer, Node: name}})
 	}
-	for range 70 {
+	s.play(45)
+	if seed%4 < 2 {
+		s.restart(cfg, seed%4 == 0)
+	}
+	s.play(25)
+	s.compare(s.scene, juliet, seen)
+	s.compareNeedless()
+	s.stop()
+	time.Sleep(time.Minute)
+}
+
+// restart replaces the Engine, its History and the witness while the push
+// service is down. If again is set, the server then stores the queues of its
+// sessions offline, and so reports their messages a second time.
+func (s *randomStory) restart(cfg push.Config, again bool) {
+	s.setReply(notReached)
+	s.message(3, s.clients[0])
+	time.Sleep(20 * time.Second)
+	s.stop()
+	time.Sleep(time.Second)
+	synctest.Wait()
+	s.witness = &witness{before: s.witness}
+	s.scene = startWith(s.t, cfg)
+	s.enable("romeo@example.com", phone) // the Engine reads what was stored
+	s.witness.events = nil
+	for _, c := range s.clients {
+		if again {
+			for _, st := range c.unacked {
+				s.raise(push.Offline{Account: juliet, Stanza: st})
+			}
+		}
+		*c = client{resource: c.resource, key: c.key}
+	}
+	s.setReply("")
+}
+
+func (s *randomStory) setReply(condition string) {
+	s.witness.mu.Lock()
+	defer s.witness.mu.Unlock()
+	s.reply = condition
+}
+
+// play takes random steps, and looks at the devices after each.
+func (s *randomStory) play(steps int) {
+	for range steps {
 		s.step(s.clients[s.rand.IntN(len(s.clients))])
 		synctest.Wait()
-		st, err := e.Inspect(t.Context(), juliet)
-		require.NoError(t, err)
+		st, err := s.Inspect(s.t.Context(), juliet)
+		require.NoError(s.t, err)
 		s.look(time.Now(), st)
 		time.Sleep(time.Duration([]int{7, 7, 310, 1100, 4000, 41_000}[s.rand.IntN(6)]) * time.Millisecond)
 		synctest.Wait()
 	}
-	s.compare(s.scene, juliet, seen)
-	s.compareNeedless()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-	defer cancel()
-	e.Close(ctx)
-	time.Sleep(time.Minute)
 }
 
 func (s *randomStory) publish(_ context.Context, n *push.Notification) error {
@@ -190,6 +239,12 @@ func (s *randomStory) publish(_ context.Context, n *push.Notification) error {
 		return nil
 	case noAnswer:
 		return errors.New("connection lost")
+	case notReached:
+		return push.ErrNotReached
+	case notSent:
+		return push.ErrUnsendable
+	case noWayBack:
+		return push.ErrNoWayBack
 	case "resource-constraint":
 		return &push.ReplyError{Type: "wait", Condition: s.reply}
 	}
@@ -208,10 +263,11 @@ func (s *randomStory) step(c *client) {
 	case n < 8:
 		s.message(n, c)
 	case n < 10:
-		s.witness.mu.Lock()
-		s.reply = []string{"", "", "", "resource-constraint", "resource-constraint", noAnswer,
-			"item-not-found", "bad-request"}[s.rand.IntN(8)]
-		s.witness.mu.Unlock()
+		replies := []string{
+			"", "", "", "", "resource-constraint", "item-not-found", "bad-request",
+			noAnswer, notReached, notSent, noWayBack,
+		}
+		s.setReply(replies[s.rand.IntN(len(replies))])
 	case !open && n < 18:
 		c.session, c.hibernated = push.SessionID{Account: juliet, ID: s.id("s")}, false
 		if n == 10 { // the app was installed again

@@ -99,7 +99,7 @@ func (a *accountInfo) mark(s *strip, x percentage, f *delivery) {
 		}
 		s.Marks = s.Marks[:last]
 	}
-	k.Tip = clock(m.at) + " UTC " + kindLabel(m.kind) + ": " + f.label()
+	k.Tip = clock(m.at) + " UTC " + m.label() + ": " + f.label()
 	if k.Sign != "ok" && k.Sign != "conn" {
 		k.Link = a.messageLink(m)
 	}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/xmpp-push/push"
@@ -39,20 +38,39 @@ const maxServices = 256
 // service contains the latest results of a push service.
 type service struct {
 	series
-	used    int64  // the time of the latest reply
-	error   string // the latest error
-	said    string // the text of that error
-	errorAt int64
+	used   int64   // the time of the latest reply
+	last   failure // the latest failure
+	lastAt int64   // its time
 
-	// The fields below describe the notifications since the last accepted one.
-
-	failing int64    // when the first of them was sent
-	silent  int64    // when the first of them without an answer was sent; 0 after an answer
-	fails   int      // their number
-	users   []string // their users, up to maxHit
+	streak streak
 
 	back    int64  // when the service accepted a notification again after trouble
 	trouble string // the trouble in the latest change of the service
+}
+
+// streak describes the notifications that have failed since a push service last
+// accepted one. Failures that say nothing about the service do not count.
+type streak struct {
+	fails int      // the number of notifications
+	users []string // their users, up to maxHit
+	began int64    // when the first one was sent
+	last  failure  // the failure of the latest one
+	since int64    // when the first one with that fault was sent
+}
+
+// add adds a notification of an account that was sent at the given time.
+func (s *streak) add(sent time.Time, account string, f failure) {
+	if s.fails == 0 {
+		s.began = sent.UnixNano()
+	}
+	if s.fails == 0 || f.fault != s.last.fault {
+		s.since = sent.UnixNano()
+	}
+	s.fails++
+	s.last = f
+	if len(s.users) < maxHit && !slices.Contains(s.users, account) {
+		s.users = append(s.users, account)
+	}
 }
 
 const (
@@ -67,13 +85,13 @@ const (
 // down reports whether the push service accepts nothing. Devices that are gone
 // cause errors too, so a few errors within a minute are not enough.
 func (s *service) down(now time.Time) bool {
-	if s.fails < minFailures {
+	if s.streak.fails < minFailures {
 		return false
 	}
 	if s.sumOfLast(now, 2).accepted == 0 {
 		return true
 	}
-	return len(s.users) >= minFailures && now.Sub(fromNanos(s.failing)) >= time.Minute
+	return len(s.streak.users) >= minFailures && now.Sub(fromNanos(s.streak.began)) >= time.Minute
 }
 
 // service returns the results of a push service that has replied at the given
@@ -112,15 +130,15 @@ func (s *sums) decided(at time.Time, d *push.Decision) {
 	}
 }
 
-// replied counts the end of a publish.
+// replied counts the end of a publish. The reply is a result of shownReply.
 func (s *sums) replied(
 	at time.Time, n *push.Notification, reply push.Reply, res push.Result, took time.Duration,
 ) {
 	v := s.service(n.Service, at)
-	var one period
-	if !reply.Missing {
-		one.answers.add(took)
+	if res.Overtaken {
+		return // the Engine has stopped waiting, which says nothing about the service
 	}
+	var one period
 	switch res.Outcome {
 	case push.OutcomeDropped, push.OutcomePostponed: // nothing was sent
 		return
@@ -132,18 +150,20 @@ func (s *sums) replied(
 	default:
 		one.failed = 1
 	}
+	if reply.Answered() {
+		one.answers.add(took)
+	}
 	if one.accepted == 0 {
-		v.error = strings.TrimPrefix(cut(reply.Type)+"/"+cut(reply.Condition), "/")
-		v.errorAt = at.UnixNano()
-		v.said = reply.Detail
-		one.errors = map[string]uint32{v.error: 1}
-		if reply.Missing || unreached(reply.Condition) {
-			one.silent = 1
-		}
-		if res.DeviceProblem {
+		f := failureOf(reply)
+		v.last = f
+		v.lastAt = at.UnixNano()
+		one.errors = map[string]uint32{f.error: 1}
+		one.faults[f.fault] = 1
+		if res.DeviceProblem || f.fault == faultUnsendable {
 			one.own = 1
 		} else {
-			s.failed(v, at, took, n.Service, n.Account, one.silent > 0)
+			v.streak.add(at.Add(-took), n.Account, f)
+			s.failed(v, at, n.Service)
 		}
 	}
 	s.all.add(at, at, &one)
@@ -152,10 +172,7 @@ func (s *sums) replied(
 
 // accepted records success of a push service or the database.
 func (s *sums) accepted(v *service, at time.Time, name string) {
-	v.failing = 0
-	v.silent = 0
-	v.fails = 0
-	v.users = v.users[:0]
+	v.streak = streak{}
 	if v == &s.store && s.takes >= slowDatabase {
 		s.recordTrouble(v, "became slow", s.slow, name)
 	} else if v.trouble != "" {
@@ -164,28 +181,12 @@ func (s *sums) accepted(v *service, at time.Time, name string) {
 	}
 }
 
-// failed records an error of a push service or the database.
-func (s *sums) failed(
-	v *service, at time.Time, took time.Duration, name, account string, silent bool,
-) {
-	v.fails++
-	sent := at.Add(-took).UnixNano()
-	v.failing = cmp.Or(v.failing, sent)
-	if silent {
-		v.silent = cmp.Or(v.silent, sent)
-	} else {
-		v.silent = 0
-	}
-	if len(v.users) < maxHit && !slices.Contains(v.users, account) {
-		v.users = append(v.users, account)
-	}
-	if !v.down(at) {
-		return
-	}
-	if silent {
-		s.recordTrouble(v, "stopped answering", v.silent, name)
-	} else {
-		s.recordTrouble(v, "began to refuse everything", v.failing, name)
+// failed records a change if a failure shows that a push service or the
+// database is down.
+func (s *sums) failed(v *service, at time.Time, name string) {
+	if v.down(at) {
+		state := downStates[v.streak.last.fault]
+		s.recordTrouble(v, serviceWords[state].began, v.streak.since, name)
 	}
 }
 
@@ -195,7 +196,8 @@ func (s *sums) stored(account string, at time.Time, took time.Duration, err erro
 	one.answers.add(took)
 	if err != nil && !errors.Is(err, push.ErrNotRegistered) {
 		one.failed = 1
-		s.failed(&s.store, at, took, "", account, true)
+		s.store.streak.add(at.Add(-took), account, failure{fault: faultSilent})
+		s.failed(&s.store, at, "")
 	} else {
 		one.accepted = 1
 		s.timeStore(at, took)

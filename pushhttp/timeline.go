@@ -34,8 +34,10 @@ type entry struct {
 }
 
 type stanzaView struct {
-	ID    string `json:"id"`
-	From  string `json:"from,omitempty"`
+	ID   string `json:"id"`
+	From string `json:"from,omitempty"`
+	// To is set only for the message of a story, if the user has sent it.
+	To    string `json:"to,omitempty"`
 	Class string `json:"class"`
 	Held  bool   `json:"held,omitempty"`
 }
@@ -129,14 +131,22 @@ func (a *accountInfo) eventEntry(l *line, results map[notification]*delivery) en
 	e := entry{
 		Kind:    "event",
 		Title:   l.event.Name(),
-		Story:   pageURL("story", "jid", a.jid, "event", strconv.FormatUint(l.number, 10)),
 		Number:  l.number,
 		Session: a.shownID(l.session()),
 		More:    more,
 	}
+	if l.number != 0 {
+		e.Story = pageURL("story", "jid", a.jid, "event", strconv.FormatUint(l.number, 10))
+	}
+	if ev, ok := l.event.(push.ArchiveAdded); ok && ev.NotArchived {
+		e.Title = "not-archived"
+	}
 	if l.reason != push.ReasonNone {
 		e.Token = l.reason.String()
 		e.Reason = l.reason.Sentence()
+	}
+	if l.refusesEnable() {
+		e.Notes = []note{{Mood: "bad", Device: l.key.Service, Text: "is not allowed"}}
 	}
 	for _, st := range stanzas {
 		e.Stanzas = append(e.Stanzas, stanzaView{
@@ -187,7 +197,7 @@ func (a *accountInfo) publishEntry(l *line) entry {
 		v.Causes = append(v.Causes, cause{n})
 	}
 	e := entry{Kind: "publish", Title: "publish", Publish: v}
-	if len(l.events) > 0 {
+	if len(l.events) > 0 || l.count > 0 {
 		e.Story = pageURL("story", "jid", a.jid, "publish", strconv.FormatUint(l.seq, 10))
 	}
 	return e
@@ -225,9 +235,6 @@ var outcomeTexts = map[push.Outcome]string{
 }
 
 func outcomeText(o push.Outcome) string { return cmp.Or(outcomeTexts[o], o.String()) }
-
-// noAnswer is used as the error condition if there was no reply.
-const noAnswer = "no answer"
 
 // errorOf returns the type and condition of the error that a publish got.
 func errorOf(l *line) string { return strings.Trim(l.extra+"/"+l.text, "/") }
@@ -295,14 +302,22 @@ func changeText(l *line) string {
 	return withDetail(what+": "+l.reason.Sentence(), l.text)
 }
 
-// linesOfEvents returns the lines of the given events, with their publishes and
-// the consequences.
-func linesOfEvents(lines []line, numbers map[uint64]bool) (out []line) {
+// linesOf returns the lines of the given events, with their publishes and the
+// consequences. It also returns the publishes of the given messages.
+func linesOf(lines []line, numbers map[uint64]bool, messages []*message) (out []line) {
+	publishes := make(map[*line]bool)
+	for _, m := range messages {
+		for _, f := range m.deliveries {
+			for _, l := range f.publishes {
+				publishes[l] = true
+			}
+		}
+	}
 	for i := range lines {
 		l := &lines[i]
 		isEffect := l.number != 0 && numbers[l.number]
 		isResult := slices.ContainsFunc(l.events, func(n uint64) bool { return numbers[n] })
-		if isEffect || isResult || followsReply(l, out[max(0, len(out)-16):]) {
+		if isEffect || isResult || publishes[l] || followsReply(l, out[max(0, len(out)-16):]) {
 			out = append(out, *l)
 		}
 	}

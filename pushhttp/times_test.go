@@ -27,8 +27,8 @@ func TestNextTry(t *testing.T) {
 				}
 				s.raise(raise, push.Offline{Account: "romeo@example.com", Stanza: chat("m1", "romeo@example.com")})
 				seen := 0
-				for range 500 {
-					time.Sleep(7 * time.Second)
+				for i := range 60 {
+					time.Sleep(time.Duration(7+2*i) * time.Second)
 					for _, next := range nextTryAt.FindAllStringSubmatch(s.says("account?jid="+juliet), -1) {
 						require.GreaterOrEqual(t, next[1], time.Now().UTC().Format("15:04:05"))
 						seen++

@@ -27,7 +27,19 @@ type tracked struct {
 	resource string    // the resource of its latest session
 	seen     time.Time // when the device last did something
 	notified time.Time // when a push service last accepted a notification for it
-	refused  *line     // the latest publish since then that failed, or nil
+
+	// failed is the latest publish if it has failed, or nil. failingSince is
+	// the time of the first publish in a row that had the same fault.
+	failed       *line
+	failingSince time.Time
+}
+
+// addFailure records a publish that has failed.
+func (d *tracked) addFailure(l *line) {
+	if d.failed == nil || faultOf(d.failed.text) != faultOf(l.text) {
+		d.failingSince = l.at()
+	}
+	d.failed = l
 }
 
 // newTracker returns a tracker for the time before the given lines. It starts
@@ -113,7 +125,8 @@ func (t *tracker) undoEvent(l *line) {
 // that the session is bound to the verdict's registration.
 func showsBinding(v push.Verdict) bool {
 	switch v.Reason {
-	case push.ReasonUnbound, push.ReasonOtherSession, push.ReasonDisabled, push.ReasonHeld:
+	case push.ReasonUnbound, push.ReasonOtherSession, push.ReasonDisabled, push.ReasonHeld,
+		push.ReasonServiceNotAllowed:
 		return false
 	}
 	return true
@@ -187,6 +200,7 @@ func (t *tracker) connected(f func(k push.Key) bool) bool {
 func (t *tracker) reachesConnection(ev push.Event) bool {
 	receives := func(id string) bool { return id != ev.Subject().ID }
 	switch e := ev.(type) {
+	//lint:ignore SA1019 older hosts still raise it
 	case push.Offline, push.Groupchat, push.Ping:
 		return false
 	case push.RoomMessage:
@@ -211,9 +225,9 @@ func (t *tracker) follow(l *line) {
 	case l.accepted():
 		d := t.device(l.key)
 		d.notified = l.ended()
-		d.refused = nil
+		d.failed = nil
 	case l.done && l.sent():
-		t.device(l.key).refused = l
+		t.device(l.key).addFailure(l)
 	}
 }
 
@@ -224,8 +238,11 @@ func (t *tracker) followChange(l *line) {
 		d.registered = l.change != push.ChangeRemoved
 		d.Health.Disabled = time.Time{}
 	}
-	if l.change == push.ChangeDisabled {
+	switch l.change {
+	case push.ChangeDisabled:
 		d.Health.Disabled = l.at()
+	case push.ChangeAdded, push.ChangeEnabled:
+		d.failed = nil
 	}
 	for _, s := range t.sessions {
 		if l.ends() && s.Bound == l.key {
@@ -260,7 +277,7 @@ func (t *tracker) followEvent(l *line) {
 	case push.SessionClose:
 		delete(t.sessions, s.ID)
 	case push.PushEnable:
-		if e.Wishes != nil {
+		if e.Wishes != nil && !l.refusesEnable() {
 			t.device(e.Key).name = cut(e.Wishes.Name)
 		}
 	case push.HibernationStart: // the device can have been gone for a while

@@ -285,7 +285,7 @@ func TestGraceIsNoProblem(t *testing.T) {
 		s.raise(push.ArchiveAdded{Account: juliet, Stanza: chat("m1", juliet)})
 		time.Sleep(time.Minute)
 		assert.Contains(t, s.says(""), "All is well since 00:00: nobody is waiting")
-		assert.Contains(t, s.says("account?jid="+juliet), "waiting", "the page of the account must show that the message is waiting")
+		assert.Contains(t, s.says("account?jid="+juliet), "phone delayed")
 		time.Sleep(10 * time.Minute)
 		assert.Contains(t, s.says("story?stanza=m1&jid="+juliet), ", because the user was active on another device.")
 	})

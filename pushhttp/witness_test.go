@@ -6,6 +6,7 @@ package pushhttp
 // has the stories.
 
 import (
+	"cmp"
 	"fmt"
 	"html"
 	"net/http"
@@ -30,6 +31,8 @@ type witness struct {
 	events    []seenEvent
 	publishes []*seenPublish
 	states    []seenState
+	// before is the witness of the time before the latest restart, or nil.
+	before *witness
 }
 
 type seenEvent struct {
@@ -150,13 +153,17 @@ func (a shownAnswer) key() push.Key  { return push.Key{Service: a.Service, Node:
 func (a shownAnswer) accepted() bool { return a.Mark == MarkAlerted || a.Mark == MarkWoken }
 
 type shownRow struct {
-	At              time.Time
-	ID, Story, Kind string
-	Silent, Trouble bool
-	Devices         []shownAnswer
+	At                  time.Time
+	ID, Story, Kind, To string
+	Silent, Trouble     bool
+	Earlier             bool `json:"before_history"`
+	Count               int
+	Devices             []shownAnswer
 }
 
 func plainRequest() *http.Request { return httptest.NewRequest("GET", "/", nil) }
+
+func (p *seenPublish) ended() bool { return p.condition != "" }
 
 func isAccepted(p *seenPublish) bool { return p.condition == "accepted" }
 
@@ -186,11 +193,16 @@ func (w *witness) compare(s *scene, account string, seen map[Mark]int) {
 	waiting := map[push.Key]int{}
 	for _, row := range rows {
 		for _, a := range row.Devices {
-			if seen[a.Mark]++; a.Mark == MarkWaiting && row.Kind != "wake-up" {
-				waiting[a.key()]++
+			seen[a.Mark]++
+			if a.Mark == MarkWaiting && row.Kind != "wake-up" {
+				waiting[a.key()] += max(row.Count, 1)
 			}
 		}
-		if row.ID != "" {
+		w.compareRecipient(s, account, row)
+		if row.Earlier {
+			seen[earlierRows]++
+			w.compareEarlier(s, row)
+		} else if row.ID != "" {
 			w.compareMessage(s, row)
 		}
 	}
@@ -208,11 +220,79 @@ func (w *witness) compare(s *scene, account string, seen map[Mark]int) {
 	w.compareStrips(s, account)
 }
 
+// earlierRows counts the rows from before a restart, as if they had a Mark.
+const earlierRows Mark = "earlier"
+
+// compareRecipient checks that a row and its story name the recipient of a
+// message that the user has sent, and of no other.
+func (w *witness) compareRecipient(s *scene, account string, row shownRow) {
+	for _, e := range w.events {
+		for _, st := range trace.Stanzas(e.Event) {
+			if row.ID == "" || st.ID != row.ID {
+				continue
+			}
+			if !strings.HasPrefix(st.From, account) && st.From != "" {
+				assert.Empty(s.t, row.To, row.ID)
+			} else if !strings.HasPrefix(st.To, account) && st.To != "" {
+				assert.Equal(s.t, st.To, row.To, row.ID)
+				assert.Contains(s.t, s.says(row.Story), " from "+account+" to "+st.To)
+			}
+			return
+		}
+	}
+}
+
+// compareEarlier checks the row of a message from before the restart.
+func (w *witness) compareEarlier(s *scene, row shownRow) {
+	require.NotNil(s.t, w.before, "%s is shown as earlier, but there was no restart", row.Story)
+	assert.True(s.t, slices.ContainsFunc(w.before.events, func(e seenEvent) bool {
+		return !e.at.Before(row.At) && e.at.Sub(row.At) < sinceRounding
+	}), "nothing arrived at the time of %s", row.Story)
+	assert.Equal(s.t, http.StatusOK, s.get(row.Story).Code)
+	for _, a := range row.Devices {
+		if !a.accepted() {
+			continue
+		}
+		assert.True(s.t, slices.ContainsFunc(w.publishes, func(p *seenPublish) bool {
+			return p.Key == a.key() && isAccepted(p) && p.end.Equal(a.At)
+		}), "no publish of %s was accepted at that time", row.Story)
+		if row.ID == "" || w.wanted(a.key(), row.ID) > 0 {
+			continue
+		}
+		certain, _ := w.before.tries(a.key(), row.ID)
+		accepted := len(slices.DeleteFunc(certain, func(p *seenPublish) bool {
+			return !isAccepted(p)
+		}))
+		assert.Less(s.t, accepted, w.before.wanted(a.key(), row.ID),
+			"%s was not pending for %s at the restart", row.ID, a.Node)
+	}
+}
+
+// wanted returns how many events were to notify a device of a message.
+func (w *witness) wanted(k push.Key, id string) (n int) {
+	for _, e := range w.events {
+		if slices.Contains(e.wanted[k], id) {
+			n++
+		}
+	}
+	return n
+}
+
 var (
 	columnHead = regexp.MustCompile(`<span class="c(\d)"><bdi[^>]*>(.*?)</bdi>`)
 	rowMark    = regexp.MustCompile(`<span class="mark [a-z]* (c\d|all)"`)
 	drawing    = regexp.MustCompile(`(?s)<li class="way .*?(<svg height="80".*?</svg>)`)
 )
+
+// missingWords contains a pattern in the text about each kind of missing reply.
+var missingWords = map[string]string{
+	noAnswer: "answer", notReached: "reach", noWayBack: "back|went out", notSent: "not sen",
+}
+
+// mentions reports whether a text names the condition of a publish.
+func mentions(text, condition string) bool {
+	return regexp.MustCompile(cmp.Or(missingWords[condition], condition)).MatchString(text)
+}
 
 // compareColumns checks that each result stands under the name of its device.
 func compareColumns(s *scene, page string, rows []shownRow) {
@@ -282,7 +362,7 @@ func (w *witness) compareMessage(s *scene, row shownRow) {
 			}), "nobody read it")
 		case MarkFailed:
 			check(slices.ContainsFunc(possible, func(p *seenPublish) bool {
-				return !isAccepted(p) && p.end.Equal(a.At) && strings.Contains(a.Text, p.condition)
+				return !isAccepted(p) && p.end.Equal(a.At) && mentions(a.Text, p.condition)
 			}), "no such publish failed")
 		case MarkMoved:
 			check(false, "there is no other node")
@@ -302,8 +382,7 @@ func (w *witness) compareMessage(s *scene, row shownRow) {
 		if tries > 0 && tries == len(certain) && tries == len(possible) {
 			last := certain[tries-1].condition
 			check(strings.Contains(picture, last), "the picture lacks "+last)
-			check(strings.Contains(a.Text, strings.Replace(last, noAnswer, "answer", 1)) || a.Mark == MarkWaiting,
-				"the text lacks "+last)
+			check(mentions(a.Text, last) || !certain[tries-1].ended(), "the text lacks "+last)
 		}
 		check(strings.Contains(picture, "accepted") == a.accepted(), "the picture has: "+picture)
 		check(!strings.Contains(picture, "on its connection") || a.Mark == MarkShown || a.Mark == MarkFetched,
@@ -336,7 +415,7 @@ func (w *witness) compareCounts(s *scene, rows []shownRow) {
 	for _, row := range rows {
 		for _, a := range row.Devices {
 			if a.accepted() && row.Kind != "wake-up" {
-				shown[reply{a.key(), a.At.UnixNano()}]++
+				shown[reply{a.key(), a.At.UnixNano()}] += max(row.Count, 1)
 			}
 		}
 	}

@@ -36,6 +36,17 @@ var (
 		text: "The push service has not answered yet. " +
 			"This server sent the notification for {device}.",
 	}
+	untriedWord = word{
+		mark: MarkWaiting,
+		text: "The notification for {device} has been pending since before this history starts.",
+	}
+	repeatedWord = word{
+		mark: MarkTold,
+		text: "This server had already decided to notify {device} of this message. " +
+			"The history does not show when. It may have been before a restart.",
+		next: "If that notification was still pending after a restart, " +
+			"the user’s page has a row of earlier messages with its result.",
+	}
 	readHereWord = word{
 		mark: MarkFetched,
 		text: "The user read the message on {device}, so it no longer needed a notification.",
@@ -52,18 +63,23 @@ var dropWords = map[push.Reason]word{
 
 // reasonLabels replaces the label of a Mark where that label would mislead.
 var reasonLabels = map[push.Reason]string{
-	push.ReasonNone:       "no notification",
-	push.ReasonDisabled:   "disabled",
-	push.ReasonErrors:     "disabled",
-	push.ReasonClosed:     "server stopped",
-	push.ReasonRetracted:  "deleted",
-	push.ReasonCanWait:    "can wait",
-	push.ReasonHeld:       "can wait",
-	push.ReasonLoud:       "can wait",
-	push.ReasonHistory:    "old message",
-	push.ReasonHibernated: "kept for it",
-
+	push.ReasonDisabled:          "disabled",
+	push.ReasonErrors:            "disabled",
+	push.ReasonClosed:            "server stopped",
+	push.ReasonRetracted:         "deleted",
+	push.ReasonCanWait:           "can wait",
+	push.ReasonHeld:              "can wait",
+	push.ReasonLoud:              "can wait",
+	push.ReasonHistory:           "old message",
+	push.ReasonHibernated:        "kept for it",
+	push.ReasonMuted:             "muted",
+	push.ReasonRoomNever:         "muted",
+	push.ReasonChatNever:         "muted",
+	push.ReasonNotMentioned:      "no mention",
+	push.ReasonNotContact:        "not a contact",
 	push.ReasonNotArchived:       "not archived",
+	push.ReasonNoWayBack:         "sent, no way back",
+	push.ReasonProbablyRang:      "probably rang",
 	push.ReasonServiceNotAllowed: "service not allowed",
 }
 
@@ -571,33 +587,29 @@ func wordOf(r push.Reason) word {
 	return word{mark: MarkUnaware, text: capital(r.Sentence()) + "."}
 }
 
+// faultWords explains a publish that the push service has not answered.
+var faultWords = map[fault]string{
+	faultSilent: "The push service did not answer the notification for {device}.",
+	faultUnreached: "This server could not reach the push service with the notification " +
+		"for {device}{detail}.",
+	faultNoWayBack: "The notification for {device} went out, " +
+		"but the push service cannot connect to this server to answer.",
+	faultUnsendable: "This server could not send the notification for {device}.",
+}
+
 // outcomeWord returns the word for an outcome. condition is the error condition
-// of the reply. It shows whether the push service can be reached.
+// of the reply, as in shownReply.
 func outcomeWord(o push.Outcome, condition string) word {
 	w := outcomeWords[o]
-	switch {
-	case o != push.OutcomeTransient:
-	case condition == noAnswer:
-		w.text = "The push service did not answer the notification for {device}. " +
-			"This server tries again."
-	case unreached(condition):
-		w.text = "This server could not reach the push service with the notification for " +
-			"{device}{detail}. It tries again."
+	if text := faultWords[faultOf(condition)]; text != "" && o != push.OutcomeDropped {
+		w.text = text
 	}
 	return w
 }
 
-// unreached reports whether the condition of an error means that a server could
-// not reach the push service.
-func unreached(condition string) bool {
-	return condition == "remote-server-not-found" || condition == "remote-server-timeout"
-}
-
-// meaning explains an error of a push service. text is noAnswer, or the type
-// and the condition with a slash between them.
+// meaning explains an error. text is as for parseReply.
 func meaning(text string) string {
-	typ, condition, _ := strings.Cut(text, "/")
-	reply := push.Reply{Missing: text == noAnswer, Type: typ, Condition: condition}
-	w := outcomeWord(reply.Classify(), cmp.Or(condition, text))
+	reply := parseReply(text)
+	w := outcomeWord(reply.Classify(), cmp.Or(reply.Condition, text))
 	return fill(w.text, "the device", "").String()
 }

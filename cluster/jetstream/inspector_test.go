@@ -1,0 +1,170 @@
+package jetstream_test
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/cluster/jetstream"
+	"github.com/xmpp-push/push/cluster/jetstream/embedded"
+	"github.com/xmpp-push/push/pushhttp"
+)
+
+// witness is a push service that records what it accepts, without the help of
+// an Observer.
+type witness struct {
+	mu       sync.Mutex
+	down     bool
+	accepted map[string]int // the number of messages, by account
+}
+
+func (w *witness) Publish(_ context.Context, n *push.Notification) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.down {
+		return fmt.Errorf("%w: the port is closed", push.ErrNotReached)
+	}
+	w.accepted[n.Account] += n.Count
+	return nil
+}
+
+func (w *witness) setDown(down bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.down = down
+}
+
+func (w *witness) count(account string) int {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.accepted[account]
+}
+
+// inspected is a node with its pages.
+type inspected struct {
+	*jetstream.Node
+	pages *pushhttp.Handler
+}
+
+func joinInspected(t *testing.T, srv *embedded.Server, name string, w *witness) inspected {
+	history := pushhttp.NewHistory(pushhttp.HistoryConfig{})
+	n := join(t, srv, name, w, func(c *jetstream.Config) {
+		c.Push.Observer = history.Observer()
+		c.Push.Policy = push.Policy{
+			RetryMin:   100 * time.Millisecond,
+			RetryMax:   500 * time.Millisecond,
+			BreakAfter: 100,
+		}
+	})
+	pages, err := pushhttp.New(pushhttp.Config{
+		Engine:    n,
+		Cluster:   n,
+		History:   history,
+		Authorize: func(*http.Request) (string, bool) { return "operator", true },
+	})
+	require.NoError(t, err)
+	return inspected{n, pages}
+}
+
+// accountPage is the JSON of the page of an account.
+type accountPage struct {
+	Owner, Summary string
+	Messages       []struct {
+		Count   int
+		Devices []struct{ Mark pushhttp.Mark }
+	}
+}
+
+func (n inspected) account(c *assert.CollectT, account string) (page accountPage) {
+	r := httptest.NewRequest(http.MethodGet, "/account?jid="+account, nil)
+	r.Header.Set("Accept", "application/json")
+	w := httptest.NewRecorder()
+	n.pages.ServeHTTP(w, r)
+	require.NoError(c, json.Unmarshal(w.Body.Bytes(), &page))
+	return page
+}
+
+// count returns the number of messages with the given result.
+func (p accountPage) count(mark pushhttp.Mark) (n int) {
+	for _, m := range p.Messages {
+		if len(m.Devices) == 1 && m.Devices[0].Mark == mark {
+			n += max(m.Count, 1)
+		}
+	}
+	return n
+}
+
+// TestInspector compares the pages of all nodes with what the push service saw.
+// Each account gets two messages while the service is down. Then a node leaves,
+// and the service comes back.
+func TestInspector(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for a takeover")
+	}
+	t.Parallel()
+	w := &witness{down: true, accepted: make(map[string]int)}
+	srv := start(t, embedded.Config{})
+	nodes := make(map[string]inspected)
+	for _, name := range []string{"a", "b", "c"} {
+		nodes[name] = joinInspected(t, srv, name, w)
+	}
+	a := nodes["a"].Node
+	var accounts []string
+	for i := range 9 {
+		account := fmt.Sprintf("user%d@example.com", i)
+		accounts = append(accounts, account)
+		handle(t, a, push.PushEnable{Session: push.SessionID{Account: account}, Key: phone})
+		for _, id := range []string{"m1", "m2"} {
+			st := push.Stanza{ID: id, To: account, Class: push.ClassImportant}
+			handle(t, a, push.Offline{Account: account, Stanza: st})
+		}
+	}
+
+	// compare waits until the page of each account at its owner passes a check,
+	// and the other nodes name that owner.
+	compare := func(check func(c *assert.CollectT, account string, page accountPage)) {
+		require.EventuallyWithT(t, func(c *assert.CollectT) {
+			for _, account := range accounts {
+				owner := a.Owner(account)
+				require.Contains(c, nodes, owner)
+				for name, n := range nodes {
+					if page := n.account(c, account); name == owner {
+						assert.Empty(c, page.Owner)
+						check(c, account, page)
+					} else {
+						assert.Equal(c, owner, page.Owner)
+					}
+				}
+			}
+		}, time.Minute, 200*time.Millisecond)
+	}
+	compare(func(c *assert.CollectT, account string, page accountPage) {
+		assert.Equal(c, 2, page.count(pushhttp.MarkWaiting), account)
+		assert.Contains(c, page.Summary, "the port is closed")
+	})
+
+	leaving := "b"
+	require.True(t, slices.ContainsFunc(accounts, func(account string) bool {
+		return a.Owner(account) == leaving
+	}))
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	defer cancel()
+	_ = nodes[leaving].Close(ctx) // the error says that notifications are pending
+	delete(nodes, leaving)
+	w.setDown(false)
+	compare(func(c *assert.CollectT, account string, page accountPage) {
+		assert.Equal(c, 2, w.count(account), account)
+		assert.Equal(c, 2, page.count(pushhttp.MarkAlerted), account)
+		assert.Zero(c, page.count(pushhttp.MarkWaiting), account)
+	})
+}

@@ -1,0 +1,94 @@
+package pushhttp
+
+import (
+	"slices"
+	"time"
+
+	"github.com/xmpp-push/push"
+)
+
+// This file shows what Policy.AllowedServices has prevented.
+
+// barredView counts what was prevented at a push service that is not allowed.
+type barredView struct {
+	Service string `json:"service"`
+	// Requests is the number of times that an app could not enable push.
+	Requests int `json:"requests_refused"`
+	// Withheld is the number of events that did not notify a device that was
+	// registered earlier.
+	Withheld int `json:"notifications_withheld"`
+	// At and JID are the time and the account of the latest case.
+	At  time.Time `json:"at"`
+	JID string    `json:"jid"`
+}
+
+// barredList contains the latest push services that were not allowed.
+type barredList []barredView
+
+// add counts what a line says about services that are not allowed. The lines
+// must be added from the newest to the oldest. account is the line's account.
+func (b *barredList) add(l *line, account string) {
+	if l.refusesEnable() {
+		b.of(l.key.Service, l, account).Requests++
+	}
+	for i := range l.verdicts {
+		if v := &l.verdicts[i]; v.Reason == push.ReasonServiceNotAllowed {
+			b.of(v.Service, l, account).Withheld++
+		}
+	}
+}
+
+// of returns the counts of a service. If the service is new, l is its latest
+// line. Clients choose the services, so those beyond a limit are not listed.
+func (b *barredList) of(service string, l *line, account string) *barredView {
+	for i := range *b {
+		if v := &(*b)[i]; v.Service == service {
+			return v
+		}
+	}
+	if len(*b) == shownServices {
+		return new(barredView)
+	}
+	*b = append(*b, barredView{Service: service, At: l.at(), JID: account})
+	return &(*b)[len(*b)-1]
+}
+
+// barred returns the services in the whole history that were not allowed.
+func (p *Handler) barred() barredList {
+	var all barredList
+	p.cfg.History.walk(func(l *line) bool {
+		all.add(l, l.account.name)
+		return true
+	})
+	for i := range all {
+		all[i].Service = p.shownService(all[i].Service)
+		all[i].JID = p.shownJID(all[i].JID)
+	}
+	return all
+}
+
+// refusedServices returns the services at which the account's apps were not
+// allowed to enable push, and have not enabled it since.
+func (a *accountInfo) refusedServices() barredList {
+	var all barredList
+	enabled := make(map[string]bool)
+	for i := range slices.Backward(a.lines) {
+		l := &a.lines[i]
+		if l.change == push.ChangeAdded || l.change == push.ChangeUpdated {
+			enabled[l.key.Service] = true
+		}
+		if l.refusesEnable() && !enabled[l.key.Service] {
+			all.add(l, a.jid)
+		}
+	}
+	return all
+}
+
+// trouble returns a headline about the refused requests of one account.
+func (v *barredView) trouble() trouble {
+	return trouble{
+		Head: phrase("*This server does not allow* %v", v.Service),
+		More: phrase("An app asked for notifications through %v, and this server refused "+
+			plural(v.Requests, "time")+", last at %v. "+allowService, v.Service, v.At),
+	}
+}

@@ -1,0 +1,188 @@
+package pushhttp
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/xmpp-push/push"
+)
+
+// diagnosis is as long as the advice of package pushlink.
+var diagnosis = fmt.Sprintf("connection refused%300s, so check the port", "")
+
+// faultCases contains the ways in which a publish can fail, and what the pages
+// say of each.
+var faultCases = map[string]struct {
+	err                     error
+	overview, device, story string
+	listed                  string // in the lists of errors
+	says                    string // the text of the error
+}{
+	"not reached": {
+		err:      fmt.Errorf("%w: %s", push.ErrNotReached, diagnosis),
+		overview: "push.example.net has not been reached since 00:00",
+		device:   "This server has not reached its push service since 00:00.",
+		story:    "This server could not reach the push service with the notification for phone.",
+		listed:   "not reached",
+		says:     "so check the port",
+	},
+	"no answer": {
+		err:      errors.New("timeout at https://user:password@example.net"),
+		overview: "push.example.net has not answered since 00:00",
+		device:   "Its push service has not answered since 00:00.",
+		story:    "The push service did not answer the notification for phone.",
+		listed:   "no answer",
+	},
+	"refuses": {
+		err:      &push.ReplyError{Type: "auth", Condition: "forbidden", Text: "unknown server"},
+		overview: "push.example.net answers with errors",
+		device:   "Its push service has answered with errors since 00:00.",
+		story:    "The push service refused the notification for phone",
+		listed:   "auth/forbidden",
+		says:     "unknown server",
+	},
+	"no way back": {
+		err:      fmt.Errorf("%w: its certificate is not trusted", push.ErrNoWayBack),
+		overview: "push.example.net has been unable to connect back since 00:00",
+		device:   "Its push service has been unable to connect back to this server since 00:00.",
+		story:    "The notification for phone went out, but the push service cannot connect",
+		listed:   "no way back",
+		says:     "its certificate is not trusted",
+	},
+	"unsendable": {
+		err:      fmt.Errorf("%w: too large", push.ErrUnsendable),
+		overview: "1 user is waiting because this server cannot send the notification",
+		device:   "This server has been unable to send its notifications since 00:00.",
+		story:    "This server could not send the notification for phone.",
+		listed:   "not sent",
+		says:     "too large",
+	},
+}
+
+// faultPages are the pages that describe a failure.
+var faultPages = []string{
+	"", "account?jid=" + juliet, "story?stanza=m1&jid=" + juliet, "service?name=" + appServer,
+}
+
+// TestFaultsAreToldApart lets the only notification of a server fail in each
+// way. Every page has to name that way, and no other.
+func TestFaultsAreToldApart(t *testing.T) {
+	for name, c := range faultCases {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var replies answering
+				replies.set("", c.err)
+				s := newScene(t, Config{}, func(context.Context, *push.Notification) error {
+					return replies.to("")
+				})
+				s.asleep(juliet, phone)
+				assert.Contains(t, s.says(""), c.overview)
+				assert.Contains(t, s.says("account?jid="+juliet), c.device)
+				assert.Contains(t, s.says("story?stanza=m1&jid="+juliet), c.story)
+				lists := []string{"waiting", "services", "accounts", "service?name=" + appServer}
+				for _, path := range lists {
+					assert.Contains(t, s.says(path), c.listed, path)
+				}
+				for _, path := range faultPages {
+					page := s.says(path)
+					assert.Contains(t, page, c.says, path)
+					assert.NotContains(t, page, "password", path)
+					for other, o := range faultCases {
+						if other != name {
+							assert.NotContains(t, page, o.overview, path)
+							assert.NotContains(t, page, o.device, path)
+							assert.NotContains(t, page, o.story, path)
+						}
+					}
+				}
+
+				replies.set("", nil)
+				time.Sleep(5 * time.Minute)
+				var overview struct {
+					Summary  string
+					Services []struct{ State string }
+				}
+				s.data("", &overview)
+				assert.Contains(t, overview.Summary, "All is well")
+				assert.Equal(t, "answers", overview.Services[0].State)
+				assert.NotContains(t, s.says("account?jid="+juliet), c.device)
+			})
+		})
+	}
+}
+
+// TestDiagnosisHasNoSecrets checks the pages for a Publisher whose diagnosis
+// quotes the notification. With pseudonyms, they show no diagnosis at all.
+func TestDiagnosisHasNoSecrets(t *testing.T) {
+	for _, pseudonyms := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			publish := func(_ context.Context, n *push.Notification) error {
+				return fmt.Errorf("%w: refused: %s", push.ErrNotReached, n.Options[0].Values[0])
+			}
+			s := newScene(t, Config{Pseudonyms: pseudonyms}, publish)
+			s.asleep(juliet, phone)
+			jid := s.pages.shownJID(juliet)
+			for _, path := range []string{
+				"", "account?jid=" + jid, "story?stanza=m1&jid=" + jid, "service?name=" + appServer,
+			} {
+				for _, page := range []string{s.says(path), s.get(path, asData).Body.String()} {
+					assert.NotContains(t, page, secret, path)
+					assert.Equal(t, !pseudonyms, strings.Contains(page, "refused: "), path)
+				}
+			}
+		})
+	}
+}
+
+// TestHeadlinesAgree checks headlines against what stands under them.
+func TestHeadlinesAgree(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var replies answering
+		s := newScene(t, Config{}, func(_ context.Context, n *push.Notification) error {
+			return replies.to(n.Account)
+		})
+		user := func(i int) string { return fmt.Sprintf("user%d@example.com", i) }
+		send := func(i int, err error) {
+			replies.set(user(i), err)
+			s.enable(user(i), phone)
+			s.raise(push.Offline{Account: user(i), Stanza: chat("m1", user(i))})
+			time.Sleep(time.Second)
+		}
+		// These errors are not retried, so nobody waits.
+		send(0, nil)
+		for i := 1; i <= 3; i++ {
+			send(i, &push.ReplyError{Type: "cancel", Condition: "feature-not-implemented"})
+		}
+		assert.NotContains(t, s.says(""), "All is well")
+		assert.Contains(t, s.says(""), appServer+" answers with errors, which affects 3 users")
+		assert.Contains(t, s.says("account?jid="+user(1)), "phone: failing")
+		assert.NotContains(t, s.says("account?jid="+user(1)), "Notifications are on for")
+
+		send(4, &push.ReplyError{Type: "wait", Condition: "resource-constraint"})
+		assert.Contains(t, s.says("service?name="+appServer), "1 user is waiting")
+		assert.Contains(t, s.says("waiting"), "1 device is waiting")
+		assert.NotContains(t, s.says("waiting?q=romeo"), "Nobody is waiting")
+
+		replies.set(user(4), nil)
+		time.Sleep(time.Minute)
+		assert.Contains(t, s.says(""), "All is well")
+		assert.NotContains(t, s.says(""), "answers with errors")
+
+		s.pages.cfg.Engine = panicked{s.Engine}
+		assert.Contains(t, s.says(""), "Nobody is waiting, but the server’s program has had")
+	})
+}
+
+// panicked is an Engine one of whose hooks has panicked.
+type panicked struct{ *push.Engine }
+
+func (panicked) Hooks() []push.HookStatus {
+	return []push.HookStatus{{Hook: "Vetoer.VetoStanza", Panics: 1}}
+}
