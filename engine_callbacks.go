@@ -1,8 +1,6 @@
 package push
 
 import (
-	"context"
-	"log/slog"
 	"slices"
 	"sync"
 	"time"
@@ -11,29 +9,7 @@ import (
 )
 
 // This file calls the Observer, Resumption and the Logger after the Engine has
-// acted.
-
-// observer is an Observer with the hook through which it is called.
-type observer struct {
-	Observer
-	hook *hostcall.Func
-}
-
-// setObservers sets e.observers and e.reportsDecisions.
-func (e *Engine) setObservers() {
-	add := func(hook *hostcall.Func, parts ...*Observer) {
-		if len(parts) > 0 {
-			o := &observer{*Observers(parts...), hook}
-			e.observers = append(e.observers, o)
-			e.reportsDecisions = e.reportsDecisions || o.Decided != nil
-		}
-	}
-	add(&e.hooks.quick, e.cfg.Observer.selectParts(true)...)
-	if e.logsDecisions {
-		add(&e.hooks.logger, &Observer{Decided: e.logDecision})
-	}
-	add(&e.hooks.observer, e.cfg.Observer.selectParts(false)...)
-}
+// acted. The calls are added in engine_report.go.
 
 // maxCallbacks limits the pending callbacks of an account. Beyond it, the
 // oldest callbacks are dropped. A call of Resumption is only dropped if there
@@ -136,7 +112,8 @@ func (en *entry) queueCallback(c callback) {
 func (en *entry) getCallbacks() *callbackQueue {
 	if en.callbacks == nil {
 		q := callbackQueuePool.Get().(*callbackQueue)
-		q.en, en.callbacks = en, q
+		q.en = en
+		en.callbacks = q
 	}
 	return en.callbacks
 }
@@ -213,19 +190,29 @@ func (e *Engine) startCallbacks(s *shard, en *entry, wait bool) callbackRun {
 // calls for the account.
 func (e *Engine) reserveCallbacks(s *shard, en *entry, now time.Time, wait bool) callbackRun {
 	q := en.callbacks
-	if q == nil || q.running || q.borrowed.hook == nil &&
-		(len(q.pending) == 0 || slices.ContainsFunc(q.pending, e.isSlow) || e.hooks.quick.Hanging() > 0) {
+	if q == nil || q.running || !e.areAllQuick(q) {
 		return e.startCallbacks(s, en, wait)
 	}
 	q.running = true
 	e.ops.add()
 	first := q.borrowed
-	if q.borrowed = (callback{}); first.hook == nil {
+	q.borrowed = callback{}
+	if first.hook == nil {
 		first = q.take()
 	}
 	q.hook = first.hook
 	e.watchCall(s, &q.timedCall, now.Add(e.cfg.HookTimeout))
 	return callbackRun{first: first, runner: callbackRunner{e, s, q, q.generation}}
+}
+
+// areAllQuick reports whether q has callbacks, and the caller of
+// reserveCallbacks may make them itself.
+func (e *Engine) areAllQuick(q *callbackQueue) bool {
+	if q.borrowed.hook != nil { // reportDecision has checked it
+		return true
+	}
+	return len(q.pending) > 0 && !slices.ContainsFunc(q.pending, e.isSlow) &&
+		e.hooks.quick.Hanging() == 0
 }
 
 // isSlow reports whether c is not for a quick Observer.
@@ -344,7 +331,8 @@ func (r callbackRunner) recordReturn(hook *hostcall.Func) {
 	// The call was hanging.
 	hook.Returned(q.en.name)
 	q.hanging--
-	if q.requeueSkipped(); len(q.pending) > 0 {
+	q.requeueSkipped()
+	if len(q.pending) > 0 {
 		r.e.startCallbacks(r.s, q.en, false)
 	} else {
 		q.releaseIfUnused()
@@ -387,7 +375,9 @@ func (q *callbackQueue) releaseIfUnused() {
 	}
 	q.en.callbacks = nil
 	if q.generation == 0 { // otherwise an old callbackRunner may still refer to the queue
-		q.en, q.added, q.finished = nil, 0, 0
+		q.en = nil
+		q.added = 0
+		q.finished = 0
 		callbackQueuePool.Put(q)
 	}
 }
@@ -426,7 +416,8 @@ func (q *callbackQueue) hasOnlySkipped() bool {
 func (q *callbackQueue) requeueSkipped() {
 	for i, c := range q.skipped {
 		isNewer := func(o callback) bool { return o.session == c.session }
-		if !slices.ContainsFunc(q.skipped[i+1:], isNewer) && !slices.ContainsFunc(q.pending, isNewer) {
+		later := q.skipped[i+1:]
+		if !slices.ContainsFunc(later, isNewer) && !slices.ContainsFunc(q.pending, isNewer) {
 			q.add(c)
 		}
 	}
@@ -460,167 +451,4 @@ func (q *callbackQueue) overrun(e *Engine, s *shard, _ time.Time) {
 	q.hanging++
 	q.countFinished()
 	go callbackRunner{e, s, q, q.generation}.run()
-}
-
-// decidedArgs contains the arguments for a call of Observer.Decided.
-type decidedArgs struct {
-	observer *observer
-	number   uint64
-	at       time.Time
-	ev       Event
-	took     time.Duration
-	// d points to ownDecision, or to the Decision of the caller of Handle (see
-	// callbackQueue.borrowed).
-	d           *Decision
-	ownDecision Decision
-}
-
-// recycle frees the arguments of a call that has returned.
-func (c *callback) recycle() {
-	switch args := c.decided; {
-	case args == nil:
-	case args.d == &args.ownDecision:
-		args.ownDecision.reset("")
-		decidedArgsPool.Put(args)
-	default: // args is callbackQueue.borrowedArgs
-		args.ev, args.d = nil, nil
-	}
-}
-
-// reportDecision adds the callbacks for a Decision. The shard's mu must be
-// held.
-//
-// If borrow is set, a quick Observer can receive ev and d themselves instead of
-// copies. The caller must then call reserveCallbacks before it releases the
-// mutex, and must not change ev and d before finishCallbacks has returned.
-func (e *Engine) reportDecision(en *entry, number uint64, at time.Time, ev Event, d *Decision,
-	took time.Duration, borrow bool) {
-	borrow = borrow && en.callbacks == nil && e.hooks.quick.Hanging() == 0 &&
-		!slices.ContainsFunc(e.observers, func(o *observer) bool {
-			return o.Decided != nil && o.hook != &e.hooks.quick
-		})
-	var evCopy Event
-	if borrow { // the only callback is for a quick Observer
-		evCopy = copyEvent(ev, nil)
-	} else {
-		evCopy = copyEvent(ev, unedited)
-	}
-	for _, o := range e.observers {
-		if o.Decided == nil {
-			continue
-		}
-		var args *decidedArgs
-		if q := en.getCallbacks(); borrow {
-			args = &q.borrowedArgs
-			args.d, q.borrowed = d, callback{hook: o.hook, decided: args}
-			q.added++
-		} else {
-			args = decidedArgsPool.Get().(*decidedArgs)
-			args.d = &args.ownDecision
-			d.copyTo(args.d)
-			en.queueCallback(callback{hook: o.hook, decided: args})
-		}
-		args.observer, args.number, args.at, args.ev, args.took = o, number, at, evCopy, took
-	}
-}
-
-// reportUntracked reports a Decision for an account that is not in memory. Such
-// an account has no callbackQueue, so reportUntracked makes the calls itself.
-func (e *Engine) reportUntracked(s *shard, name string, ev Event, d *Decision) {
-	s.mu.Lock()
-	number := s.nextNumber()
-	s.mu.Unlock()
-	now := e.now()
-	for _, o := range e.observers {
-		switch {
-		case o.Decided == nil:
-		case o.hook == &e.hooks.quick && o.hook.Hanging() == 0:
-			// Call the quick Observer in this goroutine, without deep copies.
-			ev := copyEvent(ev, nil)
-			_ = o.hook.Guard(func() error { o.Decided(number, now, ev, d, 0); return nil })
-		default:
-			ev, d := copyEvent(ev, unedited), d.clone()
-			e.runHook(o.hook, name, func() { o.Decided(number, now, ev, d, 0) })
-		}
-	}
-}
-
-// reportEffects adds the callbacks for Effects. The caller sets the argument
-// affected if the Effects do not belong to a Decision. The callbacks then
-// include Observer.Affected. The shard's mu must be held.
-func (e *Engine) reportEffects(en *entry, at time.Time, eff *Effects, affected bool) {
-	if eff.isEmpty() {
-		return
-	}
-	name := en.name
-	if h := e.cfg.Resumption; h != nil {
-		for _, a := range eff.Advice {
-			en.addCallback(&e.hooks.resumption, a.Session.ID,
-				func() { h.ResumeTimeout(a.Session, a.Timeout, a.Reason) })
-		}
-	}
-	if !affected && e.cfg.Logger == nil {
-		return
-	}
-	effCopy := eff.clone()
-	for _, o := range e.observers {
-		if affected && o.Affected != nil {
-			en.addCallback(o.hook, "", func() { o.Affected(name, at, effCopy) })
-		}
-	}
-	if e.cfg.Logger != nil {
-		en.addCallback(&e.hooks.logger, "", func() { e.logEffects(name, effCopy) })
-	}
-}
-
-// reportRead adds the callbacks for registrations that were read from the
-// Store. The shard's mu must be held.
-func (e *Engine) reportRead(en *entry, at time.Time) {
-	for _, o := range e.observers {
-		if o.Read != nil {
-			name, rs := en.name, en.Registrations()
-			en.addCallback(o.hook, "", func() { o.Read(name, at, rs) })
-		}
-	}
-}
-
-func (e *Engine) logEffects(account string, eff *Effects) {
-	ctx := context.Background()
-	for i := range eff.Changes {
-		c := &eff.Changes[i]
-		level := slog.LevelInfo
-		if c.Kind == ChangeDisabled {
-			level = slog.LevelWarn
-		}
-		e.log.LogAttrs(ctx, level, "push: registration "+c.Kind.String(),
-			slog.String("account", account), slog.String("service", c.Service),
-			slog.String("node", c.Node), slog.String("reason", c.Reason.String()),
-			slog.String("detail", c.Detail))
-	}
-	for i := range eff.Drops {
-		d := &eff.Drops[i]
-		e.log.LogAttrs(ctx, slog.LevelInfo, "push: notification dropped",
-			slog.String("account", account), slog.String("service", d.Service),
-			slog.String("node", d.Node), slog.String("class", d.Class.String()),
-			slog.Int("stanzas", d.Count), slog.String("reason", d.Reason.String()))
-	}
-}
-
-func (e *Engine) logDecision(number uint64, _ time.Time, ev Event, d *Decision, _ time.Duration) {
-	ctx := context.Background()
-	if len(d.Verdicts) == 0 {
-		e.log.LogAttrs(ctx, slog.LevelDebug, "push: decision", slog.String("account", d.Account),
-			slog.String("event", ev.Name()),
-			slog.Uint64("number", number), slog.Bool("notify", false),
-			slog.String("reason", d.Reason.String()))
-	}
-	for i := range d.Verdicts {
-		v := &d.Verdicts[i]
-		e.log.LogAttrs(ctx, slog.LevelDebug, "push: decision", slog.String("account", d.Account),
-			slog.String("event", ev.Name()),
-			slog.Uint64("number", number), slog.String("service", v.Service),
-			slog.String("node", v.Node), slog.Bool("notify", v.Notify),
-			slog.String("class", v.Class.String()), slog.String("rule", v.Rule.String()),
-			slog.String("reason", v.Reason.String()), slog.Int("stanzas", v.Count))
-	}
 }

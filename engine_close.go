@@ -151,6 +151,7 @@ func (e *Engine) sendPending(ctx context.Context) {
 		maxWait = time.Second
 	}
 	for wait := 250 * time.Millisecond; ctx.Err() == nil; wait = min(2*wait, maxWait) {
+		began := time.Now()
 		idle := e.ops.n.Load() == 0
 		all, waitsForStore := e.unfinishedAccounts(math.MaxInt)
 		isStuck := idle && !waitsForStore && len(all) >= lastCount
@@ -161,7 +162,10 @@ func (e *Engine) sendPending(ctx context.Context) {
 		// one at once, or none if the next Engine will try again.
 		e.flushAll(ctx, all, e.keeper == nil && lastCount == math.MaxInt)
 		lastCount = len(all)
-		if idle && len(all) == 0 || e.finishesWithin(ctx, wait) {
+		// With a million accounts, a round takes a second. The work that Close
+		// waits for needs the processor too.
+		pause := max(wait, 10*time.Since(began))
+		if idle && len(all) == 0 || e.finishesWithin(ctx, pause) {
 			return
 		}
 	}
@@ -225,7 +229,9 @@ func (e *Engine) flushAll(ctx context.Context, all []*entry, refused bool) {
 		s.mu.Lock()
 		now := e.now()
 		if l := en.storeQueue; l != nil {
-			l.nextWrite = now
+			if !l.nextWrite.IsZero() { // otherwise no write has failed
+				l.nextWrite = now
+			}
 			if len(l.deferred) > 0 && !l.running { // otherwise they are already being read
 				l.nextRead = now
 			}

@@ -64,6 +64,7 @@ func (e *Engine) queueUpdate(s *shard, en *entry, k Key, u Update) {
 	i := slices.IndexFunc(l.unwritten, func(u healthUpdate) bool { return u.key == k })
 	if i < 0 {
 		if !u.Succeeded.IsZero() && e.unwrittenCount.Load() >= maxUnwritten {
+			en.releaseStoreQueue()
 			return
 		}
 		e.unwrittenCount.Add(1)

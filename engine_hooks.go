@@ -3,16 +3,13 @@ package push
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"time"
 
 	"github.com/xmpp-push/push/internal/backlog"
 	"github.com/xmpp-push/push/internal/hostcall"
-	"github.com/xmpp-push/push/internal/summary"
-	"github.com/xmpp-push/push/internal/words"
 )
 
-// This file calls the host's hooks, and logs their failures.
+// This file calls the host's hooks.
 
 // maxHanging limits the hanging calls of a hook. These are calls that have
 // exceeded their time limit and have not returned yet. At the limit, the hook
@@ -103,20 +100,6 @@ func (e *Engine) Hooks() []HookStatus {
 	return list
 }
 
-// logPanic logs the first panic of a hook. It uses a new goroutine, because the
-// Logger may block.
-func (e *Engine) logPanic(hook, panicked, stack string) {
-	go func() {
-		_ = e.hooks.logger.Guard(func() error {
-			e.log.LogAttrs(context.Background(), slog.LevelError,
-				"push: the host's code panicked; later panics of this hook are only counted",
-				slog.String("hook", hook), slog.String("panic", words.Cut(panicked, 200)),
-				slog.String("stack", stack))
-			return nil
-		})
-	}()
-}
-
 // callHook calls a hook and returns its result. If ctx ends or the call takes
 // longer than Config.HookTimeout, callHook returns an error.
 func callHook[T any](ctx context.Context, e *Engine, h *hostcall.Func, account string,
@@ -138,27 +121,6 @@ func (e *Engine) runHook(h *hostcall.Func, account string, f func()) {
 	_, _ = callHook(e.ctx, e, h, account, func(context.Context) (struct{}, error) {
 		f()
 		return struct{}{}, nil
-	})
-}
-
-// logSummary logs the number of failures that were not logged one by one. It
-// returns when ctx ends at the latest.
-func (e *Engine) logSummary(ctx context.Context, s summary.Summary) {
-	_, _ = callHook(ctx, e, &e.hooks.logger, "", func(context.Context) (struct{}, error) {
-		e.log.LogAttrs(context.Background(), slog.LevelWarn, s.Text(), s.Attrs()...)
-		return struct{}{}, nil
-	})
-}
-
-// warn logs a failure of the host's code or configuration. If there are many
-// with the same text, most of them only appear in a summary.
-func (e *Engine) warn(text, account string, err error) {
-	if e.cfg.Logger == nil || !e.warnings.Admit(text, err) {
-		return
-	}
-	e.runHook(&e.hooks.logger, account, func() {
-		e.log.LogAttrs(context.Background(), slog.LevelWarn, text, slog.String("account", account),
-			slog.Any("error", err))
 	})
 }
 

@@ -115,6 +115,13 @@ func (en *entry) getStoreQueue() *storeQueue {
 	return en.storeQueue
 }
 
+// releaseStoreQueue removes the account's storeQueue if nothing needs it.
+func (en *entry) releaseStoreQueue() {
+	if l := en.storeQueue; !l.isBusy() && l.nextRead.IsZero() {
+		en.storeQueue = nil
+	}
+}
+
 // overrun is called when the running call exceeds its time limit. It frees the
 // slots of this call and of the next ones, so that calls for other accounts can
 // start. The shard's mu must be held.
@@ -174,9 +181,7 @@ func (e *Engine) nextStoreCall(s *shard, en *entry) *storeCall {
 	if len(l.calls) == 0 {
 		l.running = false
 		e.storeStats.activeQueues.Add(-1)
-		if !l.isBusy() && l.nextRead.IsZero() {
-			en.storeQueue = nil // to save memory
-		}
+		en.releaseStoreQueue()
 		s.reschedule(e, en, e.now())
 		return nil
 	}

@@ -486,6 +486,10 @@ func TestQueueUpdateLimit(t *testing.T) {
 		{key: disabled, sinceSuccess: Update{Disabled: time.Unix(1, 0)}},
 	})
 	expect(t, "e.unwrittenCount", e.unwrittenCount.Load(), maxUnwritten+1)
+
+	other := &entry{Account: accountWithKeys(0)}
+	e.queueUpdate(s, other, succeeded, Update{Succeeded: time.Unix(1, 0)})
+	expect(t, "the queue of an account whose success is not recorded", other.storeQueue, nil)
 }
 
 // item is a stanza or a silent wake-up that a test adds to a batch.

@@ -64,10 +64,10 @@ func TestChats(t *testing.T) {
 		assert.True(t, d.Answers.None())
 		handle(t, e, SessionClose{Session: phoneSession})
 
-		d = handle(t, e, Groupchat{Account: juliet, Stanza: room("r1", "hi")})
+		d = handle(t, e, RoomMessage{Account: juliet, Stanza: room("r1", "hi")})
 		assert.Equal(t, ReasonNotMentioned, d.Verdicts[0].Reason)
 		assert.Equal(t, RuleSettings, d.Verdicts[0].Rule)
-		d = handle(t, e, Groupchat{Account: juliet, Stanza: room("r2", "hi juliet")})
+		d = handle(t, e, RoomMessage{Account: juliet, Stanza: room("r2", "hi juliet")})
 		assert.True(t, d.Notifies())
 		assert.Equal(t, 1, host.chats, "Chat was called twice for the same room")
 		assert.Zero(t, host.contacts, "Contact was called for a room")
@@ -87,10 +87,10 @@ func TestChats(t *testing.T) {
 		known := room("r3", "hi")
 		known.Info = &ChatInfo{Settings: []wishes.ChatSetting{{Notify: wishes.NotifyAlways}}}
 		handle(t, e, ChatChanged{Account: juliet})
-		d = handle(t, e, Groupchat{Account: juliet, Stanza: known})
+		d = handle(t, e, RoomMessage{Account: juliet, Stanza: known})
 		assert.True(t, d.Notifies())
 		asked := host.chats
-		d = handle(t, e, Groupchat{Account: juliet, Stanza: room("r4", "hi")})
+		d = handle(t, e, RoomMessage{Account: juliet, Stanza: room("r4", "hi")})
 		assert.False(t, d.Notifies())
 		assert.Equal(t, asked+1, host.chats, "want a new call of Chat after ChatChanged")
 		require.NoError(t, e.Close(t.Context()))
@@ -114,7 +114,7 @@ func TestChatsErrors(t *testing.T) {
 				host := &directory{chat: c.chat, contact: func(jid string) (bool, error) { _, err := c.chat(jid); return false, err }}
 				e := newEngine(t, Config{Publisher: &svc, Chats: host, Contacts: host})
 				handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone, Wishes: &wishes.Wishes{IgnoreUnknown: true}})
-				d := handle(t, e, Groupchat{Account: juliet, Stanza: room("r1", "hi")})
+				d := handle(t, e, RoomMessage{Account: juliet, Stanza: room("r1", "hi")})
 				assert.True(t, d.Notifies())
 				assert.Equal(t, "chat settings not known", d.Verdicts[0].Detail)
 				d = handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m1")})
@@ -142,7 +142,7 @@ func TestChatChangedDuringChat(t *testing.T) {
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
-			handle(t, e, Groupchat{Account: juliet, Stanza: room("r1", "hi")})
+			handle(t, e, RoomMessage{Account: juliet, Stanza: room("r1", "hi")})
 		}()
 		synctest.Wait()
 		host.mu.Lock()
@@ -152,7 +152,7 @@ func TestChatChangedDuringChat(t *testing.T) {
 		host.mu.Unlock()
 		handle(t, e, ChatChanged{Account: juliet, Chat: "verona@rooms.example.net"})
 		<-done
-		d := handle(t, e, Groupchat{Account: juliet, Stanza: room("r2", "hi")})
+		d := handle(t, e, RoomMessage{Account: juliet, Stanza: room("r2", "hi")})
 		assert.Equal(t, ReasonChatNever, d.Verdicts[0].Reason)
 		require.NoError(t, e.Close(t.Context()))
 	})

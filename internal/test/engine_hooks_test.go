@@ -204,7 +204,7 @@ func TestContactsWithoutChats(t *testing.T) {
 		host := &directory{contact: func(string) (bool, error) { return false, nil }}
 		e := newEngine(t, Config{Publisher: &service{}, Contacts: host})
 		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone, Wishes: &wishes.Wishes{IgnoreUnknown: true}})
-		d := handle(t, e, Groupchat{Account: juliet, Stanza: room("r1", "hi")})
+		d := handle(t, e, RoomMessage{Account: juliet, Stanza: room("r1", "hi")})
 		assert.True(t, d.Answers.None())
 		assert.Zero(t, host.contacts)
 		d = handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m1")})

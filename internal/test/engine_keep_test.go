@@ -77,7 +77,7 @@ func TestHandleUnknownSession(t *testing.T) {
 		d := handle(t, e, ev)
 		assert.Equal(t, ReasonUnknownSession, d.Reason, ev.Name())
 	}
-	for _, ev := range []Event{ArchiveAdded{Account: juliet, Stanza: message("m1")}, Offline{Account: juliet, Stanza: message("m1")}, Groupchat{Account: juliet, Stanza: message("m1")}, Ping{Account: juliet}} {
+	for _, ev := range []Event{ArchiveAdded{Account: juliet, Stanza: message("m1")}, Offline{Account: juliet, Stanza: message("m1")}, RoomMessage{Account: juliet, Stanza: message("m1")}, Ping{Account: juliet}} {
 		d := handle(t, e, ev)
 		assert.Equal(t, ReasonNoRegistration, d.Reason, ev.Name())
 	}
@@ -382,7 +382,7 @@ func TestKeepDuringDecision(t *testing.T) {
 		direct.Info = &ChatInfo{} // so that the host is not asked
 		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: direct})
 		pass(500 * time.Millisecond)
-		handle(t, e, Groupchat{Account: juliet, Stanza: room("r1", "hi")})
+		handle(t, e, RoomMessage{Account: juliet, Stanza: room("r1", "hi")})
 		pass(2 * time.Second)
 		mu.Lock()
 		assert.Equal(t, 2, kept, "number of calls of Keep")

@@ -198,7 +198,7 @@ func anyEvent(numbers *rand.Rand, name, service string) Event {
 		SessionOpen{Session: s, JID: name + "/x", Client: fmt.Sprint("c", numbers.IntN(3))}, PushEnable{Session: s, Key: key, Options: usualRegistration(0, "").Options},
 		PushEnable{Session: s, Key: key, Wishes: &wishes.Wishes{IgnoreUnknown: true}}, PushDisable{Session: s, Key: key}, PushDisable{Session: s, Key: Key{Service: key.Service}}, SessionClose{Session: s}, SessionClose{Session: s},
 		AckDelayed{Session: s, Stanzas: []Stanza{st}}, Acknowledged{Session: s, IDs: []string{st.ID}}, HibernationStart{Session: s, Stanzas: []Stanza{st}}, StanzaQueued{Session: s, Stanza: st}, HibernationEnd{Session: s}, ArchiveAdded{Account: name, Stanza: st}, ArchiveAdded{Account: name, Stanza: st},
-		Offline{Account: name, Stanza: st}, Offline{Account: name, Stanza: st}, Groupchat{Account: name, Stanza: st}, Displayed{Account: name, Chat: "romeo@example.net", UpTo: "", Session: ""}, ChatChanged{Account: name, Chat: ""}, Ping{Account: name}, AffiliationNone{Account: name, Key: key},
+		Offline{Account: name, Stanza: st}, Offline{Account: name, Stanza: st}, RoomMessage{Account: name, Stanza: st}, Displayed{Account: name, Chat: "romeo@example.net", UpTo: "", Session: ""}, ChatChanged{Account: name, Chat: ""}, Ping{Account: name}, AffiliationNone{Account: name, Key: key},
 		AccountRemoved{Account: name}, SessionActive{Session: s}, SessionPresence{Session: s, Away: true}, SessionRestored{Session: s, Bound: key, IsBound: true, Hibernated: true},
 	}
 	return evs[numbers.IntN(len(evs))]

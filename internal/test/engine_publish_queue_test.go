@@ -163,7 +163,7 @@ func TestDownServiceMemory(t *testing.T) {
 		synctest.Wait()
 		enable(juliet, "hers")
 		// The Engine is making a Decision about this account.
-		go func() { _, _ = e.Handle(context.Background(), Groupchat{Account: juliet, Stanza: room("r1", "hi")}) }()
+		go func() { _, _ = e.Handle(context.Background(), RoomMessage{Account: juliet, Stanza: room("r1", "hi")}) }()
 		synctest.Wait()
 		for i := range 3000 {
 			account := "nurse@example.com"

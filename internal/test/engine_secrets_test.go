@@ -131,7 +131,7 @@ func TestSecrets(t *testing.T) {
 			call.Content, call.Class, call.Details = ContentCall, ClassUrgent, &Details{Call: &Call{ID: "c", Media: []string{"audio"}}}
 			evs := []Event{
 				SessionOpen{Session: s, JID: account + "/r", Client: "c"}, SessionClose{Session: s}, PushDisable{Session: s, Key: k}, HibernationStart{Session: s, Stanzas: []Stanza{st}}, HibernationEnd{Session: s}, StanzaQueued{Session: s, Stanza: st},
-				AckDelayed{Session: s, Stanzas: []Stanza{st}}, ArchiveAdded{Account: account, Stanza: st}, Offline{Account: account, Stanza: st}, Groupchat{Account: account, Stanza: st}, Ping{Account: account},
+				AckDelayed{Session: s, Stanzas: []Stanza{st}}, ArchiveAdded{Account: account, Stanza: st}, Offline{Account: account, Stanza: st}, RoomMessage{Account: account, Stanza: st}, Ping{Account: account},
 				PushEnable{Session: s, Key: k, Options: []Field{{Var: "FORM_TYPE", Values: []string{"x"}}, {Var: "secret", Values: []string{secret}}}},
 				PushEnable{Session: SessionID{Account: account}, Options: []Field{{Var: "secret", Values: []string{secret}}}},
 				PushEnable{Session: s, Key: Key{Service: "push2.example.net", Node: "sealed"}, Wishes: encrypting},

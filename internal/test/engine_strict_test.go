@@ -72,7 +72,7 @@ func TestStrict(t *testing.T) {
 		"valid, event without a text":                       {[]Event{ArchiveAdded{Account: juliet, Stanza: message("m1")}, Offline{Account: juliet, Stanza: Stanza{ID: "m1", To: juliet}}}, "", ""},
 		"invalid recipient":                                 {[]Event{Offline{Account: juliet, Stanza: Stanza{ID: "m1", To: "juliet@@"}}}, "jid", "a stanza's to"},
 		"two stanzas without ID":                            {[]Event{open, HibernationStart{Session: s, Stanzas: []Stanza{nameless, {To: juliet, Body: "another"}}}}, "stanza-without-id", "stanza-id"},
-		"room message without ID":                           {[]Event{Groupchat{Account: juliet, Stanza: nameless}}, "stanza-without-id", "stanza-id"},
+		"room message without ID":                           {[]Event{RoomMessage{Account: juliet, Stanza: nameless}}, "stanza-without-id", "stanza-id"},
 		"invalid chat":                                      {[]Event{Displayed{Account: juliet, Chat: "romeo@@"}}, "jid", "its chat"},
 		"never acknowledged, delayed":                       {[]Event{open, enable, AckDelayed{Session: s, Stanzas: []Stanza{message("m1")}}, HibernationStart{Session: s, Stanzas: nil}, HibernationEnd{Session: s}, SessionClose{Session: s}}, "acknowledged", "XEP-0198"},
 		"never acknowledged, queued":                        {[]Event{open, enable, HibernationStart{Session: s, Stanzas: nil}, StanzaQueued{Session: s, Stanza: message("m1")}, HibernationEnd{Session: s}, SessionClose{Session: s}}, "acknowledged", "XEP-0198"},
