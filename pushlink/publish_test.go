@@ -105,15 +105,20 @@ func TestReplyAfterEndOfStream(t *testing.T) {
 }
 
 // TestLargeReply lets the service send a reply that the Link has to skip. The
-// reply still shows that the service works.
+// reply still shows that the service works, and does not slow the stream down.
 func TestLargeReply(t *testing.T) {
 	inWorld(t, func(w *world) {
 		l, r := w.home(), w.remote(service)
+		payload := []byte(strings.Repeat("x", 500<<10))
 		r.answerWith(func(e element) [][]byte {
-			return [][]byte{formatIQ("result", e.to, e.from, e.id, []byte(nested(maxDepth)))}
+			return [][]byte{formatIQ("result", e.to, e.from, e.id, payload)}
 		})
 		want := &push.ReplyError{Type: "cancel", Condition: "undefined-condition"}
-		assert.Equal(w, want, publish(l, service))
+		start := time.Now()
+		for range 3 {
+			assert.Equal(w, want, publish(l, service))
+		}
+		assert.Zero(w, time.Since(start))
 	})
 }
 

@@ -20,6 +20,10 @@ const (
 	ioTimeout = 30 * time.Second
 	// closeTimeout limits the time to write the end of a stream.
 	closeTimeout = time.Second
+	// maxUnpaid is the number of bytes after which a stream is charged even if
+	// no element has ended. It exceeds the largest stanza of other servers, so
+	// that a large reply to one account does not delay the replies to others.
+	maxUnpaid = 1 << 20
 )
 
 // A streamError ends a stream, and tells the other server why (RFC 6120 §4.9).
@@ -299,7 +303,7 @@ func (s *stream) awaitTag() error {
 // ReadByte reads a byte from the connection. An error ends the stream.
 func (s *stream) ReadByte() (byte, error) {
 	s.unpaid++
-	if s.unpaid > maxElement { // white space, or an element that is skipped
+	if s.unpaid > maxUnpaid {
 		s.charge(0)
 	}
 	b, err := s.r.ReadByte()

@@ -86,12 +86,12 @@ func TestSummaryIsLimited(t *testing.T) {
 // TestSkippingIsCharged checks that a stream waits even within an element.
 func TestSkippingIsCharged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := replay(t, "<a>"+strings.Repeat("x", 2*maxElement)+"</a>")
+		s := replay(t, "<a>"+strings.Repeat("x", maxUnpaid)+"</a>")
 		s.trust()
 		start := time.Now()
 		s.busyUntil = start.Add(time.Second)
 		must(s.read())
-		assert.InEpsilon(t, time.Second/8, time.Since(start), 0.02)
+		assert.InEpsilon(t, time.Second, time.Since(start), 0.02)
 		assert.Len(t, s.framer.data, maxElement)
 	})
 }
