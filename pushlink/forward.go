@@ -132,10 +132,18 @@ func (l *Link) checkRequest(from string, r parsedIQ) error {
 	return checkStanza(r.children)
 }
 
-// refuse returns the error for a stanza that Forward does not accept.
-func refuse(cause error) error {
-	return fmt.Errorf("pushlink: %w: %w", push.ErrNotPush, cause)
+// A refusedError is the error for a stanza that Forward does not accept. It
+// wraps push.ErrNotPush, but omits that error's text, which would be misleading
+// for a command to a push service.
+type refusedError struct{ cause error }
+
+func (e refusedError) Error() string {
+	return "pushlink: the stanza was not forwarded: " + e.cause.Error()
 }
+
+func (e refusedError) Unwrap() []error { return []error{push.ErrNotPush, e.cause} }
+
+func refuse(cause error) error { return refusedError{cause} }
 
 // conditionOf returns the stanza error that a client gets for err.
 func conditionOf(err error) (typ, condition string) {

@@ -519,6 +519,49 @@ func (s *server) wrongRecords(t *testing.T) {
 	wg.Wait()
 }
 
+// closedWayBack lets an Engine notify two accounts, one after the other. The
+// server must present an incomplete chain when it connects back.
+func (s *server) closedWayBack(t *testing.T) {
+	site, service := s.newSite(t, "plain"), s.service("direct")
+	type outcome struct {
+		reply   push.Reply
+		isFinal bool
+		took    time.Duration
+	}
+	outcomes := make(chan outcome, 100)
+	cfg := push.Config{Host: site.domain, Publisher: site}
+	cfg.Observer = &push.Observer{Replied: func(
+		_ time.Time, _ *push.Notification, reply push.Reply, r push.Result, took time.Duration,
+	) {
+		outcomes <- outcome{reply, r.RetryAt.IsZero(), took}
+	}}
+	host, _, err := pushhost.New(cfg, push.New)
+	require.NoError(t, err)
+	defer host.Close(t.Context())
+
+	for _, name := range []string{"juliet", "nurse"} {
+		account := name + "@" + site.domain
+		phone := host.Open(pushhost.Client{JID: account + "/phone"})
+		phone.FromClient(pushhost.XML(format(
+			`<iq type="set" id="1"><enable xmlns="urn:xmpp:push:0" jid="%s" node="n1"/></iq>`,
+			service)))
+		phone.Close()
+		tell(host, account, "a1")
+		for try := 1; try <= 3; try++ {
+			o := <-outcomes
+			t.Logf("%s, try %d, after %v: %s", name, try, o.took, o.reply.Detail)
+			assert.Equal(t, push.ErrNoWayBack, o.reply.Failure)
+			assert.Contains(t, o.reply.Detail, "its chain lacks an intermediate")
+			require.Equal(t, try == 3, o.isFinal)
+			if name == "nurse" {
+				assert.Less(t, o.took, probeTimeout, "the Link knows that the way is closed")
+			}
+		}
+	}
+	assert.Eventually(t, func() bool { return s.publishes.Load() == 6 },
+		time.Minute, 10*time.Millisecond)
+}
+
 // oddities checks that a user cannot end the stream that all accounts share.
 func (s *server) oddities(t *testing.T) {
 	site, service := s.newSite(t, "plain"), s.service("plain")
@@ -595,6 +638,13 @@ func TestPeers(t *testing.T) {
 		s.start(t)
 		s.stories(t)
 		s.faults(t, push.ErrNotReached)
+	})
+	run("prosody-no-chain", func(t *testing.T, name string) {
+		// The port for direct TLS has settings of its own, and keeps the chain.
+		s := l.prosody(t, name,
+			`s2s_ssl = { certificate = "DIR/no-chain.pem", key = "DIR/no-chain.pem" }`)
+		s.start(t)
+		s.closedWayBack(t)
 	})
 	run("prosody-outages", func(t *testing.T, name string) {
 		s := l.prosody(t, name, `plugin_paths = { "DIR" }; network_settings = { read_timeout = 4 }

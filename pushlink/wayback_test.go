@@ -181,6 +181,11 @@ func TestClosedWayBackWithEngine(t *testing.T) {
 		ring(accounts)
 		time.Sleep(2 * time.Second)
 		assert.NotZero(w, r.count(node(accounts)), "the alert of a later account")
+
+		time.Sleep(6 * time.Hour)
+		for i := range accounts + 1 {
+			require.Equal(w, 3, r.count(node(i)), "the publishes of account %d", i)
+		}
 	})
 }
 
