@@ -37,7 +37,7 @@ func (a *Account) noteCallStart(st *Stanza, now time.Time) {
 	if a.chats == nil {
 		a.chats = new(chats)
 	}
-	if !slices.ContainsFunc(a.chats.calls, func(c callStart) bool { return c.hash == h }) {
+	if a.chats.findCall(h) == nil {
 		a.chats.calls = newest(append(a.chats.calls, callStart{h, uint32(now.Unix())}), maxCalls)
 		a.lastRemembered = toInstant(now)
 	}
@@ -52,14 +52,22 @@ func (a *Account) callStartTime(st *Stanza, now time.Time) time.Time {
 		at = c.Sent
 	}
 	if st.ID != "" && a.chats != nil {
-		h := a.hash(st.ID)
-		if i := slices.IndexFunc(a.chats.calls, func(c callStart) bool { return c.hash == h }); i >= 0 {
-			if first := time.Unix(int64(a.chats.calls[i].at), 0); first.Before(at) {
-				at = first
-			}
+		if start := a.chats.findCall(a.hash(st.ID)); start != nil {
+			at = earlier(at, fromSeconds(start.at))
 		}
 	}
 	return at
+}
+
+// findCall returns the start of the call whose stanza has an ID with this hash,
+// or nil.
+func (c *chats) findCall(hash uint64) *callStart {
+	for i := range c.calls {
+		if c.calls[i].hash == hash {
+			return &c.calls[i]
+		}
+	}
+	return nil
 }
 
 // tooLateToRing reports whether the call that st announces began too long ago
@@ -72,7 +80,7 @@ func (a *Account) tooLateToRing(st *Stanza, now time.Time) bool {
 func (a *Account) pruneCalls(now time.Time, maxAge time.Duration) {
 	if a.chats != nil {
 		a.chats.calls = slices.DeleteFunc(a.chats.calls, func(c callStart) bool {
-			return now.Sub(time.Unix(int64(c.at), 0)) > maxAge
+			return now.Sub(fromSeconds(c.at)) > maxAge
 		})
 	}
 }
@@ -149,7 +157,7 @@ func (a *Account) endedCallEntries(st *Stanza) iter.Seq[*recentStanza] {
 	return func(yield func(*recentStanza) bool) {
 		// If client state indication holds the stanza back (st.Held), the host
 		// raises another event for it later.
-		if st.Held || st.Details == nil || st.Details.Call == nil || a.chats == nil {
+		if st.Held || st.call() == nil || a.chats == nil {
 			return
 		}
 		action := st.Details.Call.Action
@@ -157,10 +165,14 @@ func (a *Account) endedCallEntries(st *Stanza) iter.Seq[*recentStanza] {
 		if !byUser && (action == CallAccept || action == CallProceed) {
 			return // the user has started the call, and the other person accepts it
 		}
-		chat, id := a.shortHash(addr.Bare(st.From)), a.shortHash(st.Details.Call.ID)
+		chat := a.shortHash(addr.Bare(st.From))
+		id := a.shortHash(st.Details.Call.ID)
 		for i := range a.chats.recent {
-			if n := &a.chats.recent[i]; n.isCall() && (byUser || n.chat == chat) &&
-				a.entryHasID(i, id) && !yield(n) {
+			n := &a.chats.recent[i]
+			if !n.isCall() || !byUser && n.chat != chat || !a.entryHasID(i, id) {
+				continue
+			}
+			if !yield(n) {
 				return
 			}
 		}
@@ -171,10 +183,11 @@ func (a *Account) endedCallEntries(st *Stanza) iter.Seq[*recentStanza] {
 // ID with the given hash. The entries for all IDs of a stanza are adjacent.
 func (a *Account) entryHasID(i int, hash uint32) bool {
 	list := a.chats.recent
-	for h := list[i].hash; i > 0 && list[i-1].hash == h; {
+	stanza := list[i].hash
+	for i > 0 && list[i-1].hash == stanza {
 		i--
 	}
-	for h := list[i].hash; i < len(list) && list[i].hash == h; i++ {
+	for ; i < len(list) && list[i].hash == stanza; i++ {
 		if list[i].message == hash {
 			return true
 		}
@@ -210,24 +223,21 @@ func (a *Account) notifiedOfCall(st *Stanza, r *registration) bool {
 func (a *Account) endCall(st *Stanza, r *registration, fromBoundSession bool, now time.Time,
 	e *Effects) (ringing, receivesEnd bool) {
 	byUser := addr.Bare(st.From) == a.jid()
-	drops, missed := len(e.Drops), false
 	connected, _ := a.sessionState(r)
 	receivesEnd = connected && !fromBoundSession
+	wasPending := false
 	for n := range a.endedCallEntries(st) {
 		c := r.notified.Find(n.hash)
 		if c == nil || r.notified.Has(n.endHash()) {
 			continue
 		}
-		ringing, receivesEnd = true, receivesEnd && c.Hash&seen.Counts == 0
-		ofCall := func(o pendingStanza) bool { return o.hash&^seen.Flags == n.hash }
-		if !byUser { // a call that did not ring becomes a missed call
-			missed = r.pace.markMissed(now, a.policy, ofCall) || missed
-			continue
+		ringing = true
+		if c.Hash&seen.Counts != 0 { // the device has not connected since the call
+			receivesEnd = false
 		}
-		r.drop(r.pace.withdraw(func(*batch) bool {
-			return true
-		}, ofCall, ReasonCallEnded), ReasonCallEnded, "", e)
-		r.uncount(n.hash) // the user knows of the call
+		if a.endPendingCall(r, n.hash, byUser, now, e) {
+			wasPending = true
+		}
 	}
 	if !ringing {
 		return false, false
@@ -235,12 +245,12 @@ func (a *Account) endCall(st *Stanza, r *registration, fromBoundSession bool, no
 	// The device is not ringing if the notification of the call was still
 	// pending, or if the user has answered the call on this device.
 	answeredBy := a.sessionOf(addr.Resource(st.From))
-	if len(e.Drops) > drops || missed || byUser && answeredBy != nil && answeredBy.bound == r {
-		ringing, receivesEnd = false, false
+	if wasPending || byUser && answeredBy != nil && answeredBy.bound == r {
+		ringing = false
 	}
 	// The connection may be lost before the device receives the end of the
 	// call. The host then raises another event, which must notify the device.
-	if receivesEnd {
+	if ringing && receivesEnd {
 		return true, true
 	}
 	for n := range a.endedCallEntries(st) {
@@ -249,6 +259,23 @@ func (a *Account) endCall(st *Stanza, r *registration, fromBoundSession bool, no
 		}
 	}
 	return ringing, false
+}
+
+// endPendingCall ensures that r's device does not begin to ring for the call
+// whose stanza has an ID with this hash. If the user has ended the call, its
+// notification is dropped. Otherwise it becomes one of a missed call. The result
+// reports whether the call was waiting.
+func (a *Account) endPendingCall(
+	r *registration, hash uint64, byUser bool, now time.Time, e *Effects,
+) bool {
+	isCall := func(n pendingStanza) bool { return n.idHash() == hash }
+	if !byUser {
+		return r.pace.markMissed(now, a.policy, isCall)
+	}
+	removed := r.pace.withdraw(anyBatch, isCall, ReasonCallEnded)
+	r.drop(removed, ReasonCallEnded, "", e)
+	r.uncount(hash) // the user knows of the call
+	return len(removed) > 0
 }
 
 // endHash returns a hash that stands for the end of the call. If the device of
@@ -261,14 +288,16 @@ func (n *recentStanza) endHash() uint64 {
 // noteCallEnds records in chats.recent which calls the stanzas end.
 func (a *Account) noteCallEnds(stanzas []Stanza) {
 	for i := range stanzas {
-		if stanzas[i].Content == ContentCallEnd {
-			for n := range a.endedCallEntries(&stanzas[i]) {
-				switch {
-				case addr.Bare(stanzas[i].From) == a.jid():
-					n.sender = callTaken
-				case n.sender == callRings:
-					n.sender = callOver
-				}
+		st := &stanzas[i]
+		if st.Content != ContentCallEnd {
+			continue
+		}
+		for n := range a.endedCallEntries(st) {
+			switch {
+			case addr.Bare(st.From) == a.jid():
+				n.sender = callTaken
+			case n.sender == callRings:
+				n.sender = callOver
 			}
 		}
 	}

@@ -84,8 +84,7 @@ func (r *registration) noteCallDevice(e *Effects) {
 
 // dropRungCalls ensures that the pending calls are not published again.
 func (r *registration) dropRungCalls(e *Effects) {
-	all := func(*batch) bool { return true }
-	calls := r.pace.withdraw(all, pendingStanza.isCall, ReasonProbablyRang)
+	calls := r.pace.withdraw(anyBatch, pendingStanza.isCall, ReasonProbablyRang)
 	r.drop(calls, ReasonProbablyRang, "", e)
 }
 

@@ -1,9 +1,7 @@
 package push
 
 import (
-	"cmp"
 	"context"
-	"log/slog"
 	"slices"
 	"time"
 
@@ -44,6 +42,32 @@ type attempt struct {
 	// host's hooks are running. Otherwise it is nil.
 	hookCounter    *int
 	slowHooksTimer *time.Timer // calls hooksAreSlow
+}
+
+// linkBefore inserts a into the list of the attempt next, in front of it.
+func (a *attempt) linkBefore(next *attempt) {
+	a.prev = next.prev
+	a.next = next
+	a.prev.next = a
+	a.next.prev = a
+}
+
+// unlink removes a from its list.
+func (a *attempt) unlink() {
+	a.prev.next = a.next
+	a.next.prev = a.prev
+	a.prev = nil
+	a.next = nil
+}
+
+// start records that the attempt has taken the notification n from its account.
+func (a *attempt) start(n *Notification, now, expires time.Time) {
+	a.n = *n
+	a.class = n.Class
+	a.count = int32(n.Count)
+	a.try = int32(n.Try)
+	a.started = now
+	a.expires = expires
 }
 
 // step is a step of an attempt.
@@ -113,7 +137,8 @@ func (e *Engine) beginAttempt(q *serviceQueue, a *attempt) (callbacks callbackRu
 	case e.cfg.Unread != nil || e.cfg.Subscriptions != nil || e.cfg.Veto != nil:
 		q.service.Cancel()
 		q.inHooks++
-		a.step, a.hookCounter = stepHooks, &q.inHooks
+		a.hookCounter = &q.inHooks
+		a.step = stepHooks
 		a.slowHooksTimer = time.AfterFunc(slowHooksAfter, func() { e.hooksAreSlow(q, a) })
 		e.startAdmitted(q)
 	default:
@@ -129,10 +154,10 @@ func (e *Engine) addSent(q *serviceQueue, a *attempt, now time.Time, canceled bo
 	if slices.ContainsFunc(e.observers, func(o *observer) bool { return o.Replied != nil }) {
 		a.observed = new(a.n)
 	}
-	a.ctx.Parent, a.ctx.Until = e.sendCtx, now.Add(e.policy.ReplyTimeout)
+	a.ctx.Parent = e.sendCtx
+	a.ctx.Until = now.Add(e.policy.ReplyTimeout)
 	a.deadline = a.ctx.Until.Add(hostcall.Grace)
-	a.prev, a.next = q.sent.prev, &q.sent
-	a.prev.next, a.next.prev = a, a
+	a.linkBefore(&q.sent)
 	if !q.deadlineTimerSet {
 		e.setDeadlineTimer(q)
 	}
@@ -169,11 +194,12 @@ func (q *serviceQueue) hasTooManyHung(account string) bool {
 
 // send calls the Publisher and returns the reply.
 func (e *Engine) send(a *attempt) (reply Reply) {
-	if err := e.hooks.publisher.Guard(func() error {
+	err := e.hooks.publisher.Guard(func() error {
 		sent := a.n // the Publisher may keep and modify a.n
 		reply = sent.ReplyOf(e.cfg.Publisher.Publish(&a.ctx, &a.n))
 		return nil
-	}); err != nil {
+	})
+	if err != nil {
 		reply = Reply{Missing: true, Detail: words.Cut(err.Error(), maxDetail)}
 	}
 	if reply.Missing && a.ctx.Err() == nil {
@@ -225,14 +251,8 @@ func (e *Engine) finishAttempt(q *serviceQueue, a *attempt, reply Reply) (callba
 			q.ready = append(q.ready, a.ref)
 		}
 	default:
-		a.prev.next, a.next.prev = a.next, a.prev
-		if a.canceled && reply.Missing {
-			q.service.Cancel()
-		} else if reply.OK() {
-			q.service.reached() // saves reading the clock
-		} else {
-			q.service.End(a.account, reply, e.now())
-		}
+		a.unlink()
+		e.releaseSlot(q, a, reply)
 	}
 	if reply.OK() {
 		q.accepted = max(q.accepted, toInstant(a.started))
@@ -247,6 +267,18 @@ func (e *Engine) finishAttempt(q *serviceQueue, a *attempt, reply Reply) (callba
 	return e.recordReply(a, reply)
 }
 
+// releaseSlot passes the reply to an attempt to q.service. q.mu must be held.
+func (e *Engine) releaseSlot(q *serviceQueue, a *attempt, reply Reply) {
+	switch {
+	case a.canceled && reply.Missing:
+		q.service.Cancel()
+	case reply.OK():
+		q.service.reached() // as End does, but without reading the clock
+	default:
+		q.service.End(a.account, reply, e.now())
+	}
+}
+
 // setDeadlineTimer sets q.deadlineTimer to the time at which expireAttempts
 // must do something next. q.mu must be held.
 func (e *Engine) setDeadlineTimer(q *serviceQueue) {
@@ -259,10 +291,10 @@ func (e *Engine) setDeadlineTimer(q *serviceQueue) {
 			next = earlier(next, a.expires)
 		}
 	}
-	if q.deadlineTimerSet = !next.IsZero() && !e.closed.Load(); !q.deadlineTimerSet {
-		return
+	q.deadlineTimerSet = !next.IsZero() && !e.closed.Load()
+	if q.deadlineTimerSet {
+		setTimer(&q.deadlineTimer, next.Sub(e.now()), func() { e.expireAttempts(q) })
 	}
-	setTimer(&q.deadlineTimer, next.Sub(e.now()), func() { e.expireAttempts(q) })
 }
 
 // expireAttempts moves attempts that are past their deadline to q.hung, where
@@ -276,8 +308,7 @@ func (e *Engine) expireAttempts(q *serviceQueue) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for a := q.sent.next; a != &q.sent && !now.Before(a.deadline); a = q.sent.next {
-		a.prev.next, a.next.prev = a.next, a.prev
-		a.prev, a.next = nil, nil
+		a.unlink()
 		a.lostSlot = true
 		if q.hung == nil {
 			q.hung = make(map[ref]*attempt)
@@ -324,9 +355,7 @@ func (e *Engine) takeNotification(a *attempt) (callbacks callbackRun, ok bool) {
 		s.reschedule(e, en, now)
 		return callbacks, false
 	}
-	a.n, a.started = n, now
-	a.expires = lastExpiry(en.find(a.key).pace.flight, e.policy)
-	a.class, a.count, a.try = n.Class, int32(n.Count), int32(n.Try)
+	a.start(&n, now, lastExpiry(en.find(a.key).pace.flight, e.policy))
 	return callbacks, true
 }
 
@@ -353,13 +382,13 @@ func (e *Engine) hooksAreSlow(q *serviceQueue, a *attempt) {
 //
 // If the notification must not be sent, the attempt ends. Then next is a
 // itself, with the step stepNext.
-func (e *Engine) prepareAttempt(q *serviceQueue, a *attempt) (next *attempt, callbacks callbackRun) {
+func (e *Engine) prepareAttempt(q *serviceQueue, a *attempt) (next *attempt, run callbackRun) {
 	reply := e.callPublishHooks(a)
 	a.slowHooksTimer.Stop()
 	q.mu.Lock()
 	*a.hookCounter--
 	a.hookCounter = nil
-	reply.Missing = e.isPreempted(q, a.ref) || reply.Missing
+	reply.Missing = e.isPreempted(q, a.ref)
 	if !reply.OK() {
 		q.mu.Unlock()
 		a.step = stepNext
@@ -372,7 +401,7 @@ func (e *Engine) prepareAttempt(q *serviceQueue, a *attempt) (next *attempt, cal
 		q.prepared = append(q.prepared, a)
 	}
 	q.mu.Unlock()
-	return e.nextAttempt(q), callbacks
+	return e.nextAttempt(q), callbackRun{}
 }
 
 // callPublishHooks calls the host's hooks for a publish and stores their
@@ -380,9 +409,8 @@ func (e *Engine) prepareAttempt(q *serviceQueue, a *attempt) (next *attempt, cal
 // says so. Otherwise callPublishHooks returns the zero Reply.
 func (e *Engine) callPublishHooks(a *attempt) Reply {
 	if u := e.cfg.Unread; u != nil {
-		n, err := callHook(e.ctx, e, &e.hooks.unread, a.account, func(ctx context.Context) (int, error) {
-			return u.Unread(ctx, a.account)
-		})
+		n, err := callHook(e.ctx, e, &e.hooks.unread, a.account,
+			func(ctx context.Context) (int, error) { return u.Unread(ctx, a.account) })
 		if err == nil {
 			a.n.Unread = max(n, 0)
 		} else {
@@ -391,42 +419,61 @@ func (e *Engine) callPublishHooks(a *attempt) Reply {
 	}
 	if c := e.cfg.Subscriptions; c != nil {
 		n, err := callHook(e.ctx, e, &e.hooks.subscriptions, a.account,
-			func(ctx context.Context) (int, error) { return c.PendingSubscriptions(ctx, a.account) })
+			func(ctx context.Context) (int, error) {
+				return c.PendingSubscriptions(ctx, a.account)
+			})
 		if err == nil {
 			a.n.Pending = max(n, 0)
 		} else {
 			e.warn("push: SubscriptionCounter failed", a.account, err)
 		}
 	}
-	if v := e.cfg.Veto; v != nil {
-		type answer struct {
-			n    Notification
-			veto string
-		}
-		n := a.n
-		ans, err := callHook(e.ctx, e, &e.hooks.vetoPublish, a.account,
-			func(ctx context.Context) (answer, error) {
-				veto := v.VetoPublish(ctx, &n)
-				return answer{n, veto}, nil
-			})
-		if err != nil {
-			e.warn("push: Vetoer.VetoPublish failed", a.account, err)
-			return Reply{}
-		}
-		// Ignore changes that the host must not make.
-		ans.n.Account, ans.n.Key, ans.n.Events, ans.n.Try = a.account, a.key, a.n.Events, a.n.Try
-		until := ans.n.NotBefore
-		a.n, a.n.NotBefore = ans.n, time.Time{}
-		switch {
-		case ans.veto != "":
-			return Reply{Vetoed: ans.veto}
-		case until.After(e.now()) && !(e.closing.Load() && e.keeper == nil):
-			// Without a Keeper, Close would lose a delayed notification. So the
-			// host cannot delay notifications during Close.
-			return Reply{Vetoed: "not now", NotBefore: until}
-		}
+	if e.cfg.Veto != nil {
+		return e.vetoPublish(a)
 	}
 	return Reply{}
+}
+
+// vetoPublish implements callPublishHooks for Vetoer.VetoPublish.
+func (e *Engine) vetoPublish(a *attempt) Reply {
+	n := a.n // a hanging call may modify n later
+	veto, err := callHook(e.ctx, e, &e.hooks.vetoPublish, a.account,
+		func(ctx context.Context) (vetoedPublish, error) {
+			reason := e.cfg.Veto.VetoPublish(ctx, &n)
+			return vetoedPublish{n, reason}, nil
+		})
+	if err != nil {
+		e.warn("push: Vetoer.VetoPublish failed", a.account, err)
+		return Reply{}
+	}
+	a.applyChanges(veto.n)
+	if veto.reason != "" {
+		return Reply{Vetoed: veto.reason}
+	}
+	// Without a Keeper, Close would lose a delayed notification. So the host
+	// cannot delay notifications during Close.
+	mayDelay := !e.closing.Load() || e.keeper != nil
+	if mayDelay && veto.n.NotBefore.After(e.now()) {
+		return Reply{Vetoed: "not now", NotBefore: veto.n.NotBefore}
+	}
+	return Reply{}
+}
+
+// vetoedPublish is the answer of Vetoer.VetoPublish.
+type vetoedPublish struct {
+	n      Notification // as the host has changed it
+	reason string
+}
+
+// applyChanges replaces a.n by the notification that the host has changed. It
+// ignores changes that the host must not make.
+func (a *attempt) applyChanges(changed Notification) {
+	changed.Account = a.account
+	changed.Key = a.key
+	changed.Events = a.n.Events
+	changed.Try = a.n.Try
+	changed.NotBefore = time.Time{}
+	a.n = changed
 }
 
 // stillWanted reports whether the notification of an attempt may still be sent.
@@ -496,98 +543,4 @@ func (e *Engine) recordReply(a *attempt, reply Reply) (callbacks callbackRun) {
 	callbacks = e.reserveCallbacks(s, en, now, false)
 	e.unlockAndDispatch(s, en, now, keys)
 	return callbacks
-}
-
-// deviceProblemAfter is how long a push service must repeat an error of type
-// wait before the error can count as a problem of the device.
-const deviceProblemAfter = 2 * time.Hour
-
-// noteFailure updates r.failure after a reply, and returns its field
-// deviceProblem. The argument accepted is serviceQueue.accepted. r can be nil.
-//
-// Errors of type wait never disable a registration. But some services send them
-// for a fault that lasts, such as a field that they do not know (ejabberd issue
-// 2043).
-func (r *registration) noteFailure(reply Reply, accepted instant, now time.Time) bool {
-	if r != nil && reply.OK() {
-		r.failure = nil
-	}
-	if r == nil || reply.Type == "" {
-		return false
-	}
-	f := r.failure
-	if f == nil || f.reply.Type != reply.Type || f.reply.Condition != reply.Condition {
-		f = &failure{since: now}
-	}
-	r.failure, f.reply = f, reply
-	// A success soon after the first error can precede an outage for everybody.
-	f.deviceProblem = f.deviceProblem || reply.Type == "wait" && now.Sub(f.since) >= deviceProblemAfter &&
-		accepted > toInstant(f.since.Add(deviceProblemAfter/2))
-	return f.deviceProblem
-}
-
-// reportReplied adds the callbacks for the result of an attempt. The shard's mu
-// must be held.
-func (e *Engine) reportReplied(en *entry, a *attempt, reply Reply, res Result, now time.Time) {
-	took := now.Sub(a.started)
-	if e.cfg.Logger != nil && (res.Outcome != OutcomeAccepted || e.logsDecisions) {
-		reply, res := reply, res // allocated only if they are needed
-		en.addCallback(&e.hooks.logger, "", func() { e.logReply(a, reply, res, took) })
-	}
-	if e.cfg.Logger != nil && res.DeviceProblem {
-		text := reply.Detail
-		en.addCallback(&e.hooks.logger, "", func() {
-			e.log.Warn("push: the push service accepts other devices, but not this one",
-				"account", a.account, "service", a.key.Service, "node", a.key.Node, "text", text)
-		})
-	}
-	n := cmp.Or(a.observed, &a.n) // a.observed is nil if the Publisher was not called
-	for _, o := range e.observers {
-		if o.Replied != nil {
-			reply, res := reply, res
-			en.addCallback(o.hook, "", func() { o.Replied(now, n, reply, res, took) })
-		}
-	}
-}
-
-// logReply logs the result of an attempt.
-func (e *Engine) logReply(a *attempt, reply Reply, res Result, took time.Duration) {
-	level := slog.LevelInfo
-	switch {
-	case res.Outcome == OutcomeAccepted:
-		level = slog.LevelDebug
-	case reply.Failure == ErrNoWayBack && res.RetryAt.IsZero():
-		level = slog.LevelWarn // only the operator can open the way
-	}
-	attrs := []slog.Attr{
-		slog.String("account", a.account),
-		slog.String("service", a.key.Service),
-		slog.String("node", a.key.Node),
-		slog.String("class", a.class.String()),
-		slog.Int("stanzas", int(a.count)),
-		slog.Int("try", int(a.try)),
-		slog.String("error", reply.problem()),
-		slog.Duration("took", took),
-	}
-	if reply.Detail != "" && !reply.Missing {
-		attrs = append(attrs, slog.String("text", reply.Detail))
-	}
-	e.log.LogAttrs(context.Background(), level, "push: publish "+res.Outcome.String(), attrs...)
-}
-
-// problem says for the log why a publish was not accepted.
-func (r Reply) problem() string {
-	switch {
-	case !r.NotBefore.IsZero():
-		return "delayed by the host"
-	case r.Failure != 0:
-		return r.Detail // contains the words of the Failure
-	case r.Missing && r.Detail != "":
-		return "no answer: " + r.Detail
-	case r.Missing:
-		return "no answer"
-	case r.Vetoed != "":
-		return "vetoed by the host"
-	}
-	return words.Cut(r.Condition, 64)
 }

@@ -114,6 +114,9 @@ type serviceQueues struct {
 const (
 	// maxHung limits serviceQueue.hung.
 	maxHung = 64
+	// maxPhoneCalls limits serviceQueue.phoneCalls. Further calls wait with the
+	// other notifications.
+	maxPhoneCalls = 1024
 	// slowHooksAfter is the time after which the host's hooks for an attempt
 	// count as slow. See serviceQueue.inSlowHooks.
 	slowHooksAfter = 50 * time.Millisecond
@@ -141,9 +144,14 @@ func (e *Engine) serviceQueue(name string) *serviceQueue {
 	if q = qs.byName.Get(name); q != nil {
 		return q
 	}
-	q = &serviceQueue{name: name, service: NewService(e.policy), compactAt: minCompactAt,
-		idleSince: e.now()}
-	q.sent.next, q.sent.prev = &q.sent, &q.sent
+	q = &serviceQueue{
+		name:      name,
+		service:   NewService(e.policy),
+		compactAt: minCompactAt,
+		idleSince: e.now(),
+	}
+	q.sent.next = &q.sent
+	q.sent.prev = &q.sent
 	qs.byName.Set(name, q)
 	if qs.byName.Len() == 1 {
 		qs.sweeper = time.AfterFunc(removeQueueAfter, e.sweep)
@@ -177,8 +185,58 @@ func (e *Engine) sweep() {
 // idle reports whether the queue is empty and there are no attempts. q.mu must
 // be held.
 func (q *serviceQueue) idle() bool {
-	return q.service.inFlight == 0 && q.head == len(q.ready) && len(q.phoneCalls)+len(q.prepared) == 0 &&
-		len(q.further)+q.inHooks+q.inSlowHooks == 0 && len(q.hung) == 0
+	waiting := q.readyLen() + len(q.further) + len(q.phoneCalls)
+	return waiting == 0 && q.started() == 0 && len(q.hung) == 0
+}
+
+// readyLen returns the number of registrations in q.ready. q.mu must be held.
+func (q *serviceQueue) readyLen() int { return len(q.ready) - q.head }
+
+// started returns the number of attempts that have a slot, are calling the
+// host's hooks, or have called them. q.mu must be held.
+func (q *serviceQueue) started() int {
+	return q.service.inFlight + q.inHooks + q.inSlowHooks + len(q.prepared)
+}
+
+// takeReady removes the first registration from q.ready. q.mu must be held.
+func (q *serviceQueue) takeReady() ref {
+	r := q.ready[q.head]
+	q.head++
+	if q.head <= len(q.ready)/2 {
+		return r
+	}
+	left := q.ready[q.head:]
+	if cap(q.ready) > max(minCompactAt, 4*len(left)) { // free the memory of a burst
+		q.ready = append([]ref(nil), left...)
+	} else {
+		q.ready = slices.Delete(q.ready, 0, q.head)
+	}
+	q.head = 0
+	return r
+}
+
+// promoteFurther moves a registration from q.further to q.ready if no other one
+// waits, and more than a quarter of the slots are free. q.mu must be held.
+func (q *serviceQueue) promoteFurther() {
+	if len(q.further) == 0 || q.readyLen() > 0 {
+		return
+	}
+	limit := q.service.limit()
+	reserved := (limit + 2) / 4
+	if q.started() < limit-reserved {
+		q.ready = append(q.ready, takeFirst(&q.further))
+	}
+}
+
+// takeFirst removes the first element from a list and returns it.
+func takeFirst[T any](list *[]T) T {
+	first := (*list)[0]
+	clear((*list)[:1])
+	*list = (*list)[1:]
+	if len(*list) == 0 {
+		*list = nil // frees the array
+	}
+	return first
 }
 
 // dispatch adds registrations of an account to the queues of their push
@@ -211,7 +269,7 @@ func (e *Engine) enqueue(q *serviceQueue, r ref) {
 		case u.preempts:
 			e.preempt(q, r)
 			return
-		case u.phoneCall && len(q.phoneCalls) < 1024:
+		case u.phoneCall && len(q.phoneCalls) < maxPhoneCalls:
 			q.phoneCalls = append(q.phoneCalls, &attempt{ref: r, phoneCall: true})
 			return
 		case u.further && !u.phoneCall:
@@ -220,7 +278,7 @@ func (e *Engine) enqueue(q *serviceQueue, r ref) {
 		}
 	}
 	q.ready = append(q.ready, r)
-	if len(q.ready)-q.head > q.compactAt {
+	if q.readyLen() > q.compactAt {
 		e.compact(q)
 	}
 }
@@ -238,18 +296,21 @@ func (e *Engine) urgency(r ref) urgency {
 	s := e.shard(r.account)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if en := s.accounts.Get(r.account); en != nil {
-		if reg := en.find(r.key); reg != nil {
-			p := &reg.pace
-			return urgency{
-				queued:    p.state == paceQueued,
-				phoneCall: p.pressing(),
-				preempts:  p.state == paceOvertaken,
-				further:   p.tries == 0 && e.now().Sub(p.lastPublish.time()) < furtherWithin,
-			}
-		}
+	en := s.accounts.Get(r.account)
+	if en == nil {
+		return urgency{}
 	}
-	return urgency{}
+	reg := en.find(r.key)
+	if reg == nil {
+		return urgency{}
+	}
+	p := &reg.pace
+	return urgency{
+		queued:    p.state == paceQueued,
+		phoneCall: p.pressing(),
+		preempts:  p.state == paceOvertaken,
+		further:   p.tries == 0 && e.now().Sub(p.lastPublish.time()) < furtherWithin,
+	}
 }
 
 // preempt cancels the current attempt for a registration, even if the
@@ -266,10 +327,9 @@ func (e *Engine) preempt(q *serviceQueue, r ref) {
 			return
 		}
 	}
+	isCurrent := func(a *attempt) bool { return a.ref == r && !a.started.IsZero() }
 	for _, list := range []*[]*attempt{&q.phoneCalls, &q.prepared} {
-		if i := slices.IndexFunc(*list, func(a *attempt) bool {
-			return a.ref == r && !a.started.IsZero()
-		}); i >= 0 {
+		if i := slices.IndexFunc(*list, isCurrent); i >= 0 {
 			a := (*list)[i]
 			*list = slices.Delete(*list, i, i+1)
 			e.recordNoReply(a)
@@ -297,7 +357,7 @@ func (e *Engine) isPreempted(q *serviceQueue, r ref) bool {
 // could fill the queue by enabling and disabling push in a loop. q.mu must be
 // held.
 func (e *Engine) compact(q *serviceQueue) {
-	seen := make(map[ref]struct{}, len(q.ready)-q.head)
+	seen := make(map[ref]struct{}, q.readyLen())
 	left := q.ready[:0]
 	for _, r := range q.ready[q.head:] {
 		if _, twice := seen[r]; !twice && e.urgency(r).queued {
@@ -306,7 +366,8 @@ func (e *Engine) compact(q *serviceQueue) {
 		}
 	}
 	clear(q.ready[len(left):])
-	q.ready, q.head = left, 0
+	q.ready = left
+	q.head = 0
 	q.compactAt = max(minCompactAt, 2*len(left))
 }
 
@@ -320,19 +381,14 @@ func (e *Engine) startAdmitted(q *serviceQueue) {
 }
 
 // takeAdmitted takes the next attempt from the queue if the push service has a
-// free slot, and otherwise returns nil. If the service is broken, takeAdmitted
-// sets the timer for the next try. q.mu must be held.
+// free slot, and otherwise returns nil. q.mu must be held.
 func (e *Engine) takeAdmitted(q *serviceQueue) *attempt {
-	if len(q.phoneCalls) > 0 && len(q.hung) < maxHung && !e.sendingStopped.Load() && q.service.AdmitCall() {
-		a := q.phoneCalls[0]
-		q.phoneCalls = slices.Delete(q.phoneCalls, 0, 1)
-		return a
+	stopped := len(q.hung) >= maxHung || e.sendingStopped.Load()
+	if len(q.phoneCalls) > 0 && !stopped && q.service.AdmitCall() {
+		return takeFirst(&q.phoneCalls)
 	}
-	if limit := q.service.limit(); len(q.further) > 0 && q.head == len(q.ready) &&
-		q.service.inFlight+q.inHooks+q.inSlowHooks+len(q.prepared) < limit-(limit+2)/4 {
-		q.ready, q.further = append(q.ready, q.further[0]), q.further[1:]
-	}
-	if q.head == len(q.ready) && len(q.prepared) == 0 || len(q.hung) >= maxHung || e.sendingStopped.Load() {
+	q.promoteFurther()
+	if stopped || q.readyLen() == 0 && len(q.prepared) == 0 {
 		if q.idle() {
 			q.idleSince = e.now()
 		}
@@ -341,30 +397,28 @@ func (e *Engine) takeAdmitted(q *serviceQueue) *attempt {
 	if len(q.prepared) == 0 && q.inHooks >= q.service.limit() {
 		return nil
 	}
+	if !e.admit(q) {
+		return nil
+	}
+	if len(q.prepared) > 0 {
+		return takeFirst(&q.prepared)
+	}
+	return &attempt{ref: q.takeReady()}
+}
+
+// admit takes a slot of the push service, and reports whether one was free. If
+// the service is broken, admit sets the timer for the next try. q.mu must be
+// held.
+func (e *Engine) admit(q *serviceQueue) bool {
 	var now time.Time // Admit only needs it if the service is broken
 	if q.service.Broken() {
 		now = e.now()
 	}
 	ok, at := q.service.Admit(now)
-	if !ok {
-		if !at.IsZero() {
-			setTimer(&q.retryTimer, at.Sub(now), func() { e.lockAndStartAdmitted(q) })
-		}
-		return nil
+	if !at.IsZero() {
+		setTimer(&q.retryTimer, at.Sub(now), func() { e.lockAndStartAdmitted(q) })
 	}
-	if len(q.prepared) > 0 {
-		a := q.prepared[0]
-		q.prepared[0] = nil
-		q.prepared = q.prepared[1:]
-		return a
-	}
-	r := q.ready[q.head]
-	if q.head++; q.head > len(q.ready)/2 {
-		n := copy(q.ready, q.ready[q.head:])
-		clear(q.ready[n:])
-		q.ready, q.head = q.ready[:n], 0
-	}
-	return &attempt{ref: r}
+	return ok
 }
 
 // lockAndStartAdmitted locks q.mu and calls startAdmitted.

@@ -88,6 +88,9 @@ func (n pendingStanza) isCall() bool { return n.class() == ClassUrgent }
 // isCancelled reports whether the stanza has noRetryFlag.
 func (n pendingStanza) isCancelled() bool { return n.hash&noRetryFlag != 0 }
 
+// anyBatch selects every batch.
+func anyBatch(*batch) bool { return true }
+
 // matchNone selects no stanza.
 func matchNone(pendingStanza) bool { return false }
 

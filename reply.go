@@ -120,8 +120,9 @@ const (
 	OutcomePostponed
 )
 
-var outcomes = []string{"accepted", "transient", "fatal", "refused", "failed", "too-big", "dropped",
-	"postponed"}
+var outcomes = []string{
+	"accepted", "transient", "fatal", "refused", "failed", "too-big", "dropped", "postponed",
+}
 
 // String returns the outcome's token.
 func (o Outcome) String() string { return enum.Token("outcome", outcomes, o) }
@@ -130,7 +131,9 @@ func (o Outcome) String() string { return enum.Token("outcome", outcomes, o) }
 func (o Outcome) MarshalText() ([]byte, error) { return []byte(o.String()), nil }
 
 // UnmarshalText is the inverse of MarshalText. An unknown token is an error.
-func (o *Outcome) UnmarshalText(text []byte) error { return enum.Read("outcome", outcomes, o, text) }
+func (o *Outcome) UnmarshalText(text []byte) error {
+	return enum.Read("outcome", outcomes, o, text)
+}
 
 // Classify returns the outcome of a single reply. An Account also considers
 // earlier replies, so its outcome can differ; see [Result]. Classify needs both

@@ -1,29 +1,20 @@
 package push
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/xml"
 	"errors"
 	"fmt"
-	"slices"
-	"strings"
 	"sync"
 	"time"
 
-	"mellium.im/xmpp/stanza"
-
 	"github.com/xmpp-push/push/internal/addr"
-	"github.com/xmpp-push/push/internal/enable"
-	"github.com/xmpp-push/push/internal/message"
 	"github.com/xmpp-push/push/internal/stanzaxml"
 	"github.com/xmpp-push/push/internal/uuid"
-	"github.com/xmpp-push/push/internal/words"
 )
 
-// This file contains Router, the Publisher for servers that route stanzas, and
-// reads the replies of push services.
+// This file contains Router, the Publisher for servers that route stanzas.
 
 // ErrTooManyOpen is returned if more publishes wait for a reply than
 // Router.Limit allows. The publish was not sent. It wraps ErrUnsendable.
@@ -32,7 +23,8 @@ var ErrTooManyOpen = fmt.Errorf("push: %w: too many publishes wait for a reply",
 // ErrWebPush is returned by a Publisher for a registration with a Web Push
 // endpoint (Key.IsWebPush) if the host does not use package webpush. It counts
 // as a refusal. The registration is disabled if that continues for long.
-var ErrWebPush = fmt.Errorf("push: the registration has a Web Push endpoint, which only package webpush publishes to: %w",
+var ErrWebPush = fmt.Errorf(
+	"push: the registration has a Web Push endpoint, which only package webpush publishes to: %w",
 	&ReplyError{Type: "cancel", Condition: "not-allowed"})
 
 // errNoReply is returned if there is no reply in time.
@@ -106,15 +98,16 @@ func (r *Router) Publish(ctx context.Context, n *Notification) error {
 		return notSent(errNoHost)
 	case n == nil:
 		return errNoNotification
-	case ctx == nil:
-		ctx = context.Background()
-	}
-	if n.IsWebPush() {
+	case n.IsWebPush():
 		return ErrWebPush
+	case n.IsPush2():
+		return r.publishMessages(contextOrBackground(ctx), n)
 	}
-	if n.IsPush2() {
-		return r.publishMessages(ctx, n)
-	}
+	return r.publishIQ(contextOrBackground(ctx), n)
+}
+
+// publishIQ sends a publish of XEP-0357, and waits for the reply.
+func (r *Router) publishIQ(ctx context.Context, n *Notification) error {
 	s, _ := r.free.Get().(*openPublish)
 	if s == nil {
 		s = &openPublish{reply: make(chan *ReplyError, 1)}
@@ -134,14 +127,14 @@ func (r *Router) Publish(ctx context.Context, n *Notification) error {
 		}
 	}()
 	s.iq = n.AppendStanza(s.iq[:0], r.Host, id)
-	if err := r.Send(ctx, n.Service, s.iq); err != nil {
+	err := r.Send(ctx, n.Service, s.iq)
+	returned = true
+	if err != nil {
 		if r.take(id) == nil {
 			<-s.reply // a reply has arrived nevertheless; empty the channel before s is used again
 		}
-		returned = true
 		return notSent(err)
 	}
-	returned = true
 	select {
 	case re := <-s.reply:
 		return asError(re)
@@ -157,7 +150,8 @@ func (r *Router) Publish(ctx context.Context, n *Notification) error {
 // waits for error replies.
 func (r *Router) publishMessages(ctx context.Context, n *Notification) error {
 	parts := n.Split()
-	replies := make(chan *ReplyError, len(parts)) // has room for all replies, so that no sender blocks
+	// The channel has room for all replies, so that no sender blocks.
+	replies := make(chan *ReplyError, len(parts))
 	ids := make([]string, 0, len(parts))
 	defer func() {
 		for _, id := range ids {
@@ -233,10 +227,13 @@ func (r *Router) take(id string) *openPublish {
 // and ID. isMessage is set if the reply is a message, and not an IQ. isResult
 // is set if the reply is not an error.
 func (r *Router) isExpected(sender, id string, isMessage, isResult bool) bool {
+	if isMessage && isResult { // a message is only answered with an error
+		return false
+	}
 	r.mu.Lock()
 	s := r.open[id]
 	var service string
-	if s != nil && s.isMessage == isMessage && !(isMessage && isResult) {
+	if s != nil && s.isMessage == isMessage {
 		service = s.service
 	}
 	r.mu.Unlock()
@@ -291,8 +288,10 @@ func (r *Router) readReply(x *stanzaxml.Reader, readAll bool) (bool, error) {
 	if !x.Open() || !isReply(x) {
 		return false, x.Err()
 	}
-	sender, id := x.SharedAttr("from"), x.SharedAttr("id")
-	isMessage, isResult := kindOf(x) == KindMessage, x.SharedAttr("type") == "result"
+	sender := x.SharedAttr("from")
+	id := x.SharedAttr("id")
+	isMessage := kindOf(x) == KindMessage
+	isResult := x.SharedAttr("type") == "result"
 	if !r.isExpected(sender, id, isMessage, isResult) {
 		return false, nil
 	}
@@ -304,198 +303,4 @@ func (r *Router) readReply(x *stanzaxml.Reader, readAll bool) (bool, error) {
 		return false, x.Err()
 	}
 	return r.deliver(sender, id, re, isMessage), nil
-}
-
-// ReadReply reads the reply to a publish from r, which must be positioned
-// before the stanza's start element. The reply is an IQ of type result or error
-// or, for Push 2.0, a message of type error. ReadReply returns the attribute
-// from as written, and the error reply, which is nil for a result. It is for a
-// host's own Publisher.
-//
-// The error wraps ErrNotPush if the stanza is not such a reply, and ErrStanza
-// if r does not contain a stanza.
-func ReadReply(r xml.TokenReader) (from string, e *ReplyError, err error) {
-	x := stanzaxml.New(r)
-	if !x.Open() || !isReply(x) {
-		return "", nil, cmp.Or(x.Err(), ErrNotPush)
-	}
-	if from = x.Attr("from"); x.SharedAttr("type") == "error" {
-		e = readReplyError(x)
-	}
-	return from, e, x.Err()
-}
-
-// isReply reports whether the stanza that r has opened can be the reply to a
-// publish. In Push 2.0, the only replies are messages of type error.
-func isReply(r *stanzaxml.Reader) bool {
-	kind, typ := kindOf(r), r.SharedAttr("type")
-	return kind == KindIQ && (typ == "result" || typ == "error") || kind == KindMessage && typ == "error"
-}
-
-// readReplyError reads the error in a stanza of type error (RFC 6120 §8.3). It
-// ignores the other children. Some services include a copy of the publish
-// there.
-func readReplyError(r *stanzaxml.Reader) *ReplyError {
-	var e ReplyError
-	for range r.Children {
-		if r.Local != "error" || !message.IsStanzaNS(r.Space) || e != (ReplyError{}) {
-			continue
-		}
-		e.Type = r.Attr("type")
-		for range r.Children {
-			if r.Space == stanza.NSError && r.Local != "text" && e.Condition == "" ||
-				r.Is(nsPubsub+"#errors", "payload-too-big") {
-				e.Condition = strings.Clone(r.Local)
-			} else if r.Is(stanza.NSError, "text") && e.Text == "" {
-				e.Text, _ = r.Text(maxReplyText)
-			}
-		}
-	}
-	return e.sanitized()
-}
-
-// maxReplyText limits the text that is read from an error reply, in bytes.
-const maxReplyText = 1024
-
-// sanitized returns a copy of e whose type and condition are safe to store and
-// to display.
-func (e *ReplyError) sanitized() *ReplyError {
-	s := ReplyError{Type: e.Type, Condition: cmp.Or(e.Condition, "undefined-condition"), Text: e.Text}
-	switch stanza.ErrorType(s.Type) {
-	case stanza.Cancel, stanza.Modify, stanza.Auth, stanza.Wait, stanza.Continue:
-	default:
-		s.Type = "cancel"
-	}
-	for i := range len(s.Condition) {
-		if b := s.Condition[i]; i == 64 || b != '-' && (b < 'a' || b > 'z') {
-			s.Condition = "undefined-condition"
-			break
-		}
-	}
-	return &s
-}
-
-// ReplyError is an error reply of a push service (RFC 6120 §8.3).
-type ReplyError struct {
-	// Type is "cancel", "modify", "auth", "wait" or "continue". Condition is
-	// the defined condition. If the error also has a condition of XEP-0060 that
-	// Reply.Classify knows, such as "payload-too-big", Condition is that one.
-	Type, Condition string
-	// Text is the service's description of the error, or empty. It can quote
-	// secrets and messages, so Error omits it. [Notification.ReplyOf] returns
-	// it in a form that is safe to log.
-	Text string
-}
-
-func (e *ReplyError) Error() string {
-	if e == nil {
-		return "push: nil *ReplyError: the push service accepted the publish"
-	}
-	return "push: the push service answered " + words.Cut(e.Type, 20) + "/" + words.Cut(e.Condition, 64)
-}
-
-// ReplyOf returns the Reply for an error of a Publisher. An error reply is a
-// *ReplyError, a stanza.Error or a *stanza.Error, possibly wrapped. A nil
-// pointer of these types stands for a reply of type result.
-func ReplyOf(err error) Reply { return (*Notification)(nil).ReplyOf(err) }
-
-// ReplyOf does the same as the function ReplyOf for a publish of n. Unless n is
-// nil, it also sets Reply.Detail and Reply.Failure. It removes the publish
-// options, the node, the sender and the message from the detail.
-func (n *Notification) ReplyOf(err error) Reply {
-	if isNoError(err) {
-		return Reply{}
-	}
-	if e := errorReplyIn(err); e != nil {
-		reply := Reply{Type: cmp.Or(e.Type, "cancel"), Condition: e.Condition}
-		if n != nil && e.Text != "" {
-			reply.Detail = words.Redact(e.Text, maxDetail, n.secrets(), n.message())
-		}
-		return reply
-	}
-	reply := Reply{Missing: true}
-	if n != nil {
-		reply.Failure, _ = errors.AsType[Failure](err)
-		reply.Detail = n.diagnosis(err)
-	}
-	return reply
-}
-
-// Limits for the length of Reply.Detail, in bytes.
-const (
-	maxDetail    = 200 // the text of an error reply
-	maxDiagnosis = 500 // the Publisher's error, which may include advice
-)
-
-// errorReplyIn returns the error reply that err wraps, or nil.
-func errorReplyIn(err error) *ReplyError {
-	if e, _ := errors.AsType[*ReplyError](err); e != nil {
-		return e
-	}
-	s, _ := errors.AsType[*stanza.Error](err)
-	if value, ok := errors.AsType[stanza.Error](err); ok {
-		s = &value
-	}
-	if s == nil {
-		return nil
-	}
-	text := cmp.Or(s.Text["en"], s.Text[""])
-	for _, other := range s.Text { // any language is better than none
-		text = cmp.Or(text, other)
-	}
-	return &ReplyError{Type: string(s.Type), Condition: string(s.Condition), Text: text}
-}
-
-// diagnosis returns the text of a Publisher's error, without the secrets and
-// the message of n.
-//
-// words.Redact also hides words that only resemble a quotation, such as the
-// sender's domain. The operator needs such words, so they stay unless the text
-// quotes something private.
-func (n *Notification) diagnosis(err error) string {
-	text := err.Error()
-	isQuoted := func(private string) bool {
-		start := private[:min(len(private), 16)]
-		return len(start) >= 4 && strings.Contains(text, start)
-	}
-	secrets, message := n.secrets(), n.message()
-	quotesXML := strings.Contains(text, "</")
-	if quotesXML || slices.ContainsFunc(slices.Concat(secrets, message), isQuoted) {
-		return words.Redact(text, maxDiagnosis, secrets, message)
-	}
-	return words.Redact(text, maxDiagnosis, nil, nil)
-}
-
-// secrets returns the values of n with which a stranger could notify the
-// device.
-func (n *Notification) secrets() []string {
-	secrets := []string{n.Node, n.push2Client()}
-	for _, f := range n.Options {
-		if f.Var != enable.FormType {
-			secrets = append(secrets, f.Values...)
-		}
-	}
-	return secrets
-}
-
-// message returns the sender and the text of the message that n shows.
-func (n *Notification) message() []string {
-	return []string{n.Sender, strings.TrimPrefix(n.Body, n.standIn)}
-}
-
-// isNoError reports whether err is nil, or consists only of nil pointers to
-// error replies.
-func isNoError(err error) bool {
-	switch e := err.(type) {
-	case *ReplyError:
-		return e == nil
-	case *stanza.Error:
-		return e == nil
-	case interface{ Unwrap() error }:
-		return e.Unwrap() != nil && isNoError(e.Unwrap())
-	case interface{ Unwrap() []error }:
-		errs := e.Unwrap()
-		return len(errs) > 0 && !slices.ContainsFunc(errs, func(err error) bool { return err == nil || !isNoError(err) })
-	}
-	return err == nil
 }

@@ -10,6 +10,7 @@ import (
 	"encoding/xml"
 	"errors"
 	"io"
+	"slices"
 	"strconv"
 	"strings"
 	"unicode"
@@ -69,14 +70,7 @@ func Parse(data []byte) (*Stanza, error) {
 		}
 		switch t := tok.(type) {
 		case xml.StartElement:
-			e := &element{name: xml.Name{Space: clientNamespace(t.Name.Space), Local: t.Name.Local}}
-			for _, a := range t.Attr {
-				// Leave out namespace declarations, because append writes new
-				// ones.
-				if a.Name.Space != "xmlns" && a.Name.Local != "xmlns" {
-					e.attrs = append(e.attrs, a)
-				}
-			}
+			e := newElement(t)
 			switch {
 			case len(open) >= maxDepth, root != nil && len(open) == 0, !e.hasValidNames():
 				return nil, errStanza
@@ -100,6 +94,19 @@ func Parse(data []byte) (*Stanza, error) {
 			return nil, errStanza
 		}
 	}
+}
+
+// newElement returns an element without children.
+func newElement(start xml.StartElement) *element {
+	e := &element{name: start.Name}
+	e.name.Space = clientNamespace(e.name.Space)
+	for _, a := range start.Attr {
+		// Leave out namespace declarations, because append writes new ones.
+		if a.Name.Space != "xmlns" && a.Name.Local != "xmlns" {
+			e.attrs = append(e.attrs, a)
+		}
+	}
+	return e
 }
 
 // hasValidNames reports whether the names of the element and its attributes
@@ -163,7 +170,9 @@ const nsStanzaID = "urn:xmpp:sid:0"
 // archive is the JID of the archive's account or room. Identify removes other
 // IDs that claim to be from the same archive.
 func (s *Stanza) Identify(archive, id string) {
-	s.removeOthers(func(e *element) bool { return !isStanzaID(e) || !addr.Same(e.attr("by"), archive) })
+	s.removeOthers(func(e *element) bool {
+		return !isStanzaID(e) || !addr.Same(e.attr("by"), archive)
+	})
 	s.root.nodes = append(s.root.nodes, node{element: &element{
 		name: xml.Name{Space: nsStanzaID, Local: "stanza-id"},
 		attrs: []xml.Attr{
@@ -172,7 +181,9 @@ func (s *Stanza) Identify(archive, id string) {
 	}})
 }
 
-func isStanzaID(e *element) bool { return e.name == xml.Name{Space: nsStanzaID, Local: "stanza-id"} }
+func isStanzaID(e *element) bool {
+	return e.name == xml.Name{Space: nsStanzaID, Local: "stanza-id"}
+}
 
 func (e *element) attr(name string) string {
 	for _, a := range e.attrs {
@@ -215,40 +226,54 @@ func (s *Stanza) Envelope(limit int) ([]byte, error) {
 		func() {},
 		func() { s.removeOthers(isUseful) },
 		func() { s.shorten(text, sealed, limit) },
-		func() { s.removeOthers(isEssential); s.shorten(text, sealed, limit) },
+		func() {
+			s.removeOthers(isEssential)
+			s.shorten(text, sealed, limit)
+		},
 		func() { s.removeOthers(isStanzaID) },
 		func() { s.root.attrs = onlyAttrs(s.root.attrs, "from", "to", "type", "id") },
 	} {
 		smaller()
-		if b := s.append(nil); len(b)+len(envelopeStart)+len(envelopeEnd) <= limit {
-			return addEnvelope(b, limit)
+		if b := s.append(nil); len(b)+envelopeBytes <= limit {
+			return addEnvelope(b, limit), nil
 		}
 	}
 	return nil, ErrTooLarge
 }
 
+// The parts of an envelope, around the stanza and the padding.
 const (
-	envelopeStart = `<envelope xmlns="urn:xmpp:sce:1"><content><forwarded xmlns="urn:xmpp:forward:0">`
-	envelopeEnd   = `</forwarded></content></envelope>`
-	emptyPadding  = `<rpad></rpad>`
+	envelopeStart = `<envelope xmlns="urn:xmpp:sce:1">` +
+		`<content><forwarded xmlns="urn:xmpp:forward:0">`
+	contentEnd  = `</forwarded></content>`
+	envelopeEnd = `</envelope>`
+)
+
+const (
+	// envelopeBytes is the size of an envelope without stanza and padding.
+	envelopeBytes = len(envelopeStart + contentEnd + envelopeEnd)
 	// maxPadding limits the length of the padding (XEP-0420 §4).
 	maxPadding = 200
 )
 
 // addEnvelope returns the XML of a stanza in an envelope, with padding.
-func addEnvelope(stanza []byte, limit int) ([]byte, error) {
-	end := strings.Index(envelopeEnd, "</envelope>")
-	b := make([]byte, 0, len(envelopeStart)+len(stanza)+len(envelopeEnd)+len(emptyPadding)+maxPadding)
-	b = append(append(append(b, envelopeStart...), stanza...), envelopeEnd[:end]...)
-	if room := min(maxPadding, limit-len(envelopeStart)-len(stanza)-len(envelopeEnd)-len(emptyPadding)); room > 0 {
-		var noise [1 + maxPadding*3/4 + 1]byte
-		if _, err := rand.Read(noise[:]); err != nil {
-			return nil, err
-		}
-		text := base64.RawStdEncoding.EncodeToString(noise[1:])
-		b = append(append(append(b, `<rpad>`...), text[:int(noise[0])*room/255]...), `</rpad>`...)
+func addEnvelope(stanza []byte, limit int) []byte {
+	padding := newPadding(limit - envelopeBytes - len(stanza))
+	return []byte(envelopeStart + string(stanza) + contentEnd + padding + envelopeEnd)
+}
+
+// newPadding returns an element of a random length, and of at most room bytes.
+// It returns "" if there is no room.
+func newPadding(room int) string {
+	room = min(maxPadding, room-len(`<rpad></rpad>`))
+	if room <= 0 {
+		return ""
 	}
-	return append(b, envelopeEnd[end:]...), nil
+	var noise [1 + maxPadding*3/4 + 1]byte
+	_, _ = rand.Read(noise[:]) // never fails
+	length := int(noise[0]) * room / 255
+	text := base64.RawStdEncoding.EncodeToString(noise[1:])
+	return `<rpad>` + text[:length] + `</rpad>`
 }
 
 // isUseful reports whether a child can be useful in a notification: text, the
@@ -267,8 +292,8 @@ func isUseful(e *element) bool {
 // message is encrypted.
 func isEncrypted(e *element) bool {
 	switch e.name.Space {
-	case "eu.siacs.conversations.axolotl", "urn:xmpp:omemo:0", "urn:xmpp:omemo:1", "urn:xmpp:omemo:2",
-		"jabber:x:encrypted", "urn:xmpp:openpgp:0":
+	case "eu.siacs.conversations.axolotl", "urn:xmpp:omemo:0", "urn:xmpp:omemo:1",
+		"urn:xmpp:omemo:2", "jabber:x:encrypted", "urn:xmpp:openpgp:0":
 		return true
 	}
 	return false
@@ -282,8 +307,8 @@ func isEssential(e *element) bool {
 		return e.name.Local == "body"
 	case nsStanzaID:
 		return e.name.Local == "stanza-id"
-	case "urn:xmpp:jingle-message:0", "jabber:x:conference", "urn:xmpp:reactions:0", "urn:xmpp:attention:0",
-		"http://jabber.org/protocol/http-auth":
+	case "urn:xmpp:jingle-message:0", "jabber:x:conference", "urn:xmpp:reactions:0",
+		"urn:xmpp:attention:0", "http://jabber.org/protocol/http-auth":
 		return true
 	case "urn:xmpp:spoiler:0": // without it, the client would show the body
 		return true
@@ -343,18 +368,16 @@ func (s *Stanza) shorten(text string, sealed bool, limit int) {
 	}
 	text = withoutQuotations(text)
 	body.nodes = []node{{text: text}}
-	over := len(s.append(nil)) + len(envelopeStart) + len(envelopeEnd) - limit
+	over := len(s.append(nil)) + envelopeBytes - limit
 	if over <= 0 {
 		return
 	}
 	const mark = "…"
 	over += len(mark)
-	least, n := len(text), 0
-	for i := range text {
-		if n++; n > minShortened {
-			least = i
-			break
-		}
+	least := 0 // the length of the first minShortened characters
+	for range minShortened {
+		_, size := utf8.DecodeRuneInString(text[least:])
+		least += size
 	}
 	end := len(text)
 	for end > least && over > 0 {
@@ -384,10 +407,8 @@ func withoutQuotations(text string) string {
 
 func onlyAttrs(attrs []xml.Attr, names ...string) (kept []xml.Attr) {
 	for _, a := range attrs {
-		for _, n := range names {
-			if a.Name.Space == "" && a.Name.Local == n {
-				kept = append(kept, a)
-			}
+		if a.Name.Space == "" && slices.Contains(names, a.Name.Local) {
+			kept = append(kept, a)
 		}
 	}
 	return kept
@@ -400,27 +421,23 @@ func (s *Stanza) append(b []byte) []byte { return s.root.append(b, "") }
 const nsXML = "http://www.w3.org/XML/1998/namespace"
 
 func (e *element) append(b []byte, space string) []byte {
-	b = append(append(b, '<'), e.name.Local...)
+	b = append(b, "<"+e.name.Local...)
 	if e.name.Space != space {
-		b = append(append(append(b, ` xmlns="`...), escapeXML(e.name.Space)...), '"')
+		b = appendAttr(b, "xmlns", e.name.Space)
 	}
 	prefixes := 0
 	for _, a := range e.attrs {
-		b = append(b, ' ')
 		switch a.Name.Space {
 		case "":
+			b = appendAttr(b, a.Name.Local, a.Value)
 		case nsXML, "xml":
-			b = append(b, "xml:"...)
+			b = appendAttr(b, "xml:"+a.Name.Local, a.Value)
 		default: // declare a new prefix for each attribute
 			prefixes++
-			p := "n" + strconv.Itoa(prefixes)
-			b = append(
-				append(append(append(append(b, "xmlns:"...), p...), `="`...), escapeXML(a.Name.Space)...),
-				`" `...,
-			)
-			b = append(append(b, p...), ':')
+			prefix := "n" + strconv.Itoa(prefixes)
+			b = appendAttr(b, "xmlns:"+prefix, a.Name.Space)
+			b = appendAttr(b, prefix+":"+a.Name.Local, a.Value)
 		}
-		b = append(append(append(append(b, a.Name.Local...), `="`...), escapeXML(a.Value)...), '"')
 	}
 	if len(e.nodes) == 0 {
 		return append(b, "/>"...)
@@ -433,7 +450,14 @@ func (e *element) append(b []byte, space string) []byte {
 			b = append(b, escapeXML(k.text)...)
 		}
 	}
-	return append(append(append(b, "</"...), e.name.Local...), '>')
+	return append(b, "</"+e.name.Local+">"...)
+}
+
+// appendAttr appends a space and an attribute.
+func appendAttr(b []byte, name, value string) []byte {
+	b = append(b, " "+name+`="`...)
+	b = append(b, escapeXML(value)...)
+	return append(b, '"')
 }
 
 func escapeXML(s string) string {

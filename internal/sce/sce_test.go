@@ -78,7 +78,7 @@ func TestEnvelopeOmitsElements(t *testing.T) {
 		}
 		return m.Body[0]
 	}
-	full := len(parsed(t, stanza).append(nil)) + len(envelopeStart) + len(envelopeEnd)
+	full := len(parsed(t, stanza).append(nil)) + envelopeBytes
 	assert.Equal(t, long, check(full, left{true, true, true, true, true, true, true, true}), "limit for the whole stanza")
 	assert.Equal(t, long, check(full-1, left{true, true, false, true, true, true, true, true}), "one byte less: only the unknown element is omitted")
 	assert.Empty(t, check(full-200, left{false, true, false, true, true, true, true, true}), "200 bytes less: the body of the encrypted message is omitted")
@@ -151,7 +151,7 @@ func TestPaddingVaries(t *testing.T) {
 		lengths[len(b)] = true
 	}
 	assert.Greater(t, len(lengths), 16)
-	tight, err := parsed(t, `<message/>`).Envelope(len(envelopeStart) + len(envelopeEnd) + len(`<message xmlns="jabber:client"/>`))
+	tight, err := parsed(t, `<message/>`).Envelope(envelopeBytes + len(`<message xmlns="jabber:client"/>`))
 	require.NoError(t, err)
 	assert.Nil(t, open(t, tight).Pad, "padding although there is no space for it")
 }
