@@ -263,8 +263,8 @@ func (a *Account) endCall(st *Stanza, r *registration, fromBoundSession bool, no
 
 // endPendingCall ensures that r's device does not begin to ring for the call
 // whose stanza has an ID with this hash. If the user has ended the call, its
-// notification is dropped. Otherwise it becomes one of a missed call. The result
-// reports whether the call was waiting.
+// notification is dropped. Otherwise it becomes one of a missed call. The
+// result reports whether the call was waiting.
 func (a *Account) endPendingCall(
 	r *registration, hash uint64, byUser bool, now time.Time, e *Effects,
 ) bool {

@@ -134,8 +134,8 @@ func (p *pacer) readyAt(delayedUntil instant) time.Time {
 	return max(p.sendAt, p.pausedUntil, p.retryAt, delayedUntil).time()
 }
 
-// noteWantedDelay updates p.wantedUntil. The argument delayedUntil is the result
-// of Account.delayedUntil.
+// noteWantedDelay updates p.wantedUntil. The argument delayedUntil is the
+// result of Account.delayedUntil.
 func (p *pacer) noteWantedDelay(delayedUntil instant, now time.Time) {
 	if p.inFlight() {
 		return

@@ -106,11 +106,11 @@ func (a *Account) withdrawExtensionIfNotified(id string, d *Decision) {
 // withdrawExtension withdraws the advice to keep the session bound to r for
 // longer than normal.
 //
-// An alert (ReasonWoken) does not end the extension in two cases. If the session
-// is in a room, the room would be silent after the session (MongooseIM issue
-// 3038). If the app shows alerts from the notification's content, it does not
-// connect for them. Its contacts would then see it offline, and their clients
-// would no longer offer to call it (snikket-ios issue 206).
+// An alert (ReasonWoken) does not end the extension in two cases. If the
+// session is in a room, the room would be silent after the session (MongooseIM
+// issue 3038). If the app shows alerts from the notification's content, it does
+// not connect for them. Its contacts would then see it offline, and their
+// clients would no longer offer to call it (snikket-ios issue 206).
 func (a *Account) withdrawExtension(r *registration, reason Reason, e *Effects) {
 	for _, s := range a.sessions {
 		if s.bound != r || reason == ReasonWoken && (s.inRoom || r.showsContent()) {

@@ -31,11 +31,11 @@ type RegistrationStatus struct {
 	// pending. Stanzas in flight count as pending.
 	Since time.Time
 	// Due is when the pending notification should be sent, or should have been.
-	// It is the end of the last delay that was wanted, or else Since. A delay is
-	// wanted if the user is active elsewhere or does not want to be disturbed,
-	// or if the host (Notification.NotBefore) or the policy asks for it. While
-	// such a delay lasts, Due is in the future. Retries and queues do not change
-	// Due. It is zero if nothing is pending.
+	// It is the end of the last delay that was wanted, or else Since. A delay
+	// is wanted if the user is active elsewhere or does not want to be
+	// disturbed, or if the host (Notification.NotBefore) or the policy asks for
+	// it. While such a delay lasts, Due is in the future. Retries and queues do
+	// not change Due. It is zero if nothing is pending.
 	Due time.Time
 	// Sent is when the publish in flight was sent. It is zero if no publish is
 	// in flight.
