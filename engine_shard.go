@@ -71,7 +71,7 @@ type entry struct {
 	pruneAt instant
 	// inHooks is the number of events for which hooks are running. While it is
 	// not zero, the account stays in memory.
-	inHooks int
+	inHooks int32
 	// raisingOverdue is set while the goroutine of startRaisingOverdue runs.
 	raisingOverdue bool
 	// restored is set when the account is restored from a snapshot. It is reset

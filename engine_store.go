@@ -217,7 +217,9 @@ func (e *Engine) applyStoreCall(s *shard, en *entry, c *storeCall, err error) {
 	s.mu.Lock()
 	en.storeQueue.unlink()
 	en.storeQueue.late = false
-	e.reportStored(en, c, now, now.Sub(c.began), err)
+	if err == nil || !e.closed.Load() { // otherwise Close has ended the call, not the Store
+		e.reportStored(en, c, now, now.Sub(c.began), err)
+	}
 	keys := c.apply(err)
 	c.slot.free()
 	close(c.done)

@@ -127,6 +127,23 @@ func TestBurstSlowsTheServerDown(t *testing.T) {
 	})
 }
 
+// All accounts wait for a slow Store, for many rounds of workers.
+func TestWorkersAreLimited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		before := runtime.NumGoroutine()
+		c := newCrowd(t, push.Config{}, func(context.Context) error {
+			time.Sleep(4 * time.Second)
+			return nil
+		})
+		c.announce(3500)
+		time.Sleep(2 * time.Second)
+		require.Less(t, runtime.NumGoroutine()-before, 2500)
+		time.Sleep(time.Minute)
+		require.EqualValues(t, 3500, c.rang.Load())
+		require.NoError(t, c.Close(t.Context()))
+	})
+}
+
 // The server holds its lock during the whole burst. Its Store needs that lock.
 func TestBurstUnderTheServersLock(t *testing.T) {
 	for name, c := range map[string]struct {

@@ -133,7 +133,6 @@ func New[E Engine](cfg push.Config, start func(push.Config) (E, error)) (*Host, 
 		started:      time.Now(),
 	}
 	h.ticker.now = h.now
-	h.workers.brake = newBrake()
 	h.failures.Report = h.logSummary
 	if p, ok := cfg.Publisher.(interface {
 		ParseRequest(push.SessionID, []byte) (*push.Request, error)
@@ -150,6 +149,7 @@ func New[E Engine](cfg push.Config, start func(push.Config) (E, error)) (*Host, 
 	}
 	h.engine = engine
 	h.local, _ = h.engine.(*push.Engine)
+	h.workers.init(h.local != nil)
 	if probe.Watching() {
 		h.strict = newChecker(h, cfg)
 		h.strict.inTest = true

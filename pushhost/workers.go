@@ -18,11 +18,18 @@ import (
 // But a worker can also be stuck for seconds, in a hook or in a cluster that
 // does not answer. That must not hold up other accounts. So while accounts
 // wait, a new round begins regularly, in which the earlier workers do not
-// count. These workers end when they have finished their accounts.
+// count. When such a worker has finished its account, it ends, unless the new
+// round has room for it.
 
 const (
 	// maxWorkers limits the workers of a round.
 	maxWorkers = 256
+	// maxAllWorkers limits the workers of all rounds. It is reached if the
+	// processor is overloaded, and then more workers would only make it worse.
+	maxAllWorkers = 2048
+	// maxClusterWorkers is that limit for a cluster. Each event for a part that
+	// does not answer occupies a worker for eventTimeout.
+	maxClusterWorkers = 1 << 16
 	// roundTime is the time after which a new round begins.
 	roundTime = 100 * time.Millisecond
 	// maxWaiting is the number of waiting accounts at which Message and Offline
@@ -34,6 +41,7 @@ const (
 
 // workers contains the workers of a Host, and the accounts that wait for one.
 type workers struct {
+	limit     int // maxAllWorkers or maxClusterWorkers
 	brake     *brake
 	isCrowded atomic.Bool // set while maxWaiting accounts wait
 
@@ -41,16 +49,26 @@ type workers struct {
 	waiting  []*accountState // oldest first
 	round    int             // the number of the current round
 	running  int             // the workers of the current round
+	all      int             // the workers of all rounds
 	timerSet bool            // a timer will call nextRound
+}
+
+// init must be called first. The argument isLocal is set unless the Engine is
+// the node of a cluster.
+func (w *workers) init(isLocal bool) {
+	w.brake = newBrake()
+	w.limit = maxClusterWorkers
+	if isLocal {
+		w.limit = maxAllWorkers
+	}
 }
 
 // add makes a worker run the steps of an account.
 func (w *workers) add(a *accountState) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.running < maxWorkers {
-		w.running++
-		go w.work(a, w.round)
+	if len(w.waiting) == 0 && w.hasRoom() {
+		w.start(a)
 		return
 	}
 	w.waiting = append(w.waiting, a)
@@ -70,11 +88,21 @@ func (w *workers) nextRound() {
 		return
 	}
 	w.round++
-	w.running = min(len(w.waiting), maxWorkers)
-	for range w.running {
-		go w.work(w.takeWaiting(), w.round)
+	w.running = 0
+	for len(w.waiting) > 0 && w.hasRoom() {
+		w.start(w.takeWaiting())
 	}
 	time.AfterFunc(roundTime, w.nextRound)
+}
+
+// hasRoom reports whether a further worker may start. w.mu must be held.
+func (w *workers) hasRoom() bool { return w.running < maxWorkers && w.all < w.limit }
+
+// start starts a worker for an account. w.mu must be held.
+func (w *workers) start(a *accountState) {
+	w.running++
+	w.all++
+	go w.work(a, w.round)
 }
 
 // takeWaiting removes the oldest waiting account. w.mu must be held.
@@ -101,23 +129,24 @@ func (w *workers) work(a *accountState, round int) {
 	for a != nil {
 		a.runSteps()
 		w.brake.release()
-		a = w.next(round)
+		a, round = w.next(round)
 	}
 }
 
-// next returns the next account for a worker of the given round. If it returns
-// nil, the worker must end.
-func (w *workers) next(round int) *accountState {
+// next returns the next account for a worker of the given round, and the
+// current round. If the account is nil, the worker must end.
+func (w *workers) next(round int) (*accountState, int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if round != w.round {
-		return nil
-	}
-	if len(w.waiting) == 0 {
+	if round == w.round {
 		w.running--
-		return nil
 	}
-	return w.takeWaiting()
+	if len(w.waiting) == 0 || w.running == maxWorkers {
+		w.all--
+		return nil, w.round
+	}
+	w.running++
+	return w.takeWaiting(), w.round
 }
 
 // A brake slows down the server while too much work is pending. For each piece

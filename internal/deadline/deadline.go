@@ -10,8 +10,8 @@ import (
 // queue.
 type Item struct {
 	at    int64  // nanoseconds since 1970
-	seq   uint64 // number of the Set call that set at
-	index int    // index in the heap plus one, or 0
+	seq   uint32 // number of the Set call that set at, modulo 2^32
+	index int32  // index in the heap plus one, or 0
 }
 
 func (i *Item) item() *Item { return i }
@@ -35,7 +35,7 @@ type Entry interface {
 // use.
 type Queue[E Entry] struct {
 	h   entries[E]
-	seq uint64
+	seq uint32
 }
 
 // Set adds e to the queue, or changes its time. If the time is zero, Set
@@ -45,7 +45,7 @@ func (q *Queue[E]) Set(e E, at time.Time) {
 	switch {
 	case at.IsZero():
 		if it.index > 0 {
-			heap.Remove(&q.h, it.index-1)
+			heap.Remove(&q.h, int(it.index-1))
 		}
 	case it.index > 0 && it.at == at.UnixNano():
 	default:
@@ -53,7 +53,7 @@ func (q *Queue[E]) Set(e E, at time.Time) {
 		it.at = at.UnixNano()
 		it.seq = q.seq
 		if it.index > 0 {
-			heap.Fix(&q.h, it.index-1)
+			heap.Fix(&q.h, int(it.index-1))
 		} else {
 			heap.Push(&q.h, e)
 		}
@@ -86,19 +86,19 @@ func (h entries[E]) Len() int { return len(h) }
 func (h entries[E]) Less(i, j int) bool {
 	a, b := h[i].item(), h[j].item()
 	if a.at == b.at {
-		return a.seq < b.seq
+		return int32(a.seq-b.seq) < 0 // also after an overflow
 	}
 	return a.at < b.at
 }
 func (h entries[E]) Swap(i, j int) {
 	h[i], h[j] = h[j], h[i]
-	h[i].item().index = i + 1
-	h[j].item().index = j + 1
+	h[i].item().index = int32(i + 1)
+	h[j].item().index = int32(j + 1)
 }
 func (h *entries[E]) Push(x any) {
 	e := x.(E)
 	*h = append(*h, e)
-	e.item().index = len(*h)
+	e.item().index = int32(len(*h))
 }
 func (h *entries[E]) Pop() any {
 	old := *h

@@ -2,6 +2,7 @@ package test
 
 import (
 	"fmt"
+	"log/slog"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -57,7 +58,10 @@ func TestCloseKeepLimit(t *testing.T) {
 			time.Sleep(10 * time.Millisecond)
 			return nil
 		}
-		e := newEngine(t, Config{Publisher: &service{}, Store: tells, Keep: KeepNone})
+		log := &lines{level: slog.LevelWarn}
+		e := newEngine(t, Config{
+			Publisher: &service{}, Store: tells, Keep: KeepNone, Logger: slog.New(log),
+		})
 		for i := range 12_000 {
 			account := fmt.Sprintf("user%d@example.com", i)
 			s := SessionID{Account: account, ID: "s"}
@@ -70,5 +74,7 @@ func TestCloseKeepLimit(t *testing.T) {
 		assert.Positive(t, kept.Load())
 		assert.LessOrEqual(t, kept.Load(), int32(10_000))
 		pass(time.Minute)
+		assert.Empty(t, log.got, "the calls that Close has given up are no failures of the Store")
+		assert.Zero(t, e.Store().Fails)
 	})
 }
