@@ -6,6 +6,7 @@ import (
 
 	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/seen"
+	"github.com/xmpp-push/push/wishes"
 )
 
 // This file contains Account, the state of one account, and its timers.
@@ -197,9 +198,17 @@ func (a *Account) idleAt() (time.Time, bool) {
 	return at, true
 }
 
+// search returns the index in a.regs of the registration with key k, and
+// whether it exists. If not, the index is where it belongs.
+func (a *Account) search(k Key) (int, bool) {
+	return slices.BinarySearchFunc(a.regs, k, func(r *registration, k Key) int {
+		return r.Key.Compare(k)
+	})
+}
+
 // find returns the registration with key k, or nil.
 func (a *Account) find(k Key) *registration {
-	i, ok := slices.BinarySearchFunc(a.regs, k, func(r *registration, k Key) int { return r.Key.Compare(k) })
+	i, ok := a.search(k)
 	if !ok {
 		return nil
 	}
@@ -210,12 +219,11 @@ func (a *Account) find(k Key) *registration {
 // key, put replaces its stored part, and keeps its pending notifications and
 // other state.
 func (a *Account) put(n Registration) *registration {
-	i, ok := slices.BinarySearchFunc(a.regs, n.Key, func(r *registration, k Key) int {
-		return r.Key.Compare(k)
-	})
+	i, ok := a.search(n.Key)
 	n.Account = a.name // share the string
 	if ok {
-		a.regs[i].Registration, a.regs[i].pace.keyOnly = n, false
+		a.regs[i].Registration = n
+		a.regs[i].pace.keyOnly = false
 	} else {
 		a.regs = slices.Insert(a.regs, i, &registration{Registration: n})
 		// The registration may have been removed before. If a publish from that
@@ -226,6 +234,43 @@ func (a *Account) put(n Registration) *registration {
 	}
 	a.regs[i].barred = a.barredReason(n.Service)
 	return a.regs[i]
+}
+
+// anyClientWants reports whether match returns true for the options of at least
+// one of the account's clients.
+func (a *Account) anyClientWants(match func(*wishes.Wishes) bool) bool {
+	return slices.ContainsFunc(a.regs, func(r *registration) bool {
+		return r.Wishes != nil && match(r.Wishes)
+	})
+}
+
+// allAway reports whether the account has connected sessions and all of them
+// are away.
+func (a *Account) allAway() bool {
+	some := false
+	for _, s := range a.sessions {
+		if !s.hibernated() {
+			if !s.away {
+				return false
+			}
+			some = true
+		}
+	}
+	return some
+}
+
+// sessionOf returns the account's session with the given resource, or nil.
+func (a *Account) sessionOf(resource string) *session {
+	if resource == "" {
+		return nil
+	}
+	h := resourceHash(resource)
+	for _, s := range a.sessions {
+		if s.resource == h {
+			return s
+		}
+	}
+	return nil
 }
 
 // isRemovedInFlight reports whether the registration with key k was removed
@@ -329,21 +374,25 @@ func (r *registration) drop(batches []batch, reason Reason, detail string, e *Ef
 		r.unread -= p.unreadWithoutID
 		for _, n := range p.stanzas {
 			d.Events = append(d.Events, n.event)
-			if h := n.hash &^ seen.Flags; h != 0 {
-				r.uncount(h)
-				switch reason {
-				case ReasonAcknowledged, ReasonRead, ReasonRetracted, ReasonCallEnded,
-					ReasonProbablyRang:
-					// The device need not be notified again.
-				default:
-					r.notified.Forget(h)
-				}
+			if n.hasID() {
+				r.forgetDropped(n.idHash(), reason)
 			}
 		}
 	}
 	sortUnique(&d.Events)
 	d.Events = r.pace.completedEvents(d.Events)
 	e.Drops = append(e.Drops, d)
+}
+
+// forgetDropped is called for each stanza of a dropped notification.
+func (r *registration) forgetDropped(hash uint64, reason Reason) {
+	r.uncount(hash)
+	switch reason {
+	case ReasonAcknowledged, ReasonRead, ReasonRetracted, ReasonCallEnded, ReasonProbablyRang:
+		// The device need not be notified again.
+	default:
+		r.notified.Forget(hash)
+	}
 }
 
 // sortUnique sorts a list and removes duplicates.
@@ -362,7 +411,9 @@ func (a *Account) Flush(now time.Time) { a.flush(now, true, true) }
 func (a *Account) flush(now time.Time, all, refused bool) {
 	for _, r := range a.regs {
 		if refused || !r.pace.backsOff(now) {
-			r.pace.sendAt, r.pace.pausedUntil, r.pace.retryAt = toInstant(now), 0, 0
+			r.pace.sendAt = toInstant(now)
+			r.pace.pausedUntil = 0
+			r.pace.retryAt = 0
 		}
 		r.pace.ignoreQuiet = all && len(r.pace.waiting) > 0
 		if r.hasMissing() {

@@ -137,7 +137,8 @@ func (r *registration) whyObsolete(hash uint64, now time.Time) Reason {
 // whether there are any. If the device was notified of some of them meanwhile,
 // readDeliveries appends their hashes to notified.
 func (r *registration) readDeliveries(rd *reading, notified []uint64) (_ []uint64, found bool) {
-	first, end := 0, len(r.deliveries)
+	first := 0
+	end := len(r.deliveries)
 	if rd.upTo != "" {
 		end = 1 + slices.IndexFunc(r.deliveries, func(d delivery) bool {
 			return rd.endsAt(d.recentStanza)

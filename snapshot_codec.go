@@ -30,7 +30,8 @@ type codec struct {
 // fail records an error. It does nothing if c writes.
 func (c *codec) fail(format string, args ...any) {
 	if c.reading && c.err == nil {
-		c.b, c.err = nil, fmt.Errorf(format, args...)
+		c.b = nil
+		c.err = fmt.Errorf(format, args...)
 	}
 }
 
@@ -40,7 +41,8 @@ func (c *codec) take(n int) (b []byte) {
 		c.fail("unexpected end")
 		return make([]byte, n)
 	}
-	b, c.b = c.b[:n], c.b[n:]
+	b = c.b[:n]
+	c.b = c.b[n:]
 	return b
 }
 
@@ -82,7 +84,8 @@ func codeNumber[T ~uint8 | ~int | ~int32 | ~uint32 | ~int64 | ~uint64](c *codec,
 
 // codeSigned codes a number that can be negative.
 func codeSigned[T ~int64](c *codec, v *T) {
-	if i := c.int(int64(*v)); c.reading {
+	i := c.int(int64(*v))
+	if c.reading {
 		*v = T(i)
 	}
 }
@@ -104,7 +107,8 @@ func (c *codec) fixed(v *uint64) {
 
 func (c *codec) string(values ...*string) {
 	for _, v := range values {
-		if n := c.count(len(*v), 1); c.reading {
+		n := c.count(len(*v), 1)
+		if c.reading {
 			*v = string(c.take(n))
 		} else {
 			c.b = append(c.b, *v...)
@@ -119,10 +123,15 @@ func (c *codec) instant(values ...*instant) {
 	for _, v := range values {
 		if !c.reading && *v == 0 {
 			c.b = append(c.b, 0)
-		} else if u := c.uint(zigzag(int64(*v-c.base))+1, math.MaxUint64); c.reading && u != 0 {
-			if *v = c.base + instant(unzigzag(u-1)); *v == 0 {
-				c.fail("invalid time")
-			}
+			continue
+		}
+		u := c.uint(zigzag(int64(*v-c.base))+1, math.MaxUint64)
+		if !c.reading || u == 0 {
+			continue
+		}
+		*v = c.base + instant(unzigzag(u-1))
+		if *v == 0 {
+			c.fail("invalid time")
 		}
 	}
 }
@@ -134,7 +143,8 @@ func (c *codec) bits(rest byte, flags ...*bool) byte {
 		rest = c.take(1)[0]
 		for i, f := range flags {
 			if f != nil {
-				*f, rest = rest&(1<<i) != 0, rest&^(1<<i)
+				*f = rest&(1<<i) != 0
+				rest &^= 1 << i
 			}
 		}
 		return rest

@@ -199,8 +199,10 @@ func TestResultOfAnotherArchive(t *testing.T) {
 // be disturbed. Then the phone gets the message and acknowledges it.
 func TestMissedMessageArrivesLate(t *testing.T) {
 	for name, send := range map[string]func(*world, *pushhost.Session, pushhost.XML){
-		"copy":   func(_ *world, s *pushhost.Session, m pushhost.XML) { s.ToClient(m) },
-		"result": func(_ *world, s *pushhost.Session, m pushhost.XML) { s.ToClient(result("", "1", m)) },
+		"copy": func(_ *world, s *pushhost.Session, m pushhost.XML) { s.ToClient(m) },
+		"result": func(_ *world, s *pushhost.Session, m pushhost.XML) {
+			s.ToClient(result("", "1", m))
+		},
 	} {
 		for _, stored := range []bool{false, true} {
 			t.Run(fmt.Sprint(name, " stored=", stored), func(t *testing.T) {

@@ -141,17 +141,17 @@ func (m *Memory) Add(hash uint64, now time.Time, limit int) (oldest Stanza) {
 // indexWithRoom returns an index with room for another entry. If necessary, it
 // rebuilds the list and the table.
 func (m *Memory) indexWithRoom() *tableIndex {
-	if x := m.hashIndex; x != nil && 2*len(m.entries) < len(x.table) && 2*x.removed <= len(m.entries) {
+	x := m.hashIndex
+	if x != nil && 2*len(m.entries) < len(x.table) && 2*x.removed <= len(m.entries) {
 		return x
 	}
-	if m.hashIndex != nil {
+	if x != nil {
 		m.entries = slices.DeleteFunc(m.entries, func(s Stanza) bool { return s.Hash == 0 })
 	}
 	size := 4 * maxLinear
 	for size < 4*len(m.entries) {
 		size *= 2
 	}
-	x := m.hashIndex
 	if x == nil || len(x.table) != size {
 		x = &tableIndex{table: make([]uint32, size)}
 	} else {
@@ -182,7 +182,9 @@ func (m *Memory) removeOldest() Stanza {
 func (m *Memory) removeAt(place int) {
 	x := m.hashIndex
 	m.entries[place].Hash = 0
-	for x.removed++; x.oldest < len(m.entries) && m.entries[x.oldest].Hash == 0; x.oldest++ {
+	x.removed++
+	for x.oldest < len(m.entries) && m.entries[x.oldest].Hash == 0 {
+		x.oldest++
 	}
 }
 

@@ -1,0 +1,74 @@
+package push
+
+import (
+	"slices"
+	"time"
+)
+
+// This file limits how often a chat alerts the user (Policy.ChatInterval).
+
+// chatAlert records the latest alert for a chat on one device.
+type chatAlert struct {
+	// chat is the hash of the chat. Its lowest bit is 0 if the alert was for a
+	// stanza with priority (see hasPriority), and otherwise 1.
+	chat uint32
+	// at is the time of the alert, in seconds since 1970. It is zero until the
+	// notification is sent.
+	at uint32
+}
+
+// maxAlerts limits the length of registration.alerts.
+const maxAlerts = 32
+
+// checkAlert decides whether a stanza may alert the user on the device of r. If
+// so, it adds the alert to r.alerts and returns zero. If there was an alert for
+// the same chat less than Policy.ChatInterval ago, it returns the end of that
+// interval.
+//
+// The argument alwaysAlerts is set if the push service alerts the user for
+// every notification (ServiceTraits.Loud).
+func (a *Account) checkAlert(r *registration, st *Stanza, s *chatFacts, hash uint64,
+	alwaysAlerts bool, now time.Time) instant {
+	if hash == 0 || !st.isMessage() {
+		return 0
+	}
+	if !alwaysAlerts && r.pace.waitingClass() >= ClassImportant {
+		return 0 // the waiting notification alerts the user anyway
+	}
+	if st.Content == ContentConfirmation || st.Content == ContentRelayed {
+		return 0 // there is no chat with the sender
+	}
+	chat := a.shortHash(st.conversation(a.jid()))
+	if hasPriority(st, s) {
+		chat &^= 1
+	}
+	r.alerts = slices.DeleteFunc(r.alerts, func(c chatAlert) bool {
+		return c.at == 0 || now.Sub(time.Unix(int64(c.at), 0)) >= a.policy.ChatInterval
+	})
+	for _, c := range r.alerts {
+		if c.chat == chat || c.chat|1 == chat {
+			return toInstant(time.Unix(int64(c.at), 0).Add(a.policy.ChatInterval))
+		}
+	}
+	r.alerts = newest(append(r.alerts, chatAlert{chat: chat}), maxAlerts)
+	return 0
+}
+
+// hasPriority reports whether a stanza may alert the user even if an ordinary
+// message of its chat has just done so. That is true of missed calls, requests
+// for attention, and a room's messages that mention the user. chat can be nil.
+func hasPriority(st *Stanza, chat *chatFacts) bool {
+	switch st.Content {
+	case ContentAttention, ContentCall:
+		return true
+	case ContentReaction:
+		return false
+	default:
+		return st.Type == MessageGroupchat && chat != nil && chat.mention(st) == FactYes
+	}
+}
+
+// forgetAlerts lets the chat with the given hash alert the user again at once.
+func (r *registration) forgetAlerts(chat uint32) {
+	r.alerts = slices.DeleteFunc(r.alerts, func(c chatAlert) bool { return c.chat|1 == chat })
+}

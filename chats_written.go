@@ -1,0 +1,108 @@
+package push
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/xmpp-push/push/internal/addr"
+)
+
+// This file remembers where the user has written. People to whom the user has
+// written are no strangers, and a reaction to the user's message can alert.
+
+// maxWritten limits the length of chats.written.
+const maxWritten = 256
+
+// noteWritten records that the user has written something. The argument hash
+// identifies the chat or, in a room, the user's message.
+func (a *Account) noteWritten(hash uint32, now time.Time) {
+	a.lastRemembered = toInstant(now) // keep the account in memory
+	if a.chats == nil {
+		a.chats = new(chats)
+	}
+	others := slices.DeleteFunc(a.chats.written, func(h uint32) bool { return h == hash })
+	a.chats.written = newest(append(others, hash), maxWritten)
+}
+
+// noteOwn records the user's messages in a room. With these records, the
+// account recognises reactions to the messages.
+func (a *Account) noteOwn(st *Stanza, i int, f *Facts) {
+	d := st.Details
+	if d == nil || d.RoomID == "" || st.Class < ClassImportant || !a.reactionsAlert() {
+		return
+	}
+	if a.isFromOwnNick(st, i, f) || addr.Bare(addr.Spelled(d.Sender)) == a.jid() {
+		a.noteWritten(a.pairHash(a.hash(st.chat(a.jid())), d.RoomID), f.Now)
+	}
+}
+
+// reactionsAlert reports whether a reaction can alert the user on any device.
+func (a *Account) reactionsAlert() bool {
+	return a.policy.AlertReactions || a.anyClientWants(wantsContent)
+}
+
+// isFromOwnNick reports whether a room has sent the stanza on behalf of the
+// user. The argument i is the index of the stanza in its event. isFromOwnNick
+// uses only what is already known about the user's identity in the room.
+func (a *Account) isFromOwnNick(st *Stanza, i int, f *Facts) bool {
+	c := chatFacts{jid: st.chat(a.jid())}
+	if info := a.chatInfo(&c, st, i, f); info != nil {
+		c.info = *info
+	}
+	return c.isFromUser(st)
+}
+
+// hasWritten reports whether noteWritten was recently called with the same
+// hash.
+func (a *Account) hasWritten(hash uint32) bool {
+	return a.chats != nil && slices.Contains(a.chats.written, hash)
+}
+
+// isAcquainted reports whether the account itself knows that the sender is not
+// a stranger. This is the case for the account's own address, its server, and
+// people to whom the user has recently written. For these senders, the Engine
+// need not call the hook Contacts.
+func (a *Account) isAcquainted(st *Stanza, chat string) bool {
+	if chat == a.jid() {
+		return true
+	}
+	if own := addr.Domain(a.jid()); !strings.Contains(chat, "@") &&
+		(chat == own || strings.HasSuffix(chat, "."+own)) {
+		return true
+	}
+	if a.chats == nil || len(a.chats.written) == 0 {
+		return false
+	}
+	return a.hasWritten(a.shortHash(chat)) || a.hasWritten(a.shortHash(st.conversation(a.jid())))
+}
+
+// isToUser reports whether a reaction is to a message of the user.
+//
+// In a room, the result is true only if the user is known to have written the
+// message. In other chats, the result is true unless the sender of the reaction
+// is known to have written the message.
+func (a *Account) isToUser(st *Stanza) bool {
+	if st.Details == nil || st.Details.Target == "" {
+		return false
+	}
+	chat := a.hash(st.conversation(a.jid()))
+	message := a.pairHash(chat, st.Details.Target)
+	if st.Type == MessageGroupchat {
+		return a.hasWritten(message)
+	}
+	return a.chats == nil || !slices.ContainsFunc(a.chats.recent, func(n recentStanza) bool {
+		return n.chat|1 == shorten(chat) && n.message == message && n.sender == shorten(chat)
+	})
+}
+
+// makesAcquaintance reports whether the stanza is a message or a reaction of
+// the user to another person, or accepts that person's call. The other person
+// then no longer counts as a stranger.
+func (st *Stanza) makesAcquaintance() bool {
+	if c := st.call(); c != nil && st.Content == ContentCallEnd {
+		return c.Action == CallAccept || c.Action == CallProceed
+	}
+	return st.Class >= ClassImportant || st.Content == ContentReaction ||
+		st.Content == ContentSent && st.Body != ""
+}

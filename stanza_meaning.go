@@ -1,0 +1,111 @@
+package push
+
+import (
+	"strings"
+
+	"github.com/xmpp-push/push/internal/addr"
+)
+
+// This file says what a stanza means for the chat that it belongs to.
+
+// isMessage reports whether a stanza counts as a message. Some IQ stanzas do,
+// such as calls. If a host has created a Stanza with a Class but without a
+// Content, it counts as a message unless it is plain.
+func (st *Stanza) isMessage() bool {
+	switch {
+	case st.Kind == KindMessage:
+		return true
+	case st.Content == ContentNone:
+		return st.Class > ClassPlain
+	}
+	return st.Kind == KindIQ && st.Content != ContentRoutine
+}
+
+// canBeReferredTo reports whether a later stanza can refer to st.
+func (st *Stanza) canBeReferredTo() bool { return st.isMessage() && !st.isTransient() }
+
+// isTransient reports whether the stanza is a chat state, a receipt or a
+// marker. No later stanza refers to these.
+func (st *Stanza) isTransient() bool {
+	return st.Class == ClassPlain && (st.Content == ContentNone || st.Content == ContentReceipt ||
+		st.Content == ContentDisplayed)
+}
+
+// isAutomatic reports whether clients send such a stanza without an action of
+// the user. An example is a receipt.
+func (st *Stanza) isAutomatic() bool {
+	switch st.Content {
+	case ContentKeyTransport:
+		return true
+	case ContentNone, ContentReceipt, ContentSent:
+		return st.Class == ClassPlain && !st.Open && st.Body == "" &&
+			(st.Details == nil || st.Details.Target == "")
+	}
+	return false
+}
+
+// countsAsUnread reports whether the stanza adds to the unread count. Stanzas
+// that clients cannot mark as read do not count. Subscription requests have a
+// separate count.
+func (st *Stanza) countsAsUnread() bool {
+	switch st.Content {
+	case ContentSubscription, ContentReaction, ContentAttention, ContentRelayed:
+		return false
+	case ContentConfirmation:
+		return st.Kind == KindMessage
+	}
+	return true
+}
+
+// isPrivate reports whether the stanza is a private message in a room.
+func (st *Stanza) isPrivate() bool { return st.Details != nil && st.Details.Private }
+
+// isPrivateMarker reports whether the stanza is a marker in a private message
+// of a room. Siskin and Beagle mark a public room as read by sending such a
+// marker to the user's own nickname (Room.swift, sendChatMarker).
+func (st *Stanza) isPrivateMarker() bool {
+	return st.Content == ContentDisplayed && st.isPrivate() && st.Details.Target != "" &&
+		!st.History
+}
+
+// referenceID returns the ID by which later stanzas refer to st. It is the ID
+// of the call, or the id attribute of the message.
+func (st *Stanza) referenceID() string {
+	if c := st.call(); c != nil && st.Class == ClassUrgent {
+		return c.ID
+	}
+	return st.MessageID
+}
+
+// refers reports whether a stanza can refer to an earlier stanza.
+func (st *Stanza) refers(account string) bool {
+	switch st.Content {
+	case ContentCorrection, ContentRetraction, ContentModeration, ContentReactionRemoval:
+		return true
+	}
+	// The prefix is quicker to check, and most stanzas lack it.
+	isOwn := strings.HasPrefix(st.From, account) && addr.Bare(st.From) == account
+	return isOwn || st.isPrivateMarker()
+}
+
+// marksRead is called for a stanza that the user has sent. It reports whether
+// the stanza shows that the user has read the chat.
+//
+// If the stanza is a marker (XEP-0333), the user has read the chat up to the
+// message with the ID upTo. Otherwise upTo is empty, and the user has read the
+// whole chat. This is the case after a message, a correction, a retraction, or
+// a chat state that shows that the chat is open. A receipt does not show that
+// the user has read anything.
+//
+// Copies of sent messages have ContentSent, even if they are markers. Markers
+// are recognised by Details.Target.
+func (st *Stanza) marksRead() (upTo string, reads bool) {
+	switch {
+	case st.Class >= ClassImportant, st.Content == ContentSent && st.Body != "", st.Open,
+		st.Content == ContentCorrection, st.Content == ContentRetraction:
+		return "", true
+	case st.Details != nil && st.Details.Target != "":
+		return st.Details.Target, true
+	}
+	return "", false
+}
