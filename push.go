@@ -96,7 +96,7 @@ package push
 // The files of this package, in a good order to read them:
 //
 //   - rules.go: who is notified, and why. inquiry.go leads from an event to
-//     the rules, and handle.go acts on their results.
+//     the rules, and judge.go acts on their results.
 //   - pacing.go, pending.go: when a notification is sent.
 //   - policy.go, settings.go: the settings of the rules.
 //   - notification.go: the stanza that a push service receives.

@@ -53,11 +53,14 @@ func (k Key) Hash(id string) uint64 {
 // sipHash is SipHash-2-4 (Aumasson, Bernstein: SipHash: a fast short-input PRF,
 // 2012).
 func (k Key) sipHash(s string) uint64 {
-	v0, v1, v2, v3 := k[0]^0x736f6d6570736575, k[1]^0x646f72616e646f6d, k[0]^0x6c7967656e657261,
-		k[1]^0x7465646279746573
+	v0 := k[0] ^ 0x736f6d6570736575
+	v1 := k[1] ^ 0x646f72616e646f6d
+	v2 := k[0] ^ 0x6c7967656e657261
+	v3 := k[1] ^ 0x7465646279746573
 	last := uint64(len(s)) << 56
 	for ; len(s) >= 8; s = s[8:] {
-		m := uint64(s[0]) | uint64(s[1])<<8 | uint64(s[2])<<16 | uint64(s[3])<<24 | uint64(s[4])<<32 | uint64(s[5])<<40 | uint64(s[6])<<48 | uint64(s[7])<<56
+		m := uint64(s[0]) | uint64(s[1])<<8 | uint64(s[2])<<16 | uint64(s[3])<<24 |
+			uint64(s[4])<<32 | uint64(s[5])<<40 | uint64(s[6])<<48 | uint64(s[7])<<56
 		v3 ^= m
 		v0, v1, v2, v3 = sipRound(sipRound(v0, v1, v2, v3))
 		v0 ^= m
