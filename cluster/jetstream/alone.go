@@ -93,7 +93,7 @@ func (a *aloneDecider) decide(ev push.Event) (push.Decision, bool) {
 	account := ev.Subject().Account
 	e, known, err := a.openEngine(account)
 	if err != nil {
-		a.n.warn("event not decided alone", -1, err)
+		a.n.log.warn("event not decided alone", noPartition, err)
 		return push.Decision{}, false
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
@@ -108,7 +108,7 @@ func (a *aloneDecider) decide(ev push.Event) (push.Decision, bool) {
 		return a.decide(ev)
 	}
 	if err != nil {
-		a.n.warn("event not decided alone", -1, err)
+		a.n.log.warn("event not decided alone", noPartition, err)
 		return push.Decision{}, false
 	}
 	l := &decidedAlone{ev: ev}
@@ -140,12 +140,14 @@ func (a *aloneDecider) openEngine(account string) (*push.Engine, *sync.Once, err
 	}
 	if a.engine == nil {
 		cfg := a.n.cfg.Push
-		cfg.Store, cfg.Observer = &a.store, nil
+		cfg.Store = &a.store
+		cfg.Observer = nil
 		e, err := push.New(cfg)
 		if err != nil {
 			return nil, nil, err
 		}
-		a.engine, a.sessionsAdded = e, make(map[string]*sync.Once)
+		a.engine = e
+		a.sessionsAdded = make(map[string]*sync.Once)
 	}
 	if a.sessionsAdded[account] == nil {
 		a.sessionsAdded[account] = new(sync.Once)
@@ -235,7 +237,8 @@ func (a *aloneDecider) reportOldest(ctx context.Context) bool {
 func (a *aloneDecider) closeEngine() {
 	a.mu.Lock()
 	e := a.engine
-	a.engine, a.sessionsAdded = nil, nil
+	a.engine = nil
+	a.sessionsAdded = nil
 	a.mu.Unlock()
 	if e == nil {
 		return
@@ -243,6 +246,6 @@ func (a *aloneDecider) closeEngine() {
 	ctx, cancel := context.WithTimeout(a.ctx, 30*time.Second)
 	defer cancel()
 	if err := e.Close(ctx); err != nil {
-		a.n.warn("notifications of events decided alone were not sent", -1, err)
+		a.n.log.warn("notifications of events decided alone were not sent", noPartition, err)
 	}
 }

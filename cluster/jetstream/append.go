@@ -1,10 +1,12 @@
 package jetstream
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -27,6 +29,10 @@ type appender struct {
 	last     time.Time   // when the last group was sent
 	groups   int         // number of groups sent
 	inFlight int         // number of appends without a reply
+
+	// held is set while new batches must wait, because this node is about to
+	// begin another incarnation.
+	held atomic.Bool
 }
 
 // appendRequest describes a message to append to the log.
@@ -80,17 +86,20 @@ func (d *appender) sendDue() {
 	if n == 0 {
 		return
 	}
-	now, wait := time.Now(), d.interval
+	now := time.Now()
+	wait := d.interval
 	if d.inFlight > 0 {
 		wait = maxGroupDelay
 	}
-	if wait -= now.Sub(d.last); wait > 0 {
+	wait -= now.Sub(d.last)
+	if wait > 0 {
 		d.timer.Reset(wait)
 		return
 	}
 	group := d.queue[:n:n]
 	d.queue = slices.Clone(d.queue[n:])
-	d.last, d.inFlight = now, d.inFlight+n
+	d.last = now
+	d.inFlight += n
 	d.groups++
 	go d.sendGroup(group)
 }
@@ -103,6 +112,7 @@ func (d *appender) ended() {
 	d.sendDue()
 }
 
+// sendGroup sends the messages of a group, without waiting for the replies.
 func (d *appender) sendGroup(group []func() *appendRequest) {
 	list := make([]*appendRequest, 0, len(group))
 	for _, f := range group {
@@ -134,7 +144,7 @@ func (d *appender) sendGroup(group []func() *appendRequest) {
 
 // awaitReply waits for the reply to an append and returns the message's
 // sequence number.
-func (d *appender) awaitReply(answer jetstream.PubAckFuture, within time.Duration) (seq uint64, err error) {
+func (d *appender) awaitReply(answer jetstream.PubAckFuture, within time.Duration) (uint64, error) {
 	timer := time.NewTimer(within)
 	defer timer.Stop()
 	select {
@@ -149,8 +159,20 @@ func (d *appender) awaitReply(answer jetstream.PubAckFuture, within time.Duratio
 	}
 }
 
+// append appends a message to the log at once, without the appender.
+func (n *Node) append(subject string, data []byte, within time.Duration) error {
+	ctx, cancel := context.WithTimeout(n.ctx, within)
+	defer cancel()
+	_, err := n.js.PublishMsg(ctx, &nats.Msg{Subject: subject, Data: data}, n.appendOptions(-1)...)
+	return n.appendResult(len(data), err)
+}
+
+// appendOptions returns the options for an append. For prev, see appendRequest.
 func (n *Node) appendOptions(prev int64) []jetstream.PublishOpt {
-	opts := []jetstream.PublishOpt{jetstream.WithExpectStream(n.names.stream), jetstream.WithRetryAttempts(0)}
+	opts := []jetstream.PublishOpt{
+		jetstream.WithExpectStream(n.names.stream),
+		jetstream.WithRetryAttempts(0),
+	}
 	if prev >= 0 {
 		opts = append(opts, jetstream.WithExpectLastSequencePerSubject(uint64(prev)))
 	}
@@ -166,7 +188,7 @@ func (n *Node) appendResult(bytes int, err error) error {
 	case err == nil:
 		n.counts.appends.Add(1)
 		n.counts.bytes.Add(int64(bytes))
-		n.spendBudget(bytes)
+		n.storage.spend(bytes)
 		return nil
 	case wrongRevision(err) && apiError(err) != inProcess:
 		return fmt.Errorf("%w: %w", partition.ErrFenced, err)

@@ -27,7 +27,8 @@ func TestAppender(t *testing.T) {
 	require.NoError(t, err)
 	var ended atomic.Int64
 	ctx, cancel := context.WithCancel(t.Context())
-	n := &Node{cfg: Config{Conn: conn}, js: js, names: names{stream: "FAKE"}, ctx: ctx}
+	n := fakeNode(ctx, conn)
+	n.js = js
 	n.appender.init(n)
 	_, err = conn.Subscribe("log.*", func(m *nats.Msg) {
 		switch what := strings.TrimPrefix(m.Subject, "log."); {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -18,48 +19,73 @@ import (
 // starts. Then owners announce each new entry to it (see registrations.go). In
 // case an announcement is lost, the node regularly reads the new entries too.
 
-// catchUp reads the entries of the bucket of registrations that this node has
-// not read yet. It is called at the start and then several times in each lease,
-// because a node that is cut off, suspended or slow can miss announcements.
-func (n *Node) catchUp(ctx context.Context) error {
-	now, began := time.Now(), n.uptime()
-	try, cancel := context.WithTimeout(ctx, answerTimeout(n.readTimeouts))
-	s, err := n.js.Stream(try, "KV_"+n.names.regs) // asks the leader, which knows the last entry
-	cancel()
+// bucketReader reads the bucket of registrations for a Node. Only the method
+// isCurrent may be called while catchUp runs.
+type bucketReader struct {
+	n *Node
+	// readAt is the time at which the last successful read began, as a duration
+	// since the start of the Node.
+	readAt atomic.Int64
+
+	revision   uint64    // the last revision that was read
+	logCreated time.Time // when the log was created
+	// shorterSince is the time since which NATS reports a last revision that is
+	// lower than the field revision. It is zero if the bucket is as expected.
+	shorterSince time.Time
+	// missingSince is the time since which the last entries of the bucket are
+	// unreadable. It is zero if they can be read.
+	missingSince time.Time
+	timeouts     int // consecutive requests without an answer
+}
+
+// isCurrent reports whether the bucket was read recently, and not too soon
+// after the start. The argument uptime is the time since the start of the Node.
+func (r *bucketReader) isCurrent(uptime time.Duration) bool {
+	at := time.Duration(r.readAt.Load())
+	lease := r.n.cfg.Lease
+	return at >= timing.ConfirmSlow(lease) && uptime-at <= timing.Behind(lease)
+}
+
+// catchUp reads the entries that this node has not read yet. It is called at
+// the start and then several times in each lease, because a node that is cut
+// off, suspended or slow can miss announcements.
+func (r *bucketReader) catchUp(ctx context.Context) error {
+	n := r.n
+	began := time.Now()
+	// The leader answers this request, and it knows the last entry.
+	regs, err := n.info(ctx, answerTimeout(r.timeouts), "KV_"+n.names.regs)
 	if err != nil {
 		if isTimeout(err) {
-			n.readTimeouts++
+			r.timeouts++
 		}
 		return err
 	}
-	n.readTimeouts = 0
-	n.mu.Lock()
-	n.members.LogReached(time.Now())
-	n.cutOffAt.Store(int64(n.members.CutOffAt(time.Now()).Sub(n.queues.started)))
-	n.mu.Unlock()
-	last := s.CachedInfo().State.LastSeq
-	if err := n.checkStreams(ctx, now, s.CachedInfo()); err != nil {
+	r.timeouts = 0
+	n.members.logReached()
+	log, err := n.checkStreams(ctx, began, regs)
+	if err != nil {
 		return err
 	}
-	err = n.entries(ctx, n.readRevision, last, func(key string, value []byte, revision uint64) error {
+	last := regs.State.LastSeq
+	if err := r.checkReplaced(log.Created, last); err != nil {
+		return err
+	}
+	err = n.entries(ctx, r.revision, last, func(key string, value []byte, revision uint64) error {
 		err := n.readEntry(key, value, revision)
 		if err == nil { // the next call continues here
-			n.readRevision = max(n.readRevision, revision)
+			r.revision = max(r.revision, revision)
 		}
 		return err
 	})
-	if err = n.ignoreDeleted(err); err != nil {
+	if err = r.ignoreDeleted(err); err != nil {
 		return err
 	}
-	n.readRevision = max(n.readRevision, last)
-	n.mu.Lock()
+	r.revision = max(r.revision, last)
 	// After an interruption, these entries may be from a former leader, or
-	// owners may not announce changes to this node yet. Then do not
-	// change readAt, so that this node still counts as behind.
-	old := n.members.MayReadOldData(time.Now())
-	n.mu.Unlock()
-	if !old {
-		n.readAt.Store(int64(began))
+	// owners may not announce changes to this node yet. Then do not change
+	// readAt, so that this node still counts as behind.
+	if !n.members.mayReadOldData() {
+		r.readAt.Store(int64(began.Sub(n.started)))
 	}
 	return nil
 }
@@ -67,7 +93,8 @@ func (n *Node) catchUp(ctx context.Context) error {
 // errBehind is returned if a NATS server has fewer entries of the bucket than
 // this node has already read. The server may be a new leader that does not have
 // all entries yet, or a former leader that does not know that it was replaced.
-var errBehind = errors.New("the NATS server that answered has an older state of the bucket of registrations than this node")
+var errBehind = errors.New("the NATS server that answered " +
+	"has an older state of the bucket of registrations than this node")
 
 // errMissing is returned if the last entries of the bucket cannot be read.
 // Either they were deleted, or the server that was asked is not the leader.
@@ -76,73 +103,86 @@ var errMissing = errors.New("the bucket of registrations lacks entries")
 // ignoreDeleted returns nil if catchUp has failed with errMissing for longer
 // than timing.BucketReplaced, because then somebody has deleted the entries by
 // hand. Otherwise it returns err.
-func (n *Node) ignoreDeleted(err error) error {
+func (r *bucketReader) ignoreDeleted(err error) error {
 	switch {
 	case !errors.Is(err, errMissing):
-		n.entriesMissingSince = time.Time{}
-	case n.entriesMissingSince.IsZero():
-		n.entriesMissingSince = time.Now()
-	case time.Since(n.entriesMissingSince) >= timing.BucketReplaced:
-		n.entriesMissingSince = time.Time{}
+		r.missingSince = time.Time{}
+	case r.missingSince.IsZero():
+		r.missingSince = time.Now()
+	case time.Since(r.missingSince) >= timing.BucketReplaced:
+		r.missingSince = time.Time{}
 		return nil
 	}
 	return err
 }
 
-// checkStreams checks the copies, the storage and the settings of the streams.
-// The parameter start is the time at which catchUp was called, and regs
-// describes the bucket of registrations.
+// checkReplaced checks whether the streams were replaced. This happens if NATS
+// has lost its data and a node creates the streams again, or if somebody
+// restores a backup while nodes are running. The node then discards the data
+// that it has read from the old streams.
 //
-// checkStreams also checks whether the streams were replaced. This happens if
-// NATS has lost its data and a node creates the streams again, or if somebody
-// restores a backup while nodes are running. checkStreams then discards the
-// data that this node has read from the old streams.
-func (n *Node) checkStreams(ctx context.Context, start time.Time, regs *jetstream.StreamInfo) error {
-	last := regs.State.LastSeq
-	try, cancel := context.WithTimeout(ctx, answerTimeout(n.readTimeouts))
-	defer cancel()
-	log, err := n.js.Stream(try, n.names.stream)
-	if err != nil {
-		return err
-	}
-	now := time.Now()
+// The argument logCreated is the time at which NATS has created the log, and
+// last is the last revision of the bucket.
+func (r *bucketReader) checkReplaced(logCreated time.Time, last uint64) error {
 	switch {
-	case last >= n.readRevision:
-		n.bucketShorterSince = time.Time{}
-	case n.bucketShorterSince.IsZero():
-		n.bucketShorterSince = now
+	case last >= r.revision:
+		r.shorterSince = time.Time{}
+	case r.shorterSince.IsZero():
+		r.shorterSince = time.Now()
 	}
-	n.checkCopies(log.CachedInfo(), now)
-	n.checkStorage(try, log.CachedInfo())
-	n.checkRepublish(&log.CachedInfo().Config)
-	if snaps, err := n.js.Stream(try, "KV_"+n.names.snaps); err == nil {
-		n.checkSettings(start, log.CachedInfo(), regs, snaps.CachedInfo())
-	}
-	created := log.CachedInfo().Created
-	if created.Sub(n.logCreated).Abs() < time.Second {
-		switch {
-		case n.bucketShorterSince.IsZero():
+	if logCreated.Sub(r.logCreated).Abs() < time.Second {
+		if r.shorterSince.IsZero() {
 			return nil
+		}
 		// The reply may be outdated. Then the bucket may have entries that this
 		// node has not read.
-		case now.Sub(n.bucketShorterSince) < timing.BucketReplaced:
+		if time.Since(r.shorterSince) < timing.BucketReplaced {
 			return fmt.Errorf("%w: its last revision is %d, and this node has read revision %d",
-				errBehind, last, n.readRevision)
+				errBehind, last, r.revision)
 		}
 	}
-	n.log.LogAttrs(ctx, slog.LevelError, "push cluster: the streams in NATS were replaced: NATS has lost its store, or a backup was restored while nodes ran; this node reads them from the beginning",
-		slog.String("node", n.cfg.Node), slog.Time("log_made", created),
-		slog.Uint64("registrations_end_at", last), slog.Uint64("were_read_to", n.readRevision))
-	n.logCreated, n.bucketShorterSince, n.readRevision = created, time.Time{}, 0
-	n.readAt.Store(0)
+	const text = "the streams in NATS were replaced: NATS has lost its store, or a backup was " +
+		"restored while nodes ran; this node reads them from the beginning"
+	r.n.log.say(slog.LevelError, text,
+		"log_made", logCreated, "registrations_end_at", last, "were_read_to", r.revision)
+	r.logCreated = logCreated
+	r.shorterSince = time.Time{}
+	r.revision = 0
+	r.readAt.Store(0)
+	r.n.forgetStreams()
+	return nil
+}
+
+// forgetStreams discards what this node has read from streams that were
+// replaced.
+func (n *Node) forgetStreams() {
 	for _, l := range n.partitions {
 		l.mu.Lock()
 		l.local.Forget()
 		l.mu.Unlock()
 		l.enqueue(func() { l.owner.LogReplaced(time.Now()) })
 	}
-	n.markStale() // the log does not know this node's sessions either
-	return nil
+	n.members.markStale() // the log does not know this node's sessions either
+}
+
+// checkStreams checks the copies, the storage and the settings of the streams,
+// and returns the description of the log. The argument regs describes the
+// bucket of registrations, and was requested at the time start.
+func (n *Node) checkStreams(ctx context.Context, start time.Time,
+	regs *jetstream.StreamInfo) (*jetstream.StreamInfo, error) {
+	ctx, cancel := context.WithTimeout(ctx, timing.Answer)
+	defer cancel()
+	log, err := n.info(ctx, timing.Answer, n.names.stream)
+	if err != nil {
+		return nil, err
+	}
+	n.copies.check(log, time.Now(), &n.log)
+	n.checkStorage(ctx, log)
+	n.checkRepublish(&log.Config)
+	if snaps, err := n.info(ctx, timing.Answer, "KV_"+n.names.snaps); err == nil {
+		n.checkSettings(start, log, regs, snaps)
+	}
+	return log, nil
 }
 
 // entries calls f for each entry of the bucket of registrations whose revision
@@ -151,18 +191,14 @@ func (n *Node) checkStreams(ctx context.Context, start time.Time, regs *jetstrea
 //
 // Like the log, the bucket is read without a JetStream consumer. A consumer can
 // only be created by a leader, and there is none during an election.
-func (n *Node) entries(ctx context.Context, lastRead, newest uint64,
+func (s *streams) entries(ctx context.Context, lastRead, newest uint64,
 	f func(key string, value []byte, revision uint64) error) error {
-	prefix := "$KV." + n.names.regs + "."
-	inbox := n.cfg.Conn.NewInbox()
-	sub, err := n.cfg.Conn.SubscribeSync(inbox + ".*")
+	prefix := "$KV." + s.names.regs + "."
+	sub, inbox, err := s.subscribeInbox()
 	if err != nil {
 		return err
 	}
 	defer sub.Unsubscribe() //nolint:errcheck
-	if err := sub.SetPendingLimits(-1, -1); err != nil {
-		return err
-	}
 	entry := func(subject string, value []byte, revision uint64) error {
 		if len(value) > 0 {
 			if err := f(strings.TrimPrefix(subject, prefix), value, revision); err != nil {
@@ -179,21 +215,25 @@ func (n *Node) entries(ctx context.Context, lastRead, newest uint64,
 	// If all subjects were written only once, NATS can count faster
 	// (fileStore.NumPending in server/filestore.go). But this only works with
 	// the filter ">".
-	stream, missed := "KV_"+n.names.regs, 0
+	stream := "KV_" + s.names.regs
+	missed := 0
 	for turn := 0; lastRead < newest; turn++ {
 		was := lastRead
-		_, err := n.readBatch(ctx, answerTimeout(missed), timing.AnswerLongest, sub,
-			fmt.Sprint(inbox, ".", turn), stream, ">", entriesBatch,
-			lastRead+1, func(m *nats.Msg, seq uint64, _ time.Time) error {
-				return entry(m.Header.Get("Nats-Subject"), m.Data, seq)
-			})
+		req := readRequest{
+			stream: stream, subjects: ">", start: lastRead + 1, limit: entriesBatch,
+			inbox:        fmt.Sprint(inbox, ".", turn),
+			firstTimeout: answerTimeout(missed), timeout: timing.AnswerLongest,
+		}
+		_, err := s.readBatch(ctx, sub, req, func(m *nats.Msg, seq uint64, _ time.Time) error {
+			return entry(m.Header.Get("Nats-Subject"), m.Data, seq)
+		})
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
-		case err != nil && isTimeout(err) && lastRead > was: // the connection is slow, but works
+		case isTimeout(err) && lastRead > was: // the connection is slow, but works
 			missed = 0
 			continue
-		case err != nil && isTimeout(err) && missed < readTries:
+		case isTimeout(err) && missed < readTries:
 			missed++
 			continue
 		case err != nil:
@@ -204,7 +244,7 @@ func (n *Node) entries(ctx context.Context, lastRead, newest uint64,
 			continue
 		}
 		// The replica does not have the next entry yet. Ask the leader.
-		m, err := n.getFromLeader(ctx, timing.AnswerLongest, stream,
+		m, err := s.getFromLeader(ctx, timing.AnswerLongest, stream,
 			map[string]any{"seq": lastRead + 1, "next_by_subj": ">"})
 		if err != nil {
 			return err

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"time"
 
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
@@ -28,11 +29,9 @@ func (n *Node) Close(ctx context.Context) error {
 	}
 	n.startHandOver()
 	err := n.handOver(ctx)
-	n.mu.Lock()
-	n.handedOver = err == nil
-	n.mu.Unlock()
+	n.members.setHandedOver(err == nil)
 	n.sendHeartbeat()
-	_ = n.cfg.Conn.FlushTimeout(time.Second)
+	_ = n.conn.FlushTimeout(time.Second)
 	n.cancel()
 	for _, s := range n.subs {
 		_ = s.Unsubscribe()
@@ -57,6 +56,26 @@ func (n *Node) Close(ctx context.Context) error {
 	return err
 }
 
+// leave makes this node leave the cluster although Close was not called. From
+// then on, Handle returns err.
+func (n *Node) leave(err error) {
+	if !n.leaveReason.CompareAndSwap(nil, &err) {
+		return
+	}
+	n.log.say(slog.LevelError, "this node has left the cluster", "error", err)
+	n.work.Go(func() {
+		n.startHandOver()
+		until := time.Now().Add(10 * n.cfg.Lease)
+		for !n.idle() && time.Now().Before(until) {
+			if !sleep(n.ctx, 10*time.Millisecond) {
+				return
+			}
+		}
+		n.members.setHandedOver(true)
+		n.sendHeartbeat()
+	})
+}
+
 // startHandOver begins to transfer this node's partitions to other nodes.
 func (n *Node) startHandOver() {
 	n.startLeaving()
@@ -77,24 +96,25 @@ func (n *Node) handOver(ctx context.Context) error {
 	// partition's log before it can release the partition. So the messages that
 	// it reads count as answers too.
 	answers := func() int64 { return n.counts.appends.Load() + n.counts.read.Load() }
-	progress, answered := time.Now(), answers()
+	const failed = "jetstream: closed without transferring all partitions: %w"
+	progress := time.Now()
+	answered := answers()
 	for !n.idle() {
 		if !sleep(ctx, 10*time.Millisecond) {
-			return fmt.Errorf("jetstream: closed without transferring all partitions: %w", context.Cause(ctx))
+			return fmt.Errorf(failed, context.Cause(ctx))
 		}
-		if now := answers(); now != answered || n.publishing.Load() > 0 {
-			progress, answered = time.Now(), now
+		if count := answers(); count != answered || n.counts.publishing.Load() > 0 {
+			progress = time.Now()
+			answered = count
 		}
-		n.mu.Lock()
-		last := len(n.members.Live(time.Now())) == 1
-		n.mu.Unlock()
+		last := len(n.members.live()) == 1
 		switch waited := time.Since(progress); {
 		case last && waited > timing.Leave && n.flushed():
 			// This node could not release its partitions. The next start
 			// detects that this incarnation has ended.
 			return nil
 		case waited > timing.Election, last && waited > timing.Leave:
-			return fmt.Errorf("jetstream: closed without transferring all partitions: %w", errNoAnswer)
+			return fmt.Errorf(failed, errNoAnswer)
 		}
 	}
 	return nil

@@ -20,7 +20,8 @@ import (
 func TestCloseWhileReading(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		n := &Node{ctx: t.Context(), members: partition.NewMembers(partition.Origin{Node: "a"}, time.Second, time.Now())}
+		n := fakeNode(t.Context(), nil)
+		n.members.init(partition.Origin{Node: "a"}, &Config{Lease: time.Second}, nil)
 		l := newLocalPartition(n, 0, partition.Origin{Node: "a"}, &partition.Config{})
 		n.partitions = []*localPartition{l}
 		l.phase.Store(int32(partition.PhaseReading))
@@ -47,7 +48,7 @@ func TestHandleWhileClosing(t *testing.T) {
 	require.NoError(t, n.Close(t.Context()))
 	n.closed.Store(false)
 	defer n.closed.Store(true)
-	n.storageFull.Store(new(storageUsage)) // events wait
+	n.storage.full.Store(new(storageUsage)) // events wait
 	got := make(chan error, 1)
 	go func() {
 		_, err := n.Handle(context.Background(), push.SessionClose{Session: push.SessionID{Account: "juliet@example.com", ID: "s1"}})

@@ -20,11 +20,10 @@ import (
 // send them.
 func TestReceiveHeartbeatComparesSettings(t *testing.T) {
 	var out bytes.Buffer
-	mine := push.Config{Host: "example.com"}
-	n := &Node{
-		cfg: Config{Node: "a", Lease: 4 * time.Second}, log: slog.New(slog.NewTextHandler(&out, nil)), ctx: t.Context(), settingsHash: hashSettings(&mine),
-		members: partition.NewMembers(partition.Origin{Node: "a", Incarnation: 1}, 4*time.Second, time.Now()), compared: make(map[string]partition.Origin),
-	}
+	n := fakeNode(t.Context(), nil)
+	n.cfg = Config{Node: "a", Lease: 4 * time.Second, Push: push.Config{Host: "example.com"}}
+	n.log.Logger = slog.New(slog.NewTextHandler(&out, nil))
+	n.members.init(partition.Origin{Node: "a", Incarnation: 1}, &n.cfg, nil)
 	said := func(node string, life uint64, settings uint64, lease time.Duration) string {
 		out.Reset()
 		b := partition.Heartbeat{Origin: partition.Origin{Node: node, Incarnation: life}, Settings: settings, Lease: lease}
@@ -48,7 +47,7 @@ func TestReceiveHeartbeatComparesSettings(t *testing.T) {
 	assert.Equal(t, hashSettings(services(true)), hashSettings(services(true)))
 	assert.NotEqual(t, hashSettings(services(true)), hashSettings(services(false)))
 	assert.Empty(t, said("c", 1, 0, 0), "logged a difference to a node that sends no settings")
-	s := said("d", 1, n.settingsHash, 9*time.Second)
+	s := said("d", 1, n.members.settings, 9*time.Second)
 	assert.Contains(t, s, leases)
 	assert.NotContains(t, s, policy)
 	assert.Empty(t, said("a", 1, 1, 9*time.Second), "logged a difference to the node's own heartbeat")

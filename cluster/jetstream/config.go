@@ -101,7 +101,8 @@ func (c *Config) Validate() error {
 		errs = append(errs, fmt.Errorf("%w: "+format, append([]any{ErrConfig}, args...)...))
 	}
 	if c.Conn == nil {
-		say("Config.Conn is nil; set it to a connection to NATS, such as that of an embedded.Server")
+		say("Config.Conn is nil; set it to a connection to NATS, " +
+			"such as that of an embedded.Server")
 	}
 	if c.Node == "" || strings.Trim(c.Node, nameCharacters) != "" {
 		say("Config.Node is %.80q; set it to a name of letters, digits, - and _", c.Node)
@@ -109,7 +110,8 @@ func (c *Config) Validate() error {
 	if strings.Trim(c.Name, nameCharacters) != "" || len(c.Name) > maxName {
 		say("Config.Name is %.80q; it can have %d letters, digits, - and _", c.Name, maxName)
 	}
-	if strings.ContainsAny(c.Domain, " .*>\t\r\n") { // as the server checks it (validateJetStreamOptions)
+	// The server checks the same in validateJetStreamOptions.
+	if strings.ContainsAny(c.Domain, " .*>\t\r\n") {
 		say("Config.Domain is %.80q, which is not the name of a JetStream domain", c.Domain)
 	}
 	if c.Partitions < 0 || c.Partitions > 1024 {
@@ -130,9 +132,8 @@ func (c *Config) Validate() error {
 		say("Config.Push.Store is not nil; the cluster stores the registrations")
 	}
 	if c.Push.Contacts != nil || c.Push.Chats != nil || c.Push.Subscriptions != nil {
-		say(
-			"Config.Push.Contacts, Chats or Subscriptions is not nil; the cluster does not call them; pass information about a chat with the event, in Stanza.Info",
-		)
+		say("Config.Push.Contacts, Chats or Subscriptions is not nil; the cluster does not " +
+			"call them; pass information about a chat with the event, in Stanza.Info")
 	}
 	errs = append(errs, c.Push.Validate())
 	return errors.Join(errs...)

@@ -1,9 +1,11 @@
 package jetstream
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
+	"time"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/hostcall"
@@ -12,6 +14,8 @@ import (
 // hooks contains the host's functions that a Node calls.
 type hooks struct {
 	vetoStanza, vetoPublish, unread, publish, resume, observer hostcall.Func
+
+	timeout time.Duration // Config.Push.HookTimeout or its default
 }
 
 func (hs *hooks) all() []*hostcall.Func {
@@ -29,18 +33,24 @@ const maxHanging = 4
 // delay the events of a partition.
 const maxHangingPublishes = 1024
 
-func (n *Node) initHooks() {
-	for i, name := range []string{"Vetoer.VetoStanza", "Vetoer.VetoPublish", "UnreadCounter.Unread",
-		"Publisher.Publish", "Resumption.ResumeTimeout", "Observer"} {
-		h := n.hooks.all()[i]
-		h.Name, h.MaxHanging, h.Report = name, maxHanging, n.logPanic
+func (hs *hooks) init(timeout time.Duration, log *slog.Logger) {
+	hs.timeout = cmp.Or(timeout, 5*time.Second)
+	hs.vetoStanza.Name = "Vetoer.VetoStanza"
+	hs.vetoPublish.Name = "Vetoer.VetoPublish"
+	hs.unread.Name = "UnreadCounter.Unread"
+	hs.publish.Name = "Publisher.Publish"
+	hs.resume.Name = "Resumption.ResumeTimeout"
+	hs.observer.Name = "Observer"
+	report := func(hook, panicked, stack string) {
+		const text = "the host's code panicked; later panics of this hook are only counted"
+		panicked = fmt.Sprintf("%.200s", panicked)
+		log.Error("push cluster: "+text, "hook", hook, "panic", panicked, "stack", stack)
 	}
-	n.hooks.publish.MaxHanging = maxHangingPublishes
-}
-
-func (n *Node) logPanic(hook, panicked, stack string) {
-	n.log.LogAttrs(n.ctx, slog.LevelError, "push cluster: the host's code panicked; later panics of this hook are only counted", slog.String("hook", hook),
-		slog.String("panic", fmt.Sprintf("%.200s", panicked)), slog.String("stack", stack))
+	for _, h := range hs.all() {
+		h.MaxHanging = maxHanging
+		h.Report = report
+	}
+	hs.publish.MaxHanging = maxHangingPublishes
 }
 
 // status returns the hooks that have failed.
@@ -61,7 +71,25 @@ func (hs *hooks) status() (list []push.HookStatus) {
 // After a timeout, f may still be running. So f must not access variables that
 // the caller continues to use.
 func (n *Node) callHook(h *hostcall.Func, account string, f func()) bool {
-	_, err := hostcall.Ask(n.ctx, h, account, n.hookTimeout,
-		func(context.Context) (struct{}, error) { f(); return struct{}{}, nil })
+	call := func(context.Context) (struct{}, error) {
+		f()
+		return struct{}{}, nil
+	}
+	_, err := hostcall.Ask(n.ctx, h, account, n.hooks.timeout, call)
 	return err == nil
+}
+
+// observe runs f, which calls the Observer. See callHook.
+func (n *Node) observe(f func()) { n.callHook(&n.hooks.observer, "", f) }
+
+// vetoStanza calls the host's Vetoer. If that fails, there is no veto, because
+// a missed notification is worse than an extra one.
+func (n *Node) vetoStanza(r *push.Registration, st push.Stanza) string {
+	own := *r
+	var why string
+	call := func() { why = n.cfg.Push.Veto.VetoStanza(&own, st) }
+	if !n.callHook(&n.hooks.vetoStanza, own.Account, call) {
+		return ""
+	}
+	return why
 }

@@ -38,92 +38,121 @@ type pastIncarnation struct {
 	lastWritten time.Time
 }
 
-// beginIncarnation begins a new incarnation when this node starts. It stores
-// the number of the incarnation, so that the next start can choose a higher
-// number. The number cannot depend on the clock alone, because the clock can be
-// set back, or be wrong on a new machine.
-//
-// beginIncarnation also returns the other incarnations in the bucket.
-func (n *Node) beginIncarnation(ctx context.Context,
-	now time.Time) (me partition.Origin, before []pastIncarnation, err error) {
-	me.Node = n.cfg.Node
-	err = n.retry(ctx, "the bucket "+n.names.snaps+" to store this node's name",
-		func(ctx context.Context) error {
-			before = nil
-			key, bucket := currentKey(n.cfg.Node), "KV_"+n.names.snaps
-			newest := map[string]any{"last_by_subj": "$KV." + n.names.snaps + "." + key}
-			was, err := n.getFromLeader(ctx, timing.AnswerLongest, bucket, newest)
-			if err != nil {
-				return err
-			}
-			var former, rev uint64
-			if was != nil {
-				rev = was.Seq
-				if former, err = strconv.ParseUint(string(was.Data), 10, 64); err != nil {
-					return fmt.Errorf("%w: the key %s of the bucket %s is %q; if this node's clock is correct, delete the key", ErrConfig, key, n.names.snaps, was.Data)
-				}
-			}
-			me.Incarnation = partition.FirstIncarnation(former, now)
-			if n.incarnationRev, err = n.snaps.Update(ctx, key,
-				strconv.AppendUint(nil, me.Incarnation, 10), rev); err != nil {
-				return err
-			}
-			if was != nil {
-				if _, err = n.snaps.Put(ctx, previousKey(n.cfg.Node),
-					fmt.Appendf(nil, "%d %d", former, was.Time.UnixNano())); err != nil {
-					return err
-				}
-			}
-			is, err := n.getFromLeader(ctx, timing.AnswerLongest, bucket, newest)
-			if err != nil || is == nil {
-				return err
-			}
+// firstIncarnation begins an incarnation when this node starts. It also returns
+// the other incarnations in the bucket.
+func (n *Node) firstIncarnation(ctx context.Context,
+	now time.Time) (me partition.Origin, others []pastIncarnation, err error) {
+	what := "the bucket " + n.names.snaps + " to store this node's name"
+	err = n.retry(ctx, what, func(ctx context.Context) (err error) {
+		me, err = n.storeIncarnation(ctx, now)
+		if err == nil {
+			others, err = n.otherIncarnations(ctx, me)
+		}
+		return err
+	})
+	return me, others, err
+}
+
+// storeIncarnation chooses the number of a new incarnation. It stores the
+// number, so that the next start can choose a higher one. The number cannot
+// depend on the clock alone, because the clock can be set back, or be wrong on
+// a new machine.
+func (n *Node) storeIncarnation(ctx context.Context, now time.Time) (partition.Origin, error) {
+	me := partition.Origin{Node: n.cfg.Node}
+	key := currentKey(me.Node)
+	was, err := n.latestMessage(ctx, timing.AnswerLongest, n.names.snaps, key)
+	if err != nil {
+		return me, err
+	}
+	var former, revision uint64
+	if was != nil {
+		revision = was.Seq
+		former, err = strconv.ParseUint(string(was.Data), 10, 64)
+		if err != nil {
+			return me, fmt.Errorf("%w: the key %s of the bucket %s is %q; "+
+				"if this node's clock is correct, delete the key",
+				ErrConfig, key, n.names.snaps, was.Data)
+		}
+	}
+	me.Incarnation = partition.FirstIncarnation(former, now)
+	value := strconv.AppendUint(nil, me.Incarnation, 10)
+	n.incarnationRev, err = n.snaps.Update(ctx, key, value, revision)
+	if err != nil || was == nil {
+		return me, err
+	}
+	value = fmt.Appendf(nil, "%d %d", former, was.Time.UnixNano())
+	_, err = n.snaps.Put(ctx, previousKey(me.Node), value)
+	return me, err
+}
+
+// otherIncarnations returns the incarnations in the bucket, except for me,
+// which was just stored.
+func (s *streams) otherIncarnations(ctx context.Context,
+	me partition.Origin) ([]pastIncarnation, error) {
+	mine, err := s.latestMessage(ctx, timing.AnswerLongest, s.names.snaps, currentKey(me.Node))
+	if err != nil || mine == nil {
+		return nil, err
+	}
+	now := time.Now()
+	var others []pastIncarnation
+	for _, prefix := range []string{previousKey(""), currentKey("")} {
+		list, err := s.incarnations(ctx, prefix)
+		if err != nil {
+			return nil, err
+		}
+		for _, p := range list {
 			// The clocks of NATS and of this node may differ. So measure the
 			// elapsed time with the clock of NATS.
-			local := time.Now()
-			at := func(t time.Time) time.Time { return local.Add(-max(is.Time.Sub(t), 0)) }
-			for _, key := range []func(string) string{previousKey, currentKey} {
-				lives, err := n.incarnations(ctx, key(""))
-				if err != nil {
-					return err
-				}
-				for _, l := range lives {
-					if l.Origin != me {
-						before = append(before, pastIncarnation{l.Origin, at(l.lastWritten)})
-					}
-				}
+			age := max(mine.Time.Sub(p.lastWritten), 0)
+			if p.Origin != me {
+				others = append(others, pastIncarnation{p.Origin, now.Add(-age)})
 			}
-			return nil
-		})
-	return me, before, err
+		}
+	}
+	return others, nil
 }
 
 // incarnations returns all nodes' incarnations whose keys have a given prefix.
 // In the results, lastWritten is a time of NATS's clock.
-func (n *Node) incarnations(ctx context.Context, keys string) (list []pastIncarnation, err error) {
-	inbox := n.cfg.Conn.NewInbox()
-	sub, err := n.cfg.Conn.SubscribeSync(inbox + ".*")
+func (s *streams) incarnations(ctx context.Context, keys string) ([]pastIncarnation, error) {
+	sub, inbox, err := s.subscribeInbox()
 	if err != nil {
 		return nil, err
 	}
 	defer sub.Unsubscribe() //nolint:errcheck
-	prefix := "$KV." + n.names.snaps + "." + keys
-	for from, more := uint64(1), true; more && err == nil; {
-		more, err = n.readBatch(ctx, timing.AnswerLongest, timing.AnswerLongest, sub,
-			fmt.Sprint(inbox, ".", from), "KV_"+n.names.snaps, prefix+"*", batchSize,
-			from, func(m *nats.Msg, seq uint64, at time.Time) error {
-				from = seq + 1
-				life, told, _ := strings.Cut(string(m.Data), " ")
-				if nanos, err := strconv.ParseInt(told, 10, 64); err == nil {
-					at = time.Unix(0, nanos)
-				}
-				if life, err := strconv.ParseUint(life, 10, 64); err == nil {
-					list = append(list, pastIncarnation{partition.Origin{Node: strings.TrimPrefix(m.Header.Get("Nats-Subject"), prefix), Incarnation: life}, at})
-				}
-				return nil
-			})
+	prefix := "$KV." + s.names.snaps + "." + keys
+	req := readRequest{
+		stream: "KV_" + s.names.snaps, subjects: prefix + "*", start: 1, limit: batchSize,
+		firstTimeout: timing.AnswerLongest, timeout: timing.AnswerLongest,
 	}
-	return list, err
+	var list []pastIncarnation
+	add := func(m *nats.Msg, seq uint64, at time.Time) error {
+		req.start = seq + 1
+		node := strings.TrimPrefix(m.Header.Get("Nats-Subject"), prefix)
+		if p, ok := parseIncarnation(node, string(m.Data), at); ok {
+			list = append(list, p)
+		}
+		return nil
+	}
+	for {
+		req.inbox = fmt.Sprint(inbox, ".", req.start)
+		got, err := s.readBatch(ctx, sub, req, add)
+		if !got || err != nil {
+			return list, err
+		}
+	}
+}
+
+// parseIncarnation reads the value of a key that was written at the time at.
+// The value of a previousKey also contains the time of the last write to the
+// currentKey.
+func parseIncarnation(node, value string, at time.Time) (pastIncarnation, bool) {
+	first, second, _ := strings.Cut(value, " ")
+	if nanos, err := strconv.ParseInt(second, 10, 64); err == nil {
+		at = time.Unix(0, nanos)
+	}
+	number, err := strconv.ParseUint(first, 10, 64)
+	return pastIncarnation{partition.Origin{Node: node, Incarnation: number}, at}, err == nil
 }
 
 // updateIncarnation writes this node's incarnation again, to record that the
@@ -131,9 +160,7 @@ func (n *Node) incarnations(ctx context.Context, keys string) (list []pastIncarn
 func (n *Node) updateIncarnation(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, timing.Answer)
 	defer cancel()
-	n.mu.Lock()
-	me := n.members.Me()
-	n.mu.Unlock()
+	me := n.members.me()
 	rev, err := n.snaps.Update(ctx, currentKey(me.Node),
 		strconv.AppendUint(nil, me.Incarnation, 10), n.incarnationRev)
 	if err == nil {
@@ -150,8 +177,8 @@ func (n *Node) updateIncarnation(ctx context.Context) {
 	if err != nil {
 		return
 	}
-	if life, err := strconv.ParseUint(string(value), 10, 64); err == nil &&
-		partition.SameStart(life, me.Incarnation) {
+	number, err := strconv.ParseUint(string(value), 10, 64)
+	if err == nil && partition.SameStart(number, me.Incarnation) {
 		n.incarnationRev = rev
 	}
 }

@@ -101,10 +101,8 @@ func TestBeginIncarnationUnderLoad(t *testing.T) {
 		close(stop)
 		wg.Wait()
 	}()
-	n.mu.Lock()
-	former := n.members.Me()
-	n.mu.Unlock()
-	n.markStale()
+	former := n.members.me()
+	n.members.markStale()
 	require.Eventually(t, func() bool { return n.Status().Lives > 0 }, time.Minute, 10*time.Millisecond, "the node did not begin another incarnation while events were in flight")
 	// All sessions belong to the new incarnation.
 	require.Eventually(t, func() bool {

@@ -19,7 +19,9 @@ func (n *Node) Waiting() (all []push.AccountStatus) {
 	ctx, stop := context.WithTimeout(context.Background(), time.Second)
 	defer stop()
 	_ = n.owned(ctx, func(s *partition.State) { all = append(all, s.Undelivered()...) })
-	slices.SortFunc(all, func(a, b push.AccountStatus) int { return strings.Compare(a.Account, b.Account) })
+	slices.SortFunc(all, func(a, b push.AccountStatus) int {
+		return strings.Compare(a.Account, b.Account)
+	})
 	return all
 }
 
@@ -76,18 +78,17 @@ func (n *Node) owned(ctx context.Context, f func(s *partition.State)) error {
 			done <- struct{}{}
 		})
 	}
+	defer func() {
+		mu.Lock()
+		defer mu.Unlock()
+		finished = true
+	}()
 	for range n.partitions {
 		select {
 		case <-done:
 		case <-ctx.Done():
-			mu.Lock()
-			defer mu.Unlock()
-			finished = true
 			return context.Cause(ctx)
 		case <-n.ctx.Done():
-			mu.Lock()
-			defer mu.Unlock()
-			finished = true
 			return push.ErrClosed
 		}
 	}

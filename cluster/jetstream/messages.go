@@ -25,20 +25,27 @@ type answer struct {
 
 func (n *Node) receiveAnswer(m *nats.Msg) {
 	var a answer
-	if err := partition.Decode(m.Data, &a); err != nil || a.Partition < 0 || a.Partition >= len(n.partitions) {
-		return
+	if err := partition.Decode(m.Data, &a); err == nil {
+		n.deliverAnswer(&a)
 	}
-	n.partitions[a.Partition].deliver(eventID{a.Origin, a.Batch, a.Index}, a.Decision)
+}
+
+// deliverAnswer passes a Decision to the call on this node that waits for it.
+// It returns false if there is no such call.
+func (n *Node) deliverAnswer(a *answer) bool {
+	if a.Partition < 0 || a.Partition >= len(n.partitions) {
+		return false
+	}
+	return n.partitions[a.Partition].deliver(eventID{a.Origin, a.Batch, a.Index}, a.Decision)
 }
 
 // sendAnswer sends a Decision to the node that waits for it.
 func (n *Node) sendAnswer(a answer) {
-	if a.Origin.Node == n.cfg.Node && n.partitions[a.Partition].deliver(eventID{a.Origin, a.Batch, a.Index},
-		a.Decision) {
+	if a.Origin.Node == n.cfg.Node && n.deliverAnswer(&a) {
 		return
 	}
 	// If no call waits on this node, another node may have the same name.
-	_ = n.cfg.Conn.Publish(n.names.node(a.Origin.Node, "answer"), partition.Encode(n.version(), a))
+	_ = n.conn.Publish(n.names.node(a.Origin.Node, "answer"), n.format.encode(a))
 }
 
 // advise sends an Advice to the node that has the session.
@@ -53,8 +60,8 @@ func (n *Node) advise(a partition.Advice) {
 		defer cancel()
 		for missed := 0; ; missed++ {
 			try, stop := context.WithTimeout(ctx, answerTimeout(missed))
-			_, err := n.cfg.Conn.RequestWithContext(try, n.names.node(a.Node, "advice"),
-				partition.Encode(n.version(), a.Advice))
+			_, err := n.conn.RequestWithContext(try, n.names.node(a.Node, "advice"),
+				n.format.encode(a.Advice))
 			stop()
 			if err == nil || !sleep(ctx, 200*time.Millisecond) {
 				return
@@ -79,11 +86,27 @@ func (n *Node) deliverAdvice(a push.Advice) {
 	l.local.Advised(a)
 	l.mu.Unlock()
 	if r := n.cfg.Push.Resumption; r != nil {
-		n.callHook(&n.hooks.resume, a.Session.Account, func() { r.ResumeTimeout(a.Session, a.Timeout, a.Reason) })
+		call := func() { r.ResumeTimeout(a.Session, a.Timeout, a.Reason) }
+		n.callHook(&n.hooks.resume, a.Session.Account, call)
 	}
 }
 
 // sendMoved notifies a node that one of its sessions has moved to another node.
 func (n *Node) sendMoved(m partition.Moved) {
-	_ = n.cfg.Conn.Publish(n.names.node(m.Node, "moved"), partition.Encode(n.version(), m))
+	_ = n.conn.Publish(n.names.node(m.Node, "moved"), n.format.encode(m))
+}
+
+// receiveMoved forgets a session that has moved, and confirms that in the log.
+func (n *Node) receiveMoved(m *nats.Msg) {
+	var moved partition.Moved
+	if err := partition.Decode(m.Data, &moved); err != nil {
+		return
+	}
+	l := n.partitionOf(moved.Session.Account)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if ev := l.local.Moved(moved.Session); ev != nil {
+		l.queueUnawaited(ev)
+		l.queueBatch()
+	}
 }

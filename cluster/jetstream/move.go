@@ -60,17 +60,12 @@ func (n *Node) Import(
 		sem <- struct{}{}
 		wg.Go(func() {
 			defer func() { <-sem }()
-			list, err := hostcall.Ask(
-				ctx, lists, account, time.Minute,
-				func(ctx context.Context) ([]push.Registration, error) { return from.List(ctx, account) },
-			)
+			read := func(ctx context.Context) ([]push.Registration, error) {
+				return from.List(ctx, account)
+			}
+			list, err := hostcall.Ask(ctx, lists, account, time.Minute, read)
 			if err == nil && len(list) > 0 {
-				err = n.importAccount(
-					ctx,
-					partition.Import{
-						AccountRemoved: push.AccountRemoved{Account: account}, Registrations: list,
-					},
-				)
+				err = n.importAccount(ctx, account, list)
 			}
 			if err != nil {
 				stop(fmt.Errorf("jetstream: import of %s: %w", account, err))
@@ -88,13 +83,12 @@ func (n *Node) Import(
 // importAccount adds an Import to the log and waits until all nodes know the
 // registrations. If there is no confirmation, it adds the Import again. This is
 // safe, because an Import does not change existing registrations.
-func (n *Node) importAccount(ctx context.Context, ev partition.Import) error {
+func (n *Node) importAccount(ctx context.Context, account string, list []push.Registration) error {
+	ev := partition.Import{Registrations: list}
+	ev.Account = account
 	for {
-		if n.closed.Load() {
-			return push.ErrClosed
-		}
-		if err := n.leaveReason.Load(); err != nil {
-			return *err
+		if err := n.whyStopped(); err != nil {
+			return err
 		}
 		c := n.partitionOf(ev.Account).queueImport(ev)
 		if c == nil {
@@ -120,17 +114,14 @@ func (n *Node) importAccount(ctx context.Context, ev partition.Import) error {
 // queueImport queues an Import for the log. It returns nil if the Import is too
 // large.
 func (l *localPartition) queueImport(ev partition.Import) *call {
-	c := &call{n: l.n, partition: l, ev: ev, accepted: make(chan struct{}), decided: make(chan struct{})}
+	c := &call{n: l.n, partition: l, ev: ev}
+	c.accepted = make(chan struct{})
+	c.decided = make(chan struct{})
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	parts := l.split(ev)
-	if parts == nil {
+	if !l.queueParts(ev, true, c) {
 		return nil
 	}
-	for _, part := range parts[:len(parts)-1] {
-		l.queue.Add(part, false, (*call)(nil))
-	}
-	l.queue.Add(parts[len(parts)-1], true, c)
 	l.queueBatch()
 	return c
 }
@@ -141,28 +132,23 @@ func (l *localPartition) queueImport(ev partition.Import) *call {
 // the Store are kept. Export returns the number of registrations that it has
 // written. It stops at the first error, and returns this error too.
 func (n *Node) Export(ctx context.Context, to push.Store) (int, error) {
-	fail := func(sum int, err error) (int, error) { return sum, fmt.Errorf("jetstream: export: %w", err) }
 	if n.notJoined() {
 		return 0, errNotJoined
 	}
 	ctx = contextOrBackground(ctx)
-	try, cancel := context.WithTimeout(ctx, 10*time.Second)
-	defer cancel()
-	s, err := n.js.Stream(try, "KV_"+n.names.regs)
+	info, err := n.info(ctx, 10*time.Second, "KV_"+n.names.regs)
 	if err != nil {
-		return fail(0, fmt.Errorf("%w: %w", ErrUnreachable, err))
+		return 0, fmt.Errorf("jetstream: export: %w: %w", ErrUnreachable, err)
 	}
 	sum := 0
-	err = n.entries(ctx, 0, s.CachedInfo().State.LastSeq, func(key string, value []byte, _ uint64) error {
+	err = n.entries(ctx, 0, info.State.LastSeq, func(key string, value []byte, _ uint64) error {
 		var r bucketEntry
 		if err := partition.Decode(value, &r); err != nil {
 			return fmt.Errorf("entry %s: %w", key, err)
 		}
 		if r.Short {
-			return fmt.Errorf(
-				"%s: its registrations have more than %d bytes in total and are not in the bucket; its clients must enable push again",
-				r.Account, maxEntryBytes,
-			)
+			return fmt.Errorf("%s: its registrations have more than %d bytes in total and are "+
+				"not in the bucket; its clients must enable push again", r.Account, maxEntryBytes)
 		}
 		for _, reg := range r.Registrations {
 			if err := storeWithHealth(ctx, to, reg); err != nil {
@@ -174,7 +160,7 @@ func (n *Node) Export(ctx context.Context, to push.Store) (int, error) {
 	})
 	// In the case of errMissing, somebody has deleted the last entries by hand.
 	if err != nil && !errors.Is(err, errMissing) {
-		return fail(sum, err)
+		return sum, fmt.Errorf("jetstream: export: %w", err)
 	}
 	return sum, nil
 }
@@ -187,18 +173,19 @@ func storeWithHealth(ctx context.Context, to push.Store, r push.Registration) er
 		return err
 	}
 	if !h.Succeeded.IsZero() {
-		if err := to.Update(ctx, r.Account, r.Key, push.Update{Succeeded: h.Succeeded}); err != nil {
+		success := push.Update{Succeeded: h.Succeeded}
+		if err := to.Update(ctx, r.Account, r.Key, success); err != nil {
 			return err
 		}
 	}
-	if h.Errors+h.Refusals > 0 || !h.Failing.IsZero() || !h.Disabled.IsZero() {
-		return to.Update(
-			ctx, r.Account, r.Key,
-			push.Update{
-				Errors: h.Errors, Refusals: h.Refusals, Failing: h.Failing, Disabled: h.Disabled,
-				Cause: h.Cause,
-			},
-		)
+	if h.Errors+h.Refusals == 0 && h.Failing.IsZero() && h.Disabled.IsZero() {
+		return nil
 	}
-	return nil
+	return to.Update(ctx, r.Account, r.Key, push.Update{
+		Errors:   h.Errors,
+		Refusals: h.Refusals,
+		Failing:  h.Failing,
+		Disabled: h.Disabled,
+		Cause:    h.Cause,
+	})
 }

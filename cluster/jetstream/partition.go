@@ -1,14 +1,10 @@
 package jetstream
 
 import (
-	"context"
 	"errors"
-	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/nats-io/nats.go"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster"
@@ -65,8 +61,13 @@ type eventID struct {
 }
 
 func newLocalPartition(n *Node, p int, me partition.Origin, cfg *partition.Config) *localPartition {
-	l := &localPartition{n: n, p: p, local: partition.NewLocal(), queue: partition.NewQueue(me),
-		waiting: make(map[eventID]*call)}
+	l := &localPartition{
+		n:       n,
+		p:       p,
+		local:   partition.NewLocal(),
+		queue:   partition.NewQueue(me),
+		waiting: make(map[eventID]*call),
+	}
 	l.world = &world{partition: l}
 	l.owner = partition.NewOwner(cfg, me, l.world)
 	l.tasks.afterTasks = l.afterTasks
@@ -82,10 +83,14 @@ func (l *localPartition) canSkip(ev push.Event, account string) bool {
 	default:
 		return false
 	}
+	return !l.isRegistered(account) && !l.n.isBehind()
+}
+
+// isRegistered reports whether an account may have registrations.
+func (l *localPartition) isRegistered(account string) bool {
 	l.mu.Lock()
-	registered := l.local.Registered(account)
-	l.mu.Unlock()
-	return !registered && !l.n.isBehind()
+	defer l.mu.Unlock()
+	return l.local.Registered(account)
 }
 
 // queueEvent queues an event for the log. If the log does not know the session
@@ -104,7 +109,7 @@ func (l *localPartition) queueEvent(ev push.Event, wanted bool) *call {
 		return nil
 	}
 	for _, first := range list[:len(list)-1] { // announces the session
-		l.queue.Add(first, false, (*call)(nil))
+		l.queueUnawaited(first)
 	}
 	c := &call{n: l.n, partition: l, ev: ev, calledAt: time.Now(), accepted: make(chan struct{})}
 	if wanted {
@@ -113,18 +118,37 @@ func (l *localPartition) queueEvent(ev push.Event, wanted bool) *call {
 	last := l.redact(list[len(list)-1])
 	if in := l.queue.Add(last, wanted, c); in.Size() > partition.MaxEventBytes {
 		l.queue.Withdraw(in)
-		parts := l.split(last)
-		if parts == nil {
+		if !l.queueParts(last, wanted, c) {
 			c.tooLarge = true
 			return c
 		}
-		for _, part := range parts[:len(parts)-1] {
-			l.queue.Add(part, false, (*call)(nil))
-		}
-		l.queue.Add(parts[len(parts)-1], wanted, c)
 	}
 	l.queueBatch()
 	return c
+}
+
+// queueParts queues an event that may have to be divided. It returns false if
+// the event is too large. l.mu must be held.
+func (l *localPartition) queueParts(ev push.Event, wanted bool, c *call) bool {
+	parts := l.split(ev)
+	if parts == nil {
+		return false
+	}
+	for _, part := range parts[:len(parts)-1] {
+		l.queueUnawaited(part)
+	}
+	l.queue.Add(parts[len(parts)-1], wanted, c)
+	return true
+}
+
+// queueUnawaited queues an event for which no call waits. l.mu must be held.
+func (l *localPartition) queueUnawaited(ev push.Event) { l.queue.Add(ev, false, (*call)(nil)) }
+
+// resumeBatches is called when events no longer have to wait.
+func (l *localPartition) resumeBatches() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.queueBatch()
 }
 
 // queueBatch tells the appender that there is a batch to send. Events that
@@ -133,7 +157,8 @@ func (l *localPartition) queueEvent(ev push.Event, wanted bool) *call {
 func (l *localPartition) queueBatch() {
 	if l.n.ctx.Err() != nil {
 		for _, in := range l.queue.Waiting() {
-			if c := in.Tag.(*call); l.queue.Withdraw(in) && c != nil {
+			l.queue.Withdraw(in)
+			if c := in.Tag.(*call); c != nil {
 				close(c.accepted)
 			}
 		}
@@ -144,30 +169,39 @@ func (l *localPartition) queueBatch() {
 	}
 	l.batchQueued = true
 	l.n.work.Add(1)
-	l.n.appender.add(func() *appendRequest {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		l.batchQueued = false
-		var data []byte
-		if !l.n.mustWait() {
-			data = l.nextBatch()
-		}
-		if data == nil {
-			l.n.work.Done()
-			return nil
-		}
-		return &appendRequest{subject: l.n.names.events(l.p), data: data, prev: -1,
-			timeout: answerTimeout(0), done: func(_ uint64, err error) {
-				defer l.n.work.Done()
-				l.repeatAppend(data, err)
-			}}
-	})
+	l.n.appender.add(l.batchRequest)
+}
+
+// batchRequest returns the request to append the next batch, or nil if there is
+// none. The appender calls it once for each call of queueBatch that queues one.
+func (l *localPartition) batchRequest() *appendRequest {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.batchQueued = false
+	var data []byte
+	if !l.n.mustWait() {
+		data = l.nextBatch()
+	}
+	if data == nil {
+		l.n.work.Done()
+		return nil
+	}
+	return &appendRequest{
+		subject: l.n.names.events(l.p),
+		data:    data,
+		prev:    -1,
+		timeout: answerTimeout(0),
+		done: func(_ uint64, err error) {
+			defer l.n.work.Done()
+			l.repeatAppend(data, err)
+		},
+	}
 }
 
 // nextBatch puts the next batch in flight and returns it. It returns nil if
 // there are no events, or if another batch is in flight. l.mu must be held.
 func (l *localPartition) nextBatch() []byte {
-	data := l.queue.Next(l.n.version())
+	data := l.queue.Next(l.n.format.version())
 	if data != nil {
 		l.sentAt = time.Now()
 		for _, in := range l.queue.InFlight() {
@@ -186,8 +220,8 @@ func (l *localPartition) nextBatch() []byte {
 // the batch.
 func (l *localPartition) repeatAppend(data []byte, err error) {
 	for missed := 0; ; {
-		if err == nil && !l.n.republishes.Load() {
-			_ = l.n.cfg.Conn.Publish(l.n.names.newEvents(l.p), nil)
+		if err == nil && !l.n.settings.republishes.Load() {
+			_ = l.n.conn.Publish(l.n.names.newEvents(l.p), nil)
 		}
 		if again := l.handleResult(err); !again {
 			return
@@ -210,7 +244,8 @@ func (l *localPartition) handleResult(err error) (again bool) {
 		if l.failedTries == 0 {
 			l.failingSince = time.Now()
 		}
-		if l.failedTries++; time.Since(l.sentAt) < timing.AppendFor && !l.abandoned {
+		l.failedTries++
+		if time.Since(l.sentAt) < timing.AppendFor && !l.abandoned {
 			return true
 		}
 	}
@@ -224,12 +259,12 @@ func (l *localPartition) handleResult(err error) (again bool) {
 		if err != nil {
 			delete(l.waiting, eventID{in.Origin, in.Batch, in.Index})
 			if c == nil || c.ev.Subject().ID != "" {
-				l.n.markStale()
+				l.n.members.markStale()
 			}
 		}
 		if c != nil {
 			if late := partition.Late(c.ev, time.Since(c.calledAt)); late != nil && err == nil {
-				l.queue.Add(late, false, (*call)(nil))
+				l.queueUnawaited(late)
 			}
 			c.inLog = err == nil
 			close(c.accepted)
@@ -259,7 +294,7 @@ func (l *localPartition) queueNotified(account string, list []notified) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.queue.Add(a, false, (*call)(nil))
+	l.queueUnawaited(a)
 }
 
 // abandon makes repeatAppend give up if an append of the batch in flight has
@@ -281,7 +316,8 @@ func (l *localPartition) sessionsOf(account string) []push.SessionRestored {
 func (l *localPartition) isUnanswered() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.queue.InFlight() != nil && l.failedTries > 0 && time.Since(l.failingSince) > timing.Election
+	return l.queue.InFlight() != nil && l.failedTries > 0 &&
+		time.Since(l.failingSince) > timing.Election
 }
 
 // withdraw removes the event of a call from the queue. It returns false if the
@@ -296,7 +332,7 @@ func (l *localPartition) withdraw(c *call) bool {
 	for _, in := range l.queue.Waiting() {
 		if in.Tag.(*call) == c {
 			if c.ev.Subject().ID != "" {
-				l.n.markStale()
+				l.n.members.markStale()
 			}
 			return l.queue.Withdraw(in)
 		}
@@ -314,7 +350,8 @@ func (l *localPartition) deliver(at eventID, d push.Decision) bool {
 	if c == nil {
 		return false
 	}
-	c.decision, c.answered = d, true
+	c.decision = d
+	c.answered = true
 	close(c.decided)
 	return true
 }
@@ -345,70 +382,12 @@ func (l *localPartition) flushed() bool {
 // the log, the node does not own the partition, and all changes of
 // registrations were announced.
 func (l *localPartition) idle() bool {
-	return l.flushed() && partition.Phase(l.phase.Load()) == partition.PhaseIdle && !l.announcer.busy()
-}
-
-// taskQueue runs functions one after another. Its goroutine ends when no
-// functions are left.
-type taskQueue struct {
-	sync.Mutex
-	tasks      []func()
-	running    bool // a goroutine runs the tasks
-	stopped    bool
-	afterTasks func() // called after each group of tasks, or nil
-}
-
-// enqueue adds a function, and starts the goroutine if necessary.
-func (t *taskQueue) enqueue(l *localPartition, task func()) {
-	t.Lock()
-	defer t.Unlock()
-	if t.stopped {
-		return
-	}
-	t.tasks = append(t.tasks, task)
-	if !t.running {
-		t.running = true
-		l.n.work.Go(func() {
-			t.work()
-		})
-	}
-}
-
-func (t *taskQueue) work() {
-	for {
-		t.Lock()
-		list := t.tasks
-		t.tasks = nil
-		if len(list) == 0 || t.stopped {
-			t.running = false
-			t.Unlock()
-			return
-		}
-		t.Unlock()
-		for _, task := range list {
-			task()
-		}
-		if t.afterTasks != nil {
-			t.afterTasks()
-		}
-	}
-}
-
-// busy reports whether a function is running or waiting.
-func (t *taskQueue) busy() bool {
-	t.Lock()
-	defer t.Unlock()
-	return t.running
-}
-
-func (t *taskQueue) stop() {
-	t.Lock()
-	defer t.Unlock()
-	t.stopped, t.tasks = true, nil
+	return l.flushed() && partition.Phase(l.phase.Load()) == partition.PhaseIdle &&
+		!l.announcer.busy()
 }
 
 // enqueue adds a function to l.tasks.
-func (l *localPartition) enqueue(task func()) { l.tasks.enqueue(l, task) }
+func (l *localPartition) enqueue(task func()) { l.tasks.enqueue(&l.n.work, task) }
 
 // afterTasks is called after each group of tasks. It schedules the next call of
 // tick, updates the status of the partition, and reacts to a change of the
@@ -420,8 +399,15 @@ func (l *localPartition) afterTasks() {
 	if was := partition.Phase(l.phase.Swap(int32(phase))); was != phase {
 		l.world.phaseChanged(was, phase)
 	}
-	st := &cluster.Partition{Partition: l.p, Phase: phase.String(), Takeovers: o.Takeovers,
-		TakenIn: o.TakenIn, Published: o.Published, Resent: o.Resent, InFlight: o.InFlight()}
+	st := &cluster.Partition{
+		Partition: l.p,
+		Phase:     phase.String(),
+		InFlight:  o.InFlight(),
+		Published: o.Published,
+		Takeovers: o.Takeovers,
+		TakenIn:   o.TakenIn,
+		Resent:    o.Resent,
+	}
 	if s := o.State(); s != nil {
 		st.Owned = true
 		st.Accounts, st.Active = s.Size()
@@ -465,51 +451,4 @@ func (l *localPartition) stop() {
 	}
 	clear(l.waiting)
 	l.queueBatch()
-}
-
-// append appends a message to the log at once, without the appender.
-func (n *Node) append(subject string, data []byte, within time.Duration) error {
-	ctx, cancel := context.WithTimeout(n.ctx, within)
-	defer cancel()
-	_, err := n.js.PublishMsg(ctx, &nats.Msg{Subject: subject, Data: data}, n.appendOptions(-1)...)
-	return n.appendResult(len(data), err)
-}
-
-// warn logs an error after which the node tries again. The record has
-// LevelWarn, or LevelDebug if the text was logged too often. While the log does
-// not answer, such errors occur every second in each partition.
-func (n *Node) warn(text string, p int, err error) { n.logLimited(slog.LevelWarn, text, p, err) }
-
-// logLimited is like warn, but logs with the given level.
-func (n *Node) logLimited(level slog.Level, text string, p int, err error) {
-	if n.logRepeats.tooOften(text, time.Now()) {
-		level = slog.LevelDebug
-	}
-	attrs := []slog.Attr{slog.String("node", n.cfg.Node), slog.Any("error", err)}
-	if p >= 0 {
-		attrs = append(attrs, slog.Int("partition", p))
-	}
-	n.log.LogAttrs(n.ctx, level, "push cluster: "+text, attrs...)
-}
-
-// logRepeats counts how often the node has logged each text in the current
-// minute.
-type logRepeats struct {
-	mu    sync.Mutex
-	since time.Time
-	times map[string]int
-}
-
-// maxRepeats limits how often a text is logged in a minute. Further records
-// with this text have LevelDebug.
-const maxRepeats = 5
-
-func (s *logRepeats) tooOften(text string, now time.Time) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.times == nil || now.Sub(s.since) >= time.Minute {
-		s.times, s.since = make(map[string]int), now
-	}
-	s.times[text]++
-	return s.times[text] > maxRepeats
 }

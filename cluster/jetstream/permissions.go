@@ -15,25 +15,31 @@ import (
 // hours later.
 //
 // The streams must exist. checkPermissions does not change them.
-func (n *Node) checkPermissions(ctx context.Context) error {
-	nothing := n.names.prefix + ".nothing"
-	get := []byte(`{"last_by_subj":"` + nothing + `"}`)
-	purge := []byte(`{"filter":"` + nothing + `"}`)
-	log, snaps, regs := n.names.stream, "KV_"+n.names.snaps, "KV_"+n.names.regs
-	conn := n.cfg.Conn
-	var missing []string
-	for _, ask := range []struct {
+func (s *streams) checkPermissions(ctx context.Context) error {
+	type request struct {
 		subject string
 		data    []byte
-	}{
-		{n.names.events(0), nil}, {"$KV." + n.names.snaps + ".nothing", nil},
-		{"$KV." + n.names.regs + ".nothing", nil},
-		{n.names.api + "STREAM.MSG.GET." + log, get}, {n.names.api + "STREAM.MSG.GET." + snaps,
-			get}, {n.names.api + "STREAM.MSG.GET." + regs, get},
-		{n.names.api + "DIRECT.GET." + log, get}, {n.names.api + "DIRECT.GET." + snaps, get},
-		{n.names.api + "DIRECT.GET." + regs, get},
-		{n.names.api + "STREAM.PURGE." + log, purge}, {n.names.api + "STREAM.PURGE." + snaps, purge},
-	} {
+	}
+	names := s.names
+	get := []byte(`{"last_by_subj":"` + names.prefix + `.nothing"}`)
+	purge := []byte(`{"filter":"` + names.prefix + `.nothing"}`)
+	all := []string{names.stream, "KV_" + names.snaps, "KV_" + names.regs}
+	requests := []request{
+		{names.events(0), nil},
+		{"$KV." + names.snaps + ".nothing", nil},
+		{"$KV." + names.regs + ".nothing", nil},
+	}
+	for _, api := range []string{"STREAM.MSG.GET.", "DIRECT.GET."} {
+		for _, stream := range all {
+			requests = append(requests, request{names.api + api + stream, get})
+		}
+	}
+	for _, stream := range []string{names.stream, "KV_" + names.snaps} {
+		requests = append(requests, request{names.api + "STREAM.PURGE." + stream, purge})
+	}
+	conn := s.conn
+	var missing []string
+	for _, ask := range requests {
 		msg := nats.NewMsg(ask.subject)
 		msg.Data = ask.data
 		if ask.data == nil { // the stream rejects this message
@@ -56,5 +62,29 @@ func (n *Node) checkPermissions(ctx context.Context) error {
 	if missing == nil {
 		return nil
 	}
-	return fmt.Errorf("%w: the user of Config.Conn may not publish to %s; docs/cluster.md lists all permissions that a node needs", ErrConfig, strings.Join(missing, ", "))
+	return fmt.Errorf("%w: the user of Config.Conn may not publish to %s; "+
+		"docs/cluster.md lists all permissions that a node needs",
+		ErrConfig, strings.Join(missing, ", "))
+}
+
+// permissionError returns an error if the user of the connection lacks a
+// permission that a node needs. NATS reports this as an error of the
+// connection, and never replies to the request itself.
+func (s *streams) permissionError() error {
+	err := s.conn.LastError()
+	// Ignore a missing permission to update streams. Only enableRepublish needs
+	// it, and the cluster also works without republishing.
+	if !errors.Is(err, nats.ErrPermissionViolation) ||
+		strings.Contains(err.Error(), ".STREAM.UPDATE.") {
+		return nil
+	}
+	inbox, _, _ := strings.Cut(s.conn.NewInbox(), ".")
+	prefix := s.names.prefix
+	for _, ours := range []string{s.names.api, prefix + ".", "$KV." + prefix + "_", inbox} {
+		if strings.Contains(strings.ToLower(err.Error()), `"`+strings.ToLower(ours)) {
+			return fmt.Errorf("%w: the user of Config.Conn lacks a permission: %w; "+
+				"docs/cluster.md lists all that a node needs", ErrConfig, err)
+		}
+	}
+	return nil // the error is about subjects that only the host uses
 }

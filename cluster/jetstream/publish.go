@@ -18,22 +18,22 @@ func (w *world) Publish(ref partition.Ref, note push.Notification) {
 	sent := time.Now()
 	if n.obs.Sent != nil {
 		own := note
-		n.callHook(&n.hooks.observer, "", func() { n.obs.Sent(sent, &own) })
+		n.observe(func() { n.obs.Sent(sent, &own) })
 	}
 	g := n.queues.sent(l, ref)
 	n.work.Go(func() {
-		n.publishing.Add(1)
+		n.counts.publishing.Add(1)
 		reply := n.send(&note, func() {
 			n.queues.done(g, ref.Account, push.Reply{Missing: true})
 			g = nil
 		})
-		n.publishing.Add(-1)
+		n.counts.publishing.Add(-1)
 		took := time.Since(sent)
 		l.enqueue(func() {
 			res := l.owner.Replied(time.Now(), ref, reply)
 			if n.obs.Replied != nil {
 				own := note
-				n.callHook(&n.hooks.observer, "", func() { n.obs.Replied(time.Now(), &own, reply, res, took) })
+				n.observe(func() { n.obs.Replied(time.Now(), &own, reply, res, took) })
 			}
 			n.logReply(&note, reply, res, took)
 		})
@@ -50,31 +50,46 @@ func (n *Node) send(note *push.Notification, onTimeout func()) push.Reply {
 		var unread int
 		var err error
 		account := note.Account
-		if n.callHook(&n.hooks.unread, account, func() { unread, err = u.Unread(ctx, account) }) && err == nil {
+		call := func() { unread, err = u.Unread(ctx, account) }
+		if n.callHook(&n.hooks.unread, account, call) && err == nil {
 			note.Unread = max(unread, 0)
 		}
 	}
-	if v := n.cfg.Push.Veto; v != nil {
-		own, why := *note, ""
-		if n.callHook(&n.hooks.vetoPublish, own.Account, func() { why = v.VetoPublish(ctx, &own) }) {
-			if why != "" {
-				return push.Reply{Vetoed: why}
-			}
-			until := own.NotBefore
-			if own.NotBefore = (time.Time{}); until.After(time.Now()) {
-				return push.Reply{Vetoed: "not now", NotBefore: until}
-			}
-			*note = own
-		}
+	if reply, vetoed := n.vetoPublish(ctx, note); vetoed {
+		return reply
 	}
 	return n.callPublisher(ctx, *note, onTimeout)
+}
+
+// vetoPublish calls the host's Vetoer, which can change the notification. It
+// reports whether the Vetoer has stopped or delayed the publish.
+func (n *Node) vetoPublish(ctx context.Context, note *push.Notification) (push.Reply, bool) {
+	v := n.cfg.Push.Veto
+	if v == nil {
+		return push.Reply{}, false
+	}
+	own := *note
+	var why string
+	if !n.callHook(&n.hooks.vetoPublish, own.Account, func() { why = v.VetoPublish(ctx, &own) }) {
+		return push.Reply{}, false
+	}
+	if why != "" {
+		return push.Reply{Vetoed: why}, true
+	}
+	if own.NotBefore.After(time.Now()) {
+		return push.Reply{Vetoed: "not now", NotBefore: own.NotBefore}, true
+	}
+	own.NotBefore = time.Time{}
+	*note = own
+	return push.Reply{}, false
 }
 
 // callPublisher calls the Publisher and returns the reply. Only the Publisher
 // knows whether the notification was sent. So if the Publisher does not return
 // soon after the end of ctx, callPublisher calls onTimeout. It then waits until
 // the Publisher returns or this node leaves the cluster.
-func (n *Node) callPublisher(ctx context.Context, note push.Notification, onTimeout func()) push.Reply {
+func (n *Node) callPublisher(ctx context.Context, note push.Notification,
+	onTimeout func()) push.Reply {
 	f := &n.hooks.publish
 	if f.Hanging() >= f.MaxHanging {
 		f.Skip()
@@ -130,7 +145,8 @@ func (n *Node) logDecision(d *partition.Decided) {
 	}
 }
 
-func (n *Node) logReply(note *push.Notification, reply push.Reply, res push.Result, took time.Duration) {
+func (n *Node) logReply(note *push.Notification, reply push.Reply, res push.Result,
+	took time.Duration) {
 	level := slog.LevelDebug
 	if res.Outcome != push.OutcomeAccepted {
 		level = slog.LevelInfo

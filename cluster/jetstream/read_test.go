@@ -43,7 +43,7 @@ func plain(t *testing.T) *nats.Conn {
 func TestReadBatchMissingMessage(t *testing.T) {
 	t.Parallel()
 	conn := plain(t)
-	n := &Node{cfg: Config{Conn: conn}, names: names{api: "$JS.API."}}
+	n := fakeNode(t.Context(), conn)
 	type sent struct{ seq, before uint64 } // seq 0 is the end
 	for name, c := range map[string]struct {
 		sent []sent
@@ -78,7 +78,11 @@ func TestReadBatchMissingMessage(t *testing.T) {
 			require.NoError(t, err)
 			defer sub.Unsubscribe() //nolint:errcheck
 			var got []uint64
-			_, err = n.readBatch(t.Context(), 20*time.Second, 20*time.Second, sub, inbox+".0", "FAKE", "x", 10, 3, func(_ *nats.Msg, seq uint64, _ time.Time) error {
+			req := readRequest{
+				stream: "FAKE", subjects: "x", start: 3, limit: 10, inbox: inbox + ".0",
+				firstTimeout: 20 * time.Second, timeout: 20 * time.Second,
+			}
+			_, err = n.readBatch(t.Context(), sub, req, func(_ *nats.Msg, seq uint64, _ time.Time) error {
 				got = append(got, seq)
 				return nil
 			})
@@ -127,7 +131,7 @@ func TestReaderOutdatedReplica(t *testing.T) {
 			})
 			require.NoError(t, err)
 			ctx, cancel := context.WithCancel(t.Context())
-			n := &Node{cfg: Config{Conn: conn}, names: names{stream: "FAKE", prefix: "push", api: "$JS.API."}, log: slog.New(slog.DiscardHandler), ctx: ctx}
+			n := fakeNode(ctx, conn)
 			l := &localPartition{n: n}
 			l.world = &world{partition: l}
 			r := newReader(l, 1, claim)
@@ -174,23 +178,24 @@ func TestLogRepeatsTooOften(t *testing.T) {
 func TestCheckCopies(t *testing.T) {
 	t.Parallel()
 	var out strings.Builder
-	n := &Node{log: slog.New(slog.NewTextHandler(&out, nil)), ctx: t.Context()}
+	var m copyMonitor
+	log := &nodeLog{Logger: slog.New(slog.NewTextHandler(&out, nil))}
 	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	during := func(d time.Duration, off bool) (said int) {
 		out.Reset()
 		for end := now.Add(d); now.Before(end); now = now.Add(time.Second) {
-			n.checkCopies(&jetstream.StreamInfo{Config: jetstream.StreamConfig{Replicas: 3}, Cluster: &jetstream.ClusterInfo{Replicas: []*jetstream.PeerInfo{
+			m.check(&jetstream.StreamInfo{Config: jetstream.StreamConfig{Replicas: 3}, Cluster: &jetstream.ClusterInfo{Replicas: []*jetstream.PeerInfo{
 				{Name: "s1", Offline: off, Current: !off}, {Name: "s2", Current: true},
-			}}}, now)
+			}}}, now, log)
 		}
 		return strings.Count(out.String(), "server=s1")
 	}
-	n.checkCopies(&jetstream.StreamInfo{}, now) // one server has no copy
-	assert.Equal(t, copyStatus{all: 1}, *n.copyStatus.Load())
+	m.check(&jetstream.StreamInfo{}, now, log) // one server has no copy
+	assert.Equal(t, copyStatus{all: 1}, *m.status.Load())
 	assert.Zero(t, during(10*time.Second, true))
-	assert.Empty(t, n.copyStatus.Load().outdated)
+	assert.Empty(t, m.status.Load().outdated)
 	assert.Zero(t, during(49*time.Second, true), "a server that restarts must not be reported")
-	assert.Equal(t, copyStatus{3, []string{"s1"}}, *n.copyStatus.Load())
+	assert.Equal(t, copyStatus{3, []string{"s1"}}, *m.status.Load())
 	assert.Zero(t, during(time.Second, false))
 	assert.Zero(t, during(59*time.Second, true))
 	assert.Equal(t, 2, during(15*time.Minute, true))
@@ -220,26 +225,26 @@ func TestCatchUpOutdatedLeader(t *testing.T) {
 	const juliet = "juliet@example.com"
 	_, err = n.regs.Put(ctx, regKey(juliet), partition.Encode(partition.First, bucketEntry{Account: juliet, Registrations: []push.Registration{{Account: juliet, Key: push.Key{Service: "push.example.net"}}}}))
 	require.NoError(t, err)
-	require.NoError(t, n.catchUp(ctx))
+	require.NoError(t, n.registrations.catchUp(ctx))
 	require.True(t, n.registered(juliet))
-	end := n.readRevision
+	end := n.registrations.revision
 	for range 5 {
-		n.readRevision = end + 10
-		require.ErrorIs(t, n.catchUp(ctx), errBehind)
+		n.registrations.revision = end + 10
+		require.ErrorIs(t, n.registrations.catchUp(ctx), errBehind)
 		require.True(t, n.registered(juliet))
 	}
-	n.readRevision = end
-	require.NoError(t, n.catchUp(ctx))
-	assert.True(t, n.bucketShorterSince.IsZero())
+	n.registrations.revision = end
+	require.NoError(t, n.registrations.catchUp(ctx))
+	assert.True(t, n.registrations.shorterSince.IsZero())
 
-	n.readRevision = end + 10
-	require.ErrorIs(t, n.catchUp(ctx), errBehind, "the timeout must start again")
+	n.registrations.revision = end + 10
+	require.ErrorIs(t, n.registrations.catchUp(ctx), errBehind, "the timeout must start again")
 	n.partitionOf(juliet).mu.Lock()
 	n.partitionOf(juliet).local.Register("romeo@example.com", true, end+9)
 	n.partitionOf(juliet).mu.Unlock()
-	n.bucketShorterSince = n.bucketShorterSince.Add(-timing.BucketReplaced)
-	require.NoError(t, n.catchUp(ctx))
-	assert.Equal(t, end, n.readRevision)
+	n.registrations.shorterSince = n.registrations.shorterSince.Add(-timing.BucketReplaced)
+	require.NoError(t, n.registrations.catchUp(ctx))
+	assert.Equal(t, end, n.registrations.revision)
 	assert.True(t, n.registered(juliet), "registrations must be read again")
 	assert.Equal(t, 1, n.Status().Accounts, "a registration that is not in the bucket must be removed")
 
@@ -250,13 +255,13 @@ func TestCatchUpOutdatedLeader(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, regs.Purge(ctx, jetstream.WithPurgeSubject("$KV."+n.names.regs+"."+regKey("nurse@example.com"))))
 	for range 3 {
-		require.ErrorIs(t, n.catchUp(ctx), errMissing)
-		assert.Equal(t, end, n.readRevision)
+		require.ErrorIs(t, n.registrations.catchUp(ctx), errMissing)
+		assert.Equal(t, end, n.registrations.revision)
 	}
-	n.entriesMissingSince = n.entriesMissingSince.Add(-timing.BucketReplaced)
-	require.NoError(t, n.catchUp(ctx), "a manually deleted entry must not block the node")
-	assert.Equal(t, rev, n.readRevision)
-	require.NoError(t, n.catchUp(ctx))
+	n.registrations.missingSince = n.registrations.missingSince.Add(-timing.BucketReplaced)
+	require.NoError(t, n.registrations.catchUp(ctx), "a manually deleted entry must not block the node")
+	assert.Equal(t, rev, n.registrations.revision)
+	require.NoError(t, n.registrations.catchUp(ctx))
 }
 
 // TestBehindAfterDisconnect cuts a node off from the others for a moment. In
@@ -280,4 +285,13 @@ func TestBehindAfterDisconnect(t *testing.T) {
 	require.True(t, n.isBehind())
 	sendHeartbeats(2 * time.Second)
 	assert.True(t, n.isBehind())
+}
+
+// fakeNode returns a Node for tests of its parts. Its log is the stream FAKE.
+func fakeNode(ctx context.Context, conn *nats.Conn) *Node {
+	n := &Node{log: nodeLog{Logger: slog.New(slog.DiscardHandler)}}
+	n.ctx = ctx
+	n.conn = conn
+	n.names = names{stream: "FAKE", prefix: "push", api: "$JS.API."}
+	return n
 }

@@ -80,7 +80,8 @@ func (w *world) Read(first uint64) {
 		})
 	}
 	w.mu.Lock()
-	w.stopReader, w.reader = cancel, r
+	w.stopReader = cancel
+	w.reader = r
 	w.mu.Unlock()
 	n.work.Go(func() {
 		for missed := 0; ctx.Err() == nil; {
@@ -93,7 +94,7 @@ func (w *world) Read(first uint64) {
 			if r.position() > at || !isTimeout(err) {
 				missed = 0
 			}
-			n.warn("log was not read", r.partition.p, err)
+			n.log.warn("log was not read", r.partition.p, err)
 			sleep(ctx, 50*time.Millisecond)
 		}
 	})
@@ -105,7 +106,8 @@ func (w *world) Stop() {
 	defer w.mu.Unlock()
 	if w.stopReader != nil {
 		w.stopReader()
-		w.stopReader, w.reader = nil, nil
+		w.stopReader = nil
+		w.reader = nil
 	}
 }
 
@@ -129,23 +131,17 @@ func (l *localPartition) overloaded() bool {
 // read delivers messages until there is an error. It waits for up to
 // batchTimeout for each batch.
 func (r *reader) read(ctx context.Context, batchTimeout time.Duration) (err error) {
-	conn := r.n.cfg.Conn
-	r.inbox = conn.NewInbox()
-	if r.sub, err = conn.SubscribeSync(r.inbox + ".*"); err != nil {
-		return err
-	}
-	defer r.sub.Unsubscribe() //nolint:errcheck
-	if err := r.sub.SetPendingLimits(-1, -1); err != nil {
-		return err
-	}
-	heard, err := conn.Subscribe(r.n.names.newEvents(r.partition.p), r.receive)
+	r.sub, r.inbox, err = r.n.subscribeInbox()
 	if err != nil {
 		return err
 	}
-	defer heard.Unsubscribe() //nolint:errcheck
+	defer r.sub.Unsubscribe() //nolint:errcheck
+	forwarded, err := r.n.conn.Subscribe(r.n.names.newEvents(r.partition.p), r.receive)
+	if err != nil {
+		return err
+	}
+	defer forwarded.Unsubscribe() //nolint:errcheck
 	defer r.stopDirect()
-	timer := time.NewTimer(timing.Poll)
-	defer timer.Stop()
 	for {
 		// Discard an earlier signal. readSome delivers the messages that caused
 		// it.
@@ -154,51 +150,67 @@ func (r *reader) read(ctx context.Context, batchTimeout time.Duration) (err erro
 		default:
 		}
 		got, err := r.readSome(ctx, batchTimeout)
+		switch {
+		case err != nil:
+		case got:
+			r.awaitOwner(ctx)
+		case r.caughtUp():
+			err = r.awaitMessages(ctx, batchTimeout)
+		default:
+			err = r.readAnnounced(ctx, batchTimeout)
+		}
 		if err != nil {
 			return err
 		}
-		if got {
-			for r.partition.overloaded() && sleep(ctx, time.Millisecond) {
-			}
-			continue
-		}
-		if r.caughtUp() {
-			r.newestRecord(ctx, batchTimeout)
-			timer.Reset(timing.Poll)
-			select {
-			case <-ctx.Done():
-				return ctx.Err()
-			case <-timer.C:
-				r.stopDirect()
-				continue
-			case <-r.wakeUp:
-				r.stopDirect()
-			}
-		}
-		// There are new messages, but the replica may not have them yet. Try
-		// again for a short time.
-		for wait, late := 200*time.Microsecond,
-			time.Now(); time.Since(late) < timing.ReplicaLate; wait = min(2*wait, 10*time.Millisecond) {
-			if got, err = r.readSome(ctx, batchTimeout); err != nil {
-				return err
-			}
-			if got || !sleep(ctx, wait) {
-				break
-			}
-		}
-		// If the replica still lacks the messages, it may be broken. Ask the
-		// leader.
-		if !got {
-			told := r.announcedSeq()
-			num, err := r.readLeader(ctx, batchTimeout)
-			if err != nil {
-				return err
-			}
-			if num == 0 {
-				r.forget(told)
-			}
+	}
+}
+
+// awaitOwner waits while the owner has too many messages to process.
+func (r *reader) awaitOwner(ctx context.Context) {
+	for r.partition.overloaded() {
+		if !sleep(ctx, time.Millisecond) {
+			return
 		}
 	}
+}
+
+// awaitMessages is called when the reader has caught up. It returns when it is
+// time to request messages again.
+func (r *reader) awaitMessages(ctx context.Context, timeout time.Duration) error {
+	r.newestRecord(ctx, timeout)
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(timing.Poll):
+		r.stopDirect()
+		return nil
+	case <-r.wakeUp:
+		r.stopDirect()
+		return r.readAnnounced(ctx, timeout)
+	}
+}
+
+// readAnnounced is called when there are new messages, but the replica may not
+// have them yet. It tries again for a short time. If the replica still lacks
+// the messages, it may be broken, so readAnnounced asks the leader.
+func (r *reader) readAnnounced(ctx context.Context, timeout time.Duration) error {
+	wait := 200 * time.Microsecond
+	for began := time.Now(); time.Since(began) < timing.ReplicaLate; {
+		got, err := r.readSome(ctx, timeout)
+		if got || err != nil {
+			return err
+		}
+		if !sleep(ctx, wait) {
+			return ctx.Err()
+		}
+		wait = min(2*wait, 10*time.Millisecond)
+	}
+	announced := r.announcedSeq()
+	num, err := r.readLeader(ctx, timeout)
+	if num == 0 && err == nil {
+		r.forget(announced)
+	}
+	return err
 }
 
 // position returns the sequence number of the next message to deliver.
@@ -254,7 +266,7 @@ func (r *reader) forget(told uint64) {
 func (r *reader) receive(m *nats.Msg) {
 	seq, at, err := messagePosition(m)
 	if err != nil {
-		if !r.n.republishes.Load() {
+		if !r.n.settings.republishes.Load() {
 			r.signal()
 		}
 		return
@@ -267,7 +279,8 @@ func (r *reader) receive(m *nats.Msg) {
 	switch {
 	case seq < r.next:
 	case err == nil && r.direct && before < r.next && !r.partition.overloaded():
-		r.next, r.checkRecords = seq+1, true
+		r.next = seq + 1
+		r.checkRecords = true
 		r.deliver(partition.Message{Seq: seq, Time: at, Data: m.Data})
 	default:
 		r.lastAnnounced = max(r.lastAnnounced, seq)
@@ -306,16 +319,22 @@ func (r *reader) readSome(ctx context.Context, timeout time.Duration) (got bool,
 // contained messages.
 func (r *reader) readReplica(ctx context.Context, timeout time.Duration) (bool, error) {
 	r.numRequests++
-	first, inbox := min(timing.ReplicaFirst<<min(r.timeouts, 8), timeout), fmt.Sprint(r.inbox, ".", r.numRequests)
-	return r.n.readBatch(ctx, first, timeout, r.sub, inbox, r.n.names.stream, r.n.names.log(r.partition.p),
-		batchSize, r.position(), func(m *nats.Msg, seq uint64, at time.Time) error {
-			if pending, err := strconv.ParseInt(m.Header.Get("Nats-Num-Pending"), 10, 64); err == nil {
-				r.partition.unread.Store(pending)
-			}
-			r.deliverRequested(partition.Message{Seq: seq, Time: at,
-				Records: m.Header.Get("Nats-Subject") == r.n.names.records(r.partition.p), Data: m.Data})
-			return nil
-		})
+	req := readRequest{
+		stream:       r.n.names.stream,
+		subjects:     r.n.names.log(r.partition.p),
+		start:        r.position(),
+		limit:        batchSize,
+		inbox:        fmt.Sprint(r.inbox, ".", r.numRequests),
+		firstTimeout: min(timing.ReplicaFirst<<min(r.timeouts, 8), timeout),
+		timeout:      timeout,
+	}
+	return r.n.readBatch(ctx, r.sub, req, func(m *nats.Msg, seq uint64, at time.Time) error {
+		if pending, err := strconv.ParseInt(m.Header.Get("Nats-Num-Pending"), 10, 64); err == nil {
+			r.partition.unread.Store(pending)
+		}
+		r.deliverRequested(storedMessage{m.Header.Get("Nats-Subject"), seq, at, m.Data})
+		return nil
+	})
 }
 
 // readLeader reads at most maxFromLeader messages from the leader, and returns
@@ -328,8 +347,7 @@ func (r *reader) readLeader(ctx context.Context, timeout time.Duration) (num int
 			return num, err
 		}
 		num++
-		r.deliverRequested(partition.Message{Seq: m.Seq, Time: m.Time,
-			Records: m.Subject == r.n.names.records(r.partition.p), Data: m.Data})
+		r.deliverRequested(*m)
 	}
 	return num, nil
 }
@@ -360,11 +378,10 @@ func (r *reader) newestRecord(ctx context.Context, timeout time.Duration) {
 }
 
 // deliverRequested delivers a message that the reader has requested.
-func (r *reader) deliverRequested(m partition.Message) {
+func (r *reader) deliverRequested(m storedMessage) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if m.Seq >= r.next {
-		r.next = m.Seq + 1
-	}
-	r.deliver(m)
+	r.next = max(r.next, m.Seq+1)
+	isRecords := m.Subject == r.n.names.records(r.partition.p)
+	r.deliver(partition.Message{Seq: m.Seq, Time: m.Time, Records: isRecords, Data: m.Data})
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"log/slog"
 	"strings"
 	"sync"
 	"testing"
@@ -80,8 +79,8 @@ func newFakeLog(t *testing.T) *fakeLog {
 // reads makes an owner read the log. claim is the sequence number of its Claim.
 func (f *fakeLog) reads(t *testing.T, claim uint64) (r *reader, got chan partition.Message) {
 	ctx, cancel := context.WithCancel(t.Context())
-	n := &Node{cfg: Config{Conn: f.conn}, names: names{stream: "FAKE", prefix: "push", api: "$JS.API."}, log: slog.New(slog.DiscardHandler), ctx: ctx}
-	n.republishes.Store(true)
+	n := fakeNode(ctx, f.conn)
+	n.settings.republishes.Store(true)
 	l := &localPartition{n: n}
 	l.world = &world{partition: l}
 	got = make(chan partition.Message, 100)
@@ -199,7 +198,7 @@ func TestReaderForwardedEvents(t *testing.T) {
 	other := newReader(r.partition, 1, 1)
 	other.receive(nats.NewMsg("push.hint.0"))
 	assert.Empty(t, other.wakeUp)
-	r.n.republishes.Store(false)
+	r.n.settings.republishes.Store(false)
 	other.receive(nats.NewMsg("push.hint.0"))
 	assert.Len(t, other.wakeUp, 1, "an announcement must wake the reader if NATS does not forward events")
 	assert.Empty(t, got, "messages were delivered twice")

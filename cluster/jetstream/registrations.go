@@ -53,7 +53,9 @@ func (r *bucketEntry) encode(version int) []byte {
 		r.Short = true
 		r.Registrations = slices.Clone(r.Registrations[:min(len(r.Registrations), 64)])
 		for i, reg := range r.Registrations {
-			r.Registrations[i] = push.Registration{Account: reg.Account, Key: reg.Key, Enabled: reg.Enabled}
+			r.Registrations[i] = push.Registration{
+				Account: reg.Account, Key: reg.Key, Enabled: reg.Enabled,
+			}
 		}
 		data = partition.Encode(version, *r)
 	}
@@ -62,7 +64,7 @@ func (r *bucketEntry) encode(version int) []byte {
 }
 
 // uptime returns the time since the start of the Node.
-func (n *Node) uptime() time.Duration { return time.Since(n.queues.started) }
+func (n *Node) uptime() time.Duration { return time.Since(n.started) }
 
 // isBehind reports whether this node may have missed that an account has a
 // registration.
@@ -79,11 +81,12 @@ func (n *Node) uptime() time.Duration { return time.Since(n.queues.started) }
 // just connected to each other do not forward all messages yet, so some owners
 // may not know the node.
 func (n *Node) isBehind() bool {
-	now, at := n.uptime(), time.Duration(n.readAt.Load())
-	return n.leaveReason.Load() != nil || at < timing.ConfirmSlow(n.cfg.Lease) ||
-		now-at > timing.Behind(n.cfg.Lease) || now > time.Duration(n.cutOffAt.Load())
+	now := time.Now()
+	return n.whyLeft() != nil || !n.registrations.isCurrent(now.Sub(n.started)) ||
+		n.members.mayBeCutOff(now)
 }
 
+// regKey returns the key of an account in the bucket of registrations.
 func regKey(account string) string { return base64.RawURLEncoding.EncodeToString([]byte(account)) }
 
 // readEntry processes an entry of the bucket. It returns an error if a later
@@ -96,7 +99,8 @@ func (n *Node) readEntry(key string, value []byte, revision uint64) error {
 			n.leaveOutdated(err.Error())
 			return fmt.Errorf("%w: %w", ErrVersion, err)
 		}
-		n.warn("invalid entry in the bucket of registrations", -1, fmt.Errorf("%s: %w", key, err))
+		err = fmt.Errorf("%s: %w", key, err)
+		n.log.warn("invalid entry in the bucket of registrations", noPartition, err)
 		return nil
 	}
 	r.Revision = revision
@@ -118,10 +122,7 @@ func (n *Node) receiveAnnouncement(m *nats.Msg) {
 
 // registered reports whether an account may have registrations.
 func (n *Node) registered(account string) bool {
-	l := n.partitionOf(account)
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.local.Registered(account)
+	return n.partitionOf(account).isRegistered(account)
 }
 
 // updateLocal records the registrations of an account on this node. It ignores
@@ -153,18 +154,14 @@ func (n *Node) updateLocal(r bucketEntry) {
 // If onlyNew is set, announceAccounts skips accounts that this node already
 // knows to have registrations. With Config.Alone, announceAccounts skips no
 // account, because every node then keeps a copy of all registrations.
-func (n *Node) announceAccounts(l *localPartition, accounts []string, answers []answer, onlyNew bool) {
+func (n *Node) announceAccounts(l *localPartition, accounts []string, answers []answer,
+	onlyNew bool) {
 	accounts = slices.Compact(slices.Sorted(slices.Values(accounts)))
 	var list []bucketEntry
 	s := l.owner.State()
 	for _, a := range accounts {
-		if onlyNew {
-			l.mu.Lock()
-			known := l.local.Registered(a)
-			l.mu.Unlock()
-			if known && !n.cfg.Alone {
-				continue
-			}
+		if onlyNew && !n.cfg.Alone && l.isRegistered(a) {
+			continue
 		}
 		r := bucketEntry{Account: a, Epoch: l.owner.Epoch()}
 		if s != nil {
@@ -173,7 +170,7 @@ func (n *Node) announceAccounts(l *localPartition, accounts []string, answers []
 		list = append(list, r)
 	}
 	l.announcements.add(list, answers)
-	l.announcer.enqueue(l, func() {
+	l.announcer.enqueue(&n.work, func() {
 		list, answers := l.announcements.take()
 		var failed []string
 		for part := range slices.Chunk(list, announceAtOnce) {
@@ -202,7 +199,8 @@ type announcements struct {
 func (w *announcements) add(list []bucketEntry, answers []answer) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.list, w.answers = append(w.list, list...), append(w.answers, answers...)
+	w.list = append(w.list, list...)
+	w.answers = append(w.answers, answers...)
 }
 
 // take removes and returns the changes. For each account, it returns only the
@@ -220,7 +218,8 @@ func (w *announcements) take() (list []bucketEntry, answers []answer) {
 		}
 	}
 	answers = w.answers
-	w.list, w.answers = nil, nil
+	w.list = nil
+	w.answers = nil
 	return list, answers
 }
 
@@ -248,10 +247,12 @@ func (n *Node) announce(list []bucketEntry) (failed []string) {
 			continue
 		}
 		n.updateLocal(list[i])
-		if bytes += list[i].size; bytes > maxEntryBytes && len(news.List) > 0 {
+		if bytes+list[i].size > maxEntryBytes && len(news.List) > 0 {
 			n.sendAnnouncement(news)
-			news, bytes = announcement{}, list[i].size
+			news = announcement{}
+			bytes = 0
 		}
+		bytes += list[i].size
 		news.List = append(news.List, list[i])
 	}
 	if len(news.List) > 0 {
@@ -264,31 +265,31 @@ func (n *Node) announce(list []bucketEntry) (failed []string) {
 // each node has confirmed them. If a node does not answer, sendAnnouncement
 // waits until that node has read the bucket, or has noticed that it is behind.
 func (n *Node) sendAnnouncement(news announcement) {
-	data, written := partition.Encode(n.version(), news), time.Now()
-	patience := func(o string) time.Duration {
-		n.mu.Lock()
-		defer n.mu.Unlock()
-		return n.members.ConfirmTimeout(o)
-	}
-	for n.recovering() && time.Since(written) < patience("") {
+	data := n.format.encode(news)
+	written := time.Now()
+	for n.members.recovering() && time.Since(written) < n.members.confirmTimeout("") {
 		sleep(n.ctx, 50*time.Millisecond)
 	}
 	var wg sync.WaitGroup
-	for _, o := range n.receivers() {
-		wg.Go(func() {
-			ctx, cancel := context.WithDeadline(n.ctx, written.Add(patience(o)))
-			defer cancel()
-			for wait := timing.ConfirmTry; slices.Contains(n.receivers(), o); wait *= 2 {
-				try, stop := context.WithTimeout(ctx, wait)
-				_, err := n.cfg.Conn.RequestWithContext(try, n.names.node(o, "register"), data)
-				stop()
-				if err == nil || !sleep(ctx, 10*time.Millisecond) {
-					return
-				}
-			}
-		})
+	for _, node := range n.members.receivers() {
+		wg.Go(func() { n.announceTo(node, data, written.Add(n.members.confirmTimeout(node))) })
 	}
 	wg.Wait()
+}
+
+// announceTo repeats an announcement until a node has confirmed it, or no
+// longer needs it, or until the deadline.
+func (n *Node) announceTo(node string, data []byte, deadline time.Time) {
+	ctx, cancel := context.WithDeadline(n.ctx, deadline)
+	defer cancel()
+	for wait := timing.ConfirmTry; slices.Contains(n.members.receivers(), node); wait *= 2 {
+		try, stop := context.WithTimeout(ctx, wait)
+		_, err := n.conn.RequestWithContext(try, n.names.node(node, "register"), data)
+		stop()
+		if err == nil || !sleep(ctx, 10*time.Millisecond) {
+			return
+		}
+	}
 }
 
 // write writes the registrations of one account to the bucket, and repeats
@@ -305,7 +306,7 @@ func (n *Node) write(r *bucketEntry) bool {
 		if errors.Is(err, partition.ErrFenced) {
 			return false
 		}
-		n.warn("registrations were not written", -1, err)
+		n.log.warn("registrations were not written", noPartition, err)
 		sleep(n.ctx, 250*time.Millisecond)
 	}
 	return false
@@ -317,7 +318,7 @@ func (n *Node) putRegistered(ctx context.Context, r *bucketEntry) error {
 	key := regKey(r.Account)
 	// Most entries are new, so try to create the entry before reading it.
 	if !n.registered(r.Account) && len(r.Registrations) > 0 {
-		rev, err := n.regs.Create(ctx, key, r.encode(n.version()))
+		rev, err := n.regs.Create(ctx, key, r.encode(n.format.version()))
 		if !wrongRevision(err) {
 			r.Revision = rev
 			return err
@@ -338,9 +339,9 @@ func (n *Node) putRegistered(ctx context.Context, r *bucketEntry) error {
 			if len(r.Registrations) == 0 {
 				return nil
 			}
-			r.Revision, err = n.regs.Create(ctx, key, r.encode(n.version()))
+			r.Revision, err = n.regs.Create(ctx, key, r.encode(n.format.version()))
 		} else {
-			r.Revision, err = n.regs.Update(ctx, key, r.encode(n.version()), rev)
+			r.Revision, err = n.regs.Update(ctx, key, r.encode(n.format.version()), rev)
 		}
 		if !wrongRevision(err) {
 			return err
@@ -354,8 +355,7 @@ func (n *Node) putRegistered(ctx context.Context, r *bucketEntry) error {
 // wrongRevision reports whether NATS rejected a write because the key has a
 // newer revision.
 func wrongRevision(err error) bool {
-	var api *jetstream.APIError
+	code := apiError(err)
 	return errors.Is(err, jetstream.ErrKeyExists) ||
-		errors.As(err, &api) && (api.ErrorCode == jetstream.JSErrCodeStreamWrongLastSequence ||
-			api.ErrorCode == inProcess)
+		code == int(jetstream.JSErrCodeStreamWrongLastSequence) || code == inProcess
 }

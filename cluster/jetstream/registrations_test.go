@@ -30,7 +30,7 @@ func TestAnnounceRegistrationsTogether(t *testing.T) {
 	})
 	require.NoError(t, err)
 	require.NoError(t, n.cfg.Conn.Publish(n.names.heartbeats(), partition.Encode(partition.First, partition.Heartbeat{Origin: partition.Origin{Node: "b", Incarnation: 1}, Version: 1, Joining: true})))
-	require.Eventually(t, func() bool { return len(n.receivers()) == 1 }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return len(n.members.receivers()) == 1 }, time.Minute, time.Millisecond)
 	var wg sync.WaitGroup
 	for i := range 100 {
 		wg.Go(func() {

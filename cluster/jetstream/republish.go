@@ -25,7 +25,7 @@ func (n *Node) republish() *jetstream.RePublish {
 // checkRepublish records whether NATS forwards events to owners. If it does
 // not, the nodes announce new events to the owners.
 func (n *Node) checkRepublish(c *jetstream.StreamConfig) {
-	n.republishes.Store(c.RePublish != nil && *c.RePublish == *n.republish())
+	n.settings.republishes.Store(c.RePublish != nil && *c.RePublish == *n.republish())
 }
 
 // enableRepublish adds the setting to a stream that was created by an earlier
@@ -44,9 +44,9 @@ func (n *Node) enableRepublish() {
 			_, err = n.js.UpdateStream(ctx, c)
 		}
 		if err != nil && n.ctx.Err() == nil {
-			n.log.LogAttrs(n.ctx, slog.LevelInfo,
-				"push cluster: the log does not republish events, so each event costs more; for the command that changes this, see Upgrades in docs/cluster.md",
-				slog.String("node", n.cfg.Node), slog.Any("error", err))
+			const text = "the log does not republish events, so each event costs more; " +
+				"for the command that changes this, see Upgrades in docs/cluster.md"
+			n.log.say(slog.LevelInfo, text, "error", err)
 		}
 	})
 }

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -38,7 +37,9 @@ const logEvery = 5 * time.Second
 // logs what it is waiting for. If another attempt cannot help, for example
 // because the Config is invalid, retry returns the error at once.
 func (n *Node) retry(ctx context.Context, what string, f func(ctx context.Context) error) error {
-	began, said, missed := time.Now(), time.Now(), 0
+	began := time.Now()
+	said := began
+	missed := 0
 	// cause is the latest error that is not a timeout. Such an error says more
 	// than a timeout.
 	var cause error
@@ -48,15 +49,17 @@ func (n *Node) retry(ctx context.Context, what string, f func(ctx context.Contex
 		err := f(try)
 		cancel()
 		if err != nil && !isTimeout(err) {
-			cause, causeAt = err, time.Now()
+			cause = err
+			causeAt = time.Now()
 		}
 		switch {
-		case err == nil || errors.Is(err, ErrVersion) || errors.Is(err, ErrConfig) || errors.Is(err, ErrName):
+		case err == nil, isPermanent(err):
 			return err
 		case n.permissionError() != nil:
 			return n.permissionError()
-		case n.cfg.Conn.IsClosed():
-			return fmt.Errorf("%w: Config.Conn is closed: %w", ErrConfig, cmp.Or(n.cfg.Conn.LastError(), err))
+		case n.conn.IsClosed():
+			err = cmp.Or(n.conn.LastError(), err)
+			return fmt.Errorf("%w: Config.Conn is closed: %w", ErrConfig, err)
 		case isTimeout(err):
 			missed++
 		default:
@@ -67,10 +70,8 @@ func (n *Node) retry(ctx context.Context, what string, f func(ctx context.Contex
 		}
 		if time.Since(said) >= logEvery {
 			said = time.Now()
-			n.log.LogAttrs(ctx, slog.LevelWarn, "push cluster: not joined yet",
-				slog.String("node", n.cfg.Node), slog.String("waits_for", what),
-				slog.Duration("since", time.Since(began).Round(time.Second)),
-				slog.Any("error", n.explain(err)))
+			n.log.say(slog.LevelWarn, "not joined yet", "waits_for", what,
+				"since", time.Since(began).Round(time.Second), "error", n.explain(err))
 		}
 		if !sleep(ctx, 100*time.Millisecond) {
 			return fmt.Errorf("%w: waited %v for %s: %w", ErrUnreachable,
@@ -79,38 +80,27 @@ func (n *Node) retry(ctx context.Context, what string, f func(ctx context.Contex
 	}
 }
 
-// permissionError returns an error if the user of the connection lacks a
-// permission that a node needs. NATS reports this as an error of the
-// connection, and never replies to the request itself.
-func (n *Node) permissionError() error {
-	err := n.cfg.Conn.LastError()
-	// Ignore a missing permission to update streams. Only enableRepublish needs
-	// it, and the cluster also works without republishing.
-	if !errors.Is(err, nats.ErrPermissionViolation) || strings.Contains(err.Error(), ".STREAM.UPDATE.") {
-		return nil
-	}
-	inbox, _, _ := strings.Cut(n.cfg.Conn.NewInbox(), ".")
-	for _, ours := range []string{n.names.api, n.names.prefix + ".", "$KV." + n.names.prefix + "_", inbox} {
-		if strings.Contains(strings.ToLower(err.Error()), `"`+strings.ToLower(ours)) {
-			return fmt.Errorf("%w: the user of Config.Conn lacks a permission: %w; docs/cluster.md lists all that a node needs", ErrConfig, err)
-		}
-	}
-	return nil // the error is about subjects that only the host uses
+// isPermanent reports whether another attempt to join would fail in the same
+// way.
+func isPermanent(err error) bool {
+	return errors.Is(err, ErrVersion) || errors.Is(err, ErrConfig) || errors.Is(err, ErrName)
 }
 
 // explain adds the likely cause to an error.
 func (n *Node) explain(err error) error {
-	switch last := n.cfg.Conn.LastError(); {
+	switch last := n.conn.LastError(); {
 	case errors.Is(err, nats.ErrNoResponders) && n.cfg.Domain != "":
-		return fmt.Errorf("NATS has no JetStream in the domain %q of Config.Domain, or it is not ready: %w", n.cfg.Domain, err)
+		return fmt.Errorf("NATS has no JetStream in the domain %q of Config.Domain, "+
+			"or it is not ready: %w", n.cfg.Domain, err)
 	case errors.Is(err, nats.ErrNoResponders):
 		return fmt.Errorf("NATS has no JetStream, or it is not ready: %w", err)
 	// NATS reports missing permissions as an error of the connection.
 	case last != nil:
 		return fmt.Errorf("%w; last error of the connection: %w", err, last)
-	case (isTimeout(err) || apiError(err) == unavailable) && n.cfg.Conn.IsConnected():
-		return fmt.Errorf("%w: NATS is connected, but no leader answers; check that more than half of its servers are running, can reach each other, and are not overloaded", err)
-	case !n.cfg.Conn.IsConnected():
+	case (isTimeout(err) || apiError(err) == unavailable) && n.conn.IsConnected():
+		return fmt.Errorf("%w: NATS is connected, but no leader answers; check that more than "+
+			"half of its servers are running, can reach each other, and are not overloaded", err)
+	case !n.conn.IsConnected():
 		return fmt.Errorf("%w: there is no connection to NATS", err)
 	default:
 		return err

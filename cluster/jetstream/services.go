@@ -14,10 +14,9 @@ import (
 // queue for each push service. The publishes to each service are
 // limited (see push.Service).
 type serviceQueues struct {
-	n       *Node
-	started time.Time
-	mu      sync.Mutex
-	byName  map[string]*serviceQueue
+	n      *Node
+	mu     sync.Mutex
+	byName map[string]*serviceQueue
 	// admitted contains the registrations whose publish was admitted (see
 	// push.Service) and has not started yet.
 	admitted map[readyRegistration]*serviceQueue
@@ -41,8 +40,9 @@ type serviceQueue struct {
 }
 
 func (qs *serviceQueues) init(n *Node) {
-	qs.n, qs.started, qs.byName, qs.admitted = n, time.Now(), make(map[string]*serviceQueue),
-		make(map[readyRegistration]*serviceQueue)
+	qs.n = n
+	qs.byName = make(map[string]*serviceQueue)
+	qs.admitted = make(map[readyRegistration]*serviceQueue)
 }
 
 // enqueue adds a registration to the queue of its push service.
@@ -76,14 +76,17 @@ const (
 // sent. Otherwise a client that enables and disables push in a loop could fill
 // the queue of a service that does not reply. qs.mu must be held.
 func (qs *serviceQueues) refill(q *serviceQueue) {
-	q.ready, q.refilledAt = nil, time.Now()
+	q.ready = nil
+	q.refilledAt = time.Now()
 	for _, l := range qs.n.partitions {
 		l.enqueue(func() {
-			if s := l.owner.State(); s != nil {
-				for _, ref := range s.Waiting() {
-					if ref.Key.Service == q.name {
-						qs.enqueue(l, ref)
-					}
+			s := l.owner.State()
+			if s == nil {
+				return
+			}
+			for _, ref := range s.Waiting() {
+				if ref.Key.Service == q.name {
+					qs.enqueue(l, ref)
 				}
 			}
 		})
@@ -107,16 +110,7 @@ func (qs *serviceQueues) sendAdmitted(q *serviceQueue) {
 		ok, at := q.service.Admit(now)
 		if !ok {
 			if !at.IsZero() {
-				wait := at.Sub(now)
-				if q.timer == nil {
-					q.timer = time.AfterFunc(wait, func() {
-						qs.mu.Lock()
-						defer qs.mu.Unlock()
-						qs.sendAdmitted(q)
-					})
-				} else {
-					q.timer.Reset(wait)
-				}
+				qs.sendAfter(q, at.Sub(now))
 			}
 			return
 		}
@@ -134,6 +128,19 @@ func (qs *serviceQueues) sendAdmitted(q *serviceQueue) {
 			}
 		})
 	}
+}
+
+// sendAfter calls sendAdmitted after some time. qs.mu must be held.
+func (qs *serviceQueues) sendAfter(q *serviceQueue, wait time.Duration) {
+	if q.timer != nil {
+		q.timer.Reset(wait)
+		return
+	}
+	q.timer = time.AfterFunc(wait, func() {
+		qs.mu.Lock()
+		defer qs.mu.Unlock()
+		qs.sendAdmitted(q)
+	})
 }
 
 // cancel withdraws the admission of a registration that has nothing to publish
@@ -182,7 +189,9 @@ func (qs *serviceQueues) forget(l *localPartition) {
 		}
 	}
 	for _, q := range qs.byName {
-		q.ready = slices.DeleteFunc(q.ready, func(h readyRegistration) bool { return h.partition == l })
+		q.ready = slices.DeleteFunc(q.ready, func(h readyRegistration) bool {
+			return h.partition == l
+		})
 		qs.sendAdmitted(q)
 	}
 }
@@ -195,7 +204,9 @@ func (qs *serviceQueues) status() []push.ServiceStatus {
 		list = append(list, push.ServiceStatus{Service: q.name, InFlight: q.service.InFlight(),
 			Waiting: len(q.ready), Broken: q.service.Broken()})
 	}
-	slices.SortFunc(list, func(a, b push.ServiceStatus) int { return strings.Compare(a.Service, b.Service) })
+	slices.SortFunc(list, func(a, b push.ServiceStatus) int {
+		return strings.Compare(a.Service, b.Service)
+	})
 	return list
 }
 

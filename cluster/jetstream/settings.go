@@ -27,17 +27,41 @@ type settingFaults struct {
 	faults []string // all faults
 }
 
+// settingsMonitor contains the result of the last check of the streams'
+// settings.
+type settingsMonitor struct {
+	last atomic.Pointer[settingFaults] // nil before the first check
+	// republishes is set if NATS forwards new events from the log to the
+	// owners.
+	republishes atomic.Bool
+}
+
 // unsafe returns an error if the log could lose events because of its settings.
-func (n *Node) unsafe() error {
-	if e := n.settingFaults.Load(); e != nil {
-		return e.unsafe
+func (m *settingsMonitor) unsafe() error {
+	if last := m.last.Load(); last != nil {
+		return last.unsafe
+	}
+	return nil
+}
+
+// faults returns a copy of the list of all faults.
+func (m *settingsMonitor) faults() []string {
+	if last := m.last.Load(); last != nil {
+		return slices.Clone(last.faults)
 	}
 	return nil
 }
 
 // mustWait reports whether events must wait before they are sent to the log.
 func (n *Node) mustWait() bool {
-	return n.holdBatches.Load() || n.storageFull.Load() != nil || n.unsafe() != nil
+	return n.appender.held.Load() || n.storage.full.Load() != nil || n.settings.unsafe() != nil
+}
+
+// resumeBatches is called when the result of mustWait may have become false.
+func (n *Node) resumeBatches() {
+	for _, l := range n.partitions {
+		l.resumeBatches()
+	}
 }
 
 // checkSettings checks the settings of the streams. The parameter start is a
@@ -46,30 +70,33 @@ func (n *Node) checkSettings(start time.Time, streams ...*jetstream.StreamInfo) 
 	var is settingFaults
 	for _, s := range streams {
 		if err := checkStream(&s.Config); err != nil {
-			n.warn("the stream "+s.Config.Name+
-				" was edited; events wait until its settings are corrected", -1, err)
+			text := "the stream " + s.Config.Name +
+				" was edited; events wait until its settings are corrected"
+			n.log.warn(text, noPartition, err)
 			is.faults = append(is.faults, err.Error())
 			is.unsafe = err
 		}
 		if want := n.copiesOf(s); s.Config.Replicas < want {
-			fault := fmt.Errorf("the stream %s has %d of %d copies; change that with `nats stream edit %s --replicas %d`", s.Config.Name, s.Config.Replicas, want, s.Config.Name, want)
-			n.warn("a stream has fewer copies than it should", -1, fault)
+			fault := fmt.Errorf("the stream %s has %d of %d copies; "+
+				"change that with `nats stream edit %s --replicas %d`",
+				s.Config.Name, s.Config.Replicas, want, s.Config.Name, want)
+			n.log.warn("a stream has fewer copies than it should", noPartition, fault)
 			is.faults = append(is.faults, fault.Error())
 		}
 	}
 	slices.Sort(is.faults)
 	if is.unsafe != nil {
-		n.settingFaults.Store(&is)
+		n.settings.last.Store(&is)
 		for _, l := range n.partitions {
 			l.enqueue(func() { l.owner.Save(time.Now()) })
 		}
 		return
 	}
-	mended := n.unsafe() != nil
+	mended := n.settings.unsafe() != nil
 	if mended && !n.appendAgain() {
 		return
 	}
-	n.settingFaults.Store(&is)
+	n.settings.last.Store(&is)
 	for _, l := range n.partitions {
 		l.mu.Lock()
 		// The owners have read the events from before this time by now. So the

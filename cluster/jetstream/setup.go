@@ -19,98 +19,142 @@ import (
 
 // setUp creates the streams that do not exist yet, and checks the others.
 func (n *Node) setUp(ctx context.Context) error {
-	replicas := n.cfg.Replicas
-	// The description contains the format version of the streams. Each message
-	// contains its own format version.
-	fixed := fmt.Sprintf("partitions=%d version=%d", n.cfg.Partitions, partition.First)
-	want := func(r int) jetstream.StreamConfig {
-		return jetstream.StreamConfig{
-			Name: n.names.stream, Description: descriptionPrefix + fixed,
-			Subjects: []string{n.names.prefix + ".log.>"}, Replicas: r,
-			Storage: jetstream.FileStorage, Retention: jetstream.LimitsPolicy,
-			Discard: jetstream.DiscardNew, MaxMsgSize: 8 << 20, Duplicates: time.Second, AllowDirect: true,
-			RePublish: n.republish(),
-		}
-	}
-	o := &n.cfg.Conn.Opts
-	if !o.AllowReconnect || o.MaxReconnect >= 0 {
-		n.log.LogAttrs(ctx, slog.LevelWarn,
-			"push cluster: Config.Conn does not reconnect after a longer outage of NATS; connect with nats.MaxReconnects(-1)",
-			slog.String("node", n.cfg.Node))
-	}
-	if o.NoEcho {
-		n.log.LogAttrs(ctx, slog.LevelWarn,
-			"push cluster: Config.Conn has the option NoEcho, so Inspect fails for the accounts that this node owns",
-			slog.String("node", n.cfg.Node))
-	}
-	err := n.retry(ctx, "the stream "+n.names.stream, func(ctx context.Context) error {
-		s, err := n.js.Stream(ctx, n.names.stream) // waits for the connection
-		if unfit := n.checkServer(); unfit != nil {
-			return unfit
-		}
-		if errors.Is(err, jetstream.ErrStreamNotFound) {
-			r := cmp.Or(replicas, 3)
-			create := func(r int) (jetstream.Stream, error) {
-				cfg := want(r)
-				s, err := n.js.CreateStream(ctx, cfg)
-				if apiError(err) == boundRequired {
-					if cfg.MaxBytes, err = n.streamLimit(ctx, r, 2); err == nil {
-						s, err = n.js.CreateStream(ctx, cfg)
-					}
-				}
-				return s, err
-			}
-			s, err = create(r)
-			if replicas == 0 && apiError(err) == oneServer {
-				s, err = create(1)
-			}
-			err = n.explainCreate(err, r)
-		}
-		n.stream = s
+	n.checkConnection()
+	if err := n.retry(ctx, "the stream "+n.names.stream, n.openLog); err != nil {
 		return err
-	})
+	}
+	info := n.stream.CachedInfo()
+	if err := n.checkLog(&info.Config); err != nil {
+		return err
+	}
+	n.registrations.logCreated = info.Created
+	n.checkRepublish(&info.Config)
+	n.replicas = info.Config.Replicas
+	if n.replicas > 1 {
+		n.appender.interval = groupEvery
+	}
+	if n.cfg.Replicas != 0 && n.cfg.Replicas != n.replicas {
+		const text = "Config.Replicas is ignored, " +
+			"because the cluster was created with another number of copies"
+		n.log.say(slog.LevelWarn, text, "copies", n.replicas, "configured", n.cfg.Replicas)
+	}
+	var err error
+	n.snaps, n.snapsStream, err = n.bucket(ctx, n.names.snaps, "states of partitions")
 	if err != nil {
 		return err
 	}
-	n.logCreated = n.stream.CachedInfo().Created
-	has := n.stream.CachedInfo().Config
-	switch {
-	case !strings.HasPrefix(has.Description, descriptionPrefix):
-		return fmt.Errorf("%w: the stream %s exists and does not belong to a push cluster (its description is %q); choose another Config.Name", ErrConfig, has.Name, has.Description)
-	case has.Description != want(1).Description:
-		return fmt.Errorf("%w: the cluster was created with %q, and this node has %q; the number of partitions cannot be changed", ErrConfig, has.Description, want(1).Description)
-	case !slices.Equal(has.Subjects, want(1).Subjects):
-		return fmt.Errorf("%w: the stream %s has the subjects %q instead of %q", ErrConfig,
-			has.Name, has.Subjects, want(1).Subjects)
-	}
-	if err := checkStream(&has); err != nil {
+	n.regs, _, err = n.bucket(ctx, n.names.regs, "accounts with registrations")
+	if err != nil {
 		return err
 	}
-	n.checkRepublish(&has)
-	if has.Replicas > 1 {
-		n.appender.interval = groupEvery
-	}
-	if replicas != 0 && replicas != has.Replicas {
-		n.log.LogAttrs(ctx, slog.LevelWarn, "push cluster: Config.Replicas is ignored, because the cluster was created with another number of copies", slog.String("node", n.cfg.Node),
-			slog.Int("copies", has.Replicas), slog.Int("configured", replicas))
-	}
-	replicas = has.Replicas
-	n.replicas = replicas
-	if n.snaps, n.snapsStream, err = n.bucket(ctx, jetstream.KeyValueConfig{Bucket: n.names.snaps,
-		Description: "states of partitions", Replicas: replicas, History: 1}); err != nil {
+	err = n.retry(ctx, "an answer about the permissions of the user", n.checkPermissions)
+	if err != nil {
 		return err
 	}
-	if n.regs, _, err = n.bucket(ctx, jetstream.KeyValueConfig{Bucket: n.names.regs,
-		Description: "accounts with registrations", Replicas: replicas, History: 1}); err != nil {
-		return err
-	}
-	if err := n.retry(ctx, "an answer about the permissions of the user", n.checkPermissions); err != nil {
-		return err
-	}
-	if err := n.checkLimits(ctx); err != nil {
+	if err := n.retry(ctx, "the limits of the account", n.checkLimits); err != nil {
 		return err
 	}
 	return n.readVersion(ctx)
+}
+
+// checkConnection warns of options of Config.Conn that cause trouble later.
+func (n *Node) checkConnection() {
+	o := &n.conn.Opts
+	if !o.AllowReconnect || o.MaxReconnect >= 0 {
+		n.log.say(slog.LevelWarn, "Config.Conn does not reconnect after a longer outage of NATS; "+
+			"connect with nats.MaxReconnects(-1)")
+	}
+	if o.NoEcho {
+		n.log.say(slog.LevelWarn, "Config.Conn has the option NoEcho, "+
+			"so Inspect fails for the accounts that this node owns")
+	}
+}
+
+// checkServer returns an error if NATS lacks something that nodes need. Without
+// a connection, it returns nil.
+func (s *streams) checkServer() error {
+	if has := s.conn.MaxPayload(); has > 0 && has < minPayload {
+		return fmt.Errorf("%w: NATS accepts messages of up to %d bytes, and nodes need %d; "+
+			"change max_payload in its configuration", ErrConfig, has, minPayload)
+	}
+	var major, minor int
+	version := s.conn.ConnectedServerVersion()
+	_, err := fmt.Sscanf(strings.TrimPrefix(version, "v"), "%d.%d", &major, &minor)
+	if err == nil && (major < 2 || major == 2 && minor < 11) {
+		return fmt.Errorf("%w: the version of NATS is %s; nodes need 2.11 or later, "+
+			"which can return several messages at once", ErrConfig, version)
+	}
+	return nil
+}
+
+// logConfig returns the settings of the log, with the given number of copies.
+func (n *Node) logConfig(replicas int) jetstream.StreamConfig {
+	// The description contains the format version of the streams. Each message
+	// contains its own format version.
+	fixed := fmt.Sprintf("partitions=%d version=%d", n.cfg.Partitions, partition.First)
+	return jetstream.StreamConfig{
+		Name:        n.names.stream,
+		Description: descriptionPrefix + fixed,
+		Subjects:    []string{n.names.prefix + ".log.>"},
+		Replicas:    replicas,
+		Storage:     jetstream.FileStorage,
+		Retention:   jetstream.LimitsPolicy,
+		Discard:     jetstream.DiscardNew,
+		MaxMsgSize:  8 << 20,
+		Duplicates:  time.Second,
+		AllowDirect: true,
+		RePublish:   n.republish(),
+	}
+}
+
+// openLog sets n.stream. It creates the log if necessary.
+func (n *Node) openLog(ctx context.Context) (err error) {
+	n.stream, err = n.js.Stream(ctx, n.names.stream) // waits for the connection
+	if unfit := n.checkServer(); unfit != nil {
+		return unfit
+	}
+	if !errors.Is(err, jetstream.ErrStreamNotFound) {
+		return err
+	}
+	replicas := cmp.Or(n.cfg.Replicas, 3)
+	n.stream, err = n.createLog(ctx, replicas)
+	if n.cfg.Replicas == 0 && apiError(err) == oneServer {
+		n.stream, err = n.createLog(ctx, 1)
+	}
+	return n.explainCreate(err, replicas)
+}
+
+// createLog creates the log. If NATS requires a limit, the log gets half of the
+// storage.
+func (n *Node) createLog(ctx context.Context, replicas int) (jetstream.Stream, error) {
+	cfg := n.logConfig(replicas)
+	s, err := n.js.CreateStream(ctx, cfg)
+	if apiError(err) != boundRequired {
+		return s, err
+	}
+	if cfg.MaxBytes, err = n.streamLimit(ctx, replicas, 2); err != nil {
+		return nil, err
+	}
+	return n.js.CreateStream(ctx, cfg)
+}
+
+// checkLog returns an error if this node cannot use a stream as its log.
+func (n *Node) checkLog(has *jetstream.StreamConfig) error {
+	want := n.logConfig(has.Replicas)
+	switch {
+	case !strings.HasPrefix(has.Description, descriptionPrefix):
+		return fmt.Errorf("%w: the stream %s exists and does not belong to a push cluster "+
+			"(its description is %q); choose another Config.Name",
+			ErrConfig, has.Name, has.Description)
+	case has.Description != want.Description:
+		return fmt.Errorf("%w: the cluster was created with %q, and this node has %q; "+
+			"the number of partitions cannot be changed",
+			ErrConfig, has.Description, want.Description)
+	case !slices.Equal(has.Subjects, want.Subjects):
+		return fmt.Errorf("%w: the stream %s has the subjects %q instead of %q",
+			ErrConfig, has.Name, has.Subjects, want.Subjects)
+	}
+	return checkStream(has)
 }
 
 // descriptionPrefix is the beginning of the log's description. It shows that
@@ -148,11 +192,14 @@ func apiError(err error) int {
 func (n *Node) explainCreate(err error, r int) error {
 	switch apiError(err) {
 	case oneServer:
-		return fmt.Errorf("%w: Config.Replicas is %d, but NATS is a single server: %w", ErrConfig, r, err)
+		return fmt.Errorf("%w: Config.Replicas is %d, but NATS is a single server: %w",
+			ErrConfig, r, err)
 	case noPeers:
-		return fmt.Errorf("NATS has fewer than %d servers that can store the stream; start the others, or set Config.Replicas to 1: %w", r, err)
+		return fmt.Errorf("NATS has fewer than %d servers that can store the stream; "+
+			"start the others, or set Config.Replicas to 1: %w", r, err)
 	case overlap:
-		return fmt.Errorf("%w: another stream in NATS has the subjects of this cluster; choose another Config.Name than %q: %w", ErrConfig, n.cfg.Name, err)
+		return fmt.Errorf("%w: another stream in NATS has the subjects of this cluster; "+
+			"choose another Config.Name than %q: %w", ErrConfig, n.cfg.Name, err)
 	case invalid, maxStreams:
 		return fmt.Errorf("%w: NATS refuses to create the stream: %w", ErrConfig, err)
 	case noResources, noStorage, storageLimit:
@@ -171,7 +218,8 @@ func checkStream(c *jetstream.StreamConfig) error {
 		}
 	}
 	say(c.MaxAge != 0, "max_age is not 0: pending events would be lost")
-	say(c.Storage != jetstream.FileStorage, "storage is not file: everything would be lost when the servers stop")
+	say(c.Storage != jetstream.FileStorage,
+		"storage is not file: everything would be lost when the servers stop")
 	say(c.PersistMode != jetstream.DefaultPersistMode,
 		"persist_mode is async: the latest events would be lost when a server stops")
 	say(c.MaxMsgsPerSubject > 0 && !strings.HasPrefix(c.Name, "KV_"),
@@ -182,7 +230,8 @@ func checkStream(c *jetstream.StreamConfig) error {
 	say(c.SubjectTransform != nil, "subject_transform is set: nodes would not find their messages")
 	say(c.Retention != jetstream.LimitsPolicy,
 		"retention is not limits: events would be deleted after they were read")
-	say(c.Discard != jetstream.DiscardNew, "discard is not new: at a limit, the oldest events would be lost")
+	say(c.Discard != jetstream.DiscardNew,
+		"discard is not new: at a limit, the oldest events would be lost")
 	say(!c.AllowDirect, "allow_direct is off: nodes could not read the stream")
 	say(c.DenyPurge, "deny_purge is on: the stream would grow without limit")
 	say(c.Sealed || c.NoAck || c.Mirror != nil || len(c.Sources) > 0,
@@ -190,31 +239,45 @@ func checkStream(c *jetstream.StreamConfig) error {
 	if wrong == nil {
 		return nil
 	}
-	return fmt.Errorf("%w: the stream %s has settings that would lose events: %s; change them with `nats stream edit`", ErrConfig, c.Name, strings.Join(wrong, "; "))
+	return fmt.Errorf("%w: the stream %s has settings that would lose events: %s; "+
+		"change them with `nats stream edit`", ErrConfig, c.Name, strings.Join(wrong, "; "))
 }
 
 // bucket returns a bucket and its stream. If the bucket does not exist, the
 // method creates it.
-func (n *Node) bucket(ctx context.Context, cfg jetstream.KeyValueConfig) (kv jetstream.KeyValue, s jetstream.Stream, err error) {
-	err = n.retry(ctx, "the bucket "+cfg.Bucket, func(ctx context.Context) (err error) {
-		kv, err = n.js.KeyValue(ctx, cfg.Bucket)
+func (n *Node) bucket(ctx context.Context,
+	name, description string) (kv jetstream.KeyValue, s jetstream.Stream, err error) {
+	err = n.retry(ctx, "the bucket "+name, func(ctx context.Context) (err error) {
+		kv, err = n.js.KeyValue(ctx, name)
 		if errors.Is(err, jetstream.ErrBucketNotFound) {
-			kv, err = n.js.CreateKeyValue(ctx, cfg)
-			if apiError(err) == boundRequired {
-				if cfg.MaxBytes, err = n.streamLimit(ctx, cfg.Replicas, 5); err == nil {
-					kv, err = n.js.CreateKeyValue(ctx, cfg)
-				}
-			}
-			err = n.explainCreate(err, cfg.Replicas)
+			kv, err = n.createBucket(ctx, name, description)
+			err = n.explainCreate(err, n.replicas)
 		}
 		if err != nil {
 			return err
 		}
-		s, err = n.js.Stream(ctx, "KV_"+cfg.Bucket)
+		s, err = n.js.Stream(ctx, "KV_"+name)
 		if err != nil {
 			return err
 		}
 		return checkStream(&s.CachedInfo().Config)
 	})
 	return kv, s, err
+}
+
+// createBucket creates a bucket. If NATS requires a limit, the bucket gets a
+// fifth of the storage.
+func (s *streams) createBucket(ctx context.Context,
+	name, description string) (jetstream.KeyValue, error) {
+	cfg := jetstream.KeyValueConfig{
+		Bucket: name, Description: description, Replicas: s.replicas, History: 1,
+	}
+	kv, err := s.js.CreateKeyValue(ctx, cfg)
+	if apiError(err) != boundRequired {
+		return kv, err
+	}
+	if cfg.MaxBytes, err = s.streamLimit(ctx, s.replicas, 5); err != nil {
+		return nil, err
+	}
+	return s.js.CreateKeyValue(ctx, cfg)
 }

@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
@@ -31,7 +30,8 @@ func (l *localPartition) split(ev push.Event) []push.Event {
 		return []push.Event{ev}
 	}
 	halves := func(n int, half func(from, to int) push.Event) []push.Event {
-		first, second := l.split(half(0, n/2)), l.split(half(n/2, n))
+		first := l.split(half(0, n/2))
+		second := l.split(half(n/2, n))
 		if first == nil || second == nil {
 			return nil
 		}
@@ -66,7 +66,8 @@ func (l *localPartition) split(ev push.Event) []push.Event {
 			})
 		}
 	}
-	if ev = redact.Event(ev, l.local.Nicks); partition.Size(ev) <= partition.MaxEventBytes {
+	ev = redact.Event(ev, l.local.Nicks)
+	if partition.Size(ev) <= partition.MaxEventBytes {
 		return []push.Event{ev}
 	}
 	return nil
@@ -104,20 +105,4 @@ func shortReceived(r *push.Received) *push.Received {
 	}
 	slices.Reverse(ids)
 	return &push.Received{IDs: ids}
-}
-
-// checkServer returns an error if NATS lacks something that nodes need. Without
-// a connection, it returns nil.
-func (n *Node) checkServer() error {
-	conn := n.cfg.Conn
-	if has := conn.MaxPayload(); has > 0 && has < minPayload {
-		return fmt.Errorf("%w: NATS accepts messages of up to %d bytes, and nodes need %d; change max_payload in its configuration", ErrConfig, has, minPayload)
-	}
-	var major, minor int
-	version := conn.ConnectedServerVersion()
-	if _, err := fmt.Sscanf(strings.TrimPrefix(version, "v"), "%d.%d", &major,
-		&minor); err == nil && (major < 2 || major == 2 && minor < 11) {
-		return fmt.Errorf("%w: the version of NATS is %s; nodes need 2.11 or later, which can return several messages at once", ErrConfig, version)
-	}
-	return nil
 }

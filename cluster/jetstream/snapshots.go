@@ -1,11 +1,11 @@
 package jetstream
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -44,11 +44,18 @@ func (w *world) Load(epoch uint64) {
 		l.enqueue(func() {
 			w.countTimeout(err)
 			if err == nil {
-				w.manifest, w.revision, w.uncertain = m, rev, false
+				w.setManifest(m, rev)
 			}
 			l.owner.Loaded(time.Now(), data, err)
 		})
 	})
+}
+
+// setManifest records that this owner has written a manifest.
+func (w *world) setManifest(m manifest, revision uint64) {
+	w.manifest = m
+	w.revision = revision
+	w.uncertain = false
 }
 
 // loadTries limits the attempts to write a manifest if NATS always reports a
@@ -58,15 +65,15 @@ const loadTries = 50
 // loadSnapshot reserves the snapshot of a partition for the owner with the
 // given epoch. It returns the snapshot, its manifest and the manifest's
 // revision. The timeout applies to each single request.
-func (n *Node) loadSnapshot(ctx context.Context, timeout time.Duration, p int,
+func (s *streams) loadSnapshot(ctx context.Context, timeout time.Duration, p int,
 	epoch uint64) ([]byte, manifest, uint64, error) {
-	m, rev, err := n.reserveSnapshot(ctx, timeout, p, epoch)
+	m, rev, err := s.reserveSnapshot(ctx, timeout, p, epoch)
 	if err != nil || m.ID == "" {
 		return nil, m, rev, err
 	}
 	data := make([]byte, 0, m.Bytes)
 	for i := range m.Chunks {
-		c, rev, err := n.latest(ctx, timeout, n.names.snaps, n.names.chunk(p, m.ID, i))
+		c, rev, err := s.latest(ctx, timeout, s.names.snaps, s.names.chunk(p, m.ID, i))
 		if err == nil && rev == 0 {
 			err = fmt.Errorf("a part of the snapshot of partition %d is missing", p)
 		}
@@ -85,11 +92,11 @@ func (n *Node) loadSnapshot(ctx context.Context, timeout time.Duration, p int,
 // reserveSnapshot writes epoch to the manifest of a partition. From then on,
 // earlier owners cannot replace the snapshot. reserveSnapshot returns the
 // manifest and its revision.
-func (n *Node) reserveSnapshot(ctx context.Context, timeout time.Duration, p int,
+func (s *streams) reserveSnapshot(ctx context.Context, timeout time.Duration, p int,
 	epoch uint64) (m manifest, rev uint64, err error) {
 	for tries := 1; ; tries++ {
 		m = manifest{}
-		value, rev, err := n.latest(ctx, timeout, n.names.snaps, n.names.manifest(p))
+		value, rev, err := s.latest(ctx, timeout, s.names.snaps, s.names.manifest(p))
 		if err != nil {
 			return m, 0, err
 		}
@@ -99,13 +106,13 @@ func (n *Node) reserveSnapshot(ctx context.Context, timeout time.Duration, p int
 			}
 		}
 		if m.Epoch > epoch || m.Keep > epoch && m.Epoch != epoch {
-			if err := n.checkSnapshot(ctx, timeout, p, max(m.Epoch, m.Keep)); err != nil {
+			if err := s.checkSnapshot(ctx, timeout, p, max(m.Epoch, m.Keep)); err != nil {
 				return m, 0, err
 			}
 			return m, 0, partition.ErrFenced
 		}
 		m.Epoch = epoch
-		rev, err = n.putManifest(ctx, timeout, p, m, rev)
+		rev, err = s.putManifest(ctx, timeout, p, m, rev)
 		switch {
 		case err == nil:
 			return m, rev, nil
@@ -114,7 +121,8 @@ func (n *Node) reserveSnapshot(ctx context.Context, timeout time.Duration, p int
 		// The manifest has a newer revision. The next attempt reads it, if
 		// there are attempts left.
 		case tries >= loadTries || !sleep(ctx, 20*time.Millisecond):
-			return m, 0, fmt.Errorf("NATS repeatedly rejected the manifest of partition %d; if this continues, run: nats stream cluster step-down KV_%s", p, n.names.snaps)
+			return m, 0, fmt.Errorf("NATS repeatedly rejected the manifest of partition %d; "+
+				"if this continues, run: nats stream cluster step-down KV_%s", p, s.names.snaps)
 		}
 	}
 }
@@ -122,23 +130,25 @@ func (n *Node) reserveSnapshot(ctx context.Context, timeout time.Duration, p int
 // checkSnapshot checks that the log has not lost the message seq, to which the
 // snapshot of a partition refers. If the log ends before this message, the
 // error wraps partition.ErrDamaged.
-func (n *Node) checkSnapshot(ctx context.Context, timeout time.Duration, p int, seq uint64) error {
-	try, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	s, err := n.js.Stream(try, n.names.stream) // the leader knows the last message
+func (s *streams) checkSnapshot(ctx context.Context, timeout time.Duration, p int,
+	seq uint64) error {
+	info, err := s.info(ctx, timeout, s.names.stream)
 	if err != nil {
 		return err
 	}
-	if last := s.CachedInfo().State.LastSeq; last < seq {
-		return fmt.Errorf("%w: the log %s ends at message %d, but the snapshot of partition %d refers to message %d; NATS has lost a part of its store; restore a backup of %s, %s and %s",
-			partition.ErrDamaged, n.names.stream, last, p, seq, n.names.stream, n.names.snaps, n.names.regs)
+	if last := info.State.LastSeq; last < seq {
+		return fmt.Errorf("%w: the log %s ends at message %d, but the snapshot of partition %d "+
+			"refers to message %d; NATS has lost a part of its store; "+
+			"restore a backup of %s, %s and %s",
+			partition.ErrDamaged, s.names.stream, last, p, seq,
+			s.names.stream, s.names.snaps, s.names.regs)
 	}
 	return nil
 }
 
 // putManifest replaces the manifest if its revision is still rev. Otherwise it
 // returns partition.ErrFenced.
-func (n *Node) putManifest(ctx context.Context, timeout time.Duration, p int, m manifest,
+func (s *streams) putManifest(ctx context.Context, timeout time.Duration, p int, m manifest,
 	rev uint64) (uint64, error) {
 	data, err := json.Marshal(m)
 	if err != nil {
@@ -146,7 +156,7 @@ func (n *Node) putManifest(ctx context.Context, timeout time.Duration, p int, m 
 	}
 	try, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	rev, err = n.snaps.Update(try, n.names.manifest(p), data, rev)
+	rev, err = s.snaps.Update(try, s.names.manifest(p), data, rev)
 	if wrongRevision(err) {
 		return 0, partition.ErrFenced
 	}
@@ -156,61 +166,84 @@ func (n *Node) putManifest(ctx context.Context, timeout time.Duration, p int, m 
 func (w *world) Save(snapshot []byte, batch, record uint64) {
 	l := w.partition
 	n := l.n
-	epoch, rev, doubt := w.manifest.Epoch, w.revision, w.uncertain
+	epoch := w.manifest.Epoch
+	rev := w.revision
+	uncertain := w.uncertain
 	w.request(func(ctx context.Context, timeout time.Duration) {
 		var err error
-		if doubt { // the previous write may have succeeded
+		if uncertain { // the previous write may have succeeded
 			_, rev, err = n.reserveSnapshot(ctx, timeout, l.p, epoch)
 		}
 		// The parts of the new snapshot get new names, because the previous
 		// snapshot is needed until the manifest refers to the new one.
-		m := manifest{Epoch: epoch, ID: fmt.Sprintf("%d-r%d", epoch, rev), Bytes: len(snapshot),
-			Keep: min(batch, record)}
-		var first uint64 // revision of the first part
-		for rest := snapshot; len(rest) > 0 && err == nil; m.Chunks++ {
-			size := min(len(rest), chunkBytes)
-			var at uint64
-			try, cancel := context.WithTimeout(ctx, timeout)
-			at, err = n.snaps.Put(try, n.names.chunk(l.p, m.ID, m.Chunks), rest[:size])
-			cancel()
-			first = cmp.Or(first, at)
-			rest = rest[size:]
+		m := manifest{
+			Epoch: epoch,
+			ID:    fmt.Sprintf("%d-r%d", epoch, rev),
+			Bytes: len(snapshot),
+			Keep:  min(batch, record),
+		}
+		var firstChunk uint64
+		if err == nil {
+			firstChunk, err = n.putChunks(ctx, timeout, l.p, &m, snapshot)
 		}
 		if err == nil {
 			rev, err = n.putManifest(ctx, timeout, l.p, m, rev)
 		}
 		if err != nil && !errors.Is(err, partition.ErrFenced) {
-			n.warn("snapshot was not written", l.p, err)
+			n.log.warn("snapshot was not written", l.p, err)
 		}
 		l.enqueue(func() {
 			w.countTimeout(err)
-			w.uncertain = err != nil
 			if err == nil {
-				w.manifest, w.revision = m, rev
+				w.setManifest(m, rev)
+			} else {
+				w.uncertain = true
 			}
 			l.owner.Saved(time.Now(), err)
 		})
-		if err != nil {
-			return
-		}
-		n.counts.snapshots.Add(1)
-		n.counts.snapshotBytes.Add(int64(len(snapshot)))
-		// Delete the messages that the snapshot replaces. If that fails, they
-		// do no harm except that they use storage.
-		ctx, cancel := context.WithTimeout(ctx, timing.AnswerLongest)
-		defer cancel()
-		for subject, keep := range map[string]uint64{n.names.events(l.p): batch,
-			n.names.records(l.p): record} {
-			if err := n.stream.Purge(ctx, jetstream.WithPurgeSubject(subject),
-				jetstream.WithPurgeSequence(keep)); err != nil {
-				n.warn("log was not shortened", l.p, err)
-			}
-		}
-		// Delete the parts of all earlier snapshots. This includes parts from
-		// owners that failed before they had written the manifest.
-		if err := n.snapsStream.Purge(ctx, jetstream.WithPurgeSubject(n.names.chunks(l.p)),
-			jetstream.WithPurgeSequence(first)); err != nil {
-			n.warn("earlier snapshots were not deleted", l.p, err)
+		if err == nil {
+			n.counts.snapshots.Add(1)
+			n.counts.snapshotBytes.Add(int64(len(snapshot)))
+			n.purgeReplaced(ctx, l.p, batch, record, firstChunk)
 		}
 	})
+}
+
+// putChunks writes the parts of a snapshot, and counts them in m.Chunks. It
+// returns the revision of the first part.
+func (s *streams) putChunks(ctx context.Context, timeout time.Duration, p int, m *manifest,
+	snapshot []byte) (first uint64, err error) {
+	for chunk := range slices.Chunk(snapshot, chunkBytes) {
+		try, cancel := context.WithTimeout(ctx, timeout)
+		revision, err := s.snaps.Put(try, s.names.chunk(p, m.ID, m.Chunks), chunk)
+		cancel()
+		if err != nil {
+			return 0, err
+		}
+		if m.Chunks == 0 {
+			first = revision
+		}
+		m.Chunks++
+	}
+	return first, nil
+}
+
+// purgeReplaced deletes the data of a partition that a new snapshot replaces.
+// The arguments are the sequence numbers of the oldest batch, record and part
+// of a snapshot to keep. If the deletion fails, the data does no harm except
+// that it uses storage.
+func (n *Node) purgeReplaced(ctx context.Context, p int, batch, record, chunk uint64) {
+	ctx, cancel := context.WithTimeout(ctx, timing.AnswerLongest)
+	defer cancel()
+	purge := func(s jetstream.Stream, subject string, keep uint64, failed string) {
+		err := s.Purge(ctx, jetstream.WithPurgeSubject(subject), jetstream.WithPurgeSequence(keep))
+		if err != nil {
+			n.log.warn(failed, p, err)
+		}
+	}
+	purge(n.stream, n.names.events(p), batch, "log was not shortened")
+	purge(n.stream, n.names.records(p), record, "log was not shortened")
+	// This includes parts from owners that failed before they had written the
+	// manifest.
+	purge(n.snapsStream, n.names.chunks(p), chunk, "earlier snapshots were not deleted")
 }

@@ -20,7 +20,8 @@ type counts struct {
 	appends, bytes, retried, snapshots, snapshotBytes atomic.Int64
 	resent, advice, lives                             atomic.Int64
 
-	read atomic.Int64 // messages read from the log
+	read       atomic.Int64 // messages read from the log
+	publishing atomic.Int64 // calls of the Publisher in progress
 	// refusingAt is the time of the first event that this node has refused
 	// since the last successful append, in Unix nanoseconds.
 	refusingAt atomic.Int64
@@ -47,33 +48,45 @@ func (c *counts) refusingSince() time.Time {
 	return time.Time{}
 }
 
+// copyTo sets the counters in st.
+func (c *counts) copyTo(st *Status) {
+	st.Kept = c.kept.Load()
+	st.Accepted = c.accepted.Load()
+	st.Refused = c.refused.Load()
+	st.Alone = c.alone.Load()
+	st.Reported = c.reported.Load()
+	st.Decided = c.decided.Load()
+	st.Appends = c.appends.Load()
+	st.Bytes = c.bytes.Load()
+	st.Retried = c.retried.Load()
+	st.Snapshots = c.snapshots.Load()
+	st.SnapshotBytes = c.snapshotBytes.Load()
+	st.Resent = c.resent.Load()
+	st.Advice = c.advice.Load()
+	st.Lives = c.lives.Load()
+	st.Refusing = c.refusingSince()
+}
+
 // Status returns the state of this node and of the cluster, as this node sees
 // it.
 func (n *Node) Status() Status {
 	if n.notJoined() {
 		return Status{}
 	}
-	now := time.Now()
-	n.mu.Lock()
-	live, missing := n.members.Live(now), n.members.Missing(now)
-	n.mu.Unlock()
-	c := &n.counts
+	live := n.members.live()
 	st := Status{
-		Node: n.cfg.Node, Nodes: live, Missing: missing,
-		Kept: c.kept.Load(), Accepted: c.accepted.Load(), Refused: c.refused.Load(),
-		Alone: c.alone.Load(), Decided: c.decided.Load(),
-		Appends: c.appends.Load(), Bytes: c.bytes.Load(), Retried: c.retried.Load(),
-		Snapshots: c.snapshots.Load(), SnapshotBytes: c.snapshotBytes.Load(),
-		Resent: c.resent.Load(), Advice: c.advice.Load(), Lives: c.lives.Load(),
-		Reported: c.reported.Load(),
-		Version:  n.version(), Outdated: n.outdated.Load(), Behind: n.isBehind(),
-		Refusing: c.refusingSince(),
+		Node:     n.cfg.Node,
+		Nodes:    live,
+		Missing:  n.members.missing(),
+		Version:  n.format.version(),
+		Outdated: n.format.outdated.Load(),
+		Behind:   n.isBehind(),
+		Edited:   n.settings.faults(),
 	}
-	if c := n.copyStatus.Load(); c != nil {
-		st.Copies, st.LateCopies = c.all, slices.Clone(c.outdated)
-	}
-	if e := n.settingFaults.Load(); e != nil {
-		st.Edited = slices.Clone(e.faults)
+	n.counts.copyTo(&st)
+	if c := n.copies.status.Load(); c != nil {
+		st.Copies = c.all
+		st.LateCopies = slices.Clone(c.outdated)
 	}
 	if n.alone != nil {
 		st.Unreported = int64(n.alone.unreported())
@@ -103,10 +116,7 @@ func (n *Node) Owner(account string) string {
 	if n.notJoined() {
 		return ""
 	}
-	n.mu.Lock()
-	live := n.members.Live(time.Now())
-	n.mu.Unlock()
-	return partition.Chosen(live, partition.Of(account, len(n.partitions)))
+	return partition.Chosen(n.members.live(), partition.Of(account, len(n.partitions)))
 }
 
 // Hooks returns the failures of the host's functions. It omits functions that

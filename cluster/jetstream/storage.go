@@ -24,6 +24,14 @@ const (
 	minStore = 16 << 20
 )
 
+// storageMonitor decides whether events must wait because of the storage.
+type storageMonitor struct {
+	// full is the limit that is nearly reached, or nil. Events wait while it is
+	// set.
+	full   atomic.Pointer[storageUsage]
+	budget atomic.Pointer[appendBudget] // nil if there is no limit
+}
+
 // storageUsage describes a limit of the storage and how much of it is used, in
 // bytes.
 type storageUsage struct {
@@ -57,24 +65,32 @@ func (r storageUsage) String() string {
 
 // storageUsage returns the usage of the log and that of the account in NATS. It
 // omits those without a limit.
-func (n *Node) storageUsage(ctx context.Context, log *jetstream.StreamInfo) (list []storageUsage, err error) {
+func (s *streams) storageUsage(ctx context.Context,
+	log *jetstream.StreamInfo) (list []storageUsage, err error) {
 	used := int64(log.State.Bytes)
 	if limit := log.Config.MaxBytes; limit > 0 {
-		list = append(list, storageUsage{name: "the stream " + log.Config.Name, used: used, limit: limit,
-			log: used, copies: 1})
+		list = append(list, storageUsage{
+			name: "the stream " + log.Config.Name, limit: limit, used: used, log: used, copies: 1,
+		})
 	}
-	info, err := n.js.AccountInfo(ctx)
+	info, err := s.js.AccountInfo(ctx)
 	if err != nil {
 		return list, err
 	}
 	copies := int64(max(log.Config.Replicas, 1))
-	tier, limit := info.Tier, info.Limits.MaxStore
-	if t, ok := info.Tiers[fmt.Sprint("R", copies)]; ok { // the limit of a tier is for one copy
-		tier, limit = t, t.Limits.MaxStore*copies
+	account := storageUsage{
+		name:   "the account in NATS",
+		limit:  info.Limits.MaxStore,
+		used:   int64(info.Store),
+		log:    used * copies,
+		copies: copies,
 	}
-	if limit > 0 {
-		list = append(list, storageUsage{name: "the account in NATS", used: int64(tier.Store), limit: limit,
-			log: used * copies, copies: copies})
+	if t, ok := info.Tiers[fmt.Sprint("R", copies)]; ok {
+		account.limit = t.Limits.MaxStore * copies // the limit of a tier is for one copy
+		account.used = int64(t.Store)
+	}
+	if account.limit > 0 {
+		list = append(list, account)
 	}
 	return list, nil
 }
@@ -82,15 +98,16 @@ func (n *Node) storageUsage(ctx context.Context, log *jetstream.StreamInfo) (lis
 // streamLimit returns the limit for a new stream, because some accounts in NATS
 // require a limit for each stream. The result is the limit of the account
 // divided by the given divisor.
-func (n *Node) streamLimit(ctx context.Context, copies int, divisor int64) (int64, error) {
-	info, err := n.js.AccountInfo(ctx)
+func (s *streams) streamLimit(ctx context.Context, copies int, divisor int64) (int64, error) {
+	info, err := s.js.AccountInfo(ctx)
 	if err != nil {
 		return 0, err
 	}
 	limits := info.Limits
 	of := limits.MaxStore / int64(copies)
 	if t, ok := info.Tiers[fmt.Sprint("R", copies)]; ok { // the limit of a tier is for one copy
-		limits, of = t.Limits, t.Limits.MaxStore
+		limits = t.Limits
+		of = t.Limits.MaxStore
 	}
 	if of <= 0 {
 		of = 10 << 30
@@ -102,30 +119,69 @@ func (n *Node) streamLimit(ctx context.Context, copies int, divisor int64) (int6
 }
 
 // checkLimits returns an error if a limit is below minStore.
-func (n *Node) checkLimits(ctx context.Context) error {
-	return n.retry(ctx, "the limits of the account", func(ctx context.Context) error {
-		s, err := n.js.Stream(ctx, n.names.stream)
-		if err != nil {
-			return err
+func (s *streams) checkLimits(ctx context.Context) error {
+	log, err := s.js.Stream(ctx, s.names.stream)
+	if err != nil {
+		return err
+	}
+	// Without the permission to read limits, assume that there are none.
+	list, _ := s.storageUsage(ctx, log.CachedInfo())
+	for _, r := range list {
+		if least := minStore * r.copies; r.limit < least {
+			return fmt.Errorf("%w: %s is limited to %d bytes; the minimum is %d",
+				ErrConfig, r.name, r.limit, least)
 		}
-		list, _ := n.storageUsage(ctx, s.CachedInfo()) // without the permission to read limits, assume that there are none
-		for _, r := range list {
-			if least := minStore * r.copies; r.limit < least {
-				return fmt.Errorf("%w: %s is limited to %d bytes; the minimum is %d", ErrConfig,
-					r.name, r.limit, least)
-			}
-		}
-		return nil
-	})
+	}
+	return nil
 }
 
-// spendBudget subtracts the size of an append from the appendBudget. If nothing
-// is left, events wait until the next check of the storage.
-func (n *Node) spendBudget(bytes int) {
+// spend subtracts the size of an append from the budget. If nothing is left,
+// events wait until the next check of the storage.
+func (m *storageMonitor) spend(bytes int) {
 	const overhead = 200 // of NATS for each message
-	if s := n.appendBudget.Load(); s != nil && s.bytes.Add(-int64(bytes+overhead)) < 0 {
-		n.storageFull.CompareAndSwap(nil, &s.usage)
+	if b := m.budget.Load(); b != nil && b.bytes.Add(-int64(bytes+overhead)) < 0 {
+		m.full.CompareAndSwap(nil, &b.usage)
 	}
+}
+
+// isMeasuredFull reports whether the last check has found the storage nearly
+// full.
+func (m *storageMonitor) isMeasuredFull() bool {
+	full := m.full.Load()
+	return full != nil && !full.estimated
+}
+
+// update applies the result of a check. The given number of nodes share the
+// remaining storage. update returns the new and the previous value of m.full.
+func (m *storageMonitor) update(list []storageUsage, nodes int) (full, was *storageUsage) {
+	paused := m.isMeasuredFull()
+	var budget *appendBudget
+	for _, r := range list {
+		most := r.mostPercent(paused)
+		if r.percent() >= most {
+			full = &r
+		}
+		left := (r.limit*most/100 - r.used) / r.copies / int64(nodes)
+		if budget == nil || left < budget.bytes.Load() {
+			budget = &appendBudget{usage: r}
+			budget.usage.estimated = true
+			budget.bytes.Store(left)
+		}
+	}
+	m.budget.Store(budget)
+	return full, m.full.Swap(full)
+}
+
+// mostPercent returns the usage at which events wait. The argument paused
+// reports whether they already do.
+func (r storageUsage) mostPercent(paused bool) int64 {
+	switch {
+	case r.log < r.used/10: // snapshots would not free enough storage
+		return 95
+	case paused:
+		return resumePercent
+	}
+	return pausePercent
 }
 
 // checkStorage checks how much storage is used. If the storage is nearly full,
@@ -135,47 +191,20 @@ func (n *Node) checkStorage(ctx context.Context, log *jetstream.StreamInfo) {
 	if err != nil && list == nil {
 		return
 	}
-	was, full := n.storageFull.Load(), (*storageUsage)(nil)
-	if was != nil && was.estimated {
-		was = nil
-	}
-	n.mu.Lock()
-	nodes := int64(max(len(n.members.Live(time.Now())), 1))
-	n.mu.Unlock()
-	var next *appendBudget
-	for _, r := range list {
-		most := int64(pausePercent)
+	paused := n.storage.isMeasuredFull()
+	full, was := n.storage.update(list, len(n.members.live()))
+	if full == nil {
 		if was != nil {
-			most = resumePercent
+			n.resumeBatches()
 		}
-		if r.log < r.used/10 { // snapshots would not free enough storage
-			most = 95
-		}
-		if r.percent() >= most {
-			full = &r
-		}
-		if left := (r.limit*most/100 - r.used) / r.copies / nodes; next == nil || left < next.bytes.Load() {
-			next = &appendBudget{usage: r}
-			next.usage.estimated = true
-			next.bytes.Store(left)
-		}
+		return
 	}
-	n.appendBudget.Store(next)
-	guessed := n.storageFull.Swap(full)
-	switch {
-	case full != nil:
-		if was == nil {
-			n.log.LogAttrs(n.ctx, slog.LevelWarn,
-				"push cluster: the store of NATS is nearly full; events wait until the log has been shortened", slog.String("node", n.cfg.Node), slog.String("store", full.String()))
-		}
-		for _, l := range n.partitions {
-			l.enqueue(func() { l.owner.Shorten(time.Now()) })
-		}
-	case guessed != nil:
-		for _, l := range n.partitions {
-			l.mu.Lock()
-			l.queueBatch()
-			l.mu.Unlock()
-		}
+	if !paused {
+		n.log.say(slog.LevelWarn,
+			"the store of NATS is nearly full; events wait until the log has been shortened",
+			"store", full.String())
+	}
+	for _, l := range n.partitions {
+		l.enqueue(func() { l.owner.Shorten(time.Now()) })
 	}
 }

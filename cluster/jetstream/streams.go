@@ -5,20 +5,74 @@ import (
 	"encoding/json"
 	"fmt"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
 )
 
-// This file reads JetStream's streams without a consumer. A consumer runs on
-// one server. If that server dies, a new consumer can only be created after an
-// election.
+// streams gives access to the data of the cluster in NATS. Its fields do not
+// change after the method setUp of Node.
+//
+// The methods read without a JetStream consumer. A consumer runs on one server.
+// If that server dies, a new consumer can only be created after an election.
+type streams struct {
+	conn   *nats.Conn
+	js     jetstream.JetStream
+	names  names
+	stream jetstream.Stream // the log
+	// snaps is the bucket of snapshots. It also contains the incarnations of
+	// the nodes (see partition.Origin) and the format version.
+	snaps jetstream.KeyValue
+	// snapsStream is the stream in which JetStream stores the bucket snaps.
+	snapsStream jetstream.Stream
+	regs        jetstream.KeyValue // the bucket of registrations
+	replicas    int                // copies of the log when this node joined
+}
+
+// init sets the fields that need no request to NATS.
+func (s *streams) init(cfg *Config) (err error) {
+	s.conn = cfg.Conn
+	s.names = names{
+		stream: strings.ToUpper(cfg.Name) + "_LOG",
+		prefix: cfg.Name,
+		snaps:  cfg.Name + "_snapshots",
+		regs:   cfg.Name + "_registrations",
+		api:    "$JS.API.",
+	}
+	timeout := jetstream.WithPublishAsyncTimeout(timing.AnswerLongest)
+	if cfg.Domain == "" {
+		s.js, err = jetstream.New(cfg.Conn, timeout)
+	} else {
+		s.names.api = "$JS." + cfg.Domain + ".API."
+		s.js, err = jetstream.NewWithDomain(cfg.Conn, cfg.Domain, timeout)
+	}
+	if err != nil {
+		return fmt.Errorf("jetstream: %w", err)
+	}
+	return nil
+}
+
+// info requests the description of a stream from its leader.
+func (s *streams) info(ctx context.Context, within time.Duration,
+	name string) (*jetstream.StreamInfo, error) {
+	ctx, cancel := context.WithTimeout(ctx, within)
+	defer cancel()
+	stream, err := s.js.Stream(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	return stream.CachedInfo(), nil
+}
 
 // tail reads the newest record of a partition (see partition.Record). It asks
 // the leader of the log, because a replica may not have the record yet.
-func (n *Node) tail(ctx context.Context, p int, within time.Duration) (uint64, []byte, error) {
-	m, err := n.getFromLeader(ctx, within, n.names.stream, map[string]any{"last_by_subj": n.names.records(p)})
+func (s *streams) tail(ctx context.Context, p int, within time.Duration) (uint64, []byte, error) {
+	query := map[string]any{"last_by_subj": s.names.records(p)}
+	m, err := s.getFromLeader(ctx, within, s.names.stream, query)
 	if m == nil || err != nil {
 		return 0, nil, err
 	}
@@ -36,7 +90,7 @@ type storedMessage struct {
 // getFromLeader requests a message from the leader of a stream. The query
 // selects the message (see JSApiMsgGetRequest in the NATS server). If there is
 // no such message, the result is nil.
-func (n *Node) getFromLeader(ctx context.Context, within time.Duration, stream string,
+func (s *streams) getFromLeader(ctx context.Context, within time.Duration, stream string,
 	query map[string]any) (*storedMessage, error) {
 	ctx, cancel := context.WithTimeout(ctx, within)
 	defer cancel()
@@ -44,7 +98,7 @@ func (n *Node) getFromLeader(ctx context.Context, within time.Duration, stream s
 	if err != nil {
 		return nil, err
 	}
-	msg, err := n.cfg.Conn.RequestWithContext(ctx, n.names.api+"STREAM.MSG.GET."+stream, ask)
+	msg, err := s.conn.RequestWithContext(ctx, s.names.api+"STREAM.MSG.GET."+stream, ask)
 	if err != nil {
 		return nil, err
 	}
@@ -68,13 +122,20 @@ func (n *Node) getFromLeader(ctx context.Context, within time.Duration, stream s
 // does not exist, the revision is 0. The method asks the leader of the bucket,
 // because the next write needs the current revision, and a replica may have an
 // old one.
-func (n *Node) latest(ctx context.Context, within time.Duration, bucket, key string) ([]byte, uint64, error) {
-	m, err := n.getFromLeader(ctx, within, "KV_"+bucket,
-		map[string]any{"last_by_subj": "$KV." + bucket + "." + key})
+func (s *streams) latest(ctx context.Context, within time.Duration,
+	bucket, key string) ([]byte, uint64, error) {
+	m, err := s.latestMessage(ctx, within, bucket, key)
 	if m == nil || err != nil {
 		return nil, 0, err
 	}
 	return m.Data, m.Seq, nil
+}
+
+// latestMessage is like latest, but returns the whole message, or nil.
+func (s *streams) latestMessage(ctx context.Context, within time.Duration,
+	bucket, key string) (*storedMessage, error) {
+	query := map[string]any{"last_by_subj": "$KV." + bucket + "." + key}
+	return s.getFromLeader(ctx, within, "KV_"+bucket, query)
 }
 
 // Limits for the messages that are requested at once.
@@ -83,67 +144,102 @@ const (
 	batchBytes = 4 << 20
 )
 
-// readBatch requests at most limit messages from a replica of a stream,
-// beginning with the sequence number start. It calls f for each message in
-// order, and reports whether there were any. readBatch waits for up to
-// firstTimeout for the first message, and for up to timeout for the whole
-// batch.
-func (n *Node) readBatch(ctx context.Context, firstTimeout, timeout time.Duration,
-	sub *nats.Subscription, inbox, stream, subjects string, limit int, start uint64,
-	f func(m *nats.Msg, seq uint64, at time.Time) error) (bool, error) {
-	ask, err := json.Marshal(map[string]any{"seq": start, "next_by_subj": subjects, "batch": limit,
-		"max_bytes": batchBytes})
+// subscribeInbox returns a subscription for the replies to readBatch. It
+// receives the subjects that consist of inbox and one more token.
+func (s *streams) subscribeInbox() (sub *nats.Subscription, inbox string, err error) {
+	inbox = s.conn.NewInbox()
+	sub, err = s.conn.SubscribeSync(inbox + ".*")
+	if err != nil {
+		return nil, "", err
+	}
+	if err := sub.SetPendingLimits(-1, -1); err != nil {
+		_ = sub.Unsubscribe()
+		return nil, "", err
+	}
+	return sub, inbox, nil
+}
+
+// readRequest is a request for several messages of a stream.
+type readRequest struct {
+	stream   string
+	subjects string // a filter
+	start    uint64 // the first sequence number
+	limit    int    // the highest number of messages
+	// inbox is the subject of the replies. Each request needs its own.
+	inbox string
+	// firstTimeout limits the wait for the first message, and timeout the wait
+	// for all of them.
+	firstTimeout, timeout time.Duration
+}
+
+// readBatch requests messages from a replica of a stream, and receives them
+// with sub. It calls f for each message in order, and reports whether there
+// were any.
+func (s *streams) readBatch(ctx context.Context, sub *nats.Subscription, req readRequest,
+	f func(m *nats.Msg, seq uint64, at time.Time) error) (got bool, err error) {
+	ask, err := json.Marshal(map[string]any{
+		"seq": req.start, "next_by_subj": req.subjects, "batch": req.limit, "max_bytes": batchBytes,
+	})
 	if err != nil {
 		return false, err
 	}
-	if err := n.cfg.Conn.PublishRequest(n.names.api+"DIRECT.GET."+stream, inbox, ask); err != nil {
+	err = s.conn.PublishRequest(s.names.api+"DIRECT.GET."+req.stream, req.inbox, ask)
+	if err != nil {
 		return false, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	ctx, cancel := context.WithTimeout(ctx, req.timeout)
 	defer cancel()
-	try, stop := context.WithTimeout(ctx, firstTimeout)
+	try, stop := context.WithTimeout(ctx, req.firstTimeout)
 	defer stop()
-	got := false
 	var last uint64 // the last message of this batch so far
 	for {
-		if last > 0 {
-			try = ctx
-		}
 		msg, err := sub.NextMsgWithContext(try)
 		if err != nil {
 			return got, err
 		}
-		if msg.Subject != inbox {
+		if msg.Subject != req.inbox {
 			continue // a late reply to an earlier request
 		}
-		if before := msg.Header.Get("Nats-Last-Sequence"); before != "" &&
-			before != strconv.FormatUint(last, 10) {
-			// Messages were lost, for example because a connection between two
-			// NATS servers was replaced.
-			return got, fmt.Errorf("message %s of the stream %s is missing in a batch that has arrived up to message %d", before, stream, last)
-		}
-		switch msg.Header.Get("Status") {
-		case "204", "404":
-			return got, nil
-		case "":
-		case "503":
-			return got, fmt.Errorf("no server has the stream %s", stream)
-		default:
-			return got, fmt.Errorf("the stream %s answered with status %s %s", stream,
-				msg.Header.Get("Status"), msg.Header.Get("Description"))
+		if end, err := checkReply(msg, req.stream, last); end {
+			return got, err
 		}
 		seq, at, err := messagePosition(msg)
 		if err != nil {
 			return got, err
 		}
+		try = ctx
 		last = seq
-		if seq < start {
+		if seq < req.start {
 			continue
 		}
 		got = true
 		if err := f(msg, seq, at); err != nil {
 			return got, err
 		}
+	}
+}
+
+// checkReply reports whether a reply to readBatch ends the batch, and returns
+// an error if the batch is incomplete. The previous reply had the sequence
+// number last.
+func checkReply(msg *nats.Msg, stream string, last uint64) (end bool, err error) {
+	before := msg.Header.Get("Nats-Last-Sequence")
+	if before != "" && before != strconv.FormatUint(last, 10) {
+		// Messages were lost, for example because a connection between two NATS
+		// servers was replaced.
+		return true, fmt.Errorf("message %s of the stream %s is missing in a batch "+
+			"that has arrived up to message %d", before, stream, last)
+	}
+	switch status := msg.Header.Get("Status"); status {
+	case "":
+		return false, nil
+	case "204", "404":
+		return true, nil
+	case "503":
+		return true, fmt.Errorf("no server has the stream %s", stream)
+	default:
+		return true, fmt.Errorf("the stream %s answered with status %s %s",
+			stream, status, msg.Header.Get("Description"))
 	}
 }
 

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"strconv"
-	"time"
+	"sync/atomic"
 
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
@@ -24,16 +24,29 @@ import (
 // ErrVersion is returned if the cluster uses a format version that this program
 // cannot read, because all other nodes were upgraded. This node has left the
 // cluster and accepts no more events. Upgrade it too.
-var ErrVersion = errors.New(
-	"jetstream: the cluster uses the format of a later version of this program; upgrade this node",
-)
+var ErrVersion = errors.New("jetstream: the cluster uses the format of a later version " +
+	"of this program; upgrade this node")
 
 // versionKey is the key of the current format version in the bucket of
 // snapshots.
 const versionKey = "version"
 
+// formatVersion is the state of this node's format version.
+type formatVersion struct {
+	writes  atomic.Int64 // zero until it was read from the cluster
+	raising atomic.Bool  // this node is raising the cluster's version
+	// outdated is set if this node cannot read the data of the other nodes,
+	// because they run a later version of this program.
+	outdated atomic.Bool
+}
+
 // version returns the format version that this node writes.
-func (n *Node) version() int { return max(int(n.writeVersion.Load()), partition.First) }
+func (f *formatVersion) version() int { return max(int(f.writes.Load()), partition.First) }
+
+func (f *formatVersion) set(version int) { f.writes.Store(int64(version)) }
+
+// encode returns the encoding of a message to another node.
+func (f *formatVersion) encode(v any) []byte { return partition.Encode(f.version(), v) }
 
 // clusterVersion returns the format version that is stored in the bucket of
 // snapshots, and the revision of its key.
@@ -58,12 +71,10 @@ func (n *Node) readVersion(ctx context.Context) error {
 			return err
 		}
 		if v > partition.Version {
-			return fmt.Errorf(
-				"%w: the format is version %d, and this program reads up to version %d", ErrVersion, v,
-				partition.Version,
-			)
+			const format = "%w: the format is version %d, and this program reads up to version %d"
+			return fmt.Errorf(format, ErrVersion, v, partition.Version)
 		}
-		n.writeVersion.Store(int64(v))
+		n.format.set(v)
 		return nil
 	})
 }
@@ -72,23 +83,22 @@ func (n *Node) readVersion(ctx context.Context) error {
 // nodes can read a later version than the current one, it raises the version of
 // the cluster. If other nodes write a version that this node cannot read, this
 // node leaves the cluster.
-func (n *Node) compareVersions(now time.Time) {
-	n.mu.Lock()
-	reads, others := n.members.CommonVersion(now), n.members.LatestWritten()
-	n.mu.Unlock()
+func (n *Node) compareVersions() {
+	reads := n.members.commonVersion()
+	others := n.members.latestWritten()
 	switch {
 	case others > partition.Version:
 		n.leaveOutdated(fmt.Sprintf(
 			"other nodes write format version %d, and this program reads up to version %d", others,
 			partition.Version,
 		))
-	case others > n.version():
-		n.writeVersion.Store(int64(others))
-	case reads > n.version() && !n.raisingVersion.Swap(true):
+	case others > n.format.version():
+		n.format.set(others)
+	case reads > n.format.version() && !n.format.raising.Swap(true):
 		n.work.Go(func() {
-			defer n.raisingVersion.Store(false)
+			defer n.format.raising.Store(false)
 			if err := n.raiseVersion(reads); err != nil && n.ctx.Err() == nil {
-				n.warn("format version was not raised", -1, err)
+				n.log.warn("format version was not raised", noPartition, err)
 				sleep(n.ctx, timing.Answer)
 			}
 		})
@@ -104,18 +114,17 @@ func (n *Node) raiseVersion(version int) error {
 		return err
 	}
 	if v < version {
-		if _, err := n.snaps.Update(ctx, versionKey, []byte(strconv.Itoa(version)), rev); err != nil {
+		value := []byte(strconv.Itoa(version))
+		if _, err := n.snaps.Update(ctx, versionKey, value, rev); err != nil {
 			return err
 		}
 		v = version
-		n.log.LogAttrs(
-			n.ctx, slog.LevelInfo,
-			"push cluster: all nodes can read a later format version; this node writes it from now on",
-			slog.String("node", n.cfg.Node), slog.Int("version", v),
-		)
+		n.log.say(slog.LevelInfo,
+			"all nodes can read a later format version; this node writes it from now on",
+			"version", v)
 	}
 	if v <= partition.Version {
-		n.writeVersion.Store(int64(v))
+		n.format.set(v)
 	}
 	return nil
 }
@@ -123,30 +132,6 @@ func (n *Node) raiseVersion(version int) error {
 // leaveOutdated makes this node leave the cluster, because it cannot read data
 // that it must not skip.
 func (n *Node) leaveOutdated(why string) {
-	n.outdated.Store(true)
+	n.format.outdated.Store(true)
 	n.leave(fmt.Errorf("%w: %s", ErrVersion, why))
-}
-
-// leave makes this node leave the cluster although Close was not called. From
-// then on, Handle returns err.
-func (n *Node) leave(err error) {
-	if !n.leaveReason.CompareAndSwap(nil, &err) {
-		return
-	}
-	n.log.LogAttrs(
-		n.ctx, slog.LevelError, "push cluster: this node has left the cluster",
-		slog.String("node", n.cfg.Node), slog.Any("error", err),
-	)
-	n.work.Go(func() {
-		n.startHandOver()
-		for until := time.Now().Add(10 * n.cfg.Lease); !n.idle() && time.Now().Before(until); {
-			if !sleep(n.ctx, 10*time.Millisecond) {
-				return
-			}
-		}
-		n.mu.Lock()
-		n.handedOver = true
-		n.mu.Unlock()
-		n.sendHeartbeat()
-	})
 }

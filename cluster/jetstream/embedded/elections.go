@@ -35,5 +35,7 @@ const (
 // shortenElections shortens elections for all servers of this process. It is
 // called before a server of a cluster starts.
 var shortenElections = sync.OnceFunc(func() {
-	hbInterval, minElectionTimeout, maxElectionTimeout = heartbeat, electMin, electMax
+	hbInterval = heartbeat
+	minElectionTimeout = electMin
+	maxElectionTimeout = electMax
 })

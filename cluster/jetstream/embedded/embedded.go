@@ -95,7 +95,8 @@ func Start(cfg Config) (*Server, error) {
 		if err != nil {
 			return nil, fmt.Errorf("embedded: %w", err)
 		}
-		cfg.Dir, temporary = dir, dir
+		cfg.Dir = dir
+		temporary = dir
 		cfg.SyncEvery = cmp.Or(cfg.SyncEvery, time.Hour) // Close removes the data
 	}
 	e, err := start(cfg)
@@ -148,92 +149,105 @@ func lockDir(dir string, until time.Time) (*os.File, error) {
 	}
 	for {
 		ok, err := filelock.Try(f)
-		if err == nil && ok {
-			return f, nil
-		}
-		if err == nil && time.Now().Before(until) { // the other server may be closing
-			time.Sleep(20 * time.Millisecond)
-			continue
-		}
-		_ = f.Close()
-		if err != nil {
+		switch {
+		case err != nil:
+			_ = f.Close()
 			return nil, fmt.Errorf("embedded: Config.Dir: %w", err)
+		case ok:
+			return f, nil
+		case time.Now().After(until):
+			_ = f.Close()
+			return nil, fmt.Errorf("embedded: Config.Dir %q is in use by another server; "+
+				"stop that server, or use another directory", dir)
 		}
-		return nil, fmt.Errorf(
-			"embedded: Config.Dir %q is in use by another server; stop that server, or use another directory",
-			dir,
-		)
+		time.Sleep(20 * time.Millisecond) // the other server may be closing
 	}
 }
 
 // options validates cfg and returns the options for NATS.
 func (cfg Config) options() (*server.Options, error) {
-	o := &server.Options{
-		ServerName: cmp.Or(cfg.Node, "push"), JetStream: true, StoreDir: cfg.Dir, NoSigs: true, NoLog: true,
-		DontListen:   cfg.Listen == "" && cfg.Cluster == "",
-		SyncAlways:   cfg.Sync || cfg.Cluster == "" && cfg.SyncEvery == 0,
-		SyncInterval: cmp.Or(cfg.SyncEvery, time.Second), JetStreamMaxStore: cfg.maxStore(),
-		JetStreamMaxMemory: 64 << 20, MaxPayload: 8 << 20, DisableShortFirstPing: true,
-	}
 	if strings.ContainsAny(cfg.Node, " .*>\t\r\n") {
-		return nil, fmt.Errorf(
-			"embedded: Config.Node is %q; it cannot contain spaces, dots, stars or brackets",
-			cfg.Node,
-		)
+		return nil, fmt.Errorf("embedded: Config.Node is %q; "+
+			"it cannot contain spaces, dots, stars or brackets", cfg.Node)
 	}
-	if (cfg.Listen != "" || cfg.Cluster != "") && cfg.Secret == "" {
-		return nil, errors.New(
-			"embedded: Config.Secret is empty; anybody who reaches the port could read and change all data",
-		)
+	listens := cfg.Listen != "" || cfg.Cluster != ""
+	if listens && cfg.Secret == "" {
+		return nil, errors.New("embedded: Config.Secret is empty; " +
+			"anybody who reaches the port could read and change all data")
+	}
+	o := &server.Options{
+		ServerName:            cmp.Or(cfg.Node, "push"),
+		DontListen:            !listens,
+		Username:              "push",
+		Password:              cfg.Secret,
+		MaxPayload:            8 << 20,
+		DisableShortFirstPing: true,
+		NoSigs:                true,
+		NoLog:                 true,
+
+		JetStream:          true,
+		JetStreamMaxStore:  cfg.maxStore(),
+		JetStreamMaxMemory: 64 << 20,
+		StoreDir:           cfg.Dir,
+		SyncAlways:         cfg.Sync || cfg.Cluster == "" && cfg.SyncEvery == 0,
+		SyncInterval:       cmp.Or(cfg.SyncEvery, time.Second),
 	}
 	listen := cfg.Listen
-	o.Username, o.Password = "push", cfg.Secret
 	if listen == "" {
 		// A server of a cluster must listen for clients. Use a password that
 		// nobody knows.
-		listen, o.Password = "127.0.0.1:0", rand.Text()
+		listen = "127.0.0.1:0"
+		o.Password = rand.Text()
 	}
 	var err error
 	if o.Host, o.Port, err = splitAddr(listen); err != nil {
 		return nil, fmt.Errorf("embedded: Config.Listen: %w", err)
 	}
-	if cfg.Cluster == "" {
-		if len(cfg.Routes) > 0 {
-			return nil, errors.New(
-				"embedded: Config.Routes is set and Config.Cluster is not; set it to the address for the other servers",
-			)
-		}
-		return o, nil
+	if cfg.Cluster != "" {
+		return o, cfg.addCluster(o)
 	}
+	if len(cfg.Routes) > 0 {
+		return nil, errors.New("embedded: Config.Routes is set and Config.Cluster is not; " +
+			"set it to the address for the other servers")
+	}
+	return o, nil
+}
+
+// addCluster adds the options for a server of a cluster to o.
+func (cfg Config) addCluster(o *server.Options) error {
 	if cfg.Node == "" {
-		return nil, errors.New(
-			"embedded: Config.Node is empty; each server of a cluster needs a unique name",
-		)
+		return errors.New("embedded: Config.Node is empty; " +
+			"each server of a cluster needs a unique name")
+	}
+	host, port, err := splitAddr(cfg.Cluster)
+	if err != nil {
+		return fmt.Errorf("embedded: Config.Cluster: %w", err)
 	}
 	o.Cluster = server.ClusterOpts{
-		Name: "push", NoAdvertise: true, ConnectRetries: 1 << 30, PoolSize: -1, Username: "push",
-		Password: cfg.Secret,
+		Name:           "push",
+		Host:           host,
+		Port:           port,
+		Username:       "push",
+		Password:       cfg.Secret,
+		NoAdvertise:    true,
+		ConnectRetries: 1 << 30,
+		PoolSize:       -1,
 	}
-	if o.Cluster.Host, o.Cluster.Port, err = splitAddr(cfg.Cluster); err != nil {
-		return nil, fmt.Errorf("embedded: Config.Cluster: %w", err)
-	}
+	user := url.UserPassword("push", cfg.Secret)
 	for _, r := range cfg.Routes {
 		if r == cfg.Cluster { // NATS would count this server twice when it needs a majority
 			continue
 		}
 		if _, port, err := splitAddr(r); err != nil || port <= 0 {
-			return nil, fmt.Errorf("embedded: Config.Routes has %q; an address is host:port", r)
+			return fmt.Errorf("embedded: Config.Routes has %q; an address is host:port", r)
 		}
-		o.Routes = append(
-			o.Routes, &url.URL{Scheme: "nats", Host: r, User: url.UserPassword("push", cfg.Secret)},
-		)
+		o.Routes = append(o.Routes, &url.URL{Scheme: "nats", Host: r, User: user})
 	}
 	if len(o.Routes) == 0 {
-		return nil, errors.New(
-			"embedded: Config.Routes contains no other server; for a single server, leave Config.Cluster empty",
-		)
+		return errors.New("embedded: Config.Routes contains no other server; " +
+			"for a single server, leave Config.Cluster empty")
 	}
-	return o, nil
+	return nil
 }
 
 // maxStore returns the storage limit for the whole server. It is slightly
@@ -262,33 +276,19 @@ func run(cfg Config, o *server.Options, until time.Time) (*Server, error) {
 	if err != nil {
 		return nil, fmt.Errorf("embedded: %w", err)
 	}
-	said := &serverLog{logger: hostcall.Logger(cfg.Logger), fatal: make(chan struct{})}
-	s.SetLoggerV2(said, false, false, false)
+	log := &serverLog{logger: hostcall.Logger(cfg.Logger)}
+	s.SetLoggerV2(log, false, false, false)
 	s.Start()
 	for !s.ReadyForConnections(100 * time.Millisecond) {
-		select {
-		case <-said.fatal:
-		default:
-			if time.Now().Before(until) {
-				continue
-			}
-		}
-		s.Shutdown()
-		return nil, fmt.Errorf(
-			"embedded: the NATS server does not start; check that its port is free and its directory writable%s",
-			said.recentErrors(),
-		)
-	}
-	// Nodes can only read the limit of the account, so set it in addition to
-	// that of the server.
-	if cfg.MaxBytes > 0 {
-		if err := s.GlobalAccount().UpdateJetStreamLimits(map[string]server.JetStreamAccountLimits{"": {
-			MaxMemory: -1, MaxStore: cfg.MaxBytes * cfg.copies(), MaxStreams: -1, MaxConsumers: -1,
-			MaxAckPending: -1, MemoryMaxStreamBytes: -1, StoreMaxStreamBytes: -1,
-		}}); err != nil {
+		if log.fatal.Load() || time.Now().After(until) {
 			s.Shutdown()
-			return nil, fmt.Errorf("embedded: Config.MaxBytes: %w", err)
+			return nil, fmt.Errorf("embedded: the NATS server does not start; "+
+				"check that its port is free and its directory writable%s", log.recentErrors())
 		}
+	}
+	if err := cfg.limitAccount(s); err != nil {
+		s.Shutdown()
+		return nil, fmt.Errorf("embedded: Config.MaxBytes: %w", err)
 	}
 	conn, err := nats.Connect(
 		"", nats.InProcessServer(s), nats.UserInfo(o.Username, o.Password),
@@ -300,6 +300,26 @@ func run(cfg Config, o *server.Options, until time.Time) (*Server, error) {
 		return nil, fmt.Errorf("embedded: %w", err)
 	}
 	return &Server{s: s, conn: conn}, nil
+}
+
+// limitAccount applies cfg.MaxBytes to the account. Nodes can read the limit of
+// the account, but not that of the server.
+func (cfg Config) limitAccount(s *server.Server) error {
+	if cfg.MaxBytes <= 0 {
+		return nil
+	}
+	const none = -1
+	limits := server.JetStreamAccountLimits{
+		MaxStore:             cfg.MaxBytes * cfg.copies(),
+		MaxMemory:            none,
+		MaxStreams:           none,
+		MaxConsumers:         none,
+		MaxAckPending:        none,
+		MemoryMaxStreamBytes: none,
+		StoreMaxStreamBytes:  none,
+	}
+	tiers := map[string]server.JetStreamAccountLimits{"": limits}
+	return s.GlobalAccount().UpdateJetStreamLimits(tiers)
 }
 
 // splitAddr divides an address into host and port. It replaces port 0 by the

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -13,8 +14,7 @@ import (
 type serverLog struct {
 	logger *slog.Logger
 
-	once  sync.Once     // closes fatal
-	fatal chan struct{} // closed when the server cannot continue
+	fatal atomic.Bool // set when the server cannot continue
 
 	// mu guards the fields below.
 	mu     sync.Mutex
@@ -42,8 +42,9 @@ func (l *serverLog) tooOften(text string) bool {
 		}
 		return r
 	}, text)
-	if now := time.Now(); l.counts == nil || now.Sub(l.since) >= oftenFor || len(l.counts) >= 1000 {
-		l.counts, l.since = make(map[string]int), now
+	if l.counts == nil || time.Since(l.since) >= oftenFor || len(l.counts) >= 1000 {
+		l.counts = make(map[string]int)
+		l.since = time.Now()
 	}
 	l.counts[kind]++
 	return l.counts[kind] > oftenEnough
@@ -90,7 +91,7 @@ func (l *serverLog) Warnf(format string, v ...any)   { l.log(slog.LevelWarn, for
 func (l *serverLog) Errorf(format string, v ...any)  { l.log(slog.LevelError, format, v...) }
 func (l *serverLog) Fatalf(format string, v ...any) {
 	l.log(slog.LevelError, format, v...)
-	l.once.Do(func() { close(l.fatal) })
+	l.fatal.Store(true)
 }
 func (l *serverLog) Debugf(string, ...any) {}
 func (l *serverLog) Tracef(string, ...any) {}

@@ -59,7 +59,7 @@ func (w *world) Tail() {
 	w.request(func(ctx context.Context, timeout time.Duration) {
 		seq, data, err := l.n.tail(ctx, l.p, timeout)
 		if err != nil && l.n.ctx.Err() == nil {
-			l.n.warn("the newest record of a partition was not read", l.p, err)
+			l.n.log.warn("the newest record of a partition was not read", l.p, err)
 		}
 		l.enqueue(func() {
 			w.countTimeout(err)
@@ -71,24 +71,29 @@ func (w *world) Tail() {
 func (w *world) Append(records []byte, prev uint64) {
 	l := w.partition
 	n := l.n
-	within := answerTimeout(w.timeouts)
 	n.work.Add(1)
-	n.appender.add(func() *appendRequest {
-		return &appendRequest{subject: n.names.records(l.p), data: records, prev: int64(prev),
-			timeout: within, done: func(seq uint64, err error) {
-				defer n.work.Done()
-				// This error is rare. If a partition stays without an owner,
-				// the log message helps to find the cause.
-				if errors.Is(err, partition.ErrFenced) {
-					n.logLimited(slog.LevelInfo,
-						"the log rejected a record of this node; if this is repeated with the same number, run: nats stream cluster step-down "+n.names.stream, l.p, fmt.Errorf("after message %d: %w", prev, err))
-				}
-				l.enqueue(func() {
-					w.countTimeout(err)
-					l.owner.Appended(time.Now(), seq, err)
-				})
-			}}
-	})
+	done := func(seq uint64, err error) {
+		defer n.work.Done()
+		// This error is rare. If a partition stays without an owner, the log
+		// message helps to find the cause.
+		if errors.Is(err, partition.ErrFenced) {
+			text := "the log rejected a record of this node; if this is repeated with the same " +
+				"number, run: nats stream cluster step-down " + n.names.stream
+			n.log.limited(slog.LevelInfo, text, l.p, fmt.Errorf("after message %d: %w", prev, err))
+		}
+		l.enqueue(func() {
+			w.countTimeout(err)
+			l.owner.Appended(time.Now(), seq, err)
+		})
+	}
+	req := &appendRequest{
+		subject: n.names.records(l.p),
+		data:    records,
+		prev:    int64(prev),
+		timeout: answerTimeout(w.timeouts),
+		done:    done,
+	}
+	n.appender.add(func() *appendRequest { return req })
 }
 
 // phaseChanged is called when the phase of the owner changes. While this node
@@ -97,35 +102,57 @@ func (w *world) Append(records []byte, prev uint64) {
 func (w *world) phaseChanged(was, now partition.Phase) {
 	l := w.partition
 	n := l.n
-	owns := func(p partition.Phase) bool { return p == partition.PhaseOwning || p == partition.PhaseDraining }
-	if owns(now) == owns(was) {
+	if now.Owns() == was.Owns() {
 		return
 	}
-	if owns(now) {
-		n.log.LogAttrs(n.ctx, slog.LevelInfo, "push cluster: partition taken over",
-			slog.String("node", n.cfg.Node), slog.Int("partition", l.p),
-			slog.Duration("took", l.owner.TakenIn),
-			slog.Int("again", l.owner.Resent))
-		sub, err := n.cfg.Conn.Subscribe(n.names.owner(l.p), func(m *nats.Msg) {
-			account := string(m.Data)
-			l.enqueue(func() {
-				if s := l.owner.State(); s != nil {
-					_ = m.Respond(partition.Encode(n.version(), s.Inspect(account)))
-				}
-			})
-		})
-		if err == nil {
+	if now.Owns() {
+		n.log.say(slog.LevelInfo, "partition taken over",
+			"partition", l.p, "took", l.owner.TakenIn, "again", l.owner.Resent)
+		if sub, err := n.conn.Subscribe(n.names.owner(l.p), l.receiveInspect); err == nil {
 			w.sub = sub
 		}
 		return
 	}
-	n.log.LogAttrs(n.ctx, slog.LevelInfo, "push cluster: partition released",
-		slog.String("node", n.cfg.Node), slog.Int("partition", l.p), slog.String("phase", now.String()))
+	n.log.say(slog.LevelInfo, "partition released", "partition", l.p, "phase", now.String())
 	if w.sub != nil {
 		_ = w.sub.Unsubscribe()
 		w.sub = nil
 	}
 	n.queues.forget(l)
+}
+
+// receiveInspect answers a request for the status of an account.
+func (l *localPartition) receiveInspect(m *nats.Msg) {
+	account := string(m.Data)
+	l.enqueue(func() {
+		if s := l.owner.State(); s != nil {
+			_ = m.Respond(l.n.format.encode(s.Inspect(account)))
+		}
+	})
+}
+
+// showDecision passes a Decision to the Observer and the Logger.
+func (n *Node) showDecision(d partition.Decided) {
+	if _, isImport := d.Event.(partition.Import); isImport { // unknown to the Observer
+		n.showAffected(partition.Affected{
+			Account: d.Decision.Account, At: d.At, Effects: d.Decision.Effects,
+		})
+		return
+	}
+	n.counts.decided.Add(1)
+	if n.obs.Decided != nil {
+		own := d
+		n.observe(func() { n.obs.Decided(own.Number, own.At, own.Event, &own.Decision, 0) })
+	}
+	n.logDecision(&d)
+}
+
+// showAffected passes effects without an event to the Observer.
+func (n *Node) showAffected(a partition.Affected) {
+	if n.obs.Affected != nil {
+		own := a
+		n.observe(func() { n.obs.Affected(own.Account, own.At, &own.Effects) })
+	}
 }
 
 // Show implements partition.World. It passes the results of a step to the
@@ -142,27 +169,8 @@ func (w *world) Show(out *partition.Out, replayed bool) {
 		if d.Wanted {
 			answers = append(answers, answer{l.p, d.Origin, d.Batch, d.Index, d.Decision})
 		}
-		if d.Shown {
-			continue
-		}
-		if _, isImport := d.Event.(partition.Import); isImport { // unknown to the Observer
-			if n.obs.Affected != nil {
-				account, at, eff := d.Decision.Account, d.At, d.Decision.Effects
-				n.callHook(&n.hooks.observer, "", func() { n.obs.Affected(account, at, &eff) })
-			}
-			continue
-		}
-		n.counts.decided.Add(1)
-		if n.obs.Decided != nil {
-			number, at, ev, decision := d.Number, d.At, d.Event, d.Decision
-			n.callHook(&n.hooks.observer, "", func() { n.obs.Decided(number, at, ev, &decision, 0) })
-		}
-		n.logDecision(d)
-	}
-	if !replayed && n.obs.Affected != nil {
-		for i := range out.Affected {
-			a := out.Affected[i]
-			n.callHook(&n.hooks.observer, "", func() { n.obs.Affected(a.Account, a.At, &a.Effects) })
+		if !d.Shown {
+			n.showDecision(*d)
 		}
 	}
 	if replayed {
@@ -171,6 +179,10 @@ func (w *world) Show(out *partition.Out, replayed bool) {
 		// accounts that have registrations.
 		out.Changed = l.owner.State().Registered()
 		n.announceAccounts(l, out.Changed, answers, true)
+	} else {
+		for _, a := range out.Affected {
+			n.showAffected(a)
+		}
 	}
 	for _, a := range out.Advice {
 		n.advise(a)

@@ -1,0 +1,221 @@
+package jetstream
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
+)
+
+// This file accepts the events of the host.
+
+// Handle accepts an event. If it returns nil, the event is in the log and
+// cannot be lost.
+//
+// For a PushEnable or PushDisable, or if Config.Wait is set, Handle waits for
+// the Decision of the node that owns the account. For other events, the
+// Decision is empty.
+//
+// Handle waits for the Decision until ctx is done, and at most a minute. If the
+// owner has not answered by then, the Decision is empty too, and for a
+// PushEnable the error is ErrUndecided. If Handle returns nil for a PushEnable,
+// every node knows the registration.
+//
+// Other errors are push.ErrClosed, ErrVersion, ErrName, errors that wrap
+// push.ErrEvent or push.ErrServiceNotAllowed, and errors that wrap both
+// ErrUnreachable and the error of ctx. With Config.Alone, the error is ErrAlone
+// if this node decided the event alone.
+func (n *Node) Handle(ctx context.Context, ev push.Event) (push.Decision, error) {
+	if n.notJoined() {
+		return push.Decision{}, errNotJoined
+	}
+	if err := push.CheckEvent(ev); err != nil {
+		return push.Decision{}, err
+	}
+	ctx = contextOrBackground(ctx)
+	account := ev.Subject().Account
+	d := push.Decision{Account: account}
+	enable, isEnable := ev.(push.PushEnable)
+	if isEnable && !n.policy.Allows(enable.Service) {
+		return n.refuseEnable(enable)
+	}
+	l := n.partitionOf(account)
+	if l.canSkip(ev, account) {
+		return n.keepLocal(account), nil
+	}
+	if err := n.whyStopped(); err != nil {
+		return d, err
+	}
+	if n.alone != nil {
+		// This node may have sent notifications while it could not reach the
+		// log. Add them to the log first, because ev may contain the same
+		// stanzas.
+		l.queueNotified(account, n.alone.takeNotified(account))
+	}
+	if isEnable && partition.Size(ev) > partition.MaxEventBytes {
+		return d, errTooLarge
+	}
+	wanted := n.cfg.Wait || waits(ev)
+	c := l.queueEvent(ev, wanted)
+	switch {
+	case c == nil:
+		return n.keepLocal(account), nil
+	case c.tooLarge:
+		return d, errTooLarge
+	case !c.awaitLog(ctx):
+		return n.unreachable(ctx, ev, d)
+	case !c.inLog && n.closed.Load():
+		return d, push.ErrClosed
+	case !c.inLog:
+		return n.unreachable(ctx, ev, d)
+	}
+	n.counts.accepted.Add(1)
+	switch {
+	case wanted && c.wait(ctx):
+		return c.decision, nil
+	case !isEnable:
+		return d, nil // the event is in the log and will be decided
+	case n.closed.Load():
+		return d, push.ErrClosed
+	case ctx.Err() != nil:
+		return d, fmt.Errorf("%w: %w", ErrUndecided, context.Cause(ctx))
+	}
+	return n.Handle(ctx, ev) // the Decision was lost, so repeat the event
+}
+
+// HandleTo is like Handle, and stores the Decision in d, which may be nil.
+func (n *Node) HandleTo(ctx context.Context, ev push.Event, d *push.Decision) error {
+	got, err := n.Handle(ctx, ev)
+	if d != nil {
+		*d = got
+	}
+	return err
+}
+
+var _ push.EventHandler = (*Node)(nil)
+
+// keepLocal returns the Decision on an event that does not leave this node.
+func (n *Node) keepLocal(account string) push.Decision {
+	n.counts.kept.Add(1)
+	return push.Decision{Account: account, Reason: push.ReasonNoRegistration}
+}
+
+// refuseEnable reports that a client has asked for a push service that the
+// policy does not allow, and returns the results of Handle. The event is not
+// written to the log, so it has no number, and only this node observes it.
+func (n *Node) refuseEnable(ev push.PushEnable) (push.Decision, error) {
+	d := push.Decision{Account: ev.Session.Account, Reason: push.ReasonServiceNotAllowed}
+	if n.obs.Decided != nil {
+		observed := d
+		n.observe(func() { n.obs.Decided(0, time.Now(), ev, &observed, 0) })
+	}
+	err := fmt.Errorf("%w: %.100q", push.ErrServiceNotAllowed, ev.Service)
+	n.log.warn("a client's request to enable push was refused", noPartition, err)
+	return d, err
+}
+
+// waits reports whether Handle must wait for the owner's Decision on ev even if
+// Config.Wait is not set.
+func waits(ev push.Event) bool {
+	switch ev.(type) {
+	case push.PushEnable, push.PushDisable:
+		return true
+	default:
+		return false
+	}
+}
+
+// unreachable returns the results of Handle for an event that the log has not
+// accepted in time. With Config.Alone, this node makes the Decision.
+func (n *Node) unreachable(ctx context.Context, ev push.Event,
+	d push.Decision) (push.Decision, error) {
+	n.counts.refuse()
+	cause := context.Cause(ctx)
+	if n.alone != nil {
+		if got, ok := n.alone.decide(ev); ok {
+			n.counts.alone.Add(1)
+			if cause == nil {
+				return got, ErrAlone
+			}
+			return got, fmt.Errorf("%w: %w", ErrAlone, cause)
+		}
+	}
+	unreachable := ErrUnreachable
+	if full := n.storage.full.Load(); full != nil {
+		unreachable = fmt.Errorf("%w: its store is nearly full: %v", ErrUnreachable, full)
+	}
+	if err := n.settings.unsafe(); err != nil {
+		unreachable = fmt.Errorf("%w: events wait: %w", ErrUnreachable, err)
+	}
+	if cause == nil {
+		return d, unreachable
+	}
+	return d, fmt.Errorf("%w: %w", unreachable, cause)
+}
+
+// call describes a call of Handle that waits for the log or for a Decision.
+type call struct {
+	n         *Node
+	partition *localPartition
+	ev        push.Event
+	calledAt  time.Time // when Handle was called
+	tooLarge  bool      // the event is too large and was not queued
+
+	// accepted is closed when the event is in the log, or when this node has
+	// stopped trying to append it.
+	accepted chan struct{}
+	inLog    bool // the event is in the log; set before accepted is closed
+
+	id eventID // set when the event is in flight; guarded by partition.mu
+	// decided is closed when the call can stop waiting for a Decision. It is
+	// nil if the call does not wait for one.
+	decided  chan struct{}
+	answered bool          // the owner has answered; set before decided is closed
+	decision push.Decision // the owner's Decision, if answered is set
+}
+
+// awaitLog waits until c.accepted is closed. It returns false if the call gives
+// up before that.
+func (c *call) awaitLog(ctx context.Context) bool {
+	l := c.partition
+	alone := c.n.alone != nil
+	if alone && l.isUnanswered() && l.withdraw(c) {
+		return false
+	}
+	select {
+	case <-c.accepted:
+		return true
+	case <-ctx.Done():
+	}
+	if l.withdraw(c) {
+		return false
+	}
+	select {
+	case <-c.accepted:
+		return true
+	default:
+	}
+	if alone {
+		l.abandon()
+	}
+	return false
+}
+
+// wait waits for the owner's Decision. It returns false if ctx ends first, if
+// the answer is lost, or if the Node is closed.
+func (c *call) wait(ctx context.Context) bool {
+	timer := time.NewTimer(c.n.decisionTimeout)
+	defer timer.Stop()
+	select {
+	case <-c.decided:
+		return c.answered
+	case <-ctx.Done():
+	case <-timer.C:
+	}
+	c.partition.mu.Lock()
+	defer c.partition.mu.Unlock()
+	delete(c.partition.waiting, c.id)
+	return false
+}
