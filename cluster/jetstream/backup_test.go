@@ -46,7 +46,7 @@ func TestBackup(t *testing.T) {
 		t.Helper()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		cmd := exec.CommandContext(ctx, "sh", "-c", commands(t, "../../docs/cluster.md", "## Backups", n))
+		cmd := exec.CommandContext(ctx, "sh", "-c", commands(t, "../../docs/cluster.md", "### Backups", n))
 		cmd.Dir, cmd.Env = dir, append(os.Environ(), "HOME="+dir, "NATS_URL="+srv.URL(), "NATS_USER=push", "NATS_PASSWORD=s3cret")
 		out, err := cmd.CombinedOutput()
 		require.NoError(t, err, "%s", out)
