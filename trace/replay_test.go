@@ -40,6 +40,7 @@ func TestReplayUsesRecordedReplies(t *testing.T) {
 	}
 	for _, seed := range all {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				compareWithEngine(t, seed, impatient, randomLoad(seed, 300))
 			})
@@ -59,6 +60,7 @@ func TestReplayFollowsTimers(t *testing.T) {
 	policy.RetryDisabled = 30 * time.Second
 	for seed := range seeds(4, 40) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				compareWithEngine(t, seed, policy, withContents(seed, randomLoad(seed, 300)))
 			})

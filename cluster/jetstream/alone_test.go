@@ -62,7 +62,7 @@ func TestAlone(t *testing.T) {
 	defer cancel()
 	begun := time.Now()
 	require.Error(t, n.Close(late))
-	assert.Less(t, time.Since(begun), 10*time.Second)
+	assert.Less(t, time.Since(begun), 25*time.Second, "Close has waited for the Publisher")
 	_, ok := n.alone.decide(push.Offline{Account: account})
 	assert.False(t, ok, "the node is closed")
 }

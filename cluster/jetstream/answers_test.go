@@ -32,7 +32,9 @@ func TestDecisionTimeout(t *testing.T) {
 			defer l.mu.Unlock()
 			return len(l.waiting) > 0 && l.queue.Idle()
 		}
-		assert.Eventually(t, waits, time.Minute, time.Millisecond)
+		// On a busy machine, the call can give up before the test has seen it.
+		assert.Eventually(t, func() bool { return waits() || len(done) > 0 },
+			time.Minute, time.Millisecond)
 		l.mu.Lock()
 		clear(l.waiting)
 		l.mu.Unlock()
@@ -40,7 +42,7 @@ func TestDecisionTimeout(t *testing.T) {
 		select {
 		case err := <-done:
 			require.NoError(t, err)
-		case <-time.After(20 * time.Second):
+		case <-time.After(time.Minute):
 			require.FailNow(t, "the call does not return after its reply was lost")
 		}
 		assert.Eventually(t, func() bool { return !waits() }, time.Minute, time.Millisecond, "l.waiting is not empty after the call returned")

@@ -48,6 +48,8 @@ func TestAppender(t *testing.T) {
 	}
 	var mu sync.Mutex
 	got := make(map[string]result)
+	begun := time.Now()
+	var answered time.Time // when the last append has succeeded
 	var all sync.WaitGroup
 	add := func(what string, prev int64) {
 		all.Add(1)
@@ -61,6 +63,9 @@ func TestAppender(t *testing.T) {
 				mu.Lock()
 				defer mu.Unlock()
 				got[what] = result{seq, err}
+				if err == nil {
+					answered = time.Now()
+				}
 			}}
 		})
 	}
@@ -71,7 +76,9 @@ func TestAppender(t *testing.T) {
 	add("late", 7)
 	n.appender.add(func() *appendRequest { return nil }) // the event was withdrawn
 	all.Wait()
-	assert.LessOrEqual(t, n.appender.groups, 10, "events that were added in flight were not grouped")
+	// If replies are slow, a smaller group is sent after each maxGroupDelay.
+	assert.LessOrEqual(t, n.appender.groups, 10+int(answered.Sub(begun)/maxGroupDelay),
+		"events that were added in flight were not grouped")
 	require.ErrorIs(t, got["first"].err, partition.ErrDoubt)
 	assert.True(t, isTimeout(got["first"].err))
 	require.ErrorIs(t, got["late"].err, partition.ErrFenced)

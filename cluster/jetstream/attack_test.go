@@ -84,6 +84,7 @@ func TestJoinDifferentReplicas(t *testing.T) {
 // TestJoinBadConnection checks that the error for an unsuitable connection
 // differs from the error for an unavailable log.
 func TestJoinBadConnection(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	run := func(o *server.Options) *server.Server {
 		o.Host, o.Port, o.NoLog, o.NoSigs, o.StoreDir = "127.0.0.1", -1, true, true, t.TempDir()
@@ -169,6 +170,7 @@ func TestJoinSameNameConcurrently(t *testing.T) {
 // else, or was changed so that it would lose events. The error contains the
 // name.
 func TestJoinUnusableStreams(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	base := natsjs.StreamConfig{Name: "PUSH_LOG", Description: "events of push, partitions=8 version=1", Subjects: []string{"push.log.>"}, AllowDirect: true, Discard: natsjs.DiscardNew}
 	for name, c := range map[string]struct {
@@ -250,6 +252,7 @@ func TestEditedStreamIsReported(t *testing.T) {
 // three servers is missing. The node does not create a log with fewer copies,
 // but waits and logs the reason.
 func TestJoinWaitsForThirdServer(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	addrs := freeAddrs(3)
 	run := func(i int) *embedded.Server {
@@ -303,6 +306,7 @@ func (b *syncBuffer) String() string {
 // again. It then continues, ignores what it has read from the old streams, and
 // writes its sessions to the new log.
 func TestNATSStoreReplaced(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	const secret = "s3cret"
 	srv := start(t, embedded.Config{Listen: "127.0.0.1:0", Secret: secret})
@@ -350,6 +354,7 @@ func TestNATSStoreReplaced(t *testing.T) {
 // not treat this as a new cluster. They make no Decisions, and report what to
 // do.
 func TestMissingLogIsReported(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	dir := t.TempDir()
 	svc := newService()

@@ -57,7 +57,7 @@ func TestHandleWhileClosing(t *testing.T) {
 	select {
 	case err := <-got:
 		require.Error(t, err)
-	case <-time.After(5 * time.Second):
+	case <-time.After(time.Minute):
 		require.FailNow(t, "Handle does not return")
 	}
 }

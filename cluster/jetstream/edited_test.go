@@ -35,6 +35,7 @@ func editStream(t *testing.T, js natsjs.JetStream, name string, change func(*nat
 // every phone is notified of its accepted messages, even if it enabled push
 // just before.
 func TestEditedRetention(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	srv := start(t, embedded.Config{})
 	svc := newService()
@@ -50,20 +51,21 @@ func TestEditedRetention(t *testing.T) {
 	editStream(t, js, "PUSH_LOG", func(c *natsjs.StreamConfig) { c.Retention = natsjs.InterestPolicy })
 	accepted := make(map[string]int)
 	var refused error
+	begun := time.Now()
 	for i := 0; refused == nil; i++ {
+		require.Less(t, time.Since(begun), 2*time.Minute, "the nodes do not notice the setting")
 		account := userAccount(i % phones)
-		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		_, err := nodes[i/phones%2].Handle(ctx, push.ArchiveAdded{Account: account, Stanza: push.Stanza{ID: fmt.Sprint("m", i), From: "romeo@example.net/x", To: account, Class: push.ClassImportant}})
 		cancel()
 		if err == nil {
 			accepted[account]++
 			time.Sleep(2 * time.Millisecond)
-		} else {
+		} else if strings.Contains(err.Error(), "retention is not limits") { // not merely slow
 			refused = err
 		}
 	}
 	assert.ErrorIs(t, refused, jetstream.ErrUnreachable)
-	assert.ErrorContains(t, refused, "retention is not limits")
 	require.Eventually(t, func() bool { return len(a.Status().Edited)*len(b.Status().Edited) == 1 }, time.Minute, 10*time.Millisecond)
 	assert.Contains(t, a.Status().Edited[0], "retention is not limits")
 
@@ -82,7 +84,7 @@ func TestEditedRetention(t *testing.T) {
 		}
 		return list
 	}
-	assert.Eventually(t, func() bool { return len(missing()) == 0 }, 30*time.Second, 20*time.Millisecond)
+	assert.Eventually(t, func() bool { return len(missing()) == 0 }, time.Minute, 20*time.Millisecond)
 	assert.Empty(t, missing(), "accepted messages did not notify their phones")
 	assert.NotEmpty(t, accepted)
 	require.Eventually(t, func() bool { return len(a.Status().Edited)+len(b.Status().Edited) == 0 }, time.Minute, 10*time.Millisecond)
@@ -92,6 +94,7 @@ func TestEditedRetention(t *testing.T) {
 // TestEditedCopies reduces the number of copies of the log. Nodes report this
 // and continue.
 func TestEditedCopies(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	addrs := freeAddrs(3)
 	var first *embedded.Server

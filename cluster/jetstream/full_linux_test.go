@@ -33,6 +33,7 @@ func smallDisk(t *testing.T, megabytes int) string {
 // a specific error. When there is space again, the notifications for all
 // accepted events are sent.
 func TestFullDisk(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	disk := smallDisk(t, 12)
 	dir, ballast := filepath.Join(disk, "store"), filepath.Join(disk, "ballast")

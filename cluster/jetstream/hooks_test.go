@@ -33,6 +33,7 @@ func (badVeto) VetoPublish(context.Context, *push.Notification) string { panic("
 // TestBadHooks checks that a hook that panics or hangs does not block its
 // partition, and that phones are notified.
 func TestBadHooks(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	svc := newService()
 	hang := make(chan struct{})
@@ -77,6 +78,7 @@ func TestBadHooks(t *testing.T) {
 // ends its goroutine for another. All others must be notified, and the node
 // must close without an error, so that another node can take over.
 func TestBadPublisher(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	svc, end, failed := newService(), make(chan struct{}), make(chan struct{}, 100)
 	n := join(t, start(t, embedded.Config{}), "a", push.PublisherFunc(func(ctx context.Context, n *push.Notification) error {
@@ -100,13 +102,14 @@ func TestBadPublisher(t *testing.T) {
 			<-failed
 		}
 	}
-	assert.Equal(t, userAccount(2), svc.next(t, 10*time.Second).Account)
-	require.NoError(t, closeWithin(t, n, 10*time.Second))
+	assert.Equal(t, userAccount(2), svc.next(t, time.Minute).Account)
+	require.NoError(t, closeWithin(t, n, time.Minute))
 }
 
 // TestCloseDuringHook closes a node while an Observer hangs. Close must return
 // soon after its context has ended, whatever HookTimeout is.
 func TestCloseDuringHook(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	end, called := make(chan struct{}), make(chan struct{}, 1)
 	n := join(t, start(t, embedded.Config{}), "a", newService(), func(c *jetstream.Config) {
@@ -134,7 +137,7 @@ func closeWithin(t *testing.T, n *jetstream.Node, within time.Duration) error {
 	select {
 	case err := <-closed:
 		return err
-	case <-time.After(within + 10*time.Second):
+	case <-time.After(within + 30*time.Second):
 		require.FailNow(t, "Close does not return")
 		return nil
 	}

@@ -61,6 +61,7 @@ func joinConn(t *testing.T, conn *nats.Conn, name string, svc push.Publisher, ch
 // megabyte. A phone has many unacknowledged messages with texts. An event that
 // is too large must be divided, and the phone must be notified.
 func TestLargeEvents(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	svc := newService()
 	n := joinConn(t, dial(t, ownNATS(t, nil)), "a", svc, func(c *jetstream.Config) { c.Push.Policy.IncludeBody = true })
@@ -112,6 +113,7 @@ func TestLargeEvents(t *testing.T) {
 // TestJoinUnsuitableServer checks that Join returns an error at once if NATS
 // lacks something. The error says what to change.
 func TestJoinUnsuitableServer(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	err := joinErr(t, 20*time.Second, dial(t, ownNATS(t, func(o *server.Options) { o.MaxPayload = 256 << 10 })), "a")
 	require.ErrorIs(t, err, jetstream.ErrConfig)
@@ -128,6 +130,7 @@ func TestJoinUnsuitableServer(t *testing.T) {
 // something must be refused then too. The log must contain warnings about the
 // options of the connection: it gives up after a while, and has no echo.
 func TestJoinBeforeServerStarts(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	s := ownNATS(t, nil)
 	port := s.Addr().(*net.TCPAddr).Port
@@ -192,6 +195,7 @@ func (u clientURL) ClientURL() string { return string(u) }
 // as it can store. The events must wait until the log was shortened, and all
 // must be accepted.
 func TestStorageLimit(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	srv := start(t, embedded.Config{MaxBytes: 16 << 20})
 	n := join(t, srv, "a", newService(), func(c *jetstream.Config) { c.SnapshotEvery = 1 << 30 })
@@ -227,6 +231,7 @@ func TestStorageLimit(t *testing.T) {
 // it does not help to shorten the log, and the error must say which limit is
 // reached. When there is space again, events are accepted.
 func TestStorageFullOfOtherData(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	srv := start(t, embedded.Config{MaxBytes: 32 << 20})
 	svc := newService()

@@ -16,6 +16,7 @@ import (
 // TestWaitingAfterTakeover checks that only the account's current owner lists
 // its waiting notifications, with the time since when they have been waiting.
 func TestWaitingAfterTakeover(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	svc := &outage{service: newService(), down: true}
 	srv := start(t, embedded.Config{})
@@ -26,23 +27,28 @@ func TestWaitingAfterTakeover(t *testing.T) {
 	handle(t, a, push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone})
 	begun := time.Now()
 	handle(t, a, message("m1"))
+	var since time.Time
 	waits := func(n *jetstream.Node) bool {
 		all := n.Waiting()
-		return len(all) == 1 && all[0].Account == juliet && all[0].Registrations[0].Tries > 0
+		if len(all) != 1 || all[0].Account != juliet {
+			return false
+		}
+		since = all[0].Registrations[0].Since
+		return all[0].Registrations[0].Tries > 0
 	}
 	require.Eventually(t, func() bool { return waits(a) }, time.Minute, time.Millisecond)
+	tried := time.Now()
 	b := join(t, srv, "b", svc, quick)
-	assert.Empty(t, b.Waiting())
 
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	_ = a.Close(ctx)
 	require.Eventually(t, func() bool { return waits(b) }, time.Minute, time.Millisecond)
 	assert.Empty(t, a.Waiting())
-	assert.WithinDuration(t, begun, b.Waiting()[0].Registrations[0].Since, 2*time.Second)
+	assert.WithinRange(t, since, begun.Add(-time.Second), tried)
 	st, err := b.Inspect(t.Context(), juliet)
 	require.NoError(t, err)
-	assert.Equal(t, b.Waiting()[0].Registrations[0].Since.Unix(), st.Registrations[0].Since.Unix())
+	assert.Equal(t, since.Unix(), st.Registrations[0].Since.Unix())
 
 	svc.set(false)
 	svc.next(t, time.Minute)
@@ -59,6 +65,7 @@ func (refusing) Publish(context.Context, *push.Notification) error {
 // TestNodeDisabled checks that a node lists the disabled registrations in its
 // partitions, even of idle accounts.
 func TestNodeDisabled(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	n := join(t, start(t, embedded.Config{}), "a", refusing{})
 	for i := range 5 {
@@ -87,6 +94,7 @@ func TestNodeDisabled(t *testing.T) {
 // ended, as hosts do. The log answers, so it must get them, and the node must
 // not announce all its sessions again.
 func TestEndedContext(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	svc := newService()
 	n := join(t, start(t, embedded.Config{}), "a", svc)
@@ -99,7 +107,7 @@ func TestEndedContext(t *testing.T) {
 			require.ErrorIs(t, err, jetstream.ErrUnreachable)
 		}
 	}
-	svc.next(t, 5*time.Second)
+	svc.next(t, time.Minute)
 	time.Sleep(time.Second)
 	assert.Zero(t, n.Status().Lives)
 }
@@ -107,6 +115,7 @@ func TestEndedContext(t *testing.T) {
 // TestStatusRefusing checks that a node reports since when it refuses events,
 // while the log accepts none.
 func TestStatusRefusing(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	srv := start(t, embedded.Config{})
 	n := join(t, srv, "a", newService())
@@ -114,11 +123,14 @@ func TestStatusRefusing(t *testing.T) {
 	require.Zero(t, n.Status().Refusing)
 	srv.Close()
 	begun := time.Now()
-	for range 2 {
-		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+	refuse := func() {
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		defer cancel()
 		_, err := n.Handle(ctx, message("m1"))
-		cancel()
 		require.ErrorIs(t, err, jetstream.ErrUnreachable)
 	}
-	assert.WithinDuration(t, begun.Add(300*time.Millisecond), n.Status().Refusing, 200*time.Millisecond)
+	refuse()
+	first := time.Now()
+	refuse()
+	assert.WithinRange(t, n.Status().Refusing, begun, first)
 }

@@ -43,6 +43,7 @@ func (made) all(n int) iter.Seq2[push.Registration, error] {
 // It measures how long it takes until the other node owns all partitions and
 // notifies one of these phones.
 func TestTakeoverOfMany(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	svc := newService()
 	srv := start(t, embedded.Config{Listen: "127.0.0.1:0", Secret: "s3cret"})

@@ -26,6 +26,7 @@ import (
 // TestJoinAndLeave starts and closes nodes under load. Nothing may be lost or
 // published twice.
 func TestJoinAndLeave(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	svc := newService()
 	srv := start(t, embedded.Config{})
@@ -73,10 +74,7 @@ func TestJoinAndLeave(t *testing.T) {
 		})
 	}
 	rounds := 2
-	switch {
-	case testing.Short():
-		rounds = 1
-	case os.Getenv("PUSH_TEST_FULL") == "1":
+	if os.Getenv("PUSH_TEST_FULL") == "1" {
 		rounds = 15
 	}
 	for round := range rounds {
@@ -166,11 +164,10 @@ func (v *verdicts) sorted() []string {
 // Notifications that a resumption can still drop are not compared, because this
 // depends on the speed of the publishes.
 func TestDifferential(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	traces := map[string][]push.Event{"recording of Prosody": recording(t), "random 1": randomEvents(1, 1500)}
-	if !testing.Short() {
-		traces["random 2"] = randomEvents(2, 1500)
-	}
+	traces["random 2"] = randomEvents(2, 1500)
 	for name, events := range traces {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -303,6 +300,7 @@ func randomEvents(seed uint64, n int) []push.Event {
 // TestAdvice checks that Advice reaches the node that has the session, no
 // matter which node owns the account.
 func TestAdvice(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	srv := start(t, embedded.Config{})
 	svc := newService()

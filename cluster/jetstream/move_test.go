@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 )
 
@@ -76,6 +77,7 @@ func TestImportFromHangingStore(t *testing.T) {
 // TestImportAndExport imports the registrations of a single server into a
 // cluster, and exports them again.
 func TestImportAndExport(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	const accounts = 300
 	svc := newService()

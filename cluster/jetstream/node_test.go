@@ -219,7 +219,13 @@ func TestSeveralNodes(t *testing.T) {
 	handle(t, c, message("m3"))
 	handle(t, c, message("m3"))
 	assert.Equal(t, 1, svc.next(t, time.Minute).Count)
-	time.Sleep(1200 * time.Millisecond)
+	// The owner has decided all events when it answers a later one.
+	handle(t, c, push.PushDisable{Session: session(""), Key: push.Key{Service: "other.example"}})
+	require.EventuallyWithT(t, func(c *assert.CollectT) {
+		for _, n := range nodes {
+			assert.Empty(c, n.Waiting())
+		}
+	}, time.Minute, 10*time.Millisecond)
 	assert.Equal(t, 2, svc.count())
 
 	// All nodes name the one that has Juliet's registration.

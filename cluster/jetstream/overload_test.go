@@ -37,7 +37,7 @@ func TestSuspendedNodeIsNotDead(t *testing.T) {
 	f.call(phones, 0)
 	began := time.Now()
 	f.procs[0].signal(syscall.SIGSTOP)
-	time.Sleep(6 * time.Second)
+	time.Sleep(5 * time.Second) // the lease is 4 seconds, and a node may hang for 8
 	f.procs[0].signal(syscall.SIGCONT)
 	f.owned()
 	time.Sleep(4 * time.Second)

@@ -75,6 +75,7 @@ func configured(t *testing.T, changes ...string) *server.Server {
 // TestPermissions checks that the permissions in docs/cluster.md are
 // sufficient, and that Join names a missing one.
 func TestPermissions(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	user := nats.UserInfo("push", "s3cret")
 	t.Run("as written", func(t *testing.T) {
@@ -143,6 +144,7 @@ func asBefore(t *testing.T, conn *nats.Conn) {
 // forwards events to owners as soon as a node joins that may change the log.
 // Until then, the nodes announce events.
 func TestLogOfOlderVersion(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	srv := start(t, embedded.Config{})
 	a := join(t, srv, "a", newService(), func(c *jetstream.Config) { c.Wait, c.Lease = true, time.Second })
@@ -171,6 +173,7 @@ func TestLogOfOlderVersion(t *testing.T) {
 // TestDomain connects the nodes to a leaf node without JetStream. The hub has
 // JetStream in a domain.
 func TestDomain(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	hub := ownNATS(t, func(o *server.Options) {
 		o.JetStreamDomain, o.LeafNode.Host, o.LeafNode.Port = "hub", "127.0.0.1", server.RANDOM_PORT
@@ -190,6 +193,7 @@ func itoa(n int) string { return big.NewInt(int64(n)).String() }
 // TestCredentials connects with credentials over TLS. The account requires a
 // limit for each stream.
 func TestCredentials(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	cert, roots := certificate(t)
 	key := func(make func() (nkeys.KeyPair, error)) (nkeys.KeyPair, string) {

@@ -75,7 +75,7 @@ func TestMain(m *testing.M) {
 	if p := flag.Lookup("test.parallel"); p.Value.String() == p.DefValue {
 		parallel := "5" // the tests mostly wait for leases and elections
 		if testing.Short() {
-			parallel = "10" // these tests start no processes
+			parallel = "30" // these tests start no processes
 		}
 		_ = p.Value.Set(parallel)
 	}

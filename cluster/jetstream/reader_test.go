@@ -116,6 +116,8 @@ func (f *fakeLog) append(seq uint64, kind string, told bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	s, before := storedMessage{Subject: "push.log.0." + kind, Seq: seq, Data: []byte(fmt.Sprint(seq))}, uint64(0)
+	// On a busy machine, the replica seems to hang, and the leader answers.
+	s.Time = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	for _, o := range f.list {
 		if o.Subject == s.Subject {
 			before = o.Seq
@@ -150,7 +152,7 @@ func TestReaderForwardedEvents(t *testing.T) {
 			assert.Equal(t, records, m.Records)
 			assert.Equal(t, fmt.Sprint(seq), string(m.Data))
 			assert.Equal(t, time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC), m.Time)
-		case <-time.After(15 * time.Second):
+		case <-time.After(time.Minute):
 			require.FailNow(t, "not delivered", "%d", seq)
 		}
 	}
@@ -188,7 +190,7 @@ func TestReaderForwardedEvents(t *testing.T) {
 				assert.Equal(t, records, m.Records)
 			}
 			delete(want, m.Seq)
-		case <-time.After(15 * time.Second):
+		case <-time.After(time.Minute):
 			require.FailNow(t, "not delivered", "%v", want)
 		}
 	}
@@ -245,7 +247,7 @@ func TestReaderRecordBeforeForwardedEvent(t *testing.T) {
 			require.True(t, ok, "%d", m.Seq)
 			assert.Equal(t, records, m.Records)
 			delete(want, m.Seq)
-		case <-time.After(5 * time.Second):
+		case <-time.After(time.Minute):
 			require.FailNow(t, "not delivered", "%v", want)
 		}
 	}
@@ -267,7 +269,7 @@ func TestReaderForwardedEventDeleted(t *testing.T) {
 		select {
 		case m := <-got:
 			assert.Equal(t, seq, m.Seq)
-		case <-time.After(15 * time.Second):
+		case <-time.After(time.Minute):
 			require.FailNow(t, "not delivered", "%d", seq)
 		}
 	}

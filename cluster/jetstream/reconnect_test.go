@@ -20,6 +20,7 @@ import (
 // Forwarded events and replies in flight are lost each time. No event may be
 // lost, and no notification may be sent twice.
 func TestReconnects(t *testing.T) {
+	jetstream.SkipShort(t)
 	t.Parallel()
 	s := ownNATS(t, nil)
 	svc := newService()

@@ -20,12 +20,14 @@ import (
 // another node has little time. The owner must announce many registrations
 // together, so that clients do not wait for one announcement after another.
 func TestAnnounceRegistrationsTogether(t *testing.T) {
+	SkipShort(t)
 	t.Parallel()
 	n := only(t, Config{Partitions: 1, Lease: 10 * time.Second})
 	var told atomic.Int64
+	allDecided := make(chan struct{})
 	_, err := n.cfg.Conn.Subscribe(n.names.node("b", "register"), func(m *nats.Msg) {
 		told.Add(1)
-		time.Sleep(100 * time.Millisecond)
+		<-allDecided
 		_ = m.Respond(nil)
 	})
 	require.NoError(t, err)
@@ -38,8 +40,11 @@ func TestAnnounceRegistrationsTogether(t *testing.T) {
 			assert.NoError(t, err)
 			assert.NotEmpty(t, d.Changes)
 		})
-		time.Sleep(2 * time.Millisecond) // so that each request is separate
+		// Each request is decided separately.
+		decided := func() bool { return n.counts.decided.Load() > int64(i) }
+		assert.Eventually(t, decided, time.Minute, time.Millisecond)
 	}
+	close(allDecided)
 	wg.Wait()
 	assert.Less(t, told.Load(), int64(50))
 }

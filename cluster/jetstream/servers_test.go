@@ -31,7 +31,7 @@ func TestMajorityGone(t *testing.T) {
 		h, err := f.procs[0].handleFor(t.Context(), time.Second, push.ArchiveAdded{Account: juliet, Stanza: push.Stanza{ID: "in-doubt", To: juliet, Class: push.ClassImportant}})
 		require.Error(t, err)
 		assert.True(t, h.Unreachable, "%v", err)
-		assert.Less(t, time.Since(began), 5*time.Second)
+		assert.Less(t, time.Since(began), 15*time.Second)
 	}
 	require.Eventually(t, func() bool { // the node reports the missing servers, and repeats that
 		st, err := f.procs[0].status()

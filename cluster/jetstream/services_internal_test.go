@@ -14,6 +14,7 @@ import (
 // TestServicesThatNeverReply publishes to many push services that never reply,
 // each only for a while. Their queues must not accumulate.
 func TestServicesThatNeverReply(t *testing.T) {
+	SkipShort(t)
 	t.Parallel()
 	n := only(t, Config{Partitions: 1, Lease: time.Second, Push: push.Config{Policy: push.Policy{BreakAfter: 1}}})
 	for i := range 1000 {
@@ -28,6 +29,7 @@ func TestServicesThatNeverReply(t *testing.T) {
 // again, at a service that does not reply. The queue must not keep
 // registrations that no longer exist.
 func TestQueueOfDeadService(t *testing.T) {
+	SkipShort(t)
 	t.Parallel()
 	n := only(t, Config{Partitions: 1, Lease: time.Second, Push: push.Config{Policy: push.Policy{BreakAfter: 1, ProbeEvery: time.Hour}}})
 	ref := partition.Ref{Account: "juliet@example.com", Key: push.Key{Service: "push.example.net"}}
@@ -37,5 +39,5 @@ func TestQueueOfDeadService(t *testing.T) {
 		ref.Key.Node = fmt.Sprint("n", i)
 		n.queues.enqueue(n.partitions[0], ref)
 	}
-	assert.Eventually(t, func() bool { return n.Services()[0].Waiting < 10 }, 10*time.Second, time.Millisecond)
+	assert.Eventually(t, func() bool { return n.Services()[0].Waiting < 10 }, time.Minute, time.Millisecond)
 }

@@ -23,10 +23,23 @@ func TestEnableWithoutOwner(t *testing.T) {
 	release := sync.OnceFunc(func() { close(owner) })
 	defer release()
 	l.enqueue(func() { <-owner })
-	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
-	defer cancel()
+	// handle passes an event to the node. Its time is up when the log has it.
+	handle := func(ev push.Event) error {
+		ctx, cancel := context.WithCancelCause(t.Context())
+		defer cancel(nil)
+		before := n.Status().Accepted
+		result := make(chan error, 1)
+		go func() {
+			_, err := n.Handle(ctx, ev)
+			result <- err
+		}()
+		accepted := func() bool { return n.Status().Accepted > before }
+		require.Eventually(t, accepted, time.Minute, time.Millisecond)
+		cancel(context.DeadlineExceeded)
+		return <-result
+	}
 	ev := push.PushEnable{Session: push.SessionID{Account: "juliet@example.com"}, Key: push.Key{Service: "push.example.net", Node: "n1"}}
-	_, err := n.Handle(ctx, ev)
+	err := handle(ev)
 	require.ErrorIs(t, err, ErrUndecided)
 	require.ErrorIs(t, err, ErrUnreachable, "ErrUndecided must wrap ErrUnreachable, so that hosts try again")
 	require.ErrorIs(t, err, context.DeadlineExceeded)
@@ -34,9 +47,7 @@ func TestEnableWithoutOwner(t *testing.T) {
 
 	// Other events are accepted as soon as they are in the log, because they
 	// will be decided.
-	ctx, cancel = context.WithTimeout(t.Context(), 300*time.Millisecond)
-	defer cancel()
-	_, err = n.Handle(ctx, push.PushDisable{Session: ev.Session, Key: push.Key{Service: "push.example.org"}})
+	err = handle(push.PushDisable{Session: ev.Session, Key: push.Key{Service: "push.example.org"}})
 	require.NoError(t, err)
 
 	release()
@@ -45,8 +56,7 @@ func TestEnableWithoutOwner(t *testing.T) {
 	assert.NotEmpty(t, d.Changes)
 
 	// The client is not told so either if its node is closed in the meantime.
-	closing := make(chan struct{})
-	l.enqueue(func() { <-closing })
+	l.enqueue(func() { <-n.ctx.Done() })
 	told := make(chan error, 1)
 	go func() {
 		_, err := n.Handle(context.Background(), ev)
@@ -57,9 +67,8 @@ func TestEnableWithoutOwner(t *testing.T) {
 		defer l.mu.Unlock()
 		return len(l.waiting) > 0 && l.queue.Idle()
 	}, time.Minute, time.Millisecond)
-	ctx, cancel = context.WithTimeout(t.Context(), 100*time.Millisecond)
+	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	time.AfterFunc(200*time.Millisecond, func() { close(closing) })
 	_ = n.Close(ctx)
 	require.ErrorIs(t, <-told, push.ErrClosed)
 }

@@ -63,6 +63,9 @@ func (l *link) sever() {
 // the variables that quickElections sets. It tries several times, because the
 // machine may be busy.
 func TestElections(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for an election")
+	}
 	var took []time.Duration
 	for try := range 5 {
 		t.Run(fmt.Sprint(try), func(t *testing.T) { took = append(took, election(t)) })
