@@ -145,7 +145,7 @@ const (
 	ReasonServiceNotAllowed // R12: the push service is not in Policy.AllowedServices
 	ReasonNotArchived       // R6: the host has not archived the message
 	ReasonNoWayBack         // the publish was sent, but no reply can come back (ErrNoWayBack)
-	ReasonProbablyRang      // the call's publish has no reply, but has probably made the device ring
+	ReasonProbablyRang      // the call's publish has no reply, but the device probably rings
 )
 
 // reasons describes each Reason. The value of a Reason says nothing about it,

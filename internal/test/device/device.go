@@ -44,7 +44,9 @@ func (d *Device) Read(body []byte) (string, error) {
 	if len(body) < 86 {
 		return "", errors.New("shorter than its header")
 	}
-	salt, sender, record := body[:16], body[21:86], body[86:]
+	salt := body[:16]
+	sender := body[21:86]
+	record := body[86:]
 	theirs, err := ecdh.P256().NewPublicKey(sender)
 	if err != nil {
 		return "", err

@@ -379,7 +379,9 @@ func (g *generator) close(s *session) {
 	if last && !s.usesArchive && s.hibernated {
 		for _, m := range s.queue {
 			if isStoredOffline(m) {
-				g.emitAt(line{Type: "offline", User: d.account.jid, Stanza: &stanza{ID: m.ID, XML: m.XML}})
+				g.emitAt(line{
+					Type: "offline", User: d.account.jid, Stanza: &stanza{ID: m.ID, XML: m.XML},
+				})
 			}
 		}
 	}
@@ -472,7 +474,8 @@ func (g *generator) deliver(a *account, m stanza) {
 func isArchived(m stanza) bool {
 	kind, _, _ := strings.Cut(m.ID, ".")
 	switch kind {
-	case "chatstate", "receipt", "headline", "headlinecall", "attention", "error", "groupchat", "subject":
+	case "chatstate", "receipt", "headline", "headlinecall", "attention", "error", "groupchat",
+		"subject":
 		return false
 	}
 	return true
@@ -486,7 +489,8 @@ func (g *generator) send(d *device) {
 		return
 	}
 	a := d.account
-	to, local := "nurse@remote.example", (*account)(nil)
+	to := "nurse@remote.example"
+	var local *account
 	if g.randomBool(0.5) {
 		local = pick(g, g.accounts)
 		to = g.address(local)
@@ -515,9 +519,15 @@ func (g *generator) sendToSession(d *device) {
 	var m stanza
 	switch g.IntN(8) {
 	case 4:
-		m = g.stanza("confirmiq", `<iq type='get' id='x' from='files.remote.example' to='%s'><confirm xmlns='http://jabber.org/protocol/http-auth' id='k' method='GET' url='https://files.remote.example/'/></iq>`, s.jid())
+		m = g.stanza("confirmiq",
+			`<iq type='get' id='x' from='files.remote.example' to='%s'>`+
+				`<confirm xmlns='http://jabber.org/protocol/http-auth' id='k' method='GET' `+
+				`url='https://files.remote.example/'/></iq>`, s.jid())
 	case 5:
-		m = g.stanza("relayed", `<iq type='set' id='x' from='up.remote.example' to='%s'><push xmlns='http://gultsch.de/xmpp/drafts/unified-push'>AA==</push></iq>`, s.jid())
+		m = g.stanza("relayed",
+			`<iq type='set' id='x' from='up.remote.example' to='%s'>`+
+				`<push xmlns='http://gultsch.de/xmpp/drafts/unified-push'>AA==</push>`+
+				`</iq>`, s.jid())
 	case 0:
 		m = g.stanza("presence", `<presence from='%s' to='%s'/>`, from, s.jid())
 	case 1:
@@ -529,7 +539,8 @@ func (g *generator) sendToSession(d *device) {
 		} else if strings.HasSuffix(from, "/other") {
 			typ = "result"
 		}
-		m = g.stanza("iq", `<iq type='%s' id='x' from='%s' to='%s'>%s</iq>`, typ, from, s.jid(), child)
+		m = g.stanza("iq", `<iq type='%s' id='x' from='%s' to='%s'>%s</iq>`, typ, from,
+			s.jid(), child)
 	case 3:
 		m = g.jingle("nurse@remote.example/ward", s.jid())
 	default:
@@ -565,20 +576,41 @@ func (g *generator) enqueue(s *session, m stanza) {
 // the room.
 func (g *generator) groupchat(a *account) {
 	const room = "garden@rooms.example/friar"
-	m := g.stanza("groupchat", `<message type='groupchat' from='%s' to='%s'><body>Peace, ho!</body></message>`, room, a.jid)
+	m := g.stanza("groupchat",
+		`<message type='groupchat' from='%s' to='%s'><body>Peace, ho!</body></message>`,
+		room, a.jid)
 	switch g.IntN(7) {
 	case 2:
-		m = g.stanza("roomevent", `<message from='garden@rooms.example' to='%s'><event xmlns='http://jabber.org/protocol/pubsub#event'><items node='urn:xmpp:mucsub:nodes:messages'><item>`+
-			`<message xmlns='jabber:client' type='groupchat' from='%s'><body>Peace, ho!</body></message></item></items></event></message>`, a.jid, room)
+		m = g.stanza("roomevent",
+			`<message from='garden@rooms.example' to='%s'>`+
+				`<event xmlns='http://jabber.org/protocol/pubsub#event'>`+
+				`<items node='urn:xmpp:mucsub:nodes:messages'><item>`+
+				`<message xmlns='jabber:client' type='groupchat' from='%s'>`+
+				`<body>Peace, ho!</body></message></item></items></event></message>`,
+			a.jid, room)
 	case 3:
-		m = g.stanza("mentioned", `<message from='garden@rooms.example' to='%s'><mentions xmlns='urn:xmpp:mmn:0'><forwarded xmlns='urn:xmpp:forward:0'>`+
-			`<message type='groupchat' from='%s'><body>Peace, ho!</body></message></forwarded></mentions></message>`, a.jid, room)
+		m = g.stanza("mentioned",
+			`<message from='garden@rooms.example' to='%s'><mentions xmlns='urn:xmpp:mmn:0'>`+
+				`<forwarded xmlns='urn:xmpp:forward:0'>`+
+				`<message type='groupchat' from='%s'><body>Peace, ho!</body></message>`+
+				`</forwarded></mentions></message>`,
+			a.jid, room)
 	case 4:
-		m = g.stanza("membership", `<message type='groupchat' from='garden@rooms.example' to='%s'><x xmlns='urn:xmpp:muclight:0#affiliations'><user affiliation='member'>%s</user></x><body/></message>`, a.jid, a.jid)
+		m = g.stanza("membership",
+			`<message type='groupchat' from='garden@rooms.example' to='%s'>`+
+				`<x xmlns='urn:xmpp:muclight:0#affiliations'>`+
+				`<user affiliation='member'>%s</user></x><body/></message>`,
+			a.jid, a.jid)
 	case 0:
-		m = g.stanza("subject", `<message type='groupchat' from='%s' to='%s'><subject>The garden</subject></message>`, room, a.jid)
+		m = g.stanza("subject",
+			`<message type='groupchat' from='%s' to='%s'><subject>The garden</subject></message>`,
+			room, a.jid)
 	case 1:
-		m = g.stanza("groupomemo", `<message type='groupchat' from='%s' to='%s'><encrypted xmlns='eu.siacs.conversations.axolotl'><header sid='1'/><payload>AA==</payload></encrypted></message>`, room, a.jid)
+		m = g.stanza("groupomemo",
+			`<message type='groupchat' from='%s' to='%s'>`+
+				`<encrypted xmlns='eu.siacs.conversations.axolotl'><header sid='1'/>`+
+				`<payload>AA==</payload></encrypted></message>`,
+			room, a.jid)
 	}
 	g.emit(line{Type: "groupchat", User: a.jid, Stanza: &m})
 }
@@ -591,55 +623,98 @@ func (g *generator) stanza(kind, format string, args ...any) stanza {
 // messages contains the kinds of messages. The probability of a kind is
 // proportional to its weight.
 var messages = []struct {
-	weight         int
-	kind           string
-	typ            string // the attribute "type"
-	children       string
-	onlyToSessions bool // set for messages that are only sent to single sessions, and never archived
+	weight   int
+	kind     string
+	typ      string // the attribute "type"
+	children string
+	// Set for messages that are only sent to single sessions, and never
+	// archived.
+	onlyToSessions bool
 }{
-	{weight: 30, kind: "chat", typ: "chat", children: `<body>Good pilgrim, you do wrong your hand too much.</body>`},
+	{weight: 30, kind: "chat", typ: "chat",
+		children: `<body>Good pilgrim, you do wrong your hand too much.</body>`},
 	{weight: 4, kind: "normal", children: `<body>Good morrow.</body><subject>Greeting</subject>`},
 	{weight: 3, kind: "emptybody", typ: "chat", children: `<body/>`},
 	{weight: 8, kind: "chatstate", typ: "chat",
 		children: `<composing xmlns='http://jabber.org/protocol/chatstates'/>`},
-	{weight: 5, kind: "receipt", typ: "chat", children: `<received xmlns='urn:xmpp:receipts' id='x'/>`},
-	{weight: 4, kind: "marker", typ: "chat", children: `<displayed xmlns='urn:xmpp:chat-markers:0' id='x'/>`},
-	{weight: 3, kind: "xhtml", typ: "chat", children: `<html xmlns='http://jabber.org/protocol/xhtml-im'><body xmlns='http://www.w3.org/1999/xhtml'>Hey</body></html>`},
-	{weight: 8, kind: "omemo", typ: "chat", children: `<encrypted xmlns='eu.siacs.conversations.axolotl'><header sid='1'><key rid='2'>AA==</key></header><payload>AA==</payload></encrypted>`},
+	{weight: 5, kind: "receipt", typ: "chat",
+		children: `<received xmlns='urn:xmpp:receipts' id='x'/>`},
+	{weight: 4, kind: "marker", typ: "chat",
+		children: `<displayed xmlns='urn:xmpp:chat-markers:0' id='x'/>`},
+	{weight: 3, kind: "xhtml", typ: "chat",
+		children: `<html xmlns='http://jabber.org/protocol/xhtml-im'>` +
+			`<body xmlns='http://www.w3.org/1999/xhtml'>Hey</body></html>`},
+	{weight: 8, kind: "omemo", typ: "chat",
+		children: `<encrypted xmlns='eu.siacs.conversations.axolotl'><header sid='1'>` +
+			`<key rid='2'>AA==</key></header><payload>AA==</payload></encrypted>`},
 	{weight: 3, kind: "omemokey", typ: "chat",
-		children: `<encrypted xmlns='eu.siacs.conversations.axolotl'><header sid='1'><key rid='2'>AA==</key></header></encrypted>`},
-	{weight: 3, kind: "omemo0", typ: "chat", children: `<encrypted xmlns='urn:xmpp:omemo:0'><header sid='1'/><payload>AA==</payload></encrypted><body>fallback</body>`},
-	{weight: 3, kind: "omemo1", typ: "chat", children: `<encrypted xmlns='urn:xmpp:omemo:1'><header sid='1'/><payload>AA==</payload></encrypted>`},
-	{weight: 4, kind: "omemo2", typ: "chat", children: `<encrypted xmlns='urn:xmpp:omemo:2'><header sid='1'/><payload>AA==</payload></encrypted>`},
+		children: `<encrypted xmlns='eu.siacs.conversations.axolotl'><header sid='1'>` +
+			`<key rid='2'>AA==</key></header></encrypted>`},
+	{weight: 3, kind: "omemo0", typ: "chat",
+		children: `<encrypted xmlns='urn:xmpp:omemo:0'><header sid='1'/>` +
+			`<payload>AA==</payload></encrypted><body>fallback</body>`},
+	{weight: 3, kind: "omemo1", typ: "chat",
+		children: `<encrypted xmlns='urn:xmpp:omemo:1'><header sid='1'/>` +
+			`<payload>AA==</payload></encrypted>`},
+	{weight: 4, kind: "omemo2", typ: "chat",
+		children: `<encrypted xmlns='urn:xmpp:omemo:2'><header sid='1'/>` +
+			`<payload>AA==</payload></encrypted>`},
 	{weight: 2, kind: "omemo2key", typ: "chat",
 		children: `<encrypted xmlns='urn:xmpp:omemo:2'><header sid='1'/></encrypted>`},
-	{weight: 2, kind: "ox", typ: "chat", children: `<openpgp xmlns='urn:xmpp:openpgp:0'>AA==</openpgp>`},
+	{weight: 2, kind: "ox", typ: "chat",
+		children: `<openpgp xmlns='urn:xmpp:openpgp:0'>AA==</openpgp>`},
 	{weight: 2, kind: "pgp", typ: "chat", children: `<x xmlns='jabber:x:encrypted'>AA==</x>`},
 	{weight: 3, kind: "headline", typ: "headline", children: `<body>News from Verona</body>`},
 	{weight: 1, kind: "attention", typ: "headline",
 		children: `<attention xmlns='urn:xmpp:attention:0'/>`, onlyToSessions: true},
-	{weight: 1, kind: "confirm", children: `<confirm xmlns='http://jabber.org/protocol/http-auth' id='k' method='GET' url='https://files.remote.example/'/>`},
+	{weight: 1, kind: "confirm",
+		children: `<confirm xmlns='http://jabber.org/protocol/http-auth' id='k' ` +
+			`method='GET' url='https://files.remote.example/'/>`},
 	{weight: 1, kind: "headlinecall", typ: "headline",
 		children: `<propose xmlns='urn:xmpp:jingle-message:0' id='c'/>`},
-	{weight: 5, kind: "call", typ: "chat", children: `<propose xmlns='urn:xmpp:jingle-message:0' id='c'><description xmlns='urn:xmpp:jingle:apps:rtp:1' media='audio'/></propose><store xmlns='urn:xmpp:hints'/>`},
+	{weight: 5, kind: "call", typ: "chat",
+		children: `<propose xmlns='urn:xmpp:jingle-message:0' id='c'>` +
+			`<description xmlns='urn:xmpp:jingle:apps:rtp:1' media='audio'/></propose>` +
+			`<store xmlns='urn:xmpp:hints'/>`},
 	{weight: 2, kind: "retract", typ: "chat",
 		children: `<retract xmlns='urn:xmpp:jingle-message:0' id='c'/>`},
 	{weight: 3, kind: "correction", typ: "chat",
-		children: `<body>Good pilgrim, you do wrong your hand so much.</body><replace xmlns='urn:xmpp:message-correct:0' id='m1'/>`},
+		children: `<body>Good pilgrim, you do wrong your hand so much.</body>` +
+			`<replace xmlns='urn:xmpp:message-correct:0' id='m1'/>`},
 	{weight: 2, kind: "retraction", typ: "chat",
-		children: `<retract xmlns='urn:xmpp:message-retract:1' id='m1'/><fallback xmlns='urn:xmpp:fallback:0' for='urn:xmpp:message-retract:1'/><body>/me took it back</body>`},
+		children: `<retract xmlns='urn:xmpp:message-retract:1' id='m1'/>` +
+			`<fallback xmlns='urn:xmpp:fallback:0' for='urn:xmpp:message-retract:1'/>` +
+			`<body>/me took it back</body>`},
 	{weight: 2, kind: "moderation", typ: "groupchat",
-		children: `<retract xmlns='urn:xmpp:message-retract:1' id='m1'><moderated xmlns='urn:xmpp:message-moderate:1'/></retract>`, onlyToSessions: true},
+		children: `<retract xmlns='urn:xmpp:message-retract:1' id='m1'>` +
+			`<moderated xmlns='urn:xmpp:message-moderate:1'/></retract>`,
+		onlyToSessions: true},
 	{weight: 3, kind: "reaction", typ: "chat",
-		children: `<reactions xmlns='urn:xmpp:reactions:0' id='m1'><reaction>🌹</reaction></reactions>`},
+		children: `<reactions xmlns='urn:xmpp:reactions:0' id='m1'><reaction>🌹</reaction>` +
+			`</reactions>`},
 	{weight: 2, kind: "reactionbody", typ: "chat",
-		children: `<reactions xmlns='urn:xmpp:reactions:0' id='m1'><reaction>🌹</reaction></reactions><fallback xmlns='urn:xmpp:fallback:0' for='urn:xmpp:reactions:0'/><body>🌹</body>`},
-	{weight: 2, kind: "invitation", children: `<x xmlns='jabber:x:conference' jid='verona@rooms.example.net'/>`},
-	{weight: 2, kind: "mediated", children: `<x xmlns='http://jabber.org/protocol/muc#user'><invite from='nurse@example.net'/></x>`},
-	{weight: 1, kind: "invitedtwice", children: `<x xmlns='http://jabber.org/protocol/muc#user'><invite from='nurse@example.net'/></x><x xmlns='jabber:x:conference' jid='verona@rooms.example.net'/><body>nurse has invited you</body>`},
-	{weight: 2, kind: "file", typ: "chat", children: `<file-sharing xmlns='urn:xmpp:sfs:0'/><store xmlns='urn:xmpp:hints'/>`},
-	{weight: 1, kind: "media", typ: "chat", children: `<reference xmlns='urn:xmpp:reference:0' type='data'><media-sharing xmlns='urn:xmpp:sims:1'/></reference>`},
-	{weight: 2, kind: "error", typ: "error", children: `<body>So long.</body><error type='cancel'><service-unavailable xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error>`, onlyToSessions: true},
+		children: `<reactions xmlns='urn:xmpp:reactions:0' id='m1'><reaction>🌹</reaction>` +
+			`</reactions><fallback xmlns='urn:xmpp:fallback:0' for='urn:xmpp:reactions:0'/>` +
+			`<body>🌹</body>`},
+	{weight: 2, kind: "invitation",
+		children: `<x xmlns='jabber:x:conference' jid='verona@rooms.example.net'/>`},
+	{weight: 2, kind: "mediated",
+		children: `<x xmlns='http://jabber.org/protocol/muc#user'>` +
+			`<invite from='nurse@example.net'/></x>`},
+	{weight: 1, kind: "invitedtwice",
+		children: `<x xmlns='http://jabber.org/protocol/muc#user'>` +
+			`<invite from='nurse@example.net'/></x>` +
+			`<x xmlns='jabber:x:conference' jid='verona@rooms.example.net'/>` +
+			`<body>nurse has invited you</body>`},
+	{weight: 2, kind: "file", typ: "chat",
+		children: `<file-sharing xmlns='urn:xmpp:sfs:0'/><store xmlns='urn:xmpp:hints'/>`},
+	{weight: 1, kind: "media", typ: "chat",
+		children: `<reference xmlns='urn:xmpp:reference:0' type='data'>` +
+			`<media-sharing xmlns='urn:xmpp:sims:1'/></reference>`},
+	{weight: 2, kind: "error", typ: "error",
+		children: `<body>So long.</body><error type='cancel'>` +
+			`<service-unavailable xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error>`,
+		onlyToSessions: true},
 	{weight: 2, kind: "groupchat", typ: "groupchat", children: `<body>Peace, ho!</body>`,
 		onlyToSessions: true},
 	{weight: 2, kind: "subject", typ: "groupchat",
@@ -667,7 +742,8 @@ func (g *generator) message(from, to string, toSession bool) stanza {
 			g.stanzas++
 			children := m.children
 			if strings.Contains(children, "'urn:xmpp:jingle-message:0'") {
-				children = strings.Replace(children, "id='c'", "id='"+g.callID(m.kind, from, to)+"'", 1)
+				children = strings.Replace(children, "id='c'",
+					"id='"+g.callID(m.kind, from, to)+"'", 1)
 			}
 			return stanza{
 				ID: fmt.Sprintf("%s.%d", m.kind, g.stanzas),
@@ -694,7 +770,9 @@ func (g *generator) callID(kind, from, to string) string {
 
 // jingle returns a Jingle IQ that begins a call, ends a call or offers a file.
 func (g *generator) jingle(from, to string) stanza {
-	const format = `<iq type='set' id='x' from='%s' to='%s'><jingle xmlns='urn:xmpp:jingle:1' action='%s' sid='%s'><content><description xmlns='urn:xmpp:jingle:apps:%s'/></content></jingle></iq>`
+	const format = `<iq type='set' id='x' from='%s' to='%s'>` +
+		`<jingle xmlns='urn:xmpp:jingle:1' action='%s' sid='%s'><content>` +
+		`<description xmlns='urn:xmpp:jingle:apps:%s'/></content></jingle></iq>`
 	switch g.IntN(4) {
 	case 0:
 		return g.stanza("jingleend", format, from, to, "session-terminate",
@@ -702,7 +780,8 @@ func (g *generator) jingle(from, to string) stanza {
 	case 1:
 		return g.stanza("jinglefile", format, from, to, "session-initiate", "f", "file-transfer:5")
 	}
-	return g.stanza("jinglecall", format, from, to, "session-initiate", g.callID("call", from, to), "rtp:1")
+	return g.stanza("jinglecall", format, from, to, "session-initiate",
+		g.callID("call", from, to), "rtp:1")
 }
 
 // carbon returns a carbon copy of m for the session s (XEP-0280). direction is
@@ -712,6 +791,7 @@ func (g *generator) carbon(direction string, s *session, m stanza) stanza {
 	a := s.device.account
 	inner := strings.Replace(m.XML, "<message ", "<message xmlns='jabber:client' ", 1)
 	return g.stanza(direction+"-"+kind,
-		`<message from='%s' to='%s' type='chat'><%s xmlns='urn:xmpp:carbons:2'><forwarded xmlns='urn:xmpp:forward:0'>%s</forwarded></%s></message>`,
+		`<message from='%s' to='%s' type='chat'><%s xmlns='urn:xmpp:carbons:2'>`+
+			`<forwarded xmlns='urn:xmpp:forward:0'>%s</forwarded></%s></message>`,
 		a.jid, s.jid(), direction, inner, direction)
 }

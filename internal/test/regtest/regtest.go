@@ -15,7 +15,9 @@ import (
 // Filled returns a registration of the account in which every field is set.
 // Each field has another value. Times are in full milliseconds.
 func Filled(account string) push.Registration {
-	r := push.Registration{Wishes: &wishes.Wishes{Name: "phone", Muted: []string{"romeo@example.net"}}}
+	r := push.Registration{
+		Wishes: &wishes.Wishes{Name: "phone", Muted: []string{"romeo@example.net"}},
+	}
 	n := 0
 	fill(reflect.ValueOf(&r).Elem(), &n)
 	r.Account = account
@@ -66,7 +68,8 @@ func Same(a, b push.Registration) bool {
 		}) {
 		return false
 	}
-	a.Wishes, a.Options, b.Wishes, b.Options = nil, nil, nil, nil
+	a.Wishes, b.Wishes = nil, nil
+	a.Options, b.Options = nil, nil
 	return same(reflect.ValueOf(a), reflect.ValueOf(b))
 }
 
