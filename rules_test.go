@@ -15,7 +15,7 @@ import (
 // still be resumed.
 //
 // The rules are implemented in rules.go. The directory
-// internal/test/testdata/rules has more examples.
+// internal/test/rules/testdata/rules has more examples.
 const rules = `
      | before                         | now                     | notified | why
 R1   | online, enabled in new session | no acknowledgement      | no       | newer-session

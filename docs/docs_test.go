@@ -131,7 +131,7 @@ func TestPages(t *testing.T) {
 			}
 		}
 		for _, m := range regexp.MustCompile("`([\\w*-]+\\.txt)`").FindAllStringSubmatch(string(b), -1) {
-			if found, _ := filepath.Glob(filepath.Join("../internal/test/testdata/rules", m[1])); found == nil && strings.HasPrefix(page, "../docs/") {
+			if found, _ := filepath.Glob(filepath.Join("../internal/test/rules/testdata/rules", m[1])); found == nil && strings.HasPrefix(page, "../docs/") {
 				t.Errorf("%s mentions %s, which is not a scenario", page, m[1])
 			}
 		}

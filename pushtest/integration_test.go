@@ -1,5 +1,7 @@
 package pushtest
 
+//lint:file-ignore SA1019 Older hosts still raise push.Groupchat.
+
 import (
 	"context"
 	"errors"

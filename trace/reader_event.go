@@ -172,6 +172,7 @@ func (r *Reader) accountEvent(l *line) (push.Event, error) {
 	case "room-message":
 		return push.RoomMessage{Account: user, Joined: l.Joined, Stanza: st}, nil
 	}
+	//lint:ignore SA1019 Older hosts still raise Groupchat.
 	return push.Groupchat{Account: user, Stanza: st}, nil
 }
 

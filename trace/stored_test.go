@@ -1,5 +1,7 @@
 package trace_test
 
+//lint:file-ignore SA1019 Older hosts still raise push.Groupchat.
+
 import (
 	"context"
 	"io"

@@ -165,6 +165,7 @@ func (w *Writer) addFields(l *written, ev push.Event) {
 	case push.RoomMessage:
 		l.Stanza = w.stanza(&e.Stanza)
 		l.Joined = validTexts(e.Joined)
+	//lint:ignore SA1019 Older hosts still raise Groupchat.
 	case push.Groupchat:
 		l.Stanza = w.stanza(&e.Stanza)
 	case push.Ping:
@@ -200,6 +201,7 @@ func isReadableEvent(ev push.Event) bool {
 		return e.Chat == "" || isReadable(e.Chat)
 	case push.Ping, push.ArchiveAdded, push.Offline, push.RoomMessage, push.AccountRemoved:
 		return true
+	//lint:ignore SA1019 Older hosts still raise Groupchat.
 	case push.Groupchat:
 		return true
 	default:

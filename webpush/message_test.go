@@ -91,7 +91,7 @@ func TestSummaries(t *testing.T) {
 			if c.name == "a room" {
 				st, err := push.ParseStanza("a1", []byte(c.stanza))
 				require.NoError(t, err)
-				_, err = e.Handle(t.Context(), push.Groupchat{Account: phone.Account, Stanza: st})
+				_, err = e.Handle(t.Context(), push.RoomMessage{Account: phone.Account, Stanza: st})
 				require.NoError(t, err)
 			} else {
 				tell(t, e, "a1", c.stanza)

@@ -1,5 +1,7 @@
 package jetstream_test
 
+//lint:file-ignore SA1019 Older hosts still raise push.Groupchat.
+
 import (
 	"context"
 	"fmt"

@@ -79,6 +79,7 @@ func newLocalPartition(n *Node, p int, me partition.Origin, cfg *partition.Confi
 // false for all others.
 func (l *localPartition) canSkip(ev push.Event, account string) bool {
 	switch ev.(type) {
+	//lint:ignore SA1019 Older hosts still raise Groupchat.
 	case push.ArchiveAdded, push.Offline, push.RoomMessage, push.Groupchat:
 	default:
 		return false

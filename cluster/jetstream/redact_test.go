@@ -1,5 +1,7 @@
 package jetstream
 
+//lint:file-ignore SA1019 Older hosts still raise push.Groupchat.
+
 import (
 	"bytes"
 	"io"

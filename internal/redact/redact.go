@@ -38,6 +38,7 @@ func Event(ev push.Event, nicks Nicks) push.Event {
 	case push.RoomMessage:
 		stanza(&ev.Stanza, account, nicks)
 		return ev
+	//lint:ignore SA1019 Older hosts still raise Groupchat.
 	case push.Groupchat:
 		stanza(&ev.Stanza, account, nicks)
 		return ev

@@ -25,7 +25,7 @@ import (
 
 // scenarios returns the text of each scenario by its name.
 func scenarios(t *testing.T) map[string]string {
-	files, err := filepath.Glob("../testdata/rules/*.txt")
+	files, err := filepath.Glob("testdata/rules/*.txt")
 	require.NoError(t, err)
 	require.NotEmpty(t, files)
 	all := map[string]string{}

@@ -34,7 +34,7 @@ var update = flag.Bool("update", false, "write what the scenarios of testdata/ru
 
 var newYear = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// TestRules runs the scenarios of ../testdata/rules. Each line is an action at
+// TestRules runs the scenarios of testdata/rules. Each line is an action at
 // a time. The indented lines below it are its results.
 //
 //	# Comment.
@@ -86,7 +86,7 @@ var newYear = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 // Events are numbered from 1. Publishes and drops list the numbers of their
 // events.
 func TestRules(t *testing.T) {
-	files, err := filepath.Glob("../testdata/rules/*.txt")
+	files, err := filepath.Glob("testdata/rules/*.txt")
 	require.NoError(t, err)
 	require.NotEmpty(t, files)
 	var all strings.Builder

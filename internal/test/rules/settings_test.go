@@ -30,8 +30,8 @@ func TestEachSettingActs(t *testing.T) {
 			return dependsOn(t, texts[name], setting)
 		})
 		if found < 0 {
-			t.Errorf("no scenario depends on %[1]s; add one to internal/test/testdata/rules with "+
-				"a line \"policy %[1]s=…\" that changes its results", setting)
+			t.Errorf("no scenario depends on %[1]s; add one with a line \"policy %[1]s=…\" that "+
+				"changes its results to internal/test/rules/testdata/rules", setting)
 			continue
 		}
 		t.Logf("%s: %s.txt", setting, names[found])

@@ -22,7 +22,7 @@ func TestRulesUnnormalizedAddresses(t *testing.T) {
 	if *update {
 		t.Skip("TestRules writes the scenarios that this test reads")
 	}
-	files, err := filepath.Glob("../testdata/rules/*.txt")
+	files, err := filepath.Glob("testdata/rules/*.txt")
 	require.NoError(t, err)
 	require.NotEmpty(t, files)
 	for i, file := range files {

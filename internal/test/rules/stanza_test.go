@@ -67,7 +67,7 @@ func TestStanzaFields(t *testing.T) {
 		}
 		if !used {
 			t.Errorf("%s: no stanza of a scenario has it; read it in internal/message/reader.go, "+
-				"set it in parse.go, and add a scenario to internal/test/testdata/rules", name)
+				"set it in parse.go, and add a scenario to internal/test/rules/testdata/rules", name)
 			if valueAt(throughRecording(t, sample), name) == "" {
 				lost = "it becomes zero"
 			}

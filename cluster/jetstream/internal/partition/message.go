@@ -188,6 +188,7 @@ var events = eventKinds(
 	push.PushEnable{}, push.PushDisable{}, push.AffiliationNone{}, push.AccountRemoved{},
 	push.AckDelayed{}, push.Acknowledged{},
 	push.HibernationStart{}, push.StanzaQueued{}, push.HibernationEnd{},
+	//lint:ignore SA1019 Older hosts still raise Groupchat.
 	push.ArchiveAdded{}, push.Offline{}, push.RoomMessage{}, push.Groupchat{}, push.Ping{},
 	push.ChatChanged{}, push.Displayed{},
 	Alone{}, Import{},

@@ -1,5 +1,7 @@
 package partition
 
+//lint:file-ignore SA1019 Older hosts still raise push.Groupchat.
+
 import (
 	"os"
 	"path/filepath"
