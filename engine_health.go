@@ -21,7 +21,8 @@ type healthUpdate struct {
 // add adds a later change to up.
 func (up *healthUpdate) add(u Update) {
 	if !u.Succeeded.IsZero() {
-		up.lastSuccess, up.sinceSuccess = u.Succeeded, Update{}
+		up.lastSuccess = u.Succeeded
+		up.sinceSuccess = Update{}
 		return
 	}
 	up.sinceSuccess.Errors += u.Errors
@@ -30,7 +31,8 @@ func (up *healthUpdate) add(u Update) {
 		up.sinceSuccess.Failing = u.Failing
 	}
 	if !u.Disabled.IsZero() {
-		up.sinceSuccess.Disabled, up.sinceSuccess.Cause = u.Disabled, u.Cause
+		up.sinceSuccess.Disabled = u.Disabled
+		up.sinceSuccess.Cause = u.Cause
 	}
 }
 
@@ -90,8 +92,13 @@ func (e *Engine) storeLogins(en *entry, eff *Effects) {
 			e.queueUpdate(e.shard(en.name), en, c.Key, Update{Disabled: h.Disabled, Cause: h.Cause})
 		}
 	}
-	if l := en.storeQueue; en.closedBeforeLoad != nil && (l == nil || l.nextRead.IsZero()) &&
-		!e.storeStats.unavailable.Load() && e.storeStats.activeQueues.Load() < maxStoreQueues/4 {
+	if en.closedBeforeLoad == nil {
+		return
+	}
+	readScheduled := en.storeQueue != nil && !en.storeQueue.nextRead.IsZero()
+	inTrouble := e.storeStats.unavailable.Load() ||
+		e.storeStats.activeQueues.Load() >= maxStoreQueues/4
+	if !readScheduled && !inTrouble {
 		e.startRead(e.shard(en.name), en)
 	}
 }
@@ -144,62 +151,87 @@ func (e *Engine) writeCall(s *shard, en *entry) *storeCall {
 	if l == nil || len(l.writing) > 0 || len(l.unwritten) == 0 {
 		return nil
 	}
-	l.writing, l.unwritten = l.unwritten, nil
-	written := 0     // the number of elements of l.writing that the Store has received
-	removed := false // another process has removed one of the registrations
-	return &storeCall{
-		hook: &e.hooks.update,
-		run: func(ctx context.Context) error {
-			for ; written < len(l.writing); written++ {
-				up := &l.writing[written]
-				for _, u := range up.updates() {
-					err := e.cfg.Store.Update(ctx, en.name, up.key, u)
-					if errors.Is(err, ErrNotRegistered) {
-						removed = true
-						break
-					}
-					if err != nil {
-						return err
-					}
-					if !u.Succeeded.IsZero() {
-						up.lastSuccess = time.Time{}
-					}
-				}
-			}
-			return nil
-		},
-		apply: func(err error) []Key {
-			rest := l.writing[min(written, len(l.writing)):]
-			e.unwrittenCount.Add(int64(len(rest) - len(l.writing)))
-			l.writing = nil
-			for i := range l.unwritten { // add the changes that were made during the call
-				newer := l.unwritten[i]
-				if j := slices.IndexFunc(rest, func(u healthUpdate) bool {
-					return u.key == newer.key
-				}); j >= 0 {
-					for _, u := range newer.updates() {
-						rest[j].add(u)
-					}
-					e.unwrittenCount.Add(-1)
-				} else {
-					rest = append(rest, newer)
-				}
-			}
-			l.unwritten = slices.Clone(rest)
-			if removed {
-				e.startRead(s, en)
-			}
-			if err != nil {
-				e.storeStats.unavailable.Store(true)
-				l.writeFails++
-				l.nextWrite = e.now().Add(retryIn(l.writeFails))
-				return nil
-			}
-			l.writeFails, l.nextWrite = 0, time.Time{}
-			if len(l.unwritten) > 0 {
-				e.startWrite(s, en)
-			}
-			return nil
-		},
+	l.writing = l.unwritten
+	l.unwritten = nil
+	w := &healthWrite{e: e, s: s, en: en, queue: l}
+	return &storeCall{hook: &e.hooks.update, run: w.run, apply: w.apply}
+}
+
+// healthWrite is the state of a call that writes storeQueue.writing to the
+// Store.
+type healthWrite struct {
+	e     *Engine
+	s     *shard
+	en    *entry
+	queue *storeQueue
+
+	written int  // the number of elements of queue.writing that the Store has received
+	removed bool // another process has removed one of the registrations
+}
+
+// run implements storeCall.run.
+func (w *healthWrite) run(ctx context.Context) error {
+	for ; w.written < len(w.queue.writing); w.written++ {
+		err := w.write(ctx, &w.queue.writing[w.written])
+		if errors.Is(err, ErrNotRegistered) {
+			w.removed = true
+		} else if err != nil {
+			return err
+		}
 	}
+	return nil
+}
+
+// write passes the changes of one registration to the Store.
+func (w *healthWrite) write(ctx context.Context, up *healthUpdate) error {
+	for _, u := range up.updates() {
+		if err := w.e.cfg.Store.Update(ctx, w.en.name, up.key, u); err != nil {
+			return err
+		}
+		if !u.Succeeded.IsZero() { // a retry must not repeat this part
+			up.lastSuccess = time.Time{}
+		}
+	}
+	return nil
+}
+
+// apply implements storeCall.apply.
+func (w *healthWrite) apply(err error) []Key {
+	e := w.e
+	l := w.queue
+	w.keepUnwritten()
+	if w.removed {
+		e.startRead(w.s, w.en)
+	}
+	if err != nil {
+		e.storeStats.unavailable.Store(true)
+		l.writeFails++
+		l.nextWrite = e.now().Add(retryIn(l.writeFails))
+		return nil
+	}
+	l.writeFails = 0
+	l.nextWrite = time.Time{}
+	e.startWrite(w.s, w.en)
+	return nil
+}
+
+// keepUnwritten moves the changes that the Store has not received back to
+// queue.unwritten, in front of those that were made during the call.
+func (w *healthWrite) keepUnwritten() {
+	l := w.queue
+	before := len(l.writing) + len(l.unwritten)
+	rest := slices.Clone(l.writing[min(w.written, len(l.writing)):])
+	for _, newer := range l.unwritten {
+		i := slices.IndexFunc(rest, func(up healthUpdate) bool { return up.key == newer.key })
+		if i < 0 {
+			rest = append(rest, newer)
+			continue
+		}
+		for _, u := range newer.updates() {
+			rest[i].add(u)
+		}
+	}
+	l.writing = nil
+	l.unwritten = rest
+	w.e.unwrittenCount.Add(int64(len(rest) - before))
 }
