@@ -68,8 +68,13 @@ type client struct {
 
 // send sends an element. The server's lock must be held.
 func (s *server) send(c *client, e pushhost.Tokens) {
-	c.Send(e.TokenReader())
-	if name := e[0].(xml.StartElement).Name; c.managed && stanza.Is(name, "") {
+	name := e[0].(xml.StartElement).Name
+	if name.Local == "message" && s.mistake == "Stream.Send" {
+		c.Stream.Send(context.Background(), xmlstream.Map(xml.CopyToken)(e.TokenReader()))
+	} else {
+		c.Send(e.TokenReader())
+	}
+	if c.managed && stanza.Is(name, "") {
 		c.unacked = append(c.unacked, e)
 		if name.Local == "message" && s.mistake != "no <r/>" {
 			c.Send(tokens(`<r xmlns="` + nsSM + `"/>`).TokenReader())
@@ -150,7 +155,9 @@ func (s *server) serve(conn net.Conn) {
 	}
 	s.mu.Lock()
 	if id := attr(resume, "previd"); id == "" {
-		session.Push = s.push.Open(pushhost.Client{JID: addr.String()})
+		if s.mistake != "no Open" {
+			session.Push = s.push.Open(pushhost.Client{JID: addr.String()})
+		}
 		c.Session, s.clients = session, append(s.clients, c)
 	} else {
 		c = s.clients[slices.IndexFunc(s.clients, func(c *client) bool { return c.JID.String() == id })]
@@ -208,6 +215,9 @@ func (s *server) route(e pushhost.Tokens) {
 	isMessage, id := st.XMLName.Local == "message", ""
 	if parsed, _ := push.ReadStanza("", e.TokenReader()); s.archive && parsed.Body != "" && st.Type == "chat" {
 		id = rand.Text()
+		if s.mistake == "one archive ID" {
+			id = "1"
+		}
 	}
 	if isMessage && st.From.Domainpart() == pushtest.Host && s.mistake != "no Message for the sender" &&
 		(st.To.Domainpart() == pushtest.Host || s.mistake != "no Message for other servers") {
@@ -271,6 +281,9 @@ func (b build) start(t testing.TB, service func([]byte) [][]byte) pushtest.Serve
 func TestIntegration(t *testing.T) {
 	for i := range 8 {
 		b := build{sm: i&1 != 0, archive: i&2 != 0, local: i&4 != 0}
+		if testing.Short() && (b.local || b.sm != b.archive) {
+			continue
+		}
 		t.Run(fmt.Sprintf("%+v", b), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { pushtest.Integration(t, b.start) })
 		})
@@ -288,7 +301,44 @@ func (f *failures) Failed() bool                      { return f.Len() > 0 }
 func (f *failures) Errorf(format string, args ...any) { fmt.Fprintf(f, format+"\n", args...) }
 func (f *failures) Fatalf(format string, args ...any) { f.Errorf(format, args...); runtime.Goexit() }
 
+// reported returns the failures that pushtest.Integration reports for a server.
+func (b build) reported(t *testing.T) string {
+	f := &failures{TB: t}
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		pushtest.Integration(f, b.start)
+	}()
+	<-done
+	return f.String()
+}
+
+// TestIntegrationGivesNoWrongAdvice tests mistakes whose symptoms look like
+// those of other mistakes.
+func TestIntegrationGivesNoWrongAdvice(t *testing.T) {
+	for b, want := range map[build]string{
+		{mistake: "Stream.Send"}:                             "Stream.Send",
+		{sm: true, archive: true, mistake: "Stream.Send"}:    "Stream.Send",
+		{archive: true, mistake: "one archive ID"}:           "Message-archiveID",
+		{sm: true, archive: true, mistake: "one archive ID"}: "Message-archiveID",
+		{mistake: "no Open"}:                                 "Host.Open was not called",
+		{sm: true, archive: true, mistake: "no Open"}:        "Host.Open was not called",
+	} {
+		t.Run(fmt.Sprintf("%+v", b), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				got := b.reported(t)
+				require.Contains(t, got, want)
+				require.NotContains(t, got, "HandleReply")
+				require.NotContains(t, got, "sends <r/>")
+			})
+		})
+	}
+}
+
 func TestIntegrationNamesMistakes(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs all scenarios for each mistake")
+	}
 	for b, want := range map[build]string{
 		{sm: true, mistake: "no <r/>"}:                                               "sends <r/> after each message",
 		{mistake: "no Message for the sender"}:                                       "Host.Message was not called for the sender",
@@ -304,16 +354,11 @@ func TestIntegrationNamesMistakes(t *testing.T) {
 	} {
 		t.Run(fmt.Sprintf("%+v", b), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				f, done := &failures{TB: t}, make(chan struct{})
-				go func() {
-					defer close(done)
-					pushtest.Integration(f, b.start)
-				}()
-				<-done
-				require.Contains(t, f.String(), want)
+				got := b.reported(t)
+				require.Contains(t, got, want)
 				for _, call := range []string{"Host.Message was", "Host.Offline was", "without Session.Close"} {
 					if !strings.Contains(want, call) {
-						require.NotContains(t, f.String(), call)
+						require.NotContains(t, got, call)
 					}
 				}
 			})

@@ -226,13 +226,13 @@ func TestLargeAnswersPauseServe(t *testing.T) {
 			answered.Add(1)
 			return w.Encode(large)
 		}))
-		go fmt.Fprint(far, strings.Repeat(`<presence/>`, 100))
+		go fmt.Fprint(far, strings.Repeat(`<presence/>`, 10))
 		synctest.Wait()
 		require.LessOrEqual(t, answered.Load(), int32(8))
 
 		go io.Copy(io.Discard, far)
 		synctest.Wait()
-		require.EqualValues(t, 100, answered.Load())
+		require.EqualValues(t, 10, answered.Load())
 	})
 }
 

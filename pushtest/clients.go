@@ -60,7 +60,8 @@ func Clients(t testing.TB, cfg ClientConfig) Server {
 	if cfg.Dial == nil {
 		t.Fatal("pushtest: ClientConfig.Dial is nil")
 	}
-	return &clients{t, cfg, strings.ToLower(rand.Text()[:8]), map[string]bool{}}
+	secret := strings.ToLower(rand.Text()[:8])
+	return &clients{TB: t, cfg: cfg, secret: secret, accounts: make(map[string]bool)}
 }
 
 // clients is the result of Clients.
@@ -74,7 +75,12 @@ type clients struct {
 // settleTime is how long a server gets for an action that it does not confirm.
 const settleTime = 200 * time.Millisecond
 
-const nsSM, nsSASL = `xmlns="urn:xmpp:sm:3"`, `xmlns="urn:ietf:params:xml:ns:xmpp-sasl"`
+// These are declarations of namespaces.
+const (
+	nsSM   = `xmlns="urn:xmpp:sm:3"`
+	nsSASL = `xmlns="urn:ietf:params:xml:ns:xmpp-sasl"`
+	nsBind = `xmlns="urn:ietf:params:xml:ns:xmpp-bind"`
+)
 
 func (s *clients) Connect(account, resource string) Device {
 	c := &client{clients: s, account: account, resource: resource}
@@ -143,18 +149,23 @@ func (c *client) write(text string) {
 }
 
 // next reads the next element of a stream. It skips the stream's header.
-func next(d *xml.Decoder) (e element, err error) {
-	for err == nil {
-		var t xml.Token
-		t, err = d.Token()
-		if start, ok := t.(xml.StartElement); ok && start.Name.Local != "stream" {
-			err = d.DecodeElement(&e, &start)
-			break
-		} else if _, ok := t.(xml.EndElement); ok {
-			err = io.EOF
+func next(d *xml.Decoder) (element, error) {
+	for {
+		t, err := d.Token()
+		if err != nil {
+			return element{}, err
+		}
+		switch t := t.(type) {
+		case xml.EndElement:
+			return element{}, io.EOF
+		case xml.StartElement:
+			if t.Name.Local != "stream" {
+				var e element
+				err := d.DecodeElement(&e, &t)
+				return e, err
+			}
 		}
 	}
-	return e, err
 }
 
 // step writes to the server and returns the next element, which must have one
@@ -179,30 +190,57 @@ func (c *client) open() (*xml.Decoder, element) {
 
 // authenticate logs in with a mechanism that the server offers (RFC 6120 §6.4).
 func (c *client) authenticate(d *xml.Decoder, features element) {
-	known := []sasl.Mechanism{sasl.Plain, sasl.ScramSha256, sasl.ScramSha1}
-	m := known[max(0, slices.IndexFunc(known, func(m sasl.Mechanism) bool {
-		return strings.Contains(features.find("mechanisms").String(), `"`+m.Name+`"`)
-	}))]
+	m := chooseMechanism(features)
 	negotiator := sasl.NewClient(m, sasl.Credentials(func() (name, password, _ []byte) {
 		return []byte(c.account), []byte(c.secret), nil
 	}))
-	form := `<auth ` + nsSASL + ` mechanism="` + m.Name + `">%s</auth>`
-	for e := (element{}); e.XMLName.Local != "success"; form = `<response ` + nsSASL + `>%s</response>` {
-		challenge, _ := base64.StdEncoding.DecodeString(e.Text)
+	format := `<auth ` + nsSASL + ` mechanism="` + m.Name + `">%s</auth>`
+	var challenge []byte
+	for {
 		_, response, err := negotiator.Step(challenge)
 		c.check(m.Name, err)
-		e = c.step(d, fmt.Sprintf(form, base64.StdEncoding.EncodeToString(response)), "success", "challenge")
+		request := fmt.Sprintf(format, base64.StdEncoding.EncodeToString(response))
+		answer := c.step(d, request, "success", "challenge")
+		if answer.XMLName.Local == "success" {
+			return
+		}
+		challenge, _ = base64.StdEncoding.DecodeString(answer.Text) // "=" means no data
+		format = `<response ` + nsSASL + `>%s</response>`
 	}
+}
+
+// chooseMechanism returns a mechanism that the features offer. If they offer
+// none that the client knows, it returns PLAIN, which the server will refuse.
+func chooseMechanism(features element) sasl.Mechanism {
+	offered := features.find("mechanisms").Children
+	for _, m := range []sasl.Mechanism{sasl.Plain, sasl.ScramSha256, sasl.ScramSha1} {
+		if slices.ContainsFunc(offered, func(e element) bool { return e.Text == m.Name }) {
+			return m
+		}
+	}
+	return sasl.Plain
 }
 
 // login connects the client. It resumes the session if it can.
 func (c *client) login() {
+	features := c.connect()
+	if c.resumeID == "" {
+		c.beginSession(features)
+		return
+	}
+	c.await("resumed", fmt.Sprintf(`<resume `+nsSM+` previd="%s" h="%d"/>`,
+		html.EscapeString(c.resumeID), c.handled.Load()))
+	c.settle()
+}
+
+// connect opens an authenticated stream, and returns its features.
+func (c *client) connect() element {
 	raw, err := c.cfg.Dial()
 	c.check("Dial", err)
 	c.Cleanup(func() { raw.Close() })
 	c.stream = &stream{raw: raw, conn: raw, replies: make(chan element, 256)}
 	d, features := c.open()
-	if features.find("starttls").XMLName.Local != "" {
+	if features.has("starttls") {
 		c.step(d, `<starttls xmlns="urn:ietf:params:xml:ns:xmpp-tls"/>`, "proceed")
 		c.conn = tls.Client(raw, &tls.Config{ServerName: Host, InsecureSkipVerify: true})
 		d, features = c.open()
@@ -210,15 +248,15 @@ func (c *client) login() {
 	c.authenticate(d, features)
 	d, features = c.open()
 	go c.read(c.stream, d)
-	if c.resumeID != "" {
-		c.await("resumed", fmt.Sprintf(`<resume `+nsSM+` previd="%s" h="%d"/>`,
-			html.EscapeString(c.resumeID), c.handled.Load()))
-		c.Send(nil)
-		return
-	}
-	bound := c.request(`type="set"`,
-		`<bind xmlns="urn:ietf:params:xml:ns:xmpp-bind"><resource>`+c.resource+`</resource></bind>`)
-	if c.jid = bound.find("jid").Text; c.jid == "" {
+	return features
+}
+
+// beginSession binds a resource, enables what the server has, and makes the
+// client available.
+func (c *client) beginSession(features element) {
+	bound := c.request(`type="set"`, `<bind `+nsBind+`><resource>`+c.resource+`</resource></bind>`)
+	c.jid = bound.find("jid").Text
+	if c.jid == "" {
 		c.check("binding", fmt.Errorf("the server sent\n%s", bound))
 	}
 	if strings.Contains(features.String(), "{urn:xmpp:sm:3}sm") {
@@ -234,19 +272,27 @@ func (c *client) login() {
 	if !strings.Contains(info, `var="`+push.NS+`"`) {
 		c.Fatalf("the account does not announce push; add push.Offer.Features to\n%s", info)
 	}
-	requests := c.requests // the server may have chosen another resource
+
+	// The client repeats its requests about push, because the server may have
+	// chosen another resource.
+	requests := c.requests
 	c.requests = nil
-	for _, request := range append(requests, nil) {
+	for _, request := range requests {
 		c.Send(request)
 	}
+	c.settle()
 }
 
 // read reads a stream to its end. It does not write, because a net.Pipe has no
 // buffer, and the server may be writing too.
 func (c *client) read(s *stream, d *xml.Decoder) {
 	defer close(s.replies)
-	for e, err := next(d); err == nil; e, err = next(d) {
-		if stanza.Is(e.XMLName, "") && s.managed.Load() && !s.stalled.Load() {
+	for {
+		e, err := next(d)
+		if err != nil {
+			return
+		}
+		if stanza.Is(e.XMLName, "") && s.acknowledges() {
 			c.handled.Add(1)
 		}
 		switch e.XMLName.Local {
@@ -255,20 +301,24 @@ func (c *client) read(s *stream, d *xml.Decoder) {
 			go c.acknowledge(s)
 		case "enabled":
 			c.handled.Store(0)
-			fallthrough
+			s.managed.Store(true)
+			s.replies <- e
 		case "resumed":
 			s.managed.Store(true)
-			fallthrough
+			s.replies <- e
 		default:
 			s.replies <- e
 		}
 	}
 }
 
+// acknowledges reports whether the client counts and acknowledges stanzas.
+func (s *stream) acknowledges() bool { return s.managed.Load() && !s.stalled.Load() }
+
 func (c *client) acknowledge(s *stream) {
 	s.acking.Lock()
 	defer s.acking.Unlock()
-	if s.managed.Load() && !s.stalled.Load() {
+	if s.acknowledges() {
 		fmt.Fprintf(s.conn, `<a `+nsSM+` h="%d"/>`, c.handled.Load())
 	}
 }
@@ -285,7 +335,8 @@ func (c *client) await(name, request string) element {
 			return last
 		}
 	}
-	c.check("waiting for the reply to "+request, fmt.Errorf("the stream has ended or is silent after\n%s", last))
+	c.check("waiting for the reply to "+request,
+		fmt.Errorf("the stream has ended or is silent after\n%s", last))
 	return last
 }
 
@@ -305,10 +356,11 @@ func (c *client) JID() string { return c.jid }
 
 func (c *client) Stall() { c.stalled.Store(true) }
 
-// Send returns when the server has handled the stanza, which can be empty.
+// Send returns when the server has handled the stanza.
 func (c *client) Send(stanza []byte) {
 	if c.cfg.Route == nil { // the server must not connect to other servers
-		stanza = bytes.Replace(stanza, []byte(`"romeo@example.net"`), []byte(`"romeo-`+c.secret+"@"+Host+`"`), 1)
+		local := `"romeo-` + c.secret + "@" + Host + `"`
+		stanza = bytes.Replace(stanza, []byte(`"romeo@example.net"`), []byte(local), 1)
 	}
 	if bytes.HasPrefix(stanza, []byte("<iq")) && bytes.Contains(stanza, []byte(push.NS)) {
 		if reply := c.await("iq", string(stanza)); reply.attr("type") != "result" {
@@ -318,6 +370,12 @@ func (c *client) Send(stanza []byte) {
 	} else if len(stanza) > 0 {
 		c.write(string(stanza))
 	}
+	c.settle()
+}
+
+// settle waits until the server has handled the client's stanzas, and
+// acknowledges those of the server.
+func (c *client) settle() {
 	c.discover()
 	c.acknowledge(c.stream)
 	time.Sleep(settleTime)
@@ -332,15 +390,15 @@ func (c *client) Cut() {
 }
 
 func (c *client) Close() {
-	switch {
-	case c.stream != nil:
-	case c.resumeID == "":
-		return
-	case c.cfg.Expire != nil:
-		c.cfg.Expire(c.jid)
-		time.Sleep(settleTime)
-		return
-	default:
+	if c.stream == nil {
+		if c.resumeID == "" { // the session has ended with its connection
+			return
+		}
+		if c.cfg.Expire != nil {
+			c.cfg.Expire(c.jid)
+			time.Sleep(settleTime)
+			return
+		}
 		c.login()
 	}
 	defer c.limit(quietTime)()

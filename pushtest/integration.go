@@ -3,8 +3,6 @@ package pushtest
 import (
 	"fmt"
 	"math/rand/v2"
-	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -118,7 +116,7 @@ type RemoteRooms interface {
 // Strict were set in its [push.Config]. At the end, Integration reports the
 // misuses of the server's Engine ([push.Engine.Misuses]), and those of package
 // pushhost if the server uses it. It also names missing calls of that package:
-// Close for a session, Offline, and Message for a sender.
+// Open and Close for a session, Offline, and Message for a sender.
 //
 // Each check waits two seconds for unexpected publishes. With a real server,
 // Integration takes about three minutes. In a testing/synctest bubble, it takes
@@ -126,131 +124,42 @@ type RemoteRooms interface {
 func Integration(
 	t testing.TB, newServer func(t testing.TB, service func(iq []byte) (replies [][]byte)) Server,
 ) {
-	s := &story{TB: t, runID: rand.Uint32(), failures: make(map[string]string)}
+	s := &story{
+		TB:       t,
+		runID:    rand.Uint32(),
+		pushed:   make(chan struct{}, 1),
+		failures: make(map[string]string),
+	}
 	watched := probe.Watch()
-	defer func() { // also if a scenario calls Fatalf: a misuse may explain the failure
-		s.checkMisuses(watched())
-		if s.isCertain || t.Failed() && s.missingCall != "" {
-			s.Errorf("%s", s.missingCall)
-		}
-	}()
-	func() {
-		started := probe.Watch()
-		defer func() { s.started = started() }()
-		s.server = newServer(t, s.serve)
-	}()
-	_, without := s.server.(Archiveless)
-	s.hasArchive = !without
-	_, without = s.server.(Unresumable)
-	s.canResume = !without
-	for _, c := range []struct {
-		name string
-		play func(s *story)
-	}{
-		{"replies of push services reach the Publisher", storyReplies},
-		{"a phone sleeps, is woken, and comes back", storySleep},
-		{"a resumed session is not notified", storyResumed},
-		{"a lost connection notifies of unacknowledged messages", storyStalled},
-		{"a client stops acknowledging and then disconnects", storyStalledClose},
-		{"another device has received a message before all sessions end", storyReceived},
-		{"a message with several events notifies once", storyOnce},
-		{"two clients choose the same id", storySameID},
-		{"two devices in different states", storyTwoDevices},
-		{"phone asleep, laptop online", storyAsleep},
-		{"room, laptop joined, phone away", storyRoom},
-		{"the user writes in a room under another client's nickname", storyNicknames},
-		{"a client leaves a room while another stays", storyLeave},
-		{"the user's own messages do not notify the user", storyOwn},
-		{"a call notifies all devices", storyCall},
-		{"a device that disabled push is not notified", storyDisable},
-		{"a device that its push service does not know is not notified", storyGone},
-		{"options and addresses are sent unchanged", storyOptions},
-	} {
+	// The cause is needed most if a scenario has called Fatalf.
+	defer func() { s.explain(watched()) }()
+	s.startServer(newServer)
+	for _, c := range scenarios {
 		s.name = c.name
 		s.storyNumber++
 		s.Log("scenario:", s.name)
 		c.play(s)
 		s.wantPushes("afterwards")
 		s.findMissingCall()
-		s.mu.Lock()
-		any := s.published
-		s.mu.Unlock()
-		if !any {
-			s.Fatalf("service received no publish. Check that Connect logs in %s@%s, that Send answers <enable/> with FromClient of package pushhost or ParseRequest(…).Answer(…), that Route reports the message, and that the Publisher passes its IQs to service.",
-				s.account("juliet"), Host)
+		if !s.hasPublished() {
+			s.Fatalf("service received no publish. Check that Connect logs in %s@%s, "+
+				"that Send answers <enable/> with FromClient of package pushhost or "+
+				"ParseRequest(…).Answer(…), that Route reports the message, "+
+				"and that the Publisher passes its IQs to service.", s.account("juliet"), Host)
 		}
 	}
 }
 
-// isUsed reports whether the server has used e. Otherwise e belongs to another
-// test that runs at the same time.
-func (s *story) isUsed(e probe.Engine) bool {
-	for n := 1; n <= s.storyNumber; n++ {
-		account := s.accountIn(n, "juliet") // some servers forget the domain
-		if e.HasChecked(account+"@"+Host) || e.HasChecked(account) {
-			return true
-		}
-	}
-	return false
-}
-
-// usesPushhost reports whether the server uses package pushhost.
-func (s *story) usesPushhost() bool {
-	return slices.ContainsFunc(s.started.Hosts, func(h probe.Host) bool { return s.isUsed(h) })
-}
-
-// calls returns the calls of package pushhost for Juliet's account in the
-// current scenario. They are zero if the server does not use that package.
-func (s *story) calls() (sum probe.Calls) {
-	for _, h := range s.started.Hosts {
-		n := h.Calls(s.account("juliet") + "@" + Host)
-		sum.Open += n.Open
-		sum.Close += n.Close
-		sum.Message += n.Message
-		sum.Archived += n.Archived
-		sum.Offline += n.Offline
-	}
-	return sum
-}
-
-// findMissingCall sets s.missingCall after a scenario, when all its sessions
-// have ended. The first scenario sends messages to an account without sessions.
-func (s *story) findMissingCall() {
-	switch n := s.calls(); {
-	case s.missingCall != "":
-	case n.Close < n.Open:
-		s.missingCall = s.name + ": a session has ended without Session.Close; " +
-			"call it after a logout, and when a lost connection is not resumed"
-		// The author's own Devices may be unable to let a session expire.
-		s.isCertain = s.storyNumber == 1 || s.client != nil
-	case s.storyNumber == 1 && n.Message > 0 && n.Archived+n.Offline == 0:
-		s.missingCall = "a message to an account without sessions had no archive ID, " +
-			"and Host.Offline was not called; call it for each message that is stored offline"
-	}
-}
-
-// checkMisuses reports the mistakes that the server's Engines and Hosts have
-// found.
-func (s *story) checkMisuses(created probe.Created) {
-	for _, h := range created.Hosts {
-		s.reportMisuses("package pushhost", h)
-	}
-	if s.usesPushhost() { // the Host reports the Engine's findings in its own terms
-		return
-	}
-	for _, e := range created.Engines {
-		s.reportMisuses("the Engine", e)
-	}
-}
-
-// reportMisuses reports the mistakes that e has found, if the server uses it.
-func (s *story) reportMisuses(what string, e probe.Engine) {
-	if !s.isUsed(e) {
-		return
-	}
-	for _, m := range e.Misuses() {
-		s.Errorf("the server uses %s wrongly, %d times (%s): %s", what, m.Times, m.Kind, m.Last)
-	}
+// startServer calls newServer, and records the Engines and Hosts that it
+// creates.
+func (s *story) startServer(newServer func(testing.TB, func([]byte) [][]byte) Server) {
+	started := probe.Watch()
+	defer func() { s.started = started() }()
+	s.server = newServer(s.TB, s.serve)
+	_, isArchiveless := s.server.(Archiveless)
+	_, isUnresumable := s.server.(Unresumable)
+	s.hasArchive = !isArchiveless
+	s.canResume = !isUnresumable
 }
 
 // story is the state of Integration. It plays one scenario after another.
@@ -265,8 +174,13 @@ type story struct {
 	name         string        // name of the current scenario
 	missingCall  string        // the first call of package pushhost that may explain a failure
 	isCertain    bool          // set if missingCall is a failure by itself
+	hasConnected bool          // set when a device has logged in
+	wrongPushes  bool          // set when a publish was missing or unexpected
 	storyNumber  int           // number of the current scenario, from 1
 	stanzaNumber int           // number of stanzas created
+
+	// pushed receives a value when pushes has grown.
+	pushed chan struct{}
 
 	// mu guards the fields below.
 	mu        sync.Mutex
@@ -289,12 +203,34 @@ func (s *story) serve(iq []byte) [][]byte {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if e.find("publish").XMLName.Local == "" { // another stanza to a remote server
-		s.sentAway = s.sentAway || e.find("body").Text != "" && e.attr("to") == "romeo@example.net"
+	if !e.has("publish") { // another stanza to a remote server
+		if e.find("body").Text != "" && e.attr("to") == "romeo@example.net" {
+			s.sentAway = true
+		}
 		return nil
 	}
-	s.pushes, s.published = append(s.pushes, e), true
+	s.pushes = append(s.pushes, e)
+	s.published = true
+	select {
+	case s.pushed <- struct{}{}:
+	default:
+	}
 	return [][]byte{reply(&e, s.failures[e.find("publish").attr("node")])}
+}
+
+// hasPublished reports whether service has ever received a publish.
+func (s *story) hasPublished() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.published
+}
+
+// setFailure lets service answer the publishes for a node with an error. If
+// payload is empty, service accepts them.
+func (s *story) setFailure(node, payload string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.failures[node] = payload
 }
 
 // account returns a name that is unique to the scenario.
@@ -306,13 +242,17 @@ func (s *story) accountIn(scenario int, name string) string {
 }
 
 // node returns the node of a device.
-func (s *story) node(account, resource string) string { return s.account(account) + "/" + resource }
+func (s *story) node(account, resource string) string {
+	return s.account(account) + "/" + resource
+}
 
 func (s *story) connect(account, resource string) Device {
 	d := s.server.Connect(s.account(account), resource)
+	s.hasConnected = true
 	if c, ok := d.(*client); ok && s.client == nil {
 		s.client = c
-		s.hasArchive, s.canResume = s.hasArchive && c.hasArchive, s.canResume && c.resumeID != ""
+		s.hasArchive = s.hasArchive && c.hasArchive
+		s.canResume = s.canResume && c.resumeID != ""
 		s.Log("the server has an archive:", s.hasArchive, "and resumes sessions:", s.canResume)
 	}
 	return d
@@ -332,9 +272,20 @@ func (s *story) connectAndEnable(account, resource string) Device {
 }
 
 func (s *story) enable(d Device, account, resource string) {
-	d.Send(fmt.Appendf(nil, `<iq type="set" id="%s"><enable xmlns="urn:xmpp:push:0" jid="%s" node="%s"><x xmlns="jabber:x:data" type="submit">`+
-		`<field var="FORM_TYPE" type="hidden"><value>http://jabber.org/protocol/pubsub#publish-options</value></field><field var="secret"><value>s&amp;&lt;</value></field></x></enable></iq>`,
-		s.id(), Service, s.node(account, resource)))
+	const enable = `<iq type="set" id="%s"><enable xmlns="urn:xmpp:push:0" jid="%s" node="%s">` +
+		`<x xmlns="jabber:x:data" type="submit">` +
+		`<field var="FORM_TYPE" type="hidden"><value>` + nsPublishOptions + `</value></field>` +
+		`<field var="secret"><value>s&amp;&lt;</value></field></x></enable></iq>`
+	d.Send(fmt.Appendf(nil, enable, s.id(), Service, s.node(account, resource)))
+}
+
+// disable lets a device disable push for a node, or for all if node is empty.
+func (s *story) disable(d Device, node string) {
+	if node != "" {
+		node = ` node="` + node + `"`
+	}
+	const disable = `<iq type="set" id="%s"><disable xmlns="urn:xmpp:push:0" jid="%s"%s/></iq>`
+	d.Send(fmt.Appendf(nil, disable, s.id(), Service, node))
 }
 
 // alive lets a device send a request without an effect, and returns the device.
@@ -342,8 +293,7 @@ func (s *story) enable(d Device, account, resource string) {
 // has received the earlier messages.
 func (s *story) alive(d Device) Device {
 	if s.usesPushhost() && (s.client == nil || !s.canResume) {
-		d.Send(fmt.Appendf(nil, `<iq type="set" id="%s"><disable xmlns="urn:xmpp:push:0" jid="%s" node="none"/></iq>`,
-			s.id(), Service))
+		s.disable(d, "none")
 	}
 	return d
 }
@@ -362,81 +312,8 @@ func (s *story) message(account, payload string) []byte {
 	)
 }
 
-const body, chatState = `<body>Wherefore art thou?</body>`,
-	`<composing xmlns="http://jabber.org/protocol/chatstates"/>`
-
-// awaitPushes reports whether s.pushes has n publishes within the given time.
-func (s *story) awaitPushes(n int, limit time.Duration) bool {
-	for deadline := time.Now().Add(limit); ; time.Sleep(10 * time.Millisecond) {
-		s.mu.Lock()
-		ok := len(s.pushes) >= n
-		s.mu.Unlock()
-		if ok || time.Now().After(deadline) {
-			return ok
-		}
-	}
-}
-
-// takePushes returns s.pushes and empties it.
-func (s *story) takePushes() (pushed []element) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	pushed, s.pushes = s.pushes, nil
-	return pushed
-}
-
-// wantPushes checks that exactly the given nodes were notified since the last
-// call. An exclamation mark after a node means that the notification must be
-// visible, and otherwise it must be silent. A question mark at the end means
-// that the notification is optional.
-//
-// The argument when can end with a hint in parentheses. It is reported with
-// missing notifications, or with unexpected ones if nodes is empty.
-func (s *story) wantPushes(when string, nodes ...string) {
-	s.Helper()
-	hint := ""
-	if i := strings.Index(when, " ("); i >= 0 {
-		when, hint = when[:i], when[i:]
-	}
-	if s.usesPushhost() && !strings.Contains(hint, "Router") { // the other hints name events
-		hint = " (if no misuse explains it, check that the server calls Message for each message, also of rooms, " +
-			"and sends <r/> after each message and after a resumption)"
-	}
-	want, optional := make(map[string]int), make(map[string]bool)
-	nodes = slices.DeleteFunc(nodes, func(n string) bool {
-		n, maybe := strings.CutSuffix(n, "?")
-		optional[n] = maybe
-		return maybe || n == "" || n == "!"
-	})
-	s.awaitPushes(len(nodes), maxWait)
-	time.Sleep(quietTime)
-	pushed := s.takePushes()
-	for _, n := range nodes {
-		want[n]++
-	}
-	for i := range pushed {
-		n := pushed[i].find("publish").attr("node")
-		for _, f := range pushed[i].find("notification").find("x").Children {
-			if f.attr("var") == "last-message-body" {
-				n += "!"
-			}
-		}
-		want[n]--
-	}
-	for n, count := range want {
-		node, alerting := strings.CutSuffix(n, "!")
-		kind := "silent push"
-		if alerting {
-			kind = "alert"
-		}
-		switch {
-		case count > 0:
-			s.Errorf("%s: %s: no %s to %s%s", s.name, when, kind, node, hint)
-		case count < -1 || count < 0 && !optional[n]:
-			if len(nodes) == 0 {
-				node += hint
-			}
-			s.Errorf("%s: %s: unexpected %s to %s", s.name, when, kind, node)
-		}
-	}
-}
+// These are payloads of messages.
+const (
+	body      = `<body>Wherefore art thou?</body>`
+	chatState = `<composing xmlns="http://jabber.org/protocol/chatstates"/>`
+)

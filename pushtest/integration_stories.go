@@ -4,22 +4,57 @@ import (
 	"fmt"
 	"html"
 	"time"
+
+	"github.com/xmpp-push/push"
 )
 
 // This file contains the scenarios of Integration.
+
+var scenarios = []struct {
+	name string
+	play func(s *story)
+}{
+	{"replies of push services reach the Publisher", storyReplies},
+	{"a phone sleeps, is woken, and comes back", storySleep},
+	{"a resumed session is not notified", storyResumed},
+	{"a lost connection notifies of unacknowledged messages", storyStalled},
+	{"a client stops acknowledging and then disconnects", storyStalledClose},
+	{"another device has received a message before all sessions end", storyReceived},
+	{"a message with several events notifies once", storyOnce},
+	{"two clients choose the same id", storySameID},
+	{"two devices in different states", storyTwoDevices},
+	{"phone asleep, laptop online", storyAsleep},
+	{"room, laptop joined, phone away", storyRoom},
+	{"the user writes in a room under another client's nickname", storyNicknames},
+	{"a client leaves a room while another stays", storyLeave},
+	{"the user's own messages do not notify the user", storyOwn},
+	{"a call notifies all devices", storyCall},
+	{"a device that disabled push is not notified", storyDisable},
+	{"a device that its push service does not know is not notified", storyGone},
+	{"options and addresses are sent unchanged", storyOptions},
+}
+
+// romeoWrites lets the server route a message to Juliet.
+func (s *story) romeoWrites() { s.server.Route(s.message("juliet", body)) }
 
 // storyReplies tests that replies reach the Publisher. If they do not, it stops
 // all tests, because the others would fail without a useful message.
 func storyReplies(s *story) {
 	s.connectAndEnable("juliet", "phone").Close()
-	s.server.Route(s.message("juliet", body))
+	s.romeoWrites()
 	first := s.awaitPushes(1, maxWait)
-	s.server.Route(s.message("juliet", body))
-	if !s.awaitPushes(2, secondPublishTime) && first {
-		s.Fatalf("%s: the push service accepted the first publish, but there is no second one. "+
-			"Check that the server passes IQ results and errors addressed to its domain to Router.HandleReply.", s.name)
+	s.romeoWrites()
+	second := s.awaitPushes(2, secondPublishTime)
+	if !first || second {
+		s.takePushes()
+		return
 	}
-	s.takePushes()
+	const failure = "the push service accepted the first publish, but there is no second one."
+	if s.misusesPushhost() { // such as one archive ID for both messages
+		s.Fatalf("%s: %s", s.name, failure)
+	}
+	s.Fatalf("%s: %s Check that the server passes IQ results and errors addressed to its domain "+
+		"to Router.HandleReply.", s.name, failure)
 }
 
 // secondPublishTime limits the time between two publishes. It is shorter than
@@ -31,40 +66,35 @@ const secondPublishTime = 15 * time.Second
 // notifications. The sending clients choose this ID, so it is not unique.
 func storySameID(s *story) {
 	s.connectAndEnable("juliet", "phone").Close()
-	node := s.node("juliet", "phone")
 	for _, from := range []string{"romeo@example.net/orchard", "mercutio@example.net/street"} {
-		s.server.Route(fmt.Appendf(
-			nil, `<message type="chat" from="%s" to="%s@%s" id="1">%s</message>`, from,
-			s.account("juliet"), Host, body,
-		))
-		s.wantPushes("a message of "+from, node+"!")
+		const message = `<message type="chat" from="%s" to="%s@%s" id="1">%s</message>`
+		s.server.Route(fmt.Appendf(nil, message, from, s.account("juliet"), Host, body))
+		s.wantPushes("a message of "+from, s.alert("phone"))
 	}
 }
 
 func storySleep(s *story) {
 	phone := s.connectAndEnable("juliet", "phone")
-	node := s.node("juliet", "phone")
-	s.server.Route(s.message("juliet", body))
+	s.romeoWrites()
 	s.wantPushes("a message to a connected phone")
 	s.alive(phone).Cut()
 	s.wantPushes("the connection is lost, with everything acknowledged")
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes("a message to a phone that sleeps", node+"!")
+	s.romeoWrites()
+	s.wantPushes("a message to a phone that sleeps", s.alert("phone"))
 	s.server.Route(s.message("juliet", chatState))
 	s.wantPushes("a chat state to a phone that sleeps")
 	s.server.Resume(phone)
-	s.server.Route(s.message("juliet", body))
+	s.romeoWrites()
 	s.wantPushes("a message after the resumption")
 	s.alive(phone).Cut()
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes("a message after the second cut", node+"!")
+	s.romeoWrites()
+	s.wantPushes("a message after the second cut", s.alert("phone"))
 	phone.Close()
 	s.wantPushes("the session runs out of time")
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes("a message to a phone without a session", node+"!")
-	phone = s.connect("juliet", "phone")
-	s.enable(phone, "juliet", "phone")
-	s.server.Route(s.message("juliet", body))
+	s.romeoWrites()
+	s.wantPushes("a message to a phone without a session", s.alert("phone"))
+	phone = s.connectAndEnable("juliet", "phone")
+	s.romeoWrites()
 	s.wantPushes("a message after the new login")
 	s.alive(phone).Close()
 }
@@ -75,26 +105,20 @@ const raiseArchived = " (raise ArchiveAdded for the message, and SessionClose wh
 
 func storyResumed(s *story) {
 	phone := s.connectAndEnable("juliet", "phone")
-	node := s.node("juliet", "phone")
 	phone.Cut()
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes("a message to a phone that sleeps", node+"!")
+	s.romeoWrites()
+	s.wantPushes("a message to a phone that sleeps", s.alert("phone"))
 	s.server.Resume(phone)
 	// A phone that is connected again is not notified, even if another device
 	// of the account has no session.
-	tablet := s.connectAndEnable("juliet", "tablet")
-	tablet.Close()
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes(
-		"a message to a phone that is back, and a tablet that is not"+raiseArchived,
-		s.ifArchived(s.node("juliet", "tablet")+"!"),
-	)
+	s.connectAndEnable("juliet", "tablet").Close()
+	s.romeoWrites()
+	s.wantPushes("a message to a phone that is back, and a tablet that is not"+raiseArchived,
+		s.ifArchived(s.alert("tablet")))
 	s.alive(phone).Cut()
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes(
-		"a message to a phone that sleeps and a tablet that is gone"+raiseArchived,
-		node+"!", s.ifArchived(s.node("juliet", "tablet")+"!"),
-	)
+	s.romeoWrites()
+	s.wantPushes("a message to a phone that sleeps and a tablet that is gone"+raiseArchived,
+		s.alert("phone"), s.ifArchived(s.alert("tablet")))
 	s.server.Resume(phone)
 	s.wantPushes("the resumption that brings the message")
 	s.alive(phone).Close()
@@ -108,11 +132,11 @@ func storyStalled(s *story) {
 		phone.Close()
 		return
 	}
-	node := s.node("juliet", "phone")
 	staller.Stall()
-	s.server.Route(s.message("juliet", body))
+	s.romeoWrites()
 	phone.Cut()
-	s.wantPushes("the connection is lost with a message on the way (list it in HibernationStart)", node+"!")
+	s.wantPushes("the connection is lost with a message on the way (list it in HibernationStart)",
+		s.alert("phone"))
 	s.server.Resume(phone)
 	phone.Cut()
 	s.wantPushes("the connection is lost after the message was delivered")
@@ -123,13 +147,14 @@ func storyStalled(s *story) {
 // storyStalledClose tests a session that ends with an unacknowledged message.
 // The server does not store the message offline, because the laptop has it.
 func storyStalledClose(s *story) {
-	phone, laptop := s.connectAndEnable("juliet", "phone"), s.connect("juliet", "laptop")
+	phone := s.connectAndEnable("juliet", "phone")
+	laptop := s.connect("juliet", "laptop")
 	if staller, ok := s.staller(phone); ok {
 		staller.Stall()
-		s.server.Route(s.message("juliet", body))
+		s.romeoWrites()
 		phone.Close()
-		s.wantPushes("the session ends with a message on the way (raise AckDelayed before SessionClose)",
-			s.node("juliet", "phone")+"!")
+		s.wantPushes("the session ends with a message on the way "+
+			"(raise AckDelayed before SessionClose)", s.alert("phone"))
 	} else {
 		s.Log("devices cannot stall, skipped: ", s.name)
 		phone.Close()
@@ -140,77 +165,71 @@ func storyStalledClose(s *story) {
 // storyReceived tests a message that the server may store offline when the
 // tablet's session ends, although the phone has received it.
 func storyReceived(s *story) {
-	phone, tablet := s.connectAndEnable("juliet", "phone"), s.connectAndEnable("juliet", "tablet")
+	phone := s.connectAndEnable("juliet", "phone")
+	tablet := s.connectAndEnable("juliet", "tablet")
 	tablet.Cut()
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes("a message to a connected phone and a tablet that sleeps (queue it for the tablet too, and raise StanzaQueued)",
-		s.ifKept(s.node("juliet", "tablet")+"!"))
+	s.romeoWrites()
+	s.wantPushes("a message to a connected phone and a tablet that sleeps "+
+		"(queue it for the tablet too, and raise StanzaQueued)", s.ifKept(s.alert("tablet")))
 	s.alive(phone).Close()
 	tablet.Close()
-	s.wantPushes("both sessions end (raise no Offline for a message that a client has acknowledged)")
+	s.wantPushes("both sessions end " +
+		"(raise no Offline for a message that a client has acknowledged)")
 }
 
 func storyOnce(s *story) {
 	phone := s.connectAndEnable("juliet", "phone")
-	node := s.node("juliet", "phone")
 	phone.Cut()
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes("a message, archived and queued", node+"!")
+	s.romeoWrites()
+	s.wantPushes("a message, archived and queued", s.alert("phone"))
 	phone.Close()
 	s.wantPushes("the queued message goes to offline storage")
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes("a message, archived and stored offline", node+"!")
+	s.romeoWrites()
+	s.wantPushes("a message, archived and stored offline", s.alert("phone"))
 }
 
 func storyTwoDevices(s *story) {
-	phone, laptop := s.connectAndEnable("juliet", "phone"), s.connectAndEnable("juliet", "laptop")
-	phoneNode, laptopNode := s.node("juliet", "phone"), s.node("juliet", "laptop")
-	nurse := s.connectAndEnable("nurse", "phone")
-	nurse.Close()
+	phone := s.connectAndEnable("juliet", "phone")
+	laptop := s.connectAndEnable("juliet", "laptop")
+	s.connectAndEnable("nurse", "phone").Close()
 	phone.Close()
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes(
-		"a message to a laptop that is connected, and a phone that is not"+raiseArchived,
-		s.ifArchived(phoneNode+"!"),
-	)
+	s.romeoWrites()
+	s.wantPushes("a message to a laptop that is connected, and a phone that is not"+raiseArchived,
+		s.ifArchived(s.alert("phone")))
 	s.alive(laptop).Cut()
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes("a message while the laptop sleeps", s.ifArchived(phoneNode+"!"), laptopNode+"!")
+	s.romeoWrites()
+	s.wantPushes("a message while the laptop sleeps",
+		s.ifArchived(s.alert("phone")), s.alert("laptop"))
 	s.server.Resume(laptop)
 	s.alive(laptop).Close()
 	s.server.Route(s.message("nurse", body))
-	s.wantPushes("a message to another account", s.node("nurse", "phone")+"!")
+	s.wantPushes("a message to another account", s.alertOf("nurse", "phone"))
 }
 
-// ifArchived returns node for wantPushes. If the server has no archive, it adds
-// a question mark: such a server need not notify a device without a session if
-// another device has a session and may receive the message.
-func (s *story) ifArchived(node string) string {
-	if s.hasArchive {
-		return node
-	}
-	return node + "?"
+// ifArchived makes e optional if the server has no archive. Such a server need
+// not notify a device without a session if another device has a session and may
+// receive the message.
+func (s *story) ifArchived(e expectation) expectation {
+	e.isOptional = !s.hasArchive
+	return e
 }
 
 // ifKept is like ifArchived, for a device whose connection was cut. A server
 // with stream management keeps the messages for it even without an archive.
-func (s *story) ifKept(node string) string {
-	if s.canResume {
-		return node
-	}
-	return s.ifArchived(node)
+func (s *story) ifKept(e expectation) expectation {
+	e.isOptional = !s.hasArchive && !s.canResume
+	return e
 }
 
 // storyAsleep tests messages to a hibernated session while another device is
 // connected. Some servers route messages only to connected sessions.
 func storyAsleep(s *story) {
-	phone, laptop := s.connectAndEnable("juliet", "phone"), s.connect("juliet", "laptop")
+	phone := s.connectAndEnable("juliet", "phone")
+	laptop := s.connect("juliet", "laptop")
 	phone.Cut()
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes(
-		"a message to a laptop that is connected, and a phone that sleeps (queue it for the phone too, and raise StanzaQueued)",
-		s.ifKept(s.node("juliet", "phone")+"!"),
-	)
+	s.romeoWrites()
+	s.wantPushes("a message to a laptop that is connected, and a phone that sleeps "+
+		"(queue it for the phone too, and raise StanzaQueued)", s.ifKept(s.alert("phone")))
 	s.server.Resume(phone)
 	s.wantPushes("the phone resumes its session")
 	s.alive(phone).Close()
@@ -224,25 +243,25 @@ func storyRoom(s *story) {
 		return
 	}
 	say := func(joined ...Device) {
-		rooms.Say(
-			s.account("juliet"), joined,
-			fmt.Appendf(nil, `<message type="groupchat" id="%s">%s</message>`, s.id(), body),
-		)
+		message := fmt.Appendf(nil, `<message type="groupchat" id="%s">%s</message>`, s.id(), body)
+		rooms.Say(s.account("juliet"), joined, message)
 	}
-	phone, laptop := s.connectAndEnable("juliet", "phone"), s.connectAndEnable("juliet", "laptop")
-	phoneNode, laptopNode := s.node("juliet", "phone"), s.node("juliet", "laptop")
+	phone := s.connectAndEnable("juliet", "phone")
+	laptop := s.connectAndEnable("juliet", "laptop")
 	say(phone, laptop)
-	s.wantPushes("a room's message while both devices are in it (raise one RoomMessage, with the IDs of both sessions in Joined)")
+	s.wantPushes("a room's message while both devices are in it " +
+		"(raise one RoomMessage, with the IDs of both sessions in Joined)")
 	s.alive(phone).Cut()
 	say(phone, laptop)
-	s.wantPushes("a room's message while the phone, which is in it, sleeps", phoneNode+"!")
+	s.wantPushes("a room's message while the phone, which is in it, sleeps", s.alert("phone"))
 	say(laptop)
-	s.wantPushes("a room's message while the phone, which is not in it, sleeps (raise RoomMessage for each member)", phoneNode+"!")
+	s.wantPushes("a room's message while the phone, which is not in it, sleeps "+
+		"(raise RoomMessage for each member)", s.alert("phone"))
 	phone.Close()
 	say(laptop)
-	s.wantPushes("a room's message while the phone has no session", phoneNode+"!")
+	s.wantPushes("a room's message while the phone has no session", s.alert("phone"))
 	say()
-	s.wantPushes("a room's message while no device is in it", phoneNode+"!", laptopNode+"!")
+	s.wantPushes("a room's message while no device is in it", s.alert("phone"), s.alert("laptop"))
 	s.alive(laptop).Close()
 }
 
@@ -268,16 +287,27 @@ func (s *story) occupant(d Device, resource string) occupant {
 
 const remoteRoomJID = "verona@rooms.example.net"
 
+// canJoinRemoteRooms reports whether the server can be tested with remoteRoom.
+func (s *story) canJoinRemoteRooms() bool {
+	if s.client != nil && s.client.cfg.Route == nil { // nothing can come from other servers
+		return false
+	}
+	_, hasRemoteRooms := s.server.(RemoteRooms)
+	return s.canResume && (hasRemoteRooms || s.usesPushhost())
+}
+
 // joinRemoteRoom lets both devices join the room. It returns nil if the server
 // cannot be tested with it.
 func joinRemoteRoom(s *story) *remoteRoom {
-	if _, ok := s.server.(RemoteRooms); !ok && !s.usesPushhost() || !s.canResume ||
-		s.client != nil && s.client.cfg.Route == nil {
-		s.Log("the server is Unresumable, or lacks RemoteRooms or ClientConfig.Route, skipped: ", s.name)
+	if !s.canJoinRemoteRooms() {
+		s.Log("the server is Unresumable, or lacks RemoteRooms or ClientConfig.Route, skipped: ",
+			s.name)
 		return nil
 	}
 	r := &remoteRoom{
-		s, s.occupant(s.connectAndEnable("juliet", "phone"), "phone"), s.occupant(s.connect("juliet", "laptop"), "laptop"),
+		story:  s,
+		phone:  s.occupant(s.connectAndEnable("juliet", "phone"), "phone"),
+		laptop: s.occupant(s.connect("juliet", "laptop"), "laptop"),
 	}
 	r.presence(r.phone, "capulet", "")
 	r.presence(r.laptop, "juliet", "")
@@ -287,23 +317,25 @@ func joinRemoteRoom(s *story) *remoteRoom {
 // presence lets a device join or leave the room (XEP-0045 §7.2, §7.14). The
 // argument typ is the attribute type, or empty.
 func (r *remoteRoom) presence(d occupant, nick, typ string) {
+	const answer = `<presence from="%s/%s" to="%s"%s>` +
+		`<x xmlns="http://jabber.org/protocol/muc#user">` +
+		`<item affiliation="member"/><status code="110"/></x></presence>`
 	d.Send(fmt.Appendf(nil, `<presence to="%s/%s"%s/>`, remoteRoomJID, nick, typ))
-	r.server.Route(fmt.Appendf(nil, `<presence from="%s/%s" to="%s"%s>`+
-		`<x xmlns="http://jabber.org/protocol/muc#user"><item affiliation="member"/><status code="110"/></x></presence>`,
-		remoteRoomJID, nick, d.jid, typ))
+	r.server.Route(fmt.Appendf(nil, answer, remoteRoomJID, nick, d.jid, typ))
 }
 
 // say lets the room send an occupant's message to the given devices.
 func (r *remoteRoom) say(nick string, devices ...occupant) {
+	const message = `<message type="groupchat" from="%s/%s" to="%s" id="%s">%s` +
+		`<stanza-id xmlns="urn:xmpp:sid:0" by="%[1]s" id="room-%[4]s"/></message>`
 	id := r.id()
 	for _, d := range devices {
-		r.server.Route(fmt.Appendf(nil, `<message type="groupchat" from="%s/%s" to="%s" id="%s">%s`+
-			`<stanza-id xmlns="urn:xmpp:sid:0" by="%[1]s" id="room-%[4]s"/></message>`,
-			remoteRoomJID, nick, d.jid, id, body))
+		r.server.Route(fmt.Appendf(nil, message, remoteRoomJID, nick, d.jid, id, body))
 	}
 }
 
-const allNicks = " (keep the nickname of each session, from its presence with status 110, and give all of them to the Engine)"
+const allNicks = " (keep the nickname of each session, from its presence with status 110, " +
+	"and give all of them to the Engine)"
 
 func storyNicknames(s *story) {
 	r := joinRemoteRoom(s)
@@ -316,7 +348,7 @@ func storyNicknames(s *story) {
 	r.say("capulet", r.phone, r.laptop)
 	s.wantPushes("a message under the phone's nickname" + allNicks)
 	r.say("romeo", r.phone, r.laptop)
-	s.wantPushes("a message of another occupant", s.node("juliet", "phone")+"!")
+	s.wantPushes("a message of another occupant", s.alert("phone"))
 	r.phone.Close()
 	r.laptop.Close()
 }
@@ -331,119 +363,108 @@ func storyLeave(s *story) {
 	r.say("capulet", r.phone)
 	s.wantPushes("a message under the nickname of the phone, which has stayed" + allNicks)
 	r.say("juliet", r.phone)
-	s.wantPushes("another occupant has taken the laptop's nickname (forget a nickname when its client leaves)",
-		s.node("juliet", "phone")+"!")
+	s.wantPushes("another occupant has taken the laptop's nickname "+
+		"(forget a nickname when its client leaves)", s.alert("phone"))
 	r.phone.Close()
 	r.laptop.Close()
 }
 
 func storyOwn(s *story) {
-	phone, laptop := s.connectAndEnable("juliet", "phone"), s.connectAndEnable("juliet", "laptop")
+	phone := s.connectAndEnable("juliet", "phone")
+	laptop := s.connectAndEnable("juliet", "laptop")
 	nurse := s.connectAndEnable("nurse", "phone")
 	phone.Close()
 	nurse.Close()
-	laptop.Send(fmt.Appendf(
-		nil, `<message type="chat" to="romeo@example.net" id="%s">%s</message>`, s.id(), body,
-	))
+	write := func(to string) {
+		const message = `<message type="chat" to="%s" id="%s">%s</message>`
+		laptop.Send(fmt.Appendf(nil, message, to, s.id(), body))
+	}
+	write("romeo@example.net")
 	s.wantPushes("the laptop sends a message")
 	before := s.calls()
-	laptop.Send(fmt.Appendf(
-		nil, `<message type="chat" to="%s@%s" id="%s">%s</message>`, s.account("nurse"), Host,
-		s.id(), body,
-	))
-	s.wantPushes("the laptop sends a message to another account here", s.node("nurse", "phone")+"!")
+	write(s.account("nurse") + "@" + Host)
+	s.wantPushes("the laptop sends a message to another account here", s.alertOf("nurse", "phone"))
 	s.alive(laptop).Close()
+
 	s.mu.Lock()
-	sentAway := s.sentAway // otherwise the server may have refused the first message
+	// If the first message has not left the server, it may have been refused.
+	missedFirst := s.sentAway && before.Message == 0
 	s.mu.Unlock()
-	if n := s.calls(); n.Open > 0 && (n.Message == before.Message || sentAway && before.Message == 0) {
-		s.Errorf("%s: Host.Message was not called for the sender's account; call it for each message "+
-			"that an account sends, or phones ring for chats that the user has answered", s.name)
+	after := s.calls()
+	missedSecond := after.Message == before.Message
+	if after.Open > 0 && (missedFirst || missedSecond) {
+		s.Errorf("%s: Host.Message was not called for the sender's account; call it for each "+
+			"message that an account sends, or phones ring for chats that the user has answered",
+			s.name)
 	}
 }
 
 func storyCall(s *story) {
-	phone, laptop := s.connectAndEnable("juliet", "phone"), s.connect("juliet", "laptop")
+	const store = `<store xmlns="urn:xmpp:hints"/>`
+	phone := s.connectAndEnable("juliet", "phone")
+	laptop := s.connect("juliet", "laptop")
 	phone.Close()
-	laptopNode := ""
+	ring := []expectation{s.alert("phone")}
+	stop := []expectation{s.silent("phone")}
 	// A device that acknowledges the call at once need not be notified.
 	if staller, ok := s.staller(laptop); ok {
 		s.enable(laptop, "juliet", "laptop")
 		staller.Stall()
-		laptopNode = s.node("juliet", "laptop")
+		ring = append(ring, s.alert("laptop"))
+		stop = append(stop, s.silent("laptop"))
 	}
-	s.server.Route(s.message(
-		"juliet",
-		`<propose xmlns="urn:xmpp:jingle-message:0" id="a"/><store xmlns="urn:xmpp:hints"/>`,
-	))
-	s.wantPushes("a call", s.node("juliet", "phone")+"!", laptopNode+"!")
-	s.server.Route(s.message(
-		"juliet",
-		`<retract xmlns="urn:xmpp:jingle-message:0" id="a"/><store xmlns="urn:xmpp:hints"/>`,
-	))
-	s.wantPushes("the caller gives up, so both devices stop ringing", s.node("juliet", "phone"), laptopNode)
+	s.server.Route(s.message("juliet", `<propose xmlns="urn:xmpp:jingle-message:0" id="a"/>`+store))
+	s.wantPushes("a call", ring...)
+	s.server.Route(s.message("juliet", `<retract xmlns="urn:xmpp:jingle-message:0" id="a"/>`+store))
+	s.wantPushes("the caller gives up, so both devices stop ringing", stop...)
 	laptop.Close()
 }
 
 func storyDisable(s *story) {
 	phone := s.connectAndEnable("juliet", "phone")
-	laptop := s.connectAndEnable("juliet", "laptop")
-	laptop.Close()
-	phone.Send(fmt.Appendf(
-		nil, `<iq type="set" id="%s"><disable xmlns="urn:xmpp:push:0" jid="%s" node="%s"/></iq>`,
-		s.id(), Service, s.node("juliet", "phone"),
-	))
+	s.connectAndEnable("juliet", "laptop").Close()
+	s.disable(phone, s.node("juliet", "phone"))
 	phone.Cut()
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes("a message after the phone disabled push", s.ifArchived(s.node("juliet", "laptop")+"!"))
+	s.romeoWrites()
+	s.wantPushes("a message after the phone disabled push", s.ifArchived(s.alert("laptop")))
 	s.server.Resume(phone)
-	phone.Send(fmt.Appendf(
-		nil, `<iq type="set" id="%s"><disable xmlns="urn:xmpp:push:0" jid="%s"/></iq>`, s.id(),
-		Service,
-	))
+	s.disable(phone, "")
 	phone.Close()
-	s.server.Route(s.message("juliet", body))
+	s.romeoWrites()
 	s.wantPushes("a message after push was disabled for all")
 }
 
 func storyGone(s *story) {
-	phone := s.connectAndEnable("juliet", "phone")
 	node := s.node("juliet", "phone")
-	phone.Close()
-	s.mu.Lock()
-	s.failures[node] = errorPayload("cancel", "item-not-found", "")
-	s.mu.Unlock()
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes("a message whose push is refused", node+"!")
-	s.server.Route(s.message("juliet", body))
+	s.connectAndEnable("juliet", "phone").Close()
+	s.setFailure(node, errorPayload("cancel", "item-not-found", ""))
+	s.romeoWrites()
+	s.wantPushes("a message whose push is refused", s.alert("phone"))
+	s.romeoWrites()
 	s.wantPushes("a message after that")
-	s.mu.Lock()
-	delete(s.failures, node)
-	s.mu.Unlock()
-	phone = s.connectAndEnable("juliet", "phone")
-	phone.Close()
-	s.server.Route(s.message("juliet", body))
-	s.wantPushes("a message after push was enabled again (pass IQ errors to Router.HandleReply too)", node+"!")
+	s.setFailure(node, "")
+	s.connectAndEnable("juliet", "phone").Close()
+	s.romeoWrites()
+	s.wantPushes("a message after push was enabled again "+
+		"(pass IQ errors to Router.HandleReply too)", s.alert("phone"))
 }
 
 func storyOptions(s *story) {
-	phone := s.connectAndEnable("juliet", "phone")
-	phone.Close()
-	s.server.Route(s.message("juliet", body))
+	s.connectAndEnable("juliet", "phone").Close()
+	s.romeoWrites()
 	if !s.awaitPushes(1, maxWait) {
 		s.Errorf("%s: no push to %s", s.name, s.node("juliet", "phone"))
 	}
-	pushed := s.takePushes()
-	for i := range pushed {
-		iq := &pushed[i]
-		if from, to, typ := iq.attr("from"), iq.attr("to"), iq.attr("type"); from != Host ||
-			to != Service || typ != "set" {
-			s.Errorf("%s: the IQ is %s from %s to %s", s.name, typ, from, to)
+	form := wantedForm([]push.Field{
+		{Var: "FORM_TYPE", Type: "hidden", Values: []string{nsPublishOptions}},
+		{Var: "secret", Values: []string{"s&<"}},
+	})
+	want := newElement(nsPubsub, "publish-options").with(form).String()
+	for _, iq := range s.takePushes() {
+		if iq.attr("type") != "set" || iq.attr("from") != Host || iq.attr("to") != Service {
+			s.Errorf("%s: the IQ is %s from %s to %s",
+				s.name, iq.attr("type"), iq.attr("from"), iq.attr("to"))
 		}
-		want := "{http://jabber.org/protocol/pubsub}publish-options\n" +
-			"  {jabber:x:data}x type=\"submit\"\n" +
-			"    {jabber:x:data}field type=\"hidden\" var=\"FORM_TYPE\"\n      {jabber:x:data}value \"http://jabber.org/protocol/pubsub#publish-options\"\n" +
-			"    {jabber:x:data}field var=\"secret\"\n      {jabber:x:data}value \"s&<\"\n"
 		if got := iq.find("publish-options").String(); got != want {
 			s.Errorf("%s: sent\n%swant\n%s", s.name, got, want)
 		}

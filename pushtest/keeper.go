@@ -170,7 +170,8 @@ func keptMeanwhile(t *keeperTest) {
 			continue
 		}
 		state := []byte(nil)
-		if seen++; seen%2 == 0 {
+		seen++
+		if seen%2 == 0 {
 			state = []byte("new")
 			want[string(name)] = state
 		}
@@ -214,11 +215,12 @@ func keptContextDone(t *keeperTest) {
 	t.keep("romeo", []byte("old"))
 	want := map[string][]byte{"romeo": []byte("old")}
 	for _, state := range [][]byte{[]byte("new"), nil} {
-		if err := t.Keep(done, t.account("romeo"), state); err == nil {
-			if want["romeo"] = state; state == nil {
-				delete(want, "romeo")
-			}
-		} else if !errors.Is(err, context.Canceled) {
+		switch err := t.Keep(done, t.account("romeo"), state); {
+		case err == nil && state == nil:
+			delete(want, "romeo")
+		case err == nil:
+			want["romeo"] = state
+		case !errors.Is(err, context.Canceled):
 			t.Errorf("Keep: %v does not wrap context.Canceled", err)
 		}
 		t.want(want)
@@ -279,7 +281,8 @@ func keptRemoved(t *keeperTest) {
 	t.want(map[string][]byte{
 		"romeo": []byte("state"), "juliet": []byte("state"), "nurse": []byte("state"),
 	})
-	for _, name := range []string{"romeo", "nurse"} { // an account whose registrations were removed, and one that never had any
+	// Romeo's registrations were removed, and the nurse never had any.
+	for _, name := range []string{"romeo", "nurse"} {
 		if _, err := s.Remove(context.Background(), t.account(name), push.Key{}); err != nil {
 			t.Fatal(err)
 		}

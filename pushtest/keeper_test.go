@@ -44,6 +44,9 @@ var keeperFaults = map[string]string{
 }
 
 func TestKeeperFindsFaults(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a process for each fault")
+	}
 	for fault, subtest := range keeperFaults {
 		t.Run(fault, func(t *testing.T) {
 			t.Parallel()

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -127,10 +128,7 @@ func testNotification(node string) *push.Notification {
 		Account: "juliet@" + Host, Key: push.Key{Service: Service, Node: node},
 		Class: push.ClassImportant, Count: 1, Unread: 1, Body: "New Message!", Try: 1,
 		Options: []push.Field{
-			{
-				Var: "FORM_TYPE", Type: "hidden",
-				Values: []string{"http://jabber.org/protocol/pubsub#publish-options"},
-			},
+			{Var: "FORM_TYPE", Type: "hidden", Values: []string{nsPublishOptions}},
 			{Var: "secret", Values: []string{"s-" + node}},
 		},
 	}
@@ -142,7 +140,11 @@ func (p *publisherTest) start(ctx context.Context, n *push.Notification) <-chan 
 	done := make(chan error, 1)
 	go func() {
 		err := p.Publish(ctx, n)
-		n.Account, n.Node, n.Body, n.Unread, n.Options = "", "", "", 0, nil
+		n.Account = ""
+		n.Node = ""
+		n.Body = ""
+		n.Unread = 0
+		n.Options = nil
 		done <- err
 	}()
 	return done
@@ -166,6 +168,15 @@ func (p *publisherTest) publish(what string, n *push.Notification) error {
 	return p.end(what, p.start(ctx, n))
 }
 
+// wantReply publishes n, and checks what the result means.
+func (p *publisherTest) wantReply(what string, n *push.Notification, want push.Reply) {
+	p.Helper()
+	err := p.publish(what, n)
+	if got := push.ReplyOf(err); got != want {
+		p.Errorf("%s: Publish returned %v, which means %+v, want %+v", what, err, got, want)
+	}
+}
+
 // wantNoReply reports an error unless err means that there was no reply.
 func (p *publisherTest) wantNoReply(what string, err error) {
 	p.Helper()
@@ -182,9 +193,8 @@ func publishAccepted(p *publisherTest) {
 		p.Errorf("a result with a payload: %v", err)
 	}
 	p.answerWith(func(iq *element) [][]byte {
-		return [][]byte{[]byte(
-			`<iq type="result" from="` + Service + `" to="` + Host + `" id="` + iq.attr("id") + `"/>`,
-		)}
+		const result = `<iq type="result" from="%s" to="%s" id="%s"/>`
+		return [][]byte{fmt.Appendf(nil, result, Service, Host, iq.attr("id"))}
 	})
 	if err := p.publish("an empty result", testNotification("n1")); err != nil {
 		p.Errorf("an empty result: %v", err)
@@ -195,102 +205,109 @@ func publishAccepted(p *publisherTest) {
 }
 
 func publishRefused(p *publisherTest) {
-	const pubsubErrors = ` xmlns="http://jabber.org/protocol/pubsub#errors"/>`
-	const text = `<text xmlns="urn:ietf:params:xml:ns:xmpp-stanzas" xml:lang="en">gone, wait &amp; forbidden</text>`
-	echo := `<pubsub xmlns="http://jabber.org/protocol/pubsub"><publish node="n1"><item/></publish></pubsub>`
-	for _, c := range []struct{ name, typ, condition, payload string }{
-		{"an unknown node", "cancel", "item-not-found", errorPayload("cancel", "item-not-found", "")},
-		{"a client that is gone", "cancel", "gone", errorPayload("cancel", "gone", text)},
-		{"a secret that is wrong", "auth", "forbidden", echo + errorPayload("auth", "forbidden", text)},
-		{
-			"a server that rests", "wait", "resource-constraint",
-			errorPayload("wait", "resource-constraint", ""),
-		},
-		{
-			"a server that cannot", "wait", "internal-server-error",
-			echo + errorPayload("wait", "internal-server-error", text),
-		},
-		{"a policy", "cancel", "policy-violation", errorPayload("cancel", "policy-violation", "")},
-		{
-			"an unreachable server", "cancel", "remote-server-not-found",
-			errorPayload("cancel", "remote-server-not-found", ""),
-		},
-		{
-			"a text before the condition", "modify", "bad-request",
-			`<error type="modify">` + text + `<bad-request xmlns="urn:ietf:params:xml:ns:xmpp-stanzas"/></error>`,
-		},
+	const (
+		stanzaErrors = ` xmlns="urn:ietf:params:xml:ns:xmpp-stanzas"`
+		pubsubErrors = ` xmlns="` + nsPubsub + `#errors"`
+		text         = `<text` + stanzaErrors + ` xml:lang="en">gone, wait &amp; forbidden</text>`
+		echo         = `<pubsub xmlns="` + nsPubsub + `">` +
+			`<publish node="n1"><item/></publish></pubsub>`
+	)
+	refuse := func(payload string) {
+		p.answerWith(func(iq *element) [][]byte { return [][]byte{reply(iq, payload)} })
+	}
+	for _, c := range []struct {
+		name, typ, condition string
+		before, inside       string // XML before the error, and after its condition
+	}{
+		{"an unknown node", "cancel", "item-not-found", "", ""},
+		{"a client that is gone", "cancel", "gone", "", text},
+		{"a secret that is wrong", "auth", "forbidden", echo, text},
+		{"a server that rests", "wait", "resource-constraint", "", ""},
+		{"a server that cannot", "wait", "internal-server-error", echo, text},
+		{"a policy", "cancel", "policy-violation", "", ""},
+		{"an unreachable server", "cancel", "remote-server-not-found", "", ""},
 		{
 			"a condition of its own", "cancel", "conflict",
-			errorPayload("cancel", "conflict", `<precondition-not-met`+pubsubErrors),
+			"", `<precondition-not-met` + pubsubErrors + `/>`,
 		},
 		{
 			"another service's condition", "cancel", "service-unavailable",
-			errorPayload("cancel", "service-unavailable", `<gone xmlns="urn:example:other"/>`),
+			"", `<gone xmlns="urn:example:other"/>`,
 		},
 	} {
-		p.answerWith(func(iq *element) [][]byte { return [][]byte{reply(iq, c.payload)} })
-		err := p.publish(c.name, testNotification("n1"))
-		if got, want := push.ReplyOf(err), (push.Reply{Type: c.typ, Condition: c.condition}); got != want {
-			p.Errorf("%s: Publish returned %v, which means %+v, want %+v", c.name, err, got, want)
-		}
+		refuse(c.before + errorPayload(c.typ, c.condition, c.inside))
+		p.wantReply(c.name, testNotification("n1"), push.Reply{Type: c.typ, Condition: c.condition})
 	}
-	p.answerWith(func(iq *element) [][]byte {
-		return [][]byte{reply(iq, errorPayload("modify", "not-acceptable", `<payload-too-big`+pubsubErrors))}
-	})
+
+	refuse(`<error type="modify">` + text + `<bad-request` + stanzaErrors + `/></error>`)
+	p.wantReply("a text before the condition", testNotification("n1"),
+		push.Reply{Type: "modify", Condition: "bad-request"})
+
+	refuse(errorPayload("modify", "not-acceptable", `<payload-too-big`+pubsubErrors+`/>`))
 	err := p.publish("payload too big", testNotification("n1"))
 	if r := push.ReplyOf(err); r.Type != "modify" || r.Classify() != push.OutcomeTooBig {
-		p.Errorf("payload too big: Publish returned %v, which means %+v and %v", err, r, r.Classify())
+		p.Errorf("payload too big: Publish returned %v, which means %+v and %v",
+			err, r, r.Classify())
 	}
+}
+
+// newElement returns an element. pairs contains names and values of attributes.
+// Attributes with an empty value are omitted.
+func newElement(space, local string, pairs ...string) element {
+	e := element{XMLName: xml.Name{Space: space, Local: local}}
+	for pair := range slices.Chunk(pairs, 2) {
+		if pair[1] != "" {
+			e.Attrs = append(e.Attrs, xml.Attr{Name: xml.Name{Local: pair[0]}, Value: pair[1]})
+		}
+	}
+	return e
+}
+
+// with returns e with further children.
+func (e element) with(children ...element) element {
+	e.Children = append(e.Children, children...)
+	return e
+}
+
+// wantedForm returns a submitted data form (XEP-0004).
+func wantedForm(fields []push.Field) element {
+	form := newElement(nsForm, "x", "type", "submit")
+	for _, f := range fields {
+		field := newElement(nsForm, "field", "var", f.Var, "type", f.Type)
+		for _, text := range f.Values {
+			value := newElement(nsForm, "value")
+			value.Text = text
+			field = field.with(value)
+		}
+		form = form.with(field)
+	}
+	return form
 }
 
 // wantedPublish returns the expected publish of a notification, in the format
 // of element.String.
 func wantedPublish(n *push.Notification, id string) string {
-	const pubsub, form = "http://jabber.org/protocol/pubsub", "jabber:x:data"
-	el := func(space, local string, attrs []string, children ...element) element {
-		e := element{XMLName: xml.Name{Space: space, Local: local}, Children: children}
-		for i := 0; i < len(attrs); i += 2 {
-			if attrs[i+1] != "" {
-				e.Attrs = append(e.Attrs, xml.Attr{Name: xml.Name{Local: attrs[i]}, Value: attrs[i+1]})
-			}
-		}
-		return e
+	summary := []push.Field{
+		{Var: "FORM_TYPE", Type: "hidden", Values: []string{"urn:xmpp:push:summary"}},
 	}
-	field := func(name, typ string, values ...string) element {
-		f := el(form, "field", []string{"var", name, "type", typ})
-		for _, v := range values {
-			e := el(form, "value", nil)
-			e.Text = v
-			f.Children = append(f.Children, e)
-		}
-		return f
-	}
-	summary := el(
-		form, "x", []string{"type", "submit"},
-		field("FORM_TYPE", "hidden", "urn:xmpp:push:summary"),
-	)
-	for _, f := range []push.Field{{Var: "message-count", Values: []string{fmt.Sprint(n.Unread)}},
-		{Var: "last-message-sender", Values: []string{n.Sender}},
-		{Var: "last-message-body", Values: []string{n.Body}}} {
-		if v := f.Values[0]; v != "" && v != "0" {
-			summary.Children = append(summary.Children, field(f.Var, "", v))
+	add := func(name, value string) {
+		if value != "" && value != "0" {
+			summary = append(summary, push.Field{Var: name, Values: []string{value}})
 		}
 	}
-	ps := el(
-		pubsub, "pubsub", nil,
-		el(
-			pubsub, "publish", []string{"node", n.Node},
-			el(pubsub, "item", nil, el(push.NS, "notification", nil, summary)),
-		),
-	)
+	add("message-count", fmt.Sprint(n.Unread))
+	add("last-message-sender", n.Sender)
+	add("last-message-body", n.Body)
+
+	notification := newElement(push.NS, "notification").with(wantedForm(summary))
+	item := newElement(nsPubsub, "item").with(notification)
+	publish := newElement(nsPubsub, "publish", "node", n.Node).with(item)
+	pubsub := newElement(nsPubsub, "pubsub").with(publish)
 	if n.Options != nil {
-		options := el(form, "x", []string{"type", "submit"})
-		for _, f := range n.Options {
-			options.Children = append(options.Children, field(f.Var, f.Type, f.Values...))
-		}
-		ps.Children = append(ps.Children, el(pubsub, "publish-options", nil, options))
+		pubsub = pubsub.with(newElement(nsPubsub, "publish-options").with(wantedForm(n.Options)))
 	}
-	return el("", "iq", []string{"type", "set", "from", Host, "to", n.Service, "id", id}, ps).String()
+	iq := newElement("", "iq", "type", "set", "from", Host, "to", n.Service, "id", id)
+	return iq.with(pubsub).String()
 }
 
 func (p *publisherTest) wantDocument(what string, n *push.Notification) {
@@ -304,8 +321,9 @@ func (p *publisherTest) wantDocument(what string, n *push.Notification) {
 	if len(got) != 1 {
 		p.Fatalf("%s: %d IQs were sent", what, len(got))
 	}
-	if g, w := got[0].String(), wantedPublish(&want, got[0].attr("id")); g != w {
-		p.Errorf("%s: sent\n%s\nwant\n%s", what, g, w)
+	wanted := wantedPublish(&want, got[0].attr("id"))
+	if got[0].String() != wanted {
+		p.Errorf("%s: sent\n%s\nwant\n%s", what, got[0], wanted)
 	}
 }
 
@@ -313,7 +331,9 @@ func publishDocument(p *publisherTest) {
 	p.wantDocument("usual", testNotification("n1"))
 	p.wantDocument("a wake-up", &push.Notification{Key: push.Key{Service: Service}})
 	n := testNotification("n1")
-	n.Unread, n.Sender, n.Body = 4711, "romeo@example.net/orchard", "Wherefore art thou?"
+	n.Unread = 4711
+	n.Sender = "romeo@example.net/orchard"
+	n.Body = "Wherefore art thou?"
 	p.wantDocument("with sender and body", n)
 	for what, options := range map[string][]push.Field{
 		"an empty form":          {},
@@ -340,7 +360,8 @@ func publishHostile(p *publisherTest) {
 		"\u2028\u0085\u00a0\ufeff\ufffd", "\U0001f4f1 e\u0301", `</value></field>`, "%s%n$1?",
 		strings.Repeat("x<", 500)} {
 		n := testNotification(s)
-		n.Sender, n.Body = s, s
+		n.Sender = s
+		n.Body = s
 		n.Options = []push.Field{{Var: s, Type: s, Values: []string{s, "", s}}}
 		p.wantDocument(fmt.Sprintf("%.40q", s), n)
 	}
@@ -355,7 +376,10 @@ func publishHostile(p *publisherTest) {
 
 func publishSilence(p *publisherTest) {
 	got := make(chan bool, 1)
-	p.answerWith(func(*element) [][]byte { got <- true; return nil })
+	p.answerWith(func(*element) [][]byte {
+		got <- true
+		return nil
+	})
 	ctx, cancel := context.WithCancel(context.Background())
 	done := p.start(ctx, testNotification("n1"))
 	select {
@@ -384,9 +408,8 @@ func publishDone(p *publisherTest) {
 	p.answerWith(func(*element) [][]byte { return nil })
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
-	p.wantNoReply(
-		"a context that is done", p.end("a context that is done", p.start(ctx, testNotification("n1"))),
-	)
+	const what = "a context that is done"
+	p.wantNoReply(what, p.end(what, p.start(ctx, testNotification("n1"))))
 	p.answerWith(func(iq *element) [][]byte { return [][]byte{reply(iq, "")} })
 	if err := p.publish("after it", testNotification("n1")); err != nil {
 		p.Errorf("the next publish: %v", err)
@@ -410,7 +433,8 @@ func publishStranger(p *publisherTest) {
 				}
 			})
 			r := push.ReplyOf(p.publish(what, testNotification("n1")))
-			if r != (push.Reply{Missing: true}) && r != (push.Reply{Type: "wait", Condition: "conflict"}) {
+			genuine := push.Reply{Type: "wait", Condition: "conflict"}
+			if r != (push.Reply{Missing: true}) && r != genuine {
 				p.Errorf("%s, before the real one: it means %+v", what, r)
 			}
 		}
@@ -443,7 +467,8 @@ func publishOtherID(p *publisherTest) {
 	})
 	p.publishUnanswered("a reply with another ID")
 	p.answerWith(func(iq *element) [][]byte {
-		return [][]byte{replyFrom(Service, "1", Host, errorPayload("cancel", "gone", "")), reply(iq, "")}
+		other := replyFrom(Service, "1", Host, errorPayload("cancel", "gone", ""))
+		return [][]byte{other, reply(iq, "")}
 	})
 	if err := p.publish("after another", testNotification("n1")); err != nil {
 		p.Errorf("a reply with another ID before the right one: %v", err)
@@ -492,32 +517,23 @@ func publishIDs(p *publisherTest) {
 		bits += math.Log2(float64(len(bytes)))
 	}
 	if bits < 80 {
-		p.Errorf(
-			"the IDs differ in about %.0f bits and can be guessed, for example %q; use crypto/rand.Text",
-			bits, p.sent()[0].attr("id"),
-		)
+		p.Errorf("the IDs differ in about %.0f bits and can be guessed, for example %q; "+
+			"use crypto/rand.Text", bits, p.sent()[0].attr("id"))
 	}
 }
 
 func publishMany(p *publisherTest) {
 	const n = 32
 	var held [][]byte
-	var ids []string
-	p.answerWith(func(iq *element) [][]byte { // answer all requests after the last one, in reverse order
-		ids = append(ids, iq.attr("id"))
-		held = append(
-			[][]byte{reply(
-				iq,
-				errorPayload(
-					"wait", "resource-constraint",
-					`<`+iq.find("publish").attr("node")+` xmlns="urn:example:n"/>`,
-				),
-			)},
-			held...,
-		)
+	// The service answers after the last request, in reverse order. It refuses
+	// every second request, beginning with the first.
+	p.answerWith(func(iq *element) [][]byte {
+		payload := ""
 		if len(held)%2 == 0 {
-			held[0] = reply(iq, "")
+			detail := `<` + iq.find("publish").attr("node") + ` xmlns="urn:example:n"/>`
+			payload = errorPayload("wait", "resource-constraint", detail)
 		}
+		held = slices.Insert(held, 0, reply(iq, payload))
 		if len(held) < n {
 			return nil
 		}
@@ -544,7 +560,8 @@ func publishMany(p *publisherTest) {
 		p.Fatalf("%d publishes at once sent %d IQs to %d nodes", n, len(got), len(want))
 	}
 	for i, err := range results {
-		if r, w := push.ReplyOf(err), want[fmt.Sprint("n", i)]; r != w {
+		w := want[fmt.Sprint("n", i)]
+		if r := push.ReplyOf(err); r != w {
 			p.Errorf("publish %d of %d at once: %v, which means %+v, want %+v", i, n, err, r, w)
 		}
 	}
@@ -566,7 +583,8 @@ func publishLeaks(p *publisherTest) {
 			}
 			return [][]byte{reply(iq, "")}
 		})
-		ctx, cancel := context.WithTimeout(context.Background(), time.Duration(i)*10*time.Microsecond)
+		timeout := time.Duration(i) * 10 * time.Microsecond
+		ctx, cancel := context.WithTimeout(context.Background(), timeout)
 		_ = p.end("one of many", p.start(ctx, testNotification("n1")))
 		cancel()
 	}
@@ -574,7 +592,7 @@ func publishLeaks(p *publisherTest) {
 	if err := p.publish("the last", testNotification("n1")); err != nil {
 		p.Errorf("after %d publishes whose contexts ended: %v", n, err)
 	}
-	for deadline := time.Now().Add(maxWait / 4); ; time.Sleep(time.Millisecond) {
+	for deadline := time.Now().Add(maxWait / 4); ; time.Sleep(20 * time.Millisecond) {
 		after := runtime.NumGoroutine()
 		if after <= before+2 {
 			return

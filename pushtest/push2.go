@@ -2,7 +2,6 @@ package pushtest
 
 import (
 	"encoding/xml"
-	"fmt"
 	"testing"
 
 	"github.com/xmpp-push/push"
@@ -49,21 +48,17 @@ func notification2(bodies ...string) *push.Notification {
 		}},
 	}
 	for _, b := range bodies {
-		n.Carried = append(
-			n.Carried,
-			push.Carried{Stanza: push.Stanza{
-				From: "romeo@example.net", Kind: push.KindMessage, Class: push.ClassImportant,
-				Body: b,
-			}},
-		)
+		st := push.Stanza{
+			From: "romeo@example.net", Kind: push.KindMessage, Class: push.ClassImportant, Body: b,
+		}
+		n.Carried = append(n.Carried, push.Carried{Stanza: st})
 	}
 	return n
 }
 
-// message returns a message of type error.
-func message(from, id, payload string) []byte {
-	r := string(replyFrom(from, id, Host, payload))
-	return []byte("<message" + r[len("<iq"):len(r)-len("</iq>")] + "</message>")
+// errorMessage returns a message of type error.
+func errorMessage(from, id, payload string) []byte {
+	return formatStanza("message", "error", from, id, Host, payload)
 }
 
 func (p *publisherTest) wantMessages(what string, n *push.Notification, want int) {
@@ -107,15 +102,17 @@ func push2Accepted(p *publisherTest) {
 }
 
 func push2Refused(p *publisherTest) {
-	for _, c := range []struct{ typ, condition string }{{"wait", "resource-constraint"},
-		{"cancel", "item-not-found"}, {"auth", "forbidden"}, {"modify", "bad-request"}} {
+	for _, want := range []push.Reply{
+		{Type: "wait", Condition: "resource-constraint"},
+		{Type: "cancel", Condition: "item-not-found"},
+		{Type: "auth", Condition: "forbidden"},
+		{Type: "modify", Condition: "bad-request"},
+	} {
+		payload := errorPayload(want.Type, want.Condition, "")
 		p.answerWith(func(m *element) [][]byte {
-			return [][]byte{message(Service, m.attr("id"), errorPayload(c.typ, c.condition, ""))}
+			return [][]byte{errorMessage(Service, m.attr("id"), payload)}
 		})
-		err := p.publish(c.condition, notification2())
-		if got, want := push.ReplyOf(err), (push.Reply{Type: c.typ, Condition: c.condition}); got != want {
-			p.Errorf("%s: Publish returned %v, which means %+v, want %+v", c.condition, err, got, want)
-		}
+		p.wantReply(want.Condition, notification2(), want)
 	}
 }
 
@@ -124,34 +121,42 @@ func push2Split(p *publisherTest) {
 	p.wantMessages("three stanzas", notification2("a", "b", "c"), 3)
 	sent := 0
 	p.answerWith(func(m *element) [][]byte {
-		if sent++; sent < 3 {
+		sent++
+		if sent < 3 {
 			return nil
 		}
-		return [][]byte{message(Service, m.attr("id"), errorPayload("cancel", "gone", ""))}
+		return [][]byte{errorMessage(Service, m.attr("id"), errorPayload("cancel", "gone", ""))}
 	})
-	err := p.publish("an error to the last of three", notification2("a", "b", "c"))
-	if got, want := push.ReplyOf(err), (push.Reply{Type: "cancel", Condition: "gone"}); got != want {
-		p.Errorf(
-			"an error to the last of three: Publish returned %v, which means %+v, want %+v", err,
-			got, want,
-		)
-	}
+	p.wantReply("an error to the last of three", notification2("a", "b", "c"),
+		push.Reply{Type: "cancel", Condition: "gone"})
 }
 
 func push2Strangers(p *publisherTest) {
 	gone := errorPayload("cancel", "gone", "")
 	for what, reply := range map[string]func(id string) []byte{
-		"an error from elsewhere":  func(id string) []byte { return message("evil.example", id, gone) },
-		"an error to another":      func(id string) []byte { return message(Service, id+"x", gone) },
-		"an error without an ID":   func(string) []byte { return message(Service, "", gone) },
-		"an error that is an IQ":   func(id string) []byte { return replyFrom(Service, id, Host, gone) },
-		"a result that is an IQ":   func(id string) []byte { return replyFrom(Service, id, Host, "") },
-		"an error from a resource": func(id string) []byte { return message(Service+"/x", id, gone) },
+		"an error from elsewhere": func(id string) []byte {
+			return errorMessage("evil.example", id, gone)
+		},
+		"an error from a resource": func(id string) []byte {
+			return errorMessage(Service+"/x", id, gone)
+		},
+		"an error to another": func(id string) []byte {
+			return errorMessage(Service, id+"x", gone)
+		},
+		"an error without an ID": func(string) []byte {
+			return errorMessage(Service, "", gone)
+		},
+		"an error that is an IQ": func(id string) []byte {
+			return replyFrom(Service, id, Host, gone)
+		},
+		"a result that is an IQ": func(id string) []byte {
+			return replyFrom(Service, id, Host, "")
+		},
 	} {
 		p.answerWith(func(m *element) [][]byte { return [][]byte{reply(m.attr("id"))} })
-		if err := p.publish(what, notification2()); err != nil &&
-			push.ReplyOf(err) != (push.Reply{Missing: true}) {
-			p.Errorf("%s was accepted: %v", what, fmt.Sprint(err))
+		err := p.publish(what, notification2())
+		if err != nil && push.ReplyOf(err) != (push.Reply{Missing: true}) {
+			p.Errorf("%s was accepted: %v", what, err)
 		}
 	}
 }

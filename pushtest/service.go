@@ -3,7 +3,17 @@ package pushtest
 import (
 	"encoding/xml"
 	"fmt"
+	"slices"
 	"strings"
+)
+
+// This file reads what a server sends, and writes the replies of a push
+// service.
+
+const (
+	nsPubsub         = "http://jabber.org/protocol/pubsub"
+	nsPublishOptions = nsPubsub + "#publish-options"
+	nsForm           = "jabber:x:data"
 )
 
 // element is an XML element that a Publisher sent.
@@ -50,6 +60,9 @@ func (e *element) find(local string) *element {
 	return new(element)
 }
 
+// has reports whether e has the given name, or contains such an element.
+func (e *element) has(local string) bool { return e.find(local).XMLName.Local != "" }
+
 // String returns e in a canonical form: with full namespaces, sorted
 // attributes, and no namespace declarations.
 func (e element) String() string {
@@ -58,13 +71,16 @@ func (e element) String() string {
 	return b.String()
 }
 
+// knownAttrs contains the attributes that String writes first, in this order.
+var knownAttrs = []string{"type", "from", "to", "id", "node", "var"}
+
 func (e *element) write(b *strings.Builder, indent string) {
 	space := e.XMLName.Space
 	if e.XMLName.Local == "iq" {
 		space = "" // the namespace depends on the stream
 	}
 	fmt.Fprintf(b, "%s{%s}%s", indent, space, e.XMLName.Local)
-	for _, name := range []string{"type", "from", "to", "id", "node", "var"} {
+	for _, name := range knownAttrs {
 		if v := e.attr(name); v != "" {
 			fmt.Fprintf(b, " %s=%q", name, v)
 		}
@@ -72,7 +88,7 @@ func (e *element) write(b *strings.Builder, indent string) {
 	for _, a := range e.Attrs {
 		switch {
 		case a.Name.Local == "xmlns" || a.Name.Space == "xmlns":
-		case a.Name.Space != "" || !strings.Contains(" type from to id node var ", " "+a.Name.Local+" "):
+		case a.Name.Space != "" || !slices.Contains(knownAttrs, a.Name.Local):
 			fmt.Fprintf(b, " %s:%s=%q", a.Name.Space, a.Name.Local, a.Value)
 		}
 	}
@@ -91,23 +107,27 @@ func reply(iq *element, payload string) []byte {
 	return replyFrom(iq.attr("to"), iq.attr("id"), iq.attr("from"), payload)
 }
 
+// replyFrom is like reply, with the given attributes.
 func replyFrom(from, id, to, payload string) []byte {
-	var b strings.Builder
-	typ := "error"
-	if payload == "" {
-		typ, payload = "result", `<pubsub xmlns="http://jabber.org/protocol/pubsub"><publish node="n"><item id="i"/></publish></pubsub>`
+	if payload != "" {
+		return formatStanza("iq", "error", from, id, to, payload)
 	}
-	b.WriteString(`<iq type="` + typ + `" from="`)
-	escape(&b, from)
-	b.WriteString(`" id="`)
-	escape(&b, id)
-	b.WriteString(`" to="`)
-	escape(&b, to)
-	b.WriteString(`">` + payload + `</iq>`)
-	return []byte(b.String())
+	const published = `<pubsub xmlns="` + nsPubsub + `">` +
+		`<publish node="n"><item id="i"/></publish></pubsub>`
+	return formatStanza("iq", "result", from, id, to, published)
 }
 
-func escape(b *strings.Builder, s string) { _ = xml.EscapeText(b, []byte(s)) }
+// formatStanza returns a stanza with the XML in payload.
+func formatStanza(name, typ, from, id, to, payload string) []byte {
+	return fmt.Appendf(nil, `<%s type="%s" from="%s" id="%s" to="%s">%s</%[1]s>`,
+		name, typ, escape(from), escape(id), escape(to), payload)
+}
+
+func escape(s string) string {
+	var b strings.Builder
+	xml.EscapeText(&b, []byte(s))
+	return b.String()
+}
 
 // errorPayload returns the payload of an error reply.
 func errorPayload(typ, condition, more string) string {

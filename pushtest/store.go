@@ -93,15 +93,14 @@ func (t *storeTest) account(name string) string {
 
 // registration returns a registration that is enabled at baseTime plus offset.
 // All its fields are set except Health and Wishes.
-func (t *storeTest) registration(account, service, node string, offset time.Duration) push.Registration {
+func (t *storeTest) registration(
+	account, service, node string, offset time.Duration,
+) push.Registration {
 	return push.Registration{
 		Account: t.account(account),
 		Key:     push.Key{Service: service, Node: node},
 		Options: []push.Field{
-			{
-				Var: "FORM_TYPE", Type: "hidden",
-				Values: []string{"http://jabber.org/protocol/pubsub#publish-options"},
-			},
+			{Var: "FORM_TYPE", Type: "hidden", Values: []string{nsPublishOptions}},
 			{Var: "secret", Values: []string{"s-" + node}},
 		},
 		Client:  "client-" + node,
@@ -272,11 +271,16 @@ func optionsVerbatim(t *storeTest) {
 		}},
 		"white space": {{Var: " a ", Values: []string{" ", "\t", "\n", "a\r\nb", "  a  "}}},
 		"other scripts": {{
-			Var:    "schlüssel",
-			Values: []string{"пароль", "鍵", "👩‍👩‍👧", "e\u0301", "é", "\u2028", "\ufeff", "\u00a0"},
+			Var: "schlüssel",
+			Values: []string{
+				"пароль", "鍵", "👩‍👩‍👧", "e\u0301", "é",
+				"\u2028", "\ufeff", "\u00a0",
+			},
 		}},
-		"what looks like a number": {{Var: "1", Values: []string{"007", "1e5", "true", "null", "NaN"}}},
-		"a long value":             {{Var: "a", Values: []string{string(long)}}},
+		"what looks like a number": {
+			{Var: "1", Values: []string{"007", "1e5", "true", "null", "NaN"}},
+		},
+		"a long value": {{Var: "a", Values: []string{string(long)}}},
 	}
 	var all []push.Registration
 	for name, options := range cases {
@@ -344,7 +348,9 @@ func namesVerbatim(t *storeTest) {
 }
 
 func enableEnrolls(t *storeTest) {
-	later := func(r *push.Registration) { r.Enabled = r.Enabled.Add(push.RenewAfter - time.Microsecond) }
+	later := func(r *push.Registration) {
+		r.Enabled = r.Enabled.Add(push.RenewAfter - time.Microsecond)
+	}
 	muchLater := func(r *push.Registration) { r.Enabled = r.Enabled.Add(push.RenewAfter) }
 	worked := push.Update{Succeeded: baseTime.Add(time.Second)}
 	failed := push.Update{Errors: 3, Refusals: 2, Failing: baseTime.Add(time.Minute)}
@@ -393,7 +399,8 @@ func enableEnrolls(t *storeTest) {
 		rs := t.list(r.Account)
 		i := slices.IndexFunc(rs, func(o push.Registration) bool { return o.Key == r.Key })
 		if i < 0 || !regtest.Same(rs[i], stored) {
-			t.Errorf("%s: stored are %s\n want %s", name, describe(rs), describe([]push.Registration{stored}))
+			t.Errorf("%s: stored are %s\n want %s",
+				name, describe(rs), describe([]push.Registration{stored}))
 		}
 	}
 }
@@ -429,13 +436,15 @@ func enableTells(t *storeTest) {
 	} {
 		before, err := t.Enable(context.Background(), c.r, c.limit)
 		if err != nil || !slices.EqualFunc(before, c.want, regtest.Same) {
-			t.Fatalf("enable %d returned %s, %v\n want %s", i+1, describe(before), err, describe(c.want))
+			t.Fatalf("enable %d returned %s, %v\n want %s",
+				i+1, describe(before), err, describe(c.want))
 		}
 	}
 	b = t.update(b, push.Update{Errors: 2})
 	before, err := t.Enable(context.Background(), a, 5)
 	if err != nil || len(before) != 1 || !regtest.Same(before[0], b) {
-		t.Fatalf("Enable returned %s, %v\n want %s", describe(before), err, describe([]push.Registration{b}))
+		t.Fatalf("Enable returned %s, %v\n want %s",
+			describe(before), err, describe([]push.Registration{b}))
 	}
 }
 
@@ -517,7 +526,8 @@ func limitEvictsDisabled(t *storeTest) {
 func limitEvictsSeveral(t *storeTest) {
 	var all []push.Registration
 	for i := range 6 {
-		r := t.registration("romeo", "push.example.net", fmt.Sprint("n", i), time.Duration(i)*time.Hour)
+		offset := time.Duration(i) * time.Hour
+		r := t.registration("romeo", "push.example.net", fmt.Sprint("n", i), offset)
 		t.enable(r, 0)
 		all = append(all, r)
 	}
@@ -538,7 +548,8 @@ func replacementNeedsNoRoom(t *storeTest) {
 	b := t.registration("romeo", "b.example", "", 2*time.Hour)
 	t.enable(a, 2)
 	t.enable(b, 2)
-	a.Enabled, a.Client = baseTime.Add(3*time.Hour), "another client"
+	a.Enabled = baseTime.Add(3 * time.Hour)
+	a.Client = "another client"
 	t.wantKeys("evicted", t.enable(a, 2))
 	t.want("romeo", a, b)
 	c := t.registration("romeo", "c.example", "", 4*time.Hour)
@@ -548,8 +559,10 @@ func replacementNeedsNoRoom(t *storeTest) {
 func noLimit(t *storeTest) {
 	var all []push.Registration
 	for i := range 40 {
-		r := t.registration("romeo", "push.example.net", fmt.Sprint(i), time.Duration(i)*time.Second)
-		t.wantKeys("evicted", t.enable(r, -i%2))
+		offset := time.Duration(i) * time.Second
+		r := t.registration("romeo", "push.example.net", fmt.Sprint(i), offset)
+		limit := -(i % 2) // 0 or -1
+		t.wantKeys("evicted", t.enable(r, limit))
 		all = append(all, r)
 	}
 	t.want("romeo", all...)
@@ -603,7 +616,8 @@ func removes(t *storeTest) {
 			{Service: "push_example.net", Node: "n1"}, push2} {
 			r := t.registration("romeo", k.Service, k.Node, time.Duration(i)*time.Second)
 			t.enable(r, 0)
-			all, keys = append(all, r), append(keys, k)
+			all = append(all, r)
+			keys = append(keys, k)
 		}
 		t.want("romeo", slices.Clone(all)...)
 	}
@@ -611,7 +625,8 @@ func removes(t *storeTest) {
 	t.enable(juliet, 0)
 
 	refill()
-	t.update(all[0], push.Update{Disabled: baseTime, Cause: "gone"}) // a disabled registration is removed too
+	// A disabled registration is removed too.
+	t.update(all[0], push.Update{Disabled: baseTime, Cause: "gone"})
 	t.wantKeys("removed one", t.remove(all[0].Account, keys[0]), keys[0])
 	t.want("romeo", slices.Clone(all[1:])...)
 	refill()
@@ -654,11 +669,14 @@ func updateUnknown(t *storeTest) {
 	t.enable(r, 5)
 	check := func(what, account string, k push.Key, u push.Update) {
 		t.Helper()
-		if err := t.Update(context.Background(), account, k, u); !errors.Is(err, push.ErrNotRegistered) {
+		err := t.Update(context.Background(), account, k, u)
+		if !errors.Is(err, push.ErrNotRegistered) {
 			t.Errorf("Update(%+v) of %s: got %v, want ErrNotRegistered", u, what, err)
 		}
 	}
-	for _, u := range []push.Update{{Errors: 1}, {Refusals: 1}, {Disabled: baseTime, Cause: "gone"}, {Succeeded: baseTime}} {
+	for _, u := range []push.Update{
+		{Errors: 1}, {Refusals: 1}, {Disabled: baseTime, Cause: "gone"}, {Succeeded: baseTime},
+	} {
 		check("another node", r.Account, push.Key{Service: r.Service, Node: "n2"}, u)
 		check("no node", r.Account, push.Key{Service: r.Service}, u)
 		check("another service", r.Account, push.Key{Service: "other.example", Node: r.Node}, u)
@@ -677,7 +695,9 @@ func updateLeavesRest(t *storeTest) {
 	for _, r := range []push.Registration{a, b, c} {
 		t.enable(r, 5)
 	}
-	for _, u := range []push.Update{{Errors: 1}, {Disabled: baseTime, Cause: "gone"}, {Succeeded: baseTime}} {
+	for _, u := range []push.Update{
+		{Errors: 1}, {Disabled: baseTime, Cause: "gone"}, {Succeeded: baseTime},
+	} {
 		a = t.update(a, u)
 		t.want("romeo", a, b)
 		t.want("juliet", c)

@@ -79,7 +79,7 @@ func randomCalls(t *storeTest) {
 			)
 			continue
 		case 4:
-			u.Errors, u.Failing = 1+rng.IntN(2), at
+			u = push.Update{Errors: 1 + rng.IntN(2), Failing: at}
 		case 5:
 			u.Refusals = 1
 		case 6:
@@ -88,8 +88,7 @@ func randomCalls(t *storeTest) {
 			u.Succeeded = at
 		}
 		want := m.update(r.Account, r.Key, u)
-		if got := t.Update(context.Background(), r.Account, r.Key, u); !errors.Is(got, want) ||
-			(got == nil) != (want == nil) {
+		if got := t.Update(context.Background(), r.Account, r.Key, u); !errors.Is(got, want) {
 			t.Fatalf("call %d: Update(%+v): got %v, want %v", i, u, got, want)
 		}
 		t.want(account, slices.Clone(m[r.Account])...)
@@ -125,7 +124,8 @@ func concurrentUpdates(t *storeTest) {
 			}
 		}
 	})
-	a.Health.Errors, a.Health.Refusals = goroutines*each, 2*goroutines*each
+	a.Health.Errors = goroutines * each
+	a.Health.Refusals = 2 * goroutines * each
 	t.want("romeo", a, b)
 }
 

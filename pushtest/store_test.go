@@ -64,6 +64,9 @@ var faults = map[string]string{
 }
 
 func TestStoreFindsFaults(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a process for each fault")
+	}
 	for fault, subtest := range faults {
 		t.Run(fault, func(t *testing.T) {
 			t.Parallel()
