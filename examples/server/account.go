@@ -29,8 +29,9 @@ type account struct {
 	sent atomic.Int64
 	// connections is the number of connections that have logged in.
 	connections atomic.Int32
-	// forwards is the number of requests that wait for other domains.
-	forwards atomic.Int32
+	// warnedOfLink is set when the operator was told that the account needs the
+	// flag -s2s.
+	warnedOfLink atomic.Bool
 	// turn contains a value while data from one of the account's clients is
 	// parsed or handled. So many connections get no more of the server than
 	// one.

@@ -17,15 +17,21 @@ import (
 // This file connects the server to push services on other domains, with package
 // pushlink. The push services of real apps are there.
 
-// maxForwards limits the requests of an account that wait for other domains.
-const maxForwards = 16
+const (
+	nsCommands = "http://jabber.org/protocol/commands"
+	// linkSubject is the NATS subject on which the nodes of a cluster share the
+	// replies of other servers.
+	linkSubject = "server.link"
+)
 
 // newLink creates s.link and its listener. It must be called before the push
 // Engine starts, which may publish at once.
-func (s *Server) newLink() (err error) {
+func (s *Server) newLink() error {
 	cfg := s.cfg.Link
-	cfg.Domain, cfg.Certificate, cfg.Logger = s.domain, s.certificate.get, s.log
+	cfg.Domain = s.domain
+	cfg.Certificate = s.certificate.get
 	cfg.Policy = s.cfg.Policy
+	cfg.Logger = s.log
 	cfg.Notice = func(ev push.AffiliationNone) {
 		if s.owner(ev.Account) != nil {
 			s.push.Raise(ev)
@@ -33,31 +39,48 @@ func (s *Server) newLink() (err error) {
 	}
 	if cc := s.cfg.Cluster; cc.Node != "" && cc.Secret != "" {
 		cfg.Secret = cc.Secret
-		cfg.Broadcast = func(reply []byte) { _ = s.cluster.nats.Conn().Publish("server.link", reply) }
+		cfg.Broadcast = s.broadcastReply
 	}
-	if s.link, err = pushlink.New(cfg); err == nil {
-		s.linkListener, err = net.Listen("tcp", s.cfg.S2S)
+	link, err := pushlink.New(cfg)
+	if err != nil {
+		return err
 	}
+	s.link = link
+	s.linkListener, err = net.Listen("tcp", s.cfg.S2S)
 	return err
+}
+
+// broadcastReply sends a reply to the other nodes of the cluster, because
+// another server can connect back to any of them.
+func (s *Server) broadcastReply(reply []byte) {
+	if err := s.cluster.nats.Conn().Publish(linkSubject, reply); err != nil {
+		s.log.Warn("the other nodes were not informed", "what", linkSubject, "err", err)
+	}
 }
 
 // serveLink accepts other servers. The push Engine and the cluster must exist.
-func (s *Server) serveLink() (err error) {
+func (s *Server) serveLink() error {
 	if s.cluster != nil {
-		_, err = s.cluster.nats.Conn().Subscribe("server.link", func(m *nats.Msg) { s.link.Receive(m.Data) })
+		receive := func(m *nats.Msg) { s.link.Receive(m.Data) }
+		if _, err := s.cluster.nats.Conn().Subscribe(linkSubject, receive); err != nil {
+			return err
+		}
 	}
-	s.serving.Go(func() { _ = s.link.Serve(s.linkListener) })
-	return err
+	s.serving.Go(func() { s.link.Serve(s.linkListener) })
+	return nil
 }
 
-// isRemote reports whether the link leads to a domain, because that is neither
-// the server's own nor that of a component.
+// isRemote reports whether a domain is neither the server's own nor that of a
+// component. Only the link leads to such a domain.
 func (s *Server) isRemote(domain string) bool {
-	return s.link != nil && domain != s.domain && s.cfg.ServiceSecrets[domain] == "" &&
-		s.component(domain) == nil && s.cluster.findNode(hasComponent(domain)) == ""
+	if domain == s.domain || s.cfg.ServiceSecrets[domain] != "" {
+		return false
+	}
+	return s.component(domain) == nil && s.cluster.findNode(hasComponent(domain)) == ""
 }
 
-// Publish implements push.Publisher. It chooses the link or the Router.
+// Publish implements push.Publisher, for a server with a link. It chooses the
+// link or the Router.
 func (p *pushHost) Publish(ctx context.Context, n *push.Notification) error {
 	if to, err := p.srv.addresses.parse(n.Service); err == nil && p.srv.isRemote(to.Domainpart()) {
 		return p.srv.link.Publish(ctx, n)
@@ -65,38 +88,49 @@ func (p *pushHost) Publish(ctx context.Context, n *push.Notification) error {
 	return p.router.Publish(ctx, n)
 }
 
-// forward passes a client's request to another domain, and routes the reply.
-// Apps register at their push service in this way.
+// forward passes a client's IQ to a remote domain, and routes the reply. Apps
+// register at their push service in this way. The link limits the requests of
+// each account, and logs a warning if a registration fails.
 func (x *session) forward(iq *element.Element) {
-	a, s := x.acct, x.acct.srv
-	if a.forwards.Add(1) > maxForwards {
-		a.forwards.Add(-1)
-		x.sendReply(element.Error(iq, "wait", "resource-constraint"))
+	a := x.acct
+	s := a.srv
+	if s.link == nil {
+		if iq.Child(nsCommands, "command") != nil && !a.warnedOfLink.Swap(true) {
+			s.log.Warn("a command to another domain was refused, so an app may be unable to "+
+				"register for push; start the server with -s2s",
+				"account", a.jid, "to", iq.Get("to"))
+		}
+		x.sendReply(element.Error(iq, "cancel", "remote-server-not-found"))
 		return
 	}
-	s.serving.Go(func() {
-		defer a.forwards.Add(-1)
-		s.runSafely("a request to another domain", func() {
-			reply, err := s.link.Forward(context.Background(), x.jid.String(), iq.AppendAlone(nil))
-			if err != nil && !errors.Is(err, push.ErrNotPush) {
-				s.log.Info("a request to another domain failed", "account", a.jid, "err", err)
-			}
-			if st, err := element.Parse(reply); err == nil {
-				s.route(st)
-			}
-		})
-	})
+	forward := func() {
+		reply, err := s.link.Forward(context.Background(), x.jid.String(), iq.AppendAlone(nil))
+		if err != nil {
+			s.log.Debug("a request to another domain failed", "account", a.jid, "err", err)
+		}
+		if reply == nil { // the IQ is no request
+			return
+		}
+		st, err := element.Parse(reply)
+		if err != nil {
+			s.log.Warn("unusable reply", "from", iq.Get("to"), "err", err)
+			return
+		}
+		s.route(st)
+	}
+	s.serving.Go(func() { s.runSafely("a request to another domain", forward) })
 }
 
 // checkLink tests the way to push services and back, and writes the results.
-func (s *Server) checkLink(ctx context.Context, w io.Writer, services []string) (failed error) {
+func (s *Server) checkLink(ctx context.Context, w io.Writer, services []string) error {
+	var failed error
 	for _, service := range services {
 		if err := s.link.Check(ctx, service); err != nil {
 			fmt.Fprintf(w, "check       failed: %v\n", err)
 			failed = errors.New("a check has failed")
-		} else {
-			fmt.Fprintf(w, "check       passed: %s is reachable, and its reply has arrived\n", service)
+			continue
 		}
+		fmt.Fprintf(w, "check       passed: %s is reachable, and its reply has arrived\n", service)
 	}
 	return failed
 }

@@ -26,10 +26,7 @@ import (
 // Prosody. They use a network namespace that has only the loopback interface,
 // and its own DNS server.
 
-const (
-	remoteService = "push.example.net"
-	nsCommands    = "http://jabber.org/protocol/commands"
-)
+const remoteService = "push.example.net"
 
 // labHosts contains the last byte of each name's address in 127.0.0.0/24.
 var labHosts = map[string]byte{"example.com.": 2, remoteService + ".": 9}
@@ -174,10 +171,6 @@ func (l *lab) patiently() context.Context {
 	return ctx
 }
 
-func registering() *element.Element {
-	return element.New(nsCommands, "command", "node", "register-push-fcm", "action", "execute")
-}
-
 // register registers a phone as Conversations does, and logs out.
 func (l *lab) register(p *process, user string) (node string) {
 	l.t.Helper()
@@ -295,9 +288,10 @@ func TestLinkInCluster(t *testing.T) {
 	}
 	require.NotContains(t, nodes, (*process)(nil))
 	for i, user := range users {
-		// On another node, the message could overtake the end of the session.
-		p := nodes[(i+1)%3]
-		romeo, node := l.login(p, "romeo"), l.register(p, user)
+		// Romeo's message can overtake the end of the phone's session, which is
+		// on another node.
+		romeo := l.login(nodes[i%3], "romeo")
+		node := l.register(nodes[(i+1)%3], user)
 		l.ring(romeo, user, node)
 		l.ring(romeo, user, node) // waits for the reply to the first
 	}
