@@ -217,7 +217,9 @@ func (v *accountPage) addDevices(a *accountInfo, name string) {
 			v.Whole = whole
 		}
 		v.Unkept = a.unkept(name, v.Filter.till)
-		v.Axis = accountAxisOf(v.Now, kept, &v.Filter)
+	}
+	if a.cfg.History != nil && a.owner == "" { // only the owner knows the past
+		v.Axis = accountAxisOf(v.Now, v.Kept, &v.Filter)
 		strips = a.strips(v)
 	}
 	v.Groups = groups(v.Devices, strips)

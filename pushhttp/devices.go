@@ -206,15 +206,18 @@ var failingWords = map[fault]string{
 // publish was accepted or is not known.
 func (a *accountInfo) failureOf(r *push.RegistrationStatus) (failure, time.Time) {
 	d := a.track.device(r.Key)
-	switch {
-	case d.failed != nil && d.failed.failure().fault != faultRefused && a.owner == "":
-		return d.failed.failure(), d.failingSince
-	case !r.LastError.OK():
-		return failureOf(shownReply(r.LastError)), cmp.Or(r.Health.Failing, r.ErrorSince)
-	case d.failed != nil && a.owner == "":
-		return d.failed.failure(), cmp.Or(r.Health.Failing, d.failingSince)
+	if d.failed != nil && a.owner == "" {
+		f := d.failed.failure()
+		if f.fault == faultRefused && !r.Health.Failing.IsZero() {
+			return f, r.Health.Failing // it can be older than the history
+		}
+		return f, d.failingSince
 	}
-	return failure{}, r.Health.Failing
+	// The Engine remembers an error even if the app has enabled push again.
+	if r.LastError.OK() || r.ErrorSince.Before(r.Enabled) && !r.DeviceProblem {
+		return failure{}, r.Health.Failing
+	}
+	return failureOf(shownReply(r.LastError)), cmp.Or(r.Health.Failing, r.ErrorSince)
 }
 
 // devices returns the registered devices, then the removed ones that are in the

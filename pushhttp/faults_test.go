@@ -175,6 +175,18 @@ func TestHeadlinesAgree(t *testing.T) {
 		assert.Contains(t, s.says(""), "All is well")
 		assert.NotContains(t, s.says(""), "answers with errors")
 
+		// A lost device is no problem of its service, nor of a user who has a
+		// new one.
+		for range 3 {
+			s.enable(user(5), phone)
+			replies.set(user(5), &push.ReplyError{Type: "cancel", Condition: "item-not-found"})
+			s.raise(push.Ping{Account: user(5)})
+			time.Sleep(5 * time.Second)
+		}
+		s.enable(user(5), phone)
+		assert.Contains(t, s.says(""), "All is well")
+		assert.Contains(t, s.says("account?jid="+user(5)), "There is no problem now.")
+
 		s.pages.cfg.Engine = panicked{s.Engine}
 		assert.Contains(t, s.says(""), "Nobody is waiting, but the server’s program has had")
 	})

@@ -84,6 +84,28 @@ func (d *deviceView) wentLike(o *deviceView) bool {
 	return d.Gone() && o.Gone() && d.Limited == o.Limited && d.Service == o.Service
 }
 
+// isOn reports whether this server would try to notify the device.
+func (d *deviceView) isOn() bool { return !d.Gone() && d.CanWake() && d.State != deviceUnknown }
+
+// hasTrouble reports whether something keeps a registered device from getting
+// its notifications now.
+func (d *deviceView) hasTrouble() bool {
+	return !d.CanWake() || d.State == deviceFailing || !d.WaitsSince.IsZero()
+}
+
+// isWell reports whether the user has a device, and nothing is wrong now.
+func (v *accountPage) isWell() bool {
+	on := false
+	for i := range v.Devices {
+		d := &v.Devices[i]
+		if d.hasTrouble() || d.Limited {
+			return false
+		}
+		on = on || d.isOn()
+	}
+	return on && len(v.Refused) == 0
+}
+
 // maxColumns limits the device columns of the table of messages. If the
 // messages of a page concern more devices, the table has no device columns.
 const maxColumns = 5
@@ -99,10 +121,10 @@ func (v *accountPage) headlines(missed bool) {
 		if d.Limited {
 			limited = append(limited, d.Since)
 		}
-		if !d.CanWake() || d.State == deviceFailing || !d.WaitsSince.IsZero() {
+		if d.hasTrouble() {
 			v.Heads = append(v.Heads, phrase("%v: %v", d.Name, d.Now()))
 		}
-		if !d.Gone() && d.CanWake() && d.State != deviceUnknown {
+		if d.isOn() {
 			on++
 		}
 	}
@@ -206,6 +228,9 @@ func (a *accountInfo) summary(v *accountPage) {
 		a.describe(v, "There was a problem with the", v.sought)
 	case v.sought != nil:
 		a.describe(v, "The closest match is the", v.sought)
+	case latest >= 0 && v.isWell():
+		const intro = "There is no problem now. The last one was with the"
+		a.describe(v, intro, v.Messages[latest].message)
 	case latest >= 0:
 		a.describe(v, "The latest problem is with the", v.Messages[latest].message)
 	}
@@ -245,7 +270,8 @@ func (a *accountInfo) describe(v *accountPage, intro string, m *message) {
 	next := ""
 	for _, answer := range answers {
 		v.Told.then("%v", answer.Text)
-		if answer.Mark.trouble() && answer.Next != "" && answer.Next != next {
+		needsAction := answer.Mark.trouble() && !v.isWell()
+		if needsAction && answer.Next != "" && answer.Next != next {
 			next = answer.Next
 			v.Told.then(next)
 		}

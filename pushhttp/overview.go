@@ -198,7 +198,7 @@ func (p *Handler) changeViews(resumed sentence, off *givenUp) (vs []changeView) 
 	for i, run := range h.runs {
 		v := changeView{At: run.started.Round(0).UTC(), Text: phrase("This server was started.")}
 		if i > 0 {
-			v.Text = phrase("This server was started again.")
+			v.Text = phrase("This server was restarted.")
 		}
 		if len(resumed) > 0 && i == len(h.runs)-1 {
 			v.Text.then("%v.", resumed)

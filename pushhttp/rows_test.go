@@ -242,5 +242,6 @@ func TestOwnerIsNamed(t *testing.T) {
 			assert.Contains(t, other.says(path+juliet), "The node n2 owns this user", path)
 		}
 		assert.Contains(t, other.says("account?jid="+juliet), "notified lastsee the node n2")
+		assert.NotContains(t, other.get("account?jid="+juliet).Body.String(), `class="strip"`)
 	})
 }

@@ -192,13 +192,15 @@ func (v *serviceView) isAway() bool {
 }
 
 // failsOften reports whether the latest notification to the service has failed,
-// and so have several others. sum contains the service's recent periods.
+// and so have too many others for a few lost devices. sum contains the
+// service's recent periods.
 func (s *service) failsOften(sum *period) bool {
+	const many = 10
 	failed := sum.notAccepted() - sum.own
-	if s.streak.fails == 0 || failed < minFailures {
+	if s.streak.fails == 0 || failed == 0 {
 		return false
 	}
-	return s.streak.fails >= minFailures || failed*5 >= sum.accepted+failed
+	return len(s.streak.users) >= minFailures || failed >= many && failed*5 >= sum.accepted+failed
 }
 
 // serviceURL returns the address of the page about a push service.
