@@ -271,6 +271,9 @@ var nextTryAt = regexp.MustCompile(`[Nn]ext try (?:is at )?(\d\d:\d\d:\d\d)`)
 // TestDeviceTimes checks that the next try is always in the future, and that
 // notifications do not change the time at which the device was last seen.
 func TestDeviceTimes(t *testing.T) {
+	if testing.Short() {
+		t.Skip("renders many pages")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		s := newScene(t, Config{}, func(context.Context, *push.Notification) error { return context.DeadlineExceeded })
 		s.asleep(juliet, phone) // was seen at 00:00
@@ -408,6 +411,9 @@ func TestBusySender(t *testing.T) {
 // TestManyDevices checks the pages of an account with 500 devices. They must
 // show only some devices, and the total number.
 func TestManyDevices(t *testing.T) {
+	if testing.Short() {
+		t.Skip("has 500 devices")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		h := NewHistory(HistoryConfig{})
 		e, err := push.New(push.Config{Host: "example.com", Observer: h.Observer(), Policy: push.Policy{MaxRegistrations: -1}, Publisher: push.PublisherFunc(func(_ context.Context, n *push.Notification) error {

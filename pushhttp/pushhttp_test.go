@@ -595,6 +595,9 @@ func TestLinesOfWhileLinesChange(t *testing.T) {
 }
 
 func TestPageOfTenThousandLines(t *testing.T) {
+	if testing.Short() {
+		t.Skip("fills the history of an account")
+	}
 	s := filled(t, 10_000)
 	start := time.Now()
 	w := s.get("account?jid=" + juliet)
