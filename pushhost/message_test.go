@@ -4,6 +4,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/pushhost"
 )
@@ -11,7 +13,8 @@ import (
 func TestSameTextIsANewMessage(t *testing.T) {
 	for _, id := range []string{``, ` id="1"`} {
 		inWorld(t, push.Config{}, func(w *world) {
-			m := el(`<message type="chat" from="bot@example.net/a" to="%s"%s><body>Door open</body></message>`, juliet, id)
+			m := el(`<message type="chat" from="bot@example.net/a" to="%s"%s><body>Door open</body></message>`,
+				juliet, id)
 			s := w.phone("phone")
 			s.Disconnected()
 			for range 2 {
@@ -53,7 +56,10 @@ func TestOwnPayloadIsSentAgain(t *testing.T) {
 		s := w.phone("phone")
 		s.Disconnected()
 		send := func(id string) {
-			m := warning{el(`<message type="headline" from="example.com" to="%s"><alert xmlns="urn:example"/></message>`, juliet), id}
+			m := warning{
+				el(`<message type="headline" from="example.com" to="%s"><alert xmlns="urn:example"/></message>`,
+					juliet), id,
+			}
 			w.Message(juliet, "", m)
 			s.ToClient(m)
 			time.Sleep(time.Minute)
@@ -85,4 +91,29 @@ func TestCopyAfterAnotherSessionHasEnded(t *testing.T) {
 		w.Message(juliet, "", m)
 		w.want("phone")
 	})
+}
+
+// A copy belongs to the oldest equal message that has just arrived. It belongs
+// to an older one only if there is no such message.
+func TestCopiesOfEqualMessages(t *testing.T) {
+	m := el(`<message type="chat" from="bot@example.net/a" to="%s"><body>Hi</body></message>`,
+		juliet)
+	for _, fresh := range []int{0, 2} {
+		inWorld(t, push.Config{}, func(w *world) {
+			phone, laptop := w.phone("phone"), w.login("laptop")
+			phone.Disconnected()
+			for range 2 {
+				w.Message(juliet, "", m)
+				laptop.ToClient(m)
+			}
+			laptop.Close()
+			time.Sleep(3 * time.Second)
+			for range fresh {
+				w.Message(juliet, "", m)
+			}
+			phone.ToClient(m)
+			w.want("phone")
+			require.Equal(w, []string{raised[push.ArchiveAdded](w)[fresh].Stanza.ID}, w.notified)
+		})
+	}
 }

@@ -190,9 +190,11 @@ func (n node) Handle(ctx context.Context, ev push.Event) (push.Decision, error) 
 func newModel(t *testing.T, seed uint64) *model {
 	m := &model{T: t, Rand: rand.New(rand.NewPCG(seed, 0)), db: push.NewMemoryStore()}
 	m.habits = habits{
-		archive: m.oneIn(2), streamManagement: !m.oneIn(5), alwaysOffline: m.oneIn(2), requestsAll: m.oneIn(2),
-		passesRequests: !m.oneIn(3), resends: m.oneIn(2), saysHow: m.oneIn(2), redelivers: m.oneIn(2),
-		hook: m.oneIn(3), cluster: m.oneIn(5), strict: !m.oneIn(3), messageLast: m.IntN(3),
+		archive: m.oneIn(2), streamManagement: !m.oneIn(5), alwaysOffline: m.oneIn(2),
+		requestsAll:    m.oneIn(2),
+		passesRequests: !m.oneIn(3), resends: m.oneIn(2), saysHow: m.oneIn(2),
+		redelivers: m.oneIn(2),
+		hook:       m.oneIn(3), cluster: m.oneIn(5), strict: !m.oneIn(3), messageLast: m.IntN(3),
 		keep:      []push.KeepMode{push.KeepLate, push.KeepNone, push.KeepAll, push.KeepAll}[m.IntN(4)],
 		form:      []form{asText, asText, asTokens, asResultOfRead, asOwnStanza}[m.IntN(5)],
 		holdsBack: m.oneIn(3), floods: m.oneIn(25),
@@ -229,7 +231,9 @@ func (m *model) element(data []byte) pushhost.Element {
 
 func (m *model) start() {
 	m.process = &process{Store: m.db, m: m}
-	cfg := push.Config{Host: "example.com", Store: m.process, Publisher: m.process, Keep: m.keep, Strict: m.strict}
+	cfg := push.Config{
+		Host: "example.com", Store: m.process, Publisher: m.process, Keep: m.keep, Strict: m.strict,
+	}
 	if m.hook {
 		cfg.Chats = m.process
 	}
@@ -287,7 +291,9 @@ func (m *model) play() {
 			m.flood()
 		}
 		m.settle()
-		m.sleep([]time.Duration{0, time.Second, 10 * time.Second, time.Minute, time.Minute, time.Hour}[m.IntN(6)])
+		m.sleep([]time.Duration{
+			0, time.Second, 10 * time.Second, time.Minute, time.Minute, time.Hour,
+		}[m.IntN(6)])
 	}
 	m.sleep(3 * time.Hour)
 	for _, c := range m.clients {
@@ -357,8 +363,10 @@ func (m *model) logIn(c *client) {
 		m.offline = nil
 	}
 	if c.inRoom {
-		m.send(c, outgoing{xml: el(`<presence from="%s/juliet"><x xmlns="http://jabber.org/protocol/muc#user">`+
-			`<status code="110"/></x></presence>`, room)})
+		m.send(c,
+			outgoing{xml: el(
+				`<presence from="%s/juliet"><x xmlns="http://jabber.org/protocol/muc#user">`+
+					`<status code="110"/></x></presence>`, room)})
 	}
 	c.state = c.session.State()
 	if old.session != nil {
@@ -530,7 +538,8 @@ func (m *model) chat() {
 	}
 	from := []string{"romeo", "doorbell", "script"}[m.IntN(3)]
 	attr := map[string]string{"romeo": ` id="` + id + `"`, "doorbell": ` id="1"`}[from]
-	xml := el(`<message type="chat" from="%s@example.net/a" to="%s"%s><body>Hi</body></message>`, from, juliet, attr)
+	xml := el(`<message type="chat" from="%s@example.net/a" to="%s"%s><body>Hi</body></message>`,
+		from, juliet, attr)
 	st := outgoing{xml: pushhost.AddStanzaID(xml, juliet, archiveID)}
 	st.message = &message{name: id, chat: from, archived: m.archive}
 	if m.archive {
@@ -674,7 +683,8 @@ func (m *model) reply(c *client) {
 	if m.archive {
 		archiveID = "a" + id
 	}
-	xml := el(`<message xmlns="jabber:client" type="chat" from="%s/%s" to="romeo@example.net" id="%s"><body>Ho</body></message>`,
+	xml := el(
+		`<message xmlns="jabber:client" type="chat" from="%s/%s" to="romeo@example.net" id="%s"><body>Ho</body></message>`,
 		juliet, c.name, id)
 	c.session.FromClient(m.element(xml))
 	xml = pushhost.AddStanzaID(xml, juliet, archiveID)
@@ -683,7 +693,8 @@ func (m *model) reply(c *client) {
 	for _, o := range m.clients {
 		if o != c && o.available {
 			m.send(o, outgoing{xml: el(`<message from="%s"><sent xmlns="urn:xmpp:carbons:2">`+
-				`<forwarded xmlns="urn:xmpp:forward:0">%s</forwarded></sent></message>`, juliet, xml)})
+				`<forwarded xmlns="urn:xmpp:forward:0">%s</forwarded></sent></message>`,
+				juliet, xml)})
 		}
 	}
 }
@@ -723,7 +734,9 @@ func (m *model) restart() {
 		if !kill && !m.archive {
 			c.state = c.session.State()
 		}
-		saved := pushhost.Client{JID: juliet + "/" + c.name, State: c.state, Acked: c.acked, Queue: []pushhost.Element{}}
+		saved := pushhost.Client{
+			JID: juliet + "/" + c.name, State: c.state, Acked: c.acked, Queue: []pushhost.Element{},
+		}
 		for _, st := range c.queue {
 			saved.Queue = append(saved.Queue, m.element(st.xml))
 		}

@@ -262,7 +262,8 @@ func (o *oracle) restarted(killed, archive bool) {
 				m.mayRepeat = true
 				f.reasons = append(f.reasons, o.now())
 			}
-			if killed && (!f.queued || f.untilEnd || f.reasons != nil && o.now()-slices.Max(f.reasons) < time.Second) {
+			if killed && (!f.queued || f.untilEnd ||
+				f.reasons != nil && o.now()-slices.Max(f.reasons) < time.Second) {
 				o.waive(f)
 			}
 			if f.queued && (m.mayRepeat || !f.arrived && o.isLost(m)) {
@@ -275,12 +276,16 @@ func (o *oracle) restarted(killed, archive bool) {
 // judge returns an error if a device was silent, or rang without a reason.
 func (o *oracle) judge() error {
 	for _, device := range []string{"phone", "tablet"} {
-		rings := slices.DeleteFunc(slices.Clone(o.rings), func(r ring) bool { return r.device != device })
+		rings := slices.DeleteFunc(slices.Clone(o.rings), func(r ring) bool {
+			return r.device != device
+		})
 		for _, m := range o.messages {
-			if f := m.fates[device]; f.due != 0 && !f.untilEnd && !slices.ContainsFunc(rings, func(r ring) bool {
-				return m.at <= r.at && r.at <= o.extend(f.due)
-			}) {
-				return fmt.Errorf("%s was not notified of %s by %v", device, m.name, o.extend(f.due))
+			if f := m.fates[device]; f.due != 0 && !f.untilEnd &&
+				!slices.ContainsFunc(rings, func(r ring) bool {
+					return m.at <= r.at && r.at <= o.extend(f.due)
+				}) {
+				return fmt.Errorf("%s was not notified of %s by %v", device, m.name,
+					o.extend(f.due))
 			}
 		}
 		// Match the rings with messages, by augmenting paths.
@@ -336,11 +341,15 @@ func (o *oracle) isKnownAsRead(m *message, r ring) bool {
 
 // isLost reports whether an outage may have lost the events of m.
 func (o *oracle) isLost(m *message) bool {
-	return slices.ContainsFunc(o.outages, func(s span) bool { return s.loses && s.from-inTime <= m.at && m.at <= s.to })
+	return slices.ContainsFunc(o.outages, func(s span) bool {
+		return s.loses && s.from-inTime <= m.at && m.at <= s.to
+	})
 }
 
 // followsLoss reports whether r comes at the end of an outage that has lost
 // events.
 func (o *oracle) followsLoss(r ring) bool {
-	return slices.ContainsFunc(o.outages, func(s span) bool { return s.loses && s.to-recovery <= r.at && r.at <= s.to })
+	return slices.ContainsFunc(o.outages, func(s span) bool {
+		return s.loses && s.to-recovery <= r.at && r.at <= s.to
+	})
 }

@@ -115,6 +115,13 @@ func TestStrictFindsMissingOpen(t *testing.T) {
 	require.NoError(t, play(juliet, 3), "the server itself writes in the user's name")
 }
 
+func TestStrictFindsWrongJID(t *testing.T) {
+	for _, jid := range []string{juliet, "jul iet@example.com/phone"} {
+		err := mistakesOf(t, func(w *world) { w.Open(pushhost.Client{JID: jid}).Close() })
+		require.ErrorContains(t, err, "Open-jid", jid)
+	}
+}
+
 // requireAccounts checks that each mistake names an account.
 func requireAccounts(t *testing.T, h *pushhost.Host) {
 	for _, m := range h.Misuses() {
