@@ -58,7 +58,13 @@ func TestReplayFollowsTimers(t *testing.T) {
 	policy.RememberFor = 20 * time.Second
 	policy.Grace = 15 * time.Second
 	policy.RetryDisabled = 30 * time.Second
+	// With the seed 35, a notification is dropped while it waits for its push
+	// service.
+	all := []uint64{35}
 	for seed := range seeds(4, 40) {
+		all = append(all, seed)
+	}
+	for _, seed := range all {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
@@ -70,6 +76,10 @@ func TestReplayFollowsTimers(t *testing.T) {
 
 // withContents gives a random content to the stanzas of archived and queued
 // messages.
+//
+// It also restores no session as extended. An Engine plans the wake-up of such
+// a session only if it has already read the Store, and a recording does not say
+// when that was.
 func withContents(seed uint64, steps []step) []step {
 	rnd := rand.New(rand.NewPCG(seed, 1))
 	contents := []push.Content{
@@ -84,6 +94,9 @@ func withContents(seed uint64, steps []step) []step {
 			steps[i].ev = ev
 		case push.StanzaQueued:
 			ev.Stanza.Content = content
+			steps[i].ev = ev
+		case push.SessionRestored:
+			ev.Extended = false
 			steps[i].ev = ev
 		}
 	}
