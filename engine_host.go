@@ -15,7 +15,8 @@ import (
 // notification. It returns an error reply as a *ReplyError, or as a
 // stanza.Error of mellium.im/xmpp or a pointer to one, possibly wrapped. A nil
 // pointer of these types counts as nil. Any other error means that there was no
-// reply. Until Publish returns, it may modify n.
+// reply. If Publish knows why, its error should wrap a [Failure]. Operators see
+// the text of the error. Until Publish returns, it may modify n.
 //
 // Publish should return when ctx is done. ctx is done after
 // Policy.ReplyTimeout. It is done earlier if an incoming call must be announced
