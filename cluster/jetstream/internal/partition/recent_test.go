@@ -212,12 +212,23 @@ func TestBusyRoomKeepsDirectMessage(t *testing.T) {
 	assert.Equal(t, []string{"m1"}, s.notified)
 }
 
-func TestRecentMessagesExpireWhileConnected(t *testing.T) {
-	s := newStory(t)
-	s.happens(nodeA, fromRomeo("m1"))
-	for s.now.Before(at(3 * timing.Recent)) {
-		s.now = s.now.Add(pauseAfter / 2)
-		s.happens(nodeA)
+// TestMessagesExpireWhileConnected checks that a message that was left to a
+// session takes no room after some minutes.
+func TestMessagesExpireWhileConnected(t *testing.T) {
+	notArchived := fromRomeo("m1")
+	notArchived.NotArchived = true
+	for _, ev := range []push.Event{fromRomeo("m1"), notArchived} {
+		s := newStory(t)
+		size := func() int { return len(s.accounts[julietsPhone.Account].encode()) }
+		before := size()
+		for range 10 {
+			s.happens(nodeA, ev)
+		}
+		require.Greater(t, size(), before+100)
+		for s.now.Before(at(3 * timing.Recent)) {
+			s.now = s.now.Add(pauseAfter / 2)
+			s.happens(nodeA)
+		}
+		assert.Less(t, size(), before+30) // the account now has a key for hashes
 	}
-	assert.Nil(t, s.accounts[julietsPhone.Account].recent)
 }

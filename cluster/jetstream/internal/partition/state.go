@@ -207,8 +207,12 @@ func (s *State) settle(a *account) {
 	next := earlier(a.Next(), overdueAt)
 	s.queue.Set(a, next)
 	var pruneAt time.Time
-	if next.IsZero() && (len(a.locations) == 0 || len(a.recent) > 0) {
+	switch {
+	case !next.IsZero():
+	case len(a.locations) == 0 || len(a.recent) > 0:
 		pruneAt = s.now.Add(time.Minute)
+	default:
+		pruneAt = a.NextPrune(s.now)
 	}
 	s.idleQueue.Set(&a.idleItem, pruneAt)
 }
