@@ -2,6 +2,7 @@ package pushlink
 
 import (
 	"context"
+	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -297,5 +298,51 @@ func TestManyDomains(t *testing.T) {
 		assert.Len(w, l.peers, maxPeers)
 		assert.Len(w, r.accepted(), 1)
 		assert.Error(w, idle.accepted()[0].ctx.Err())
+	})
+}
+
+func TestDirectTLS(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.addSRV("xmpps-server", service, 1, 5270, "host.example.net")
+		listener := w.listen(w.addHost("host.example.net"), 5270)
+		go publish(w.home(), service)
+		conn := tls.Server(must(listener.Accept()), &tls.Config{
+			Certificates: []tls.Certificate{*ca.issue(service)},
+			NextProtos:   []string{"xmpp-server"},
+		})
+		require.NoError(w, conn.Handshake())
+		assert.Equal(w, "xmpp-server", conn.ConnectionState().NegotiatedProtocol, "XEP-0368 §3")
+
+		s := newStream(w.Context(), conn)
+		header := must(s.readHeader())
+		assert.Equal(w, []string{home, service, ""}, []string{header.from, header.to, header.id})
+		writeString(s, plainHeader+"<message/>")
+		assert.ErrorContains(w, drain(s), "not-well-formed", "a failed attempt ends its stream")
+	})
+}
+
+// TestEndDuringHandshake checks that no XML is written in the midst of TLS.
+func TestEndDuringHandshake(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l := w.home()
+		s := newStream(w.Context(), w.rawHome(source(1)))
+		require.NoError(w, w.newLink(service).requestTLS(s, home))
+		synctest.Wait()
+		assert.Zero(w, timed(func() { _ = l.Close() }))
+		assert.Empty(w, remainder(s))
+	})
+}
+
+func TestOwnCertificate(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l := w.newLink(home, func(cfg *Config) { cfg.Domain = "münchen.example" })
+		_, err := l.checkCertificate()
+		assert.NoError(w, err, "the name cannot be compared")
+
+		garbled := ca.issue(home)
+		garbled.Certificate[0] = []byte("x")
+		l = w.newLink(home, func(cfg *Config) { cfg.Certificate = fixed(garbled) })
+		_, err = l.checkCertificate()
+		assert.ErrorContains(w, err, "malformed certificate")
 	})
 }

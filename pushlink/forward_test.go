@@ -199,7 +199,8 @@ func TestForwardRewrites(t *testing.T) {
 	inWorld(t, func(w *world) {
 		l, r := w.home(), w.remote(service)
 		var none context.Context
-		odd := "<a xmlns:p='n' p:b='1' \u00e4='2' c='3'><![CDATA[<]]></a>"
+		odd := "<a xmlns='http://jabber.org/protocol/commands' xmlns:p='n' p:b='1' " +
+			"\u00e4='2' c='3'><![CDATA[<]]></a>"
 		_, err := l.Forward(none, phone, append([]byte("\n"), commandWith(odd)...))
 		require.NoError(w, err)
 		assert.Contains(w, r.stanzas()[0], `/commands" c="3">&lt;</a></command>`)

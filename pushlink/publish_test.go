@@ -310,3 +310,85 @@ func TestOutageDisablesNothing(t *testing.T) {
 		assert.NotEmpty(w, r.stanzas())
 	})
 }
+
+func TestCheckStanza(t *testing.T) {
+	for name, stanza := range map[string]func(excess int) string{
+		"bytes": func(n int) string {
+			return "<a>" + strings.Repeat("x", maxStanza-7+n) + "</a>"
+		},
+		"elements": func(n int) string { return strings.Repeat("<a></a>", maxElements+n) },
+		"tag":      func(n int) string { return "<" + strings.Repeat("a", maxTag-1+n) + "/>" },
+	} {
+		assert.NoError(t, checkStanza([]byte(stanza(0))), name)
+		assert.ErrorIs(t, checkStanza([]byte(stanza(1))), errTooLarge, name)
+	}
+}
+
+// TestManyReplies checks that awaited replies do not count against the rate.
+func TestManyReplies(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l, r := w.home(), w.remote(service)
+		payload := []byte(strings.Repeat("x", 60_000))
+		r.answerWith(func(e element) [][]byte {
+			return [][]byte{formatIQ("result", e.to, e.from, e.id, payload)}
+		})
+		assert.Zero(w, timed(func() {
+			for range 20 {
+				require.NoError(w, publish(l, service))
+			}
+		}))
+	})
+}
+
+// TestRepeatedReply lets a request get its reply several times.
+func TestRepeatedReply(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l := w.home()
+		_ = publish(l, service) // creates the peer
+		r := l.await(l.peers[service], "1", service)
+		reply := formatIQ("result", service, home, "1", nil)
+		assert.True(w, l.deliver(reply))
+		<-r.reply
+		assert.False(w, l.deliver(reply))
+	})
+}
+
+// TestInputOnOutgoingStream lets the other server write to the stream that the
+// Link has opened.
+func TestInputOnOutgoingStream(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l, r := w.home(), w.remote(service)
+		require.NoError(w, publish(l, service))
+		r.answerWith(func(e element) [][]byte {
+			in := r.accepted()[0]
+			writeString(in, nested(maxDepth+1)+strings.Repeat("<a/>", 5000))
+			_, _ = in.Write(formatError(e.to, e.from, e.id, "modify", "bad-request"))
+			return nil
+		})
+		wait := timed(func() {
+			assert.Equal(w, "bad-request", push.ReplyOf(publish(l, service)).Condition)
+		})
+		assert.NotZero(w, wait, "the rate is limited")
+	})
+}
+
+// TestWithdrawnPublish lets a large publish give up while a small one of the
+// same account waits behind it.
+func TestWithdrawnPublish(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l, r := w.home(), w.remote(service)
+		r.answerWith(func(e element) [][]byte {
+			if len(e.data) > share {
+				return nil
+			}
+			return result(e)
+		})
+		ctx, cancel := context.WithTimeout(w.Context(), time.Second)
+		defer cancel()
+		for _, account := range []string{mallory, juliet} {
+			go l.Publish(ctx, large(account))
+			synctest.Wait()
+		}
+		assert.Equal(w, time.Second, timed(func() { assert.NoError(w, publish(l, service)) }))
+	})
+}

@@ -85,3 +85,19 @@ func TestQueueLimitsAndWithdraws(t *testing.T) {
 	assert.False(t, q.withdraw(second))
 	assert.Nil(t, second.data, "the caller may use the slice again")
 }
+
+// TestQueueRemembersAccounts checks the limits of an account that has only
+// unread stanzas, and of one that has only waiting ones.
+func TestQueueRemembersAccounts(t *testing.T) {
+	var q queueTest
+	first := q.put("mallory", 'a', 1)
+	q.put("mallory", 'b', slowRate)
+	assert.Equal(t, "ab", q.takeAll(0))
+	q.confirm(first, q.now)
+	q.put("mallory", 'c', 1)
+	assert.Empty(t, q.takeAll(0))
+
+	q.put("tybalt", 't', maxWaiting-1)
+	assert.True(t, q.withdraw(q.put("tybalt", 'u', 1)))
+	assert.Nil(t, q.put("tybalt", 'v', 2))
+}

@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/netip"
 	"runtime"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -445,5 +446,52 @@ func TestReadRate(t *testing.T) {
 			writeString(s, "<a>"+strings.Repeat("x", 50_000)+"</a>")
 		}
 		assert.InDelta(w, 3, time.Since(start).Seconds(), 0.5)
+	})
+}
+
+// TestEvict lists the owners of streams, oldest first. P and Q are peers.
+func TestEvict(t *testing.T) {
+	for owners, want := range map[string]int{
+		"abc": 0, "abb": 1, "PQ": 0, "Pab": 1, "aP": 0, "PPa": 0, "aPP": 1, "PPaa": 2, "PPQaa": 3,
+	} {
+		l := &Link{peers: map[string]*peer{"P": {}, "Q": {}}}
+		addStreams(l, len(owners), func(i int) (string, string) {
+			return owners[i : i+1], owners[i : i+1]
+		})
+		victim := l.incoming[want]
+		l.evict(l.incomingStreams(true))
+		assert.False(t, slices.Contains(l.incoming, victim), owners)
+	}
+}
+
+// TestOwnerOfStream lets servers log in from one address.
+func TestOwnerOfStream(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l, r, evil := w.home(), w.remote(service), w.remote(evilDomain)
+		evil.dial = r.dial
+		oldest, second := r.logIn(), evil.logIn()
+		evil.logIn()
+		synctest.Wait()
+		l.mu.Lock()
+		l.evict(l.incomingStreams(true))
+		l.mu.Unlock()
+		assert.ErrorContains(w, drain(second), "resource-constraint")
+
+		// The stream is still open, and ignores a second login.
+		oldest.send(`<auth xmlns="%s" mechanism="EXTERNAL">=</auth>`, nsSASL)
+		oldest.send(`<db:verify from="%s" to="%s" id="1"/>`, service, home)
+		assert.Equal(w, "verify", must(oldest.read()).Local)
+	})
+}
+
+// TestHeaderOfListener checks RFC 6120 §4.7.
+func TestHeaderOfListener(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.home()
+		s := newStream(w.Context(), w.rawHome(source(1)))
+		s.sendHeader(service, home, "")
+		header := must(s.readHeader())
+		assert.Equal(w, []string{home, service}, []string{header.from, header.to})
+		assert.NotEmpty(w, header.id)
 	})
 }

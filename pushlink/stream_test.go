@@ -154,3 +154,28 @@ func FuzzStream(f *testing.F) {
 		}
 	})
 }
+
+func TestElement(t *testing.T) {
+	read := func(text string) *element {
+		e := must(replay(t, text).read())
+		return &e
+	}
+	assert.False(t, read(`<error/>`).is(nsStream, "error"))
+	assert.False(t, read(`<a b="`+nsDialback+`"/>`).declaresDialback)
+	assert.False(t, read(`<a xmlns:db="other"/>`).declaresDialback)
+	assert.False(t, read(`<message type="get"/>`).isRequest())
+	assert.False(t, read(`<iq/>`).isRequest())
+	assert.EqualError(t, read(`<a><error><b/><text>c</text></error></a>`).asError(),
+		`it says "b c"`)
+}
+
+// TestStalledWrite uses a connection that nobody reads.
+func TestStalledWrite(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		conn, _ := net.Pipe()
+		s := newStream(t.Context(), conn)
+		assert.Equal(t, ioTimeout, timed(func() { s.sendHeader(home, service, "") }))
+		assert.Error(t, s.ctx.Err())
+		assert.Zero(t, timed(func() { s.close(nil) }), "nothing follows a broken write")
+	})
+}

@@ -368,3 +368,47 @@ func TestOwnRecordsAreUnknown(t *testing.T) {
 		assert.ErrorContains(w, l.checkPort(w.Context()).fault, "DNS does not answer")
 	})
 }
+
+// TestSilentServiceIsConnected uses a service that has logged in here, but has
+// never replied.
+func TestSilentServiceIsConnected(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l, r := w.home(), w.remote(service)
+		r.answerWith(silence)
+		r.logIn()
+		wantCause(w, publish(l, service), unanswered, "does not answer")
+	})
+}
+
+// TestEndDuringProbe lets the other server end the stream before the probe has
+// had its time. That says nothing about the way back.
+func TestEndDuringProbe(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l, r := w.home(), w.remote(service)
+		r.answerWith(silence)
+		time.AfterFunc(probeAfter+time.Second, func() { r.accepted()[0].end(nil) })
+		wantCause(w, publish(l, service), unanswered, "the stream ended")
+		r.answerWith(func(e element) [][]byte {
+			time.Sleep(1500 * time.Millisecond)
+			return result(e)
+		})
+		assert.NoError(w, publish(l, service))
+	})
+}
+
+// TestProbeWaitsForAnyReply lets the other server refuse the ping on the stream
+// on which it came. The reply to the publish comes later.
+func TestProbeWaitsForAnyReply(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l, r := w.home(), w.remote(service)
+		r.answerWith(func(e element) [][]byte {
+			if e.has("ping") {
+				_, _ = r.accepted()[0].Write(formatError(e.to, e.from, e.id, "cancel", "conflict"))
+			} else {
+				time.AfterFunc(probeTimeout, func() { r.write(string(result(e)[0])) })
+			}
+			return nil
+		})
+		assert.NoError(w, publish(l, service))
+	})
+}
