@@ -65,8 +65,8 @@ func newServer(
 
 	// jackal requires the parts of a cluster even for a single node. With
 	// kv.NewNop they do nothing. The list of members is left out, because it
-	// fails on a machine without a network address (kv_memberlist.go,
-	// getHostIP), and nothing else needs it.
+	// fails on a machine without a network address (getHostIP in package
+	// memberlist), and nothing else needs it.
 	members := kv.NewNop()
 	conns := connmanager.NewManager(s.hooks, log)
 	resources := resourcemanager.NewKVManager(members, s.hooks, log)
