@@ -26,6 +26,9 @@ func (e endless) Read(p []byte) (n int, err error) {
 // TestReaderLimitsIgnoredLines reads data that is small when it is compressed,
 // and would keep a Reader busy for minutes.
 func TestReaderLimitsIgnoredLines(t *testing.T) {
+	if testing.Short() {
+		t.Skip("reads a million lines")
+	}
 	for _, line := range []string{"\n", "  \r\n", "# a comment\n"} {
 		_, err := trace.NewReader(endless(line)).Next()
 		assert.ErrorContains(t, err, "lines in a row that are empty or not of a trace", "%q", line)

@@ -178,6 +178,9 @@ func (z *zeros) Read(p []byte) (int, error) {
 // TestReaderTooLargeFiles checks that files larger than any recording cause an
 // error at once, in every format.
 func TestReaderTooLargeFiles(t *testing.T) {
+	if testing.Short() {
+		t.Skip("reads a hundred megabytes")
+	}
 	pack := func(w io.WriteCloser, to *bytes.Buffer, in io.Reader) []byte {
 		_, err := io.Copy(w, in)
 		require.NoError(t, err)

@@ -35,7 +35,7 @@ import (
 // PUSH_TEST_FULL=1 all.
 var seedCount = flag.Uint64("seeds", 0, "number of random loads for each test that has them")
 
-// seeds returns the number of random loads for a test: few, two with -short, or
+// seeds returns the number of random loads for a test: few, one with -short, or
 // all with PUSH_TEST_FULL=1. The flag -seeds chooses any number.
 func seeds(few, all uint64) uint64 {
 	switch {
@@ -44,7 +44,7 @@ func seeds(few, all uint64) uint64 {
 	case os.Getenv("PUSH_TEST_FULL") == "1":
 		return all
 	case testing.Short():
-		return 2
+		return 1
 	}
 	return few
 }

@@ -35,6 +35,9 @@ func TestReplayUsesRecordedReplies(t *testing.T) {
 	// With the seed 51, a waiting call becomes a missed call between two lines.
 	// With the others, it matters when the Engine has pruned the account.
 	all := []uint64{51, 279, 461, 473, 551, 665, 768, 875, 917, 1042, 1101, 1407}
+	if testing.Short() {
+		all = all[:3]
+	}
 	for seed := range seeds(2, 40) {
 		all = append(all, seed)
 	}

@@ -76,7 +76,8 @@ func TestWriteRecording(t *testing.T) {
 		create := func(string) (io.WriteCloser, error) {
 			return os.Create(filepath.Join(dir, "recording.jsonl"))
 		}
-		rec, err := trace.NewRecorder(trace.RecorderConfig{Create: create, Bodies: true, Options: true})
+		cfg := trace.RecorderConfig{Create: create, Bodies: true, Options: true}
+		rec, err := trace.NewRecorder(cfg)
 		require.NoError(t, err)
 		publish := func(_ context.Context, n *push.Notification) error {
 			if n.Node == "down" {
@@ -84,9 +85,10 @@ func TestWriteRecording(t *testing.T) {
 			}
 			return nil
 		}
+		policy := push.Policy{ExpireUrgent: 5 * time.Second, ExpireImportant: 45 * time.Second}
 		e, err := push.New(push.Config{
 			Host:      "example.com",
-			Policy:    push.Policy{ExpireUrgent: 5 * time.Second, ExpireImportant: 45 * time.Second},
+			Policy:    policy,
 			Publisher: push.PublisherFunc(publish),
 			Observer:  rec.Observer(),
 		})

@@ -77,6 +77,9 @@ func overload(seed uint64, longest time.Duration) (needless, of int, failures []
 // TestSimulationOfOverload checks that on overloaded machines at most one of 20
 // phones is notified although it is connected to a live node.
 func TestSimulationOfOverload(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes a second")
+	}
 	for _, longest := range []time.Duration{2 * time.Second, 4 * time.Second, 6 * time.Second} {
 		needless, of := 0, 0
 		for seed := range uint64(seeds(5, 50)) {
