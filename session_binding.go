@@ -303,7 +303,7 @@ func (a *Account) bindEarlierSessions(now time.Time, e *Effects) {
 		a.resolveClaim(s, e)
 	}
 	for _, r := range a.regs {
-		a.bindNewestClaim(r, e)
+		a.bindNewestClaim(r, now, e)
 	}
 	for _, s := range a.sessions {
 		s.onLoad = loadWork{}
@@ -339,7 +339,7 @@ func (a *Account) resolveClaim(s *session, e *Effects) {
 
 // bindNewestClaim binds the newest of the sessions that have waited for r to be
 // read, unless an even newer session is already bound to r.
-func (a *Account) bindNewestClaim(r *registration, e *Effects) {
+func (a *Account) bindNewestClaim(r *registration, now time.Time, e *Effects) {
 	var newest, current *session
 	for _, s := range a.sessions {
 		switch {
@@ -360,6 +360,9 @@ func (a *Account) bindNewestClaim(r *registration, e *Effects) {
 		r.resetUnread()
 	}
 	a.bind(newest, r, e)
+	if newest.extended() { // it was restored, as in Account.restore
+		newest.scheduleWake(now, a.policy)
+	}
 	if newest.device != "" && newest.device == r.Client {
 		e.addBound(r.Key, newest, RuleClient, newest.identifiedBy())
 	} else {

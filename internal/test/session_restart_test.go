@@ -56,3 +56,23 @@ func TestRestartSendsRetryAtOnce(t *testing.T) {
 		require.NoError(t, e.Close(t.Context()))
 	})
 }
+
+// TestWakeOfSessionRestoredBeforeLoad restores a sleeping session before the
+// registrations have been read, as is usual after a restart. Its device must
+// still be woken before the session expires.
+func TestWakeOfSessionRestoredBeforeLoad(t *testing.T) {
+	now := time.Unix(1e9, 0)
+	a := OpenAccount(juliet, &Policy{MaxResume: 10 * time.Hour, WakeBefore: time.Hour})
+	restored := SessionRestored{
+		Session:    SessionID{Account: juliet, ID: "s1"},
+		Bound:      phone,
+		IsBound:    true,
+		Hibernated: true,
+		Extended:   true,
+	}
+	a.Handle(restored, Facts{Now: now}, nil)
+	a.Load([]Registration{{Account: juliet, Key: phone}}, now, nil)
+	wake := now.Add(9 * time.Hour)
+	assert.Equal(t, wake, a.Next())
+	assert.Equal(t, []Key{phone}, a.Due(wake, nil, nil))
+}
