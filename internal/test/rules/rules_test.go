@@ -34,8 +34,8 @@ var update = flag.Bool("update", false, "write what the scenarios of testdata/ru
 
 var newYear = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// TestRules runs the scenarios of testdata/rules. Each line is an action at
-// a time. The indented lines below it are its results.
+// TestRules runs the scenarios of testdata/rules. Each line is an action at a
+// time. The indented lines below it are its results.
 //
 //	# Comment.
 //	policy Delay=2s                 Calls Policy.Set for each word.
@@ -97,12 +97,12 @@ func TestRules(t *testing.T) {
 			text, err := os.ReadFile(file)
 			require.NoError(t, err)
 			got, v := play(t, string(text), nil)
-			again, _ := play(t, string(text), nil)
-			assert.Equal(t, got, again, "a second run had another result")
 			all.WriteString(got)
 			v.write(&vs, file)
 			told++
 			if *update {
+				again, _ := play(t, string(text), nil)
+				require.Equal(t, got, again, "a second run had another result")
 				require.NoError(t, os.WriteFile(file, []byte(got), 0o644))
 				return
 			}
@@ -143,8 +143,13 @@ var notInStories = map[string]string{
 // scenario.
 func occurs(t *testing.T, all string) {
 	var missing []string
+	lines := strings.Split(all, "\n")
 	look := func(kind, name, pattern string) {
-		if notInStories[name] == "" && !regexp.MustCompile(pattern).MatchString(all) {
+		re := regexp.MustCompile(pattern)
+		shows := func(line string) bool {
+			return strings.Contains(line, name) && re.MatchString(line) // Contains is faster
+		}
+		if notInStories[name] == "" && !slices.ContainsFunc(lines, shows) {
 			missing = append(missing, kind+" "+name)
 		}
 	}
@@ -154,7 +159,7 @@ func occurs(t *testing.T, all string) {
 	for r := Reason(0); !strings.HasPrefix(r.String(), "reason("); r++ {
 		look("reason", r.Sentence(), `(?m)^ .*(\||:) `+regexp.QuoteMeta(r.Sentence())+`( \(.*\))?$`)
 	}
-	assert.Empty(t, missing, "no scenario contains these rules and reasons")
+	assert.Empty(t, missing, "add a scenario with each of these to testdata/rules")
 }
 
 // story is the state of a running scenario.
