@@ -45,6 +45,8 @@ const (
 // decideDeferred releases it while hooks or callbacks run.
 func (e *Engine) decideDeferred(s *shard, en *entry) (keys []Key) {
 	l := en.getStoreQueue()
+	l.deciding = true
+	defer func() { l.deciding = false }()
 	// The time for which the Store was down is not the fault of the hooks.
 	behind := backlog.Backlog{Since: time.Now()}
 	for len(l.deferred) > 0 {
@@ -228,16 +230,16 @@ func (e *Engine) deferEvent(ctx context.Context, s *shard, en *entry, ev Event, 
 	l.deferred = append(l.deferred, p)
 	e.countDeferred(l, p, 1)
 	var keys []Key
-	for l.weight > weightBefore && e.isFull(en, 2) {
+	for l.weight > weightBefore && e.isFull(en, 2) && !en.Loaded() {
 		keys = e.decideOldest(s, en, new(Facts), keys)
 	}
-	if l.nextRead.IsZero() && !en.Loaded() { // otherwise no read is due
+	if l.nextRead.IsZero() && !l.deciding { // otherwise the event is taken care of
 		e.startRead(s, en)
 	}
 	// Do not wait for the Decision if only earlier events need the
 	// registrations, or if the Store probably does not return them soon.
-	loaded := en.Loaded()
-	mayAnswerSoon := loaded || l.isReading() && !e.storeStats.unavailable.Load()
+	deciding := l.deciding
+	mayAnswerSoon := deciding || l.isReading() && !e.storeStats.unavailable.Load()
 	if n&needsRegistrations == 0 || !mayAnswerSoon {
 		p.endWait()
 	}
@@ -245,7 +247,7 @@ func (e *Engine) deferEvent(ctx context.Context, s *shard, en *entry, ev Event, 
 	err := p.await(ctx, s, e.cfg.HookTimeout, 0)
 	// If the Store has answered other calls meanwhile, it is only busy.
 	isBusy := instant(e.storeStats.answeredAt.Load()) > toInstant(p.at)
-	if err == hostcall.ErrOverrun && !loaded && !isBusy {
+	if err == hostcall.ErrOverrun && !deciding && !isBusy {
 		e.storeStats.unavailable.Store(true)
 	}
 	e.finishCallbacks(p.callbacks)
@@ -264,7 +266,7 @@ var errTooManyDeferred = fmt.Errorf("%w: too many events wait for registrations 
 func (e *Engine) isFull(en *entry, times int) bool {
 	l := en.storeQueue
 	storeFails := l.readFails > 0 || l.late || e.storeStats.readsFail.Load()
-	if !storeFails || en.Loaded() {
+	if !storeFails || l.deciding {
 		return false
 	}
 	all := e.deferredWeight.Load()

@@ -192,7 +192,7 @@ func (e *Engine) decideUntracked(s *shard, subject SessionID, ev Event, d *Decis
 // s.mu is only locked if lockOrDefer returns an account.
 func (e *Engine) lockOrDefer(ctx context.Context, s *shard, name string, ev Event, n needs,
 	cached *cacheResult, d *Decision) (*entry, error) {
-	if n&changesStore != 0 && e.storeStats.activeQueues.Load() >= maxStoreQueues {
+	if n&changesStore != 0 && e.storeStats.lateQueues.Load() >= maxLateQueues {
 		d.Reason = ReasonStore
 		return nil, fmt.Errorf("%w: too many accounts wait for it", ErrStore)
 	}

@@ -96,9 +96,7 @@ func (e *Engine) storeLogins(en *entry, eff *Effects) {
 		return
 	}
 	readScheduled := en.storeQueue != nil && !en.storeQueue.nextRead.IsZero()
-	inTrouble := e.storeStats.unavailable.Load() ||
-		e.storeStats.activeQueues.Load() >= maxStoreQueues/4
-	if !readScheduled && !inTrouble {
+	if !readScheduled && e.hasRoomForRead() {
 		e.startRead(e.shard(en.name), en)
 	}
 }

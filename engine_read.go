@@ -32,7 +32,7 @@ func (e *Engine) startRead(s *shard, en *entry) <-chan struct{} {
 		defer e.ops.done()
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if e.storeStats.activeQueues.Load() < maxStoreQueues {
+		if e.storeStats.lateQueues.Load() < maxLateQueues {
 			e.queueRead(s, en, sl, finished)
 			return
 		}
@@ -42,6 +42,12 @@ func (e *Engine) startRead(s *shard, en *entry) <-chan struct{} {
 		s.reschedule(e, en, e.now())
 	})
 	return l.readDone
+}
+
+// hasRoomForRead reports whether the Store has time for a read that no event
+// needs.
+func (e *Engine) hasRoomForRead() bool {
+	return !e.storeStats.unavailable.Load() && e.reads.len() < 4*maxReads
 }
 
 // isReading reports whether a read of startRead is in progress. l can be nil.

@@ -49,6 +49,7 @@ type storeQueue struct {
 	deferred   []*deferredEvent // events that wait for the registrations, oldest first
 	weight     int              // the sum of the weights of these events
 	phoneCalls int              // the number of phone calls among them
+	deciding   bool             // decideDeferred is running
 
 	unwritten    []healthUpdate // changes of Health that the Store must still receive
 	writing      []healthUpdate // changes of Health that the running call writes
@@ -74,6 +75,7 @@ type storeCall struct {
 // storeStats summarises the calls for all accounts.
 type storeStats struct {
 	activeQueues atomic.Int32 // running goroutines of runStoreQueue
+	lateQueues   atomic.Int32 // those whose call has exceeded its time limit
 	unavailable  atomic.Bool  // the last call failed or took too long
 	answeredAt   atomic.Int64 // when a call last succeeded, as an instant
 	// readsFail is set when a read has failed, or any call has exceeded its
@@ -103,8 +105,9 @@ func (st *storeStats) record(method string, at time.Time, took time.Duration, er
 	}
 }
 
-// maxStoreQueues limits storeStats.activeQueues.
-const maxStoreQueues = 4096
+// maxLateQueues limits storeStats.lateQueues, and so the goroutines that hang
+// in the Store. At the limit, no further reads or changes begin.
+const maxLateQueues = 4096
 
 // getStoreQueue returns the account's storeQueue, and creates it if necessary.
 func (en *entry) getStoreQueue() *storeQueue {
@@ -128,6 +131,7 @@ func (en *entry) releaseStoreQueue() {
 func (l *storeQueue) overrun(e *Engine, _ *shard, _ time.Time) {
 	e.storeStats.unavailable.Store(true)
 	e.storeStats.readsFail.Store(true)
+	e.storeStats.lateQueues.Add(1)
 	l.late = true
 	l.slot.free()
 	for _, c := range l.calls {
@@ -216,7 +220,10 @@ func (e *Engine) applyStoreCall(s *shard, en *entry, c *storeCall, err error) {
 	now := e.now()
 	s.mu.Lock()
 	en.storeQueue.unlink()
-	en.storeQueue.late = false
+	if en.storeQueue.late {
+		en.storeQueue.late = false
+		e.storeStats.lateQueues.Add(-1)
+	}
 	if err == nil || !e.closed.Load() { // otherwise Close has ended the call, not the Store
 		e.reportStored(en, c, now, now.Sub(c.began), err)
 	}

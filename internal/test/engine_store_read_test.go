@@ -397,6 +397,29 @@ func TestCachedIsOutdated(t *testing.T) {
 	}
 }
 
+// An event waits because List has failed. The next event finds the
+// registrations in the Store's cache. Both must be decided.
+func TestCachedAfterFailedList(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		memory := NewMemoryStore()
+		keep(t, memory, juliet, phone)
+		down := on()
+		cached := func(account string) ([]Registration, bool) {
+			rs, _ := memory.Cached(account)
+			return rs, !down.Load()
+		}
+		store := &caching{hookedStore{Store: memory, before: failing("List", down)}, cached}
+		e := newEngine(t, Config{Publisher: &service{}, Store: store})
+		d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+		require.Equal(t, ReasonDeferred, d.Reason)
+		down.Store(false)
+		handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
+		pass(time.Minute)
+		assert.Zero(t, e.Store().Deferred)
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
 // TestSessionOpenDuringCached opens a session after the Store has returned that
 // it has cached nothing, and before the Engine continues with another event of
 // the account. Both events must use the same account. The Engine asks the Store

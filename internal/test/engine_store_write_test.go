@@ -211,6 +211,51 @@ func TestConcurrentStoreCallsLimit(t *testing.T) {
 	})
 }
 
+// After a restart, more clients enable push at once than may hang in the Store.
+// The Store answers, so none is refused.
+func TestBurstOfEnables(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		slow := func(context.Context, string, string) error {
+			time.Sleep(time.Second)
+			return nil
+		}
+		store := &hookedStore{Store: NewMemoryStore(), before: slow}
+		e := newEngine(t, Config{Publisher: &service{}, Store: store})
+		var clients sync.WaitGroup
+		for i := range 4200 {
+			clients.Go(func() {
+				s := SessionID{Account: fmt.Sprintf("user%d@example.com", i)}
+				_, err := e.Handle(t.Context(), PushEnable{Session: s, Key: phone})
+				assert.NoError(t, err)
+			})
+		}
+		clients.Wait()
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// Many sessions end before their registrations were read. The reads for them
+// must not pile up in front of the read for a message.
+func TestLogoutsDoNotDelayMessages(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		memory := NewMemoryStore()
+		keep(t, memory, juliet, phone)
+		store := listing(memory, func(string) (time.Duration, error) {
+			return 100 * time.Millisecond, nil
+		})
+		e := newEngine(t, Config{Publisher: &service{}, Store: store})
+		for i := range 3000 {
+			s := SessionID{Account: fmt.Sprintf("user%d@example.com", i), ID: "s"}
+			handle(t, e, SessionOpen{Session: s, Client: "c"}, SessionClose{Session: s})
+		}
+		began := time.Now()
+		d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+		assert.True(t, d.Notifies())
+		assert.LessOrEqual(t, time.Since(began), 500*time.Millisecond)
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
 // TestStoreRetryDelays checks the delays between retries for which no caller
 // waits. They begin with a second, and double up to half a minute.
 func TestStoreRetryDelays(t *testing.T) {
