@@ -81,8 +81,8 @@ func TestReplayFollowsTimers(t *testing.T) {
 // messages.
 //
 // It also restores no session as extended. An Engine plans the wake-up of such
-// a session only if it has already read the Store, and a recording does not say
-// when that was.
+// a session when it reads the Store, and a recording does not say when that
+// was.
 func withContents(seed uint64, steps []step) []step {
 	rnd := rand.New(rand.NewPCG(seed, 1))
 	contents := []push.Content{
