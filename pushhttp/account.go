@@ -97,8 +97,6 @@ type accountInfo struct {
 
 func (p *Handler) info(r *http.Request, name string, now time.Time) *accountInfo {
 	a := &accountInfo{Handler: p, jid: p.shownJID(name), now: now, owner: p.ownerOf(name)}
-	// The status is read first. A notification that begins in between then has
-	// its events in the lines.
 	a.status, a.err = p.cfg.Engine.Inspect(r.Context(), name)
 	if h := p.cfg.History; h != nil {
 		a.lines = h.linesOf(name)
@@ -145,10 +143,10 @@ var confirmations = map[string]string{
 func (a *accountInfo) deriveFields() {
 	a.track = newTracker(a.lines, &a.status)
 	own := &a.status
-	if a.owner != "" {
-		own = new(push.AccountStatus) // the owner's pages have the pending messages
+	if a.owner != "" || a.cfg.History == nil {
+		own = new(push.AccountStatus) // these pages do not list the pending messages
 	}
-	a.messages = messagesOf(a.lines, a.track, own)
+	a.messages = messagesOf(a.lines, a.track, own, a.now)
 	a.names = namesOf(&a.status, a.track)
 	addStatus(a.messages, &a.status, a.now)
 }

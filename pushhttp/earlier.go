@@ -87,13 +87,27 @@ func (c *collector) settleEarlier(l *line) int32 {
 	return min(part.count, l.count-c.countListed(l))
 }
 
-// addUntried adds the earlier parts that no publish has shown yet.
-func (c *collector) addUntried(st *push.AccountStatus) {
+// addUntried adds the earlier parts that no publish has shown yet. st is the
+// state of the account at now.
+func (c *collector) addUntried(st *push.AccountStatus, now time.Time) {
 	for _, r := range st.Registrations {
+		// The Engine can be a moment ahead of the history, or behind it.
+		if now.Sub(r.Since) <= sinceRounding || c.wasDecidedAt(r.Key, r.Since) {
+			continue
+		}
 		if c.pendingEarlier(r.Key) == nil && c.isEarlier(r.Key, r.Since) {
 			c.addEarlier(r.Key, r.Since.UTC(), int32(r.Waiting), push.ClassImportant)
 		}
 	}
+}
+
+// wasDecidedAt reports whether the history has the verdict with which a
+// device's notification began at the given time.
+func (c *collector) wasDecidedAt(device push.Key, since time.Time) bool {
+	return slices.ContainsFunc(c.all, func(m *message) bool {
+		f := m.deliveryTo(device)
+		return f != nil && f.notify != nil && f.notify.at().Sub(since).Abs() < sinceRounding
+	})
 }
 
 // placeEarlier gives the earlier parts to the messages that were reported

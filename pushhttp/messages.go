@@ -83,8 +83,8 @@ type collector struct {
 }
 
 // messagesOf returns the messages in an account's history, ordered by their
-// first event. It updates t with each line. st is the current state.
-func messagesOf(lines []line, t *tracker, st *push.AccountStatus) []*message {
+// first event. It updates t with each line. st is the state at now.
+func messagesOf(lines []line, t *tracker, st *push.AccountStatus, now time.Time) []*message {
 	c := collector{
 		tracker: t,
 		byID:    make(map[string]*message),
@@ -108,7 +108,7 @@ func messagesOf(lines []line, t *tracker, st *push.AccountStatus) []*message {
 			}
 		}
 	}
-	c.addUntried(st)
+	c.addUntried(st, now)
 	return append(c.placeEarlier(), c.all...)
 }
 

@@ -133,6 +133,35 @@ func TestHistoryOutlivesEngine(t *testing.T) {
 	})
 }
 
+// frozenStatus is an Engine whose accounts keep one state.
+type frozenStatus struct {
+	*push.Engine
+	status push.AccountStatus
+}
+
+func (e frozenStatus) Inspect(context.Context, string) (push.AccountStatus, error) {
+	return e.status, nil
+}
+
+// TestAcceptedWhilePageIsMade checks that a notification is not taken for an
+// earlier one if it is accepted after the page has read the Engine's state.
+func TestAcceptedWhilePageIsMade(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startWith(t, push.Config{})
+		s.asleep(juliet, phone)
+		s.raise(
+			push.Offline{Account: juliet, Stanza: chat("m2", juliet)},
+			push.Offline{Account: juliet, Stanza: chat("m3", juliet)}, // waits for MinInterval
+		)
+		status, err := s.Inspect(t.Context(), juliet)
+		require.NoError(t, err)
+		require.Equal(t, 1, status.Registrations[0].Waiting)
+		time.Sleep(time.Minute)
+		s.pages.cfg.Engine = frozenStatus{s.Engine, status}
+		assert.NotContains(t, s.says("account?jid="+juliet), "earlier message")
+	})
+}
+
 // TestSentMessage checks that a message of the user is shown with its
 // recipient.
 func TestSentMessage(t *testing.T) {

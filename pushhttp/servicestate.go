@@ -254,6 +254,9 @@ func (p *Handler) serviceViews(now time.Time, waiting []waiter, off *givenUp) []
 		if v.isAway() && len(waiting) > 0 && waiting[0].Since.Before(started) {
 			v.Since = waiting[0].Since // it failed before the server was started
 		}
+		if _, lists := p.cfg.Engine.(waitingEngine); !lists {
+			v.Waiting = st.Waiting // only the queue is known
+		}
 		if p.cfg.Pseudonyms {
 			v.Said = ""
 		}
