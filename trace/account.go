@@ -181,7 +181,7 @@ func (r *Replay) applyAccount(st *push.AccountStatus, now time.Time) {
 // of their push services any more.
 func (r *Replay) forget(a *account, now time.Time) {
 	for k := range a.flights {
-		r.service(k.Service).gate.Done(now, true)
+		r.service(k.Service).gate.End("", push.Reply{}, now)
 	}
 	r.queue.Set(&a.node, time.Time{})
 	// The ready list of a service can still refer to a.

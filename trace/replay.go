@@ -450,7 +450,7 @@ func (r *Replay) publishReady(s *service, now time.Time) {
 			r.outputPublish(n, now)
 			e.Reset()
 			res := f.a.End(f.k, push.Reply{}, now, e)
-			s.gate.Done(now, true)
+			s.gate.End(n.Account, push.Reply{}, now)
 			if r.observer.Replied != nil {
 				r.observer.Replied(now, &r.lastSent, push.Reply{}, res, 0)
 			}

@@ -61,8 +61,12 @@ func TestIsPrepared(t *testing.T) {
 // each part of an address, alone and next to another one. The parser must not
 // change any.
 func TestPreparedLetters(t *testing.T) {
+	step := 1
+	if testing.Short() {
+		step = 7
+	}
 	letters := 0
-	for r := rune(0x80); r <= unicode.MaxRune; r++ {
+	for r := rune(0x80); r <= unicode.MaxRune; r += rune(step) {
 		c := string(r)
 		for _, s := range [...]string{"x" + c + "@a", c + c + "@a", "x" + c + ".a", c + c, "a/x" + c, "a/" + c + c + " "} {
 			if !isPrepared(s) {
@@ -74,7 +78,7 @@ func TestPreparedLetters(t *testing.T) {
 			require.Equal(t, s, j.String())
 		}
 	}
-	require.Greater(t, letters, 6*30_000)
+	require.Greater(t, letters, 6*30_000/step)
 	for _, s := range []string{"jürgen@bücher.example/Jürgens Telefon", "żółć@example.com", "юлия@пример.example/Балкон", "ジュリエット@例え.example"} {
 		require.True(t, isPrepared(s), s)
 	}

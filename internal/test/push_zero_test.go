@@ -372,6 +372,7 @@ func TestZeroAccountAndService(t *testing.T) {
 	ok, _ := s.Admit(now)
 	assert.False(t, ok)
 	for range 5 {
+		//lint:ignore SA1019 Older hosts still call it.
 		s.Done(now, false)
 	}
 	assert.True(t, s.Broken())
