@@ -57,7 +57,8 @@ func (p Publisher) Publish(ctx context.Context, n *push.Notification) error {
 		return push.ErrWebPush
 	}
 	if p.Session == nil {
-		return notReached(errors.New("Publisher.Session is nil; set it to a session that is served"))
+		err := errors.New("Publisher.Session is nil; set it to a session that is served")
+		return notReached(err)
 	}
 	from, err := p.sender()
 	if err != nil {

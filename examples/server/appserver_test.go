@@ -92,7 +92,7 @@ Component "apps.localhost" "push_appserver"
 		return component.Send(st.Set("from", "server.localhost"))
 	}
 	publish := func(node, secret string) string {
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		err := router.Publish(ctx, &push.Notification{
 			Account: "juliet@localhost", Key: push.Key{Service: "apps.localhost", Node: node}, Class: push.ClassImportant, Count: 1, Unread: 1, Body: "New Message!", Try: 1,

@@ -397,7 +397,8 @@ func (a *account) summarize(f filter, items []archived) (*element.Element, error
 	if len(items) == 0 {
 		return set, nil
 	}
-	first, last := items[0], items[len(items)-1]
+	first := items[0]
+	last := items[len(items)-1]
 	index, err := a.aggregate("count(*)", f.and("n < ?", first.n))
 	if err != nil {
 		return nil, err

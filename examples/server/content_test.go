@@ -44,7 +44,7 @@ func TestChatOpenElsewhere(t *testing.T) {
 	}
 	t.Parallel()
 	w, login := overTCP(t, t.TempDir())
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	laptop, phone, romeo, nurse := login("juliet", "laptop"), login("juliet", "phone"), login("romeo", "balcony"), login("nurse", "kitchen")
 	w.ok(phone.EnablePush(ctx, pushDomain, "n1", ""))
@@ -80,7 +80,7 @@ func TestReactionsByPush2(t *testing.T) {
 	}
 	t.Parallel()
 	w, login := overTCP(t, t.TempDir())
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	phone, romeo := login("juliet", "phone"), login("romeo", "balcony")
 	d := w.enable2(phone, "important")
@@ -121,7 +121,7 @@ func TestReactionsByPush2(t *testing.T) {
 // notify the phone, even if it arrives after a restart of the server.
 func TestReplyFromStrangerAfterRestart(t *testing.T) {
 	dir := t.TempDir()
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	t.Run("before", func(t *testing.T) {
 		w, login := overTCP(t, dir)

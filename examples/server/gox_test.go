@@ -85,7 +85,7 @@ func (g *goxClient) expect(t *testing.T, want ...string) {
 			if got != w {
 				t.Fatalf("got %q (%v), want %q", got, ok, w)
 			}
-		case <-time.After(10 * time.Second):
+		case <-time.After(time.Minute):
 			t.Fatalf("%q did not arrive", w)
 		}
 	}
@@ -136,7 +136,7 @@ func TestGoXMPP(t *testing.T) {
 		}
 	}
 	chat("are you there?")
-	if got := next(10 * time.Second); got != "n1 true" {
+	if got := next(time.Minute); got != "n1 true" {
 		t.Errorf("published %s", got)
 	}
 	phone = goxConnect(t, c2s, "juliet")

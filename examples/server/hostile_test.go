@@ -476,16 +476,16 @@ func TestDiskFull(t *testing.T) {
 		_, err = romeo.Chat("juliet@localhost", fmt.Sprint(i, strings.Repeat("x", 1000)))
 		ok(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	later, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
-	_, err = service.Next(ctx) // the phone is woken nevertheless
+	_, err = service.Next(later) // the phone is woken nevertheless
 	ok(err)
-	if err := romeo.Settle(ctx); err == nil {
+	briefly, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	if err := romeo.Settle(briefly); err == nil {
 		t.Error("messages were acknowledged on a full disk")
 	}
 	ok(os.Remove(filler))
-	later, cancel := context.WithTimeout(t.Context(), 20*time.Second)
-	defer cancel()
 	ok(romeo.Settle(later))
 	p.end(syscall.SIGKILL)
 

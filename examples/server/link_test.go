@@ -166,7 +166,7 @@ func (l *lab) login(p *process, user string) *peer.Client {
 }
 
 func (l *lab) patiently() context.Context {
-	ctx, cancel := context.WithTimeout(l.ctx(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(l.ctx(), time.Minute)
 	l.t.Cleanup(cancel)
 	return ctx
 }

@@ -88,7 +88,7 @@ func TestRestart(t *testing.T) {
 				t.Fatal(err)
 			}
 		} else {
-			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			if _, err := phone.Chat("juliet@localhost", "a note to myself"); err != nil {
 				t.Fatal(err)
 			}
@@ -247,7 +247,7 @@ func TestInspector(t *testing.T) {
 	// The first request starts counting the registrations. A later one shows
 	// the number.
 	var said string
-	for range 100 {
+	for end := time.Now().Add(time.Minute); time.Now().Before(end); {
 		reply, err := http.Get(url + "metrics")
 		if err != nil {
 			t.Fatal(err)

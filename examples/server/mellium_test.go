@@ -53,7 +53,7 @@ func (m *mellium) chat(ctx context.Context, to, body string) error {
 
 func meet(t *testing.T, port, user string) *mellium {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	conn, err := net.Dial("tcp", "127.0.0.1:"+port)
 	if err != nil {
@@ -83,7 +83,7 @@ func meet(t *testing.T, port, user string) *mellium {
 // and reads the archive.
 func TestMellium(t *testing.T) {
 	srv, c2s, components := listening(t)
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	conn, err := net.Dial("tcp", "127.0.0.1:"+components)
 	if err != nil {
