@@ -84,7 +84,8 @@ func TestMessageFollowsRaisedEnable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &world{T: t}
 		var err error
-		w.Host, w.engine, err = pushhost.New(push.Config{Host: "example.com", Publisher: w}, push.New)
+		cfg := push.Config{Host: "example.com", Publisher: w}
+		w.Host, w.engine, err = pushhost.New(cfg, push.New)
 		require.NoError(t, err)
 		defer w.Close(t.Context())
 		w.Raise(push.PushEnable{
