@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push/internal/deadline"
+	"github.com/xmpp-push/push/internal/names"
 )
 
 // This file contains the state of an account, and its timer.
@@ -34,15 +35,53 @@ type accountState struct {
 	tickAt time.Duration
 }
 
+// accountTable maps bare JIDs in prepared form to accounts. It takes less than
+// half the memory of a sync.Map.
+type accountTable [64]accountShard
+
+type accountShard struct {
+	// mu guards accounts. It can be locked while account.mu is held.
+	mu       sync.Mutex
+	accounts names.Map[*accountState]
+}
+
+// lockShard returns the locked shard of an account.
+func (t *accountTable) lockShard(jid string) *accountShard {
+	s := &t[names.Hash(jid)%uint64(len(t))]
+	s.mu.Lock()
+	return s
+}
+
+// all returns all accounts.
+func (t *accountTable) all() (list []*accountState) {
+	for i := range t {
+		t[i].mu.Lock()
+		for _, a := range t[i].accounts.All() {
+			list = append(list, a)
+		}
+		t[i].mu.Unlock()
+	}
+	return list
+}
+
+// loadOrAddAccount returns the state of an account, which it creates if
+// necessary.
+func (h *Host) loadOrAddAccount(jid string) *accountState {
+	s := h.accounts.lockShard(jid)
+	defer s.mu.Unlock()
+	a := s.accounts.Get(jid)
+	if a == nil {
+		a = &accountState{host: h, jid: jid}
+		s.accounts.Set(jid, a)
+	}
+	return a
+}
+
 // lock returns the locked state of an account, which it creates if necessary.
 // It returns nil if the Host is closed.
 func (h *Host) lock(jid string) *accountState {
 	for {
-		v, ok := h.accounts.Load(jid)
-		if !ok {
-			v, _ = h.accounts.LoadOrStore(jid, &accountState{host: h, jid: jid})
-		}
-		a := v.(*accountState)
+		a := h.loadOrAddAccount(jid)
 		a.mu.Lock()
 		switch {
 		case a.removed:
@@ -59,18 +98,21 @@ func (h *Host) lock(jid string) *accountState {
 
 // loadAccount returns the state of an account, or nil if it has none.
 func (h *Host) loadAccount(jid string) *accountState {
-	v, _ := h.accounts.Load(jid)
-	a, _ := v.(*accountState)
-	return a
+	s := h.accounts.lockShard(jid)
+	defer s.mu.Unlock()
+	return s.accounts.Get(jid)
 }
 
 // removeIfIdle removes the account from its Host if nothing needs it. a.mu must
 // be held.
 func (a *accountState) removeIfIdle() {
-	if len(a.sessions) == 0 && a.steps == nil && a.tickAt == 0 {
-		a.removed = true
-		a.host.accounts.CompareAndDelete(a.jid, a)
+	if a.removed || len(a.sessions) > 0 || a.steps != nil || a.tickAt != 0 {
+		return
 	}
+	a.removed = true
+	s := a.host.accounts.lockShard(a.jid)
+	defer s.mu.Unlock()
+	s.accounts.Delete(a.jid)
 }
 
 // tickBy makes sure that tick is called at the time at, or earlier. The account

@@ -5,8 +5,7 @@ import "maps"
 // Sizes returns the sizes of the Host's data structures that are not empty.
 func (h *Host) Sizes() map[string]int {
 	sizes := make(map[string]int)
-	for _, v := range h.accounts.Range {
-		a := v.(*accountState)
+	for _, a := range h.accounts.all() {
 		a.mu.Lock()
 		sizes["accounts"]++
 		sizes["sessions"] += len(a.sessions)

@@ -33,7 +33,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -102,7 +101,7 @@ type Host struct {
 	strict      *checker       // nil without Config.Strict
 	started     time.Time
 	closed      atomic.Bool
-	accounts    sync.Map // maps bare JIDs in prepared form to *accountState
+	accounts    accountTable
 	// seesRequests is set if the server passes its <r/> to ToClient.
 	seesRequests atomic.Bool
 	workers      workers
@@ -425,10 +424,7 @@ func (h *Host) Close(ctx context.Context) error {
 	if !h.closed.Swap(true) {
 		h.strict.closing()
 	}
-	var all []*accountState
-	for _, a := range h.accounts.Range {
-		all = append(all, a.(*accountState))
-	}
+	all := h.accounts.all()
 	for _, a := range all {
 		a.shutDown()
 		a.finishRepair(ctx)
