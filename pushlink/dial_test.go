@@ -84,9 +84,15 @@ func TestFailures(t *testing.T) {
 		"no TLS": {func(w *world) {
 			w.script(plainHeader + `<stream:features/><failure xmlns="` + nsTLS + `"/>`)
 		}, []string{"TLS: the other server does not start it"}},
-		"expired":     {theirs(ca, service, expired), []string{refused + ": it has expired"}},
-		"other name":  {theirs(ca, "other.example.net"), []string{refused + ": it is for another name", "valid for other.example.net"}},
-		"self-signed": {theirs(newAuthority(), service), []string{refused, "trust its issuer", "unknown authority"}},
+		"expired": {theirs(ca, service, expired), []string{refused + ": it has expired"}},
+		"other name": {
+			theirs(ca, "other.example.net"),
+			[]string{refused + ": it is for another name", "valid for other.example.net"},
+		},
+		"self-signed": {
+			theirs(newAuthority(), service),
+			[]string{refused, "trust its issuer", "unknown authority"},
+		},
 		"name of the SRV target": {func(w *world) {
 			w.addSRV("xmpp-server", service, 0, 5269, "evil.example.org")
 			w.remoteAt(w.listen(w.addHost("evil.example.org"), 5269), service,

@@ -37,7 +37,10 @@ func TestConfig(t *testing.T) {
 			fixed(&tls.Certificate{PrivateKey: ca.root.PrivateKey}),
 			fixed(&tls.Certificate{Certificate: ca.root.Certificate}),
 			func() (*tls.Certificate, error) { return nil, errors.New("no such file") }}},
-		"Services": {Works: []any{[]string{"Push.example.net"}}, Refused: []any{[]string{""}, []string{"*.example.net"}}},
+		"Services": {
+			Works:   []any{[]string{"Push.example.net"}},
+			Refused: []any{[]string{""}, []string{"*.example.net"}},
+		},
 		"Networks": {Works: []any{loopback}, Refused: []any{make([]netip.Prefix, 1)}},
 		"Policy": {
 			Works:   []any{push.Policy{AllowedServices: "*.example.net"}},

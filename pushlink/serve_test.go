@@ -66,7 +66,10 @@ func TestImpostors(t *testing.T) {
 		{"an expired certificate", ca.issue(service, expired), dialback, 0},
 		{"no certificate", &tls.Certificate{}, auth(service), 0},
 		{"a stolen certificate without its key",
-			&tls.Certificate{Certificate: ca.issue(service).Certificate, PrivateKey: ca.issue(service).PrivateKey},
+			&tls.Certificate{
+				Certificate: ca.issue(service).Certificate,
+				PrivateKey:  ca.issue(service).PrivateKey,
+			},
 			auth(service), 0},
 	} {
 		t.Run(c.name, func(t *testing.T) {
