@@ -96,7 +96,7 @@ type nodeProcess struct {
 	cmd  *exec.Cmd
 	// The addresses that the server has printed.
 	clients, components, inspector string
-	// log contains the server's errors. They are only shown if the demo fails,
+	// log contains the server's log. It is only shown if the demo fails,
 	// because servers log errors when another server is killed.
 	log bytes.Buffer
 }
@@ -117,7 +117,7 @@ func (c *demoCluster) start(ctx context.Context, n int) error {
 		p.cmd = exec.Command(c.program, c.flags(p.name, i, addrs)...)
 		p.cmd.Stderr = &p.log
 		if c.log != nil {
-			p.cmd.Stderr = &nodeLog{cluster: c, name: p.name}
+			p.cmd.Stderr = io.MultiWriter(&p.log, &nodeLog{cluster: c, name: p.name})
 		}
 		out, err := p.cmd.StdoutPipe()
 		if err != nil {
@@ -206,8 +206,9 @@ func (p *nodeProcess) readAddresses(out io.Reader) error {
 	return errors.New(p.name + " does not start")
 }
 
-// nodeLog writes the log of a server to demoCluster.log, with the server's name
-// before each line.
+// nodeLog copies the Engine's records from the log of a server to
+// demoCluster.log, with the server's name before each. It leaves out the many
+// records of NATS and of the partitions, which would hide the story.
 type nodeLog struct {
 	cluster *demoCluster
 	name    string
@@ -223,7 +224,9 @@ func (l *nodeLog) Write(b []byte) (int, error) {
 		if !ok {
 			return len(b), nil
 		}
-		fmt.Fprintf(l.cluster.log, "%s: %s\n", l.name, line)
+		if bytes.Contains(line, []byte(`msg="push: `)) {
+			fmt.Fprintf(l.cluster.log, "%s: %s\n", l.name, line)
+		}
 		l.rest = rest
 	}
 }
