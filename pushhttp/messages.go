@@ -205,7 +205,9 @@ func (c *collector) verdictLine(event *line, v *push.Verdict, m *message, index 
 		key:    v.Key,
 		count:  int32(v.Count),
 	}
-	if isAboutOther(v, m, index) {
+	// A restored session reports its whole queue in one event.
+	reportedAgain := v.Reason == push.ReasonSeen && m.number == event.number && !m.silent
+	if !reportedAgain && isAboutOther(v, m, index) {
 		return l
 	}
 	l.reason = v.Reason

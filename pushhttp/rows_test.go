@@ -112,6 +112,24 @@ func TestReportedAgainAfterRestart(t *testing.T) {
 	})
 }
 
+// TestQueueAfterRestart is like TestReportedAgainAfterRestart, for a restored
+// session that reports its queue in one event.
+func TestQueueAfterRestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, repair := restarted(t)
+		id := push.SessionID{Account: juliet, ID: "s1"}
+		queue := []push.Stanza{chat("m1", juliet), chat("m2", juliet)}
+		s.raise(
+			push.SessionRestored{Session: id, JID: juliet + "/phone", Bound: phone, IsBound: true},
+			push.HibernationStart{Session: id, Stanzas: queue},
+		)
+		repair()
+		page := s.says("account?jid=" + juliet)
+		assert.NotContains(t, page, "earlier message")
+		assert.Equal(t, 2, strings.Count(page, "phone alert accepted"))
+	})
+}
+
 // TestHistoryOutlivesEngine checks the row of a message whose notification the
 // next Engine sends, if both Engines use one History.
 func TestHistoryOutlivesEngine(t *testing.T) {
