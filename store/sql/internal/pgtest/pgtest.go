@@ -7,8 +7,8 @@ package pgtest
 import (
 	"bufio"
 	"context"
-	"flag"
 	"errors"
+	"flag"
 	"fmt"
 	"io"
 	"os"
