@@ -84,7 +84,8 @@ type entries[E Entry] []E
 
 func (h entries[E]) Len() int { return len(h) }
 func (h entries[E]) Less(i, j int) bool {
-	a, b := h[i].item(), h[j].item()
+	a := h[i].item()
+	b := h[j].item()
 	if a.at == b.at {
 		return int32(a.seq-b.seq) < 0 // also after an overflow
 	}

@@ -11,7 +11,8 @@ import (
 var lockFileEx = syscall.NewLazyDLL("kernel32.dll").NewProc("LockFileEx")
 
 const (
-	failImmediately, exclusive = 1, 2              // LOCKFILE_FAIL_IMMEDIATELY, LOCKFILE_EXCLUSIVE_LOCK (fileapi.h)
+	// LOCKFILE_FAIL_IMMEDIATELY, LOCKFILE_EXCLUSIVE_LOCK (fileapi.h).
+	failImmediately, exclusive = 1, 2
 	errorLockViolation         = syscall.Errno(33) // winerror.h
 )
 
@@ -20,7 +21,8 @@ const (
 // true without locking the file.
 func Try(f *os.File) (bool, error) {
 	var at syscall.Overlapped // the position of the locked byte: the first one of the file
-	ok, _, err := lockFileEx.Call(f.Fd(), failImmediately|exclusive, 0, 1, 0, uintptr(unsafe.Pointer(&at)))
+	ok, _, err := lockFileEx.Call(f.Fd(), failImmediately|exclusive, 0, 1, 0,
+		uintptr(unsafe.Pointer(&at)))
 	switch {
 	case ok != 0, errors.Is(err, errors.ErrUnsupported):
 		return true, nil

@@ -42,8 +42,10 @@ func run(systems []string) error {
 	for _, system := range systems {
 		goos, arch, _ := strings.Cut(system, "/")
 		cfg := &packages.Config{
-			Mode: packages.NeedName | packages.NeedImports | packages.NeedDeps | packages.NeedTypes | packages.NeedSyntax | packages.NeedTypesInfo | packages.NeedTypesSizes,
-			Env:  append(os.Environ(), "GOOS="+goos, "GOARCH="+arch, "CGO_ENABLED=0"),
+			Mode: packages.NeedName | packages.NeedImports | packages.NeedDeps |
+				packages.NeedTypes | packages.NeedSyntax | packages.NeedTypesInfo |
+				packages.NeedTypesSizes,
+			Env: append(os.Environ(), "GOOS="+goos, "GOARCH="+arch, "CGO_ENABLED=0"),
 		}
 		all, err := packages.Load(cfg, patterns...)
 		if err != nil {

@@ -37,7 +37,8 @@ func privateField(v reflect.Value, name string) reflect.Value {
 	v = reflect.Indirect(v)
 	f := v.FieldByName(name)
 	if !f.IsValid() {
-		panic(v.Type().String() + " has no field " + name + "; put its new name into accountsize.Of")
+		panic(v.Type().String() + " has no field " + name +
+			"; put its new name into accountsize.Of")
 	}
 	return reflect.NewAt(f.Type(), f.Addr().UnsafePointer()).Elem()
 }

@@ -42,7 +42,8 @@ const maxRefusalTime = 10 * time.Second
 // For numbers and durations, Run also tries 0, 1, -1, and the largest and the
 // smallest number. The constructor must accept these numbers, except those that
 // Refused lists.
-func Run[C any](t *testing.T, valid C, constructor func(t *testing.T, c C) error, fields map[string]Values) {
+func Run[C any](t *testing.T, valid C, constructor func(t *testing.T, c C) error,
+	fields map[string]Values) {
 	t.Helper()
 	if err := callOpen(t, valid, constructor); err != nil {
 		t.Fatal("with valid values:", err)
@@ -59,7 +60,8 @@ func Run[C any](t *testing.T, valid C, constructor func(t *testing.T, c C) error
 		}
 		values, ok := fields[f.Name]
 		if !ok {
-			t.Errorf("%v.%s is not tested: list values that work and values that are refused", c, f.Name)
+			t.Errorf("%v.%s is not tested: list values that work and values that are refused",
+				c, f.Name)
 			continue
 		}
 		var refused []any
@@ -71,7 +73,9 @@ func Run[C any](t *testing.T, valid C, constructor func(t *testing.T, c C) error
 			works = append(works, convertTo(v, f.Type))
 		}
 		for _, v := range works {
-			if slices.ContainsFunc(refused, func(r any) bool { return reflect.DeepEqual(r, v.Interface()) }) {
+			if slices.ContainsFunc(refused, func(r any) bool {
+				return reflect.DeepEqual(r, v.Interface())
+			}) {
 				continue
 			}
 			t.Run(subtestName(f.Name, v), func(t *testing.T) {
@@ -135,7 +139,8 @@ func convertTo(v any, to reflect.Type) reflect.Value {
 // unusualNumbers returns values that configurations contain by mistake, or to
 // turn something off. If t is not a type of numbers, it returns nil.
 func unusualNumbers(t reflect.Type) (vs []reflect.Value) {
-	if !t.ConvertibleTo(reflect.TypeFor[int64]()) || t.Kind() < reflect.Int || t.Kind() > reflect.Int64 {
+	if !t.ConvertibleTo(reflect.TypeFor[int64]()) || t.Kind() < reflect.Int ||
+		t.Kind() > reflect.Int64 {
 		return nil
 	}
 	for _, n := range []any{0, 1, -1, Most, Least} {

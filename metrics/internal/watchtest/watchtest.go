@@ -129,7 +129,8 @@ func checkRecovery(t *testing.T, collect func() []string, metrics map[string]str
 func checkNames(t *testing.T, names []string, metrics map[string]string, missing string) {
 	t.Helper()
 	for _, m := range metrics {
-		if got, want := slices.Contains(names, m), m != missing; got != want {
+		want := m != missing
+		if got := slices.Contains(names, m); got != want {
 			t.Errorf("%s: got %t, want %t", m, got, want)
 		}
 	}

@@ -60,15 +60,18 @@ func parseTime(text string) (time.Time, error) {
 	if match == nil {
 		return time.Time{}, errNotTime
 	}
-	var parts [3]time.Time
-	for i, layouts := range [][]string{dateLayouts, clockLayouts, zoneLayouts} {
-		var err error
-		parts[i], err = parseAny(layouts, match[i+1])
-		if err != nil {
-			return time.Time{}, err
-		}
+	date, err := parseAny(dateLayouts, match[1])
+	if err != nil {
+		return time.Time{}, err
 	}
-	date, clock, zone := parts[0], parts[1], parts[2]
+	clock, err := parseAny(clockLayouts, match[2])
+	if err != nil {
+		return time.Time{}, err
+	}
+	zone, err := parseAny(zoneLayouts, match[3])
+	if err != nil {
+		return time.Time{}, err
+	}
 	_, offset := zone.Zone()
 	return time.Date(date.Year(), date.Month(), date.Day(), clock.Hour(), clock.Minute(),
 		clock.Second(), clock.Nanosecond(), time.FixedZone("", offset)), nil
