@@ -47,9 +47,9 @@ type fault struct {
 	// record is set if the server has a recorder. It fails while the fault
 	// lasts.
 	record bool
-	// doNotDisturb is set if all users are on "do not disturb" for 50 minutes
-	// of each hour. grace is set if they are active on a laptop once every ten
-	// minutes, which delays their notifications (Policy.Grace).
+	// doNotDisturb is set if all users are on "do not disturb" for 50 minutes.
+	// grace is set if they are active on a laptop once every five minutes,
+	// which delays their notifications (Policy.Grace).
 	doNotDisturb, grace bool
 	// always is set if the fault cannot begin after normal load.
 	always bool
@@ -81,7 +81,7 @@ var faults = []fault{{
 }, {
 	name:    "users do not want to be disturbed",
 	devices: 30, doNotDisturb: true, always: true,
-	rings: map[time.Duration][]string{48 * time.Minute: nil, 62 * time.Minute: nil},
+	rings: map[time.Duration][]string{50 * time.Minute: nil, 56 * time.Minute: nil},
 }, {
 	name:    "users are active on their laptops",
 	devices: 30, grace: true, always: true,
@@ -348,7 +348,14 @@ func (f *fault) run(t *testing.T, used map[string]bool, normal, every time.Durat
 				if i >= f.devices { // each minute, other accounts receive a message
 					i += n * f.others
 				}
-				_, _ = e.Handle(t.Context(), push.Offline{Account: user(i), Stanza: push.Stanza{ID: fmt.Sprint("m", n), Kind: push.KindMessage, To: user(i), From: "romeo@example.net", Class: push.ClassImportant}})
+				st := push.Stanza{
+					ID:    fmt.Sprint("m", n),
+					Kind:  push.KindMessage,
+					To:    user(i),
+					From:  "romeo@example.net",
+					Class: push.ClassImportant,
+				}
+				_, _ = e.Handle(t.Context(), push.ArchiveAdded{Account: user(i), Stanza: st})
 			}
 			time.Sleep(time.Minute)
 		}
@@ -381,10 +388,10 @@ func (f *fault) useLaptops(t *testing.T, e *push.Engine, minute int) {
 			events = append(events, push.SessionOpen{Session: laptop(i), JID: user(i) + "/laptop"})
 		}
 		if f.doNotDisturb {
-			busy := minute%60 < 50
+			busy := minute >= 2 && minute < 52 // the service gets its name first
 			events = append(events, push.SessionPresence{Session: laptop(i), DoNotDisturb: busy})
 		}
-		if f.grace && minute%10 == 0 {
+		if f.grace && minute%5 == 0 {
 			events = append(events, push.SessionActive{Session: laptop(i)})
 		}
 		for _, ev := range events {

@@ -118,7 +118,7 @@ func (w *watched) step(t *testing.T, r *rand.Rand, id string) {
 	case 2:
 		w.raise(t, push.SessionPresence{Session: laptop(i), DoNotDisturb: i == 0 || r.IntN(2) == 0})
 	default:
-		st := push.Stanza{ID: id, From: "romeo@example.net", Class: push.ClassImportant}
+		st := push.Stanza{ID: id, To: user(i), Class: push.ClassImportant}
 		w.raise(t, push.ArchiveAdded{Account: user(i), Stanza: st})
 	}
 }
