@@ -200,7 +200,7 @@ func accountOf(jid string) string { return addr.Spelled(addr.Bare(jid)) }
 // more than 64 have waited for over a minute.
 //
 // Carbon copies, results of archive queries and a room's history notify nobody,
-// so the server need not pass them.
+// so the server need not pass them to Message.
 //
 // The attribute from must be authenticated, because a push service can remove
 // its registrations with a message (XEP-0357 §8).

@@ -29,6 +29,8 @@ func TestModel(t *testing.T) {
 	seeds := uint64(300)
 	if os.Getenv("PUSH_TEST_FULL") != "" {
 		seeds = 20_000
+	} else if testing.Short() {
+		seeds = 100
 	}
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

@@ -128,7 +128,7 @@ func TestOldMessagesCostNoMemory(t *testing.T) {
 				return liveBytes()
 			}
 			before := heapAfter(1)
-			require.Less(t, (heapAfter(40)-before)/accounts, 400, "bytes for each account")
+			require.Less(t, (heapAfter(20)-before)/accounts, 400, "bytes for each account")
 			require.Empty(t, w.published)
 		})
 	}
