@@ -104,6 +104,9 @@ func TestBacklogHitsSender(t *testing.T) {
 // while a phone sleeps. Users of this server must still reach the phone, and
 // the room must still reach a connected client.
 func TestBacklogOfDomain(t *testing.T) {
+	if testing.Short() {
+		t.Skip("sends megabytes")
+	}
 	bubble(t, func(w *world) {
 		phone, laptop, romeo := w.connect("juliet", "phone"), w.connect("juliet", "laptop"), w.connect("romeo", "balcony")
 		w.drop(phone)
@@ -128,6 +131,9 @@ func TestBacklogOfDomain(t *testing.T) {
 // TestBacklogOfComponent has a user send too much to a push service that reads
 // slowly. The service must keep its connection.
 func TestBacklogOfComponent(t *testing.T) {
+	if testing.Short() {
+		t.Skip("sends megabytes")
+	}
 	bubble(t, func(w *world) {
 		conn := &stalling{pipe(w.srv.ServeComponent), make(chan struct{}, 1)}
 		_, err := peer.ConnectService(conn, "slow.localhost", "secret")
@@ -148,6 +154,9 @@ func TestBacklogOfComponent(t *testing.T) {
 
 // TestBacklogOfSender has a user write to many accounts, and little to each.
 func TestBacklogOfSender(t *testing.T) {
+	if testing.Short() {
+		t.Skip("sends megabytes")
+	}
 	bubble(t, func(w *world) {
 		nurse, juliet := w.connect("nurse", "n"), w.connect("juliet", "phone")
 		for i := range 36 {
@@ -163,6 +172,9 @@ func TestBacklogOfSender(t *testing.T) {
 // TestBacklogOfOwnRequests has a client acknowledge none of its answers. Its
 // session must end, and the account's sleeping phone must keep its own.
 func TestBacklogOfOwnRequests(t *testing.T) {
+	if testing.Short() {
+		t.Skip("sends megabytes")
+	}
 	bubble(t, func(w *world) {
 		phone, greedy := w.connect("juliet", "phone"), w.connect("juliet", "greedy")
 		w.drop(phone)

@@ -68,6 +68,9 @@ var flagValues = map[string]struct {
 var needs = []string{"webpush", "node"}
 
 func TestFlags(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts the server for each value")
+	}
 	var usage bytes.Buffer
 	run(t.Context(), []string{"-h"}, io.Discard, &usage)
 	for _, m := range regexp.MustCompile(`(?m)^  -(\S+)`).FindAllStringSubmatch(usage.String(), -1) {
