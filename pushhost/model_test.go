@@ -32,7 +32,11 @@ func TestModel(t *testing.T) {
 	} else if testing.Short() {
 		seeds = 100
 	}
+	list := []uint64{1060, 4093, 7443} // these have found faults
 	for seed := range seeds {
+		list = append(list, seed)
+	}
+	for _, seed := range list {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { newModel(t, seed).play() })
 		})

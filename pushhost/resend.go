@@ -29,16 +29,16 @@ const (
 	ResendWithoutToClient
 )
 
-// skipRepeat reports whether e needs no entry, because it is the next stanza of
-// the queue that the server sends again. If e is a message, st is its stanza.
-// skipRepeat releases account.mu while it reads the elements.
-func (s *Session) skipRepeat(e Element, st *push.Stanza) bool {
+// skipRepeat reports whether a stanza needs no entry, because it is the next
+// one of the queue that the server sends again. skipRepeat releases account.mu
+// while it reads the elements.
+func (s *Session) skipRepeat(out *outgoing) bool {
 	if len(s.repeats) == 0 && s.repeatsForgotten == 0 {
 		return false
 	}
 	a := s.account
 	sure := a.host.Resending == ResendWithToClient && !s.disconnected
-	if !sure && s.isNewMessage(st) {
+	if !sure && !out.isDelayed && s.isNewMessage(out.message()) {
 		return false
 	}
 	if s.repeatsForgotten > 0 {
@@ -49,7 +49,7 @@ func (s *Session) skipRepeat(e Element, st *push.Stanza) bool {
 	same := sure
 	if !sure {
 		a.mu.Unlock()
-		same = isRepeat(s.id.Account, xmlOf(next.original()), xmlOf(e))
+		same = isRepeat(s.id.Account, xmlOf(next.original()), xmlOf(out.Element))
 		a.mu.Lock()
 	}
 	if same && len(s.repeats) > 0 && s.repeats[0].number == next.number {
@@ -61,7 +61,7 @@ func (s *Session) skipRepeat(e Element, st *push.Stanza) bool {
 // isNewMessage reports whether st is the session's first copy of a message that
 // the server has just passed to Message. st can be nil.
 func (s *Session) isNewMessage(st *push.Stanza) bool {
-	if st == nil || hasDelay(st) {
+	if st == nil {
 		return false
 	}
 	now := s.account.host.now()
@@ -90,3 +90,13 @@ func isRepeat(account string, first, again []byte) bool {
 
 // isDelayed reports whether a stanza has a <delay/> (XEP-0203).
 func isDelayed(data []byte) bool { return bytes.Contains(data, []byte(nsDelay)) }
+
+// isDelayedElement is isDelayed for an element. It returns false if the
+// server's code panics. account.mu must not be held.
+func (h *Host) isDelayedElement(e Element) (delayed bool) {
+	_ = h.hostCode.Guard(func() error {
+		delayed = isDelayed(xmlOf(e))
+		return nil
+	})
+	return delayed
+}

@@ -62,11 +62,10 @@ func (s *Session) ToClient(e Element) {
 		return
 	}
 	defer s.account.mu.Unlock()
-	st := out.message()
-	if s.skipRepeat(e, st) {
+	if s.skipRepeat(&out) {
 		return
 	}
-	s.enqueue(s.entryOf(&out, false), st)
+	s.enqueue(s.entryOf(&out, false), out.message())
 	if out.isRequest {
 		s.asked = true
 	}
@@ -85,6 +84,7 @@ type outgoing struct {
 	kind           push.Kind
 	isRequest      bool        // it is an IQ that the client must answer
 	isSubscription bool        // it is a subscription request
+	isDelayed      bool        // it is a message that is known to have a <delay/>
 	stanza         push.Stanza // only set for a message
 	old            oldMessage  // only set if stanza.History is
 }
@@ -109,6 +109,11 @@ func (h *Host) readOutgoing(account string, e Element, kind push.Kind, name stri
 		}
 	case push.KindMessage:
 		out.stanza, _ = h.queuedStanza(account, e, kind)
+		out.isDelayed = hasDelay(&out.stanza)
+		// A Parsed need not provide its text, but skipRepeat may have to know.
+		if out.stanza.XML == "" && h.Resending == ResendUnknown {
+			out.isDelayed = h.isDelayedElement(e)
+		}
 		if out.stanza.History {
 			out.old = oldMessageIn(account, e, &out.stanza)
 		}

@@ -251,6 +251,9 @@ func (k *sessionCheck) notQueued(o *missed, now time.Duration) {
 	if !k.available || !o.asleep || !k.s.disconnected || o.Type == push.MessageGroupchat {
 		return
 	}
+	if addr.Resource(o.To) != "" && o.To != k.s.jid { // it is for another client
+		return
+	}
 	if now-o.message.at >= time.Second && o.message.sentTo == (sessionSet{}) {
 		k.report("ToClient-disconnected", "a message was not queued for a disconnected session; "+
 			"call ToClient for disconnected sessions as for connected ones, "+
