@@ -117,3 +117,17 @@ func TestCopiesOfEqualMessages(t *testing.T) {
 		})
 	}
 }
+
+// Two equal messages arrive at once, and the server stores both offline.
+func TestEqualMessagesAreStored(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		w.phone("phone").Close()
+		m := el(`<message type="chat" from="bot@example.net/a"><body>Hi</body></message>`)
+		for range 2 {
+			w.Message(juliet, "", m)
+			w.Offline(juliet, m)
+		}
+		require.NoError(w, w.Wait(w.Context(), juliet))
+		require.Len(w, w.notified, 2)
+	})
+}
