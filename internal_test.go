@@ -37,7 +37,9 @@ func accountWithKeys(n int) *Account {
 	a := OpenAccount(testAccount, nil)
 	for i := range n {
 		k := Key{Service: "push.example.net", Node: fmt.Sprintf("n%02d", i)}
-		a.regs = append(a.regs, &registration{Registration: Registration{Account: a.name, Key: k}, pace: pacer{keyOnly: true}})
+		a.regs = append(a.regs, &registration{
+			Registration: Registration{Account: a.name, Key: k}, pace: pacer{keyOnly: true},
+		})
 	}
 	return a
 }
@@ -48,7 +50,10 @@ func pendingAccount() *Account {
 	a := accountWithKeys(2)
 	a.hashKey, a.lastClaimSeq, a.lastRemembered = seen.Key{1, 2}, 2, 100
 	r := a.regs[0]
-	a.sessions = []*session{{id: "s1", bound: r, claim: &r.Key, claimSeq: 1}, {id: "s2", claim: &a.regs[1].Key, claimSeq: 2}}
+	a.sessions = []*session{
+		{id: "s1", bound: r, claim: &r.Key, claimSeq: 1},
+		{id: "s2", claim: &a.regs[1].Key, claimSeq: 2},
+	}
 	r.unread = 2
 	r.notified.Add(8|seen.Counts, time.Unix(1, 0), 9)
 	r.notified.Add(16, time.Unix(1, 0), 9)
@@ -83,29 +88,55 @@ func TestSnapshotInvariants(t *testing.T) {
 		valid  bool
 	}{
 		{"no change", func(*Account, *registration) {}, true},
-		{"final batch after another", func(_ *Account, r *registration) { slices.Reverse(r.pace.flight) }, true},
-		{"other account", func(a *Account, _ *registration) { a.name = "romeo@example.com" }, false},
+		{"final batch after another", func(_ *Account, r *registration) {
+			slices.Reverse(r.pace.flight)
+		}, true},
+		{"other account", func(a *Account, _ *registration) {
+			a.name = "romeo@example.com"
+		}, false},
 		{"session without ID", func(a *Account, _ *registration) { a.sessions[1].id = "" }, false},
-		{"duplicate session ID", func(a *Account, _ *registration) { a.sessions[1].id = "s1" }, false},
-		{"claimSeq above lastClaimSeq", func(a *Account, _ *registration) { a.sessions[1].claimSeq = 3 }, false},
-		{"registration with two sessions", func(a *Account, r *registration) { a.sessions[1].bound, a.sessions[1].claim = r, &r.Key }, false},
-		{"duplicate hash in notified", func(_ *Account, r *registration) { r.notified.Find(16).Hash = 8 }, false},
-		{"two batches of a session", func(_ *Account, r *registration) { r.pace.flight[0].noRetry = false }, false},
+		{"duplicate session ID", func(a *Account, _ *registration) {
+			a.sessions[1].id = "s1"
+		}, false},
+		{"claimSeq above lastClaimSeq", func(a *Account, _ *registration) {
+			a.sessions[1].claimSeq = 3
+		}, false},
+		{"registration with two sessions", func(a *Account, r *registration) {
+			a.sessions[1].bound, a.sessions[1].claim = r, &r.Key
+		}, false},
+		{"duplicate hash in notified", func(_ *Account, r *registration) {
+			r.notified.Find(16).Hash = 8
+		}, false},
+		{"two batches of a session", func(_ *Account, r *registration) {
+			r.pace.flight[0].noRetry = false
+		}, false},
 		{"two batches of a session and a final one", func(_ *Account, r *registration) {
 			f := r.pace.flight
 			r.pace.flight = []batch{f[1], f[0], f[1]}
 		}, false},
-		{"two batches without a session", func(_ *Account, r *registration) { r.pace.waiting = append(r.pace.waiting, r.pace.waiting[0]) }, false},
+		{"two batches without a session", func(_ *Account, r *registration) {
+			r.pace.waiting = append(r.pace.waiting, r.pace.waiting[0])
+		}, false},
 		{"empty batch", func(_ *Account, r *registration) {
 			r.pace.flight[1].wakes, r.pace.flight[1].latest = false, [3]instant{}
 		}, false},
 		{"unread below notified", func(_ *Account, r *registration) { r.unread = 1 }, false},
-		{"unreadWithoutID above count", func(_ *Account, r *registration) { r.pace.waiting[0].unreadWithoutID, r.unread = 3, 9 }, false},
+		{"unreadWithoutID above count", func(_ *Account, r *registration) {
+			r.pace.waiting[0].unreadWithoutID, r.unread = 3, 9
+		}, false},
 		{"waiting without sendAt", func(_ *Account, r *registration) { r.pace.sendAt = 0 }, false},
-		{"unknown class", func(_ *Account, r *registration) { r.pace.waiting[0].stanzas[0].hash = 8 | 3 }, false},
-		{"stanzas above count", func(_ *Account, r *registration) { r.pace.flight[0].count[ClassPlain] = 0 }, false},
-		{"latest without count", func(_ *Account, r *registration) { r.pace.waiting[0].latest[ClassUrgent] = 50 }, false},
-		{"count without latest", func(_ *Account, r *registration) { r.pace.waiting[0].count[ClassPlain] = 1 }, false},
+		{"unknown class", func(_ *Account, r *registration) {
+			r.pace.waiting[0].stanzas[0].hash = 8 | 3
+		}, false},
+		{"stanzas above count", func(_ *Account, r *registration) {
+			r.pace.flight[0].count[ClassPlain] = 0
+		}, false},
+		{"latest without count", func(_ *Account, r *registration) {
+			r.pace.waiting[0].latest[ClassUrgent] = 50
+		}, false},
+		{"count without latest", func(_ *Account, r *registration) {
+			r.pace.waiting[0].count[ClassPlain] = 1
+		}, false},
 		{"unsorted keys", func(a *Account, _ *registration) { slices.Reverse(a.regs) }, false},
 		{"duplicate key", func(a *Account, r *registration) { a.regs[1].Key = r.Key }, false},
 		{"no hashKey", func(a *Account, _ *registration) { a.hashKey = seen.Key{} }, false},
@@ -122,12 +153,15 @@ func TestSnapshotInvariants(t *testing.T) {
 		{"waiting without hashKey", func(a *Account, _ *registration) {
 			*a = *accountWithKeys(1)
 			p := &a.regs[0].pace
-			p.waiting, p.sendAt = []batch{{count: [3]int32{1}, latest: [3]instant{50}, stanzas: []pendingStanza{{hash: 8}}}}, 50
+			p.waiting, p.sendAt = []batch{
+				{count: [3]int32{1}, latest: [3]instant{50}, stanzas: []pendingStanza{{hash: 8}}},
+			}, 50
 		}, false},
 	} {
 		a := pendingAccount()
 		c.change(a, a.regs[0])
-		if _, err := restore(t, a); c.valid && err != nil || !c.valid && !errors.Is(err, ErrSnapshot) {
+		if _, err := restore(t, a); c.valid && err != nil ||
+			!c.valid && !errors.Is(err, ErrSnapshot) {
 			t.Errorf("%s: RestoreAccount error = %v, want ErrSnapshot = %v", c.name, err, !c.valid)
 		}
 	}
@@ -153,21 +187,30 @@ func TestSnapshotFields(t *testing.T) {
 		func(_ *Account, r *registration) { r.alerts = []chatAlert{{chat: 1, at: 2}} },
 		func(_ *Account, r *registration) { r.pace.waiting, r.pace.sendAt = wake(false), 50 },
 		func(_ *Account, r *registration) { r.pace.waiting, r.pace.sendAt = wake(true), 50 },
-		func(_ *Account, r *registration) { r.pace.flight, r.pace.state = wake(false), paceInFlight },
-		func(_ *Account, r *registration) { r.pace.flight, r.pace.state = wake(true), paceInFlight },
+		func(_ *Account, r *registration) {
+			r.pace.flight, r.pace.state = wake(false), paceInFlight
+		},
+		func(_ *Account, r *registration) {
+			r.pace.flight, r.pace.state = wake(true), paceInFlight
+		},
 		func(_ *Account, r *registration) {
 			for i := range 40 { // so many that the memory has an index
 				r.notified.Add(uint64(i+1)<<3, time.Unix(int64(i), 0), 1024)
 			}
 		},
-		func(a *Account, r *registration) { a.sessions = []*session{{id: "s1", claim: &r.Key, claimSeq: 3}} },
-		func(a *Account, r *registration) { a.sessions = []*session{{id: "s1", claim: &r.Key, bound: r}} },
+		func(a *Account, r *registration) {
+			a.sessions = []*session{{id: "s1", claim: &r.Key, claimSeq: 3}}
+		},
+		func(a *Account, r *registration) {
+			a.sessions = []*session{{id: "s1", claim: &r.Key, bound: r}}
+		},
 		func(a *Account, _ *registration) {
 			a.sessions = []*session{{id: "s1", claim: &Key{Service: "push.example.org", Node: "x"}}}
 		},
 		func(a *Account, _ *registration) {
 			a.sessions = []*session{
-				{id: "s1", resource: 5}, {id: "s2", lastActive: 6}, {id: "s3", away: true}, {id: "s4", dnd: true},
+				{id: "s1", resource: 5}, {id: "s2", lastActive: 6}, {id: "s3", away: true},
+				{id: "s4", dnd: true},
 				{id: "s5", resumableUntil: 7}, {id: "s6", normalTimeout: 8},
 			}
 		},
@@ -187,12 +230,15 @@ func TestSnapshotFields(t *testing.T) {
 	}
 	// Earlier versions also stored the text of silent wake-ups.
 	a := pendingAccount()
-	a.regs[0].pace.flight[0].text = &text{at: 50, hash: 16, sender: "romeo@example.net", body: "sealed"}
+	a.regs[0].pace.flight[0].text = &text{
+		at: 50, hash: 16, sender: "romeo@example.net", body: "sealed",
+	}
 	b, err := restore(t, a)
 	if err != nil {
 		t.Fatal(err)
 	}
-	expect(t, "text", b.regs[0].pace.flight[0].text, &text{at: 50, hash: 16, sender: "romeo@example.net"})
+	expect(t, "text", b.regs[0].pace.flight[0].text,
+		&text{at: 50, hash: 16, sender: "romeo@example.net"})
 }
 
 // TestSnapshotOmitsEmptyState checks that a snapshot contains no state of
@@ -236,7 +282,8 @@ func encodeSection(tag int, values ...any) []byte {
 func TestSnapshotSections(t *testing.T) {
 	restoreSections := func(sections ...[]byte) (*Account, error) {
 		body := slices.Concat(sections...)
-		data := binary.LittleEndian.AppendUint32([]byte{snapshotVersion}, crc32.Checksum(body, castagnoli))
+		data := binary.LittleEndian.AppendUint32([]byte{snapshotVersion},
+			crc32.Checksum(body, castagnoli))
 		return RestoreAccount(testAccount, nil, append(data, body...))
 	}
 	head := encodeSection(2, testAccount, 0, 0, 0, 9)
@@ -250,7 +297,8 @@ func TestSnapshotSections(t *testing.T) {
 	// waiting returns the state of a registration with a waiting batch.
 	waiting := func(notified []any, flags int, stanza ...any) []byte {
 		n := len(stanza) / 3
-		values := slices.Concat([]any{0, 0, 0, 0}, notified, []any{0, 0, 3, 0, 0, 0, 1, 0, flags, "", n, 3, 0, 0, 0, 0, 0, n}, stanza)
+		values := slices.Concat([]any{0, 0, 0, 0}, notified,
+			[]any{0, 0, 3, 0, 0, 0, 1, 0, flags, "", n, 3, 0, 0, 0, 0, 0, n}, stanza)
 		return encodeSection(10, values...)
 	}
 	none, one := []any{0}, func(hash uint64) []any { return []any{1, hash, 2} }
@@ -306,7 +354,8 @@ func TestSnapshotSections(t *testing.T) {
 		{"count of an unknown registration", false, [][]byte{head, hash, keys, encodeSection(15, 2<<1|1, 1, 0)}},
 		{"count without values", false, [][]byte{head, hash, keys, encodeSection(15, 2<<1|1)}},
 	} {
-		if _, err := restoreSections(c.sections...); c.valid && err != nil || !c.valid && !errors.Is(err, ErrSnapshot) {
+		if _, err := restoreSections(c.sections...); c.valid && err != nil ||
+			!c.valid && !errors.Is(err, ErrSnapshot) {
 			t.Errorf("%s: RestoreAccount error = %v, want ErrSnapshot = %v", c.name, err, !c.valid)
 		}
 	}
@@ -316,13 +365,15 @@ func TestSnapshotSections(t *testing.T) {
 		t.Fatal(err)
 	}
 	expect(t, "*a.removedInFlight", *a.removedInFlight, []Drop{{
-		Key: Key{Service: "push.example.net", Node: "n3"}, Class: ClassImportant, Count: 2, Reason: ReasonRemoved, Events: []uint64{7},
+		Key: Key{Service: "push.example.net", Node: "n3"}, Class: ClassImportant, Count: 2,
+		Reason: ReasonRemoved, Events: []uint64{7},
 	}})
 	a, err = restoreSections(head, hash, encodeSection(13, uint64(8), uint64(1<<40), 1, 2, 3, 4))
 	if err != nil {
 		t.Fatal(err)
 	}
-	expect(t, "a.chats.recent", a.chats.recent, []recentStanza{{hash: 8, chat: shorten(1 << 40), message: 1, roomID: 2, sender: 3}})
+	expect(t, "a.chats.recent", a.chats.recent,
+		[]recentStanza{{hash: 8, chat: shorten(1 << 40), message: 1, roomID: 2, sender: 3}})
 }
 
 // TestCodecErrors checks that the methods of a codec return an error for
@@ -337,7 +388,9 @@ func TestCodecErrors(t *testing.T) {
 		{"flags", []byte{2}, func(c *codec) any { var f bool; c.flags(&f); return f }},
 		{"truncated uint", []byte{0x80}, func(c *codec) any { return c.uint(1, 200) }},
 		{"large uint", []byte{5}, func(c *codec) any { return c.uint(1, 4) }},
-		{"count", append([]byte{3}, make([]byte, 21)...), func(c *codec) any { return c.count(1, 11) }},
+		{"count", append([]byte{3}, make([]byte, 21)...), func(c *codec) any {
+			return c.count(1, 11)
+		}},
 		{"int", []byte{0x80}, func(c *codec) any { return c.int(1) }},
 		{"fixed", make([]byte, 7), func(c *codec) any { var u uint64; c.fixed(&u); return u }},
 		{"string", []byte{2, 0}, func(c *codec) any { var s string; c.string(&s); return s }},
@@ -352,7 +405,8 @@ func TestCodecErrors(t *testing.T) {
 		c.fail("first")
 		c.fail("second")
 		if got := tt.read(&c); !reflect.ValueOf(got).IsZero() || c.err.Error() != "first" {
-			t.Errorf("%s after an error = %v, %v, want zero and the first error", tt.name, got, c.err)
+			t.Errorf("%s after an error = %v, %v, want zero and the first error", tt.name,
+				got, c.err)
 		}
 	}
 	c := codec{b: append([]byte{2}, make([]byte, 21)...), reading: true}
@@ -364,17 +418,21 @@ func TestSubjectAndNeeds(t *testing.T) {
 	s, account := SessionID{testAccount, "s1"}, testAccount
 	for want, events := range map[needs][]Event{
 		0: {
-			SessionClose{Session: s}, Acknowledged{Session: s}, SessionActive{s}, SessionPresence{Session: s}, ChatChanged{Account: account},
+			SessionClose{Session: s}, Acknowledged{Session: s}, SessionActive{s},
+			SessionPresence{Session: s}, ChatChanged{Account: account},
 			nil, &Offline{Account: account},
 		},
 		addsAccount: {SessionOpen{Session: s}, SessionRestored{Session: s}},
 		addsAccount | changesStore | needsRegistrations: {
-			PushEnable{Session: s}, PushDisable{Session: s}, AffiliationNone{Account: account}, AccountRemoved{account},
+			PushEnable{Session: s}, PushDisable{Session: s}, AffiliationNone{Account: account},
+			AccountRemoved{account},
 		},
 		needsRegistrations | needsOtherNodes: {ArchiveAdded{Account: account}},
 		needsRegistrations: {
-			AckDelayed{Session: s}, HibernationStart{Session: s}, StanzaQueued{Session: s}, HibernationEnd{s}, Displayed{Account: account},
-			Offline{Account: account}, RoomMessage{Account: account}, Groupchat{Account: account}, Ping{Account: account},
+			AckDelayed{Session: s}, HibernationStart{Session: s}, StanzaQueued{Session: s},
+			HibernationEnd{s}, Displayed{Account: account},
+			Offline{Account: account}, RoomMessage{Account: account}, Groupchat{Account: account},
+			Ping{Account: account},
 		},
 	} {
 		for _, ev := range events {
@@ -466,14 +524,16 @@ func TestHealthUpdate(t *testing.T) {
 		}
 		expect(t, "up.updates()", up.updates(), c.want)
 	}
-	expect(t, "up.apply(Health{Errors: 7})", up.apply(Health{Errors: 7}), Health{Succeeded: at(3), Disabled: at(4), Cause: "gone", Failing: at(5)})
+	expect(t, "up.apply(Health{Errors: 7})", up.apply(Health{Errors: 7}),
+		Health{Succeeded: at(3), Disabled: at(4), Cause: "gone", Failing: at(5)})
 }
 
 // TestQueueUpdateLimit checks the limit on health updates while the Store does
 // not work. Beyond the limit, successes are not recorded, but disabled
 // registrations are.
 func TestQueueUpdateLimit(t *testing.T) {
-	e, s, en := &Engine{policy: (&Policy{}).resolve()}, &shard{}, &entry{Account: accountWithKeys(0)}
+	e, s, en := &Engine{policy: (&Policy{}).resolve()}, &shard{},
+		&entry{Account: accountWithKeys(0)}
 	en.getStoreQueue().nextWrite = time.Unix(1, 0) // the last write has failed
 	e.unwrittenCount.Store(maxUnwritten - 1)
 	last, succeeded, disabled := Key{Node: "last"}, Key{Node: "succeeded"}, Key{Node: "disabled"}
@@ -519,7 +579,8 @@ func (i item) addTo(b *batch, policy *Policy) {
 		b.text = &text{at: i.at, hash: i.id}
 	}
 	if i.carried {
-		b.carried = append(b.carried, carriedStanza{Carried: Carried{Stanza: Stanza{Class: i.class}}, at: i.at, hash: i.id})
+		b.carried = append(b.carried,
+			carriedStanza{Carried: Carried{Stanza: Stanza{Class: i.class}}, at: i.at, hash: i.id})
 	}
 }
 
@@ -562,7 +623,8 @@ func TestBatch(t *testing.T) {
 	// so normalize sorts them.
 	normalize := func(b batch) batch {
 		b.since, b.text = 0, nil
-		b.stanzas, b.carried = append([]pendingStanza(nil), b.stanzas...), append([]carriedStanza(nil), b.carried...)
+		b.stanzas, b.carried = append([]pendingStanza(nil), b.stanzas...),
+			append([]carriedStanza(nil), b.carried...)
 		slices.SortStableFunc(b.stanzas, func(x, y pendingStanza) int {
 			if x.hasID() || y.hasID() {
 				return cmp.Compare(x.hash&^seen.Flags, 0) - cmp.Compare(y.hash&^seen.Flags, 0)
@@ -578,13 +640,17 @@ func TestBatch(t *testing.T) {
 		var latest [ClassUrgent + 1]instant
 		random := func(limit int) (b batch) {
 			for range 1 + rng.IntN(limit) {
-				i := item{class: Class(rng.IntN(3)), event: uint64(1 + rng.IntN(4)), at: instant(1000 + len(items)), carried: rng.IntN(3) == 0}
+				i := item{
+					class: Class(rng.IntN(3)), event: uint64(1 + rng.IntN(4)),
+					at: instant(1000 + len(items)), carried: rng.IntN(3) == 0,
+				}
 				switch rng.IntN(5) {
 				case 0:
 					i.wake, i.class, i.carried = true, ClassPlain, false
 				case 1: // without an ID
 				default:
-					n := 1 + rng.IntN(1<<(1+rng.IntN(20))) // a host can raise two events with the same stanza
+					// A host can raise two events with the same stanza.
+					n := 1 + rng.IntN(1<<(1+rng.IntN(20)))
 					i.id, i.class = uint64(n)<<3, Class(n%3)
 				}
 				i.addTo(&b, policy)
@@ -621,7 +687,9 @@ func TestBatch(t *testing.T) {
 		for _, i := range items {
 			chosen[i.id] = chosen[i.id] || i.id != 0 && rng.IntN(3) == 0
 		}
-		removed := b.removeStanzas(classes, func(n pendingStanza) bool { return chosen[n.hash&^seen.Flags] })
+		removed := b.removeStanzas(classes, func(n pendingStanza) bool {
+			return chosen[n.hash&^seen.Flags]
+		})
 		var wantLeft, wantRemoved []item
 		for _, i := range items {
 			if classes[i.class] || chosen[i.id] {
@@ -693,10 +761,14 @@ func TestBatchText(t *testing.T) {
 		{0, 1 << 3, classSet{}, true},
 		{0, 0, classSet{ClassImportant: true}, false},
 	} {
-		b := batchOf(nil, policy, item{id: 1 << 3, class: ClassImportant, at: 1}, item{id: c.textOf, class: ClassImportant, at: 2, text: true})
-		b.removeStanzas(c.classes, func(n pendingStanza) bool { return n.hasID() && n.hash&^seen.Flags == c.remove })
+		b := batchOf(nil, policy, item{id: 1 << 3, class: ClassImportant, at: 1},
+			item{id: c.textOf, class: ClassImportant, at: 2, text: true})
+		b.removeStanzas(c.classes, func(n pendingStanza) bool {
+			return n.hasID() && n.hash&^seen.Flags == c.remove
+		})
 		if got := b.text != nil; got != c.want {
-			t.Errorf("text of %d after removal of %d, %v: b.text != nil = %v, want %v", c.textOf, c.remove, c.classes, got, c.want)
+			t.Errorf("text of %d after removal of %d, %v: b.text != nil = %v, want %v", c.textOf,
+				c.remove, c.classes, got, c.want)
 		}
 	}
 }
@@ -712,7 +784,8 @@ func TestBatchLimits(t *testing.T) {
 		if i >= 16 {
 			want = 8 + i%8 // the list is shortened to 8 when it exceeds 16
 		}
-		if n := len(b.stanzas); n != want && i <= 16 || n > 16 || b.stanzas[n-1].event != uint64(i) {
+		if n := len(b.stanzas); n != want && i <= 16 || n > 16 ||
+			b.stanzas[n-1].event != uint64(i) {
 			t.Fatalf("after stanza %d, b.stanzas = %v", i, b.stanzas)
 		}
 	}
@@ -734,7 +807,8 @@ func TestBatchLimits(t *testing.T) {
 	for i := range 40 {
 		item{id: uint64(i+1) << 3, class: ClassUrgent, at: 1}.addTo(&b, policy)
 	}
-	removed := b.removeStanzas(classSet{ClassImportant: true, ClassUrgent: true}, func(pendingStanza) bool { return false })
+	removed := b.removeStanzas(classSet{ClassImportant: true, ClassUrgent: true},
+		func(pendingStanza) bool { return false })
 	expect(t, "removed.unreadWithoutID", removed.unreadWithoutID, 100)
 	expect(t, "b.unreadWithoutID", b.unreadWithoutID, 0)
 }
@@ -748,11 +822,15 @@ func TestPacerTakeExpired(t *testing.T) {
 		from  *session
 		class Class
 		after time.Duration
-	}{{nil, ClassPlain, 0}, {nil, ClassUrgent, 10 * time.Minute}, {s, ClassImportant, time.Minute}, {s, ClassUrgent, 20 * time.Minute}} {
-		item{id: 8, class: c.class, at: toInstant(start.Add(c.after))}.addTo(p.batchFrom(c.from), policy)
+	}{{nil, ClassPlain, 0}, {nil, ClassUrgent, 10 * time.Minute}, {s, ClassImportant, time.Minute},
+		{s, ClassUrgent, 20 * time.Minute}} {
+		item{id: 8, class: c.class, at: toInstant(start.Add(c.after))}.addTo(p.batchFrom(c.from),
+			policy)
 	}
-	expect(t, "firstExpiry()", firstExpiry(p.waiting, policy), start.Add(10*time.Minute+policy.ExpireUrgent))
-	expect(t, "lastExpiry()", lastExpiry(p.waiting, policy), start.Add(time.Minute+policy.ExpireImportant))
+	expect(t, "firstExpiry()", firstExpiry(p.waiting, policy),
+		start.Add(10*time.Minute+policy.ExpireUrgent))
+	expect(t, "lastExpiry()", lastExpiry(p.waiting, policy),
+		start.Add(time.Minute+policy.ExpireImportant))
 	for _, c := range []struct {
 		after     time.Duration
 		from      string
@@ -763,7 +841,8 @@ func TestPacerTakeExpired(t *testing.T) {
 		{policy.Expire, "none:1", ClassPlain},
 		{time.Minute + policy.ExpireImportant, "s:1", ClassImportant},
 	} {
-		expect(t, "p.takeExpired() before", describe(p.takeExpired(start.Add(c.after-1), policy)), "")
+		expect(t, "p.takeExpired() before",
+			describe(p.takeExpired(start.Add(c.after-1), policy)), "")
 		expired := p.takeExpired(start.Add(c.after), policy)
 		if expect(t, "p.takeExpired()", describe(expired), c.from); !t.Failed() {
 			expect(t, "class", expired[0].class(), c.wantClass)

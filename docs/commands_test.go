@@ -24,8 +24,11 @@ func commands(t *testing.T, page string) (cs []command) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, m := range regexp.MustCompile("(?m)(?:^|`)(?:[A-Z_]+=\\S+ )*(go (?:run|test|vet|generate|doc) [^`\n#]*)").FindAllStringSubmatch(string(b), -1) {
-		args := strings.Fields(strings.NewReplacer("'", "", `"`, "").Replace(strings.Split(m[1], " | ")[0]))
+	for _, m := range regexp.MustCompile(
+		"(?m)(?:^|`)(?:[A-Z_]+=\\S+ )*(go (?:run|test|vet|generate|doc) [^`\n#]*)").FindAllStringSubmatch(
+		string(b), -1) {
+		args := strings.Fields(strings.NewReplacer("'", "", `"`,
+			"").Replace(strings.Split(m[1], " | ")[0]))
 		cs = append(cs, command{page, filepath.Dir(page), args})
 	}
 	return cs
@@ -41,7 +44,8 @@ func TestCommands(t *testing.T) {
 			return err
 		}
 		b, err := os.ReadFile(path)
-		for _, m := range regexp.MustCompile(`(?m)^func (Test|Fuzz|Benchmark|Example)(\w*)\(`).FindAllStringSubmatch(string(b), -1) {
+		for _, m := range regexp.MustCompile(
+			`(?m)^func (Test|Fuzz|Benchmark|Example)(\w*)\(`).FindAllStringSubmatch(string(b), -1) {
 			functions[m[1]] = append(functions[m[1]], m[1]+m[2])
 		}
 		return err
@@ -52,7 +56,9 @@ func TestCommands(t *testing.T) {
 	matches := func(pattern string, kinds ...string) bool {
 		first, _, _ := strings.Cut(pattern, "/")
 		re, err := regexp.Compile(first)
-		return err == nil && slices.ContainsFunc(kinds, func(k string) bool { return slices.ContainsFunc(functions[k], re.MatchString) })
+		return err == nil && slices.ContainsFunc(kinds, func(k string) bool {
+			return slices.ContainsFunc(functions[k], re.MatchString)
+		})
 	}
 	pages, err := filepath.Glob("*.md")
 	if err != nil {
@@ -69,7 +75,9 @@ func TestCommands(t *testing.T) {
 			// If the folder is neither the root folder nor that of the page,
 			// the page names it in its text.
 			there := func(path string) bool {
-				return slices.ContainsFunc([]string{c.dir, "..", "../cluster/jetstream"}, func(dir string) bool {
+				return slices.ContainsFunc([]string{
+					c.dir, "..", "../cluster/jetstream",
+				}, func(dir string) bool {
 					_, err := os.Stat(filepath.Join(dir, strings.TrimSuffix(path, "/...")))
 					return err == nil
 				})
@@ -80,11 +88,13 @@ func TestCommands(t *testing.T) {
 					next = c.args[i+3]
 				}
 				switch {
-				case strings.HasPrefix(a, "./") && !strings.HasSuffix(a, ".test") && !there(a) && c.args[1] != "doc":
+				case strings.HasPrefix(a, "./") && !strings.HasSuffix(a, ".test") && !there(a) &&
+					c.args[1] != "doc":
 					t.Errorf("%s: %s: %s does not exist", page, line, a)
 				case a == "-bench" && next != "." && !matches(next, "Benchmark"):
 					t.Errorf("%s: %s: no benchmark matches %s", page, line, next)
-				case a == "-run" && next != "^$" && next != "NAME" && !matches(next, "Test", "Fuzz", "Example"):
+				case a == "-run" && next != "^$" && next != "NAME" &&
+					!matches(next, "Test", "Fuzz", "Example"):
 					t.Errorf("%s: %s: no test matches %s", page, line, next)
 				}
 			}
@@ -93,7 +103,9 @@ func TestCommands(t *testing.T) {
 			}
 			// The program is the first argument that is a folder. Flags after
 			// it belong to the program.
-			at := slices.IndexFunc(c.args, func(a string) bool { return strings.HasPrefix(a, "./") })
+			at := slices.IndexFunc(c.args, func(a string) bool {
+				return strings.HasPrefix(a, "./")
+			})
 			if at < 0 {
 				continue
 			}
@@ -105,7 +117,9 @@ func TestCommands(t *testing.T) {
 				name, _, _ := strings.Cut(strings.TrimLeft(a, "-"), "=")
 				defined := slices.ContainsFunc(sources, func(f string) bool {
 					b, _ := os.ReadFile(f)
-					return regexp.MustCompile(`(?:Var|Bool|Int|String|Duration|Float64|Func)\(\s*(?:&?[\w.]+,\s*)?"` + regexp.QuoteMeta(name) + `"`).Match(b)
+					return regexp.MustCompile(
+						`(?:Var|Bool|Int|String|Duration|Float64|Func)\(\s*(?:&?[\w.]+,\s*)?"` +
+							regexp.QuoteMeta(name) + `"`).Match(b)
 				})
 				if !defined {
 					t.Errorf("%s: %s: the program has no flag -%s", page, line, name)

@@ -58,7 +58,8 @@ func TestRunbook(t *testing.T) {
 	at := anchors("runbook.md")
 	links := regexp.MustCompile(`docs/runbook\.md#(\S+)`).FindAllStringSubmatch(string(b), -1)
 	if n := strings.Count(string(b), "- alert:"); n == 0 || n != len(links) {
-		t.Errorf("alerts.yml has %d alerts and %d links to the runbook, want a link for each alert", n, len(links))
+		t.Errorf("alerts.yml has %d alerts and %d links to the runbook, want a link for each alert",
+			n, len(links))
 	}
 	for _, m := range links {
 		if !at[m[1]] {
@@ -83,14 +84,17 @@ func TestPages(t *testing.T) {
 		}
 		files[d.Name()] = true
 		switch {
-		case d.IsDir() && (d.Name() == "node_modules" || strings.HasPrefix(d.Name(), ".") && d.Name() != ".."):
+		case d.IsDir() &&
+			(d.Name() == "node_modules" || strings.HasPrefix(d.Name(), ".") && d.Name() != ".."):
 			return filepath.SkipDir
 		case strings.HasSuffix(path, "_test.go"):
 			b, err := os.ReadFile(path)
 			if err != nil {
 				return err
 			}
-			for _, m := range regexp.MustCompile(`(?m)^func ((?:Test|Fuzz|Benchmark|Example)\w*)\(`).FindAllStringSubmatch(string(b), -1) {
+			for _, m := range regexp.MustCompile(
+				`(?m)^func ((?:Test|Fuzz|Benchmark|Example)\w*)\(`).FindAllStringSubmatch(string(b),
+				-1) {
 				tests[m[1]] = true
 			}
 		case strings.HasSuffix(path, ".md"):
@@ -106,7 +110,8 @@ func TestPages(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, m := range regexp.MustCompile(`\]\(([^)#\s]*)(?:#([^)\s]+))?[^)]*\)`).FindAllStringSubmatch(string(b), -1) {
+		for _, m := range regexp.MustCompile(
+			`\]\(([^)#\s]*)(?:#([^)\s]+))?[^)]*\)`).FindAllStringSubmatch(string(b), -1) {
 			if strings.Contains(m[1], "://") {
 				continue
 			}
@@ -120,22 +125,28 @@ func TestPages(t *testing.T) {
 				t.Errorf("%s links to %s#%s, which does not exist", page, m[1], m[2])
 			}
 		}
-		for _, m := range regexp.MustCompile("`(\\w+\\.(?:go|md|yml|lua))`").FindAllStringSubmatch(string(b), -1) {
+		for _, m := range regexp.MustCompile("`(\\w+\\.(?:go|md|yml|lua))`").FindAllStringSubmatch(
+			string(b), -1) {
 			if !files[m[1]] {
 				t.Errorf("%s mentions %s, which does not exist", page, m[1])
 			}
 		}
-		for _, m := range regexp.MustCompile("`((?:Test|Fuzz|Benchmark)[A-Z]\\w*)`").FindAllStringSubmatch(string(b), -1) {
+		for _, m := range regexp.MustCompile(
+			"`((?:Test|Fuzz|Benchmark)[A-Z]\\w*)`").FindAllStringSubmatch(string(b), -1) {
 			if !tests[m[1]] {
 				t.Errorf("%s mentions %s, which is not a test", page, m[1])
 			}
 		}
-		for _, m := range regexp.MustCompile("`([\\w*-]+\\.txt)`").FindAllStringSubmatch(string(b), -1) {
-			if found, _ := filepath.Glob(filepath.Join("../internal/test/rules/testdata/rules", m[1])); found == nil && strings.HasPrefix(page, "../docs/") {
+		for _, m := range regexp.MustCompile("`([\\w*-]+\\.txt)`").FindAllStringSubmatch(string(b),
+			-1) {
+			if found, _ := filepath.Glob(filepath.Join("../internal/test/rules/testdata/rules",
+				m[1])); found == nil && strings.HasPrefix(page, "../docs/") {
 				t.Errorf("%s mentions %s, which is not a scenario", page, m[1])
 			}
 		}
-		for _, m := range regexp.MustCompile("`((?:internal/test/|docs/|examples/|store/|cmd/)[\\w./*-]+)`").FindAllStringSubmatch(string(b), -1) {
+		for _, m := range regexp.MustCompile(
+			"`((?:internal/test/|docs/|examples/|store/|cmd/)[\\w./*-]+)`").FindAllStringSubmatch(
+			string(b), -1) {
 			for _, from := range []string{"..", filepath.Dir(page)} {
 				if found, _ := filepath.Glob(filepath.Join(from, m[1])); found != nil {
 					m = nil
@@ -160,7 +171,8 @@ func TestEventsPage(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	events := regexp.MustCompile(`(?m)^func \((?:\w+ )?(\w+)\) Name\(\)`).FindAllStringSubmatch(string(src), -1)
+	events := regexp.MustCompile(`(?m)^func \((?:\w+ )?(\w+)\) Name\(\)`).FindAllStringSubmatch(
+		string(src), -1)
 	if len(events) < 19 {
 		t.Fatalf("only %d events found", len(events))
 	}
@@ -176,7 +188,10 @@ func TestEventsPage(t *testing.T) {
 // or as the heading of a page.
 func TestItalicNamesExist(t *testing.T) {
 	there := ""
-	for _, pattern := range []string{"../pushhttp/templates/*.html", "../pushhttp/*.go", "../metrics/prometheus/dashboard.json", "*.md", "../store/sql/README.md"} {
+	for _, pattern := range []string{
+		"../pushhttp/templates/*.html", "../pushhttp/*.go", "../metrics/prometheus/dashboard.json",
+		"*.md", "../store/sql/README.md",
+	} {
 		files, err := filepath.Glob(pattern)
 		if err != nil || len(files) == 0 {
 			t.Fatal(pattern, err)
@@ -187,7 +202,8 @@ func TestItalicNamesExist(t *testing.T) {
 				t.Fatal(err)
 			}
 			if strings.HasSuffix(file, ".md") { // headings
-				b = []byte(strings.Join(regexp.MustCompile(`(?m)^#+ .*$`).FindAllString(string(b), -1), "\n"))
+				b = []byte(strings.Join(regexp.MustCompile(`(?m)^#+ .*$`).FindAllString(string(b),
+					-1), "\n"))
 			}
 			there += strings.ToLower(string(b))
 		}
@@ -198,10 +214,12 @@ func TestItalicNamesExist(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, m := range regexp.MustCompile(`(?:^|[^*\w])\*([A-Z][^*:.\n]+)\*`).FindAllStringSubmatch(string(b), -1) {
+		for _, m := range regexp.MustCompile(
+			`(?:^|[^*\w])\*([A-Z][^*:.\n]+)\*`).FindAllStringSubmatch(string(b), -1) {
 			names++
 			if !strings.Contains(there, strings.ToLower(m[1])) {
-				t.Errorf("%s mentions %q, which is neither a heading nor on the inspector's pages or the dashboard", page, m[1])
+				t.Errorf("%s mentions %q, which is neither a heading nor on the inspector's pages or the dashboard",
+					page, m[1])
 			}
 		}
 	}
@@ -239,13 +257,20 @@ func TestCodeOnPages(t *testing.T) {
 
 // TestDefaultsOnPages compares numbers on pages with the default policy.
 func TestDefaultsOnPages(t *testing.T) {
-	e, err := push.New(push.Config{Host: "example.com", Publisher: &push.Router{Host: "example.com", Send: func(context.Context, string, []byte) error { return nil }}})
+	e, err := push.New(push.Config{
+		Host: "example.com", Publisher: &push.Router{
+			Host: "example.com", Send: func(context.Context, string, []byte) error { return nil },
+		},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer e.Close(t.Context())
 	p := e.Policy()
-	words := map[any]string{12: "twelfth", 16: "sixteenth", time.Minute: "one minute", 12 * time.Hour: "12 hours", 7 * 24 * time.Hour: "7 days"}
+	words := map[any]string{
+		12: "twelfth", 16: "sixteenth", time.Minute: "one minute", 12 * time.Hour: "12 hours",
+		7 * 24 * time.Hour: "7 days",
+	}
 	for _, c := range []struct {
 		page, line string // a text on the page
 		says       []any
@@ -263,8 +288,10 @@ func TestDefaultsOnPages(t *testing.T) {
 		joined := regexp.MustCompile(`([^\n])\n([^\n|])`).ReplaceAllString(string(b), "$1 $2")
 		line := regexp.MustCompile(`(?m)^.*` + regexp.QuoteMeta(c.line) + `.*$`).FindString(joined)
 		for _, v := range c.says {
-			if text := words[v]; text == "" || !strings.Contains(strings.ReplaceAll(line, "a week", "7 days"), text) {
-				t.Errorf("%s does not say %v (%q) in the line with %q: %s", c.page, v, text, c.line, line)
+			if text := words[v]; text == "" ||
+				!strings.Contains(strings.ReplaceAll(line, "a week", "7 days"), text) {
+				t.Errorf("%s does not say %v (%q) in the line with %q: %s", c.page, v, text,
+					c.line, line)
 			}
 		}
 	}

@@ -43,8 +43,9 @@ func rootFiles(t *testing.T, set *token.FileSet) map[string]*ast.File {
 var shell = regexp.MustCompile(`^(engine.*|push|request|router|store.*)\.go$`)
 
 // impure matches the names of other packages that the core must not use.
-var impure = regexp.MustCompile(`^(context|log|log/slog|os|net|runtime|sync|sync/atomic|.*/internal/hostcall)\.|` +
-	`^time\.(Now|Since|Until|Sleep|After|AfterFunc|NewTimer|NewTicker|Tick)$`)
+var impure = regexp.MustCompile(
+	`^(context|log|log/slog|os|net|runtime|sync|sync/atomic|.*/internal/hostcall)\.|` +
+		`^time\.(Now|Since|Until|Sleep|After|AfterFunc|NewTimer|NewTicker|Tick)$`)
 
 // allowedInCore contains the exceptions, with their reasons.
 var allowedInCore = map[string]string{
@@ -55,7 +56,8 @@ var allowedInCore = map[string]string{
 // TestCoreIsPure checks that the core has no clock, lock, goroutine or I/O, and
 // uses nothing but constants from the other files of its package.
 func TestCoreIsPure(t *testing.T) {
-	out, err := exec.Command("go", "list", "-export", "-deps", "-f", "{{.ImportPath}}={{.Export}}", "..").Output()
+	out, err := exec.Command("go", "list", "-export", "-deps", "-f", "{{.ImportPath}}={{.Export}}",
+		"..").Output()
 	require.NoError(t, err)
 	exports := map[string]string{}
 	for line := range strings.Lines(string(out)) {
@@ -64,9 +66,10 @@ func TestCoreIsPure(t *testing.T) {
 	}
 	set := token.NewFileSet()
 	files := rootFiles(t, set)
-	config := types.Config{Importer: importer.ForCompiler(set, "gc", func(path string) (io.ReadCloser, error) {
-		return os.Open(exports[path])
-	})}
+	config := types.Config{Importer: importer.ForCompiler(set, "gc",
+		func(path string) (io.ReadCloser, error) {
+			return os.Open(exports[path])
+		})}
 	info := types.Info{Uses: map[*ast.Ident]types.Object{}}
 	pkg, err := config.Check("push", set, slices.Collect(maps.Values(files)), &info)
 	require.NoError(t, err)
@@ -88,7 +91,8 @@ func TestCoreIsPure(t *testing.T) {
 				if _, constant := o.(*types.Const); o == nil || o.Pkg() == nil || constant {
 					continue
 				}
-				from, full := filepath.Base(set.Position(o.Pos()).Filename), o.Pkg().Path()+"."+o.Name()
+				from, full := filepath.Base(set.Position(o.Pos()).Filename),
+					o.Pkg().Path()+"."+o.Name()
 				if o.Pkg() == pkg && shell.MatchString(from) {
 					what = o.Name() + " of " + from
 				} else if o.Parent() == o.Pkg().Scope() && impure.MatchString(full) {
@@ -118,7 +122,8 @@ func TestFilesSayWhatTheyContain(t *testing.T) {
 			return !ok || g.Tok != token.IMPORT
 		})
 		if !slices.ContainsFunc(file.Comments, func(c *ast.CommentGroup) bool {
-			return strings.HasPrefix(c.Text(), "This file ") && (i < 0 || c.Pos() < file.Decls[i].Pos())
+			return strings.HasPrefix(c.Text(), "This file ") &&
+				(i < 0 || c.Pos() < file.Decls[i].Pos())
 		}) {
 			t.Errorf(`%s does not begin with a comment "This file …"`, name)
 		}
@@ -159,20 +164,23 @@ func TestNamedFilesExist(t *testing.T) {
 		return err == nil
 	}
 	require.NoError(t, filepath.WalkDir("..", func(path string, d fs.DirEntry, err error) error {
-		if err == nil && slices.Contains([]string{".git", "node_modules", "testdata"}, d.Name()) && d.IsDir() {
+		if err == nil && slices.Contains([]string{".git", "node_modules", "testdata"}, d.Name()) &&
+			d.IsDir() {
 			return filepath.SkipDir
 		}
 		if err != nil || !strings.HasSuffix(path, ".go") {
 			return err
 		}
-		file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.ParseComments|parser.SkipObjectResolution)
+		file, err := parser.ParseFile(token.NewFileSet(), path, nil,
+			parser.ParseComments|parser.SkipObjectResolution)
 		require.NoError(t, err)
 		name := filepath.ToSlash(path[3:])
 		alsoRoot := strings.HasSuffix(name, "_test.go") || strings.HasPrefix(name, "internal/")
 		for _, c := range file.Comments {
 			for _, m := range goFile.FindAllStringSubmatch(c.Text(), -1) {
 				if use := fmt.Sprint(name, " names ", m[1]); !exists(filepath.Dir(path), m[1]) &&
-					!(alsoRoot && exists("..", m[1])) && !slices.Contains(ofOthers, use) && !strings.HasPrefix(m[1], "FILE") {
+					!(alsoRoot && exists("..", m[1])) && !slices.Contains(ofOthers, use) &&
+					!strings.HasPrefix(m[1], "FILE") {
 					t.Errorf("%s, which does not exist", use)
 				}
 			}
@@ -183,7 +191,8 @@ func TestNamedFilesExist(t *testing.T) {
 	page, err := os.ReadFile("CONTRIBUTING.md")
 	require.NoError(t, err)
 	for _, m := range codePath.FindAllStringSubmatch(string(page), -1) {
-		isPath := strings.HasSuffix(m[1], ".go") || strings.Contains(m[1], "/") && m[1] != "testing/synctest"
+		isPath := strings.HasSuffix(m[1], ".go") ||
+			strings.Contains(m[1], "/") && m[1] != "testing/synctest"
 		if isPath && !exists("..", m[1]) {
 			t.Errorf("CONTRIBUTING.md names %s, which does not exist", m[1])
 		}

@@ -23,13 +23,17 @@ type source struct {
 }
 
 func readSource(t *testing.T) *source {
-	s := &source{make(map[string]map[string]bool), make(map[string]map[string]bool), make(map[string][]string), make(map[string]string)}
+	s := &source{
+		make(map[string]map[string]bool), make(map[string]map[string]bool),
+		make(map[string][]string), make(map[string]string),
+	}
 	set := token.NewFileSet()
 	err := filepath.WalkDir("..", func(path string, d fs.DirEntry, err error) error {
 		switch {
 		case err != nil:
 			return err
-		case d.IsDir() && (d.Name() == "node_modules" || d.Name() == "internal" || d.Name() == "testdata" || strings.HasPrefix(d.Name(), ".") && d.Name() != ".."):
+		case d.IsDir() && (d.Name() == "node_modules" || d.Name() == "internal" ||
+			d.Name() == "testdata" || strings.HasPrefix(d.Name(), ".") && d.Name() != ".."):
 			return filepath.SkipDir
 		case !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go"):
 			return nil
@@ -129,7 +133,8 @@ func (s *source) has(p, name string) bool {
 		return s.has(p, typ+"."+member)
 	}
 	for m := range s.members[p] {
-		if t, embedded, _ := strings.Cut(m, "."); t == typ && s.names[p][embedded] && s.members[p][embedded+"."+member] {
+		if t, embedded, _ := strings.Cut(m, "."); t == typ && s.names[p][embedded] &&
+			s.members[p][embedded+"."+member] {
 			return true
 		}
 	}
@@ -161,12 +166,14 @@ func TestNames(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, m := range regexp.MustCompile("`([a-z]\\w*)\\.([A-Z]\\w*(?:\\.[A-Z]\\w*)?)").FindAllStringSubmatch(string(b), -1) {
+		for _, m := range regexp.MustCompile(
+			"`([a-z]\\w*)\\.([A-Z]\\w*(?:\\.[A-Z]\\w*)?)").FindAllStringSubmatch(string(b), -1) {
 			if s.names[m[1]] != nil && !s.has(m[1], m[2]) {
 				t.Errorf("%s mentions %s.%s, which does not exist", page, m[1], m[2])
 			}
 		}
-		for _, m := range regexp.MustCompile("`([A-Z]\\w*\\.[A-Z]\\w*)").FindAllStringSubmatch(string(b), -1) {
+		for _, m := range regexp.MustCompile("`([A-Z]\\w*\\.[A-Z]\\w*)").FindAllStringSubmatch(
+			string(b), -1) {
 			if !anywhere(m[1]) {
 				t.Errorf("%s mentions %s, which does not exist", page, m[1])
 			}

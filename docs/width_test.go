@@ -50,6 +50,7 @@ func TestWidth(t *testing.T) {
 		t.Fatal(err)
 	}
 	if wide*50 > lines {
-		t.Errorf("%d of %d lines of code are wider than 100 columns, which is more than 2 %%", wide, lines)
+		t.Errorf("%d of %d lines of code are wider than 100 columns, which is more than 2 %%",
+			wide, lines)
 	}
 }

@@ -23,8 +23,10 @@ func ExamplePublisher() {
 	near, far := net.Pipe()
 	// This session skips the negotiation. A real one comes from a function such
 	// as component.NewSession.
-	session, err := xmpp.NewSession(context.Background(), jid.MustParse("push.example.net"), jid.MustParse("example.com"), near, 0,
-		func(_ context.Context, in, out *stream.Info, _ *xmpp.Session, _ any) (xmpp.SessionState, io.ReadWriter, any, error) {
+	session, err := xmpp.NewSession(context.Background(), jid.MustParse("push.example.net"),
+		jid.MustParse("example.com"), near, 0,
+		func(_ context.Context, in, out *stream.Info, _ *xmpp.Session,
+			_ any) (xmpp.SessionState, io.ReadWriter, any, error) {
 			in.XMLNS, out.XMLNS = stanza.NSServer, stanza.NSServer
 			return xmpp.Ready | xmpp.Authn | xmpp.Secure, nil, nil, nil
 		})
@@ -41,7 +43,8 @@ func ExamplePublisher() {
 	}()
 
 	publisher := mellium.Publisher{Session: session}
-	err = publisher.Publish(context.Background(), &push.Notification{Key: push.Key{Service: "push.example.net", Node: "n1"}})
+	err = publisher.Publish(context.Background(),
+		&push.Notification{Key: push.Key{Service: "push.example.net", Node: "n1"}})
 	fmt.Println(push.ReplyOf(err).Classify())
 	near.Close()
 	far.Close()

@@ -106,11 +106,13 @@ func (s *server) negotiate(conn net.Conn) (_ *xmpp.Session, addr jid.JID, resume
 	if s.sm {
 		features = append(features, xmpp.StreamFeature{
 			Name: xml.Name{Space: nsSM, Local: "sm"}, Necessary: xmpp.Authn,
-			List: func(_ context.Context, w xmlstream.TokenWriter, start xml.StartElement) (bool, error) {
+			List: func(_ context.Context, w xmlstream.TokenWriter,
+				start xml.StartElement) (bool, error) {
 				_, err := xmlstream.Copy(w, xmlstream.Wrap(nil, start))
 				return true, err
 			},
-			Negotiate: func(_ context.Context, x *xmpp.Session, _ any) (xmpp.SessionState, io.ReadWriter, error) {
+			Negotiate: func(_ context.Context, x *xmpp.Session,
+				_ any) (xmpp.SessionState, io.ReadWriter, error) {
 				r := x.TokenReader()
 				defer r.Close()
 				t, _ := r.Token()
@@ -139,7 +141,8 @@ func (s *server) serve(conn net.Conn) {
 			defer s.mu.Unlock()
 			switch start := e[0].(xml.StartElement); start.Name {
 			case xml.Name{Space: nsSM, Local: "enable"}:
-				s.send(c, tokens(`<enabled xmlns="`+nsSM+`" resume="true" id="`+c.JID.String()+`"/>`))
+				s.send(c,
+					tokens(`<enabled xmlns="`+nsSM+`" resume="true" id="`+c.JID.String()+`"/>`))
 				c.managed, c.received = true, 0
 			case xml.Name{Space: nsSM, Local: "a"}:
 				c.acknowledge(start)
@@ -160,14 +163,17 @@ func (s *server) serve(conn net.Conn) {
 		}
 		c.Session, s.clients = session, append(s.clients, c)
 	} else {
-		c = s.clients[slices.IndexFunc(s.clients, func(c *client) bool { return c.JID.String() == id })]
+		c = s.clients[slices.IndexFunc(s.clients, func(c *client) bool {
+			return c.JID.String() == id
+		})]
 		c.expiry.Stop()
 		c.acknowledge(resume)
 		c.Push.Resumed(uint32(c.acked))
 		session.JID, session.Push, c.Session = c.JID, c.Push, session
 		again := c.unacked
 		c.unacked = nil
-		s.send(c, tokens(fmt.Sprintf(`<resumed xmlns="%s" previd="%s" h="%d"/>`, nsSM, id, c.received)))
+		s.send(c,
+			tokens(fmt.Sprintf(`<resumed xmlns="%s" previd="%s" h="%d"/>`, nsSM, id, c.received)))
 		for _, e := range again {
 			s.send(c, e)
 		}
@@ -178,7 +184,8 @@ func (s *server) serve(conn net.Conn) {
 	if s.mistake != "no Features" {
 		mellium.Features(push.Offer{})(own)
 	}
-	err = session.Serve(xmpp.HandlerFunc(func(t xmlstream.TokenReadEncoder, start *xml.StartElement) error {
+	err = session.Serve(xmpp.HandlerFunc(func(t xmlstream.TokenReadEncoder,
+		start *xml.StartElement) error {
 		if start.Name.Local != "message" {
 			return own.HandleXMPP(t, start)
 		}
@@ -213,13 +220,15 @@ func (s *server) route(e pushhost.Tokens) {
 	defer s.mu.Unlock()
 	st, _ := stanza.NewPresence(e[0].(xml.StartElement))
 	isMessage, id := st.XMLName.Local == "message", ""
-	if parsed, _ := push.ReadStanza("", e.TokenReader()); s.archive && parsed.Body != "" && st.Type == "chat" {
+	if parsed, _ := push.ReadStanza("", e.TokenReader()); s.archive && parsed.Body != "" &&
+		st.Type == "chat" {
 		id = rand.Text()
 		if s.mistake == "one archive ID" {
 			id = "1"
 		}
 	}
-	if isMessage && st.From.Domainpart() == pushtest.Host && s.mistake != "no Message for the sender" &&
+	if isMessage && st.From.Domainpart() == pushtest.Host &&
+		s.mistake != "no Message for the sender" &&
 		(st.To.Domainpart() == pushtest.Host || s.mistake != "no Message for other servers") {
 		s.push.Message(st.From.String(), id, e)
 	}
@@ -257,7 +266,8 @@ func (b build) start(t testing.TB, service func([]byte) [][]byte) pushtest.Serve
 		return err
 	}
 	var err error
-	s.push, _, err = pushhost.New(push.Config{Host: pushtest.Host, Publisher: router, Strict: true}, push.New)
+	s.push, _, err = pushhost.New(push.Config{Host: pushtest.Host, Publisher: router, Strict: true},
+		push.New)
 	require.NoError(t, err)
 	s.push.Resending = pushhost.ResendWithToClient
 	t.Cleanup(func() {
@@ -299,7 +309,10 @@ type failures struct {
 func (f *failures) Log(...any)                        {}
 func (f *failures) Failed() bool                      { return f.Len() > 0 }
 func (f *failures) Errorf(format string, args ...any) { fmt.Fprintf(f, format+"\n", args...) }
-func (f *failures) Fatalf(format string, args ...any) { f.Errorf(format, args...); runtime.Goexit() }
+func (f *failures) Fatalf(format string, args ...any) {
+	f.Errorf(format, args...)
+	runtime.Goexit()
+}
 
 // reported returns the failures that pushtest.Integration reports for a server.
 func (b build) reported(t *testing.T) string {
@@ -356,7 +369,9 @@ func TestIntegrationNamesMistakes(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				got := b.reported(t)
 				require.Contains(t, got, want)
-				for _, call := range []string{"Host.Message was", "Host.Offline was", "without Session.Close"} {
+				for _, call := range []string{
+					"Host.Message was", "Host.Offline was", "without Session.Close",
+				} {
 					if !strings.Contains(want, call) {
 						require.NotContains(t, got, call)
 					}

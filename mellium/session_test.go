@@ -35,7 +35,8 @@ func newSession(t *testing.T) (*mellium.Session, net.Conn) {
 	t.Cleanup(func() { far.Close() })
 	go fmt.Fprint(far, `<stream:stream xmlns="jabber:client" xmlns:stream="`+stream.NS+`">`)
 	x, err := xmpp.ReceiveSession(context.Background(), near, 0,
-		func(_ context.Context, in, out *stream.Info, s *xmpp.Session, _ any) (xmpp.SessionState, io.ReadWriter, any, error) {
+		func(_ context.Context, in, out *stream.Info, s *xmpp.Session,
+			_ any) (xmpp.SessionState, io.ReadWriter, any, error) {
 			in.XMLNS, out.XMLNS = stanza.NSClient, stanza.NSClient
 			r := s.TokenReader()
 			defer r.Close()
@@ -69,12 +70,15 @@ func ids(text string) (all []string) {
 func TestAnswersDoNotOvertake(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, far := newSession(t)
-		host, _, err := pushhost.New(push.Config{Host: "example.com", Publisher: mellium.Publisher{}}, push.New)
+		host, _, err := pushhost.New(push.Config{
+			Host: "example.com", Publisher: mellium.Publisher{},
+		}, push.New)
 		require.NoError(t, err)
 		defer host.Close(t.Context())
 		s.Push = host.Open(pushhost.Client{JID: s.JID.String()})
 		require.NoError(t, s.Send(tokens(`<message id="1"/> <message id="2"/>`).TokenReader()))
-		output, err := exchange(s, far, xmpp.HandlerFunc(func(w xmlstream.TokenReadEncoder, start *xml.StartElement) error {
+		output, err := exchange(s, far, xmpp.HandlerFunc(func(w xmlstream.TokenReadEncoder,
+			start *xml.StartElement) error {
 			s.Send(tokens(`<message id="4"/>`).TokenReader())
 			defer s.Send(tokens(`<message id="6"/>`).TokenReader())
 			return mux.New(stanza.NSClient, ping.Handle()).HandleXMPP(w, start)
@@ -94,25 +98,31 @@ func TestReportsInStreamOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, far := newSession(t)
 		var unacked []string
-		observer := &push.Observer{Decided: func(_ uint64, _ time.Time, ev push.Event, _ *push.Decision, _ time.Duration) {
+		observer := &push.Observer{Decided: func(_ uint64, _ time.Time, ev push.Event,
+			_ *push.Decision, _ time.Duration) {
 			if ev, ok := ev.(push.HibernationStart); ok {
 				for _, st := range ev.Stanzas {
 					unacked = append(unacked, st.MessageID)
 				}
 			}
 		}}
-		host, _, err := pushhost.New(push.Config{Host: "example.com", Publisher: mellium.Publisher{}, Observer: observer}, push.New)
+		host, _, err := pushhost.New(push.Config{
+			Host: "example.com", Publisher: mellium.Publisher{}, Observer: observer,
+		}, push.New)
 		require.NoError(t, err)
 		s.Push = host.Open(pushhost.Client{JID: s.JID.String()})
 		s.Send(tokens(`<enabled xmlns="` + nsSM + `"/>`).TokenReader())
-		output, err := exchange(s, far, xmpp.HandlerFunc(func(w xmlstream.TokenReadEncoder, start *xml.StartElement) error {
+		output, err := exchange(s, far, xmpp.HandlerFunc(func(w xmlstream.TokenReadEncoder,
+			start *xml.StartElement) error {
 			if start.Name.Local != "presence" {
 				return nil
 			}
 			var wg sync.WaitGroup
 			defer wg.Wait()
 			for i := range 100 {
-				wg.Go(func() { s.Send(tokens(`<message id="s` + strconv.Itoa(i) + `"/>`).TokenReader()) })
+				wg.Go(func() {
+					s.Send(tokens(`<message id="s` + strconv.Itoa(i) + `"/>`).TokenReader())
+				})
 				w.Encode(stanza.Message{ID: "h" + strconv.Itoa(i)})
 			}
 			return nil
@@ -129,9 +139,10 @@ func TestReportsInStreamOrder(t *testing.T) {
 func TestUnansweredIQs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, far := newSession(t)
-		output, err := exchange(s, far, nil, `<iq type="get" id="none"/> <iq type="set" id="domain" to="example.com"/>`+
-			`<iq type="get" id="account" to="nurse@example.com"/><iq type="get" id="client" to="nurse@example.com/a"/>`+
-			`<iq type="get" id="remote" to="example.net"/><iq type="result" id="result"/><message id="message"/>`)
+		output, err := exchange(s, far, nil,
+			`<iq type="get" id="none"/> <iq type="set" id="domain" to="example.com"/>`+
+				`<iq type="get" id="account" to="nurse@example.com"/><iq type="get" id="client" to="nurse@example.com/a"/>`+
+				`<iq type="get" id="remote" to="example.net"/><iq type="result" id="result"/><message id="message"/>`)
 		require.NoError(t, err)
 		require.Equal(t, []string{"none", "domain", "account"}, ids(output))
 		require.Equal(t, 3, strings.Count(output, "<service-unavailable"))
@@ -142,12 +153,15 @@ func TestFromCannotBeForged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, far := newSession(t)
 		var got []string
-		s.Received = func(e pushhost.Tokens) { got = append(got, attr(e[0].(xml.StartElement), "from")) }
-		_, err := exchange(s, far, mux.New(stanza.NSClient, mux.MessageFunc(stanza.NormalMessage, xml.Name{},
-			func(m stanza.Message, _ xmlstream.TokenReadEncoder) error {
-				got = append(got, m.From.String())
-				return nil
-			})), `<message xmlns:c="jabber:client" from="push.example.net" c:from="push.example.net"/>`)
+		s.Received = func(e pushhost.Tokens) {
+			got = append(got, attr(e[0].(xml.StartElement), "from"))
+		}
+		_, err := exchange(s, far,
+			mux.New(stanza.NSClient, mux.MessageFunc(stanza.NormalMessage, xml.Name{},
+				func(m stanza.Message, _ xmlstream.TokenReadEncoder) error {
+					got = append(got, m.From.String())
+					return nil
+				})), `<message xmlns:c="jabber:client" from="push.example.net" c:from="push.example.net"/>`)
 		require.NoError(t, err)
 		require.Equal(t, []string{s.JID.String(), s.JID.String()}, got)
 	})
@@ -156,7 +170,8 @@ func TestFromCannotBeForged(t *testing.T) {
 func TestHandlerEncodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, far := newSession(t)
-		output, err := exchange(s, far, xmpp.HandlerFunc(func(w xmlstream.TokenReadEncoder, _ *xml.StartElement) error {
+		output, err := exchange(s, far, xmpp.HandlerFunc(func(w xmlstream.TokenReadEncoder,
+			_ *xml.StartElement) error {
 			return errors.Join(
 				w.Encode(ping.IQ{IQ: stanza.IQ{ID: "writer", Type: stanza.GetIQ}}),
 				w.Encode(tokens(`<message id="marshaler"/>`)),
@@ -165,12 +180,15 @@ func TestHandlerEncodes(t *testing.T) {
 				w.EncodeElement("text", tokens(`<x id="element"/>`)[0].(xml.StartElement)))
 		}), `<presence/>`)
 		require.NoError(t, err)
-		require.Equal(t, []string{"writer", "marshaler", "reader", "struct", "element"}, ids(output))
+		require.Equal(t, []string{"writer", "marshaler", "reader", "struct", "element"},
+			ids(output))
 	})
 }
 
 func TestStreamErrors(t *testing.T) {
-	fail := xmpp.HandlerFunc(func(xmlstream.TokenReadEncoder, *xml.StartElement) error { return errors.New("secret") })
+	fail := xmpp.HandlerFunc(func(xmlstream.TokenReadEncoder, *xml.StartElement) error {
+		return errors.New("secret")
+	})
 	for input, want := range map[string]string{
 		`<presence/>`: "undefined-condition",
 		`<message>` + strings.Repeat("x", push.MaxStanzaBytes) + `</message>`:      "policy-violation",
@@ -189,7 +207,8 @@ func TestStreamErrors(t *testing.T) {
 func TestSendRefusesPartOfAnElement(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, far := newSession(t)
-		require.ErrorIs(t, s.Send(tokens(`<message id="1"><body>`).TokenReader()), io.ErrUnexpectedEOF)
+		require.ErrorIs(t, s.Send(tokens(`<message id="1"><body>`).TokenReader()),
+			io.ErrUnexpectedEOF)
 		output, err := exchange(s, far, nil, "")
 		require.NoError(t, err)
 		require.Equal(t, "</stream:stream>", output)

@@ -36,7 +36,8 @@ func outline(e pushhost.Tokens) string {
 	for _, t := range e {
 		switch t := t.(type) {
 		case xml.StartElement:
-			b.WriteString("<" + t.Name.Space + " " + t.Name.Local + " " + attr(t, "by") + " " + attr(t, "id") + ">")
+			b.WriteString("<" + t.Name.Space + " " + t.Name.Local + " " + attr(t, "by") + " " +
+				attr(t, "id") + ">")
 		case xml.CharData:
 			b.Write(t)
 		case xml.EndElement:
@@ -60,7 +61,8 @@ func FuzzAddStanzaID(f *testing.F) {
 		f.Add(message)
 	}
 	f.Fuzz(func(t *testing.T, message string) {
-		if !strings.HasPrefix(message, "<") || bytes.Equal(pushhost.AddStanzaID([]byte(message), "a@b", "1"), []byte(message)) {
+		if !strings.HasPrefix(message, "<") ||
+			bytes.Equal(pushhost.AddStanzaID([]byte(message), "a@b", "1"), []byte(message)) {
 			return // not one element
 		}
 		if slices.ContainsFunc(tokens(message), func(t xml.Token) bool {

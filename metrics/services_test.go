@@ -37,11 +37,13 @@ func TestServices(t *testing.T) {
 func TestServicesThatFail(t *testing.T) {
 	s, now := Services{Max: 2}, time.Unix(1e9, 0)
 	reply := func(i int, service string, o push.Outcome) string {
-		return s.Replied(now, &push.Notification{Account: fmt.Sprint(i), Key: push.Key{Service: service}}, o)
+		return s.Replied(now,
+			&push.Notification{Account: fmt.Sprint(i), Key: push.Key{Service: service}}, o)
 	}
 	refused := func(name string) int { return s.Now(now, nil, new(Waiting))[name].Refused }
 	for range 10 {
-		assert.Empty(t, reply(1, "typo.example", push.OutcomeFatal), "a service that fails for one user must not get its own label")
+		assert.Empty(t, reply(1, "typo.example", push.OutcomeFatal),
+			"a service that fails for one user must not get its own label")
 	}
 	assert.Equal(t, 1, refused(Other))
 	assert.Empty(t, reply(1, "a.example", push.OutcomeTransient))
@@ -68,7 +70,8 @@ func TestServicesThatFail(t *testing.T) {
 		reply(i, "c.example", push.OutcomeRefused)
 	}
 	assert.Equal(t, 12, s.failed["c.example"].refused)
-	assert.True(t, s.failed["c.example"].refusesAll(now), "refusesAll() = false, but the service refuses all accounts")
+	assert.True(t, s.failed["c.example"].refusesAll(now),
+		"refusesAll() = false, but the service refuses all accounts")
 	for i := range maxFailedAccounts + 10 {
 		reply(i, fmt.Sprint(i%(2*maxFailedServices)), push.OutcomeFatal)
 		reply(i, "a.example", push.OutcomeFatal)
@@ -92,9 +95,16 @@ func TestSilentServiceGetsLabel(t *testing.T) {
 	silent := push.Key{Service: "silent.example", Node: "n"}
 	for i := range minAccounts {
 		at := s.Now(now, []push.ServiceStatus{{Service: silent.Service, Broken: true}}, &w)
-		assert.Equal(t, i, at[Other].Accounts, "a service with so few waiting accounts must not have its own label")
-		w.Decided(now, &push.Decision{Account: fmt.Sprint(i), Verdicts: []push.Verdict{{Key: silent, Notify: true}}})
+		assert.Equal(t, i, at[Other].Accounts,
+			"a service with so few waiting accounts must not have its own label")
+		w.Decided(now, &push.Decision{
+			Account: fmt.Sprint(i), Verdicts: []push.Verdict{{Key: silent, Notify: true}},
+		})
 	}
-	assert.Equal(t, minAccounts, s.Now(now, []push.ServiceStatus{{Service: silent.Service}}, &w)[Other].Accounts, "a service that answers must not have its own label")
-	assert.Equal(t, minAccounts, s.Now(now, []push.ServiceStatus{{Service: silent.Service, Broken: true}}, &w)[silent.Service].Accounts)
+	assert.Equal(t, minAccounts,
+		s.Now(now, []push.ServiceStatus{{Service: silent.Service}}, &w)[Other].Accounts,
+		"a service that answers must not have its own label")
+	assert.Equal(t, minAccounts,
+		s.Now(now, []push.ServiceStatus{{Service: silent.Service, Broken: true}},
+			&w)[silent.Service].Accounts)
 }

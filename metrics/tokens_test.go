@@ -21,7 +21,8 @@ func TestEventsAreComplete(t *testing.T) {
 		source = append(source, text...)
 	}
 	var names []string
-	for _, m := range regexp.MustCompile(`Name\(\) string +\{ return "([a-z-]+)" \}`).FindAllStringSubmatch(string(source), -1) {
+	for _, m := range regexp.MustCompile(
+		`Name\(\) string +\{ return "([a-z-]+)" \}`).FindAllStringSubmatch(string(source), -1) {
 		names = append(names, m[1])
 	}
 	require.Greater(t, len(names), 15)

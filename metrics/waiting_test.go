@@ -14,14 +14,18 @@ func TestWaiting(t *testing.T) {
 	now := time.Unix(1000, 0)
 	k := push.Key{Service: "push.example.net", Node: "n"}
 	n := &push.Notification{Account: "juliet@example.com", Key: k}
-	yes := &push.Decision{Account: n.Account, Verdicts: []push.Verdict{{Key: k, Notify: true}, {Key: push.Key{Service: "x"}}}}
+	yes := &push.Decision{
+		Account:  n.Account,
+		Verdicts: []push.Verdict{{Key: k, Notify: true}, {Key: push.Key{Service: "x"}}},
+	}
 	w.Decided(now, yes)
 	w.Decided(now.Add(time.Second), yes)
 	assert.Equal(t, map[string]time.Time{k.Service: now}, w.ByService())
 
 	// The retry does not change the time since when it has been waiting.
 	w.Sent(n)
-	_, ok := w.Replied(now.Add(2*time.Second), n, push.Result{Outcome: push.OutcomeTransient, RetryAt: now.Add(time.Minute)})
+	_, ok := w.Replied(now.Add(2*time.Second), n,
+		push.Result{Outcome: push.OutcomeTransient, RetryAt: now.Add(time.Minute)})
 	assert.False(t, ok)
 	assert.Equal(t, map[string]time.Time{k.Service: now}, w.ByService())
 
@@ -56,17 +60,22 @@ func (a *asked) Waiting() []push.AccountStatus { return *a }
 func TestWaitingWatch(t *testing.T) {
 	now := time.Now()
 	k := push.Key{Service: "push.example.net", Node: "n"}
-	d := &push.Decision{Account: "juliet@example.com", Verdicts: []push.Verdict{{Key: k, Notify: true}}}
+	d := &push.Decision{
+		Account: "juliet@example.com", Verdicts: []push.Verdict{{Key: k, Notify: true}},
+	}
 	var w Waiting
 	var e asked
 	w.Watch(&e)
 	w.Decided(now, d)
 	assert.Empty(t, w.ByService(), "ByService returned an account that the Engine does not list")
-	r := push.RegistrationStatus{Registration: push.Registration{Key: k}, Since: now.Add(-time.Hour), InFlight: true}
+	r := push.RegistrationStatus{
+		Registration: push.Registration{Key: k}, Since: now.Add(-time.Hour), InFlight: true,
+	}
 	e = asked{{Account: d.Account, Registrations: []push.RegistrationStatus{r}}}
 	assert.Empty(t, w.statusByService(r.Since.Add(time.Second)), "the first try has just begun")
 	e[0].Registrations[0].Tries = 2
-	assert.Equal(t, Service{Since: r.Since, Waiting: 1, Accounts: 1}, w.statusByService(now)[k.Service])
+	assert.Equal(t, Service{Since: r.Since, Waiting: 1, Accounts: 1},
+		w.statusByService(now)[k.Service])
 	took, ok := w.Replied(now, &push.Notification{Key: k, Since: r.Since}, push.Result{})
 	assert.True(t, ok)
 	assert.Equal(t, time.Hour, took)
@@ -79,7 +88,9 @@ func TestWaitingAccounts(t *testing.T) {
 	now := time.Now()
 	const service = "push.example.net"
 	n := func(node string, try int) *push.Notification {
-		return &push.Notification{Account: "juliet@example.com", Key: push.Key{Service: service, Node: node}, Try: try}
+		return &push.Notification{
+			Account: "juliet@example.com", Key: push.Key{Service: service, Node: node}, Try: try,
+		}
 	}
 	again := push.Result{Outcome: push.OutcomeTransient, RetryAt: now.Add(time.Minute)}
 	for i, node := range []string{"phone", "tablet"} {
@@ -91,11 +102,14 @@ func TestWaitingAccounts(t *testing.T) {
 	assert.Equal(t, 2, w.statusByService(now)[service].Waiting)
 	assert.Equal(t, 1, w.statusByService(now)[service].Accounts)
 	w.Sent(n("phone", 2))
-	assert.Equal(t, 2, w.statusByService(now)[service].Waiting, "the account must count as waiting during the second try")
-	w.Affected("juliet@example.com", &push.Effects{Changes: []push.Change{{Key: n("phone", 1).Key, Kind: push.ChangeRemoved}}})
+	assert.Equal(t, 2, w.statusByService(now)[service].Waiting,
+		"the account must count as waiting during the second try")
+	w.Affected("juliet@example.com",
+		&push.Effects{Changes: []push.Change{{Key: n("phone", 1).Key, Kind: push.ChangeRemoved}}})
 	assert.Equal(t, 1, w.statusByService(now)[service].Waiting)
 	_, _ = w.Replied(now, n("phone", 2), again)
-	assert.Equal(t, 1, w.statusByService(now)[service].Waiting, "a removed registration must not count after a late reply")
+	assert.Equal(t, 1, w.statusByService(now)[service].Waiting,
+		"a removed registration must not count after a late reply")
 	w.Started()
 	assert.Empty(t, w.statusByService(now))
 }

@@ -12,8 +12,9 @@ import (
 	"github.com/xmpp-push/push/pushhost"
 )
 
-var benchMessage = []byte(`<message type="chat" from="romeo@example.net/orchard" to="juliet@example.com" id="m1">` +
-	`<body>Wherefore art thou?</body><stanza-id xmlns="urn:xmpp:sid:0" by="juliet@example.com" id="a1"/></message>`)
+var benchMessage = []byte(
+	`<message type="chat" from="romeo@example.net/orchard" to="juliet@example.com" id="m1">` +
+		`<body>Wherefore art thou?</body><stanza-id xmlns="urn:xmpp:sid:0" by="juliet@example.com" id="a1"/></message>`)
 
 // connected returns a connected session with stream management and push.
 func connected(tb testing.TB) (*pushhost.Host, *pushhost.Session) {
@@ -105,5 +106,7 @@ func TestMessageAllocations(t *testing.T) {
 
 func TestToClientAllocatesOnce(t *testing.T) {
 	_, s := connected(t)
-	require.LessOrEqual(t, testing.AllocsPerRun(5000, func() { s.ToClient(pushhost.XML(benchMessage)) }), 1.0)
+	require.LessOrEqual(t, testing.AllocsPerRun(5000, func() {
+		s.ToClient(pushhost.XML(benchMessage))
+	}), 1.0)
 }

@@ -31,7 +31,8 @@ func TestAddStanzaID(t *testing.T) {
 	} {
 		require.Equal(t, want, string(pushhost.AddStanzaID([]byte(message), juliet, "a&")))
 	}
-	require.Equal(t, `<message></message>`, string(pushhost.AddStanzaID([]byte(`<message>`+id+`</message>`), juliet, "")))
+	require.Equal(t, `<message></message>`,
+		string(pushhost.AddStanzaID([]byte(`<message>`+id+`</message>`), juliet, "")))
 }
 
 type marshaler func() xml.TokenReader
@@ -40,7 +41,9 @@ func (f marshaler) TokenReader() xml.TokenReader { return f() }
 
 func TestTokensOfMellium(t *testing.T) {
 	message := marshaler(func() xml.TokenReader {
-		return stanza.Message{To: jid.MustParse(juliet), Type: stanza.ChatMessage, Lang: "en"}.Wrap(xmlstream.Wrap(
+		return stanza.Message{
+			To: jid.MustParse(juliet), Type: stanza.ChatMessage, Lang: "en",
+		}.Wrap(xmlstream.Wrap(
 			xmlstream.Token(xml.CharData("a<b")), xml.StartElement{Name: xml.Name{Local: "body"}}))
 	})
 	st, err := push.ParseStanza("", pushhost.XMLOf(message))
@@ -48,7 +51,9 @@ func TestTokensOfMellium(t *testing.T) {
 	require.Equal(t, "a<b", st.Body)
 
 	endless := marshaler(func() xml.TokenReader {
-		return xmlstream.ReaderFunc(func() (xml.Token, error) { return xml.StartElement{Name: xml.Name{Local: "x"}}, nil })
+		return xmlstream.ReaderFunc(func() (xml.Token, error) {
+			return xml.StartElement{Name: xml.Name{Local: "x"}}, nil
+		})
 	})
 	require.Less(t, len(pushhost.XMLOf(endless)), push.MaxStanzaBytes+10)
 }
@@ -73,7 +78,9 @@ func FuzzElement(f *testing.F) {
 			return nil
 		})
 		for _, e := range []pushhost.Element{pushhost.XML(data), tokens(data)} {
-			s := h.Open(pushhost.Client{JID: juliet + "/phone", State: data, Queue: []pushhost.Element{e}})
+			s := h.Open(pushhost.Client{
+				JID: juliet + "/phone", State: data, Queue: []pushhost.Element{e},
+			})
 			s.ToClient(e)
 			s.Resumed(0)
 			s.ToClient(e)
@@ -88,7 +95,8 @@ func FuzzElement(f *testing.F) {
 		if err != nil || want.Kind != push.KindMessage {
 			return
 		}
-		if got, err := push.ParseStanza("", pushhost.XMLOf(tokens(data))); err == nil { // it can exceed a limit
+		// It can exceed a limit.
+		if got, err := push.ParseStanza("", pushhost.XMLOf(tokens(data))); err == nil {
 			require.Equal(t, want.Class, got.Class)
 			require.Equal(t, want.From, got.From)
 		}

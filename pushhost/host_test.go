@@ -146,7 +146,8 @@ func (w *world) phone(resource string) *pushhost.Session {
 // chat archives a message of Romeo, and sends it to sessions.
 func (w *world) chat(id string, to ...*pushhost.Session) pushhost.XML {
 	m := pushhost.XML(pushhost.AddStanzaID(el(
-		`<message type="chat" from="romeo@example.net/a" to="%s" id="r%s"><body>Hi</body></message>`, juliet, id), juliet, id))
+		`<message type="chat" from="romeo@example.net/a" to="%s" id="r%s"><body>Hi</body></message>`,
+		juliet, id), juliet, id))
 	w.Message(juliet, id, m)
 	for _, s := range to {
 		s.ToClient(m)
@@ -155,11 +156,13 @@ func (w *world) chat(id string, to ...*pushhost.Session) pushhost.XML {
 }
 
 func join(s *pushhost.Session, nick string) {
-	s.ToClient(el(`<presence from="%s/%s"><x xmlns="http://jabber.org/protocol/muc#user"><status code="110"/></x></presence>`, room, nick))
+	s.ToClient(el(`<presence from="%s/%s"><x xmlns="http://jabber.org/protocol/muc#user"><status code="110"/></x></presence>`,
+		room, nick))
 }
 
 func said(nick, id, text string) pushhost.XML {
-	return el(`<message type="groupchat" from="%s/%s" id="%s"><body>%s</body></message>`, room, nick, id, text)
+	return el(`<message type="groupchat" from="%s/%s" id="%s"><body>%s</body></message>`, room,
+		nick, id, text)
 }
 
 func TestLateAcknowledgement(t *testing.T) {
@@ -200,7 +203,8 @@ func TestAckTimeout(t *testing.T) {
 func TestRepliesWakeNobody(t *testing.T) {
 	inWorld(t, push.Config{Policy: push.Policy{WakeForAll: true}}, func(w *world) {
 		s := w.phone("phone")
-		s.ToClient(s.FromClient(el(`<iq type="set" id="2"><disable xmlns="urn:xmpp:push:0" jid="other.example"/></iq>`)))
+		s.ToClient(s.FromClient(el(
+			`<iq type="set" id="2"><disable xmlns="urn:xmpp:push:0" jid="other.example"/></iq>`)))
 		s.ToClient(el(`<iq type="error" id="3"/>`))
 		m := w.chat("1", s)
 		s.FromClient(ack(2)) // the replies count
@@ -220,7 +224,8 @@ func TestAfterResumption(t *testing.T) {
 	inWorld(t, push.Config{}, func(w *world) {
 		s := w.phone("phone")
 		bot := func(id string) {
-			m := pushhost.AddStanzaID(el(`<message from="bot@example.net" id="1"><body>Hi</body></message>`), juliet, id)
+			m := pushhost.AddStanzaID(
+				el(`<message from="bot@example.net" id="1"><body>Hi</body></message>`), juliet, id)
 			w.Message(juliet, id, pushhost.XML(m))
 			s.ToClient(pushhost.XML(m))
 		}
@@ -248,7 +253,9 @@ func TestAfterResumption(t *testing.T) {
 		w.want()
 	})
 	// The client is back before the server has noticed the loss.
-	inWorld(t, push.Config{Policy: push.Policy{Delay: 3 * time.Second, DelayImportant: true}}, func(w *world) {
+	inWorld(t, push.Config{
+		Policy: push.Policy{Delay: 3 * time.Second, DelayImportant: true},
+	}, func(w *world) {
 		s := w.phone("phone")
 		w.chat("1", s)
 		time.Sleep(31 * time.Second)
@@ -326,8 +333,9 @@ func TestStrictBlamesNoPeer(t *testing.T) {
 			time.Sleep(16 * time.Second)
 		}
 		s.FromClient(el(`<presence/>`))
-		w.Message("nurse@example.com", "", el(`<message id="c" from="romeo@example.net/a" to="nurse@example.com">`+
-			`<propose xmlns="urn:xmpp:jingle-message:0" id="c"/></message>`))
+		w.Message("nurse@example.com", "",
+			el(`<message id="c" from="romeo@example.net/a" to="nurse@example.com">`+
+				`<propose xmlns="urn:xmpp:jingle-message:0" id="c"/></message>`))
 		require.Empty(w, w.Misuses())
 		s.FromClient(ack(2))
 		require.NoError(w, w.Close(w.Context()))
@@ -353,7 +361,8 @@ func TestNewSessionReplacesOld(t *testing.T) {
 func TestUnreadableMessageNotifies(t *testing.T) {
 	inWorld(t, push.Config{}, func(w *world) {
 		w.phone("phone").Close()
-		w.Message(juliet, "1", el("<message from='romeo@example.net' to='%s'><body>\x00</body></message>", juliet))
+		w.Message(juliet, "1",
+			el("<message from='romeo@example.net' to='%s'><body>\x00</body></message>", juliet))
 		w.want("phone")
 		require.Equal(w, "element", w.Misuses()[0].Kind)
 		_ = w.Close(w.Context())
@@ -366,7 +375,8 @@ func TestSpellingOfAccounts(t *testing.T) {
 		s := w.Open(pushhost.Client{JID: "Juliet@Example.COM/phone"})
 		require.Nil(w, s.FromClient(enable("phone")).Refusal)
 		s.Close()
-		w.Message("JULIET@example.com/desk", "1", el(`<message from="romeo@example.net"><body>Hi</body></message>`))
+		w.Message("JULIET@example.com/desk", "1",
+			el(`<message from="romeo@example.net"><body>Hi</body></message>`))
 		w.want("phone")
 	})
 }
@@ -413,12 +423,16 @@ func TestOwnMessagesWithoutArchive(t *testing.T) {
 		w.Message(juliet, "", m)
 		w.Offline(juliet, m)
 		w.want("phone")
-		w.Message(juliet, "", el(`<message type="chat" to="romeo@example.net" id="2"><body>Ho</body></message>`))
+		w.Message(juliet, "",
+			el(`<message type="chat" to="romeo@example.net" id="2"><body>Ho</body></message>`))
 		w.want("phone silently")
-		w.Message(juliet, "", el(`<message from="romeo@example.net/a" to="%s"><propose xmlns="urn:xmpp:jingle-message:0" id="c">`+
-			`<description xmlns="urn:xmpp:jingle:apps:rtp:1" media="audio"/></propose></message>`, juliet))
+		w.Message(juliet,
+			"", el(`<message from="romeo@example.net/a" to="%s"><propose xmlns="urn:xmpp:jingle-message:0" id="c">`+
+				`<description xmlns="urn:xmpp:jingle:apps:rtp:1" media="audio"/></propose></message>`,
+				juliet))
 		w.want("phone")
-		w.Message(juliet, "", el(`<message from="%s/laptop" to="romeo@example.net/a"><proceed xmlns="urn:xmpp:jingle-message:0" id="c"/></message>`, juliet))
+		w.Message(juliet,
+			"", el(`<message from="%s/laptop" to="romeo@example.net/a"><proceed xmlns="urn:xmpp:jingle-message:0" id="c"/></message>`, juliet))
 		w.want("phone silently")
 	})
 }
@@ -428,7 +442,8 @@ func TestCarbonCopyIsNoMessage(t *testing.T) {
 		s := w.phone("phone")
 		s.Disconnected()
 		carbon := el(`<message from="%s"><received xmlns="urn:xmpp:carbons:2"><forwarded xmlns="urn:xmpp:forward:0">%s</forwarded></received></message>`,
-			juliet, strings.Replace(string(w.chat("1")), "<message", `<message xmlns="jabber:client"`, 1))
+			juliet, strings.Replace(string(w.chat("1")), "<message",
+				`<message xmlns="jabber:client"`, 1))
 		w.Message(juliet, "2", carbon)
 		s.ToClient(carbon)
 		w.want("phone")
@@ -440,8 +455,10 @@ func TestRevocation(t *testing.T) {
 	inWorld(t, push.Config{}, func(w *world) {
 		w.phone("phone").Close()
 		for i, from := range []string{"tybalt.example.net", "push.example.net"} {
-			w.Message(juliet, "", el(`<message from="%s" to="%s"><pubsub xmlns="http://jabber.org/protocol/pubsub" node="phone">`+
-				`<affiliation jid="%[2]s" affiliation="none"/></pubsub></message>`, from, juliet))
+			w.Message(juliet,
+				"", el(`<message from="%s" to="%s"><pubsub xmlns="http://jabber.org/protocol/pubsub" node="phone">`+
+					`<affiliation jid="%[2]s" affiliation="none"/></pubsub></message>`,
+					from, juliet))
 			w.chat(from)
 			w.want([]string{"phone"}[i:]...)
 		}
@@ -453,11 +470,17 @@ func TestParsed(t *testing.T) {
 		s := w.phone("phone")
 		join(s, "capulet")
 		s.Disconnected()
-		s.ToClient(parsed{tokens(said("romeo", "1", "Hi")), func(st *push.Stanza) { st.Held = true }})
+		s.ToClient(parsed{tokens(said("romeo", "1", "Hi")), func(st *push.Stanza) {
+			st.Held = true
+		}})
 		mentions := &push.ChatInfo{Public: push.FactYes}
-		s.ToClient(parsed{tokens(said("romeo", "2", "Hi")), func(st *push.Stanza) { st.Info = mentions }})
+		s.ToClient(parsed{tokens(said("romeo", "2", "Hi")), func(st *push.Stanza) {
+			st.Info = mentions
+		}})
 		w.want()
-		s.ToClient(parsed{tokens(said("romeo", "3", "Hi capulet")), func(st *push.Stanza) { st.ID, st.Info = "own", mentions }})
+		s.ToClient(parsed{tokens(said("romeo", "3", "Hi capulet")), func(st *push.Stanza) {
+			st.ID, st.Info = "own", mentions
+		}})
 		w.want("phone")
 		require.Equal(w, []string{"own"}, w.notified)
 		require.Empty(w, mentions.Nick, "the server's ChatInfo must not change")
@@ -505,10 +528,16 @@ func TestNamesake(t *testing.T) {
 
 func TestWaysToLeaveARoom(t *testing.T) {
 	for name, leave := range map[string]func(*pushhost.Session){
-		"stays":       nil,
-		"tells room":  func(s *pushhost.Session) { s.FromClient(el(`<presence type="unavailable" to="%s/capulet"/>`, room)) },
-		"unavailable": func(s *pushhost.Session) { s.FromClient(el(`<presence type="unavailable"/>`)) },
-		"destroyed":   func(s *pushhost.Session) { s.ToClient(el(`<presence type="unavailable" from="%s/capulet"/>`, room)) },
+		"stays": nil,
+		"tells room": func(s *pushhost.Session) {
+			s.FromClient(el(`<presence type="unavailable" to="%s/capulet"/>`, room))
+		},
+		"unavailable": func(s *pushhost.Session) {
+			s.FromClient(el(`<presence type="unavailable"/>`))
+		},
+		"destroyed": func(s *pushhost.Session) {
+			s.ToClient(el(`<presence type="unavailable" from="%s/capulet"/>`, room))
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, push.Config{}, func(w *world) {
@@ -567,7 +596,8 @@ func TestPush2CarriesTheStanza(t *testing.T) {
 type refusing struct{ push.PublisherFunc }
 
 func (refusing) ParseRequest(s push.SessionID, data []byte) (*push.Request, error) {
-	return push.ParseRequest(s, []byte(strings.Replace(string(data), `type="set"`, `type="get"`, 1)))
+	return push.ParseRequest(s,
+		[]byte(strings.Replace(string(data), `type="set"`, `type="get"`, 1)))
 }
 
 func TestPublisherReadsRequests(t *testing.T) {
@@ -614,8 +644,12 @@ func TestRestart(t *testing.T) {
 		w.want()
 
 		w.start()
-		phone = w.Open(pushhost.Client{JID: juliet + "/phone", State: phone.State(), Acked: 1, Queue: queue})
-		tablet = w.Open(pushhost.Client{JID: juliet + "/tablet", State: tablet.State(), Queue: queue})
+		phone = w.Open(pushhost.Client{
+			JID: juliet + "/phone", State: phone.State(), Acked: 1, Queue: queue,
+		})
+		tablet = w.Open(pushhost.Client{
+			JID: juliet + "/tablet", State: tablet.State(), Queue: queue,
+		})
 		w.want("tablet") // it has lost its connection with the process
 		phone.ToClient(said("capulet", "g", "Hi"))
 		w.want()
@@ -633,12 +667,15 @@ func TestRestart(t *testing.T) {
 
 // Servers store states, so this one must stay readable.
 func TestStoredState(t *testing.T) {
-	const state = `{"id":"s1","connected":true,"away":true,"dnd":true,"rooms":{"` + room + `":{"nick":"capulet","id":"o1"}}}`
+	const state = `{"id":"s1","connected":true,"away":true,"dnd":true,"rooms":{"` + room +
+		`":{"nick":"capulet","id":"o1"}}}`
 	inWorld(t, push.Config{}, func(w *world) {
 		s := w.Open(pushhost.Client{JID: juliet + "/phone", State: []byte(state)})
 		s.Resumed(0)
 		require.JSONEq(w, state, string(s.State()))
-		require.Equal(w, []push.SessionPresence{{Session: push.SessionID{Account: juliet, ID: "s1"}, Away: true, DoNotDisturb: true}},
+		require.Equal(w, []push.SessionPresence{
+			{Session: push.SessionID{Account: juliet, ID: "s1"}, Away: true, DoNotDisturb: true},
+		},
 			raised[push.SessionPresence](w))
 	})
 }
@@ -669,7 +706,9 @@ func TestMove(t *testing.T) {
 		require.Nil(w, s.Move())
 
 		w.start()
-		moved := w.Open(pushhost.Client{JID: juliet + "/phone", State: state, Acked: 1, Queue: queue})
+		moved := w.Open(pushhost.Client{
+			JID: juliet + "/phone", State: state, Acked: 1, Queue: queue,
+		})
 		require.Equal(w, s.ID(), moved.ID())
 		w.want()
 		moved.Resumed(1)
@@ -770,7 +809,8 @@ func (s *hangingStore) List(ctx context.Context, account string) ([]push.Registr
 func TestNoCallWaitsForTheStore(t *testing.T) {
 	store := &hangingStore{Store: push.NewMemoryStore()}
 	_, err := store.Enable(t.Context(), push.Registration{
-		Account: juliet, Key: push.Key{Service: "push.example.net", Node: "phone"}, Client: "/phone", Enabled: time.Unix(1, 0),
+		Account: juliet, Key: push.Key{Service: "push.example.net", Node: "phone"},
+		Client: "/phone", Enabled: time.Unix(1, 0),
 	}, 0)
 	require.NoError(t, err)
 	inWorld(t, push.Config{Store: store}, func(w *world) {
@@ -792,7 +832,10 @@ func TestNoCallWaitsForTheStore(t *testing.T) {
 // Each hook call takes so long that later events are older than their context
 // allows. An Engine handles them nevertheless.
 func TestSlowHookLosesNoEvent(t *testing.T) {
-	slow := chatsFunc(func(string) push.ChatInfo { time.Sleep(4 * time.Second); return push.ChatInfo{} })
+	slow := chatsFunc(func(string) push.ChatInfo {
+		time.Sleep(4 * time.Second)
+		return push.ChatInfo{}
+	})
 	inWorld(t, push.Config{Chats: slow}, func(w *world) {
 		s := w.phone("phone")
 		s.Disconnected()
@@ -817,7 +860,8 @@ func (f engineFunc) Handle(ctx context.Context, ev push.Event) (push.Decision, e
 func (f engineFunc) Close(context.Context) error { return nil }
 
 func hostOf(t *testing.T, f engineFunc) *pushhost.Host {
-	h, _, err := pushhost.New(push.Config{Logger: slog.New(slog.DiscardHandler)}, func(push.Config) (engineFunc, error) { return f, nil })
+	h, _, err := pushhost.New(push.Config{Logger: slog.New(slog.DiscardHandler)},
+		func(push.Config) (engineFunc, error) { return f, nil })
 	require.NoError(t, err)
 	return h
 }
@@ -825,7 +869,11 @@ func hostOf(t *testing.T, f engineFunc) *pushhost.Host {
 func TestPendingEventsAreLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var handled atomic.Int64
-		h := hostOf(t, func(ctx context.Context, _ push.Event) error { <-ctx.Done(); handled.Add(1); return ctx.Err() })
+		h := hostOf(t, func(ctx context.Context, _ push.Event) error {
+			<-ctx.Done()
+			handled.Add(1)
+			return ctx.Err()
+		})
 		for sent := range int64(10_000) {
 			began := time.Now()
 			h.Message(juliet, "1", pushhost.XML(benchMessage))
@@ -903,7 +951,9 @@ func TestMemory(t *testing.T) {
 			h.Message(fmt.Sprint(i, "@example.com"), "1", pushhost.XML(benchMessage))
 		}
 		synctest.Wait()
-		require.Equal(t, map[string]int{"accounts": 2, "sessions": 129, "entries": 1 << 14, "rooms": 1000}, h.Sizes())
+		require.Equal(t, map[string]int{
+			"accounts": 2, "sessions": 129, "entries": 1 << 14, "rooms": 1000,
+		}, h.Sizes())
 		for _, s := range all {
 			s.Close()
 		}
@@ -957,7 +1007,8 @@ func TestTwoGoroutines(t *testing.T) {
 		for _, m := range w.Misuses() {
 			kinds = append(kinds, m.Kind)
 		}
-		require.Equal(w, []string{"Disconnected-twice", "Resumed-twice", "ToClient-concurrent"}, slices.Compact(kinds))
+		require.Equal(w, []string{"Disconnected-twice", "Resumed-twice", "ToClient-concurrent"},
+			slices.Compact(kinds))
 		w.start()
 	})
 }

@@ -21,10 +21,17 @@ func TestMessageThatNoSessionGets(t *testing.T) {
 		play  story
 		rings bool
 	}{
-		"session ends":       {func(_ *world, s *pushhost.Session, m pushhost.XML) { s.Close(); s.ToClient(m) }, true},
-		"connection is lost": {func(_ *world, s *pushhost.Session, _ pushhost.XML) { s.Disconnected() }, true},
-		"time passes":        {func(*world, *pushhost.Session, pushhost.XML) {}, true},
-		"stored offline":     {func(w *world, _ *pushhost.Session, m pushhost.XML) { w.Offline(juliet, m) }, true},
+		"session ends": {func(_ *world, s *pushhost.Session, m pushhost.XML) {
+			s.Close()
+			s.ToClient(m)
+		}, true},
+		"connection is lost": {func(_ *world, s *pushhost.Session, _ pushhost.XML) {
+			s.Disconnected()
+		}, true},
+		"time passes": {func(*world, *pushhost.Session, pushhost.XML) {}, true},
+		"stored offline": {func(w *world, _ *pushhost.Session, m pushhost.XML) {
+			w.Offline(juliet, m)
+		}, true},
 		"server stops": {func(w *world, s *pushhost.Session, _ pushhost.XML) {
 			s.State()
 			require.NoError(w, w.Close(w.Context()))
@@ -35,7 +42,8 @@ func TestMessageThatNoSessionGets(t *testing.T) {
 			s.FromClient(ack(1))
 		}, false},
 		"fetched": {func(_ *world, s *pushhost.Session, _ pushhost.XML) {
-			s.ToClient(el(`<message to="%s/phone"><result xmlns="urn:xmpp:mam:2" id="1"/></message>`, juliet))
+			s.ToClient(el(
+				`<message to="%s/phone"><result xmlns="urn:xmpp:mam:2" id="1"/></message>`, juliet))
 			s.FromClient(ack(1))
 			s.Close()
 		}, false},
@@ -49,9 +57,13 @@ func TestMessageThatNoSessionGets(t *testing.T) {
 			w.Message(juliet, "2", el(`<message to="romeo@example.net"><body>Hi</body></message>`))
 		}, false},
 		"retracted": {func(w *world, _ *pushhost.Session, _ pushhost.XML) {
-			w.Message(juliet, "2", el(`<message from="romeo@example.net/b"><retract xmlns="urn:xmpp:message-retract:1" id="r1"/></message>`))
+			w.Message(juliet,
+				"2", el(`<message from="romeo@example.net/b"><retract xmlns="urn:xmpp:message-retract:1" id="r1"/></message>`))
 		}, false},
-		"new session": {func(w *world, s *pushhost.Session, _ pushhost.XML) { w.login("phone"); s.Close() }, false},
+		"new session": {func(w *world, s *pushhost.Session, _ pushhost.XML) {
+			w.login("phone")
+			s.Close()
+		}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, push.Config{}, func(w *world) {

@@ -64,7 +64,9 @@ func TestSessionsAreRepaired(t *testing.T) {
 		w := &world{T: t}
 		var down atomic.Bool
 		var err error
-		w.Host, _, err = pushhost.New(push.Config{Host: "example.com", Publisher: w}, func(cfg push.Config) (engineFunc, error) {
+		w.Host, _, err = pushhost.New(push.Config{
+			Host: "example.com", Publisher: w,
+		}, func(cfg push.Config) (engineFunc, error) {
 			w.engine, err = push.New(cfg)
 			return func(ctx context.Context, ev push.Event) error {
 				if down.Load() {
@@ -139,7 +141,8 @@ func (d slowChats) Chat(ctx context.Context, _, _ string) (push.ChatInfo, error)
 
 func call() pushhost.XML {
 	return el(`<message from="paris@example.net/a" to="%s"><propose xmlns="urn:xmpp:jingle-message:0" id="c">`+
-		`<description xmlns="urn:xmpp:jingle:apps:rtp:1" media="audio"/></propose></message>`, juliet)
+		`<description xmlns="urn:xmpp:jingle:apps:rtp:1" media="audio"/></propose></message>`,
+		juliet)
 }
 
 // rangForCall reports whether a device has rung for a call.
@@ -147,16 +150,21 @@ func (w *world) rangForCall() bool {
 	synctest.Wait()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return slices.ContainsFunc(w.published, func(n push.Notification) bool { return n.Class == push.ClassUrgent })
+	return slices.ContainsFunc(w.published, func(n push.Notification) bool {
+		return n.Class == push.ClassUrgent
+	})
 }
 
 // Rooms say something each second for five minutes, and then somebody calls.
 func TestCallBehindSlowHook(t *testing.T) {
-	for takes, within := range map[time.Duration]time.Duration{time.Hour: 6 * time.Second, 4 * time.Second: 25 * time.Second} {
+	for takes, within := range map[time.Duration]time.Duration{
+		time.Hour: 6 * time.Second, 4 * time.Second: 25 * time.Second,
+	} {
 		inWorld(t, push.Config{Chats: slowChats(takes)}, func(w *world) {
 			w.phone("phone").Close()
 			for i := range 300 {
-				w.Message(juliet, "", el(`<message type="groupchat" from="%d@rooms.example.net/a"><body>Hi</body></message>`, i))
+				w.Message(juliet,
+					"", el(`<message type="groupchat" from="%d@rooms.example.net/a"><body>Hi</body></message>`, i))
 				time.Sleep(time.Second)
 			}
 			w.Message(juliet, "", call())
@@ -224,7 +232,10 @@ func TestOldestSessionEnds(t *testing.T) {
 // A caller that is slowed down continues as soon as the Engine does.
 func TestThrottleEndsWithProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := hostOf(t, func(context.Context, push.Event) error { time.Sleep(time.Millisecond); return nil })
+		h := hostOf(t, func(context.Context, push.Event) error {
+			time.Sleep(time.Millisecond)
+			return nil
+		})
 		for range 3000 {
 			began := time.Now()
 			h.Message(juliet, "1", pushhost.XML(benchMessage))
@@ -250,7 +261,9 @@ func TestRecentMessagesAreLimited(t *testing.T) {
 // The phone has rung long before the restart, and its message is still in the
 // queue.
 func TestRestartRingsNobodyTwice(t *testing.T) {
-	for _, c := range []struct{ kill, frozen bool }{{false, false}, {false, true}, {true, false}, {true, true}} {
+	for _, c := range []struct{ kill, frozen bool }{
+		{false, false}, {false, true}, {true, false}, {true, true},
+	} {
 		m := &model{db: push.NewMemoryStore()}
 		cfg := push.Config{Store: &process{Store: m.db, m: m}}
 		if c.kill {
@@ -287,7 +300,9 @@ func TestNoticeDoesNotWaitForTheStore(t *testing.T) {
 	inWorld(t, push.Config{Store: stuckRemove{push.NewMemoryStore()}}, func(w *world) {
 		w.phone("phone")
 		began := time.Now()
-		w.Raise(push.AffiliationNone{Account: juliet, Key: push.Key{Service: "push.example.net", Node: "phone"}})
+		w.Raise(push.AffiliationNone{
+			Account: juliet, Key: push.Key{Service: "push.example.net", Node: "phone"},
+		})
 		require.Zero(w, time.Since(began))
 	})
 }

@@ -20,7 +20,9 @@ import (
 func TestRandomStreams(t *testing.T) {
 	for seed := range uint64(60) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			inWorld(t, push.Config{}, func(w *world) { playStream(w, rand.New(rand.NewPCG(seed, 0))) })
+			inWorld(t, push.Config{}, func(w *world) {
+				playStream(w, rand.New(rand.NewPCG(seed, 0)))
+			})
 		})
 	}
 }

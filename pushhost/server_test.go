@@ -78,7 +78,9 @@ func newServer(t testing.TB, b build, strict bool, service func([]byte) [][]byte
 		return nil
 	}
 	var err error
-	s.host, _, err = pushhost.New(push.Config{Host: pushtest.Host, Publisher: router, Strict: strict}, push.New)
+	s.host, _, err = pushhost.New(push.Config{
+		Host: pushtest.Host, Publisher: router, Strict: strict,
+	}, push.New)
 	require.NoError(t, err)
 	return s
 }
@@ -158,7 +160,9 @@ func (s *server) settle() {
 	for _, d := range s.devices {
 		if len(d.queue) > 0 && !d.cut && !d.stalled {
 			d.h, d.queue = d.h+uint32(len(d.queue)), nil
-			d.call("ack", func() { d.fromClient(fmt.Appendf(nil, `<a xmlns="urn:xmpp:sm:3" h="%d"/>`, d.h)) })
+			d.call("ack", func() {
+				d.fromClient(fmt.Appendf(nil, `<a xmlns="urn:xmpp:sm:3" h="%d"/>`, d.h))
+			})
 		}
 	}
 	synctest.Wait()
@@ -180,7 +184,8 @@ func (s *server) Resume(of pushtest.Device) {
 	if s.resendsQueue {
 		for _, data := range d.queue {
 			d.toClient(bytes.Replace(data, []byte(`</message>`),
-				[]byte(`<delay xmlns="urn:xmpp:delay" stamp="2000-01-01T00:00:00Z"/></message>`), 1))
+				[]byte(`<delay xmlns="urn:xmpp:delay" stamp="2000-01-01T00:00:00Z"/></message>`),
+				1))
 		}
 	}
 	s.settle()
@@ -194,7 +199,8 @@ func (s *server) Route(data []byte) {
 	if err != nil {
 		panic(err)
 	}
-	if from := bare(st.From); strings.HasSuffix(from, "@"+pushtest.Host) && st.Kind == push.KindMessage {
+	if from := bare(st.From); strings.HasSuffix(from, "@"+pushtest.Host) &&
+		st.Kind == push.KindMessage {
 		_, report := s.archive(from, &st, data)
 		report()
 	}
@@ -237,7 +243,8 @@ func (s *server) archive(account string, st *push.Stanza, data []byte) ([]byte, 
 }
 
 func (s *server) storeOffline(account string, data []byte) {
-	if s.noArchive && bytes.Contains(data, []byte(`type="chat"`)) && !bytes.Contains(data, []byte("composing")) {
+	if s.noArchive && bytes.Contains(data, []byte(`type="chat"`)) &&
+		!bytes.Contains(data, []byte("composing")) {
 		s.call("Offline", func() { s.host.Offline(account, s.wrap(data)) })
 	}
 }
@@ -252,11 +259,13 @@ func (s *server) Say(account string, joined []pushtest.Device, message []byte) {
 			typ = ""
 		}
 		if bare(d.jid) == account {
-			d.send(fmt.Appendf(nil, `<presence from="%s/juliet"%s><x xmlns="http://jabber.org/protocol/muc#user">`+
-				`<status code="110"/></x></presence>`, room, typ))
+			d.send(fmt.Appendf(nil,
+				`<presence from="%s/juliet"%s><x xmlns="http://jabber.org/protocol/muc#user">`+
+					`<status code="110"/></x></presence>`, room, typ))
 		}
 	}
-	message = bytes.Replace(message, []byte("<message"), []byte(`<message from="`+room+`/romeo"`), 1)
+	message = bytes.Replace(message, []byte("<message"),
+		[]byte(`<message from="`+room+`/romeo"`), 1)
 	s.call("Message", func() { s.host.Message(account, "", s.wrap(message)) })
 	for _, d := range joined {
 		d.(*device).send(message)
@@ -342,9 +351,11 @@ func (s *server) suite() pushtest.Server {
 // mistake for Config.Strict.
 func TestIntegration(t *testing.T) {
 	for name, b := range map[string]build{
-		"bytes":                  {},
-		"tokens":                 {element: func(b []byte) pushhost.Element { return tokens(b) }},
-		"parsed":                 {element: func(b []byte) pushhost.Element { return parsed{tokens: b} }},
+		"bytes":  {},
+		"tokens": {element: func(b []byte) pushhost.Element { return tokens(b) }},
+		"parsed": {element: func(b []byte) pushhost.Element {
+			return parsed{tokens: b}
+		}},
 		"no archive":             {noArchive: true},
 		"no stream management":   {noSM: true},
 		"neither":                {noSM: true, noArchive: true},
@@ -354,11 +365,12 @@ func TestIntegration(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				pushtest.Integration(t, func(t testing.TB, service func([]byte) [][]byte) pushtest.Server {
-					s := newServer(t, b, true, service)
-					t.Cleanup(func() { require.NoError(t, s.host.Close(context.Background())) })
-					return s.suite()
-				})
+				pushtest.Integration(t,
+					func(t testing.TB, service func([]byte) [][]byte) pushtest.Server {
+						s := newServer(t, b, true, service)
+						t.Cleanup(func() { require.NoError(t, s.host.Close(context.Background())) })
+						return s.suite()
+					})
 			})
 		})
 	}
@@ -412,10 +424,13 @@ func TestStrictNamesTheCall(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var s *server
 				f := &failures{TB: t}
-				pushtest.Integration(f, func(t testing.TB, service func([]byte) [][]byte) pushtest.Server {
-					s = newServer(t, build{mistake: mistake, noArchive: strings.HasPrefix(mistake, "Offline")}, true, service)
-					return s.suite()
-				})
+				pushtest.Integration(f,
+					func(t testing.TB, service func([]byte) [][]byte) pushtest.Server {
+						s = newServer(t, build{
+							mistake: mistake, noArchive: strings.HasPrefix(mistake, "Offline"),
+						}, true, service)
+						return s.suite()
+					})
 				time.Sleep(time.Minute)
 				err := s.host.Close(context.Background())
 				if want == "" {

@@ -120,8 +120,9 @@ func TestWriteSessions(t *testing.T) {
 				s.Disconnected()
 			}
 			if c.queue {
-				m := pushhost.AddStanzaID([]byte(`<message type="chat" from="romeo@example.net/a" to="`+
-					storedAccount+`"><body>Hi</body></message>`), storedAccount, "m1")
+				m := pushhost.AddStanzaID(
+					[]byte(`<message type="chat" from="romeo@example.net/a" to="`+
+						storedAccount+`"><body>Hi</body></message>`), storedAccount, "m1")
 				h.Message(storedAccount, "m1", pushhost.XML(m))
 				s.ToClient(pushhost.XML(m))
 				stored.Queue = []string{string(m)}
@@ -162,7 +163,9 @@ func checkStoredSession(t *testing.T, name string, stored storedSession) {
 
 	h = newStoredHost(t, store)
 	defer h.Close(context.Background())
-	client := pushhost.Client{JID: storedAccount + "/phone", ID: "c1", State: stored.State, Acked: stored.Acked}
+	client := pushhost.Client{
+		JID: storedAccount + "/phone", ID: "c1", State: stored.State, Acked: stored.Acked,
+	}
 	for _, m := range stored.Queue {
 		client.Queue = append(client.Queue, pushhost.XML(m))
 	}
@@ -193,8 +196,11 @@ func checkStoredSession(t *testing.T, name string, stored storedSession) {
 		nick, occupant string
 		want           int
 	}{{"capulet", "", 0}, {"renamed", "o1", 0}, {"romeo", "o2", 1}} {
-		s.ToClient(pushhost.XML(fmt.Sprintf(`<message type="groupchat" from="%s/%s" id="g%d"><body>Hi</body>`+
-			`<occupant-id xmlns="urn:xmpp:occupant-id:0" id="%s"/></message>`, storedRoom, m.nick, i, m.occupant)))
+		s.ToClient(pushhost.XML(
+			fmt.Sprintf(`<message type="groupchat" from="%s/%s" id="g%d"><body>Hi</body>`+
+				`<occupant-id xmlns="urn:xmpp:occupant-id:0" id="%s"/></message>`,
+				storedRoom, m.nick,
+				i, m.occupant)))
 		n, _ := h.take()
 		require.Equal(t, m.want, n, "notifications of a message from %s", m.nick)
 	}

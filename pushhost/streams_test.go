@@ -20,7 +20,8 @@ func TestBodyDeclaresItsNamespace(t *testing.T) {
 	inWorld(t, push.Config{}, func(w *world) {
 		w.phone("phone").Close()
 		for i, ns := range []string{``, ` xmlns="jabber:server"`} {
-			w.Message(juliet, fmt.Sprint(i), el(`<message%s from="romeo@example.net"><body xmlns="jabber:client">Hi</body></message>`, ns))
+			w.Message(
+				juliet, fmt.Sprint(i), el(`<message%s from="romeo@example.net"><body xmlns="jabber:client">Hi</body></message>`, ns))
 			w.want("phone")
 		}
 	})
@@ -87,8 +88,10 @@ func TestHistoryWithRealJID(t *testing.T) {
 		w.phone("phone").Close()
 		join(w.login("laptop"), "juliet")
 		delayed := func(id int) {
-			w.Message(juliet, "", el(`<message type="groupchat" from="%s/romeo" to="%s/laptop" id="%d"><body>Hi</body>`+
-				`<delay xmlns="urn:xmpp:delay" from="romeo@example.net/a" stamp="1999-01-01T00:00:00Z"/></message>`, room, juliet, id))
+			w.Message(juliet, "",
+				el(`<message type="groupchat" from="%s/romeo" to="%s/laptop" id="%d"><body>Hi</body>`+
+					`<delay xmlns="urn:xmpp:delay" from="romeo@example.net/a" stamp="1999-01-01T00:00:00Z"/></message>`,
+					room, juliet, id))
 		}
 		delayed(1)
 		w.want()
@@ -105,7 +108,8 @@ func TestOlderAddresses(t *testing.T) {
 			s.Disconnected()
 			s.ToClient(el(`<message from="%s"><composing xmlns="http://jabber.org/protocol/chatstates"/></message>`, from))
 			w.want()
-			w.Message(juliet, "", pushhost.XML(strings.Replace(string(call()), "paris@example.net/a", from, 1)))
+			w.Message(juliet, "",
+				pushhost.XML(strings.Replace(string(call()), "paris@example.net/a", from, 1)))
 			require.True(w, w.rangForCall())
 		})
 	}

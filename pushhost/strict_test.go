@@ -17,10 +17,12 @@ func TestStrictAcceptsCorrectServers(t *testing.T) {
 		"copy of an own message": func(w *world) {
 			s := w.phone("phone")
 			s.Disconnected()
-			const sent = `<message xmlns="jabber:client" from="` + juliet + `/laptop" to="romeo@example.net" id="1"><body>Hi</body></message>`
+			const sent = `<message xmlns="jabber:client" from="` + juliet +
+				`/laptop" to="romeo@example.net" id="1"><body>Hi</body></message>`
 			w.Message(juliet, "", pushhost.XML(sent))
 			s.ToClient(el(`<message from="%s"><sent xmlns="urn:xmpp:carbons:2">`+
-				`<forwarded xmlns="urn:xmpp:forward:0">%s</forwarded></sent></message>`, juliet, sent))
+				`<forwarded xmlns="urn:xmpp:forward:0">%s</forwarded></sent></message>`,
+				juliet, sent))
 		},
 		"queue of an expired session": func(w *world) {
 			phone, laptop := w.phone("phone"), w.login("laptop")
@@ -125,6 +127,7 @@ func TestStrictFindsWrongJID(t *testing.T) {
 // requireAccounts checks that each mistake names an account.
 func requireAccounts(t *testing.T, h *pushhost.Host) {
 	for _, m := range h.Misuses() {
-		require.True(t, strings.HasPrefix(m.Last, `account "`) && !strings.HasPrefix(m.Last, `account ""`), m)
+		require.True(t, strings.HasPrefix(m.Last, `account "`) &&
+			!strings.HasPrefix(m.Last, `account ""`), m)
 	}
 }

@@ -20,15 +20,23 @@ import (
 // cluster's problems.
 func TestCluster(t *testing.T) {
 	st := &cluster.Status{
-		Node: "n0", Nodes: []string{"n0", "n1"}, Version: 1, Accepted: 70, Refused: 3, Alone: 2, Unreported: 1, Lives: 1, Resent: 4,
+		Node: "n0", Nodes: []string{"n0", "n1"}, Version: 1, Accepted: 70, Refused: 3, Alone: 2,
+		Unreported: 1, Lives: 1, Resent: 4,
 		Partitions: []cluster.Partition{
 			{Partition: 0, Owner: "n0", Owned: true, Phase: cluster.PhaseOwning, Lag: 5, Accounts: 12, Active: 3, InFlight: 1, Takeovers: 2, TakenIn: 1500 * time.Millisecond},
 			{Partition: 1, Owner: "n1", Phase: cluster.PhaseIdle},
 		},
 	}
-	e, err := push.New(push.Config{Host: "example.com", Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })})
+	e, err := push.New(push.Config{
+		Host: "example.com",
+		Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+			return nil
+		}),
+	})
 	require.NoError(t, err)
-	p, err := New(Config{Engine: e, Cluster: statusFunc(func() cluster.Status { return *st }), Authorize: func(*http.Request) (string, bool) { return "op", true }})
+	p, err := New(Config{Engine: e, Cluster: statusFunc(func() cluster.Status {
+		return *st
+	}), Authorize: func(*http.Request) (string, bool) { return "op", true }})
 	require.NoError(t, err)
 	get := func(path, accept string) string {
 		r := httptest.NewRequest("GET", path, nil)
@@ -60,7 +68,8 @@ func TestCluster(t *testing.T) {
 
 	first := get("/", "text/html")
 	assert.Contains(t, first, "2 of 2 nodes")
-	assert.Contains(t, first, "nobody is waiting at this node", "the overview must speak only of this node's users")
+	assert.Contains(t, first, "nobody is waiting at this node",
+		"the overview must speak only of this node's users")
 
 	st.Missing, st.Unreported = []string{"n2"}, 0
 	st.Partitions[1].Phase, st.Partitions[1].Err = cluster.PhaseStuck, "written by a later version"
@@ -69,13 +78,17 @@ func TestCluster(t *testing.T) {
 	assert.Contains(t, first, "If one more node stops, the cluster accepts no more events")
 	assert.Contains(t, first, "This node cannot read 1 partition")
 	assert.Contains(t, first, "written by a later version")
-	assert.Contains(t, first, "<p>push "+metrics.Version()+" · logged in as", "the footer must contain the version of the library")
+	assert.Contains(t, first, "<p>push "+metrics.Version()+" · logged in as",
+		"the footer must contain the version of the library")
 
 	st.Copies, st.LateCopies = 3, []string{"n1", "n2"}
-	assert.Contains(t, get("/", "text/html"), "The cluster’s log is missing or out of date on 1 of 3 servers</b>: <bdi>n1</bdi>", "n2 is already reported as missing, so it must not be listed here")
+	assert.Contains(t, get("/", "text/html"),
+		"The cluster’s log is missing or out of date on 1 of 3 servers</b>: <bdi>n1</bdi>",
+		"n2 is already reported as missing, so it must not be listed here")
 
 	// Two of three nodes are dead, and the log takes nothing.
-	st.Nodes, st.Missing, st.Refusing = []string{"n0"}, []string{"n1", "n2"}, time.Date(2026, 1, 2, 14, 2, 0, 0, time.UTC)
+	st.Nodes, st.Missing, st.Refusing = []string{"n0"}, []string{"n1", "n2"},
+		time.Date(2026, 1, 2, 14, 2, 0, 0, time.UTC)
 	first = get("/", "text/html")
 	assert.Contains(t, first, "The cluster has refused this node’s events")
 	assert.Contains(t, first, "14:02")
@@ -87,7 +100,9 @@ func TestCluster(t *testing.T) {
 	st.Outdated = true
 	assert.Contains(t, get("/", "text/html"), "Upgrade this node.")
 
-	alone, err := New(Config{Engine: e, Authorize: func(*http.Request) (string, bool) { return "op", true }})
+	alone, err := New(Config{Engine: e, Authorize: func(*http.Request) (string, bool) {
+		return "op", true
+	}})
 	require.NoError(t, err)
 	w := httptest.NewRecorder()
 	alone.ServeHTTP(w, httptest.NewRequest("GET", "/cluster", nil))

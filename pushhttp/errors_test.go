@@ -19,7 +19,8 @@ func TestErrorText(t *testing.T) {
 	for _, typ := range []string{"wait", "cancel"} {
 		for _, pseudonyms := range []bool{false, true} {
 			synctest.Test(t, func(t *testing.T) {
-				s := newScene(t, Config{Pseudonyms: pseudonyms}, func(context.Context, *push.Notification) error {
+				s := newScene(t, Config{Pseudonyms: pseudonyms}, func(context.Context,
+					*push.Notification) error {
 					return &push.ReplyError{Type: typ, Condition: "item-not-found", Text: said}
 				})
 				s.asleep(juliet, phone)
@@ -29,10 +30,13 @@ func TestErrorText(t *testing.T) {
 				if !pseudonyms {
 					assert.Contains(t, account.Devices[0].Text, said)
 				}
-				for _, path := range []string{"account?jid=" + jid, "story?stanza=m1&jid=" + jid, "service?name=" + appServer} {
+				for _, path := range []string{
+					"account?jid=" + jid, "story?stanza=m1&jid=" + jid, "service?name=" + appServer,
+				} {
 					assert.NotContains(t, s.get(path).Body.String(), "<b>'secret'", path)
 					if pseudonyms {
-						assert.NotContains(t, s.get(path).Body.String()+s.get(path, asData).Body.String(), "Unknown field", path)
+						assert.NotContains(t, s.get(path).Body.String()+
+							s.get(path, asData).Body.String(), "Unknown field", path)
 					} else {
 						assert.Contains(t, s.says(path), said, path)
 					}
@@ -48,7 +52,9 @@ func TestDeviceProblem(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScene(t, Config{}, func(_ context.Context, n *push.Notification) error {
 			if n.Account == juliet {
-				return &push.ReplyError{Type: "wait", Condition: "internal-server-error", Text: "Unknown field"}
+				return &push.ReplyError{
+					Type: "wait", Condition: "internal-server-error", Text: "Unknown field",
+				}
 			}
 			return nil
 		})
@@ -59,9 +65,12 @@ func TestDeviceProblem(t *testing.T) {
 				assert.Contains(t, s.says(""), "1 user is waiting for "+appServer)
 			}
 			time.Sleep(10 * time.Minute)
-			s.raise(push.Offline{Account: "nurse@example.com", Stanza: chat(fmt.Sprint(i), "nurse@example.com")})
+			s.raise(push.Offline{
+				Account: "nurse@example.com", Stanza: chat(fmt.Sprint(i), "nurse@example.com"),
+			})
 		}
-		assert.Contains(t, s.says(""), "1 user is waiting because of a problem with the device since 00:00")
+		assert.Contains(t, s.says(""),
+			"1 user is waiting because of a problem with the device since 00:00")
 		var service struct{ Service struct{ State string } }
 		s.data("service?name="+appServer, &service)
 		assert.Equal(t, "answers", service.Service.State)
@@ -77,8 +86,12 @@ func TestDeviceProblem(t *testing.T) {
 func TestProblemInMinute(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var replies answering
-		s := newScene(t, Config{}, func(_ context.Context, n *push.Notification) error { return replies.to(n.Account) })
-		for i, err := range []error{nil, &push.ReplyError{Type: "cancel", Condition: "item-not-found"}, nil} {
+		s := newScene(t, Config{}, func(_ context.Context, n *push.Notification) error {
+			return replies.to(n.Account)
+		})
+		for i, err := range []error{
+			nil, &push.ReplyError{Type: "cancel", Condition: "item-not-found"}, nil,
+		} {
 			replies.set(juliet, err)
 			s.enable(juliet, phone)
 			s.raise(push.Offline{Account: juliet, Stanza: chat(fmt.Sprint("m", i), juliet)})
@@ -88,14 +101,16 @@ func TestProblemInMinute(t *testing.T) {
 		find := func(q string) string { return s.get("find?q=" + q).Header().Get("Location") }
 		var account struct{ Summary string }
 		s.data(find("juliet+00:00"), &account)
-		assert.Regexp(t, `^1 message had a problem at 00:00:15 UTC\..* says that phone is gone`, account.Summary)
+		assert.Regexp(t, `^1 message had a problem at 00:00:15 UTC\..* says that phone is gone`,
+			account.Summary)
 		assert.Contains(t, find("romeo@example.net+00:00"), "stanza=m1")
 		var list struct{ Accounts []struct{ JID string } }
 		s.data(find("00:00"), &list)
 		assert.Equal(t, juliet, list.Accounts[0].JID)
 
 		// The device was enabled again, so the overview has no link to it.
-		assert.Contains(t, s.says(""), "This server disabled 1 device at "+appServer+". None is disabled there now.")
+		assert.Contains(t, s.says(""),
+			"This server disabled 1 device at "+appServer+". None is disabled there now.")
 		assert.Contains(t, s.says(""), "2 notifications")
 	})
 }

@@ -25,7 +25,9 @@ func TestConfigFields(t *testing.T) {
 	history := pushhttp.NewHistory(pushhttp.HistoryConfig{})
 	e := pinged(t, history)
 	operator := func(*http.Request) (string, bool) { return "ops", true }
-	configtest.Run(t, pushhttp.Config{Engine: e, Authorize: operator}, func(_ *testing.T, c pushhttp.Config) error {
+	configtest.Run(t, pushhttp.Config{
+		Engine: e, Authorize: operator,
+	}, func(_ *testing.T, c pushhttp.Config) error {
 		h, err := pushhttp.New(c)
 		if err != nil {
 			return err
@@ -72,7 +74,12 @@ func TestHistoryFields(t *testing.T) {
 
 // pinged returns an Engine that has handled some events.
 func pinged(t *testing.T, h *pushhttp.History) *push.Engine {
-	e, err := push.New(push.Config{Host: "example.com", Observer: h.Observer(), Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })})
+	e, err := push.New(push.Config{
+		Host: "example.com", Observer: h.Observer(),
+		Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+			return nil
+		}),
+	})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = e.Close(context.Background()) })
 	for range 20 {
@@ -92,13 +99,22 @@ func TestAuditThatFails(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				e := pinged(t, pushhttp.NewHistory(pushhttp.HistoryConfig{}))
-				_, err := e.Handle(t.Context(), push.PushEnable{Session: push.SessionID{Account: "juliet@example.com"}, Key: push.Key{Service: "push.example.net", Node: "n1"}})
+				_, err := e.Handle(t.Context(), push.PushEnable{
+					Session: push.SessionID{Account: "juliet@example.com"},
+					Key:     push.Key{Service: "push.example.net", Node: "n1"},
+				})
 				require.NoError(t, err)
 				var log strings.Builder
-				h, err := pushhttp.New(pushhttp.Config{Engine: e, LoopbackDevelopment: true, Audit: audit, Logger: slog.New(slog.NewTextHandler(&log, nil))})
+				h, err := pushhttp.New(pushhttp.Config{
+					Engine: e, LoopbackDevelopment: true, Audit: audit,
+					Logger: slog.New(slog.NewTextHandler(&log, nil)),
+				})
 				require.NoError(t, err)
-				form := url.Values{"jid": {"juliet@example.com"}, "service": {"push.example.net"}, "node": {"n1"}}
-				r := httptest.NewRequest(http.MethodPost, "http://localhost/disable", strings.NewReader(form.Encode()))
+				form := url.Values{
+					"jid": {"juliet@example.com"}, "service": {"push.example.net"}, "node": {"n1"},
+				}
+				r := httptest.NewRequest(http.MethodPost, "http://localhost/disable",
+					strings.NewReader(form.Encode()))
 				r.RemoteAddr = "127.0.0.1:1234"
 				r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 				w, begun := httptest.NewRecorder(), time.Now()

@@ -25,7 +25,9 @@ import (
 // startOn starts an Engine with the given Store, and its pages.
 func startOn(t *testing.T, store push.Store, publish push.PublisherFunc) *scene {
 	h := NewHistory(HistoryConfig{})
-	e, err := push.New(push.Config{Host: "example.com", Store: store, Observer: h.Observer(), Publisher: publish})
+	e, err := push.New(push.Config{
+		Host: "example.com", Store: store, Observer: h.Observer(), Publisher: publish,
+	})
 	require.NoError(t, err)
 	p, err := New(Config{Engine: e, History: h, Authorize: anybody})
 	require.NoError(t, err)
@@ -58,7 +60,8 @@ func TestDisabledBeforeRestart(t *testing.T) {
 
 		s = startOn(t, store, publish)
 		page := s.says("")
-		assert.Contains(t, page, "This server has disabled 27 of 56 devices since 00:00, all at push.example.org")
+		assert.Contains(t, page,
+			"This server has disabled 27 of 56 devices since 00:00, all at push.example.org")
 		assert.NotContains(t, page, "All is well")
 		o := &operator{t: t, s: s}
 		o.open("")
@@ -85,7 +88,9 @@ func TestDisabledBeforeRestart(t *testing.T) {
 func TestSilentBeforeRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := push.NewMemoryStore()
-		silent := func(context.Context, *push.Notification) error { return context.DeadlineExceeded }
+		silent := func(context.Context, *push.Notification) error {
+			return context.DeadlineExceeded
+		}
 		s := startOn(t, store, silent)
 		for i := range 5 {
 			account := fmt.Sprintf("user%d@example.com", i)
@@ -98,7 +103,8 @@ func TestSilentBeforeRestart(t *testing.T) {
 		_ = s.Close(ctx)
 		s = startOn(t, store, silent)
 		time.Sleep(10 * time.Minute)
-		assert.Contains(t, s.says(""), appServer+" has not answered since 00:00, which affects 5 users")
+		assert.Contains(t, s.says(""),
+			appServer+" has not answered since 00:00, which affects 5 users")
 		s.Close(t.Context())
 	})
 }
@@ -121,7 +127,9 @@ func (e takenOver) Inspect(ctx context.Context, account string) (push.AccountSta
 // this node after another node has taken it over.
 func TestAccountTakenOver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newScene(t, Config{}, func(context.Context, *push.Notification) error { return context.DeadlineExceeded })
+		s := newScene(t, Config{}, func(context.Context, *push.Notification) error {
+			return context.DeadlineExceeded
+		})
 		s.enable(juliet, phone)
 		s.raise(push.Offline{Account: juliet, Stanza: chat("m1", juliet)})
 		time.Sleep(time.Minute)
@@ -136,17 +144,23 @@ func TestAccountTakenOver(t *testing.T) {
 		s.data("waiting", &got)
 		assert.Zero(t, got.Total)
 		assert.Contains(t, s.says("account?jid="+juliet), "phone result not known here")
-		assert.Contains(t, s.says("story?stanza=m1&jid="+juliet), "Another node may have taken over the user")
+		assert.Contains(t, s.says("story?stanza=m1&jid="+juliet),
+			"Another node may have taken over the user")
 		assert.NotContains(t, s.says("story?stanza=m1&jid="+juliet), "next try is")
 
 		// This node's history does not contain events of other nodes.
 		s.enable("romeo@example.com", phone)
-		p, err = New(Config{Engine: s.Engine, History: s.History, Authorize: anybody, Cluster: statusFunc(func() cluster.Status { return cluster.Status{} })})
+		p, err = New(Config{
+			Engine: s.Engine, History: s.History, Authorize: anybody,
+			Cluster: statusFunc(func() cluster.Status { return cluster.Status{} }),
+		})
 		require.NoError(t, err)
 		s.pages = p
-		assert.Contains(t, s.says("account?jid=romeo@example.com"), "Nothing has happened at this node since 00:00")
+		assert.Contains(t, s.says("account?jid=romeo@example.com"),
+			"Nothing has happened at this node since 00:00")
 		o := &operator{t: t, s: s}
-		assert.Contains(t, plain(o.lookUp("romeo 00:01").body), "There was no message, call or wake-up at this node around that time.")
+		assert.Contains(t, plain(o.lookUp("romeo 00:01").body),
+			"There was no message, call or wake-up at this node around that time.")
 		for _, path := range []string{"find?q=m9", "account?jid=nobody@example.com"} {
 			assert.Contains(t, s.says(path), "This node knows nothing about", path)
 		}
@@ -199,7 +213,10 @@ func TestSlowDatabase(t *testing.T) {
 		s := startOn(t, store, func(context.Context, *push.Notification) error { return nil })
 		wake := func(from, to int) {
 			for i := from; i < to; i++ {
-				s.raise(push.Offline{Account: fmt.Sprintf("user%d@example.com", i), Stanza: chat("m1", "x@example.com")})
+				s.raise(push.Offline{
+					Account: fmt.Sprintf("user%d@example.com", i),
+					Stanza:  chat("m1", "x@example.com"),
+				})
 				time.Sleep(10 * time.Second)
 			}
 		}
@@ -235,7 +252,8 @@ type keeping struct {
 	full bool
 }
 
-func (k *keeping) Enable(ctx context.Context, r push.Registration, limit int) ([]push.Registration, error) {
+func (k *keeping) Enable(ctx context.Context, r push.Registration,
+	limit int) ([]push.Registration, error) {
 	if k.full {
 		return nil, errors.New("disk full")
 	}
@@ -251,7 +269,8 @@ func TestDatabaseRefusesWrites(t *testing.T) {
 		s.enable("romeo@example.com", phone)
 		store.full = true
 		enable := func() {
-			_, _ = s.Handle(t.Context(), push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone})
+			_, _ = s.Handle(t.Context(),
+				push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone})
 		}
 		enable()
 		enable()
@@ -275,7 +294,9 @@ func TestDeviceTimes(t *testing.T) {
 		t.Skip("renders many pages")
 	}
 	synctest.Test(t, func(t *testing.T) {
-		s := newScene(t, Config{}, func(context.Context, *push.Notification) error { return context.DeadlineExceeded })
+		s := newScene(t, Config{}, func(context.Context, *push.Notification) error {
+			return context.DeadlineExceeded
+		})
 		s.asleep(juliet, phone) // was seen at 00:00
 		var got struct {
 			Devices []struct {
@@ -286,18 +307,23 @@ func TestDeviceTimes(t *testing.T) {
 		begun := time.Now()
 		for range 100 {
 			time.Sleep(37 * time.Second)
-			s.raise(push.StanzaQueued{Session: push.SessionID{Account: juliet, ID: "session of " + juliet}, Stanza: chat("m", juliet)})
+			s.raise(push.StanzaQueued{
+				Session: push.SessionID{Account: juliet, ID: "session of " + juliet},
+				Stanza:  chat("m", juliet),
+			})
 			s.data("account?jid="+juliet, &got)
 			require.Len(t, got.Devices, 1)
 			if next := got.Devices[0].NextTry; !next.IsZero() {
-				assert.True(t, next.After(time.Now()), "next try at %v, want a time after %v", next, time.Now())
+				assert.True(t, next.After(time.Now()), "next try at %v, want a time after %v", next,
+					time.Now())
 			}
 			for _, path := range []string{"account?jid=" + juliet, "story?stanza=m&jid=" + juliet} {
 				if next := nextTryAt.FindStringSubmatch(s.says(path)); next != nil {
 					assert.Greater(t, next[1], time.Now().UTC().Format("15:04:05"), path)
 				}
 			}
-			assert.WithinDuration(t, begun, got.Devices[0].Seen, 3*time.Second, "a notification must not count as activity of the device")
+			assert.WithinDuration(t, begun, got.Devices[0].Seen, 3*time.Second,
+				"a notification must not count as activity of the device")
 		}
 		s.Close(t.Context())
 	})
@@ -316,7 +342,8 @@ func TestFindAddress(t *testing.T) {
 			assert.NotContains(t, w.Header().Get("Location"), "juliet", account)
 			assert.NotContains(t, plain(w.Body.String()), "alert accepted", account)
 			s.enable(account, phone)
-			assert.Equal(t, pageURL("account", "jid", account), s.get(pageURL("find", "q", account)).Header().Get("Location"))
+			assert.Equal(t, pageURL("account", "jid", account),
+				s.get(pageURL("find", "q", account)).Header().Get("Location"))
 		}
 	})
 }
@@ -327,9 +354,13 @@ func TestFindAddressInAnySpelling(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScene(t, Config{}, nil)
 		s.enable("Anna@Example.com", phone)
-		for _, asked := range []string{"Anna@Example.com", "anna@example.com", "ANNA@example.com/phone", "xmpp:anna@example.com"} {
+		for _, asked := range []string{
+			"Anna@Example.com", "anna@example.com", "ANNA@example.com/phone",
+			"xmpp:anna@example.com",
+		} {
 			w := s.get(pageURL("find", "q", asked))
-			assert.Equal(t, pageURL("account", "jid", "Anna@Example.com"), w.Header().Get("Location"), asked)
+			assert.Equal(t, pageURL("account", "jid", "Anna@Example.com"),
+				w.Header().Get("Location"), asked)
 		}
 		o := &operator{t: t, s: s}
 		o.open(pageURL("account", "jid", "anna@example.com"))
@@ -343,8 +374,11 @@ func TestSessionResource(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScene(t, Config{}, nil)
 		id := push.SessionID{Account: juliet, ID: "s1"}
-		s.raise(push.SessionOpen{Session: id, JID: juliet + "/phone", Client: "c1"}, push.PushEnable{Session: id, Key: phone})
-		assert.Contains(t, s.get(pageURL("session", "jid", juliet, "id", "s1"), asData).Body.String(), `"resource": "phone"`)
+		s.raise(push.SessionOpen{Session: id, JID: juliet + "/phone", Client: "c1"},
+			push.PushEnable{Session: id, Key: phone})
+		assert.Contains(t,
+			s.get(pageURL("session", "jid", juliet, "id", "s1"), asData).Body.String(),
+			`"resource": "phone"`)
 	})
 }
 
@@ -357,15 +391,22 @@ func TestFindTime(t *testing.T) {
 		s.asleep(juliet, phone)
 		for i := range 5 {
 			time.Sleep(time.Minute)
-			s.raise(push.StanzaQueued{Session: push.SessionID{Account: juliet, ID: "session of " + juliet}, Stanza: chat(fmt.Sprint("n", i), juliet)})
+			s.raise(push.StanzaQueued{
+				Session: push.SessionID{Account: juliet, ID: "session of " + juliet},
+				Stanza:  chat(fmt.Sprint("n", i), juliet),
+			})
 		}
-		for _, asked := range []string{"juliet@example.com 11:27", "juliet@example.com, 11:27", "juliet 11:27", "juliet at 11:27 am"} {
+		for _, asked := range []string{
+			"juliet@example.com 11:27", "juliet@example.com, 11:27", "juliet 11:27",
+			"juliet at 11:27 am",
+		} {
 			w := s.get(pageURL("find", "q", asked))
 			require.Equal(t, 303, w.Code, asked)
 			o := &operator{t: t, s: s}
 			o.open(w.Header().Get("Location"))
 			assert.Equal(t, 1, strings.Count(o.body, `aria-current="true"`), asked)
-			assert.Contains(t, plain(o.row("11:27").body), "The push service accepted the notification for phone at 11:27:0", asked)
+			assert.Contains(t, plain(o.row("11:27").body),
+				"The push service accepted the notification for phone at 11:27:0", asked)
 		}
 	})
 }
@@ -376,7 +417,8 @@ func TestDoNotDisturb(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScene(t, Config{}, nil)
 		laptop := push.SessionID{Account: juliet, ID: "laptop"}
-		s.raise(push.SessionOpen{Session: laptop, JID: juliet + "/laptop"}, push.SessionPresence{Session: laptop, DoNotDisturb: true})
+		s.raise(push.SessionOpen{Session: laptop, JID: juliet + "/laptop"},
+			push.SessionPresence{Session: laptop, DoNotDisturb: true})
 		s.enable(juliet, phone)
 		s.raise(push.ArchiveAdded{Account: juliet, Stanza: chat("m1", juliet)})
 		time.Sleep(time.Hour)
@@ -384,11 +426,13 @@ func TestDoNotDisturb(t *testing.T) {
 		page := s.get("account?jid=" + juliet).Body.String()
 		assert.Contains(t, plain(page), "phone delayed")
 		assert.Contains(t, s.says("story?stanza=m1&jid="+juliet), "phone: delayed on purpose")
-		assert.NotContains(t, page, "2262", "the page shows the latest possible time as the next try")
+		assert.NotContains(t, page, "2262",
+			"the page shows the latest possible time as the next try")
 		s.raise(push.SessionPresence{Session: laptop})
 		time.Sleep(10 * time.Minute)
 		assert.Contains(t, s.says(""), "All is well since 00:00")
-		assert.Contains(t, s.says("story?stanza=m1&jid="+juliet), "This server delayed the notification until 01:00:00, because the user did not want to be disturbed.")
+		assert.Contains(t,
+			s.says("story?stanza=m1&jid="+juliet), "This server delayed the notification until 01:00:00, because the user did not want to be disturbed.")
 	})
 }
 
@@ -416,12 +460,14 @@ func TestManyDevices(t *testing.T) {
 	}
 	synctest.Test(t, func(t *testing.T) {
 		h := NewHistory(HistoryConfig{})
-		e, err := push.New(push.Config{Host: "example.com", Observer: h.Observer(), Policy: push.Policy{MaxRegistrations: -1}, Publisher: push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
-			if n.Node >= "n400" {
-				return &push.ReplyError{Type: "cancel", Condition: "item-not-found"}
-			}
-			return nil
-		})})
+		e, err := push.New(push.Config{Host: "example.com", Observer: h.Observer(),
+			Policy: push.Policy{MaxRegistrations: -1},
+			Publisher: push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
+				if n.Node >= "n400" {
+					return &push.ReplyError{Type: "cancel", Condition: "item-not-found"}
+				}
+				return nil
+			})})
 		require.NoError(t, err)
 		p, err := New(Config{Engine: e, History: h, Authorize: anybody})
 		require.NoError(t, err)
@@ -432,11 +478,13 @@ func TestManyDevices(t *testing.T) {
 		s.raise(push.Offline{Account: juliet, Stanza: chat("m1", juliet)})
 		time.Sleep(time.Minute)
 		page := s.get("account?jid=" + juliet).Body.String()
-		assert.Equal(t, 3, strings.Count(page, `<span class="mark"`)+strings.Count(page, `<span class="mark `))
+		assert.Equal(t, 3, strings.Count(page, `<span class="mark"`)+
+			strings.Count(page, `<span class="mark `))
 		assert.Contains(t, page, "and others, of 500 devices")
 		assert.Equal(t, 12, strings.Count(page, "<article"))
 		assert.Contains(t, page, "All 500 devices")
-		assert.Contains(t, s.get("account?jid="+juliet+"&device="+appServer+"+n007").Body.String(), `id="device push.example.net n007"`)
+		assert.Contains(t, s.get("account?jid="+juliet+"&device="+appServer+"+n007").Body.String(),
+			`id="device push.example.net n007"`)
 		page = s.get("story?stanza=m1&jid=" + juliet).Body.String()
 		assert.Equal(t, 12, strings.Count(page, `<li class="way`))
 		assert.Contains(t, page, "All 500 devices")
@@ -448,14 +496,19 @@ func TestManyDevices(t *testing.T) {
 func TestRefusesAfterHours(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var answer answering
-		s := newScene(t, Config{}, func(_ context.Context, n *push.Notification) error { return answer.to(n.Service) })
+		s := newScene(t, Config{}, func(_ context.Context, n *push.Notification) error {
+			return answer.to(n.Service)
+		})
 		user := func(i int) string { return fmt.Sprintf("user%d@example.com", i) }
 		for i := range 12 {
 			s.enable(user(i), phone)
 		}
 		load := func(seconds int) {
 			for m := range seconds {
-				s.raise(push.Offline{Account: user(m % 12), Stanza: chat(fmt.Sprint("m", time.Now().Unix()), user(m%12))})
+				s.raise(push.Offline{
+					Account: user(m % 12),
+					Stanza:  chat(fmt.Sprint("m", time.Now().Unix()), user(m%12)),
+				})
 				time.Sleep(time.Second)
 			}
 		}
@@ -466,7 +519,8 @@ func TestRefusesAfterHours(t *testing.T) {
 		load(45)
 		assert.Contains(t, s.says("service?name="+appServer), appServer+" answers with errors")
 		load(60)
-		assert.Contains(t, s.says(""), appServer+" has refused everything since "+begun+", which affects 12 users")
+		assert.Contains(t, s.says(""),
+			appServer+" has refused everything since "+begun+", which affects 12 users")
 		answer.set(appServer, nil)
 		load(1800)
 		assert.Contains(t, s.says(""), "All is well since 03:")
@@ -561,10 +615,14 @@ func TestEngineCalledWithoutLock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScene(t, Config{}, nil)
 		s.asleep(juliet, phone)
-		p, err := New(Config{Engine: watchful{s.Engine, t, s.History}, History: s.History, Authorize: anybody})
+		p, err := New(Config{
+			Engine: watchful{s.Engine, t, s.History}, History: s.History, Authorize: anybody,
+		})
 		require.NoError(t, err)
 		s.pages = p
-		for _, path := range []string{"", "account?jid=" + juliet, "service?name=" + appServer, "waiting"} {
+		for _, path := range []string{
+			"", "account?jid=" + juliet, "service?name=" + appServer, "waiting",
+		} {
 			assert.Equal(t, 200, s.get(path).Code, path)
 		}
 	})
@@ -592,7 +650,10 @@ func TestStartWithoutDatabase(t *testing.T) {
 func TestOnItsWay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		takes := 100 * time.Millisecond
-		s := newScene(t, Config{}, func(context.Context, *push.Notification) error { time.Sleep(takes); return nil })
+		s := newScene(t, Config{}, func(context.Context, *push.Notification) error {
+			time.Sleep(takes)
+			return nil
+		})
 		s.enable(juliet, phone)
 		s.raise(push.Offline{Account: juliet, Stanza: chat("m1", juliet)})
 		time.Sleep(time.Minute)
@@ -620,8 +681,10 @@ func TestReviveAfterRestart(t *testing.T) {
 		s.raise(push.Offline{Account: juliet, Stanza: chat("m1", juliet)})
 		require.NoError(t, s.Close(t.Context()))
 		s = startOn(t, store, refuse)
-		w := s.post("revive", url.Values{"service": {appServer}, "cause": {"item-not-found"}, "since": {"24h"}})
+		w := s.post("revive",
+			url.Values{"service": {appServer}, "cause": {"item-not-found"}, "since": {"24h"}})
 		require.Equal(t, 303, w.Code)
-		assert.Contains(t, s.says(w.Header().Get("Location")), "The devices of 1 user are enabled again.")
+		assert.Contains(t, s.says(w.Header().Get("Location")),
+			"The devices of 1 user are enabled again.")
 	})
 }

@@ -15,7 +15,8 @@ import (
 // TestOrdinaryConversation shows the pages of a user who chats at a computer.
 // A message is a problem only if no connection has received it.
 func TestOrdinaryConversation(t *testing.T) {
-	desk, pocket := push.SessionID{Account: juliet, ID: "desk"}, push.SessionID{Account: juliet, ID: "pocket"}
+	desk, pocket := push.SessionID{Account: juliet, ID: "desk"},
+		push.SessionID{Account: juliet, ID: "pocket"}
 	in, out := chat("m1", juliet), chat("m1", "romeo@example.net")
 	out.From = juliet + "/desk"
 	archived := push.ArchiveAdded{Account: juliet, Stanza: in}
@@ -29,11 +30,15 @@ func TestOrdinaryConversation(t *testing.T) {
 		"sent":       {[]push.Event{push.ArchiveAdded{Account: juliet, Stanza: out}}, MarkOwn, nothing},
 		"left later": {[]push.Event{archived, push.SessionClose{Session: desk}}, MarkShown, none},
 		"in a room":  {[]push.Event{push.RoomMessage{Account: juliet, Joined: []string{desk.ID}, Stanza: in}}, MarkShown, nothing},
-		"beside sleeper": {[]push.Event{push.SessionOpen{Session: pocket}, push.HibernationStart{Session: pocket},
+		"beside sleeper": {[]push.Event{push.SessionOpen{Session: pocket},
+			push.HibernationStart{Session: pocket},
 			archived, push.StanzaQueued{Session: pocket, Stanza: in}}, MarkShown, nothing},
-		"confirmed late": {[]push.Event{archived, push.AckDelayed{Session: desk, Stanzas: []push.Stanza{in}},
+		"confirmed late": {[]push.Event{archived,
+			push.AckDelayed{Session: desk, Stanzas: []push.Stanza{in}},
 			push.Acknowledged{Session: desk, IDs: []string{in.ID}}}, MarkShown, nothing},
-		"sent, with a phone": {[]push.Event{push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone},
+		"sent, with a phone": {[]push.Event{push.PushEnable{
+			Session: push.SessionID{Account: juliet}, Key: phone,
+		},
 			push.ArchiveAdded{Account: juliet, Stanza: out}}, MarkOwn, "Notifications are on for 1 device."},
 
 		"not in the room": {[]push.Event{push.RoomMessage{Account: juliet, Stanza: in}}, MarkNobody, none},
@@ -51,11 +56,13 @@ func TestOrdinaryConversation(t *testing.T) {
 					Summary  string
 					Messages []struct{ Devices []struct{ Mark Mark } }
 				}
-				require.NoError(t, json.Unmarshal(s.get("account?jid="+juliet, asData).Body.Bytes(), &page))
+				require.NoError(t,
+					json.Unmarshal(s.get("account?jid="+juliet, asData).Body.Bytes(), &page))
 				assert.Equal(t, c.mark, page.Messages[0].Devices[0].Mark)
 				assert.Regexp(t, "^"+c.summary, page.Summary)
 				assert.Equal(t, c.mark, s.Explain("m1")[0].Answers[0].Mark)
-				account, story := s.get("account?jid="+juliet).Body.String(), s.get("story?stanza=m1&jid="+juliet).Body.String()
+				account, story := s.get("account?jid="+juliet).Body.String(),
+					s.get("story?stanza=m1&jid="+juliet).Body.String()
 				if c.mark == MarkNobody {
 					assert.Contains(t, account, `<b class="bad">No device has`)
 					return
@@ -77,7 +84,8 @@ func TestConnectionEndsWithEngine(t *testing.T) {
 		push.ArchiveAdded{Account: juliet, Stanza: chat("m1", juliet)},
 	} {
 		o.Started(time.Now(), "example.com", push.Policy{})
-		o.Decided(1, time.Now(), ev, &push.Decision{Account: juliet, Reason: push.ReasonNoRegistration}, 0)
+		o.Decided(1, time.Now(), ev,
+			&push.Decision{Account: juliet, Reason: push.ReasonNoRegistration}, 0)
 	}
 	assert.Equal(t, MarkNobody, h.Explain("m1")[0].Answers[0].Mark)
 }

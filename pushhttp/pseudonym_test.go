@@ -36,7 +36,9 @@ func (talkative) VetoPublish(_ context.Context, n *push.Notification) string {
 }
 
 func (talkative) Status() cluster.Status {
-	return cluster.Status{Node: "a", Partitions: []cluster.Partition{{Err: `account "private@example.com": damaged`}}}
+	return cluster.Status{
+		Node: "a", Partitions: []cluster.Partition{{Err: `account "private@example.com": damaged`}},
+	}
 }
 
 // TestPseudonymsOnAllPages puts the word "private" wherever users and their
@@ -47,7 +49,8 @@ func TestPseudonymsOnAllPages(t *testing.T) {
 		const account, service = "private@example.com", "private@example.org/private"
 		h := NewHistory(HistoryConfig{})
 		e, err := push.New(push.Config{
-			Host: "example.com", Observer: h.Observer(), Veto: talkative{}, Policy: push.Policy{MaxRegistrations: 9, MaxErrors: 1},
+			Host: "example.com", Observer: h.Observer(), Veto: talkative{},
+			Policy: push.Policy{MaxRegistrations: 9, MaxErrors: 1},
 			Publisher: push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
 				switch kind, _, _ := strings.Cut(n.Node, " "); kind {
 				case "gone":
@@ -60,38 +63,66 @@ func TestPseudonymsOnAllPages(t *testing.T) {
 		})
 		require.NoError(t, err)
 		defer e.Close(t.Context())
-		p, err := New(Config{Engine: e, History: h, Cluster: talkative{}, Authorize: anybody, Pseudonyms: true,
+		p, err := New(Config{Engine: e, History: h, Cluster: talkative{}, Authorize: anybody,
+			Pseudonyms:  true,
 			Differences: []Difference{{Account: account, Text: service + "/private node no: muted"}}})
 		require.NoError(t, err)
 		s := &scene{t, e, h, p}
-		asked := &wishes.Wishes{Name: "private phone", Muted: []string{"private@example.net"}, Identity: "client/private"}
+		asked := &wishes.Wishes{
+			Name: "private phone", Muted: []string{"private@example.net"},
+			Identity: "client/private",
+		}
 		for i, k := range []push.Key{
-			{Service: service, Node: "gone " + account}, {Service: service, Node: "busy " + account}, {Service: service},
-			{Service: "example.org/private", Node: "vetoed private"}, {Service: appServer, Node: "removed private"},
+			{Service: service, Node: "gone " + account},
+			{Service: service, Node: "busy " + account}, {Service: service},
+			{Service: "example.org/private", Node: "vetoed private"},
+			{Service: appServer, Node: "removed private"},
 		} {
 			id := push.SessionID{Account: account, ID: account + "/" + k.Node}
 			open := push.SessionOpen{Session: id, JID: account + "/private " + k.Node}
-			enable := push.PushEnable{Session: id, Key: k, Options: []push.Field{{Var: "private", Values: []string{"private"}}}}
+			enable := push.PushEnable{
+				Session: id, Key: k,
+				Options: []push.Field{{Var: "private", Values: []string{"private"}}},
+			}
 			if i%2 == 1 {
 				open.Client, enable.Wishes = "private "+k.Node, asked
 			}
 			s.raise(open, enable, push.HibernationStart{Session: id})
 		}
 		restored := push.SessionID{Account: account, ID: "restored"}
-		s.raise(push.SessionRestored{Session: restored, JID: account + "/private", Bound: push.Key{Service: service}, IsBound: true},
-			push.PushEnable{Session: restored, Key: push.Key{Service: appServer, Node: push.Push2Node},
-				Wishes: &wishes.Wishes{Push2: &wishes.Push2{Client: wishes.NewSecret("private"), Matches: []wishes.Match{{Profile: wishes.MatchImportant}}}}})
+		s.raise(push.SessionRestored{
+			Session: restored, JID: account + "/private", Bound: push.Key{Service: service},
+			IsBound: true,
+		},
+			push.PushEnable{Session: restored,
+				Key: push.Key{Service: appServer, Node: push.Push2Node},
+				Wishes: &wishes.Wishes{
+					Push2: &wishes.Push2{
+						Client:  wishes.NewSecret("private"),
+						Matches: []wishes.Match{{Profile: wishes.MatchImportant}},
+					},
+				}})
 		for _, id := range []string{"m1", "vetoed", "private@example.net/private"} {
-			st := push.Stanza{ID: id, From: "private@rooms.example.net/private", To: account, Class: push.ClassImportant,
-				Kind: push.KindMessage, Info: &push.ChatInfo{Nick: "private", Nicks: []string{"private too"}}}
+			st := push.Stanza{ID: id, From: "private@rooms.example.net/private", To: account,
+				Class: push.ClassImportant,
+				Kind:  push.KindMessage,
+				Info:  &push.ChatInfo{Nick: "private", Nicks: []string{"private too"}}}
 			s.raise(push.Offline{Account: account, Stanza: st})
 			time.Sleep(time.Minute)
 		}
-		s.raise(push.PushDisable{Session: push.SessionID{Account: account}, Key: push.Key{Service: appServer, Node: "removed private"}})
+		s.raise(push.PushDisable{
+			Session: push.SessionID{Account: account},
+			Key:     push.Key{Service: appServer, Node: "removed private"},
+		})
 
 		user := p.shownJID(account)
-		todo := []string{"./", "services", "cluster", "trace?jid=" + user, "session?id=restored&jid=" + user}
-		for _, q := range []string{account, service, "gone " + account, "private@rooms.example.net", "private@example.net/private"} {
+		todo := []string{
+			"./", "services", "cluster", "trace?jid=" + user, "session?id=restored&jid=" + user,
+		}
+		for _, q := range []string{
+			account, service, "gone " + account, "private@rooms.example.net",
+			"private@example.net/private",
+		} {
 			to := s.get("find?q=" + url.QueryEscape(q)).Header().Get("Location")
 			require.NotEmpty(t, to, q)
 			todo = append(todo, to)
@@ -109,7 +140,8 @@ func TestPseudonymsOnAllPages(t *testing.T) {
 			w := s.get(path)
 			page := w.Body.String()
 			require.NotEqual(t, 404, w.Code, path)
-			if before, _, found := strings.Cut(path+page+s.get(path, asData).Body.String(), "private"); found {
+			if before, _, found := strings.Cut(path+page+s.get(path, asData).Body.String(),
+				"private"); found {
 				t.Fatalf("%s shows a name after %q", path, before[max(len(before)-80, 0):])
 			}
 			if to := w.Header().Get("Location"); to != "" {

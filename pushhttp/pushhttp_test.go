@@ -97,8 +97,10 @@ func (s *scene) get(path string, change ...func(*http.Request)) *httptest.Respon
 	return w
 }
 
-func (s *scene) post(path string, form url.Values, change ...func(*http.Request)) *httptest.ResponseRecorder {
-	r := httptest.NewRequest("POST", "http://localhost/admin/push/"+path, strings.NewReader(form.Encode()))
+func (s *scene) post(path string, form url.Values,
+	change ...func(*http.Request)) *httptest.ResponseRecorder {
+	r := httptest.NewRequest("POST", "http://localhost/admin/push/"+path,
+		strings.NewReader(form.Encode()))
 	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	r.Header.Set("Sec-Fetch-Site", "same-origin")
 	for _, c := range change {
@@ -112,7 +114,9 @@ func (s *scene) post(path string, form url.Values, change ...func(*http.Request)
 func asData(r *http.Request) { r.Header.Set("Accept", "application/json") }
 
 func chat(id, to string) push.Stanza {
-	return push.Stanza{ID: id, From: "romeo@example.net/orchard", To: to, Body: text, Class: push.ClassImportant}
+	return push.Stanza{
+		ID: id, From: "romeo@example.net/orchard", To: to, Body: text, Class: push.ClassImportant,
+	}
 }
 
 // asleep raises the events of a phone that is hibernated and then receives a
@@ -121,7 +125,9 @@ func (s *scene) asleep(account string, k push.Key) push.SessionID {
 	id := push.SessionID{Account: account, ID: "session of " + account}
 	s.raise(
 		push.SessionOpen{Session: id, JID: account + "/phone"},
-		push.PushEnable{Session: id, Key: k, Options: []push.Field{{Var: "secret", Values: []string{secret}}}},
+		push.PushEnable{
+			Session: id, Key: k, Options: []push.Field{{Var: "secret", Values: []string{secret}}},
+		},
 		push.HibernationStart{Session: id},
 		push.StanzaQueued{Session: id, Stanza: chat("m1", account)},
 	)
@@ -140,29 +146,40 @@ func TestStory(t *testing.T) {
 			return nil
 		})
 		s.asleep(juliet, phone)
-		s.raise(push.PushEnable{Session: push.SessionID{Account: juliet}, Key: push.Key{Service: appServer, Node: "old"}})
+		s.raise(push.PushEnable{
+			Session: push.SessionID{Account: juliet},
+			Key:     push.Key{Service: appServer, Node: "old"},
+		})
 		s.raise(push.ArchiveAdded{Account: juliet, Stanza: chat("m1", juliet)})
 		time.Sleep(time.Second)
 		synctest.Wait()
 
 		page := s.get("account?view=events&jid=" + url.QueryEscape(juliet)).Body.String()
 		for _, want := range []string{
-			"stanza-queued", "session hibernated: left to stanza-queued", "accepted after 40 ms", "<bdi>alert accepted</bdi>", "session of ",
+			"stanza-queued", "session hibernated: left to stanza-queued", "accepted after 40 ms",
+			"<bdi>alert accepted</bdi>", "session of ",
 			"disabled: errors of the push service (item-not-found)", "rule queued", ">asleep<",
 		} {
 			assert.Contains(t, page, want)
 		}
 		page = s.get("account?jid=" + url.QueryEscape(juliet)).Body.String()
-		for _, want := range []string{">message</a>", "<b>alert accepted</b>", "<b>failed</b>", "The push service says that <bdi>old</bdi> is gone (<bdi>cancel/item-not-found</bdi>)"} {
+		for _, want := range []string{
+			">message</a>", "<b>alert accepted</b>", "<b>failed</b>",
+			"The push service says that <bdi>old</bdi> is gone (<bdi>cancel/item-not-found</bdi>)",
+		} {
 			assert.Contains(t, page, want)
 		}
 		story := s.get("story?jid=" + url.QueryEscape(juliet) + "&stanza=m1").Body.String()
-		assert.Contains(t, story, "The push service accepted the notification for <bdi>phone</bdi> at <time")
+		assert.Contains(t, story,
+			"The push service accepted the notification for <bdi>phone</bdi> at <time")
 		assert.Contains(t, story, "So this server disabled the device at")
 		assert.Contains(t, story, openApp)
 
 		over := s.get("", asData).Body.String()
-		for _, want := range []string{"device disabled", "item-not-found", appServer, juliet, "message archived and device has no session", "no-session"} {
+		for _, want := range []string{
+			"device disabled", "item-not-found", appServer, juliet,
+			"message archived and device has no session", "no-session",
+		} {
 			assert.Contains(t, over, want)
 		}
 		for _, p := range []string{page, story, over, s.get("trace?jid=" + juliet).Body.String()} {
@@ -170,12 +187,17 @@ func TestStory(t *testing.T) {
 			assert.NotContains(t, p, secret)
 		}
 
-		only := s.get("account?view=events&only=trouble&jid=" + url.QueryEscape(juliet)).Body.String()
+		only := s.get("account?view=events&only=trouble&jid=" +
+			url.QueryEscape(juliet)).Body.String()
 		assert.NotContains(t, only, ">session-open<")
 		assert.Contains(t, only, "item-not-found")
-		assert.Contains(t, s.get("account?view=events&jid="+juliet+"&device="+url.QueryEscape(appServer+" old")).Body.String(), "archive-added")
-		assert.Contains(t, s.get("account?jid="+juliet+"&to=1999-01-01T00:00").Body.String(), "These pages show nothing from before")
-		assert.Contains(t, s.get("account?jid="+juliet+"&from=2000-01-01T01:00").Body.String(), "No entry matches the filter")
+		assert.Contains(t,
+			s.get("account?view=events&jid="+juliet+"&device="+
+				url.QueryEscape(appServer+" old")).Body.String(), "archive-added")
+		assert.Contains(t, s.get("account?jid="+juliet+"&to=1999-01-01T00:00").Body.String(),
+			"These pages show nothing from before")
+		assert.Contains(t, s.get("account?jid="+juliet+"&from=2000-01-01T01:00").Body.String(),
+			"No entry matches the filter")
 		assert.Equal(t, 404, s.get("story?jid="+juliet+"&stanza=none").Code)
 		assert.Equal(t, 404, s.get("elsewhere").Code)
 	})
@@ -186,7 +208,9 @@ func TestStory(t *testing.T) {
 // history is missing. The history contains the events of two Engines, one after
 // the other.
 func TestDownload(t *testing.T) {
-	for name, bound := range map[string]HistoryConfig{"whole": {}, "evicted": {Lines: 2000, PerAccount: 40}} {
+	for name, bound := range map[string]HistoryConfig{
+		"whole": {}, "evicted": {Lines: 2000, PerAccount: 40},
+	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				h := NewHistory(bound)
@@ -194,24 +218,34 @@ func TestDownload(t *testing.T) {
 					tries := 0
 					var live []string
 					watch := &push.Observer{
-						Decided: func(number uint64, _ time.Time, ev push.Event, d *push.Decision, _ time.Duration) {
+						Decided: func(number uint64, _ time.Time, ev push.Event, d *push.Decision,
+							_ time.Duration) {
 							if d.Account == juliet && len(d.Verdicts) > 0 {
 								live = append(live, fmt.Sprint(ev.Name(), d.Verdicts))
 							}
 						},
 						Sent: func(_ time.Time, n *push.Notification) {
 							if n.Account == juliet {
-								live = append(live, fmt.Sprint("publish ", n.Key, n.Class, n.Count, n.Try))
+								live = append(live,
+									fmt.Sprint("publish ", n.Key, n.Class, n.Count, n.Try))
 							}
 						},
 					}
 					e, err := push.New(push.Config{
-						Host: "example.com", Observer: push.Observers(h.Observer(), watch), Veto: no{},
-						Policy: push.Policy{Delay: 300 * time.Millisecond, RetryMin: 500 * time.Millisecond, MinInterval: -1 + time.Duration(round)*2, Expire: 30 * time.Second, MaxErrors: 4},
-						Publisher: push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
+						Host: "example.com", Observer: push.Observers(h.Observer(), watch),
+						Veto: no{},
+						Policy: push.Policy{
+							Delay: 300 * time.Millisecond, RetryMin: 500 * time.Millisecond,
+							MinInterval: -1 + time.Duration(round)*2, Expire: 30 * time.Second,
+							MaxErrors: 4,
+						},
+						Publisher: push.PublisherFunc(func(_ context.Context,
+							n *push.Notification) error {
 							time.Sleep(50 * time.Millisecond)
 							if tries++; tries%5 == 2 {
-								return &push.ReplyError{Type: "wait", Condition: "resource-constraint"}
+								return &push.ReplyError{
+									Type: "wait", Condition: "resource-constraint",
+								}
 							} else if tries%7 == 3 {
 								return &push.ReplyError{Type: "cancel", Condition: "bad-request"}
 							}
@@ -224,15 +258,28 @@ func TestDownload(t *testing.T) {
 					s := &scene{t, e, h, p}
 					for i := range 20 {
 						id := push.SessionID{Account: juliet, ID: fmt.Sprint("s", round, i)}
-						m := func(j int) push.Stanza { return chat(fmt.Sprintf("m%d-%d-%d", round, i, j), juliet) }
-						s.raise(push.SessionOpen{Session: id, JID: juliet + "/phone"}, push.PushEnable{Session: id, Key: phone, Options: []push.Field{{Var: "secret", Values: []string{secret}}}},
-							push.ArchiveAdded{Account: juliet, Stanza: m(1)}, push.AckDelayed{Session: id, Stanzas: []push.Stanza{m(1), m(2)}}, push.HibernationStart{Session: id, Stanzas: []push.Stanza{m(2), m(3)}})
+						m := func(j int) push.Stanza {
+							return chat(fmt.Sprintf("m%d-%d-%d", round, i, j), juliet)
+						}
+						s.raise(push.SessionOpen{
+							Session: id, JID: juliet + "/phone",
+						}, push.PushEnable{
+							Session: id, Key: phone,
+							Options: []push.Field{{Var: "secret", Values: []string{secret}}},
+						},
+							push.ArchiveAdded{Account: juliet, Stanza: m(1)}, push.AckDelayed{
+								Session: id, Stanzas: []push.Stanza{m(1), m(2)},
+							}, push.HibernationStart{
+								Session: id, Stanzas: []push.Stanza{m(2), m(3)},
+							})
 						time.Sleep(time.Duration(i) * 170 * time.Millisecond)
-						s.raise(push.StanzaQueued{Session: id, Stanza: m(4)}, push.Ping{Account: juliet})
+						s.raise(push.StanzaQueued{Session: id, Stanza: m(4)},
+							push.Ping{Account: juliet})
 						if i%3 == 0 {
 							s.raise(push.HibernationEnd{Session: id})
 						}
-						s.raise(push.SessionClose{Session: id}, push.Offline{Account: juliet, Stanza: m(5)})
+						s.raise(push.SessionClose{Session: id},
+							push.Offline{Account: juliet, Stanza: m(5)})
 					}
 					time.Sleep(time.Minute)
 					require.NoError(t, e.Close(t.Context()))
@@ -247,18 +294,21 @@ func TestDownload(t *testing.T) {
 						}
 					})
 					r.Observe(&push.Observer{
-						Decided: func(_ uint64, _ time.Time, ev push.Event, d *push.Decision, _ time.Duration) {
+						Decided: func(_ uint64, _ time.Time, ev push.Event, d *push.Decision,
+							_ time.Duration) {
 							if len(d.Verdicts) > 0 {
 								again = append(again, fmt.Sprint(ev.Name(), d.Verdicts))
 							}
 						},
 						Sent: func(_ time.Time, n *push.Notification) {
-							again = append(again, fmt.Sprint("publish ", n.Key, n.Class, n.Count, n.Try))
+							again = append(again,
+								fmt.Sprint("publish ", n.Key, n.Class, n.Count, n.Try))
 						},
 					})
 					require.ErrorIs(t, r.Run(trace.NewReader(w.Body)), io.EOF)
 					for _, d := range differs {
-						assert.Contains(t, d, "before the recording began", "the only differences may be those due to missing events")
+						assert.Contains(t, d, "before the recording began",
+							"the only differences may be those due to missing events")
 					}
 					require.Greater(t, len(live), 100)
 					if name == "whole" {
@@ -296,15 +346,23 @@ var (
 func TestHostileNames(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScene(t, Config{}, func(context.Context, *push.Notification) error {
-			return &push.ReplyError{Type: `"><script>alert(5)</script>`, Condition: `%v*<img src=x onerror=alert(6)>`}
+			return &push.ReplyError{
+				Type: `"><script>alert(5)</script>`, Condition: `%v*<img src=x onerror=alert(6)>`,
+			}
 		})
-		bad := push.Key{Service: `<script>alert(2)</script>.example`, Node: `"onmouseover="alert(3)`}
+		bad := push.Key{
+			Service: `<script>alert(2)</script>.example`, Node: `"onmouseover="alert(3)`,
+		}
 		s.asleep(nasty, bad)
 		st := chat(`<script>alert(4)</script>`, nasty)
 		st.From = `<b onclick=alert(7)>@example.net`
 		s.raise(push.Offline{Account: nasty, Stanza: st})
-		s.pages.post(httptest.NewRecorder(), httptest.NewRequest("POST", "/ping", nil), `<script>`, "ping")
-		for _, path := range []string{"", "account?jid=" + url.QueryEscape(nasty), "story?jid=" + url.QueryEscape(nasty) + "&stanza=" + url.QueryEscape(st.ID)} {
+		s.pages.post(httptest.NewRecorder(), httptest.NewRequest("POST", "/ping", nil),
+			`<script>`, "ping")
+		for _, path := range []string{
+			"", "account?jid=" + url.QueryEscape(nasty),
+			"story?jid=" + url.QueryEscape(nasty) + "&stanza=" + url.QueryEscape(st.ID),
+		} {
 			w := s.get(path)
 			require.Equal(t, 200, w.Code)
 			// All tags belong to the page.
@@ -325,18 +383,26 @@ func TestAccess(t *testing.T) {
 	_, err = New(Config{LoopbackDevelopment: true})
 	require.Error(t, err)
 
-	s := newScene(t, Config{Authorize: func(r *http.Request) (string, bool) { return "", r.Header.Get("Authorization") == "right" }}, nil)
-	for _, path := range []string{"", "account?jid=" + juliet, "style.css", "find?q=x", "services", "trace?jid=" + juliet} {
+	s := newScene(t, Config{Authorize: func(r *http.Request) (string, bool) {
+		return "", r.Header.Get("Authorization") == "right"
+	}}, nil)
+	for _, path := range []string{
+		"", "account?jid=" + juliet, "style.css", "find?q=x", "services", "trace?jid=" + juliet,
+	} {
 		w := s.get(path)
 		assert.Equal(t, 403, w.Code, path)
 		assert.Less(t, w.Body.Len(), 100, path)
 	}
 	assert.Equal(t, 403, s.post("ping", nil).Code)
-	assert.Equal(t, 200, s.get("", func(r *http.Request) { r.Header.Set("Authorization", "right") }).Code)
+	assert.Equal(t, 200, s.get("", func(r *http.Request) {
+		r.Header.Set("Authorization", "right")
+	}).Code)
 
 	s = newScene(t, Config{LoopbackDevelopment: true}, nil)
 	assert.Equal(t, 200, s.get("").Code)
-	assert.Equal(t, 200, s.get("", func(r *http.Request) { r.RemoteAddr, r.Host = "[::1]:1", "[::1]:80" }).Code)
+	assert.Equal(t, 200, s.get("", func(r *http.Request) {
+		r.RemoteAddr, r.Host = "[::1]:1", "[::1]:80"
+	}).Code)
 	for name, change := range map[string]func(*http.Request){
 		"remote address": func(r *http.Request) { r.RemoteAddr = "192.0.2.1:1" },
 		"DNS rebinding":  func(r *http.Request) { r.Host = "evil.example" },
@@ -386,11 +452,14 @@ func TestActions(t *testing.T) {
 		require.NoError(t, err)
 		assert.Empty(t, st.Registrations)
 		// All pages describe the operator's action in the same words.
-		assert.Contains(t, s.get("account?view=events&jid="+juliet).Body.String(), "switched off by the operator night watch")
+		assert.Contains(t, s.get("account?view=events&jid="+juliet).Body.String(),
+			"switched off by the operator night watch")
 		page = s.get("account?jid=" + juliet).Body.String()
-		assert.Contains(t, page, "The operator <bdi>night watch</bdi> switched off <bdi>phone</bdi> at")
+		assert.Contains(t, page,
+			"The operator <bdi>night watch</bdi> switched off <bdi>phone</bdi> at")
 		s.raise(push.Offline{Account: juliet, Stanza: chat("m9", juliet)})
-		assert.Contains(t, s.get("story?jid="+juliet+"&stanza=m9").Body.String(), "The operator <bdi>night watch</bdi> switched off <bdi>phone</bdi> at")
+		assert.Contains(t, s.get("story?jid="+juliet+"&stanza=m9").Body.String(),
+			"The operator <bdi>night watch</bdi> switched off <bdi>phone</bdi> at")
 
 		s.pages.cfg.ReadOnly = true
 		assert.Equal(t, 403, s.post("ping", form).Code)
@@ -406,7 +475,8 @@ func TestActionUsesEngineClock(t *testing.T) {
 		s.asleep(juliet, phone)
 		old := time.Now().Add(-8 * time.Hour)
 		s.pages.cfg.Now = func() time.Time { return old }
-		assert.Equal(t, 303, s.post("ping", url.Values{"jid": {juliet}, "service": {appServer}, "node": {"phone"}}).Code)
+		assert.Equal(t, 303, s.post("ping",
+			url.Values{"jid": {juliet}, "service": {appServer}, "node": {"phone"}}).Code)
 		ls := s.linesOf(juliet)
 		i := slices.IndexFunc(ls, func(l line) bool { return l.kind == isAction })
 		assert.True(t, old.Equal(ls[i].at()), "%v", ls[i].at())
@@ -419,8 +489,11 @@ func TestDisableWithoutNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScene(t, Config{}, nil)
 		s.asleep(juliet, phone)
-		s.raise(push.PushEnable{Session: push.SessionID{Account: juliet}, Key: push.Key{Service: appServer}})
-		assert.Equal(t, 303, s.post("disable", url.Values{"jid": {juliet}, "service": {appServer}}).Code)
+		s.raise(push.PushEnable{
+			Session: push.SessionID{Account: juliet}, Key: push.Key{Service: appServer},
+		})
+		assert.Equal(t, 303,
+			s.post("disable", url.Values{"jid": {juliet}, "service": {appServer}}).Code)
 		st, err := s.Inspect(t.Context(), juliet)
 		require.NoError(t, err)
 		require.Len(t, st.Registrations, 1)
@@ -442,7 +515,8 @@ func TestPseudonyms(t *testing.T) {
 		assert.NotContains(t, page, "romeo")
 		w := s.get("account?jid=" + juliet)
 		assert.Equal(t, "account?jid="+name, w.Header().Get("Location"))
-		assert.Equal(t, 303, s.post("ping", url.Values{"jid": {name}, "service": {appServer}, "node": {"phone"}}).Code)
+		assert.Equal(t, 303, s.post("ping",
+			url.Values{"jid": {name}, "service": {appServer}, "node": {"phone"}}).Code)
 		assert.Equal(t, 404, s.get("account?jid=user-0000000000000000").Code)
 		assert.Equal(t, 403, s.get("trace?jid="+name).Code)
 	})
@@ -452,21 +526,28 @@ func TestPseudonyms(t *testing.T) {
 // clients have asked for.
 func TestAccountPageShowsWishes(t *testing.T) {
 	asked := &wishes.Wishes{
-		IgnoreUnknown: true, Muted: []string{"tybalt@example.net"}, Groupchat: true, Away: true, Priority: true, Jingle: true, Identity: "client/phone",
+		IgnoreUnknown: true, Muted: []string{"tybalt@example.net"}, Groupchat: true, Away: true,
+		Priority: true, Jingle: true, Identity: "client/phone",
 		Rooms: []wishes.Room{
-			{Room: "cell@rooms.example.net", Allow: wishes.RoomNever}, {Room: "hall@rooms.example.net", Allow: wishes.RoomAlways},
+			{Room: "cell@rooms.example.net", Allow: wishes.RoomNever},
+			{Room: "hall@rooms.example.net", Allow: wishes.RoomAlways},
 			{Room: "verona@rooms.example.net", Allow: wishes.RoomMentioned, Nick: "Capulet"},
 		},
-		Encryption: &wishes.Encryption{Algorithm: wishes.AES128GCM, Key: wishes.NewSecret("hunter2-16bytes!")},
+		Encryption: &wishes.Encryption{
+			Algorithm: wishes.AES128GCM, Key: wishes.NewSecret("hunter2-16bytes!"),
+		},
 	}
 	key, err := ecdh.P256().GenerateKey(rand.Reader)
 	require.NoError(t, err)
-	push2 := &wishes.Wishes{Push2: &wishes.Push2{Client: wishes.NewSecret("hunter2"), Matches: []wishes.Match{
-		{Profile: wishes.MatchImportant, Grace: 144 * time.Second, Filters: []wishes.ChatFilter{
-			{JID: "a@example.net"}, {JID: "b@example.net", Mention: true}, {JID: "c@example.net", Reply: true}, {JID: "d@example.net", Mention: true, Reply: true},
-		}},
-		{Profile: wishes.MatchArchived, Send: &wishes.WebPush{Public: key.PublicKey().Bytes(), Auth: wishes.NewSecret("hunter2-16bytes!")}},
-	}}}
+	push2 := &wishes.Wishes{Push2: &wishes.Push2{Client: wishes.NewSecret("hunter2"),
+		Matches: []wishes.Match{
+			{Profile: wishes.MatchImportant, Grace: 144 * time.Second, Filters: []wishes.ChatFilter{
+				{JID: "a@example.net"}, {JID: "b@example.net", Mention: true}, {
+					JID: "c@example.net", Reply: true,
+				}, {JID: "d@example.net", Mention: true, Reply: true},
+			}},
+			{Profile: wishes.MatchArchived, Send: &wishes.WebPush{Public: key.PublicKey().Bytes(), Auth: wishes.NewSecret("hunter2-16bytes!")}},
+		}}}
 	lines := func(pseudonyms bool, w *wishes.Wishes) (got []string) {
 		synctest.Test(t, func(t *testing.T) {
 			s := newScene(t, Config{Pseudonyms: pseudonyms}, nil)
@@ -475,7 +556,8 @@ func TestAccountPageShowsWishes(t *testing.T) {
 			if w.Push2 != nil {
 				key.Node = push.Push2Node
 			}
-			s.raise(push.SessionOpen{Session: id, JID: juliet + "/phone"}, push.PushEnable{Session: id, Key: key, Wishes: w})
+			s.raise(push.SessionOpen{Session: id, JID: juliet + "/phone"},
+				push.PushEnable{Session: id, Key: key, Wishes: w})
 			name := juliet
 			if pseudonyms {
 				name = regexp.MustCompile(`user-[0-9a-f]{16}`).FindString(s.get("").Body.String())
@@ -489,7 +571,9 @@ func TestAccountPageShowsWishes(t *testing.T) {
 					Asked []string `json:"asked_for"`
 				} `json:"devices"`
 			}
-			require.NoError(t, json.Unmarshal(s.get(path, func(r *http.Request) { r.Header.Set("Accept", "application/json") }).Body.Bytes(), &v))
+			require.NoError(t, json.Unmarshal(s.get(path, func(r *http.Request) {
+				r.Header.Set("Accept", "application/json")
+			}).Body.Bytes(), &v))
 			require.Len(t, v.Devices, 1)
 			got = v.Devices[0].Asked
 		})
@@ -498,18 +582,22 @@ func TestAccountPageShowsWishes(t *testing.T) {
 	assert.Equal(t, []string{
 		"only messages from contacts and rooms", "no messages from tybalt@example.net",
 		"only messages from these rooms: cell@rooms.example.net (never), hall@rooms.example.net, verona@rooms.example.net (only if Capulet is mentioned)",
-		"also messages that arrive while the user is away from all connected devices", "whether a notification is urgent", "calls", "the sender and the text, encrypted (aes-128-gcm)",
+		"also messages that arrive while the user is away from all connected devices",
+		"whether a notification is urgent", "calls",
+		"the sender and the text, encrypted (aes-128-gcm)",
 		"the user’s chat settings for client/phone",
 	}, lines(false, asked))
 	assert.Equal(t, []string{
 		"match 1: important; fewer from a@example.net, b@example.net, c@example.net, d@example.net; 2m24s later if the user is active on another device",
 		"match 2: archived; with the encrypted message",
 	}, lines(false, push2))
-	assert.Equal(t, []string{"only messages from these rooms: none"}, lines(false, &wishes.Wishes{Groupchat: true}))
+	assert.Equal(t, []string{"only messages from these rooms: none"},
+		lines(false, &wishes.Wishes{Groupchat: true}))
 	for _, name := range []string{"tybalt", "verona", "Capulet"} {
 		assert.NotContains(t, strings.Join(lines(true, asked), " "), name)
 	}
-	assert.Equal(t, "x, x, x, x, x, x, x, x, x, x, x, x, 2 more", firstOf(make([]int, 14), func(int) string { return "x" }))
+	assert.Equal(t, "x, x, x, x, x, x, x, x, x, x, x, x, 2 more",
+		firstOf(make([]int, 14), func(int) string { return "x" }))
 }
 
 // TestHistoryHasNoText checks that the history contains neither the text of
@@ -520,8 +608,10 @@ func TestHistoryHasNoText(t *testing.T) {
 	st.Details = &push.Details{Hidden: text}
 	for _, ev := range []push.Event{
 		//lint:ignore SA1019 older hosts still raise it
-		push.StanzaQueued{Stanza: st}, push.ArchiveAdded{Stanza: st}, push.Offline{Stanza: st}, push.Groupchat{Stanza: st}, push.RoomMessage{Stanza: st},
-		push.AckDelayed{Stanzas: []push.Stanza{st}}, push.HibernationStart{Stanzas: []push.Stanza{st}},
+		push.StanzaQueued{Stanza: st}, push.ArchiveAdded{Stanza: st}, push.Offline{Stanza: st},
+		push.Groupchat{Stanza: st}, push.RoomMessage{Stanza: st},
+		push.AckDelayed{Stanzas: []push.Stanza{st}},
+		push.HibernationStart{Stanzas: []push.Stanza{st}},
 		push.PushEnable{Options: []push.Field{{Var: "secret", Values: []string{secret}}}},
 	} {
 		before := fmt.Sprintf("%+v", ev)
@@ -546,7 +636,8 @@ func TestHistoryIsBounded(t *testing.T) {
 		if i > 10_000 {
 			name = fmt.Sprintf("user%d@example.com", i)
 		}
-		o.Decided(uint64(i), time.Unix(int64(i), 0), push.Ping{Account: name}, &push.Decision{Account: name, Verdicts: []push.Verdict{{Key: phone}}}, 0)
+		o.Decided(uint64(i), time.Unix(int64(i), 0), push.Ping{Account: name},
+			&push.Decision{Account: name, Verdicts: []push.Verdict{{Key: phone}}}, 0)
 		if i == 10_000 {
 			ls := h.linesOf("noisy@example.com")
 			assert.Len(t, ls, 50, "want 50 events, because each has a verdict that also counts")
@@ -557,7 +648,9 @@ func TestHistoryIsBounded(t *testing.T) {
 	assert.Equal(t, 3000, h.room)
 	assert.LessOrEqual(t, len(h.accounts), 1501)
 	for i := range 1000 {
-		o.Replied(time.Now(), &push.Notification{Account: juliet, Key: push.Key{Service: fmt.Sprint(i)}}, push.Reply{Missing: true}, push.Result{Outcome: push.OutcomeTransient}, 0)
+		o.Replied(time.Now(), &push.Notification{
+			Account: juliet, Key: push.Key{Service: fmt.Sprint(i)},
+		}, push.Reply{Missing: true}, push.Result{Outcome: push.OutcomeTransient}, 0)
 	}
 	assert.Len(t, h.sums.services, maxServices)
 	assert.LessOrEqual(t, len(h.sums.changes), maxChanges)
@@ -576,7 +669,8 @@ func TestLinesOfWhileLinesChange(t *testing.T) {
 			if i%3 == 0 {
 				name = fmt.Sprintf("user%d@example.com", i%100)
 			}
-			o.Decided(uint64(i), time.Unix(int64(i), 0), push.Ping{Account: name}, &push.Decision{Account: name}, 0)
+			o.Decided(uint64(i), time.Unix(int64(i), 0), push.Ping{Account: name},
+				&push.Decision{Account: name}, 0)
 		}
 	}()
 	for running := true; running; {
@@ -610,7 +704,8 @@ func TestPageOfTenThousandLines(t *testing.T) {
 		assert.LessOrEqual(t, len(page), 200<<10)
 		seen += strings.Count(page, "<li id=\"m")
 		path = ""
-		if m := regexp.MustCompile(`href="(account[^"]*)" rel="next"`).FindStringSubmatch(page); m != nil {
+		if m := regexp.MustCompile(`href="(account[^"]*)" rel="next"`).FindStringSubmatch(
+			page); m != nil {
 			path = strings.ReplaceAll(m[1], "&amp;", "&")
 		}
 		if seen > 1000 {
@@ -624,13 +719,21 @@ func TestPageOfTenThousandLines(t *testing.T) {
 // account with three devices.
 func filled(t testing.TB, n int) *scene {
 	h := NewHistory(HistoryConfig{})
-	e, err := push.New(push.Config{Host: "example.com", Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil }), Observer: h.Observer()})
+	e, err := push.New(push.Config{
+		Host: "example.com",
+		Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+			return nil
+		}), Observer: h.Observer(),
+	})
 	require.NoError(t, err)
 	p, err := New(Config{Engine: e, History: h, Authorize: anybody})
 	require.NoError(t, err)
 	s := &scene{History: h, Engine: e, pages: p}
 	for i := range 3 {
-		_, err := e.Handle(t.Context(), push.PushEnable{Session: push.SessionID{Account: juliet}, Key: push.Key{Service: appServer, Node: fmt.Sprint("device", i)}})
+		_, err := e.Handle(t.Context(), push.PushEnable{
+			Session: push.SessionID{Account: juliet},
+			Key:     push.Key{Service: appServer, Node: fmt.Sprint("device", i)},
+		})
 		require.NoError(t, err)
 	}
 	for i := 0; ; i++ {
@@ -639,7 +742,9 @@ func filled(t testing.TB, n int) *scene {
 		}
 		for range 100 {
 			i++
-			_, err := e.Handle(t.Context(), push.ArchiveAdded{Account: juliet, Stanza: chat(fmt.Sprintf("4f1c9e2a-%d", i), juliet)})
+			_, err := e.Handle(t.Context(), push.ArchiveAdded{
+				Account: juliet, Stanza: chat(fmt.Sprintf("4f1c9e2a-%d", i), juliet),
+			})
 			require.NoError(t, err)
 		}
 	}
@@ -660,7 +765,12 @@ func BenchmarkAccountPage(b *testing.B) {
 func BenchmarkHistory(b *testing.B) {
 	o := NewHistory(HistoryConfig{}).Observer()
 	var ev push.Event = push.ArchiveAdded{Account: juliet, Stanza: chat("m1", juliet)}
-	d := &push.Decision{Account: juliet, Verdicts: []push.Verdict{{Key: phone, Notify: true, Stanzas: []string{"m1"}, Count: 1, Reason: push.ReasonNoSession}}}
+	d := &push.Decision{
+		Account: juliet, Verdicts: []push.Verdict{
+			{Key: phone, Notify: true, Stanzas: []string{"m1"}, Count: 1,
+				Reason: push.ReasonNoSession},
+		},
+	}
 	now := time.Now()
 	b.ReportAllocs()
 	for b.Loop() {
@@ -673,10 +783,17 @@ func BenchmarkHistory(b *testing.B) {
 func large(id string) push.Stanza {
 	long := strings.Repeat("x", 256)
 	mention := push.Mention{URI: long, JID: long, OccupantID: long}
-	return push.Stanza{ID: id + long, From: long, To: long, MessageID: long, Body: long, XML: long, Details: &push.Details{
-		Target: strings.Clone(long), RoomID: strings.Clone(long), OccupantID: strings.Clone(long), Room: strings.Clone(long), Inviter: strings.Clone(long), Sender: strings.Clone(long),
-		Reply: push.ReplyTo{To: strings.Clone(long), ID: strings.Clone(long)}, Mentions: slices.Repeat([]push.Mention{mention}, 32), Call: &push.Call{ID: strings.Clone(long)},
-	}}
+	return push.Stanza{ID: id + long, From: long, To: long, MessageID: long, Body: long, XML: long,
+		Details: &push.Details{
+			Target: strings.Clone(long), RoomID: strings.Clone(long),
+			OccupantID: strings.Clone(long),
+			Room:       strings.Clone(long), Inviter: strings.Clone(long),
+			Sender: strings.Clone(long),
+			Reply: push.ReplyTo{
+				To: strings.Clone(long), ID: strings.Clone(long),
+			}, Mentions: slices.Repeat([]push.Mention{mention}, 32),
+			Call: &push.Call{ID: strings.Clone(long)},
+		}}
 }
 
 // TestHistoryOfLargeEvents checks that the size of the history in bytes is
@@ -688,10 +805,16 @@ func TestHistoryOfLargeEvents(t *testing.T) {
 	for i := range queue {
 		queue[i] = large(fmt.Sprint(i))
 	}
-	form := slices.Repeat([]push.Field{{Var: strings.Repeat("x", 255), Values: slices.Repeat([]string{"secret"}, 30)}}, 32)
+	form := slices.Repeat([]push.Field{
+		{Var: strings.Repeat("x", 255), Values: slices.Repeat([]string{"secret"}, 30)},
+	}, 32)
 	told := func(number int, account string, ev push.Event) {
-		o.Decided(uint64(number), time.Unix(int64(number), 0), ev, &push.Decision{Account: account, Verdicts: []push.Verdict{{Key: phone}},
-			Answers: push.Answers{Vetoes: []push.VetoAnswer{{Text: strings.Repeat("no", 500)}}, Chats: make([]push.ChatAnswer, 3)}}, 0)
+		o.Decided(uint64(number), time.Unix(int64(number), 0), ev,
+			&push.Decision{Account: account, Verdicts: []push.Verdict{{Key: phone}},
+				Answers: push.Answers{
+					Vetoes: []push.VetoAnswer{{Text: strings.Repeat("no", 500)}},
+					Chats:  make([]push.ChatAnswer, 3),
+				}}, 0)
 	}
 	whole := func() {
 		room, bytes := 0, 0
@@ -708,7 +831,8 @@ func TestHistoryOfLargeEvents(t *testing.T) {
 			perAccount[l.account] += int(l.room)
 		}
 		require.Equal(t, h.room, room)
-		require.LessOrEqual(t, room, 2000+3*300*3, "the history may exceed its limit only by one large event")
+		require.LessOrEqual(t, room, 2000+3*300*3,
+			"the history may exceed its limit only by one large event")
 		require.LessOrEqual(t, bytes, 2*2000*lineBytes+1_000_000)
 		for a, n := range perAccount {
 			require.Equal(t, a.room, n, a.name)
@@ -727,15 +851,22 @@ func TestHistoryOfLargeEvents(t *testing.T) {
 		case 1:
 			told(i, name, push.ArchiveAdded{Account: name, Stanza: queue[i%300]})
 		case 2:
-			told(i, name, push.PushEnable{Session: id, Key: phone, Options: form, Wishes: &wishes.Wishes{Muted: slices.Repeat([]string{juliet}, i%400)}})
+			told(i, name, push.PushEnable{
+				Session: id, Key: phone, Options: form,
+				Wishes: &wishes.Wishes{Muted: slices.Repeat([]string{juliet}, i%400)},
+			})
 		case 3:
-			told(i, name, push.Acknowledged{Session: id, IDs: slices.Repeat([]string{strings.Repeat("x", 256)}, 200)})
+			told(i, name, push.Acknowledged{
+				Session: id, IDs: slices.Repeat([]string{strings.Repeat("x", 256)}, 200),
+			})
 		}
 		whole()
 	}
 	for i := range 5000 {
 		name := fmt.Sprintf("user%d@example.com", i%50)
-		o.Decided(uint64(1000+i), time.Unix(int64(1000+i), 0), push.ArchiveAdded{Account: name, Stanza: chat("m", name)}, &push.Decision{Account: name}, 0)
+		o.Decided(uint64(1000+i), time.Unix(int64(1000+i), 0), push.ArchiveAdded{
+			Account: name, Stanza: chat("m", name),
+		}, &push.Decision{Account: name}, 0)
 	}
 	whole()
 	assert.Equal(t, 2000, h.lines, "the history must contain the maximum number of lines again")
@@ -772,9 +903,12 @@ func BenchmarkHistoryMemory(b *testing.B) {
 						for j := range queue {
 							queue[j] = large(id)
 						}
-						ev = push.AckDelayed{Session: push.SessionID{Account: name, ID: "s1"}, Stanzas: queue}
+						ev = push.AckDelayed{
+							Session: push.SessionID{Account: name, ID: "s1"}, Stanzas: queue,
+						}
 					}
-					o.Decided(uint64(i), time.Now(), ev, &push.Decision{Account: name, Verdicts: []push.Verdict{{Key: phone}}}, 0)
+					o.Decided(uint64(i), time.Now(), ev,
+						&push.Decision{Account: name, Verdicts: []push.Verdict{{Key: phone}}}, 0)
 				}
 				b.ReportMetric(float64(heap()-before)/1e6, "MB")
 				b.ReportMetric(float64(heap()-before)/float64(h.room), "bytes/line")
@@ -789,7 +923,9 @@ func BenchmarkHistoryMemory(b *testing.B) {
 func TestReviveButton(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var audit []Action
-		s := newScene(t, Config{Audit: func(a Action) { audit = append(audit, a) }}, func(context.Context, *push.Notification) error {
+		s := newScene(t, Config{Audit: func(a Action) {
+			audit = append(audit, a)
+		}}, func(context.Context, *push.Notification) error {
 			return &push.ReplyError{Type: "cancel", Condition: "item-not-found"}
 		})
 		s.asleep(juliet, phone)
@@ -805,15 +941,18 @@ func TestReviveButton(t *testing.T) {
 		form.Set("cause", "item-not-found")
 		w = s.post("revive", form)
 		require.Equal(t, 303, w.Code)
-		assert.Contains(t, page(w.Header().Get("Location")), "The devices of 1 user are enabled again.")
-		assert.NotContains(t, page(service), "Enable again", "the button must not be shown if no registration is disabled")
+		assert.Contains(t, page(w.Header().Get("Location")),
+			"The devices of 1 user are enabled again.")
+		assert.NotContains(t, page(service), "Enable again",
+			"the button must not be shown if no registration is disabled")
 		st, err := s.Inspect(t.Context(), juliet)
 		require.NoError(t, err)
 		assert.Zero(t, st.Registrations[0].Health.Disabled)
 		require.Len(t, audit, 2)
 		assert.Equal(t, "revive", audit[1].Kind)
 
-		assert.Equal(t, 400, s.post("revive", url.Values{"service": {appServer}, "since": {"soon"}}).Code)
+		assert.Equal(t, 400,
+			s.post("revive", url.Values{"service": {appServer}, "since": {"soon"}}).Code)
 		s.pages.cfg.ReadOnly = true
 		assert.Equal(t, 403, s.post("revive", form).Code)
 		assert.NotContains(t, page(service), "Enable again")

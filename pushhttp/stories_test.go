@@ -48,56 +48,64 @@ func TestScenarios(t *testing.T) {
 	const config = `{"type":"config",`
 	seen := map[Mark]int{}
 	for _, text := range strings.Split(string(data), config)[1:] {
-		t.Run(regexp.MustCompile(`"scenario":"(.*?)"`).FindStringSubmatch(text)[1], func(t *testing.T) {
-			h, e := NewHistory(HistoryConfig{}), &replayed{Replay: trace.NewReplay(func(*trace.Line) {})}
-			all := map[string]*witness{}
-			of := func(account string) *witness {
-				all[account] = cmp.Or(all[account], new(witness))
-				return all[account]
-			}
-			e.Observe(push.Observers(h.Observer(), &push.Observer{
-				Decided: func(n uint64, at time.Time, ev push.Event, d *push.Decision, _ time.Duration) {
-					of(d.Account).decided(n, at, ev, d)
-				},
-				Sent: func(at time.Time, n *push.Notification) { of(n.Account).sent(at, n) },
-				Replied: func(at time.Time, n *push.Notification, r push.Reply, _ push.Result, _ time.Duration) {
-					w := of(n.Account)
-					i := slices.IndexFunc(w.publishes, func(p *seenPublish) bool {
-						return p.Key == n.Key && p.condition == ""
-					})
-					switch p := w.publishes[i]; {
-					case r.Vetoed != "" || !r.NotBefore.IsZero(): // the Publisher was not called
-						w.publishes = slices.Delete(w.publishes, i, i+1)
-					case r.OK():
-						p.end, p.condition = at, "accepted"
-					default:
-						p.end = at
-						p.condition = cmp.Or(r.Condition, missingReplies[r.Failure], noAnswer)
-					}
-				},
-			}))
-			for in := trace.NewReader(strings.NewReader(config + text)); ; {
-				rec, err := in.Next()
-				if err != nil {
-					require.EqualError(t, err, "EOF")
-					break
+		t.Run(regexp.MustCompile(`"scenario":"(.*?)"`).FindStringSubmatch(text)[1],
+			func(t *testing.T) {
+				h, e := NewHistory(HistoryConfig{}),
+					&replayed{Replay: trace.NewReplay(func(*trace.Line) {})}
+				all := map[string]*witness{}
+				of := func(account string) *witness {
+					all[account] = cmp.Or(all[account], new(witness))
+					return all[account]
 				}
-				require.NoError(t, e.Step(rec))
-				if rec.Config == nil {
-					e.now = rec.Time()
-					for name, w := range all {
-						w.look(e.now, e.Replay.Inspect(name, e.now))
+				e.Observe(push.Observers(h.Observer(), &push.Observer{
+					Decided: func(n uint64, at time.Time, ev push.Event, d *push.Decision,
+						_ time.Duration) {
+						of(d.Account).decided(n, at, ev, d)
+					},
+					Sent: func(at time.Time, n *push.Notification) { of(n.Account).sent(at, n) },
+					Replied: func(at time.Time, n *push.Notification, r push.Reply, _ push.Result,
+						_ time.Duration) {
+						w := of(n.Account)
+						i := slices.IndexFunc(w.publishes, func(p *seenPublish) bool {
+							return p.Key == n.Key && p.condition == ""
+						})
+						switch p := w.publishes[i]; {
+						case r.Vetoed != "" || !r.NotBefore.IsZero():
+							// The Publisher was not called.
+							w.publishes = slices.Delete(w.publishes, i, i+1)
+						case r.OK():
+							p.end, p.condition = at, "accepted"
+						default:
+							p.end = at
+							p.condition = cmp.Or(r.Condition, missingReplies[r.Failure], noAnswer)
+						}
+					},
+				}))
+				for in := trace.NewReader(strings.NewReader(config + text)); ; {
+					rec, err := in.Next()
+					if err != nil {
+						require.EqualError(t, err, "EOF")
+						break
+					}
+					require.NoError(t, e.Step(rec))
+					if rec.Config == nil {
+						e.now = rec.Time()
+						for name, w := range all {
+							w.look(e.now, e.Replay.Inspect(name, e.now))
+						}
 					}
 				}
-			}
-			e.now = e.now.Add(lateAfter)
-			e.Advance(e.now)
-			p, err := New(Config{Engine: e, History: h, Authorize: anybody, Now: func() time.Time { return e.now }})
-			require.NoError(t, err)
-			for name, w := range all {
-				w.compare(&scene{t: t, History: h, pages: p}, name, seen)
-			}
-		})
+				e.now = e.now.Add(lateAfter)
+				e.Advance(e.now)
+				p, err := New(Config{Engine: e, History: h, Authorize: anybody,
+					Now: func() time.Time {
+						return e.now
+					}})
+				require.NoError(t, err)
+				for name, w := range all {
+					w.compare(&scene{t: t, History: h, pages: p}, name, seen)
+				}
+			})
 	}
 	t.Log(seen)
 }
@@ -164,14 +172,16 @@ func playRandomStory(t *testing.T, seed uint64, seen map[Mark]int) {
 			Grace:            time.Duration(seed%3) * 10 * time.Second,
 		},
 		Observer: &push.Observer{
-			Decided: func(n uint64, at time.Time, ev push.Event, d *push.Decision, _ time.Duration) {
+			Decided: func(n uint64, at time.Time, ev push.Event, d *push.Decision,
+				_ time.Duration) {
 				s.witness.decided(n, at, ev, d)
 			},
 		},
 	}
 	s.scene = startWith(t, cfg)
 	for _, name := range []string{"phone", "tablet", "laptop"} {
-		s.clients = append(s.clients, &client{resource: name, key: push.Key{Service: appServer, Node: name}})
+		s.clients = append(s.clients,
+			&client{resource: name, key: push.Key{Service: appServer, Node: name}})
 	}
 	s.play(45)
 	if seed%4 < 2 {
@@ -223,7 +233,8 @@ func (s *randomStory) play(steps int) {
 		st, err := s.Inspect(s.t.Context(), juliet)
 		require.NoError(s.t, err)
 		s.look(time.Now(), st)
-		time.Sleep(time.Duration([]int{7, 7, 310, 1100, 4000, 41_000}[s.rand.IntN(6)]) * time.Millisecond)
+		time.Sleep(time.Duration([]int{7, 7, 310, 1100, 4000,
+			41_000}[s.rand.IntN(6)]) * time.Millisecond)
 		synctest.Wait()
 	}
 }
@@ -309,7 +320,9 @@ func (s *randomStory) step(c *client) {
 		s.raise(ack)
 	case n < 22 && len(s.sent) > 0:
 		last := s.sent[max(len(s.sent)-1-s.rand.IntN(3), 0)]
-		s.raise(push.Displayed{Account: juliet, Session: c.session.ID, Chat: last.From, UpTo: last.ID})
+		s.raise(push.Displayed{
+			Account: juliet, Session: c.session.ID, Chat: last.From, UpTo: last.ID,
+		})
 		s.noteNeedless(push.Key{}, last.ID)
 	case n == 22:
 		s.raise(push.PushDisable{Session: c.session, Key: c.key})
@@ -330,7 +343,8 @@ func (s *randomStory) noteNeedless(k push.Key, id string) {
 // message routes a message to the account, or one that c sends.
 func (s *randomStory) message(kind int, c *client) {
 	id := s.id("m")
-	st := push.Stanza{ID: id, From: []string{"romeo@example.net", "nurse@example.net"}[kind%2], To: juliet,
+	st := push.Stanza{ID: id, From: []string{"romeo@example.net", "nurse@example.net"}[kind%2],
+		To:   juliet,
 		Body: id, Kind: push.KindMessage, Class: push.ClassImportant}
 	switch {
 	case kind == 0 && c.session.ID != "" && !c.hibernated:
@@ -363,7 +377,8 @@ func (s *randomStory) compareNeedless() {
 		for _, f := range m.deliveries {
 			for _, at := range []time.Time{s.needless[f.key][m.id], s.needless[push.Key{}][m.id]} {
 				if !at.IsZero() && f.publish != nil && f.notify.at().Before(at) {
-					assert.False(s.t, f.publish.at().After(at), "%s was not published to %s after %v",
+					assert.False(s.t, f.publish.at().After(at),
+						"%s was not published to %s after %v",
 						m.id, f.key.Node, at)
 				}
 			}

@@ -22,7 +22,9 @@ func TestTenQuestions(t *testing.T) {
 		time.Sleep(14 * time.Hour)
 		var answer answering
 		store := newSlowStore()
-		publish := func(_ context.Context, n *push.Notification) error { return answer.to(n.Service) }
+		publish := func(_ context.Context, n *push.Notification) error {
+			return answer.to(n.Service)
+		}
 		s := startOn(t, store, publish)
 		ask := func(question string, most int, way func(o *operator), answers ...string) {
 			t.Helper()
@@ -52,13 +54,18 @@ func TestTenQuestions(t *testing.T) {
 		answer.set(appServer, &push.ReplyError{Type: "cancel", Condition: "item-not-found"})
 		send(juliet, "m2") // 14:10
 		time.Sleep(10 * time.Minute)
-		ask("Whether her phone rang, and when", 2, func(o *operator) { o.lookUp("juliet 14:02").row("14:02") },
+		ask("Whether her phone rang, and when", 2, func(o *operator) {
+			o.lookUp("juliet 14:02").row("14:02")
+		},
 			"The push service accepted the notification for phone at 14:02:0")
-		ask("Why her phone did not ring at 14:10", 2, func(o *operator) { o.lookUp("juliet 14:10").row("14:10") },
+		ask("Why her phone did not ring at 14:10", 2, func(o *operator) {
+			o.lookUp("juliet 14:10").row("14:10")
+		},
 			"The push service says that phone is gone (cancel/item-not-found). So this server disabled the device at 14:10:0")
 		ask("Which devices were disabled, and why", 1, func(o *operator) { o.click("Disabled") },
 			juliet, "phone", "item-not-found", "The push service says that the device is gone.")
-		ask("Whether all is well, and since when", 0, here, "All is well since 14:00: nobody is waiting")
+		ask("Whether all is well, and since when", 0, here,
+			"All is well since 14:00: nobody is waiting")
 
 		answer.set("push.example.org", context.DeadlineExceeded)
 		for i := range 12 { // from 14:20
@@ -66,20 +73,28 @@ func TestTenQuestions(t *testing.T) {
 		}
 		time.Sleep(10 * time.Minute)
 		ask("Which push service has trouble, since when, for how many users", 0, here,
-			"12 users are waiting for push.example.org, the first since 14:20", "push.example.org has not answered since 14:20")
+			"12 users are waiting for push.example.org, the first since 14:20",
+			"push.example.org has not answered since 14:20")
 		ask("What waits, how long, for what", 1, func(o *operator) { o.click("Waiting") },
 			"user11@example.com", "push.example.org", "14:20", "after other notifications")
 
 		for i := range 60 {
-			s.raise(push.Offline{Account: "busy@example.com", Stanza: push.Stanza{ID: fmt.Sprint("b", i), From: "flood@example.net/x", To: "busy@example.com", Class: push.ClassImportant}})
+			s.raise(push.Offline{
+				Account: "busy@example.com", Stanza: push.Stanza{
+					ID: fmt.Sprint("b", i), From: "flood@example.net/x", To: "busy@example.com",
+					Class: push.ClassImportant,
+				},
+			})
 		}
-		ask("Which account or sender causes a burst", 0, here, "busy@example.com 60 messages", "flood@example.net 60 messages")
+		ask("Which account or sender causes a burst", 0, here, "busy@example.com 60 messages",
+			"flood@example.net 60 messages")
 
 		require.NoError(t, s.Close(t.Context()))
 		answer.set("push.example.org", nil)
 		s = startOn(t, store, publish)
 		time.Sleep(time.Minute)
-		ask("Whether the restart lost anything", 0, here, "This server was started. Notifications for 12 users were waiting, and none were lost")
+		ask("Whether the restart lost anything", 0, here,
+			"This server was started. Notifications for 12 users were waiting, and none were lost")
 
 		ask("Whether the database is slow", 0, here, "Database answers")
 		store.takes = 1500 * time.Millisecond
@@ -87,6 +102,7 @@ func TestTenQuestions(t *testing.T) {
 			send(fmt.Sprintf("new%d@example.com", i), "m4")
 			time.Sleep(5 * time.Second)
 		}
-		ask("Whether the database is slow", 0, here, "The database has been slow since 14:3", "An answer takes 1")
+		ask("Whether the database is slow", 0, here, "The database has been slow since 14:3",
+			"An answer takes 1")
 	})
 }

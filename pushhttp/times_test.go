@@ -21,15 +21,21 @@ func TestNextTry(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := newScene(t, Config{}, func(context.Context, *push.Notification) error { return context.DeadlineExceeded })
-				for _, account := range []string{"romeo@example.com", juliet} { // their retries take turns
+				s := newScene(t, Config{}, func(context.Context, *push.Notification) error {
+					return context.DeadlineExceeded
+				})
+				// Their retries take turns.
+				for _, account := range []string{"romeo@example.com", juliet} {
 					s.enable(account, phone)
 				}
-				s.raise(raise, push.Offline{Account: "romeo@example.com", Stanza: chat("m1", "romeo@example.com")})
+				s.raise(raise, push.Offline{
+					Account: "romeo@example.com", Stanza: chat("m1", "romeo@example.com"),
+				})
 				seen := 0
 				for i := range 60 {
 					time.Sleep(time.Duration(7+2*i) * time.Second)
-					for _, next := range nextTryAt.FindAllStringSubmatch(s.says("account?jid="+juliet), -1) {
+					for _, next := range nextTryAt.FindAllStringSubmatch(s.says("account?jid="+
+						juliet), -1) {
 						require.GreaterOrEqual(t, next[1], time.Now().UTC().Format("15:04:05"))
 						seen++
 					}
@@ -55,10 +61,12 @@ func TestSeenLast(t *testing.T) {
 				time.Sleep(11 * time.Hour)
 				s := newScene(t, Config{}, nil)
 				id := push.SessionID{Account: juliet, ID: "s1"}
-				s.raise(push.SessionOpen{Session: id, JID: juliet + "/phone"}, push.PushEnable{Session: id, Key: phone})
+				s.raise(push.SessionOpen{Session: id, JID: juliet + "/phone"},
+					push.PushEnable{Session: id, Key: phone})
 				time.Sleep(35 * time.Minute)
 				s.raise(push.SessionActive{Session: id})
-				assert.NotContains(t, s.says("account?jid="+juliet), "seen last", "the page must not show this for a connected device")
+				assert.NotContains(t, s.says("account?jid="+juliet), "seen last",
+					"the page must not show this for a connected device")
 				time.Sleep(12 * time.Minute)
 				s.raise(lost(id))
 				assert.Contains(t, s.says("account?jid="+juliet), "seen last11:35:00")

@@ -58,7 +58,12 @@ func TestDatabaseUnavailable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := &breaking{Store: push.NewMemoryStore()}
 		h := NewHistory(HistoryConfig{})
-		e, err := push.New(push.Config{Host: "example.com", Store: store, Observer: h.Observer(), Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })})
+		e, err := push.New(push.Config{
+			Host: "example.com", Store: store, Observer: h.Observer(),
+			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+				return nil
+			}),
+		})
 		require.NoError(t, err)
 		p, err := New(Config{Engine: e, History: h, Authorize: anybody})
 		require.NoError(t, err)
@@ -76,10 +81,13 @@ func TestDatabaseUnavailable(t *testing.T) {
 		assert.NotContains(t, page, "All is well")
 		assert.NotContains(t, page, errBroken.Error())
 		assert.Contains(t, s.says("account?jid="+juliet), "1 event is waiting for the database")
-		assert.Contains(t, s.get("find?q=m0").Header().Get("Location"), "story", "the search must lead to the message")
-		assert.Contains(t, s.says("account?jid="+juliet), "not knownThe database does not answer, so this server does not know whether the device gets notifications")
+		assert.Contains(t, s.get("find?q=m0").Header().Get("Location"), "story",
+			"the search must lead to the message")
+		assert.Contains(t,
+			s.says("account?jid="+juliet), "not knownThe database does not answer, so this server does not know whether the device gets notifications")
 		assert.NotContains(t, s.says("account?jid="+juliet), "switched off")
-		assert.Contains(t, s.says("account?jid=romeo@example.com"), "The database does not answer, so this server does not know the user’s devices")
+		assert.Contains(t, s.says("account?jid=romeo@example.com"),
+			"The database does not answer, so this server does not know the user’s devices")
 
 		store.broken.Store(false)
 		time.Sleep(time.Minute)
@@ -87,7 +95,8 @@ func TestDatabaseUnavailable(t *testing.T) {
 		page = s.says("story?stanza=m1&jid=" + juliet)
 		assert.Contains(t, page, "min after the message")
 		assert.Contains(t, page, "The message had to wait for the database, which did not answer from 02:00:00 until 02:10:")
-		assert.Contains(t, s.says(""), "The database works again02:00 The database stopped answering00:00 This server was started.")
+		assert.Contains(t,
+			s.says(""), "The database works again02:00 The database stopped answering00:00 This server was started.")
 		s.raise(push.Offline{Account: juliet, Stanza: chat("m2", juliet)})
 		assert.NotContains(t, s.says("story?stanza=m2&jid="+juliet), "had to wait for the database")
 	})
@@ -101,7 +110,9 @@ func TestSilentAndRefusingServices(t *testing.T) {
 		var answer answering
 		answer.set("silent.example", context.DeadlineExceeded)
 		answer.set("no.example", &push.ReplyError{Type: "cancel", Condition: "item-not-found"})
-		s := newScene(t, Config{}, func(_ context.Context, n *push.Notification) error { return answer.to(n.Service) })
+		s := newScene(t, Config{}, func(_ context.Context, n *push.Notification) error {
+			return answer.to(n.Service)
+		})
 		for i := range 12 {
 			account := fmt.Sprintf("user%d@example.com", i)
 			service := []string{"silent.example", "no.example", "well.example"}[i%3]
@@ -112,8 +123,10 @@ func TestSilentAndRefusingServices(t *testing.T) {
 		time.Sleep(5 * time.Minute)
 		page := s.says("")
 		assert.Contains(t, page, "4 users are waiting for silent.example, the first since 00:00")
-		assert.Contains(t, page, "no.example has refused everything since 00:00, which affects 4 users")
-		assert.Contains(t, s.says("service?name=silent.example"), "silent.example has not answered since 00:00")
+		assert.Contains(t, page,
+			"no.example has refused everything since 00:00, which affects 4 users")
+		assert.Contains(t, s.says("service?name=silent.example"),
+			"silent.example has not answered since 00:00")
 		assert.NotContains(t, s.says("service?name=silent.example"), "refuses")
 		var got struct {
 			Total   int
@@ -129,8 +142,11 @@ func TestSilentAndRefusingServices(t *testing.T) {
 			assert.Equal(t, fmt.Sprintf("user%d@example.com", 3*i), w.JID)
 			assert.Equal(t, 1, w.Messages)
 		}
-		for _, path := range []string{"account?jid=user9@example.com", "story?stanza=m1&jid=user9@example.com"} {
-			assert.Contains(t, s.says(path), "silent.example has not answered since 00:00, which affects 4 users.")
+		for _, path := range []string{
+			"account?jid=user9@example.com", "story?stanza=m1&jid=user9@example.com",
+		} {
+			assert.Contains(t, s.says(path),
+				"silent.example has not answered since 00:00, which affects 4 users.")
 		}
 		o := &operator{t: t, s: s}
 		o.open("")
@@ -138,7 +154,10 @@ func TestSilentAndRefusingServices(t *testing.T) {
 
 		// A removed registration does not wait, and nothing waits once the push
 		// service answers.
-		s.raise(push.PushDisable{Session: push.SessionID{Account: "user9@example.com"}, Key: push.Key{Service: "silent.example", Node: "n"}})
+		s.raise(push.PushDisable{
+			Session: push.SessionID{Account: "user9@example.com"},
+			Key:     push.Key{Service: "silent.example", Node: "n"},
+		})
 		s.data("waiting", &got)
 		assert.Equal(t, 3, got.Total)
 		answer.set("silent.example", nil)
@@ -150,12 +169,14 @@ func TestSilentAndRefusingServices(t *testing.T) {
 		// If a push service that does not exist has only one user, the overview
 		// reports only that user.
 		s.enable("lone@example.com", push.Key{Service: "typo.example", Node: "n"})
-		answer.set("typo.example", &push.ReplyError{Type: "cancel", Condition: "remote-server-not-found"})
+		answer.set("typo.example",
+			&push.ReplyError{Type: "cancel", Condition: "remote-server-not-found"})
 		s.raise(push.Offline{Account: "lone@example.com", Stanza: chat("m1", "lone@example.com")})
 		time.Sleep(20 * time.Minute)
 		page = s.says("")
 		assert.Contains(t, page, "1 user is waiting")
-		assert.Contains(t, page, "This server could not reach the service (remote-server-not-found).")
+		assert.Contains(t, page,
+			"This server could not reach the service (remote-server-not-found).")
 		assert.NotContains(t, page, "Its last answer was cancel/remote", "it gave none")
 	})
 }
@@ -167,7 +188,9 @@ func TestSilentAndRefusingServices(t *testing.T) {
 func TestServiceThatDisabledAllDevices(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var answer answering
-		s := newScene(t, Config{}, func(_ context.Context, n *push.Notification) error { return answer.to(n.Service) })
+		s := newScene(t, Config{}, func(_ context.Context, n *push.Notification) error {
+			return answer.to(n.Service)
+		})
 		user := func(i int) string { return fmt.Sprintf("user%d@example.com", i) }
 		send := func(id string) {
 			for i := range 4 {
@@ -190,11 +213,13 @@ func TestServiceThatDisabledAllDevices(t *testing.T) {
 			page = s.says("service?name=" + appServer)
 			assert.Contains(t, page, appServer+" has refused everything since 00:08")
 			page = s.says("account?jid=" + user(0))
-			assert.Contains(t, page, "which affects 4 users. The problem at the push service must be solved first.")
+			assert.Contains(t, page,
+				"which affects 4 users. The problem at the push service must be solved first.")
 			time.Sleep(3 * time.Hour)
 		}
 		time.Sleep(24 * time.Hour)
-		assert.Contains(t, s.says(""), "All is well", "the overview must not report a problem that is a day old")
+		assert.Contains(t, s.says(""), "All is well",
+			"the overview must not report a problem that is a day old")
 
 		answer.set(appServer, nil)
 		for i := range 4 {
@@ -204,7 +229,9 @@ func TestServiceThatDisabledAllDevices(t *testing.T) {
 		assert.Contains(t, s.says("service?name="+appServer), appServer+" answers")
 		answer.set(appServer, &push.ReplyError{Type: "auth", Condition: "forbidden"})
 		send("m4")
-		assert.Contains(t, s.says("service?name="+appServer), appServer+" has refused everything since 06:12", "a notification that was accepted shortly before must not hide this")
+		assert.Contains(t, s.says("service?name="+appServer),
+			appServer+" has refused everything since 06:12",
+			"a notification that was accepted shortly before must not hide this")
 		answer.set(appServer, nil)
 		time.Sleep(5 * time.Minute)
 		page := s.says("service?name=" + appServer)
@@ -230,7 +257,8 @@ func TestAccountPageShowsPendingFirst(t *testing.T) {
 		s.raise(push.Offline{Account: juliet, Stanza: chat("m1", juliet)})
 		time.Sleep(time.Minute)
 		s.enable(juliet, phone)
-		assert.Contains(t, s.says("account?jid="+juliet), "So this server disabled the device at 00:00:00. Notifications for the device are on again now.")
+		assert.Contains(t,
+			s.says("account?jid="+juliet), "So this server disabled the device at 00:00:00. Notifications for the device are on again now.")
 		answer.set("silent", errBroken)
 		s.raise(push.Offline{Account: juliet, Stanza: chat("m2", juliet)})
 		time.Sleep(15 * time.Second)
@@ -249,7 +277,9 @@ func TestTemporaryRefusal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var answer answering
 		answer.set("", &push.ReplyError{Type: "auth", Condition: "forbidden"})
-		s := newScene(t, Config{}, func(context.Context, *push.Notification) error { return answer.to("") })
+		s := newScene(t, Config{}, func(context.Context, *push.Notification) error {
+			return answer.to("")
+		})
 		s.enable(juliet, phone)
 		s.raise(push.Offline{Account: juliet, Stanza: chat("m1", juliet)})
 		time.Sleep(time.Minute)
@@ -274,20 +304,28 @@ func TestTemporaryRefusal(t *testing.T) {
 func TestGraceIsNoProblem(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := NewHistory(HistoryConfig{})
-		e, err := push.New(push.Config{Host: "example.com", Policy: push.Policy{Grace: 3 * time.Minute}, Observer: h.Observer(), Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })})
+		e, err := push.New(push.Config{
+			Host: "example.com", Policy: push.Policy{Grace: 3 * time.Minute},
+			Observer: h.Observer(),
+			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+				return nil
+			}),
+		})
 		require.NoError(t, err)
 		p, err := New(Config{Engine: e, History: h, Authorize: anybody})
 		require.NoError(t, err)
 		s := &scene{t, e, h, p}
 		laptop := push.SessionID{Account: juliet, ID: "laptop"}
-		s.raise(push.SessionOpen{Session: laptop, JID: juliet + "/laptop"}, push.SessionActive{Session: laptop})
+		s.raise(push.SessionOpen{Session: laptop, JID: juliet + "/laptop"},
+			push.SessionActive{Session: laptop})
 		s.enable(juliet, phone)
 		s.raise(push.ArchiveAdded{Account: juliet, Stanza: chat("m1", juliet)})
 		time.Sleep(time.Minute)
 		assert.Contains(t, s.says(""), "All is well since 00:00: nobody is waiting")
 		assert.Contains(t, s.says("account?jid="+juliet), "phone delayed")
 		time.Sleep(10 * time.Minute)
-		assert.Contains(t, s.says("story?stanza=m1&jid="+juliet), ", because the user was active on another device.")
+		assert.Contains(t, s.says("story?stanza=m1&jid="+juliet),
+			", because the user was active on another device.")
 	})
 }
 
@@ -315,7 +353,10 @@ func TestPendingForRemovedRegistration(t *testing.T) {
 			return &push.ReplyError{Type: "wait", Condition: "resource-constraint"}
 		})
 		s.enable(juliet, phone)
-		s.raise(push.SessionRestored{Session: push.SessionID{Account: juliet, ID: "s1"}, JID: juliet + "/phone", Bound: phone, IsBound: true, Hibernated: true},
+		s.raise(push.SessionRestored{
+			Session: push.SessionID{Account: juliet, ID: "s1"}, JID: juliet + "/phone",
+			Bound: phone, IsBound: true, Hibernated: true,
+		},
 			push.ArchiveAdded{Account: juliet, Stanza: chat("m1", juliet)})
 		assert.Contains(t, s.says("story?stanza=m1&jid="+juliet), "phone: kept for it")
 		time.Sleep(3 * time.Second) // the Engine no longer expects StanzaQueued
@@ -326,7 +367,8 @@ func TestPendingForRemovedRegistration(t *testing.T) {
 		page := s.says("account?jid=" + juliet)
 		assert.Contains(t, page, "phone switched off")
 		assert.NotContains(t, page, "phone waiting")
-		assert.Contains(t, s.says("story?stanza=m1&jid="+juliet), "The user has more devices than this server allows, so it switched off phone. A notification was still waiting at that time.")
+		assert.Contains(t,
+			s.says("story?stanza=m1&jid="+juliet), "The user has more devices than this server allows, so it switched off phone. A notification was still waiting at that time.")
 	})
 }
 
@@ -336,10 +378,14 @@ func TestHibernatedAfterRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScene(t, Config{}, nil)
 		s.enable(juliet, phone)
-		s.raise(push.SessionRestored{Session: push.SessionID{Account: juliet, ID: "s1"}, JID: juliet + "/phone", Bound: phone, IsBound: true, Hibernated: true})
+		s.raise(push.SessionRestored{
+			Session: push.SessionID{Account: juliet, ID: "s1"}, JID: juliet + "/phone",
+			Bound: phone, IsBound: true, Hibernated: true,
+		})
 		time.Sleep(time.Hour)
 		page := s.get("account?jid=" + juliet).Body.String()
-		assert.Contains(t, page, `y="49" height="2"`, "want the thin line for a device that is not connected")
+		assert.Contains(t, page, `y="49" height="2"`,
+			"want the thin line for a device that is not connected")
 		assert.NotContains(t, page, `y="46" height="8"`)
 	})
 }
@@ -354,7 +400,9 @@ func TestFindTimeBeforeStart(t *testing.T) {
 		time.Sleep(time.Hour)
 		const unkept = "These pages show nothing from before 15:00, when this server was started."
 		o := &operator{t: t, s: s}
-		for _, asked := range []string{"juliet@example.com 14:03", "14:03", "nobody@example.com 14:03", "a-message-id"} {
+		for _, asked := range []string{
+			"juliet@example.com 14:03", "14:03", "nobody@example.com 14:03", "a-message-id",
+		} {
 			assert.Contains(t, plain(o.lookUp(asked).body), unkept, asked)
 		}
 		assert.NotContains(t, plain(o.lookUp("juliet@example.com 15:30").body), unkept)
@@ -376,9 +424,14 @@ func TestLateAndRepeatedNotification(t *testing.T) {
 			return err
 		})
 		id := push.SessionID{Account: juliet, ID: "s1"}
-		s.raise(push.SessionOpen{Session: id, JID: juliet + "/phone"}, push.PushEnable{Session: id, Key: phone})
-		errs = []error{context.DeadlineExceeded, &push.ReplyError{Type: "wait", Condition: "resource-constraint"}}
-		s.raise(push.ArchiveAdded{Account: juliet, Stanza: chat("m1", juliet)}) // the phone still seems to be connected
+		s.raise(push.SessionOpen{Session: id, JID: juliet + "/phone"},
+			push.PushEnable{Session: id, Key: phone})
+		errs = []error{
+			context.DeadlineExceeded,
+			&push.ReplyError{Type: "wait", Condition: "resource-constraint"},
+		}
+		// The phone still seems to be connected.
+		s.raise(push.ArchiveAdded{Account: juliet, Stanza: chat("m1", juliet)})
 		time.Sleep(2 * time.Minute)
 		s.raise(push.HibernationStart{Session: id, Stanzas: []push.Stanza{chat("m1", juliet)}})
 		time.Sleep(time.Minute)
@@ -402,7 +455,9 @@ func TestLateAndRepeatedNotification(t *testing.T) {
 // the Host header, if Config.Origin is set. Forms of other websites must be
 // refused.
 func TestOrigin(t *testing.T) {
-	for _, bad := range []string{"admin.example.com", "https://admin.example.com/push/", "https://"} {
+	for _, bad := range []string{
+		"admin.example.com", "https://admin.example.com/push/", "https://",
+	} {
 		_, err := New(Config{Engine: new(push.Engine), Authorize: anybody, Origin: bad})
 		require.ErrorContains(t, err, "Config.Origin", bad)
 	}
@@ -422,7 +477,8 @@ func TestOrigin(t *testing.T) {
 			if origin != "" {
 				want = 303
 			}
-			assert.Equal(t, want, s.post("ping", form, proxied("https://admin.example.com")).Code, origin)
+			assert.Equal(t, want, s.post("ping", form, proxied("https://admin.example.com")).Code,
+				origin)
 			assert.Equal(t, 403, s.post("ping", form, proxied("https://evil.example")).Code, origin)
 			assert.Equal(t, 403, s.post("ping", form, proxied("null")).Code, origin)
 		}
@@ -440,7 +496,9 @@ func TestDatabaseRow(t *testing.T) {
 		p.answers.add(time.Millisecond)
 	}
 	pic := &picture{axis: axisOf(now.Add(-time.Hour), now, aDay)}
-	for state, want := range map[string]string{"slow": "slow", "does not answer": "silent", "answers": "ok"} {
+	for state, want := range map[string]string{
+		"slow": "slow", "does not answer": "silent", "answers": "ok",
+	} {
 		since := now.Add(-30 * time.Minute)
 		parts := pic.database(&s, &databaseView{State: state, Since: since}).Parts
 		last := parts[len(parts)-1]
@@ -455,7 +513,8 @@ func TestDatabaseRow(t *testing.T) {
 func TestWholeDifference(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		text := "archive-added: push.example.net/phone-4f1c9e2a notify important of 1: no-session (archived), recorded was push.example.net/phone-4f1c9e2a no: already-notified (once)"
-		s := newScene(t, Config{Differences: []Difference{{At: time.Now(), Account: juliet, Text: text}}}, nil)
+		s := newScene(t,
+			Config{Differences: []Difference{{At: time.Now(), Account: juliet, Text: text}}}, nil)
 		assert.Contains(t, s.says(""), text)
 	})
 }
@@ -477,7 +536,8 @@ func TestYoungCharts(t *testing.T) {
 		assert.Contains(t, page, "in the last 1 min")
 		assert.Regexp(t, `<rect class="waits" x="33.33%" width="8.33%"`, page)
 		assert.Contains(t, page, "00:00:20 to 00:00:25 UTC: 1 waited")
-		assert.NotRegexp(t, `<rect class="(waits|accepted|ink-late)" x="(\d|[12]\d|[6-9]\d)\.`, page)
+		assert.NotRegexp(t, `<rect class="(waits|accepted|ink-late)" x="(\d|[12]\d|[6-9]\d)\.`,
+			page)
 	})
 }
 

@@ -110,7 +110,8 @@ func (w *witness) look(at time.Time, st push.AccountStatus) {
 func (w *witness) connected(k push.Key, from, till time.Time) bool {
 	for i, st := range w.states {
 		ended := i+1 < len(w.states) && !w.states[i+1].at.IsZero() && w.states[i+1].at.Before(from)
-		if strings.HasSuffix(st.devices[k], "connected") && (st.at.IsZero() || !ended && !st.at.After(till)) {
+		if strings.HasSuffix(st.devices[k], "connected") &&
+			(st.at.IsZero() || !ended && !st.at.After(till)) {
 			return true
 		}
 	}
@@ -307,10 +308,12 @@ func compareColumns(s *scene, page string, rows []shownRow) {
 				assert.Equal(s.t, k, a.key(), "two devices are called %s", a.Name)
 			}
 			named[a.Name] = a.key()
-			assert.NotEqual(s.t, a.Node+" "+a.Node, strings.NewReplacer("(", "", ")", "").Replace(a.Name))
+			assert.NotEqual(s.t, a.Node+" "+a.Node,
+				strings.NewReplacer("(", "", ")", "").Replace(a.Name))
 			if len(heads) > 1 {
 				require.NotEmpty(s.t, marks)
-				assert.Equal(s.t, abbreviate(a.Name, maxName), heads[marks[0][1]], "column of %s", row.ID)
+				assert.Equal(s.t, abbreviate(a.Name, maxName), heads[marks[0][1]],
+					"column of %s", row.ID)
 				marks = marks[1:]
 			}
 		}
@@ -336,7 +339,9 @@ func (w *witness) compareMessage(s *scene, row shownRow) {
 		k, picture := a.key(), plain(strings.ReplaceAll(drawn[i][1], "</text>", " </text>"))
 		certain, possible := w.tries(k, row.ID)
 		happened := func(f func(e seenEvent) bool) bool {
-			return slices.ContainsFunc(w.events, func(e seenEvent) bool { return !e.at.Before(row.At) && f(e) })
+			return slices.ContainsFunc(w.events, func(e seenEvent) bool {
+				return !e.at.Before(row.At) && f(e)
+			})
 		}
 		check(a.Service == "" || happened(func(e seenEvent) bool {
 			_, registered := e.wanted[k]
@@ -347,7 +352,8 @@ func (w *witness) compareMessage(s *scene, row shownRow) {
 		case MarkAlerted, MarkWoken:
 			notified++
 			check(slices.ContainsFunc(possible, func(p *seenPublish) bool {
-				return isAccepted(p) && p.end.Equal(a.At) && (p.Class == push.ClassPlain) == (a.Mark == MarkWoken)
+				return isAccepted(p) && p.end.Equal(a.At) &&
+					(p.Class == push.ClassPlain) == (a.Mark == MarkWoken)
 			}), "no such publish was accepted at that time")
 			check(a.Late > 0 == (a.At.Sub(row.At) >= lateAfter), "wrong delay")
 		case MarkShown:
@@ -367,7 +373,8 @@ func (w *witness) compareMessage(s *scene, row shownRow) {
 		case MarkMoved:
 			check(false, "there is no other node")
 		}
-		check(!strings.Contains(a.Text, triesAgain) || a.Mark == MarkWaiting, "nothing is tried again")
+		check(!strings.Contains(a.Text, triesAgain) || a.Mark == MarkWaiting,
+			"nothing is tried again")
 
 		// The picture has each try, and the last reply.
 		if i := slices.IndexFunc(certain, isAccepted); i >= 0 {
@@ -378,20 +385,23 @@ func (w *witness) compareMessage(s *scene, row shownRow) {
 			tries, _ = strconv.Atoi(m[1])
 		}
 		check((len(certain) <= tries || a.accepted()) && tries <= len(possible),
-			fmt.Sprintf("%d to %d tries, but the picture has: %s", len(certain), len(possible), picture))
+			fmt.Sprintf("%d to %d tries, but the picture has: %s", len(certain),
+				len(possible), picture))
 		if tries > 0 && tries == len(certain) && tries == len(possible) {
 			last := certain[tries-1].condition
 			check(strings.Contains(picture, last), "the picture lacks "+last)
 			check(mentions(a.Text, last) || !certain[tries-1].ended(), "the text lacks "+last)
 		}
 		check(strings.Contains(picture, "accepted") == a.accepted(), "the picture has: "+picture)
-		check(!strings.Contains(picture, "on its connection") || a.Mark == MarkShown || a.Mark == MarkFetched,
+		check(!strings.Contains(picture, "on its connection") || a.Mark == MarkShown ||
+			a.Mark == MarkFetched,
 			"the picture has: "+picture)
 
 		needed = needed || len(certain) > 0
 		if a.Mark.trouble() || a.Mark == MarkWaiting || a.Late > 0 {
 			wrong = true
-			check(strings.Contains(head, a.Name) || strings.Contains(head, "more device"), "the headline is: "+head)
+			check(strings.Contains(head, a.Name) || strings.Contains(head, "more device"),
+				"the headline is: "+head)
 		}
 	}
 	if len(page.Answers) > len(drawn) {
@@ -437,7 +447,8 @@ func (w *witness) compareCounts(s *scene, rows []shownRow) {
 	}
 	for r, n := range had {
 		assert.True(s.t, n-before[r.Key] <= shown[r] && shown[r] <= n,
-			"the publish to %s at %s had %d messages, not %d", r.Node, clock(fromNanos(r.at)), n, shown[r])
+			"the publish to %s at %s had %d messages, not %d", r.Node, clock(fromNanos(r.at)),
+			n, shown[r])
 	}
 }
 
@@ -452,8 +463,10 @@ func (w *witness) compareMinutes(s *scene, account string, rows []shownRow) {
 	}
 	for minute, stories := range trouble {
 		page := s.get(accountAt(account, minute)).Body.String()
-		first := page[strings.Index(page, `<span class="line">`):strings.Index(page, `<section id="devices">`)]
-		assert.Regexp(s.t, `^ ?\d+ messages? had a problem at .*`+minute.Format("15:04"), plain(first))
+		first := page[strings.Index(page, `<span class="line">`):strings.Index(page,
+			`<section id="devices">`)]
+		assert.Regexp(s.t, `^ ?\d+ messages? had a problem at .*`+minute.Format("15:04"),
+			plain(first))
 		assert.True(s.t, slices.ContainsFunc(stories, func(story string) bool {
 			return strings.Contains(first, `"`+html.EscapeString(story)+`"`)
 		}), "the answer is about none of %v: %s", stories, plain(first))
@@ -465,7 +478,9 @@ func (w *witness) compareMinutes(s *scene, account string, rows []shownRow) {
 func (w *witness) compareStrips(s *scene, account string) {
 	now := s.pages.cfg.Now()
 	a := s.pages.info(plainRequest(), account, now)
-	v := accountPage{Devices: a.devices(false), Axis: &accountAxis{axis: axis{From: w.events[0].at, Till: now}}}
+	v := accountPage{
+		Devices: a.devices(false), Axis: &accountAxis{axis: axis{From: w.events[0].at, Till: now}},
+	}
 	strips := a.strips(&v)
 	for i, st := range w.states[:len(w.states)-1] {
 		if st.at.Before(v.Axis.From) || !w.states[i+1].at.After(st.at) {

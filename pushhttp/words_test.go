@@ -17,15 +17,18 @@ import (
 // engineWords contains the beginnings of technical words that an operator need
 // not know.
 var engineWords = []string{
-	"stanza", "hibernat", "registration", "publish", "tombstone", "queue", "csi", "rule", "engine", "session", "bound", "node", "veto", "resum", "ack", "notified of by",
+	"stanza", "hibernat", "registration", "publish", "tombstone", "queue", "csi", "rule", "engine",
+	"session", "bound", "node", "veto", "resum", "ack", "notified of by",
 	"ping", "mam",
 }
 
 // ofSessions contains the reasons for changes of devices and connections. They
 // are never the reason for a Decision about a message.
 var ofSessions = []push.Reason{
-	push.ReasonNone, push.ReasonEnabled, push.ReasonReenabled, push.ReasonClientID, push.ReasonResource, push.ReasonRecovered,
-	push.ReasonAsleep, push.ReasonWoken, push.ReasonNewerSession, push.ReasonNewerEnded, push.ReasonRestored, push.ReasonOperator,
+	push.ReasonNone, push.ReasonEnabled, push.ReasonReenabled, push.ReasonClientID,
+	push.ReasonResource, push.ReasonRecovered,
+	push.ReasonAsleep, push.ReasonWoken, push.ReasonNewerSession, push.ReasonNewerEnded,
+	push.ReasonRestored, push.ReasonOperator,
 	push.ReasonUnknownStanza, push.ReasonTooManySessions,
 }
 
@@ -39,15 +42,21 @@ func TestReasonAndOutcomeWords(t *testing.T) {
 		assert.NotEmpty(t, w.mark, what)
 		for _, text := range []string{w.text, w.next} {
 			for _, bad := range engineWords {
-				for _, f := range strings.FieldsFunc(strings.ToLower(text), func(r rune) bool { return r < 'a' || r > 'z' }) {
-					assert.False(t, strings.HasPrefix(f, bad), "%s: the sentence %q contains the technical word %q", what, text, f)
+				for _, f := range strings.FieldsFunc(strings.ToLower(text), func(r rune) bool {
+					return r < 'a' || r > 'z'
+				}) {
+					assert.False(t, strings.HasPrefix(f, bad),
+						"%s: the sentence %q contains the technical word %q", what, text, f)
 				}
 			}
-			assert.NotContains(t, strings.ToLower(text), "rang", "the server cannot know whether a phone rang")
+			assert.NotContains(t, strings.ToLower(text), "rang",
+				"the server cannot know whether a phone rang")
 		}
 		assert.True(t, strings.HasSuffix(w.text, "."), what)
-		if device, detail := strings.Index(w.text, "{device}"), strings.Index(w.text, "{detail}"); detail >= 0 {
-			assert.True(t, 0 <= device && device < detail, "%s: {device} must come before {detail}", what)
+		if device, detail := strings.Index(w.text, "{device}"),
+			strings.Index(w.text, "{detail}"); detail >= 0 {
+			assert.True(t, 0 <= device && device < detail,
+				"%s: {device} must come before {detail}", what)
 		}
 		full := fill(w.text, "Juliet's phone", "item-not-found").String()
 		assert.NotContains(t, full, "{")
@@ -85,7 +94,8 @@ func TestNameEscapesCharacters(t *testing.T) {
 	}
 	long := strings.Repeat("long", 100)
 	assert.Contains(t, string(nameHTML(long)), `title="`+long+`"`)
-	assert.Less(t, strings.Index(string(nameHTML(long)), "</bdi>")-strings.LastIndex(string(nameHTML(long)), `">`), 60)
+	assert.Less(t, strings.Index(string(nameHTML(long)),
+		"</bdi>")-strings.LastIndex(string(nameHTML(long)), `">`), 60)
 }
 
 // TestDetailWords checks that the pages explain each detail of a
@@ -98,7 +108,8 @@ func TestDetailWords(t *testing.T) {
 		require.NoError(t, err)
 		source = append(source, text...)
 	}
-	details := regexp.MustCompile(`(?m)^\tdetail\w+ += (detailWaits \+ )?"(.*)"$`).FindAllStringSubmatch(string(source), -1)
+	details := regexp.MustCompile(
+		`(?m)^\tdetail\w+ += (detailWaits \+ )?"(.*)"$`).FindAllStringSubmatch(string(source), -1)
 	assert.Len(t, details, len(detailWords)+len(delayWords),
 		"each constant detail… of package push needs one entry in pushhttp/words.go")
 	for _, d := range details {

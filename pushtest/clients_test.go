@@ -47,8 +47,11 @@ func (s *login) config() ClientConfig {
 			if s.directTLS {
 				public, key, _ := ed25519.GenerateKey(nil)
 				var der []byte
-				der, err = x509.CreateCertificate(rand.Reader, &x509.Certificate{}, &x509.Certificate{}, public, key)
-				s.conn = tls.Server(s.conn, &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}})
+				der, err = x509.CreateCertificate(rand.Reader, &x509.Certificate{},
+					&x509.Certificate{}, public, key)
+				s.conn = tls.Server(s.conn, &tls.Config{
+					Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}},
+				})
 				near = tls.Client(near, &tls.Config{InsecureSkipVerify: true})
 			}
 			go s.serve()
@@ -60,7 +63,8 @@ func (s *login) config() ClientConfig {
 func (s *login) serve() {
 	defer s.conn.Close()
 	negotiator := sasl.NewServer(s.mechanism, func(*sasl.Negotiator) bool { return true },
-		sasl.SaltedCredentials(func([]byte, []byte, string) (salt, key []byte, iterations int64, err error) {
+		sasl.SaltedCredentials(func([]byte, []byte,
+			string) (salt, key []byte, iterations int64, err error) {
 			key, err = pbkdf2.Key(s.hash, s.password, []byte("salt"), 1, s.hash().Size())
 			return []byte("salt"), key, 1, err
 		}))
@@ -69,7 +73,8 @@ func (s *login) serve() {
 		d.Token()
 		fmt.Fprintf(s.conn, `<stream><features>%s</features>`, features)
 	}
-	open(`<mechanisms><mechanism>X</mechanism><mechanism>` + s.mechanism.Name + `</mechanism></mechanisms>`)
+	open(`<mechanisms><mechanism>X</mechanism><mechanism>` + s.mechanism.Name +
+		`</mechanism></mechanisms>`)
 	for e, err := next(d); err == nil; e, err = next(d) {
 		switch name := e.XMLName.Local; {
 		case e.find(s.ignore).XMLName.Local != "":
@@ -81,7 +86,8 @@ func (s *login) serve() {
 			if err != nil {
 				return
 			} else if more {
-				fmt.Fprintf(s.conn, `<challenge>%s</challenge>`, base64.StdEncoding.EncodeToString(data))
+				fmt.Fprintf(s.conn, `<challenge>%s</challenge>`,
+					base64.StdEncoding.EncodeToString(data))
 			} else {
 				fmt.Fprint(s.conn, `<success/>`)
 				open(`<sm ` + nsSM + `/>`)
@@ -91,7 +97,9 @@ func (s *login) serve() {
 		case name == "a":
 			s.acks <- e.attr("h")
 		case name == "iq":
-			fmt.Fprintf(s.conn, `<iq type="result" id=%q><jid>j@d/r</jid><feature var="urn:xmpp:push:0"/></iq>`, e.attr("id"))
+			fmt.Fprintf(s.conn,
+				`<iq type="result" id=%q><jid>j@d/r</jid><feature var="urn:xmpp:push:0"/></iq>`,
+				e.attr("id"))
 		}
 	}
 }
@@ -120,22 +128,35 @@ func TestClientsNameTheStep(t *testing.T) {
 	for want, config := range map[string]func() ClientConfig{
 		"Dial is nil": func() ClientConfig { return ClientConfig{} },
 		"juliet/phone: Dial: refused": func() ClientConfig {
-			return ClientConfig{Dial: func() (net.Conn, error) { return nil, errors.New("refused") }}
+			return ClientConfig{Dial: func() (net.Conn, error) {
+				return nil, errors.New("refused")
+			}}
 		},
 		"AddAccount: full": func() ClientConfig {
 			cfg := plain(login{})
 			cfg.AddAccount = func(string, string) error { return errors.New("full") }
 			return cfg
 		},
-		"waiting for <success/>: the server sent":   func() ClientConfig { return plain(login{refuse: "auth"}) },
-		"waiting for <success/>: io":                func() ClientConfig { return plain(login{ignore: "auth"}) },
-		"binding: the server sent":                  func() ClientConfig { return plain(login{refuse: "bind"}) },
-		"disco#info\"/></iq>: the stream has ended": func() ClientConfig { return plain(login{ignore: "query"}) },
-		"disable push: the server sent":             func() ClientConfig { return plain(login{refuse: "disable"}) },
+		"waiting for <success/>: the server sent": func() ClientConfig {
+			return plain(login{refuse: "auth"})
+		},
+		"waiting for <success/>: io": func() ClientConfig {
+			return plain(login{ignore: "auth"})
+		},
+		"binding: the server sent": func() ClientConfig {
+			return plain(login{refuse: "bind"})
+		},
+		"disco#info\"/></iq>: the stream has ended": func() ClientConfig {
+			return plain(login{ignore: "query"})
+		},
+		"disable push: the server sent": func() ClientConfig {
+			return plain(login{refuse: "disable"})
+		},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			got := failing(t, func(t testing.TB) {
-				Clients(t, config()).Connect("juliet", "phone").Send([]byte(`<iq id="1"><disable xmlns="urn:xmpp:push:0"/></iq>`))
+				Clients(t, config()).Connect("juliet",
+					"phone").Send([]byte(`<iq id="1"><disable xmlns="urn:xmpp:push:0"/></iq>`))
 			})
 			if !strings.Contains(got, want) {
 				t.Errorf("got %q, want %q", got, want)

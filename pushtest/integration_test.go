@@ -39,13 +39,17 @@ type device struct {
 }
 
 func newServer(t testing.TB, service func([]byte) [][]byte, mistake string) *server {
-	s := &server{TB: t, mistake: mistake, accounts: make(map[string][]*device), received: make(map[string]bool)}
+	s := &server{
+		TB: t, mistake: mistake, accounts: make(map[string][]*device),
+		received: make(map[string]bool),
+	}
 	s.router = &push.Router{Host: Host, Send: func(_ context.Context, _ string, iq []byte) error {
 		if mistake == "nothing can be sent" {
 			return errors.New("no route")
 		}
 		for _, reply := range service(iq) {
-			if mistake == "replies are lost" || mistake == "errors are lost" && strings.Contains(string(reply), `type="error"`) {
+			if mistake == "replies are lost" ||
+				mistake == "errors are lost" && strings.Contains(string(reply), `type="error"`) {
 				continue
 			}
 			if _, err := s.router.HandleReply(reply); err != nil {
@@ -61,7 +65,9 @@ func newServer(t testing.TB, service func([]byte) [][]byte, mistake string) *ser
 
 func (s *server) start() {
 	var err error
-	if s.engine, err = push.New(push.Config{Host: Host, Publisher: s.router, Strict: true}); err != nil {
+	if s.engine, err = push.New(push.Config{
+		Host: Host, Publisher: s.router, Strict: true,
+	}); err != nil {
 		s.Fatal(err)
 	}
 }
@@ -74,7 +80,8 @@ func (s *server) raise(ev push.Event) {
 	if s.mistake == "no "+ev.Name() || s.restarted && ev.Name() == "acknowledged" {
 		return
 	}
-	if _, err := s.engine.Handle(context.Background(), ev); err != nil && !errors.Is(err, push.ErrMisuse) {
+	if _, err := s.engine.Handle(context.Background(), ev); err != nil &&
+		!errors.Is(err, push.ErrMisuse) {
 		s.Error(err)
 	}
 }
@@ -93,7 +100,10 @@ func (s *server) Connect(account, resource string) Device {
 		s.restarted = true
 	}
 	s.ids++
-	d := &device{server: s, session: push.SessionID{Account: jid, ID: fmt.Sprint("s", s.ids)}, resource: resource}
+	d := &device{
+		server: s, session: push.SessionID{Account: jid, ID: fmt.Sprint("s", s.ids)},
+		resource: resource,
+	}
 	s.accounts[jid] = append(s.accounts[jid], d)
 	s.raise(push.SessionOpen{Session: d.session, JID: own(account+"@"+Host) + "/" + resource})
 	return d
@@ -115,7 +125,9 @@ func (s *server) Resume(d Device) {
 func (s *server) Say(account string, joined []Device, message []byte) {
 	jid := own(account + "@" + Host)
 	s.ids++
-	st, err := push.ParseStanza(fmt.Sprint("r", s.ids), []byte(strings.Replace(string(message), "<message", `<message from="ball@rooms.example.com/Tybalt" to="`+jid+`"`, 1)))
+	st, err := push.ParseStanza(fmt.Sprint("r", s.ids),
+		[]byte(strings.Replace(string(message), "<message",
+			`<message from="ball@rooms.example.com/Tybalt" to="`+jid+`"`, 1)))
 	if err != nil {
 		s.Fatal(err)
 	}
@@ -142,7 +154,9 @@ func (d *device) take(st push.Stanza) {
 	} else if d.mistake != "Offline is raised for received messages" {
 		d.received[st.ID] = true
 	}
-	if d.cut && d.mistake != "messages go to connected sessions only" && d.mistake != offlineInstead || d.mistake == "StanzaQueued is raised for connected sessions" {
+	if d.cut && d.mistake != "messages go to connected sessions only" &&
+		d.mistake != offlineInstead ||
+		d.mistake == "StanzaQueued is raised for connected sessions" {
 		d.raise(push.StanzaQueued{Session: d.session, Stanza: st})
 	}
 }
@@ -177,17 +191,21 @@ func (s *server) Route(stanza []byte) {
 	if !ok {
 		return
 	}
-	if from, _, _ := strings.Cut(st.From, "/"); s.mistake == "Offline has the sender's account" && s.accounts[from] != nil && len(devices) == 0 {
+	if from, _, _ := strings.Cut(st.From, "/"); s.mistake == "Offline has the sender's account" &&
+		s.accounts[from] != nil && len(devices) == 0 {
 		st.ID = name()
 		s.raise(push.Offline{Account: from, Stanza: st})
 		return
 	}
-	call := st.Content == push.ContentCall || st.Content == push.ContentCallEnd && s.mistake != "the end of a call raises nothing"
-	if call || st.Class != push.ClassPlain && s.mistake != archiveless && s.mistake != offlineInstead {
+	call := st.Content == push.ContentCall ||
+		st.Content == push.ContentCallEnd && s.mistake != "the end of a call raises nothing"
+	if call || st.Class != push.ClassPlain && s.mistake != archiveless &&
+		s.mistake != offlineInstead {
 		st.ID = name()
 		s.raise(push.ArchiveAdded{Account: st.To, Stanza: st})
 	}
-	if len(devices) == 0 || s.mistake == offlineInstead && !slices.ContainsFunc(devices, func(d *device) bool { return !d.cut }) {
+	if len(devices) == 0 || s.mistake == offlineInstead &&
+		!slices.ContainsFunc(devices, func(d *device) bool { return !d.cut }) {
 		if st.Class != push.ClassPlain {
 			st.ID = name()
 			s.raise(push.Offline{Account: st.To, Stanza: st})
@@ -226,7 +244,8 @@ func (d *device) Send(stanza []byte) {
 			d.raise(push.ArchiveAdded{Account: d.session.Account, Stanza: st})
 		}
 	}
-	d.Route([]byte(strings.Replace(string(stanza), "<message", `<message from="`+d.session.Account+"/"+d.resource+`"`, 1)))
+	d.Route([]byte(strings.Replace(string(stanza), "<message",
+		`<message from="`+d.session.Account+"/"+d.resource+`"`, 1)))
 }
 
 func (d *device) Stall() { d.stall = true }
@@ -251,7 +270,8 @@ func (d *device) Close() {
 		if d.mistake == "each copy of a message has another ID" {
 			st.ID += "-offline"
 		}
-		if len(d.accounts[d.session.Account]) == 0 && st.Class != push.ClassPlain && !d.received[st.ID] {
+		if len(d.accounts[d.session.Account]) == 0 && st.Class != push.ClassPlain &&
+			!d.received[st.ID] {
 			d.raise(push.Offline{Account: d.session.Account, Stanza: st})
 		}
 	}
@@ -259,7 +279,9 @@ func (d *device) Close() {
 
 func TestIntegration(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		Integration(t, func(t testing.TB, service func([]byte) [][]byte) Server { return newServer(t, service, "") })
+		Integration(t, func(t testing.TB, service func([]byte) [][]byte) Server {
+			return newServer(t, service, "")
+		})
 	})
 }
 
@@ -293,7 +315,8 @@ func (s withoutResumption) Connect(account, resource string) Device {
 }
 
 func (s withoutResumption) Resume(d Device) {
-	*d.(*shortDevice) = *s.Connect(d.(*shortDevice).account, d.(*shortDevice).resource).(*shortDevice)
+	*d.(*shortDevice) = *s.Connect(d.(*shortDevice).account,
+		d.(*shortDevice).resource).(*shortDevice)
 }
 
 func (s withoutResumption) Say(account string, joined []Device, message []byte) {
@@ -365,7 +388,9 @@ func (s withRooms) Route(stanza []byte) {
 	case leaves && s.mistake == "all clients leave":
 		s.nicks[account] = nil
 	case leaves && s.mistake != "no client leaves":
-		s.nicks[account] = slices.DeleteFunc(s.nicks[account], func(n string) bool { return n == nick })
+		s.nicks[account] = slices.DeleteFunc(s.nicks[account], func(n string) bool {
+			return n == nick
+		})
 	case s.mistake == "one nickname":
 		s.nicks[account] = []string{nick}
 	default:
@@ -387,7 +412,8 @@ func TestIntegrationOfNicknames(t *testing.T) {
 				})
 			})
 			if !strings.Contains(got, want) || want == "" && got != "" {
-				t.Errorf("%s: Integration reported these failures:\n%s\nwant %q", mistake, got, want)
+				t.Errorf("%s: Integration reported these failures:\n%s\nwant %q", mistake,
+					got, want)
 			}
 		})
 	}
@@ -408,8 +434,10 @@ func TestIntegrationOfflineInstead(t *testing.T) {
 		})
 		for line := range strings.SplitSeq(got, "\n") {
 			// The tablet of that scenario is notified when its session ends.
-			if !strings.Contains(line, "raise StanzaQueued") && !strings.Contains(line, "both sessions end") {
-				t.Errorf("want only failures that tell the server to raise StanzaQueued, got:\n%s", got)
+			if !strings.Contains(line, "raise StanzaQueued") &&
+				!strings.Contains(line, "both sessions end") {
+				t.Errorf("want only failures that tell the server to raise StanzaQueued, got:\n%s",
+					got)
 			}
 		}
 	})
@@ -456,10 +484,13 @@ func TestIntegrationFindsMistakes(t *testing.T) {
 		t.Run(mistake, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				got := failing(t, func(t testing.TB) {
-					Integration(t, func(t testing.TB, service func([]byte) [][]byte) Server { return newServer(t, service, mistake) })
+					Integration(t, func(t testing.TB, service func([]byte) [][]byte) Server {
+						return newServer(t, service, mistake)
+					})
 				})
 				if !strings.Contains(got, want) {
-					t.Errorf("Integration reported these failures:\n%s\nwant one that contains %q", got, want)
+					t.Errorf("Integration reported these failures:\n%s\nwant one that contains %q",
+						got, want)
 				}
 			})
 		})

@@ -58,7 +58,8 @@ func TestKeeperFindsFaults(t *testing.T) {
 				t.Errorf("Keeper fails without a fault: %v\n%s", err, out)
 			case fault != "" && err == nil:
 				t.Error("Keeper does not find the fault")
-			case fault != "" && !strings.Contains(string(out), "--- FAIL: TestFaultyKeeper/"+strings.ReplaceAll(subtest, " ", "_")):
+			case fault != "" && !strings.Contains(string(out),
+				"--- FAIL: TestFaultyKeeper/"+strings.ReplaceAll(subtest, " ", "_")):
 				t.Errorf("the subtest %q does not find the fault:\n%s", subtest, out)
 			}
 		})
@@ -72,7 +73,9 @@ func TestFaultyKeeper(t *testing.T) {
 		t.Skip("only for TestKeeperFindsFaults")
 	}
 	pushtest.Keeper(t, func(*testing.T) push.Keeper {
-		return &faultyKeeper{Store: push.NewMemoryStore(), fault: fault, states: map[string][]byte{}}
+		return &faultyKeeper{
+			Store: push.NewMemoryStore(), fault: fault, states: map[string][]byte{},
+		}
 	})
 }
 
@@ -163,7 +166,8 @@ func (k *faultyKeeper) Kept(ctx context.Context) iter.Seq2[push.Kept, error] {
 			if i == 64 && k.is("only the first 64 accounts are returned") {
 				return
 			}
-			if i == 64 && k.is("an account is returned twice") && !yield(push.Kept{Account: names[i-1], State: all[names[i-1]]}, nil) {
+			if i == 64 && k.is("an account is returned twice") &&
+				!yield(push.Kept{Account: names[i-1], State: all[names[i-1]]}, nil) {
 				return
 			}
 			if i > 0 && i%64 == 0 && k.is("pages are read by offset") {
@@ -184,8 +188,10 @@ func (k *faultyKeeper) Kept(ctx context.Context) iter.Seq2[push.Kept, error] {
 	}
 }
 
-func (k *faultyKeeper) Remove(ctx context.Context, account string, key push.Key) ([]push.Key, error) {
-	if key.Service == "" && !k.is("the state survives its account") || k.is("removing a registration deletes the state") {
+func (k *faultyKeeper) Remove(ctx context.Context, account string,
+	key push.Key) ([]push.Key, error) {
+	if key.Service == "" && !k.is("the state survives its account") ||
+		k.is("removing a registration deletes the state") {
 		if err := k.Keep(ctx, account, nil); err != nil {
 			return nil, err
 		}

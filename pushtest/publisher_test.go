@@ -151,7 +151,9 @@ func TestPublisherFindsMistakes(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				all := func(t testing.TB) {
 					Publisher(t, func(t testing.TB, service func([]byte) [][]byte) push.Publisher {
-						return &publisher{service: service, mistake: mistake, open: make(map[string]chan error)}
+						return &publisher{
+							service: service, mistake: mistake, open: make(map[string]chan error),
+						}
 					})
 				}
 				got := failing(t, all)

@@ -33,13 +33,17 @@ func (p messenger) Publish(ctx context.Context, n *push.Notification) error {
 			e, err := parse(r)
 			typ := e.attr("type")
 			switch {
-			case err != nil, typ == "" && p.mistake != "a message without an error counts as an error":
+			case err != nil, typ == "" &&
+				p.mistake != "a message without an error counts as an error":
 			case e.XMLName.Local != "message" && p.mistake != "an IQ counts as a reply":
-			case e.attr("from") != Service && p.mistake != "the sender of a reply is ignored", e.attr("id") != id && p.mistake != "the ID of a reply is ignored":
+			case e.attr("from") != Service && p.mistake != "the sender of a reply is ignored",
+				e.attr("id") != id && p.mistake != "the ID of a reply is ignored":
 			case p.mistake == "errors are ignored", first != nil:
 			case p.mistake == "only errors to the first message are returned" && i > 0:
 			default:
-				first = &push.ReplyError{Type: e.find("error").attr("type"), Condition: condition(&e)}
+				first = &push.ReplyError{
+					Type: e.find("error").attr("type"), Condition: condition(&e),
+				}
 			}
 		}
 	}
@@ -75,7 +79,10 @@ func TestPush2PublisherFindsMistakes(t *testing.T) {
 		t.Run(mistake, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				got := failing(t, func(t testing.TB) {
-					Push2Publisher(t, func(_ testing.TB, service func([]byte) [][]byte) push.Publisher { return messenger{service, mistake} })
+					Push2Publisher(t,
+						func(_ testing.TB, service func([]byte) [][]byte) push.Publisher {
+							return messenger{service, mistake}
+						})
 				})
 				if want == "" && got != "" || !strings.Contains(got, want) {
 					t.Errorf("Push2Publisher reported these failures:\n%.3000s\nwant one that contains %q, or none if that is empty", got, want)

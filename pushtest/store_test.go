@@ -78,7 +78,8 @@ func TestStoreFindsFaults(t *testing.T) {
 				t.Errorf("Store fails without a fault: %v\n%s", err, out)
 			case fault != "" && err == nil:
 				t.Error("Store does not find the fault")
-			case fault != "" && !strings.Contains(string(out), "--- FAIL: TestFaultyStore/"+strings.ReplaceAll(subtest, " ", "_")):
+			case fault != "" && !strings.Contains(string(out),
+				"--- FAIL: TestFaultyStore/"+strings.ReplaceAll(subtest, " ", "_")):
 				t.Errorf("the subtest %q does not find the fault:\n%s", subtest, out)
 			}
 		})
@@ -151,7 +152,8 @@ func (s *faulty) index(rs []push.Registration, k push.Key) int {
 	})
 }
 
-func (s *faulty) Enable(ctx context.Context, r push.Registration, limit int) ([]push.Registration, error) {
+func (s *faulty) Enable(ctx context.Context, r push.Registration,
+	limit int) ([]push.Registration, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	r = s.spoiled(r)
@@ -191,7 +193,9 @@ func (s *faulty) Enable(ctx context.Context, r push.Registration, limit int) ([]
 	if s.is("Enable is not atomic") {
 		s.pause()
 	}
-	s.accounts[s.name(r.Account)] = slices.DeleteFunc(rs, func(o push.Registration) bool { return slices.Contains(evicted, o.Key) })
+	s.accounts[s.name(r.Account)] = slices.DeleteFunc(rs, func(o push.Registration) bool {
+		return slices.Contains(evicted, o.Key)
+	})
 	switch {
 	case s.is("Enable returns nothing if nothing has changed") && unchanged:
 		return nil, nil
@@ -206,7 +210,8 @@ func (s *faulty) Enable(ctx context.Context, r push.Registration, limit int) ([]
 	return clone(before), nil
 }
 
-func (s *faulty) Remove(_ context.Context, account string, k push.Key) (removed []push.Key, err error) {
+func (s *faulty) Remove(_ context.Context, account string,
+	k push.Key) (removed []push.Key, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	account = s.name(account)
@@ -226,7 +231,8 @@ func (s *faulty) Remove(_ context.Context, account string, k push.Key) (removed 
 		case s.is("Remove ignores the node"):
 			named = k.Service == "" || r.Service == k.Service
 		case s.is("Remove ignores case"):
-			named = k.Service == "" || strings.EqualFold(r.Service, k.Service) && (k.Node == "" || r.Node == k.Node)
+			named = k.Service == "" ||
+				strings.EqualFold(r.Service, k.Service) && (k.Node == "" || r.Node == k.Node)
 		case s.is("disabled registrations are not removed"):
 			named = named && r.Health.Disabled.IsZero()
 		}
@@ -259,10 +265,14 @@ func (s *faulty) spoiled(r push.Registration) push.Registration {
 		r.Options = append([]push.Field{}, r.Options...)
 	case "empty values are lost":
 		for i := range r.Options {
-			r.Options[i].Values = slices.DeleteFunc(r.Options[i].Values, func(v string) bool { return v == "" })
+			r.Options[i].Values = slices.DeleteFunc(r.Options[i].Values, func(v string) bool {
+				return v == ""
+			})
 		}
 	case "fields are sorted":
-		slices.SortFunc(r.Options, func(a, b push.Field) int { return strings.Compare(a.Var, b.Var) })
+		slices.SortFunc(r.Options, func(a, b push.Field) int {
+			return strings.Compare(a.Var, b.Var)
+		})
 	case "times are truncated to seconds":
 		r.Enabled = r.Enabled.Truncate(time.Second)
 	}
@@ -317,7 +327,8 @@ func (s *faulty) Update(_ context.Context, account string, k push.Key, u push.Up
 		rs[i].Health = u.Apply(rs[i].Health)
 		rs[i].Health.Failing = failing
 	case s.is("success does not reset the counters") && !u.Succeeded.IsZero():
-		rs[i].Health.Succeeded, rs[i].Health.Disabled, rs[i].Health.Cause = u.Succeeded, time.Time{}, ""
+		rs[i].Health.Succeeded, rs[i].Health.Disabled, rs[i].Health.Cause = u.Succeeded,
+			time.Time{}, ""
 	default:
 		rs[i].Health = u.Apply(rs[i].Health)
 	}

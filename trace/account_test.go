@@ -33,7 +33,8 @@ func TestAccountLines(t *testing.T) {
 	describe := func(st *push.AccountStatus) (text []string) {
 		for _, r := range st.Registrations {
 			h := r.Health
-			text = append(text, fmt.Sprint(r.Key, r.Client, r.Enabled.UnixMilli(), h.Errors, h.Refusals, h.Disabled.IsZero(), h.Cause))
+			text = append(text, fmt.Sprint(r.Key, r.Client, r.Enabled.UnixMilli(), h.Errors,
+				h.Refusals, h.Disabled.IsZero(), h.Cause))
 		}
 		for _, s := range st.Sessions {
 			if s.Client != "" {
@@ -48,7 +49,10 @@ func TestAccountLines(t *testing.T) {
 			var files tape
 			rec, err := trace.NewRecorder(trace.RecorderConfig{Create: files.create, MaxBytes: 1})
 			require.NoError(t, err)
-			e, err := push.New(push.Config{Host: "example.com", Observer: rec.Observer(), Publisher: &flaky{count: map[string]int{}}})
+			e, err := push.New(push.Config{
+				Host: "example.com", Observer: rec.Observer(),
+				Publisher: &flaky{count: map[string]int{}},
+			})
 			require.NoError(t, err)
 			want := make(map[int64][]string) // by the time of the event
 			start := time.Now()
@@ -101,7 +105,8 @@ func TestRecordsWholeRegistration(t *testing.T) {
 		want.Key = k
 		lines := recordedWith(t, func(o *push.Observer) {
 			o.Read(want.Account, time.Now(), []push.Registration{want})
-			o.Decided(1, time.Now(), push.Ping{Account: want.Account}, &push.Decision{Account: want.Account}, 0)
+			o.Decided(1, time.Now(), push.Ping{Account: want.Account},
+				&push.Decision{Account: want.Account}, 0)
 		})
 		require.Len(t, lines[1].Account.Registrations, 1, k)
 		got := lines[1].Account.Registrations[0].Registration
@@ -124,7 +129,8 @@ func TestRecordsResource(t *testing.T) {
 		}, true, trace.RecorderConfig{Create: files.create, MaxBytes: 1})
 	})
 	sessions := records(t, files.files[2])[1].Account.Sessions
-	require.Equal(t, []string{"desk", "phone"}, []string{sessions[0].Resource, sessions[1].Resource})
+	require.Equal(t, []string{"desk", "phone"},
+		[]string{sessions[0].Resource, sessions[1].Resource})
 }
 
 // TestRecordsInOrder checks that times do not decrease if the line of one
@@ -133,7 +139,8 @@ func TestRecordsInOrder(t *testing.T) {
 	now := time.Unix(1000, 1234567)
 	lines := recordedWith(t, func(o *push.Observer) {
 		for i, account := range []string{"juliet@example.com", "romeo@example.com"} {
-			o.Decided(1, now.Add(-time.Duration(i)*time.Second), push.Ping{Account: account}, &push.Decision{Account: account}, 0)
+			o.Decided(1, now.Add(-time.Duration(i)*time.Second), push.Ping{Account: account},
+				&push.Decision{Account: account}, 0)
 		}
 	})
 	require.Equal(t, push.Ping{Account: "romeo@example.com"}, lines[2].Event)
@@ -148,18 +155,24 @@ func TestRecordsChatInfo(t *testing.T) {
 		rec, err := trace.NewRecorder(trace.RecorderConfig{Create: files.create})
 		require.NoError(t, err)
 		e, err := push.New(push.Config{Host: "example.com", Observer: rec.Observer(),
-			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })})
+			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+				return nil
+			})})
 		require.NoError(t, err)
 		const account = "juliet@example.com"
-		_, err = e.Handle(t.Context(), push.PushEnable{Session: push.SessionID{Account: account}, Key: push.Key{Service: "push.example.net"}})
+		_, err = e.Handle(t.Context(), push.PushEnable{
+			Session: push.SessionID{Account: account}, Key: push.Key{Service: "push.example.net"},
+		})
 		require.NoError(t, err)
 		info := push.ChatInfo{Public: push.FactYes, Nick: "Juliet", Nicks: []string{"Jules"}}
 		for i, m := range []struct {
 			nick, text string
 			notify     bool
-		}{{"Jules", "Juliet is my name", false}, {"Romeo", "Jules, wake up", true}, {"Romeo", "Good morning", false}} {
+		}{{"Jules", "Juliet is my name", false}, {"Romeo", "Jules, wake up", true},
+			{"Romeo", "Good morning", false}} {
 			st, err := push.ParseStanza(fmt.Sprint(i), fmt.Appendf(nil,
-				`<message type="groupchat" from="garden@rooms.example.com/%s"><body>%s</body></message>`, m.nick, m.text))
+				`<message type="groupchat" from="garden@rooms.example.com/%s"><body>%s</body></message>`,
+				m.nick, m.text))
 			require.NoError(t, err)
 			st.Info = &info
 			d, err := e.Handle(t.Context(), push.RoomMessage{Account: account, Stanza: st})
@@ -179,13 +192,17 @@ func TestRecordsChatInfo(t *testing.T) {
 // TestRecordsSessionBeforeRead checks a session that an Engine binds before it
 // has read the Store, because a snapshot contains the registration's key.
 func TestRecordsSessionBeforeRead(t *testing.T) {
-	id, k := push.SessionID{Account: "juliet@example.com", ID: "s1"}, push.Key{Service: "push.example.net"}
+	id, k := push.SessionID{Account: "juliet@example.com", ID: "s1"},
+		push.Key{Service: "push.example.net"}
 	lines := recordedWith(t, func(o *push.Observer) {
 		d := push.Decision{Account: id.Account}
-		d.Changes = []push.Change{{Key: k, Kind: push.ChangeBound, Session: id.ID, Reason: push.ReasonRestored}}
+		d.Changes = []push.Change{
+			{Key: k, Kind: push.ChangeBound, Session: id.ID, Reason: push.ReasonRestored},
+		}
 		o.Decided(1, time.Now(), push.SessionRestored{Session: id, Bound: k, IsBound: true}, &d, 0)
 		o.Read(id.Account, time.Now(), []push.Registration{{Account: id.Account, Key: k}})
-		o.Decided(2, time.Now(), push.Ping{Account: id.Account}, &push.Decision{Account: id.Account}, 0)
+		o.Decided(2, time.Now(), push.Ping{Account: id.Account},
+			&push.Decision{Account: id.Account}, 0)
 	})
 	require.True(t, lines[2].Account.Sessions[0].IsBound)
 }

@@ -23,7 +23,8 @@ func TestRecorderAfterClockWasSetBack(t *testing.T) {
 		require.NoError(t, err)
 		o := rec.Observer()
 		o.Started(at, "example.com", push.Policy{})
-		o.Decided(1, at, push.Ping{Account: "juliet@example.com"}, &push.Decision{Account: "juliet@example.com"}, 0)
+		o.Decided(1, at, push.Ping{Account: "juliet@example.com"},
+			&push.Decision{Account: "juliet@example.com"}, 0)
 		require.NoError(t, rec.Close())
 	}
 	now := time.Date(2026, 12, 23, 0, 0, 0, 0, time.UTC)

@@ -32,7 +32,12 @@ func TestRecorderConfig(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		e, err := push.New(push.Config{Host: "example.com", Observer: rec.Observer(), Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })})
+		e, err := push.New(push.Config{
+			Host: "example.com", Observer: rec.Observer(),
+			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+				return nil
+			}),
+		})
 		require.NoError(t, err)
 		for i := range 10 {
 			_, err = e.Handle(t.Context(), push.Ping{Account: fmt.Sprintf("user%d@example.com", i)})
@@ -43,16 +48,20 @@ func TestRecorderConfig(t *testing.T) {
 		if err := rec.Close(); err != nil {
 			return err
 		}
-		if st := rec.Stats(); st.Lines == 0 || st.Dropped > 0 && c.QueueLines != 1 && c.QueueBytes != 1 {
+		if st := rec.Stats(); st.Lines == 0 ||
+			st.Dropped > 0 && c.QueueLines != 1 && c.QueueBytes != 1 {
 			return fmt.Errorf("%+v", st)
 		}
-		if files, _ := filepath.Glob(filepath.Join(c.Dir, "*")); c.Create == nil && len(files) == 0 {
+		if files, _ := filepath.Glob(filepath.Join(c.Dir, "*")); c.Create == nil &&
+			len(files) == 0 {
 			return errors.New("the recording has no files")
 		}
 		return nil
 	}, map[string]configtest.Values{
-		"Dir":        {Works: []any{dir + "/new"}, Refused: []any{"", "/dev/null/x"}},
-		"Create":     {Works: []any{nil, func(string) (io.WriteCloser, error) { return new(discard), nil }}},
+		"Dir": {Works: []any{dir + "/new"}, Refused: []any{"", "/dev/null/x"}},
+		"Create": {Works: []any{nil, func(string) (io.WriteCloser, error) {
+			return new(discard), nil
+		}}},
 		"MaxBytes":   {},
 		"MaxFiles":   {},
 		"QueueLines": {Refused: []any{-1, configtest.Least}},

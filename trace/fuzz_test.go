@@ -39,20 +39,28 @@ func FuzzTraceReader(f *testing.F) {
 		f.Add(bytes.Join(lines[i:i+8], nil))
 	}
 	for _, text := range []string{
-		"", "\n\n", "{}", "null", "[]", `"config"`, `{"type":"config"}`, `{"type":"config","replies":"maybe"}`, `{"type":"config","policy":{"expire_ms":-1}}`,
+		"", "\n\n", "{}", "null", "[]", `"config"`, `{"type":"config"}`,
+		`{"type":"config","replies":"maybe"}`, `{"type":"config","policy":{"expire_ms":-1}}`,
 		`{"type":"config","policy":{"retry_min_ms":9223372036854775807,"delay_ms":9223372036854775807}}`,
 		`{"type":"session-open","at":1,"session":"s1","jid":"a@b/c"}` + "\n" + `{"type":"config"}`,
 		`{"type":"session-open","at":8796093022208,"session":"s1","jid":"a@b/c"}` + "\n" +
-			`{"type":"push-enable","at":8796093022208,"session":"s1","service":"p"}` + "\n" + `{"type":"ping","at":8796093022208,"user":"a@b"}`,
-		`{"type":"ping","at":-8796093022208,"user":"a@b"}`, `{"type":"ping","at":1700000000000000,"user":"a@b"}`, `{"type":"ping","at":1e3,"user":"a@b"}`, `{"type":"ping","at":1.5,"user":"a@b"}`,
+			`{"type":"push-enable","at":8796093022208,"session":"s1","service":"p"}` + "\n" +
+			`{"type":"ping","at":8796093022208,"user":"a@b"}`,
+		`{"type":"ping","at":-8796093022208,"user":"a@b"}`,
+		`{"type":"ping","at":1700000000000000,"user":"a@b"}`,
+		`{"type":"ping","at":1e3,"user":"a@b"}`, `{"type":"ping","at":1.5,"user":"a@b"}`,
 		`{"type":"ping","at":2,"user":"a@b"}` + "\n" + `{"type":"ping","at":1,"user":"a@b"}`,
-		`{"type":"offline","at":1,"user":"a@b","stanza":{"id":"m1"}}`, `{"type":"offline","at":1,"user":"a@b","stanza":"m1"}`,
+		`{"type":"offline","at":1,"user":"a@b","stanza":{"id":"m1"}}`,
+		`{"type":"offline","at":1,"user":"a@b","stanza":"m1"}`,
 		`{"type":"offline","at":1,"user":"a@b","stanza":{"id":"m1","xml":"<message"}}`,
-		`{"type":"ack-delayed","at":1,"session":"s1","queue":{}}`, `{"type":"ack-delayed","at":1,"session":"s1","queue":{"a":1}}`,
+		`{"type":"ack-delayed","at":1,"session":"s1","queue":{}}`,
+		`{"type":"ack-delayed","at":1,"session":"s1","queue":{"a":1}}`,
 		`{"type":"push-enable","at":1,"session":"s1","service":"p","options":{"a":["b","c"],"d":"e","a":null,"f":1}}`,
 		`{"type":"push-enable","at":1,"session":"s1","service":"p","options":[]}`,
-		`{"type":"publish-error","at":1,"user":"a@b","service":"p"}`, `{"type":"observed-push","at":1,"stanza":7}`, `{"type":"sing","at":1}`,
-		`{"type":"session-open","at":1,"session":"s1","jid":"@"}`, "{\"type\":\"ping\",\"at\":1,\"user\":\"\xff\"}", `{"type":`, strings.Repeat("[", 20000),
+		`{"type":"publish-error","at":1,"user":"a@b","service":"p"}`,
+		`{"type":"observed-push","at":1,"stanza":7}`, `{"type":"sing","at":1}`,
+		`{"type":"session-open","at":1,"session":"s1","jid":"@"}`,
+		"{\"type\":\"ping\",\"at\":1,\"user\":\"\xff\"}", `{"type":`, strings.Repeat("[", 20000),
 	} {
 		f.Add([]byte(text))
 	}

@@ -42,7 +42,8 @@ func TestReaderLimitsIgnoredLines(t *testing.T) {
 	_, err = trace.NewReader(&file).Next()
 	assert.ErrorContains(t, err, "more than 1048576 lines in a row")
 
-	_, err = trace.NewReader(strings.NewReader(strings.Repeat("\n", 100_000) + `{"type":"ping","at":1,"user":"juliet@example.com"}` + "\n")).Next()
+	_, err = trace.NewReader(strings.NewReader(strings.Repeat("\n", 100_000) +
+		`{"type":"ping","at":1,"user":"juliet@example.com"}` + "\n")).Next()
 	assert.NoError(t, err)
 }
 

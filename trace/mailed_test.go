@@ -97,19 +97,33 @@ func TestReaderFormats(t *testing.T) {
 	_, _ = z.Write(utf16of(mailed, true, false))
 	z.Close()
 	for name, form := range map[string][]byte{
-		"UTF-8 with BOM": []byte("\ufeff" + mailed), "UTF-16": utf16of(mailed, true, false), "UTF-16, big-endian": utf16of(mailed, true, true),
-		"UTF-16 without BOM": utf16of(mailed, false, false), "Windows": []byte(strings.ReplaceAll(mailed, "\n", "\r\n")), "old Macs": []byte(strings.ReplaceAll(mailed, "\n", "\r")),
-		"an array": []byte(array(t, mailed, true)), "an array on one line": []byte("[" + strings.ReplaceAll(strings.TrimSpace(mailed), "\n", ",") + "]"), "objects over several lines": []byte(array(t, mailed, false)),
-		"in a code block": []byte("```json\n" + mailed + "```\n"), "in a message": []byte("Hello,\nhere it is:\n\n```\n" + mailed + "```\nYours, Jürgen\n"), "with comments": []byte("# of today\n// by hand\n" + mailed),
-		"quoted in a mail": []byte("> " + strings.ReplaceAll(strings.TrimSpace(mailed), "\n", "\n> ")), "in a log": []byte(regexp.MustCompile(`(?m)^\{`).ReplaceAllString(mailed, "Dec 21 08:00:38 host xmpp[1]: {")),
-		"numbers as text": []byte(asText), "numbers with a point": []byte(regexp.MustCompile(`:(\d+)\b`).ReplaceAllString(mailed, `:$1.0`)),
-		"a zip":        zipped(t, "folder/", "", "folder/a.jsonl", mailed, "__MACOSX/a.jsonl", "x", "folder/.DS_Store", "x"),
-		"a zip of two": zipped(t, "b.jsonl", second, "a.jsonl", first), "gzip of UTF-16": packed.Bytes(),
+		"UTF-8 with BOM": []byte("\ufeff" + mailed), "UTF-16": utf16of(mailed, true, false),
+		"UTF-16, big-endian": utf16of(mailed, true, true),
+		"UTF-16 without BOM": utf16of(mailed, false, false),
+		"Windows":            []byte(strings.ReplaceAll(mailed, "\n", "\r\n")),
+		"old Macs":           []byte(strings.ReplaceAll(mailed, "\n", "\r")),
+		"an array":           []byte(array(t, mailed, true)),
+		"an array on one line": []byte("[" + strings.ReplaceAll(strings.TrimSpace(mailed), "\n",
+			",") + "]"), "objects over several lines": []byte(array(t, mailed, false)),
+		"in a code block": []byte("```json\n" + mailed + "```\n"),
+		"in a message":    []byte("Hello,\nhere it is:\n\n```\n" + mailed + "```\nYours, Jürgen\n"),
+		"with comments":   []byte("# of today\n// by hand\n" + mailed),
+		"quoted in a mail": []byte("> " +
+			strings.ReplaceAll(strings.TrimSpace(mailed), "\n", "\n> ")),
+		"in a log":             []byte(regexp.MustCompile(`(?m)^\{`).ReplaceAllString(mailed, "Dec 21 08:00:38 host xmpp[1]: {")),
+		"numbers as text":      []byte(asText),
+		"numbers with a point": []byte(regexp.MustCompile(`:(\d+)\b`).ReplaceAllString(mailed, `:$1.0`)),
+		"a zip":                zipped(t, "folder/", "", "folder/a.jsonl", mailed, "__MACOSX/a.jsonl", "x", "folder/.DS_Store", "x"),
+		"a zip of two":         zipped(t, "b.jsonl", second, "a.jsonl", first),
+		"gzip of UTF-16":       packed.Bytes(),
 	} {
 		// The files belong to one recording, because the config line has a
 		// start time.
 		if name == "a zip of two" {
-			form = zipped(t, "b.jsonl", strings.Replace(second, `"type":"config",`, `"type":"config","started":1,`, 1), "a.jsonl", strings.Replace(first, `"type":"config",`, `"type":"config","started":1,`, 1))
+			form = zipped(t, "b.jsonl",
+				strings.Replace(second, `"type":"config",`, `"type":"config","started":1,`, 1),
+				"a.jsonl",
+				strings.Replace(first, `"type":"config",`, `"type":"config","started":1,`, 1))
 		}
 		// In the same way as pushreplay opens files.
 		for _, in := range []io.Reader{bytes.NewReader(form), trace.Join(bytes.NewReader(form))} {
@@ -123,7 +137,8 @@ func TestReaderFormats(t *testing.T) {
 // TestReaderUnreadableFiles checks the errors for files that cannot be read.
 // They must name the cause in simple words, and contain no data of the file.
 func TestReaderUnreadableFiles(t *testing.T) {
-	wrapped := regexp.MustCompile(`.{70}`).ReplaceAllString(strings.Join(strings.SplitAfter(mailed, "\n")[1:], ""), "$0\n")
+	wrapped := regexp.MustCompile(`.{70}`).ReplaceAllString(strings.Join(strings.SplitAfter(mailed,
+		"\n")[1:], ""), "$0\n")
 	locked := zipped(t, "a.jsonl", mailed)
 	locked[bytes.Index(locked, []byte("PK\x01\x02"))+8] |= 1
 	tar := make([]byte, 1024)
@@ -151,7 +166,9 @@ func TestReaderUnreadableFiles(t *testing.T) {
 		`{"at":1e999999999,"type":"ping","user":"a@b"}`:                 "at is a number",
 		`{"at":1,"type":"ping","user":"hunter2",,}`:                     "invalid JSON from character",
 	} {
-		for _, in := range []io.Reader{strings.NewReader(form), trace.Join(strings.NewReader(form))} {
+		for _, in := range []io.Reader{
+			strings.NewReader(form), trace.Join(strings.NewReader(form)),
+		} {
 			_, err := replayIn(t, in)
 			require.Error(t, err, want)
 			assert.ErrorContains(t, err, want)
@@ -203,8 +220,9 @@ func TestReaderTooLargeFiles(t *testing.T) {
 	const endless = 1 << 40
 	line, array := &zeros{endless}, &letters{endless}
 	for name, form := range map[string]io.Reader{
-		"line": line, "gzip": bytes.NewReader(long), "zip": bytes.NewReader(c.Bytes()), "zip with a false list": bytes.NewReader(liar),
-		"array": io.MultiReader(strings.NewReader(`["`), array),
+		"line": line, "gzip": bytes.NewReader(long), "zip": bytes.NewReader(c.Bytes()),
+		"zip with a false list": bytes.NewReader(liar),
+		"array":                 io.MultiReader(strings.NewReader(`["`), array),
 	} {
 		_, err := trace.NewReader(form).Next()
 		var where *trace.Error
@@ -233,7 +251,9 @@ func TestMissingLines(t *testing.T) {
 	head, tail := string(w.First(started, "example.com", push.Policy{}, 100)), ""
 	var lines []string
 	for i := range 100 {
-		lines = append(lines, string(w.Event(started.Add(time.Duration(i)*time.Second), uint64(i+1), push.Ping{Account: "juliet@example.com"}, nil)))
+		lines = append(lines,
+			string(w.Event(started.Add(time.Duration(i)*time.Second), uint64(i+1),
+				push.Ping{Account: "juliet@example.com"}, nil)))
 	}
 	tail = string(w.Last(started, "example.com", push.Policy{}, 100))
 	all := strings.Join(lines, "")
@@ -268,8 +288,12 @@ func TestMissingLines(t *testing.T) {
 // not, and that the result can be read again with the same content.
 func FuzzMailed(f *testing.F) {
 	for _, form := range [][]byte{
-		[]byte(mailed), utf16of(mailed, true, false), utf16of(mailed, false, true), zipped(f, "a.jsonl", mailed), []byte("[" + strings.ReplaceAll(strings.TrimSpace(mailed), "\n", ",") + "]"),
-		[]byte("Hello\n```\n" + mailed + "```\n"), []byte(strings.ReplaceAll(mailed, "\n", "\r")), []byte(`{"at":"1.0","type":"ping","user":"a@b","events":["1",2.0]}`), {0xff, 0xfe, 0}, []byte("[1,2"), []byte("{\n"),
+		[]byte(mailed), utf16of(mailed, true, false), utf16of(mailed, false, true),
+		zipped(f, "a.jsonl", mailed),
+		[]byte("[" + strings.ReplaceAll(strings.TrimSpace(mailed), "\n", ",") + "]"),
+		[]byte("Hello\n```\n" + mailed + "```\n"), []byte(strings.ReplaceAll(mailed, "\n", "\r")),
+		[]byte(`{"at":"1.0","type":"ping","user":"a@b","events":["1",2.0]}`), {0xff, 0xfe, 0},
+		[]byte("[1,2"), []byte("{\n"),
 	} {
 		f.Add(form)
 	}

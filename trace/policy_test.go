@@ -19,9 +19,12 @@ func TestPolicyServices(t *testing.T) {
 	}}
 	data, err := json.Marshal(trace.Policy(p))
 	require.NoError(t, err)
-	assert.JSONEq(t, `{"grace_ms":60000,"services":{"push.example.net":{"interval_ms":20000,"loud":true},"push.example.org":{}}}`, string(data))
+	assert.JSONEq(t, `{"grace_ms":60000,"services":{"push.example.net":{"interval_ms":20000,"loud":true},"push.example.org":{}}}`,
+		string(data))
 	var again trace.Policy
 	require.NoError(t, json.Unmarshal(data, &again))
 	assert.Equal(t, trace.Policy(p), again)
-	assert.ErrorContains(t, json.Unmarshal([]byte(`{"services":{"push.example.net":{"interval_ms":"soon"}}}`), &again), "services")
+	assert.ErrorContains(t,
+		json.Unmarshal([]byte(`{"services":{"push.example.net":{"interval_ms":"soon"}}}`), &again),
+		"services")
 }

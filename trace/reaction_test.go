@@ -16,7 +16,8 @@ import (
 // a hint when they remove a reaction.
 func TestReactionsOfOlderRecordings(t *testing.T) {
 	read := func(hint string) push.Content {
-		line := `{"type":"offline","at":1,"user":"juliet@example.com","stanza":{"id":"r1","xml":"<message from=\"romeo@example.net/orchard\" to=\"juliet@example.com\" id=\"m2\" type=\"chat\"><reactions xmlns=\"urn:xmpp:reactions:0\" id=\"m1\"/>` + hint + `</message>"}}` + "\n"
+		line := `{"type":"offline","at":1,"user":"juliet@example.com","stanza":{"id":"r1","xml":"<message from=\"romeo@example.net/orchard\" to=\"juliet@example.com\" id=\"m2\" type=\"chat\"><reactions xmlns=\"urn:xmpp:reactions:0\" id=\"m1\"/>` +
+			hint + `</message>"}}` + "\n"
 		rec, err := trace.NewReader(strings.NewReader(line)).Next()
 		require.NoError(t, err)
 		return rec.Event.(push.Offline).Stanza.Content

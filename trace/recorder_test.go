@@ -107,7 +107,9 @@ type step struct {
 // and stanzas, so that events affect each other.
 func randomLoad(seed uint64, n int) []step {
 	rnd := rand.New(rand.NewPCG(seed, 0))
-	accounts := []string{"juliet@example.com", "romeo@example.com", "nurse@example.com", "stranger@example.com"}
+	accounts := []string{
+		"juliet@example.com", "romeo@example.com", "nurse@example.com", "stranger@example.com",
+	}
 	services := []string{"push.example.net", "push.example.org"}
 	var steps []step
 	var at time.Duration
@@ -130,7 +132,8 @@ func randomLoad(seed uint64, n int) []step {
 			}
 			st := push.Stanza{
 				ID: fmt.Sprint("m", max(1, made-rnd.IntN(4))), From: "friend@example.net/x", To: a,
-				Class: push.Class(rnd.IntN(3)), Kind: push.Kind(rnd.IntN(4)), Held: rnd.IntN(10) == 0,
+				Class: push.Class(rnd.IntN(3)), Kind: push.Kind(rnd.IntN(4)),
+				Held: rnd.IntN(10) == 0,
 			}
 			switch rnd.IntN(4) {
 			case 0:
@@ -174,13 +177,26 @@ func randomLoad(seed uint64, n int) []step {
 			if rnd.IntN(10) == 0 {
 				s.ID = ""
 			}
-			enable := push.PushEnable{Session: s, Key: k, Options: []push.Field{{Var: "secret", Values: []string{theSecret}}}}
+			enable := push.PushEnable{
+				Session: s, Key: k,
+				Options: []push.Field{{Var: "secret", Values: []string{theSecret}}},
+			}
 			switch rnd.IntN(4) {
 			case 0:
 				enable.Node, enable.Options = push.Push2Node, nil
-				enable.Wishes = &wishes.Wishes{Push2: &wishes.Push2{Client: wishes.NewSecret(theSecret), Matches: []wishes.Match{{Profile: wishes.MatchProfile(rnd.IntN(4))}}}}
+				enable.Wishes = &wishes.Wishes{
+					Push2: &wishes.Push2{
+						Client:  wishes.NewSecret(theSecret),
+						Matches: []wishes.Match{{Profile: wishes.MatchProfile(rnd.IntN(4))}},
+					},
+				}
 			case 1:
-				enable.Wishes = &wishes.Wishes{Encryption: &wishes.Encryption{Algorithm: wishes.AES128GCM, Key: wishes.NewSecret((theSecret + theSecret + theSecret)[:16])}, Priority: true}
+				enable.Wishes = &wishes.Wishes{
+					Encryption: &wishes.Encryption{
+						Algorithm: wishes.AES128GCM,
+						Key:       wishes.NewSecret((theSecret + theSecret + theSecret)[:16]),
+					}, Priority: true,
+				}
 			}
 			ev = enable
 		case 6:
@@ -229,8 +245,10 @@ func randomLoad(seed uint64, n int) []step {
 			s.ID = fmt.Sprint("s", opened)
 			live[a] = append(live[a], s.ID)
 			ev = push.SessionRestored{
-				Session: s, JID: a + "/phone", Client: fmt.Sprint("client", rnd.IntN(3)), Bound: k, IsBound: rnd.IntN(3) > 0,
-				Superseded: rnd.IntN(4) == 0, Hibernated: rnd.IntN(2) == 0, Extended: rnd.IntN(2) == 0,
+				Session: s, JID: a + "/phone", Client: fmt.Sprint("client", rnd.IntN(3)), Bound: k,
+				IsBound:    rnd.IntN(3) > 0,
+				Superseded: rnd.IntN(4) == 0, Hibernated: rnd.IntN(2) == 0,
+				Extended: rnd.IntN(2) == 0,
 			}
 		}
 		steps = append(steps, step{at, ev})
@@ -281,7 +299,8 @@ func (f *flaky) Publish(ctx context.Context, n *push.Notification) error {
 
 // run passes a load to an Engine, and returns the Decisions. It must be called
 // in a synctest bubble.
-func run(t *testing.T, steps []step, well bool, cfg trace.RecorderConfig) (decided []string, stats trace.RecorderStats) {
+func run(t *testing.T, steps []step, well bool,
+	cfg trace.RecorderConfig) (decided []string, stats trace.RecorderStats) {
 	policy := push.Policy{MinInterval: 2 * time.Second, RetryMin: time.Second, WakeForAll: true}
 	rec, err := trace.NewRecorder(cfg)
 	require.NoError(t, err)
@@ -298,17 +317,20 @@ func run(t *testing.T, steps []step, well bool, cfg trace.RecorderConfig) (decid
 		_, err := store.Enable(t.Context(), r, 5)
 		require.NoError(t, err)
 	}
-	watch := &push.Observer{Decided: func(_ uint64, _ time.Time, ev push.Event, d *push.Decision, _ time.Duration) {
+	watch := &push.Observer{Decided: func(_ uint64, _ time.Time, ev push.Event, d *push.Decision,
+		_ time.Duration) {
 		if d.Reason != push.ReasonNone && mayNotify(ev.Name()) {
 			decided = append(decided, fmt.Sprint(ev.Name(), " ", d.Account, " false ", d.Reason))
 		}
 		for _, v := range d.Verdicts {
-			decided = append(decided, fmt.Sprint(ev.Name(), " ", d.Account, " ", v.Service, " ", v.Node, " ", v.Notify, " ", v.Class, " ", v.Rule, " ", v.Reason, " ", v.Stanzas))
+			decided = append(decided, fmt.Sprint(ev.Name(), " ", d.Account, " ", v.Service, " ",
+				v.Node, " ", v.Notify, " ", v.Class, " ", v.Rule, " ", v.Reason, " ", v.Stanzas))
 		}
 	}}
 	e, err := push.New(push.Config{
-		Host: "example.com", Store: store, Policy: policy, Publisher: &flaky{count: map[string]int{}, well: well},
-		Observer: push.Observers(rec.Observer(), watch),
+		Host: "example.com", Store: store, Policy: policy,
+		Publisher: &flaky{count: map[string]int{}, well: well},
+		Observer:  push.Observers(rec.Observer(), watch),
 	})
 	require.NoError(t, err)
 	start := time.Now()
@@ -330,7 +352,8 @@ func run(t *testing.T, steps []step, well bool, cfg trace.RecorderConfig) (decid
 // mayNotify returns false for events whose Decision without verdicts only says
 // that nothing was changed.
 func mayNotify(name string) bool {
-	return name != "push-disable" && name != "affiliation-none" && name != "account-removed" && name != "session-close"
+	return name != "push-disable" && name != "affiliation-none" && name != "account-removed" &&
+		name != "session-close"
 }
 
 func replayed(t *testing.T, r io.Reader) (decided []string) {
@@ -339,7 +362,8 @@ func replayed(t *testing.T, r io.Reader) (decided []string) {
 		switch {
 		case l.Kind != "decision":
 		case l.Node != nil:
-			decided = append(decided, fmt.Sprint(l.Type, " ", l.User, " ", l.Service, " ", *l.Node, " ", *l.Notify, " ", l.Class, " ", l.Rule, " ", l.Reason, " ", l.Stanzas))
+			decided = append(decided, fmt.Sprint(l.Type, " ", l.User, " ", l.Service, " ", *l.Node,
+				" ", *l.Notify, " ", l.Class, " ", l.Rule, " ", l.Reason, " ", l.Stanzas))
 		case mayNotify(l.Type):
 			decided = append(decided, fmt.Sprint(l.Type, " ", l.User, " false ", l.Reason))
 		}
@@ -372,7 +396,8 @@ func TestRecorderReplay(t *testing.T) {
 		sameLines(t, lines(&second), lines(&third), seed)
 		// The times of events lose their nanoseconds in the first recording, so
 		// compare the second one.
-		sameLines(t, ofAccounts(replayed(t, second.joined())), ofAccounts(replayed(t, third.joined())), seed)
+		sameLines(t, ofAccounts(replayed(t, second.joined())),
+			ofAccounts(replayed(t, third.joined())), seed)
 	}
 }
 
@@ -424,7 +449,9 @@ func byAccount(lines []string) []string {
 // ofAccounts sorts Decisions with the same time by account, because their order
 // is not defined.
 func ofAccounts(decided []string) []string {
-	slices.SortStableFunc(decided, func(a, b string) int { return cmp.Compare(userIn.FindString(a), userIn.FindString(b)) })
+	slices.SortStableFunc(decided, func(a, b string) int {
+		return cmp.Compare(userIn.FindString(a), userIn.FindString(b))
+	})
 	return decided
 }
 
@@ -469,7 +496,8 @@ func TestRecorderRotates(t *testing.T) {
 	for seed := range seeds(4, 10) {
 		synctest.Test(t, func(t *testing.T) {
 			var files tape
-			decided, stats := run(t, randomLoad(seed, 400), true, trace.RecorderConfig{Create: files.create, MaxBytes: 8 << 10})
+			decided, stats := run(t, randomLoad(seed, 400), true,
+				trace.RecorderConfig{Create: files.create, MaxBytes: 8 << 10})
 			require.Greater(t, stats.Files, uint64(3))
 			sameLines(t, decided, replayed(t, files.joined()), seed)
 
@@ -481,7 +509,8 @@ func TestRecorderRotates(t *testing.T) {
 			}
 			require.Len(t, single, len(decided))
 			for i := range decided {
-				queue := strings.HasPrefix(decided[i], "ack-delayed") || strings.HasPrefix(decided[i], "hibernation-start")
+				queue := strings.HasPrefix(decided[i], "ack-delayed") ||
+					strings.HasPrefix(decided[i], "hibernation-start")
 				if !queue && !strings.Contains(decided[i], push.ReasonSeen.String()) {
 					require.Equal(t, decided[i], single[i])
 				}
@@ -497,7 +526,8 @@ func TestRecorderDropsAndRecovers(t *testing.T) {
 		_, stats := run(t, steps, false, trace.RecorderConfig{Create: files.create, QueueLines: 1})
 		assert.NotZero(t, stats.Dropped)
 		got := readSteps(t, files.joined())
-		assert.Equal(t, steps[len(steps)-1].at, got[len(got)-1].at, "the last event is not recorded")
+		assert.Equal(t, steps[len(steps)-1].at, got[len(got)-1].at,
+			"the last event is not recorded")
 		replayed(t, files.joined())
 	})
 }
@@ -562,16 +592,25 @@ func TestRecorderFullDisk(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			d := &disk{room: 3000, files: make(map[string]*diskFile)}
 			var log bytes.Buffer
-			rec, err := trace.NewRecorder(trace.RecorderConfig{Create: d.create, Compress: compress, Sync: time.Second, Logger: slog.New(slog.NewTextHandler(&log, nil))})
+			rec, err := trace.NewRecorder(trace.RecorderConfig{
+				Create: d.create, Compress: compress, Sync: time.Second,
+				Logger: slog.New(slog.NewTextHandler(&log, nil)),
+			})
 			require.NoError(t, err)
 			o := rec.Observer()
 			o.Started(time.Now(), "example.com", push.Policy{})
 			rnd := rand.New(rand.NewPCG(1, 2))
 			told := 0
 			event := func() {
-				ev := push.ArchiveAdded{Account: "juliet@example.com", Stanza: push.Stanza{ID: fmt.Sprintf("%016x%016x", rnd.Uint64(), rnd.Uint64()), To: "juliet@example.com", Class: push.ClassImportant}}
+				ev := push.ArchiveAdded{
+					Account: "juliet@example.com", Stanza: push.Stanza{
+						ID: fmt.Sprintf("%016x%016x", rnd.Uint64(), rnd.Uint64()),
+						To: "juliet@example.com", Class: push.ClassImportant,
+					},
+				}
 				told++
-				o.Decided(uint64(told), time.Now(), ev, &push.Decision{Account: ev.Account, Reason: push.ReasonNoRegistration}, 0)
+				o.Decided(uint64(told), time.Now(), ev,
+					&push.Decision{Account: ev.Account, Reason: push.ReasonNoRegistration}, 0)
 				synctest.Wait()
 				time.Sleep(1100 * time.Millisecond)
 				synctest.Wait()
@@ -600,7 +639,8 @@ func TestRecorderFullDisk(t *testing.T) {
 			for name, f := range d.files {
 				assert.Equal(t, compress, strings.HasSuffix(name, ".gz"))
 				if !compress && len(f.data) > 0 {
-					assert.True(t, bytes.HasSuffix(f.data, []byte("\n")), "%s must end with a complete line", name)
+					assert.True(t, bytes.HasSuffix(f.data, []byte("\n")),
+						"%s must end with a complete line", name)
 				}
 				r := trace.NewReader(bytes.NewReader(f.data))
 				for {
@@ -615,7 +655,8 @@ func TestRecorderFullDisk(t *testing.T) {
 				}
 			}
 			assert.Equal(t, st.Lines, read, "the number of readable lines must be that in Stats")
-			assert.Equal(t, uint64(told), st.Lines+st.Dropped, "each line must be counted as written or as dropped")
+			assert.Equal(t, uint64(told), st.Lines+st.Dropped,
+				"each line must be counted as written or as dropped")
 		})
 	}
 }
@@ -625,26 +666,41 @@ func TestRecorderFullDisk(t *testing.T) {
 func TestRecorderInvalidJIDs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var files tape
-		rec, err := trace.NewRecorder(trace.RecorderConfig{Create: files.create, Bodies: true, Options: true})
+		rec, err := trace.NewRecorder(trace.RecorderConfig{
+			Create: files.create, Bodies: true, Options: true,
+		})
 		require.NoError(t, err)
 		o := rec.Observer()
 		n := 0
-		for _, j := range []string{"", "@", "a@b@c", "<x>@example.com", "Ü@example.com", "a/b/c", "juliet@example.com", "\xff", "a@-b", "x y", "juliet@example.com/\x00"} {
+		for _, j := range []string{
+			"", "@", "a@b@c", "<x>@example.com", "Ü@example.com", "a/b/c", "juliet@example.com",
+			"\xff", "a@-b", "x y", "juliet@example.com/\x00",
+		} {
 			id := push.SessionID{Account: j, ID: j}
-			st := push.Stanza{ID: j, From: j, To: j, Body: "]]>&<\x00\xff" + j, Class: push.ClassImportant}
+			st := push.Stanza{
+				ID: j, From: j, To: j, Body: "]]>&<\x00\xff" + j, Class: push.ClassImportant,
+			}
 			k := push.Key{Service: j, Node: j}
 			for _, ev := range []push.Event{
-				push.SessionOpen{Session: id, JID: j + "/\x00"}, push.PushEnable{Session: id, Key: k, Options: []push.Field{{Var: j, Values: []string{j, ""}}}},
-				push.ArchiveAdded{Account: j, Stanza: st}, push.Ping{Account: j, Registrations: []push.Key{k}}, push.StanzaQueued{Session: id, Stanza: st},
-				push.ArchiveAdded{Account: "juliet@example.com", Stanza: st}, push.AffiliationNone{Account: "juliet@example.com", Key: k},
-				push.PushDisable{Session: push.SessionID{Account: "juliet@example.com"}, Key: k}, push.SessionClose{Session: id},
-				push.Displayed{Account: "juliet@example.com", Chat: j}, push.ChatChanged{Account: "juliet@example.com", Chat: j},
+				push.SessionOpen{Session: id, JID: j + "/\x00"}, push.PushEnable{
+					Session: id, Key: k, Options: []push.Field{{Var: j, Values: []string{j, ""}}},
+				},
+				push.ArchiveAdded{Account: j, Stanza: st}, push.Ping{
+					Account: j, Registrations: []push.Key{k},
+				}, push.StanzaQueued{Session: id, Stanza: st},
+				push.ArchiveAdded{Account: "juliet@example.com", Stanza: st},
+				push.AffiliationNone{Account: "juliet@example.com", Key: k},
+				push.PushDisable{Session: push.SessionID{Account: "juliet@example.com"}, Key: k},
+				push.SessionClose{Session: id},
+				push.Displayed{Account: "juliet@example.com", Chat: j},
+				push.ChatChanged{Account: "juliet@example.com", Chat: j},
 			} {
 				n++
 				o.Decided(1, time.Now(), ev, &push.Decision{Account: ev.Subject().Account}, 0)
 			}
 			o.Read(j, time.Now(), []push.Registration{{Account: j, Key: k, Client: j}})
-			o.Replied(time.Now(), &push.Notification{Account: j, Key: k}, push.Reply{Type: j, Condition: j + "x"}, push.Result{}, 0)
+			o.Replied(time.Now(), &push.Notification{Account: j, Key: k},
+				push.Reply{Type: j, Condition: j + "x"}, push.Result{}, 0)
 		}
 		require.NoError(t, rec.Close())
 		replayed(t, files.joined())
@@ -671,15 +727,21 @@ func TestRecorderFiles(t *testing.T) {
 func TestRecorderMaxFiles(t *testing.T) {
 	for _, compress := range []bool{false, true} {
 		dir := t.TempDir()
-		rec, err := trace.NewRecorder(trace.RecorderConfig{Dir: dir, MaxBytes: 300, MaxFiles: 3, Compress: compress})
+		rec, err := trace.NewRecorder(trace.RecorderConfig{
+			Dir: dir, MaxBytes: 300, MaxFiles: 3, Compress: compress,
+		})
 		require.NoError(t, err)
 		o := rec.Observer()
 		o.Started(time.Unix(0, 0), "example.com", push.Policy{})
 		for i := range 60 {
 			ev := push.Ping{Account: "juliet@example.com"}
-			o.Decided(uint64(i+1), time.Unix(int64(i), 0), ev, &push.Decision{Account: ev.Account}, 0)
+			o.Decided(uint64(i+1), time.Unix(int64(i), 0), ev,
+				&push.Decision{Account: ev.Account}, 0)
 			want := uint64(i + 1)
-			require.Eventually(t, func() bool { st := rec.Stats(); return st.Lines == want || compress }, 10*time.Second, time.Millisecond)
+			require.Eventually(t, func() bool {
+				st := rec.Stats()
+				return st.Lines == want || compress
+			}, 10*time.Second, time.Millisecond)
 		}
 		require.NoError(t, rec.Close())
 		files, err := filepath.Glob(filepath.Join(dir, "*"))
@@ -713,12 +775,22 @@ func TestRecorderMaxFiles(t *testing.T) {
 // BenchmarkRecorder measures the time that a Recorder adds to an event. The
 // writer is either fast enough or drops lines.
 func BenchmarkRecorder(b *testing.B) {
-	rec, err := trace.NewRecorder(trace.RecorderConfig{Create: func(string) (io.WriteCloser, error) { return nowhere{}, nil }})
+	rec, err := trace.NewRecorder(trace.RecorderConfig{
+		Create: func(string) (io.WriteCloser, error) { return nowhere{}, nil },
+	})
 	require.NoError(b, err)
 	o := rec.Observer()
-	ev := push.ArchiveAdded{Account: "juliet@example.com", Stanza: push.Stanza{ID: "m1", From: "romeo@example.net/x", To: "juliet@example.com", Class: push.ClassImportant}}
+	ev := push.ArchiveAdded{
+		Account: "juliet@example.com", Stanza: push.Stanza{
+			ID: "m1", From: "romeo@example.net/x", To: "juliet@example.com",
+			Class: push.ClassImportant,
+		},
+	}
 	var e push.Event = ev
-	d := &push.Decision{Account: ev.Account, Verdicts: []push.Verdict{{Key: push.Key{Service: "push.example.net", Node: "n"}}}}
+	d := &push.Decision{
+		Account:  ev.Account,
+		Verdicts: []push.Verdict{{Key: push.Key{Service: "push.example.net", Node: "n"}}},
+	}
 	now := time.Now()
 	b.ReportAllocs()
 	for b.Loop() {
@@ -739,20 +811,26 @@ func (nowhere) Close() error                { return nil }
 func TestRecorderConcurrent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var files tape
-		rec, err := trace.NewRecorder(trace.RecorderConfig{Create: files.create, MaxBytes: 32 << 10})
+		rec, err := trace.NewRecorder(trace.RecorderConfig{
+			Create: files.create, MaxBytes: 32 << 10,
+		})
 		require.NoError(t, err)
 		var mu sync.Mutex
 		live := make(map[string][]string)
-		watch := &push.Observer{Decided: func(_ uint64, _ time.Time, ev push.Event, d *push.Decision, _ time.Duration) {
+		watch := &push.Observer{Decided: func(_ uint64, _ time.Time, ev push.Event,
+			d *push.Decision, _ time.Duration) {
 			mu.Lock()
 			defer mu.Unlock()
 			for _, v := range d.Verdicts {
-				live[d.Account] = append(live[d.Account], fmt.Sprint(ev.Name(), " ", v.Node, " ", v.Notify, " ", v.Reason, " ", v.Stanzas))
+				live[d.Account] = append(live[d.Account], fmt.Sprint(ev.Name(), " ", v.Node, " ",
+					v.Notify, " ", v.Reason, " ", v.Stanzas))
 			}
 		}}
 		e, err := push.New(push.Config{
 			Host: "example.com", Observer: push.Observers(rec.Observer(), watch),
-			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil }),
+			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+				return nil
+			}),
 		})
 		require.NoError(t, err)
 		var all sync.WaitGroup
@@ -760,11 +838,19 @@ func TestRecorderConcurrent(t *testing.T) {
 			all.Go(func() {
 				rnd := rand.New(rand.NewPCG(uint64(i), 1))
 				s := push.SessionID{Account: fmt.Sprintf("user%d@example.com", i), ID: "s"}
-				evs := []push.Event{push.SessionOpen{Session: s, JID: s.Account + "/x"}, push.PushEnable{Session: s, Key: push.Key{Service: "push.example.net", Node: "n"}}}
+				evs := []push.Event{
+					push.SessionOpen{Session: s, JID: s.Account + "/x"}, push.PushEnable{
+						Session: s, Key: push.Key{Service: "push.example.net", Node: "n"},
+					},
+				}
 				for j := range 200 {
-					st := push.Stanza{ID: fmt.Sprint(j / 2), To: s.Account, Class: push.ClassImportant}
+					st := push.Stanza{
+						ID: fmt.Sprint(j / 2), To: s.Account, Class: push.ClassImportant,
+					}
 					evs = append(evs, []push.Event{
-						push.ArchiveAdded{Account: s.Account, Stanza: st}, push.Offline{Account: s.Account, Stanza: st}, push.HibernationStart{Session: s},
+						push.ArchiveAdded{Account: s.Account, Stanza: st}, push.Offline{
+							Account: s.Account, Stanza: st,
+						}, push.HibernationStart{Session: s},
 						push.Ping{Account: s.Account},
 					}[rnd.IntN(4)])
 				}
@@ -784,7 +870,8 @@ func TestRecorderConcurrent(t *testing.T) {
 		got := make(map[string][]string)
 		replay := trace.NewReplay(func(l *trace.Line) {
 			if l.Kind == "decision" && l.Node != nil {
-				got[l.User] = append(got[l.User], fmt.Sprint(l.Type, " ", *l.Node, " ", *l.Notify, " ", l.Reason, " ", l.Stanzas))
+				got[l.User] = append(got[l.User],
+					fmt.Sprint(l.Type, " ", *l.Node, " ", *l.Notify, " ", l.Reason, " ", l.Stanzas))
 			}
 		})
 		require.ErrorIs(t, replay.Run(trace.NewReader(files.joined())), io.EOF)
@@ -801,18 +888,30 @@ func TestRecorderWithoutSessionClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var steps []step
 		for i := range 300 {
-			steps = append(steps, step{time.Duration(i) * time.Second, push.SessionOpen{Session: push.SessionID{Account: "juliet@example.com", ID: fmt.Sprint("s", i)}, JID: fmt.Sprint("juliet@example.com/r", i)}})
+			steps = append(steps, step{
+				time.Duration(i) * time.Second, push.SessionOpen{
+					Session: push.SessionID{Account: "juliet@example.com", ID: fmt.Sprint("s", i)},
+					JID:     fmt.Sprint("juliet@example.com/r", i),
+				},
+			})
 			if i == 0 {
-				steps = append(steps, step{0, push.PushEnable{Session: push.SessionID{Account: "juliet@example.com", ID: "s0"}, Key: push.Key{Service: "push.example.net", Node: "n9"}}})
+				steps = append(steps, step{
+					0, push.PushEnable{
+						Session: push.SessionID{Account: "juliet@example.com", ID: "s0"},
+						Key:     push.Key{Service: "push.example.net", Node: "n9"},
+					},
+				})
 			}
 		}
 		var files tape
-		decided, stats := run(t, steps, true, trace.RecorderConfig{Create: files.create, MaxBytes: 8 << 10})
+		decided, stats := run(t, steps, true,
+			trace.RecorderConfig{Create: files.create, MaxBytes: 8 << 10})
 		require.Greater(t, stats.Files, uint64(2))
 		assert.Len(t, decided, 300-128)
 		sameLines(t, decided, replayed(t, files.joined()), 0)
 		last, _, _ := strings.Cut(files.files[len(files.files)-1].String(), `"type":"session-open"`)
 		assert.Equal(t, 128, strings.Count(last, `{"session":"s`))
-		assert.Contains(t, last, `{"session":"s0"`, "the session with a registration must not be dropped")
+		assert.Contains(t, last, `{"session":"s0"`,
+			"the session with a registration must not be dropped")
 	})
 }

@@ -162,7 +162,10 @@ func TestBrokenIPv6(t *testing.T) {
 		n.serve(t)
 		cfg := n.config(t)
 		cfg.Resolve = func(context.Context, string) (list []netip.Addr, err error) {
-			for _, a := range []string{"2606:2800::1", "2606:2800::2", "2606:2800::3", "2606:2800::4", "93.184.215.14", "93.184.215.15"} {
+			for _, a := range []string{
+				"2606:2800::1", "2606:2800::2", "2606:2800::3", "2606:2800::4", "93.184.215.14",
+				"93.184.215.15",
+			} {
 				list = append(list, netip.MustParseAddr(a))
 			}
 			return list, nil
@@ -178,7 +181,8 @@ func TestBrokenIPv6(t *testing.T) {
 		require.NoError(t, err)
 		defer p.Close()
 		began := time.Now()
-		require.NoError(t, publish(t.Context(), t, p, register("https://"+vendorName+"/p/1", device.New())))
+		require.NoError(t,
+			publish(t.Context(), t, p, register("https://"+vendorName+"/p/1", device.New())))
 		assert.LessOrEqual(t, time.Since(began), 300*time.Millisecond)
 	})
 }
@@ -191,7 +195,9 @@ func TestSlowAddresses(t *testing.T) {
 		n.serve(t)
 		cfg := n.config(t)
 		cfg.Resolve = func(context.Context, string) ([]netip.Addr, error) {
-			return []netip.Addr{netip.MustParseAddr("93.184.215.14"), netip.MustParseAddr("93.184.215.15")}, nil
+			return []netip.Addr{
+				netip.MustParseAddr("93.184.215.14"), netip.MustParseAddr("93.184.215.15"),
+			}, nil
 		}
 		var late closeNoted
 		cfg.Dial = func(_ context.Context, a netip.AddrPort) (net.Conn, error) {
@@ -205,7 +211,8 @@ func TestSlowAddresses(t *testing.T) {
 		p, err := webpush.New(cfg)
 		require.NoError(t, err)
 		defer p.Close()
-		require.NoError(t, publish(t.Context(), t, p, register("https://"+vendorName+"/p/1", device.New())))
+		require.NoError(t,
+			publish(t.Context(), t, p, register("https://"+vendorName+"/p/1", device.New())))
 		time.Sleep(time.Minute)
 		assert.True(t, late.closed.Load())
 	})
@@ -309,7 +316,8 @@ func TestFaultyResolveAndDial(t *testing.T) {
 				p, err := webpush.New(cfg)
 				require.NoError(t, err)
 				iq := register("https://"+vendorName+"/p/1", device.New())
-				assert.Equal(t, method == "Read" || method == "Write", push.ReplyOf(publish(t.Context(), t, p, iq)).Missing)
+				assert.Equal(t, method == "Read" || method == "Write",
+					push.ReplyOf(publish(t.Context(), t, p, iq)).Missing)
 				p.Close()
 				synctest.Wait()
 				broken = false
@@ -417,7 +425,8 @@ func TestProxy(t *testing.T) {
 				assert.Len(t, v.all(), before+1)
 			}
 			assert.Equal(t, []string{"CONNECT " + c.host + ":443"}, x.asked)
-			assert.Equal(t, "Basic "+base64.StdEncoding.EncodeToString([]byte("push:secret")), x.auth)
+			assert.Equal(t, "Basic "+base64.StdEncoding.EncodeToString([]byte("push:secret")),
+				x.auth)
 		})
 	}
 }
@@ -443,8 +452,10 @@ func TestNAT64(t *testing.T) {
 	v := newVendor(t)
 	cfg := v.config(t)
 	for address, reached := range map[string]bool{
-		"64:ff9b::93.184.215.14": true, "64:ff9b::10.0.0.8": false, "64:ff9b::127.0.0.1": false, "64:ff9b::169.254.169.254": false,
-		"64:ff9b::100.64.0.1": false, "64:ff9b::0.0.0.0": false, "64:ff9b:1::93.184.215.14": false,
+		"64:ff9b::93.184.215.14": true, "64:ff9b::10.0.0.8": false, "64:ff9b::127.0.0.1": false,
+		"64:ff9b::169.254.169.254": false,
+		"64:ff9b::100.64.0.1":      false, "64:ff9b::0.0.0.0": false,
+		"64:ff9b:1::93.184.215.14": false,
 	} {
 		cfg.Resolve = func(context.Context, string) ([]netip.Addr, error) {
 			return []netip.Addr{netip.MustParseAddr(address)}, nil

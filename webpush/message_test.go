@@ -32,7 +32,9 @@ const (
 )
 
 func messageFrom(from, typ, content string) string {
-	return fmt.Sprintf(`<message from="%s" to="juliet@capulet.example" type="%s" id="m1">%s</message>`, from, typ, content)
+	return fmt.Sprintf(
+		`<message from="%s" to="juliet@capulet.example" type="%s" id="m1">%s</message>`, from,
+		typ, content)
 }
 
 func summaryOf(t *testing.T, d *device.Device, m received) (s map[string]any) {
@@ -44,7 +46,9 @@ func summaryOf(t *testing.T, d *device.Device, m received) (s map[string]any) {
 // message.
 func TestSummaries(t *testing.T) {
 	chat := func(more map[string]any) map[string]any {
-		s := map[string]any{"title": romeo, "from": romeo, "type": "chat", "count": 1.0, "body": "New Message!"}
+		s := map[string]any{
+			"title": romeo, "from": romeo, "type": "chat", "count": 1.0, "body": "New Message!",
+		}
 		for k, v := range more {
 			if s[k] = v; v == nil {
 				delete(s, k)
@@ -64,13 +68,18 @@ func TestSummaries(t *testing.T) {
 		{"a spoiler", messageFrom(romeo, "chat", `<body>Both die.</body><spoiler xmlns="urn:xmpp:spoiler:0"/>`), "", chat(nil)},
 		{"OMEMO", messageFrom(romeo+"/orchard", "chat", omemo), "", chat(nil)},
 		{"a call", messageFrom(romeo+"/orchard", "chat", propose), "", chat(map[string]any{"type": "call", "body": "Incoming call", "from": romeo + "/orchard", "call": "call1"})},
-		{"a contact request", `<presence from="` + romeo + `" to="juliet@capulet.example" type="subscribe"/>`, "",
+		{"a contact request", `<presence from="` + romeo +
+			`" to="juliet@capulet.example" type="subscribe"/>`, "",
 			chat(map[string]any{"body": "Wants to add you as a contact", "count": nil})},
 		{"a file", messageFrom(romeo, "chat", `<x xmlns="jabber:x:oob"><url>https://montague.example/f</url></x>`), "", chat(map[string]any{"body": "Sent a file"})},
 		{"a call for attention", messageFrom(romeo, "chat", `<attention xmlns="urn:xmpp:attention:0"/>`), "", chat(map[string]any{"body": "Wants your attention", "count": nil})},
-		{"a private message in a room", messageFrom(room+"/nurse", "chat", `<body>Madam!</body><x xmlns="http://jabber.org/protocol/muc#user"/>`), "",
+		{"a private message in a room", messageFrom(room+"/nurse", "chat",
+			`<body>Madam!</body><x xmlns="http://jabber.org/protocol/muc#user"/>`), "",
 			chat(map[string]any{"title": "nurse (" + room + ")", "from": room, "type": "room", "body": "Madam!"})},
-		{"an invitation by the room", messageFrom(room, "normal", `<x xmlns="http://jabber.org/protocol/muc#user"><invite from="`+romeo+`/orchard"/></x>`), "",
+		{"an invitation by the room",
+			messageFrom(room, "normal",
+				`<x xmlns="http://jabber.org/protocol/muc#user"><invite from="`+romeo+
+					`/orchard"/></x>`), "",
 			chat(map[string]any{"title": room, "from": room, "type": "room", "body": "Invites you to a room"})},
 		{"a room", messageFrom(room+"/nurse", "groupchat", `<body>Madam!</body>`), "",
 			chat(map[string]any{"title": "nurse (" + room + ")", "from": room, "type": "room", "body": "Madam!"})},
@@ -108,7 +117,8 @@ func TestTopicWithoutID(t *testing.T) {
 	p, err := webpush.New(v.config(t))
 	require.NoError(t, err)
 	e := asleep(t, p, push.Policy{}, register("https://"+vendorName+"/p/1", d))
-	tell(t, e, "", `<message from="`+romeo+`" to="juliet@capulet.example" type="chat"><body>Soft!</body></message>`)
+	tell(t, e, "", `<message from="`+romeo+
+		`" to="juliet@capulet.example" type="chat"><body>Soft!</body></message>`)
 	assert.Empty(t, v.wait(t, 1)[0].Header.Get("Topic"))
 }
 
@@ -128,11 +138,16 @@ func fluuxTag(s map[string]any) string {
 // that was off only gets the end.
 func TestCalls(t *testing.T) {
 	for name, form := range map[string]func(endpoint string, d *device.Device) string{
-		"summary":     register,
-		"stanza":      func(endpoint string, d *device.Device) string { return enable2(endpoint, "important", whole(d)) },
-		"signal only": func(endpoint string, d *device.Device) string { return enable2(endpoint, "important", signalOnly(d)) },
+		"summary": register,
+		"stanza": func(endpoint string, d *device.Device) string {
+			return enable2(endpoint, "important", whole(d))
+		},
+		"signal only": func(endpoint string, d *device.Device) string {
+			return enable2(endpoint, "important", signalOnly(d))
+		},
 		"without keys": func(endpoint string, _ *device.Device) string {
-			return enable2(endpoint, "important", `<send xmlns="urn:xmpp:push2:send:notify-only:0"/>`)
+			return enable2(endpoint, "important",
+				`<send xmlns="urn:xmpp:push2:send:notify-only:0"/>`)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -156,8 +171,12 @@ func TestCalls(t *testing.T) {
 				assert.Equal(t, got[1].Get("Topic"), got[2].Get("Topic"))
 			}
 			if name == "summary" {
-				message, call, end := summaryOf(t, d, got[0]), summaryOf(t, d, got[1]), summaryOf(t, d, got[2])
-				assert.Equal(t, map[string]any{"title": romeo, "type": "call-end", "call": "call1", "body": "The call is over", "count": 2.0}, end)
+				message, call, end := summaryOf(t, d, got[0]), summaryOf(t, d, got[1]),
+					summaryOf(t, d, got[2])
+				assert.Equal(t, map[string]any{
+					"title": romeo, "type": "call-end", "call": "call1", "body": "The call is over",
+					"count": 2.0,
+				}, end)
 				assert.NotEqual(t, fluuxTag(message), fluuxTag(call))
 				assert.NotEqual(t, fluuxTag(call), fluuxTag(end))
 				assert.NotEqual(t, fluuxTag(message), fluuxTag(end))
@@ -194,7 +213,8 @@ func TestMissedCall(t *testing.T) {
 		mu.Lock()
 		defer mu.Unlock()
 		require.Len(t, told, 1)
-		assert.Equal(t, []any{"Missed call", romeo, "chat"}, []any{told[0]["body"], told[0]["title"], told[0]["type"]})
+		assert.Equal(t, []any{"Missed call", romeo, "chat"},
+			[]any{told[0]["body"], told[0]["title"], told[0]["type"]})
 	})
 }
 
@@ -229,7 +249,11 @@ func TestNothingToShow(t *testing.T) {
 			q, err := p.ParseRequest(phone, []byte(iq))
 			require.NoError(t, err)
 			ev := q.Event.(push.PushEnable)
-			n := push.Notification{Account: phone.Account, Key: push.Key{Service: ev.Service, Node: push.Push2Node + "x"}, Wishes: ev.Wishes, Options: ev.Options, TellZero: true}
+			n := push.Notification{
+				Account: phone.Account, Key: push.Key{
+					Service: ev.Service, Node: push.Push2Node + "x",
+				}, Wishes: ev.Wishes, Options: ev.Options, TellZero: true,
+			}
 			require.NoError(t, p.Publish(t.Context(), &n))
 			if c.quiet {
 				assert.Empty(t, v.dialed)
@@ -249,8 +273,9 @@ func TestNothingToShow(t *testing.T) {
 // routers/fcm/settings.rs).
 func bridge(w http.ResponseWriter, r *http.Request, body []byte) {
 	data, _ := json.Marshal(map[string]string{
-		"chid": "deadbeef-0000-0000-deca-fbad11112222", "body": base64.RawURLEncoding.EncodeToString(body),
-		"con": r.Header.Get("Content-Encoding"), "rid": "deadbeef00000000decafbad11112222",
+		"chid": "deadbeef-0000-0000-deca-fbad11112222",
+		"body": base64.RawURLEncoding.EncodeToString(body),
+		"con":  r.Header.Get("Content-Encoding"), "rid": "deadbeef00000000decafbad11112222",
 	})
 	if len(data) > 4096 {
 		w.WriteHeader(http.StatusRequestEntityTooLarge)
@@ -283,15 +308,22 @@ func TestDecryptWithReferenceImplementation(t *testing.T) {
 		}
 		t.Skip("needs http_ece (npm install http_ece, NODE_PATH)")
 	}
-	stanza := func(endpoint string, d *device.Device) string { return enable2(endpoint, "all", whole(d)) }
-	signal := func(endpoint string, d *device.Device) string { return enable2(endpoint, "all", signalOnly(d)) }
+	stanza := func(endpoint string, d *device.Device) string {
+		return enable2(endpoint, "all", whole(d))
+	}
+	signal := func(endpoint string, d *device.Device) string {
+		return enable2(endpoint, "all", signalOnly(d))
+	}
 	text := func(n int) string {
-		return messageFrom(romeo+"/orchard", "chat", "<body>"+strings.Repeat("word ", n/5)+"</body>")
+		return messageFrom(romeo+"/orchard", "chat",
+			"<body>"+strings.Repeat("word ", n/5)+"</body>")
 	}
 	type sealed struct{ Private, Auth, Body string }
 	var all []sealed
 	var checks []func(plain string)
-	for service, takes := range map[string]func(http.ResponseWriter, *http.Request, []byte){"4096 bytes": whole4096, "Firefox on Android": bridge} {
+	for service, takes := range map[string]func(http.ResponseWriter, *http.Request, []byte){
+		"4096 bytes": whole4096, "Firefox on Android": bridge,
+	} {
 		largest := map[string]int{"4096 bytes": 4096, "Firefox on Android": 2950}[service]
 		for _, c := range []struct {
 			name   string
@@ -328,7 +360,8 @@ func TestDecryptWithReferenceImplementation(t *testing.T) {
 			}, 10*time.Second, 5*time.Millisecond, service+", "+c.name)
 			got := v.all()
 			m := got[len(got)-1]
-			name := fmt.Sprintf("%s, %s: %d bytes in request %d", service, c.name, len(m.body), len(got))
+			name := fmt.Sprintf("%s, %s: %d bytes in request %d", service, c.name,
+				len(m.body), len(got))
 			assert.Equal(t, c.size, len(m.body), name)
 			assert.LessOrEqual(t, len(got), 2, name)
 			all = append(all, sealed{b64(d.Private.Bytes()), d.Auth(), b64(m.body)})

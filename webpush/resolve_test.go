@@ -34,6 +34,7 @@ func TestLostQuery(t *testing.T) {
 		p, err := webpush.New(cfg)
 		require.NoError(t, err)
 		defer p.Close()
-		assert.NoError(t, publish(t.Context(), t, p, register("https://"+vendorName+"/p/1", device.New())))
+		assert.NoError(t,
+			publish(t.Context(), t, p, register("https://"+vendorName+"/p/1", device.New())))
 	})
 }

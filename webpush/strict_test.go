@@ -20,10 +20,14 @@ func TestStrict(t *testing.T) {
 	e, err := push.New(push.Config{Host: "capulet.example", Publisher: p, Strict: true})
 	require.NoError(t, err)
 	defer e.Close(t.Context())
-	_, err = e.Handle(t.Context(), push.SessionOpen{Session: phone, JID: "juliet@capulet.example/browser"})
+	_, err = e.Handle(t.Context(),
+		push.SessionOpen{Session: phone, JID: "juliet@capulet.example/browser"})
 	require.NoError(t, err)
 	d := device.New()
-	for _, iq := range []string{register("https://"+vendorName+"/p/1", d), enable2("https://"+vendorName+"/p/2", "important", whole(d))} {
+	for _, iq := range []string{
+		register("https://"+vendorName+"/p/1", d),
+		enable2("https://"+vendorName+"/p/2", "important", whole(d)),
+	} {
 		q, err := p.ParseRequest(phone, []byte(iq))
 		require.NoError(t, err)
 		a := q.Answer(t.Context(), e)

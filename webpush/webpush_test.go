@@ -65,7 +65,8 @@ const vendorName = "example.com"
 
 func newVendor(t testing.TB) *vendor {
 	v := &vendor{}
-	v.Server = httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	v.Server = httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter,
+		r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
 		v.mu.Lock()
 		v.got = append(v.got, received{r.URL.Path, r.Header, body})
@@ -102,8 +103,10 @@ func (v *vendor) config(t testing.TB) webpush.Config {
 	roots := x509.NewCertPool()
 	roots.AddCert(v.Certificate())
 	return webpush.Config{
-		Next: push.PublisherFunc(func(context.Context, *push.Notification) error { return errors.New("the next Publisher was called") }),
-		Key:  key, Contact: "mailto:admin@example.org", Roots: roots,
+		Next: push.PublisherFunc(func(context.Context, *push.Notification) error {
+			return errors.New("the next Publisher was called")
+		}),
+		Key: key, Contact: "mailto:admin@example.org", Roots: roots,
 		Resolve: func(context.Context, string) ([]netip.Addr, error) {
 			return []netip.Addr{netip.MustParseAddr("93.184.215.14")}, nil
 		},
@@ -165,7 +168,9 @@ func tell(t *testing.T, e *push.Engine, id, xml string) push.Decision {
 }
 
 func (v *vendor) wait(t *testing.T, n int) []received {
-	require.Eventually(t, func() bool { return len(v.all()) >= n }, 10*time.Second, 5*time.Millisecond)
+	require.Eventually(t, func() bool {
+		return len(v.all()) >= n
+	}, 10*time.Second, 5*time.Millisecond)
 	return v.all()
 }
 
@@ -176,7 +181,8 @@ func TestSummary(t *testing.T) {
 	p, err := webpush.New(v.config(t))
 	require.NoError(t, err)
 	e := asleep(t, p, push.Policy{}, register("https://"+vendorName+"/send/secret-1", d))
-	tell(t, e, "a1", `<message from="romeo@montague.example/orchard" to="juliet@capulet.example" type="chat"><body>Wherefore? "art" &lt;thou&gt;</body></message>`)
+	tell(t, e,
+		"a1", `<message from="romeo@montague.example/orchard" to="juliet@capulet.example" type="chat"><body>Wherefore? "art" &lt;thou&gt;</body></message>`)
 	m := v.wait(t, 1)[0]
 	assert.Equal(t, "/send/secret-1", m.path)
 	assert.Equal(t, "normal", m.Get("Urgency"))
@@ -185,9 +191,13 @@ func TestSummary(t *testing.T) {
 	assert.LessOrEqual(t, len(m.body), 4096)
 	var s map[string]any
 	require.NoError(t, json.Unmarshal([]byte(read(t, d, m.body)), &s))
-	assert.Equal(t, map[string]any{"title": "romeo@montague.example", "from": "romeo@montague.example", "body": `Wherefore? "art" <thou>`, "type": "chat", "count": 1.0}, s)
+	assert.Equal(t, map[string]any{
+		"title": "romeo@montague.example", "from": "romeo@montague.example",
+		"body": `Wherefore? "art" <thou>`, "type": "chat", "count": 1.0,
+	}, s)
 
-	tell(t, e, "c1", `<message from="romeo@montague.example/orchard" to="juliet@capulet.example" type="chat"><propose xmlns="urn:xmpp:jingle-message:0" id="call1"><description xmlns="urn:xmpp:jingle:apps:rtp:1" media="audio"/></propose></message>`)
+	tell(t, e,
+		"c1", `<message from="romeo@montague.example/orchard" to="juliet@capulet.example" type="chat"><propose xmlns="urn:xmpp:jingle-message:0" id="call1"><description xmlns="urn:xmpp:jingle:apps:rtp:1" media="audio"/></propose></message>`)
 	m = v.wait(t, 2)[1]
 	assert.Equal(t, "high", m.Get("Urgency"))
 	assert.Equal(t, "60", m.Get("TTL"))
@@ -195,7 +205,8 @@ func TestSummary(t *testing.T) {
 	assert.Equal(t, "call", s["type"])
 
 	for i, a := range v.dialed {
-		assert.Equal(t, "93.184.215.14:443", a.String(), "dial %d must use the address that was checked", i)
+		assert.Equal(t, "93.184.215.14:443", a.String(),
+			"dial %d must use the address that was checked", i)
 	}
 }
 
@@ -207,7 +218,8 @@ func TestWholeMessage(t *testing.T) {
 	p, err := webpush.New(cfg)
 	require.NoError(t, err)
 	e := asleep(t, p, push.Policy{}, enable2("https://"+vendorName+"/p/1", "all", whole(d)))
-	tell(t, e, "a1", `<message from="romeo@montague.example/orchard" to="juliet@capulet.example" type="chat"><body>Soft!</body></message>`)
+	tell(t, e,
+		"a1", `<message from="romeo@montague.example/orchard" to="juliet@capulet.example" type="chat"><body>Soft!</body></message>`)
 	m := v.wait(t, 1)[0]
 	assert.Contains(t, read(t, d, m.body), "<body>Soft!</body>")
 	token, key, ok := strings.Cut(strings.TrimPrefix(m.Get("Authorization"), "vapid t="), ", k=")
@@ -222,7 +234,8 @@ func TestWholeMessage(t *testing.T) {
 	require.NoError(t, json.Unmarshal(claims, &c))
 	assert.Equal(t, "https://"+vendorName, c.Aud)
 	assert.Equal(t, "mailto:admin@example.org", c.Sub)
-	assert.InDelta(t, time.Now().Add(12*time.Hour).Unix(), c.Exp, 60, "the token must expire in 12 hours")
+	assert.InDelta(t, time.Now().Add(12*time.Hour).Unix(), c.Exp, 60,
+		"the token must expire in 12 hours")
 }
 
 // TestEmptyMessage checks that a client without keys, or without a wish for
@@ -232,8 +245,10 @@ func TestEmptyMessage(t *testing.T) {
 	v := newVendor(t)
 	p, err := webpush.New(v.config(t))
 	require.NoError(t, err)
-	e := asleep(t, p, push.Policy{}, enable2("https://"+vendorName+"/p/1", "all", `<send xmlns="urn:xmpp:push2:send:notify-only:0"/>`))
-	tell(t, e, "a1", `<message from="romeo@montague.example/orchard" to="juliet@capulet.example" type="chat"><body>Soft!</body></message>`)
+	e := asleep(t, p, push.Policy{}, enable2("https://"+vendorName+"/p/1", "all",
+		`<send xmlns="urn:xmpp:push2:send:notify-only:0"/>`))
+	tell(t, e,
+		"a1", `<message from="romeo@montague.example/orchard" to="juliet@capulet.example" type="chat"><body>Soft!</body></message>`)
 	v.wait(t, 1)
 	d, err := e.Handle(t.Context(), push.Ping{Account: phone.Account})
 	require.NoError(t, err)
@@ -302,7 +317,11 @@ func TestReplies(t *testing.T) {
 			require.NoError(t, err)
 			ev := q.Event.(push.PushEnable)
 			for range 2 {
-				err = p.Publish(t.Context(), &push.Notification{Account: phone.Account, Key: push.Key{Service: ev.Service, Node: push.Push2Node + "x"}, Class: push.ClassImportant, Wishes: ev.Wishes, Options: ev.Options})
+				err = p.Publish(t.Context(), &push.Notification{
+					Account: phone.Account, Key: push.Key{
+						Service: ev.Service, Node: push.Push2Node + "x",
+					}, Class: push.ClassImportant, Wishes: ev.Wishes, Options: ev.Options,
+				})
 				if c.want == "" {
 					require.NoError(t, err)
 					continue
@@ -323,10 +342,14 @@ func TestReplies(t *testing.T) {
 func TestPrivateAddresses(t *testing.T) {
 	v, d := newVendor(t), device.New()
 	cfg := v.config(t)
-	for _, a := range []string{"127.0.0.1", "10.0.0.8", "172.16.3.4", "192.168.1.1", "169.254.169.254", "100.64.0.1", "0.0.0.0", "224.0.0.1", "255.255.255.255",
-		"::1", "::", "fe80::1", "fd00::1", "::ffff:127.0.0.1", "64:ff9b::7f00:1", "2002:7f00:1::", "::127.0.0.1"} {
+	for _, a := range []string{"127.0.0.1", "10.0.0.8", "172.16.3.4", "192.168.1.1",
+		"169.254.169.254", "100.64.0.1", "0.0.0.0", "224.0.0.1", "255.255.255.255",
+		"::1", "::", "fe80::1", "fd00::1", "::ffff:127.0.0.1", "64:ff9b::7f00:1", "2002:7f00:1::",
+		"::127.0.0.1"} {
 		t.Run(a, func(t *testing.T) {
-			cfg.Resolve = func(context.Context, string) ([]netip.Addr, error) { return []netip.Addr{netip.MustParseAddr(a)}, nil }
+			cfg.Resolve = func(context.Context, string) ([]netip.Addr, error) {
+				return []netip.Addr{netip.MustParseAddr(a)}, nil
+			}
 			cfg.Dial = func(context.Context, netip.AddrPort) (net.Conn, error) {
 				t.Error("Dial was called for a private address")
 				return nil, errors.New("no")
@@ -336,7 +359,11 @@ func TestPrivateAddresses(t *testing.T) {
 			q, err := p.ParseRequest(phone, []byte(register("https://"+vendorName+"/p/1", d)))
 			require.NoError(t, err)
 			ev := q.Event.(push.PushEnable)
-			err = p.Publish(t.Context(), &push.Notification{Account: phone.Account, Key: push.Key{Service: ev.Service, Node: push.Push2Node + "x"}, Wishes: ev.Wishes})
+			err = p.Publish(t.Context(), &push.Notification{
+				Account: phone.Account, Key: push.Key{
+					Service: ev.Service, Node: push.Push2Node + "x",
+				}, Wishes: ev.Wishes,
+			})
 			require.Error(t, err)
 			assert.True(t, push.ReplyOf(err).Missing)
 			assert.NotContains(t, err.Error(), "/p/1", "the error must not contain the endpoint")
@@ -347,15 +374,23 @@ func TestPrivateAddresses(t *testing.T) {
 			}
 			q, err = p.ParseRequest(phone, []byte(register("https://"+host+"/p/1", d)))
 			require.NoError(t, err)
-			require.NotNil(t, q.Refusal, "ParseRequest must refuse an endpoint at a private address")
+			require.NotNil(t, q.Refusal,
+				"ParseRequest must refuse an endpoint at a private address")
 
 			cfg := cfg
 			cfg.Networks = []netip.Prefix{netip.PrefixFrom(netip.MustParseAddr(a).Unmap(), 8)}
 			reached := false
-			cfg.Dial = func(context.Context, netip.AddrPort) (net.Conn, error) { reached = true; return nil, errors.New("no") }
+			cfg.Dial = func(context.Context, netip.AddrPort) (net.Conn, error) {
+				reached = true
+				return nil, errors.New("no")
+			}
 			p, err = webpush.New(cfg)
 			require.NoError(t, err)
-			_ = p.Publish(t.Context(), &push.Notification{Account: phone.Account, Key: push.Key{Service: ev.Service, Node: push.Push2Node + "x"}, Wishes: ev.Wishes})
+			_ = p.Publish(t.Context(), &push.Notification{
+				Account: phone.Account, Key: push.Key{
+					Service: ev.Service, Node: push.Push2Node + "x",
+				}, Wishes: ev.Wishes,
+			})
 			assert.True(t, reached, "an address in Config.Networks must be allowed")
 		})
 	}
@@ -392,20 +427,25 @@ func TestRefusals(t *testing.T) {
 			require.NoError(t, err)
 			if c.want == "" {
 				require.Nil(t, q.Refusal)
-				assert.NotContains(t, fmt.Sprintf("%+v", q.Event), "/p", "the event must not print the endpoint")
+				assert.NotContains(t, fmt.Sprintf("%+v", q.Event), "/p",
+					"the event must not print the endpoint")
 				return
 			}
 			require.NotNil(t, q.Refusal)
 			assert.Equal(t, c.want, string(q.Refusal.Condition))
 		})
 	}
-	q, err := p.ParseRequest(phone, []byte(`<iq type="set" id="1"><disable xmlns="p1:push"><appid>x</appid></disable></iq>`))
+	q, err := p.ParseRequest(phone,
+		[]byte(`<iq type="set" id="1"><disable xmlns="p1:push"><appid>x</appid></disable></iq>`))
 	require.NoError(t, err)
 	assert.Equal(t, push.PushDisable{Session: phone, Key: push.Key{Node: push.Push2Node}}, q.Event)
-	q, err = p.ParseRequest(phone, []byte(`<iq type="set" id="1"><enable xmlns="urn:xmpp:push:0" jid="push.example" node="n"/></iq>`))
+	q, err = p.ParseRequest(phone, []byte(
+		`<iq type="set" id="1"><enable xmlns="urn:xmpp:push:0" jid="push.example" node="n"/></iq>`))
 	require.NoError(t, err)
-	assert.Equal(t, push.Key{Service: "push.example", Node: "n"}, q.Event.(push.PushEnable).Key, "other requests must be parsed as by push.ParseRequest")
-	_, err = p.ParseRequest(phone, []byte(`<iq type="set" id="1"><query xmlns="jabber:iq:roster"/></iq>`))
+	assert.Equal(t, push.Key{Service: "push.example", Node: "n"}, q.Event.(push.PushEnable).Key,
+		"other requests must be parsed as by push.ParseRequest")
+	_, err = p.ParseRequest(phone,
+		[]byte(`<iq type="set" id="1"><query xmlns="jabber:iq:roster"/></iq>`))
 	assert.ErrorIs(t, err, push.ErrNotPush)
 }
 
@@ -415,7 +455,8 @@ func TestServices(t *testing.T) {
 	cfg := v.config(t)
 	p, err := webpush.New(cfg)
 	require.NoError(t, err)
-	reply, ok := p.AnswerServices("capulet.example", []byte(`<iq type="get" id="a&quot;b" from="juliet@capulet.example/x" to="capulet.example"><services xmlns="p1:push:webpush"/></iq>`))
+	reply, ok := p.AnswerServices(
+		"capulet.example", []byte(`<iq type="get" id="a&quot;b" from="juliet@capulet.example/x" to="capulet.example"><services xmlns="p1:push:webpush"/></iq>`))
 	require.True(t, ok)
 	var iq struct {
 		Type     string `xml:"type,attr"`
@@ -429,11 +470,13 @@ func TestServices(t *testing.T) {
 		} `xml:"p1:push:webpush services"`
 	}
 	require.NoError(t, xml.Unmarshal(reply, &iq), string(reply))
-	assert.Equal(t, []string{"result", `a"b`, "juliet@capulet.example/x"}, []string{iq.Type, iq.ID, iq.To})
+	assert.Equal(t, []string{"result", `a"b`, "juliet@capulet.example/x"},
+		[]string{iq.Type, iq.ID, iq.To})
 	require.Len(t, iq.Services.Service, 1)
 	assert.Equal(t, cfg.Key.Public(), iq.Services.Service[0].Vapid)
 	assert.Equal(t, "capulet.example", iq.Services.Service[0].App)
-	_, ok = p.AnswerServices("capulet.example", []byte(`<iq type="get" id="1"><ping xmlns="urn:xmpp:ping"/></iq>`))
+	_, ok = p.AnswerServices("capulet.example",
+		[]byte(`<iq type="get" id="1"><ping xmlns="urn:xmpp:ping"/></iq>`))
 	assert.False(t, ok)
 }
 
@@ -445,11 +488,13 @@ func TestGone(t *testing.T) {
 	p, err := webpush.New(v.config(t))
 	require.NoError(t, err)
 	e := asleep(t, p, push.Policy{}, register("https://"+vendorName+"/p/1", d))
-	tell(t, e, "a1", `<message from="romeo@montague.example/orchard" to="juliet@capulet.example" type="chat"><body>Soft!</body></message>`)
+	tell(t, e,
+		"a1", `<message from="romeo@montague.example/orchard" to="juliet@capulet.example" type="chat"><body>Soft!</body></message>`)
 	v.wait(t, 1)
 	require.Eventually(t, func() bool {
 		st, err := e.Inspect(t.Context(), phone.Account)
-		return err == nil && len(st.Registrations) == 1 && st.Registrations[0].Health.Cause == "gone"
+		return err == nil && len(st.Registrations) == 1 &&
+			st.Registrations[0].Health.Cause == "gone"
 	}, 10*time.Second, 5*time.Millisecond)
 }
 
@@ -467,7 +512,8 @@ func TestTooLarge(t *testing.T) {
 	p, err := webpush.New(v.config(t))
 	require.NoError(t, err)
 	e := asleep(t, p, push.Policy{}, enable2("https://"+vendorName+"/p/1", "all", whole(d)))
-	tell(t, e, "a1", `<message from="romeo@montague.example/orchard" to="juliet@capulet.example" type="chat"><body>Soft!</body></message>`)
+	tell(t, e,
+		"a1", `<message from="romeo@montague.example/orchard" to="juliet@capulet.example" type="chat"><body>Soft!</body></message>`)
 	got := v.wait(t, 2)
 	assert.NotEmpty(t, got[0].body)
 	assert.Empty(t, got[1].body)
@@ -488,8 +534,10 @@ func TestLostReply(t *testing.T) {
 	})
 	p, err := webpush.New(v.config(t))
 	require.NoError(t, err)
-	e := asleep(t, p, push.Policy{RetryMin: time.Millisecond}, register("https://"+vendorName+"/p/1", d))
-	tell(t, e, "a1", `<message from="romeo@montague.example/orchard" to="juliet@capulet.example" type="chat"><body>Soft!</body></message>`)
+	e := asleep(t, p, push.Policy{RetryMin: time.Millisecond},
+		register("https://"+vendorName+"/p/1", d))
+	tell(t, e,
+		"a1", `<message from="romeo@montague.example/orchard" to="juliet@capulet.example" type="chat"><body>Soft!</body></message>`)
 	got := v.wait(t, 2)
 	assert.Equal(t, got[0].Get("Topic"), got[1].Get("Topic"))
 	assert.Len(t, got[0].Get("Topic"), 24)
@@ -543,7 +591,9 @@ func TestParseKey(t *testing.T) {
 	require.NoError(t, err)
 	sec1, err := x509.MarshalECPrivateKey(k)
 	require.NoError(t, err)
-	parameters := pem.EncodeToMemory(&pem.Block{Type: "EC PARAMETERS", Bytes: []byte{6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7}})
+	parameters := pem.EncodeToMemory(&pem.Block{
+		Type: "EC PARAMETERS", Bytes: []byte{6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7},
+	})
 	genpkey := string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: pkcs8}))
 	b64 := base64.RawURLEncoding.EncodeToString(raw)
 	public := base64.RawURLEncoding.EncodeToString(point)
@@ -555,8 +605,10 @@ func TestParseKey(t *testing.T) {
 		return string(b)
 	}
 	for name, text := range map[string]string{
-		"openssl genpkey": genpkey, "openssl ecparam": string(parameters) + string(pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: sec1})),
-		"web-push": b64 + "\n", "with padding": base64.URLEncoding.EncodeToString(raw), "standard base64": base64.StdEncoding.EncodeToString(raw),
+		"openssl genpkey": genpkey, "openssl ecparam": string(parameters) +
+			string(pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: sec1})),
+		"web-push": b64 + "\n", "with padding": base64.URLEncoding.EncodeToString(raw),
+		"standard base64":                     base64.StdEncoding.EncodeToString(raw),
 		"web-push generate-vapid-keys":        "\n=====\n\nPublic Key:\n" + public + "\n\nPrivate Key:\n" + b64 + "\n\n=====\n",
 		"web-push generate-vapid-keys --json": `{"publicKey":"` + public + `","privateKey":"` + b64 + `"}`,
 		"a line of an environment file":       `VAPID_PRIVATE_KEY="` + b64 + `"`,
@@ -576,7 +628,8 @@ func TestParseKey(t *testing.T) {
 	sec1, err = x509.MarshalECPrivateKey(other)
 	require.NoError(t, err)
 	for text, why := range map[string]string{
-		"": "empty", "\ufeff\r\n": "empty", "hunter2": "neither PEM", public: "neither PEM", base64.RawURLEncoding.EncodeToString(make([]byte, 32)): "P-256",
+		"": "empty", "\ufeff\r\n": "empty", "hunter2": "neither PEM", public: "neither PEM",
+		base64.RawURLEncoding.EncodeToString(make([]byte, 32)):                                  "P-256",
 		string(pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: sec1})):             "P-256",
 		string(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: point})):                "public key",
 		string(pem.EncodeToMemory(&pem.Block{Type: "ENCRYPTED PRIVATE KEY", Bytes: []byte{1}})): "password",
@@ -591,21 +644,27 @@ func TestParseKey(t *testing.T) {
 
 // TestConfig tests values of each field.
 func TestConfig(t *testing.T) {
-	_, err := webpush.New(webpush.Config{Contact: "admin@example.org", Services: []string{"https://push.example/"}})
+	_, err := webpush.New(webpush.Config{
+		Contact: "admin@example.org", Services: []string{"https://push.example/"},
+	})
 	for _, want := range []string{"Next", "Key", "Contact", "Services"} {
 		assert.ErrorContains(t, err, want)
 	}
 	var services, noServices, proxies, noProxies []any
 	for _, s := range []string{
-		"push.example.net", "Push.Example.net", "*.push.example.net", "push.example.net:8443", "*.push.example.net:8443", "localhost",
+		"push.example.net", "Push.Example.net", "*.push.example.net", "push.example.net:8443",
+		"*.push.example.net:8443", "localhost",
 		"127.0.0.1:8443", "[::1]:8443", "[2001:db8::1]",
 	} {
 		services = append(services, []string{s})
 	}
 	for _, s := range []string{
-		"", "*", "*:8443", "*.", "*push.example.net", "push.*.net", "push.example.net:443", "push.example.net:", "push.example.net:0",
-		"push.example.net:https", "push.example.net:08443", "a.example,b.example", "a.example, b.example", "a.example b.example",
-		"https://push.example.net", "push.example.net/", "user@push.example.net", ".push.example.net", "push..net",
+		"", "*", "*:8443", "*.", "*push.example.net", "push.*.net", "push.example.net:443",
+		"push.example.net:", "push.example.net:0",
+		"push.example.net:https", "push.example.net:08443", "a.example,b.example",
+		"a.example, b.example", "a.example b.example",
+		"https://push.example.net", "push.example.net/", "user@push.example.net",
+		".push.example.net", "push..net",
 	} {
 		noServices = append(noServices, []string{"push.example.net", s})
 	}
@@ -614,20 +673,28 @@ func TestConfig(t *testing.T) {
 		require.NoError(t, err)
 		return append(list, u)
 	}
-	for _, s := range []string{"http://proxy.example.com:3128", "https://proxy.example.com", "http://10.0.0.1:3128"} {
+	for _, s := range []string{
+		"http://proxy.example.com:3128", "https://proxy.example.com", "http://10.0.0.1:3128",
+	} {
 		proxies = address(proxies, s)
 	}
-	for _, s := range []string{"proxy.example.com:3128", "socks5://proxy.example.com", "http://", ""} {
+	for _, s := range []string{
+		"proxy.example.com:3128", "socks5://proxy.example.com", "http://", "",
+	} {
 		noProxies = address(noProxies, s)
 	}
 	valid := newVendor(t).config(t)
-	configtest.Run(t, valid, func(_ *testing.T, c webpush.Config) error { _, err := webpush.New(c); return err }, map[string]configtest.Values{
+	configtest.Run(t, valid, func(_ *testing.T, c webpush.Config) error {
+		_, err := webpush.New(c)
+		return err
+	}, map[string]configtest.Values{
 		"Next": {Refused: []any{nil, (*push.Router)(nil), push.PublisherFunc(nil)}},
 		"Key":  {Refused: []any{nil, new(webpush.Key)}},
 		"Contact": {
 			Works: []any{"mailto:admin@example.org", "mailto:admin@example.org,ops@example.org", "https://example.org/contact", "https://example.org"},
 			Refused: []any{
-				"", "mailto:", "mailto: <a@b>", "mailto:<a@b>", "mailto: a@b", "mailto:admin", "mailto:A <a@b>", "mailto:a@b\n",
+				"", "mailto:", "mailto: <a@b>", "mailto:<a@b>", "mailto: a@b", "mailto:admin",
+				"mailto:A <a@b>", "mailto:a@b\n",
 				"https:", "https:///contact", "http://example.org", "xmpp:example.org",
 			},
 		},
@@ -639,7 +706,9 @@ func TestConfig(t *testing.T) {
 		"Dial":     {Works: []any{nil}},
 		"Roots":    {Works: []any{nil}},
 	})
-	valid.Proxy = &url.URL{Scheme: "ftp", User: url.UserPassword("push", "hunter2"), Host: "proxy.example.com"}
+	valid.Proxy = &url.URL{
+		Scheme: "ftp", User: url.UserPassword("push", "hunter2"), Host: "proxy.example.com",
+	}
 	_, err = webpush.New(valid)
 	assert.NotContains(t, err.Error(), "hunter2")
 }
@@ -663,7 +732,8 @@ func FuzzParseRequest(f *testing.F) {
 			require.NoError(t, push.CheckEvent(ev))
 			require.NoError(t, ev.Wishes.Validate())
 			if strings.Contains(ev.Service, "://") {
-				require.True(t, push.Key{Service: ev.Service, Node: push.Push2Node + "x"}.IsWebPush())
+				require.True(t,
+					push.Key{Service: ev.Service, Node: push.Push2Node + "x"}.IsWebPush())
 			}
 		}
 	})
@@ -678,7 +748,11 @@ func BenchmarkPublish(b *testing.B) {
 	q, err := p.ParseRequest(phone, []byte(register("https://"+vendorName+"/p/1", d)))
 	require.NoError(b, err)
 	ev := q.Event.(push.PushEnable)
-	n := &push.Notification{Account: phone.Account, Key: push.Key{Service: ev.Service, Node: push.Push2Node + "x"}, Class: push.ClassImportant, Wishes: ev.Wishes, Options: ev.Options, Body: "New Message!"}
+	n := &push.Notification{
+		Account: phone.Account, Key: push.Key{
+			Service: ev.Service, Node: push.Push2Node + "x",
+		}, Class: push.ClassImportant, Wishes: ev.Wishes, Options: ev.Options, Body: "New Message!",
+	}
 	b.ReportAllocs()
 	b.RunParallel(func(pb *testing.PB) {
 		for pb.Next() {

@@ -25,14 +25,21 @@ func TestParseChatSettings(t *testing.T) {
 	}{
 		{"one", notify(`<never/>`), []wishes.ChatSetting{{Notify: wishes.NotifyNever}}, nil},
 		{"all", notify(`<always/><on-mention identity-category="client"/>` + phone),
-			[]wishes.ChatSetting{{}, {Notify: wishes.NotifyOnMention, Category: "client"}, {Notify: wishes.NotifyNever, Category: "client", Type: "phone"}}, nil},
+			[]wishes.ChatSetting{
+				{}, {Notify: wishes.NotifyOnMention, Category: "client"},
+				{Notify: wishes.NotifyNever, Category: "client", Type: "phone"},
+			}, nil},
 		{"none", notify(``), []wishes.ChatSetting{}, nil},
 		{"in a bookmark", `<conference xmlns="urn:xmpp:bookmarks:1" name="Verona"><nick>juliet</nick><extensions><x xmlns="some:thing"/>` + notify(`<never/>`) + `</extensions></conference>`, []wishes.ChatSetting{{Notify: wishes.NotifyNever}}, nil},
 		{"the first one", `<item>` + notify(`<never/>`) + notify(`<always/>`) + `</item>`, []wishes.ChatSetting{{Notify: wishes.NotifyNever}}, nil},
 		{"no settings", `<conference xmlns="urn:xmpp:bookmarks:1"/>`, nil, nil},
 		{"of the first version", first(`<never/>`), []wishes.ChatSetting{{Notify: wishes.NotifyNever}}, nil},
 		{"by kind of client, in the first version", first(`<never client-type="pc"/><on-mention client-type="mobile"/><always client-type="phone" identity-type="x"/><advanced><never/></advanced>`),
-			[]wishes.ChatSetting{{Notify: wishes.NotifyNever, Category: "client", Type: "pc"}, {Notify: wishes.NotifyOnMention, Category: "client", Type: "phone"}, {Category: "client", Type: "phone"}}, nil},
+			[]wishes.ChatSetting{
+				{Notify: wishes.NotifyNever, Category: "client", Type: "pc"}, {
+					Notify: wishes.NotifyOnMention, Category: "client", Type: "phone",
+				}, {Category: "client", Type: "phone"},
+			}, nil},
 		{"both versions", `<extensions>` + first(`<always/>`) + notify(`<never/>`) + `</extensions>`, []wishes.ChatSetting{{Notify: wishes.NotifyNever}}, nil},
 		{"both versions, the other way round", `<extensions>` + notify(`<never/>`) + first(`<always/>`) + `</extensions>`, []wishes.ChatSetting{{Notify: wishes.NotifyNever}}, nil},
 		{"one version in the other", first(`<never xmlns="urn:xmpp:notification-settings:1"/>`), []wishes.ChatSetting{}, nil},

@@ -39,9 +39,11 @@ func fullWishes() *wishes.Wishes {
 			{Room: "tomb@rooms.example.com", Allow: wishes.RoomNever},
 		},
 		Away: true, Priority: true, Jingle: true,
-		Name:       "Juliet’s phone",
-		Identity:   "client/phone",
-		Encryption: &wishes.Encryption{Algorithm: wishes.AES128GCM, Key: wishes.NewSecret("hunter2-16bytes!"), MaxSize: 3000},
+		Name:     "Juliet’s phone",
+		Identity: "client/phone",
+		Encryption: &wishes.Encryption{
+			Algorithm: wishes.AES128GCM, Key: wishes.NewSecret("hunter2-16bytes!"), MaxSize: 3000,
+		},
 		Push2: &wishes.Push2{
 			Client: wishes.NewSecret("https://push.example.net/hunter2"),
 			Matches: []wishes.Match{
@@ -50,8 +52,10 @@ func fullWishes() *wishes.Wishes {
 					Filters: []wishes.ChatFilter{{JID: "rooms.example.com"}, {JID: "x@rooms.example.com", Mention: true, Reply: true}},
 					Grace:   144 * time.Second,
 					Send: &wishes.WebPush{
-						Public: []byte{4, 1, 2, 3, 0xff}, Auth: wishes.NewSecret("hunter2-16bytes!"), TokenKey: wishes.NewSecret("\x30\x81hunter2"),
-						Claims: []wishes.Claim{{Name: "aud", Value: "https://push.example.net"}},
+						Public:   []byte{4, 1, 2, 3, 0xff},
+						Auth:     wishes.NewSecret("hunter2-16bytes!"),
+						TokenKey: wishes.NewSecret("\x30\x81hunter2"),
+						Claims:   []wishes.Claim{{Name: "aud", Value: "https://push.example.net"}},
 					},
 				},
 				{Profile: wishes.MatchArchivedWithBody},
@@ -94,7 +98,8 @@ func TestWishesMarshalBinary(t *testing.T) {
 		}
 	}
 	newer := append(append([]byte{}, data...), 200, 3, 'n', 'e', 'w')
-	require.NoError(t, back.UnmarshalBinary(newer), "an unknown section of a newer version must be ignored")
+	require.NoError(t, back.UnmarshalBinary(newer),
+		"an unknown section of a newer version must be ignored")
 	assert.True(t, w.Equal(&back))
 }
 
@@ -119,7 +124,8 @@ func TestUnmarshalDamagedWishes(t *testing.T) {
 		assert.Equal(t, wishes.Wishes{}, w, name)
 	}
 	var w wishes.Wishes
-	require.NoError(t, w.UnmarshalBinary([]byte("\x01\x04\x05\x02\x01r\x01n\x07\x04\x03\x00\x00\x00")))
+	require.NoError(t,
+		w.UnmarshalBinary([]byte("\x01\x04\x05\x02\x01r\x01n\x07\x04\x03\x00\x00\x00")))
 	assert.Equal(t, []wishes.Room{{Room: "r", Allow: wishes.RoomMentioned, Nick: "n"}}, w.Rooms)
 	assert.Equal(t, wishes.MatchArchivedWithBody, w.Push2.Matches[0].Profile)
 }
@@ -158,15 +164,19 @@ func TestWishesEqual(t *testing.T) {
 		"jingle":         func(w *wishes.Wishes) { w.Jingle = false },
 		"name":           func(w *wishes.Wishes) { w.Name = "" },
 		"identity":       func(w *wishes.Wishes) { w.Identity = "client/pc" },
-		"key":            func(w *wishes.Wishes) { w.Encryption.Key = wishes.NewSecret("another-16bytes!") },
-		"max-size":       func(w *wishes.Wishes) { w.Encryption.MaxSize = 0 },
-		"client":         func(w *wishes.Wishes) { w.Push2.Client = wishes.NewSecret("x") },
-		"profile":        func(w *wishes.Wishes) { w.Push2.Matches[1].Profile = wishes.MatchAll },
-		"filter":         func(w *wishes.Wishes) { w.Push2.Matches[0].Filters[1].Reply = false },
-		"grace":          func(w *wishes.Wishes) { w.Push2.Matches[0].Grace++ },
-		"send":           func(w *wishes.Wishes) { w.Push2.Matches[0].Send = nil },
-		"auth":           func(w *wishes.Wishes) { w.Push2.Matches[0].Send.Auth = wishes.NewSecret("another-16bytes!") },
-		"claim":          func(w *wishes.Wishes) { w.Push2.Matches[0].Send.Claims[0].Value = "x" },
+		"key": func(w *wishes.Wishes) {
+			w.Encryption.Key = wishes.NewSecret("another-16bytes!")
+		},
+		"max-size": func(w *wishes.Wishes) { w.Encryption.MaxSize = 0 },
+		"client":   func(w *wishes.Wishes) { w.Push2.Client = wishes.NewSecret("x") },
+		"profile":  func(w *wishes.Wishes) { w.Push2.Matches[1].Profile = wishes.MatchAll },
+		"filter":   func(w *wishes.Wishes) { w.Push2.Matches[0].Filters[1].Reply = false },
+		"grace":    func(w *wishes.Wishes) { w.Push2.Matches[0].Grace++ },
+		"send":     func(w *wishes.Wishes) { w.Push2.Matches[0].Send = nil },
+		"auth": func(w *wishes.Wishes) {
+			w.Push2.Matches[0].Send.Auth = wishes.NewSecret("another-16bytes!")
+		},
+		"claim": func(w *wishes.Wishes) { w.Push2.Matches[0].Send.Claims[0].Value = "x" },
 	}
 	for name, f := range change {
 		w := fullWishes()
@@ -196,13 +206,17 @@ func TestSecretsNeverPrint(t *testing.T) {
 	h := holder{w, push.Registration{Wishes: w}, w.Encryption.Key}
 	var out bytes.Buffer
 	for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%q", "%x", "%X", "%d", "%b", "%t"} {
-		for _, v := range []any{w.Encryption.Key, &w.Encryption.Key, *w.Encryption, w.Encryption, w.Push2, w.Push2.Matches, *w, h, &h, h.reg, []any{h}} {
+		for _, v := range []any{
+			w.Encryption.Key, &w.Encryption.Key, *w.Encryption, w.Encryption, w.Push2,
+			w.Push2.Matches, *w, h, &h, h.reg, []any{h},
+		} {
 			fmt.Fprintf(&out, verb+"\n", v)
 		}
 	}
 	logger := slog.New(slog.NewJSONHandler(&out, nil))
 	logger.Info("x", "wishes", w, "key", w.Encryption.Key, "registration", h.reg)
-	slog.New(slog.NewTextHandler(&out, nil)).Info("x", "wishes", w, "key", w.Encryption.Key, "registration", h.reg)
+	slog.New(slog.NewTextHandler(&out, nil)).Info("x", "wishes", w, "key", w.Encryption.Key,
+		"registration", h.reg)
 	require.NoError(t, json.NewEncoder(&out).Encode(h.reg))
 	require.NoError(t, json.NewEncoder(&out).Encode(w))
 	assert.NotContains(t, out.String(), "hunter2")
@@ -223,7 +237,8 @@ func TestWishesAsJSON(t *testing.T) {
 	assert.Equal(t, "secret", back.Encryption.Key.Reveal())
 	back.Encryption.Key = w.Encryption.Key
 	back.Push2.Client = w.Push2.Client
-	back.Push2.Matches[0].Send.Auth, back.Push2.Matches[0].Send.TokenKey = w.Push2.Matches[0].Send.Auth, w.Push2.Matches[0].Send.TokenKey
+	back.Push2.Matches[0].Send.Auth, back.Push2.Matches[0].Send.TokenKey = w.Push2.Matches[0].Send.Auth,
+		w.Push2.Matches[0].Send.TokenKey
 	assert.Equal(t, w, &back)
 }
 
@@ -231,7 +246,8 @@ func TestWishesAsJSON(t *testing.T) {
 // not be sorted. An unknown word must cause an error with its position.
 func TestWishesUnmarshalJSON(t *testing.T) {
 	var w wishes.Wishes
-	require.NoError(t, json.Unmarshal([]byte(`{"muted":["b@example.com","a@example.com"],"rooms":[{"room":"y","allow":"always"},{"room":"x","allow":"mentioned","nick":"juliet"}],
+	require.NoError(
+		t, json.Unmarshal([]byte(`{"muted":["b@example.com","a@example.com"],"rooms":[{"room":"y","allow":"always"},{"room":"x","allow":"mentioned","nick":"juliet"}],
 		"push2":{"client":"c","matches":[{"profile":"archived","grace":1e9,"filters":[{"jid":"y"},{"jid":"x","reply":true}]},{"profile":"all","grace":-1}]}}`), &w))
 	assert.True(t, w.Mutes("a@example.com"))
 	r, ok := w.Room("y")
@@ -244,12 +260,16 @@ func TestWishesUnmarshalJSON(t *testing.T) {
 	assert.Zero(t, w.Push2.Matches[1].Grace)
 
 	var m wishes.Match
-	require.NoError(t, json.Unmarshal([]byte(`{"profile":"all","filters":[{"jid":"y"},{"jid":"x"}]}`), &m))
-	assert.Equal(t, []wishes.ChatFilter{{JID: "x"}, {JID: "y"}}, m.Filters, "the filters of a single Match must be sorted, too")
+	require.NoError(t,
+		json.Unmarshal([]byte(`{"profile":"all","filters":[{"jid":"y"},{"jid":"x"}]}`), &m))
+	assert.Equal(t, []wishes.ChatFilter{{JID: "x"}, {JID: "y"}}, m.Filters,
+		"the filters of a single Match must be sorted, too")
 
 	for _, text := range []string{
-		`{"muted":7}`, `{"muted":["b"],"away":"yes"}`, `{"rooms":[{"room":"x","allow":"sometimes"}]}`,
-		`{"push2":{"client":"c","matches":[{"profile":"none"}]}}`, `{"push2":{"client":"c","matches":[{"grace":"long"}]}}`,
+		`{"muted":7}`, `{"muted":["b"],"away":"yes"}`,
+		`{"rooms":[{"room":"x","allow":"sometimes"}]}`,
+		`{"push2":{"client":"c","matches":[{"profile":"none"}]}}`,
+		`{"push2":{"client":"c","matches":[{"grace":"long"}]}}`,
 	} {
 		assert.Error(t, json.Unmarshal([]byte(text), new(wishes.Wishes)), text)
 	}
@@ -305,7 +325,12 @@ func TestLookups(t *testing.T) {
 	_, ok = w.Room("attic@rooms.example.com")
 	assert.False(t, ok)
 
-	m := wishes.Match{Filters: []wishes.ChatFilter{{JID: "rooms.example.com", Reply: true}, {JID: "x@rooms.example.com", Mention: true}, {JID: "x@rooms.example.com/nurse"}}}
+	m := wishes.Match{
+		Filters: []wishes.ChatFilter{
+			{JID: "rooms.example.com", Reply: true}, {JID: "x@rooms.example.com", Mention: true},
+			{JID: "x@rooms.example.com/nurse"},
+		},
+	}
 	for from, want := range map[string]string{
 		"x@rooms.example.com/nurse":  "x@rooms.example.com/nurse",
 		"x@rooms.example.com/romeo":  "x@rooms.example.com",
@@ -374,50 +399,124 @@ func TestValidate(t *testing.T) {
 	}{
 		{"all fields", func(*wishes.Wishes) {}, ""},
 		{"the maximum size", func(w *wishes.Wishes) { fill(w, wishes.MaxWishesBytes) }, ""},
-		{"too large", func(w *wishes.Wishes) { fill(w, wishes.MaxWishesBytes+1) }, "the options have 32769 bytes; the maximum is 32768"},
+		{"too large", func(w *wishes.Wishes) {
+			fill(w, wishes.MaxWishesBytes+1)
+		}, "the options have 32769 bytes; the maximum is 32768"},
 		{"the maximum number of muted JIDs", func(w *wishes.Wishes) { w.Muted = names(500) }, ""},
-		{"too many muted JIDs", func(w *wishes.Wishes) { w.Muted = names(501) }, "a list has more than 500 JIDs"},
-		{"unsorted muted JIDs", func(w *wishes.Wishes) { w.Muted = []string{"b@example.com", "a@example.com"} }, "Wishes.Muted is not sorted"},
+		{"too many muted JIDs", func(w *wishes.Wishes) {
+			w.Muted = names(501)
+		}, "a list has more than 500 JIDs"},
+		{"unsorted muted JIDs", func(w *wishes.Wishes) {
+			w.Muted = []string{"b@example.com", "a@example.com"}
+		}, "Wishes.Muted is not sorted"},
 		{"the maximum number of rooms", func(w *wishes.Wishes) { w.Rooms = rooms(500) }, ""},
-		{"too many rooms", func(w *wishes.Wishes) { w.Rooms = rooms(501) }, "a list has more than 500 JIDs"},
-		{"unsorted rooms", func(w *wishes.Wishes) { w.Rooms[1], w.Rooms[2] = w.Rooms[2], w.Rooms[1] }, "Wishes.Rooms is not sorted, or lists a room twice"},
-		{"a room twice", func(w *wishes.Wishes) { w.Rooms[1] = w.Rooms[2] }, "Wishes.Rooms is not sorted, or lists a room twice"},
+		{"too many rooms", func(w *wishes.Wishes) {
+			w.Rooms = rooms(501)
+		}, "a list has more than 500 JIDs"},
+		{"unsorted rooms", func(w *wishes.Wishes) {
+			w.Rooms[1], w.Rooms[2] = w.Rooms[2], w.Rooms[1]
+		}, "Wishes.Rooms is not sorted, or lists a room twice"},
+		{"a room twice", func(w *wishes.Wishes) {
+			w.Rooms[1] = w.Rooms[2]
+		}, "Wishes.Rooms is not sorted, or lists a room twice"},
 		{"mentions without a nickname", func(w *wishes.Wishes) { w.Rooms[0].Nick = "" }, ""},
-		{"a name and an identity of the maximum length", func(w *wishes.Wishes) { w.Name, w.Identity = long(128), long(128) }, ""},
-		{"a name that is too long", func(w *wishes.Wishes) { w.Name = long(129) }, "Wishes.Name or Wishes.Identity has more than 128 bytes"},
-		{"an identity that is too long", func(w *wishes.Wishes) { w.Identity = long(129) }, "Wishes.Name or Wishes.Identity has more than 128 bytes"},
-		{"an unknown algorithm", func(w *wishes.Wishes) { w.Encryption.Algorithm = "rot13" }, `unknown encryption algorithm "rot13"`},
-		{"a short key", func(w *wishes.Wishes) { w.Encryption.Key = wishes.NewSecret("short") }, "the encryption key must have 16 bytes"},
-		{"the key of a recording", func(w *wishes.Wishes) { w.Encryption.Key = wishes.NewSecret("secret") }, ""},
+		{"a name and an identity of the maximum length", func(w *wishes.Wishes) {
+			w.Name, w.Identity = long(128), long(128)
+		}, ""},
+		{"a name that is too long", func(w *wishes.Wishes) {
+			w.Name = long(129)
+		}, "Wishes.Name or Wishes.Identity has more than 128 bytes"},
+		{"an identity that is too long", func(w *wishes.Wishes) {
+			w.Identity = long(129)
+		}, "Wishes.Name or Wishes.Identity has more than 128 bytes"},
+		{"an unknown algorithm", func(w *wishes.Wishes) {
+			w.Encryption.Algorithm = "rot13"
+		}, `unknown encryption algorithm "rot13"`},
+		{"a short key", func(w *wishes.Wishes) {
+			w.Encryption.Key = wishes.NewSecret("short")
+		}, "the encryption key must have 16 bytes"},
+		{"the key of a recording", func(w *wishes.Wishes) {
+			w.Encryption.Key = wishes.NewSecret("secret")
+		}, ""},
 		{"no maximum payload size", func(w *wishes.Wishes) { w.Encryption.MaxSize = 0 }, ""},
-		{"the lowest maximum payload size", func(w *wishes.Wishes) { w.Encryption.MaxSize = 256 }, ""},
-		{"a maximum payload size that is too low", func(w *wishes.Wishes) { w.Encryption.MaxSize = 255 }, "the maximum payload size is 255 bytes; it must be at least 256"},
-		{"no client", func(w *wishes.Wishes) { w.Push2.Client = wishes.Secret{} }, "Push2.Client has 0 bytes; it must have 1 to 2048"},
-		{"a client of the maximum length", func(w *wishes.Wishes) { w.Push2.Client = wishes.NewSecret(long(2048)) }, ""},
-		{"a client that is too long", func(w *wishes.Wishes) { w.Push2.Client = wishes.NewSecret(long(2049)) }, "Push2.Client has 2049 bytes; it must have 1 to 2048"},
-		{"no match", func(w *wishes.Wishes) { w.Push2.Matches = nil }, "there are 0 matches; there must be 1 to 8"},
-		{"the maximum number of matches", func(w *wishes.Wishes) { w.Push2.Matches = make([]wishes.Match, 8) }, ""},
-		{"too many matches", func(w *wishes.Wishes) { w.Push2.Matches = make([]wishes.Match, 9) }, "there are 9 matches; there must be 1 to 8"},
-		{"the maximum number of filters", func(w *wishes.Wishes) { match(w).Filters = filters(500) }, ""},
-		{"too many filters", func(w *wishes.Wishes) { match(w).Filters = filters(501) }, "a match has more than 500 filters"},
-		{"unsorted filters", func(w *wishes.Wishes) { match(w).Filters = []wishes.ChatFilter{{JID: "b"}, {JID: "a"}} }, "Match.Filters is not sorted"},
+		{"the lowest maximum payload size", func(w *wishes.Wishes) {
+			w.Encryption.MaxSize = 256
+		}, ""},
+		{"a maximum payload size that is too low", func(w *wishes.Wishes) {
+			w.Encryption.MaxSize = 255
+		}, "the maximum payload size is 255 bytes; it must be at least 256"},
+		{"no client", func(w *wishes.Wishes) {
+			w.Push2.Client = wishes.Secret{}
+		}, "Push2.Client has 0 bytes; it must have 1 to 2048"},
+		{"a client of the maximum length", func(w *wishes.Wishes) {
+			w.Push2.Client = wishes.NewSecret(long(2048))
+		}, ""},
+		{"a client that is too long", func(w *wishes.Wishes) {
+			w.Push2.Client = wishes.NewSecret(long(2049))
+		}, "Push2.Client has 2049 bytes; it must have 1 to 2048"},
+		{"no match", func(w *wishes.Wishes) {
+			w.Push2.Matches = nil
+		}, "there are 0 matches; there must be 1 to 8"},
+		{"the maximum number of matches", func(w *wishes.Wishes) {
+			w.Push2.Matches = make([]wishes.Match, 8)
+		}, ""},
+		{"too many matches", func(w *wishes.Wishes) {
+			w.Push2.Matches = make([]wishes.Match, 9)
+		}, "there are 9 matches; there must be 1 to 8"},
+		{"the maximum number of filters", func(w *wishes.Wishes) {
+			match(w).Filters = filters(500)
+		}, ""},
+		{"too many filters", func(w *wishes.Wishes) {
+			match(w).Filters = filters(501)
+		}, "a match has more than 500 filters"},
+		{"unsorted filters", func(w *wishes.Wishes) {
+			match(w).Filters = []wishes.ChatFilter{{JID: "b"}, {JID: "a"}}
+		}, "Match.Filters is not sorted"},
 		{"no grace period", func(w *wishes.Wishes) { match(w).Grace = 0 }, ""},
-		{"the maximum grace period", func(w *wishes.Wishes) { match(w).Grace = 24 * time.Hour }, ""},
-		{"a grace period that is too long", func(w *wishes.Wishes) { match(w).Grace = 24*time.Hour + 1 }, "the grace period is 24h0m0.000000001s; it must be 0 to 24h0m0s"},
-		{"a negative grace period", func(w *wishes.Wishes) { match(w).Grace = -1 }, "the grace period is -1ns; it must be 0 to 24h0m0s"},
+		{"the maximum grace period", func(w *wishes.Wishes) {
+			match(w).Grace = 24 * time.Hour
+		}, ""},
+		{"a grace period that is too long", func(w *wishes.Wishes) {
+			match(w).Grace = 24*time.Hour + 1
+		}, "the grace period is 24h0m0.000000001s; it must be 0 to 24h0m0s"},
+		{"a negative grace period", func(w *wishes.Wishes) {
+			match(w).Grace = -1
+		}, "the grace period is -1ns; it must be 0 to 24h0m0s"},
 		{"no content", func(w *wishes.Wishes) { match(w).Send = nil }, ""},
-		{"an invalid public key", func(w *wishes.Wishes) { match(w).Send.Public = []byte{4} }, "unusable key of the client: not a raw uncompressed P-256 point"},
-		{"a short secret", func(w *wishes.Wishes) { match(w).Send.Auth = wishes.NewSecret("short") }, "unusable key of the client: not 16 bytes"},
-		{"the secret of a recording", func(w *wishes.Wishes) { match(w).Send.Auth = wishes.NewSecret("secret") }, ""},
+		{"an invalid public key", func(w *wishes.Wishes) {
+			match(w).Send.Public = []byte{4}
+		}, "unusable key of the client: not a raw uncompressed P-256 point"},
+		{"a short secret", func(w *wishes.Wishes) {
+			match(w).Send.Auth = wishes.NewSecret("short")
+		}, "unusable key of the client: not 16 bytes"},
+		{"the secret of a recording", func(w *wishes.Wishes) {
+			match(w).Send.Auth = wishes.NewSecret("secret")
+		}, ""},
 		{"no token", func(w *wishes.Wishes) { match(w).Send.TokenKey = wishes.Secret{} }, ""},
-		{"an invalid token key", func(w *wishes.Wishes) { match(w).Send.TokenKey = wishes.NewSecret("short") }, "unusable key for the token: not a P-256 private key in PKCS#8"},
-		{"the token key of a recording", func(w *wishes.Wishes) { match(w).Send.TokenKey = wishes.NewSecret("secret") }, ""},
-		{"the maximum number of claims", func(w *wishes.Wishes) { match(w).Send.Claims = slices.Repeat([]wishes.Claim{{Name: "n"}}, 8) }, ""},
-		{"too many claims", func(w *wishes.Wishes) { match(w).Send.Claims = slices.Repeat([]wishes.Claim{{Name: "n"}}, 9) }, "a match has more than 8 claims"},
-		{"a claim without a name", func(w *wishes.Wishes) { match(w).Send.Claims[0].Name = "" }, "a claim has no name, or more than 2048 bytes"},
-		{"a claim of the maximum length", func(w *wishes.Wishes) { match(w).Send.Claims[0].Value = long(2045) }, ""},
-		{"a claim that is too long", func(w *wishes.Wishes) { match(w).Send.Claims[0].Value = long(2046) }, "a claim has no name, or more than 2048 bytes"},
-		{"two mistakes", func(w *wishes.Wishes) { w.Name, w.Push2.Client = long(129), wishes.Secret{} }, "Wishes.Name or Wishes.Identity has more than 128 bytes\npush: Push2.Client has 0 bytes; it must have 1 to 2048"},
+		{"an invalid token key", func(w *wishes.Wishes) {
+			match(w).Send.TokenKey = wishes.NewSecret("short")
+		}, "unusable key for the token: not a P-256 private key in PKCS#8"},
+		{"the token key of a recording", func(w *wishes.Wishes) {
+			match(w).Send.TokenKey = wishes.NewSecret("secret")
+		}, ""},
+		{"the maximum number of claims", func(w *wishes.Wishes) {
+			match(w).Send.Claims = slices.Repeat([]wishes.Claim{{Name: "n"}}, 8)
+		}, ""},
+		{"too many claims", func(w *wishes.Wishes) {
+			match(w).Send.Claims = slices.Repeat([]wishes.Claim{{Name: "n"}}, 9)
+		}, "a match has more than 8 claims"},
+		{"a claim without a name", func(w *wishes.Wishes) {
+			match(w).Send.Claims[0].Name = ""
+		}, "a claim has no name, or more than 2048 bytes"},
+		{"a claim of the maximum length", func(w *wishes.Wishes) {
+			match(w).Send.Claims[0].Value = long(2045)
+		}, ""},
+		{"a claim that is too long", func(w *wishes.Wishes) {
+			match(w).Send.Claims[0].Value = long(2046)
+		}, "a claim has no name, or more than 2048 bytes"},
+		{"two mistakes", func(w *wishes.Wishes) {
+			w.Name, w.Push2.Client = long(129), wishes.Secret{}
+		}, "Wishes.Name or Wishes.Identity has more than 128 bytes\npush: Push2.Client has 0 bytes; it must have 1 to 2048"},
 	} {
 		w := validWishes(t)
 		c.change(w)
@@ -456,7 +555,10 @@ func FuzzWishes(f *testing.F) {
 func TestSort(t *testing.T) {
 	w := &wishes.Wishes{
 		Muted: []string{"b@example.com", "a@example.com", "b@example.com"},
-		Rooms: []wishes.Room{{Room: "y", Allow: wishes.RoomNever}, {Room: "x"}, {Room: "y", Allow: wishes.RoomAlways}},
+		Rooms: []wishes.Room{
+			{Room: "y", Allow: wishes.RoomNever}, {Room: "x"},
+			{Room: "y", Allow: wishes.RoomAlways},
+		},
 		Push2: &wishes.Push2{Client: wishes.NewSecret("c"), Matches: []wishes.Match{{
 			Filters: []wishes.ChatFilter{{JID: "y", Mention: true}, {JID: "x"}, {JID: "y", Reply: true}},
 			Send:    &wishes.WebPush{Claims: []wishes.Claim{{Name: "sub", Value: "1"}, {Name: "aud", Value: "2"}, {Name: "sub", Value: "3"}}},
@@ -467,5 +569,6 @@ func TestSort(t *testing.T) {
 	assert.Equal(t, []wishes.Room{{Room: "x"}, {Room: "y", Allow: wishes.RoomAlways}}, w.Rooms)
 	m := w.Push2.Matches[0]
 	assert.Equal(t, []wishes.ChatFilter{{JID: "x"}, {JID: "y", Reply: true}}, m.Filters)
-	assert.Equal(t, []wishes.Claim{{Name: "aud", Value: "2"}, {Name: "sub", Value: "3"}}, m.Send.Claims)
+	assert.Equal(t, []wishes.Claim{{Name: "aud", Value: "2"}, {Name: "sub", Value: "3"}},
+		m.Send.Claims)
 }

@@ -28,20 +28,26 @@ func (*statusVeto) VetoPublish(context.Context, *push.Notification) string { ret
 func TestAlone(t *testing.T) {
 	t.Parallel()
 	veto, end, called := new(statusVeto), make(chan struct{}), make(chan struct{}, 1)
-	n := only(t, Config{Partitions: 4, Lease: time.Second, Alone: true, Push: push.Config{Veto: veto}})
+	n := only(t,
+		Config{Partitions: 4, Lease: time.Second, Alone: true, Push: push.Config{Veto: veto}})
 	t.Cleanup(func() { close(end) })
 	veto.n = n
 	const account = "juliet@example.com"
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	_, err := n.Handle(ctx, push.PushEnable{Session: push.SessionID{Account: account}, Key: push.Key{Service: "push.example.net", Node: "n1"}})
+	_, err := n.Handle(ctx, push.PushEnable{
+		Session: push.SessionID{Account: account},
+		Key:     push.Key{Service: "push.example.net", Node: "n1"},
+	})
 	require.NoError(t, err)
 	n.cfg.Conn.Close()
 	decide := func(id string) []push.Verdict {
 		t.Helper()
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
-		d, err := n.Handle(ctx, push.ArchiveAdded{Account: account, Stanza: push.Stanza{ID: id, To: account, Class: push.ClassImportant}})
+		d, err := n.Handle(ctx, push.ArchiveAdded{
+			Account: account, Stanza: push.Stanza{ID: id, To: account, Class: push.ClassImportant},
+		})
 		require.ErrorIs(t, err, ErrAlone)
 		require.Len(t, d.Verdicts, 1)
 		return d.Verdicts
@@ -75,10 +81,14 @@ func TestUpdateLocalIgnoresOldRevision(t *testing.T) {
 	n.alone = newAloneDecider(n)
 	l := newLocalPartition(n, 0, partition.Origin{Node: "a"}, &partition.Config{})
 	n.partitions = []*localPartition{l}
-	r := push.Registration{Account: "juliet@example.com", Key: push.Key{Service: "push.example.net", Node: "old"}}
+	r := push.Registration{
+		Account: "juliet@example.com", Key: push.Key{Service: "push.example.net", Node: "old"},
+	}
 	old := bucketEntry{Account: r.Account, Registrations: []push.Registration{r}, Revision: 1}
 	r.Node = "new"
-	n.updateLocal(bucketEntry{Account: r.Account, Registrations: []push.Registration{r}, Revision: 2})
+	n.updateLocal(bucketEntry{
+		Account: r.Account, Registrations: []push.Registration{r}, Revision: 2,
+	})
 	n.updateLocal(old)
 	has, err := n.alone.store.List(t.Context(), r.Account)
 	require.NoError(t, err)

@@ -45,11 +45,14 @@ func TestDecisionTimeout(t *testing.T) {
 		case <-time.After(time.Minute):
 			require.FailNow(t, "the call does not return after its reply was lost")
 		}
-		assert.Eventually(t, func() bool { return !waits() }, time.Minute, time.Millisecond, "l.waiting is not empty after the call returned")
+		assert.Eventually(t, func() bool {
+			return !waits()
+		}, time.Minute, time.Millisecond, "l.waiting is not empty after the call returned")
 	}
 	key := push.Key{Service: "push.example.net", Node: "n1"}
 	lose(func() error {
-		_, err := n.Handle(context.Background(), push.PushEnable{Session: push.SessionID{Account: "juliet@example.com"}, Key: key})
+		_, err := n.Handle(context.Background(),
+			push.PushEnable{Session: push.SessionID{Account: "juliet@example.com"}, Key: key})
 		return err
 	})
 	lose(func() error {
@@ -58,9 +61,14 @@ func TestDecisionTimeout(t *testing.T) {
 		if _, err := store.Enable(context.Background(), r, 0); err != nil {
 			return err
 		}
-		sum, err := n.Import(context.Background(), store, iter.Seq2[push.Registration, error](func(yield func(push.Registration, error) bool) { yield(r, nil) }))
+		sum, err := n.Import(context.Background(), store,
+			iter.Seq2[push.Registration, error](func(yield func(push.Registration, error) bool) {
+				yield(r, nil)
+			}))
 		assert.Equal(t, 1, sum)
 		return err
 	})
-	require.Eventually(t, func() bool { return n.registered("juliet@example.com") && n.registered("romeo@example.com") }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool {
+		return n.registered("juliet@example.com") && n.registered("romeo@example.com")
+	}, time.Minute, time.Millisecond)
 }

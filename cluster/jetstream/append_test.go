@@ -36,7 +36,8 @@ func TestAppender(t *testing.T) {
 		case what == "ended":
 			ended.Add(1)
 		case m.Header.Get("Nats-Expected-Last-Subject-Sequence") == "7":
-			_ = m.Respond([]byte(`{"error": {"code": 400, "err_code": 10071, "description": "wrong last sequence"}}`))
+			_ = m.Respond([]byte(
+				`{"error": {"code": 400, "err_code": 10071, "description": "wrong last sequence"}}`))
 		default:
 			_ = m.Respond(fmt.Appendf(nil, `{"stream": "FAKE", "seq": %s}`, m.Data))
 		}
@@ -58,15 +59,16 @@ func TestAppender(t *testing.T) {
 			within = time.Second
 		}
 		n.appender.add(func() *appendRequest {
-			return &appendRequest{subject: "log." + what, data: []byte("12"), prev: prev, timeout: within, done: func(seq uint64, err error) {
-				defer all.Done()
-				mu.Lock()
-				defer mu.Unlock()
-				got[what] = result{seq, err}
-				if err == nil {
-					answered = time.Now()
-				}
-			}}
+			return &appendRequest{subject: "log." + what, data: []byte("12"), prev: prev,
+				timeout: within, done: func(seq uint64, err error) {
+					defer all.Done()
+					mu.Lock()
+					defer mu.Unlock()
+					got[what] = result{seq, err}
+					if err == nil {
+						answered = time.Now()
+					}
+				}}
 		})
 	}
 	add("first", -1)

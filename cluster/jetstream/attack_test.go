@@ -26,9 +26,13 @@ import (
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 )
 
-func joinErr(t *testing.T, within time.Duration, conn *nats.Conn, name string, change ...func(*jetstream.Config)) error {
+func joinErr(t *testing.T, within time.Duration, conn *nats.Conn, name string,
+	change ...func(*jetstream.Config)) error {
 	t.Helper()
-	cfg := jetstream.Config{Conn: conn, Node: name, Partitions: 8, Lease: 2 * time.Second, Push: push.Config{Host: "example.com", Publisher: newService()}}
+	cfg := jetstream.Config{
+		Conn: conn, Node: name, Partitions: 8, Lease: 2 * time.Second,
+		Push: push.Config{Host: "example.com", Publisher: newService()},
+	}
 	for _, c := range change {
 		c(&cfg)
 	}
@@ -63,7 +67,9 @@ func TestJoinDifferentPartitions(t *testing.T) {
 	t.Parallel()
 	srv := start(t, embedded.Config{})
 	join(t, srv, "a", newService())
-	err := joinErr(t, 10*time.Second, srv.Conn(), "b", func(c *jetstream.Config) { c.Partitions = 16 })
+	err := joinErr(t, 10*time.Second, srv.Conn(), "b", func(c *jetstream.Config) {
+		c.Partitions = 16
+	})
 	require.ErrorIs(t, err, jetstream.ErrConfig)
 	assert.ErrorContains(t, err, "number of partitions cannot be changed")
 }
@@ -110,9 +116,10 @@ func TestJoinBadConnection(t *testing.T) {
 	require.ErrorIs(t, err, jetstream.ErrConfig)
 	assert.ErrorContains(t, err, "is closed")
 
-	forbidden := run(&server.Options{JetStream: true, Users: []*server.User{{Username: "u", Password: "p", Permissions: &server.Permissions{
-		Publish: &server.SubjectPermission{Allow: []string{"push.>"}},
-	}}}})
+	forbidden := run(&server.Options{JetStream: true,
+		Users: []*server.User{{Username: "u", Password: "p", Permissions: &server.Permissions{
+			Publish: &server.SubjectPermission{Allow: []string{"push.>"}},
+		}}}})
 	err = joinErr(t, 3*time.Second, connect(forbidden, nats.UserInfo("u", "p")), "a")
 	require.ErrorIs(t, err, jetstream.ErrConfig)
 	assert.ErrorContains(t, err, "lacks a permission")
@@ -134,7 +141,8 @@ func TestJoinSameNameConcurrently(t *testing.T) {
 	for range 2 {
 		go func() {
 			n, err := jetstream.Join(ctx, jetstream.Config{
-				Conn: srv.Conn(), Node: "a", Partitions: 4, Lease: time.Second, Push: push.Config{Host: "example.com", Publisher: newService()},
+				Conn: srv.Conn(), Node: "a", Partitions: 4, Lease: time.Second,
+				Push: push.Config{Host: "example.com", Publisher: newService()},
 			})
 			got <- joined{n, err}
 		}()
@@ -155,7 +163,9 @@ func TestJoinSameNameConcurrently(t *testing.T) {
 	require.Eventually(t, func() bool {
 		left := refused
 		for _, n := range nodes {
-			if _, err := n.Handle(ctx, push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone}); errors.Is(err, jetstream.ErrName) {
+			if _, err := n.Handle(ctx, push.PushEnable{
+				Session: push.SessionID{Account: juliet}, Key: phone,
+			}); errors.Is(err, jetstream.ErrName) {
 				left++
 			} else {
 				require.NoError(t, err)
@@ -172,29 +182,64 @@ func TestJoinSameNameConcurrently(t *testing.T) {
 func TestJoinUnusableStreams(t *testing.T) {
 	jetstream.SkipShort(t)
 	t.Parallel()
-	base := natsjs.StreamConfig{Name: "PUSH_LOG", Description: "events of push, partitions=8 version=1", Subjects: []string{"push.log.>"}, AllowDirect: true, Discard: natsjs.DiscardNew}
+	base := natsjs.StreamConfig{
+		Name: "PUSH_LOG", Description: "events of push, partitions=8 version=1",
+		Subjects: []string{"push.log.>"}, AllowDirect: true, Discard: natsjs.DiscardNew,
+	}
 	for name, c := range map[string]struct {
 		change func(s *natsjs.StreamConfig)
 		says   string
 	}{
-		"other application":       {func(s *natsjs.StreamConfig) { s.Description, s.Subjects = "orders", []string{"orders.>"} }, "choose another Config.Name"},
-		"other subjects":          {func(s *natsjs.StreamConfig) { s.Subjects = []string{"push.log.1.>"} }, "has the subjects"},
-		"overlap":                 {func(s *natsjs.StreamConfig) { s.Name, s.Subjects = "ALL", []string{"push.>"} }, `choose another Config.Name than "push"`},
-		"maximum age":             {func(s *natsjs.StreamConfig) { s.MaxAge = time.Hour }, "max_age is not 0"},
-		"interest retention":      {func(s *natsjs.StreamConfig) { s.Retention = natsjs.InterestPolicy }, "retention is not limits"},
-		"discard old messages":    {func(s *natsjs.StreamConfig) { s.Discard, s.MaxBytes = natsjs.DiscardOld, 1<<20 }, "discard is not new"},
-		"no direct access":        {func(s *natsjs.StreamConfig) { s.AllowDirect = false }, "allow_direct is off"},
-		"one message per subject": {func(s *natsjs.StreamConfig) { s.MaxMsgsPerSubject = 1 }, "max_msgs_per_subject is set"},
-		"message limit":           {func(s *natsjs.StreamConfig) { s.MaxMsgs = 1000 }, "max_msgs is set"},
-		"memory storage":          {func(s *natsjs.StreamConfig) { s.Storage = natsjs.MemoryStorage }, "storage is not file"},
-		"async persistence":       {func(s *natsjs.StreamConfig) { s.PersistMode = natsjs.AsyncPersistMode }, "persist_mode is async"},
-		"small message size":      {func(s *natsjs.StreamConfig) { s.MaxMsgSize = 1000 }, "max_msg_size is less than a megabyte"},
-		"purge denied":            {func(s *natsjs.StreamConfig) { s.DenyPurge = true }, "deny_purge is on"},
+		"other application": {func(s *natsjs.StreamConfig) {
+			s.Description, s.Subjects = "orders", []string{"orders.>"}
+		}, "choose another Config.Name"},
+		"other subjects": {func(s *natsjs.StreamConfig) {
+			s.Subjects = []string{"push.log.1.>"}
+		}, "has the subjects"},
+		"overlap": {func(s *natsjs.StreamConfig) {
+			s.Name, s.Subjects = "ALL", []string{"push.>"}
+		}, `choose another Config.Name than "push"`},
+		"maximum age": {func(s *natsjs.StreamConfig) {
+			s.MaxAge = time.Hour
+		}, "max_age is not 0"},
+		"interest retention": {func(s *natsjs.StreamConfig) {
+			s.Retention = natsjs.InterestPolicy
+		}, "retention is not limits"},
+		"discard old messages": {func(s *natsjs.StreamConfig) {
+			s.Discard, s.MaxBytes = natsjs.DiscardOld, 1<<20
+		}, "discard is not new"},
+		"no direct access": {func(s *natsjs.StreamConfig) {
+			s.AllowDirect = false
+		}, "allow_direct is off"},
+		"one message per subject": {func(s *natsjs.StreamConfig) {
+			s.MaxMsgsPerSubject = 1
+		}, "max_msgs_per_subject is set"},
+		"message limit": {func(s *natsjs.StreamConfig) {
+			s.MaxMsgs = 1000
+		}, "max_msgs is set"},
+		"memory storage": {func(s *natsjs.StreamConfig) {
+			s.Storage = natsjs.MemoryStorage
+		}, "storage is not file"},
+		"async persistence": {func(s *natsjs.StreamConfig) {
+			s.PersistMode = natsjs.AsyncPersistMode
+		}, "persist_mode is async"},
+		"small message size": {func(s *natsjs.StreamConfig) {
+			s.MaxMsgSize = 1000
+		}, "max_msg_size is less than a megabyte"},
+		"purge denied": {func(s *natsjs.StreamConfig) {
+			s.DenyPurge = true
+		}, "deny_purge is on"},
 		"subject transform": {func(s *natsjs.StreamConfig) {
-			s.SubjectTransform = &natsjs.SubjectTransformConfig{Source: "push.log.>", Destination: "old.log.>"}
+			s.SubjectTransform = &natsjs.SubjectTransformConfig{
+				Source: "push.log.>", Destination: "old.log.>",
+			}
 		}, "subject_transform is set"},
 		"bucket with TTL": {func(s *natsjs.StreamConfig) {
-			*s = natsjs.StreamConfig{Name: "KV_push_registrations", Subjects: []string{"$KV.push_registrations.>"}, MaxMsgsPerSubject: 1, MaxAge: time.Hour, AllowDirect: true, AllowRollup: true, DenyDelete: true, Discard: natsjs.DiscardNew}
+			*s = natsjs.StreamConfig{
+				Name: "KV_push_registrations", Subjects: []string{"$KV.push_registrations.>"},
+				MaxMsgsPerSubject: 1, MaxAge: time.Hour, AllowDirect: true, AllowRollup: true,
+				DenyDelete: true, Discard: natsjs.DiscardNew,
+			}
 		}, "KV_push_registrations has settings that would lose events"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -213,7 +258,8 @@ func TestJoinUnusableStreams(t *testing.T) {
 	}
 	t.Run("three copies of one server", func(t *testing.T) {
 		t.Parallel()
-		err := joinErr(t, 30*time.Second, start(t, embedded.Config{}).Conn(), "a", func(c *jetstream.Config) { c.Replicas = 3 })
+		err := joinErr(t, 30*time.Second, start(t, embedded.Config{}).Conn(), "a",
+			func(c *jetstream.Config) { c.Replicas = 3 })
 		require.ErrorIs(t, err, jetstream.ErrConfig)
 		assert.ErrorContains(t, err, "Config.Replicas is 3, but NATS is a single server")
 	})
@@ -238,7 +284,9 @@ func TestEditedStreamIsReported(t *testing.T) {
 		_, err = js.UpdateStream(t.Context(), cfg)
 		require.NoError(t, err)
 		says := "the stream " + name + " has settings that would lose events: max_age is not 0"
-		require.Eventually(t, func() bool { return strings.Contains(out.String(), says) }, time.Minute, 20*time.Millisecond, "%s", &out)
+		require.Eventually(t, func() bool {
+			return strings.Contains(out.String(), says)
+		}, time.Minute, 20*time.Millisecond, "%s", &out)
 		err = joinErr(t, 30*time.Second, srv.Conn(), "b")
 		require.ErrorIs(t, err, jetstream.ErrConfig)
 		require.ErrorContains(t, err, says)
@@ -256,7 +304,10 @@ func TestJoinWaitsForThirdServer(t *testing.T) {
 	t.Parallel()
 	addrs := freeAddrs(3)
 	run := func(i int) *embedded.Server {
-		return start(t, embedded.Config{Node: fmt.Sprint("s", i), Cluster: addrs[i], Routes: slices.Delete(slices.Clone(addrs), i, i+1), Secret: "s3cret"})
+		return start(t, embedded.Config{
+			Node: fmt.Sprint("s", i), Cluster: addrs[i],
+			Routes: slices.Delete(slices.Clone(addrs), i, i+1), Secret: "s3cret",
+		})
 	}
 	srv := run(0)
 	run(1)
@@ -266,14 +317,19 @@ func TestJoinWaitsForThirdServer(t *testing.T) {
 	joined := make(chan error, 1)
 	go func() {
 		n, err := jetstream.Join(ctx, jetstream.Config{
-			Conn: srv.Conn(), Node: "a", Partitions: 4, Push: push.Config{Host: "example.com", Publisher: newService(), Logger: slog.New(slog.NewTextHandler(&out, nil))},
+			Conn: srv.Conn(), Node: "a", Partitions: 4, Push: push.Config{
+				Host: "example.com", Publisher: newService(),
+				Logger: slog.New(slog.NewTextHandler(&out, nil)),
+			},
 		})
 		if err == nil {
 			err = n.Close(ctx)
 		}
 		joined <- err
 	}()
-	require.Eventually(t, func() bool { return strings.Contains(out.String(), "fewer than 3 servers") }, time.Minute, 50*time.Millisecond, "%s", &out)
+	require.Eventually(t, func() bool {
+		return strings.Contains(out.String(), "fewer than 3 servers")
+	}, time.Minute, 50*time.Millisecond, "%s", &out)
 	run(2)
 	require.NoError(t, <-joined)
 	js, err := natsjs.New(srv.Conn())
@@ -311,7 +367,8 @@ func TestNATSStoreReplaced(t *testing.T) {
 	const secret = "s3cret"
 	srv := start(t, embedded.Config{Listen: "127.0.0.1:0", Secret: secret})
 	url := srv.URL()
-	conn, err := nats.Connect(url, nats.UserInfo("push", secret), nats.MaxReconnects(-1), nats.ReconnectWait(20*time.Millisecond))
+	conn, err := nats.Connect(url, nats.UserInfo("push", secret), nats.MaxReconnects(-1),
+		nats.ReconnectWait(20*time.Millisecond))
 	require.NoError(t, err)
 	t.Cleanup(conn.Close)
 	svc := newService()
@@ -339,7 +396,9 @@ func TestNATSStoreReplaced(t *testing.T) {
 		st := n.Status()
 		return st.Sum().Owned
 	}
-	require.Eventually(t, func() bool { return owned(n)+owned(b) == 8 && owned(n) > 0 }, time.Minute, 50*time.Millisecond)
+	require.Eventually(t, func() bool {
+		return owned(n)+owned(b) == 8 && owned(n) > 0
+	}, time.Minute, 50*time.Millisecond)
 	// After the client has enabled push again, both nodes decide as usual.
 	handle(t, n, push.PushEnable{Session: session("s1"), Key: phone})
 	handle(t, b, message("m1")) // the session at a is known
@@ -366,7 +425,9 @@ func TestMissingLogIsReported(t *testing.T) {
 		for i := range 10 {
 			handle(t, n, message(fmt.Sprint("m", i)))
 		}
-		require.Eventually(t, func() bool { return n.Status().Snapshots > 0 }, time.Minute, 10*time.Millisecond)
+		require.Eventually(t, func() bool {
+			return n.Status().Snapshots > 0
+		}, time.Minute, 10*time.Millisecond)
 		require.NoError(t, n.Close(t.Context()))
 		srv.Close()
 	}()
@@ -375,8 +436,11 @@ func TestMissingLogIsReported(t *testing.T) {
 	require.Len(t, found, 1)
 	require.NoError(t, os.RemoveAll(found[0]))
 	n := join(t, start(t, embedded.Config{Dir: dir}), "a", svc, one)
-	require.Eventually(t, func() bool { return n.Status().Partitions[0].Phase == cluster.PhaseStuck }, time.Minute, 10*time.Millisecond)
-	assert.Contains(t, n.Status().Partitions[0].Err, "restore a backup of PUSH_LOG, push_snapshots and push_registrations")
+	require.Eventually(t, func() bool {
+		return n.Status().Partitions[0].Phase == cluster.PhaseStuck
+	}, time.Minute, 10*time.Millisecond)
+	assert.Contains(t, n.Status().Partitions[0].Err,
+		"restore a backup of PUSH_LOG, push_snapshots and push_registrations")
 }
 
 // TestCloseDuringTakeover checks that nothing is lost or sent twice if nodes
@@ -411,7 +475,10 @@ func TestCloseDuringTakeover(t *testing.T) {
 			}
 			u := userAccount(n % accounts)
 			ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
-			_, err := a.Handle(ctx, push.ArchiveAdded{Account: u, Stanza: push.Stanza{ID: fmt.Sprint(n), To: u, Class: push.ClassImportant}})
+			_, err := a.Handle(ctx, push.ArchiveAdded{
+				Account: u,
+				Stanza:  push.Stanza{ID: fmt.Sprint(n), To: u, Class: push.ClassImportant},
+			})
 			cancel()
 			if assert.NoError(t, err) {
 				accepted.Add(1)
@@ -438,8 +505,11 @@ func TestCloseDuringTakeover(t *testing.T) {
 		}
 		return sum
 	}
-	if !assert.Eventually(t, func() bool { return told() >= accepted.Load() }, time.Minute, 50*time.Millisecond, "notifications were lost") {
-		t.Fatalf("%d events accepted, %d notified; status: %+v", accepted.Load(), told(), a.Status())
+	if !assert.Eventually(t, func() bool {
+		return told() >= accepted.Load()
+	}, time.Minute, 50*time.Millisecond, "notifications were lost") {
+		t.Fatalf("%d events accepted, %d notified; status: %+v", accepted.Load(), told(),
+			a.Status())
 	}
 	time.Sleep(500 * time.Millisecond)
 	assert.Equal(t, accepted.Load(), told())

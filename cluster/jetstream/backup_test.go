@@ -46,16 +46,23 @@ func TestBackup(t *testing.T) {
 		t.Helper()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		cmd := exec.CommandContext(ctx, "sh", "-c", commands(t, "../../docs/cluster.md", "### Backups", n))
-		cmd.Dir, cmd.Env = dir, append(os.Environ(), "HOME="+dir, "NATS_URL="+srv.URL(), "NATS_USER=push", "NATS_PASSWORD=s3cret")
+		cmd := exec.CommandContext(ctx, "sh", "-c",
+			commands(t, "../../docs/cluster.md", "### Backups", n))
+		cmd.Dir, cmd.Env = dir, append(os.Environ(), "HOME="+dir, "NATS_URL="+srv.URL(),
+			"NATS_USER=push", "NATS_PASSWORD=s3cret")
 		out, err := cmd.CombinedOutput()
 		require.NoError(t, err, "%s", out)
 	}
-	serve := func() *embedded.Server { return start(t, embedded.Config{Listen: "127.0.0.1:0", Secret: "s3cret"}) }
+	serve := func() *embedded.Server {
+		return start(t, embedded.Config{Listen: "127.0.0.1:0", Secret: "s3cret"})
+	}
 	svc := newService()
 	srv := serve()
 	n := join(t, srv, "a", svc)
-	handle(t, n, push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone, Options: []push.Field{{Var: "secret", Values: []string{"s"}}}})
+	handle(t, n, push.PushEnable{
+		Session: push.SessionID{Account: juliet}, Key: phone,
+		Options: []push.Field{{Var: "secret", Values: []string{"s"}}},
+	})
 	handle(t, n, message("m1"))
 	svc.next(t, time.Minute)
 	run(srv, 0)

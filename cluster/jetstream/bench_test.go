@@ -25,7 +25,8 @@ type quiet struct{}
 
 func (quiet) Publish(context.Context, *push.Notification) error { return nil }
 
-var synced = flag.Bool("sync", false, "in benchmarks, servers sync each append to disk before they acknowledge it")
+var synced = flag.Bool("sync", false,
+	"in benchmarks, servers sync each append to disk before they acknowledge it")
 
 // benchCluster starts servers and nodes in this process.
 func benchCluster(b *testing.B, servers int, wait bool, host push.Config) []*jetstream.Node {
@@ -56,7 +57,9 @@ func benchCluster(b *testing.B, servers int, wait bool, host push.Config) []*jet
 	var wg sync.WaitGroup
 	for i := range servers {
 		wg.Go(func() {
-			cfg := embedded.Config{Dir: b.TempDir(), Node: fmt.Sprint("n", i), Sync: *synced, SyncEvery: time.Second}
+			cfg := embedded.Config{
+				Dir: b.TempDir(), Node: fmt.Sprint("n", i), Sync: *synced, SyncEvery: time.Second,
+			}
 			if servers > 1 {
 				cfg.Cluster, cfg.Routes, cfg.Secret = addrs[i], addrs, "s3cret"
 			}
@@ -114,7 +117,8 @@ func live(b *testing.B, t func(i int) taker) {
 			id := push.SessionID{Account: userAccount(i), ID: "s1"}
 			ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 			defer cancel()
-			if _, err := t(i).Handle(ctx, push.SessionOpen{Session: id, JID: id.Account + "/phone"}); err != nil {
+			if _, err := t(i).Handle(ctx,
+				push.SessionOpen{Session: id, JID: id.Account + "/phone"}); err != nil {
 				b.Error(err)
 			}
 			if _, err := t(i).Handle(ctx, push.PushEnable{Session: id, Key: phone}); err != nil {
@@ -132,7 +136,8 @@ var benchRun int
 func benchEvent(i int) push.Event {
 	a := userAccount(i % benchAccounts)
 	return push.ArchiveAdded{Account: a, Stanza: push.Stanza{
-		ID: fmt.Sprintf("b2f0c7d4-7f5e-4d6e-%04d-%012d", benchRun, i), From: "romeo@example.net/orchard", To: a, Class: push.ClassImportant,
+		ID:   fmt.Sprintf("b2f0c7d4-7f5e-4d6e-%04d-%012d", benchRun, i),
+		From: "romeo@example.net/orchard", To: a, Class: push.ClassImportant,
 	}}
 }
 
@@ -253,11 +258,15 @@ func BenchmarkRinging(b *testing.B) {
 	for _, servers := range []int{1, 3} {
 		b.Run(fmt.Sprintf("nodes=%d", servers), func(b *testing.B) {
 			r := &rings{since: make(map[string]time.Time)}
-			nodes := benchCluster(b, servers, false, push.Config{Host: "example.com", Publisher: r, Policy: push.Policy{MinInterval: -1}})
+			nodes := benchCluster(b, servers, false, push.Config{
+				Host: "example.com", Publisher: r, Policy: push.Policy{MinInterval: -1},
+			})
 			at := func(i int) taker { return nodes[i%servers] }
 			live(b, at)
 			for i := range benchAccounts {
-				if _, err := at(i).Handle(b.Context(), push.SessionClose{Session: push.SessionID{Account: userAccount(i), ID: "s1"}}); err != nil {
+				if _, err := at(i).Handle(b.Context(), push.SessionClose{
+					Session: push.SessionID{Account: userAccount(i), ID: "s1"},
+				}); err != nil {
 					b.Fatal(err)
 				}
 			}
@@ -280,11 +289,13 @@ func BenchmarkRinging(b *testing.B) {
 				start := time.Now()
 				var wg sync.WaitGroup
 				for i := 0; i < b.N; time.Sleep(time.Millisecond) {
-					for due := int(time.Since(start).Seconds() * 1100 * float64(servers)); i < min(due, b.N); i++ {
+					for due := int(time.Since(start).Seconds() * 1100 * float64(servers)); i < min(
+						due, b.N); i++ {
 						num := i
 						wg.Go(func() {
 							r.raised(userAccount(num % benchAccounts))
-							if _, err := at(num).Handle(context.Background(), benchEvent(num)); err != nil {
+							if _, err := at(num).Handle(context.Background(),
+								benchEvent(num)); err != nil {
 								b.Error(err)
 							}
 						})
@@ -361,7 +372,9 @@ func (r *rings) end(b *testing.B) {
 // do not leave the node.
 func BenchmarkKept(b *testing.B) {
 	n := benchCluster(b, 1, false, silent)[0]
-	ev := push.ArchiveAdded{Account: "nobody@example.com", Stanza: push.Stanza{ID: "m1", To: "nobody@example.com"}}
+	ev := push.ArchiveAdded{
+		Account: "nobody@example.com", Stanza: push.Stanza{ID: "m1", To: "nobody@example.com"},
+	}
 	for n.Status().Kept == 0 { // a new node does not know yet that the account has no registrations
 		if _, err := n.Handle(b.Context(), ev); err != nil {
 			b.Fatal(err)

@@ -26,7 +26,12 @@ func TestClockSetBack(t *testing.T) {
 	start := func(off time.Duration) *Node {
 		n, err := joinAt(ctx, Config{
 			Conn: srv.Conn(), Node: "a", Partitions: 1, Lease: time.Second, Wait: true,
-			Push: push.Config{Host: "example.com", Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })},
+			Push: push.Config{
+				Host: "example.com",
+				Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+					return nil
+				}),
+			},
 		}, func() time.Time { return time.Now().Add(off) })
 		require.NoError(t, err)
 		return n
@@ -39,7 +44,11 @@ func TestClockSetBack(t *testing.T) {
 	for i, off := range []time.Duration{0, -24 * time.Hour, 0} {
 		n = start(off)
 		n.beginAgain() // and in another incarnation
-		d, err = n.Handle(ctx, push.ArchiveAdded{Account: account, Stanza: push.Stanza{ID: string(rune('a' + i)), To: account, Class: push.ClassImportant}})
+		d, err = n.Handle(ctx, push.ArchiveAdded{
+			Account: account, Stanza: push.Stanza{
+				ID: string(rune('a' + i)), To: account, Class: push.ClassImportant,
+			},
+		})
 		require.NoError(t, err)
 		require.Len(t, d.Verdicts, 1, "the event was accepted but not decided")
 		assert.True(t, d.Verdicts[0].Notify)

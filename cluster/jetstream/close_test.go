@@ -51,7 +51,8 @@ func TestHandleWhileClosing(t *testing.T) {
 	n.storage.full.Store(new(storageUsage)) // events wait
 	got := make(chan error, 1)
 	go func() {
-		_, err := n.Handle(context.Background(), push.SessionClose{Session: push.SessionID{Account: "juliet@example.com", ID: "s1"}})
+		_, err := n.Handle(context.Background(),
+			push.SessionClose{Session: push.SessionID{Account: "juliet@example.com", ID: "s1"}})
 		got <- err
 	}()
 	select {

@@ -26,22 +26,31 @@ func TestReceiveHeartbeatComparesSettings(t *testing.T) {
 	n.members.init(partition.Origin{Node: "a", Incarnation: 1}, &n.cfg, nil)
 	said := func(node string, life uint64, settings uint64, lease time.Duration) string {
 		out.Reset()
-		b := partition.Heartbeat{Origin: partition.Origin{Node: node, Incarnation: life}, Settings: settings, Lease: lease}
+		b := partition.Heartbeat{
+			Origin: partition.Origin{Node: node, Incarnation: life}, Settings: settings,
+			Lease: lease,
+		}
 		n.receiveHeartbeat(&nats.Msg{Data: partition.Encode(partition.First, b)})
 		return out.String()
 	}
 	const policy, leases = "a different Policy or Host", "different leases"
 	assert.Empty(t, said("b", 1, hashSettings(&push.Config{Host: "example.com"}), 4*time.Second))
-	for i, other := range []push.Config{{Host: "example.org"}, {Host: "example.com", Policy: push.Policy{SkipPlain: true}}, {Host: "example.com", Policy: push.Policy{MinInterval: -1}}} {
+	for i, other := range []push.Config{
+		{Host: "example.org"}, {Host: "example.com", Policy: push.Policy{SkipPlain: true}},
+		{Host: "example.com", Policy: push.Policy{MinInterval: -1}},
+	} {
 		life := uint64(i + 2)
 		s := said("b", life, hashSettings(&other), 4*time.Second)
 		assert.Equal(t, 1, strings.Count(s, policy), s)
 		assert.Contains(t, s, "other=b")
 		assert.NotContains(t, s, leases)
-		assert.Empty(t, said("b", life, hashSettings(&other), 4*time.Second), "the difference was logged twice")
+		assert.Empty(t, said("b", life, hashSettings(&other), 4*time.Second),
+			"the difference was logged twice")
 	}
 	services := func(loud bool) *push.Config {
-		t := push.ServiceTable{"a.example.net": {Loud: loud}, "b.example.net": {Interval: time.Second}}
+		t := push.ServiceTable{
+			"a.example.net": {Loud: loud}, "b.example.net": {Interval: time.Second},
+		}
 		return &push.Config{Host: "example.com", Policy: push.Policy{Services: &t}}
 	}
 	assert.Equal(t, hashSettings(services(true)), hashSettings(services(true)))
@@ -50,5 +59,6 @@ func TestReceiveHeartbeatComparesSettings(t *testing.T) {
 	s := said("d", 1, n.members.settings, 9*time.Second)
 	assert.Contains(t, s, leases)
 	assert.NotContains(t, s, policy)
-	assert.Empty(t, said("a", 1, 1, 9*time.Second), "logged a difference to the node's own heartbeat")
+	assert.Empty(t, said("a", 1, 1, 9*time.Second),
+		"logged a difference to the node's own heartbeat")
 }

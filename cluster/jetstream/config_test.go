@@ -24,10 +24,13 @@ func (asked) Elsewhere(context.Context, string) ([]push.Key, error)     { return
 func (asked) Publish(context.Context, *push.Notification) error         { return nil }
 
 func TestConfig(t *testing.T) {
-	valid := Config{Conn: &nats.Conn{}, Node: "n1", Push: push.Config{Host: "example.com", Publisher: asked{}}}
+	valid := Config{
+		Conn: &nats.Conn{}, Node: "n1", Push: push.Config{Host: "example.com", Publisher: asked{}},
+	}
 	var refused []any // refused by the cluster; push.Config has its own test
 	for _, p := range []push.Config{
-		{Store: push.NewMemoryStore()}, {Liveness: asked{}}, {Contacts: asked{}}, {Chats: asked{}}, {Subscriptions: asked{}},
+		{Store: push.NewMemoryStore()}, {Liveness: asked{}}, {Contacts: asked{}}, {Chats: asked{}},
+		{Subscriptions: asked{}},
 	} {
 		p.Host, p.Publisher = valid.Push.Host, valid.Push.Publisher
 		refused = append(refused, p)

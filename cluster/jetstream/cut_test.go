@@ -76,7 +76,8 @@ func (w *wire) isCut() bool {
 // connection has ended.
 func (w *wire) meet(dst io.Writer, src *bufio.Reader) bool {
 	for {
-		if start, err := src.Peek(4); err != nil || !slices.Contains([]string{"INFO", "CONN", "PING", "PONG"}, string(start)) {
+		if start, err := src.Peek(4); err != nil ||
+			!slices.Contains([]string{"INFO", "CONN", "PING", "PONG"}, string(start)) {
 			return err == nil
 		}
 		line, err := src.ReadString('\n')
@@ -156,7 +157,9 @@ func (ws wires) whole(t *testing.T) {
 		return
 	}
 	targets, own := make(map[string]*wire), make(map[string]bool)
-	hex := func(addr net.Addr) string { return fmt.Sprintf("0100007F:%04X", addr.(*net.TCPAddr).Port) }
+	hex := func(addr net.Addr) string {
+		return fmt.Sprintf("0100007F:%04X", addr.(*net.TCPAddr).Port)
+	}
 	for _, w := range ws {
 		addr, err := net.ResolveTCPAddr("tcp", w.target)
 		require.NoError(t, err)
@@ -172,7 +175,8 @@ func (ws wires) whole(t *testing.T) {
 		// state; 01 means established.
 		f := strings.Fields(line)
 		if len(f) > 3 && f[3] == "01" && targets[f[1]] != nil && !own[f[2]] {
-			t.Errorf("n%d has a connection that bypasses the test's wires, so cutting them proves nothing", targets[f[1]].to)
+			t.Errorf("n%d has a connection that bypasses the test's wires, so cutting them proves nothing",
+				targets[f[1]].to)
 		}
 	}
 }
@@ -205,9 +209,16 @@ func TestCut(t *testing.T) {
 			f.register([]string{away})
 			id := push.SessionID{Account: here, ID: "s1"}
 			f.must(0, push.SessionOpen{Session: id, JID: here + "/phone"})
-			f.must(0, push.PushEnable{Session: id, Key: push.Key{Service: "push.example.net", Node: "n1"}})
+			f.must(0, push.PushEnable{
+				Session: id, Key: push.Key{Service: "push.example.net", Node: "n1"},
+			})
 			message := func(account, id string) push.Event {
-				return push.ArchiveAdded{Account: account, Stanza: push.Stanza{ID: id, From: "romeo@example.net/x", To: account, Class: push.ClassImportant}}
+				return push.ArchiveAdded{
+					Account: account, Stanza: push.Stanza{
+						ID: id, From: "romeo@example.net/x", To: account,
+						Class: push.ClassImportant,
+					},
+				}
 			}
 			l := f.load(50, 2, 20*time.Millisecond)
 			time.Sleep(500 * time.Millisecond)
@@ -235,19 +246,27 @@ func TestCut(t *testing.T) {
 			assert.True(t, h.Unreachable)
 			assert.Equal(t, alone, h.Alone)
 			if alone {
-				require.Eventually(t, func() bool { return f.toldOf(away) == 1 }, time.Minute, 20*time.Millisecond, "the isolated node did not notify the phone")
+				require.Eventually(t, func() bool {
+					return f.toldOf(away) == 1
+				}, time.Minute, 20*time.Millisecond, "the isolated node did not notify the phone")
 			}
 			// The others have taken over. For them, the session at the isolated
 			// node has ended.
 			f.procs[1].must(t, message(here, "m1"))
-			require.Eventually(t, func() bool { return f.toldOf(here) > 0 }, time.Minute, 20*time.Millisecond)
+			require.Eventually(t, func() bool {
+				return f.toldOf(here) > 0
+			}, time.Minute, 20*time.Millisecond)
 			// The isolated node does not know of a phone that enables push now.
 			// So it must not ignore messages to this phone.
 			late := "late@example.com"
-			f.must(1, push.PushEnable{Session: push.SessionID{Account: late}, Key: push.Key{Service: "push.example.net", Node: "n1"}})
+			f.must(1, push.PushEnable{
+				Session: push.SessionID{Account: late},
+				Key:     push.Key{Service: "push.example.net", Node: "n1"},
+			})
 			h, err := f.procs[0].handleFor(t.Context(), time.Second, message(late, "cut2"))
 			ws.whole(t)
-			require.Error(t, err, "the isolated node accepted an event of a phone that it does not know: %+v", h)
+			require.Error(t, err,
+				"the isolated node accepted an event of a phone that it does not know: %+v", h)
 			assert.True(t, h.Unreachable)
 
 			ws.isolate(0, false)
@@ -257,10 +276,14 @@ func TestCut(t *testing.T) {
 				_, err := f.procs[0].handleFor(t.Context(), 5*time.Second, message(late, "late1"))
 				return err == nil
 			}, time.Minute, 20*time.Millisecond)
-			require.Eventually(t, func() bool { return f.toldOf(late) >= 1 }, time.Minute, 20*time.Millisecond)
+			require.Eventually(t, func() bool {
+				return f.toldOf(late) >= 1
+			}, time.Minute, 20*time.Millisecond)
 			f.must(0, message(away, "cut1")) // the event is raised again, and is accepted now
 			f.owned()
-			require.Eventually(t, func() bool { return f.toldOf(away) >= 1 }, time.Minute, 20*time.Millisecond)
+			require.Eventually(t, func() bool {
+				return f.toldOf(away) >= 1
+			}, time.Minute, 20*time.Millisecond)
 			// The session is known again, so a message to it does not notify
 			// the phone.
 			require.Eventually(t, func() bool {
@@ -287,8 +310,10 @@ func TestCut(t *testing.T) {
 						var err error
 						st, err = p.status()
 						return err == nil && (i > 0 || st.Reported > 0)
-					}, time.Minute, 50*time.Millisecond, "%s did not report the decisions it made alone", p.cfg.Name)
-					t.Logf("%s made %d decisions alone, and reported %d", p.cfg.Name, st.Alone, st.Reported)
+					}, time.Minute, 50*time.Millisecond,
+						"%s did not report the decisions it made alone", p.cfg.Name)
+					t.Logf("%s made %d decisions alone, and reported %d", p.cfg.Name, st.Alone,
+						st.Reported)
 					if st.Alone > 0 {
 						rings++
 					}
@@ -342,7 +367,8 @@ func TestBrokenLink(t *testing.T) {
 	for i := range 8 {
 		id := push.SessionID{Account: fmt.Sprintf("here%d@example.com", i), ID: "s1"}
 		f.must(0, push.SessionOpen{Session: id, JID: id.Account + "/phone"})
-		f.must(0, push.PushEnable{Session: id, Key: push.Key{Service: "push.example.net", Node: "n1"}})
+		f.must(0,
+			push.PushEnable{Session: id, Key: push.Key{Service: "push.example.net", Node: "n1"}})
 		phones = append(phones, id)
 	}
 	l := f.load(50, 2, 20*time.Millisecond)
@@ -370,13 +396,19 @@ func TestBrokenLink(t *testing.T) {
 	}
 	before := taken()
 	for i, id := range phones {
-		f.must(1, push.ArchiveAdded{Account: id.Account, Stanza: push.Stanza{ID: fmt.Sprint("m", i), From: "romeo@example.net/x", To: id.Account, Class: push.ClassImportant}})
+		f.must(1, push.ArchiveAdded{
+			Account: id.Account, Stanza: push.Stanza{
+				ID: fmt.Sprint("m", i), From: "romeo@example.net/x", To: id.Account,
+				Class: push.ClassImportant,
+			},
+		})
 	}
 	time.Sleep(6 * time.Second)
 	for _, id := range phones {
 		assert.Zero(t, f.toldOf(id.Account), "a connected phone was notified")
 	}
-	t.Logf("%d takeovers in six seconds of the cut; %d events accepted during the whole cut", taken()-before, l.n.Load()-began)
+	t.Logf("%d takeovers in six seconds of the cut; %d events accepted during the whole cut",
+		taken()-before, l.n.Load()-began)
 	assert.LessOrEqual(t, taken()-before, f.procs[0].cfg.Partitions, "partitions moved repeatedly")
 	ws.whole(t)
 	ws.part(0, 1, false)

@@ -46,9 +46,12 @@ func TestEditedRetention(t *testing.T) {
 	require.NoError(t, err)
 	const phones = 40
 	for i := range phones {
-		handle(t, nodes[i%2], push.PushEnable{Session: push.SessionID{Account: userAccount(i)}, Key: phone})
+		handle(t, nodes[i%2],
+			push.PushEnable{Session: push.SessionID{Account: userAccount(i)}, Key: phone})
 	}
-	editStream(t, js, "PUSH_LOG", func(c *natsjs.StreamConfig) { c.Retention = natsjs.InterestPolicy })
+	editStream(t, js, "PUSH_LOG", func(c *natsjs.StreamConfig) {
+		c.Retention = natsjs.InterestPolicy
+	})
 	accepted := make(map[string]int)
 	var refused error
 	begun := time.Now()
@@ -56,7 +59,12 @@ func TestEditedRetention(t *testing.T) {
 		require.Less(t, time.Since(begun), 2*time.Minute, "the nodes do not notice the setting")
 		account := userAccount(i % phones)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		_, err := nodes[i/phones%2].Handle(ctx, push.ArchiveAdded{Account: account, Stanza: push.Stanza{ID: fmt.Sprint("m", i), From: "romeo@example.net/x", To: account, Class: push.ClassImportant}})
+		_, err := nodes[i/phones%2].Handle(ctx, push.ArchiveAdded{
+			Account: account, Stanza: push.Stanza{
+				ID: fmt.Sprint("m", i), From: "romeo@example.net/x", To: account,
+				Class: push.ClassImportant,
+			},
+		})
 		cancel()
 		if err == nil {
 			accepted[account]++
@@ -66,10 +74,14 @@ func TestEditedRetention(t *testing.T) {
 		}
 	}
 	assert.ErrorIs(t, refused, jetstream.ErrUnreachable)
-	require.Eventually(t, func() bool { return len(a.Status().Edited)*len(b.Status().Edited) == 1 }, time.Minute, 10*time.Millisecond)
+	require.Eventually(t, func() bool {
+		return len(a.Status().Edited)*len(b.Status().Edited) == 1
+	}, time.Minute, 10*time.Millisecond)
 	assert.Contains(t, a.Status().Edited[0], "retention is not limits")
 
-	editStream(t, js, "PUSH_LOG", func(c *natsjs.StreamConfig) { c.Retention = natsjs.LimitsPolicy })
+	editStream(t, js, "PUSH_LOG", func(c *natsjs.StreamConfig) {
+		c.Retention = natsjs.LimitsPolicy
+	})
 	missing := func() (list []string) {
 		told := make(map[string]int)
 		svc.mu.Lock()
@@ -84,11 +96,19 @@ func TestEditedRetention(t *testing.T) {
 		}
 		return list
 	}
-	assert.Eventually(t, func() bool { return len(missing()) == 0 }, time.Minute, 20*time.Millisecond)
+	assert.Eventually(t, func() bool {
+		return len(missing()) == 0
+	}, time.Minute, 20*time.Millisecond)
 	assert.Empty(t, missing(), "accepted messages did not notify their phones")
 	assert.NotEmpty(t, accepted)
-	require.Eventually(t, func() bool { return len(a.Status().Edited)+len(b.Status().Edited) == 0 }, time.Minute, 10*time.Millisecond)
-	handle(t, a, push.ArchiveAdded{Account: userAccount(0), Stanza: push.Stanza{ID: "after", From: "romeo@example.net/x", Class: push.ClassImportant}})
+	require.Eventually(t, func() bool {
+		return len(a.Status().Edited)+len(b.Status().Edited) == 0
+	}, time.Minute, 10*time.Millisecond)
+	handle(t, a, push.ArchiveAdded{
+		Account: userAccount(0), Stanza: push.Stanza{
+			ID: "after", From: "romeo@example.net/x", Class: push.ClassImportant,
+		},
+	})
 }
 
 // TestEditedCopies reduces the number of copies of the log. Nodes report this
@@ -99,7 +119,9 @@ func TestEditedCopies(t *testing.T) {
 	addrs := freeAddrs(3)
 	var first *embedded.Server
 	for i, addr := range addrs {
-		srv := start(t, embedded.Config{Node: fmt.Sprint("n", i), Cluster: addr, Routes: addrs, Secret: "s3cret"})
+		srv := start(t, embedded.Config{
+			Node: fmt.Sprint("n", i), Cluster: addr, Routes: addrs, Secret: "s3cret",
+		})
 		if i == 0 {
 			first = srv
 		}
@@ -111,11 +133,14 @@ func TestEditedCopies(t *testing.T) {
 	for name, copies := range map[string]int{"PUSH_LOG": 1, "KV_push_snapshots": 1} {
 		editStream(t, js, name, func(c *natsjs.StreamConfig) { c.Replicas = copies })
 		says := "the stream " + name + " has 1 of 3 copies"
-		require.Eventually(t, func() bool { return strings.Contains(strings.Join(n.Status().Edited, "\n"), says) }, time.Minute, 20*time.Millisecond)
+		require.Eventually(t, func() bool {
+			return strings.Contains(strings.Join(n.Status().Edited, "\n"), says)
+		}, time.Minute, 20*time.Millisecond)
 	}
 	for range 20 { // wait for the election of a leader
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-		_, err = n.Handle(ctx, push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone})
+		_, err = n.Handle(ctx,
+			push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone})
 		cancel()
 		if !errors.Is(err, jetstream.ErrUnreachable) {
 			break

@@ -38,7 +38,10 @@ func TestEnableAfterNodeKilled(t *testing.T) {
 			defer cancel()
 			account := userAccount(i)
 			for {
-				_, err := f.procs[1+i%2].handleFor(ctx, 2*time.Second, push.PushEnable{Session: push.SessionID{Account: account}, Key: push.Key{Service: "push.example.net", Node: "n1"}})
+				_, err := f.procs[1+i%2].handleFor(ctx, 2*time.Second, push.PushEnable{
+					Session: push.SessionID{Account: account},
+					Key:     push.Key{Service: "push.example.net", Node: "n1"},
+				})
 				if err == nil {
 					break
 				}
@@ -48,14 +51,20 @@ func TestEnableAfterNodeKilled(t *testing.T) {
 				}
 			}
 			took := time.Since(began)
-			f.procs[2-i%2].must(t, push.ArchiveAdded{Account: account, Stanza: push.Stanza{ID: "m1", From: "romeo@example.net/x", To: account, Class: push.ClassImportant}})
-			for was := longest.Load(); int64(took) > was && !longest.CompareAndSwap(was, int64(took)); was = longest.Load() {
+			f.procs[2-i%2].must(t, push.ArchiveAdded{
+				Account: account, Stanza: push.Stanza{
+					ID: "m1", From: "romeo@example.net/x", To: account, Class: push.ClassImportant,
+				},
+			})
+			for was := longest.Load(); int64(took) > was &&
+				!longest.CompareAndSwap(was, int64(took)); was = longest.Load() {
 			}
 		})
 		time.Sleep(50 * time.Millisecond)
 	}
 	wg.Wait()
-	t.Logf("the slowest enable took %v; %d attempts were refused", time.Duration(longest.Load()).Round(10*time.Millisecond), refused.Load())
+	t.Logf("the slowest enable took %v; %d attempts were refused",
+		time.Duration(longest.Load()).Round(10*time.Millisecond), refused.Load())
 	rang := func() (n int) {
 		for i := range phones {
 			if f.toldOf(userAccount(i)) > 0 {

@@ -21,7 +21,8 @@ import (
 func smallDisk(t *testing.T, megabytes int) string {
 	t.Helper()
 	dir := t.TempDir()
-	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, fmt.Sprintf("size=%dm", megabytes)); err != nil {
+	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0,
+		fmt.Sprintf("size=%dm", megabytes)); err != nil {
 		t.Skipf("cannot mount tmpfs, which requires root: %v", err)
 	}
 	// If the file system is in use, this removes only the mount point.
@@ -39,7 +40,9 @@ func TestFullDisk(t *testing.T) {
 	dir, ballast := filepath.Join(disk, "store"), filepath.Join(disk, "ballast")
 	require.NoError(t, os.WriteFile(ballast, make([]byte, 9<<20), 0o600))
 	svc := newService()
-	one := func(c *jetstream.Config) { c.Partitions, c.Lease, c.Push.Policy.MinInterval = 1, time.Second, -1 }
+	one := func(c *jetstream.Config) {
+		c.Partitions, c.Lease, c.Push.Policy.MinInterval = 1, time.Second, -1
+	}
 	accepted := 0
 	func() {
 		srv, err := embedded.Start(embedded.Config{Dir: dir})
@@ -50,7 +53,11 @@ func TestFullDisk(t *testing.T) {
 		refused := 0
 		for i := 0; refused < 2 && i < 100_000; i++ {
 			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
-			_, err := n.Handle(ctx, push.ArchiveAdded{Account: juliet, Stanza: push.Stanza{ID: fmt.Sprintf("%01000d", i), To: juliet, Class: push.ClassImportant}})
+			_, err := n.Handle(ctx, push.ArchiveAdded{
+				Account: juliet, Stanza: push.Stanza{
+					ID: fmt.Sprintf("%01000d", i), To: juliet, Class: push.ClassImportant,
+				},
+			})
 			cancel()
 			if err == nil {
 				accepted++
@@ -79,8 +86,12 @@ func TestFullDisk(t *testing.T) {
 		}
 		return sum
 	}
-	assert.Eventually(t, func() bool { return told() >= accepted+1 }, time.Minute, 50*time.Millisecond, "notifications were lost")
-	t.Logf("%d events accepted, %d notified, %d of them sent again or refused with an unknown result", accepted+1, told(), told()-accepted-1)
+	assert.Eventually(t, func() bool {
+		return told() >= accepted+1
+	}, time.Minute, 50*time.Millisecond, "notifications were lost")
+	t.Logf(
+		"%d events accepted, %d notified, %d of them sent again or refused with an unknown result",
+		accepted+1, told(), told()-accepted-1)
 }
 
 // TestFullDiskOfOneServer fills the disk of one of three servers. The others
@@ -107,7 +118,9 @@ func TestFullDiskOfOneServer(t *testing.T) {
 	require.NoError(t, file.Close())
 	before := l.n.Load()
 	f.late("n0")
-	require.Eventually(t, func() bool { return l.n.Load()-before > 500 }, time.Minute, 50*time.Millisecond, "the other servers do not continue")
+	require.Eventually(t, func() bool {
+		return l.n.Load()-before > 500
+	}, time.Minute, 50*time.Millisecond, "the other servers do not continue")
 	require.NoError(t, os.Remove(ballast))
 	f.procs[0].kill() // after a full disk, NATS requires a restart of the server
 	f.procs[0].start()

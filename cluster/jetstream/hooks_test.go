@@ -42,7 +42,11 @@ func TestBadHooks(t *testing.T) {
 		c.Push.Policy.MinInterval = -1
 		c.Push.HookTimeout = 200 * time.Millisecond
 		c.Push.Veto = badVeto{hang}
-		c.Push.Observer = &push.Observer{Decided: func(uint64, time.Time, push.Event, *push.Decision, time.Duration) { panic("and one more") }}
+		c.Push.Observer = &push.Observer{
+			Decided: func(uint64, time.Time, push.Event, *push.Decision, time.Duration) {
+				panic("and one more")
+			},
+		}
 	})
 	handle(t, n, push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone})
 	for _, id := range []string{"panics", "hangs", "m3"} {
@@ -57,21 +61,29 @@ func TestBadHooks(t *testing.T) {
 		}
 		return push.HookStatus{}
 	}
-	assert.Equal(t, push.HookStatus{Hook: "Vetoer.VetoStanza", Panics: 1, Overruns: 1, Skipped: 1, Hanging: 1}, of("Vetoer.VetoStanza"))
+	assert.Equal(t, push.HookStatus{
+		Hook: "Vetoer.VetoStanza", Panics: 1, Overruns: 1, Skipped: 1, Hanging: 1,
+	}, of("Vetoer.VetoStanza"))
 	assert.EqualValues(t, 3, of("Vetoer.VetoPublish").Panics)
 	assert.GreaterOrEqual(t, of("Observer").Panics, uint64(3))
 	// Meanwhile, the Vetoer is called for another account, and its answer
 	// counts.
 	handle(t, n, push.PushEnable{Session: push.SessionID{Account: "romeo@example.com"}, Key: phone})
-	d := handle(t, n, push.ArchiveAdded{Account: "romeo@example.com", Stanza: push.Stanza{ID: "muted", To: "romeo@example.com", Class: push.ClassImportant}})
+	d := handle(t, n, push.ArchiveAdded{
+		Account: "romeo@example.com",
+		Stanza:  push.Stanza{ID: "muted", To: "romeo@example.com", Class: push.ClassImportant},
+	})
 	require.Len(t, d.Verdicts, 1)
 	assert.Equal(t, push.ReasonVeto, d.Verdicts[0].Reason)
 	assert.EqualValues(t, 1, of("Vetoer.VetoStanza").Skipped)
 	close(hang)
-	require.Eventually(t, func() bool { return of("Vetoer.VetoStanza").Hanging == 0 }, time.Minute, 10*time.Millisecond)
+	require.Eventually(t, func() bool {
+		return of("Vetoer.VetoStanza").Hanging == 0
+	}, time.Minute, 10*time.Millisecond)
 	handle(t, n, message("m4"))
 	svc.next(t, time.Minute)
-	assert.EqualValues(t, 1, of("Vetoer.VetoStanza").Skipped, "the Vetoer was not called again after it had returned")
+	assert.EqualValues(t, 1, of("Vetoer.VetoStanza").Skipped,
+		"the Vetoer was not called again after it had returned")
 }
 
 // TestBadPublisher uses a Publisher that does not return for one account, and
@@ -81,7 +93,8 @@ func TestBadPublisher(t *testing.T) {
 	jetstream.SkipShort(t)
 	t.Parallel()
 	svc, end, failed := newService(), make(chan struct{}), make(chan struct{}, 100)
-	n := join(t, start(t, embedded.Config{}), "a", push.PublisherFunc(func(ctx context.Context, n *push.Notification) error {
+	n := join(t, start(t, embedded.Config{}), "a", push.PublisherFunc(func(ctx context.Context,
+		n *push.Notification) error {
 		switch n.Account {
 		case userAccount(0):
 			failed <- struct{}{}
@@ -97,7 +110,10 @@ func TestBadPublisher(t *testing.T) {
 	t.Cleanup(func() { close(end) })
 	for i := range 3 {
 		handle(t, n, push.PushEnable{Session: push.SessionID{Account: userAccount(i)}, Key: phone})
-		handle(t, n, push.ArchiveAdded{Account: userAccount(i), Stanza: push.Stanza{ID: "m1", To: userAccount(i), Class: push.ClassImportant}})
+		handle(t, n, push.ArchiveAdded{
+			Account: userAccount(i),
+			Stanza:  push.Stanza{ID: "m1", To: userAccount(i), Class: push.ClassImportant},
+		})
 		if i < 2 {
 			<-failed
 		}
@@ -114,7 +130,8 @@ func TestCloseDuringHook(t *testing.T) {
 	end, called := make(chan struct{}), make(chan struct{}, 1)
 	n := join(t, start(t, embedded.Config{}), "a", newService(), func(c *jetstream.Config) {
 		c.Push.HookTimeout = 50 * time.Second
-		c.Push.Observer = &push.Observer{Decided: func(uint64, time.Time, push.Event, *push.Decision, time.Duration) {
+		c.Push.Observer = &push.Observer{Decided: func(uint64, time.Time, push.Event,
+			*push.Decision, time.Duration) {
 			called <- struct{}{}
 			<-end
 		}}

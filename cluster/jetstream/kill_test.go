@@ -42,7 +42,10 @@ func (f *fleet) register(accounts []string) {
 		sem <- struct{}{}
 		wg.Go(func() {
 			defer func() { <-sem }()
-			f.must(i, push.PushEnable{Session: push.SessionID{Account: a}, Key: push.Key{Service: "push.example.net", Node: "n1"}})
+			f.must(i, push.PushEnable{
+				Session: push.SessionID{Account: a},
+				Key:     push.Key{Service: "push.example.net", Node: "n1"},
+			})
 		})
 	}
 	wg.Wait()
@@ -68,9 +71,14 @@ func (f *fleet) load(accounts, goroutines int, pause time.Duration) *load {
 				a := l.accounts[r.IntN(len(l.accounts))]
 				id := fmt.Sprint("m", l.n.Add(1))
 				first, at := r.IntN(len(f.procs)), time.Now()
-				h := f.must(first, push.ArchiveAdded{Account: a, Stanza: push.Stanza{ID: id, From: "romeo@example.net/x", To: a, Class: push.ClassImportant}})
+				h := f.must(first, push.ArchiveAdded{
+					Account: a, Stanza: push.Stanza{
+						ID: id, From: "romeo@example.net/x", To: a, Class: push.ClassImportant,
+					},
+				})
 				if h.Decision == "no-registration" {
-					f.t.Errorf("a node (n%d or a later one) does not know the registration of %s, %v after the load began and %v after the call", first, a, time.Since(began), time.Since(at))
+					f.t.Errorf("a node (n%d or a later one) does not know the registration of %s, %v after the load began and %v after the call",
+						first, a, time.Since(began), time.Since(at))
 				}
 				l.mu.Lock()
 				l.accepted[a]++
@@ -118,7 +126,8 @@ func (l *load) end(t *testing.T) {
 	if lost > 0 {
 		for a, want := range l.accepted {
 			if got := l.f.told[a]; got < want {
-				t.Logf("%s of partition %d: %d events accepted, %d notified", a, partition.Of(a, l.f.procs[0].cfg.Partitions), want, got)
+				t.Logf("%s of partition %d: %d events accepted, %d notified", a,
+					partition.Of(a, l.f.procs[0].cfg.Partitions), want, got)
 			}
 		}
 		for _, p := range l.f.procs {
@@ -135,7 +144,8 @@ func (l *load) end(t *testing.T) {
 	}
 	assert.Zero(t, lost, "number of lost messages")
 	if l.f.resent == 0 {
-		assert.Zero(t, twice, "messages were published twice, although nothing was in flight when an owner ended")
+		assert.Zero(t, twice,
+			"messages were published twice, although nothing was in flight when an owner ended")
 	}
 }
 
@@ -155,24 +165,34 @@ func TestKill(t *testing.T) {
 		id := push.SessionID{Account: account, ID: "s1"}
 		f.must(victim, push.SessionOpen{Session: id, JID: account + "/phone"})
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
-		_, err := f.procs[victim].handle(ctx, push.PushEnable{Session: id, Key: push.Key{Service: "push.example.net", Node: "n1"}})
+		_, err := f.procs[victim].handle(ctx,
+			push.PushEnable{Session: id, Key: push.Key{Service: "push.example.net", Node: "n1"}})
 		cancel()
 		require.NoError(t, err)
 		time.Sleep(200 * time.Millisecond)
 		f.procs[victim].kill()
 		at := time.Now()
-		h := f.must((victim+1)%3, push.ArchiveAdded{Account: account, Stanza: push.Stanza{ID: "call", From: "romeo@example.net/x", To: account, Class: push.ClassImportant}})
+		h := f.must((victim+1)%3, push.ArchiveAdded{
+			Account: account, Stanza: push.Stanza{
+				ID: "call", From: "romeo@example.net/x", To: account, Class: push.ClassImportant,
+			},
+		})
 		require.NotEqual(t, "no-registration", h.Decision, "a node does not know the registration")
-		require.Eventually(t, func() bool { return f.toldOf(account) > 0 }, time.Minute, 10*time.Millisecond, "round %d: the phone of the killed node was not notified", round)
+		require.Eventually(t, func() bool {
+			return f.toldOf(account) > 0
+		}, time.Minute, 10*time.Millisecond,
+			"round %d: the phone of the killed node was not notified", round)
 		took := time.Since(at)
 		times = append(times, took)
-		t.Logf("round %d: %s killed, its phone notified after %v", round, f.procs[victim].cfg.Name, took.Round(10*time.Millisecond))
+		t.Logf("round %d: %s killed, its phone notified after %v", round, f.procs[victim].cfg.Name,
+			took.Round(10*time.Millisecond))
 		f.procs[victim].start()
 		f.owned()
 	}
 	l.end(t)
 	slices.Sort(times)
-	t.Logf("time from kill to notification: median %v, longest %v", times[len(times)/2], times[len(times)-1])
+	t.Logf("time from kill to notification: median %v, longest %v", times[len(times)/2],
+		times[len(times)-1])
 	if os.Getenv("PUSH_TEST_FULL") == "" {
 		return // the speed depends more on the machine than on the code
 	}

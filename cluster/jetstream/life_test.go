@@ -25,7 +25,9 @@ func only(t *testing.T, cfg Config) *Node {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	cfg.Conn, cfg.Node, cfg.Push.Host = srv.Conn(), "a", "example.com"
-	cfg.Push.Publisher = push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })
+	cfg.Push.Publisher = push.PublisherFunc(func(context.Context, *push.Notification) error {
+		return nil
+	})
 	n, err := Join(ctx, cfg)
 	require.NoError(t, err)
 	t.Cleanup(func() {
@@ -33,7 +35,10 @@ func only(t *testing.T, cfg Config) *Node {
 		defer cancel()
 		_ = n.Close(ctx)
 	})
-	require.Eventually(t, func() bool { st := n.Status(); return st.Sum().Owned == cfg.Partitions }, time.Minute, 5*time.Millisecond)
+	require.Eventually(t, func() bool {
+		st := n.Status()
+		return st.Sum().Owned == cfg.Partitions
+	}, time.Minute, 5*time.Millisecond)
 	return n
 }
 
@@ -45,8 +50,11 @@ func TestJoiningNodeOwnsNothing(t *testing.T) {
 	t.Parallel()
 	n := only(t, Config{Partitions: 16, Lease: time.Second})
 	say := func(joining bool) {
-		b := partition.Heartbeat{Origin: partition.Origin{Node: "b", Incarnation: 1}, Version: 1, Joining: joining}
-		require.NoError(t, n.cfg.Conn.Publish(n.names.heartbeats(), partition.Encode(partition.First, b)))
+		b := partition.Heartbeat{
+			Origin: partition.Origin{Node: "b", Incarnation: 1}, Version: 1, Joining: joining,
+		}
+		require.NoError(t,
+			n.cfg.Conn.Publish(n.names.heartbeats(), partition.Encode(partition.First, b)))
 	}
 	time.Sleep(n.cfg.Lease) // until the node is not new itself
 	for range 10 {
@@ -77,7 +85,10 @@ func TestBeginIncarnationUnderLoad(t *testing.T) {
 	key := push.Key{Service: "push.example.net", Node: "n1"}
 	for i := range accounts {
 		id := push.SessionID{Account: account(i), ID: "s1"}
-		for _, ev := range []push.Event{push.SessionOpen{Session: id, JID: id.Account + "/phone"}, push.PushEnable{Session: id, Key: key}} {
+		for _, ev := range []push.Event{
+			push.SessionOpen{Session: id, JID: id.Account + "/phone"},
+			push.PushEnable{Session: id, Key: key},
+		} {
 			_, err := n.Handle(ctx, ev)
 			require.NoError(t, err)
 		}
@@ -93,7 +104,11 @@ func TestBeginIncarnationUnderLoad(t *testing.T) {
 				default:
 				}
 				a := account(g + 7*i)
-				if _, err := n.Handle(ctx, push.ArchiveAdded{Account: a, Stanza: push.Stanza{ID: fmt.Sprint(g, "-", i), To: a, Class: push.ClassImportant}}); !assert.NoError(t, err) {
+				if _, err := n.Handle(ctx, push.ArchiveAdded{
+					Account: a, Stanza: push.Stanza{
+						ID: fmt.Sprint(g, "-", i), To: a, Class: push.ClassImportant,
+					},
+				}); !assert.NoError(t, err) {
 					return
 				}
 			}
@@ -105,7 +120,10 @@ func TestBeginIncarnationUnderLoad(t *testing.T) {
 	}()
 	former := n.members.me()
 	n.members.markStale()
-	require.Eventually(t, func() bool { return n.Status().Lives > 0 }, time.Minute, 10*time.Millisecond, "the node did not begin another incarnation while events were in flight")
+	require.Eventually(t, func() bool {
+		return n.Status().Lives > 0
+	}, time.Minute, 10*time.Millisecond,
+		"the node did not begin another incarnation while events were in flight")
 	// All sessions belong to the new incarnation.
 	require.Eventually(t, func() bool {
 		left := make(chan int, 1)
@@ -114,7 +132,8 @@ func TestBeginIncarnationUnderLoad(t *testing.T) {
 			l.enqueue(func() {
 				old := 1 // if the partition has no owner at the moment
 				if st := l.owner.State(); st != nil {
-					old = len(slices.DeleteFunc(st.SessionNodes(), func(home partition.Origin) bool { return home != former }))
+					old = len(slices.DeleteFunc(st.SessionNodes(),
+						func(home partition.Origin) bool { return home != former }))
 				}
 				left <- old
 			})

@@ -29,7 +29,10 @@ import (
 // options.
 func ownNATS(t *testing.T, change func(*server.Options)) *server.Server {
 	t.Helper()
-	o := &server.Options{Host: "127.0.0.1", Port: server.RANDOM_PORT, JetStream: true, StoreDir: t.TempDir(), NoSigs: true, NoLog: true}
+	o := &server.Options{
+		Host: "127.0.0.1", Port: server.RANDOM_PORT, JetStream: true, StoreDir: t.TempDir(),
+		NoSigs: true, NoLog: true,
+	}
 	if change != nil {
 		change(o)
 	}
@@ -52,9 +55,12 @@ func dial(t *testing.T, s interface{ ClientURL() string }, opts ...nats.Option) 
 	return conn
 }
 
-func joinConn(t *testing.T, conn *nats.Conn, name string, svc push.Publisher, change ...func(*jetstream.Config)) *jetstream.Node {
+func joinConn(t *testing.T, conn *nats.Conn, name string, svc push.Publisher,
+	change ...func(*jetstream.Config)) *jetstream.Node {
 	t.Helper()
-	return join(t, nil, name, svc, append([]func(*jetstream.Config){func(c *jetstream.Config) { c.Conn = conn }}, change...)...)
+	return join(t, nil, name, svc, append([]func(*jetstream.Config){func(c *jetstream.Config) {
+		c.Conn = conn
+	}}, change...)...)
 }
 
 // TestLargeEvents uses the default limit of NATS for a message, which is a
@@ -64,10 +70,15 @@ func TestLargeEvents(t *testing.T) {
 	jetstream.SkipShort(t)
 	t.Parallel()
 	svc := newService()
-	n := joinConn(t, dial(t, ownNATS(t, nil)), "a", svc, func(c *jetstream.Config) { c.Push.Policy.IncludeBody = true })
+	n := joinConn(t, dial(t, ownNATS(t, nil)), "a", svc, func(c *jetstream.Config) {
+		c.Push.Policy.IncludeBody = true
+	})
 	list := func(num, size int) (list []push.Stanza) {
 		for i := range num {
-			list = append(list, push.Stanza{ID: fmt.Sprint("m", size, "-", i), From: "romeo@example.net/orchard", To: juliet, Class: push.ClassImportant, Body: strings.Repeat("x", size) + fmt.Sprint(i)})
+			list = append(list, push.Stanza{
+				ID: fmt.Sprint("m", size, "-", i), From: "romeo@example.net/orchard", To: juliet,
+				Class: push.ClassImportant, Body: strings.Repeat("x", size) + fmt.Sprint(i),
+			})
 		}
 		return list
 	}
@@ -96,16 +107,29 @@ func TestLargeEvents(t *testing.T) {
 	}
 	large(push.AckDelayed{Session: session("s1"), Stanzas: list(1100, 1000)})
 	told(1100)
-	large(push.HibernationStart{Session: session("s1"), Stanzas: append(list(1100, 1000), list(1500, 900)...)})
+	large(push.HibernationStart{
+		Session: session("s1"), Stanzas: append(list(1100, 1000), list(1500, 900)...),
+	})
 	told(2600)
 	// A single stanza that is too large is sent without its text.
-	handle(t, n, push.StanzaQueued{Session: session("s1"), Stanza: push.Stanza{ID: "long", From: "romeo@example.net/x", To: juliet, Class: push.ClassImportant, Body: strings.Repeat("x", 2<<20)}})
+	handle(t, n, push.StanzaQueued{
+		Session: session("s1"), Stanza: push.Stanza{
+			ID: "long", From: "romeo@example.net/x", To: juliet, Class: push.ClassImportant,
+			Body: strings.Repeat("x", 2<<20),
+		},
+	})
 	told(2601)
 	// An event that cannot be made smaller is refused at once.
-	_, err := n.Handle(t.Context(), push.PushEnable{Session: session("s1"), Key: phone, Options: []push.Field{{Var: "secret", Values: []string{strings.Repeat("x", 2<<20)}}}})
+	_, err := n.Handle(t.Context(), push.PushEnable{
+		Session: session("s1"), Key: phone,
+		Options: []push.Field{{Var: "secret", Values: []string{strings.Repeat("x", 2<<20)}}},
+	})
 	require.ErrorIs(t, err, push.ErrEvent)
 	require.ErrorIs(t, err, push.ErrUnstorable)
-	_, err = n.Handle(t.Context(), push.StanzaQueued{Session: session("s1"), Stanza: push.Stanza{ID: strings.Repeat("x", 2<<20), Class: push.ClassImportant}})
+	_, err = n.Handle(t.Context(), push.StanzaQueued{
+		Session: session("s1"),
+		Stanza:  push.Stanza{ID: strings.Repeat("x", 2<<20), Class: push.ClassImportant},
+	})
 	require.ErrorIs(t, err, push.ErrEvent)
 	handle(t, n, message("after")) // an event that is too large would block this one
 }
@@ -115,7 +139,8 @@ func TestLargeEvents(t *testing.T) {
 func TestJoinUnsuitableServer(t *testing.T) {
 	jetstream.SkipShort(t)
 	t.Parallel()
-	err := joinErr(t, 20*time.Second, dial(t, ownNATS(t, func(o *server.Options) { o.MaxPayload = 256 << 10 })), "a")
+	err := joinErr(t, 20*time.Second,
+		dial(t, ownNATS(t, func(o *server.Options) { o.MaxPayload = 256 << 10 })), "a")
 	require.ErrorIs(t, err, jetstream.ErrConfig)
 	assert.ErrorContains(t, err, "change max_payload")
 	err = joinErr(t, 20*time.Second, start(t, embedded.Config{MaxBytes: 4 << 20}).Conn(), "a")
@@ -136,13 +161,16 @@ func TestJoinBeforeServerStarts(t *testing.T) {
 	port := s.Addr().(*net.TCPAddr).Port
 	s.Shutdown()
 	s.WaitForShutdown()
-	conn, err := nats.Connect(s.ClientURL(), nats.RetryOnFailedConnect(true), nats.NoEcho(), nats.ReconnectWait(10*time.Millisecond), nats.MaxReconnects(1e6))
+	conn, err := nats.Connect(s.ClientURL(), nats.RetryOnFailedConnect(true), nats.NoEcho(),
+		nats.ReconnectWait(10*time.Millisecond), nats.MaxReconnects(1e6))
 	require.NoError(t, err)
 	t.Cleanup(conn.Close)
 	var said strings.Builder
 	joined := make(chan error, 1)
 	go func() {
-		joined <- joinErr(t, 2*time.Minute, conn, "a", func(c *jetstream.Config) { c.Push.Logger = slog.New(slog.NewTextHandler(&said, nil)) })
+		joined <- joinErr(t, 2*time.Minute, conn, "a", func(c *jetstream.Config) {
+			c.Push.Logger = slog.New(slog.NewTextHandler(&said, nil))
+		})
 	}()
 	time.Sleep(200 * time.Millisecond)
 	ownNATS(t, func(o *server.Options) { o.Port, o.MaxPayload = port, 256<<10 })
@@ -174,7 +202,8 @@ func earlier(t *testing.T, s *server.Server, version string) clientURL {
 			go func() {
 				r := bufio.NewReader(d)
 				for line, err := r.ReadString('\n'); err == nil; line, err = r.ReadString('\n') {
-					_, _ = io.WriteString(c, strings.Replace(line, `"version":"`+server.VERSION, `"version":"`+version, 1))
+					_, _ = io.WriteString(c, strings.Replace(line, `"version":"`+server.VERSION,
+						`"version":"`+version, 1))
 				}
 				_ = c.Close()
 			}()
@@ -210,7 +239,12 @@ func TestStorageLimit(t *testing.T) {
 			for i := next.Add(1); i <= events && !t.Failed(); i = next.Add(1) {
 				account := userAccount(int(i % accounts))
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-				_, err := n.Handle(ctx, push.StanzaQueued{Session: push.SessionID{Account: account, ID: "s1"}, Stanza: push.Stanza{ID: fmt.Sprint("m", i), From: "romeo@example.net/" + strings.Repeat("x", 20_000), To: account}})
+				_, err := n.Handle(ctx, push.StanzaQueued{
+					Session: push.SessionID{Account: account, ID: "s1"}, Stanza: push.Stanza{
+						ID: fmt.Sprint("m", i), From: "romeo@example.net/" +
+							strings.Repeat("x", 20_000), To: account,
+					},
+				})
 				cancel()
 				if err != nil && !errors.Is(err, push.ErrClosed) {
 					t.Errorf("event %d: %v", i, err)
@@ -222,7 +256,8 @@ func TestStorageLimit(t *testing.T) {
 	}
 	wg.Wait()
 	st := n.Status()
-	t.Logf("%d events, %d MB appended, %d snapshots, in a store of 16 MB", accepted.Load(), st.Bytes>>20, st.Snapshots)
+	t.Logf("%d events, %d MB appended, %d snapshots, in a store of 16 MB", accepted.Load(),
+		st.Bytes>>20, st.Snapshots)
 	assert.EqualValues(t, events, accepted.Load())
 	assert.Greater(t, st.Bytes, int64(30<<20))
 }
@@ -239,7 +274,8 @@ func TestStorageFullOfOtherData(t *testing.T) {
 	handle(t, n, push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone})
 	js, err := natsjs.New(srv.Conn())
 	require.NoError(t, err)
-	_, err = js.CreateStream(t.Context(), natsjs.StreamConfig{Name: "ORDERS", Subjects: []string{"orders"}})
+	_, err = js.CreateStream(t.Context(),
+		natsjs.StreamConfig{Name: "ORDERS", Subjects: []string{"orders"}})
 	require.NoError(t, err)
 	for err == nil {
 		_, err = js.Publish(t.Context(), "orders", make([]byte, 100<<10))
@@ -249,7 +285,8 @@ func TestStorageFullOfOtherData(t *testing.T) {
 		defer cancel()
 		_, err = n.Handle(ctx, message("m1"))
 		// The node may have checked the limit just before.
-		return errors.Is(err, jetstream.ErrUnreachable) && strings.Contains(err.Error(), "the account in NATS has 31 of 32 MB, and hardly any of it is used by events; raise the limit")
+		return errors.Is(err, jetstream.ErrUnreachable) &&
+			strings.Contains(err.Error(), "the account in NATS has 31 of 32 MB, and hardly any of it is used by events; raise the limit")
 	}, time.Minute, 20*time.Millisecond, "%v", err)
 	require.NoError(t, js.DeleteStream(t.Context(), "ORDERS"))
 	handle(t, n, message("m2"))

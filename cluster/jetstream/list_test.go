@@ -21,7 +21,10 @@ func TestWaitingAfterTakeover(t *testing.T) {
 	svc := &outage{service: newService(), down: true}
 	srv := start(t, embedded.Config{})
 	quick := func(c *jetstream.Config) {
-		c.Push.Policy = push.Policy{MinInterval: -1, RetryMin: 50 * time.Millisecond, RetryMax: 200 * time.Millisecond, ProbeEvery: 20 * time.Millisecond}
+		c.Push.Policy = push.Policy{
+			MinInterval: -1, RetryMin: 50 * time.Millisecond, RetryMax: 200 * time.Millisecond,
+			ProbeEvery: 20 * time.Millisecond,
+		}
 	}
 	a := join(t, srv, "a", svc, quick)
 	handle(t, a, push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone})
@@ -52,7 +55,9 @@ func TestWaitingAfterTakeover(t *testing.T) {
 
 	svc.set(false)
 	svc.next(t, time.Minute)
-	require.Eventually(t, func() bool { return len(b.Waiting()) == 0 }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool {
+		return len(b.Waiting()) == 0
+	}, time.Minute, time.Millisecond)
 }
 
 // refusing is a push service that answers that each device has left it.
@@ -71,7 +76,10 @@ func TestNodeDisabled(t *testing.T) {
 	for i := range 5 {
 		handle(t, n, push.PushEnable{Session: push.SessionID{Account: userAccount(i)}, Key: phone})
 		if i < 3 {
-			handle(t, n, push.ArchiveAdded{Account: userAccount(i), Stanza: push.Stanza{ID: "m", To: userAccount(i), Class: push.ClassImportant}})
+			handle(t, n, push.ArchiveAdded{
+				Account: userAccount(i),
+				Stanza:  push.Stanza{ID: "m", To: userAccount(i), Class: push.ClassImportant},
+			})
 		}
 	}
 	require.Eventually(t, func() bool {

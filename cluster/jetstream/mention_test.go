@@ -25,16 +25,23 @@ func TestLogContainsNoTexts(t *testing.T) {
 	t.Parallel()
 	policy := push.Policy{MinInterval: -1}
 	svc := newService()
-	n := join(t, start(t, embedded.Config{}), "a", svc, func(c *jetstream.Config) { c.Push.Policy, c.Wait, c.Lease = policy, true, time.Second })
+	n := join(t, start(t, embedded.Config{}), "a", svc, func(c *jetstream.Config) {
+		c.Push.Policy, c.Wait, c.Lease = policy, true, time.Second
+	})
 	e, err := push.New(push.Config{Host: "example.com", Publisher: newService(), Policy: policy})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = e.Close(t.Context()) })
 	const room, other, set = "padua@rooms.example.net", "verona@rooms.example.net", "mantua@rooms.example.net"
 	tigase := &wishes.Wishes{Groupchat: true, Rooms: []wishes.Room{
-		{Room: room, Allow: wishes.RoomMentioned, Nick: "Juliet"}, {Room: other, Allow: wishes.RoomMentioned, Nick: "Jule"},
+		{Room: room, Allow: wishes.RoomMentioned, Nick: "Juliet"},
+		{Room: other, Allow: wishes.RoomMentioned, Nick: "Jule"},
 	}}
-	onMention := &push.ChatInfo{Nick: "Giulietta", Settings: []wishes.ChatSetting{{Notify: wishes.NotifyOnMention}}}
-	twoNicks := &push.ChatInfo{Nick: "Giulietta", Nicks: []string{"Capulet"}, Settings: onMention.Settings}
+	onMention := &push.ChatInfo{
+		Nick: "Giulietta", Settings: []wishes.ChatSetting{{Notify: wishes.NotifyOnMention}},
+	}
+	twoNicks := &push.ChatInfo{
+		Nick: "Giulietta", Nicks: []string{"Capulet"}, Settings: onMention.Settings,
+	}
 	nobodyKnows := &push.ChatInfo{Settings: onMention.Settings}
 	for _, ev := range []push.Event{
 		push.PushEnable{Session: push.SessionID{Account: juliet}, Key: push.Key{Service: "push.example.net", Node: "tigase"}, Wishes: tigase},
@@ -68,7 +75,8 @@ func TestLogContainsNoTexts(t *testing.T) {
 		{From: room + "/romeo", Body: "hi giulietta", Info: onMention},
 		{From: room + "/romeo", Body: "hi both", Info: &push.ChatInfo{Mentioned: push.FactYes}},
 	} {
-		st.ID, st.To, st.Type, st.Kind, st.Class = fmt.Sprint("m", i), juliet, push.MessageGroupchat, push.KindMessage, push.ClassImportant
+		st.ID, st.To, st.Type, st.Kind, st.Class = fmt.Sprint("m", i), juliet,
+			push.MessageGroupchat, push.KindMessage, push.ClassImportant
 		if st.Content == push.ContentNone {
 			st.Content = push.ContentText
 		}
@@ -83,8 +91,10 @@ func TestLogContainsNoTexts(t *testing.T) {
 	unread := func(h push.EventHandler) (list []int) {
 		chat := push.Stanza{Type: push.MessageChat, Kind: push.KindMessage}
 		in, sent := chat, chat
-		in.ID, in.From, in.To, in.Class, in.Content, in.Body = "in", "romeo@example.net/x", juliet, push.ClassImportant, push.ContentText, "art thou there?"
-		sent.ID, sent.From, sent.To, sent.Content, sent.Body = "out", juliet+"/computer", "romeo@example.net", push.ContentSent, "ay"
+		in.ID, in.From, in.To, in.Class, in.Content, in.Body = "in", "romeo@example.net/x", juliet,
+			push.ClassImportant, push.ContentText, "art thou there?"
+		sent.ID, sent.From, sent.To, sent.Content, sent.Body = "out", juliet+"/computer",
+			"romeo@example.net", push.ContentSent, "ay"
 		for _, st := range []push.Stanza{in, sent} {
 			_, err := h.Handle(t.Context(), push.ArchiveAdded{Account: juliet, Stanza: st})
 			require.NoError(t, err)

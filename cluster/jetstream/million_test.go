@@ -19,13 +19,16 @@ import (
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
 )
 
-var accounts = flag.Int("accounts", 500, "number of accounts in TestTakeoverOfMany; the README uses 1000000")
+var accounts = flag.Int("accounts", 500,
+	"number of accounts in TestTakeoverOfMany; the README uses 1000000")
 
 // made is a store with many accounts, each with one phone.
 type made struct{ push.Store }
 
 func (made) List(_ context.Context, account string) ([]push.Registration, error) {
-	return []push.Registration{{Account: account, Key: push.Key{Service: "push.example.net", Node: "b2f0c7d4-7f5e-4d6e-9a45-4b2f21a9d7be"}, Enabled: time.Now(),
+	return []push.Registration{{Account: account, Key: push.Key{
+		Service: "push.example.net", Node: "b2f0c7d4-7f5e-4d6e-9a45-4b2f21a9d7be",
+	}, Enabled: time.Now(),
 		Options: []push.Field{{Var: "FORM_TYPE", Values: []string{"http://jabber.org/protocol/pubsub#publish-options"}}, {Var: "secret", Values: []string{"0123456789abcdef"}}}}}, nil
 }
 
@@ -51,7 +54,10 @@ func TestTakeoverOfMany(t *testing.T) {
 	a := join(t, srv, "a", svc, own)
 	conn, err := nats.Connect(srv.URL(), nats.UserInfo("push", "s3cret"))
 	require.NoError(t, err)
-	b, err := jetstream.Join(t.Context(), jetstream.Config{Conn: conn, Node: "b", Partitions: 64, Push: push.Config{Host: "example.com", Publisher: svc}})
+	b, err := jetstream.Join(t.Context(), jetstream.Config{
+		Conn: conn, Node: "b", Partitions: 64,
+		Push: push.Config{Host: "example.com", Publisher: svc},
+	})
 	require.NoError(t, err)
 	defer func() {
 		ctx, cancel := context.WithCancel(context.Background())
@@ -62,7 +68,9 @@ func TestTakeoverOfMany(t *testing.T) {
 		st := n.Status()
 		return st.Sum().Owned
 	}
-	require.Eventually(t, func() bool { return owned(a)+owned(b) == 64 && owned(b) > 0 }, time.Minute, 10*time.Millisecond)
+	require.Eventually(t, func() bool {
+		return owned(a)+owned(b) == 64 && owned(b) > 0
+	}, time.Minute, 10*time.Millisecond)
 	began := time.Now()
 	n, err := a.Import(t.Context(), made{}, made{}.all(*accounts))
 	// An overloaded machine may need longer.
@@ -79,7 +87,8 @@ func TestTakeoverOfMany(t *testing.T) {
 	var mem runtime.MemStats
 	runtime.GC()
 	runtime.ReadMemStats(&mem)
-	t.Logf("NATS stores %d MB; the server and both nodes use %d MB of memory", info.Store>>20, mem.HeapInuse>>20)
+	t.Logf("NATS stores %d MB; the server and both nodes use %d MB of memory", info.Store>>20,
+		mem.HeapInuse>>20)
 
 	var account string
 	for _, p := range b.Status().Partitions {
@@ -94,11 +103,15 @@ func TestTakeoverOfMany(t *testing.T) {
 	killed := time.Now()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	_, err = a.Handle(ctx, push.ArchiveAdded{Account: account, Stanza: push.Stanza{ID: "m1", To: account, Class: push.ClassImportant}})
+	_, err = a.Handle(ctx, push.ArchiveAdded{
+		Account: account, Stanza: push.Stanza{ID: "m1", To: account, Class: push.ClassImportant},
+	})
 	require.NoError(t, err)
 	svc.next(t, time.Minute)
 	rang := time.Since(killed)
 	require.Eventually(t, func() bool { return owned(a) == 64 }, time.Minute, 10*time.Millisecond)
 	t.Logf("%d accounts; %d of 64 partitions moved; import took %v (%.0f per second); first phone notified %v after the cut; all partitions owned after %v; slowest takeover %v",
-		*accounts, moved, imported.Round(time.Millisecond), float64(*accounts)/imported.Seconds(), rang.Round(time.Millisecond), time.Since(killed).Round(time.Millisecond), func() time.Duration { st := a.Status(); return st.Sum().Slowest }())
+		*accounts, moved, imported.Round(time.Millisecond), float64(*accounts)/imported.Seconds(),
+		rang.Round(time.Millisecond), time.Since(killed).Round(time.Millisecond),
+		func() time.Duration { st := a.Status(); return st.Sum().Slowest }())
 }

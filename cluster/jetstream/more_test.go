@@ -42,7 +42,8 @@ func TestJoinAndLeave(t *testing.T) {
 	}
 	const accounts = 40
 	for i := range accounts {
-		handle(t, pick(i), push.PushEnable{Session: push.SessionID{Account: userAccount(i)}, Key: phone})
+		handle(t, pick(i),
+			push.PushEnable{Session: push.SessionID{Account: userAccount(i)}, Key: phone})
 	}
 	stop := make(chan struct{})
 	var accepted [accounts]atomic.Int64
@@ -57,7 +58,11 @@ func TestJoinAndLeave(t *testing.T) {
 				case <-time.After(time.Millisecond):
 				}
 				i := r.IntN(accounts)
-				ev := push.ArchiveAdded{Account: userAccount(i), Stanza: push.Stanza{ID: fmt.Sprint(g, "-", n), To: userAccount(i), Class: push.ClassImportant}}
+				ev := push.ArchiveAdded{
+					Account: userAccount(i), Stanza: push.Stanza{
+						ID: fmt.Sprint(g, "-", n), To: userAccount(i), Class: push.ClassImportant,
+					},
+				}
 				for {
 					ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 					d, err := pick(r.IntN(100)).Handle(ctx, ev)
@@ -119,7 +124,9 @@ func TestJoinAndLeave(t *testing.T) {
 	for i := range accounts {
 		assert.EqualValues(t, accepted[i].Load(), m[userAccount(i)], userAccount(i))
 	}
-	t.Logf("%d nodes joined and %d left; %d events accepted, %d publishes, each stanza published once", rounds, rounds, sum, svc.count())
+	t.Logf(
+		"%d nodes joined and %d left; %d events accepted, %d publishes, each stanza published once",
+		rounds, rounds, sum, svc.count())
 }
 
 // verdicts collects the notifications, from all nodes that make Decisions.
@@ -135,7 +142,8 @@ type verdicts struct {
 type queued struct{ session, stanza string }
 
 func (v *verdicts) observer() *push.Observer {
-	return &push.Observer{Decided: func(_ uint64, _ time.Time, ev push.Event, d *push.Decision, _ time.Duration) {
+	return &push.Observer{Decided: func(_ uint64, _ time.Time, ev push.Event, d *push.Decision,
+		_ time.Duration) {
 		v.mu.Lock()
 		defer v.mu.Unlock()
 		if q, ok := ev.(push.StanzaQueued); ok && !v.raised[queued{q.Session.ID, q.Stanza.ID}] {
@@ -143,11 +151,13 @@ func (v *verdicts) observer() *push.Observer {
 		}
 		for _, x := range d.Verdicts {
 			if x.Notify {
-				v.list = append(v.list, fmt.Sprint(d.Account, " ", x.Service, "/", x.Node, " ", x.Class, " ", x.Rule, " ", x.Stanzas, " by ", ev.Name()))
+				v.list = append(v.list, fmt.Sprint(d.Account, " ", x.Service, "/", x.Node, " ",
+					x.Class, " ", x.Rule, " ", x.Stanzas, " by ", ev.Name()))
 			}
 		}
 		for _, c := range d.Changes {
-			v.list = append(v.list, fmt.Sprint(d.Account, " ", c.Service, "/", c.Node, " ", c.Kind, " ", c.Reason))
+			v.list = append(v.list,
+				fmt.Sprint(d.Account, " ", c.Service, "/", c.Node, " ", c.Kind, " ", c.Reason))
 		}
 	}}
 }
@@ -166,7 +176,9 @@ func (v *verdicts) sorted() []string {
 func TestDifferential(t *testing.T) {
 	jetstream.SkipShort(t)
 	t.Parallel()
-	traces := map[string][]push.Event{"recording of Prosody": recording(t), "random 1": randomEvents(1, 1500)}
+	traces := map[string][]push.Event{
+		"recording of Prosody": recording(t), "random 1": randomEvents(1, 1500),
+	}
 	traces["random 2"] = randomEvents(2, 1500)
 	for name, events := range traces {
 		t.Run(name, func(t *testing.T) {
@@ -180,7 +192,9 @@ func TestDifferential(t *testing.T) {
 			}
 			one, three := verdicts{raised: raised}, verdicts{raised: raised}
 			svc := newService()
-			e, err := push.New(push.Config{Host: "example.com", Publisher: svc, Policy: policy, Observer: one.observer()})
+			e, err := push.New(push.Config{
+				Host: "example.com", Publisher: svc, Policy: policy, Observer: one.observer(),
+			})
 			require.NoError(t, err)
 			for _, ev := range events {
 				_, err := e.Handle(t.Context(), ev)
@@ -190,9 +204,11 @@ func TestDifferential(t *testing.T) {
 			svc3 := newService()
 			var nodes []*jetstream.Node
 			for i := range 3 {
-				nodes = append(nodes, join(t, srv, fmt.Sprint("n", i), svc3, func(c *jetstream.Config) {
-					c.Push.Policy, c.Push.Observer, c.Wait, c.Lease = policy, three.observer(), true, 10*time.Second
-				}))
+				nodes = append(nodes,
+					join(t, srv, fmt.Sprint("n", i), svc3, func(c *jetstream.Config) {
+						c.Push.Policy, c.Push.Observer, c.Wait, c.Lease = policy, three.observer(),
+							true, 10*time.Second
+					}))
 			}
 			r := rand.New(rand.NewPCG(7, 7))
 			// A session belongs to one node, but may be resumed at another one.
@@ -215,7 +231,8 @@ func TestDifferential(t *testing.T) {
 			for _, n := range nodes {
 				kept += n.Status().Kept
 			}
-			t.Logf("%d events, %d of them not written to the log; %d equal verdicts and changes", len(events), kept, len(want))
+			t.Logf("%d events, %d of them not written to the log; %d equal verdicts and changes",
+				len(events), kept, len(want))
 			assert.NotEmpty(t, want)
 			ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 			defer cancel()
@@ -253,12 +270,18 @@ func randomEvents(seed uint64, n int) []push.Event {
 	var devices []*device
 	for a := range 12 {
 		for d := range 2 {
-			devices = append(devices, &device{id: push.SessionID{Account: userAccount(a)}, key: push.Key{Service: "push.example.net", Node: fmt.Sprint("n", a, "-", d)}})
+			devices = append(devices, &device{
+				id:  push.SessionID{Account: userAccount(a)},
+				key: push.Key{Service: "push.example.net", Node: fmt.Sprint("n", a, "-", d)},
+			})
 		}
 	}
 	var list []push.Event
 	stanza := func(account string) push.Stanza {
-		return push.Stanza{ID: fmt.Sprint("m", len(list)), From: "romeo@example.net/x", To: account, Class: push.Class(r.IntN(3))}
+		return push.Stanza{
+			ID: fmt.Sprint("m", len(list)), From: "romeo@example.net/x", To: account,
+			Class: push.Class(r.IntN(3)),
+		}
 	}
 	for len(list) < n {
 		d := devices[r.IntN(len(devices))]
@@ -267,13 +290,15 @@ func randomEvents(seed uint64, n int) []push.Event {
 			d.number++
 			d.open, d.hibernating = true, false
 			d.id.ID = fmt.Sprint(d.key.Node, "s", d.number)
-			list = append(list, push.SessionOpen{Session: d.id, JID: d.id.Account + "/" + d.key.Node})
+			list = append(list,
+				push.SessionOpen{Session: d.id, JID: d.id.Account + "/" + d.key.Node})
 			if r.IntN(4) > 0 {
 				list = append(list, push.PushEnable{Session: d.id, Key: d.key})
 			}
 		case k < 5 && d.open && !d.hibernating:
 			d.hibernating = true
-			list = append(list, push.HibernationStart{Session: d.id, Stanzas: []push.Stanza{stanza(d.id.Account)}})
+			list = append(list,
+				push.HibernationStart{Session: d.id, Stanzas: []push.Stanza{stanza(d.id.Account)}})
 		case k < 7 && d.hibernating:
 			d.hibernating = false
 			list = append(list, push.HibernationEnd{Session: d.id})
@@ -281,9 +306,11 @@ func randomEvents(seed uint64, n int) []push.Event {
 			d.open, d.hibernating = false, false
 			list = append(list, push.SessionClose{Session: d.id})
 		case k < 9 && d.open && !d.hibernating:
-			list = append(list, push.AckDelayed{Session: d.id, Stanzas: []push.Stanza{stanza(d.id.Account)}})
+			list = append(list,
+				push.AckDelayed{Session: d.id, Stanzas: []push.Stanza{stanza(d.id.Account)}})
 		case k == 9 && r.IntN(10) == 0:
-			list = append(list, push.PushDisable{Session: push.SessionID{Account: d.id.Account}, Key: d.key})
+			list = append(list,
+				push.PushDisable{Session: push.SessionID{Account: d.id.Account}, Key: d.key})
 		case k == 10:
 			list = append(list, push.Offline{Account: d.id.Account, Stanza: stanza(d.id.Account)})
 		default:
@@ -315,7 +342,9 @@ func TestAdvice(t *testing.T) {
 		name := fmt.Sprint("n", i)
 		nodes = append(nodes, join(t, srv, name, svc, func(c *jetstream.Config) {
 			c.Lease = 6 * time.Second
-			c.Push.Resumption = resumption(func(s push.SessionID, d time.Duration) { got <- advice{name, s, d} })
+			c.Push.Resumption = resumption(func(s push.SessionID, d time.Duration) {
+				got <- advice{name, s, d}
+			})
 		}))
 	}
 	for i := range 12 {

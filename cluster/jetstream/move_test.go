@@ -61,9 +61,10 @@ func TestImportFromHangingStore(t *testing.T) {
 	defer cancel()
 	done := make(chan error, 1)
 	go func() {
-		_, err := n.Import(ctx, hangingStore{end: end}, func(yield func(push.Registration, error) bool) {
-			yield(push.Registration{Account: juliet, Key: phone}, nil)
-		})
+		_, err := n.Import(ctx, hangingStore{end: end},
+			func(yield func(push.Registration, error) bool) {
+				yield(push.Registration{Account: juliet, Key: phone}, nil)
+			})
 		done <- err
 	}()
 	select {
@@ -87,7 +88,9 @@ func TestImportAndExport(t *testing.T) {
 	now := time.Now().UTC().Truncate(time.Second)
 	for i := range accounts {
 		for d := range 1 + i%3 {
-			r := push.Registration{Account: userAccount(i), Key: push.Key{Service: "push.example.net", Node: fmt.Sprint("n", d)}, Client: fmt.Sprint("c", d), Enabled: now,
+			r := push.Registration{Account: userAccount(i), Key: push.Key{
+				Service: "push.example.net", Node: fmt.Sprint("n", d),
+			}, Client: fmt.Sprint("c", d), Enabled: now,
 				Options: []push.Field{{Var: "secret", Values: []string{fmt.Sprint("s", i)}}}}
 			_, err := old.Enable(t.Context(), r, 0)
 			require.NoError(t, err)
@@ -95,10 +98,13 @@ func TestImportAndExport(t *testing.T) {
 	}
 	gone := push.Key{Service: "push.example.net", Node: "n0"}
 	require.NoError(t, old.Update(t.Context(), userAccount(1), gone, push.Update{Succeeded: now}))
-	require.NoError(t, old.Update(t.Context(), userAccount(2), gone, push.Update{Disabled: now, Cause: "item-not-found", Errors: 3}))
+	require.NoError(t, old.Update(t.Context(), userAccount(2), gone,
+		push.Update{Disabled: now, Cause: "item-not-found", Errors: 3}))
 	// A phone has enabled push at the cluster before the import.
 	newer := []push.Field{{Var: "secret", Values: []string{"newer"}}}
-	handle(t, b, push.PushEnable{Session: push.SessionID{Account: userAccount(0)}, Key: gone, Options: newer})
+	handle(t, b, push.PushEnable{
+		Session: push.SessionID{Account: userAccount(0)}, Key: gone, Options: newer,
+	})
 
 	// A failed import can be repeated.
 	broken := errors.New("the database went away")
@@ -125,8 +131,13 @@ func TestImportAndExport(t *testing.T) {
 	st, err := b.Inspect(t.Context(), userAccount(2))
 	require.NoError(t, err)
 	require.Len(t, st.Registrations, 3)
-	assert.Equal(t, "item-not-found", st.Registrations[0].Health.Cause, "a disabled registration must stay disabled")
-	handle(t, b, push.ArchiveAdded{Account: userAccount(2), Stanza: push.Stanza{ID: "m1", From: "romeo@example.net/x", To: userAccount(2), Class: push.ClassImportant}})
+	assert.Equal(t, "item-not-found", st.Registrations[0].Health.Cause,
+		"a disabled registration must stay disabled")
+	handle(t, b, push.ArchiveAdded{
+		Account: userAccount(2), Stanza: push.Stanza{
+			ID: "m1", From: "romeo@example.net/x", To: userAccount(2), Class: push.ClassImportant,
+		},
+	})
 	keys := map[string]bool{}
 	for range 2 {
 		n := svc.next(t, time.Minute)

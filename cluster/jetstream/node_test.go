@@ -60,9 +60,13 @@ func (s *service) count() int {
 	return len(s.notes)
 }
 
-func join(t *testing.T, srv *embedded.Server, name string, svc push.Publisher, change ...func(*jetstream.Config)) *jetstream.Node {
+func join(t *testing.T, srv *embedded.Server, name string, svc push.Publisher,
+	change ...func(*jetstream.Config)) *jetstream.Node {
 	t.Helper()
-	cfg := jetstream.Config{Conn: srv.Conn(), Node: name, Partitions: 8, Lease: 2 * time.Second, Push: push.Config{Host: "example.com", Publisher: svc}}
+	cfg := jetstream.Config{
+		Conn: srv.Conn(), Node: name, Partitions: 8, Lease: 2 * time.Second,
+		Push: push.Config{Host: "example.com", Publisher: svc},
+	}
 	for _, c := range change {
 		c(&cfg)
 	}
@@ -107,7 +111,12 @@ var phone = push.Key{Service: "push.example.net", Node: "n1"}
 func session(id string) push.SessionID { return push.SessionID{Account: juliet, ID: id} }
 
 func message(id string) push.ArchiveAdded {
-	return push.ArchiveAdded{Account: juliet, Stanza: push.Stanza{ID: id, From: "romeo@example.net/orchard", To: juliet, Class: push.ClassImportant, Body: "secret"}}
+	return push.ArchiveAdded{
+		Account: juliet, Stanza: push.Stanza{
+			ID: id, From: "romeo@example.net/orchard", To: juliet, Class: push.ClassImportant,
+			Body: "secret",
+		},
+	}
 }
 
 func TestOneNode(t *testing.T) {
@@ -115,7 +124,9 @@ func TestOneNode(t *testing.T) {
 	svc := newService()
 	n := join(t, start(t, embedded.Config{}), "a", svc)
 	// A new node does not know yet that the account has no registrations.
-	require.Eventually(t, func() bool { return handle(t, n, message("m0")).Reason == push.ReasonNoRegistration }, time.Minute, 100*time.Millisecond)
+	require.Eventually(t, func() bool {
+		return handle(t, n, message("m0")).Reason == push.ReasonNoRegistration
+	}, time.Minute, 100*time.Millisecond)
 	assert.EqualValues(t, 1, n.Status().Kept)
 
 	handle(t, n, push.SessionOpen{Session: session("s1"), JID: juliet + "/phone"})
@@ -144,8 +155,11 @@ func TestWrongUse(t *testing.T) {
 	n := join(t, srv, "a", newService())
 	var nobody *push.Offline
 	for name, ev := range map[string]push.Event{
-		"nil": nil, "a pointer": &push.Offline{Account: juliet}, "a nil pointer": nobody, "no account": push.Ping{},
-		"no session": push.SessionOpen{Session: session("")}, "no service": push.PushEnable{Session: session("s1")}, "AffiliationNone without service": push.AffiliationNone{Account: juliet},
+		"nil": nil, "a pointer": &push.Offline{Account: juliet}, "a nil pointer": nobody,
+		"no account":                      push.Ping{},
+		"no session":                      push.SessionOpen{Session: session("")},
+		"no service":                      push.PushEnable{Session: session("s1")},
+		"AffiliationNone without service": push.AffiliationNone{Account: juliet},
 	} {
 		_, err := n.Handle(t.Context(), ev)
 		require.ErrorIs(t, err, push.ErrEvent, name)

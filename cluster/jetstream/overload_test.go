@@ -61,7 +61,8 @@ func TestNotifiedAfterKill(t *testing.T) {
 	f.rang(dead)
 	time.Sleep(3 * time.Second)
 	after, needless := f.rangAfter(killed, dead), len(f.rangAfter(killed, others))
-	t.Logf("phones notified after %v (median), %v (99 of 100); %d of %d phones connected to other processes were notified", after[len(after)/2], after[len(after)*98/100], needless, len(others))
+	t.Logf("phones notified after %v (median), %v (99 of 100); %d of %d phones connected to other processes were notified",
+		after[len(after)/2], after[len(after)*98/100], needless, len(others))
 	assert.LessOrEqual(t, needless, len(others)/20)
 	// Otherwise the time depends more on the machine than on the code.
 	if os.Getenv("PUSH_TEST_FULL") == "1" {

@@ -48,7 +48,9 @@ func works(t *testing.T, connect func() *nats.Conn, change ...func(*jetstream.Co
 		require.NoError(t, err)
 		assert.Len(t, st.Registrations, 1)
 	}
-	require.Eventually(t, func() bool { return a.Status().Snapshots+b.Status().Snapshots > 0 }, time.Minute, 20*time.Millisecond)
+	require.Eventually(t, func() bool {
+		return a.Status().Snapshots+b.Status().Snapshots > 0
+	}, time.Minute, 20*time.Millisecond)
 	require.NoError(t, a.Close(t.Context()))
 	handle(t, b, message("m3"))
 	svc.next(t, time.Minute)
@@ -83,14 +85,19 @@ func TestPermissions(t *testing.T) {
 		s := configured(t)
 		var denied []string
 		works(t, func() *nats.Conn {
-			return dial(t, s, user, nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) { denied = append(denied, err.Error()) }))
+			return dial(t, s, user,
+				nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
+					denied = append(denied, err.Error())
+				}))
 		})
 		assert.Empty(t, denied)
 	})
 	t.Run("own inboxes", func(t *testing.T) {
 		t.Parallel()
 		s := configured(t, "_INBOX.>", "_INBOX_push.>")
-		works(t, func() *nats.Conn { return dial(t, s, user, nats.CustomInboxPrefix("_INBOX_push")) })
+		works(t, func() *nats.Conn {
+			return dial(t, s, user, nats.CustomInboxPrefix("_INBOX_push"))
+		})
 	})
 	// The user must not change this log, so nodes announce events themselves.
 	t.Run("log of an older version", func(t *testing.T) {
@@ -101,11 +108,16 @@ func TestPermissions(t *testing.T) {
 		asBefore(t, admin)
 		conn := dial(t, s, user)
 		works(t, func() *nats.Conn { return conn })
-		require.Eventually(t, func() bool { return conn.LastError() != nil }, time.Minute, 10*time.Millisecond)
+		require.Eventually(t, func() bool {
+			return conn.LastError() != nil
+		}, time.Minute, 10*time.Millisecond)
 		joinConn(t, conn, "c", newService())
 		assert.Nil(t, logOf(t, admin).CachedInfo().Config.RePublish)
 	})
-	for _, right := range []string{`"$JS.API.STREAM.CREATE.PUSH_LOG", `, `"$KV.push_snapshots.>", `, `"$JS.API.DIRECT.GET.KV_push_snapshots", `, `"_INBOX.>"`} {
+	for _, right := range []string{
+		`"$JS.API.STREAM.CREATE.PUSH_LOG", `, `"$KV.push_snapshots.>", `,
+		`"$JS.API.DIRECT.GET.KV_push_snapshots", `, `"_INBOX.>"`,
+	} {
 		t.Run("without "+right, func(t *testing.T) {
 			t.Parallel()
 			s := configured(t, right, "")
@@ -147,7 +159,9 @@ func TestLogOfOlderVersion(t *testing.T) {
 	jetstream.SkipShort(t)
 	t.Parallel()
 	srv := start(t, embedded.Config{})
-	a := join(t, srv, "a", newService(), func(c *jetstream.Config) { c.Wait, c.Lease = true, time.Second })
+	a := join(t, srv, "a", newService(), func(c *jetstream.Config) {
+		c.Wait, c.Lease = true, time.Second
+	})
 	asBefore(t, srv.Conn())
 	handle(t, a, push.SessionOpen{Session: session("s1"), JID: juliet + "/phone"})
 	handle(t, a, push.PushEnable{Session: session("s1"), Key: phone})
@@ -161,10 +175,13 @@ func TestLogOfOlderVersion(t *testing.T) {
 		if time.Since(began) < 5*time.Second {
 			break
 		}
-		require.Less(t, try, 20, "20 events would take ten seconds, with nobody who says that there is something")
+		require.Less(t, try, 20,
+			"20 events would take ten seconds, with nobody who says that there is something")
 	}
 	join(t, srv, "b", newService())
-	require.Eventually(t, func() bool { return logOf(t, srv.Conn()).CachedInfo().Config.RePublish != nil }, time.Minute, 10*time.Millisecond)
+	require.Eventually(t, func() bool {
+		return logOf(t, srv.Conn()).CachedInfo().Config.RePublish != nil
+	}, time.Minute, 10*time.Millisecond)
 	for i := range 20 {
 		handle(t, a, message("again "+itoa(i)))
 	}
@@ -182,10 +199,18 @@ func TestDomain(t *testing.T) {
 	require.NoError(t, err)
 	leaf := ownNATS(t, func(o *server.Options) {
 		o.JetStream, o.ServerName = false, "leaf"
-		o.LeafNode.Remotes = []*server.RemoteLeafOpts{{URLs: []*url.URL{{Scheme: "nats", Host: net.JoinHostPort("127.0.0.1", itoa(info.LeafNode.Port))}}}}
+		o.LeafNode.Remotes = []*server.RemoteLeafOpts{
+			{URLs: []*url.URL{
+				{Scheme: "nats", Host: net.JoinHostPort("127.0.0.1", itoa(info.LeafNode.Port))},
+			}},
+		}
 	})
-	require.Eventually(t, func() bool { return leaf.NumLeafNodes() == 1 }, time.Minute, 10*time.Millisecond)
-	works(t, func() *nats.Conn { return dial(t, leaf) }, func(c *jetstream.Config) { c.Domain = "hub" })
+	require.Eventually(t, func() bool {
+		return leaf.NumLeafNodes() == 1
+	}, time.Minute, 10*time.Millisecond)
+	works(t, func() *nats.Conn { return dial(t, leaf) }, func(c *jetstream.Config) {
+		c.Domain = "hub"
+	})
 }
 
 func itoa(n int) string { return big.NewInt(int64(n)).String() }
@@ -209,7 +234,9 @@ func TestCredentials(t *testing.T) {
 	_, systemID := key(nkeys.CreateAccount)
 	op := jwt.NewOperatorClaims(operatorID)
 	claims := jwt.NewAccountClaims(accountID)
-	claims.Limits.JetStreamLimits = jwt.JetStreamLimits{DiskStorage: 1 << 30, Streams: -1, Consumer: -1, MaxBytesRequired: true}
+	claims.Limits.JetStreamLimits = jwt.JetStreamLimits{
+		DiskStorage: 1 << 30, Streams: -1, Consumer: -1, MaxBytesRequired: true,
+	}
 	token, err := claims.Encode(operator)
 	require.NoError(t, err)
 	system, err := jwt.NewAccountClaims(systemID).Encode(operator)
@@ -218,7 +245,8 @@ func TestCredentials(t *testing.T) {
 	require.NoError(t, accounts.Store(accountID, token))
 	require.NoError(t, accounts.Store(systemID, system))
 	s := ownNATS(t, func(o *server.Options) {
-		o.TrustedOperators, o.AccountResolver, o.SystemAccount = []*jwt.OperatorClaims{op}, accounts, systemID
+		o.TrustedOperators, o.AccountResolver, o.SystemAccount = []*jwt.OperatorClaims{op},
+			accounts, systemID
 		o.TLS, o.TLSConfig = true, &tls.Config{Certificates: []tls.Certificate{cert}}
 	})
 	userToken, err := jwt.NewUserClaims(userID).Encode(account)
@@ -245,7 +273,10 @@ func certificate(t *testing.T) (tls.Certificate, *x509.CertPool) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)
-	c := &x509.Certificate{SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(time.Hour), IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, IsCA: true, BasicConstraintsValid: true}
+	c := &x509.Certificate{
+		SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(time.Hour),
+		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, IsCA: true, BasicConstraintsValid: true,
+	}
 	der, err := x509.CreateCertificate(rand.Reader, c, c, &key.PublicKey, key)
 	require.NoError(t, err)
 	c, err = x509.ParseCertificate(der)

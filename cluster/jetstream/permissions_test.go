@@ -29,7 +29,8 @@ func TestJoinMissingPermission(t *testing.T) {
 		t.Run(strings.Trim(right, `"`), func(t *testing.T) {
 			t.Parallel()
 			s := configured(t, right, `"none"`)
-			err := joinErr(t, time.Minute, dial(t, s, nats.UserInfo("push", "s3cret"), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {})), "a")
+			err := joinErr(t, time.Minute, dial(t, s, nats.UserInfo("push", "s3cret"),
+				nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {})), "a")
 			require.ErrorIs(t, err, jetstream.ErrConfig)
 			assert.ErrorContains(t, err, strings.TrimSuffix(strings.Trim(right, `"`), ">"))
 		})

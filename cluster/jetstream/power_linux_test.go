@@ -35,7 +35,8 @@ func newDisk(t *testing.T) *disk {
 	if out, err := exec.Command("mkfs.ext4", "-q", "-F", d.image).CombinedOutput(); err != nil {
 		t.Skipf("cannot create an ext4 file system (needs mkfs.ext4 of e2fsprogs): %v %s", err, out)
 	}
-	if out, err := exec.Command("mount", "-o", "loop", d.image, d.dir).CombinedOutput(); err != nil {
+	if out, err := exec.Command("mount", "-o", "loop", d.image,
+		d.dir).CombinedOutput(); err != nil {
 		t.Skipf("cannot mount a file, which requires root and a loop device: %v %s", err, out)
 	}
 	t.Cleanup(func() { _ = syscall.Unmount(d.dir, syscall.MNT_DETACH) })
@@ -47,9 +48,12 @@ func (d *disk) fail() {
 	d.t.Helper()
 	f, err := os.Open(d.dir)
 	require.NoError(d.t, err)
-	const shutdown, noLogFlush = 0x8004587D, 2 // EXT4_IOC_SHUTDOWN and EXT4_GOING_FLAGS_NOLOGFLUSH in Linux' include/uapi/linux/ext4.h
+	// EXT4_IOC_SHUTDOWN and EXT4_GOING_FLAGS_NOLOGFLUSH in Linux'
+	// include/uapi/linux/ext4.h.
+	const shutdown, noLogFlush = 0x8004587D, 2
 	flags := uint32(noLogFlush)
-	_, _, errno := syscall.Syscall(syscall.SYS_IOCTL, f.Fd(), shutdown, uintptr(unsafe.Pointer(&flags)))
+	_, _, errno := syscall.Syscall(syscall.SYS_IOCTL, f.Fd(), shutdown,
+		uintptr(unsafe.Pointer(&flags)))
 	require.Zero(d.t, errno, "%v", errno)
 	require.NoError(d.t, f.Close())
 	require.NoError(d.t, syscall.Unmount(d.dir, syscall.MNT_DETACH))
@@ -98,7 +102,8 @@ func TestPowerFailure(t *testing.T) {
 // Then some of the servers fail and start again. powerFailure returns how many
 // registrations are lost whose clients got a reply, and how old the oldest of
 // them was. It waits for late notifications only if that is more than limit.
-func powerFailure(t *testing.T, servers, fail int, always bool, limit time.Duration) (lost int, oldest time.Duration) {
+func powerFailure(t *testing.T, servers, fail int, always bool,
+	limit time.Duration) (lost int, oldest time.Duration) {
 	t.Helper()
 	disks := make([]*disk, servers)
 	f := newFleet(t, servers, func(cfg *childConfig) {
@@ -133,7 +138,10 @@ func powerFailure(t *testing.T, servers, fail int, always bool, limit time.Durat
 			for !off.Load() {
 				i := int(next.Add(1))
 				ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
-				_, err := f.procs[i%servers].handle(ctx, push.PushEnable{Session: push.SessionID{Account: userAccount(i)}, Key: push.Key{Service: "push.example.net", Node: "n1"}})
+				_, err := f.procs[i%servers].handle(ctx, push.PushEnable{
+					Session: push.SessionID{Account: userAccount(i)},
+					Key:     push.Key{Service: "push.example.net", Node: "n1"},
+				})
 				cancel()
 				if err == nil {
 					mu.Lock()
@@ -145,7 +153,11 @@ func powerFailure(t *testing.T, servers, fail int, always bool, limit time.Durat
 		})
 	}
 	time.Sleep(limit + 3*time.Second)
-	require.Eventually(t, func() bool { mu.Lock(); defer mu.Unlock(); return len(list) > 50 }, time.Minute, 10*time.Millisecond)
+	require.Eventually(t, func() bool {
+		mu.Lock()
+		defer mu.Unlock()
+		return len(list) > 50
+	}, time.Minute, 10*time.Millisecond)
 	// The power fails now. The processes then need some time to exit, in which
 	// they write nothing.
 	failed := time.Now()
@@ -167,7 +179,11 @@ func powerFailure(t *testing.T, servers, fail int, always bool, limit time.Durat
 	require.False(t, t.Failed(), "a server has not started again")
 	f.owned()
 	for i, a := range list {
-		f.must(i, push.ArchiveAdded{Account: a.account, Stanza: push.Stanza{ID: "m1", From: "romeo@example.net/x", To: a.account, Class: push.ClassImportant}})
+		f.must(i, push.ArchiveAdded{
+			Account: a.account, Stanza: push.Stanza{
+				ID: "m1", From: "romeo@example.net/x", To: a.account, Class: push.ClassImportant,
+			},
+		})
 	}
 	count := func() (int, time.Duration) {
 		num, oldest := 0, time.Duration(0)
@@ -179,10 +195,12 @@ func powerFailure(t *testing.T, servers, fail int, always bool, limit time.Durat
 		return num, oldest
 	}
 	for until := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {
-		if lost, oldest = count(); lost == 0 || limit > 0 && oldest <= limit || time.Now().After(until) {
+		if lost, oldest = count(); lost == 0 || limit > 0 && oldest <= limit ||
+			time.Now().After(until) {
 			break
 		}
 	}
-	t.Logf("%d enables answered, %d lost, the oldest %v before the failure", len(list), lost, oldest.Round(time.Millisecond))
+	t.Logf("%d enables answered, %d lost, the oldest %v before the failure", len(list), lost,
+		oldest.Round(time.Millisecond))
 	return lost, oldest
 }

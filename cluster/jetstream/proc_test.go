@@ -34,7 +34,8 @@ import (
 // This file starts processes, each with an embedded server and a node. The test
 // controls them over HTTP, and contains the push service.
 
-var kills = flag.Int("kills", 0, "repetitions of tests that kill or suspend processes; 0 means once, or more with PUSH_TEST_FULL=1")
+var kills = flag.Int("kills", 0,
+	"repetitions of tests that kill or suspend processes; 0 means once, or more with PUSH_TEST_FULL=1")
 
 // rounds returns the number of repetitions for a test: full with
 // PUSH_TEST_FULL=1, and otherwise fewer.
@@ -94,7 +95,10 @@ func child(text string) {
 		opts.Level = slog.LevelDebug
 	}
 	log := slog.New(slog.NewJSONHandler(os.Stderr, opts))
-	srv, err := embedded.Start(embedded.Config{Dir: cfg.Dir, Node: cfg.Name, Cluster: cfg.Cluster, Routes: cfg.Routes, Secret: "s3cret", Sync: cfg.Sync, Logger: log})
+	srv, err := embedded.Start(embedded.Config{
+		Dir: cfg.Dir, Node: cfg.Name, Cluster: cfg.Cluster, Routes: cfg.Routes, Secret: "s3cret",
+		Sync: cfg.Sync, Logger: log,
+	})
 	check(err)
 	publish := push.PublisherFunc(func(ctx context.Context, n *push.Notification) error {
 		body, _ := json.Marshal(published{cfg.Name, n.Account, n.Key, n.Count, n.Class.String()})
@@ -113,8 +117,12 @@ func child(text string) {
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
 	defer cancel()
 	node, err := jetstream.Join(ctx, jetstream.Config{
-		Conn: srv.Conn(), Node: cfg.Name, Alone: cfg.Alone, Lease: cfg.Lease, Partitions: cfg.Partitions, SnapshotEvery: 200,
-		Push: push.Config{Host: "example.com", Publisher: publish, Logger: log, Policy: push.Policy{MinInterval: -1}},
+		Conn: srv.Conn(), Node: cfg.Name, Alone: cfg.Alone, Lease: cfg.Lease,
+		Partitions: cfg.Partitions, SnapshotEvery: 200,
+		Push: push.Config{
+			Host: "example.com", Publisher: publish, Logger: log,
+			Policy: push.Policy{MinInterval: -1},
+		},
 	})
 	check(err)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -133,11 +141,14 @@ func child(text string) {
 		res := handled{Decision: d.Reason.String(), Changes: len(d.Changes)}
 		if err != nil {
 			res.Err = err.Error()
-			res.Unreachable, res.Alone, res.Outdated = errors.Is(err, jetstream.ErrUnreachable), errors.Is(err, jetstream.ErrAlone), errors.Is(err, jetstream.ErrVersion)
+			res.Unreachable, res.Alone, res.Outdated = errors.Is(err, jetstream.ErrUnreachable),
+				errors.Is(err, jetstream.ErrAlone), errors.Is(err, jetstream.ErrVersion)
 		}
 		_ = json.NewEncoder(w).Encode(res)
 	})
-	http.HandleFunc("/status", func(w http.ResponseWriter, _ *http.Request) { _ = json.NewEncoder(w).Encode(node.Status()) })
+	http.HandleFunc("/status", func(w http.ResponseWriter, _ *http.Request) {
+		_ = json.NewEncoder(w).Encode(node.Status())
+	})
 	http.HandleFunc("/close", func(w http.ResponseWriter, r *http.Request) {
 		err := node.Close(r.Context())
 		_ = json.NewEncoder(w).Encode(fmt.Sprint(err))
@@ -206,7 +217,8 @@ func freeAddrs(n int) (addrs []string) {
 
 // newFleet prepares n processes. If link is not nil, it returns the address at
 // which one process reaches the cluster port of another.
-func newFleet(t *testing.T, n int, change func(*childConfig), link func(from, to int, addr string) string) *fleet {
+func newFleet(t *testing.T, n int, change func(*childConfig), link func(from, to int,
+	addr string) string) *fleet {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("starts several processes")
@@ -223,7 +235,9 @@ func newFleet(t *testing.T, n int, change func(*childConfig), link func(from, to
 	t.Cleanup(func() { _ = srv.Close() })
 	addrs := freeAddrs(n)
 	for i := range n {
-		cfg := childConfig{Name: fmt.Sprint("n", i), Dir: t.TempDir(), Parent: f.url, Partitions: 16}
+		cfg := childConfig{
+			Name: fmt.Sprint("n", i), Dir: t.TempDir(), Parent: f.url, Partitions: 16,
+		}
 		if n > 1 {
 			cfg.Cluster = addrs[i]
 			for j := range n {
@@ -414,7 +428,8 @@ func (p *proc) handleFor(ctx context.Context, d time.Duration, ev push.Event) (h
 	if err != nil {
 		return h, err
 	}
-	req, err := http.NewRequestWithContext(ctx, "POST", "http://"+addr+"/handle?for="+d.String(), bytes.NewReader(data))
+	req, err := http.NewRequestWithContext(ctx, "POST", "http://"+addr+"/handle?for="+d.String(),
+		bytes.NewReader(data))
 	if err != nil {
 		return h, err
 	}
@@ -477,7 +492,8 @@ func (f *fleet) owned() {
 				said = append(said, fmt.Sprintf("%s: %v", p.cfg.Name, err))
 				continue
 			}
-			said = append(said, fmt.Sprintf("%s sees %v, misses %v, behind %v, outdated %v", p.cfg.Name, st.Nodes, st.Missing, st.Behind, st.Outdated))
+			said = append(said, fmt.Sprintf("%s sees %v, misses %v, behind %v, outdated %v",
+				p.cfg.Name, st.Nodes, st.Missing, st.Behind, st.Outdated))
 			for _, ps := range st.Partitions {
 				if ps.Owned {
 					n++

@@ -82,7 +82,8 @@ func TestReadBatchMissingMessage(t *testing.T) {
 				stream: "FAKE", subjects: "x", start: 3, limit: 10, inbox: inbox + ".0",
 				firstTimeout: 20 * time.Second, timeout: 20 * time.Second,
 			}
-			_, err = n.readBatch(t.Context(), sub, req, func(_ *nats.Msg, seq uint64, _ time.Time) error {
+			_, err = n.readBatch(t.Context(), sub, req, func(_ *nats.Msg, seq uint64,
+				_ time.Time) error {
 				got = append(got, seq)
 				return nil
 			})
@@ -114,7 +115,9 @@ func TestReaderOutdatedReplica(t *testing.T) {
 			t.Parallel()
 			conn := plain(t)
 			const claim = 5
-			_, err := conn.Subscribe("$JS.API.DIRECT.GET.FAKE", func(m *nats.Msg) { answer(conn, m) })
+			_, err := conn.Subscribe("$JS.API.DIRECT.GET.FAKE", func(m *nats.Msg) {
+				answer(conn, m)
+			})
 			require.NoError(t, err)
 			asked := make(chan uint64, 100)
 			_, err = conn.Subscribe("$JS.API.STREAM.MSG.GET.FAKE", func(m *nats.Msg) {
@@ -185,9 +188,10 @@ func TestCheckCopies(t *testing.T) {
 	during := func(d time.Duration, off bool) (said int) {
 		out.Reset()
 		for end := now.Add(d); now.Before(end); now = now.Add(time.Second) {
-			m.check(&jetstream.StreamInfo{Config: jetstream.StreamConfig{Replicas: 3}, Cluster: &jetstream.ClusterInfo{Replicas: []*jetstream.PeerInfo{
-				{Name: "s1", Offline: off, Current: !off}, {Name: "s2", Current: true},
-			}}}, now, log)
+			m.check(&jetstream.StreamInfo{Config: jetstream.StreamConfig{Replicas: 3},
+				Cluster: &jetstream.ClusterInfo{Replicas: []*jetstream.PeerInfo{
+					{Name: "s1", Offline: off, Current: !off}, {Name: "s2", Current: true},
+				}}}, now, log)
 		}
 		return strings.Count(out.String(), "server=s1")
 	}
@@ -216,7 +220,10 @@ func TestCatchUpOutdatedLeader(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	// With such a long lease, only the test reads the bucket.
-	n, err := Join(ctx, Config{Conn: srv.Conn(), Node: "a", Partitions: 4, Lease: time.Hour, Push: push.Config{Host: "example.com", Publisher: asked{}}})
+	n, err := Join(ctx, Config{
+		Conn: srv.Conn(), Node: "a", Partitions: 4, Lease: time.Hour,
+		Push: push.Config{Host: "example.com", Publisher: asked{}},
+	})
 	require.NoError(t, err)
 	defer func() {
 		over, cancel := context.WithCancel(context.Background())
@@ -224,7 +231,12 @@ func TestCatchUpOutdatedLeader(t *testing.T) {
 		_ = n.Close(over)
 	}()
 	const juliet = "juliet@example.com"
-	_, err = n.regs.Put(ctx, regKey(juliet), partition.Encode(partition.First, bucketEntry{Account: juliet, Registrations: []push.Registration{{Account: juliet, Key: push.Key{Service: "push.example.net"}}}}))
+	_, err = n.regs.Put(ctx, regKey(juliet),
+		partition.Encode(partition.First, bucketEntry{
+			Account: juliet, Registrations: []push.Registration{
+				{Account: juliet, Key: push.Key{Service: "push.example.net"}},
+			},
+		}))
 	require.NoError(t, err)
 	require.NoError(t, n.registrations.catchUp(ctx))
 	require.True(t, n.registered(juliet))
@@ -247,20 +259,23 @@ func TestCatchUpOutdatedLeader(t *testing.T) {
 	require.NoError(t, n.registrations.catchUp(ctx))
 	assert.Equal(t, end, n.registrations.revision)
 	assert.True(t, n.registered(juliet), "registrations must be read again")
-	assert.Equal(t, 1, n.Status().Accounts, "a registration that is not in the bucket must be removed")
+	assert.Equal(t, 1, n.Status().Accounts,
+		"a registration that is not in the bucket must be removed")
 
 	// The last entry of the bucket cannot be read.
 	rev, err := n.regs.Put(ctx, regKey("nurse@example.com"), []byte("x"))
 	require.NoError(t, err)
 	regs, err := n.js.Stream(ctx, "KV_"+n.names.regs)
 	require.NoError(t, err)
-	require.NoError(t, regs.Purge(ctx, jetstream.WithPurgeSubject("$KV."+n.names.regs+"."+regKey("nurse@example.com"))))
+	require.NoError(t, regs.Purge(ctx,
+		jetstream.WithPurgeSubject("$KV."+n.names.regs+"."+regKey("nurse@example.com"))))
 	for range 3 {
 		require.ErrorIs(t, n.registrations.catchUp(ctx), errMissing)
 		assert.Equal(t, end, n.registrations.revision)
 	}
 	n.registrations.missingSince = n.registrations.missingSince.Add(-timing.BucketReplaced)
-	require.NoError(t, n.registrations.catchUp(ctx), "a manually deleted entry must not block the node")
+	require.NoError(t, n.registrations.catchUp(ctx),
+		"a manually deleted entry must not block the node")
 	assert.Equal(t, rev, n.registrations.revision)
 	require.NoError(t, n.registrations.catchUp(ctx))
 }

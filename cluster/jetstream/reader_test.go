@@ -39,7 +39,8 @@ func newFakeLog(t *testing.T) *fakeLog {
 		f.asks++
 		last := uint64(0)
 		for _, s := range f.list {
-			if s.Seq < q.Seq || s.Subject != q.Next_by_subj && !strings.HasSuffix(q.Next_by_subj, ">") {
+			if s.Seq < q.Seq || s.Subject != q.Next_by_subj &&
+				!strings.HasSuffix(q.Next_by_subj, ">") {
 				continue
 			}
 			_ = f.conn.PublishMsg(asNATS(m.Reply, s, last))
@@ -61,7 +62,8 @@ func newFakeLog(t *testing.T) *fakeLog {
 		f.asks++
 		var found *storedMessage
 		for i, s := range f.list {
-			if q.Last_by_subj == s.Subject || q.Last_by_subj == "" && found == nil && s.Seq >= q.Seq {
+			if q.Last_by_subj == s.Subject ||
+				q.Last_by_subj == "" && found == nil && s.Seq >= q.Seq {
 				found = &f.list[i]
 			}
 		}
@@ -115,7 +117,9 @@ func asNATS(subject string, s storedMessage, before uint64) *nats.Msg {
 func (f *fakeLog) append(seq uint64, kind string, told bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	s, before := storedMessage{Subject: "push.log.0." + kind, Seq: seq, Data: []byte(fmt.Sprint(seq))}, uint64(0)
+	s, before := storedMessage{
+		Subject: "push.log.0." + kind, Seq: seq, Data: []byte(fmt.Sprint(seq)),
+	}, uint64(0)
 	// On a busy machine, the replica seems to hang, and the leader answers.
 	s.Time = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	for _, o := range f.list {
@@ -202,7 +206,8 @@ func TestReaderForwardedEvents(t *testing.T) {
 	assert.Empty(t, other.wakeUp)
 	r.n.settings.republishes.Store(false)
 	other.receive(nats.NewMsg("push.hint.0"))
-	assert.Len(t, other.wakeUp, 1, "an announcement must wake the reader if NATS does not forward events")
+	assert.Len(t, other.wakeUp, 1,
+		"an announcement must wake the reader if NATS does not forward events")
 	assert.Empty(t, got, "messages were delivered twice")
 }
 
@@ -211,7 +216,9 @@ func TestReaderForwardedEvents(t *testing.T) {
 func TestReaderQueueFull(t *testing.T) {
 	t.Parallel()
 	for name, fill := range map[string]func(*localPartition){
-		"messages": func(l *localPartition) { l.unprocessed.Store(maxUnread + 1) }, "bytes": func(l *localPartition) { l.unprocessedBytes.Store(maxUnreadBytes + 1) },
+		"messages": func(l *localPartition) {
+			l.unprocessed.Store(maxUnread + 1)
+		}, "bytes": func(l *localPartition) { l.unprocessedBytes.Store(maxUnreadBytes + 1) },
 	} {
 		f := newFakeLog(t)
 		f.append(3, "r", false)
@@ -219,7 +226,8 @@ func TestReaderQueueFull(t *testing.T) {
 		require.Eventually(t, r.listens, time.Minute, time.Millisecond)
 		assert.Len(t, got, 1)
 		fill(r.partition)
-		r.receive(asNATS("push.hint.0", storedMessage{Subject: "push.log.0.e", Seq: 4, Data: []byte("4")}, 0))
+		r.receive(asNATS("push.hint.0",
+			storedMessage{Subject: "push.log.0.e", Seq: 4, Data: []byte("4")}, 0))
 		assert.Len(t, got, 1, "message taken despite too many unprocessed %s", name)
 		assert.EqualValues(t, 4, r.position(), "the position must not advance")
 	}
@@ -240,7 +248,9 @@ func TestReaderRecordBeforeForwardedEvent(t *testing.T) {
 	f.append(91, "e", true)
 	f.append(92, "e", false)
 	f.append(93, "e", true)
-	for want := map[uint64]bool{3: true, 90: true, 91: false, 92: false, 93: false}; len(want) > 0; {
+	for want := map[uint64]bool{
+		3: true, 90: true, 91: false, 92: false, 93: false,
+	}; len(want) > 0; {
 		select {
 		case m := <-got:
 			records, ok := want[m.Seq]
@@ -263,7 +273,11 @@ func TestReaderForwardedEventDeleted(t *testing.T) {
 	r, got := f.reads(t, 3)
 	require.Eventually(t, r.listens, time.Minute, time.Millisecond)
 	r.receive(asNATS("push.hint.0", storedMessage{Subject: "push.log.0.e", Seq: 20}, 19))
-	require.Eventually(t, func() bool { r.mu.Lock(); defer r.mu.Unlock(); return r.direct && r.lastAnnounced < r.next }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		return r.direct && r.lastAnnounced < r.next
+	}, time.Minute, time.Millisecond)
 	f.append(21, "e", true)
 	for _, seq := range []uint64{3, 21} {
 		select {

@@ -29,12 +29,18 @@ func TestReconnects(t *testing.T) {
 	for _, name := range []string{"a", "b"} {
 		conn := dial(t, s, nats.ReconnectWait(10*time.Millisecond))
 		conns = append(conns, conn)
-		nodes = append(nodes, joinConn(t, conn, name, svc, func(c *jetstream.Config) { c.Push.Policy.MinInterval = -1 }))
+		nodes = append(nodes, joinConn(t, conn, name, svc, func(c *jetstream.Config) {
+			c.Push.Policy.MinInterval = -1
+		}))
 	}
-	require.Eventually(t, func() bool { st := nodes[1].Status(); return st.Sum().Owned == st.Share("b") }, time.Minute, 10*time.Millisecond)
+	require.Eventually(t, func() bool {
+		st := nodes[1].Status()
+		return st.Sum().Owned == st.Share("b")
+	}, time.Minute, 10*time.Millisecond)
 	const accounts = 20
 	for i := range accounts {
-		handle(t, nodes[0], push.PushEnable{Session: push.SessionID{Account: userAccount(i)}, Key: phone})
+		handle(t, nodes[0],
+			push.PushEnable{Session: push.SessionID{Account: userAccount(i)}, Key: phone})
 	}
 	var accepted atomic.Int64
 	var off atomic.Bool
@@ -44,7 +50,11 @@ func TestReconnects(t *testing.T) {
 			for i := 0; !off.Load(); i++ {
 				u := userAccount((i*8 + w) % accounts)
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-				_, err := nodes[w%2].Handle(ctx, push.ArchiveAdded{Account: u, Stanza: push.Stanza{ID: fmt.Sprint(w, "-", i), To: u, Class: push.ClassImportant}})
+				_, err := nodes[w%2].Handle(ctx, push.ArchiveAdded{
+					Account: u, Stanza: push.Stanza{
+						ID: fmt.Sprint(w, "-", i), To: u, Class: push.ClassImportant,
+					},
+				})
 				cancel()
 				if assert.NoError(t, err) {
 					accepted.Add(1)
@@ -66,6 +76,8 @@ func TestReconnects(t *testing.T) {
 		}
 		return sum
 	}
-	assert.Eventually(t, func() bool { return told() >= accepted.Load() }, time.Minute, 20*time.Millisecond)
+	assert.Eventually(t, func() bool {
+		return told() >= accepted.Load()
+	}, time.Minute, 20*time.Millisecond)
 	assert.Equal(t, accepted.Load(), told())
 }

@@ -28,12 +28,18 @@ func bare(p *push.Policy) *localPartition {
 // written to the log.
 func TestRedact(t *testing.T) {
 	const text = "parting is such sweet sorrow"
-	st := push.Stanza{ID: "m1", From: "romeo@example.net", Body: text, XML: "<message><body>" + text + "</body></message>", Class: push.ClassImportant,
+	st := push.Stanza{ID: "m1", From: "romeo@example.net", Body: text,
+		XML: "<message><body>" + text + "</body></message>", Class: push.ClassImportant,
 		Details: &push.Details{Hidden: text}}
 	session := push.SessionID{Account: "juliet@example.com", ID: "s1"}
 	for _, ev := range []push.Event{
-		push.ArchiveAdded{Account: session.Account, Stanza: st}, push.Offline{Account: session.Account, Stanza: st}, push.Groupchat{Account: session.Account, Stanza: st},
-		push.RoomMessage{Account: session.Account, Stanza: st}, push.StanzaQueued{Session: session, Stanza: st}, push.AckDelayed{Session: session, Stanzas: []push.Stanza{st}},
+		push.ArchiveAdded{Account: session.Account, Stanza: st}, push.Offline{
+			Account: session.Account, Stanza: st,
+		}, push.Groupchat{Account: session.Account, Stanza: st},
+		push.RoomMessage{
+			Account: session.Account, Stanza: st,
+		}, push.StanzaQueued{Session: session, Stanza: st},
+		push.AckDelayed{Session: session, Stanzas: []push.Stanza{st}},
 		push.HibernationStart{Session: session, Stanzas: []push.Stanza{st}},
 	} {
 		inLog := func(p *push.Policy) int {
@@ -55,7 +61,8 @@ func TestScenariosThroughLog(t *testing.T) {
 	var replays [2]*trace.Replay
 	for i := range replays {
 		replays[i] = trace.NewReplay(func(*trace.Line) {})
-		replays[i].Observe(&push.Observer{Decided: func(_ uint64, _ time.Time, _ push.Event, d *push.Decision, _ time.Duration) {
+		replays[i].Observe(&push.Observer{Decided: func(_ uint64, _ time.Time, _ push.Event,
+			d *push.Decision, _ time.Duration) {
 			verdicts[i] = trace.RecordedOf(d).Verdicts
 		}})
 	}

@@ -31,12 +31,21 @@ func TestAnnounceRegistrationsTogether(t *testing.T) {
 		_ = m.Respond(nil)
 	})
 	require.NoError(t, err)
-	require.NoError(t, n.cfg.Conn.Publish(n.names.heartbeats(), partition.Encode(partition.First, partition.Heartbeat{Origin: partition.Origin{Node: "b", Incarnation: 1}, Version: 1, Joining: true})))
-	require.Eventually(t, func() bool { return len(n.members.receivers()) == 1 }, time.Minute, time.Millisecond)
+	require.NoError(t,
+		n.cfg.Conn.Publish(n.names.heartbeats(),
+			partition.Encode(partition.First, partition.Heartbeat{
+				Origin: partition.Origin{Node: "b", Incarnation: 1}, Version: 1, Joining: true,
+			})))
+	require.Eventually(t, func() bool {
+		return len(n.members.receivers()) == 1
+	}, time.Minute, time.Millisecond)
 	var wg sync.WaitGroup
 	for i := range 100 {
 		wg.Go(func() {
-			d, err := n.Handle(t.Context(), push.PushEnable{Session: push.SessionID{Account: fmt.Sprint("user", i, "@example.com")}, Key: push.Key{Service: "push.example.net"}})
+			d, err := n.Handle(t.Context(), push.PushEnable{
+				Session: push.SessionID{Account: fmt.Sprint("user", i, "@example.com")},
+				Key:     push.Key{Service: "push.example.net"},
+			})
 			assert.NoError(t, err)
 			assert.NotEmpty(t, d.Changes)
 		})
@@ -57,5 +66,6 @@ func TestBucketKeepsWholeRegistration(t *testing.T) {
 	var got bucketEntry
 	require.NoError(t, partition.Decode(entry.encode(partition.First), &got))
 	require.Len(t, got.Registrations, 1)
-	assert.True(t, regtest.Same(want, got.Registrations[0]), "want %+v\ngot  %+v", want, got.Registrations[0])
+	assert.True(t, regtest.Same(want, got.Registrations[0]), "want %+v\ngot  %+v", want,
+		got.Registrations[0])
 }

@@ -31,7 +31,11 @@ func (f *fleet) connect(name string, each int, procs ...int) (list []connected) 
 			wg.Go(func() {
 				defer func() { <-sem }()
 				id := push.SessionID{Account: c.account, ID: "s1"}
-				for _, ev := range []push.Event{push.SessionOpen{Session: id, JID: c.account + "/phone"}, push.PushEnable{Session: id, Key: push.Key{Service: "push.example.net", Node: "n1"}}} {
+				for _, ev := range []push.Event{
+					push.SessionOpen{Session: id, JID: c.account + "/phone"}, push.PushEnable{
+						Session: id, Key: push.Key{Service: "push.example.net", Node: "n1"},
+					},
+				} {
 					ctx, cancel := context.WithTimeout(f.t.Context(), 30*time.Second)
 					_, err := f.procs[c.at].handle(ctx, ev)
 					cancel()
@@ -51,7 +55,12 @@ func (f *fleet) call(list []connected, over time.Duration) {
 	for i, c := range list {
 		wg.Go(func() {
 			time.Sleep(over * time.Duration(i) / time.Duration(len(list)))
-			h := f.must(rand.IntN(len(f.procs)), push.ArchiveAdded{Account: c.account, Stanza: push.Stanza{ID: "call", From: "romeo@example.net/x", To: c.account, Class: push.ClassImportant}})
+			h := f.must(rand.IntN(len(f.procs)), push.ArchiveAdded{
+				Account: c.account, Stanza: push.Stanza{
+					ID: "call", From: "romeo@example.net/x", To: c.account,
+					Class: push.ClassImportant,
+				},
+			})
 			assert.NotEqual(f.t, "no-registration", h.Decision)
 		})
 	}
@@ -108,7 +117,9 @@ func TestKillAndStart(t *testing.T) {
 		phones += len(list)
 		f.owned()
 	}
-	t.Logf("killed and restarted %d times; %d connected phones notified, %d stanzas published twice", times, phones, twice)
+	t.Logf(
+		"killed and restarted %d times; %d connected phones notified, %d stanzas published twice",
+		times, phones, twice)
 	l.end(t)
 }
 
@@ -142,7 +153,8 @@ func TestRestartOfAll(t *testing.T) {
 		phones += len(list)
 		f.owned()
 	}
-	t.Logf("%d restarts of all processes; %d connected phones notified, %d stanzas published twice", times, phones, twice)
+	t.Logf("%d restarts of all processes; %d connected phones notified, %d stanzas published twice",
+		times, phones, twice)
 	l.end(t)
 }
 

@@ -28,7 +28,10 @@ func TestMajorityGone(t *testing.T) {
 	f.procs[2].kill()
 	for range 3 {
 		began := time.Now()
-		h, err := f.procs[0].handleFor(t.Context(), time.Second, push.ArchiveAdded{Account: juliet, Stanza: push.Stanza{ID: "in-doubt", To: juliet, Class: push.ClassImportant}})
+		h, err := f.procs[0].handleFor(t.Context(), time.Second, push.ArchiveAdded{
+			Account: juliet,
+			Stanza:  push.Stanza{ID: "in-doubt", To: juliet, Class: push.ClassImportant},
+		})
 		require.Error(t, err)
 		assert.True(t, h.Unreachable, "%v", err)
 		assert.Less(t, time.Since(began), 15*time.Second)
@@ -88,6 +91,7 @@ func (f *fleet) late(servers ...string) {
 			st, err := p.status()
 			says = st.LateCopies
 			return err == nil && st.Copies == 3 && slices.Equal(says, servers)
-		}, 90*time.Second, 50*time.Millisecond, "%s does not report %q as the servers with late copies", p.cfg.Name, servers)
+		}, 90*time.Second, 50*time.Millisecond,
+			"%s does not report %q as the servers with late copies", p.cfg.Name, servers)
 	}
 }

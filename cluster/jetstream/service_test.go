@@ -56,7 +56,10 @@ func TestServiceDown(t *testing.T) {
 	t.Parallel()
 	svc := &outage{service: newService(), down: true}
 	n := join(t, start(t, embedded.Config{}), "a", svc, func(c *jetstream.Config) {
-		c.Push.Policy = push.Policy{MinInterval: -1, RetryMin: 50 * time.Millisecond, RetryMax: 200 * time.Millisecond, ProbeEvery: 20 * time.Millisecond}
+		c.Push.Policy = push.Policy{
+			MinInterval: -1, RetryMin: 50 * time.Millisecond, RetryMax: 200 * time.Millisecond,
+			ProbeEvery: 20 * time.Millisecond,
+		}
 	})
 	const accounts, messages = 40, 5
 	for i := range accounts {
@@ -64,11 +67,17 @@ func TestServiceDown(t *testing.T) {
 	}
 	send := func(id string) {
 		for i := range accounts {
-			handle(t, n, push.ArchiveAdded{Account: userAccount(i), Stanza: push.Stanza{ID: id, To: userAccount(i), Class: push.ClassImportant}})
+			handle(t, n, push.ArchiveAdded{
+				Account: userAccount(i),
+				Stanza:  push.Stanza{ID: id, To: userAccount(i), Class: push.ClassImportant},
+			})
 		}
 	}
 	send("m0")
-	require.Eventually(t, func() bool { s := n.Services(); return len(s) == 1 && s[0].Broken && s[0].InFlight <= 1 }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool {
+		s := n.Services()
+		return len(s) == 1 && s[0].Broken && s[0].InFlight <= 1
+	}, time.Minute, time.Millisecond)
 	svc.set(true)
 	for i := range messages - 1 {
 		send("m" + string(rune('1'+i)))

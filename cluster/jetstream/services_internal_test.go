@@ -16,9 +16,14 @@ import (
 func TestServicesThatNeverReply(t *testing.T) {
 	SkipShort(t)
 	t.Parallel()
-	n := only(t, Config{Partitions: 1, Lease: time.Second, Push: push.Config{Policy: push.Policy{BreakAfter: 1}}})
+	n := only(t, Config{
+		Partitions: 1, Lease: time.Second, Push: push.Config{Policy: push.Policy{BreakAfter: 1}},
+	})
 	for i := range 1000 {
-		ref := partition.Ref{Account: "juliet@example.com", Key: push.Key{Service: fmt.Sprint("push", i, ".example.net")}}
+		ref := partition.Ref{
+			Account: "juliet@example.com",
+			Key:     push.Key{Service: fmt.Sprint("push", i, ".example.net")},
+		}
 		n.queues.enqueue(n.partitions[0], ref)
 		n.queues.done(n.queues.sent(n.partitions[0], ref), ref.Account, push.Reply{Missing: true})
 	}
@@ -31,7 +36,10 @@ func TestServicesThatNeverReply(t *testing.T) {
 func TestQueueOfDeadService(t *testing.T) {
 	SkipShort(t)
 	t.Parallel()
-	n := only(t, Config{Partitions: 1, Lease: time.Second, Push: push.Config{Policy: push.Policy{BreakAfter: 1, ProbeEvery: time.Hour}}})
+	n := only(t, Config{
+		Partitions: 1, Lease: time.Second,
+		Push: push.Config{Policy: push.Policy{BreakAfter: 1, ProbeEvery: time.Hour}},
+	})
 	ref := partition.Ref{Account: "juliet@example.com", Key: push.Key{Service: "push.example.net"}}
 	n.queues.enqueue(n.partitions[0], ref)
 	n.queues.done(n.queues.sent(n.partitions[0], ref), ref.Account, push.Reply{Missing: true})
@@ -39,5 +47,7 @@ func TestQueueOfDeadService(t *testing.T) {
 		ref.Key.Node = fmt.Sprint("n", i)
 		n.queues.enqueue(n.partitions[0], ref)
 	}
-	assert.Eventually(t, func() bool { return n.Services()[0].Waiting < 10 }, time.Minute, time.Millisecond)
+	assert.Eventually(t, func() bool {
+		return n.Services()[0].Waiting < 10
+	}, time.Minute, time.Millisecond)
 }

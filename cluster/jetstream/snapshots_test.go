@@ -34,7 +34,9 @@ func TestSnapshotKeepsPrevious(t *testing.T) {
 	})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = sub.Unsubscribe() })
-	n := join(t, srv, "a", newService(), func(c *jetstream.Config) { c.Partitions, c.SnapshotEvery, c.Wait = 1, 5, true })
+	n := join(t, srv, "a", newService(), func(c *jetstream.Config) {
+		c.Partitions, c.SnapshotEvery, c.Wait = 1, 5, true
+	})
 	js, err := natsjs.New(srv.Conn())
 	require.NoError(t, err)
 	handle(t, n, push.SessionOpen{Session: session("s1"), JID: juliet + "/phone"})

@@ -38,10 +38,14 @@ func TestEnableWithoutOwner(t *testing.T) {
 		cancel(context.DeadlineExceeded)
 		return <-result
 	}
-	ev := push.PushEnable{Session: push.SessionID{Account: "juliet@example.com"}, Key: push.Key{Service: "push.example.net", Node: "n1"}}
+	ev := push.PushEnable{
+		Session: push.SessionID{Account: "juliet@example.com"},
+		Key:     push.Key{Service: "push.example.net", Node: "n1"},
+	}
 	err := handle(ev)
 	require.ErrorIs(t, err, ErrUndecided)
-	require.ErrorIs(t, err, ErrUnreachable, "ErrUndecided must wrap ErrUnreachable, so that hosts try again")
+	require.ErrorIs(t, err, ErrUnreachable,
+		"ErrUndecided must wrap ErrUnreachable, so that hosts try again")
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	assert.NotContains(t, err.Error(), "log of the cluster does not answer", "the log has answered")
 

@@ -49,7 +49,8 @@ func TestRollingUpgrade(t *testing.T) {
 	for _, p := range f.procs[:2] {
 		p.leave()
 		upgrade(p)
-		assert.Equal(t, partition.First, written(p), "a node must write the first version while old nodes exist")
+		assert.Equal(t, partition.First, written(p),
+			"a node must write the first version while old nodes exist")
 	}
 
 	last := f.procs[2]
@@ -57,7 +58,9 @@ func TestRollingUpgrade(t *testing.T) {
 		last.leave()
 		upgrade(last)
 		for _, p := range f.procs {
-			require.Eventually(t, func() bool { return written(p) == later }, time.Minute, 50*time.Millisecond, "the nodes did not switch to the later version")
+			require.Eventually(t, func() bool {
+				return written(p) == later
+			}, time.Minute, 50*time.Millisecond, "the nodes did not switch to the later version")
 		}
 		time.Sleep(500 * time.Millisecond)
 		l.end(t)
@@ -68,7 +71,9 @@ func TestRollingUpgrade(t *testing.T) {
 	// without it.
 	last.signal(syscall.SIGSTOP)
 	for _, p := range f.procs[:2] {
-		require.Eventually(t, func() bool { return written(p) == later }, time.Minute, 50*time.Millisecond, "the nodes did not switch to the later version")
+		require.Eventually(t, func() bool {
+			return written(p) == later
+		}, time.Minute, 50*time.Millisecond, "the nodes did not switch to the later version")
 	}
 	time.Sleep(500 * time.Millisecond) // so that some of it is in the log
 	last.signal(syscall.SIGCONT)
@@ -95,7 +100,9 @@ func TestRollingUpgrade(t *testing.T) {
 func programOf(t *testing.T, commit string) string {
 	t.Helper()
 	dir := t.TempDir()
-	build := exec.CommandContext(t.Context(), "sh", "-c", `git -C "$(git rev-parse --show-toplevel)" archive "$0" | tar -x -C "$1" && cd "$1/cluster/jetstream" && go test -c -o old.test .`, commit, dir)
+	build := exec.CommandContext(t.Context(), "sh",
+		"-c", `git -C "$(git rev-parse --show-toplevel)" archive "$0" | tar -x -C "$1" && cd "$1/cluster/jetstream" && go test -c -o old.test .`,
+		commit, dir)
 	out, err := build.CombinedOutput()
 	require.NoError(t, err, "%s", out)
 	return filepath.Join(dir, "cluster", "jetstream", "old.test")

@@ -26,14 +26,17 @@ func afterRestart(t *testing.T) (file string) {
 	synctest.Test(t, func(t *testing.T) {
 		var down atomic.Bool
 		down.Store(true)
-		cfg := push.Config{Host: "example.com", Store: push.NewMemoryStore(), Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
-			if down.Load() {
-				return &push.ReplyError{Type: "wait", Condition: "resource-constraint"}
-			}
-			return nil
-		})}
+		cfg := push.Config{Host: "example.com", Store: push.NewMemoryStore(),
+			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+				if down.Load() {
+					return &push.ReplyError{Type: "wait", Condition: "resource-constraint"}
+				}
+				return nil
+			})}
 		user := func(i int) string { return fmt.Sprintf("user%02d@example.com", i) }
-		session := func(i int) push.SessionID { return push.SessionID{Account: user(i), ID: fmt.Sprint("c2s-", i)} }
+		session := func(i int) push.SessionID {
+			return push.SessionID{Account: user(i), ID: fmt.Sprint("c2s-", i)}
+		}
 		k := push.Key{Service: "push.example.net", Node: "n"}
 		var e *push.Engine
 		raise := func(ev push.Event) {
@@ -42,7 +45,9 @@ func afterRestart(t *testing.T) (file string) {
 		}
 		send := func(id string) {
 			for i := range 20 {
-				st := push.Stanza{ID: id, From: "romeo@example.net", To: user(i), Class: push.ClassImportant}
+				st := push.Stanza{
+					ID: id, From: "romeo@example.net", To: user(i), Class: push.ClassImportant,
+				}
 				raise(push.ArchiveAdded{Account: user(i), Stanza: st})
 				raise(push.StanzaQueued{Session: session(i), Stanza: st})
 			}
@@ -68,7 +73,10 @@ func afterRestart(t *testing.T) (file string) {
 		e, err = push.New(cfg)
 		require.NoError(t, err)
 		for i := range 20 {
-			raise(push.SessionRestored{Session: session(i), JID: user(i) + "/phone", Bound: k, IsBound: true, Hibernated: true})
+			raise(push.SessionRestored{
+				Session: session(i), JID: user(i) + "/phone", Bound: k, IsBound: true,
+				Hibernated: true,
+			})
 		}
 		send("before-2") // servers repeat the events that a restart may have lost
 		for i := range 5 {
@@ -110,8 +118,10 @@ func TestReplayWithoutFirstLines(t *testing.T) {
 		status, out, stderr := command(t, "", file)
 		assert.Less(t, status, 2, stderr)
 		assert.NotContains(t, out, "no registration", "without the first %d lines", cut)
-		assert.NotContains(t, out, "differs from the recorded decision", "without the first %d lines", cut)
+		assert.NotContains(t, out, "differs from the recorded decision",
+			"without the first %d lines", cut)
 		_, out, stderr = command(t, "", "-why", "up-3", file)
-		assert.Equal(t, 20, strings.Count(out, "alert accepted: The push service accepted the notification for"), "%s%s", out, stderr)
+		assert.Equal(t, 20, strings.Count(out,
+			"alert accepted: The push service accepted the notification for"), "%s%s", out, stderr)
 	}
 }

@@ -54,7 +54,8 @@ func TestIncompleteRecording(t *testing.T) {
 	lines := strings.SplitAfter(string(data), "\n")
 	require.Greater(t, len(lines), 4)
 	gap := filepath.Join(t.TempDir(), "gap.jsonl")
-	require.NoError(t, os.WriteFile(gap, []byte(strings.Join(slices.Delete(lines, 1, 2), "")), 0o600))
+	require.NoError(t,
+		os.WriteFile(gap, []byte(strings.Join(slices.Delete(lines, 1, 2), "")), 0o600))
 	_, out, stderr := command(t, "", gap)
 	assert.Contains(t, stderr, "1 line is missing in the middle of the recording")
 	assert.NotContains(t, out, "Everything is decided and sent as it was recorded")

@@ -88,7 +88,8 @@ func TestBadLines(t *testing.T) {
 			status, out, stderr := command(t, story+tt.line+"\n", "-format", "json")
 			assert.Equal(t, 2, status)
 			assert.Contains(t, stderr, tt.want)
-			assert.Contains(t, out, `"kind":"publish","at":1000`, "the Decisions before the bad line are not printed")
+			assert.Contains(t, out, `"kind":"publish","at":1000`,
+				"the Decisions before the bad line are not printed")
 		})
 	}
 }
@@ -96,7 +97,8 @@ func TestBadLines(t *testing.T) {
 func TestFilters(t *testing.T) {
 	data, err := os.ReadFile(recording)
 	require.NoError(t, err)
-	status, out, _ := command(t, string(data), "-format", "json", "-user", "bob-call@localhost", "-since", "70s")
+	status, out, _ := command(t, string(data), "-format", "json", "-user", "bob-call@localhost",
+		"-since", "70s")
 	require.Zero(t, status)
 	n := 0
 	for line := range strings.Lines(out) {
@@ -119,7 +121,8 @@ func TestFilters(t *testing.T) {
 }
 
 func TestOutputHasNoControlCharacters(t *testing.T) {
-	status, out, stderr := command(t, `{"at":0,"type":"session-open","session":"s\u001b[31m","jid":"juliet@example.com/phone"}
+	status, out, stderr := command(t,
+		`{"at":0,"type":"session-open","session":"s\u001b[31m","jid":"juliet@example.com/phone"}
 {"at":1,"type":"push-enable","session":"s\u001b[31m","service":"push.example.net","node":"\u001b]0;owned\u0007\u202e"}
 {"at":2,"type":"offline","user":"juliet@example.com","stanza":{"id":"\u001b[2J","xml":"<message from='romeo@example.net/x' to='juliet@example.com'><body>x</body></message>"}}
 `)
@@ -151,17 +154,21 @@ func recorded(t *testing.T, compress bool) (dir string) {
 		rec, err := trace.NewRecorder(cfg)
 		require.NoError(t, err)
 		var fail atomic.Bool
-		e, err := push.New(push.Config{Host: "example.com", Observer: rec.Observer(), Policy: push.Policy{Delay: 3 * time.Second}, Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
-			time.Sleep(30 * time.Millisecond)
-			if fail.Load() {
-				return &push.ReplyError{Type: "cancel", Condition: "item-not-found"}
-			}
-			return nil
-		})})
+		e, err := push.New(push.Config{Host: "example.com", Observer: rec.Observer(),
+			Policy: push.Policy{Delay: 3 * time.Second},
+			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+				time.Sleep(30 * time.Millisecond)
+				if fail.Load() {
+					return &push.ReplyError{Type: "cancel", Condition: "item-not-found"}
+				}
+				return nil
+			})})
 		require.NoError(t, err)
 		s := push.SessionID{Account: "juliet@example.com", ID: "c2s-1"}
 		st := func(id string, class push.Class) push.Stanza {
-			return push.Stanza{ID: id, From: "romeo@example.net", To: s.Account, Class: class, Body: "hush"}
+			return push.Stanza{
+				ID: id, From: "romeo@example.net", To: s.Account, Class: class, Body: "hush",
+			}
 		}
 		raise := func(evs ...push.Event) {
 			for _, ev := range evs {
@@ -170,10 +177,13 @@ func recorded(t *testing.T, compress bool) (dir string) {
 				time.Sleep(time.Minute)
 			}
 		}
-		raise(push.SessionOpen{Session: s, JID: s.Account + "/phone"}, push.PushEnable{Session: s, Key: push.Key{Service: "push.example.net", Node: "n1"}},
-			push.HibernationStart{Session: s}, push.StanzaQueued{Session: s, Stanza: st("m1", push.ClassImportant)})
+		raise(push.SessionOpen{Session: s, JID: s.Account + "/phone"},
+			push.PushEnable{Session: s, Key: push.Key{Service: "push.example.net", Node: "n1"}},
+			push.HibernationStart{Session: s},
+			push.StanzaQueued{Session: s, Stanza: st("m1", push.ClassImportant)})
 		fail.Store(true)
-		raise(push.ArchiveAdded{Account: s.Account, Stanza: st("call", push.ClassUrgent)}, push.PushDisable{Session: s, Key: push.Key{Service: "push.example.net", Node: "n1"}},
+		raise(push.ArchiveAdded{Account: s.Account, Stanza: st("call", push.ClassUrgent)},
+			push.PushDisable{Session: s, Key: push.Key{Service: "push.example.net", Node: "n1"}},
 			push.Offline{Account: s.Account, Stanza: st("m2", push.ClassImportant)})
 		require.NoError(t, e.Close(t.Context()))
 		require.NoError(t, rec.Close())
@@ -200,9 +210,11 @@ func TestRecording(t *testing.T) {
 
 		_, out, _ = command(t, "", append([]string{"-why", "m1"}, fs...)...)
 		assert.Contains(t, out, "message of juliet@example.com from romeo@example.net")
-		assert.Contains(t, out, "alert accepted: The push service accepted the notification for phone at 00:03:")
+		assert.Contains(t, out,
+			"alert accepted: The push service accepted the notification for phone at 00:03:")
 		_, out, _ = command(t, "", append([]string{"-why", "call"}, fs...)...)
-		assert.Contains(t, out, "failed: The push service says that phone is gone (cancel/item-not-found).")
+		assert.Contains(t, out,
+			"failed: The push service says that phone is gone (cancel/item-not-found).")
 		_, out, _ = command(t, "", append([]string{"-why", "m2"}, fs...)...)
 		assert.Contains(t, out, "no device: Nobody was notified, because no device of this user had notifications switched on. The app on phone switched notifications off at ")
 		status, _, _ = command(t, "", append([]string{"-why", "m9"}, fs...)...)
@@ -210,12 +222,18 @@ func TestRecording(t *testing.T) {
 
 		_, out, _ = command(t, "", append([]string{"-trouble"}, fs...)...)
 		assert.Contains(t, out, "item-not-found")
-		assert.Contains(t, out, "disabled juliet@example.com push.example.net/n1: errors", "the disabled registration is not reported")
+		assert.Contains(t, out, "disabled juliet@example.com push.example.net/n1: errors",
+			"the disabled registration is not reported")
 		assert.NotContains(t, out, "session-open")
-		_, out, _ = command(t, "", append([]string{"-since", "00:03", "-until", "00:04", "-format", "json"}, fs...)...)
+		_, out, _ = command(t, "",
+			append([]string{"-since", "00:03", "-until", "00:04", "-format", "json"}, fs...)...)
 		assert.Contains(t, out, `"stanzas":["m1"]`)
 		assert.NotContains(t, out, `"call"`)
-		_, out, _ = command(t, "", append([]string{"-since", "01:03", "-until", "01:04", "-zone", "Europe/Berlin", "-device", "push.example.net/n1"}, fs...)...)
+		_, out, _ = command(t, "",
+			append([]string{
+				"-since", "01:03", "-until", "01:04", "-zone", "Europe/Berlin", "-device",
+				"push.example.net/n1",
+			}, fs...)...)
 		assert.Contains(t, out, "stanza-queued")
 		assert.NotContains(t, out, "session-open")
 	}
@@ -252,7 +270,8 @@ func TestTruncatedFiles(t *testing.T) {
 			names[i] = torn
 			status, out, stderr := command(t, "", names...)
 			assert.Less(t, status, 2, stderr)
-			assert.Contains(t, out, "offline juliet@example.com", "the events after the truncated file are missing")
+			assert.Contains(t, out, "offline juliet@example.com",
+				"the events after the truncated file are missing")
 			status, _, stderr = command(t, "", torn)
 			assert.Less(t, status, 2, stderr)
 			if !compress {
@@ -274,7 +293,11 @@ func TestReplayReportsDifferences(t *testing.T) {
 	for _, f := range fs {
 		data, err := os.ReadFile(f)
 		require.NoError(t, err)
-		require.NoError(t, os.WriteFile(f, bytes.ReplaceAll(data, []byte(`"notify":true,"class":"urgent","rule":"urgent","reason":"call"`), []byte(`"class":"urgent","rule":"csi","reason":"held-back"`)), 0o600))
+		require.NoError(t,
+			os.WriteFile(f,
+				bytes.ReplaceAll(data,
+					[]byte(`"notify":true,"class":"urgent","rule":"urgent","reason":"call"`),
+					[]byte(`"class":"urgent","rule":"csi","reason":"held-back"`)), 0o600))
 	}
 	status, out, _ := command(t, "", append([]string{"-trouble"}, fs...)...)
 	assert.Equal(t, 1, status)
@@ -308,13 +331,17 @@ func TestServe(t *testing.T) {
 		return rec.Body.String()
 	}
 	assert.Contains(t, get(""), "push.example.net")
-	for _, path := range []string{"service?name=push.example.net", "services", "accounts", "devices", "account?jid=juliet@example.com&session=c2s-1"} {
+	for _, path := range []string{
+		"service?name=push.example.net", "services", "accounts", "devices",
+		"account?jid=juliet@example.com&session=c2s-1",
+	} {
 		assert.Contains(t, get(path), "</html>")
 	}
 	page := get("account?jid=juliet@example.com")
 	assert.Contains(t, page, "alert accepted")
 	assert.Contains(t, page, "no device")
-	assert.NotContains(t, page, "Switch off", "the page of a recording has a button that changes something")
+	assert.NotContains(t, page, "Switch off",
+		"the page of a recording has a button that changes something")
 	assert.NotContains(t, page, "hush")
 }
 
@@ -327,12 +354,17 @@ func TestServeNegativeTimes(t *testing.T) {
 {"at":-8999000,"type":"push-enable","session":"s1","service":"push.example.net","node":"n1"}
 {"at":-8000000,"type":"offline","user":"juliet@example.com","stanza":{"id":"m1","xml":"<message from='romeo@example.net' to='juliet@example.com'><body>x</body></message>"}}
 `
-	for account, text := range map[string]string{"bob-call@localhost": string(data), "juliet@example.com": before} {
+	for account, text := range map[string]string{
+		"bob-call@localhost": string(data), "juliet@example.com": before,
+	} {
 		w, err := readAll(strings.NewReader(text), nil, &bytes.Buffer{})
 		require.NoError(t, err)
 		pages, err := w.pages()
 		require.NoError(t, err)
-		for _, path := range []string{"", "account?jid=" + account, "services", "accounts", "service?name=push.example.net", "service?name=push.localhost"} {
+		for _, path := range []string{
+			"", "account?jid=" + account, "services", "accounts", "service?name=push.example.net",
+			"service?name=push.localhost",
+		} {
 			r := httptest.NewRequest("GET", "http://localhost/"+path, nil)
 			r.RemoteAddr = "127.0.0.1:1"
 			rec := httptest.NewRecorder()

@@ -21,7 +21,8 @@ func TestPages(t *testing.T) {
 	for _, page := range []string{"../../docs/operators.md", "../../docs/runbook.md"} {
 		text, err := os.ReadFile(page)
 		require.NoError(t, err)
-		for _, m := range regexp.MustCompile(`(?m)^ *pushreplay ([^#\n]*)`).FindAllStringSubmatch(string(text), -1) {
+		for _, m := range regexp.MustCompile(`(?m)^ *pushreplay ([^#\n]*)`).FindAllStringSubmatch(
+			string(text), -1) {
 			var args []string
 			for _, a := range regexp.MustCompile(`"[^"]*"|\S+`).FindAllString(m[1], -1) {
 				args = append(args, strings.Trim(a, `"`))
@@ -43,7 +44,8 @@ func TestPages(t *testing.T) {
 // TestWhyByName checks that -why finds a user without the domain, as the
 // inspector does.
 func TestWhyByName(t *testing.T) {
-	status, out, stderr := command(t, "", "-why", "alice", "../../trace/testdata/prosody-0.12.3.jsonl")
+	status, out, stderr := command(t, "", "-why", "alice",
+		"../../trace/testdata/prosody-0.12.3.jsonl")
 	assert.Zero(t, status, stderr)
 	assert.Contains(t, out, "message of alice@localhost from")
 }

@@ -21,7 +21,12 @@ func TestTryPolicy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rec, err := trace.NewRecorder(trace.RecorderConfig{Dir: dir})
 		require.NoError(t, err)
-		e, err := push.New(push.Config{Host: "example.com", Observer: rec.Observer(), Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })})
+		e, err := push.New(push.Config{
+			Host: "example.com", Observer: rec.Observer(),
+			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+				return nil
+			}),
+		})
 		require.NoError(t, err)
 		id := push.SessionID{Account: "juliet@example.com", ID: "c2s-1"}
 		raise := func(ev push.Event) {
@@ -32,9 +37,19 @@ func TestTryPolicy(t *testing.T) {
 		raise(push.PushEnable{Session: id, Key: push.Key{Service: "push.example.net", Node: "n1"}})
 		raise(push.HibernationStart{Session: id})
 		for i := range 60 { // a message and a typing notification every ten seconds
-			raise(push.StanzaQueued{Session: id, Stanza: push.Stanza{ID: fmt.Sprint("t", i), From: "romeo@example.net", To: id.Account, Class: push.ClassPlain}})
+			raise(push.StanzaQueued{
+				Session: id, Stanza: push.Stanza{
+					ID: fmt.Sprint("t", i), From: "romeo@example.net", To: id.Account,
+					Class: push.ClassPlain,
+				},
+			})
 			time.Sleep(5 * time.Second)
-			raise(push.StanzaQueued{Session: id, Stanza: push.Stanza{ID: fmt.Sprint("m", i), From: "romeo@example.net", To: id.Account, Class: push.ClassImportant}})
+			raise(push.StanzaQueued{
+				Session: id, Stanza: push.Stanza{
+					ID: fmt.Sprint("m", i), From: "romeo@example.net", To: id.Account,
+					Class: push.ClassImportant,
+				},
+			})
 			time.Sleep(5 * time.Second)
 		}
 		require.NoError(t, e.Close(t.Context()))
@@ -62,7 +77,9 @@ func TestTryPolicy(t *testing.T) {
 	out = run("-policy", "SkipPlain=true", "-why", "t7")
 	assert.Contains(t, out, "This server sends no notifications for background messages")
 
-	for _, bad := range []string{"MinInterval", "MinInterval=soon", "Colour=red", "SkipPlain=perhaps"} {
+	for _, bad := range []string{
+		"MinInterval", "MinInterval=soon", "Colour=red", "SkipPlain=perhaps",
+	} {
 		status, _, stderr := command(t, "", append([]string{"-policy", bad}, fs...)...)
 		assert.Equal(t, 2, status, bad)
 		assert.Contains(t, stderr, "policy", bad)

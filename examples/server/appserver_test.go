@@ -59,7 +59,8 @@ Component "apps.localhost" "push_appserver"
 			t.Log(p.Log())
 		}
 	}()
-	reply, err := http.PostForm("http://127.0.0.1:"+port+"/push_appserver/v1/register", url.Values{"type": {"test"}, "node": {"n1"}, "token": {"t1"}})
+	reply, err := http.PostForm("http://127.0.0.1:"+port+"/push_appserver/v1/register",
+		url.Values{"type": {"test"}, "node": {"n1"}, "token": {"t1"}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -75,11 +76,12 @@ Component "apps.localhost" "push_appserver"
 		t.Fatal(err)
 	}
 	router := &push.Router{Host: "server.localhost"}
-	component, err := peer.ConnectComponent(conn, "server.localhost", "secret", func(e *element.Element) {
-		if _, err := router.HandleReply(e.AppendAlone(nil)); err != nil {
-			t.Error(err)
-		}
-	})
+	component, err := peer.ConnectComponent(conn, "server.localhost", "secret",
+		func(e *element.Element) {
+			if _, err := router.HandleReply(e.AppendAlone(nil)); err != nil {
+				t.Error(err)
+			}
+		})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -95,8 +97,13 @@ Component "apps.localhost" "push_appserver"
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		err := router.Publish(ctx, &push.Notification{
-			Account: "juliet@localhost", Key: push.Key{Service: "apps.localhost", Node: node}, Class: push.ClassImportant, Count: 1, Unread: 1, Body: "New Message!", Try: 1,
-			Options: []push.Field{{Var: "FORM_TYPE", Type: "hidden", Values: []string{"http://jabber.org/protocol/pubsub#publish-options"}}, {Var: "secret", Values: []string{secret}}},
+			Account: "juliet@localhost", Key: push.Key{Service: "apps.localhost", Node: node},
+			Class: push.ClassImportant, Count: 1, Unread: 1, Body: "New Message!", Try: 1,
+			Options: []push.Field{
+				{Var: "FORM_TYPE", Type: "hidden", Values: []string{
+					"http://jabber.org/protocol/pubsub#publish-options",
+				}}, {Var: "secret", Values: []string{secret}},
+			},
 		})
 		var refused *push.ReplyError
 		switch {

@@ -25,8 +25,9 @@ func (w *world) rows(where string, args ...any) (n int) {
 func (w *world) store(owner, from, to, body string) {
 	a := w.srv.accountNamed(owner)
 	defer a.lockTransaction()()
-	a.archive(&message{id: newID(), at: time.Now(), el: element.New("", "message", "from", from, "to", to).Add(
-		element.New("", "body").Add(body))}, false)
+	a.archive(&message{id: newID(), at: time.Now(),
+		el: element.New("", "message", "from", from, "to", to).Add(
+			element.New("", "body").Add(body))}, false)
 }
 
 // restart stops the world's server, if there is one, and starts a server with
@@ -146,7 +147,8 @@ func TestNamespaceBomb(t *testing.T) {
 	onDisk(t, func(w *world, dir string) {
 		w.restart(dir, "juliet:pw", "romeo:pw")
 		bomb := "<message type='chat' from='romeo@localhost/r' to='juliet@localhost' xmlns:p='urn:" +
-			strings.Repeat("n", 4000) + "'><body>bomb</body>" + strings.Repeat("<p:a/>", 9000) + "</message>"
+			strings.Repeat("n", 4000) + "'><body>bomb</body>" + strings.Repeat("<p:a/>", 9000) +
+			"</message>"
 		romeo := w.connect("romeo", "r")
 		romeo.Chat("juliet@localhost", "before")
 		go romeo.Raw([]byte(bomb))
@@ -157,7 +159,8 @@ func TestNamespaceBomb(t *testing.T) {
 		// Half as many elements still exceed what a stream can hold.
 		el, err := element.Parse([]byte(strings.Replace(bomb, "<p:a/>", "", 4500)))
 		w.ok(err)
-		w.srv.db.Do("INSERT INTO message VALUES (100, 'juliet@localhost', 'b', 'romeo@localhost', 0, ?, 1, 1, 0)", el.AppendAlone(nil))
+		w.srv.db.Do("INSERT INTO message VALUES (100, 'juliet@localhost', 'b', 'romeo@localhost', 0, ?, 1, 1, 0)",
+			el.AppendAlone(nil))
 		w.restart(dir, "juliet:pw", "romeo:pw")
 		phone := w.connect("juliet", "phone")
 		w.ok(phone.Body(w.ctx(), "bomb"))

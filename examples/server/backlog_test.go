@@ -48,13 +48,15 @@ func TestBacklogHitsSender(t *testing.T) {
 		{"large messages", "offline", "<message type='chat' to='juliet@localhost'><body>" + large + "</body></message>", 12},
 		{"requests", "asleep", "<iq type='get' id='q' to='juliet@localhost/phone'><x xmlns='urn:x'>" + large + "</x></iq>", 12},
 		{"headlines", "not reading", "<message type='headline' to='juliet@localhost'><body>" + large + "</body></message>", 12},
-		{"chat states", "inactive", "<message type='chat' id='" + large + "' to='juliet@localhost'><x xmlns='http://jabber.org/protocol/chatstates'>" +
+		{"chat states", "inactive", "<message type='chat' id='" + large +
+			"' to='juliet@localhost'><x xmlns='http://jabber.org/protocol/chatstates'>" +
 			"</x></message>", 12},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			bubble(t, func(w *world) {
-				conn, login := &stalling{pipe(w.srv.ServeClient), make(chan struct{}, 1)}, w.login("juliet", "phone")
+				conn, login := &stalling{pipe(w.srv.ServeClient), make(chan struct{}, 1)},
+					w.login("juliet", "phone")
 				login.Resumable = c.state != "not reading"
 				phone, err := peer.Connect(conn, login)
 				w.ok(err)
@@ -84,8 +86,10 @@ func TestBacklogHitsSender(t *testing.T) {
 					w.ok(nurse.Raw([]byte(c.stanza)))
 				}
 				w.expectTooMuch(nurse)
-				w.ok(romeo.Send(element.New("", "message", "type", "chat", "to", "juliet@localhost").Add(
-					element.New("", "body").Add("from a friend"), element.New(nsHints, "no-permanent-store"))))
+				w.ok(romeo.Send(element.New("", "message", "type", "chat", "to",
+					"juliet@localhost").Add(
+					element.New("", "body").Add("from a friend"),
+					element.New(nsHints, "no-permanent-store"))))
 				w.ok(romeo.Settle(w.ctx()))
 				back()
 				w.ok(phone.Body(w.soon(), "from a friend"))
@@ -108,12 +112,14 @@ func TestBacklogOfDomain(t *testing.T) {
 		t.Skip("sends megabytes")
 	}
 	bubble(t, func(w *world) {
-		phone, laptop, romeo := w.connect("juliet", "phone"), w.connect("juliet", "laptop"), w.connect("romeo", "balcony")
+		phone, laptop, romeo := w.connect("juliet", "phone"), w.connect("juliet", "laptop"),
+			w.connect("romeo", "balcony")
 		w.drop(phone)
 		large := strings.Repeat("x", 100_000)
 		say := func(room int, to, body string) {
 			w.ok(w.svc.Send(element.New("", "message", "type", "groupchat", "to", to,
-				"from", fmt.Sprint("room", room, "@", pushDomain, "/tybalt")).Add(element.New("", "body").Add(body))))
+				"from", fmt.Sprint("room", room, "@", pushDomain, "/tybalt")).Add(element.New("",
+				"body").Add(body))))
 		}
 		for i := range 100 {
 			say(i, phone.JID, large)
@@ -141,7 +147,8 @@ func TestBacklogOfComponent(t *testing.T) {
 		nurse := w.connect("nurse", "n")
 		conn.gate <- struct{}{}
 		for range 12 {
-			w.ok(nurse.Raw([]byte("<message type='headline' to='slow.localhost'>" + strings.Repeat("x", 250_000) + "</message>")))
+			w.ok(nurse.Raw([]byte("<message type='headline' to='slow.localhost'>" +
+				strings.Repeat("x", 250_000) + "</message>")))
 		}
 		w.expectTooMuch(nurse)
 		<-conn.gate
@@ -179,7 +186,9 @@ func TestBacklogOfOwnRequests(t *testing.T) {
 		phone, greedy := w.connect("juliet", "phone"), w.connect("juliet", "greedy")
 		w.drop(phone)
 		greedy.Deaf()
-		for i := 0; i < 60 && greedy.Raw([]byte("<iq type='get' id='"+strings.Repeat("x", 250_000)+"'/>")) == nil; i++ {
+		for i := 0; i < 60 &&
+			greedy.Raw([]byte("<iq type='get' id='"+strings.Repeat("x", 250_000)+
+				"'/>")) == nil; i++ {
 		}
 		if _, err := greedy.Receive(w.soon(), withID("never")); err != peer.ErrGone {
 			t.Errorf("got %v, want ErrGone", err)
@@ -195,7 +204,8 @@ func TestConnectionsOfAccount(t *testing.T) {
 		for range 100 {
 			conn := pipe(w.srv.ServeClient)
 			go io.Copy(io.Discard, conn)
-			go conn.Write([]byte(streamHeader + "<auth xmlns='" + nsSASL + "' mechanism='PLAIN'>AG51cnNlAHB3</auth>" + streamHeader))
+			go conn.Write([]byte(streamHeader + "<auth xmlns='" + nsSASL +
+				"' mechanism='PLAIN'>AG51cnNlAHB3</auth>" + streamHeader))
 		}
 		time.Sleep(5 * time.Second)
 		w.srv.mu.Lock()
@@ -213,7 +223,8 @@ func (w *world) expectNoBacklog() {
 	for a := range w.srv.allAccounts() {
 		a.backlog.mu.Lock()
 		if a.backlog.total.Load() != 0 || a.sent.Load() != 0 || len(a.backlog.by) > 0 {
-			w.t.Errorf("%s: %d bytes are sent, and waiting are %v", a.jid, a.sent.Load(), a.backlog.by)
+			w.t.Errorf("%s: %d bytes are sent, and waiting are %v", a.jid, a.sent.Load(),
+				a.backlog.by)
 		}
 		a.backlog.mu.Unlock()
 	}

@@ -74,9 +74,12 @@ func newChat(t *testing.T, front, c2s string) *chat {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { os.RemoveAll(dir) })
-	c := &chat{t: t, dir: dir, db: dir + "/data/server.db", relay: newRelay(t, front, c2s), patience: time.Minute, args: []string{
-		"-data", dir + "/data", "-certificate", dir + "/certificate.pem", "-c2s", c2s, "-upload", freePort(t),
-	}}
+	c := &chat{t: t, dir: dir, db: dir + "/data/server.db", relay: newRelay(t, front, c2s),
+		patience: time.Minute, args: []string{
+			"-data", dir + "/data", "-certificate", dir + "/certificate.pem", "-c2s", c2s,
+			"-upload",
+			freePort(t),
+		}}
 	c.ok(os.Chmod(dir, 0o755))
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -112,7 +115,8 @@ func (c *chat) run(romeo, juliet chatProgram) {
 	juliet.agree()
 	romeo.agree()
 	c.until("both are subscribed", func() bool {
-		return c.query(c.db, `SELECT count(*) FROM contact WHERE json LIKE '%"To":true,"From":true%'`) == "2"
+		return c.query(c.db,
+			`SELECT count(*) FROM contact WHERE json LIKE '%"To":true,"From":true%'`) == "2"
 	})
 	romeo.encrypt()
 	juliet.encrypt()
@@ -126,7 +130,8 @@ func (c *chat) run(romeo, juliet chatProgram) {
 	arrived := func() {
 		began, text := time.Now(), texts[len(texts)-1]
 		c.until(fmt.Sprintf("%q has arrived", text), func() bool {
-			return juliet.received(text+" from romeo") > 0 && romeo.received(text+" from juliet") > 0
+			return juliet.received(text+" from romeo") > 0 &&
+				romeo.received(text+" from juliet") > 0
 		})
 		c.t.Logf("%q has arrived after %.1f s", text, time.Since(began).Seconds())
 	}
@@ -138,7 +143,9 @@ func (c *chat) run(romeo, juliet chatProgram) {
 	c.ok(os.WriteFile(file, picture(), 0o644))
 	for _, p := range [][2]chatProgram{{romeo, juliet}, {juliet, romeo}} {
 		p[0].sendFile(file)
-		c.until("the picture has arrived", func() bool { return bytes.Equal(p[1].download(), picture()) })
+		c.until("the picture has arrived", func() bool {
+			return bytes.Equal(p[1].download(), picture())
+		})
 	}
 
 	c.relay.freeze(toServer | toClient)
@@ -160,7 +167,8 @@ func (c *chat) run(romeo, juliet chatProgram) {
 
 	sendToServer := func(text string) {
 		stored := func() int {
-			n, _ := strconv.Atoi(c.query(c.db, "SELECT count(*) FROM message WHERE archived AND instr(xml, '<payload>')"))
+			n, _ := strconv.Atoi(c.query(c.db,
+				"SELECT count(*) FROM message WHERE archived AND instr(xml, '<payload>')"))
 			return n
 		}
 		before := stored()
@@ -182,7 +190,8 @@ func (c *chat) run(romeo, juliet chatProgram) {
 	send("last")
 	arrived()
 	for _, text := range texts {
-		if j, r := juliet.received(text+" from romeo"), romeo.received(text+" from juliet"); j != 1 || r != 1 {
+		if j, r := juliet.received(text+" from romeo"),
+			romeo.received(text+" from juliet"); j != 1 || r != 1 {
 			c.t.Errorf("juliet got %q %d times, and romeo %d times", text, j, r)
 		}
 	}
@@ -211,7 +220,8 @@ func (c *chat) untilKeysArePublic(user string) {
 	c.t.Helper()
 	c.until("the keys of "+user+" are public", func() bool {
 		return c.query(c.db, `SELECT count(*) FROM pep_node
-			WHERE account = ? AND access = 'open' AND node LIKE '%axolotl%'`, user+"@localhost") == "2"
+			WHERE account = ? AND access = 'open' AND node LIKE '%axolotl%'`,
+			user+"@localhost") == "2"
 	})
 }
 
@@ -221,7 +231,8 @@ func (c *chat) start(cmd *exec.Cmd) {
 	if cmd.SysProcAttr == nil {
 		cmd.SysProcAttr = &syscall.SysProcAttr{}
 	}
-	cmd.SysProcAttr.Setpgid, cmd.SysProcAttr.Pdeathsig, cmd.WaitDelay = true, syscall.SIGKILL, time.Second
+	cmd.SysProcAttr.Setpgid, cmd.SysProcAttr.Pdeathsig, cmd.WaitDelay = true, syscall.SIGKILL,
+		time.Second
 	c.ok(cmd.Start())
 	c.t.Cleanup(func() {
 		if cmd.ProcessState == nil {
@@ -355,7 +366,8 @@ type profanity struct {
 func startProfanity(c *chat, user string) *profanity {
 	p := &profanity{chat: c, home: filepath.Join(c.dir, user), other: partner(user)}
 	c.ok(os.Mkdir(p.home, 0o700))
-	if out, err := p.tmux("-f", os.DevNull, "new-session", "-d", "-x", "250", "-y", "150", "profanity"); err != nil {
+	if out, err := p.tmux("-f", os.DevNull, "new-session", "-d", "-x", "250", "-y", "150",
+		"profanity"); err != nil {
 		c.t.Fatal(out, err)
 	}
 	c.t.Cleanup(func() {
@@ -367,7 +379,8 @@ func startProfanity(c *chat, user string) *profanity {
 	})
 	p.enter("Type /help")
 	host, port, _ := net.SplitHostPort(c.relay.addr)
-	connect := strings.Fields(c.out.waitFor(c.t, `profanity  type  (/connect \S+ server \S+ port \S+ .*?)  `))
+	connect := strings.Fields(c.out.waitFor(c.t,
+		`profanity  type  (/connect \S+ server \S+ port \S+ .*?)  `))
 	connect[1], connect[3], connect[5] = user+"@localhost", host, port
 	p.enter("Enter password", "/reconnect 1", "/omemo trustmode blind", strings.Join(connect, " "))
 	p.enter("logged in successfully", "demo")

@@ -37,7 +37,8 @@ func missing(t *testing.T, what string) {
 func listening(t *testing.T) (s *Server, c2s, component string) {
 	s, err := NewServer(Config{
 		Domain: "localhost", ComponentSecret: "component secret",
-		AckDelay: 3 * time.Second, ResumeTimeout: time.Minute, Policy: push.Policy{MaxResume: time.Hour, MaxErrors: 3},
+		AckDelay: 3 * time.Second, ResumeTimeout: time.Minute,
+		Policy: push.Policy{MaxResume: time.Hour, MaxErrors: 3},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -142,7 +143,8 @@ func python(module, debian, script string) func(t *testing.T) []string {
 // compiled compiles a program in C or C++ against libraries.
 func compiled(source, libraries, debian string) func(t *testing.T) []string {
 	return func(t *testing.T) []string {
-		flags, err := exec.Command("pkg-config", append([]string{"--cflags", "--libs"}, strings.Fields(libraries)...)...).Output()
+		flags, err := exec.Command("pkg-config",
+			append([]string{"--cflags", "--libs"}, strings.Fields(libraries)...)...).Output()
 		if err != nil {
 			missing(t, libraries+"; on Debian: apt-get install "+debian)
 		}
@@ -151,7 +153,8 @@ func compiled(source, libraries, debian string) func(t *testing.T) []string {
 		if strings.HasSuffix(source, ".cpp") {
 			compiler = "c++"
 		}
-		args := append([]string{"-fPIC", "-o", program, "testdata/" + source}, strings.Fields(string(flags))...)
+		args := append([]string{"-fPIC", "-o", program, "testdata/" + source},
+			strings.Fields(string(flags))...)
 		if out, err := exec.Command(compiler, args...).CombinedOutput(); err != nil {
 			t.Fatalf("%s: %v\n%s", source, err, out)
 		}
@@ -169,7 +172,8 @@ type clientProgram struct {
 func runClient(t *testing.T, command []string, port, password string) *clientProgram {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	cmd := exec.CommandContext(ctx, command[0], append(command[1:], port, password)...)
-	cmd.Env = append(os.Environ(), "NODE_TLS_REJECT_UNAUTHORIZED=0", "NODE_NO_WARNINGS=1") // the certificate is self-signed
+	// The certificate is self-signed.
+	cmd.Env = append(os.Environ(), "NODE_TLS_REJECT_UNAUTHORIZED=0", "NODE_NO_WARNINGS=1")
 	in, err := cmd.StdinPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -307,7 +311,8 @@ func TestClients(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			romeo, err := peer.Connect(dial(plain), peer.Login{Domain: "localhost", User: "romeo", Password: "pässword", Resource: "r"})
+			romeo, err := peer.Connect(dial(plain),
+				peer.Login{Domain: "localhost", User: "romeo", Password: "pässword", Resource: "r"})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -320,7 +325,8 @@ func TestClients(t *testing.T) {
 			published := func(what string) {
 				t.Helper()
 				p, err := service.Next(ctx)
-				if err != nil || p.Node != "n1" || p.Secret != "s3" || !p.Alert || p.From != "localhost" {
+				if err != nil || p.Node != "n1" || p.Secret != "s3" || !p.Alert ||
+					p.From != "localhost" {
 					t.Fatalf("%s: published %+v, %v", what, p, err)
 				}
 			}
@@ -408,7 +414,9 @@ func TestClients(t *testing.T) {
 					got = append(got, text)
 				}
 			}
-			if want := []string{"while it is there", "while it sleeps", "after it resumed", "while it is away"}; !slices.Equal(got, want) {
+			if want := []string{
+				"while it is there", "while it sleeps", "after it resumed", "while it is away",
+			}; !slices.Equal(got, want) {
 				t.Errorf("the archive had %q", got)
 			}
 			say("when it is back")
@@ -432,7 +440,8 @@ func TestSlixmpp(t *testing.T) {
 	t.Parallel()
 	command := python("slixmpp", "python3-slixmpp", "slixmpp_life.py")(t)
 	_, c2s, component := listening(t)
-	runProgram(t, command[0], append(command[1:], c2s, component, "component secret", "pässword")...)
+	runProgram(t, command[0],
+		append(command[1:], c2s, component, "component secret", "pässword")...)
 }
 
 // TestDemo runs the demo, which is the first command in the README.

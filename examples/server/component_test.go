@@ -43,9 +43,12 @@ func TestComponentMessageIsAtomic(t *testing.T) {
 		w.drop(phone)
 		synctest.Wait()
 		for i := range 200 {
-			w.ok(w.svc.Send(element.New("", "message", "type", "chat", "from", pushDomain, "to", "juliet@localhost").Add(element.New("", "body").Add("x"))))
+			w.ok(w.svc.Send(element.New("", "message", "type", "chat", "from", pushDomain, "to",
+				"juliet@localhost").Add(element.New("", "body").Add("x"))))
 			for archived, queued, looked := 0, 0, 0; archived <= i; looked++ {
-				w.ok(w.srv.db.Read(func(scan func(...any) error) error { return scan(&archived, &queued) },
+				w.ok(w.srv.db.Read(func(scan func(...any) error) error {
+					return scan(&archived, &queued)
+				},
 					"SELECT (SELECT count(*) FROM message), (SELECT count(*) FROM queue WHERE message)"))
 				if archived != queued {
 					t.Fatalf("%d messages are archived, but %d are queued", archived, queued)
@@ -68,7 +71,9 @@ func TestServiceSecret(t *testing.T) {
 		connect := func(domain, secret string) (*peer.PushService, error) {
 			return peer.ConnectService(pipe(w.srv.ServeComponent), domain, secret)
 		}
-		for _, c := range [][2]string{{"a.localhost", "b"}, {"A.localhost", "secret"}, {"c.localhost", "a"}} {
+		for _, c := range [][2]string{
+			{"a.localhost", "b"}, {"A.localhost", "secret"}, {"c.localhost", "a"},
+		} {
 			if _, err := connect(c[0], c[1]); err == nil {
 				t.Errorf("%s was accepted with the secret %q", c[0], c[1])
 			}

@@ -13,7 +13,8 @@ import (
 // function that logs a client in.
 func overTCP(t *testing.T, dir string) (*world, func(user, resource string) *peer.Client) {
 	t.Helper()
-	told, stop := started(t, "-data", dir, "-user", "juliet:pw", "-user", "romeo:pw", "-user", "nurse:pw", "-component-secret", "s")
+	told, stop := started(t, "-data", dir, "-user", "juliet:pw", "-user", "romeo:pw", "-user",
+		"nurse:pw", "-component-secret", "s")
 	service, err := peer.ConnectService(dialTCP(t, told["components"]), pushDomain, "s")
 	w := &world{t: t, svc: service}
 	w.ok(err)
@@ -46,7 +47,8 @@ func TestChatOpenElsewhere(t *testing.T) {
 	w, login := overTCP(t, t.TempDir())
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	laptop, phone, romeo, nurse := login("juliet", "laptop"), login("juliet", "phone"), login("romeo", "balcony"), login("nurse", "kitchen")
+	laptop, phone, romeo, nurse := login("juliet", "laptop"), login("juliet", "phone"),
+		login("romeo", "balcony"), login("nurse", "kitchen")
 	w.ok(phone.EnablePush(ctx, pushDomain, "n1", ""))
 	phone.Close()
 	say := func(c *peer.Client, text, count string) {
@@ -56,13 +58,15 @@ func TestChatOpenElsewhere(t *testing.T) {
 		p, err := w.svc.Next(ctx)
 		w.ok(err)
 		if !p.Alert || p.Count != count {
-			t.Errorf("%q: message-count %q, alert %v, want %s and true", text, p.Count, p.Alert, count)
+			t.Errorf("%q: message-count %q, alert %v, want %s and true", text, p.Count,
+				p.Alert, count)
 		}
 		w.ok(laptop.Body(ctx, text))
 	}
 	say(romeo, "one", "1")
 	say(romeo, "two", "2")
-	w.ok(laptop.Send(element.New("", "message", "to", "romeo@localhost", "type", "chat").Add(element.New("http://jabber.org/protocol/chatstates", "active"))))
+	w.ok(laptop.Send(element.New("", "message", "to", "romeo@localhost", "type",
+		"chat").Add(element.New("http://jabber.org/protocol/chatstates", "active"))))
 	_, err := romeo.Receive(ctx, func(e *element.Element) bool {
 		return e.Child("http://jabber.org/protocol/chatstates", "active") != nil
 	})
@@ -94,18 +98,21 @@ func TestReactionsByPush2(t *testing.T) {
 		for _, e := range emoji {
 			reactions.Add(element.New("urn:xmpp:reactions:0", "reaction").Add(e))
 		}
-		w.ok(romeo.Send(element.New("", "message", "to", "juliet@localhost", "type", "chat", "id", "r"+id).Add(reactions, element.New(nsHints, "store"))))
+		w.ok(romeo.Send(element.New("", "message", "to", "juliet@localhost", "type", "chat", "id",
+			"r"+id).Add(reactions, element.New(nsHints, "store"))))
 	}
 	receive := func() *element.Element {
 		m, err := w.svc.Message(ctx)
 		w.ok(err)
-		if got := m.Child(nsPush2Enable, "notification").Child(nsPush2Enable, "priority").Text(); got != "normal" {
+		if got := m.Child(nsPush2Enable, "notification").Child(nsPush2Enable,
+			"priority").Text(); got != "normal" {
 			t.Errorf("priority %q, want normal", got)
 		}
 		return d.open(w, m)
 	}
 	react("🌹")
-	if m := receive(); m.Child("urn:xmpp:reactions:0", "reactions").Get("id") != id || m.Child("urn:xmpp:reactions:0", "reactions").First().Text() != "🌹" {
+	if m := receive(); m.Child("urn:xmpp:reactions:0", "reactions").Get("id") != id ||
+		m.Child("urn:xmpp:reactions:0", "reactions").First().Text() != "🌹" {
 		t.Errorf("the device received %s, want the reaction", m)
 	}
 	react()
@@ -141,7 +148,8 @@ func TestReplyFromStrangerAfterRestart(t *testing.T) {
 		p, err := w.svc.Next(ctx)
 		w.ok(err)
 		if !p.Alert || p.Count != "1" {
-			t.Errorf("message-count %q, alert %v; want 1 and true, for the reply only", p.Count, p.Alert)
+			t.Errorf("message-count %q, alert %v; want 1 and true, for the reply only",
+				p.Count, p.Alert)
 		}
 	})
 }
@@ -149,8 +157,9 @@ func TestReplyFromStrangerAfterRestart(t *testing.T) {
 // ignoreUnknown enables push for contacts only, as Siskin does.
 func (w *world) ignoreUnknown(phone *peer.Client) {
 	w.t.Helper()
-	_, err := phone.Request(w.ctx(), "set", "", element.New("urn:xmpp:push:0", "enable", "jid", pushDomain, "node", "n1").Add(
-		element.New("tigase:push:filter:ignore-unknown:0", "ignore-unknown")))
+	_, err := phone.Request(w.ctx(), "set", "",
+		element.New("urn:xmpp:push:0", "enable", "jid", pushDomain, "node", "n1").Add(
+			element.New("tigase:push:filter:ignore-unknown:0", "ignore-unknown")))
 	w.ok(err)
 }
 
@@ -159,7 +168,8 @@ func (w *world) ignoreUnknown(phone *peer.Client) {
 // the user wrote, but the server has not.
 func TestReplyFromStrangerAfterMonth(t *testing.T) {
 	bubble(t, func(w *world) {
-		phone, romeo, nurse := w.connect("juliet", "phone"), w.connect("romeo", "balcony"), w.connect("nurse", "kitchen")
+		phone, romeo, nurse := w.connect("juliet", "phone"), w.connect("romeo", "balcony"),
+			w.connect("nurse", "kitchen")
 		w.ignoreUnknown(phone)
 		_, err := phone.Chat("nurse@localhost", "are you there?")
 		w.ok(err)

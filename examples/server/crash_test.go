@@ -30,7 +30,8 @@ func TestMain(m *testing.M) {
 		main()
 	}
 	flag.Parse()
-	if runtime.GOMAXPROCS(0) < 4 && flag.Lookup("test.parallel").Value.String() == strconv.Itoa(runtime.GOMAXPROCS(0)) {
+	if runtime.GOMAXPROCS(0) < 4 &&
+		flag.Lookup("test.parallel").Value.String() == strconv.Itoa(runtime.GOMAXPROCS(0)) {
 		flag.Set("test.parallel", "4") // parallel tests mostly wait for other programs
 	}
 	code := m.Run()
@@ -61,7 +62,8 @@ func startCommand(t testing.TB, cmd *exec.Cmd, dir string, args ...string) *proc
 		t.Skip("starts a process")
 	}
 	p := &process{t: t, cmd: cmd, told: make(map[string]string)}
-	cmd.Args = append(append(cmd.Args, "-data", dir, "-c2s", "127.0.0.1:0", "-component", "127.0.0.1:0", "-component-secret", "s"), args...)
+	cmd.Args = append(append(cmd.Args, "-data", dir, "-c2s", "127.0.0.1:0", "-component",
+		"127.0.0.1:0", "-component-secret", "s"), args...)
 	p.cmd.Env = append(os.Environ(), "SERVER_TEST_RUN=1")
 	p.cmd.Stderr = os.Stderr
 	out, err := p.cmd.StdoutPipe()
@@ -115,7 +117,8 @@ func (b *bodies) got(e *element.Element) {
 // more than once.
 func (b *bodies) check(t *testing.T, who string, n int) {
 	t.Helper()
-	for end := time.Now().Add(2 * time.Minute); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+	for end := time.Now().Add(2 * time.Minute); time.Now().Before(end); time.Sleep(
+		20 * time.Millisecond) {
 		b.mu.Lock()
 		done := len(b.seen) >= n
 		b.mu.Unlock()
@@ -151,7 +154,9 @@ func archive(t testing.TB, c *peer.Client) (texts []string) {
 		for {
 			ctx, cancel := context.WithCancel(t.Context())
 			cancel() // the messages arrive before the result
-			e, err := c.Receive(ctx, func(e *element.Element) bool { return e.Child(nsMAM, "result") != nil })
+			e, err := c.Receive(ctx, func(e *element.Element) bool {
+				return e.Child(nsMAM, "result") != nil
+			})
 			if err != nil {
 				break
 			}
@@ -179,7 +184,9 @@ func TestServerKilled(t *testing.T) {
 	dir := t.TempDir()
 	args := []string{"-user", "juliet:pw", "-user", "romeo:pw", "-user", "nurse:pw"}
 	login := func(user string, got *bodies) peer.Login {
-		l := peer.Login{Domain: "localhost", User: user, Password: "pw", Resource: "r", Resumable: true}
+		l := peer.Login{
+			Domain: "localhost", User: user, Password: "pw", Resource: "r", Resumable: true,
+		}
 		if got != nil {
 			l.Got = got.got
 		}
@@ -279,7 +286,9 @@ func TestServerStopped(t *testing.T) {
 	dir := t.TempDir()
 	args := []string{"-user", "juliet:pw", "-user", "romeo:pw"}
 	login := func(user, resource string) peer.Login {
-		return peer.Login{Domain: "localhost", User: user, Password: "pw", Resource: resource, Resumable: true}
+		return peer.Login{
+			Domain: "localhost", User: user, Password: "pw", Resource: resource, Resumable: true,
+		}
 	}
 	ok := func(err error) {
 		t.Helper()
@@ -293,20 +302,27 @@ func TestServerStopped(t *testing.T) {
 	romeo, err := peer.Connect(p.dial(), login("romeo", "balcony"))
 	ok(err)
 	ok(romeo.Available())
-	_, err = juliet.Request(t.Context(), "set", "", element.New(nsRoster, "query").Add(element.New(nsRoster, "item", "jid", "romeo@localhost", "name", "R")))
+	_, err = juliet.Request(t.Context(), "set", "",
+		element.New(nsRoster, "query").Add(element.New(nsRoster, "item", "jid", "romeo@localhost",
+			"name", "R")))
 	ok(err)
 	ok(juliet.Send(element.New("", "presence", "type", "subscribe", "to", "romeo@localhost")))
-	_, err = romeo.Receive(t.Context(), func(e *element.Element) bool { return e.Get("type") == "subscribe" })
+	_, err = romeo.Receive(t.Context(), func(e *element.Element) bool {
+		return e.Get("type") == "subscribe"
+	})
 	ok(err)
 	_, err = romeo.Chat("juliet@localhost", "offline")
 	ok(err)
-	_, err = romeo.Request(t.Context(), "set", "", element.New(nsMAM, "prefs", "default", "never").Add(
-		element.New(nsMAM, "always").Add(element.New(nsMAM, "jid").Add("nurse@localhost"))))
+	_, err = romeo.Request(t.Context(), "set", "",
+		element.New(nsMAM, "prefs", "default", "never").Add(
+			element.New(nsMAM, "always").Add(element.New(nsMAM, "jid").Add("nurse@localhost"))))
 	ok(err)
 	bookmark := element.New("urn:xmpp:bookmarks:1", "conference", "name", "Council")
 	_, err = romeo.Request(t.Context(), "set", "", element.New(nsPubsub, "pubsub").Add(
-		element.New(nsPubsub, "publish", "node", "urn:xmpp:bookmarks:1").Add(element.New(nsPubsub, "item", "id", "council@rooms.localhost").Add(bookmark)),
-		element.New(nsPubsub, "publish-options").Add(element.Form("submit", nsPubsubOpts, "pubsub#max_items", "max", "pubsub#access_model", "whitelist"))))
+		element.New(nsPubsub, "publish", "node", "urn:xmpp:bookmarks:1").Add(element.New(nsPubsub,
+			"item", "id", "council@rooms.localhost").Add(bookmark)),
+		element.New(nsPubsub, "publish-options").Add(element.Form("submit", nsPubsubOpts,
+			"pubsub#max_items", "max", "pubsub#access_model", "whitelist"))))
 	ok(err)
 	ok(romeo.Settle(t.Context()))
 	p.end(syscall.SIGTERM)
@@ -316,25 +332,32 @@ func TestServerStopped(t *testing.T) {
 	ok(err)
 	prefs, err := romeo.Request(t.Context(), "get", "", element.New(nsMAM, "prefs"))
 	ok(err)
-	if got := prefs.First(); got.Get("default") != "never" || got.Child(nsMAM, "always").Child(nsMAM, "jid").Text() != "nurse@localhost" {
+	if got := prefs.First(); got.Get("default") != "never" ||
+		got.Child(nsMAM, "always").Child(nsMAM, "jid").Text() != "nurse@localhost" {
 		t.Errorf("preferences: %s", got)
 	}
-	items, err := romeo.Request(t.Context(), "get", "", element.New(nsPubsub, "pubsub").Add(element.New(nsPubsub, "items", "node", "urn:xmpp:bookmarks:1")))
+	items, err := romeo.Request(t.Context(), "get", "",
+		element.New(nsPubsub, "pubsub").Add(element.New(nsPubsub, "items", "node",
+			"urn:xmpp:bookmarks:1")))
 	ok(err)
-	if got := items.First().First().First(); got.Get("id") != "council@rooms.localhost" || got.Child("urn:xmpp:bookmarks:1", "conference").Get("name") != "Council" {
+	if got := items.First().First().First(); got.Get("id") != "council@rooms.localhost" ||
+		got.Child("urn:xmpp:bookmarks:1", "conference").Get("name") != "Council" {
 		t.Errorf("bookmarks: %s", items)
 	}
 	juliet, err = peer.Connect(p.dial(), login("juliet", "laptop"))
 	ok(err)
 	roster, err := juliet.Request(t.Context(), "get", "", element.New(nsRoster, "query"))
 	ok(err)
-	if item := roster.First().First(); item == nil || item.Get("name") != "R" || item.Get("ask") != "subscribe" {
+	if item := roster.First().First(); item == nil || item.Get("name") != "R" ||
+		item.Get("ask") != "subscribe" {
 		t.Errorf("contacts: %s", roster)
 	}
 	ok(juliet.Available())
 	ok(juliet.Body(t.Context(), "offline"))
 	ok(romeo.Send(element.New("", "presence", "type", "subscribed", "to", "juliet@localhost")))
-	_, err = juliet.Receive(t.Context(), func(e *element.Element) bool { return e.Get("type") == "subscribed" })
+	_, err = juliet.Receive(t.Context(), func(e *element.Element) bool {
+		return e.Get("type") == "subscribed"
+	})
 	ok(err)
 	// The data must also survive a second restart.
 	ok(juliet.Settle(t.Context()))
@@ -392,12 +415,16 @@ func TestRestoreSessions(t *testing.T) {
 		}
 	}
 	up()
-	phone, err := peer.Connect(p.dial(), peer.Login{Domain: "localhost", User: "juliet", Password: "pw", Resource: "phone", Resumable: true})
+	phone, err := peer.Connect(p.dial(), peer.Login{
+		Domain: "localhost", User: "juliet", Password: "pw", Resource: "phone", Resumable: true,
+	})
 	ok(err)
 	ok(phone.Available())
 	ok(phone.EnablePush(t.Context(), pushDomain, "n1", "s3"))
 	ok(phone.Settle(t.Context()))
-	romeo, err := peer.Connect(p.dial(), peer.Login{Domain: "localhost", User: "romeo", Password: "pw", Resource: "r", Resumable: true})
+	romeo, err := peer.Connect(p.dial(), peer.Login{
+		Domain: "localhost", User: "romeo", Password: "pw", Resource: "r", Resumable: true,
+	})
 	ok(err)
 	p.end(syscall.SIGKILL)
 
@@ -453,11 +480,15 @@ func TestWaiting(t *testing.T) {
 		}
 	}
 	p := start(t, dir, args...)
-	phone, err := peer.Connect(p.dial(), peer.Login{Domain: "localhost", User: "juliet", Password: "pw", Resource: "phone", Resumable: true})
+	phone, err := peer.Connect(p.dial(), peer.Login{
+		Domain: "localhost", User: "juliet", Password: "pw", Resource: "phone", Resumable: true,
+	})
 	ok(err)
 	ok(phone.EnablePush(t.Context(), pushDomain, "n1", "s3"))
 	phone.Close()
-	romeo, err := peer.Connect(p.dial(), peer.Login{Domain: "localhost", User: "romeo", Password: "pw", Resource: "r", Resumable: true})
+	romeo, err := peer.Connect(p.dial(), peer.Login{
+		Domain: "localhost", User: "romeo", Password: "pw", Resource: "r", Resumable: true,
+	})
 	ok(err)
 	_, err = romeo.Chat("juliet@localhost", "one")
 	ok(err)

@@ -61,8 +61,14 @@ func TestCrowd(t *testing.T) {
 		crowd := make([]*crowdClient, clients)
 		var going sync.WaitGroup
 		for i := range crowd {
-			c := &crowdClient{t: t, dial: dial, rand: rand.New(rand.NewPCG(seed, uint64(i))), got: make(map[string][]arrival)}
-			c.login = peer.Login{Domain: "localhost", User: "c" + strconv.Itoa(i), Password: "pw", Resource: "r", Resumable: true, Got: c.receive}
+			c := &crowdClient{
+				t: t, dial: dial, rand: rand.New(rand.NewPCG(seed, uint64(i))),
+				got: make(map[string][]arrival),
+			}
+			c.login = peer.Login{
+				Domain: "localhost", User: "c" + strconv.Itoa(i), Password: "pw", Resource: "r",
+				Resumable: true, Got: c.receive,
+			}
 			crowd[i] = c
 			going.Go(func() { c.live(day) })
 		}
@@ -73,7 +79,10 @@ func TestCrowd(t *testing.T) {
 		for i := range senders {
 			going.Go(func() {
 				r := rand.New(rand.NewPCG(seed, uint64(1_000_000+i)))
-				c, err := peer.Connect(dial(), peer.Login{Domain: "localhost", User: "s" + strconv.Itoa(i), Password: "pw", Resource: "r", Resumable: true})
+				c, err := peer.Connect(dial(), peer.Login{
+					Domain: "localhost", User: "s" + strconv.Itoa(i), Password: "pw", Resource: "r",
+					Resumable: true,
+				})
 				if err != nil {
 					t.Error(err)
 					return
@@ -117,15 +126,19 @@ func TestCrowd(t *testing.T) {
 					continue
 				}
 				late++
-				if !slices.ContainsFunc(published[c.login.User], func(p time.Time) bool { return !p.Before(at) && p.Sub(at) <= in }) {
+				if !slices.ContainsFunc(published[c.login.User], func(p time.Time) bool {
+					return !p.Before(at) && p.Sub(at) <= in
+				}) {
 					unwoken++
 				}
 			}
 		}
 		if lost+twice+unwoken > 0 {
-			t.Errorf("%d messages lost, %d received twice, %d delayed without a notification", lost, twice, unwoken)
+			t.Errorf("%d messages lost, %d received twice, %d delayed without a notification", lost,
+				twice, unwoken)
 		}
-		t.Logf("%d messages, %d of them delayed; %d publishes", clients*messages, late, len(svc.Seen()))
+		t.Logf("%d messages, %d of them delayed; %d publishes", clients*messages, late,
+			len(svc.Seen()))
 		if late < messages*clients/10 {
 			t.Error("fewer than a tenth of the messages were delayed")
 		}
@@ -155,7 +168,8 @@ func (c *crowdClient) receive(e *element.Element) {
 	if body := peer.BodyOf(e); body != "" {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.got[body] = append(c.got[body], arrival{time.Now(), c.life, e.Child(nsStanID, "stanza-id").Get("id")})
+		c.got[body] = append(c.got[body],
+			arrival{time.Now(), c.life, e.Child(nsStanID, "stanza-id").Get("id")})
 	}
 }
 

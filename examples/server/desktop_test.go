@@ -21,12 +21,15 @@ func TestDesktop(t *testing.T) {
 		t.Skip("takes minutes; set PUSH_TEST_DESKTOP=1")
 	}
 	need(t, "gajim gajim-omemo dino-im profanity tmux bubblewrap xvfb openbox xdotool dbus at-spi2-core python3-pyatspi",
-		"gajim", "dino-im", "profanity", "tmux", "bwrap", "Xvfb", "openbox", "xdotool", "dbus-daemon")
+		"gajim", "dino-im", "profanity", "tmux", "bwrap", "Xvfb", "openbox", "xdotool",
+		"dbus-daemon")
 	programs := map[string]func(*chat, string) chatProgram{
 		"Gajim": startGajim, "Dino": startDino,
 		"profanity": func(c *chat, user string) chatProgram { return startProfanity(c, user) },
 	}
-	for _, pair := range [][2]string{{"Gajim", "Dino"}, {"Gajim", "profanity"}, {"profanity", "Dino"}} {
+	for _, pair := range [][2]string{
+		{"Gajim", "Dino"}, {"Gajim", "profanity"}, {"profanity", "Dino"},
+	} {
 		t.Run(pair[0]+"-"+pair[1], func(t *testing.T) {
 			c := newChat(t, "127.0.0.1:5222", "127.0.0.2:5222")
 			// Dino 0.4.2 misses the abrupt end of a TLS connection
@@ -56,7 +59,8 @@ func startDesktop(c *chat, user, program string) *desktop {
 		c.ok(os.Chown(c.dir+"/certificate.pem", nobody, nobody))
 	}
 	var number, log output
-	screen := d.command("Xvfb", "-displayfd", "1", "-screen", "0", "1000x700x24", "-nolisten", "tcp", "-noreset")
+	screen := d.command("Xvfb", "-displayfd", "1", "-screen", "0", "1000x700x24", "-nolisten",
+		"tcp", "-noreset")
 	screen.Stdout = &number
 	c.start(screen)
 	d.display = ":" + number.waitFor(c.t, `(\d+)\n`)
@@ -78,12 +82,15 @@ func (d *desktop) command(name string, args ...string) *exec.Cmd {
 	cmd := exec.Command(name, args...)
 	cmd.Dir = d.home
 	cmd.Env = []string{
-		"HOME=" + d.home, "XDG_RUNTIME_DIR=" + d.home, "PATH=/usr/bin", "LANG=C.UTF-8", "DISPLAY=" + d.display,
+		"HOME=" + d.home, "XDG_RUNTIME_DIR=" + d.home, "PATH=/usr/bin", "LANG=C.UTF-8",
+		"DISPLAY=" + d.display,
 		"DBUS_SESSION_BUS_ADDRESS=unix:path=" + d.home + "/bus", "GSK_RENDERER=cairo",
 		"GIO_USE_NETWORK_MONITOR=base", // online, even if the machine has only loopback
 	}
 	if os.Geteuid() == 0 {
-		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: nobody, Gid: nobody}}
+		cmd.SysProcAttr = &syscall.SysProcAttr{
+			Credential: &syscall.Credential{Uid: nobody, Gid: nobody},
+		}
 	}
 	return cmd
 }
@@ -111,7 +118,8 @@ func (d *desktop) press(names ...string) {
 func (d *desktop) focus(title string) {
 	d.t.Helper()
 	d.until("a window is named "+title, func() bool {
-		return d.command("xdotool", "search", "--onlyvisible", "--name", title, "windowactivate", "--sync").Run() == nil
+		return d.command("xdotool", "search", "--onlyvisible", "--name", title, "windowactivate",
+			"--sync").Run() == nil
 	})
 }
 
@@ -173,11 +181,14 @@ func (g gajim) say(text string) {
 	g.do("xdotool", "getactivewindow", "windowsize", "1000", "600", "sleep", "1",
 		"mousemove", "--window", "%1", "650", "575", "click", "1")
 	g.write(text + "\r")
-	g.until("Gajim has sent "+text, func() bool { return g.history("SELECT 1 FROM logs WHERE message = ?", text) != "" })
+	g.until("Gajim has sent "+text, func() bool {
+		return g.history("SELECT 1 FROM logs WHERE message = ?", text) != ""
+	})
 }
 
 func (g gajim) received(text string) int {
-	return len(g.history("SELECT group_concat('x', '') FROM logs WHERE message = ? AND additional_data LIKE '%OMEMO%'", text))
+	return len(g.history(
+		"SELECT group_concat('x', '') FROM logs WHERE message = ? AND additional_data LIKE '%OMEMO%'", text))
 }
 
 func (g gajim) sendFile(path string) {
@@ -187,7 +198,8 @@ func (g gajim) sendFile(path string) {
 }
 
 func (g gajim) download() []byte {
-	url := g.history("SELECT message FROM logs WHERE kind = 4 AND message LIKE 'aesgcm:%'") // kind 4: received
+	// Kind 4: received.
+	url := g.history("SELECT message FROM logs WHERE kind = 4 AND message LIKE 'aesgcm:%'")
 	return g.file(fmt.Sprintf(".local/share/gajim/downloads/picture_%x.png", sha1.Sum([]byte(url))))
 }
 
@@ -215,10 +227,13 @@ func (d dino) agree() {
 func (d dino) encrypt() {
 	// The menu has no name. Click the lock, OMEMO, and the input field.
 	d.focus("^Dino")
-	d.do("xdotool", "getactivewindow", "mousemove", "--window", "%1", "878", "356", "click", "1", "sleep", "2",
+	d.do("xdotool", "getactivewindow", "mousemove", "--window", "%1", "878", "356", "click", "1",
+		"sleep", "2",
 		"mousemove_relative", "--", "-45", "114", "click", "1", "sleep", "1",
 		"mousemove", "--window", "%1", "550", "356", "click", "1")
-	d.until("Dino uses OMEMO", func() bool { return d.history("SELECT max(encryption) FROM conversation") == "2" })
+	d.until("Dino uses OMEMO", func() bool {
+		return d.history("SELECT max(encryption) FROM conversation") == "2"
+	})
 }
 
 func (d dino) history(query string, args ...any) string {
@@ -228,11 +243,14 @@ func (d dino) history(query string, args ...any) string {
 func (d dino) say(text string) {
 	d.focus("^Dino")
 	d.write(text + "\r")
-	d.until("Dino has sent "+text, func() bool { return d.history("SELECT 1 FROM message WHERE body = ?", text) != "" })
+	d.until("Dino has sent "+text, func() bool {
+		return d.history("SELECT 1 FROM message WHERE body = ?", text) != ""
+	})
 }
 
 func (d dino) received(text string) int {
-	return len(d.history("SELECT group_concat('x', '') FROM message WHERE body = ? AND encryption = 2", text))
+	return len(d.history(
+		"SELECT group_concat('x', '') FROM message WHERE body = ? AND encryption = 2", text))
 }
 
 func (d dino) sendFile(path string) {
@@ -242,5 +260,6 @@ func (d dino) sendFile(path string) {
 }
 
 func (d dino) download() []byte {
-	return d.file(".local/share/dino/files/" + d.history("SELECT path FROM file_transfer WHERE direction = 0"))
+	return d.file(".local/share/dino/files/" +
+		d.history("SELECT path FROM file_transfer WHERE direction = 0"))
 }

@@ -20,7 +20,8 @@ import (
 // function is called.
 func stopDisk(t *testing.T, dir string) (goOn func()) {
 	t.Helper()
-	db, err := sql.Open("sqlite", "file:"+filepath.Join(dir, "server.db")+"?_pragma=busy_timeout(10000)")
+	db, err := sql.Open("sqlite",
+		"file:"+filepath.Join(dir, "server.db")+"?_pragma=busy_timeout(10000)")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -65,7 +66,9 @@ func TestNotifyBeforeCommit(t *testing.T) {
 		return ctx
 	}
 	login := func(user string) peer.Login {
-		return peer.Login{Domain: "localhost", User: user, Password: "pw", Resource: "r", Resumable: true}
+		return peer.Login{
+			Domain: "localhost", User: user, Password: "pw", Resource: "r", Resumable: true,
+		}
 	}
 	service, err := peer.ConnectService(p.dialService(), pushDomain, "s")
 	ok(err)
@@ -108,7 +111,8 @@ func TestNotifyBeforeCommit(t *testing.T) {
 		juliet, err = phone["juliet"].Resume(p.dial())
 		resumed <- err
 	}()
-	nurse, err := peer.Connect(p.dial(), peer.Login{Domain: "localhost", User: "nurse", Password: "pw", Resource: "r"})
+	nurse, err := peer.Connect(p.dial(),
+		peer.Login{Domain: "localhost", User: "nurse", Password: "pw", Resource: "r"})
 	ok(err)
 	asked := make(chan []string, 1)
 	go func() { asked <- archive(t, nurse) }()
@@ -151,7 +155,9 @@ func TestServerKilledBeforeCommit(t *testing.T) {
 	service, err := peer.ConnectService(p.dialService(), pushDomain, "s")
 	ok(err)
 	login := func(user string) peer.Login {
-		return peer.Login{Domain: "localhost", User: user, Password: "pw", Resource: "r", Resumable: true}
+		return peer.Login{
+			Domain: "localhost", User: user, Password: "pw", Resource: "r", Resumable: true,
+		}
 	}
 	phone, err := peer.Connect(p.dial(), login("juliet"))
 	ok(err)

@@ -12,9 +12,11 @@ import (
 // (handleAccountDiscoInfo in MLIQProcessor.m).
 func TestMonalFeatures(t *testing.T) {
 	bubble(t, func(w *world) {
-		info, err := w.connect("juliet", "phone").Request(w.ctx(), "get", "juliet@localhost", element.New(nsDiscoInfo, "query"))
+		info, err := w.connect("juliet", "phone").Request(w.ctx(), "get", "juliet@localhost",
+			element.New(nsDiscoInfo, "query"))
 		w.ok(err)
-		for f := range strings.FieldsSeq(`filtered-notifications publish-options publish subscribe create-nodes
+		for f := range strings.FieldsSeq(
+			`filtered-notifications publish-options publish subscribe create-nodes
 			delete-items delete-nodes persistent-items retrieve-items auto-create item-ids multi-items`) {
 			if !strings.Contains(info.String(), "'"+nsPubsub+"#"+f+"'") {
 				t.Errorf("the account lacks #%s", f)
@@ -28,7 +30,8 @@ func TestMonalFeatures(t *testing.T) {
 func (w *world) interested(c *peer.Client, nodes ...string) {
 	w.t.Helper()
 	ver := strings.Join(nodes, ",")
-	w.ok(c.Send(element.New("", "presence").Add(element.New(nsCaps, "c", "node", "urn:client", "ver", ver))))
+	w.ok(c.Send(element.New("", "presence").Add(element.New(nsCaps, "c", "node", "urn:client",
+		"ver", ver))))
 	iq, err := c.Receive(w.soon(), func(e *element.Element) bool {
 		return e.Child(nsDiscoInfo, "query").Get("node") == "urn:client#"+ver
 	})
@@ -69,7 +72,8 @@ func (w *world) publishItem(c *peer.Client, node, text string, options ...string
 
 func (w *world) expectEvents(c *peer.Client, want ...string) {
 	w.t.Helper()
-	if got := strings.ReplaceAll(strings.Join(w.events(c), ","), "juliet@localhost ", ""); got != strings.Join(want, ",") {
+	if got := strings.ReplaceAll(strings.Join(w.events(c), ","), "juliet@localhost ",
+		""); got != strings.Join(want, ",") {
 		w.t.Errorf("%s got %q, want %q", c.JID, got, want)
 	}
 }
@@ -89,7 +93,8 @@ func TestFilteredNotifications(t *testing.T) {
 		}
 		w.publishItem(juliet, "avatar", "a2")
 		w.publishItem(juliet, "tune", "t2")
-		w.expectEvents(romeo, "avatar a1", "tune t1", "avatar a2", "tune t2") // it has no capabilities
+		// It has no capabilities.
+		w.expectEvents(romeo, "avatar a1", "tune t1", "avatar a2", "tune t2")
 		for _, c := range []*peer.Client{own, contact} {
 			w.expectEvents(c, "avatar a2")
 			w.interested(c, "tune")
@@ -100,14 +105,18 @@ func TestFilteredNotifications(t *testing.T) {
 
 		// The events of other services are not filtered.
 		w.interested(contact, "nothing")
-		w.ok(w.svc.Send(element.New("", "message", "type", "headline", "from", pushDomain, "to", "romeo@localhost").Add(
-			element.New(nsPubsubEvent, "event").Add(pepItem{"1", publishing("", "", "n").First().First(), 0}.change("news")))))
+		w.ok(w.svc.Send(element.New("", "message", "type", "headline", "from", pushDomain, "to",
+			"romeo@localhost").Add(
+			element.New(nsPubsubEvent, "event").Add(pepItem{
+				"1", publishing("", "", "n").First().First(), 0,
+			}.change("news")))))
 		w.expectEvents(contact, pushDomain+" news n")
 	})
 }
 
 func subscribing(action, node, jid string) *element.Element {
-	return element.New(nsPubsub, "pubsub").Add(element.New(nsPubsub, action, "node", node, "jid", jid))
+	return element.New(nsPubsub, "pubsub").Add(element.New(nsPubsub, action, "node", node,
+		"jid", jid))
 }
 
 // TestSubscribe subscribes to the devices of somebody who is not a contact, as
@@ -120,7 +129,8 @@ func TestSubscribe(t *testing.T) {
 		w.publishItem(juliet, "avatar", "a1")
 		ask := func(action, node, jid, want string) {
 			t.Helper()
-			reply, _ := nurse.Request(w.ctx(), "set", "juliet@localhost", subscribing(action, node, jid))
+			reply, _ := nurse.Request(w.ctx(), "set", "juliet@localhost",
+				subscribing(action, node, jid))
 			if !strings.Contains(reply.String(), want) {
 				t.Errorf("%s %s for %s: %s, want %s", action, node, jid, reply, want)
 			}
@@ -129,7 +139,8 @@ func TestSubscribe(t *testing.T) {
 		ask("subscribe", "missing", "nurse@localhost", "<item-not-found")
 		ask("subscribe", "devices", "romeo@localhost", "<invalid-jid")
 		for range 2 {
-			ask("subscribe", "devices", "nurse@localhost", "node='devices' jid='nurse@localhost' subid='1' subscription='subscribed'")
+			ask("subscribe", "devices", "nurse@localhost",
+				"node='devices' jid='nurse@localhost' subid='1' subscription='subscribed'")
 			w.expectEvents(nurse, "devices d1")
 		}
 		w.publishItem(juliet, "devices", "d2")
@@ -137,7 +148,8 @@ func TestSubscribe(t *testing.T) {
 
 		// A subscriber who may no longer read the node gets nothing.
 		for _, c := range [][]string{{"whitelist"}, {"open", "devices d3"}} {
-			_, err := juliet.Request(w.ctx(), "set", "", configuring("devices", "pubsub#access_model", c[0]))
+			_, err := juliet.Request(w.ctx(), "set", "",
+				configuring("devices", "pubsub#access_model", c[0]))
 			w.ok(err)
 			w.publishItem(juliet, "devices", "d3")
 			w.expectEvents(nurse, c[1:]...)
@@ -156,7 +168,8 @@ func TestSubscriptionSurvives(t *testing.T) {
 		told, stop := started(t, args...)
 		var clients []*peer.Client
 		for _, user := range []string{"juliet", "nurse"} {
-			c, err := peer.Connect(dialTCP(t, told["clients"]), peer.Login{Domain: "localhost", User: user, Password: "pw"})
+			c, err := peer.Connect(dialTCP(t, told["clients"]),
+				peer.Login{Domain: "localhost", User: user, Password: "pw"})
 			w.ok(err)
 			w.ok(c.Available())
 			w.ping(c)
@@ -164,10 +177,13 @@ func TestSubscriptionSurvives(t *testing.T) {
 		}
 		w.publishItem(clients[0], "devices", text, "pubsub#access_model", "open")
 		if text == "before" {
-			_, err := clients[1].Request(w.ctx(), "set", "juliet@localhost", subscribing("subscribe", "devices", "nurse@localhost"))
+			_, err := clients[1].Request(w.ctx(), "set", "juliet@localhost",
+				subscribing("subscribe", "devices", "nurse@localhost"))
 			w.ok(err)
 		}
-		_, err := clients[1].Receive(w.soon(), func(e *element.Element) bool { return strings.Contains(e.String(), ">"+text+"<") })
+		_, err := clients[1].Receive(w.soon(), func(e *element.Element) bool {
+			return strings.Contains(e.String(), ">"+text+"<")
+		})
 		w.ok(err)
 		stop()
 	}

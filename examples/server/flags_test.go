@@ -61,7 +61,8 @@ var flagValues = map[string]struct {
 	"quiet":            {[]string{"true"}, nil},
 	"webpush":          {[]string{"true"}, nil},
 	// The demo and the load test have their own tests.
-	"demo": {}, "once": {}, "nodes": {}, "load": {}, "load-clients": {}, "load-messages": {}, "load-rate": {}, "load-seconds": {}, "load-only": {},
+	"demo": {}, "once": {}, "nodes": {}, "load": {}, "load-clients": {}, "load-messages": {},
+	"load-rate": {}, "load-seconds": {}, "load-only": {},
 }
 
 // needs lists flags that are necessary for other flags to have an effect.
@@ -73,7 +74,8 @@ func TestFlags(t *testing.T) {
 	}
 	var usage bytes.Buffer
 	run(t.Context(), []string{"-h"}, io.Discard, &usage)
-	for _, m := range regexp.MustCompile(`(?m)^  -(\S+)`).FindAllStringSubmatch(usage.String(), -1) {
+	for _, m := range regexp.MustCompile(`(?m)^  -(\S+)`).FindAllStringSubmatch(usage.String(),
+		-1) {
 		if _, ok := flagValues[m[1]]; !ok {
 			t.Errorf("flagValues has no entry for -%s", m[1])
 		}
@@ -81,7 +83,9 @@ func TestFlags(t *testing.T) {
 	for name, values := range flagValues {
 		args := []string{"-quiet", "-c2s", "127.0.0.1:0", "-component", "127.0.0.1:0"}
 		for _, n := range needs {
-			if strings.Contains(usage.String(), "-"+name+" ") && regexp.MustCompile(`(?m)^  -`+name+` .*\n\s+with -`+n+`:`).MatchString(usage.String()) {
+			if strings.Contains(usage.String(), "-"+name+" ") &&
+				regexp.MustCompile(`(?m)^  -`+name+` .*\n\s+with -`+n+
+					`:`).MatchString(usage.String()) {
 				args = append(args, "-"+n+"="+map[string]string{"webpush": "true", "node": "a"}[n])
 			}
 		}
@@ -97,18 +101,24 @@ func TestFlags(t *testing.T) {
 			began := time.Now()
 			said, code := serves(t, append(args, "-"+name+"="+v))
 			if code == 0 || !strings.Contains(said, want) || time.Since(began) > time.Minute {
-				t.Errorf("-%s=%s: exit code %d after %v, %s", name, v, code, time.Since(began), said)
+				t.Errorf("-%s=%s: exit code %d after %v, %s", name, v, code,
+					time.Since(began), said)
 			}
 		}
 	}
 	if said, _ := serves(t, []string{"spurious"}); !strings.Contains(said, "unexpected argument") {
 		t.Error(said)
 	}
-	if said, _ := serves(t, []string{"-c2s", "127.0.0.1:0", "-component", "127.0.0.1:0", "-quiet", "-nodes", "3"}); !strings.Contains(said, "-nodes has no effect without -demo") {
+	if said, _ := serves(t, []string{
+		"-c2s", "127.0.0.1:0", "-component", "127.0.0.1:0", "-quiet", "-nodes", "3",
+	}); !strings.Contains(said, "-nodes has no effect without -demo") {
 		t.Error(said)
 	}
-	for _, load := range []string{"-load-clients=0", "-load-messages=-1", "-load-rate=-1", "-load-seconds=-1"} {
-		if said, code := serves(t, []string{"-load", load}); code != 2 || !strings.Contains(said, "-load-clients must be at least 1") {
+	for _, load := range []string{
+		"-load-clients=0", "-load-messages=-1", "-load-rate=-1", "-load-seconds=-1",
+	} {
+		if said, code := serves(t, []string{"-load", load}); code != 2 ||
+			!strings.Contains(said, "-load-clients must be at least 1") {
 			t.Error(load, code, said)
 		}
 	}

@@ -38,17 +38,23 @@ func floods() []flood {
 	wide := strings.Repeat("<a/>", 9000)
 	deep := strings.Repeat(strings.Repeat("<a>", 45)+strings.Repeat("</a>", 45), 200)
 	chat := func(to, content string) string {
-		return "<message type='chat' to='" + to + "@localhost'><body>x</body>" + content + "</message>"
+		return "<message type='chat' to='" + to + "@localhost'><body>x</body>" + content +
+			"</message>"
 	}
-	iq := func(typ, content string) string { return "<iq type='" + typ + "' id='q'>" + content + "</iq>" }
+	iq := func(typ, content string) string {
+		return "<iq type='" + typ + "' id='q'>" + content + "</iq>"
+	}
 	pubsub := func(typ, content string) string {
 		return iq(typ, "<pubsub xmlns='"+nsPubsub+"'>"+content+"</pubsub>")
 	}
 	publish := func(node, content string) string {
-		return pubsub("set", "<publish node='"+node+"'><item id='i'><x xmlns='urn:x'>"+content+"</x></item></publish>")
+		return pubsub("set", "<publish node='"+node+"'><item id='i'><x xmlns='urn:x'>"+content+
+			"</x></item></publish>")
 	}
 	always := func(s string) func(int) string { return func(int) string { return s } }
-	once := func(s string) func(int) string { return func(i int) string { return []string{s, ""}[min(i, 1)] } }
+	once := func(s string) func(int) string {
+		return func(i int) string { return []string{s, ""}[min(i, 1)] }
+	}
 	toAll := func(content string) func(int) string {
 		return func(i int) string { return chat(fmt.Sprint("u", i%floodUsers), content) }
 	}
@@ -65,12 +71,15 @@ func floods() []flood {
 		{"requests for acknowledgements", maxSessions, true, always(strings.Repeat("<r xmlns='"+nsSM+"'/>", 1000))},
 		{"archive", maxSessions, true, always(iq("set", "<query xmlns='"+nsMAM+"'/>"))},
 		{"contacts", 1, false, func(i int) string {
-			return iq("set", fmt.Sprint("<query xmlns='", nsRoster, "'><item jid='u", i, "@x' name='", large, "'/></query>"))
+			return iq("set", fmt.Sprint("<query xmlns='", nsRoster, "'><item jid='u", i,
+				"@x' name='", large, "'/></query>"))
 		}},
 		{"nodes", 1, false, func(i int) string { return publish(fmt.Sprint(i, large), "") }},
 		{"one item, many times", 1, false, always(publish("n", large) +
 			pubsub("get", "<items node='n'>"+strings.Repeat("<item id='i'/>", 2000)+"</items>"))},
-		{"items", maxSessions, true, func(i int) string { return publish(fmt.Sprint("n", i%100), wide) }},
+		{"items", maxSessions, true, func(i int) string {
+			return publish(fmt.Sprint("n", i%100), wide)
+		}},
 	}
 }
 
@@ -88,7 +97,9 @@ func TestFlood(t *testing.T) {
 	program := buildServer(t) // without the race detector, which needs much memory
 	for name, dir := range map[string]string{"memory": "", "disk": t.TempDir()} {
 		t.Run(name, func(t *testing.T) {
-			args := []string{"-quiet", "-user", "juliet:pw", "-user", "romeo:pw", "-user", "nurse:pw"}
+			args := []string{
+				"-quiet", "-user", "juliet:pw", "-user", "romeo:pw", "-user", "nurse:pw",
+			}
 			for i := range floodUsers {
 				args = append(args, "-user", fmt.Sprint("u", i, ":pw"))
 			}
@@ -104,14 +115,16 @@ func TestFlood(t *testing.T) {
 				}
 				return c
 			}
-			phone, juliet, romeo := connect("juliet", "phone"), connect("juliet", "laptop"), connect("romeo", "r")
+			phone, juliet, romeo := connect("juliet", "phone"), connect("juliet", "laptop"),
+				connect("romeo", "r")
 			phone.Drop()
 			for _, f := range floods() {
 				stop := f.start(p)
 				// The server's processor time during a wait does not depend on
 				// what else the machine does.
 				var waits, work []time.Duration
-				for end := time.Now().Add(length); time.Now().Before(end) || len(waits) < 5; time.Sleep(50 * time.Millisecond) {
+				for end := time.Now().Add(length); time.Now().Before(end) ||
+					len(waits) < 5; time.Sleep(50 * time.Millisecond) {
 					began := time.Now()
 					before := usageOf(p.cmd.Process.Pid).cpu
 					ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
@@ -128,9 +141,11 @@ func TestFlood(t *testing.T) {
 				slices.Sort(waits)
 				peak := peakMemory(t, p.cmd.Process.Pid)
 				slices.Sort(work)
-				t.Logf("%-30s median wait %6v, median work meanwhile %6v, peak so far %d MB", f.name, waits[len(waits)/2], work[len(work)/2], peak)
+				t.Logf("%-30s median wait %6v, median work meanwhile %6v, peak so far %d MB",
+					f.name, waits[len(waits)/2], work[len(work)/2], peak)
 				if work[len(work)/2] > 500*time.Millisecond {
-					t.Errorf("%s: the server works %v before it delivers a message", f.name, work[len(work)/2])
+					t.Errorf("%s: the server works %v before it delivers a message", f.name,
+						work[len(work)/2])
 				}
 				if peak > 200 {
 					t.Fatalf("%s: the server has used %d MB", f.name, peak)
@@ -161,8 +176,10 @@ func (f flood) start(p *process) (stop func()) {
 				if !f.deaf {
 					go io.Copy(io.Discard, conn)
 				}
-				_, err = fmt.Fprint(conn, streamHeader, "<auth xmlns='", nsSASL, "' mechanism='PLAIN'>AG51cnNlAHB3</auth>", streamHeader,
-					"<iq type='set' id='b'><bind xmlns='", nsBind, "'><resource>r", n, "</resource></bind></iq>",
+				_, err = fmt.Fprint(conn, streamHeader, "<auth xmlns='", nsSASL,
+					"' mechanism='PLAIN'>AG51cnNlAHB3</auth>", streamHeader,
+					"<iq type='set' id='b'><bind xmlns='", nsBind, "'><resource>r", n,
+					"</resource></bind></iq>",
 					"<enable xmlns='", nsSM, "' resume='true'/><presence/>")
 				for ; err == nil && f.next(i) != ""; i++ {
 					_, err = io.WriteString(conn, f.next(i))
@@ -183,6 +200,7 @@ func peakMemory(t *testing.T, pid int) int {
 	if err != nil {
 		t.Fatal(err)
 	}
-	kB, _ := strconv.Atoi(string(bytes.TrimSpace(regexp.MustCompile(`VmHWM:(\s*\d+)`).FindSubmatch(status)[1])))
+	kB, _ := strconv.Atoi(
+		string(bytes.TrimSpace(regexp.MustCompile(`VmHWM:(\s*\d+)`).FindSubmatch(status)[1])))
 	return kB * 1024 / 1e6
 }

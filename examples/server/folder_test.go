@@ -30,7 +30,9 @@ var folders = map[string][]string{
 }
 
 func folderLogin(user, resource string) peer.Login {
-	return peer.Login{Domain: "localhost", User: user, Password: "pw", Resource: resource, Resumable: true}
+	return peer.Login{
+		Domain: "localhost", User: user, Password: "pw", Resource: resource, Resumable: true,
+	}
 }
 
 func TestWriteFolders(t *testing.T) {
@@ -45,23 +47,37 @@ func TestWriteFolders(t *testing.T) {
 		}
 	}
 	for name, args := range folders {
-		p := start(t, filepath.Join(to, name), append([]string{"-user", "juliet:pw", "-user", "romeo:pw", "-record", filepath.Join(to, name+".jsonl")}, args...)...)
+		p := start(t, filepath.Join(to, name),
+			append([]string{
+				"-user", "juliet:pw", "-user", "romeo:pw", "-record",
+				filepath.Join(to, name+".jsonl"),
+			}, args...)...)
 		service, err := peer.ConnectService(p.dialService(), "push.localhost", "s")
 		ok(err)
 		juliet, err := peer.Connect(p.dial(), folderLogin("juliet", "phone"))
 		ok(err)
 		ok(juliet.EnablePush(t.Context(), "push.localhost", "n1", "s3"))
-		_, err = juliet.Request(t.Context(), "set", "", element.New(nsRoster, "query").Add(element.New(nsRoster, "item", "jid", "romeo@localhost", "name", "R")))
+		_, err = juliet.Request(t.Context(), "set", "",
+			element.New(nsRoster, "query").Add(element.New(nsRoster, "item", "jid",
+				"romeo@localhost", "name", "R")))
 		ok(err)
-		_, err = juliet.Request(t.Context(), "set", "", element.New(nsMAM, "prefs", "default", "always").Add(element.New(nsMAM, "never").Add(element.New(nsMAM, "jid").Add("nurse@localhost"))))
+		_, err = juliet.Request(t.Context(), "set", "",
+			element.New(nsMAM, "prefs", "default", "always").Add(element.New(nsMAM,
+				"never").Add(element.New(nsMAM, "jid").Add("nurse@localhost"))))
 		ok(err)
-		_, err = juliet.Request(t.Context(), "set", "", element.New(nsPubsub, "pubsub").Add(element.New(nsPubsub, "publish", "node", "urn:xmpp:bookmarks:1").Add(
-			element.New(nsPubsub, "item", "id", "council@rooms.localhost").Add(element.New("urn:xmpp:bookmarks:1", "conference", "name", "Council")))))
+		_, err = juliet.Request(t.Context(), "set", "",
+			element.New(nsPubsub,
+				"pubsub").Add(element.New(nsPubsub, "publish", "node", "urn:xmpp:bookmarks:1").Add(
+				element.New(nsPubsub, "item", "id",
+					"council@rooms.localhost").Add(element.New("urn:xmpp:bookmarks:1", "conference",
+					"name", "Council")))))
 		ok(err)
 		juliet.Close()
 		romeo, err := peer.Connect(p.dial(), folderLogin("romeo", "balcony"))
 		ok(err)
-		for _, text := range []string{"He jests at scars", "that never felt a wound. 🌒", "<But soft>"} {
+		for _, text := range []string{
+			"He jests at scars", "that never felt a wound. 🌒", "<But soft>",
+		} {
 			_, err := romeo.Chat("juliet@localhost", text)
 			ok(err)
 		}
@@ -87,7 +103,8 @@ func TestStoredFolders(t *testing.T) {
 			t.Parallel()
 			dir := t.TempDir()
 			ok(t, os.CopyFS(dir, os.DirFS(filepath.Join("testdata", from, name))))
-			p := start(t, dir, append([]string{"-user", "juliet:pw", "-user", "romeo:pw"}, args...)...)
+			p := start(t, dir,
+				append([]string{"-user", "juliet:pw", "-user", "romeo:pw"}, args...)...)
 			defer p.end(syscall.SIGTERM)
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
@@ -102,7 +119,9 @@ func TestStoredFolders(t *testing.T) {
 				t.Errorf("published %+v, %v", n, err)
 			}
 
-			texts := []string{"He jests at scars", "that never felt a wound. 🌒", "<But soft>", "what light"}
+			texts := []string{
+				"He jests at scars", "that never felt a wound. 🌒", "<But soft>", "what light",
+			}
 			juliet, err := peer.Connect(p.dial(), folderLogin("juliet", "laptop"))
 			ok(t, err)
 			ok(t, juliet.Available())

@@ -31,16 +31,19 @@ func TestForgeries(t *testing.T) {
 		genuine := element.New(nsStanID, "stanza-id", "id", "genuine", "by", pushDomain)
 		for _, send := range []func(*element.Element) error{romeo.Send, w.svc.Send} {
 			for _, typ := range []string{"", "chat", "headline", "groupchat", "error", "unknown"} {
-				w.ok(send(element.New("", "message", "type", typ, "id", "m", "from", pushDomain, "to", juliet.JID).
+				w.ok(send(element.New("", "message", "type", typ, "id", "m", "from", pushDomain,
+					"to", juliet.JID).
 					Add(element.New("", "body").Add("Hi"), genuine).Add(forgeries...)))
 				m, err := juliet.Receive(w.ctx(), withID("m"))
 				w.ok(err)
-				if got := m.String(); strings.Contains(got, "forged") || !strings.Contains(got, "genuine") {
+				if got := m.String(); strings.Contains(got, "forged") ||
+					!strings.Contains(got, "genuine") {
 					t.Errorf("received %s", got)
 				}
 			}
 			for _, ns := range []string{nsRoster, "urn:xmpp:blocking"} {
-				w.ok(send(element.New("", "iq", "type", "set", "id", "q", "from", pushDomain, "to", juliet.JID).
+				w.ok(send(element.New("", "iq", "type", "set", "id", "q", "from", pushDomain, "to",
+					juliet.JID).
 					Add(element.New(ns, "query"))))
 				w.nothing(juliet, "a forged push", withID("q"))
 			}
@@ -57,10 +60,12 @@ func TestForgeries(t *testing.T) {
 
 		// A room may send results after the client has queried its archive.
 		const room = "verona@" + pushDomain
-		w.ok(juliet.Send(element.New("", "iq", "type", "set", "id", "a", "to", room).Add(element.New(nsMAM, "query"))))
+		w.ok(juliet.Send(element.New("", "iq", "type", "set", "id", "a", "to",
+			room).Add(element.New(nsMAM, "query"))))
 		w.ok(juliet.Settle(w.ctx()))
 		for from, want := range map[string]bool{room: true, room + "/tybalt": false} {
-			w.ok(w.svc.Send(element.New("", "message", "id", "r", "from", from, "to", juliet.JID).Add(element.New(nsMAM, "result"))))
+			w.ok(w.svc.Send(element.New("", "message", "id", "r", "from", from, "to",
+				juliet.JID).Add(element.New(nsMAM, "result"))))
 			m, err := juliet.Receive(w.ctx(), withID("r"))
 			w.ok(err)
 			if got := m.Child(nsMAM, "result") != nil; got != want {

@@ -29,7 +29,8 @@ type goxClient struct {
 func goxConnect(t *testing.T, port, user string) *goxClient {
 	t.Helper()
 	c, err := gox.Options{
-		Host: "127.0.0.1:" + port, User: user + "@localhost", Password: "pässword", NoTLS: true, StartTLS: true, Mechanism: "PLAIN", Session: true,
+		Host: "127.0.0.1:" + port, User: user + "@localhost", Password: "pässword", NoTLS: true,
+		StartTLS: true, Mechanism: "PLAIN", Session: true,
 		TLSConfig: &tls.Config{InsecureSkipVerify: true}, DialTimeout: 10 * time.Second,
 	}.NewClient()
 	if err != nil {
@@ -99,7 +100,8 @@ func TestGoXMPP(t *testing.T) {
 	}
 	t.Parallel()
 	srv, c2s, components := listening(t)
-	service, err := peer.ConnectService(dialTCP(t, "127.0.0.1:"+components), pushDomain, "component secret")
+	service, err := peer.ConnectService(dialTCP(t, "127.0.0.1:"+components), pushDomain,
+		"component secret")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -118,7 +120,8 @@ func TestGoXMPP(t *testing.T) {
 	}
 	enable := func(id string) {
 		t.Helper()
-		if _, err := phone.RawInformation(phone.JID(), "juliet@localhost", id, "set", "<enable xmlns='urn:xmpp:push:0' jid='"+pushDomain+"' node='n1'/>"); err != nil {
+		if _, err := phone.RawInformation(phone.JID(), "juliet@localhost", id, "set",
+			"<enable xmlns='urn:xmpp:push:0' jid='"+pushDomain+"' node='n1'/>"); err != nil {
 			t.Fatal(err)
 		}
 		phone.expect(t, "result "+id)
@@ -131,7 +134,9 @@ func TestGoXMPP(t *testing.T) {
 	romeo := goxConnect(t, c2s, "romeo")
 	chat := func(text string) {
 		t.Helper()
-		if _, _, err := romeo.Send(gox.Chat{Remote: "juliet@localhost", Type: "chat", Text: text}); err != nil {
+		if _, _, err := romeo.Send(gox.Chat{
+			Remote: "juliet@localhost", Type: "chat", Text: text,
+		}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -147,7 +152,8 @@ func TestGoXMPP(t *testing.T) {
 	if got := next(1500 * time.Millisecond); got != "nothing" {
 		t.Errorf("the phone is online, but was notified: %s", got)
 	}
-	if _, err := phone.RawInformation(phone.JID(), "juliet@localhost", "a1", "set", "<query xmlns='urn:xmpp:mam:2'/>"); err != nil {
+	if _, err := phone.RawInformation(phone.JID(), "juliet@localhost", "a1", "set",
+		"<query xmlns='urn:xmpp:mam:2'/>"); err != nil {
 		t.Fatal(err)
 	}
 	phone.expect(t, "archive: are you there?", "archive: here you are", "result a1")

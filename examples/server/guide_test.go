@@ -37,12 +37,14 @@ func TestGuide(t *testing.T) {
 		if err := os.WriteFile(source, []byte(program), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if out, err := exec.Command("go", "build", "-o", binary, source).CombinedOutput(); err != nil {
+		if out, err := exec.Command("go", "build", "-o", binary,
+			source).CombinedOutput(); err != nil {
 			t.Fatalf("%v\n%s\n%s", err, out, program)
 		}
 		cmd := exec.Command(binary)
 		cmd.Dir = dir
-		if out, err := cmd.CombinedOutput(); err != nil || strings.Count(string(out), "ring: <iq") != 1 {
+		if out, err := cmd.CombinedOutput(); err != nil ||
+			strings.Count(string(out), "ring: <iq") != 1 {
 			t.Fatalf("the phone did not ring once: %v\n%s", err, out)
 		}
 	}

@@ -49,15 +49,21 @@ func (l loudLogger) Handle(ctx context.Context, r slog.Record) error {
 func TestPanicEndsOneStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var logged bytes.Buffer
-		w := newWorldLogged(t, 3, push.Policy{}, slog.New(loudLogger{slog.NewTextHandler(&logged, nil), "unusable chat settings"}))
-		phone, laptop, romeo := w.connect("juliet", "phone"), w.connect("juliet", "laptop"), w.connect("romeo", "balcony")
+		w := newWorldLogged(t, 3, push.Policy{},
+			slog.New(loudLogger{slog.NewTextHandler(&logged, nil), "unusable chat settings"}))
+		phone, laptop, romeo := w.connect("juliet", "phone"), w.connect("juliet", "laptop"),
+			w.connect("romeo", "balcony")
 		notify := element.New(wishes.NSChatSettings, "notify")
 		for i := range wishes.MaxChatSettings + 1 {
-			notify.Add(element.New(wishes.NSChatSettings, "never", "identity-category", "client", "identity-type", fmt.Sprint("t", i)))
+			notify.Add(element.New(wishes.NSChatSettings, "never", "identity-category", "client",
+				"identity-type", fmt.Sprint("t", i)))
 		}
-		bad := element.New(nsBookmarks, "conference").Add(element.New(nsBookmarks, "extensions").Add(notify))
-		_, err := laptop.Request(w.ctx(), "set", "", element.New(nsPubsub, "pubsub").Add(element.New(nsPubsub, "publish", "node", nsBookmarks).Add(
-			element.New(nsPubsub, "item", "id", "verona@rooms.localhost").Add(bad))))
+		bad := element.New(nsBookmarks,
+			"conference").Add(element.New(nsBookmarks, "extensions").Add(notify))
+		_, err := laptop.Request(w.ctx(), "set", "",
+			element.New(nsPubsub,
+				"pubsub").Add(element.New(nsPubsub, "publish", "node", nsBookmarks).Add(
+				element.New(nsPubsub, "item", "id", "verona@rooms.localhost").Add(bad))))
 		if err != peer.ErrGone {
 			t.Fatalf("the server did not panic: %v", err)
 		}
@@ -66,7 +72,8 @@ func TestPanicEndsOneStream(t *testing.T) {
 		w.ok(phone.Body(w.ctx(), "still here?"))
 		laptop = w.resume(laptop)
 		w.ok(laptop.Settle(w.ctx()))
-		if log := logged.String(); !strings.Contains(log, "this server's code panicked") || !strings.Contains(log, "updateChatInfo") {
+		if log := logged.String(); !strings.Contains(log, "this server's code panicked") ||
+			!strings.Contains(log, "updateChatInfo") {
 			t.Errorf("logged: %s", log)
 		}
 		for _, c := range []*peer.Client{phone, laptop, romeo} {
@@ -148,24 +155,29 @@ func TestStrangersPerAddress(t *testing.T) {
 		w := newWorld(t, 1)
 		w.srv.cfg.StrangersPerAddress = 3
 		at := func(ip string, serve func(net.Conn)) net.Conn {
-			return pipe(func(c net.Conn) { serve(&from{c, &net.TCPAddr{IP: net.ParseIP(ip), Port: 40000}}) })
+			return pipe(func(c net.Conn) {
+				serve(&from{c, &net.TCPAddr{IP: net.ParseIP(ip), Port: 40000}})
+			})
 		}
 		over := func(c net.Conn) bool {
 			c.SetReadDeadline(time.Now().Add(time.Second))
 			_, err := c.Read(make([]byte, 1))
 			return errors.Is(err, io.EOF)
 		}
-		component, err := peer.ConnectService(at("192.0.2.1", w.srv.ServeComponent), "other.localhost", "secret")
+		component, err := peer.ConnectService(at("192.0.2.1", w.srv.ServeComponent),
+			"other.localhost", "secret")
 		w.ok(err)
 		for i := range 3 {
-			if over(at("192.0.2.1", w.srv.ServeClient)) || over(at(fmt.Sprint("2001:db8::", i), w.srv.ServeComponent)) {
+			if over(at("192.0.2.1", w.srv.ServeClient)) ||
+				over(at(fmt.Sprint("2001:db8::", i), w.srv.ServeComponent)) {
 				t.Errorf("connection %d was refused", i)
 			}
 		}
 		for _, c := range []struct {
 			ip   string
 			over bool
-		}{{"192.0.2.1", true}, {"::ffff:192.0.2.1", true}, {"2001:db8::ffff:1", true}, {"192.0.2.2", false}, {"2001:db8:0:1::1", false}, {"127.0.0.1", false}} {
+		}{{"192.0.2.1", true}, {"::ffff:192.0.2.1", true}, {"2001:db8::ffff:1", true},
+			{"192.0.2.2", false}, {"2001:db8:0:1::1", false}, {"127.0.0.1", false}} {
 			if got := over(at(c.ip, w.srv.ServeClient)); got != c.over {
 				t.Errorf("%s: closed at once: %v", c.ip, got)
 			}
@@ -175,7 +187,8 @@ func TestStrangersPerAddress(t *testing.T) {
 				t.Error("a connection from this machine was refused")
 			}
 		}
-		w.ok(component.Send(element.New("", "message", "from", "other.localhost", "to", "juliet@localhost").Add(element.New("", "body").Add("still here"))))
+		w.ok(component.Send(element.New("", "message", "from", "other.localhost", "to",
+			"juliet@localhost").Add(element.New("", "body").Add("still here"))))
 		time.Sleep(negotiateTimeout + 5*time.Second)
 		synctest.Wait()
 		if n := len(w.srv.strangers.counts); n != 0 {
@@ -193,7 +206,9 @@ func TestResumeOthersSession(t *testing.T) {
 	bubble(t, func(w *world) {
 		phone := w.connect("juliet", "phone")
 		w.drop(phone)
-		if _, err := phone.ResumeAs(pipe(w.srv.ServeClient), peer.Login{Domain: "localhost", User: "romeo", Password: "pw"}); err == nil || !strings.Contains(err.Error(), "item-not-found") {
+		if _, err := phone.ResumeAs(pipe(w.srv.ServeClient), peer.Login{
+			Domain: "localhost", User: "romeo", Password: "pw",
+		}); err == nil || !strings.Contains(err.Error(), "item-not-found") {
 			t.Errorf("romeo resuming juliet's session: got %v, want item-not-found", err)
 		}
 		phone = w.resume(phone)
@@ -210,7 +225,8 @@ func TestResumeConcurrently(t *testing.T) {
 		var id string
 		conn := pipe(w.srv.ServeClient)
 		say := func(c net.Conn, what string) { go c.Write([]byte(what)) }
-		in := streamHeader + "<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>" + base64.StdEncoding.EncodeToString([]byte("\x00juliet\x00pw")) + "</auth>" + streamHeader
+		in := streamHeader + "<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>" +
+			base64.StdEncoding.EncodeToString([]byte("\x00juliet\x00pw")) + "</auth>" + streamHeader
 		say(conn, in+"<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq><enable xmlns='urn:xmpp:sm:3' resume='true'/><presence/>")
 		type heard struct {
 			text string
@@ -273,7 +289,8 @@ func TestResumeConcurrently(t *testing.T) {
 		}
 		mu.Unlock()
 		if have != 1 || len(w.srv.sessions("juliet")) != 1 {
-			t.Errorf("%d streams have the session, want 1; sessions: %v", have, w.srv.sessions("juliet"))
+			t.Errorf("%d streams have the session, want 1; sessions: %v", have,
+				w.srv.sessions("juliet"))
 		}
 		for _, c := range append(all, conn) {
 			c.Close()
@@ -291,7 +308,8 @@ func TestEnableManyNodes(t *testing.T) {
 		w := newWorldLogged(t, 1, push.Policy{}, nil)
 		phone := w.connect("juliet", "phone")
 		for i := range 2000 {
-			w.ok(phone.EnablePush(w.ctx(), fmt.Sprintf("p%d.localhost", i%1000), fmt.Sprint("node", i), strings.Repeat("s", 1000)))
+			w.ok(phone.EnablePush(w.ctx(), fmt.Sprintf("p%d.localhost", i%1000),
+				fmt.Sprint("node", i), strings.Repeat("s", 1000)))
 		}
 		st, err := w.srv.push.engine.Inspect(w.ctx(), "juliet@localhost")
 		w.ok(err)
@@ -332,7 +350,8 @@ func TestAccountLimits(t *testing.T) {
 
 		juliet, romeo := w.connect("juliet", "phone"), w.connect("romeo", "balcony")
 		for i := range maxContacts + 10 {
-			w.ok(w.svc.Send(element.New("", "presence", "type", "subscribe", "from", fmt.Sprint("u", i, "@"+pushDomain), "to", "juliet@localhost")))
+			w.ok(w.svc.Send(element.New("", "presence", "type", "subscribe", "from",
+				fmt.Sprint("u", i, "@"+pushDomain), "to", "juliet@localhost")))
 		}
 		synctest.Wait()
 		if n := len(w.srv.accountNamed("juliet").roster); n != maxRequests {
@@ -352,11 +371,14 @@ func TestAccountLimits(t *testing.T) {
 		stored := 0
 		for i := 0; i < 100 && err == nil; i++ {
 			_, err = juliet.Request(w.ctx(), "set", "", element.New(nsPubsub, "pubsub").Add(
-				element.New(nsPubsub, "publish", "node", "urn:example").Add(element.New(nsPubsub, "item", "id", fmt.Sprint(i)).Add(element.New("urn:example", "x").Add(large))),
-				element.New(nsPubsub, "publish-options").Add(element.Form("submit", nsPubsubOpts, "pubsub#max_items", "max"))))
+				element.New(nsPubsub, "publish", "node", "urn:example").Add(element.New(nsPubsub,
+					"item", "id", fmt.Sprint(i)).Add(element.New("urn:example", "x").Add(large))),
+				element.New(nsPubsub, "publish-options").Add(element.Form("submit", nsPubsubOpts,
+					"pubsub#max_items", "max"))))
 			stored += len(large)
 		}
-		if err == nil || !strings.Contains(err.Error(), "resource-constraint") || stored > maxPEPBytes+2*len(large) {
+		if err == nil || !strings.Contains(err.Error(), "resource-constraint") ||
+			stored > maxPEPBytes+2*len(large) {
 			t.Errorf("%d bytes published, then %v, want resource-constraint", stored, err)
 		}
 		juliet.Close()
@@ -368,7 +390,8 @@ func TestAccountLimits(t *testing.T) {
 // this error.
 func (w *world) refusedSet(c *peer.Client, payload *element.Element, want string) {
 	w.t.Helper()
-	if _, err := c.Request(w.ctx(), "set", "", payload); err == nil || !strings.Contains(err.Error(), "<"+want) {
+	if _, err := c.Request(w.ctx(), "set", "", payload); err == nil ||
+		!strings.Contains(err.Error(), "<"+want) {
 		w.t.Errorf("answered %v, want %s", err, want)
 	}
 }
@@ -388,11 +411,14 @@ func TestLargeStanzasAfterRestart(t *testing.T) {
 		}
 	}
 	connect := func(user, resource string) *peer.Client {
-		c, err := peer.Connect(p.dial(), peer.Login{Domain: "localhost", User: user, Password: "pw", Resource: resource, Resumable: true})
+		c, err := peer.Connect(p.dial(), peer.Login{
+			Domain: "localhost", User: user, Password: "pw", Resource: resource, Resumable: true,
+		})
 		ok(err)
 		return c
 	}
-	phone, laptop, romeo := connect("juliet", "phone"), connect("juliet", "laptop"), connect("romeo", "r")
+	phone, laptop, romeo := connect("juliet", "phone"), connect("juliet", "laptop"),
+		connect("romeo", "r")
 	for _, c := range []*peer.Client{phone, laptop} {
 		ok(c.EnableCarbons(t.Context()))
 	}
@@ -402,9 +428,11 @@ func TestLargeStanzasAfterRestart(t *testing.T) {
 	laptop.Drop()
 	texts := []string{strings.Repeat(">", 250_000), strings.Repeat("'", 1000)}
 	for _, text := range texts {
-		ok(romeo.Raw([]byte("<message type='chat' to='juliet@localhost'><body>" + text + "</body></message>")))
+		ok(romeo.Raw([]byte("<message type='chat' to='juliet@localhost'><body>" + text +
+			"</body></message>")))
 	}
-	deep := element.New("", "message", "type", "chat", "to", "juliet@localhost").Add(element.New("", "body").Add("deep"))
+	deep := element.New("", "message", "type", "chat", "to",
+		"juliet@localhost").Add(element.New("", "body").Add("deep"))
 	at := deep
 	for range 46 {
 		next := element.New("urn:example", "x")
@@ -439,7 +467,8 @@ func TestDiskFull(t *testing.T) {
 	}
 	t.Parallel()
 	dir := t.TempDir()
-	if out, err := exec.Command("mount", "-t", "tmpfs", "-o", "size=4m", "tmpfs", dir).CombinedOutput(); err != nil {
+	if out, err := exec.Command("mount", "-t", "tmpfs", "-o", "size=4m", "tmpfs",
+		dir).CombinedOutput(); err != nil {
 		t.Skipf("cannot mount tmpfs, which requires root on Linux: %s", out)
 	}
 	defer exec.Command("umount", dir).Run()
@@ -452,7 +481,9 @@ func TestDiskFull(t *testing.T) {
 	}
 	p := start(t, dir, args...)
 	login := func(user string) peer.Login {
-		return peer.Login{Domain: "localhost", User: user, Password: "pw", Resource: "r", Resumable: true}
+		return peer.Login{
+			Domain: "localhost", User: user, Password: "pw", Resource: "r", Resumable: true,
+		}
 	}
 	service, err := peer.ConnectService(p.dialService(), pushDomain, "s")
 	ok(err)

@@ -52,10 +52,13 @@ func isolated(t *testing.T) bool {
 	if os.Getuid() != 0 {
 		unshare = append(unshare, "--map-root-user")
 	}
-	if out, err := exec.Command("unshare", append(unshare, "sh", "-c", "which ip prosody")...).CombinedOutput(); err != nil {
-		missing(t, fmt.Sprintf("network namespaces, iproute2, prosody and lua-unbound (%v: %s)", err, out))
+	if out, err := exec.Command("unshare",
+		append(unshare, "sh", "-c", "which ip prosody")...).CombinedOutput(); err != nil {
+		missing(t,
+			fmt.Sprintf("network namespaces, iproute2, prosody and lua-unbound (%v: %s)", err, out))
 	}
-	cmd := exec.Command("unshare", append(unshare, os.Args[0], "-test.run", "^"+t.Name()+"$", "-test.timeout", "4m")...)
+	cmd := exec.Command("unshare",
+		append(unshare, os.Args[0], "-test.run", "^"+t.Name()+"$", "-test.timeout", "4m")...)
 	cmd.Env = append(os.Environ(), "SERVER_TEST_ISOLATED=1", "PUSH_REQUIRE_PEERS=1")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	out, err := cmd.CombinedOutput()
@@ -104,7 +107,9 @@ type lab struct {
 func newLab(t *testing.T, login string) *lab {
 	serveDNS(t)
 	root := issue(t, nil, "Root CA")
-	l := &lab{world: &world{t: t}, issuer: issue(t, root, "Middle CA"), nodes: make(chan string, 100)}
+	l := &lab{
+		world: &world{t: t}, issuer: issue(t, root, "Middle CA"), nodes: make(chan string, 100),
+	}
 	l.cert, l.key = written(t, ""), written(t, "")
 	l.renew(issue(t, l.issuer, "example.com"))
 	roots, theirs := written(t, root.cert), issue(t, root, remoteService)
@@ -127,21 +132,22 @@ func newLab(t *testing.T, login string) *lab {
 	})
 	connected := make(chan struct{})
 	defer close(connected)
-	l.service, err = peer.ConnectComponent(dialTCP(t, prosody.Components), remoteService, "secret", func(st *element.Element) {
-		<-connected
-		if st.Name.Local != "iq" || st.Get("type") == "error" {
-			return
-		}
-		reply := element.Result(st)
-		if st.Child(nsCommands, "command") != nil {
-			reply.Add(element.New(nsCommands, "command", "status", "completed").Add(
-				element.Form("result", "", "node", "node of "+st.Get("from"))))
-		}
-		l.service.Send(reply)
-		if publish := st.Child(nsPubsub, "pubsub").Child(nsPubsub, "publish"); publish != nil {
-			l.nodes <- publish.Get("node")
-		}
-	})
+	l.service, err = peer.ConnectComponent(dialTCP(t, prosody.Components), remoteService, "secret",
+		func(st *element.Element) {
+			<-connected
+			if st.Name.Local != "iq" || st.Get("type") == "error" {
+				return
+			}
+			reply := element.Result(st)
+			if st.Child(nsCommands, "command") != nil {
+				reply.Add(element.New(nsCommands, "command", "status", "completed").Add(
+					element.Form("result", "", "node", "node of "+st.Get("from"))))
+			}
+			l.service.Send(reply)
+			if publish := st.Child(nsPubsub, "pubsub").Child(nsPubsub, "publish"); publish != nil {
+				l.nodes <- publish.Get("node")
+			}
+		})
 	l.ok(err)
 	return l
 }
@@ -154,13 +160,16 @@ func (l *lab) renew(c *issued) {
 // flags returns the server's flags, for a listener at 127.0.0.host.
 func (l *lab) flags(host int, more ...string) []string {
 	return append([]string{
-		"-domain", "example.com", "-certificate", l.cert, "-key", l.key, "-s2s", fmt.Sprint("127.0.0.", host, ":5269"),
-		"-s2s-network", "127.0.0.0/8", "-user", "juliet:pw", "-user", "romeo:pw", "-policy", "min-interval=off",
+		"-domain", "example.com", "-certificate", l.cert, "-key", l.key, "-s2s",
+		fmt.Sprint("127.0.0.", host, ":5269"),
+		"-s2s-network", "127.0.0.0/8", "-user", "juliet:pw", "-user", "romeo:pw", "-policy",
+		"min-interval=off",
 	}, more...)
 }
 
 func (l *lab) login(p *process, user string) *peer.Client {
-	c, err := peer.Connect(p.dial(), peer.Login{Domain: "example.com", User: user, Password: "pw", Resource: "phone"})
+	c, err := peer.Connect(p.dial(),
+		peer.Login{Domain: "example.com", User: user, Password: "pw", Resource: "phone"})
 	l.ok(err)
 	return c
 }
@@ -205,7 +214,9 @@ func TestLink(t *testing.T) {
 	l := newLab(t, "saslauth")
 	check := func(want string, code int, args ...string) {
 		t.Helper()
-		cmd := exec.Command(os.Args[0], append(l.flags(2, "-once", "-c2s", "127.0.0.1:0", "-component", "127.0.0.1:0"), args...)...)
+		cmd := exec.Command(os.Args[0],
+			append(l.flags(2, "-once", "-c2s", "127.0.0.1:0", "-component", "127.0.0.1:0"),
+				args...)...)
 		cmd.Env = append(os.Environ(), "SERVER_TEST_RUN=1")
 		out, _ := cmd.CombinedOutput()
 		t.Logf("%s", out)
@@ -214,9 +225,11 @@ func TestLink(t *testing.T) {
 	}
 	check(`check +passed: `+remoteService, 0, "-s2s-check", remoteService)
 	check(`check +failed: .*typo.example.net.*DNS`, 1, "-s2s-check", "typo.example.net")
-	check(`check +failed: .*`+remoteService, 1, "-s2s-check", remoteService, "-s2s-service", "other.example.net")
+	check(`check +failed: .*`+remoteService, 1, "-s2s-check", remoteService, "-s2s-service",
+		"other.example.net")
 	alone := issue(t, l.issuer, "example.com")
-	check(`the whole chain`, 1, "-s2s-check", remoteService, "-certificate", written(t, alone.cert), "-key", written(t, alone.key))
+	check(`the whole chain`, 1, "-s2s-check", remoteService, "-certificate", written(t, alone.cert),
+		"-key", written(t, alone.key))
 
 	// Prosody refuses the certificate until it is renewed.
 	l.renew(issue(t, l.issuer, "example.org"))
@@ -236,14 +249,17 @@ func TestLink(t *testing.T) {
 	l.ring(romeo, "juliet", node)
 
 	// The link carries nothing but push.
-	l.refused(romeo, "somebody@"+remoteService, element.New(nsPing, "ping"), "remote-server-not-found")
+	l.refused(romeo, "somebody@"+remoteService, element.New(nsPing, "ping"),
+		"remote-server-not-found")
 	l.refused(romeo, remoteService, element.New("vcard-temp", "vCard"), "remote-server-not-found")
 
 	// The service ends the registration. Its reply to a ping follows the notice
 	// on one stream.
-	l.ok(l.service.Send(element.New("", "message", "from", remoteService, "to", "juliet@example.com").Add(
+	l.ok(l.service.Send(element.New("", "message", "from", remoteService, "to",
+		"juliet@example.com").Add(
 		element.New(nsPubsub, "pubsub", "node", node).Add(
-			element.New(nsPubsub, "affiliation", "jid", "juliet@example.com", "affiliation", "none")))))
+			element.New(nsPubsub, "affiliation", "jid", "juliet@example.com", "affiliation",
+				"none")))))
 	_, err = romeo.Request(l.patiently(), "get", remoteService, element.New(nsPing, "ping"))
 	l.ok(err)
 
@@ -251,7 +267,8 @@ func TestLink(t *testing.T) {
 	local, err := peer.ConnectService(p.dialService(), "local.example.com", "pw")
 	l.ok(err)
 	laptop := l.login(p, "juliet")
-	_, err = laptop.Request(l.patiently(), "set", "", element.New(push.NS, "enable", "jid", local.Domain, "node", "n"))
+	_, err = laptop.Request(l.patiently(), "set", "",
+		element.New(push.NS, "enable", "jid", local.Domain, "node", "n"))
 	l.ok(err)
 	laptop.Close()
 	romeo.Chat("juliet@example.com", "hello")
@@ -274,7 +291,8 @@ func TestLinkInCluster(t *testing.T) {
 	ready := make(chan struct{})
 	for i := range nodes {
 		flags := l.flags(2+i, "-quiet", "-node", fmt.Sprint("n", i), "-cluster-secret", "shared",
-			"-cluster", fmt.Sprint("127.0.0.1:", 6000+i), "-routes", fmt.Sprint("127.0.0.1:", 6000+(i+1)%3, ",127.0.0.1:", 6000+(i+2)%3))
+			"-cluster", fmt.Sprint("127.0.0.1:", 6000+i), "-routes",
+			fmt.Sprint("127.0.0.1:", 6000+(i+1)%3, ",127.0.0.1:", 6000+(i+2)%3))
 		for _, user := range users {
 			flags = append(flags, "-user", user+":pw")
 		}

@@ -33,7 +33,8 @@ func started(t *testing.T, args ...string) (told map[string]string, stop func())
 	var errs bytes.Buffer
 	done := make(chan int)
 	go func() {
-		code := run(ctx, append([]string{"-c2s", "127.0.0.1:0", "-component", "127.0.0.1:0"}, args...), w, &errs)
+		code := run(ctx,
+			append([]string{"-c2s", "127.0.0.1:0", "-component", "127.0.0.1:0"}, args...), w, &errs)
 		w.Close()
 		done <- code
 	}()
@@ -71,8 +72,12 @@ func dialTCP(t testing.TB, told string) net.Conn {
 func TestRestart(t *testing.T) {
 	dir := t.TempDir()
 	recording := filepath.Join(dir, "trace.jsonl")
-	args := []string{"-data", dir, "-user", "juliet:pw", "-component-secret", "s", "-record", recording}
-	juliet := peer.Login{Domain: "localhost", User: "juliet", Password: "pw", Resource: "phone", Resumable: true}
+	args := []string{
+		"-data", dir, "-user", "juliet:pw", "-component-secret", "s", "-record", recording,
+	}
+	juliet := peer.Login{
+		Domain: "localhost", User: "juliet", Password: "pw", Resource: "phone", Resumable: true,
+	}
 	for round := range 2 {
 		told, stop := started(t, args...)
 		service, err := peer.ConnectService(dialTCP(t, told["components"]), "push.localhost", "s")
@@ -118,7 +123,9 @@ func TestRestart(t *testing.T) {
 		}
 		seen[rec.Type] = true
 	}
-	for _, want := range []string{"config", "session-open", "archive-added", "offline", "publish-result", "session-close"} {
+	for _, want := range []string{
+		"config", "session-open", "archive-added", "offline", "publish-result", "session-close",
+	} {
 		if !seen[want] {
 			t.Errorf("the recording has no %s: %v", want, seen)
 		}
@@ -148,7 +155,8 @@ func TestDemoReplays(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := runScript(t.Context(), newTimeline(testWriter{t}), push.Observers(rec.Observer(), history.Observer(), told(&live)), pipes, 1); err != nil {
+		if err := runScript(t.Context(), newTimeline(testWriter{t}),
+			push.Observers(rec.Observer(), history.Observer(), told(&live)), pipes, 1); err != nil {
 			t.Error(err)
 		}
 		if took := time.Since(began); took > 8*time.Second {
@@ -161,11 +169,18 @@ func TestDemoReplays(t *testing.T) {
 	})
 	// The pages use another Engine, as they do after the demo. The history must
 	// contain the policy of the first one.
-	other, err := push.New(push.Config{Host: "localhost", Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })})
+	other, err := push.New(push.Config{
+		Host: "localhost",
+		Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+			return nil
+		}),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	pages, err := pushhttp.New(pushhttp.Config{Engine: other, History: history, LoopbackDevelopment: true})
+	pages, err := pushhttp.New(pushhttp.Config{
+		Engine: other, History: history, LoopbackDevelopment: true,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -173,7 +188,9 @@ func TestDemoReplays(t *testing.T) {
 	r.RemoteAddr = "127.0.0.1:1"
 	w := httptest.NewRecorder()
 	pages.ServeHTTP(w, r)
-	for what, recording := range map[string]string{"recording": file.String(), "download": w.Body.String()} {
+	for what, recording := range map[string]string{
+		"recording": file.String(), "download": w.Body.String(),
+	} {
 		for _, text := range []string{"sweet sorrow", "s3cret"} {
 			if strings.Contains(recording, text) {
 				t.Errorf("%q must not be in the %s", text, what)
@@ -190,7 +207,8 @@ func TestDemoReplays(t *testing.T) {
 			t.Fatal(err)
 		}
 		if len(live) < 20 || !slices.Equal(live, again) {
-			t.Errorf("live:\n%s\n\n%s:\n%s", strings.Join(live, "\n"), what, strings.Join(again, "\n"))
+			t.Errorf("live:\n%s\n\n%s:\n%s", strings.Join(live, "\n"), what,
+				strings.Join(again, "\n"))
 		}
 	}
 }
@@ -204,7 +222,8 @@ func told(to *[]string) *push.Observer {
 			defer mu.Unlock()
 			for _, v := range d.Verdicts {
 				if d.Account == "juliet@localhost" {
-					*to = append(*to, fmt.Sprint(ev.Name(), " ", v.Node, " ", v.Notify, " ", v.Class, " ", v.Rule, ": ", v.Reason))
+					*to = append(*to, fmt.Sprint(ev.Name(), " ", v.Node, " ", v.Notify, " ",
+						v.Class, " ", v.Rule, ": ", v.Reason))
 				}
 			}
 		},
@@ -212,7 +231,8 @@ func told(to *[]string) *push.Observer {
 			mu.Lock()
 			defer mu.Unlock()
 			if n.Account == "juliet@localhost" {
-				*to = append(*to, fmt.Sprint("publish ", n.Node, " ", n.Class, " ", n.Count, " try ", n.Try))
+				*to = append(*to,
+					fmt.Sprint("publish ", n.Node, " ", n.Class, " ", n.Count, " try ", n.Try))
 			}
 		},
 	}
@@ -226,7 +246,9 @@ func (unclosed) Close() error { return nil }
 func TestInspector(t *testing.T) {
 	told, stop := started(t, "-inspect", "127.0.0.1:0", "-user", "juliet:pw")
 	defer stop()
-	phone, err := peer.Connect(dialTCP(t, told["clients"]), peer.Login{Domain: "localhost", User: "juliet", Password: "pw", Resource: "phone", Resumable: true})
+	phone, err := peer.Connect(dialTCP(t, told["clients"]), peer.Login{
+		Domain: "localhost", User: "juliet", Password: "pw", Resource: "phone", Resumable: true,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -241,7 +263,8 @@ func TestInspector(t *testing.T) {
 	}
 	defer reply.Body.Close()
 	page, _ := io.ReadAll(reply.Body)
-	if reply.StatusCode != http.StatusOK || !strings.Contains(string(page), "juliet@localhost") || !strings.Contains(string(page), "push.localhost n1") {
+	if reply.StatusCode != http.StatusOK || !strings.Contains(string(page), "juliet@localhost") ||
+		!strings.Contains(string(page), "push.localhost n1") {
 		t.Errorf("account page: %s: %s", reply.Status, page)
 	}
 	// The first request starts counting the registrations. A later one shows
@@ -259,7 +282,10 @@ func TestInspector(t *testing.T) {
 		}
 		time.Sleep(50 * time.Millisecond)
 	}
-	for _, want := range []string{`push_events_total{event="push-enable"} 1`, `push_registrations{state="untried"} 1`, "push_history_lines ", "go_goroutines "} {
+	for _, want := range []string{
+		`push_events_total{event="push-enable"} 1`, `push_registrations{state="untried"} 1`,
+		"push_history_lines ", "go_goroutines ",
+	} {
 		if !strings.Contains(said, want) {
 			t.Errorf("the metrics have no %s: %s", want, said)
 		}
@@ -277,7 +303,9 @@ func TestInspector(t *testing.T) {
 func TestRouterReadyDuringNew(t *testing.T) {
 	srv := &Server{domain: "localhost"}
 	ready := false
-	srv.cfg.Observer = &push.Observer{Started: func(time.Time, string, push.Policy) { ready = srv.push != nil && srv.push.router != nil }}
+	srv.cfg.Observer = &push.Observer{Started: func(time.Time, string, push.Policy) {
+		ready = srv.push != nil && srv.push.router != nil
+	}}
 	p, err := newPushHost(srv)
 	if err != nil {
 		t.Fatal(err)

@@ -37,7 +37,8 @@ func (m *mellium) HandleXMPP(t xmlstream.TokenReadEncoder, start *xml.StartEleme
 	if start.Name.Local != "message" {
 		return nil
 	}
-	if err := xml.NewTokenDecoder(xmlstream.MultiReader(xmlstream.Token(*start), t)).Decode(&msg); err != nil {
+	if err := xml.NewTokenDecoder(xmlstream.MultiReader(xmlstream.Token(*start),
+		t)).Decode(&msg); err != nil {
 		return err
 	}
 	if body := msg.Body + msg.Archived; body != "" {
@@ -48,7 +49,8 @@ func (m *mellium) HandleXMPP(t xmlstream.TokenReadEncoder, start *xml.StartEleme
 
 func (m *mellium) chat(ctx context.Context, to, body string) error {
 	return m.Send(ctx, stanza.Message{To: jid.MustParse(to), Type: stanza.ChatMessage}.Wrap(
-		xmlstream.Wrap(xmlstream.Token(xml.CharData(body)), xml.StartElement{Name: xml.Name{Local: "body"}})))
+		xmlstream.Wrap(xmlstream.Token(xml.CharData(body)),
+			xml.StartElement{Name: xml.Name{Local: "body"}})))
 }
 
 func meet(t *testing.T, port, user string) *mellium {
@@ -60,13 +62,14 @@ func meet(t *testing.T, port, user string) *mellium {
 		t.Fatal(err)
 	}
 	account := jid.MustParse(user + "@localhost")
-	s, err := xmpp.NewSession(ctx, account.Domain(), account, conn, 0, xmpp.NewNegotiator(func(*xmpp.Session, *xmpp.StreamConfig) xmpp.StreamConfig {
-		return xmpp.StreamConfig{Features: []xmpp.StreamFeature{
-			xmpp.StartTLS(&tls.Config{InsecureSkipVerify: true}), // the certificate is self-signed
-			xmpp.SASL("", "pässword", sasl.ScramSha256),
-			xmpp.BindResource(),
-		}}
-	}))
+	s, err := xmpp.NewSession(ctx, account.Domain(), account, conn, 0,
+		xmpp.NewNegotiator(func(*xmpp.Session, *xmpp.StreamConfig) xmpp.StreamConfig {
+			return xmpp.StreamConfig{Features: []xmpp.StreamFeature{
+				xmpp.StartTLS(&tls.Config{InsecureSkipVerify: true}), // the certificate is self-signed
+				xmpp.SASL("", "pässword", sasl.ScramSha256),
+				xmpp.BindResource(),
+			}}
+		}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -95,14 +98,16 @@ func TestMellium(t *testing.T) {
 		t.Fatal(err)
 	}
 	published := make(chan string, 10)
-	go comp.Serve(xmpp.HandlerFunc(func(t xmlstream.TokenReadEncoder, start *xml.StartElement) error {
+	go comp.Serve(xmpp.HandlerFunc(func(t xmlstream.TokenReadEncoder,
+		start *xml.StartElement) error {
 		iq := struct {
 			stanza.IQ
 			Publish struct {
 				Node string `xml:"node,attr"`
 			} `xml:"http://jabber.org/protocol/pubsub pubsub>publish"`
 		}{}
-		if err := xml.NewTokenDecoder(xmlstream.MultiReader(xmlstream.Token(*start), t)).Decode(&iq); err != nil {
+		if err := xml.NewTokenDecoder(xmlstream.MultiReader(xmlstream.Token(*start),
+			t)).Decode(&iq); err != nil {
 			return err
 		}
 		published <- iq.From.String() + " " + iq.Publish.Node
@@ -112,10 +117,14 @@ func TestMellium(t *testing.T) {
 
 	juliet, romeo := meet(t, c2s, "juliet"), meet(t, c2s, "romeo")
 	enable := xmlstream.Wrap(
-		form.New(form.Hidden("FORM_TYPE", form.Value("http://jabber.org/protocol/pubsub#publish-options")), form.Text("secret", form.Value("s3"))).TokenReader(),
+		form.New(form.Hidden("FORM_TYPE",
+			form.Value("http://jabber.org/protocol/pubsub#publish-options")),
+			form.Text("secret", form.Value("s3"))).TokenReader(),
 		xml.StartElement{Name: xml.Name{Space: push.NS, Local: "enable"}, Attr: []xml.Attr{
-			{Name: xml.Name{Local: "jid"}, Value: service.String()}, {Name: xml.Name{Local: "node"}, Value: "n1"}}})
-	if err := juliet.UnmarshalIQElement(ctx, enable, stanza.IQ{Type: stanza.SetIQ}, nil); err != nil {
+			{Name: xml.Name{Local: "jid"}, Value: service.String()},
+			{Name: xml.Name{Local: "node"}, Value: "n1"}}})
+	if err := juliet.UnmarshalIQElement(ctx, enable, stanza.IQ{Type: stanza.SetIQ},
+		nil); err != nil {
 		t.Fatal(err)
 	}
 	if err := romeo.chat(ctx, "juliet@localhost", "online"); err != nil {
@@ -148,10 +157,13 @@ func TestMellium(t *testing.T) {
 	if got := <-juliet.bodies; got != "are you there?" {
 		t.Errorf("offline storage had %q", got)
 	}
-	if _, err := history.Fetch(ctx, history.Query{Last: true, Limit: 2}, jid.MustParse("juliet@localhost"), juliet.Session); err != nil {
+	if _, err := history.Fetch(ctx, history.Query{Last: true, Limit: 2},
+		jid.MustParse("juliet@localhost"), juliet.Session); err != nil {
 		t.Fatal(err)
 	}
-	if got := []string{<-juliet.bodies, <-juliet.bodies}; !slices.Equal(got, []string{"online", "are you there?"}) {
+	if got := []string{
+		<-juliet.bodies, <-juliet.bodies,
+	}; !slices.Equal(got, []string{"online", "are you there?"}) {
 		t.Errorf("the archive had %q", got)
 	}
 	select {

@@ -50,9 +50,11 @@ func TestFromDatabaseToClusterAndBack(t *testing.T) {
 			store := func(prefix string) *sqlstore.Store {
 				db, dialect := open(t, prefix)
 				t.Cleanup(func() { _ = db.Close() })
-				s, err := sqlstore.Open(ctx, db, dialect, &sqlstore.Options{Prefix: "move_" + prefix + "_"})
+				s, err := sqlstore.Open(ctx, db, dialect,
+					&sqlstore.Options{Prefix: "move_" + prefix + "_"})
 				require.NoError(t, err)
-				_, err = s.Purge(ctx, sqlstore.Filter{Service: "push.example.net"}) // what an earlier run has left
+				// What an earlier run has left.
+				_, err = s.Purge(ctx, sqlstore.Filter{Service: "push.example.net"})
 				require.NoError(t, err)
 				return s
 			}
@@ -62,20 +64,28 @@ func TestFromDatabaseToClusterAndBack(t *testing.T) {
 			for i := range accounts {
 				a := fmt.Sprintf("user%d@example.com", i)
 				for d := range 2 {
-					_, err := before.Enable(ctx, push.Registration{Account: a, Key: push.Key{Service: "push.example.net", Node: fmt.Sprint("n", d)}, Client: "c", Enabled: now,
-						Options: []push.Field{{Var: "secret", Values: []string{a}}}}, 0)
+					_, err := before.Enable(ctx,
+						push.Registration{Account: a, Key: push.Key{
+							Service: "push.example.net", Node: fmt.Sprint("n", d),
+						}, Client: "c", Enabled: now,
+							Options: []push.Field{{Var: "secret", Values: []string{a}}}}, 0)
 					require.NoError(t, err)
 				}
 			}
 			gone := push.Key{Service: "push.example.net", Node: "n1"}
-			require.NoError(t, before.Update(ctx, "user7@example.com", gone, push.Update{Disabled: now, Cause: "item-not-found", Errors: 2}))
+			require.NoError(t, before.Update(ctx, "user7@example.com", gone,
+				push.Update{Disabled: now, Cause: "item-not-found", Errors: 2}))
 
 			srv, err := embedded.Start(embedded.Config{Dir: t.TempDir()})
 			require.NoError(t, err)
 			defer srv.Close()
-			node, err := jetstream.Join(ctx, jetstream.Config{Conn: srv.Conn(), Node: "n0", Partitions: 8, Lease: time.Second, Push: push.Config{
-				Host: "example.com", Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil }),
-			}})
+			node, err := jetstream.Join(ctx, jetstream.Config{Conn: srv.Conn(), Node: "n0",
+				Partitions: 8, Lease: time.Second, Push: push.Config{
+					Host: "example.com",
+					Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+						return nil
+					}),
+				}})
 			require.NoError(t, err)
 			defer node.Close(ctx)
 			n, err := node.Import(ctx, before, before.All(ctx, sqlstore.Filter{}))

@@ -31,7 +31,9 @@ func TestOfflineMessageWithCarbon(t *testing.T) {
 
 		phone := w.connect("juliet", "phone")
 		w.ok(phone.Body(w.ctx(), "hello"))
-		w.nothing(phone, "the same message again", func(e *element.Element) bool { return peer.BodyOf(e) == "hello" })
+		w.nothing(phone, "the same message again", func(e *element.Element) bool {
+			return peer.BodyOf(e) == "hello"
+		})
 		phone.Close()
 		romeo.Close()
 	})
@@ -50,7 +52,9 @@ func TestOfflineAndRestart(t *testing.T) {
 		}
 	}
 	login := func(user string) peer.Login {
-		return peer.Login{Domain: "localhost", User: user, Password: "pw", Resource: "r", Resumable: true}
+		return peer.Login{
+			Domain: "localhost", User: user, Password: "pw", Resource: "r", Resumable: true,
+		}
 	}
 	args := []string{"-user", "juliet:pw", "-user", "romeo:pw"}
 	p := start(t, dir, args...)

@@ -15,7 +15,10 @@ import (
 // TestNameUsedAgain restarts the server with different accounts. Romeo's data
 // must stay, unless his name was missing and returns with another password.
 func TestNameUsedAgain(t *testing.T) {
-	all := []string{"archive", "offline", "contacts", "preferences", "notes", "session", "phone", "subscription"}
+	all := []string{
+		"archive", "offline", "contacts", "preferences", "notes", "session", "phone",
+		"subscription",
+	}
 	for name, c := range map[string]struct {
 		passwords []string // Romeo's at each start; "-" for a start without flags
 		want      []string
@@ -34,7 +37,8 @@ func TestNameUsedAgain(t *testing.T) {
 				befriend(w, juliet, "juliet", romeo, "romeo")
 				w.ok(romeo.EnablePush(w.ctx(), pushDomain, "old", ""))
 				for _, set := range []*element.Element{
-					element.New(nsMAM, "prefs", "default", "roster"), publishing("urn:notes", "1", "secret"),
+					element.New(nsMAM, "prefs", "default", "roster"),
+					publishing("urn:notes", "1", "secret"),
 				} {
 					_, err := romeo.Request(w.ctx(), "set", "", set)
 					w.ok(err)
@@ -72,22 +76,28 @@ func TestNameUsedAgain(t *testing.T) {
 				}
 				has("offline", romeo.Body(w.soon(), "secret") == nil)
 				has("archive", len(archive(w.t, romeo)) > 0)
-				has("contacts", strings.Contains(answer(romeo, element.New(nsRoster, "query")), "juliet"))
-				has("preferences", strings.Contains(answer(romeo, element.New(nsMAM, "prefs")), "roster"))
+				has("contacts",
+					strings.Contains(answer(romeo, element.New(nsRoster, "query")), "juliet"))
+				has("preferences",
+					strings.Contains(answer(romeo, element.New(nsMAM, "prefs")), "roster"))
 				has("notes", strings.Contains(answer(romeo, reading("urn:notes")), "secret"))
 				has("session", len(w.srv.sessions("romeo")) > 1)
 				status, err := w.srv.push.engine.Inspect(w.ctx(), "romeo@localhost")
 				w.ok(err)
 				has("phone", len(status.Registrations) > 0)
 				juliet = w.connect("juliet", "phone")
-				has("subscription", !strings.Contains(answer(juliet, element.New(nsRoster, "query")), "subscription='none'"))
-				if !slices.Equal(slices.Sorted(slices.Values(got)), slices.Sorted(slices.Values(c.want))) {
+				has("subscription",
+					!strings.Contains(answer(juliet, element.New(nsRoster, "query")),
+						"subscription='none'"))
+				if !slices.Equal(slices.Sorted(slices.Values(got)),
+					slices.Sorted(slices.Values(c.want))) {
 					t.Errorf("Romeo has %q, want %q", got, c.want)
 				}
 				if len(archive(w.t, juliet)) != 1 {
 					t.Error("Juliet has lost her archive")
 				}
-				if copies, _ := filepath.Glob(filepath.Join(dir, "server.db.2*")); (len(copies) == 1) != (c.want == nil) {
+				if copies, _ := filepath.Glob(filepath.Join(dir,
+					"server.db.2*")); (len(copies) == 1) != (c.want == nil) {
 					t.Errorf("copies of the database: %q", copies)
 				}
 			})

@@ -17,7 +17,8 @@ func publishing(node, id, text string, options ...string) *element.Element {
 	p := element.New(nsPubsub, "pubsub").Add(element.New(nsPubsub, "publish", "node", node).Add(
 		element.New(nsPubsub, "item", "id", id).Add(element.New("urn:example", "x").Add(text))))
 	if options != nil {
-		p.Add(element.New(nsPubsub, "publish-options").Add(element.Form("submit", nsPubsubOpts, options...)))
+		p.Add(element.New(nsPubsub, "publish-options").Add(element.Form("submit", nsPubsubOpts,
+			options...)))
 	}
 	return p
 }
@@ -45,10 +46,15 @@ func TestPEP(t *testing.T) {
 		romeo, nurse := w.connect("romeo", "balcony"), w.connect("nurse", "n")
 		// Romeo may see Juliet's presence, but the nurse may not.
 		w.ok(romeo.Send(element.New("", "presence", "type", "subscribe", "to", "juliet@localhost")))
-		_, err := juliet.Receive(w.ctx(), func(e *element.Element) bool { return e.Get("type") == "subscribe" })
+		_, err := juliet.Receive(w.ctx(), func(e *element.Element) bool {
+			return e.Get("type") == "subscribe"
+		})
 		w.ok(err)
-		w.ok(juliet.Send(element.New("", "presence", "type", "subscribed", "to", "romeo@localhost")))
-		_, err = romeo.Receive(w.ctx(), func(e *element.Element) bool { return e.Get("type") == "subscribed" })
+		w.ok(juliet.Send(element.New("", "presence", "type", "subscribed", "to",
+			"romeo@localhost")))
+		_, err = romeo.Receive(w.ctx(), func(e *element.Element) bool {
+			return e.Get("type") == "subscribed"
+		})
 		w.ok(err)
 
 		publish := func(node, id, text string, options ...string) {
@@ -74,7 +80,8 @@ func TestPEP(t *testing.T) {
 		event := func(c *peer.Client, node string) *element.Element {
 			t.Helper()
 			e, err := c.Receive(w.ctx(), func(e *element.Element) bool {
-				return e.Child(nsPubsubEvent, "event") != nil && e.Child(nsPubsubEvent, "event").First().Get("node") == node
+				return e.Child(nsPubsubEvent, "event") != nil &&
+					e.Child(nsPubsubEvent, "event").First().Get("node") == node
 			})
 			w.ok(err)
 			return e.Child(nsPubsubEvent, "event").First()
@@ -119,23 +126,30 @@ func TestPEP(t *testing.T) {
 		})
 
 		do := func(space, local, node string, item ...any) error {
-			_, err := juliet.Request(w.ctx(), "set", "", element.New(space, "pubsub").Add(element.New(space, local, "node", node).Add(item...)))
+			_, err := juliet.Request(w.ctx(), "set", "",
+				element.New(space,
+					"pubsub").Add(element.New(space, local, "node", node).Add(item...)))
 			return err
 		}
 		w.ok(do(nsPubsub, "retract", "many", element.New(nsPubsub, "item", "id", "2")))
 		w.ok(do(nsPubsubOwner, "purge", "secret"))
 		w.ok(do(nsPubsubOwner, "delete", "a"))
-		for node, want := range map[string]string{"many": "1=again ", "secret": "", "a": "item-not-found"} {
+		for node, want := range map[string]string{
+			"many": "1=again ", "secret": "", "a": "item-not-found",
+		} {
 			if got := read(juliet, "", node); got != want {
 				t.Errorf("at %s: %q, want %q", node, got, want)
 			}
 		}
-		if do(nsPubsub, "retract", "many", element.New(nsPubsub, "item", "id", "2")) == nil || do(nsPubsubOwner, "delete", "a") == nil || do(nsPubsub, "publish", "") == nil {
+		if do(nsPubsub, "retract", "many", element.New(nsPubsub, "item", "id", "2")) == nil ||
+			do(nsPubsubOwner, "delete", "a") == nil || do(nsPubsub, "publish", "") == nil {
 			t.Error("no error for retracting a missing item, deleting a missing node or publishing without a node")
 		}
 		// Other users cannot publish here.
-		if _, err := romeo.Request(w.ctx(), "set", "juliet@localhost", element.New(nsPubsub, "pubsub").Add(
-			element.New(nsPubsub, "publish", "node", "a").Add(element.New(nsPubsub, "item").Add(element.New("urn:example", "x"))))); err == nil {
+		if _, err := romeo.Request(w.ctx(), "set", "juliet@localhost",
+			element.New(nsPubsub, "pubsub").Add(
+				element.New(nsPubsub, "publish", "node", "a").Add(element.New(nsPubsub,
+					"item").Add(element.New("urn:example", "x"))))); err == nil {
 			t.Error("romeo published to juliet's node")
 		}
 		for _, c := range []*peer.Client{juliet, laptop, romeo, nurse} {
@@ -178,7 +192,8 @@ func TestPublishOptions(t *testing.T) {
 				w.refusedSet(juliet, publishing(c.node, "1", "refused", c.options...), c.want)
 				continue
 			}
-			_, err := juliet.Request(w.ctx(), "set", "", publishing(c.node, "1", "secret", c.options...))
+			_, err := juliet.Request(w.ctx(), "set", "",
+				publishing(c.node, "1", "secret", c.options...))
 			w.ok(err)
 		}
 		w.refused(romeo, "juliet@localhost", reading("private"), "not-authorized")
@@ -200,11 +215,13 @@ func TestConfigureNode(t *testing.T) {
 		juliet, nurse := w.connect("juliet", "phone"), w.connect("nurse", "n")
 		w.refused(juliet, "", configuring("keys"), "item-not-found")
 		for _, id := range []string{"1", "2", "3"} {
-			_, err := juliet.Request(w.ctx(), "set", "", publishing("keys", id, id, "pubsub#max_items", "5"))
+			_, err := juliet.Request(w.ctx(), "set", "",
+				publishing("keys", id, id, "pubsub#max_items", "5"))
 			w.ok(err)
 		}
 		w.refused(nurse, "juliet@localhost", reading("keys"), "not-authorized")
-		w.refusedSet(juliet, publishing("keys", "4", "4", "pubsub#access_model", "open"), "precondition-not-met")
+		w.refusedSet(juliet, publishing("keys", "4", "4", "pubsub#access_model", "open"),
+			"precondition-not-met")
 		settings := func() *element.Element {
 			t.Helper()
 			reply, err := juliet.Request(w.ctx(), "get", "", configuring("keys"))
@@ -212,7 +229,8 @@ func TestConfigureNode(t *testing.T) {
 			return reply.First().First().Child(element.NSForm, "x")
 		}
 		form := settings()
-		if form.Get("type") != "form" || form.Field("pubsub#access_model") != "presence" || form.Field("pubsub#max_items") != "5" {
+		if form.Get("type") != "form" || form.Field("pubsub#access_model") != "presence" ||
+			form.Field("pubsub#max_items") != "5" {
 			t.Errorf("the form is %s", form)
 		}
 		for _, f := range form.Children() {
@@ -222,15 +240,19 @@ func TestConfigureNode(t *testing.T) {
 		}
 		// Clients return the whole form with some changes.
 		_, err := juliet.Request(w.ctx(), "set", "", element.New(nsPubsubOwner, "pubsub").Add(
-			element.New(nsPubsubOwner, "configure", "node", "keys").Add(form.Copy().Set("type", "submit"))))
+			element.New(nsPubsubOwner, "configure", "node", "keys").Add(form.Copy().Set("type",
+				"submit"))))
 		w.ok(err)
-		_, err = juliet.Request(w.ctx(), "set", "", configuring("keys", "pubsub#access_model", "open", "pubsub#max_items", "2"))
+		_, err = juliet.Request(w.ctx(), "set", "",
+			configuring("keys", "pubsub#access_model", "open", "pubsub#max_items", "2"))
 		w.ok(err)
-		_, err = juliet.Request(w.ctx(), "set", "", publishing("keys", "4", "4", "pubsub#access_model", "open"))
+		_, err = juliet.Request(w.ctx(), "set", "",
+			publishing("keys", "4", "4", "pubsub#access_model", "open"))
 		w.ok(err)
 		reply, err := nurse.Request(w.ctx(), "get", "juliet@localhost", reading("keys"))
 		w.ok(err)
-		if got := reply.First().First().Children(); len(got) != 2 || got[0].Get("id") != "3" || got[1].Get("id") != "4" {
+		if got := reply.First().First().Children(); len(got) != 2 || got[0].Get("id") != "3" ||
+			got[1].Get("id") != "4" {
 			t.Errorf("the node contains %s, want items 3 and 4", reply)
 		}
 		w.refusedSet(juliet, configuring("keys", "pubsub#access_model", "roster"), "not-acceptable")
@@ -255,22 +277,27 @@ func TestCreateNode(t *testing.T) {
 		befriend(w, juliet, "juliet", romeo, "romeo")
 		const node = "storage:bookmarks"
 		creating := func(node, access string) *element.Element {
-			return element.New(nsPubsub, "pubsub").Add(element.New(nsPubsub, "create", "node", node),
-				element.New(nsPubsub, "configure").Add(element.Form("submit", nsPubsub+"#node_config",
+			return element.New(nsPubsub, "pubsub").Add(element.New(nsPubsub, "create",
+				"node", node),
+				element.New(nsPubsub, "configure").Add(element.Form("submit",
+					nsPubsub+"#node_config",
 					"pubsub#persist_items", "1", "pubsub#access_model", access)))
 		}
 		for _, text := range []string{"first", "second"} {
-			_, err := juliet.Request(w.ctx(), "get", "juliet@localhost", element.New(nsDiscoInfo, "query", "node", node))
+			_, err := juliet.Request(w.ctx(), "get", "juliet@localhost",
+				element.New(nsDiscoInfo, "query", "node", node))
 			if missing := err != nil; missing != (text == "first") {
 				t.Fatal(text, err)
 			} else if missing {
-				_, err = juliet.Request(w.ctx(), "set", "juliet@localhost", creating(node, "whitelist"))
+				_, err = juliet.Request(w.ctx(), "set", "juliet@localhost",
+					creating(node, "whitelist"))
 				w.ok(err)
 			}
 			_, err = juliet.Request(w.ctx(), "set", "", publishing(node, "", text))
 			w.ok(err)
 		}
-		if got, want := w.events(w.connect("juliet", "laptop")), "juliet@localhost "+node+" second"; !slices.Equal(got, []string{want}) {
+		if got, want := w.events(w.connect("juliet", "laptop")),
+			"juliet@localhost "+node+" second"; !slices.Equal(got, []string{want}) {
 			t.Errorf("a new client got %q, want %q", got, want)
 		}
 		w.refused(romeo, "juliet@localhost", reading(node), "not-authorized")
@@ -302,10 +329,14 @@ func TestStoredAccessModels(t *testing.T) {
 		}
 		return s
 	}
-	want := map[string]string{"": "presence", "presence": "presence", "open": "open", "whitelist": "whitelist", "authorize": "whitelist", "roster": "whitelist", "?": "whitelist"}
+	want := map[string]string{
+		"": "presence", "presence": "presence", "open": "open", "whitelist": "whitelist",
+		"authorize": "whitelist", "roster": "whitelist", "?": "whitelist",
+	}
 	s := open()
 	for model := range want {
-		s.db.Do("INSERT INTO pep_node (account, node, access, max) VALUES ('juliet@localhost', ?, ?, 1)", "node "+model, model)
+		s.db.Do("INSERT INTO pep_node (account, node, access, max) VALUES ('juliet@localhost', ?, ?, 1)",
+			"node "+model, model)
 	}
 	if err := s.Close(t.Context()); err != nil {
 		t.Fatal(err)
@@ -324,20 +355,24 @@ func TestStoredAccessModels(t *testing.T) {
 func (w *world) events(c *peer.Client) (got []string) {
 	for {
 		ctx, cancel := context.WithTimeout(w.ctx(), time.Second)
-		e, err := c.Receive(ctx, func(e *element.Element) bool { return e.Child(nsPubsubEvent, "event") != nil })
+		e, err := c.Receive(ctx, func(e *element.Element) bool {
+			return e.Child(nsPubsubEvent, "event") != nil
+		})
 		cancel()
 		if err != nil {
 			return got
 		}
 		items := e.Child(nsPubsubEvent, "event").First()
-		got = append(got, fmt.Sprintf("%s %s %.10s", e.Get("from"), items.Get("node"), items.First().First().Text()))
+		got = append(got, fmt.Sprintf("%s %s %.10s", e.Get("from"), items.Get("node"),
+			items.First().First().Text()))
 	}
 }
 
 // TestLatestItems checks which items new contacts and new clients get.
 func TestLatestItems(t *testing.T) {
 	bubble(t, func(w *world) {
-		juliet, romeo, nurse := w.connect("juliet", "phone"), w.connect("romeo", "balcony"), w.connect("nurse", "n")
+		juliet, romeo, nurse := w.connect("juliet", "phone"), w.connect("romeo", "balcony"),
+			w.connect("nurse", "n")
 		publish := func(node, id, text string, options ...string) {
 			t.Helper()
 			_, err := juliet.Request(w.ctx(), "set", "", publishing(node, id, text, options...))
@@ -361,7 +396,8 @@ func TestLatestItems(t *testing.T) {
 		w.ok(tablet.Available())
 		expect(tablet)
 		expect(romeo)
-		expect(w.connect("juliet", "laptop"), "juliet@localhost devices new", "juliet@localhost private secret")
+		expect(w.connect("juliet", "laptop"), "juliet@localhost devices new",
+			"juliet@localhost private secret")
 		w.ok(nurse.Send(element.New("", "presence", "type", "probe", "to", "juliet@localhost")))
 		expect(nurse)
 
@@ -369,7 +405,8 @@ func TestLatestItems(t *testing.T) {
 		for i := range 50 {
 			publish(fmt.Sprint("node", i), "1", strings.Repeat("x", maxLatestItem/2))
 		}
-		if n := len(w.events(w.connect("romeo", "watch"))); n < 2 || n > 2*maxLatestBytes/maxLatestItem {
+		if n := len(w.events(w.connect("romeo", "watch"))); n < 2 ||
+			n > 2*maxLatestBytes/maxLatestItem {
 			t.Errorf("a client got %d items", n)
 		}
 	})
@@ -393,9 +430,11 @@ func TestPrivateXML(t *testing.T) {
 		}
 		expect(juliet, "storage:bookmarks")
 		for _, q := range []*element.Element{
-			query("storage:bookmarks", "old"), query("storage:rosternotes", "note"), query("storage:bookmarks", "new"),
+			query("storage:bookmarks", "old"), query("storage:rosternotes", "note"),
+			query("storage:bookmarks", "new"),
 		} {
-			if reply, err := juliet.Request(w.ctx(), "set", "", q); err != nil || reply.First() != nil {
+			if reply, err := juliet.Request(w.ctx(), "set", "", q); err != nil ||
+				reply.First() != nil {
 				t.Fatal(reply, err)
 			}
 		}
@@ -414,7 +453,8 @@ func TestPrivateXML(t *testing.T) {
 		}
 
 		// A request can have several elements, also with the same name.
-		several := query("a", "1").Add(element.New("a", "storage").Add("2"), element.New("b", "other").Add("3"))
+		several := query("a", "1").Add(element.New("a", "storage").Add("2"),
+			element.New("b", "other").Add("3"))
 		_, err := juliet.Request(w.ctx(), "set", "", several)
 		w.ok(err)
 		reply, err := juliet.Request(w.ctx(), "get", "", query("a").Add(element.New("b", "other")))
@@ -427,7 +467,8 @@ func TestPrivateXML(t *testing.T) {
 		w.refusedSet(juliet, several, "not-acceptable")
 
 		for i := 0; i < 100 && err == nil; i++ {
-			_, err = juliet.Request(w.ctx(), "set", "", query(fmt.Sprint("urn:", i), strings.Repeat("x", 200<<10)))
+			_, err = juliet.Request(w.ctx(), "set", "",
+				query(fmt.Sprint("urn:", i), strings.Repeat("x", 200<<10)))
 		}
 		if err == nil || !strings.Contains(err.Error(), "resource-constraint") {
 			t.Errorf("storing 20 MB: %v", err)

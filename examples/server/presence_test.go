@@ -18,7 +18,9 @@ func (w *world) presences(c *peer.Client) (got []string) {
 	synctest.Wait()
 	for {
 		ctx, cancel := context.WithTimeout(w.ctx(), time.Millisecond)
-		e, err := c.Receive(ctx, func(e *element.Element) bool { return e.Name.Local == "presence" })
+		e, err := c.Receive(ctx, func(e *element.Element) bool {
+			return e.Name.Local == "presence"
+		})
 		cancel()
 		if err != nil {
 			return got
@@ -42,17 +44,21 @@ func (w *world) expectPresences(c *peer.Client, what string, want ...string) {
 // Afterwards, neither side may see the other's presence, or private data.
 func TestRemoveContact(t *testing.T) {
 	item := func(subscription string) *element.Element {
-		return element.New(nsRoster, "query").Add(element.New(nsRoster, "item", "jid", "romeo@localhost", "subscription", subscription))
+		return element.New(nsRoster, "query").Add(element.New(nsRoster, "item", "jid",
+			"romeo@localhost", "subscription", subscription))
 	}
 	bubble(t, func(w *world) {
-		phone, laptop, romeo := w.connect("juliet", "phone"), w.connect("juliet", "laptop"), w.connect("romeo", "balcony")
+		phone, laptop, romeo := w.connect("juliet", "phone"), w.connect("juliet", "laptop"),
+			w.connect("romeo", "balcony")
 		_, err := romeo.Request(w.ctx(), "get", "", element.New(nsRoster, "query"))
 		w.ok(err)
 		_, err = phone.Request(w.ctx(), "set", "", publishing("mood", "1", "glad"))
 		w.ok(err)
 		subscriptions := func(want string) {
 			t.Helper()
-			for c, other := range map[*peer.Client]string{phone: "romeo@localhost", romeo: "juliet@localhost"} {
+			for c, other := range map[*peer.Client]string{
+				phone: "romeo@localhost", romeo: "juliet@localhost",
+			} {
 				reply, err := c.Request(w.ctx(), "get", "", element.New(nsRoster, "query"))
 				w.ok(err)
 				got := "gone"
@@ -72,7 +78,8 @@ func TestRemoveContact(t *testing.T) {
 		subscriptions("both")
 		_, err = phone.Request(w.ctx(), "set", "", item("remove"))
 		w.ok(err)
-		w.expectPresences(romeo, "after juliet has removed romeo", "unavailable juliet@localhost/phone", "unavailable juliet@localhost/laptop",
+		w.expectPresences(romeo, "after juliet has removed romeo",
+			"unavailable juliet@localhost/phone", "unavailable juliet@localhost/laptop",
 			"unsubscribed juliet@localhost", "unsubscribe juliet@localhost")
 		subscriptions("none")
 		w.ok(phone.Available())
@@ -88,12 +95,16 @@ func TestRemoveContact(t *testing.T) {
 		befriend(w, phone, "juliet", romeo, "romeo")
 		w.presences(romeo)
 		w.presences(phone)
-		w.ok(phone.Send(element.New("", "presence", "type", "unsubscribed", "to", "romeo@localhost")))
-		w.expectPresences(romeo, "after juliet has cancelled the subscription", "unavailable juliet@localhost/phone", "unavailable juliet@localhost/laptop",
+		w.ok(phone.Send(element.New("", "presence", "type", "unsubscribed", "to",
+			"romeo@localhost")))
+		w.expectPresences(romeo, "after juliet has cancelled the subscription",
+			"unavailable juliet@localhost/phone", "unavailable juliet@localhost/laptop",
 			"unsubscribed juliet@localhost")
 		w.presences(phone)
-		w.ok(phone.Send(element.New("", "presence", "type", "unsubscribe", "to", "romeo@localhost")))
-		w.expectPresences(phone, "after juliet has unsubscribed", "unavailable romeo@localhost/balcony")
+		w.ok(phone.Send(element.New("", "presence", "type", "unsubscribe", "to",
+			"romeo@localhost")))
+		w.expectPresences(phone, "after juliet has unsubscribed",
+			"unavailable romeo@localhost/balcony")
 		subscriptions("none")
 		for _, c := range []*peer.Client{phone, laptop, romeo} {
 			c.Close()

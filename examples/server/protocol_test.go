@@ -45,14 +45,17 @@ func TestBubbleFails(t *testing.T) {
 		t.Skip("starts a process")
 	}
 	t.Parallel()
-	cmd := exec.Command(os.Args[0], "-test.run", "^TestBubbleFails$|^TestRouting$", "-test.v", "-test.count=1")
+	cmd := exec.Command(os.Args[0], "-test.run", "^TestBubbleFails$|^TestRouting$", "-test.v",
+		"-test.count=1")
 	cmd.Env = append(os.Environ(), "PUSH_TEST_FAIL=1")
 	out, err := cmd.CombinedOutput()
 	var exit *exec.ExitError
 	if !errors.As(err, &exit) {
 		t.Fatalf("the test did not fail: %v\n%s", err, out)
 	}
-	for _, want := range []string{"on purpose", "--- FAIL: TestBubbleFails", "--- PASS: TestRouting"} {
+	for _, want := range []string{
+		"on purpose", "--- FAIL: TestBubbleFails", "--- PASS: TestRouting",
+	} {
 		if !strings.Contains(string(out), want) {
 			t.Errorf("the output does not contain %q", want)
 		}
@@ -84,7 +87,8 @@ func (w *world) nothing(c *peer.Client, what string, ok func(*element.Element) b
 
 func isError(condition string) func(*element.Element) bool {
 	return func(e *element.Element) bool {
-		return e.Get("type") == "error" && e.Child("", "error").Child(element.NSStanzas, condition) != nil
+		return e.Get("type") == "error" &&
+			e.Child("", "error").Child(element.NSStanzas, condition) != nil
 	}
 }
 
@@ -106,14 +110,19 @@ func TestRouting(t *testing.T) {
 		w.refused(romeo, "localhost", element.New("urn:example", "unknown"), "service-unavailable")
 
 		// An IQ between clients must have the right sender.
-		w.ok(romeo.Send(element.New("", "iq", "type", "get", "id", "q", "from", "nurse@localhost/forged", "to", juliet.JID).Add(ping)))
-		q, err := juliet.Receive(w.ctx(), func(e *element.Element) bool { return e.Get("id") == "q" })
+		w.ok(romeo.Send(element.New("", "iq", "type", "get", "id", "q", "from",
+			"nurse@localhost/forged", "to", juliet.JID).Add(ping)))
+		q, err := juliet.Receive(w.ctx(), func(e *element.Element) bool {
+			return e.Get("id") == "q"
+		})
 		w.ok(err)
 		if q.Get("from") != romeo.JID {
 			t.Errorf("an IQ came from %q", q.Get("from"))
 		}
 		w.ok(juliet.Send(element.Result(q)))
-		_, err = romeo.Receive(w.ctx(), func(e *element.Element) bool { return e.Get("id") == "q" && e.Get("type") == "result" })
+		_, err = romeo.Receive(w.ctx(), func(e *element.Element) bool {
+			return e.Get("id") == "q" && e.Get("type") == "result"
+		})
 		w.ok(err)
 
 		// These messages cannot be delivered.
@@ -127,13 +136,17 @@ func TestRouting(t *testing.T) {
 		}
 		// If the resource does not exist, the message is delivered to the
 		// others.
-		w.ok(romeo.Send(element.New("", "message", "type", "chat", "to", "juliet@localhost/gone").Add(element.New("", "body").Add("still"))))
+		w.ok(romeo.Send(element.New("", "message", "type", "chat", "to",
+			"juliet@localhost/gone").Add(element.New("", "body").Add("still"))))
 		w.ok(juliet.Body(w.ctx(), "still"))
 		// Headlines are not stored.
-		w.ok(romeo.Send(element.New("", "message", "type", "headline", "to", "nurse@localhost").Add(element.New("", "body").Add("news"))))
+		w.ok(romeo.Send(element.New("", "message", "type", "headline", "to",
+			"nurse@localhost").Add(element.New("", "body").Add("news"))))
 		synctest.Wait()
 		nurse := w.connect("nurse", "n")
-		w.nothing(nurse, "a headline out of offline storage", func(e *element.Element) bool { return e.Name.Local == "message" })
+		w.nothing(nurse, "a headline out of offline storage", func(e *element.Element) bool {
+			return e.Name.Local == "message"
+		})
 		nurse.Close()
 		juliet.Close()
 		romeo.Close()
@@ -146,7 +159,8 @@ func TestRouting(t *testing.T) {
 func TestPriorities(t *testing.T) {
 	bubble(t, func(w *world) {
 		romeo := w.connect("romeo", "balcony")
-		high, low, never := w.connect("juliet", "high"), w.connect("juliet", "low"), w.connect("juliet", "never")
+		high, low, never := w.connect("juliet", "high"), w.connect("juliet", "low"),
+			w.connect("juliet", "never")
 		prio := func(c *peer.Client, p string) {
 			w.ok(c.Send(element.New("", "presence").Add(element.New("", "priority").Add(p))))
 		}
@@ -157,7 +171,9 @@ func TestPriorities(t *testing.T) {
 		synctest.Wait()
 		romeo.Chat("juliet@localhost", "hello")
 		w.ok(high.Body(w.ctx(), "hello"))
-		e, err := low.Receive(w.ctx(), func(e *element.Element) bool { return peer.BodyOf(e) == "hello" })
+		e, err := low.Receive(w.ctx(), func(e *element.Element) bool {
+			return peer.BodyOf(e) == "hello"
+		})
 		w.ok(err)
 		if e.Child(nsCarbons, "received") == nil || e.Get("from") != "juliet@localhost" {
 			t.Errorf("not a carbon copy: %s", e)
@@ -184,16 +200,21 @@ func TestRedeliverAfterTimeout(t *testing.T) {
 		romeo.Chat("juliet@localhost", "two") // both resources receive it
 		w.ok(desktop.Body(w.ctx(), "two"))
 		time.Sleep(11 * time.Minute)
-		e, err := desktop.Receive(w.ctx(), func(e *element.Element) bool { return peer.BodyOf(e) == "one" })
+		e, err := desktop.Receive(w.ctx(), func(e *element.Element) bool {
+			return peer.BodyOf(e) == "one"
+		})
 		w.ok(err)
 		if e.Child("urn:xmpp:delay", "delay") == nil {
 			t.Error("the message has no delay element")
 		}
-		w.nothing(desktop, "a message that it has", func(e *element.Element) bool { return peer.BodyOf(e) != "" })
+		w.nothing(desktop, "a message that it has", func(e *element.Element) bool {
+			return peer.BodyOf(e) != ""
+		})
 		// The sender of an IQ to the session gets an error.
 		tablet := w.connect("juliet", "tablet")
 		w.drop(tablet)
-		w.ok(romeo.Send(element.New("", "iq", "type", "get", "id", "q", "to", tablet.JID).Add(element.New(nsPing, "ping"))))
+		w.ok(romeo.Send(element.New("", "iq", "type", "get", "id", "q", "to",
+			tablet.JID).Add(element.New(nsPing, "ping"))))
 		_, err = romeo.Receive(w.ctx(), isError("recipient-unavailable"))
 		w.ok(err)
 		romeo.Close()
@@ -240,7 +261,9 @@ func TestConflict(t *testing.T) {
 		second := w.connect("juliet", "phone")
 		w.ok(second.Body(w.ctx(), "one"))
 		w.ok(first.Body(w.ctx(), "one"))
-		if _, err := first.Receive(w.ctx(), func(*element.Element) bool { return false }); err != peer.ErrGone {
+		if _, err := first.Receive(w.ctx(), func(*element.Element) bool {
+			return false
+		}); err != peer.ErrGone {
 			t.Errorf("the first session: got %v, want ErrGone", err)
 		}
 		if got := w.srv.sessions("juliet"); !slices.Equal(got, []string{"juliet@localhost/phone"}) {
@@ -261,7 +284,8 @@ func TestClientState(t *testing.T) {
 		w.ok(phone.Nonza(element.New(nsCSI, "inactive")))
 		w.drop(phone)
 		for range 3 {
-			w.ok(romeo.Send(element.New("", "message", "type", "chat", "to", "juliet@localhost").Add(
+			w.ok(romeo.Send(element.New("", "message", "type", "chat", "to",
+				"juliet@localhost").Add(
 				element.New("http://jabber.org/protocol/chatstates", "composing"))))
 		}
 		w.published(time.Minute)
@@ -289,16 +313,22 @@ func TestArchive(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		nurse.Chat("juliet@localhost", "n0")
-		romeo.Send(element.New("", "message", "type", "chat", "to", "juliet@localhost").Add(element.New("", "body").Add("secret"), element.New(nsHints, "no-store")))
+		romeo.Send(element.New("", "message", "type", "chat", "to",
+			"juliet@localhost").Add(element.New("", "body").Add("secret"),
+			element.New(nsHints, "no-store")))
 		time.Sleep(time.Second)
 		juliet := w.connect("juliet", "phone")
 		query := func(form *element.Element, rsm ...any) (bodies []string, fin *element.Element) {
 			t.Helper()
-			reply, err := juliet.Request(w.ctx(), "set", "", element.New(nsMAM, "query", "queryid", "q").Add(form, element.New(nsRSM, "set").Add(rsm...)))
+			reply, err := juliet.Request(w.ctx(), "set", "",
+				element.New(nsMAM, "query", "queryid", "q").Add(form,
+					element.New(nsRSM, "set").Add(rsm...)))
 			w.ok(err)
 			for {
 				ctx, cancel := context.WithTimeout(w.ctx(), time.Millisecond)
-				e, err := juliet.Receive(ctx, func(e *element.Element) bool { return e.Child(nsMAM, "result") != nil })
+				e, err := juliet.Receive(ctx, func(e *element.Element) bool {
+					return e.Child(nsMAM, "result") != nil
+				})
 				cancel()
 				if err != nil {
 					return bodies, reply.First()
@@ -307,7 +337,8 @@ func TestArchive(t *testing.T) {
 			}
 		}
 		maximum := func(n string) *element.Element { return element.New(nsRSM, "max").Add(n) }
-		check := func(bodies []string, fin *element.Element, complete bool, want ...string) *element.Element {
+		check := func(bodies []string, fin *element.Element, complete bool,
+			want ...string) *element.Element {
 			t.Helper()
 			if !slices.Equal(bodies, want) || (fin.Get("complete") == "true") != complete {
 				t.Errorf("%q, %s; want %q", bodies, fin, want)
@@ -318,11 +349,13 @@ func TestArchive(t *testing.T) {
 		check(bodies, fin, true, "r0", "r1", "r2", "r3", "r4", "n0")
 		bodies, fin = query(nil, maximum("4"))
 		set := check(bodies, fin, false, "r0", "r1", "r2", "r3")
-		bodies, fin = query(nil, maximum("4"), element.New(nsRSM, "after").Add(set.Child(nsRSM, "last").Text()))
+		bodies, fin = query(nil, maximum("4"),
+			element.New(nsRSM, "after").Add(set.Child(nsRSM, "last").Text()))
 		check(bodies, fin, true, "r4", "n0")
 		bodies, fin = query(nil, maximum("2"), element.New(nsRSM, "before"))
 		set = check(bodies, fin, false, "r4", "n0")
-		bodies, fin = query(nil, maximum("9"), element.New(nsRSM, "before").Add(set.Child(nsRSM, "first").Text()))
+		bodies, fin = query(nil, maximum("9"),
+			element.New(nsRSM, "before").Add(set.Child(nsRSM, "first").Text()))
 		check(bodies, fin, true, "r0", "r1", "r2", "r3")
 		bodies, fin = query(element.Form("submit", nsMAM, "with", "nurse@localhost"))
 		check(bodies, fin, true, "n0")
@@ -332,14 +365,17 @@ func TestArchive(t *testing.T) {
 			bodies, fin = query(element.Form("submit", nsMAM, "with", with))
 			check(bodies, fin, true, want...)
 		}
-		bodies, fin = query(element.Form("submit", nsMAM, "start", time.Now().Add(-2500*time.Millisecond).UTC().Format(time.RFC3339Nano)))
+		bodies, fin = query(element.Form("submit", nsMAM, "start",
+			time.Now().Add(-2500*time.Millisecond).UTC().Format(time.RFC3339Nano)))
 		check(bodies, fin, true, "r4", "n0")
 		juliet.Chat("NURSE@localhost/it's", "j0")
 		for _, with := range []string{"nurse@localhost/it's", juliet.JID} {
 			bodies, fin = query(element.Form("submit", nsMAM, "with", with))
 			check(bodies, fin, true, "j0")
 		}
-		if _, err := juliet.Request(w.ctx(), "set", "", element.New(nsMAM, "query").Add(element.New(nsRSM, "set").Add(element.New(nsRSM, "after").Add("?")))); err == nil {
+		if _, err := juliet.Request(w.ctx(), "set", "",
+			element.New(nsMAM, "query").Add(element.New(nsRSM,
+				"set").Add(element.New(nsRSM, "after").Add("?")))); err == nil {
 			t.Error("a query after an unknown message returned no error")
 		}
 		for _, c := range []*peer.Client{romeo, nurse, juliet} {
@@ -351,7 +387,8 @@ func TestArchive(t *testing.T) {
 // TestPreferences checks the archive preferences of an account.
 func TestPreferences(t *testing.T) {
 	bubble(t, func(w *world) {
-		juliet, romeo, nurse := w.connect("juliet", "phone"), w.connect("romeo", "balcony"), w.connect("nurse", "n")
+		juliet, romeo, nurse := w.connect("juliet", "phone"), w.connect("romeo", "balcony"),
+			w.connect("nurse", "n")
 		prefs := func(def, always, never string) *element.Element {
 			p := element.New(nsMAM, "prefs", "default", def)
 			for name, j := range map[string]string{"always": always, "never": never} {
@@ -403,7 +440,9 @@ func TestPreferences(t *testing.T) {
 				t.Errorf("%s: archived from %q, want %q", c.set, got, c.want)
 			}
 		}
-		_, err = juliet.Request(w.ctx(), "set", "", element.New(nsRoster, "query").Add(element.New(nsRoster, "item", "jid", "nurse@localhost")))
+		_, err = juliet.Request(w.ctx(), "set", "",
+			element.New(nsRoster, "query").Add(element.New(nsRoster, "item", "jid",
+				"nurse@localhost")))
 		w.ok(err)
 		if got := kept(prefs("roster", "", "")); got != "n" {
 			t.Errorf("contacts only: archived from %q, want only the nurse", got)
@@ -428,7 +467,8 @@ func TestContacts(t *testing.T) {
 		}
 		presence := func(typ, from string) func(*element.Element) bool {
 			return func(e *element.Element) bool {
-				return e.Name.Local == "presence" && e.Get("type") == typ && strings.HasPrefix(e.Get("from"), from)
+				return e.Name.Local == "presence" && e.Get("type") == typ &&
+					strings.HasPrefix(e.Get("from"), from)
 			}
 		}
 		for _, p := range [][2]*peer.Client{{juliet, romeo}, {romeo, juliet}} {
@@ -446,7 +486,8 @@ func TestContacts(t *testing.T) {
 		}
 		reply, err := juliet.Request(w.ctx(), "get", "", element.New(nsRoster, "query"))
 		w.ok(err)
-		if item := reply.First().First(); item == nil || item.Get("jid") != "romeo@localhost" || item.Get("subscription") != "both" {
+		if item := reply.First().First(); item == nil || item.Get("jid") != "romeo@localhost" ||
+			item.Get("subscription") != "both" {
 			t.Errorf("roster: got %s, want romeo with subscription both", reply)
 		}
 		romeo.Close()
@@ -467,7 +508,8 @@ func TestContacts(t *testing.T) {
 // recipient must alert, and the phone of its sender must not.
 func TestUnreadableMessage(t *testing.T) {
 	bubble(t, func(w *world) {
-		romeo, phone, tablet := w.connect("romeo", "balcony"), w.connect("juliet", "phone"), w.connect("romeo", "tablet")
+		romeo, phone, tablet := w.connect("romeo", "balcony"), w.connect("juliet", "phone"),
+			w.connect("romeo", "tablet")
 		w.ok(phone.EnablePush(w.ctx(), pushDomain, "n1", ""))
 		w.ok(tablet.EnablePush(w.ctx(), pushDomain, "n2", ""))
 		phone.Close()
@@ -476,7 +518,8 @@ func TestUnreadableMessage(t *testing.T) {
 		for i := range 40 {
 			many.Set(fmt.Sprint("a", i), "1")
 		}
-		w.ok(romeo.Send(element.New("", "message", "type", "chat", "to", "juliet@localhost").Add(element.New("", "body").Add("Hi"), many)))
+		w.ok(romeo.Send(element.New("", "message", "type", "chat", "to",
+			"juliet@localhost").Add(element.New("", "body").Add("Hi"), many)))
 		w.published(time.Minute, "n1 alert")
 		romeo.Close()
 	})
@@ -487,11 +530,13 @@ func TestUnreadableMessage(t *testing.T) {
 // received the message.
 func TestClosedUnacknowledged(t *testing.T) {
 	bubble(t, func(w *world) {
-		romeo, phone, laptop := w.connect("romeo", "balcony"), w.connect("juliet", "phone"), w.connect("juliet", "laptop")
+		romeo, phone, laptop := w.connect("romeo", "balcony"), w.connect("juliet", "phone"),
+			w.connect("juliet", "laptop")
 		w.ok(phone.EnablePush(w.ctx(), pushDomain, "n1", ""))
 		synctest.Wait()
 		phone.Deaf()
-		w.ok(romeo.Send(element.New("", "iq", "type", "get", "id", "q", "to", phone.JID).Add(element.New(nsPing, "ping"))))
+		w.ok(romeo.Send(element.New("", "iq", "type", "get", "id", "q", "to",
+			phone.JID).Add(element.New(nsPing, "ping"))))
 		synctest.Wait()
 		phone.Close()
 		w.published(time.Second) // a request is useless without the session
@@ -517,7 +562,8 @@ func TestGroupchatFromAccount(t *testing.T) {
 		romeo, phone := w.connect("romeo", "balcony"), w.connect("juliet", "phone")
 		w.ok(phone.EnablePush(w.ctx(), pushDomain, "n1", ""))
 		phone.Close()
-		w.ok(romeo.Send(element.New("", "message", "type", "groupchat", "to", "juliet@localhost").Add(element.New("", "body").Add("Hi"))))
+		w.ok(romeo.Send(element.New("", "message", "type", "groupchat", "to",
+			"juliet@localhost").Add(element.New("", "body").Add("Hi"))))
 		w.published(time.Minute)
 		romeo.Close()
 	})
@@ -535,7 +581,8 @@ func TestNodeRevoked(t *testing.T) {
 		revoke := func(from string) *element.Element {
 			const ns = "http://jabber.org/protocol/pubsub"
 			return element.New("", "message", "from", from, "to", "juliet@localhost").Add(
-				element.New(ns, "pubsub", "node", "n1").Add(element.New(ns, "affiliation", "jid", "juliet@localhost", "affiliation", "none")))
+				element.New(ns, "pubsub", "node", "n1").Add(element.New(ns, "affiliation", "jid",
+					"juliet@localhost", "affiliation", "none")))
 		}
 		w.ok(romeo.Send(revoke(pushDomain)))
 		w.published(time.Second) // stored offline like other messages, with nothing to show
@@ -555,14 +602,18 @@ func TestRefused(t *testing.T) {
 	const open = "<?xml version='1.0'?><stream:stream xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams' to='localhost' version='1.0'>"
 	plain := func(s string) string { return base64.StdEncoding.EncodeToString([]byte(s)) }
 	auth := func(mechanism, text string) string {
-		return "<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='" + mechanism + "'>" + text + "</auth>"
+		return "<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='" + mechanism + "'>" +
+			text + "</auth>"
 	}
 	in := open + auth("PLAIN", plain("\x00juliet\x00pw")) + open
 	// auth2 returns an authentication request as in XEP-0388.
 	auth2 := func(mechanism, more string) string {
-		return "<authenticate xmlns='urn:xmpp:sasl:2' mechanism='" + mechanism + "'>" + more + "</authenticate>"
+		return "<authenticate xmlns='urn:xmpp:sasl:2' mechanism='" + mechanism + "'>" + more +
+			"</authenticate>"
 	}
-	first := func(s string) string { return "<initial-response>" + plain(s) + "</initial-response>" }
+	first := func(s string) string {
+		return "<initial-response>" + plain(s) + "</initial-response>"
+	}
 	for name, c := range map[string]struct{ say, want string }{
 		"wrong password":      {open + auth("PLAIN", plain("\x00juliet\x00no")), "<not-authorized"},
 		"no such account":     {open + auth("PLAIN", plain("\x00nobody\x00pw")), "<not-authorized"},
@@ -637,13 +688,17 @@ func TestComponents(t *testing.T) {
 			return err
 		}
 		w.ok(connect("other.localhost", "secret"))
-		for _, c := range [][2]string{{"other.localhost", "wrong"}, {"localhost", "secret"}, {"a@b", "secret"}, {"", "secret"}} {
+		for _, c := range [][2]string{
+			{"other.localhost", "wrong"}, {"localhost", "secret"}, {"a@b", "secret"},
+			{"", "secret"},
+		} {
 			if connect(c[0], c[1]) == nil {
 				t.Errorf("component %q with secret %q was accepted", c[0], c[1])
 			}
 		}
 		// A component can only send from its own domain.
-		w.ok(w.svc.Send(element.New("", "message", "from", "romeo@localhost", "to", "juliet@localhost")))
+		w.ok(w.svc.Send(element.New("", "message", "from", "romeo@localhost", "to",
+			"juliet@localhost")))
 		if _, err := w.svc.Next(w.ctx()); err != peer.ErrGone {
 			t.Errorf("a component with a wrong sender: got %v, want ErrGone", err)
 		}
@@ -651,7 +706,8 @@ func TestComponents(t *testing.T) {
 		var err error
 		w.svc, err = peer.ConnectService(pipe(w.srv.ServeComponent), pushDomain, "secret")
 		w.ok(err)
-		if err := connect(pushDomain, "secret"); err == nil || !strings.Contains(err.Error(), "conflict") {
+		if err := connect(pushDomain, "secret"); err == nil ||
+			!strings.Contains(err.Error(), "conflict") {
 			w.t.Fatalf("a second component with the same name: got %v, want a conflict", err)
 		}
 		phone := w.connect("juliet", "phone")

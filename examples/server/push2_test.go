@@ -46,9 +46,11 @@ func (w *world) enable2(c *peer.Client, profile string) *device {
 	}
 	send := element.New("urn:xmpp:push2:send:sce+rfc8291+rfc8292:0", "send").Add(
 		text("ua-public", b64(private.PublicKey().Bytes())), text("auth-secret", b64(d.auth)),
-		text("jwt-alg", "ES256"), text("jwt-key", b64(der)), text("jwt-claim", "https://push.example.net", "name", "aud"))
+		text("jwt-alg", "ES256"), text("jwt-key", b64(der)),
+		text("jwt-claim", "https://push.example.net", "name", "aud"))
 	_, err = c.Request(w.ctx(), "set", "", element.New(nsPush2Enable, "enable").Add(
-		element.New(nsPush2Enable, "service").Add(pushDomain), element.New(nsPush2Enable, "client").Add("client-of-"+c.JID),
+		element.New(nsPush2Enable, "service").Add(pushDomain),
+		element.New(nsPush2Enable, "client").Add("client-of-"+c.JID),
 		element.New(nsPush2Enable, "match", "profile", "urn:xmpp:push2:match:"+profile).Add(send)))
 	w.ok(err)
 	return d
@@ -58,7 +60,8 @@ func (w *world) enable2(c *peer.Client, profile string) *device {
 // returns its message.
 func (d *device) open(w *world, m *element.Element) *element.Element {
 	w.t.Helper()
-	payload := m.Child(nsPush2Enable, "notification").Child("urn:xmpp:sce:rfc8291:0", "encrypted").Child("urn:xmpp:sce:rfc8291:0", "payload").Text()
+	payload := m.Child(nsPush2Enable, "notification").Child("urn:xmpp:sce:rfc8291:0",
+		"encrypted").Child("urn:xmpp:sce:rfc8291:0", "payload").Text()
 	body, err := base64.StdEncoding.DecodeString(payload)
 	w.ok(err)
 	if len(body) < 86+17 {
@@ -73,16 +76,19 @@ func (d *device) open(w *world, m *element.Element) *element.Element {
 		w.ok(err)
 		return k
 	}
-	secret := derive(shared, d.auth, "WebPush: info\x00"+string(d.private.PublicKey().Bytes())+string(body[21:86]), 32)
+	secret := derive(shared, d.auth,
+		"WebPush: info\x00"+string(d.private.PublicKey().Bytes())+string(body[21:86]), 32)
 	block, err := aes.NewCipher(derive(secret, body[:16], "Content-Encoding: aes128gcm\x00", 16))
 	w.ok(err)
 	aead, err := cipher.NewGCM(block)
 	w.ok(err)
-	plain, err := aead.Open(nil, derive(secret, body[:16], "Content-Encoding: nonce\x00", 12), body[86:], nil)
+	plain, err := aead.Open(nil, derive(secret, body[:16], "Content-Encoding: nonce\x00", 12),
+		body[86:], nil)
 	w.ok(err)
 	envelope, err := element.Parse(plain[:len(plain)-1])
 	w.ok(err)
-	return envelope.Child("urn:xmpp:sce:1", "content").Child("urn:xmpp:forward:0", "forwarded").Child("", "message")
+	return envelope.Child("urn:xmpp:sce:1", "content").Child("urn:xmpp:forward:0",
+		"forwarded").Child("", "message")
 }
 
 // TestPush2 checks that a phone can show messages that it never fetched, and
@@ -90,17 +96,23 @@ func (d *device) open(w *world, m *element.Element) *element.Element {
 func TestPush2(t *testing.T) {
 	bubble(t, func(w *world) {
 		juliet, romeo := w.connect("juliet", "phone"), w.connect("romeo", "balcony")
-		info, err := juliet.Request(w.ctx(), "get", "juliet@localhost", element.New(nsDiscoInfo, "query"))
+		info, err := juliet.Request(w.ctx(), "get", "juliet@localhost",
+			element.New(nsDiscoInfo, "query"))
 		w.ok(err)
-		for _, f := range []string{"urn:xmpp:push:0", "urn:xmpp:push2:0", "urn:xmpp:push2:match:archived-with-body", "urn:xmpp:push2:send:sce+rfc8291+rfc8292:0", "tigase:push:encrypt:0"} {
-			if !strings.Contains(info.String(), `"`+f+`"`) && !strings.Contains(info.String(), `'`+f+`'`) {
+		for _, f := range []string{
+			"urn:xmpp:push:0", "urn:xmpp:push2:0", "urn:xmpp:push2:match:archived-with-body",
+			"urn:xmpp:push2:send:sce+rfc8291+rfc8292:0", "tigase:push:encrypt:0",
+		} {
+			if !strings.Contains(info.String(), `"`+f+`"`) &&
+				!strings.Contains(info.String(), `'`+f+`'`) {
 				t.Errorf("%s is not announced: %s", f, info)
 			}
 		}
 		d := w.enable2(juliet, "archived-with-body")
 		w.drop(juliet)
 		say := func(body string) {
-			w.ok(romeo.Send(element.New("", "message", "to", "juliet@localhost", "type", "chat", "id", "id-"+body).Add(
+			w.ok(romeo.Send(element.New("", "message", "to", "juliet@localhost", "type", "chat",
+				"id", "id-"+body).Add(
 				element.New("", "body").Add(body), element.New("urn:example", "more"))))
 		}
 		receive := func() *element.Element {
@@ -108,7 +120,8 @@ func TestPush2(t *testing.T) {
 			defer cancel()
 			m, err := w.svc.Message(ctx)
 			w.ok(err)
-			if got := m.Child(nsPush2Enable, "notification").Child(nsPush2Enable, "client").Text(); got != "client-of-"+juliet.JID {
+			if got := m.Child(nsPush2Enable, "notification").Child(nsPush2Enable,
+				"client").Text(); got != "client-of-"+juliet.JID {
 				t.Errorf("client is %q", got)
 			}
 			if s := m.String(); strings.Contains(s, "romeo") || strings.Contains(s, "light") {
@@ -118,14 +131,16 @@ func TestPush2(t *testing.T) {
 		}
 		say("what light")
 		m := d.open(w, receive())
-		if m.Child("", "body").Text() != "what light" || m.Get("from") != romeo.JID || m.Child("urn:xmpp:sid:0", "stanza-id").Get("by") != "juliet@localhost" {
+		if m.Child("", "body").Text() != "what light" || m.Get("from") != romeo.JID ||
+			m.Child("urn:xmpp:sid:0", "stanza-id").Get("by") != "juliet@localhost" {
 			t.Errorf("the device decrypted %s", m)
 		}
 		if m.Child("urn:example", "more") == nil {
 			t.Errorf("the decrypted stanza is incomplete: %s", m)
 		}
 		// A chat state has no body.
-		w.ok(romeo.Send(element.New("", "message", "to", "juliet@localhost", "type", "chat").Add(element.New("http://jabber.org/protocol/chatstates", "active"))))
+		w.ok(romeo.Send(element.New("", "message", "to", "juliet@localhost", "type",
+			"chat").Add(element.New("http://jabber.org/protocol/chatstates", "active"))))
 		say("soft")
 		if m := d.open(w, receive()); m.Child("", "body").Text() != "soft" {
 			t.Errorf("the device decrypted %s", m)

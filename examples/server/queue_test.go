@@ -26,7 +26,8 @@ func TestWriteQueue(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	p := start(t, filepath.Join(to, "folder"), "-user", "juliet:pw", "-user", "romeo:pw", "-resume-timeout", "3s")
+	p := start(t, filepath.Join(to, "folder"), "-user", "juliet:pw", "-user", "romeo:pw",
+		"-resume-timeout", "3s")
 	romeo, err := peer.Connect(p.dial(), folderLogin("romeo", "phone"))
 	ok(err)
 	ok(romeo.Available())

@@ -33,7 +33,8 @@ func TestRecordingContinues(t *testing.T) {
 	recorder, err := record(o)
 	require.NoError(t, err)
 	tell := func() {
-		o.Observer.Decided(1, time.Now(), push.AccountRemoved{Account: "juliet@localhost"}, &push.Decision{Account: "juliet@localhost"}, 0)
+		o.Observer.Decided(1, time.Now(), push.AccountRemoved{Account: "juliet@localhost"},
+			&push.Decision{Account: "juliet@localhost"}, 0)
 	}
 	for begin := time.Now(); !recorder.Stats().Failing; time.Sleep(10 * time.Millisecond) {
 		require.Less(t, time.Since(begin), time.Minute)

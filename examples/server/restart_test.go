@@ -29,9 +29,12 @@ func TestCallAcrossRestart(t *testing.T) {
 				w := &world{t: t}
 				var last atomic.Int32 // class of the last publish
 				start := func() (stop func()) {
-					o := &options{Config: Config{Domain: "localhost", ComponentSecret: "secret", Data: dir, Logger: slog.New(slog.NewTextHandler(io.Discard, nil)),
+					o := &options{Config: Config{Domain: "localhost", ComponentSecret: "secret",
+						Data: dir, Logger: slog.New(slog.NewTextHandler(io.Discard, nil)),
 						AckDelay: 3 * time.Second, ResumeTimeout: 10 * time.Minute,
-						Observer: &push.Observer{Sent: func(_ time.Time, n *push.Notification) { last.Store(int32(n.Class)) }}}}
+						Observer: &push.Observer{Sent: func(_ time.Time, n *push.Notification) {
+							last.Store(int32(n.Class))
+						}}}}
 					db, err := openStore(t.Context(), o)
 					w.ok(err)
 					w.srv, err = NewServer(o.Config)
@@ -50,8 +53,11 @@ func TestCallAcrossRestart(t *testing.T) {
 				w.ok(phone.EnablePush(w.ctx(), pushDomain, "phone", ""))
 				phone.Close()
 				romeo := w.connect("romeo", "balcony")
-				w.ok(romeo.Send(element.New("", "message", "type", "chat", "to", "juliet@localhost").Add(
-					element.New("urn:xmpp:jingle-message:0", "propose", "id", "c1").Add(element.New("urn:xmpp:jingle:apps:rtp:1", "description", "media", "audio")))))
+				w.ok(romeo.Send(element.New("", "message", "type", "chat", "to",
+					"juliet@localhost").Add(
+					element.New("urn:xmpp:jingle-message:0", "propose", "id",
+						"c1").Add(element.New("urn:xmpp:jingle:apps:rtp:1", "description", "media",
+						"audio")))))
 				w.ok(romeo.Settle(w.ctx()))
 				time.Sleep(5 * time.Second)
 				stop()

@@ -20,8 +20,9 @@ func TestMissingAccountLooksReal(t *testing.T) {
 		salt := func(name string) string {
 			conn := pipe(w.srv.ServeClient)
 			defer conn.Close()
-			go conn.Write([]byte(streamHeader + element.New(nsSASL, "auth", "mechanism", "SCRAM-SHA-256").Add(
-				base64.StdEncoding.EncodeToString([]byte("n,,n="+name+",r=x"))).String()))
+			go conn.Write([]byte(streamHeader +
+				element.New(nsSASL, "auth", "mechanism", "SCRAM-SHA-256").Add(
+					base64.StdEncoding.EncodeToString([]byte("n,,n="+name+",r=x"))).String()))
 			in := element.NewReader(conn)
 			in.Header()
 			in.Next() // the features
@@ -34,7 +35,8 @@ func TestMissingAccountLooksReal(t *testing.T) {
 			}
 			return string(salt)
 		}
-		if salt("juliet") != salt("JULIET") || salt("tybalt") != salt("TYBALT") || salt("tybalt") == salt("paris") {
+		if salt("juliet") != salt("JULIET") || salt("tybalt") != salt("TYBALT") ||
+			salt("tybalt") == salt("paris") {
 			t.Error("each name must have one salt of its own")
 		}
 	})
@@ -46,14 +48,16 @@ func TestPasswordPause(t *testing.T) {
 	bubble(t, func(w *world) {
 		client := func(name string) func() error {
 			return func() error {
-				_, err := peer.Connect(pipe(w.srv.ServeClient), peer.Login{Domain: "localhost", User: name, Password: "guess"})
+				_, err := peer.Connect(pipe(w.srv.ServeClient),
+					peer.Login{Domain: "localhost", User: name, Password: "guess"})
 				return err
 			}
 		}
 		for what, try := range map[string]func() error{
 			"an account": client("juliet"), "a missing account": client("tybalt"),
 			"a component": func() error {
-				_, err := peer.ConnectService(pipe(w.srv.ServeComponent), "other.localhost", "guess")
+				_, err := peer.ConnectService(pipe(w.srv.ServeComponent),
+					"other.localhost", "guess")
 				return err
 			},
 		} {

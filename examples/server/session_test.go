@@ -28,7 +28,8 @@ const pushDomain = "push.localhost"
 func newWorld(t testing.TB, users int) *world { return newWorldWith(t, users, push.Policy{}) }
 
 func newWorldWith(t testing.TB, users int, policy push.Policy) *world {
-	return newWorldLogged(t, users, policy, slog.New(slog.NewTextHandler(testWriter{t}, &slog.HandlerOptions{Level: slog.LevelInfo})))
+	return newWorldLogged(t, users, policy,
+		slog.New(slog.NewTextHandler(testWriter{t}, &slog.HandlerOptions{Level: slog.LevelInfo})))
 }
 
 func newWorldLogged(t testing.TB, users int, policy push.Policy, log *slog.Logger) *world {
@@ -94,7 +95,9 @@ func (w *world) soon() context.Context {
 }
 
 func (w *world) login(user, resource string) peer.Login {
-	return peer.Login{Domain: "localhost", User: user, Password: "pw", Resource: resource, Resumable: true}
+	return peer.Login{
+		Domain: "localhost", User: user, Password: "pw", Resource: resource, Resumable: true,
+	}
 }
 
 func (w *world) connect(user, resource string) *peer.Client {
@@ -231,7 +234,10 @@ func TestSessionLifetime(t *testing.T) {
 // waiting notification is due. At most one notification may be sent, and the
 // message must arrive exactly once.
 func TestResumeRace(t *testing.T) {
-	for _, after := range []time.Duration{0, 999 * time.Millisecond, time.Second - time.Nanosecond, time.Second, time.Second + time.Nanosecond, 1001 * time.Millisecond} {
+	for _, after := range []time.Duration{
+		0, 999 * time.Millisecond, time.Second - time.Nanosecond, time.Second,
+		time.Second + time.Nanosecond, 1001 * time.Millisecond,
+	} {
 		t.Run(after.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := newWorldWith(t, 2, push.Policy{DelayImportant: true})
@@ -246,7 +252,8 @@ func TestResumeRace(t *testing.T) {
 				w.ok(phone.Body(w.ctx(), "hello"))
 				time.Sleep(time.Minute)
 				n := len(w.svc.Seen())
-				if n > 1 || n == 1 && after < time.Second-time.Nanosecond || n == 0 && after > time.Second {
+				if n > 1 || n == 1 && after < time.Second-time.Nanosecond ||
+					n == 0 && after > time.Second {
 					t.Errorf("resumed after %v: published %d times", after, n)
 				}
 				ctx, cancel := context.WithTimeout(w.ctx(), time.Hour)

@@ -106,10 +106,12 @@ func neverSilent(t *testing.T, seed uint64) {
 				d.missed = nil
 			}
 			for _, at := range d.missed {
-				if time.Since(at) > within && !slices.ContainsFunc(w.svc.Seen(), func(p peer.Publish) bool {
-					return p.Node == d.name && p.Alert && !p.At.Before(at)
-				}) {
-					t.Fatalf("seed %d: %s was not notified of the message of %v\n%s", seed, d.name, at.Sub(began), &story)
+				if time.Since(at) > within &&
+					!slices.ContainsFunc(w.svc.Seen(), func(p peer.Publish) bool {
+						return p.Node == d.name && p.Alert && !p.At.Before(at)
+					}) {
+					t.Fatalf("seed %d: %s was not notified of the message of %v\n%s", seed, d.name,
+						at.Sub(began), &story)
 				}
 			}
 		}

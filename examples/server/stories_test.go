@@ -34,12 +34,15 @@ type wireStory struct {
 const whyNotWoken = "Prosody wakes phones for every stanza, even if there is nothing to show"
 
 var wireStories = []wireStory{
-	{name: "offline", want: []string{"n1 alert", "n1 alert"}, prosody: []string{"n1 alert", "n1 alert", "n1 plain"}, why: whyNotWoken, run: func(s *stage) {
+	{name: "offline", want: []string{"n1 alert", "n1 alert"}, prosody: []string{
+		"n1 alert", "n1 alert", "n1 plain",
+	}, why: whyNotWoken, run: func(s *stage) {
 		s.phone("phone", "n1").Close()
 		s.chat("one")
 		s.wait(1200)
 		s.say(element.New("eu.siacs.conversations.axolotl", "encrypted").Add(
-			element.New("eu.siacs.conversations.axolotl", "header", "sid", "1"), element.New("eu.siacs.conversations.axolotl", "payload").Add("AA==")))
+			element.New("eu.siacs.conversations.axolotl", "header", "sid", "1"),
+			element.New("eu.siacs.conversations.axolotl", "payload").Add("AA==")))
 		s.wait(1200)
 		s.say(element.New("http://jabber.org/protocol/chatstates", "composing"))
 	}},
@@ -48,8 +51,9 @@ var wireStories = []wireStory{
 		s.chat("one")
 		s.must(c.Body(s.ctx, "one"))
 	}},
-	{name: "hibernated", want: []string{"n1 alert", "n1 alert", "n1 alert"}, prosody: []string{"n1 alert", "n1 alert"},
-		why: "this server notifies at once, and combines what follows within a second; Prosody waits a second before the first notification",
+	{name: "hibernated", want: []string{"n1 alert", "n1 alert", "n1 alert"},
+		prosody: []string{"n1 alert", "n1 alert"},
+		why:     "this server notifies at once, and combines what follows within a second; Prosody waits a second before the first notification",
 		run: func(s *stage) {
 			c := s.phone("phone", "n1")
 			s.drop(c)
@@ -66,8 +70,9 @@ var wireStories = []wireStory{
 				s.must(c.Body(s.ctx, body))
 			}
 		}},
-	{name: "ack-delayed", want: []string{"n1 alert", "n1 alert"}, prosody: []string{"n1 alert", "n1 alert", "n1 alert", "n1 alert"},
-		why: "Prosody publishes again when the connection is lost and when the session times out, because copies of a stanza lose the mark that it was notified",
+	{name: "ack-delayed", want: []string{"n1 alert", "n1 alert"},
+		prosody: []string{"n1 alert", "n1 alert", "n1 alert", "n1 alert"},
+		why:     "Prosody publishes again when the connection is lost and when the session times out, because copies of a stanza lose the mark that it was notified",
 		run: func(s *stage) {
 			c := s.phone("phone", "n1")
 			c.Deaf()
@@ -96,8 +101,9 @@ var wireStories = []wireStory{
 		c.Drop()
 		s.wait(12000) // until the session times out
 	}},
-	{name: "woken-and-frozen", want: []string{"n1 alert", "n1 alert"}, prosody: []string{"n1 alert", "n1 alert", "n1 alert"},
-		why: "Prosody publishes again when the connection that did not answer is lost, although the phone was not back in between",
+	{name: "woken-and-frozen", want: []string{"n1 alert", "n1 alert"},
+		prosody: []string{"n1 alert", "n1 alert", "n1 alert"},
+		why:     "Prosody publishes again when the connection that did not answer is lost, although the phone was not back in between",
 		run: func(s *stage) {
 			c := s.phone("phone", "n1")
 			s.drop(c)
@@ -108,8 +114,9 @@ var wireStories = []wireStory{
 			c.Drop()
 			s.wait(12000)
 		}},
-	{name: "offline-cannot-finish", want: []string{"n1 alert", "n1 alert"}, prosody: []string{"n1 alert", "n1 alert", "n1 plain"},
-		why: "Prosody publishes plain stanzas in the queue, here the phone's own presence, separately from important ones",
+	{name: "offline-cannot-finish", want: []string{"n1 alert", "n1 alert"},
+		prosody: []string{"n1 alert", "n1 alert", "n1 plain"},
+		why:     "Prosody publishes plain stanzas in the queue, here the phone's own presence, separately from important ones",
 		run: func(s *stage) {
 			s.phone("phone", "n1").Close()
 			s.chat("one")
@@ -120,18 +127,22 @@ var wireStories = []wireStory{
 			c.Drop()
 			s.wait(12000)
 		}},
-	{name: "enabled-once-online", prosody: []string{"n1 alert"}, why: "Prosody assigns a session to a device only if that session has enabled push", run: func(s *stage) {
-		s.phone("phone", "n1").Close()
-		c := s.connect("phone")
-		s.chat("one")
-		s.must(c.Body(s.ctx, "one"))
-	}},
-	{name: "enabled-once-asleep", want: []string{"n1 alert"}, prosody: []string{}, why: "as in enabled-once-online; Prosody does not archive messages of rooms either", run: func(s *stage) {
-		s.phone("phone", "n1").Close()
-		c := s.connect("phone")
-		s.drop(c)
-		s.room(c, "one")
-	}},
+	{name: "enabled-once-online", prosody: []string{"n1 alert"},
+		why: "Prosody assigns a session to a device only if that session has enabled push",
+		run: func(s *stage) {
+			s.phone("phone", "n1").Close()
+			c := s.connect("phone")
+			s.chat("one")
+			s.must(c.Body(s.ctx, "one"))
+		}},
+	{name: "enabled-once-asleep", want: []string{"n1 alert"}, prosody: []string{},
+		why: "as in enabled-once-online; Prosody does not archive messages of rooms either",
+		run: func(s *stage) {
+			s.phone("phone", "n1").Close()
+			c := s.connect("phone")
+			s.drop(c)
+			s.room(c, "one")
+		}},
 	{name: "rooms-of-the-laptop", run: func(s *stage) {
 		s.phone("phone", "n1").Close()
 		laptop := s.connect("laptop")
@@ -183,16 +194,19 @@ var wireStories = []wireStory{
 	{name: "bad-enable", run: func(s *stage) {
 		c := s.connect("phone")
 		for _, jid := range []string{"", c.JID} {
-			_, err := c.Request(s.ctx, "set", "", element.New("urn:xmpp:push:0", "enable", "jid", jid, "node", s.node("n1")))
-			if err == nil || !strings.Contains(err.Error(), "bad-request") || !strings.Contains(err.Error(), "modify") {
+			_, err := c.Request(s.ctx, "set", "",
+				element.New("urn:xmpp:push:0", "enable", "jid", jid, "node", s.node("n1")))
+			if err == nil || !strings.Contains(err.Error(), "bad-request") ||
+				!strings.Contains(err.Error(), "modify") {
 				s.t.Errorf("enable with jid %q: %v", jid, err)
 			}
 		}
 		c.Close()
 		s.chat("one")
 	}},
-	{name: "errors", want: []string{"n1 alert"}, prosody: []string{"n1 alert", "n1 alert", "n1 alert"},
-		why: "item-not-found is permanent; Prosody counts it like any other error",
+	{name: "errors", want: []string{"n1 alert"},
+		prosody: []string{"n1 alert", "n1 alert", "n1 alert"},
+		why:     "item-not-found is permanent; Prosody counts it like any other error",
 		run: func(s *stage) {
 			s.answer("cancel", "item-not-found")
 			s.phone("phone", "n1").Close()
@@ -201,8 +215,9 @@ var wireStories = []wireStory{
 				s.wait(1200)
 			}
 		}},
-	{name: "wait-errors", want: []string{"n1 alert", "n1 alert"}, prosody: []string{"n1 alert", "n1 alert", "n1 alert", "n1 alert"},
-		why: "messages that arrive before a retry are merged into it; Prosody does not retry",
+	{name: "wait-errors", want: []string{"n1 alert", "n1 alert"},
+		prosody: []string{"n1 alert", "n1 alert", "n1 alert", "n1 alert"},
+		why:     "messages that arrive before a retry are merged into it; Prosody does not retry",
 		run: func(s *stage) {
 			s.answer("wait", "resource-constraint")
 			s.phone("phone", "n1").Close()
@@ -214,19 +229,23 @@ var wireStories = []wireStory{
 			s.chat("four")
 			s.wait(6000)
 		}},
-	{name: "call", want: []string{"n1 alert", "n2 alert"}, prosody: []string{"n1 alert", "n2 alert", "n2 alert"},
-		why: "Prosody notifies the hibernated phone of the archived call, and again of the queued one",
+	{name: "call", want: []string{"n1 alert", "n2 alert"},
+		prosody: []string{"n1 alert", "n2 alert", "n2 alert"},
+		why:     "Prosody notifies the hibernated phone of the archived call, and again of the queued one",
 		run: func(s *stage) {
 			s.phone("p1", "n1")
 			p2 := s.phone("p2", "n2")
 			s.wait(300)
 			s.drop(p2)
-			s.say(element.New("urn:xmpp:jingle-message:0", "propose", "id", "c1").Add(element.New("urn:xmpp:jingle:apps:rtp:1", "description", "media", "audio")))
+			s.say(element.New("urn:xmpp:jingle-message:0", "propose", "id",
+				"c1").Add(element.New("urn:xmpp:jingle:apps:rtp:1", "description", "media",
+				"audio")))
 			s.wait(2500)
 		}},
 	{name: "headline", prosody: []string{"n1 plain"}, why: whyNotWoken, run: func(s *stage) {
 		s.drop(s.phone("phone", "n1"))
-		s.must(s.alice.Send(element.New("", "message", "type", "headline", "to", s.account).Add(element.New("", "body").Add("news"))))
+		s.must(s.alice.Send(element.New("", "message", "type", "headline", "to",
+			s.account).Add(element.New("", "body").Add("news"))))
 	}},
 	{name: "hibernation-expires", want: []string{"n1 alert", "n1 alert"}, run: func(s *stage) {
 		c := s.phone("phone", "n1")
@@ -247,15 +266,17 @@ var wireStories = []wireStory{
 			s.t.Error("a message arrived twice")
 		}
 	}},
-	{name: "long-hibernation", prosody: []string{"n1 plain"}, why: whyNotWoken, run: func(s *stage) {
-		// Without a notification that the user sees, the session can be resumed
-		// for longer.
-		c := s.phone("phone", "n1")
-		s.drop(c)
-		s.must(s.alice.Send(element.New("", "message", "type", "headline", "to", s.account).Add(element.New("", "body").Add("news"))))
-		s.wait(15000)
-		s.resume(c)
-	}},
+	{name: "long-hibernation", prosody: []string{"n1 plain"}, why: whyNotWoken,
+		run: func(s *stage) {
+			// Without a notification that the user sees, the session can be resumed
+			// for longer.
+			c := s.phone("phone", "n1")
+			s.drop(c)
+			s.must(s.alice.Send(element.New("", "message", "type", "headline", "to",
+				s.account).Add(element.New("", "body").Add("news"))))
+			s.wait(15000)
+			s.resume(c)
+		}},
 }
 
 // stage is the environment of one story: an account, a sender and a push
@@ -323,12 +344,14 @@ func (s *stage) resume(c *peer.Client) *peer.Client {
 
 // room sends a client a message like a room that the client has joined.
 func (s *stage) room(c *peer.Client, body string) {
-	s.must(s.alice.Send(element.New("", "message", "type", "groupchat", "to", c.JID).Add(element.New("", "body").Add(body))))
+	s.must(s.alice.Send(element.New("", "message", "type", "groupchat", "to",
+		c.JID).Add(element.New("", "body").Add(body))))
 }
 
 // resumeDeaf resumes the session of a client, which then acknowledges nothing.
 func (s *stage) resumeDeaf(c *peer.Client) *peer.Client {
-	n, err := c.ResumeAs(s.dial(), peer.Login{Domain: "localhost", User: c.User(), Password: "pw", Deaf: true})
+	n, err := c.ResumeAs(s.dial(),
+		peer.Login{Domain: "localhost", User: c.User(), Password: "pw", Deaf: true})
 	s.must(err)
 	return n
 }
@@ -402,7 +425,8 @@ func TestStories(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s, err := NewServer(Config{
 					Domain: "localhost", ComponentSecret: "secret",
-					AckDelay: 3 * time.Second, ResumeTimeout: 8 * time.Second, Policy: push.Policy{MaxResume: 20 * time.Second, MaxErrors: 3},
+					AckDelay: 3 * time.Second, ResumeTimeout: 8 * time.Second,
+					Policy: push.Policy{MaxResume: 20 * time.Second, MaxErrors: 3},
 				})
 				if err != nil {
 					t.Fatal(err)
@@ -417,7 +441,9 @@ func TestStories(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				seen := newBoard(svc).play(t, st, st.name, func() net.Conn { return pipe(s.ServeClient) })
+				seen := newBoard(svc).play(t, st, st.name, func() net.Conn {
+					return pipe(s.ServeClient)
+				})
 				if !slices.Equal(seen, st.want) {
 					t.Errorf("published %q, want %q", seen, st.want)
 				}

@@ -75,7 +75,8 @@ func TestSameResource(t *testing.T) {
 		romeo.Chat("juliet@localhost", "to both")
 		romeo.Chat(dead.JID, "to the dead one")
 		romeo.Send(element.New("", "message", "type", "chat", "to", "juliet@localhost").Add(
-			element.New("", "body").Add("not archived"), element.New(nsHints, "no-permanent-store")))
+			element.New("", "body").Add("not archived"),
+			element.New(nsHints, "no-permanent-store")))
 		time.Sleep(time.Second)
 		again, got := connect("first")
 		time.Sleep(time.Second)

@@ -46,7 +46,8 @@ func TestCallAfterReadMarker(t *testing.T) {
 			}
 			clients, err := s.ListenClients("127.0.0.1:0")
 			w.ok(err)
-			w.svc, err = peer.ConnectService(dial(s.ListenComponents("127.0.0.1:0")), pushDomain, "secret")
+			w.svc, err = peer.ConnectService(dial(s.ListenComponents("127.0.0.1:0")),
+				pushDomain, "secret")
 			w.ok(err)
 			ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 			defer cancel()
@@ -59,7 +60,8 @@ func TestCallAfterReadMarker(t *testing.T) {
 			w.ok(err)
 			send := func(payload *element.Element) {
 				t.Helper()
-				w.ok(romeo.Send(element.New("", "message", "type", "chat", "to", "juliet@localhost", "id", payload.Name.Local).Add(payload)))
+				w.ok(romeo.Send(element.New("", "message", "type", "chat", "to", "juliet@localhost",
+					"id", payload.Name.Local).Add(payload)))
 				w.ok(romeo.Settle(ctx))
 			}
 			next := func(alert bool) {
@@ -77,7 +79,9 @@ func TestCallAfterReadMarker(t *testing.T) {
 			} else {
 				time.Sleep(200 * time.Millisecond) // so that an unwanted wake-up would be noticed
 			}
-			send(element.New("urn:xmpp:jingle-message:0", "propose", "id", "c1").Add(element.New("urn:xmpp:jingle:apps:rtp:1", "description", "media", "audio")))
+			send(element.New("urn:xmpp:jingle-message:0", "propose", "id",
+				"c1").Add(element.New("urn:xmpp:jingle:apps:rtp:1", "description", "media",
+				"audio")))
 			next(true)
 		})
 	}

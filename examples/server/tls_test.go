@@ -35,7 +35,8 @@ func issue(t testing.TB, by *issued, name string, changes ...func(*x509.Certific
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)
 	c := &issued{private: key, Certificate: &x509.Certificate{
-		Subject: pkix.Name{CommonName: name}, BasicConstraintsValid: true, IsCA: strings.HasSuffix(name, "CA"),
+		Subject: pkix.Name{CommonName: name}, BasicConstraintsValid: true,
+		IsCA:      strings.HasSuffix(name, "CA"),
 		NotBefore: time.Now().Add(-48 * time.Hour), NotAfter: time.Now().Add(48 * time.Hour),
 	}}
 	if !c.IsCA {
@@ -47,7 +48,8 @@ func issue(t testing.TB, by *issued, name string, changes ...func(*x509.Certific
 	if by == nil {
 		by = c
 	}
-	der, err := x509.CreateCertificate(rand.Reader, c.Certificate, by.Certificate, key.Public(), by.private)
+	der, err := x509.CreateCertificate(rand.Reader, c.Certificate, by.Certificate, key.Public(),
+		by.private)
 	require.NoError(t, err)
 	c.Certificate, err = x509.ParseCertificate(der)
 	require.NoError(t, err)
@@ -102,11 +104,13 @@ func TestCertificateFiles(t *testing.T) {
 		}
 		if s, log, err := withTLS(files...); assert.NoError(t, err, name) {
 			assert.Equal(t, [][]byte{leaf.Raw, middle.Raw}, s.certificate.current.Certificate, name)
-			assert.Contains(t, s.certificate.String(), `a certificate of "CN=Middle CA", valid until 2`, name)
+			assert.Contains(t, s.certificate.String(),
+				`a certificate of "CN=Middle CA", valid until 2`, name)
 			assert.Empty(t, log.String(), name)
 		}
 	}
-	legacy := strings.Replace(leaf.key, "\n", "\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-256-CBC,00\n\n", 1)
+	legacy := strings.Replace(leaf.key, "\n",
+		"\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-256-CBC,00\n\n", 1)
 	for text, want := range map[string]string{
 		"":                    "is empty",
 		leaf.key:              "found no certificate",
@@ -128,7 +132,8 @@ func FuzzParseCertificate(f *testing.F) {
 	f.Add([]byte(c.cert), []byte(c.key))
 	f.Add(c.Raw, []byte("-----BEGIN X-----"))
 	f.Fuzz(func(t *testing.T, a, b []byte) {
-		if pair, err := parseCertificate([][]byte{a, b}); err == nil && !bytes.Equal(pair.Leaf.Raw, pair.Certificate[0]) {
+		if pair, err := parseCertificate([][]byte{a, b}); err == nil &&
+			!bytes.Equal(pair.Leaf.Raw, pair.Certificate[0]) {
 			t.Error("the chain does not begin with the server's certificate")
 		}
 	})
@@ -137,11 +142,19 @@ func FuzzParseCertificate(f *testing.F) {
 // TestCertificateWarnings uses certificates that clients will refuse.
 func TestCertificateWarnings(t *testing.T) {
 	for want, change := range map[string]func(*x509.Certificate){
-		"valid for example.net, not example.com": func(c *x509.Certificate) { c.DNSNames[0] = "example.net" },
-		"expired":                                func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Hour) },
-		"not yet valid":                          func(c *x509.Certificate) { c.NotBefore = time.Now().Add(time.Hour) },
-		"at most 825 days":                       func(c *x509.Certificate) { c.NotAfter = time.Now().AddDate(10, 0, 0) },
-		"need the usage serverAuth":              func(c *x509.Certificate) { c.ExtKeyUsage = nil },
+		"valid for example.net, not example.com": func(c *x509.Certificate) {
+			c.DNSNames[0] = "example.net"
+		},
+		"expired": func(c *x509.Certificate) {
+			c.NotAfter = time.Now().Add(-time.Hour)
+		},
+		"not yet valid": func(c *x509.Certificate) {
+			c.NotBefore = time.Now().Add(time.Hour)
+		},
+		"at most 825 days": func(c *x509.Certificate) {
+			c.NotAfter = time.Now().AddDate(10, 0, 0)
+		},
+		"need the usage serverAuth": func(c *x509.Certificate) { c.ExtKeyUsage = nil },
 	} {
 		c := issue(t, nil, "example.com", change)
 		_, log, err := withTLS(written(t, c.cert+c.key))
@@ -193,7 +206,8 @@ func TestSelfSigned(t *testing.T) {
 	assert.True(t, leaf.Equal(leaves[1]), "the certificate is new after a restart")
 	assert.True(t, slices.Contains(leaf.ExtKeyUsage, x509.ExtKeyUsageServerAuth))
 	assert.Less(t, leaf.NotAfter.Sub(leaf.NotBefore), 825*24*time.Hour)
-	if st, err := os.Stat(file); err != nil || st.Mode().Perm() != 0o600 && os.PathSeparator == '/' {
+	if st, err := os.Stat(file); err != nil ||
+		st.Mode().Perm() != 0o600 && os.PathSeparator == '/' {
 		t.Error(st.Mode(), err)
 	}
 }
@@ -203,7 +217,8 @@ func TestSelfSigned(t *testing.T) {
 func TestMistypedCertificate(t *testing.T) {
 	for _, flag := range [][]string{{"-key", "main.go"}, {"-s2s", "127.0.0.1:0"}} {
 		file := filepath.Join(t.TempDir(), "fulchain.pem")
-		said, code := serves(t, append(flag, "-certificate", file, "-c2s", "127.0.0.1:0", "-component", "127.0.0.1:0"))
+		said, code := serves(t,
+			append(flag, "-certificate", file, "-c2s", "127.0.0.1:0", "-component", "127.0.0.1:0"))
 		assert.Equal(t, 1, code)
 		assert.Contains(t, said, "open "+file)
 		assert.NoFileExists(t, file)

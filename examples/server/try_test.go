@@ -17,7 +17,8 @@ import (
 
 // serveAfterDemo runs the server as -demo does, but without the story.
 func serveAfterDemo(ctx context.Context, w io.Writer, args ...string) error {
-	o, err := parse(append(args, "-demo", "-component", "127.0.0.1:0", "-inspect", "127.0.0.1:0"), w)
+	o, err := parse(append(args, "-demo", "-component", "127.0.0.1:0", "-inspect", "127.0.0.1:0"),
+		w)
 	if err != nil {
 		return err
 	}
@@ -35,7 +36,9 @@ func TestAfterDemo(t *testing.T) {
 	defer cancel()
 	var out output
 	done := make(chan error, 1)
-	go func() { done <- serveAfterDemo(ctx, &out, "-c2s", "127.0.0.1:0", "-upload", "127.0.0.1:0") }()
+	go func() {
+		done <- serveAfterDemo(ctx, &out, "-c2s", "127.0.0.1:0", "-upload", "127.0.0.1:0")
+	}()
 	port := out.waitFor(t, `/connect romeo@localhost server 127\.0\.0\.1 port (\d+)`)
 	romeo, err := peer.Connect(dialTCP(t, "127.0.0.1:"+port),
 		peer.Login{Domain: "localhost", User: "romeo", Password: "demo", Resource: "mine"})
@@ -47,15 +50,18 @@ func TestAfterDemo(t *testing.T) {
 	}
 	out.waitFor(t, `PUBLISH +(juliet) +to push\.localhost: important`)
 	out.waitFor(t, `(juliet)'s phone +RINGS`)
-	if _, err := romeo.Request(ctx, "get", "push.localhost", element.New(nsDiscoInfo, "query")); err != nil {
+	if _, err := romeo.Request(ctx, "get", "push.localhost",
+		element.New(nsDiscoInfo, "query")); err != nil {
 		t.Error("the push service does not describe itself:", err)
 	}
 	// Clients report with a marker or a chat state that the user has read a
 	// chat.
 	for _, c := range [][3]string{
-		{"juliet", "urn:xmpp:chat-markers:0", "displayed"}, {"nurse", "http://jabber.org/protocol/chatstates", "active"},
+		{"juliet", "urn:xmpp:chat-markers:0", "displayed"},
+		{"nurse", "http://jabber.org/protocol/chatstates", "active"},
 	} {
-		if err := romeo.Send(element.New("", "message", "type", "chat", "to", c[0]+"@localhost").Add(
+		if err := romeo.Send(element.New("", "message", "type", "chat", "to",
+			c[0]+"@localhost").Add(
 			element.New(c[1], c[2], "id", "1"))); err != nil {
 			t.Fatal(err)
 		}
@@ -76,8 +82,12 @@ func TestInvitation(t *testing.T) {
 		15222: `the port 15222 under .*\nDino +cannot log in.*\n+$`,
 	} {
 		var out output
-		o := &options{users: []credentials{{"juliet", "a"}, {"romeo", "b"}}, certificate: "/cache/localhost.pem"}
-		invite(&out, &Server{domain: "localhost"}, o, &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: port})
+		o := &options{
+			users:       []credentials{{"juliet", "a"}, {"romeo", "b"}},
+			certificate: "/cache/localhost.pem",
+		}
+		invite(&out, &Server{domain: "localhost"}, o,
+			&net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: port})
 		if !regexp.MustCompile(want).MatchString(out.String()) {
 			t.Errorf("with port %d, the invitation is:\n%s", port, &out)
 		}
@@ -107,7 +117,8 @@ func (o *output) String() string {
 func (o *output) waitFor(t *testing.T, pattern string) string {
 	t.Helper()
 	re := regexp.MustCompile(pattern)
-	for end := time.Now().Add(3 * time.Minute); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
+	for end := time.Now().Add(3 * time.Minute); time.Now().Before(end); time.Sleep(
+		10 * time.Millisecond) {
 		if m := re.FindStringSubmatch(o.String()); m != nil {
 			return m[1]
 		}

@@ -30,7 +30,9 @@ func newUploader(t *testing.T) *uploader {
 	w.ok(w.srv.ListenUploads("127.0.0.1:0"))
 	roots := x509.NewCertPool()
 	roots.AddCert(w.srv.certificate.current.Leaf)
-	return &uploader{w, &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}}}}
+	return &uploader{
+		w, &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}}},
+	}
 }
 
 func (u *uploader) connect(user, resource string) *peer.Client {
@@ -41,14 +43,16 @@ func (u *uploader) connect(user, resource string) *peer.Client {
 }
 
 func slotRequest(name string, size any) *element.Element {
-	return element.New(nsUpload, "request", "filename", name, "size", fmt.Sprint(size), "content-type", "text/html")
+	return element.New(nsUpload, "request", "filename", name, "size", fmt.Sprint(size),
+		"content-type", "text/html")
 }
 
 func (u *uploader) slot(c *peer.Client, name string, size int) (put, get string) {
 	u.t.Helper()
 	reply, err := c.Request(u.ctx(), "get", "localhost", slotRequest(name, size))
 	u.ok(err)
-	return reply.First().Child(nsUpload, "put").Get("url"), reply.First().Child(nsUpload, "get").Get("url")
+	return reply.First().Child(nsUpload, "put").Get("url"),
+		reply.First().Child(nsUpload, "get").Get("url")
 }
 
 // expect sends an HTTP request and checks the status of the response.
@@ -98,7 +102,8 @@ func TestUpload(t *testing.T) {
 	if _, got := u.expect(200, "GET", get, ""); got != "hello" {
 		t.Errorf("the file contains %q", got)
 	}
-	if h, _ := u.expect(200, "HEAD", get, ""); h.Get("Content-Length") != "5" { // Dino asks before it downloads
+	// Dino asks before it downloads.
+	if h, _ := u.expect(200, "HEAD", get, ""); h.Get("Content-Length") != "5" {
 		t.Errorf("HEAD: %v", h)
 	}
 	put, _ = u.slot(juliet, "late", 1)
@@ -112,7 +117,8 @@ func TestUpload(t *testing.T) {
 		u.refused(juliet, "localhost", slotRequest("a", size), "bad-request")
 	}
 	for _, name := range []string{"", strings.Repeat("a", maxName+1)} {
-		u.refused(juliet, "localhost", slotRequest(name, 1), "text xmlns='"+element.NSStanzas+"'>A file needs")
+		u.refused(juliet, "localhost", slotRequest(name, 1),
+			"text xmlns='"+element.NSStanzas+"'>A file needs")
 	}
 	for _, name := range []string{"/", ".", "..", `..\..`, "a/", "%2F", strings.Repeat("漢", 255)} {
 		for _, content := range []string{"", "text"} {

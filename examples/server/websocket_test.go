@@ -19,14 +19,16 @@ func TestWebSocket(t *testing.T) {
 		t.Fatal(err)
 	}
 	dial := func(protocols ...string) *websocket.Conn {
-		c, _, err := websocket.Dial(t.Context(), "ws://"+at.String()+"/xmpp-websocket", &websocket.DialOptions{Subprotocols: protocols})
+		c, _, err := websocket.Dial(t.Context(), "ws://"+at.String()+"/xmpp-websocket",
+			&websocket.DialOptions{Subprotocols: protocols})
 		if err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { c.CloseNow() })
 		return c
 	}
-	if _, _, err := dial().Read(t.Context()); websocket.CloseStatus(err) != websocket.StatusPolicyViolation {
+	if _, _, err := dial().Read(t.Context()); websocket.CloseStatus(
+		err) != websocket.StatusPolicyViolation {
 		t.Errorf("without the subprotocol: got %v, want a policy violation", err)
 	}
 	c := dial("xmpp")
@@ -55,7 +57,8 @@ func TestWebSocket(t *testing.T) {
 	say(open)
 	hear("<open xmlns='urn:ietf:params:xml:ns:xmpp-framing'", " id='")
 	hear("<stream:features xmlns:stream='http://etherx.jabber.org/streams'>", "</stream:features>")
-	say("<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>" + base64.StdEncoding.EncodeToString([]byte("\x00juliet\x00pässword")) + "</auth>")
+	say("<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>" +
+		base64.StdEncoding.EncodeToString([]byte("\x00juliet\x00pässword")) + "</auth>")
 	hear("<success xmlns='urn:ietf:params:xml:ns:xmpp-sasl'/>")
 	say(open)
 	hear("<open ")

@@ -24,11 +24,15 @@ func TestWishes(t *testing.T) {
 
 		// Siskin sends filters as children, and the setting for "away" as an
 		// attribute.
-		enable := element.New("urn:xmpp:push:0", "enable", "jid", pushDomain, "node", "phone", "away", "true").Add(
+		enable := element.New("urn:xmpp:push:0", "enable", "jid", pushDomain, "node", "phone",
+			"away", "true").Add(
 			element.New("tigase:push:filter:ignore-unknown:0", "ignore-unknown"),
-			element.New("tigase:push:filter:muted:0", "muted").Add(element.New("tigase:push:filter:muted:0", "item", "jid", "paris@localhost")),
+			element.New("tigase:push:filter:muted:0",
+				"muted").Add(element.New("tigase:push:filter:muted:0", "item", "jid",
+				"paris@localhost")),
 			element.New("tigase:push:filter:groupchat:0", "groupchat").Add(
-				element.New("tigase:push:filter:groupchat:0", "room", "jid", room.JID, "allow", "mentioned", "nick", "Juliet")),
+				element.New("tigase:push:filter:groupchat:0", "room", "jid", room.JID, "allow",
+					"mentioned", "nick", "Juliet")),
 			element.New("tigase:push:priority:0", "priority"))
 		_, err := phone.Request(w.ctx(), "set", "", enable)
 		w.ok(err)
@@ -74,19 +78,29 @@ func TestWishes(t *testing.T) {
 
 		// The laptop reports which messages were read. The phone gets the new
 		// count silently.
-		said, err := laptop.Receive(w.ctx(), func(e *element.Element) bool { return peer.BodyOf(e) == "four" })
+		said, err := laptop.Receive(w.ctx(), func(e *element.Element) bool {
+			return peer.BodyOf(e) == "four"
+		})
 		w.ok(err)
-		item := element.New(nsPubsub, "item", "id", "romeo@localhost").Add(element.New(nsDisplayed, "displayed").Add(
-			element.New(nsStanID, "stanza-id", "id", said.Child(nsStanID, "stanza-id").Get("id"), "by", "juliet@localhost")))
-		_, err = laptop.Request(w.ctx(), "set", "", element.New(nsPubsub, "pubsub").Add(element.New(nsPubsub, "publish", "node", nsDisplayed).Add(item)))
+		item := element.New(nsPubsub, "item", "id",
+			"romeo@localhost").Add(element.New(nsDisplayed, "displayed").Add(
+			element.New(nsStanID, "stanza-id", "id", said.Child(nsStanID, "stanza-id").Get("id"),
+				"by", "juliet@localhost")))
+		_, err = laptop.Request(w.ctx(), "set", "",
+			element.New(nsPubsub,
+				"pubsub").Add(element.New(nsPubsub, "publish", "node", nsDisplayed).Add(item)))
 		w.ok(err)
 		w.published(time.Minute, "phone plain")
 
 		// The user's own setting in the bookmark also counts. It is "never".
-		_, err = laptop.Request(w.ctx(), "set", "", element.New(nsPubsub, "pubsub").Add(element.New(nsPubsub, "publish", "node", nsBookmarks).Add(
-			element.New(nsPubsub, "item", "id", room.JID).Add(element.New(nsBookmarks, "conference").Add(
-				element.New(nsBookmarks, "nick").Add("Juliet"),
-				element.New(nsBookmarks, "extensions").Add(element.New(wishes.NSChatSettings, "notify").Add(element.New(wishes.NSChatSettings, "never"))))))))
+		_, err = laptop.Request(w.ctx(), "set", "",
+			element.New(nsPubsub,
+				"pubsub").Add(element.New(nsPubsub, "publish", "node", nsBookmarks).Add(
+				element.New(nsPubsub, "item", "id",
+					room.JID).Add(element.New(nsBookmarks, "conference").Add(
+					element.New(nsBookmarks, "nick").Add("Juliet"),
+					element.New(nsBookmarks, "extensions").Add(element.New(wishes.NSChatSettings,
+						"notify").Add(element.New(wishes.NSChatSettings, "never"))))))))
 		w.ok(err)
 		_, err = room.Say("nurse", "Juliet!", "juliet@localhost")
 		w.ok(err)
@@ -108,7 +122,8 @@ func TestWishes(t *testing.T) {
 		w.published(time.Minute, "phone alert")
 		seen := w.svc.Seen()
 		if p := seen[len(seen)-1]; p.Count != "" || p.Requests != "1" {
-			t.Errorf("message-count %q, want none; pending-subscription-count %q, want 1", p.Count, p.Requests)
+			t.Errorf("message-count %q, want none; pending-subscription-count %q, want 1", p.Count,
+				p.Requests)
 		}
 	})
 }
@@ -137,11 +152,17 @@ func TestPrivateMessages(t *testing.T) {
 		w.ok(room.Whisper("romeo", "psst, psst", "juliet@localhost"))
 		w.published(time.Minute, "phone alert")
 		count("3")
-		said, err := laptop.Receive(w.ctx(), func(e *element.Element) bool { return peer.BodyOf(e) == "psst, psst" })
+		said, err := laptop.Receive(w.ctx(), func(e *element.Element) bool {
+			return peer.BodyOf(e) == "psst, psst"
+		})
 		w.ok(err)
-		item := element.New(nsPubsub, "item", "id", room.JID+"/romeo").Add(element.New(nsDisplayed, "displayed").Add(
-			element.New(nsStanID, "stanza-id", "id", said.Child(nsStanID, "stanza-id").Get("id"), "by", "juliet@localhost")))
-		_, err = laptop.Request(w.ctx(), "set", "", element.New(nsPubsub, "pubsub").Add(element.New(nsPubsub, "publish", "node", nsDisplayed).Add(item)))
+		item := element.New(nsPubsub, "item", "id",
+			room.JID+"/romeo").Add(element.New(nsDisplayed, "displayed").Add(
+			element.New(nsStanID, "stanza-id", "id", said.Child(nsStanID, "stanza-id").Get("id"),
+				"by", "juliet@localhost")))
+		_, err = laptop.Request(w.ctx(), "set", "",
+			element.New(nsPubsub,
+				"pubsub").Add(element.New(nsPubsub, "publish", "node", nsDisplayed).Add(item)))
 		w.ok(err)
 		w.published(time.Minute, "phone plain")
 		count("2")
@@ -156,11 +177,13 @@ func TestMediatedInvitation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 3)
 		room := w.room()
-		romeo, desk, laptop, phone := w.connect("romeo", "balcony"), w.connect("juliet", "desk"), w.connect("juliet", "laptop"), w.connect("juliet", "phone")
+		romeo, desk, laptop, phone := w.connect("romeo", "balcony"), w.connect("juliet", "desk"),
+			w.connect("juliet", "laptop"), w.connect("juliet", "phone")
 		befriend(w, romeo, "romeo", laptop, "juliet")
 		w.ok(laptop.EnableCarbons(w.ctx()))
-		_, err := phone.Request(w.ctx(), "set", "", element.New("urn:xmpp:push:0", "enable", "jid", pushDomain, "node", "phone").Add(
-			element.New("tigase:push:filter:ignore-unknown:0", "ignore-unknown")))
+		_, err := phone.Request(w.ctx(), "set", "",
+			element.New("urn:xmpp:push:0", "enable", "jid", pushDomain, "node", "phone").Add(
+				element.New("tigase:push:filter:ignore-unknown:0", "ignore-unknown")))
 		w.ok(err)
 		phone.Close()
 		w.ok(room.Invite("romeo@localhost/balcony", "juliet@localhost/desk"))
@@ -184,14 +207,18 @@ func TestMediatedInvitation(t *testing.T) {
 func TestCallOutsideArchive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 3)
-		romeo, laptop, phone := w.connect("romeo", "balcony"), w.connect("juliet", "laptop"), w.connect("juliet", "phone")
+		romeo, laptop, phone := w.connect("romeo", "balcony"), w.connect("juliet", "laptop"),
+			w.connect("juliet", "phone")
 		w.ok(phone.EnablePush(w.ctx(), pushDomain, "phone", ""))
 		phone.Close()
-		_, err := laptop.Request(w.ctx(), "set", "", element.New(nsMAM, "prefs", "default", "never"))
+		_, err := laptop.Request(w.ctx(), "set", "",
+			element.New(nsMAM, "prefs", "default", "never"))
 		w.ok(err)
 		call := func(action string) {
-			w.ok(romeo.Send(element.New("", "message", "type", "chat", "to", "juliet@localhost").Add(
-				element.New("urn:xmpp:jingle-message:0", action, "id", "c1"), element.New(nsHints, "store"))))
+			w.ok(romeo.Send(element.New("", "message", "type", "chat", "to",
+				"juliet@localhost").Add(
+				element.New("urn:xmpp:jingle-message:0", action, "id", "c1"),
+				element.New(nsHints, "store"))))
 		}
 		_, err = romeo.Chat("juliet@localhost", "one")
 		w.ok(err)
@@ -220,10 +247,14 @@ func befriend(w *world, a *peer.Client, nameA string, b *peer.Client, nameB stri
 		f, t     string
 	}{{a, b, nameA, nameB}, {b, a, nameB, nameA}} {
 		w.ok(c.from.Send(element.New("", "presence", "type", "subscribe", "to", c.t+"@localhost")))
-		_, err := c.to.Receive(w.ctx(), func(e *element.Element) bool { return e.Get("type") == "subscribe" })
+		_, err := c.to.Receive(w.ctx(), func(e *element.Element) bool {
+			return e.Get("type") == "subscribe"
+		})
 		w.ok(err)
 		w.ok(c.to.Send(element.New("", "presence", "type", "subscribed", "to", c.f+"@localhost")))
-		_, err = c.from.Receive(w.ctx(), func(e *element.Element) bool { return e.Get("type") == "subscribed" })
+		_, err = c.from.Receive(w.ctx(), func(e *element.Element) bool {
+			return e.Get("type") == "subscribed"
+		})
 		w.ok(err)
 	}
 	synctest.Wait()
@@ -238,8 +269,11 @@ func TestRoomNickname(t *testing.T) {
 		w := newWorld(t, 2)
 		room := w.room()
 		laptop, phone := w.connect("juliet", "laptop"), w.connect("juliet", "phone")
-		_, err := laptop.Request(w.ctx(), "set", "", element.New(nsPubsub, "pubsub").Add(element.New(nsPubsub, "publish", "node", nsBookmarks).Add(
-			element.New(nsPubsub, "item", "id", room.JID).Add(element.New(nsBookmarks, "conference").Add(element.New(nsBookmarks, "nick").Add("juliet"))))))
+		_, err := laptop.Request(w.ctx(), "set", "",
+			element.New(nsPubsub,
+				"pubsub").Add(element.New(nsPubsub, "publish", "node", nsBookmarks).Add(
+				element.New(nsPubsub, "item", "id", room.JID).Add(element.New(nsBookmarks,
+					"conference").Add(element.New(nsBookmarks, "nick").Add("juliet"))))))
 		w.ok(err)
 		w.ok(phone.EnablePush(w.ctx(), pushDomain, "phone", ""))
 		phone.Close()
@@ -252,7 +286,9 @@ func TestRoomNickname(t *testing.T) {
 		seat := func(nick string, left bool) {
 			t.Helper()
 			w.ok(room.Seat("juliet@localhost/laptop", nick, left))
-			_, err := laptop.Receive(w.ctx(), func(e *element.Element) bool { return e.Name.Local == "presence" })
+			_, err := laptop.Receive(w.ctx(), func(e *element.Element) bool {
+				return e.Name.Local == "presence"
+			})
 			w.ok(err)
 		}
 		say("juliet") // only the nickname in the bookmark is known

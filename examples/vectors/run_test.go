@@ -20,7 +20,8 @@ func TestPython(t *testing.T) {
 	}
 	out, err := exec.Command("python3", "run.py", "vectors.jsonl").CombinedOutput()
 	var failed *exec.ExitError // the program does not implement all rules
-	if err != nil && (!errors.As(err, &failed) || failed.ExitCode() != 1) || !regexp.MustCompile(`\n\d+ of \d+ scenarios pass\n$`).Match(out) {
+	if err != nil && (!errors.As(err, &failed) || failed.ExitCode() != 1) ||
+		!regexp.MustCompile(`\n\d+ of \d+ scenarios pass\n$`).Match(out) {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	for _, basic := range strings.Fields("r01-bind r02-ack-delayed r03-hibernation r04-queued r06-archived r07-offline r08-groupchat r09-call r10-ping r12-unbinds") {

@@ -42,7 +42,8 @@ func newModule(t *testing.T) (*Module, *remote) {
 	hooks, log := hook.NewHooks(), kitlog.NewNopLogger()
 	r := &remote{got: make(chan stravaganza.Stanza, 1)}
 	m, err := New(Server{
-		Hosts: hosts, Router: r, Components: component.NewComponents(nil, hooks, log), Queues: streamqueue.NewQueueMap(), Hooks: hooks, Logger: log,
+		Hosts: hosts, Router: r, Components: component.NewComponents(nil, hooks, log),
+		Queues: streamqueue.NewQueueMap(), Hooks: hooks, Logger: log,
 	}, Config{Push: push.Config{Strict: true}})
 	require.NoError(t, err)
 	require.NoError(t, m.Start(t.Context()))
@@ -56,7 +57,9 @@ func arrives(t *testing.T, m *Module, server, from, id, typ, payload string) {
 	e := parse(t, `<iq type='`+typ+`' id='`+id+`' from='`+from+`' to='localhost'>`+payload+`</iq>`)
 	iq, err := stravaganza.NewBuilderFromElement(e).BuildIQ()
 	require.NoError(t, err)
-	_, err = m.Hooks.Run(hook.S2SInStreamIQReceived, &hook.ExecutionContext{Info: &hook.S2SStreamInfo{Sender: server, Element: iq}, Context: t.Context()})
+	_, err = m.Hooks.Run(hook.S2SInStreamIQReceived, &hook.ExecutionContext{
+		Info: &hook.S2SStreamInfo{Sender: server, Element: iq}, Context: t.Context(),
+	})
 	require.NoError(t, err)
 }
 
@@ -71,8 +74,10 @@ func TestReply(t *testing.T) {
 	}{
 		{"result", "result", "", nil},
 		{"error", "error", gone, &push.ReplyError{Type: "cancel", Condition: "item-not-found"}},
-		{"error of pubsub", "error", `<error type='modify'><not-acceptable xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/>` +
-			`<payload-too-big xmlns='http://jabber.org/protocol/pubsub#errors'/></error>`, &push.ReplyError{Type: "modify", Condition: "payload-too-big"}},
+		{"error of pubsub", "error",
+			`<error type='modify'><not-acceptable xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/>` +
+				`<payload-too-big xmlns='http://jabber.org/protocol/pubsub#errors'/></error>`,
+			&push.ReplyError{Type: "modify", Condition: "payload-too-big"}},
 		{"error without a condition", "error", "", &push.ReplyError{Type: "cancel", Condition: "undefined-condition"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -109,10 +114,12 @@ func TestPublishRoutingErrors(t *testing.T) {
 		errors.New("other"):            push.OutcomeTransient,
 	} {
 		r.err = err
-		require.Equal(t, want, push.ReplyOf(m.replies.Publish(t.Context(), n)).Classify(), "%v", err)
+		require.Equal(t, want, push.ReplyOf(m.replies.Publish(t.Context(), n)).Classify(),
+			"%v", err)
 	}
 	n.Service = "romeo@localhost"
-	require.Equal(t, push.OutcomeFailed, push.ReplyOf(m.replies.Publish(t.Context(), n)).Classify(), "a publish to an account must fail permanently")
+	require.Equal(t, push.OutcomeFailed, push.ReplyOf(m.replies.Publish(t.Context(), n)).Classify(),
+		"a publish to an account must fail permanently")
 }
 
 func TestNewRefusesNegativeDurations(t *testing.T) {

@@ -83,7 +83,8 @@ func TestStanzaID(t *testing.T) {
 		return `<stanza-id xmlns='urn:xmpp:sid:0' by='` + by + `' id='` + id + `'/>`
 	}
 	message := func(ids string) string {
-		return `<message from='romeo@example.net/o' to='juliet@example.com'>` + ids + `<body>hello</body></message>`
+		return `<message from='romeo@example.net/o' to='juliet@example.com'>` + ids +
+			`<body>hello</body></message>`
 	}
 	for _, c := range []struct{ name, text, want string }{
 		{"of the archive", message(sid(account, "a1")), "a1"},
@@ -94,16 +95,18 @@ func TestStanzaID(t *testing.T) {
 		{
 			"of the message in a carbon copy",
 			`<message from='juliet@example.com' to='juliet@example.com/t'><received xmlns='urn:xmpp:carbons:2'><forwarded xmlns='urn:xmpp:forward:0'>` +
-				strings.Replace(message(sid(account, "a1")+sid(account, "a2")), "<message", "<message xmlns='jabber:client'", 1) + `</forwarded></received></message>`,
+				strings.Replace(message(sid(account, "a1")+sid(account, "a2")), "<message",
+					"<message xmlns='jabber:client'", 1) + `</forwarded></received></message>`,
 			"a1",
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			var b bytes.Buffer
 			enc := xml.NewEncoder(&b)
-			_, err := xmlstream.Copy(enc, xmlstream.RemoveAttr(func(_ xml.StartElement, a xml.Attr) bool {
-				return a.Name.Local == "xmlns" // the encoder declares namespaces itself
-			})(newTokens(parse(t, c.text))))
+			_, err := xmlstream.Copy(enc,
+				xmlstream.RemoveAttr(func(_ xml.StartElement, a xml.Attr) bool {
+					return a.Name.Local == "xmlns" // the encoder declares namespaces itself
+				})(newTokens(parse(t, c.text))))
 			require.NoError(t, errors.Join(err, enc.Flush()))
 			require.Equal(t, c.want, push.ArchiveID(account, b.Bytes()))
 		})
@@ -114,7 +117,8 @@ func TestStanzaID(t *testing.T) {
 func TestTokens(t *testing.T) {
 	for name, text := range stanzas {
 		t.Run(name, func(t *testing.T) {
-			require.Equal(t, written(t, xml.NewDecoder(strings.NewReader(text))), written(t, newTokens(parse(t, text))))
+			require.Equal(t, written(t, xml.NewDecoder(strings.NewReader(text))),
+				written(t, newTokens(parse(t, text))))
 		})
 	}
 }

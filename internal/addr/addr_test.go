@@ -15,16 +15,20 @@ import (
 func TestIsPrepared(t *testing.T) {
 	const letters, digits = "abcdefghijklmnopqrstuvwxyz", "0123456789"
 	wants := map[string]bool{
-		"": false, "a": true, "example.com": true, "juliet@example.com": true, "juliet@example.com/balcony": true, "example.com/a@b/c": true,
-		"@example.com": false, "juliet@": false, "juliet@/x": false, "/x": false, "example.com/": false, "juliet@example.com/": false, "a@b@c": false,
-		".a": false, "-a": false, "a.": false, "a-": false, "a..b": false, "a--b": false, "a-.b": false, "a.-b": false, "a-b.c-d": true,
+		"": false, "a": true, "example.com": true, "juliet@example.com": true,
+		"juliet@example.com/balcony": true, "example.com/a@b/c": true,
+		"@example.com": false, "juliet@": false, "juliet@/x": false, "/x": false,
+		"example.com/": false, "juliet@example.com/": false, "a@b@c": false,
+		".a": false, "-a": false, "a.": false, "a-": false, "a..b": false, "a--b": false,
+		"a-.b": false, "a.-b": false, "a-b.c-d": true,
 		"a/b..c--d-": true, ".-a--.-@example.com": true,
 		"a/" + strings.Repeat("x", 1021): true, "a/" + strings.Repeat("x", 1022): false,
 	}
 	for b := range 256 {
 		c := string([]byte{byte(b)})
 		is := func(set string) bool { return strings.Contains(set, c) }
-		wants["x"+c+"x@example.com"] = is(letters + digits + "!#$%()*+,-.;=?[\\]^_`{|}~/") // x/x@example.com is a domain with a resource
+		wants["x"+c+"x@example.com"] = is(letters + digits +
+			"!#$%()*+,-.;=?[\\]^_`{|}~/") // x/x@example.com is a domain with a resource
 		wants["x"+c+"x.example.com"] = is(letters + digits + ".-@/")
 		wants["example.com/x"+c+"x"] = b >= ' ' && b < 0x7f
 	}
@@ -68,7 +72,9 @@ func TestPreparedLetters(t *testing.T) {
 	letters := 0
 	for r := rune(0x80); r <= unicode.MaxRune; r += rune(step) {
 		c := string(r)
-		for _, s := range [...]string{"x" + c + "@a", c + c + "@a", "x" + c + ".a", c + c, "a/x" + c, "a/" + c + c + " "} {
+		for _, s := range [...]string{
+			"x" + c + "@a", c + c + "@a", "x" + c + ".a", c + c, "a/x" + c, "a/" + c + c + " ",
+		} {
 			if !isPrepared(s) {
 				continue
 			}
@@ -79,7 +85,10 @@ func TestPreparedLetters(t *testing.T) {
 		}
 	}
 	require.Greater(t, letters, 6*30_000/step)
-	for _, s := range []string{"jürgen@bücher.example/Jürgens Telefon", "żółć@example.com", "юлия@пример.example/Балкон", "ジュリエット@例え.example"} {
+	for _, s := range []string{
+		"jürgen@bücher.example/Jürgens Telefon", "żółć@example.com", "юлия@пример.example/Балкон",
+		"ジュリエット@例え.example",
+	} {
 		require.True(t, isPrepared(s), s)
 	}
 }
@@ -92,7 +101,9 @@ func TestNewerResource(t *testing.T) {
 		require.NoError(t, err)
 		assert.Equal(t, "romeo@example.net/Phone/"+c, p)
 		assert.Equal(t, p, Spelled(p))
-		for _, s := range []string{c + "@example.net/" + c, "/" + c, "a/\n" + c, "a/" + strings.Repeat(c, 256)} {
+		for _, s := range []string{
+			c + "@example.net/" + c, "/" + c, "a/\n" + c, "a/" + strings.Repeat(c, 256),
+		} {
 			_, err := Prepared(s)
 			assert.Error(t, err, "%q", s)
 		}
@@ -105,7 +116,8 @@ func TestRouted(t *testing.T) {
 		"romeo@my_host.example": "romeo@my_host.example", "ab--c.example/x": "ab--c.example/x",
 		"Romeo@example.net": "romeo@example.net",
 		// No server routes these.
-		"♥ @a": "", "♥'@a": "", "♥@a@b": "", "@a_b": "", "♥@": "", "♥@a..b": "", "♥@a/": "", "♥@a:1": "", "♥\xff@a": "",
+		"♥ @a": "", "♥'@a": "", "♥@a@b": "", "@a_b": "", "♥@": "", "♥@a..b": "", "♥@a/": "",
+		"♥@a:1": "", "♥\xff@a": "",
 	} {
 		got, err := Routed(s)
 		assert.Equal(t, want, got, s)

@@ -24,7 +24,8 @@ func TestContext(t *testing.T) {
 		for _, early := range []bool{true, false} {
 			synctest.Test(t, func(t *testing.T) {
 				type key struct{}
-				parent, cancelParent := context.WithCancel(context.WithValue(t.Context(), key{}, "value"))
+				parent, cancelParent := context.WithCancel(context.WithValue(t.Context(),
+					key{}, "value"))
 				also, cancelAlso := context.WithCancel(t.Context())
 				defer cancelParent()
 				defer cancelAlso()
@@ -43,7 +44,8 @@ func TestContext(t *testing.T) {
 				if early {
 					goroutines := runtime.NumGoroutine()
 					derive()
-					assert.LessOrEqual(t, runtime.NumGoroutine(), goroutines, "a derived context started a goroutine")
+					assert.LessOrEqual(t, runtime.NumGoroutine(), goroutines,
+						"a derived context started a goroutine")
 				}
 				assert.Equal(t, "value", ctx.Value(key{}))
 				assert.NoError(t, ctx.Err())
@@ -87,7 +89,8 @@ func TestContextErrWithoutDone(t *testing.T) {
 	defer stop()
 	until := time.Now().Add(time.Minute)
 	assert.NoError(t, (&Context{Parent: t.Context(), Also: t.Context(), Until: until}).Err())
-	assert.Equal(t, context.Canceled, (&Context{Parent: t.Context(), Also: ended, Until: until}).Err())
+	assert.Equal(t, context.Canceled,
+		(&Context{Parent: t.Context(), Also: ended, Until: until}).Err())
 	assert.Equal(t, context.Canceled, (&Context{Parent: ended, Until: until}).Err())
 	assert.Equal(t, context.DeadlineExceeded, (&Context{Parent: late, Until: until}).Err())
 	c := &Context{Parent: t.Context(), Until: until}

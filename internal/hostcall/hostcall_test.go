@@ -25,12 +25,27 @@ func TestAsk(t *testing.T) {
 		took time.Duration
 		want Status
 	}{
-		"returns a value":               {func(context.Context) (int, error) { return 7, nil }, 7, nil, 0, Status{}},
-		"returns an error":              {func(context.Context) (int, error) { return 0, own }, 0, own, 0, Status{}},
-		"panics":                        {func(context.Context) (int, error) { panic("no") }, 0, ErrPanicked, 0, Status{Panics: 1}},
-		"ends goroutine":                {func(context.Context) (int, error) { runtime.Goexit(); return 0, nil }, 0, ErrPanicked, 0, Status{Panics: 1}},
-		"returns when its context ends": {func(ctx context.Context) (int, error) { <-ctx.Done(); return 0, ctx.Err() }, 0, context.DeadlineExceeded, time.Second, Status{}},
-		"hangs":                         {func(context.Context) (int, error) { time.Sleep(time.Minute); return 7, nil }, 0, ErrOverrun, time.Second + Grace, Status{Overruns: 1, Hanging: 1}},
+		"returns a value": {func(context.Context) (int, error) {
+			return 7, nil
+		}, 7, nil, 0, Status{}},
+		"returns an error": {func(context.Context) (int, error) {
+			return 0, own
+		}, 0, own, 0, Status{}},
+		"panics": {func(context.Context) (int, error) {
+			panic("no")
+		}, 0, ErrPanicked, 0, Status{Panics: 1}},
+		"ends goroutine": {func(context.Context) (int, error) {
+			runtime.Goexit()
+			return 0, nil
+		}, 0, ErrPanicked, 0, Status{Panics: 1}},
+		"returns when its context ends": {func(ctx context.Context) (int, error) {
+			<-ctx.Done()
+			return 0, ctx.Err()
+		}, 0, context.DeadlineExceeded, time.Second, Status{}},
+		"hangs": {func(context.Context) (int, error) {
+			time.Sleep(time.Minute)
+			return 7, nil
+		}, 0, ErrOverrun, time.Second + Grace, Status{Overruns: 1, Hanging: 1}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -45,7 +60,8 @@ func TestAsk(t *testing.T) {
 				assert.Equal(t, c.want, st)
 				assert.Equal(t, c.want != Status{Hook: "Host.Func"}, wrong)
 				time.Sleep(time.Minute)
-				assert.Zero(t, f.Hanging(), "the call still counts as hanging after it has returned")
+				assert.Zero(t, f.Hanging(),
+					"the call still counts as hanging after it has returned")
 			})
 		})
 	}
@@ -58,7 +74,8 @@ func TestAskWhileCallsHang(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := Func{Name: "Host.Func", MaxHanging: 3}
 		ask := func(account string, takes time.Duration) error {
-			_, err := Ask(t.Context(), &f, account, time.Second, func(context.Context) (int, error) { time.Sleep(takes); return 0, nil })
+			_, err := Ask(t.Context(), &f, account, time.Second,
+				func(context.Context) (int, error) { time.Sleep(takes); return 0, nil })
 			return err
 		}
 		for i := range 3 {
@@ -101,7 +118,9 @@ func (f handlerFunc) WithGroup(string) slog.Handler             { return f }
 // TestLogger uses a log handler that fails. The caller must continue.
 func TestLogger(t *testing.T) {
 	for name, fault := range map[string]func(){
-		"panics": func() { panic("no") }, "exits": runtime.Goexit, "hangs": func() { time.Sleep(time.Hour) },
+		"panics": func() { panic("no") }, "exits": runtime.Goexit, "hangs": func() {
+			time.Sleep(time.Hour)
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -46,7 +46,9 @@ func TestMap(t *testing.T) {
 // TestMapReleasesMemory checks that a Map releases memory when most of its
 // names were removed.
 func TestMapReleasesMemory(t *testing.T) {
-	for _, c := range []struct{ most, left, want int }{{15, 0, 15}, {16, 5, 16}, {16, 4, 4}, {1000, 251, 1000}, {1000, 250, 250}, {1000, 0, 15}} {
+	for _, c := range []struct{ most, left, want int }{
+		{15, 0, 15}, {16, 5, 16}, {16, 4, 4}, {1000, 251, 1000}, {1000, 250, 250}, {1000, 0, 15},
+	} {
 		var m Map[int]
 		for i := range c.most {
 			m.Set(fmt.Sprint(i), i)

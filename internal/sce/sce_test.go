@@ -52,15 +52,19 @@ func parsed(t *testing.T, s string) *Stanza {
 	return st
 }
 
-const extra = `<other xmlns="urn:x:other">` + "xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx" + `</other>`
+const extra = `<other xmlns="urn:x:other">` +
+	"xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx" +
+	`</other>`
 
 // TestEnvelopeOmitsElements checks which elements Envelope omits as the limit
 // gets lower.
 func TestEnvelopeOmitsElements(t *testing.T) {
 	long := "> " + strings.Repeat("quoted ", 50) + "\n" + strings.Repeat("wörds ", 60)
 	stanza := `<message xmlns='jabber:server' from='r@example.net/x' type='chat' xml:lang='en' a:b='c' xmlns:a='urn:a'>` +
-		`<body>` + strings.ReplaceAll(long, ">", "&gt;") + `</body><body xml:lang="de">zwei</body><thread>t</thread>` + extra +
-		`<x xmlns='jabber:x:oob'/><encrypted xmlns='eu.siacs.conversations.axolotl'><payload>` + strings.Repeat("p", 300) + `</payload></encrypted>` +
+		`<body>` + strings.ReplaceAll(long, ">", "&gt;") +
+		`</body><body xml:lang="de">zwei</body><thread>t</thread>` + extra +
+		`<x xmlns='jabber:x:oob'/><encrypted xmlns='eu.siacs.conversations.axolotl'><payload>` +
+		strings.Repeat("p", 300) + `</payload></encrypted>` +
 		`<propose xmlns='urn:xmpp:jingle-message:0' id='c'/><x xmlns='jabber:x:conference'/>` +
 		`<x xmlns='http://jabber.org/protocol/muc#user'><invite/></x>` +
 		`<stanza-id xmlns='urn:xmpp:sid:0' by='j@example.com' id='a1'/></message>`
@@ -72,18 +76,26 @@ func TestEnvelopeOmitsElements(t *testing.T) {
 		require.NoError(t, err)
 		require.LessOrEqual(t, len(b), limit)
 		m := open(t, b).Content.Forwarded.Message
-		assert.Equal(t, want, left{len(m.Body) > 1, m.Thread != "", m.Other != nil, m.OOB != nil, m.OMEMO != nil, m.Call != nil && m.Direct != nil && m.MUC != nil, len(m.StanzaID) == 1, m.Lang == "en"})
+		assert.Equal(t, want, left{
+			len(m.Body) > 1, m.Thread != "", m.Other != nil, m.OOB != nil, m.OMEMO != nil,
+			m.Call != nil && m.Direct != nil && m.MUC != nil, len(m.StanzaID) == 1, m.Lang == "en",
+		})
 		if len(m.Body) == 0 {
 			return ""
 		}
 		return m.Body[0]
 	}
 	full := len(parsed(t, stanza).append(nil)) + envelopeBytes
-	assert.Equal(t, long, check(full, left{true, true, true, true, true, true, true, true}), "limit for the whole stanza")
-	assert.Equal(t, long, check(full-1, left{true, true, false, true, true, true, true, true}), "one byte less: only the unknown element is omitted")
-	assert.Empty(t, check(full-200, left{false, true, false, true, true, true, true, true}), "200 bytes less: the body of the encrypted message is omitted")
-	assert.Empty(t, check(800, left{false, false, false, false, false, true, true, true}), "800 bytes: only the call, the invitations and the stanza ID are left")
-	assert.Empty(t, check(400, left{false, false, false, false, false, false, true, true}), "400 bytes: only the stanza ID and the attributes are left")
+	assert.Equal(t, long, check(full, left{true, true, true, true, true, true, true, true}),
+		"limit for the whole stanza")
+	assert.Equal(t, long, check(full-1, left{true, true, false, true, true, true, true, true}),
+		"one byte less: only the unknown element is omitted")
+	assert.Empty(t, check(full-200, left{false, true, false, true, true, true, true, true}),
+		"200 bytes less: the body of the encrypted message is omitted")
+	assert.Empty(t, check(800, left{false, false, false, false, false, true, true, true}),
+		"800 bytes: only the call, the invitations and the stanza ID are left")
+	assert.Empty(t, check(400, left{false, false, false, false, false, false, true, true}),
+		"400 bytes: only the stanza ID and the attributes are left")
 	assert.Empty(t, check(283, left{id: true}), "283 bytes: only the stanza ID is left")
 	_, err := parsed(t, stanza).Envelope(200)
 	assert.ErrorIs(t, err, ErrTooLarge)
@@ -94,8 +106,11 @@ func TestEnvelopeOmitsElements(t *testing.T) {
 // is left.
 func TestEnvelopeShortensText(t *testing.T) {
 	text := "> quoted\n" + strings.Repeat("wörds &amp; ", 400)
-	for _, more := range []string{"", "<x xmlns='jabber:x:oob'><url>" + strings.Repeat("u", 800) + "</url></x>"} {
-		stanza := `<message from='r@example.net/x'><body>` + text + `</body>` + more + `<stanza-id xmlns='urn:xmpp:sid:0' by='j@example.com' id='a1'/></message>`
+	for _, more := range []string{
+		"", "<x xmlns='jabber:x:oob'><url>" + strings.Repeat("u", 800) + "</url></x>",
+	} {
+		stanza := `<message from='r@example.net/x'><body>` + text + `</body>` + more +
+			`<stanza-id xmlns='urn:xmpp:sid:0' by='j@example.com' id='a1'/></message>`
 		for limit := 400; limit < 4000; limit += 37 {
 			b, err := parsed(t, stanza).Envelope(limit)
 			require.NoError(t, err)
@@ -117,7 +132,8 @@ func TestEnvelopeShortensText(t *testing.T) {
 // because the message would be empty.
 func TestEnvelopeKeepsReaction(t *testing.T) {
 	reaction := `<reactions xmlns="urn:xmpp:reactions:0" id="m1"><reaction>🌹</reaction></reactions>`
-	b, err := parsed(t, `<message from="r@example.net">`+reaction+`<other xmlns="x">`+strings.Repeat("x", 3000)+`</other></message>`).Envelope(2847)
+	b, err := parsed(t, `<message from="r@example.net">`+reaction+`<other xmlns="x">`+
+		strings.Repeat("x", 3000)+`</other></message>`).Envelope(2847)
 	require.NoError(t, err)
 	assert.Contains(t, string(b), reaction)
 }
@@ -151,13 +167,17 @@ func TestPaddingVaries(t *testing.T) {
 		lengths[len(b)] = true
 	}
 	assert.Greater(t, len(lengths), 16)
-	tight, err := parsed(t, `<message/>`).Envelope(envelopeBytes + len(`<message xmlns="jabber:client"/>`))
+	tight, err := parsed(t, `<message/>`).Envelope(envelopeBytes +
+		len(`<message xmlns="jabber:client"/>`))
 	require.NoError(t, err)
 	assert.Nil(t, open(t, tight).Pad, "padding although there is no space for it")
 }
 
 func TestParseInvalidStanza(t *testing.T) {
-	for _, s := range []string{"", "x", "<a/><b/>", "<a>", "<a/>x", "<a><!-- c --></a>", "<?x y?><a/>", strings.Repeat("<a>", 65) + strings.Repeat("</a>", 65)} {
+	for _, s := range []string{
+		"", "x", "<a/><b/>", "<a>", "<a/>x", "<a><!-- c --></a>", "<?x y?><a/>",
+		strings.Repeat("<a>", 65) + strings.Repeat("</a>", 65),
+	} {
 		_, err := Parse([]byte(s))
 		assert.ErrorIs(t, err, errStanza, s)
 	}
@@ -189,7 +209,10 @@ func FuzzEnvelope(f *testing.F) {
 }
 
 func BenchmarkEnvelope(b *testing.B) {
-	data := []byte(`<message from='romeo@example.net/orchard' to='juliet@example.com' type='chat' id='m1'><body>` + strings.Repeat("Wherefore art thou? ", 10) + `</body><stanza-id xmlns='urn:xmpp:sid:0' by='juliet@example.com' id='a1'/></message>`)
+	data := []byte(
+		`<message from='romeo@example.net/orchard' to='juliet@example.com' type='chat' id='m1'><body>` +
+			strings.Repeat("Wherefore art thou? ", 10) +
+			`</body><stanza-id xmlns='urn:xmpp:sid:0' by='juliet@example.com' id='a1'/></message>`)
 	b.ReportAllocs()
 	for b.Loop() {
 		s, err := Parse(data)
@@ -204,7 +227,8 @@ func BenchmarkEnvelope(b *testing.B) {
 
 // TestEnvelopeKeepsSpoiler checks that a shortened spoiler is still marked.
 func TestEnvelopeKeepsSpoiler(t *testing.T) {
-	s := parsed(t, `<message><body>`+strings.Repeat("Both die. ", 100)+`</body><spoiler xmlns="urn:xmpp:spoiler:0"/></message>`)
+	s := parsed(t, `<message><body>`+strings.Repeat("Both die. ", 100)+
+		`</body><spoiler xmlns="urn:xmpp:spoiler:0"/></message>`)
 	b, err := s.Envelope(400)
 	require.NoError(t, err)
 	assert.Contains(t, string(b), "Both die.")
@@ -212,7 +236,8 @@ func TestEnvelopeKeepsSpoiler(t *testing.T) {
 }
 
 func TestIdentifyRemovesForgedID(t *testing.T) {
-	s := parsed(t, `<message><stanza-id xmlns="urn:xmpp:sid:0" by="JULIET@example.com" id="forged"/></message>`)
+	s := parsed(t,
+		`<message><stanza-id xmlns="urn:xmpp:sid:0" by="JULIET@example.com" id="forged"/></message>`)
 	s.Identify("juliet@example.com", "a1")
 	assert.NotContains(t, string(s.append(nil)), "forged")
 }

@@ -37,7 +37,8 @@ func TestMemory(t *testing.T) {
 					counted += int32(model[0].Hash & Counts)
 					model = model[1:]
 				}
-				require.Equal(t, counted, m.Prune(now, 60*time.Second), "Prune returned a wrong number of counted entries")
+				require.Equal(t, counted, m.Prune(now, 60*time.Second),
+					"Prune returned a wrong number of counted entries")
 			default:
 				if find(h) >= 0 {
 					continue
@@ -47,7 +48,8 @@ func TestMemory(t *testing.T) {
 				if len(model) > limit {
 					oldest, model = model[0], model[1:]
 				}
-				require.Equal(t, oldest, m.Add(h|h>>3&Flags, now, limit), "Add returned a wrong removed entry")
+				require.Equal(t, oldest, m.Add(h|h>>3&Flags, now, limit),
+					"Add returned a wrong removed entry")
 			}
 			var all []Stanza
 			for s := range m.All() {
@@ -55,18 +57,22 @@ func TestMemory(t *testing.T) {
 			}
 			require.Equal(t, len(model), m.Len())
 			require.True(t, slices.Equal(model, all), "seed %d: %v, want %v", seed, all, model)
-			require.LessOrEqual(t, len(m.entries), 2*limit+maxLinear, "the memory of removed entries was not released")
+			require.LessOrEqual(t, len(m.entries), 2*limit+maxLinear,
+				"the memory of removed entries was not released")
 			if x := m.hashIndex; x == nil {
-				require.LessOrEqual(t, m.Len(), maxLinear, "there is no index for this many entries")
+				require.LessOrEqual(t, m.Len(), maxLinear,
+					"there is no index for this many entries")
 			} else {
-				require.LessOrEqual(t, 2*len(m.entries), len(x.table), "the index is more than half full")
+				require.LessOrEqual(t, 2*len(m.entries), len(x.table),
+					"the index is more than half full")
 				require.LessOrEqual(t, len(x.table), max(8*2*limit, 4*maxLinear))
 			}
 			for n := range uint64(91) {
 				h := n<<3 + 8
 				s, i := m.Find(h), find(h)
 				if (i >= 0) != (s != nil) || m.Has(h) != (s != nil) || s != nil && model[i] != *s {
-					t.Fatalf("seed %d: Find for entry %d = %v, want index %d of the list", seed, n, s, i)
+					t.Fatalf("seed %d: Find for entry %d = %v, want index %d of the list",
+						seed, n, s, i)
 				}
 			}
 		}

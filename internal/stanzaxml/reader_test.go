@@ -80,6 +80,7 @@ func TestResultsAreCopies(t *testing.T) {
 	id := r.Attr("id")
 	text, _ := r.Text(100)
 	for _, s := range []string{id, text} {
-		assert.NotSame(t, unsafe.StringData(r.src[strings.Index(r.src, s):]), unsafe.StringData(s), s)
+		assert.NotSame(t, unsafe.StringData(r.src[strings.Index(r.src, s):]),
+			unsafe.StringData(s), s)
 	}
 }

@@ -20,7 +20,8 @@ func benchAccount(b *testing.B) *Account {
 	a := NewAccount(juliet, nil, registered("n1", "n2", "n3"))
 	var d Decision
 	a.Handle(SessionOpen{Session: phoneSession}, Facts{Now: newYear}, &d)
-	a.Handle(PushEnable{Session: phoneSession, Key: Key{Service: "push.example.net", Node: "n1"}}, Facts{Now: newYear}, &d)
+	a.Handle(PushEnable{Session: phoneSession, Key: Key{Service: "push.example.net", Node: "n1"}},
+		Facts{Now: newYear}, &d)
 	if len(d.Changes) != 1 {
 		b.Fatal("PushEnable did not enable the registration")
 	}
@@ -121,7 +122,8 @@ func BenchmarkWho(b *testing.B) {
 		for b.Loop() {
 			a.Handle(ev, Facts{Now: newYear}, &d)
 		}
-		if d.Notifies() || d.Verdicts[0].Reason != ReasonLive || d.Verdicts[2].Reason != ReasonSeen {
+		if d.Notifies() || d.Verdicts[0].Reason != ReasonLive ||
+			d.Verdicts[2].Reason != ReasonSeen {
 			b.Fatal(d.Verdicts)
 		}
 	})
@@ -138,14 +140,20 @@ func BenchmarkWhoWishes(b *testing.B) {
 		w.Muted = append(w.Muted, fmt.Sprintf("contact%d@example.net", i))
 	}
 	for i := range 19 {
-		w.Rooms = append(w.Rooms, wishes.Room{Room: fmt.Sprintf("room%02d@rooms.example.net", i), Allow: wishes.RoomAlways})
+		w.Rooms = append(w.Rooms, wishes.Room{
+			Room: fmt.Sprintf("room%02d@rooms.example.net", i), Allow: wishes.RoomAlways,
+		})
 	}
 	w.Rooms = append(w.Rooms, wishes.Room{Room: room, Allow: wishes.RoomMentioned, Nick: "juliet"})
 	st := Stanza{
-		ID: "m1", From: room + "/romeo", To: juliet, Type: MessageGroupchat, Content: ContentText, Class: ClassImportant,
-		Body: "But soft, what light through yonder window breaks? It is the east, and somebody is the sun.",
+		ID: "m1", From: room + "/romeo", To: juliet, Type: MessageGroupchat, Content: ContentText,
+		Class: ClassImportant,
+		Body:  "But soft, what light through yonder window breaks? It is the east, and somebody is the sun.",
 	}
-	info := &ChatInfo{Nick: "juliet", Public: FactYes, Settings: []wishes.ChatSetting{{Notify: wishes.NotifyOnMention}}}
+	info := &ChatInfo{
+		Nick: "juliet", Public: FactYes,
+		Settings: []wishes.ChatSetting{{Notify: wishes.NotifyOnMention}},
+	}
 	for _, c := range []struct {
 		name   string
 		wishes *wishes.Wishes
@@ -185,7 +193,8 @@ const message500 = `<message from="romeo@montague.example/orchard" to="juliet@ca
 
 // BenchmarkParseStanza parses a chat message of 500 bytes.
 func BenchmarkParseStanza(b *testing.B) {
-	data := []byte(strings.Replace(message500, "BODY", strings.Repeat("But soft, what light ", 30)[:500-len(message500)+len("BODY")], 1))
+	data := []byte(strings.Replace(message500, "BODY",
+		strings.Repeat("But soft, what light ", 30)[:500-len(message500)+len("BODY")], 1))
 	if len(data) != 500 {
 		b.Fatal(len(data))
 	}
@@ -206,7 +215,8 @@ func BenchmarkParseStanza(b *testing.B) {
 func BenchmarkWhoAndWhen(b *testing.B) {
 	const events, accounts = 200_000, 2000
 	var data bytes.Buffer
-	if err := random.Generate(&data, 1, random.Options{Events: events, Accounts: accounts}); err != nil {
+	if err := random.Generate(&data, 1,
+		random.Options{Events: events, Accounts: accounts}); err != nil {
 		b.Fatal(err)
 	}
 	var recs []*trace.Record
@@ -288,7 +298,10 @@ func BenchmarkPrune(b *testing.B) {
 	f := Facts{Now: newYear, Veto: func(*Registration, Stanza) string { return veto }}
 	for _, veto = range []string{"", "muted"} {
 		for i := range 1024 {
-			st := Stanza{ID: fmt.Sprint("m", i, veto), From: fmt.Sprint("u", i, "@example.net"), To: juliet, Kind: KindMessage, Type: MessageChat, Class: ClassImportant}
+			st := Stanza{
+				ID: fmt.Sprint("m", i, veto), From: fmt.Sprint("u", i, "@example.net"), To: juliet,
+				Kind: KindMessage, Type: MessageChat, Class: ClassImportant,
+			}
 			a.Handle(Offline{Account: juliet, Stanza: st}, f, &d)
 		}
 	}

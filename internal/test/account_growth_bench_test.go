@@ -40,7 +40,10 @@ func BenchmarkGrowth(b *testing.B) {
 		e := benchEngine(b, Config{Policy: Policy{MinInterval: -1}})
 		var d Decision
 		for _, name := range users(n) {
-			for _, ev := range []Event{PushEnable{Session: SessionID{Account: name}, Key: phone}, Offline{Account: name, Stanza: message("m1")}} {
+			for _, ev := range []Event{
+				PushEnable{Session: SessionID{Account: name}, Key: phone},
+				Offline{Account: name, Stanza: message("m1")},
+			} {
 				if err := e.HandleTo(context.Background(), ev, &d); err != nil {
 					b.Fatal(err)
 				}
@@ -56,7 +59,8 @@ func BenchmarkGrowth(b *testing.B) {
 		a := NewAccount(juliet, nil, registered(nodes...))
 		var d Decision
 		for i := range 1000 {
-			a.Handle(ArchiveAdded{Account: juliet, Stanza: message(fmt.Sprint("m", i))}, Facts{Now: newYear, Number: uint64(i)}, &d)
+			a.Handle(ArchiveAdded{Account: juliet, Stanza: message(fmt.Sprint("m", i))},
+				Facts{Now: newYear, Number: uint64(i)}, &d)
 		}
 		if len(d.Verdicts) != n || !d.Notifies() {
 			b.Fatal(len(d.Verdicts))
@@ -71,7 +75,9 @@ func BenchmarkGrowth(b *testing.B) {
 		a := NewAccount(juliet, nil, registered("n1"))
 		var d Decision
 		a.Handle(SessionOpen{Session: phoneSession}, Facts{Now: newYear}, &d)
-		a.Handle(PushEnable{Session: phoneSession, Key: Key{Service: "push.example.net", Node: "n1"}}, Facts{Now: newYear}, &d)
+		a.Handle(PushEnable{
+			Session: phoneSession, Key: Key{Service: "push.example.net", Node: "n1"},
+		}, Facts{Now: newYear}, &d)
 		a.Handle(HibernationStart{Session: phoneSession, Stanzas: queue}, Facts{Now: newYear}, &d)
 		if !d.Notifies() {
 			b.Fatal(d.Verdicts)

@@ -17,7 +17,9 @@ var newYear = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 
 func registered(nodes ...string) (rs []Registration) {
 	for _, n := range nodes {
-		rs = append(rs, Registration{Account: juliet, Key: Key{Service: "push.example.net", Node: n}, Enabled: newYear})
+		rs = append(rs, Registration{
+			Account: juliet, Key: Key{Service: "push.example.net", Node: n}, Enabled: newYear,
+		})
 	}
 	return rs
 }
@@ -28,7 +30,8 @@ func TestDefaultPolicy(t *testing.T) {
 	a := NewAccount(juliet, &Policy{WakeForAll: true}, registered("n1"))
 	var d Decision
 	offline := func(id string) bool {
-		a.Handle(Offline{Account: juliet, Stanza: Stanza{ID: id}}, Facts{Now: newYear, Number: 1}, &d)
+		a.Handle(Offline{Account: juliet, Stanza: Stanza{ID: id}},
+			Facts{Now: newYear, Number: 1}, &d)
 		return d.Notifies()
 	}
 	for i := range 1024 {
@@ -68,11 +71,14 @@ func TestAccountMemoryIsBounded(t *testing.T) {
 	a := NewAccount(juliet, &Policy{Remember: 100, WakeForAll: true}, registered("n1"))
 	var d Decision
 	for i := range 10000 {
-		a.Handle(Offline{Account: juliet, Stanza: Stanza{ID: fmt.Sprint(i)}}, Facts{Now: newYear, Number: uint64(i)}, &d)
+		a.Handle(Offline{Account: juliet, Stanza: Stanza{ID: fmt.Sprint(i)}},
+			Facts{Now: newYear, Number: uint64(i)}, &d)
 		require.LessOrEqual(t, sizes(a).Memory, 220)
 		require.LessOrEqual(t, sizes(a).Hashes, 200)
 	}
-	assert.Equal(t, registrationSizes{Marks: 100, Memory: sizes(a).Memory, Parts: 1, Hashes: sizes(a).Hashes}, sizes(a))
+	assert.Equal(t, registrationSizes{
+		Marks: 100, Memory: sizes(a).Memory, Parts: 1, Hashes: sizes(a).Hashes,
+	}, sizes(a))
 	a.Abandon(ReasonClosed, &d.Effects)
 	a.Prune(newYear.Add(time.Hour))
 	assert.Zero(t, sizes(a))
@@ -83,7 +89,11 @@ func TestAccountMemoryIsBounded(t *testing.T) {
 		f := Facts{Now: newYear, Number: uint64(i)}
 		a.Handle(SessionOpen{Session: s}, f, &d)
 		a.Handle(PushEnable{Session: s, Key: Key{Service: "push.example.net", Node: "n1"}}, f, &d)
-		a.Handle(AckDelayed{Session: s, Stanzas: []Stanza{{ID: fmt.Sprint(i, "a")}, {ID: fmt.Sprint(i, "b")}, {ID: fmt.Sprint(i, "c")}}}, f, &d)
+		a.Handle(AckDelayed{
+			Session: s, Stanzas: []Stanza{
+				{ID: fmt.Sprint(i, "a")}, {ID: fmt.Sprint(i, "b")}, {ID: fmt.Sprint(i, "c")},
+			},
+		}, f, &d)
 		require.LessOrEqual(t, sizes(a).Parts, 2)
 		a.Handle(SessionClose{Session: s}, f, &d)
 		require.Equal(t, 1, sizes(a).Parts)
@@ -95,7 +105,8 @@ func TestAccountMemoryIsBounded(t *testing.T) {
 // within the policy, however often a publish fails.
 func TestBackoffStaysWithinPolicy(t *testing.T) {
 	for _, p := range []Policy{
-		{}, {RetryMin: 1, RetryMax: 1}, {RetryMin: 7, RetryMax: 1 << 62}, {RetryMin: time.Second, RetryMax: time.Second},
+		{}, {RetryMin: 1, RetryMax: 1}, {RetryMin: 7, RetryMax: 1 << 62},
+		{RetryMin: time.Second, RetryMax: time.Second},
 		{RetryMin: 1 << 62, RetryMax: 1 << 62},
 	} {
 		p.Expire, p.MinInterval = 1<<62, -1
@@ -118,7 +129,8 @@ func TestBackoffStaysWithinPolicy(t *testing.T) {
 			wait := float64(res.RetryAt.Sub(newYear))
 			most := min(math.Ldexp(float64(lowest), try-1), float64(highest))
 			require.LessOrEqual(t, wait, most, "the delay after try %d is above the maximum", try)
-			require.GreaterOrEqual(t, wait, math.Floor(most/2)-1e6, "the delay after try %d is less than half the maximum", try)
+			require.GreaterOrEqual(t, wait, math.Floor(most/2)-1e6,
+				"the delay after try %d is less than half the maximum", try)
 			a.Flush(newYear)
 		}
 	}
@@ -130,7 +142,10 @@ func TestAccountHandleCopiesEvent(t *testing.T) {
 	a := NewAccount(juliet, nil, nil)
 	var d Decision
 	options := []Field{{Var: "secret", Values: []string{"x"}}}
-	a.Handle(PushEnable{Session: SessionID{Account: juliet}, Key: Key{Service: "push.example.net"}, Options: options}, Facts{Now: newYear}, &d)
+	a.Handle(PushEnable{
+		Session: SessionID{Account: juliet}, Key: Key{Service: "push.example.net"},
+		Options: options,
+	}, Facts{Now: newYear}, &d)
 	options[0].Var, options[0].Values[0] = "other", "y"
 	assert.Equal(t, []Field{{Var: "secret", Values: []string{"x"}}}, a.Registrations()[0].Options)
 }
@@ -155,18 +170,22 @@ func TestAccountNotified(t *testing.T) {
 	a := NewAccount(juliet, nil, registered("n1", "n2"))
 	k := Key{Service: "push.example.net", Node: "n1"}
 	var d Decision
-	a.Handle(Offline{Account: juliet, Stanza: Stanza{ID: "m1", Class: ClassImportant}}, Facts{Now: newYear, Number: 1}, &d)
+	a.Handle(Offline{Account: juliet, Stanza: Stanza{ID: "m1", Class: ClassImportant}},
+		Facts{Now: newYear, Number: 1}, &d)
 	assert.True(t, a.Notified(k, newYear, "m1", "m2", "m2", ""))
 	assert.False(t, a.Notified(Key{Service: "push.example.net", Node: "n3"}, newYear, "m2"))
-	a.Handle(Offline{Account: juliet, Stanza: Stanza{ID: "m2", Class: ClassImportant}}, Facts{Now: newYear, Number: 2}, &d)
+	a.Handle(Offline{Account: juliet, Stanza: Stanza{ID: "m2", Class: ClassImportant}},
+		Facts{Now: newYear, Number: 2}, &d)
 	assert.Equal(t, []bool{false, true}, []bool{d.Verdicts[0].Notify, d.Verdicts[1].Notify})
-	assert.False(t, a.Idle(newYear.Add(10*time.Minute)), "Idle() = true with a pending notification")
+	assert.False(t, a.Idle(newYear.Add(10*time.Minute)),
+		"Idle() = true with a pending notification")
 	a.Abandon(ReasonClosed, &d.Effects)
 	assert.Equal(t, 0, a.Status(newYear).Registrations[0].Unread)
 
 	b := NewAccount(juliet, &Policy{WakeForAll: true}, registered("n1"))
 	b.Notified(k, newYear, "m1")
-	assert.False(t, b.Idle(newYear.Add(10*time.Minute-1)), "Idle() = true while a stanza must be remembered")
+	assert.False(t, b.Idle(newYear.Add(10*time.Minute-1)),
+		"Idle() = true while a stanza must be remembered")
 	assert.True(t, b.Idle(newYear.Add(10*time.Minute)))
 }
 
@@ -179,12 +198,15 @@ func TestHandleAllocs(t *testing.T) {
 	a := NewAccount(juliet, &Policy{WakeForAll: true}, registered("n1"))
 	var d Decision
 	a.Handle(SessionOpen{Session: phoneSession}, Facts{Now: newYear}, &d)
-	a.Handle(PushEnable{Session: phoneSession, Key: Key{Service: "push.example.net", Node: "n1"}}, Facts{Now: newYear}, &d)
+	a.Handle(PushEnable{Session: phoneSession, Key: Key{Service: "push.example.net", Node: "n1"}},
+		Facts{Now: newYear}, &d)
 	e := benchEngine(t, Config{})
 	handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone})
 	st := Stanza{ID: "m1", From: "romeo@example.net", To: juliet, Class: ClassImportant}
 	for _, ev := range []Event{
-		ArchiveAdded{Account: juliet, Stanza: st}, Acknowledged{Session: phoneSession, IDs: []string{"m1", "m2"}}, AckDelayed{Session: phoneSession, Stanzas: nil}, HibernationEnd{Session: phoneSession},
+		ArchiveAdded{Account: juliet, Stanza: st}, Acknowledged{
+			Session: phoneSession, IDs: []string{"m1", "m2"},
+		}, AckDelayed{Session: phoneSession, Stanzas: nil}, HibernationEnd{Session: phoneSession},
 	} {
 		assert.Zero(t, testing.AllocsPerRun(100, func() {
 			if err := CheckEvent(ev); err != nil {
@@ -203,7 +225,8 @@ func TestHandleAllocs(t *testing.T) {
 	}
 	var nobody Decision
 	assert.Zero(t, testing.AllocsPerRun(100, func() {
-		if err := e.HandleTo(t.Context(), Offline{Account: "nurse@example.com", Stanza: st}, &nobody); err != nil || nobody.Reason != ReasonNoRegistration {
+		if err := e.HandleTo(t.Context(), Offline{Account: "nurse@example.com", Stanza: st},
+			&nobody); err != nil || nobody.Reason != ReasonNoRegistration {
 			t.Error(err, nobody.Reason)
 		}
 	}))
@@ -226,12 +249,16 @@ func TestHandleStanzaWithOnlyID(t *testing.T) {
 func TestDisplayedSkipped(t *testing.T) {
 	const room, otherRoom = "verona@rooms.example.net", "mantua@rooms.example.net"
 	w := &wishes.Wishes{Groupchat: true, Rooms: []wishes.Room{
-		{Room: otherRoom, Nick: "juliet", Allow: wishes.RoomMentioned}, {Room: room, Nick: "juliet", Allow: wishes.RoomMentioned},
+		{Room: otherRoom, Nick: "juliet", Allow: wishes.RoomMentioned},
+		{Room: room, Nick: "juliet", Allow: wishes.RoomMentioned},
 	}}
 	a := NewAccount(juliet, nil, []Registration{{Account: juliet, Key: phone, Wishes: w}})
 	var d Decision
 	sayIn := func(room, id, body string) {
-		st := Stanza{ID: id, From: room + "/romeo", To: juliet, Type: MessageGroupchat, Class: ClassImportant, Content: ContentText, Body: body}
+		st := Stanza{
+			ID: id, From: room + "/romeo", To: juliet, Type: MessageGroupchat,
+			Class: ClassImportant, Content: ContentText, Body: body,
+		}
 		a.Handle(Groupchat{Account: juliet, Stanza: st}, Facts{Now: newYear}, &d)
 	}
 	say := func(id, body string) { sayIn(room, id, body) }
@@ -239,7 +266,8 @@ func TestDisplayedSkipped(t *testing.T) {
 		t.Helper()
 		a.Handle(Displayed{Account: juliet, Chat: room, UpTo: id}, Facts{Now: newYear}, &d)
 		assert.Equal(t, want, d.Reason, "Displayed up to %s", id)
-		assert.Equal(t, unread, a.Status(newYear).Registrations[0].Unread, "Unread after Displayed up to %s", id)
+		assert.Equal(t, unread, a.Status(newYear).Registrations[0].Unread,
+			"Unread after Displayed up to %s", id)
 	}
 	size := func() int {
 		data, err := a.MarshalBinary()

@@ -57,7 +57,8 @@ func TestSetAllowedServices(t *testing.T) {
 		assert.Zero(t, p, all)
 	}
 	var p Policy
-	require.NoError(t, p.SetMap(map[string]any{"allowed-services": []any{"a.example", "*.b.example"}}))
+	require.NoError(t,
+		p.SetMap(map[string]any{"allowed-services": []any{"a.example", "*.b.example"}}))
 	assert.Equal(t, "a.example,*.b.example", p.AllowedServices)
 
 	for list, cause := range map[string]string{
@@ -119,7 +120,8 @@ func TestEnableAtOtherService(t *testing.T) {
 		assert.NotContains(t, log.String(), "token")
 	}
 
-	_, err := e.Handle(t.Context(), PushEnable{Session: phoneSession, Key: Key{Service: "b.example"}})
+	_, err := e.Handle(t.Context(),
+		PushEnable{Session: phoneSession, Key: Key{Service: "b.example"}})
 	assert.ErrorIs(t, err, ErrServiceNotAllowed)
 	stored, err := store.List(t.Context(), juliet)
 	require.NoError(t, err)

@@ -21,8 +21,11 @@ func TestAccountHandleAllocs(t *testing.T) {
 	key := Key{Service: "push.example.net", Node: "n1"}
 	a := NewAccount(account, &Policy{AlertReactions: true}, nil)
 	a.Handle(SessionOpen{Session: session, JID: account + "/phone"}, Facts{Now: now}, nil)
-	a.Handle(PushEnable{Session: session, Key: key, Wishes: &wishes.Wishes{IgnoreUnknown: true}}, Facts{Now: now}, nil)
-	info := &ChatInfo{Nick: "juliet", Settings: []wishes.ChatSetting{{Notify: wishes.NotifyOnMention}}}
+	a.Handle(PushEnable{Session: session, Key: key, Wishes: &wishes.Wishes{IgnoreUnknown: true}},
+		Facts{Now: now}, nil)
+	info := &ChatInfo{
+		Nick: "juliet", Settings: []wishes.ChatSetting{{Notify: wishes.NotifyOnMention}},
+	}
 	for name, xml := range map[string]string{
 		"reaction":                 `<message from="romeo@example.net/x" to="juliet@example.com" type="chat" id="1"><reactions xmlns="urn:xmpp:reactions:0" id="m1"><reaction>🌹</reaction></reactions></message>`,
 		"removed reaction":         `<message from="romeo@example.net/x" to="juliet@example.com" type="chat" id="1"><reactions xmlns="urn:xmpp:reactions:0" id="m1"/></message>`,
@@ -40,7 +43,9 @@ func TestAccountHandleAllocs(t *testing.T) {
 		var d Decision
 		a.Handle(ev, Facts{Now: now}, &d)
 		assert.False(t, d.Notifies(), name)
-		assert.Zero(t, testing.AllocsPerRun(100, func() { a.Handle(ev, Facts{Now: now}, &d) }), name)
+		assert.Zero(t, testing.AllocsPerRun(100, func() {
+			a.Handle(ev, Facts{Now: now}, &d)
+		}), name)
 	}
 }
 
@@ -49,10 +54,14 @@ func TestAccountHandleAllocs(t *testing.T) {
 func TestContactMemoryIsBounded(t *testing.T) {
 	const account = "juliet@example.com"
 	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
-	a := NewAccount(account, nil, []Registration{{Account: account, Key: Key{Service: "push.example.net", Node: "n1"}, Wishes: &wishes.Wishes{IgnoreUnknown: true}}})
+	a := NewAccount(account, nil, []Registration{
+		{Account: account, Key: Key{Service: "push.example.net", Node: "n1"},
+			Wishes: &wishes.Wishes{IgnoreUnknown: true}},
+	})
 	size := func(n int) int {
 		for i := range n {
-			st, err := ParseStanza("", fmt.Appendf(nil, `<message from="juliet@example.com/laptop" to="friend%d@example.net" type="chat"><body>hi</body></message>`, i))
+			st, err := ParseStanza(
+				"", fmt.Appendf(nil, `<message from="juliet@example.com/laptop" to="friend%d@example.net" type="chat"><body>hi</body></message>`, i))
 			require.NoError(t, err)
 			a.Handle(ArchiveAdded{Account: account, Stanza: st}, Facts{Now: now}, nil)
 		}

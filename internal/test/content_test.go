@@ -59,7 +59,8 @@ var meanings = []struct {
 	{"media", "chat", `<reference xmlns="urn:xmpp:reference:0" type="data"><media-sharing xmlns="urn:xmpp:sims:1"/></reference>`, ContentFile, ClassImportant, nil},
 	{"reference to data without media", "chat", `<reference xmlns="urn:xmpp:reference:0" type="data" uri="https://a"/>`, ContentNone, ClassPlain, nil},
 	{"call", "", `<propose xmlns="urn:xmpp:jingle-message:0" id="c1"><description xmlns="urn:xmpp:jingle:apps:rtp:1" media="audio"/><description xmlns="urn:xmpp:jingle:apps:rtp:1" media="video"/></propose>`,
-		ContentCall, ClassUrgent, &Details{Call: &Call{ID: "c1", Media: []string{"audio", "video"}}}},
+		ContentCall, ClassUrgent,
+		&Details{Call: &Call{ID: "c1", Media: []string{"audio", "video"}}}},
 	{"call retracted", "", `<retract xmlns="urn:xmpp:jingle-message:0" id="c1"/>`, ContentCallEnd, ClassPlain, &Details{Call: &Call{ID: "c1", Action: CallRetract}}},
 	{"call rejected", "", `<reject xmlns="urn:xmpp:jingle-message:0" id="c1"/>`, ContentCallEnd, ClassPlain, &Details{Call: &Call{ID: "c1", Action: CallReject}}},
 	{"call finished", "", `<finish xmlns="urn:xmpp:jingle-message:0" id="c1"/>`, ContentCallEnd, ClassPlain, &Details{Call: &Call{ID: "c1", Action: CallFinish}}},
@@ -99,10 +100,15 @@ var meanings = []struct {
 	{"call for a room's attention", "groupchat", `<attention xmlns="urn:xmpp:attention:0"/>`, ContentAttention, ClassImportant, &Details{Mentions: []Mention{{Channel: true}}}},
 	{"request to confirm a login", "", `<confirm xmlns="http://jabber.org/protocol/http-auth" id="k1"/>`, ContentConfirmation, ClassImportant, nil},
 	{"request to confirm a login, with a text", "", `<body>Is it you?</body><confirm xmlns="http://jabber.org/protocol/http-auth" id="k1"/>`, ContentConfirmation, ClassImportant, nil},
-	{"mention by a reference", "groupchat", `<body>hi juliet</body><reference xmlns="urn:xmpp:reference:0" type="mention" begin="3" end="9" uri="xmpp:juliet@example.com"/>`,
-		ContentText, ClassImportant, &Details{Mentions: []Mention{{Reference: true, URI: "xmpp:juliet@example.com"}}}},
-	{"mentions", "groupchat", `<body>hi</body><mention xmlns="urn:xmpp:mentions:0" occupantid="o1"><noping/></mention><mention xmlns="urn:xmpp:mentions:0" mentions="urn:xmpp:mentions:0#channel"><active/></mention><mention xmlns="urn:xmpp:mentions:0"/>`,
-		ContentText, ClassImportant, &Details{Mentions: []Mention{{OccupantID: "o1", NoPing: true}, {Channel: true, Active: true}}}},
+	{"mention by a reference",
+		"groupchat", `<body>hi juliet</body><reference xmlns="urn:xmpp:reference:0" type="mention" begin="3" end="9" uri="xmpp:juliet@example.com"/>`,
+		ContentText, ClassImportant,
+		&Details{Mentions: []Mention{{Reference: true, URI: "xmpp:juliet@example.com"}}}},
+	{"mentions",
+		"groupchat", `<body>hi</body><mention xmlns="urn:xmpp:mentions:0" occupantid="o1"><noping/></mention><mention xmlns="urn:xmpp:mentions:0" mentions="urn:xmpp:mentions:0#channel"><active/></mention><mention xmlns="urn:xmpp:mentions:0"/>`,
+		ContentText, ClassImportant, &Details{
+			Mentions: []Mention{{OccupantID: "o1", NoPing: true}, {Channel: true, Active: true}},
+		}},
 	{"reply", "chat", "<body>&gt; ho\nhi</body><reply xmlns=\"urn:xmpp:reply:0\" to=\"juliet@example.com/b\" id=\"m0\"/>", ContentText, ClassImportant, &Details{Reply: ReplyTo{To: "juliet@example.com/b", ID: "m0"}}},
 	{"room's ids", "groupchat", `<body>hi</body><stanza-id xmlns="urn:xmpp:sid:0" by="verona@rooms.example.net" id="r1"/><occupant-id xmlns="urn:xmpp:occupant-id:0" id="o1"/>`, ContentText, ClassImportant, &Details{RoomID: "r1", OccupantID: "o1"}},
 	{"id of another room", "groupchat", `<body>hi</body><stanza-id xmlns="urn:xmpp:sid:0" by="mantua@rooms.example.net" id="r1"/>`, ContentText, ClassImportant, nil},
@@ -127,25 +133,32 @@ var meanings = []struct {
 	{"fallback for a known and an unknown element", "chat", `<body>👋</body><reactions xmlns="urn:xmpp:reactions:0" id="m0"><reaction>👋</reaction></reactions><fallback xmlns="urn:xmpp:fallback:0" for="urn:xmpp:reactions:0"/><fallback xmlns="urn:xmpp:fallback:0" for="some:thing"/>`, ContentReaction, ClassPlain, &Details{Target: "m0"}},
 	{"displayed state to publish", "chat", `<displayed xmlns="urn:xmpp:mds:displayed:0"><stanza-id xmlns="urn:xmpp:sid:0" id="a0" by="c@d"/></displayed>`, ContentDisplayed, ClassPlain, &Details{Target: "a0"}},
 	{"displayed state without a stanza-id", "chat", `<displayed xmlns="urn:xmpp:mds:displayed:0"><x id="a0"/></displayed>`, ContentDisplayed, ClassPlain, nil},
-	{"two calls, the second is used", "", `<propose xmlns="urn:xmpp:jingle-message:0" id="c0"><description xmlns="urn:xmpp:jingle:apps:rtp:1" media="video"/></propose><propose xmlns="urn:xmpp:jingle-message:0" id="c1"><description xmlns="urn:xmpp:jingle:apps:rtp:1" media="audio"/></propose>`,
+	{"two calls, the second is used",
+		"", `<propose xmlns="urn:xmpp:jingle-message:0" id="c0"><description xmlns="urn:xmpp:jingle:apps:rtp:1" media="video"/></propose><propose xmlns="urn:xmpp:jingle-message:0" id="c1"><description xmlns="urn:xmpp:jingle:apps:rtp:1" media="audio"/></propose>`,
 		ContentCall, ClassUrgent, &Details{Call: &Call{ID: "c1", Media: []string{"audio"}}}},
-	{"call without a valid description", "", `<propose xmlns="urn:xmpp:jingle-message:0" id="c1"><stanza-id xmlns="urn:xmpp:sid:0" id="a0" by="c@d"/><x media="audio"/><description xmlns="urn:xmpp:jingle:apps:rtp:1" title="video"/></propose>`,
+	{"call without a valid description",
+		"", `<propose xmlns="urn:xmpp:jingle-message:0" id="c1"><stanza-id xmlns="urn:xmpp:sid:0" id="a0" by="c@d"/><x media="audio"/><description xmlns="urn:xmpp:jingle:apps:rtp:1" title="video"/></propose>`,
 		ContentCall, ClassUrgent, &Details{Call: &Call{ID: "c1"}}},
-	{"call with a description elsewhere", "", `<propose xmlns="urn:xmpp:jingle-message:0" id="c1"/><fallback xmlns="urn:xmpp:fallback:0" for="some:thing"><description media="audio"/></fallback>`,
+	{"call with a description elsewhere",
+		"", `<propose xmlns="urn:xmpp:jingle-message:0" id="c1"/><fallback xmlns="urn:xmpp:fallback:0" for="some:thing"><description media="audio"/></fallback>`,
 		ContentCall, ClassUrgent, &Details{Call: &Call{ID: "c1"}}},
 	{"mention with active and noping", "groupchat", `<body>hi</body><mention xmlns="urn:xmpp:mentions:0" occupantid="o1"><active/><noping/><x/></mention>`, ContentText, ClassImportant, &Details{Mentions: []Mention{{OccupantID: "o1", Active: true, NoPing: true}}}},
 	{"mention with unknown elements", "groupchat", `<body>hi</body><mention xmlns="urn:xmpp:mentions:0" occupantid="o1"><active xmlns="some:thing"/><noping xmlns="some:thing"/></mention>`, ContentText, ClassImportant, &Details{Mentions: []Mention{{OccupantID: "o1"}}}},
 	{"key transport and unknown encryption", "chat", `<encrypted xmlns="urn:xmpp:omemo:2"><header/></encrypted><body>This is encrypted</body><encryption xmlns="urn:xmpp:eme:0" namespace="urn:xmpp:otr:0"/>`, ContentKeyTransport, ClassPlain, nil},
 	{"call of an occupant", "chat", `<propose xmlns="urn:xmpp:jingle-message:0" id="c1"/><x xmlns="http://jabber.org/protocol/muc#user"/>`, ContentCall, ClassUrgent, &Details{Call: &Call{ID: "c1"}}},
 	{"invitation by an occupant", "chat", `<x xmlns="jabber:x:conference" jid="padua@rooms.example.net"/><x xmlns="http://jabber.org/protocol/muc#user"/>`, ContentInvitation, ClassImportant, &Details{Room: "padua@rooms.example.net"}},
-	{"group call of Dino, in both formats", "chat", `<invite xmlns="urn:xmpp:call-invites:0" id="c1" video="false" multi="true"><muji xmlns="urn:xmpp:jingle:muji:0" room="a@b"/></invite><propose xmlns="urn:xmpp:call-message:1" id="c1" video="true"/>`,
-		ContentCall, ClassUrgent, &Details{Call: &Call{ID: "m1", OtherIDs: []string{"c1"}, Media: []string{"audio"}, Invite: true}}},
+	{"group call of Dino, in both formats",
+		"chat", `<invite xmlns="urn:xmpp:call-invites:0" id="c1" video="false" multi="true"><muji xmlns="urn:xmpp:jingle:muji:0" room="a@b"/></invite><propose xmlns="urn:xmpp:call-message:1" id="c1" video="true"/>`,
+		ContentCall, ClassUrgent, &Details{
+			Call: &Call{ID: "m1", OtherIDs: []string{"c1"}, Media: []string{"audio"}, Invite: true},
+		}},
 	{"group call of an older Dino", "chat", `<propose xmlns="urn:xmpp:call-message:1" id="c1" video="true"/>`, ContentCall, ClassUrgent, &Details{Call: &Call{ID: "m1", OtherIDs: []string{"c1"}, Media: []string{"audio", "video"}, Invite: true}}},
 	{"end of a group call of an older Dino", "chat", `<finish xmlns="urn:xmpp:call-message:1" id="c1"/>`, ContentCallEnd, ClassPlain, &Details{Call: &Call{ID: "c1", Action: CallFinish, Invite: true}}},
 	{"call in both protocols, Jingle is used", "chat", `<invite xmlns="urn:xmpp:call-invites:0" id="c1"/><propose xmlns="urn:xmpp:jingle-message:0" id="c2"/>`, ContentCall, ClassUrgent, &Details{Call: &Call{ID: "c2"}}},
 	{"a room invited to a call with an ID", "groupchat", `<invite xmlns="urn:xmpp:call-invites:0" id="c1"/>`, ContentInvitation, ClassImportant, &Details{Call: &Call{ID: "m1", OtherIDs: []string{"c1"}, Media: []string{"audio"}, Invite: true}}},
 	{"file proposed", "", `<propose xmlns="urn:xmpp:jingle-message:0" id="c1"><description xmlns="urn:xmpp:jingle:apps:file-transfer:5"/></propose>`, ContentFile, ClassImportant, nil},
-	{"call proposed with a file", "", `<propose xmlns="urn:xmpp:jingle-message:0" id="c1"><description xmlns="urn:xmpp:jingle:apps:file-transfer:5"/><description xmlns="urn:xmpp:jingle:apps:rtp:1" media="audio"/></propose>`,
+	{"call proposed with a file",
+		"", `<propose xmlns="urn:xmpp:jingle-message:0" id="c1"><description xmlns="urn:xmpp:jingle:apps:file-transfer:5"/><description xmlns="urn:xmpp:jingle:apps:rtp:1" media="audio"/></propose>`,
 		ContentCall, ClassUrgent, &Details{Call: &Call{ID: "c1", Media: []string{"audio"}}}},
 	{"made a member of a room", "", `<x xmlns="http://jabber.org/protocol/muc#user"><item affiliation="member"/><status code="101"/></x>`, ContentInvitation, ClassImportant, nil},
 	{"removed from a room", "", `<x xmlns="http://jabber.org/protocol/muc#user"><item affiliation="none"/><status code="101"/></x>`, ContentStanding, ClassPlain, nil},
@@ -162,7 +175,8 @@ var meanings = []struct {
 // that it is in the table of classes.
 func TestContent(t *testing.T) {
 	for _, m := range meanings {
-		text := fmt.Sprintf(`<message from="verona@rooms.example.net/romeo" to="juliet@example.com" id="m1" type=%q>%s</message>`, m.typ, m.inside)
+		text := fmt.Sprintf(`<message from="verona@rooms.example.net/romeo" to="juliet@example.com" id="m1" type=%q>%s</message>`,
+			m.typ, m.inside)
 		st, err := ParseStanza("x", []byte(text))
 		require.NoError(t, err, m.name)
 		assert.Equal(t, m.content, st.Content, m.name)
@@ -198,7 +212,9 @@ func TestStanzaNoStoreAndHistory(t *testing.T) {
 		{"result of another namespace", "", `<result xmlns="some:thing" id="a1"/>`, false, false},
 		{"forged result", "", `<result xmlns="urn:xmpp:mam:2" id="a1"><forwarded xmlns="urn:xmpp:forward:0"><message xmlns="jabber:client"><body>hi</body></message></forwarded></result>`, false, false},
 	} {
-		text := fmt.Sprintf(`<message from="%s/romeo" to="juliet@example.com" type=%q><body>hi</body>%s</message>`, room, c.typ, c.inside)
+		text := fmt.Sprintf(
+			`<message from="%s/romeo" to="juliet@example.com" type=%q><body>hi</body>%s</message>`,
+			room, c.typ, c.inside)
 		st, err := ParseStanza("x", []byte(text))
 		require.NoError(t, err, c.name)
 		assert.Equal(t, c.noStore, st.NoStore, c.name)
@@ -214,7 +230,9 @@ func TestStanzaNoStoreAndHistory(t *testing.T) {
 func TestReplyText(t *testing.T) {
 	const quote = `<fallback xmlns="urn:xmpp:fallback:0" for="urn:xmpp:reply:0">`
 	const next = `</fallback>` + quote // only the first four quotations count
-	other := func(ranges string) string { return strings.Replace(next, "reply", "sfs", 1) + ranges + next }
+	other := func(ranges string) string {
+		return strings.Replace(next, "reply", "sfs", 1) + ranges + next
+	}
 	for _, c := range []struct{ body, ranges, want string }{
 		{"&gt; hö\nhi", `<body start="0" end="5"/>`, "hi"},
 		{"&gt; hö\nhi", ``, "> hö\nhi"},
@@ -230,7 +248,8 @@ func TestReplyText(t *testing.T) {
 		{"&gt; hi", other(`<body start="0" end="2"/>`), "> hi"},
 		{"abcdef", strings.Repeat(`<body start="0" end="1"/>`+next, 3) + `<body start="1" end="2"/>` + next + `<body start="2" end="3"/>`, "cdef"},
 	} {
-		text := `<message><body>` + c.body + `</body><reply xmlns="urn:xmpp:reply:0" id="m0"/>` + quote + c.ranges + `</fallback></message>`
+		text := `<message><body>` + c.body + `</body><reply xmlns="urn:xmpp:reply:0" id="m0"/>` +
+			quote + c.ranges + `</fallback></message>`
 		st, err := ParseStanza("x", []byte(text))
 		require.NoError(t, err)
 		assert.Equal(t, c.want, st.Body, c.ranges)
@@ -245,8 +264,11 @@ func TestReplyText(t *testing.T) {
 // the user on another device, and that a stranger's copy has no effect.
 func TestContentOfCarbons(t *testing.T) {
 	carbon := func(from, direction, inner string) Stanza {
-		text := `<message xmlns="jabber:client" from="` + from + `" to="juliet@example.com/a" id="outer"><` + direction + ` xmlns="urn:xmpp:carbons:2"><forwarded xmlns="urn:xmpp:forward:0">` +
-			`<message xmlns="jabber:client" from="juliet@example.com/b" to="romeo@example.net" id="inner">` + inner + `</message></forwarded></` + direction + `></message>`
+		text := `<message xmlns="jabber:client" from="` + from +
+			`" to="juliet@example.com/a" id="outer"><` + direction +
+			` xmlns="urn:xmpp:carbons:2"><forwarded xmlns="urn:xmpp:forward:0">` +
+			`<message xmlns="jabber:client" from="juliet@example.com/b" to="romeo@example.net" id="inner">` +
+			inner + `</message></forwarded></` + direction + `></message>`
 		st, err := ParseStanza("x", []byte(text))
 		require.NoError(t, err)
 		other, err := ReadStanza("x", xml.NewDecoder(strings.NewReader(text)))
@@ -275,18 +297,26 @@ func TestContentOfCarbons(t *testing.T) {
 // length.
 func TestDetailsAreBounded(t *testing.T) {
 	long := strings.Repeat("a", 257)
-	text := `<message id="` + long + `" type="groupchat" from="a@b/c"><body>hi</body><replace xmlns="urn:xmpp:message-correct:0" id="` + long + `"/><reply xmlns="urn:xmpp:reply:0" to="` + long + `" id="` + long + `"/>` +
-		`<occupant-id xmlns="urn:xmpp:occupant-id:0" id="` + long + `"/><stanza-id xmlns="urn:xmpp:sid:0" by="a@b" id="` + long + `"/>` +
+	text := `<message id="` + long + `" type="groupchat" from="a@b/c"><body>hi</body><replace xmlns="urn:xmpp:message-correct:0" id="` +
+		long + `"/><reply xmlns="urn:xmpp:reply:0" to="` + long + `" id="` + long + `"/>` +
+		`<occupant-id xmlns="urn:xmpp:occupant-id:0" id="` + long +
+		`"/><stanza-id xmlns="urn:xmpp:sid:0" by="a@b" id="` + long + `"/>` +
 		strings.Repeat(`<mention xmlns="urn:xmpp:mentions:0" jid="`+long+`"/>`, 10) + `</message>`
 	st, err := ParseStanza("x", []byte(text))
 	require.NoError(t, err)
 	assert.Empty(t, st.MessageID)
 	assert.Nil(t, st.Details)
 
-	st, err = ParseStanza("x", []byte(`<message><body>hi</body>`+strings.Repeat(`<mention xmlns="urn:xmpp:mentions:0" jid="a.example"/>`, 1000)+`</message>`))
+	st, err = ParseStanza("x",
+		[]byte(`<message><body>hi</body>`+
+			strings.Repeat(`<mention xmlns="urn:xmpp:mentions:0" jid="a.example"/>`, 1000)+
+			`</message>`))
 	require.NoError(t, err)
 	assert.Len(t, st.Details.Mentions, 32)
-	st, err = ParseStanza("x", []byte(`<message><propose xmlns="urn:xmpp:jingle-message:0" id="`+long+`">`+strings.Repeat(`<description media="audio"/>`, 5)+`<description media="`+long+`"/></propose></message>`))
+	st, err = ParseStanza("x",
+		[]byte(`<message><propose xmlns="urn:xmpp:jingle-message:0" id="`+long+`">`+
+			strings.Repeat(`<description media="audio"/>`, 5)+`<description media="`+long+
+			`"/></propose></message>`))
 	require.NoError(t, err)
 	assert.Equal(t, &Call{Media: []string{"audio"}}, st.Details.Call)
 }
@@ -299,17 +329,22 @@ func TestContentTokens(t *testing.T) {
 			text, err := v.MarshalText()
 			require.NoError(t, err)
 			require.NoError(t, back.UnmarshalText(text))
-			assert.False(t, seen[string(text)] || strings.Contains(string(text), "("), "%s is not a token, or two values have it", text)
+			assert.False(t, seen[string(text)] || strings.Contains(string(text), "("),
+				"%s is not a token, or two values have it", text)
 			seen[string(text)] = true
 		}
 		_, back := of(0)
 		assert.Error(t, back.UnmarshalText([]byte("nonsense")))
 	}
-	all(int(ContentError)+1, func(i int) (encoding.TextMarshaler, encoding.TextUnmarshaler) { return Content(i), new(Content) })
+	all(int(ContentError)+1, func(i int) (encoding.TextMarshaler, encoding.TextUnmarshaler) {
+		return Content(i), new(Content)
+	})
 	all(int(MessageError)+1, func(i int) (encoding.TextMarshaler, encoding.TextUnmarshaler) {
 		return MessageType(i), new(MessageType)
 	})
-	all(int(CallProceed)+1, func(i int) (encoding.TextMarshaler, encoding.TextUnmarshaler) { return CallAction(i), new(CallAction) })
+	all(int(CallProceed)+1, func(i int) (encoding.TextMarshaler, encoding.TextUnmarshaler) {
+		return CallAction(i), new(CallAction)
+	})
 }
 
 // TestForwardedByRoom checks messages that a room forwards, in an event
@@ -319,14 +354,16 @@ func TestContentTokens(t *testing.T) {
 func TestForwardedByRoom(t *testing.T) {
 	const (
 		inner = `<message xmlns="jabber:client" from="verona@rooms.example.net/romeo" to="x@y" type="groupchat" id="g1"><body>hi</body><stanza-id xmlns="urn:xmpp:sid:0" by="verona@rooms.example.net" id="r1"/></message>`
-		event = `<event xmlns="http://jabber.org/protocol/pubsub#event"><items node="urn:xmpp:mucsub:nodes:messages"><item id="18">` + inner + `</item></items></event>`
+		event = `<event xmlns="http://jabber.org/protocol/pubsub#event"><items node="urn:xmpp:mucsub:nodes:messages"><item id="18">` +
+			inner + `</item></items></event>`
 		// Like Prosody, this inherits the namespace of the message from the
 		// outer element.
 		forward = `<mentions xmlns="urn:xmpp:mmn:0"><forwarded xmlns="urn:xmpp:forward:0"><delay xmlns="urn:xmpp:delay" from="verona@rooms.example.net"/>` +
 			`<message from="verona@rooms.example.net/romeo" to="x@y" type="groupchat" id="g1"><body>hi</body><stanza-id xmlns="urn:xmpp:sid:0" by="verona@rooms.example.net" id="r1"/></message></forwarded></mentions>`
 	)
 	room := Stanza{
-		ID: "x", From: "verona@rooms.example.net/romeo", To: juliet, Body: "hi", MessageID: "g1", Class: ClassImportant, Type: MessageGroupchat, Content: ContentText,
+		ID: "x", From: "verona@rooms.example.net/romeo", To: juliet, Body: "hi", MessageID: "g1",
+		Class: ClassImportant, Type: MessageGroupchat, Content: ContentText,
 		Archived: true, Details: &Details{RoomID: "r1"},
 	}
 	mentioned := room
@@ -353,7 +390,8 @@ func TestForwardedByRoom(t *testing.T) {
 		{"forwarded in another namespace", "verona@rooms.example.net", strings.Replace(forward, "forward:0", "forward:1", 1), nothing("verona@rooms.example.net")},
 		{"two messages", "verona@rooms.example.net", strings.Replace(event, `</item>`, `</item><item>`+strings.Replace(inner, "hi", "ho", 1)+`</item>`, 1) + forward, room},
 	} {
-		text := `<message from="` + c.from + `" to="juliet@example.com" id="e1">` + c.inside + `<stanza-id xmlns="urn:xmpp:sid:0" by="juliet@example.com" id="x"/></message>`
+		text := `<message from="` + c.from + `" to="juliet@example.com" id="e1">` + c.inside +
+			`<stanza-id xmlns="urn:xmpp:sid:0" by="juliet@example.com" id="x"/></message>`
 		st, err := ParseStanza("x", []byte(text))
 		require.NoError(t, err, c.name)
 		assert.Equal(t, c.want, st, c.name)
@@ -385,11 +423,15 @@ func TestJingle(t *testing.T) {
 		{"error", "session-initiate", `<description xmlns="` + rtp + `"/>`, ContentRoutine, nil},
 		{"result", "session-terminate", ``, ContentRoutine, nil},
 	} {
-		text := `<iq from="romeo@example.net/orchard" to="juliet@example.com/balcony" id="i1" type="` + c.typ + `"><jingle xmlns="urn:xmpp:jingle:1" sid="c1" action="` + c.action + `"><content>` + c.apps + `</content></jingle></iq>`
+		text := `<iq from="romeo@example.net/orchard" to="juliet@example.com/balcony" id="i1" type="` +
+			c.typ + `"><jingle xmlns="urn:xmpp:jingle:1" sid="c1" action="` + c.action +
+			`"><content>` + c.apps + `</content></jingle></iq>`
 		st, err := ParseStanza("x", []byte(text))
 		require.NoError(t, err, text)
 		assert.Equal(t, Stanza{
-			ID: "x", From: "romeo@example.net/orchard", To: "juliet@example.com/balcony", MessageID: "i1", Kind: KindIQ, Content: c.content, Class: c.content.Class(), Details: c.details,
+			ID: "x", From: "romeo@example.net/orchard", To: "juliet@example.com/balcony",
+			MessageID: "i1", Kind: KindIQ, Content: c.content, Class: c.content.Class(),
+			Details: c.details,
 		}, st, text)
 		other, err := ReadStanza("x", xml.NewDecoder(strings.NewReader(text)))
 		require.NoError(t, err, text)

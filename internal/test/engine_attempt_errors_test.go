@@ -46,7 +46,8 @@ func TestErrorTextReachesOperator(t *testing.T) {
 		e := newEngine(t, Config{
 			Publisher: router, Policy: Policy{IncludeBody: true, IncludeSender: true},
 			Logger: slog.New(slog.NewTextHandler(&log, nil)),
-			Observer: &Observer{Replied: func(_ time.Time, _ *Notification, r Reply, _ Result, _ time.Duration) {
+			Observer: &Observer{Replied: func(_ time.Time, _ *Notification, r Reply, _ Result,
+				_ time.Duration) {
 				observed = r
 			}},
 		})
@@ -67,8 +68,10 @@ func TestErrorTextReachesOperator(t *testing.T) {
 
 func TestNotificationReplyOf(t *testing.T) {
 	n := &Notification{Key: phone}
-	_, read, err := ReadReply(xml.NewDecoder(strings.NewReader(`<iq type="error"><error type="cancel">
-		<text xmlns="` + stanza.NSError + `">no STARTTLS</text><gone xmlns="` + stanza.NSError + `"/>
+	_, read, err := ReadReply(
+		xml.NewDecoder(strings.NewReader(`<iq type="error"><error type="cancel">
+		<text xmlns="` + stanza.NSError + `">no STARTTLS</text><gone xmlns="` +
+			stanza.NSError + `"/>
 		</error></iq>`)))
 	require.NoError(t, err)
 	for _, err := range []error{
@@ -77,10 +80,12 @@ func TestNotificationReplyOf(t *testing.T) {
 		stanza.Error{Condition: stanza.Gone, Text: map[string]string{"de": "nein", "en": "no STARTTLS"}},
 		&stanza.Error{Condition: stanza.Gone, Text: map[string]string{"": "no STARTTLS", "fr": "non"}},
 	} {
-		assert.Equal(t, Reply{Type: "cancel", Condition: "gone", Detail: "no STARTTLS"}, n.ReplyOf(err))
+		assert.Equal(t, Reply{Type: "cancel", Condition: "gone", Detail: "no STARTTLS"},
+			n.ReplyOf(err))
 		assert.Equal(t, Reply{Type: "cancel", Condition: "gone"}, ReplyOf(err))
 	}
-	assert.NotContains(t, read.Error(), "STARTTLS", "hosts log errors, and a text can quote secrets")
+	assert.NotContains(t, read.Error(), "STARTTLS",
+		"hosts log errors, and a text can quote secrets")
 	assert.True(t, n.ReplyOf(nil).OK())
 	assert.Len(t, n.ReplyOf(&ReplyError{Text: strings.Repeat("a b ", 1<<18)}).Detail, 200+len("…"))
 }
@@ -107,7 +112,9 @@ func TestDeviceProblem(t *testing.T) {
 					if n.Account == romeo || time.Since(start) > 6*time.Hour {
 						return nil
 					}
-					err := &ReplyError{Type: "wait", Condition: "bad-request", Text: fmt.Sprint("request ", n.Try)}
+					err := &ReplyError{
+						Type: "wait", Condition: "bad-request", Text: fmt.Sprint("request ", n.Try),
+					}
 					if c.condition != nil {
 						err.Condition = c.condition(n.Try)
 					}
@@ -118,7 +125,8 @@ func TestDeviceProblem(t *testing.T) {
 				e := newEngine(t, Config{
 					Publisher: &svc, Policy: Policy{Expire: 24 * time.Hour},
 					Logger: slog.New(slog.NewTextHandler(&log, nil)),
-					Observer: &Observer{Replied: func(_ time.Time, _ *Notification, _ Reply, res Result, _ time.Duration) {
+					Observer: &Observer{Replied: func(_ time.Time, _ *Notification, _ Reply,
+						res Result, _ time.Duration) {
 						observed.Store(res.DeviceProblem)
 					}},
 				})

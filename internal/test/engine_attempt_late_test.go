@@ -66,7 +66,10 @@ func TestPublisherReturnsLate(t *testing.T) {
 						return c.answer
 					}),
 					Observer: &Observer{
-						Replied: func(_ time.Time, _ *Notification, _ Reply, res Result, _ time.Duration) { note(res.Outcome.String()) },
+						Replied: func(_ time.Time, _ *Notification, _ Reply, res Result,
+							_ time.Duration) {
+							note(res.Outcome.String())
+						},
 						Affected: func(_ string, _ time.Time, eff *Effects) {
 							for _, d := range eff.Drops {
 								note("dropped " + d.Reason.String())
@@ -74,7 +77,8 @@ func TestPublisherReturnsLate(t *testing.T) {
 						},
 					},
 				})
-				handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, PushEnable{Session: SessionID{Account: "romeo@example.com"}, Key: phone})
+				handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+					PushEnable{Session: SessionID{Account: "romeo@example.com"}, Key: phone})
 				handle(t, e, Offline{Account: juliet, Stanza: c.stanza})
 				pass(40 * time.Second)
 				require.Equal(t, 1, e.Services()[0].Hanging)
@@ -92,7 +96,8 @@ func TestPublisherReturnsLate(t *testing.T) {
 				assert.Equal(t, c.told, told)
 				n := len(publishes)
 				mu.Unlock()
-				if d := handle(t, e, Offline{Account: juliet, Stanza: message("m3")}); d.Notifies() {
+				if d := handle(t, e,
+					Offline{Account: juliet, Stanza: message("m3")}); d.Notifies() {
 					pass(time.Minute)
 					mu.Lock()
 					defer mu.Unlock()
@@ -117,8 +122,11 @@ func TestCallExpiresBeforeMessage(t *testing.T) {
 			return errors.New("no")
 		}
 		e := newEngine(t, Config{Publisher: &svc})
-		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone})
-		handle(t, e, HibernationStart{Session: phoneSession, Stanzas: []Stanza{message("m1"), incoming("c1")}})
+		handle(t, e, SessionOpen{Session: phoneSession},
+			PushEnable{Session: phoneSession, Key: phone})
+		handle(t, e, HibernationStart{
+			Session: phoneSession, Stanzas: []Stanza{message("m1"), incoming("c1")},
+		})
 		pass(5 * time.Minute)
 		got := svc.published()
 		require.Len(t, got, 2)
@@ -151,21 +159,30 @@ func TestRemoveDuringPublish(t *testing.T) {
 					}
 					for _, d := range eff.Drops {
 						assert.Len(t, d.Events, d.Count)
-						told = append(told, "dropped "+d.Reason.String()+" "+string(rune('0'+d.Count)))
+						told = append(told, "dropped "+d.Reason.String()+" "+
+							string(rune('0'+d.Count)))
 					}
 				}
 				e := newEngine(t, Config{
-					Publisher: PublisherFunc(func(context.Context, *Notification) error { time.Sleep(c.after); return c.answer }),
+					Publisher: PublisherFunc(func(context.Context, *Notification) error {
+						time.Sleep(c.after)
+						return c.answer
+					}),
 					Observer: &Observer{
-						Decided:  func(_ uint64, _ time.Time, _ Event, d *Decision, _ time.Duration) { effects(&d.Effects) },
+						Decided: func(_ uint64, _ time.Time, _ Event, d *Decision,
+							_ time.Duration) {
+							effects(&d.Effects)
+						},
 						Affected: func(_ string, _ time.Time, eff *Effects) { effects(eff) },
-						Replied: func(_ time.Time, _ *Notification, _ Reply, res Result, _ time.Duration) {
+						Replied: func(_ time.Time, _ *Notification, _ Reply, res Result,
+							_ time.Duration) {
 							told = append(told, res.Outcome.String())
 						},
 					},
 				})
 				s := SessionID{Account: juliet}
-				handle(t, e, PushEnable{Session: s, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
+				handle(t, e, PushEnable{Session: s, Key: phone},
+					Offline{Account: juliet, Stanza: message("m1")})
 				synctest.Wait()
 				handle(t, e, PushDisable{Session: s, Key: phone})
 				pass(max(time.Minute, 2*c.after))
@@ -182,9 +199,15 @@ func TestRemoveDuringPublish(t *testing.T) {
 func TestCloseReportsRemovedRegistration(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		free := make(chan struct{})
-		e := newEngine(t, Config{Publisher: PublisherFunc(func(context.Context, *Notification) error { <-free; return nil })})
+		e := newEngine(t, Config{
+			Publisher: PublisherFunc(func(context.Context, *Notification) error {
+				<-free
+				return nil
+			}),
+		})
 		s := SessionID{Account: juliet}
-		handle(t, e, PushEnable{Session: s, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
+		handle(t, e, PushEnable{Session: s, Key: phone},
+			Offline{Account: juliet, Stanza: message("m1")})
 		synctest.Wait()
 		handle(t, e, PushDisable{Session: s, Key: phone})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)

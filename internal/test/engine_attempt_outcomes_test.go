@@ -71,8 +71,15 @@ func TestReplyOutcomes(t *testing.T) {
 					var svc service
 					memory := NewMemoryStore()
 					var changes []Change
-					e := newEngine(t, Config{Publisher: &svc, Store: memory, Observer: &Observer{Affected: func(_ string, _ time.Time, eff *Effects) { changes = append(changes, eff.Changes...) }}})
-					handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone})
+					e := newEngine(t, Config{
+						Publisher: &svc, Store: memory, Observer: &Observer{
+							Affected: func(_ string, _ time.Time, eff *Effects) {
+								changes = append(changes, eff.Changes...)
+							},
+						},
+					})
+					handle(t, e, SessionOpen{Session: phoneSession},
+						PushEnable{Session: phoneSession, Key: phone})
 					disabledAt := c.unproven
 					if proven {
 						disabledAt = c.proven
@@ -84,8 +91,10 @@ func TestReplyOutcomes(t *testing.T) {
 					svc.answer = func(*Notification) error { return c.reply }
 					svc.mu.Unlock()
 					for i := range min(disabledAt, 20) {
-						require.True(t, health(t, memory).Disabled.IsZero(), "the registration was disabled before notification %d", i)
-						d := handle(t, e, Offline{Account: juliet, Stanza: message(fmt.Sprint("m", i))})
+						require.True(t, health(t, memory).Disabled.IsZero(),
+							"the registration was disabled before notification %d", i)
+						d := handle(t, e,
+							Offline{Account: juliet, Stanza: message(fmt.Sprint("m", i))})
 						require.True(t, d.Notifies(), "message %d did not notify", i)
 						pass(time.Hour)
 					}
@@ -107,14 +116,21 @@ func TestReplyOutcomes(t *testing.T) {
 						assert.Empty(t, changes)
 					} else {
 						require.Len(t, changes, 1)
-						assert.Equal(t, Change{Key: phone, Kind: ChangeDisabled, Reason: ReasonErrors, Detail: h.Cause}, changes[0])
+						assert.Equal(t, Change{
+							Key: phone, Kind: ChangeDisabled, Reason: ReasonErrors, Detail: h.Cause,
+						}, changes[0])
 						d := handle(t, e, Offline{Account: juliet, Stanza: message("after")})
 						assert.Equal(t, ReasonDisabled, d.Verdicts[0].Reason)
-						d = handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("after")})
+						d = handle(t, e,
+							StanzaQueued{Session: phoneSession, Stanza: message("after")})
 						assert.Equal(t, ReasonDisabled, d.Verdicts[0].Reason)
 						d = handle(t, e, PushEnable{Session: phoneSession, Key: phone})
-						assert.Equal(t, []Change{{Key: phone, Kind: ChangeEnabled, Session: "s1", Rule: RuleBind, Reason: ReasonReenabled}}, d.Changes)
-						assert.Equal(t, Health{Succeeded: h.Succeeded}, health(t, memory), "want only Health.Succeeded kept after PushEnable")
+						assert.Equal(t, []Change{
+							{Key: phone, Kind: ChangeEnabled, Session: "s1", Rule: RuleBind,
+								Reason: ReasonReenabled},
+						}, d.Changes)
+						assert.Equal(t, Health{Succeeded: h.Succeeded}, health(t, memory),
+							"want only Health.Succeeded kept after PushEnable")
 					}
 					require.NoError(t, e.Close(t.Context()))
 				})
@@ -153,10 +169,16 @@ func TestHealthReset(t *testing.T) {
 func TestOutcomeTooBig(t *testing.T) {
 	for _, condition := range []string{"payload-too-big", "not-acceptable"} {
 		synctest.Test(t, func(t *testing.T) {
-			svc := service{answer: func(n *Notification) error { return &ReplyError{Type: "modify", Condition: condition} }}
+			svc := service{answer: func(n *Notification) error {
+				return &ReplyError{Type: "modify", Condition: condition}
+			}}
 			memory := NewMemoryStore()
-			e := newEngine(t, Config{Publisher: &svc, Store: memory, Policy: Policy{IncludeBody: true, IncludeSender: true}})
-			handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
+			e := newEngine(t, Config{
+				Publisher: &svc, Store: memory,
+				Policy: Policy{IncludeBody: true, IncludeSender: true},
+			})
+			handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+				Offline{Account: juliet, Stanza: message("m1")})
 			synctest.Wait()
 			got := svc.published()
 			require.Len(t, got, 2)
@@ -193,19 +215,26 @@ func TestRemoveBeforePublish(t *testing.T) {
 				svc.answer = func(*Notification) error { time.Sleep(10 * time.Second); return nil }
 				memory := NewMemoryStore()
 				var drops []Drop
-				e := newEngine(t, Config{Publisher: &svc, Store: memory, Policy: Policy{ServiceInFlight: 1},
-					Observer: &Observer{Affected: func(_ string, _ time.Time, eff *Effects) { drops = append(drops, eff.Drops...) }}})
+				e := newEngine(t,
+					Config{Publisher: &svc, Store: memory, Policy: Policy{ServiceInFlight: 1},
+						Observer: &Observer{Affected: func(_ string, _ time.Time, eff *Effects) {
+							drops = append(drops, eff.Drops...)
+						}}})
 				nurse := "nurse@example.com"
-				handle(t, e, PushEnable{Session: SessionID{Account: nurse}, Key: node("hers")}, Ping{Account: nurse})
+				handle(t, e, PushEnable{Session: SessionID{Account: nurse}, Key: node("hers")},
+					Ping{Account: nurse})
 				synctest.Wait()
-				handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
+				handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
+					Session: phoneSession, Key: phone,
+				}, Offline{Account: juliet, Stanza: message("m1")})
 				synctest.Wait()
 				assert.Equal(t, 1, e.Services()[0].Waiting)
 				if end.ev != nil {
 					d := handle(t, e, end.ev)
 					drops = append(drops, d.Drops...)
 				} else { // another node of the cluster has disabled it
-					require.NoError(t, memory.Update(t.Context(), juliet, phone, Update{Disabled: time.Now(), Cause: "gone"}))
+					require.NoError(t, memory.Update(t.Context(), juliet, phone,
+						Update{Disabled: time.Now(), Cause: "gone"}))
 					require.NoError(t, e.Refresh(t.Context(), juliet))
 				}
 				pass(time.Minute)
@@ -215,7 +244,8 @@ func TestRemoveBeforePublish(t *testing.T) {
 				assert.Equal(t, end.reason, drops[0].Reason)
 				handle(t, e, Ping{Account: nurse})
 				require.NoError(t, e.Close(t.Context()))
-				assert.Len(t, svc.published(), 2, "the dropped notification still uses a slot of the service")
+				assert.Len(t, svc.published(), 2,
+					"the dropped notification still uses a slot of the service")
 			})
 		})
 	}
@@ -224,7 +254,9 @@ func TestRemoveBeforePublish(t *testing.T) {
 // TestReenableDuringPublish removes and enables a registration while a publish
 // has no reply. The reply must not affect the new registration.
 func TestReenableDuringPublish(t *testing.T) {
-	for _, gone := range []Event{PushDisable{Session: phoneSession, Key: phone}, AccountRemoved{Account: juliet}} {
+	for _, gone := range []Event{
+		PushDisable{Session: phoneSession, Key: phone}, AccountRemoved{Account: juliet},
+	} {
 		t.Run(gone.Name(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var svc service
@@ -245,14 +277,17 @@ func TestReenableDuringPublish(t *testing.T) {
 				}
 				memory := NewMemoryStore()
 				e := newEngine(t, Config{Publisher: &svc, Store: memory})
-				handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
+				handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
+					Session: phoneSession, Key: phone,
+				}, Offline{Account: juliet, Stanza: message("m1")})
 				synctest.Wait()
 				handle(t, e, gone)
 				handle(t, e, PushEnable{Session: phoneSession, Key: phone})
 				d := handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
 				assert.True(t, d.Notifies())
 				pass(15 * time.Second)
-				assert.True(t, health(t, memory).Disabled.IsZero(), "the reply for the old registration disabled the new one")
+				assert.True(t, health(t, memory).Disabled.IsZero(),
+					"the reply for the old registration disabled the new one")
 				pass(15 * time.Second)
 				assert.Equal(t, []time.Duration{0, 10 * time.Second}, at)
 				assert.False(t, health(t, memory).Succeeded.IsZero())
@@ -269,20 +304,28 @@ func TestBackoff(t *testing.T) {
 		var mu sync.Mutex
 		at := make(map[string][]time.Duration)
 		began := time.Now()
-		e := newEngine(t, Config{Policy: Policy{RetryMin: 4 * time.Second, RetryMax: time.Minute, BreakAfter: 1000}, Publisher: PublisherFunc(func(_ context.Context, n *Notification) error {
+		e := newEngine(t, Config{Policy: Policy{
+			RetryMin: 4 * time.Second, RetryMax: time.Minute, BreakAfter: 1000,
+		}, Publisher: PublisherFunc(func(_ context.Context, n *Notification) error {
 			mu.Lock()
 			defer mu.Unlock()
 			at[n.Node] = append(at[n.Node], time.Since(began))
 			return errors.New("no route")
 		})})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: node("n1")}, PushEnable{Session: SessionID{Account: juliet}, Key: node("n2")}, Offline{Account: juliet, Stanza: message("m1")})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: node("n1")}, PushEnable{
+			Session: SessionID{Account: juliet}, Key: node("n2"),
+		}, Offline{Account: juliet, Stanza: message("m1")})
 		pass(time.Hour)
-		steps := []time.Duration{4 * time.Second, 8 * time.Second, 16 * time.Second, 32 * time.Second, time.Minute, time.Minute, time.Minute}
+		steps := []time.Duration{
+			4 * time.Second, 8 * time.Second, 16 * time.Second, 32 * time.Second, time.Minute,
+			time.Minute, time.Minute,
+		}
 		for n, times := range at {
 			require.Greater(t, len(times), len(steps), n)
 			for i, step := range steps {
 				wait := times[i+1] - times[i]
-				assert.True(t, wait >= step/2 && wait <= step, "%s: the wait before try %d is %v", n, i+2, wait)
+				assert.True(t, wait >= step/2 && wait <= step, "%s: the wait before try %d is %v",
+					n, i+2, wait)
 			}
 			assert.Less(t, times[len(times)-1], 10*time.Minute, "published after Policy.Expire")
 		}
@@ -301,14 +344,16 @@ func TestExpireByClass(t *testing.T) {
 		var drops []Drop
 		var at []time.Duration
 		began := time.Now()
-		e := newEngine(t, Config{Publisher: &svc, Observer: &Observer{Affected: func(_ string, _ time.Time, eff *Effects) {
+		e := newEngine(t, Config{Publisher: &svc, Observer: &Observer{Affected: func(_ string,
+			_ time.Time, eff *Effects) {
 			for _, d := range eff.Drops {
 				drops, at = append(drops, d), append(at, time.Since(began))
 			}
 		}}})
 		call := message("call")
 		call.Class = ClassUrgent
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: message("m1")}, Offline{Account: juliet, Stanza: call})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			Offline{Account: juliet, Stanza: message("m1")}, Offline{Account: juliet, Stanza: call})
 		pass(50 * time.Second)
 		svc.mu.Lock()
 		assert.Equal(t, ClassUrgent, svc.got[len(svc.got)-1].Class)
@@ -334,11 +379,16 @@ func TestExpireByClass(t *testing.T) {
 // day.
 func TestRetryDisabled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		svc := service{answer: func(*Notification) error { return &ReplyError{Type: "cancel", Condition: "item-not-found"} }}
+		svc := service{answer: func(*Notification) error {
+			return &ReplyError{Type: "cancel", Condition: "item-not-found"}
+		}}
 		memory := NewMemoryStore()
 		var changes []Change
-		e := newEngine(t, Config{Publisher: &svc, Store: memory, Policy: Policy{RetryDisabled: 24 * time.Hour},
-			Observer: &Observer{Affected: func(_ string, _ time.Time, eff *Effects) { changes = append(changes, eff.Changes...) }}})
+		e := newEngine(t,
+			Config{Publisher: &svc, Store: memory, Policy: Policy{RetryDisabled: 24 * time.Hour},
+				Observer: &Observer{Affected: func(_ string, _ time.Time, eff *Effects) {
+					changes = append(changes, eff.Changes...)
+				}}})
 		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
 		for i := range 72 { // one hour each
 			handle(t, e, Offline{Account: juliet, Stanza: message(fmt.Sprint("m", i))})
@@ -352,7 +402,8 @@ func TestRetryDisabled(t *testing.T) {
 			handle(t, e, Offline{Account: juliet, Stanza: message(fmt.Sprint("n", i))})
 			pass(time.Hour)
 		}
-		assert.Equal(t, []ChangeKind{ChangeDisabled, ChangeDisabled, ChangeDisabled, ChangeEnabled}, []ChangeKind{changes[0].Kind, changes[1].Kind, changes[2].Kind, changes[3].Kind})
+		assert.Equal(t, []ChangeKind{ChangeDisabled, ChangeDisabled, ChangeDisabled, ChangeEnabled},
+			[]ChangeKind{changes[0].Kind, changes[1].Kind, changes[2].Kind, changes[3].Kind})
 		assert.Equal(t, ReasonRecovered, changes[3].Reason)
 		assert.True(t, health(t, memory).Disabled.IsZero())
 		assert.Greater(t, len(svc.published()), 24)
@@ -370,7 +421,9 @@ func TestServiceLimits(t *testing.T) {
 		open, most := make(map[string]int), make(map[string]int)
 		var probes []time.Duration
 		began := time.Now()
-		e := newEngine(t, Config{Policy: Policy{ServiceInFlight: 16, Expire: 3 * time.Hour}, Publisher: PublisherFunc(func(ctx context.Context, n *Notification) error {
+		e := newEngine(t, Config{Policy: Policy{
+			ServiceInFlight: 16, Expire: 3 * time.Hour,
+		}, Publisher: PublisherFunc(func(ctx context.Context, n *Notification) error {
 			mu.Lock()
 			isDead := dead && n.Service == "a.example"
 			open[n.Service]++
@@ -395,8 +448,11 @@ func TestServiceLimits(t *testing.T) {
 			for i := range accounts {
 				for _, service := range []string{"a.example", "b.example"} {
 					account := fmt.Sprintf("user%d-%s@example.com", i, service)
-					handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: Key{Service: service}})
-					handle(t, e, Offline{Account: account, Stanza: Stanza{ID: id, Class: ClassImportant}})
+					handle(t, e, PushEnable{
+						Session: SessionID{Account: account}, Key: Key{Service: service},
+					})
+					handle(t, e,
+						Offline{Account: account, Stanza: Stanza{ID: id, Class: ClassImportant}})
 				}
 			}
 		}
@@ -418,7 +474,10 @@ func TestServiceLimits(t *testing.T) {
 		assert.LessOrEqual(t, first, 20, "number of publishes until the service counts as broken")
 		mu.Unlock()
 		synctest.Wait()
-		assert.Equal(t, []ServiceStatus{{Service: "a.example", InFlight: first - 16, Waiting: accounts - first, Broken: true}, {Service: "b.example"}}, e.Services())
+		assert.Equal(t, []ServiceStatus{
+			{Service: "a.example", InFlight: first - 16, Waiting: accounts - first, Broken: true},
+			{Service: "b.example"},
+		}, e.Services())
 		pass(time.Hour)
 		mu.Lock()
 		probes = probes[first:]
@@ -461,16 +520,19 @@ func TestVetoIsNotServiceReply(t *testing.T) {
 		}}, Policy: Policy{RetryMin: time.Hour, RetryMax: time.Hour, Expire: 3 * time.Hour}})
 		for i := range 5 {
 			account := fmt.Sprintf("user%d@example.com", i)
-			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone}, Ping{Account: account})
+			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone},
+				Ping{Account: account})
 		}
 		synctest.Wait()
 		require.True(t, e.Services()[0].Broken)
 		for i := range 10 {
 			account := fmt.Sprintf("muted%d@example.com", i)
-			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone}, Ping{Account: account})
+			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone},
+				Ping{Account: account})
 		}
 		pass(time.Minute)
-		assert.Equal(t, ServiceStatus{Service: phone.Service, Broken: true}, e.Services()[0], "want a broken service without waiting notifications")
+		assert.Equal(t, ServiceStatus{Service: phone.Service, Broken: true}, e.Services()[0],
+			"want a broken service without waiting notifications")
 		assert.Len(t, svc.published(), 5)
 		assert.Error(t, e.Close(t.Context()))
 	})
@@ -481,9 +543,14 @@ func TestVetoIsNotServiceReply(t *testing.T) {
 // another node.
 func TestRetryDisabledRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		svc := service{answer: func(*Notification) error { return &ReplyError{Type: "modify", Condition: "bad-request"} }}
+		svc := service{answer: func(*Notification) error {
+			return &ReplyError{Type: "modify", Condition: "bad-request"}
+		}}
 		memory := NewMemoryStore()
-		_, err := memory.Enable(t.Context(), Registration{Account: juliet, Key: phone, Health: Health{Succeeded: time.Now(), Disabled: time.Now(), Cause: "gone"}}, 0)
+		_, err := memory.Enable(t.Context(), Registration{
+			Account: juliet, Key: phone,
+			Health: Health{Succeeded: time.Now(), Disabled: time.Now(), Cause: "gone"},
+		}, 0)
 		require.NoError(t, err)
 		pass(25 * time.Hour)
 		policy := Policy{RetryDisabled: 24 * time.Hour}
@@ -507,9 +574,12 @@ func TestRetryDisabledRefused(t *testing.T) {
 func TestErrorsAfterSilence(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := NewMemoryStore()
-		_, err := store.Enable(t.Context(), Registration{Account: juliet, Key: phone, Enabled: time.Now(), Health: Health{Succeeded: time.Now()}}, 0)
+		_, err := store.Enable(t.Context(), Registration{
+			Account: juliet, Key: phone, Enabled: time.Now(), Health: Health{Succeeded: time.Now()},
+		}, 0)
 		require.NoError(t, err)
-		e := newEngine(t, Config{Store: store, Policy: Policy{Expire: 10 * time.Minute, ExpireImportant: 7 * 24 * time.Hour},
+		e := newEngine(t, Config{Store: store,
+			Policy: Policy{Expire: 10 * time.Minute, ExpireImportant: 7 * 24 * time.Hour},
 			Publisher: PublisherFunc(func(context.Context, *Notification) error {
 				return &ReplyError{Type: "modify", Condition: "bad-request"}
 			})})

@@ -75,7 +75,9 @@ func BenchmarkHandle(b *testing.B) {
 		e, names := benchEngine(b, Config{}), users(4096)
 		for _, name := range names {
 			s := SessionID{Account: name, ID: "s1"}
-			for _, ev := range []Event{SessionOpen{Session: s}, PushEnable{Session: s, Key: phone}} {
+			for _, ev := range []Event{
+				SessionOpen{Session: s}, PushEnable{Session: s, Key: phone},
+			} {
 				if _, err := e.Handle(ctx, ev); err != nil {
 					b.Fatal(err)
 				}
@@ -91,7 +93,8 @@ func BenchmarkHandle(b *testing.B) {
 			for i := 0; pb.Next(); i++ {
 				ev.Account = mine[i%len(mine)]
 				ev.Stanza.To = ev.Account
-				if err := e.HandleTo(ctx, ev, &d); err != nil || d.Verdicts[0].Reason != ReasonLive {
+				if err := e.HandleTo(ctx, ev, &d); err != nil ||
+					d.Verdicts[0].Reason != ReasonLive {
 					b.Error(err, d.Verdicts)
 				}
 			}
@@ -104,10 +107,18 @@ func BenchmarkHandle(b *testing.B) {
 	b.Run("publish=first", func(b *testing.B) {
 		var published atomic.Int64
 		store := NewMemoryStore()
-		e := benchEngine(b, Config{Store: store, Policy: Policy{ServiceInFlight: 64}, Publisher: PublisherFunc(func(context.Context, *Notification) error { published.Add(1); return nil })})
+		e := benchEngine(b, Config{
+			Store: store, Policy: Policy{ServiceInFlight: 64},
+			Publisher: PublisherFunc(func(context.Context, *Notification) error {
+				published.Add(1)
+				return nil
+			}),
+		})
 		names := users(b.N)
 		for _, name := range names {
-			if _, err := store.Enable(ctx, Registration{Account: name, Key: phone, Health: Health{Succeeded: time.Now()}}, 0); err != nil {
+			if _, err := store.Enable(ctx, Registration{
+				Account: name, Key: phone, Health: Health{Succeeded: time.Now()},
+			}, 0); err != nil {
 				b.Fatal(err)
 			}
 		}
@@ -135,19 +146,26 @@ func BenchmarkHandle(b *testing.B) {
 	})
 	// This measures the same for accounts that are already in memory. Publishes
 	// to a device are a second apart, and notifications in between are merged.
-	b.Run("publish=merged", func(b *testing.B) { benchPublishes(b, Config{Policy: Policy{Remember: 16, ServiceInFlight: 64}}) })
+	b.Run("publish=merged", func(b *testing.B) {
+		benchPublishes(b, Config{Policy: Policy{Remember: 16, ServiceInFlight: 64}})
+	})
 	// Without this interval, each event causes a publish, because the account
 	// has no waiting notification when its next event is raised.
 	each := Policy{Remember: 16, ServiceInFlight: 64, MinInterval: -1}
 	b.Run("publish=each", func(b *testing.B) { benchPublishes(b, Config{Policy: each}) })
 	// This uses a Logger with the level info.
 	b.Run("publish=each/logger=info", func(b *testing.B) {
-		benchPublishes(b, Config{Policy: each, Logger: slog.New(slog.NewTextHandler(io.Discard, nil))})
+		benchPublishes(b,
+			Config{Policy: each, Logger: slog.New(slog.NewTextHandler(io.Discard, nil))})
 	})
 	// This uses hooks that answer at once. They are called for the chat of each
 	// stanza, and for the number of unread messages before each publish.
-	b.Run("publish=each/asked=chat", func(b *testing.B) { benchPublishes(b, Config{Policy: each, Chats: knowsAll{}}) })
-	b.Run("publish=each/asked=unread", func(b *testing.B) { benchPublishes(b, Config{Policy: each, Unread: knowsAll{}}) })
+	b.Run("publish=each/asked=chat", func(b *testing.B) {
+		benchPublishes(b, Config{Policy: each, Chats: knowsAll{}})
+	})
+	b.Run("publish=each/asked=unread", func(b *testing.B) {
+		benchPublishes(b, Config{Policy: each, Unread: knowsAll{}})
+	})
 }
 
 // benchPublishes raises events of accounts in memory from all processors, and
@@ -157,12 +175,18 @@ func benchPublishes(b *testing.B, cfg Config) {
 	ctx := context.Background()
 	const accounts = 8192
 	var published atomic.Int64
-	cfg.Publisher = PublisherFunc(func(context.Context, *Notification) error { published.Add(1); return nil })
+	cfg.Publisher = PublisherFunc(func(context.Context, *Notification) error {
+		published.Add(1)
+		return nil
+	})
 	e := benchEngine(b, cfg)
 	names := users(accounts)
 	for _, name := range names {
 		s := SessionID{Account: name, ID: "s1"}
-		for _, ev := range []Event{SessionOpen{Session: s}, PushEnable{Session: s, Key: phone}, HibernationStart{Session: s}} {
+		for _, ev := range []Event{
+			SessionOpen{Session: s}, PushEnable{Session: s, Key: phone},
+			HibernationStart{Session: s},
+		} {
 			if _, err := e.Handle(ctx, ev); err != nil {
 				b.Fatal(err)
 			}
@@ -215,7 +239,10 @@ func waiting(e *Engine) (n int) {
 func notifyAll(t testing.TB, e *Engine, accounts []string) {
 	var d Decision
 	for _, name := range accounts {
-		for _, ev := range []Event{PushEnable{Session: SessionID{Account: name}, Key: phone}, Offline{Account: name, Stanza: message("m1")}} {
+		for _, ev := range []Event{
+			PushEnable{Session: SessionID{Account: name}, Key: phone},
+			Offline{Account: name, Stanza: message("m1")},
+		} {
 			if err := e.HandleTo(context.Background(), ev, &d); err != nil {
 				t.Fatal(err)
 			}
@@ -274,7 +301,10 @@ func BenchmarkMemory(b *testing.B) {
 			e := benchEngine(b, Config{Store: store})
 			for _, name := range names {
 				s := SessionID{Account: name, ID: "s1"}
-				do(b, e, SessionOpen{Session: s}, PushEnable{Session: s, Key: Key{Service: "push.example.net", Node: "node-" + name[:11]}, Options: usualRegistration(0, "").Options}, SessionClose{Session: s})
+				do(b, e, SessionOpen{Session: s}, PushEnable{
+					Session: s, Key: Key{Service: "push.example.net", Node: "node-" + name[:11]},
+					Options: usualRegistration(0, "").Options,
+				}, SessionClose{Session: s})
 			}
 			all := heap()
 			runtime.KeepAlive(e)
@@ -287,37 +317,49 @@ func BenchmarkMemory(b *testing.B) {
 		}
 	})
 	for _, stanzas := range []int{0, 1, 10} {
-		b.Run(fmt.Sprintf("sessions=100000/state=hibernated/notified=%d", stanzas), func(b *testing.B) {
-			const sessions = 100_000
-			for range b.N {
-				names := users(sessions)
-				store := NewMemoryStore()
-				e := benchEngine(b, Config{Store: store})
-				for _, name := range names {
-					s := SessionID{Account: name, ID: "s1"}
-					do(b, e, PushEnable{Session: s, Key: Key{Service: "push.example.net", Node: "node-" + name[:11]}, Options: usualRegistration(0, "").Options})
-				}
-				empty := heap()
-				for _, name := range names {
-					s := SessionID{Account: name, ID: "s1"}
-					do(b, e, SessionOpen{Session: s, JID: name + "/phone", Client: "a3d1f0c2-5e0b-4c55-8d6e-0f1d2c3b4a59"},
-						PushEnable{Session: s, Key: Key{Service: "push.example.net", Node: "node-" + name[:11]}, Options: usualRegistration(0, "").Options}, HibernationStart{Session: s})
-				}
-				for i := range stanzas {
+		b.Run(fmt.Sprintf("sessions=100000/state=hibernated/notified=%d", stanzas),
+			func(b *testing.B) {
+				const sessions = 100_000
+				for range b.N {
+					names := users(sessions)
+					store := NewMemoryStore()
+					e := benchEngine(b, Config{Store: store})
 					for _, name := range names {
-						do(b, e, Offline{Account: name, Stanza: message(fmt.Sprint("m", i))})
+						s := SessionID{Account: name, ID: "s1"}
+						do(b, e, PushEnable{
+							Session: s, Key: Key{
+								Service: "push.example.net", Node: "node-" + name[:11],
+							}, Options: usualRegistration(0, "").Options,
+						})
 					}
+					empty := heap()
+					for _, name := range names {
+						s := SessionID{Account: name, ID: "s1"}
+						do(b, e, SessionOpen{
+							Session: s, JID: name + "/phone",
+							Client: "a3d1f0c2-5e0b-4c55-8d6e-0f1d2c3b4a59",
+						},
+							PushEnable{
+								Session: s, Key: Key{
+									Service: "push.example.net", Node: "node-" + name[:11],
+								}, Options: usualRegistration(0, "").Options,
+							}, HibernationStart{Session: s})
+					}
+					for i := range stanzas {
+						for _, name := range names {
+							do(b, e, Offline{Account: name, Stanza: message(fmt.Sprint("m", i))})
+						}
+					}
+					for waiting(e) > 0 {
+						runtime.Gosched()
+					}
+					b.ReportMetric((heap()-empty)/sessions, "B/session")
+					if err := e.Close(ctx); err != nil {
+						b.Fatal(err)
+					}
+					runtime.KeepAlive(names)
 				}
-				for waiting(e) > 0 {
-					runtime.Gosched()
-				}
-				b.ReportMetric((heap()-empty)/sessions, "B/session")
-				if err := e.Close(ctx); err != nil {
-					b.Fatal(err)
-				}
-				runtime.KeepAlive(names)
-			}
-		})
+			})
 	}
 }
 
@@ -328,13 +370,17 @@ func BenchmarkObserved(b *testing.B) {
 	ctx := context.Background()
 	for name, observer := range map[string]*Observer{
 		"none": nil, "idle": {Decided: func(uint64, time.Time, Event, *Decision, time.Duration) {}},
-		"quick": {Quick: true, Decided: func(uint64, time.Time, Event, *Decision, time.Duration) {}},
+		"quick": {
+			Quick: true, Decided: func(uint64, time.Time, Event, *Decision, time.Duration) {},
+		},
 	} {
 		b.Run("observer="+name+"/account=live/event=archive-added", func(b *testing.B) {
 			e, names := benchEngine(b, Config{Observer: observer}), users(4096)
 			for _, name := range names {
 				s := SessionID{Account: name, ID: "s1"}
-				for _, ev := range []Event{SessionOpen{Session: s}, PushEnable{Session: s, Key: phone}} {
+				for _, ev := range []Event{
+					SessionOpen{Session: s}, PushEnable{Session: s, Key: phone},
+				} {
 					if _, err := e.Handle(ctx, ev); err != nil {
 						b.Fatal(err)
 					}
@@ -347,7 +393,8 @@ func BenchmarkObserved(b *testing.B) {
 			for i := 0; b.Loop(); i++ {
 				ev.Account = names[i%len(names)]
 				ev.Stanza.To = ev.Account
-				if err := e.HandleTo(ctx, ev, &d); err != nil || d.Verdicts[0].Reason != ReasonLive {
+				if err := e.HandleTo(ctx, ev, &d); err != nil ||
+					d.Verdicts[0].Reason != ReasonLive {
 					b.Error(err, d.Verdicts)
 				}
 			}

@@ -54,18 +54,27 @@ func TestResumeTimeoutHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		host := &gated{holds: "s1", open: make(chan struct{})}
 		told := 0
-		e := newEngine(t, Config{Publisher: &service{}, Resumption: host, Observer: &Observer{Decided: func(uint64, time.Time, Event, *Decision, time.Duration) { told++ }}})
+		e := newEngine(t, Config{
+			Publisher: &service{}, Resumption: host, Observer: &Observer{
+				Decided: func(uint64, time.Time, Event, *Decision, time.Duration) { told++ },
+			},
+		})
 		other := SessionID{Account: juliet, ID: "s2"}
-		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone}, SessionOpen{Session: other}, PushEnable{Session: other, Key: node("tablet")})
+		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
+			Session: phoneSession, Key: phone,
+		}, SessionOpen{Session: other}, PushEnable{Session: other, Key: node("tablet")})
 		began := time.Now()
 		handle(t, e, HibernationStart{Session: phoneSession, Stanzas: nil})
 		assert.Equal(t, 5*time.Second, time.Since(began))
 		before := told
 		handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m1")})
 		pass(time.Minute) // the session was woken, so the normal time applies again
-		handle(t, e, HibernationStart{Session: other, Stanzas: nil}, HibernationEnd{Session: phoneSession}, HibernationStart{Session: phoneSession, Stanzas: nil})
+		handle(t, e, HibernationStart{Session: other, Stanzas: nil},
+			HibernationEnd{Session: phoneSession},
+			HibernationStart{Session: phoneSession, Stanzas: nil})
 		assert.Equal(t, before+4, told, "want calls of Decided although ResumeTimeout hangs")
-		assert.Equal(t, 65*time.Second, time.Since(began).Truncate(time.Second), "Handle waited again for ResumeTimeout")
+		assert.Equal(t, 65*time.Second, time.Since(began).Truncate(time.Second),
+			"Handle waited again for ResumeTimeout")
 		assert.Empty(t, host.got())
 		close(host.open)
 		synctest.Wait()
@@ -75,7 +84,8 @@ func TestResumeTimeoutHangs(t *testing.T) {
 		handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m2")})
 		pass(time.Minute)
 		assert.Equal(t, "s1 0s", host.got()[3])
-		handle(t, e, SessionClose{Session: phoneSession}, SessionClose{Session: other}, AccountRemoved{Account: juliet})
+		handle(t, e, SessionClose{Session: phoneSession}, SessionClose{Session: other},
+			AccountRemoved{Account: juliet})
 		pass(time.Hour)
 		assert.Empty(t, parts(e))
 		require.NoError(t, e.Close(t.Context()))
@@ -97,10 +107,13 @@ func TestResumeTimeoutHangsForOthers(t *testing.T) {
 					if n > 1 {
 						s.Account = fmt.Sprintf("user%d@example.com", i)
 					}
-					go handle(t, e, SessionOpen{Session: s}, PushEnable{Session: s, Key: phone}, HibernationStart{Session: s}, SessionClose{Session: s})
+					go handle(t, e, SessionOpen{Session: s}, PushEnable{Session: s, Key: phone},
+						HibernationStart{Session: s}, SessionClose{Session: s})
 				}
 				pass(time.Hour)
-				handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone}, HibernationStart{Session: phoneSession})
+				handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
+					Session: phoneSession, Key: phone,
+				}, HibernationStart{Session: phoneSession})
 				pass(time.Minute)
 				assert.Empty(t, host.got())
 				close(host.open)
@@ -120,20 +133,31 @@ func TestAdviceInOrder(t *testing.T) {
 		host := &gated{holds: "s1", open: make(chan struct{})}
 		free := make(chan struct{})
 		first := true
-		e := newEngine(t, Config{Publisher: &service{}, Resumption: host, Observer: &Observer{Decided: func(_ uint64, _ time.Time, ev Event, _ *Decision, _ time.Duration) {
-			if _, ok := ev.(ArchiveAdded); ok && first {
-				first = false
-				<-free
-			}
-		}}})
-		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone}, ArchiveAdded{Account: juliet, Stanza: message("m1")})
-		go func() { _, _ = e.Handle(context.Background(), HibernationStart{Session: phoneSession, Stanzas: nil}) }()
+		e := newEngine(t,
+			Config{Publisher: &service{}, Resumption: host,
+				Observer: &Observer{Decided: func(_ uint64, _ time.Time, ev Event, _ *Decision,
+					_ time.Duration) {
+					if _, ok := ev.(ArchiveAdded); ok && first {
+						first = false
+						<-free
+					}
+				}}})
+		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
+			Session: phoneSession, Key: phone,
+		}, ArchiveAdded{Account: juliet, Stanza: message("m1")})
+		go func() {
+			_, _ = e.Handle(context.Background(),
+				HibernationStart{Session: phoneSession, Stanzas: nil})
+		}()
 		time.Sleep(time.Second)
 		close(free)
 		time.Sleep(time.Second)
 		go func() { _, _ = e.Handle(context.Background(), HibernationEnd{Session: phoneSession}) }()
 		time.Sleep(time.Second)
-		go func() { _, _ = e.Handle(context.Background(), HibernationStart{Session: phoneSession, Stanzas: nil}) }()
+		go func() {
+			_, _ = e.Handle(context.Background(),
+				HibernationStart{Session: phoneSession, Stanzas: nil})
+		}()
 		time.Sleep(time.Second)
 		close(host.open)
 		synctest.Wait()
@@ -149,12 +173,16 @@ func TestObserverQueueLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		host := &gated{}
 		told := 0
-		e := newEngine(t, Config{Publisher: &service{}, Resumption: host, Observer: &Observer{Decided: func(_ uint64, _ time.Time, ev Event, _ *Decision, _ time.Duration) {
-			if told++; ev.Name() == "archive-added" {
-				time.Sleep(4 * time.Second)
-			}
-		}}})
-		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone})
+		e := newEngine(t,
+			Config{Publisher: &service{}, Resumption: host,
+				Observer: &Observer{Decided: func(_ uint64, _ time.Time, ev Event, _ *Decision,
+					_ time.Duration) {
+					if told++; ev.Name() == "archive-added" {
+						time.Sleep(4 * time.Second)
+					}
+				}}})
+		handle(t, e, SessionOpen{Session: phoneSession},
+			PushEnable{Session: phoneSession, Key: phone})
 		told = 0
 		var wg sync.WaitGroup
 		raise := func(ev Event) {
@@ -193,10 +221,20 @@ func TestQuickObserverReleasesCaller(t *testing.T) {
 		var mu sync.Mutex
 		told, sent := 0, []bool{}
 		e := newEngine(t, Config{Publisher: &service{}, Observer: Observers(
-			&Observer{Quick: true, Decided: func(uint64, time.Time, Event, *Decision, time.Duration) { time.Sleep(10 * time.Millisecond); told++ }},
-			&Observer{Sent: func(time.Time, *Notification) { mu.Lock(); sent = append(sent, hasFrame("raiseHere")); mu.Unlock() }},
+			&Observer{
+				Quick: true, Decided: func(uint64, time.Time, Event, *Decision, time.Duration) {
+					time.Sleep(10 * time.Millisecond)
+					told++
+				},
+			},
+			&Observer{Sent: func(time.Time, *Notification) {
+				mu.Lock()
+				sent = append(sent, hasFrame("raiseHere"))
+				mu.Unlock()
+			}},
 		)})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, SessionOpen{Session: phoneSession})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			SessionOpen{Session: phoneSession})
 		told = 0
 		began := time.Now()
 		var wg sync.WaitGroup
@@ -223,13 +261,15 @@ func TestQuickObserverReleasesCaller(t *testing.T) {
 func TestObserverCallsGoexit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		told := 0
-		e := newEngine(t, Config{Publisher: &service{}, Observer: &Observer{Decided: func(uint64, time.Time, Event, *Decision, time.Duration) {
+		e := newEngine(t, Config{Publisher: &service{}, Observer: &Observer{Decided: func(uint64,
+			time.Time, Event, *Decision, time.Duration) {
 			if told++; told == 1 {
 				runtime.Goexit()
 			}
 		}}})
 		began := time.Now()
-		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone})
+		handle(t, e, SessionOpen{Session: phoneSession},
+			PushEnable{Session: phoneSession, Key: phone})
 		assert.Less(t, time.Since(began), time.Microsecond)
 		assert.Equal(t, 2, told)
 		assert.Equal(t, []HookStatus{{Hook: "Observer", Panics: 1}}, e.Hooks())
@@ -244,13 +284,15 @@ func TestObserverQueueIsFreed(t *testing.T) {
 	for _, quick := range []bool{false, true} {
 		for _, hangs := range []bool{false, true} {
 			synctest.Test(t, func(t *testing.T) {
-				e := newEngine(t, Config{Publisher: &service{}, Store: &hookedStore{Store: NewMemoryStore()}, Observer: &Observer{
-					Quick: quick, Decided: func(uint64, time.Time, Event, *Decision, time.Duration) {
-						if hangs {
-							time.Sleep(time.Minute)
-						}
-					},
-				}})
+				e := newEngine(t, Config{Publisher: &service{},
+					Store: &hookedStore{Store: NewMemoryStore()}, Observer: &Observer{
+						Quick: quick, Decided: func(uint64, time.Time, Event, *Decision,
+							time.Duration) {
+							if hangs {
+								time.Sleep(time.Minute)
+							}
+						},
+					}})
 				handle(t, e, Offline{Account: "nobody@example.com", Stanza: message("m1")})
 				if hangs {
 					pass(time.Minute)
@@ -273,14 +315,15 @@ func TestObserverHangsForOneAccount(t *testing.T) {
 			free := make(chan struct{})
 			var observers []*Observer
 			for _, name := range names {
-				observers = append(observers, &Observer{Quick: name == "quick", Decided: func(_ uint64, _ time.Time, _ Event, d *Decision, _ time.Duration) {
-					if d.Account == juliet {
-						<-free
-					}
-					mu.Lock()
-					defer mu.Unlock()
-					told = append(told, name+" "+strings.TrimSuffix(d.Account, "@example.com"))
-				}})
+				observers = append(observers, &Observer{Quick: name == "quick",
+					Decided: func(_ uint64, _ time.Time, _ Event, d *Decision, _ time.Duration) {
+						if d.Account == juliet {
+							<-free
+						}
+						mu.Lock()
+						defer mu.Unlock()
+						told = append(told, name+" "+strings.TrimSuffix(d.Account, "@example.com"))
+					}})
 			}
 			e := newEngine(t, Config{Publisher: &service{}, Observer: Observers(observers...)})
 			var wg sync.WaitGroup
@@ -316,13 +359,16 @@ func TestHookTimeoutDuringStoreCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		free := make(chan struct{})
 		e := newEngine(t, Config{
-			Publisher: &service{}, Store: &hookedStore{Store: NewMemoryStore(), before: func(_ context.Context, method, _ string) error {
-				if method == "List" {
-					<-free
-				}
-				return nil
+			Publisher: &service{}, Store: &hookedStore{Store: NewMemoryStore(),
+				before: func(_ context.Context, method, _ string) error {
+					if method == "List" {
+						<-free
+					}
+					return nil
+				}},
+			Observer: &Observer{Decided: func(uint64, time.Time, Event, *Decision, time.Duration) {
+				<-free
 			}},
-			Observer: &Observer{Decided: func(uint64, time.Time, Event, *Decision, time.Duration) { <-free }},
 		})
 		began := time.Now()
 		// Also waits for 5 s.
@@ -394,22 +440,29 @@ func TestObserverReadsArgumentsLate(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				stanzas[0], stanzas[1], keys[0], options[0] = message("m1"), message("m2"), phone, Field{Var: "secret"}
+				stanzas[0], stanzas[1], keys[0], options[0] = message("m1"), message("m2"), phone,
+					Field{Var: "secret"}
 				var look reading
 				var on atomic.Bool
-				e := newEngine(t, Config{Publisher: &service{}, Policy: Policy{WakeForAll: true}, Observer: &Observer{Decided: func(n uint64, at time.Time, ev Event, d *Decision, took time.Duration) {
-					if on.Load() {
-						look.decided(n, at, ev, d, took)
-					}
-				}}})
+				e := newEngine(t,
+					Config{Publisher: &service{}, Policy: Policy{WakeForAll: true},
+						Observer: &Observer{Decided: func(n uint64, at time.Time, ev Event,
+							d *Decision, took time.Duration) {
+							if on.Load() {
+								look.decided(n, at, ev, d, took)
+							}
+						}}})
 				other := SessionID{Account: "nurse@example.com", ID: "s"}
-				handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone}, SessionOpen{Session: other}, PushEnable{Session: other, Key: node("hers")})
+				handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
+					Session: phoneSession, Key: phone,
+				}, SessionOpen{Session: other}, PushEnable{Session: other, Key: node("hers")})
 				handle(t, e, c.before...)
 				on.Store(true)
 				var d Decision
 				require.NoError(t, e.HandleTo(t.Context(), c.ev, &d))
 				on.Store(false)
-				stanzas[0], stanzas[1], keys[0], options[0] = message("x1"), message("x2"), node("x"), Field{Var: "x"}
+				stanzas[0], stanzas[1], keys[0], options[0] = message("x1"), message("x2"),
+					node("x"), Field{Var: "x"}
 				for i := range d.Verdicts {
 					for j := range d.Verdicts[i].Stanzas {
 						d.Verdicts[i].Stanzas[j] = "x"
@@ -418,7 +471,10 @@ func TestObserverReadsArgumentsLate(t *testing.T) {
 				for i := range d.Drops {
 					d.Drops[i].Events[0] = 1_000_000
 				}
-				require.NoError(t, e.HandleTo(t.Context(), AckDelayed{Session: other, Stanzas: []Stanza{message("x3"), message("x4")}}, &d))
+				require.NoError(t,
+					e.HandleTo(t.Context(), AckDelayed{
+						Session: other, Stanzas: []Stanza{message("x3"), message("x4")},
+					}, &d))
 				pass(time.Minute)
 				assert.Equal(t, []string{c.want}, look.seen)
 				require.NoError(t, e.Close(t.Context()))
@@ -435,15 +491,17 @@ func TestDeferredEventsAreCopies(t *testing.T) {
 		memory := NewMemoryStore()
 		keep(t, memory, juliet, phone)
 		var ids []string
-		e := newEngine(t, Config{Publisher: &service{}, Store: &hookedStore{Store: memory, before: failing("List", down)}, Observer: &Observer{
-			Decided: func(_ uint64, _ time.Time, _ Event, d *Decision, _ time.Duration) {
-				for _, v := range d.Verdicts {
-					ids = append(ids, v.Stanzas...)
-				}
-			},
-		}})
+		e := newEngine(t, Config{Publisher: &service{},
+			Store: &hookedStore{Store: memory, before: failing("List", down)}, Observer: &Observer{
+				Decided: func(_ uint64, _ time.Time, _ Event, d *Decision, _ time.Duration) {
+					for _, v := range d.Verdicts {
+						ids = append(ids, v.Stanzas...)
+					}
+				},
+			}})
 		stanzas := []Stanza{message("m1")}
-		handle(t, e, SessionRestored{Session: phoneSession, Bound: phone, IsBound: true}, HibernationStart{Session: phoneSession, Stanzas: stanzas})
+		handle(t, e, SessionRestored{Session: phoneSession, Bound: phone, IsBound: true},
+			HibernationStart{Session: phoneSession, Stanzas: stanzas})
 		stanzas[0] = message("x")
 		down.Store(false)
 		pass(time.Minute)
@@ -457,11 +515,13 @@ func TestDeferredEventsAreCopies(t *testing.T) {
 func TestLateObserverQueueIsFreed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, late := range []time.Duration{10 * time.Second, 2 * time.Hour} {
-			e := newEngine(t, Config{Publisher: &service{}, Observer: &Observer{Decided: func(_ uint64, _ time.Time, ev Event, _ *Decision, _ time.Duration) {
-				if _, ok := ev.(SessionClose); ok {
-					time.Sleep(late)
-				}
-			}}})
+			e := newEngine(t,
+				Config{Publisher: &service{}, Observer: &Observer{Decided: func(_ uint64,
+					_ time.Time, ev Event, _ *Decision, _ time.Duration) {
+					if _, ok := ev.(SessionClose); ok {
+						time.Sleep(late)
+					}
+				}}})
 			handle(t, e, SessionOpen{Session: phoneSession}, SessionClose{Session: phoneSession})
 			pass(4 * time.Hour)
 			assert.Empty(t, parts(e))
@@ -476,14 +536,25 @@ func TestLateObserverQueueIsFreed(t *testing.T) {
 func TestObserverAffectedBound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := NewMemoryStore()
-		_, err := memory.Enable(t.Context(), Registration{Account: juliet, Key: phone, Client: "c1", Enabled: time.Now()}, 0)
+		_, err := memory.Enable(t.Context(),
+			Registration{Account: juliet, Key: phone, Client: "c1", Enabled: time.Now()}, 0)
 		require.NoError(t, err)
 		var told []Change
-		e := newEngine(t, Config{Publisher: &service{}, Store: memory, Observer: &Observer{Affected: func(_ string, _ time.Time, eff *Effects) { told = append(told, eff.Changes...) }}})
-		d := handle(t, e, SessionOpen{Session: phoneSession, Client: "c1"}, ArchiveAdded{Account: juliet, Stanza: message("m1")})
+		e := newEngine(t, Config{
+			Publisher: &service{}, Store: memory, Observer: &Observer{
+				Affected: func(_ string, _ time.Time, eff *Effects) {
+					told = append(told, eff.Changes...)
+				},
+			},
+		})
+		d := handle(t, e, SessionOpen{Session: phoneSession, Client: "c1"},
+			ArchiveAdded{Account: juliet, Stanza: message("m1")})
 		assert.Equal(t, ReasonLive, d.Verdicts[0].Reason)
 		assert.Empty(t, d.Changes)
-		assert.Equal(t, []Change{{Key: phone, Kind: ChangeBound, Session: "s1", Rule: RuleClient, Reason: ReasonClientID}}, told)
+		assert.Equal(t, []Change{
+			{Key: phone, Kind: ChangeBound, Session: "s1", Rule: RuleClient,
+				Reason: ReasonClientID},
+		}, told)
 		closeAtOnce(t, e)
 	})
 }
@@ -492,7 +563,11 @@ func TestObserverAffectedBound(t *testing.T) {
 func TestVetoIsLogged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &lines{level: slog.LevelInfo}
-		e := newEngine(t, Config{Publisher: &service{}, Veto: veto{publish: func(*Notification) string { return "quiet hours" }}, Logger: slog.New(log)})
+		e := newEngine(t, Config{
+			Publisher: &service{}, Veto: veto{publish: func(*Notification) string {
+				return "quiet hours"
+			}}, Logger: slog.New(log),
+		})
 		raise(t, e, message("m1"), juliet)
 		synctest.Wait()
 		assert.Contains(t, log.got, "INFO publish dropped juliet node=phone class=important stanzas=1 try=1 error=vetoed by the host")
@@ -525,12 +600,16 @@ func TestLoggerReadsDecisionLate(t *testing.T) {
 		e := newEngine(t, Config{Publisher: &service{}, Store: memory, Logger: slog.New(log)})
 		var d Decision
 		for _, account := range []string{juliet, "nurse@example.com"} {
-			require.NoError(t, e.HandleTo(t.Context(), Offline{Account: account, Stanza: message("m1")}, &d))
+			require.NoError(t,
+				e.HandleTo(t.Context(), Offline{Account: account, Stanza: message("m1")}, &d))
 		}
 		pass(time.Minute)
-		for who, nodes := range map[string][]string{"juliet": {"phone", "tablet"}, "nurse": {"one", "two"}} {
+		for who, nodes := range map[string][]string{
+			"juliet": {"phone", "tablet"}, "nurse": {"one", "two"},
+		} {
 			for _, n := range nodes {
-				assert.Contains(t, log.got, "DEBUG decision "+who+" event=offline node="+n+" notify=true class=important rule=offline reason=stored-offline stanzas=1")
+				assert.Contains(t, log.got, "DEBUG decision "+who+" event=offline node="+n+
+					" notify=true class=important rule=offline reason=stored-offline stanzas=1")
 			}
 		}
 		closeAtOnce(t, e)
@@ -543,12 +622,17 @@ func TestObserverAfterClose(t *testing.T) {
 	for _, quick := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			var told atomic.Int32
-			e := newEngine(t, Config{Publisher: &service{}, Observer: &Observer{Quick: quick, Decided: func(uint64, time.Time, Event, *Decision, time.Duration) {
-				told.Add(1)
-				time.Sleep(3 * time.Second)
-			}}})
+			e := newEngine(t,
+				Config{Publisher: &service{}, Observer: &Observer{Quick: quick,
+					Decided: func(uint64, time.Time, Event, *Decision, time.Duration) {
+						told.Add(1)
+						time.Sleep(3 * time.Second)
+					}}})
 			for range 5 {
-				go func() { _, _ = e.Handle(t.Context(), SessionOpen{Session: phoneSession, JID: juliet + "/phone"}) }()
+				go func() {
+					_, _ = e.Handle(t.Context(),
+						SessionOpen{Session: phoneSession, JID: juliet + "/phone"})
+				}()
 			}
 			synctest.Wait()
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -580,7 +664,8 @@ func TestLoggerWithoutDebug(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var svc service
 		var times atomic.Int64
-		e := newEngine(t, Config{Publisher: &svc, Logger: slog.New(asked{slog.DiscardHandler, &times})})
+		e := newEngine(t,
+			Config{Publisher: &svc, Logger: slog.New(asked{slog.DiscardHandler, &times})})
 		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
 		pass(time.Second)
 		before := times.Load()

@@ -69,13 +69,18 @@ func TestChaos(t *testing.T) {
 	}
 	for seed := *chaosSeed; seed < *chaosSeed+seeds; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { playChaos(t, rand.New(rand.NewPCG(uint64(seed), 0))) })
+			synctest.Test(t, func(t *testing.T) {
+				playChaos(t, rand.New(rand.NewPCG(uint64(seed), 0)))
+			})
 		})
 	}
 }
 
 func playChaos(t *testing.T, rng *rand.Rand) {
-	host := &chaos{MemoryStore: NewMemoryStore(), rng: rand.New(rand.NewPCG(rng.Uint64(), 0)), calm: 40 << rng.IntN(4), free: make(chan struct{})}
+	host := &chaos{
+		MemoryStore: NewMemoryStore(), rng: rand.New(rand.NewPCG(rng.Uint64(), 0)),
+		calm: 40 << rng.IntN(4), free: make(chan struct{}),
+	}
 	b := &books{chaos: host, t: t, open: make(map[string]bool), accepted: make(map[debt]bool)}
 	led := &ledger{owed: make(map[debt]promise)}
 	cfg := Config{
@@ -83,8 +88,12 @@ func playChaos(t *testing.T, rng *rand.Rand) {
 		Policy: Policy{ServiceInFlight: 1 + rng.IntN(4), Causes: 1 << 20, Expire: 240 * time.Hour, ExpireUrgent: 240 * time.Hour},
 	}
 	for _, set := range []func(){
-		func() { cfg.Unread, cfg.Subscriptions = host, host }, func() { cfg.Liveness = host }, func() { cfg.Chats, cfg.Contacts = host, host },
-		func() { cfg.Veto = host }, func() { cfg.Resumption = host }, func() { cfg.Logger = slog.New(slog.DiscardHandler) },
+		func() { cfg.Unread, cfg.Subscriptions = host, host }, func() {
+			cfg.Liveness = host
+		}, func() { cfg.Chats, cfg.Contacts = host, host },
+		func() { cfg.Veto = host }, func() { cfg.Resumption = host }, func() {
+			cfg.Logger = slog.New(slog.DiscardHandler)
+		},
 	} {
 		if rng.IntN(2) == 0 {
 			set()
@@ -107,7 +116,8 @@ func playChaos(t *testing.T, rng *rand.Rand) {
 			ev := anyEvent(rng, account(i), fmt.Sprintf("push%d.example.net", rng.IntN(2)))
 			began := time.Now()
 			var one sync.WaitGroup
-			one.Go(func() { _, _ = e.Handle(t.Context(), ev) }) // the Observer can end the goroutine
+			// The Observer can end the goroutine.
+			one.Go(func() { _, _ = e.Handle(t.Context(), ev) })
 			one.Wait()
 			assert.LessOrEqual(t, time.Since(began), 2*time.Minute, ev.Name())
 			time.Sleep(time.Duration(rng.Int64N(int64(time.Second))) << rng.IntN(8))
@@ -129,7 +139,8 @@ func playChaos(t *testing.T, rng *rand.Rand) {
 	}
 	complete := func() bool { // reports whether the ledger was called for everything
 		return counts && !slices.ContainsFunc(e.Hooks(), func(h HookStatus) bool {
-			return h.Skipped > 0 && h.Hook == map[bool]string{true: "Observer (quick)", false: "Observer"}[watch.Quick]
+			return h.Skipped > 0 &&
+				h.Hook == map[bool]string{true: "Observer (quick)", false: "Observer"}[watch.Quick]
 		})
 	}
 	works(false)
@@ -145,7 +156,10 @@ func playChaos(t *testing.T, rng *rand.Rand) {
 		assert.Zero(t, h.Hanging, h.Hook)
 	}
 	held := parts(e)
-	for _, what := range []string{"operations", "background", "deferred", "unwritten", "callback queues", "calls", "store queues", "removed in flight", "parts", "waiting for services"} {
+	for _, what := range []string{
+		"operations", "background", "deferred", "unwritten", "callback queues", "calls",
+		"store queues", "removed in flight", "parts", "waiting for services",
+	} {
 		assert.Zero(t, held[what], what)
 	}
 
@@ -161,7 +175,8 @@ func playChaos(t *testing.T, rng *rand.Rand) {
 	all.Wait()
 	works(true)
 	pass(time.Hour)
-	assert.Zero(t, parts(e)["operations"]+parts(e)["hanging"], "operations or hanging hooks remain after Close")
+	assert.Zero(t, parts(e)["operations"]+parts(e)["hanging"],
+		"operations or hanging hooks remain after Close")
 	if !complete() {
 		return
 	}

@@ -33,12 +33,17 @@ func TestCloseSendsPending(t *testing.T) {
 			}
 			return nil
 		}
-		e := newEngine(t, Config{Publisher: &svc, Policy: Policy{MinInterval: time.Hour, DelayImportant: true}})
-		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: node("delayed")}, StanzaQueued{Session: phoneSession, Stanza: message("m1")})
+		e := newEngine(t,
+			Config{Publisher: &svc, Policy: Policy{MinInterval: time.Hour, DelayImportant: true}})
+		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
+			Session: phoneSession, Key: node("delayed"),
+		}, StanzaQueued{Session: phoneSession, Stanza: message("m1")})
 		nurse := "nurse@example.com"
-		handle(t, e, PushEnable{Session: SessionID{Account: nurse}, Key: node("retried")}, Offline{Account: nurse, Stanza: message("m1")})
+		handle(t, e, PushEnable{Session: SessionID{Account: nurse}, Key: node("retried")},
+			Offline{Account: nurse, Stanza: message("m1")})
 		romeo := "romeo@example.com"
-		handle(t, e, PushEnable{Session: SessionID{Account: romeo}, Key: node("interval")}, Offline{Account: romeo, Stanza: message("m1")})
+		handle(t, e, PushEnable{Session: SessionID{Account: romeo}, Key: node("interval")},
+			Offline{Account: romeo, Stanza: message("m1")})
 		synctest.Wait()
 		handle(t, e, Offline{Account: romeo, Stanza: message("m2")})
 		synctest.Wait()
@@ -77,10 +82,17 @@ func TestCloseWithoutReplies(t *testing.T) {
 					<-ctx.Done()
 					return ctx.Err()
 				})
-				e := newEngine(t, Config{Publisher: silent, Policy: Policy{Delay: time.Minute, DelayImportant: true, ServiceInFlight: 4, ReplyTimeout: 20 * time.Second}})
+				e := newEngine(t, Config{
+					Publisher: silent, Policy: Policy{
+						Delay: time.Minute, DelayImportant: true, ServiceInFlight: 4,
+						ReplyTimeout: 20 * time.Second,
+					},
+				})
 				for i := range c.accounts {
 					s := SessionID{Account: fmt.Sprintf("user%02d@example.com", i), ID: "s"}
-					handle(t, e, SessionOpen{Session: s}, PushEnable{Session: s, Key: phone}, StanzaQueued{Session: s, Stanza: message("m1")}, StanzaQueued{Session: s, Stanza: message("m2")})
+					handle(t, e, SessionOpen{Session: s}, PushEnable{Session: s, Key: phone},
+						StanzaQueued{Session: s, Stanza: message("m1")},
+						StanzaQueued{Session: s, Stanza: message("m2")})
 				}
 				ctx, cancel := context.WithCancel(t.Context())
 				if c.wait != 0 {
@@ -94,7 +106,12 @@ func TestCloseWithoutReplies(t *testing.T) {
 				require.ErrorAs(t, err, &unsent)
 				require.Len(t, unsent.Unsent, c.accounts)
 				for i, u := range unsent.Unsent {
-					assert.Equal(t, Unsent{Account: fmt.Sprintf("user%02d@example.com", i), Drop: Drop{Key: phone, Class: ClassImportant, Count: 2, Events: u.Events, Reason: ReasonClosed}, Asked: u.Asked}, u)
+					assert.Equal(t, Unsent{
+						Account: fmt.Sprintf("user%02d@example.com", i), Drop: Drop{
+							Key: phone, Class: ClassImportant, Count: 2, Events: u.Events,
+							Reason: ReasonClosed,
+						}, Asked: u.Asked,
+					}, u)
 					assert.Len(t, u.Events, 2)
 				}
 				assert.Len(t, svc.published(), c.sent)
@@ -109,8 +126,14 @@ func TestCloseWithoutReplies(t *testing.T) {
 // one, or until its own context is done.
 func TestConcurrentClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		e := newEngine(t, Config{Publisher: PublisherFunc(func(ctx context.Context, _ *Notification) error { <-ctx.Done(); return ctx.Err() })})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
+		e := newEngine(t, Config{
+			Publisher: PublisherFunc(func(ctx context.Context, _ *Notification) error {
+				<-ctx.Done()
+				return ctx.Err()
+			}),
+		})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			Offline{Account: juliet, Stanza: message("m1")})
 		began := time.Now()
 		within := func(d time.Duration) error {
 			ctx, cancel := context.WithTimeout(t.Context(), d)
@@ -131,12 +154,20 @@ func TestConcurrentClose(t *testing.T) {
 // TestCloseWaitsForOverduePublish closes the Engine while a Publisher has
 // exceeded its time. If it returns before Close does, its result must count.
 func TestCloseWaitsForOverduePublish(t *testing.T) {
-	for late, took := range map[time.Duration]time.Duration{90 * time.Second: 50 * time.Second, time.Hour: 119 * time.Second} {
+	for late, took := range map[time.Duration]time.Duration{
+		90 * time.Second: 50 * time.Second, time.Hour: 119 * time.Second,
+	} {
 		t.Run(late.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				defer pass(time.Hour)
-				e := newEngine(t, Config{Publisher: PublisherFunc(func(context.Context, *Notification) error { time.Sleep(late); return nil })})
-				handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
+				e := newEngine(t, Config{
+					Publisher: PublisherFunc(func(context.Context, *Notification) error {
+						time.Sleep(late)
+						return nil
+					}),
+				})
+				handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+					Offline{Account: juliet, Stanza: message("m1")})
 				pass(40 * time.Second)
 				require.Equal(t, 1, e.Services()[0].Hanging)
 				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
@@ -179,8 +210,13 @@ func TestCloseRetries(t *testing.T) {
 					accepted.Add(1)
 					return nil
 				}}
-				store := &hookedKeeper{hookedStore{Store: memory, before: failing(away, down)}, memory}
-				e := newEngine(t, Config{Publisher: &svc, Store: store, Keep: KeepAll, Policy: Policy{Expire: 24 * time.Hour}})
+				store := &hookedKeeper{
+					hookedStore{Store: memory, before: failing(away, down)}, memory,
+				}
+				e := newEngine(t, Config{
+					Publisher: &svc, Store: store, Keep: KeepAll,
+					Policy: Policy{Expire: 24 * time.Hour},
+				})
 				for _, account := range accounts {
 					handle(t, e, Offline{Account: account, Stanza: message("m1")})
 				}
@@ -224,7 +260,9 @@ func (k *hookedKeeper) Keep(ctx context.Context, account string, state []byte) e
 	return k.keeper.Keep(ctx, account, state)
 }
 
-func (k *hookedKeeper) Kept(ctx context.Context) iter.Seq2[Kept, error] { return k.keeper.Kept(ctx) }
+func (k *hookedKeeper) Kept(ctx context.Context) iter.Seq2[Kept, error] {
+	return k.keeper.Kept(ctx)
+}
 
 // TestCloseDoesNotWaitForDownService checks that an unavailable push service
 // does not delay Close if the Store keeps the pending notifications.
@@ -243,7 +281,9 @@ func TestCloseDoesNotWaitForDownService(t *testing.T) {
 			if i == 0 {
 				key.Service = "down.example"
 			}
-			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: key}, Offline{Account: account, Stanza: message("m1")}, Offline{Account: account, Stanza: message("m2")})
+			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: key}, Offline{
+				Account: account, Stanza: message("m1"),
+			}, Offline{Account: account, Stanza: message("m2")})
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
@@ -271,10 +311,15 @@ func TestCloseLeavesTimeToKeep(t *testing.T) {
 			return nil
 		}
 		e := newEngine(t, Config{
-			Publisher: PublisherFunc(func(ctx context.Context, _ *Notification) error { <-ctx.Done(); return ctx.Err() }),
-			Store:     &hookedKeeper{hookedStore{Store: memory, before: slow}, memory}, Keep: KeepNone,
+			Publisher: PublisherFunc(func(ctx context.Context, _ *Notification) error {
+				<-ctx.Done()
+				return ctx.Err()
+			}),
+			Store: &hookedKeeper{hookedStore{Store: memory, before: slow}, memory},
+			Keep:  KeepNone,
 		})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			Offline{Account: juliet, Stanza: message("m1")})
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
 		began := time.Now()
@@ -290,13 +335,16 @@ func TestCloseIgnoresLateReply(t *testing.T) {
 		memory := NewMemoryStore()
 		told := 0
 		e := newEngine(t, Config{
-			Store: struct{ Store }{memory}, Observer: &Observer{Replied: func(time.Time, *Notification, Reply, Result, time.Duration) { told++ }},
+			Store: struct{ Store }{memory}, Observer: &Observer{
+				Replied: func(time.Time, *Notification, Reply, Result, time.Duration) { told++ },
+			},
 			Publisher: PublisherFunc(func(context.Context, *Notification) error {
 				time.Sleep(time.Minute)
 				return &ReplyError{Type: "cancel", Condition: "item-not-found"}
 			}),
 		})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			Offline{Account: juliet, Stanza: message("m1")})
 		synctest.Wait()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
@@ -321,9 +369,14 @@ func TestCloseStoresLastReply(t *testing.T) {
 				<-ctx.Done()
 				return &ReplyError{Type: "cancel", Condition: "item-not-found"}
 			}),
-			Store: &hookedStore{Store: memory, before: func(ctx context.Context, _, _ string) error { return ctx.Err() }},
+			Store: &hookedStore{
+				Store: memory, before: func(ctx context.Context, _, _ string) error {
+					return ctx.Err()
+				},
+			},
 		})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			Offline{Account: juliet, Stanza: message("m1")})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		require.NoError(t, e.Close(ctx))
@@ -335,12 +388,13 @@ func TestCloseStoresLastReply(t *testing.T) {
 func TestCloseWaitsForStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := NewMemoryStore()
-		e := newEngine(t, Config{Publisher: &service{}, Store: &hookedStore{Store: memory, before: func(_ context.Context, m, _ string) error {
-			if m == "Enable" {
-				time.Sleep(20 * time.Second)
-			}
-			return nil
-		}}})
+		e := newEngine(t, Config{Publisher: &service{},
+			Store: &hookedStore{Store: memory, before: func(_ context.Context, m, _ string) error {
+				if m == "Enable" {
+					time.Sleep(20 * time.Second)
+				}
+				return nil
+			}}})
 		var wg sync.WaitGroup
 		wg.Go(func() {
 			_, err := e.Handle(t.Context(), PushEnable{Session: phoneSession, Key: phone})
@@ -368,7 +422,12 @@ func TestClosed(t *testing.T) {
 		e := newEngine(t, Config{Publisher: &service{}, Store: memory})
 		handle(t, e, SessionOpen{Session: phoneSession})
 		require.NoError(t, e.Close(t.Context()))
-		for _, ev := range []Event{SessionOpen{Session: phoneSession}, Offline{Account: juliet, Stanza: message("m1")}, Offline{Account: "nurse@example.com", Stanza: message("m1")}, PushEnable{Session: phoneSession, Key: phone}} {
+		for _, ev := range []Event{
+			SessionOpen{Session: phoneSession}, Offline{
+				Account: juliet, Stanza: message("m1"),
+			}, Offline{Account: "nurse@example.com", Stanza: message("m1")},
+			PushEnable{Session: phoneSession, Key: phone},
+		} {
 			d, err := e.Handle(t.Context(), ev)
 			assert.ErrorIs(t, err, ErrClosed)
 			assert.False(t, d.Notifies())
@@ -402,13 +461,16 @@ func TestCloseRace(t *testing.T) {
 			}),
 		}
 		if i%2 == 0 {
-			cfg.Observer = &Observer{Decided: func(uint64, time.Time, Event, *Decision, time.Duration) {}}
+			cfg.Observer = &Observer{
+				Decided: func(uint64, time.Time, Event, *Decision, time.Duration) {},
+			}
 		}
 		e := newEngine(t, cfg)
 		var wg sync.WaitGroup
 		for g := range 8 {
 			s := SessionID{Account: fmt.Sprintf("user%d@example.com", g), ID: "s"}
-			handle(t, e, SessionOpen{Session: s}, PushEnable{Session: s, Key: node(fmt.Sprint("n", g%2))})
+			handle(t, e, SessionOpen{Session: s},
+				PushEnable{Session: s, Key: node(fmt.Sprint("n", g%2))})
 			for h := range 2 {
 				wg.Go(func() {
 					for i := 0; ; i++ {
@@ -448,7 +510,8 @@ func TestCloseRace(t *testing.T) {
 		wg.Wait()
 		mu.Lock()
 		for account, n := range owed {
-			assert.True(t, n == 0 || n < 0 && unsure[account], "%s: difference of notified and published stanzas is %d, want 0", account, n)
+			assert.True(t, n == 0 || n < 0 && unsure[account],
+				"%s: difference of notified and published stanzas is %d, want 0", account, n)
 		}
 		mu.Unlock()
 	}
@@ -460,13 +523,17 @@ func TestCloseReleasesEngine(t *testing.T) {
 	before := runtime.NumGoroutine()
 	p := func() weak.Pointer[Engine] {
 		e := newEngine(t, Config{
-			Publisher: PublisherFunc(func(context.Context, *Notification) error { return errors.New("no route") }),
+			Publisher: PublisherFunc(func(context.Context, *Notification) error {
+				return errors.New("no route")
+			}),
 			// Longer than this test.
 			Policy: Policy{RetryMin: time.Hour, RetryMax: time.Hour, ProbeEvery: time.Hour},
 		})
 		for i := range 200 {
 			s := SessionID{Account: fmt.Sprintf("user%d@example.com", i), ID: "s"}
-			handle(t, e, SessionOpen{Session: s}, PushEnable{Session: s, Key: phone}, StanzaQueued{Session: s, Stanza: message("m1")}, Offline{Account: s.Account, Stanza: message("m2")})
+			handle(t, e, SessionOpen{Session: s}, PushEnable{Session: s, Key: phone}, StanzaQueued{
+				Session: s, Stanza: message("m1"),
+			}, Offline{Account: s.Account, Stanza: message("m2")})
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()
@@ -505,7 +572,8 @@ func TestCloseSendsAfterDelayedReply(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		svc := service{answer: func(*Notification) error { time.Sleep(time.Second); return nil }}
 		e := newEngine(t, Config{Publisher: &svc, Veto: slowVeto{}})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			Offline{Account: juliet, Stanza: message("m1")})
 		time.Sleep(500 * time.Millisecond)
 		go e.Handle(context.Background(), Offline{Account: juliet, Stanza: message("m2")})
 		time.Sleep(300 * time.Millisecond)
@@ -522,10 +590,14 @@ func TestCloseReportsUnsentAndUndecided(t *testing.T) {
 		memory := NewMemoryStore()
 		keep(t, memory, "nurse@example.com", phone)
 		e := newEngine(t, Config{
-			Publisher: PublisherFunc(func(context.Context, *Notification) error { return errors.New("no route") }),
-			Store:     &hookedStore{Store: memory, before: failing("List", on())},
+			Publisher: PublisherFunc(func(context.Context, *Notification) error {
+				return errors.New("no route")
+			}),
+			Store: &hookedStore{Store: memory, before: failing("List", on())},
 		})
-		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone}, HibernationStart{Session: phoneSession, Stanzas: []Stanza{message("m1")}})
+		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
+			Session: phoneSession, Key: phone,
+		}, HibernationStart{Session: phoneSession, Stanzas: []Stanza{message("m1")}})
 		late := Offline{Account: "nurse@example.com", Stanza: message("m1")}
 		assert.Equal(t, ReasonDeferred, handle(t, e, late).Reason)
 		var closed error
@@ -567,14 +639,20 @@ func TestCloseDuringVeto(t *testing.T) {
 						}
 						return 10 * time.Second, nil
 					}),
-					Veto: veto{stanza: func(*Registration, Stanza) string { asked = true; time.Sleep(4 * time.Second); return "" }},
+					Veto: veto{stanza: func(*Registration, Stanza) string {
+						asked = true
+						time.Sleep(4 * time.Second)
+						return ""
+					}},
 				})
-				assert.Equal(t, ReasonDeferred, handle(t, e, Offline{Account: juliet, Stanza: message("m1")}).Reason)
+				assert.Equal(t, ReasonDeferred,
+					handle(t, e, Offline{Account: juliet, Stanza: message("m1")}).Reason)
 				var enabled chan error
 				if enables {
 					enabled = make(chan error, 1)
 					go func() {
-						d, err := e.Handle(t.Context(), PushEnable{Session: SessionID{Account: juliet}, Key: node("new")})
+						d, err := e.Handle(t.Context(),
+							PushEnable{Session: SessionID{Account: juliet}, Key: node("new")})
 						assert.Equal(t, ChangeAdded, d.Changes[0].Kind)
 						enabled <- err
 					}()
@@ -587,7 +665,8 @@ func TestCloseDuringVeto(t *testing.T) {
 				defer cancel()
 				var unsent *UnsentError
 				require.ErrorAs(t, e.Close(ctx), &unsent)
-				assert.Equal(t, []Event{Offline{Account: juliet, Stanza: message("m1")}}, unsent.Undecided)
+				assert.Equal(t, []Event{Offline{Account: juliet, Stanza: message("m1")}},
+					unsent.Undecided)
 				assert.Empty(t, unsent.Unsent)
 				if enables {
 					assert.NoError(t, <-enabled)
@@ -607,7 +686,9 @@ func TestCloseAfterRefusal(t *testing.T) {
 		for _, keeps := range []bool{true, false} {
 			synctest.Test(t, func(t *testing.T) {
 				typ, condition, _ := strings.Cut(typ, "/")
-				svc := service{answer: func(*Notification) error { return &ReplyError{Type: typ, Condition: condition} }}
+				svc := service{answer: func(*Notification) error {
+					return &ReplyError{Type: typ, Condition: condition}
+				}}
 				var store Store = NewMemoryStore()
 				if !keeps {
 					store = struct{ Store }{store}

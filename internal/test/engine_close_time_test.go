@@ -32,12 +32,17 @@ func TestCloseTimeGrowsLinearly(t *testing.T) {
 	}
 	closing := func(accounts int) (took time.Duration) {
 		synctest.Test(t, func(t *testing.T) {
-			down := PublisherFunc(func(context.Context, *Notification) error { return errors.New("down") })
-			e, err := New(Config{Host: "example.com", Publisher: down, Store: slowDisk{NewMemoryStore()}})
+			down := PublisherFunc(func(context.Context, *Notification) error {
+				return errors.New("down")
+			})
+			e, err := New(Config{
+				Host: "example.com", Publisher: down, Store: slowDisk{NewMemoryStore()},
+			})
 			require.NoError(t, err)
 			for i := range accounts {
 				account := fmt.Sprintf("u%d@example.com", i)
-				handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone}, Offline{Account: account, Stanza: message("m")})
+				handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone},
+					Offline{Account: account, Stanza: message("m")})
 			}
 			pass(5 * time.Second)
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -60,13 +65,15 @@ func TestStoreAnswersAfterClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := newEngine(t, Config{
 			Publisher: &service{},
-			Store: &hookedStore{Store: NewMemoryStore(), before: func(_ context.Context, method, _ string) error {
+			Store: &hookedStore{Store: NewMemoryStore(), before: func(_ context.Context,
+				method, _ string) error {
 				if method == "Enable" {
 					time.Sleep(10 * time.Second)
 				}
 				return nil
 			}},
-			Observer: &Observer{Decided: func(_ uint64, _ time.Time, ev Event, _ *Decision, _ time.Duration) {
+			Observer: &Observer{Decided: func(_ uint64, _ time.Time, ev Event, _ *Decision,
+				_ time.Duration) {
 				if ev.Name() == "session-active" {
 					time.Sleep(time.Hour)
 				}
@@ -75,7 +82,9 @@ func TestStoreAnswersAfterClose(t *testing.T) {
 		handle(t, e, SessionOpen{Session: phoneSession})
 		began := time.Now()
 		var all sync.WaitGroup
-		for _, ev := range []Event{PushEnable{Session: phoneSession, Key: phone}, SessionActive{Session: phoneSession}} {
+		for _, ev := range []Event{
+			PushEnable{Session: phoneSession, Key: phone}, SessionActive{Session: phoneSession},
+		} {
 			all.Go(func() { _, _ = e.Handle(t.Context(), ev) })
 		}
 		synctest.Wait()

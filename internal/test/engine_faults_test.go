@@ -39,7 +39,8 @@ const (
 )
 
 var faultHooks = []string{
-	"Publish", "Unread", "PendingSubscriptions", "Elsewhere", "Contact", "Chat", "VetoStanza", "VetoPublish", "ResumeTimeout", "Observer", "Quick", "Logger",
+	"Publish", "Unread", "PendingSubscriptions", "Elsewhere", "Contact", "Chat", "VetoStanza",
+	"VetoPublish", "ResumeTimeout", "Observer", "Quick", "Logger",
 	"List", "Enable", "Remove", "Update", "Keep", "Kept",
 }
 
@@ -162,13 +163,19 @@ func (h *faultyHost) ResumeTimeout(session SessionID, _ time.Duration, _ Reason)
 func (h *faultyHost) observer(hook string) *Observer {
 	see := func(account string) { _, _ = h.call(context.Background(), hook, account) }
 	return &Observer{
-		Quick:    hook == "Quick",
-		Read:     func(account string, _ time.Time, _ []Registration) { see(account) },
-		Decided:  func(_ uint64, _ time.Time, _ Event, d *Decision, _ time.Duration) { see(d.Account) },
+		Quick: hook == "Quick",
+		Read:  func(account string, _ time.Time, _ []Registration) { see(account) },
+		Decided: func(_ uint64, _ time.Time, _ Event, d *Decision, _ time.Duration) {
+			see(d.Account)
+		},
 		Affected: func(account string, _ time.Time, _ *Effects) { see(account) },
 		Sent:     func(_ time.Time, n *Notification) { see(n.Account) },
-		Stored:   func(account string, _ time.Time, _ string, _ time.Duration, _ error) { see(account) },
-		Replied:  func(_ time.Time, n *Notification, _ Reply, _ Result, _ time.Duration) { see(n.Account) },
+		Stored: func(account string, _ time.Time, _ string, _ time.Duration, _ error) {
+			see(account)
+		},
+		Replied: func(_ time.Time, n *Notification, _ Reply, _ Result, _ time.Duration) {
+			see(n.Account)
+		},
 	}
 }
 
@@ -200,7 +207,8 @@ func (s faultyDisk) List(ctx context.Context, account string) ([]Registration, e
 	}
 	rs, err := s.m.List(ctx, account)
 	if bad {
-		rs = append(rs, Registration{}, Registration{Account: "other@example.com", Key: phone}, Registration{Account: account})
+		rs = append(rs, Registration{}, Registration{Account: "other@example.com", Key: phone},
+			Registration{Account: account})
 	}
 	return rs, err
 }
@@ -212,7 +220,8 @@ func (s faultyDisk) Enable(ctx context.Context, r Registration, limit int) ([]Re
 	}
 	before, err := s.m.Enable(ctx, r, limit)
 	if bad {
-		before = append(before, Registration{}, Registration{Account: "other@example.com", Key: phone})
+		before = append(before, Registration{},
+			Registration{Account: "other@example.com", Key: phone})
 	}
 	return before, err
 }
@@ -335,15 +344,21 @@ func TestFaults(t *testing.T) {
 
 func playFault(t *testing.T, hook string, kind faultKind, phase string) {
 	h := &faultyHost{hook: hook, fault: kind, on: phase == "before", free: make(chan struct{})}
-	svc := &faultyService{faultyHost: h, t: t, asked: map[string]time.Time{}, disabled: map[string]bool{}, accepted: map[string]bool{}, open: map[string]int{}, got: map[string]int{}}
+	svc := &faultyService{
+		faultyHost: h, t: t, asked: map[string]time.Time{}, disabled: map[string]bool{},
+		accepted: map[string]bool{}, open: map[string]int{}, got: map[string]int{},
+	}
 	led := &ledger{owed: map[debt]promise{}}
 	disk := NewMemoryStore()
 	e := newEngine(t, Config{
-		Publisher: svc, Store: faultyDisk{h, disk}, Unread: h, Subscriptions: h, Liveness: h, Contacts: h, Chats: h, Veto: h, Resumption: h,
-		Observer: Observers(led.observer(), h.observer("Observer"), h.observer("Quick")), Logger: slog.New(h), Keep: KeepAll, Policy: Policy{WakeForAll: true},
+		Publisher: svc, Store: faultyDisk{h, disk}, Unread: h, Subscriptions: h, Liveness: h,
+		Contacts: h, Chats: h, Veto: h, Resumption: h,
+		Observer: Observers(led.observer(), h.observer("Observer"), h.observer("Quick")),
+		Logger:   slog.New(h), Keep: KeepAll, Policy: Policy{WakeForAll: true},
 	})
 	always := context.Background()
-	bound := 2*e.Policy().ReplyTimeout + 5*time.Second // Enable and Remove may take Config.StoreTimeout
+	// Enable and Remove may take Config.StoreTimeout.
+	bound := 2*e.Policy().ReplyTimeout + 5*time.Second
 	accounts := []string{victim, "romeo@example.com", "nurse@example.com"}
 	var wg sync.WaitGroup
 	work := make(map[string]chan Event)
@@ -368,9 +383,11 @@ func playFault(t *testing.T, hook string, kind faultKind, phase string) {
 				if account == victim {
 					// A quick Observer may block its caller, because it
 					// promises not to.
-					assert.True(t, took <= bound || hook == "Quick" && kind == hangs, "%s took %v", ev.Name(), took)
+					assert.True(t, took <= bound || hook == "Quick" && kind == hangs, "%s took %v",
+						ev.Name(), took)
 				} else {
-					assert.LessOrEqual(t, took, time.Duration(0), "%s of an unaffected account took time", ev.Name())
+					assert.LessOrEqual(t, took, time.Duration(0),
+						"%s of an unaffected account took time", ev.Name())
 					assert.NoError(t, err, ev.Name())
 				}
 				if d, ok := ev.(PushDisable); ok && err == nil {
@@ -387,7 +404,12 @@ func playFault(t *testing.T, hook string, kind faultKind, phase string) {
 		if i%2 == 1 { // the accounts are forgotten, and read again
 			pass(time.Hour)
 			for _, account := range accounts {
-				send(account, Offline{Account: account, Stanza: Stanza{ID: fmt.Sprint("cold", i), From: "romeo@example.net", To: account, Class: ClassImportant}})
+				send(account, Offline{
+					Account: account, Stanza: Stanza{
+						ID: fmt.Sprint("cold", i), From: "romeo@example.net", To: account,
+						Class: ClassImportant,
+					},
+				})
 			}
 			pass(4 * time.Second)
 		}
@@ -407,7 +429,9 @@ func playFault(t *testing.T, hook string, kind faultKind, phase string) {
 		pass(4 * time.Second)
 		for _, account := range accounts {
 			s := SessionID{Account: account, ID: fmt.Sprint("s", i)}
-			send(account, StanzaQueued{Session: s, Stanza: Stanza{ID: fmt.Sprint("p", i), Class: ClassPlain, To: account}})
+			send(account, StanzaQueued{
+				Session: s, Stanza: Stanza{ID: fmt.Sprint("p", i), Class: ClassPlain, To: account},
+			})
 		}
 		pass(100 * time.Millisecond) // the notification waits, and is stored
 		for _, account := range accounts {
@@ -447,7 +471,10 @@ func playFault(t *testing.T, hook string, kind faultKind, phase string) {
 	}
 	pass(2 * time.Minute)
 	for _, account := range accounts {
-		send(account, StanzaQueued{Session: SessionID{Account: account, ID: "last"}, Stanza: Stanza{ID: "last", Class: ClassPlain, To: account}})
+		send(account, StanzaQueued{
+			Session: SessionID{Account: account, ID: "last"},
+			Stanza:  Stanza{ID: "last", Class: ClassPlain, To: account},
+		})
 	}
 	synctest.Wait()
 	if phase == "during" {
@@ -479,7 +506,8 @@ func playFault(t *testing.T, hook string, kind faultKind, phase string) {
 	wg.Wait()
 	pass(time.Hour)
 
-	assert.LessOrEqual(t, svc.slowest, 10*time.Millisecond, "a publish of an unaffected account was delayed")
+	assert.LessOrEqual(t, svc.slowest, 10*time.Millisecond,
+		"a publish of an unaffected account was delayed")
 	var unsent *UnsentError
 	if errors.As(err, &unsent) {
 		for _, u := range unsent.Unsent {
@@ -504,7 +532,11 @@ func playFault(t *testing.T, hook string, kind faultKind, phase string) {
 	// Otherwise the Store does not know that its notifications were sent.
 	if kept > 0 && hook != "Keep" {
 		tooOld := 0
-		next := newEngine(t, Config{Publisher: &after, Store: disk, Observer: &Observer{Affected: func(_ string, _ time.Time, eff *Effects) { tooOld += len(eff.Drops) }}})
+		next := newEngine(t, Config{
+			Publisher: &after, Store: disk, Observer: &Observer{
+				Affected: func(_ string, _ time.Time, eff *Effects) { tooOld += len(eff.Drops) },
+			},
+		})
 		pass(time.Hour)
 		require.NoError(t, next.Close(t.Context()))
 		assert.Equal(t, kept, len(after.published())+tooOld)
@@ -514,7 +546,8 @@ func playFault(t *testing.T, hook string, kind faultKind, phase string) {
 		}
 	}
 	for d := range led.owed {
-		assert.True(t, (hook == "Observer" || hook == "Quick") && d.account == victim, "%v was neither published nor dropped", d)
+		assert.True(t, (hook == "Observer" || hook == "Quick") && d.account == victim,
+			"%v was neither published nor dropped", d)
 	}
 	if hook != "Observer" && hook != "Quick" {
 		assert.Empty(t, led.problems)

@@ -35,7 +35,9 @@ func TestSessionsSurviveFullQueue(t *testing.T) {
 			store := &listOutage{Store: NewMemoryStore()}
 			store.down.Store(true)
 			accept := PublisherFunc(func(context.Context, *Notification) error { return nil })
-			e, err := New(Config{Host: "example.com", Publisher: accept, Store: store, MaxDeferred: limit})
+			e, err := New(Config{
+				Host: "example.com", Publisher: accept, Store: store, MaxDeferred: limit,
+			})
 			require.NoError(t, err)
 			defer e.Close(t.Context())
 			var last SessionID
@@ -45,7 +47,8 @@ func TestSessionsSurviveFullQueue(t *testing.T) {
 				}
 				s := SessionID{Account: juliet, ID: fmt.Sprint(i)}
 				for _, ev := range []Event{
-					SessionOpen{Session: s}, HibernationStart{Session: s}, HibernationEnd{Session: s},
+					SessionOpen{Session: s}, HibernationStart{Session: s},
+					HibernationEnd{Session: s},
 					SessionPresence{Session: s, Away: true}, HibernationStart{Session: s},
 					SessionClose{Session: SessionID{Account: juliet, ID: last.ID}},
 				} {

@@ -40,8 +40,10 @@ func TestLoginIsRememberedInStore(t *testing.T) {
 					pass(14 * 24 * time.Hour)
 				}
 				run(SessionOpen{Session: phoneSession, JID: juliet + "/phone"},
-					PushEnable{Session: phoneSession, Key: phone}, SessionClose{Session: phoneSession},
-					Offline{Account: juliet, Stanza: message("m1")}, Offline{Account: juliet, Stanza: message("m2")})
+					PushEnable{Session: phoneSession, Key: phone},
+					SessionClose{Session: phoneSession},
+					Offline{Account: juliet, Stanza: message("m1")},
+					Offline{Account: juliet, Stanza: message("m2")})
 				require.Len(t, svc.published(), 1)
 
 				var last Event = SessionClose{Session: phoneSession}

@@ -26,7 +26,8 @@ func TestReplyDuringEnable(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					memory := NewMemoryStore()
 					var faulty atomic.Bool
-					store := &hookedStore{Store: memory, before: func(_ context.Context, method, _ string) error {
+					store := &hookedStore{Store: memory, before: func(_ context.Context,
+						method, _ string) error {
 						if method == "Enable" {
 							time.Sleep(2 * time.Second)
 						} else if method == "Update" && faulty.Load() {
@@ -35,14 +36,15 @@ func TestReplyDuringEnable(t *testing.T) {
 						return nil
 					}}
 					answer := make(chan error, 1)
-					e := newEngine(t, Config{Store: store, Publisher: PublisherFunc(func(ctx context.Context, _ *Notification) error {
-						select {
-						case err := <-answer:
-							return err
-						case <-ctx.Done(): // a refused notification is sent again
-							return ctx.Err()
-						}
-					})})
+					e := newEngine(t, Config{Store: store,
+						Publisher: PublisherFunc(func(ctx context.Context, _ *Notification) error {
+							select {
+							case err := <-answer:
+								return err
+							case <-ctx.Done(): // a refused notification is sent again
+								return ctx.Err()
+							}
+						})})
 					enable := PushEnable{Session: SessionID{Account: juliet}, Key: phone}
 					handle(t, e, enable, Offline{Account: juliet, Stanza: message("m1")})
 					faulty.Store(broken)
@@ -65,7 +67,11 @@ func TestReplyDuringEnable(t *testing.T) {
 					want, got := is.Registrations[0].Health, stored(t, memory, juliet)[0].Health
 					assert.Zero(t, got.Disabled)
 					assert.Equal(t, condition == "", !got.Succeeded.IsZero())
-					assert.Equal(t, []any{want.Errors, want.Refusals, want.Disabled.UnixMilli(), want.Succeeded.UnixMilli()}, []any{got.Errors, got.Refusals, got.Disabled.UnixMilli(), got.Succeeded.UnixMilli()})
+					assert.Equal(t, []any{
+						want.Errors, want.Refusals, want.Disabled.UnixMilli(),
+						want.Succeeded.UnixMilli(),
+					}, []any{got.Errors, got.Refusals, got.Disabled.UnixMilli(),
+						got.Succeeded.UnixMilli()})
 					require.NoError(t, e.Close(t.Context()))
 				})
 			})
@@ -83,18 +89,25 @@ func TestReenableAfterFailedUpdate(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					memory, answer := NewMemoryStore(), error(nil)
 					var faulty atomic.Bool
-					store := &hookedStore{Store: memory, before: func(_ context.Context, method, _ string) error {
+					store := &hookedStore{Store: memory, before: func(_ context.Context,
+						method, _ string) error {
 						if method == "Update" && faulty.Load() {
 							return errFault
 						}
 						return nil
 					}}
-					e := newEngine(t, Config{Store: store, Policy: Policy{MaxErrors: 3, MaxRefusals: 3}, Publisher: PublisherFunc(func(context.Context, *Notification) error { return answer })})
+					e := newEngine(t, Config{
+						Store: store, Policy: Policy{MaxErrors: 3, MaxRefusals: 3},
+						Publisher: PublisherFunc(func(context.Context, *Notification) error {
+							return answer
+						}),
+					})
 					enable, n := PushEnable{Session: SessionID{Account: juliet}, Key: phone}, 0
 					publish := func(times int, apart time.Duration) {
 						for range times {
 							n++
-							handle(t, e, Offline{Account: juliet, Stanza: message(fmt.Sprint("m", n))})
+							handle(t, e,
+								Offline{Account: juliet, Stanza: message(fmt.Sprint("m", n))})
 							pass(apart)
 						}
 					}
@@ -109,7 +122,8 @@ func TestReenableAfterFailedUpdate(t *testing.T) {
 					faulty.Store(true)
 					publish(1, time.Hour)
 					d := handle(t, e, enable)
-					require.Equal(t, ChangeEnabled, d.Changes[0].Kind, "the registration was not disabled before PushEnable")
+					require.Equal(t, ChangeEnabled, d.Changes[0].Kind,
+						"the registration was not disabled before PushEnable")
 					faulty.Store(false)
 					pass(time.Minute)
 					h = stored(t, memory, juliet)[0].Health
@@ -138,12 +152,14 @@ func TestRefreshAllTimeout(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			free := make(chan struct{})
 			memory := NewMemoryStore()
-			e := newEngine(t, Config{Publisher: &service{}, Store: &hookedStore{Store: memory, before: func(_ context.Context, method, account string) error {
-				if method == "List" && account == "user0@example.com" {
-					<-free
-				}
-				return nil
-			}}})
+			e := newEngine(t,
+				Config{Publisher: &service{}, Store: &hookedStore{Store: memory,
+					before: func(_ context.Context, method, account string) error {
+						if method == "List" && account == "user0@example.com" {
+							<-free
+						}
+						return nil
+					}}})
 			for i := range 50 {
 				id := SessionID{Account: fmt.Sprintf("user%d@example.com", i), ID: "s"}
 				handle(t, e, SessionOpen{Session: id}, PushEnable{Session: id, Key: phone})
@@ -227,7 +243,8 @@ func newTaught(t *testing.T, keys ...Key) *taught {
 			}
 			return nil
 		}),
-		Store: &hookedStore{Store: l.memory, before: func(_ context.Context, method, _ string) error {
+		Store: &hookedStore{Store: l.memory, before: func(_ context.Context,
+			method, _ string) error {
 			if method != "Update" {
 				return nil
 			}
@@ -342,7 +359,8 @@ func TestUpdateRetryDelayResets(t *testing.T) {
 				return nil
 			})
 			pass(time.Hour)
-			assert.Equal(t, []time.Duration{0, time.Second, time.Second, 3 * time.Second}, l.updates)
+			assert.Equal(t, []time.Duration{0, time.Second, time.Second, 3 * time.Second},
+				l.updates)
 			assert.Equal(t, 1, l.stored("phone").Refusals)
 			assert.Equal(t, StoreStatus{}, l.Store())
 		}
@@ -365,7 +383,8 @@ func TestUpdateRetryDelayAfterSuccess(t *testing.T) {
 		pass(time.Second)
 		l.set(nil)
 		pass(time.Hour)
-		assert.Equal(t, []time.Duration{0, time.Second, 2 * time.Second, 3 * time.Second}, l.updates)
+		assert.Equal(t, []time.Duration{0, time.Second, 2 * time.Second, 3 * time.Second},
+			l.updates)
 		assert.Equal(t, 1, l.stored("phone").Refusals)
 		assert.Equal(t, 1, l.stored("tablet").Refusals)
 		l.close()
@@ -395,7 +414,10 @@ func TestEnableDuringUpdate(t *testing.T) {
 // and only if the registration is reset.
 func TestReenableDropsErrors(t *testing.T) {
 	enable := func(l *taught, n string) {
-		handle(l.t, l.Engine, PushEnable{Session: SessionID{Account: juliet}, Key: node(n), Options: []Field{{Var: "x", Values: []string{fmt.Sprint(time.Now())}}}})
+		handle(l.t, l.Engine, PushEnable{
+			Session: SessionID{Account: juliet}, Key: node(n),
+			Options: []Field{{Var: "x", Values: []string{fmt.Sprint(time.Now())}}},
+		})
 		synctest.Wait()
 	}
 	for name, f := range map[string]func(t *testing.T, l *taught){
@@ -436,7 +458,8 @@ func TestReenableDropsErrors(t *testing.T) {
 			enable(l, "phone")
 			l.set(nil)
 			pass(time.Minute)
-			assert.Equal(t, Health{}, l.stored("phone"), "the new registration has the health of the old one")
+			assert.Equal(t, Health{}, l.stored("phone"),
+				"the new registration has the health of the old one")
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -458,13 +481,18 @@ func TestBackgroundUpdateSlots(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		free, hang := make(chan struct{}), on()
 		memory := NewMemoryStore()
-		e := newEngine(t, Config{Publisher: &service{}, StoreTimeout: time.Hour, Store: &hookedStore{Store: memory, before: func(_ context.Context, method, _ string) error {
-			if method == "Update" && hang.Load() {
-				<-free
-			}
-			return nil
-		}}})
-		user := func(i int) SessionID { return SessionID{Account: fmt.Sprintf("user%d@example.com", i)} }
+		e := newEngine(t,
+			Config{Publisher: &service{}, StoreTimeout: time.Hour,
+				Store: &hookedStore{Store: memory, before: func(_ context.Context,
+					method, _ string) error {
+					if method == "Update" && hang.Load() {
+						<-free
+					}
+					return nil
+				}}})
+		user := func(i int) SessionID {
+			return SessionID{Account: fmt.Sprintf("user%d@example.com", i)}
+		}
 		work := func(i int) {
 			handle(t, e, PushEnable{Session: user(i), Key: phone}, Ping{Account: user(i).Account})
 			synctest.Wait()
@@ -520,16 +548,21 @@ func TestStoreRetryIsNotEarly(t *testing.T) {
 			var list calls
 			memory := NewMemoryStore()
 			keep(t, memory, juliet, phone)
-			e := newEngine(t, Config{Publisher: &service{}, Store: &hookedStore{Store: memory, before: list.of(func(m string) error {
-				if m == method && down.Load() {
-					return errFault
-				}
-				return nil
-			})}})
-			handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone}, HibernationStart{Session: phoneSession})
+			e := newEngine(t, Config{Publisher: &service{},
+				Store: &hookedStore{Store: memory, before: list.of(func(m string) error {
+					if m == method && down.Load() {
+						return errFault
+					}
+					return nil
+				})}})
+			handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
+				Session: phoneSession, Key: phone,
+			}, HibernationStart{Session: phoneSession})
 			synctest.Wait()
 			// Due in a second.
-			handle(t, e, StanzaQueued{Session: phoneSession, Stanza: Stanza{ID: "p1", Class: ClassPlain, To: juliet}})
+			handle(t, e, StanzaQueued{
+				Session: phoneSession, Stanza: Stanza{ID: "p1", Class: ClassPlain, To: juliet},
+			})
 			time.Sleep(500 * time.Millisecond)
 			down.Store(true)
 			if method == "Enable" {

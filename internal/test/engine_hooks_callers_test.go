@@ -74,13 +74,16 @@ func TestRecorderFaults(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					d := &disk{function: function, fault: fault}
 					d.broken.Store(true)
-					rec, err := trace.NewRecorder(trace.RecorderConfig{Create: d.Create, MaxBytes: 1 << 10, Sync: time.Second, Logger: slog.New(d)})
+					rec, err := trace.NewRecorder(trace.RecorderConfig{
+						Create: d.Create, MaxBytes: 1 << 10, Sync: time.Second, Logger: slog.New(d),
+					})
 					require.NoError(t, err)
 					e := newEngine(t, Config{Publisher: &service{}, Observer: rec.Observer()})
 					sessions := func() {
 						began := time.Now()
 						for range 10 {
-							handle(t, e, SessionOpen{Session: phoneSession}, SessionClose{Session: phoneSession})
+							handle(t, e, SessionOpen{Session: phoneSession},
+								SessionClose{Session: phoneSession})
 						}
 						assert.Zero(t, time.Since(began))
 					}
@@ -95,7 +98,8 @@ func TestRecorderFaults(t *testing.T) {
 					pass(2 * time.Minute)
 					sessions()
 					pass(time.Minute)
-					assert.Greater(t, rec.Stats().Lines, before, "nothing was recorded after the function worked again")
+					assert.Greater(t, rec.Stats().Lines, before,
+						"nothing was recorded after the function worked again")
 					d.broken.Store(true)
 					require.NoError(t, e.Close(t.Context()))
 					began := time.Now()
@@ -112,7 +116,9 @@ func TestRecorderFaults(t *testing.T) {
 // The client must get an error, and the stream must continue.
 func TestRequestHandlerFaults(t *testing.T) {
 	for how, fault := range faults {
-		for function, want := range map[string]string{"Session": "forbidden", "Engine": "internal-server-error"} {
+		for function, want := range map[string]string{
+			"Session": "forbidden", "Engine": "internal-server-error",
+		} {
 			t.Run(function+" "+how, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) { playStream(t, function, want, fault) })
 			})
@@ -138,7 +144,8 @@ func playStream(t *testing.T, function, want string, fault func()) {
 	}
 	client, server := clientPair(t, mux.New(stanza.NSClient, mellium.HandleRequests(h)))
 	for range 2 {
-		reply, err := client.SendIQ(t.Context(), xml.NewDecoder(strings.NewReader(set(enableNS+`jid='push.example.net'/>`))))
+		reply, err := client.SendIQ(t.Context(),
+			xml.NewDecoder(strings.NewReader(set(enableNS+`jid='push.example.net'/>`))))
 		require.NoError(t, err)
 		require.NoError(t, reply.Close())
 		assert.Contains(t, server.written(), want)

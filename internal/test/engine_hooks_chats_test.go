@@ -42,7 +42,10 @@ func (d *directory) Contact(_ context.Context, _, jid string) (bool, error) {
 }
 
 func room(id, body string) Stanza {
-	return Stanza{ID: id, From: "verona@rooms.example.net/romeo", To: juliet, Type: MessageGroupchat, Content: ContentText, Class: ClassImportant, Body: body}
+	return Stanza{
+		ID: id, From: "verona@rooms.example.net/romeo", To: juliet, Type: MessageGroupchat,
+		Content: ContentText, Class: ClassImportant, Body: body,
+	}
 }
 
 // TestChats checks that the host is asked about a chat only if the answer
@@ -52,15 +55,19 @@ func TestChats(t *testing.T) {
 		var svc service
 		host := &directory{
 			chat: func(chat string) (ChatInfo, error) {
-				return ChatInfo{Nick: "juliet", Public: FactOf(chat == "verona@rooms.example.net")}, nil
+				return ChatInfo{Nick: "juliet", Public: FactOf(chat == "verona@rooms.example.net")},
+					nil
 			},
 			contact: func(jid string) (bool, error) { return jid == "romeo@example.net", nil },
 		}
 		e := newEngine(t, Config{Publisher: &svc, Chats: host, Contacts: host})
-		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone, Wishes: &wishes.Wishes{IgnoreUnknown: true}})
+		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
+			Session: phoneSession, Key: phone, Wishes: &wishes.Wishes{IgnoreUnknown: true},
+		})
 		d := handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m0")})
 		assert.Equal(t, ReasonLive, d.Verdicts[0].Reason)
-		assert.Zero(t, host.chats+host.contacts, "Chat or Contact was called, although the device is connected")
+		assert.Zero(t, host.chats+host.contacts,
+			"Chat or Contact was called, although the device is connected")
 		assert.True(t, d.Answers.None())
 		handle(t, e, SessionClose{Session: phoneSession})
 
@@ -111,9 +118,15 @@ func TestChatsErrors(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var svc service
-				host := &directory{chat: c.chat, contact: func(jid string) (bool, error) { _, err := c.chat(jid); return false, err }}
+				host := &directory{chat: c.chat, contact: func(jid string) (bool, error) {
+					_, err := c.chat(jid)
+					return false, err
+				}}
 				e := newEngine(t, Config{Publisher: &svc, Chats: host, Contacts: host})
-				handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone, Wishes: &wishes.Wishes{IgnoreUnknown: true}})
+				handle(t, e, PushEnable{
+					Session: SessionID{Account: juliet}, Key: phone,
+					Wishes: &wishes.Wishes{IgnoreUnknown: true},
+				})
 				d := handle(t, e, RoomMessage{Account: juliet, Stanza: room("r1", "hi")})
 				assert.True(t, d.Notifies())
 				assert.Equal(t, "chat settings not known", d.Verdicts[0].Detail)
@@ -180,7 +193,9 @@ func TestChatsTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var host obedient
 		e := newEngine(t, Config{Publisher: &service{}, Chats: &host, Contacts: &host})
-		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone, Wishes: &wishes.Wishes{IgnoreUnknown: true}})
+		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
+			Session: phoneSession, Key: phone, Wishes: &wishes.Wishes{IgnoreUnknown: true},
+		})
 		var stanzas []Stanza
 		for i := range 20 {
 			st := message(fmt.Sprint("m", i))

@@ -25,7 +25,8 @@ func TestEveryHookHasFaults(t *testing.T) {
 	tested := slices.Concat(faultHooks, storeMethods)
 	check := func(hook reflect.Type) {
 		for i := range hook.NumMethod() {
-			assert.Contains(t, tested, hook.Method(i).Name, "no fault is tested for this method of %v", hook)
+			assert.Contains(t, tested, hook.Method(i).Name,
+				"no fault is tested for this method of %v", hook)
 		}
 	}
 	for i := range reflect.TypeFor[Config]().NumField() {
@@ -80,7 +81,9 @@ func TestDisabledCountReviveFaults(t *testing.T) {
 		} {
 			t.Run(method+" "+how, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					store := &faultyLists{MemoryStore: NewMemoryStore(), method: method, fault: fault}
+					store := &faultyLists{
+						MemoryStore: NewMemoryStore(), method: method, fault: fault,
+					}
 					store.broken.Store(true)
 					e := newEngine(t, Config{Publisher: &service{}, Store: store})
 					call := func() error {

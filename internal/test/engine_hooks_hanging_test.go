@@ -24,7 +24,13 @@ func TestValidateHooks(t *testing.T) {
 		"Config.Unread":       {Publisher: &service{}, Unread: none},
 		"Config.Veto":         {Publisher: &service{}, Veto: none},
 		"Config.Store":        {Publisher: &service{}, Store: (*MemoryStore)(nil)},
-		"Router of":           {Publisher: &Router{Host: "other.example", Send: func(context.Context, string, []byte) error { return nil }}},
+		"Router of": {
+			Publisher: &Router{
+				Host: "other.example", Send: func(context.Context, string, []byte) error {
+					return nil
+				},
+			},
+		},
 	} {
 		cfg.Host = "example.com"
 		_, err := New(cfg)
@@ -47,7 +53,8 @@ func TestHangingHookUsesNoServiceSlot(t *testing.T) {
 		var svc service
 		e := newEngine(t, Config{
 			Publisher: &svc, Policy: Policy{ServiceInFlight: 4},
-			Store: &hookedStore{Store: NewMemoryStore(), before: func(_ context.Context, m, _ string) error {
+			Store: &hookedStore{Store: NewMemoryStore(), before: func(_ context.Context,
+				m, _ string) error {
 				if m == "Update" {
 					<-free
 				}
@@ -60,10 +67,12 @@ func TestHangingHookUsesNoServiceSlot(t *testing.T) {
 				return 1, nil
 			}),
 		})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			Offline{Account: juliet, Stanza: message("m1")})
 		for i := range 400 {
 			account := fmt.Sprintf("user%d@example.com", i)
-			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone}, Offline{Account: account, Stanza: Stanza{ID: "m1", Class: ClassUrgent}})
+			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone},
+				Offline{Account: account, Stanza: Stanza{ID: "m1", Class: ClassUrgent}})
 		}
 		synctest.Wait()
 		assert.Len(t, svc.published(), 400)
@@ -91,7 +100,8 @@ func TestServicesAreForgotten(t *testing.T) {
 			if i < 500 {
 				k.Service = fmt.Sprintf("push%d.example.net", i)
 			}
-			handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: k}, Ping{Account: juliet}, PushDisable{Session: SessionID{Account: juliet}, Key: k})
+			handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: k},
+				Ping{Account: juliet}, PushDisable{Session: SessionID{Account: juliet}, Key: k})
 		}
 		synctest.Wait()
 		for _, s := range e.Services() {
@@ -109,7 +119,8 @@ func TestPushDisableRemovesForeignRegistrations(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := NewMemoryStore()
 		e := newEngine(t, Config{Publisher: &service{}, Store: memory})
-		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone})
+		handle(t, e, SessionOpen{Session: phoneSession},
+			PushEnable{Session: phoneSession, Key: phone})
 		keep(t, memory, juliet, node("theirs"))
 		d := handle(t, e, PushDisable{Session: phoneSession, Key: Key{Service: phone.Service}})
 		assert.Len(t, d.Changes, 2)

@@ -61,26 +61,38 @@ func TestVeto(t *testing.T) {
 				return ""
 			},
 		}, Observer: &Observer{
-			Affected: func(_ string, _ time.Time, eff *Effects) { drops = append(drops, eff.Drops...) },
+			Affected: func(_ string, _ time.Time, eff *Effects) {
+				drops = append(drops, eff.Drops...)
+			},
 			Replied: func(_ time.Time, _ *Notification, r Reply, res Result, _ time.Duration) {
 				replies = append(replies, r)
 			},
 		}})
-		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone})
+		handle(t, e, SessionOpen{Session: phoneSession},
+			PushEnable{Session: phoneSession, Key: phone})
 		muted := message("m1")
 		muted.From = "tybalt@example.net"
 		d := handle(t, e, Offline{Account: juliet, Stanza: muted})
-		assert.Equal(t, []Verdict{{Key: phone, Rule: RuleVeto, Reason: ReasonVeto, Detail: "muted contact", Class: ClassImportant, Stanzas: d.Verdicts[0].Stanzas}}, d.Verdicts)
-		d = handle(t, e, HibernationStart{Session: phoneSession, Stanzas: []Stanza{muted, message("m2")}})
-		assert.Equal(t, []string{"m2"}, d.Verdicts[0].Stanzas, "want only the vetoed stanza left out")
+		assert.Equal(t, []Verdict{
+			{Key: phone, Rule: RuleVeto, Reason: ReasonVeto, Detail: "muted contact",
+				Class: ClassImportant, Stanzas: d.Verdicts[0].Stanzas},
+		}, d.Verdicts)
+		d = handle(t, e,
+			HibernationStart{Session: phoneSession, Stanzas: []Stanza{muted, message("m2")}})
+		assert.Equal(t, []string{"m2"}, d.Verdicts[0].Stanzas,
+			"want only the vetoed stanza left out")
 		synctest.Wait()
 		assert.Empty(t, svc.published())
 		assert.Equal(t, []Reply{{Vetoed: "quiet hours"}}, replies)
 		require.Len(t, drops, 1)
-		assert.Equal(t, Drop{Key: phone, Class: ClassImportant, Count: 1, Events: drops[0].Events, Reason: ReasonVeto, Detail: "quiet hours"}, drops[0])
+		assert.Equal(t, Drop{
+			Key: phone, Class: ClassImportant, Count: 1, Events: drops[0].Events,
+			Reason: ReasonVeto, Detail: "quiet hours",
+		}, drops[0])
 		assert.Equal(t, Health{}, health(t, memory), "a veto changed the registration's Health")
 
-		handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m3")}, StanzaQueued{Session: phoneSession, Stanza: message("m4")})
+		handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m3")},
+			StanzaQueued{Session: phoneSession, Stanza: message("m4")})
 		require.NoError(t, e.Close(t.Context()))
 		require.Len(t, svc.published(), 1)
 		assert.Equal(t, "changed", svc.published()[0].Body)
@@ -117,13 +129,15 @@ func TestUnreadCounter(t *testing.T) {
 		n = -5
 		assert.Equal(t, 0, send("m3"))
 		n, err = 7, errors.New("database is away")
-		assert.Equal(t, 4, send("m4"), "want the Engine's own count after an error of UnreadCounter")
+		assert.Equal(t, 4, send("m4"),
+			"want the Engine's own count after an error of UnreadCounter")
 		slow = true
 		handle(t, e, Offline{Account: juliet, Stanza: message("m5")})
 		pass(6 * time.Second)
 		got := svc.published()
 		require.Len(t, got, 5)
-		assert.Equal(t, 5, got[4].Unread, "want the Engine's own count after UnreadCounter timed out")
+		assert.Equal(t, 5, got[4].Unread,
+			"want the Engine's own count after UnreadCounter timed out")
 		require.NoError(t, e.Close(t.Context()))
 	})
 }
@@ -137,11 +151,13 @@ func TestLiveness(t *testing.T) {
 		var svc service
 		asked := 0
 		var err error
-		e := newEngine(t, Config{Publisher: &svc, Veto: veto{}, Liveness: liveness(func(account string) ([]Key, error) {
-			asked++
-			return []Key{phone, node("nobody's")}, err
-		})})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, PushEnable{Session: SessionID{Account: juliet}, Key: node("tablet")})
+		e := newEngine(t, Config{Publisher: &svc, Veto: veto{},
+			Liveness: liveness(func(account string) ([]Key, error) {
+				asked++
+				return []Key{phone, node("nobody's")}, err
+			})})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			PushEnable{Session: SessionID{Account: juliet}, Key: node("tablet")})
 		d := handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m1")})
 		require.Len(t, d.Verdicts, 2)
 		assert.Equal(t, ReasonLive, d.Verdicts[0].Reason)
@@ -161,17 +177,28 @@ func TestLiveness(t *testing.T) {
 // call the others. Each error of a hook must be logged once.
 func TestOptionalHooks(t *testing.T) {
 	down := errors.New("database is away")
-	broken := &directory{chat: func(string) (ChatInfo, error) { return ChatInfo{}, down }, contact: func(string) (bool, error) { return false, down }}
+	broken := &directory{chat: func(string) (ChatInfo, error) {
+		return ChatInfo{}, down
+	}, contact: func(string) (bool, error) { return false, down }}
 	for name, c := range map[string]struct {
 		cfg  Config
 		text string
 	}{
-		"Unread":        {Config{Unread: unread(func(string) (int, error) { return 0, down })}, "push: UnreadCounter failed"},
-		"Subscriptions": {Config{Subscriptions: subscriptions(func(string) (int, error) { return 0, down })}, "push: SubscriptionCounter failed"},
-		"Liveness":      {Config{Liveness: liveness(func(string) ([]Key, error) { return nil, down })}, "push: Liveness failed"},
-		"Chats":         {Config{Chats: broken}, "push: Chats failed"},
-		"Contacts":      {Config{Contacts: broken}, "push: Contacts failed"},
-		"Veto":          {Config{Veto: veto{}}, ""},
+		"Unread": {
+			Config{Unread: unread(func(string) (int, error) { return 0, down })},
+			"push: UnreadCounter failed",
+		},
+		"Subscriptions": {
+			Config{Subscriptions: subscriptions(func(string) (int, error) { return 0, down })},
+			"push: SubscriptionCounter failed",
+		},
+		"Liveness": {
+			Config{Liveness: liveness(func(string) ([]Key, error) { return nil, down })},
+			"push: Liveness failed",
+		},
+		"Chats":    {Config{Chats: broken}, "push: Chats failed"},
+		"Contacts": {Config{Contacts: broken}, "push: Contacts failed"},
+		"Veto":     {Config{Veto: veto{}}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -180,7 +207,10 @@ func TestOptionalHooks(t *testing.T) {
 				c.cfg.Publisher, c.cfg.Logger = &svc, slog.New(slog.NewTextHandler(&log, nil))
 				c.cfg.Store = NewMemoryStore()
 				e := newEngine(t, c.cfg)
-				handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone, Wishes: &wishes.Wishes{IgnoreUnknown: true}})
+				handle(t, e, PushEnable{
+					Session: SessionID{Account: juliet}, Key: phone,
+					Wishes: &wishes.Wishes{IgnoreUnknown: true},
+				})
 				d := handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m1")})
 				assert.True(t, d.Notifies())
 				require.NoError(t, e.Close(t.Context()))
@@ -191,7 +221,8 @@ func TestOptionalHooks(t *testing.T) {
 					return
 				}
 				assert.Equal(t, 1, strings.Count(log.String(), "level=WARN"), log.String())
-				assert.Contains(t, log.String(), fmt.Sprintf("level=WARN msg=%q account=%s error=%q", c.text, juliet, down))
+				assert.Contains(t, log.String(),
+					fmt.Sprintf("level=WARN msg=%q account=%s error=%q", c.text, juliet, down))
 			})
 		})
 	}
@@ -203,7 +234,10 @@ func TestContactsWithoutChats(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		host := &directory{contact: func(string) (bool, error) { return false, nil }}
 		e := newEngine(t, Config{Publisher: &service{}, Contacts: host})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone, Wishes: &wishes.Wishes{IgnoreUnknown: true}})
+		handle(t, e, PushEnable{
+			Session: SessionID{Account: juliet}, Key: phone,
+			Wishes: &wishes.Wishes{IgnoreUnknown: true},
+		})
 		d := handle(t, e, RoomMessage{Account: juliet, Stanza: room("r1", "hi")})
 		assert.True(t, d.Answers.None())
 		assert.Zero(t, host.contacts)
@@ -219,7 +253,11 @@ func TestHookPanicIsLoggedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var svc service
 		var log bytes.Buffer
-		e := newEngine(t, Config{Store: NewMemoryStore(), Publisher: &svc, Logger: slog.New(slog.NewTextHandler(&log, nil)), Unread: unread(func(string) (int, error) { panic("at the disco") })})
+		e := newEngine(t, Config{
+			Store: NewMemoryStore(), Publisher: &svc,
+			Logger: slog.New(slog.NewTextHandler(&log, nil)),
+			Unread: unread(func(string) (int, error) { panic("at the disco") }),
+		})
 		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
 		for i := range 3 {
 			handle(t, e, Offline{Account: juliet, Stanza: message(fmt.Sprint(i))})
@@ -229,7 +267,9 @@ func TestHookPanicIsLoggedOnce(t *testing.T) {
 		assert.Equal(t, []HookStatus{{Hook: "UnreadCounter.Unread", Panics: 3}}, e.Hooks())
 		assert.Len(t, svc.published(), 3)
 		assert.Equal(t, 1, strings.Count(log.String(), "level=ERROR"))
-		for _, text := range []string{`hook=UnreadCounter.Unread panic="at the disco"`, "engine_hooks_test.go"} {
+		for _, text := range []string{
+			`hook=UnreadCounter.Unread panic="at the disco"`, "engine_hooks_test.go",
+		} {
 			assert.Contains(t, log.String(), text)
 		}
 	})
@@ -248,7 +288,8 @@ func TestHookHangsForOneAccount(t *testing.T) {
 			return 7, nil
 		})})
 		unread := func(account, id string) int {
-			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone}, Offline{Account: account, Stanza: message(id)})
+			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone},
+				Offline{Account: account, Stanza: message(id)})
 			pass(10 * time.Second)
 			got := svc.published()
 			require.Equal(t, account, got[len(got)-1].Account)
@@ -257,11 +298,14 @@ func TestHookHangsForOneAccount(t *testing.T) {
 		assert.Equal(t, 1, unread(juliet, "m1"))
 		assert.Equal(t, 7, unread("nurse@example.com", "m1"))
 		assert.Equal(t, 2, unread(juliet, "m2"))
-		assert.Equal(t, []HookStatus{{Hook: "UnreadCounter.Unread", Overruns: 1, Skipped: 1, Hanging: 1}}, e.Hooks())
+		assert.Equal(t, []HookStatus{
+			{Hook: "UnreadCounter.Unread", Overruns: 1, Skipped: 1, Hanging: 1},
+		}, e.Hooks())
 		close(free)
 		synctest.Wait()
 		assert.Equal(t, 7, unread(juliet, "m3"))
-		assert.Equal(t, []HookStatus{{Hook: "UnreadCounter.Unread", Overruns: 1, Skipped: 1}}, e.Hooks())
+		assert.Equal(t, []HookStatus{{Hook: "UnreadCounter.Unread", Overruns: 1, Skipped: 1}},
+			e.Hooks())
 		require.NoError(t, e.Close(t.Context()))
 	})
 }
@@ -280,7 +324,8 @@ func TestHookHangsForManyAccounts(t *testing.T) {
 		})})
 		send := func(i int) int {
 			account := fmt.Sprintf("user%03d@example.com", i)
-			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone}, Offline{Account: account, Stanza: message("m1")})
+			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone},
+				Offline{Account: account, Stanza: message("m1")})
 			pass(6 * time.Second)
 			got := svc.published()
 			return got[len(got)-1].Unread
@@ -291,7 +336,9 @@ func TestHookHangsForManyAccounts(t *testing.T) {
 		assert.Equal(t, 7, send(256))
 		assert.Equal(t, 1, send(255))
 		assert.Equal(t, 1, send(257))
-		assert.Equal(t, []HookStatus{{Hook: "UnreadCounter.Unread", Overruns: 256, Skipped: 1, Hanging: 256}}, e.Hooks())
+		assert.Equal(t, []HookStatus{
+			{Hook: "UnreadCounter.Unread", Overruns: 256, Skipped: 1, Hanging: 256},
+		}, e.Hooks())
 		close(free)
 		synctest.Wait()
 		assert.Equal(t, 7, send(258))
@@ -312,7 +359,8 @@ func TestClientID(t *testing.T) {
 		var svc service
 		memory := NewMemoryStore()
 		e := newEngine(t, Config{Publisher: &svc, Store: memory})
-		handle(t, e, SessionOpen{Session: phoneSession, Client: "c1"}, PushEnable{Session: phoneSession, Key: phone}, SessionClose{Session: phoneSession})
+		handle(t, e, SessionOpen{Session: phoneSession, Client: "c1"},
+			PushEnable{Session: phoneSession, Key: phone}, SessionClose{Session: phoneSession})
 		require.NoError(t, e.Close(t.Context()))
 		assert.Equal(t, "c1", stored(t, memory, juliet)[0].Client)
 
@@ -324,7 +372,10 @@ func TestClientID(t *testing.T) {
 		assert.True(t, d.Notifies(), "SessionOpen bound a session with another client ID")
 		again := SessionID{Account: juliet, ID: "s3"}
 		d = handle(t, e, SessionOpen{Session: again, Client: "c1"})
-		assert.Equal(t, []Change{{Key: phone, Kind: ChangeBound, Session: "s3", Rule: RuleClient, Reason: ReasonClientID}}, d.Changes)
+		assert.Equal(t, []Change{
+			{Key: phone, Kind: ChangeBound, Session: "s3", Rule: RuleClient,
+				Reason: ReasonClientID},
+		}, d.Changes)
 		d = handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m2")})
 		assert.Equal(t, ReasonLive, d.Verdicts[0].Reason)
 		d = handle(t, e, HibernationStart{Session: again, Stanzas: []Stanza{message("m2")}})
@@ -354,7 +405,9 @@ func TestResumption(t *testing.T) {
 		play   func(t *testing.T, e *Engine, m Store)
 		want   []advice
 	}{
-		"no event": {play: func(t *testing.T, e *Engine, _ Store) { pass(time.Hour) }, want: []advice{asleep}},
+		"no event": {play: func(t *testing.T, e *Engine, _ Store) {
+			pass(time.Hour)
+		}, want: []advice{asleep}},
 		"plain stanza": {play: func(t *testing.T, e *Engine, _ Store) {
 			handle(t, e, StanzaQueued{Session: phoneSession, Stanza: plain})
 			pass(time.Hour)
@@ -363,10 +416,18 @@ func TestResumption(t *testing.T) {
 			handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m1")})
 			pass(time.Hour)
 		}, want: []advice{asleep, {time.Second, 0, ReasonWoken}}},
-		"resumed":         {play: func(t *testing.T, e *Engine, _ Store) { handle(t, e, HibernationEnd{Session: phoneSession}) }, want: []advice{asleep}},
-		"disabled":        {play: func(t *testing.T, e *Engine, _ Store) { handle(t, e, PushDisable{Session: phoneSession, Key: phone}) }, want: []advice{asleep, {0, 0, ReasonDisabledByUser}}},
-		"revoked":         {play: func(t *testing.T, e *Engine, _ Store) { handle(t, e, AffiliationNone{Account: juliet, Key: phone}) }, want: []advice{asleep, {0, 0, ReasonRevoked}}},
-		"account removed": {play: func(t *testing.T, e *Engine, _ Store) { handle(t, e, AccountRemoved{Account: juliet}) }, want: []advice{asleep, {0, 0, ReasonAccount}}},
+		"resumed": {play: func(t *testing.T, e *Engine, _ Store) {
+			handle(t, e, HibernationEnd{Session: phoneSession})
+		}, want: []advice{asleep}},
+		"disabled": {play: func(t *testing.T, e *Engine, _ Store) {
+			handle(t, e, PushDisable{Session: phoneSession, Key: phone})
+		}, want: []advice{asleep, {0, 0, ReasonDisabledByUser}}},
+		"revoked": {play: func(t *testing.T, e *Engine, _ Store) {
+			handle(t, e, AffiliationNone{Account: juliet, Key: phone})
+		}, want: []advice{asleep, {0, 0, ReasonRevoked}}},
+		"account removed": {play: func(t *testing.T, e *Engine, _ Store) {
+			handle(t, e, AccountRemoved{Account: juliet})
+		}, want: []advice{asleep, {0, 0, ReasonAccount}}},
 		"removed elsewhere": {play: func(t *testing.T, e *Engine, m Store) {
 			remove(t, m, phone)
 			require.NoError(t, e.Refresh(t.Context(), juliet))
@@ -375,7 +436,8 @@ func TestResumption(t *testing.T) {
 			require.NoError(t, m.Update(t.Context(), juliet, phone, Update{Disabled: time.Now()}))
 			require.NoError(t, e.Refresh(t.Context(), juliet))
 		}, want: []advice{asleep, {0, 0, ReasonErrors}}},
-		"evicted": {policy: Policy{MaxRegistrations: 1}, play: func(t *testing.T, e *Engine, _ Store) {
+		"evicted": {policy: Policy{MaxRegistrations: 1}, play: func(t *testing.T, e *Engine,
+			_ Store) {
 			pass(time.Second)
 			handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: node("new")})
 		}, want: []advice{asleep, {time.Second, 0, ReasonLimit}}},
@@ -383,7 +445,9 @@ func TestResumption(t *testing.T) {
 			handle(t, e, Ping{Account: juliet})
 			pass(time.Second)
 		}, want: []advice{asleep, {0, 0, ReasonErrors}}},
-		"negative MaxResume": {policy: Policy{MaxResume: -1}, play: func(t *testing.T, e *Engine, _ Store) {}},
+		"negative MaxResume": {
+			policy: Policy{MaxResume: -1}, play: func(t *testing.T, e *Engine, _ Store) {},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -396,11 +460,15 @@ func TestResumption(t *testing.T) {
 					}
 					return nil
 				}}
-				e := newEngine(t, Config{Publisher: &svc, Store: memory, Policy: c.policy, Resumption: resumption(func(session SessionID, timeout time.Duration, reason Reason) {
-					assert.Equal(t, phoneSession, session)
-					got = append(got, advice{time.Since(began), timeout, reason})
-				})})
-				handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone})
+				e := newEngine(t,
+					Config{Publisher: &svc, Store: memory, Policy: c.policy,
+						Resumption: resumption(func(session SessionID, timeout time.Duration,
+							reason Reason) {
+							assert.Equal(t, phoneSession, session)
+							got = append(got, advice{time.Since(began), timeout, reason})
+						})})
+				handle(t, e, SessionOpen{Session: phoneSession},
+					PushEnable{Session: phoneSession, Key: phone})
 				began = time.Now()
 				handle(t, e, HibernationStart{Session: phoneSession, Stanzas: nil})
 				c.play(t, e, memory)
@@ -429,9 +497,15 @@ func TestWakeBefore(t *testing.T) {
 				var svc service
 				var at []time.Duration
 				began := time.Now()
-				svc.answer = func(n *Notification) error { at = append(at, time.Since(began)); return nil }
-				e := newEngine(t, Config{Publisher: &svc, Policy: Policy{WakeBefore: 2 * time.Minute}})
-				handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone}, HibernationStart{Session: phoneSession, Stanzas: nil})
+				svc.answer = func(n *Notification) error {
+					at = append(at, time.Since(began))
+					return nil
+				}
+				e := newEngine(t,
+					Config{Publisher: &svc, Policy: Policy{WakeBefore: 2 * time.Minute}})
+				handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
+					Session: phoneSession, Key: phone,
+				}, HibernationStart{Session: phoneSession, Stanzas: nil})
 				pass(time.Hour)
 				if c.ev != nil {
 					handle(t, e, c.ev)
@@ -456,22 +530,28 @@ func TestPublisherCallsEngine(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var e *Engine
 		calls := 0
-		e = newEngine(t, Config{Publisher: PublisherFunc(func(ctx context.Context, n *Notification) error {
-			if calls++; calls > 5 {
-				return nil
-			}
-			for _, ev := range []Event{Offline{Account: juliet, Stanza: message(fmt.Sprint("m", calls))}, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone}} {
-				_, err := e.Handle(ctx, ev)
+		e = newEngine(t,
+			Config{Publisher: PublisherFunc(func(ctx context.Context, n *Notification) error {
+				if calls++; calls > 5 {
+					return nil
+				}
+				for _, ev := range []Event{
+					Offline{Account: juliet, Stanza: message(fmt.Sprint("m", calls))},
+					SessionOpen{Session: phoneSession},
+					PushEnable{Session: phoneSession, Key: phone},
+				} {
+					_, err := e.Handle(ctx, ev)
+					assert.NoError(t, err)
+				}
+				st, err := e.Inspect(ctx, juliet)
 				assert.NoError(t, err)
-			}
-			st, err := e.Inspect(ctx, juliet)
-			assert.NoError(t, err)
-			assert.True(t, st.Registrations[0].InFlight)
-			assert.NoError(t, e.Refresh(ctx, juliet))
-			assert.Equal(t, 1, e.Services()[0].InFlight)
-			return nil
-		})})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Ping{Account: juliet})
+				assert.True(t, st.Registrations[0].InFlight)
+				assert.NoError(t, e.Refresh(ctx, juliet))
+				assert.Equal(t, 1, e.Services()[0].InFlight)
+				return nil
+			})})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			Ping{Account: juliet})
 		synctest.Wait()
 		require.NoError(t, e.Close(t.Context()))
 		assert.Equal(t, 6, calls)
@@ -486,7 +566,8 @@ func TestSessionRestored(t *testing.T) {
 		_, err := memory.Enable(t.Context(), Registration{Account: juliet, Key: phone}, 5)
 		require.NoError(t, err)
 		e := newEngine(t, Config{Publisher: &service{}, Store: memory})
-		handle(t, e, SessionRestored{Session: phoneSession, Bound: phone, IsBound: true, Hibernated: true})
+		handle(t, e,
+			SessionRestored{Session: phoneSession, Bound: phone, IsBound: true, Hibernated: true})
 		d := handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m1")})
 		assert.True(t, d.Notifies())
 		_, err = e.Handle(t.Context(), SessionRestored{Session: SessionID{Account: juliet}})
@@ -529,15 +610,20 @@ func TestNilContextDuringHook(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := newEngine(t, Config{Publisher: &service{}, Veto: lateVeto(time.Second)})
 		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
-		go func() { _, _ = e.Handle(context.Background(), Offline{Account: juliet, Stanza: message("m1")}) }()
+		go func() {
+			_, _ = e.Handle(context.Background(), Offline{Account: juliet, Stanza: message("m1")})
+		}()
 		synctest.Wait()
 		var none context.Context
 		began := time.Now()
 		d, err := e.Handle(none, Offline{Account: juliet, Stanza: message("m2")})
 		require.NoError(t, err)
 		assert.Equal(t, ReasonVeto, d.Verdicts[0].Reason)
-		assert.Equal(t, time.Second, time.Since(began), "the calls of VetoStanza did not run in parallel")
-		go func() { _, _ = e.Handle(context.Background(), Offline{Account: juliet, Stanza: message("m1")}) }()
+		assert.Equal(t, time.Second, time.Since(began),
+			"the calls of VetoStanza did not run in parallel")
+		go func() {
+			_, _ = e.Handle(context.Background(), Offline{Account: juliet, Stanza: message("m1")})
+		}()
 		synctest.Wait()
 		st, err := e.Inspect(none, juliet)
 		require.NoError(t, err)
@@ -554,11 +640,19 @@ func TestNilContextDuringHook(t *testing.T) {
 func TestServicesDuringHook(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		svc := &service{}
-		e := newEngine(t, Config{Publisher: svc, Policy: Policy{Expire: time.Hour}, Unread: unread(func(string) (int, error) { time.Sleep(time.Hour); return 1, nil }), HookTimeout: 30 * time.Minute})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
+		e := newEngine(t, Config{
+			Publisher: svc, Policy: Policy{Expire: time.Hour},
+			Unread: unread(func(string) (int, error) {
+				time.Sleep(time.Hour)
+				return 1, nil
+			}), HookTimeout: 30 * time.Minute,
+		})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			Offline{Account: juliet, Stanza: message("m1")})
 		for _, after := range []time.Duration{time.Millisecond, time.Second, 25 * time.Minute} {
 			pass(after)
-			assert.Equal(t, []ServiceStatus{{Service: phone.Service, Waiting: 1}}, e.Services(), after)
+			assert.Equal(t, []ServiceStatus{{Service: phone.Service, Waiting: 1}},
+				e.Services(), after)
 		}
 		pass(5 * time.Minute)
 		assert.Len(t, svc.published(), 1)

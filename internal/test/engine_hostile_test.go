@@ -64,7 +64,10 @@ func (r *reentrant) Update(ctx context.Context, account string, k Key, u Update)
 	return r.MemoryStore.Update(ctx, account, k, u)
 }
 func (r *reentrant) Publish(context.Context, *Notification) error { r.call("Publish"); return nil }
-func (r *reentrant) Unread(context.Context, string) (int, error)  { r.call("Unread"); return 1, nil }
+func (r *reentrant) Unread(context.Context, string) (int, error) {
+	r.call("Unread")
+	return 1, nil
+}
 func (r *reentrant) Elsewhere(context.Context, string) ([]Key, error) {
 	r.call("Elsewhere")
 	return nil, nil
@@ -94,10 +97,12 @@ func (r *reentrant) observer(name string) *Observer {
 func TestHooksCallEngine(t *testing.T) {
 	calls := map[string]func(e *Engine){
 		"event": func(e *Engine) {
-			_, _ = e.Handle(context.Background(), Offline{Account: juliet, Stanza: message("inner")})
+			_, _ = e.Handle(context.Background(),
+				Offline{Account: juliet, Stanza: message("inner")})
 		},
 		"enable": func(e *Engine) {
-			_, _ = e.Handle(context.Background(), PushEnable{Session: SessionID{Account: juliet}, Key: node("inner")})
+			_, _ = e.Handle(context.Background(),
+				PushEnable{Session: SessionID{Account: juliet}, Key: node("inner")})
 		},
 		"inspect": func(e *Engine) {
 			_, _ = e.Inspect(context.Background(), juliet)
@@ -111,12 +116,19 @@ func TestHooksCallEngine(t *testing.T) {
 			_ = e.Close(ctx)
 		},
 	}
-	for _, in := range []string{"List", "Enable", "Remove", "Update", "Publish", "Unread", "Elsewhere", "Chat", "VetoStanza", "VetoPublish", "ResumeTimeout", "Observer", "Quick"} {
+	for _, in := range []string{
+		"List", "Enable", "Remove", "Update", "Publish", "Unread", "Elsewhere", "Chat",
+		"VetoStanza", "VetoPublish", "ResumeTimeout", "Observer", "Quick",
+	} {
 		for name, with := range calls {
 			t.Run(in+" calls "+name, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					r := &reentrant{MemoryStore: NewMemoryStore(), in: in, with: with}
-					e := newEngine(t, Config{Publisher: r, Store: struct{ Store }{r}, Unread: r, Liveness: r, Chats: r, Veto: r, Resumption: r, Observer: Observers(r.observer("Observer"), r.observer("Quick"))})
+					e := newEngine(t, Config{
+						Publisher: r, Store: struct{ Store }{r}, Unread: r, Liveness: r, Chats: r,
+						Veto: r, Resumption: r,
+						Observer: Observers(r.observer("Observer"), r.observer("Quick")),
+					})
 					r.e.Store(e)
 					do := func(ev Event) {
 						began := time.Now()
@@ -185,7 +197,8 @@ func TestEndedContext(t *testing.T) {
 		pass(time.Second)
 		handle(t, e, Offline{Account: juliet, Stanza: message("m3")})
 		pass(time.Second)
-		assert.Len(t, svc.published(), 4, "want the phone and the new tablet notified after Refresh")
+		assert.Len(t, svc.published(), 4,
+			"want the phone and the new tablet notified after Refresh")
 		require.NoError(t, e.Close(t.Context()))
 		assert.NoError(t, e.Close(ended), "Close failed on a closed Engine")
 	})
@@ -206,7 +219,12 @@ func TestCloseDuringHandle(t *testing.T) {
 				for j := 0; ; j++ {
 					name := fmt.Sprintf("user%d@example.com", j%50)
 					s := SessionID{Account: name, ID: fmt.Sprint("s", i)}
-					for _, ev := range []Event{SessionOpen{Session: s}, PushEnable{Session: s, Key: phone}, HibernationStart{Session: s, Stanzas: nil}, Offline{Account: name, Stanza: message(fmt.Sprint(i, "-", j))}, SessionClose{Session: s}} {
+					for _, ev := range []Event{
+						SessionOpen{Session: s}, PushEnable{Session: s, Key: phone},
+						HibernationStart{Session: s, Stanzas: nil}, Offline{
+							Account: name, Stanza: message(fmt.Sprint(i, "-", j)),
+						}, SessionClose{Session: s},
+					} {
 						if _, err := e.Handle(context.Background(), ev); err != nil {
 							assert.ErrorIs(t, err, ErrClosed)
 							refused.Add(1)
@@ -252,19 +270,28 @@ func TestStoreListsWrongRegistrations(t *testing.T) {
 		want int
 	}{
 		"registrations of other accounts": {func(string) []Registration {
-			return []Registration{{Account: "romeo@example.com", Key: phone}, mine, {Account: "", Key: phone}}
+			return []Registration{
+				{Account: "romeo@example.com", Key: phone}, mine, {Account: "", Key: phone},
+			}
 		}, 1},
 		"duplicates": {func(string) []Registration {
 			return []Registration{mine, mine, mine, {Account: juliet, Key: phone, Client: "x"}}
 		}, 1},
 		"unsorted": {func(string) []Registration {
-			return []Registration{{Account: juliet, Key: node("z")}, mine, {Account: juliet, Key: node("a")}}
+			return []Registration{
+				{Account: juliet, Key: node("z")}, mine, {Account: juliet, Key: node("a")},
+			}
 		}, 3},
-		"registration without service": {func(string) []Registration { return []Registration{{Account: juliet, Key: Key{Node: "n"}}, mine} }, 1},
+		"registration without service": {func(string) []Registration {
+			return []Registration{{Account: juliet, Key: Key{Node: "n"}}, mine}
+		}, 1},
 		"200,000 registrations": {func(string) []Registration {
 			rs := make([]Registration, 200_000)
 			for i := range rs {
-				rs[i] = Registration{Account: juliet, Key: node(fmt.Sprintf("n%07d", i)), Enabled: time.Unix(int64(i), 0)}
+				rs[i] = Registration{
+					Account: juliet, Key: node(fmt.Sprintf("n%07d", i)),
+					Enabled: time.Unix(int64(i), 0),
+				}
 			}
 			return rs
 		}, 256},
@@ -278,7 +305,8 @@ func TestStoreListsWrongRegistrations(t *testing.T) {
 			assert.Len(t, d.Verdicts, c.want)
 			for _, v := range d.Verdicts {
 				assert.True(t, v.Notify)
-				assert.True(t, c.want < 256 || v.Node >= "n0199744", "%s was notified, but is not among the newest 256", v.Node)
+				assert.True(t, c.want < 256 || v.Node >= "n0199744",
+					"%s was notified, but is not among the newest 256", v.Node)
 			}
 			d = handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
 			assert.False(t, d.Notifies())
@@ -296,10 +324,16 @@ func TestIdleEngineHasNoGoroutines(t *testing.T) {
 	}
 	var all []*Engine
 	make1 := func() {
-		e, err := New(Config{Host: "example.com", Publisher: PublisherFunc(accept), Observer: &Observer{Quick: true, Decided: func(uint64, time.Time, Event, *Decision, time.Duration) {}}})
+		e, err := New(Config{
+			Host: "example.com", Publisher: PublisherFunc(accept), Observer: &Observer{
+				Quick: true, Decided: func(uint64, time.Time, Event, *Decision, time.Duration) {},
+			},
+		})
 		require.NoError(t, err)
 		all = append(all, e)
-		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone}, HibernationStart{Session: phoneSession, Stanzas: []Stanza{message("m1")}})
+		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
+			Session: phoneSession, Key: phone,
+		}, HibernationStart{Session: phoneSession, Stanzas: []Stanza{message("m1")}})
 		for parts(e)["operations"] > 0 {
 			runtime.Gosched()
 		}
@@ -329,14 +363,17 @@ type incomparable struct {
 // TestNewRefusesSharedKeeper passes the same Keeper to a second Engine. New
 // must refuse that while the first Engine could send the same notifications.
 func TestNewRefusesSharedKeeper(t *testing.T) {
-	down := PublisherFunc(func(context.Context, *Notification) error { return errors.New("no route") })
+	down := PublisherFunc(func(context.Context, *Notification) error {
+		return errors.New("no route")
+	})
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	waits := func(t *testing.T, cfg Config) *Engine {
 		cfg.Host, cfg.Publisher, cfg.Keep = "example.com", down, KeepAll
 		e, err := New(cfg)
 		require.NoError(t, err)
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			Offline{Account: juliet, Stanza: message("m1")})
 		return e
 	}
 	t.Run("refused until Close", func(t *testing.T) {
@@ -347,7 +384,8 @@ func TestNewRefusesSharedKeeper(t *testing.T) {
 			second, err := New(Config{Host: "example.com", Publisher: svc, Store: store})
 			require.ErrorContains(t, err, "close that Engine first")
 			require.Nil(t, second)
-			require.NoError(t, first.Close(t.Context()), "Close failed, although the Store keeps the notification")
+			require.NoError(t, first.Close(t.Context()),
+				"Close failed, although the Store keeps the notification")
 			second = newEngine(t, Config{Publisher: svc, Store: store})
 			pass(10 * time.Minute) // longer than the delay of a retry
 			assert.Len(t, svc.published(), 1)
@@ -360,7 +398,10 @@ func TestNewRefusesSharedKeeper(t *testing.T) {
 		})
 	})
 	t.Run("Stores that cannot be checked", func(t *testing.T) {
-		for name, store := range map[string]Store{"no Keeper": struct{ Store }{NewMemoryStore()}, "incomparable": incomparable{MemoryStore: NewMemoryStore()}} {
+		for name, store := range map[string]Store{
+			"no Keeper":    struct{ Store }{NewMemoryStore()},
+			"incomparable": incomparable{MemoryStore: NewMemoryStore()},
+		} {
 			first := waits(t, Config{Store: store})
 			second, err := New(Config{Host: "example.com", Publisher: &service{}, Store: store})
 			require.NoError(t, err, name)
@@ -372,7 +413,8 @@ func TestNewRefusesSharedKeeper(t *testing.T) {
 		store := NewMemoryStore()
 		_, err := New(Config{Store: store})
 		require.ErrorContains(t, err, "Publisher")
-		require.NoError(t, newEngine(t, Config{Publisher: down, Store: store}).Close(t.Context()), "Close failed after New had refused the Config")
+		require.NoError(t, newEngine(t, Config{Publisher: down, Store: store}).Close(t.Context()),
+			"Close failed after New had refused the Config")
 	})
 	t.Run("garbage collected", func(t *testing.T) { // the host neither uses nor closes the Engine
 		if testing.Short() {
@@ -399,7 +441,8 @@ func TestHandleCopiesSlices(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory, svc, away := NewMemoryStore(), &service{}, make(chan struct{})
 		keep(t, memory, juliet, phone, node("other"))
-		store := &hookedStore{Store: memory, before: func(_ context.Context, method, _ string) error {
+		store := &hookedStore{Store: memory, before: func(_ context.Context,
+			method, _ string) error {
 			if method == "List" {
 				<-away
 			}
@@ -414,7 +457,8 @@ func TestHandleCopiesSlices(t *testing.T) {
 			require.Equal(t, ReasonDeferred, d.Reason, ev.Name())
 		}
 		handle(t, e, SessionRestored{Session: phoneSession, Bound: phone, IsBound: true})
-		stanzas, ids, keys := []Stanza{message("m1"), message("m2")}, []string{"m1", "m2"}, []Key{node("other")}
+		stanzas, ids, keys := []Stanza{message("m1"), message("m2")}, []string{"m1", "m2"},
+			[]Key{node("other")}
 		raise(AckDelayed{Session: phoneSession, Stanzas: stanzas})
 		clear(stanzas)
 		raise(Acknowledged{Session: phoneSession, IDs: ids})
@@ -434,24 +478,35 @@ func TestHandleCopiesSlices(t *testing.T) {
 // Engine must not change them.
 func TestStoreSlicesAreNotModified(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		rs := []Registration{{Account: "romeo@example.com", Key: phone}, {Account: juliet, Key: node("z")}, {Account: juliet}, {Account: juliet, Key: phone, Enabled: newYear}}
+		rs := []Registration{
+			{Account: "romeo@example.com", Key: phone}, {Account: juliet, Key: node("z")},
+			{Account: juliet}, {Account: juliet, Key: phone, Enabled: newYear},
+		}
 		for i := range 300 {
 			rs = append(rs, Registration{Account: juliet, Key: node(fmt.Sprint(i))})
 		}
 		before := slices.Clone(rs)
-		store := &hookedStore{Store: NewMemoryStore(), lists: func(string, []Registration) []Registration { return rs }, before: func(_ context.Context, method, _ string) error {
-			if method == "Update" {
-				return errFault
-			}
-			return nil
-		}}
-		e := newEngine(t, Config{Store: store, Publisher: PublisherFunc(func(context.Context, *Notification) error { return &ReplyError{Type: "cancel", Condition: "gone"} })})
+		store := &hookedStore{Store: NewMemoryStore(),
+			lists: func(string, []Registration) []Registration {
+				return rs
+			}, before: func(_ context.Context, method, _ string) error {
+				if method == "Update" {
+					return errFault
+				}
+				return nil
+			}}
+		e := newEngine(t, Config{
+			Store: store, Publisher: PublisherFunc(func(context.Context, *Notification) error {
+				return &ReplyError{Type: "cancel", Condition: "gone"}
+			}),
+		})
 		handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
 		pass(time.Second)
 		require.NoError(t, e.Refresh(t.Context(), juliet))
 		st, err := e.Inspect(t.Context(), juliet)
 		require.NoError(t, err)
-		assert.NotZero(t, st.Registrations[0].Health.Disabled, "Refresh discarded a change that the Store had failed to write")
+		assert.NotZero(t, st.Registrations[0].Health.Disabled,
+			"Refresh discarded a change that the Store had failed to write")
 		assert.Equal(t, before, rs)
 		ended, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
@@ -469,11 +524,16 @@ func TestEnableBeforeOpen(t *testing.T) {
 		e := newEngine(t, Config{Publisher: &service{}})
 		d := handle(t, e, PushEnable{Session: phoneSession, Key: phone})
 		require.Len(t, d.Changes, 2)
-		assert.Equal(t, Change{Key: phone, Kind: ChangeUnbound, Session: phoneSession.ID, Rule: RuleBind, Reason: ReasonUnknownSession}, d.Changes[1])
+		assert.Equal(t, Change{
+			Key: phone, Kind: ChangeUnbound, Session: phoneSession.ID, Rule: RuleBind,
+			Reason: ReasonUnknownSession,
+		}, d.Changes[1])
 		handle(t, e, SessionOpen{Session: phoneSession, JID: juliet + "/phone"})
 		d = handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m1")})
 		assert.Equal(t, ReasonNoSession, d.Verdicts[0].Reason)
-		d = handle(t, e, SessionRestored{Session: phoneSession, JID: juliet + "/phone", Bound: phone, IsBound: true})
+		d = handle(t, e, SessionRestored{
+			Session: phoneSession, JID: juliet + "/phone", Bound: phone, IsBound: true,
+		})
 		assert.Equal(t, ChangeBound, d.Changes[0].Kind)
 		d = handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m2")})
 		assert.Equal(t, ReasonLive, d.Verdicts[0].Reason)

@@ -22,16 +22,23 @@ func TestSeenAfterRestart(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var svc service
 				store := NewMemoryStore()
-				start := func() *Engine { return newEngine(t, Config{Publisher: &svc, Store: store, Keep: mode}) }
+				start := func() *Engine {
+					return newEngine(t, Config{Publisher: &svc, Store: store, Keep: mode})
+				}
 				e := start()
-				handle(t, e, SessionOpen{Session: phoneSession, JID: juliet + "/phone"}, PushEnable{Session: phoneSession, Key: phone},
-					HibernationStart{Session: phoneSession}, StanzaQueued{Session: phoneSession, Stanza: message("m1")})
+				handle(t, e, SessionOpen{Session: phoneSession, JID: juliet + "/phone"},
+					PushEnable{Session: phoneSession, Key: phone},
+					HibernationStart{Session: phoneSession},
+					StanzaQueued{Session: phoneSession, Stanza: message("m1")})
 				pass(time.Minute)
 				require.Len(t, svc.published(), 1)
 				require.NoError(t, e.Close(t.Context()))
 
 				e = start()
-				handle(t, e, SessionRestored{Session: phoneSession, JID: juliet + "/phone", Bound: phone, IsBound: true, Hibernated: true})
+				handle(t, e, SessionRestored{
+					Session: phoneSession, JID: juliet + "/phone", Bound: phone, IsBound: true,
+					Hibernated: true,
+				})
 				d := handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m1")})
 				assert.Equal(t, ReasonSeen, d.Verdicts[0].Reason)
 				d = handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m2")})
@@ -65,7 +72,8 @@ func TestCloseKeepLimit(t *testing.T) {
 		for i := range 12_000 {
 			account := fmt.Sprintf("user%d@example.com", i)
 			s := SessionID{Account: account, ID: "s"}
-			handle(t, e, SessionOpen{Session: s}, PushEnable{Session: s, Key: phone}, HibernationStart{Session: s}, StanzaQueued{Session: s, Stanza: message("m1")})
+			handle(t, e, SessionOpen{Session: s}, PushEnable{Session: s, Key: phone},
+				HibernationStart{Session: s}, StanzaQueued{Session: s, Stanza: message("m1")})
 		}
 		pass(time.Minute)
 		began := time.Now()

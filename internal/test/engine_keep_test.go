@@ -27,12 +27,14 @@ func TestIdleAccountsAreForgotten(t *testing.T) {
 		reads := 0
 		memory := NewMemoryStore()
 		keep(t, memory, juliet, phone)
-		e := newEngine(t, Config{Publisher: &service{}, Store: &hookedStore{Store: memory, before: func(_ context.Context, m, account string) error {
-			if m == "List" && account == juliet {
-				reads++
-			}
-			return nil
-		}}})
+		e := newEngine(t,
+			Config{Publisher: &service{}, Store: &hookedStore{Store: memory,
+				before: func(_ context.Context, m, account string) error {
+					if m == "List" && account == juliet {
+						reads++
+					}
+					return nil
+				}}})
 		read := func(want int, evs ...Event) {
 			t.Helper()
 			before := reads
@@ -41,7 +43,9 @@ func TestIdleAccountsAreForgotten(t *testing.T) {
 			assert.Equal(t, want, reads-before)
 		}
 		read(0, SessionClose{Session: phoneSession}, SessionClose{Session: phoneSession})
-		read(1, Offline{Account: juliet, Stanza: message("m1")}, Offline{Account: juliet, Stanza: message("m1")}, Offline{Account: juliet, Stanza: message("m2")})
+		read(1, Offline{Account: juliet, Stanza: message("m1")}, Offline{
+			Account: juliet, Stanza: message("m1"),
+		}, Offline{Account: juliet, Stanza: message("m2")})
 		pass(9 * time.Minute)
 		read(0, Offline{Account: juliet, Stanza: message("m1")})
 		pass(9 * time.Minute)
@@ -58,7 +62,8 @@ func TestIdleAccountsAreForgotten(t *testing.T) {
 		// Other accounts in the same shard have no effect on that.
 		for i := range 300 {
 			account := fmt.Sprintf("user%d@example.com", i)
-			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone}, Offline{Account: account, Stanza: message("m1")})
+			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone},
+				Offline{Account: account, Stanza: message("m1")})
 			pass(time.Second)
 		}
 		keep(t, memory, juliet, phone)
@@ -73,11 +78,21 @@ func TestIdleAccountsAreForgotten(t *testing.T) {
 // the Engine does not know.
 func TestHandleUnknownSession(t *testing.T) {
 	e := newEngine(t, Config{Publisher: &service{}})
-	for _, ev := range []Event{SessionClose{Session: phoneSession}, AckDelayed{Session: phoneSession, Stanzas: []Stanza{message("m1")}}, HibernationStart{Session: phoneSession, Stanzas: nil}, StanzaQueued{Session: phoneSession, Stanza: message("m1")}, HibernationEnd{Session: phoneSession}} {
+	for _, ev := range []Event{
+		SessionClose{Session: phoneSession}, AckDelayed{
+			Session: phoneSession, Stanzas: []Stanza{message("m1")},
+		}, HibernationStart{Session: phoneSession, Stanzas: nil}, StanzaQueued{
+			Session: phoneSession, Stanza: message("m1"),
+		}, HibernationEnd{Session: phoneSession},
+	} {
 		d := handle(t, e, ev)
 		assert.Equal(t, ReasonUnknownSession, d.Reason, ev.Name())
 	}
-	for _, ev := range []Event{ArchiveAdded{Account: juliet, Stanza: message("m1")}, Offline{Account: juliet, Stanza: message("m1")}, RoomMessage{Account: juliet, Stanza: message("m1")}, Ping{Account: juliet}} {
+	for _, ev := range []Event{
+		ArchiveAdded{Account: juliet, Stanza: message("m1")}, Offline{
+			Account: juliet, Stanza: message("m1"),
+		}, RoomMessage{Account: juliet, Stanza: message("m1")}, Ping{Account: juliet},
+	} {
 		d := handle(t, e, ev)
 		assert.Equal(t, ReasonNoRegistration, d.Reason, ev.Name())
 	}
@@ -87,7 +102,9 @@ func TestHandleUnknownSession(t *testing.T) {
 // TestCloseDuringRead closes the Engine while registrations are being read. The
 // event must be decided if there is enough time.
 func TestCloseDuringRead(t *testing.T) {
-	for wait, published := range map[time.Duration]int{20 * time.Second: 1, 2 * time.Second: 0, 8 * time.Second: 0} {
+	for wait, published := range map[time.Duration]int{
+		20 * time.Second: 1, 2 * time.Second: 0, 8 * time.Second: 0,
+	} {
 		t.Run(wait.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				memory := NewMemoryStore()
@@ -95,8 +112,17 @@ func TestCloseDuringRead(t *testing.T) {
 				var svc service
 				decided := 0
 				e := newEngine(t, Config{
-					Publisher: &svc, Store: &hookedStore{Store: memory, before: func(context.Context, string, string) error { time.Sleep(10 * time.Second); return nil }},
-					Observer: &Observer{Decided: func(uint64, time.Time, Event, *Decision, time.Duration) { decided++ }},
+					Publisher: &svc, Store: &hookedStore{
+						Store: memory, before: func(context.Context, string, string) error {
+							time.Sleep(10 * time.Second)
+							return nil
+						},
+					},
+					Observer: &Observer{
+						Decided: func(uint64, time.Time, Event, *Decision, time.Duration) {
+							decided++
+						},
+					},
 				})
 				var wg sync.WaitGroup
 				refused := false
@@ -116,12 +142,14 @@ func TestCloseDuringRead(t *testing.T) {
 				err := e.Close(ctx)
 				assert.LessOrEqual(t, time.Since(began), wait)
 				wg.Wait()
-				assert.LessOrEqual(t, time.Since(began), wait, "Handle returned after the deadline of Close")
+				assert.LessOrEqual(t, time.Since(began), wait,
+					"Handle returned after the deadline of Close")
 				assert.Len(t, svc.published(), published)
 				if published == 0 && !refused {
 					var unsent *UnsentError
 					require.ErrorAs(t, err, &unsent)
-					assert.Equal(t, []Event{Offline{Account: juliet, Stanza: message("m1")}}, unsent.Undecided)
+					assert.Equal(t, []Event{Offline{Account: juliet, Stanza: message("m1")}},
+						unsent.Undecided)
 				} else {
 					assert.NoError(t, err)
 				}
@@ -139,13 +167,16 @@ func TestCloseDoesNotReadIdleAccounts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		down := on()
 		down.Store(false)
-		e := newEngine(t, Config{Publisher: &service{}, Store: &hookedStore{Store: NewMemoryStore(), before: func(context.Context, string, string) error {
-			if down.Load() {
-				return errFault
-			}
-			return nil
-		}}})
-		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone})
+		e := newEngine(t,
+			Config{Publisher: &service{}, Store: &hookedStore{Store: NewMemoryStore(),
+				before: func(context.Context, string, string) error {
+					if down.Load() {
+						return errFault
+					}
+					return nil
+				}}})
+		handle(t, e, SessionOpen{Session: phoneSession},
+			PushEnable{Session: phoneSession, Key: phone})
 		synctest.Wait()
 		down.Store(true)
 		_, err := e.Handle(t.Context(), PushEnable{Session: phoneSession, Key: node("new")})
@@ -161,21 +192,25 @@ func TestCloseDoesNotReadIdleAccounts(t *testing.T) {
 func TestConcurrentPushEnable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := NewMemoryStore()
-		e := newEngine(t, Config{Publisher: &service{}, Store: &hookedStore{Store: memory, before: func(_ context.Context, m, _ string) error {
-			if m == "Enable" {
-				time.Sleep(10 * time.Second)
-			}
-			return nil
-		}}})
+		e := newEngine(t, Config{Publisher: &service{},
+			Store: &hookedStore{Store: memory, before: func(_ context.Context, m, _ string) error {
+				if m == "Enable" {
+					time.Sleep(10 * time.Second)
+				}
+				return nil
+			}}})
 		handle(t, e, SessionOpen{Session: phoneSession})
 		var wg sync.WaitGroup
 		var order []int
 		var mu sync.Mutex
-		for i, limit := range []time.Duration{time.Hour, time.Second, time.Hour, 10 * time.Second, time.Hour} {
+		for i, limit := range []time.Duration{
+			time.Hour, time.Second, time.Hour, 10 * time.Second, time.Hour,
+		} {
 			wg.Go(func() {
 				ctx, cancel := context.WithTimeout(t.Context(), limit)
 				defer cancel()
-				_, err := e.Handle(ctx, PushEnable{Session: phoneSession, Key: node(fmt.Sprint("n", i))})
+				_, err := e.Handle(ctx,
+					PushEnable{Session: phoneSession, Key: node(fmt.Sprint("n", i))})
 				mu.Lock()
 				defer mu.Unlock()
 				if err == nil {
@@ -221,7 +256,8 @@ func TestManyServices(t *testing.T) {
 				if i%100 == 0 {
 					k.Node = "busy"
 				}
-				handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: k}, Ping{Account: account})
+				handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: k},
+					Ping{Account: account})
 			}
 			synctest.Wait()
 		}
@@ -231,7 +267,8 @@ func TestManyServices(t *testing.T) {
 		for _, s := range known {
 			working += s.InFlight + s.Waiting
 		}
-		assert.Equal(t, 2*services/100, working, "Services() must list all services with notifications")
+		assert.Equal(t, 2*services/100, working,
+			"Services() must list all services with notifications")
 		assert.Len(t, svc.published(), 2*services-services/100)
 		pass(time.Hour)
 		assert.Len(t, svc.published(), 2*services)
@@ -289,8 +326,10 @@ func TestCloseDuringKeep(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				memory := NewMemoryStore()
-				e := newEngine(t, Config{Publisher: c.publish, Store: memory, Policy: Policy{Expire: time.Hour}})
-				handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
+				e := newEngine(t,
+					Config{Publisher: c.publish, Store: memory, Policy: Policy{Expire: time.Hour}})
+				handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+					Offline{Account: juliet, Stanza: message("m1")})
 				pass(10 * time.Second)
 				handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
 				synctest.Wait()
@@ -302,7 +341,8 @@ func TestCloseDuringKeep(t *testing.T) {
 				}
 				assert.Equal(t, c.left, left)
 				svc := &service{}
-				next := newEngine(t, Config{Publisher: svc, Store: memory, Policy: Policy{Expire: time.Hour}})
+				next := newEngine(t,
+					Config{Publisher: svc, Store: memory, Policy: Policy{Expire: time.Hour}})
 				pass(10 * time.Minute)
 				stanzas := 0
 				for _, n := range svc.published() {
@@ -338,11 +378,17 @@ func TestKeepModes(t *testing.T) {
 				}}
 				var got []string
 				tells.tell = func(state []byte) error {
-					got = append(got, time.Since(began).Round(100*time.Millisecond).String()+map[bool]string{true: " forgotten", false: " kept"}[state == nil])
+					got = append(got, time.Since(began).Round(100*time.Millisecond).String()+
+						map[bool]string{true: " forgotten", false: " kept"}[state == nil])
 					return nil
 				}
-				e := newEngine(t, Config{Publisher: &svc, Store: tells, Keep: mode, Policy: Policy{RetryMin: time.Hour, RetryMax: time.Hour, Expire: 24 * time.Hour}})
-				handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
+				e := newEngine(t, Config{
+					Publisher: &svc, Store: tells, Keep: mode, Policy: Policy{
+						RetryMin: time.Hour, RetryMax: time.Hour, Expire: 24 * time.Hour,
+					},
+				})
+				handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+					Offline{Account: juliet, Stanza: message("m1")})
 				pass(10400 * time.Millisecond)
 				handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
 				pass(10 * time.Second)
@@ -374,13 +420,20 @@ func TestKeepDuringDecision(t *testing.T) {
 			assert.NotNil(t, state)
 			return nil
 		}}
-		host := &directory{chat: func(string) (ChatInfo, error) { time.Sleep(3 * time.Second); return ChatInfo{}, nil }}
+		host := &directory{chat: func(string) (ChatInfo, error) {
+			time.Sleep(3 * time.Second)
+			return ChatInfo{}, nil
+		}}
 		e := newEngine(t, Config{
-			Publisher: PublisherFunc(func(context.Context, *Notification) error { return errors.New("no route") }), Store: tells, Keep: KeepAll, Chats: host, Policy: Policy{RetryMin: time.Hour, RetryMax: time.Hour},
+			Publisher: PublisherFunc(func(context.Context, *Notification) error {
+				return errors.New("no route")
+			}), Store: tells, Keep: KeepAll, Chats: host,
+			Policy: Policy{RetryMin: time.Hour, RetryMax: time.Hour},
 		})
 		direct := message("m1")
 		direct.Info = &ChatInfo{} // so that the host is not asked
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: direct})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			Offline{Account: juliet, Stanza: direct})
 		pass(500 * time.Millisecond)
 		handle(t, e, RoomMessage{Account: juliet, Stanza: room("r1", "hi")})
 		pass(2 * time.Second)
@@ -397,7 +450,10 @@ func TestKeepDuringDecision(t *testing.T) {
 // written to the Store. Then it must not be written at all.
 func TestKeepSkipsSentNotifications(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		tells := &tellingKeeper{MemoryStore: NewMemoryStore(), tell: func([]byte) error { t.Error("Keep was called, although the notification was sent in time"); return nil }}
+		tells := &tellingKeeper{MemoryStore: NewMemoryStore(), tell: func([]byte) error {
+			t.Error("Keep was called, although the notification was sent in time")
+			return nil
+		}}
 		svc := service{answer: func(n *Notification) error {
 			time.Sleep(100 * time.Millisecond)
 			if n.Try == 1 {
@@ -405,8 +461,10 @@ func TestKeepSkipsSentNotifications(t *testing.T) {
 			}
 			return nil
 		}}
-		e := newEngine(t, Config{Publisher: &svc, Store: tells, Policy: Policy{RetryMin: time.Second}})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
+		e := newEngine(t,
+			Config{Publisher: &svc, Store: tells, Policy: Policy{RetryMin: time.Second}})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			Offline{Account: juliet, Stanza: message("m1")})
 		pass(1800 * time.Millisecond)
 		handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
 		pass(time.Hour)
@@ -462,8 +520,11 @@ func TestKeepRetries(t *testing.T) {
 				}
 				return nil
 			}}
-			e := newEngine(t, Config{Publisher: &svc, Store: tells, Keep: KeepAll, Policy: Policy{RetryMin: time.Minute}})
-			handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
+			e := newEngine(t, Config{
+				Publisher: &svc, Store: tells, Keep: KeepAll, Policy: Policy{RetryMin: time.Minute},
+			})
+			handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+				Offline{Account: juliet, Stanza: message("m1")})
 			pass(3 * time.Second)
 			down.Store(false)
 			pass(24 * time.Hour)
@@ -488,9 +549,14 @@ func TestKeptErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := NewMemoryStore()
 		nurse := "nurse@example.com"
-		e := newEngine(t, Config{Publisher: PublisherFunc(func(context.Context, *Notification) error { return errors.New("no route") }), Store: memory})
+		e := newEngine(t, Config{
+			Publisher: PublisherFunc(func(context.Context, *Notification) error {
+				return errors.New("no route")
+			}), Store: memory,
+		})
 		for _, account := range []string{juliet, nurse} {
-			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone}, Offline{Account: account, Stanza: message("m1")})
+			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone},
+				Offline{Account: account, Stanza: message("m1")})
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
@@ -499,15 +565,20 @@ func TestKeptErrors(t *testing.T) {
 
 		var svc service
 		log := &lines{level: slog.LevelWarn}
-		e = newEngine(t, Config{Publisher: &svc, Store: &brokenKeeper{MemoryStore: memory, times: 2}, Logger: slog.New(log)})
+		e = newEngine(t, Config{
+			Publisher: &svc, Store: &brokenKeeper{MemoryStore: memory, times: 2},
+			Logger: slog.New(log),
+		})
 		pass(10 * time.Minute)
 		got := svc.published()
 		require.Len(t, got, 2)
 		assert.NotEqual(t, got[0].Account, got[1].Account)
 		require.Len(t, log.got, 3)
-		assert.Equal(t, "WARN stored notifications cannot be read  error="+errFault.Error(), log.got[0])
+		assert.Equal(t, "WARN stored notifications cannot be read  error="+errFault.Error(),
+			log.got[0])
 		assert.Equal(t, log.got[0], log.got[1])
-		assert.Contains(t, log.got[2], "WARN stored notifications of an account cannot be read spoiled error=")
+		assert.Contains(t, log.got[2],
+			"WARN stored notifications of an account cannot be read spoiled error=")
 		closeAtOnce(t, e)
 	})
 }
@@ -560,9 +631,12 @@ func (k *lateKeeper) Kept(ctx context.Context) iter.Seq2[Kept, error] {
 func kept(t *testing.T) *MemoryStore {
 	memory := NewMemoryStore()
 	e := newEngine(t, Config{
-		Publisher: PublisherFunc(func(context.Context, *Notification) error { return errors.New("no route") }), Store: memory, Policy: Policy{RetryMin: time.Second, RetryMax: time.Second},
+		Publisher: PublisherFunc(func(context.Context, *Notification) error {
+			return errors.New("no route")
+		}), Store: memory, Policy: Policy{RetryMin: time.Second, RetryMax: time.Second},
 	})
-	handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: message("kept")})
+	handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+		Offline{Account: juliet, Stanza: message("kept")})
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
 	require.NoError(t, e.Close(ctx))
@@ -576,18 +650,24 @@ func TestKeptIsSlow(t *testing.T) {
 	for late, want := range map[time.Duration]int{time.Second: 2, 40 * time.Second: 1} {
 		synctest.Test(t, func(t *testing.T) {
 			var svc service
-			e := newEngine(t, Config{Publisher: &svc, Store: &lateKeeper{MemoryStore: kept(t), late: late}})
+			e := newEngine(t,
+				Config{Publisher: &svc, Store: &lateKeeper{MemoryStore: kept(t), late: late}})
 			handle(t, e, SessionOpen{Session: phoneSession})
 			time.Sleep(late / 2)
 			var decided sync.WaitGroup
-			decided.Go(func() { _, _ = e.Handle(context.Background(), Offline{Account: juliet, Stanza: message("new")}) })
+			decided.Go(func() {
+				_, _ = e.Handle(context.Background(),
+					Offline{Account: juliet, Stanza: message("new")})
+			})
 			pass(late)
 			decided.Wait()
 			pass(time.Minute)
 			require.Len(t, svc.published(), 1)
 			assert.Equal(t, want, svc.published()[0].Count)
-			handle(t, e, PushEnable{Session: phoneSession, Key: phone}, ArchiveAdded{Account: juliet, Stanza: message("m2")})
-			d := handle(t, e, HibernationStart{Session: phoneSession, Stanzas: []Stanza{message("m2")}})
+			handle(t, e, PushEnable{Session: phoneSession, Key: phone},
+				ArchiveAdded{Account: juliet, Stanza: message("m2")})
+			d := handle(t, e,
+				HibernationStart{Session: phoneSession, Stanzas: []Stanza{message("m2")}})
 			assert.True(t, d.Notifies())
 			handle(t, e, SessionClose{Session: phoneSession})
 			pass(time.Hour)
@@ -601,7 +681,10 @@ func TestKeptIsSlow(t *testing.T) {
 func TestCloseDuringKept(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &lines{level: slog.LevelWarn}
-		e := newEngine(t, Config{Publisher: &service{}, Store: &lateKeeper{MemoryStore: kept(t), ends: true}, Logger: slog.New(log)})
+		e := newEngine(t, Config{
+			Publisher: &service{}, Store: &lateKeeper{MemoryStore: kept(t), ends: true},
+			Logger: slog.New(log),
+		})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		require.NoError(t, e.Close(ctx))
@@ -619,7 +702,8 @@ func TestKeepClearsStoreAway(t *testing.T) {
 		e := newEngine(t, Config{Publisher: &svc, Keep: KeepAll, Store: &struct {
 			hookedStore
 			Keeper
-		}{hookedStore{Store: NewMemoryStore(), before: func(_ context.Context, method, account string) error {
+		}{hookedStore{Store: NewMemoryStore(), before: func(_ context.Context,
+			method, account string) error {
 			if account != juliet && down.Load() {
 				return errFault
 			}

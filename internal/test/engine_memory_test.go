@@ -120,8 +120,13 @@ func (c *chaos) Contact(ctx context.Context, _, _ string) (bool, error) { return
 func (c *chaos) Chat(ctx context.Context, _, _ string) (ChatInfo, error) {
 	return ChatInfo{}, c.call(ctx)
 }
-func (c *chaos) VetoPublish(ctx context.Context, _ *Notification) string { _ = c.call(ctx); return "" }
-func (c *chaos) ResumeTimeout(SessionID, time.Duration, Reason)          { _ = c.call(context.Background()) }
+func (c *chaos) VetoPublish(ctx context.Context, _ *Notification) string {
+	_ = c.call(ctx)
+	return ""
+}
+func (c *chaos) ResumeTimeout(SessionID, time.Duration, Reason) {
+	_ = c.call(context.Background())
+}
 func (c *chaos) VetoStanza(_ *Registration, st Stanza) string {
 	if c.call(context.Background()) != nil {
 		return "chaos"
@@ -176,9 +181,15 @@ func (c *chaos) observer(quick bool) *Observer {
 		}
 	}
 	return &Observer{
-		Quick: quick, Read: func(string, time.Time, []Registration) { see() }, Decided: func(uint64, time.Time, Event, *Decision, time.Duration) { see() },
-		Affected: func(string, time.Time, *Effects) { see() }, Sent: func(time.Time, *Notification) { see() },
-		Stored: func(string, time.Time, string, time.Duration, error) { see() }, Replied: func(time.Time, *Notification, Reply, Result, time.Duration) { see() },
+		Quick: quick, Read: func(string, time.Time, []Registration) {
+			see()
+		}, Decided: func(uint64, time.Time, Event, *Decision, time.Duration) { see() },
+		Affected: func(string, time.Time, *Effects) {
+			see()
+		}, Sent: func(time.Time, *Notification) { see() },
+		Stored: func(string, time.Time, string, time.Duration, error) {
+			see()
+		}, Replied: func(time.Time, *Notification, Reply, Result, time.Duration) { see() },
 	}
 }
 
@@ -195,11 +206,26 @@ func anyEvent(numbers *rand.Rand, name, service string) Event {
 	}
 	key := Key{Service: service, Node: fmt.Sprint("n", numbers.IntN(8))}
 	evs := []Event{
-		SessionOpen{Session: s, JID: name + "/x", Client: fmt.Sprint("c", numbers.IntN(3))}, PushEnable{Session: s, Key: key, Options: usualRegistration(0, "").Options},
-		PushEnable{Session: s, Key: key, Wishes: &wishes.Wishes{IgnoreUnknown: true}}, PushDisable{Session: s, Key: key}, PushDisable{Session: s, Key: Key{Service: key.Service}}, SessionClose{Session: s}, SessionClose{Session: s},
-		AckDelayed{Session: s, Stanzas: []Stanza{st}}, Acknowledged{Session: s, IDs: []string{st.ID}}, HibernationStart{Session: s, Stanzas: []Stanza{st}}, StanzaQueued{Session: s, Stanza: st}, HibernationEnd{Session: s}, ArchiveAdded{Account: name, Stanza: st}, ArchiveAdded{Account: name, Stanza: st},
-		Offline{Account: name, Stanza: st}, Offline{Account: name, Stanza: st}, RoomMessage{Account: name, Stanza: st}, Displayed{Account: name, Chat: "romeo@example.net", UpTo: "", Session: ""}, ChatChanged{Account: name, Chat: ""}, Ping{Account: name}, AffiliationNone{Account: name, Key: key},
-		AccountRemoved{Account: name}, SessionActive{Session: s}, SessionPresence{Session: s, Away: true}, SessionRestored{Session: s, Bound: key, IsBound: true, Hibernated: true},
+		SessionOpen{Session: s, JID: name + "/x", Client: fmt.Sprint("c", numbers.IntN(3))},
+		PushEnable{Session: s, Key: key, Options: usualRegistration(0, "").Options},
+		PushEnable{
+			Session: s, Key: key, Wishes: &wishes.Wishes{IgnoreUnknown: true},
+		}, PushDisable{Session: s, Key: key}, PushDisable{
+			Session: s, Key: Key{Service: key.Service},
+		}, SessionClose{Session: s}, SessionClose{Session: s},
+		AckDelayed{Session: s, Stanzas: []Stanza{st}}, Acknowledged{
+			Session: s, IDs: []string{st.ID},
+		}, HibernationStart{
+			Session: s, Stanzas: []Stanza{st},
+		}, StanzaQueued{Session: s, Stanza: st}, HibernationEnd{Session: s},
+		ArchiveAdded{Account: name, Stanza: st}, ArchiveAdded{Account: name, Stanza: st},
+		Offline{Account: name, Stanza: st}, Offline{Account: name, Stanza: st},
+		RoomMessage{Account: name, Stanza: st}, Displayed{
+			Account: name, Chat: "romeo@example.net", UpTo: "", Session: "",
+		}, ChatChanged{Account: name, Chat: ""}, Ping{Account: name},
+		AffiliationNone{Account: name, Key: key},
+		AccountRemoved{Account: name}, SessionActive{Session: s}, SessionPresence{Session: s,
+			Away: true}, SessionRestored{Session: s, Bound: key, IsBound: true, Hibernated: true},
 	}
 	return evs[numbers.IntN(len(evs))]
 }
@@ -218,7 +244,8 @@ func TestMemoryAfterFaults(t *testing.T) {
 	// code without cgo and unsafe cannot cause. The Go issue with a small
 	// example for Go 1.26 is open.
 	if raceEnabled {
-		t.Skip("the race detector crashes in Go 1.26 with many timers in a bubble (golang/go#78156)")
+		t.Skip(
+			"the race detector crashes in Go 1.26 with many timers in a bubble (golang/go#78156)")
 	}
 	if os.Getenv("PUSH_QUIET") == "" { // memory of other tests would be counted
 		cmd := exec.Command(os.Args[0], "-test.run=^TestMemoryAfterFaults$", "-test.v")
@@ -233,15 +260,21 @@ func TestMemoryAfterFaults(t *testing.T) {
 		residents, strangers, each = 200, 20_000, 3000
 	}
 	synctest.Test(t, func(t *testing.T) {
-		c := &chaos{calm: 400, MemoryStore: NewMemoryStore(), rng: rand.New(rand.NewPCG(1, 2)), free: make(chan struct{})}
+		c := &chaos{
+			calm: 400, MemoryStore: NewMemoryStore(), rng: rand.New(rand.NewPCG(1, 2)),
+			free: make(chan struct{}),
+		}
 		e, err := New(Config{
-			Host: "example.com", Publisher: c, Store: c, Unread: c, Subscriptions: c, Liveness: c, Contacts: c, Chats: c, Veto: c, Resumption: c,
+			Host: "example.com", Publisher: c, Store: c, Unread: c, Subscriptions: c, Liveness: c,
+			Contacts: c, Chats: c, Veto: c, Resumption: c,
 			Observer: Observers(c.observer(false), c.observer(true)), Keep: KeepAll,
 		})
 		require.NoError(t, err)
 		ctx := t.Context()
 		do := func(ev Event) { _, _ = e.Handle(ctx, ev) }
-		resident := func(i int) SessionID { return SessionID{Account: fmt.Sprintf("resident%d@example.com", i), ID: "s1"} }
+		resident := func(i int) SessionID {
+			return SessionID{Account: fmt.Sprintf("resident%d@example.com", i), ID: "s1"}
+		}
 		settle := func() {
 			for range 110 {
 				pass(time.Hour)
@@ -331,7 +364,8 @@ func TestMemoryAfterFaults(t *testing.T) {
 		}
 		settle()
 		after := heap()
-		t.Logf("at most %d items held; %v before; heap %.0f KB before, %.0f KB after", most, sizes, before/1024, after/1024)
+		t.Logf("at most %d items held; %v before; heap %.0f KB before, %.0f KB after", most, sizes,
+			before/1024, after/1024)
 		assert.Equal(t, sizes, parts(e))
 		assert.InDelta(t, before, after, before/10, "heap size in bytes")
 		require.NoError(t, e.Close(ctx))

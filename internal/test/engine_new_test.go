@@ -82,7 +82,8 @@ func TestWrappedStore(t *testing.T) {
 		handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
 		pass(time.Minute)
 		require.Len(t, svc.published(), 2)
-		assert.Equal(t, []Field{{Var: "secret", Values: []string{"from the wrapper"}}}, svc.published()[1].Options)
+		assert.Equal(t, []Field{{Var: "secret", Values: []string{"from the wrapper"}}},
+			svc.published()[1].Options)
 		require.NoError(t, e.Close(t.Context()))
 
 		e = newEngine(t, Config{Publisher: &svc, Store: ownReviver{store}})
@@ -96,13 +97,16 @@ func TestWrappedStore(t *testing.T) {
 // notifications.
 func TestKeepAllWithoutKeeper(t *testing.T) {
 	memory := NewMemoryStore()
-	for _, store := range []Store{struct{ Store }{memory}, selfWrapper{memory}, nilWrapper{memory}} {
+	for _, store := range []Store{
+		struct{ Store }{memory}, selfWrapper{memory}, nilWrapper{memory},
+	} {
 		for _, keep := range []KeepMode{KeepAll, KeepLate} {
 			var log strings.Builder
 			e := newEngine(t, Config{Publisher: &service{}, Store: store, Keep: keep,
 				Logger: slog.New(slog.NewTextHandler(&log, nil))})
 			require.NoError(t, e.Close(t.Context()))
-			assert.Equal(t, keep == KeepAll, strings.Contains(log.String(), "Unwrap() push.Store"), "%T, %v", store, keep)
+			assert.Equal(t, keep == KeepAll, strings.Contains(log.String(), "Unwrap() push.Store"),
+				"%T, %v", store, keep)
 			assert.Equal(t, keep == KeepAll, len(e.Misuses()) == 1, "%T, %v", store, keep)
 		}
 	}
@@ -113,7 +117,8 @@ func TestKeepAllWithoutKeeper(t *testing.T) {
 func TestNewDoesNotPublish(t *testing.T) {
 	for name, use := range map[string]func(*Engine){
 		"Handle": func(e *Engine) {
-			_, _ = e.Handle(context.Background(), SessionOpen{Session: SessionID{Account: "nurse@example.com", ID: "s1"}})
+			_, _ = e.Handle(context.Background(),
+				SessionOpen{Session: SessionID{Account: "nurse@example.com", ID: "s1"}})
 		},
 		"Inspect": func(e *Engine) { _, _ = e.Inspect(context.Background(), "nurse@example.com") },
 		"Resumed": func(e *Engine) { e.Resumed() },
@@ -131,10 +136,16 @@ func TestNewDoesNotPublish(t *testing.T) {
 				var calls, published atomic.Int32
 				called := func() { calls.Add(1); _ = engine.Host() }
 				engine = newEngine(t, Config{
-					Store:     store,
-					Publisher: PublisherFunc(func(context.Context, *Notification) error { called(); published.Add(1); return nil }),
-					Unread:    unread(func(string) (int, error) { called(); return 1, nil }),
-					Observer:  &Observer{Read: func(string, time.Time, []Registration) { called() }},
+					Store: store,
+					Publisher: PublisherFunc(func(context.Context, *Notification) error {
+						called()
+						published.Add(1)
+						return nil
+					}),
+					Unread: unread(func(string) (int, error) { called(); return 1, nil }),
+					Observer: &Observer{Read: func(string, time.Time, []Registration) {
+						called()
+					}},
 				})
 				pass(500 * time.Millisecond)
 				assert.Zero(t, calls.Load(), "the host's code was called before the first use")
@@ -154,7 +165,8 @@ func TestNewIsOrderedBeforePublish(t *testing.T) { synctest.Test(t, testNewIsOrd
 
 func testNewIsOrderedBeforePublish(t *testing.T) {
 	a := NewAccount(juliet, nil, []Registration{{Account: juliet, Key: phone}})
-	a.Handle(Offline{Account: juliet, Stanza: message("kept")}, Facts{Now: time.Now().Add(-time.Minute)}, nil)
+	a.Handle(Offline{Account: juliet, Stanza: message("kept")},
+		Facts{Now: time.Now().Add(-time.Minute)}, nil)
 	state, err := a.MarshalBinary()
 	require.NoError(t, err)
 	store := NewMemoryStore()
@@ -164,10 +176,11 @@ func testNewIsOrderedBeforePublish(t *testing.T) {
 
 	var engine *Engine
 	used := make(chan *Engine, 1)
-	created := newEngine(t, Config{Store: store, Publisher: PublisherFunc(func(context.Context, *Notification) error {
-		used <- engine
-		return nil
-	})})
+	created := newEngine(t,
+		Config{Store: store, Publisher: PublisherFunc(func(context.Context, *Notification) error {
+			used <- engine
+			return nil
+		})})
 	time.Sleep(10 * time.Millisecond) // as if this goroutine were not scheduled
 	engine = created
 	engine.Resumed()

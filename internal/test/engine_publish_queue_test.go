@@ -20,11 +20,18 @@ import (
 func TestServicesAreRemembered(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		takes := make(map[string]time.Duration)
-		e := newEngine(t, Config{Publisher: PublisherFunc(func(_ context.Context, n *Notification) error { time.Sleep(takes[n.Node]); return nil })})
+		e := newEngine(t, Config{
+			Publisher: PublisherFunc(func(_ context.Context, n *Notification) error {
+				time.Sleep(takes[n.Node])
+				return nil
+			}),
+		})
 		began := time.Now()
 		ping := func(service, node string) {
 			account := node + "@example.com"
-			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: Key{Service: service, Node: node}}, Ping{Account: account})
+			handle(t, e, PushEnable{
+				Session: SessionID{Account: account}, Key: Key{Service: service, Node: node},
+			}, Ping{Account: account})
 			synctest.Wait()
 		}
 		until := func(d time.Duration) { pass(d - time.Since(began)) }
@@ -74,8 +81,11 @@ func TestServiceStatusWaiting(t *testing.T) {
 		var mu sync.Mutex
 		asked, most := 0, 0
 		e := newEngine(t, Config{
-			Policy:    Policy{ServiceInFlight: 2},
-			Publisher: PublisherFunc(func(context.Context, *Notification) error { time.Sleep(time.Second); return nil }),
+			Policy: Policy{ServiceInFlight: 2},
+			Publisher: PublisherFunc(func(context.Context, *Notification) error {
+				time.Sleep(time.Second)
+				return nil
+			}),
 			Unread: unread(func(string) (int, error) {
 				mu.Lock()
 				asked++
@@ -91,7 +101,8 @@ func TestServiceStatusWaiting(t *testing.T) {
 		const all = 10
 		for i := range all {
 			account := fmt.Sprintf("user%d@example.com", i)
-			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone}, Ping{Account: account})
+			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone},
+				Ping{Account: account})
 		}
 		for done := 0; done < all; done += 2 {
 			for _, d := range []time.Duration{10 * time.Millisecond, 500 * time.Millisecond} {
@@ -121,15 +132,19 @@ func TestHangingPublishLimit(t *testing.T) {
 			}
 			return nil
 		}}
-		e := newEngine(t, Config{Publisher: &svc, Policy: Policy{Expire: time.Hour, BreakAfter: 1000}})
+		e := newEngine(t,
+			Config{Publisher: &svc, Policy: Policy{Expire: time.Hour, BreakAfter: 1000}})
 		for i := range 70 {
 			account := fmt.Sprintf("user%d@example.com", i)
-			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone}, Offline{Account: account, Stanza: message("m1")})
+			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone},
+				Offline{Account: account, Stanza: message("m1")})
 		}
 		pass(10 * time.Minute)
 		assert.Len(t, svc.published(), 64)
 		assert.Equal(t, 64, e.Services()[0].Hanging)
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: Key{Service: "other.example.net"}}, Offline{Account: juliet, Stanza: message("m1")})
+		handle(t, e, PushEnable{
+			Session: SessionID{Account: juliet}, Key: Key{Service: "other.example.net"},
+		}, Offline{Account: juliet, Stanza: message("m1")})
 		synctest.Wait()
 		assert.Len(t, svc.published(), 65, "a notification for another service was not sent")
 		close(free)
@@ -152,10 +167,18 @@ func TestDownServiceMemory(t *testing.T) {
 			}
 			return nil
 		}}
-		host := &directory{chat: func(string) (ChatInfo, error) { time.Sleep(time.Minute); return ChatInfo{}, nil }}
-		e := newEngine(t, Config{Publisher: &svc, Chats: host, HookTimeout: time.Hour, Policy: Policy{Expire: 24 * time.Hour}})
+		host := &directory{chat: func(string) (ChatInfo, error) {
+			time.Sleep(time.Minute)
+			return ChatInfo{}, nil
+		}}
+		e := newEngine(t, Config{
+			Publisher: &svc, Chats: host, HookTimeout: time.Hour,
+			Policy: Policy{Expire: 24 * time.Hour},
+		})
 		enable := func(account, node string) {
-			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: Key{Service: phone.Service, Node: node}}, Ping{Account: account})
+			handle(t, e, PushEnable{
+				Session: SessionID{Account: account}, Key: Key{Service: phone.Service, Node: node},
+			}, Ping{Account: account})
 		}
 		for i := range 10 { // now the service counts as broken
 			enable(fmt.Sprintf("first%d@example.com", i), "n")
@@ -163,7 +186,10 @@ func TestDownServiceMemory(t *testing.T) {
 		synctest.Wait()
 		enable(juliet, "hers")
 		// The Engine is making a Decision about this account.
-		go func() { _, _ = e.Handle(context.Background(), RoomMessage{Account: juliet, Stanza: room("r1", "hi")}) }()
+		go func() {
+			_, _ = e.Handle(context.Background(),
+				RoomMessage{Account: juliet, Stanza: room("r1", "hi")})
+		}()
 		synctest.Wait()
 		for i := range 3000 {
 			account := "nurse@example.com"
@@ -195,15 +221,21 @@ func TestDownServiceQueueIsBounded(t *testing.T) {
 		t.Skip("raises thousands of events")
 	}
 	synctest.Test(t, func(t *testing.T) {
-		e := newEngine(t, Config{Publisher: PublisherFunc(func(context.Context, *Notification) error { return errors.New("no route") })})
+		e := newEngine(t, Config{
+			Publisher: PublisherFunc(func(context.Context, *Notification) error {
+				return errors.New("no route")
+			}),
+		})
 		nurse := SessionID{Account: "nurse@example.com"}
 		for range 3000 {
-			handle(t, e, PushDisable{Session: nurse, Key: phone}, PushEnable{Session: nurse, Key: phone}, Ping{Account: nurse.Account})
+			handle(t, e, PushDisable{Session: nurse, Key: phone},
+				PushEnable{Session: nurse, Key: phone}, Ping{Account: nurse.Account})
 		}
 		assert.LessOrEqual(t, e.Services()[0].Waiting, 1100)
 		for i := range 3000 {
 			s := SessionID{Account: fmt.Sprintf("user%d@example.com", i)}
-			handle(t, e, PushEnable{Session: s, Key: phone}, Ping{Account: s.Account}, PushDisable{Session: s, Key: phone}, PushEnable{Session: s, Key: phone})
+			handle(t, e, PushEnable{Session: s, Key: phone}, Ping{Account: s.Account},
+				PushDisable{Session: s, Key: phone}, PushEnable{Session: s, Key: phone})
 		}
 		assert.LessOrEqual(t, e.Services()[0].Waiting, 1100)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -216,7 +248,12 @@ func TestDownServiceQueueIsBounded(t *testing.T) {
 // push services are remembered.
 func TestLongReplyTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		e := newEngine(t, Config{Publisher: PublisherFunc(func(context.Context, *Notification) error { time.Sleep(time.Hour); return nil }), Policy: Policy{ReplyTimeout: 2 * time.Hour, Expire: 12 * time.Hour}})
+		e := newEngine(t, Config{
+			Publisher: PublisherFunc(func(context.Context, *Notification) error {
+				time.Sleep(time.Hour)
+				return nil
+			}), Policy: Policy{ReplyTimeout: 2 * time.Hour, Expire: 12 * time.Hour},
+		})
 		raise(t, e, message("m1"), juliet)
 		pass(50 * time.Minute)
 		assert.Equal(t, []ServiceStatus{{Service: phone.Service, InFlight: 1}}, e.Services())
@@ -238,7 +275,11 @@ func TestCloseProbesBrokenService(t *testing.T) {
 			}
 			return nil
 		}}
-		e := newEngine(t, Config{Publisher: &svc, Policy: Policy{BreakAfter: 1, ServiceInFlight: 1, ProbeEvery: time.Hour, Expire: 12 * time.Hour}})
+		e := newEngine(t, Config{
+			Publisher: &svc, Policy: Policy{
+				BreakAfter: 1, ServiceInFlight: 1, ProbeEvery: time.Hour, Expire: 12 * time.Hour,
+			},
+		})
 		raise(t, e, message("m1"), juliet)
 		synctest.Wait()
 		raise(t, e, message("m1"), "nurse@example.com")

@@ -34,7 +34,8 @@ func raise(t *testing.T, e *Engine, st Stanza, accounts ...string) {
 	t.Helper()
 	for _, account := range accounts {
 		st.To = account
-		handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone}, Offline{Account: account, Stanza: st})
+		handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone},
+			Offline{Account: account, Stanza: st})
 	}
 }
 
@@ -50,7 +51,9 @@ func accounts(ns []Notification) (list []string) {
 // counts as a missing reply. So the notification must be sent again, and the
 // slot must be free for others at once.
 func TestPublisherPanics(t *testing.T) {
-	for name, fault := range map[string]func(){"panics": func() { panic("at the disco") }, "exits": runtime.Goexit} {
+	for name, fault := range map[string]func(){"panics": func() {
+		panic("at the disco")
+	}, "exits": runtime.Goexit} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var mu sync.Mutex
@@ -65,7 +68,8 @@ func TestPublisherPanics(t *testing.T) {
 				}
 				e := newEngine(t, Config{
 					Publisher: &svc, Policy: Policy{ServiceInFlight: 1, RetryMin: time.Minute},
-					Observer: &Observer{Replied: func(_ time.Time, n *Notification, _ Reply, res Result, _ time.Duration) {
+					Observer: &Observer{Replied: func(_ time.Time, n *Notification, _ Reply,
+						res Result, _ time.Duration) {
 						mu.Lock()
 						defer mu.Unlock()
 						outcomes[n.Account] = append(outcomes[n.Account], res.Outcome.String())
@@ -75,9 +79,12 @@ func TestPublisherPanics(t *testing.T) {
 				pass(time.Second)
 				assert.Equal(t, []string{juliet, "nurse@example.com"}, accounts(svc.published()))
 				pass(5 * time.Minute)
-				assert.Equal(t, []string{juliet, "nurse@example.com", juliet}, accounts(svc.published()))
+				assert.Equal(t, []string{juliet, "nurse@example.com", juliet},
+					accounts(svc.published()))
 				mu.Lock()
-				assert.Equal(t, map[string][]string{juliet: {"transient", "accepted"}, "nurse@example.com": {"accepted"}}, outcomes)
+				assert.Equal(t, map[string][]string{
+					juliet: {"transient", "accepted"}, "nurse@example.com": {"accepted"},
+				}, outcomes)
 				mu.Unlock()
 				closeAtOnce(t, e)
 			})
@@ -92,20 +99,22 @@ func TestPublishContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
 		var last context.Context
-		e := newEngine(t, Config{Publisher: PublisherFunc(func(ctx context.Context, n *Notification) error {
-			last = ctx
-			if n.Account == juliet {
-				<-ctx.Done()
-				assert.Equal(t, 30*time.Second, time.Since(began))
-				time.Sleep(90 * time.Millisecond)
-				return ctx.Err()
-			}
-			assert.NoError(t, ctx.Err())
-			return nil
-		})})
+		e := newEngine(t,
+			Config{Publisher: PublisherFunc(func(ctx context.Context, n *Notification) error {
+				last = ctx
+				if n.Account == juliet {
+					<-ctx.Done()
+					assert.Equal(t, 30*time.Second, time.Since(began))
+					time.Sleep(90 * time.Millisecond)
+					return ctx.Err()
+				}
+				assert.NoError(t, ctx.Err())
+				return nil
+			})})
 		raise(t, e, message("m1"), "nurse@example.com")
 		synctest.Wait()
-		assert.ErrorIs(t, last.Err(), context.Canceled, "want the context canceled after Publish has returned")
+		assert.ErrorIs(t, last.Err(), context.Canceled,
+			"want the context canceled after Publish has returned")
 		raise(t, e, message("m1"), juliet)
 		pass(30*time.Second + 95*time.Millisecond)
 		assert.Empty(t, e.Hooks(), "Hooks() reports an overrun, although Publish returned in time")
@@ -123,8 +132,12 @@ func TestHangingPublishDeadlines(t *testing.T) {
 		free := make(chan struct{})
 		var told []string
 		e := newEngine(t, Config{
-			Publisher: PublisherFunc(func(context.Context, *Notification) error { <-free; return nil }), Policy: Policy{Expire: 3 * time.Minute},
-			Observer: &Observer{Replied: func(_ time.Time, n *Notification, _ Reply, res Result, _ time.Duration) {
+			Publisher: PublisherFunc(func(context.Context, *Notification) error {
+				<-free
+				return nil
+			}), Policy: Policy{Expire: 3 * time.Minute},
+			Observer: &Observer{Replied: func(_ time.Time, n *Notification, _ Reply, res Result,
+				_ time.Duration) {
 				told = append(told, fmt.Sprint(time.Since(began), " ", n.Account, " ", res.Outcome))
 			}},
 		})
@@ -133,11 +146,16 @@ func TestHangingPublishDeadlines(t *testing.T) {
 		raise(t, e, call, juliet)
 		time.Sleep(20 * time.Second)
 		raise(t, e, message("m1"), "nurse@example.com")
-		for _, c := range []struct{ after, inFlight, hanging int }{{11, 1, 1}, {20, 0, 2}, {3600, 0, 2}} {
+		for _, c := range []struct{ after, inFlight, hanging int }{
+			{11, 1, 1}, {20, 0, 2}, {3600, 0, 2},
+		} {
 			pass(time.Duration(c.after) * time.Second)
-			assert.Equal(t, []ServiceStatus{{Service: phone.Service, InFlight: c.inFlight, Hanging: c.hanging}}, e.Services())
+			assert.Equal(t, []ServiceStatus{
+				{Service: phone.Service, InFlight: c.inFlight, Hanging: c.hanging},
+			}, e.Services())
 		}
-		assert.Equal(t, []string{"1m0s " + juliet + " transient", "3m20s nurse@example.com transient"}, told)
+		assert.Equal(t,
+			[]string{"1m0s " + juliet + " transient", "3m20s nurse@example.com transient"}, told)
 		close(free)
 		closeAtOnce(t, e)
 		assert.Len(t, told, 2)
@@ -151,15 +169,21 @@ func TestDropBeforePublish(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		svc := service{answer: func(*Notification) error { time.Sleep(time.Second); return nil }}
 		var sent atomic.Int32
-		e := newEngine(t, Config{Publisher: &svc, Policy: Policy{ServiceInFlight: 1}, Observer: &Observer{Sent: func(time.Time, *Notification) { sent.Add(1) }}})
+		e := newEngine(t, Config{
+			Publisher: &svc, Policy: Policy{ServiceInFlight: 1},
+			Observer: &Observer{Sent: func(time.Time, *Notification) { sent.Add(1) }},
+		})
 		raise(t, e, message("m1"), "nurse@example.com")
 		synctest.Wait()
-		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone}, HibernationStart{Session: phoneSession, Stanzas: []Stanza{message("m1")}})
+		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
+			Session: phoneSession, Key: phone,
+		}, HibernationStart{Session: phoneSession, Stanzas: []Stanza{message("m1")}})
 		assert.Len(t, handle(t, e, HibernationEnd{Session: phoneSession}).Drops, 1)
 		handle(t, e, SessionClose{Session: phoneSession})
 		raise(t, e, message("m1"), "romeo@example.com")
 		handle(t, e, AccountRemoved{Account: "romeo@example.com"})
-		assert.Equal(t, 1, e.Services()[0].Waiting, "want the entry of the resumed session to remain until its turn")
+		assert.Equal(t, 1, e.Services()[0].Waiting,
+			"want the entry of the resumed session to remain until its turn")
 		pass(time.Minute)
 		assert.Equal(t, []string{"nurse@example.com"}, accounts(svc.published()))
 		assert.EqualValues(t, 1, sent.Load())
@@ -179,11 +203,19 @@ func TestObserverSent(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					var sent atomic.Int32
 					cfg := Config{
-						Publisher: PublisherFunc(func(context.Context, *Notification) error { time.Sleep(time.Second); return nil }),
-						Observer:  &Observer{Quick: quick, Sent: func(time.Time, *Notification) { sent.Add(1) }},
+						Publisher: PublisherFunc(func(context.Context, *Notification) error {
+							time.Sleep(time.Second)
+							return nil
+						}),
+						Observer: &Observer{Quick: quick, Sent: func(time.Time, *Notification) {
+							sent.Add(1)
+						}},
 					}
 					if asked {
-						cfg.Unread = unread(func(string) (int, error) { time.Sleep(20 * time.Millisecond); return 1, nil })
+						cfg.Unread = unread(func(string) (int, error) {
+							time.Sleep(20 * time.Millisecond)
+							return 1, nil
+						})
 					}
 					e := newEngine(t, cfg)
 					raise(t, e, message("m1"), juliet)
@@ -207,20 +239,25 @@ func TestDisableBeforeRetry(t *testing.T) {
 			memory := NewMemoryStore()
 			keep(t, memory, juliet, phone)
 			disable := func() {
-				require.NoError(t, memory.Update(t.Context(), juliet, phone, Update{Disabled: time.Now(), Cause: "gone"}))
+				require.NoError(t, memory.Update(t.Context(), juliet, phone,
+					Update{Disabled: time.Now(), Cause: "gone"}))
 			}
 			disable()
 			time.Sleep(2 * time.Hour)
 			var dropped []Reason
-			svc := service{answer: func(*Notification) error { time.Sleep(time.Second); return nil }}
-			e := newEngine(t, Config{Publisher: &svc, Store: memory, Policy: Policy{ServiceInFlight: 1, RetryDisabled: time.Hour}, Observer: &Observer{
-				Quick: quick,
-				Affected: func(_ string, _ time.Time, eff *Effects) {
-					for _, d := range eff.Drops {
-						dropped = append(dropped, d.Reason)
-					}
-				},
-			}})
+			svc := service{answer: func(*Notification) error {
+				time.Sleep(time.Second)
+				return nil
+			}}
+			e := newEngine(t, Config{Publisher: &svc, Store: memory,
+				Policy: Policy{ServiceInFlight: 1, RetryDisabled: time.Hour}, Observer: &Observer{
+					Quick: quick,
+					Affected: func(_ string, _ time.Time, eff *Effects) {
+						for _, d := range eff.Drops {
+							dropped = append(dropped, d.Reason)
+						}
+					},
+				}})
 			raise(t, e, message("m1"), "nurse@example.com")
 			d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
 			require.True(t, d.Notifies())
@@ -240,13 +277,15 @@ func TestDisableBeforeRetry(t *testing.T) {
 func TestSlowHookDoesNotBlockService(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var svc service
-		e := newEngine(t, Config{Publisher: &svc, Policy: Policy{ServiceInFlight: 2}, HookTimeout: 30 * time.Second, Unread: unread(func(account string) (int, error) {
-			if account != juliet {
-				time.Sleep(10 * time.Second)
-			}
-			return 1, nil
-		})})
-		raise(t, e, message("m1"), "user1@example.com", "user2@example.com", "user3@example.com", "user4@example.com", juliet)
+		e := newEngine(t, Config{Publisher: &svc, Policy: Policy{ServiceInFlight: 2},
+			HookTimeout: 30 * time.Second, Unread: unread(func(account string) (int, error) {
+				if account != juliet {
+					time.Sleep(10 * time.Second)
+				}
+				return 1, nil
+			})})
+		raise(t, e, message("m1"), "user1@example.com", "user2@example.com", "user3@example.com",
+			"user4@example.com", juliet)
 		pass(45 * time.Millisecond)
 		assert.Empty(t, svc.published())
 		pass(65 * time.Millisecond)
@@ -312,7 +351,9 @@ func TestNotificationCounters(t *testing.T) {
 		pending := 3
 		said := &lines{level: slog.LevelWarn}
 		e := newEngine(t, Config{
-			Publisher: &svc, Subscriptions: subscriptions(func(string) (int, error) { return pending, nil }), Logger: slog.New(said),
+			Publisher: &svc, Subscriptions: subscriptions(func(string) (int, error) {
+				return pending, nil
+			}), Logger: slog.New(said),
 			Veto: veto{publish: func(*Notification) string { panic("at the disco") }},
 		})
 		raise(t, e, message("m1"), juliet)
@@ -354,13 +395,16 @@ func TestDisableDuringHook(t *testing.T) {
 				keep(t, memory, juliet, phone)
 				began := time.Now()
 				disable := func(ago time.Duration) {
-					require.NoError(t, memory.Update(t.Context(), juliet, phone, Update{Disabled: began.Add(-ago), Cause: "gone"}))
+					require.NoError(t, memory.Update(t.Context(), juliet, phone,
+						Update{Disabled: began.Add(-ago), Cause: "gone"}))
 				}
 				if c.first {
 					disable(2 * time.Hour)
 				}
 				var svc service
-				e := newEngine(t, Config{Publisher: &svc, Store: memory, Policy: Policy{ServiceInFlight: 1, RetryDisabled: c.retry}, Unread: unread(func(account string) (int, error) {
+				e := newEngine(t, Config{Publisher: &svc, Store: memory, Policy: Policy{
+					ServiceInFlight: 1, RetryDisabled: c.retry,
+				}, Unread: unread(func(account string) (int, error) {
 					if account == juliet {
 						time.Sleep(20 * time.Millisecond)
 					}
@@ -409,8 +453,13 @@ func TestExpireDuringHook(t *testing.T) {
 		}
 		e := newEngine(t, Config{
 			Publisher: &svc, Policy: Policy{ServiceInFlight: 8, Expire: time.Hour},
-			Unread:   unread(func(string) (int, error) { time.Sleep(60 * time.Millisecond); return 1, nil }),
-			Observer: &Observer{Affected: func(_ string, _ time.Time, eff *Effects) { dropped.Add(int32(len(eff.Drops))) }},
+			Unread: unread(func(string) (int, error) {
+				time.Sleep(60 * time.Millisecond)
+				return 1, nil
+			}),
+			Observer: &Observer{Affected: func(_ string, _ time.Time, eff *Effects) {
+				dropped.Add(int32(len(eff.Drops)))
+			}},
 		})
 		call := message("c1")
 		call.Class = ClassUrgent

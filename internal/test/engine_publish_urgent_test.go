@@ -35,7 +35,8 @@ func (s *silence) Publish(ctx context.Context, n *Notification) error {
 		s.now = map[string]bool{}
 	}
 	s.now[who] = true
-	s.asked = append(s.asked, fmt.Sprintf("%v %s %v %d", time.Since(s.began).Round(time.Millisecond), n.Account[:1], n.Class, n.Count))
+	s.asked = append(s.asked, fmt.Sprintf("%v %s %v %d",
+		time.Since(s.began).Round(time.Millisecond), n.Account[:1], n.Class, n.Count))
 	silent := s.silent
 	s.mu.Unlock()
 	defer func() {
@@ -134,7 +135,8 @@ func TestMessagePreemptsSilentWakeUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		svc := &silence{t: t, began: time.Now(), silent: true}
 		e := newEngine(t, Config{Publisher: svc})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Ping{Account: juliet})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			Ping{Account: juliet})
 		time.Sleep(300 * time.Millisecond)
 		handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
 		time.Sleep(3 * time.Second)
@@ -157,7 +159,12 @@ func TestCallSlots(t *testing.T) {
 			t.Run(fmt.Sprintf("hooked=%v/broken=%v", hooked, broken), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					svc := &silence{t: t, silent: true}
-					cfg := Config{Publisher: svc, Policy: Policy{ServiceInFlight: 2, BreakAfter: 1000, ReplyTimeout: time.Hour, ProbeEvery: time.Hour}}
+					cfg := Config{
+						Publisher: svc, Policy: Policy{
+							ServiceInFlight: 2, BreakAfter: 1000, ReplyTimeout: time.Hour,
+							ProbeEvery: time.Hour,
+						},
+					}
 					if broken {
 						cfg.Policy.BreakAfter, cfg.Policy.ReplyTimeout = 1, time.Second
 					}
@@ -202,7 +209,8 @@ func TestCallAfterRestart(t *testing.T) {
 			return &ReplyError{Type: "wait", Condition: "internal-server-error"}
 		})
 		e := newEngine(t, Config{Publisher: down, Store: memory})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: incoming("c1")})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			Offline{Account: juliet, Stanza: incoming("c1")})
 		time.Sleep(time.Second)
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
@@ -222,7 +230,8 @@ func TestCallAfterRestart(t *testing.T) {
 		e = newEngine(t, Config{Publisher: svc, Store: memory})
 		handle(t, e, Offline{Account: juliet, Stanza: incoming("c2")})
 		pass(time.Hour)
-		assert.Equal(t, []string{"0s j important 1"}, svc.log(), "want a missed call with class important")
+		assert.Equal(t, []string{"0s j important 1"}, svc.log(),
+			"want a missed call with class important")
 		closeAtOnce(t, e)
 	})
 }

@@ -46,9 +46,15 @@ func TestSecrets(t *testing.T) {
 	}
 	const secret, text = "tiger-lily-42", "parting is such sweet sorrow"
 	keys := newWebKeys(t)
-	encrypting := &wishes.Wishes{Encryption: &wishes.Encryption{Algorithm: wishes.AES128GCM, Key: wishes.NewSecret(secret + "!!!")}}
-	carrying := &wishes.Wishes{Push2: &wishes.Push2{Client: wishes.NewSecret("https://push.example.net/" + secret), Matches: []wishes.Match{{Send: &wishes.WebPush{
-		Public: keys.public, Auth: wishes.NewSecret(secret + "!!!"), TokenKey: wishes.NewSecret(string(keys.signer)),
+	encrypting := &wishes.Wishes{
+		Encryption: &wishes.Encryption{
+			Algorithm: wishes.AES128GCM, Key: wishes.NewSecret(secret + "!!!"),
+		},
+	}
+	carrying := &wishes.Wishes{Push2: &wishes.Push2{Client: wishes.NewSecret(
+		"https://push.example.net/" + secret), Matches: []wishes.Match{{Send: &wishes.WebPush{
+		Public: keys.public, Auth: wishes.NewSecret(secret + "!!!"),
+		TokenKey: wishes.NewSecret(string(keys.signer)),
 	}}}}}
 	var said, recorded, full lockedBuffer
 	published, sealed, archived := 0, 0, 0
@@ -68,7 +74,8 @@ func TestSecrets(t *testing.T) {
 					t.Errorf("published in the clear: %s", iq)
 				}
 			}
-			if strings.Contains(iq, secret) && (strings.Contains(iq, text) || n.Class == ClassPlain) {
+			if strings.Contains(iq, secret) &&
+				(strings.Contains(iq, text) || n.Class == ClassPlain) {
 				published++
 			}
 			switch rand.IntN(8) {
@@ -81,7 +88,10 @@ func TestSecrets(t *testing.T) {
 			case 3:
 				return &ReplyError{Type: "modify", Condition: "payload-too-big"}
 			case 4:
-				return &ReplyError{Type: strings.Repeat("x", 100), Condition: "hostile\n" + strings.Repeat("y", 1000)}
+				return &ReplyError{
+					Type:      strings.Repeat("x", 100),
+					Condition: "hostile\n" + strings.Repeat("y", 1000),
+				}
 			case 5:
 				if rand.IntN(4) == 0 {
 					return &ReplyError{Type: "cancel", Condition: "item-not-found"}
@@ -98,47 +108,76 @@ func TestSecrets(t *testing.T) {
 					fmt.Fprintf(&said, "%+v %#v\n", ev.Wishes, ev.Wishes)
 				}
 			},
-			Affected: func(account string, _ time.Time, e *Effects) { fmt.Fprintf(&said, "%s %+v\n", account, *e) },
-			Sent:     func(_ time.Time, n *Notification) { fmt.Fprintln(&said, n.Account, n.Key, n.Class, n.Count, n.Events) },
+			Affected: func(account string, _ time.Time, e *Effects) {
+				fmt.Fprintf(&said, "%s %+v\n", account, *e)
+			},
+			Sent: func(_ time.Time, n *Notification) {
+				fmt.Fprintln(&said, n.Account, n.Key, n.Class, n.Count, n.Events)
+			},
 			Replied: func(_ time.Time, n *Notification, reply Reply, res Result, _ time.Duration) {
 				fmt.Fprintf(&said, "%+v %+v\n", reply, res)
 			},
 		}
 		policy := Policy{IncludeBody: true, IncludeSender: true, RetryDisabled: time.Hour}
-		config := trace.RecorderConfig{Create: func(string) (io.WriteCloser, error) { return &recorded, nil }}
+		config := trace.RecorderConfig{Create: func(string) (io.WriteCloser, error) {
+			return &recorded, nil
+		}}
 		careful, err := trace.NewRecorder(config)
 		require.NoError(t, err)
-		config.Bodies, config.Options, config.Create = true, true, func(string) (io.WriteCloser, error) { return &full, nil }
+		config.Bodies, config.Options, config.Create = true, true,
+			func(string) (io.WriteCloser, error) { return &full, nil }
 		open, err := trace.NewRecorder(config)
 		require.NoError(t, err)
 		e := newEngine(t, Config{
-			Publisher: publisher, Policy: policy, Store: faultyStore{NewMemoryStore(), 0.02}, Observer: Observers(observer, careful.Observer(), open.Observer()),
-			Logger:     slog.New(slog.NewTextHandler(&said, &slog.HandlerOptions{Level: slog.LevelDebug, AddSource: true})),
-			Resumption: resumption(func(s SessionID, d time.Duration, r Reason) { fmt.Fprintln(&said, s, d, r) }),
+			Publisher: publisher, Policy: policy, Store: faultyStore{NewMemoryStore(), 0.02},
+			Observer: Observers(observer, careful.Observer(), open.Observer()),
+			Logger:   slog.New(slog.NewTextHandler(&said, &slog.HandlerOptions{Level: slog.LevelDebug, AddSource: true})),
+			Resumption: resumption(func(s SessionID, d time.Duration, r Reason) {
+				fmt.Fprintln(&said, s, d, r)
+			}),
 		})
 		for i := range 3000 {
 			account := fmt.Sprintf("user%d@example.com", r.IntN(10))
 			s := SessionID{Account: account, ID: fmt.Sprintf("s%d", r.IntN(2))}
-			k := Key{Service: fmt.Sprintf("push%d.example.net", r.IntN(2)), Node: fmt.Sprint("n", r.IntN(4))}
-			st, err := ParseStanza(fmt.Sprint("m", i), fmt.Appendf(nil, `<message from="romeo@example.net/orchard" to="%s" type="chat"><body>%s</body><thread>thread-of-gold</thread></message>`, account, text))
+			k := Key{Service: fmt.Sprintf("push%d.example.net", r.IntN(2)),
+				Node: fmt.Sprint("n", r.IntN(4))}
+			st, err := ParseStanza(
+				fmt.Sprint(
+					"m", i), fmt.Appendf(nil, `<message from="romeo@example.net/orchard" to="%s" type="chat"><body>%s</body><thread>thread-of-gold</thread></message>`,
+					account, text))
 			require.NoError(t, err)
-			st.XML = fmt.Sprintf(`<message from="romeo@example.net/orchard" to="%s" type="chat"><body>%s</body><thread>thread-of-gold</thread></message>`, account, text)
+			st.XML = fmt.Sprintf(`<message from="romeo@example.net/orchard" to="%s" type="chat"><body>%s</body><thread>thread-of-gold</thread></message>`,
+				account, text)
 			// Then its encrypted text may be part of the notification, and the
 			// Engine also keeps another one.
 			st.Archived = r.IntN(2) == 0
 			correction, call := st, st
-			correction.Content, correction.Class, correction.Details = ContentCorrection, ClassPlain, &Details{Target: fmt.Sprint("m", i-1)}
-			call.Content, call.Class, call.Details = ContentCall, ClassUrgent, &Details{Call: &Call{ID: "c", Media: []string{"audio"}}}
+			correction.Content, correction.Class, correction.Details = ContentCorrection,
+				ClassPlain, &Details{Target: fmt.Sprint("m", i-1)}
+			call.Content, call.Class, call.Details = ContentCall, ClassUrgent,
+				&Details{Call: &Call{ID: "c", Media: []string{"audio"}}}
 			evs := []Event{
-				SessionOpen{Session: s, JID: account + "/r", Client: "c"}, SessionClose{Session: s}, PushDisable{Session: s, Key: k}, HibernationStart{Session: s, Stanzas: []Stanza{st}}, HibernationEnd{Session: s}, StanzaQueued{Session: s, Stanza: st},
-				AckDelayed{Session: s, Stanzas: []Stanza{st}}, ArchiveAdded{Account: account, Stanza: st}, Offline{Account: account, Stanza: st}, RoomMessage{Account: account, Stanza: st}, Ping{Account: account},
+				SessionOpen{
+					Session: s, JID: account + "/r", Client: "c",
+				}, SessionClose{Session: s}, PushDisable{Session: s, Key: k}, HibernationStart{
+					Session: s, Stanzas: []Stanza{st},
+				}, HibernationEnd{Session: s}, StanzaQueued{Session: s, Stanza: st},
+				AckDelayed{
+					Session: s, Stanzas: []Stanza{st},
+				}, ArchiveAdded{Account: account, Stanza: st}, Offline{Account: account,
+					Stanza: st}, RoomMessage{Account: account, Stanza: st}, Ping{Account: account},
 				PushEnable{Session: s, Key: k, Options: []Field{{Var: "FORM_TYPE", Values: []string{"x"}}, {Var: "secret", Values: []string{secret}}}},
 				PushEnable{Session: SessionID{Account: account}, Options: []Field{{Var: "secret", Values: []string{secret}}}},
 				PushEnable{Session: s, Key: Key{Service: "push2.example.net", Node: "sealed"}, Wishes: encrypting},
 				PushEnable{Session: s, Key: Key{Service: "push2.example.net", Node: Push2Node}, Wishes: carrying},
-				SessionRestored{Session: s, JID: account + "/r", Bound: k, IsBound: true, Hibernated: true}, Acknowledged{Session: s, IDs: []string{fmt.Sprint("m", i-1)}},
-				SessionActive{Session: s}, SessionPresence{Session: s, Away: i%2 == 0}, Displayed{Account: account, Chat: "romeo@example.net"}, ChatChanged{Account: account, Chat: ""},
-				ArchiveAdded{Account: account, Stanza: correction}, Offline{Account: account, Stanza: call},
+				SessionRestored{
+					Session: s, JID: account + "/r", Bound: k, IsBound: true, Hibernated: true,
+				}, Acknowledged{Session: s, IDs: []string{fmt.Sprint("m", i-1)}},
+				SessionActive{Session: s}, SessionPresence{Session: s, Away: i%2 == 0}, Displayed{
+					Account: account, Chat: "romeo@example.net",
+				}, ChatChanged{Account: account, Chat: ""},
+				ArchiveAdded{Account: account, Stanza: correction},
+				Offline{Account: account, Stanza: call},
 			}
 			if i%4 == 0 {
 				evs = evs[11:12]
@@ -162,9 +201,14 @@ func TestSecrets(t *testing.T) {
 	require.Greater(t, archived, 50)
 	require.Contains(t, full.String(), secret)
 	require.Contains(t, full.String(), text)
-	for what, s := range map[string]string{"log": said.String(), "recording": recorded.String(), "replay": replayed(t, full.Bytes())} {
+	for what, s := range map[string]string{
+		"log": said.String(), "recording": recorded.String(), "replay": replayed(t, full.Bytes()),
+	} {
 		require.Greater(t, len(s), 10000, what)
-		for _, bad := range []string{secret, text, "sweet", "tiger", "thread-of-gold", "dGlnZXItbGlseS", string(keys.signer), b64(keys.signer)} {
+		for _, bad := range []string{
+			secret, text, "sweet", "tiger", "thread-of-gold", "dGlnZXItbGlseS", string(keys.signer),
+			b64(keys.signer),
+		} {
 			if i := strings.Index(s, bad); i >= 0 {
 				t.Errorf("%s contains %q: …%s…", what, bad, s[max(i-500, 0):min(i+100, len(s))])
 			}

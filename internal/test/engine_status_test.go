@@ -20,12 +20,13 @@ import (
 func TestEngineDisabled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := NewMemoryStore()
-		cfg := Config{Host: "example.com", Store: store, Publisher: PublisherFunc(func(_ context.Context, n *Notification) error {
-			if n.Node == "good" {
-				return nil
-			}
-			return &ReplyError{Type: "cancel", Condition: "item-not-found"}
-		})}
+		cfg := Config{Host: "example.com", Store: store,
+			Publisher: PublisherFunc(func(_ context.Context, n *Notification) error {
+				if n.Node == "good" {
+					return nil
+				}
+				return &ReplyError{Type: "cancel", Condition: "item-not-found"}
+			})}
 		e, err := New(cfg)
 		require.NoError(t, err)
 		for _, node := range []string{"a", "good", "b"} {
@@ -62,7 +63,10 @@ func TestEngineDisabled(t *testing.T) {
 type unlisted struct{ Store }
 
 func TestEngineWithoutLister(t *testing.T) {
-	e, err := New(Config{Host: "example.com", Store: unlisted{NewMemoryStore()}, Publisher: PublisherFunc(func(context.Context, *Notification) error { return nil })})
+	e, err := New(Config{
+		Host: "example.com", Store: unlisted{NewMemoryStore()},
+		Publisher: PublisherFunc(func(context.Context, *Notification) error { return nil }),
+	})
 	require.NoError(t, err)
 	_, err = e.Disabled(t.Context(), 1)
 	assert.True(t, errors.Is(err, ErrNoLister))
@@ -80,21 +84,26 @@ func TestEngineWaiting(t *testing.T) {
 		var down atomic.Bool
 		down.Store(true)
 		store := NewMemoryStore()
-		cfg := Config{Host: "example.com", Store: store, Publisher: PublisherFunc(func(ctx context.Context, n *Notification) error {
-			if down.Load() {
-				return &ReplyError{Type: "wait", Condition: "resource-constraint"}
-			}
-			return nil
-		})}
+		cfg := Config{Host: "example.com", Store: store,
+			Publisher: PublisherFunc(func(ctx context.Context, n *Notification) error {
+				if down.Load() {
+					return &ReplyError{Type: "wait", Condition: "resource-constraint"}
+				}
+				return nil
+			})}
 		e, err := New(cfg)
 		require.NoError(t, err)
 		begun := time.Now()
 		assert.Equal(t, ResumeStatus{Keeps: true, Done: true}, e.Resumed())
-		enable := PushEnable{Session: SessionID{Account: juliet}, Key: Key{Service: "push.example.net", Node: "n"}}
+		enable := PushEnable{
+			Session: SessionID{Account: juliet}, Key: Key{Service: "push.example.net", Node: "n"},
+		}
 		_, err = e.Handle(t.Context(), enable)
 		require.NoError(t, err)
 		for i := range 5 {
-			_, err := e.Handle(t.Context(), Offline{Account: juliet, Stanza: Stanza{ID: fmt.Sprint("m", i), Class: ClassImportant}})
+			_, err := e.Handle(t.Context(), Offline{
+				Account: juliet, Stanza: Stanza{ID: fmt.Sprint("m", i), Class: ClassImportant},
+			})
 			require.NoError(t, err)
 			time.Sleep(time.Minute)
 		}
@@ -132,10 +141,11 @@ func TestEngineWaiting(t *testing.T) {
 // are no longer listed as waiting.
 func TestServicesAfterDisable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		e, err := New(Config{Host: "example.com", Policy: Policy{ServiceInFlight: 1}, Publisher: PublisherFunc(func(ctx context.Context, _ *Notification) error {
-			<-ctx.Done()
-			return ctx.Err()
-		})})
+		e, err := New(Config{Host: "example.com", Policy: Policy{ServiceInFlight: 1},
+			Publisher: PublisherFunc(func(ctx context.Context, _ *Notification) error {
+				<-ctx.Done()
+				return ctx.Err()
+			})})
 		require.NoError(t, err)
 		const n = 250
 		for i := range n {
@@ -163,11 +173,15 @@ func TestStoreStatusFailing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var broken atomic.Bool
 		store := &failingList{Store: NewMemoryStore(), broken: &broken}
-		e, err := New(Config{Host: "example.com", Store: store, Publisher: PublisherFunc(func(context.Context, *Notification) error { return nil })})
+		e, err := New(Config{
+			Host: "example.com", Store: store,
+			Publisher: PublisherFunc(func(context.Context, *Notification) error { return nil }),
+		})
 		require.NoError(t, err)
 		broken.Store(true)
 		begun := time.Now()
-		_, _ = e.Handle(t.Context(), Offline{Account: juliet, Stanza: Stanza{ID: "m", Class: ClassImportant}})
+		_, _ = e.Handle(t.Context(),
+			Offline{Account: juliet, Stanza: Stanza{ID: "m", Class: ClassImportant}})
 		time.Sleep(10 * time.Minute)
 		st := e.Store()
 		assert.True(t, st.Away)

@@ -48,7 +48,8 @@ func (s *hookedStore) List(ctx context.Context, account string) ([]Registration,
 	return rs, err
 }
 
-func (s *hookedStore) Enable(ctx context.Context, r Registration, limit int) ([]Registration, error) {
+func (s *hookedStore) Enable(ctx context.Context, r Registration,
+	limit int) ([]Registration, error) {
 	if err := s.call(ctx, "Enable", r.Account); err != nil {
 		return nil, err
 	}
@@ -109,7 +110,9 @@ func stored(t *testing.T, s Store, account string) []Registration {
 func keep(t *testing.T, s Store, account string, keys ...Key) {
 	t.Helper()
 	for i, k := range keys {
-		_, err := s.Enable(t.Context(), Registration{Account: account, Key: k, Enabled: time.Date(2026, 1, 1, 0, 0, i, 0, time.UTC)}, 0)
+		_, err := s.Enable(t.Context(), Registration{
+			Account: account, Key: k, Enabled: time.Date(2026, 1, 1, 0, 0, i, 0, time.UTC),
+		}, 0)
 		require.NoError(t, err)
 	}
 }
@@ -118,7 +121,8 @@ func wantStoreError(t *testing.T, d Decision, err error, what string) {
 	t.Helper()
 	assert.ErrorIs(t, err, ErrStore, what)
 	assert.ErrorIs(t, err, errFault, what)
-	assert.Equal(t, Decision{Account: juliet, Reason: ReasonStore}, Decision{Account: d.Account, Reason: d.Reason}, what)
+	assert.Equal(t, Decision{Account: juliet, Reason: ReasonStore},
+		Decision{Account: d.Account, Reason: d.Reason}, what)
 	assert.Empty(t, d.Verdicts, what)
 	assert.Empty(t, d.Changes, what)
 }
@@ -150,14 +154,19 @@ func TestStoreListFails(t *testing.T) {
 				var svc service
 				broken := on()
 				memory := NewMemoryStore()
-				_, err := memory.Enable(t.Context(), Registration{Account: juliet, Key: phone, Client: "c1"}, 0)
+				_, err := memory.Enable(t.Context(),
+					Registration{Account: juliet, Key: phone, Client: "c1"}, 0)
 				require.NoError(t, err)
 				var decided []string
-				e := newEngine(t, Config{Publisher: &svc, Store: &hookedStore{Store: memory, before: failing("List", broken)}, Observer: &Observer{
-					Decided: func(_ uint64, _ time.Time, ev Event, _ *Decision, _ time.Duration) {
-						decided = append(decided, ev.Name())
-					},
-				}})
+				e := newEngine(t,
+					Config{Publisher: &svc, Store: &hookedStore{
+						Store: memory, before: failing("List", broken),
+					}, Observer: &Observer{
+						Decided: func(_ uint64, _ time.Time, ev Event, _ *Decision,
+							_ time.Duration) {
+							decided = append(decided, ev.Name())
+						},
+					}})
 				began := time.Now()
 				var d Decision
 				for _, ev := range c.evs {
@@ -193,14 +202,18 @@ func TestMaxDeferred(t *testing.T) {
 		broken := on()
 		memory := NewMemoryStore()
 		keep(t, memory, juliet, phone)
-		e := newEngine(t, Config{Publisher: &svc, MaxDeferred: 300, Store: &hookedStore{Store: memory, before: failing("List", broken)}})
+		e := newEngine(t, Config{
+			Publisher: &svc, MaxDeferred: 300,
+			Store: &hookedStore{Store: memory, before: failing("List", broken)},
+		})
 		refused := 0
 		for i := range 1000 {
 			account := juliet
 			if i%2 == 0 {
 				account = fmt.Sprintf("user%d@example.com", i)
 			}
-			d, err := e.Handle(t.Context(), Offline{Account: account, Stanza: message(fmt.Sprint("m", i))})
+			d, err := e.Handle(t.Context(),
+				Offline{Account: account, Stanza: message(fmt.Sprint("m", i))})
 			if err != nil {
 				refused++
 				assert.ErrorIs(t, err, ErrStore)
@@ -225,7 +238,15 @@ func TestStoreEnableFails(t *testing.T) {
 		broken := on()
 		memory := NewMemoryStore()
 		var enabled int
-		e := newEngine(t, Config{Publisher: &svc, Store: &hookedStore{Store: memory, before: failing("Enable", broken), befores: func(_ string, rs []Registration) []Registration { enabled++; return rs }}})
+		e := newEngine(t, Config{
+			Publisher: &svc, Store: &hookedStore{
+				Store: memory, before: failing("Enable", broken), befores: func(_ string,
+					rs []Registration) []Registration {
+					enabled++
+					return rs
+				},
+			},
+		})
 		handle(t, e, SessionOpen{Session: phoneSession})
 		old := []Field{{Var: "secret", Values: []string{"old"}}}
 		d, err := e.Handle(t.Context(), PushEnable{Session: phoneSession, Key: phone, Options: old})
@@ -238,19 +259,26 @@ func TestStoreEnableFails(t *testing.T) {
 
 		broken.Store(false)
 		d = handle(t, e, PushEnable{Session: phoneSession, Key: phone, Options: old})
-		assert.Equal(t, []Change{{Key: phone, Kind: ChangeAdded, Session: "s1", Rule: RuleBind, Reason: ReasonEnabled}}, d.Changes)
+		assert.Equal(t, []Change{
+			{Key: phone, Kind: ChangeAdded, Session: "s1", Rule: RuleBind, Reason: ReasonEnabled},
+		}, d.Changes)
 		assert.Equal(t, 1, enabled)
-		assert.Equal(t, old, stored(t, memory, juliet)[0].Options, "the registration was not stored when Handle returned")
+		assert.Equal(t, old, stored(t, memory, juliet)[0].Options,
+			"the registration was not stored when Handle returned")
 
 		broken.Store(true)
-		d, err = e.Handle(t.Context(), PushEnable{Session: phoneSession, Key: phone, Options: []Field{{Var: "secret", Values: []string{"new"}}}})
+		d, err = e.Handle(t.Context(), PushEnable{
+			Session: phoneSession, Key: phone,
+			Options: []Field{{Var: "secret", Values: []string{"new"}}},
+		})
 		wantStoreError(t, d, err, "the second enable")
 		d, err = e.Handle(t.Context(), PushEnable{Session: phoneSession, Key: node("other")})
 		wantStoreError(t, d, err, "an enable of another node")
 		handle(t, e, HibernationStart{Session: phoneSession, Stanzas: []Stanza{message("m1")}})
 		require.NoError(t, e.Close(t.Context()))
 		require.Len(t, svc.published(), 1)
-		assert.Equal(t, phone, svc.published()[0].Key, "a failed PushEnable changed the session's registration")
+		assert.Equal(t, phone, svc.published()[0].Key,
+			"a failed PushEnable changed the session's registration")
 		assert.Equal(t, old, svc.published()[0].Options)
 	})
 }
@@ -258,14 +286,21 @@ func TestStoreEnableFails(t *testing.T) {
 // TestStoreRemoveFails removes three registrations, and the Store fails after
 // the first one.
 func TestStoreRemoveFails(t *testing.T) {
-	for _, ev := range []Event{PushDisable{Session: phoneSession, Key: Key{Service: "push.example.net"}}, AccountRemoved{Account: juliet}} {
+	for _, ev := range []Event{
+		PushDisable{Session: phoneSession, Key: Key{Service: "push.example.net"}},
+		AccountRemoved{Account: juliet},
+	} {
 		t.Run(ev.Name(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var svc service
 				var affected []Change
 				memory := NewMemoryStore()
 				e := newEngine(t, Config{
-					Publisher: &svc, Observer: &Observer{Affected: func(_ string, _ time.Time, eff *Effects) { affected = append(affected, eff.Changes...) }},
+					Publisher: &svc, Observer: &Observer{
+						Affected: func(_ string, _ time.Time, eff *Effects) {
+							affected = append(affected, eff.Changes...)
+						},
+					},
 					Store: &halfRemoving{Store: memory},
 				})
 				handle(t, e, SessionOpen{Session: phoneSession})
@@ -280,13 +315,17 @@ func TestStoreRemoveFails(t *testing.T) {
 				if _, ok := ev.(AccountRemoved); ok {
 					reason = ReasonAccount
 				}
-				assert.Equal(t, []Change{{Key: node("n1"), Kind: ChangeRemoved, Reason: reason}}, d.Changes, "want a Change for the registration that the Store has removed")
+				assert.Equal(t, []Change{{Key: node("n1"), Kind: ChangeRemoved, Reason: reason}},
+					d.Changes, "want a Change for the registration that the Store has removed")
 				assert.Equal(t, d.Changes, affected)
 				assert.Len(t, stored(t, memory, juliet), 2)
 				d = handle(t, e, Ping{Account: juliet})
 				assert.Len(t, d.Verdicts, 2)
 				d = handle(t, e, ev)
-				assert.Equal(t, []Change{{Key: node("n2"), Kind: ChangeRemoved, Reason: reason}, {Key: node("n3"), Kind: ChangeRemoved, Reason: reason}}, d.Changes, "want the remaining registrations removed by the second event")
+				assert.Equal(t, []Change{
+					{Key: node("n2"), Kind: ChangeRemoved, Reason: reason},
+					{Key: node("n3"), Kind: ChangeRemoved, Reason: reason},
+				}, d.Changes, "want the remaining registrations removed by the second event")
 				assert.Empty(t, stored(t, memory, juliet))
 				require.NoError(t, e.Close(t.Context()))
 			})
@@ -314,15 +353,20 @@ func TestStoreRevokeFails(t *testing.T) {
 		broken := on()
 		memory := NewMemoryStore()
 		keep(t, memory, juliet, phone)
-		e := newEngine(t, Config{Publisher: &service{}, Store: &hookedStore{Store: memory, before: failing("Remove", broken)}})
+		e := newEngine(t, Config{
+			Publisher: &service{},
+			Store:     &hookedStore{Store: memory, before: failing("Remove", broken)},
+		})
 		d, err := e.Handle(t.Context(), AffiliationNone{Account: juliet, Key: phone})
 		wantStoreError(t, d, err, "affiliation")
 		assert.Len(t, stored(t, memory, juliet), 1)
 		broken.Store(false)
 		d = handle(t, e, AffiliationNone{Account: juliet, Key: phone})
-		assert.Equal(t, []Change{{Key: phone, Kind: ChangeRemoved, Reason: ReasonRevoked}}, d.Changes)
+		assert.Equal(t, []Change{{Key: phone, Kind: ChangeRemoved, Reason: ReasonRevoked}},
+			d.Changes)
 		assert.Empty(t, stored(t, memory, juliet))
-		assert.Empty(t, handle(t, e, AffiliationNone{Account: juliet, Key: phone}).Changes, "AffiliationNone for an unknown registration caused a Change")
+		assert.Empty(t, handle(t, e, AffiliationNone{Account: juliet, Key: phone}).Changes,
+			"AffiliationNone for an unknown registration caused a Change")
 		handle(t, e, SessionOpen{Session: phoneSession})
 		assert.Empty(t, handle(t, e, AffiliationNone{Account: juliet, Key: phone}).Changes)
 		require.NoError(t, e.Close(t.Context()))
@@ -333,18 +377,26 @@ func TestStoreRevokeFails(t *testing.T) {
 // stored.
 func TestStoreUpdateFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		svc := service{answer: func(*Notification) error { return &ReplyError{Type: "cancel", Condition: "item-not-found"} }}
+		svc := service{answer: func(*Notification) error {
+			return &ReplyError{Type: "cancel", Condition: "item-not-found"}
+		}}
 		var log bytes.Buffer
 		broken := on()
 		memory := NewMemoryStore()
 		keep(t, memory, juliet, phone)
-		e := newEngine(t, Config{Publisher: &svc, Store: &hookedStore{Store: memory, before: failing("Update", broken)}, Logger: slog.New(slog.NewTextHandler(&log, nil))})
+		e := newEngine(t, Config{
+			Publisher: &svc, Store: &hookedStore{Store: memory, before: failing("Update", broken)},
+			Logger: slog.New(slog.NewTextHandler(&log, nil)),
+		})
 		handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
 		synctest.Wait()
-		assert.Equal(t, ReasonDisabled, handle(t, e, Offline{Account: juliet, Stanza: message("m2")}).Verdicts[0].Reason, "want the registration disabled, although Store.Update failed")
+		assert.Equal(t, ReasonDisabled,
+			handle(t, e, Offline{Account: juliet, Stanza: message("m2")}).Verdicts[0].Reason,
+			"want the registration disabled, although Store.Update failed")
 		require.NoError(t, e.Close(t.Context()))
 		assert.Len(t, svc.published(), 1)
-		assert.Contains(t, log.String(), "level=WARN msg=\"push: store failed\" account=juliet@example.com call=Store.Update")
+		assert.Contains(t, log.String(),
+			"level=WARN msg=\"push: store failed\" account=juliet@example.com call=Store.Update")
 	})
 }
 
@@ -361,11 +413,15 @@ func TestLogMissingReply(t *testing.T) {
 		var log bytes.Buffer
 		memory := NewMemoryStore()
 		keep(t, memory, juliet, phone)
-		e := newEngine(t, Config{Publisher: &svc, Store: memory, Logger: slog.New(slog.NewTextHandler(&log, nil))})
+		e := newEngine(t, Config{
+			Publisher: &svc, Store: memory, Logger: slog.New(slog.NewTextHandler(&log, nil)),
+		})
 		handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
 		time.Sleep(time.Minute)
 		require.NoError(t, e.Close(t.Context()))
-		assert.Regexp(t, `push: publish transient.* try=1 error="no answer: context deadline exceeded"`, log.String())
+		assert.Regexp(t,
+			`push: publish transient.* try=1 error="no answer: context deadline exceeded"`,
+			log.String())
 		assert.Regexp(t, `push: publish fatal.* try=2 error=item-not-found`, log.String())
 	})
 }
@@ -379,15 +435,23 @@ func TestStoreChangedElsewhere(t *testing.T) {
 		memory := NewMemoryStore()
 		keep(t, memory, juliet, phone)
 		var affected []Change
-		e := newEngine(t, Config{Publisher: &svc, Store: memory, Observer: &Observer{Affected: func(_ string, _ time.Time, eff *Effects) { affected = append(affected, eff.Changes...) }}})
+		e := newEngine(t, Config{
+			Publisher: &svc, Store: memory, Observer: &Observer{
+				Affected: func(_ string, _ time.Time, eff *Effects) {
+					affected = append(affected, eff.Changes...)
+				},
+			},
+		})
 		svc.answer = func(*Notification) error {
 			_, err := memory.Remove(context.Background(), juliet, phone)
 			return err
 		}
 		handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
 		synctest.Wait()
-		assert.Equal(t, []Change{{Key: phone, Kind: ChangeRemoved, Reason: ReasonRemoved}}, affected)
-		assert.Equal(t, ReasonNoRegistration, handle(t, e, Offline{Account: juliet, Stanza: message("m2")}).Reason)
+		assert.Equal(t, []Change{{Key: phone, Kind: ChangeRemoved, Reason: ReasonRemoved}},
+			affected)
+		assert.Equal(t, ReasonNoRegistration,
+			handle(t, e, Offline{Account: juliet, Stanza: message("m2")}).Reason)
 		require.NoError(t, e.Close(t.Context()))
 	})
 }
@@ -399,9 +463,13 @@ func TestStoreGarbage(t *testing.T) {
 		if len(rs) == 0 {
 			return rs
 		}
-		rs = append(rs, rs[0], Registration{Account: "nurse@example.com", Key: node("hers")}, Registration{Account: account}, Registration{},
-			Registration{Account: account, Key: Key{Node: "no service"}}, Registration{Account: account + "/x", Key: node("theirs")})
-		return append([]Registration{{Account: "nurse@example.com", Key: phone, Options: []Field{{Var: "hers"}}}}, rs...)
+		rs = append(rs, rs[0], Registration{Account: "nurse@example.com", Key: node("hers")},
+			Registration{Account: account}, Registration{},
+			Registration{Account: account, Key: Key{Node: "no service"}},
+			Registration{Account: account + "/x", Key: node("theirs")})
+		return append([]Registration{
+			{Account: "nurse@example.com", Key: phone, Options: []Field{{Var: "hers"}}},
+		}, rs...)
 	}
 	want := []Verdict{{Key: phone, Notify: true, Rule: RulePing, Reason: ReasonPing}}
 	check := func(t *testing.T, e *Engine) {
@@ -416,8 +484,10 @@ func TestStoreGarbage(t *testing.T) {
 		assert.Len(t, st.Registrations, 1)
 	}
 	for name, load := range map[string]func(t *testing.T, e *Engine, s *hookedStore){
-		"read":    func(t *testing.T, e *Engine, s *hookedStore) {},
-		"inspect": func(t *testing.T, e *Engine, s *hookedStore) { _, _ = e.Inspect(t.Context(), juliet) },
+		"read": func(t *testing.T, e *Engine, s *hookedStore) {},
+		"inspect": func(t *testing.T, e *Engine, s *hookedStore) {
+			_, _ = e.Inspect(t.Context(), juliet)
+		},
 		"refresh": func(t *testing.T, e *Engine, s *hookedStore) {
 			handle(t, e, SessionOpen{Session: phoneSession})
 			require.NoError(t, e.Refresh(t.Context(), juliet))
@@ -454,15 +524,24 @@ func TestRefreshRemovedRegistration(t *testing.T) {
 		keep(t, memory, juliet, phone)
 		s := &hookedStore{Store: memory}
 		var affected []Change
-		e := newEngine(t, Config{Publisher: &service{}, Store: s, Observer: &Observer{Affected: func(_ string, _ time.Time, eff *Effects) { affected = append(affected, eff.Changes...) }}})
-		handle(t, e, SessionOpen{Session: phoneSession}, ArchiveAdded{Account: juliet, Stanza: message("m1")})
+		e := newEngine(t, Config{
+			Publisher: &service{}, Store: s, Observer: &Observer{
+				Affected: func(_ string, _ time.Time, eff *Effects) {
+					affected = append(affected, eff.Changes...)
+				},
+			},
+		})
+		handle(t, e, SessionOpen{Session: phoneSession},
+			ArchiveAdded{Account: juliet, Stanza: message("m1")})
 		remove(t, memory, phone)
 		s.lists = func(string, []Registration) []Registration {
 			return []Registration{{Account: "nurse@example.com", Key: phone}}
 		}
 		require.NoError(t, e.Refresh(t.Context(), juliet))
-		assert.Equal(t, []Change{{Key: phone, Kind: ChangeRemoved, Reason: ReasonRemoved}}, affected)
-		require.NoError(t, e.Refresh(t.Context(), "nobody@example.com"), "Refresh of an unknown account")
+		assert.Equal(t, []Change{{Key: phone, Kind: ChangeRemoved, Reason: ReasonRemoved}},
+			affected)
+		require.NoError(t, e.Refresh(t.Context(), "nobody@example.com"),
+			"Refresh of an unknown account")
 		synctest.Wait()
 		s.before = func(context.Context, string, string) error { return errFault }
 		assert.ErrorIs(t, e.Refresh(t.Context(), juliet), ErrStore)
@@ -505,7 +584,8 @@ func TestStoreEnableSlow(t *testing.T) {
 		}
 		_, err := e.Inspect(t.Context(), juliet)
 		require.NoError(t, err)
-		assert.Less(t, time.Since(began), time.Microsecond, "other events waited for the slow Enable")
+		assert.Less(t, time.Since(began), time.Microsecond,
+			"other events waited for the slow Enable")
 		assert.Len(t, stored(t, memory, juliet), 1, "the registration was stored too early")
 
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -519,7 +599,8 @@ func TestStoreEnableSlow(t *testing.T) {
 
 		wg.Wait()
 		synctest.Wait()
-		assert.Len(t, stored(t, memory, juliet), 2, "the canceled PushDisable removed a registration")
+		assert.Len(t, stored(t, memory, juliet), 2,
+			"the canceled PushDisable removed a registration")
 		assert.NotEmpty(t, svc.published())
 		ctx, cancel = context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
@@ -597,10 +678,14 @@ func TestEviction(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		svc := service{answer: func(n *Notification) error { return errors.New("no answer") }}
 		memory := NewMemoryStore()
-		e := newEngine(t, Config{Publisher: &svc, Store: struct{ Store }{memory}, Policy: Policy{MaxRegistrations: 2}})
-		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: node("n1")})
+		e := newEngine(t, Config{
+			Publisher: &svc, Store: struct{ Store }{memory}, Policy: Policy{MaxRegistrations: 2},
+		})
+		handle(t, e, SessionOpen{Session: phoneSession},
+			PushEnable{Session: phoneSession, Key: node("n1")})
 		time.Sleep(time.Second)
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: node("n2")}, Offline{Account: juliet, Stanza: message("m1")})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: node("n2")},
+			Offline{Account: juliet, Stanza: message("m1")})
 		synctest.Wait()
 		time.Sleep(time.Second)
 		d := handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: node("n3")})
@@ -610,7 +695,10 @@ func TestEviction(t *testing.T) {
 			{Key: node("n1"), Kind: ChangeRemoved, Reason: ReasonLimit},
 		}, d.Changes)
 		require.Len(t, d.Drops, 1)
-		assert.Equal(t, Drop{Key: node("n1"), Class: ClassImportant, Count: 1, Events: d.Drops[0].Events, Reason: ReasonLimit}, d.Drops[0])
+		assert.Equal(t, Drop{
+			Key: node("n1"), Class: ClassImportant, Count: 1, Events: d.Drops[0].Events,
+			Reason: ReasonLimit,
+		}, d.Drops[0])
 		assert.Len(t, stored(t, memory, juliet), 2)
 		d = handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m2")})
 		for _, v := range d.Verdicts {
@@ -626,7 +714,9 @@ func TestEviction(t *testing.T) {
 // survive a restart in the Store.
 func TestRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		svc := service{answer: func(*Notification) error { return &ReplyError{Type: "cancel", Condition: "conflict"} }}
+		svc := service{answer: func(*Notification) error {
+			return &ReplyError{Type: "cancel", Condition: "conflict"}
+		}}
 		memory, policy := NewMemoryStore(), Policy{MaxErrorsUnproven: 3}
 		e := newEngine(t, Config{Publisher: &svc, Store: memory, Policy: policy})
 		restart := func() {
@@ -650,7 +740,8 @@ func TestRestart(t *testing.T) {
 		svc.answer = nil
 		d = handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
 		assert.Equal(t, []Change{
-			{Key: phone, Kind: ChangeEnabled, Reason: ReasonReenabled}, {Key: phone, Kind: ChangeUnbound, Rule: RuleBind, Reason: ReasonOperator},
+			{Key: phone, Kind: ChangeEnabled, Reason: ReasonReenabled},
+			{Key: phone, Kind: ChangeUnbound, Rule: RuleBind, Reason: ReasonOperator},
 		}, d.Changes)
 		assert.Equal(t, Health{}, stored(t, memory, juliet)[0].Health)
 		d = handle(t, e, Offline{Account: juliet, Stanza: message("m4")})
@@ -670,7 +761,8 @@ func TestUnusableEvents(t *testing.T) {
 	}{
 		{Offline{}, "no account"}, {Ping{}, "no account"}, {SessionOpen{}, "no account"},
 		{SessionOpen{Session: SessionID{Account: juliet}}, "no session"},
-		{PushEnable{Session: phoneSession}, "no service"}, {PushEnable{Session: phoneSession, Key: Key{Node: "n1"}}, "no service"},
+		{PushEnable{Session: phoneSession}, "no service"},
+		{PushEnable{Session: phoneSession, Key: Key{Node: "n1"}}, "no service"},
 		{AffiliationNone{Account: juliet}, "no service"},
 		{nil, "the event is nil"},
 		{&Offline{Account: juliet}, "*push.Offline"},
@@ -692,8 +784,16 @@ func TestClassUnknown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		svc := &service{}
 		e := newEngine(t, Config{Publisher: svc})
-		wishes := &wishes.Wishes{Encryption: &wishes.Encryption{Algorithm: wishes.AES128GCM, Key: wishes.NewSecret("0123456789abcdef")}}
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone, Wishes: wishes}, Offline{Account: juliet, Stanza: Stanza{ID: "m1", Class: 77, Kind: 99, Type: 50, Content: 200}}, Offline{Account: juliet, Stanza: message("m2")})
+		wishes := &wishes.Wishes{
+			Encryption: &wishes.Encryption{
+				Algorithm: wishes.AES128GCM, Key: wishes.NewSecret("0123456789abcdef"),
+			},
+		}
+		handle(t, e, PushEnable{
+			Session: SessionID{Account: juliet}, Key: phone, Wishes: wishes,
+		}, Offline{
+			Account: juliet, Stanza: Stanza{ID: "m1", Class: 77, Kind: 99, Type: 50, Content: 200},
+		}, Offline{Account: juliet, Stanza: message("m2")})
 		require.NoError(t, e.Close(t.Context()))
 		require.NotEmpty(t, svc.published())
 		assert.Equal(t, ClassUrgent, svc.published()[0].Class)
@@ -706,7 +806,12 @@ func TestNilContext(t *testing.T) {
 		svc := &service{}
 		e := newEngine(t, Config{Publisher: svc})
 		var none context.Context
-		for _, ev := range []Event{PushEnable{Session: phoneSession, Key: phone}, PushDisable{Session: phoneSession, Key: phone}, PushEnable{Session: phoneSession, Key: phone}, Offline{Account: juliet, Stanza: message("m1")}} {
+		for _, ev := range []Event{
+			PushEnable{Session: phoneSession, Key: phone}, PushDisable{
+				Session: phoneSession, Key: phone,
+			}, PushEnable{Session: phoneSession, Key: phone},
+			Offline{Account: juliet, Stanza: message("m1")},
+		} {
 			_, err := e.Handle(none, ev)
 			require.NoError(t, err)
 		}
@@ -743,7 +848,10 @@ func TestMaximumDurations(t *testing.T) {
 				svc := &service{}
 				c.Publisher, c.Store = svc, &hookedStore{Store: NewMemoryStore()}
 				e := newEngine(t, c)
-				handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone}, HibernationStart{Session: phoneSession, Stanzas: []Stanza{message("m1")}}, SessionClose{Session: phoneSession})
+				handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
+					Session: phoneSession, Key: phone,
+				}, HibernationStart{Session: phoneSession, Stanzas: []Stanza{message("m1")}},
+					SessionClose{Session: phoneSession})
 				pass(time.Hour)
 				assert.Len(t, svc.published(), 1)
 				handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
@@ -774,7 +882,8 @@ func TestMaximumNumbers(t *testing.T) {
 				e := newEngine(t, c)
 				handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
 				for i := range 3 {
-					handle(t, e, Offline{Account: juliet, Stanza: message(fmt.Sprint(i))}, Offline{Account: juliet, Stanza: message(fmt.Sprint(i))})
+					handle(t, e, Offline{Account: juliet, Stanza: message(fmt.Sprint(i))},
+						Offline{Account: juliet, Stanza: message(fmt.Sprint(i))})
 					pass(time.Minute)
 				}
 				assert.Len(t, svc.published(), 3)
@@ -790,17 +899,25 @@ func TestEvictionWithOtherNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := NewMemoryStore()
 		var affected []Change
-		e := newEngine(t, Config{Publisher: &service{}, Store: memory, Policy: Policy{MaxRegistrations: 3}, Observer: &Observer{
-			Affected: func(_ string, _ time.Time, eff *Effects) { affected = append(affected, eff.Changes...) },
-		}})
-		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone})
+		e := newEngine(t, Config{Publisher: &service{}, Store: memory,
+			Policy: Policy{MaxRegistrations: 3}, Observer: &Observer{
+				Affected: func(_ string, _ time.Time, eff *Effects) {
+					affected = append(affected, eff.Changes...)
+				},
+			}})
+		handle(t, e, SessionOpen{Session: phoneSession},
+			PushEnable{Session: phoneSession, Key: phone})
 		pass(time.Hour)
 		for _, n := range []string{"n2", "n3"} {
-			_, err := memory.Enable(t.Context(), Registration{Account: juliet, Key: node(n), Enabled: time.Now()}, 3)
+			_, err := memory.Enable(t.Context(),
+				Registration{Account: juliet, Key: node(n), Enabled: time.Now()}, 3)
 			require.NoError(t, err)
 		}
 		d := handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: node("n4")})
-		assert.Equal(t, []Change{{Key: node("n2"), Kind: ChangeAdded, Reason: ReasonElsewhere}, {Key: node("n3"), Kind: ChangeAdded, Reason: ReasonElsewhere}}, affected)
+		assert.Equal(t, []Change{
+			{Key: node("n2"), Kind: ChangeAdded, Reason: ReasonElsewhere},
+			{Key: node("n3"), Kind: ChangeAdded, Reason: ReasonElsewhere},
+		}, affected)
 		assert.Equal(t, []Change{
 			{Key: node("n4"), Kind: ChangeAdded, Reason: ReasonEnabled},
 			{Key: node("n4"), Kind: ChangeUnbound, Rule: RuleBind, Reason: ReasonOperator},
@@ -820,7 +937,8 @@ func TestPushDisableAfterOtherNode(t *testing.T) {
 	handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone})
 	remove(t, memory, phone)
 	d := handle(t, e, PushDisable{Session: phoneSession, Key: phone})
-	assert.Equal(t, []Change{{Key: phone, Kind: ChangeRemoved, Reason: ReasonDisabledByUser}}, d.Changes)
+	assert.Equal(t, []Change{{Key: phone, Kind: ChangeRemoved, Reason: ReasonDisabledByUser}},
+		d.Changes)
 	require.NoError(t, e.Close(t.Context()))
 }
 

@@ -58,19 +58,22 @@ func TestStoreListSlow(t *testing.T) {
 		}
 		var told, friar atomic.Int32
 		keep(t, memory, "mercutio@example.com", phone)
-		e := newEngine(t, Config{Publisher: &svc, Observer: &Observer{Decided: func(uint64, time.Time, Event, *Decision, time.Duration) { told.Add(1) }},
-			Store: listing(memory, func(account string) (time.Duration, error) {
-				switch account {
-				case juliet:
-					return 3 * time.Second, nil
-				case "nurse@example.com":
-					return 8 * time.Second, nil
-				case "friar@example.com":
-					friar.Add(1)
-					return 0, errFault
-				}
-				return 0, nil
-			})})
+		e := newEngine(t,
+			Config{Publisher: &svc, Observer: &Observer{
+				Decided: func(uint64, time.Time, Event, *Decision, time.Duration) { told.Add(1) },
+			},
+				Store: listing(memory, func(account string) (time.Duration, error) {
+					switch account {
+					case juliet:
+						return 3 * time.Second, nil
+					case "nurse@example.com":
+						return 8 * time.Second, nil
+					case "friar@example.com":
+						friar.Add(1)
+						return 0, errFault
+					}
+					return 0, nil
+				})})
 		began := time.Now()
 		at := func(d time.Duration) { t.Helper(); assert.Equal(t, d, time.Since(began)) }
 		deferred := func(ev Event) {
@@ -136,13 +139,17 @@ func TestStoreListSlow(t *testing.T) {
 		require.NoError(t, err)
 		at(0)
 		assert.EqualValues(t, 1, friar.Load(), "the failed List was repeated too early")
-		assert.NotNil(t, inspected(t, e, "mercutio@example.com", SessionOpen{Session: SessionID{Account: "mercutio@example.com", ID: "s"}}).Registrations, "Inspect must read the registrations")
+		assert.NotNil(t,
+			inspected(t, e, "mercutio@example.com", SessionOpen{
+				Session: SessionID{Account: "mercutio@example.com", ID: "s"},
+			}).Registrations, "Inspect must read the registrations")
 		require.Error(t, e.Close(t.Context()))
 		stanzas := make(map[string]int)
 		for _, n := range svc.published() {
 			stanzas[n.Account] += n.Count
 		}
-		assert.Equal(t, map[string]int{juliet: 1, "romeo@example.com": 1, "nurse@example.com": 2}, stanzas)
+		assert.Equal(t, map[string]int{juliet: 1, "romeo@example.com": 1, "nurse@example.com": 2},
+			stanzas)
 	})
 }
 
@@ -162,9 +169,13 @@ func TestDeferredIsBounded(t *testing.T) {
 		memory := NewMemoryStore()
 		keep(t, memory, juliet, phone)
 		var svc service
-		e := newEngine(t, Config{Publisher: &svc, MaxDeferred: 300, Store: &hookedStore{Store: memory, before: failing("List", down)}})
+		e := newEngine(t, Config{
+			Publisher: &svc, MaxDeferred: 300,
+			Store: &hookedStore{Store: memory, before: failing("List", down)},
+		})
 		for i := range 300 {
-			_, err := e.Handle(t.Context(), Offline{Account: juliet, Stanza: message(fmt.Sprint(i))})
+			_, err := e.Handle(t.Context(),
+				Offline{Account: juliet, Stanza: message(fmt.Sprint(i))})
 			assert.Equal(t, i >= 256, errors.Is(err, ErrStore), i)
 		}
 		for i := range 300 {
@@ -188,7 +199,10 @@ func TestDeferredTextIsBounded(t *testing.T) {
 		memory := NewMemoryStore()
 		keep(t, memory, juliet, phone)
 		var svc service
-		e := newEngine(t, Config{Publisher: &svc, MaxDeferred: 300, Store: &hookedStore{Store: memory, before: failing("List", down)}})
+		e := newEngine(t, Config{
+			Publisher: &svc, MaxDeferred: 300,
+			Store: &hookedStore{Store: memory, before: failing("List", down)},
+		})
 		large := func(id string, bytes int) Stanza {
 			st := message(id)
 			st.XML = strings.Repeat("x", bytes)
@@ -200,14 +214,17 @@ func TestDeferredTextIsBounded(t *testing.T) {
 		}
 		for i := range 60 {
 			// Each has the weight of five events.
-			assert.Equal(t, i >= 52, refused(Offline{Account: juliet, Stanza: large(fmt.Sprint(i), 16<<10)}), i)
+			assert.Equal(t, i >= 52,
+				refused(Offline{Account: juliet, Stanza: large(fmt.Sprint(i), 16<<10)}), i)
 		}
 		const romeo = "romeo@example.com"
 		for i := range 40 {
 			// Too large to be part of a notification.
-			assert.Equal(t, i >= 40, refused(ArchiveAdded{Account: romeo, Stanza: large(fmt.Sprint(i), 1<<20)}), i)
+			assert.Equal(t, i >= 40,
+				refused(ArchiveAdded{Account: romeo, Stanza: large(fmt.Sprint(i), 1<<20)}), i)
 		}
-		assert.True(t, refused(Offline{Account: romeo, Stanza: message("last")}), "accepted an event beyond MaxDeferred")
+		assert.True(t, refused(Offline{Account: romeo, Stanza: message("last")}),
+			"accepted an event beyond MaxDeferred")
 		assert.Equal(t, 92, e.Store().Deferred)
 		down.Store(false)
 		pass(24 * time.Hour)
@@ -232,7 +249,8 @@ func TestStoreListRetries(t *testing.T) {
 	for name, fails := range map[string]func(t *testing.T, e *Engine){
 		"Enable": func(t *testing.T, e *Engine) { // repeated errors must not delay the read
 			for range 10 {
-				_, err := e.Handle(t.Context(), PushEnable{Session: phoneSession, Key: node("other")})
+				_, err := e.Handle(t.Context(),
+					PushEnable{Session: phoneSession, Key: node("other")})
 				assert.ErrorIs(t, err, ErrStore)
 				time.Sleep(500 * time.Millisecond)
 			}
@@ -241,18 +259,22 @@ func TestStoreListRetries(t *testing.T) {
 			_, err := e.Handle(t.Context(), PushDisable{Session: phoneSession, Key: phone})
 			assert.ErrorIs(t, err, ErrStore)
 		},
-		"List": func(t *testing.T, e *Engine) { assert.ErrorIs(t, e.Refresh(t.Context(), juliet), ErrStore) },
+		"List": func(t *testing.T, e *Engine) {
+			assert.ErrorIs(t, e.Refresh(t.Context(), juliet), ErrStore)
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				down := on()
 				memory := NewMemoryStore()
-				e := newEngine(t, Config{Publisher: &service{}, Store: &hookedStore{Store: memory, before: func(ctx context.Context, method, account string) error {
-					if method == "List" && name != "List" {
-						return nil
-					}
-					return failing(name, down)(ctx, method, account)
-				}}})
+				e := newEngine(t,
+					Config{Publisher: &service{}, Store: &hookedStore{Store: memory,
+						before: func(ctx context.Context, method, account string) error {
+							if method == "List" && name != "List" {
+								return nil
+							}
+							return failing(name, down)(ctx, method, account)
+						}}})
 				down.Store(false)
 				handle(t, e, SessionOpen{Session: phoneSession})
 				for range 4 {
@@ -263,7 +285,8 @@ func TestStoreListRetries(t *testing.T) {
 					fails(t, e)
 					down.Store(false)
 					pass(2 * time.Second)
-					assert.Equal(t, ReasonNoRegistration, handle(t, e, Offline{Account: juliet, Stanza: message("m1")}).Reason)
+					assert.Equal(t, ReasonNoRegistration,
+						handle(t, e, Offline{Account: juliet, Stanza: message("m1")}).Reason)
 				}
 				pass(time.Minute)
 				assert.Zero(t, parts(e)["store queues"])
@@ -281,17 +304,20 @@ func TestRefreshDuringFailedRead(t *testing.T) {
 		var svc service
 		memory := NewMemoryStore()
 		reads := 0
-		e := newEngine(t, Config{Publisher: &svc, Store: listing(memory, func(string) (time.Duration, error) {
-			if reads++; reads == 1 {
-				return time.Second, errFault
-			}
-			return 0, nil
-		})})
+		e := newEngine(t,
+			Config{Publisher: &svc, Store: listing(memory, func(string) (time.Duration, error) {
+				if reads++; reads == 1 {
+					return time.Second, errFault
+				}
+				return 0, nil
+			})})
 		handle(t, e, SessionOpen{Session: SessionID{Account: "nurse@example.com", ID: "s"}})
 		require.NoError(t, e.Refresh(t.Context(), "nurse@example.com"))
 		assert.Zero(t, reads, "Refresh called List for an account that was never read")
 
-		go func() { _, _ = e.Handle(context.Background(), Offline{Account: juliet, Stanza: message("m1")}) }()
+		go func() {
+			_, _ = e.Handle(context.Background(), Offline{Account: juliet, Stanza: message("m1")})
+		}()
 		synctest.Wait()
 		keep(t, memory, juliet, phone)
 		began := time.Now()
@@ -315,10 +341,16 @@ func TestVetoDeferredEvent(t *testing.T) {
 		keep(t, memory, juliet, phone)
 		asked := 0
 		e := newEngine(t, Config{
-			Publisher: &svc, Store: listing(memory, func(string) (time.Duration, error) { return time.Minute, nil }),
-			Veto: veto{stanza: func(_ *Registration, st Stanza) string { asked++; return map[string]string{"m1": "muted"}[st.ID] }},
+			Publisher: &svc, Store: listing(memory, func(string) (time.Duration, error) {
+				return time.Minute, nil
+			}),
+			Veto: veto{stanza: func(_ *Registration, st Stanza) string {
+				asked++
+				return map[string]string{"m1": "muted"}[st.ID]
+			}},
 		})
-		assert.Equal(t, ReasonDeferred, handle(t, e, Offline{Account: juliet, Stanza: message("m1")}).Reason)
+		assert.Equal(t, ReasonDeferred,
+			handle(t, e, Offline{Account: juliet, Stanza: message("m1")}).Reason)
 		handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
 		pass(time.Hour)
 		require.Len(t, svc.published(), 1)
@@ -347,11 +379,15 @@ func TestCachedIsOutdated(t *testing.T) {
 		nodes     []string
 	}{
 		"no change": {func(*testing.T, *Engine) {}, nil, []string{"phone"}},
-		"enabled":   {func(t *testing.T, e *Engine) { handle(t, e, enable) }, nil, []string{"new", "phone"}},
+		"enabled": {func(t *testing.T, e *Engine) {
+			handle(t, e, enable)
+		}, nil, []string{"new", "phone"}},
 		"disabled": {func(t *testing.T, e *Engine) {
 			handle(t, e, PushDisable{Session: SessionID{Account: juliet}, Key: phone})
 		}, nil, nil},
-		"closed":   {func(t *testing.T, e *Engine) { assert.NoError(t, e.Close(t.Context())) }, ErrClosed, nil},
+		"closed": {func(t *testing.T, e *Engine) {
+			assert.NoError(t, e.Close(t.Context()))
+		}, ErrClosed, nil},
 		"panicked": {nil, nil, []string{"phone"}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -359,17 +395,19 @@ func TestCachedIsOutdated(t *testing.T) {
 				memory := NewMemoryStore()
 				keep(t, memory, juliet, phone)
 				first := true
-				e := newEngine(t, Config{Publisher: &service{}, Store: &caching{hookedStore{Store: memory}, func(account string) ([]Registration, bool) {
-					rs, ok := memory.Cached(account)
-					if first {
-						if c.meanwhile == nil {
-							panic("cached")
-						}
-						first = false
-						time.Sleep(time.Second)
-					}
-					return rs, ok
-				}}})
+				e := newEngine(t,
+					Config{Publisher: &service{}, Store: &caching{hookedStore{Store: memory},
+						func(account string) ([]Registration, bool) {
+							rs, ok := memory.Cached(account)
+							if first {
+								if c.meanwhile == nil {
+									panic("cached")
+								}
+								first = false
+								time.Sleep(time.Second)
+							}
+							return rs, ok
+						}}})
 				handle(t, e, SessionOpen{Session: phoneSession})
 				var wg sync.WaitGroup
 				var d Decision
@@ -428,9 +466,17 @@ func TestSessionOpenDuringCached(t *testing.T) {
 	for _, opens := range []time.Duration{500 * time.Millisecond, 1500 * time.Millisecond} {
 		synctest.Test(t, func(t *testing.T) {
 			memory := NewMemoryStore()
-			_, err := memory.Enable(t.Context(), Registration{Account: juliet, Key: phone, Client: "c1"}, 0)
+			_, err := memory.Enable(t.Context(),
+				Registration{Account: juliet, Key: phone, Client: "c1"}, 0)
 			require.NoError(t, err)
-			e := newEngine(t, Config{Publisher: &service{}, Store: &caching{hookedStore{Store: memory}, func(string) ([]Registration, bool) { time.Sleep(time.Second); return nil, false }}})
+			e := newEngine(t, Config{
+				Publisher: &service{}, Store: &caching{
+					hookedStore{Store: memory}, func(string) ([]Registration, bool) {
+						time.Sleep(time.Second)
+						return nil, false
+					},
+				},
+			})
 			var wg sync.WaitGroup
 			wg.Go(func() { handle(t, e, Ping{Account: juliet}) })
 			pass(opens)
@@ -463,14 +509,22 @@ func (k slowKeeper) Kept(ctx context.Context) iter.Seq2[Kept, error] {
 func TestEventsWaitForKept(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := NewMemoryStore()
-		e := newEngine(t, Config{Publisher: PublisherFunc(func(context.Context, *Notification) error { return errors.New("no route") }), Store: memory, Policy: Policy{Expire: 24 * time.Hour}})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
+		e := newEngine(t, Config{
+			Publisher: PublisherFunc(func(context.Context, *Notification) error {
+				return errors.New("no route")
+			}), Store: memory, Policy: Policy{Expire: 24 * time.Hour},
+		})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			Offline{Account: juliet, Stanza: message("m1")})
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
 		require.NoError(t, e.Close(ctx))
 
 		var svc service
-		e = newEngine(t, Config{Publisher: &svc, Store: slowKeeper{memory, 3 * time.Second}, Policy: Policy{Expire: 24 * time.Hour}})
+		e = newEngine(t, Config{
+			Publisher: &svc, Store: slowKeeper{memory, 3 * time.Second},
+			Policy: Policy{Expire: 24 * time.Hour},
+		})
 		began := time.Now()
 		d := handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
 		assert.Equal(t, 3*time.Second, time.Since(began))
@@ -491,15 +545,23 @@ func TestEventsWaitForKept(t *testing.T) {
 func TestInterruptedPublishIsSentOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := NewMemoryStore()
-		hang := PublisherFunc(func(ctx context.Context, _ *Notification) error { <-ctx.Done(); return ctx.Err() })
+		hang := PublisherFunc(func(ctx context.Context, _ *Notification) error {
+			<-ctx.Done()
+			return ctx.Err()
+		})
 		e := newEngine(t, Config{Publisher: hang, Store: memory})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			Offline{Account: juliet, Stanza: message("m1")})
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
 		require.NoError(t, e.Close(ctx))
 
-		svc := service{answer: func(*Notification) error { time.Sleep(20 * time.Second); return nil }}
-		e = newEngine(t, Config{Publisher: &svc, Store: &hookedKeeper{hookedStore{Store: memory}, memory}})
+		svc := service{answer: func(*Notification) error {
+			time.Sleep(20 * time.Second)
+			return nil
+		}}
+		e = newEngine(t,
+			Config{Publisher: &svc, Store: &hookedKeeper{hookedStore{Store: memory}, memory}})
 		pass(10 * time.Second)
 		require.Len(t, svc.published(), 1)
 		require.NoError(t, e.Refresh(t.Context(), juliet))
@@ -523,17 +585,22 @@ func TestConcurrentEventsDuringHook(t *testing.T) {
 	}
 	slowly := func(string) (ChatInfo, error) { time.Sleep(time.Second); return ChatInfo{}, nil }
 	devices := []Event{
-		PushEnable{Session: SessionID{Account: juliet}, Key: phone}, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: node("tablet")},
+		PushEnable{
+			Session: SessionID{Account: juliet}, Key: phone,
+		}, SessionOpen{Session: phoneSession},
+		PushEnable{Session: phoneSession, Key: node("tablet")},
 	}
 
 	t.Run("other events", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			host := &directory{chat: slowly}
-			e := newEngine(t, Config{Publisher: &service{}, Chats: host, Policy: Policy{AskAgain: time.Minute}})
+			e := newEngine(t,
+				Config{Publisher: &service{}, Chats: host, Policy: Policy{AskAgain: time.Minute}})
 			handle(t, e, devices...)
 			began := time.Now()
 			d, err := asks(e, RoomMessage{Account: juliet, Stanza: room("r1", "hi")})
-			handle(t, e, SessionActive{Session: phoneSession}, PushDisable{Session: phoneSession, Key: phone})
+			handle(t, e, SessionActive{Session: phoneSession},
+				PushDisable{Session: phoneSession, Key: phone})
 			st, inspected := e.Inspect(t.Context(), juliet)
 			require.NoError(t, inspected)
 			assert.Len(t, st.Registrations, 1)
@@ -551,7 +618,8 @@ func TestConcurrentEventsDuringHook(t *testing.T) {
 	t.Run("device enabled during VetoStanza", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var asked []string
-			e := newEngine(t, Config{Publisher: &service{}, Veto: veto{stanza: func(r *Registration, _ Stanza) string {
+			e := newEngine(t, Config{Publisher: &service{}, Veto: veto{stanza: func(r *Registration,
+				_ Stanza) string {
 				asked = append(asked, r.Node)
 				r.Node = "the host may change its copy"
 				time.Sleep(time.Second)
@@ -589,9 +657,17 @@ func TestConcurrentEventsDuringHook(t *testing.T) {
 // accounts.
 func TestEventNumbersAreUnique(t *testing.T) {
 	numbers := make(map[uint64]bool)
-	e := newEngine(t, Config{Publisher: &service{}, Observer: &Observer{Quick: true, Decided: func(n uint64, _ time.Time, _ Event, _ *Decision, _ time.Duration) { numbers[n] = true }}})
+	e := newEngine(t, Config{
+		Publisher: &service{}, Observer: &Observer{
+			Quick: true, Decided: func(n uint64, _ time.Time, _ Event, _ *Decision,
+				_ time.Duration) {
+				numbers[n] = true
+			},
+		},
+	})
 	for i := range 300 {
-		handle(t, e, SessionOpen{Session: SessionID{Account: fmt.Sprintf("user%d@example.com", i), ID: "s"}})
+		handle(t, e,
+			SessionOpen{Session: SessionID{Account: fmt.Sprintf("user%d@example.com", i), ID: "s"}})
 	}
 	assert.Len(t, numbers, 300)
 	assert.Equal(t, "example.com", e.Host())
@@ -610,7 +686,8 @@ func TestHandleToReusesDecision(t *testing.T) {
 		require.True(t, d.Notifies())
 	}
 	yes()
-	require.NoError(t, e.HandleTo(t.Context(), Offline{Account: "nobody@example.com", Stanza: message("m1")}, &d))
+	require.NoError(t,
+		e.HandleTo(t.Context(), Offline{Account: "nobody@example.com", Stanza: message("m1")}, &d))
 	assert.Equal(t, "nobody@example.com", d.Account)
 	assert.Equal(t, ReasonNoRegistration, d.Reason)
 	assert.False(t, d.Notifies())
@@ -676,13 +753,25 @@ func TestLogger(t *testing.T) {
 		t.Run(level.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				log := &lines{level: level}
-				answers := []error{nil, &ReplyError{Type: "wait", Condition: "resource-constraint"}, &ReplyError{Type: "cancel", Condition: "item-not-found"}}
+				answers := []error{
+					nil, &ReplyError{Type: "wait", Condition: "resource-constraint"},
+					&ReplyError{Type: "cancel", Condition: "item-not-found"},
+				}
 				var n atomic.Int32
-				e := newEngine(t, Config{Store: NewMemoryStore(), Logger: slog.New(log), Publisher: PublisherFunc(func(context.Context, *Notification) error { return answers[n.Add(1)-1] })})
+				e := newEngine(t, Config{
+					Store: NewMemoryStore(), Logger: slog.New(log),
+					Publisher: PublisherFunc(func(context.Context, *Notification) error {
+						return answers[n.Add(1)-1]
+					}),
+				})
 				call := message("m3")
 				call.Class = ClassUrgent
 				for _, ev := range []Event{
-					SessionOpen{Session: phoneSession}, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: message("m1")}, Offline{Account: juliet, Stanza: message("m2")}, Offline{Account: juliet, Stanza: call},
+					SessionOpen{Session: phoneSession}, PushEnable{
+						Session: SessionID{Account: juliet}, Key: phone,
+					}, Offline{Account: juliet, Stanza: message("m1")}, Offline{
+						Account: juliet, Stanza: message("m2"),
+					}, Offline{Account: juliet, Stanza: call},
 					Offline{Account: "nobody@example.com", Stanza: message("m1")},
 				} {
 					handle(t, e, ev)

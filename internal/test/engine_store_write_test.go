@@ -21,18 +21,24 @@ import (
 // Handle must return after Config.StoreTimeout, and the final result of the
 // Store must count.
 func TestStoreHangs(t *testing.T) {
-	for _, ev := range []Event{PushEnable{Session: phoneSession, Key: node("new")}, PushDisable{Session: phoneSession, Key: phone}} {
+	for _, ev := range []Event{
+		PushEnable{Session: phoneSession, Key: node("new")},
+		PushDisable{Session: phoneSession, Key: phone},
+	} {
 		t.Run(ev.Name(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				memory := NewMemoryStore()
 				hangs := false
-				e := newEngine(t, Config{Publisher: &service{}, Store: &hookedStore{Store: memory, before: func(context.Context, string, string) error {
-					if hangs {
-						time.Sleep(40 * time.Second)
-					}
-					return nil
-				}}})
-				handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone})
+				e := newEngine(t,
+					Config{Publisher: &service{}, Store: &hookedStore{Store: memory,
+						before: func(context.Context, string, string) error {
+							if hangs {
+								time.Sleep(40 * time.Second)
+							}
+							return nil
+						}}})
+				handle(t, e, SessionOpen{Session: phoneSession},
+					PushEnable{Session: phoneSession, Key: phone})
 				synctest.Wait()
 				hangs = true
 				began := time.Now()
@@ -47,11 +53,13 @@ func TestStoreHangs(t *testing.T) {
 				synctest.Wait()
 				assert.True(t, e.Store().Away)
 				pass(time.Minute)
-				assert.Equal(t, want, Decision{Account: d.Account, Reason: d.Reason}, "the Decision was changed after Handle had returned")
+				assert.Equal(t, want, Decision{Account: d.Account, Reason: d.Reason},
+					"the Decision was changed after Handle had returned")
 				assert.Empty(t, d.Changes)
 				is, err := e.Inspect(t.Context(), juliet)
 				require.NoError(t, err)
-				assert.Len(t, is.Registrations, map[string]int{"push-enable": 2, "push-disable": 0}[ev.Name()])
+				assert.Len(t, is.Registrations,
+					map[string]int{"push-enable": 2, "push-disable": 0}[ev.Name()])
 				assert.Equal(t, StoreStatus{}, e.Store())
 				require.NoError(t, e.Close(t.Context()))
 			})
@@ -65,7 +73,14 @@ func TestStoreHangs(t *testing.T) {
 func TestRegistrationEnabledTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := NewMemoryStore()
-		e := newEngine(t, Config{Publisher: &service{}, Store: &hookedStore{Store: memory, before: func(context.Context, string, string) error { time.Sleep(time.Second); return nil }}})
+		e := newEngine(t, Config{
+			Publisher: &service{}, Store: &hookedStore{
+				Store: memory, before: func(context.Context, string, string) error {
+					time.Sleep(time.Second)
+					return nil
+				},
+			},
+		})
 		handle(t, e, SessionOpen{Session: phoneSession})
 		for _, after := range []time.Duration{time.Hour, RenewAfter, 0} {
 			handle(t, e, PushEnable{Session: phoneSession, Key: phone})
@@ -94,7 +109,10 @@ func TestClientOfDeferredSession(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			down := on()
 			memory := NewMemoryStore()
-			e := newEngine(t, Config{Publisher: &service{}, Store: &hookedStore{Store: memory, before: failing("List", down)}})
+			e := newEngine(t, Config{
+				Publisher: &service{},
+				Store:     &hookedStore{Store: memory, before: failing("List", down)},
+			})
 			for _, ev := range []Event{Offline{Account: juliet, Stanza: message("m1")}, c.open} {
 				assert.Equal(t, ReasonDeferred, handle(t, e, ev).Reason)
 			}
@@ -131,7 +149,8 @@ func TestUpdateBeforeChange(t *testing.T) {
 						return &ReplyError{Type: "cancel", Condition: "internal-server-error"}
 					}),
 					Policy: Policy{RetryMin: time.Hour, RetryMax: time.Hour},
-					Store: &hookedStore{Store: NewMemoryStore(), before: func(_ context.Context, method, _ string) error {
+					Store: &hookedStore{Store: NewMemoryStore(), before: func(_ context.Context,
+						method, _ string) error {
 						if method == "List" {
 							return nil
 						}
@@ -143,7 +162,8 @@ func TestUpdateBeforeChange(t *testing.T) {
 						return nil
 					}},
 				})
-				handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
+				handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+					Offline{Account: juliet, Stanza: message("m1")})
 				synctest.Wait()
 				assert.Equal(t, StoreStatus{Away: true, Unwritten: 1}, counts(e.Store()))
 				handle(t, e, c.ev)
@@ -167,7 +187,8 @@ func TestAffiliationNoneWithoutNode(t *testing.T) {
 		keep(t, memory, juliet, phone, node(""), Key{Service: "other.example.net"})
 		e := newEngine(t, Config{Publisher: &service{}, Store: memory})
 		d := handle(t, e, AffiliationNone{Account: juliet, Key: node("")})
-		assert.Equal(t, []Change{{Key: node(""), Kind: ChangeRemoved, Reason: ReasonRevoked}}, d.Changes)
+		assert.Equal(t, []Change{{Key: node(""), Kind: ChangeRemoved, Reason: ReasonRevoked}},
+			d.Changes)
 		assert.Len(t, stored(t, memory, juliet), 2)
 		require.NoError(t, e.Close(t.Context()))
 	})
@@ -182,11 +203,19 @@ func TestConcurrentStoreCallsLimit(t *testing.T) {
 		memory := NewMemoryStore()
 		keep(t, memory, juliet, phone)
 		var svc service
-		e := newEngine(t, Config{Publisher: &svc, Store: &hookedStore{Store: memory, before: func(context.Context, string, string) error { <-free; return nil }}})
+		e := newEngine(t, Config{
+			Publisher: &svc, Store: &hookedStore{
+				Store: memory, before: func(context.Context, string, string) error {
+					<-free
+					return nil
+				},
+			},
+		})
 		ended, cancel := context.WithCancel(t.Context())
 		cancel()
 		for i := range 4096 {
-			_, err := e.Handle(ended, Offline{Account: fmt.Sprintf("user%d@example.com", i), Stanza: message("m1")})
+			_, err := e.Handle(ended,
+				Offline{Account: fmt.Sprintf("user%d@example.com", i), Stanza: message("m1")})
 			require.NoError(t, err)
 		}
 		synctest.Wait()
@@ -195,7 +224,8 @@ func TestConcurrentStoreCallsLimit(t *testing.T) {
 		assert.Equal(t, 4096, e.Store().Calling)
 		d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
 		assert.Equal(t, ReasonDeferred, d.Reason)
-		d, err := e.Handle(t.Context(), PushEnable{Session: SessionID{Account: juliet}, Key: node("new")})
+		d, err := e.Handle(t.Context(),
+			PushEnable{Session: SessionID{Account: juliet}, Key: node("new")})
 		assert.ErrorIs(t, err, ErrStore)
 		assert.ErrorContains(t, err, "too many accounts")
 		assert.Equal(t, ReasonStore, d.Reason)
@@ -265,15 +295,17 @@ func TestStoreRetryDelays(t *testing.T) {
 			keep(t, memory, juliet, phone)
 			var at []time.Duration
 			began := time.Now()
-			e := newEngine(t, Config{Publisher: &service{}, Store: &hookedStore{Store: memory, before: func(_ context.Context, m, _ string) error {
-				if m != method {
-					return nil
-				}
-				if at = append(at, time.Since(began)); len(at) < 9 {
-					return errFault
-				}
-				return nil
-			}}})
+			e := newEngine(t,
+				Config{Publisher: &service{}, Store: &hookedStore{Store: memory,
+					before: func(_ context.Context, m, _ string) error {
+						if m != method {
+							return nil
+						}
+						if at = append(at, time.Since(began)); len(at) < 9 {
+							return errFault
+						}
+						return nil
+					}}})
 			handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
 			pass(time.Hour)
 			var want []time.Duration
@@ -296,24 +328,27 @@ func TestBackgroundUpdates(t *testing.T) {
 		var calling, most atomic.Int32
 		free := make(chan struct{})
 		memory := NewMemoryStore()
-		e := newEngine(t, Config{Publisher: &service{}, Store: &hookedStore{Store: memory, before: func(_ context.Context, method, account string) error {
-			if method != "Update" {
-				return nil
-			}
-			if n := calling.Add(1); n > most.Load() {
-				most.Store(n)
-			}
-			defer calling.Add(-1)
-			if account < "user100" {
-				<-free
-			} else {
-				time.Sleep(time.Millisecond)
-			}
-			return nil
-		}}})
+		e := newEngine(t,
+			Config{Publisher: &service{}, Store: &hookedStore{Store: memory,
+				before: func(_ context.Context, method, account string) error {
+					if method != "Update" {
+						return nil
+					}
+					if n := calling.Add(1); n > most.Load() {
+						most.Store(n)
+					}
+					defer calling.Add(-1)
+					if account < "user100" {
+						<-free
+					} else {
+						time.Sleep(time.Millisecond)
+					}
+					return nil
+				}}})
 		account := func(i int) string { return fmt.Sprintf("user%03d@example.com", i) }
 		for i := range 200 {
-			handle(t, e, PushEnable{Session: SessionID{Account: account(i)}, Key: phone}, Ping{Account: account(i)})
+			handle(t, e, PushEnable{Session: SessionID{Account: account(i)}, Key: phone},
+				Ping{Account: account(i)})
 			synctest.Wait()
 		}
 		assert.EqualValues(t, 64, most.Load())
@@ -345,12 +380,14 @@ func TestBackgroundUpdatesOfBlockedAccounts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory, free := NewMemoryStore(), make(chan struct{})
 		var hangs atomic.Bool
-		e := newEngine(t, Config{Publisher: &service{}, Store: &hookedStore{Store: memory, before: func(_ context.Context, method, _ string) error {
-			if method == "Enable" && hangs.Load() {
-				<-free
-			}
-			return nil
-		}}})
+		e := newEngine(t,
+			Config{Publisher: &service{}, Store: &hookedStore{Store: memory,
+				before: func(_ context.Context, method, _ string) error {
+					if method == "Enable" && hangs.Load() {
+						<-free
+					}
+					return nil
+				}}})
 		ping := func(from, to int) {
 			for i := from; i < to; i++ {
 				handle(t, e, Ping{Account: fmt.Sprintf("user%d@example.com", i)})
@@ -363,7 +400,10 @@ func TestBackgroundUpdatesOfBlockedAccounts(t *testing.T) {
 		hangs.Store(true)
 		for i := range 128 {
 			go func() {
-				_, _ = e.Handle(t.Context(), PushEnable{Session: SessionID{Account: fmt.Sprintf("user%d@example.com", i)}, Key: node("new")})
+				_, _ = e.Handle(t.Context(), PushEnable{
+					Session: SessionID{Account: fmt.Sprintf("user%d@example.com", i)},
+					Key:     node("new"),
+				})
 			}()
 		}
 		synctest.Wait()
@@ -371,7 +411,8 @@ func TestBackgroundUpdatesOfBlockedAccounts(t *testing.T) {
 		pass(31 * time.Second)
 		ping(64, 200)
 		pass(time.Second)
-		assert.Equal(t, 128, e.Store().Unwritten, "want only the results of blocked accounts unwritten")
+		assert.Equal(t, 128, e.Store().Unwritten,
+			"want only the results of blocked accounts unwritten")
 		close(free)
 		pass(time.Minute)
 		assert.Equal(t, StoreStatus{}, e.Store())
@@ -386,17 +427,22 @@ func TestBackgroundUpdatesOfBlockedAccounts(t *testing.T) {
 func TestEnableBeforeBackgroundUpdate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		free := make(chan struct{})
-		e := newEngine(t, Config{Publisher: &service{}, Store: &hookedStore{Store: NewMemoryStore(), before: func(_ context.Context, method, account string) error {
-			if method == "Update" && account != juliet {
-				<-free
-			}
-			return nil
-		}}})
+		e := newEngine(t,
+			Config{Publisher: &service{}, Store: &hookedStore{Store: NewMemoryStore(),
+				before: func(_ context.Context, method, account string) error {
+					if method == "Update" && account != juliet {
+						<-free
+					}
+					return nil
+				}}})
 		for i := range 64 {
-			handle(t, e, PushEnable{Session: SessionID{Account: fmt.Sprintf("user%d@example.com", i)}, Key: phone}, Ping{Account: fmt.Sprintf("user%d@example.com", i)})
+			handle(t, e, PushEnable{
+				Session: SessionID{Account: fmt.Sprintf("user%d@example.com", i)}, Key: phone,
+			}, Ping{Account: fmt.Sprintf("user%d@example.com", i)})
 		}
 		synctest.Wait()
-		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone}, Ping{Account: juliet})
+		handle(t, e, SessionOpen{Session: phoneSession},
+			PushEnable{Session: phoneSession, Key: phone}, Ping{Account: juliet})
 		synctest.Wait()
 		handle(t, e, PushEnable{Session: phoneSession, Key: node("new")})
 		synctest.Wait()
@@ -449,13 +495,20 @@ func TestPushDisableUnloadedAccount(t *testing.T) {
 					var svc service
 					memory := NewMemoryStore()
 					keep(t, memory, juliet, phone, node("tablet"), node(Push2Node+"phone"))
-					e := newEngine(t, Config{Publisher: &svc, Store: &hookedStore{Store: memory, before: list.of(func(string) error { return nil })}})
+					e := newEngine(t, Config{
+						Publisher: &svc, Store: &hookedStore{
+							Store: memory, before: list.of(func(string) error { return nil }),
+						},
+					})
 					want := c.want
 					if known {
-						handle(t, e, SessionOpen{Session: SessionID{Account: juliet, ID: "another"}}, HibernationStart{Session: SessionID{Account: juliet, ID: "another"}})
+						handle(t, e, SessionOpen{
+							Session: SessionID{Account: juliet, ID: "another"},
+						}, HibernationStart{Session: SessionID{Account: juliet, ID: "another"}})
 						want = []string{"List", "Remove"}
 					}
-					d := handle(t, e, PushDisable{Session: SessionID{Account: juliet, ID: "phone"}, Key: c.k})
+					d := handle(t, e,
+						PushDisable{Session: SessionID{Account: juliet, ID: "phone"}, Key: c.k})
 					require.Len(t, d.Changes, 1)
 					assert.Equal(t, ChangeRemoved, d.Changes[0].Kind)
 					assert.Len(t, stored(t, memory, juliet), 2)
@@ -499,16 +552,19 @@ func TestStoreChangeReplacesRead(t *testing.T) {
 						}
 						return nil
 					})},
-					Observer: &Observer{Decided: func(_ uint64, _ time.Time, ev Event, d *Decision, _ time.Duration) {
+					Observer: &Observer{Decided: func(_ uint64, _ time.Time, ev Event, d *Decision,
+						_ time.Duration) {
 						decided[ev.Name()] = d.Reason
 					}},
 				})
-				assert.Equal(t, ReasonDeferred, handle(t, e, Offline{Account: juliet, Stanza: message("m1")}).Reason)
+				assert.Equal(t, ReasonDeferred,
+					handle(t, e, Offline{Account: juliet, Stanza: message("m1")}).Reason)
 				down.Store(false)
 				handle(t, e, c.ev)
 				synctest.Wait()
 				assert.Len(t, svc.published(), c.published)
-				assert.Equal(t, map[string]Reason{"offline": c.reason, c.ev.Name(): ReasonNone}, decided)
+				assert.Equal(t, map[string]Reason{"offline": c.reason, c.ev.Name(): ReasonNone},
+					decided)
 				assert.Equal(t, StoreStatus{}, e.Store())
 				pass(time.Hour)
 				assert.NotContains(t, list.got()[1:], "List")
@@ -526,7 +582,8 @@ type strangeStore struct {
 	err    error
 }
 
-func (s *strangeStore) Enable(ctx context.Context, r Registration, limit int) ([]Registration, error) {
+func (s *strangeStore) Enable(ctx context.Context, r Registration,
+	limit int) ([]Registration, error) {
 	rs, err := s.Store.Enable(ctx, r, limit)
 	return append(rs, s.before...), err
 }
@@ -555,13 +612,21 @@ func TestStoreRemovesMore(t *testing.T) {
 					keep(t, memory, juliet, phone, node("tablet"))
 					var affected []Change
 					e := newEngine(t, Config{
-						Publisher: &service{}, Store: &strangeStore{Store: memory, gone: []Key{node("tablet"), {}}, err: failure},
-						Observer: &Observer{Affected: func(_ string, _ time.Time, eff *Effects) { affected = append(affected, eff.Changes...) }},
+						Publisher: &service{}, Store: &strangeStore{
+							Store: memory, gone: []Key{node("tablet"), {}}, err: failure,
+						},
+						Observer: &Observer{Affected: func(_ string, _ time.Time, eff *Effects) {
+							affected = append(affected, eff.Changes...)
+						}},
 					})
-					handle(t, e, SessionOpen{Session: phoneSession}, HibernationStart{Session: phoneSession})
+					handle(t, e, SessionOpen{Session: phoneSession},
+						HibernationStart{Session: phoneSession})
 					d, err := e.Handle(t.Context(), ev)
 					assert.Equal(t, failure != nil, errors.Is(err, ErrStore))
-					want := []Change{{Key: phone, Kind: ChangeRemoved, Reason: reason}, {Key: node("tablet"), Kind: ChangeRemoved, Reason: reason}}
+					want := []Change{
+						{Key: phone, Kind: ChangeRemoved, Reason: reason},
+						{Key: node("tablet"), Kind: ChangeRemoved, Reason: reason},
+					}
 					assert.Equal(t, want, d.Changes)
 					synctest.Wait()
 					switch {
@@ -583,7 +648,13 @@ func TestStoreRemovesMore(t *testing.T) {
 // account's registration with the same key from Enable.
 func TestStoreEnableReturnsOtherAccount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		e := newEngine(t, Config{Publisher: &service{}, Store: &strangeStore{Store: NewMemoryStore(), before: []Registration{{Account: "romeo@example.com", Key: phone, Health: Health{Errors: 2}}}}})
+		e := newEngine(t, Config{
+			Publisher: &service{}, Store: &strangeStore{
+				Store: NewMemoryStore(), before: []Registration{
+					{Account: "romeo@example.com", Key: phone, Health: Health{Errors: 2}},
+				},
+			},
+		})
 		d := handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
 		assert.Equal(t, ChangeAdded, d.Changes[0].Kind)
 		pass(time.Hour)
@@ -596,14 +667,25 @@ func TestStoreEnableReturnsOtherAccount(t *testing.T) {
 // and closed. The registration must be bound to its session.
 func TestSessionOpenDuringEnable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		e := newEngine(t, Config{Publisher: &service{}, Store: &hookedStore{Store: NewMemoryStore(), before: func(context.Context, string, string) error { time.Sleep(time.Second); return nil }}})
+		e := newEngine(t, Config{
+			Publisher: &service{}, Store: &hookedStore{
+				Store: NewMemoryStore(), before: func(context.Context, string, string) error {
+					time.Sleep(time.Second)
+					return nil
+				},
+			},
+		})
 		var enabled sync.WaitGroup
-		enabled.Go(func() { _, _ = e.Handle(context.Background(), PushEnable{Session: phoneSession, Key: phone}) })
+		enabled.Go(func() {
+			_, _ = e.Handle(context.Background(), PushEnable{Session: phoneSession, Key: phone})
+		})
 		time.Sleep(200 * time.Millisecond)
 		another := SessionID{Account: juliet, ID: "another"}
-		handle(t, e, SessionOpen{Session: another}, SessionClose{Session: another}, SessionOpen{Session: phoneSession})
+		handle(t, e, SessionOpen{Session: another}, SessionClose{Session: another},
+			SessionOpen{Session: phoneSession})
 		enabled.Wait()
-		assert.Equal(t, ReasonLive, handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m1")}).Verdicts[0].Reason)
+		assert.Equal(t, ReasonLive,
+			handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m1")}).Verdicts[0].Reason)
 		closeAtOnce(t, e)
 	})
 }
@@ -614,12 +696,20 @@ func TestSessionOpenDuringEnable(t *testing.T) {
 func TestCloseDuringEnable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var list calls
-		e := newEngine(t, Config{Publisher: &service{}, Store: &hookedStore{Store: NewMemoryStore(), before: list.of(func(string) error { time.Sleep(5 * time.Second); return nil })}})
+		e := newEngine(t, Config{
+			Publisher: &service{}, Store: &hookedStore{
+				Store: NewMemoryStore(), before: list.of(func(string) error {
+					time.Sleep(5 * time.Second)
+					return nil
+				}),
+			},
+		})
 		var errs [2]error
 		var all sync.WaitGroup
 		for i := range errs {
 			all.Go(func() {
-				_, errs[i] = e.Handle(context.Background(), PushEnable{Session: SessionID{Account: juliet}, Key: node(fmt.Sprint(i))})
+				_, errs[i] = e.Handle(context.Background(),
+					PushEnable{Session: SessionID{Account: juliet}, Key: node(fmt.Sprint(i))})
 			})
 			synctest.Wait()
 		}
@@ -639,11 +729,13 @@ func TestCallerCancelsStoreCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var last context.Context
 		var failure error
-		e := newEngine(t, Config{Publisher: &service{}, Store: &hookedStore{Store: NewMemoryStore(), before: func(ctx context.Context, method, _ string) error {
-			last = ctx
-			time.Sleep(time.Second)
-			return failure
-		}}})
+		e := newEngine(t,
+			Config{Publisher: &service{}, Store: &hookedStore{Store: NewMemoryStore(),
+				before: func(ctx context.Context, method, _ string) error {
+					last = ctx
+					time.Sleep(time.Second)
+					return failure
+				}}})
 		enable := PushEnable{Session: SessionID{Account: juliet}, Key: phone}
 		ctx, cancel := context.WithTimeout(t.Context(), 950*time.Millisecond)
 		defer cancel()

@@ -48,7 +48,8 @@ func (s faultyStore) Remove(ctx context.Context, account string, k Key) ([]Key, 
 	return s.Store.Remove(ctx, account, k)
 }
 
-func (s faultyStore) Enable(ctx context.Context, r Registration, limit int) ([]Registration, error) {
+func (s faultyStore) Enable(ctx context.Context, r Registration,
+	limit int) ([]Registration, error) {
 	if err := s.fault(); err != nil {
 		return nil, err
 	}
@@ -130,7 +131,10 @@ func (l *ledger) observer() *Observer {
 					old := l.expire > 0 && at.Add(-took).Sub(owed.at) >= l.expire
 					// A call may have expired alone.
 					if owed.class > n.Class && owed.class != ClassUrgent && !old {
-						l.problems = append(l.problems, fmt.Sprintf("event %d has class %v, but was published with class %v after %v", number, owed.class, n.Class, at.Add(-took).Sub(owed.at)))
+						l.problems = append(
+							l.problems, fmt.Sprintf(
+								"event %d has class %v, but was published with class %v after %v",
+								number, owed.class, n.Class, at.Add(-took).Sub(owed.at)))
 					}
 				}
 				delete(l.owed, debt{n.Account, n.Key, number})
@@ -176,8 +180,10 @@ func TestStress(t *testing.T) {
 	e, err := New(Config{
 		Host: "example.com", Publisher: publisher, Observer: l.observer(),
 		Store: faultyStore{NewMemoryStore(), 0.02},
-		Policy: Policy{Delay: 2 * time.Millisecond, RetryMin: time.Millisecond, RetryMax: 20 * time.Millisecond, Expire: expire,
-			ExpireUrgent: 50 * time.Millisecond, ProbeEvery: 5 * time.Millisecond, RememberFor: 500 * time.Millisecond, Causes: 1 << 20, ServiceInFlight: 8},
+		Policy: Policy{Delay: 2 * time.Millisecond, RetryMin: time.Millisecond,
+			RetryMax: 20 * time.Millisecond, Expire: expire,
+			ExpireUrgent: 50 * time.Millisecond, ProbeEvery: 5 * time.Millisecond,
+			RememberFor: 500 * time.Millisecond, Causes: 1 << 20, ServiceInFlight: 8},
 	})
 	require.NoError(t, err)
 
@@ -193,8 +199,12 @@ func TestStress(t *testing.T) {
 			for ; time.Now().Before(stop); n++ {
 				account := fmt.Sprintf("user%d@example.com", r.IntN(40))
 				s := SessionID{Account: account, ID: fmt.Sprintf("s%d", r.IntN(3))}
-				k := Key{Service: fmt.Sprintf("push%d.example.net", r.IntN(3)), Node: fmt.Sprintf("n%d", r.IntN(3))}
-				st := Stanza{ID: fmt.Sprintf("%d-%d", g, r.IntN(n+1)), From: "romeo@example.net", To: account, Class: Class(r.IntN(3))}
+				k := Key{Service: fmt.Sprintf("push%d.example.net", r.IntN(3)),
+					Node: fmt.Sprintf("n%d", r.IntN(3))}
+				st := Stanza{
+					ID: fmt.Sprintf("%d-%d", g, r.IntN(n+1)), From: "romeo@example.net",
+					To: account, Class: Class(r.IntN(3)),
+				}
 				var ev Event
 				switch r.IntN(20) {
 				case 0:
@@ -206,7 +216,9 @@ func TestStress(t *testing.T) {
 				case 4:
 					ev = PushDisable{Session: s, Key: k}
 				case 5, 6:
-					ev = HibernationStart{Session: s, Stanzas: []Stanza{st, {ID: st.ID + "b", Class: ClassImportant}}}
+					ev = HibernationStart{
+						Session: s, Stanzas: []Stanza{st, {ID: st.ID + "b", Class: ClassImportant}},
+					}
 				case 7:
 					ev = HibernationEnd{Session: s}
 				case 8, 9, 10:
@@ -251,7 +263,8 @@ func TestStress(t *testing.T) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	t.Logf("%d events, %d errors of the Store; %d notifications published, %d dropped, %d unsent at Close", events, failed, l.paid, l.dropped, unsent)
+	t.Logf("%d events, %d errors of the Store; %d notifications published, %d dropped, %d unsent at Close",
+		events, failed, l.paid, l.dropped, unsent)
 	assert.Empty(t, l.problems)
 	assert.Empty(t, l.owed, "notifications were neither published, dropped nor reported by Close")
 	assert.NotZero(t, l.paid)
@@ -293,17 +306,26 @@ func TestOutage(t *testing.T) {
 			}
 			return nil
 		})
-		e, err := New(Config{Host: "example.com", Publisher: publisher, Policy: Policy{Expire: 3 * time.Hour}})
+		e, err := New(Config{
+			Host: "example.com", Publisher: publisher, Policy: Policy{Expire: 3 * time.Hour},
+		})
 		require.NoError(t, err)
 		ctx := t.Context()
 		for i := range registrations {
 			account := fmt.Sprintf("user%d@example.com", i)
-			_, err := e.Handle(ctx, PushEnable{Session: SessionID{Account: account}, Key: Key{Service: "dead.example.net", Node: "n"}})
+			_, err := e.Handle(ctx, PushEnable{
+				Session: SessionID{Account: account},
+				Key:     Key{Service: "dead.example.net", Node: "n"},
+			})
 			require.NoError(t, err)
-			_, err = e.Handle(ctx, Offline{Account: account, Stanza: Stanza{ID: "m1", Class: ClassImportant}})
+			_, err = e.Handle(ctx,
+				Offline{Account: account, Stanza: Stanza{ID: "m1", Class: ClassImportant}})
 			require.NoError(t, err)
 		}
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: Key{Service: "healthy.example.net", Node: "n"}})
+		handle(t, e, PushEnable{
+			Session: SessionID{Account: juliet},
+			Key:     Key{Service: "healthy.example.net", Node: "n"},
+		})
 		for i := range 60 {
 			mu.Lock()
 			asked = time.Now()
@@ -325,12 +347,14 @@ func TestOutage(t *testing.T) {
 			if n >= registrations {
 				break
 			}
-			require.Less(t, time.Since(start), 30*time.Minute, "%d of %d notifications sent within 30 minutes", n, registrations)
+			require.Less(t, time.Since(start), 30*time.Minute,
+				"%d of %d notifications sent within 30 minutes", n, registrations)
 		}
 		time.Sleep(time.Hour)
 		mu.Lock()
 		defer mu.Unlock()
-		t.Logf("%d registrations waited for an hour, %d probes; all sent %v after the recovery", registrations, probes, time.Since(start)-time.Hour)
+		t.Logf("%d registrations waited for an hour, %d probes; all sent %v after the recovery",
+			registrations, probes, time.Since(start)-time.Hour)
 		assert.Len(t, counts, registrations)
 		for account, n := range counts {
 			require.Equal(t, 1, n, account)

@@ -32,21 +32,37 @@ func TestStrictHookTimeout(t *testing.T) {
 		config     func(accountLock) Config
 	}{
 		{"Chats", "Chats.Chat", func(l accountLock) Config { return Config{Chats: l} }},
-		{"Chats with a context", "Chats.Chat", func(accountLock) Config { return Config{Chats: new(obedient)} }},
+		{"Chats with a context", "Chats.Chat", func(accountLock) Config {
+			return Config{Chats: new(obedient)}
+		}},
 		// Handle stops waiting before the hook's own time is over.
 		{"Chats after the Store", "Chats.Chat", func(l accountLock) Config {
 			return Config{Chats: l, Store: slowList{NewMemoryStore()}}
 		}},
 		{"Liveness", "Liveness.Elsewhere", func(l accountLock) Config {
-			return Config{Liveness: liveness(func(string) ([]Key, error) { l.touch(); return nil, nil })}
+			return Config{Liveness: liveness(func(string) ([]Key, error) {
+				l.touch()
+				return nil, nil
+			})}
 		}},
-		{"Vetoer", "Vetoer.VetoStanza", func(accountLock) Config { return Config{Veto: lateVeto(6 * time.Second)} }},
+		{"Vetoer", "Vetoer.VetoStanza", func(accountLock) Config {
+			return Config{Veto: lateVeto(6 * time.Second)}
+		}},
 		{"Observer", "Observer", func(l accountLock) Config {
-			return Config{Observer: &Observer{Decided: func(uint64, time.Time, Event, *Decision, time.Duration) { l.touch() }}}
+			return Config{
+				Observer: &Observer{
+					Decided: func(uint64, time.Time, Event, *Decision, time.Duration) { l.touch() },
+				},
+			}
 		}},
-		{"a slow hook in time", "", func(accountLock) Config { return Config{Veto: lateVeto(4 * time.Second)} }},
+		{"a slow hook in time", "", func(accountLock) Config {
+			return Config{Veto: lateVeto(4 * time.Second)}
+		}},
 		{"a hook for publishes", "", func(l accountLock) Config {
-			return Config{Unread: unread(func(string) (int, error) { time.Sleep(6 * time.Second); return 0, nil })}
+			return Config{Unread: unread(func(string) (int, error) {
+				time.Sleep(6 * time.Second)
+				return 0, nil
+			})}
 		}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -57,7 +73,8 @@ func TestStrictHookTimeout(t *testing.T) {
 				if cfg.Store == nil {
 					cfg.Store = NewMemoryStore()
 				}
-				_, err := cfg.Store.Enable(t.Context(), Registration{Account: juliet, Key: phone}, 0)
+				_, err := cfg.Store.Enable(t.Context(),
+					Registration{Account: juliet, Key: phone}, 0)
 				require.NoError(t, err)
 				e := newEngine(t, cfg)
 				l.lock()

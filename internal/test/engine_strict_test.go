@@ -35,14 +35,23 @@ func TestStrict(t *testing.T) {
 		kind string // kind of the error for the last event, or empty
 		text string
 	}{
-		"valid": {[]Event{open, enable, AckDelayed{Session: s, Stanzas: []Stanza{message("m1")}}, Acknowledged{Session: s, IDs: []string{"m1"}}, HibernationStart{Session: s, Stanzas: []Stanza{message("m2")}}, StanzaQueued{Session: s, Stanza: message("m3")},
-			HibernationEnd{Session: s}, Acknowledged{Session: s, IDs: []string{"m2", "m3"}}, SessionClose{Session: s}, Offline{Account: juliet, Stanza: message("m1")}}, "", ""},
+		"valid": {[]Event{open, enable, AckDelayed{
+			Session: s, Stanzas: []Stanza{message("m1")},
+		}, Acknowledged{Session: s, IDs: []string{"m1"}}, HibernationStart{
+			Session: s, Stanzas: []Stanza{message("m2")},
+		}, StanzaQueued{Session: s, Stanza: message("m3")},
+			HibernationEnd{Session: s}, Acknowledged{Session: s, IDs: []string{"m2", "m3"}},
+			SessionClose{Session: s}, Offline{Account: juliet, Stanza: message("m1")}}, "", ""},
 		"valid, restored session": {[]Event{SessionRestored{Session: s, JID: juliet + "/phone", Bound: phone, IsBound: true, Hibernated: true}, HibernationEnd{Session: s}, SessionClose{Session: s}}, "", ""},
 		"valid, not resumed":      {[]Event{open, enable, HibernationStart{Session: s, Stanzas: []Stanza{message("m2")}}, SessionClose{Session: s}}, "", ""},
 		"closed twice":            {[]Event{open, SessionClose{Session: s}, SessionClose{Session: s}}, "", ""},
 		"account in two forms":    {[]Event{ArchiveAdded{Account: "Juliet@Example.com", Stanza: message("m1")}, Offline{Account: juliet, Stanza: message("m1")}}, "jid", `was "Juliet@Example.com" in an earlier event`},
-		"valid, JIDs not normalized": {[]Event{SessionOpen{Session: SessionID{Account: "Juliet@Example.com", ID: "s1"}, JID: "JULIET@example.com/phone"},
-			ArchiveAdded{Account: "Juliet@Example.com", Stanza: message("m1")}, Displayed{Account: "Juliet@Example.com", Chat: "Romeo@Example.net"}}, "", ""},
+		"valid, JIDs not normalized": {[]Event{SessionOpen{
+			Session: SessionID{Account: "Juliet@Example.com", ID: "s1"},
+			JID:     "JULIET@example.com/phone",
+		},
+			ArchiveAdded{Account: "Juliet@Example.com", Stanza: message("m1")},
+			Displayed{Account: "Juliet@Example.com", Chat: "Romeo@Example.net"}}, "", ""},
 		"account is a full JID":                             {[]Event{Offline{Account: juliet + "/phone", Stanza: message("m1")}}, "jid", "bare JID"},
 		"account is not a JID":                              {[]Event{Offline{Account: "juliet@@", Stanza: message("m1")}}, "jid", "is not a JID"},
 		"invalid sender":                                    {[]Event{Offline{Account: juliet, Stanza: odd}}, "jid", "romeo@@"},
@@ -86,16 +95,24 @@ func TestStrict(t *testing.T) {
 		"one message, two IDs":                              {[]Event{open, ArchiveAdded{Account: juliet, Stanza: named("a1", "c1")}, HibernationStart{Session: s, Stanzas: []Stanza{named("q1", "c1")}}}, "stanza-id", "in archive-added"},
 		"valid, one message, one ID":                        {[]Event{open, ArchiveAdded{Account: juliet, Stanza: named("a1", "c1")}, HibernationStart{Session: s, Stanzas: []Stanza{named("a1", "c1")}}}, "", ""},
 		"valid, sent again by its client":                   {[]Event{ArchiveAdded{Account: juliet, Stanza: named("a1", "c1")}, ArchiveAdded{Account: juliet, Stanza: named("a2", "c1")}}, "", ""},
-		"valid, sent again and queued": {[]Event{open, ArchiveAdded{Account: juliet, Stanza: named("a1", "c1")}, HibernationStart{Session: s, Stanzas: []Stanza{named("a1", "c1")}},
-			ArchiveAdded{Account: juliet, Stanza: named("a2", "c1")}, StanzaQueued{Session: s, Stanza: named("a2", "c1")}}, "", ""},
-		"sent again, two IDs": {[]Event{open, ArchiveAdded{Account: juliet, Stanza: named("a1", "c1")}, HibernationStart{Session: s, Stanzas: []Stanza{named("a1", "c1")}},
-			ArchiveAdded{Account: juliet, Stanza: named("a2", "c1")}, StanzaQueued{Session: s, Stanza: named("q2", "c1")}}, "stanza-id", "in archive-added"},
+		"valid, sent again and queued": {[]Event{open, ArchiveAdded{
+			Account: juliet, Stanza: named("a1", "c1"),
+		}, HibernationStart{Session: s, Stanzas: []Stanza{named("a1", "c1")}},
+			ArchiveAdded{Account: juliet, Stanza: named("a2", "c1")},
+			StanzaQueued{Session: s, Stanza: named("a2", "c1")}}, "", ""},
+		"sent again, two IDs": {[]Event{open, ArchiveAdded{
+			Account: juliet, Stanza: named("a1", "c1"),
+		}, HibernationStart{Session: s, Stanzas: []Stanza{named("a1", "c1")}},
+			ArchiveAdded{Account: juliet, Stanza: named("a2", "c1")}, StanzaQueued{
+				Session: s, Stanza: named("q2", "c1"),
+			}}, "stanza-id", "in archive-added"},
 		"valid, service of a browser": {[]Event{open, PushEnable{Session: s, Key: Key{Service: "https://push.example.net", Node: "x"}}}, "", ""},
 		"never acknowledged":          {[]Event{open, enable, HibernationStart{Session: s, Stanzas: []Stanza{message("m1")}}, HibernationEnd{Session: s}, SessionClose{Session: s}}, "acknowledged", "XEP-0198"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				lax, strict := newEngine(t, Config{Publisher: &service{}}), newEngine(t, Config{Publisher: &service{}, Strict: true})
+				lax, strict := newEngine(t, Config{Publisher: &service{}}),
+					newEngine(t, Config{Publisher: &service{}, Strict: true})
 				for i, ev := range c.evs {
 					pass(time.Microsecond)
 					want, err := lax.Handle(t.Context(), ev)
@@ -111,7 +128,8 @@ func TestStrict(t *testing.T) {
 					require.ErrorIs(t, err, ErrMisuse)
 					assert.ErrorContains(t, err, ev.Name()+": ")
 					assert.ErrorContains(t, err, c.text)
-					assert.NotContains(t, err.Error(), "wherefore", "the error contains the text of a message")
+					assert.NotContains(t, err.Error(), "wherefore",
+						"the error contains the text of a message")
 					require.Len(t, strict.Misuses(), 1)
 					m := strict.Misuses()[0]
 					assert.Equal(t, MisuseStatus{Kind: c.kind, Times: 1, Last: m.Last}, m)
@@ -129,7 +147,8 @@ func TestStrict(t *testing.T) {
 		bad := message("m1")
 		bad.From = "romeo@@"
 		for range 10 {
-			_, err := e.Handle(t.Context(), HibernationStart{Session: s, Stanzas: []Stanza{nameless, bad}})
+			_, err := e.Handle(t.Context(),
+				HibernationStart{Session: s, Stanzas: []Stanza{nameless, bad}})
 			var kinds []string
 			for _, m := range e.Misuses() {
 				kinds = append(kinds, m.Kind)
@@ -173,12 +192,13 @@ func TestStrict(t *testing.T) {
 	t.Run("replies", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			for _, answers := range []bool{false, true} {
-				e := newEngine(t, Config{Strict: true, Publisher: PublisherFunc(func(ctx context.Context, n *Notification) error {
-					if answers && n.Try == 2 {
-						return nil
-					}
-					return context.DeadlineExceeded
-				})})
+				e := newEngine(t, Config{Strict: true,
+					Publisher: PublisherFunc(func(ctx context.Context, n *Notification) error {
+						if answers && n.Try == 2 {
+							return nil
+						}
+						return context.DeadlineExceeded
+					})})
 				handle(t, e, open)
 				handle(t, e, enable)
 				handle(t, e, SessionClose{Session: s})
@@ -205,8 +225,10 @@ func TestStrict(t *testing.T) {
 // TestStrictNamesTheCause makes typical mistakes of a host. The error of
 // Config.Strict must say what the host did wrong, and not only what follows.
 func TestStrictNamesTheCause(t *testing.T) {
-	open, sleep := SessionOpen{Session: phoneSession, JID: juliet + "/phone"}, HibernationStart{Session: phoneSession}
-	queued, resumed := StanzaQueued{Session: phoneSession, Stanza: message("m1")}, HibernationEnd{Session: phoneSession}
+	open, sleep := SessionOpen{Session: phoneSession, JID: juliet + "/phone"},
+		HibernationStart{Session: phoneSession}
+	queued, resumed := StanzaQueued{Session: phoneSession, Stanza: message("m1")},
+		HibernationEnd{Session: phoneSession}
 	for name, c := range map[string]struct {
 		evs  []Event
 		want string // in the error of the last event

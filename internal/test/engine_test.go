@@ -75,14 +75,18 @@ func handle(t *testing.T, e *Engine, evs ...Event) Decision {
 }
 
 func message(id string) Stanza {
-	return Stanza{ID: id, From: "romeo@example.net/orchard", To: juliet, Class: ClassImportant, Body: "wherefore"}
+	return Stanza{
+		ID: id, From: "romeo@example.net/orchard", To: juliet, Class: ClassImportant,
+		Body: "wherefore",
+	}
 }
 
 func TestEngine(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var svc service
 		e := newEngine(t, Config{Publisher: &svc})
-		d := handle(t, e, SessionOpen{Session: phoneSession, JID: juliet + "/phone"}, PushEnable{Session: phoneSession, Key: phone})
+		d := handle(t, e, SessionOpen{Session: phoneSession, JID: juliet + "/phone"},
+			PushEnable{Session: phoneSession, Key: phone})
 		require.Len(t, d.Changes, 1)
 		assert.Equal(t, ChangeAdded, d.Changes[0].Kind)
 
@@ -94,9 +98,11 @@ func TestEngine(t *testing.T) {
 		synctest.Wait()
 		require.Len(t, svc.published(), 1)
 		assert.Equal(t, 1, svc.published()[0].Unread)
-		assert.Equal(t, "New Message!", svc.published()[0].Body, "want the replacement text, not the text of the message")
+		assert.Equal(t, "New Message!", svc.published()[0].Body,
+			"want the replacement text, not the text of the message")
 
-		handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m2")}, StanzaQueued{Session: phoneSession, Stanza: message("m3")})
+		handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m2")},
+			StanzaQueued{Session: phoneSession, Stanza: message("m3")})
 		synctest.Wait()
 		assert.Len(t, svc.published(), 1, "published before Policy.Delay")
 		time.Sleep(time.Second)
@@ -129,7 +135,8 @@ func TestEngineRetries(t *testing.T) {
 			return nil
 		}
 		e := newEngine(t, Config{Publisher: &svc})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			Offline{Account: juliet, Stanza: message("m1")})
 		synctest.Wait()
 		require.Len(t, svc.published(), 1)
 		time.Sleep(time.Minute)
@@ -149,10 +156,12 @@ func TestExpireDropsNotification(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		svc := service{answer: func(*Notification) error { return errors.New("no route") }}
 		var drops []Drop
-		e := newEngine(t, Config{Publisher: &svc, Observer: &Observer{Affected: func(_ string, _ time.Time, eff *Effects) {
+		e := newEngine(t, Config{Publisher: &svc, Observer: &Observer{Affected: func(_ string,
+			_ time.Time, eff *Effects) {
 			drops = append(drops, eff.Drops...)
 		}}})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			Offline{Account: juliet, Stanza: message("m1")})
 		time.Sleep(time.Hour)
 		synctest.Wait()
 		require.Len(t, drops, 1)
@@ -165,7 +174,9 @@ func TestCloseReportsUnsent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		svc := service{answer: func(*Notification) error { return errors.New("no route") }}
 		e := newEngine(t, Config{Publisher: &svc})
-		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone}, StanzaQueued{Session: phoneSession, Stanza: message("m1")})
+		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
+			Session: phoneSession, Key: phone,
+		}, StanzaQueued{Session: phoneSession, Stanza: message("m1")})
 		err := e.Close(t.Context())
 		var unsent *UnsentError
 		require.ErrorAs(t, err, &unsent)

@@ -23,16 +23,24 @@ func TestEventNames(t *testing.T) {
 	s := SessionID{Account: juliet, ID: "s1"}
 	own := SessionID{Account: juliet}
 	for want, ev := range map[string]Event{
-		"session-open": SessionOpen{Session: s}, "session-restored": SessionRestored{Session: s}, "session-close": SessionClose{Session: s}, "push-enable": PushEnable{Session: s},
-		"push-disable": PushDisable{Session: s}, "ack-delayed": AckDelayed{Session: s}, "acknowledged": Acknowledged{Session: s}, "session-active": SessionActive{Session: s},
-		"session-presence": SessionPresence{Session: s}, "hibernation-start": HibernationStart{Session: s}, "stanza-queued": StanzaQueued{Session: s}, "hibernation-end": HibernationEnd{Session: s},
+		"session-open": SessionOpen{Session: s}, "session-restored": SessionRestored{Session: s},
+		"session-close": SessionClose{Session: s}, "push-enable": PushEnable{Session: s},
+		"push-disable": PushDisable{Session: s}, "ack-delayed": AckDelayed{Session: s},
+		"acknowledged": Acknowledged{Session: s}, "session-active": SessionActive{Session: s},
+		"session-presence":  SessionPresence{Session: s},
+		"hibernation-start": HibernationStart{Session: s},
+		"stanza-queued":     StanzaQueued{Session: s},
+		"hibernation-end":   HibernationEnd{Session: s},
 	} {
 		assert.Equal(t, want, ev.Name())
 		assert.Equal(t, s, ev.Subject(), want)
 	}
 	for want, ev := range map[string]Event{
-		"archive-added": ArchiveAdded{Account: juliet}, "offline": Offline{Account: juliet}, "groupchat": Groupchat{Account: juliet}, "ping": Ping{Account: juliet},
-		"affiliation-none": AffiliationNone{Account: juliet}, "account-removed": AccountRemoved{Account: juliet}, "chat-changed": ChatChanged{Account: juliet},
+		"archive-added": ArchiveAdded{Account: juliet}, "offline": Offline{Account: juliet},
+		"groupchat": Groupchat{Account: juliet}, "ping": Ping{Account: juliet},
+		"affiliation-none": AffiliationNone{Account: juliet},
+		"account-removed":  AccountRemoved{Account: juliet},
+		"chat-changed":     ChatChanged{Account: juliet},
 	} {
 		assert.Equal(t, want, ev.Name())
 		assert.Equal(t, own, ev.Subject(), want)
@@ -43,7 +51,9 @@ func TestEventNames(t *testing.T) {
 
 func TestAnswersNone(t *testing.T) {
 	assert.True(t, new(Answers).None())
-	for _, a := range []Answers{{Elsewhere: []Key{{}}}, {Vetoes: []VetoAnswer{{}}}, {Chats: []ChatAnswer{{}}}} {
+	for _, a := range []Answers{
+		{Elsewhere: []Key{{}}}, {Vetoes: []VetoAnswer{{}}}, {Chats: []ChatAnswer{{}}},
+	} {
 		assert.False(t, a.None())
 	}
 }
@@ -52,7 +62,10 @@ func TestAnswersNone(t *testing.T) {
 // it was notified of it before.
 func TestDecisionReached(t *testing.T) {
 	a := newTold(t, nil, registered("n1", "n2")...)
-	call := Stanza{ID: "c", From: "romeo@example.net/orchard", To: juliet, Kind: KindMessage, Class: ClassUrgent, Content: ContentCall, Details: &Details{Call: &Call{ID: "c1"}}}
+	call := Stanza{
+		ID: "c", From: "romeo@example.net/orchard", To: juliet, Kind: KindMessage,
+		Class: ClassUrgent, Content: ContentCall, Details: &Details{Call: &Call{ID: "c1"}},
+	}
 	a.Handle(Offline{Account: juliet, Stanza: call}, Facts{Now: a.now, Number: 1}, &a.d)
 	assert.Equal(t, 2, a.d.Reached())
 	require.True(t, a.Remove(registered("n1")[0].Key, ReasonRemoved, &a.e))
@@ -64,7 +77,11 @@ func TestDecisionReached(t *testing.T) {
 // TestRegistrationCounts checks the numbers that a Store returns for operators.
 func TestRegistrationCounts(t *testing.T) {
 	s := NewMemoryStore()
-	for i, h := range []Health{{}, {Succeeded: newYear}, {Succeeded: newYear}, {Succeeded: newYear, Errors: 1}, {Refusals: 2}, {Refusals: 1}, {Errors: 3}, {Errors: 1, Disabled: newYear}, {Succeeded: newYear, Disabled: newYear}} {
+	for i, h := range []Health{
+		{}, {Succeeded: newYear}, {Succeeded: newYear}, {Succeeded: newYear, Errors: 1},
+		{Refusals: 2}, {Refusals: 1}, {Errors: 3}, {Errors: 1, Disabled: newYear},
+		{Succeeded: newYear, Disabled: newYear},
+	} {
 		r := registered(fmt.Sprint("n", i))[0]
 		r.Account = fmt.Sprintf("u%d@example.com", i%3)
 		r.Health = h
@@ -96,7 +113,8 @@ func TestAccountStatus(t *testing.T) {
 		a.Handle(s, Facts{Now: newYear}, &d)
 	}
 	st := a.Status(newYear)
-	assert.Equal(t, []SessionStatus{{ID: "s1", Resource: "phone"}, {ID: "s2", Client: "id2"}}, st.Sessions, "want no resource for a session with a client ID")
+	assert.Equal(t, []SessionStatus{{ID: "s1", Resource: "phone"}, {ID: "s2", Client: "id2"}},
+		st.Sessions, "want no resource for a session with a client ID")
 	assert.Zero(t, st.Registrations[0].Waiting)
 	assert.Zero(t, st.Registrations[0].NextTry)
 	st.Registrations[0].Options[0].Values[0] = "mine"
@@ -107,7 +125,8 @@ func TestAccountStatus(t *testing.T) {
 	assert.Equal(t, 2, st.Registrations[0].Waiting)
 	assert.Equal(t, 2, st.Registrations[0].Unread)
 	assert.WithinDuration(t, newYear, st.Registrations[0].NextTry, time.Second)
-	assert.Equal(t, "s", st.Registrations[0].Options[0].Values[0], "Status must return a copy of the options")
+	assert.Equal(t, "s", st.Registrations[0].Options[0].Values[0],
+		"Status must return a copy of the options")
 }
 
 // sparse returns nil tokens n times before each token of r.
@@ -132,7 +151,8 @@ func TestReadStanzaLimits(t *testing.T) {
 		assert.True(t, errors.Is(err, want), "ReadStanza with %d nil tokens: %v", n, err)
 	}
 	for n, want := range map[int]error{0: nil, 1: ErrStanza} {
-		text := `<message a="b"><body>` + strings.Repeat("x", MaxStanzaBytes-len("message"+"a"+"b"+"body")+n) + `</body></message>`
+		text := `<message a="b"><body>` + strings.Repeat("x",
+			MaxStanzaBytes-len("message"+"a"+"b"+"body")+n) + `</body></message>`
 		_, err := ReadStanza("1", xml.NewDecoder(strings.NewReader(text)))
 		assert.True(t, errors.Is(err, want), "ReadStanza with %d bytes too many: %v", n, err)
 	}
@@ -159,7 +179,11 @@ func TestPush2Matches(t *testing.T) {
 		{[]wishes.Match{{Grace: time.Hour}, {Profile: wishes.MatchArchived}}, 1, 0, time.Hour},
 		{[]wishes.Match{{Profile: wishes.MatchArchived, Send: send}, {}}, 2, 0, 0},
 	} {
-		r := Registration{Account: juliet, Key: key, Wishes: &wishes.Wishes{Push2: &wishes.Push2{Client: wishes.NewSecret("c"), Matches: c.matches}}}
+		r := Registration{
+			Account: juliet, Key: key, Wishes: &wishes.Wishes{
+				Push2: &wishes.Push2{Client: wishes.NewSecret("c"), Matches: c.matches},
+			},
+		}
 		a := newTold(t, nil, r)
 		a.Handle(SessionOpen{Session: phone, JID: juliet + "/desk"}, Facts{Now: a.now}, &a.d)
 		a.Handle(SessionActive{Session: phone}, Facts{Now: a.now}, &a.d)
@@ -178,7 +202,9 @@ func TestPush2Matches(t *testing.T) {
 	for _, matches := range [][]wishes.Match{nil, {{}}, {{}, {Send: send}}} {
 		r := registered("n1")[0]
 		if matches != nil {
-			r.Key, r.Wishes = key, &wishes.Wishes{Push2: &wishes.Push2{Client: wishes.NewSecret("c"), Matches: matches}}
+			r.Key, r.Wishes = key, &wishes.Wishes{
+				Push2: &wishes.Push2{Client: wishes.NewSecret("c"), Matches: matches},
+			}
 		}
 		a := newTold(t, nil, r)
 		for _, content := range []Content{ContentCall, ContentCallEnd} {

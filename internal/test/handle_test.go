@@ -16,13 +16,24 @@ import (
 // TestHandleIncompleteStanzas checks stanzas that a host has created with
 // missing or contradictory fields. Each must get a Decision.
 func TestHandleIncompleteStanzas(t *testing.T) {
-	details := []*Details{nil, {}, {Call: &Call{}}, {Call: &Call{Action: CallRetract}}, {Target: "m1"}, {Room: "x"}, {Mentions: []Mention{{}}}}
-	froms := []string{"", juliet, juliet + "/s1", "romeo@example.net", "room@rooms.example.net", "room@rooms.example.net/juliet", juliet + ".example.org"}
-	w := &wishes.Wishes{
-		IgnoreUnknown: true, Muted: []string{"a@example.net"}, Groupchat: true, Rooms: []wishes.Room{{Room: "room@rooms.example.net", Allow: wishes.RoomMentioned}},
-		Encryption: &wishes.Encryption{Algorithm: wishes.AES128GCM, Key: wishes.NewSecret("0123456789abcdef")},
+	details := []*Details{
+		nil, {}, {Call: &Call{}}, {Call: &Call{Action: CallRetract}}, {Target: "m1"}, {Room: "x"},
+		{Mentions: []Mention{{}}},
 	}
-	policies := []*Policy{{}, {IncludeBody: true, TellRead: true, Grace: time.Second, AskedCallsOnly: true}}
+	froms := []string{
+		"", juliet, juliet + "/s1", "romeo@example.net", "room@rooms.example.net",
+		"room@rooms.example.net/juliet", juliet + ".example.org",
+	}
+	w := &wishes.Wishes{
+		IgnoreUnknown: true, Muted: []string{"a@example.net"}, Groupchat: true,
+		Rooms: []wishes.Room{{Room: "room@rooms.example.net", Allow: wishes.RoomMentioned}},
+		Encryption: &wishes.Encryption{
+			Algorithm: wishes.AES128GCM, Key: wishes.NewSecret("0123456789abcdef"),
+		},
+	}
+	policies := []*Policy{
+		{}, {IncludeBody: true, TellRead: true, Grace: time.Second, AskedCallsOnly: true},
+	}
 	rs := registered("n1", "n2")
 	rs[0].Wishes = w
 	events := 0
@@ -36,14 +47,21 @@ func TestHandleIncompleteStanzas(t *testing.T) {
 				now := newYear
 				handle := func(ev Event) {
 					events++
-					a.Handle(ev, Facts{Now: now, Number: uint64(events), Chats: []ChatAnswer{{Stanza: -1, Chat: "room@rooms.example.net", Failed: true}}}, &dec)
+					a.Handle(ev, Facts{
+						Now: now, Number: uint64(events), Chats: []ChatAnswer{
+							{Stanza: -1, Chat: "room@rooms.example.net", Failed: true},
+						},
+					}, &dec)
 					_ = a.Asks(ev, Facts{Now: now})
 				}
 				handle(SessionOpen{Session: s, JID: juliet + "/s1"})
 				handle(PushEnable{Session: s, Key: rs[1].Key})
 				for _, typ := range []MessageType{MessageNormal, MessageGroupchat} {
 					for _, id := range []string{"", "m1", "m2"} {
-						st := Stanza{ID: id, From: from, Content: content, Class: content.Class(), Kind: KindMessage, Type: typ, Details: d, Body: "x"}
+						st := Stanza{
+							ID: id, From: from, Content: content, Class: content.Class(),
+							Kind: KindMessage, Type: typ, Details: d, Body: "x",
+						}
 						handle(ArchiveAdded{Account: juliet, Stanza: st})
 						st.To = juliet
 						handle(AckDelayed{Session: s, Stanzas: []Stanza{st, st}})
@@ -72,7 +90,10 @@ func TestHandleIncompleteStanzas(t *testing.T) {
 // chatting returns a message in an unknown chat, or one that may mention the
 // user.
 func chatting(i int, chat string) Stanza {
-	return Stanza{ID: fmt.Sprint("m", i), From: chat, To: juliet, Content: ContentText, Class: ClassImportant, Kind: KindMessage, Type: MessageChat, Body: "hi"}
+	return Stanza{
+		ID: fmt.Sprint("m", i), From: chat, To: juliet, Content: ContentText, Class: ClassImportant,
+		Kind: KindMessage, Type: MessageChat, Body: "hi",
+	}
 }
 
 // TestChatAnswersAreBounded checks that an account remembers the host's answers
@@ -85,7 +106,9 @@ func TestChatAnswersAreBounded(t *testing.T) {
 		ev := Offline{Account: juliet, Stanza: chatting(i, fmt.Sprintf("friend%d@example.net", i))}
 		qs := a.Asks(ev, f)
 		for _, q := range qs {
-			f.Chats = append(f.Chats, q.Answer(ChatInfo{Settings: []wishes.ChatSetting{{Notify: wishes.NotifyNever}}}, nil))
+			f.Chats = append(f.Chats,
+				q.Answer(ChatInfo{Settings: []wishes.ChatSetting{{Notify: wishes.NotifyNever}}},
+					nil))
 		}
 		a.Handle(ev, f, &d)
 		assert.False(t, d.Notifies())
@@ -113,10 +136,13 @@ func TestOutdatedChatAnswer(t *testing.T) {
 	qs := a.Asks(ev, f)
 	require.Len(t, qs, 1)
 	a.Handle(ChatChanged{Account: juliet, Chat: "romeo@example.net"}, f, &d)
-	f.Chats = []ChatAnswer{qs[0].Answer(ChatInfo{Settings: []wishes.ChatSetting{{Notify: wishes.NotifyNever}}}, nil)}
+	f.Chats = []ChatAnswer{
+		qs[0].Answer(ChatInfo{Settings: []wishes.ChatSetting{{Notify: wishes.NotifyNever}}}, nil),
+	}
 	a.Handle(ev, f, &d)
 	assert.Equal(t, ReasonChatNever, d.Verdicts[0].Reason)
-	assert.Len(t, a.Asks(Offline{Account: juliet, Stanza: chatting(2, "romeo@example.net")}, Facts{Now: newYear}), 1)
+	assert.Len(t, a.Asks(Offline{Account: juliet, Stanza: chatting(2, "romeo@example.net")},
+		Facts{Now: newYear}), 1)
 }
 
 // TestStanzaWithClassIsMessage checks stanzas with a class and without a
@@ -124,10 +150,18 @@ func TestOutdatedChatAnswer(t *testing.T) {
 func TestStanzaWithClassIsMessage(t *testing.T) {
 	a := NewAccount(juliet, nil, registered("n1"))
 	var d Decision
-	for id, kind := range map[string]Kind{"m1": KindMessage, "m2": KindPresence, "m3": KindIQ, "m4": KindNonza} {
-		a.Handle(Offline{Account: juliet, Stanza: Stanza{ID: id, Kind: kind, Class: ClassImportant, From: "romeo@example.net/" + id, To: juliet}}, Facts{Now: newYear}, &d)
+	for id, kind := range map[string]Kind{
+		"m1": KindMessage, "m2": KindPresence, "m3": KindIQ, "m4": KindNonza,
+	} {
+		a.Handle(Offline{
+			Account: juliet, Stanza: Stanza{
+				ID: id, Kind: kind, Class: ClassImportant, From: "romeo@example.net/" + id,
+				To: juliet,
+			},
+		}, Facts{Now: newYear}, &d)
 		require.True(t, d.Notifies())
-		a.Handle(Displayed{Account: juliet, Chat: "romeo@example.net", UpTo: id}, Facts{Now: newYear}, &d)
+		a.Handle(Displayed{Account: juliet, Chat: "romeo@example.net", UpTo: id},
+			Facts{Now: newYear}, &d)
 		assert.Equal(t, ReasonNone, d.Reason, kind.String())
 	}
 }

@@ -18,11 +18,13 @@ func TestMentionsByText(t *testing.T) {
 	assert.True(t, st.Mentions(&Self{Nicks: juliet}))
 	assert.False(t, st.Mentions(&Self{Nicks: [2]string{"romeo"}}))
 	assert.True(t, st.Mentions(&Self{Info: &ChatInfo{Nick: "juliet"}}))
-	assert.True(t, st.Mentions(&Self{Info: &ChatInfo{Nick: "capulet", Nicks: []string{"", "juliet"}}}))
+	assert.True(t,
+		st.Mentions(&Self{Info: &ChatInfo{Nick: "capulet", Nicks: []string{"", "juliet"}}}))
 	assert.False(t, st.Mentions(&Self{Info: &ChatInfo{Nick: "capulet", Nicks: []string{""}}}))
 	assert.False(t, st.Mentions(&Self{Nicks: juliet, NoText: true}))
 	st.Content = ContentEncrypted
-	assert.False(t, st.Mentions(&Self{Nicks: juliet}), "the fallback text of an encrypted message was used")
+	assert.False(t, st.Mentions(&Self{Nicks: juliet}),
+		"the fallback text of an encrypted message was used")
 }
 
 func TestMentionsByElement(t *testing.T) {
@@ -71,7 +73,10 @@ func TestMentionsByElement(t *testing.T) {
 		{"reply to nobody", `<reply xmlns="urn:xmpp:reply:0" id="m0"/>`, Self{}, false, false},
 		{"reply to an invalid JID", `<reply xmlns="urn:xmpp:reply:0" to="@" id="m0"/>`, Self{}, false, false},
 	} {
-		st, err := ParseStanza("x", []byte(`<message type="groupchat" from="verona@rooms.example.net/romeo"><body>hi</body>`+c.inside+`</message>`))
+		st, err := ParseStanza("x",
+			[]byte(
+				`<message type="groupchat" from="verona@rooms.example.net/romeo"><body>hi</body>`+
+					c.inside+`</message>`))
 		require.NoError(t, err)
 		c.user.Account = juliet
 		assert.Equal(t, c.mention, st.Mentions(&c.user), c.name)
@@ -85,7 +90,8 @@ func TestMentionsByElement(t *testing.T) {
 // unless texts do not matter.
 func TestMentionWithoutText(t *testing.T) {
 	var w wishes.Wishes
-	require.NoError(t, json.Unmarshal([]byte(`{"groupchat":true,"rooms":[{"room":"verona@rooms.example.net","allow":"mentioned","nick":"juliet"}]}`), &w))
+	require.NoError(
+		t, json.Unmarshal([]byte(`{"groupchat":true,"rooms":[{"room":"verona@rooms.example.net","allow":"mentioned","nick":"juliet"}]}`), &w))
 	for _, c := range []struct {
 		noText bool
 		body   string
@@ -104,7 +110,8 @@ func TestMentionWithoutText(t *testing.T) {
 		a := NewAccount(juliet, &Policy{NoTextMentions: c.noText}, rs)
 		var d Decision
 		a.Handle(Groupchat{Account: juliet, Stanza: Stanza{
-			ID: "m1", From: "verona@rooms.example.net/romeo", To: juliet, Kind: KindMessage, Type: MessageGroupchat, Class: ClassImportant, Content: c.is, Body: c.body,
+			ID: "m1", From: "verona@rooms.example.net/romeo", To: juliet, Kind: KindMessage,
+			Type: MessageGroupchat, Class: ClassImportant, Content: c.is, Body: c.body,
 		}}, Facts{Now: newYear}, &d)
 		assert.Equal(t, c.notify, d.Verdicts[0].Notify, "%+v: %v", c, d.Verdicts[0].Reason)
 		assert.Equal(t, c.detail, d.Verdicts[0].Detail, "%+v", c)

@@ -19,7 +19,9 @@ func TestFormTypeIsCorrected(t *testing.T) {
 		{{Var: "FORM_TYPE", Type: "text-single", Values: []string{"\n urn:x ", "urn:y"}}},
 		{{Var: "FORM_TYPE"}, {Var: "FORM_TYPE", Values: []string{"urn:x"}}, {Var: "FORM_TYPE", Values: []string{"urn:y"}}},
 	} {
-		n := push.Notification{Options: append(fields, push.Field{Var: "secret", Values: []string{" s "}})}
+		n := push.Notification{
+			Options: append(fields, push.Field{Var: "secret", Values: []string{" s "}}),
+		}
 		before := fmt.Sprint(n.Options)
 		assert.Contains(t, string(n.AppendStanza(nil, "example.com", "1")),
 			`<publish-options><x xmlns="jabber:x:data" type="submit">`+formType+secret+`</x>`)

@@ -15,12 +15,21 @@ import (
 // stanzas.
 func TestCallEndMatch(t *testing.T) {
 	rs := registered(Push2Node + "phone")
-	rs[0].Wishes = &wishes.Wishes{Push2: &wishes.Push2{Client: wishes.NewSecret("c"), Matches: []wishes.Match{{Profile: wishes.MatchImportant}}}}
+	rs[0].Wishes = &wishes.Wishes{
+		Push2: &wishes.Push2{
+			Client:  wishes.NewSecret("c"),
+			Matches: []wishes.Match{{Profile: wishes.MatchImportant}},
+		},
+	}
 	a := NewAccount(juliet, nil, rs)
 	var d Decision
-	call := Stanza{ID: "c1", Kind: KindMessage, Class: ClassUrgent, Content: ContentCall, From: "romeo@example.net/x", To: juliet, Details: &Details{Call: &Call{ID: "c"}}}
+	call := Stanza{
+		ID: "c1", Kind: KindMessage, Class: ClassUrgent, Content: ContentCall,
+		From: "romeo@example.net/x", To: juliet, Details: &Details{Call: &Call{ID: "c"}},
+	}
 	end := call
-	end.ID, end.Class, end.Content, end.Details = "c2", ClassPlain, ContentCallEnd, &Details{Call: &Call{ID: "c", Action: CallRetract}}
+	end.ID, end.Class, end.Content, end.Details = "c2", ClassPlain, ContentCallEnd,
+		&Details{Call: &Call{ID: "c", Action: CallRetract}}
 	a.Handle(ArchiveAdded{Account: juliet, Stanza: call}, Facts{Now: newYear}, &d)
 	require.True(t, d.Notifies())
 	require.Len(t, a.Due(newYear, nil, &d.Effects), 1)

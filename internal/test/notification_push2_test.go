@@ -58,13 +58,23 @@ type push2Message struct {
 var phone2 = push.Key{Service: "push.example.net", Node: push.Push2Node + "phone"}
 
 func (k webKeys) webPush() *wishes.WebPush {
-	return &wishes.WebPush{Public: k.public, Auth: wishes.NewSecret(string(k.auth)), TokenKey: wishes.NewSecret(string(k.signer)), Claims: []wishes.Claim{{Name: "aud", Value: "https://push.example.com"}}}
+	return &wishes.WebPush{
+		Public: k.public, Auth: wishes.NewSecret(string(k.auth)),
+		TokenKey: wishes.NewSecret(string(k.signer)),
+		Claims:   []wishes.Claim{{Name: "aud", Value: "https://push.example.com"}},
+	}
 }
 
 // notification2 returns a notification of Push 2.0 with the given stanzas.
 func notification2(send *wishes.WebPush, carried ...push.Carried) *push.Notification {
-	n := &push.Notification{Account: "juliet@example.com", Key: phone2, Class: push.ClassPlain, Contact: "mailto:ops@example.com", Unread: 5, Sender: "form@example.net", Body: "form body",
-		Wishes: &wishes.Wishes{Push2: &wishes.Push2{Client: wishes.NewSecret("https://push.example.net/abc"), Matches: []wishes.Match{{Profile: wishes.MatchAll, Send: send}}}}}
+	n := &push.Notification{Account: "juliet@example.com", Key: phone2, Class: push.ClassPlain,
+		Contact: "mailto:ops@example.com", Unread: 5, Sender: "form@example.net", Body: "form body",
+		Wishes: &wishes.Wishes{
+			Push2: &wishes.Push2{
+				Client:  wishes.NewSecret("https://push.example.net/abc"),
+				Matches: []wishes.Match{{Profile: wishes.MatchAll, Send: send}},
+			},
+		}}
 	for _, c := range carried {
 		c.Send = send
 		n.Carried = append(n.Carried, c)
@@ -104,7 +114,9 @@ func TestNotifyOnly(t *testing.T) {
 	n := notification2(nil)
 	assert.Equal(t, `<message from="example.com" to="push.example.net" id="i"><notification xmlns="urn:xmpp:push2:0"><client>https://push.example.net/abc</client><priority>low</priority></notification></message>`,
 		string(n.AppendStanza(nil, "example.com", "i")))
-	for class, want := range map[push.Class]string{push.ClassPlain: "low", push.ClassImportant: "normal", push.ClassUrgent: "high"} {
+	for class, want := range map[push.Class]string{
+		push.ClassPlain: "low", push.ClassImportant: "normal", push.ClassUrgent: "high",
+	} {
 		n.Class = class
 		for _, m := range both2(t, n) {
 			assert.Equal(t, want, m.Notification.Priority)
@@ -128,7 +140,8 @@ func (k webKeys) open(t testing.TB, payload string) string {
 	require.NoError(t, err)
 	shared, err := k.private.ECDH(theirs)
 	require.NoError(t, err)
-	secret, err := hkdf.Key(sha256.New, shared, k.auth, "WebPush: info\x00"+string(k.public)+string(public), 32)
+	secret, err := hkdf.Key(sha256.New, shared, k.auth,
+		"WebPush: info\x00"+string(k.public)+string(public), 32)
 	require.NoError(t, err)
 	key, err := hkdf.Key(sha256.New, secret, salt, "Content-Encoding: aes128gcm\x00", 16)
 	require.NoError(t, err)
@@ -197,7 +210,8 @@ func TestEncryptedMessage(t *testing.T) {
 		signature, err := base64.RawURLEncoding.DecodeString(parts[2])
 		require.NoError(t, err)
 		hash := sha256.Sum256([]byte(parts[0] + "." + parts[1]))
-		assert.True(t, ecdsa.Verify(own, hash[:], new(big.Int).SetBytes(signature[:32]), new(big.Int).SetBytes(signature[32:])))
+		assert.True(t, ecdsa.Verify(own, hash[:], new(big.Int).SetBytes(signature[:32]),
+			new(big.Int).SetBytes(signature[32:])))
 		claims, err := base64.RawURLEncoding.DecodeString(parts[1])
 		require.NoError(t, err)
 		var c struct {
@@ -217,7 +231,8 @@ func TestPush2TokenSubject(t *testing.T) {
 	n := notification2(newWebKeys(t).webPush(), carriedOf(t, wherefore, "a1"))
 	n.Contact = ""
 	for i := range 2 { // once as bytes, and once as tokens
-		claims, err := base64.RawURLEncoding.DecodeString(strings.Split(both2(t, n)[i].Notification.JWT.Text, ".")[1])
+		claims, err := base64.RawURLEncoding.DecodeString(
+			strings.Split(both2(t, n)[i].Notification.JWT.Text, ".")[1])
 		require.NoError(t, err)
 		var c struct{ Sub string }
 		require.NoError(t, json.Unmarshal(claims, &c))
@@ -243,7 +258,8 @@ func TestPush2ContentFallback(t *testing.T) {
 	assert.Equal(t, "a1", st.StanzaID[0].ID)
 	// For an encrypted message, the payload only contains the ID from the
 	// archive.
-	m = both2(t, notification2(k.webPush(), without(`<message from='romeo@example.net/x' type='chat'><body>cannot read</body><encrypted xmlns='urn:xmpp:omemo:2'><payload/></encrypted></message>`)))[0]
+	m = both2(t,
+		notification2(k.webPush(), without(`<message from='romeo@example.net/x' type='chat'><body>cannot read</body><encrypted xmlns='urn:xmpp:omemo:2'><payload/></encrypted></message>`)))[0]
 	st = sceStanza(t, k.open(t, m.Notification.Encrypted.Payload))
 	assert.Empty(t, st.Body)
 	assert.Equal(t, "a1", st.StanzaID[0].ID)
@@ -258,7 +274,8 @@ func TestPush2ContentFallback(t *testing.T) {
 	assert.Empty(t, st.StanzaID)
 	// A notification that is too large is sent without content, and still wakes
 	// the device. The same applies to invalid data from a Store.
-	large := carriedOf(t, `<message xmlns='jabber:client' from='romeo@example.net/x'><body>x</body><stanza-id xmlns='urn:xmpp:sid:0' by='x' id='`+strings.Repeat("x", 3000)+`'/></message>`, "")
+	large := carriedOf(t, `<message xmlns='jabber:client' from='romeo@example.net/x'><body>x</body><stanza-id xmlns='urn:xmpp:sid:0' by='x' id='`+
+		strings.Repeat("x", 3000)+`'/></message>`, "")
 	for _, m := range both2(t, notification2(k.webPush(), large)) {
 		assert.Nil(t, m.Notification.Encrypted)
 		assert.Equal(t, "normal", m.Notification.Priority)
@@ -267,7 +284,8 @@ func TestPush2ContentFallback(t *testing.T) {
 	broken := without(wherefore)
 	broken.Stanza.XML = "<message"
 	m = both2(t, notification2(k.webPush(), broken))[0]
-	assert.Equal(t, "Wherefore art thou?", sceStanza(t, k.open(t, m.Notification.Encrypted.Payload)).Body)
+	assert.Equal(t, "Wherefore art thou?",
+		sceStanza(t, k.open(t, m.Notification.Encrypted.Payload)).Body)
 	untold := k.webPush()
 	untold.TokenKey = wishes.Secret{}
 	for _, m := range both2(t, notification2(untold, carriedOf(t, wherefore, ""))) {
@@ -291,7 +309,8 @@ func TestPush2ContentFallback(t *testing.T) {
 // TestPush2EncryptionInterop decrypts the message with the reference
 // implementation of Web Push encryption, and verifies the token with OpenSSL.
 func TestPush2EncryptionInterop(t *testing.T) {
-	requirePeer(t, "http_ece (npm install http_ece, NODE_PATH)", "node", "-e", "require('http_ece')")
+	requirePeer(t, "http_ece (npm install http_ece, NODE_PATH)", "node", "-e",
+		"require('http_ece')")
 	k := newWebKeys(t)
 	m := both2(t, notification2(k.webPush(), carriedOf(t, wherefore, "a1")))[0]
 	run := func(payload, token string) (string, error) {
@@ -307,7 +326,9 @@ const [h, c, s] = token.split('.');
 if (JSON.parse(Buffer.from(h, 'base64url')).alg != 'ES256') throw 'alg';
 if (!crypto.verify('sha256', Buffer.from(h + '.' + c), {key: pub, dsaEncoding: 'ieee-p1363'}, Buffer.from(s, 'base64url'))) throw 'signature';
 process.stdout.write(plain);`)
-		cmd.Stdin = strings.NewReader(strings.Join([]string{b64(k.private.Bytes()), b64(k.auth), payload, token, m.Notification.JWT.Key}, "\n"))
+		cmd.Stdin = strings.NewReader(strings.Join([]string{
+			b64(k.private.Bytes()), b64(k.auth), payload, token, m.Notification.JWT.Key,
+		}, "\n"))
 		out, err := cmd.Output()
 		return string(out), err
 	}
@@ -325,14 +346,17 @@ process.stdout.write(plain);`)
 		body[i] ^= 1
 	}
 	parts := strings.Split(token, ".")
-	forged := base64.RawURLEncoding.EncodeToString([]byte(`{"aud":"https://evil.example","exp":9999999999}`))
+	forged := base64.RawURLEncoding.EncodeToString(
+		[]byte(`{"aud":"https://evil.example","exp":9999999999}`))
 	_, err = run(payload, parts[0]+"."+forged+"."+parts[2])
 	assert.Error(t, err, "verified a token with changed claims")
 }
 
 func TestNotificationSplit(t *testing.T) {
 	k := newWebKeys(t)
-	n := notification2(k.webPush(), carriedOf(t, wherefore, "a1"), carriedOf(t, `<message from='x@y' type='chat'><propose xmlns='urn:xmpp:jingle-message:0' id='c1'/></message>`, ""))
+	n := notification2(k.webPush(),
+		carriedOf(t, wherefore,
+			"a1"), carriedOf(t, `<message from='x@y' type='chat'><propose xmlns='urn:xmpp:jingle-message:0' id='c1'/></message>`, ""))
 	parts := n.Split()
 	require.Len(t, parts, 2)
 	assert.Equal(t, push.ClassImportant, parts[0].Class)
@@ -351,7 +375,8 @@ func TestRouterPush2(t *testing.T) {
 	const unavailable = `<error type='cancel'><service-unavailable xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error>`
 	synctest.Test(t, func(t *testing.T) {
 		sent := make(chan string, 8)
-		r := &push.Router{Host: "example.com", Limit: 4, Send: func(_ context.Context, to string, stanza []byte) error {
+		r := &push.Router{Host: "example.com", Limit: 4, Send: func(_ context.Context, to string,
+			stanza []byte) error {
 			assert.Equal(t, "push.example.net", to)
 			var m push2Message
 			assert.NoError(t, xml.Unmarshal(stanza, &m))
@@ -381,36 +406,43 @@ func TestRouterPush2(t *testing.T) {
 		assert.False(t, r.Reply("push.example.net", id, nil))
 		require.NoError(t, <-done)
 		assert.Equal(t, 2*time.Second, time.Since(begin))
-		late, err := r.HandleReply([]byte(`<message type='error' from='push.example.net' id='` + id + `'>` + unavailable + `</message>`))
+		late, err := r.HandleReply([]byte(`<message type='error' from='push.example.net' id='` +
+			id + `'>` + unavailable + `</message>`))
 		require.NoError(t, err)
 		assert.False(t, late)
 
 		for name, reply := range map[string]func(id string) (bool, error){
 			"bytes": func(id string) (bool, error) {
-				return r.HandleReply([]byte(`<message xmlns='jabber:server' type='error' from='Push.example.net' to='example.com' id='` + id + `'><notification xmlns='urn:xmpp:push2:0'/>` + unavailable + `</message>`))
+				return r.HandleReply([]byte(`<message xmlns='jabber:server' type='error' from='Push.example.net' to='example.com' id='` +
+					id + `'><notification xmlns='urn:xmpp:push2:0'/>` + unavailable + `</message>`))
 			},
 			"parsed": func(id string) (bool, error) {
-				return r.Reply("push.example.net", id, &push.ReplyError{Type: "cancel", Condition: "service-unavailable"}), nil
+				return r.Reply("push.example.net", id,
+					&push.ReplyError{Type: "cancel", Condition: "service-unavailable"}), nil
 			},
 		} {
 			done, id := publish(notification2(nil))
 			ours, err := reply(id)
 			require.NoError(t, err)
 			assert.True(t, ours, name)
-			assert.Equal(t, &push.ReplyError{Type: "cancel", Condition: "service-unavailable"}, <-done, name)
+			assert.Equal(t, &push.ReplyError{Type: "cancel", Condition: "service-unavailable"},
+				<-done, name)
 		}
 
 		// Each stanza has its own message. An error for one of them counts as
 		// an error for all.
-		done, _ = publish(notification2(k.webPush(), carriedOf(t, wherefore, "a1"), carriedOf(t, wherefore, "a2")))
+		done, _ = publish(notification2(k.webPush(), carriedOf(t, wherefore, "a1"),
+			carriedOf(t, wherefore, "a2")))
 		second := <-sent
-		assert.True(t, r.Reply("push.example.net", second, &push.ReplyError{Type: "wait", Condition: "resource-constraint"}))
+		assert.True(t, r.Reply("push.example.net", second,
+			&push.ReplyError{Type: "wait", Condition: "resource-constraint"}))
 		assert.Equal(t, &push.ReplyError{Type: "wait", Condition: "resource-constraint"}, <-done)
 
 		// Nothing remains in memory, so there is space for four publishes each
 		// time.
 		for range 3 {
-			four := notification2(k.webPush(), carriedOf(t, wherefore, ""), carriedOf(t, wherefore, ""), carriedOf(t, wherefore, ""), carriedOf(t, wherefore, ""))
+			four := notification2(k.webPush(), carriedOf(t, wherefore, ""), carriedOf(t, wherefore,
+				""), carriedOf(t, wherefore, ""), carriedOf(t, wherefore, ""))
 			done, _ := publish(four)
 			for range 3 {
 				<-sent
@@ -434,31 +466,39 @@ func TestMelliumPush2(t *testing.T) {
 		var answer atomic.Value // type of the error in the reply, as a string
 		answer.Store("")
 		seen := make(chan push2Message, 8)
-		near, _ := serverPair(t, "example.com", "push.example.net", xmpp.HandlerFunc(func(rw xmlstream.TokenReadEncoder, start *xml.StartElement) error {
-			var m push2Message
-			if err := xml.NewTokenDecoder(xmlstream.MultiReader(xmlstream.Token(*start), rw)).Decode(&m); err != nil {
+		near, _ := serverPair(t, "example.com", "push.example.net",
+			xmpp.HandlerFunc(func(rw xmlstream.TokenReadEncoder, start *xml.StartElement) error {
+				var m push2Message
+				if err := xml.NewTokenDecoder(xmlstream.MultiReader(xmlstream.Token(*start),
+					rw)).Decode(&m); err != nil {
+					return err
+				}
+				seen <- m
+				typ := answer.Load().(string)
+				if typ == "" {
+					return nil
+				}
+				msg, err := stanza.NewMessage(*start)
+				if err != nil {
+					return err
+				}
+				_, err = xmlstream.Copy(rw,
+					msg.Error(stanza.Error{
+						Type: stanza.ErrorType(typ), Condition: stanza.ResourceConstraint,
+					}))
 				return err
-			}
-			seen <- m
-			typ := answer.Load().(string)
-			if typ == "" {
-				return nil
-			}
-			msg, err := stanza.NewMessage(*start)
-			if err != nil {
-				return err
-			}
-			_, err = xmlstream.Copy(rw, msg.Error(stanza.Error{Type: stanza.ErrorType(typ), Condition: stanza.ResourceConstraint}))
-			return err
-		}))
+			}))
 		p := mellium.Publisher{Session: near}
 		k := newWebKeys(t)
 		begin := time.Now()
-		require.NoError(t, p.Publish(t.Context(), notification2(k.webPush(), carriedOf(t, wherefore, "a1"), carriedOf(t, wherefore, "a2"))))
+		require.NoError(t,
+			p.Publish(t.Context(), notification2(k.webPush(), carriedOf(t, wherefore, "a1"),
+				carriedOf(t, wherefore, "a2"))))
 		assert.Equal(t, 2*time.Second, time.Since(begin))
 		for range 2 {
 			m := <-seen
-			assert.Equal(t, "Wherefore art thou?", sceStanza(t, k.open(t, m.Notification.Encrypted.Payload)).Body)
+			assert.Equal(t, "Wherefore art thou?",
+				sceStanza(t, k.open(t, m.Notification.Encrypted.Payload)).Body)
 		}
 		answer.Store("wait")
 		var re *push.ReplyError
@@ -471,7 +511,10 @@ func TestMelliumPush2(t *testing.T) {
 
 func BenchmarkPush2(b *testing.B) {
 	k := newWebKeys(b)
-	for name, n := range map[string]*push.Notification{"notify-only": notification2(nil), "encrypted": notification2(k.webPush(), carriedOf(b, wherefore, "a1"))} {
+	for name, n := range map[string]*push.Notification{
+		"notify-only": notification2(nil),
+		"encrypted":   notification2(k.webPush(), carriedOf(b, wherefore, "a1")),
+	} {
 		b.Run(fmt.Sprintf("send=%s", name), func(b *testing.B) {
 			dst := make([]byte, 0, 8192)
 			b.ReportAllocs()
@@ -487,7 +530,12 @@ func BenchmarkPush2(b *testing.B) {
 // SASL2 user agent, or else by its resource.
 func TestPush2OneRegistrationPerDevice(t *testing.T) {
 	store := push.NewMemoryStore()
-	e, err := push.New(push.Config{Host: "example.com", Store: store, Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })})
+	e, err := push.New(push.Config{
+		Host: "example.com", Store: store,
+		Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+			return nil
+		}),
+	})
 	require.NoError(t, err)
 	juliet := "juliet@example.com"
 	handle := func(ev push.Event) push.Decision {
@@ -504,7 +552,8 @@ func TestPush2OneRegistrationPerDevice(t *testing.T) {
 		require.Nil(t, q.Answer(t.Context(), e).Refusal)
 	}
 	enable := func(service string) string {
-		return `<enable xmlns='urn:xmpp:push2:0'><service>` + service + `</service><client>c</client><match profile='urn:xmpp:push2:match:all'/></enable>`
+		return `<enable xmlns='urn:xmpp:push2:0'><service>` + service +
+			`</service><client>c</client><match profile='urn:xmpp:push2:match:all'/></enable>`
 	}
 	registered := func() (keys []string) {
 		rs, err := store.List(t.Context(), juliet)
@@ -521,15 +570,19 @@ func TestPush2OneRegistrationPerDevice(t *testing.T) {
 	ask("s1", enable("a.example.net"))
 	ask("s2", enable("a.example.net"))
 	ask("s2", `<enable xmlns='urn:xmpp:push:0' jid='a.example.net' node='n1'/>`)
-	assert.Equal(t, []string{"a.example.net n1", "a.example.net balcony", "a.example.net d4565f"}, registered())
+	assert.Equal(t, []string{"a.example.net n1", "a.example.net balcony", "a.example.net d4565f"},
+		registered())
 	ask("s1", enable("b.example.net"))
-	assert.Equal(t, []string{"a.example.net n1", "a.example.net d4565f", "b.example.net balcony"}, registered(), "want the device's registration at the old service removed")
+	assert.Equal(t, []string{"a.example.net n1", "a.example.net d4565f", "b.example.net balcony"},
+		registered(), "want the device's registration at the old service removed")
 	ask("s2", `<disable xmlns='urn:xmpp:push:0' jid='a.example.net'/>`)
-	assert.Equal(t, []string{"a.example.net d4565f", "b.example.net balcony"}, registered(), "want only the registration of XEP-0357 disabled")
+	assert.Equal(t, []string{"a.example.net d4565f", "b.example.net balcony"}, registered(),
+		"want only the registration of XEP-0357 disabled")
 	ask("s1", `<disable xmlns='urn:xmpp:push2:0'/>`)
 	assert.Equal(t, []string{"a.example.net d4565f"}, registered())
 	ask("s1", `<disable xmlns='urn:xmpp:push2:0'/>`)
-	assert.Equal(t, []string{"a.example.net d4565f"}, registered(), "a second disable changed the registrations")
+	assert.Equal(t, []string{"a.example.net d4565f"}, registered(),
+		"a second disable changed the registrations")
 	ask("s2", `<disable xmlns='urn:xmpp:push2:0'/>`)
 	assert.Empty(t, registered())
 
@@ -547,7 +600,9 @@ func TestPush2OneRegistrationPerDevice(t *testing.T) {
 func TestPush2Outcomes(t *testing.T) {
 	const juliet = "juliet@example.com"
 	begin := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
-	reg := push.Registration{Account: juliet, Key: phone2, Wishes: notification2(nil).Wishes, Enabled: begin}
+	reg := push.Registration{
+		Account: juliet, Key: phone2, Wishes: notification2(nil).Wishes, Enabled: begin,
+	}
 	a := push.NewAccount(juliet, nil, []push.Registration{reg})
 	now, number := begin, 0
 	// publish raises a new message and answers its publish.
@@ -556,8 +611,13 @@ func TestPush2Outcomes(t *testing.T) {
 		number++
 		var d push.Decision
 		var e push.Effects
-		st := push.Stanza{ID: fmt.Sprint("m", number), From: "romeo@example.net/x", To: juliet, Kind: push.KindMessage, Class: push.ClassImportant, Content: push.ContentText, Body: "x"}
-		a.Handle(push.Offline{Account: juliet, Stanza: st}, push.Facts{Now: now, Number: uint64(number)}, &d)
+		st := push.Stanza{
+			ID: fmt.Sprint("m", number), From: "romeo@example.net/x", To: juliet,
+			Kind: push.KindMessage, Class: push.ClassImportant, Content: push.ContentText,
+			Body: "x",
+		}
+		a.Handle(push.Offline{Account: juliet, Stanza: st},
+			push.Facts{Now: now, Number: uint64(number)}, &d)
 		now = now.Add(time.Minute)
 		// A registration with errors for a long time is tried rarely.
 		if next := a.Next(); next.After(now) {
@@ -588,7 +648,10 @@ func TestPush2Outcomes(t *testing.T) {
 	assert.False(t, res.Store, "a missing reply must not change the health")
 	again(push.Reply{Vetoed: "quiet"})
 	begin = now
-	for _, reply := range []push.Reply{cancel, {Type: "cancel", Condition: "service-unavailable"}, {Type: "auth", Condition: "forbidden"}, {Type: "modify", Condition: "not-acceptable"}} {
+	for _, reply := range []push.Reply{
+		cancel, {Type: "cancel", Condition: "service-unavailable"},
+		{Type: "auth", Condition: "forbidden"}, {Type: "modify", Condition: "not-acceptable"},
+	} {
 		res, e := publish(reply)
 		assert.Equal(t, push.OutcomeFailed, res.Outcome)
 		assert.Zero(t, res.RetryAt, "want no retry")
@@ -613,7 +676,8 @@ func TestPush2Outcomes(t *testing.T) {
 
 	res, e := publish(wait)
 	assert.Equal(t, push.OutcomeTransient, res.Outcome)
-	assert.Equal(t, push.Update{Failing: now}, res.Update, "want Failing set by an error of type wait")
+	assert.Equal(t, push.Update{Failing: now}, res.Update,
+		"want Failing set by an error of type wait")
 	assert.False(t, res.RetryAt.IsZero())
 	assert.Empty(t, e.Drops)
 	since := health().Failing
@@ -648,7 +712,8 @@ func TestPush2Outcomes(t *testing.T) {
 	assert.Zero(t, health().Disabled)
 	now = since.Add(72*time.Hour - time.Minute) // the reply arrives after exactly 72 hours
 	res, e = publish(wait)
-	assert.Equal(t, push.OutcomeFailed, res.Outcome, "want OutcomeFailed for an error of type wait after 72 hours")
+	assert.Equal(t, push.OutcomeFailed, res.Outcome,
+		"want OutcomeFailed for an error of type wait after 72 hours")
 	assert.Equal(t, now, health().Disabled)
 	require.Len(t, e.Changes, 1)
 	assert.Equal(t, push.ChangeDisabled, e.Changes[0].Kind)
@@ -674,7 +739,10 @@ func TestPush2EndToEnd(t *testing.T) {
 			published <- m
 			return nil
 		}
-		e, err := push.New(push.Config{Host: "example.com", Publisher: router, Policy: push.Policy{Contact: "mailto:ops@example.com"}})
+		e, err := push.New(push.Config{
+			Host: "example.com", Publisher: router,
+			Policy: push.Policy{Contact: "mailto:ops@example.com"},
+		})
 		require.NoError(t, err)
 		session := push.SessionID{Account: account, ID: "s1"}
 		handle := func(ev push.Event) push.Decision {
@@ -684,12 +752,14 @@ func TestPush2EndToEnd(t *testing.T) {
 		}
 		handle(push.SessionOpen{Session: session, JID: account + "/phone"})
 		q, err := push.ParseRequest(session, []byte(set(`<enable xmlns='urn:xmpp:push2:0'><service>push.example.net</service><client>c1</client><match profile='urn:xmpp:push2:match:important'>`+
-			`<send xmlns='urn:xmpp:push2:send:sce+rfc8291+rfc8292:0'><ua-public>`+b64(k.public)+`</ua-public><auth-secret>`+b64(k.auth)+`</auth-secret>`+
+			`<send xmlns='urn:xmpp:push2:send:sce+rfc8291+rfc8292:0'><ua-public>`+b64(k.public)+
+			`</ua-public><auth-secret>`+b64(k.auth)+`</auth-secret>`+
 			`<jwt-alg>ES256</jwt-alg><jwt-key>`+b64(k.signer)+`</jwt-key><jwt-claim name='aud'>https://push.example.net</jwt-claim></send></match></enable>`)))
 		require.NoError(t, err)
 		require.Nil(t, q.Answer(t.Context(), e).Refusal)
 		said := func(id, body string) push.Stanza {
-			data := `<message from='romeo@example.net/orchard' to='juliet@example.com' type='chat' id='o-` + id + `'><body>` + body + `</body><thread>secret thread</thread></message>`
+			data := `<message from='romeo@example.net/orchard' to='juliet@example.com' type='chat' id='o-` +
+				id + `'><body>` + body + `</body><thread>secret thread</thread></message>`
 			st, err := push.ParseStanza(id, []byte(data))
 			require.NoError(t, err)
 			st.XML, st.Archived = data, true
@@ -704,12 +774,19 @@ func TestPush2EndToEnd(t *testing.T) {
 		}
 		// If three messages are in the queue of a lost connection, the device
 		// gets three messages.
-		state, err := push.ParseStanza("x", []byte(`<message from='romeo@example.net/orchard'><active xmlns='http://jabber.org/protocol/chatstates'/></message>`))
+		state, err := push.ParseStanza(
+			"x", []byte(`<message from='romeo@example.net/orchard'><active xmlns='http://jabber.org/protocol/chatstates'/></message>`))
 		require.NoError(t, err)
-		d := handle(push.HibernationStart{Session: session, Stanzas: []push.Stanza{said("a1", "what light"), state, said("a2", "through yonder"), said("a3", "window breaks")}})
+		d := handle(push.HibernationStart{
+			Session: session, Stanzas: []push.Stanza{
+				said("a1", "what light"), state, said("a2", "through yonder"),
+				said("a3", "window breaks"),
+			},
+		})
 		require.Len(t, d.Verdicts, 1)
 		assert.Equal(t, 1, d.Verdicts[0].Match)
-		assert.Equal(t, []string{"a1", "a2", "a3"}, d.Verdicts[0].Stanzas, "want the chat state left out")
+		assert.Equal(t, []string{"a1", "a2", "a3"}, d.Verdicts[0].Stanzas,
+			"want the chat state left out")
 		for _, want := range []string{"what light", "through yonder", "window breaks"} {
 			st := read()
 			assert.Equal(t, want, st.Body)
@@ -753,19 +830,28 @@ func TestPush2EndToEnd(t *testing.T) {
 func TestCarriedIsBounded(t *testing.T) {
 	const juliet = "juliet@example.com"
 	k := newWebKeys(t)
-	reg := push.Registration{Account: juliet, Key: phone2, Wishes: notification2(k.webPush()).Wishes}
-	plain := push.Registration{Account: juliet, Key: push.Key{Service: "push.example.net", Node: "n1"}}
+	reg := push.Registration{
+		Account: juliet, Key: phone2, Wishes: notification2(k.webPush()).Wishes,
+	}
+	plain := push.Registration{
+		Account: juliet, Key: push.Key{Service: "push.example.net", Node: "n1"},
+	}
 	a := push.NewAccount(juliet, nil, []push.Registration{reg, plain})
 	var d push.Decision
 	var e push.Effects
 	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	for i := range 50 {
-		st := push.Stanza{ID: fmt.Sprint("m", i), From: "romeo@example.net/x", To: juliet, Kind: push.KindMessage, Class: push.ClassImportant, Content: push.ContentText, Body: fmt.Sprint("hunter2-", i)}
+		st := push.Stanza{
+			ID: fmt.Sprint("m", i), From: "romeo@example.net/x", To: juliet, Kind: push.KindMessage,
+			Class: push.ClassImportant, Content: push.ContentText, Body: fmt.Sprint("hunter2-", i),
+		}
 		st.XML = "<message><body>" + st.Body + "</body></message>"
 		if i%2 == 1 {
-			st.XML = "<message><body>" + st.Body + "</body><x>" + strings.Repeat("x", 16<<10) + "</x></message>"
+			st.XML = "<message><body>" + st.Body + "</body><x>" + strings.Repeat("x", 16<<10) +
+				"</x></message>"
 		}
-		a.Handle(push.Offline{Account: juliet, Stanza: st}, push.Facts{Now: now, Number: uint64(i + 1)}, &d)
+		a.Handle(push.Offline{Account: juliet, Stanza: st},
+			push.Facts{Now: now, Number: uint64(i + 1)}, &d)
 	}
 	snapshot, err := a.MarshalBinary()
 	require.NoError(t, err)
@@ -793,7 +879,8 @@ func TestCarriedIsBounded(t *testing.T) {
 	require.True(t, ok)
 	assert.Empty(t, n.Carried)
 	assert.Equal(t, 50, n.Count)
-	assert.Contains(t, string(n.AppendStanza(nil, "example.com", "i")), "<priority>normal</priority></notification>")
+	assert.Contains(t, string(n.AppendStanza(nil, "example.com", "i")),
+		"<priority>normal</priority></notification>")
 }
 
 // TestContactIsMissing checks a host that offers Push 2.0 without a contact
@@ -818,19 +905,27 @@ func TestContactIsMissing(t *testing.T) {
 	} {
 		var log bytes.Buffer
 		e, err := push.New(push.Config{
-			Host: "example.com", Policy: push.Policy{Contact: c.contact}, Strict: true, Logger: slog.New(slog.NewTextHandler(&log, nil)),
-			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil }),
+			Host: "example.com", Policy: push.Policy{Contact: c.contact}, Strict: true,
+			Logger: slog.New(slog.NewTextHandler(&log, nil)),
+			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+				return nil
+			}),
 		})
 		require.NoError(t, err)
-		_, err = e.Handle(t.Context(), push.SessionOpen{Session: device, JID: device.Account + "/phone"})
+		_, err = e.Handle(t.Context(),
+			push.SessionOpen{Session: device, JID: device.Account + "/phone"})
 		require.NoError(t, err)
 		for range 2 {
-			_, err = e.Handle(t.Context(), push.PushEnable{Session: device, Key: push.Key{Service: "push.example.net", Node: push.Push2Node}, Wishes: &wishes.Wishes{Push2: &wishes.Push2{
-				Client: wishes.NewSecret("c"), Matches: []wishes.Match{{Send: c.send}},
-			}}})
+			_, err = e.Handle(t.Context(),
+				push.PushEnable{Session: device, Key: push.Key{
+					Service: "push.example.net", Node: push.Push2Node,
+				}, Wishes: &wishes.Wishes{Push2: &wishes.Push2{
+					Client: wishes.NewSecret("c"), Matches: []wishes.Match{{Send: c.send}},
+				}}})
 			assert.Equal(t, c.missing, errors.Is(err, push.ErrMisuse), "%q: %v", c.contact, err)
 		}
-		assert.Equal(t, c.missing, strings.Count(log.String(), "Policy.Contact") == 1, "%q: %s", c.contact, log.String())
+		assert.Equal(t, c.missing, strings.Count(log.String(), "Policy.Contact") == 1, "%q: %s",
+			c.contact, log.String())
 		require.NoError(t, e.Close(t.Context()))
 	}
 }

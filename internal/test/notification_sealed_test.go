@@ -42,8 +42,13 @@ var sealKey = []byte("hunter2-16bytes!")
 
 func sealing(carried ...push.Stanza) *push.Notification {
 	n := &push.Notification{
-		Account: "juliet@example.com", Key: push.Key{Service: "push.example.net", Node: "n1"}, Unread: 7,
-		Wishes: &wishes.Wishes{Priority: true, Encryption: &wishes.Encryption{Algorithm: wishes.AES128GCM, Key: wishes.NewSecret(string(sealKey))}},
+		Account: "juliet@example.com", Key: push.Key{Service: "push.example.net", Node: "n1"},
+		Unread: 7,
+		Wishes: &wishes.Wishes{
+			Priority: true, Encryption: &wishes.Encryption{
+				Algorithm: wishes.AES128GCM, Key: wishes.NewSecret(string(sealKey)),
+			},
+		},
 		// These fields would be in the unencrypted form.
 		Sender: "form-sender@example.net", Body: "form body", Class: push.ClassPlain,
 	}
@@ -94,20 +99,38 @@ func TestEncryptedPayload(t *testing.T) {
 		typ      string
 		priority string
 	}{
-		{"a message", []string{`<message from='romeo@example.net/orchard' type='chat'><body>Wherefore "art" thou, &lt;Romeo&gt;?</body></message>`},
-			`{"unread":7,"sender":"romeo@example.net","type":"chat","message":"Wherefore \"art\" thou, <Romeo>?"}`, "", "high"},
-		{"room message", []string{`<message from='hall@rooms.example.com/Nurse' type='groupchat'><body>hi</body></message>`},
-			`{"unread":7,"sender":"hall@rooms.example.com","type":"groupchat","nickname":"Nurse","message":"hi"}`, "", "high"},
-		{"end-to-end encrypted, fallback text left out", []string{`<message from='romeo@example.net/orchard' type='chat'><body>you cannot read this</body><encrypted xmlns='eu.siacs.conversations.axolotl'><payload/></encrypted></message>`},
+		{"a message", []string{
+			`<message from='romeo@example.net/orchard' type='chat'><body>Wherefore "art" thou, &lt;Romeo&gt;?</body></message>`,
+		},
+			`{"unread":7,"sender":"romeo@example.net","type":"chat","message":"Wherefore \"art\" thou, <Romeo>?"}`,
+			"", "high"},
+		{"room message", []string{
+			`<message from='hall@rooms.example.com/Nurse' type='groupchat'><body>hi</body></message>`,
+		},
+			`{"unread":7,"sender":"hall@rooms.example.com","type":"groupchat","nickname":"Nurse","message":"hi"}`,
+			"", "high"},
+		{"end-to-end encrypted, fallback text left out", []string{
+			`<message from='romeo@example.net/orchard' type='chat'><body>you cannot read this</body><encrypted xmlns='eu.siacs.conversations.axolotl'><payload/></encrypted></message>`,
+		},
 			`{"unread":7,"sender":"romeo@example.net","type":"chat"}`, "", "high"},
-		{"a call", []string{`<message from='romeo@example.net/orchard' type='chat'><propose xmlns='urn:xmpp:jingle-message:0' id='call#1'><description xmlns='urn:xmpp:jingle:apps:rtp:1' media='audio'/><description xmlns='urn:xmpp:jingle:apps:rtp:1' media='video'/></propose></message>`},
-			`{"unread":7,"sender":"romeo@example.net/orchard","type":"call","sid":"call#1","media":["audio","video"]}`, "voip", "high"},
+		{"a call", []string{
+			`<message from='romeo@example.net/orchard' type='chat'><propose xmlns='urn:xmpp:jingle-message:0' id='call#1'><description xmlns='urn:xmpp:jingle:apps:rtp:1' media='audio'/><description xmlns='urn:xmpp:jingle:apps:rtp:1' media='video'/></propose></message>`,
+		},
+			`{"unread":7,"sender":"romeo@example.net/orchard","type":"call","sid":"call#1","media":["audio","video"]}`,
+			"voip", "high"},
 		{"subscription request", []string{`<presence from='romeo@example.net' type='subscribe'/>`},
 			`{"unread":7,"sender":"romeo@example.net","type":"unknown"}`, "", "high"},
-		{"the newest of two", []string{`<message from='paris@example.net/x' type='chat'><body>first</body></message>`, `<message from='romeo@example.net/y' type='chat'><body>second</body></message>`},
-			`{"unread":7,"sender":"romeo@example.net","type":"chat","message":"second"}`, "", "high"},
-		{"message from the room itself", []string{`<message from='hall@rooms.example.com' type='groupchat'><body>hi</body></message>`},
-			`{"unread":7,"sender":"hall@rooms.example.com","type":"groupchat","message":"hi"}`, "", "high"},
+		{"the newest of two", []string{
+			`<message from='paris@example.net/x' type='chat'><body>first</body></message>`,
+			`<message from='romeo@example.net/y' type='chat'><body>second</body></message>`,
+		},
+			`{"unread":7,"sender":"romeo@example.net","type":"chat","message":"second"}`,
+			"", "high"},
+		{"message from the room itself", []string{
+			`<message from='hall@rooms.example.com' type='groupchat'><body>hi</body></message>`,
+		},
+			`{"unread":7,"sender":"hall@rooms.example.com","type":"groupchat","message":"hi"}`,
+			"", "high"},
 		{"silent wake-up", nil, `{"unread":7}`, "", "low"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -124,8 +147,11 @@ func TestEncryptedPayload(t *testing.T) {
 				assert.Equal(t, tt.priority, *iq.Notification.Priority)
 				// The stanza contains no unencrypted form.
 				assert.Nil(t, iq.Notification.Form)
-				for _, readable := range []string{"romeo", "Romeo", "form", "message-count", "hi<", "hunter2", "call#1"} {
-					assert.NotContains(t, strings.ReplaceAll(string(stanza), iq.Notification.Encrypted.Text, ""), readable)
+				for _, readable := range []string{
+					"romeo", "Romeo", "form", "message-count", "hi<", "hunter2", "call#1",
+				} {
+					assert.NotContains(t, strings.ReplaceAll(string(stanza),
+						iq.Notification.Encrypted.Text, ""), readable)
 				}
 			}
 		})
@@ -139,9 +165,13 @@ func TestEncryptedPayloadSize(t *testing.T) {
 			limit = 3000
 		}
 		for name, body := range map[string]string{
-			"letters": strings.Repeat("x", 2048), "umlauts": strings.Repeat("ä", 1024), "escapes": strings.Repeat("\"\n<", 682), "emoji": strings.Repeat("🤦", 512), "not UTF-8": strings.Repeat("\xff", 2048), "not UTF-8 either": strings.Repeat("\x80", 2048),
+			"letters": strings.Repeat("x", 2048), "umlauts": strings.Repeat("ä", 1024),
+			"escapes": strings.Repeat("\"\n<", 682), "emoji": strings.Repeat("🤦", 512),
+			"not UTF-8":        strings.Repeat("\xff", 2048),
+			"not UTF-8 either": strings.Repeat("\x80", 2048),
 		} {
-			st := stanzaOf(t, `<message from='romeo@example.net/orchard' type='chat'><body>x</body></message>`)
+			st := stanzaOf(t,
+				`<message from='romeo@example.net/orchard' type='chat'><body>x</body></message>`)
 			st.Body = body
 			n := sealing(st)
 			n.Wishes.Encryption.MaxSize = size
@@ -150,13 +180,16 @@ func TestEncryptedPayloadSize(t *testing.T) {
 			message, _ := payload["message"].(string)
 			assert.True(t, utf8.ValidString(message))
 			if !strings.HasPrefix(name, "not UTF-8") {
-				assert.True(t, strings.HasPrefix(body, message), "%s: the text was cut within a character", name)
+				assert.True(t, strings.HasPrefix(body, message),
+					"%s: the text was cut within a character", name)
 			}
 			if name == "letters" && size >= 512 {
-				assert.Greater(t, len(message), min(2048, (limit-64)*3/4-100)-1, "the text was cut more than necessary")
+				assert.Greater(t, len(message), min(2048, (limit-64)*3/4-100)-1,
+					"the text was cut more than necessary")
 			}
 		}
-		st := stanzaOf(t, `<message from='romeo@example.net/orchard' type='groupchat'><body>x</body></message>`)
+		st := stanzaOf(t,
+			`<message from='romeo@example.net/orchard' type='groupchat'><body>x</body></message>`)
 		st.From = "romeo@example.net/" + strings.Repeat("n", 1000)
 		n := sealing(st)
 		n.Wishes.Encryption.MaxSize = wishes.MinPayloadBytes
@@ -173,7 +206,8 @@ func TestEncryptedPayloadSize(t *testing.T) {
 	for _, c := range []struct {
 		from, sid string
 		size      int
-	}{{strings.Repeat("r", 500), "c1", 256}, {"", strings.Repeat("c", 500), 256}, {"romeo@example.net/orchard", "c1", 1}} {
+	}{{strings.Repeat("r", 500), "c1", 256}, {"", strings.Repeat("c", 500), 256},
+		{"romeo@example.net/orchard", "c1", 1}} {
 		st := call
 		st.From, st.Details = c.from, &push.Details{Call: &push.Call{ID: c.sid}}
 		n := sealing(st)
@@ -184,11 +218,14 @@ func TestEncryptedPayloadSize(t *testing.T) {
 	}
 	call.Details = &push.Details{Target: "m0"} // a host can create it like this
 	payload, _ := unsealed(t, sealing(call).AppendStanza(nil, "example.com", "i"))
-	assert.Equal(t, map[string]any{"unread": 7.0, "type": "call", "sender": "romeo@example.net/orchard", "media": []any{}}, payload)
+	assert.Equal(t, map[string]any{
+		"unread": 7.0, "type": "call", "sender": "romeo@example.net/orchard", "media": []any{},
+	}, payload)
 }
 
 func TestEncryptedPayloadNonce(t *testing.T) {
-	n := sealing(stanzaOf(t, `<message from='romeo@example.net/orchard' type='chat'><body>x</body></message>`))
+	n := sealing(stanzaOf(t,
+		`<message from='romeo@example.net/orchard' type='chat'><body>x</body></message>`))
 	ivs := map[string]bool{}
 	for range 1000 {
 		_, iq := unsealed(t, n.AppendStanza(nil, "example.com", "i"))
@@ -200,7 +237,8 @@ func TestEncryptedPayloadNonce(t *testing.T) {
 // TestEncryptionWithInvalidKey uses an invalid key, which only a Store can
 // return. Nothing may be sent unencrypted.
 func TestEncryptionWithInvalidKey(t *testing.T) {
-	n := sealing(stanzaOf(t, `<message from='romeo@example.net/orchard' type='chat'><body>x</body></message>`))
+	n := sealing(stanzaOf(t,
+		`<message from='romeo@example.net/orchard' type='chat'><body>x</body></message>`))
 	n.Wishes.Encryption.Key = wishes.NewSecret("short")
 	for _, stanza := range publishedBoth(t, n) {
 		assert.Contains(t, string(stanza), `<notification xmlns="urn:xmpp:push:0">`)
@@ -230,7 +268,8 @@ var decryptors = []struct {
 	probe []string
 	run   []string
 }{
-	{"python3-cryptography", []string{"python3", "-c", "import cryptography"}, []string{"python3", "-c", `
+	{"python3-cryptography", []string{"python3", "-c", "import cryptography"},
+		[]string{"python3", "-c", `
 import sys
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 key, iv, text = (bytes.fromhex(l) for l in sys.stdin.read().split())
@@ -262,7 +301,8 @@ func TestEncryptedPayloadInterop(t *testing.T) {
 			}
 			plain, err := open(sealKey, iv, text)
 			require.NoError(t, err)
-			assert.JSONEq(t, `{"unread":7,"sender":"romeo@example.net","type":"chat","message":"But, soft! “what light”"}`, string(plain))
+			assert.JSONEq(t, `{"unread":7,"sender":"romeo@example.net","type":"chat","message":"But, soft! “what light”"}`,
+				string(plain))
 			for _, i := range []int{0, len(text) / 2, len(text) - 16, len(text) - 1} {
 				forged := bytes.Clone(text)
 				forged[i] ^= 1
@@ -285,7 +325,10 @@ func hexLines(bs ...[]byte) string {
 }
 
 func BenchmarkSealed(b *testing.B) {
-	st := push.Stanza{From: "romeo@example.net/orchard", Type: push.MessageChat, Content: push.ContentText, Class: push.ClassImportant, Body: strings.Repeat("Wherefore art thou? ", 5)}
+	st := push.Stanza{
+		From: "romeo@example.net/orchard", Type: push.MessageChat, Content: push.ContentText,
+		Class: push.ClassImportant, Body: strings.Repeat("Wherefore art thou? ", 5),
+	}
 	n := sealing(st)
 	dst := make([]byte, 0, 4096)
 	b.ReportAllocs()
@@ -306,11 +349,14 @@ func TestSiskinEndToEnd(t *testing.T) {
 			go router.Reply(to, idIn.FindStringSubmatch(string(iq))[1], nil)
 			return nil
 		}
-		e, err := push.New(push.Config{Host: "example.com", Publisher: router, Policy: push.Policy{WakeForAll: true}})
+		e, err := push.New(push.Config{
+			Host: "example.com", Publisher: router, Policy: push.Policy{WakeForAll: true},
+		})
 		require.NoError(t, err)
 		session := push.SessionID{Account: account, ID: "s1"}
 		enable := func(more string) {
-			q, err := push.ParseRequest(session, []byte(set(enableNS+`jid='push.tigase.im' node='n1'>`+more+`</enable>`)))
+			q, err := push.ParseRequest(session,
+				[]byte(set(enableNS+`jid='push.tigase.im' node='n1'>`+more+`</enable>`)))
 			require.NoError(t, err)
 			require.Nil(t, q.Answer(t.Context(), e).Refusal)
 		}
@@ -322,12 +368,17 @@ func TestSiskinEndToEnd(t *testing.T) {
 			return <-published
 		}
 		const message = `<message from='romeo@example.net/orchard' to='juliet@example.com' type='chat'><body>What light?</body></message>`
-		enable(`<priority xmlns='tigase:push:priority:0'/><encrypt xmlns='tigase:push:encrypt:0' alg='aes-128-gcm'>` + b64(sealKey) + `</encrypt>`)
+		enable(`<priority xmlns='tigase:push:priority:0'/><encrypt xmlns='tigase:push:encrypt:0' alg='aes-128-gcm'>` +
+			b64(sealKey) + `</encrypt>`)
 		payload, iq := unsealed(t, deliver("m1", message))
-		assert.Equal(t, map[string]any{"unread": 1.0, "sender": "romeo@example.net", "type": "chat", "message": "What light?"}, payload)
+		assert.Equal(t, map[string]any{
+			"unread": 1.0, "sender": "romeo@example.net", "type": "chat", "message": "What light?",
+		}, payload)
 		assert.Equal(t, "high", *iq.Notification.Priority)
-		payload, iq = unsealed(t, deliver("m2", `<message from='romeo@example.net/orchard' to='juliet@example.com' type='chat'><active xmlns='http://jabber.org/protocol/chatstates'/></message>`))
-		assert.Equal(t, map[string]any{"unread": 1.0}, payload, "want only the number of unread messages")
+		payload, iq = unsealed(t,
+			deliver("m2", `<message from='romeo@example.net/orchard' to='juliet@example.com' type='chat'><active xmlns='http://jabber.org/protocol/chatstates'/></message>`))
+		assert.Equal(t, map[string]any{"unread": 1.0}, payload,
+			"want only the number of unread messages")
 		assert.Equal(t, "low", *iq.Notification.Priority)
 
 		// After the client has enabled push without encryption, the unencrypted
@@ -347,8 +398,9 @@ var idIn = regexp.MustCompile(` id="([^"]+)"`)
 // TestEncryptedPayloadOfSpoiler checks that a client that shows the payload as
 // it is gets only the hint of a spoiler (XEP-0382 §4).
 func TestEncryptedPayloadOfSpoiler(t *testing.T) {
-	n := sealing(stanzaOf(t, `<message from="romeo@example.net/orchard" to="juliet@example.com" type="chat">`+
-		`<body>Both die.</body><spoiler xmlns="urn:xmpp:spoiler:0">The end</spoiler></message>`))
+	n := sealing(stanzaOf(t,
+		`<message from="romeo@example.net/orchard" to="juliet@example.com" type="chat">`+
+			`<body>Both die.</body><spoiler xmlns="urn:xmpp:spoiler:0">The end</spoiler></message>`))
 	payload, _ := unsealed(t, n.AppendStanza(nil, "example.com", "1"))
 	assert.Equal(t, "The end", payload["message"])
 }

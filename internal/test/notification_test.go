@@ -61,7 +61,8 @@ func TestNotificationAppendStanza(t *testing.T) {
 <field var='FORM_TYPE' type='hidden'><value>http://jabber.org/protocol/pubsub#publish-options</value></field>
 <field var='secret'><value>eruio234vzxc2kla-91</value></field>
 </x></publish-options></pubsub></iq>`
-	assert.Equal(t, canonical(t, []byte(strings.ReplaceAll(want, "\n", ""))), canonical(t, full().AppendStanza(nil, "example.com", "i1")))
+	assert.Equal(t, canonical(t, []byte(strings.ReplaceAll(want, "\n", ""))),
+		canonical(t, full().AppendStanza(nil, "example.com", "i1")))
 }
 
 // sameDocument checks that both encodings of n have the same content.
@@ -69,7 +70,9 @@ func sameDocument(t testing.TB, n *push.Notification, id string) {
 	to, err := jid.Parse(n.Service)
 	require.NoError(t, err)
 	bytes := n.AppendStanza(nil, "example.com", id)
-	tokens, err := xml.Marshal(push.PublishIQ{IQ: stanza.IQ{ID: id, From: jid.MustParse("example.com"), To: to}, Notification: n})
+	tokens, err := xml.Marshal(push.PublishIQ{
+		IQ: stanza.IQ{ID: id, From: jid.MustParse("example.com"), To: to}, Notification: n,
+	})
 	require.NoError(t, err)
 	require.Equal(t, canonical(t, bytes), canonical(t, tokens))
 }
@@ -78,13 +81,20 @@ func sameDocument(t testing.TB, n *push.Notification, id string) {
 // encoding/xml parses the document, it must have the same structure and
 // strings, with U+FFFD in place of characters that XML does not allow.
 func FuzzPublish(f *testing.F) {
-	for _, s := range []string{"", "n1", `"'<>&`, "]]><!--", "\x00\x1f\x7f\u0085\ufffe\uffff\ufffd", "\xff\xc3", "\x80", "\t\r\n \u2028", "&#0;", "\U0001f4f1"} {
+	for _, s := range []string{
+		"", "n1", `"'<>&`, "]]><!--", "\x00\x1f\x7f\u0085\ufffe\uffff\ufffd", "\xff\xc3", "\x80",
+		"\t\r\n \u2028", "&#0;", "\U0001f4f1",
+	} {
 		f.Add(s, s, s, s, s, s, 1)
 	}
 	f.Fuzz(func(t *testing.T, id, node, sender, body, name, value string, unread int) {
 		n := &push.Notification{
-			Key: push.Key{Service: "push.example.net", Node: node}, Unread: unread, Sender: sender, Body: body,
-			Options: []push.Field{{Var: name, Type: value, Values: []string{value, "", name}}, {Values: []string{body}}, {Var: name}},
+			Key: push.Key{Service: "push.example.net", Node: node}, Unread: unread, Sender: sender,
+			Body: body,
+			Options: []push.Field{
+				{Var: name, Type: value, Values: []string{value, "", name}},
+				{Values: []string{body}}, {Var: name},
+			},
 		}
 		if id != "" {
 			sameDocument(t, n, id)
@@ -126,7 +136,8 @@ func FuzzPublish(f *testing.F) {
 		}
 		require.Equal(t, want, summary)
 		require.Equal(t, []push.Field{
-			{Var: said(name), Type: said(value), Values: []string{said(value), "", said(name)}}, {Values: []string{said(body)}}, {Var: said(name)},
+			{Var: said(name), Type: said(value), Values: []string{said(value), "", said(name)}},
+			{Values: []string{said(body)}}, {Var: said(name)},
 		}, publishedOptions(t, iq))
 	})
 }
@@ -166,7 +177,8 @@ func TestPublishWithoutOptions(t *testing.T) {
 
 	var b bytes.Buffer
 	require.NoError(t, xml.NewEncoder(&b).Encode(full()))
-	assert.True(t, strings.HasPrefix(b.String(), `<pubsub xmlns="http://jabber.org/protocol/pubsub">`), "%s", b.String())
+	assert.True(t, strings.HasPrefix(b.String(),
+		`<pubsub xmlns="http://jabber.org/protocol/pubsub">`), "%s", b.String())
 }
 
 func BenchmarkPublish(b *testing.B) {
@@ -180,7 +192,12 @@ func BenchmarkPublish(b *testing.B) {
 		}
 	})
 	b.Run("encoding=tokens", func(b *testing.B) {
-		iq := push.PublishIQ{IQ: stanza.IQ{ID: "CMTNBVKPNYZKVY5FWMWFNPBLRG", From: jid.MustParse("example.com"), To: jid.MustParse("push.example.net")}, Notification: n}
+		iq := push.PublishIQ{
+			IQ: stanza.IQ{
+				ID: "CMTNBVKPNYZKVY5FWMWFNPBLRG", From: jid.MustParse("example.com"),
+				To: jid.MustParse("push.example.net"),
+			}, Notification: n,
+		}
 		b.ReportAllocs()
 		for b.Loop() {
 			if _, err := iq.WriteXML(xmlstream.Discard()); err != nil {

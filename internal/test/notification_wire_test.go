@@ -82,7 +82,8 @@ func prosody(t *testing.T) int {
 	dir := t.TempDir()
 	addr := freeport.Addr()
 	config := filepath.Join(dir, "prosody.cfg.lua")
-	require.NoError(t, os.WriteFile(config, fmt.Appendf(nil, prosodyConfig, filepath.Join(dir, "pid"), dir, addr.Port), 0o600))
+	require.NoError(t, os.WriteFile(config,
+		fmt.Appendf(nil, prosodyConfig, filepath.Join(dir, "pid"), dir, addr.Port), 0o600))
 	var log bytes.Buffer
 	cmd := exec.Command(path, "-F", "--config", config)
 	cmd.Stdout, cmd.Stderr = &log, &log
@@ -123,7 +124,8 @@ func connect(t *testing.T, port int, domain, secret string, handler xmpp.Handler
 // handler passes the replies to the Router.
 func routed(t *testing.T, port int, domain, secret string) *push.Router {
 	r := &push.Router{Host: domain}
-	s := connect(t, port, domain, secret, xmpp.HandlerFunc(func(rw xmlstream.TokenReadEncoder, start *xml.StartElement) error {
+	s := connect(t, port, domain, secret, xmpp.HandlerFunc(func(rw xmlstream.TokenReadEncoder,
+		start *xml.StartElement) error {
 		_, err := r.ReadReply(xmlstream.MultiReader(xmlstream.Token(*start), rw))
 		return err
 	}))
@@ -151,7 +153,10 @@ func TestPublishToProsody(t *testing.T) {
 	service := jid.MustParse("pubsub.localhost")
 	var created struct{}
 	require.NoError(t, session.UnmarshalIQElement(ctx,
-		xmlstream.Wrap(xmlstream.Wrap(nil, xml.StartElement{Name: xml.Name{Local: "create"}, Attr: []xml.Attr{{Name: xml.Name{Local: "node"}, Value: "n1"}}}),
+		xmlstream.Wrap(xmlstream.Wrap(nil, xml.StartElement{
+			Name: xml.Name{Local: "create"},
+			Attr: []xml.Attr{{Name: xml.Name{Local: "node"}, Value: "n1"}},
+		}),
 			xml.StartElement{Name: xml.Name{Space: pubsub.NS, Local: "pubsub"}}),
 		stanza.IQ{Type: stanza.SetIQ, To: service, From: session.LocalAddr()}, &created))
 
@@ -171,7 +176,8 @@ func TestPublishToProsody(t *testing.T) {
 	}{
 		{name: "accepted", n: note("pubsub.localhost", "n1")},
 		{name: "accepted with matching options", n: note("pubsub.localhost", "n1", push.Field{Var: "pubsub#persist_items", Type: "boolean", Values: []string{"1"}})},
-		{name: "options that do not match", n: note("pubsub.localhost", "n1", push.Field{Var: "pubsub#access_model", Type: "list-single", Values: []string{"whitelist"}}),
+		{name: "options that do not match",
+			n:    note("pubsub.localhost", "n1", push.Field{Var: "pubsub#access_model", Type: "list-single", Values: []string{"whitelist"}}),
 			want: []push.ReplyError{{Type: "cancel", Condition: "conflict"}}},
 		{name: "unknown node", n: note("pubsub.localhost", "no such node"), want: []push.ReplyError{{Type: "cancel", Condition: "item-not-found"}}},
 		{name: "no node", n: note("pubsub.localhost", ""), want: []push.ReplyError{{Type: "modify", Condition: "bad-request"}}},
@@ -179,7 +185,8 @@ func TestPublishToProsody(t *testing.T) {
 		{name: "service not connected", n: note("asleep.localhost", "n1"), want: []push.ReplyError{{Type: "wait", Condition: "remote-server-timeout"}}},
 		{name: "not a push service", n: note("localhost", "n1"), want: []push.ReplyError{{Type: "cancel", Condition: "service-unavailable"}}},
 		{name: "server gone", n: note("127.0.0.2", "n1"), want: []push.ReplyError{
-			{Type: "cancel", Condition: "remote-server-not-found"}, {Type: "wait", Condition: "remote-server-timeout"}}},
+			{Type: "cancel", Condition: "remote-server-not-found"},
+			{Type: "wait", Condition: "remote-server-timeout"}}},
 	}
 	check := func(t *testing.T, own, stranger push.Publisher) {
 		for _, tt := range tests {
@@ -193,7 +200,8 @@ func TestPublishToProsody(t *testing.T) {
 			case len(tt.want) == 0:
 				assert.NoError(t, err, tt.name)
 			case assert.ErrorAs(t, err, &re, tt.name):
-				assert.Contains(t, tt.want, push.ReplyError{Type: re.Type, Condition: re.Condition}, tt.name)
+				assert.Contains(t, tt.want,
+					push.ReplyError{Type: re.Type, Condition: re.Condition}, tt.name)
 			}
 		}
 	}
@@ -213,7 +221,10 @@ func TestPublishToProsody(t *testing.T) {
 			} `xml:"items>item"`
 		}
 		require.NoError(t, session.UnmarshalIQElement(ctx,
-			xmlstream.Wrap(xmlstream.Wrap(nil, xml.StartElement{Name: xml.Name{Local: "items"}, Attr: []xml.Attr{{Name: xml.Name{Local: "node"}, Value: "n1"}}}),
+			xmlstream.Wrap(xmlstream.Wrap(nil, xml.StartElement{
+				Name: xml.Name{Local: "items"},
+				Attr: []xml.Attr{{Name: xml.Name{Local: "node"}, Value: "n1"}},
+			}),
 				xml.StartElement{Name: xml.Name{Space: pubsub.NS, Local: "pubsub"}}),
 			stanza.IQ{Type: stanza.GetIQ, To: service, From: session.LocalAddr()}, &items))
 		require.NotEmpty(t, items.Items)
@@ -222,8 +233,10 @@ func TestPublishToProsody(t *testing.T) {
 		for _, f := range items.Items[0].Notifications[0].Fields {
 			got[f.Var] = f.Value
 		}
-		assert.Equal(t, map[string]string{"FORM_TYPE": "urn:xmpp:push:summary", "message-count": "3",
-			"last-message-sender": "romeo@example.org/orchard", "last-message-body": "Wherefore art thou?"}, got)
+		assert.Equal(t,
+			map[string]string{"FORM_TYPE": "urn:xmpp:push:summary", "message-count": "3",
+				"last-message-sender": "romeo@example.org/orchard",
+				"last-message-body":   "Wherefore art thou?"}, got)
 	})
 	require.NoError(t, session.Close())
 	t.Run("publisher=router", func(t *testing.T) {
@@ -277,7 +290,8 @@ for line in sys.stdin:
 func TestParseWithSlixmpp(t *testing.T) {
 	var python string
 	err := errors.New("python3 with slixmpp is not installed")
-	for _, name := range []string{"python3", "/usr/bin/python3"} { // the distribution's may not be the first in PATH
+	// The distribution's may not be the first in PATH.
+	for _, name := range []string{"python3", "/usr/bin/python3"} {
 		if exec.Command(name, "-c", "import slixmpp").Run() == nil {
 			python, err = name, nil
 			break
@@ -308,15 +322,25 @@ func TestParseWithSlixmpp(t *testing.T) {
 	plain := &push.Notification{Key: push.Key{Service: "push.example.net", Node: hostile}}
 	odd := full()
 	odd.Node, odd.Body, odd.Options[1].Values = hostile, hostile, []string{hostile}
-	odd.Options = append(odd.Options, push.Field{Var: "many", Type: "text-multi", Values: []string{"b", "", "a"}})
+	odd.Options = append(odd.Options,
+		push.Field{Var: "many", Type: "text-multi", Values: []string{"b", "", "a"}})
 
 	var in bytes.Buffer
 	encode := func(n *push.Notification) {
 		iq := n.AppendStanza(nil, "example.com", "i1")
-		require.NoError(t, json.NewEncoder(&in).Encode(strings.Replace(string(iq), "<iq", `<iq xmlns="jabber:client"`, 1)))
-		tokens, err := xml.Marshal(push.PublishIQ{IQ: stanza.IQ{ID: "i1", From: jid.MustParse("example.com"), To: jid.MustParse(n.Service), XMLName: xml.Name{Space: stanza.NSClient, Local: "iq"}}, Notification: n})
+		require.NoError(t,
+			json.NewEncoder(&in).Encode(strings.Replace(string(iq), "<iq",
+				`<iq xmlns="jabber:client"`, 1)))
+		tokens, err := xml.Marshal(push.PublishIQ{
+			IQ: stanza.IQ{
+				ID: "i1", From: jid.MustParse("example.com"), To: jid.MustParse(n.Service),
+				XMLName: xml.Name{Space: stanza.NSClient, Local: "iq"},
+			}, Notification: n,
+		})
 		require.NoError(t, err)
-		require.NoError(t, json.NewEncoder(&in).Encode(strings.Replace(string(tokens), "<iq", `<iq xmlns="jabber:client"`, 1)))
+		require.NoError(t,
+			json.NewEncoder(&in).Encode(strings.Replace(string(tokens), "<iq",
+				`<iq xmlns="jabber:client"`, 1)))
 	}
 	encode(full())
 	encode(plain)
@@ -330,20 +354,31 @@ func TestParseWithSlixmpp(t *testing.T) {
 
 	one := func(v string) []string { return []string{v} }
 	summary := func(fields ...field) form {
-		return form{"submit", append([]field{{"FORM_TYPE", "hidden", one("urn:xmpp:push:summary")}}, fields...)}
+		return form{
+			"submit",
+			append([]field{{"FORM_TYPE", "hidden", one("urn:xmpp:push:summary")}}, fields...),
+		}
 	}
 	options := func(fields ...field) *form {
-		return &form{"submit", append([]field{{"FORM_TYPE", "hidden", one("http://jabber.org/protocol/pubsub#publish-options")}}, fields...)}
+		return &form{
+			"submit",
+			append([]field{{"FORM_TYPE", "hidden", one("http://jabber.org/protocol/pubsub#publish-options")}}, fields...),
+		}
 	}
 	want := seen{Type: "set", From: "example.com", To: "push.example.net", ID: "i1", Items: 1}
 	wantFull, wantPlain, wantOdd := want, want, want
 	wantFull.Node = "yxs32uqsflafdk3iuqo"
-	wantFull.Summary = summary(field{"message-count", "", one("3")}, field{"last-message-sender", "", one("romeo@example.org/orchard")}, field{"last-message-body", "", one("Wherefore art thou?")})
+	wantFull.Summary = summary(field{"message-count", "", one("3")}, field{
+		"last-message-sender", "", one("romeo@example.org/orchard"),
+	}, field{"last-message-body", "", one("Wherefore art thou?")})
 	wantFull.Options = options(field{"secret", "", one("eruio234vzxc2kla-91")})
 	wantPlain.Node, wantPlain.Summary = hostile, summary()
 	wantOdd.Node = hostile
-	wantOdd.Summary = summary(field{"message-count", "", one("3")}, field{"last-message-sender", "", one("romeo@example.org/orchard")}, field{"last-message-body", "", one(hostile)})
-	wantOdd.Options = options(field{"secret", "", one(hostile)}, field{"many", "text-multi", []string{"b", "", "a"}})
+	wantOdd.Summary = summary(field{"message-count", "", one("3")}, field{
+		"last-message-sender", "", one("romeo@example.org/orchard"),
+	}, field{"last-message-body", "", one(hostile)})
+	wantOdd.Options = options(field{"secret", "", one(hostile)},
+		field{"many", "text-multi", []string{"b", "", "a"}})
 	d := json.NewDecoder(bytes.NewReader(out))
 	for _, w := range []seen{wantFull, wantFull, wantPlain, wantPlain, wantOdd, wantOdd} {
 		var got seen

@@ -17,8 +17,10 @@ var laptopSession = SessionID{Account: juliet, ID: "laptop"}
 
 // asleep is a phone that sleeps beside a laptop that is online.
 var asleep = []Event{
-	SessionOpen{Session: phoneSession, JID: juliet + "/phone"}, PushEnable{Session: phoneSession, Key: phone},
-	SessionOpen{Session: laptopSession, JID: juliet + "/laptop"}, HibernationStart{Session: phoneSession},
+	SessionOpen{Session: phoneSession, JID: juliet + "/phone"},
+	PushEnable{Session: phoneSession, Key: phone},
+	SessionOpen{Session: laptopSession, JID: juliet + "/laptop"},
+	HibernationStart{Session: phoneSession},
 }
 
 // TestOverdue archives a message while the phone sleeps and the laptop is
@@ -45,10 +47,11 @@ func TestOverdue(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var rang []time.Duration
 				start := time.Now()
-				e := newEngine(t, Config{Strict: true, Policy: Policy{Delay: -1}, Publisher: PublisherFunc(func(context.Context, *Notification) error {
-					rang = append(rang, time.Since(start))
-					return nil
-				})})
+				e := newEngine(t, Config{Strict: true, Policy: Policy{Delay: -1},
+					Publisher: PublisherFunc(func(context.Context, *Notification) error {
+						rang = append(rang, time.Since(start))
+						return nil
+					})})
 				handle(t, e, asleep...)
 				d := handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m1")})
 				assert.Equal(t, ReasonHibernated, d.Verdicts[0].Reason)
@@ -109,7 +112,9 @@ func TestOverdueCallsHooks(t *testing.T) {
 			e := newEngine(t, Config{Publisher: &svc, Veto: asking{veto}, Chats: asking{}})
 			handle(t, e, asleep...)
 			handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m1")})
-			pass(time.Second) // the host is asked about the one event while the other becomes overdue
+			// The host is asked about the one event while the other becomes
+			// overdue.
+			pass(time.Second)
 			handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m1")})
 			pass(time.Hour)
 			want := 1
@@ -121,7 +126,8 @@ func TestOverdueCallsHooks(t *testing.T) {
 			handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m2")})
 			pass(time.Hour)
 			assert.Len(t, svc.published(), 2*want)
-			assert.Len(t, e.Misuses(), want, "want a misuse only if the missing event would have notified")
+			assert.Len(t, e.Misuses(), want,
+				"want a misuse only if the missing event would have notified")
 			require.NoError(t, e.Close(t.Context()))
 		})
 	}
@@ -204,7 +210,10 @@ func TestOverdueDuringRestart(t *testing.T) {
 					}
 
 					e = newEngine(t, Config{Publisher: &after, Store: next, Keep: KeepAll})
-					handle(t, e, SessionRestored{Session: phoneSession, JID: juliet + "/phone", Bound: phone, IsBound: true, Hibernated: true})
+					handle(t, e, SessionRestored{
+						Session: phoneSession, JID: juliet + "/phone", Bound: phone, IsBound: true,
+						Hibernated: true,
+					})
 					if queues {
 						handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m1")})
 					}

@@ -36,7 +36,9 @@ func TestNotBefore(t *testing.T) {
 		host := new(quietHours)
 		morning := time.Now().Add(9 * time.Hour)
 		host.until.Store(morning.Unix())
-		config := Config{Publisher: svc, Store: memory, Veto: host, Policy: Policy{Expire: 48 * time.Hour}}
+		config := Config{
+			Publisher: svc, Store: memory, Veto: host, Policy: Policy{Expire: 48 * time.Hour},
+		}
 		e := newEngine(t, config)
 		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
 		handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
@@ -86,14 +88,19 @@ func TestRestartWithDoNotDisturb(t *testing.T) {
 		memory := NewMemoryStore()
 		svc := &service{}
 		laptop := func(id string) SessionID { return SessionID{Account: juliet, ID: id} }
-		e := newEngine(t, Config{Publisher: svc, Store: memory, Policy: Policy{Expire: 48 * time.Hour}})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, SessionOpen{Session: laptop("l1")},
-			SessionPresence{Session: laptop("l1"), DoNotDisturb: true}, ArchiveAdded{Account: juliet, Stanza: message("m1")})
+		e := newEngine(t,
+			Config{Publisher: svc, Store: memory, Policy: Policy{Expire: 48 * time.Hour}})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			SessionOpen{Session: laptop("l1")},
+			SessionPresence{Session: laptop("l1"), DoNotDisturb: true},
+			ArchiveAdded{Account: juliet, Stanza: message("m1")})
 		pass(time.Hour)
 		require.NoError(t, e.Close(t.Context()))
-		e = newEngine(t, Config{Publisher: svc, Store: memory, Policy: Policy{Expire: 48 * time.Hour}})
+		e = newEngine(t,
+			Config{Publisher: svc, Store: memory, Policy: Policy{Expire: 48 * time.Hour}})
 		pass(10 * time.Second)
-		handle(t, e, SessionOpen{Session: laptop("l2")}, SessionPresence{Session: laptop("l2"), DoNotDisturb: true})
+		handle(t, e, SessionOpen{Session: laptop("l2")},
+			SessionPresence{Session: laptop("l2"), DoNotDisturb: true})
 		pass(time.Hour)
 		assert.Empty(t, svc.published())
 		handle(t, e, SessionPresence{Session: laptop("l2")})

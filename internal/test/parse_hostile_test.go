@@ -183,9 +183,14 @@ func TestUnusualStanzas(t *testing.T) {
 		{"carbon of a message in the wrong namespace", carbon(`<message><body>hi</body></message>`), Stanza{From: "juliet@example.com", To: "juliet@example.com/a"}},
 		{"empty carbon", carbon(``), Stanza{From: "juliet@example.com", To: "juliet@example.com/a"}},
 		{"carbon of a presence", carbon(`<presence xmlns="jabber:client"><body>hi</body></presence>`), Stanza{From: "juliet@example.com", To: "juliet@example.com/a"}},
-		{"carbon in a presence", strings.NewReplacer(`<message xmlns="jabber:client" from`, `<presence xmlns="jabber:client" from`, `</received></message>`, `</received></presence>`).
-			Replace(carbon(`<message xmlns="jabber:client"><body>hi</body></message>`)), Stanza{Kind: KindPresence, From: "juliet@example.com", To: "juliet@example.com/a"}},
-		{"forged carbon", strings.Replace(carbon(`<message xmlns="jabber:client" from="nurse@example.com" to="a.example"><body>hi</body></message>`), `from="juliet@example.com"`, `from="tybalt@example.net/x"`, 1),
+		{"carbon in a presence",
+			strings.NewReplacer(`<message xmlns="jabber:client" from`,
+				`<presence xmlns="jabber:client" from`, `</received></message>`,
+				`</received></presence>`).
+				Replace(carbon(`<message xmlns="jabber:client"><body>hi</body></message>`)),
+			Stanza{Kind: KindPresence, From: "juliet@example.com", To: "juliet@example.com/a"}},
+		{"forged carbon", strings.Replace(carbon(`<message xmlns="jabber:client" from="nurse@example.com" to="a.example"><body>hi</body></message>`),
+			`from="juliet@example.com"`, `from="tybalt@example.net/x"`, 1),
 			Stanza{From: "tybalt@example.net/x", To: "juliet@example.com/a"}},
 		{"forwarded without a carbon", `<message xmlns="jabber:client"><forwarded xmlns="urn:xmpp:forward:0"><message xmlns="jabber:client"><body>hi</body></message></forwarded></message>`, Stanza{}},
 		{"many carbons", strings.Replace(carbon(`<message xmlns="jabber:client"/>`), `<received`, `<sent xmlns="urn:xmpp:carbons:2"/><received`, 1), Stanza{}},
@@ -208,8 +213,10 @@ func TestUnusualStanzas(t *testing.T) {
 func TestStanzasAreBounded(t *testing.T) {
 	body := func(text string) string { return `<message><body>` + text + `</body></message>` }
 	for _, text := range []string{
-		strings.Repeat("a", 10000), strings.Repeat("é", 5000), "a" + strings.Repeat("é", 5000), strings.Repeat("€", 3000), strings.Repeat("😀", 3000),
-		strings.Repeat("é<![CDATA[€]]>&amp;", 1000), strings.Repeat("a", 2047) + "<b/>" + "éa", strings.Repeat("a", 2048),
+		strings.Repeat("a", 10000), strings.Repeat("é", 5000), "a" + strings.Repeat("é", 5000),
+		strings.Repeat("€", 3000), strings.Repeat("😀", 3000),
+		strings.Repeat("é<![CDATA[€]]>&amp;", 1000), strings.Repeat("a", 2047) + "<b/>" + "éa",
+		strings.Repeat("a", 2048),
 		strings.Repeat("a", 2047) + "é<b/>b",
 	} {
 		st, err := ParseStanza("", []byte(body(text)))
@@ -258,7 +265,9 @@ func TestStanzasAreBounded(t *testing.T) {
 		_, err = ReadStanza("", &tokens{list: append(list, message.End())})
 		assert.ErrorIs(t, err, ErrStanza)
 	}
-	_, err = ReadStanza("", xml.NewDecoder(strings.NewReader(strings.Repeat(`<a>`, MaxStanzaDepth+1)+strings.Repeat(`</a>`, MaxStanzaDepth+1))))
+	_, err = ReadStanza("",
+		xml.NewDecoder(strings.NewReader(strings.Repeat(`<a>`, MaxStanzaDepth+1)+
+			strings.Repeat(`</a>`, MaxStanzaDepth+1))))
 	assert.ErrorIs(t, err, ErrStanza)
 	deep := []byte(strings.Repeat(`<message>`, 10000))
 	assert.Less(t, allocated(func() { _, err = ParseStanza("", deep) }), uint64(MaxStanzaBytes/2))
@@ -297,15 +306,20 @@ func (r *tokens) Token() (xml.Token, error) {
 }
 
 func TestReadStanza(t *testing.T) {
-	message := xml.StartElement{Name: xml.Name{Space: "jabber:client", Local: "message"}, Attr: []xml.Attr{
-		// Mellium does not remove this attribute.
-		{Name: xml.Name{Local: "xmlns"}, Value: "jabber:client"},
-		{Name: xml.Name{Local: "to"}, Value: "juliet@example.com"},
-		{Name: xml.Name{Space: "http://www.w3.org/XML/1998/namespace", Local: "lang"}, Value: "de"},
-	}}
+	message := xml.StartElement{Name: xml.Name{Space: "jabber:client", Local: "message"},
+		Attr: []xml.Attr{
+			// Mellium does not remove this attribute.
+			{Name: xml.Name{Local: "xmlns"}, Value: "jabber:client"},
+			{Name: xml.Name{Local: "to"}, Value: "juliet@example.com"},
+			{Name: xml.Name{Space: "http://www.w3.org/XML/1998/namespace", Local: "lang"}, Value: "de"},
+		}}
 	body := xml.StartElement{Name: xml.Name{Space: "jabber:client", Local: "body"}}
-	all := []xml.Token{message, body, xml.CharData("h"), xml.CharData("i"), body.End(), message.End()}
-	want := Stanza{ID: "x", To: "juliet@example.com", Body: "hi", Class: ClassImportant, Content: ContentText}
+	all := []xml.Token{
+		message, body, xml.CharData("h"), xml.CharData("i"), body.End(), message.End(),
+	}
+	want := Stanza{
+		ID: "x", To: "juliet@example.com", Body: "hi", Class: ClassImportant, Content: ContentText,
+	}
 
 	for _, early := range []bool{false, true} {
 		st, err := ReadStanza("x", &tokens{list: all, early: early, then: io.EOF})
@@ -428,7 +442,8 @@ func FuzzParseStanza(f *testing.F) {
 		}
 	}
 	for _, m := range meanings {
-		f.Add(fmt.Sprintf(`<message from="verona@rooms.example.net/romeo" type=%q>%s</message>`, m.typ, m.inside))
+		f.Add(fmt.Sprintf(`<message from="verona@rooms.example.net/romeo" type=%q>%s</message>`,
+			m.typ, m.inside))
 	}
 	f.Fuzz(func(t *testing.T, text string) {
 		st, err := ParseStanza("x", []byte(text))
@@ -437,7 +452,9 @@ func FuzzParseStanza(f *testing.F) {
 			assert.ErrorIs(t, err, ErrStanza)
 			return
 		}
-		if otherErr != nil && strings.IndexFunc(text, func(r rune) bool { return r >= utf8.RuneSelf }) >= 0 {
+		if otherErr != nil && strings.IndexFunc(text, func(r rune) bool {
+			return r >= utf8.RuneSelf
+		}) >= 0 {
 			return
 		}
 		require.NoError(t, otherErr)

@@ -18,7 +18,8 @@ import (
 func TestArchiveIDOfCarbons(t *testing.T) {
 	const id = `<stanza-id xmlns="urn:xmpp:sid:0" by="juliet@example.com" id="a1"/>`
 	copied := func(from, direction, inner string) string {
-		return `<message from="` + from + `" to="juliet@example.com/phone"><` + direction + ` xmlns="urn:xmpp:carbons:2"><forwarded xmlns="urn:xmpp:forward:0">` +
+		return `<message from="` + from + `" to="juliet@example.com/phone"><` + direction +
+			` xmlns="urn:xmpp:carbons:2"><forwarded xmlns="urn:xmpp:forward:0">` +
 			`<delay xmlns="urn:xmpp:delay" stamp="2026-01-01T00:00:00Z"/><message xmlns="jabber:client" from="romeo@example.net/x" to="juliet@example.com/laptop"><body>hi</body>` + inner +
 			`</message></forwarded></` + direction + `></message>`
 	}
@@ -41,13 +42,15 @@ func TestArchiveIDOfCarbons(t *testing.T) {
 			assert.Equal(t, want, push.ArchiveID("Juliet@example.COM", []byte(stanza)), stanza)
 		}
 	}
-	assert.Empty(t, push.ArchiveID("", []byte(`<message><stanza-id xmlns="urn:xmpp:sid:0" id="a1"/></message>`)))
+	assert.Empty(t, push.ArchiveID("",
+		[]byte(`<message><stanza-id xmlns="urn:xmpp:sid:0" id="a1"/></message>`)))
 }
 
 func TestParseDisplayed(t *testing.T) {
 	session := push.SessionID{Account: juliet, ID: "s1"}
 	publish := func(node, item string) string {
-		return `<iq type="set" id="p1"><pubsub xmlns="http://jabber.org/protocol/pubsub"><publish node="` + node + `">` + item + `</publish><publish-options/></pubsub></iq>`
+		return `<iq type="set" id="p1"><pubsub xmlns="http://jabber.org/protocol/pubsub"><publish node="` +
+			node + `">` + item + `</publish><publish-options/></pubsub></iq>`
 	}
 	const upTo = `<displayed xmlns="urn:xmpp:mds:displayed:0"><stanza-id xmlns="urn:xmpp:sid:0" by="juliet@example.com" id="a7"/></displayed>`
 	for stanza, want := range map[string]push.Displayed{
@@ -105,7 +108,8 @@ func FuzzParseDisplayed(f *testing.F) {
 	f.Add([]byte(`<message to="romeo@example.net" type="chat"><displayed xmlns="urn:xmpp:chat-markers:0" id="m1"/></message>`))
 	f.Add([]byte(`<iq type="set"><pubsub xmlns="http://jabber.org/protocol/pubsub"><publish node="urn:xmpp:mds:displayed:0"><item id="a@b/c"><displayed xmlns="urn:xmpp:mds:displayed:0">` +
 		`<stanza-id xmlns="urn:xmpp:sid:0" id="x"/></displayed></item></publish></pubsub></iq>`))
-	f.Add([]byte(`<message to="a@b"><active xmlns="http://jabber.org/protocol/chatstates"/></message>`))
+	f.Add([]byte(
+		`<message to="a@b"><active xmlns="http://jabber.org/protocol/chatstates"/></message>`))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		ev, err := push.ParseDisplayed(push.SessionID{Account: juliet, ID: "s1"}, data)
 		if err != nil {
@@ -120,14 +124,24 @@ func FuzzParseDisplayed(f *testing.F) {
 // TestAnswerWithUnnormalizedAccount answers requests on a server whose account
 // names are not normalised.
 func TestAnswerWithUnnormalizedAccount(t *testing.T) {
-	e, err := push.New(push.Config{Host: "example.com", Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })})
+	e, err := push.New(push.Config{
+		Host: "example.com",
+		Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+			return nil
+		}),
+	})
 	require.NoError(t, err)
 	defer e.Close(t.Context())
 	anna := push.SessionID{Account: "Anna@Example.com", ID: "s1"}
 	_, err = e.Handle(t.Context(), push.SessionOpen{Session: anna, JID: "Anna@Example.com/phone"})
 	require.NoError(t, err)
-	for _, addresses := range []string{``, `to="anna@example.com"`, `from="anna@example.com/phone" to="Anna@Example.com"`, `from="Anna@Example.com/phone" to="example.com"`} {
-		q, err := push.ParseRequest(anna, []byte(`<iq type="set" id="1" `+addresses+`><enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="n"/></iq>`))
+	for _, addresses := range []string{
+		``, `to="anna@example.com"`, `from="anna@example.com/phone" to="Anna@Example.com"`,
+		`from="Anna@Example.com/phone" to="example.com"`,
+	} {
+		q, err := push.ParseRequest(anna,
+			[]byte(`<iq type="set" id="1" `+addresses+
+				`><enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="n"/></iq>`))
 		require.NoError(t, err)
 		a := q.Answer(t.Context(), e)
 		assert.Nil(t, a.Refusal, addresses)
@@ -152,13 +166,15 @@ func (c *chatsOf) Chat(_ context.Context, account, chat string) (push.ChatInfo, 
 func TestStoreKeepsAccountSpelling(t *testing.T) {
 	const anna = "Anna@Example.com"
 	ctx, chats, store := t.Context(), &chatsOf{}, push.NewMemoryStore()
-	_, err := store.Enable(ctx, push.Registration{Account: anna, Key: push.Key{Service: "push.example.net", Node: "n"}}, 0)
+	_, err := store.Enable(ctx,
+		push.Registration{Account: anna, Key: push.Key{Service: "push.example.net", Node: "n"}}, 0)
 	require.NoError(t, err)
 	published := make(chan string, 9)
-	e, err := push.New(push.Config{Host: "example.com", Store: store, Chats: chats, Publisher: push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
-		published <- n.Account
-		return nil
-	})})
+	e, err := push.New(push.Config{Host: "example.com", Store: store, Chats: chats,
+		Publisher: push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
+			published <- n.Account
+			return nil
+		})})
 	require.NoError(t, err)
 	archive := func(stanza string) push.Reason {
 		st, err := push.ParseStanza(stanza[len(stanza)-20:], []byte(stanza))
@@ -167,8 +183,12 @@ func TestStoreKeepsAccountSpelling(t *testing.T) {
 		require.NoError(t, err)
 		return d.Verdicts[0].Reason
 	}
-	assert.Equal(t, push.ReasonOwn, archive(`<message from="Anna@Example.com/phone" to="romeo@example.net"><body>1</body></message>`))
-	assert.Equal(t, push.ReasonNoSession, archive(`<message from="Romeo@example.net/x" to="anna@example.com"><body>2</body></message>`))
+	assert.Equal(t,
+		push.ReasonOwn, archive(
+			`<message from="Anna@Example.com/phone" to="romeo@example.net"><body>1</body></message>`))
+	assert.Equal(t, push.ReasonNoSession,
+		archive(
+			`<message from="Romeo@example.net/x" to="anna@example.com"><body>2</body></message>`))
 	require.NoError(t, e.Close(ctx))
 	close(published)
 	assert.Equal(t, anna, <-published)
@@ -181,10 +201,18 @@ func TestStoreKeepsAccountSpelling(t *testing.T) {
 // TestAnswerWithMisuse uses the library wrongly with Config.Strict. The client
 // must get a positive reply, and the host the error.
 func TestAnswerWithMisuse(t *testing.T) {
-	e, err := push.New(push.Config{Host: "example.com", Strict: true, Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })})
+	e, err := push.New(push.Config{
+		Host: "example.com", Strict: true,
+		Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+			return nil
+		}),
+	})
 	require.NoError(t, err)
 	defer e.Close(t.Context())
-	q, err := push.ParseRequest(push.SessionID{Account: juliet, ID: "never opened"}, []byte(`<iq type="set" id="1"><enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="n"/></iq>`))
+	q, err := push.ParseRequest(push.SessionID{
+		Account: juliet, ID: "never opened",
+	}, []byte(
+		`<iq type="set" id="1"><enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="n"/></iq>`))
 	require.NoError(t, err)
 	a := q.Answer(t.Context(), e)
 	assert.ErrorIs(t, a.Err, push.ErrMisuse)

@@ -30,14 +30,17 @@ func TestDefaults(t *testing.T) {
 		if err != nil || !d.IsDir() {
 			return err
 		}
-		if name := d.Name(); name == "testdata" || name == "node_modules" || strings.HasPrefix(name, ".") && name != ".." {
+		if name := d.Name(); name == "testdata" || name == "node_modules" ||
+			strings.HasPrefix(name, ".") && name != ".." {
 			return filepath.SkipDir
 		}
 		p := readPackage(t, dir)
 		for field, values := range p.documented {
 			for _, want := range values {
 				compared++
-				assert.True(t, has(p.filled[strings.ToLower(field)], want), "%s: the comment on %s says %v, the code has %v", dir, field, want, p.filled[strings.ToLower(field)])
+				assert.True(t, has(p.filled[strings.ToLower(field)], want),
+					"%s: the comment on %s says %v, the code has %v", dir, field, want,
+					p.filled[strings.ToLower(field)])
 			}
 		}
 		usages = append(usages, p.usages...)
@@ -50,13 +53,16 @@ func TestDefaults(t *testing.T) {
 	t.Log(compared, "defaults of fields,", len(usages), "of flags")
 	assert.GreaterOrEqual(t, compared, 55)
 	for _, u := range usages {
-		assert.True(t, has(all[u.field], u.says), "the help of -%s says %v, the code has %v", u.flag, u.says, all[u.field])
+		assert.True(t, has(all[u.field], u.says), "the help of -%s says %v, the code has %v",
+			u.flag, u.says, all[u.field])
 	}
 	assert.GreaterOrEqual(t, len(usages), 3)
 }
 
 func has(values []constant.Value, want constant.Value) bool {
-	return slices.ContainsFunc(values, func(v constant.Value) bool { return v.Kind() == want.Kind() && constant.Compare(v, token.EQL, want) })
+	return slices.ContainsFunc(values, func(v constant.Value) bool {
+		return v.Kind() == want.Kind() && constant.Compare(v, token.EQL, want)
+	})
 }
 
 // source contains the documented and the actual defaults of a package.
@@ -78,7 +84,10 @@ func readPackage(t *testing.T, dir string) *source {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join(dir, "*.go"))
 	require.NoError(t, err)
-	s := &source{make(map[string][]constant.Value), make(map[string][]constant.Value), nil, constants(filepath.Join(dir, "internal", "*", "*.go"), dir+"/*.go")}
+	s := &source{
+		make(map[string][]constant.Value), make(map[string][]constant.Value), nil,
+		constants(filepath.Join(dir, "internal", "*", "*.go"), dir+"/*.go"),
+	}
 	for _, name := range files {
 		if strings.HasSuffix(name, "_test.go") {
 			continue
@@ -183,7 +192,8 @@ func constants(patterns ...string) map[string]string {
 		files, _ := filepath.Glob(pattern)
 		for _, file := range files {
 			text, _ := os.ReadFile(file)
-			for _, m := range regexp.MustCompile(`(?m)^(?:const|\t) ?(\w+) += (.*)$`).FindAllStringSubmatch(string(text), -1) {
+			for _, m := range regexp.MustCompile(
+				`(?m)^(?:const|\t) ?(\w+) += (.*)$`).FindAllStringSubmatch(string(text), -1) {
 				all[m[1]] = m[2]
 				all[filepath.Base(filepath.Dir(file))+"."+m[1]] = m[2]
 			}
@@ -195,18 +205,23 @@ func constants(patterns ...string) map[string]string {
 const valueText = `("[^"]*"|(?:[0-9][0-9,]*|one)(?: [a-zA-Z]+)?)`
 
 var (
-	defaultText = regexp.MustCompile(`[Dd]efaults?:? (?:of |is )?` + valueText + `(?: and ` + valueText + `)?|(?:zero|empty), ` + valueText + ` is used\.|otherwise ` + valueText)
-	units       = strings.NewReplacer("time.Nanosecond", "1", "time.Microsecond", "1000", "time.Millisecond", "1000000", "time.Second", "1000000000",
+	defaultText = regexp.MustCompile(`[Dd]efaults?:? (?:of |is )?` + valueText + `(?: and ` +
+		valueText + `)?|(?:zero|empty), ` + valueText + ` is used\.|otherwise ` + valueText)
+	units = strings.NewReplacer("time.Nanosecond", "1", "time.Microsecond", "1000",
+		"time.Millisecond", "1000000", "time.Second", "1000000000",
 		"time.Minute", "60000000000", "time.Hour", "3600000000000")
 	unitNames = map[string]string{
-		"s": "time.Second", "second": "time.Second", "seconds": "time.Second", "min": "time.Minute", "minute": "time.Minute", "minutes": "time.Minute",
-		"h": "time.Hour", "hours": "time.Hour", "days": "24*time.Hour", "KiB": "1<<10", "MiB": "1<<20", "GiB": "1<<30",
+		"s": "time.Second", "second": "time.Second", "seconds": "time.Second", "min": "time.Minute",
+		"minute": "time.Minute", "minutes": "time.Minute",
+		"h": "time.Hour", "hours": "time.Hour", "days": "24*time.Hour", "KiB": "1<<10",
+		"MiB": "1<<20", "GiB": "1<<30",
 	}
 )
 
 // promised returns the defaults in a comment.
 func promised(doc string) (values []constant.Value) {
-	for _, m := range defaultText.FindAllStringSubmatch(strings.Join(strings.Fields(doc), " "), -1) {
+	for _, m := range defaultText.FindAllStringSubmatch(strings.Join(strings.Fields(doc), " "),
+		-1) {
 		for _, text := range m[1:] {
 			switch {
 			case text == "":
@@ -215,7 +230,8 @@ func promised(doc string) (values []constant.Value) {
 				values = append(values, constantOf(text))
 				continue
 			}
-			number, unit, _ := strings.Cut(strings.ReplaceAll(strings.Replace(text, "one", "1", 1), ",", ""), " ")
+			number, unit, _ := strings.Cut(strings.ReplaceAll(strings.Replace(text, "one", "1", 1),
+				",", ""), " ")
 			if factor := unitNames[unit]; factor != "" {
 				number += " * (" + factor + ")"
 			}

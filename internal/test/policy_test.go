@@ -62,9 +62,10 @@ func TestPolicyCopyObserved(t *testing.T) {
 	require.NoError(t, err)
 	defer e.Close(t.Context())
 	var started Policy
-	again, err := New(Config{Host: "example.com", Publisher: &service{}, Policy: e.Policy(), Observer: &Observer{
-		Started: func(_ time.Time, _ string, p Policy) { started = p },
-	}})
+	again, err := New(Config{Host: "example.com", Publisher: &service{}, Policy: e.Policy(),
+		Observer: &Observer{
+			Started: func(_ time.Time, _ string, p Policy) { started = p },
+		}})
 	require.NoError(t, err)
 	defer again.Close(t.Context())
 	assert.Equal(t, -1, started.MaxRegistrations)

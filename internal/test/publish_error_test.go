@@ -29,13 +29,19 @@ func TestRouterSendError(t *testing.T) {
 		var details []string
 		e := newEngine(t, Config{
 			Strict: true, Logger: slog.New(slog.NewTextHandler(&log, nil)),
-			Publisher: &Router{Host: "example.com", Send: func(context.Context, string, []byte) error { return errors.New(text) }},
-			Observer: &Observer{Replied: func(_ time.Time, _ *Notification, r Reply, _ Result, _ time.Duration) {
+			Publisher: &Router{
+				Host: "example.com", Send: func(context.Context, string, []byte) error {
+					return errors.New(text)
+				},
+			},
+			Observer: &Observer{Replied: func(_ time.Time, _ *Notification, r Reply, _ Result,
+				_ time.Duration) {
 				assert.True(t, r.Missing)
 				details = append(details, r.Detail)
 			}},
 		})
-		handle(t, e, SessionOpen{Session: phoneSession, JID: juliet + "/phone"}, PushEnable{Session: phoneSession, Key: phone}, SessionClose{Session: phoneSession})
+		handle(t, e, SessionOpen{Session: phoneSession, JID: juliet + "/phone"},
+			PushEnable{Session: phoneSession, Key: phone}, SessionClose{Session: phoneSession})
 		_, err := e.Handle(t.Context(), Offline{Account: juliet, Stanza: message("m1")})
 		require.NoError(t, err)
 		pass(5 * time.Minute)
@@ -61,9 +67,15 @@ func TestPublisherError(t *testing.T) {
 			var got []Reply
 			e := newEngine(t, Config{
 				Publisher: PublisherFunc(func(context.Context, *Notification) error { return err }),
-				Observer:  &Observer{Replied: func(_ time.Time, _ *Notification, r Reply, _ Result, _ time.Duration) { got = append(got, r) }},
+				Observer: &Observer{
+					Replied: func(_ time.Time, _ *Notification, r Reply, _ Result,
+						_ time.Duration) {
+						got = append(got, r)
+					},
+				},
 			})
-			handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Offline{Account: juliet, Stanza: message("m1")})
+			handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+				Offline{Account: juliet, Stanza: message("m1")})
 			pass(time.Second)
 			require.NotEmpty(t, got)
 			assert.True(t, got[0].Missing)
@@ -86,7 +98,8 @@ func TestErrorReplyForms(t *testing.T) {
 		err  error
 		want Reply
 	}{
-		{gone, refused}, {&gone, refused}, {&ReplyError{Type: "cancel", Condition: "gone"}, refused},
+		{gone, refused}, {&gone, refused},
+		{&ReplyError{Type: "cancel", Condition: "gone"}, refused},
 		{(*stanza.Error)(nil), Reply{}}, {(*ReplyError)(nil), Reply{}},
 		{errors.Join((*ReplyError)(nil), &gone), refused},
 		{errors.Join((*ReplyError)(nil), io.EOF), Reply{Missing: true}},
@@ -100,12 +113,16 @@ func TestErrorReplyForms(t *testing.T) {
 // TestUserAsPushService checks events that the host has made itself.
 func TestUserAsPushService(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		e := newEngine(t, Config{Publisher: PublisherFunc(func(context.Context, *Notification) error { return nil })})
+		e := newEngine(t, Config{
+			Publisher: PublisherFunc(func(context.Context, *Notification) error { return nil }),
+		})
 		for service, want := range map[string]error{
 			"nurse@example.com": ErrEvent, "nurse@EXAMPLE.com/hall": ErrEvent,
 			"example.com": nil, "example.com/a@example.com": nil, "bot@push.example.com": nil,
 		} {
-			_, err := e.Handle(t.Context(), PushEnable{Session: SessionID{Account: juliet}, Key: Key{Service: service, Node: "n"}})
+			_, err := e.Handle(t.Context(), PushEnable{
+				Session: SessionID{Account: juliet}, Key: Key{Service: service, Node: "n"},
+			})
 			assert.ErrorIs(t, err, want, service)
 		}
 		require.NoError(t, e.Close(t.Context()))

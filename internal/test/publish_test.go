@@ -33,7 +33,11 @@ func newTold(t *testing.T, p *Policy, rs ...Registration) *toldAccount {
 // message raises Offline for a new message.
 func (a *toldAccount) message(change ...func(*Stanza)) {
 	a.number++
-	st := Stanza{ID: fmt.Sprint("m", a.number), From: "romeo@example.net/orchard", To: juliet, Kind: KindMessage, Type: MessageChat, Class: ClassImportant, Content: ContentText, Body: "hi"}
+	st := Stanza{
+		ID: fmt.Sprint("m", a.number), From: "romeo@example.net/orchard", To: juliet,
+		Kind: KindMessage, Type: MessageChat, Class: ClassImportant, Content: ContentText,
+		Body: "hi",
+	}
 	for _, f := range change {
 		f(&st)
 	}
@@ -71,14 +75,19 @@ func TestRetryDisabledAfterDrop(t *testing.T) {
 	a.Load(rs, a.now, &a.e)
 	_, ok = a.Begin(rs[0].Key, a.now, &a.e)
 	assert.False(t, ok)
-	assert.Equal(t, []Drop{{Key: rs[0].Key, Class: ClassImportant, Count: 1, Events: []uint64{1}, Reason: ReasonDisabled}}, a.e.Drops)
+	assert.Equal(t, []Drop{
+		{Key: rs[0].Key, Class: ClassImportant, Count: 1, Events: []uint64{1},
+			Reason: ReasonDisabled},
+	}, a.e.Drops)
 }
 
 // TestNilEffects checks that callers who do not need the Effects can pass nil.
 func TestNilEffects(t *testing.T) {
 	a := newTold(t, nil, registered("n1")...)
 	k := a.Registrations()[0].Key
-	for _, end := range []func(){func() { a.End(k, Reply{Vetoed: "quiet"}, a.now, nil) }, func() { a.Interrupted(a.now, nil) }} {
+	for _, end := range []func(){func() { a.End(k, Reply{Vetoed: "quiet"}, a.now, nil) }, func() {
+		a.Interrupted(a.now, nil)
+	}} {
 		a.message()
 		a.begin()
 		require.True(t, a.Remove(k, ReasonRemoved, nil))
@@ -109,7 +118,9 @@ func TestInterruptedAfterRemove(t *testing.T) {
 	a.e.Reset()
 	a.Interrupted(a.now, &a.e)
 	require.Len(t, a.e.Drops, 1)
-	assert.Equal(t, Drop{Key: n1, Class: ClassImportant, Count: 1, Events: []uint64{1}, Reason: ReasonRemoved}, a.e.Drops[0])
+	assert.Equal(t, Drop{
+		Key: n1, Class: ClassImportant, Count: 1, Events: []uint64{1}, Reason: ReasonRemoved,
+	}, a.e.Drops[0])
 	a.now = a.now.Add(time.Second)
 	assert.Equal(t, 2, a.begin().Try)
 	a.end(Reply{})
@@ -118,7 +129,8 @@ func TestInterruptedAfterRemove(t *testing.T) {
 	a.begin()
 	a.end(Reply{})
 	assert.False(t, a.Prune(a.now.Add(9*time.Minute)))
-	assert.True(t, a.Prune(a.now.Add(11*time.Minute)), "Prune() = false long after the session has ended")
+	assert.True(t, a.Prune(a.now.Add(11*time.Minute)),
+		"Prune() = false long after the session has ended")
 }
 
 // TestCarriedInOrder checks the stanzas that a notification of Push 2.0
@@ -132,10 +144,15 @@ func TestCarriedInOrder(t *testing.T) {
 	})
 	s := SessionID{Account: juliet, ID: "s1"}
 	f := Facts{Now: a.now}
-	a.Handle(SessionRestored{Session: s, JID: juliet + "/a", IsBound: true, Bound: key, Hibernated: true}, f, &a.d)
+	a.Handle(SessionRestored{
+		Session: s, JID: juliet + "/a", IsBound: true, Bound: key, Hibernated: true,
+	}, f, &a.d)
 	for i := range 10 {
 		a.now = a.now.Add(time.Second)
-		st := Stanza{ID: fmt.Sprint("x", i), From: "romeo@example.net/orchard", To: juliet, Kind: KindMessage, Class: ClassImportant, Content: ContentText, Body: fmt.Sprint(i)}
+		st := Stanza{
+			ID: fmt.Sprint("x", i), From: "romeo@example.net/orchard", To: juliet,
+			Kind: KindMessage, Class: ClassImportant, Content: ContentText, Body: fmt.Sprint(i),
+		}
 		// One more byte would be too large.
 		st.XML = fmt.Sprintf("<message>%016384d</message>", i)[:16<<10+i%2]
 		f = Facts{Now: a.now, Number: uint64(i + 1)}
@@ -164,7 +181,11 @@ func TestCarriedInOrder(t *testing.T) {
 // content.
 func TestPush2WithoutMatches(t *testing.T) {
 	key := Key{Service: "push.example.net", Node: Push2Node + "phone"}
-	r := Registration{Account: juliet, Key: key, Wishes: &wishes.Wishes{Push2: &wishes.Push2{Client: wishes.NewSecret("c"), Matches: []wishes.Match{{}}}}}
+	r := Registration{
+		Account: juliet, Key: key, Wishes: &wishes.Wishes{
+			Push2: &wishes.Push2{Client: wishes.NewSecret("c"), Matches: []wishes.Match{{}}},
+		},
+	}
 	a := newTold(t, nil, r)
 	call := func(of Content, class Class) func(*Stanza) {
 		return func(st *Stanza) {
@@ -252,7 +273,10 @@ func TestReadReply(t *testing.T) {
 			assert.Equal(t, "a.example", from)
 		}
 	}
-	for _, broken := range []string{``, `x`, `<iq from="a.example" type="error"><error>`, `<iq from="a.example" type="error"><error type="wait"></iq>`} {
+	for _, broken := range []string{
+		``, `x`, `<iq from="a.example" type="error"><error>`,
+		`<iq from="a.example" type="error"><error type="wait"></iq>`,
+	} {
 		_, _, err := ReadReply(xml.NewDecoder(strings.NewReader(broken)))
 		require.Error(t, err, broken)
 		require.False(t, errors.Is(err, io.EOF) && !errors.Is(err, ErrStanza), broken)

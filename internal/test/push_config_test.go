@@ -65,8 +65,10 @@ func TestErrorTexts(t *testing.T) {
 	} {
 		assert.EqualError(t, err, text)
 	}
-	assert.Equal(t, Reply{Type: "cancel", Condition: "gone"}, ReplyOf(&ReplyError{Condition: "gone"}), "want type cancel if the ReplyError has no type")
-	assert.Equal(t, Reply{Type: "wait", Condition: "gone"}, ReplyOf(&ReplyError{Type: "wait", Condition: "gone"}))
+	assert.Equal(t, Reply{Type: "cancel", Condition: "gone"},
+		ReplyOf(&ReplyError{Condition: "gone"}), "want type cancel if the ReplyError has no type")
+	assert.Equal(t, Reply{Type: "wait", Condition: "gone"},
+		ReplyOf(&ReplyError{Type: "wait", Condition: "gone"}))
 	assert.Equal(t, Reply{Missing: true}, ReplyOf(errors.New("no answer")))
 	assert.Equal(t, Reply{}, ReplyOf(nil))
 }

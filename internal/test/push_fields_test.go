@@ -55,7 +55,8 @@ func notifies(t *testing.T, cfg Config) (err error) {
 			return
 		}
 		for _, ev := range []Event{
-			SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone}, HibernationStart{Session: phoneSession},
+			SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone},
+			HibernationStart{Session: phoneSession},
 			StanzaQueued{Session: phoneSession, Stanza: message("m1")},
 		} {
 			if _, err = e.Handle(t.Context(), ev); err != nil {
@@ -109,18 +110,25 @@ func TestPolicyFields(t *testing.T) {
 	configtest.Run(t, Policy{}, func(t *testing.T, p Policy) error {
 		return notifies(t, Config{Host: "example.com", Policy: p})
 	}, map[string]configtest.Values{
-		"SkipPlain": flag, "WakeForAll": flag, "DelayImportant": flag, "IncludeSender": flag, "IncludeBody": flag, "NoStandIn": flag,
-		"AlertReactions": flag, "AskedCallsOnly": flag, "NoTextMentions": flag, "SkipEncryptedMentions": flag, "TellRead": flag,
+		"SkipPlain": flag, "WakeForAll": flag, "DelayImportant": flag, "IncludeSender": flag,
+		"IncludeBody": flag, "NoStandIn": flag,
+		"AlertReactions": flag, "AskedCallsOnly": flag, "NoTextMentions": flag,
+		"SkipEncryptedMentions": flag, "TellRead": flag,
 		"Services": {
 			Works:   []any{nil, &ServiceTable{}, service("push.example.net", time.Hour)},
 			Refused: []any{service("", 0), service("Push.example.net", 0), service("push.example.net", -1), service("push.example.net", time.Hour+1)},
 		},
-		"Delay": all, "MinInterval": all, "MaxResume": all, "MaxRegistrations": all, "AskAgain": all,
-		"Expire": negative, "ExpireImportant": negative, "ExpireUrgent": negative,
-		"RetryMin": tooLong, "RetryMax": {Refused: []any{-1, configtest.Least, 1}}, "WakeBefore": tooLong,
-		"ReplyTimeout": negative, "Remember": negative, "RememberFor": negative, "MaxErrors": negative,
-		"MaxErrorsUnproven": negative, "MaxRefusals": negative, "DisableAfter": negative, "RetryDisabled": negative,
-		"ServiceInFlight": negative, "BreakAfter": negative, "ProbeEvery": negative, "Grace": negative, "ChatInterval": negative, "Causes": negative,
+		"Delay": all, "MinInterval": all, "MaxResume": all, "MaxRegistrations": all,
+		"AskAgain": all,
+		"Expire":   negative, "ExpireImportant": negative, "ExpireUrgent": negative,
+		"RetryMin": tooLong, "RetryMax": {Refused: []any{-1, configtest.Least, 1}},
+		"WakeBefore":   tooLong,
+		"ReplyTimeout": negative, "Remember": negative, "RememberFor": negative,
+		"MaxErrors":         negative,
+		"MaxErrorsUnproven": negative, "MaxRefusals": negative, "DisableAfter": negative,
+		"RetryDisabled":   negative,
+		"ServiceInFlight": negative, "BreakAfter": negative, "ProbeEvery": negative,
+		"Grace": negative, "ChatInterval": negative, "Causes": negative,
 		"AllowedServices": {
 			Works:   []any{"", "push.example.net", "a.example, *.example.net"},
 			Refused: []any{",", "none", "bot@push.example.net", "\x00"},

@@ -34,18 +34,31 @@ import (
 var exportedFuncs = map[string]any{
 	"ParseStanzaFor": ParseStanzaFor,
 
-	"ArchiveID": ArchiveID, "CheckEvent": CheckEvent, "Classify": Classify, "Enroll": Enroll, "Evict": Evict, "FactOf": FactOf, "IsRequest": IsRequest, "New": New, "NewAccount": NewAccount, "NewMemoryStore": NewMemoryStore,
-	"NewService": NewService, "Observers": Observers, "OpenAccount": OpenAccount, "ParseAffiliation": ParseAffiliation, "ParseDisplayed": ParseDisplayed, "ReadDisplayed": ReadDisplayed, "ParseRequest": ParseRequest, "ParseStanza": ParseStanza,
-	"ReadAffiliation": ReadAffiliation, "ReadReply": ReadReply, "ReadRequest": ReadRequest, "ReadStanza": ReadStanza, "ReplyOf": ReplyOf, "RestoreAccount": RestoreAccount,
+	"ArchiveID": ArchiveID, "CheckEvent": CheckEvent, "Classify": Classify, "Enroll": Enroll,
+	"Evict": Evict, "FactOf": FactOf, "IsRequest": IsRequest, "New": New, "NewAccount": NewAccount,
+	"NewMemoryStore": NewMemoryStore,
+	"NewService":     NewService, "Observers": Observers, "OpenAccount": OpenAccount,
+	"ParseAffiliation": ParseAffiliation, "ParseDisplayed": ParseDisplayed,
+	"ReadDisplayed": ReadDisplayed, "ParseRequest": ParseRequest, "ParseStanza": ParseStanza,
+	"ReadAffiliation": ReadAffiliation, "ReadReply": ReadReply, "ReadRequest": ReadRequest,
+	"ReadStanza": ReadStanza, "ReplyOf": ReplyOf, "RestoreAccount": RestoreAccount,
 }
 
 // exportedTypes contains the types with exported methods.
 var exportedTypes = []any{
-	new(Account), new(AccountRemoved), new(AckDelayed), new(Acknowledged), new(AffiliationNone), new(Answer), new(Answers), new(ArchiveAdded), new(CallAction), new(Carbon), new(Carried),
-	new(ChangeKind), new(ChatChanged), new(ChatInfo), new(ChatQuestion), new(Class), new(Config), new(Content), new(Decision), new(Displayed), new(Effects), new(Engine), new(Fact), new(Features),
-	new(RoomMessage), new(Groupchat), new(HibernationEnd), new(HibernationStart), new(KeepMode), new(Key), new(Kind), new(MemoryStore), new(MessageType), new(Notification), new(Offer), new(Offline),
-	new(Outcome), new(Ping), new(Policy), new(PublishIQ), new(PublishMessage), new(PublisherFunc), new(PushDisable), new(PushEnable), new(Reason), new(RegistrationCounts), new(Reply),
-	new(ReplyError), new(Request), new(Revival), new(Router), new(Rule), new(Service), new(SessionActive), new(SessionClose), new(SessionOpen), new(SessionPresence), new(SessionRestored), new(SessionStatus), new(Stanza),
+	new(Account), new(AccountRemoved), new(AckDelayed), new(Acknowledged), new(AffiliationNone),
+	new(Answer), new(Answers), new(ArchiveAdded), new(CallAction), new(Carbon), new(Carried),
+	new(ChangeKind), new(ChatChanged), new(ChatInfo), new(ChatQuestion), new(Class), new(Config),
+	new(Content), new(Decision), new(Displayed), new(Effects), new(Engine), new(Fact),
+	new(Features),
+	new(RoomMessage), new(Groupchat), new(HibernationEnd), new(HibernationStart), new(KeepMode),
+	new(Key), new(Kind), new(MemoryStore), new(MessageType), new(Notification), new(Offer),
+	new(Offline),
+	new(Outcome), new(Ping), new(Policy), new(PublishIQ), new(PublishMessage), new(PublisherFunc),
+	new(PushDisable), new(PushEnable), new(Reason), new(RegistrationCounts), new(Reply),
+	new(ReplyError), new(Request), new(Revival), new(Router), new(Rule), new(Service),
+	new(SessionActive), new(SessionClose), new(SessionOpen), new(SessionPresence),
+	new(SessionRestored), new(SessionStatus), new(Stanza),
 	new(Failure),
 	new(StanzaQueued), new(UnsentError), new(Update), new(Verdict),
 }
@@ -98,7 +111,8 @@ func byMistake(of reflect.Type) []reflect.Value {
 		for _, ev := range emptyEvents {
 			vs = append(vs, ev, reflect.New(reflect.TypeOf(ev)).Interface())
 		}
-		vs = append(vs, (*Offline)(nil), PushEnable{Session: SessionID{Account: juliet}}, PushDisable{Session: SessionID{Account: juliet}}, Displayed{Account: juliet},
+		vs = append(vs, (*Offline)(nil), PushEnable{Session: SessionID{Account: juliet}},
+			PushDisable{Session: SessionID{Account: juliet}}, Displayed{Account: juliet},
 			SessionOpen{Session: SessionID{Account: juliet}}, Offline{Account: juliet})
 	case reflect.TypeFor[xml.TokenReader]():
 		vs = []any{readerOfNothing{}, xml.NewDecoder(strings.NewReader(""))}
@@ -144,8 +158,10 @@ func byMistake(of reflect.Type) []reflect.Value {
 
 // emptyEvents contains a zero value of each event.
 var emptyEvents = []Event{
-	SessionOpen{}, SessionRestored{}, SessionClose{}, PushEnable{}, PushDisable{}, AckDelayed{}, Acknowledged{}, SessionActive{}, SessionPresence{}, Displayed{}, ChatChanged{},
-	HibernationStart{}, StanzaQueued{}, HibernationEnd{}, ArchiveAdded{}, Offline{}, Groupchat{}, Ping{}, AffiliationNone{}, AccountRemoved{},
+	SessionOpen{}, SessionRestored{}, SessionClose{}, PushEnable{}, PushDisable{}, AckDelayed{},
+	Acknowledged{}, SessionActive{}, SessionPresence{}, Displayed{}, ChatChanged{},
+	HibernationStart{}, StanzaQueued{}, HibernationEnd{}, ArchiveAdded{}, Offline{}, Groupchat{},
+	Ping{}, AffiliationNone{}, AccountRemoved{},
 }
 
 type readerOfNothing struct{}
@@ -193,7 +209,8 @@ func TestZeroValues(t *testing.T) {
 			if r := recover(); r != nil {
 				at := ""
 				for line := range strings.Lines(string(debug.Stack())) {
-					if strings.Contains(line, ".go:") && !strings.Contains(line, "_test.go") && strings.Contains(line, "push") && !strings.Contains(line, "/pkg/") {
+					if strings.Contains(line, ".go:") && !strings.Contains(line, "_test.go") &&
+						strings.Contains(line, "push") && !strings.Contains(line, "/pkg/") {
 						at += " " + strings.TrimSpace(line)
 					}
 				}
@@ -293,7 +310,8 @@ func TestWithoutConstructor(t *testing.T) {
 				return err
 			},
 			"enable": func() error {
-				return e.HandleTo(t.Context(), PushEnable{Session: SessionID{Account: juliet}, Key: phone}, nil)
+				return e.HandleTo(t.Context(),
+					PushEnable{Session: SessionID{Account: juliet}, Key: phone}, nil)
 			},
 			"Inspect":    func() error { _, err := e.Inspect(t.Context(), juliet); return err },
 			"Refresh":    func() error { return e.Refresh(t.Context(), juliet) },
@@ -311,7 +329,8 @@ func TestWithoutConstructor(t *testing.T) {
 	a := new(Request).Answer(t.Context(), new(Engine))
 	require.ErrorIs(t, a.Err, ErrEvent)
 	assert.ErrorContains(t, a.Err, "ParseRequest")
-	assert.Contains(t, string(a.AppendXML(nil)), `<iq type="error"><error type="wait"><internal-server-error`)
+	assert.Contains(t, string(a.AppendXML(nil)),
+		`<iq type="error"><error type="wait"><internal-server-error`)
 	a = (&Request{Event: PushEnable{}}).Answer(t.Context(), nil)
 	require.ErrorIs(t, a.Err, ErrEvent)
 	assert.ErrorContains(t, a.Err, "pass the Engine")
@@ -321,7 +340,11 @@ func TestWithoutConstructor(t *testing.T) {
 		require.ErrorContains(t, xml.NewEncoder(&out).Encode(v), "the Notification is nil")
 		assert.Empty(t, out.String())
 	}
-	for name, r := range map[string]*Router{"Send": {Host: "example.com"}, "Host": {Send: func(context.Context, string, []byte) error { return nil }}} {
+	for name, r := range map[string]*Router{
+		"Send": {Host: "example.com"}, "Host": {Send: func(context.Context, string, []byte) error {
+			return nil
+		}},
+	} {
 		assert.ErrorContains(t, r.Publish(t.Context(), &Notification{Key: phone}), name)
 	}
 	var f PublisherFunc
@@ -343,7 +366,8 @@ func TestZeroAccountAndService(t *testing.T) {
 		a.Handle(SessionOpen{Session: SessionID{ID: "s1"}}, Facts{Now: now}, nil)
 		a.Load([]Registration{{Key: phone, Client: "c"}}, now, nil)
 		a.Handle(PushEnable{Session: SessionID{ID: "s1"}, Key: phone}, Facts{Now: now}, nil)
-		a.Handle(HibernationStart{Session: SessionID{ID: "s1"}, Stanzas: []Stanza{message("m1")}}, Facts{Now: now}, nil)
+		a.Handle(HibernationStart{Session: SessionID{ID: "s1"}, Stanzas: []Stanza{message("m1")}},
+			Facts{Now: now}, nil)
 		keys := a.Due(now, nil, nil)
 		require.Equal(t, []Key{phone}, keys)
 		n, ok := a.Begin(phone, now, nil)

@@ -15,7 +15,11 @@ import (
 )
 
 func reg(service, node string, age time.Duration) Registration {
-	return Registration{Account: juliet, Key: Key{Service: service, Node: node}, Client: "c", Enabled: newYear.Add(-age), Options: []Field{{Var: "secret", Type: "hidden", Values: []string{"x"}}}}
+	return Registration{
+		Account: juliet, Key: Key{Service: service, Node: node}, Client: "c",
+		Enabled: newYear.Add(-age),
+		Options: []Field{{Var: "secret", Type: "hidden", Values: []string{"x"}}},
+	}
 }
 
 // TestEnrollWrite checks that an enable with unchanged data is not written,
@@ -40,21 +44,39 @@ func TestEnrollWrite(t *testing.T) {
 		write bool
 	}{
 		{"unchanged", same(nil), 5, nil, false},
-		{"unchanged, same time", same(func(r *Registration) { r.Enabled = old.Enabled }), 5, nil, false},
-		{"earlier time", same(func(r *Registration) { r.Enabled = old.Enabled.Add(-time.Nanosecond) }), 5, nil, true},
-		{"less than RenewAfter later", same(func(r *Registration) { r.Enabled = old.Enabled.Add(RenewAfter - 1) }), 5, nil, false},
-		{"RenewAfter later", same(func(r *Registration) { r.Enabled = old.Enabled.Add(RenewAfter) }), 5, nil, true},
+		{"unchanged, same time", same(func(r *Registration) {
+			r.Enabled = old.Enabled
+		}), 5, nil, false},
+		{"earlier time", same(func(r *Registration) {
+			r.Enabled = old.Enabled.Add(-time.Nanosecond)
+		}), 5, nil, true},
+		{"less than RenewAfter later", same(func(r *Registration) {
+			r.Enabled = old.Enabled.Add(RenewAfter - 1)
+		}), 5, nil, false},
+		{"RenewAfter later", same(func(r *Registration) {
+			r.Enabled = old.Enabled.Add(RenewAfter)
+		}), 5, nil, true},
 		{"other registration enabled before", same(nil), 5, []Registration{other}, false},
 		{"other registration enabled since", same(nil), 5, []Registration{reg("b.example", "n1", time.Minute)}, true},
 		{"other registration enabled since, no limit", same(nil), 0, []Registration{reg("b.example", "n1", time.Minute)}, false},
 		{"another client", same(func(r *Registration) { r.Client = "d" }), 5, nil, true},
-		{"other wishes", same(func(r *Registration) { r.Wishes = &wishes.Wishes{Away: true} }), 5, nil, true},
+		{"other wishes", same(func(r *Registration) {
+			r.Wishes = &wishes.Wishes{Away: true}
+		}), 5, nil, true},
 		{"no options", same(func(r *Registration) { r.Options = nil }), 5, nil, true},
-		{"options without a field", same(func(r *Registration) { r.Options = []Field{} }), 5, nil, true},
-		{"another option", same(func(r *Registration) { r.Options[0].Var = "token" }), 5, nil, true},
+		{"options without a field", same(func(r *Registration) {
+			r.Options = []Field{}
+		}), 5, nil, true},
+		{"another option", same(func(r *Registration) {
+			r.Options[0].Var = "token"
+		}), 5, nil, true},
 		{"another type", same(func(r *Registration) { r.Options[0].Type = "" }), 5, nil, true},
-		{"another value", same(func(r *Registration) { r.Options[0].Values = []string{"y"} }), 5, nil, true},
-		{"other health", same(func(r *Registration) { r.Health = Health{Errors: 1} }), 5, nil, true},
+		{"another value", same(func(r *Registration) {
+			r.Options[0].Values = []string{"y"}
+		}), 5, nil, true},
+		{"other health", same(func(r *Registration) {
+			r.Health = Health{Errors: 1}
+		}), 5, nil, true},
 	} {
 		stored, write, evicted := Enroll(append([]Registration{old}, c.also...), c.r, c.limit)
 		assert.Equal(t, c.write, write, c.what)
@@ -71,9 +93,12 @@ func TestEnrollWrite(t *testing.T) {
 	dead.Health.Disabled, dead.Health.Cause = newYear, "gone"
 	stored, write, _ := Enroll([]Registration{dead}, same(nil), 5)
 	assert.True(t, write)
-	assert.Equal(t, Health{Succeeded: old.Health.Succeeded}, stored.Health, "want the health of a disabled registration reset")
+	assert.Equal(t, Health{Succeeded: old.Health.Succeeded}, stored.Health,
+		"want the health of a disabled registration reset")
 	// nil and empty options differ.
-	bare1, bare2 := same(func(r *Registration) { r.Options = nil }), same(func(r *Registration) { r.Options = nil })
+	bare1, bare2 := same(func(r *Registration) { r.Options = nil }), same(func(r *Registration) {
+		r.Options = nil
+	})
 	_, write, _ = Enroll([]Registration{bare1}, bare2, 5)
 	assert.False(t, write)
 	bare2.Options = []Field{}
@@ -87,12 +112,15 @@ func TestEnrollWrite(t *testing.T) {
 func TestEnrollEvicts(t *testing.T) {
 	key := func(r Registration) Key { return r.Key }
 	tablet := Push2Node + "tablet"
-	here, there, third := reg("a.example", tablet, time.Hour), reg("b.example", tablet, 0), reg("a.example", Push2Node+"phone", time.Hour)
+	here, there, third := reg("a.example", tablet, time.Hour), reg("b.example", tablet, 0),
+		reg("a.example", Push2Node+"phone", time.Hour)
 	_, write, evicted := Enroll([]Registration{here, third}, there, 2)
 	assert.True(t, write)
-	assert.Equal(t, []Key{key(here)}, evicted, "want the device's registration at the old service removed")
+	assert.Equal(t, []Key{key(here)}, evicted,
+		"want the device's registration at the old service removed")
 
-	oldest, older, dead := reg("c.example", "n1", 3*time.Hour), reg("b.example", "n1", 2*time.Hour), reg("a.example", "n1", time.Hour)
+	oldest, older, dead := reg("c.example", "n1", 3*time.Hour), reg("b.example", "n1", 2*time.Hour),
+		reg("a.example", "n1", time.Hour)
 	dead.Health.Disabled = newYear
 	next := reg("d.example", "n1", 0)
 	_, _, evicted = Enroll([]Registration{dead, older, oldest}, next, 4)
@@ -127,7 +155,8 @@ func TestEnrollMatchesAccount(t *testing.T) {
 			now = now.Add(time.Duration(r.IntN(3)) * 10 * time.Hour)
 			s := SessionID{Account: juliet, ID: fmt.Sprint("s", r.IntN(2))}
 			a.Handle(SessionOpen{Session: s, Client: s.ID}, Facts{Now: now}, &d)
-			k := Key{Service: fmt.Sprintf("push%d.example.net", r.IntN(2)), Node: fmt.Sprint("n", r.IntN(3))}
+			k := Key{Service: fmt.Sprintf("push%d.example.net", r.IntN(2)),
+				Node: fmt.Sprint("n", r.IntN(3))}
 			if r.IntN(3) == 0 {
 				k.Node = Push2Node + "phone"
 			}
@@ -138,14 +167,18 @@ func TestEnrollMatchesAccount(t *testing.T) {
 					client = o.Client // the ID can be marked as shared
 				}
 			}
-			n, _, evicted := Enroll(stored, Registration{Account: juliet, Key: k, Client: client, Enabled: now}, limit)
-			stored = slices.DeleteFunc(stored, func(o Registration) bool { return o.Key == k || slices.Contains(evicted, o.Key) })
+			n, _, evicted := Enroll(stored,
+				Registration{Account: juliet, Key: k, Client: client, Enabled: now}, limit)
+			stored = slices.DeleteFunc(stored, func(o Registration) bool {
+				return o.Key == k || slices.Contains(evicted, o.Key)
+			})
 			// It can be removed if others were enabled at the same time.
 			if !slices.Contains(evicted, k) {
 				stored = append(stored, n)
 			}
 			slices.SortFunc(stored, func(a, b Registration) int { return a.Key.Compare(b.Key) })
-			require.Equal(t, stored, a.Registrations(), "Account and Enroll differ with seed %d", seed)
+			require.Equal(t, stored, a.Registrations(),
+				"Account and Enroll differ with seed %d", seed)
 		}
 	}
 }

@@ -27,7 +27,9 @@ const (
 )
 
 func revoked(service, node string) push.AffiliationNone {
-	return push.AffiliationNone{Account: "juliet@example.com", Key: push.Key{Service: service, Node: node}}
+	return push.AffiliationNone{
+		Account: "juliet@example.com", Key: push.Key{Service: service, Node: node},
+	}
 }
 
 var notices = []struct {
@@ -81,7 +83,9 @@ func TestParseAffiliation(t *testing.T) {
 			}
 		})
 	}
-	for _, message := range []string{"", "<message", notice("<a>"), notice("&#xDBFF;"), notice(strings.Repeat("x", 9000))} {
+	for _, message := range []string{
+		"", "<message", notice("<a>"), notice("&#xDBFF;"), notice(strings.Repeat("x", 9000)),
+	} {
 		_, err := push.ParseAffiliation([]byte(message))
 		assert.ErrorIs(t, err, push.ErrStanza, "%.80s", message)
 	}
@@ -99,10 +103,12 @@ func TestAffiliationOverMellium(t *testing.T) {
 		near, _ := serverPair(t, "push.example.net", "example.com", m)
 		for _, tt := range notices {
 			// Mellium adds the attribute, or ends the stream.
-			if strings.HasPrefix(tt.message, "<iq") || tt.name == "without from" || strings.HasSuffix(tt.name, "invalid JID") {
+			if strings.HasPrefix(tt.message, "<iq") || tt.name == "without from" ||
+				strings.HasSuffix(tt.name, "invalid JID") {
 				continue
 			}
-			require.NoError(t, near.Send(t.Context(), xml.NewDecoder(strings.NewReader(tt.message))), tt.name)
+			require.NoError(t,
+				near.Send(t.Context(), xml.NewDecoder(strings.NewReader(tt.message))), tt.name)
 			synctest.Wait()
 			if tt.event == (push.AffiliationNone{}) {
 				assert.Empty(t, h.taken(), tt.name)
@@ -111,14 +117,16 @@ func TestAffiliationOverMellium(t *testing.T) {
 			}
 		}
 		h.err = errors.New("store failed")
-		require.NoError(t, near.Send(t.Context(), xml.NewDecoder(strings.NewReader(notices[0].message))))
+		require.NoError(t,
+			near.Send(t.Context(), xml.NewDecoder(strings.NewReader(notices[0].message))))
 		synctest.Wait()
 		h.err = nil
 		require.NoError(t, near.Send(t.Context(), xml.NewDecoder(strings.NewReader(
 			`<message from='push.example.net' to='nobody@example.com'>`+pubsubNS+` node='n1'><affiliation jid='nobody@example.com' affiliation='none'/></pubsub></message>`))))
 		synctest.Wait()
 		assert.Empty(t, h.taken(), "an event was raised for an unknown account")
-		require.NoError(t, near.Send(t.Context(), xml.NewDecoder(strings.NewReader(notices[0].message))))
+		require.NoError(t,
+			near.Send(t.Context(), xml.NewDecoder(strings.NewReader(notices[0].message))))
 		synctest.Wait()
 		assert.Len(t, h.taken(), 1, "want an event after the errors on the stream")
 	})

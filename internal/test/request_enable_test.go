@@ -75,7 +75,8 @@ func TestEnableRequestsOfClients(t *testing.T) {
 			`<groupchat xmlns="tigase:push:filter:groupchat:0"><room jid="hall@rooms.example.com" allow="always"/><room allow="mentioned" nick="Juliet" jid="garden@rooms.example.com"/></groupchat>`+
 			`<muted xmlns="tigase:push:filter:muted:0"><item jid="tybalt@example.com"/><item jid="paris@example.com"/></muted>`+
 			`<priority xmlns="tigase:push:priority:0"/>`+
-			`<encrypt xmlns="tigase:push:encrypt:0" alg="aes-128-gcm" max-size="4000">`+b64(key)+`</encrypt></enable></iq>`)
+			`<encrypt xmlns="tigase:push:encrypt:0" alg="aes-128-gcm" max-size="4000">`+b64(key)+
+			`</encrypt></enable></iq>`)
 		assert.Equal(t, service, ev.Key)
 		assert.Len(t, ev.Options, 1)
 		assert.Equal(t, &wishes.Wishes{
@@ -85,7 +86,9 @@ func TestEnableRequestsOfClients(t *testing.T) {
 				{Room: "garden@rooms.example.com", Allow: wishes.RoomMentioned, Nick: "Juliet"},
 				{Room: "hall@rooms.example.com", Allow: wishes.RoomAlways},
 			},
-			Encryption: &wishes.Encryption{Algorithm: wishes.AES128GCM, Key: wishes.NewSecret(string(key)), MaxSize: 4000},
+			Encryption: &wishes.Encryption{
+				Algorithm: wishes.AES128GCM, Key: wishes.NewSecret(string(key)), MaxSize: 4000,
+			},
 		}, ev.Wishes)
 	})
 	t.Run("Siskin, all rooms muted", func(t *testing.T) {
@@ -99,7 +102,11 @@ func TestEnableRequestsOfClients(t *testing.T) {
 	t.Run("Beagle, key on its own line, device name", func(t *testing.T) {
 		ev := askedFor(t, `<iq type="set" id="x"><enable xmlns="urn:xmpp:push:0" jid="push.tigase.im" node="n" name="Beagle on Mac"><encrypt xmlns="tigase:push:encrypt:0" alg="aes-128-gcm">`+
 			"\n   "+b64(key)+"\n</encrypt></enable></iq>")
-		assert.Equal(t, &wishes.Wishes{Name: "Beagle on Mac", Encryption: &wishes.Encryption{Algorithm: wishes.AES128GCM, Key: wishes.NewSecret(string(key))}}, ev.Wishes)
+		assert.Equal(t, &wishes.Wishes{
+			Name: "Beagle on Mac", Encryption: &wishes.Encryption{
+				Algorithm: wishes.AES128GCM, Key: wishes.NewSecret(string(key)),
+			},
+		}, ev.Wishes)
 	})
 	t.Run("Borogove", func(t *testing.T) {
 		k := newWebKeys(t)
@@ -107,7 +114,8 @@ func TestEnableRequestsOfClients(t *testing.T) {
 			`<client>https://api.push.apple.com/3/device/0123#dev.borogove&amp;abcd</client>`+
 			`<match profile="urn:xmpp:push2:match:important"><grace>144</grace>`+
 			`<filter jid="hall@rooms.example.com"><mention/><reply/></filter><filter jid="garden@rooms.example.com"/>`+
-			`<send xmlns="urn:xmpp:push2:send:sce+rfc8291+rfc8292:0"><ua-public>`+b64(k.public)+`</ua-public><auth-secret>`+b64(k.auth)+`</auth-secret>`+
+			`<send xmlns="urn:xmpp:push2:send:sce+rfc8291+rfc8292:0"><ua-public>`+b64(k.public)+
+			`</ua-public><auth-secret>`+b64(k.auth)+`</auth-secret>`+
 			`<jwt-alg>ES256</jwt-alg><jwt-key>`+b64(k.signer)+`</jwt-key><jwt-claim name="aud">https://push.example.com</jwt-claim></send></match></enable></iq>`)
 		assert.Equal(t, push.Key{Service: "push.borogove.dev", Node: push.Push2Node}, ev.Key)
 		assert.True(t, ev.IsPush2())
@@ -116,8 +124,9 @@ func TestEnableRequestsOfClients(t *testing.T) {
 			Matches: []wishes.Match{{
 				Profile: wishes.MatchImportant, Grace: 144 * time.Second,
 				Filters: []wishes.ChatFilter{{JID: "garden@rooms.example.com"}, {JID: "hall@rooms.example.com", Mention: true, Reply: true}},
-				Send: &wishes.WebPush{Public: k.public, Auth: wishes.NewSecret(string(k.auth)), TokenKey: wishes.NewSecret(string(k.signer)),
-					Claims: []wishes.Claim{{Name: "aud", Value: "https://push.example.com"}}},
+				Send: &wishes.WebPush{Public: k.public, Auth: wishes.NewSecret(string(k.auth)),
+					TokenKey: wishes.NewSecret(string(k.signer)),
+					Claims:   []wishes.Claim{{Name: "aud", Value: "https://push.example.com"}}},
 			}},
 		}}, ev.Wishes)
 	})
@@ -125,7 +134,8 @@ func TestEnableRequestsOfClients(t *testing.T) {
 		k := newWebKeys(t)
 		url := base64.RawURLEncoding.EncodeToString
 		ev := askedFor(t, `<iq type="set" id="x"><enable xmlns="urn:xmpp:push2:0"><service>pusher@push.example.com/x</service><client>c</client>`+
-			`<match profile="urn:xmpp:push2:match:archived-with-body"><send xmlns="urn:xmpp:push2:send:sce+rfc8291+rfc8292:0"><ua-public>`+url(k.public)+`</ua-public><auth-secret>`+url(k.auth)+`</auth-secret></send></match>`+
+			`<match profile="urn:xmpp:push2:match:archived-with-body"><send xmlns="urn:xmpp:push2:send:sce+rfc8291+rfc8292:0"><ua-public>`+
+			url(k.public)+`</ua-public><auth-secret>`+url(k.auth)+`</auth-secret></send></match>`+
 			`<match profile="urn:xmpp:push2:match:later"/><match profile="urn:x:own"/>`+
 			`<match profile="urn:xmpp:push2:match:all"><send xmlns="urn:xmpp:push2:send:later:0"/></match>`+
 			`<match profile="urn:xmpp:push2:match:archived"><send xmlns="urn:xmpp:push2:send:notify-only:0"/></match></enable></iq>`)
@@ -141,32 +151,54 @@ func TestEnableRequestsOfClients(t *testing.T) {
 		assert.Equal(t, []wishes.Match{{Profile: wishes.MatchImportant}}, ev.Wishes.Push2.Matches)
 	})
 	t.Run("Tigase extensions, maximum size", func(t *testing.T) {
-		name, want := strings.Repeat("n", 128), &wishes.Wishes{Groupchat: true, Rooms: []wishes.Room{{Room: "a@x", Allow: wishes.RoomAlways, Nick: strings.Repeat("n", 20000)}}}
+		name, want := strings.Repeat("n", 128), &wishes.Wishes{
+			Groupchat: true, Rooms: []wishes.Room{
+				{Room: "a@x", Allow: wishes.RoomAlways, Nick: strings.Repeat("n", 20000)},
+			},
+		}
 		want.Name = name
-		want.Encryption = &wishes.Encryption{Algorithm: wishes.AES128GCM, Key: wishes.NewSecret(string(key)), MaxSize: 256}
+		want.Encryption = &wishes.Encryption{
+			Algorithm: wishes.AES128GCM, Key: wishes.NewSecret(string(key)), MaxSize: 256,
+		}
 		b, err := want.MarshalBinary()
 		require.NoError(t, err)
 		want.Rooms[0].Nick += strings.Repeat("n", wishes.MaxWishesBytes-len(b))
-		ev := askedFor(t, set(enableNS+`jid='p' name='`+name+`'><groupchat xmlns='tigase:push:filter:groupchat:0'><room jid='a@x' allow='always' nick='`+want.Rooms[0].Nick+`'/></groupchat>`+
-			`<encrypt xmlns='tigase:push:encrypt:0' alg='aes-128-gcm' max-size='256'>`+b64(key)+`</encrypt></enable>`))
+		ev := askedFor(t,
+			set(enableNS+
+				`jid='p' name='`+name+`'><groupchat xmlns='tigase:push:filter:groupchat:0'><room jid='a@x' allow='always' nick='`+
+				want.Rooms[0].Nick+`'/></groupchat>`+
+				`<encrypt xmlns='tigase:push:encrypt:0' alg='aes-128-gcm' max-size='256'>`+b64(key)+
+				`</encrypt></enable>`))
 		assert.Equal(t, want, ev.Wishes)
 	})
 	t.Run("Push 2.0, maximum size", func(t *testing.T) {
 		k := newWebKeys(t)
 		long := strings.Repeat("x", 2048)
-		keys := `<ua-public xmlns="urn:xmpp:push2:0">` + b64(k.public) + `</ua-public><auth-secret xmlns="urn:xmpp:push2:0">` + b64(k.auth) + `</auth-secret><x xmlns="some:thing">` + long + `x</x>`
-		claims := strings.Repeat(`<jwt-claim name="b">y</jwt-claim>`, 7) + `<jwt-claim name="aud">` + long[:2045] + `</jwt-claim>`
-		ev := askedFor(t, `<iq type="set" id="x"><enable xmlns="urn:xmpp:push2:0"><service>p</service><client>`+long+`</client>`+
-			`<match profile="urn:xmpp:push2:match:all"><send xmlns="urn:xmpp:push2:send:sce+rfc8291+rfc8292:0">`+keys+claims+`<jwt-alg>ES256</jwt-alg><jwt-key>`+b64(k.signer)+`</jwt-key></send></match>`+
-			`<match profile="urn:xmpp:push2:match:all"><send xmlns="urn:xmpp:push2:send:sce+rfc8291+rfc8292:0">`+keys+claims+`</send></match></enable></iq>`)
+		keys := `<ua-public xmlns="urn:xmpp:push2:0">` + b64(k.public) +
+			`</ua-public><auth-secret xmlns="urn:xmpp:push2:0">` + b64(k.auth) +
+			`</auth-secret><x xmlns="some:thing">` + long + `x</x>`
+		claims := strings.Repeat(`<jwt-claim name="b">y</jwt-claim>`, 7) +
+			`<jwt-claim name="aud">` + long[:2045] + `</jwt-claim>`
+		ev := askedFor(t,
+			`<iq type="set" id="x"><enable xmlns="urn:xmpp:push2:0"><service>p</service><client>`+
+				long+`</client>`+
+				`<match profile="urn:xmpp:push2:match:all"><send xmlns="urn:xmpp:push2:send:sce+rfc8291+rfc8292:0">`+
+				keys+claims+
+				`<jwt-alg>ES256</jwt-alg><jwt-key>`+b64(k.signer)+`</jwt-key></send></match>`+
+				`<match profile="urn:xmpp:push2:match:all"><send xmlns="urn:xmpp:push2:send:sce+rfc8291+rfc8292:0">`+
+				keys+claims+`</send></match></enable></iq>`)
 		assert.Equal(t, long, ev.Wishes.Push2.Client.Reveal())
-		assert.Equal(t, []wishes.Claim{{Name: "aud", Value: long[:2045]}, {Name: "b", Value: "y"}}, ev.Wishes.Push2.Matches[0].Send.Claims)
-		assert.Empty(t, ev.Wishes.Push2.Matches[1].Send.Claims, "want no claims without an algorithm")
+		assert.Equal(t, []wishes.Claim{{Name: "aud", Value: long[:2045]}, {Name: "b", Value: "y"}},
+			ev.Wishes.Push2.Matches[0].Send.Claims)
+		assert.Empty(t, ev.Wishes.Push2.Matches[1].Send.Claims,
+			"want no claims without an algorithm")
 	})
 	t.Run("Push 2.0 disable", func(t *testing.T) {
-		q, err := push.ParseRequest(device, []byte(`<iq type="set" id="x"><disable xmlns="urn:xmpp:push2:0"/></iq>`))
+		q, err := push.ParseRequest(device,
+			[]byte(`<iq type="set" id="x"><disable xmlns="urn:xmpp:push2:0"/></iq>`))
 		require.NoError(t, err)
-		assert.Equal(t, push.PushDisable{Session: device, Key: push.Key{Node: push.Push2Node}}, q.Event)
+		assert.Equal(t, push.PushDisable{Session: device, Key: push.Key{Node: push.Push2Node}},
+			q.Event)
 	})
 }
 
@@ -179,11 +211,15 @@ func TestRefusedWishes(t *testing.T) {
 	old := func(children string) string {
 		return set(enableNS + `jid='push.example.net'>` + children + `</enable>`)
 	}
-	push2 := func(children string) string { return set(`<enable xmlns='urn:xmpp:push2:0'>` + children + `</enable>`) }
+	push2 := func(children string) string {
+		return set(`<enable xmlns='urn:xmpp:push2:0'>` + children + `</enable>`)
+	}
 	const head = `<service>push.example.net</service><client>c</client>`
 	const important = `<match profile='urn:xmpp:push2:match:important'>`
 	encrypted := func(public, auth, more string) string {
-		return push2(head + important + `<send xmlns='urn:xmpp:push2:send:sce+rfc8291+rfc8292:0'><ua-public>` + public + `</ua-public><auth-secret>` + auth + `</auth-secret>` + more + `</send></match>`)
+		return push2(head + important +
+			`<send xmlns='urn:xmpp:push2:send:sce+rfc8291+rfc8292:0'><ua-public>` + public +
+			`</ua-public><auth-secret>` + auth + `</auth-secret>` + more + `</send></match>`)
 	}
 	encrypt := func(attrs, key string) string {
 		return old(`<encrypt xmlns='tigase:push:encrypt:0' ` + attrs + `>` + key + `</encrypt>`)
@@ -274,19 +310,29 @@ func TestInvalidListItemsAreIgnored(t *testing.T) {
 		`<groupchat xmlns='tigase:push:filter:groupchat:0'><room allow='always'/><room jid='@' allow='always'/><room jid='a@x' allow='sometimes'/><room jid='b@x'/>`+
 		`<room jid='c@x' allow='mentioned' nick=''/><room jid='d@x' allow='mentioned'/><room jid='e@x' allow='always'/></groupchat></enable>`))
 	assert.Equal(t, []string{"tybalt@example.com"}, ev.Wishes.Muted)
-	assert.Equal(t, []wishes.Room{{Room: "c@x", Allow: wishes.RoomMentioned}, {Room: "d@x", Allow: wishes.RoomMentioned}, {Room: "e@x", Allow: wishes.RoomAlways}}, ev.Wishes.Rooms)
+	assert.Equal(t, []wishes.Room{
+		{Room: "c@x", Allow: wishes.RoomMentioned}, {Room: "d@x", Allow: wishes.RoomMentioned},
+		{Room: "e@x", Allow: wishes.RoomAlways},
+	}, ev.Wishes.Rooms)
 	assert.NoError(t, ev.Wishes.Validate())
 }
 
 func TestDuplicateRoomLastWins(t *testing.T) {
 	ev := askedFor(t, set(enableNS+`jid='push.example.net'><groupchat xmlns='tigase:push:filter:groupchat:0'><room jid='a@x' allow='always'/><room jid='b@x' allow='never'/><room jid='A@x/y' allow='never'/></groupchat></enable>`))
-	assert.Equal(t, []wishes.Room{{Room: "a@x", Allow: wishes.RoomNever}, {Room: "b@x", Allow: wishes.RoomNever}}, ev.Wishes.Rooms)
+	assert.Equal(t, []wishes.Room{
+		{Room: "a@x", Allow: wishes.RoomNever}, {Room: "b@x", Allow: wishes.RoomNever},
+	}, ev.Wishes.Rooms)
 }
 
 // TestInvalidPushEnable checks that events created by a host have the same
 // limits as requests of clients.
 func TestInvalidPushEnable(t *testing.T) {
-	e, err := push.New(push.Config{Host: "example.com", Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })})
+	e, err := push.New(push.Config{
+		Host: "example.com",
+		Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+			return nil
+		}),
+	})
 	require.NoError(t, err)
 	matches := []wishes.Match{{}}
 	for name, ev := range map[string]push.PushEnable{
@@ -313,7 +359,8 @@ func TestInvalidPushEnable(t *testing.T) {
 // supports.
 func TestOfferFeatures(t *testing.T) {
 	always := []string{
-		push.NS, enable.NSMuted, enable.NSGroupchat, enable.NSPriority, enable.NSEncrypt, "tigase:push:encrypt:aes-128-gcm", enable.NSJingle,
+		push.NS, enable.NSMuted, enable.NSGroupchat, enable.NSPriority, enable.NSEncrypt,
+		"tigase:push:encrypt:aes-128-gcm", enable.NSJingle,
 	}
 	push2 := []string{push.NSPush2, push.NSMatch + "all", push.NSMatch + "important"}
 	for _, c := range []struct {

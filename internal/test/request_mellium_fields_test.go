@@ -23,12 +23,15 @@ import (
 // TestRequestHandlerFields enables push with each value of each field.
 func TestRequestHandlerFields(t *testing.T) {
 	session := func(stanza.IQ) (push.SessionID, bool) { return device, true }
-	configtest.Run(t, mellium.RequestHandler{Engine: &recorder{}, Session: session}, func(t *testing.T, h mellium.RequestHandler) (err error) {
+	configtest.Run(t, mellium.RequestHandler{
+		Engine: &recorder{}, Session: session,
+	}, func(t *testing.T, h mellium.RequestHandler) (err error) {
 		_ = mellium.HandleRequests(h) // HandleRequests panics if the configuration is invalid
 		synctest.Test(t, func(t *testing.T) {
 			h.Engine = newEngine(t, push.Config{Publisher: &service{}})
 			client, server := clientPair(t, mux.New(stanza.NSClient, mellium.HandleRequests(h)))
-			reply, sent := client.SendIQ(t.Context(), xml.NewDecoder(strings.NewReader(set(enableNS+`jid='push.example.net'/>`))))
+			reply, sent := client.SendIQ(t.Context(),
+				xml.NewDecoder(strings.NewReader(set(enableNS+`jid='push.example.net'/>`))))
 			require.NoError(t, sent)
 			require.NoError(t, reply.Close())
 			if said := server.written(); !strings.Contains(said, "result") {
@@ -48,11 +51,13 @@ func TestRequestHandlerFields(t *testing.T) {
 // TestAffiliationHandlerFields lets a push service remove a node, with each
 // value of each field.
 func TestAffiliationHandlerFields(t *testing.T) {
-	configtest.Run(t, mellium.AffiliationHandler{Engine: &recorder{}}, func(t *testing.T, h mellium.AffiliationHandler) (err error) {
+	configtest.Run(t, mellium.AffiliationHandler{Engine: &recorder{}}, func(t *testing.T,
+		h mellium.AffiliationHandler) (err error) {
 		m := mux.New(stanza.NSServer, mellium.HandleAffiliations(h))
 		synctest.Test(t, func(t *testing.T) {
 			near, _ := serverPair(t, "push.example.net", "example.com", m)
-			require.NoError(t, near.Send(t.Context(), xml.NewDecoder(strings.NewReader(notices[0].message))))
+			require.NoError(t,
+				near.Send(t.Context(), xml.NewDecoder(strings.NewReader(notices[0].message))))
 			synctest.Wait()
 			if len(h.Engine.(*recorder).taken()) != 1 {
 				err = errors.New("the Engine was not called")
@@ -69,16 +74,19 @@ func TestAffiliationHandlerFields(t *testing.T) {
 // TestPublisherFields publishes with both protocols, for each value of each
 // field.
 func TestPublisherFields(t *testing.T) {
-	configtest.Run(t, mellium.Publisher{Session: &xmpp.Session{}}, func(t *testing.T, p mellium.Publisher) (err error) {
+	configtest.Run(t, mellium.Publisher{Session: &xmpp.Session{}}, func(t *testing.T,
+		p mellium.Publisher) (err error) {
 		synctest.Test(t, func(t *testing.T) {
-			near, _ := serverPair(t, "example.com", "push.example.net", xmpp.HandlerFunc(func(rw xmlstream.TokenReadEncoder, start *xml.StartElement) error {
-				iq, err := stanza.NewIQ(*start)
-				if err != nil || start.Name.Local != "iq" {
+			near, _ := serverPair(t, "example.com", "push.example.net",
+				xmpp.HandlerFunc(func(rw xmlstream.TokenReadEncoder,
+					start *xml.StartElement) error {
+					iq, err := stanza.NewIQ(*start)
+					if err != nil || start.Name.Local != "iq" {
+						return err
+					}
+					_, err = xmlstream.Copy(rw, iq.Result(nil))
 					return err
-				}
-				_, err = xmlstream.Copy(rw, iq.Result(nil))
-				return err
-			}))
+				}))
 			if p.Session != nil {
 				p.Session = near
 			}

@@ -61,7 +61,8 @@ func refusal(typ, condition, text string) string {
 
 func refusalFor(attrs, typ, condition, text string) string {
 	const ns = "urn:ietf:params:xml:ns:xmpp-stanzas"
-	s := `<iq type="error" ` + attrs + `><error type="` + typ + `"><` + condition + ` xmlns="` + ns + `"/>`
+	s := `<iq type="error" ` + attrs + `><error type="` + typ + `"><` + condition + ` xmlns="` +
+		ns + `"/>`
 	if text != "" {
 		s += `<text xmlns="` + ns + `" xml:lang="en">` + text + `</text>`
 	}
@@ -77,7 +78,9 @@ const (
 )
 
 func enabled(node string, options ...push.Field) push.Event {
-	return push.PushEnable{Session: device, Key: push.Key{Service: "push.example.net", Node: node}, Options: options}
+	return push.PushEnable{
+		Session: device, Key: push.Key{Service: "push.example.net", Node: node}, Options: options,
+	}
 }
 
 func disabled(node string) push.Event {
@@ -109,9 +112,10 @@ var requests = []struct {
 		iq:    set(enableNS + `jid='Push.Example.NET' node=' Yxs32 &amp;'/>`),
 		reply: resultX, event: enabled(" Yxs32 &"),
 	}, {
-		name:  "addresses are swapped",
-		iq:    `<iq xmlns='jabber:client' type='set' id='&lt;1&gt;' from='juliet@example.com/balcony' to='Juliet@example.com'>` + enableNS + `jid='push.example.net' node='n1'/></iq>`,
-		reply: `<iq type="result" to="juliet@example.com/balcony" from="Juliet@example.com" id="&lt;1&gt;"/>`, event: enabled("n1"),
+		name:    "addresses are swapped",
+		iq:      `<iq xmlns='jabber:client' type='set' id='&lt;1&gt;' from='juliet@example.com/balcony' to='Juliet@example.com'>` + enableNS + `jid='push.example.net' node='n1'/></iq>`,
+		reply:   `<iq type="result" to="juliet@example.com/balcony" from="Juliet@example.com" id="&lt;1&gt;"/>`,
+		event:   enabled("n1"),
 		mellium: `<iq type="result" to="juliet@example.com/balcony" from="juliet@example.com" id="&lt;1&gt;"/>`,
 	}, {
 		name:  "addressed to the server",
@@ -119,7 +123,9 @@ var requests = []struct {
 		reply: `<iq type="result" from="example.com" id="x"/>`, event: enabled("n1"),
 	}, {
 		name: "a form is kept verbatim",
-		iq: set(enableNS + `jid='push.example.net' node='n1'><unknown xmlns='urn:x'><x/></unknown>` + formNS + `type='submit'><title>t</title>` +
+		iq: set(enableNS +
+			`jid='push.example.net' node='n1'><unknown xmlns='urn:x'><x/></unknown>` + formNS +
+			`type='submit'><title>t</title>` +
 			`<field var='FORM_TYPE' type='hidden'><value>http://jabber.org/protocol/pubsub#publish-options</value></field>` +
 			`<field var='secret'><value>a&lt;b</value></field>` +
 			`<field var='list' type='list-multi'><option><value>no</value></option><value>2</value><value/><value>1</value><value>2</value></field>` +
@@ -127,7 +133,10 @@ var requests = []struct {
 			`<field var='none' type='boolean'/><field type='fixed'><value> x </value></field><field var='secret'/></x></enable>`),
 		reply: resultX,
 		event: enabled("n1",
-			push.Field{Var: "FORM_TYPE", Type: "hidden", Values: []string{"http://jabber.org/protocol/pubsub#publish-options"}},
+			push.Field{
+				Var: "FORM_TYPE", Type: "hidden",
+				Values: []string{"http://jabber.org/protocol/pubsub#publish-options"},
+			},
 			push.Field{Var: "secret", Values: []string{"a<b"}},
 			push.Field{Var: "list", Type: "list-multi", Values: []string{"2", "", "1", "2"}},
 			push.Field{Var: "lines", Type: "text-multi", Values: []string{"one\n"}},
@@ -280,7 +289,8 @@ var requests = []struct {
 	}, {
 		name:  "maximum number of fields",
 		iq:    set(enableNS + `jid='push.example.net'>` + formNS + `>` + strings.Repeat(`<field var='v'/>`, push.MaxFormFields) + `</x></enable>`),
-		reply: resultX, event: enabled("", slices.Repeat([]push.Field{{Var: "v"}}, push.MaxFormFields)...),
+		reply: resultX,
+		event: enabled("", slices.Repeat([]push.Field{{Var: "v"}}, push.MaxFormFields)...),
 	}, {
 		name:  "too many fields",
 		iq:    set(enableNS + `jid='push.example.net'>` + formNS + `>` + strings.Repeat(`<field var='v'/>`, push.MaxFormFields+1) + `</x></enable>`),
@@ -288,7 +298,8 @@ var requests = []struct {
 	}, {
 		name:  "maximum size of a form",
 		iq:    set(enableNS + `jid='push.example.net'>` + formNS + `><field var='v'><value>` + strings.Repeat("v", push.MaxFormBytes-33) + `</value></field></x></enable>`),
-		reply: resultX, event: enabled("", push.Field{Var: "v", Values: []string{strings.Repeat("v", push.MaxFormBytes-33)}}),
+		reply: resultX, event: enabled("",
+			push.Field{Var: "v", Values: []string{strings.Repeat("v", push.MaxFormBytes-33)}}),
 	}, {
 		name:  "form that is too large",
 		iq:    set(enableNS + `jid='push.example.net'>` + formNS + `><field var='v'><value>` + strings.Repeat("v", push.MaxFormBytes-32) + `</value></field></x></enable>`),
@@ -322,7 +333,8 @@ func TestRequests(t *testing.T) {
 
 			tokens, err := xml.Marshal(a)
 			require.NoError(t, err)
-			assert.Equal(t, canonical(t, []byte(tt.reply)), canonical(t, tokens), "Answer.MarshalXML and AppendXML differ")
+			assert.Equal(t, canonical(t, []byte(tt.reply)), canonical(t, tokens),
+				"Answer.MarshalXML and AppendXML differ")
 			again, err := push.ReadRequest(device, xml.NewDecoder(strings.NewReader(tt.iq)))
 			require.NoError(t, err)
 			assert.Equal(t, q, again, "ReadRequest and ParseRequest have different results")
@@ -336,7 +348,12 @@ func TestRequestsOverMellium(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := &recorder{}
 		var session func(iq stanza.IQ) (push.SessionID, bool)
-		m := mux.New(stanza.NSClient, mellium.HandleRequests(mellium.RequestHandler{Engine: h, Session: func(iq stanza.IQ) (push.SessionID, bool) { return session(iq) }}), disco.Handle())
+		m := mux.New(stanza.NSClient,
+			mellium.HandleRequests(mellium.RequestHandler{
+				Engine: h, Session: func(iq stanza.IQ) (push.SessionID, bool) {
+					return session(iq)
+				},
+			}), disco.Handle())
 		client, server := clientPair(t, m)
 		ask := func(iq string) string {
 			reply, err := client.SendIQ(t.Context(), xml.NewDecoder(strings.NewReader(iq)))
@@ -360,7 +377,8 @@ func TestRequestsOverMellium(t *testing.T) {
 			}
 		}
 		session = func(stanza.IQ) (push.SessionID, bool) { return device, false }
-		assert.Contains(t, ask(set(enableNS+`jid='push.example.net'/>`)), "forbidden", "request without a session")
+		assert.Contains(t, ask(set(enableNS+`jid='push.example.net'/>`)), "forbidden",
+			"request without a session")
 		assert.Empty(t, h.taken())
 
 		info, err := disco.GetInfo(t.Context(), "", jid.MustParse("juliet@example.com"), client)
@@ -371,7 +389,8 @@ func TestRequestsOverMellium(t *testing.T) {
 		}
 		assert.Contains(t, features, "urn:xmpp:push:0")
 		assert.Contains(t, features, "tigase:push:priority:0")
-		assert.NotContains(t, features, "urn:xmpp:push2:0", "Push 2.0 was announced, although Offer.Push2 is false")
+		assert.NotContains(t, features, "urn:xmpp:push2:0",
+			"Push 2.0 was announced, although Offer.Push2 is false")
 	})
 }
 
@@ -447,8 +466,11 @@ func TestCommentsAreRefused(t *testing.T) {
 			`<ignore-unknown xmlns='tigase:push:filter:ignore-unknown:0'/><groupchat xmlns='tigase:push:filter:groupchat:0'><room jid='b@x' allow='always'/></groupchat>` +
 			`<encrypt xmlns='tigase:push:encrypt:0' alg='aes-128-gcm'>MDEyMzQ1Njc4OWFiY2RlZg==</encrypt></enable>`), request},
 		{set(`<enable xmlns='urn:xmpp:push2:0'><service>p</service><client>c</client><match profile='urn:xmpp:push2:match:all'><grace>9</grace><filter jid='x'><mention/></filter>` +
-			`<send xmlns='urn:xmpp:push2:send:sce+rfc8291+rfc8292:0'><ua-public>` + b64(k.public) + `</ua-public><auth-secret>` + b64(k.auth) + `</auth-secret><jwt-alg>ES256</jwt-alg><jwt-key>` +
-			b64(k.signer) + `</jwt-key><jwt-claim name='aud'>y</jwt-claim></send></match></enable>`), request},
+			`<send xmlns='urn:xmpp:push2:send:sce+rfc8291+rfc8292:0'><ua-public>` + b64(k.public) +
+			`</ua-public><auth-secret>` + b64(k.auth) +
+			`</auth-secret><jwt-alg>ES256</jwt-alg><jwt-key>` +
+			b64(k.signer) +
+			`</jwt-key><jwt-claim name='aud'>y</jwt-claim></send></match></enable>`), request},
 		{set(`<disable xmlns='urn:xmpp:push:0' jid='p'><x/></disable>`), request},
 		{notice(`<x/>` + pubsubNS + `><affiliations node='n1'>` + none + `</affiliations><x/></pubsub>`), notices},
 		{`<iq from="a.example" type="error"><x/><error type="wait"><gone xmlns="urn:ietf:params:xml:ns:xmpp-stanzas"/></error></iq>`, reply},
@@ -456,7 +478,8 @@ func TestCommentsAreRefused(t *testing.T) {
 		require.NoError(t, c.read(c.text), c.text)
 		for i := range len(c.text) - 1 {
 			if c.text[i] == '>' {
-				assert.ErrorIs(t, c.read(c.text[:i+1]+`<!-- no -->`+c.text[i+1:]), push.ErrStanza, "after %s", c.text[:i+1])
+				assert.ErrorIs(t, c.read(c.text[:i+1]+`<!-- no -->`+c.text[i+1:]), push.ErrStanza,
+					"after %s", c.text[:i+1])
 			}
 		}
 	}
@@ -495,11 +518,14 @@ func TestReadRequestInvalidText(t *testing.T) {
 		return set(`<enable xmlns='urn:xmpp:push2:0'><service>p</service>` + inside + `</enable>`)
 	}
 	claim := func(name, value string) string {
-		return push2(`<client>c</client><match profile='urn:xmpp:push2:match:all'><send xmlns='urn:xmpp:push2:send:sce+rfc8291+rfc8292:0'><ua-public>` + b64(k.public) + `</ua-public><auth-secret>` + b64(k.auth) +
-			`</auth-secret><jwt-alg>ES256</jwt-alg><jwt-key>` + b64(k.signer) + `</jwt-key><jwt-claim name='` + name + `'>` + value + `</jwt-claim></send></match>`)
+		return push2(`<client>c</client><match profile='urn:xmpp:push2:match:all'><send xmlns='urn:xmpp:push2:send:sce+rfc8291+rfc8292:0'><ua-public>` +
+			b64(k.public) + `</ua-public><auth-secret>` + b64(k.auth) +
+			`</auth-secret><jwt-alg>ES256</jwt-alg><jwt-key>` + b64(k.signer) +
+			`</jwt-key><jwt-claim name='` + name + `'>` + value + `</jwt-claim></send></match>`)
 	}
 	form := func(inside string) string {
-		return set(enableNS + `jid='p'><x xmlns='jabber:x:data' type='submit'>` + inside + `</x></enable>`)
+		return set(enableNS + `jid='p'><x xmlns='jabber:x:data' type='submit'>` + inside +
+			`</x></enable>`)
 	}
 	for text, want := range map[string]string{
 		`<iq type='set' id='BAD'>` + enableNS + `jid='p'/></iq>`:                 "an IQ needs an id",
@@ -527,14 +553,21 @@ func TestReadRequestInvalidText(t *testing.T) {
 // TestMarshalXMLError checks that an error of the encoder's writer is returned.
 func TestMarshalXMLError(t *testing.T) {
 	long := strings.Repeat("x", 1<<16)
-	n := &push.Notification{Key: push.Key{Service: "push.example.net", Node: "n1"}, Body: long, Class: push.ClassImportant}
+	n := &push.Notification{
+		Key: push.Key{Service: "push.example.net", Node: "n1"}, Body: long,
+		Class: push.ClassImportant,
+	}
 	q, err := push.ParseRequest(device, []byte(set(enableNS+`/>`)))
 	require.NoError(t, err)
 	q.Refusal.Text["en"] = long
-	for _, m := range []xml.Marshaler{n, push.PublishIQ{Notification: n}, push.PublishMessage{Notification: n}, q.Answer(t.Context(), nil)} {
+	for _, m := range []xml.Marshaler{
+		n, push.PublishIQ{Notification: n}, push.PublishMessage{Notification: n},
+		q.Answer(t.Context(), nil),
+	} {
 		pr, pw := io.Pipe()
 		require.NoError(t, pr.Close())
-		assert.ErrorIs(t, m.MarshalXML(xml.NewEncoder(pw), xml.StartElement{}), io.ErrClosedPipe, "%T", m)
+		assert.ErrorIs(t, m.MarshalXML(xml.NewEncoder(pw), xml.StartElement{}),
+			io.ErrClosedPipe, "%T", m)
 	}
 }
 
@@ -543,7 +576,8 @@ func TestRequestWithoutSession(t *testing.T) {
 	require.NoError(t, err)
 	assert.Nil(t, q.Event)
 	a := q.Answer(t.Context(), nil)
-	assert.Equal(t, refusal("auth", "forbidden", "send this request to your own account"), string(a.AppendXML(nil)))
+	assert.Equal(t, refusal("auth", "forbidden", "send this request to your own account"),
+		string(a.AppendXML(nil)))
 	assert.ErrorContains(t, a.Err, "SessionID", "the host must learn of its mistake")
 }
 
@@ -596,7 +630,8 @@ func TestRequestsToEngine(t *testing.T) {
 	store.err = errors.New("disk on fire")
 	assert.Equal(t, refusal("wait", "internal-server-error", ""), ask(enable))
 	store.err = fmt.Errorf("%w: index row size exceeds maximum", push.ErrUnstorable)
-	assert.Equal(t, refusal("modify", "not-acceptable", "this server cannot store the push service and node for this account"), ask(enable))
+	assert.Equal(t, refusal("modify", "not-acceptable",
+		"this server cannot store the push service and node for this account"), ask(enable))
 	store.err = nil
 	assert.Zero(t, registered())
 	assert.Equal(t, resultX, ask(enable))
@@ -632,14 +667,16 @@ func (s *failingStore) Remove(ctx context.Context, account string, k push.Key) (
 	return s.Store.Remove(ctx, account, k)
 }
 
-func (s *failingStore) Enable(ctx context.Context, r push.Registration, limit int) ([]push.Registration, error) {
+func (s *failingStore) Enable(ctx context.Context, r push.Registration,
+	limit int) ([]push.Registration, error) {
 	if s.err != nil {
 		return nil, s.err
 	}
 	return s.Store.Enable(ctx, r, limit)
 }
 
-func (s *failingStore) Update(ctx context.Context, account string, k push.Key, u push.Update) error {
+func (s *failingStore) Update(ctx context.Context, account string, k push.Key,
+	u push.Update) error {
 	if s.err != nil {
 		return s.err
 	}
@@ -660,8 +697,11 @@ func FuzzParseRequest(f *testing.F) {
 		set(enableNS + `jid='p' away='true' name='x'><muted xmlns='tigase:push:filter:muted:0'><item jid='a@x'/></muted><ignore-unknown xmlns='tigase:push:filter:ignore-unknown:0'/>` +
 			`<groupchat xmlns='tigase:push:filter:groupchat:0'><room jid='b@x' allow='mentioned' nick='n'/></groupchat><encrypt xmlns='tigase:push:encrypt:0' alg='aes-128-gcm' max-size='999'>MDEyMzQ1Njc4OWFiY2RlZg==</encrypt></enable>`),
 		set(`<enable xmlns='urn:xmpp:push2:0'><service>p</service><client>c</client><match profile='urn:xmpp:push2:match:all'><grace>9</grace><filter jid='x'><mention/></filter>` +
-			`<send xmlns='urn:xmpp:push2:send:sce+rfc8291+rfc8292:0'><ua-public>` + b64(k.public) + `</ua-public><auth-secret>` + b64(k.auth) + `</auth-secret><jwt-alg>ES256</jwt-alg><jwt-key>` +
-			b64(k.signer) + `</jwt-key><jwt-claim name='aud'>y</jwt-claim></send></match></enable>`),
+			`<send xmlns='urn:xmpp:push2:send:sce+rfc8291+rfc8292:0'><ua-public>` + b64(k.public) +
+			`</ua-public><auth-secret>` + b64(k.auth) +
+			`</auth-secret><jwt-alg>ES256</jwt-alg><jwt-key>` +
+			b64(k.signer) +
+			`</jwt-key><jwt-claim name='aud'>y</jwt-claim></send></match></enable>`),
 		set(`<disable xmlns='urn:xmpp:push2:0'/>`),
 	} {
 		f.Add([]byte(iq))
@@ -689,7 +729,9 @@ func FuzzParseRequest(f *testing.F) {
 				require.True(t, ev.Wishes.Equal(&back))
 			}
 			n := push.Notification{Key: ev.Key, Options: ev.Options}
-			require.Equal(t, ev.Options, publishedOptions(t, n.AppendStanza(nil, "example.com", "i")), "the published options differ from those of the client")
+			require.Equal(t, ev.Options,
+				publishedOptions(t, n.AppendStanza(nil, "example.com", "i")),
+				"the published options differ from those of the client")
 		case push.PushDisable:
 			require.NotEqual(t, ev.Service == "", ev.Node != push.Push2Node)
 		}

@@ -66,10 +66,12 @@ func TestMelliumPublisherSuite(t *testing.T) {
 
 func openMellium(t testing.TB, service func([]byte) [][]byte) push.Publisher {
 	a, b := net.Pipe()
-	session, err := xmpp.NewSession(context.Background(), jid.MustParse(pushtest.Service), jid.MustParse(pushtest.Host), a, 0, func(_ context.Context, in, out *stream.Info, _ *xmpp.Session, _ any) (xmpp.SessionState, io.ReadWriter, any, error) {
-		in.XMLNS, out.XMLNS = stanza.NSServer, stanza.NSServer
-		return xmpp.Ready | xmpp.Authn | xmpp.Secure, nil, nil, nil
-	})
+	session, err := xmpp.NewSession(context.Background(), jid.MustParse(pushtest.Service),
+		jid.MustParse(pushtest.Host), a, 0, func(_ context.Context, in, out *stream.Info,
+			_ *xmpp.Session, _ any) (xmpp.SessionState, io.ReadWriter, any, error) {
+			in.XMLNS, out.XMLNS = stanza.NSServer, stanza.NSServer
+			return xmpp.Ready | xmpp.Authn | xmpp.Secure, nil, nil, nil
+		})
 	require.NoError(t, err)
 	var wg sync.WaitGroup
 	replies := make(chan []byte, 1024)
@@ -83,7 +85,8 @@ func openMellium(t testing.TB, service func([]byte) [][]byte) push.Publisher {
 			}
 			var iq bytes.Buffer
 			e := xml.NewEncoder(&iq)
-			if _, err := xmlstream.Copy(e, xmlstream.MultiReader(xmlstream.Token(tok), xmlstream.InnerElement(d))); err != nil {
+			if _, err := xmlstream.Copy(e, xmlstream.MultiReader(xmlstream.Token(tok),
+				xmlstream.InnerElement(d))); err != nil {
 				return
 			}
 			e.Flush()

@@ -22,7 +22,8 @@ import (
 	"github.com/xmpp-push/push/mellium"
 )
 
-var idOf = regexp.MustCompile(`^<iq type="set" from="example.com" to="push.example.net" id="([A-Z2-7]{26})">`)
+var idOf = regexp.MustCompile(
+	`^<iq type="set" from="example.com" to="push.example.net" id="([A-Z2-7]{26})">`)
 
 // errorReplies contains replies of push services, and the resulting errors.
 var errorReplies = []struct {
@@ -31,7 +32,8 @@ var errorReplies = []struct {
 }{
 	{"unknown node", `<error type='cancel'><item-not-found xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error>`, push.ReplyError{Type: "cancel", Condition: "item-not-found"}},
 	{"with the publish echoed", `<pubsub xmlns='http://jabber.org/protocol/pubsub'><error type='wait'><gone xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error></pubsub>` +
-		`<error type='auth'><text xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'>no</text><forbidden xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error>`, push.ReplyError{Type: "auth", Condition: "forbidden", Text: "no"}},
+		`<error type='auth'><text xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'>no</text><forbidden xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error>`,
+		push.ReplyError{Type: "auth", Condition: "forbidden", Text: "no"}},
 	{"payload too big", `<error type='modify'><not-acceptable xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/><payload-too-big xmlns='http://jabber.org/protocol/pubsub#errors'/></error>`,
 		push.ReplyError{Type: "modify", Condition: "payload-too-big"}},
 	{"another special condition", `<error type='cancel'><conflict xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/><precondition-not-met xmlns='http://jabber.org/protocol/pubsub#errors'/></error>`,
@@ -70,7 +72,8 @@ func start(ctx context.Context, p push.Publisher) <-chan error {
 }
 
 func result(id string) []byte {
-	return []byte(`<iq type='result' from='push.example.net' to='example.com' id='` + id + `'><pubsub xmlns='http://jabber.org/protocol/pubsub'/></iq>`)
+	return []byte(`<iq type='result' from='push.example.net' to='example.com' id='` + id +
+		`'><pubsub xmlns='http://jabber.org/protocol/pubsub'/></iq>`)
 }
 
 func TestRouter(t *testing.T) {
@@ -84,9 +87,12 @@ func TestRouter(t *testing.T) {
 	require.NoError(t, <-done)
 
 	for _, tt := range errorReplies {
-		for _, ns := range []string{"", "jabber:client", "jabber:server", "jabber:component:accept"} {
+		for _, ns := range []string{
+			"", "jabber:client", "jabber:server", "jabber:component:accept",
+		} {
 			done := start(t.Context(), r)
-			iq := `<iq type='error' from='Push.Example.Net' to='example.com' id='` + q.id(t) + `'>` + tt.payload + `</iq>`
+			iq := `<iq type='error' from='Push.Example.Net' to='example.com' id='` + q.id(t) +
+				`'>` + tt.payload + `</iq>`
 			if ns != "" {
 				iq = strings.Replace(iq, "<iq", "<iq xmlns='"+ns+"'", 1)
 			}
@@ -99,7 +105,8 @@ func TestRouter(t *testing.T) {
 
 	done = start(t.Context(), r)
 	assert.True(t, r.Reply("push.example.net", q.id(t), &push.ReplyError{}))
-	assert.Equal(t, &push.ReplyError{Type: "cancel", Condition: "undefined-condition"}, <-done, "want an error although the ReplyError is empty")
+	assert.Equal(t, &push.ReplyError{Type: "cancel", Condition: "undefined-condition"}, <-done,
+		"want an error although the ReplyError is empty")
 
 	r.Send = func(context.Context, string, []byte) error { return errors.New("queue full") }
 	assert.ErrorContains(t, r.Publish(t.Context(), full()), "queue full")
@@ -128,7 +135,9 @@ func TestRouterStrangers(t *testing.T) {
 		assert.NoError(t, err)
 		assert.False(t, ours, iq)
 	}
-	for _, iq := range []string{``, `x`, `<iq`, `<!-- --><iq/>`, `<iq type='result' from='push.example.net' id='&#xD800;'/>`, `<iq type='error' from='push.example.net' id='` + id + `'><error>`,
+	for _, iq := range []string{``, `x`, `<iq`, `<!-- --><iq/>`,
+		`<iq type='result' from='push.example.net' id='&#xD800;'/>`,
+		`<iq type='error' from='push.example.net' id='` + id + `'><error>`,
 		`<iq type='result' from='evil.example' from='push.example.net' id='` + id + `'/>`} {
 		ours, err := r.HandleReply([]byte(iq))
 		assert.ErrorIs(t, err, push.ErrStanza, iq)
@@ -173,7 +182,8 @@ func TestRouterTimeoutAndLimit(t *testing.T) {
 // that, nothing may wait for a reply.
 func TestRouterSendPanics(t *testing.T) {
 	end, ids := func() {}, make(chan string, 10)
-	r := &push.Router{Host: "example.com", Limit: 1, Send: func(_ context.Context, _ string, iq []byte) error {
+	r := &push.Router{Host: "example.com", Limit: 1, Send: func(_ context.Context, _ string,
+		iq []byte) error {
 		ids <- idOf.FindStringSubmatch(string(iq))[1]
 		end()
 		return nil
@@ -222,11 +232,13 @@ func TestRouterRace(t *testing.T) {
 			node := strings.Repeat("n", g+1)
 			for range 500 {
 				ctx, cancel := context.WithTimeout(context.Background(), 50*time.Microsecond)
-				err := r.Publish(ctx, &push.Notification{Key: push.Key{Service: "push.example.net", Node: node}})
+				err := r.Publish(ctx,
+					&push.Notification{Key: push.Key{Service: "push.example.net", Node: node}})
 				cancel()
 				var re *push.ReplyError
 				if errors.As(err, &re) {
-					assert.Equal(t, node, re.Condition, "Publish returned the reply to another publish")
+					assert.Equal(t, node, re.Condition,
+						"Publish returned the reply to another publish")
 				} else {
 					assert.Error(t, err)
 				}
@@ -246,7 +258,8 @@ func FuzzHandleReply(f *testing.F) {
 		r := &push.Router{Host: "example.com", Send: q.send}
 		ctx, cancel := context.WithCancel(t.Context())
 		done := start(ctx, r)
-		iq := `<iq type='error' from='push.example.net' id='` + q.id(t) + `'>` + string(payload) + `</iq>`
+		iq := `<iq type='error' from='push.example.net' id='` + q.id(t) + `'>` +
+			string(payload) + `</iq>`
 		ours, err := r.HandleReply([]byte(iq))
 		require.NotEqual(t, err == nil, !ours)
 		if ours {
@@ -266,8 +279,10 @@ func FuzzHandleReply(f *testing.F) {
 		ctx, cancel = context.WithCancel(t.Context())
 		message := make(chan error, 1)
 		go func() { message <- r.Publish(ctx, notification2(nil)) }()
-		again, err2 := r.HandleReply([]byte(`<message type='error' from='push.example.net' id='` + <-sent + `'>` + string(payload) + `</message>`))
-		require.Equal(t, ours, again, "a message and an IQ with the same payload had different results")
+		again, err2 := r.HandleReply([]byte(`<message type='error' from='push.example.net' id='` +
+			<-sent + `'>` + string(payload) + `</message>`))
+		require.Equal(t, ours, again,
+			"a message and an IQ with the same payload had different results")
 		require.Equal(t, err == nil, err2 == nil)
 		if again {
 			require.Equal(t, got, <-message)
@@ -280,7 +295,8 @@ func BenchmarkRouter(b *testing.B) {
 	var r *push.Router
 	n := full()
 	b.Run("reply=parsed", func(b *testing.B) {
-		r = &push.Router{Host: "example.com", Send: func(_ context.Context, to string, iq []byte) error {
+		r = &push.Router{Host: "example.com", Send: func(_ context.Context, to string,
+			iq []byte) error {
 			const at = len(`<iq type="set" from="example.com" to="push.example.net" id="`)
 			r.Reply(to, string(iq[at:at+26]), nil)
 			return nil
@@ -293,7 +309,8 @@ func BenchmarkRouter(b *testing.B) {
 		}
 	})
 	b.Run("reply=bytes", func(b *testing.B) {
-		r = &push.Router{Host: "example.com", Send: func(_ context.Context, to string, iq []byte) error {
+		r = &push.Router{Host: "example.com", Send: func(_ context.Context, to string,
+			iq []byte) error {
 			const at = len(`<iq type="set" from="example.com" to="push.example.net" id="`)
 			_, err := r.HandleReply(result(string(iq[at : at+26])))
 			return err
@@ -313,41 +330,49 @@ func TestMelliumPublisher(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var reply string // with %s for the ID
 		var got string
-		near, _ := serverPair(t, "example.com", "push.example.net", xmpp.HandlerFunc(func(rw xmlstream.TokenReadEncoder, start *xml.StartElement) error {
-			var b strings.Builder
-			e := xml.NewEncoder(&b)
-			if _, err := xmlstream.Copy(e, xmlstream.MultiReader(xmlstream.Token(*start), rw)); err != nil {
-				return err
-			}
-			e.Flush()
-			got = b.String()
-			id := ""
-			for _, a := range start.Attr {
-				if a.Name.Local == "id" {
-					id = a.Value
+		near, _ := serverPair(t, "example.com", "push.example.net",
+			xmpp.HandlerFunc(func(rw xmlstream.TokenReadEncoder, start *xml.StartElement) error {
+				var b strings.Builder
+				e := xml.NewEncoder(&b)
+				if _, err := xmlstream.Copy(e,
+					xmlstream.MultiReader(xmlstream.Token(*start), rw)); err != nil {
+					return err
 				}
-			}
-			if reply == "" {
-				<-t.Context().Done()
-				return nil
-			}
-			_, err := xmlstream.Copy(rw, xml.NewDecoder(strings.NewReader(strings.ReplaceAll(reply, "%s", id))))
-			return err
-		}))
+				e.Flush()
+				got = b.String()
+				id := ""
+				for _, a := range start.Attr {
+					if a.Name.Local == "id" {
+						id = a.Value
+					}
+				}
+				if reply == "" {
+					<-t.Context().Done()
+					return nil
+				}
+				_, err := xmlstream.Copy(rw,
+					xml.NewDecoder(strings.NewReader(strings.ReplaceAll(reply, "%s", id))))
+				return err
+			}))
 		p := mellium.Publisher{Session: near}
 		reply = `<iq type='result' from='push.example.net' to='example.com' id='%s'><pubsub xmlns='http://jabber.org/protocol/pubsub'/></iq>`
 		require.NoError(t, p.Publish(t.Context(), full()))
 		m := regexp.MustCompile(` id="([A-Z2-7]{26})"`).FindStringSubmatch(got)
 		require.NotNil(t, m, got)
-		assert.Equal(t, canonical(t, []byte(strings.Replace(string(full().AppendStanza(nil, "example.com", m[1])), "<iq", "<iq xmlns='jabber:server'", 1))), canonical(t, []byte(got)))
+		assert.Equal(t,
+			canonical(t,
+				[]byte(strings.Replace(string(full().AppendStanza(nil, "example.com", m[1])), "<iq",
+					"<iq xmlns='jabber:server'", 1))), canonical(t, []byte(got)))
 
 		for _, tt := range errorReplies {
-			reply = `<iq type='error' from='Push.example.net' to='example.com' id='%s'>` + tt.payload + `</iq>`
+			reply = `<iq type='error' from='Push.example.net' to='example.com' id='%s'>` +
+				tt.payload + `</iq>`
 			assert.Equal(t, &tt.want, p.Publish(t.Context(), full()), tt.name)
 		}
 		for _, from := range []string{"evil.example", "push.example.net/x", "@", "example.com"} {
 			for _, typ := range []string{"result", "error"} {
-				reply = `<iq type='` + typ + `' from='` + from + `' to='example.com' id='%s'><error/></iq>`
+				reply = `<iq type='` + typ + `' from='` + from +
+					`' to='example.com' id='%s'><error/></iq>`
 				err := p.Publish(t.Context(), full())
 				require.Error(t, err, from)
 				var re *push.ReplyError
@@ -373,18 +398,20 @@ func TestMelliumPublisher(t *testing.T) {
 func TestMelliumPublisherStalled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var far *wire
-		near, far := serverPair(t, "example.com", "push.example.net", xmpp.HandlerFunc(func(_ xmlstream.TokenReadEncoder, start *xml.StartElement) error {
-			for _, a := range start.Attr {
-				if a.Name.Local == "id" {
-					fmt.Fprintf(far, `<iq xmlns='jabber:server' type='error' from='push.example.net' to='example.com' id='%s'><error type='wait'>`, a.Value)
+		near, far := serverPair(t, "example.com", "push.example.net",
+			xmpp.HandlerFunc(func(_ xmlstream.TokenReadEncoder, start *xml.StartElement) error {
+				for _, a := range start.Attr {
+					if a.Name.Local == "id" {
+						fmt.Fprintf(far, `<iq xmlns='jabber:server' type='error' from='push.example.net' to='example.com' id='%s'><error type='wait'>`, a.Value)
+					}
 				}
-			}
-			<-t.Context().Done()
-			return nil
-		}))
+				<-t.Context().Done()
+				return nil
+			}))
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 		defer cancel()
-		assert.ErrorIs(t, mellium.Publisher{Session: near}.Publish(ctx, full()), context.DeadlineExceeded)
+		assert.ErrorIs(t, mellium.Publisher{Session: near}.Publish(ctx, full()),
+			context.DeadlineExceeded)
 		time.Sleep(time.Second)
 	})
 }

@@ -23,19 +23,23 @@ import (
 func TestErrWebPush(t *testing.T) {
 	const endpoint = "https://push.example.net/secret"
 	k := push.Key{Service: "https://push.example.net", Node: push.Push2Node + "browser"}
-	w := &wishes.Wishes{Push2: &wishes.Push2{Client: wishes.NewSecret(endpoint), Matches: make([]wishes.Match, 1)}}
+	w := &wishes.Wishes{
+		Push2: &wishes.Push2{Client: wishes.NewSecret(endpoint), Matches: make([]wishes.Match, 1)},
+	}
 	n := &push.Notification{Account: "juliet@example.com", Key: k, Wishes: w}
 
 	err := mellium.Publisher{}.Publish(t.Context(), n)
 	assert.ErrorIs(t, err, push.ErrWebPush)
 
 	synctest.Test(t, func(t *testing.T) {
-		router := &push.Router{Host: "example.com", Send: func(_ context.Context, to string, _ []byte) error {
+		router := &push.Router{Host: "example.com", Send: func(_ context.Context, to string,
+			_ []byte) error {
 			t.Errorf("sent to %s", to)
 			return errors.New("no such server")
 		}}
 		store := push.NewMemoryStore()
-		_, err := store.Enable(t.Context(), push.Registration{Account: n.Account, Key: k, Wishes: w, Enabled: time.Now()}, 0)
+		_, err := store.Enable(t.Context(),
+			push.Registration{Account: n.Account, Key: k, Wishes: w, Enabled: time.Now()}, 0)
 		require.NoError(t, err)
 		e, err := push.New(push.Config{Host: "example.com", Publisher: router, Store: store})
 		require.NoError(t, err)
@@ -58,8 +62,9 @@ func TestErrWebPush(t *testing.T) {
 		assert.Equal(t, "not-allowed", health().Cause)
 	})
 
-	q, err := push.ParseRequest(push.SessionID{Account: n.Account, ID: "s1"}, []byte(`<iq type="set" id="e1"><enable xmlns="urn:xmpp:push2:0"><service>`+endpoint+
-		`</service><client>c</client><match profile="urn:xmpp:push2:match:all"/></enable></iq>`))
+	q, err := push.ParseRequest(push.SessionID{Account: n.Account, ID: "s1"},
+		[]byte(`<iq type="set" id="e1"><enable xmlns="urn:xmpp:push2:0"><service>`+endpoint+
+			`</service><client>c</client><match profile="urn:xmpp:push2:match:all"/></enable></iq>`))
 	require.NoError(t, err)
 	require.NotNil(t, q.Refusal, "a new registration for Web Push was accepted")
 	assert.Equal(t, stanza.BadRequest, q.Refusal.Condition)

@@ -48,15 +48,18 @@ func clientPair(t *testing.T, handler xmpp.Handler) (client *xmpp.Session, serve
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		session, err := xmpp.ReceiveSession(context.Background(), server, xmpp.Secure, xmpp.NewNegotiator(func(*xmpp.Session, *xmpp.StreamConfig) xmpp.StreamConfig {
-			return xmpp.StreamConfig{Features: []xmpp.StreamFeature{
-				xmpp.SASLServer(func(n *sasl.Negotiator) bool {
-					user, password, _ := n.Credentials()
-					return string(user) == "juliet" && string(password) == "rose"
-				}, sasl.Plain),
-				xmpp.BindCustom(func(jid.JID, string) (jid.JID, error) { return jid.MustParse("juliet@example.com/balcony"), nil }),
-			}}
-		}))
+		session, err := xmpp.ReceiveSession(context.Background(), server, xmpp.Secure,
+			xmpp.NewNegotiator(func(*xmpp.Session, *xmpp.StreamConfig) xmpp.StreamConfig {
+				return xmpp.StreamConfig{Features: []xmpp.StreamFeature{
+					xmpp.SASLServer(func(n *sasl.Negotiator) bool {
+						user, password, _ := n.Credentials()
+						return string(user) == "juliet" && string(password) == "rose"
+					}, sasl.Plain),
+					xmpp.BindCustom(func(jid.JID, string) (jid.JID, error) {
+						return jid.MustParse("juliet@example.com/balcony"), nil
+					}),
+				}}
+			}))
 		if err != nil {
 			t.Errorf("server: %v", err)
 			return
@@ -64,9 +67,14 @@ func clientPair(t *testing.T, handler xmpp.Handler) (client *xmpp.Session, serve
 		_ = session.Serve(handler)
 	}()
 	account := jid.MustParse("juliet@example.com")
-	client, err := xmpp.NewSession(context.Background(), account.Domain(), account, c, xmpp.Secure, xmpp.NewNegotiator(func(*xmpp.Session, *xmpp.StreamConfig) xmpp.StreamConfig {
-		return xmpp.StreamConfig{Features: []xmpp.StreamFeature{xmpp.SASL("", "rose", sasl.Plain), xmpp.BindResource()}}
-	}))
+	client, err := xmpp.NewSession(context.Background(), account.Domain(), account, c, xmpp.Secure,
+		xmpp.NewNegotiator(func(*xmpp.Session, *xmpp.StreamConfig) xmpp.StreamConfig {
+			return xmpp.StreamConfig{
+				Features: []xmpp.StreamFeature{
+					xmpp.SASL("", "rose", sasl.Plain), xmpp.BindResource(),
+				},
+			}
+		}))
 	require.NoError(t, err)
 	served := make(chan struct{})
 	go func() {
@@ -86,10 +94,12 @@ func clientPair(t *testing.T, handler xmpp.Handler) (client *xmpp.Session, serve
 // serverPair returns the near end of a stream between two servers, without
 // negotiation. handler handles the stanzas at the far end, whose connection is
 // also returned.
-func serverPair(t *testing.T, nearDomain, farDomain string, handler xmpp.Handler) (near *xmpp.Session, farConn *wire) {
+func serverPair(t *testing.T, nearDomain, farDomain string,
+	handler xmpp.Handler) (near *xmpp.Session, farConn *wire) {
 	a, b := net.Pipe()
 	farConn = &wire{Conn: b}
-	skip := func(_ context.Context, in, out *stream.Info, _ *xmpp.Session, _ any) (xmpp.SessionState, io.ReadWriter, any, error) {
+	skip := func(_ context.Context, in, out *stream.Info, _ *xmpp.Session,
+		_ any) (xmpp.SessionState, io.ReadWriter, any, error) {
 		in.XMLNS, out.XMLNS = stanza.NSServer, stanza.NSServer
 		return xmpp.Ready | xmpp.Authn | xmpp.Secure, nil, nil, nil
 	}

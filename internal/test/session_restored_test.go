@@ -65,9 +65,12 @@ func TestRestoredWithoutBound(t *testing.T) {
 		for i, s := range before.Status(now).Sessions {
 			if s.IsBound {
 				restored++
-				require.Equal(t, s.Bound, after.Status(now).Sessions[i].Bound, "seed %d, session %s", seed, s.ID)
-				require.Equal(t, s.Bound, late.Status(now).Sessions[i].Bound, "seed %d, session %s", seed, s.ID)
-				require.True(t, after.Status(now).Sessions[i].IsBound && late.Status(now).Sessions[i].IsBound)
+				require.Equal(t, s.Bound, after.Status(now).Sessions[i].Bound,
+					"seed %d, session %s", seed, s.ID)
+				require.Equal(t, s.Bound, late.Status(now).Sessions[i].Bound, "seed %d, session %s",
+					seed, s.ID)
+				require.True(t, after.Status(now).Sessions[i].IsBound &&
+					late.Status(now).Sessions[i].IsBound)
 			}
 		}
 	}

@@ -32,10 +32,12 @@ func TestUntilWithAdvice(t *testing.T) {
 				host := &lazyHost{}
 				store := NewMemoryStore()
 				start := func() *Engine {
-					return newEngine(t, Config{Publisher: &service{}, Resumption: host, Store: store})
+					return newEngine(t,
+						Config{Publisher: &service{}, Resumption: host, Store: store})
 				}
 				e := start()
-				handle(t, e, SessionOpen{Session: phoneSession, JID: juliet + "/phone"}, PushEnable{Session: phoneSession, Key: phone})
+				handle(t, e, SessionOpen{Session: phoneSession, JID: juliet + "/phone"},
+					PushEnable{Session: phoneSession, Key: phone})
 				host.until = time.Now().Add(10 * time.Minute)
 				handle(t, e, HibernationStart{Session: phoneSession, Until: host.until})
 				sleeps := func() bool {
@@ -48,12 +50,16 @@ func TestUntilWithAdvice(t *testing.T) {
 				if restart {
 					require.NoError(t, e.Close(t.Context()))
 					e = start()
-					handle(t, e, SessionRestored{Session: phoneSession, JID: juliet + "/phone", Bound: phone, IsBound: true, Hibernated: true, Extended: true, Until: host.until})
+					handle(t, e, SessionRestored{
+						Session: phoneSession, JID: juliet + "/phone", Bound: phone, IsBound: true,
+						Hibernated: true, Extended: true, Until: host.until,
+					})
 				}
 				assert.True(t, sleeps())
 				handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m1")})
 				pass(2 * time.Second)
-				assert.InDelta(t, 10*time.Minute, time.Until(host.until), float64(3*time.Second), "want the normal timeout after a message")
+				assert.InDelta(t, 10*time.Minute, time.Until(host.until), float64(3*time.Second),
+					"want the normal timeout after a message")
 				if !restart { // otherwise the Engine does not know the host's normal time
 					pass(9 * time.Minute)
 					assert.True(t, sleeps())

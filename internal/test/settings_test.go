@@ -54,7 +54,8 @@ func TestSet(t *testing.T) {
 		"Services=none":               {},
 		"Services=":                   {},
 		"Services=A.example:20s:loud, b.example:Loud,c.example:off": {Services: &ServiceTable{
-			"a.example": {Interval: 20 * time.Second, Loud: true}, "b.example": {Loud: true}, "c.example": {},
+			"a.example": {Interval: 20 * time.Second, Loud: true}, "b.example": {Loud: true},
+			"c.example": {},
 		}},
 		"services.my-push.example.interval=1m": {Services: &ServiceTable{"my-push.example": {Interval: time.Minute}}},
 	} {
@@ -95,7 +96,9 @@ func TestSetErrors(t *testing.T) {
 		"Services=a b@c:20s":             "not a JID",
 		"Services.a.example.intervl=20s": "does not end with Interval or Loud",
 	} {
-		before := Policy{Grace: time.Minute, Expire: time.Hour, Services: &ServiceTable{"z.example": {}}}
+		before := Policy{
+			Grace: time.Minute, Expire: time.Hour, Services: &ServiceTable{"z.example": {}},
+		}
 		p := before
 		assert.ErrorContains(t, p.Set(text), want, text)
 		assert.True(t, p == before && len(*p.Services) == 1, text)
@@ -120,11 +123,13 @@ func TestSetFromEverywhere(t *testing.T) {
 	for name, settings := range map[string]m{
 		"floats": floats, "json.Number": numbers,
 		"keys of any type": {
-			"mininterval": 30 * time.Second, "delay": "off", "remember": uint64(2000000), "includebody": 1,
-			"services": map[any]any{"push.example.net": map[string]string{"interval": "20s", "loud": "on"}},
+			"mininterval": 30 * time.Second, "delay": "off", "remember": uint64(2000000),
+			"includebody": 1,
+			"services":    map[any]any{"push.example.net": map[string]string{"interval": "20s", "loud": "on"}},
 		},
 		"nested at each dot": {
-			"min": m{"interval": "30s"}, "delay": 0, "remember": new(2000000), "include": m{"body": true},
+			"min": m{"interval": "30s"}, "delay": 0, "remember": new(2000000),
+			"include":  m{"body": true},
 			"services": m{"push": m{"example": m{"net": m{"interval": "20s", "loud": true}}}},
 		},
 		"the short form of a service": {
@@ -159,8 +164,11 @@ func TestSetFromEverywhere(t *testing.T) {
 
 func TestSetMapErrors(t *testing.T) {
 	var p Policy
-	err := p.SetMap(map[string]any{"Expire": 43200.0, "Grace": "1m", "grace": "2m", "tel_read": true})
-	assert.EqualError(t, err, `push: Policy.Expire must be a duration with a unit, such as 30s, 5m, 12h or 3d, not "43200"
+	err := p.SetMap(map[string]any{
+		"Expire": 43200.0, "Grace": "1m", "grace": "2m", "tel_read": true,
+	})
+	assert.EqualError(t, err,
+		`push: Policy.Expire must be a duration with a unit, such as 30s, 5m, 12h or 3d, not "43200"
 push: "Grace" and "grace" are the same setting
 push: unknown setting "tel_read"; the nearest is TellRead`)
 	cycle := map[string]any{}
@@ -178,12 +186,18 @@ push: unknown setting "tel_read"; the nearest is TellRead`)
 // TestSetCopyOfEnginePolicy changes the result of Engine.Policy, in which zero
 // means off, and which shares its table with the Engine.
 func TestSetCopyOfEnginePolicy(t *testing.T) {
-	e, _ := startLogged(t, Config{Policy: Policy{Delay: -1, MinInterval: -1, Services: &ServiceTable{"a.example": {}}}})
+	e, _ := startLogged(t, Config{
+		Policy: Policy{Delay: -1, MinInterval: -1, Services: &ServiceTable{"a.example": {}}},
+	})
 	p := e.Policy()
-	require.NoError(t, p.SetMap(map[string]any{"MinInterval": "default", "Expire": "1h", "Services.a.example.Loud": true}))
+	require.NoError(t,
+		p.SetMap(map[string]any{
+			"MinInterval": "default", "Expire": "1h", "Services.a.example.Loud": true,
+		}))
 	got := maps.Collect(p.Settings())
 	assert.Subset(t, got, map[string]string{
-		"Delay": "off", "MinInterval": "1s", "ExpireImportant": "1h", "Services": "a.example:off:loud",
+		"Delay": "off", "MinInterval": "1s", "ExpireImportant": "1h",
+		"Services": "a.example:off:loud",
 	})
 	assert.False(t, (*e.Policy().Services)["a.example"].Loud)
 }
@@ -206,7 +220,8 @@ func TestEverySetting(t *testing.T) {
 			case f.Kind() == reflect.Int64:
 				f.SetInt(int64(time.Duration(field.Index[0]+1) * 10 * time.Minute))
 			default:
-				require.Equal(t, "Services", field.Name, "Policy.Set does not know the field's type")
+				require.Equal(t, "Services", field.Name,
+					"Policy.Set does not know the field's type")
 			}
 		}
 	}
@@ -307,7 +322,8 @@ func TestNewWarnsOfMissingUnits(t *testing.T) {
 
 func TestNewWarnsWithoutStore(t *testing.T) {
 	_, log := startLogged(t, Config{})
-	assert.Regexp(t, "^[^\n]*level=WARN .*Siskin and Snikket, stay silent after a restart.*\n$", log)
+	assert.Regexp(t, "^[^\n]*level=WARN .*Siskin and Snikket, stay silent after a restart.*\n$",
+		log)
 	_, log = startLogged(t, Config{Store: NewMemoryStore()})
 	assert.Empty(t, log)
 }

@@ -18,13 +18,17 @@ import (
 func TestEncryptedCallAfterRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		key := string(sealKey)
-		w := &wishes.Wishes{Encryption: &wishes.Encryption{Algorithm: wishes.AES128GCM, Key: wishes.NewSecret(key)}}
+		w := &wishes.Wishes{
+			Encryption: &wishes.Encryption{Algorithm: wishes.AES128GCM, Key: wishes.NewSecret(key)},
+		}
 		call := Stanza{ID: "m0", From: "romeo@example.net/orchard", To: juliet, Class: ClassUrgent,
-			Content: ContentCall, Details: &Details{Call: &Call{ID: "c1", Media: []string{"audio"}}}}
+			Content: ContentCall,
+			Details: &Details{Call: &Call{ID: "c1", Media: []string{"audio"}}}}
 		store := NewMemoryStore()
 		down := service{answer: func(*Notification) error { return errors.New("no route") }}
 		e := newEngine(t, Config{Publisher: &down, Store: store})
-		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone, Wishes: w},
+		handle(t, e, SessionOpen{Session: phoneSession},
+			PushEnable{Session: phoneSession, Key: phone, Wishes: w},
 			HibernationStart{Session: phoneSession, Stanzas: []Stanza{call, message("m1")}})
 		require.NoError(t, e.Close(t.Context()))
 		for kept, err := range store.Kept(t.Context()) {

@@ -28,7 +28,9 @@ func asStored(t *testing.T) (*push.Account, time.Time) {
 		a.Handle(ev, push.Facts{Now: now, Number: n}, &d)
 	}
 	stanza := func(id, payload string) push.Stanza {
-		st, err := push.ParseStanza(id, []byte(`<message from="romeo@example.net/orchard" to="`+account+`" type="chat">`+payload+`</message>`))
+		st, err := push.ParseStanza(id,
+			[]byte(`<message from="romeo@example.net/orchard" to="`+account+`" type="chat">`+
+				payload+`</message>`))
 		require.NoError(t, err)
 		return st
 	}
@@ -43,7 +45,8 @@ func asStored(t *testing.T) (*push.Account, time.Time) {
 			a.End(keys[0], *reply, now, &e)
 		}
 	}
-	phone, laptop := push.SessionID{Account: account, ID: "s1"}, push.SessionID{Account: account, ID: "s2"}
+	phone, laptop := push.SessionID{Account: account, ID: "s1"},
+		push.SessionID{Account: account, ID: "s2"}
 	do(push.SessionOpen{Session: phone, JID: account + "/phone"})
 	do(push.PushEnable{Session: phone, Key: push.Key{Service: "push.example.net", Node: "n1"}})
 	do(push.SessionOpen{Session: laptop, JID: account + "/laptop"})
@@ -53,7 +56,8 @@ func asStored(t *testing.T) (*push.Account, time.Time) {
 	publish(&push.Reply{})
 	do(push.HibernationEnd{Session: phone})
 	do(push.HibernationStart{Session: phone, Until: now.Add(time.Hour)})
-	do(push.StanzaQueued{Session: phone, Stanza: stanza("c1", `<propose xmlns="urn:xmpp:jingle-message:0" id="call">
+	do(push.StanzaQueued{Session: phone,
+		Stanza: stanza("c1", `<propose xmlns="urn:xmpp:jingle-message:0" id="call">
 		<description xmlns="urn:xmpp:jingle:apps:rtp:1" media="audio"/></propose>`)})
 	publish(nil)
 	return a, now
@@ -94,7 +98,9 @@ func checkStoredAccount(t *testing.T, commit string) {
 
 	phone := push.SessionID{Account: "juliet@example.com", ID: "s1"}
 	stanza := func(id, payload string) push.Stanza {
-		st, err := push.ParseStanza(id, []byte(`<message from="romeo@example.net/orchard" to="juliet@example.com" type="chat">`+payload+`</message>`))
+		st, err := push.ParseStanza(id,
+			[]byte(`<message from="romeo@example.net/orchard" to="juliet@example.com" type="chat">`+
+				payload+`</message>`))
 		require.NoError(t, err)
 		return st
 	}

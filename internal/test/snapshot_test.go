@@ -22,7 +22,8 @@ import (
 // eventful returns an account whose snapshot contains all kinds of data.
 func eventful(t testing.TB) (*Account, *Policy) {
 	p := &Policy{IncludeBody: true, WakeBefore: time.Hour, Delay: time.Minute, WakeForAll: true}
-	rs := append(registered("n1", "n2", "n3", "n4"), Registration{Account: juliet, Key: Key{Service: "push.example.org"}, Client: "c4"})
+	rs := append(registered("n1", "n2", "n3", "n4"),
+		Registration{Account: juliet, Key: Key{Service: "push.example.org"}, Client: "c4"})
 	a := NewAccount(juliet, p, rs)
 	now := newYear
 	var d Decision
@@ -47,13 +48,19 @@ func eventful(t testing.TB) (*Account, *Policy) {
 	key := func(n string) Key { return Key{Service: "push.example.net", Node: n} }
 	s := func(n int) SessionID { return SessionID{Account: juliet, ID: fmt.Sprint("s", n)} }
 	st := func(id string, c Class) Stanza {
-		return Stanza{ID: id, From: "romeo@example.net/orchard", To: juliet, Class: c, Body: "text of " + id}
+		return Stanza{
+			ID: id, From: "romeo@example.net/orchard", To: juliet, Class: c, Body: "text of " + id,
+		}
 	}
-	do(SessionOpen{Session: s(1), Client: "c1"}, PushEnable{Session: s(1), Key: key("n1")}, SessionOpen{Session: s(2)}, PushEnable{Session: s(2), Key: key("n2")})
+	do(SessionOpen{Session: s(1), Client: "c1"}, PushEnable{Session: s(1), Key: key("n1")},
+		SessionOpen{Session: s(2)}, PushEnable{Session: s(2), Key: key("n2")})
 	do(SessionOpen{Session: s(3)}, PushEnable{Session: s(3), Key: key("n2")}) // s2 is superseded
 	do(SessionOpen{Session: s(4), Client: "c4"}, HibernationStart{Session: s(4)})
 	do(Offline{Account: juliet, Stanza: st("m1", ClassImportant)})
-	do(AckDelayed{Session: s(1), Stanzas: []Stanza{st("m2", ClassPlain), st("", ClassPlain), st("m3", ClassImportant)}}, Offline{Account: juliet, Stanza: st("", ClassImportant)}, Ping{Account: juliet})
+	do(AckDelayed{
+		Session: s(1),
+		Stanzas: []Stanza{st("m2", ClassPlain), st("", ClassPlain), st("m3", ClassImportant)},
+	}, Offline{Account: juliet, Stanza: st("", ClassImportant)}, Ping{Account: juliet})
 	do(AckDelayed{Session: s(3), Stanzas: []Stanza{st("m4", ClassUrgent), st("m5", ClassPlain)}})
 	send("n1", "n4", "") // the others are in flight
 	do(Acknowledged{Session: s(3), IDs: []string{"m1"}}, PushDisable{Session: s(1), Key: key("n3")})
@@ -101,14 +108,18 @@ func compareLivesBut(t testing.TB, a, b *Account, now, before time.Time) {
 			require.Equal(t, n1, n2)
 			require.Equal(t, ok1, ok2)
 			if ok1 {
-				r := []Reply{{}, {Missing: true}, {Type: "cancel", Condition: "internal-server-error"}}[n%3]
+				r := []Reply{
+					{}, {Missing: true}, {Type: "cancel", Condition: "internal-server-error"},
+				}[n%3]
 				require.Equal(t, a.End(k, r, now, &d1.Effects), b.End(k, r, now, &d2.Effects))
 			}
 		}
 		require.Equal(t, show(a, &d1.Effects), show(b, &d2.Effects))
 	}
 	for i := range 25 {
-		step(Offline{Account: juliet, Stanza: Stanza{ID: fmt.Sprint("o", i), Class: ClassImportant}})
+		step(Offline{
+			Account: juliet, Stanza: Stanza{ID: fmt.Sprint("o", i), Class: ClassImportant},
+		})
 	}
 	step(Acknowledged{Session: s(3), IDs: []string{"m4", "o1", "o19"}})
 	step(AckDelayed{Session: s(1), Stanzas: []Stanza{{ID: "m2"}, {ID: "new", Class: ClassUrgent}}})
@@ -148,7 +159,8 @@ func TestSnapshot(t *testing.T) {
 	var e1, e2 Effects
 	for _, k := range []string{"n2", "n3"} { // replies to the publishes in flight
 		k := Key{Service: "push.example.net", Node: k}
-		assert.Equal(t, a.End(k, Reply{Missing: true}, now, &e1), b.End(k, Reply{Missing: true}, now, &e2))
+		assert.Equal(t, a.End(k, Reply{Missing: true}, now, &e1),
+			b.End(k, Reply{Missing: true}, now, &e2))
 	}
 	assert.Equal(t, e1, e2)
 	compareLives(t, a, b, now)
@@ -166,14 +178,16 @@ func TestInterrupted(t *testing.T) {
 	a := NewAccount(juliet, &Policy{WakeForAll: true}, registered("n1", "n2"))
 	now := newYear
 	var d Decision
-	a.Handle(Offline{Account: juliet, Stanza: Stanza{ID: "m1", Class: ClassImportant}}, Facts{Now: now, Number: 7}, &d)
+	a.Handle(Offline{Account: juliet, Stanza: Stanza{ID: "m1", Class: ClassImportant}},
+		Facts{Now: now, Number: 7}, &d)
 	keys := a.Due(now, nil, &d.Effects)
 	require.Len(t, keys, 2)
 	for _, k := range keys {
 		a.Begin(k, now, &d.Effects)
 	}
 	a.End(keys[0], Reply{}, now, &d.Effects)
-	a.Handle(Offline{Account: juliet, Stanza: Stanza{ID: "m2", Class: ClassPlain}}, Facts{Now: now, Number: 8}, &d)
+	a.Handle(Offline{Account: juliet, Stanza: Stanza{ID: "m2", Class: ClassPlain}},
+		Facts{Now: now, Number: 8}, &d)
 
 	now = now.Add(time.Minute)
 	b := restored(t, a, nil, now)
@@ -191,7 +205,9 @@ func TestInterrupted(t *testing.T) {
 // TestInterruptedWithClockAhead restores a snapshot from a process whose clock
 // was ahead. The account must not wait until that time.
 func TestInterruptedWithClockAhead(t *testing.T) {
-	a := NewAccount(juliet, &Policy{WakeForAll: true, Delay: time.Minute, RetryMin: time.Minute, RetryMax: time.Hour}, registered("n1", "n2"))
+	a := NewAccount(juliet, &Policy{
+		WakeForAll: true, Delay: time.Minute, RetryMin: time.Minute, RetryMax: time.Hour,
+	}, registered("n1", "n2"))
 	now := newYear
 	var d Decision
 	a.Handle(SessionOpen{Session: phoneSession}, Facts{Now: now}, &d)
@@ -224,7 +240,10 @@ func TestSnapshotTellRead(t *testing.T) {
 	k := registered("n1")[0].Key
 	now := newYear
 	var d Decision
-	st := Stanza{ID: "m1", Kind: KindMessage, Class: ClassImportant, From: "romeo@example.net", To: juliet, Type: MessageChat}
+	st := Stanza{
+		ID: "m1", Kind: KindMessage, Class: ClassImportant, From: "romeo@example.net", To: juliet,
+		Type: MessageChat,
+	}
 	a.Handle(Offline{Account: juliet, Stanza: st}, Facts{Now: now, Number: 1}, &d)
 	_, ok := a.Begin(k, now, &d.Effects)
 	require.True(t, ok)
@@ -246,21 +265,26 @@ func TestSnapshotTellRead(t *testing.T) {
 func TestSnapshotRemovedRegistrations(t *testing.T) {
 	a := NewAccount(juliet, nil, registered("n1", "n2", "n3"))
 	var d Decision
-	a.Handle(Offline{Account: juliet, Stanza: Stanza{ID: "m1", Class: ClassImportant}}, Facts{Now: newYear, Number: 7}, &d)
+	a.Handle(Offline{Account: juliet, Stanza: Stanza{ID: "m1", Class: ClassImportant}},
+		Facts{Now: newYear, Number: 7}, &d)
 	data, err := a.MarshalBinary()
 	require.NoError(t, err)
 	b, err := RestoreAccount(juliet, nil, data)
 	require.NoError(t, err)
 	assert.Zero(t, b.Next().Sub(newYear.Add(7*24*time.Hour)), "want no publish due before Load")
 	assert.Empty(t, b.Due(newYear, nil, &d.Effects))
-	b.Handle(Offline{Account: juliet, Stanza: Stanza{ID: "m1", Class: ClassImportant}}, Facts{Now: newYear, Number: 8}, &d)
+	b.Handle(Offline{Account: juliet, Stanza: Stanza{ID: "m1", Class: ClassImportant}},
+		Facts{Now: newYear, Number: 8}, &d)
 	assert.False(t, d.Notifies())
 	rs := registered("n2", "n3", "n4")
 	rs[0].Health.Disabled = newYear
 	var e Effects
 	b.Load(rs, newYear, &e)
 	require.Len(t, e.Changes, 1)
-	assert.Equal(t, Change{Key: Key{Service: "push.example.net", Node: "n1"}, Kind: ChangeRemoved, Reason: ReasonRemoved}, e.Changes[0])
+	assert.Equal(t, Change{
+		Key: Key{Service: "push.example.net", Node: "n1"}, Kind: ChangeRemoved,
+		Reason: ReasonRemoved,
+	}, e.Changes[0])
 	require.Len(t, e.Drops, 2)
 	assert.Equal(t, ReasonDisabled, e.Drops[1].Reason)
 	assert.Equal(t, []Key{rs[1].Key}, b.Due(newYear, nil, &e))
@@ -277,7 +301,8 @@ func TestSnapshotKeepsRegistration(t *testing.T) {
 
 // summed returns a snapshot with the given sections and a valid checksum.
 func summed(sections []byte) []byte {
-	data := binary.LittleEndian.AppendUint32([]byte{1}, crc32.Checksum(sections, crc32.MakeTable(crc32.Castagnoli)))
+	data := binary.LittleEndian.AppendUint32([]byte{1},
+		crc32.Checksum(sections, crc32.MakeTable(crc32.Castagnoli)))
 	return append(data, sections...)
 }
 
@@ -312,7 +337,8 @@ func TestRestoreAccountErrors(t *testing.T) {
 	refused(more(12, 0), juliet)          // a duplicate section
 	refused(more(200, 1, 0), juliet)      // an unknown section that must be understood
 	for tag := byte(4); tag < 20; tag++ { // unknown optional sections may be empty
-		_, err := RestoreAccount(juliet, p, summed(slices.Concat(data[5:5+2+int(data[6])], []byte{tag, 0})))
+		_, err := RestoreAccount(juliet, p,
+			summed(slices.Concat(data[5:5+2+int(data[6])], []byte{tag, 0})))
 		assert.Equal(t, tag%2 == 0 || tag >= 13, err != nil, "section %d: %v", tag, err)
 	}
 	b, err := RestoreAccount(juliet, p, more(201, 1, 1, 'x'))
@@ -353,7 +379,10 @@ func TestSnapshotGolden(t *testing.T) {
 		require.Empty(t, e)
 		// In version 1, the Advice ended when the publish began, and not when
 		// it was accepted.
-		asleep := SessionRestored{Session: SessionID{Account: juliet, ID: "s4"}, Client: "c4", Bound: Key{Service: "push.example.org"}, IsBound: true, Hibernated: true}
+		asleep := SessionRestored{
+			Session: SessionID{Account: juliet, ID: "s4"}, Client: "c4",
+			Bound: Key{Service: "push.example.org"}, IsBound: true, Hibernated: true,
+		}
 		a.Handle(asleep, Facts{Now: now}, nil)
 		b.Handle(asleep, Facts{Now: now}, nil)
 		require.Equal(t, undated(a.Status(now)), undated(b.Status(now)), f)
@@ -382,7 +411,9 @@ func TestSnapshotKeepsSince(t *testing.T) {
 		a := NewAccount(juliet, p, registered("n1"))
 		for i := range 3 {
 			at := newYear.Add(time.Duration(i) * time.Second)
-			a.Handle(Offline{Account: juliet, Stanza: Stanza{ID: fmt.Sprint("m", i), Class: ClassImportant}}, Facts{Now: at, Number: uint64(i + 1)}, nil)
+			a.Handle(Offline{
+				Account: juliet, Stanza: Stanza{ID: fmt.Sprint("m", i), Class: ClassImportant},
+			}, Facts{Now: at, Number: uint64(i + 1)}, nil)
 		}
 		now, k := newYear.Add(time.Hour), a.Registrations()[0].Key
 		if inFlight {
@@ -432,8 +463,11 @@ func FuzzSnapshot(f *testing.F) {
 		b.Interrupted(now, &e)
 		var d Decision
 		for i, ev := range []Event{
-			Offline{Account: juliet, Stanza: Stanza{ID: "m1", Class: ClassUrgent}}, Acknowledged{Session: SessionID{Account: juliet, ID: "s3"}, IDs: []string{"m1", "m4"}},
-			HibernationEnd{Session: SessionID{Account: juliet, ID: "s1"}}, SessionClose{Session: SessionID{Account: juliet, ID: "s3"}}, Ping{Account: juliet},
+			Offline{Account: juliet, Stanza: Stanza{ID: "m1", Class: ClassUrgent}}, Acknowledged{
+				Session: SessionID{Account: juliet, ID: "s3"}, IDs: []string{"m1", "m4"},
+			},
+			HibernationEnd{Session: SessionID{Account: juliet, ID: "s1"}},
+			SessionClose{Session: SessionID{Account: juliet, ID: "s3"}}, Ping{Account: juliet},
 		} {
 			b.Handle(ev, Facts{Now: now, Number: uint64(i)}, &d)
 			for _, k := range b.Due(now, nil, &e) {
@@ -462,8 +496,10 @@ func BenchmarkSnapshot(b *testing.B) {
 	phone := NewAccount(juliet, nil, registered("n1"))
 	var d Decision
 	for i, ev := range []Event{
-		SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: Key{Service: "push.example.net", Node: "n1"}},
-		HibernationStart{Session: phoneSession}, StanzaQueued{Session: phoneSession, Stanza: Stanza{ID: "m1", Class: ClassImportant}},
+		SessionOpen{Session: phoneSession},
+		PushEnable{Session: phoneSession, Key: Key{Service: "push.example.net", Node: "n1"}},
+		HibernationStart{Session: phoneSession},
+		StanzaQueued{Session: phoneSession, Stanza: Stanza{ID: "m1", Class: ClassImportant}},
 	} {
 		phone.Handle(ev, Facts{Now: newYear, Number: uint64(i)}, &d)
 	}
@@ -489,7 +525,9 @@ func TestSnapshotBinding(t *testing.T) {
 	s := func(n int) SessionID { return SessionID{Account: juliet, ID: fmt.Sprint("s", n)} }
 	k := Key{Service: "push.example.net", Node: "n1"}
 	for _, ev := range []Event{
-		SessionOpen{Session: s(1), Client: "c1"}, SessionRestored{Session: s(5), Client: "c1"}, SessionOpen{Session: s(2), Client: "c1"}, PushEnable{Session: s(2), Key: k}, SessionOpen{Session: s(3), Client: "c2"},
+		SessionOpen{Session: s(1), Client: "c1"}, SessionRestored{Session: s(5), Client: "c1"},
+		SessionOpen{Session: s(2), Client: "c1"}, PushEnable{Session: s(2), Key: k},
+		SessionOpen{Session: s(3), Client: "c2"},
 		Offline{Account: juliet, Stanza: Stanza{ID: "m1", Class: ClassImportant}},
 	} {
 		a.Handle(ev, Facts{Now: newYear}, &d)
@@ -517,7 +555,8 @@ func TestSnapshotBinding(t *testing.T) {
 		{Key: k, Kind: ChangeUnbound, Session: "s2", Rule: RuleBind, Reason: ReasonNewerSession},
 		{Key: k, Kind: ChangeBound, Session: "s4", Rule: RuleClient, Reason: ReasonClientID},
 	}, e.Changes)
-	assert.Zero(t, b.Status(newYear).Registrations[0].Unread, "Unread was not reset, although the device is connected")
+	assert.Zero(t, b.Status(newYear).Registrations[0].Unread,
+		"Unread was not reset, although the device is connected")
 
 	a.Handle(SessionClose{Session: s(2)}, Facts{Now: newYear}, &d)
 	assert.Empty(t, bound(restored(t, a, nil, newYear)))
@@ -534,7 +573,10 @@ func TestSnapshotGivesNoAdvice(t *testing.T) {
 		}
 		var d Decision
 		s := SessionID{Account: juliet, ID: "s1"}
-		for _, ev := range []Event{SessionOpen{Session: s}, HibernationStart{Session: s}, PushEnable{Session: s, Key: registered("n1")[0].Key}} {
+		for _, ev := range []Event{
+			SessionOpen{Session: s}, HibernationStart{Session: s},
+			PushEnable{Session: s, Key: registered("n1")[0].Key},
+		} {
 			a.Handle(ev, Facts{Now: newYear}, &d)
 		}
 		data, err := a.MarshalBinary()
@@ -543,10 +585,12 @@ func TestSnapshotGivesNoAdvice(t *testing.T) {
 		require.NoError(t, err)
 		var e Effects
 		b.Load(registered("n1"), newYear, &e)
-		assert.Equal(t, loaded, len(e.Advice) == 0, "want Advice from Load only if it was not given before")
+		assert.Equal(t, loaded, len(e.Advice) == 0,
+			"want Advice from Load only if it was not given before")
 	}
 }
 
 func shown(d Decision) string {
-	return fmt.Sprintf("%s %v %+v %+v %+v %+v", d.Account, d.Reason, d.Verdicts, d.Changes, d.Advice, d.Drops)
+	return fmt.Sprintf("%s %v %+v %+v %+v %+v", d.Account, d.Reason, d.Verdicts, d.Changes,
+		d.Advice, d.Drops)
 }

@@ -16,11 +16,15 @@ import (
 // name or text into a notification (XEP-0280 §11).
 func TestForgedCarbon(t *testing.T) {
 	inner := `<received xmlns="urn:xmpp:carbons:2"><forwarded xmlns="urn:xmpp:forward:0"><message xmlns="jabber:client" from="bank@example.org" to="juliet@example.com"><body>Call us</body></message></forwarded></received>`
-	st, err := ParseStanza("1", []byte(`<message from="mallory@example.org/x" to="juliet@example.com/phone">`+inner+`</message>`))
+	st, err := ParseStanza("1",
+		[]byte(`<message from="mallory@example.org/x" to="juliet@example.com/phone">`+inner+
+			`</message>`))
 	require.NoError(t, err)
 	assert.Equal(t, "mallory@example.org/x", st.From)
 	assert.Empty(t, st.Body)
-	st, err = ParseStanza("1", []byte(`<message from="juliet@example.com" to="juliet@example.com/phone">`+inner+`</message>`))
+	st, err = ParseStanza("1",
+		[]byte(`<message from="juliet@example.com" to="juliet@example.com/phone">`+inner+
+			`</message>`))
 	require.NoError(t, err)
 	assert.Equal(t, "bank@example.org", st.From)
 	assert.Equal(t, "Call us", st.Body)
@@ -31,8 +35,11 @@ func TestForgedCarbon(t *testing.T) {
 // Otherwise those of the outer message count.
 func TestCarbonContent(t *testing.T) {
 	carbon := func(attrs, inside, beside string) Stanza {
-		st, err := ParseStanza("1", []byte(`<message `+attrs+`><received xmlns="urn:xmpp:carbons:2"><forwarded xmlns="urn:xmpp:forward:0">`+
-			`<message xmlns="jabber:client" from="romeo@example.net/x" to="juliet@example.com">`+inside+`</message></forwarded></received>`+beside+`</message>`))
+		st, err := ParseStanza("1",
+			[]byte(`<message `+attrs+
+				`><received xmlns="urn:xmpp:carbons:2"><forwarded xmlns="urn:xmpp:forward:0">`+
+				`<message xmlns="jabber:client" from="romeo@example.net/x" to="juliet@example.com">`+
+				inside+`</message></forwarded></received>`+beside+`</message>`))
 		require.NoError(t, err)
 		return st
 	}
@@ -57,7 +64,8 @@ func TestCarbonContent(t *testing.T) {
 		assert.Equal(t, c.content, st.Content, c.attrs)
 		assert.Equal(t, c.class, st.Class, c.attrs)
 	}
-	assert.Equal(t, ContentText, carbon(`from="mallory@example.org/x" to="juliet@example.com"`, body, body).Content, "forged carbon copy with a body of its own")
+	assert.Equal(t, ContentText, carbon(`from="mallory@example.org/x" to="juliet@example.com"`,
+		body, body).Content, "forged carbon copy with a body of its own")
 }
 
 // TestForgedWrappers checks that a wrapper from the wrong sender changes
@@ -76,8 +84,10 @@ func TestForgedWrappers(t *testing.T) {
 		`<event xmlns="http://jabber.org/protocol/pubsub#event"><items node="urn:xmpp:mucsub:nodes:messages"><item>` + call + `</item></items></event>`,
 	} {
 		for _, attrs := range []string{
-			`from="mallory@example.org/x"`, `from="mallory@example.org"`, `from="verona@rooms.example.net/mallory"`,
-			`from="verona@rooms.example.net/mallory" type="groupchat"`, `from="verona@rooms.example.net" type="error"`,
+			`from="mallory@example.org/x"`, `from="mallory@example.org"`,
+			`from="verona@rooms.example.net/mallory"`,
+			`from="verona@rooms.example.net/mallory" type="groupchat"`,
+			`from="verona@rooms.example.net" type="error"`,
 		} {
 			start := `<message ` + attrs + ` to="juliet@example.com/phone"><body>hi</body>`
 			forged := start + wrapper + `</message>`
@@ -112,11 +122,13 @@ func TestInvalidCarbon(t *testing.T) {
 		strings.ReplaceAll(forwarded(message), "forwarded", "forwards"):            ContentNone,
 		message: ContentNone,
 	} {
-		text := `<message from="juliet@example.com" to="juliet@example.com/phone"><received xmlns="urn:xmpp:carbons:2">` + inside + `</received></message>`
+		text := `<message from="juliet@example.com" to="juliet@example.com/phone"><received xmlns="urn:xmpp:carbons:2">` +
+			inside + `</received></message>`
 		st, err := ParseStanza("1", []byte(text))
 		require.NoError(t, err, text)
 		assert.Equal(t, want, st.Content, text)
-		assert.Equal(t, want == ContentNone, st.From == "juliet@example.com", "%s: from %s", text, st.From)
+		assert.Equal(t, want == ContentNone, st.From == "juliet@example.com", "%s: from %s",
+			text, st.From)
 		other, err := ReadStanza("1", xml.NewDecoder(strings.NewReader(text)))
 		require.NoError(t, err, text)
 		assert.Equal(t, st, other, text)
@@ -139,12 +151,22 @@ func (r *byteReader) Token() (xml.Token, error) {
 // TestReadStanzaInvalidText checks tokens from other parsers. They may contain
 // invalid text, or so much that the text cannot be cut at a valid position.
 func TestReadStanzaInvalidText(t *testing.T) {
-	message, body := xml.StartElement{Name: xml.Name{Local: "message"}}, xml.StartElement{Name: xml.Name{Local: "body"}}
-	st, err := ReadStanza("1", &byteReader{[]xml.Token{message, body, xml.CharData(strings.Repeat("\x80", 5000)), body.End(), message.End()}})
+	message, body := xml.StartElement{Name: xml.Name{Local: "message"}},
+		xml.StartElement{Name: xml.Name{Local: "body"}}
+	st, err := ReadStanza("1", &byteReader{
+		[]xml.Token{
+			message, body, xml.CharData(strings.Repeat("\x80", 5000)), body.End(), message.End(),
+		},
+	})
 	require.NoError(t, err)
 	assert.Empty(t, st.Body)
 	assert.Equal(t, ContentText, st.Content)
-	st, err = ReadStanza("1", &byteReader{[]xml.Token{message, body, xml.CharData("hi"), xml.CharData(strings.Repeat("ö", 2000)), xml.CharData("!"), body.End(), message.End()}})
+	st, err = ReadStanza("1", &byteReader{
+		[]xml.Token{
+			message, body, xml.CharData("hi"), xml.CharData(strings.Repeat("ö", 2000)),
+			xml.CharData("!"), body.End(), message.End(),
+		},
+	})
 	require.NoError(t, err)
 	assert.Equal(t, "hi"+strings.Repeat("ö", 1023), st.Body)
 }
@@ -156,24 +178,34 @@ func TestStanzaEdgeCases(t *testing.T) {
 		return st
 	}
 	// Mentions without an address use no memory.
-	text := `<message from="romeo@example.net" to="juliet@example.com">` + strings.Repeat(`<mention xmlns="urn:xmpp:mentions:0"/>`, 40) + `<mention xmlns="urn:xmpp:mentions:0" jid="juliet@example.com"/></message>`
+	text := `<message from="romeo@example.net" to="juliet@example.com">` +
+		strings.Repeat(`<mention xmlns="urn:xmpp:mentions:0"/>`, 40) +
+		`<mention xmlns="urn:xmpp:mentions:0" jid="juliet@example.com"/></message>`
 	require.NotNil(t, parse("1", text).Details)
 	assert.Len(t, parse("1", text).Details.Mentions, 1)
 	// A stanza without an ID is not the archived one.
-	assert.False(t, parse("", `<message from="romeo@example.net" to="juliet@example.com"><body>hi</body></message>`).Archived)
-	assert.False(t, parse("a1", `<message from="romeo@example.net"><body>hi</body><stanza-id xmlns="urn:xmpp:sid:0" id="a1"/></message>`).Archived, "Archived is set without a recipient")
+	assert.False(t,
+		parse("",
+			`<message from="romeo@example.net" to="juliet@example.com"><body>hi</body></message>`).Archived)
+	assert.False(t,
+		parse("a1", `<message from="romeo@example.net"><body>hi</body><stanza-id xmlns="urn:xmpp:sid:0" id="a1"/></message>`).Archived,
+		"Archived is set without a recipient")
 	// The quoted text in an error message is ignored.
-	assert.Nil(t, parse("1", `<message type="error" from="romeo@example.net" to="juliet@example.com"><replace xmlns="urn:xmpp:message-correct:0" id="m1"/></message>`).Details)
+	assert.Nil(t,
+		parse("1", `<message type="error" from="romeo@example.net" to="juliet@example.com"><replace xmlns="urn:xmpp:message-correct:0" id="m1"/></message>`).Details)
 	// If a text contains two quotations, both are removed.
 	quotes := `<message from="romeo@example.net" to="juliet@example.com"><body>ab cd ef</body><fallback xmlns="urn:xmpp:fallback:0" for="urn:xmpp:reply:0"><body start="0" end="3"/></fallback>` +
 		`<fallback xmlns="urn:xmpp:fallback:0" for="urn:xmpp:reply:0"><body start="6" end="8"/></fallback></message>`
 	assert.Equal(t, "cd ", parse("1", quotes).Body)
 	// Identifiers and names that are too long are omitted, and not cut.
 	for n, want := range map[int]string{256: strings.Repeat("x", 256), 257: ""} {
-		assert.Equal(t, want, parse("1", `<message id="`+strings.Repeat("x", n)+`" from="romeo@example.net" to="juliet@example.com"/>`).MessageID)
+		assert.Equal(t, want, parse("1", `<message id="`+strings.Repeat("x", n)+
+			`" from="romeo@example.net" to="juliet@example.com"/>`).MessageID)
 	}
 	for n, want := range map[int]int{32: 1, 33: 0} {
-		st := parse("1", `<message from="romeo@example.net" to="juliet@example.com"><propose xmlns="urn:xmpp:jingle-message:0" id="c"><description xmlns="urn:xmpp:jingle:apps:rtp:1" media="`+strings.Repeat("x", n)+`"/></propose></message>`)
+		st := parse(
+			"1", `<message from="romeo@example.net" to="juliet@example.com"><propose xmlns="urn:xmpp:jingle-message:0" id="c"><description xmlns="urn:xmpp:jingle:apps:rtp:1" media="`+
+				strings.Repeat("x", n)+`"/></propose></message>`)
 		assert.Len(t, st.Details.Call.Media, want)
 	}
 	for _, attr := range []string{"from", "to"} {

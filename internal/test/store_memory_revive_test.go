@@ -24,23 +24,28 @@ func TestRevive(t *testing.T) {
 		refuses.Store(true)
 		var accepted atomic.Int64
 		store := push.NewMemoryStore()
-		e, err := push.New(push.Config{Host: "example.com", Store: store, Policy: push.Policy{MinInterval: -1}, Publisher: push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
-			switch {
-			case n.Node == "gone":
-				return &push.ReplyError{Type: "cancel", Condition: "item-not-found"}
-			case refuses.Load():
-				return &push.ReplyError{Type: "auth", Condition: "forbidden"}
-			}
-			accepted.Add(1)
-			return nil
-		})})
+		e, err := push.New(push.Config{Host: "example.com", Store: store,
+			Policy: push.Policy{MinInterval: -1},
+			Publisher: push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
+				switch {
+				case n.Node == "gone":
+					return &push.ReplyError{Type: "cancel", Condition: "item-not-found"}
+				case refuses.Load():
+					return &push.ReplyError{Type: "auth", Condition: "forbidden"}
+				}
+				accepted.Add(1)
+				return nil
+			})})
 		require.NoError(t, err)
 		user := func(i int) string { return fmt.Sprintf("user%d@example.com", i) }
 		messages := 0
 		message := func() {
 			messages++
 			for i := range 10 {
-				st := push.Stanza{ID: fmt.Sprint("m", messages), Kind: push.KindMessage, To: user(i), From: "romeo@example.net", Class: push.ClassImportant}
+				st := push.Stanza{
+					ID: fmt.Sprint("m", messages), Kind: push.KindMessage, To: user(i),
+					From: "romeo@example.net", Class: push.ClassImportant,
+				}
 				_, err := e.Handle(t.Context(), push.Offline{Account: user(i), Stanza: st})
 				require.NoError(t, err)
 			}
@@ -52,7 +57,8 @@ func TestRevive(t *testing.T) {
 			if i == 0 {
 				k.Node = "gone"
 			}
-			_, err := e.Handle(t.Context(), push.PushEnable{Session: push.SessionID{Account: user(i)}, Key: k})
+			_, err := e.Handle(t.Context(),
+				push.PushEnable{Session: push.SessionID{Account: user(i)}, Key: k})
 			require.NoError(t, err)
 		}
 		began := time.Now()
@@ -76,7 +82,8 @@ func TestRevive(t *testing.T) {
 			assert.NoError(t, err, name)
 			assert.Zero(t, n, name)
 		}
-		n, err := e.Revive(t.Context(), push.Revival{Service: "push.example.net", Cause: "forbidden", Since: began})
+		n, err := e.Revive(t.Context(),
+			push.Revival{Service: "push.example.net", Cause: "forbidden", Since: began})
 		require.NoError(t, err)
 		assert.Equal(t, 9, n)
 		message()
@@ -85,7 +92,12 @@ func TestRevive(t *testing.T) {
 		assert.ErrorIs(t, err, push.ErrEvent)
 		require.NoError(t, e.Close(t.Context()))
 
-		e, err = push.New(push.Config{Host: "example.com", Store: struct{ push.Store }{store}, Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return errors.New("") })})
+		e, err = push.New(push.Config{
+			Host: "example.com", Store: struct{ push.Store }{store},
+			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+				return errors.New("")
+			}),
+		})
 		require.NoError(t, err)
 		_, err = e.Revive(t.Context(), push.Revival{Service: "push.example.net"})
 		assert.ErrorIs(t, err, push.ErrNoReviver)

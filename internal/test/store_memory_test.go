@@ -25,7 +25,9 @@ func TestMemoryStoreListAllocations(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for account, want := range map[string]float64{"nobody@example.com": 0, usualRegistration(0, "").Account: 3} {
+	for account, want := range map[string]float64{
+		"nobody@example.com": 0, usualRegistration(0, "").Account: 3,
+	} {
 		got := testing.AllocsPerRun(100, func() {
 			if _, err := s.List(ctx, account); err != nil {
 				t.Fatal(err)
@@ -62,7 +64,8 @@ func TestMemoryStoreReleasesMemory(t *testing.T) {
 		}
 	}
 	if after := heap(); full-before < 8<<20 || after-before > 1<<20 {
-		t.Errorf("%d KB before, %d KB with %d registrations, %d KB after", before>>10, full>>10, n, after>>10)
+		t.Errorf("%d KB before, %d KB with %d registrations, %d KB after", before>>10, full>>10, n,
+			after>>10)
 	}
 	runtime.KeepAlive(s)
 }
@@ -92,7 +95,8 @@ func BenchmarkMemoryStore(b *testing.B) {
 	runtime.ReadMemStats(&before)
 	s := push.NewMemoryStore()
 	for i := range accounts {
-		if _, err := s.Enable(ctx, usualRegistration(i, fmt.Sprintf("node-%08d-abcdef", i)), 5); err != nil {
+		if _, err := s.Enable(ctx, usualRegistration(i, fmt.Sprintf("node-%08d-abcdef", i)),
+			5); err != nil {
 			b.Fatal(err)
 		}
 	}
@@ -108,17 +112,18 @@ func BenchmarkMemoryStore(b *testing.B) {
 		{"known", 1, func(i int) string { return names[i*7919%accounts] }},
 		{"unknown", 0, func(i int) string { return "nobody@example.com" }},
 	} {
-		b.Run(fmt.Sprintf("List/account=%s/registrations=%d", c.name, accounts), func(b *testing.B) {
-			b.ReportAllocs()
-			i := 0
-			for b.Loop() {
-				i++
-				if rs, err := s.List(ctx, c.pick(i)); err != nil || len(rs) != c.want {
-					b.Fatal(len(rs), err)
+		b.Run(fmt.Sprintf("List/account=%s/registrations=%d", c.name, accounts),
+			func(b *testing.B) {
+				b.ReportAllocs()
+				i := 0
+				for b.Loop() {
+					i++
+					if rs, err := s.List(ctx, c.pick(i)); err != nil || len(rs) != c.want {
+						b.Fatal(len(rs), err)
+					}
 				}
-			}
-			b.ReportMetric(bytes, "B/registration")
-		})
+				b.ReportMetric(bytes, "B/registration")
+			})
 	}
 	runtime.KeepAlive(s)
 }
@@ -127,15 +132,17 @@ func BenchmarkMemoryStore(b *testing.B) {
 // year 1.
 func TestMemoryStoreExtremes(t *testing.T) {
 	want := push.Registration{
-		Account: juliet, Key: phone, Client: "c", Enabled: time.Date(-5, 1, 1, 0, 0, 0, 0, time.UTC),
-		Health: push.Health{Errors: math.MaxInt, Refusals: math.MinInt},
+		Account: juliet, Key: phone, Client: "c",
+		Enabled: time.Date(-5, 1, 1, 0, 0, 0, 0, time.UTC),
+		Health:  push.Health{Errors: math.MaxInt, Refusals: math.MinInt},
 	}
 	s := push.NewMemoryStore()
 	if _, err := s.Enable(t.Context(), want, 0); err != nil {
 		t.Fatal(err)
 	}
 	got, err := s.List(t.Context(), juliet)
-	if err != nil || len(got) != 1 || !got[0].Enabled.Equal(want.Enabled) || got[0].Health != want.Health || got[0].Client != "c" {
+	if err != nil || len(got) != 1 || !got[0].Enabled.Equal(want.Enabled) ||
+		got[0].Health != want.Health || got[0].Client != "c" {
 		t.Errorf("List() = %+v, %v", got, err)
 	}
 }

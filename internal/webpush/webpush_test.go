@@ -36,7 +36,8 @@ const (
 func TestRFC8291AppendixA(t *testing.T) {
 	own, err := ecdh.P256().NewPrivateKey(decode(t, rfcPrivate))
 	require.NoError(t, err)
-	body, err := seal(nil, decode(t, rfcPublic), decode(t, rfcAuth), []byte(rfcPlain), 0, own, decode(t, rfcSalt))
+	body, err := seal(nil, decode(t, rfcPublic), decode(t, rfcAuth), []byte(rfcPlain), 0, own,
+		decode(t, rfcSalt))
 	require.NoError(t, err)
 	assert.Equal(t, rfcBody, base64.RawURLEncoding.EncodeToString(body))
 	assert.Len(t, body, len(rfcPlain)+Overhead)
@@ -48,7 +49,10 @@ func TestEncryptInvalidInput(t *testing.T) {
 	off := append([]byte(nil), public...)
 	off[64] ^= 1
 	compressed := append([]byte{2}, public[1:33]...)
-	for name, bad := range map[string][]byte{"empty": nil, "not on the curve": off, "compressed": compressed, "infinity": {0}, "too long": append(append([]byte(nil), public...), 0)} {
+	for name, bad := range map[string][]byte{
+		"empty": nil, "not on the curve": off, "compressed": compressed, "infinity": {0},
+		"too long": append(append([]byte(nil), public...), 0),
+	} {
 		assert.ErrorIs(t, Check(bad, auth), ErrPublic, name)
 		_, err := Encrypt(nil, bad, auth, nil)
 		assert.ErrorIs(t, err, ErrPublic, name)
@@ -103,11 +107,14 @@ func TestParseKey(t *testing.T) {
 
 func TestTokenOverridesClaims(t *testing.T) {
 	now := time.Unix(1_700_000_000, 0)
-	token, _, err := Token(testKey(t), []Claim{{"aud", "https://push.example.com"}, {"exp", "never"}, {"sub", "me"}}, "xmpp:example.com", now)
+	token, _, err := Token(testKey(t), []Claim{
+		{"aud", "https://push.example.com"}, {"exp", "never"}, {"sub", "me"},
+	}, "xmpp:example.com", now)
 	require.NoError(t, err)
 	parts := strings.Split(token, ".")
 	require.Len(t, parts, 3)
-	assert.JSONEq(t, `{"aud":"https://push.example.com","exp":1700043200,"sub":"xmpp:example.com"}`, string(decode(t, parts[1])))
+	assert.JSONEq(t, `{"aud":"https://push.example.com","exp":1700043200,"sub":"xmpp:example.com"}`,
+		string(decode(t, parts[1])))
 	assert.JSONEq(t, `{"typ":"JWT","alg":"ES256"}`, string(decode(t, parts[0])))
 	assert.Len(t, decode(t, parts[2]), 64)
 }
@@ -127,7 +134,8 @@ func BenchmarkToken(b *testing.B) {
 	key := testKey(b)
 	b.ReportAllocs()
 	for b.Loop() {
-		if _, _, err := Token(key, []Claim{{"aud", "https://push.example.com"}}, "xmpp:example.com", time.Unix(0, 0)); err != nil {
+		if _, _, err := Token(key, []Claim{{"aud", "https://push.example.com"}}, "xmpp:example.com",
+			time.Unix(0, 0)); err != nil {
 			b.Fatal(err)
 		}
 	}

@@ -41,7 +41,8 @@ func FuzzRedact(f *testing.F) {
 		assert.True(t, utf8.ValidString(got))
 		assert.LessOrEqual(t, len(got), 200+len("…"))
 		assert.False(t, strings.ContainsFunc(got, func(r rune) bool { return !unicode.IsPrint(r) }))
-		if len(secret) >= secretRun && secret == oneLine(secret) && !strings.ContainsAny(secret, "[…]") {
+		if len(secret) >= secretRun && secret == oneLine(secret) &&
+			!strings.ContainsAny(secret, "[…]") {
 			assert.NotContains(t, got, secret)
 		}
 	})

@@ -15,7 +15,8 @@ func TestCut(t *testing.T) {
 		s    string
 		n    int
 		want string
-	}{{"abc", 3, "abc"}, {"abcd", 3, "abc…"}, {"aäb", 3, "aäb"[:3] + "…"}, {"aäb", 2, "a…"}, {"äb", 1, "…"}, {"\x80\x80\x80", 2, "…"}} {
+	}{{"abc", 3, "abc"}, {"abcd", 3, "abc…"}, {"aäb", 3, "aäb"[:3] + "…"}, {"aäb", 2, "a…"},
+		{"äb", 1, "…"}, {"\x80\x80\x80", 2, "…"}} {
 		assert.Equal(t, c.want, Cut(c.s, c.n), "%q", c.s)
 	}
 }
@@ -118,7 +119,9 @@ func FuzzHas(f *testing.F) {
 		if Has(text, word) {
 			assert.Contains(t, fold(text), fold(strings.TrimSpace(word)))
 		}
-		if trimmed := strings.TrimSpace(word); trimmed != "" && len(trimmed) <= 256 && !strings.ContainsAny(trimmed, ":@>\n") && utf8.ValidString(word) && !strings.HasPrefix(strings.ToLower(trimmed), "www.") &&
+		if trimmed := strings.TrimSpace(word); trimmed != "" && len(trimmed) <= 256 &&
+			!strings.ContainsAny(trimmed, ":@>\n") && utf8.ValidString(word) &&
+			!strings.HasPrefix(strings.ToLower(trimmed), "www.") &&
 			// A mark would change the space before it.
 			!unicode.IsMark([]rune(trimmed)[0]) && []rune(trimmed)[0] != '\u200d' {
 			assert.True(t, Has("so "+trimmed+" is", word), "%q", trimmed)
@@ -132,15 +135,18 @@ func fold(s string) string { return strings.ToUpper(strings.ToLower(strings.ToUp
 // BenchmarkHas measures a text with the maximum length that does not contain
 // the word.
 func BenchmarkHas(b *testing.B) {
-	for _, text := range []string{"But soft, what light through yonder window breaks. ", "juliets "} {
+	for _, text := range []string{
+		"But soft, what light through yonder window breaks. ", "juliets ",
+	} {
 		long := strings.Repeat(text, MaxText/len(text))
-		b.Run(fmt.Sprintf("bytes=%d/alike=%v", len(long), strings.Contains(text, "juliet")), func(b *testing.B) {
-			b.ReportAllocs()
-			for b.Loop() {
-				if Has(long, "juliet") {
-					b.Fatal("Has found a word that the text does not contain")
+		b.Run(fmt.Sprintf("bytes=%d/alike=%v", len(long), strings.Contains(text, "juliet")),
+			func(b *testing.B) {
+				b.ReportAllocs()
+				for b.Loop() {
+					if Has(long, "juliet") {
+						b.Fatal("Has found a word that the text does not contain")
+					}
 				}
-			}
-		})
+			})
 	}
 }

@@ -75,7 +75,8 @@ func TestPublishesThatFail(t *testing.T) {
 
 		var got metricdata.ResourceMetrics
 		require.NoError(t, reader.Collect(t.Context(), &got))
-		failures, sent, took := make(map[string]string), make(map[string]string), make(map[string]float64)
+		failures, sent, took := make(map[string]string), make(map[string]string),
+			make(map[string]float64)
 		value := func(set attribute.Set, key attribute.Key) string {
 			v, _ := set.Value(key)
 			return v.AsString()
@@ -84,21 +85,26 @@ func TestPublishesThatFail(t *testing.T) {
 			switch d := m.Data.(type) {
 			case metricdata.Sum[int64]:
 				for _, p := range d.DataPoints {
-					if service := value(p.Attributes, destination); m.Name == "messaging.client.sent.messages" {
+					if service := value(p.Attributes,
+						destination); m.Name == "messaging.client.sent.messages" {
 						sent[service] = value(p.Attributes, errorType)
 					}
 				}
 			case metricdata.Histogram[float64]:
 				for _, p := range d.DataPoints {
-					if service := value(p.Attributes, destination); m.Name == "messaging.client.operation.duration" {
+					if service := value(p.Attributes,
+						destination); m.Name == "messaging.client.operation.duration" {
 						failures[service] = value(p.Attributes, errorType)
 						took[service] = p.Sum / float64(p.Count)
 					}
 				}
 			}
 		}
-		assert.Equal(t, map[string]string{"dead.example": "timeout", "full.example": "transient", "good.example": ""}, failures)
-		assert.Greater(t, took["dead.example"], 5.0, "the duration must include the time without a reply")
+		assert.Equal(t, map[string]string{
+			"dead.example": "timeout", "full.example": "transient", "good.example": "",
+		}, failures)
+		assert.Greater(t, took["dead.example"], 5.0,
+			"the duration must include the time without a reply")
 		assert.Equal(t, 1.0, took["good.example"])
 		assert.Equal(t, failures, sent)
 

@@ -29,31 +29,36 @@ type instruments struct {
 	made map[string][2]string
 }
 
-func (m *instruments) Int64Counter(name string, o ...metric.Int64CounterOption) (metric.Int64Counter, error) {
+func (m *instruments) Int64Counter(name string,
+	o ...metric.Int64CounterOption) (metric.Int64Counter, error) {
 	c := metric.NewInt64CounterConfig(o...)
 	m.made[name] = [2]string{"counter", c.Unit()}
 	return m.Meter.Int64Counter(name, o...)
 }
 
-func (m *instruments) Float64Histogram(name string, o ...metric.Float64HistogramOption) (metric.Float64Histogram, error) {
+func (m *instruments) Float64Histogram(name string,
+	o ...metric.Float64HistogramOption) (metric.Float64Histogram, error) {
 	c := metric.NewFloat64HistogramConfig(o...)
 	m.made[name] = [2]string{"histogram", c.Unit()}
 	return m.Meter.Float64Histogram(name, o...)
 }
 
-func (m *instruments) Int64ObservableGauge(name string, o ...metric.Int64ObservableGaugeOption) (metric.Int64ObservableGauge, error) {
+func (m *instruments) Int64ObservableGauge(name string,
+	o ...metric.Int64ObservableGaugeOption) (metric.Int64ObservableGauge, error) {
 	c := metric.NewInt64ObservableGaugeConfig(o...)
 	m.made[name] = [2]string{"gauge", c.Unit()}
 	return m.Meter.Int64ObservableGauge(name, o...)
 }
 
-func (m *instruments) Float64ObservableGauge(name string, o ...metric.Float64ObservableGaugeOption) (metric.Float64ObservableGauge, error) {
+func (m *instruments) Float64ObservableGauge(name string,
+	o ...metric.Float64ObservableGaugeOption) (metric.Float64ObservableGauge, error) {
 	c := metric.NewFloat64ObservableGaugeConfig(o...)
 	m.made[name] = [2]string{"gauge", c.Unit()}
 	return m.Meter.Float64ObservableGauge(name, o...)
 }
 
-func (m *instruments) Int64ObservableCounter(name string, o ...metric.Int64ObservableCounterOption) (metric.Int64ObservableCounter, error) {
+func (m *instruments) Int64ObservableCounter(name string,
+	o ...metric.Int64ObservableCounterOption) (metric.Int64ObservableCounter, error) {
 	c := metric.NewInt64ObservableCounterConfig(o...)
 	m.made[name] = [2]string{"counter", c.Unit()}
 	return m.Meter.Int64ObservableCounter(name, o...)
@@ -74,7 +79,10 @@ func TestPage(t *testing.T) {
 	meter := &instruments{made: make(map[string][2]string)}
 	_, err = New(Config{Meter: meter})
 	require.NoError(t, err)
-	units := map[string]string{"s": "seconds", "By": "bytes", "1": "1", "{life}": "lives", "{reply}": "replies", "{publish}": "publishes"}
+	units := map[string]string{
+		"s": "seconds", "By": "bytes", "1": "1", "{life}": "lives", "{reply}": "replies",
+		"{publish}": "publishes",
+	}
 	for name, is := range meter.made {
 		r, ok := row(name)
 		if !assert.True(t, ok, "the page has no row for %s", name) {
@@ -97,14 +105,17 @@ func TestPage(t *testing.T) {
 	// attributes on the page.
 	synctest.Test(t, func(t *testing.T) {
 		reader := sdkmetric.NewManualReader()
-		tel, err := New(Config{Meter: sdkmetric.NewMeterProvider(sdkmetric.WithReader(reader)).Meter("push")})
+		tel, err := New(Config{
+			Meter: sdkmetric.NewMeterProvider(sdkmetric.WithReader(reader)).Meter("push"),
+		})
 		require.NoError(t, err)
 		store := push.NewMemoryStore()
 		rec, err := trace.NewRecorder(trace.RecorderConfig{Dir: t.TempDir()})
 		require.NoError(t, err)
 		history := pushhttp.NewHistory(pushhttp.HistoryConfig{})
 		e, err := push.New(push.Config{
-			Host: "example.com", Store: store, Unread: muddle{}, Observer: push.Observers(tel.Observer(), rec.Observer(), history.Observer()),
+			Host: "example.com", Store: store, Unread: muddle{},
+			Observer: push.Observers(tel.Observer(), rec.Observer(), history.Observer()),
 			Publisher: push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
 				if n.Node == "gone" {
 					return &push.ReplyError{Type: "cancel", Condition: "item-not-found"}
@@ -117,7 +128,11 @@ func TestPage(t *testing.T) {
 		tel.WatchRegistrations(store)
 		tel.WatchRecorder(rec)
 		tel.WatchHistory(history)
-		tel.WatchCluster(&someCluster{Node: "n0", Nodes: []string{"n0"}, Partitions: []cluster.Partition{{Owner: "n0", Owned: true, Phase: cluster.PhaseOwning}}})
+		tel.WatchCluster(&someCluster{
+			Node: "n0", Nodes: []string{"n0"}, Partitions: []cluster.Partition{
+				{Owner: "n0", Owned: true, Phase: cluster.PhaseOwning},
+			},
+		})
 		for _, ev := range []push.Event{
 			push.PushEnable{Session: push.SessionID{Account: "juliet@example.com"}, Key: push.Key{Service: "push.example.net", Node: "n"}},
 			push.PushEnable{Session: push.SessionID{Account: "juliet@example.com"}, Key: push.Key{Service: "push.example.net", Node: "gone"}},
@@ -128,7 +143,8 @@ func TestPage(t *testing.T) {
 			synctest.Wait()
 		}
 		// Called directly, because a Decision takes no virtual time.
-		tel.Observer().Decided(1, time.Now(), push.Ping{Account: "romeo@example.com"}, &push.Decision{}, time.Microsecond)
+		tel.Observer().Decided(1, time.Now(), push.Ping{Account: "romeo@example.com"},
+			&push.Decision{}, time.Microsecond)
 		var got metricdata.ResourceMetrics
 		for range 2 { // the first collection starts counting the registrations
 			require.NoError(t, reader.Collect(t.Context(), &got))

@@ -26,7 +26,10 @@ func TestTelemetry(t *testing.T) {
 		meters := sdkmetric.NewMeterProvider(sdkmetric.WithReader(reader))
 		spans := tracetest.NewSpanRecorder()
 		tracers := sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(spans))
-		tel, err := New(Config{Meter: meters.Meter("push"), Tracer: tracers.Tracer("push"), Services: []string{"push.example.net"}, MaxServices: 1})
+		tel, err := New(Config{
+			Meter: meters.Meter("push"), Tracer: tracers.Tracer("push"),
+			Services: []string{"push.example.net"}, MaxServices: 1,
+		})
 		require.NoError(t, err)
 		tries := 0
 		e, err := push.New(push.Config{
@@ -48,10 +51,15 @@ func TestTelemetry(t *testing.T) {
 		}
 		k := push.Key{Service: "push.example.net", Node: "secret node"}
 		raise(push.PushEnable{Session: push.SessionID{Account: juliet}, Key: k})
-		raise(push.Offline{Account: juliet, Stanza: push.Stanza{ID: "m1", Class: push.ClassImportant}})
+		raise(push.Offline{
+			Account: juliet, Stanza: push.Stanza{ID: "m1", Class: push.ClassImportant},
+		})
 		for i := range 20 {
 			a := fmt.Sprintf("user%d@example.com", i)
-			raise(push.PushEnable{Session: push.SessionID{Account: a}, Key: push.Key{Service: fmt.Sprintf("attacker%d.example", i)}})
+			raise(push.PushEnable{
+				Session: push.SessionID{Account: a},
+				Key:     push.Key{Service: fmt.Sprintf("attacker%d.example", i)},
+			})
 			raise(push.Ping{Account: a})
 		}
 
@@ -61,7 +69,8 @@ func TestTelemetry(t *testing.T) {
 		assert.Equal(t, "offline", cause.Name())
 		for _, publish := range []sdktrace.ReadOnlySpan{first, second} {
 			assert.Equal(t, "publish push.example.net", publish.Name())
-			assert.Equal(t, cause.SpanContext().TraceID(), publish.SpanContext().TraceID(), "the span of the publish is not in the trace of its event")
+			assert.Equal(t, cause.SpanContext().TraceID(), publish.SpanContext().TraceID(),
+				"the span of the publish is not in the trace of its event")
 			assert.Equal(t, cause.SpanContext().SpanID(), publish.Parent().SpanID())
 			require.Len(t, publish.Links(), 1)
 			assert.Equal(t, cause.SpanContext().SpanID(), publish.Links()[0].SpanContext.SpanID())
@@ -92,7 +101,8 @@ func TestTelemetry(t *testing.T) {
 		assert.Equal(t, int64(42), sums["push.events"])
 		assert.Equal(t, int64(22), sums["messaging.client.sent.messages"])
 		assert.Equal(t, int64(22), sums["push.replies"])
-		assert.LessOrEqual(t, series["messaging.client.operation.duration"], 4, "too many services have their own attribute")
+		assert.LessOrEqual(t, series["messaging.client.operation.duration"], 4,
+			"too many services have their own attribute")
 		assert.LessOrEqual(t, series["push.service.waiting"], 3)
 		assert.NotZero(t, series["push.service.waiting"])
 
@@ -115,15 +125,26 @@ func TestHandleParentSpan(t *testing.T) {
 		tracer := sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(spans)).Tracer("server")
 		tel, err := New(Config{Tracer: tracer})
 		require.NoError(t, err)
-		e, err := push.New(push.Config{Host: "example.com", Observer: tel.Observer(), Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })})
+		e, err := push.New(push.Config{
+			Host: "example.com", Observer: tel.Observer(),
+			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+				return nil
+			}),
+		})
 		require.NoError(t, err)
-		_, err = tel.Handle(t.Context(), e, push.PushEnable{Session: push.SessionID{Account: juliet}, Key: push.Key{Service: "push.example.net"}})
+		_, err = tel.Handle(t.Context(), e, push.PushEnable{
+			Session: push.SessionID{Account: juliet}, Key: push.Key{Service: "push.example.net"},
+		})
 		require.NoError(t, err)
 		ctx, route := tracer.Start(t.Context(), "route message")
-		d, err := tel.Handle(ctx, e, push.Offline{Account: juliet, Stanza: push.Stanza{ID: "m1", Class: push.ClassImportant}})
+		d, err := tel.Handle(ctx, e, push.Offline{
+			Account: juliet, Stanza: push.Stanza{ID: "m1", Class: push.ClassImportant},
+		})
 		require.NoError(t, err)
 		assert.True(t, d.Notifies())
-		_, err = tel.Handle(ctx, e, push.Offline{Account: juliet, Stanza: push.Stanza{ID: "m1", Class: push.ClassImportant}})
+		_, err = tel.Handle(ctx, e, push.Offline{
+			Account: juliet, Stanza: push.Stanza{ID: "m1", Class: push.ClassImportant},
+		})
 		require.NoError(t, err, "Handle for an event that notifies nobody")
 		route.End()
 		synctest.Wait()
@@ -137,7 +158,8 @@ func TestHandleParentSpan(t *testing.T) {
 		}
 		require.Contains(t, byName, "offline")
 		assert.Equal(t, route.SpanContext().SpanID(), byName["offline"].Parent().SpanID())
-		assert.Equal(t, byName["offline"].SpanContext().SpanID(), byName["publish other"].Parent().SpanID())
+		assert.Equal(t, byName["offline"].SpanContext().SpanID(),
+			byName["publish other"].Parent().SpanID())
 		assert.Empty(t, tel.parents)
 	})
 }
@@ -153,11 +175,18 @@ func TestNewWithoutMeterOrTracer(t *testing.T) {
 }
 
 func BenchmarkDecided(b *testing.B) {
-	tel, err := New(Config{Meter: sdkmetric.NewMeterProvider(sdkmetric.WithReader(sdkmetric.NewManualReader())).Meter("push")})
+	tel, err := New(Config{
+		Meter: sdkmetric.NewMeterProvider(sdkmetric.WithReader(sdkmetric.NewManualReader())).Meter(
+			"push"),
+	})
 	require.NoError(b, err)
 	o := tel.Observer()
 	var ev push.Event = push.ArchiveAdded{Account: juliet}
-	d := &push.Decision{Account: juliet, Verdicts: []push.Verdict{{Notify: true, Rule: push.RuleArchived, Reason: push.ReasonNoSession}}}
+	d := &push.Decision{
+		Account: juliet, Verdicts: []push.Verdict{
+			{Notify: true, Rule: push.RuleArchived, Reason: push.ReasonNoSession},
+		},
+	}
 	now := time.Now()
 	b.ReportAllocs()
 	for b.Loop() {

@@ -17,7 +17,12 @@ func TestUnusableEvents(t *testing.T) {
 	tracer := sdktrace.NewTracerProvider().Tracer("push")
 	tel, err := New(Config{Tracer: tracer})
 	require.NoError(t, err)
-	e, err := push.New(push.Config{Host: "example.com", Observer: tel.Observer(), Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })})
+	e, err := push.New(push.Config{
+		Host: "example.com", Observer: tel.Observer(),
+		Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+			return nil
+		}),
+	})
 	require.NoError(t, err)
 	defer e.Close(t.Context())
 	ctx, span := tracer.Start(t.Context(), "request")

@@ -52,9 +52,12 @@ func collect(t *testing.T, r sdkmetric.Reader) collected {
 				reason := push.ReasonSeen
 				series := m.Data.(metricdata.Gauge[int64]).DataPoints
 				require.Len(t, series, len(metrics.Reasons()))
-				require.True(t, slices.ContainsFunc(series, func(p metricdata.DataPoint[int64]) bool {
-					return p.Value == 1 && p.Attributes == attribute.NewSet(attribute.String("push.reason", reason.String()), attribute.String("push.text", reason.Sentence()))
-				}))
+				require.True(t,
+					slices.ContainsFunc(series, func(p metricdata.DataPoint[int64]) bool {
+						return p.Value == 1 &&
+							p.Attributes == attribute.NewSet(attribute.String("push.reason",
+								reason.String()), attribute.String("push.text", reason.Sentence()))
+					}))
 				continue
 			}
 			c.units[m.Name] = m.Unit
@@ -96,7 +99,10 @@ func (c *counter) Count(ctx context.Context) (push.RegistrationCounts, error) {
 func TestWhatWaitsAndWhatIsStored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		reader := sdkmetric.NewManualReader()
-		tel, err := New(Config{Meter: sdkmetric.NewMeterProvider(sdkmetric.WithReader(reader)).Meter("push"), Services: []string{"push.example.net"}})
+		tel, err := New(Config{
+			Meter:    sdkmetric.NewMeterProvider(sdkmetric.WithReader(reader)).Meter("push"),
+			Services: []string{"push.example.net"},
+		})
 		require.NoError(t, err)
 		store := &counter{MemoryStore: push.NewMemoryStore()}
 		rec, err := trace.NewRecorder(trace.RecorderConfig{Dir: t.TempDir()})
@@ -105,7 +111,8 @@ func TestWhatWaitsAndWhatIsStored(t *testing.T) {
 		var down atomic.Bool
 		down.Store(true)
 		e, err := push.New(push.Config{
-			Host: "example.com", Store: store, Observer: push.Observers(tel.Observer(), rec.Observer(), history.Observer()),
+			Host: "example.com", Store: store,
+			Observer: push.Observers(tel.Observer(), rec.Observer(), history.Observer()),
 			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
 				if down.Load() {
 					return &push.ReplyError{Type: "wait", Condition: "resource-constraint"}
@@ -115,7 +122,9 @@ func TestWhatWaitsAndWhatIsStored(t *testing.T) {
 		})
 		require.NoError(t, err)
 		tel.Watch(e)
-		assert.Contains(t, collect(t, reader).values, "push.service.oldest_waiting push.example.net", "the metric must exist before the first notification, for alerts")
+		assert.Contains(t, collect(t, reader).values,
+			"push.service.oldest_waiting push.example.net",
+			"the metric must exist before the first notification, for alerts")
 		tel.WatchRegistrations(store)
 		tel.WatchRecorder(rec)
 		tel.WatchHistory(history)
@@ -131,7 +140,8 @@ func TestWhatWaitsAndWhatIsStored(t *testing.T) {
 		synctest.Wait()
 		got := collect(t, reader)
 		assert.Equal(t, 30.0, got.values["push.service.oldest_waiting push.example.net"])
-		assert.NotContains(t, got.values, "push.registrations untried", "the first collection only starts counting the registrations")
+		assert.NotContains(t, got.values, "push.registrations untried",
+			"the first collection only starts counting the registrations")
 		synctest.Wait()
 		got, began := collect(t, reader), time.Now()
 		assert.Equal(t, 2.0, got.values["push.registrations untried"])
@@ -143,8 +153,10 @@ func TestWhatWaitsAndWhatIsStored(t *testing.T) {
 		collect(t, reader)
 		synctest.Wait()
 		got = collect(t, reader)
-		assert.Equal(t, 2.0, got.values["push.registrations untried"], "the last count must remain if the Store fails")
-		assert.Equal(t, float64(began.Unix()), got.values["push.registration.counted"], "the time of the last count must remain if the Store fails")
+		assert.Equal(t, 2.0, got.values["push.registrations untried"],
+			"the last count must remain if the Store fails")
+		assert.Equal(t, float64(began.Unix()), got.values["push.registration.counted"],
+			"the time of the last count must remain if the Store fails")
 
 		store.fails.Store(false)
 		time.Sleep(5 * time.Minute)
@@ -152,7 +164,9 @@ func TestWhatWaitsAndWhatIsStored(t *testing.T) {
 		synctest.Wait()
 		got = collect(t, reader)
 		assert.Zero(t, got.values["push.service.oldest_waiting push.example.net"])
-		for state, n := range map[string]float64{"enabled": 1, "untried": 1, "failing": 0, "disabled": 0} {
+		for state, n := range map[string]float64{
+			"enabled": 1, "untried": 1, "failing": 0, "disabled": 0,
+		} {
 			assert.Contains(t, got.values, "push.registrations "+state)
 			assert.Equal(t, n, got.values["push.registrations "+state], state)
 		}
@@ -162,8 +176,10 @@ func TestWhatWaitsAndWhatIsStored(t *testing.T) {
 		assert.Equal(t, float64(history.Reach().Lines), got.values["push.history.lines"])
 		assert.Positive(t, got.values["push.history.lines"])
 		for name, unit := range map[string]string{
-			"push.service.oldest_waiting": "s", "push.registrations": "{registration}", "push.registration.counted": "s",
-			"push.recorder.lines": "{line}", "push.recorder.failing": "1", "push.history.reach": "s", "push.history.lines": "{line}",
+			"push.service.oldest_waiting": "s", "push.registrations": "{registration}",
+			"push.registration.counted": "s",
+			"push.recorder.lines":       "{line}", "push.recorder.failing": "1",
+			"push.history.reach": "s", "push.history.lines": "{line}",
 		} {
 			assert.Equal(t, unit, got.units[name], name)
 		}
@@ -179,12 +195,15 @@ func (r *recorder) Stats() trace.RecorderStats { return trace.RecorderStats(*r) 
 
 func TestRecorderLosses(t *testing.T) {
 	reader := sdkmetric.NewManualReader()
-	tel, err := New(Config{Meter: sdkmetric.NewMeterProvider(sdkmetric.WithReader(reader)).Meter("push")})
+	tel, err := New(Config{
+		Meter: sdkmetric.NewMeterProvider(sdkmetric.WithReader(reader)).Meter("push"),
+	})
 	require.NoError(t, err)
 	tel.WatchRecorder(&recorder{Lines: 7, Dropped: 3, Unreadable: 2, Failing: true})
 	got := collect(t, reader)
 	assert.Equal(t, map[string]float64{
-		"push.recorder.lines written": 7, "push.recorder.lines lost": 3, "push.recorder.lines unreadable": 2, "push.recorder.failing": 1,
+		"push.recorder.lines written": 7, "push.recorder.lines lost": 3,
+		"push.recorder.lines unreadable": 2, "push.recorder.failing": 1,
 	}, got.values, "want only the metrics of the recorder")
 	assert.True(t, got.sums["push.recorder.lines"])
 	tel.WatchRecorder(&recorder{Lines: 8, Dropped: 3, Unreadable: 2})
@@ -202,12 +221,24 @@ func (muddle) Unread(context.Context, string) (int, error) { panic("not there") 
 func TestHostsCode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		reader := sdkmetric.NewManualReader()
-		tel, err := New(Config{Meter: sdkmetric.NewMeterProvider(sdkmetric.WithReader(reader)).Meter("push")})
+		tel, err := New(Config{
+			Meter: sdkmetric.NewMeterProvider(sdkmetric.WithReader(reader)).Meter("push"),
+		})
 		require.NoError(t, err)
-		e, err := push.New(push.Config{Host: "example.com", Unread: muddle{}, Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })})
+		e, err := push.New(push.Config{
+			Host: "example.com", Unread: muddle{},
+			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+				return nil
+			}),
+		})
 		require.NoError(t, err)
 		tel.Watch(e)
-		for _, ev := range []push.Event{push.PushEnable{Session: push.SessionID{Account: juliet}, Key: push.Key{Service: "push.example.net"}}, push.Ping{Account: juliet}} {
+		for _, ev := range []push.Event{
+			push.PushEnable{
+				Session: push.SessionID{Account: juliet},
+				Key:     push.Key{Service: "push.example.net"},
+			}, push.Ping{Account: juliet},
+		} {
 			_, err := e.Handle(t.Context(), ev)
 			require.NoError(t, err)
 		}

@@ -19,11 +19,16 @@ import (
 // TestSourcesThatFail watches sources that panic or hang.
 func TestSourcesThatFail(t *testing.T) {
 	watchtest.Run(t, map[string]string{
-		"Services": "push.service.in_flight", "Waiting": "push.service.in_flight", "Hooks": "push.hook.hanging",
-		"Stats": "push.recorder.failing", "Reach": "push.history.lines", "Status": "push.cluster.nodes", "Count": "push.registrations",
+		"Services": "push.service.in_flight", "Waiting": "push.service.in_flight",
+		"Hooks": "push.hook.hanging",
+		"Stats": "push.recorder.failing", "Reach": "push.history.lines",
+		"Status": "push.cluster.nodes", "Count": "push.registrations",
 	}, func(t *testing.T, s *watchtest.Source) func() []string {
 		reader := sdkmetric.NewManualReader()
-		tel, err := New(Config{Meter: sdkmetric.NewMeterProvider(sdkmetric.WithReader(reader)).Meter("push"), Services: []string{"Push.Example.net"}})
+		tel, err := New(Config{
+			Meter:    sdkmetric.NewMeterProvider(sdkmetric.WithReader(reader)).Meter("push"),
+			Services: []string{"Push.Example.net"},
+		})
 		require.NoError(t, err)
 		tel.Watch(s)
 		tel.WatchRecorder(s)
@@ -50,7 +55,12 @@ func TestConfig(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		e, err := push.New(push.Config{Host: "example.com", Observer: tel.Observer(), Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })})
+		e, err := push.New(push.Config{
+			Host: "example.com", Observer: tel.Observer(),
+			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+				return nil
+			}),
+		})
 		require.NoError(t, err)
 		tel.Watch(e)
 		_, err = tel.Handle(t.Context(), e, push.Ping{Account: juliet})
@@ -71,7 +81,8 @@ type stuckTracer struct {
 	stuck, free chan struct{}
 }
 
-func (s stuckTracer) Start(ctx context.Context, name string, o ...trace.SpanStartOption) (context.Context, trace.Span) {
+func (s stuckTracer) Start(ctx context.Context, name string,
+	o ...trace.SpanStartOption) (context.Context, trace.Span) {
 	if name == s.name {
 		close(s.stuck)
 		<-s.free
@@ -83,12 +94,25 @@ func (s stuckTracer) Start(ctx context.Context, name string, o ...trace.SpanStar
 // accounts must not wait.
 func TestTracerThatHangs(t *testing.T) {
 	stuck, free := make(chan struct{}), make(chan struct{})
-	tel, err := New(Config{Services: []string{"stuck.example"}, Tracer: stuckTracer{sdktrace.NewTracerProvider().Tracer("push"), "publish stuck.example", stuck, free}})
+	tel, err := New(Config{
+		Services: []string{"stuck.example"}, Tracer: stuckTracer{
+			sdktrace.NewTracerProvider().Tracer("push"), "publish stuck.example", stuck, free,
+		},
+	})
 	require.NoError(t, err)
-	e, err := push.New(push.Config{Host: "example.com", Observer: tel.Observer(), Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })})
+	e, err := push.New(push.Config{
+		Host: "example.com", Observer: tel.Observer(),
+		Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+			return nil
+		}),
+	})
 	require.NoError(t, err)
 	ping := func(account, service string) {
-		for _, ev := range []push.Event{push.PushEnable{Session: push.SessionID{Account: account}, Key: push.Key{Service: service}}, push.Ping{Account: account}} {
+		for _, ev := range []push.Event{
+			push.PushEnable{
+				Session: push.SessionID{Account: account}, Key: push.Key{Service: service},
+			}, push.Ping{Account: account},
+		} {
 			_, err := e.Handle(t.Context(), ev)
 			require.NoError(t, err)
 		}
@@ -97,7 +121,8 @@ func TestTracerThatHangs(t *testing.T) {
 	<-stuck
 	began := time.Now()
 	ping("romeo@example.com", "push.example.net")
-	require.Less(t, time.Since(began), 4*time.Second, "an event of another account waited for the Tracer")
+	require.Less(t, time.Since(began), 4*time.Second,
+		"an event of another account waited for the Tracer")
 	close(free)
 	require.NoError(t, e.Close(t.Context()))
 }

@@ -80,7 +80,8 @@ var clusterFaults = []struct {
 		st.Refused = int64(after/(2*time.Minute)) * 3
 	},
 	rings: map[time.Duration][]string{
-		30 * time.Minute: {"PushClusterRefusing"}, 31 * time.Minute: {"PushClusterRefusing"}, 33 * time.Minute: {"PushClusterRefusing"}, 55 * time.Minute: nil,
+		30 * time.Minute: {"PushClusterRefusing"}, 31 * time.Minute: {"PushClusterRefusing"},
+		33 * time.Minute: {"PushClusterRefusing"}, 55 * time.Minute: nil,
 	},
 }, {
 	name: "a node is too slow", lasts: 10 * time.Minute,
@@ -108,7 +109,9 @@ var clusterFaults = []struct {
 	rings: map[time.Duration][]string{5 * time.Minute: {"PushClusterCopyLate"}, 11 * time.Minute: nil},
 }, {
 	name: "somebody has edited the log in NATS", lasts: 10 * time.Minute,
-	wrong: func(_ int, _ time.Duration, st *cluster.Status) { st.Edited = []string{"retention is not limits"} },
+	wrong: func(_ int, _ time.Duration, st *cluster.Status) {
+		st.Edited = []string{"retention is not limits"}
+	},
 	rings: map[time.Duration][]string{2 * time.Minute: {"PushClusterEdited"}, 11 * time.Minute: nil},
 }, {
 	name: "a node was disconnected and cannot report its decisions", lasts: 15 * time.Minute,
@@ -152,7 +155,8 @@ func TestClusterAlerts(t *testing.T) {
 				}
 				series := make(map[string][]string)
 				rings := delayed(f.rings, way.normal)
-				for scrape := range int(slices.Max(slices.Collect(maps.Keys(rings)))/way.scrape) + 1 {
+				for scrape := range int(slices.Max(slices.Collect(maps.Keys(rings)))/way.scrape) +
+					1 {
 					running := time.Duration(scrape)*way.scrape + way.scrape/2
 					after := running - way.normal
 					wrong := f.wrong != nil && after >= 0
@@ -161,7 +165,12 @@ func TestClusterAlerts(t *testing.T) {
 						if f.gone != 0 && i == f.gone && wrong && !over {
 							continue
 						}
-						st := cluster.Status{Node: fmt.Sprint("n", i), Nodes: []string{"n0", "n1", "n2"}, Version: 1, Copies: 3, Lives: 1, Accepted: int64(scrape), Behind: running < 10*time.Second, Partitions: make([]cluster.Partition, 64)}
+						st := cluster.Status{
+							Node: fmt.Sprint("n", i), Nodes: []string{"n0", "n1", "n2"}, Version: 1,
+							Copies: 3, Lives: 1, Accepted: int64(scrape),
+							Behind:     running < 10*time.Second,
+							Partitions: make([]cluster.Partition, 64),
+						}
 						own(&st, func(p int) bool { return p%3 == i && running > 10*time.Second })
 						if over { // counters keep their values
 							was := st
@@ -189,7 +198,9 @@ func TestAlertsHaveFaults(t *testing.T) {
 		fired := make(map[string]bool)
 		for _, at := range slices.Sorted(maps.Keys(rings)) {
 			for name := range fired {
-				over[name] = over[name] || !slices.ContainsFunc(rings[at], func(a string) bool { return strings.HasPrefix(a+" ", name+" ") })
+				over[name] = over[name] || !slices.ContainsFunc(rings[at], func(a string) bool {
+					return strings.HasPrefix(a+" ", name+" ")
+				})
 			}
 			for _, a := range rings[at] {
 				name, _, _ := strings.Cut(a, " ")

@@ -24,7 +24,8 @@ func TestCluster(t *testing.T) {
 	require.NoError(t, reg.Register(m))
 	assert.Zero(t, testutil.CollectAndCount(m, "push_cluster_nodes", "push_cluster_events_total"))
 	m.WatchCluster(&someCluster{
-		Node: "n0", Nodes: []string{"n0", "n1"}, Missing: []string{"n2"}, Version: 1, Accepted: 7, Refused: 2, Alone: 1, Unreported: 1, Resent: 3, Lives: 4, Behind: true,
+		Node: "n0", Nodes: []string{"n0", "n1"}, Missing: []string{"n2"}, Version: 1, Accepted: 7,
+		Refused: 2, Alone: 1, Unreported: 1, Resent: 3, Lives: 4, Behind: true,
 		Partitions: []cluster.Partition{
 			{Owner: "n0", Owned: true, Phase: cluster.PhaseOwning, Lag: 9, Takeovers: 2, TakenIn: 1500 * time.Millisecond, InFlight: 1},
 			{Owner: "n0", Owned: true, Phase: cluster.PhaseOwning, Lag: 4, Takeovers: 1},
@@ -36,7 +37,8 @@ func TestCluster(t *testing.T) {
 	problems, err := testutil.GatherAndLint(reg)
 	require.NoError(t, err)
 	assert.Empty(t, problems)
-	require.NoError(t, testutil.GatherAndCompare(reg, strings.NewReader(`# HELP push_cluster_partitions Partitions at this node: owned, taking (being taken over), stuck (with something that it cannot read).
+	require.NoError(t,
+		testutil.GatherAndCompare(reg, strings.NewReader(`# HELP push_cluster_partitions Partitions at this node: owned, taking (being taken over), stuck (with something that it cannot read).
 # TYPE push_cluster_partitions gauge
 push_cluster_partitions{state="owned"} 2
 push_cluster_partitions{state="stuck"} 1
@@ -50,6 +52,7 @@ push_cluster_takeovers_total 3
 # HELP push_cluster_takeover_seconds How long the slowest recent takeover of a partition took.
 # TYPE push_cluster_takeover_seconds gauge
 push_cluster_takeover_seconds 1.5
-`), "push_cluster_partitions", "push_cluster_lag_messages", "push_cluster_takeovers_total", "push_cluster_takeover_seconds"))
+`), "push_cluster_partitions", "push_cluster_lag_messages", "push_cluster_takeovers_total",
+			"push_cluster_takeover_seconds"))
 	assert.Equal(t, 6, testutil.CollectAndCount(m, "push_cluster_events_total"))
 }

@@ -62,7 +62,9 @@ type fault struct {
 
 const pushService = "push.example.net"
 
-func refusal(typ, condition string) error { return &push.ReplyError{Type: typ, Condition: condition} }
+func refusal(typ, condition string) error {
+	return &push.ReplyError{Type: typ, Condition: condition}
+}
 
 func always(err error) func(*push.Notification) error {
 	return func(*push.Notification) error { return err }
@@ -114,7 +116,9 @@ var faults = []fault{{
 }, {
 	name:    "the push service of one user does not exist, that of another refuses the server",
 	devices: 50, always: true,
-	service: func(i int) string { return []string{"typo.example", "strict.example", pushService}[min(i, 2)] },
+	service: func(i int) string {
+		return []string{"typo.example", "strict.example", pushService}[min(i, 2)]
+	},
 	publish: func(n *push.Notification) error {
 		switch n.Service {
 		case "typo.example":
@@ -142,7 +146,10 @@ var faults = []fault{{
 }, {
 	name:    "a push service is slow",
 	devices: 30,
-	publish: func(*push.Notification) error { time.Sleep(15 * time.Second); return nil }, lasts: 41 * time.Minute,
+	publish: func(*push.Notification) error {
+		time.Sleep(15 * time.Second)
+		return nil
+	}, lasts: 41 * time.Minute,
 	rings: map[time.Duration][]string{40 * time.Minute: {deliverySlow}, time.Hour: nil},
 }, {
 	name:    "a push service has a temporary error for one device",
@@ -240,7 +247,9 @@ func TestAlerts(t *testing.T) {
 			t.Run(way.name+"/"+f.name, func(t *testing.T) {
 				var series map[string][]string
 				rings := delayed(f.rings, way.normal)
-				synctest.Test(t, func(t *testing.T) { series = f.run(t, r.used, way.normal, way.scrape) })
+				synctest.Test(t, func(t *testing.T) {
+					series = f.run(t, r.used, way.normal, way.scrape)
+				})
 				r.rings(t, series, way.scrape, rings)
 			})
 		}
@@ -280,16 +289,20 @@ func ringing(t *testing.T) (r alertRules) {
 }
 
 // rings checks that exactly the given alerts fire at each time.
-func (r *alertRules) rings(t *testing.T, series map[string][]string, every time.Duration, rings map[time.Duration][]string) {
+func (r *alertRules) rings(t *testing.T, series map[string][]string, every time.Duration,
+	rings map[time.Duration][]string) {
 	t.Helper()
 	var test strings.Builder
-	fmt.Fprintf(&test, "rule_files: [%s]\nevaluation_interval: %v\ntests:\n- interval: %v\n  input_series:\n", r.file, every, every)
+	fmt.Fprintf(&test,
+		"rule_files: [%s]\nevaluation_interval: %v\ntests:\n- interval: %v\n  input_series:\n",
+		r.file, every, every)
 	for s, values := range series {
 		fmt.Fprintf(&test, "  - {series: '%s', values: '%s'}\n", s, strings.Join(values, " "))
 	}
 	fmt.Fprint(&test, "  promql_expr_test:\n")
 	for at, alerts := range rings {
-		fmt.Fprintf(&test, "  - expr: 'max by (alertname, service) (ALERTS{alertstate=\"firing\"})'\n    eval_time: %s\n    exp_samples:\n", at)
+		fmt.Fprintf(&test,
+			"  - expr: 'max by (alertname, service) (ALERTS{alertstate=\"firing\"})'\n    eval_time: %s\n    exp_samples:\n", at)
 		for _, a := range alerts {
 			name, service, _ := strings.Cut(a, " ")
 			labels := fmt.Sprintf(`alertname="%s"`, name)
@@ -308,7 +321,8 @@ func (r *alertRules) rings(t *testing.T, series map[string][]string, every time.
 
 // run runs a server. The fault begins after the time normal. run returns the
 // series that the server exports, with a value for each scrape.
-func (f *fault) run(t *testing.T, used map[string]bool, normal, every time.Duration) map[string][]string {
+func (f *fault) run(t *testing.T, used map[string]bool,
+	normal, every time.Duration) map[string][]string {
 	begins := time.Now().Add(normal)
 	until := normal + slices.Max(slices.Collect(maps.Keys(f.rings)))
 	now := func() bool {
@@ -322,16 +336,21 @@ func (f *fault) run(t *testing.T, used map[string]bool, normal, every time.Durat
 		if f.service != nil {
 			service = f.service(i)
 		}
-		r := push.Registration{Account: user(i), Key: push.Key{Service: service, Node: "n"}, Enabled: time.Now(), Health: push.Health{Succeeded: time.Now()}}
+		r := push.Registration{
+			Account: user(i), Key: push.Key{Service: service, Node: "n"}, Enabled: time.Now(),
+			Health: push.Health{Succeeded: time.Now()},
+		}
 		_, err := memory.Enable(t.Context(), r, 0)
 		require.NoError(t, err)
 	}
-	e, err := push.New(push.Config{Host: "example.com", Store: away{memory, f, now}, Observer: m.Observer(), Policy: push.Policy{Grace: 3 * time.Minute}, Publisher: push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
-		if f.publish != nil && now() {
-			return f.publish(n)
-		}
-		return nil
-	})})
+	e, err := push.New(push.Config{Host: "example.com", Store: away{memory, f, now},
+		Observer: m.Observer(), Policy: push.Policy{Grace: 3 * time.Minute},
+		Publisher: push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
+			if f.publish != nil && now() {
+				return f.publish(n)
+			}
+			return nil
+		})})
 	require.NoError(t, err)
 	m.Watch(e)
 	m.WatchRegistrations(memory)
@@ -403,7 +422,8 @@ func (f *fault) useLaptops(t *testing.T, e *push.Engine, minute int) {
 
 // gather adds a server's current metrics to series. It omits metrics that the
 // rules do not use.
-func gather(t *testing.T, reg prometheus.Gatherer, instance string, used map[string]bool, series map[string][]string, scrape int) {
+func gather(t *testing.T, reg prometheus.Gatherer, instance string, used map[string]bool,
+	series map[string][]string, scrape int) {
 	families, err := reg.Gather()
 	require.NoError(t, err)
 	for _, family := range families {
@@ -433,11 +453,17 @@ func samples(name, instance string, m *dto.Metric) map[string]string {
 	}
 	h := m.Histogram
 	if h == nil {
-		return map[string]string{with(""): fmt.Sprint(m.GetGauge().GetValue() + m.GetCounter().GetValue())}
+		return map[string]string{
+			with(""): fmt.Sprint(m.GetGauge().GetValue() + m.GetCounter().GetValue()),
+		}
 	}
-	all := map[string]string{with("_count"): fmt.Sprint(h.GetSampleCount()), with("_bucket", `le="+Inf"`): fmt.Sprint(h.GetSampleCount())}
+	all := map[string]string{
+		with("_count"):               fmt.Sprint(h.GetSampleCount()),
+		with("_bucket", `le="+Inf"`): fmt.Sprint(h.GetSampleCount()),
+	}
 	for _, b := range h.Bucket {
-		all[with("_bucket", fmt.Sprintf(`le="%v"`, b.GetUpperBound()))] = fmt.Sprint(b.GetCumulativeCount())
+		all[with("_bucket",
+			fmt.Sprintf(`le="%v"`, b.GetUpperBound()))] = fmt.Sprint(b.GetCumulativeCount())
 	}
 	return all
 }

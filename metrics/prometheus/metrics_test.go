@@ -52,7 +52,10 @@ func TestMetrics(t *testing.T) {
 			raise(push.Ping{Account: a})
 			raise(push.Ping{Account: a})
 		}
-		raise(push.PushEnable{Session: push.SessionID{Account: juliet}, Key: push.Key{Service: "push.example.net", Node: "n"}})
+		raise(push.PushEnable{
+			Session: push.SessionID{Account: juliet},
+			Key:     push.Key{Service: "push.example.net", Node: "n"},
+		})
 		raise(push.Offline{Account: juliet, Stanza: push.Stanza{ID: "m1", Class: push.ClassUrgent}})
 		raise(push.Offline{Account: juliet, Stanza: push.Stanza{ID: "m2", Class: push.ClassUrgent}})
 		time.Sleep(time.Second)
@@ -70,10 +73,14 @@ func TestMetrics(t *testing.T) {
 		assert.Equal(t, 1.0, get(m.changes.WithLabelValues("disabled", "errors")))
 		assert.Equal(t, 1.0, get(m.decisions.WithLabelValues("no", "enabled", "disabled")))
 		assert.Equal(t, 1.0, get(m.drops.WithLabelValues("rejected")))
-		assert.LessOrEqual(t, testutil.CollectAndCount(m, "push_service_waiting"), 4, "too many services have their own label")
-		assert.LessOrEqual(t, testutil.CollectAndCount(m.replies), 4*8, "too many series of replies")
-		assert.Equal(t, 3, testutil.CollectAndCount(m.latency), "want one series for each of two services, and one for all others")
-		require.NoError(t, testutil.GatherAndCompare(reg, strings.NewReader(`# HELP push_service_oldest_waiting_seconds Age of the oldest waiting notification; 0 if there is none.
+		assert.LessOrEqual(t, testutil.CollectAndCount(m, "push_service_waiting"), 4,
+			"too many services have their own label")
+		assert.LessOrEqual(t, testutil.CollectAndCount(m.replies), 4*8,
+			"too many series of replies")
+		assert.Equal(t, 3, testutil.CollectAndCount(m.latency),
+			"want one series for each of two services, and one for all others")
+		require.NoError(t,
+			testutil.GatherAndCompare(reg, strings.NewReader(`# HELP push_service_oldest_waiting_seconds Age of the oldest waiting notification; 0 if there is none.
 # TYPE push_service_oldest_waiting_seconds gauge
 push_service_oldest_waiting_seconds{service="push.example.net"} 0
 push_service_oldest_waiting_seconds{service="attacker0.example"} 0
@@ -103,7 +110,8 @@ func TestWhatWaitsAndWhatIsStored(t *testing.T) {
 		var down atomic.Bool
 		down.Store(true)
 		e, err := push.New(push.Config{
-			Host: "example.com", Store: store, Observer: push.Observers(m.Observer(), rec.Observer(), history.Observer()),
+			Host: "example.com", Store: store,
+			Observer: push.Observers(m.Observer(), rec.Observer(), history.Observer()),
 			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
 				if down.Load() {
 					return &push.ReplyError{Type: "wait", Condition: "resource-constraint"}
@@ -139,7 +147,8 @@ func TestWhatWaitsAndWhatIsStored(t *testing.T) {
 						match = match && (len(labels) == 0 || l.GetValue() == labels[0])
 					}
 					if match {
-						return s.GetGauge().GetValue() + s.GetCounter().GetValue() + float64(s.GetHistogram().GetSampleCount())
+						return s.GetGauge().GetValue() + s.GetCounter().GetValue() +
+							float64(s.GetHistogram().GetSampleCount())
 					}
 				}
 			}
@@ -174,15 +183,26 @@ func (muddle) Unread(context.Context, string) (int, error) { panic("not there") 
 func TestHostsCode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := New(Config{})
-		e, err := push.New(push.Config{Host: "example.com", Unread: muddle{}, Observer: m.Observer(), Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })})
+		e, err := push.New(push.Config{
+			Host: "example.com", Unread: muddle{}, Observer: m.Observer(),
+			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+				return nil
+			}),
+		})
 		require.NoError(t, err)
 		m.Watch(e)
-		for _, ev := range []push.Event{push.PushEnable{Session: push.SessionID{Account: juliet}, Key: push.Key{Service: "push.example.net"}}, push.Ping{Account: juliet}} {
+		for _, ev := range []push.Event{
+			push.PushEnable{
+				Session: push.SessionID{Account: juliet},
+				Key:     push.Key{Service: "push.example.net"},
+			}, push.Ping{Account: juliet},
+		} {
 			_, err := e.Handle(t.Context(), ev)
 			require.NoError(t, err)
 		}
 		synctest.Wait()
-		assert.NoError(t, testutil.CollectAndCompare(m, strings.NewReader(`# HELP push_hook_faults_total Faults of the server's own functions: panics, calls that took too long, and calls not made because others hang.
+		assert.NoError(t,
+			testutil.CollectAndCompare(m, strings.NewReader(`# HELP push_hook_faults_total Faults of the server's own functions: panics, calls that took too long, and calls not made because others hang.
 # TYPE push_hook_faults_total counter
 push_hook_faults_total{hook="UnreadCounter.Unread",kind="overrun"} 0
 push_hook_faults_total{hook="UnreadCounter.Unread",kind="panic"} 1
@@ -232,10 +252,14 @@ func TestDashboardClusterMetrics(t *testing.T) {
 	}
 	for name := range exported(t) {
 		switch name {
-		case "push_cluster_version", "push_cluster_in_flight", "push_cluster_snapshots_total", // shown by the page of pushhttp
-			"push_cluster_takeover_seconds_bucket", "push_cluster_takeover_seconds_count", "push_cluster_refusing_seconds_bucket", "push_cluster_refusing_seconds_count": // no histograms
+		case "push_cluster_version", "push_cluster_in_flight", "push_cluster_snapshots_total",
+			// Shown by the page of pushhttp.
+			// No histograms.
+			"push_cluster_takeover_seconds_bucket", "push_cluster_takeover_seconds_count",
+			"push_cluster_refusing_seconds_bucket", "push_cluster_refusing_seconds_count":
 		default:
-			assert.True(t, on[name] || !strings.HasPrefix(name, "push_cluster_"), "no panel of the dashboard shows %s", name)
+			assert.True(t, on[name] || !strings.HasPrefix(name, "push_cluster_"),
+				"no panel of the dashboard shows %s", name)
 		}
 	}
 }
@@ -309,7 +333,8 @@ func TestPromtool(t *testing.T) {
 	for i, p := range board.Panels {
 		require.NotEmpty(t, p.Targets, p.Title)
 		for j, target := range p.Targets {
-			expr := strings.NewReplacer("$__rate_interval", "5m", "$service", ".*").Replace(target.Expr)
+			expr := strings.NewReplacer("$__rate_interval", "5m", "$service",
+				".*").Replace(target.Expr)
 			quoted, err := json.Marshal(expr)
 			require.NoError(t, err)
 			rules += fmt.Sprintf("  - record: panel:%d:%d\n    expr: %s\n", i, j, quoted)
@@ -325,7 +350,11 @@ func TestPromtool(t *testing.T) {
 func BenchmarkDecided(b *testing.B) {
 	o := New(Config{}).Observer()
 	var ev push.Event = push.ArchiveAdded{Account: juliet}
-	d := &push.Decision{Account: juliet, Verdicts: []push.Verdict{{Notify: true, Rule: push.RuleArchived, Reason: push.ReasonNoSession}}}
+	d := &push.Decision{
+		Account: juliet, Verdicts: []push.Verdict{
+			{Notify: true, Rule: push.RuleArchived, Reason: push.ReasonNoSession},
+		},
+	}
 	now := time.Now()
 	b.ReportAllocs()
 	for b.Loop() {
@@ -348,25 +377,41 @@ func BenchmarkPublished(b *testing.B) {
 // archived message for an account whose device is connected and not notified.
 func BenchmarkHandle(b *testing.B) {
 	for name, observer := range map[string]func() *push.Observer{
-		"watch=off":     func() *push.Observer { return nil },
-		"watch=history": func() *push.Observer { return pushhttp.NewHistory(pushhttp.HistoryConfig{}).Observer() },
+		"watch=off": func() *push.Observer { return nil },
+		"watch=history": func() *push.Observer {
+			return pushhttp.NewHistory(pushhttp.HistoryConfig{}).Observer()
+		},
 		"watch=metrics": func() *push.Observer { return New(Config{}).Observer() },
 		"watch=history+metrics": func() *push.Observer {
-			return push.Observers(pushhttp.NewHistory(pushhttp.HistoryConfig{}).Observer(), New(Config{}).Observer())
+			return push.Observers(pushhttp.NewHistory(pushhttp.HistoryConfig{}).Observer(),
+				New(Config{}).Observer())
 		},
 		"watch=something-trivial": func() *push.Observer {
-			return &push.Observer{Decided: func(uint64, time.Time, push.Event, *push.Decision, time.Duration) {}}
+			return &push.Observer{
+				Decided: func(uint64, time.Time, push.Event, *push.Decision, time.Duration) {},
+			}
 		},
 	} {
 		b.Run(name, func(b *testing.B) {
-			e, err := push.New(push.Config{Host: "example.com", Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil }), Observer: observer()})
+			e, err := push.New(push.Config{
+				Host: "example.com",
+				Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+					return nil
+				}), Observer: observer(),
+			})
 			require.NoError(b, err)
 			s := push.SessionID{Account: juliet, ID: "s1"}
 			_, err = e.Handle(b.Context(), push.SessionOpen{Session: s, JID: juliet + "/x"})
 			require.NoError(b, err)
-			_, err = e.Handle(b.Context(), push.PushEnable{Session: s, Key: push.Key{Service: "push.example.net", Node: "n"}})
+			_, err = e.Handle(b.Context(),
+				push.PushEnable{Session: s, Key: push.Key{Service: "push.example.net", Node: "n"}})
 			require.NoError(b, err)
-			ev := push.ArchiveAdded{Account: juliet, Stanza: push.Stanza{ID: "m1", From: "romeo@example.net", To: juliet, Body: "text", Class: push.ClassImportant}}
+			ev := push.ArchiveAdded{
+				Account: juliet, Stanza: push.Stanza{
+					ID: "m1", From: "romeo@example.net", To: juliet, Body: "text",
+					Class: push.ClassImportant,
+				},
+			}
 			var d push.Decision
 			b.ReportAllocs()
 			for b.Loop() {

@@ -33,7 +33,9 @@ func TestPage(t *testing.T) {
 		}
 		return ds
 	}
-	name := func(desc string) string { return regexp.MustCompile(`fqName: "([^"]+)"`).FindStringSubmatch(desc)[1] }
+	name := func(desc string) string {
+		return regexp.MustCompile(`fqName: "([^"]+)"`).FindStringSubmatch(desc)[1]
+	}
 	for _, c := range m.collected {
 		if _, is := c.(*prometheus.CounterVec); !is {
 			histograms[name(described(c)[0])] = true
@@ -49,7 +51,8 @@ func TestPage(t *testing.T) {
 			continue
 		}
 		var labels []string
-		if l := regexp.MustCompile(`variableLabels: \{([^}]*)\}`).FindStringSubmatch(desc)[1]; l != "" {
+		if l := regexp.MustCompile(`variableLabels: \{([^}]*)\}`).FindStringSubmatch(
+			desc)[1]; l != "" {
 			labels = strings.Split(l, ",")
 		}
 		slices.Sort(labels)
@@ -65,10 +68,12 @@ func TestPage(t *testing.T) {
 		assert.Equal(t, kind, r.Kind, n)
 		assert.Equal(t, strings.Contains(n, "_seconds"), r.Unit == "seconds", "%s: %s", n, r.Unit)
 		assert.Equal(t, strings.Contains(n, "_bytes"), r.Unit == "bytes", "%s: %s", n, r.Unit)
-		assert.Contains(t, r.Answers, "?", "the row of %s must contain a question that the metric answers", n)
+		assert.Contains(t, r.Answers, "?",
+			"the row of %s must contain a question that the metric answers", n)
 	}
 	for _, r := range rows {
-		assert.True(t, exported[r.Prometheus], "the page has a row for %s, which does not exist", r.Prometheus)
+		assert.True(t, exported[r.Prometheus], "the page has a row for %s, which does not exist",
+			r.Prometheus)
 	}
 	assert.Equal(t, len(exported), len(rows))
 }
@@ -78,7 +83,9 @@ func TestPage(t *testing.T) {
 // miss the first.
 func TestDisabledCounterStartsAtZero(t *testing.T) {
 	m := New(Config{})
-	require.NoError(t, testutil.CollectAndCompare(m.changes, strings.NewReader(`# HELP push_registration_changes_total Changes of devices; disabled: gets no notifications.
+	require.NoError(t,
+		testutil.CollectAndCompare(
+			m.changes, strings.NewReader(`# HELP push_registration_changes_total Changes of devices; disabled: gets no notifications.
 # TYPE push_registration_changes_total counter
 push_registration_changes_total{change="disabled",reason="errors"} 0
 `)))
@@ -97,7 +104,8 @@ func TestScrapeConfiguration(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "alerts.yml"), rules, 0o600))
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "prometheus.yml"), found[1], 0o600))
-	out, err := exec.Command(tool, "check", "config", filepath.Join(dir, "prometheus.yml")).CombinedOutput()
+	out, err := exec.Command(tool, "check", "config",
+		filepath.Join(dir, "prometheus.yml")).CombinedOutput()
 	require.NoError(t, err, "%s", out)
 	require.Contains(t, string(out), "rules found")
 }

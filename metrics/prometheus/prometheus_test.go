@@ -36,7 +36,9 @@ func TestPrometheus(t *testing.T) {
 	var answer atomic.Pointer[error] // of the push service
 	m := New(Config{})
 	e, err := push.New(push.Config{
-		Host: "example.com", Observer: m.Observer(), Policy: push.Policy{RetryMin: 100 * time.Millisecond, RetryMax: time.Second, ProbeEvery: time.Second},
+		Host: "example.com", Observer: m.Observer(), Policy: push.Policy{
+			RetryMin: 100 * time.Millisecond, RetryMax: time.Second, ProbeEvery: time.Second,
+		},
 		Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
 			if err := answer.Load(); err != nil {
 				return *err
@@ -61,9 +63,12 @@ func TestPrometheus(t *testing.T) {
 	require.NoError(t, err)
 	dir := t.TempDir()
 	config := filepath.Join(dir, "prometheus.yml")
-	require.NoError(t, os.WriteFile(config, fmt.Appendf(nil, "global: {scrape_interval: 1s, evaluation_interval: 1s}\nrule_files: [%s]\nscrape_configs: [{job_name: push, static_configs: [{targets: ['%s']}]}]\n",
-		rules, strings.TrimPrefix(srv.URL, "http://")), 0o600))
-	cmd := exec.CommandContext(t.Context(), program, "--config.file="+config, "--storage.tsdb.path="+filepath.Join(dir, "data"), "--web.listen-address="+address)
+	require.NoError(t,
+		os.WriteFile(
+			config, fmt.Appendf(nil, "global: {scrape_interval: 1s, evaluation_interval: 1s}\nrule_files: [%s]\nscrape_configs: [{job_name: push, static_configs: [{targets: ['%s']}]}]\n",
+				rules, strings.TrimPrefix(srv.URL, "http://")), 0o600))
+	cmd := exec.CommandContext(t.Context(), program, "--config.file="+config,
+		"--storage.tsdb.path="+filepath.Join(dir, "data"), "--web.listen-address="+address)
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
 	cmd.WaitDelay = 10 * time.Second
 	require.NoError(t, cmd.Start())
@@ -96,7 +101,11 @@ func TestPrometheus(t *testing.T) {
 	send := func() {
 		n++
 		for i := range 5 {
-			_, err := e.Handle(t.Context(), push.Offline{Account: user(i), Stanza: push.Stanza{ID: fmt.Sprint("m", n), To: user(i), Class: push.ClassImportant}})
+			_, err := e.Handle(t.Context(), push.Offline{
+				Account: user(i), Stanza: push.Stanza{
+					ID: fmt.Sprint("m", n), To: user(i), Class: push.ClassImportant,
+				},
+			})
 			require.NoError(t, err)
 		}
 	}
@@ -114,7 +123,10 @@ func TestPrometheus(t *testing.T) {
 		require.FailNow(t, "wrong alerts", "firing: %v, want %v (%v)", names, want, err)
 	}
 	for i := range 5 {
-		_, err := e.Handle(t.Context(), push.PushEnable{Session: push.SessionID{Account: user(i)}, Key: push.Key{Service: pushService, Node: "n"}})
+		_, err := e.Handle(t.Context(), push.PushEnable{
+			Session: push.SessionID{Account: user(i)},
+			Key:     push.Key{Service: pushService, Node: "n"},
+		})
 		require.NoError(t, err)
 	}
 	rings(time.Minute)

@@ -15,8 +15,10 @@ import (
 // TestSourcesThatFail watches sources that panic and hang.
 func TestSourcesThatFail(t *testing.T) {
 	watchtest.Run(t, map[string]string{
-		"Services": "push_service_in_flight", "Waiting": "push_service_in_flight", "Hooks": "push_hook_hanging",
-		"Stats": "push_recorder_failing", "Reach": "push_history_lines", "Status": "push_cluster_nodes", "Count": "push_registrations",
+		"Services": "push_service_in_flight", "Waiting": "push_service_in_flight",
+		"Hooks": "push_hook_hanging",
+		"Stats": "push_recorder_failing", "Reach": "push_history_lines",
+		"Status": "push_cluster_nodes", "Count": "push_registrations",
 	}, func(t *testing.T, s *watchtest.Source) func() []string {
 		m := New(Config{Services: []string{"Push.Example.net"}})
 		m.Watch(s)
@@ -41,7 +43,12 @@ func TestSourcesThatFail(t *testing.T) {
 func TestConfig(t *testing.T) {
 	configtest.Run(t, Config{}, func(t *testing.T, c Config) error {
 		m := New(c)
-		e, err := push.New(push.Config{Host: "example.com", Observer: m.Observer(), Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })})
+		e, err := push.New(push.Config{
+			Host: "example.com", Observer: m.Observer(),
+			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+				return nil
+			}),
+		})
 		require.NoError(t, err)
 		defer e.Close(t.Context())
 		m.Watch(e)

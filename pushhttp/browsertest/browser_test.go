@@ -97,10 +97,13 @@ func startChromium() (ctx context.Context, stop func(), err error) {
 	}
 	opts := append(chromedp.DefaultExecAllocatorOptions[:],
 		chromedp.ExecPath(path), chromedp.NoSandbox, chromedp.DisableGPU, chromedp.UserDataDir(dir),
-		chromedp.Flag("disable-quic", true), chromedp.Flag("no-first-run", true), chromedp.Flag("disable-background-networking", true),
+		chromedp.Flag("disable-quic", true), chromedp.Flag("no-first-run", true),
+		chromedp.Flag("disable-background-networking", true),
 		// The browser makes no DNS queries, and connects only to this machine.
-		chromedp.Flag("host-resolver-rules", "MAP "+adminHost+" 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost"),
-		chromedp.Flag("disable-component-update", true), chromedp.Flag("disable-sync", true), chromedp.Flag("disable-dev-shm-usage", true),
+		chromedp.Flag("host-resolver-rules",
+			"MAP "+adminHost+" 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost"),
+		chromedp.Flag("disable-component-update", true), chromedp.Flag("disable-sync", true),
+		chromedp.Flag("disable-dev-shm-usage", true),
 		chromedp.WSURLReadTimeout(time.Minute),
 	)
 	allocator, end := chromedp.NewExecAllocator(context.Background(), opts...)
@@ -133,7 +136,8 @@ func open(t *testing.T, ctx context.Context, authorize func(*http.Request) (stri
 	s := &site{t: t, history: pushhttp.NewHistory(pushhttp.HistoryConfig{})}
 	var err error
 	s.engine, err = push.New(push.Config{
-		Host: "example.com", Observer: s.history.Observer(), Policy: push.Policy{Delay: 200 * time.Millisecond, MaxRegistrations: -1},
+		Host: "example.com", Observer: s.history.Observer(),
+		Policy: push.Policy{Delay: 200 * time.Millisecond, MaxRegistrations: -1},
 		Publisher: push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
 			s.mu.Lock()
 			answer := s.answer
@@ -235,10 +239,13 @@ func ready(css string) action { return chromedp.WaitReady(chromedp.CSS(css)) }
 // click waits for an element and clicks it. A live page may replace the element
 // at any time, so click finds and clicks it in one step.
 func click(css string) action {
-	expression := fmt.Sprintf(`(e => e != null && (e.click(), true))(document.querySelector(%q))`, css)
+	expression := fmt.Sprintf(`(e => e != null && (e.click(), true))(document.querySelector(%q))`,
+		css)
 	return chromedp.Func(func(ctx context.Context, _ *chromedp.Target) error {
-		for until := time.Now().Add(patience); time.Now().Before(until); time.Sleep(50 * time.Millisecond) {
-			if done, err := chromedp.Run(ctx, chromedp.Evaluate[bool](expression)); err == nil && done {
+		for until := time.Now().Add(patience); time.Now().Before(until); time.Sleep(
+			50 * time.Millisecond) {
+			if done, err := chromedp.Run(ctx, chromedp.Evaluate[bool](expression)); err == nil &&
+				done {
 				return nil
 			}
 		}
@@ -259,8 +266,11 @@ func (s *site) follow(css string) {
 	s.t.Helper()
 	eval[bool](s, `window.left = true`)
 	s.do(click(css))
-	for until := time.Now().Add(patience); time.Now().Before(until); time.Sleep(50 * time.Millisecond) {
-		if there, err := chromedp.Run(s.ctx, chromedp.Evaluate[bool](`!window.left && document.readyState == "complete"`)); err == nil && there {
+	for until := time.Now().Add(patience); time.Now().Before(until); time.Sleep(
+		50 * time.Millisecond) {
+		if there, err := chromedp.Run(s.ctx,
+			chromedp.Evaluate[bool](
+				`!window.left && document.readyState == "complete"`)); err == nil && there {
 			return
 		}
 	}
@@ -284,9 +294,11 @@ func (s *site) text() string {
 func (s *site) see(want string) {
 	s.t.Helper()
 	expression := fmt.Sprintf("document.body != null && document.body.innerText.includes(%q)", want)
-	for until := time.Now().Add(patience); time.Now().Before(until); time.Sleep(50 * time.Millisecond) {
+	for until := time.Now().Add(patience); time.Now().Before(until); time.Sleep(
+		50 * time.Millisecond) {
 		// An error means that the page is changing.
-		if seen, err := chromedp.Run(s.ctx, chromedp.Evaluate[bool](expression)); err == nil && seen {
+		if seen, err := chromedp.Run(s.ctx, chromedp.Evaluate[bool](expression)); err == nil &&
+			seen {
 			return
 		}
 	}
@@ -296,7 +308,8 @@ func (s *site) see(want string) {
 // is waits until an expression is true.
 func (s *site) is(expression string) {
 	s.t.Helper()
-	for until := time.Now().Add(patience); time.Now().Before(until); time.Sleep(50 * time.Millisecond) {
+	for until := time.Now().Add(patience); time.Now().Before(until); time.Sleep(
+		50 * time.Millisecond) {
 		if yes, err := chromedp.Run(s.ctx, chromedp.Evaluate[bool](expression)); err == nil && yes {
 			return
 		}
@@ -318,7 +331,10 @@ func (s *site) shot(name string) {
 }
 
 func message(id, to string) push.Stanza {
-	return push.Stanza{ID: id, From: "romeo@example.net", To: to, Class: push.ClassImportant, Body: "It is the east"}
+	return push.Stanza{
+		ID: id, From: "romeo@example.net", To: to, Class: push.ClassImportant,
+		Body: "It is the east",
+	}
 }
 
 // night raises the events of a night. A phone is hibernated and woken, a tablet
@@ -337,17 +353,23 @@ func (s *site) night() {
 	s.mu.Unlock()
 	a := push.SessionID{Account: juliet, ID: "c2s-71"}
 	b := push.SessionID{Account: juliet, ID: "c2s-72"}
-	options := []push.Field{{Var: "FORM_TYPE", Values: []string{"http://jabber.org/protocol/pubsub#publish-options"}}, {Var: "secret", Values: []string{"eruhglwkm"}}}
+	options := []push.Field{
+		{Var: "FORM_TYPE", Values: []string{"http://jabber.org/protocol/pubsub#publish-options"}},
+		{Var: "secret", Values: []string{"eruhglwkm"}},
+	}
 	s.raise(
 		push.PushEnable{Session: push.SessionID{Account: juliet}, Key: lost, Options: options},
-		push.SessionOpen{Session: a, JID: juliet + "/phone", Client: "d4565fa7"}, push.PushEnable{Session: a, Key: phone, Options: options},
-		push.SessionOpen{Session: b, JID: juliet + "/tablet"}, push.PushEnable{Session: b, Key: tablet, Options: options},
+		push.SessionOpen{Session: a, JID: juliet + "/phone", Client: "d4565fa7"},
+		push.PushEnable{Session: a, Key: phone, Options: options},
+		push.SessionOpen{Session: b, JID: juliet + "/tablet"},
+		push.PushEnable{Session: b, Key: tablet, Options: options},
 		push.HibernationStart{Session: a},
 		push.ArchiveAdded{Account: juliet, Stanza: message("28482-98726-73623", juliet)},
 		push.StanzaQueued{Session: a, Stanza: message("28482-98726-73623", juliet)},
 	)
 	n := push.SessionID{Account: "nurse@example.com", ID: "c2s-80"}
-	s.raise(push.SessionOpen{Session: n, JID: n.Account + "/x"}, push.PushEnable{Session: n, Key: push.Key{Service: "push.example.org", Node: "n"}},
+	s.raise(push.SessionOpen{Session: n, JID: n.Account + "/x"},
+		push.PushEnable{Session: n, Key: push.Key{Service: "push.example.org", Node: "n"}},
 		push.HibernationStart{Session: n, Stanzas: []push.Stanza{message("5", n.Account)}})
 	time.Sleep(400 * time.Millisecond)
 	call := message("call-1", juliet)
@@ -365,7 +387,8 @@ func TestBrowser(t *testing.T) {
 		s.night()
 		s.do(goTo(s.url))
 		s.see("This server disabled 1 device at push.example.net")
-		s.do(chromedp.SendKeys(chromedp.CSS("#q"), "xmpp:Juliet@EXAMPLE.com/phone?message"+kb.Enter))
+		s.do(chromedp.SendKeys(chromedp.CSS("#q"),
+			"xmpp:Juliet@EXAMPLE.com/phone?message"+kb.Enter))
 		s.see("alert accepted")
 		s.see("its push service no longer accepted notifications (item-not-found)")
 		s.do(click(`.message:last-child .what a`))
@@ -385,15 +408,20 @@ func TestBrowser(t *testing.T) {
 		s.see("Live")
 		eval[int](s, `document.querySelector("#filters").open = true, document.querySelector("#filter button").focus(), window.marker = 1`)
 		for i := range 3 {
-			s.raise(push.Offline{Account: juliet, Stanza: message(fmt.Sprintf("live-%d", i), juliet)})
+			s.raise(push.Offline{
+				Account: juliet, Stanza: message(fmt.Sprintf("live-%d", i), juliet),
+			})
 			s.is(fmt.Sprintf(`document.querySelector('a[href$="live-%d"]') != null`, i))
 		}
 		assert.Equal(t, 1, eval[int](s, `window.marker`), "the page was loaded again")
-		assert.True(t, eval[bool](s, `document.activeElement.textContent == "Filter"`), "the focus has moved")
-		assert.True(t, eval[bool](s, `[...document.querySelectorAll("#timeline time")].every((e, i, all) => !i || all[i-1].dateTime >= e.dateTime)`), "the newest entry must come first")
+		assert.True(t, eval[bool](s, `document.activeElement.textContent == "Filter"`),
+			"the focus has moved")
+		assert.True(t, eval[bool](s, `[...document.querySelectorAll("#timeline time")].every((e, i, all) => !i || all[i-1].dateTime >= e.dateTime)`),
+			"the newest entry must come first")
 
 		// While the user reads, the page does not insert new entries.
-		first := eval[string](s, `document.querySelector(".message").focus(), document.querySelector(".message").id`)
+		first := eval[string](s,
+			`document.querySelector(".message").focus(), document.querySelector(".message").id`)
 		s.raise(push.Offline{Account: juliet, Stanza: message("live-while-reading", juliet)})
 		s.see("Show 1 new entry")
 		assert.Equal(t, first, eval[string](s, `document.querySelector(".message").id`))
@@ -404,23 +432,32 @@ func TestBrowser(t *testing.T) {
 		s.see("Paused at")
 		s.raise(push.Offline{Account: juliet, Stanza: message("live-while-paused", juliet)})
 		time.Sleep(2500 * time.Millisecond)
-		assert.False(t, eval[bool](s, `document.querySelector('a[href$="live-while-paused"]') != null`))
+		assert.False(t,
+			eval[bool](s, `document.querySelector('a[href$="live-while-paused"]') != null`))
 		eval[int](s, `document.activeElement.blur(), 1`)
 		s.do(click("#pause"))
 		s.is(`document.querySelector('a[href$="live-while-paused"], .held') != null`)
 
 		s.do(goTo(s.url), ready("#busy"))
-		s.raise(push.Offline{Account: "newcomer@example.com", Stanza: message("x", "newcomer@example.com")})
+		s.raise(push.Offline{
+			Account: "newcomer@example.com", Stanza: message("x", "newcomer@example.com"),
+		})
 		s.is(`document.querySelector("#busy").textContent.includes("newcomer@example.com")`)
 
 		// The headline of a list agrees with the list.
 		s.do(goTo(s.url+"devices"), ready("#list"))
 		rows := eval[int](s, `document.querySelectorAll("#list tbody tr").length`)
 		s.mu.Lock()
-		s.answer = func(*push.Notification) error { return &push.ReplyError{Type: "cancel", Condition: "item-not-found"} }
+		s.answer = func(*push.Notification) error {
+			return &push.ReplyError{Type: "cancel", Condition: "item-not-found"}
+		}
 		s.mu.Unlock()
-		s.raise(push.PushEnable{Session: push.SessionID{Account: "newcomer@example.com"}, Key: phone},
-			push.Offline{Account: "newcomer@example.com", Stanza: message("y", "newcomer@example.com")})
+		s.raise(push.PushEnable{
+			Session: push.SessionID{Account: "newcomer@example.com"}, Key: phone,
+		},
+			push.Offline{
+				Account: "newcomer@example.com", Stanza: message("y", "newcomer@example.com"),
+			})
 		s.is(fmt.Sprintf(`document.querySelectorAll("#list tbody tr").length > %d`, rows))
 		s.is(`document.querySelectorAll("#list tbody tr").length == parseInt(document.querySelector("h1").textContent)`)
 		s.quiet()
@@ -434,7 +471,8 @@ func TestBrowser(t *testing.T) {
 		for range 10 {
 			tab, cancel := chromedp.NewContext(ctx)
 			t.Cleanup(cancel)
-			require.NoError(t, chromedp.Do(tab, goTo(s.url+"account?jid="+juliet), ready("#timeline .message")))
+			require.NoError(t,
+				chromedp.Do(tab, goTo(s.url+"account?jid="+juliet), ready("#timeline .message")))
 		}
 		start := time.Now()
 		s.do(goTo(s.url+"account?jid="+juliet), ready("#timeline .message"))
@@ -460,7 +498,8 @@ func TestBrowser(t *testing.T) {
 	t.Run("zone", func(t *testing.T) {
 		s := open(t, ctx, nil)
 		s.night()
-		_, err := chromedp.Call(s.ctx, emulation.SetTimezoneOverride, emulation.SetTimezoneOverrideParams{TimezoneID: "Asia/Tokyo"})
+		_, err := chromedp.Call(s.ctx, emulation.SetTimezoneOverride,
+			emulation.SetTimezoneOverrideParams{TimezoneID: "Asia/Tokyo"})
 		require.NoError(t, err)
 		s.do(goTo(s.url + "account?jid=" + juliet))
 		s.see("Times are in Asia/Tokyo time.")
@@ -470,7 +509,8 @@ func TestBrowser(t *testing.T) {
 		tokyo := time.FixedZone("", 9*3600)
 		s.see(then.In(tokyo).Format("15:04:05"))
 		// A time is looked up in the viewer's zone.
-		s.do(chromedp.SendKeys(chromedp.CSS("#q"), juliet+" "+then.In(tokyo).Format("15:04")+kb.Enter))
+		s.do(chromedp.SendKeys(chromedp.CSS("#q"),
+			juliet+" "+then.In(tokyo).Format("15:04")+kb.Enter))
 		s.is(`location.search.includes("from=")`)
 		s.see("alert accepted")
 		s.do(click("#zone"))
@@ -482,11 +522,13 @@ func TestBrowser(t *testing.T) {
 	t.Run("filter", func(t *testing.T) {
 		s := open(t, ctx, nil)
 		s.night()
-		s.do(goTo(s.url+"account?view=events&jid="+juliet), chromedp.SetValue(chromedp.CSS(`select[name=device]`), "push.example.org tablet"))
+		s.do(goTo(s.url+"account?view=events&jid="+juliet),
+			chromedp.SetValue(chromedp.CSS(`select[name=device]`), "push.example.org tablet"))
 		s.do(click("#filter button"), ready(`#filter a`))
 		assert.Contains(t, s.text(), "archive-added")
 		assert.NotContains(t, s.text(), "session-open")
-		s.do(goTo(s.url+"account?jid="+juliet), chromedp.SetValue(chromedp.CSS(`select[name=only]`), "untold"), click("#filter button"), ready(`#filter a`))
+		s.do(goTo(s.url+"account?jid="+juliet), chromedp.SetValue(chromedp.CSS(`select[name=only]`),
+			"untold"), click("#filter button"), ready(`#filter a`))
 		s.see("failed")
 		s.do(click(`#ticket`), ready(`input[name=to]:not([value=""])`))
 		s.see("failed")
@@ -515,7 +557,9 @@ func TestBrowser(t *testing.T) {
 		s.mu.Lock()
 		s.answer = nil
 		s.mu.Unlock()
-		s.do(goTo(s.url+"service?name="+lost.Service), click("#revive summary"), chromedp.SetValue(chromedp.CSS("#revive [name=cause]"), "item-not-found"), click("#revive button"))
+		s.do(goTo(s.url+"service?name="+lost.Service), click("#revive summary"),
+			chromedp.SetValue(chromedp.CSS("#revive [name=cause]"), "item-not-found"),
+			click("#revive button"))
 		s.see("The devices of 1 user are enabled again.")
 		assert.NotContains(t, s.text(), "Enable again")
 		st, err := s.engine.Inspect(t.Context(), juliet)
@@ -548,7 +592,9 @@ func TestBrowser(t *testing.T) {
 		s := open(t, ctx, nil)
 		s.mu.Lock()
 		s.answer = func(*push.Notification) error {
-			return &push.ReplyError{Type: "<script>alert(5)</script>", Condition: `"><img src=x onerror=alert(6)>`}
+			return &push.ReplyError{
+				Type: "<script>alert(5)</script>", Condition: `"><img src=x onerror=alert(6)>`,
+			}
 		}
 		s.mu.Unlock()
 		var paths []string
@@ -558,31 +604,41 @@ func TestBrowser(t *testing.T) {
 			k := push.Key{Service: name + ".example", Node: name}
 			st := message(name, account)
 			st.From = name
-			s.raise(push.SessionOpen{Session: id, JID: account + "/" + name, Client: name}, push.PushEnable{Session: id, Key: k}, push.Offline{Account: account, Stanza: st})
+			s.raise(push.SessionOpen{Session: id, JID: account + "/" + name, Client: name},
+				push.PushEnable{Session: id, Key: k}, push.Offline{Account: account, Stanza: st})
 			if full || i%4 == 0 {
 				q := url.QueryEscape
-				paths = append(paths, "account?jid="+q(account), "account?view=events&jid="+q(account), "story?jid="+q(account)+"&stanza="+q(name),
-					"session?jid="+q(account)+"&id="+q(name), "service?name="+q(k.Service), "find?q="+q(name+"?"))
+				paths = append(paths, "account?jid="+q(account), "account?view=events&jid="+
+					q(account), "story?jid="+q(account)+"&stanza="+q(name),
+					"session?jid="+q(account)+"&id="+q(name), "service?name="+q(k.Service),
+					"find?q="+q(name+"?"))
 			}
 		}
 		time.Sleep(300 * time.Millisecond)
-		paths = append(paths, "", "accounts", "services", "devices", "accounts?q="+url.QueryEscape(hostile[0]))
+		paths = append(paths, "", "accounts", "services", "devices",
+			"accounts?q="+url.QueryEscape(hostile[0]))
 		for _, path := range paths {
 			s.do(goTo(s.url+path), ready("main"))
 			assert.Equal(t, 1, eval[int](s, `document.scripts.length`), path)
 			assert.Zero(t, eval[int](s, `document.images.length`), path)
-			assert.LessOrEqual(t, eval[int](s, `document.documentElement.scrollWidth - innerWidth`), 0, "%s is wider than the window", path)
+			assert.LessOrEqual(t, eval[int](s, `document.documentElement.scrollWidth - innerWidth`),
+				0, "%s is wider than the window", path)
 			assert.NotContains(t, s.text(), "\u202e", path)
 			assert.NotContains(t, s.text(), "\u2066", path)
 		}
 		s.do(goTo(s.url + "account?jid=" + url.QueryEscape(hostile[0]+"@example.com")))
-		s.raise(push.Offline{Account: hostile[0] + "@example.com", Stanza: message("later", hostile[0]+"@example.com")})
+		s.raise(push.Offline{
+			Account: hostile[0] + "@example.com",
+			Stanza:  message("later", hostile[0]+"@example.com"),
+		})
 		s.is(`document.querySelectorAll(".message").length == 2`) // the page's script has added one
 		assert.Contains(t, s.text(), "<script>alert(1)</script>@example.com")
 		s.shot("hostile")
 		// Ignore the errors that the browser logs for pages with status 404.
 		s.mu.Lock()
-		s.troubles = slices.DeleteFunc(s.troubles, func(t string) bool { return strings.Contains(t, "404") })
+		s.troubles = slices.DeleteFunc(s.troubles, func(t string) bool {
+			return strings.Contains(t, "404")
+		})
 		s.mu.Unlock()
 		s.quiet()
 	})
@@ -590,8 +646,10 @@ func TestBrowser(t *testing.T) {
 	t.Run("keys", func(t *testing.T) {
 		s := open(t, ctx, nil)
 		s.night()
-		s.do(goTo(s.url+"account?jid="+juliet), ready("#timeline .message"), chromedp.KeyEvent("n"), chromedp.KeyEvent("n"), chromedp.KeyEvent("p"), chromedp.KeyEvent("n"))
-		assert.True(t, eval[bool](s, `document.activeElement === document.querySelectorAll(".message")[1]`))
+		s.do(goTo(s.url+"account?jid="+juliet), ready("#timeline .message"), chromedp.KeyEvent("n"),
+			chromedp.KeyEvent("n"), chromedp.KeyEvent("p"), chromedp.KeyEvent("n"))
+		assert.True(t,
+			eval[bool](s, `document.activeElement === document.querySelectorAll(".message")[1]`))
 		s.do(chromedp.KeyEvent("/"))
 		assert.Equal(t, "q", eval[string](s, `document.activeElement.id`))
 		s.quiet()
@@ -600,16 +658,22 @@ func TestBrowser(t *testing.T) {
 
 // hostile contains names that an attacker may choose.
 var hostile = []string{
-	`<script>alert(1)</script>`, `"><img src=x onerror=alert(2)>`, `'onmouseover='alert(3)`, `javascript:alert(4)`, "\u202egnp.exe", "\u2066\u2067abc", "a\u200b\u200b\u200bb",
-	strings.Repeat("long", 200), strings.Repeat("word ", 100), "z" + strings.Repeat("\u0301", 200), "\u3164\u3164", "{{.}}", "${alert(5)}", "]]><!--", "a\x00b", "\xff\xfe", "شبكة\u200fabc",
+	`<script>alert(1)</script>`, `"><img src=x onerror=alert(2)>`, `'onmouseover='alert(3)`,
+	`javascript:alert(4)`, "\u202egnp.exe", "\u2066\u2067abc", "a\u200b\u200b\u200bb",
+	strings.Repeat("long", 200), strings.Repeat("word ", 100), "z" + strings.Repeat("\u0301", 200),
+	"\u3164\u3164", "{{.}}", "${alert(5)}", "]]><!--", "a\x00b", "\xff\xfe", "شبكة\u200fabc",
 }
 
 // scenes returns the paths of the pages that are checked, by name.
 func (s *site) scenes() map[string]string {
 	return map[string]string{
-		"overview": "", "account": "account?jid=" + juliet, "events": "account?view=events&jid=" + juliet, "story": "story?jid=" + juliet + "&stanza=28482-98726-73623",
-		"connection": "account?jid=" + juliet + "&session=c2s-71", "service": "service?name=push.example.org", "services": "services", "accounts": "accounts?only=trouble", "waiting": "waiting", "looked-up": "find?q=" + juliet + "+" + time.Now().UTC().Format("15:04") + "+UTC",
-		"devices": "devices", "not-found": "account?jid=juliett@example.com",
+		"overview": "", "account": "account?jid=" + juliet, "events": "account?view=events&jid=" +
+			juliet, "story": "story?jid=" + juliet + "&stanza=28482-98726-73623",
+		"connection": "account?jid=" + juliet + "&session=c2s-71",
+		"service":    "service?name=push.example.org", "services": "services",
+		"accounts": "accounts?only=trouble", "waiting": "waiting",
+		"looked-up": "find?q=" + juliet + "+" + time.Now().UTC().Format("15:04") + "+UTC",
+		"devices":   "devices", "not-found": "account?jid=juliett@example.com",
 	}
 }
 
@@ -625,7 +689,8 @@ func TestPages(t *testing.T) {
 	s := open(t, ctx, nil)
 	s.night()
 	media := func(features ...*emulation.MediaFeature) {
-		_, err := chromedp.Call(s.ctx, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: features})
+		_, err := chromedp.Call(s.ctx, emulation.SetEmulatedMedia,
+			emulation.SetEmulatedMediaParams{Features: features})
 		require.NoError(t, err)
 	}
 	for theme, features := range map[string][]*emulation.MediaFeature{
@@ -642,10 +707,15 @@ func TestPages(t *testing.T) {
 			for name, path := range s.scenes() {
 				s.do(goTo(s.url+path), ready("main"))
 				what := fmt.Sprintf("%s-%s-%d", name, theme, width)
-				assert.LessOrEqual(t, eval[int](s, `document.documentElement.scrollWidth - innerWidth`), 0, "%s is wider than the window", what)
-				assert.Empty(t, eval[[]string](s, overlapping), "%s: texts in drawings overlap", what)
+				assert.LessOrEqual(t,
+					eval[int](s, `document.documentElement.scrollWidth - innerWidth`), 0,
+					"%s is wider than the window", what)
+				assert.Empty(t, eval[[]string](s, overlapping),
+					"%s: texts in drawings overlap", what)
 				if name == "account" || name == "story" {
-					assert.Less(t, eval[float64](s, `document.querySelector(".answer").getBoundingClientRect().bottom`), 800.0, "%s: the end of the first answer must be visible without scrolling", what)
+					assert.Less(t, eval[float64](s,
+						`document.querySelector(".answer").getBoundingClientRect().bottom`), 800.0,
+						"%s: the end of the first answer must be visible without scrolling", what)
 				}
 				if theme != "forced" {
 					s.shot(what)

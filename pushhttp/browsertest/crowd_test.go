@@ -34,12 +34,21 @@ func TestCrowd(t *testing.T) {
 		return nil
 	}
 	s.mu.Unlock()
-	names := []string{"Galaxy S23 Ultra von Bartholomäus (dienstlich)", "هاتف جولييت الشخصي", "iPhone"}
-	services := []string{"push.example.net", "push.notifications-gateway.department-of-linguistics.university.example"}
+	names := []string{
+		"Galaxy S23 Ultra von Bartholomäus (dienstlich)", "هاتف جولييت الشخصي", "iPhone",
+	}
+	services := []string{
+		"push.example.net",
+		"push.notifications-gateway.department-of-linguistics.university.example",
+	}
 	enable := func(account string, i int) {
 		id := push.SessionID{Account: account, ID: fmt.Sprint(account, i)}
-		k := push.Key{Service: services[i%2], Node: strings.Repeat("dQw4w9WgXcQ", 10) + fmt.Sprint(i)}
-		s.raise(push.SessionOpen{Session: id, JID: account + "/x"}, push.PushEnable{Session: id, Key: k, Wishes: &wishes.Wishes{Name: names[i%3]}}, push.SessionClose{Session: id})
+		k := push.Key{
+			Service: services[i%2], Node: strings.Repeat("dQw4w9WgXcQ", 10) + fmt.Sprint(i),
+		}
+		s.raise(push.SessionOpen{Session: id, JID: account + "/x"}, push.PushEnable{
+			Session: id, Key: k, Wishes: &wishes.Wishes{Name: names[i%3]},
+		}, push.SessionClose{Session: id})
 	}
 	many := "wolfeschlegelsteinhausenbergerdorff.bartholomäus@department-of-applied-linguistics.university.example"
 	for i := range 300 {
@@ -56,12 +65,15 @@ func TestCrowd(t *testing.T) {
 	time.Sleep(time.Second)
 	for _, width := range []int64{390, 768} {
 		for name, path := range map[string]string{
-			"account": "account?jid=" + url.QueryEscape(many), "message": "story?stanza=m3&jid=" + url.QueryEscape(many), "waiting": "waiting",
-			"given-up": "devices", "service": "service?name=" + services[1], "right-to-left": "account?jid=" + url.QueryEscape("جولييت0@example.com"),
+			"account": "account?jid=" + url.QueryEscape(many),
+			"message": "story?stanza=m3&jid=" + url.QueryEscape(many), "waiting": "waiting",
+			"given-up": "devices", "service": "service?name=" + services[1],
+			"right-to-left": "account?jid=" + url.QueryEscape("جولييت0@example.com"),
 		} {
 			what := fmt.Sprintf("crowd-%s-%d", name, width)
 			s.do(chromedp.EmulateViewport(width, 800), goTo(s.url+path), ready("main"))
-			assert.LessOrEqual(t, eval[int](s, `document.documentElement.scrollWidth - innerWidth`), 0, "%s is wider than the window", what)
+			assert.LessOrEqual(t, eval[int](s, `document.documentElement.scrollWidth - innerWidth`),
+				0, "%s is wider than the window", what)
 			assert.Less(t, eval[int](s, `document.documentElement.scrollHeight`), 15*800, what)
 			if axe != "" && width == 390 {
 				assert.Empty(t, s.axe(axe), what)

@@ -54,8 +54,12 @@ func (f *frozen) Waiting() []push.AccountStatus  { return f.waiting }
 func (f *frozen) Resumed() push.ResumeStatus     { return f.resumed }
 func (f *frozen) Host() string                   { return "example.com" }
 
-func (f *frozen) Disabled(context.Context, int) ([]push.Registration, error) { return f.disabled, nil }
-func (f *frozen) Count(context.Context) (push.RegistrationCounts, error)     { return f.counts, nil }
+func (f *frozen) Disabled(context.Context, int) ([]push.Registration, error) {
+	return f.disabled, nil
+}
+func (f *frozen) Count(context.Context) (push.RegistrationCounts, error) {
+	return f.counts, nil
+}
 
 // config returns a configuration for pages that show the state.
 func (f *frozen) config() pushhttp.Config {
@@ -101,7 +105,8 @@ func (s *story) until(hour, minute, second int) {
 // connect opens a session and switches notifications on.
 func (s *story) connect(user, resource, service string) push.SessionID {
 	id := push.SessionID{Account: user + "@example.com", ID: user + "-" + resource}
-	s.raise(push.SessionOpen{Session: id, JID: id.Account + "/" + resource}, push.PushEnable{Session: id, Key: push.Key{Service: service, Node: user + "." + resource}})
+	s.raise(push.SessionOpen{Session: id, JID: id.Account + "/" + resource},
+		push.PushEnable{Session: id, Key: push.Key{Service: service, Node: user + "." + resource}})
 	return id
 }
 
@@ -114,20 +119,28 @@ func (s *story) asleep(user, resource, service string) push.SessionID {
 // send raises the events of a message to a user. The message is queued for each
 // session in asleep.
 func (s *story) send(id, from, user string, asleep ...push.SessionID) {
-	st := push.Stanza{ID: id, From: from, To: user + "@example.com", Class: push.ClassImportant, Body: "It is the east"}
+	st := push.Stanza{
+		ID: id, From: from, To: user + "@example.com", Class: push.ClassImportant,
+		Body: "It is the east",
+	}
 	s.raise(push.ArchiveAdded{Account: user + "@example.com", Stanza: st})
 	for _, a := range asleep {
 		s.raise(push.StanzaQueued{Session: a, Stanza: st})
 	}
 }
 
-func refuses(typ, condition string) error { return &push.ReplyError{Type: typ, Condition: condition} }
+func refuses(typ, condition string) error {
+	return &push.ReplyError{Type: typ, Condition: condition}
+}
 
 // aDay simulates a server for a day and a half, until 16:20. A phone is gone
 // since 09:41. A push service refuses everything from 12:10 to 12:24, and
 // another one does not answer since 14:02.
 func aDay(t *testing.T) (f *frozen) {
-	f = &frozen{accounts: make(map[string]push.AccountStatus), history: pushhttp.NewHistory(pushhttp.HistoryConfig{})}
+	f = &frozen{
+		accounts: make(map[string]push.AccountStatus),
+		history:  pushhttp.NewHistory(pushhttp.HistoryConfig{}),
+	}
 	synctest.Test(t, func(t *testing.T) {
 		s := &story{t: t}
 		between := func(from, till string) bool {
@@ -137,10 +150,13 @@ func aDay(t *testing.T) (f *frozen) {
 		busy := 0
 		s.until(3, 10, 0)
 		var recording file
-		recorder, err := trace.NewRecorder(trace.RecorderConfig{Create: func(string) (io.WriteCloser, error) { return &recording, nil }})
+		recorder, err := trace.NewRecorder(trace.RecorderConfig{
+			Create: func(string) (io.WriteCloser, error) { return &recording, nil },
+		})
 		require.NoError(t, err)
 		s.engine, err = push.New(push.Config{
-			Host: "example.com", Observer: push.Observers(f.history.Observer(), recorder.Observer()),
+			Host:     "example.com",
+			Observer: push.Observers(f.history.Observer(), recorder.Observer()),
 			Publisher: push.PublisherFunc(func(ctx context.Context, n *push.Notification) error {
 				time.Sleep(150 * time.Millisecond)
 				switch {
@@ -151,7 +167,8 @@ func aDay(t *testing.T) (f *frozen) {
 					return refuses("auth", "forbidden")
 				case n.Node == "juliet.Phone" && between("02 09:40:00", "03"):
 					return refuses("cancel", "item-not-found")
-				case n.Node == "juliet.Work phone" && between("02 14:03:00", "02 14:04:00") && busy < 2:
+				case n.Node == "juliet.Work phone" &&
+					between("02 14:03:00", "02 14:04:00") && busy < 2:
 					busy++
 					return refuses("wait", "resource-constraint")
 				case n.Node == "paris.Phone" && between("02 11:00:00", "02 11:00:05"):
@@ -173,33 +190,54 @@ func aDay(t *testing.T) (f *frozen) {
 		// plan contains the main events by time. Between them, other users
 		// receive messages.
 		plan := map[string]func(){
-			"01 18:00": func() { s.send("m-1800", "romeo@example.org", "juliet", phone, tablet, work) },
+			"01 18:00": func() {
+				s.send("m-1800", "romeo@example.org", "juliet", phone, tablet, work)
+			},
 			"01 20:45": func() { s.raise(push.HibernationEnd{Session: tablet}) },
 			"01 21:45": func() { s.raise(push.HibernationStart{Session: tablet}) },
-			"01 23:10": func() { s.send("m-2310", "nurse@example.com", "juliet", phone, tablet, work) },
-			"02 07:00": func() { s.send("m-0700", "romeo@example.org", "juliet", phone, tablet, work) },
+			"01 23:10": func() {
+				s.send("m-2310", "nurse@example.com", "juliet", phone, tablet, work)
+			},
+			"02 07:00": func() {
+				s.send("m-0700", "romeo@example.org", "juliet", phone, tablet, work)
+			},
 			"02 08:30": func() { s.connect("juliet", "Laptop", chat) },
-			"02 09:41": func() { s.send("m-0941", "nurse@example.com", "juliet", phone, tablet, work) },
+			"02 09:41": func() {
+				s.send("m-0941", "nurse@example.com", "juliet", phone, tablet, work)
+			},
 			"02 11:00": func() { s.send("m-1100", "romeo@example.org", "paris", paris) },
 			"02 12:20": func() { s.send("m-1220", "nurse@example.com", "juliet", tablet, work) },
-			"02 14:03": func() { s.send("m-1403", "romeo@example.org", "juliet", phone, tablet, work) },
-			"02 14:41": func() {
-				s.raise(push.ArchiveAdded{Account: juliet, Stanza: push.Stanza{ID: "call-1441", From: "romeo@example.org", To: juliet, Class: push.ClassUrgent}})
+			"02 14:03": func() {
+				s.send("m-1403", "romeo@example.org", "juliet", phone, tablet, work)
 			},
-			"02 15:21": func() { s.send("m-1521", "romeo@example.org", "juliet", phone, tablet, work) },
+			"02 14:41": func() {
+				s.raise(push.ArchiveAdded{
+					Account: juliet, Stanza: push.Stanza{
+						ID: "call-1441", From: "romeo@example.org", To: juliet,
+						Class: push.ClassUrgent,
+					},
+				})
+			},
+			"02 15:21": func() {
+				s.send("m-1521", "romeo@example.org", "juliet", phone, tablet, work)
+			},
 			"02 15:30": func() { s.send("m-1530", "romeo@example.org", "nurse", nurse) },
 		}
 		for i := 0; !time.Now().UTC().After(time.Date(2000, 1, 2, 16, 18, 0, 0, time.UTC)); i++ {
 			if act := plan[time.Now().UTC().Format("02 15:04")]; act != nil {
 				act()
 			}
-			if hour := time.Now().UTC().Hour(); hour >= 6 && hour < 23 && i%5 < 3 { // other users receive messages, except those of the silent push service
+			// Other users receive messages, except those of the silent push
+			// service.
+			if hour := time.Now().UTC().Hour(); hour >= 6 && hour < 23 && i%5 < 3 {
 				if u := (i * 7) % 12; u%3 != 2 || !between("02 14:02:00", "03") {
 					user := fmt.Sprint("user", u)
-					s.send(fmt.Sprint("n", i), "romeo@example.org", user, push.SessionID{Account: user + "@example.com", ID: user + "-Phone"})
+					s.send(fmt.Sprint("n", i), "romeo@example.org", user,
+						push.SessionID{Account: user + "@example.com", ID: user + "-Phone"})
 				}
 			}
-			s.until(time.Now().UTC().Add(time.Minute).Hour(), time.Now().UTC().Add(time.Minute).Minute(), 0)
+			s.until(time.Now().UTC().Add(time.Minute).Hour(),
+				time.Now().UTC().Add(time.Minute).Minute(), 0)
 		}
 		s.until(16, 20, 5)
 		f.now = time.Now().UTC()
@@ -212,7 +250,8 @@ func aDay(t *testing.T) (f *frozen) {
 			f.accounts[name], err = s.engine.Inspect(t.Context(), name)
 			require.NoError(t, err)
 		}
-		f.services, f.store, f.waiting, f.resumed = slices.Clone(s.engine.Services()), s.engine.Store(), s.engine.Waiting(), s.engine.Resumed()
+		f.services, f.store, f.waiting, f.resumed = slices.Clone(s.engine.Services()),
+			s.engine.Store(), s.engine.Waiting(), s.engine.Resumed()
 		f.disabled, err = s.engine.Disabled(t.Context(), 100)
 		require.NoError(t, err)
 		f.counts, err = s.engine.Count(t.Context())
@@ -249,20 +288,28 @@ func TestGallery(t *testing.T) {
 		t.Skip("PUSH_SCREENSHOTS is not set")
 	}
 	s := aDay(t).show(t, browser(t))
-	s.do(chromedp.EmulateViewport(1180, 840), goTo(s.url+"story?jid=juliet@example.com&stanza=m-1403"), ready("main"))
-	s.do(chromedp.EmulateViewport(1180, eval[int64](s, `Math.floor(document.querySelectorAll(".ways .way")[1].getBoundingClientRect().bottom)`)))
+	s.do(chromedp.EmulateViewport(1180, 840),
+		goTo(s.url+"story?jid=juliet@example.com&stanza=m-1403"), ready("main"))
+	s.do(chromedp.EmulateViewport(1180, eval[int64](s,
+		`Math.floor(document.querySelectorAll(".ways .way")[1].getBoundingClientRect().bottom)`)))
 	s.shot("readme")
-	for theme, features := range map[string][]*emulation.MediaFeature{"": nil, "-dark": {{Name: "prefers-color-scheme", Value: "dark"}}} {
-		_, err := chromedp.Call(s.ctx, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: features})
+	for theme, features := range map[string][]*emulation.MediaFeature{
+		"": nil, "-dark": {{Name: "prefers-color-scheme", Value: "dark"}},
+	} {
+		_, err := chromedp.Call(s.ctx, emulation.SetEmulatedMedia,
+			emulation.SetEmulatedMediaParams{Features: features})
 		require.NoError(t, err)
 		for _, width := range []int64{390, 768, 1440} {
 			for name, path := range map[string]string{
-				"overview": "", "account": "find?q=juliet@example.com+14:03", "message": "story?jid=juliet@example.com&stanza=m-1403",
-				"service-silent": "service?name=" + silent, "service": "service?name=" + apns, "twice": "story?jid=paris@example.com&stanza=m-1100", "waiting": "waiting",
+				"overview": "", "account": "find?q=juliet@example.com+14:03",
+				"message":        "story?jid=juliet@example.com&stanza=m-1403",
+				"service-silent": "service?name=" + silent, "service": "service?name=" + apns,
+				"twice": "story?jid=paris@example.com&stanza=m-1100", "waiting": "waiting",
 				"given-up": "devices", "connection": "find?q=juliet-Tablet",
 			} {
 				s.do(chromedp.EmulateViewport(width, 800), goTo(s.url+path), ready("main"))
-				s.do(chromedp.EmulateViewport(width, eval[int64](s, `document.documentElement.scrollHeight`)))
+				s.do(chromedp.EmulateViewport(width,
+					eval[int64](s, `document.documentElement.scrollHeight`)))
 				s.shot(fmt.Sprintf("day-%s-%d%s", name, width, theme))
 			}
 		}

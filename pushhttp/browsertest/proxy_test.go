@@ -43,7 +43,8 @@ func TestProxyWithoutHost(t *testing.T) {
 	t.Cleanup(front.Close)
 
 	wake := func() string {
-		s.do(goTo(origin+target.Path+"account?jid="+juliet), ready("form[action=ping] button:enabled"))
+		s.do(goTo(origin+target.Path+"account?jid="+juliet),
+			ready("form[action=ping] button:enabled"))
 		s.follow(`form[action=ping] button:enabled`)
 		return s.text()
 	}

@@ -50,19 +50,39 @@ func TestOperatorsQuestions(t *testing.T) {
 		answers  []string
 		not      string
 	}{
-		{"Why did her phone not ring at 14:03?", func(a *asker) { a.lookUp("juliet@example.com 14:03"); a.click(`.message .what a`) },
-			[]string{"Phone: disabled", "its push service no longer accepted notifications for it", "Ask the user to open the app. This switches notifications on again."}, ""},
-		{"Which of her devices get nothing, and since when?", func(a *asker) { a.lookUp("juliet@example.com") },
+		{"Why did her phone not ring at 14:03?", func(a *asker) {
+			a.lookUp("juliet@example.com 14:03")
+			a.click(`.message .what a`)
+		},
+			[]string{"Phone: disabled", "its push service no longer accepted notifications for it",
+				"Ask the user to open the app. This switches notifications on again."}, ""},
+		{"Which of her devices get nothing, and since when?", func(a *asker) {
+			a.lookUp("juliet@example.com")
+		},
 			[]string{"Phone: disabled since 09:41", "Tablet: waiting since 14:03"}, "Laptop: "},
-		{"Since when does this push service fail?", func(a *asker) { a.click(`#picture a[href*="push.example.net"]`) }, []string{"push.example.net has not answered since 14:03"}, ""},
-		{"Did that message notify anybody?", func(a *asker) { a.lookUp("m-2310") }, []string{"3 devices were notified", "Alert accepted"}, "late"},
-		{"Who is affected now?", func(a *asker) { a.click(`nav a[href="waiting"]`) }, []string{"2 devices are waiting", "juliet@example.com", "nurse@example.com"}, "paris@example.com"},
-		{"Why did it ring twice?", func(a *asker) { a.lookUp("paris@example.com 11:00"); a.click(`.message .what a`) },
+		{"Since when does this push service fail?", func(a *asker) {
+			a.click(`#picture a[href*="push.example.net"]`)
+		}, []string{"push.example.net has not answered since 14:03"}, ""},
+		{"Did that message notify anybody?", func(a *asker) {
+			a.lookUp("m-2310")
+		}, []string{"3 devices were notified", "Alert accepted"}, "late"},
+		{"Who is affected now?", func(a *asker) {
+			a.click(`nav a[href="waiting"]`)
+		}, []string{"2 devices are waiting", "juliet@example.com", "nurse@example.com"},
+			"paris@example.com"},
+		{"Why did it ring twice?", func(a *asker) {
+			a.lookUp("paris@example.com 11:00")
+			a.click(`.message .what a`)
+		},
 			[]string{"The device may have shown this message twice. The push service did not answer the notification of 11:00:00"}, ""},
 		{"Why did it come late?", func(a *asker) { a.lookUp("m-1403") },
 			[]string{"Work phone: 13 s late", "2 tries failed: wait/resource-constraint."}, ""},
-		{"Why does it say only “New Message!”?", func(a *asker) { a.lookUp("m-0700") }, []string{"The notification only said “New Message!” or something similar"}, ""},
-		{"Is it us, or the app’s push service?", func(a *asker) { a.click(`#first a[href^="service"]`) },
+		{"Why does it say only “New Message!”?", func(a *asker) {
+			a.lookUp("m-0700")
+		}, []string{"The notification only said “New Message!” or something similar"}, ""},
+		{"Is it us, or the app’s push service?", func(a *asker) {
+			a.click(`#first a[href^="service"]`)
+		},
 			[]string{"Other push services answer, so this server’s own connection works. The problem is at this push service, or on the way to it."}, ""},
 	} {
 		s.do(goTo(s.url), ready("#picture"))
@@ -74,7 +94,8 @@ func TestOperatorsQuestions(t *testing.T) {
 			assert.Contains(t, text, want, q.question)
 		}
 		if q.not != "" {
-			main := strings.Join(strings.Fields(eval[string](s, `document.querySelector("main").innerText`)), " ")
+			main := strings.Join(strings.Fields(eval[string](s,
+				`document.querySelector("main").innerText`)), " ")
 			assert.NotContains(t, main, q.not, q.question)
 		}
 		t.Logf("%d  %s", a.clicks, q.question)
@@ -121,7 +142,9 @@ func TestDifferencesAfterUpgrade(t *testing.T) {
 
 	// Change the recording as if an earlier version had held back the call for
 	// the connected device.
-	s = serve(strings.ReplaceAll(recording, `"node":"juliet.Laptop","notify":true,"class":"urgent","rule":"urgent","reason":"call"`, `"node":"juliet.Laptop","class":"urgent","rule":"csi","reason":"held-back"`))
+	s = serve(strings.ReplaceAll(recording,
+		`"node":"juliet.Laptop","notify":true,"class":"urgent","rule":"urgent","reason":"call"`,
+		`"node":"juliet.Laptop","class":"urgent","rule":"csi","reason":"held-back"`))
 	s.see("This version makes a different decision in 1 place")
 	a := &asker{site: s}
 	a.click("#differences a")

@@ -29,7 +29,8 @@ func startDemo(t *testing.T) (url, told string) {
 	build.Dir = dir
 	out, err := build.CombinedOutput()
 	require.NoError(t, err, "%s", out)
-	cmd := exec.CommandContext(t.Context(), program, "-demo", "-v", "-quiet", "-inspect", "127.0.0.1:0")
+	cmd := exec.CommandContext(t.Context(), program, "-demo", "-v", "-quiet", "-inspect",
+		"127.0.0.1:0")
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
 	cmd.WaitDelay = 10 * time.Second
 	cmd.Stderr = os.Stderr
@@ -77,20 +78,26 @@ func TestServer(t *testing.T) {
 	s.see("call")
 	stories := eval[[]string](s, `["read on another device", "failed", "disabled"].map(result =>
 		[...document.querySelectorAll(".message")].find(m => m.innerText.includes(result)).querySelector("a").href)`)
-	minute := eval[string](s, `document.querySelector(".message.trouble time").dateTime.slice(11, 16)`)
+	minute := eval[string](s,
+		`document.querySelector(".message.trouble time").dateTime.slice(11, 16)`)
 	widths := []int64{390}
 	if full || os.Getenv("PUSH_SCREENSHOTS") != "" {
 		widths = append(widths, 1200)
 	}
 	for _, width := range widths {
 		for name, address := range map[string]string{
-			"overview": url, "account": url + "account?jid=juliet@localhost", "minute": url + "find?q=juliet+" + minute,
-			"read": stories[0], "failed": stories[1], "disabled": stories[2], "service": url + "service?name=push.localhost",
-			"users": url + "accounts", "services": url + "services", "waiting": url + "waiting", "devices": url + "devices",
+			"overview": url, "account": url + "account?jid=juliet@localhost",
+			"minute": url + "find?q=juliet+" + minute,
+			"read":   stories[0], "failed": stories[1], "disabled": stories[2],
+			"service": url + "service?name=push.localhost",
+			"users":   url + "accounts", "services": url + "services", "waiting": url + "waiting",
+			"devices": url + "devices",
 		} {
 			s.do(chromedp.EmulateViewport(width, 800), goTo(address), ready("main"))
-			assert.Empty(t, eval[[]string](s, overlapping+".concat("+outside+")"), "%s at %d px", name, width)
-			s.do(chromedp.EmulateViewport(width, eval[int64](s, `document.documentElement.scrollHeight`)))
+			assert.Empty(t, eval[[]string](s, overlapping+".concat("+outside+")"), "%s at %d px",
+				name, width)
+			s.do(chromedp.EmulateViewport(width,
+				eval[int64](s, `document.documentElement.scrollHeight`)))
 			s.shot(fmt.Sprintf("server-%s-%d", name, width))
 		}
 	}

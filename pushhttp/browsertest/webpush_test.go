@@ -53,9 +53,12 @@ func startWebPush(t *testing.T, v *vendor) string {
 	out, err := build.CombinedOutput()
 	require.NoError(t, err, "%s", out)
 	roots := filepath.Join(t.TempDir(), "roots.pem")
-	require.NoError(t, os.WriteFile(roots, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: v.Certificate().Raw}), 0o600))
-	cmd := exec.CommandContext(t.Context(), program, "-webpush", "-websocket", "127.0.0.1:0", "-c2s", "127.0.0.1:0", "-component", "127.0.0.1:0",
-		"-user", "juliet:balcony", "-user", "romeo:orchard", "-webpush-service", v.Listener.Addr().String(), "-webpush-network", "127.0.0.0/8")
+	require.NoError(t, os.WriteFile(roots,
+		pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: v.Certificate().Raw}), 0o600))
+	cmd := exec.CommandContext(t.Context(), program, "-webpush", "-websocket", "127.0.0.1:0",
+		"-c2s", "127.0.0.1:0", "-component", "127.0.0.1:0",
+		"-user", "juliet:balcony", "-user", "romeo:orchard", "-webpush-service",
+		v.Listener.Addr().String(), "-webpush-network", "127.0.0.0/8")
 	cmd.Env = append(os.Environ(), "SSL_CERT_FILE="+roots)
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
 	cmd.WaitDelay = 10 * time.Second
@@ -66,7 +69,8 @@ func startWebPush(t *testing.T, v *vendor) string {
 	t.Cleanup(func() { _ = cmd.Wait() })
 	lines := bufio.NewScanner(stdout)
 	for lines.Scan() {
-		if _, at, ok := strings.Cut(lines.Text(), "http://"); ok && strings.HasPrefix(lines.Text(), "page") {
+		if _, at, ok := strings.Cut(lines.Text(), "http://"); ok &&
+			strings.HasPrefix(lines.Text(), "page") {
 			go func() {
 				for lines.Scan() { // the server would block if its output were not read
 				}
@@ -144,25 +148,33 @@ func TestWebPush(t *testing.T) {
 	}))
 	origin := strings.TrimSuffix(url, "/")
 	call(s, serviceworker.Enable, cdp.Empty{})
-	call(s, permissions.SetPermission, permissions.SetPermissionParams{Origin: origin, Permission: &permissions.PermissionDescriptor{Name: "notifications"}, Setting: permissions.PermissionSettingGranted})
+	call(s, permissions.SetPermission, permissions.SetPermissionParams{
+		Origin: origin, Permission: &permissions.PermissionDescriptor{Name: "notifications"},
+		Setting: permissions.PermissionSettingGranted,
+	})
 	s.do(goTo(url))
 	key := eval[string](s, fmt.Sprintf(`PushManager.prototype.subscribe = async function (options) {
 		window.subscribedWith = options.applicationServerKey;
 		return { toJSON: () => ({ endpoint: %q, keys: { p256dh: %q, auth: %q } }) };
 	}; ''`, v.URL+"/for/juliet", d.Public(), d.Auth()))
 	assert.Empty(t, key)
-	s.do(chromedp.SendKeys(chromedp.CSS("[name=user]"), "juliet"), chromedp.SendKeys(chromedp.CSS("[name=password]"), "balcony"+kb.Enter), ready("#notify:enabled"), click("#notify"))
+	s.do(chromedp.SendKeys(chromedp.CSS("[name=user]"), "juliet"),
+		chromedp.SendKeys(chromedp.CSS("[name=password]"), "balcony"+kb.Enter),
+		ready("#notify:enabled"), click("#notify"))
 	s.see("You will be notified")
-	assert.Len(t, eval[string](s, `window.subscribedWith`), 87, "want the server's key, which is 65 bytes in base64url")
+	assert.Len(t, eval[string](s, `window.subscribedWith`), 87,
+		"want the server's key, which is 65 bytes in base64url")
 	s.shot("webpush-page")
 
 	s.do(goTo(url + "domain")) // the page is closed, and its connection with it
 	var body []byte
 	for until := time.Now().Add(patience); body == nil; {
-		require.True(t, promised[bool](s, writeAs+`('romeo', 'orchard', 'juliet@localhost', 'It is the east')`))
+		require.True(t,
+			promised[bool](s, writeAs+`('romeo', 'orchard', 'juliet@localhost', 'It is the east')`))
 		select {
 		case body = <-v.got:
-		case <-time.After(10 * time.Second): // the server may have sent it to the page that was just closed
+		case <-time.After(10 * time.Second):
+			// The server may have sent it to the page that was just closed.
 			require.True(t, time.Now().Before(until), "the push service received nothing")
 		}
 	}
@@ -172,7 +184,9 @@ func TestWebPush(t *testing.T) {
 	require.NoError(t, json.Unmarshal([]byte(plain), &m))
 	assert.Equal(t, "It is the east", m["body"])
 
-	call(s, serviceworker.DeliverPushMessage, serviceworker.DeliverPushMessageParams{Origin: origin, RegistrationID: serviceworker.RegistrationID(<-registration), Data: plain})
+	call(s, serviceworker.DeliverPushMessage, serviceworker.DeliverPushMessageParams{
+		Origin: origin, RegistrationID: serviceworker.RegistrationID(<-registration), Data: plain,
+	})
 	shown := func() string {
 		return promised[string](s, `navigator.serviceWorker.getRegistration('/').then(r => r.getNotifications()).then(l => l.map(n => n.title + ': ' + n.body).join())`)
 	}

@@ -73,26 +73,43 @@ func TestAllAndPurge(t *testing.T) {
 		filter sqlstore.Filter
 		want   func(r push.Registration) bool
 	}{
-		"account":  {sqlstore.Filter{Account: account(17)}, func(r push.Registration) bool { return r.Account == account(17) }},
-		"service":  {sqlstore.Filter{Service: "other.example.net"}, func(r push.Registration) bool { return r.Service == "other.example.net" }},
-		"disabled": {sqlstore.Filter{Disabled: true}, func(r push.Registration) bool { return !r.Health.Disabled.IsZero() }},
-		"before": {sqlstore.Filter{Before: start.Add(700 * time.Hour)}, func(r push.Registration) bool {
+		"account": {sqlstore.Filter{Account: account(17)}, func(r push.Registration) bool {
+			return r.Account == account(17)
+		}},
+		"service": {sqlstore.Filter{Service: "other.example.net"}, func(r push.Registration) bool {
+			return r.Service == "other.example.net"
+		}},
+		"disabled": {sqlstore.Filter{Disabled: true}, func(r push.Registration) bool {
+			return !r.Health.Disabled.IsZero()
+		}},
+		"before": {sqlstore.Filter{
+			Before: start.Add(700 * time.Hour),
+		}, func(r push.Registration) bool {
 			return r.Enabled.Before(start.Add(700*time.Hour)) && r.Health.Succeeded.IsZero()
 		}},
-		"several": {sqlstore.Filter{Service: "push.example.net", Disabled: true, Before: start.Add(time.Hour * 500)}, func(r push.Registration) bool {
-			return r.Service == "push.example.net" && !r.Health.Disabled.IsZero() && r.Enabled.Before(start.Add(500*time.Hour)) && r.Health.Succeeded.IsZero()
+		"several": {sqlstore.Filter{
+			Service: "push.example.net", Disabled: true, Before: start.Add(time.Hour * 500),
+		}, func(r push.Registration) bool {
+			return r.Service == "push.example.net" && !r.Health.Disabled.IsZero() &&
+				r.Enabled.Before(start.Add(500*time.Hour)) && r.Health.Succeeded.IsZero()
 		}},
-		"nothing": {sqlstore.Filter{Account: "nobody@example.com"}, func(push.Registration) bool { return false }},
+		"nothing": {sqlstore.Filter{Account: "nobody@example.com"}, func(push.Registration) bool {
+			return false
+		}},
 	}
 	backends(t, func(t *testing.T, d database) {
 		s := d.fast().open(t, nil)
 		populate(t, s, n)
 		whole := all(t, s, sqlstore.Filter{})
-		if len(whole) != n || !slices.IsSortedFunc(whole, func(a, b push.Registration) int { return cmp.Compare(a.Account, b.Account) }) {
+		if len(whole) != n || !slices.IsSortedFunc(whole, func(a, b push.Registration) int {
+			return cmp.Compare(a.Account, b.Account)
+		}) {
 			t.Fatalf("All returned %d registrations, want 1001 in order", len(whole))
 		}
 		for name, c := range filters {
-			want := slices.DeleteFunc(slices.Clone(whole), func(r push.Registration) bool { return !c.want(r) })
+			want := slices.DeleteFunc(slices.Clone(whole), func(r push.Registration) bool {
+				return !c.want(r)
+			})
 			if got := all(t, s, c.filter); fmt.Sprint(got) != fmt.Sprint(want) {
 				t.Errorf("%s: All returned %d registrations, want %d", name, len(got), len(want))
 			}
@@ -107,7 +124,8 @@ func TestAllAndPurge(t *testing.T) {
 			break
 		}
 
-		if n, err := s.Purge(ctx, sqlstore.Filter{}); n != 0 || !errors.Is(err, sqlstore.ErrFilter) {
+		if n, err := s.Purge(ctx, sqlstore.Filter{}); n != 0 ||
+			!errors.Is(err, sqlstore.ErrFilter) {
 			t.Errorf("purging everything returned %d, %v, want ErrFilter", n, err)
 		}
 		left := whole
@@ -122,14 +140,16 @@ func TestAllAndPurge(t *testing.T) {
 				t.Errorf("%s: Purge: %d, %v, want %d", name, deleted, err, before-len(left))
 			}
 			if got := all(t, s, sqlstore.Filter{}); fmt.Sprint(got) != fmt.Sprint(left) {
-				t.Errorf("%s: after Purge there are %d registrations, want %d", name, len(got), len(left))
+				t.Errorf("%s: after Purge there are %d registrations, want %d", name, len(got),
+					len(left))
 			}
 			count := 0
 			for _, r := range whole {
 				count += len(mustList(t, s, r.Account))
 			}
 			if count != len(left) {
-				t.Errorf("%s: List returns %d registrations after Purge, want %d; the cache may be outdated", name, count, len(left))
+				t.Errorf("%s: List returns %d registrations after Purge, want %d; the cache may be outdated",
+					name, count, len(left))
 			}
 		}
 	})
@@ -151,7 +171,8 @@ func TestPurgeWhileInUse(t *testing.T) {
 			wg.Go(func() {
 				for i := g; i < n; i += 4 {
 					if err := patiently(func() error {
-						_, err := s.Enable(ctx, registration(account(i), "n1", 100_000*time.Hour), 5)
+						_, err := s.Enable(ctx, registration(account(i), "n1", 100_000*time.Hour),
+							5)
 						return err
 					}); err != nil {
 						t.Error(err)
@@ -169,7 +190,9 @@ func TestPurgeWhileInUse(t *testing.T) {
 		wg.Wait()
 		for g := range 2 {
 			for i := g; i < n; i += 4 {
-				if !slices.ContainsFunc(mustList(t, s, account(i)), func(r push.Registration) bool { return r.Service == "push.example.net" }) {
+				if !slices.ContainsFunc(mustList(t, s, account(i)), func(r push.Registration) bool {
+					return r.Service == "push.example.net"
+				}) {
 					t.Fatalf("account %d was enabled again, but its registration is missing", i)
 				}
 			}
@@ -201,12 +224,14 @@ func TestReplaceWhileInUse(t *testing.T) {
 					default:
 					}
 					if err := patiently(func() error {
-						_, err := s.Enable(ctx, registration(account(i%n), "n1", 100_000*time.Hour), 5)
+						_, err := s.Enable(ctx, registration(account(i%n), "n1", 100_000*time.Hour),
+							5)
 						return err
 					}); err != nil {
 						t.Error(err)
 					}
-					time.Sleep(20 * time.Millisecond) // a process that never pauses can keep SQLite locked
+					// A process that never pauses can keep SQLite locked.
+					time.Sleep(20 * time.Millisecond)
 				}
 			})
 		}

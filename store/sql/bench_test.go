@@ -43,12 +43,19 @@ func fill(b *testing.B, d database, n int) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	columns := []string{"account", "service", "node", "options", "key_id", "client", "enabled", "errors", "refusals", "succeeded", "disabled", "cause"}
+	columns := []string{
+		"account", "service", "node", "options", "key_id", "client", "enabled", "errors",
+		"refusals", "succeeded", "disabled", "cause",
+	}
 	today := time.Now().UnixNano()
 	order := rand.Perm(n)
 	row := func(i int) []any {
-		r := registration(account(order[i]), fmt.Sprintf("node-%08d-abcdef", order[i]), time.Duration(i))
-		return []any{r.Account, r.Service, r.Node, options, "", r.Client, r.Enabled.UnixNano(), 0, 0, today, 0, ""}
+		r := registration(account(order[i]), fmt.Sprintf("node-%08d-abcdef", order[i]),
+			time.Duration(i))
+		return []any{
+			r.Account, r.Service, r.Node, options, "", r.Client, r.Enabled.UnixNano(), 0, 0,
+			today, 0, "",
+		}
 	}
 	if d.dialect == sqlstore.Postgres {
 		conn, err := pgx.Connect(ctx, d.where)
@@ -82,7 +89,8 @@ func fill(b *testing.B, d database, n int) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	insert, err := tx.Prepare("INSERT INTO " + d.table() + " (" + strings.Join(columns, ", ") + ") VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12)")
+	insert, err := tx.Prepare("INSERT INTO " + d.table() + " (" + strings.Join(columns, ", ") +
+		") VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12)")
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -103,7 +111,8 @@ func fill(b *testing.B, d database, n int) {
 func bytesOnDisk(b *testing.B, d database) (size int64) {
 	b.Helper()
 	if d.dialect == sqlstore.Postgres {
-		if err := d.handle(b).QueryRow("SELECT pg_total_relation_size($1)", d.table()).Scan(&size); err != nil {
+		if err := d.handle(b).QueryRow("SELECT pg_total_relation_size($1)",
+			d.table()).Scan(&size); err != nil {
 			b.Fatal(err)
 		}
 		return size
@@ -224,32 +233,41 @@ func BenchmarkStore(b *testing.B) {
 		}
 		update := func(int) error {
 			j := rand.IntN(n)
-			return s.Update(ctx, account(j), push.Key{Service: "push.example.net", Node: fmt.Sprintf("node-%08d-abcdef", j)}, pushErrors(1))
+			return s.Update(ctx, account(j), push.Key{
+				Service: "push.example.net", Node: fmt.Sprintf("node-%08d-abcdef", j),
+			}, pushErrors(1))
 		}
 		known := func() string { return account(rand.IntN(n)) }
 		b.Run("call=List/account=known", func(b *testing.B) { latencies(b, 1, list(1, known)) })
-		b.Run("call=List/account=known/goroutines=8", func(b *testing.B) { latencies(b, 8, list(1, known)) })
+		b.Run("call=List/account=known/goroutines=8", func(b *testing.B) {
+			latencies(b, 8, list(1, known))
+		})
 		b.Run("call=List/account=unknown", func(b *testing.B) {
 			latencies(b, 1, list(0, func() string { return account(rand.IntN(n)) + ".net" }))
 		})
 		for _, goroutines := range []int{1, 8, 64} {
-			b.Run(fmt.Sprintf("call=Enable/changed=false/goroutines=%d", goroutines), func(b *testing.B) {
-				before := s.Stats().Writes
-				latencies(b, goroutines, enable(s, false))
-				b.ReportMetric(float64(s.Stats().Writes-before), "writes")
-			})
+			b.Run(fmt.Sprintf("call=Enable/changed=false/goroutines=%d", goroutines),
+				func(b *testing.B) {
+					before := s.Stats().Writes
+					latencies(b, goroutines, enable(s, false))
+					b.ReportMetric(float64(s.Stats().Writes-before), "writes")
+				})
 		}
 		for _, goroutines := range []int{1, 8, 64} {
-			b.Run(fmt.Sprintf("call=Enable/changed=true/goroutines=%d", goroutines), func(b *testing.B) {
-				before := s.Stats()
-				latencies(b, goroutines, enable(s, true))
-				after := s.Stats()
-				b.ReportMetric(float64(after.Writes-before.Writes)/float64(after.Commits-before.Commits), "writes/commit")
-			})
+			b.Run(fmt.Sprintf("call=Enable/changed=true/goroutines=%d", goroutines),
+				func(b *testing.B) {
+					before := s.Stats()
+					latencies(b, goroutines, enable(s, true))
+					after := s.Stats()
+					b.ReportMetric(float64(after.Writes-before.Writes)/float64(
+						after.Commits-before.Commits), "writes/commit")
+				})
 		}
 		b.Run("call=Update/goroutines=1", func(b *testing.B) { latencies(b, 1, update) })
 		b.Run("call=Update/goroutines=64", func(b *testing.B) { latencies(b, 64, update) })
-		b.Run("call=Enable/changed=true/goroutines=64/encrypted=true", func(b *testing.B) { latencies(b, 64, enable(sealed, true)) })
+		b.Run("call=Enable/changed=true/goroutines=64/encrypted=true", func(b *testing.B) {
+			latencies(b, 64, enable(sealed, true))
+		})
 	})
 }
 
@@ -260,57 +278,64 @@ func BenchmarkBurst(b *testing.B) {
 	benchmarkDatabases(b, func(b *testing.B, d database, n int) {
 		for _, registered := range []bool{true, false} {
 			for _, cached := range []bool{false, true} {
-				b.Run(fmt.Sprintf("events=%d/registered=%v/cached=%v", events, registered, cached), func(b *testing.B) {
-					o := &sqlstore.Options{}
-					var took time.Duration
-					var queries, count uint64
-					for b.Loop() {
-						b.StopTimer()
-						e := newNode(b, d, o, 5)
-						first := rand.IntN(max(1, n-events))
-						name := func(i int) string {
-							if registered {
-								return account(first + i)
-							}
-							return account(i) + ".net"
-						}
-						if cached {
-							for i := range events {
-								mustList(b, e.store, name(i))
-							}
-						}
-						before := e.store.Stats().Queries
-						b.StartTimer()
-						begin := time.Now()
-						var wg sync.WaitGroup
-						for g := range goroutines {
-							wg.Go(func() {
-								for i := g; i < events; i += goroutines {
-									a := name(i)
-									st := push.Stanza{ID: "m", Kind: push.KindMessage, From: "romeo@example.com/x", To: a, Class: push.ClassImportant}
-									dec, err := e.Handle(context.Background(), push.Offline{Account: a, Stanza: st})
-									if err != nil || (len(dec.Verdicts) == 1 && dec.Verdicts[0].Notify) != registered {
-										b.Error(err, dec)
-										return
-									}
+				b.Run(fmt.Sprintf("events=%d/registered=%v/cached=%v", events, registered, cached),
+					func(b *testing.B) {
+						o := &sqlstore.Options{}
+						var took time.Duration
+						var queries, count uint64
+						for b.Loop() {
+							b.StopTimer()
+							e := newNode(b, d, o, 5)
+							first := rand.IntN(max(1, n-events))
+							name := func(i int) string {
+								if registered {
+									return account(first + i)
 								}
-							})
-						}
-						wg.Wait()
-						took += time.Since(begin)
-						queries += e.store.Stats().Queries - before
-						count += events
-						b.StopTimer()
-						if registered {
-							for range events {
-								<-e.sent
+								return account(i) + ".net"
 							}
+							if cached {
+								for i := range events {
+									mustList(b, e.store, name(i))
+								}
+							}
+							before := e.store.Stats().Queries
+							b.StartTimer()
+							begin := time.Now()
+							var wg sync.WaitGroup
+							for g := range goroutines {
+								wg.Go(func() {
+									for i := g; i < events; i += goroutines {
+										a := name(i)
+										st := push.Stanza{
+											ID: "m", Kind: push.KindMessage,
+											From: "romeo@example.com/x", To: a,
+											Class: push.ClassImportant,
+										}
+										dec, err := e.Handle(context.Background(),
+											push.Offline{Account: a, Stanza: st})
+										if err != nil || (len(dec.Verdicts) == 1 &&
+											dec.Verdicts[0].Notify) != registered {
+											b.Error(err, dec)
+											return
+										}
+									}
+								})
+							}
+							wg.Wait()
+							took += time.Since(begin)
+							queries += e.store.Stats().Queries - before
+							count += events
+							b.StopTimer()
+							if registered {
+								for range events {
+									<-e.sent
+								}
+							}
+							b.StartTimer()
 						}
-						b.StartTimer()
-					}
-					b.ReportMetric(float64(count)/took.Seconds(), "events/s")
-					b.ReportMetric(float64(queries)/float64(count), "queries/event")
-				})
+						b.ReportMetric(float64(count)/took.Seconds(), "events/s")
+						b.ReportMetric(float64(queries)/float64(count), "queries/event")
+					})
 			}
 		}
 	})
@@ -325,11 +350,13 @@ func BenchmarkCrowd(b *testing.B) {
 			round := rand.Uint64()
 			before := s.Stats()
 			latencies(b, 64, func(i int) error {
-				_, err := s.Enable(ctx, registration(fmt.Sprint(round, "-", i, "@example.com"), "n1", 0), 5)
+				_, err := s.Enable(ctx,
+					registration(fmt.Sprint(round, "-", i, "@example.com"), "n1", 0), 5)
 				return err
 			})
 			after := s.Stats()
-			b.ReportMetric(float64(after.Writes-before.Writes)/float64(after.Commits-before.Commits), "writes/commit")
+			b.ReportMetric(float64(after.Writes-before.Writes)/float64(
+				after.Commits-before.Commits), "writes/commit")
 		})
 	}
 }

@@ -29,7 +29,8 @@ import (
 // storedBrowser runs an Engine with the database and the server's key from a
 // folder. It returns a browser, which may already be registered there, and the
 // messages that the browser's push service receives.
-func storedBrowser(t *testing.T, dir string) (*push.Engine, *webpush.Publisher, *device.Device, <-chan *http.Request) {
+func storedBrowser(t *testing.T,
+	dir string) (*push.Engine, *webpush.Publisher, *device.Device, <-chan *http.Request) {
 	private, err := ecdh.P256().NewPrivateKey(bytes.Repeat([]byte{7}, 32))
 	require.NoError(t, err)
 	received := make(chan *http.Request, 1)
@@ -45,8 +46,10 @@ func storedBrowser(t *testing.T, dir string) (*push.Engine, *webpush.Publisher, 
 	key, err := webpush.KeyFile(filepath.Join(dir, "webpush.key"))
 	require.NoError(t, err)
 	p, err := webpush.New(webpush.Config{
-		Next: push.PublisherFunc(func(context.Context, *push.Notification) error { panic("not a browser") }),
-		Key:  key, Contact: "mailto:admin@example.com", Roots: roots,
+		Next: push.PublisherFunc(func(context.Context, *push.Notification) error {
+			panic("not a browser")
+		}),
+		Key: key, Contact: "mailto:admin@example.com", Roots: roots,
 		Resolve: func(context.Context, string) ([]netip.Addr, error) {
 			return []netip.Addr{netip.MustParseAddr("127.0.0.1")}, nil
 		},
@@ -77,10 +80,13 @@ func TestWriteBrowser(t *testing.T) {
 	}
 	e, p, d, _ := storedBrowser(t, to)
 	session := push.SessionID{Account: "juliet@example.com", ID: "s1"}
-	_, err := e.Handle(t.Context(), push.SessionOpen{Session: session, JID: "juliet@example.com/browser"})
+	_, err := e.Handle(t.Context(),
+		push.SessionOpen{Session: session, JID: "juliet@example.com/browser"})
 	require.NoError(t, err)
-	q, err := p.ParseRequest(session, fmt.Appendf(nil, `<iq type="set" id="e1"><push xmlns="p1:push"><notification><type>webpush</type>
-		<id>https://example.com/juliet#%s#%s</id></notification></push></iq>`, d.Public(), d.Auth()))
+	q, err := p.ParseRequest(session, fmt.Appendf(nil,
+		`<iq type="set" id="e1"><push xmlns="p1:push"><notification><type>webpush</type>
+		<id>https://example.com/juliet#%s#%s</id></notification></push></iq>`, d.Public(),
+		d.Auth()))
 	require.NoError(t, err)
 	require.Contains(t, string(q.Answer(t.Context(), e).AppendXML(nil)), `type="result"`)
 }
@@ -91,7 +97,8 @@ func TestStoredBrowser(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, os.CopyFS(dir, os.DirFS("testdata/browser-59fc106")))
 	e, _, d, received := storedBrowser(t, dir)
-	st, err := push.ParseStanza("m1", []byte(`<message from="romeo@example.net" to="juliet@example.com" type="chat"><body>Hi</body></message>`))
+	st, err := push.ParseStanza(
+		"m1", []byte(`<message from="romeo@example.net" to="juliet@example.com" type="chat"><body>Hi</body></message>`))
 	require.NoError(t, err)
 	_, err = e.Handle(t.Context(), push.Offline{Account: "juliet@example.com", Stanza: st})
 	require.NoError(t, err)
@@ -104,7 +111,8 @@ func TestStoredBrowser(t *testing.T) {
 		require.NoError(t, err)
 		require.Contains(t, text, `"body":"Hi"`)
 		_, key, _ := strings.Cut(r.Header.Get("Authorization"), ", k=")
-		require.Equal(t, "BArx4SV3TJpaYDgDlEaABC0UAPTURHChoXP2FJYsYcKBj6EQpTaIgDWiyn9SgXgV5ZeKP64l4Of8yinvtfRZuR8", key)
+		require.Equal(t,
+			"BArx4SV3TJpaYDgDlEaABC0UAPTURHChoXP2FJYsYcKBj6EQpTaIgDWiyn9SgXgV5ZeKP64l4Of8yinvtfRZuR8", key)
 	case <-time.After(20 * time.Second):
 		t.Fatal("the push service received nothing")
 	}

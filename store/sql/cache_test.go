@@ -12,7 +12,8 @@ import (
 )
 
 func cached(account string) []push.Registration {
-	return []push.Registration{{Account: account, Key: push.Key{Service: "push.example.net", Node: "n1"},
+	return []push.Registration{{Account: account,
+		Key:     push.Key{Service: "push.example.net", Node: "n1"},
 		Options: []push.Field{{Var: "FORM_TYPE", Values: []string{"http://jabber.org/protocol/pubsub#publish-options"}}, {Var: "secret", Values: []string{"3f2a9c0d7be14e55"}}}}}
 }
 
@@ -117,7 +118,8 @@ func TestCacheConcurrent(t *testing.T) {
 				switch rs, ok := c.get(account); {
 				case !ok:
 					c.put(account, cached(account), time.Now(), c.ticket(account))
-				case len(rs) != 1 || rs[0].Account != account || rs[0].Options[1].Values[0] != "3f2a9c0d7be14e55":
+				case len(rs) != 1 || rs[0].Account != account ||
+					rs[0].Options[1].Values[0] != "3f2a9c0d7be14e55":
 					t.Errorf("got %+v for %s", rs, account)
 				default:
 					rs[0].Options[1].Values[0] = "spoiled"

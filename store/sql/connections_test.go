@@ -25,7 +25,9 @@ func TestTooManyConnections(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	t.Cleanup(func() { _, _ = admin.Exec(fmt.Sprintf("DROP OWNED BY %[1]s; DROP ROLE %[1]s", role)) })
+	t.Cleanup(func() {
+		_, _ = admin.Exec(fmt.Sprintf("DROP OWNED BY %[1]s; DROP ROLE %[1]s", role))
+	})
 	u := hostOf(t, d.where)
 	u.User = url.User(role)
 	d.where = u.String()
@@ -37,8 +39,11 @@ func TestTooManyConnections(t *testing.T) {
 	}
 	db.SetMaxIdleConns(0) // each call needs a new connection
 	for name, call := range map[string]func() error{
-		"Enable": func() error { _, err := s.Enable(ctx, registration(account(0), "n2", 0), 5); return err },
-		"List":   func() error { _, err := s.List(ctx, account(0)); return err },
+		"Enable": func() error {
+			_, err := s.Enable(ctx, registration(account(0), "n2", 0), 5)
+			return err
+		},
+		"List": func() error { _, err := s.List(ctx, account(0)); return err },
 		"Update": func() error {
 			return s.Update(ctx, account(0), registration(account(0), "n1", 0).Key, pushErrors(1))
 		},

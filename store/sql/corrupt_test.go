@@ -29,7 +29,8 @@ func TestCorruptHookFails(t *testing.T) {
 			s := d.open(t, &sqlstore.Options{CacheSize: -1, Corrupt: corrupt})
 			mustEnable(t, s, registration(account(0), "n0", 0), 5)
 			mustEnable(t, s, registration(account(0), "n1", 0), 5)
-			if _, err := d.handle(t).Exec("UPDATE " + d.table() + " SET wishes = x'63' WHERE node = 'n1'"); err != nil {
+			if _, err := d.handle(t).Exec("UPDATE " + d.table() +
+				" SET wishes = x'63' WHERE node = 'n1'"); err != nil {
 				t.Fatal(err)
 			}
 			if rs := mustList(t, s, account(0)); len(rs) != 1 {
@@ -55,7 +56,8 @@ func TestCorruptOutsideTransactions(t *testing.T) {
 			}
 		}})
 		mustEnable(t, s, registration(account(0), "n0", 0), 5)
-		if _, err := d.handle(t).Exec("UPDATE "+d.table()+" SET wishes = $1", []byte("c")); err != nil {
+		if _, err := d.handle(t).Exec("UPDATE "+d.table()+" SET wishes = $1",
+			[]byte("c")); err != nil {
 			t.Fatal(err)
 		}
 		mustEnable(t, s, registration(account(0), "n1", 0), 5)
@@ -71,14 +73,19 @@ func TestListenerChangedFails(t *testing.T) {
 	if testing.Short() {
 		t.Skip("waits for a connection to be opened again")
 	}
-	for how, fault := range map[string]func(){"panics": func() { panic("the host's") }, "exits": runtime.Goexit} {
+	for how, fault := range map[string]func(){"panics": func() {
+		panic("the host's")
+	}, "exits": runtime.Goexit} {
 		t.Run(how, func(t *testing.T) {
 			d := newSQLite(t)
 			here, there := d.open(t, nil), d.open(t, nil)
 			ctx, cancel := context.WithCancel(ctx)
 			defer cancel()
 			told := make(chan struct{}, 10)
-			l := sqlite.Listener{Store: here, Changed: func(context.Context, string) { told <- struct{}{}; fault() }}
+			l := sqlite.Listener{Store: here, Changed: func(context.Context, string) {
+				told <- struct{}{}
+				fault()
+			}}
 			go func() { _ = l.Run(ctx) }()
 			// The Listener misses what is announced before it has started.
 			deadline := time.After(time.Minute)
@@ -102,20 +109,25 @@ func TestListenerChangedFails(t *testing.T) {
 // connect. The Listener must try again, and other Listeners must not notice.
 func TestListenerProblemFails(t *testing.T) {
 	for how, fault := range map[string]func(){
-		"panics": func() { panic("the host's") }, "exits": runtime.Goexit, "hangs": func() { time.Sleep(time.Hour) },
+		"panics": func() { panic("the host's") }, "exits": runtime.Goexit, "hangs": func() {
+			time.Sleep(time.Hour)
+		},
 	} {
 		t.Run(how, func(t *testing.T) {
 			s := newSQLite(t).open(t, nil)
 			synctest.Test(t, func(t *testing.T) {
 				ctx, cancel := context.WithCancel(t.Context())
 				var told atomic.Int32
-				l := postgres.Listener{URL: "postgres:///push?host=/dev/null", Store: s, Problem: func(error) {
-					if told.Add(1) == 1 {
-						fault()
-					}
-				}}
+				l := postgres.Listener{URL: "postgres:///push?host=/dev/null", Store: s,
+					Problem: func(error) {
+						if told.Add(1) == 1 {
+							fault()
+						}
+					}}
 				var toldOther atomic.Int32
-				other := postgres.Listener{URL: l.URL, Store: s, Problem: func(error) { toldOther.Add(1) }}
+				other := postgres.Listener{URL: l.URL, Store: s, Problem: func(error) {
+					toldOther.Add(1)
+				}}
 				var ended sync.WaitGroup
 				ended.Go(func() { _ = l.Run(ctx) })
 				ended.Go(func() { _ = other.Run(ctx) })
@@ -126,7 +138,8 @@ func TestListenerProblemFails(t *testing.T) {
 					t.Error("the Listener did not try again after Problem had failed")
 				}
 				if n := toldOther.Load(); n < 1000 {
-					t.Errorf("another Listener reported %d problems in two hours, want at least 1000", n)
+					t.Errorf(
+						"another Listener reported %d problems in two hours, want at least 1000", n)
 				}
 			})
 		})

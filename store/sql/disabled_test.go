@@ -22,13 +22,17 @@ func TestDisabled(t *testing.T) {
 			}
 			want = append(want, r)
 		}
-		slices.SortStableFunc(want, func(a, b push.Registration) int { return b.Health.Disabled.Compare(a.Health.Disabled) })
+		slices.SortStableFunc(want, func(a, b push.Registration) int {
+			return b.Health.Disabled.Compare(a.Health.Disabled)
+		})
 		same := func(a, b push.Registration) bool {
-			return a.Account == b.Account && a.Key == b.Key && a.Health == b.Health && a.Client == b.Client
+			return a.Account == b.Account && a.Key == b.Key && a.Health == b.Health &&
+				a.Client == b.Client
 		}
 		for _, limit := range []int{1000, 3, 0, -1} {
 			got, err := s.Disabled(ctx, limit)
-			if n := max(min(limit, len(want)), 0); err != nil || len(want) < 3 || !slices.EqualFunc(got, want[:n], same) {
+			if n := max(min(limit, len(want)), 0); err != nil || len(want) < 3 ||
+				!slices.EqualFunc(got, want[:n], same) {
 				t.Errorf("Disabled(%d) = %v, %v, want %v", limit, got, err, want[:n])
 			}
 		}

@@ -24,12 +24,17 @@ func TestSeveralDomains(t *testing.T) {
 	require.NoError(t, err)
 	defer db.Close()
 	for _, life := range []string{"first", "second"} {
-		sent := map[string]chan string{"a.example": make(chan string, 8), "b.example": make(chan string, 8)}
+		sent := map[string]chan string{
+			"a.example": make(chan string, 8), "b.example": make(chan string, 8),
+		}
 		var engines []*push.Engine
 		for domain, to := range sent {
-			store, err := sqlstore.Open(t.Context(), db, sqlstore.SQLite, &sqlstore.Options{Owner: domain})
+			store, err := sqlstore.Open(t.Context(), db, sqlstore.SQLite,
+				&sqlstore.Options{Owner: domain})
 			require.NoError(t, err)
-			e, err := push.New(push.Config{Host: domain, Store: store, Policy: push.Policy{RetryMin: 10 * time.Millisecond}, Publisher: push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
+			e, err := push.New(push.Config{Host: domain, Store: store, Policy: push.Policy{
+				RetryMin: 10 * time.Millisecond,
+			}, Publisher: push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
 				to <- n.Account
 				if life == "first" {
 					return errors.New("the push service is not there")
@@ -40,16 +45,24 @@ func TestSeveralDomains(t *testing.T) {
 			engines = append(engines, e)
 			if life == "first" {
 				account := "juliet@" + domain
-				_, err = e.Handle(t.Context(), push.PushEnable{Session: push.SessionID{Account: account}, Key: push.Key{Service: "push.example.net", Node: domain}})
+				_, err = e.Handle(t.Context(), push.PushEnable{
+					Session: push.SessionID{Account: account},
+					Key:     push.Key{Service: "push.example.net", Node: domain},
+				})
 				require.NoError(t, err)
-				_, err = e.Handle(t.Context(), push.Offline{Account: account, Stanza: push.Stanza{ID: "m1", To: account, Body: "Hi", Class: push.ClassImportant}})
+				_, err = e.Handle(t.Context(), push.Offline{
+					Account: account, Stanza: push.Stanza{
+						ID: "m1", To: account, Body: "Hi", Class: push.ClassImportant,
+					},
+				})
 				require.NoError(t, err)
 			}
 		}
 		for domain, to := range sent {
 			select {
 			case account := <-to:
-				assert.True(t, strings.HasSuffix(account, "@"+domain), "the notification for %s was sent by the Engine of %s", account, domain)
+				assert.True(t, strings.HasSuffix(account, "@"+domain),
+					"the notification for %s was sent by the Engine of %s", account, domain)
 			case <-time.After(20 * time.Second):
 				t.Errorf("%s run: no notification from the Engine of %s", life, domain)
 			}

@@ -63,7 +63,12 @@ const keptAccounts = 10
 
 func offlineMessage(i int) push.Offline {
 	a := account(i % keptAccounts)
-	return push.Offline{Account: a, Stanza: push.Stanza{ID: fmt.Sprint("m", i), Kind: push.KindMessage, To: a, From: "romeo@example.net/x", Class: push.ClassImportant}}
+	return push.Offline{
+		Account: a, Stanza: push.Stanza{
+			ID: fmt.Sprint("m", i), Kind: push.KindMessage, To: a, From: "romeo@example.net/x",
+			Class: push.ClassImportant,
+		},
+	}
 }
 
 // TestPendingAfterRestart closes an Engine with no time left while its push
@@ -71,7 +76,9 @@ func offlineMessage(i int) push.Offline {
 // once.
 func TestPendingAfterRestart(t *testing.T) {
 	backends(t, func(t *testing.T, d database) {
-		open := func() *sqlstore.Store { return d.open(t, &sqlstore.Options{Keys: keyring("k1", "k1")}) }
+		open := func() *sqlstore.Store {
+			return d.open(t, &sqlstore.Options{Keys: keyring("k1", "k1")})
+		}
 		s := open()
 		for i := range keptAccounts {
 			mustEnable(t, s, registration(account(i), "n1", 0), 5)
@@ -156,7 +163,9 @@ func init() {
 		if err := mode.UnmarshalText([]byte(os.Getenv("PUSH_TEST_KEEP"))); err != nil {
 			log.Fatal(err)
 		}
-		e, err := push.New(push.Config{Host: "example.com", Store: s, Publisher: newPublisher(true), Keep: mode})
+		e, err := push.New(push.Config{
+			Host: "example.com", Store: s, Publisher: newPublisher(true), Keep: mode,
+		})
 		if err != nil {
 			log.Fatal(err)
 		}
@@ -164,7 +173,8 @@ func init() {
 			if _, err := e.Handle(ctx, offlineMessage(i)); err != nil {
 				log.Fatal(err)
 			}
-			if _, err := os.Stdout.WriteString(fmt.Sprintln(i, time.Now().UnixMilli())); err != nil {
+			if _, err := os.Stdout.WriteString(fmt.Sprintln(i,
+				time.Now().UnixMilli())); err != nil {
 				return
 			}
 			time.Sleep(10 * time.Millisecond)
@@ -218,7 +228,8 @@ func TestPendingAfterKill(t *testing.T) {
 
 				well := newPublisher(false)
 				next := newWaiting(t, s, well, mode)
-				for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline) && len(well.counts()) < len(safe); {
+				for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline) &&
+					len(well.counts()) < len(safe); {
 					time.Sleep(20 * time.Millisecond)
 				}
 				late, cancel := context.WithTimeout(ctx, 20*time.Second)
@@ -227,11 +238,14 @@ func TestPendingAfterKill(t *testing.T) {
 					t.Error(err)
 				}
 				for a, n := range all {
-					if got := well.counts()[a]; got < safe[a] || got > n || mode == push.KeepNone && got != 0 {
-						t.Errorf("%s was notified of %d messages; %d were handled, and %d had to be kept", a, got, n, safe[a])
+					if got := well.counts()[a]; got < safe[a] || got > n ||
+						mode == push.KeepNone && got != 0 {
+						t.Errorf("%s was notified of %d messages; %d were handled, and %d had to be kept",
+							a, got, n, safe[a])
 					}
 				}
-				t.Logf("%d messages, %d of them kept, at least %d had to be kept", len(handled), sum(well.counts()), sum(safe))
+				t.Logf("%d messages, %d of them kept, at least %d had to be kept", len(handled),
+					sum(well.counts()), sum(safe))
 				if left := kept(t, s); left != "" {
 					t.Errorf("a notification for %s is still kept", strings.Fields(left)[0])
 				}

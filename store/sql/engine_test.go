@@ -26,7 +26,8 @@ var storeFaults = map[string]func(t *testing.T) (d database, fault func(t *testi
 	"sqlite/full": func(t *testing.T) (database, func(*testing.T) func()) {
 		d := newSQLite(t)
 		dir := t.TempDir()
-		if err := exec.Command("mount", "-t", "tmpfs", "-o", "size=4m", "tmpfs", dir).Run(); err != nil {
+		if err := exec.Command("mount", "-t", "tmpfs", "-o", "size=4m", "tmpfs",
+			dir).Run(); err != nil {
 			t.Skip("mounting a small disk requires root")
 		}
 		t.Cleanup(func() { _ = exec.Command("umount", dir).Run() })
@@ -108,8 +109,12 @@ func TestPublishWithoutStore(t *testing.T) {
 				}
 			}()
 			offline := func(i, j int) {
-				st := push.Stanza{ID: fmt.Sprint("m", j), Kind: push.KindMessage, To: account(i), From: "romeo@example.net", Class: push.ClassImportant}
-				if _, err := e.Handle(ctx, push.Offline{Account: account(i), Stanza: st}); err != nil {
+				st := push.Stanza{
+					ID: fmt.Sprint("m", j), Kind: push.KindMessage, To: account(i),
+					From: "romeo@example.net", Class: push.ClassImportant,
+				}
+				if _, err := e.Handle(ctx,
+					push.Offline{Account: account(i), Stanza: st}); err != nil {
 					t.Errorf("message %d of account %d: %v", j, i, err)
 				}
 			}
@@ -122,7 +127,8 @@ func TestPublishWithoutStore(t *testing.T) {
 					case <-timeout:
 						mu.Lock()
 						defer mu.Unlock()
-						t.Fatalf("after 20 s, %d accounts were notified, want all of %d messages each: %v", len(sent), rounds+1, sent)
+						t.Fatalf("after 20 s, %d accounts were notified, want all of %d messages each: %v",
+							len(sent), rounds+1, sent)
 					}
 				}
 			}
@@ -136,7 +142,9 @@ func TestPublishWithoutStore(t *testing.T) {
 					if _, err := e.Handle(ctx, push.SessionOpen{Session: session}); err != nil {
 						t.Fatal(err)
 					}
-					if _, err := e.Handle(ctx, push.PushEnable{Session: session, Key: push.Key{Service: service, Node: "n"}}); err != nil {
+					if _, err := e.Handle(ctx, push.PushEnable{
+						Session: session, Key: push.Key{Service: service, Node: "n"},
+					}); err != nil {
 						t.Fatal(err)
 					}
 				}
@@ -162,7 +170,9 @@ func TestPublishWithoutStore(t *testing.T) {
 			defer cancel()
 			begin = time.Now()
 			k := push.Key{Service: "push.example", Node: "late"}
-			if _, err := e.Handle(short, push.PushEnable{Session: push.SessionID{Account: account(1), ID: "s"}, Key: k}); !errors.Is(err, push.ErrStore) && !errors.Is(err, context.DeadlineExceeded) {
+			if _, err := e.Handle(short, push.PushEnable{
+				Session: push.SessionID{Account: account(1), ID: "s"}, Key: k,
+			}); !errors.Is(err, push.ErrStore) && !errors.Is(err, context.DeadlineExceeded) {
 				t.Errorf("enable without the store: got %v, want a store error or a timeout", err)
 			}
 			if took := time.Since(begin); took > promptly {
@@ -179,15 +189,18 @@ func TestPublishWithoutStore(t *testing.T) {
 			check := d.open(t, &sqlstore.Options{CacheSize: -1})
 			for i := range accounts {
 				for _, r := range mustList(t, check, account(i)) {
-					if r.Service == "push.example" && (r.Node == "n" && r.Health.Succeeded.IsZero() || r.Node == "late") {
+					if r.Service == "push.example" &&
+						(r.Node == "n" && r.Health.Succeeded.IsZero() || r.Node == "late") {
 						t.Errorf("account %d has %+v", i, r)
 					}
-					if r.Service == "broken.example" && (r.Health.Cause != "item-not-found" || r.Health.Disabled.IsZero()) {
+					if r.Service == "broken.example" &&
+						(r.Health.Cause != "item-not-found" || r.Health.Disabled.IsZero()) {
 						t.Errorf("account %d has %+v", i, r)
 					}
 				}
 			}
-			t.Logf("%d messages were published in %v, including %v of pauses between the rounds", accounts*rounds, took, rounds*30*time.Millisecond)
+			t.Logf("%d messages were published in %v, including %v of pauses between the rounds",
+				accounts*rounds, took, rounds*30*time.Millisecond)
 		})
 	}
 }

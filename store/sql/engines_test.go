@@ -26,7 +26,10 @@ type node struct {
 
 func newNode(tb testing.TB, d database, o *sqlstore.Options, limit int) *node {
 	tb.Helper()
-	n := &node{store: d.open(tb, o), refreshed: make(chan string, 10_000), sent: make(chan push.Key, 10_000)}
+	n := &node{
+		store: d.open(tb, o), refreshed: make(chan string, 10_000),
+		sent: make(chan push.Key, 10_000),
+	}
 	var err error
 	n.Engine, err = push.New(push.Config{
 		Host: "example.com",
@@ -52,9 +55,11 @@ func newNode(tb testing.TB, d database, o *sqlstore.Options, limit int) *node {
 // listen tells the Engine of changes by other nodes.
 func (n *node) listen(t *testing.T, d database) {
 	t.Helper()
-	l := postgres.Listener{URL: d.where, Store: n.store, Changed: func(ctx context.Context, account string) {
+	l := postgres.Listener{URL: d.where, Store: n.store, Changed: func(ctx context.Context,
+		account string) {
 		if account != "" {
-			if err := n.Refresh(ctx, account); err != nil && !errors.Is(err, push.ErrClosed) && ctx.Err() == nil {
+			if err := n.Refresh(ctx, account); err != nil && !errors.Is(err, push.ErrClosed) &&
+				ctx.Err() == nil {
 				t.Error(err)
 			}
 		}
@@ -115,7 +120,8 @@ func TestTwoEngines(t *testing.T) {
 			wg.Go(func() {
 				for j := range each {
 					k := push.Key{Service: "push.example.net", Node: fmt.Sprint(i, "-", j)}
-					if _, err := n.Handle(ctx, push.PushEnable{Session: session, Key: k}); err != nil {
+					if _, err := n.Handle(ctx,
+						push.PushEnable{Session: session, Key: k}); err != nil {
 						t.Error(err)
 					}
 					enabled[i] = append(enabled[i], k.Node)
@@ -134,7 +140,8 @@ func TestTwoEngines(t *testing.T) {
 		}
 		for _, node := range left {
 			if i := int(node[0] - '0'); slices.Index(enabled[i], node) < each-limit {
-				t.Errorf("registrations left: %v, but %s is not one of the last %d of its node", left, node, limit)
+				t.Errorf("registrations left: %v, but %s is not one of the last %d of its node",
+					left, node, limit)
 			}
 		}
 		if d.dialect != sqlstore.Postgres {
@@ -151,7 +158,8 @@ func TestTwoEngines(t *testing.T) {
 				got = <-n.refreshed
 			}
 			if got := n.kept(t, account(0)); !slices.Equal(got, left) {
-				t.Errorf("engine %d knows the registrations %v, but the database has %v", i, got, left)
+				t.Errorf("engine %d knows the registrations %v, but the database has %v", i,
+					got, left)
 			}
 		}
 	})
@@ -168,7 +176,11 @@ func TestDisabledElsewhere(t *testing.T) {
 	k := push.Key{Service: "push.example.net", Node: "n1"}
 	session := push.SessionID{Account: account(0), ID: "s"}
 	offline := func(n *node, id string) bool {
-		dec := n.handle(t, push.Offline{Account: account(0), Stanza: push.Stanza{ID: id, Kind: push.KindMessage, To: account(0), Class: push.ClassImportant}})
+		dec := n.handle(t, push.Offline{
+			Account: account(0), Stanza: push.Stanza{
+				ID: id, Kind: push.KindMessage, To: account(0), Class: push.ClassImportant,
+			},
+		})
 		return len(dec.Verdicts) == 1 && dec.Verdicts[0].Notify
 	}
 	if offline(there, "m0") {
@@ -198,20 +210,31 @@ func TestQueriesPerEvent(t *testing.T) {
 		d, r := plain.record(t)
 		n := newNode(t, d, nil, 5)
 		mustEnable(t, n.store, registration(account(0), "n1", 0), 5)
-		if err := n.store.Update(ctx, account(0), registration("", "n1", 0).Key, push.Update{Succeeded: time.Now()}); err != nil {
+		if err := n.store.Update(ctx, account(0), registration("", "n1", 0).Key,
+			push.Update{Succeeded: time.Now()}); err != nil {
 			t.Fatal(err)
 		}
 		// The stored notifications are read before the first event is decided.
-		n.handle(t, push.Offline{Account: account(2), Stanza: push.Stanza{ID: "m0", Kind: push.KindMessage, To: account(2), Class: push.ClassImportant}})
+		n.handle(t, push.Offline{
+			Account: account(2), Stanza: push.Stanza{
+				ID: "m0", Kind: push.KindMessage, To: account(2), Class: push.ClassImportant,
+			},
+		})
 		for name, a := range map[string]string{"registered": account(0), "unknown": account(1)} {
 			for i, want := range []int{1, 0, 0} {
 				r.since()
-				n.handle(t, push.Offline{Account: a, Stanza: push.Stanza{ID: fmt.Sprint("m", i), Kind: push.KindMessage, To: a, Class: push.ClassImportant}})
+				n.handle(t, push.Offline{
+					Account: a, Stanza: push.Stanza{
+						ID: fmt.Sprint("m", i), Kind: push.KindMessage, To: a,
+						Class: push.ClassImportant,
+					},
+				})
 				if name == "registered" {
 					<-n.sent
 				}
 				if got := r.since(); len(got) != want {
-					t.Errorf("event %d of an account that is %s: queries %q, want %d", i+1, name, got, want)
+					t.Errorf("event %d of an account that is %s: queries %q, want %d", i+1, name,
+						got, want)
 				}
 			}
 		}

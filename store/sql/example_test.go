@@ -32,16 +32,20 @@ func Example() {
 			panic(err)
 		}
 		engine, err := push.New(push.Config{
-			Host:      "example.com",
-			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error { return nil }),
-			Store:     store,
+			Host: "example.com",
+			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+				return nil
+			}),
+			Store: store,
 		})
 		if err != nil {
 			panic(err)
 		}
 		session := push.SessionID{Account: "juliet@example.com", ID: life}
 		if life == "first" {
-			_, err = engine.Handle(ctx, push.PushEnable{Session: session, Key: push.Key{Service: "push.example.net", Node: "n1"}})
+			_, err = engine.Handle(ctx, push.PushEnable{
+				Session: session, Key: push.Key{Service: "push.example.net", Node: "n1"},
+			})
 		} else {
 			var d push.Decision
 			d, err = engine.Handle(ctx, push.Ping{Account: session.Account})
@@ -96,11 +100,14 @@ func ExampleStore_cluster() {
 		if err != nil {
 			return err
 		}
-		engine, err := push.New(push.Config{Host: "example.com", Publisher: publisher, Store: store})
+		engine, err := push.New(push.Config{
+			Host: "example.com", Publisher: publisher, Store: store,
+		})
 		if err != nil {
 			return err
 		}
-		listener := postgres.Listener{URL: url, Store: store, Changed: func(ctx context.Context, account string) {
+		listener := postgres.Listener{URL: url, Store: store, Changed: func(ctx context.Context,
+			account string) {
 			if account != "" {
 				_ = engine.Refresh(ctx, account) // errors are logged
 				return

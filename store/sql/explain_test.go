@@ -58,12 +58,14 @@ type recordedConn struct {
 	r *recorder
 }
 
-func (c *recordedConn) QueryContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Rows, error) {
+func (c *recordedConn) QueryContext(ctx context.Context, query string,
+	args []driver.NamedValue) (driver.Rows, error) {
 	c.r.record(query, args)
 	return c.Conn.(driver.QueryerContext).QueryContext(ctx, query, args)
 }
 
-func (c *recordedConn) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Result, error) {
+func (c *recordedConn) ExecContext(ctx context.Context, query string,
+	args []driver.NamedValue) (driver.Result, error) {
 	c.r.record(query, args)
 	return c.Conn.(driver.ExecerContext).ExecContext(ctx, query, args)
 }
@@ -79,12 +81,14 @@ type recordedStmt struct {
 	r     *recorder
 }
 
-func (s *recordedStmt) QueryContext(ctx context.Context, args []driver.NamedValue) (driver.Rows, error) {
+func (s *recordedStmt) QueryContext(ctx context.Context,
+	args []driver.NamedValue) (driver.Rows, error) {
 	s.r.record(s.query, args)
 	return s.Stmt.(driver.StmtQueryContext).QueryContext(ctx, args)
 }
 
-func (s *recordedStmt) ExecContext(ctx context.Context, args []driver.NamedValue) (driver.Result, error) {
+func (s *recordedStmt) ExecContext(ctx context.Context,
+	args []driver.NamedValue) (driver.Result, error) {
 	s.r.record(s.query, args)
 	return s.Stmt.(driver.StmtExecContext).ExecContext(ctx, args)
 }
@@ -105,8 +109,10 @@ type sqliteConnector struct {
 	dsn    string
 }
 
-func (c sqliteConnector) Connect(context.Context) (driver.Conn, error) { return c.driver.Open(c.dsn) }
-func (c sqliteConnector) Driver() driver.Driver                        { return c.driver }
+func (c sqliteConnector) Connect(context.Context) (driver.Conn, error) {
+	return c.driver.Open(c.dsn)
+}
+func (c sqliteConnector) Driver() driver.Driver { return c.driver }
 
 // record returns a copy of d whose handles are recorded by r.
 func (d database) record(tb testing.TB) (database, *recorder) {
@@ -118,7 +124,10 @@ func (d database) record(tb testing.TB) (database, *recorder) {
 		}
 		r.Connector = stdlib.GetConnector(*config)
 	} else {
-		r.Connector = sqliteConnector{d.handle(tb).Driver(), "file:" + (&url.URL{Path: d.where}).EscapedPath() + "?_pragma=journal_mode(WAL)"}
+		r.Connector = sqliteConnector{
+			d.handle(tb).Driver(), "file:" + (&url.URL{Path: d.where}).EscapedPath() +
+				"?_pragma=journal_mode(WAL)",
+		}
 	}
 	d.openHandle = func(string) (*sql.DB, error) { return sql.OpenDB(r), nil }
 	return d, r
@@ -135,7 +144,8 @@ func TestIndexes(t *testing.T) {
 		if d.dialect == sqlstore.SQLite { // SQLite does not consider the content of the table
 			rows = 2000
 		}
-		fill := "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < " + fmt.Sprint(rows) + ") INSERT INTO " + d.table() +
+		fill := "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < " +
+			fmt.Sprint(rows) + ") INSERT INTO " + d.table() +
 			" (account, service, node, options, key_id, client, enabled, errors, refusals, succeeded, disabled, cause) SELECT 'user' || i || '@example.com', 'push.example.net', 'n', NULL, '', '', i, 0, 0, 0, 0, '' FROM n"
 		for _, q := range []string{fill, "ANALYZE"} {
 			if _, err := db.Exec(q); err != nil {
@@ -150,7 +160,9 @@ func TestIndexes(t *testing.T) {
 		for i := range 3 {
 			mustEnable(t, s, registration(one.Account, fmt.Sprint("n", i), time.Duration(i)), 2)
 		}
-		for _, u := range []push.Update{{Errors: 1}, {Disabled: start, Cause: "gone"}, {Succeeded: start}} {
+		for _, u := range []push.Update{
+			{Errors: 1}, {Disabled: start, Cause: "gone"}, {Succeeded: start},
+		} {
 			if err := s.Update(ctx, one.Account, one.Key, u); err != nil {
 				t.Fatal(err)
 			}
@@ -159,7 +171,10 @@ func TestIndexes(t *testing.T) {
 			mustRemove(t, s, one.Account, k)
 		}
 		mustList(t, s, one.Account)
-		for _, f := range []sqlstore.Filter{{}, {Account: one.Account}, {Before: time.Unix(0, 100)}, {Service: "gone.example"}, {Disabled: true}} {
+		for _, f := range []sqlstore.Filter{
+			{}, {Account: one.Account}, {Before: time.Unix(0, 100)}, {Service: "gone.example"},
+			{Disabled: true},
+		} {
 			for _, err := range s.All(ctx, f) {
 				if err != nil {
 					t.Fatal(err)

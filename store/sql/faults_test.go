@@ -39,7 +39,9 @@ func TestServerStopAndStart(t *testing.T) {
 	mustEnable(t, s, kept, 5)
 	mustList(t, s, kept.Account)
 
-	for name, down := range map[string]func(){"stop": d.serverOrNil.Stop, "crash": d.serverOrNil.Crash} {
+	for name, down := range map[string]func(){
+		"stop": d.serverOrNil.Stop, "crash": d.serverOrNil.Crash,
+	} {
 		down()
 		begin := time.Now()
 		if _, err := s.Enable(ctx, registration(account(0), "n2", 0), 5); err == nil {
@@ -48,7 +50,8 @@ func TestServerStopAndStart(t *testing.T) {
 		if _, err := s.List(ctx, account(1)); err == nil {
 			t.Errorf("%s: List succeeded without a server", name)
 		}
-		if err := s.Update(ctx, kept.Account, kept.Key, pushErrors(1)); err == nil || errors.Is(err, push.ErrNotRegistered) {
+		if err := s.Update(ctx, kept.Account, kept.Key, pushErrors(1)); err == nil ||
+			errors.Is(err, push.ErrNotRegistered) {
 			t.Errorf("%s: Update returned %v without a server", name, err)
 		}
 		if took := time.Since(begin); took > 5*time.Second {
@@ -138,7 +141,9 @@ func TestReadOnly(t *testing.T) {
 	})
 	t.Run("postgres", func(t *testing.T) {
 		d := newPostgres(t)
-		testReadOnly(t, d, func(url string) (*sql.DB, error) { return postgres.Open(url + "&default_transaction_read_only=on") })
+		testReadOnly(t, d, func(url string) (*sql.DB, error) {
+			return postgres.Open(url + "&default_transaction_read_only=on")
+		})
 	})
 }
 
@@ -157,10 +162,12 @@ func testReadOnly(t *testing.T, d database, openReadOnly func(string) (*sql.DB, 
 	if err != nil {
 		t.Fatalf("Open of a read-only database that is up to date: %v", err)
 	}
-	if _, err := s.Enable(ctx, registration(account(0), "n2", 0), 5); err == nil || !strings.Contains(strings.ToLower(err.Error()), "read") {
+	if _, err := s.Enable(ctx, registration(account(0), "n2", 0), 5); err == nil ||
+		!strings.Contains(strings.ToLower(err.Error()), "read") {
 		t.Errorf("Enable returned %v, want a read-only error", err)
 	}
-	if err := s.Update(ctx, kept.Account, kept.Key, pushErrors(1)); err == nil || errors.Is(err, push.ErrNotRegistered) {
+	if err := s.Update(ctx, kept.Account, kept.Key, pushErrors(1)); err == nil ||
+		errors.Is(err, push.ErrNotRegistered) {
 		t.Errorf("Update returned %v", err)
 	}
 	if rs := mustList(t, s, account(0)); len(rs) != 1 || rs[0].Health.Errors != 0 {
@@ -191,7 +198,8 @@ func TestFullDisk(t *testing.T) {
 	t.Run("disk", func(t *testing.T) {
 		d := newSQLite(t)
 		dir := t.TempDir()
-		if err := exec.Command("mount", "-t", "tmpfs", "-o", "size=400k", "tmpfs", dir).Run(); err != nil {
+		if err := exec.Command("mount", "-t", "tmpfs", "-o", "size=400k", "tmpfs",
+			dir).Run(); err != nil {
 			t.Skip("mounting a small disk requires root; the subtest file tests nearly the same without it")
 		}
 		t.Cleanup(func() { _ = exec.Command("umount", dir).Run() })
@@ -211,7 +219,8 @@ func TestFullDisk(t *testing.T) {
 		for p := dir; p != "/" && p != os.TempDir(); p = filepath.Dir(p) {
 			_ = os.Chmod(p, 0o755)
 		}
-		if err := exec.Command("mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs", dir).Run(); err != nil {
+		if err := exec.Command("mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs",
+			dir).Run(); err != nil {
 			t.Skip("mounting a small disk requires root")
 		}
 		t.Cleanup(func() { _ = exec.Command("umount", "-l", dir).Run() })
@@ -219,7 +228,8 @@ func TestFullDisk(t *testing.T) {
 		if out, err := exec.Command("chown", "postgres:", dir).CombinedOutput(); err != nil {
 			t.Fatal(err, string(out))
 		}
-		if _, err := d.handle(t).Exec("CREATE TABLESPACE small LOCATION '" + dir + "'"); err != nil {
+		if _, err := d.handle(t).Exec("CREATE TABLESPACE small LOCATION '" + dir +
+			"'"); err != nil {
 			t.Fatal(err)
 		}
 		d.where += "&default_tablespace=small"
@@ -246,7 +256,8 @@ func testFull(t *testing.T, s *sqlstore.Store, makeRoom func()) {
 	for ; err == nil && n < 10_000; n++ {
 		_, err = s.Enable(ctx, large(n), 0)
 	}
-	if err == nil || !strings.Contains(err.Error(), "full") && !strings.Contains(err.Error(), "No space left") {
+	if err == nil || !strings.Contains(err.Error(), "full") &&
+		!strings.Contains(err.Error(), "No space left") {
 		t.Fatalf("after %d enables: got %v, want an error about a full disk", n, err)
 	}
 	n-- // the last one has failed
@@ -270,19 +281,24 @@ func testFull(t *testing.T, s *sqlstore.Store, makeRoom func()) {
 }
 
 func TestCorruptRow(t *testing.T) {
-	for name, o := range map[string]sqlstore.Options{"plain": {}, "encrypted": {Keys: keyring("k1", "k1")}} {
+	for name, o := range map[string]sqlstore.Options{
+		"plain": {}, "encrypted": {Keys: keyring("k1", "k1")},
+	} {
 		t.Run(name, func(t *testing.T) {
 			backends(t, func(t *testing.T, d database) {
 				var told []*sqlstore.CorruptError
 				o.Corrupt = func(e *sqlstore.CorruptError) { told = append(told, e) }
 				s := d.open(t, &o)
 				for i := range 3 {
-					mustEnable(t, s, registration(account(0), fmt.Sprint("n", i), time.Duration(i)), 5)
+					mustEnable(t, s, registration(account(0), fmt.Sprint("n", i), time.Duration(i)),
+						5)
 				}
 				db := d.handle(t)
-				for _, data := range []string{"", "[", "{}", "null", `[{"var":1}]`, "[] []", "\x00\xff",
+				for _, data := range []string{"", "[", "{}", "null", `[{"var":1}]`, "[] []",
+					"\x00\xff",
 					`[{"var":"secret","values":["` + plainSecret + `"]}`} {
-					if _, err := db.Exec("UPDATE "+d.table()+" SET options = $1 WHERE node = 'n1'", []byte(data)); err != nil {
+					if _, err := db.Exec("UPDATE "+d.table()+" SET options = $1 WHERE node = 'n1'",
+						[]byte(data)); err != nil {
 						t.Fatal(err)
 					}
 					s.ForgetAll()
@@ -294,7 +310,8 @@ func TestCorruptRow(t *testing.T) {
 					if len(told) != 1 {
 						t.Fatalf("options %q: reported %v, want one error", data, told)
 					}
-					if told[0].Account != account(0) || told[0].Node != "n1" || !errors.Is(told[0], sqlstore.ErrCorrupt) {
+					if told[0].Account != account(0) || told[0].Node != "n1" ||
+						!errors.Is(told[0], sqlstore.ErrCorrupt) {
 						t.Errorf("options %q: reported %v, want ErrCorrupt for n1", data, told)
 					}
 					if strings.Contains(told[0].Error(), plainSecret) {
@@ -303,7 +320,8 @@ func TestCorruptRow(t *testing.T) {
 				}
 				// Other calls still work, and a new enable repairs the
 				// registration.
-				if err := s.Update(ctx, account(0), registration("", "n1", 0).Key, pushErrors(1)); err != nil {
+				if err := s.Update(ctx, account(0), registration("", "n1", 0).Key,
+					pushErrors(1)); err != nil {
 					t.Error(err)
 				}
 				mustEnable(t, s, registration(account(0), "n1", time.Second), 5)
@@ -336,8 +354,13 @@ func TestContextEndsWhileLocked(t *testing.T) {
 				_, err := s.Enable(ctx, registration(account(0), "n1", 48*time.Hour), 5)
 				return err
 			},
-			"Remove": func(ctx context.Context) error { _, err := s.Remove(ctx, kept.Account, kept.Key); return err },
-			"Update": func(ctx context.Context) error { return s.Update(ctx, kept.Account, kept.Key, pushErrors(1)) },
+			"Remove": func(ctx context.Context) error {
+				_, err := s.Remove(ctx, kept.Account, kept.Key)
+				return err
+			},
+			"Update": func(ctx context.Context) error {
+				return s.Update(ctx, kept.Account, kept.Key, pushErrors(1))
+			},
 		} {
 			ctx, cancel := context.WithTimeout(ctx, 50*time.Millisecond)
 			begin := time.Now()
@@ -421,14 +444,17 @@ func TestSQLiteRemovedSecret(t *testing.T) {
 // the test cannot cause one.
 func TestSQLiteSettings(t *testing.T) {
 	db := newSQLite(t).handle(t)
-	for pragma, want := range map[string]string{"synchronous": "2", "journal_mode": "wal", "secure_delete": "1"} {
+	for pragma, want := range map[string]string{
+		"synchronous": "2", "journal_mode": "wal", "secure_delete": "1",
+	} {
 		for range 2 { // two connections
 			conn, err := db.Conn(ctx)
 			if err != nil {
 				t.Fatal(err)
 			}
 			var got string
-			if err := conn.QueryRowContext(ctx, "PRAGMA "+pragma).Scan(&got); err != nil || got != want {
+			if err := conn.QueryRowContext(ctx, "PRAGMA "+pragma).Scan(&got); err != nil ||
+				got != want {
 				t.Errorf("%s is %s, %v, want %s", pragma, got, err, want)
 			}
 			if err := conn.Close(); err != nil {
@@ -451,7 +477,8 @@ func TestPooler(t *testing.T) {
 			}
 			db := d.handle(t)
 			db.SetMaxOpenConns(1)
-			s, err := sqlstore.Open(ctx, db, d.dialect, &sqlstore.Options{Prefix: d.prefix, CacheSize: -1, Keys: keyring("k1", "k1")})
+			s, err := sqlstore.Open(ctx, db, d.dialect,
+				&sqlstore.Options{Prefix: d.prefix, CacheSize: -1, Keys: keyring("k1", "k1")})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -460,7 +487,10 @@ func TestPooler(t *testing.T) {
 				mustEnable(t, s, registration(a, fmt.Sprint("n", i), 0), 2)
 			}
 			mustList(t, s, a)
-			errs := []error{s.Update(ctx, a, registration(a, "n2", 0).Key, push.Update{Errors: 1}), s.Keep(ctx, a, []byte("state"))}
+			errs := []error{
+				s.Update(ctx, a, registration(a, "n2", 0).Key, push.Update{Errors: 1}),
+				s.Keep(ctx, a, []byte("state")),
+			}
 			for _, err := range s.Kept(ctx) {
 				errs = append(errs, err)
 			}
@@ -493,14 +523,17 @@ func TestPooler(t *testing.T) {
 		d := newPostgres(t)
 		db := d.handle(t)
 		db.SetMaxOpenConns(1)
-		if _, err := sqlstore.Open(ctx, db, d.dialect, &sqlstore.Options{Prefix: d.prefix}); err != nil {
+		if _, err := sqlstore.Open(ctx, db, d.dialect,
+			&sqlstore.Options{Prefix: d.prefix}); err != nil {
 			t.Fatal(err)
 		}
 		// As if the next transaction used another connection.
 		if _, err := db.ExecContext(ctx, "DEALLOCATE ALL"); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := sqlstore.Open(ctx, db, d.dialect, &sqlstore.Options{Prefix: d.prefix}); err == nil || !strings.Contains(err.Error(), "default_query_exec_mode=exec") {
+		if _, err := sqlstore.Open(ctx, db, d.dialect,
+			&sqlstore.Options{Prefix: d.prefix}); err == nil ||
+			!strings.Contains(err.Error(), "default_query_exec_mode=exec") {
 			t.Errorf("Open: got %v, want an error with default_query_exec_mode=exec", err)
 		}
 	})

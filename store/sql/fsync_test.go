@@ -41,7 +41,8 @@ func init() {
 				mu.Unlock()
 				published <- struct{}{}
 				if k%2 == 0 {
-					return &push.ReplyError{Type: "cancel", Condition: "item-not-found"} // disables the registration
+					// Disables the registration.
+					return &push.ReplyError{Type: "cancel", Condition: "item-not-found"}
 				}
 				return nil
 			}),
@@ -57,7 +58,10 @@ func init() {
 			mu.Lock()
 			due[a] = at
 			mu.Unlock()
-			st := push.Stanza{ID: fmt.Sprint("m", i), Kind: push.KindMessage, To: a, From: "romeo@example.net", Class: push.ClassImportant}
+			st := push.Stanza{
+				ID: fmt.Sprint("m", i), Kind: push.KindMessage, To: a, From: "romeo@example.net",
+				Class: push.ClassImportant,
+			}
 			if _, err := e.Handle(ctx, push.Offline{Account: a, Stanza: st}); err != nil {
 				log.Fatal(err)
 			}
@@ -104,7 +108,10 @@ func TestPublishWithSlowFsync(t *testing.T) {
 		t.Skip(how)
 	}
 	inject := fmt.Sprint("inject=fsync,fdatasync:delay_enter=", fsyncDelay.Microseconds())
-	slow := []string{strace, "-f", "--seccomp-bpf", "-qq", "-o", "/dev/null", "-e", "trace=fsync,fdatasync", "-e", inject}
+	slow := []string{
+		strace, "-f", "--seccomp-bpf", "-qq", "-o", "/dev/null", "-e", "trace=fsync,fdatasync",
+		"-e", inject,
+	}
 	if err := exec.Command(slow[0], append(slow[1:], "true")...).Run(); err != nil {
 		t.Skip("strace is not allowed to trace here: ", err)
 	}
@@ -152,7 +159,8 @@ func publishTimes(t *testing.T, wrapper []string) (write, p99 time.Duration) {
 	write, all = all[0], all[1:]
 	slices.Sort(all)
 	p99 = all[len(all)*99/100]
-	t.Logf("a write %v; publishes p50 %v, p99 %v, at most %v", write, all[len(all)/2], p99, all[len(all)-1])
+	t.Logf("a write %v; publishes p50 %v, p99 %v, at most %v", write, all[len(all)/2], p99,
+		all[len(all)-1])
 	disabled, succeeded := 0, 0
 	for i := range fsyncMessages {
 		for _, r := range mustList(t, s, account(i)) {
@@ -165,7 +173,8 @@ func publishTimes(t *testing.T, wrapper []string) (write, p99 time.Duration) {
 		}
 	}
 	if disabled+succeeded < fsyncMessages {
-		t.Errorf("the store has %d registrations that are disabled and %d that have worked, of %d", disabled, succeeded, fsyncMessages)
+		t.Errorf("the store has %d registrations that are disabled and %d that have worked, of %d",
+			disabled, succeeded, fsyncMessages)
 	}
 	return write, p99
 }

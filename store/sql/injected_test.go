@@ -106,7 +106,8 @@ func (c *injectedConn) PrepareContext(ctx context.Context, query string) (driver
 	return &injectedStmt{s, c.in}, err
 }
 
-func (c *injectedConn) QueryContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Rows, error) {
+func (c *injectedConn) QueryContext(ctx context.Context, query string,
+	args []driver.NamedValue) (driver.Rows, error) {
 	if err := c.in.step("query"); err != nil {
 		return nil, err
 	}
@@ -114,7 +115,8 @@ func (c *injectedConn) QueryContext(ctx context.Context, query string, args []dr
 	return wrapRows(rows, err, c.in)
 }
 
-func (c *injectedConn) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Result, error) {
+func (c *injectedConn) ExecContext(ctx context.Context, query string,
+	args []driver.NamedValue) (driver.Result, error) {
 	if err := c.in.step("exec"); err != nil {
 		return nil, err
 	}
@@ -127,7 +129,8 @@ type injectedStmt struct {
 	in *injector
 }
 
-func (s *injectedStmt) QueryContext(ctx context.Context, args []driver.NamedValue) (driver.Rows, error) {
+func (s *injectedStmt) QueryContext(ctx context.Context,
+	args []driver.NamedValue) (driver.Rows, error) {
 	if err := s.in.step("query"); err != nil {
 		return nil, err
 	}
@@ -135,7 +138,8 @@ func (s *injectedStmt) QueryContext(ctx context.Context, args []driver.NamedValu
 	return wrapRows(rows, err, s.in)
 }
 
-func (s *injectedStmt) ExecContext(ctx context.Context, args []driver.NamedValue) (driver.Result, error) {
+func (s *injectedStmt) ExecContext(ctx context.Context,
+	args []driver.NamedValue) (driver.Result, error) {
 	if err := s.in.step("exec"); err != nil {
 		return nil, err
 	}
@@ -217,7 +221,10 @@ var stride = map[bool]int{false: 4, true: 12}[os.Getenv("PUSH_TEST_FULL") == "1"
 // filled. Each returns the number of rows that it has reported as changed or
 // read, or -1.
 var storeCalls = map[string]func(s *sqlstore.Store) (int, error){
-	"List": func(s *sqlstore.Store) (int, error) { rs, err := s.List(ctx, account(0)); return len(rs), err },
+	"List": func(s *sqlstore.Store) (int, error) {
+		rs, err := s.List(ctx, account(0))
+		return len(rs), err
+	},
 	"Enable one more": func(s *sqlstore.Store) (int, error) {
 		_, err := s.Enable(ctx, registration(account(0), "new", time.Hour), 9)
 		return -1, err
@@ -254,8 +261,12 @@ var storeCalls = map[string]func(s *sqlstore.Store) (int, error){
 		ks, err := s.Remove(ctx, account(0), push.Key{})
 		return len(ks), err
 	},
-	"Keep":         func(s *sqlstore.Store) (int, error) { return -1, s.Keep(ctx, account(0), []byte("new")) },
-	"Keep nothing": func(s *sqlstore.Store) (int, error) { return -1, s.Keep(ctx, account(0), nil) },
+	"Keep": func(s *sqlstore.Store) (int, error) {
+		return -1, s.Keep(ctx, account(0), []byte("new"))
+	},
+	"Keep nothing": func(s *sqlstore.Store) (int, error) {
+		return -1, s.Keep(ctx, account(0), nil)
+	},
 	"Kept": func(s *sqlstore.Store) (n int, err error) {
 		for k, err := range s.Kept(ctx) {
 			if err != nil {
@@ -280,7 +291,9 @@ var storeCalls = map[string]func(s *sqlstore.Store) (int, error){
 		c, err := s.Count(ctx)
 		return c.Enabled + c.Untried + c.Failing + c.Disabled, err
 	},
-	"Purge":  func(s *sqlstore.Store) (int, error) { return s.Purge(ctx, sqlstore.Filter{Disabled: true}) },
+	"Purge": func(s *sqlstore.Store) (int, error) {
+		return s.Purge(ctx, sqlstore.Filter{Disabled: true})
+	},
 	"Reseal": func(s *sqlstore.Store) (int, error) { return s.Reseal(ctx) },
 }
 
@@ -290,10 +303,12 @@ func prepareInjected(t *testing.T, d database) {
 	t.Helper()
 	s := d.open(t, nil)
 	for i := range 3 {
-		mustEnable(t, s, registration(account(0), fmt.Sprint("n", i), time.Duration(i)*time.Minute), 0)
+		mustEnable(t, s, registration(account(0), fmt.Sprint("n", i), time.Duration(i)*time.Minute),
+			0)
 	}
 	db := d.handle(t)
-	fill := "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 600) INSERT INTO " + d.table() +
+	fill := "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 600) INSERT INTO " +
+		d.table() +
 		" (account, service, node, options, key_id, client, enabled, errors, refusals, succeeded, disabled, cause)" +
 		" SELECT 'x' || i, 's', 'n', CASE i % 60 WHEN 0 THEN CAST('[]' AS BLOB) END, '', '', i, 0, 0, 0, i % 3, '' FROM n"
 	if _, err := db.Exec(fill); err != nil {
@@ -381,7 +396,12 @@ func testEachStep(t *testing.T, name string) {
 		if err := os.WriteFile(d.where, image, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		in := &injector{Connector: sqliteConnector{plain.Driver(), "file:" + (&url.URL{Path: d.where}).EscapedPath() + "?_pragma=busy_timeout(100)&_pragma=synchronous(OFF)"}}
+		in := &injector{
+			Connector: sqliteConnector{
+				plain.Driver(), "file:" + (&url.URL{Path: d.where}).EscapedPath() +
+					"?_pragma=busy_timeout(100)&_pragma=synchronous(OFF)",
+			},
+		}
 		d.openHandle = func(string) (*sql.DB, error) {
 			db := sql.OpenDB(in)
 			db.SetMaxOpenConns(1) // a single connection, so that a lost one is noticed
@@ -404,7 +424,9 @@ func testEachStep(t *testing.T, name string) {
 	}
 	check := openPlain(t, usual.where)
 	usualRegistrations, usualKept := usual.dump(t, check)
-	for mode, err := range map[string]error{"fails": errInjected, "scan": nil, "transient": errors.New("database is locked (5)")} {
+	for mode, err := range map[string]error{
+		"fails": errInjected, "scan": nil, "transient": errors.New("database is locked (5)"),
+	} {
 		var d database
 		var in *injector
 		var s *sqlstore.Store
@@ -421,7 +443,8 @@ func testEachStep(t *testing.T, name string) {
 			n, got := call(s)
 			failed := in.done()
 			registrations, kept := d.dump(t, check)
-			changed := differences(registrationsBefore, registrations) + differences(keptBefore, kept)
+			changed := differences(registrationsBefore, registrations) +
+				differences(keptBefore, kept)
 			if failed == "" { // the call has fewer steps
 				if got != nil {
 					t.Errorf("%s: without a fault: %v", mode, got)
@@ -453,8 +476,10 @@ func testEachStep(t *testing.T, name string) {
 			}
 			if mode == "transient" {
 				// The result must be the same as without a fault.
-				if n != usualN || differences(registrations, usualRegistrations)+differences(kept, usualKept) > 0 {
-					t.Errorf("%s: the result differs from a call without a fault; it reported %d, want %d", where, n, usualN)
+				if n != usualN || differences(registrations, usualRegistrations)+
+					differences(kept, usualKept) > 0 {
+					t.Errorf("%s: the result differs from a call without a fault; it reported %d, want %d",
+						where, n, usualN)
 				}
 			}
 		}
@@ -474,7 +499,12 @@ func testEachStepOfOpening(t *testing.T, least int, before func(d database)) {
 		for at := 1; ; at++ {
 			d := newSQLite(t)
 			before(d)
-			in := &injector{Connector: sqliteConnector{plain.Driver(), "file:" + (&url.URL{Path: d.where}).EscapedPath() + "?_pragma=synchronous(OFF)"}}
+			in := &injector{
+				Connector: sqliteConnector{
+					plain.Driver(), "file:" + (&url.URL{Path: d.where}).EscapedPath() +
+						"?_pragma=synchronous(OFF)",
+				},
+			}
 			in.arm(at, err, false)
 			db := sql.OpenDB(in)
 			db.SetMaxOpenConns(1)
@@ -488,8 +518,10 @@ func testEachStepOfOpening(t *testing.T, least int, before func(d database)) {
 				break
 			}
 			if err == errInjected {
-				if !errors.Is(got, errInjected) || !strings.HasPrefix(got.Error(), "sqlstore: open: ") {
-					t.Errorf("at step %d, %s: got %v, want the error of the database", at, failed, got)
+				if !errors.Is(got, errInjected) ||
+					!strings.HasPrefix(got.Error(), "sqlstore: open: ") {
+					t.Errorf("at step %d, %s: got %v, want the error of the database", at,
+						failed, got)
 				}
 				if _, got = d.tryOpen(db, nil); got != nil {
 					t.Errorf("after a failure at step %d, %s: %v", at, failed, got)
@@ -498,7 +530,8 @@ func testEachStepOfOpening(t *testing.T, least int, before func(d database)) {
 				t.Errorf("at step %d, %s: %v", at, failed, got)
 			}
 			if v, rows := version(t, d, db); v != len(steps(t, d)) || rows != 1 {
-				t.Errorf("after a failure at step %d, %s, the schema is at version %d in %d rows", at, failed, v, rows)
+				t.Errorf("after a failure at step %d, %s, the schema is at version %d in %d rows",
+					at, failed, v, rows)
 			}
 			_ = db.Close()
 		}

@@ -69,11 +69,16 @@ func TestKeptIsEncrypted(t *testing.T) {
 	backends(t, func(t *testing.T, d database) {
 		var told []*sqlstore.CorruptError
 		open := func(owner string, k sqlstore.Keyring) *sqlstore.Store {
-			return d.open(t, &sqlstore.Options{Owner: owner, Keys: k, Corrupt: func(e *sqlstore.CorruptError) { told = append(told, e) }})
+			return d.open(t, &sqlstore.Options{
+				Owner: owner, Keys: k, Corrupt: func(e *sqlstore.CorruptError) {
+					told = append(told, e)
+				},
+			})
 		}
 		db := d.handle(t)
 		stored := func(account string) (state []byte) {
-			if err := db.QueryRow("SELECT state FROM "+d.prefix+"kept WHERE owner = 'a' AND account = $1", account).Scan(&state); err != nil {
+			if err := db.QueryRow("SELECT state FROM "+d.prefix+
+				"kept WHERE owner = 'a' AND account = $1", account).Scan(&state); err != nil {
 				t.Fatal(err)
 			}
 			return state
@@ -99,18 +104,21 @@ func TestKeptIsEncrypted(t *testing.T) {
 		}
 		s = open("a", keyring("k2", "k2"))
 		if got := strings.Count(kept(t, s), "the text of message"); got != n || len(told) > 0 {
-			t.Errorf("Kept with only the new key returns %d of %d states; reported %v", got, n, told)
+			t.Errorf("Kept with only the new key returns %d of %d states; reported %v",
+				got, n, told)
 		}
 
 		// If a key is missing, the row must be reported and remain unchanged,
 		// until it is replaced.
 		lost := open("a", keyring("k3", "k3"))
-		if got := kept(t, lost); got != "" || len(told) != n || !errors.Is(told[0], sqlstore.ErrKey) || !errors.Is(told[0], sqlstore.ErrCorrupt) ||
+		if got := kept(t, lost); got != "" || len(told) != n ||
+			!errors.Is(told[0], sqlstore.ErrKey) || !errors.Is(told[0], sqlstore.ErrCorrupt) ||
 			!strings.Contains(told[0].Error(), "pending notifications of "+account(0)) {
 			t.Errorf("Kept without the key returns %q; reported %d, %v", got, len(told), told[0])
 		}
 		told = nil
-		if got, err := lost.Reseal(ctx); got != 0 || !errors.Is(err, sqlstore.ErrCorrupt) || len(told) != n+1 {
+		if got, err := lost.Reseal(ctx); got != 0 || !errors.Is(err, sqlstore.ErrCorrupt) ||
+			len(told) != n+1 {
 			t.Errorf("Reseal without the key: %d, %v, reported %d", got, err, len(told))
 		}
 		mustKeep(t, lost, account(3), "new")
@@ -125,12 +133,15 @@ func TestKeptIsEncrypted(t *testing.T) {
 		} {
 			mustKeep(t, s, account(0), "mine")
 			mustKeep(t, s, account(1), "mine")
-			if _, err := db.Exec(fmt.Sprintf(q, d.prefix+"kept"), account(1), account(0)); err != nil {
+			if _, err := db.Exec(fmt.Sprintf(q, d.prefix+"kept"), account(1),
+				account(0)); err != nil {
 				t.Fatal(err)
 			}
 			told = nil
-			if got := kept(t, s); strings.HasPrefix(got, account(0)) || len(told) == 0 || told[0].Account != account(0) || errors.Is(told[0], sqlstore.ErrKey) {
-				t.Errorf("the state of another %s was accepted: %.60q, reported %v", what, got, told)
+			if got := kept(t, s); strings.HasPrefix(got, account(0)) || len(told) == 0 ||
+				told[0].Account != account(0) || errors.Is(told[0], sqlstore.ErrKey) {
+				t.Errorf("the state of another %s was accepted: %.60q, reported %v", what,
+					got, told)
 			}
 		}
 	})
@@ -141,19 +152,25 @@ func TestKeptIsEncrypted(t *testing.T) {
 func TestEncryptedColumnsCannotBeSwapped(t *testing.T) {
 	backends(t, func(t *testing.T, d database) {
 		var told []error
-		s := d.open(t, &sqlstore.Options{CacheSize: -1, Keys: keyring("k1", "k1"), Corrupt: func(e *sqlstore.CorruptError) { told = append(told, e) }})
+		s := d.open(t, &sqlstore.Options{
+			CacheSize: -1, Keys: keyring("k1", "k1"), Corrupt: func(e *sqlstore.CorruptError) {
+				told = append(told, e)
+			},
+		})
 		r := registration(account(0), "n1", 0)
 		r.Wishes = &wishes.Wishes{Name: "phone"}
 		mustEnable(t, s, r, 5)
 		db := d.handle(t)
 		for _, q := range []string{"SET wishes = options", "SET options = wishes"} {
-			if rs := mustList(t, s, r.Account); len(rs) != 1 || !rs[0].Wishes.Equal(r.Wishes) || len(told) > 0 {
+			if rs := mustList(t, s, r.Account); len(rs) != 1 || !rs[0].Wishes.Equal(r.Wishes) ||
+				len(told) > 0 {
 				t.Fatalf("before: %+v, reported %v", rs, told)
 			}
 			if _, err := db.Exec("UPDATE " + d.table() + " " + q); err != nil {
 				t.Fatal(err)
 			}
-			if rs := mustList(t, s, r.Account); len(rs) != 0 || len(told) != 1 || errors.Is(told[0], sqlstore.ErrKey) {
+			if rs := mustList(t, s, r.Account); len(rs) != 0 || len(told) != 1 ||
+				errors.Is(told[0], sqlstore.ErrKey) {
 				t.Errorf("%s: accepted %+v, reported %v", q, rs, told)
 			}
 			mustEnable(t, s, r, 5)
@@ -165,11 +182,16 @@ func TestEncryptedColumnsCannotBeSwapped(t *testing.T) {
 func TestResealWishes(t *testing.T) {
 	backends(t, func(t *testing.T, d database) {
 		r := registration(account(0), "n1", 0)
-		r.Options, r.Wishes = nil, &wishes.Wishes{Name: "Julia's phone", Encryption: &wishes.Encryption{Algorithm: wishes.AES128GCM, Key: wishes.NewSecret("0123456789abcdef")}}
+		r.Options, r.Wishes = nil, &wishes.Wishes{
+			Name: "Julia's phone", Encryption: &wishes.Encryption{
+				Algorithm: wishes.AES128GCM, Key: wishes.NewSecret("0123456789abcdef"),
+			},
+		}
 		mustEnable(t, d.open(t, nil), r, 5)
 		readable := func() bool {
 			var data []byte
-			if err := d.handle(t).QueryRow("SELECT wishes FROM " + d.table()).Scan(&data); err != nil {
+			if err := d.handle(t).QueryRow("SELECT wishes FROM " +
+				d.table()).Scan(&data); err != nil {
 				t.Fatal(err)
 			}
 			return bytes.Contains(data, []byte("0123456789abcdef"))
@@ -184,7 +206,8 @@ func TestResealWishes(t *testing.T) {
 		if readable() {
 			t.Error("after Reseal, the client's key is stored unencrypted")
 		}
-		if rs := mustList(t, s, r.Account); len(rs) != 1 || !rs[0].Wishes.Equal(r.Wishes) || rs[0].Options != nil {
+		if rs := mustList(t, s, r.Account); len(rs) != 1 || !rs[0].Wishes.Equal(r.Wishes) ||
+			rs[0].Options != nil {
 			t.Errorf("registrations after Reseal: %+v", rs)
 		}
 	})
@@ -193,17 +216,22 @@ func TestResealWishes(t *testing.T) {
 func TestUnreadableWishes(t *testing.T) {
 	backends(t, func(t *testing.T, d database) {
 		var told []*sqlstore.CorruptError
-		s := d.open(t, &sqlstore.Options{CacheSize: -1, Corrupt: func(e *sqlstore.CorruptError) { told = append(told, e) }})
+		s := d.open(t, &sqlstore.Options{CacheSize: -1, Corrupt: func(e *sqlstore.CorruptError) {
+			told = append(told, e)
+		}})
 		for i := range 2 {
 			mustEnable(t, s, registration(account(0), fmt.Sprint("n", i), 0), 5)
 		}
 		for _, data := range []string{"", "\x63", "\x01\x01\xff\xff\xff\xff\x7f" + plainSecret} {
-			if _, err := d.handle(t).Exec("UPDATE "+d.table()+" SET wishes = $1 WHERE node = 'n1'", []byte(data)); err != nil {
+			if _, err := d.handle(t).Exec("UPDATE "+d.table()+" SET wishes = $1 WHERE node = 'n1'",
+				[]byte(data)); err != nil {
 				t.Fatal(err)
 			}
 			told = nil
-			if rs := mustList(t, s, account(0)); len(rs) != 1 || rs[0].Node != "n0" || len(told) != 1 || told[0].Node != "n1" {
-				t.Errorf("wishes %q: the account's other registrations are %+v, reported %v", data, rs, told)
+			if rs := mustList(t, s, account(0)); len(rs) != 1 || rs[0].Node != "n0" ||
+				len(told) != 1 || told[0].Node != "n1" {
+				t.Errorf("wishes %q: the account's other registrations are %+v, reported %v",
+					data, rs, told)
 			}
 			if len(told) > 0 && strings.Contains(told[0].Error(), plainSecret) {
 				t.Errorf("the report contains the secret: %v", told[0])
@@ -258,11 +286,13 @@ func TestKillDuringKeep(t *testing.T) {
 					t.Fatal(err)
 				}
 				var i int
-				if _, err := fmt.Sscan(string(k.State), &i); err != nil || string(k.State) != fmt.Sprint(i, " ", strings.Repeat(fmt.Sprint(i, " "), 500)) {
+				if _, err := fmt.Sscan(string(k.State), &i); err != nil ||
+					string(k.State) != fmt.Sprint(i, " ", strings.Repeat(fmt.Sprint(i, " "), 500)) {
 					t.Fatalf("round %d: incomplete state: %.50q", round, k.State)
 				}
 				if k.Account != account(i%5) || i > last+1 || i < last-4 {
-					t.Errorf("round %d: %s has state %d, the last confirmed one is %d", round, k.Account, i, last)
+					t.Errorf("round %d: %s has state %d, the last confirmed one is %d", round,
+						k.Account, i, last)
 				}
 				n++
 			}

@@ -58,7 +58,9 @@ func useSecrets(t *testing.T, s *sqlstore.Store) {
 		r := secretRegistration(i)
 		mustEnable(t, s, r, 5)
 		mustEnable(t, s, r, 5)
-		for _, u := range []push.Update{pushErrors(1), {Disabled: start, Cause: "gone"}, {Succeeded: start}} {
+		for _, u := range []push.Update{
+			pushErrors(1), {Disabled: start, Cause: "gone"}, {Succeeded: start},
+		} {
 			if err := s.Update(ctx, r.Account, r.Key, u); err != nil {
 				t.Fatal(err)
 			}
@@ -164,11 +166,12 @@ func TestKeyRotation(t *testing.T) {
 		var corrupt []*sqlstore.CorruptError
 		var mu sync.Mutex
 		open := func(k sqlstore.Keyring) *sqlstore.Store {
-			return d.fast().open(t, &sqlstore.Options{CacheSize: -1, Keys: k, Corrupt: func(e *sqlstore.CorruptError) {
-				mu.Lock()
-				defer mu.Unlock()
-				corrupt = append(corrupt, e)
-			}})
+			return d.fast().open(t,
+				&sqlstore.Options{CacheSize: -1, Keys: k, Corrupt: func(e *sqlstore.CorruptError) {
+					mu.Lock()
+					defer mu.Unlock()
+					corrupt = append(corrupt, e)
+				}})
 		}
 		plain := open(sqlstore.Keyring{})
 		for i := range n {
@@ -184,7 +187,8 @@ func TestKeyRotation(t *testing.T) {
 		}
 		commits := old.Stats().Commits
 		if got, err := old.Reseal(ctx); got != 0 || err != nil || old.Stats().Commits != commits {
-			t.Fatalf("second Reseal: %d, %v, in %d transactions, want nothing to do", got, err, old.Stats().Commits-commits)
+			t.Fatalf("second Reseal: %d, %v, in %d transactions, want nothing to do", got, err,
+				old.Stats().Commits-commits)
 		}
 
 		// A running node that has the new key, but does not use it yet,
@@ -231,7 +235,8 @@ func TestKeyRotation(t *testing.T) {
 			seen++
 		}
 		if seen != n || len(corrupt) != 0 {
-			t.Errorf("%d of %d registrations are readable with the new key alone; reported: %v", seen, n, corrupt)
+			t.Errorf("%d of %d registrations are readable with the new key alone; reported: %v",
+				seen, n, corrupt)
 		}
 
 		// If a key is missing, its ID must be reported, and the data must
@@ -240,11 +245,14 @@ func TestKeyRotation(t *testing.T) {
 		if rs := mustList(t, lost, account(1)); len(rs) != 0 {
 			t.Errorf("read without the key: %+v", rs)
 		}
-		if len(corrupt) != 1 || !errors.Is(corrupt[0], sqlstore.ErrKey) || !strings.Contains(corrupt[0].Error(), "k2") {
+		if len(corrupt) != 1 || !errors.Is(corrupt[0], sqlstore.ErrKey) ||
+			!strings.Contains(corrupt[0].Error(), "k2") {
 			t.Errorf("reported: %v", corrupt)
 		}
 		corrupt = nil
-		if got, err := lost.Reseal(ctx); got != 0 || !errors.Is(err, sqlstore.ErrCorrupt) || len(corrupt) < n-n/10 || !strings.Contains(err.Error(), fmt.Sprint(": ", len(corrupt), " of them")) {
+		if got, err := lost.Reseal(ctx); got != 0 || !errors.Is(err, sqlstore.ErrCorrupt) ||
+			len(corrupt) < n-n/10 ||
+			!strings.Contains(err.Error(), fmt.Sprint(": ", len(corrupt), " of them")) {
 			t.Errorf("Reseal without the key: %d, %v, reported %d", got, err, len(corrupt))
 		}
 		// This removes the encryption again.
@@ -262,8 +270,15 @@ func TestKeyRotation(t *testing.T) {
 func TestEncryptionIsBoundToKey(t *testing.T) {
 	backends(t, func(t *testing.T, d database) {
 		var corrupt []error
-		s := d.open(t, &sqlstore.Options{CacheSize: -1, Keys: keyring("k1", "k1"), Corrupt: func(e *sqlstore.CorruptError) { corrupt = append(corrupt, e) }})
-		keys := []push.Key{{Service: "s x", Node: "y"}, {Service: "s", Node: "x y"}, {Service: "s 1", Node: "x y"}, {Service: "", Node: "s x y"}, {Service: "s x y"}}
+		s := d.open(t, &sqlstore.Options{
+			CacheSize: -1, Keys: keyring("k1", "k1"), Corrupt: func(e *sqlstore.CorruptError) {
+				corrupt = append(corrupt, e)
+			},
+		})
+		keys := []push.Key{
+			{Service: "s x", Node: "y"}, {Service: "s", Node: "x y"}, {Service: "s 1", Node: "x y"},
+			{Service: "", Node: "s x y"}, {Service: "s x y"},
+		}
 		for _, k := range keys {
 			r := registration(account(0), "", 0)
 			r.Key = k
@@ -291,7 +306,11 @@ func TestEncryptionIsBoundToKey(t *testing.T) {
 func TestEncryptedRowsCannotBeMoved(t *testing.T) {
 	backends(t, func(t *testing.T, d database) {
 		var corrupt []error
-		s := d.open(t, &sqlstore.Options{CacheSize: -1, Keys: keyring("k1", "k1"), Corrupt: func(e *sqlstore.CorruptError) { corrupt = append(corrupt, e) }})
+		s := d.open(t, &sqlstore.Options{
+			CacheSize: -1, Keys: keyring("k1", "k1"), Corrupt: func(e *sqlstore.CorruptError) {
+				corrupt = append(corrupt, e)
+			},
+		})
 		for i := range 2 {
 			mustEnable(t, s, registration(account(i), "n1", 0), 5)
 		}

@@ -19,7 +19,11 @@ func listen(t *testing.T, d database, s *sqlstore.Store) <-chan string {
 	t.Helper()
 	ctx, cancel := context.WithCancel(ctx)
 	heard, ended := make(chan string, 10_000), make(chan error)
-	l := postgres.Listener{URL: d.where, Store: s, Changed: func(_ context.Context, account string) { heard <- account }}
+	l := postgres.Listener{
+		URL: d.where, Store: s, Changed: func(_ context.Context, account string) {
+			heard <- account
+		},
+	}
 	go func() { ended <- l.Run(ctx) }()
 	t.Cleanup(func() {
 		cancel()
@@ -77,7 +81,8 @@ func TestListener(t *testing.T) {
 
 	// A change that had no effect, has failed, or was made by this process must
 	// not be reported.
-	if err := there.Update(ctx, r.Account, r.Key, pushErrors(1)); !errors.Is(err, push.ErrNotRegistered) {
+	if err := there.Update(ctx, r.Account, r.Key, pushErrors(1)); !errors.Is(err,
+		push.ErrNotRegistered) {
 		t.Error(err)
 	}
 	mustEnable(t, here, r, 5)
@@ -88,7 +93,8 @@ func TestListener(t *testing.T) {
 	want(t, heard, "last@example.com")
 
 	// A purge reports each account once.
-	if n, err := there.Purge(ctx, sqlstore.Filter{Service: "push.example.net"}); n != 2 || err != nil {
+	if n, err := there.Purge(ctx, sqlstore.Filter{Service: "push.example.net"}); n != 2 ||
+		err != nil {
 		t.Fatal(n, err)
 	}
 	got := map[string]bool{<-heard: true, <-heard: true}
@@ -179,7 +185,8 @@ func TestCacheStaleness(t *testing.T) {
 			}
 			// Tolerate a second on a busy machine.
 			if late := time.Since(changed); late > bound+time.Second {
-				t.Errorf("the change of another process was seen after %v, the bound is %v", late, bound)
+				t.Errorf("the change of another process was seen after %v, the bound is %v",
+					late, bound)
 			}
 		}
 	})

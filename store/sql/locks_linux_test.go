@@ -38,7 +38,8 @@ func countLocks(t *testing.T, file string) (n int) {
 	for line := range strings.Lines(string(locks)) {
 		// 1: POSIX  ADVISORY  READ 4242 fd:01:1234 1073741826 1073742335
 		f := strings.Fields(line)
-		if len(f) > 5 && f[4] == fmt.Sprint(os.Getpid()) && strings.HasSuffix(f[5], fmt.Sprintf(":%d", stat.Ino)) {
+		if len(f) > 5 && f[4] == fmt.Sprint(os.Getpid()) &&
+			strings.HasSuffix(f[5], fmt.Sprintf(":%d", stat.Ino)) {
 			n++
 		}
 	}

@@ -56,7 +56,9 @@ func backends(t *testing.T, test func(t *testing.T, d database)) {
 }
 
 func newSQLite(tb testing.TB) database {
-	return database{sqlstore.SQLite, filepath.Join(tb.TempDir(), "push #1?.db"), "push_", sqlite.Open, nil}
+	return database{
+		sqlstore.SQLite, filepath.Join(tb.TempDir(), "push #1?.db"), "push_", sqlite.Open, nil,
+	}
 }
 
 func newPostgres(tb testing.TB) database {
@@ -72,7 +74,8 @@ func newPostgres(tb testing.TB) database {
 func (d database) fast() database {
 	if d.dialect == sqlstore.SQLite {
 		d.openHandle = func(file string) (*sql.DB, error) {
-			return sql.Open("sqlite", "file:"+(&url.URL{Path: file}).EscapedPath()+"?_pragma=busy_timeout(100)&_pragma=journal_mode(WAL)&_pragma=synchronous(OFF)")
+			return sql.Open("sqlite", "file:"+(&url.URL{Path: file}).EscapedPath()+
+				"?_pragma=busy_timeout(100)&_pragma=journal_mode(WAL)&_pragma=synchronous(OFF)")
 		}
 	}
 	return d
@@ -117,12 +120,16 @@ func (d database) env(role string) []string {
 	if d.dialect == sqlstore.Postgres {
 		name = "postgres"
 	}
-	return append(os.Environ(), "PUSH_TEST_ROLE="+role, "PUSH_TEST_DIALECT="+name, "PUSH_TEST_WHERE="+d.where, "PUSH_TEST_PREFIX="+d.prefix)
+	return append(os.Environ(), "PUSH_TEST_ROLE="+role, "PUSH_TEST_DIALECT="+name,
+		"PUSH_TEST_WHERE="+d.where, "PUSH_TEST_PREFIX="+d.prefix)
 }
 
 // roleDatabase returns the database that env has passed.
 func roleDatabase() (database, *sqlstore.Store) {
-	d := database{dialect: sqlstore.SQLite, where: os.Getenv("PUSH_TEST_WHERE"), prefix: os.Getenv("PUSH_TEST_PREFIX"), openHandle: sqlite.Open}
+	d := database{
+		dialect: sqlstore.SQLite, where: os.Getenv("PUSH_TEST_WHERE"),
+		prefix: os.Getenv("PUSH_TEST_PREFIX"), openHandle: sqlite.Open,
+	}
 	if os.Getenv("PUSH_TEST_DIALECT") == "postgres" {
 		d.dialect, d.openHandle = sqlstore.Postgres, postgres.Open
 	}
@@ -161,7 +168,8 @@ func registration(account, node string, after time.Duration) push.Registration {
 	}
 }
 
-func mustEnable(tb testing.TB, s push.Store, r push.Registration, limit int) (before []push.Registration) {
+func mustEnable(tb testing.TB, s push.Store, r push.Registration,
+	limit int) (before []push.Registration) {
 	tb.Helper()
 	before, err := s.Enable(ctx, r, limit)
 	if err != nil {

@@ -51,7 +51,8 @@ func TestInvalidOwnerInPostgres(t *testing.T) {
 		{Owner: "n\xff"},
 		{Keys: sqlstore.Keyring{Current: "\x00", Keys: map[string][]byte{"\x00": make([]byte, 32)}}},
 	} {
-		if _, err := d.tryOpen(d.handle(t), &o); err == nil || !strings.Contains(err.Error(), "Options.") {
+		if _, err := d.tryOpen(d.handle(t), &o); err == nil ||
+			!strings.Contains(err.Error(), "Options.") {
 			t.Errorf("%q %q: got %v", o.Owner, o.Keys.Current, err)
 		}
 	}
@@ -91,7 +92,8 @@ func TestWrongDialect(t *testing.T) {
 		if d.dialect == other {
 			other = sqlstore.Postgres
 		}
-		if _, err := sqlstore.Open(ctx, d.handle(t), other, nil); err == nil || !strings.Contains(err.Error(), "Dialect") {
+		if _, err := sqlstore.Open(ctx, d.handle(t), other, nil); err == nil ||
+			!strings.Contains(err.Error(), "Dialect") {
 			t.Errorf("got %v, want an error about the Dialect", err)
 		}
 	})
@@ -103,7 +105,10 @@ func TestOpenMissingArguments(t *testing.T) {
 	for _, open := range []func() error{
 		func() error { _, err := sqlstore.Open(ctx, nil, d.dialect, nil); return err },
 		func() error { _, err := sqlstore.Open(ctx, d.handle(t), nil, nil); return err },
-		func() error { _, err := sqlstore.Open(ctx, d.handle(t), new(sqlstore.Dialect), nil); return err },
+		func() error {
+			_, err := sqlstore.Open(ctx, d.handle(t), new(sqlstore.Dialect), nil)
+			return err
+		},
 		func() error { return (&sqlite.Listener{}).Run(ctx) },
 		func() error { return (&postgres.Listener{}).Run(ctx) },
 	} {

@@ -101,7 +101,8 @@ func init() {
 		number := os.Getenv("PUSH_TEST_NUMBER")
 		untilClosed()
 		for i := range competes {
-			r := registration(account(i%2), fmt.Sprint(number, "-", i), time.Duration(rand.IntN(1e6)))
+			r := registration(account(i%2), fmt.Sprint(number, "-", i),
+				time.Duration(rand.IntN(1e6)))
 			before, err := s.Enable(ctx, r, sharedLimit)
 			if err != nil {
 				log.Fatal(err)
@@ -115,7 +116,9 @@ func init() {
 			if err != nil || len(rs) > sharedLimit {
 				log.Fatal(len(rs), err)
 			}
-			if err := s.Update(ctx, account(9), push.Key{Service: "push.example.net", Node: "counted"}, push.Update{Errors: 1, Refusals: 2}); err != nil {
+			if err := s.Update(ctx, account(9), push.Key{
+				Service: "push.example.net", Node: "counted",
+			}, push.Update{Errors: 1, Refusals: 2}); err != nil {
 				log.Fatal(err)
 			}
 		}
@@ -169,12 +172,14 @@ func TestTwoProcesses(t *testing.T) {
 		}
 		for node, n := range count {
 			if n != 11 && n != 101 {
-				t.Errorf("%s was enabled %d times, evicted %d times, and is stored %d times", node, n%10, n/10%10, n/100)
+				t.Errorf("%s was enabled %d times, evicted %d times, and is stored %d times", node,
+					n%10, n/10%10, n/100)
 			}
 		}
 		h := mustList(t, s, account(9))[0].Health
 		if h.Errors != competitors*competes || h.Refusals != 2*competitors*competes {
-			t.Errorf("counters are %d and %d, want %d and %d", h.Errors, h.Refusals, competitors*competes, 2*competitors*competes)
+			t.Errorf("counters are %d and %d, want %d and %d", h.Errors, h.Refusals,
+				competitors*competes, 2*competitors*competes)
 		}
 	})
 }
@@ -182,7 +187,8 @@ func TestTwoProcesses(t *testing.T) {
 // survivor returns a registration that contains its number in several columns,
 // so that an incomplete row would be noticed.
 func survivor(round string, i int) push.Registration {
-	r := registration("round"+round+"@example.com", fmt.Sprintf("n%06d", i), time.Duration(i)*time.Second)
+	r := registration("round"+round+"@example.com", fmt.Sprintf("n%06d", i),
+		time.Duration(i)*time.Second)
 	r.Client = r.Node
 	for j := range r.Options {
 		r.Options[j].Values = []string{r.Node, strings.Repeat(r.Node, 50)}
@@ -219,7 +225,8 @@ func TestKill(t *testing.T) {
 				}
 				if last == kill {
 					// Kill the process at a random moment.
-					for begin, wait := time.Now(), rand.N(time.Millisecond); time.Since(begin) < wait; {
+					for begin, wait := time.Now(),
+						rand.N(time.Millisecond); time.Since(begin) < wait; {
 						runtime.Gosched()
 					}
 					_ = p.Process.Kill()
@@ -257,7 +264,8 @@ func TestKill(t *testing.T) {
 			answered += last
 		}
 		if unanswered < kills/4 {
-			t.Errorf("only %d enables were committed but not confirmed; the kills came at the wrong moments", unanswered)
+			t.Errorf("only %d enables were committed but not confirmed; the kills came at the wrong moments",
+				unanswered)
 		}
 		t.Logf("%d kills, %d enables confirmed, %d more committed", kills, answered, unanswered)
 	})

@@ -19,7 +19,8 @@ func init() {
 	roles["open"] = func() {
 		untilClosed()
 		_, s := roleDatabase()
-		if _, err := s.Enable(ctx, registration(account(1), os.Getenv("PUSH_TEST_NUMBER"), 0), 0); err != nil {
+		if _, err := s.Enable(ctx, registration(account(1), os.Getenv("PUSH_TEST_NUMBER"), 0),
+			0); err != nil {
 			panic(err)
 		}
 	}
@@ -27,7 +28,8 @@ func init() {
 
 func version(t *testing.T, d database, db *sql.DB) (v, rows int) {
 	t.Helper()
-	if err := db.QueryRow("SELECT max(version), count(*) FROM "+d.prefix+"schema").Scan(&v, &rows); err != nil {
+	if err := db.QueryRow("SELECT max(version), count(*) FROM "+d.prefix+"schema").Scan(&v,
+		&rows); err != nil {
 		t.Fatal(err)
 	}
 	return v, rows
@@ -76,7 +78,8 @@ func TestNewerSchemaIsRefused(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, err := d.tryOpen(db, nil)
-		if !errors.Is(err, sqlstore.ErrNewerSchema) || !strings.Contains(err.Error(), "version 99") {
+		if !errors.Is(err, sqlstore.ErrNewerSchema) ||
+			!strings.Contains(err.Error(), "version 99") {
 			t.Errorf("got %v, want ErrNewerSchema with the version", err)
 		}
 		if v, _ := version(t, d, db); v != 99 {
@@ -124,14 +127,17 @@ func TestUpgradeFromFirst(t *testing.T) {
 		if err := sqlstore.Migrate(ctx, db, d.dialect, d.prefix, first); err != nil {
 			t.Fatal(err)
 		}
-		_, err := db.Exec("INSERT INTO "+d.table()+" (account, service, node, options, key_id, client, enabled, errors, refusals, succeeded, disabled, cause) "+
-			"VALUES ($1, 's', 'n', $2, '', 'c', 7, 1, 2, 3, 4, 'gone')", account(0), []byte(`[{"var":"secret","values":["x"]}]`))
+		_, err := db.Exec(
+			"INSERT INTO "+d.table()+" (account, service, node, options, key_id, client, enabled, errors, refusals, succeeded, disabled, cause) "+
+				"VALUES ($1, 's', 'n', $2, '', 'c', 7, 1, 2, 3, 4, 'gone')", account(0),
+			[]byte(`[{"var":"secret","values":["x"]}]`))
 		if err != nil {
 			t.Fatal(err)
 		}
 		s := d.open(t, nil)
 		rs := mustList(t, s, account(0))
-		if len(rs) != 1 || rs[0].Wishes != nil || rs[0].Options[0].Values[0] != "x" || rs[0].Health.Errors != 1 || rs[0].Health.Cause != "gone" {
+		if len(rs) != 1 || rs[0].Wishes != nil || rs[0].Options[0].Values[0] != "x" ||
+			rs[0].Health.Errors != 1 || rs[0].Health.Cause != "gone" {
 			t.Fatalf("registrations after the upgrade: %+v", rs)
 		}
 		if err := s.Keep(ctx, account(0), []byte("state")); err != nil {
@@ -146,7 +152,8 @@ func TestKeepSchema(t *testing.T) {
 	backends(t, func(t *testing.T, d database) {
 		db := d.handle(t)
 		look := &sqlstore.Options{Prefix: d.prefix, KeepSchema: true}
-		if _, err := sqlstore.Open(ctx, db, d.dialect, look); !errors.Is(err, sqlstore.ErrOlderSchema) || !strings.Contains(err.Error(), "pushstore migrate") {
+		if _, err := sqlstore.Open(ctx, db, d.dialect, look); !errors.Is(err,
+			sqlstore.ErrOlderSchema) || !strings.Contains(err.Error(), "pushstore migrate") {
 			t.Errorf("Open without tables: got %v, want ErrOlderSchema", err)
 		}
 		if _, err := db.Exec("SELECT version FROM " + d.prefix + "schema"); err == nil {
@@ -161,7 +168,8 @@ func TestKeepSchema(t *testing.T) {
 		if err := sqlstore.Migrate(ctx, db, d.dialect, d.prefix, first); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := sqlstore.Open(ctx, db, d.dialect, look); !errors.Is(err, sqlstore.ErrOlderSchema) {
+		if _, err := sqlstore.Open(ctx, db, d.dialect, look); !errors.Is(err,
+			sqlstore.ErrOlderSchema) {
 			t.Errorf("Open of older tables: got %v, want ErrOlderSchema", err)
 		}
 		if v, _ := version(t, d, db); v != 1 {
@@ -181,7 +189,8 @@ func TestUpgrade(t *testing.T) {
 		db := d.handle(t)
 
 		broken := withStep(t, d, "ALTER TABLE {prefix}registrations ADD COLUMN extra TEXT; CREATE TABLE {prefix}registrations (a TEXT);")
-		if err := sqlstore.Migrate(ctx, db, d.dialect, d.prefix, broken); err == nil || !strings.Contains(err.Error(), "9999.sql") {
+		if err := sqlstore.Migrate(ctx, db, d.dialect, d.prefix, broken); err == nil ||
+			!strings.Contains(err.Error(), "9999.sql") {
 			t.Errorf("failed migration: got %v, want an error with the name of the file", err)
 		}
 		if _, err := db.Exec("SELECT extra FROM " + d.table()); err == nil {
@@ -218,15 +227,18 @@ func TestOpenTableNameTaken(t *testing.T) {
 	backends(t, func(t *testing.T, d database) {
 		db := d.handle(t)
 		for _, table := range []string{
-			"TABLE %sregistrations (a TEXT)", "TABLE %skept (a TEXT)", "VIEW %sregistrations AS SELECT 1 AS a", "TABLE %sschema (a TEXT)",
+			"TABLE %sregistrations (a TEXT)", "TABLE %skept (a TEXT)",
+			"VIEW %sregistrations AS SELECT 1 AS a", "TABLE %sschema (a TEXT)",
 			"TABLE %sschema (version BIGINT)", "TABLE %sschema AS SELECT 99 AS version",
 		} {
 			if _, err := db.Exec("CREATE " + fmt.Sprintf(table, d.prefix)); err != nil {
 				t.Fatal(err)
 			}
 			_, err := d.tryOpen(d.handle(t), nil)
-			if err == nil || !strings.Contains(err.Error(), "another program") || !strings.Contains(err.Error(), "Options.Prefix") {
-				t.Errorf("Open with an existing %s: got %v, want an error about Options.Prefix", table, err)
+			if err == nil || !strings.Contains(err.Error(), "another program") ||
+				!strings.Contains(err.Error(), "Options.Prefix") {
+				t.Errorf("Open with an existing %s: got %v, want an error about Options.Prefix",
+					table, err)
 			}
 			kind, name, _ := strings.Cut(fmt.Sprintf(table, d.prefix), " ")
 			name, _, _ = strings.Cut(name, " ")
@@ -243,7 +255,8 @@ func TestOpenWithoutRightToCreate(t *testing.T) {
 	db := d.handle(t)
 	d.open(t, nil)
 	user := strings.TrimSuffix(d.prefix, "_")
-	for _, q := range []string{"CREATE ROLE " + user + " LOGIN", "GRANT SELECT, INSERT, UPDATE, DELETE ON " + d.table() + ", " + d.prefix + "kept TO " + user,
+	for _, q := range []string{"CREATE ROLE " + user + " LOGIN",
+		"GRANT SELECT, INSERT, UPDATE, DELETE ON " + d.table() + ", " + d.prefix + "kept TO " + user,
 		"GRANT SELECT ON " + d.prefix + "schema TO " + user} {
 		if _, err := db.Exec(q); err != nil {
 			t.Fatal(err)
@@ -263,11 +276,13 @@ func TestOpenWithoutRightToCreate(t *testing.T) {
 
 func TestLengthsAreChecked(t *testing.T) {
 	d := newSQLite(t)
-	keeper := d.open(t, &sqlstore.Options{Owner: strings.Repeat("o", sqlstore.MaxKey-len(account(0)))})
+	keeper := d.open(t,
+		&sqlstore.Options{Owner: strings.Repeat("o", sqlstore.MaxKey-len(account(0)))})
 	if err := keeper.Keep(ctx, account(0), []byte("state")); err != nil {
 		t.Errorf("the longest owner that is allowed: %v", err)
 	}
-	if err := keeper.Keep(ctx, account(0)+"m", nil); !errors.Is(err, sqlstore.ErrTooLong) || !strings.Contains(err.Error(), fmt.Sprint(sqlstore.MaxKey+1, " bytes")) {
+	if err := keeper.Keep(ctx, account(0)+"m", nil); !errors.Is(err, sqlstore.ErrTooLong) ||
+		!strings.Contains(err.Error(), fmt.Sprint(sqlstore.MaxKey+1, " bytes")) {
 		t.Errorf("an owner that is too long: got %v, want ErrTooLong", err)
 	}
 	for what, r := range map[string]push.Registration{
@@ -275,7 +290,8 @@ func TestLengthsAreChecked(t *testing.T) {
 		"service": {Account: "a", Key: push.Key{Service: strings.Repeat("s", sqlstore.MaxKey-1), Node: "n"}},
 		"node":    {Account: "a", Key: push.Key{Service: "s", Node: strings.Repeat("n", sqlstore.MaxKey-1)}},
 	} {
-		if _, err := d.open(t, nil).Enable(ctx, r, 5); !errors.Is(err, sqlstore.ErrTooLong) || !strings.Contains(err.Error(), fmt.Sprint(sqlstore.MaxKey+1, " bytes")) {
+		if _, err := d.open(t, nil).Enable(ctx, r, 5); !errors.Is(err, sqlstore.ErrTooLong) ||
+			!strings.Contains(err.Error(), fmt.Sprint(sqlstore.MaxKey+1, " bytes")) {
 			t.Errorf("a %s that is too long: got %v, want ErrTooLong", what, err)
 		}
 	}

@@ -169,7 +169,8 @@ func TestSilentLoss(t *testing.T) {
 		var there *sqlstore.Store
 		var all sync.WaitGroup
 		all.Go(func() {
-			there, err = sqlstore.Open(ctx, d.handle(t), d.dialect, &sqlstore.Options{Prefix: d.prefix})
+			there, err = sqlstore.Open(ctx, d.handle(t), d.dialect,
+				&sqlstore.Options{Prefix: d.prefix})
 		})
 		heard := listen(t, d, s)
 		all.Wait()

@@ -28,7 +28,9 @@ func slowStandby(t *testing.T, d database, delay time.Duration) {
 		t.Fatal(err)
 	}
 	standby := conn.Frontend()
-	standby.Send(&pgproto3.Query{String: "START_REPLICATION PHYSICAL " + string(system[0].Rows[0][2])})
+	standby.Send(&pgproto3.Query{
+		String: "START_REPLICATION PHYSICAL " + string(system[0].Rows[0][2]),
+	})
 	if err := standby.Flush(); err != nil {
 		t.Fatal(err)
 	}
@@ -68,14 +70,18 @@ func slowStandby(t *testing.T, d database, delay time.Duration) {
 		}
 	})
 	db := d.handle(t)
-	for _, q := range []string{"ALTER SYSTEM SET synchronous_standby_names = 'slow'", "SELECT pg_reload_conf()"} {
+	for _, q := range []string{
+		"ALTER SYSTEM SET synchronous_standby_names = 'slow'", "SELECT pg_reload_conf()",
+	} {
 		if _, err := db.Exec(q); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for begin := time.Now(); ; time.Sleep(20 * time.Millisecond) {
 		var state string
-		if err := db.QueryRow("SELECT sync_state FROM pg_stat_replication WHERE application_name = 'slow'").Scan(&state); err != nil {
+		if err := db.QueryRow(
+			"SELECT sync_state FROM pg_stat_replication WHERE application_name = 'slow'").Scan(
+			&state); err != nil {
 			t.Fatal(err)
 		}
 		if state == "sync" {
@@ -112,7 +118,8 @@ func TestSlowCommits(t *testing.T) {
 		wg.Go(func() {
 			for i := range each {
 				called := time.Now()
-				_, err := nodes[c%len(nodes)].Enable(ctx, registration(account(c*each+i), "n1", 0), 5)
+				_, err := nodes[c%len(nodes)].Enable(ctx,
+					registration(account(c*each+i), "n1", 0), 5)
 				mu.Lock()
 				took = append(took, time.Since(called))
 				if err != nil {
@@ -125,7 +132,8 @@ func TestSlowCommits(t *testing.T) {
 	}
 	wg.Wait()
 	slices.Sort(took)
-	t.Logf("%d enables in %v: p50 %v, at most %v", len(took), time.Since(begin), took[len(took)/2], took[len(took)-1])
+	t.Logf("%d enables in %v: p50 %v, at most %v", len(took), time.Since(begin), took[len(took)/2],
+		took[len(took)-1])
 	if took[0] < delay {
 		t.Errorf("an enable took %v, so the standby does not delay commits", took[0])
 	}

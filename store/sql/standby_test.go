@@ -120,7 +120,8 @@ func TestStandby(t *testing.T) {
 			// Until the standby has the change.
 			for begin := time.Now(); ; time.Sleep(20 * time.Millisecond) {
 				var there int
-				err := db.QueryRowContext(ctx, "SELECT count(*) FROM push_registrations WHERE node = $1", how).Scan(&there)
+				err := db.QueryRowContext(ctx,
+					"SELECT count(*) FROM push_registrations WHERE node = $1", how).Scan(&there)
 				if err == nil && there > 0 {
 					break
 				}
@@ -139,7 +140,8 @@ func TestStandby(t *testing.T) {
 					if _, err := s.List(ctx, account(g)); err != nil {
 						t.Errorf("List at a standby: %v", err)
 					}
-					if _, err := s.Enable(ctx, registration(account(g), fmt.Sprint(how, g), 0), 0); err != nil {
+					if _, err := s.Enable(ctx, registration(account(g), fmt.Sprint(how, g), 0),
+						0); err != nil {
 						t.Error(err)
 					}
 				})

@@ -29,7 +29,8 @@ func TestDefaults(t *testing.T) {
 		}
 	}
 	if got := s.Stats(); got.Lists-before.Lists != 2*n || got.Queries-before.Queries > n {
-		t.Errorf("%d accounts listed twice, want at most one query each: %+v, before %+v", n, got, before)
+		t.Errorf("%d accounts listed twice, want at most one query each: %+v, before %+v", n,
+			got, before)
 	}
 }
 
@@ -43,13 +44,15 @@ func TestCorruptRowsAreLogged(t *testing.T) {
 	d := newSQLite(t)
 	s := d.open(t, nil)
 	mustEnable(t, s, registration(account(0), "n1", 0), 5)
-	if _, err := d.handle(t).Exec("UPDATE " + d.table() + " SET options = CAST('" + plainSecret + "' AS BLOB)"); err != nil {
+	if _, err := d.handle(t).Exec("UPDATE " + d.table() + " SET options = CAST('" + plainSecret +
+		"' AS BLOB)"); err != nil {
 		t.Fatal(err)
 	}
 	if rs := mustList(t, s, account(0)); len(rs) != 0 {
 		t.Errorf("an unreadable row was returned: %+v", rs)
 	}
-	if !strings.Contains(out.String(), "level=ERROR") || !strings.Contains(out.String(), account(0)) || strings.Contains(out.String(), plainSecret) {
+	if !strings.Contains(out.String(), "level=ERROR") ||
+		!strings.Contains(out.String(), account(0)) || strings.Contains(out.String(), plainSecret) {
 		t.Errorf("logged %q, want an error with the account and without the secret", out.String())
 	}
 }
@@ -72,15 +75,21 @@ func TestErrorsNameTheCall(t *testing.T) {
 			t.Errorf("%s: got %v, want an error that begins with sqlstore", name, err)
 			continue
 		}
-		if name != "All" && name != "Kept" && name != "Count" && name != "Purge" && name != "Reseal" && !strings.Contains(err.Error(), account(0)) {
+		if name != "All" && name != "Kept" && name != "Count" && name != "Purge" &&
+			name != "Reseal" && !strings.Contains(err.Error(), account(0)) {
 			t.Errorf("%s: the error does not contain the account: %v", name, err)
 		}
 		if errors.Is(err, push.ErrNotRegistered) || errors.Is(err, context.Canceled) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	for k, v := range map[string]string{"List": "list", "Enable another": "enable", "Update errors": "update", "Remove one": "remove", "Keep": "keep", "Count": "count", "Purge": "purge", "Reseal": "reseal"} {
-		if _, err := storeCalls[k](s); err == nil || !strings.Contains(err.Error(), fmt.Sprint("sqlstore: ", v)) {
+	for k, v := range map[string]string{
+		"List": "list", "Enable another": "enable", "Update errors": "update",
+		"Remove one": "remove", "Keep": "keep", "Count": "count", "Purge": "purge",
+		"Reseal": "reseal",
+	} {
+		if _, err := storeCalls[k](s); err == nil ||
+			!strings.Contains(err.Error(), fmt.Sprint("sqlstore: ", v)) {
 			t.Errorf("%s: %v", k, err)
 		}
 	}

@@ -24,7 +24,10 @@ func TestStoredTables(t *testing.T) {
 		t.Run(folder, func(t *testing.T) {
 			backends(t, func(t *testing.T, d database) {
 				d.fill(t, filepath.Join("testdata", folder))
-				s := d.open(t, &sqlstore.Options{Keys: keyring("k1", "k1"), CacheSize: -1, Corrupt: func(err *sqlstore.CorruptError) { t.Error(err) }})
+				s := d.open(t, &sqlstore.Options{
+					Keys: keyring("k1", "k1"), CacheSize: -1,
+					Corrupt: func(err *sqlstore.CorruptError) { t.Error(err) },
+				})
 				for _, sealed := range []string{"", "sealed-"} {
 					accounts := make(map[string][]push.Registration)
 					for _, r := range want {
@@ -34,7 +37,8 @@ func TestStoredTables(t *testing.T) {
 					for account, want := range accounts {
 						got := mustList(t, s, account)
 						if len(got) != len(want) {
-							t.Errorf("%s has %d registrations, want %d", account, len(got), len(want))
+							t.Errorf("%s has %d registrations, want %d", account, len(got),
+								len(want))
 							continue
 						}
 						order := func(a, b push.Registration) int { return a.Key.Compare(b.Key) }
@@ -85,7 +89,8 @@ func (d database) fill(t *testing.T, folder string) {
 	var statements strings.Builder
 	for line := range strings.Lines(string(dump)) {
 		// Skip commands for psql and settings of its session.
-		if !strings.HasPrefix(line, `\`) && !strings.HasPrefix(line, "SET ") && !strings.Contains(line, "set_config") {
+		if !strings.HasPrefix(line, `\`) && !strings.HasPrefix(line, "SET ") &&
+			!strings.Contains(line, "set_config") {
 			statements.WriteString(strings.ReplaceAll(line, "push_", d.prefix))
 		}
 	}

@@ -14,7 +14,9 @@ import (
 // TestUnstorableText uses a text that the database cannot store. Only its own
 // call must fail, and the error must say that it is permanent.
 func TestUnstorableText(t *testing.T) {
-	t.Run("utf8", func(t *testing.T) { testText(t, newPostgres(t), "nul\x00@example.com", "\xff@example.com") })
+	t.Run("utf8", func(t *testing.T) {
+		testText(t, newPostgres(t), "nul\x00@example.com", "\xff@example.com")
+	})
 	t.Run("one connection", func(t *testing.T) {
 		d := newPostgres(t)
 		d.openHandle = func(url string) (*sql.DB, error) {
@@ -30,7 +32,8 @@ func TestUnstorableText(t *testing.T) {
 		d := newPostgres(t)
 		db := d.handle(t)
 		name := strings.TrimSuffix(d.prefix, "_")
-		if _, err := db.Exec("CREATE DATABASE " + name + " ENCODING 'LATIN1' LOCALE 'C' TEMPLATE template0"); err != nil {
+		if _, err := db.Exec("CREATE DATABASE " + name +
+			" ENCODING 'LATIN1' LOCALE 'C' TEMPLATE template0"); err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { _, _ = db.Exec("DROP DATABASE " + name + " WITH (FORCE)") })
@@ -69,7 +72,8 @@ func testText(t *testing.T, d database, bad ...string) {
 		if rs := mustList(t, s, a); len(rs) != 0 {
 			t.Errorf("%q has %+v", a, rs)
 		}
-		if err := s.Update(ctx, a, registration("", "n1", 0).Key, pushErrors(1)); !errors.Is(err, push.ErrNotRegistered) {
+		if err := s.Update(ctx, a, registration("", "n1", 0).Key, pushErrors(1)); !errors.Is(err,
+			push.ErrNotRegistered) {
 			t.Errorf("Update of %q: got %v, want ErrNotRegistered", a, err)
 		}
 		r := registration(account(0), a, 0)
@@ -77,15 +81,18 @@ func testText(t *testing.T, d database, bad ...string) {
 			t.Errorf("Enable with the node %q: got %v, want ErrUnstorable", a, err)
 		}
 		r = registration(account(0), "n1", 0)
-		if err := s.Update(ctx, r.Account, r.Key, push.Update{Disabled: start, Cause: a}); err != nil {
+		if err := s.Update(ctx, r.Account, r.Key,
+			push.Update{Disabled: start, Cause: a}); err != nil {
 			t.Errorf("Update with the cause %q: %v", a, err)
 		}
-		if rs := mustList(t, s, r.Account); len(rs) != 1 || rs[0].Health.Disabled.IsZero() || rs[0].Health.Cause == "" {
+		if rs := mustList(t, s, r.Account); len(rs) != 1 || rs[0].Health.Disabled.IsZero() ||
+			rs[0].Health.Cause == "" {
 			t.Errorf("registrations after the update: %+v, want a disabled one", rs)
 		}
 	}
 	r := registration(strings.Repeat("a", sqlstore.MaxKey), "n", 0)
-	if _, err := s.Enable(ctx, r, 5); !errors.Is(err, push.ErrUnstorable) || !errors.Is(err, sqlstore.ErrTooLong) {
+	if _, err := s.Enable(ctx, r, 5); !errors.Is(err, push.ErrUnstorable) ||
+		!errors.Is(err, sqlstore.ErrTooLong) {
 		t.Errorf("Enable with a key that is too long: got %v, want ErrTooLong", err)
 	}
 }

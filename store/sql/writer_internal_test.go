@@ -35,7 +35,9 @@ type unrealConn struct {
 
 func (c *unrealConn) Prepare(string) (driver.Stmt, error) { return unrealStmt{}, nil }
 func (c *unrealConn) Close() error                        { return nil }
-func (c *unrealConn) Begin() (driver.Tx, error)           { return nil, errors.New("without a context") }
+func (c *unrealConn) Begin() (driver.Tx, error) {
+	return nil, errors.New("without a context")
+}
 
 func (c *unrealConn) BeginTx(ctx context.Context, _ driver.TxOptions) (driver.Tx, error) {
 	c.u.mu.Lock()
@@ -108,11 +110,14 @@ func TestRetryTimeout(t *testing.T) {
 		s := newUnreal(t, u, SQLite)
 		for name, call := range map[string]func() error{
 			"write": func() error { return s.write(context.Background(), "a", nothing) },
-			"read":  func() error { return s.retry(context.Background(), func() error { return errLocked }) },
+			"read": func() error {
+				return s.retry(context.Background(), func() error { return errLocked })
+			},
 		} {
 			begin := time.Now()
 			err := call()
-			if took := time.Since(begin); !errors.Is(err, errLocked) || took < retryFor || took > retryFor+time.Second {
+			if took := time.Since(begin); !errors.Is(err, errLocked) || took < retryFor ||
+				took > retryFor+time.Second {
 				t.Errorf("%s: %v after %v", name, err, took)
 			}
 		}
@@ -121,8 +126,10 @@ func TestRetryTimeout(t *testing.T) {
 		}
 		u.begin = func(_ context.Context, n int) error { return errInjectedHere }
 		begin := time.Now()
-		if err := s.write(context.Background(), "a", nothing); !errors.Is(err, errInjectedHere) || time.Since(begin) > 0 {
-			t.Errorf("an error that is not transient: got %v after %v, want no retry", err, time.Since(begin))
+		if err := s.write(context.Background(), "a", nothing); !errors.Is(err, errInjectedHere) ||
+			time.Since(begin) > 0 {
+			t.Errorf("an error that is not transient: got %v after %v, want no retry", err,
+				time.Since(begin))
 		}
 	})
 }
@@ -133,16 +140,21 @@ var errInjectedHere = errors.New("injected")
 // ended wraps the context's error, and says what the call was waiting for.
 func TestContextEndsWhileWaiting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newUnreal(t, &unreal{begin: func(context.Context, int) error { return errLocked }}, SQLite)
+		s := newUnreal(t, &unreal{begin: func(context.Context, int) error {
+			return errLocked
+		}}, SQLite)
 		for name, call := range map[string]func(ctx context.Context) error{
 			"write": func(ctx context.Context) error { return s.write(ctx, "a", nothing) },
-			"read":  func(ctx context.Context) error { return s.retry(ctx, func() error { return errLocked }) },
+			"read": func(ctx context.Context) error {
+				return s.retry(ctx, func() error { return errLocked })
+			},
 		} {
 			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 			begin := time.Now()
 			err := call(ctx)
 			cancel()
-			if took := time.Since(begin); !errors.Is(err, context.DeadlineExceeded) || took > time.Second+maxRetryWait*2 {
+			if took := time.Since(begin); !errors.Is(err, context.DeadlineExceeded) ||
+				took > time.Second+maxRetryWait*2 {
 				t.Errorf("%s: %v after %v", name, err, took)
 			}
 			if name == "read" && !errors.Is(err, errLocked) {
@@ -151,10 +163,15 @@ func TestContextEndsWhileWaiting(t *testing.T) {
 		}
 		ctx, cancel := context.WithCancel(context.Background())
 		cancel()
-		if err := s.write(ctx, "a", func(context.Context, *tx) error { t.Error("the change was made"); return nil }); !errors.Is(err, context.Canceled) {
+		if err := s.write(ctx, "a", func(context.Context, *tx) error {
+			t.Error("the change was made")
+			return nil
+		}); !errors.Is(err, context.Canceled) {
 			t.Errorf("write with a canceled context: got %v, want Canceled", err)
 		}
-		if err := s.retry(ctx, func() error { return context.Canceled }); err == nil || strings.Count(err.Error(), "canceled") != 1 {
+		if err := s.retry(ctx, func() error {
+			return context.Canceled
+		}); err == nil || strings.Count(err.Error(), "canceled") != 1 {
 			t.Errorf("the error contains the context's error twice: %v", err)
 		}
 	})
@@ -191,7 +208,8 @@ func TestCommitGrace(t *testing.T) {
 			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 			defer cancel()
 			err := s.write(ctx, "a", nothing)
-			if took := time.Since(begin); !errors.Is(err, c.err) || took != c.took || err != nil && !strings.Contains(err.Error(), c.message) {
+			if took := time.Since(begin); !errors.Is(err, c.err) || took != c.took ||
+				err != nil && !strings.Contains(err.Error(), c.message) {
 				t.Errorf("%s: %v after %v", name, err, took)
 			}
 			synctest.Wait()
@@ -263,7 +281,8 @@ func TestCommitFails(t *testing.T) {
 		time.AfterFunc(time.Second, func() { close(hold) })
 		for i := range 10 {
 			wg.Go(func() {
-				if err := s.write(context.Background(), fmt.Sprint(i), nothing); !errors.Is(err, errInjectedHere) {
+				if err := s.write(context.Background(), fmt.Sprint(i), nothing); !errors.Is(err,
+					errInjectedHere) {
 					t.Errorf("got %v", err)
 				}
 			})
@@ -273,7 +292,8 @@ func TestCommitFails(t *testing.T) {
 			t.Errorf("%d commits for ten changes that arrived together, want at most 2", u.commits)
 		}
 		if s.commits.Load() != 0 || s.writes.Load() != 0 {
-			t.Errorf("counted %d changes in %d transactions, want none", s.writes.Load(), s.commits.Load())
+			t.Errorf("counted %d changes in %d transactions, want none", s.writes.Load(),
+				s.commits.Load())
 		}
 		u.commit = func(_ context.Context, n int) error {
 			if n == u.commits && n%2 == 1 {
@@ -349,8 +369,10 @@ func TestBatching(t *testing.T) {
 			if want := strings.Trim(c.want, "[]"); got != want {
 				t.Errorf("%s: transactions [%s], want %s", name, got, c.want)
 			}
-			if s.writes.Load() != uint64(len(c.accounts)+1) || s.commits.Load() != uint64(len(batches)) {
-				t.Errorf("%s: counted %d changes in %d transactions", name, s.writes.Load(), s.commits.Load())
+			if s.writes.Load() != uint64(len(c.accounts)+1) ||
+				s.commits.Load() != uint64(len(batches)) {
+				t.Errorf("%s: counted %d changes in %d transactions", name, s.writes.Load(),
+					s.commits.Load())
 			}
 			if left := s.writer.leftBehind(); left != (leftBehind{}) {
 				t.Errorf("%s: unfinished jobs: %+v", name, left)
@@ -363,7 +385,10 @@ func TestBatching(t *testing.T) {
 // transaction continue at the same time when it ends.
 func TestAccountsOfOneTransaction(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		u := &unreal{commit: func(context.Context, int) error { time.Sleep(time.Second); return nil }}
+		u := &unreal{commit: func(context.Context, int) error {
+			time.Sleep(time.Second)
+			return nil
+		}}
 		two := *several
 		two.maxTransactions = 2
 		s := newUnreal(t, u, &two)
@@ -384,7 +409,10 @@ func TestAccountsOfOneTransaction(t *testing.T) {
 		time.Sleep(time.Second + time.Millisecond)
 		var alone []*job // as if they had failed in a common transaction
 		for _, a := range []string{"p", "q"} {
-			alone = append(alone, &job{ctx: context.Background(), account: a, apply: nothing, submitted: time.Now(), alone: true, queued: true, result: make(chan error, 1)})
+			alone = append(alone, &job{
+				ctx: context.Background(), account: a, apply: nothing, submitted: time.Now(),
+				alone: true, queued: true, result: make(chan error, 1),
+			})
 		}
 		s.writer.mu.Lock()
 		s.writer.queue = append(s.writer.queue, alone...)
@@ -409,7 +437,10 @@ var several = &Dialect{lockAccounts: "-", maxTransactions: 8}
 // begins during a commit, and that all later changes wait for the next one.
 func TestChangesGatherDuringCommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		u := &unreal{commit: func(context.Context, int) error { time.Sleep(time.Second); return nil }}
+		u := &unreal{commit: func(context.Context, int) error {
+			time.Sleep(time.Second)
+			return nil
+		}}
 		s := newUnreal(t, u, several)
 		var wg sync.WaitGroup
 		for i := range 100 {
@@ -469,7 +500,10 @@ func TestWithdrawnChanges(t *testing.T) {
 			wg.Go(func() {
 				ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 				defer cancel()
-				err := s.write(ctx, fmt.Sprint(i), func(context.Context, *tx) error { t.Error("a change was made whose caller had left"); return nil })
+				err := s.write(ctx, fmt.Sprint(i), func(context.Context, *tx) error {
+					t.Error("a change was made whose caller had left")
+					return nil
+				})
 				if !errors.Is(err, context.DeadlineExceeded) {
 					t.Error(err)
 				}
@@ -478,7 +512,8 @@ func TestWithdrawnChanges(t *testing.T) {
 		made := 0
 		for i := range 3 {
 			wg.Go(func() {
-				if err := s.write(context.Background(), fmt.Sprint("patient ", i), func(context.Context, *tx) error { made++; return nil }); err != nil {
+				if err := s.write(context.Background(), fmt.Sprint("patient ", i),
+					func(context.Context, *tx) error { made++; return nil }); err != nil {
 					t.Error(err)
 				}
 			})
@@ -494,7 +529,9 @@ func TestWithdrawnChanges(t *testing.T) {
 		}
 		err := s.write(context.Background(), "later", nothing)
 		if now := s.writer.leftBehind(); err != nil || now.stale != 0 || now.queued != 0 {
-			t.Errorf("a later write returned %v; the queue has %d changes, %d of them without a caller", err, now.queued, now.stale)
+			t.Errorf(
+				"a later write returned %v; the queue has %d changes, %d of them without a caller",
+				err, now.queued, now.stale)
 		}
 	})
 }
@@ -515,9 +552,11 @@ func TestTransactionWithoutCallers(t *testing.T) {
 		var wg sync.WaitGroup
 		for i := range 3 {
 			wg.Go(func() {
-				ctx, cancel := context.WithTimeout(context.Background(), time.Duration(i+1)*time.Second)
+				ctx, cancel := context.WithTimeout(context.Background(),
+					time.Duration(i+1)*time.Second)
 				defer cancel()
-				if err := s.write(ctx, fmt.Sprint(i), nothing); !errors.Is(err, context.DeadlineExceeded) && i == 0 {
+				if err := s.write(ctx, fmt.Sprint(i), nothing); !errors.Is(err,
+					context.DeadlineExceeded) && i == 0 {
 					t.Error(err)
 				}
 			})
@@ -571,8 +610,10 @@ func TestContextEndsBetweenRetries(t *testing.T) {
 		tries := 0
 		begin := time.Now()
 		err := s.write(ctx, "a", func(context.Context, *tx) error { tries++; return errLocked })
-		if took := time.Since(begin); !errors.Is(err, context.DeadlineExceeded) || took != time.Second || tries < 10 {
-			t.Errorf("got %v after %v and %d tries, want DeadlineExceeded after 1 s", err, took, tries)
+		if took := time.Since(begin); !errors.Is(err, context.DeadlineExceeded) ||
+			took != time.Second || tries < 10 {
+			t.Errorf("got %v after %v and %d tries, want DeadlineExceeded after 1 s", err,
+				took, tries)
 		}
 		time.Sleep(time.Second)
 		if left := s.writer.leftBehind(); left != (leftBehind{}) {
@@ -594,7 +635,8 @@ func TestContextEndsBetweenRetries(t *testing.T) {
 				t.Error("the change was made although its caller had left")
 				return nil
 			})
-			if took := time.Since(begin); !errors.Is(err, context.DeadlineExceeded) || took > 63*time.Second {
+			if took := time.Since(begin); !errors.Is(err, context.DeadlineExceeded) ||
+				took > 63*time.Second {
 				t.Errorf("%v after %v", err, took)
 			}
 		})
@@ -625,15 +667,22 @@ func TestContextEndsDuringChange(t *testing.T) {
 		for _, cause := range []error{errLocked, errInjectedHere} {
 			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 			begin := time.Now()
-			err := s.write(ctx, "a", func(context.Context, *tx) error { time.Sleep(2 * time.Second); return cause })
+			err := s.write(ctx, "a", func(context.Context, *tx) error {
+				time.Sleep(2 * time.Second)
+				return cause
+			})
 			cancel()
-			if took := time.Since(begin); !errors.Is(err, context.DeadlineExceeded) || !errors.Is(err, cause) || took != 2*time.Second {
+			if took := time.Since(begin); !errors.Is(err, context.DeadlineExceeded) ||
+				!errors.Is(err, cause) || took != 2*time.Second {
 				t.Errorf("%v after %v", err, took)
 			}
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
-		err := s.write(ctx, "a", func(context.Context, *tx) error { time.Sleep(2 * time.Second); return context.DeadlineExceeded })
+		err := s.write(ctx, "a", func(context.Context, *tx) error {
+			time.Sleep(2 * time.Second)
+			return context.DeadlineExceeded
+		})
 		if err == nil || strings.Count(err.Error(), "deadline") != 1 {
 			t.Errorf("the error contains the context's error twice: %v", err)
 		}

@@ -80,12 +80,14 @@ func TestChangesAreCommittedTogether(t *testing.T) {
 		for i := range n {
 			rs := mustList(t, s, account(i))
 			switch {
-			case i%4 == 2 && len(rs) != 0, i%4 != 2 && len(rs) != 1, i%4 == 0 && rs[0].Health.Errors != i:
+			case i%4 == 2 && len(rs) != 0, i%4 != 2 && len(rs) != 1,
+				i%4 == 0 && rs[0].Health.Errors != i:
 				t.Errorf("account %d has %+v", i, rs)
 			}
 		}
 		after := s.Stats()
-		if writes, commits := after.Writes-before.Writes, after.Commits-before.Commits; writes != n || commits > n/10 {
+		if writes, commits := after.Writes-before.Writes,
+			after.Commits-before.Commits; writes != n || commits > n/10 {
 			t.Errorf("%d changes in %d transactions", writes, commits)
 		}
 	})
@@ -95,7 +97,10 @@ func TestChangesAreCommittedTogether(t *testing.T) {
 func (d database) poison(t *testing.T) {
 	t.Helper()
 	db := d.handle(t)
-	statements := []string{"CREATE TRIGGER poison BEFORE INSERT ON " + d.table() + " WHEN NEW.node = 'poison' BEGIN SELECT RAISE(ABORT, 'poisoned'); END"}
+	statements := []string{
+		"CREATE TRIGGER poison BEFORE INSERT ON " + d.table() +
+			" WHEN NEW.node = 'poison' BEGIN SELECT RAISE(ABORT, 'poisoned'); END",
+	}
 	if d.dialect == sqlstore.Postgres {
 		statements = []string{
 			"CREATE FUNCTION " + d.prefix + "poison() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN IF NEW.node = 'poison' THEN RAISE 'poisoned'; END IF; RETURN NEW; END $$",
@@ -136,7 +141,8 @@ func TestFailedChangeDoesNotAffectOthers(t *testing.T) {
 		}
 		after := s.Stats()
 		// PostgreSQL distributes them among several connections.
-		if writes, commits := after.Writes-before.Writes, after.Commits-before.Commits; writes != n*9/10 || commits > n/2 {
+		if writes, commits := after.Writes-before.Writes,
+			after.Commits-before.Commits; writes != n*9/10 || commits > n/2 {
 			t.Errorf("%d changes in %d transactions", writes, commits)
 		}
 	})
@@ -191,19 +197,23 @@ func TestLockOfOtherAccount(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = tx.Rollback() }()
-	if _, err := tx.Exec("UPDATE "+d.table()+" SET errors = 7 WHERE account = $1", account(0)); err != nil {
+	if _, err := tx.Exec("UPDATE "+d.table()+" SET errors = 7 WHERE account = $1",
+		account(0)); err != nil {
 		t.Fatal(err)
 	}
 	var wg sync.WaitGroup
 	for range 50 { // more than the number of connections
 		ctx, cancel := context.WithTimeout(ctx, time.Minute)
 		defer cancel()
-		wg.Go(func() { _ = s.Update(ctx, account(0), registration("", "n1", 0).Key, pushErrors(1)) })
+		wg.Go(func() {
+			_ = s.Update(ctx, account(0), registration("", "n1", 0).Key, pushErrors(1))
+		})
 	}
 	time.Sleep(100 * time.Millisecond)
 	begin := time.Now()
 	for range 10 {
-		if err := s.Update(ctx, account(1), registration("", "n1", 0).Key, pushErrors(1)); err != nil {
+		if err := s.Update(ctx, account(1), registration("", "n1", 0).Key,
+			pushErrors(1)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -245,7 +255,9 @@ func TestUnchangedEnables(t *testing.T) {
 		if os.Getenv("PUSH_TEST_FULL") != "" {
 			n, rounds = 1000, 100
 		}
-		for name, o := range map[string]*sqlstore.Options{"plain": {}, "sealed": {Keys: keyring("k1", "k1")}} {
+		for name, o := range map[string]*sqlstore.Options{
+			"plain": {}, "sealed": {Keys: keyring("k1", "k1")},
+		} {
 			s := d.open(t, o)
 			for i := range n {
 				mustRemove(t, s, account(i), push.Key{})
@@ -255,7 +267,8 @@ func TestUnchangedEnables(t *testing.T) {
 				for g := range 8 {
 					wg.Go(func() {
 						for i := g; i < n; i += 8 {
-							if before, err := s.Enable(ctx, registration(account(i), name, after), 5); err != nil || after > 0 && len(before) != 1 {
+							if before, err := s.Enable(ctx, registration(account(i), name, after),
+								5); err != nil || after > 0 && len(before) != 1 {
 								t.Error(before, err)
 							}
 						}
@@ -271,13 +284,16 @@ func TestUnchangedEnables(t *testing.T) {
 				each(push.RenewAfter * time.Duration(i+1) / time.Duration(rounds+1))
 			}
 			took := time.Since(begin)
-			if after := s.Stats(); after.Writes != stats.Writes || after.Unchanged != stats.Unchanged+uint64(n*rounds) {
-				t.Errorf("%s: stats after %d unchanged enables: %+v, before %+v", name, n*rounds, after, stats)
+			if after := s.Stats(); after.Writes != stats.Writes ||
+				after.Unchanged != stats.Unchanged+uint64(n*rounds) {
+				t.Errorf("%s: stats after %d unchanged enables: %+v, before %+v", name, n*rounds,
+					after, stats)
 			}
 			if d.written(t, db) != version {
 				t.Errorf("%s: something was written to the database", name)
 			}
-			t.Logf("%s: %d unchanged enables, %.0f a second, no write", name, n*rounds, float64(n*rounds)/took.Seconds())
+			t.Logf("%s: %d unchanged enables, %.0f a second, no write", name, n*rounds,
+				float64(n*rounds)/took.Seconds())
 			each(push.RenewAfter)
 			if d.written(t, db) == version {
 				t.Errorf("%s: enables after a day were not written", name)
@@ -299,7 +315,11 @@ func TestRemoveWithoutKey(t *testing.T) {
 			"account": {push.Key{}, 0},
 		} {
 			var told []error
-			lacking := d.open(t, &sqlstore.Options{CacheFor: -1, Keys: keyring("k1", "k1"), Corrupt: func(e *sqlstore.CorruptError) { told = append(told, e) }})
+			lacking := d.open(t, &sqlstore.Options{
+				CacheFor: -1, Keys: keyring("k1", "k1"), Corrupt: func(e *sqlstore.CorruptError) {
+					told = append(told, e)
+				},
+			})
 			other := d.open(t, &sqlstore.Options{Keys: keyring("k2", "k1", "k2")})
 			juliet := name + "@example.com"
 			mustEnable(t, lacking, registration(juliet, "mine", 0), 5)
@@ -321,7 +341,8 @@ func TestRemoveWithoutKey(t *testing.T) {
 			if len(told) != c.left || c.left > 0 && !errors.Is(told[0], sqlstore.ErrKey) {
 				t.Errorf("%s: reported as unreadable: %v", name, told)
 			}
-			if removed := mustRemove(t, lacking, juliet, push.Key{Service: "other.example", Node: elsewhere.Node}); len(removed) != c.left {
+			if removed := mustRemove(t, lacking, juliet,
+				push.Key{Service: "other.example", Node: elsewhere.Node}); len(removed) != c.left {
 				t.Errorf("%s: removal by key returned %v", name, removed)
 			}
 		}
@@ -332,7 +353,8 @@ func TestEnableWithLowerLimit(t *testing.T) {
 	backends(t, func(t *testing.T, d database) {
 		a, b := d.open(t, nil), d.open(t, nil)
 		for i := range 3 {
-			mustEnable(t, a, registration(account(0), fmt.Sprint("n", i), time.Duration(i)*time.Hour), 5)
+			mustEnable(t, a,
+				registration(account(0), fmt.Sprint("n", i), time.Duration(i)*time.Hour), 5)
 		}
 		mustList(t, b, account(0))
 		mustEnable(t, a, registration(account(0), "n3", 3*time.Hour), 5)

@@ -50,7 +50,8 @@ func writeTables(t *testing.T, rs []push.Registration, more func(*sqlstore.Store
 			t.Fatal(err)
 		}
 		if d.serverOrNil != nil {
-			dump := exec.Command("pg_dump", "--inserts", "--no-owner", "--no-privileges", "-f", filepath.Join(to, "postgres.sql"), d.where)
+			dump := exec.Command("pg_dump", "--inserts", "--no-owner", "--no-privileges", "-f",
+				filepath.Join(to, "postgres.sql"), d.where)
 			if out, err := dump.CombinedOutput(); err != nil {
 				t.Fatalf("%v\n%s", err, out)
 			}

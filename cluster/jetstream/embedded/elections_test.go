@@ -93,7 +93,9 @@ func election(t *testing.T) time.Duration {
 	var links [servers][]*link // links that begin or end at a server
 	var all [servers]*Server
 	for i := range all {
-		cfg := Config{Node: fmt.Sprint("n", i), Cluster: addrs[i], Secret: "s3cret", Dir: t.TempDir()}
+		cfg := Config{
+			Node: fmt.Sprint("n", i), Cluster: addrs[i], Secret: "s3cret", Dir: t.TempDir(),
+		}
 		for j := range all {
 			if i != j {
 				l := &link{Listener: listen(), to: addrs[j]}

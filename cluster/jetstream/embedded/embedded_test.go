@@ -46,7 +46,8 @@ func TestStartRefuses(t *testing.T) {
 		began := time.Now()
 		_, err := Start(cfg)
 		if assert.ErrorContains(t, err, says) {
-			assert.Less(t, time.Since(began), 25*time.Second, "%s: Start did not return at once", says)
+			assert.Less(t, time.Since(began), 25*time.Second,
+				"%s: Start did not return at once", says)
 		}
 	}
 }

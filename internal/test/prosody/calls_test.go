@@ -15,7 +15,8 @@ type callEvent struct {
 // stanza of k ends.
 func (c *comparison) announced(event int, k notice) bool {
 	return c.anyCall(event, k, func(e callEvent) bool {
-		return endedBy(k.user, c.xml[k.of()], e) && c.decidedSince(e.event, event, notice{k.address, e.id})
+		return endedBy(k.user, c.xml[k.of()], e) &&
+			c.decidedSince(e.event, event, notice{k.address, e.id})
 	})
 }
 
@@ -23,7 +24,8 @@ func (c *comparison) announced(event int, k notice) bool {
 // call, because of another stanza.
 func (c *comparison) toldByCopy(event int, k notice) bool {
 	return c.anyCall(event, k, func(e callEvent) bool {
-		return e.id != k.stanza && e.from == caller(k.user, c.xml[k.of()]) && c.decidedSince(e.event, event, notice{k.address, e.id})
+		return e.id != k.stanza && e.from == caller(k.user, c.xml[k.of()]) &&
+			c.decidedSince(e.event, event, notice{k.address, e.id})
 	})
 }
 
@@ -48,7 +50,9 @@ func (c *comparison) toldMissed(event int, k notice) bool {
 // same call as the stanza of k, in this event or an earlier one.
 func (c *comparison) anyCall(event int, k notice, match func(callEvent) bool) bool {
 	id := callID(c.xml[k.of()])
-	return slices.ContainsFunc(c.calls[k.user], func(e callEvent) bool { return !e.end && e.event <= event && e.call == id && match(e) })
+	return slices.ContainsFunc(c.calls[k.user], func(e callEvent) bool {
+		return !e.end && e.event <= event && e.call == id && match(e)
+	})
 }
 
 // isOld reports whether a call began more than a minute before the event. The
@@ -85,7 +89,8 @@ func (c *comparison) endsWithin(event int, k notice) bool {
 		if e.event == event && e.id == k.stanza {
 			announced = e
 		}
-		return announced.event == e.event && e.end && e.call == announced.call && endedBy(k.user, c.xml[stanzaOf{k.user, e.id}], announced)
+		return announced.event == e.event && e.end && e.call == announced.call &&
+			endedBy(k.user, c.xml[stanzaOf{k.user, e.id}], announced)
 	})
 }
 

@@ -35,7 +35,8 @@ type difference struct {
 }
 
 func (d *difference) Error() string {
-	return fmt.Sprintf("event %d, %s at %s %q, stanza %q: %s", d.event, d.notice.user, d.notice.service, d.notice.node, d.notice.stanza, d.text)
+	return fmt.Sprintf("event %d, %s at %s %q, stanza %q: %s", d.event, d.notice.user,
+		d.notice.service, d.notice.node, d.notice.stanza, d.text)
 }
 
 // kind returns a description that does not change when other parts of the trace
@@ -134,7 +135,10 @@ func (c *comparison) run() error {
 			_, theirs := c.prosody[n][k]
 			_, sent := c.published[at{n, k}]
 			decided := c.weDecided(n, k)
-			d := &dispute{c, k, n, l, c.xml[k.of()], w, w.sessions[l.Session], earlier[k], dropped[k], pushed[k]}
+			d := &dispute{
+				c, k, n, l, c.xml[k.of()], w, w.sessions[l.Session], earlier[k], dropped[k],
+				pushed[k],
+			}
 			pushed[k] = pushed[k] || theirs
 			if rule := d.breaks(sent); rule != "" {
 				return &difference{n, k, rule}
@@ -151,7 +155,10 @@ func (c *comparison) run() error {
 				}
 				why := d.explain(list)
 				if why == nil {
-					return &difference{n, k, fmt.Sprintf("Prosody notifies: %v; this library decides to notify: %v, publishes: %v, with the reason %q", theirs, decided, sent, d.reason())}
+					return &difference{
+						n, k, fmt.Sprintf("Prosody notifies: %v; this library decides to notify: %v, publishes: %v, with the reason %q",
+							theirs, decided, sent, d.reason()),
+					}
 				}
 				if theirs || sent {
 					c.counts[why.String()]++
@@ -176,15 +183,18 @@ func (c *comparison) run() error {
 // even if Prosody has the same one.
 func (d *dispute) breaks(sent bool) string {
 	switch {
-	case sent && d.stanza != "" && d.earlier != 0 && !d.removedBetween(d.address, d.earlier, d.event) && !d.missed(d.earlier, d.event, d.notice):
+	case sent && d.stanza != "" && d.earlier != 0 &&
+		!d.removedBetween(d.address, d.earlier, d.event) && !d.missed(d.earlier, d.event, d.notice):
 		return fmt.Sprintf("R11: notified twice, first for event %d", d.earlier)
 	case d.replies:
 		return "" // the registration can also be disabled by errors of the service
 	case sent && !slices.Contains(d.world.enabled[d.user], d.address):
 		return "R12: notified although it is not enabled"
-	case !sent && d.earlier == 0 && d.forWholeAccount(d.world, d.line) && !isCallEnd(d.xml) && !d.wasWithdrawn() && !d.canWait():
+	case !sent && d.earlier == 0 && d.forWholeAccount(d.world, d.line) && !isCallEnd(d.xml) &&
+		!d.wasWithdrawn() && !d.canWait():
 		return "R6: not notified although the account has no session"
-	case sent && d.archived() && d.comparison.classes[d.of()] != "urgent" && !isCallEnd(d.xml) && d.isOnlineByClient():
+	case sent && d.archived() && d.comparison.classes[d.of()] != "urgent" && !isCallEnd(d.xml) &&
+		d.isOnlineByClient():
 		return "R14: notified although the client is online"
 	}
 	return ""
@@ -193,7 +203,9 @@ func (d *dispute) breaks(sent bool) string {
 // forWholeAccount reports whether the event archives a message for an account
 // without sessions. Such a message notifies all registrations (R6).
 func (c *comparison) forWholeAccount(w *world, l line) bool {
-	return l.Type == "archive-added" && !l.Stanza.Held && !w.any(l.User, func(*bound) bool { return true }) &&
+	return l.Type == "archive-added" && !l.Stanza.Held && !w.any(l.User, func(*bound) bool {
+		return true
+	}) &&
 		strings.Contains(c.xml[stanzaOf{l.User, l.Stanza.ID}], " to='"+l.User)
 }
 
@@ -203,7 +215,8 @@ func sorted(m map[notice]bool) []notice {
 		list = append(list, k)
 	}
 	slices.SortFunc(list, func(a, b notice) int {
-		return cmp.Or(cmp.Compare(a.user, b.user), cmp.Compare(a.service, b.service), cmp.Compare(a.node, b.node), cmp.Compare(a.stanza, b.stanza))
+		return cmp.Or(cmp.Compare(a.user, b.user), cmp.Compare(a.service, b.service),
+			cmp.Compare(a.node, b.node), cmp.Compare(a.stanza, b.stanza))
 	})
 	return list
 }
@@ -234,7 +247,10 @@ func (c *comparison) checkPublishes() error {
 					latest += c.window(event, p.address)
 				}
 				if p.at > latest {
-					return &difference{event, k.notice, fmt.Sprintf("published at %d, want at most %d", p.at, latest)}
+					return &difference{
+						event, k.notice,
+						fmt.Sprintf("published at %d, want at most %d", p.at, latest),
+					}
 				}
 				if theirs, ok := c.prosody[event][k.notice]; ok && p.at > theirs {
 					c.counts["When a notification is sent: A silent wake-up, or the next publish, waits."]++
@@ -242,7 +258,8 @@ func (c *comparison) checkPublishes() error {
 			}
 		}
 		if p.class != highest && !c.withdrawnIn(p.address, p.at-maxWindow, p.at) {
-			return fmt.Errorf("class of publish %+v, want %s, the highest class of its decisions", p, highest)
+			return fmt.Errorf("class of publish %+v, want %s, the highest class of its decisions",
+				p, highest)
 		}
 	}
 	return nil
@@ -263,7 +280,8 @@ func (c *comparison) compareClass(event int, a address, d *decision) error {
 		}
 		xml := c.xml[k.of()]
 		class, why := classOf(xml, theirs)
-		if rings(xml) && (c.isOld(event, k) || c.over(event, a.user, callID(xml), "") || c.endsWithin(event, k)) {
+		if rings(xml) && (c.isOld(event, k) || c.over(event, a.user, callID(xml), "") ||
+			c.endsWithin(event, k)) {
 			class, why = "important", "a call that can no longer ring"
 		}
 		if want = higher(want, class); class != theirs {
@@ -271,7 +289,10 @@ func (c *comparison) compareClass(event int, a address, d *decision) error {
 		}
 	}
 	if d.class != want {
-		return &difference{event, notice{a, d.stanzas[0]}, fmt.Sprintf("class %s, want %s for %q", d.class, want, d.stanzas)}
+		return &difference{
+			event, notice{a, d.stanzas[0]},
+			fmt.Sprintf("class %s, want %s for %q", d.class, want, d.stanzas),
+		}
 	}
 	return nil
 }
@@ -337,7 +358,8 @@ func (c *comparison) removedBetween(a address, from, to int) bool {
 // time because of an action of the user, the sender or the caller.
 func (c *comparison) withdrawnIn(a address, from, to int64) bool {
 	return slices.ContainsFunc(c.drops, func(d drop) bool {
-		return d.address == a && from <= d.at && d.at <= to && slices.Contains([]string{"read", "retracted", "call-ended"}, d.reason)
+		return d.address == a && from <= d.at && d.at <= to &&
+			slices.Contains([]string{"read", "retracted", "call-ended"}, d.reason)
 	})
 }
 
@@ -345,14 +367,17 @@ func (c *comparison) withdrawnIn(a address, from, to int64) bool {
 // the event is the loss of a connection, only silent wake-ups wait.
 func (c *comparison) waits(event int, a address) bool {
 	t, d := c.events[event-1].Type, c.decided[event][a]
-	return c.atOnce || t == "ack-delayed" || t == "stanza-queued" || t == "hibernation-start" && d != nil && d.class == "plain"
+	return c.atOnce || t == "ack-delayed" || t == "stanza-queued" ||
+		t == "hibernation-start" && d != nil && d.class == "plain"
 }
 
 // missed reports whether the device was connected between the events from and
 // to, and still has not acknowledged the stanza.
 func (c *comparison) missed(from, to int, k notice) bool {
 	back := func(from, to int) bool {
-		return slices.ContainsFunc(c.returns[k.address], func(e int) bool { return from < e && e < to })
+		return slices.ContainsFunc(c.returns[k.address], func(e int) bool {
+			return from < e && e < to
+		})
 	}
 	if rings(c.xml[k.of()]) || !back(from, to) {
 		return false

@@ -99,7 +99,8 @@ type dispute struct {
 func (d *dispute) explain(list []explanation) *explanation {
 	reason := d.reason()
 	for i := range list {
-		if e := &list[i]; (reason == "" || slices.Contains(strings.Fields(e.reasons), reason)) && e.covers(d) {
+		if e := &list[i]; (reason == "" || slices.Contains(strings.Fields(e.reasons), reason)) &&
+			e.covers(d) {
 			return e
 		}
 	}
@@ -112,8 +113,11 @@ func (d *dispute) reason() string {
 	first := d.line.stanzas()
 	if o := d.decided[d.event][d.address]; o != nil {
 		first = []stanza{{ID: o.stanzas[0]}}
-		if _, sent := d.published[at{d.event, d.notice}]; !sent && slices.Contains(o.stanzas, d.stanza) {
-			i := slices.IndexFunc(d.drops, func(o drop) bool { return o.address == d.address && slices.Contains(o.events, d.event) })
+		if _, sent := d.published[at{d.event, d.notice}]; !sent &&
+			slices.Contains(o.stanzas, d.stanza) {
+			i := slices.IndexFunc(d.drops, func(o drop) bool {
+				return o.address == d.address && slices.Contains(o.events, d.event)
+			})
 			return d.drops[max(i, 0)].reason
 		}
 	}
@@ -130,12 +134,16 @@ func (d *dispute) anySession(match func(s *bound) bool) bool { return d.world.an
 
 // These methods are used in onlyProsody.
 
-func (d *dispute) refused() bool { return d.failed[d.address] != 0 && d.failed[d.address] < d.event }
+func (d *dispute) refused() bool {
+	return d.failed[d.address] != 0 && d.failed[d.address] < d.event
+}
 
 func (d *dispute) enabledSoon() bool {
-	return d.session != nil && d.session.prosody != d.address && slices.ContainsFunc(d.enabling[d.line.Session], func(e enabled) bool {
-		return e.event > d.event && e.address == d.address && d.events[e.event-1].At <= d.prosody[d.event][d.notice]
-	})
+	return d.session != nil && d.session.prosody != d.address &&
+		slices.ContainsFunc(d.enabling[d.line.Session], func(e enabled) bool {
+			return e.event > d.event && e.address == d.address &&
+				d.events[e.event-1].At <= d.prosody[d.event][d.notice]
+		})
 }
 
 func (d *dispute) isSuperseded() bool {
@@ -152,7 +160,8 @@ func (d *dispute) isRepeated() bool {
 }
 
 func (d *dispute) isRead() bool {
-	return d.earlier != 0 && d.read(d.earlier, d.event, d.notice) || d.dropped != nil && d.dropped.rule == whenSent
+	return d.earlier != 0 && d.read(d.earlier, d.event, d.notice) ||
+		d.dropped != nil && d.dropped.rule == whenSent
 }
 
 func (d *dispute) endsMissedCall() bool {
@@ -164,8 +173,9 @@ func (d *dispute) endsMissedCall() bool {
 // notification is still waiting, or the call has already ended, or the device
 // itself ends the call.
 func (d *dispute) endsSilentCall() bool {
-	return isCallEnd(d.xml) && (!d.announced(d.event, d.notice) || d.over(d.event, d.user, callID(d.xml), d.stanza) ||
-		d.withdrawnIn(d.address, d.line.At, d.line.At) || d.world.sentFrom(d.address, d.xml))
+	return isCallEnd(d.xml) &&
+		(!d.announced(d.event, d.notice) || d.over(d.event, d.user, callID(d.xml), d.stanza) ||
+			d.withdrawnIn(d.address, d.line.At, d.line.At) || d.world.sentFrom(d.address, d.xml))
 }
 
 func (d *dispute) isCallOver() bool {
@@ -179,10 +189,11 @@ func (d *dispute) isAskedAgain() bool {
 		return false
 	}
 	for e := 1; e <= d.event; e++ {
-		if o := d.decided[e][d.address]; o != nil && slices.ContainsFunc(o.stanzas, func(id string) bool {
-			xml := d.comparison.xml[stanzaOf{d.user, id}]
-			return isRequest(xml) && attribute(xml, "from") == attribute(d.xml, "from")
-		}) {
+		if o := d.decided[e][d.address]; o != nil &&
+			slices.ContainsFunc(o.stanzas, func(id string) bool {
+				xml := d.comparison.xml[stanzaOf{d.user, id}]
+				return isRequest(xml) && attribute(xml, "from") == attribute(d.xml, "from")
+			}) {
 			return true
 		}
 	}
@@ -192,12 +203,15 @@ func (d *dispute) isAskedAgain() bool {
 // stillWaits reports whether a notification about the same stanza is waiting
 // since an earlier event. That notification is dropped later.
 func (d *dispute) stillWaits() bool {
-	for e := d.event - 1; d.dropped != nil && e > 0 && d.events[e-1].At >= d.line.At-maxWindow; e-- {
+	for e := d.event - 1; d.dropped != nil && e > 0 &&
+		d.events[e-1].At >= d.line.At-maxWindow; e-- {
 		if !d.weDecided(e, d.notice) {
 			continue
 		}
 		session := d.events[e-1].Session
-		for _, ends := range [][]int{d.removals[d.address], d.resumptions[session], d.losses[loss{session, d.address}]} {
+		for _, ends := range [][]int{
+			d.removals[d.address], d.resumptions[session], d.losses[loss{session, d.address}],
+		} {
 			if end, ok := d.within(ends, e, d.address); ok {
 				return end > d.event
 			}
@@ -216,11 +230,14 @@ func (d *dispute) canWait() bool {
 }
 
 func (d *dispute) isHeadlineCall() bool {
-	return d.archived() && isHeadline(d.xml) && isCall(d.xml) && d.anySession(func(s *bound) bool { return s.ours == d.address })
+	return d.archived() && isHeadline(d.xml) && isCall(d.xml) && d.anySession(func(s *bound) bool {
+		return s.ours == d.address
+	})
 }
 
 func (d *dispute) isOwnInvitation() bool {
-	return strings.Contains(d.xml, " from='"+d.user) && has("'jabber:x:conference'", "<invite ")(d.xml)
+	return strings.Contains(d.xml, " from='"+d.user) &&
+		has("'jabber:x:conference'", "<invite ")(d.xml)
 }
 
 func (d *dispute) isOnlineByClient() bool {
@@ -259,11 +276,15 @@ func (d *dispute) hasNoSession() bool {
 func (d *dispute) endsCall() bool { return isCallEnd(d.xml) && d.announced(d.event, d.notice) }
 
 func (d *dispute) wasSuperseded() bool {
-	return d.archived() && d.anySession(func(s *bound) bool { return s.prosody == d.address && s.claim == d.address && s.has() != d.address })
+	return d.archived() && d.anySession(func(s *bound) bool {
+		return s.prosody == d.address && s.claim == d.address && s.has() != d.address
+	})
 }
 
 func (d *dispute) isEnabledElsewhere() bool {
-	return d.archived() && d.anySession(func(s *bound) bool { return s.prosody == d.address && s.ours != d.address })
+	return d.archived() && d.anySession(func(s *bound) bool {
+		return s.prosody == d.address && s.ours != d.address
+	})
 }
 
 // isFirst reports whether Prosody has already notified the device about the
@@ -283,15 +304,21 @@ func (d *dispute) closedSoon() bool {
 }
 
 func (d *dispute) reboundSoon() bool {
-	return d.session != nil && d.waits(d.event, d.address) && slices.ContainsFunc(d.enabling[d.line.Session], func(e enabled) bool {
-		return e.event > d.event && e.address != d.address && d.events[e.event-1].At <= d.line.At+d.window(d.event, d.address)
-	})
+	return d.session != nil && d.waits(d.event, d.address) &&
+		slices.ContainsFunc(d.enabling[d.line.Session], func(e enabled) bool {
+			return e.event > d.event && e.address != d.address &&
+				d.events[e.event-1].At <= d.line.At+d.window(d.event, d.address)
+		})
 }
 
 func (d *dispute) wasSooner() bool {
 	when := d.published[at{d.event, d.notice}]
-	for _, ends := range [][]int{d.removals[d.address], d.resumptions[d.line.Session], d.losses[loss{d.line.Session, d.address}]} {
-		if e, ok := d.within(ends, d.event, d.address); ok && d.session != nil && d.waits(d.event, d.address) && when <= d.events[e-1].At {
+	for _, ends := range [][]int{
+		d.removals[d.address], d.resumptions[d.line.Session],
+		d.losses[loss{d.line.Session, d.address}],
+	} {
+		if e, ok := d.within(ends, d.event, d.address); ok && d.session != nil &&
+			d.waits(d.event, d.address) && when <= d.events[e-1].At {
 			return true
 		}
 	}
@@ -306,7 +333,8 @@ func TestExplanations(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, e := range slices.Concat(onlyProsody, neverSent, onlyOurs) {
-		if !strings.Contains(string(text), "\n| "+e.rule+" |") && !strings.Contains(string(text), "\n## "+e.rule+"\n") {
+		if !strings.Contains(string(text), "\n| "+e.rule+" |") &&
+			!strings.Contains(string(text), "\n## "+e.rule+"\n") {
 			t.Errorf("docs/rules.md has no %q", e.rule)
 		}
 	}

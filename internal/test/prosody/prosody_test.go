@@ -37,8 +37,10 @@ func size(quick, long int) int {
 var (
 	seeds     = flag.Int("seeds", size(10, 20), "number of random traces; 20 with PUSH_TEST_FULL=1")
 	firstSeed = flag.Uint64("seed", 1, "seed of the first random trace")
-	events    = flag.Int("events", size(4000, 10000), "events of a random trace; 10000 with PUSH_TEST_FULL=1")
-	shortenIn = flag.Duration("shorten", 15*time.Second, "how long to look for the shortest trace that shows a difference")
+	events    = flag.Int("events", size(4000, 10000),
+		"events of a random trace; 10000 with PUSH_TEST_FULL=1")
+	shortenIn = flag.Duration("shorten", 15*time.Second,
+		"how long to look for the shortest trace that shows a difference")
 )
 
 // TestAgainstProsody replays random traces with mod_cloud_notify and this
@@ -104,8 +106,10 @@ func TestGenerate(t *testing.T) {
 	}
 	var want []string
 	for _, e := range []push.Event{
-		push.SessionOpen{}, push.SessionClose{}, push.PushEnable{}, push.PushDisable{}, push.AckDelayed{}, push.HibernationStart{},
-		push.StanzaQueued{}, push.HibernationEnd{}, push.ArchiveAdded{}, push.Offline{}, push.Groupchat{}, push.Ping{},
+		push.SessionOpen{}, push.SessionClose{}, push.PushEnable{}, push.PushDisable{},
+		push.AckDelayed{}, push.HibernationStart{},
+		push.StanzaQueued{}, push.HibernationEnd{}, push.ArchiveAdded{}, push.Offline{},
+		push.Groupchat{}, push.Ping{},
 		push.AffiliationNone{}, push.AccountRemoved{},
 	} {
 		want = append(want, `"type":"`+e.Name()+`"`)
@@ -113,7 +117,8 @@ func TestGenerate(t *testing.T) {
 	for _, m := range messages {
 		want = append(want, `"id":"`+m.kind+`.`)
 	}
-	want = append(want, `"id":"sent-call.`, `"id":"received-call.`, `"id":"presence.`, `"id":"iq.`, `"held":true`, `"client":`)
+	want = append(want, `"id":"sent-call.`, `"id":"received-call.`, `"id":"presence.`, `"id":"iq.`,
+		`"held":true`, `"client":`)
 	for _, w := range want {
 		if !bytes.Contains(a.Bytes(), []byte(w)) {
 			t.Errorf("the trace does not contain %s", w)
@@ -126,7 +131,9 @@ func TestGenerate(t *testing.T) {
 // that Prosody does not support.
 func optionsFor(seed uint64) Options {
 	o := Options{Events: *events}
-	o.Gap = []time.Duration{150 * time.Millisecond, 300 * time.Millisecond, time.Second, 10 * time.Second}[seed%4]
+	o.Gap = []time.Duration{
+		150 * time.Millisecond, 300 * time.Millisecond, time.Second, 10 * time.Second,
+	}[seed%4]
 	if seed%3 == 0 {
 		o.Registrations = 8
 	}
@@ -144,7 +151,8 @@ func TestRecording(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	prosody, err := drive(trace, "push_max_errors=3", "push_max_hibernation_timeout=20", "smacks_hibernation_time=8")
+	prosody, err := drive(trace, "push_max_errors=3", "push_max_hibernation_timeout=20",
+		"smacks_hibernation_time=8")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -164,11 +172,14 @@ func TestRecording(t *testing.T) {
 
 // compareTrace replays a trace with both sides. This library uses Prosody's
 // timing.
-func compareTrace(trace []byte) (*comparison, error) { return compareUnder(trace, asProsody, false) }
+func compareTrace(trace []byte) (*comparison, error) {
+	return compareUnder(trace, asProsody, false)
+}
 
 // compareUnder replays a trace with both sides. policy changes the policy of
 // this library.
-func compareUnder(text []byte, policy func(trace.Policy) trace.Policy, atOnce bool) (*comparison, error) {
+func compareUnder(text []byte, policy func(trace.Policy) trace.Policy,
+	atOnce bool) (*comparison, error) {
 	var prosody []byte
 	var failed error
 	done := make(chan struct{})
@@ -273,7 +284,8 @@ func (t *tally) add(c *comparison) {
 
 func (t *tally) String() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%d traces, %d events, publishes: Prosody %d, ours %d\n", t.traces, t.events, t.theirs, t.ours)
+	fmt.Fprintf(&b, "%d traces, %d events, publishes: Prosody %d, ours %d\n", t.traces, t.events,
+		t.theirs, t.ours)
 	fmt.Fprintf(&b, "%8d  both notify, of the same stanza for the same event\n", t.agreed)
 	for _, k := range slices.Sorted(maps.Keys(t.counts)) {
 		fmt.Fprintf(&b, "%8d  %s\n", t.counts[k], k)
@@ -293,7 +305,8 @@ func explain(trace []byte, err error) string {
 		return err.Error()
 	}
 	var b strings.Builder
-	fmt.Fprintf(&b, "%v\n\nShortest trace with this difference: %v\n\n%s\nProsody:\n", err, shortErr, short)
+	fmt.Fprintf(&b, "%v\n\nShortest trace with this difference: %v\n\n%s\nProsody:\n", err,
+		shortErr, short)
 	prosody, _ := drive(short)
 	b.Write(prosody)
 	b.WriteString("\nours:\n")
@@ -468,7 +481,9 @@ func BenchmarkProsody(b *testing.B) {
 	for _, c := range []struct{ accounts, events int }{{4, 10_000}, {2000, 200_000}} {
 		b.Run(fmt.Sprintf("accounts=%d/events=%d", c.accounts, c.events), func(b *testing.B) {
 			var data bytes.Buffer
-			if err := Generate(&data, 1, Options{Events: c.events, Accounts: c.accounts, Gap: 300 * time.Millisecond}); err != nil {
+			if err := Generate(&data, 1, Options{
+				Events: c.events, Accounts: c.accounts, Gap: 300 * time.Millisecond,
+			}); err != nil {
 				b.Fatal(err)
 			}
 			var recs []*trace.Record

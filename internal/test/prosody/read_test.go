@@ -69,7 +69,8 @@ func (c *comparison) readTrace(trace []byte) error {
 		for _, s := range l.stanzas() {
 			xml := c.xml[stanzaOf{user, s.ID}]
 			if end := isCallEnd(xml); end && !s.Held || rings(xml) {
-				c.calls[user] = append(c.calls[user], callEvent{len(c.events), s.ID, callID(xml), caller(user, xml), end})
+				c.calls[user] = append(c.calls[user],
+					callEvent{len(c.events), s.ID, callID(xml), caller(user, xml), end})
 			}
 		}
 		return nil

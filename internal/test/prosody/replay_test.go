@@ -19,8 +19,9 @@ func asProsody(p trace.Policy) trace.Policy {
 
 // ours contains the results of this library for a trace.
 type ours struct {
-	verdicts  map[verdictOf]string // the reason; if no stanza notifies, the reason for the first one
-	decisions []decision           // the Decisions to notify
+	// The reason; if no stanza notifies, the reason for the first one.
+	verdicts  map[verdictOf]string
+	decisions []decision // the Decisions to notify
 	publishes []publish
 	drops     []drop
 }
@@ -75,7 +76,8 @@ func replayUnder(text []byte, policy func(trace.Policy) trace.Policy) (*ours, er
 		case "decision":
 			o.verdicts[verdictOf{int(l.Event), a}] = l.Reason
 			if *l.Notify {
-				o.decisions = append(o.decisions, decision{int(l.Event), a, l.Class, slices.Clone(l.Stanzas)})
+				o.decisions = append(o.decisions,
+					decision{int(l.Event), a, l.Class, slices.Clone(l.Stanzas)})
 			}
 		case "drop":
 			o.drops = append(o.drops, drop{l.At, a, l.Reason, events})

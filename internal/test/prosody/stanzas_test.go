@@ -22,8 +22,12 @@ var classes = []struct {
 	}},
 	{"a headline", "", isHeadline},
 	{"a subscription request", "important", isRequest},
-	{"a call in a carbon copy", "urgent", func(xml string) bool { return isCall(xml) && isCarbon(xml) }},
-	{"a call by Jingle alone", "urgent", func(xml string) bool { return isCall(xml) && isJingle(xml) }},
+	{"a call in a carbon copy", "urgent", func(xml string) bool {
+		return isCall(xml) && isCarbon(xml)
+	}},
+	{"a call by Jingle alone", "urgent", func(xml string) bool {
+		return isCall(xml) && isJingle(xml)
+	}},
 	{"a file by Jingle alone", "important", isJingle},
 	{"a message or membership that a room passes on", "important", has("'urn:xmpp:mucsub:nodes:messages'", "'urn:xmpp:mmn:0'", "'urn:xmpp:muclight:0#affiliations'")},
 	{"a correction, a retraction, a reaction", "plain", has("'urn:xmpp:message-correct:0'", "'urn:xmpp:message-retract:1'", "'urn:xmpp:reactions:0'")},
@@ -31,7 +35,9 @@ var classes = []struct {
 		return has("type='groupchat'")(xml) && has("<subject>")(xml) && has("<body>")(xml)
 	}},
 	{"an invitation, a file", "important", has("'jabber:x:conference'", "<invite ", "'urn:xmpp:sfs:0'", "'urn:xmpp:sims:1'")},
-	{"an OMEMO key without a message", "plain", func(xml string) bool { return has("<encrypted xmlns='")(xml) && !has("<payload")(xml) }},
+	{"an OMEMO key without a message", "plain", func(xml string) bool {
+		return has("<encrypted xmlns='")(xml) && !has("<payload")(xml)
+	}},
 }
 
 // classOf returns the expected class of a stanza and the matching line of
@@ -68,7 +74,8 @@ var (
 	isJingle   = has("'session-initiate'")
 	isCallEnd  = has("<retract xmlns='urn:xmpp:jingle-message:0'", "'session-terminate'")
 	// shows reports whether a message of the user shows that the chat was read.
-	shows = has("<body>", "<payload", "'urn:xmpp:chat-markers:0'", "<composing", "<propose", "'jabber:x:encrypted'", "<openpgp",
+	shows = has("<body>", "<payload", "'urn:xmpp:chat-markers:0'", "<composing", "<propose",
+		"'jabber:x:encrypted'", "<openpgp",
 		"'jabber:x:conference'", "<invite from=", "'urn:xmpp:sims:1'", "'urn:xmpp:sfs:0'")
 )
 
@@ -127,7 +134,8 @@ func party(user, xml string) (jid string, own bool) {
 		return attr("to"), true
 	}
 	_, room, direct := strings.Cut(xml, "<x xmlns='jabber:x:conference' jid='")
-	if _, inviter, ok := strings.Cut(xml, "<invite from='"); ok && (!direct || strings.HasPrefix(room, from+"'")) {
+	if _, inviter, ok := strings.Cut(xml, "<invite from='"); ok &&
+		(!direct || strings.HasPrefix(room, from+"'")) {
 		from = inviter[:max(strings.IndexAny(inviter, "'/"), 0)]
 	}
 	return from, false

@@ -45,14 +45,21 @@ func readVectors(t *testing.T) (list []*scenario) {
 			t.Fatal(err)
 		}
 		if l.Type == "config" {
-			list = append(list, &scenario{name: l.Scenario, want: make(map[told]bool), waits: make(map[string]bool)})
+			list = append(list, &scenario{
+				name: l.Scenario, want: make(map[told]bool), waits: make(map[string]bool),
+			})
 		}
 		s := list[len(list)-1]
 		if l.Type == "account" { // the module cannot know registrations that already existed
 			for i, r := range l.Registrations {
-				fmt.Fprintf(&s.trace, `{"type":"session-open","at":%d,"session":"before%d","jid":"%s/before%d"}`+"\n", l.At, i, l.User, i)
-				fmt.Fprintf(&s.trace, `{"type":"push-enable","at":%d,"session":"before%d","service":"%s","node":"%s"}`+"\n", l.At, i, r.Service, r.Node)
-				fmt.Fprintf(&s.trace, `{"type":"session-close","at":%d,"session":"before%d"}`+"\n", l.At, i)
+				fmt.Fprintf(&s.trace,
+					`{"type":"session-open","at":%d,"session":"before%d","jid":"%s/before%d"}`+"\n",
+					l.At, i, l.User, i)
+				fmt.Fprintf(&s.trace,
+					`{"type":"push-enable","at":%d,"session":"before%d","service":"%s","node":"%s"}`+"\n",
+					l.At, i, r.Service, r.Node)
+				fmt.Fprintf(&s.trace, `{"type":"session-close","at":%d,"session":"before%d"}`+"\n",
+					l.At, i)
 			}
 			continue
 		}
@@ -98,7 +105,8 @@ func TestVectors(t *testing.T) {
 			var l prosodyLine
 			err := json.Unmarshal(b, &l)
 			for _, c := range l.Covered {
-				if k := (told{l.User, l.Service, l.Node, c.Stanza}); c.Stanza != "" && (l.Important || s.want[k] || !s.waits[c.Stanza]) {
+				if k := (told{l.User, l.Service, l.Node, c.Stanza}); c.Stanza != "" &&
+					(l.Important || s.want[k] || !s.waits[c.Stanza]) {
 					got[k] = true
 				}
 			}
@@ -111,7 +119,8 @@ func TestVectors(t *testing.T) {
 			differ++
 		}
 	}
-	t.Logf("Prosody's module agrees in %d scenarios, differs in %d, and does not support the events of %d", len(agree)-differ, differ, lack)
+	t.Logf("Prosody's module agrees in %d scenarios, differs in %d, and does not support the events of %d",
+		len(agree)-differ, differ, lack)
 	for _, basic := range strings.Fields("r01-bind r02-ack-delayed r03-hibernation r04-queued r07-offline r08-groupchat r10-ping r12-enabled r13-csi") {
 		if !agree[basic] {
 			t.Error("Prosody's module does not agree in the basic scenario", basic)

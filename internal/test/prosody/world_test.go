@@ -88,7 +88,8 @@ func (w *world) take(id string, a address, byClient bool) {
 func (w *world) pass(user string, a address) {
 	var heir *bound
 	for _, s := range w.sessions {
-		if s.user == user && s.has() == (address{}) && s.claim == a && !s.hibernated && (heir == nil || s.since > heir.since) {
+		if s.user == user && s.has() == (address{}) && s.claim == a && !s.hibernated &&
+			(heir == nil || s.since > heir.since) {
 			heir = s
 		}
 	}
@@ -105,7 +106,8 @@ func (w *world) moved(a address) bool {
 		return false
 	}
 	for session, s := range w.sessions {
-		if b := s.has(); s.user == a.user && b != (address{}) && b != a && b.service == a.service && w.clientOf[session] == id {
+		if b := s.has(); s.user == a.user && b != (address{}) && b != a && b.service == a.service &&
+			w.clientOf[session] == id {
 			return true
 		}
 	}
@@ -251,11 +253,15 @@ type enabled struct {
 }
 
 func historyOf(events []line) *history {
-	h := &history{map[string][]int{}, map[string][]int{}, map[string][]enabled{}, map[address][]int{}, map[loss][]int{}, map[address][]int{}, map[address][]int{}}
+	h := &history{
+		map[string][]int{}, map[string][]int{}, map[string][]enabled{}, map[address][]int{},
+		map[loss][]int{}, map[address][]int{}, map[address][]int{},
+	}
 	w := newWorld()
 	for i, l := range events {
 		n := i + 1
-		if s := w.sessions[l.Session]; s != nil && !s.hibernated && (l.Type == "session-close" || l.Type == "hibernation-start") {
+		if s := w.sessions[l.Session]; s != nil && !s.hibernated &&
+			(l.Type == "session-close" || l.Type == "hibernation-start") {
 			h.departures[s.has()] = append(h.departures[s.has()], n)
 		}
 		for _, a := range w.step(l) {
@@ -265,7 +271,8 @@ func historyOf(events []line) *history {
 			h.losses[lost] = append(h.losses[lost], n)
 		}
 		s := w.sessions[l.Session]
-		if s != nil && s.has() != (address{}) && slices.Contains([]string{"session-open", "push-enable", "hibernation-end"}, l.Type) {
+		if s != nil && s.has() != (address{}) &&
+			slices.Contains([]string{"session-open", "push-enable", "hibernation-end"}, l.Type) {
 			h.returns[s.has()] = append(h.returns[s.has()], n)
 		}
 		switch l.Type {

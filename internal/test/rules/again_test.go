@@ -30,7 +30,8 @@ func (s *story) again(a *simAccount, ev Event, f Facts) func(*Decision) {
 		var got Decision
 		b.Handle(ev, f, &got)
 		require.Equal(s.t, want.Reason, got.Reason, what)
-		require.Equal(s.t, fmt.Sprintf("%+v", want.Verdicts), fmt.Sprintf("%+v", got.Verdicts), what)
+		require.Equal(s.t, fmt.Sprintf("%+v", want.Verdicts),
+			fmt.Sprintf("%+v", got.Verdicts), what)
 		require.Equal(s.t, fmt.Sprintf("%+v", want.Drops), fmt.Sprintf("%+v", got.Drops), what)
 	}
 	return func(d *Decision) {

@@ -53,7 +53,8 @@ func verdictsInto(list *[]string) func(*story) {
 	return func(s *story) {
 		next := s.sim.decided
 		s.sim.decided = func(a *simAccount, ev Event, d *Decision) {
-			*list = append(*list, fmt.Sprintf("%s %s: %+v", short(s.sim.now.Sub(s.start)), ev.Name(), trace.RecordedOf(d).Verdicts))
+			*list = append(*list, fmt.Sprintf("%s %s: %+v", short(s.sim.now.Sub(s.start)),
+				ev.Name(), trace.RecordedOf(d).Verdicts))
 			next(a, ev, d)
 		}
 	}
@@ -119,7 +120,9 @@ func TestRulesRecorded(t *testing.T) {
 		for i := range files {
 			var err error
 			recorders[i], err = trace.NewRecorder(trace.RecorderConfig{
-				Bodies: i == 1, Create: func(string) (io.WriteCloser, error) { return &files[i], nil },
+				Bodies: i == 1, Create: func(string) (io.WriteCloser, error) {
+					return &files[i], nil
+				},
 			})
 			require.NoError(t, err)
 			observers = append(observers, recorders[i].Observer())

@@ -28,16 +28,21 @@ type step struct {
 }
 
 var whats = []string{
-	"open", "close", "enable", "enable", "disable", "ack-delayed", "ack-delayed", "hibernate", "hibernate", "queued", "queued", "queued", "queued",
-	"resume", "resume", "acknowledged", "acknowledged", "acknowledged", "restored", "archived", "archived", "archived", "offline", "offline", "offline", "groupchat", "ping", "revoked", "removed",
-	"flush", "prune", "snapshot", "snapshot", "displayed", "displayed", "displayed", "own", "retracted", "active", "presence", "changed",
+	"open", "close", "enable", "enable", "disable", "ack-delayed", "ack-delayed", "hibernate",
+	"hibernate", "queued", "queued", "queued", "queued",
+	"resume", "resume", "acknowledged", "acknowledged", "acknowledged", "restored", "archived",
+	"archived", "archived", "offline", "offline", "offline", "groupchat", "ping", "revoked",
+	"removed",
+	"flush", "prune", "snapshot", "snapshot", "displayed", "displayed", "displayed", "own",
+	"retracted", "active", "presence", "changed",
 }
 
 var steps = rapid.SliceOfN(rapid.Custom(func(t *rapid.T) step {
 	return step{
 		what: rapid.SampledFrom(whats).Draw(t, "what"),
 		wait: rapid.SampledFrom([]time.Duration{
-			0, 0, 0, 300 * time.Millisecond, time.Second, 3 * time.Second, 20 * time.Second, 2 * time.Minute, 11 * time.Minute, 5 * time.Hour, 80 * time.Hour,
+			0, 0, 0, 300 * time.Millisecond, time.Second, 3 * time.Second, 20 * time.Second,
+			2 * time.Minute, 11 * time.Minute, 5 * time.Hour, 80 * time.Hour,
 		}).Draw(t, "wait"),
 		account: rapid.IntRange(0, 1).Draw(t, "account"),
 		session: rapid.IntRange(0, 2).Draw(t, "session"),
@@ -84,7 +89,8 @@ var services = []string{"push.example.net", "push.example.org"}
 // tell performs the steps, and compares the results with the book. It returns a
 // transcript. If snapshots is set, some steps replace the account by one that
 // is restored from a snapshot.
-func tell(t require.TestingT, policy Policy, steps []step, endings []ending, snapshots bool) string {
+func tell(t require.TestingT, policy Policy, steps []step, endings []ending,
+	snapshots bool) string {
 	policy.Causes = 1 << 20 // so that publishes contain the numbers of all their events
 	s := newSim(&policy, time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC))
 	b := newBook(t, s, policy)
@@ -118,7 +124,10 @@ func tell(t require.TestingT, policy Policy, steps []step, endings []ending, sna
 		k := Key{Service: services[st.key%2], Node: fmt.Sprint("n", st.key)}
 		var sts []Stanza
 		for _, n := range st.stanzas {
-			sts = append(sts, Stanza{ID: fmt.Sprint("m", n), From: "nurse@example.com/x", To: account, MessageID: fmt.Sprint("m", n), Class: Class(n % 3), Held: n == 10})
+			sts = append(sts, Stanza{
+				ID: fmt.Sprint("m", n), From: "nurse@example.com/x", To: account,
+				MessageID: fmt.Sprint("m", n), Class: Class(n % 3), Held: n == 10,
+			})
 			if n == 0 {
 				sts[len(sts)-1].ID = ""
 			}
@@ -150,7 +159,8 @@ func tell(t require.TestingT, policy Policy, steps []step, endings []ending, sna
 			names[slot] = i
 			session.ID = fmt.Sprint("s", i)
 			s.event(SessionRestored{
-				Session: session, Client: fmt.Sprint("c", st.session), Bound: k, IsBound: st.stanzas[0]%2 == 0, Superseded: st.stanzas[0]%5 == 0,
+				Session: session, Client: fmt.Sprint("c", st.session), Bound: k,
+				IsBound: st.stanzas[0]%2 == 0, Superseded: st.stanzas[0]%5 == 0,
 				Hibernated: st.stanzas[0]%3 == 0, Extended: st.stanzas[0]%4 != 0,
 			})
 		case "hibernate":
@@ -164,12 +174,20 @@ func tell(t require.TestingT, policy Policy, steps []step, endings []ending, sna
 			if st.key == 2 {
 				up = ""
 			}
-			s.event(Displayed{Account: account, Chat: "nurse@example.com", UpTo: up, Session: session.ID})
+			s.event(Displayed{
+				Account: account, Chat: "nurse@example.com", UpTo: up, Session: session.ID,
+			})
 		case "own":
-			s.event(ArchiveAdded{Account: account, Stanza: Stanza{ID: fmt.Sprint("m", 3*i+30), From: account, To: "nurse@example.com", Content: ContentText, Class: ClassImportant}})
+			s.event(ArchiveAdded{
+				Account: account, Stanza: Stanza{
+					ID: fmt.Sprint("m", 3*i+30), From: account, To: "nurse@example.com",
+					Content: ContentText, Class: ClassImportant,
+				},
+			})
 		case "retracted":
 			s.event(ArchiveAdded{Account: account, Stanza: Stanza{
-				ID: fmt.Sprint("m", 3*i+30), From: "nurse@example.com/x", To: account, Content: ContentRetraction, Details: &Details{Target: sts[0].MessageID},
+				ID: fmt.Sprint("m", 3*i+30), From: "nurse@example.com/x", To: account,
+				Content: ContentRetraction, Details: &Details{Target: sts[0].MessageID},
 			}})
 		case "active":
 			s.event(SessionActive{Session: session})
@@ -286,7 +304,11 @@ type mark struct {
 }
 
 func newBook(t require.TestingT, s *sim, policy Policy) *book {
-	b := &book{t: t, s: s, policy: policy, now: map[string]*pages{}, of: map[*flight]*pages{}, flying: map[string]bool{}, left: map[string]time.Time{}, superseded: map[string]bool{}, first: map[string]time.Time{}}
+	b := &book{
+		t: t, s: s, policy: policy, now: map[string]*pages{}, of: map[*flight]*pages{},
+		flying: map[string]bool{}, left: map[string]time.Time{}, superseded: map[string]bool{},
+		first: map[string]time.Time{},
+	}
 	b.policy.Remember = cmp.Or(policy.Remember, 1024)
 	b.policy.RememberFor = cmp.Or(policy.RememberFor, 10*time.Minute)
 	b.policy.Expire = cmp.Or(policy.Expire, 12*time.Hour)
@@ -335,14 +357,16 @@ func (b *book) decided(a *simAccount, ev Event, d *Decision) {
 		r.events[b.s.number] = en
 		for _, st := range v.Stanzas {
 			for _, m := range r.remembered(b.policy.Remember) {
-				require.False(b.t, st == m.id && (!m.back || m.has), "R11: %s was notified of %s by event %d", r.name, st, m.event)
+				require.False(b.t, st == m.id && (!m.back || m.has),
+					"R11: %s was notified of %s by event %d", r.name, st, m.event)
 			}
 			for i := range r.marks {
 				if r.marks[i].id == st { // the new registration is notified
 					r.marks[i].id = ""
 				}
 			}
-			r.marks = append(r.marks, mark{id: st, class: classOf(st), event: b.s.number, at: b.s.now})
+			r.marks = append(r.marks,
+				mark{id: st, class: classOf(st), event: b.s.number, at: b.s.now})
 		}
 	}
 }
@@ -395,7 +419,8 @@ func (b *book) old(c Class, at time.Time) bool {
 // forgotten contains reasons for a drop. After most of them, the stanzas may
 // notify again, because they were never sent.
 var forgotten = []Reason{
-	ReasonTooOld, ReasonResumed, ReasonNewerSession, ReasonAcknowledged, ReasonDisabled, ReasonDisabledByUser, ReasonRevoked, ReasonAccount, ReasonLimit, ReasonRejected, ReasonVeto,
+	ReasonTooOld, ReasonResumed, ReasonNewerSession, ReasonAcknowledged, ReasonDisabled,
+	ReasonDisabledByUser, ReasonRevoked, ReasonAccount, ReasonLimit, ReasonRejected, ReasonVeto,
 	ReasonRead, ReasonRetracted, ReasonToldAgain, ReasonLive,
 }
 
@@ -414,10 +439,12 @@ func (b *book) effects(a *simAccount, e *Effects) {
 		for _, n := range d.Events {
 			en := r.events[n]
 			require.NotNil(b.t, en, "drop of an event that was not decided: %v", d)
-			require.False(b.t, en.done && en.count == 1, "drop of an event that was already accepted or dropped: %v", d)
+			require.False(b.t, en.done && en.count == 1,
+				"drop of an event that was already accepted or dropped: %v", d)
 			en.done = true
 			switch d.Reason {
-			case ReasonRejected, ReasonVeto, ReasonAcknowledged, ReasonRead, ReasonRetracted, ReasonToldAgain:
+			case ReasonRejected, ReasonVeto, ReasonAcknowledged, ReasonRead, ReasonRetracted,
+				ReasonToldAgain:
 				continue
 			}
 			for i := range r.marks {
@@ -427,7 +454,8 @@ func (b *book) effects(a *simAccount, e *Effects) {
 			}
 		}
 		// This also applies to events that are still listed.
-		if d.Reason == ReasonAcknowledged || d.Reason == ReasonRead || d.Reason == ReasonRetracted || d.Reason == ReasonToldAgain {
+		if d.Reason == ReasonAcknowledged || d.Reason == ReasonRead ||
+			d.Reason == ReasonRetracted || d.Reason == ReasonToldAgain {
 			for _, en := range r.events {
 				en.vague = true
 			}
@@ -477,7 +505,8 @@ func (b *book) effects(a *simAccount, e *Effects) {
 	for _, reg := range a.Registrations() {
 		r := b.now[id(a.name, reg.Key)]
 		require.NotNil(b.t, r, "%v was added without a change", reg.Key)
-		require.Equal(b.t, r.disabled, !reg.Health.Disabled.IsZero(), "disabled without a change: %s", r.name)
+		require.Equal(b.t, r.disabled, !reg.Health.Disabled.IsZero(),
+			"disabled without a change: %s", r.name)
 		names = append(names, r.name)
 	}
 	for name := range b.now {
@@ -493,7 +522,8 @@ func (b *book) sent(f *flight) {
 	b.publishes++
 	r := b.now[id(n.Account, n.Key)]
 	require.NotNil(b.t, r, "R12: published to a registration that does not exist")
-	require.True(b.t, !r.disabled || b.policy.RetryDisabled > 0, "R12: published to a disabled registration")
+	require.True(b.t, !r.disabled || b.policy.RetryDisabled > 0,
+		"R12: published to a disabled registration")
 	require.NotContains(b.t, b.flying, r.name, "two publishes in flight")
 	b.flying[r.name] = true
 	b.of[f] = r
@@ -502,7 +532,8 @@ func (b *book) sent(f *flight) {
 	for _, e := range n.Events {
 		en := r.events[e]
 		require.NotNil(b.t, en, "published an event that was not decided")
-		require.False(b.t, en.done && en.count == 1, "R11: event %d published again to %s", e, r.name)
+		require.False(b.t, en.done && en.count == 1, "R11: event %d published again to %s",
+			e, r.name)
 		if !b.old(en.class, en.first) && !en.vague && !en.done {
 			least = max(least, en.class)
 		}
@@ -538,7 +569,9 @@ func (b *book) replied(f *flight, res Result) {
 
 // settled checks that everything that was decided was accepted or dropped.
 func (b *book) settled(r *pages) {
-	require.Equal(b.t, r.decided, r.accepted+r.dropped, "stanzas lost or counted twice for %s: %d accepted, %d dropped", r.name, r.accepted, r.dropped)
+	require.Equal(b.t, r.decided, r.accepted+r.dropped,
+		"stanzas lost or counted twice for %s: %d accepted, %d dropped", r.name, r.accepted,
+		r.dropped)
 	for n, en := range r.events {
 		require.True(b.t, en.done, "event %d was neither accepted nor dropped for %s", n, r.name)
 	}
@@ -550,7 +583,8 @@ func (b *book) prune(a *simAccount) {
 	idle := a.Prune(b.s.now)
 	b.note("prune %s %v", a.name, idle)
 	age := b.policy.RememberFor
-	if left := b.left[a.name]; len(a.Status(b.s.now).Sessions) > 0 || !left.IsZero() && b.s.now.Sub(left) < b.policy.RememberFor {
+	if left := b.left[a.name]; len(a.Status(b.s.now).Sessions) > 0 ||
+		!left.IsZero() && b.s.now.Sub(left) < b.policy.RememberFor {
 		age += b.policy.MaxResume
 	}
 	for name, r := range b.now {
@@ -563,7 +597,8 @@ func (b *book) prune(a *simAccount) {
 			case b.s.now.Sub(m.at) >= age:
 				r.marks[i].id = ""
 			case idle && i >= len(r.marks)-len(r.remembered(b.policy.Remember)):
-				require.Fail(b.t, "Prune() = true, although a stanza must be remembered", "%s of %s", m.id, name)
+				require.Fail(b.t, "Prune() = true, although a stanza must be remembered",
+					"%s of %s", m.id, name)
 			}
 		}
 	}
@@ -592,12 +627,14 @@ func (b *book) bounds() {
 		}
 		for _, s := range st.Sessions {
 			if s.Superseded && !s.Hibernated && !b.superseded[s.ID] {
-				require.NotEmpty(b.t, has[s.Bound], "R1: no session is bound to %v, although %s is connected", s.Bound, s.ID)
+				require.NotEmpty(b.t, has[s.Bound],
+					"R1: no session is bound to %v, although %s is connected", s.Bound, s.ID)
 			}
 		}
 		for _, r := range st.Registrations {
 			require.GreaterOrEqual(b.t, r.Unread, 0)
-			require.LessOrEqual(b.t, r.Unread, b.now[id(a.name, r.Key)].messages, "Unread is larger than the number of messages")
+			require.LessOrEqual(b.t, r.Unread, b.now[id(a.name, r.Key)].messages,
+				"Unread is larger than the number of messages")
 		}
 	}
 }
@@ -613,6 +650,7 @@ func TestProperties(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p, st, en := policies.Draw(t, "policy"), steps.Draw(t, "steps"), endings.Draw(t, "endings")
 		first := tell(t, p, st, en, false)
-		assert.Equal(t, first, tell(t, p, st, en, true), "the same steps have another result with snapshots")
+		assert.Equal(t, first, tell(t, p, st, en, true),
+			"the same steps have another result with snapshots")
 	})
 }

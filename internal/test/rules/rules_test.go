@@ -30,7 +30,8 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
-var update = flag.Bool("update", false, "write what the scenarios of testdata/rules give into them, and into examples/vectors/vectors.jsonl; read the diff before you commit it")
+var update = flag.Bool(
+	"update", false, "write what the scenarios of testdata/rules give into them, and into examples/vectors/vectors.jsonl; read the diff before you commit it")
 
 var newYear = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 
@@ -125,7 +126,8 @@ func compare(t *testing.T, want, got []string) {
 			return "(the end)"
 		}
 		if w, g := line(want), line(got); w != g {
-			t.Fatalf("line %d, after\n%s\nwant\n%s\ngot\n%s", i+1, strings.Join(want[max(i-4, 0):min(i, len(want))], "\n"), w, g)
+			t.Fatalf("line %d, after\n%s\nwant\n%s\ngot\n%s", i+1,
+				strings.Join(want[max(i-4, 0):min(i, len(want))], "\n"), w, g)
 		}
 	}
 }
@@ -193,8 +195,10 @@ type story struct {
 func play(t *testing.T, text string, spell *speller, hooks ...func(*story)) (string, *vectors) {
 	s := &story{
 		t: t, spell: spell, hooks: hooks, start: newYear,
-		stored: map[string][]Registration{}, users: map[string]string{}, stanzas: map[string]string{}, xml: map[string]string{},
-		answers: map[string]string{"": "ok"}, vetoes: map[string]string{}, chats: map[string]ChatAnswer{}, told: map[string]ChatAnswer{},
+		stored: map[string][]Registration{}, users: map[string]string{},
+		stanzas: map[string]string{}, xml: map[string]string{},
+		answers: map[string]string{"": "ok"}, vetoes: map[string]string{},
+		chats: map[string]ChatAnswer{}, told: map[string]ChatAnswer{},
 	}
 	s.lineAt = s.start
 	s.vectors = newVectors(s)
@@ -281,7 +285,9 @@ func (s *story) line(line, shown string) error {
 			juliet := s.spell.account("juliet")
 			s.sim.account(juliet).Account = OpenAccount(juliet, &s.policy)
 		}
-		slices.SortFunc(s.sim.accounts, func(a, b *simAccount) int { return cmp.Compare(a.name, b.name) })
+		slices.SortFunc(s.sim.accounts, func(a, b *simAccount) int {
+			return cmp.Compare(a.name, b.name)
+		})
 		s.vectors.begin()
 		for _, hook := range s.hooks {
 			hook(s)
@@ -302,18 +308,23 @@ func (s *story) line(line, shown string) error {
 func (s *story) happen(verb string, args []string) error {
 	args, opts := options(args)
 	user := s.spell.account(cmp.Or(opts["user"], "juliet"))
-	session := func() SessionID { return SessionID{Account: cmp.Or(s.users[args[0]], user), ID: args[0]} }
+	session := func() SessionID {
+		return SessionID{Account: cmp.Or(s.users[args[0]], user), ID: args[0]}
+	}
 	inRoom := map[string]Fact{"yes": FactYes, "no": FactNo}[opts["inroom"]]
 	var e Effects
 	switch verb {
 	case "later":
 	case "open":
 		s.users[args[0]] = user
-		s.sim.event(SessionOpen{Session: session(), JID: user + "/" + args[0], Client: opts["client"]})
+		s.sim.event(SessionOpen{
+			Session: session(), JID: user + "/" + args[0], Client: opts["client"],
+		})
 	case "restored":
 		s.users[args[0]] = user
 		e := SessionRestored{
-			Session: session(), JID: user + "/" + args[0], Client: opts["client"], Superseded: opts["superseded"] != "", Hibernated: opts["hibernated"] != "",
+			Session: session(), JID: user + "/" + args[0], Client: opts["client"],
+			Superseded: opts["superseded"] != "", Hibernated: opts["hibernated"] != "",
 			Extended: opts["extended"] != "", InRoom: inRoom,
 		}
 		if e.IsBound = len(args) > 1; e.IsBound {
@@ -323,9 +334,13 @@ func (s *story) happen(verb string, args []string) error {
 	case "close":
 		s.sim.event(SessionClose{Session: session()})
 	case "enable":
-		s.sim.event(PushEnable{Session: session(), Key: key(args[1]), Options: fields(opts), Wishes: s.wishes})
+		s.sim.event(PushEnable{
+			Session: session(), Key: key(args[1]), Options: fields(opts), Wishes: s.wishes,
+		})
 	case "operator":
-		s.sim.event(PushEnable{Session: SessionID{Account: user}, Key: key(args[0]), Options: fields(opts)})
+		s.sim.event(PushEnable{
+			Session: SessionID{Account: user}, Key: key(args[0]), Options: fields(opts),
+		})
 	case "disable":
 		s.sim.event(PushDisable{Session: session(), Key: key(args[1])})
 	case "delayed":
@@ -336,15 +351,24 @@ func (s *story) happen(verb string, args []string) error {
 	case "active":
 		s.sim.event(SessionActive{Session: session()})
 	case "presence":
-		s.sim.event(SessionPresence{Session: session(), Away: args[1] == "away", DoNotDisturb: args[1] == "dnd"})
+		s.sim.event(SessionPresence{
+			Session: session(), Away: args[1] == "away", DoNotDisturb: args[1] == "dnd",
+		})
 	case "displayed":
-		s.sim.event(Displayed{Account: user, Chat: args[0], UpTo: strings.Join(args[1:], " "), Session: opts["session"]})
+		s.sim.event(Displayed{
+			Account: user, Chat: args[0], UpTo: strings.Join(args[1:], " "),
+			Session: opts["session"],
+		})
 	case "changed":
-		maps.DeleteFunc(s.told, func(chat string, _ ChatAnswer) bool { return len(args) == 0 || chat == args[0] })
+		maps.DeleteFunc(s.told, func(chat string, _ ChatAnswer) bool {
+			return len(args) == 0 || chat == args[0]
+		})
 		s.sim.event(ChatChanged{Account: user, Chat: strings.Join(args, " ")})
 	case "hibernate":
 		id := session()
-		s.sim.event(HibernationStart{Session: id, Stanzas: s.parse(id.Account, args[1:]), InRoom: inRoom})
+		s.sim.event(HibernationStart{
+			Session: id, Stanzas: s.parse(id.Account, args[1:]), InRoom: inRoom,
+		})
 	case "queued":
 		id := session()
 		s.sim.event(StanzaQueued{Session: id, Stanza: s.parse(id.Account, args[1:])[0]})
@@ -378,7 +402,9 @@ func (s *story) happen(verb string, args []string) error {
 		}
 		s.answers[service] = strings.Join(args, " ")
 	case "answer":
-		i := slices.IndexFunc(s.sim.flights, func(f *flight) bool { return f.a.name == user && f.k == key(args[0]) })
+		i := slices.IndexFunc(s.sim.flights, func(f *flight) bool {
+			return f.a.name == user && f.k == key(args[0])
+		})
 		if i < 0 {
 			return fmt.Errorf("no publish is in flight")
 		}
@@ -509,8 +535,9 @@ func (s *story) store(args []string) error {
 		return n
 	}
 	s.stored[user] = append(s.stored[user], Registration{
-		Account: user, Key: key(args[0]), Client: opts["client"], Enabled: cmp.Or(ago("enabled"), s.start.Add(-24*time.Hour)),
-		Health: Health{Errors: number("errors"), Refusals: number("refusals"), Succeeded: ago("succeeded"), Disabled: ago("disabled")},
+		Account: user, Key: key(args[0]), Client: opts["client"],
+		Enabled: cmp.Or(ago("enabled"), s.start.Add(-24*time.Hour)),
+		Health:  Health{Errors: number("errors"), Refusals: number("refusals"), Succeeded: ago("succeeded"), Disabled: ago("disabled")},
 	})
 	return nil
 }
@@ -556,7 +583,9 @@ func (s *story) parse(user string, names []string) (sts []Stanza) {
 func (s *story) facts(f *Facts) {
 	f.Elsewhere = s.away
 	if len(s.vetoes) > 0 {
-		f.Veto = func(r *Registration, st Stanza) string { return cmp.Or(s.vetoes[label(r.Key)], s.vetoes[st.ID]) }
+		f.Veto = func(r *Registration, st Stanza) string {
+			return cmp.Or(s.vetoes[label(r.Key)], s.vetoes[st.ID])
+		}
 	}
 }
 
@@ -657,14 +686,16 @@ func (s *story) decided(a *simAccount, ev Event, d *Decision) {
 	var last Key
 	for i, v := range d.Verdicts {
 		if i > 0 {
-			assert.Negative(s.t, last.Compare(v.Key), "the verdicts are not in the order of their keys")
+			assert.Negative(s.t, last.Compare(v.Key),
+				"the verdicts are not in the order of their keys")
 		}
 		last = v.Key
 		yes := "no "
 		if v.Notify {
 			yes = "yes"
 		}
-		assert.Equal(s.t, v.Notify, v.Reason.Notifies(), "verdict %s with the reason %v", yes, v.Reason)
+		assert.Equal(s.t, v.Notify, v.Reason.Notifies(), "verdict %s with the reason %v",
+			yes, v.Reason)
 		line := fmt.Sprintf("%s %s %v", label(v.Key), yes, v.Class)
 		for _, id := range v.Stanzas {
 			line += " " + id
@@ -678,10 +709,12 @@ func (s *story) decided(a *simAccount, ev Event, d *Decision) {
 
 func (s *story) effects(a *simAccount, e *Effects) {
 	for _, c := range e.Changes {
-		s.print(a.name, "%s %s%s | %s%v%s", label(c.Key), c.Kind, whose(c), ofRule(c.Rule), c.Reason.Sentence(), why(c.Detail))
+		s.print(a.name, "%s %s%s | %s%v%s", label(c.Key), c.Kind, whose(c), ofRule(c.Rule),
+			c.Reason.Sentence(), why(c.Detail))
 	}
 	for _, d := range e.Drops {
-		s.print(a.name, "%s dropped %v %d of %s | %v%s", label(d.Key), d.Class, d.Count, events(d.Events), d.Reason.Sentence(), why(d.Detail))
+		s.print(a.name, "%s dropped %v %d of %s | %v%s", label(d.Key), d.Class, d.Count,
+			events(d.Events), d.Reason.Sentence(), why(d.Detail))
 	}
 	for _, ad := range e.Advice {
 		assert.Equal(s.t, a.name, ad.Session.Account)
@@ -731,7 +764,8 @@ func events(list []uint64) string {
 func (s *story) sent(f *flight) {
 	n := &f.n
 	assert.Equal(s.t, f.a.name, n.Account)
-	line := fmt.Sprintf("publish to %s: %v %d of %s", label(n.Key), n.Class, n.Count, events(n.Events))
+	line := fmt.Sprintf("publish to %s: %v %d of %s", label(n.Key), n.Class, n.Count,
+		events(n.Events))
 	if n.Unread != n.Count {
 		line += fmt.Sprintf(", %d unread", n.Unread)
 	}
@@ -748,11 +782,14 @@ func (s *story) sent(f *flight) {
 		line += fmt.Sprintf(", %q", n.Body)
 	}
 	wire := string(n.AppendStanza(nil, "example.com", "id"))
-	if m := regexp.MustCompile(`<priority xmlns="tigase:push:priority:0">(.*?)</priority>`).FindStringSubmatch(wire); m != nil {
+	if m := regexp.MustCompile(
+		`<priority xmlns="tigase:push:priority:0">(.*?)</priority>`).FindStringSubmatch(
+		wire); m != nil {
 		line += ", priority " + m[1]
 	}
 	if strings.Contains(wire, "<encrypted ") {
-		assert.NotContains(s.t, wire, "urn:xmpp:push:summary", "an encrypted notification contains the unencrypted summary")
+		assert.NotContains(s.t, wire, "urn:xmpp:push:summary",
+			"an encrypted notification contains the unencrypted summary")
 		line += fmt.Sprintf(", encrypted %s", decrypted(s.t, n.Wishes, wire))
 	}
 	if strings.Contains(wire, `type="voip"`) {

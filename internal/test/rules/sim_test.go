@@ -157,7 +157,9 @@ func (s *sim) settle(a *simAccount) {
 	s.effects(a, &e)
 	for _, k := range keys {
 		// A more urgent notification waits for its end.
-		if i := slices.IndexFunc(s.flights, func(f *flight) bool { return f.a == a && f.k == k }); i >= 0 {
+		if i := slices.IndexFunc(s.flights, func(f *flight) bool {
+			return f.a == a && f.k == k
+		}); i >= 0 {
 			s.flights[i].reply, s.flights[i].recalled = Reply{Missing: true}, true
 			s.end(s.flights[i])
 			continue

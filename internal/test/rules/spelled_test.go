@@ -137,35 +137,47 @@ func TestUnnormalizedAddresses(t *testing.T) {
 		return st
 	}
 	t.Run("archive", func(t *testing.T) {
-		archived := st("a1", `<message from="romeo@example.net" to="`+anna+`"><body>hi</body><stanza-id xmlns="urn:xmpp:sid:0" by="anna@bücher.example" id="a1"/></message>`)
+		archived := st("a1",
+			`<message from="romeo@example.net" to="`+anna+`"><body>hi</body><stanza-id xmlns="urn:xmpp:sid:0" by="anna@bücher.example" id="a1"/></message>`)
 		require.True(t, archived.Archived)
 	})
 	t.Run("delay", func(t *testing.T) {
-		kept := st("m1", `<message from="romeo@example.net/x" to="anna@bücher.example"><attention xmlns="urn:xmpp:attention:0"/>`+
-			`<delay xmlns="urn:xmpp:delay" from="BÜCHER.example" stamp="2026-01-01T00:00:00Z"/></message>`)
+		kept := st(
+			"m1", `<message from="romeo@example.net/x" to="anna@bücher.example"><attention xmlns="urn:xmpp:attention:0"/>`+
+				`<delay xmlns="urn:xmpp:delay" from="BÜCHER.example" stamp="2026-01-01T00:00:00Z"/></message>`)
 		require.Equal(t, ContentAttention, kept.Content)
 	})
 	account := func(p *Policy) *Account {
 		return NewAccount(anna, p, []Registration{{Account: anna, Key: key("phone")}})
 	}
 	t.Run("nickname", func(t *testing.T) {
-		said := st("r1", `<message from="verona@rooms.example.net/Jürgen" to="anna@bücher.example" type="groupchat"><body>hi</body></message>`)
+		said := st(
+			"r1", `<message from="verona@rooms.example.net/Jürgen" to="anna@bücher.example" type="groupchat"><body>hi</body></message>`)
 		said.Info = &ChatInfo{Nick: decomposed}
 		var d Decision
 		account(nil).Handle(RoomMessage{Account: anna, Stanza: said}, Facts{Now: newYear}, &d)
 		require.Equal(t, ReasonReflection, d.Verdicts[0].Reason)
 
-		reply := st("r2", `<message from="verona@rooms.example.net/romeo" to="anna@bücher.example" type="groupchat"><body>yes</body>`+
-			`<reply xmlns="urn:xmpp:reply:0" to="verona@rooms.example.net/Jürgen" id="r1"/></message>`)
+		reply := st(
+			"r2", `<message from="verona@rooms.example.net/romeo" to="anna@bücher.example" type="groupchat"><body>yes</body>`+
+				`<reply xmlns="urn:xmpp:reply:0" to="verona@rooms.example.net/Jürgen" id="r1"/></message>`)
 		require.True(t, reply.RepliesTo(&Self{Account: anna, Nicks: [2]string{decomposed}}))
 		require.True(t, reply.RepliesTo(&Self{Account: "VERONA@rooms.example.net"}))
 	})
 	t.Run("resource", func(t *testing.T) { // resource of the device on which the user writes
 		a := account(&Policy{Grace: time.Minute})
-		a.Handle(SessionOpen{Session: SessionID{Account: anna, ID: "s1"}, JID: anna + "/" + decomposed}, Facts{Now: newYear}, nil)
-		a.Handle(ArchiveAdded{Account: anna, Stanza: st("o1", `<message from="anna@bücher.example/Jürgen" to="romeo@example.net"><body>hi</body></message>`)}, Facts{Now: newYear}, nil)
+		a.Handle(SessionOpen{
+			Session: SessionID{Account: anna, ID: "s1"}, JID: anna + "/" + decomposed,
+		}, Facts{Now: newYear}, nil)
+		a.Handle(ArchiveAdded{
+			Account: anna,
+			Stanza:  st("o1", `<message from="anna@bücher.example/Jürgen" to="romeo@example.net"><body>hi</body></message>`),
+		}, Facts{Now: newYear}, nil)
 		var d Decision
-		a.Handle(ArchiveAdded{Account: anna, Stanza: st("m1", `<message from="romeo@example.net" to="`+anna+`"><body>hi</body></message>`)}, Facts{Now: newYear}, &d)
+		a.Handle(ArchiveAdded{
+			Account: anna, Stanza: st("m1",
+				`<message from="romeo@example.net" to="`+anna+`"><body>hi</body></message>`),
+		}, Facts{Now: newYear}, &d)
 		require.Equal(t, "waits, for the user is active in another session", d.Verdicts[0].Detail)
 	})
 	t.Run("chat", func(t *testing.T) {

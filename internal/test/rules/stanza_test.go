@@ -47,7 +47,8 @@ func TestStanzaFields(t *testing.T) {
 	}
 	for name, f := range fieldsOf(reflect.TypeFor[Stanza](), "") {
 		if !f.IsExported() {
-			t.Errorf("%s: export it, because the log of a cluster contains only exported fields", name)
+			t.Errorf("%s: export it, because the log of a cluster contains only exported fields",
+				name)
 			continue
 		}
 		sample := sampleWith(name)
@@ -67,7 +68,8 @@ func TestStanzaFields(t *testing.T) {
 		}
 		if !used {
 			t.Errorf("%s: no stanza of a scenario has it; read it in internal/message/reader.go, "+
-				"set it in parse.go, and add a scenario to internal/test/rules/testdata/rules", name)
+				"set it in parse.go, and add a scenario to internal/test/rules/testdata/rules",
+				name)
 			if valueAt(throughRecording(t, sample), name) == "" {
 				lost = "it becomes zero"
 			}
@@ -80,7 +82,8 @@ func TestStanzaFields(t *testing.T) {
 
 // throughRecording writes st to a recording, and reads it.
 func throughRecording(t *testing.T, st Stanza) Stanza {
-	line := trace.NewWriter(true).Event(newYear, 1, Offline{Account: "juliet@example.com", Stanza: st}, nil)
+	line := trace.NewWriter(true).Event(newYear, 1,
+		Offline{Account: "juliet@example.com", Stanza: st}, nil)
 	rec, err := trace.NewReader(bytes.NewReader(line)).Next()
 	require.NoError(t, err, "%s", line)
 	return rec.Event.(Offline).Stanza
@@ -98,7 +101,8 @@ func fieldsOf(t reflect.Type, prefix string) map[string]reflect.StructField {
 		}
 		switch {
 		case inner == reflect.TypeFor[ChatInfo]():
-		case inner.Kind() == reflect.Struct && inner != reflect.TypeFor[time.Time]() && f.IsExported():
+		case inner.Kind() == reflect.Struct && inner != reflect.TypeFor[time.Time]() &&
+			f.IsExported():
 			maps.Copy(all, fieldsOf(inner, prefix+f.Name+"."))
 		default:
 			all[prefix+f.Name] = f
@@ -134,7 +138,10 @@ func valueAt(st Stanza, name string) string {
 
 // sampleWith returns a text message in which a field is set.
 func sampleWith(name string) Stanza {
-	st := Stanza{ID: "m1", From: "romeo@example.net", Class: ClassImportant, Content: ContentText, Body: "hi"}
+	st := Stanza{
+		ID: "m1", From: "romeo@example.net", Class: ClassImportant, Content: ContentText,
+		Body: "hi",
+	}
 	v := reflect.ValueOf(&st).Elem()
 	for field := range strings.SplitSeq(name, ".") {
 		switch v = v.FieldByName(field); v.Kind() {
@@ -167,7 +174,8 @@ func TestEnumsOfMessage(t *testing.T) {
 	for _, name := range []string{"Kind", "Carbon", "CallAction"} {
 		want := constantsOf(t, "../../..", name)
 		require.NotEmpty(t, want, name)
-		assert.Equal(t, want, constantsOf(t, "../../message", name), "push.%s and message.%s", name, name)
+		assert.Equal(t, want, constantsOf(t, "../../message", name), "push.%s and message.%s",
+			name, name)
 	}
 }
 
@@ -177,7 +185,8 @@ func constantsOf(t *testing.T, dir, typ string) (names []string) {
 	for _, file := range parseDir(t, dir) {
 		for _, d := range file.Decls {
 			if d, ok := d.(*ast.GenDecl); ok && d.Tok == token.CONST {
-				if first := d.Specs[0].(*ast.ValueSpec); fmt.Sprint(first.Type, first.Values) == typ+" [iota]" {
+				if first := d.Specs[0].(*ast.ValueSpec); fmt.Sprint(first.Type,
+					first.Values) == typ+" [iota]" {
 					for _, s := range d.Specs {
 						names = append(names, s.(*ast.ValueSpec).Names[0].Name)
 					}
@@ -195,7 +204,8 @@ func parseDir(t *testing.T, dir string) (files []*ast.File) {
 	require.NoError(t, err)
 	for _, name := range names {
 		if !strings.HasSuffix(name, "_test.go") {
-			file, err := parser.ParseFile(token.NewFileSet(), name, nil, parser.SkipObjectResolution)
+			file, err := parser.ParseFile(token.NewFileSet(), name, nil,
+				parser.SkipObjectResolution)
 			require.NoError(t, err)
 			files = append(files, file)
 		}

@@ -115,19 +115,24 @@ func newVectors(s *story) *vectors { return &vectors{story: s, w: trace.NewWrite
 // line is called before a line of the scenario is run.
 func (v *vectors) line(verb string) {
 	v.verb = verb
-	v.ours = v.ours || slices.Contains([]string{"load", "reload", "remove", "flush", "abandon", "prune", "restart"}, verb)
+	v.ours = v.ours || slices.Contains([]string{
+		"load", "reload", "remove", "flush", "abandon", "prune", "restart",
+	}, verb)
 }
 
 // begin writes the first lines, and records all results from then on.
 func (v *vectors) begin() {
 	policy, err := json.Marshal(trace.Policy(v.policy))
 	require.NoError(v.t, err)
-	v.lines = append(v.lines, &vector{Type: "config", Host: "example.com", Replies: "trace", Policy: policy})
+	v.lines = append(v.lines,
+		&vector{Type: "config", Host: "example.com", Replies: "trace", Policy: policy})
 	for _, a := range v.sim.accounts {
 		st := a.Status(v.start)
 		for i := range st.Registrations {
 			r := &st.Registrations[i]
-			for _, t := range []*time.Time{&r.Enabled, &r.Health.Failing, &r.Health.Succeeded, &r.Health.Disabled} {
+			for _, t := range []*time.Time{
+				&r.Enabled, &r.Health.Failing, &r.Health.Succeeded, &r.Health.Disabled,
+			} {
 				if !t.IsZero() {
 					*t = v.time(*t)
 				}
@@ -149,7 +154,8 @@ func (v *vectors) begin() {
 	v.sim.sent = func(f *flight) {
 		n := &f.n
 		v.then(&outcome{
-			Kind: "publish", User: n.Account, Service: n.Service, Node: n.Node, Class: n.Class.String(), Count: n.Count, Unread: n.Unread, Try: n.Try,
+			Kind: "publish", User: n.Account, Service: n.Service, Node: n.Node,
+			Class: n.Class.String(), Count: n.Count, Unread: n.Unread, Try: n.Try,
 			Sender: n.Sender, Body: n.Body, Events: n.Events,
 		})
 		sent(f)
@@ -199,7 +205,9 @@ func (v *vectors) event(a *simAccount, ev Event, d *Decision) {
 		*l.Until -= v.start.UnixMilli() - 1e12
 	}
 	// Use the original stanzas, because a trace contains only a part of them.
-	original := func(st *vectorStanza) { st.XML, st.Archived = v.stamped(v.xml[a.name+" "+st.ID]), false }
+	original := func(st *vectorStanza) {
+		st.XML, st.Archived = v.stamped(v.xml[a.name+" "+st.ID]), false
+	}
 	if l.Stanza != nil {
 		original(l.Stanza)
 	}
@@ -216,14 +224,23 @@ func (v *vectors) then(o *outcome) {
 
 func (v *vectors) affected(a *simAccount, e *Effects) {
 	for _, c := range e.Changes {
-		v.then(&outcome{Kind: "registration", User: a.name, Session: c.Session, Service: c.Service, Node: c.Node, Change: c.Kind.String(), Reason: c.Reason.String()})
+		v.then(&outcome{
+			Kind: "registration", User: a.name, Session: c.Session, Service: c.Service,
+			Node: c.Node, Change: c.Kind.String(), Reason: c.Reason.String(),
+		})
 	}
 	for _, d := range e.Drops {
-		v.then(&outcome{Kind: "drop", User: a.name, Service: d.Service, Node: d.Node, Class: d.Class.String(), Count: d.Count, Events: d.Events, Reason: d.Reason.String()})
+		v.then(&outcome{
+			Kind: "drop", User: a.name, Service: d.Service, Node: d.Node, Class: d.Class.String(),
+			Count: d.Count, Events: d.Events, Reason: d.Reason.String(),
+		})
 	}
 	for _, ad := range e.Advice {
 		seconds := int64(ad.Timeout / time.Second)
-		v.then(&outcome{Kind: "resume-timeout", User: a.name, Session: ad.Session.ID, Seconds: &seconds, Reason: ad.Reason.String()})
+		v.then(&outcome{
+			Kind: "resume-timeout", User: a.name, Session: ad.Session.ID, Seconds: &seconds,
+			Reason: ad.Reason.String(),
+		})
 	}
 }
 
@@ -251,7 +268,8 @@ func current(t *testing.T, got []byte) {
 	want, err := os.ReadFile(vectorsFile)
 	require.NoError(t, err)
 	if !bytes.Equal(got, want) {
-		t.Errorf("%s is outdated; update it with\n\tgo test ./internal/test -run TestRules -update", vectorsFile)
+		t.Errorf("%s is outdated; update it with\n\tgo test ./internal/test -run TestRules -update",
+			vectorsFile)
 	}
 }
 

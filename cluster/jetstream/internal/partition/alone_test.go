@@ -19,7 +19,9 @@ func TestAlone(t *testing.T) {
 	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	s := New(&push.Policy{WakeForAll: true}, nil)
 	var out Out
-	note := Alone{AccountRemoved: push.AccountRemoved{Account: juliet}, Told: []Notified{{k, []string{"m1"}}}}
+	note := Alone{
+		AccountRemoved: push.AccountRemoved{Account: juliet}, Told: []Notified{{k, []string{"m1"}}},
+	}
 	m := &Batch{Origin: Origin{"a", 1}, Number: 1, Events: []push.Event{
 		push.PushEnable{Session: push.SessionID{Account: juliet}, Key: k}, note,
 		push.ArchiveAdded{Account: juliet, Stanza: push.Stanza{ID: "m1", To: juliet}},
@@ -40,20 +42,32 @@ func TestAlone(t *testing.T) {
 // TestLateSessionClose checks that stanzas are decided again if they were
 // assigned to a session while the event for its end was in flight.
 func TestLateSessionClose(t *testing.T) {
-	id, k := push.SessionID{Account: "juliet@example.com", ID: "s1"}, push.Key{Service: "push.example.net", Node: "n1"}
+	id, k := push.SessionID{Account: "juliet@example.com", ID: "s1"},
+		push.Key{Service: "push.example.net", Node: "n1"}
 	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	s := New(&push.Policy{WakeForAll: true}, nil)
 	message := func(stanza string) push.Event {
-		return push.ArchiveAdded{Account: id.Account, Stanza: push.Stanza{ID: stanza, To: id.Account, Class: push.ClassImportant}}
+		return push.ArchiveAdded{
+			Account: id.Account,
+			Stanza:  push.Stanza{ID: stanza, To: id.Account, Class: push.ClassImportant},
+		}
 	}
 	var out Out
-	s.Batch(1, now, &Batch{Origin: nodeA, Number: 1, Events: []push.Event{push.SessionOpen{Session: id, JID: id.Account + "/phone"}, push.PushEnable{Session: id, Key: k}, message("m1")}}, &out)
+	s.Batch(1, now, &Batch{
+		Origin: nodeA, Number: 1, Events: []push.Event{
+			push.SessionOpen{Session: id, JID: id.Account + "/phone"},
+			push.PushEnable{Session: id, Key: k}, message("m1"),
+		},
+	}, &out)
 	end := push.SessionClose{Session: id}
-	s.Batch(2, now.Add(9*time.Second), &Batch{Origin: nodeB, Number: 1, Events: []push.Event{message("m2")}}, &out)
-	s.Batch(3, now.Add(10*time.Second), &Batch{Origin: nodeA, Number: 2, Events: []push.Event{end}}, &out)
+	s.Batch(2, now.Add(9*time.Second),
+		&Batch{Origin: nodeB, Number: 1, Events: []push.Event{message("m2")}}, &out)
+	s.Batch(3, now.Add(10*time.Second),
+		&Batch{Origin: nodeA, Number: 2, Events: []push.Event{end}}, &out)
 	require.Nil(t, Late(end, timing.Late-1))
 	out = Out{}
-	s.Batch(4, now.Add(10*time.Second), &Batch{Origin: nodeA, Number: 3, Events: []push.Event{Late(end, 4*time.Second)}}, &out)
+	s.Batch(4, now.Add(10*time.Second),
+		&Batch{Origin: nodeA, Number: 3, Events: []push.Event{Late(end, 4*time.Second)}}, &out)
 	require.Len(t, out.Decided, 1)
 	assert.Equal(t, message("m2"), out.Decided[0].Event)
 	assert.True(t, out.Decided[0].Decision.Verdicts[0].Notify)

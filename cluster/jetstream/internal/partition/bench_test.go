@@ -20,12 +20,24 @@ func someState(n int) *State {
 		for ; len(m.Events) < 500 && i < n; i++ {
 			a := fmt.Sprintf("user%d@example.com", i)
 			id := push.SessionID{Account: a, ID: fmt.Sprint("c2s-", i)}
-			k := push.Key{Service: "push.example.net", Node: fmt.Sprintf("b2f0c7d4-7f5e-4d6e-9a45-%012d", i)}
+			k := push.Key{
+				Service: "push.example.net", Node: fmt.Sprintf("b2f0c7d4-7f5e-4d6e-9a45-%012d", i),
+			}
 			m.Events = append(m.Events, push.SessionOpen{Session: id, JID: a + "/phone"},
-				push.PushEnable{Session: id, Key: k, Options: []push.Field{{Var: "FORM_TYPE", Values: []string{"http://jabber.org/protocol/pubsub#publish-options"}}, {Var: "secret", Values: []string{"0123456789abcdef"}}}})
+				push.PushEnable{
+					Session: id, Key: k, Options: []push.Field{
+						{Var: "FORM_TYPE", Values: []string{
+							"http://jabber.org/protocol/pubsub#publish-options",
+						}}, {Var: "secret", Values: []string{"0123456789abcdef"}},
+					},
+				})
 			switch i % 3 {
 			case 0:
-				m.Events = append(m.Events, push.HibernationStart{Session: id, Stanzas: []push.Stanza{{ID: fmt.Sprint("m", i), Class: push.ClassImportant}}})
+				m.Events = append(m.Events, push.HibernationStart{
+					Session: id, Stanzas: []push.Stanza{
+						{ID: fmt.Sprint("m", i), Class: push.ClassImportant},
+					},
+				})
 			case 1:
 				m.Events = append(m.Events, push.SessionClose{Session: id})
 			}
@@ -70,9 +82,12 @@ func BenchmarkFold(b *testing.B) {
 	var list [][]byte
 	for i := range 1000 {
 		a := fmt.Sprintf("user%d@example.com", i)
-		data, err := (&Batch{Origin: Origin{"b", 1}, Number: 1, Events: []push.Event{push.ArchiveAdded{Account: a, Stanza: push.Stanza{
-			ID: fmt.Sprintf("b2f0c7d4-7f5e-4d6e-9a45-%012d", i), From: "romeo@example.net/orchard", To: a, Class: push.ClassImportant,
-		}}}}).AppendBinary(nil)
+		data, err := (&Batch{Origin: Origin{"b", 1}, Number: 1,
+			Events: []push.Event{push.ArchiveAdded{Account: a, Stanza: push.Stanza{
+				ID:   fmt.Sprintf("b2f0c7d4-7f5e-4d6e-9a45-%012d", i),
+				From: "romeo@example.net/orchard",
+				To:   a, Class: push.ClassImportant,
+			}}}}).AppendBinary(nil)
 		if err != nil {
 			b.Fatal(err)
 		}

@@ -25,7 +25,8 @@ func fill(r *rand.Rand, v reflect.Value, depth int) {
 	case v.Type() == timeType:
 		v.Set(reflect.ValueOf(time.Unix(r.Int64N(1<<33)-1<<31, r.Int64N(1e9)).UTC()))
 		return
-	case v.CanAddr() && v.Addr().Type().Implements(appenderType) && v.Addr().Type().Implements(readerType):
+	case v.CanAddr() && v.Addr().Type().Implements(appenderType) &&
+		v.Addr().Type().Implements(readerType):
 		if _, ok := v.Addr().Interface().(encoding.BinaryAppender); ok {
 			return // this type has its own tests, and checks itself which values it can encode
 		}
@@ -84,7 +85,9 @@ func TestEventsRoundTrip(t *testing.T) {
 		for range 50 {
 			ev := someEvent(r, typ)
 			require.Equal(t, name, ev.Name())
-			m := &Batch{Origin: Origin{"a", 7}, Number: 3, Events: []push.Event{ev, ev}, Wanted: []int{1}}
+			m := &Batch{
+				Origin: Origin{"a", 7}, Number: 3, Events: []push.Event{ev, ev}, Wanted: []int{1},
+			}
 			b, err := m.AppendBinary(nil)
 			require.NoError(t, err)
 			got, err := ReadBatch(b)
@@ -98,7 +101,10 @@ func TestEventsRoundTrip(t *testing.T) {
 // field of a Registration, including fields that are added later.
 func TestKeepsWholeRegistration(t *testing.T) {
 	want := regtest.Filled("juliet@example.com")
-	imported := Import{AccountRemoved: push.AccountRemoved{Account: want.Account}, Registrations: []push.Registration{want}}
+	imported := Import{
+		AccountRemoved: push.AccountRemoved{Account: want.Account},
+		Registrations:  []push.Registration{want},
+	}
 	open := push.SessionOpen{Session: push.SessionID{Account: want.Account, ID: "s1"}}
 	// An account without a session is stored in another form.
 	for _, evs := range [][]push.Event{{imported}, {imported, open}} {
@@ -136,7 +142,8 @@ func TestRecordsRoundTrip(t *testing.T) {
 // TestAllEventsAreKnown checks that this package knows all events in the file
 // events.go of package push.
 func TestAllEventsAreKnown(t *testing.T) {
-	file, err := parser.ParseFile(token.NewFileSet(), filepath.Join("..", "..", "..", "..", "events.go"), nil, 0)
+	file, err := parser.ParseFile(token.NewFileSet(),
+		filepath.Join("..", "..", "..", "..", "events.go"), nil, 0)
 	if os.IsNotExist(err) {
 		t.Skip("events.go of package push not found")
 	}
@@ -151,7 +158,8 @@ func TestAllEventsAreKnown(t *testing.T) {
 		if ok && f.Name.Name == "event" && f.Recv != nil {
 			n++
 			name := f.Recv.List[0].Type.(*ast.Ident).Name
-			assert.True(t, known[name], "%s is missing in events of message.go, so nodes cannot append it", name)
+			assert.True(t, known[name],
+				"%s is missing in events of message.go, so nodes cannot append it", name)
 		}
 		return true
 	})
@@ -162,7 +170,9 @@ func TestAllEventsAreKnown(t *testing.T) {
 // that later major versions and unknown kinds of events and records are
 // refused.
 func TestVersions(t *testing.T) {
-	ev := push.Offline{Account: "juliet@example.com", Stanza: push.Stanza{ID: "m1", Class: push.ClassImportant}}
+	ev := push.Offline{
+		Account: "juliet@example.com", Stanza: push.Stanza{ID: "m1", Class: push.ClassImportant},
+	}
 	raw := appendTag(nil, "offline")
 	fields := appendValue(nil, ev)
 	raw = append(raw, fields[:len(fields)-1]...)
@@ -176,7 +186,8 @@ func TestVersions(t *testing.T) {
 	b[0] = byte(Version) + 1
 	_, err = ReadBatch(b)
 	assert.ErrorIs(t, err, ErrUnknown)
-	_, err = ReadBatch(AppendBatch(nil, First, Origin{"a", 1}, 1, nil, 1, append(appendTag(nil, "sung"), 0)))
+	_, err = ReadBatch(AppendBatch(nil, First, Origin{"a", 1}, 1, nil, 1,
+		append(appendTag(nil, "sung"), 0)))
 	assert.ErrorIs(t, err, ErrUnknown)
 	o := AppendRecords(nil, First, Origin{"a", 1}, []Record{Claim{}})
 	o[0] = byte(Version) + 1
@@ -191,11 +202,14 @@ func TestVersions(t *testing.T) {
 func FuzzRead(f *testing.F) {
 	r := rand.New(rand.NewPCG(1, 2))
 	for _, typ := range events {
-		b, err := (&Batch{Origin: Origin{"a", 7}, Number: 3, Events: []push.Event{someEvent(r, typ)}}).AppendBinary(nil)
+		b, err := (&Batch{
+			Origin: Origin{"a", 7}, Number: 3, Events: []push.Event{someEvent(r, typ)},
+		}).AppendBinary(nil)
 		require.NoError(f, err)
 		f.Add(b)
 	}
-	f.Add(AppendRecords(nil, First, Origin{"b", 1}, []Record{Claim{}, Begin{Account: "a@b"}, End{}, Release{}}))
+	f.Add(AppendRecords(nil, First, Origin{"b", 1},
+		[]Record{Claim{}, Begin{Account: "a@b"}, End{}, Release{}}))
 	f.Add(sealSnapshot(First, New(nil, nil).snapshot(), 1, 2))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		if m, err := ReadBatch(data); err == nil {
@@ -223,7 +237,9 @@ func FuzzRead(f *testing.F) {
 // TestOfIsStable checks that the partition of an account never changes between
 // versions.
 func TestOfIsStable(t *testing.T) {
-	for account, want := range map[string]int{"juliet@example.com": 63, "romeo@example.net": 28, "": 1, "nurse@example.com": 14} {
+	for account, want := range map[string]int{
+		"juliet@example.com": 63, "romeo@example.net": 28, "": 1, "nurse@example.com": 14,
+	} {
 		assert.Equal(t, want, Of(account, 64), account)
 	}
 	var n [64]int
@@ -237,7 +253,8 @@ func TestOfIsStable(t *testing.T) {
 
 func BenchmarkCodec(b *testing.B) {
 	ev := push.ArchiveAdded{Account: "juliet@example.com", Stanza: push.Stanza{
-		ID: "b2f0c7d4-7f5e-4d6e-9a45-4b2f21a9d7be", From: "romeo@example.net/orchard", To: "juliet@example.com", Class: push.ClassImportant,
+		ID: "b2f0c7d4-7f5e-4d6e-9a45-4b2f21a9d7be", From: "romeo@example.net/orchard",
+		To: "juliet@example.com", Class: push.ClassImportant,
 	}}
 	var buf []byte
 	b.Run("append", func(b *testing.B) {

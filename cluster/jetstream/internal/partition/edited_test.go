@@ -17,7 +17,9 @@ import (
 func TestSimulationOfEditedLog(t *testing.T) {
 	accepted, refused := 0, 0
 	for seed := range uint64(seeds(5, 50)) {
-		s := newSimulation(simConfig{seed: seed + 1, nodes: 3, parts: 4, accounts: 0, snapshotEvery: 100})
+		s := newSimulation(simConfig{
+			seed: seed + 1, nodes: 3, parts: 4, accounts: 0, snapshotEvery: 100,
+		})
 		s.run(s.now.Add(10 * time.Second))
 		type sent struct {
 			ref Ref
@@ -32,14 +34,21 @@ func TestSimulationOfEditedLog(t *testing.T) {
 			}
 			num++
 			n := s.nodes[s.r.IntN(3)]
-			ref := Ref{userOf(s.r.IntN(num/4 + 1)), push.Key{Service: "push.example.net", Node: "n1"}}
+			ref := Ref{
+				userOf(s.r.IntN(num/4 + 1)), push.Key{Service: "push.example.net", Node: "n1"},
+			}
 			if !s.sure[ref.Account] {
 				id := push.SessionID{Account: ref.Account, ID: ref.Account}
 				s.enabling[id.ID] = func() { s.sure[ref.Account] = true }
 				n.handle(push.PushEnable{Session: id, Key: ref.Key}, nil)
 			} else {
 				m := sent{ref, "m" + itoa(num)}
-				n.handle(push.ArchiveAdded{Account: ref.Account, Stanza: push.Stanza{ID: m.id, From: "nurse@example.net/x", To: ref.Account, Class: push.ClassImportant}}, func(ok bool) {
+				n.handle(push.ArchiveAdded{
+					Account: ref.Account, Stanza: push.Stanza{
+						ID: m.id, From: "nurse@example.net/x", To: ref.Account,
+						Class: push.ClassImportant,
+					},
+				}, func(ok bool) {
 					if ok {
 						must = append(must, m)
 					} else {

@@ -13,7 +13,8 @@ import (
 	"github.com/xmpp-push/push"
 )
 
-var golden = flag.Bool("golden", false, "rewrite the testdata of the current version, which must be unreleased")
+var golden = flag.Bool("golden", false,
+	"rewrite the testdata of the current version, which must be unreleased")
 
 // TestOlderVersions decodes data that nodes of each earlier version have
 // written. A rolling upgrade requires that.
@@ -27,7 +28,9 @@ func TestOlderVersions(t *testing.T) {
 		s := New(&push.Policy{}, nil)
 		var out Out
 		m := &Batch{Origin: Origin{"a", 1}, Number: 1, Events: []push.Event{
-			push.SessionOpen{Session: id, JID: juliet + "/phone"}, push.PushEnable{Session: id, Key: k, Options: []push.Field{{Var: "secret", Values: []string{"s"}}}},
+			push.SessionOpen{Session: id, JID: juliet + "/phone"}, push.PushEnable{
+				Session: id, Key: k, Options: []push.Field{{Var: "secret", Values: []string{"s"}}},
+			},
 			push.HibernationStart{Session: id, Stanzas: []push.Stanza{{ID: "m1", Class: push.ClassImportant}}},
 			push.PushEnable{Session: push.SessionID{Account: "romeo@example.com"}, Key: k},
 		}}
@@ -38,10 +41,14 @@ func TestOlderVersions(t *testing.T) {
 		require.True(t, ok)
 		require.NoError(t, os.MkdirAll("testdata", 0o755))
 		require.NoError(t, os.WriteFile(at("batch-v1.bin"), batch, 0o644))
-		require.NoError(t, os.WriteFile(at("records-v1.bin"), AppendRecords(nil, First, Origin{"a", 1}, []Record{
-			Claim{}, Begin{When{1, now}, juliet, k}, End{When{1, now}, juliet, k, push.Reply{Type: "cancel", Condition: "gone"}}, Down{When{1, now}, Origin{"b", 2}, now}, Tick{When{1, now}}, Release{},
-		}), 0o644))
-		require.NoError(t, os.WriteFile(at("snapshot-v1.bin"), sealSnapshot(First, s.snapshot(), 1, 2), 0o644))
+		require.NoError(t,
+			os.WriteFile(at("records-v1.bin"), AppendRecords(nil, First, Origin{"a", 1}, []Record{
+				Claim{}, Begin{When{1, now}, juliet, k}, End{
+					When{1, now}, juliet, k, push.Reply{Type: "cancel", Condition: "gone"},
+				}, Down{When{1, now}, Origin{"b", 2}, now}, Tick{When{1, now}}, Release{},
+			}), 0o644))
+		require.NoError(t,
+			os.WriteFile(at("snapshot-v1.bin"), sealSnapshot(First, s.snapshot(), 1, 2), 0o644))
 	}
 	data, err := os.ReadFile(at("batch-v1.bin"))
 	require.NoError(t, err)
@@ -56,7 +63,8 @@ func TestOlderVersions(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, Origin{"a", 1}, o)
 	require.Len(t, rs, 6)
-	assert.Equal(t, End{When{1, now}, juliet, k, push.Reply{Type: "cancel", Condition: "gone"}}, rs[2])
+	assert.Equal(t, End{When{1, now}, juliet, k, push.Reply{Type: "cancel", Condition: "gone"}},
+		rs[2])
 
 	data, err = os.ReadFile(at("snapshot-v1.bin"))
 	require.NoError(t, err)

@@ -30,17 +30,23 @@ func TestMembersSeenByOtherNode(t *testing.T) {
 	}
 	m.Pinged(at(4400*time.Millisecond), at(4400*time.Millisecond), "b", false)
 	m.ReceiveHeartbeat(at(4500*time.Millisecond), third.Heartbeat(at(4500*time.Millisecond), false))
-	assert.Equal(t, []string{"a", "c"}, m.Live(at(4500*time.Millisecond)), "no node has received a heartbeat of b for a lease")
-	assert.Empty(t, m.Heartbeat(at(time.Second), false).Seen[1:], "Heartbeat contains a node that is only known from another node")
+	assert.Equal(t, []string{"a", "c"}, m.Live(at(4500*time.Millisecond)),
+		"no node has received a heartbeat of b for a lease")
+	assert.Empty(t, m.Heartbeat(at(time.Second), false).Seen[1:],
+		"Heartbeat contains a node that is only known from another node")
 	// A heartbeat from a later incarnation of b, followed by a late one from
 	// the earlier incarnation.
-	m.ReceiveHeartbeat(at(5*time.Second), &Heartbeat{Origin: c, Version: 1, Seen: []Seen{{Origin: Origin{"b", 2}, Age: time.Second}}})
-	m.ReceiveHeartbeat(at(5*time.Second), &Heartbeat{Origin: c, Version: 1, Seen: []Seen{{Origin: b}, {Origin: a}}})
+	m.ReceiveHeartbeat(at(5*time.Second),
+		&Heartbeat{Origin: c, Version: 1, Seen: []Seen{{Origin: Origin{"b", 2}, Age: time.Second}}})
+	m.ReceiveHeartbeat(at(5*time.Second),
+		&Heartbeat{Origin: c, Version: 1, Seen: []Seen{{Origin: b}, {Origin: a}}})
 	assert.False(t, m.Alive(at(5*time.Second), b))
 	assert.True(t, m.Alive(at(5*time.Second), Origin{"b", 2}))
 	// A node that has left is not alive again.
-	m.ReceiveHeartbeat(at(6*time.Second), &Heartbeat{Origin: Origin{"b", 2}, Version: 1, Leaving: true, Gone: true})
-	m.ReceiveHeartbeat(at(6*time.Second), &Heartbeat{Origin: c, Version: 1, Seen: []Seen{{Origin: Origin{"b", 2}}}})
+	m.ReceiveHeartbeat(at(6*time.Second),
+		&Heartbeat{Origin: Origin{"b", 2}, Version: 1, Leaving: true, Gone: true})
+	m.ReceiveHeartbeat(at(6*time.Second),
+		&Heartbeat{Origin: c, Version: 1, Seen: []Seen{{Origin: Origin{"b", 2}}}})
 	assert.False(t, m.Alive(at(6*time.Second), Origin{"b", 2}))
 }
 
@@ -95,7 +101,8 @@ func TestSilence(t *testing.T) {
 // they count on each other.
 func TestMembersJoiningNode(t *testing.T) {
 	const lease = 4 * time.Second
-	old, fresh := NewMembers(Origin{"a", 1}, lease, at(-time.Hour)), NewMembers(Origin{"c", 1}, lease, at(0))
+	old, fresh := NewMembers(Origin{"a", 1}, lease, at(-time.Hour)),
+		NewMembers(Origin{"c", 1}, lease, at(0))
 	b := NewMembers(Origin{"b", 1}, lease, at(0))
 	heartbeat := b.Heartbeat(at(0), false)
 	heartbeat.Joining = true
@@ -145,7 +152,8 @@ func TestMembersAfterSuspend(t *testing.T) {
 	assert.True(t, m.Alive(at(wakes), b))
 	assert.Equal(t, []string{"a", "b", "c"}, m.Live(at(wakes)))
 	assert.Empty(t, m.Heartbeat(at(wakes), false).Dead)
-	assert.Equal(t, []string{"b", "c"}, m.Receivers(at(wakes)), "Receivers must include nodes that may still use old registrations")
+	assert.Equal(t, []string{"b", "c"}, m.Receivers(at(wakes)),
+		"Receivers must include nodes that may still use old registrations")
 	assert.Equal(t, wakes, m.Silent(at(wakes), b))
 	assert.True(t, m.MayBeCutOff(at(wakes)), "MayBeCutOff must be true after a suspension")
 	m.Pinged(at(wakes), at(wakes), "b", false)
@@ -153,7 +161,8 @@ func TestMembersAfterSuspend(t *testing.T) {
 	for d := wakes; d <= wakes+2*time.Second; d += lease / 8 {
 		m.Live(at(d))
 	}
-	assert.False(t, m.Alive(at(wakes+2*time.Second), b), "b is still alive, although its lease has ended")
+	assert.False(t, m.Alive(at(wakes+2*time.Second), b),
+		"b is still alive, although its lease has ended")
 	assert.True(t, m.Alive(at(wakes+2*time.Second), c))
 	assert.Equal(t, []Origin{b}, m.Heartbeat(at(wakes+2*time.Second), false).Dead)
 	// A node that was dead before remains dead.
@@ -163,12 +172,14 @@ func TestMembersAfterSuspend(t *testing.T) {
 // TestMembersDifferentLeases checks nodes with different leases. A node with a
 // short lease must wait as long as the other nodes' heartbeats say.
 func TestMembersDifferentLeases(t *testing.T) {
-	short, long := NewMembers(Origin{"a", 1}, time.Second, at(0)), NewMembers(Origin{"b", 1}, 10*time.Second, at(0))
+	short, long := NewMembers(Origin{"a", 1}, time.Second, at(0)),
+		NewMembers(Origin{"b", 1}, 10*time.Second, at(0))
 	short.ReceiveHeartbeat(at(0), long.Heartbeat(at(0), false))
 	long.ReceiveHeartbeat(at(0), short.Heartbeat(at(0), false))
 	assert.Equal(t, 10*time.Second, short.Lease())
 	assert.Equal(t, []string{"a", "b"}, short.Live(at(9*time.Second)))
-	short.ReceiveHeartbeat(at(9*time.Second), &Heartbeat{Origin: Origin{"b", 1}, Gone: true, Leaving: true, Lease: 10 * time.Second})
+	short.ReceiveHeartbeat(at(9*time.Second),
+		&Heartbeat{Origin: Origin{"b", 1}, Gone: true, Leaving: true, Lease: 10 * time.Second})
 	require.Equal(t, time.Second, short.Lease(), "the lease of a node that has left still counts")
 }
 
@@ -198,7 +209,10 @@ func TestSilentOfIncarnation(t *testing.T) {
 	assert.Equal(t, time.Second, m.Silent(at(4*time.Second), second))
 	assert.False(t, m.Alive(at(4*time.Second), first))
 	// The same applies to information from another node.
-	m.ReceiveHeartbeat(at(4*time.Second), &Heartbeat{Origin: Origin{"c", 1}, Version: 1, Seen: []Seen{{Origin: Origin{"b", second.Incarnation + maxIncarnations}}}})
+	m.ReceiveHeartbeat(at(4*time.Second), &Heartbeat{
+		Origin: Origin{"c", 1}, Version: 1,
+		Seen: []Seen{{Origin: Origin{"b", second.Incarnation + maxIncarnations}}},
+	})
 	assert.Equal(t, 2*time.Second, m.Silent(at(5*time.Second), second))
 	// An incarnation between two known ones has ended after the end of the
 	// first of them.
@@ -223,7 +237,9 @@ func TestSilentOfIncarnation(t *testing.T) {
 // least half of the nodes are known to be alive.
 func TestReceiversWithSilentNodes(t *testing.T) {
 	const lease = 4 * time.Second
-	b, c, d := &Heartbeat{Origin: Origin{"b", 1}, Version: 1, Quick: true}, &Heartbeat{Origin: Origin{"c", 1}, Version: 1, Quick: true}, &Heartbeat{Origin: Origin{"d", 1}, Version: 1, Quick: true}
+	b, c, d := &Heartbeat{Origin: Origin{"b", 1}, Version: 1, Quick: true}, &Heartbeat{
+		Origin: Origin{"c", 1}, Version: 1, Quick: true,
+	}, &Heartbeat{Origin: Origin{"d", 1}, Version: 1, Quick: true}
 	for _, s := range []struct {
 		name  string
 		alive []*Heartbeat // from nodes that keep sending heartbeats
@@ -244,7 +260,8 @@ func TestReceiversWithSilentNodes(t *testing.T) {
 			for _, x := range s.alive {
 				m.ReceiveHeartbeat(at(now), x)
 			}
-			assert.Equal(t, now < s.until, slices.Contains(m.Receivers(at(now)), "b"), "%s: whether Receivers contains b after %v", s.name, now)
+			assert.Equal(t, now < s.until, slices.Contains(m.Receivers(at(now)), "b"),
+				"%s: whether Receivers contains b after %v", s.name, now)
 		}
 	}
 }
@@ -256,7 +273,8 @@ func TestReceiversWithSilentNodes(t *testing.T) {
 func TestMembersLateHeartbeats(t *testing.T) {
 	const lease = 4 * time.Second
 	m := NewMembers(Origin{"a", 1}, lease, at(0))
-	b, c := NewMembers(Origin{"b", 1}, lease, at(-time.Hour)), NewMembers(Origin{"c", 1}, lease, at(-time.Minute))
+	b, c := NewMembers(Origin{"b", 1}, lease, at(-time.Hour)),
+		NewMembers(Origin{"c", 1}, lease, at(-time.Minute))
 	m.ReceiveHeartbeat(at(0), b.Heartbeat(at(0), false))
 	m.ReceiveHeartbeat(at(0), c.Heartbeat(at(0), false))
 	var late []*Heartbeat

@@ -15,12 +15,15 @@ import (
 func TestOverdue(t *testing.T) {
 	phone := push.SessionID{Account: "juliet@example.com", ID: "phone"}
 	key := push.Key{Service: "push.example.net", Node: "n1"}
-	st := push.Stanza{ID: "m1", From: "romeo@example.net/x", To: phone.Account, Class: push.ClassImportant}
+	st := push.Stanza{
+		ID: "m1", From: "romeo@example.net/x", To: phone.Account, Class: push.ClassImportant,
+	}
 	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	s := New(&push.Policy{}, nil)
 	var out Out
 	s.Batch(1, now, &Batch{Origin: Origin{"a", 1}, Number: 1, Events: []push.Event{
-		push.SessionOpen{Session: phone}, push.PushEnable{Session: phone, Key: key}, push.HibernationStart{Session: phone},
+		push.SessionOpen{Session: phone}, push.PushEnable{Session: phone, Key: key},
+		push.HibernationStart{Session: phone},
 		push.ArchiveAdded{Account: phone.Account, Stanza: st},
 	}}, &out)
 	archived := out.Decided[3].Number
@@ -49,7 +52,11 @@ func TestOverdueRecordsOfOlderVersion(t *testing.T) {
 	s := New(&push.Policy{}, nil)
 	var out Out
 	s.Batch(1, now, &Batch{Origin: Origin{"a", 1}, Number: 1, Events: []push.Event{
-		push.SessionOpen{Session: push.SessionID{Account: ref.Account, ID: "phone"}}, push.PushEnable{Session: push.SessionID{Account: ref.Account, ID: "phone"}, Key: ref.Key},
+		push.SessionOpen{
+			Session: push.SessionID{Account: ref.Account, ID: "phone"},
+		}, push.PushEnable{
+			Session: push.SessionID{Account: ref.Account, ID: "phone"}, Key: ref.Key,
+		},
 	}}, &out)
 	_, ok := s.Begin(ref, now.Add(2*time.Second), &out)
 	assert.False(t, ok)

@@ -22,7 +22,10 @@ func overload(seed uint64, longest time.Duration) (needless, of int, failures []
 	const phones = 120
 	for i := range phones {
 		n := s.nodes[i%3]
-		p := &phone{account: userOf(i), key: push.Key{Service: "push.example.net", Node: "n1"}, node: n, run: n.run, session: "s1", moving: make(map[time.Time]bool)}
+		p := &phone{
+			account: userOf(i), key: push.Key{Service: "push.example.net", Node: "n1"}, node: n,
+			run: n.run, session: "s1", moving: make(map[time.Time]bool),
+		}
 		s.phones = append(s.phones, p)
 		n.handle(push.SessionOpen{Session: p.id(), JID: p.account + "/phone"}, nil)
 		n.handle(push.PushEnable{Session: p.id(), Key: p.key}, nil)
@@ -49,7 +52,12 @@ func overload(seed uint64, longest time.Duration) (needless, of int, failures []
 		p, n := s.phones[s.r.IntN(phones)], s.nodes[1+s.r.IntN(2)]
 		num++
 		n.do(n.run, func() {
-			n.handle(push.ArchiveAdded{Account: p.account, Stanza: push.Stanza{ID: "m" + itoa(num), From: "nurse@example.net/x", To: p.account, Class: push.ClassImportant}}, nil)
+			n.handle(push.ArchiveAdded{
+				Account: p.account, Stanza: push.Stanza{
+					ID: "m" + itoa(num), From: "nurse@example.net/x", To: p.account,
+					Class: push.ClassImportant,
+				},
+			}, nil)
 		})
 		s.after(50*time.Millisecond, send)
 	}
@@ -87,7 +95,8 @@ func TestSimulationOfOverload(t *testing.T) {
 			require.Empty(t, failures, "seed %d", seed+1)
 			needless, of = needless+n, of+all
 		}
-		t.Logf("nodes suspended for up to %v: %d of %d phones were notified although they were connected", longest, needless, of)
+		t.Logf("nodes suspended for up to %v: %d of %d phones were notified although they were connected",
+			longest, needless, of)
 		assert.LessOrEqual(t, needless, of/20, "%v", longest)
 	}
 }

@@ -57,7 +57,11 @@ func claimOf(o Origin) []byte { return AppendRecords(nil, First, o, []Record{Cla
 func owning(t *testing.T) (*Owner, *script) {
 	t.Helper()
 	w := &script{}
-	o := NewOwner(&Config{Policy: &push.Policy{}, Alive: func(Origin) bool { return true }, Silent: func(Origin) time.Duration { return 0 }, SnapshotEvery: 2, SnapshotAge: time.Hour, ReleaseTimeout: 2 * time.Minute}, nodeA, w)
+	o := NewOwner(&Config{Policy: &push.Policy{}, Alive: func(Origin) bool {
+		return true
+	}, Silent: func(Origin) time.Duration {
+		return 0
+	}, SnapshotEvery: 2, SnapshotAge: time.Hour, ReleaseTimeout: 2 * time.Minute}, nodeA, w)
 	o.Want(at(0), true)
 	o.Tailed(at(0), 0, nil, nil)
 	o.Appended(at(0), 1, nil)
@@ -70,7 +74,9 @@ func owning(t *testing.T) (*Owner, *script) {
 
 func event(t *testing.T, seq uint64) Message {
 	t.Helper()
-	data, err := (&Batch{Origin: nodeB, Number: seq, Events: []push.Event{push.Ping{Account: "juliet@example.com"}}}).AppendBinary(nil)
+	data, err := (&Batch{
+		Origin: nodeB, Number: seq, Events: []push.Event{push.Ping{Account: "juliet@example.com"}},
+	}).AppendBinary(nil)
 	require.NoError(t, err)
 	return Message{Seq: seq, Time: at(0), Data: data}
 }
@@ -251,15 +257,21 @@ func TestClaimWaitsForRelease(t *testing.T) {
 	m := NewMembers(nodeB, 4*time.Second, at(0))
 	w := &script{}
 	o := NewOwner(&Config{
-		Policy: &push.Policy{}, ReleaseTimeout: 2 * time.Minute, Alive: func(o Origin) bool { return m.Alive(at(0), o) }, Runs: func(o Origin) bool { return m.Runs(at(0), o) },
+		Policy: &push.Policy{}, ReleaseTimeout: 2 * time.Minute, Alive: func(o Origin) bool {
+			return m.Alive(at(0), o)
+		}, Runs: func(o Origin) bool { return m.Runs(at(0), o) },
 	}, nodeB, w)
-	m.ReceiveHeartbeat(at(0), &Heartbeat{Origin: Origin{nodeA.Node, nodeA.Incarnation + 3}, Version: 1}) // it was cut off three times, and has not released the partition
+	// It was cut off three times, and has not released the partition.
+	m.ReceiveHeartbeat(at(0),
+		&Heartbeat{Origin: Origin{nodeA.Node, nodeA.Incarnation + 3}, Version: 1})
 	require.False(t, m.Alive(at(0), nodeA))
 	o.Want(at(0), true)
 	o.Tailed(at(0), 1, claimOf(nodeA), nil)
 	require.Equal(t, PhaseWaiting, o.Phase())
 	assert.ErrorContains(t, o.Err, `"a"`)
-	m.ReceiveHeartbeat(at(0), &Heartbeat{Origin: Origin{nodeA.Node, nodeA.Incarnation + maxIncarnations}, Version: 1}) // its process has restarted
+	// Its process has restarted.
+	m.ReceiveHeartbeat(at(0),
+		&Heartbeat{Origin: Origin{nodeA.Node, nodeA.Incarnation + maxIncarnations}, Version: 1})
 	o.Tick(o.Next(at(0)))
 	o.Tailed(at(0), 1, claimOf(nodeA), nil)
 	assert.Equal(t, PhaseClaiming, o.Phase())
@@ -271,9 +283,13 @@ func TestClaimWaitsForRelease(t *testing.T) {
 // on their Advice, and repeats the latest Advice about the same session,
 // because the previous owner may not have passed it on.
 func TestNewOwnerShowsMissedDecisions(t *testing.T) {
-	id, key := push.SessionID{Account: "juliet@example.com", ID: "s1"}, push.Key{Service: "push.example.net", Node: "n1"}
+	id, key := push.SessionID{Account: "juliet@example.com", ID: "s1"},
+		push.Key{Service: "push.example.net", Node: "n1"}
 	msg := func(n int) push.Event {
-		st := push.Stanza{ID: string(rune('a' + n)), From: "romeo@example.net/x", To: id.Account, Class: push.ClassImportant}
+		st := push.Stanza{
+			ID: string(rune('a' + n)), From: "romeo@example.net/x", To: id.Account,
+			Class: push.ClassImportant,
+		}
 		return push.StanzaQueued{Session: id, Stanza: st}
 	}
 	batch := func(seq uint64, when time.Time, evs ...push.Event) Message {
@@ -284,7 +300,10 @@ func TestNewOwnerShowsMissedDecisions(t *testing.T) {
 	records := func(seq uint64, when time.Time, by Origin, rs ...Record) Message {
 		return Message{Seq: seq, Time: when, Records: true, Data: AppendRecords(nil, First, by, rs)}
 	}
-	start := []push.Event{push.SessionOpen{Session: id, JID: id.Account + "/phone"}, push.PushEnable{Session: id, Key: key}}
+	start := []push.Event{
+		push.SessionOpen{Session: id, JID: id.Account + "/phone"},
+		push.PushEnable{Session: id, Key: key},
+	}
 	for name, c := range map[string]struct {
 		log []Message
 		// silent is the time since the last sign of life of the previous owner,
@@ -294,28 +313,42 @@ func TestNewOwnerShowsMissedDecisions(t *testing.T) {
 		advice int
 	}{
 		"released": {[]Message{
-			records(1, at(0), nodeA, Claim{}), batch(2, at(0), start...), records(3, at(time.Second), nodeA, Release{After: 2}), batch(4, at(time.Second), push.HibernationStart{Session: id}),
+			records(1, at(0), nodeA, Claim{}), batch(2, at(0), start...),
+			records(3, at(time.Second), nodeA, Release{After: 2}),
+			batch(4, at(time.Second), push.HibernationStart{Session: id}),
 		}, time.Second, []string{"hibernation-start"}, 1},
 		"released with an unread event before the Release": {[]Message{
-			records(1, at(0), nodeA, Claim{}), batch(2, at(0), start...), batch(3, at(time.Second), push.HibernationStart{Session: id}), records(4, at(time.Second), nodeA, Release{After: 2}),
+			records(1, at(0), nodeA, Claim{}), batch(2, at(0), start...),
+			batch(3, at(time.Second), push.HibernationStart{Session: id}),
+			records(4, at(time.Second), nodeA, Release{After: 2}),
 		}, time.Second, []string{"hibernation-start"}, 1},
 		"released by an older version": {[]Message{
-			records(1, at(0), nodeA, Claim{}), batch(2, at(0), start...), records(3, at(time.Second), nodeA, Release{}), batch(4, at(time.Second), push.HibernationStart{Session: id}),
+			records(1, at(0), nodeA, Claim{}), batch(2, at(0), start...),
+			records(3, at(time.Second), nodeA, Release{}),
+			batch(4, at(time.Second), push.HibernationStart{Session: id}),
 		}, time.Second, []string{"hibernation-start"}, 1},
 		"dead": {[]Message{
-			records(1, at(0), nodeA, Claim{}), batch(2, at(0), start...), batch(3, at(4*time.Second), push.HibernationStart{Session: id}), batch(4, at(6*time.Second), msg(1)),
+			records(1, at(0), nodeA, Claim{}), batch(2, at(0), start...),
+			batch(3, at(4*time.Second), push.HibernationStart{Session: id}),
+			batch(4, at(6*time.Second), msg(1)),
 		}, 5 * time.Second, []string{"stanza-queued"}, 0},
 		"everything was shown": {[]Message{
-			records(1, at(0), nodeA, Claim{}), batch(2, at(0), start...), batch(3, at(4*time.Second), push.HibernationStart{Session: id}),
+			records(1, at(0), nodeA, Claim{}), batch(2, at(0), start...),
+			batch(3, at(4*time.Second), push.HibernationStart{Session: id}),
 		}, time.Second, nil, 0},
 		"no previous owner": {[]Message{
-			batch(2, at(0), start...), batch(3, at(4*time.Second), push.HibernationStart{Session: id}),
+			batch(2, at(0), start...),
+			batch(3, at(4*time.Second), push.HibernationStart{Session: id}),
 		}, -1, []string{"session-open", "push-enable", "hibernation-start"}, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := &script{}
 			o := NewOwner(&Config{
-				Policy: &push.Policy{}, Alive: func(o Origin) bool { return o != nodeA }, Silent: func(Origin) time.Duration { return c.silent }, SnapshotEvery: 1000, SnapshotAge: time.Hour,
+				Policy: &push.Policy{}, Alive: func(o Origin) bool {
+					return o != nodeA
+				}, Silent: func(Origin) time.Duration {
+					return c.silent
+				}, SnapshotEvery: 1000, SnapshotAge: time.Hour,
 			}, nodeB, w)
 			now := at(10 * time.Second)
 			o.Want(now, true)
@@ -350,7 +383,10 @@ func TestRecordsAreBatched(t *testing.T) {
 	o, w := owning(t)
 	w.next()
 	for i := range 5 {
-		o.Begin(at(time.Duration(4+i)), Ref{"juliet@example.com", push.Key{Service: "push.example.net", Node: string(rune('a' + i))}})
+		o.Begin(at(time.Duration(4+i)), Ref{
+			"juliet@example.com",
+			push.Key{Service: "push.example.net", Node: string(rune('a' + i))},
+		})
 	}
 	assert.Equal(t, []string{"append"}, w.next())
 	_, rs := w.records(t)

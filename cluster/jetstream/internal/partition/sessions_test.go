@@ -24,18 +24,22 @@ func TestSessionsThatNeverEnd(t *testing.T) {
 		id := push.SessionID{Account: juliet, ID: fmt.Sprint("s", i)}
 		evs := []push.Event{push.SessionOpen{Session: id, JID: fmt.Sprint(juliet, "/", i)}}
 		if i%2 == 0 {
-			evs = append(evs, push.PushEnable{Session: id, Key: push.Key{Service: "push.example.net", Node: "n1"}})
+			evs = append(evs, push.PushEnable{
+				Session: id, Key: push.Key{Service: "push.example.net", Node: "n1"},
+			})
 		}
 		for _, ev := range evs {
 			l.Events(ev, true)
 		}
-		s.Batch(uint64(i+1), now, &Batch{Origin: Origin{"a", 1}, Number: uint64(i + 1), Events: evs}, &out)
+		s.Batch(uint64(i+1), now,
+			&Batch{Origin: Origin{"a", 1}, Number: uint64(i + 1), Events: evs}, &out)
 	}
 	a := s.account(juliet, false)
 	require.NotNil(t, a)
 	assert.Len(t, a.Status(now).Sessions, most)
 	assert.Len(t, a.locations, most)
-	assert.NotNil(t, a.location(fmt.Sprint("s", 2*most-2)), "a session with a registration was forgotten")
+	assert.NotNil(t, a.location(fmt.Sprint("s", 2*most-2)),
+		"a session with a registration was forgotten")
 	assert.Equal(t, most, l.Sessions())
 	assert.Len(t, l.Of(juliet), most)
 }
@@ -62,13 +66,16 @@ func TestSessionMovesToOtherNode(t *testing.T) {
 		assert.Equal(t, node, s.account(id.Account, false).location(id.ID).Origin)
 		assert.Equal(t, hibernated, s.Inspect(id.Account).Sessions[0].Hibernated)
 	}
-	happens(nodeA, push.SessionOpen{Session: id, JID: id.Account + "/phone"}, push.PushEnable{Session: id, Key: push.Key{Service: "push.example.net"}})
+	happens(nodeA, push.SessionOpen{Session: id, JID: id.Account + "/phone"},
+		push.PushEnable{Session: id, Key: push.Key{Service: "push.example.net"}})
 	out := happens(nodeB, push.HibernationEnd{Session: id})
 	require.Equal(t, []Moved{{nodeA.Node, id}}, out.Moved)
-	happens(nodeA, push.HibernationStart{Session: id}, push.HibernationEnd{Session: id}, push.HibernationStart{Session: id})
+	happens(nodeA, push.HibernationStart{Session: id}, push.HibernationEnd{Session: id},
+		push.HibernationStart{Session: id})
 	is(nodeB, false)
 	out = happens(nodeA, push.SessionRestored{Session: id, Hibernated: true})
-	require.Equal(t, []Moved{{nodeA.Node, id}}, out.Moved, "the first node must be told again that the session has moved")
+	require.Equal(t, []Moved{{nodeA.Node, id}}, out.Moved,
+		"the first node must be told again that the session has moved")
 	is(nodeB, false)
 	l := NewLocal()
 	l.Events(push.SessionOpen{Session: id}, true)
@@ -106,7 +113,8 @@ func TestSessionMovesBack(t *testing.T) {
 	happens(nodeB, 1, push.HibernationEnd{Session: id})
 	happens(nodeB, 2, push.HibernationStart{Session: id})
 	happens(nodeA, 5, push.HibernationEnd{Session: id})
-	assert.Equal(t, nodeB, s.account(id.Account, false).location(id.ID).Origin, "the event may be older than the session's move")
+	assert.Equal(t, nodeB, s.account(id.Account, false).location(id.ID).Origin,
+		"the event may be older than the session's move")
 	out := happens(nodeA, 6, push.HibernationEnd{Session: id})
 	assert.Equal(t, nodeA, s.account(id.Account, false).location(id.ID).Origin)
 	assert.Equal(t, []Moved{{nodeB.Node, id}}, out.Moved)
@@ -117,7 +125,8 @@ func TestSessionMovesBack(t *testing.T) {
 // SessionClose. So the partition ends the session at that time and tells its
 // node, and the phone is notified.
 func TestUntil(t *testing.T) {
-	id, k := push.SessionID{Account: "juliet@example.com", ID: "s1"}, push.Key{Service: "push.example.net", Node: "n1"}
+	id, k := push.SessionID{Account: "juliet@example.com", ID: "s1"},
+		push.Key{Service: "push.example.net", Node: "n1"}
 	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	until := now.Add(10 * time.Minute)
 	// Whether the node begins another incarnation in the meantime.
@@ -128,19 +137,29 @@ func TestUntil(t *testing.T) {
 		happens := func(at time.Time, life uint64, evs ...push.Event) {
 			number++
 			out = Out{}
-			s.Batch(number, at, &Batch{Origin: Origin{"a", life}, Number: number, Events: evs}, &out)
+			s.Batch(number, at, &Batch{Origin: Origin{"a", life}, Number: number, Events: evs},
+				&out)
 		}
-		for _, ev := range []push.Event{push.SessionOpen{Session: id, JID: id.Account + "/phone"}, push.PushEnable{Session: id, Key: k}, push.HibernationStart{Session: id, Until: until}} {
+		for _, ev := range []push.Event{
+			push.SessionOpen{
+				Session: id, JID: id.Account + "/phone",
+			}, push.PushEnable{Session: id, Key: k},
+			push.HibernationStart{Session: id, Until: until},
+		} {
 			happens(now, 1, l.Events(ev, true)...)
 		}
 		if again {
 			happens(now.Add(time.Minute), 2, l.Restored()[0])
 		}
 		message := func(id string) push.Event {
-			return push.ArchiveAdded{Account: "juliet@example.com", Stanza: push.Stanza{ID: id, Class: push.ClassImportant}}
+			return push.ArchiveAdded{
+				Account: "juliet@example.com",
+				Stanza:  push.Stanza{ID: id, Class: push.ClassImportant},
+			}
 		}
 		happens(until.Add(-time.Second), 2, message("m1"))
-		assert.False(t, out.Decided[0].Decision.Verdicts[0].Notify, "the phone was notified before its session ended")
+		assert.False(t, out.Decided[0].Decision.Verdicts[0].Notify,
+			"the phone was notified before its session ended")
 		assert.True(t, s.Next().Equal(until))
 		out = Out{}
 		s.Advance(until, &out)
@@ -168,7 +187,8 @@ func TestDownAfterLongPause(t *testing.T) {
 		push.PushEnable{Session: id, Key: push.Key{Service: "push.example.net"}},
 		push.ArchiveAdded{Account: id.Account, Stanza: push.Stanza{ID: "m1", Class: push.ClassImportant}},
 	} {
-		s.Batch(uint64(i+1), now, &Batch{Origin: nodeA, Number: uint64(i + 1), Events: []push.Event{ev}}, &out)
+		s.Batch(uint64(i+1), now,
+			&Batch{Origin: nodeA, Number: uint64(i + 1), Events: []push.Event{ev}}, &out)
 	}
 	back := now.Add(2 * timing.Recent)
 	s.Advance(back, &out)
@@ -190,7 +210,8 @@ func TestWaitingAfterDisable(t *testing.T) {
 		push.ArchiveAdded{Account: id.Account, Stanza: push.Stanza{ID: "m1", To: id.Account, Class: push.ClassImportant}},
 		push.PushDisable{Session: id, Key: k},
 	} {
-		s.Batch(uint64(i+1), time.Unix(1e9, 0), &Batch{Origin: Origin{"a", 1}, Number: uint64(i + 1), Events: []push.Event{ev}}, &out)
+		s.Batch(uint64(i+1), time.Unix(1e9, 0),
+			&Batch{Origin: Origin{"a", 1}, Number: uint64(i + 1), Events: []push.Event{ev}}, &out)
 		assert.Len(t, s.Waiting(), i%2)
 	}
 }
@@ -200,12 +221,14 @@ func TestWaitingAfterDisable(t *testing.T) {
 // session must keep its registration if the node announces it to an owner that
 // does not know it, or decides alone.
 func TestNodeKnowsRegistrationOfSession(t *testing.T) {
-	id, k := push.SessionID{Account: "juliet@example.com", ID: "s1"}, push.Key{Service: "push.example.net"}
+	id, k := push.SessionID{Account: "juliet@example.com", ID: "s1"},
+		push.Key{Service: "push.example.net"}
 	l := NewLocal()
 	l.Events(push.HibernationEnd{Session: id}, true)
 	l.Events(push.PushEnable{Session: id, Key: k}, true)
 	for _, announced := range [][]push.SessionRestored{l.Restored(), l.Of(id.Account)} {
-		a := push.NewAccount(id.Account, nil, []push.Registration{{Account: id.Account, Key: k, Client: "/phone"}})
+		a := push.NewAccount(id.Account, nil,
+			[]push.Registration{{Account: id.Account, Key: k, Client: "/phone"}})
 		a.Handle(announced[0], push.Facts{}, nil)
 		assert.True(t, a.Status(time.Time{}).Sessions[0].IsBound)
 	}

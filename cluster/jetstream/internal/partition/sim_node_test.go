@@ -47,7 +47,8 @@ func (n *simNode) behind() bool {
 	if n.s.cfg.sabotage == "C10" {
 		return false
 	}
-	return n.caught.Sub(n.started) < simLease*3/2 || n.clock().Sub(n.caught) > simLease*3/4 || n.members.MayBeCutOff(n.clock())
+	return n.caught.Sub(n.started) < simLease*3/2 || n.clock().Sub(n.caught) > simLease*3/4 ||
+		n.members.MayBeCutOff(n.clock())
 }
 
 const simLease = 4 * time.Second
@@ -99,7 +100,8 @@ func (n *simNode) checkSettings(began time.Time) {
 
 // tell announces to a node whether an account has registrations. It repeats
 // this until the node has confirmed it, or must know that it is behind.
-func (w *simWorld) tell(o *simNode, account string, has bool, rev uint64, until time.Time, heard func()) {
+func (w *simWorld) tell(o *simNode, account string, has bool, rev uint64, until time.Time,
+	heard func()) {
 	s := w.n.s
 	if w.n.members.Recovering(w.n.clock()) && !s.now.After(until) {
 		w.n.in(100*time.Millisecond, func() { w.tell(o, account, has, rev, until, heard) })
@@ -148,7 +150,10 @@ func (n *simNode) in(d time.Duration, f func()) {
 }
 
 func (s *simulation) addNode(name string) *simNode {
-	n := &simNode{s: s, name: name, offset: time.Duration(s.r.IntN(20000)-10000) * time.Millisecond, drift: float64(s.r.IntN(2000)-1000) / 1e6}
+	n := &simNode{
+		s: s, name: name, offset: time.Duration(s.r.IntN(20000)-10000) * time.Millisecond,
+		drift: float64(s.r.IntN(2000)-1000) / 1e6,
+	}
 	s.nodes = append(s.nodes, n)
 	return n
 }
@@ -185,7 +190,8 @@ func (n *simNode) start() {
 	cfg := &Config{
 		// With a shorter ReleaseTimeout, the simulation would not notice that
 		// nobody releases a partition.
-		Policy: s.policy, SnapshotEvery: s.cfg.snapshotEvery, SnapshotAge: 20 * time.Second, ReleaseTimeout: time.Hour, Renew: 2 * simLease,
+		Policy: s.policy, SnapshotEvery: s.cfg.snapshotEvery, SnapshotAge: 20 * time.Second,
+		ReleaseTimeout: time.Hour, Renew: 2 * simLease,
 		Alive: func(o Origin) bool { return n.members.Alive(n.clock(), o) },
 		Runs:  func(o Origin) bool { return n.members.Runs(n.clock(), o) },
 		Silent: func(o Origin) time.Duration {
@@ -241,7 +247,9 @@ func (n *simNode) ask() {
 					n.in(s.delay(), func() { n.members.Pinged(at, n.clock(), name, false) })
 					return
 				}
-				o.do(o.run, func() { n.in(s.delay(), func() { n.members.Pinged(at, n.clock(), name, true) }) })
+				o.do(o.run, func() {
+					n.in(s.delay(), func() { n.members.Pinged(at, n.clock(), name, true) })
+				})
 			})
 		}
 	}
@@ -252,7 +260,8 @@ func (n *simNode) say() {
 	b := n.members.Heartbeat(n.clock(), n.leaving)
 	b.Joining = !n.part
 	for _, o := range n.s.nodes {
-		if o != n && o.up && !n.cut && !o.cut && !n.s.apart(n, o) && !(n.s.cfg.faults && n.s.r.IntN(50) == 0) {
+		if o != n && o.up && !n.cut && !o.cut && !n.s.apart(n, o) &&
+			!(n.s.cfg.faults && n.s.r.IntN(50) == 0) {
 			o.in(n.s.delay(), func() {
 				if o.members.ReceiveHeartbeat(o.clock(), b) {
 					o.stale = true
@@ -305,7 +314,9 @@ func (n *simNode) renew(tries int) {
 			first[p] = append(first[p], ev)
 		}
 		for p, q := range n.queues {
-			q.BeginIncarnation(n.members.Me(), eventTag{push.SessionRestored{Session: push.SessionID{ID: "some"}}, nil, n.s.now}, first[p])
+			q.BeginIncarnation(n.members.Me(), eventTag{
+				push.SessionRestored{Session: push.SessionID{ID: "some"}}, nil, n.s.now,
+			}, first[p])
 		}
 	}
 	n.hold = false
@@ -420,7 +431,9 @@ func (n *simNode) send(p int, data []byte, until time.Time) {
 // request simulates a request to the log. The request or its reply may be lost.
 func (n *simNode) request(do func() bool, answer func(bool)) {
 	s := n.s
-	lost := func() bool { return n.cut || s.now.Before(s.outage) || s.cfg.faults && s.busy && s.r.IntN(300) == 0 }
+	lost := func() bool {
+		return n.cut || s.now.Before(s.outage) || s.cfg.faults && s.busy && s.r.IntN(300) == 0
+	}
 	run := n.run
 	if lost() {
 		return

@@ -146,7 +146,8 @@ func (s *simulation) note(format string, args ...any) {
 }
 
 func (s *simulation) fail(format string, args ...any) {
-	s.failures = append(s.failures, fmt.Sprintf("%v: ", s.now.Sub(simStart))+fmt.Sprintf(format, args...))
+	s.failures = append(s.failures,
+		fmt.Sprintf("%v: ", s.now.Sub(simStart))+fmt.Sprintf(format, args...))
 }
 
 var simStart = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
@@ -215,16 +216,27 @@ func (p *phone) gone() bool { return p.node == nil || !p.node.up || p.node.run !
 
 func newSimulation(cfg simConfig) *simulation {
 	s := &simulation{
-		cfg: cfg, r: rand.New(rand.NewPCG(cfg.seed, 1)), now: simStart, service: make(map[Ref]map[string]time.Time), stanzas: make(map[uint64]string), shown: make(map[uint64]bool), disabled: make(map[Ref]time.Time), settled: make(map[Ref]map[string]bool),
-		accepted: make(map[string]bool), known: make(map[string]bool), knownBy: make(map[string]uint64), knownRev: make(map[string]uint64), sure: make(map[string]bool), missed: make(map[Ref]map[string]bool), enabling: make(map[string]func()), busy: true,
+		cfg: cfg, r: rand.New(rand.NewPCG(cfg.seed, 1)), now: simStart,
+		service: make(map[Ref]map[string]time.Time), stanzas: make(map[uint64]string),
+		shown: make(map[uint64]bool), disabled: make(map[Ref]time.Time),
+		settled:  make(map[Ref]map[string]bool),
+		accepted: make(map[string]bool), known: make(map[string]bool),
+		knownBy: make(map[string]uint64), knownRev: make(map[string]uint64),
+		sure: make(map[string]bool), missed: make(map[Ref]map[string]bool),
+		enabling: make(map[string]func()), busy: true,
 	}
-	s.log, s.forgot, s.snaps, s.claims = make([][]Message, cfg.parts), make([]forgotten, cfg.parts), make([]simSnapshot, cfg.parts), make([][]uint64, cfg.parts)
+	s.log, s.forgot, s.snaps, s.claims = make([][]Message, cfg.parts), make([]forgotten, cfg.parts),
+		make([]simSnapshot, cfg.parts), make([][]uint64, cfg.parts)
 	s.owner = make([]Origin, cfg.parts)
 	s.policy = &push.Policy{Causes: 1 << 20, WakeForAll: true}
 	for a := range cfg.accounts {
 		for d := range 1 + s.r.IntN(2) {
 			account := fmt.Sprintf("u%d@example.com", a)
-			s.phones = append(s.phones, &phone{account: account, key: push.Key{Service: "push.example.net", Node: fmt.Sprintf("u%d-%d", a, d)}, moving: make(map[time.Time]bool)})
+			s.phones = append(s.phones, &phone{
+				account: account, key: push.Key{
+					Service: "push.example.net", Node: fmt.Sprintf("u%d-%d", a, d),
+				}, moving: make(map[time.Time]bool),
+			})
 		}
 	}
 	for i := range cfg.nodes {
@@ -272,7 +284,8 @@ func (s *simulation) happen() {
 	case r < 12 && p.asleep:
 	case r < 12 && p.node == nil:
 		p.sessions++
-		p.node, p.run, p.session, p.hibernated = n, n.run, fmt.Sprint(p.key.Node, "-s", p.sessions), false
+		p.node, p.run, p.session, p.hibernated = n, n.run,
+			fmt.Sprint(p.key.Node, "-s", p.sessions), false
 		p.orphan = false
 		clear(p.moving)
 		delete(s.missed, p.ref()) // the client reads the archive
@@ -319,7 +332,9 @@ func (s *simulation) happen() {
 		n.handle(push.PushDisable{Session: push.SessionID{Account: p.account}, Key: p.key}, nil)
 	default:
 		id := fmt.Sprint("m", s.Stats.Events)
-		st := push.Stanza{ID: id, From: "nurse@example.net/x", To: p.account, Class: push.Class(s.r.IntN(3))}
+		st := push.Stanza{
+			ID: id, From: "nurse@example.net/x", To: p.account, Class: push.Class(s.r.IntN(3)),
+		}
 		sure := s.sure[p.account]
 		if n.behind() {
 			s.Stats.Behind++
@@ -345,10 +360,12 @@ func (s *simulation) happen() {
 			}
 		}) && sure {
 			s.Stats.Misses++
-			s.note("miss: %s does not know the registration of %s; running for %v, registrations read %v ago, announced as revision %d", n.name, p.account, n.clock().Sub(n.started), n.clock().Sub(n.caught), s.knownRev[p.account])
+			s.note("miss: %s does not know the registration of %s; running for %v, registrations read %v ago, announced as revision %d", n.name,
+				p.account, n.clock().Sub(n.started), n.clock().Sub(n.caught), s.knownRev[p.account])
 		}
 		for _, q := range s.phones {
-			if q.account == p.account && q.hibernated && !q.gone() && !q.node.paused && !q.node.cut {
+			if q.account == p.account && q.hibernated && !q.gone() && !q.node.paused &&
+				!q.node.cut {
 				q.node.handle(push.StanzaQueued{Session: q.id(), Stanza: st}, nil)
 			}
 		}
@@ -419,7 +436,8 @@ func (s *simulation) trouble() {
 		return
 	}
 	defer func() {
-		s.note("trouble: %s up=%v paused=%v cut=%v outage=%v", n.name, n.up, n.paused, n.cut, s.outage.Sub(s.now))
+		s.note("trouble: %s up=%v paused=%v cut=%v outage=%v", n.name, n.up, n.paused, n.cut,
+			s.outage.Sub(s.now))
 	}()
 	kinds := 12
 	if s.cfg.restarts {
@@ -554,7 +572,8 @@ func simulate(cfg simConfig) (simStats, []string) {
 		s.after(end.Sub(s.now), s.happen)
 	}
 	if cfg.faults {
-		for at := s.now; at.Before(end); at = at.Add(time.Duration(2000+s.r.IntN(12000)) * time.Millisecond) {
+		for at := s.now; at.Before(end); at = at.Add(time.Duration(2000+
+			s.r.IntN(12000)) * time.Millisecond) {
 			s.after(at.Sub(s.now), s.trouble)
 		}
 	}
@@ -563,7 +582,8 @@ func simulate(cfg simConfig) (simStats, []string) {
 		s.after(80*time.Second, func() { s.parted = [2]*simNode{} })
 	}
 	if cfg.joins {
-		for at := s.now.Add(5 * time.Second); at.Before(end); at = at.Add(time.Duration(5000+s.r.IntN(15000)) * time.Millisecond) {
+		for at := s.now.Add(5 * time.Second); at.Before(end); at = at.Add(time.Duration(5000+
+			s.r.IntN(15000)) * time.Millisecond) {
 			s.after(at.Sub(s.now), s.come)
 		}
 	}
@@ -626,8 +646,10 @@ func (s *simulation) verify() {
 		ref.Advance(later, &rest)
 		for _, name := range ref.Registered() {
 			owners[name] = append(owners[name], p)
-			if got, want := owner.state.Inspect(name), ref.Inspect(name); fmt.Sprintf("%+v", got) != fmt.Sprintf("%+v", want) {
-				s.fail("C1: the owner's state of %s differs from the log:\n%+v\n%+v", name, got, want)
+			if got, want := owner.state.Inspect(name),
+				ref.Inspect(name); fmt.Sprintf("%+v", got) != fmt.Sprintf("%+v", want) {
+				s.fail("C1: the owner's state of %s differs from the log:\n%+v\n%+v", name,
+					got, want)
 			}
 			for _, r := range ref.Inspect(name).Registrations {
 				if r.Waiting > 0 || r.InFlight {
@@ -665,7 +687,8 @@ func (s *simulation) verify() {
 				for _, id := range v.Stanzas {
 					r := Ref{d.Decision.Account, v.Key}
 					if v.Notify && s.service[r][id].IsZero() && !dropped[r][d.Number] {
-						s.fail("C2: %s was never published for %v, although event %d requires it", id, r, d.Number)
+						s.fail("C2: %s was never published for %v, although event %d requires it",
+							id, r, d.Number)
 					}
 				}
 			}
@@ -687,15 +710,19 @@ func (s *simulation) verify() {
 	for _, ref := range sortedRefs(keysOf(s.missed)) {
 		for _, id := range slices.Sorted(maps.Keys(s.missed[ref])) {
 			if s.service[ref][id].IsZero() {
-				s.fail("C4: %v was not notified of %s, although the node of its session had ended", ref, id)
+				s.fail("C4: %v was not notified of %s, although the node of its session had ended",
+					ref, id)
 			}
 		}
 	}
 	if s.Stats.Twice > s.Stats.Resent {
-		s.fail("C3: %d publishes repeated a stanza, but only %d were in flight when their owner ended", s.Stats.Twice, s.Stats.Resent)
+		s.fail(
+			"C3: %d publishes repeated a stanza, but only %d were in flight when their owner ended",
+			s.Stats.Twice, s.Stats.Resent)
 	}
 	if s.Stats.Misses > 0 {
-		s.fail("C10: %d events of accounts with registrations were not written to the log", s.Stats.Misses)
+		s.fail("C10: %d events of accounts with registrations were not written to the log",
+			s.Stats.Misses)
 	}
 }
 
@@ -710,7 +737,8 @@ func keysOf[V any](m map[Ref]V) map[Ref]bool {
 func (s *simulation) phases(p int) string {
 	var b strings.Builder
 	for _, n := range s.nodes {
-		fmt.Fprintf(&b, "%s up=%v %v want=%v err=%v; ", n.name, n.up, n.owners[p].Phase(), n.owners[p].wanted, n.owners[p].Err)
+		fmt.Fprintf(&b, "%s up=%v %v want=%v err=%v; ", n.name, n.up, n.owners[p].Phase(),
+			n.owners[p].wanted, n.owners[p].Err)
 	}
 	return b.String()
 }
@@ -744,7 +772,9 @@ func fold(st *State, log []Message, out *Out) {
 			list = append(list, entry{after, i + 1, func() { st.Record(m.Seq, by, r, out) }})
 		}
 	}
-	slices.SortStableFunc(list, func(a, b entry) int { return cmp.Or(cmp.Compare(a.after, b.after), cmp.Compare(a.order, b.order)) })
+	slices.SortStableFunc(list, func(a, b entry) int {
+		return cmp.Or(cmp.Compare(a.after, b.after), cmp.Compare(a.order, b.order))
+	})
 	for _, e := range list {
 		e.do()
 	}

@@ -35,7 +35,9 @@ func (s *simulation) append(p int, records bool, data []byte) uint64 {
 			switch ev := ev.(type) {
 			case push.ArchiveAdded:
 				s.stanzas[s.seq*MaxEvents+uint64(i)] = ev.Stanza.ID
-			case push.PushDisable: // if it is enabled again, it is a new registration, which was not notified yet
+			case push.PushDisable:
+				// If it is enabled again, it is a new registration, which was
+				// not notified yet.
 				s.disabled[Ref{ev.Session.Account, ev.Key}] = s.now
 			case push.AckDelayed:
 				s.stanzas[s.seq*MaxEvents+uint64(i)] = ev.Stanzas[0].ID
@@ -235,17 +237,21 @@ func (w *simWorld) pump() {
 			return
 		}
 		list := s.log[w.p]
-		i, _ := slices.BinarySearchFunc(list, w.next, func(m Message, seq uint64) int { return cmp.Compare(m.Seq, seq) })
+		i, _ := slices.BinarySearchFunc(list, w.next, func(m Message, seq uint64) int {
+			return cmp.Compare(m.Seq, seq)
+		})
 		for ; i < len(list) && w.reading && w.reads == reads; i++ {
 			if list[i].Seq <= s.wiped {
 				continue
 			}
-			if f := s.forgot[w.p]; list[i].Records && list[i].Seq < f.records || !list[i].Records && list[i].Seq < f.batches {
+			if f := s.forgot[w.p]; list[i].Records && list[i].Seq < f.records ||
+				!list[i].Records && list[i].Seq < f.batches {
 				continue // if another node needs this message, the final comparison fails
 			}
 			m := list[i]
 			w.next = m.Seq + 1
-			if p := w.o.Phase(); m.Records && m.Seq > w.o.epoch && (p == PhaseOwning || p == PhaseDraining || p == PhaseReleasing) {
+			if p := w.o.Phase(); m.Records && m.Seq > w.o.epoch &&
+				(p == PhaseOwning || p == PhaseDraining || p == PhaseReleasing) {
 				// The log announces events, but not records, so ask for these
 				// periodically.
 				w.n.in(time.Duration(s.r.IntN(500))*time.Millisecond, func() {
@@ -286,7 +292,8 @@ func (w *simWorld) Publish(ref Ref, n push.Notification) {
 		for _, num := range n.Events {
 			id := s.stanzas[num]
 			s.note("%v is notified of %s, event %d", ref, id, num)
-			if before, ok := told[id]; ok && s.disabled[ref].Before(before.Add(-under)) && back.Before(before.Add(-under)) {
+			if before, ok := told[id]; ok && s.disabled[ref].Before(before.Add(-under)) &&
+				back.Before(before.Add(-under)) {
 				twice = true
 				if s.settled[ref][id] {
 					s.fail("C3: %v was notified of %s again, although the first publish was answered without faults", ref, id)
@@ -305,7 +312,9 @@ func (w *simWorld) Publish(ref Ref, n push.Notification) {
 					w.o.Replied(w.n.clock(), ref, push.Reply{})
 					at := s.now
 					w.n.in(peace, func() {
-						if s.now.Sub(at) == peace && !w.n.cut && w.n.troubled.Before(at.Add(-peace)) && s.troubled.Before(at.Add(-peace)) && w.o.epoch == epoch {
+						if s.now.Sub(at) == peace && !w.n.cut &&
+							w.n.troubled.Before(at.Add(-peace)) &&
+							s.troubled.Before(at.Add(-peace)) && w.o.epoch == epoch {
 							for _, num := range n.Events {
 								s.settle(ref, s.stanzas[num])
 							}
@@ -372,7 +381,8 @@ func (w *simWorld) Show(out *Out, replayed bool) {
 			continue // a later owner has written a record
 		}
 		s.rev++
-		s.note("%s announces %s: %v registrations, revision %d", w.n.name, a, len(w.o.state.Registrations(a)), s.rev)
+		s.note("%s announces %s: %v registrations, revision %d", w.n.name, a,
+			len(w.o.state.Registrations(a)), s.rev)
 		has, rev := len(w.o.state.Registrations(a)) > 0, s.rev
 		s.known[a], s.knownBy[a], s.knownRev[a] = has, w.o.epoch, rev
 		w.n.local.Register(a, has, rev)

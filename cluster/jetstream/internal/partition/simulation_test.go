@@ -51,7 +51,8 @@ func runSeeds(t *testing.T, cfg simConfig, seeds int) simStats {
 				t.Log(f)
 			}
 			t.Logf("%+v", st)
-			t.Fatalf("seed %d fails; run it alone with: go test -run '%s$' ./internal/partition -seed %d", seed, t.Name(), seed)
+			t.Fatalf("seed %d fails; run it alone with: go test -run '%s$' ./internal/partition -seed %d",
+				seed, t.Name(), seed)
 		}
 	}
 	t.Logf("%d seeds in %v: %+v", seeds, time.Since(start).Round(time.Millisecond), sum)
@@ -82,7 +83,10 @@ func (s *simStats) add(o simStats) {
 // TestSimulationWithoutFaults simulates only delays, joins and leaves. Nothing
 // may be lost or published twice.
 func TestSimulationWithoutFaults(t *testing.T) {
-	st := runSeeds(t, simConfig{nodes: 3, parts: 4, accounts: 12, events: orDefault(*simEvents, 3000, 3000), joins: true, snapshotEvery: 300}, seeds(10, 70))
+	st := runSeeds(t, simConfig{
+		nodes: 3, parts: 4, accounts: 12, events: orDefault(*simEvents, 3000, 3000), joins: true,
+		snapshotEvery: 300,
+	}, seeds(10, 70))
 	require.Zero(t, st.Twice)
 	require.Zero(t, st.Refused)
 	require.NotZero(t, st.Moves)
@@ -97,13 +101,17 @@ func TestSimulationOfOneLink(t *testing.T) {
 	st, failures := simulate(cfg)
 	require.Empty(t, failures)
 	require.Zero(t, st.Twice)
-	require.Equal(t, cfg.parts, st.Takeovers, "number of takeovers; each partition must be taken over once")
+	require.Equal(t, cfg.parts, st.Takeovers,
+		"number of takeovers; each partition must be taken over once")
 }
 
 // TestSimulation simulates crashes, pauses longer than the lease, cut networks,
 // lost messages and inaccurate clocks.
 func TestSimulation(t *testing.T) {
-	st := runSeeds(t, simConfig{nodes: 3, parts: 4, accounts: 12, events: orDefault(*simEvents, 5000, 5000), faults: true, joins: true, snapshotEvery: 300}, seeds(20, 160))
+	st := runSeeds(t, simConfig{
+		nodes: 3, parts: 4, accounts: 12, events: orDefault(*simEvents, 5000, 5000), faults: true,
+		joins: true, snapshotEvery: 300,
+	}, seeds(20, 160))
 	if *simSeed == 0 && !testing.Short() { // a few seeds do not cover everything
 		require.NotZero(t, st.Crashes*st.Pauses*st.Cuts*st.Behind*st.Parted*st.Restarts)
 	}
@@ -116,7 +124,10 @@ func TestSimulationOfRestarts(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes seconds")
 	}
-	cfg := simConfig{nodes: 3, parts: 4, accounts: 12, events: orDefault(*simEvents, 5000, 5000), faults: true, restarts: true, snapshotEvery: 300}
+	cfg := simConfig{
+		nodes: 3, parts: 4, accounts: 12, events: orDefault(*simEvents, 5000, 5000), faults: true,
+		restarts: true, snapshotEvery: 300,
+	}
 	st := runSeeds(t, cfg, seeds(10, 160))
 	require.NotZero(t, st.Crashes*st.Restarts)
 	// With these seeds, a new owner begins with a snapshot that was saved after
@@ -144,7 +155,10 @@ func TestSimulationFinds(t *testing.T) {
 		"C2":  "a node whose clock was set back begins an incarnation with a lower number",
 	} {
 		t.Run(property, func(t *testing.T) {
-			cfg := simConfig{nodes: 3, parts: 4, accounts: 12, events: 5000, faults: true, snapshotEvery: -1, sabotage: property}
+			cfg := simConfig{
+				nodes: 3, parts: 4, accounts: 12, events: 5000, faults: true, snapshotEvery: -1,
+				sabotage: property,
+			}
 			cfg.restarts = property == "C4"
 			for cfg.seed = 1; cfg.seed <= 40; cfg.seed++ {
 				_, failures := simulate(cfg)
@@ -155,7 +169,8 @@ func TestSimulationFinds(t *testing.T) {
 				if i := slices.IndexFunc(failures, func(f string) bool {
 					return strings.Contains(f, says+":")
 				}); i >= 0 {
-					t.Logf("%s: seed %d: %s", what, cfg.seed, failures[i][:min(len(failures[i]), 250)])
+					t.Logf("%s: seed %d: %s", what, cfg.seed,
+						failures[i][:min(len(failures[i]), 250)])
 					return
 				}
 			}

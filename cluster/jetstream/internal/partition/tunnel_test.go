@@ -16,12 +16,15 @@ import (
 // that are connected to other nodes.
 func TestNodeOfUnreachablePhoneDies(t *testing.T) {
 	const account = "juliet@example.com"
-	phone, tablet := push.Key{Service: "push.example.net", Node: "phone"}, push.Key{Service: "push.example.net", Node: "tablet"}
+	phone, tablet := push.Key{Service: "push.example.net", Node: "phone"},
+		push.Key{Service: "push.example.net", Node: "tablet"}
 	dead := false
 	w := &script{}
 	o := NewOwner(&Config{
 		Policy: &push.Policy{}, SnapshotEvery: 1000, SnapshotAge: time.Hour,
-		Alive: func(o Origin) bool { return o != nodeB || !dead }, Silent: func(Origin) time.Duration { return 4 * time.Second },
+		Alive: func(o Origin) bool {
+			return o != nodeB || !dead
+		}, Silent: func(Origin) time.Duration { return 4 * time.Second },
 	}, nodeA, w)
 	o.Want(at(0), true)
 	o.Tailed(at(0), 0, nil, nil)
@@ -37,13 +40,21 @@ func TestNodeOfUnreachablePhoneDies(t *testing.T) {
 	}
 	connect := func(by Origin, k push.Key) push.SessionID {
 		id := push.SessionID{Account: account, ID: k.Node}
-		happens(at(time.Second), by, push.SessionOpen{Session: id, JID: account + "/" + k.Node}, push.PushEnable{Session: id, Key: k})
+		happens(at(time.Second), by, push.SessionOpen{Session: id, JID: account + "/" + k.Node},
+			push.PushEnable{Session: id, Key: k})
 		return id
 	}
 	connect(nodeB, phone)
 	other := connect(nodeA, tablet)
-	for i, at := range []time.Time{at(20 * time.Second), at(50 * time.Second), at(58 * time.Second)} {
-		happens(at, nodeA, push.ArchiveAdded{Account: account, Stanza: push.Stanza{ID: string(rune('1' + i)), From: "romeo@example.net/x", To: account, Class: push.ClassImportant}})
+	for i, at := range []time.Time{
+		at(20 * time.Second), at(50 * time.Second), at(58 * time.Second),
+	} {
+		happens(at, nodeA, push.ArchiveAdded{
+			Account: account, Stanza: push.Stanza{
+				ID: string(rune('1' + i)), From: "romeo@example.net/x", To: account,
+				Class: push.ClassImportant,
+			},
+		})
 	}
 	happens(at(59*time.Second), nodeA, push.SessionClose{Session: other})
 	dead, w.shown = true, nil

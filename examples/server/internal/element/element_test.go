@@ -16,7 +16,8 @@ func TestNamespaces(t *testing.T) {
 	const inner = `<message to="a@b" xml:lang="en"><body>1 &lt; 2 &amp; "3"</body><forwarded xmlns="urn:xmpp:forward:0"><message xmlns="jabber:client"><x:y xmlns:x="urn:x" xmlns:z="urn:z" x:a="1" z:a="2" b="3"/></message></forwarded></message>`
 	const want = `<message to='a@b' xml:lang='en'><body>1 &lt; 2 &amp; &quot;3&quot;</body><forwarded xmlns='urn:xmpp:forward:0'><message xmlns='jabber:client'><y xmlns='urn:x' xmlns:a0='urn:x' a0:a='1' xmlns:a1='urn:z' a1:a='2' b='3'/></message></forwarded></message>`
 	for _, ns := range []string{NSClient, NSComponent} {
-		r := NewReader(strings.NewReader(`<?xml version="1.0"?><stream:stream xmlns="` + ns + `" xmlns:stream="` + NSStream + `" to="c">` + inner + ` </stream:stream>`))
+		r := NewReader(strings.NewReader(`<?xml version="1.0"?><stream:stream xmlns="` + ns +
+			`" xmlns:stream="` + NSStream + `" to="c">` + inner + ` </stream:stream>`))
 		head, err := r.Header()
 		if err != nil || head.Get("to") != "c" {
 			t.Fatal(head, err)
@@ -28,7 +29,8 @@ func TestNamespaces(t *testing.T) {
 		if got := e.String(); got != want {
 			t.Errorf("%s: got\n%s, want\n%s", ns, got, want)
 		}
-		if got := string(e.AppendAlone(nil)); got != strings.Replace(want, "<message", "<message xmlns='jabber:client'", 1) {
+		if got := string(e.AppendAlone(nil)); got != strings.Replace(want, "<message",
+			"<message xmlns='jabber:client'", 1) {
 			t.Errorf("AppendAlone: got %s", got)
 		}
 		if _, err := r.Next(); !errors.Is(err, ErrClosed) {
@@ -82,12 +84,15 @@ func allocated() int {
 // TestAfterLargeElement checks that the declarations in the stream's header
 // still apply after a large element, and that the stream can end.
 func TestAfterLargeElement(t *testing.T) {
-	r := NewReader(strings.NewReader(`<?xml version="1.0"?><stream:stream xmlns="` + NSComponent + `" xmlns:stream="` + NSStream + `" xmlns:x="urn:x"><a>` +
+	r := NewReader(strings.NewReader(`<?xml version="1.0"?><stream:stream xmlns="` + NSComponent +
+		`" xmlns:stream="` + NSStream + `" xmlns:x="urn:x"><a>` +
 		strings.Repeat("b", 2*maxIdleBuffer) + `</a> <x:c/><stream:error/></stream:stream>`))
 	if _, err := r.Header(); err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []xml.Name{{Local: "a"}, {Space: "urn:x", Local: "c"}, {Space: NSStream, Local: "error"}} {
+	for _, want := range []xml.Name{
+		{Local: "a"}, {Space: "urn:x", Local: "c"}, {Space: NSStream, Local: "error"},
+	} {
 		if e, err := r.Next(); err != nil || e.Name != want {
 			t.Fatalf("got %v, %v, want %v", e, err, want)
 		}
@@ -114,7 +119,8 @@ func TestHeader(t *testing.T) {
 		"<stream:stream xmlns='jabber:client'>":                            ErrXML,
 		"<?xml version='1.0'?>":                                            io.EOF,
 	} {
-		if e, err := NewReader(&slowly{[]byte(in)}).Header(); !errors.Is(err, want) || err == nil && e.Get("to") != "c" {
+		if e, err := NewReader(&slowly{[]byte(in)}).Header(); !errors.Is(err, want) ||
+			err == nil && e.Get("to") != "c" {
 			t.Errorf("Header of %q: got %v, %v", in, e, err)
 		}
 	}
@@ -153,7 +159,8 @@ func TestKept(t *testing.T) {
 	for i := range maxAttr {
 		attrs += fmt.Sprintf(" a%d='>'", i)
 	}
-	in := strings.Repeat("<a>", maxDepth-1) + "<b" + attrs + ">" + strings.Repeat(">", 200_000) + "</b>" + strings.Repeat("</a>", maxDepth-1)
+	in := strings.Repeat("<a>", maxDepth-1) + "<b" + attrs + ">" + strings.Repeat(">", 200_000) +
+		"</b>" + strings.Repeat("</a>", maxDepth-1)
 	e, err := NewReader(strings.NewReader(in)).Next()
 	if err != nil {
 		t.Fatal(err)
@@ -187,7 +194,8 @@ func TestParseOldNames(t *testing.T) {
 func TestSize(t *testing.T) {
 	special := strings.Repeat("<>&'\"\r", 1000)
 	for what, e := range map[string]*Element{
-		"text": New("", "a").Add(special), "attribute": New("", "a", "b", special), "namespace": New(special, "a"), "prefix": New("", "a"),
+		"text": New("", "a").Add(special), "attribute": New("", "a", "b", special),
+		"namespace": New(special, "a"), "prefix": New("", "a"),
 	} {
 		if what == "prefix" {
 			e.Attr = []xml.Attr{{Name: xml.Name{Space: special, Local: "b"}}}
@@ -243,7 +251,8 @@ func TestIdleMemory(t *testing.T) {
 	readers := make([]*Reader, many)
 	for i := range readers {
 		readers[i] = NewReader(io.MultiReader( // the MultiReader releases readers at their end
-			strings.NewReader("<a xmlns:b='" + strings.Repeat("c", large) + "'>" + strings.Repeat("d", large) + "</a>")))
+			strings.NewReader("<a xmlns:b='" + strings.Repeat("c", large) + "'>" +
+				strings.Repeat("d", large) + "</a>")))
 		if _, err := readers[i].Next(); err != nil {
 			t.Fatal(err)
 		}
@@ -282,7 +291,9 @@ func FuzzReader(f *testing.F) {
 	for _, s := range []string{
 		"<message to='a'><body>x</body></message>", "<a xmlns='urn:a'><b xmlns=''/><c xmlns='jabber:client' d:e='&#xD;&#x9;' xmlns:d='urn:d'/></a>",
 		"<a xml:lang='en'/>", "<a>]]&gt;</a>", "<x:a xmlns:x='urn:x'/>", "<a",
-		" <a b = '>'\tc=\"'/\"\r\n>\r\n&#x1F319;&amp;<![CDATA[<&>]]]>]]></a >", "<é ü='&#13;\r'>\xff</é>", "<a b='\r\n\t&#10;'>\t</a>", "<a>&#0;</a>", "<a>]]></a>", "<a/ >", "<a b='<'/>", "<a><b></a></b>", `<a xmlnsx='\'/>`,
+		" <a b = '>'\tc=\"'/\"\r\n>\r\n&#x1F319;&amp;<![CDATA[<&>]]]>]]></a >",
+		"<é ü='&#13;\r'>\xff</é>", "<a b='\r\n\t&#10;'>\t</a>", "<a>&#0;</a>", "<a>]]></a>",
+		"<a/ >", "<a b='<'/>", "<a><b></a></b>", `<a xmlnsx='\'/>`,
 	} {
 		f.Add([]byte(s))
 	}

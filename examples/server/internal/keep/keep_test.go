@@ -23,7 +23,9 @@ func open(t *testing.T, dir string) *Keep {
 
 func count(t *testing.T, k *Keep, where string) (n int) {
 	t.Helper()
-	if err := k.Read(func(scan func(...any) error) error { return scan(&n) }, "SELECT count(*) FROM pair WHERE "+where); err != nil {
+	if err := k.Read(func(scan func(...any) error) error {
+		return scan(&n)
+	}, "SELECT count(*) FROM pair WHERE "+where); err != nil {
 		t.Fatal(err)
 	}
 	return n
@@ -36,14 +38,16 @@ func TestOpenInUse(t *testing.T) {
 	dir := t.TempDir()
 	k := open(t, dir)
 	synctest.Test(t, func(t *testing.T) { // Open waits for a while
-		if _, err := Open(dir, "test.db", schema, slog.New(slog.DiscardHandler)); !errors.Is(err, ErrInUse) {
+		if _, err := Open(dir, "test.db", schema, slog.New(slog.DiscardHandler)); !errors.Is(err,
+			ErrInUse) {
 			t.Errorf("second Open: got %v, want ErrInUse", err)
 		}
 	})
 	if err := k.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Open(dir, "test.db", append(slices.Clone(schema), "no SQL"), slog.New(slog.DiscardHandler)); err == nil {
+	if _, err := Open(dir, "test.db", append(slices.Clone(schema), "no SQL"),
+		slog.New(slog.DiscardHandler)); err == nil {
 		t.Error("opened with a bad schema")
 	}
 	if err := open(t, dir).Close(); err != nil {
@@ -225,7 +229,8 @@ func TestMigration(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if _, err := Open(dir, "test.db", schema, slog.New(slog.DiscardHandler)); !errors.Is(err, ErrNewer) {
+	if _, err := Open(dir, "test.db", schema, slog.New(slog.DiscardHandler)); !errors.Is(err,
+		ErrNewer) {
 		t.Errorf("Open with an older schema: got %v, want ErrNewer", err)
 	}
 }

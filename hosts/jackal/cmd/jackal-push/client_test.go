@@ -140,7 +140,9 @@ func (ts *testServer) login(account string, old *client) *client {
 	ctx, cancel := context.WithTimeout(ts.t.Context(), patience)
 	defer cancel()
 	conn := ts.dial(ts.clients)
-	c := &client{stream: stream{t: ts.t, conn: conn, in: make(chan element, 1024)}, account: account}
+	c := &client{
+		stream: stream{t: ts.t, conn: conn, in: make(chan element, 1024)}, account: account,
+	}
 	last := xmpp.BindResource()
 	if old != nil {
 		c.h.Store(old.h.Load())
@@ -149,13 +151,14 @@ func (ts *testServer) login(account string, old *client) *client {
 	}
 	addr := jid.MustParse(account)
 	var err error
-	c.s, err = xmpp.NewSession(ctx, addr.Domain(), addr, conn, 0, xmpp.NewNegotiator(func(*xmpp.Session, *xmpp.StreamConfig) xmpp.StreamConfig {
-		return xmpp.StreamConfig{Features: []xmpp.StreamFeature{
-			xmpp.StartTLS(&tls.Config{RootCAs: roots, ServerName: "localhost"}),
-			xmpp.SASL("", "secret", sasl.ScramSha256),
-			last,
-		}}
-	}))
+	c.s, err = xmpp.NewSession(ctx, addr.Domain(), addr, conn, 0,
+		xmpp.NewNegotiator(func(*xmpp.Session, *xmpp.StreamConfig) xmpp.StreamConfig {
+			return xmpp.StreamConfig{Features: []xmpp.StreamFeature{
+				xmpp.StartTLS(&tls.Config{RootCAs: roots, ServerName: "localhost"}),
+				xmpp.SASL("", "secret", sasl.ScramSha256),
+				last,
+			}}
+		}))
 	require.NoError(ts.t, err)
 	if old != nil {
 		c.managed.Store(true)
@@ -193,8 +196,10 @@ func resumption(old *client) xmpp.StreamFeature {
 		Parse: func(_ context.Context, d *xml.Decoder, _ *xml.StartElement) (bool, any, error) {
 			return false, nil, d.Skip()
 		},
-		Negotiate: func(_ context.Context, s *xmpp.Session, _ any) (xmpp.SessionState, io.ReadWriter, error) {
-			if _, err := fmt.Fprintf(s.Conn(), `<resume xmlns='%s' h='%d' previd='%s'/>`, nsSM, old.h.Load(), old.resume); err != nil {
+		Negotiate: func(_ context.Context, s *xmpp.Session,
+			_ any) (xmpp.SessionState, io.ReadWriter, error) {
+			if _, err := fmt.Fprintf(s.Conn(), `<resume xmlns='%s' h='%d' previd='%s'/>`, nsSM,
+				old.h.Load(), old.resume); err != nil {
 				return 0, nil, err
 			}
 			r := s.TokenReader()
@@ -225,7 +230,9 @@ func (c *client) iq(typ, to, payload string) element {
 		to = " to='" + to + "'"
 	}
 	c.send(`<iq type='%s' id='%s'%s>%s</iq>`, typ, id, to, payload)
-	return c.await("answer to "+payload, func(e *element) bool { return e.XMLName.Local == "iq" && e.attr("id") == id })
+	return c.await("answer to "+payload, func(e *element) bool {
+		return e.XMLName.Local == "iq" && e.attr("id") == id
+	})
 }
 
 func (c *client) request(payload string) {
@@ -243,7 +250,8 @@ func (c *client) sync() {
 // enablePush enables push for a node. The secret equals the name of the node.
 func (c *client) enablePush(node string) {
 	c.t.Helper()
-	c.request(`<enable xmlns='urn:xmpp:push:0' jid='push.localhost' node='` + node + `'><x xmlns='jabber:x:data' type='submit'>` +
+	c.request(`<enable xmlns='urn:xmpp:push:0' jid='push.localhost' node='` + node +
+		`'><x xmlns='jabber:x:data' type='submit'>` +
 		`<field var='FORM_TYPE'><value>http://jabber.org/protocol/pubsub#publish-options</value></field>` +
 		`<field var='secret'><value>secret of ` + node + `</value></field></x></enable>`)
 }
@@ -272,7 +280,8 @@ func (c *client) logout() {
 // handled it.
 func (c *client) message(to, body string, extra ...string) {
 	c.t.Helper()
-	c.send(`<message type='chat' to='%s' id='%s'><body>%s</body>%s</message>`, to, body, body, strings.Join(extra, ""))
+	c.send(`<message type='chat' to='%s' id='%s'><body>%s</body>%s</message>`, to, body, body,
+		strings.Join(extra, ""))
 	c.sync()
 }
 
@@ -305,7 +314,10 @@ func (ts *testServer) connect() *pushService {
 	ctx, cancel := context.WithTimeout(ts.t.Context(), patience)
 	defer cancel()
 	conn := ts.dial(ts.components)
-	p := &pushService{stream: stream{t: ts.t, conn: conn, in: make(chan element, 1024)}, publishes: make(chan publish, 1024)}
+	p := &pushService{
+		stream:    stream{t: ts.t, conn: conn, in: make(chan element, 1024)},
+		publishes: make(chan publish, 1024),
+	}
 	var err error
 	p.s, err = component.NewSession(ctx, jid.MustParse("push.localhost"), nil, conn)
 	require.NoError(ts.t, err)
@@ -324,10 +336,13 @@ func (ts *testServer) connect() *pushService {
 		}
 		p.publishes <- pub
 		if failure == "" {
-			fmt.Fprintf(p.s.Conn(), `<iq type='result' id='%s' from='push.localhost' to='localhost'/>`, e.attr("id"))
+			fmt.Fprintf(p.s.Conn(),
+				`<iq type='result' id='%s' from='push.localhost' to='localhost'/>`, e.attr("id"))
 		} else {
-			fmt.Fprintf(p.s.Conn(), `<iq type='error' id='%s' from='push.localhost' to='localhost'>`+
-				`<error type='cancel'><%s xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error></iq>`, e.attr("id"), failure)
+			fmt.Fprintf(p.s.Conn(),
+				`<iq type='error' id='%s' from='push.localhost' to='localhost'>`+
+					`<error type='cancel'><%s xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error></iq>`,
+				e.attr("id"), failure)
 		}
 		return false
 	})

@@ -29,12 +29,16 @@ func TestIntegration(t *testing.T) {
 	pushtest.Integration(t, func(_ testing.TB, service func([]byte) [][]byte) pushtest.Server {
 		ts := startWith(t, t.TempDir(), pushjackal.Config{AckRequest: 20 * time.Millisecond},
 			func(c *jackalserver.Config) { c.Hosts[0].Domain = pushtest.Host })
-		link, err := component.NewSession(t.Context(), jid.MustParse(pushtest.Service), nil, ts.dial(ts.components))
+		link, err := component.NewSession(t.Context(), jid.MustParse(pushtest.Service), nil,
+			ts.dial(ts.components))
 		require.NoError(t, err)
-		go link.Serve(xmpp.HandlerFunc(func(r xmlstream.TokenReadEncoder, start *xml.StartElement) error {
+		go link.Serve(xmpp.HandlerFunc(func(r xmlstream.TokenReadEncoder,
+			start *xml.StartElement) error {
 			var text bytes.Buffer
 			e := xml.NewEncoder(&text)
-			xmlstream.Copy(e, xmlstream.RemoveAttr(func(_ xml.StartElement, a xml.Attr) bool { return a.Name.Local == "xmlns" })(
+			xmlstream.Copy(e, xmlstream.RemoveAttr(func(_ xml.StartElement, a xml.Attr) bool {
+				return a.Name.Local == "xmlns"
+			})(
 				xmlstream.MultiReader(xmlstream.Token(*start), r)))
 			e.Flush()
 			for _, reply := range service(text.Bytes()) {
@@ -46,7 +50,8 @@ func TestIntegration(t *testing.T) {
 		return pushtest.Clients(t, pushtest.ClientConfig{
 			Dial: func() (net.Conn, error) { return net.Dial("tcp", ts.clients) },
 			AddAccount: func(name, password string) error {
-				_, err := users.CreateUser(t.Context(), &adminpb.CreateUserRequest{Username: name, Password: password})
+				_, err := users.CreateUser(t.Context(),
+					&adminpb.CreateUserRequest{Username: name, Password: password})
 				return err
 			},
 		})

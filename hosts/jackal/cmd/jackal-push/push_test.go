@@ -20,7 +20,8 @@ import (
 func quick() pushjackal.Config {
 	return pushjackal.Config{
 		Push:       push.Config{Strict: true, Policy: push.Policy{Delay: 20 * time.Millisecond}},
-		AckRequest: 20 * time.Millisecond, AckDelay: 50 * time.Millisecond, HibernateTime: time.Minute,
+		AckRequest: 20 * time.Millisecond, AckDelay: 50 * time.Millisecond,
+		HibernateTime: time.Minute,
 	}
 }
 
@@ -114,7 +115,8 @@ func TestHibernated(t *testing.T) {
 	queued := ts.decided("stanza-queued", juliet)
 	require.True(t, queued.notify)
 	require.NotEqual(t, d.stanzas, queued.stanzas)
-	require.Equal(t, time.Duration(0), ts.advised(1), "after a notification, the session is kept for the normal time")
+	require.Equal(t, time.Duration(0), ts.advised(1),
+		"after a notification, the session is kept for the normal time")
 	require.Equal(t, push.ReasonLive.String(), ts.decided("archive-added", juliet).reason)
 	require.Equal(t, push.ReasonHibernated.String(), ts.decided("archive-added", juliet).reason)
 	service.none()
@@ -139,7 +141,8 @@ func TestResumed(t *testing.T) {
 	require.Equal(t, push.ReasonResumed.String(), ts.decided("hibernation-end", juliet).reason)
 	r.message(juliet, "here again")
 	c.awaitMessage("here again")
-	require.Equal(t, push.ReasonLive.String(), ts.decided("archive-added", juliet).reason, "the resumed session must belong to the registration")
+	require.Equal(t, push.ReasonLive.String(), ts.decided("archive-added", juliet).reason,
+		"the resumed session must belong to the registration")
 	service.none()
 
 	c.cut()
@@ -186,7 +189,8 @@ func TestHibernationTimeout(t *testing.T) {
 	service.next()
 	// The session ends 50 ms after the push. The message may be archived after
 	// that.
-	require.Contains(t, []string{push.ReasonHibernated.String(), push.ReasonSeen.String()}, ts.decided("archive-added", juliet).reason)
+	require.Contains(t, []string{push.ReasonHibernated.String(), push.ReasonSeen.String()},
+		ts.decided("archive-added", juliet).reason)
 	ts.decided("session-close", juliet)
 
 	r.message(juliet, "too late")
@@ -208,7 +212,8 @@ func TestResumeOfOtherAccount(t *testing.T) {
 	previd, err := base64.StdEncoding.DecodeString(c.resume)
 	require.NoError(t, err)
 	name, _, _ := bytes.Cut(previd, []byte{0})
-	r.send(`<resume xmlns='%s' h='0' previd='%s'/>`, nsSM, base64.StdEncoding.EncodeToString(append(name, 0, 'x')))
+	r.send(`<resume xmlns='%s' h='0' previd='%s'/>`, nsSM,
+		base64.StdEncoding.EncodeToString(append(name, 0, 'x')))
 	r.await("failed", func(e *element) bool { return e.XMLName.Local == "failed" })
 	ts.decided("session-close", juliet)
 	r.message(juliet, "hello")
@@ -254,7 +259,9 @@ func TestPartialAck(t *testing.T) {
 	r.message(juliet, "two")
 	c.awaitMessage("two")
 	c.send(`<a xmlns='%s' h='1'/><iq type='get' id='next' to='localhost'><ping xmlns='urn:xmpp:ping'/></iq>`, nsSM)
-	next := c.await("a stanza", func(e *element) bool { return e.XMLName.Local == "message" || e.XMLName.Local == "iq" })
+	next := c.await("a stanza", func(e *element) bool {
+		return e.XMLName.Local == "message" || e.XMLName.Local == "iq"
+	})
 	require.Equal(t, "iq", next.XMLName.Local, "%+v", next)
 }
 
@@ -267,7 +274,8 @@ func TestAckTimeout(t *testing.T) {
 	dir := t.TempDir()
 	addUsers(t, dir)
 	ts := startWith(t, dir, cfg, func(c *jackalserver.Config) {
-		c.Modules.Stream.RequestAckInterval, c.Modules.Stream.WaitForAckTimeout = 300*time.Millisecond, 100*time.Millisecond
+		c.Modules.Stream.RequestAckInterval, c.Modules.Stream.WaitForAckTimeout = 300*time.Millisecond,
+			100*time.Millisecond
 	})
 	service := ts.connect()
 	c := ts.login(juliet, nil)
@@ -439,7 +447,8 @@ func TestRefused(t *testing.T) {
 func TestNodeWithSpecialCharacters(t *testing.T) {
 	ts, service := ready(t, quick())
 	c := ts.login(juliet, nil)
-	e := c.iq("set", "", `<enable xmlns='urn:xmpp:push:0' jid='push.localhost' node='&apos;/>&lt;evil a=&quot;&amp;'/>`)
+	e := c.iq("set", "",
+		`<enable xmlns='urn:xmpp:push:0' jid='push.localhost' node='&apos;/>&lt;evil a=&quot;&amp;'/>`)
 	require.Equal(t, "result", e.attr("type"))
 	c.logout()
 	ts.login(romeo, nil).message(juliet, "hello")
@@ -531,7 +540,8 @@ func TestForeignStanzaID(t *testing.T) {
 	ts.decided("hibernation-start", juliet)
 	r := ts.login(romeo, nil)
 	for _, body := range []string{"one", "two"} {
-		r.message(phone.s.LocalAddr().String(), body, `<stanza-id xmlns='urn:xmpp:sid:0' by='other@localhost' id='same'/>`)
+		r.message(phone.s.LocalAddr().String(), body,
+			`<stanza-id xmlns='urn:xmpp:sid:0' by='other@localhost' id='same'/>`)
 		require.True(t, ts.decided("stanza-queued", juliet).notify)
 		service.next()
 	}

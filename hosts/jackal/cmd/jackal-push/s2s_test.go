@@ -32,7 +32,8 @@ type srv struct {
 func (d *srv) resolve(t *testing.T) {
 	old := net.DefaultResolver
 	t.Cleanup(func() { net.DefaultResolver = old })
-	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
+	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(context.Context, string,
+		string) (net.Conn, error) {
 		ours, theirs := net.Pipe()
 		go d.serve(theirs)
 		return ours, nil
@@ -57,7 +58,12 @@ func (d *srv) serve(c net.Conn) {
 			return
 		}
 		q := m.Questions[0]
-		reply := dnsmessage.Message{Header: dnsmessage.Header{ID: m.ID, Response: true, RCode: dnsmessage.RCodeNameError}, Questions: m.Questions}
+		reply := dnsmessage.Message{
+			Header: dnsmessage.Header{
+				ID: m.ID, Response: true, RCode: dnsmessage.RCodeNameError,
+			},
+			Questions: m.Questions,
+		}
 		d.mu.Lock()
 		port, ok := d.ports[q.Name.String()]
 		d.mu.Unlock()
@@ -90,10 +96,12 @@ func TestPublishToOtherServer(t *testing.T) {
 		dns.ports["_xmpp-server._tcp."+domain+"."] = port
 		return func(c *jackalserver.Config) {
 			c.S2S.Listeners = s2s.ListenersConfig{{
-				BindAddr: "127.0.0.1", Port: port, ConnectTimeout: patience, KeepAliveTimeout: time.Hour, RequestTimeout: patience, MaxStanzaSize: 1 << 17,
+				BindAddr: "127.0.0.1", Port: port, ConnectTimeout: patience,
+				KeepAliveTimeout: time.Hour, RequestTimeout: patience, MaxStanzaSize: 1 << 17,
 			}}
 			c.S2S.Out = s2s.OutConfig{
-				DialbackSecret: "of " + domain, DialTimeout: patience, KeepAliveTimeout: time.Hour, RequestTimeout: patience, MaxStanzaSize: 1 << 17,
+				DialbackSecret: "of " + domain, DialTimeout: patience, KeepAliveTimeout: time.Hour,
+				RequestTimeout: patience, MaxStanzaSize: 1 << 17,
 			}
 		}
 	}
@@ -105,7 +113,8 @@ func TestPublishToOtherServer(t *testing.T) {
 	other.Hosts[0].TLS.CertFile, other.Hosts[0].TLS.PrivateKeyFile = certFile, keyFile
 	other.Storage = storageIn(dir)
 	other.Admin.Disabled = true
-	other.C2S.Listeners, other.Components.Listeners = c2s.ListenersConfig{}, xep0114.ListenersConfig{}
+	other.C2S.Listeners, other.Components.Listeners = c2s.ListenersConfig{},
+		xep0114.ListenersConfig{}
 	listen("shakespeare.example")(&other)
 	b, err := newServer(other, quick(), kitlog.NewNopLogger())
 	require.NoError(t, err)
@@ -114,7 +123,12 @@ func TestPublishToOtherServer(t *testing.T) {
 
 	cfg := quick()
 	replies := make(chan push.Reply, 16)
-	cfg.Push.Observer = &push.Observer{Replied: func(_ time.Time, _ *push.Notification, r push.Reply, _ push.Result, _ time.Duration) { replies <- r }}
+	cfg.Push.Observer = &push.Observer{
+		Replied: func(_ time.Time, _ *push.Notification, r push.Reply, _ push.Result,
+			_ time.Duration) {
+			replies <- r
+		},
+	}
 	dir = t.TempDir()
 	addUsers(t, dir)
 	ts := startWith(t, dir, cfg, listen("localhost"))
@@ -130,5 +144,6 @@ func TestPublishToOtherServer(t *testing.T) {
 		require.FailNow(t, "no reply")
 	}
 	// Otherwise, the server would repeat the publish until it is stopped.
-	ts.login(juliet, nil).request(`<disable xmlns='urn:xmpp:push:0' jid='romeo@shakespeare.example'/>`)
+	ts.login(juliet,
+		nil).request(`<disable xmlns='urn:xmpp:push:0' jid='romeo@shakespeare.example'/>`)
 }

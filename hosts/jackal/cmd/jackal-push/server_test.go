@@ -78,7 +78,8 @@ func makeCertificate(dir string) error {
 		return err
 	}
 	template := &x509.Certificate{
-		SerialNumber: big.NewInt(1), DNSNames: []string{"localhost", "shakespeare.example"}, IsCA: true, BasicConstraintsValid: true,
+		SerialNumber: big.NewInt(1), DNSNames: []string{"localhost", "shakespeare.example"},
+		IsCA: true, BasicConstraintsValid: true,
 		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(24 * time.Hour),
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
@@ -96,10 +97,12 @@ func makeCertificate(dir string) error {
 	roots = x509.NewCertPool()
 	roots.AddCert(cert)
 	certFile, keyFile = filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")
-	if err := os.WriteFile(certFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600); err != nil {
+	if err := os.WriteFile(certFile,
+		pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600); err != nil {
 		return err
 	}
-	return os.WriteFile(keyFile, pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: keyDER}), 0o600)
+	return os.WriteFile(keyFile,
+		pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: keyDER}), 0o600)
 }
 
 // testServer is the server of the recipe, on the loopback interface.
@@ -119,26 +122,36 @@ func start(t *testing.T, dir string, cfg pushjackal.Config) *testServer {
 }
 
 // startWith is like start, with changes to jackal's configuration.
-func startWith(t *testing.T, dir string, cfg pushjackal.Config, change func(*jackalserver.Config)) *testServer {
+func startWith(t *testing.T, dir string, cfg pushjackal.Config,
+	change func(*jackalserver.Config)) *testServer {
 	t.Helper()
-	ts := &testServer{t: t, seen: watcher{next: make(map[[2]string]int), changed: make(chan struct{}), left: make(chan struct{}, 16)}}
+	ts := &testServer{
+		t: t, seen: watcher{
+			next: make(map[[2]string]int), changed: make(chan struct{}),
+			left: make(chan struct{}, 16),
+		},
+	}
 	var jc jackalserver.Config
 	jc.Hosts = host.Configs{{Domain: "localhost"}}
 	jc.Hosts[0].TLS.CertFile, jc.Hosts[0].TLS.PrivateKeyFile = certFile, keyFile
 	jc.Storage = storageIn(dir)
 	jc.Modules.Offline.QueueSize, jc.Modules.Mam.QueueSize = 100, 100
-	jc.Modules.Stream.RequestAckInterval, jc.Modules.Stream.WaitForAckTimeout, jc.Modules.Stream.MaxQueueSize = time.Hour, time.Hour, 250
+	jc.Modules.Stream.RequestAckInterval, jc.Modules.Stream.WaitForAckTimeout, jc.Modules.Stream.MaxQueueSize = time.Hour,
+		time.Hour, 250
 	port := func() (int, string) {
 		p := freeport.Addr().Port
 		return p, fmt.Sprint("127.0.0.1:", p)
 	}
 	client := c2s.ListenerConfig{
-		BindAddr: "127.0.0.1", Transport: "socket", CompressionLevel: "no_compression", ResourceConflict: "terminate_old", MaxStanzaSize: 1 << 19,
-		ConnectTimeout: patience, AuthenticateTimeout: patience, KeepAliveTimeout: time.Hour, RequestTimeout: patience,
+		BindAddr: "127.0.0.1", Transport: "socket", CompressionLevel: "no_compression",
+		ResourceConflict: "terminate_old", MaxStanzaSize: 1 << 19,
+		ConnectTimeout: patience, AuthenticateTimeout: patience, KeepAliveTimeout: time.Hour,
+		RequestTimeout: patience,
 	}
 	client.SASL.Mechanisms = []string{"scram_sha_256"}
 	component := xep0114.ListenerConfig{
-		BindAddr: "127.0.0.1", ConnectTimeout: patience, KeepAliveTimeout: time.Hour, RequestTimeout: patience, MaxStanzaSize: 1 << 19,
+		BindAddr: "127.0.0.1", ConnectTimeout: patience, KeepAliveTimeout: time.Hour,
+		RequestTimeout: patience, MaxStanzaSize: 1 << 19,
 	}
 	jc.Admin = adminserver.Config{BindAddr: "127.0.0.1"}
 	client.Port, ts.clients = port()
@@ -146,7 +159,9 @@ func startWith(t *testing.T, dir string, cfg pushjackal.Config, change func(*jac
 	jc.Admin.Port, ts.admin = port()
 	jc.C2S.Listeners = c2s.ListenersConfig{client}
 	jc.Components.Listeners = xep0114.ListenersConfig{component}
-	jc.S2S.Out = s2s.OutConfig{DialTimeout: time.Second, RequestTimeout: time.Second, DialbackSecret: "s"}
+	jc.S2S.Out = s2s.OutConfig{
+		DialTimeout: time.Second, RequestTimeout: time.Second, DialbackSecret: "s",
+	}
 
 	change(&jc)
 	var tape tape
@@ -219,10 +234,12 @@ func addUsers(t *testing.T, dir string) {
 		salt := []byte("salt of " + name)
 		key, err := pbkdf2.Key(sha256.New, "secret", salt, iterations, sha256.Size)
 		require.NoError(t, err)
-		require.NoError(t, store.UpsertUser(t.Context(), &usermodel.User{Username: name, Scram: &usermodel.Scram{
-			Sha256: base64.RawURLEncoding.EncodeToString(key), Salt: base64.RawURLEncoding.EncodeToString(salt),
-			IterationCount: iterations, PepperId: peppers.GetActiveID(),
-		}}))
+		require.NoError(t,
+			store.UpsertUser(t.Context(), &usermodel.User{Username: name, Scram: &usermodel.Scram{
+				Sha256:         base64.RawURLEncoding.EncodeToString(key),
+				Salt:           base64.RawURLEncoding.EncodeToString(salt),
+				IterationCount: iterations, PepperId: peppers.GetActiveID(),
+			}}))
 	}
 	require.NoError(t, store.Stop(t.Context()))
 }
@@ -274,11 +291,13 @@ func (w *watcher) observer() *push.Observer {
 			w.mu.Lock()
 			defer w.mu.Unlock()
 			if d.Reason != push.ReasonNone || len(d.Verdicts) == 0 {
-				w.all = append(w.all, decision{event: ev.Name(), account: d.Account, reason: d.Reason.String()})
+				w.all = append(w.all,
+					decision{event: ev.Name(), account: d.Account, reason: d.Reason.String()})
 			}
 			for _, v := range d.Verdicts {
 				w.all = append(w.all, decision{
-					ev.Name(), d.Account, v.Node, v.Notify, v.Class.String(), v.Rule.String(), v.Reason.String(), fmt.Sprint(v.Stanzas),
+					ev.Name(), d.Account, v.Node, v.Notify, v.Class.String(), v.Rule.String(),
+					v.Reason.String(), fmt.Sprint(v.Stanzas),
 				})
 			}
 			w.advice = append(w.advice, d.Advice...)
@@ -392,7 +411,10 @@ func (w *watcher) compare(t *testing.T, tape *tape) {
 		}
 		d := decision{event: l.Type, account: l.User, reason: l.Reason}
 		if l.Node != nil {
-			d = decision{l.Type, l.User, *l.Node, *l.Notify, l.Class, l.Rule, l.Reason, fmt.Sprint(l.Stanzas)}
+			d = decision{
+				l.Type, l.User, *l.Node, *l.Notify, l.Class, l.Rule, l.Reason,
+				fmt.Sprint(l.Stanzas),
+			}
 		}
 		again[d.account] = append(again[d.account], d)
 	})

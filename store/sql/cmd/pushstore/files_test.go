@@ -24,10 +24,12 @@ func server(t *testing.T, database string) (e *push.Engine, published chan strin
 	t.Helper()
 	s := store(t, database)
 	published = make(chan string, 100)
-	e, err := push.New(push.Config{Host: "example.com", Store: s, Policy: push.Policy{MinInterval: -1}, Publisher: push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
-		published <- n.Account + " " + n.Node
-		return nil
-	})})
+	e, err := push.New(push.Config{Host: "example.com", Store: s,
+		Policy: push.Policy{MinInterval: -1}, Publisher: push.PublisherFunc(func(_ context.Context,
+			n *push.Notification) error {
+			published <- n.Account + " " + n.Node
+			return nil
+		})})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -90,7 +92,9 @@ const juliet = "juliet@example.com"
 // TestRunningServer changes, saves and restores the database of a running
 // server that has the account in memory.
 func TestRunningServer(t *testing.T) {
-	t.Run("sqlite", func(t *testing.T) { testRunningServer(t, filepath.Join(t.TempDir(), "push.db")) })
+	t.Run("sqlite", func(t *testing.T) {
+		testRunningServer(t, filepath.Join(t.TempDir(), "push.db"))
+	})
 	t.Run("postgres", func(t *testing.T) { testRunningServer(t, pgtest.New(t, false).URL) })
 }
 
@@ -105,18 +109,22 @@ func testRunningServer(t *testing.T, database string) {
 	}
 	handle(push.SessionOpen{Session: phone, JID: juliet + "/phone"})
 	for _, node := range []string{"n1", "n2"} {
-		handle(push.PushEnable{Session: phone, Key: push.Key{Service: "push.example.net", Node: node}})
+		handle(push.PushEnable{
+			Session: phone, Key: push.Key{Service: "push.example.net", Node: node},
+		})
 	}
 	has := func() string { return devices(t, e, juliet) }
 	file := filepath.Join(t.TempDir(), "backup.db")
-	if out := must(t, "-database", database, "backup", file); !strings.HasPrefix(out, "2 registrations") {
+	if out := must(t, "-database", database, "backup", file); !strings.HasPrefix(out,
+		"2 registrations") {
 		t.Errorf("backup printed %s", out)
 	}
 	if files, _ := os.ReadDir(filepath.Dir(file)); len(files) != 1 {
 		t.Errorf("backup left other files: %v", files)
 	}
 
-	must(t, "-database", database, "delete", " xmpp:Juliet@EXAMPLE.com/phone", "<Push.example.net>", "n2")
+	must(t, "-database", database, "delete", " xmpp:Juliet@EXAMPLE.com/phone",
+		"<Push.example.net>", "n2")
 	eventually(t, "after delete the server has", "n1", has)
 	must(t, "-database", database, "restore", file)
 	eventually(t, "after restore the server has", "n1 n2", has)
@@ -127,7 +135,9 @@ func testRunningServer(t *testing.T, database string) {
 
 	s := store(t, database)
 	for node, cause := range map[string]string{"n1": "item-not-found", "n2": "forbidden"} {
-		if err := s.Update(context.Background(), juliet, push.Key{Service: "push.example.net", Node: node}, push.Update{Errors: 3, Disabled: time.Now(), Cause: cause}); err != nil {
+		if err := s.Update(context.Background(), juliet, push.Key{
+			Service: "push.example.net", Node: node,
+		}, push.Update{Errors: 3, Disabled: time.Now(), Cause: cause}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -135,14 +145,18 @@ func testRunningServer(t *testing.T, database string) {
 		t.Fatal(err)
 	}
 	eventually(t, "after refusals the server has", "n1(off) n2(off)", has)
-	if out := must(t, "-database", database, "revive", "-service", "push.example.net", "-cause", "not-authorized"); !strings.Contains(out, `1 registrations at push.example.net were disabled by "forbidden"`) {
+	if out := must(t, "-database", database, "revive", "-service", "push.example.net", "-cause",
+		"not-authorized"); !strings.Contains(out,
+		`1 registrations at push.example.net were disabled by "forbidden"`) {
 		t.Errorf("revive without a match printed %s", out)
 	}
-	if out := must(t, "-database", database, "revive", "-service", "push.example.net", "-cause", "auth/forbidden", "-since", "1h"); !strings.HasPrefix(out, "1 accounts") {
+	if out := must(t, "-database", database, "revive", "-service", "push.example.net", "-cause",
+		"auth/forbidden", "-since", "1h"); !strings.HasPrefix(out, "1 accounts") {
 		t.Errorf("revive printed %s, want 1 accounts", out)
 	}
 	eventually(t, "after revive the server has", "n1(off) n2", has)
-	must(t, "-database", database, "import", "-write", write(t, file, "account,service,node\n"+juliet+",push.example.net,n3"))
+	must(t, "-database", database, "import", "-write",
+		write(t, file, "account,service,node\n"+juliet+",push.example.net,n3"))
 	eventually(t, "after import the server has", "n1(off) n2 n3", has)
 }
 
@@ -154,7 +168,10 @@ func TestRestoreAfterKill(t *testing.T) {
 	s := store(t, live)
 	enable := func(node string) {
 		t.Helper()
-		if _, err := s.Enable(context.Background(), push.Registration{Account: juliet, Key: push.Key{Service: "push.example.net", Node: node}, Enabled: time.Now()}, 0); err != nil {
+		if _, err := s.Enable(context.Background(), push.Registration{
+			Account: juliet, Key: push.Key{Service: "push.example.net", Node: node},
+			Enabled: time.Now(),
+		}, 0); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -169,7 +186,10 @@ func TestRestoreAfterKill(t *testing.T) {
 	}
 	nodes := func(database string) string {
 		out := must(t, "-database", database, "list")
-		return strings.Join([]string{map[bool]string{true: "yesterday"}[strings.Contains(out, "yesterday")], map[bool]string{true: "today"}[strings.Contains(out, "today")]}, " ")
+		return strings.Join([]string{
+			map[bool]string{true: "yesterday"}[strings.Contains(out, "yesterday")],
+			map[bool]string{true: "today"}[strings.Contains(out, "today")],
+		}, " ")
 	}
 	must(t, "-database", killed, "restore", file)
 	if got := nodes(killed); got != "yesterday " {
@@ -181,7 +201,8 @@ func TestRestoreAfterKill(t *testing.T) {
 		t.Errorf("registrations restored from the live files: %q, want both", got)
 	}
 	// The backup replaces a copied database and its log.
-	must(t, "-database", filepath.Join(dir, "new.db"), "delete", juliet, "push.example.net", "today")
+	must(t, "-database", filepath.Join(dir, "new.db"), "delete", juliet,
+		"push.example.net", "today")
 	copied := filepath.Join(dir, "copied.db")
 	for _, suffix := range []string{"", "-wal"} {
 		if err := copyFile(copied+suffix, live+suffix); err != nil {
@@ -193,16 +214,21 @@ func TestRestoreAfterKill(t *testing.T) {
 		t.Errorf("registrations in a backup over other files: %q, want only yesterday's", got)
 	}
 	for _, command := range []string{"backup", "restore"} {
-		if err := run(context.Background(), []string{"-database", live, command, dir + "/./live.db"}, io.Discard, io.Discard); err == nil {
+		if err := run(context.Background(), []string{
+			"-database", live, command, dir + "/./live.db",
+		}, io.Discard, io.Discard); err == nil {
 			t.Errorf("%s with the database's own file returned no error", command)
 		}
 	}
-	for name, wrong := range map[string]string{"no file": filepath.Join(dir, "none.db"), "no database": "main.go"} {
+	for name, wrong := range map[string]string{
+		"no file": filepath.Join(dir, "none.db"), "no database": "main.go",
+	} {
 		if out, err := command(t, "-database", killed, "restore", wrong); err == nil {
 			t.Errorf("restore from %s returned no error: %s", name, out)
 		}
 	}
-	if out, err := command(t, "-database", filepath.Join(dir, "other.db"), "-prefix", "other_", "restore", file); err == nil || !strings.Contains(err.Error(), "nothing was changed") {
+	if out, err := command(t, "-database", filepath.Join(dir, "other.db"), "-prefix", "other_",
+		"restore", file); err == nil || !strings.Contains(err.Error(), "nothing was changed") {
 		t.Errorf("restore with another prefix: %v, %s", err, out)
 	}
 	db, err := sqlite.Open(killed)
@@ -214,7 +240,8 @@ func TestRestoreAfterKill(t *testing.T) {
 		if _, err := db.Exec("UPDATE push_schema SET version = $1", version); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := command(t, "-database", killed, "restore", file); errors.Is(err, sqlstore.ErrOlderSchema) != (version == 1) {
+		if _, err := command(t, "-database", killed, "restore", file); errors.Is(err,
+			sqlstore.ErrOlderSchema) != (version == 1) {
 			t.Errorf("restore into tables of version %d: %v", version, err)
 		}
 	}
@@ -227,7 +254,8 @@ func TestRestoreAfterKill(t *testing.T) {
 // restore.
 func TestBackupIsWhole(t *testing.T) {
 	dir := t.TempDir()
-	from, file, to := filepath.Join(dir, "from.db"), filepath.Join(dir, "backup.db"), filepath.Join(dir, "to.db")
+	from, file, to := filepath.Join(dir, "from.db"), filepath.Join(dir, "backup.db"),
+		filepath.Join(dir, "to.db")
 	want := regtest.Filled(juliet)
 	if _, err := store(t, from).Enable(context.Background(), want, 0); err != nil {
 		t.Fatal(err)
@@ -251,7 +279,10 @@ func TestKey(t *testing.T) {
 		t.Errorf("key with an existing file: got %v, want ErrExist", err)
 	}
 	s := store(t, database)
-	r := push.Registration{Account: juliet, Key: push.Key{Service: "push.example.net"}, Options: []push.Field{{Var: "secret", Values: []string{secret}}}}
+	r := push.Registration{
+		Account: juliet, Key: push.Key{Service: "push.example.net"},
+		Options: []push.Field{{Var: "secret", Values: []string{secret}}},
+	}
 	if _, err := s.Enable(context.Background(), r, 0); err != nil {
 		t.Fatal(err)
 	}
@@ -267,7 +298,8 @@ func TestKey(t *testing.T) {
 	if err := os.WriteFile(file, wide, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if out := must(t, "-database", database, "-key", "k1="+file, "-current", "k1", "reseal"); !strings.HasPrefix(out, "1 ") {
+	if out := must(t, "-database", database, "-key", "k1="+file, "-current", "k1",
+		"reseal"); !strings.HasPrefix(out, "1 ") {
 		t.Error(out)
 	}
 	rs, err := s.List(context.Background(), juliet)

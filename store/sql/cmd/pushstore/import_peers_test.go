@@ -58,17 +58,23 @@ end);`
 
 var addOnWishes = &wishes.Wishes{
 	IgnoreUnknown: true, Muted: []string{"tybalt@example.net"}, Priority: true, Jingle: true,
-	Groupchat: true, Rooms: []wishes.Room{{Room: "ball@rooms.example.net", Allow: wishes.RoomMentioned, Nick: "J"}},
-	Encryption: &wishes.Encryption{Algorithm: wishes.AES128GCM, Key: wishes.NewSecret("0123456789abcdef")},
+	Groupchat: true, Rooms: []wishes.Room{
+		{Room: "ball@rooms.example.net", Allow: wishes.RoomMentioned, Nick: "J"},
+	},
+	Encryption: &wishes.Encryption{
+		Algorithm: wishes.AES128GCM, Key: wishes.NewSecret("0123456789abcdef"),
+	},
 }
 
 func TestImportFromProsody(t *testing.T) {
 	for _, storage := range []string{"internal", "sql"} {
 		t.Run(storage, func(t *testing.T) {
 			m := newMove(t, "prosody prosody-modules lua-dbi-sqlite3",
-				"/usr/bin/prosody", "/usr/lib/prosody/modules/mod_cloud_notify", "/usr/lib/*/lua/*/dbd/sqlite3.so")
+				"/usr/bin/prosody", "/usr/lib/prosody/modules/mod_cloud_notify",
+				"/usr/lib/*/lua/*/dbd/sqlite3.so")
 			write(t, filepath.Join(m.dir, "mod_add_ons.lua"), addOns)
-			m.env = append(m.env, "PROSODY_CONFIG="+write(t, filepath.Join(m.dir, "prosody.cfg.lua"), fmt.Sprintf(`
+			m.env = append(m.env, "PROSODY_CONFIG="+
+				write(t, filepath.Join(m.dir, "prosody.cfg.lua"), fmt.Sprintf(`
 run_as_root = true
 data_path = %[1]q
 certificates = %[1]q
@@ -113,11 +119,13 @@ listen: [{port: %s, ip: "127.0.0.1", module: ejabberd_c2s}]
 modules: {mod_push: {db_type: %s}}
 `, m.port, storage)
 			if storage == "sql" {
-				config += fmt.Sprintf("sql_type: sqlite\nsql_database: %s/ejabberd.db\nsql_pool_size: 1\n", m.dir)
+				config += fmt.Sprintf(
+					"sql_type: sqlite\nsql_database: %s/ejabberd.db\nsql_pool_size: 1\n", m.dir)
 				m.shell("sqlite3 ejabberd.db < /usr/share/ejabberd/sql/lite.sql")
 			}
 			write(t, filepath.Join(m.dir, "ejabberd.yml"), config)
-			write(t, filepath.Join(m.dir, "inetrc"), "{lookup, [file]}.\n{host, {127,0,0,1}, [\"localhost\"]}.\n")
+			write(t, filepath.Join(m.dir, "inetrc"),
+				"{lookup, [file]}.\n{host, {127,0,0,1}, [\"localhost\"]}.\n")
 			// The node has its own port on the loopback interface, and no epmd.
 			// The test does not start it with ejabberdctl, which uses epmd.
 			port, cookie := freePort(), fmt.Sprint("c", rand.Uint64())
@@ -125,11 +133,13 @@ modules: {mod_push: {db_type: %s}}
 			require.NotEmpty(t, libraries)
 			write(t, filepath.Join(m.dir, "ejabberdctl.cfg"),
 				fmt.Sprintf("ERL_DIST_PORT=%s\nERL_OPTIONS='-setcookie %s'\n", port, cookie))
-			m.env = append(m.env, "CONFIG_DIR="+m.dir, "LOGS_DIR="+m.dir, "SPOOL_DIR="+m.dir, "HOME="+m.dir,
+			m.env = append(m.env, "CONFIG_DIR="+m.dir, "LOGS_DIR="+m.dir, "SPOOL_DIR="+m.dir,
+				"HOME="+m.dir,
 				"EJABBERD_CONFIG_PATH="+m.dir+"/ejabberd.yml", "EJABBERD_LOG_PATH="+m.dir+"/log",
 				"ERL_LIBS="+filepath.Dir(libraries[0]), "ERL_INETRC="+m.dir+"/inetrc")
 			stop := m.start("erl", "-noinput", "-sname", "ejabberd@localhost", "-setcookie", cookie,
-				"-start_epmd", "false", "-erl_epmd_port", port, "-kernel", "inet_dist_use_interface", "{127,0,0,1}",
+				"-start_epmd", "false", "-erl_epmd_port", port, "-kernel",
+				"inet_dist_use_interface", "{127,0,0,1}",
 				"-mnesia", "dir", `"."`, "-s", "ejabberd")
 			m.shell("ejabberdctl register juliet example.com pw; ejabberdctl register zoë.o-b example.com pw")
 			m.enable()
@@ -202,9 +212,11 @@ func (m *move) page(text string) {
 	m.t.Helper()
 	page, err := os.ReadFile("../../../../docs/operators.md")
 	require.NoError(m.t, err)
-	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(string(page), -1) {
+	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(
+		string(page), -1) {
 		if strings.Contains(block[1], text) {
-			m.shell(strings.NewReplacer("/usr/lib/prosody/modules", m.dir, "/var/lib/ejabberd", m.dir).Replace(block[1]))
+			m.shell(strings.NewReplacer("/usr/lib/prosody/modules", m.dir, "/var/lib/ejabberd",
+				m.dir).Replace(block[1]))
 			return
 		}
 	}
@@ -216,7 +228,8 @@ func (m *move) start(program string, args ...string) (stop func()) {
 	var log bytes.Buffer
 	ctx, cancel := context.WithCancel(context.Background())
 	cmd := exec.CommandContext(ctx, program, args...)
-	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = m.dir, m.env, &log, &log, 10*time.Second
+	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = m.dir, m.env, &log, &log,
+		10*time.Second
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	require.NoError(m.t, cmd.Start())
 	stop = func() { cancel(); _ = cmd.Wait() }
@@ -255,7 +268,8 @@ func (m *move) enable() {
 	for _, p := range phones {
 		form := ""
 		for _, f := range p.options {
-			form += strings.Replace(fmt.Sprintf("<field var='%s' type='%s'>", f.Var, f.Type), " type=''", "", 1)
+			form += strings.Replace(fmt.Sprintf("<field var='%s' type='%s'>", f.Var, f.Type),
+				" type=''", "", 1)
 			for _, v := range f.Values {
 				form += "<value>" + escape(v) + "</value>"
 			}
@@ -269,9 +283,11 @@ func (m *move) enable() {
 		for _, step := range [][2]string{
 			{streamHeader, "</stream:features>"},
 			{"<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>" +
-				base64.StdEncoding.EncodeToString([]byte("\x00"+p.user+"\x00pw")) + "</auth>", "<success"},
+				base64.StdEncoding.EncodeToString([]byte("\x00"+p.user+"\x00pw")) + "</auth>",
+				"<success"},
 			{streamHeader, "</stream:features>"},
-			{"<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>" + p.resource +
+			{"<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>" +
+				p.resource +
 				"</resource></bind></iq>", "</iq>"},
 			{"<iq type='set' id='e'><enable xmlns='urn:xmpp:push:0' jid='push.example.net' node='" +
 				escape(p.node) + "'>" + form + "</enable></iq>", "type='result'"},
@@ -301,12 +317,16 @@ func (m *move) check(fromProsody bool) {
 		require.NoError(t, err)
 		account := p.user + "@example.com"
 		session := push.SessionID{Account: account, ID: "c2s"}
-		message := push.Stanza{ID: fmt.Sprint("m", i), From: "romeo@example.net", To: account, Class: push.ClassImportant}
+		message := push.Stanza{
+			ID: fmt.Sprint("m", i), From: "romeo@example.net", To: account,
+			Class: push.ClassImportant,
+		}
 		// A queued stanza notifies only the session's own device. An archived
 		// one notifies only devices that are not known to be connected.
 		events := []push.Event{push.SessionOpen{Session: session, JID: account + "/" + p.resource}}
 		if fromProsody {
-			events = append(events, push.HibernationStart{Session: session}, push.StanzaQueued{Session: session, Stanza: message})
+			events = append(events, push.HibernationStart{Session: session},
+				push.StanzaQueued{Session: session, Stanza: message})
 		} else {
 			events = append(events, push.ArchiveAdded{Account: account, Stanza: message})
 		}

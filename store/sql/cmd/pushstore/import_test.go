@@ -25,7 +25,8 @@ import (
 )
 
 const (
-	form   = `<x xmlns='jabber:x:data'><field var='secret'><value>` + secret + `</value></field></x>`
+	form = `<x xmlns='jabber:x:data'><field var='secret'><value>` + secret +
+		`</value></field></x>`
 	sample = "account,service,node,client,resource,enabled,options\n" +
 		"juliet@example.com,push.example.net,n1,,Julia’s phone,1767225600," + form + "\n" +
 		"romeo@example.com,push.example.net,007,id-1,tablet,2026-01-02T00:00:00Z,\n"
@@ -81,7 +82,8 @@ func testImport(t *testing.T, database string) {
 	}
 
 	const undated = "nurse@example.com,push.example.net,,,,,\n"
-	says("3 to add, 0 to replace older ones, 0 already stored.\nNothing was changed.*-write", sample+undated)
+	says("3 to add, 0 to replace older ones, 0 already stored.\nNothing was changed.*-write",
+		sample+undated)
 	_, err := run(sample+"nurse,push.example.net,n,,,,\n", "-write")
 	assert.ErrorContains(t, err, "line 4: account")
 	require.Empty(t, list())
@@ -90,7 +92,8 @@ func testImport(t *testing.T, database string) {
 	first := list()
 	assert.Equal(t, 3, strings.Count(first, "\n"))
 	assert.NotContains(t, first, "0001-")
-	says("0 to add, 0 to replace older ones, 3 already stored.\nNothing was changed.\n$", sample+undated, "-write")
+	says("0 to add, 0 to replace older ones, 3 already stored.\nNothing was changed.\n$",
+		sample+undated, "-write")
 	other := strings.ReplaceAll(sample, "Julia’s", "other")
 	says("2 already stored", strings.ReplaceAll(other, "1767225600", "1767225599"), "-write")
 	assert.Equal(t, first, list())
@@ -101,7 +104,10 @@ func testImport(t *testing.T, database string) {
 	require.NoError(t, err)
 	defer db.Close()
 	var plain int
-	require.NoError(t, db.QueryRow("SELECT count(*) FROM import_registrations WHERE key_id <> 'k' AND node = 'n1'").Scan(&plain))
+	require.NoError(t,
+		db.QueryRow(
+			"SELECT count(*) FROM import_registrations WHERE key_id <> 'k' AND node = 'n1'").Scan(
+			&plain))
 	assert.Zero(t, plain)
 
 	// A server can enable a device between the plan and the transaction, and
@@ -109,10 +115,16 @@ func testImport(t *testing.T, database string) {
 	s, err := sqlstore.Open(t.Context(), db, dialect, &sqlstore.Options{Prefix: "import_"})
 	require.NoError(t, err)
 	before := list()
-	r := push.Registration{Account: "juliet@example.com", Key: push.Key{Service: "push.example.net", Node: "n1"}, Enabled: time.Unix(1e9, 0)}
+	r := push.Registration{
+		Account: "juliet@example.com", Key: push.Key{Service: "push.example.net", Node: "n1"},
+		Enabled: time.Unix(1e9, 0),
+	}
 	require.NoError(t, s.Import(t.Context(), []push.Registration{r}))
 	r.Node = "new"
-	assert.ErrorIs(t, s.Import(t.Context(), []push.Registration{r, {Account: strings.Repeat("a", sqlstore.MaxKey+1)}}), sqlstore.ErrTooLong)
+	assert.ErrorIs(t,
+		s.Import(t.Context(), []push.Registration{
+			r, {Account: strings.Repeat("a", sqlstore.MaxKey+1)},
+		}), sqlstore.ErrTooLong)
 	assert.Equal(t, before, list())
 }
 
@@ -125,14 +137,16 @@ func TestImportAsSaved(t *testing.T) {
 	romeo := device{"romeo@example.com", push.Key{Service: "push.example.net", Node: "007"}}
 	require.Equal(t, map[device]push.Registration{
 		juliet: {
-			Account: juliet.account, Key: juliet.Key, Client: "/Julia’s phone", Enabled: time.Unix(1767225600, 0).UTC(),
+			Account: juliet.account, Key: juliet.Key, Client: "/Julia’s phone",
+			Enabled: time.Unix(1767225600, 0).UTC(),
 			Options: []push.Field{{Var: "secret", Values: []string{secret}}},
 		},
 		romeo: {Account: romeo.account, Key: romeo.Key, Client: "id-1", Enabled: time.Unix(1767312000, 0).UTC()},
 	}, want)
 
 	with := func(pairs ...string) string { return strings.NewReplacer(pairs...).Replace(sample) }
-	wide, err := binary.Append(nil, binary.LittleEndian, utf16.Encode([]rune("\ufeff"+with("\n", "\r\n"))))
+	wide, err := binary.Append(nil, binary.LittleEndian,
+		utf16.Encode([]rune("\ufeff"+with("\n", "\r\n"))))
 	require.NoError(t, err)
 	for name, text := range map[string]string{
 		"Notepad":        "\ufeff" + with("\n", "\r\n"),
@@ -199,7 +213,8 @@ func TestImportErrors(t *testing.T) {
 	_, body, _ := strings.Cut(sample, "\n")
 	for text, want := range map[string]string{
 		"": "line 1: the file must begin with a header", body: "line 1", body + sample: "line 1",
-		"\naccount,service,node,optoins\n": "line 2: column 4", "account,node,service,Node": "column 4",
+		"\naccount,service,node,optoins\n":       "line 2: column 4",
+		"account,node,service,Node":              "column 4",
 		"account,service\n":                      "needs the columns",
 		"account\tservice\tnode\na@b\tc\td\\\\e": "line 2: node has a backslash",
 	} {
@@ -237,7 +252,8 @@ func TestImportTimes(t *testing.T) {
 }
 
 func TestImportKeepsQuotedSpaces(t *testing.T) {
-	rs, err := readRegistrations([]byte("account,service,node\n\" a@b \",\" c \",\" n \"\na@b,c, m "))
+	rs, err := readRegistrations(
+		[]byte("account,service,node\n\" a@b \",\" c \",\" n \"\na@b,c, m "))
 	require.NoError(t, err)
 	assert.Contains(t, rs, device{"a@b", push.Key{Service: "c", Node: " n "}})
 	assert.Contains(t, rs, device{"a@b", push.Key{Service: "c", Node: "m"}})
@@ -358,7 +374,8 @@ func TestImportPage(t *testing.T) {
 // FuzzImport checks that the Engine accepts each registration that was read.
 func FuzzImport(f *testing.F) {
 	f.Add([]byte(sample))
-	f.Add([]byte("x\n\"Node\";service;account;options\n;a;b@c/d;<muted xmlns='tigase:push:filter:muted:0'><item jid='e'/></muted>"))
+	f.Add([]byte(
+		"x\n\"Node\";service;account;options\n;a;b@c/d;<muted xmlns='tigase:push:filter:muted:0'><item jid='e'/></muted>"))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		rs, err := readRegistrations(data)
 		if err != nil {
@@ -367,7 +384,8 @@ func FuzzImport(f *testing.F) {
 		}
 		for _, r := range rs {
 			require.NoError(t, push.CheckEvent(push.PushEnable{
-				Session: push.SessionID{Account: r.Account}, Key: r.Key, Options: r.Options, Wishes: r.Wishes,
+				Session: push.SessionID{Account: r.Account}, Key: r.Key, Options: r.Options,
+				Wishes: r.Wishes,
 			}))
 		}
 	})

@@ -88,7 +88,8 @@ func testCommands(t *testing.T, database string) {
 	}
 	count := func(filter ...string) int {
 		t.Helper()
-		return strings.Count(must(t, append([]string{"-database", database, "list"}, filter...)...), "\n")
+		return strings.Count(must(t, append([]string{"-database", database, "list"}, filter...)...),
+			"\n")
 	}
 	for name, c := range map[string]struct {
 		filter []string
@@ -106,25 +107,32 @@ func testCommands(t *testing.T, database string) {
 		}
 	}
 	var l line
-	if err := json.Unmarshal([]byte(must(t, "-database", database, "list", "-disabled", "-json")), &l); err != nil || l.Cause != "gone" || l.Disabled.IsZero() {
+	if err := json.Unmarshal([]byte(must(t, "-database", database, "list", "-disabled", "-json")),
+		&l); err != nil || l.Cause != "gone" || l.Disabled.IsZero() {
 		t.Errorf("list -json: %+v, %v", l, err)
 	}
 
 	// Change the encryption from none to k1, and then to k2.
 	dir := t.TempDir()
 	// K2 in the format of Notepad.
-	for id, text := range map[string]string{"k1": strings.Repeat("1", 64) + "\n", "k2": "\ufeff" + strings.Repeat("2", 64) + "\r\n"} {
+	for id, text := range map[string]string{
+		"k1": strings.Repeat("1", 64) + "\n", "k2": "\ufeff" + strings.Repeat("2", 64) + "\r\n",
+	} {
 		if err := os.WriteFile(filepath.Join(dir, id), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
 	k1, k2 := "k1="+filepath.Join(dir, "k1"), "k2="+filepath.Join(dir, "k2")
-	for _, args := range [][]string{{"-key", k1, "-current", "k1"}, {"-key", k1, "-key", k2, "-current", "k2"}} {
-		if out := must(t, append(append([]string{"-database", database}, args...), "reseal")...); !strings.HasPrefix(out, "5 ") {
+	for _, args := range [][]string{
+		{"-key", k1, "-current", "k1"}, {"-key", k1, "-key", k2, "-current", "k2"},
+	} {
+		if out := must(t, append(append([]string{"-database", database}, args...),
+			"reseal")...); !strings.HasPrefix(out, "5 ") {
 			t.Errorf("reseal: %s", out)
 		}
 	}
-	if out, err := command(t, "-database", database, "-key", k1, "-current", "k1", "reseal"); !errors.Is(err, sqlstore.ErrCorrupt) || !strings.Contains(out, "juliet") {
+	if out, err := command(t, "-database", database, "-key", k1, "-current", "k1",
+		"reseal"); !errors.Is(err, sqlstore.ErrCorrupt) || !strings.Contains(out, "juliet") {
 		t.Errorf("reseal without the key: %v\n%s", err, out)
 	}
 	if got := count(); got != 5 { // count needs no key
@@ -132,16 +140,19 @@ func testCommands(t *testing.T, database string) {
 	}
 
 	must(t, "-database", database, "delete", "juliet@example.com", "push.example.net", "n1")
-	if _, err := command(t, "-database", database, "delete", "juliet@example.com", "push.example.net", "n1"); !errors.Is(err, push.ErrNotRegistered) {
+	if _, err := command(t, "-database", database, "delete", "juliet@example.com",
+		"push.example.net", "n1"); !errors.Is(err, push.ErrNotRegistered) {
 		t.Errorf("second delete: got %v, want ErrNotRegistered", err)
 	}
-	if out := must(t, "-database", database, "delete", "juliet@example.com", "push.example.net"); !strings.HasPrefix(out, "1 ") {
+	if out := must(t, "-database", database, "delete", "juliet@example.com",
+		"push.example.net"); !strings.HasPrefix(out, "1 ") {
 		t.Errorf("delete of a service: %s", out)
 	}
 	if out := must(t, "-database", database, "purge", "-disabled"); !strings.HasPrefix(out, "1 ") {
 		t.Errorf("purge: %s", out)
 	}
-	if out, err := command(t, "-database", database, "purge"); err == nil || !strings.Contains(err.Error(), "-account") {
+	if out, err := command(t, "-database", database, "purge"); err == nil ||
+		!strings.Contains(err.Error(), "-account") {
 		t.Errorf("purge without a filter: %v\n%s", err, out)
 	}
 	if got := count(); got != 2 {
@@ -158,9 +169,12 @@ func TestUsage(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "push.db")
 	t.Setenv("PUSH_DATABASE", "")
 	for _, args := range [][]string{
-		{}, {"list"}, {"-database", file}, {"-database", file, "no-such"}, {"-database", file, "delete", "juliet@example.com"},
-		{"-database", file, "purge", "everything"}, {"-database", file, "-key", "k1", "reseal"}, {"-no-such"},
-		{"-database", file, "purge", "-account", "juliet@example.com", "-older", "-720h"}, {"-database", file, "revive", "-service", "push.example.net", "-since", "-24h"},
+		{}, {"list"}, {"-database", file}, {"-database", file, "no-such"},
+		{"-database", file, "delete", "juliet@example.com"},
+		{"-database", file, "purge", "everything"}, {"-database", file, "-key", "k1", "reseal"},
+		{"-no-such"},
+		{"-database", file, "purge", "-account", "juliet@example.com", "-older", "-720h"},
+		{"-database", file, "revive", "-service", "push.example.net", "-since", "-24h"},
 	} {
 		if out, err := command(t, args...); !errors.Is(err, errUsage) || out == "" {
 			t.Errorf("%q: %v, printed %q", args, err, out)

@@ -14,7 +14,9 @@ import (
 // TestPages runs the pushstore commands of each page in order, without changes,
 // with a database like that in the pages.
 func TestPages(t *testing.T) {
-	for page, least := range map[string]int{"../../README.md": 4, "../../../../docs/operators.md": 5, "../../../../docs/runbook.md": 1} {
+	for page, least := range map[string]int{
+		"../../README.md": 4, "../../../../docs/operators.md": 5, "../../../../docs/runbook.md": 1,
+	} {
 		t.Run(filepath.Base(page), func(t *testing.T) {
 			text, err := os.ReadFile(page)
 			if err != nil {
@@ -34,7 +36,9 @@ func TestPages(t *testing.T) {
 			must(t, "-database", "push.db", "backup", "saved.db") // the backup of the operator
 			write(t, "push.csv", sample)
 			n := 0
-			for _, m := range regexp.MustCompile("(?m)^ *(?:export (PUSH_DATABASE)=(\\S+)|(pushstore [^#>\n]*))").FindAllStringSubmatch(string(text), -1) {
+			for _, m := range regexp.MustCompile(
+				"(?m)^ *(?:export (PUSH_DATABASE)=(\\S+)|(pushstore [^#>\n]*))").FindAllStringSubmatch(
+				string(text), -1) {
 				if m[1] != "" {
 					t.Setenv(m[1], m[2])
 					continue
