@@ -1,56 +1,44 @@
 package docs
 
 import (
-	"io/fs"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"unicode/utf8"
+
+	"github.com/stretchr/testify/require"
 )
 
-// TestWidth checks that comments are wrapped at 80 columns, and that few lines
-// of code are wider than 100. A tab has four columns. Comments that are
-// indented, such as tables, and the output of examples may be wider.
+// TestWidth checks that comments are wrapped at 80 columns, and the code of
+// tests at 100. For other code, the gate has a linter. A tab has four columns.
+// Comments that are indented, the output of examples, and lines with a string
+// may be wider. So may a few other lines, for the rows of tables.
 func TestWidth(t *testing.T) {
-	lines, wide := 0, 0
-	err := filepath.WalkDir("..", func(path string, d fs.DirEntry, err error) error {
-		if err != nil {
-			return err
+	lines := 0
+	wide := make(map[string]int) // by file
+	total := 0
+	for _, name := range goFiles(t) {
+		if strings.HasSuffix(name, "example_test.go") {
+			continue
 		}
-		if d.IsDir() {
-			if name := d.Name(); name == "testdata" || name == "node_modules" || name == ".git" {
-				return fs.SkipDir
-			}
-			return nil
-		}
-		if !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "example_test.go") {
-			return nil
-		}
-		data, err := os.ReadFile(path)
-		if err != nil {
-			return err
-		}
+		data, err := os.ReadFile(name)
+		require.NoError(t, err)
 		for i, line := range strings.Split(string(data), "\n") {
 			width := utf8.RuneCountInString(strings.ReplaceAll(line, "\t", "    "))
 			text, comment := strings.CutPrefix(strings.TrimLeft(line, "\t"), "// ")
 			switch {
-			case !comment && !strings.HasSuffix(path, "_test.go"):
+			case !comment && strings.HasSuffix(name, "_test.go"):
 				lines++
-				if width > 100 {
-					wide++
+				if width > 100 && !strings.ContainsAny(line, "\"`") {
+					wide[name]++
+					total++
 				}
 			case comment && width > 80 && text[0] != ' ' && strings.Contains(text, " "):
-				t.Errorf("%s:%d: the comment has %d columns; wrap it at 80", path, i+1, width)
+				t.Errorf("%s:%d: the comment has %d columns; wrap it at 80", name, i+1, width)
 			}
 		}
-		return nil
-	})
-	if err != nil {
-		t.Fatal(err)
 	}
-	if wide*50 > lines {
-		t.Errorf("%d of %d lines of code are wider than 100 columns, which is more than 2 %%",
-			wide, lines)
+	if total > lines/1000 {
+		t.Errorf("more than one in 1,000 lines of tests is wider than 100 columns: %v", wide)
 	}
 }

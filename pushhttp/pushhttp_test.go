@@ -607,8 +607,8 @@ func TestHistoryHasNoText(t *testing.T) {
 	st := chat("m1", juliet)
 	st.Details = &push.Details{Hidden: text}
 	for _, ev := range []push.Event{
-		//lint:ignore SA1019 older hosts still raise it
 		push.StanzaQueued{Stanza: st}, push.ArchiveAdded{Stanza: st}, push.Offline{Stanza: st},
+		//lint:ignore SA1019 older hosts still raise it
 		push.Groupchat{Stanza: st}, push.RoomMessage{Stanza: st},
 		push.AckDelayed{Stanzas: []push.Stanza{st}},
 		push.HibernationStart{Stanzas: []push.Stanza{st}},

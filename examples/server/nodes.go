@@ -334,7 +334,7 @@ func (d *nodesStory) play(first, second, third *nodeProcess) {
 	d.do(phone.Drop)
 	d.do(romeo.Close)
 	romeo = d.connect(third, "romeo", "balcony")
-	phone = d.moveTo(first, phone)
+	d.moveTo(first, phone)
 
 	d.print("\n" + first.name + " is killed while the phone is connected to it. " +
 		"Its session is lost, but the next message must ring.")
