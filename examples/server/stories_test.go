@@ -268,8 +268,8 @@ var wireStories = []wireStory{
 	}},
 	{name: "long-hibernation", prosody: []string{"n1 plain"}, why: whyNotWoken,
 		run: func(s *stage) {
-			// Without a notification that the user sees, the session can be resumed
-			// for longer.
+			// Without a notification that the user sees, the session can be
+			// resumed for longer.
 			c := s.phone("phone", "n1")
 			s.drop(c)
 			s.must(s.alice.Send(element.New("", "message", "type", "headline", "to",

@@ -43,6 +43,7 @@ var onlyProsody = []explanation{
 	{"How a device is woken", "The stanza can wait until the device is back. Prosody wakes the device silently.", "can-wait", (*dispute).canWait},
 	{"How a device is woken", "The device has a session. For this library, a headline never announces a call.", "session-active session-hibernated", (*dispute).isHeadlineCall},
 	{whenSent, "The user has read the chat, or the message was retracted.", "already-notified", (*dispute).isRead},
+	{whenSent, "The user has read the chat before the device's session reported the message.", "read", (*dispute).isReadSinceArrival},
 }
 
 // neverSent contains the reasons why this library decides to notify a
@@ -162,6 +163,15 @@ func (d *dispute) isRepeated() bool {
 func (d *dispute) isRead() bool {
 	return d.earlier != 0 && d.read(d.earlier, d.event, d.notice) ||
 		d.dropped != nil && d.dropped.rule == whenSent
+}
+
+// isReadSinceArrival reports whether the user has read the stanza's chat since
+// the first event with the stanza.
+func (d *dispute) isReadSinceArrival() bool {
+	arrival := 1 + slices.IndexFunc(d.events[:d.event], func(l line) bool {
+		return slices.ContainsFunc(l.stanzas(), func(s stanza) bool { return s.ID == d.stanza })
+	})
+	return arrival != 0 && arrival < d.event && d.read(arrival, d.event, d.notice)
 }
 
 func (d *dispute) endsMissedCall() bool {

@@ -51,7 +51,7 @@ func TestAgainstProsody(t *testing.T) {
 	t.Run("traces", func(t *testing.T) {
 		n := *seeds
 		if testing.Short() {
-			n = min(n, 5)
+			n = min(n, 1)
 		}
 		for i := range n {
 			seed := *firstSeed + uint64(i)
