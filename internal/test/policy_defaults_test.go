@@ -167,11 +167,16 @@ func (s *source) fill(field, value ast.Expr) {
 
 func (s *source) flag(args []ast.Expr) {
 	name, ok := args[1].(*ast.BasicLit)
-	text, usual := args[3].(*ast.BasicLit)
-	if !ok || !usual {
+	if !ok {
 		return
 	}
-	m := regexp.MustCompile(`(?:of -(\w+) )?\(default (\d[\w.:]*)`).FindStringSubmatch(text.Value)
+	text := "" // a long help consists of several literals
+	for n := range ast.Preorder(args[3]) {
+		if part, ok := n.(*ast.BasicLit); ok {
+			text += strings.Trim(part.Value, `"`)
+		}
+	}
+	m := regexp.MustCompile(`(?:of -(\w+) )?\(default (\d[\w.:]*)`).FindStringSubmatch(text)
 	if m == nil {
 		return
 	}
