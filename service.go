@@ -1,7 +1,7 @@
 package push
 
 import (
-	"slices"
+	"strings"
 	"time"
 )
 
@@ -19,8 +19,11 @@ type Service struct {
 	// window is the current limit for inFlight while the service works.
 	window int
 	// silent contains the accounts whose publishes have got no reply since the
-	// last reply of the service. It has at most Policy.BreakAfter elements.
-	silent []string
+	// last reply of the service, each between two newlines. It is no slice,
+	// because Service has to stay comparable.
+	silent string
+	// failures is the number of accounts in silent, at most Policy.BreakAfter.
+	failures int
 	// probes is the number of tries since the service broke. A broken service
 	// is tried with one publish at a time, at longer and longer intervals.
 	probes int
@@ -44,7 +47,7 @@ func (s *Service) ready() {
 // Broken reports whether the service has stopped replying.
 func (s *Service) Broken() bool {
 	s.ready()
-	return len(s.silent) >= s.policy.BreakAfter
+	return s.failures >= s.policy.BreakAfter
 }
 
 // InFlight returns the number of publishes that were admitted and have not
@@ -104,7 +107,7 @@ func (s *Service) End(account string, reply Reply, now time.Time) {
 		s.Cancel()
 	case reply.Answered(), reply.Failure == ErrNoWayBack:
 		s.reached()
-	case !s.Broken() && slices.Contains(s.silent, account):
+	case !s.Broken() && strings.Contains(s.silent, "\n"+account+"\n"):
 		s.Cancel()
 	default:
 		s.missed(account, now)
@@ -130,7 +133,8 @@ func (s *Service) reached() {
 		s.window = 1
 	}
 	s.inFlight--
-	s.silent = nil
+	s.silent = ""
+	s.failures = 0
 	s.probes = 0
 	if s.window < s.policy.ServiceInFlight {
 		s.window++ // one more for each reply, so the window doubles with each round trip
@@ -140,7 +144,8 @@ func (s *Service) reached() {
 // missed records the end of an account's publish without a reply.
 func (s *Service) missed(account string, now time.Time) {
 	if !s.Broken() {
-		s.silent = append(s.silent, account)
+		s.silent += "\n" + account + "\n"
+		s.failures++
 	}
 	s.inFlight--
 	if s.Broken() && s.inFlight == 0 {
