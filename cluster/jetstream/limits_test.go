@@ -225,7 +225,6 @@ func (u clientURL) ClientURL() string { return string(u) }
 // must be accepted.
 func TestStorageLimit(t *testing.T) {
 	jetstream.SkipShort(t)
-	t.Parallel()
 	srv := start(t, embedded.Config{MaxBytes: 16 << 20})
 	n := join(t, srv, "a", newService(), func(c *jetstream.Config) { c.SnapshotEvery = 1 << 30 })
 	const events, accounts = 2000, 64 // in all partitions together
