@@ -111,8 +111,10 @@ func (l *Link) seemsClosed(o *outgoing) bool {
 	case w.isClosed, w.own.fault != nil, w.recentRefusal() != nil:
 		return true
 	}
-	// In a cluster, the peer may have a stream to another node.
-	return l.cfg.Broadcast == nil || !w.hasWorked
+	// If the way has worked before, the push service may only hang. Its
+	// publishes must then be repeated. And in a cluster, the peer may have a
+	// stream to another node.
+	return !w.hasWorked
 }
 
 func (w *wayBack) recentRefusal() error {

@@ -134,7 +134,12 @@ func TestWayBackClosesAndOpens(t *testing.T) {
 		r.answerWith(result)
 		must(r.streamTo(w.Context(), home, nil)).stream.close(nil)
 		wantCause(w, publish(l, service), unanswered, "does not answer")
-		closed()
+
+		// The way has worked, and this server's own port is open. So the Link
+		// cannot tell the firewall from a service that hangs.
+		err := publish(l, service)
+		assert.ErrorContains(w, err, "does not answer")
+		assert.NotErrorIs(w, err, push.ErrNoWayBack)
 	})
 }
 
