@@ -2,7 +2,7 @@ module github.com/xmpp-push/push/examples/embed
 
 go 1.26.0
 
-require github.com/xmpp-push/push v0.0.0-20261226061304-e73a64ebc661
+require github.com/xmpp-push/push v0.0.0-20261226062217-4a2333d00af2
 
 require (
 	golang.org/x/crypto v0.58.0 // indirect
