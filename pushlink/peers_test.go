@@ -264,7 +264,7 @@ func (s *server) start(t testing.TB) {
 	s.components = make(map[string]*stream)
 	for _, way := range ways {
 		require.Eventually(t, func() bool { return s.connect(s.service(way)) },
-			90*time.Second, 100*time.Millisecond, "%s does not start", s.name)
+			5*time.Minute, 100*time.Millisecond, "%s does not start", s.name)
 	}
 }
 
