@@ -195,6 +195,9 @@ func (v *Verdict) setRuling(n *ruling) {
 // or that it has now raised this event (see overdue.go).
 func (j *judgement) noteExpected(st *Stanza, n *ruling) {
 	switch {
+	// Whatever the rules say of an overdue stanza, it must leave the list.
+	// Otherwise its event would be raised again without end.
+	case j.r.hasMissing() && j.r.takeOverdue(j.fingerprint(st), j.f.Now):
 	// Client state indication can hold a plain stanza back without an event.
 	case n.class < ClassImportant:
 	case n.reason == ReasonHibernated && j.a.isHibernated(j.r):

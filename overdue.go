@@ -163,6 +163,19 @@ func (r *registration) eventRaised(f fingerprint, ofSession bool, now time.Time)
 	}
 }
 
+// takeOverdue removes the oldest stanza from r.missing, if it is overdue and
+// has the fingerprint f. It reports whether it did. r.missing must not be
+// empty.
+func (r *registration) takeOverdue(f fingerprint, now time.Time) bool {
+	oldest := &r.missing.stanzas[0]
+	if oldest.fingerprint != f || now.Before(oldest.archivedAt.time().Add(overdueAfter)) {
+		return false
+	}
+	r.missing.stanzas = slices.Delete(r.missing.stanzas, 0, 1)
+	r.pruneMissing(now)
+	return true
+}
+
 // pruneMissing frees r.missing if it is empty and no longer needed.
 func (r *registration) pruneMissing(now time.Time) {
 	if m := r.missing; m != nil && len(m.stanzas) == 0 && !m.hasQueuedEarly(now) {
