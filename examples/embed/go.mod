@@ -2,7 +2,7 @@ module github.com/xmpp-push/push/examples/embed
 
 go 1.26.0
 
-require github.com/xmpp-push/push v0.0.0-20261226062217-4a2333d00af2
+require github.com/xmpp-push/push v0.0.0-20261226063531-56ad9eec9394
 
 require (
 	golang.org/x/crypto v0.58.0 // indirect
