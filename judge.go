@@ -194,13 +194,15 @@ func (v *Verdict) setRuling(n *ruling) {
 // noteExpected records that the host must raise another event for the stanza,
 // or that it has now raised this event (see overdue.go).
 func (j *judgement) noteExpected(st *Stanza, n *ruling) {
+	awaitsQueue := n.reason == ReasonHibernated && j.a.isHibernated(j.r)
+	mayBeOverdue := j.r.hasMissing() && !awaitsQueue && (j.session == nil || j.fromBoundSession)
 	switch {
-	// Whatever the rules say of an overdue stanza, it must leave the list.
+	// Whatever else the rules say of an overdue stanza, it must leave the list.
 	// Otherwise its event would be raised again without end.
-	case j.r.hasMissing() && j.r.takeOverdue(j.fingerprint(st), j.f.Now):
+	case mayBeOverdue && j.r.takeOverdue(j.fingerprint(st), j.f.Now):
 	// Client state indication can hold a plain stanza back without an event.
 	case n.class < ClassImportant:
-	case n.reason == ReasonHibernated && j.a.isHibernated(j.r):
+	case awaitsQueue:
 		if st.ID == "" || !j.r.notified.Has(j.identity(st)) {
 			j.a.expectEvent(j.r, st, j.fingerprint(st), j.f.Now)
 		}
