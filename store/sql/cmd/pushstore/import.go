@@ -1,18 +1,13 @@
 package main
 
 import (
-	"bytes"
 	"context"
-	"crypto/sha256"
 	_ "embed"
-	"errors"
 	"fmt"
 	"io"
 	"iter"
 	"os"
-	"time"
 
-	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/store/sql"
 )
 
@@ -30,10 +25,7 @@ var (
 	ejabberdExporter string
 )
 
-const (
-	maxImportBytes = 1 << 30
-	maxLineErrors  = 20 // reading stops after this many errors
-)
+const maxImportBytes = 1 << 30
 
 // importFile prints what the registrations of a file change in s. If write is
 // set, it then makes these changes.
@@ -43,9 +35,13 @@ func (c *cli) importFile(ctx context.Context, s *sqlstore.Store, name string, wr
 		return err
 	}
 	defer f.Close()
-	file, err := rereadable(f)
+	file, release, err := c.rereadable(ctx, f)
 	if err != nil {
 		return err
+	}
+	defer release()
+	if file.Size() > maxImportBytes {
+		return fmt.Errorf("%s is larger than 1 GB; split it", name)
 	}
 	p, err := makePlan(c.read(ctx, "checking the file", file))
 	if ctx.Err() != nil {
@@ -56,12 +52,16 @@ func (c *cli) importFile(ctx context.Context, s *sqlstore.Store, name string, wr
 	}
 	total := len(p)
 	c.progress.begin("comparing with the database", 0)
-	replaced, err := p.skipStored(ctx, s)
+	n, err := p.compare(ctx, s)
 	if err != nil {
-		return err
+		return fmt.Errorf("nothing was changed:\n%w", err)
 	}
-	c.printf("%s has %d registrations: %d to add, %d to replace older ones, %d already stored.\n",
-		name, total, len(p)-replaced, replaced, total-len(p))
+	c.printf("%s has %d registrations: %d to add, %d to replace, %d already stored",
+		name, total, len(p)-n[replaces], n[replaces], n[isStored])
+	if n[isOutdated] > 0 {
+		c.printf(", %d older than the stored ones", n[isOutdated])
+	}
+	c.printf(".\n")
 	if len(p) == 0 {
 		c.printf("Nothing was changed.\n")
 		return nil
@@ -77,25 +77,38 @@ func (c *cli) importFile(ctx context.Context, s *sqlstore.Store, name string, wr
 	return nil
 }
 
-// rereadable returns the content of f. If f is a pipe, which can be read only
-// once, rereadable copies it into memory.
-func rereadable(f *os.File) (*io.SectionReader, error) {
+// rereadable returns the content of f, and a function that releases it. If f is
+// a pipe, which can be read only once, rereadable copies it to a temporary
+// file.
+func (c *cli) rereadable(ctx context.Context, f *os.File) (*io.SectionReader, func(), error) {
 	info, err := f.Stat()
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	content := io.NewSectionReader(f, 0, info.Size())
-	if !info.Mode().IsRegular() {
-		data, err := io.ReadAll(io.LimitReader(f, maxImportBytes+1))
-		if err != nil {
-			return nil, err
+	if info.Mode().IsRegular() {
+		return io.NewSectionReader(f, 0, info.Size()), func() {}, nil
+	}
+	temp, err := os.CreateTemp("", "pushstore")
+	if err != nil {
+		return nil, nil, err
+	}
+	// The copy contains secrets. Without a name, it does not outlast a process
+	// that is killed. Windows cannot remove a file that is open.
+	isRemoved := os.Remove(temp.Name()) == nil
+	release := func() {
+		_ = temp.Close()
+		if !isRemoved {
+			_ = os.Remove(temp.Name())
 		}
-		content = io.NewSectionReader(bytes.NewReader(data), 0, int64(len(data)))
 	}
-	if content.Size() > maxImportBytes {
-		return nil, fmt.Errorf("%s is larger than 1 GB; split it", f.Name())
+	c.progress.begin("reading the file", 0)
+	pipe := &watchedReader{ctx: ctx, r: f, progress: c.progress}
+	size, err := io.Copy(temp, io.LimitReader(pipe, maxImportBytes+1))
+	if err != nil {
+		release()
+		return nil, nil, err
 	}
-	return content, nil
+	return io.NewSectionReader(temp, 0, size), release, nil
 }
 
 // read returns the entries of a file. Each iteration starts at the beginning,
@@ -125,114 +138,3 @@ func (w *watchedReader) Read(p []byte) (int, error) {
 }
 
 type entrySeq = iter.Seq2[entry, error]
-
-// A plan contains the registrations to store, by the digests of their keys.
-type plan map[digest]version
-
-// A version is one of the lines that a file has for a registration.
-type version struct {
-	line    int
-	enabled int64 // Unix time in microseconds
-	values  digest
-}
-
-// A digest is the first half of a SHA-256 hash.
-type digest [16]byte
-
-func digestOf(data []byte) digest {
-	sum := sha256.Sum256(data)
-	return digest(sum[:16])
-}
-
-func keyOf(r push.Registration) digest {
-	return digestOf(fmt.Appendf(nil, "%q%q%q", r.Account, r.Service, r.Node))
-}
-
-func versionOf(e entry) version {
-	values := fmt.Appendf(nil, "%q", e.Client)
-	for _, f := range e.Options {
-		values = fmt.Appendf(values, "%q%q%q", f.Var, f.Type, f.Values)
-	}
-	if e.Wishes != nil {
-		values, _ = e.Wishes.AppendBinary(values) // its error is always nil
-	}
-	return version{line: e.line, enabled: e.Enabled.UnixMicro(), values: digestOf(values)}
-}
-
-// makePlan chooses the latest version of each registration in a file.
-func makePlan(file entrySeq) (plan, error) {
-	p := make(plan)
-	var errs []error
-	for e, err := range file {
-		if err == nil {
-			err = p.add(e)
-		}
-		if err != nil {
-			errs = append(errs, err)
-		}
-		if len(errs) == maxLineErrors {
-			errs = append(errs, errors.New("further lines were not read"))
-			break
-		}
-	}
-	return p, errors.Join(errs...)
-}
-
-func (p plan) add(e entry) error {
-	key := keyOf(e.Registration)
-	v := versionOf(e)
-	old, ok := p[key]
-	switch {
-	case !ok || v.enabled > old.enabled:
-		p[key] = v
-	case v.enabled == old.enabled && v.values != old.values:
-		return fmt.Errorf("line %d: line %d has the same registration with other values",
-			e.line, old.line)
-	}
-	return nil
-}
-
-// skipStored removes the registrations that s already has with the same or a
-// later time. It returns how many of the others replace a stored one.
-func (p plan) skipStored(ctx context.Context, s *sqlstore.Store) (replaced int, err error) {
-	for stored, err := range s.All(ctx, sqlstore.Filter{}) {
-		if err != nil {
-			return 0, err
-		}
-		key := keyOf(stored)
-		if v, ok := p[key]; ok && v.enabled > stored.Enabled.UnixMicro() {
-			replaced++
-		} else {
-			delete(p, key)
-		}
-	}
-	return replaced, nil
-}
-
-// choose returns the registrations of a file that are in the plan. Those
-// without a time get the current time.
-func (p plan) choose(file entrySeq) iter.Seq2[push.Registration, error] {
-	now := time.Now().Truncate(time.Millisecond)
-	return func(yield func(push.Registration, error) bool) {
-		missing := len(p)
-		for e, err := range file {
-			if err != nil {
-				yield(push.Registration{}, err)
-				return
-			}
-			if p[keyOf(e.Registration)] != versionOf(e) {
-				continue
-			}
-			missing--
-			if e.Enabled.IsZero() {
-				e.Enabled = now
-			}
-			if !yield(e.Registration, nil) {
-				return
-			}
-		}
-		if missing > 0 {
-			yield(push.Registration{}, errors.New("the file was changed during the import"))
-		}
-	}
-}

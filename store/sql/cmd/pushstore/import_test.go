@@ -82,7 +82,7 @@ func testImport(t *testing.T, database string) {
 	}
 
 	const undated = "nurse@example.com,push.example.net,,,,,\n"
-	says("3 to add, 0 to replace older ones, 0 already stored.\nNothing was changed.*-write",
+	says("3 to add, 0 to replace, 0 already stored.\nNothing was changed.*-write",
 		sample+undated)
 	_, err := run(sample+"nurse,push.example.net,n,,,,\n", "-write")
 	assert.ErrorContains(t, err, "line 4: account")
@@ -92,10 +92,10 @@ func testImport(t *testing.T, database string) {
 	first := list()
 	assert.Equal(t, 3, strings.Count(first, "\n"))
 	assert.NotContains(t, first, "0001-")
-	says("0 to add, 0 to replace older ones, 3 already stored.\nNothing was changed.\n$",
+	says("0 to add, 0 to replace, 3 already stored.\nNothing was changed.\n$",
 		sample+undated, "-write")
 	other := strings.ReplaceAll(sample, "Julia’s", "other")
-	says("2 already stored", strings.ReplaceAll(other, "1767225600", "1767225599"), "-write")
+	says("1 already stored, 1 older", strings.ReplaceAll(other, "1767225600", "1767225599"), "-write")
 	assert.Equal(t, first, list())
 	says("0 to add, 1 to replace", strings.ReplaceAll(other, "1767225600", "1767225601"), "-write")
 	assert.Contains(t, list(), "/other phone")
@@ -109,6 +109,8 @@ func testImport(t *testing.T, database string) {
 			"SELECT count(*) FROM import_registrations WHERE key_id <> 'k' AND node = 'n1'").Scan(
 			&plain))
 	assert.Zero(t, plain)
+	_, err = command(t, "-database", database, "-prefix", "import_", "import", "push.csv")
+	assert.ErrorContains(t, err, "line 2: the stored registration cannot be read; give -key")
 
 	// A server can enable a device between the plan and the transaction, and
 	// the transaction can fail after its first rows.
@@ -282,6 +284,16 @@ func TestImportDropsNoOption(t *testing.T) {
 		muted + "<item/></muted>",
 		muted + "<item jid='@'/></muted>",
 		rooms + "<room jid='ball@example.net' allow='sometimes'/></groupchat>",
+		rooms + "<room jid='ball@example.net' allow='mentioned' nickname='J'/></groupchat>",
+		rooms + "<room jid='ball@example.net' allow='always'/>" +
+			"<room jid='Ball@example.net' allow='never'/></groupchat>",
+		"<muted xmlns='" + nsMuted + "' jid='tybalt@example.net'/>",
+		"<priority xmlns='tigase:push:priority:0' enabled='false'/>",
+		"<x xmlns='jabber:x:data'><field var='secret' value='" + secret + "'/></x>",
+		"<x xmlns='jabber:x:data' xmlns:a='a'><field var='a' a:type='" + secret + "'/></x>",
+		"<x xmlns='jabber:x:data'><field var='a' var='secret'/></x>",
+		"<enable away='yes'/>",
+		"<enable name='a'/><enable name='b'/>",
 	} {
 		_, err := readOne("options", options)
 		if assert.ErrorContains(t, err, "options", options) {
@@ -293,6 +305,69 @@ func TestImportDropsNoOption(t *testing.T) {
 	assert.Len(t, r.Options, 1)
 	assert.True(t, r.Wishes.Away)
 	assert.Equal(t, "a&b", r.Wishes.Name)
+}
+
+// TestImportTakesKnownAttributes gives each attribute that is stored, or that
+// is only for people to read.
+func TestImportTakesKnownAttributes(t *testing.T) {
+	const room = "<room jid='ball@example.net' allow='mentioned' nick='J'/>"
+	r, err := readOne("options", "<enable away='0' xml:lang='en'>"+
+		"<f:x xmlns:f='jabber:x:data' type='submit' xml:lang='en'>"+
+		"<f:field var='a' type='hidden' label='A'><f:value>b</f:value></f:field></f:x>"+
+		"<encrypt xmlns='tigase:push:encrypt:0' alg='aes-128-gcm' max-size='3072'>"+
+		"MDEyMzQ1Njc4OWFiY2RlZg==</encrypt>"+
+		"<groupchat xmlns='"+nsGroupchat+"'>"+room+room+"</groupchat></enable>")
+	require.NoError(t, err)
+	assert.Equal(t, []push.Field{{Var: "a", Type: "hidden", Values: []string{"b"}}}, r.Options)
+	assert.Equal(t, 3072, r.Wishes.Encryption.MaxSize)
+	assert.Equal(t, "J", r.Wishes.Rooms[0].Nick)
+}
+
+// TestImportOverStored imports a line for a registration that an earlier import
+// has stored.
+func TestImportOverStored(t *testing.T) {
+	const (
+		early    = "1767225600"
+		late     = "1767225601"
+		jingle   = "<jingle xmlns='tigase:push:jingle:0'/>"
+		conflict = "line 2: the database has this registration with other values"
+	)
+	type values struct{ resource, enabled, options string }
+	cases := []struct {
+		stored, line values
+		want         string
+		options      int // the number of fields in the end
+	}{
+		{values{"", early, ""}, values{"", early, form}, "1 to replace", 1},
+		{values{"", "", ""}, values{"", "", form}, "1 to replace", 1},
+		{values{"", early, ""}, values{"a", early, ""}, "1 to replace", 0},
+		{values{"a", early, form + jingle}, values{"a", "", form + jingle}, "1 already stored", 1},
+		{values{"a", early, form}, values{"", early, ""}, "1 already stored", 1},
+		{values{"", late, form}, values{"", early, form}, "1 already stored", 1},
+		{values{"", late, form}, values{"", early, jingle}, "0 already stored, 1 older", 1},
+		{values{"", early, form}, values{"", early, form + jingle}, conflict, 1},
+		{values{"", early, form}, values{"", "", jingle}, conflict, 1},
+		{values{"a", early, form}, values{"b", early, ""}, conflict, 1},
+	}
+	t.Chdir(t.TempDir())
+	s := store(t, "push.db")
+	for i, c := range cases {
+		account := fmt.Sprintf("user%d@example.com", i)
+		run := func(v values) string {
+			write(t, "push.csv", "account,service,node,resource,enabled,options\n"+
+				account+",push.example.net,n,"+v.resource+","+v.enabled+","+v.options)
+			out, err := command(t, "-database", "push.db", "import", "-write", "push.csv")
+			return fmt.Sprint(out, err)
+		}
+		require.Contains(t, run(c.stored), "1 to add")
+		assert.Contains(t, run(c.line), c.want, c)
+		if c.want == "1 to replace" {
+			assert.Contains(t, run(c.line), "1 already stored", c)
+		}
+		rs, err := s.List(t.Context(), account)
+		require.NoError(t, err)
+		assert.Len(t, rs[0].Options, c.options, c)
+	}
 }
 
 func TestImportOfChangedFile(t *testing.T) {
@@ -313,9 +388,21 @@ func TestImportFromPipe(t *testing.T) {
 	_, err = w.WriteString(sample)
 	require.NoError(t, err)
 	require.NoError(t, w.Close())
-	content, err := rereadable(r)
+	dir := t.TempDir()
+	t.Setenv("TMPDIR", dir)
+	c := &cli{progress: newProgress(io.Discard)}
+	defer c.progress.end()
+	content, release, err := c.rereadable(t.Context(), r)
 	require.NoError(t, err)
-	assert.EqualValues(t, len(sample), content.Size())
+	defer release()
+	got, err := io.ReadAll(content)
+	require.NoError(t, err)
+	assert.Equal(t, sample, string(got))
+	copied, _, _ := content.Outer()
+	assert.IsType(t, new(os.File), copied, "the content must not be in memory")
+	files, err := os.ReadDir(dir)
+	require.NoError(t, err)
+	assert.Empty(t, files, "the secrets must not be in a file with a name")
 }
 
 func TestProgress(t *testing.T) {

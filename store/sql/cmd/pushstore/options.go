@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"html"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/xmpp-push/push"
@@ -24,6 +25,7 @@ import (
 const (
 	nsForm      = "jabber:x:data"
 	nsPubSub    = "http://jabber.org/protocol/pubsub"
+	nsXML       = "http://www.w3.org/XML/1998/namespace"
 	nsMuted     = "tigase:push:filter:muted:0"
 	nsGroupchat = "tigase:push:filter:groupchat:0"
 )
@@ -32,34 +34,41 @@ const (
 // of an option is empty.
 type place struct{ parent, space, local string }
 
-// known contains the elements that options can consist of. The value is true if
-// the element contains text.
-var known = map[place]bool{
-	{"", nsForm, "x"}:          false,
-	{"x", nsForm, "field"}:     false,
-	{"field", nsForm, "value"}: true,
+// A content describes what an element can have besides its children.
+type content struct {
+	text  bool
+	attrs []string
+}
 
-	// These parts of a form are only for people to read (XEP-0004 §3).
-	{"x", nsForm, "title"}:        true,
-	{"x", nsForm, "instructions"}: true,
-	{"field", nsForm, "desc"}:     true,
-	{"field", nsForm, "required"}: false,
+// known contains the elements that options can consist of.
+var known = map[place]content{
+	{"", nsForm, "x"}:          {attrs: []string{"type"}},
+	{"x", nsForm, "field"}:     {attrs: []string{"var", "type", "label"}},
+	{"field", nsForm, "value"}: {text: true},
 
-	{"", "tigase:push:encrypt:0", "encrypt"}:                      true,
-	{"", "tigase:push:priority:0", "priority"}:                    false,
-	{"", "tigase:push:jingle:0", "jingle"}:                        false,
-	{"", "tigase:push:filter:ignore-unknown:0", "ignore-unknown"}: false,
-	{"", nsMuted, "muted"}:                                        false,
-	{"muted", nsMuted, "item"}:                                    false,
-	{"", nsGroupchat, "groupchat"}:                                false,
-	{"groupchat", nsGroupchat, "room"}:                            false,
+	// These parts of a form are only for people to read, and so is the label of
+	// a field (XEP-0004 §3).
+	{"x", nsForm, "title"}:        {text: true},
+	{"x", nsForm, "instructions"}: {text: true},
+	{"field", nsForm, "desc"}:     {text: true},
+	{"field", nsForm, "required"}: {},
+
+	{"", "tigase:push:encrypt:0", "encrypt"}: {text: true, attrs: []string{"alg", "max-size"}},
+
+	{"", "tigase:push:priority:0", "priority"}:                    {},
+	{"", "tigase:push:jingle:0", "jingle"}:                        {},
+	{"", "tigase:push:filter:ignore-unknown:0", "ignore-unknown"}: {},
+	{"", nsMuted, "muted"}:                                        {},
+	{"muted", nsMuted, "item"}:                                    {attrs: []string{"jid"}},
+	{"", nsGroupchat, "groupchat"}:                                {},
+	{"groupchat", nsGroupchat, "room"}:                            {attrs: []string{"jid", "allow", "nick"}},
 }
 
 var errNotXML = errors.New("options is not well-formed XML, or a value has a control character")
 
 // parseEnable returns the event for a client's request with these values.
 func parseEnable(account string, key push.Key, options string) (push.PushEnable, error) {
-	o := optionReader{key: key}
+	o := optionReader{key: key, rooms: make(map[string]wishes.Room)}
 	if err := o.read(options); err != nil {
 		return push.PushEnable{}, err
 	}
@@ -85,6 +94,8 @@ type optionReader struct {
 	open     []place // the current element and its parents, without wrappers
 	attrs    []byte  // the options among the attributes of an <enable/>
 	children []byte  // the other options
+
+	rooms map[string]wishes.Room // by JID
 }
 
 func (o *optionReader) read(options string) error {
@@ -124,13 +135,16 @@ func (o *optionReader) check(token xml.Token) error {
 				"check its xmlns and its place, or remove it", p.local)
 		}
 		o.open = append(o.open, p)
-		return checkListed(t)
+		if err := checkAttributes(t, known[p].attrs...); err != nil {
+			return err
+		}
+		return o.checkListed(t)
 	case xml.EndElement:
 		if len(o.open) > 0 {
 			o.open = o.open[:len(o.open)-1]
 		}
 	case xml.CharData:
-		if !known[current] && len(bytes.TrimSpace(t)) > 0 {
+		if !known[current].text && len(bytes.TrimSpace(t)) > 0 {
 			return errors.New("options is not a form such as <x xmlns='jabber:x:data'>, " +
 				"or has text outside of a <value>")
 		}
@@ -149,11 +163,25 @@ func isWrapper(name xml.Name) bool {
 	return false
 }
 
+// checkAttributes refuses the attributes of e that are not listed in names. It
+// permits declarations of namespaces, and the language.
+func checkAttributes(e xml.StartElement, names ...string) error {
+	for _, a := range e.Attr {
+		switch {
+		case a.Name == xml.Name{Local: "xmlns"}, a.Name.Space == "xmlns":
+		case a.Name == xml.Name{Space: nsXML, Local: "lang"}:
+		case a.Name.Space != "" || !slices.Contains(names, a.Name.Local):
+			return fmt.Errorf("options has an attribute %.40q of <%s/> that would not be stored; "+
+				"check its name, or remove it", a.Name.Local, e.Name.Local)
+		}
+	}
+	return nil
+}
+
 // readWrapper keeps the options among the attributes of a wrapper.
 func (o *optionReader) readWrapper(wrapper xml.StartElement) error {
 	for _, a := range wrapper.Attr {
 		switch a.Name {
-		case xml.Name{Local: "xmlns"}:
 		case xml.Name{Local: "jid"}:
 			if !strings.EqualFold(a.Value, o.key.Service) {
 				return errors.New("options names another push service than the column service")
@@ -162,31 +190,38 @@ func (o *optionReader) readWrapper(wrapper xml.StartElement) error {
 			if a.Value != o.key.Node {
 				return errors.New("options names another node than the column node")
 			}
-		case xml.Name{Local: "away"}, xml.Name{Local: "name"}:
-			o.attrs = fmt.Appendf(o.attrs, ` %s="%s"`, a.Name.Local, html.EscapeString(a.Value))
-		default:
-			return fmt.Errorf("options has an attribute %.40q that would not be stored; remove it",
-				a.Name.Local)
+		case xml.Name{Local: "away"}:
+			if !slices.Contains([]string{"true", "1", "false", "0"}, a.Value) {
+				return errors.New("options has an attribute away that is not true or false")
+			}
+			o.attrs = fmt.Appendf(o.attrs, ` away="%s"`, a.Value)
+		case xml.Name{Local: "name"}:
+			o.attrs = fmt.Appendf(o.attrs, ` name="%s"`, html.EscapeString(a.Value))
 		}
 	}
-	return nil
+	return checkAttributes(wrapper, "jid", "node", "away", "name")
 }
 
 // checkListed refuses a muted chat or a room that package push would ignore.
-func checkListed(e xml.StartElement) error {
+func (o *optionReader) checkListed(e xml.StartElement) error {
 	if e.Name.Local != "item" && e.Name.Local != "room" {
 		return nil
 	}
-	if jid, err := addr.Parse(attribute(e, "jid")); err != nil || jid == "" {
+	jid, err := addr.Parse(attribute(e, "jid"))
+	if err != nil || jid == "" {
 		return errors.New("options lists a muted chat or a room without a valid jid")
 	}
 	if e.Name.Local == "item" {
 		return nil
 	}
-	var allow wishes.RoomAllow
-	if allow.UnmarshalText([]byte(attribute(e, "allow"))) != nil {
+	room := wishes.Room{Room: addr.Bare(jid), Nick: attribute(e, "nick")}
+	if room.Allow.UnmarshalText([]byte(attribute(e, "allow"))) != nil {
 		return errors.New("options lists a room whose allow is not always, mentioned or never")
 	}
+	if other, ok := o.rooms[room.Room]; ok && other != room {
+		return errors.New("options lists a room twice with different values")
+	}
+	o.rooms[room.Room] = room
 	return nil
 }
 
