@@ -29,7 +29,7 @@ import (
 //     in the field, zero means off too.
 //   - An empty value restores the default. So does the word default.
 //   - AllowedServices is a list of domains, or the word all.
-//   - Contact is a URI, or the word none.
+//   - Contact is a mailto or https URI, or the word none.
 //   - StandIn is a text, but not a word such as off. NoStandIn turns it off.
 //   - Services is a list such as "a.example:20s:loud, b.example:5s", which
 //     replaces the table. A name such as Services.a.example.Interval changes
@@ -201,10 +201,10 @@ func (p *Policy) setContact(uri string) error {
 	switch {
 	case setting.IsDefault(uri), setting.IsNo(uri), setting.IsNone(uri):
 		uri = ""
-	case strings.HasPrefix(uri, "xmpp:"): // like the default
 	case !webpush.ValidContact(uri):
 		return fmt.Errorf("Policy.Contact must be an address such as mailto:ops@example.com "+
-			"or https://example.com/contact, not %.64q", uri)
+			"or https://example.com/contact, not %.64q; Web Push services accept only these "+
+			"two kinds", uri)
 	}
 	p.Contact = uri
 	return nil

@@ -91,6 +91,8 @@ func TestSetErrors(t *testing.T) {
 		"StandIn=true":                   `write "default"`,
 		"Contact=ops@example.com":        "such as mailto:ops@example.com",
 		"Contact=yes":                    "such as mailto:ops@example.com",
+		"Contact=xmpp:ops@example.com":   "Web Push services accept only",
+		"Services=*.example.net:20s":     "not a JID",
 		"Grace=none":                     "with a unit",
 		"Services=a.example:20":          "with a unit",
 		"Services=a b@c:20s":             "not a JID",
