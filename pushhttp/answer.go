@@ -395,8 +395,8 @@ func (f *delivery) whyTwice() sentence {
 }
 
 // mayHaveArrived reports whether a publish has failed, but may nevertheless
-// have reached its push service. Some servers also use remote-server-timeout
-// for a request without an answer.
+// have reached its push service.
 func (l *line) mayHaveArrived() bool {
-	return l.text == noAnswer || l.text == noWayBack || l.text == "remote-server-timeout"
+	f := faultOf(l.text)
+	return f == faultSilent || f == faultNoWayBack
 }

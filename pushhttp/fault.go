@@ -84,10 +84,12 @@ func parseReply(text string) push.Reply {
 // faultOf returns the fault of a publish with the given error condition.
 func faultOf(condition string) fault {
 	switch condition {
-	case noAnswer:
+	case noAnswer, "remote-server-timeout":
+		// A server on the way sends this error if it cannot connect (RFC 6120
+		// §8.3.3.17). But some also send it for a request without an answer.
 		return faultSilent
-	case notReached, "remote-server-not-found", "remote-server-timeout":
-		// A server on the way sends these errors (RFC 6120 §8.3.3.16 and 17).
+	case notReached, "remote-server-not-found":
+		// A server on the way sends this error (RFC 6120 §8.3.3.16).
 		return faultUnreached
 	case noWayBack:
 		return faultNoWayBack
@@ -126,8 +128,9 @@ func (l *line) failure() failure {
 func (f failure) sentence() sentence {
 	switch f.fault {
 	case faultSilent:
-		return phrase("The last notification got no answer. " +
-			"If this server had an error of its own, its log shows it.")
+		return phrase("The last notification got no answer%v.%v "+
+			"If this server had an error of its own, its log shows it.",
+			inBrackets(conditionOf(f.error)), quote(f.said))
 	case faultUnreached:
 		return phrase("This server could not reach the service%v.%v",
 			inBrackets(conditionOf(f.error)), quote(f.said))

@@ -22,6 +22,7 @@ var diagnosis = fmt.Sprintf("connection refused%300s, so check the port", "")
 var faultCases = map[string]struct {
 	err                     error
 	overview, device, story string
+	service                 string // the headline of its page
 	listed                  string // in the lists of errors
 	says                    string // the text of the error
 }{
@@ -30,6 +31,7 @@ var faultCases = map[string]struct {
 		overview: "push.example.net has not been reached since 00:00",
 		device:   "This server has not reached its push service since 00:00.",
 		story:    "This server could not reach the push service with the notification for phone.",
+		service:  "has not been reached since",
 		listed:   "not reached",
 		says:     "so check the port",
 	},
@@ -38,6 +40,7 @@ var faultCases = map[string]struct {
 		overview: "push.example.net has not answered since 00:00",
 		device:   "Its push service has not answered since 00:00.",
 		story:    "The push service did not answer the notification for phone.",
+		service:  "has not answered since",
 		listed:   "no answer",
 	},
 	"refuses": {
@@ -45,6 +48,7 @@ var faultCases = map[string]struct {
 		overview: "push.example.net answers with errors",
 		device:   "Its push service has answered with errors since 00:00.",
 		story:    "The push service refused the notification for phone",
+		service:  "answers with errors",
 		listed:   "auth/forbidden",
 		says:     "unknown server",
 	},
@@ -53,6 +57,7 @@ var faultCases = map[string]struct {
 		overview: "push.example.net has been unable to connect back since 00:00",
 		device:   "Its push service has been unable to connect back to this server since 00:00.",
 		story:    "The notification for phone went out, but the push service cannot connect",
+		service:  "has been unable to connect back",
 		listed:   "no way back",
 		says:     "its certificate is not trusted",
 	},
@@ -61,6 +66,7 @@ var faultCases = map[string]struct {
 		overview: "1 user is waiting because this server cannot send the notification",
 		device:   "This server has been unable to send its notifications since 00:00.",
 		story:    "This server could not send the notification for phone.",
+		service:  "gets nothing from this server",
 		listed:   "not sent",
 		says:     "too large",
 	},
@@ -86,6 +92,7 @@ func TestFaultsAreToldApart(t *testing.T) {
 				assert.Contains(t, s.says(""), c.overview)
 				assert.Contains(t, s.says("account?jid="+juliet), c.device)
 				assert.Contains(t, s.says("story?stanza=m1&jid="+juliet), c.story)
+				assert.Contains(t, s.says("service?name="+appServer), appServer+" "+c.service)
 				lists := []string{"waiting", "services", "accounts", "service?name=" + appServer}
 				for _, path := range lists {
 					assert.Contains(t, s.says(path), c.listed, path)
@@ -115,6 +122,55 @@ func TestFaultsAreToldApart(t *testing.T) {
 				assert.NotContains(t, s.says("account?jid="+juliet), c.device)
 			})
 		})
+	}
+}
+
+// TestErrorsOfServersOnTheWay checks that the pages do not claim both that a
+// push service was not reached, and that it may have delivered the
+// notification.
+func TestErrorsOfServersOnTheWay(t *testing.T) {
+	for condition, way := range map[string]string{
+		"remote-server-not-found": "not reached",
+		"remote-server-timeout":   "no answer",
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var replies answering
+			replies.set("", &push.ReplyError{Type: "wait", Condition: condition, Text: "no route"})
+			s := newScene(t, Config{}, func(context.Context, *push.Notification) error {
+				return replies.to("")
+			})
+			s.asleep(juliet, phone)
+			const story = "story?stanza=m1&jid=" + juliet
+			assert.Contains(t, s.says(""), faultCases[way].overview)
+			assert.Contains(t, s.says("account?jid="+juliet), faultCases[way].device)
+			for _, path := range faultPages {
+				assert.Contains(t, s.says(path), condition+")", path)
+				assert.Contains(t, s.says(path), "no route", path)
+			}
+			replies.set("", nil)
+			time.Sleep(time.Minute)
+			assert.Equal(t, way == "no answer", strings.Contains(s.says(story), "message twice"))
+			assert.Contains(t, s.says("service?name="+appServer),
+				"The last failure was at 00:00 (wait/"+condition+").")
+		})
+	}
+}
+
+// TestUsedServiceIsNotUnused lets a service fail only in ways that do not count
+// against it.
+func TestUsedServiceIsNotUnused(t *testing.T) {
+	now := time.Now()
+	n := &push.Notification{Account: juliet, Key: phone}
+	for failure, want := range map[push.Failure]string{
+		0:                  "does not always answer",
+		push.ErrNotReached: "is not always reached",
+		push.ErrUnsendable: "gets nothing from this server",
+	} {
+		s := sums{services: make(map[string]*service)}
+		reply := shownReply(push.Reply{Missing: true, Failure: failure})
+		s.replied(now, n, reply, push.Result{Outcome: reply.Classify(), DeviceProblem: true}, 0)
+		v := serviceOf(push.ServiceStatus{}, s.services[appServer], nil, new(givenUp), now)
+		assert.Equal(t, want, v.state().String())
 	}
 }
 

@@ -18,6 +18,7 @@ const (
 	serviceSilent    = "does not answer"
 	serviceUnreached = "not reached"
 	serviceNoWayBack = "cannot answer"
+	serviceUnsent    = "not sent"
 	serviceUnused    = "not used lately"
 )
 
@@ -40,6 +41,7 @@ var serviceWords = map[string]struct {
 	serviceAnswers: {mood: "good", now: "answers"},
 	serviceBusy:    {mood: "wait", now: "is busy"},
 	serviceErrors:  {mood: "wait"}, // see errorWords
+	serviceUnsent:  {mood: "wait", now: "gets nothing from this server"},
 	serviceUnused:  {now: "has not been used lately"},
 	serviceRefuses: {
 		mood:  "bad",
@@ -156,8 +158,13 @@ func serviceOf(
 		v.State = serviceBusy
 	case sum.accepted+sum.faults[faultRefused] > 0:
 		v.State = serviceAnswers
-	default:
+	case v.Failed == 0:
 		v.State = serviceUnused
+	case s.last.fault == faultUnsendable:
+		v.State = serviceUnsent
+		v.failure = s.last
+	default: // only devices with problems of their own were tried
+		v.State = serviceErrors
 	}
 	v.Mood = serviceWords[v.State].mood
 	return v
@@ -336,11 +343,11 @@ func (v *serviceView) explain(all []serviceView) (s sentence) {
 			s.then("This server has disabled *" + plural(v.Off, "device") + "* because of " +
 				"such answers. They get no notifications until they are enabled again.")
 		}
-	case serviceErrors:
+	case serviceErrors, serviceUnsent:
 		s = v.failure.sentence()
 	default:
 		if v.Said != "" {
-			s.add("Its last error was %v, at %v.%v", v.Last, v.LastAt, quote(v.Said))
+			s.add("The last failure was at %v (%v).%v", v.LastAt, v.Last, quote(v.Said))
 		}
 	}
 	return s

@@ -589,7 +589,7 @@ func wordOf(r push.Reason) word {
 
 // faultWords explains a publish that the push service has not answered.
 var faultWords = map[fault]string{
-	faultSilent: "The push service did not answer the notification for {device}.",
+	faultSilent: "The push service did not answer the notification for {device}{detail}.",
 	faultUnreached: "This server could not reach the push service with the notification " +
 		"for {device}{detail}.",
 	faultNoWayBack: "The notification for {device} went out, " +
