@@ -494,6 +494,9 @@ func TestManyDevices(t *testing.T) {
 // TestRefusesAfterHours checks a push service that begins to refuse everything
 // after hours of normal load. The pages must report that within two minutes.
 func TestRefusesAfterHours(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates hours of messages")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		var answer answering
 		s := newScene(t, Config{}, func(_ context.Context, n *push.Notification) error {

@@ -302,6 +302,9 @@ func whole4096(w http.ResponseWriter, _ *http.Request, body []byte) {
 // reference implementation, at the largest size that each push service accepts.
 // The message must contain as much of a long text as possible.
 func TestDecryptWithReferenceImplementation(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts Node.js")
+	}
 	if exec.Command("node", "-e", "require('http_ece')").Run() != nil {
 		if os.Getenv("PUSH_REQUIRE_PEERS") != "" {
 			t.Fatal("needs http_ece (npm install http_ece, NODE_PATH)")

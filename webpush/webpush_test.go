@@ -245,10 +245,9 @@ func TestEmptyMessage(t *testing.T) {
 	v := newVendor(t)
 	p, err := webpush.New(v.config(t))
 	require.NoError(t, err)
-	e := asleep(t, p, push.Policy{}, enable2("https://"+vendorName+"/p/1", "all",
+	e := asleep(t, p, push.Policy{MinInterval: -1}, enable2("https://"+vendorName+"/p/1", "all",
 		`<send xmlns="urn:xmpp:push2:send:notify-only:0"/>`))
-	tell(t, e,
-		"a1", `<message from="romeo@montague.example/orchard" to="juliet@capulet.example" type="chat"><body>Soft!</body></message>`)
+	tell(t, e, "a1", greeting)
 	v.wait(t, 1)
 	d, err := e.Handle(t.Context(), push.Ping{Account: phone.Account})
 	require.NoError(t, err)
@@ -534,10 +533,9 @@ func TestLostReply(t *testing.T) {
 	})
 	p, err := webpush.New(v.config(t))
 	require.NoError(t, err)
-	e := asleep(t, p, push.Policy{RetryMin: time.Millisecond},
+	e := asleep(t, p, push.Policy{RetryMin: time.Millisecond, MinInterval: -1},
 		register("https://"+vendorName+"/p/1", d))
-	tell(t, e,
-		"a1", `<message from="romeo@montague.example/orchard" to="juliet@capulet.example" type="chat"><body>Soft!</body></message>`)
+	tell(t, e, "a1", greeting)
 	got := v.wait(t, 2)
 	assert.Equal(t, got[0].Get("Topic"), got[1].Get("Topic"))
 	assert.Len(t, got[0].Get("Topic"), 24)

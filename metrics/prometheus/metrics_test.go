@@ -311,6 +311,9 @@ func promtool(t *testing.T) string {
 // TestPromtool checks the rules and the expressions of the dashboard with
 // promtool, and runs the unit tests of the rules.
 func TestPromtool(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs promtool")
+	}
 	tool := promtool(t)
 	run := func(args ...string) {
 		out, err := exec.Command(tool, args...).CombinedOutput()

@@ -29,6 +29,9 @@ import (
 // that alerts fire during a fault and end after it. With PUSH_TEST_FULL=1, it
 // also checks an alert that fires only after some minutes.
 func TestPrometheus(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts Prometheus")
+	}
 	program, err := exec.LookPath("prometheus")
 	if err != nil {
 		t.Skip("no prometheus; on Debian: apt-get install prometheus")

@@ -92,6 +92,9 @@ const juliet = "juliet@example.com"
 // TestRunningServer changes, saves and restores the database of a running
 // server that has the account in memory.
 func TestRunningServer(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for a Listener several times")
+	}
 	t.Run("sqlite", func(t *testing.T) {
 		testRunningServer(t, filepath.Join(t.TempDir(), "push.db"))
 	})

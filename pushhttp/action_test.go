@@ -1,0 +1,183 @@
+package pushhttp
+
+import (
+	"context"
+	"net/http"
+	"net/url"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+)
+
+// This file tests who may use the pages, and what their buttons do.
+
+func TestAccess(t *testing.T) {
+	_, err := New(Config{Engine: new(push.Engine)})
+	require.ErrorContains(t, err, "Authorize")
+	_, err = New(Config{LoopbackDevelopment: true})
+	require.Error(t, err)
+
+	s := newScene(t, Config{Authorize: func(r *http.Request) (string, bool) {
+		return "", r.Header.Get("Authorization") == "right"
+	}}, nil)
+	for _, path := range []string{
+		"", "account?jid=" + juliet, "style.css", "find?q=x", "services", "trace?jid=" + juliet,
+	} {
+		w := s.get(path)
+		assert.Equal(t, 403, w.Code, path)
+		assert.Less(t, w.Body.Len(), 100, path)
+	}
+	assert.Equal(t, 403, s.post("ping", nil).Code)
+	assert.Equal(t, 200, s.get("", func(r *http.Request) {
+		r.Header.Set("Authorization", "right")
+	}).Code)
+
+	s = newScene(t, Config{LoopbackDevelopment: true}, nil)
+	assert.Equal(t, 200, s.get("").Code)
+	assert.Equal(t, 200, s.get("", func(r *http.Request) {
+		r.RemoteAddr, r.Host = "[::1]:1", "[::1]:80"
+	}).Code)
+	for name, change := range map[string]func(*http.Request){
+		"remote address": func(r *http.Request) { r.RemoteAddr = "192.0.2.1:1" },
+		"DNS rebinding":  func(r *http.Request) { r.Host = "evil.example" },
+		"proxy":          func(r *http.Request) { r.Header.Set("X-Forwarded-For", "192.0.2.1") },
+		"no address":     func(r *http.Request) { r.RemoteAddr = "@" },
+		"similar host":   func(r *http.Request) { r.Host = "localhost.evil.example" },
+	} {
+		assert.Equal(t, 403, s.get("", change).Code, name)
+	}
+}
+
+func TestActions(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var audit []Action
+		s := newScene(t, Config{Audit: func(a Action) { audit = append(audit, a) }}, nil)
+		s.asleep(juliet, phone)
+		form := url.Values{"jid": {juliet}, "service": {appServer}, "node": {"phone"}}
+
+		for name, change := range map[string]func(*http.Request){
+			"cross-site": func(r *http.Request) { r.Header.Set("Sec-Fetch-Site", "cross-site") },
+			"same-site":  func(r *http.Request) { r.Header.Set("Sec-Fetch-Site", "same-site") },
+			"old browser": func(r *http.Request) {
+				r.Header.Del("Sec-Fetch-Site")
+				r.Header.Set("Origin", "https://evil.example")
+			},
+		} {
+			assert.Equal(t, 403, s.post("ping", form, change).Code, name)
+		}
+		assert.Equal(t, 404, s.get("ping?"+form.Encode()).Code, "GET must not wake a device")
+		assert.Empty(t, audit)
+
+		w := s.post("ping", form)
+		assert.Equal(t, 303, w.Code)
+		assert.Equal(t, "account?did=ping&jid=juliet%40example.com", w.Header().Get("Location"))
+		synctest.Wait()
+		assert.Contains(t, s.get(w.Header().Get("Location")).Body.String(), "is waking the device")
+		page := s.get("account?view=events&jid=" + juliet).Body.String()
+		assert.Contains(t, page, "wake-up requested")
+		assert.Contains(t, page, "<bdi>phone</bdi> <bdi>woken by night watch</bdi>")
+
+		assert.Equal(t, 303, s.post("disable", form).Code)
+		assert.Equal(t, 404, s.post("disable", form).Code, "the registration was already removed")
+		require.Len(t, audit, 2)
+		assert.Equal(t, "disable", audit[1].Kind)
+		assert.Equal(t, "night watch", audit[1].Operator)
+		st, err := s.Inspect(t.Context(), juliet)
+		require.NoError(t, err)
+		assert.Empty(t, st.Registrations)
+		// All pages describe the operator's action in the same words.
+		assert.Contains(t, s.get("account?view=events&jid="+juliet).Body.String(),
+			"switched off by the operator night watch")
+		page = s.get("account?jid=" + juliet).Body.String()
+		assert.Contains(t, page,
+			"The operator <bdi>night watch</bdi> switched off <bdi>phone</bdi> at")
+		s.raise(push.Offline{Account: juliet, Stanza: chat("m9", juliet)})
+		assert.Contains(t, s.get("story?jid="+juliet+"&stanza=m9").Body.String(),
+			"The operator <bdi>night watch</bdi> switched off <bdi>phone</bdi> at")
+
+		s.pages.cfg.ReadOnly = true
+		assert.Equal(t, 403, s.post("ping", form).Code)
+	})
+}
+
+// TestActionUsesEngineClock checks that an operator's action is recorded with
+// the time of Config.Now, like events. The system clock may have been set since
+// the Engine was started.
+func TestActionUsesEngineClock(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newScene(t, Config{}, nil)
+		s.asleep(juliet, phone)
+		old := time.Now().Add(-8 * time.Hour)
+		s.pages.cfg.Now = func() time.Time { return old }
+		assert.Equal(t, 303, s.post("ping",
+			url.Values{"jid": {juliet}, "service": {appServer}, "node": {"phone"}}).Code)
+		ls := s.linesOf(juliet)
+		i := slices.IndexFunc(ls, func(l line) bool { return l.kind == isAction })
+		assert.True(t, old.Equal(ls[i].at()), "%v", ls[i].at())
+	})
+}
+
+// TestDisableWithoutNode checks that disabling a registration without a node
+// does not disable others at the same push service.
+func TestDisableWithoutNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newScene(t, Config{}, nil)
+		s.asleep(juliet, phone)
+		s.raise(push.PushEnable{
+			Session: push.SessionID{Account: juliet}, Key: push.Key{Service: appServer},
+		})
+		assert.Equal(t, 303,
+			s.post("disable", url.Values{"jid": {juliet}, "service": {appServer}}).Code)
+		st, err := s.Inspect(t.Context(), juliet)
+		require.NoError(t, err)
+		require.Len(t, st.Registrations, 1)
+		assert.Equal(t, phone, st.Registrations[0].Key)
+	})
+}
+
+// TestReviveButton checks that an operator can enable disabled registrations
+// again on the page of their push service.
+func TestReviveButton(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var audit []Action
+		s := newScene(t, Config{Audit: func(a Action) {
+			audit = append(audit, a)
+		}}, func(context.Context, *push.Notification) error {
+			return &push.ReplyError{Type: "cancel", Condition: "item-not-found"}
+		})
+		s.asleep(juliet, phone)
+		page := func(path string) string { return s.get(path).Body.String() }
+		service := "service?name=" + appServer
+		require.Contains(t, page(service), `<option>item-not-found</option>`)
+		form := url.Values{"service": {appServer}, "cause": {"forbidden"}, "since": {"24h"}}
+		w := s.post("revive", form)
+		require.Equal(t, 303, w.Code)
+		assert.Contains(t, page(w.Header().Get("Location")), "devices of 0 users")
+		assert.Contains(t, page(service), "Enable again")
+
+		form.Set("cause", "item-not-found")
+		w = s.post("revive", form)
+		require.Equal(t, 303, w.Code)
+		assert.Contains(t, page(w.Header().Get("Location")),
+			"The devices of 1 user are enabled again.")
+		assert.NotContains(t, page(service), "Enable again",
+			"the button must not be shown if no registration is disabled")
+		st, err := s.Inspect(t.Context(), juliet)
+		require.NoError(t, err)
+		assert.Zero(t, st.Registrations[0].Health.Disabled)
+		require.Len(t, audit, 2)
+		assert.Equal(t, "revive", audit[1].Kind)
+
+		assert.Equal(t, 400,
+			s.post("revive", url.Values{"service": {appServer}, "since": {"soon"}}).Code)
+		s.pages.cfg.ReadOnly = true
+		assert.Equal(t, 403, s.post("revive", form).Code)
+		assert.NotContains(t, page(service), "Enable again")
+	})
+}

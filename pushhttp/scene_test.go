@@ -1,0 +1,127 @@
+package pushhttp
+
+import (
+	"context"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+)
+
+// This file has what the tests of this package share.
+
+const (
+	juliet    = "juliet@example.com"
+	nasty     = `%v*<script>alert(1)</script>@example.com`
+	text      = "the text that nobody may read"
+	secret    = "the secret of the push service"
+	appServer = "push.example.net"
+)
+
+var phone = push.Key{Service: appServer, Node: "phone"}
+
+func anybody(*http.Request) (string, bool) { return "night watch", true }
+
+// answering contains the replies of push services, by a name that the test
+// chooses. nil means success.
+type answering struct{ m sync.Map }
+
+func (r *answering) set(name string, err error) { r.m.Store(name, &err) }
+
+func (r *answering) to(name string) error {
+	if err, ok := r.m.Load(name); ok {
+		return *err.(*error)
+	}
+	return nil
+}
+
+// scene is an engine with a history and its pages.
+type scene struct {
+	t *testing.T
+	*push.Engine
+	*History
+	pages *Handler
+}
+
+func newScene(t *testing.T, cfg Config, publish push.PublisherFunc) *scene {
+	h := NewHistory(HistoryConfig{})
+	if publish == nil {
+		publish = func(context.Context, *push.Notification) error { return nil }
+	}
+	e, err := push.New(push.Config{Host: "example.com", Publisher: publish, Observer: h.Observer()})
+	require.NoError(t, err)
+	cfg.Engine, cfg.History = e, h
+	if cfg.Authorize == nil && !cfg.LoopbackDevelopment {
+		cfg.Authorize = anybody
+	}
+	p, err := New(cfg)
+	require.NoError(t, err)
+	return &scene{t, e, h, p}
+}
+
+func (s *scene) raise(evs ...push.Event) {
+	for _, ev := range evs {
+		_, err := s.Handle(s.t.Context(), ev)
+		require.NoError(s.t, err)
+		synctest.Wait()
+	}
+}
+
+func (s *scene) get(path string, change ...func(*http.Request)) *httptest.ResponseRecorder {
+	path, _, _ = strings.Cut(path, "#") // browsers do not send the fragment
+	r := httptest.NewRequest("GET", "http://localhost/admin/push/"+path, nil)
+	r.RemoteAddr = "127.0.0.1:1234"
+	for _, c := range change {
+		c(r)
+	}
+	w := httptest.NewRecorder()
+	s.pages.ServeHTTP(w, r)
+	return w
+}
+
+func (s *scene) post(path string, form url.Values,
+	change ...func(*http.Request)) *httptest.ResponseRecorder {
+	r := httptest.NewRequest("POST", "http://localhost/admin/push/"+path,
+		strings.NewReader(form.Encode()))
+	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+	r.Header.Set("Sec-Fetch-Site", "same-origin")
+	for _, c := range change {
+		c(r)
+	}
+	w := httptest.NewRecorder()
+	s.pages.ServeHTTP(w, r)
+	return w
+}
+
+func asData(r *http.Request) { r.Header.Set("Accept", "application/json") }
+
+func chat(id, to string) push.Stanza {
+	return push.Stanza{
+		ID: id, From: "romeo@example.net/orchard", To: to, Body: text, Class: push.ClassImportant,
+	}
+}
+
+// asleep raises the events of a phone that is hibernated and then receives a
+// message.
+func (s *scene) asleep(account string, k push.Key) push.SessionID {
+	id := push.SessionID{Account: account, ID: "session of " + account}
+	s.raise(
+		push.SessionOpen{Session: id, JID: account + "/phone"},
+		push.PushEnable{
+			Session: id, Key: k, Options: []push.Field{{Var: "secret", Values: []string{secret}}},
+		},
+		push.HibernationStart{Session: id},
+		push.StanzaQueued{Session: id, Stanza: chat("m1", account)},
+	)
+	time.Sleep(2 * time.Second)
+	synctest.Wait()
+	return id
+}
