@@ -1,8 +1,6 @@
 package push
 
-import (
-	"slices"
-)
+import "slices"
 
 // This file records what a device has received: the stanzas that its session
 // acknowledges, and that it has connected again.
@@ -48,7 +46,8 @@ func (r *registration) acknowledge(s *session, hashes []uint64, e *Effects) {
 	}
 	isOfSession := func(b *batch) bool { return s.bound == r || b.session == s }
 	isReceived := func(n pendingStanza) bool { return n.isAmong(hashes) && !r.mustRing(n) }
-	r.drop(r.pace.withdraw(isOfSession, isReceived, ReasonAcknowledged), ReasonAcknowledged, "", e)
+	received := r.pace.withdraw(isOfSession, isReceived, ReasonAcknowledged)
+	r.drop(received, ReasonAcknowledged, "", e)
 }
 
 // appendHashes appends the hashes by which registrations remember the stanzas
@@ -101,8 +100,8 @@ func (r *registration) preventRepeat(hash uint64) {
 }
 
 // notifyAgain is called before a device is notified of a stanza a second time.
-// It forgets the first notification. If that one is in flight and the publish
-// fails, the stanza is not sent again with it.
+// It forgets the first notification. If the first notification is in flight and
+// its publish fails, the retry omits the stanza.
 func (r *registration) notifyAgain(hash uint64) {
 	r.uncount(hash)
 	r.notified.Forget(hash)

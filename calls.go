@@ -261,10 +261,11 @@ func (a *Account) endCall(st *Stanza, r *registration, fromBoundSession bool, no
 	return ringing, false
 }
 
-// endPendingCall ensures that r's device does not begin to ring for the call
-// whose stanza has an ID with this hash. If the user has ended the call, its
-// notification is dropped. Otherwise it becomes one of a missed call. The
-// result reports whether the call was waiting.
+// endPendingCall ensures that r's device does not begin to ring for a call. The
+// argument hash identifies the stanza that announced the call. If the user has
+// ended the call, its notification is dropped. Otherwise the notification
+// announces a missed call. The result reports whether the notification was
+// still waiting.
 func (a *Account) endPendingCall(
 	r *registration, hash uint64, byUser bool, now time.Time, e *Effects,
 ) bool {

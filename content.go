@@ -69,8 +69,8 @@ const (
 	// ContentPush is a publish to a push service, which was addressed to the
 	// user.
 	ContentPush
-	// ContentRoutine is an IQ for whose answer nobody waits: a result, an
-	// error, a ping, a roster push.
+	// ContentRoutine is an IQ that needs no prompt answer, such as a result, an
+	// error, a ping or a roster push.
 	ContentRoutine
 	// ContentStanding says that the user was removed from a room, that a room
 	// was destroyed, or that a contact has accepted a request.
@@ -95,9 +95,10 @@ func (c *Content) UnmarshalText(text []byte) error {
 	return enum.Read("content", contents, c, text)
 }
 
-// Class returns the class of stanzas with this content. A correction in a room
-// can become important if it mentions the user, a reaction if it is to a
-// message of the user, and a headline if it is no stranger's and has a text.
+// Class returns the class of stanzas with this content. The rules can treat
+// three kinds of plain stanzas as important: a correction in a room that
+// mentions the user, a reaction to a message of the user, and a headline with a
+// text that is not from a stranger.
 func (c Content) Class() Class {
 	switch c {
 	case ContentCall:

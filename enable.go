@@ -49,7 +49,8 @@ func (a *Account) enable(e PushEnable, now time.Time, d *Decision) {
 	}
 	r := a.put(n)
 	if r.pace.wasRefused() { // the client may have corrected the cause of the refusal
-		r.pace.pausedUntil, r.pace.retryAt = 0, 0
+		r.pace.pausedUntil = 0
+		r.pace.retryAt = 0
 	}
 	if s := a.session(e.Session.ID); s != nil {
 		change.Session = s.id
@@ -74,8 +75,8 @@ func unboundChange(e PushEnable) Change {
 	return c
 }
 
-// removeDisplaced removes the registrations that have to go because r was
-// enabled: an earlier one of its device, and those beyond the limit.
+// removeDisplaced is called after r was enabled. It removes the earlier
+// registration of r's device, and the registrations beyond the limit.
 func (a *Account) removeDisplaced(r *registration, e *Effects) {
 	for _, o := range slices.Clone(a.regs) {
 		if o.sameDevice(r.Registration) {
@@ -132,9 +133,9 @@ func (a *Account) mayRetry(r *registration, now time.Time) bool {
 }
 
 // deviceLoggedIn is called when the client of s has logged in or resumed. If
-// the latest registration of its device is disabled, that one is tried once
-// more (rule R12), and deviceLoggedIn returns it. The login shows that the app
-// is still there, and Siskin and Snikket do not enable push again
+// the latest registration of the device is disabled, deviceLoggedIn allows it
+// one more try (rule R12) and returns it. The login shows that the app is still
+// there, and Siskin and Snikket do not enable push again
 // (PushEventHandler.swift).
 func (a *Account) deviceLoggedIn(s *session, e *Effects) *registration {
 	r := a.latestRegistration(s, true)

@@ -137,9 +137,9 @@ func (e *Engine) storeRegistration(ctx context.Context, r *Registration,
 }
 
 // resetHealth is called when the Store has enabled the registration with key k.
-// If that is new or was disabled, the Store must not keep or receive its
-// earlier errors. The argument before contains the registrations that the Store
-// had. s.mu must be held.
+// If the registration is new or was disabled, the Store must neither keep nor
+// receive its earlier errors. The argument before contains the registrations
+// that the Store had. s.mu must be held.
 func (e *Engine) resetHealth(s *shard, en *entry, k Key, before []Registration) {
 	old := en.find(k)
 	if old != nil && old.Health.Disabled.IsZero() {
@@ -170,8 +170,9 @@ func (e *Engine) resetHealth(s *shard, en *entry, k Key, before []Registration) 
 	e.queueUpdate(s, en, k, u)
 }
 
-// useStoredTime gives the registration in memory the time Enabled of the stored
-// one. The Decision is made a moment after the call of the Store.
+// useStoredTime copies the field Enabled of a stored registration to the
+// registration in memory. The two differ because the Decision is made a moment
+// after the call of the Store.
 func (en *entry) useStoredTime(stored *Registration) {
 	r := en.find(stored.Key)
 	if r != nil && stored.Enabled.Before(r.Enabled) && r.Enabled.Sub(stored.Enabled) < RenewAfter {
@@ -248,7 +249,8 @@ func (e *Engine) applyRemoval(s *shard, en *entry, p *deferredEvent, removed []K
 		en.storeQueue.nextRead = time.Time{}
 		keys = append(keys, e.decideDeferred(s, en)...)
 	}
-	var rest Effects // of the registrations that the Decision has not removed
+	// Remove the registrations that the Decision has not removed.
+	var rest Effects
 	for _, k := range removed {
 		en.Remove(k, reason, &rest)
 	}

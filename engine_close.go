@@ -20,7 +20,8 @@ import (
 // lists them.
 //
 // If a push service has replied to a notification with an error, Close does not
-// shorten the waits between the tries. Without a Keeper, it makes one try more.
+// shorten the waits between the tries. Without a Keeper, Close makes one
+// additional try.
 //
 // Close reserves the last part of its time for the Store. If the Store is a
 // Keeper, this part is a quarter of the time, but at most five seconds.
@@ -158,9 +159,11 @@ func (e *Engine) sendPending(ctx context.Context) {
 		if isStuck && e.mayGiveUp() && time.Since(start) > giveUpAfter {
 			return
 		}
-		// A push service that has replied with an error gets no burst of tries:
-		// one at once, or none if the next Engine will try again.
-		e.flushAll(ctx, all, e.keeper == nil && lastCount == math.MaxInt)
+		// Do not send a burst of tries to a push service that has replied with
+		// an error. It gets one immediate try in the first round, unless a
+		// Keeper lets the next Engine try again.
+		isFirstRound := lastCount == math.MaxInt
+		e.flushAll(ctx, all, isFirstRound && e.keeper == nil)
 		lastCount = len(all)
 		// With a million accounts, a round takes a second. The work that Close
 		// waits for needs the processor too.
@@ -340,7 +343,7 @@ func (e *Engine) removeAccounts() error {
 		s.accounts.Delete(en.name)
 		s.queue.Set(en, time.Time{})
 	}
-	if len(lost.Unsent)+len(lost.Undecided) == 0 {
+	if len(lost.Unsent) == 0 && len(lost.Undecided) == 0 {
 		return nil
 	}
 	slices.SortStableFunc(lost.Unsent, func(a, b Unsent) int {

@@ -1,7 +1,6 @@
 package push
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -48,10 +47,11 @@ type Config struct {
 	//
 	// The events of an account can wait behind each other, in package pushhost
 	// or for the Store. If Chats, Contacts or Liveness times out, it is not
-	// called for the events that were waiting. If such a hook takes a fifth of
-	// HookTimeout or more, and a phone call waits, the hook is not called for
-	// events that have waited for four times HookTimeout. The Vetoer is called
-	// for every event, unless its previous call for the account still hangs.
+	// called for the events that were waiting. A slow hook is also skipped
+	// while a phone call waits, for events that have waited four times
+	// HookTimeout. A hook is slow if it takes at least a fifth of HookTimeout.
+	// The Vetoer is called for every event, unless its previous call for the
+	// account still hangs.
 	HookTimeout time.Duration
 	// StoreTimeout limits each call to the Store. If zero, the default of 30
 	// seconds is used.
@@ -135,9 +135,15 @@ func (c *Config) hookMistakes() (wrong []string) {
 		wrong = append(wrong, "Config.Publisher is nil; it must send stanzas to push services")
 	}
 	for name, hook := range map[string]any{
-		"Publisher": c.Publisher, "Store": c.Store, "Resumption": c.Resumption, "Unread": c.Unread,
-		"Liveness": c.Liveness, "Veto": c.Veto,
-		"Subscriptions": c.Subscriptions, "Contacts": c.Contacts, "Chats": c.Chats,
+		"Publisher":     c.Publisher,
+		"Store":         c.Store,
+		"Resumption":    c.Resumption,
+		"Unread":        c.Unread,
+		"Subscriptions": c.Subscriptions,
+		"Contacts":      c.Contacts,
+		"Chats":         c.Chats,
+		"Liveness":      c.Liveness,
+		"Veto":          c.Veto,
 	} {
 		if hostcall.IsNil(hook) {
 			wrong = append(wrong, fmt.Sprintf("Config.%s holds a nil %T; "+
@@ -208,9 +214,9 @@ var errNoStore = errors.New("push: Config.Store is nil; phones whose apps enable
 var errNoKeeper = errors.New("push: Config.Keep is KeepAll, but Config.Store is not a Keeper; " +
 	"if it wraps one, give it the method Unwrap() push.Store")
 
-// missingUnits returns an error that lists the durations of cfg that can only
-// be a number without its unit, or nil. Go and encoding/json take such a number
-// for nanoseconds.
+// missingUnits returns an error that lists the durations of cfg that are so
+// short that they must lack a unit. It returns nil if there are none. Go and
+// encoding/json take such a number for nanoseconds.
 func missingUnits(cfg *Config) error {
 	var found []string
 	check := func(prefix string, fields any) {
@@ -227,7 +233,7 @@ func missingUnits(cfg *Config) error {
 	}
 	check("Config.", cfg)
 	check("Policy.", &cfg.Policy)
-	for service, t := range *cmp.Or(cfg.Policy.Services, new(ServiceTable)) {
+	for service, t := range cfg.Policy.Services.all() {
 		check("Policy.Services["+strconv.Quote(service)+"].", &t)
 	}
 	if found == nil {

@@ -47,7 +47,8 @@ func (e *Engine) decideDeferred(s *shard, en *entry) (keys []Key) {
 	l := en.getStoreQueue()
 	l.deciding = true
 	defer func() { l.deciding = false }()
-	// The time for which the Store was down is not the fault of the hooks.
+	// The backlog begins now, because the hooks did not cause the time that the
+	// events have waited for the Store.
 	behind := backlog.Backlog{Since: time.Now()}
 	for len(l.deferred) > 0 {
 		if q := en.callbacks; q != nil && len(q.pending) > maxCallbacks/2 {
@@ -233,7 +234,8 @@ func (e *Engine) deferEvent(ctx context.Context, s *shard, en *entry, ev Event, 
 	for l.weight > weightBefore && e.isFull(en, 2) && !en.Loaded() {
 		keys = e.decideOldest(s, en, new(Facts), keys)
 	}
-	if l.nextRead.IsZero() && !l.deciding { // otherwise the event is taken care of
+	// Start a read, unless one is scheduled or decideDeferred is running.
+	if l.nextRead.IsZero() && !l.deciding {
 		e.startRead(s, en)
 	}
 	// Do not wait for the Decision if only earlier events need the
@@ -282,8 +284,8 @@ func (e *Engine) probeStore(s *shard, en *entry) {
 	}
 	now := toInstant(e.now())
 	last := e.storeStats.probed.Load()
-	if now-instant(last) >= instant(time.Second) &&
-		e.storeStats.probed.CompareAndSwap(last, int64(now)) {
+	isDue := now-instant(last) >= instant(time.Second)
+	if isDue && e.storeStats.probed.CompareAndSwap(last, int64(now)) {
 		e.startRead(s, en)
 	}
 }

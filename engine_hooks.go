@@ -36,7 +36,7 @@ type namedHook struct {
 	*hostcall.Func
 }
 
-// The method named returns all functions with their names.
+// named returns all functions with their names.
 func (hs *hooks) named() []namedHook {
 	return []namedHook{
 		{"Publisher.Publish", &hs.publisher},
@@ -93,7 +93,7 @@ type HookStatus struct {
 func (e *Engine) Hooks() []HookStatus {
 	var list []HookStatus
 	for _, h := range e.hooks.named() {
-		if st, wrong := h.Status(); wrong {
+		if st, hasFailed := h.Status(); hasFailed {
 			list = append(list, HookStatus(st))
 		}
 	}
@@ -212,7 +212,7 @@ func (e *Engine) callLiveness(account string, behind *backlog.Backlog) []Key {
 // returns "" if there is no veto, or if the call failed.
 //
 // A backlog never skips this hook, because a blocked sender could then make the
-// phone ring by sending enough.
+// phone ring by sending enough stanzas to cause a backlog.
 func (e *Engine) callVetoStanza(account string, q *vetoQuestion) string {
 	r, st := q.registration, q.stanza // copies, because a hanging call may modify r later
 	ask := func(context.Context) (string, error) { return e.cfg.Veto.VetoStanza(&r, st), nil }

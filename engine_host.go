@@ -113,10 +113,10 @@ type Contacts interface {
 	// are strangers.
 	//
 	// The Engine calls Contact during Handle, possibly from several goroutines.
-	// It does so only for requests for attention (XEP-0224), and if a client
-	// does not want to be notified of strangers. It does not call Contact for
-	// the account's own server, or for people to whom the user has written
-	// recently.
+	// It does so only for requests for attention (XEP-0224), for headlines with
+	// a text, and if a client does not want to be notified of strangers. It
+	// does not call Contact for the account's own server, or for people to whom
+	// the user has written recently.
 	//
 	// Contact must not call the Engine. If it returns an error or exceeds
 	// Config.HookTimeout, the person does not count as a stranger.

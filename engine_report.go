@@ -65,10 +65,7 @@ func (c *callback) recycle() {
 // mutex, and must not change ev and d before finishCallbacks has returned.
 func (e *Engine) reportDecision(en *entry, number uint64, at time.Time, ev Event, d *Decision,
 	took time.Duration, borrow bool) {
-	borrow = borrow && en.callbacks == nil && e.hooks.quick.Hanging() == 0 &&
-		!slices.ContainsFunc(e.observers, func(o *observer) bool {
-			return o.Decided != nil && o.hook != &e.hooks.quick
-		})
+	borrow = borrow && en.callbacks == nil && e.reportsDecisionsQuickly()
 	edit := stanzaEdit(unedited)
 	if borrow { // the only callback is for a quick Observer
 		edit = nil
@@ -92,8 +89,15 @@ func (e *Engine) reportDecision(en *entry, number uint64, at time.Time, ev Event
 	}
 }
 
+// reportsDecisionsQuickly reports whether only quick Observers receive
+// Decisions, and none of their calls is hanging.
+func (e *Engine) reportsDecisionsQuickly() bool {
+	isSlow := func(o *observer) bool { return o.Decided != nil && o.hook != &e.hooks.quick }
+	return e.hooks.quick.Hanging() == 0 && !slices.ContainsFunc(e.observers, isSlow)
+}
+
 // borrow sets q.borrowed to a call of Observer.Decided with d itself. It
-// returns the arguments, of which the caller must set the others.
+// returns the arguments of the call. The caller must set all of them but d.
 func (q *callbackQueue) borrow(hook *hostcall.Func, d *Decision) *decidedArgs {
 	args := &q.borrowedArgs
 	args.d = d

@@ -68,10 +68,13 @@ func (e *Engine) Services() []ServiceStatus {
 		if n := len(q.ready) - q.head; n > 0 && n <= minCompactAt {
 			e.compact(q) // so that outdated entries are not counted
 		}
+		queued := len(q.ready) - q.head + len(q.phoneCalls) + len(q.prepared) + len(q.further)
 		list = append(list, ServiceStatus{
-			Service: q.name, InFlight: q.service.inFlight,
-			Waiting: len(q.ready) - q.head + len(q.phoneCalls) + len(q.prepared) + q.inHooks +
-				q.inSlowHooks + len(q.further), Broken: q.service.Broken(), Hanging: len(q.hung),
+			Service:  q.name,
+			InFlight: q.service.inFlight,
+			Waiting:  queued + q.inHooks + q.inSlowHooks,
+			Broken:   q.service.Broken(),
+			Hanging:  len(q.hung),
 		})
 		q.mu.Unlock()
 	}
@@ -174,9 +177,10 @@ type ResumeStatus struct {
 // now; see [New].
 func (e *Engine) Resumed() ResumeStatus {
 	e.ensureStarted()
-	k := &e.restoring
 	return ResumeStatus{
-		Keeps: e.keeper != nil, Done: e.keeper == nil || k.complete.Load(),
-		Resumed: int(k.restored.Load()), Lost: int(k.failed.Load()),
+		Keeps:   e.keeper != nil,
+		Done:    e.keeper == nil || e.restoring.complete.Load(),
+		Resumed: int(e.restoring.restored.Load()),
+		Lost:    int(e.restoring.failed.Load()),
 	}
 }

@@ -145,7 +145,8 @@ func (l *storeQueue) isBusy() bool {
 	if l == nil {
 		return false
 	}
-	return l.running || l.readDone != nil || len(l.calls)+len(l.deferred)+len(l.unwritten) > 0
+	hasWork := len(l.calls) > 0 || len(l.deferred) > 0 || len(l.unwritten) > 0
+	return hasWork || l.running || l.isReading()
 }
 
 // queueStoreCall adds a call to the account's queue. It returns the channel

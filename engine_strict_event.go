@@ -221,8 +221,8 @@ func (c *eventCheck) checkReason(reason Reason) {
 	}
 }
 
-// update records an event of the session. The argument reason is that of the
-// Decision.
+// update records an event of the session. The argument reason is
+// Decision.Reason.
 func (s *strictSession) update(ev Event, reason Reason, hasStanzas bool) {
 	switch ev := ev.(type) {
 	case HibernationStart:

@@ -37,8 +37,10 @@ type watchdog struct {
 func (e *Engine) watchCall(s *shard, c *timedCall, deadline time.Time) {
 	c.unlink()
 	c.deadline = toInstant(deadline)
-	c.prev, c.next = &s.timedCalls, s.timedCalls.next
-	c.next.prev, s.timedCalls.next = c, c
+	c.prev = &s.timedCalls
+	c.next = s.timedCalls.next
+	c.prev.next = c
+	c.next.prev = c
 	if next := e.watchdog.next.Load(); next == 0 || int64(c.deadline) < next {
 		e.watchdog.schedule(e, c.deadline)
 	}
@@ -47,8 +49,10 @@ func (e *Engine) watchCall(s *shard, c *timedCall, deadline time.Time) {
 // unlink removes c from its list. It does nothing if c is not in a list.
 func (c *timedCall) unlink() {
 	if c.next != nil {
-		c.prev.next, c.next.prev = c.next, c.prev
-		c.next, c.prev = nil, nil
+		c.prev.next = c.next
+		c.next.prev = c.prev
+		c.next = nil
+		c.prev = nil
 	}
 }
 
@@ -57,7 +61,9 @@ func (c *timedCall) unlink() {
 func (w *watchdog) schedule(e *Engine, at instant) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if old := w.next.Load(); old != 0 && old <= int64(at) || e.closed.Load() {
+	old := w.next.Load()
+	firesInTime := old != 0 && old <= int64(at)
+	if firesInTime || e.closed.Load() {
 		return
 	}
 	w.next.Store(int64(at))

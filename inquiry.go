@@ -92,8 +92,8 @@ func (c *cause) stanzas() []Stanza {
 	return c.many
 }
 
-// inquiry applies the rules to one event, for one registration and one stanza
-// after the other. Its methods do not change the account.
+// inquiry applies the rules to one event, for each registration and each stanza
+// in turn. Its methods do not change the account.
 type inquiry struct {
 	situation
 	a       *Account
@@ -135,8 +135,8 @@ func (q *inquiry) begin(a *Account, c *cause, s *session, f *Facts) []Stanza {
 	return stanzas
 }
 
-// isForOtherThan reports whether somebody else than the account is the
-// recipient of the stanza.
+// isForOtherThan reports whether the stanza is addressed to somebody other than
+// the account.
 func (st *Stanza) isForOtherThan(account string) bool {
 	if st.To == account {
 		return false
@@ -162,7 +162,7 @@ func (q *inquiry) setDevice(c *cause, r *registration) {
 	case s != nil:
 		q.fromBoundSession = s.bound == r
 		q.sessionUnbound = s.bound == nil
-		q.superseded = q.sessionUnbound && s.claim != nil && *s.claim == r.Key
+		q.superseded = q.sessionUnbound && s.claims(r.Key)
 	case q.event == onPing:
 		q.pinged = len(c.pinged) == 0 || slices.Contains(c.pinged, r.Key)
 	case q.event == onGroupchat:
@@ -257,11 +257,12 @@ func (q *inquiry) applyRules(st *Stanza, d *Decision, n *ruling) {
 	}
 }
 
-// mayDependOnChat reports whether the facts of the chat can matter for a stanza
-// that has the reason r without them.
+// mayDependOnChat reports whether the facts of the chat can matter for st. The
+// receiver r is the reason that the rules gave without these facts.
 //
-// They can prevent a notification. They can also show that the user has sent a
-// plain stanza to a room, such as a marker, which marks the room as read.
+// The facts can prevent a notification. They can also show that the user has
+// sent a plain stanza to a room, such as a marker, which marks the room as
+// read.
 func (r Reason) mayDependOnChat(st *Stanza) bool {
 	return r.Notifies() || r.isPlain() && st.isRoomMarker()
 }
@@ -477,9 +478,9 @@ func (a *Account) needsContact(r *registration, st *Stanza, chat string) bool {
 	if st.Type == MessageGroupchat {
 		return false
 	}
-	ignoresStrangers := r.Wishes != nil && r.Wishes.IgnoreUnknown
+	filtersStrangers := r.Wishes != nil && r.Wishes.IgnoreUnknown
 	onlyForContacts := st.Content == ContentAttention || st.isAnnouncement(a.jid())
-	if !ignoresStrangers && !onlyForContacts {
+	if !filtersStrangers && !onlyForContacts {
 		return false
 	}
 	return st.mayBeFromStranger(chat) && !a.isAcquainted(st, chat)

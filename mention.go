@@ -139,8 +139,10 @@ func (u *Self) isMentionedIn(st *Stanza, m *Mention) bool {
 	case m.Group != "":
 		return true
 	}
-	return m.OccupantID != "" && m.OccupantID == u.OccupantID ||
-		u.hasAddress(st, m.JID) || u.hasAddress(st, fromURI(m.URI))
+	if m.OccupantID != "" && m.OccupantID == u.OccupantID {
+		return true
+	}
+	return u.hasAddress(st, m.JID) || u.hasAddress(st, fromURI(m.URI))
 }
 
 // hasAddress reports whether address is a JID of the user's account, or the

@@ -68,8 +68,9 @@ type Notification struct {
 	Events []uint64
 	// Since is the time of the first of these events.
 	Since time.Time
-	// Due is when the delays ended that the user, the host or the policy
-	// wanted, such as do not disturb. Without such a delay it equals Since.
+	// Due is when the last intended delay ended. The user, the host or the
+	// policy can ask for such a delay, for example with do not disturb. Without
+	// a delay, Due equals Since.
 	Due time.Time
 	// Try is the number of this try, starting at 1.
 	Try int

@@ -245,8 +245,8 @@ func (p *pacer) backsOff(now time.Time) bool {
 	return p.tries > 0 && p.lastError != 0 && p.retryAt > toInstant(now)
 }
 
-// firstExpiry returns the time at which the first of the stanzas expire. All
-// stanzas of the same class in a batch expire together.
+// firstExpiry returns the time at which the first of the stanzas expire. In a
+// batch, all stanzas of the same class expire together.
 func firstExpiry(batches []batch, policy *Policy) time.Time {
 	var first instant
 	for i := range batches {

@@ -22,8 +22,8 @@ func (p *Policy) share(call bool) int {
 }
 
 // shareCounter applies Policy.share in a loop over the registrations of an
-// account. They are ordered by service, so it counts the publishes to each
-// service only once.
+// account. The registrations are ordered by service, so shareCounter counts the
+// publishes to each service only once.
 type shareCounter struct {
 	end  int // index of the first registration after those of the current service
 	used int // publishes that count for the current service

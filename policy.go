@@ -46,8 +46,8 @@ type Policy struct {
 	// Services describes push services that behave differently from most. It
 	// does not limit which services are used; AllowedServices does that. The
 	// table must not be modified afterwards. An entry replaces the built-in
-	// traits of its service. These are an Interval of 20 s for fpush, the push
-	// service of Monal.
+	// traits of its service. The only built-in trait is an Interval of 20 s for
+	// fpush, the push service of Monal.
 	Services *ServiceTable
 	// Delay is how long a silent wake-up waits, in case further stanzas follow.
 	// It applies to the events AckDelayed, HibernationStart and StanzaQueued.
@@ -134,7 +134,7 @@ type Policy struct {
 	// ServiceInFlight limits the publishes that wait for a reply of one push
 	// service. A quarter of them is reserved for devices that were not notified
 	// in the last minute. One account uses at most half of them, and at most
-	// 16. Its calls can use half as many again. Default 64.
+	// 16. For its calls, this limit is 50% higher. Default 64.
 	ServiceInFlight int
 	// BreakAfter says when a push service counts as broken: when the publishes
 	// of this many accounts have got no reply since its last reply. So one
@@ -326,8 +326,8 @@ type ServiceTraits struct {
 const fpushInterval = 20 * time.Second
 
 // usesFpush reports whether the push service of r is fpush. Monal's services
-// are (Monal, getSelectedPushServerBasedOnLocale). So is a service that needs
-// the publish option pushModule (fpush, src/xmpp/message_loop.rs).
+// run fpush (Monal, getSelectedPushServerBasedOnLocale). So does a service that
+// needs the publish option pushModule (fpush, src/xmpp/message_loop.rs).
 func (r *Registration) usesFpush() bool {
 	return strings.HasSuffix(r.Service, ".push.monal-im.org") ||
 		slices.ContainsFunc(r.Options, func(f Field) bool { return f.Var == "pushModule" })
@@ -335,11 +335,7 @@ func (r *Registration) usesFpush() bool {
 
 // traits returns the traits of the push service of r.
 func (p *Policy) traits(r *registration) ServiceTraits {
-	var t ServiceTraits
-	listed := false
-	if p.Services != nil {
-		t, listed = (*p.Services)[r.Service]
-	}
+	t, listed := p.Services.all()[r.Service]
 	if !listed && r.usesFpush() {
 		t.Interval = fpushInterval
 	}
@@ -493,6 +489,6 @@ func (p *Policy) lacksContact(w *wishes.Wishes) bool {
 		return false
 	}
 	return slices.ContainsFunc(w.Push2.Matches, func(m wishes.Match) bool {
-		return m.Send != nil && !m.Send.TokenKey.IsZero()
+		return includesStanza(m) && !m.Send.TokenKey.IsZero()
 	})
 }

@@ -472,9 +472,9 @@ func (a *Account) countError(
 	return u, true
 }
 
-// spaceErrors reports whether an error at the time now counts (see countEvery),
-// and if so sets the time from which the next one does. If Health.Failing is
-// not set yet, failing is its value.
+// spaceErrors reports whether an error at the time now counts (see countEvery).
+// If so, it also sets the earliest time at which the next error counts. If
+// Health.Failing is still zero, the result failing is the value to set it to.
 func (r *registration) spaceErrors(now time.Time) (failing time.Time, counts bool) {
 	h := &r.Health
 	counted := time.Duration(h.Errors+h.Refusals) * countEvery

@@ -73,8 +73,8 @@ func (a *Account) handleOwn(st *Stanza, rd reading, now time.Time, e *Effects) {
 func ignoresStrangers(w *wishes.Wishes) bool { return w.IgnoreUnknown }
 
 // handleReflection handles a message that the user has sent to a room and that
-// the room has sent back. It shows that the user has read the earlier messages
-// of the room.
+// the room has sent back. The message shows that the user has read the earlier
+// messages of the room.
 func (a *Account) handleReflection(st *Stanza, now time.Time, e *Effects) {
 	if upTo, reads := st.marksRead(); reads {
 		a.markRead(reading{chat: st.conversation(a.jid()), upTo: upTo, isCopy: true}, now, e)
@@ -86,7 +86,9 @@ func (a *Account) handleReflection(st *Stanza, now time.Time, e *Effects) {
 // occupant's full JID (XEP-0490 §4.1).
 func (a *Account) handleDisplayed(ev Displayed, now time.Time, e *Effects) Reason {
 	chat := addr.Spelled(ev.Chat)
-	if bare := addr.Bare(chat); !a.hasRecent(chat) && !a.isRoom(bare) && !a.hasMissingIn(chat) {
+	bare := addr.Bare(chat)
+	isOccupant := a.hasRecent(chat) || a.isRoom(bare) || a.hasMissingIn(chat)
+	if !isOccupant {
 		chat = bare
 	}
 	chat = a.markedChat(chat, ev.UpTo, now)
@@ -94,9 +96,9 @@ func (a *Account) handleDisplayed(ev Displayed, now time.Time, e *Effects) Reaso
 }
 
 // markedChat returns the chat that the user has read if the user has sent a
-// marker for the message upTo to the given address. The result is a room if the
-// message is the room's, and the address can be the user's own there (see
-// isPrivateMarker). Otherwise the result is the address itself.
+// marker for the message upTo to the given address. Usually that is the address
+// itself. But if a room has sent the message, and the address can be the user's
+// own address in that room, the result is the room (see isPrivateMarker).
 func (a *Account) markedChat(address, upTo string, now time.Time) string {
 	room, nick, _ := strings.Cut(address, "/")
 	if nick == "" || upTo == "" {
@@ -217,7 +219,7 @@ func (a *Account) readRecent(rd *reading, hashes []uint64) []uint64 {
 			kept = append(kept, n)
 		case n.message == 0, n.sender == skippedStanza: // nothing can refer to it
 		case n.sender != n.chat || reactionsNotify:
-			n.chat &^= 1
+			n.chat &^= 1 // marks the entry as read; see recentStanza.chat
 			kept = append(kept, n)
 		}
 	}
@@ -230,14 +232,13 @@ func (a *Account) readRecent(rd *reading, hashes []uint64) []uint64 {
 //
 // The result unsent reports whether an unread stanza among them was still
 // waiting to be sent. The result showsTooMany reports whether the device must
-// be told its new unread count (Policy.TellRead).
+// be sent its new unread count (Policy.TellRead).
 func (a *Account) withdraw(r *registration, hashes []uint64, reason Reason,
 	e *Effects) (unsent, showsTooMany bool) {
 	for _, h := range hashes {
 		r.markStaleIfSent(h)
 	}
 	before := r.unread
-	anyBatch := func(*batch) bool { return true }
 	batches := r.pace.withdraw(anyBatch, func(n pendingStanza) bool {
 		return n.isAmong(hashes)
 	}, reason)

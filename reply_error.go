@@ -103,10 +103,10 @@ func (n *Notification) diagnosis(err error) string {
 		return len(start) >= 4 && strings.Contains(text, start)
 	}
 	secrets := n.secrets()
-	message := n.message()
+	shown := n.message()
 	quotesXML := strings.Contains(text, "</")
-	if quotesXML || slices.ContainsFunc(slices.Concat(secrets, message), isQuoted) {
-		return words.Redact(text, maxDiagnosis, secrets, message)
+	if quotesXML || slices.ContainsFunc(slices.Concat(secrets, shown), isQuoted) {
+		return words.Redact(text, maxDiagnosis, secrets, shown)
 	}
 	return words.Redact(text, maxDiagnosis, nil, nil)
 }

@@ -180,7 +180,7 @@ func (q *Request) isFor(account string) bool {
 	return err == nil && (to == "" || to == account || to == addr.Domain(account))
 }
 
-// checkIQ returns a refusal if the request is no valid IQ of type set. The
+// checkIQ returns a refusal if the request is not a valid IQ of type set. The
 // argument payloads is the number of its children.
 func (q *Request) checkIQ(typ string, payloads int) *stanza.Error {
 	switch {
@@ -353,24 +353,18 @@ func (a *Answer) start() xml.StartElement {
 func (a *Answer) AppendXML(dst []byte) []byte {
 	dst = append(dst, `<iq`...)
 	for _, at := range a.start().Attr {
-		dst = append(dst, ' ')
-		dst = append(dst, at.Name.Local...)
-		dst = append(dst, `="`...)
-		dst = appendEscaped(dst, at.Value)
-		dst = append(dst, '"')
+		dst = appendAttr(dst, at.Name.Local, at.Value)
 	}
 	if a.Refusal == nil {
 		return append(dst, `/>`...)
 	}
-	dst = append(dst, `><error type="`...)
-	dst = appendEscaped(dst, string(a.Refusal.Type))
-	dst = append(dst, `"><`...)
+	dst = append(dst, `><error`...)
+	dst = appendAttr(dst, "type", string(a.Refusal.Type))
+	dst = append(dst, `><`...)
 	dst = append(dst, a.Refusal.Condition...)
 	dst = append(dst, ` xmlns="`+stanza.NSError+`"/>`...)
 	if text := a.Refusal.Text["en"]; text != "" {
-		dst = append(dst, `<text xmlns="`+stanza.NSError+`" xml:lang="en">`...)
-		dst = appendEscaped(dst, text)
-		dst = append(dst, `</text>`...)
+		dst = appendElement(dst, `<text xmlns="`+stanza.NSError+`" xml:lang="en">`, text, `</text>`)
 	}
 	return append(dst, `</error></iq>`...)
 }

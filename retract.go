@@ -15,7 +15,7 @@ import (
 // (XEP-0425).
 func (a *Account) handleRetraction(st *Stanza, now time.Time, e *Effects) {
 	a.dropRetractedMissing(st)
-	if !a.remembersStanzas() || st.Details == nil || st.Details.Target == "" {
+	if !a.remembersStanzas() || !st.hasTarget() {
 		return
 	}
 	t := a.target(st)
@@ -62,7 +62,7 @@ func (a *Account) recentMatches(t *target) (hashes []uint64) {
 // handleCorrection handles a correction (XEP-0308). If the notification of the
 // earlier message is still waiting, it will contain the corrected text.
 func (a *Account) handleCorrection(st *Stanza) {
-	if a.chats == nil || st.Details == nil || st.Details.Target == "" {
+	if a.chats == nil || !st.hasTarget() {
 		return
 	}
 	i := slices.IndexFunc(a.chats.recent, a.target(st).matchesValue)

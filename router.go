@@ -237,10 +237,7 @@ func (r *Router) isExpected(sender, id string, isMessage, isResult bool) bool {
 		service = s.service
 	}
 	r.mu.Unlock()
-	if service == "" {
-		return false
-	}
-	return addr.Same(sender, service)
+	return service != "" && addr.Same(sender, service)
 }
 
 // Reply passes the reply to a publish to the Router. It is for servers that

@@ -167,8 +167,9 @@ func noNewsReason(s *situation, st *Stanza) Reason {
 	// A room's history and the results of an archive query are old.
 	case st.History:
 		return ReasonHistory
-	// A push causes no other one. Otherwise two users of different servers who
-	// name each other as their push services would keep both servers busy.
+	// A publish must not cause another publish. Otherwise two users of
+	// different servers who name each other as their push services would keep
+	// both servers busy.
 	case st.Content == ContentPush:
 		return ReasonPush
 	// Nobody needs to fetch an archived PEP event. The server sends the latest
@@ -277,8 +278,8 @@ func eventRules(s *situation, st *Stanza) (Rule, Reason) {
 
 // leaveToQueue returns the ruling on a new message for a device whose session
 // is hibernated. The message notifies the device when the host queues it (R4).
-// The account can wait for that only for a limited number of messages, so a
-// further message counts as queued at once.
+// The account tracks only a limited number of such messages. Beyond that limit,
+// a message counts as queued at once.
 func leaveToQueue(s *situation, rule Rule) (Rule, Reason) {
 	if s.tooManyMissing && s.class >= ClassImportant {
 		return RuleQueued, ReasonQueued
@@ -339,7 +340,7 @@ func matchReason(s *situation, st *Stanza, chat *chatFacts, out *terms) Reason {
 		if chosen == nil || m.Grace < grace {
 			grace = m.Grace
 		}
-		if chosen == nil || chosen.Send == nil && m.Send != nil {
+		if chosen == nil || !includesStanza(*chosen) && includesStanza(*m) {
 			chosen = m
 			out.match = i + 1
 		}
@@ -688,7 +689,7 @@ func (st *Stanza) mayBeFromStranger(chat string) bool {
 }
 
 // announcesMembership reports whether a room announces that the user was made a
-// member, or is none any more. Such a stanza notifies without a mention, and
+// member, or is no longer one. Such a stanza notifies without a mention, and
 // even if the client has not listed the room.
 func (st *Stanza) announcesMembership() bool {
 	return (st.Content == ContentInvitation || st.Content == ContentStanding) &&
@@ -705,7 +706,8 @@ func (st *Stanza) hasBody() bool {
 func usesPush2(w *wishes.Wishes) bool { return w != nil && w.Push2 != nil }
 
 // wantsCalls reports whether the client has asked for notifications of calls
-// (tigase:push:jingle:0). In Push 2.0, the matches say that.
+// (tigase:push:jingle:0). A client of Push 2.0 selects calls with its matches
+// instead.
 func wantsCalls(w *wishes.Wishes) bool { return usesPush2(w) || w != nil && w.Jingle }
 
 // wantsContent reports whether the client has asked for notifications that

@@ -91,10 +91,11 @@ func (a *Account) deviceRegistration(s *session) *registration {
 
 // latestRegistration returns the registration that the session's device has
 // enabled last, or nil. If devices share a client ID, the resource must match
-// too. Disabled registrations count only if the argument disabled is set.
-func (a *Account) latestRegistration(s *session, disabled bool) (found *registration) {
+// too. Disabled registrations count only if withDisabled is set.
+func (a *Account) latestRegistration(s *session, withDisabled bool) (found *registration) {
 	for _, r := range a.regs {
-		if !s.isDeviceOf(r) || !disabled && !r.Health.Disabled.IsZero() {
+		counts := withDisabled || r.Health.Disabled.IsZero()
+		if !counts || !s.isDeviceOf(r) {
 			continue
 		}
 		if found == nil || r.Enabled.After(found.Enabled) {
@@ -139,8 +140,9 @@ func (r *Registration) isOfDevice(device string) bool {
 // argument before contains the account's registrations. If they prove that two
 // devices have r's client ID, markShared changes r.Client and returns true.
 //
-// The proof is that r is enabled again after another node of its push service
-// was. A single device that has moved to a new node does not return to the old.
+// The proof is that the client ID has enabled r, then another node of the same
+// push service, and now r again. A single device that has moved to a new node
+// does not return to the old one.
 func (r *Registration) markShared(before []Registration, resource uint32) bool {
 	if r.isShared() { // the Account has already found it
 		return false

@@ -1,11 +1,6 @@
 package push
 
-import (
-	"slices"
-	"time"
-
-	"github.com/xmpp-push/push/wishes"
-)
+import "time"
 
 // This file hibernates and resumes sessions (XEP-0198, rule R5), and advises
 // the host how long to keep them.
@@ -107,30 +102,30 @@ func (a *Account) withdrawExtensionIfNotified(id string, d *Decision) {
 // longer than normal.
 //
 // An alert (ReasonWoken) does not end the extension in two cases. If the
-// session is in a room, the room would be silent after the session (MongooseIM
-// issue 3038). If the app shows alerts from the notification's content, it does
-// not connect for them. Its contacts would then see it offline, and their
-// clients would no longer offer to call it (snikket-ios issue 206).
+// session is in a room, the room would send no more messages after the session
+// has ended (MongooseIM issue 3038). If the app shows alerts from the
+// notification's content, it does not connect for them. Its contacts would then
+// see it offline, and their clients would no longer offer to call it
+// (snikket-ios issue 206).
 func (a *Account) withdrawExtension(r *registration, reason Reason, e *Effects) {
 	for _, s := range a.sessions {
-		if s.bound != r || reason == ReasonWoken && (s.inRoom || r.showsContent()) {
+		if s.bound != r {
 			continue
 		}
-		a.endExtension(s, reason, e)
+		staysExtended := reason == ReasonWoken && (s.inRoom || r.showsContent())
+		if !staysExtended {
+			a.endExtension(s, reason, e)
+		}
 	}
 }
 
 // showsContent reports whether r's client has asked for notifications that
 // contain the encrypted message.
 func (r *registration) showsContent() bool {
-	w := r.Wishes
-	if w == nil {
-		return false
+	if usesPush2(r.Wishes) {
+		return wantsContent(r.Wishes)
 	}
-	if w.Push2 == nil {
-		return w.Encryption != nil
-	}
-	return slices.ContainsFunc(w.Push2.Matches, func(m wishes.Match) bool { return m.Send != nil })
+	return r.Wishes != nil && r.Wishes.Encryption != nil
 }
 
 // setInRoom records the host's statement whether the client is in a room.
@@ -143,11 +138,11 @@ func (s *session) setInRoom(f Fact) {
 // isForOccupant reports whether a stanza of a session shows that its client is
 // in a room. MIX and MUC Light write to the account, and need no session.
 func (st *Stanza) isForOccupant(account string) bool {
-	d := st.Details
-	if d != nil && d.Private {
+	if st.isPrivate() {
 		return true
 	}
-	return st.Type == MessageGroupchat && st.To != account && (d == nil || d.Sender == "")
+	isFromMIX := st.Details != nil && st.Details.Sender != ""
+	return st.Type == MessageGroupchat && st.To != account && !isFromMIX
 }
 
 // addAdvice advises the host how long to keep the hibernated session s. If the

@@ -79,7 +79,7 @@ type stanzaFacts struct {
 	// retracted or changed.
 	stale bool
 
-	// The next fields are only set for stanzas about calls.
+	// The remaining fields are only set for stanzas about calls.
 
 	// endsCall is set if the stanza ends a call to the account.
 	endsCall bool

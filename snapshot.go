@@ -33,7 +33,7 @@ import (
 // possible with a new section, it needs a new snapshotVersion and a reader for
 // the old one.
 //
-// The files named like this one contain the sections.
+// Most sections are in the files whose names begin with snapshot_.
 
 // snapshotVersion is the first byte of a snapshot.
 const snapshotVersion = 1

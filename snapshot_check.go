@@ -105,12 +105,12 @@ func checkBatches(batches []batch) error {
 
 // check returns an error if the counters and times of a batch do not
 // match its stanzas.
-func (p *batch) check() error {
-	if p.isEmpty() {
+func (b *batch) check() error {
+	if b.isEmpty() {
 		return errors.New("empty batch")
 	}
 	var named [ClassUrgent + 1]int32
-	for _, n := range p.stanzas {
+	for _, n := range b.stanzas {
 		if n.class() > ClassUrgent {
 			return errors.New("stanza with an unknown class")
 		}
@@ -118,13 +118,14 @@ func (p *batch) check() error {
 			named[n.class()]++
 		}
 	}
-	for c := range p.count {
-		isUsed := p.count[c] > 0 || Class(c) == ClassPlain && p.wakes
-		if named[c] > p.count[c] || isUsed != (p.latest[c] != 0) {
+	for c := range b.count {
+		isUsed := b.count[c] > 0 || Class(c) == ClassPlain && b.wakes
+		hasTime := b.latest[c] != 0
+		if named[c] > b.count[c] || isUsed != hasTime {
 			return errors.New("inconsistent counts of a batch")
 		}
 	}
-	if int(p.unreadWithoutID) > p.total() {
+	if int(b.unreadWithoutID) > b.total() {
 		return errors.New("inconsistent counts of a batch")
 	}
 	return nil

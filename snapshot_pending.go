@@ -173,11 +173,11 @@ func codeRemovedDrops(c *codec, a *Account) {
 func codeLastPublish(c *codec, a *Account) {
 	for i, r := range a.regs {
 		p := &r.pace
-		if !c.entry(2*i+1, p.inFlight() || p.failingSince != 0 || p.pressing() ||
-			p.pausedUntil != 0 && p.lastClass != ClassPlain) {
+		pressing := p.pressing()
+		pausesAfterAlert := p.pausedUntil != 0 && p.lastClass != ClassPlain
+		if !c.entry(2*i+1, p.inFlight() || p.failingSince != 0 || pressing || pausesAfterAlert) {
 			continue
 		}
-		pressing := p.pressing()
 		overtaken := p.state == paceOvertaken
 		class := Class(c.bits(byte(p.lastClass)<<2, &pressing, &overtaken) >> 2)
 		if c.reading && pressing {
@@ -234,8 +234,8 @@ func codeDelays(c *codec, a *Account) {
 		p := &r.pace
 		waiting := hasCallEnd(p.waiting)
 		flight := hasCallEnd(p.flight)
-		if !c.entry(2*i+1, p.notBefore != 0 || p.grace != 0 || waiting || flight || r.stale ||
-			len(r.alerts) > 0) {
+		canDelay := p.notBefore != 0 || p.grace != 0 || len(r.alerts) > 0
+		if !c.entry(2*i+1, canDelay || waiting || flight || r.stale) {
 			continue
 		}
 		c.instant(&p.notBefore)

@@ -47,8 +47,8 @@ func codeSession(c *codec, a *Account, s *session) {
 	c.instant(&s.wakeAt)
 }
 
-// codeClaim codes the registration that s claims. The argument claim says of
-// which kind it is. If c writes, index is the result of claimOf.
+// codeClaim codes the registration that s claims. The argument claim is the
+// kind of the claim. If c writes, index is the result of claimOf.
 func codeClaim(c *codec, a *Account, s *session, claim byte, index int) {
 	switch claim {
 	case claimsNothing:
@@ -120,7 +120,8 @@ func codeActivity(c *codec, a *Account) {
 		waiting := countUpdate(p.waiting) != nil
 		flight := countUpdate(p.flight) != nil
 		badge := p.hasBadge
-		if !c.entry(2*i+1, p.lastWake != 0 || waiting || flight || r.unread <= 0 && badge) {
+		badgeIsStale := badge && r.unread <= 0
+		if !c.entry(2*i+1, p.lastWake != 0 || waiting || flight || badgeIsStale) {
 			continue
 		}
 		c.uint32(&p.lastWake)

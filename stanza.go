@@ -356,7 +356,7 @@ func (st *Stanza) chat(account string) string {
 // because clients publish a separate read marker for each occupant with whom
 // the user exchanges private messages (XEP-0490 §4.1).
 func (st *Stanza) conversation(account string) string {
-	if st.Details == nil || !st.Details.Private {
+	if !st.isPrivate() {
 		return st.chat(account)
 	}
 	if addr.Bare(st.From) == account {

@@ -27,8 +27,11 @@ func (st *Stanza) canBeReferredTo() bool { return st.isMessage() && !st.isTransi
 // isTransient reports whether the stanza is a chat state, a receipt or a
 // marker. No later stanza refers to these.
 func (st *Stanza) isTransient() bool {
-	return st.Class == ClassPlain && (st.Content == ContentNone || st.Content == ContentReceipt ||
-		st.Content == ContentDisplayed)
+	switch st.Content {
+	case ContentNone, ContentReceipt, ContentDisplayed:
+		return st.Class == ClassPlain
+	}
+	return false
 }
 
 // isAutomatic reports whether clients send such a stanza without an action of
@@ -38,8 +41,7 @@ func (st *Stanza) isAutomatic() bool {
 	case ContentKeyTransport:
 		return true
 	case ContentNone, ContentReceipt, ContentSent:
-		return st.Class == ClassPlain && !st.Open && st.Body == "" &&
-			(st.Details == nil || st.Details.Target == "")
+		return st.Class == ClassPlain && !st.Open && st.Body == "" && !st.hasTarget()
 	}
 	return false
 }
@@ -64,9 +66,12 @@ func (st *Stanza) isPrivate() bool { return st.Details != nil && st.Details.Priv
 // of a room. Siskin and Beagle mark a public room as read by sending such a
 // marker to the user's own nickname (Room.swift, sendChatMarker).
 func (st *Stanza) isPrivateMarker() bool {
-	return st.Content == ContentDisplayed && st.isPrivate() && st.Details.Target != "" &&
-		!st.History
+	return st.Content == ContentDisplayed && st.isPrivate() && st.hasTarget() && !st.History
 }
+
+// hasTarget reports whether the stanza names an earlier message in
+// Details.Target.
+func (st *Stanza) hasTarget() bool { return st.Details != nil && st.Details.Target != "" }
 
 // referenceID returns the ID by which later stanzas refer to st. It is the ID
 // of the call, or the id attribute of the message.
@@ -100,11 +105,12 @@ func (st *Stanza) refers(account string) bool {
 // Copies of sent messages have ContentSent, even if they are markers. Markers
 // are recognised by Details.Target.
 func (st *Stanza) marksRead() (upTo string, reads bool) {
+	writes := st.Class >= ClassImportant || st.Content == ContentSent && st.Body != ""
+	edits := st.Content == ContentCorrection || st.Content == ContentRetraction
 	switch {
-	case st.Class >= ClassImportant, st.Content == ContentSent && st.Body != "", st.Open,
-		st.Content == ContentCorrection, st.Content == ContentRetraction:
+	case writes || edits || st.Open:
 		return "", true
-	case st.Details != nil && st.Details.Target != "":
+	case st.hasTarget():
 		return st.Details.Target, true
 	}
 	return "", false

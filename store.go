@@ -160,9 +160,9 @@ type Kept struct {
 	State   []byte
 }
 
-// Revival selects disabled registrations. They are to be enabled again after
-// the cause of the errors was fixed, for example when a push service had lost
-// its secrets.
+// Revival selects disabled registrations. An operator enables them again after
+// the cause of their errors was fixed, such as a push service that had lost its
+// secrets.
 type Revival struct {
 	// Service is the push service whose errors disabled the registrations.
 	Service string
@@ -176,8 +176,10 @@ type Revival struct {
 
 // Chooses reports whether r selects the registration with key k and health h.
 func (r Revival) Chooses(k Key, h Health) bool {
-	return !h.Disabled.IsZero() && k.Service == r.Service &&
-		(r.Cause == "" || h.Cause == r.Cause) && !h.Disabled.Before(r.Since)
+	if h.Disabled.IsZero() || h.Disabled.Before(r.Since) {
+		return false
+	}
+	return k.Service == r.Service && (r.Cause == "" || h.Cause == r.Cause)
 }
 
 // Reviver is an optional ability of a Store: it enables disabled registrations

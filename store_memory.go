@@ -145,14 +145,14 @@ func findRegistration(rs []Registration, k Key) (int, bool) {
 func (s *MemoryStore) Keep(_ context.Context, account string, state []byte) error {
 	s.keptMu.Lock()
 	defer s.keptMu.Unlock()
-	switch {
-	case state == nil:
+	if state == nil {
 		delete(s.kept, account)
-	case s.kept == nil:
-		s.kept = map[string][]byte{strings.Clone(account): bytes.Clone(state)}
-	default:
-		s.kept[strings.Clone(account)] = bytes.Clone(state)
+		return nil
 	}
+	if s.kept == nil {
+		s.kept = make(map[string][]byte)
+	}
+	s.kept[strings.Clone(account)] = bytes.Clone(state)
 	return nil
 }
 

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/xml"
-	"errors"
 	"time"
 
 	"mellium.im/xmlstream"
@@ -70,10 +69,7 @@ func (h AffiliationHandler) isLocalAccount(account string) bool {
 // them.
 func (h AffiliationHandler) HandleMessage(_ stanza.Message, t xmlstream.TokenReadEncoder) error {
 	ev, err := push.ReadAffiliation(t)
-	if errors.Is(err, push.ErrNotPush) || errors.Is(err, push.ErrStanza) {
-		return nil
-	}
-	if !h.isLocalAccount(ev.Account) {
+	if err != nil || !h.isLocalAccount(ev.Account) {
 		return nil
 	}
 	_, _ = limitedHandler{h.Engine, h.Timeout}.Handle(context.Background(), ev)

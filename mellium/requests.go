@@ -87,11 +87,11 @@ type limitedHandler struct {
 	timeout time.Duration // if zero, defaultTimeout
 }
 
-func (g limitedHandler) Handle(ctx context.Context, ev push.Event) (push.Decision, error) {
+func (h limitedHandler) Handle(ctx context.Context, ev push.Event) (push.Decision, error) {
 	handle := func(ctx context.Context) (push.Decision, error) {
-		return g.EventHandler.Handle(ctx, ev)
+		return h.EventHandler.Handle(ctx, ev)
 	}
-	timeout := cmp.Or(g.timeout, defaultTimeout)
+	timeout := cmp.Or(h.timeout, defaultTimeout)
 	return hostcall.Ask(ctx, engineCalls, ev.Subject().Account, timeout, handle)
 }
 

@@ -23,8 +23,8 @@ import (
 
 // Session reads and writes the stream of a client, and reports both directions
 // to package pushhost. Set its fields before the first use. Use its methods in
-// place of those of Stream, because pushhost does not see what those write. A
-// Session is safe for simultaneous use.
+// place of those of Stream, because pushhost does not see what is written to
+// Stream directly. A Session is safe for simultaneous use.
 //
 // All elements pass one queue, so an answer never overtakes a stanza that was
 // sent before it.
@@ -66,8 +66,8 @@ const (
 	// could fill the server's memory. Below this size Serve has to read on,
 	// because the client's acknowledgements keep its phone from ringing.
 	maxAnswers = 4 << 20
-	// minAnswer is the size that a smaller answer counts as, so that answers
-	// alone stay far below maxQueue.
+	// minAnswer is the least size that an answer counts for. It keeps the
+	// number of waiting answers far below maxQueue.
 	minAnswer = 1 << 10
 	// closeTimeout limits how long Serve writes after the end of the input.
 	closeTimeout = 5 * time.Second

@@ -36,7 +36,8 @@ func Read(r xml.TokenReader, start *xml.StartElement) (pushhost.Tokens, error) {
 
 // AddStanzaID is like [pushhost.AddStanzaID] for tokens. It returns a copy of a
 // message with the ID that an account's archive has given to it, and without
-// forged IDs in the account's name. If id is empty, it only removes those.
+// forged IDs in the account's name. If id is empty, it only removes the forged
+// IDs.
 func AddStanzaID(message pushhost.Tokens, account jid.JID, id string) pushhost.Tokens {
 	account = account.Bare()
 	var result pushhost.Tokens

@@ -53,7 +53,7 @@ type ClientConfig struct {
 // (RFC 6120). It enables carbons and stream management if the server has them,
 // and acknowledges a message when the server requests that.
 //
-// The clients find out whether the server is [Unresumable]. They take it for
+// The clients find out whether the server is [Unresumable]. They treat it as
 // [Archiveless] unless accounts announce XEP-0313. The test fails unless
 // accounts announce push. To test rooms, embed the result in a [RoomServer].
 func Clients(t testing.TB, cfg ClientConfig) Server {
@@ -251,8 +251,8 @@ func (c *client) connect() element {
 	return features
 }
 
-// beginSession binds a resource, enables what the server has, and makes the
-// client available.
+// beginSession binds a resource, enables the features that the server has, and
+// makes the client available.
 func (c *client) beginSession(features element) {
 	bound := c.request(`type="set"`, `<bind `+nsBind+`><resource>`+c.resource+`</resource></bind>`)
 	c.jid = bound.find("jid").Text

@@ -289,8 +289,8 @@ func (s *story) disable(d Device, node string) {
 }
 
 // alive lets a device send a request without an effect, and returns the device.
-// Without stream management, only that shows package pushhost that the device
-// has received the earlier messages.
+// Without stream management, package pushhost needs such a request as proof
+// that the device has received the earlier messages.
 func (s *story) alive(d Device) Device {
 	if s.usesPushhost() && (s.client == nil || !s.canResume) {
 		s.disable(d, "none")
@@ -305,11 +305,9 @@ func (s *story) id() string {
 
 // message returns a chat message with the given payload.
 func (s *story) message(account, payload string) []byte {
-	return fmt.Appendf(
-		nil,
-		`<message type="chat" from="romeo@example.net/orchard" to="%s@%s" id="%s">%s</message>`,
-		s.account(account), Host, s.id(), payload,
-	)
+	const message = `<message type="chat" from="romeo@example.net/orchard" to="%s@%s" id="%s">` +
+		`%s</message>`
+	return fmt.Appendf(nil, message, s.account(account), Host, s.id(), payload)
 }
 
 // These are payloads of messages.

@@ -25,7 +25,7 @@ func (s *story) explain(created probe.Created) {
 }
 
 // lacksOpen reports whether the server has created a Host of package pushhost,
-// but has not told it of the first device.
+// but has not called its method Open for the first device.
 func (s *story) lacksOpen() bool {
 	if !s.hasConnected || len(s.started.Hosts) == 0 || s.callsIn(1).Open > 0 {
 		return false

@@ -3,9 +3,9 @@ package pushtest
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"testing"
 
 	"github.com/xmpp-push/push"
@@ -29,7 +29,7 @@ func Keeper(t *testing.T, newKeeper func(t *testing.T) push.Keeper) {
 		{"each of many accounts is returned once", keptMany},
 		{"Keep may be called during the iteration", keptMeanwhile},
 		{"the iteration can stop early", keptStopped},
-		{"state is not shared with the caller", keptCallers},
+		{"state is not shared with the caller", keptIsCopied},
 		{"a call whose context is done does all or nothing", keptContextDone},
 		{"simultaneous calls", keptTogether},
 		{"removing an account deletes its state", keptRemoved},
@@ -66,14 +66,14 @@ func (t *keeperTest) kept() map[string][]byte {
 		if err != nil {
 			t.Fatalf("Kept: %v", err)
 		}
-		name, ok := bytes.CutSuffix([]byte(k.Account), []byte(t.suffix))
+		name, ok := strings.CutSuffix(k.Account, t.suffix)
 		if !ok {
 			continue
 		}
-		if _, twice := all[string(name)]; twice {
+		if _, twice := all[name]; twice {
 			t.Errorf("Kept returns %q twice", k.Account)
 		}
-		all[string(name)] = k.State
+		all[name] = k.State
 	}
 	return all
 }
@@ -85,10 +85,8 @@ func (t *keeperTest) want(want map[string][]byte) {
 		if s, ok := got[name]; !ok {
 			t.Errorf("there is no state of %q", name)
 		} else if !bytes.Equal(s, state) {
-			t.Errorf(
-				"the state of %q is %d bytes %.40q, want %d bytes %.40q", name, len(s), s,
-				len(state), state,
-			)
+			t.Errorf("the state of %q is %d bytes %.40q, want %d bytes %.40q",
+				name, len(s), s, len(state), state)
 		}
 	}
 	for name := range got {
@@ -160,22 +158,23 @@ func keptMeanwhile(t *keeperTest) {
 	for i := range n {
 		t.keep(fmt.Sprint("user", i), []byte("old"))
 	}
-	seen, want := 0, map[string][]byte{}
+	seen := 0
+	want := map[string][]byte{}
 	for k, err := range t.Kept(context.Background()) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		name, ok := bytes.CutSuffix([]byte(k.Account), []byte(t.suffix))
+		name, ok := strings.CutSuffix(k.Account, t.suffix)
 		if !ok {
 			continue
 		}
-		state := []byte(nil)
+		var state []byte
 		seen++
 		if seen%2 == 0 {
 			state = []byte("new")
-			want[string(name)] = state
+			want[name] = state
 		}
-		t.keep(string(name), state)
+		t.keep(name, state)
 	}
 	if seen != n {
 		t.Errorf("%d accounts came back, want %d", seen, n)
@@ -199,7 +198,7 @@ func keptStopped(t *keeperTest) {
 	t.want(map[string][]byte{"user1": []byte("state"), "user2": []byte("state")})
 }
 
-func keptCallers(t *keeperTest) {
+func keptIsCopied(t *keeperTest) {
 	given := []byte("state")
 	t.keep("romeo", given)
 	copy(given, "spoil")
@@ -216,19 +215,17 @@ func keptContextDone(t *keeperTest) {
 	want := map[string][]byte{"romeo": []byte("old")}
 	for _, state := range [][]byte{[]byte("new"), nil} {
 		switch err := t.Keep(done, t.account("romeo"), state); {
-		case err == nil && state == nil:
+		case err != nil:
+			checkCanceled(t, "Keep", err)
+		case state == nil:
 			delete(want, "romeo")
-		case err == nil:
+		default:
 			want["romeo"] = state
-		case !errors.Is(err, context.Canceled):
-			t.Errorf("Keep: %v does not wrap context.Canceled", err)
 		}
 		t.want(want)
 	}
 	for k, err := range t.Kept(done) {
-		if err != nil && !errors.Is(err, context.Canceled) {
-			t.Errorf("Kept: %v does not wrap context.Canceled", err)
-		}
+		checkCanceled(t, "Kept", err)
 		if err == nil && k.Account == t.account("romeo") && !bytes.Equal(k.State, want["romeo"]) {
 			t.Errorf("Kept returned %.40q", k.State)
 		}
@@ -243,8 +240,9 @@ func keptTogether(t *keeperTest) {
 	}
 	atOnce(goroutines, func(g int) {
 		for i := range each {
-			if err := t.Keep(context.Background(), t.account(fmt.Sprint("user", g)),
-				fmt.Append(nil, g, "-", i)); err != nil {
+			account := t.account(fmt.Sprint("user", g))
+			state := fmt.Append(nil, g, "-", i)
+			if err := t.Keep(context.Background(), account, state); err != nil {
 				t.Errorf("Keep: %v", err)
 			}
 			for _, err := range t.Kept(context.Background()) {

@@ -70,7 +70,7 @@ func Publisher(
 		runSubtest(t, c.name, func(t testing.TB) {
 			p := &publisherTest{TB: t}
 			p.Publisher = newPublisher(t, p.serve)
-			p.answer = func(iq *element) [][]byte { return [][]byte{reply(iq, "")} }
+			p.answer = accept
 			c.test(p)
 		})
 	}
@@ -109,6 +109,12 @@ func (p *publisherTest) serve(iq []byte) [][]byte {
 	return p.answer(&e)
 }
 
+// accept is the answer of a push service that accepts a publish.
+func accept(iq *element) [][]byte { return [][]byte{reply(iq, "")} }
+
+// keepSilent is the answer of a push service that does not reply.
+func keepSilent(*element) [][]byte { return nil }
+
 // answerWith sets the function that replies to all further requests.
 func (p *publisherTest) answerWith(answer func(iq *element) [][]byte) {
 	p.mu.Lock()
@@ -119,7 +125,7 @@ func (p *publisherTest) answerWith(answer func(iq *element) [][]byte) {
 func (p *publisherTest) sent() []element {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return append([]element(nil), p.requests...)
+	return slices.Clone(p.requests)
 }
 
 // testNotification returns a typical notification.
@@ -181,10 +187,8 @@ func (p *publisherTest) wantReply(what string, n *push.Notification, want push.R
 func (p *publisherTest) wantNoReply(what string, err error) {
 	p.Helper()
 	if r := push.ReplyOf(err); r != (push.Reply{Missing: true}) {
-		p.Errorf(
-			"%s: Publish returned %v, which means %+v; it should mean that there was no answer",
-			what, err, r,
-		)
+		p.Errorf("%s: Publish returned %v, which means %+v; "+
+			"it should mean that there was no answer", what, err, r)
 	}
 }
 
@@ -398,19 +402,19 @@ func publishSilence(p *publisherTest) {
 	}
 	cancel()
 
-	p.answerWith(func(*element) [][]byte { return nil })
+	p.answerWith(keepSilent)
 	ctx, cancel = context.WithTimeout(context.Background(), silenceTime)
 	defer cancel()
 	p.wantNoReply("a deadline", p.end("a deadline", p.start(ctx, testNotification("n1"))))
 }
 
 func publishDone(p *publisherTest) {
-	p.answerWith(func(*element) [][]byte { return nil })
+	p.answerWith(keepSilent)
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	const what = "a context that is done"
 	p.wantNoReply(what, p.end(what, p.start(ctx, testNotification("n1"))))
-	p.answerWith(func(iq *element) [][]byte { return [][]byte{reply(iq, "")} })
+	p.answerWith(accept)
 	if err := p.publish("after it", testNotification("n1")); err != nil {
 		p.Errorf("the next publish: %v", err)
 	}
@@ -588,7 +592,7 @@ func publishLeaks(p *publisherTest) {
 		_ = p.end("one of many", p.start(ctx, testNotification("n1")))
 		cancel()
 	}
-	p.answerWith(func(iq *element) [][]byte { return [][]byte{reply(iq, "")} })
+	p.answerWith(accept)
 	if err := p.publish("the last", testNotification("n1")); err != nil {
 		p.Errorf("after %d publishes whose contexts ended: %v", n, err)
 	}
@@ -599,10 +603,9 @@ func publishLeaks(p *publisherTest) {
 		}
 		if time.Now().After(deadline) {
 			stacks := make([]byte, 1<<20)
-			p.Fatalf(
-				"%d goroutines before %d publishes without an answer, %d after them:\n%s", before,
-				n, after, stacks[:runtime.Stack(stacks, true)],
-			)
+			stacks = stacks[:runtime.Stack(stacks, true)]
+			p.Fatalf("%d goroutines before %d publishes without an answer, %d after them:\n%s",
+				before, n, after, stacks)
 		}
 	}
 }

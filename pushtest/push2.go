@@ -2,6 +2,7 @@ package pushtest
 
 import (
 	"encoding/xml"
+	"fmt"
 	"testing"
 
 	"github.com/xmpp-push/push"
@@ -31,7 +32,7 @@ func Push2Publisher(
 		runSubtest(t, c.name, func(t testing.TB) {
 			p := &publisherTest{TB: t}
 			p.Publisher = newPublisher(t, p.serve)
-			p.answer = func(*element) [][]byte { return nil }
+			p.answer = keepSilent
 			c.test(p)
 		})
 	}
@@ -71,32 +72,28 @@ func (p *publisherTest) wantMessages(what string, n *push.Notification, want int
 	ids := map[string]bool{}
 	for _, m := range got {
 		ids[m.attr("id")] = true
-		if m.XMLName.Local != "message" || m.attr("from") != Host || m.attr("to") != Service ||
-			len(m.attr("id")) < 16 {
+		isAddressed := m.attr("from") == Host && m.attr("to") == Service
+		if m.XMLName.Local != "message" || !isAddressed || len(m.attr("id")) < 16 {
 			p.Errorf("%s: sent %s", what, m)
 		}
 		for _, c := range m.Children {
-			if c.XMLName != (xml.Name{Space: push.NSPush2, Local: "notification"}) ||
-				len(c.Children) < 2 || c.Children[0].Text != "c-phone" {
+			isNotification := c.XMLName == xml.Name{Space: push.NSPush2, Local: "notification"}
+			if !isNotification || len(c.Children) < 2 || c.Children[0].Text != "c-phone" {
 				p.Errorf("%s: the payload is %s", what, c)
 			}
 		}
 	}
 	if len(got) != want || len(ids) != want {
-		p.Errorf(
-			"%s: %d messages with %d different IDs were sent, want %d", what, len(got), len(ids),
-			want,
-		)
+		p.Errorf("%s: %d messages with %d different IDs were sent, want %d",
+			what, len(got), len(ids), want)
 	}
 }
 
 func push2Accepted(p *publisherTest) {
 	p.wantMessages("a notification", notification2(), 1)
 	p.answerWith(func(m *element) [][]byte {
-		return [][]byte{[]byte(
-			`<message from="` + Service + `" to="` + Host + `" id="` + m.attr("id") +
-				`"><body>thanks</body></message>`,
-		)}
+		const thanks = `<message from="%s" to="%s" id="%s"><body>thanks</body></message>`
+		return [][]byte{fmt.Appendf(nil, thanks, Service, Host, m.attr("id"))}
 	})
 	p.wantMessages("a message that is no error", notification2(), 1)
 }

@@ -1,6 +1,7 @@
 package pushtest
 
 import (
+	"bytes"
 	"encoding/xml"
 	"fmt"
 	"slices"
@@ -27,7 +28,7 @@ type element struct {
 // parse parses one stanza.
 func parse(iq []byte) (element, error) {
 	var e element
-	d := xml.NewDecoder(strings.NewReader(string(iq)))
+	d := xml.NewDecoder(bytes.NewReader(iq))
 	if err := d.Decode(&e); err != nil {
 		return e, err
 	}

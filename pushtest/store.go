@@ -15,6 +15,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -47,7 +48,7 @@ func Store(t *testing.T, newStore func(t *testing.T) push.Store) {
 		{"names are kept verbatim", namesVerbatim},
 		{"enable stores the result of Enroll", enableEnrolls},
 		{"enables at the limit keep their order", enableInTurn},
-		{"enable returns the registrations before it", enableTells},
+		{"enable returns the registrations before it", enableReturnsBefore},
 		{"services and nodes are distinguished", keysApart},
 		{"accounts are distinguished", accountsApart},
 		{"the limit evicts the one enabled longest ago", limitEvictsOldest},
@@ -63,8 +64,8 @@ func Store(t *testing.T, newStore func(t *testing.T) push.Store) {
 		{"update of an unknown registration returns ErrNotRegistered", updateUnknown},
 		{"update leaves the rest alone", updateLeavesRest},
 		{"any sequence of calls does what the contract says", randomCalls},
-		{"the store copies its arguments", givenStaysCallers},
-		{"the caller may change returned values", returnedIsCallers},
+		{"the store copies its arguments", argumentsAreCopied},
+		{"the caller may change returned values", resultsAreCopies},
 		{"a call whose context is done does all or nothing", contextDone},
 		{"simultaneous updates add up", concurrentUpdates},
 		{"simultaneous enables keep the limit and lose none", concurrentEnables},
@@ -118,7 +119,7 @@ func (t *storeTest) enable(r push.Registration, limit int) (evicted []push.Key) 
 	if err != nil {
 		t.Fatalf("Enable(%q, %v, limit %d): %v", r.Account, r.Key, limit, err)
 	}
-	byKey(before)
+	sortByKey(before)
 	if !slices.EqualFunc(before, was, regtest.Same) {
 		t.Fatalf(
 			"Enable(%q, %v, limit %d) returned %s\n want %s",
@@ -127,8 +128,8 @@ func (t *storeTest) enable(r push.Registration, limit int) (evicted []push.Key) 
 	}
 	now := t.list(r.Account)
 	for _, o := range append(was, r) {
-		if !slices.ContainsFunc(now, func(n push.Registration) bool { return n.Key == o.Key }) &&
-			!slices.Contains(evicted, o.Key) {
+		remains := slices.ContainsFunc(now, func(n push.Registration) bool { return n.Key == o.Key })
+		if !remains && !slices.Contains(evicted, o.Key) {
 			evicted = append(evicted, o.Key)
 		}
 	}
@@ -176,11 +177,11 @@ func (t *storeTest) list(account string) []push.Registration {
 	if err != nil {
 		t.Fatalf("List(%q): %v", account, err)
 	}
-	byKey(rs)
+	sortByKey(rs)
 	return rs
 }
 
-func byKey(rs []push.Registration) {
+func sortByKey(rs []push.Registration) {
 	slices.SortFunc(rs, func(a, b push.Registration) int { return a.Key.Compare(b.Key) })
 }
 
@@ -189,7 +190,8 @@ func byKey(rs []push.Registration) {
 func (t *storeTest) want(account string, want ...push.Registration) {
 	t.Helper()
 	got := t.list(t.account(account))
-	byKey(want)
+	want = slices.Clone(want)
+	sortByKey(want)
 	if !slices.EqualFunc(got, want, regtest.Same) {
 		t.Fatalf("account %q\n has   %s\n wants %s", account, describe(got), describe(want))
 	}
@@ -242,10 +244,7 @@ func enableStores(t *storeTest) {
 }
 
 func optionsVerbatim(t *storeTest) {
-	long := make([]byte, 64<<10)
-	for i := range long {
-		long[i] = "0123456789abcdef"[i%16]
-	}
+	long := strings.Repeat("0123456789abcdef", 4<<10)
 	cases := map[string][]push.Field{
 		"no form":                nil,
 		"an empty form":          {},
@@ -280,7 +279,7 @@ func optionsVerbatim(t *storeTest) {
 		"what looks like a number": {
 			{Var: "1", Values: []string{"007", "1e5", "true", "null", "NaN"}},
 		},
-		"a long value": {{Var: "a", Values: []string{string(long)}}},
+		"a long value": {{Var: "a", Values: []string{long}}},
 	}
 	var all []push.Registration
 	for name, options := range cases {
@@ -305,14 +304,14 @@ func wishesWhole(t *storeTest) {
 		t.enable(r, 0)
 		all = append(all, r)
 	}
-	t.want("romeo", slices.Clone(all)...)
+	t.want("romeo", all...)
 	for i, w := range someWishes() { // replace them by other wishes and by none
 		r := all[(i+1)%len(all)]
 		r.Wishes = w
 		t.enable(r, 0)
 		all[(i+1)%len(all)] = r
 	}
-	t.want("romeo", slices.Clone(all)...)
+	t.want("romeo", all...)
 }
 
 // someWishes returns examples of all kinds of wishes.
@@ -419,7 +418,7 @@ func enableInTurn(t *storeTest) {
 	t.wantKeys("evicted", t.enable(c, 2), b.Key)
 }
 
-func enableTells(t *storeTest) {
+func enableReturnsBefore(t *storeTest) {
 	a := t.registration("romeo", "push.example.net", "n1", 0)
 	b := t.registration("romeo", "push.example.net", "n2", time.Hour)
 	for i, c := range []struct {
@@ -460,7 +459,7 @@ func keysApart(t *storeTest) {
 	for i := range all {
 		all[i] = t.update(all[i], push.Update{Errors: i + 1})
 	}
-	t.want("romeo", slices.Clone(all)...)
+	t.want("romeo", all...)
 }
 
 func accountsApart(t *storeTest) {
@@ -619,7 +618,7 @@ func removes(t *storeTest) {
 			all = append(all, r)
 			keys = append(keys, k)
 		}
-		t.want("romeo", slices.Clone(all)...)
+		t.want("romeo", all...)
 	}
 	juliet := t.registration("juliet", "push.example.net", "n1", 0)
 	t.enable(juliet, 0)
@@ -628,14 +627,14 @@ func removes(t *storeTest) {
 	// A disabled registration is removed too.
 	t.update(all[0], push.Update{Disabled: baseTime, Cause: "gone"})
 	t.wantKeys("removed one", t.remove(all[0].Account, keys[0]), keys[0])
-	t.want("romeo", slices.Clone(all[1:])...)
+	t.want("romeo", all[1:]...)
 	refill()
 	t.update(all[1], push.Update{Disabled: baseTime, Cause: "gone"})
 	t.wantKeys(
 		"removed of the service", t.remove(all[0].Account, push.Key{Service: "push.example.net"}),
 		keys[:3]...,
 	)
-	t.want("romeo", slices.Clone(all[3:])...)
+	t.want("romeo", all[3:]...)
 	refill()
 	t.wantKeys("removed of the account", t.remove(all[0].Account, push.Key{}), keys...)
 	t.want("romeo")
@@ -704,6 +703,7 @@ func updateLeavesRest(t *storeTest) {
 	}
 }
 
+// overwrite changes all memory that rs refers to, including spare capacity.
 func overwrite(rs ...push.Registration) {
 	for i := range rs {
 		for j := range rs[i].Options {
@@ -717,7 +717,7 @@ func overwrite(rs ...push.Registration) {
 	}
 }
 
-func givenStaysCallers(t *storeTest) {
+func argumentsAreCopied(t *storeTest) {
 	t.enable(t.registration("romeo", "push.example.net", "n1", 0), 5)
 	given := t.registration("romeo", "push.example.net", "n2", 0)
 	t.enable(given, 5)
@@ -728,7 +728,7 @@ func givenStaysCallers(t *storeTest) {
 	)
 }
 
-func returnedIsCallers(t *storeTest) {
+func resultsAreCopies(t *storeTest) {
 	a := t.registration("romeo", "push.example.net", "n1", 0)
 	b := t.registration("romeo", "push.example.net", "n2", 0)
 	t.enable(a, 5)
@@ -741,7 +741,6 @@ func returnedIsCallers(t *storeTest) {
 	}
 	// Registrations of one result must not share memory either.
 	rs := t.list(t.account("romeo"))
-	slices.SortFunc(rs, func(a, b push.Registration) int { return a.Key.Compare(b.Key) })
 	rs[0].Options = append(rs[0].Options, push.Field{Var: "more"})
 	rs[0].Options[0].Values = append(rs[0].Options[0].Values, "more")
 	if !regtest.Same(rs[1], b) || rs[0].Options[1].Values[0] != a.Options[1].Values[0] {
@@ -759,43 +758,49 @@ func returnedIsCallers(t *storeTest) {
 	}
 }
 
+// checkCanceled reports an error unless err is nil or wraps context.Canceled.
+func checkCanceled(t testing.TB, method string, err error) {
+	t.Helper()
+	if err != nil && !errors.Is(err, context.Canceled) {
+		t.Errorf("%s: %v does not wrap context.Canceled", method, err)
+	}
+}
+
 func contextDone(t *storeTest) {
 	done, cancel := context.WithCancel(context.Background())
 	cancel()
 	old := t.registration("romeo", "push.example.net", "n1", 0)
 	t.enable(old, 5)
 
-	if rs, err := t.List(done, old.Account); err == nil {
-		if len(rs) != 1 || !regtest.Same(rs[0], old) {
-			t.Errorf("List returned no error, but %s", describe(rs))
-		}
-	} else if !errors.Is(err, context.Canceled) {
-		t.Errorf("List: %v does not wrap context.Canceled", err)
+	rs, err := t.List(done, old.Account)
+	checkCanceled(t, "List", err)
+	if err == nil && (len(rs) != 1 || !regtest.Same(rs[0], old)) {
+		t.Errorf("List returned no error, but %s", describe(rs))
 	}
 
 	r := t.registration("romeo", "push.example.net", "n2", time.Hour)
 	want := []push.Registration{old}
-	if _, err := t.Enable(done, r, 5); err == nil {
+	_, err = t.Enable(done, r, 5)
+	checkCanceled(t, "Enable", err)
+	if err == nil {
 		want = append(want, r)
-	} else if !errors.Is(err, context.Canceled) {
-		t.Errorf("Enable: %v does not wrap context.Canceled", err)
 	}
-	t.want("romeo", slices.Clone(want)...)
+	t.want("romeo", want...)
 
-	if err := t.Update(done, old.Account, old.Key, push.Update{Errors: 1}); err == nil {
+	err = t.Update(done, old.Account, old.Key, push.Update{Errors: 1})
+	checkCanceled(t, "Update", err)
+	if err == nil {
 		want[0].Health.Errors = 1
-	} else if !errors.Is(err, context.Canceled) {
-		t.Errorf("Update: %v does not wrap context.Canceled", err)
 	}
-	t.want("romeo", slices.Clone(want)...)
+	t.want("romeo", want...)
 
 	if removed, err := t.Remove(done, old.Account, push.Key{}); err == nil || len(removed) > 0 {
 		if len(removed) != len(want) {
 			t.Errorf("Remove returned %v, %v of %d registrations", removed, err, len(want))
 		}
 		want = nil
-	} else if !errors.Is(err, context.Canceled) {
-		t.Errorf("Remove: %v does not wrap context.Canceled", err)
+	} else {
+		checkCanceled(t, "Remove", err)
 	}
-	t.want("romeo", slices.Clone(want)...)
+	t.want("romeo", want...)
 }

@@ -91,10 +91,10 @@ func randomCalls(t *storeTest) {
 		if got := t.Update(context.Background(), r.Account, r.Key, u); !errors.Is(got, want) {
 			t.Fatalf("call %d: Update(%+v): got %v, want %v", i, u, got, want)
 		}
-		t.want(account, slices.Clone(m[r.Account])...)
+		t.want(account, m[r.Account]...)
 	}
 	for _, account := range accounts {
-		t.want(account, slices.Clone(m[t.account(account)])...)
+		t.want(account, m[t.account(account)]...)
 	}
 }
 
@@ -162,7 +162,7 @@ func concurrentEnables(t *storeTest) {
 	// call was lost, or another call saw only a part of it.
 	count := map[string]int{}
 	state := func(rs []push.Registration) string {
-		byKey(rs)
+		sortByKey(rs)
 		var keys []push.Key
 		for _, r := range rs {
 			keys = append(keys, r.Key)

@@ -61,8 +61,8 @@ func (w *NotifyWhen) UnmarshalText(text []byte) error {
 // a <notify/>, or an element that contains one, such as a bookmark's
 // <conference/> (XEP-0402) or a pubsub item. If data contains a <notify/> for
 // each of the two versions of the namespace, ParseChatSettings reads the newer
-// version. It ignores unknown settings and settings with an
-// invalid identity, so that the others still apply.
+// version. It ignores unknown settings and settings with an invalid identity,
+// so that the others still apply.
 //
 // ParseChatSettings returns nil if data has no <notify/>. Its errors wrap
 // ErrChatSettings or push.ErrStanza.
@@ -86,7 +86,8 @@ type chatSettings struct {
 	err  error
 }
 
-// find looks for a <notify/> in the current element, or the element itself.
+// find reads the current element if it is a <notify/>. Otherwise it looks for
+// one among the element's descendants.
 func (c *chatSettings) find(r *stanzaxml.Reader) {
 	if !r.Is(NSChatSettings, "notify") && !r.Is(nsSettingsOld, "notify") {
 		for range r.Children {
@@ -111,17 +112,26 @@ func readSettings(r *stanzaxml.Reader) ([]ChatSetting, error) {
 		if ns == nsSettingsOld {
 			s.Category, s.Type = clientType(r.Attr("client-type"))
 		}
-		switch {
-		case r.Space != ns, s.Notify.UnmarshalText([]byte(r.Local)) != nil:
+		if r.Space != ns || !s.hasValidIdentity() {
 			continue
-		case s.Category == "" && s.Type != "", max(len(s.Category), len(s.Type)) > maxIdentityBytes:
-			continue // no client has such an identity
-		case len(list) == MaxChatSettings:
+		}
+		if err := s.Notify.UnmarshalText([]byte(r.Local)); err != nil {
+			continue // an unknown setting
+		}
+		if len(list) == MaxChatSettings {
 			return nil, fmt.Errorf("%w: more than %d", ErrChatSettings, MaxChatSettings)
 		}
 		list = append(list, s)
 	}
 	return list, nil
+}
+
+// hasValidIdentity reports whether a client can have the identity of s.
+func (s *ChatSetting) hasValidIdentity() bool {
+	if s.Category == "" {
+		return s.Type == ""
+	}
+	return len(s.Category) <= maxIdentityBytes && len(s.Type) <= maxIdentityBytes
 }
 
 // clientType converts the attribute client-type to an identity. Version 0.1 of

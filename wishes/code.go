@@ -14,6 +14,7 @@ import (
 // unknown tags, so an older release can read data that a newer one has stored.
 const wishesVersion = 1
 
+// These are the tags of the sections.
 const (
 	tagFlags = iota + 1
 	tagName
@@ -25,6 +26,7 @@ const (
 	tagIdentity
 )
 
+// These are the bits of the section tagFlags.
 const (
 	flagIgnoreUnknown = 1 << iota
 	flagGroupchat
@@ -33,6 +35,7 @@ const (
 	flagJingle
 )
 
+// These are the bits of a ChatFilter.
 const (
 	flagMention = 1 << iota
 	flagReply
@@ -182,14 +185,20 @@ func decodeMatch(d *packed.Decoder) Match {
 	d.Bad = d.Bad || int(m.Profile) >= len(matchProfileNames)
 	for range d.Count() {
 		flags := d.Byte()
-		m.Filters = append(m.Filters, ChatFilter{JID: d.String(), Mention: flags&flagMention != 0,
-			Reply: flags&flagReply != 0})
+		m.Filters = append(m.Filters, ChatFilter{
+			JID:     d.String(),
+			Mention: flags&flagMention != 0,
+			Reply:   flags&flagReply != 0,
+		})
 	}
 	if d.Byte() == 0 {
 		return m
 	}
-	m.Send = &WebPush{Public: []byte(d.String()), Auth: NewSecret(d.String()),
-		TokenKey: NewSecret(d.String())}
+	m.Send = &WebPush{
+		Public:   []byte(d.String()),
+		Auth:     NewSecret(d.String()),
+		TokenKey: NewSecret(d.String()),
+	}
 	for range d.Count() {
 		m.Send.Claims = append(m.Send.Claims, Claim{Name: d.String(), Value: d.String()})
 	}

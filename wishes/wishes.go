@@ -11,7 +11,6 @@ import (
 	"cmp"
 	"encoding/json"
 	"slices"
-	"sort"
 	"strings"
 	"time"
 
@@ -165,8 +164,10 @@ type Match struct {
 	Send *WebPush `json:"send,omitempty"`
 }
 
+// plainMatch is a Match without its methods for JSON.
 type plainMatch Match
 
+// jsonMatch is the JSON form of a Match.
 type jsonMatch struct {
 	plainMatch
 	Grace float64 `json:"grace,omitempty"`
@@ -189,6 +190,7 @@ func (m *Match) UnmarshalJSON(data []byte) error {
 	return nil
 }
 
+// plainWishes is a Wishes without its method UnmarshalJSON.
 type plainWishes Wishes
 
 // UnmarshalJSON decodes w and sorts its lists.
@@ -296,15 +298,17 @@ type Claim struct {
 
 // Mutes reports whether a bare JID is muted.
 func (w *Wishes) Mutes(bare string) bool {
-	_, ok := slices.BinarySearchFunc(w.Muted, bare, strings.Compare)
+	_, ok := slices.BinarySearch(w.Muted, bare)
 	return ok
 }
 
 // Room returns the options for the room with the given bare JID, and whether it
 // is listed.
 func (w *Wishes) Room(bare string) (Room, bool) {
-	i := sort.Search(len(w.Rooms), func(i int) bool { return w.Rooms[i].Room >= bare })
-	if i == len(w.Rooms) || w.Rooms[i].Room != bare {
+	i, ok := slices.BinarySearchFunc(w.Rooms, bare, func(r Room, bare string) int {
+		return strings.Compare(r.Room, bare)
+	})
+	if !ok {
 		return Room{}, false
 	}
 	return w.Rooms[i], true
@@ -314,19 +318,18 @@ func (w *Wishes) Room(bare string) (Room, bool) {
 // a filter. It looks for a filter with the sender's full JID, then for one with
 // the bare JID, and then for one with the domain.
 func (m *Match) Filter(from string) (ChatFilter, bool) {
-	for jid := from; ; {
-		i, ok := slices.BinarySearchFunc(m.Filters, jid, func(f ChatFilter, jid string) int {
-			return strings.Compare(f.JID, jid)
-		})
-		if ok {
+	compare := func(f ChatFilter, jid string) int { return strings.Compare(f.JID, jid) }
+	jid := from
+	for {
+		if i, ok := slices.BinarySearchFunc(m.Filters, jid, compare); ok {
 			return m.Filters[i], true
 		}
-		bare, _, full := strings.Cut(jid, "/")
-		_, domain, account := strings.Cut(bare, "@")
+		bare, _, hasResource := strings.Cut(jid, "/")
+		_, domain, hasLocalpart := strings.Cut(bare, "@")
 		switch {
-		case full:
+		case hasResource:
 			jid = bare
-		case account:
+		case hasLocalpart:
 			jid = domain
 		default:
 			return ChatFilter{}, false
@@ -336,7 +339,7 @@ func (m *Match) Filter(from string) (ChatFilter, bool) {
 
 // Empty reports whether w has no options set.
 func (w *Wishes) Empty() bool {
-	return len(w.append(nil)) == 1
+	return len(w.append(nil)) == 1 // only the version
 }
 
 // Equal reports whether w and o have the same options, secrets included.
