@@ -64,14 +64,20 @@ type row struct {
 // the primary key.
 type span struct{ first, last row }
 
-// inSpan is the SQL condition for the rows of a span. span.args returns the
-// arguments of the condition.
+// inSpan is the SQL condition for the rows of a span. It compares whole primary
+// keys.
 const inSpan = "(account, service, node) >= ($1, $2, $3) AND " +
 	"(account, service, node) <= ($4, $5, $6)"
 
+// spanArgs is the number of the arguments of inSpan.
+const spanArgs = 6
+
+// args returns the arguments of inSpan, followed by more.
 func (p span) args(more ...any) []any {
-	return append([]any{p.first.account, p.first.Service, p.first.Node, p.last.account,
-		p.last.Service, p.last.Node}, more...)
+	return append([]any{
+		p.first.account, p.first.Service, p.first.Node,
+		p.last.account, p.last.Service, p.last.Node,
+	}, more...)
 }
 
 // pages divides the table of registrations into pages and iterates over them.
@@ -105,6 +111,8 @@ func (s *Store) pages(ctx context.Context, account string) iter.Seq2[span, error
 	}
 }
 
+// nextPage runs the query of pages. It returns the number of rows and their
+// span.
 func (s *Store) nextPage(ctx context.Context, query string, args []any) (n int, p span, err error) {
 	rows, err := s.db.QueryContext(ctx, s.fillTables(query), args...)
 	if err != nil {
@@ -128,7 +136,7 @@ func (s *Store) nextPage(ctx context.Context, query string, args []any) (n int, 
 // iteration ends after the first error.
 func (s *Store) All(ctx context.Context, f Filter) iter.Seq2[push.Registration, error] {
 	return func(yield func(push.Registration, error) bool) {
-		where, args := f.whereClause(6)
+		where, args := f.whereClause(spanArgs)
 		for p, err := range s.pages(ctx, f.Account) {
 			var records []record
 			if err == nil {
@@ -202,7 +210,7 @@ func (s *Store) Purge(ctx context.Context, f Filter) (deleted int, err error) {
 	if f == (Filter{}) {
 		return 0, ErrFilter
 	}
-	where, args := f.whereClause(6)
+	where, args := f.whereClause(spanArgs)
 	statement := "DELETE FROM {registrations} WHERE " + inSpan + " AND " + where
 	for gone, err := range s.changePages(ctx, f.Account, statement, args...) {
 		if err != nil {

@@ -165,15 +165,15 @@ func cloneAll(rs []push.Registration) []push.Registration {
 	if len(rs) == 0 {
 		return nil
 	}
-	nf, nv := 0, 0
+	var numFields, numValues int
 	for i := range rs {
-		nf += len(rs[i].Options)
-		for j := range rs[i].Options {
-			nv += len(rs[i].Options[j].Values)
+		numFields += len(rs[i].Options)
+		for _, f := range rs[i].Options {
+			numValues += len(f.Values)
 		}
 	}
-	fields := make([]push.Field, 0, nf)
-	values := make([]string, 0, nv)
+	fields := make([]push.Field, 0, numFields)
+	values := make([]string, 0, numValues)
 	rs = slices.Clone(rs)
 	for i := range rs {
 		r := &rs[i]
@@ -184,10 +184,10 @@ func cloneAll(rs []push.Registration) []push.Registration {
 		for _, f := range r.Options {
 			v := len(values)
 			values = append(values, f.Values...)
-			f.Values = values[v:len(values):len(values)]
+			f.Values = slices.Clip(values[v:])
 			fields = append(fields, f)
 		}
-		r.Options = fields[first:len(fields):len(fields)]
+		r.Options = slices.Clip(fields[first:])
 	}
 	return rs
 }

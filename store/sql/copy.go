@@ -41,8 +41,10 @@ func (s *Store) replace(ctx context.Context, src *Store) (registrations int, err
 			return 0, err
 		}
 	}
-	readTx, err := src.db.BeginTx(ctx, &sql.TxOptions{Isolation: src.dialect.snapshot,
-		ReadOnly: src.dialect.snapshot != 0})
+	readTx, err := src.db.BeginTx(ctx, &sql.TxOptions{
+		Isolation: src.dialect.snapshot,
+		ReadOnly:  src.dialect.snapshot != sql.LevelDefault,
+	})
 	if err != nil {
 		return 0, err
 	}
@@ -84,20 +86,9 @@ func copyTable(ctx context.Context, t *tx, source *sql.Tx, dst, src *Store, tabl
 		if len(values) == 0 {
 			return nil
 		}
-		var q strings.Builder
-		fmt.Fprintf(&q, "INSERT INTO %s (%s) VALUES ", table, columns)
-		for i := range values {
-			switch {
-			case i%width == 0 && i > 0:
-				q.WriteString("), (")
-			case i%width == 0:
-				q.WriteString("(")
-			default:
-				q.WriteString(", ")
-			}
-			fmt.Fprintf(&q, "$%d", i+1)
-		}
-		_, err := t.ExecContext(ctx, dst.fillTables(q.String()+")"), values...)
+		query := fmt.Sprintf("INSERT INTO %s (%s) VALUES %s",
+			table, columns, placeholders(len(values), width))
+		_, err := t.ExecContext(ctx, dst.fillTables(query), values...)
 		values = values[:0]
 		return err
 	}
@@ -119,6 +110,25 @@ func copyTable(ctx context.Context, t *tx, source *sql.Tx, dst, src *Store, tabl
 		}
 	}
 	return n, errors.Join(rows.Err(), insert())
+}
+
+// placeholders returns n parameters in rows of the given width, such as
+// "($1, $2), ($3, $4)".
+func placeholders(n, width int) string {
+	var b strings.Builder
+	for i := range n {
+		switch {
+		case i == 0:
+			b.WriteString("(")
+		case i%width == 0:
+			b.WriteString("), (")
+		default:
+			b.WriteString(", ")
+		}
+		fmt.Fprintf(&b, "$%d", i+1)
+	}
+	b.WriteString(")")
+	return b.String()
 }
 
 // Import stores registrations from another server, in one transaction. If s

@@ -116,10 +116,11 @@ var postgresDialect = Dialect{
 
 // sqlState returns the SQLSTATE code of a PostgreSQL error, or "".
 func sqlState(err error) string {
-	if e, ok := errors.AsType[interface {
+	type stateError interface {
 		error
 		SQLState() string
-	}](err); ok {
+	}
+	if e, ok := errors.AsType[stateError](err); ok {
 		return e.SQLState()
 	}
 	return ""
@@ -187,8 +188,12 @@ func release(conn *sql.Conn, err error) {
 // isWrongDialect reports whether a query for the list of tables failed because
 // it was written for another kind of database (see Dialect.hasTable).
 func isWrongDialect(err error) bool {
-	return err != nil && (strings.Contains(err.Error(), "no such table: pg_catalog.") ||
-		sqlState(err) == "42P01" && strings.Contains(err.Error(), "sqlite_master"))
+	if err == nil {
+		return false
+	}
+	isSQLite := strings.Contains(err.Error(), "no such table: pg_catalog.")
+	isPostgres := sqlState(err) == "42P01" && strings.Contains(err.Error(), "sqlite_master")
+	return isSQLite || isPostgres
 }
 
 // isPoolerError reports whether err says that a prepared statement is missing

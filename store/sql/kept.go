@@ -146,9 +146,9 @@ func (s *Store) resealKept(ctx context.Context) (resealed, unreadable int, err e
 		}
 		n := int64(0)
 		err = s.write(ctx, r.account, func(ctx context.Context, t *tx) error {
+			sealed := s.sealer.seal(state, "kept", r.owner, r.account)
 			result, err := t.exec(ctx, s.fillTables(replaceKept),
-				s.sealer.seal(state, "kept", r.owner, r.account), s.sealer.current, r.owner,
-				r.account, r.keyID, r.state)
+				sealed, s.sealer.current, r.owner, r.account, r.keyID, r.state)
 			if err != nil {
 				return err
 			}

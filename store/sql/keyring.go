@@ -96,7 +96,8 @@ func binding(location []string) []byte {
 	var b []byte
 	for _, s := range location {
 		b = strconv.AppendInt(b, int64(len(s)), 10)
-		b = append(append(b, ' '), s...)
+		b = append(b, ' ')
+		b = append(b, s...)
 	}
 	return b
 }

@@ -113,6 +113,9 @@ func (e *CorruptError) Error() string {
 		e.Node, e.Err)
 }
 
+// Unwrap returns ErrCorrupt and the cause.
+func (e *CorruptError) Unwrap() []error { return []error{ErrCorrupt, e.Err} }
+
 // reportCorrupt calls Options.Corrupt, and waits at most a second for its
 // return.
 func (s *Store) reportCorrupt(e *CorruptError) {
@@ -121,9 +124,6 @@ func (s *Store) reportCorrupt(e *CorruptError) {
 		return nil
 	})
 }
-
-// Unwrap returns ErrCorrupt and the cause.
-func (e *CorruptError) Unwrap() []error { return []error{ErrCorrupt, e.Err} }
 
 // Store is a push.Store in a SQL database. It is safe for simultaneous use. A
 // Store has no Close method. The caller closes the Engine first, and then the
@@ -500,8 +500,8 @@ func (s *Store) Enable(ctx context.Context, r push.Registration,
 			}
 		}
 		for _, k := range evicted {
-			if _, err := s.execAndNotify(ctx, t, deleteOne, r.Account, k.Service,
-				k.Node); err != nil {
+			_, err := s.execAndNotify(ctx, t, deleteOne, r.Account, k.Service, k.Node)
+			if err != nil {
 				return err
 			}
 		}

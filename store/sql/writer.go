@@ -149,8 +149,14 @@ func (s *Store) write(ctx context.Context, account string,
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	j := &job{ctx: ctx, account: account, apply: apply, submitted: time.Now(), alone: account == "",
-		result: make(chan error, 1)}
+	j := &job{
+		ctx:       ctx,
+		account:   account,
+		apply:     apply,
+		submitted: time.Now(),
+		alone:     account == "",
+		result:    make(chan error, 1),
+	}
 	w := &s.writer
 	w.mu.Lock()
 	j.queued = true

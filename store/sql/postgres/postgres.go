@@ -224,7 +224,7 @@ func (l *Listener) listen(
 	if err != nil {
 		return false, err
 	}
-	answers, cancel := context.WithTimeout(ctx, checkTimeout)
+	limited, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	defer func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
@@ -232,7 +232,7 @@ func (l *Listener) listen(
 		_ = conn.Close(ctx)
 	}()
 	channel := pgx.Identifier{l.Store.Channel()}.Sanitize()
-	if _, err := conn.Exec(answers, "LISTEN "+channel); err != nil {
+	if _, err := conn.Exec(limited, "LISTEN "+channel); err != nil {
 		return false, err
 	}
 	l.Store.ForgetAll()

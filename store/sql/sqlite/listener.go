@@ -50,14 +50,20 @@ func (l *Listener) Run(ctx context.Context) error {
 		case ctx.Err() != nil:
 		case err != nil:
 			if l.Problem != nil {
-				_ = problem.Call("", callTimeout, func() error { l.Problem(err); return nil })
+				_ = problem.Call("", callTimeout, func() error {
+					l.Problem(err)
+					return nil
+				})
 			}
 		case !known || mark != last:
 			known = true
 			last = mark
 			l.Store.ForgetAll()
 			if l.Changed != nil {
-				_ = changed.Call("", callTimeout, func() error { l.Changed(ctx, ""); return nil })
+				_ = changed.Call("", callTimeout, func() error {
+					l.Changed(ctx, "")
+					return nil
+				})
 			}
 		}
 	}
