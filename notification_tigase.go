@@ -7,10 +7,10 @@ import (
 	"crypto/rand"
 	"encoding/base64"
 	"encoding/json"
-	"unicode/utf8"
 
 	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/enable"
+	"github.com/xmpp-push/push/internal/words"
 )
 
 // This file writes the parts of a notification that Tigase's extensions add:
@@ -178,11 +178,7 @@ func (n *Notification) marshalPayload(limit int) (plain []byte, call bool) {
 			return plain, call
 		case p.Message != "":
 			// Each byte of the text needs at least one byte of JSON.
-			end := max(len(p.Message)-over, 0)
-			for end > 0 && !utf8.RuneStart(p.Message[end]) {
-				end--
-			}
-			p.Message = p.Message[:end]
+			p.Message = words.Prefix(p.Message, max(len(p.Message)-over, 0))
 		case p.Nickname != "":
 			p.Nickname = ""
 		case p.Sender != "" || p.SID != "":

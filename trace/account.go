@@ -61,7 +61,7 @@ func millis(t time.Time) *int64 {
 }
 
 func fromMillis(ms *int64) time.Time {
-	if ms == nil || *ms > maxAt || *ms < -maxAt {
+	if ms == nil || !isInRange(*ms) {
 		return time.Time{}
 	}
 	return time.UnixMilli(*ms)
@@ -148,11 +148,11 @@ func (s *sessionState) status() (push.SessionStatus, error) {
 	return status, err
 }
 
-// applyAccount replaces the state of an account by that in an account line. The
-// line does not contain the recent and pending notifications, so replacing the
-// state loses them. To keep them, applyAccount changes nothing if the state is
-// already the same, as at the start of each file of a recording. If only the
-// registrations differ, it loads these, as the Engine has done.
+// applyAccount replaces the state of an account with the state in an account
+// line. The line does not contain the recent and pending notifications, so
+// replacing the state loses them. To keep them, applyAccount changes nothing if
+// the state is already the same, as at the start of each file of a recording.
+// If only the registrations differ, it loads them, as the Engine has done.
 func (r *Replay) applyAccount(st *push.AccountStatus, now time.Time) {
 	if a := r.accounts[st.Account]; a != nil {
 		if sameState(a.Status(now), st) {
@@ -235,8 +235,8 @@ func sameRegistration(x, y push.RegistrationStatus) bool {
 	return x.Key == y.Key && x.Client == y.Client && sameHealth(x.Health, y.Health)
 }
 
-// sameHealth compares two Healths. Of their times, it only compares whether
-// they are zero.
+// sameHealth compares two Healths. It treats two times as equal if both are
+// zero or both are set.
 func sameHealth(x, y push.Health) bool {
 	return x.Errors == y.Errors &&
 		x.Refusals == y.Refusals &&

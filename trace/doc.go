@@ -41,7 +41,7 @@
 // The other types have these fields:
 //
 //   - hibernation-start: the same fields as ack-delayed, and "in_room" ("yes" or
-//     "no") if it is known, which session-restored can have too
+//     "no") if it is known; session-restored can have "in_room" too
 //   - stanza-queued: session and stanza
 //   - archive-added can have "not_archived":true
 //   - offline and groupchat: the other fields of archive-added

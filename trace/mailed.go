@@ -31,6 +31,8 @@ const (
 	// sniffBytes is how many bytes of a trace are inspected to detect its
 	// format.
 	sniffBytes = 4096
+	// bufferBytes is the size of the buffers for reading.
+	bufferBytes = 64 << 10
 )
 
 // openTrace returns a trace in any supported format as lines of text.
@@ -39,7 +41,7 @@ func openTrace(src io.Reader) (*bufio.Reader, error) { return unpack(src, MaxUnp
 // unpack is like openTrace. It limits the unpacked size of a compressed trace
 // to maxBytes.
 func unpack(src io.Reader, maxBytes int64) (*bufio.Reader, error) {
-	r := bufio.NewReaderSize(src, 64<<10)
+	r := bufio.NewReaderSize(src, bufferBytes)
 	magic, _ := r.Peek(8)
 	switch {
 	case bytes.HasPrefix(magic, []byte{0x1f, 0x8b}):
@@ -47,13 +49,14 @@ func unpack(src io.Reader, maxBytes int64) (*bufio.Reader, error) {
 		if err != nil {
 			return nil, fmt.Errorf("gzip: %w", err)
 		}
-		return decodeText(bufio.NewReaderSize(&unpackLimiter{&truncatedGzip{z}, maxBytes}, 64<<10))
+		limited := &unpackLimiter{&truncatedGzip{z}, maxBytes}
+		return decodeText(bufio.NewReaderSize(limited, bufferBytes))
 	case bytes.HasPrefix(magic, []byte("PK\x03\x04")):
 		members, err := unzip(r, maxBytes)
 		if err != nil {
 			return nil, err
 		}
-		return bufio.NewReaderSize(members, 64<<10), nil
+		return bufio.NewReaderSize(members, bufferBytes), nil
 	case bytes.HasPrefix(magic, []byte("PK\x05\x06")):
 		return nil, errors.New("the zip is empty")
 	}
@@ -109,7 +112,8 @@ func unzip(src io.Reader, maxBytes int64) (io.Reader, error) {
 			return nil, errors.New("this is a file of an office program; " +
 				"send the original recording")
 		}
-		if f.Flags&1 != 0 {
+		const encrypted = 1 // a bit of f.Flags
+		if f.Flags&encrypted != 0 {
 			return nil, errors.New("the zip has a password; send it without one")
 		}
 		remaining -= int64(min(f.UncompressedSize64, 1<<62))
@@ -210,9 +214,9 @@ func decodeText(r *bufio.Reader) (*bufio.Reader, error) {
 	case bytes.HasPrefix(head, []byte{0xef, 0xbb, 0xbf}):
 		_, _ = r.Discard(3)
 	case bytes.HasPrefix(head, []byte{0xff, 0xfe}), isASCII16(head, 0, 1):
-		r = bufio.NewReaderSize(&utf16Reader{r: r, lowByte: 0, highByte: 1}, 64<<10)
+		r = bufio.NewReaderSize(&utf16Reader{r: r, lowByte: 0, highByte: 1}, bufferBytes)
 	case bytes.HasPrefix(head, []byte{0xfe, 0xff}), isASCII16(head, 1, 0):
-		r = bufio.NewReaderSize(&utf16Reader{r: r, lowByte: 1, highByte: 0}, 64<<10)
+		r = bufio.NewReaderSize(&utf16Reader{r: r, lowByte: 1, highByte: 0}, bufferBytes)
 	}
 	head, _ = r.Peek(sniffBytes)
 	if err := foreignFormat(head); err != nil {
@@ -220,13 +224,13 @@ func decodeText(r *bufio.Reader) (*bufio.Reader, error) {
 	}
 	// Classic Mac OS ends lines with a carriage return.
 	if bytes.IndexByte(head, '\n') < 0 && bytes.IndexByte(head, '\r') >= 0 {
-		r = bufio.NewReaderSize(&newlineReader{r}, 64<<10)
+		r = bufio.NewReaderSize(&newlineReader{r}, bufferBytes)
 		head, _ = r.Peek(sniffBytes)
 	}
 	first, _, _ := bytes.Cut(bytes.TrimLeft(head, " \t\r\n"), []byte("\n"))
 	first = bytes.TrimSpace(first)
 	if len(first) > 0 && (first[0] == '[' || string(first) == "{") {
-		return bufio.NewReaderSize(newObjectReader(r, first[0] == '['), 64<<10), nil
+		return bufio.NewReaderSize(newObjectReader(r, first[0] == '['), bufferBytes), nil
 	}
 	return r, nil
 }
@@ -240,21 +244,26 @@ func isASCII16(head []byte, low, high int) bool {
 // foreignFormat checks the first bytes of a file. If they belong to a format
 // that cannot be read, it returns an error that names the format.
 func foreignFormat(head []byte) error {
+	const (
+		webPage = "this is a web page: log in, and download the recording again"
+		csv     = "this was saved as CSV by a spreadsheet: " + sendOriginal
+		repack  = "unpack it, or pack it with gzip or zip"
+	)
 	start := bytes.ToLower(bytes.TrimLeft(head, " \t\r\n"))
 	for _, f := range []struct{ begins, what string }{
-		{"<!doctype", "this is a web page: log in, and download the recording again"},
-		{"<html", "this is a web page: log in, and download the recording again"},
-		{"\"{\"\"", "this was saved as CSV by a spreadsheet: " + sendOriginal},
-		{"type,", "this was saved as CSV by a spreadsheet: " + sendOriginal},
-		{"at,", "this was saved as CSV by a spreadsheet: " + sendOriginal},
+		{"<!doctype", webPage},
+		{"<html", webPage},
+		{`"{""`, csv},
+		{"type,", csv},
+		{"at,", csv},
 		{"{\\rtf", "this was saved by a word processor: " + sendOriginal},
 		{"%pdf", "this is a PDF: " + sendOriginal},
-		{"bzh", "this is compressed with bzip2: unpack it, or pack it with gzip or zip"},
+		{"bzh", "this is compressed with bzip2: " + repack},
 		{"sqlite format 3", "this is a database, and not a recording"},
-		{"\xfd7zxz", "this is compressed with xz: unpack it, or pack it with gzip or zip"},
-		{"7z\xbc\xaf", "this is a 7z archive: unpack it, or pack it with gzip or zip"},
-		{"rar!", "this is a rar archive: unpack it, or pack it with gzip or zip"},
-		{"(\xb5/\xfd", "this is compressed with zstd: unpack it, or pack it with gzip or zip"},
+		{"\xfd7zxz", "this is compressed with xz: " + repack},
+		{"7z\xbc\xaf", "this is a 7z archive: " + repack},
+		{"rar!", "this is a rar archive: " + repack},
+		{"(\xb5/\xfd", "this is compressed with zstd: " + repack},
 	} {
 		if bytes.HasPrefix(start, []byte(f.begins)) {
 			return errors.New(f.what)
@@ -319,12 +328,11 @@ func (w *utf16Reader) Read(p []byte) (int, error) {
 		if utf16.IsSurrogate(c) {
 			c = w.completePair(c)
 		}
-		if c == 0xfeff && !w.begun {
-			w.begun = true
-			continue
-		}
+		isByteOrderMark := c == 0xfeff && !w.begun
 		w.begun = true
-		w.out = utf8.AppendRune(w.out, c)
+		if !isByteOrderMark {
+			w.out = utf8.AppendRune(w.out, c)
+		}
 	}
 	n := copy(p, w.out)
 	w.out = w.out[:copy(w.out, w.out[n:])]

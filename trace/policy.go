@@ -114,22 +114,8 @@ func (p *Policy) UnmarshalJSON(data []byte) error {
 			errs = append(errs, fmt.Errorf("policy has no %q", shorten(key)))
 			continue
 		}
-		if f.Type() == reflect.TypeFor[time.Duration]() {
-			var ms int64
-			if err := json.Unmarshal(raw, &ms); err != nil || ms > maxAt || ms < -maxAt {
-				errs = append(errs, fmt.Errorf("policy: %s is not a number of milliseconds", key))
-				continue
-			}
-			f.SetInt(ms * int64(time.Millisecond))
-		} else if f.Type() == reflect.TypeFor[*push.ServiceTable]() {
-			var s services
-			if err := json.Unmarshal(raw, &s); err != nil {
-				errs = append(errs, fmt.Errorf("policy: %s: %w", key, err))
-				continue
-			}
-			f.Set(reflect.ValueOf(s.table()))
-		} else if err := json.Unmarshal(raw, f.Addr().Interface()); err != nil {
-			errs = append(errs, fmt.Errorf("policy: %s: %w", key, err))
+		if err := unmarshalSetting(key, raw, f.Addr().Interface()); err != nil {
+			errs = append(errs, err)
 		}
 	}
 	slices.SortFunc(errs, func(a, b error) int { return strings.Compare(a.Error(), b.Error()) })
@@ -137,5 +123,29 @@ func (p *Policy) UnmarshalJSON(data []byte) error {
 		return err
 	}
 	*p = out
+	return nil
+}
+
+// unmarshalSetting reads the value of a key into a field of a Policy. The
+// argument field is a pointer.
+func unmarshalSetting(key string, raw json.RawMessage, field any) error {
+	switch field := field.(type) {
+	case *time.Duration:
+		var ms int64
+		if err := json.Unmarshal(raw, &ms); err != nil || !isInRange(ms) {
+			return fmt.Errorf("policy: %s is not a number of milliseconds", key)
+		}
+		*field = time.Duration(ms) * time.Millisecond
+	case **push.ServiceTable:
+		var s services
+		if err := json.Unmarshal(raw, &s); err != nil {
+			return fmt.Errorf("policy: %s: %w", key, err)
+		}
+		*field = s.table()
+	default:
+		if err := json.Unmarshal(raw, field); err != nil {
+			return fmt.Errorf("policy: %s: %w", key, err)
+		}
+	}
 	return nil
 }

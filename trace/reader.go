@@ -23,6 +23,9 @@ const MaxLine = 16 << 20
 // uses.
 const maxAt = 1 << 43
 
+// isInRange reports whether a trace can contain a number of milliseconds.
+func isInRange(ms int64) bool { return -maxAt <= ms && ms <= maxAt }
+
 // maxIgnoredLines is how many consecutive lines Next can skip. The limit is
 // necessary because a small compressed file can contain billions of empty
 // lines.
@@ -162,7 +165,8 @@ func (r *Reader) Missing() (middle, end int) { return int(r.missingInside), int(
 // been read. It is called at the next config line and at the end.
 func (r *Reader) countMissing(missing *int64) {
 	*missing += max(r.linesExpected-r.linesSeen, 0)
-	r.linesSeen, r.linesExpected = 0, 0
+	r.linesSeen = 0
+	r.linesExpected = 0
 }
 
 // fence says where a line is, if the trace is part of a message with code
@@ -330,7 +334,7 @@ func (r *Reader) timeOf(l *line) (instant, error) {
 		return at, fmt.Errorf("at is %d, earlier than the line before (%d); "+
 			"if these are several recordings in one file, give them as several",
 			at.ms, r.lastTime.ms)
-	case at.ms > maxAt || at.ms < -maxAt:
+	case !isInRange(at.ms):
 		return at, fmt.Errorf("at is %d, out of range for milliseconds", at.ms)
 	}
 	return at, nil
@@ -374,7 +378,8 @@ func (r *Reader) parse(data []byte) (*Record, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", shorten(l.Type), err)
 	}
-	r.lastTime, r.begun = at, true
+	r.lastTime = at
+	r.begun = true
 	r.linesSeen++
 	return rec, nil
 }
@@ -420,7 +425,9 @@ func (r *Reader) config(l *Config) error {
 		return errors.New("config has to be the first line, but in recordings, " +
 			"which say when the server was started")
 	}
-	if l.Replies != "" && l.Replies != "ok" && l.Replies != "trace" && l.Replies != "recorded" {
+	switch l.Replies {
+	case "", "ok", "trace", "recorded":
+	default:
 		return fmt.Errorf("replies is %q; it can be ok, trace or recorded", shorten(l.Replies))
 	}
 	r.linesExpected = max(r.linesExpected, l.After)
@@ -429,7 +436,8 @@ func (r *Reader) config(l *Config) error {
 	if r.begun && l.Started != r.started {
 		r.lastTime = beginning
 	}
-	r.started, r.begun = l.Started, true
+	r.started = l.Started
+	r.begun = true
 	return nil
 }
 
@@ -447,10 +455,18 @@ func readPublish(rec *Record, l *line) error {
 	reply := push.Reply{NotBefore: fromMillis(l.NotBefore)}
 	switch {
 	case l.Type == "publish":
-		rec.Sent = &Sent{user, k, l.Class, l.Count, max(l.Try, 1), l.Unread, l.Events}
+		rec.Sent = &Sent{
+			User:   user,
+			Key:    k,
+			Class:  l.Class,
+			Count:  l.Count,
+			Try:    max(l.Try, 1),
+			Unread: l.Unread,
+			Events: l.Events,
+		}
 		return nil
 	case l.Type == "drop":
-		rec.Dropped = &Dropped{user, k, l.Class, l.Count, l.Events}
+		rec.Dropped = &Dropped{User: user, Key: k, Class: l.Class, Count: l.Count, Events: l.Events}
 		return nil
 	case l.Type == "publish-result":
 		reply.Vetoed = l.Vetoed

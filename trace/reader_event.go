@@ -114,8 +114,13 @@ func (r *Reader) sessionEvent(l *line) (push.Event, error) {
 		if l.Type == "ack-delayed" {
 			return push.AckDelayed{Session: s, Stanzas: sts}, nil
 		}
-		return push.HibernationStart{Session: s, Stanzas: sts, Until: fromMillis(l.Until),
-			Extendable: l.Extendable, InRoom: l.InRoom}, nil
+		return push.HibernationStart{
+			Session:    s,
+			Stanzas:    sts,
+			Until:      fromMillis(l.Until),
+			Extendable: l.Extendable,
+			InRoom:     l.InRoom,
+		}, nil
 	case "stanza-queued":
 		st, err := r.stanza(s.Account, l.Stanza)
 		if err != nil {
@@ -234,11 +239,9 @@ func decodeOptions(data json.RawMessage) ([]push.Field, error) {
 		}
 		f := push.Field{Var: name.(string)}
 		var one string
-		switch {
-		case json.Unmarshal(raw, &one) == nil:
+		if err := json.Unmarshal(raw, &one); err == nil {
 			f.Values = []string{one}
-		case json.Unmarshal(raw, &f.Values) == nil:
-		default:
+		} else if err := json.Unmarshal(raw, &f.Values); err != nil {
 			return nil, fmt.Errorf("%s: neither text nor an array of it", shorten(f.Var))
 		}
 		fields = append(fields, f)

@@ -6,9 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"unicode/utf8"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/words"
 )
 
 // This file reads the stanzas in the lines of a trace.
@@ -105,8 +105,8 @@ type seenStanzas struct {
 // seenID identifies a stanza. Stanza IDs are only unique within an account.
 type seenID struct{ account, id string }
 
-// find returns the stanza with an ID. If the account has none, it returns that
-// of the account that used the ID last.
+// find returns the stanza with an ID. If the account has no such stanza, find
+// looks in the account that used the ID last.
 func (s *seenStanzas) find(account, id string) (push.Stanza, bool) {
 	st, ok := s.byID[seenID{account, id}]
 	if !ok {
@@ -125,11 +125,8 @@ func (s *seenStanzas) add(k seenID, st push.Stanza) {
 		s.latestAccount = make(map[string]string)
 	}
 	// A mention of the user is usually near the beginning.
-	if n := maxSeenBodyBytes; len(st.Body) > n {
-		for n > 0 && !utf8.RuneStart(st.Body[n]) {
-			n--
-		}
-		st.Body = strings.Clone(st.Body[:n])
+	if len(st.Body) > maxSeenBodyBytes {
+		st.Body = strings.Clone(words.Prefix(st.Body, maxSeenBodyBytes))
 	}
 	if len(s.order) < maxSeenStanzas {
 		s.order = append(s.order, k)

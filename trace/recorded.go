@@ -85,8 +85,14 @@ func recordedIn(l *line) (*Recorded, error) {
 	d := &Recorded{Verdicts: make([]RecordedVerdict, len(*l.Decided))}
 	for i, v := range *l.Decided {
 		d.Verdicts[i] = RecordedVerdict{
-			push.Key{Service: v.Service, Node: v.Node}, v.Notify, v.Class, v.Rule, v.Reason,
-			v.Detail, v.Stanzas, v.Count,
+			Key:     push.Key{Service: v.Service, Node: v.Node},
+			Notify:  v.Notify,
+			Class:   v.Class,
+			Rule:    v.Rule,
+			Reason:  v.Reason,
+			Detail:  v.Detail,
+			Stanzas: v.Stanzas,
+			Count:   v.Count,
 		}
 	}
 	if l.Answers == nil {
@@ -115,7 +121,15 @@ func (d *Recorded) jsonForm() (*[]verdict, *answers) {
 	vs := make([]verdict, len(d.Verdicts))
 	for i, v := range d.Verdicts {
 		vs[i] = verdict{
-			v.Service, v.Node, v.Notify, v.Class, v.Rule, v.Reason, v.Detail, v.Stanzas, v.Count,
+			Service: v.Service,
+			Node:    v.Node,
+			Notify:  v.Notify,
+			Class:   v.Class,
+			Rule:    v.Rule,
+			Reason:  v.Reason,
+			Detail:  v.Detail,
+			Stanzas: v.Stanzas,
+			Count:   v.Count,
 		}
 	}
 	if d.Answers.None() {
@@ -134,21 +148,32 @@ func (d *Recorded) jsonForm() (*[]verdict, *answers) {
 // RecordedOf returns d in the form in which recordings contain it. The result
 // shares no memory with d except strings.
 func RecordedOf(d *push.Decision) *Recorded {
-	r := &Recorded{Answers: push.Answers{Elsewhere: append([]push.Key(nil), d.Answers.Elsewhere...),
-		Vetoes: append([]push.VetoAnswer(nil), d.Answers.Vetoes...),
-		Chats:  append([]push.ChatAnswer(nil), d.Answers.Chats...)}}
+	r := &Recorded{Answers: push.Answers{
+		Elsewhere: cloneOrNil(d.Answers.Elsewhere),
+		Vetoes:    cloneOrNil(d.Answers.Vetoes),
+		Chats:     cloneOrNil(d.Answers.Chats),
+	}}
 	if d.Reason != push.ReasonNone {
 		r.Verdicts = append(r.Verdicts, RecordedVerdict{Reason: d.Reason.String()})
 	}
 	for i := range d.Verdicts {
 		v := &d.Verdicts[i]
 		r.Verdicts = append(r.Verdicts, RecordedVerdict{
-			v.Key, v.Notify, v.Class.String(), v.Rule.String(), v.Reason.String(), v.Detail,
-			append([]string(nil), v.Stanzas...), v.Count,
+			Key:     v.Key,
+			Notify:  v.Notify,
+			Class:   v.Class.String(),
+			Rule:    v.Rule.String(),
+			Reason:  v.Reason.String(),
+			Detail:  v.Detail,
+			Stanzas: cloneOrNil(v.Stanzas),
+			Count:   v.Count,
 		})
 	}
 	return r
 }
+
+// cloneOrNil is like slices.Clone, but returns nil for an empty list.
+func cloneOrNil[T any](list []T) []T { return append([]T(nil), list...) }
 
 // isOnly reports whether d consists of one verdict with the given reason.
 func (d *Recorded) isOnly(reason push.Reason) bool {
@@ -179,11 +204,12 @@ func (d *Recorded) difference(o *Recorded) string {
 }
 
 func (v *RecordedVerdict) difference(o *RecordedVerdict) string {
-	switch {
-	case v.Key != o.Key:
+	if v.Key != o.Key {
 		return fmt.Sprintf("%s, recorded was %s", keyText(o.Key), keyText(v.Key))
-	case v.Notify == o.Notify && v.Class == o.Class && v.Rule == o.Rule && v.Reason == o.Reason &&
-		v.Count == o.Count:
+	}
+	sameResult := v.Notify == o.Notify && v.Class == o.Class && v.Count == o.Count
+	sameCause := v.Rule == o.Rule && v.Reason == o.Reason
+	if sameResult && sameCause {
 		return ""
 	}
 	return fmt.Sprintf("%s, recorded was %s", o.text(), v.text())

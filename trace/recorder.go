@@ -267,7 +267,9 @@ func (r *Recorder) eventDecided(number uint64, at time.Time, ev push.Event, d *p
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	s := r.record(d.Account, at, line)
-	s.storeFailed = s.storeFailed || d.Reason == push.ReasonStore
+	if d.Reason == push.ReasonStore {
+		s.storeFailed = true
+	}
 	s.applyEvent(ev, at)
 	s.applyEffects(&d.Effects, at)
 	if s.empty(at) && s.accountFile != noAccountLine {
@@ -280,7 +282,13 @@ func (r *Recorder) effectsApplied(account string, at time.Time, e *push.Effects)
 	defer r.mu.Unlock()
 	for _, d := range e.Drops {
 		if d.Reason == push.ReasonTooOld {
-			dropped := &Dropped{account, d.Key, d.Class.String(), d.Count, d.Events}
+			dropped := &Dropped{
+				User:   account,
+				Key:    d.Key,
+				Class:  d.Class.String(),
+				Count:  d.Count,
+				Events: d.Events,
+			}
 			r.record(account, at, NewWriter(false).Dropped(at, dropped))
 		}
 	}
@@ -292,7 +300,15 @@ func (r *Recorder) effectsApplied(account string, at time.Time, e *push.Effects)
 }
 
 func (r *Recorder) publishSent(at time.Time, n *push.Notification) {
-	sent := &Sent{n.Account, n.Key, n.Class.String(), n.Count, n.Try, n.Unread, n.Events}
+	sent := &Sent{
+		User:   n.Account,
+		Key:    n.Key,
+		Class:  n.Class.String(),
+		Count:  n.Count,
+		Try:    n.Try,
+		Unread: n.Unread,
+		Events: n.Events,
+	}
 	line := NewWriter(false).Sent(at, sent)
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -329,11 +329,12 @@ func (f *files) removeOldFiles() {
 	var older, later []string // later contains the names after that of the current file
 	for _, file := range all {
 		name := file.Name()
-		switch ours, _ := filepath.Match("push-*.jsonl*", name); {
-		case !ours:
-		case name > f.fileName:
+		if ours, _ := filepath.Match("push-*.jsonl*", name); !ours {
+			continue
+		}
+		if name > f.fileName {
 			later = append(later, name)
-		default:
+		} else {
 			older = append(older, name)
 		}
 	}
@@ -410,8 +411,8 @@ func (f *files) closeFile() {
 	f.nextRequested = false
 }
 
-func (f *files) updateStats(add func(*RecorderStats)) {
+func (f *files) updateStats(update func(*RecorderStats)) {
 	f.recorder.mu.Lock()
-	add(&f.recorder.stats)
+	update(&f.recorder.stats)
 	f.recorder.mu.Unlock()
 }

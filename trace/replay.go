@@ -63,6 +63,7 @@ type node struct {
 	service *service
 }
 
+// account is the state of an account in a replay.
 type account struct {
 	*push.Account
 	name    string
@@ -70,7 +71,7 @@ type account struct {
 	flights map[push.Key]*flight
 	// lastPrune is when Prune was called last. It is not used for recordings.
 	lastPrune time.Time
-	// pruneAt is when the recorded Engine has called Prune next, or zero.
+	// pruneAt is the time of the recorded Engine's next call of Prune, or zero.
 	pruneAt time.Time
 	// startUnknown is set if the account existed before the trace began. Its
 	// earlier notifications are then unknown.
@@ -99,12 +100,14 @@ type flight struct {
 	replyDeadline time.Time // when to stop waiting for the reply, or zero
 }
 
+// service is the state of a push service in a replay.
 type service struct {
-	gate      *push.Service
+	gate      *push.Service // limits the publishes in flight
 	node      node
-	readyKeys []readyKey
+	readyKeys []readyKey // the registrations that wait for gate, oldest first
 }
 
+// readyKey identifies a registration whose notification is due.
 type readyKey struct {
 	a *account
 	k push.Key
@@ -490,10 +493,10 @@ func (r *Replay) endPublish(a *account, k push.Key, reply push.Reply, now time.T
 	delete(a.flights, k)
 	r.replyEffects.Reset()
 	res := a.End(k, reply, now, &r.replyEffects)
-	if reply.OK() && r.replies == recordedPublishes {
-		a.markComplete(k)
-	}
 	if r.replies == recordedPublishes {
+		if reply.OK() {
+			a.markComplete(k)
+		}
 		a.queueDue(now, &r.replyEffects)
 		a.addTooOld(&r.replyEffects, now)
 	}

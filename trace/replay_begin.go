@@ -95,7 +95,8 @@ func (r *Replay) addMissingState(a *account, rec *Record, now time.Time) {
 	}
 }
 
-// guess is the state that an account must have had, by a recorded decision.
+// guess is the state that an account must have had, according to a recorded
+// decision.
 type guess struct {
 	push.AccountStatus
 	added bool // the state has something that the replay did not know

@@ -12,9 +12,9 @@ import (
 type Line struct {
 	// Kind is "decision", "publish", "reply", "registration", "resume-timeout",
 	// "drop" or "difference". A line of kind "difference" means that this
-	// replay did something else than the recorded server: it made another
-	// decision, sent another notification, or handled a reply in another way.
-	// Text then describes the difference.
+	// replay did not act as the recorded server did: it made another decision,
+	// sent another notification, or handled a reply in another way. Text then
+	// describes the difference.
 	Kind string `json:"kind"`
 	// At is the time in the trace, in milliseconds.
 	At int64 `json:"at"`

@@ -34,7 +34,7 @@ func (w *Writer) stanza(st *push.Stanza) stanza {
 		x.close("r")
 	}
 	s := stanza{
-		ID:       strings.ToValidUTF8(st.ID, "\uFFFD"),
+		ID:       validText(st.ID),
 		XML:      new(x.b.String()),
 		Held:     st.Held,
 		Archived: st.Archived,
@@ -43,8 +43,8 @@ func (w *Writer) stanza(st *push.Stanza) stanza {
 	return s
 }
 
-// addCorrections sets the fields of s that say where its XML gives other values
-// than st has. A host can combine values that no XML has.
+// addCorrections records in s which values of st differ from the result of
+// parsing the XML in s. A host can combine values that no XML produces.
 func (s *stanza) addCorrections(st *push.Stanza) {
 	parsed, err := push.ParseStanza(s.ID, []byte(*s.XML))
 	if err != nil {
@@ -222,9 +222,9 @@ func (x *xmlWriter) history(st *push.Stanza, content push.Content, room string) 
 	}
 }
 
-// content writes the element that gives a message its content. It returns
-// d.Target unless the element contains it, and the argument for the method
-// body.
+// content writes the element that gives a message its content. The result
+// target is d.Target, or empty if the element contains it. The result
+// fallbackFor is the argument for the method body.
 func (x *xmlWriter) content(content push.Content, d *push.Details) (target, fallbackFor string) {
 	target = d.Target
 	switch content {
@@ -404,10 +404,8 @@ func (x *xmlWriter) details(d *push.Details, room string) {
 		if m.Channel {
 			group = "urn:xmpp:mentions:0#channel"
 		}
-		x.open(
-			"mention", "xmlns", "urn:xmpp:mentions:0", "jid", m.JID, "occupantid", m.OccupantID,
-			"uri", m.URI, "mentions", group,
-		)
+		x.open("mention", "xmlns", "urn:xmpp:mentions:0",
+			"jid", m.JID, "occupantid", m.OccupantID, "uri", m.URI, "mentions", group)
 		if m.Active {
 			x.empty("active")
 		}

@@ -147,7 +147,7 @@ func (w *Writer) addFields(l *written, ev push.Event) {
 	case push.Displayed:
 		l.Session = e.Session
 		l.Chat = e.Chat
-		l.UpTo = strings.ToValidUTF8(e.UpTo, "\uFFFD")
+		l.UpTo = validText(e.UpTo)
 	case push.ChatChanged:
 		l.Chat = e.Chat
 	case push.HibernationStart:
@@ -215,11 +215,14 @@ func isReadableRequest(k push.Key) bool {
 	return isReadableKey(k) || k.Service == "" && k.IsPush2()
 }
 
-// validTexts returns a copy of list with U+FFFD instead of invalid UTF-8.
+// validText returns s with U+FFFD instead of invalid UTF-8.
+func validText(s string) string { return strings.ToValidUTF8(s, "\uFFFD") }
+
+// validTexts returns a copy of list in which each text is valid UTF-8.
 func validTexts(list []string) []string {
 	list = slices.Clone(list)
 	for i := range list {
-		list[i] = strings.ToValidUTF8(list[i], "\uFFFD")
+		list[i] = validText(list[i])
 	}
 	return list
 }
@@ -235,8 +238,14 @@ func fullJID(j, account string) string {
 
 // Sent returns the line of a publish.
 func (w *Writer) Sent(at time.Time, s *Sent) []byte {
-	return w.registrationLine(at, s.User, s.Key, &written{Type: "publish", Class: s.Class,
-		Count: s.Count, Unread: s.Unread, Try: laterTry(s.Try), Events: s.Events})
+	return w.registrationLine(at, s.User, s.Key, &written{
+		Type:   "publish",
+		Class:  s.Class,
+		Count:  s.Count,
+		Unread: s.Unread,
+		Try:    laterTry(s.Try),
+		Events: s.Events,
+	})
 }
 
 // Dropped returns the line of a notification that was dropped because it was
@@ -250,8 +259,12 @@ func (w *Writer) Dropped(at time.Time, d *Dropped) []byte {
 // push.Outcome, or empty if it is unknown.
 func (w *Writer) Reply(at time.Time, account string, k push.Key, r push.Reply,
 	outcome string) []byte {
-	l := written{Type: "publish-result", Outcome: outcome, NotBefore: millis(r.NotBefore),
-		Error: strings.ToValidUTF8(r.Detail, "\uFFFD")}
+	l := written{
+		Type:      "publish-result",
+		Outcome:   outcome,
+		NotBefore: millis(r.NotBefore),
+		Error:     validText(r.Detail),
+	}
 	switch {
 	case r.Missing:
 		failure, _ := r.Failure.MarshalText() // never fails
@@ -281,10 +294,16 @@ func (w *Writer) Account(at time.Time, st *push.AccountStatus) []byte {
 		}
 		h := &r.Health
 		l.Targets = append(l.Targets, target{r.Service, r.Node, registrationState{
-			Client: r.Client, Enabled: millis(r.Enabled), Errors: h.Errors, Refusals: h.Refusals,
+			Client:    r.Client,
+			Enabled:   millis(r.Enabled),
+			Errors:    h.Errors,
+			Refusals:  h.Refusals,
 			Failing:   millis(h.Failing),
-			Succeeded: millis(h.Succeeded), Disabled: millis(h.Disabled), Cause: h.Cause,
-			Options: encodeOptions(r.Options), Wishes: r.Wishes,
+			Succeeded: millis(h.Succeeded),
+			Disabled:  millis(h.Disabled),
+			Cause:     h.Cause,
+			Options:   encodeOptions(r.Options),
+			Wishes:    r.Wishes,
 		}})
 	}
 	for i := range st.Sessions {
@@ -293,12 +312,16 @@ func (w *Writer) Account(at time.Time, st *push.AccountStatus) []byte {
 			continue
 		}
 		ss := sessionState{
-			Session: s.ID, Client: s.Client, Resource: strings.ToValidUTF8(s.Resource, "\uFFFD"),
-			Away: s.Away, Dnd: s.DoNotDisturb,
+			Session:      s.ID,
+			Client:       s.Client,
+			Resource:     validText(s.Resource),
+			Away:         s.Away,
+			Dnd:          s.DoNotDisturb,
 			sessionFlags: sessionFlags{s.Superseded, s.Hibernated, s.Extended},
 		}
 		if (s.IsBound || s.Superseded) && isReadableKey(s.Bound) {
-			ss.Service, ss.Node = s.Bound.Service, &s.Bound.Node
+			ss.Service = s.Bound.Service
+			ss.Node = &s.Bound.Node
 		}
 		l.Sessions = append(l.Sessions, ss)
 	}

@@ -90,7 +90,7 @@ func Routed(s string) (string, error) {
 }
 
 // isRoutedPart reports whether servers route a local part or a domain. The
-// argument flag says which of them part is.
+// argument flag is localByte for a local part, and domainByte for a domain.
 func isRoutedPart(part string, flag uint8) bool {
 	isForbidden := func(r rune) bool {
 		if r >= utf8.RuneSelf {
@@ -147,6 +147,7 @@ func isPlain(s string) bool {
 	if bare < 8 || s[bare-1] == '.' {
 		return false
 	}
+	// The top bit of a byte in odd is set if a byte of s fails the check.
 	odd := uint64(0)
 	for i := 0; i < bare; i += 8 {
 		w := word(min(i, bare-8))

@@ -27,7 +27,7 @@ type Backlog struct {
 	slow []slowCall // at most one for each hook
 }
 
-// slowCall is the latest call of a hook, if that was slow.
+// slowCall is the latest call of a hook, if that call was slow.
 type slowCall struct {
 	hook     *hostcall.Func
 	ended    time.Time
@@ -51,9 +51,9 @@ func (b *Backlog) Record(hook *hostcall.Func, took, limit time.Duration) {
 	}
 }
 
-// Skips reports whether a hook must not be called for the current event. That
-// is so in two cases. The hook has timed out while the event waited. Or the
-// hook is slow, the event is far behind, and a phone call waits.
+// Skips reports whether a hook must not be called for the current event. It
+// must not be called if it has timed out while the event waited. A slow hook is
+// also skipped if the event is far behind and a phone call waits.
 func (b *Backlog) Skips(hook *hostcall.Func, limit time.Duration) bool {
 	i := slices.IndexFunc(b.slow, func(c slowCall) bool { return c.hook == hook })
 	if i < 0 {

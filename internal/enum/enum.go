@@ -4,8 +4,8 @@ package enum
 
 import "fmt"
 
-// Token returns tokens[v]. If v is not an index of tokens, the result consists
-// of what and the number.
+// Token returns tokens[v]. If v is not an index of tokens, the result has the
+// form "what(v)".
 func Token[T ~uint8](what string, tokens []string, v T) string {
 	if int(v) < len(tokens) {
 		return tokens[v]

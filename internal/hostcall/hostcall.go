@@ -35,8 +35,8 @@ var (
 // first call.
 type Func struct {
 	Name string
-	// MaxHanging limits the abandoned calls that have not returned. While there
-	// are so many, the function is not called.
+	// MaxHanging limits the abandoned calls that have not returned. At this
+	// limit, the function is not called.
 	MaxHanging int
 	// Report is called for the first panic. Later panics are only counted.
 	Report func(name, panicked, stack string)
@@ -64,8 +64,14 @@ type Status struct {
 }
 
 // Status returns the failures so far, and whether there were any.
-func (f *Func) Status() (st Status, wrong bool) {
-	st = Status{f.Name, f.panics.Load(), f.overruns.Load(), f.skipped.Load(), f.Hanging()}
+func (f *Func) Status() (st Status, hasFailed bool) {
+	st = Status{
+		Hook:     f.Name,
+		Panics:   f.panics.Load(),
+		Overruns: f.overruns.Load(),
+		Skipped:  f.skipped.Load(),
+		Hanging:  f.Hanging(),
+	}
 	return st, st != Status{Hook: f.Name}
 }
 

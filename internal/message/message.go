@@ -64,8 +64,8 @@ func callActionOf(name string) CallAction {
 	return CallPropose // propose, invite
 }
 
-// Marks says which elements that determine the content of a message are
-// present. [push.Features] describes each field.
+// Marks says which elements a message has. They determine its content.
+// [push.Features] describes each field.
 type Marks struct {
 	Replay                 bool
 	Propose, CallEnd       bool
@@ -347,6 +347,16 @@ func (m *Message) Text() (shown, hidden string) {
 	return m.unquotedBody(), ""
 }
 
+// isQuoted reports whether the code point n of the body is part of a quotation.
+func (m *Message) isQuoted(n int) bool {
+	for _, q := range m.quotations[:m.numQuotations] {
+		if 0 <= q.start && q.start <= n && n < q.end {
+			return true
+		}
+	}
+	return false
+}
+
 // unquotedBody returns the body without the quotation of a reply.
 func (m *Message) unquotedBody() string {
 	if m.numQuotations == 0 || m.body == "" {
@@ -355,11 +365,7 @@ func (m *Message) unquotedBody() string {
 	var b strings.Builder
 	n := 0
 	for _, r := range m.body {
-		quoted := false
-		for _, q := range m.quotations[:m.numQuotations] {
-			quoted = quoted || q.start >= 0 && n >= q.start && n < q.end
-		}
-		if !quoted {
+		if !m.isQuoted(n) {
 			b.WriteRune(r)
 		}
 		n++

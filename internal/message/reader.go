@@ -6,10 +6,10 @@ import (
 	"strconv"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/stanzaxml"
+	"github.com/xmpp-push/push/internal/words"
 )
 
 const (
@@ -132,7 +132,7 @@ func (m *Message) readAttrs(r *stanzaxml.Reader) {
 // readIQ reads an IQ. Three kinds of IQs matter to the user: calls that only
 // use Jingle (XEP-0166), requests to confirm a login (XEP-0070 §4.5), and
 // notifications of other apps (UnifiedPush). A publish to a push service is
-// recognised so that it causes no other one.
+// recognised so that it does not cause another publish.
 func (m *Message) readIQ(r *stanzaxml.Reader) {
 	m.readAttrs(r)
 	for range r.Children {
@@ -515,11 +515,7 @@ func readText(r *stanzaxml.Reader) (text string, ok bool) {
 	if len(text) <= maxBody {
 		return text, text != ""
 	}
-	end := maxBody
-	for end > 0 && !utf8.RuneStart(text[end]) {
-		end--
-	}
-	return strings.Clone(text[:end]), true
+	return strings.Clone(words.Prefix(text, maxBody)), true
 }
 
 // isOMEMO reports whether ns is the namespace of a version of XEP-0384.
@@ -687,7 +683,9 @@ func (m *Message) readCall(r *stanzaxml.Reader, invite bool) {
 		if r.Local == "jingle" && m.Propose {
 			c.Session = r.SharedAttr("sid")
 		}
-		described = described || r.Local == "description" && r.Space != space
+		if r.Local == "description" && r.Space != space {
+			described = true
+		}
 		c.readDescription(r)
 	}
 	// Any kind of Jingle session can be proposed (XEP-0353 §3.1). A proposal
@@ -701,10 +699,10 @@ func (m *Message) readCall(r *stanzaxml.Reader, invite bool) {
 // isFalse reports whether s is a false boolean of XML Schema.
 func isFalse(s string) bool { return s == "false" || s == "0" }
 
-// readStanzaID reads a <stanza-id/>. It ignores IDs of others than the room and
-// the recipient, because they can be forged (XEP-0359 §6). If two IDs of one
-// archive differ, the server has not removed a forged one (XEP-0359 §3), and
-// neither counts. An error can quote the IDs of another message.
+// readStanzaID reads a <stanza-id/>. It accepts only the IDs of the room and of
+// the recipient, because other IDs can be forged (XEP-0359 §6). If two IDs of
+// one archive differ, the server has not removed a forged one (XEP-0359 §3),
+// and neither counts. An error can quote the IDs of another message.
 func (m *Message) readStanzaID(r *stanzaxml.Reader) {
 	by := r.SharedAttr("by")
 	id := r.SharedAttr("id")

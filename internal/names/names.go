@@ -6,6 +6,7 @@ package names
 import (
 	"hash/maphash"
 	"iter"
+	"maps"
 )
 
 // seed makes the hashes unpredictable, so that nobody can choose names with the
@@ -72,9 +73,7 @@ func (m *Map[V]) Delete(name string) {
 	// than the deletions before it.
 	if m.maxNames >= minShrinkSize && len(m.values) <= m.maxNames/4 {
 		smaller := make(map[string]V, len(m.values))
-		for name, v := range m.values {
-			smaller[name] = v
-		}
+		maps.Copy(smaller, m.values)
 		m.values = smaller
 		m.maxNames = len(smaller)
 	}

@@ -30,7 +30,8 @@ type Decoder struct {
 // Byte reads one byte.
 func (d *Decoder) Byte() byte {
 	if d.Bad || d.Rest == "" {
-		d.Bad, d.Rest = true, ""
+		d.Bad = true
+		d.Rest = ""
 		return 0
 	}
 	c := d.Rest[0]

@@ -1,6 +1,6 @@
 // Package redact removes the texts of messages from events, for the log of a
-// cluster. It decides nothing. It keeps the little of a text that the rules of
-// package push read, so that they give the same verdicts.
+// cluster. It decides nothing. It keeps only the parts of a text that the rules
+// of package push read, so that the rules give the same verdicts.
 package redact
 
 import (
@@ -67,7 +67,7 @@ func stanza(st *push.Stanza, account string, nicks Nicks) {
 	if d.Hidden != "" {
 		text += "\n" + d.Hidden
 	}
-	// For these, the rules ask whether there is a body.
+	// For sent messages and headlines, the rules check whether there is a body.
 	if st.Body != "" && (st.Content == push.ContentSent || st.Content == push.ContentHeadline) {
 		st.Body = removed
 	} else {

@@ -120,10 +120,8 @@ func (e *element) hasValidNames() bool {
 		if !isName(a.Name.Local) {
 			return false
 		}
-		for _, b := range e.attrs[:i] {
-			if a.Name == b.Name {
-				return false
-			}
+		if slices.ContainsFunc(e.attrs[:i], func(b xml.Attr) bool { return b.Name == a.Name }) {
+			return false
 		}
 	}
 	return true
@@ -304,9 +302,9 @@ func isEncrypted(e *element) bool {
 func isEssential(e *element) bool {
 	switch e.name.Space {
 	case nsClient:
-		return e.name.Local == "body"
+		return isBody(e)
 	case nsStanzaID:
-		return e.name.Local == "stanza-id"
+		return isStanzaID(e)
 	case "urn:xmpp:jingle-message:0", "jabber:x:conference", "urn:xmpp:reactions:0",
 		"urn:xmpp:attention:0", "http://jabber.org/protocol/http-auth":
 		return true

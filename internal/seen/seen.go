@@ -156,7 +156,8 @@ func (m *Memory) indexWithRoom() *tableIndex {
 		x = &tableIndex{table: make([]uint32, size)}
 	} else {
 		clear(x.table)
-		x.oldest, x.removed = 0, 0
+		x.oldest = 0
+		x.removed = 0
 	}
 	m.hashIndex = x
 	for i, s := range m.entries {

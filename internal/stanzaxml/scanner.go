@@ -132,17 +132,20 @@ func (s *scanner) readName() (string, error) {
 	for s.pos < len(s.src) && isNameByte(s.src[s.pos]) {
 		s.pos++
 	}
-	n := s.src[start:s.pos]
-	prefix, local, ok := strings.Cut(n, ":")
-	if !ok {
-		local = prefix
+	name := s.src[start:s.pos]
+	first, second, hasPrefix := strings.Cut(name, ":")
+	isValid := beginsName(first)
+	if hasPrefix {
+		isValid = isValid && beginsName(second) && !strings.Contains(second, ":")
 	}
-	if prefix == "" || local == "" || strings.IndexByte(local, ':') >= 0 ||
-		!isNameStart(prefix[0]) || !isNameStart(local[0]) {
+	if !isValid {
 		return "", fmt.Errorf("%w: missing or invalid name", errSyntax)
 	}
-	return n, nil
+	return name, nil
 }
+
+// beginsName reports whether a name can begin with the first byte of s.
+func beginsName(s string) bool { return s != "" && isNameStart(s[0]) }
 
 func isNameStart(b byte) bool {
 	return 'a' <= b && b <= 'z' || 'A' <= b && b <= 'Z' || b == '_' || b >= utf8.RuneSelf
@@ -255,6 +258,7 @@ func (s *scanner) closeElement() {
 	s.kind = endToken
 }
 
+// resolve returns the namespace and the local part of a name.
 func (s *scanner) resolve(name string) (space, local string, err error) {
 	prefix, local, ok := strings.Cut(name, ":")
 	if !ok {
@@ -409,6 +413,7 @@ func unescape(s string, replace bool) (string, error) {
 	}
 }
 
+// reference returns the character for the text between & and a semicolon.
 func reference(name string) (rune, error) {
 	switch name {
 	case "amp":

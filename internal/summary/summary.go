@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// logged is the number of failures that are logged as usual.
-	logged = 3
+	// maxLogged is the number of failures that are logged as usual.
+	maxLogged = 3
 	// interval is the time between two summaries.
 	interval = time.Minute
 )
@@ -52,7 +52,8 @@ type series struct {
 }
 
 // Admit counts a failure, and reports whether the caller should log it. The
-// argument message is the message of the record. It must be one of few.
+// argument message is the message of the record. It must come from a small,
+// fixed set, because the Limiter keeps a series for each message.
 func (l *Limiter) Admit(message string, err error) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -65,7 +66,7 @@ func (l *Limiter) Admit(message string, err error) bool {
 		s.timer = time.AfterFunc(interval, func() { l.endInterval(s) })
 		l.series[message] = s
 	}
-	if s.admitted < logged {
+	if s.admitted < maxLogged {
 		s.admitted++
 		return true
 	}

@@ -60,7 +60,8 @@ func (r *redaction) hide(start, end int) {
 	}
 }
 
-// hideQuotations marks each run of bytes that private contains too.
+// hideQuotations hides each part of the text that also occurs in private. The
+// argument run is the least length of such a part, in bytes.
 func (r *redaction) hideQuotations(private string, run int) {
 	private = lowerCase(oneLine(private))
 	n := min(run, len(private))

@@ -43,8 +43,8 @@ func Has(text, word string) bool {
 	return false
 }
 
-// isWordAt reports whether the word of line that begins at the index start is
-// word, and is no part of a link.
+// isWordAt reports whether line contains word at the index start. The word must
+// end there at a boundary, and must not be part of a link.
 func isWordAt(line string, start int, word string) bool {
 	size := foldedPrefix(line[start:], word)
 	if size == 0 {
@@ -144,14 +144,14 @@ func inLink(line string, start, end int) bool {
 			return true
 		}
 	}
-	rest := strings.IndexByte(line[end:to], '@')
-	if rest >= 0 && end+rest+1 < to { // juliet@example.com, juliet.capulet@example.com
-		r, _ := utf8.DecodeRuneInString(line[end+rest+1:])
+	// The word can be in the local part, as in juliet.capulet@example.com.
+	if _, domain, _ := strings.Cut(line[end:to], "@"); domain != "" {
+		r, _ := utf8.DecodeRuneInString(domain)
 		return isWordRune(r)
 	}
-	at := strings.IndexByte(line[from:start], '@')
-	if at > 0 { // nurse@juliet.example, but not @juliet
-		r, _ := utf8.DecodeLastRuneInString(line[from : from+at])
+	// It can be in the domain, as in nurse@juliet.example, but not in @juliet.
+	if local, _, found := strings.Cut(line[from:start], "@"); found && local != "" {
+		r, _ := utf8.DecodeLastRuneInString(local)
 		return isWordRune(r)
 	}
 	return false
@@ -163,8 +163,16 @@ func Cut(s string, n int) string {
 	if len(s) <= n {
 		return s
 	}
+	return Prefix(s, n) + "…"
+}
+
+// Prefix is like Cut, but adds no ellipsis.
+func Prefix(s string, n int) string {
+	if len(s) <= n {
+		return s
+	}
 	for n > 0 && !utf8.RuneStart(s[n]) {
 		n--
 	}
-	return s[:n] + "…"
+	return s[:n]
 }
