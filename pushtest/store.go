@@ -128,8 +128,8 @@ func (t *storeTest) enable(r push.Registration, limit int) (evicted []push.Key) 
 	}
 	now := t.list(r.Account)
 	for _, o := range append(was, r) {
-		remains := slices.ContainsFunc(now, func(n push.Registration) bool { return n.Key == o.Key })
-		if !remains && !slices.Contains(evicted, o.Key) {
+		hasKey := func(n push.Registration) bool { return n.Key == o.Key }
+		if !slices.ContainsFunc(now, hasKey) && !slices.Contains(evicted, o.Key) {
 			evicted = append(evicted, o.Key)
 		}
 	}

@@ -29,12 +29,12 @@ type account struct {
 	sent atomic.Int64
 	// connections is the number of connections that have logged in.
 	connections atomic.Int32
-	// warnedOfLink is set when the operator was told that the account needs the
+	// warnedOfLink is set when the server has logged that the account needs the
 	// flag -s2s.
 	warnedOfLink atomic.Bool
 	// turn contains a value while data from one of the account's clients is
-	// parsed or handled. So many connections get no more of the server than
-	// one.
+	// parsed or handled. An account with many connections thus gets no more of
+	// the server's time than an account with one.
 	turn chan struct{}
 	// transfers contains a value for each HTTP request for one of its files.
 	transfers chan struct{}

@@ -351,7 +351,7 @@ func (c *clustered) receiveMessage(msg *nats.Msg) {
 		}
 		return
 	}
-	to := a.recipients(direct, a.top())
+	to := recipients(direct, a.top())
 	for _, x := range to {
 		x.send(outgoing{el: st, id: m.id, msg: m})
 	}

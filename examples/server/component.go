@@ -5,6 +5,7 @@ import (
 	"crypto/sha1"
 	"encoding/hex"
 	"errors"
+	"maps"
 	"net"
 	"slices"
 	"time"
@@ -146,10 +147,5 @@ func (s *Server) component(domain string) *stream {
 func (s *Server) componentNames() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var names []string
-	for name := range s.components {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	return names
+	return slices.Sorted(maps.Keys(s.components))
 }

@@ -1,7 +1,7 @@
 package main
 
 import (
-	"sort"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -181,7 +181,7 @@ func discoInfo(
 	for _, i := range identities {
 		q.Add(element.New(nsDiscoInfo, "identity", "category", i.category, "type", i.typ))
 	}
-	sort.Strings(features)
+	slices.Sort(features)
 	for _, f := range features {
 		q.Add(element.New(nsDiscoInfo, "feature", "var", f))
 	}

@@ -255,8 +255,8 @@ func (d *nodesStory) moveTo(p *nodeProcess, phone *peer.Client) *peer.Client {
 }
 
 // waitUntilKnown waits until the servers know of the push service and of a
-// client's session. They tell each other of those once a second. A request to
-// the service and its reply arrive only after that.
+// client's session. The servers exchange that information once a second. A
+// request to the service and its reply arrive only after that.
 func (d *nodesStory) waitUntilKnown(c *peer.Client) {
 	d.step(func() error {
 		for d.ctx.Err() == nil {

@@ -156,9 +156,9 @@ func (c nodeConfig) form() *element.Element {
 }
 
 // pepSilent is the third step of the schema. Earlier versions did not store
-// that clients want no latest item. Clients want this for bookmarks (XEP-0402)
-// and displayed markers (XEP-0490), whose nodes are private and have many
-// items.
+// whether clients refuse the latest item. Clients refuse it for bookmarks
+// (XEP-0402) and displayed markers (XEP-0490), whose nodes are private and have
+// many items.
 const pepSilent = `
 ALTER TABLE pep_node ADD COLUMN silent INTEGER NOT NULL DEFAULT 0;
 UPDATE pep_node SET silent = 1 WHERE access = 'whitelist' AND max > 1;
@@ -240,8 +240,11 @@ func (a *account) published(node, id string) *element.Element {
 
 // mayRead reports whether the bare JID reader may read a node.
 func (a *account) mayRead(n *pepNode, reader string) bool {
+	if reader == a.jid || n.access == "open" {
+		return true
+	}
 	c := a.roster[reader]
-	return reader == a.jid || n.access == "open" || n.access == "presence" && c != nil && c.From
+	return n.access == "presence" && c != nil && c.From
 }
 
 // pepIQ answers requests about nodes from the account's own clients. It also
@@ -420,7 +423,7 @@ func (a *account) storeItem(
 	if old >= 0 {
 		n.items = slices.Delete(n.items, old, old+1)
 	}
-	n.items = append(n.items, pepItem{id, item, item.Size()})
+	n.items = append(n.items, pepItem{id: id, el: item, size: item.Size()})
 	a.srv.db.Do("INSERT OR REPLACE INTO pep_item (account, node, id, xml) VALUES (?, ?, ?, ?)",
 		a.jid, name, id, xmlOrNil(item))
 	removed := a.removeItems(name, 0, len(n.items)-n.max)

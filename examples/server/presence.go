@@ -49,8 +49,8 @@ const (
 	// maxRequests limits the subscription requests from one domain that wait
 	// for an answer, so that one domain cannot fill the roster.
 	maxRequests = 100
-	// maxRequestSize limits the size of a stored request. From a larger one,
-	// only the sender is stored.
+	// maxRequestSize limits the size of a stored request. If a request is
+	// larger, only its sender is stored.
 	maxRequestSize = 4 << 10
 )
 
@@ -93,12 +93,14 @@ func (a *account) saveContact(bare string) {
 // markWrittenTo records that the account has written to the recipient of a
 // message.
 func (a *account) markWrittenTo(m *message) {
-	if m.el.Get("type") == "groupchat" || m.el.Child("", "body") == nil ||
-		m.el.Child(nsRoomUser, "x") != nil {
+	inRoom := m.el.Get("type") == "groupchat" || m.el.Child(nsRoomUser, "x") != nil
+	if inRoom || m.el.Child("", "body") == nil {
 		return
 	}
 	to := a.peerOf(m)
-	if c := a.roster[to]; c != nil && c.Wrote || !a.canAddContact(to) {
+	c := a.roster[to]
+	isMarked := c != nil && c.Wrote
+	if isMarked || !a.canAddContact(to) {
 		return
 	}
 	a.contact(to).Wrote = true

@@ -189,7 +189,7 @@ func (o *outgoing) pushElement(a *account) pushhost.Element {
 }
 
 // continuePush reports a session that began before a restart or on another
-// node. Earlier versions have no state, which is then nil.
+// node. state is nil if an earlier version has stored the session.
 func (x *session) continuePush(state []byte) {
 	c := pushhost.Client{
 		JID:   x.jid.String(),

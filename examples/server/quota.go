@@ -42,7 +42,7 @@ type author struct {
 	size  int
 }
 
-// A side contains the messages of one chat in one archive that one of the two
+// A side is one half of a chat in one archive: the messages that one of the two
 // parties has written.
 type side struct {
 	chat [2]string // the key in author.sides
@@ -106,8 +106,8 @@ func (a *account) enforceQuota(m *message, peer string, size int) {
 	if w.size <= quota+trimBytes {
 		return
 	}
-	largest := func(a, b *side) int { return cmp.Compare(b.size, a.size) }
-	for _, d := range slices.SortedFunc(maps.Values(w.sides), largest) {
+	largestFirst := func(a, b *side) int { return cmp.Compare(b.size, a.size) }
+	for _, d := range slices.SortedFunc(maps.Values(w.sides), largestFirst) {
 		if w.size <= quota {
 			break
 		}
@@ -152,7 +152,7 @@ func (s *Server) restoreQuotas() (waiting map[int64]*side, err error) {
 	s.quotas.mu.Lock()
 	defer s.quotas.mu.Unlock()
 	waiting = make(map[int64]*side)
-	return waiting, s.db.Read(func(scan func(...any) error) error {
+	err = s.db.Read(func(scan func(...any) error) error {
 		var r row
 		var owner, peer string
 		var sent, waits bool
@@ -170,4 +170,5 @@ func (s *Server) restoreQuotas() (waiting map[int64]*side, err error) {
 		return nil
 	}, `SELECT n, length(xml), account, peer, instr(`+startTag+`, ' from=''' || account || '/') > 0,
 		offline OR n IN (SELECT message FROM queue) FROM message WHERE archived ORDER BY n`)
+	return waiting, err
 }

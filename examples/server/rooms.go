@@ -7,9 +7,9 @@ import (
 	"mellium.im/xmpp/jid"
 )
 
-// When a client becomes unavailable, its server has to tell the rooms in which
-// the client is (RFC 6121 §4.6.3). For that, it needs the client's nicknames. A
-// room tells them in a presence with status 110 (XEP-0045 §7.2.2).
+// When a client becomes unavailable, its server has to tell the rooms that the
+// client is in (RFC 6121 §4.6.3). For that, it needs the client's nicknames. A
+// room sends them in a presence with status 110 (XEP-0045 §7.2.2).
 
 const nsRoomUser = "http://jabber.org/protocol/muc#user"
 
@@ -64,9 +64,8 @@ func (a *account) setNick(room, resource, nick string) {
 	a.saveContact(room)
 }
 
-// leaveRooms is called when a client becomes unavailable. It returns the
-// presence that tells this to the rooms in which the client is (RFC 6121
-// §4.6.3).
+// leaveRooms is called when a client becomes unavailable. It returns an
+// unavailable presence for each room that the client is in (RFC 6121 §4.6.3).
 func (a *account) leaveRooms(resource string) (out []*element.Element) {
 	for _, room := range a.contacts(func(c *contact) bool { return c.Nicks[resource] != "" }) {
 		occupant := room + "/" + a.roster[room].Nicks[resource]

@@ -261,8 +261,8 @@ func (a *account) receive(st *element.Element, to address) []*element.Element {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	direct := a.session(to.Resourcepart()) // the session to which the stanza is addressed, or nil
-	if direct == nil && to.Resourcepart() != "" && st.Name.Local != "message" &&
-		a.srv.cluster.toSession(st, to.String()) {
+	mayBeOnOtherNode := direct == nil && to.Resourcepart() != "" && st.Name.Local != "message"
+	if mayBeOnOtherNode && a.srv.cluster.toSession(st, to.String()) {
 		return nil
 	}
 	genuine := a.withoutForgeries(st, direct)
@@ -301,7 +301,7 @@ func (a *account) receiveMessage(
 		}
 		return nil
 	case "headline":
-		for _, x := range a.recipients(direct, a.available()) {
+		for _, x := range recipients(direct, a.available()) {
 			if x.wants(st) {
 				x.send(outgoing{el: st, id: m.id})
 			}
@@ -318,12 +318,12 @@ func (a *account) receiveMessage(
 		}
 		return []*element.Element{element.Error(st, "cancel", "service-unavailable")}
 	}
-	xs := a.recipients(direct, a.top())
+	xs := recipients(direct, a.top())
 	a.archive(m, a.mustStoreOffline(m, xs))
 	a.srv.cluster.shareMessage(a, m, false)
 	a.deliver(m, xs)
 	a.carbons(m, "received", func(x *session) bool { return !slices.Contains(xs, x) })
-	if direct != nil && (direct.stream == nil || direct.sm != nil && direct.sm.ackOverdue) {
+	if direct != nil && direct.isUnresponsive() {
 		direct.bequeath([]outgoing{{msg: m}})
 	}
 	m.compact()
@@ -332,7 +332,7 @@ func (a *account) receiveMessage(
 
 // recipients returns the sessions that receive a message. If direct is nil,
 // these are the sessions in others. If not, direct is the only one.
-func (a *account) recipients(direct *session, others []*session) []*session {
+func recipients(direct *session, others []*session) []*session {
 	if direct != nil {
 		return []*session{direct}
 	}

@@ -135,10 +135,11 @@ func (x *session) transmitAndAsk(stanzas ...*element.Element) {
 }
 
 // startAckTimer starts the timer for the next acknowledgement, unless it
-// already runs or has expired. The client's messages are then passed on; see
-// successor.go.
+// already runs or has expired. When the timer expires, the client's messages
+// are passed on; see successor.go.
 func (x *session) startAckTimer() {
-	s, sm := x.acct.srv, x.sm
+	s := x.acct.srv
+	sm := x.sm
 	if s.cfg.AckDelay <= 0 || sm.ackOverdue || sm.ackTimer != nil {
 		return
 	}

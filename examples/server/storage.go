@@ -154,7 +154,7 @@ func (s *Server) restore() error {
 		s.restoreMessages(sides), s.restoreSessions(sides))
 }
 
-// maxStored is the size in bytes that no stored stanza reaches.
+// maxStored limits the size of a stored stanza, in bytes.
 const maxStored = 8 * maxStanza
 
 // shrinkMessages repairs the stanzas that earlier versions have stored with a
@@ -360,10 +360,9 @@ func (s *Server) readSessions() ([]storedSession, error) {
 	return all, err
 }
 
-// recentPeriod is the time before the latest message whose messages are
-// reported again after a restart, because the push Engine may have lost them.
-// If the Engine knows a message, it recognises the ID and does not notify
-// again.
+// After a restart, the server reports the messages of the last recentPeriod
+// before the latest one again, because the push Engine may have lost them. If
+// the Engine knows a message, it recognises the ID and does not notify again.
 const recentPeriod = 10 * time.Second
 
 // repeatEvents reports the messages that were archived or stored offline in the

@@ -159,11 +159,11 @@ func (t *stream) writeLoop() {
 
 		var err error
 		if out != nil {
-			patience := writeTimeout
+			timeout := writeTimeout
 			if closing {
-				patience = time.Second
+				timeout = time.Second
 			}
-			t.conn.SetWriteDeadline(time.Now().Add(patience))
+			t.conn.SetWriteDeadline(time.Now().Add(timeout))
 			err = t.write(out, ends)
 		}
 		callAll(written)
@@ -241,7 +241,7 @@ var buffers = sync.Pool{New: func() any { return new(bytes.Buffer) }}
 // pool, unless the buffer is unusually large.
 func (t *stream) write(out *bytes.Buffer, ends []int) (err error) {
 	if c, ok := t.conn.(*socket); ok {
-		err = c.frames(out.Bytes(), ends)
+		err = c.writeFrames(out.Bytes(), ends)
 	} else {
 		_, err = t.conn.Write(out.Bytes())
 	}

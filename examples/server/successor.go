@@ -7,7 +7,8 @@ import "slices"
 // gets the messages that an older one has not acknowledged, if it has no copy.
 // This includes a session that has ended because the client took its resource.
 
-// inherit is called when a session has become available.
+// inherit passes the unacknowledged messages of older sessions on to x. It is
+// called when x has become available.
 func (x *session) inherit() {
 	if x.inherited {
 		return
@@ -26,7 +27,13 @@ func (x *session) inherit() {
 	}
 }
 
-// bequeath is called for stanzas in the queue of a client that does not answer.
+// isUnresponsive reports whether the session is hibernated, or its client is
+// late with an acknowledgement.
+func (x *session) isUnresponsive() bool {
+	return x.stream == nil || x.sm != nil && x.sm.ackOverdue
+}
+
+// bequeath passes stanzas of an unresponsive session on to the newer sessions.
 func (x *session) bequeath(queue []outgoing) {
 	for _, next := range x.acct.sessions[slices.Index(x.acct.sessions, x)+1:] {
 		if next.stream != nil && next.presence != nil {

@@ -61,10 +61,10 @@ func (t *timeline) print(s string) {
 
 // line prints a line of the trace: the time, an event, the node of a
 // registration, and further text.
-func (t *timeline) line(what, of, rest string) {
+func (t *timeline) line(event, node, text string) {
 	if !t.brief {
 		at := t.paint(dim, fmt.Sprintf("%6.2f", time.Since(t.start).Seconds()))
-		t.print(fmt.Sprintf("%s  %-17s %-8s %s", at, what, of, rest))
+		t.print(fmt.Sprintf("%s  %-17s %-8s %s", at, event, node, text))
 	}
 }
 
@@ -130,7 +130,8 @@ func (t *timeline) decided(
 		t.line(ev.Name(), "", t.paint(dim, ev.Account+" has read the chat with "+ev.Chat))
 	}
 	for _, v := range d.Verdicts {
-		answer, colour := "no", dim
+		answer := "no"
+		colour := dim
 		if v.Notify {
 			answer = v.Class.String()
 			colour = green
@@ -181,9 +182,10 @@ func (t *timeline) effects(e *push.Effects) {
 	}
 }
 
-func count(n int, of string) string {
+// count returns a number with its noun, such as "1 stanza" or "2 stanzas".
+func count(n int, noun string) string {
 	if n == 1 {
-		return "1 " + of
+		return "1 " + noun
 	}
-	return fmt.Sprintf("%d %ss", n, of)
+	return fmt.Sprintf("%d %ss", n, noun)
 }

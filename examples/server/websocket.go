@@ -43,10 +43,10 @@ func (s *Server) ListenWebSocket(addr string) (net.Addr, error) {
 func (s *Server) serveWebSocket(w http.ResponseWriter, r *http.Request) {
 	// Pages of any origin may connect, because clients log in with a password
 	// and not with a cookie.
-	c, err := websocket.Accept(
-		w, r,
-		&websocket.AcceptOptions{Subprotocols: []string{"xmpp"}, OriginPatterns: []string{"*"}},
-	)
+	c, err := websocket.Accept(w, r, &websocket.AcceptOptions{
+		Subprotocols:   []string{"xmpp"},
+		OriginPatterns: []string{"*"},
+	})
 	if err != nil {
 		return // Accept has sent the error
 	}
@@ -71,9 +71,9 @@ type socket struct {
 
 func (c *socket) RemoteAddr() net.Addr { return c.remote }
 
-// frames writes each element in b as a message. ends contains the positions at
-// which the elements end.
-func (c *socket) frames(b []byte, ends []int) error {
+// writeFrames writes each element in b as a message. ends contains the
+// positions at which the elements end.
+func (c *socket) writeFrames(b []byte, ends []int) error {
 	from := 0
 	for _, end := range ends {
 		if _, err := c.Conn.Write(b[from:end]); err != nil {

@@ -344,9 +344,6 @@ func Form(typ, formType string, pairs ...string) *Element {
 // Field returns the first value of a field, or "". e must be a data form or
 // nil.
 func (e *Element) Field(name string) string {
-	if e == nil {
-		return ""
-	}
 	for _, f := range e.Children() {
 		if f.Is(NSForm, "field") && f.Get("var") == name {
 			return f.Child(NSForm, "value").Text()

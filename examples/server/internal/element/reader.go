@@ -135,9 +135,9 @@ func (r *Reader) Trust() {
 // written. There are no limits, because a Reader has already accepted the
 // content.
 //
-// Before commit 50d6494, elements could contain names and namespaces that other
-// parsers reject. Parse omits attributes with such names, and replaces such
-// namespaces by the empty one.
+// Elements that earlier versions have stored can contain names and namespaces
+// that other parsers reject. Parse omits attributes with such names, and
+// replaces such namespaces by the empty one.
 func Parse(b []byte) (*Element, error) {
 	r := newReader(bytes.NewReader(b), min(len(b), 4096))
 	r.Trust()

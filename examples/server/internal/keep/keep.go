@@ -194,8 +194,8 @@ func (k *Keep) createFile(dir, name string) (string, error) {
 	}
 	pragmas := url.Values{"_pragma": {
 		"busy_timeout(1000)", "journal_mode(WAL)", "synchronous(FULL)",
-		// These are 16 MB. Each checkpoint writes the busy pages of an index
-		// again, so checkpoints should be rare.
+		// 4,000 pages are 16 MB. Each checkpoint writes the busy pages of an
+		// index again, so checkpoints should be rare.
 		"wal_autocheckpoint(4000)",
 	}}
 	return "file:" + (&url.URL{Path: path}).EscapedPath() + "?" + pragmas.Encode(), nil
