@@ -528,7 +528,7 @@ func (c *Client) DisablePush(ctx context.Context, service, node string) error {
 // EnableCarbons requests copies of the messages that the account's other
 // clients send and receive.
 func (c *Client) EnableCarbons(ctx context.Context) error {
-	_, err := c.Request(ctx, "set", "", element.New("urn:xmpp:carbons:2", "enable"))
+	_, err := c.Request(ctx, "set", "", element.New(nsCarbons, "enable"))
 	return err
 }
 

@@ -13,8 +13,8 @@ import (
 // install ejabberd.
 var ErrNoEjabberd = errors.New("ejabberd; on Debian: apt-get install ejabberd")
 
-// ejabberdConfig has the ports for clients and components, and a component's
-// domain and secret.
+// ejabberdConfig is a format. Its arguments are the ports for clients and
+// components, and a component's domain and secret.
 const ejabberdConfig = `
 hosts: [localhost]
 loglevel: error

@@ -17,8 +17,9 @@ var ErrNoProsody = errors.New(
 
 const cloudNotify = "/usr/lib/prosody/modules/mod_cloud_notify"
 
-// prosodyConfig has the folder for data, the log file, the ports for clients
-// and components, further settings, and a component's domain and secret.
+// prosodyConfig is a format. Its arguments are the folder for data, the log
+// file, the ports for clients and components, further settings, and a
+// component's domain and secret.
 const prosodyConfig = `
 run_as_root = true
 data_path = %q

@@ -45,10 +45,11 @@ type PushService struct {
 	mu   sync.Mutex
 	seen []Publish // all received publishes
 	next int       // index in seen of the publish that Next returns next
-	// refuse contains the type and condition of the error for notifications of
-	// Push 2.0. The condition is empty if they are accepted.
-	refuse [2]string
-	reply  func(p Publish) (errorType, condition string) // see Answer; can be nil
+	// errorType and condition are the error for notifications of Push 2.0. The
+	// condition is empty if they are accepted.
+	errorType, condition string
+
+	reply func(p Publish) (errorType, condition string) // see Answer; can be nil
 }
 
 // ConnectService connects a push service to a server's component port.
@@ -112,7 +113,8 @@ func (s *PushService) Answer(reply func(p Publish) (errorType, condition string)
 func (s *PushService) Refuse(errorType, condition string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.refuse = [2]string{errorType, condition}
+	s.errorType = errorType
+	s.condition = condition
 }
 
 // Message waits for the next notification of Push 2.0 (urn:xmpp:push2:0), and
@@ -132,11 +134,12 @@ func (s *PushService) Message(ctx context.Context) (*element.Element, error) {
 // already stored, it discards the notification.
 func (s *PushService) storeMessage(m *element.Element) error {
 	s.mu.Lock()
-	refuse := s.refuse
+	errorType := s.errorType
+	condition := s.condition
 	s.mu.Unlock()
 	var err error
-	if refuse[1] != "" {
-		err = s.Send(element.Error(m, refuse[0], refuse[1]))
+	if condition != "" {
+		err = s.Send(element.Error(m, errorType, condition))
 	}
 	select {
 	case s.messages <- m:
