@@ -148,6 +148,41 @@ func TestOverdueAtClose(t *testing.T) {
 	})
 }
 
+// TestOverdueOnce archives the address of a file while two phones sleep. The
+// stanza turns out to be plain, because the phones were alerted of the file
+// before. Its event must still be overdue only once for each phone. Otherwise
+// the Engine would raise the event without end.
+func TestOverdueOnce(t *testing.T) {
+	file := message("m1")
+	file.Content = ContentFile
+	file.MessageID = "file"
+	address := message("m2")
+	address.Content = ContentFile
+	address.Details = &Details{Source: true, Target: "file"}
+
+	f := Facts{Now: time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)}
+	a := NewAccount(juliet, nil, nil)
+	for _, name := range []string{"first", "second"} {
+		session := SessionID{Account: juliet, ID: name}
+		a.Handle(SessionOpen{Session: session, JID: juliet + "/" + name}, f, nil)
+		a.Handle(PushEnable{Session: session, Key: Key{Service: phone.Service, Node: name}}, f, nil)
+		a.Handle(HibernationStart{Session: session, Stanzas: []Stanza{file}}, f, nil)
+	}
+	a.Handle(ArchiveAdded{Account: juliet, Stanza: address}, f, nil)
+
+	f.Now = f.Now.Add(2 * time.Second)
+	for i := range 2 {
+		ev, _ := a.Overdue(f.Now)
+		require.NotNil(t, ev, "the event for phone %d", i)
+		var d Decision
+		a.Handle(ev, f, &d)
+		assert.True(t, d.Verdicts[i].Notify)
+		assert.Equal(t, ClassPlain, d.Verdicts[i].Class)
+	}
+	ev, _ := a.Overdue(f.Now)
+	assert.Nil(t, ev)
+}
+
 // TestSnapshotOverdue restores an account from a snapshot that was taken within
 // these two seconds. The account must still raise the event.
 func TestSnapshotOverdue(t *testing.T) {
