@@ -12,7 +12,10 @@ import (
 
 // This file adds the ID of an account's archive to a message.
 
-const nsStanzaID = "urn:xmpp:sid:0"
+const (
+	nsStanzaID    = "urn:xmpp:sid:0"
+	emptyStanzaID = `<stanza-id xmlns="` + nsStanzaID + `" by="" id=""/>`
+)
 
 // AddStanzaID returns a copy of a message with the ID that an account's archive
 // has given to it (XEP-0359). It removes other IDs in the account's name, which
@@ -22,7 +25,10 @@ const nsStanzaID = "urn:xmpp:sid:0"
 // clients receive. If message is not one well-formed element, AddStanzaID
 // returns it unchanged.
 func AddStanzaID(message []byte, account, id string) []byte {
-	body, endTag, ok := withoutStanzaIDs(message, account)
+	// A session's queue can hold the result for days, so it has no spare room.
+	size := len(message) + len(emptyStanzaID) + len(account) + len(id)
+	body := bytes.NewBuffer(make([]byte, 0, size))
+	endTag, ok := writeWithoutStanzaIDs(body, message, account)
 	if !ok {
 		return message
 	}
@@ -36,18 +42,18 @@ func AddStanzaID(message []byte, account, id string) []byte {
 	return body.Bytes()
 }
 
-// withoutStanzaIDs returns a message up to its end tag, without the IDs in the
-// account's name. It also returns the end tag. The result ok is false if the
-// message is not one well-formed element.
-func withoutStanzaIDs(message []byte, account string) (body *bytes.Buffer, endTag []byte, ok bool) {
-	body = new(bytes.Buffer)
+// writeWithoutStanzaIDs writes a message up to its end tag to body, without the
+// IDs in the account's name. It returns the end tag. The result ok is false if
+// the message is not one well-formed element.
+func writeWithoutStanzaIDs(body *bytes.Buffer, message []byte,
+	account string) (endTag []byte, ok bool) {
 	d := xml.NewDecoder(bytes.NewReader(message))
 	var copied int64 // the offset up to which body has the message
 	for depth := 0; depth <= push.MaxStanzaDepth; {
 		start := d.InputOffset()
 		t, err := d.Token()
 		if err != nil {
-			return nil, nil, false
+			return nil, false
 		}
 		switch t := t.(type) {
 		case xml.StartElement:
@@ -56,7 +62,7 @@ func withoutStanzaIDs(message []byte, account string) (body *bytes.Buffer, endTa
 				continue
 			}
 			if d.Skip() != nil {
-				return nil, nil, false
+				return nil, false
 			}
 			body.Write(message[copied:start])
 			copied = d.InputOffset()
@@ -65,13 +71,13 @@ func withoutStanzaIDs(message []byte, account string) (body *bytes.Buffer, endTa
 			if depth == 0 {
 				end := d.InputOffset()
 				body.Write(message[copied:start])
-				return body, message[start:end], len(bytes.TrimSpace(message[end:])) == 0
+				return message[start:end], len(bytes.TrimSpace(message[end:])) == 0
 			}
 		case xml.Comment, xml.ProcInst, xml.Directive: // RFC 6120 §11.1
-			return nil, nil, false
+			return nil, false
 		}
 	}
-	return nil, nil, false
+	return nil, false
 }
 
 // isStanzaIDBy reports whether start begins an ID in the account's name.
