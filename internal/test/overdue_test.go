@@ -158,6 +158,7 @@ func TestOverdueOnce(t *testing.T) {
 	file.MessageID = "file"
 	address := message("m2")
 	address.Content = ContentFile
+	address.MessageID = "address"
 	address.Details = &Details{Source: true, Target: "file"}
 
 	f := Facts{Now: time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)}
