@@ -463,6 +463,9 @@ func FuzzImport(f *testing.F) {
 	f.Add([]byte(sample))
 	f.Add([]byte(
 		"x\n\"Node\";service;account;options\n;a;b@c/d;<muted xmlns='tigase:push:filter:muted:0'><item jid='e'/></muted>"))
+	f.Add([]byte(exported))
+	f.Add([]byte("account\tservice\tnode\toptions\na@b\tc\tn\t<enable away='1' name='a' node='n'>" +
+		"<publish-options>" + form + "</publish-options></enable>"))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		rs, err := readRegistrations(data)
 		if err != nil {

@@ -58,10 +58,11 @@ var known = map[place]content{
 	{"", "tigase:push:priority:0", "priority"}:                    {},
 	{"", "tigase:push:jingle:0", "jingle"}:                        {},
 	{"", "tigase:push:filter:ignore-unknown:0", "ignore-unknown"}: {},
-	{"", nsMuted, "muted"}:                                        {},
-	{"muted", nsMuted, "item"}:                                    {attrs: []string{"jid"}},
-	{"", nsGroupchat, "groupchat"}:                                {},
-	{"groupchat", nsGroupchat, "room"}:                            {attrs: []string{"jid", "allow", "nick"}},
+
+	{"", nsMuted, "muted"}:             {},
+	{"muted", nsMuted, "item"}:         {attrs: []string{"jid"}},
+	{"", nsGroupchat, "groupchat"}:     {},
+	{"groupchat", nsGroupchat, "room"}: {attrs: []string{"jid", "allow", "nick"}},
 }
 
 var errNotXML = errors.New("options is not well-formed XML, or a value has a control character")
