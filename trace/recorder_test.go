@@ -302,6 +302,7 @@ func (f *flaky) Publish(ctx context.Context, n *push.Notification) error {
 func run(t *testing.T, steps []step, well bool,
 	cfg trace.RecorderConfig) (decided []string, stats trace.RecorderStats) {
 	policy := push.Policy{MinInterval: 2 * time.Second, RetryMin: time.Second, WakeForAll: true}
+	policy.Services = &push.ServiceTable{"unused.example": {}}
 	rec, err := trace.NewRecorder(cfg)
 	require.NoError(t, err)
 	store := push.NewMemoryStore()

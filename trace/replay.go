@@ -3,6 +3,7 @@ package trace
 import (
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"time"
 
@@ -247,7 +248,7 @@ func (r *Replay) configure(c *Config) error {
 	if err := p.Validate(); err != nil {
 		return fmt.Errorf("policy: %w", err)
 	}
-	if r.begun && c.Started == r.started && p == *r.policy {
+	if r.begun && c.Started == r.started && reflect.DeepEqual(p, *r.policy) {
 		return nil // the next file of the same recording
 	}
 	r.queue = deadline.Queue[*node]{}
