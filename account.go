@@ -50,8 +50,11 @@ type Account struct {
 	// closedBeforeLoad contains the sessions that began and ended before the
 	// registrations were read, for deviceLoggedIn. Usually it is nil.
 	closedBeforeLoad []*session
-	// chats contains what the account remembers of its chats and calls. It can
-	// be nil.
+	// recent contains the latest stanzas that have caused notifications, and
+	// later stanzas of the same chats, oldest first.
+	recent []recentStanza
+	// chats contains what else the account remembers of its chats and calls. It
+	// can be nil.
 	chats *chats
 	// hashKey is the key for the hashes of stanza IDs.
 	hashKey seen.Key

@@ -67,11 +67,8 @@ func (a *Account) appendHashes(hashes []uint64, ids []string) []uint64 {
 // IDs. It is needed because a registration remembers a subscription request by
 // its sender, and not by its ID.
 func (a *Account) appendRequests(hashes []uint64, ids []string) []uint64 {
-	if a.chats == nil {
-		return hashes
-	}
-	for i := range a.chats.recent {
-		n := &a.chats.recent[i]
+	for i := range a.recent {
+		n := &a.recent[i]
 		isItsID := func(id string) bool { return id != "" && a.shortHash(id) == n.message }
 		if n.sender == subscriptionRequest && slices.ContainsFunc(ids, isItsID) {
 			hashes = append(hashes, n.hash)

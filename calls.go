@@ -14,8 +14,9 @@ import (
 //
 // Several stanzas belong to a call: one or more announce it, and others accept,
 // reject or end it. When a device is notified of a call, an entry for the call
-// is added to chats.recent. The field sender of the entry says whether the call
-// still rings. If a call has several IDs, there is an entry for each of them.
+// is added to Account.recent. The field sender of the entry says whether the
+// call still rings. If a call has several IDs, there is an entry for each of
+// them.
 
 // callStart records when a call began.
 type callStart struct {
@@ -109,11 +110,11 @@ func (a *Account) acceptedOrRejected(st *Stanza) bool {
 // need not be notified of the end of the call too. The argument hash is the
 // hash of the ID of the stanza that announced the call.
 func (a *Account) noteMissedCall(r *registration, hash uint64, now time.Time) {
-	if a.chats == nil || hash == 0 {
+	if hash == 0 {
 		return
 	}
-	for i := range a.chats.recent {
-		n := &a.chats.recent[i]
+	for i := range a.recent {
+		n := &a.recent[i]
 		if n.hash != hash || !n.isCall() {
 			continue
 		}
@@ -130,13 +131,13 @@ func (a *Account) noteMissedCall(r *registration, hash uint64, now time.Time) {
 // that st announces.
 func (a *Account) anyCallEntry(st *Stanza, match func(recentStanza) bool) bool {
 	c := st.call()
-	if a.chats == nil || c == nil {
+	if c == nil {
 		return false
 	}
 	chat := a.shortHash(addr.Bare(st.From))
 	matches := func(id string) bool {
 		h := a.shortHash(id)
-		return h != 0 && slices.ContainsFunc(a.chats.recent, func(n recentStanza) bool {
+		return h != 0 && slices.ContainsFunc(a.recent, func(n recentStanza) bool {
 			return n.isCall() && n.message == h && n.chat == chat && match(n)
 		})
 	}
@@ -157,7 +158,7 @@ func (a *Account) endedCallEntries(st *Stanza) iter.Seq[*recentStanza] {
 	return func(yield func(*recentStanza) bool) {
 		// If client state indication holds the stanza back (st.Held), the host
 		// raises another event for it later.
-		if st.Held || st.call() == nil || a.chats == nil {
+		if st.Held || st.call() == nil {
 			return
 		}
 		action := st.Details.Call.Action
@@ -167,8 +168,8 @@ func (a *Account) endedCallEntries(st *Stanza) iter.Seq[*recentStanza] {
 		}
 		chat := a.shortHash(addr.Bare(st.From))
 		id := a.shortHash(st.Details.Call.ID)
-		for i := range a.chats.recent {
-			n := &a.chats.recent[i]
+		for i := range a.recent {
+			n := &a.recent[i]
 			if !n.isCall() || !byUser && n.chat != chat || !a.entryHasID(i, id) {
 				continue
 			}
@@ -179,10 +180,10 @@ func (a *Account) endedCallEntries(st *Stanza) iter.Seq[*recentStanza] {
 	}
 }
 
-// entryHasID reports whether the call with the entry a.chats.recent[i] has an
+// entryHasID reports whether the call with the entry a.recent[i] has an
 // ID with the given hash. The entries for all IDs of a stanza are adjacent.
 func (a *Account) entryHasID(i int, hash uint32) bool {
-	list := a.chats.recent
+	list := a.recent
 	stanza := list[i].hash
 	for i > 0 && list[i-1].hash == stanza {
 		i--
@@ -286,7 +287,7 @@ func (n *recentStanza) endHash() uint64 {
 	return (uint64(n.chat)<<32 | uint64(n.message)) &^ seen.Flags
 }
 
-// noteCallEnds records in chats.recent which calls the stanzas end.
+// noteCallEnds records in Account.recent which calls the stanzas end.
 func (a *Account) noteCallEnds(stanzas []Stanza) {
 	for i := range stanzas {
 		st := &stanzas[i]

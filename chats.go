@@ -7,11 +7,9 @@ import (
 // This file contains what an account remembers about its chats. The files named
 // like it, and calls.go, each keep one part of that.
 
-// chats contains what an account remembers about its chats and calls.
+// chats contains what an account remembers about its chats and calls, apart
+// from Account.recent. Most accounts need none of it.
 type chats struct {
-	// recent contains the latest stanzas that have caused notifications, and
-	// later stanzas of the same chats, oldest first.
-	recent []recentStanza
 	// answers contains the information that the host has returned about chats.
 	// The key is the bare JID of the chat.
 	answers map[string]*knownChat
@@ -25,13 +23,13 @@ type chats struct {
 
 // pruneChats removes what the account need no longer remember about its chats.
 func (a *Account) pruneChats(now time.Time) {
+	a.pruneRecent()
 	c := a.chats
 	if c == nil {
 		return
 	}
-	a.pruneRecent()
 	a.pruneAnswers(now)
-	if len(c.recent) == 0 && len(c.answers) == 0 && len(c.calls) == 0 && len(c.written) == 0 {
+	if len(c.answers) == 0 && len(c.calls) == 0 && len(c.written) == 0 {
 		a.chats = nil
 	}
 }

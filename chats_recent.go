@@ -88,11 +88,11 @@ func (a *Account) senderHash(st *Stanza) uint64 {
 // corrects or completes. If st is a reaction, the result says whether r was
 // notified of an earlier reaction of the same sender to the same message.
 func (a *Account) notifiedOfTarget(st *Stanza, r *registration) bool {
-	if a.chats == nil || st.Details == nil || st.Details.Target == "" {
+	if st.Details == nil || st.Details.Target == "" {
 		return false
 	}
 	t := a.target(st)
-	return slices.ContainsFunc(a.chats.recent, func(n recentStanza) bool {
+	return slices.ContainsFunc(a.recent, func(n recentStanza) bool {
 		n.chat |= 1 // the user may have read it
 		return t.matches(&n) && r.notified.Has(n.hash)
 	})
@@ -106,11 +106,11 @@ const copyWindow = 10
 // room sends a private message to each of the user's clients in the room
 // (XEP-0045 §7.5), and the archive gives each copy its own ID.
 func (a *Account) notifiedOfCopy(st *Stanza, r *registration, now time.Time) bool {
-	if a.chats == nil || !st.isPrivate() || st.Class != ClassImportant || st.MessageID == "" {
+	if !st.isPrivate() || st.Class != ClassImportant || st.MessageID == "" {
 		return false
 	}
 	own := a.recentEntry(st, 0, st.MessageID)
-	return slices.ContainsFunc(a.chats.recent, func(n recentStanza) bool {
+	return slices.ContainsFunc(a.recent, func(n recentStanza) bool {
 		if n.chat|1 != own.chat || n.message != own.message || n.sender == skippedStanza {
 			return false
 		}
@@ -128,11 +128,8 @@ func (a *Account) noteRecent(st *Stanza, h uint64) {
 	if st.Content != ContentSubscription && !st.canBeReferredTo() {
 		return
 	}
-	if a.chats == nil {
-		a.chats = new(chats)
-	}
-	if n := len(a.chats.recent); n > 0 {
-		last := a.chats.recent[n-1]
+	if n := len(a.recent); n > 0 {
+		last := a.recent[n-1]
 		if last.hash == h && last.sender != skippedStanza {
 			return // the stanza has notified another device before
 		}
@@ -155,7 +152,7 @@ func (a *Account) noteCorrection(st *Stanza, h uint64) {
 	if st.Content != ContentCorrection || h == 0 {
 		return
 	}
-	if n := a.recentEntry(st, h, st.Details.Target); !slices.Contains(a.chats.recent, n) {
+	if n := a.recentEntry(st, h, st.Details.Target); !slices.Contains(a.recent, n) {
 		a.addRecent(n)
 	}
 }
@@ -165,12 +162,12 @@ func (a *Account) noteCorrection(st *Stanza, h uint64) {
 // knows that the earlier messages were read too. If no earlier message of the
 // chat has caused a notification, noteSkipped does nothing.
 func (a *Account) noteSkipped(st *Stanza) {
-	if a.chats == nil || len(a.chats.recent) == 0 || st.ID == "" || !st.canBeReferredTo() {
+	if len(a.recent) == 0 || st.ID == "" || !st.canBeReferredTo() {
 		return
 	}
 	n := a.recentEntry(st, a.hash(st.ID), st.referenceID())
 	n.sender = skippedStanza
-	list := a.chats.recent
+	list := a.recent
 	var skipped, oldest int // the skipped entries at the end of the chat
 	for i, o := range slices.Backward(list) {
 		switch {
@@ -182,7 +179,7 @@ func (a *Account) noteSkipped(st *Stanza) {
 			oldest = i
 		default: // o has caused a notification
 			if skipped >= maxSkipped {
-				a.chats.recent = slices.Delete(list, oldest, oldest+1)
+				a.recent = slices.Delete(list, oldest, oldest+1)
 			}
 			a.addRecent(n)
 			return
@@ -190,8 +187,8 @@ func (a *Account) noteSkipped(st *Stanza) {
 	}
 }
 
-// recentEntry returns a new entry for the list chats.recent. The argument h is
-// the hash of the stanza's ID. The argument name is the ID by which later
+// recentEntry returns a new entry for the list Account.recent. The argument h
+// is the hash of the stanza's ID. The argument name is the ID by which later
 // stanzas refer to the stanza.
 func (a *Account) recentEntry(st *Stanza, h uint64, name string) recentStanza {
 	chat := a.hash(st.conversation(a.jid()))
@@ -232,15 +229,15 @@ func (a *Account) recentEntry(st *Stanza, h uint64, name string) recentStanza {
 // has reacted.
 func (a *Account) reactionHash(who uint64, to string) uint32 { return a.pairHash(^who, to) }
 
-// addRecent adds an entry to the list chats.recent. If the list is too long,
+// addRecent adds an entry to the list Account.recent. If the list is too long,
 // the oldest entries are removed.
 func (a *Account) addRecent(n recentStanza) {
-	if len(a.chats.recent) == cap(a.chats.recent) {
-		a.chats.recent = seen.Grown(a.chats.recent)
+	if len(a.recent) == cap(a.recent) {
+		a.recent = seen.Grown(a.recent)
 	}
-	a.chats.recent = append(a.chats.recent, n)
-	if limit := a.policy.Remember; len(a.chats.recent) > 2*limit {
-		a.chats.recent = newest(a.chats.recent, limit)
+	a.recent = append(a.recent, n)
+	if limit := a.policy.Remember; len(a.recent) > 2*limit {
+		a.recent = newest(a.recent, limit)
 	}
 }
 
@@ -256,14 +253,14 @@ func (a *Account) isRoom(chat string) bool {
 }
 
 // anyRecent reports whether match returns true for a stanza of the chat in
-// a.chats.recent, or among the deliveries of a registration.
+// a.recent, or among the deliveries of a registration.
 func (a *Account) anyRecent(chat string, match func(recentStanza) bool) bool {
 	if !a.remembersStanzas() {
 		return false
 	}
 	h := a.shortHash(chat)
 	matches := func(n recentStanza) bool { return n.chat == h && match(n) }
-	if a.chats != nil && slices.ContainsFunc(a.chats.recent, matches) {
+	if slices.ContainsFunc(a.recent, matches) {
 		return true
 	}
 	for _, r := range a.regs {
@@ -276,10 +273,10 @@ func (a *Account) anyRecent(chat string, match func(recentStanza) bool) bool {
 	return false
 }
 
-// remembersStanzas reports whether a.chats.recent or the deliveries of a
+// remembersStanzas reports whether a.recent or the deliveries of a
 // registration contain anything.
 func (a *Account) remembersStanzas() bool {
-	if a.chats != nil && len(a.chats.recent) > 0 {
+	if len(a.recent) > 0 {
 		return true
 	}
 	return slices.ContainsFunc(a.regs, func(r *registration) bool { return len(r.deliveries) > 0 })
@@ -290,11 +287,11 @@ func (a *Account) remembersStanzas() bool {
 func (a *Account) pruneRecent() {
 	isSkipped := func(n recentStanza) bool { return n.sender == skippedStanza }
 	var keptChats map[uint32]bool // chats with an entry in kept; nil if it is not needed
-	if slices.ContainsFunc(a.chats.recent, isSkipped) {
+	if slices.ContainsFunc(a.recent, isSkipped) {
 		keptChats = make(map[uint32]bool)
 	}
-	kept := a.chats.recent[:0]
-	for _, n := range a.chats.recent {
+	kept := a.recent[:0]
+	for _, n := range a.recent {
 		if isSkipped(n) {
 			if keptChats[n.chat] {
 				kept = append(kept, n)
@@ -306,7 +303,10 @@ func (a *Account) pruneRecent() {
 			}
 		}
 	}
-	a.chats.recent = kept
+	a.recent = kept
+	if len(kept) == 0 {
+		a.recent = nil
+	}
 }
 
 // hasNotifiedOf reports whether any registration remembers a stanza.

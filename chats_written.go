@@ -91,7 +91,7 @@ func (a *Account) isToUser(st *Stanza) bool {
 	if st.Type == MessageGroupchat {
 		return a.hasWritten(message)
 	}
-	return a.chats == nil || !slices.ContainsFunc(a.chats.recent, func(n recentStanza) bool {
+	return !slices.ContainsFunc(a.recent, func(n recentStanza) bool {
 		return n.chat|1 == shorten(chat) && n.message == message && n.sender == shorten(chat)
 	})
 }

@@ -217,10 +217,7 @@ func (en *entry) estimatedSize() (size int) {
 	for _, r := range en.regs {
 		size += 256 + 10*r.notified.Len()
 	}
-	if en.chats != nil {
-		size += 28 * len(en.chats.recent)
-	}
-	return size
+	return size + 28*len(en.recent)
 }
 
 // storeSnapshots is called by Close. It stores the unsent notifications, and

@@ -75,8 +75,9 @@ func (en *entry) addSizes(sizes map[string]int) {
 	if en.stored.isBusy() || en.stored.updateAt != 0 {
 		sizes["snapshots"]++
 	}
-	if c := en.chats; c != nil {
-		sizes["chats"] += len(c.recent) + len(c.answers)
+	sizes["chats"] += len(en.recent)
+	if en.chats != nil {
+		sizes["chats"] += len(en.chats.answers)
 	}
 	for _, r := range en.regs {
 		sizes["remembered"] += r.notified.Len()

@@ -131,7 +131,7 @@ func (e *Engine) restoreOne(k Kept) {
 		en = s.addAccount(e, k.Account)
 	}
 	a.sessions = en.sessions // the sessions that were opened since New was called
-	en.Account = a
+	en.Account = *a
 	en.stored.exists = true
 	en.restored = true
 	e.reportEffects(en, now, &eff, true)

@@ -64,7 +64,7 @@ func (s *shard) init(index int) {
 // entry is an account in memory.
 type entry struct {
 	deadline.Item // the position in shard.queue
-	*Account
+	Account
 	stored storedSnapshot
 	// pruneAt is when the method tick calls Prune, or zero. It does so at no
 	// other time, so that a replay can do the same (see Account.NextPrune).
@@ -87,12 +87,7 @@ type entry struct {
 // s.mu must be held.
 func (s *shard) addAccount(e *Engine, name string) *entry {
 	name = strings.Clone(name) // name may refer to a whole stanza
-	both := &struct {
-		entry   entry
-		account Account
-	}{account: *openAccount(name, e.policy)}
-	en := &both.entry
-	en.Account = &both.account
+	en := &entry{Account: *openAccount(name, e.policy)}
 	s.accounts.Set(name, en)
 	return en
 }

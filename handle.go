@@ -239,6 +239,7 @@ func (a *Account) handleRemoved(d *Decision) {
 		a.remove(r, ReasonAccount, &d.Effects)
 	}
 	a.sessions = nil
+	a.recent = nil
 	a.chats = nil
 	a.lastRemembered = 0
 }

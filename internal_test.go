@@ -141,7 +141,7 @@ func TestHealthUpdate(t *testing.T) {
 // registrations are.
 func TestQueueUpdateLimit(t *testing.T) {
 	e, s, en := &Engine{policy: (&Policy{}).resolve()}, &shard{},
-		&entry{Account: accountWithKeys(0)}
+		&entry{Account: *accountWithKeys(0)}
 	en.getStoreQueue().nextWrite = time.Unix(1, 0) // the last write has failed
 	e.unwrittenCount.Store(maxUnwritten - 1)
 	last, succeeded, disabled := Key{Node: "last"}, Key{Node: "succeeded"}, Key{Node: "disabled"}
@@ -155,7 +155,7 @@ func TestQueueUpdateLimit(t *testing.T) {
 	})
 	expect(t, "e.unwrittenCount", e.unwrittenCount.Load(), maxUnwritten+1)
 
-	other := &entry{Account: accountWithKeys(0)}
+	other := &entry{Account: *accountWithKeys(0)}
 	e.queueUpdate(s, other, succeeded, Update{Succeeded: time.Unix(1, 0)})
 	expect(t, "the queue of an account whose success is not recorded", other.storeQueue, nil)
 }

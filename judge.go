@@ -91,7 +91,7 @@ func (j *judgement) noteOccupants(joined []string, stanzas []Stanza) {
 // after returns the hashes of the stanzas that follow the one with the index i.
 // The index must not be lower than in the previous call.
 func (j *judgement) after(stanzas []Stanza, i int) map[uint64]bool {
-	if j.later == nil && i+1 < len(stanzas) && j.a.chats != nil {
+	if j.later == nil && i+1 < len(stanzas) && j.a.remembersStanzas() {
 		j.later = make(map[uint64]bool)
 		for k := range stanzas {
 			j.later[j.a.hash(stanzas[k].ID)] = true

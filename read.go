@@ -194,21 +194,18 @@ func (a *Account) markRead(rd reading, now time.Time, e *Effects) Reason {
 	return ReasonNone
 }
 
-// readRecent marks the entries of a.chats.recent that the user has read, and
+// readRecent marks the entries of a.recent that the user has read, and
 // appends their hashes to the argument hashes. It removes the entries that are
 // no longer needed.
 func (a *Account) readRecent(rd *reading, hashes []uint64) []uint64 {
-	if a.chats == nil {
-		return hashes
-	}
-	end := len(a.chats.recent)
+	end := len(a.recent)
 	if rd.upTo != "" {
-		end = 1 + slices.IndexFunc(a.chats.recent, rd.endsAt)
+		end = 1 + slices.IndexFunc(a.recent, rd.endsAt)
 	}
 	// Outside of rooms, only reactions can notify again (see notifiedOfTarget).
 	reactionsNotify := a.reactionsAlert()
-	kept := a.chats.recent[:0]
-	for i, n := range a.chats.recent {
+	kept := a.recent[:0]
+	for i, n := range a.recent {
 		if i >= end || !rd.covers(n) {
 			kept = append(kept, n)
 			continue
@@ -223,7 +220,7 @@ func (a *Account) readRecent(rd *reading, hashes []uint64) []uint64 {
 			kept = append(kept, n)
 		}
 	}
-	a.chats.recent = kept
+	a.recent = kept
 	return hashes
 }
 

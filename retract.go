@@ -40,18 +40,15 @@ func (a *Account) handleRetraction(st *Stanza, now time.Time, e *Effects) {
 	}
 	// A reaction is remembered, so that the next one does not notify again.
 	if !t.reaction {
-		a.chats.recent = slices.DeleteFunc(a.chats.recent, t.matchesValue)
+		a.recent = slices.DeleteFunc(a.recent, t.matchesValue)
 	}
 }
 
-// recentMatches returns the hashes of the entries in a.chats.recent that match
+// recentMatches returns the hashes of the entries in a.recent that match
 // t, in ascending order.
 func (a *Account) recentMatches(t *target) (hashes []uint64) {
-	if a.chats == nil {
-		return nil
-	}
-	for i := range a.chats.recent {
-		if n := &a.chats.recent[i]; t.matches(n) {
+	for i := range a.recent {
+		if n := &a.recent[i]; t.matches(n) {
 			hashes = append(hashes, n.hash)
 		}
 	}
@@ -62,14 +59,14 @@ func (a *Account) recentMatches(t *target) (hashes []uint64) {
 // handleCorrection handles a correction (XEP-0308). If the notification of the
 // earlier message is still waiting, it will contain the corrected text.
 func (a *Account) handleCorrection(st *Stanza) {
-	if a.chats == nil || !st.hasTarget() {
+	if !st.hasTarget() {
 		return
 	}
-	i := slices.IndexFunc(a.chats.recent, a.target(st).matchesValue)
+	i := slices.IndexFunc(a.recent, a.target(st).matchesValue)
 	if i < 0 {
 		return
 	}
-	h := a.chats.recent[i].hash
+	h := a.recent[i].hash
 	for _, r := range a.regs {
 		r.markStaleIfSent(h)
 		for j := range r.pace.waiting {

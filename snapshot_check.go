@@ -17,7 +17,7 @@ func (a *Account) check() error {
 		return errors.New("inconsistent sessions")
 	}
 	lacksHash := func(s recentStanza) bool { return s.hash&^seen.Flags == 0 }
-	if a.chats != nil && slices.ContainsFunc(a.chats.recent, lacksHash) {
+	if slices.ContainsFunc(a.recent, lacksHash) {
 		return errors.New("remembered stanza without a hash")
 	}
 	for i, r := range a.regs {
@@ -28,7 +28,8 @@ func (a *Account) check() error {
 			return err
 		}
 	}
-	hasHashes := a.chats != nil || slices.ContainsFunc(a.regs, (*registration).hasHashes)
+	hasHashes := len(a.recent) > 0 || a.chats != nil ||
+		slices.ContainsFunc(a.regs, (*registration).hasHashes)
 	if hasHashes && a.hashKey == (seen.Key{}) {
 		return errors.New("hashes without a key")
 	}

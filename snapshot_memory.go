@@ -91,23 +91,21 @@ func (f memoryFlags) applyTo(m *seen.Memory) {
 	}
 }
 
-// codeRecent codes chats.recent. Without this section, a pending notification
+// codeRecent codes Account.recent. Without this section, a pending notification
 // is still sent after the user has read the message on another device.
 func codeRecent(c *codec, a *Account) {
-	chats := c.chats(a)
-	for i := 0; hasElement(c, &chats.recent, i); i++ {
-		s := &chats.recent[i]
+	for i := 0; hasElement(c, &a.recent, i); i++ {
+		s := &a.recent[i]
 		c.fixed(&s.hash)
 		c.uint32(&s.chat, &s.message, &s.roomID, &s.sender)
 	}
 }
 
 // codeOldRecent reads section 13, and writes nothing. Older versions wrote
-// chats.recent there. Each entry has a longer hash of the chat, and a time.
+// Account.recent there. Each entry has a longer hash of the chat, and a time.
 func codeOldRecent(c *codec, a *Account) {
-	chats := c.chats(a)
-	for i := 0; c.reading && hasElement(c, &chats.recent, i); i++ {
-		s := &chats.recent[i]
+	for i := 0; c.reading && hasElement(c, &a.recent, i); i++ {
+		s := &a.recent[i]
 		var chat uint64
 		c.fixed(&s.hash)
 		c.fixed(&chat)

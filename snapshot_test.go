@@ -128,9 +128,9 @@ func TestSnapshotInvariants(t *testing.T) {
 			*a = *accountWithKeys(1)
 			a.regs[0].notified.Add(8, time.Unix(1, 0), 9)
 		}, false},
-		{"chats without hashKey", func(a *Account, _ *registration) {
+		{"recent without hashKey", func(a *Account, _ *registration) {
 			*a = *accountWithKeys(1)
-			a.chats = &chats{recent: []recentStanza{{hash: 8, chat: 1}}}
+			a.recent = []recentStanza{{hash: 8, chat: 1}}
 		}, false},
 		{"waiting without hashKey", func(a *Account, _ *registration) {
 			*a = *accountWithKeys(1)
@@ -354,7 +354,7 @@ func TestSnapshotSections(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	expect(t, "a.chats.recent", a.chats.recent,
+	expect(t, "a.recent", a.recent,
 		[]recentStanza{{hash: 8, chat: shorten(1 << 40), message: 1, roomID: 2, sender: 3}})
 }
 
