@@ -406,19 +406,23 @@ func sortUnique(list *[]uint64) {
 
 // Flush makes all pending notifications due, including retries and delayed
 // notifications.
-func (a *Account) Flush(now time.Time) { a.flush(now, true, true) }
+func (a *Account) Flush(now time.Time) { a.flush(now, flushOptions{quiet: true, refused: true}) }
 
-// flush does the same as Flush. If all is false, notifications still wait while
-// the user is active elsewhere or does not want to be disturbed. If refused is
-// false, they still wait for their next try after an error reply.
-func (a *Account) flush(now time.Time, all, refused bool) {
+// flushOptions says which other waits flush ends.
+type flushOptions struct {
+	quiet   bool // while the user is active elsewhere or does not want to be disturbed
+	refused bool // for the next try after an error reply
+}
+
+// flush does the same as Flush, but ends some waits only if o says so.
+func (a *Account) flush(now time.Time, o flushOptions) {
 	for _, r := range a.regs {
-		if refused || !r.pace.backsOff(now) {
+		if o.refused || !r.pace.backsOff(now) {
 			r.pace.sendAt = toInstant(now)
 			r.pace.pausedUntil = 0
 			r.pace.retryAt = 0
 		}
-		r.pace.ignoreQuiet = all && len(r.pace.waiting) > 0
+		r.pace.ignoreQuiet = o.quiet && len(r.pace.waiting) > 0
 		if r.hasMissing() {
 			for i := range r.missing.stanzas {
 				r.missing.stanzas[i].archivedAt = toInstant(now.Add(-overdueAfter))
@@ -463,8 +467,7 @@ func (a *Account) Prune(now time.Time) bool {
 	age := a.policy.RememberFor
 	// For some time after the end of a session, the host may raise other events
 	// for its unacknowledged stanzas.
-	if len(a.sessions) > 0 ||
-		a.lastSessionEnd != 0 && now.Sub(a.lastSessionEnd.time()) < a.policy.RememberFor {
+	if len(a.sessions) > 0 || a.sessionJustEnded(now) {
 		age += a.policy.MaxResume
 	}
 	for _, r := range a.regs {
@@ -478,6 +481,12 @@ func (a *Account) Prune(now time.Time) bool {
 	a.pruneCalls(now, age)
 	a.pruneChats(now)
 	return a.Idle(now)
+}
+
+// sessionJustEnded reports whether a session has ended within
+// Policy.RememberFor.
+func (a *Account) sessionJustEnded(now time.Time) bool {
+	return a.lastSessionEnd != 0 && now.Sub(a.lastSessionEnd.time()) < a.policy.RememberFor
 }
 
 // NextPrune returns a time after now at which to call Prune, or zero if that is

@@ -9,8 +9,8 @@ import (
 
 // chatAlert records the latest alert for a chat on one device.
 type chatAlert struct {
-	// chat is the hash of the chat. Its lowest bit is 0 if the alert was for a
-	// stanza with priority (see hasPriority), and otherwise 1.
+	// chat is the hash of the chat. It is flagged if the alert was for a stanza
+	// with priority (see hasPriority).
 	chat uint32
 	// at is the time of the alert, in seconds since 1970. It is zero until the
 	// notification is sent.
@@ -40,14 +40,14 @@ func (a *Account) checkAlert(r *registration, st *Stanza, s *chatFacts, hash uin
 	}
 	chat := a.shortHash(st.conversation(a.jid()))
 	if hasPriority(st, s) {
-		chat &^= 1
+		chat = flagged(chat)
 	}
 	r.alerts = slices.DeleteFunc(r.alerts, func(c chatAlert) bool {
-		return c.at == 0 || now.Sub(time.Unix(int64(c.at), 0)) >= a.policy.ChatInterval
+		return c.at == 0 || now.Sub(fromSeconds(c.at)) >= a.policy.ChatInterval
 	})
 	for _, c := range r.alerts {
-		if c.chat == chat || c.chat|1 == chat {
-			return toInstant(time.Unix(int64(c.at), 0).Add(a.policy.ChatInterval))
+		if c.chat == chat || unflagged(c.chat) == chat {
+			return toInstant(fromSeconds(c.at).Add(a.policy.ChatInterval))
 		}
 	}
 	r.alerts = newest(append(r.alerts, chatAlert{chat: chat}), maxAlerts)
@@ -70,5 +70,5 @@ func hasPriority(st *Stanza, chat *chatFacts) bool {
 
 // forgetAlerts lets the chat with the given hash alert the user again at once.
 func (r *registration) forgetAlerts(chat uint32) {
-	r.alerts = slices.DeleteFunc(r.alerts, func(c chatAlert) bool { return c.chat|1 == chat })
+	r.alerts = slices.DeleteFunc(r.alerts, func(c chatAlert) bool { return unflagged(c.chat) == chat })
 }

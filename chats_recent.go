@@ -21,9 +21,9 @@ import (
 type recentStanza struct {
 	// hash is the hash of the stanza's ID.
 	hash uint64
-	// chat is the hash of the chat's address. The lowest bit of the hash is
-	// cleared when the user has read the stanza. The entry then only shows
-	// which corrections and reactions are not new.
+	// chat is the hash of the chat's address. It is flagged when the user has
+	// read the stanza. The entry then only shows which corrections and
+	// reactions are not new.
 	chat uint32
 	// message is the hash of the sender and the message's id attribute. For a
 	// call, it is the hash of the call's ID. For a subscription request, it is
@@ -60,6 +60,13 @@ func (a *Account) shortHash(s string) uint32 {
 // shorten turns a 64-bit hash into a 32-bit hash. The result is odd.
 func shorten(h uint64) uint32 { return uint32(h>>32) | 1 }
 
+// flagged sets a flag in a result of shorten. The flagged hash is even, so it
+// equals no other result of shorten.
+func flagged(h uint32) uint32 { return h &^ 1 }
+
+// unflagged removes the flag from a hash.
+func unflagged(h uint32) uint32 { return h | 1 }
+
 // pairHash returns a hash of a pair of strings. The first string is given by
 // its hash x, and the second one is id. The result is zero if id is empty.
 func (a *Account) pairHash(x uint64, id string) uint32 {
@@ -88,12 +95,12 @@ func (a *Account) senderHash(st *Stanza) uint64 {
 // corrects or completes. If st is a reaction, the result says whether r was
 // notified of an earlier reaction of the same sender to the same message.
 func (a *Account) notifiedOfTarget(st *Stanza, r *registration) bool {
-	if st.Details == nil || st.Details.Target == "" {
+	if !st.hasTarget() {
 		return false
 	}
 	t := a.target(st)
 	return slices.ContainsFunc(a.recent, func(n recentStanza) bool {
-		n.chat |= 1 // the user may have read it
+		n.chat = unflagged(n.chat) // the user may have read it
 		return t.matches(&n) && r.notified.Has(n.hash)
 	})
 }
@@ -111,7 +118,7 @@ func (a *Account) notifiedOfCopy(st *Stanza, r *registration, now time.Time) boo
 	}
 	own := a.recentEntry(st, 0, st.MessageID)
 	return slices.ContainsFunc(a.recent, func(n recentStanza) bool {
-		if n.chat|1 != own.chat || n.message != own.message || n.sender == skippedStanza {
+		if unflagged(n.chat) != own.chat || n.message != own.message || n.sender == skippedStanza {
 			return false
 		}
 		first := r.notified.Find(n.hash)

@@ -9,7 +9,7 @@ import (
 )
 
 // This file remembers where the user has written. People to whom the user has
-// written are no strangers, and a reaction to the user's message can alert.
+// written are not strangers, and a reaction to the user's message can alert.
 
 // maxWritten limits the length of chats.written.
 const maxWritten = 256
@@ -83,7 +83,7 @@ func (a *Account) isAcquainted(st *Stanza, chat string) bool {
 // message. In other chats, the result is true unless the sender of the reaction
 // is known to have written the message.
 func (a *Account) isToUser(st *Stanza) bool {
-	if st.Details == nil || st.Details.Target == "" {
+	if !st.hasTarget() {
 		return false
 	}
 	chat := a.hash(st.conversation(a.jid()))
@@ -92,7 +92,7 @@ func (a *Account) isToUser(st *Stanza) bool {
 		return a.hasWritten(message)
 	}
 	return !slices.ContainsFunc(a.recent, func(n recentStanza) bool {
-		return n.chat|1 == shorten(chat) && n.message == message && n.sender == shorten(chat)
+		return unflagged(n.chat) == shorten(chat) && n.message == message && n.sender == shorten(chat)
 	})
 }
 

@@ -199,7 +199,7 @@ func (r *registration) expireDeliveries(now time.Time) {
 // maxAge although the session still waits for them.
 func (r *registration) pruneDeliveries(now time.Time, maxAge time.Duration) {
 	r.deleteDeliveries(func(d delivery) bool {
-		return d.isExpired(now) || d.waits && now.Sub(time.Unix(int64(d.at), 0)) > maxAge
+		return d.isExpired(now) || d.waits && now.Sub(fromSeconds(d.at)) > maxAge
 	})
 }
 
@@ -219,7 +219,7 @@ func (r *registration) deleteDeliveries(del func(delivery) bool) {
 func (r *registration) deliveriesEnd() time.Time {
 	for _, d := range slices.Backward(r.deliveries) {
 		if !d.waits {
-			return time.Unix(int64(d.at), 0).Add(deliveryTime)
+			return fromSeconds(d.at).Add(deliveryTime)
 		}
 	}
 	return time.Time{}

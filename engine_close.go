@@ -239,7 +239,7 @@ func (e *Engine) flushAll(ctx context.Context, all []*entry, refused bool) {
 				l.nextRead = now
 			}
 		}
-		en.flush(now, e.keeper == nil, refused)
+		en.flush(now, flushOptions{quiet: e.keeper == nil, refused: refused})
 		s.reschedule(e, en, now)
 		s.mu.Unlock()
 	}

@@ -182,7 +182,7 @@ func (e *Engine) mustUpdateSnapshot(en *entry) bool {
 	return en.stored.exists
 }
 
-// The history of an account tells which stanzas its devices were notified of.
+// The history of an account lists the stanzas that have notified its devices.
 // The host may raise events for these stanzas again after a restart. Without
 // the history, the next Engine would notify the device twice. With KeepAll, the
 // Engine stores all histories while it runs. Otherwise Close stores those of
@@ -198,7 +198,7 @@ const (
 // can also have ended a short time ago, because the host then stores its queue
 // offline. The shard's mu must be held.
 func (en *entry) hasHistory(now time.Time) bool {
-	justEnded := en.lastSessionEnd != 0 && now.Sub(en.lastSessionEnd.time()) < en.policy.RememberFor
+	justEnded := en.sessionJustEnded(now)
 	for _, r := range en.regs {
 		if connected, hibernated := en.sessionState(r); connected || hibernated || justEnded {
 			for s := range r.notified.Newest() {

@@ -313,7 +313,7 @@ func (q *inquiry) recall(st *Stanza) {
 			connectedSince:   true,
 			noRepeat:         entry.Hash&noRepeat != 0,
 			pending:          r.pace.isWaiting(q.hash),
-			justDisconnected: q.f.Now.Sub(time.Unix(int64(r.disconnectedAt), 0)) <= maxOfflineDelay,
+			justDisconnected: q.f.Now.Sub(fromSeconds(r.disconnectedAt)) <= maxOfflineDelay,
 		}
 	}
 }

@@ -197,7 +197,7 @@ func (j *judgement) noteExpected(st *Stanza, n *ruling) {
 	awaitsQueue := n.reason == ReasonHibernated && j.a.isHibernated(j.r)
 	mayBeOverdue := j.r.hasMissing() && !awaitsQueue && (j.session == nil || j.fromBoundSession)
 	switch {
-	// Whatever else the rules say of an overdue stanza, it must leave the list.
+	// An overdue stanza must leave the list, whatever the rules decide.
 	// Otherwise its event would be raised again without end.
 	case mayBeOverdue && j.r.takeOverdue(j.fingerprint(st), j.f.Now):
 	// Client state indication can hold a plain stanza back without an event.
@@ -207,7 +207,7 @@ func (j *judgement) noteExpected(st *Stanza, n *ruling) {
 			j.a.expectEvent(j.r, st, j.fingerprint(st), j.f.Now)
 		}
 	case j.notArchived, j.hibernated && j.event != onOffline: // it is not the expected event
-	case j.r.missing != nil && j.session == nil || j.fromBoundSession:
+	case j.fromBoundSession, j.session == nil && j.r.missing != nil:
 		j.r.eventRaised(j.fingerprint(st), j.fromBoundSession, j.f.Now)
 	}
 }

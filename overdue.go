@@ -141,7 +141,7 @@ func (a *Account) expectEvent(r *registration, st *Stanza, f fingerprint, now ti
 	if m.takeQueuedEarly(f, now) || m.findID(f) >= 0 {
 		return
 	}
-	s := missingStanza{*st, f, toInstant(now)}
+	s := missingStanza{Stanza: *st, fingerprint: f, archivedAt: toInstant(now)}
 	m.stanzas = newest(append(m.stanzas, s), maxMissing)
 }
 
@@ -216,7 +216,7 @@ func (a *Account) hasMissingIn(chat string) bool {
 // the ID upTo. If upTo is empty, the user has read the whole chat.
 // dropReadMissing removes these stanzas from the missingEvents of all
 // registrations, and reports whether it removed any.
-func (a *Account) dropReadMissing(chat, upTo string) (some bool) {
+func (a *Account) dropReadMissing(chat, upTo string) (removed bool) {
 	for _, r := range a.regs {
 		if !r.hasMissing() {
 			continue
@@ -226,19 +226,19 @@ func (a *Account) dropReadMissing(chat, upTo string) (some bool) {
 		end := len(list) // the user has read no stanza from this index on
 		if upTo != "" {
 			end = 1 + slices.IndexFunc(list, func(s missingStanza) bool {
-				return inChat(s) && s.isCalled(upTo)
+				return inChat(s) && s.hasID(upTo)
 			})
 		}
 		kept := len(slices.DeleteFunc(list[:end], inChat))
 		r.missing.stanzas = slices.Delete(list, kept, end)
-		some = some || kept < end
+		removed = removed || kept < end
 	}
-	return some
+	return removed
 }
 
-// isCalled reports whether id is one of the IDs by which markers and
+// hasID reports whether id is one of the IDs by which markers and
 // retractions can refer to s.
-func (s *missingStanza) isCalled(id string) bool {
+func (s *missingStanza) hasID(id string) bool {
 	return s.ID == id || s.MessageID == id || s.Details != nil && s.Details.RoomID == id
 }
 
@@ -246,7 +246,7 @@ func (s *missingStanza) isCalled(id string) bool {
 // the retracted stanza from the missingEvents of all registrations. It does
 // nothing if the sender of st may not retract that stanza.
 func (a *Account) dropRetractedMissing(st *Stanza) {
-	if st.Details == nil || st.Details.Target == "" {
+	if !st.hasTarget() {
 		return
 	}
 	chat := st.conversation(a.jid())
@@ -254,7 +254,7 @@ func (a *Account) dropRetractedMissing(st *Stanza) {
 	fromRoom := st.Type == MessageGroupchat && addr.Resource(st.From) == ""
 	isModeration := fromRoom && st.Content == ContentModeration
 	isRetracted := func(s missingStanza) bool {
-		if s.conversation(a.jid()) != chat || !s.isCalled(st.Details.Target) {
+		if s.conversation(a.jid()) != chat || !s.hasID(st.Details.Target) {
 			return false
 		}
 		return isModeration || a.senderHash(&s.Stanza) == a.senderHash(st)

@@ -40,7 +40,7 @@ type pacer struct {
 	// (Notification.NotBefore), or zero.
 	notBefore instant
 	// wantedUntil is the end of the latest delay that the user, the host or the
-	// policy has wanted. It is only for operators, and is not in snapshots.
+	// policy asked for. It is only for operators, and is not in snapshots.
 	wantedUntil instant
 	// grace is how long the user must have been inactive on other devices
 	// before the notification is sent (Policy.Grace). If the waiting stanzas

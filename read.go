@@ -216,7 +216,7 @@ func (a *Account) readRecent(rd *reading, hashes []uint64) []uint64 {
 			kept = append(kept, n)
 		case n.message == 0, n.sender == skippedStanza: // nothing can refer to it
 		case n.sender != n.chat || reactionsNotify:
-			n.chat &^= 1 // marks the entry as read; see recentStanza.chat
+			n.chat = flagged(n.chat) // marks the entry as read
 			kept = append(kept, n)
 		}
 	}

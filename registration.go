@@ -126,8 +126,8 @@ type Health struct {
 	// not-authorized and not-allowed.
 	Refusals int
 	// Failing is the time of the first error since the last success, or zero.
-	// It is only set for registrations of Push 2.0, which are disabled only
-	// after errors over a long time.
+	// A registration of Push 2.0 is disabled only after errors over a long
+	// time, which is counted from Failing.
 	Failing time.Time
 	// Succeeded is the time of a successful publish, or zero. It is updated
 	// about once a day.

@@ -121,7 +121,8 @@ func (a *accountState) removeIfIdle() {
 // A planned call is never cancelled or put off, because that is slow. So tick
 // is often called with nothing to do.
 func (a *accountState) tickBy(at time.Duration) {
-	if a.tickAt != 0 && a.tickAt <= at || a.host.closed.Load() {
+	isPlanned := a.tickAt != 0 && a.tickAt <= at
+	if isPlanned || a.host.closed.Load() {
 		return
 	}
 	a.tickAt = at

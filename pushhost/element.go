@@ -83,9 +83,13 @@ type Parsed interface {
 	Stanza(account string) push.Stanza
 }
 
+// nameRequest stands for the name of an IQ that the recipient must answer (RFC
+// 6120 §8.2.3).
+const nameRequest = "request"
+
 // kindOf returns the kind and the local name of an element. It reads only the
 // start tag. The name is empty if the package has no use for the element. It is
-// "request" for an IQ that the recipient must answer (RFC 6120 §8.2.3).
+// nameRequest for some IQs.
 func kindOf(e Element) (push.Kind, string) {
 	switch e := e.(type) {
 	case nil:
@@ -101,7 +105,7 @@ func kindOf(e Element) (push.Kind, string) {
 	}
 	typ := attr(start, "type")
 	if start.Name.Local == "iq" && (typ == "get" || typ == "set") {
-		return push.KindIQ, "request"
+		return push.KindIQ, nameRequest
 	}
 	return kindOfName([]byte(start.Name.Local))
 }
@@ -128,7 +132,7 @@ func kindOfText(data []byte) (push.Kind, string) {
 		head, _, _ := bytes.Cut(data, []byte(">"))
 		for _, typ := range [...]string{`="get"`, `='get'`, `="set"`, `='set'`} {
 			if bytes.Contains(head, []byte("type"+typ)) {
-				return kind, "request"
+				return kind, nameRequest
 			}
 		}
 	}

@@ -57,12 +57,12 @@ import (
 //   - received.go: the messages that a client has received, for a cluster
 //   - rooms.go: the rooms that clients have joined, and their nicknames
 //   - state.go: sessions that continue in another process
-//   - account.go, steps.go: an account, and the way of its events
+//   - account.go, steps.go: an account, and how its events reach the Engine
 //   - ticker.go: the timer of all accounts
 //   - workers.go: the goroutines that raise the events
 //   - repair.go: what follows if an event fails
 //   - element.go, write.go, stanza.go, stanzaid.go: the server's XML
-//   - strict.go and the files named like it: what Config.Strict finds
+//   - strict*.go: what Config.Strict finds
 
 // Engine receives the events of a Host. *push.Engine and the Node of package
 // cluster/jetstream implement it.
@@ -133,9 +133,7 @@ func New[E Engine](cfg push.Config, start func(push.Config) (E, error)) (*Host, 
 	}
 	h.ticker.now = h.now
 	h.failures.Report = h.logSummary
-	if p, ok := cfg.Publisher.(interface {
-		ParseRequest(push.SessionID, []byte) (*push.Request, error)
-	}); ok {
+	if p, ok := cfg.Publisher.(requestParser); ok {
 		h.parseRequest = p.ParseRequest
 	}
 	if !hostcall.IsNil(cfg.Chats) && (cfg.Chats != nil || cfg.Contacts != nil) {
@@ -273,7 +271,7 @@ func (a *accountState) message(st *push.Stanza, archived, own bool) push.Event {
 	var m *message
 	var isNew bool
 	if len(a.sessions) > 0 || st.ID == "" {
-		m, isNew = a.called(st, now)
+		m, isNew = a.messageOfCall(st, now)
 	}
 	// A message that is not archived reaches only the account's sessions. But a
 	// call rings on all devices.
@@ -283,7 +281,7 @@ func (a *accountState) message(st *push.Stanza, archived, own bool) push.Event {
 		return nil
 	}
 	if st.ID == "" {
-		st.ID = m.name(a.sessions)
+		st.ID = m.ensureID(a.sessions)
 	}
 	*st = a.withNicks(*st, a.nicksIn)
 	if isNew && archived && !own {
@@ -311,7 +309,7 @@ func (h *Host) Offline(account string, message Element) {
 	if a == nil {
 		return
 	}
-	m := a.stored(&st, h.now())
+	m := a.messageOfOffline(&st, h.now())
 	// A session can end with a copy of a message that another client has. That
 	// client's device must not be notified of it.
 	if m != nil && m.left && m.received {
@@ -322,7 +320,7 @@ func (h *Host) Offline(account string, message Element) {
 		s.storedOffline(m)
 	}
 	if st.ID == "" && m != nil {
-		st.ID = m.name(nil)
+		st.ID = m.ensureID(nil)
 	} else if st.ID == "" {
 		st.ID = randomID(keyOf(&st))
 	}
@@ -384,8 +382,9 @@ func (h *Host) Handle(ctx context.Context, ev push.Event) (push.Decision, error)
 // returns that error. The package gives a cluster 30 seconds for an event.
 //
 // The package does not repeat a refused event. But when the Engine works again,
-// the package corrects its picture of the sessions. If the event had no time or
-// no room, the latest lost message of each chat then notifies all devices.
+// the package corrects its picture of the sessions. If the event has timed out
+// or was dropped, the latest lost message of each chat then notifies all
+// devices.
 //
 // Pending events are lost if the process is killed. So the node of a cluster
 // calls Wait before it confirms a message to its sender. After an error, it can
@@ -447,4 +446,9 @@ func (h *Host) Close(ctx context.Context) error {
 	}
 	h.strict.closed()
 	return errors.Join(errs...)
+}
+
+// requestParser is a Publisher that reads the requests of clients itself.
+type requestParser interface {
+	ParseRequest(push.SessionID, []byte) (*push.Request, error)
 }

@@ -172,19 +172,19 @@ func (s *Session) claimID(number uint32, key uint64) string {
 	return s.idFor(number, key)
 }
 
-// name returns the ID of an entry's message, and chooses one if necessary.
-func (s *Session) name(e *entry) string {
+// ensureID returns the ID of an entry's message, and chooses one if necessary.
+func (s *Session) ensureID(e *entry) string {
 	if e.message.id == "" {
 		e.message.id = s.claimID(e.number, e.message.key)
 	}
 	return e.message.id
 }
 
-// name returns the ID of m for an event that belongs to no session, and chooses
-// one if necessary. The argument sessions contains the sessions that get a
-// copy. If possible, the ID is the one that idFor returns for such a copy after
-// a restart.
-func (m *message) name(sessions []*Session) string {
+// ensureID returns the ID of m for an event that belongs to no session, and
+// chooses one if necessary. The argument sessions contains the sessions that
+// get a copy. If possible, the ID is the one that idFor returns for such a copy
+// after a restart.
+func (m *message) ensureID(sessions []*Session) string {
 	if m.id != "" {
 		return m.id
 	}
@@ -286,9 +286,9 @@ func (a *accountState) find(st *push.Stanza, now time.Duration,
 	return found
 }
 
-// called returns the message for a call of Host.Message. isNew is false if an
-// earlier call has reported the same message.
-func (a *accountState) called(st *push.Stanza, now time.Duration) (m *message, isNew bool) {
+// messageOfCall returns the message for a call of Host.Message. isNew is false
+// if an earlier call has reported the same message.
+func (a *accountState) messageOfCall(st *push.Stanza, now time.Duration) (m *message, isNew bool) {
 	// The server may have delivered the message first.
 	isUnreported := func(m *message) bool { return !m.reported && m.isFresh(now) }
 	m = a.find(st, now, isUnreported)
@@ -396,9 +396,9 @@ func (s *Session) claimDoubtful(m *message) {
 	}
 }
 
-// stored returns the message that a call of Host.Offline belongs to, or nil if
-// its ID is enough.
-func (a *accountState) stored(st *push.Stanza, now time.Duration) *message {
+// messageOfOffline returns the message that a call of Host.Offline belongs to,
+// or nil if its ID is enough.
+func (a *accountState) messageOfOffline(st *push.Stanza, now time.Duration) *message {
 	m := a.find(st, now, func(m *message) bool { return !m.offline && (m.reported || m.left) })
 	if m == nil { // several sessions have ended with a copy
 		m = a.find(st, now, func(m *message) bool { return m.left || m.reported && m.isFresh(now) })

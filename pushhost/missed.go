@@ -17,7 +17,7 @@ import (
 // ToClient. From then on, the session's queue follows the message. If no copy
 // comes, the message is reported as not acknowledged.
 //
-// This file does not look whether the user has read a message meanwhile, or
+// This file does not check whether the user has read a message meanwhile, or
 // whether it was retracted. The Engine knows that, and then notifies nobody.
 //
 // account.mu must be held for the methods in this file.
@@ -31,8 +31,8 @@ type missed struct {
 	due time.Duration
 	// asleep is set if the session was disconnected at the time of the message.
 	asleep bool
-	// held is set when the Engine was told that the server holds the message
-	// back; see reportHeld.
+	// held is set when the message was reported to the Engine as held back;
+	// see reportHeld.
 	held bool
 }
 
@@ -47,8 +47,8 @@ const (
 	heldAfter = time.Minute
 )
 
-// expect records that the session should get a message that the Engine is
-// notified of.
+// expect records that the session should get a message that is reported to the
+// Engine.
 func (s *Session) expect(m *message, st *push.Stanza, now time.Duration) {
 	// A call rings on all devices anyway.
 	if st.Class != push.ClassImportant || st.History || st.NoStore || m.sentTo.has(s.tag) {
@@ -278,7 +278,8 @@ func (s *Session) reportMissed(stanzas []push.Stanza) {
 }
 
 // reportBeforeLeaving is called when the session continues in another process.
-// It reports the messages that only this process knows the client to lack.
+// It reports the messages that the client lacks, because only this process
+// knows of them.
 func (s *Session) reportBeforeLeaving() {
 	stanzas := s.takeMissed()
 	for _, e := range s.entries {

@@ -114,14 +114,14 @@ func (s *Session) enqueue(e entry, st *push.Stanza) {
 		s.confirmOld(e.sent)
 		s.account.tickBy(e.sent + writeTimeout)
 	}
-	s.push(e)
+	s.appendEntry(e)
 	if s.disconnected || s.late {
 		s.reportLast(st)
 	}
 }
 
-// push appends an entry.
-func (s *Session) push(e entry) {
+// appendEntry appends an entry, and makes room for it if the queue is full.
+func (s *Session) appendEntry(e entry) {
 	switch {
 	case !s.counting && len(s.entries) == maxUnconfirmed:
 		s.dropUnconfirmed()
@@ -175,7 +175,7 @@ func (s *Session) confirm(n int) {
 		}
 		e.message.received = true
 		if s.account.host.listsReceived() && (e.mayAlert || e.isResult()) {
-			s.noteReceived(s.name(e))
+			s.noteReceived(s.ensureID(e))
 		}
 	}
 	s.removeOldest(n)

@@ -11,11 +11,11 @@ import (
 	"github.com/xmpp-push/push"
 )
 
-// This file repairs what failed events have left wrong. An event fails if a
+// This file repairs the damage from failed events. An event fails if a
 // cluster does not answer, or if too many events wait for a Store that fails.
 //
 // The failed events are not kept, because an outage can last for long. Instead,
-// the Engine is told again what the sessions are like now. And the latest lost
+// the current state of the sessions is reported again. And the latest lost
 // message of each chat is raised as an offline message, which notifies the
 // devices that it has not notified yet.
 

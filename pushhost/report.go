@@ -49,7 +49,7 @@ func (s *Session) reportLast(st *push.Stanza) {
 	}
 	s.reported = len(s.entries)
 	queued := s.account.withNicks(*st, s.account.nicksIn)
-	queued.ID = s.name(e)
+	queued.ID = s.ensureID(e)
 	queued.History = queued.History || e.message.history
 	if s.disconnected {
 		s.account.raise(push.StanzaQueued{Session: s.id, Stanza: queued})
@@ -133,7 +133,7 @@ func (s *Session) freezeOne(e *entry) frozenEntry {
 	if e.message == nil {
 		return frozenEntry{entry: *e}
 	}
-	return frozenEntry{entry: *e, id: s.name(e), history: e.message.history}
+	return frozenEntry{entry: *e, id: s.ensureID(e), history: e.message.history}
 }
 
 // stanzaOf returns the stanza of an entry with its ID. isNews is false if the

@@ -152,7 +152,9 @@ func (s *Session) askForNick(to string) {
 // held.
 func (s *Session) setRoom(room string, o occupant) {
 	old, joined := s.rooms[room]
-	if !joined && len(s.rooms) >= maxRooms || len(room)+len(o.Nick)+len(o.ID) > maxRoomBytes {
+	tooMany := !joined && len(s.rooms) >= maxRooms
+	tooLong := len(room)+len(o.Nick)+len(o.ID) > maxRoomBytes
+	if tooMany || tooLong {
 		o = occupant{}
 	}
 	switch {
@@ -181,7 +183,7 @@ func (a *accountState) noteFormerNick(jid string) {
 	}
 }
 
-// publishNicks adds a step from which on the Engine sees the user's current
+// publishNicks adds a step after which the Engine sees the user's current
 // nicknames in a room. a.mu must be held.
 func (a *accountState) publishNicks(room string) {
 	all := a.nicksIn(room)
@@ -230,9 +232,8 @@ type formerNick struct {
 // withFormerNick returns st with its sender's nickname in Stanza.Info, if that
 // was the user's nickname when the stanza was queued with the given number.
 func withFormerNick(st push.Stanza, number uint32, list []formerNick) push.Stanza {
-	if st.Type == push.MessageGroupchat && slices.ContainsFunc(list, func(n formerNick) bool {
-		return n.jid == st.From && !isBefore(n.last, number)
-	}) {
+	wasOwn := func(n formerNick) bool { return n.jid == st.From && !isBefore(n.last, number) }
+	if st.Type == push.MessageGroupchat && slices.ContainsFunc(list, wasOwn) {
 		st.Info = &push.ChatInfo{Nick: addr.Resource(st.From)}
 	}
 	return st
@@ -261,7 +262,7 @@ func isFromRoom(account string, st *push.Stanza) bool {
 // must be held.
 func (a *accountState) roomMessage(st *push.Stanza) push.Event {
 	now := a.host.now()
-	m, isNew := a.called(st, now)
+	m, isNew := a.messageOfCall(st, now)
 	if !isNew {
 		return nil
 	}
@@ -282,7 +283,7 @@ func (a *accountState) roomMessage(st *push.Stanza) push.Event {
 			st.History = true
 		}
 	}
-	st.ID = m.name(joined)
+	st.ID = m.ensureID(joined)
 	ev := push.RoomMessage{Account: a.jid, Stanza: a.withNicks(*st, a.nicksIn)}
 	for _, s := range joined {
 		ev.Joined = append(ev.Joined, s.id.ID)

@@ -156,7 +156,7 @@ func (s *Session) Disconnected() {
 	}
 	defer s.account.mu.Unlock()
 	s.check.disconnected()
-	if !s.counting { // the client's next h will tell where it is
+	if !s.counting { // the client's next h shows what it has received
 		s.startCounting()
 		s.mayHaveReceived = 0
 	}

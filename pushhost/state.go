@@ -101,7 +101,7 @@ func (s *Session) chosenIDs() map[uint32]string {
 	first := s.acked + s.forgotten + 1 // the number of s.entries[0]
 	for i := max(0, len(s.entries)-maxSavedIDs); i < len(s.entries); i++ {
 		e := &s.entries[i]
-		if e.message != nil && strings.HasPrefix(s.name(e), parts.ChosenIDPrefix) {
+		if e.message != nil && strings.HasPrefix(s.ensureID(e), parts.ChosenIDPrefix) {
 			ids[first+uint32(i)] = e.message.id
 		}
 	}
@@ -164,9 +164,9 @@ func (s *Session) restore(c *Client, saved *state, queued []outgoing) {
 	s.account.raise(s.restoredEvent())
 	s.setPresence(saved.Away, saved.DND)
 	for i := range queued {
-		s.push(s.restoredEntry(&queued[i], saved.IDs[s.numbered+1]))
+		s.appendEntry(s.restoredEntry(&queued[i], saved.IDs[s.numbered+1]))
 		if e := &s.entries[len(s.entries)-1]; e.message != nil {
-			s.name(e) // while its number is still free
+			s.ensureID(e) // while its number is still free
 		}
 		// After a restart, the Engine may have lost the notification. It knows
 		// the stanza if it has not.

@@ -222,7 +222,7 @@ func (a *accountState) runNext() bool {
 	if s.event == nil {
 		return true
 	}
-	if stale { // the event must meet the sessions as they are
+	if stale { // the Engine needs the current sessions for this event
 		a.repairSessions(s.posted, s.closes)
 	}
 	if err := a.handle(s.event, s.posted); err != nil {
@@ -236,8 +236,8 @@ func (a *accountState) runNext() bool {
 }
 
 // handle passes an event to the Engine. It is called by steps. The argument
-// posted is the time of the server's call. A mistake of the server is no error
-// here, because the event was handled, and Host.Misuses has the mistake.
+// posted is the time of the server's call. A mistake of the server is not an
+// error here, because the event was handled, and Host.Misuses has the mistake.
 func (a *accountState) handle(ev push.Event, posted time.Duration) (err error) {
 	h := a.host
 	if h.local != nil { // it limits its waits by itself

@@ -69,7 +69,7 @@ func (s *Session) ToClient(e Element) {
 	if out.isRequest {
 		s.asked = true
 	}
-	// Servers need not request acknowledgements for other stanzas than
+	// Servers need not request acknowledgements for stanzas other than
 	// messages. If the package sees no requests, it has to assume one.
 	if kind == push.KindMessage || out.isSubscription && !s.account.host.seesRequests.Load() {
 		s.awaited = len(s.entries)
@@ -100,7 +100,7 @@ func (out *outgoing) message() *push.Stanza {
 // readOutgoing reads a stanza to the client. The arguments kind and name are
 // the results of kindOf.
 func (h *Host) readOutgoing(account string, e Element, kind push.Kind, name string) outgoing {
-	out := outgoing{Element: e, kind: kind, isRequest: name == "request"}
+	out := outgoing{Element: e, kind: kind, isRequest: name == nameRequest}
 	switch kind {
 	case push.KindPresence:
 		data := xmlOf(e)
@@ -201,22 +201,22 @@ func (s *Session) FromClient(e Element) *push.Answer {
 		if answer := s.answer(data); answer != nil {
 			return answer
 		}
-		s.marker(data)
+		s.handleMarker(data)
 	case push.KindMessage:
-		s.marker(data)
+		s.handleMarker(data)
 	case push.KindPresence:
-		s.presence(data)
+		s.handlePresence(data)
 	case push.KindNonza:
 		if name == "a" || name == "active" {
-			s.nonza(data)
+			s.handleNonza(data)
 		}
 	}
 	return nil
 }
 
-// marker raises Displayed if a stanza of the client shows that the user has
-// read a chat.
-func (s *Session) marker(data []byte) {
+// handleMarker raises Displayed if a stanza of the client shows that the user
+// has read a chat.
+func (s *Session) handleMarker(data []byte) {
 	if ev, err := push.ParseDisplayed(s.id, data); err == nil && s.lock() {
 		s.account.raiseAndUnlock(ev)
 	}
@@ -249,8 +249,8 @@ func (s *Session) answer(iq []byte) *push.Answer {
 	return answer
 }
 
-// nonza handles an element of the client that is not a stanza.
-func (s *Session) nonza(data []byte) {
+// handleNonza handles an element of the client that is not a stanza.
+func (s *Session) handleNonza(data []byte) {
 	r := stanzaxml.Parse(data)
 	switch {
 	case !r.Open():
@@ -267,8 +267,8 @@ func (s *Session) nonza(data []byte) {
 	}
 }
 
-// presence handles a presence of the client (RFC 6121 §4).
-func (s *Session) presence(data []byte) {
+// handlePresence handles a presence of the client (RFC 6121 §4).
+func (s *Session) handlePresence(data []byte) {
 	r := stanzaxml.Parse(data)
 	if !r.Open() {
 		return

@@ -109,11 +109,11 @@ const (
 )
 
 const (
-	// tooOften is the number of signs of a mistake that is no longer chance.
+	// tooOften is the number of signs of a mistake that rules out chance.
 	tooOften = 3
-	// never is the number of chances for a call after which it is missing. A
-	// server can stop before it has had a reason for each call.
-	never = 20
+	// enoughChances is the number of chances for a call after which it is
+	// missing. A server can stop before it has had a reason for each call.
+	enoughChances = 20
 	// atOnce is the time within which two equal calls are one mistake.
 	atOnce = 10 * time.Millisecond
 	// maxChecked limits each map of the checks.
@@ -229,7 +229,7 @@ func (c *checker) unreadable(account string, err error) {
 // isEnough reports whether a count is too high for a call to be missing by
 // chance. During a test, the argument inTest is enough. c.mu must be held.
 func (c *checker) isEnough(i, inTest int) bool {
-	return c.counts[i] >= never || c.inTest && c.counts[i] >= inTest
+	return c.counts[i] >= enoughChances || c.inTest && c.counts[i] >= inTest
 }
 
 // list returns the mistakes that were found so far.
@@ -257,7 +257,7 @@ func (c *checker) list() []push.MisuseStatus {
 	return slices.Collect(maps.Values(found))
 }
 
-// callToClient is the advice for a server that writes past ToClient.
+// callToClient is the advice for a server that bypasses ToClient.
 const callToClient = "call it for each element before it is written, " +
 	"including replies and presence; " +
 	"with package mellium, write with Session.Send, and never with Stream.Send"

@@ -167,8 +167,8 @@ func (c *checker) checkRepeatedCall(account, archiveID string, m *messageCheck) 
 	}
 }
 
-// checkEarlierCopy checks the first call of Message for a message, of which
-// ToClient may have seen a copy. c.mu must be held.
+// checkEarlierCopy checks the first call of Message for a message. ToClient may
+// already have seen a copy. c.mu must be held.
 func (c *checker) checkEarlierCopy(account, archiveID string, m *messageCheck) {
 	if m.sentID == "" {
 		return
