@@ -18,7 +18,7 @@ import (
 const (
 	// maxStanza limits the bytes. Prosody and ejabberd accept 512 KiB, but the
 	// stanzas of other accounts wait while Prosody reads them.
-	maxStanza = 48 << 10
+	maxStanza = 32 << 10
 	// maxElements limits the elements. Tigase accepts 1,000
 	// (ConnectionManager.java).
 	maxElements = 900

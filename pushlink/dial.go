@@ -39,36 +39,44 @@ func (t target) host() string { return strings.TrimSuffix(t.Target, ".") }
 
 // open returns an authenticated stream to p. If all targets fail, it returns
 // the error of the first one that accepted a connection, since that error says
-// the most.
+// the most. A caller may be unable to wait for all targets, so open updates
+// p.failure after each.
 func (l *Link) open(p *peer) (*stream, error) {
 	var refusals, unreachable []error
+	failure := errors.New("DNS: its SRV record refuses servers; check the name")
 	for _, t := range l.lookUp(p.ctx, p.domain) {
-		conn, err := l.connect(p.ctx, t)
-		if err != nil {
+		if conn, err := l.connect(p.ctx, t); err != nil {
 			unreachable = append(unreachable, err)
-			continue
-		}
-		s := newStream(p.ctx, conn)
-		err = l.startTLS(s, p.domain, t.directTLS)
-		if err == nil {
-			err = l.login(s, p.domain)
-		}
-		if err == nil {
-			s.trust()
+		} else if s, err := l.negotiate(p, conn, t); err != nil {
+			refusals = append(refusals, err)
+		} else {
 			return s, nil
 		}
-		s.close(err)
-		refusals = append(refusals, err)
+		failure = slices.Concat(refusals, unreachable)[0]
+		l.mu.Lock()
+		p.failure = failure
+		l.mu.Unlock()
 	}
-	switch {
-	case p.ctx.Err() != nil:
+	if p.ctx.Err() != nil {
 		return nil, context.Cause(p.ctx)
-	case len(refusals) > 0:
-		return nil, refusals[0]
-	case len(unreachable) > 0:
-		return nil, unreachable[0]
 	}
-	return nil, errors.New("DNS: its SRV record refuses servers; check the name")
+	return nil, failure
+}
+
+// negotiate returns an authenticated stream to p over conn, which leads to t.
+// After an error, conn is closed.
+func (l *Link) negotiate(p *peer, conn net.Conn, t target) (*stream, error) {
+	s := newStream(p.ctx, conn)
+	err := l.startTLS(s, p.domain, t.directTLS)
+	if err == nil {
+		err = l.login(s, p.domain)
+	}
+	if err != nil {
+		s.close(err)
+		return nil, err
+	}
+	s.trust()
+	return s, nil
 }
 
 // lookUp returns the targets of a domain in the order to try them (RFC 6120

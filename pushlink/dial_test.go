@@ -141,6 +141,29 @@ func TestStillConnecting(t *testing.T) {
 	})
 }
 
+// TestSlowTargets uses so many slow targets that Check ends before the attempt.
+func TestSlowTargets(t *testing.T) {
+	for want, prepare := range map[string]func(*world, *listener){
+		"firewall blocks port 1": func(*world, *listener) {},
+		"it has expired": func(w *world, first *listener) {
+			w.remoteAt(first, service, func(cfg *Config) {
+				cfg.Certificate = fixed(ca.issue(service, expired))
+			})
+		},
+	} {
+		inWorld(t, func(w *world) {
+			a := w.addHost("host.example.net")
+			var listeners []*listener
+			for port := uint16(1); port <= maxTargets; port++ {
+				w.addSRV("xmpp-server", service, port, port, "host.example.net")
+				listeners = append(listeners, w.listen(a, port))
+			}
+			prepare(w, listeners[0])
+			wantCause(w, w.home().Check(w.Context(), service), push.ErrNotReached, want)
+		})
+	}
+}
+
 func TestUnusableAddresses(t *testing.T) {
 	inWorld(t, func(w *world) {
 		l := w.home()
@@ -305,6 +328,43 @@ func TestManyDomains(t *testing.T) {
 		assert.Len(w, r.accepted(), 1)
 		assert.Error(w, idle.accepted()[0].ctx.Err())
 	})
+}
+
+// TestDomainsOfOneAccount lets one account name more domains than the Link has
+// room for. The streams that other accounts use have to stay.
+func TestDomainsOfOneAccount(t *testing.T) {
+	const otherDomain = "other.example.net"
+	inWorld(t, func(w *world) {
+		l, shared, other := w.home(), w.remote(service), w.remote(otherDomain)
+		require.NoError(w, publish(l, otherDomain))
+		for _, account := range []string{mallory, juliet, mallory} {
+			require.NoError(w, publishNote(l, notification(account, service)))
+		}
+		for i := range maxPeers {
+			time.Sleep(usagePeriod / maxNewDomains)
+			n := notification(mallory, fmt.Sprint("d", i, ".example.org"))
+			require.ErrorIs(w, publishNote(l, n), push.ErrNotReached)
+		}
+		synctest.Wait()
+		assert.NoError(w, shared.accepted()[0].ctx.Err())
+		assert.NoError(w, other.accepted()[0].ctx.Err())
+	})
+}
+
+// TestPeerToReplace lists the accounts of the peers, the least recently used
+// first. A dash stands for a peer of several accounts. The account m asks.
+func TestPeerToReplace(t *testing.T) {
+	for accounts, want := range map[string]string{
+		"abc": "0", "abb": "1", "am": "1", "aaam": "0", "---aa": "3", "a--": "0", "-a": "0",
+	} {
+		l := &Link{peers: make(map[string]*peer)}
+		for i, account := range accounts {
+			p := &peer{domain: fmt.Sprint(i), used: time.Unix(int64(i), 0)}
+			p.account = strings.Trim(string(account), "-")
+			l.peers[p.domain] = p
+		}
+		assert.Equal(t, want, l.peerToReplace("m").domain, accounts)
+	}
 }
 
 func TestDirectTLS(t *testing.T) {

@@ -245,8 +245,12 @@ func (l *Link) handleVerify(in *incoming, e element) {
 		in.refuseDomain(e)
 		return
 	}
-	key := l.dialbackKey(domainOf(e.from), e.id)
-	typ := validity(hmac.Equal([]byte(e.text), []byte(key)))
+	domain := domainOf(e.from)
+	isOurs := hmac.Equal([]byte(e.text), []byte(l.dialbackKey(domain, e.id)))
+	if isOurs {
+		l.recordCallBack(domain)
+	}
+	typ := validity(isOurs)
 	in.send(`<db:verify from="%s" to="%s" id="%s" type="%s"/>`, e.to, e.from, e.id, typ)
 	in.charge(0)
 }

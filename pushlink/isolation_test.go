@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -40,7 +41,7 @@ func playCrowd(w *world, seed uint64) {
 		rounds = 8
 		// maxDelay is what Prosody needs for the largest stanza, and for the
 		// shares of the three other accounts.
-		maxDelay = 2500 * time.Millisecond
+		maxDelay = 2 * time.Second
 	)
 	l, r := w.home(), w.remote(service)
 	r.answerWith(pickyService(w, rand.New(rand.NewPCG(seed, 1))))
@@ -70,6 +71,29 @@ func playCrowd(w *world, seed uint64) {
 	defer cancel()
 	_ = host.Close(ctx)
 	c.forwards.Wait()
+}
+
+// TestLongestDelay lets three accounts send as much as they may, just before
+// Juliet publishes.
+func TestLongestDelay(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l, r := w.home(), w.remote(service)
+		require.NoError(w, publish(l, service))
+		overhead := len(r.stanzas()[0]) + 400
+		r.answerWith(func(e element) [][]byte {
+			sleep(w.Context(), time.Duration(len(e.data))*time.Second/30_000)
+			return result(e)
+		})
+		for i, size := range []int{share, share, share, maxStanza} {
+			n := notification(fmt.Sprint(i%3, mallory), service)
+			n.Options = []push.Field{{Var: "a", Values: []string{strings.Repeat("x", size-overhead)}}}
+			go publishNote(l, n)
+			synctest.Wait()
+		}
+		delay := timed(func() { assert.NoError(w, publish(l, service)) })
+		assert.Greater(w, delay, 1800*time.Millisecond, "the other publishes were sent")
+		assert.Less(w, delay, 2*time.Second)
+	})
 }
 
 // pickyService returns the replies of a service that reads as slowly as
@@ -115,7 +139,7 @@ func (c *crowd) oneOf(texts ...string) string { return texts[c.IntN(len(texts))]
 // repeated returns one of the texts, repeated up to a random size.
 func (c *crowd) repeated(texts ...string) string {
 	text := c.oneOf(texts...)
-	sizes := []int{1, 100, 1100, 7900}
+	sizes := []int{1, 100, 1100, 6000, 7900}
 	return strings.Repeat(text, sizes[c.IntN(len(sizes))])
 }
 

@@ -20,13 +20,13 @@
 //
 //   - It connects only to public addresses and to Config.Networks. It cannot
 //     reach a domain whose name has letters outside ASCII.
-//   - It has streams to at most 256 domains. A further domain replaces the one
-//     that was used longest ago.
+//   - It has streams to at most 256 domains. A further domain replaces one of
+//     the account that has the most.
 //   - In 10 minutes, the publishes of an account can lead to 16 new domains.
 //     So can its commands, and so can its other requests.
 //   - In that time, an account can forward 64 KiB of commands, and as much of
 //     other requests. Each counts as at least 1 KiB.
-//   - It sends no stanza of more than 48 KiB or 900 elements, or with a tag of
+//   - It sends no stanza of more than 32 KiB or 900 elements, or with a tag of
 //     more than 8 KiB.
 //   - Accounts take turns on a stream. If the other server reads 30 kB a second,
 //     as Prosody does, one account delays the others by at most two seconds.

@@ -53,14 +53,18 @@ func (l *Link) login(s *stream, domain string) error {
 	key := l.dialbackKey(domain, g.header.id)
 	s.send(`<db:result from="%s" to="%s">%s</db:result>`, l.cfg.Domain, domain, key)
 	answer, err := s.read()
+	triedExternal := refusal != errNoExternal
 	switch {
 	case answer.is(nsDialback, "result") && answer.typ == "valid":
 		return nil
-	case err == io.EOF:
+	case triedExternal && err == io.EOF:
+		// Some servers end the stream with their refusal of EXTERNAL.
 		return l.refusedLogin(refusal)
-	case !isOffered && refusal != errNoExternal:
+	case triedExternal && !isOffered:
 		// ejabberd's header declares dialback even if it is turned off.
 		return l.refusedExternal(refusal)
+	case err == io.EOF:
+		return l.refusedDialback(errors.New("it has closed the stream"))
 	case err != nil:
 		return l.refusedDialback(err)
 	case answer.typ == "invalid":

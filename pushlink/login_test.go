@@ -94,6 +94,10 @@ func TestLoginFailures(t *testing.T) {
 			script: []string{offering(declaring, external+dialback), failure + "</stream:stream>"},
 			want:   []string{refused + `it says "not-authorized"`},
 		},
+		"the stream ends during dialback": {
+			script: []string{offering(declaring, dialback), "</stream:stream>"},
+			want:   []string{noWay, "it has closed the stream"},
+		},
 		"dialback fails": {
 			script: []string{
 				offering(declaring, external+dialback), failure,

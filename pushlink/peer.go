@@ -1,6 +1,7 @@
 package pushlink
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -42,9 +43,10 @@ type peer struct {
 	out     *outgoing           // the latest attempt to open a stream
 	awaited map[string]*request // by the ID of the IQ
 	used    time.Time           // when a stanza was last sent
+	account string              // the only account that has used the peer, or ""
 	wayBack wayBack
 
-	failure error // of the latest attempt that has ended, or nil
+	failure error // of the current attempt so far, or else of the one before it
 	backoff time.Duration
 	retryAt time.Time // after a failure, no attempt starts before this time
 }
@@ -78,7 +80,7 @@ func notReached(cause error) error {
 }
 
 // stillConnecting returns the error for a caller that cannot wait for the
-// attempt. The attempt will probably fail as the one before it did.
+// attempt. It names the latest known failure, which probably still applies.
 func (l *Link) stillConnecting(p *peer) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -97,12 +99,19 @@ func (l *Link) attempt(domain string, u *user) (*outgoing, error) {
 	if l.ctx.Err() != nil {
 		return nil, notReached(errClosed)
 	}
+	account := ""
+	if u != nil {
+		account = u.account
+	}
 	p := l.peers[domain]
 	if p == nil {
 		if u != nil && !spend(&l.usageOf(*u).domains, 1, maxNewDomains) {
 			return nil, errDomains
 		}
-		p = l.addPeer(domain)
+		p = l.addPeer(domain, account)
+	}
+	if p.account != account {
+		p.account = ""
 	}
 	p.used = time.Now()
 	if p.needsAttempt(u == nil) {
@@ -138,21 +147,36 @@ func (p *peer) recordAttempt(err error) {
 	p.retryAt = time.Now().Add(p.backoff)
 }
 
-// addPeer adds a peer. If there are too many, it removes the one that was used
-// longest ago. l.mu must be held.
-func (l *Link) addPeer(domain string) *peer {
+// addPeer adds a peer for an account. If there are too many, it removes another
+// one. l.mu must be held.
+func (l *Link) addPeer(domain, account string) *peer {
 	if len(l.peers) == maxPeers {
-		byUse := func(a, b *peer) int { return a.used.Compare(b.used) }
-		old := slices.MinFunc(slices.Collect(maps.Values(l.peers)), byUse)
+		old := l.peerToReplace(account)
 		old.remove(errTooManyPeers)
 		delete(l.peers, old.domain)
 	}
 	p := &peer{
 		domain:  domain,
+		account: account,
 		router:  push.Router{Host: l.cfg.Domain, Send: sendPublish},
 		awaited: make(map[string]*request),
 	}
 	p.ctx, p.remove = context.WithCancelCause(l.ctx)
 	l.peers[domain] = p
 	return p
+}
+
+// peerToReplace returns the peer that has to make room for a new one of the
+// account. Of the account that would have the most peers, it is the one that
+// was used longest ago. So an account with many domains displaces only its own.
+// l.mu must be held.
+func (l *Link) peerToReplace(account string) *peer {
+	count := map[string]int{account: 1}
+	for _, p := range l.peers {
+		count[p.account]++
+	}
+	count[""] = 1 // each peer of several accounts counts by itself
+	return slices.MinFunc(slices.Collect(maps.Values(l.peers)), func(a, b *peer) int {
+		return cmp.Or(count[b.account]-count[a.account], a.used.Compare(b.used))
+	})
 }

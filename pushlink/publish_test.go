@@ -122,10 +122,10 @@ func TestLargeReply(t *testing.T) {
 	})
 }
 
-// large returns a publish that Prosody reads for more than a second.
+// large returns a publish that Prosody reads for a second.
 func large(account string) *push.Notification {
 	n := notification(account, service)
-	n.Options = []push.Field{{Var: "a", Values: []string{strings.Repeat("x", 45_000)}}}
+	n.Options = []push.Field{{Var: "a", Values: []string{strings.Repeat("x", 30_000)}}}
 	return n
 }
 
@@ -147,7 +147,7 @@ func TestLargePublishesWait(t *testing.T) {
 		ctx, cancel := context.WithTimeout(w.Context(), 1900*time.Millisecond)
 		defer cancel()
 		errs := make(chan error, 10)
-		for range 7 {
+		for range 10 {
 			go func() { errs <- l.Publish(ctx, large(mallory)) }()
 			synctest.Wait()
 		}
@@ -155,12 +155,12 @@ func TestLargePublishesWait(t *testing.T) {
 		wantCause(w, <-errs, push.ErrUnsendable, "too many of its stanzas wait")
 
 		notSent := 0
-		for range 6 {
+		for range 9 {
 			if errors.Is(<-errs, push.ErrUnsendable) {
 				notSent++
 			}
 		}
-		assert.Equal(w, 4, notSent, "there is time for two")
+		assert.Equal(w, 7, notSent, "there is time for two")
 		time.Sleep(time.Minute)
 		assert.Equal(w, 4, r.count("xxx"), "a publish that has failed is not sent later")
 	})
@@ -194,7 +194,7 @@ func TestBlockedStream(t *testing.T) {
 			<-w.Context().Done()
 			return nil
 		})
-		for range 2 { // fill the network's buffers
+		for range 3 { // fill the network's buffers
 			go publishNote(l, large(mallory))
 		}
 		time.Sleep(3 * time.Second)

@@ -22,7 +22,7 @@ const (
 	// Prosody's default configuration allows 30 kB (limits.s2sin).
 	slowRate = 25_000
 	// share is the number of unread bytes that each account may have. With
-	// maxStanza, an account can occupy Prosody for two seconds.
+	// maxStanza, even three accounts occupy Prosody for less than two seconds.
 	share = 8 << 10
 	// maxWaiting limits the bytes of an account that wait for their turn. Each
 	// waiting publish occupies one of the Engine's slots for the service.

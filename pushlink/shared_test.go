@@ -76,7 +76,7 @@ func TestAccountFillsStream(t *testing.T) {
 				waited := 0
 				for i := 0; i < before+after && !rang.Load(); i++ {
 					if i < 5 || renew {
-						enableAt(host, mallory, fmt.Sprint("m", i), strings.Repeat("&amp;", 8000))
+						enableAt(host, mallory, fmt.Sprint("m", i), strings.Repeat("&amp;", 6000))
 					}
 					tell(host, mallory, fmt.Sprint("a", i))
 					if i == before {

@@ -36,7 +36,7 @@ var errSilent = errors.New("the other server has stopped answering")
 
 // wayBack is what the Link knows about the way from a peer to this server.
 type wayBack struct {
-	hasWorked bool // the peer has logged in or replied at some time
+	hasWorked bool // the peer has connected back at some time
 	isClosed  bool // a probe has found the way closed
 
 	// own is the result of the latest check of this server's port.
@@ -50,6 +50,17 @@ type wayBack struct {
 
 // recordSuccess records that the way works, and forgets its earlier faults.
 func (w *wayBack) recordSuccess() { *w = wayBack{hasWorked: true} }
+
+// recordCallBack records that the server of a domain has connected back to
+// verify a dialback key. Nobody else knows the key. That server's own login can
+// still fail, so the known faults remain.
+func (l *Link) recordCallBack(domain string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if p := l.peers[domain]; p != nil {
+		p.wayBack.hasWorked = true
+	}
+}
 
 // watch probes a stream whenever it is quiet, until the stream ends.
 func (l *Link) watch(o *outgoing) {
@@ -111,9 +122,10 @@ func (l *Link) seemsClosed(o *outgoing) bool {
 	case w.isClosed, w.own.fault != nil, w.recentRefusal() != nil:
 		return true
 	}
-	// If the way has worked before, the push service may only hang. Its
-	// publishes must then be repeated. And in a cluster, the peer may have a
-	// stream to another node.
+	// A firewall that stops only other servers looks like a service that hangs.
+	// If the way has worked before, the service gets the blame, so that its
+	// publishes are repeated. In a cluster, the peer may also have a stream to
+	// another node.
 	return !w.hasWorked
 }
 

@@ -385,6 +385,29 @@ func TestSilentServiceIsConnected(t *testing.T) {
 	})
 }
 
+// TestSilentServiceAfterDialback uses a service that has never replied. But its
+// server has connected back to verify a key, so the way is open.
+func TestSilentServiceAfterDialback(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l, r := w.home(), w.remote(service)
+		r.dialback = true
+		r.answerWith(silence)
+		wantCause(w, publish(l, service), unanswered, "does not answer")
+	})
+}
+
+// TestStrangerVerifiesKey checks that only the right key proves the way back.
+func TestStrangerVerifiesKey(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l, evil := w.home(), w.remote(evilDomain)
+		w.remote(service).addFirewall()
+		time.AfterFunc(time.Second, func() {
+			evil.callBack(element{from: home, to: service, text: "guess"})
+		})
+		wantCause(w, publish(l, service), push.ErrNoWayBack)
+	})
+}
+
 // TestEndDuringProbe lets the other server end the stream before the probe has
 // had its time. That says nothing about the way back.
 func TestEndDuringProbe(t *testing.T) {
