@@ -3,6 +3,7 @@ package pushlink
 import (
 	"bytes"
 	"context"
+	"encoding/xml"
 	"io"
 	"net"
 	"strings"
@@ -151,6 +152,33 @@ func FuzzStream(f *testing.F) {
 		require.Equal(t, []string{evilDomain}, in.domains)
 		for _, sender := range senders {
 			require.Equal(t, evilDomain, domainOf(sender))
+		}
+	})
+}
+
+// FuzzFramer checks that a framer stops where package xml finds the end of an
+// element, even if the framer skips that element.
+func FuzzFramer(f *testing.F) {
+	for _, text := range []string{
+		`<a b="/>" c='"'>'</a><b/>`, `<a><![CDATA[]></a><!--]]]></a >`, `<a><?b > ?></a>`,
+		`<a/ >`, `<!-- -->`, nested(maxDepth+1) + "<b/>",
+	} {
+		f.Add([]byte(text))
+	}
+	f.Fuzz(func(t *testing.T, data []byte) {
+		r := bytes.NewReader(data)
+		fr := framer{r: r, skips: true}
+		frame, err := fr.readElement()
+		require.LessOrEqual(t, len(frame), maxElement+1)
+
+		d := xml.NewDecoder(bytes.NewReader(data))
+		if _, fault := decodeElement(d); fault != nil {
+			return
+		}
+		require.NoError(t, err)
+		require.EqualValues(t, d.InputOffset(), len(data)-r.Len())
+		if !fr.tooBig {
+			require.Equal(t, data[:d.InputOffset()], frame)
 		}
 	})
 }
