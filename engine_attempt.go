@@ -161,6 +161,9 @@ func (e *Engine) addSent(q *serviceQueue, a *attempt, now time.Time, canceled bo
 	if !q.deadlineTimerSet {
 		e.setDeadlineTimer(q)
 	}
+	if q.service.isLimited() { // the attempt may be among q.repeats
+		e.startAdmitted(q)
+	}
 	switch {
 	case e.isPreempted(q, a.ref) || canceled:
 		a.canceled = true

@@ -37,6 +37,9 @@ import (
 // Notifications of phone calls (audio or video) are urgent. They have a
 // separate queue and additional slots.
 //
+// While a push service is broken or recovers, it has few slots. The attempts of
+// one account then count as one, so that they cannot take all of them.
+//
 // Some push services hold their reply back if they have notified the device a
 // moment ago: fpush for up to 20 seconds, and mod_push_appserver for 5. Such
 // further notifications would fill all slots. So they wait until no other
@@ -198,6 +201,22 @@ func (q *serviceQueue) started() int {
 	return q.service.inFlight + q.inHooks + q.inSlowHooks + len(q.prepared)
 }
 
+// repeats returns how many attempts in q.sent are not the first of their
+// account. It returns 0 unless the service is limited. See Service.admit. q.mu
+// must be held.
+func (q *serviceQueue) repeats() int {
+	if !q.service.isLimited() {
+		return 0
+	}
+	attempts := 0
+	accounts := make(map[string]bool)
+	for a := q.sent.next; a != &q.sent; a = a.next {
+		attempts++
+		accounts[a.account] = true
+	}
+	return attempts - len(accounts)
+}
+
 // takeReady removes the first registration from q.ready. q.mu must be held.
 func (q *serviceQueue) takeReady() ref {
 	r := q.ready[q.head]
@@ -223,7 +242,10 @@ func (q *serviceQueue) promoteFurther() {
 	}
 	limit := q.service.limit()
 	reserved := (limit + 2) / 4
-	if q.started() < limit-reserved {
+	if limit == 2 && q.service.isLimited() {
+		reserved = 0 // otherwise one silent account would hold q.further back
+	}
+	if q.started()-q.repeats() < limit-reserved {
 		q.ready = append(q.ready, takeFirst(&q.further))
 	}
 }
@@ -410,11 +432,11 @@ func (e *Engine) takeAdmitted(q *serviceQueue) *attempt {
 // the service is broken, admit sets the timer for the next try. q.mu must be
 // held.
 func (e *Engine) admit(q *serviceQueue) bool {
-	var now time.Time // Admit only needs it if the service is broken
+	var now time.Time // it is only needed if the service is broken
 	if q.service.Broken() {
 		now = e.now()
 	}
-	ok, at := q.service.Admit(now)
+	ok, at := q.service.admit(now, q.repeats())
 	if !at.IsZero() {
 		setTimer(&q.retryTimer, at.Sub(now), func() { e.lockAndStartAdmitted(q) })
 	}
@@ -437,7 +459,7 @@ func (e *Engine) lockAndStartAdmitted(q *serviceQueue) {
 // for the scheduled time.
 func (e *Engine) retryNow(q *serviceQueue) {
 	q.mu.Lock()
-	q.service.probeAt = time.Time{}
+	q.service.endPause()
 	q.mu.Unlock()
 	e.lockAndStartAdmitted(q)
 }

@@ -24,11 +24,24 @@ type Service struct {
 	silent string
 	// failures is the number of accounts in silent, at most Policy.BreakAfter.
 	failures int
-	// probes is the number of tries since the service broke. A broken service
-	// is tried with one publish at a time, at longer and longer intervals.
-	probes int
-	// probeAt is the time of the next try of a broken service.
+	// outage is zero unless the service is broken.
+	outage outage
+}
+
+// An outage is the state of a broken service. Such a service is tried between
+// longer and longer pauses.
+type outage struct {
+	// late is the number of publishes that were in flight when the service
+	// broke, and have not ended. Each of them begins the first pause anew.
+	late int
+	// pauses is the number of pauses so far. The latest one ends at probeAt.
+	pauses  int
 	probeAt time.Time
+	// witness is the account whose failure began the latest pause.
+	witness string
+	// confirmed is the end of the latest pause for which publishes of other
+	// accounts have failed too.
+	confirmed time.Time
 }
 
 // NewService returns a Service for a push service that is assumed to work.
@@ -62,11 +75,26 @@ func (s *Service) Admit(now time.Time) (ok bool, retryAt time.Time) {
 		switch {
 		case s.inFlight > 0:
 			return false, time.Time{}
-		case now.Before(s.probeAt):
-			return false, s.probeAt
+		case now.Before(s.outage.probeAt):
+			return false, s.outage.probeAt
 		}
-	} else if s.inFlight >= s.window {
+	}
+	return s.admit(now, 0)
+}
+
+// admit is like Admit for a caller that knows the accounts of the publishes in
+// flight. repeats is the number of those that are not the first of their
+// account.
+//
+// The publishes of one account may fail although the service works again, and
+// must not keep the others waiting. So the limit applies to accounts, and a
+// pause needs the failures of two accounts.
+func (s *Service) admit(now time.Time, repeats int) (ok bool, retryAt time.Time) {
+	switch {
+	case s.inFlight-repeats >= s.limit(), s.inFlight >= s.policy.ServiceInFlight:
 		return false, time.Time{}
+	case now.Before(s.outage.confirmed):
+		return false, s.outage.confirmed
 	}
 	s.inFlight++
 	return true, time.Time{}
@@ -84,12 +112,18 @@ func (s *Service) AdmitCall() bool {
 	return true
 }
 
-// limit returns how many publishes may be in flight now.
+// limit returns how many publishes may be in flight now. While isLimited is
+// true, those of one account count as one.
 func (s *Service) limit() int {
 	if s.Broken() {
-		return 1
+		return min(2, s.policy.BreakAfter, s.policy.ServiceInFlight)
 	}
 	return s.window
+}
+
+// isLimited reports whether the service is broken, or has not fully recovered.
+func (s *Service) isLimited() bool {
+	return s.Broken() || s.window < s.policy.ServiceInFlight
 }
 
 // Cancel takes back an admission for a publish that was not sent.
@@ -135,7 +169,7 @@ func (s *Service) reached() {
 	s.inFlight--
 	s.silent = ""
 	s.failures = 0
-	s.probes = 0
+	s.outage = outage{}
 	if s.window < s.policy.ServiceInFlight {
 		s.window++ // one more for each reply, so the window doubles with each round trip
 	}
@@ -143,15 +177,44 @@ func (s *Service) reached() {
 
 // missed records the end of an account's publish without a reply.
 func (s *Service) missed(account string, now time.Time) {
-	if !s.Broken() {
+	wasBroken := s.Broken()
+	o := &s.outage
+	o.late = min(o.late, s.inFlight) // some may have been canceled
+	s.inFlight--
+	switch {
+	case !wasBroken:
 		s.silent += "\n" + account + "\n"
 		s.failures++
+		if s.Broken() {
+			o.late = s.inFlight
+			s.pause(now, account)
+			o.confirmed = o.probeAt
+		}
+	case o.late > 0:
+		o.late--
+		o.pauses = 0
+		s.pause(now, account)
+	case !now.Before(o.probeAt):
+		s.pause(now, account)
+	case account != o.witness:
+		o.confirmed = o.probeAt
 	}
-	s.inFlight--
-	if s.Broken() && s.inFlight == 0 {
-		// All publishes that were in flight when the service broke have ended.
-		factor := min(1<<min(s.probes, 4), 10)
-		s.probeAt = now.Add(s.policy.ProbeEvery * time.Duration(factor))
-		s.probes++
+}
+
+// endPause lets a broken service be tried at once.
+func (s *Service) endPause() {
+	s.outage.probeAt = time.Time{}
+	s.outage.confirmed = time.Time{}
+}
+
+// pause begins the next pause of a broken service.
+func (s *Service) pause(now time.Time, witness string) {
+	o := &s.outage
+	factor := min(1<<min(o.pauses, 4), 10)
+	o.probeAt = now.Add(s.policy.ProbeEvery * time.Duration(factor))
+	o.pauses++
+	o.witness = witness
+	if s.policy.BreakAfter == 1 { // one account's failure is enough
+		o.confirmed = o.probeAt
 	}
 }

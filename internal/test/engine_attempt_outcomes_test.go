@@ -481,12 +481,19 @@ func TestServiceLimits(t *testing.T) {
 		pass(time.Hour)
 		mu.Lock()
 		probes = probes[first:]
+		// Two accounts are tried at once. A third one can follow when the first
+		// has failed. Each round takes 30 seconds, and a pause at most 100.
 		for i := range probes[1:] {
-			gap := probes[i+1] - probes[i]
-			assert.GreaterOrEqual(t, gap, 40*time.Second, "probes follow each other too quickly")
-			assert.LessOrEqual(t, gap, 140*time.Second)
+			assert.LessOrEqual(t, probes[i+1]-probes[i], 130*time.Second)
 		}
-		assert.Greater(t, len(probes), 20)
+		const rounds = 3600 / 130
+		assert.Greater(t, len(probes), 2*rounds)
+		assert.Less(t, len(probes), 3*(rounds+4), "probes follow each other too quickly")
+		for i := 0; i < 130 && open["a.example"] > 0; i++ { // wait for a pause
+			mu.Unlock()
+			pass(time.Second)
+			mu.Lock()
+		}
 		dead, total = false, 0
 		clear(most)
 		mu.Unlock()
@@ -501,7 +508,7 @@ func TestServiceLimits(t *testing.T) {
 			pass(time.Second)
 		}
 		windows = slices.DeleteFunc(windows, func(n int) bool { return n == 0 })
-		assert.Equal(t, []int{1, 2, 4, 8, 16, 16, 16, 16, 16}, windows[:9])
+		assert.Equal(t, []int{2, 3, 6, 12, 16, 16, 16, 16, 16}, windows[:9])
 		assert.Equal(t, accounts, total)
 		require.NoError(t, e.Close(t.Context()))
 	})

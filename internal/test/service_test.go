@@ -152,6 +152,218 @@ func TestAccountCannotUseUpSlots(t *testing.T) {
 	}
 }
 
+// TestAccountCannotDelayRecovery lets a push service work again after an
+// outage, while the publishes of hostileAccount go on failing.
+func TestAccountCannotDelayRecovery(t *testing.T) {
+	for name, fail := range hostileFailures {
+		for _, class := range []Class{ClassImportant, ClassUrgent} {
+			t.Run(fmt.Sprint(name, " ", class), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) { testRecovery(t, fail, class) })
+			})
+		}
+	}
+}
+
+func testRecovery(t *testing.T, fail func(context.Context, <-chan struct{}) error, class Class) {
+	end := make(chan struct{})
+	var isDown atomic.Bool
+	var accepted atomic.Int64
+	publish := func(ctx context.Context, n *Notification) error {
+		switch {
+		case isDown.Load():
+			return ErrNotReached
+		case n.Account == hostileAccount:
+			return fail(ctx, end)
+		}
+		accepted.Add(1)
+		return nil
+	}
+	e := newEngine(t, Config{
+		Publisher: PublisherFunc(publish),
+		Policy:    Policy{Expire: time.Minute},
+		Logger:    slog.New(slog.DiscardHandler),
+	})
+	defer e.Close(t.Context())
+	defer close(end)
+	notify := func(account, id string) {
+		handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone})
+		handle(t, e, Offline{Account: account, Stanza: message(id)})
+	}
+	attack := func(id string) {
+		for i := range 5 {
+			st := message(fmt.Sprint(id, "-", i))
+			st.Class = class
+			enableHostile(t, e, st.ID)
+			handle(t, e, Offline{Account: hostileAccount, Stanza: st})
+		}
+		pass(7 * time.Second)
+	}
+
+	isDown.Store(true)
+	for i := range 5 {
+		notify(fmt.Sprint("user", i, "@example.com"), "lost")
+	}
+	pass(3 * time.Minute)
+	isDown.Store(false)
+	for i := range 10 {
+		attack(fmt.Sprint("broken", i))
+	}
+	assert.True(t, e.Services()[0].Broken)
+
+	// The first publish ends the outage. The others need room in the window.
+	for i, account := range []string{juliet, juliet, "romeo@example.com", juliet} {
+		notify(account, fmt.Sprint(i))
+		pass(time.Second)
+		if !assert.EqualValues(t, i+1, accepted.Load()) {
+			return
+		}
+		attack(fmt.Sprint("recovering", i))
+	}
+}
+
+// TestEndOfPause lets Juliet's publish wait for a broken service, behind those
+// of hostileAccount.
+func TestEndOfPause(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var accepted atomic.Int64
+		publish := func(ctx context.Context, n *Notification) error {
+			switch n.Account {
+			case juliet:
+				accepted.Add(1)
+				return nil
+			case hostileAccount:
+				<-ctx.Done()
+			}
+			return ErrNotReached
+		}
+		policy := Policy{BreakAfter: 2, ProbeEvery: 10 * time.Second, RetryMin: time.Minute}
+		e := newEngine(t, Config{Publisher: PublisherFunc(publish), Policy: policy})
+		defer e.Close(t.Context())
+		for i := range 4 {
+			enableHostile(t, e, fmt.Sprint("n", i))
+		}
+		for _, account := range []string{"a@example.com", "b@example.com", hostileAccount, juliet} {
+			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone})
+			handle(t, e, Offline{Account: account, Stanza: message("m1")})
+			synctest.Wait()
+		}
+		pass(9 * time.Second)
+		assert.Zero(t, accepted.Load())
+		pass(time.Second)
+		assert.EqualValues(t, 1, accepted.Load())
+	})
+}
+
+// TestBreakAfterOne checks that one account's failures then cause the pauses.
+func TestBreakAfterOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc := service{answer: func(*Notification) error { return ErrNotReached }}
+		e := newEngine(t, Config{Publisher: &svc, Policy: Policy{
+			BreakAfter: 1, ProbeEvery: 10 * time.Second, RetryMin: time.Second, RetryMax: time.Second,
+		}})
+		defer e.Close(t.Context())
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
+		handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+		pass(time.Minute)
+		assert.Len(t, svc.published(), 3, "after 0, 10 and 30 seconds")
+	})
+}
+
+// TestSlotsDuringRecovery checks that Policy.ServiceInFlight applies even while
+// the publishes of an account count as one.
+func TestSlotsDuringRecovery(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var started atomic.Int64
+		publish := func(ctx context.Context, n *Notification) error {
+			if n.Account == juliet {
+				return nil
+			}
+			started.Add(1)
+			<-ctx.Done()
+			return ctx.Err()
+		}
+		policy := Policy{ServiceInFlight: 4, BreakAfter: 1, Expire: 20 * time.Second}
+		e := newEngine(t, Config{Publisher: PublisherFunc(publish), Policy: policy})
+		defer e.Close(t.Context())
+		notify := func(account string, devices int) {
+			for i := range devices {
+				key := Key{Service: phone.Service, Node: fmt.Sprint("n", i)}
+				handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: key})
+			}
+			handle(t, e, Offline{Account: account, Stanza: message("m1")})
+			synctest.Wait()
+		}
+		notify(hostileAccount, 1)
+		pass(time.Minute)
+		notify(juliet, 2) // the window is now 3
+		started.Store(0)
+		for i := range 3 {
+			notify(fmt.Sprint("user", i, "@example.com"), 2)
+		}
+		assert.EqualValues(t, 4, started.Load())
+	})
+}
+
+// TestReservedSlots lets accounts with two devices each get a second message.
+// The service works, and holds its replies back.
+func TestReservedSlots(t *testing.T) {
+	for slots, want := range map[int]int64{2: 1, 8: 6} {
+		synctest.Test(t, func(t *testing.T) {
+			var holds atomic.Bool
+			var held atomic.Int64
+			publish := func(context.Context, *Notification) error {
+				if holds.Load() {
+					held.Add(1)
+					time.Sleep(20 * time.Second)
+				}
+				return nil
+			}
+			policy := Policy{ServiceInFlight: slots}
+			e := newEngine(t, Config{Publisher: PublisherFunc(publish), Policy: policy})
+			defer e.Close(t.Context())
+			notify := func(id string) {
+				for i := range 5 {
+					session := SessionID{Account: fmt.Sprint("user", i, "@example.com")}
+					handle(t, e,
+						PushEnable{Session: session, Key: phone},
+						PushEnable{Session: session, Key: Key{Service: phone.Service, Node: "2"}},
+						Offline{Account: session.Account, Stanza: message(id)})
+				}
+				pass(10 * time.Second)
+			}
+			notify("m1")
+			holds.Store(true)
+			notify("m2")
+			assert.Equal(t, want, held.Load(), "of %d slots", slots)
+			holds.Store(false)
+			pass(time.Minute)
+		})
+	}
+}
+
+// TestServicePauses checks that the pauses grow only with each probe, and not
+// with a call, or with a publish that was sent before the service broke.
+func TestServicePauses(t *testing.T) {
+	start := time.Unix(1000, 0)
+	s := NewService(&Policy{BreakAfter: 2})
+	for range 4 {
+		s.AdmitCall()
+	}
+	for _, account := range []string{"a", "b"} {
+		s.End(account, Reply{Missing: true}, start)
+	}
+	for _, account := range []string{"c", "d"} { // these were sent before it broke
+		s.End(account, Reply{Missing: true}, start.Add(15*time.Second))
+	}
+	for _, step := range []struct{ at, until int }{{25, 45}, {30, 45}, {45, 85}} { // seconds
+		now := start.Add(time.Duration(step.at) * time.Second)
+		s.AdmitCall()
+		s.End("a", Reply{Missing: true}, now)
+		_, until := s.Admit(now)
+		assert.EqualValues(t, step.until, until.Sub(start).Seconds(), "at %d s", step.at)
+	}
+}
+
 // TestNoWayBack checks that a closed way back delays no device, repeats each
 // publish twice, and is logged as a warning.
 func TestNoWayBack(t *testing.T) {
