@@ -182,6 +182,9 @@ func (f *delivery) answer(d Device, now time.Time) answerView {
 	default:
 		a.describeFailed(w, l, now)
 	}
+	if f.guessed {
+		a.Text.then(guessNote)
+	}
 	if a.Late > 0 {
 		a.WhyLate = f.whyLate(d.Name)
 	}

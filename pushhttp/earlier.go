@@ -19,7 +19,8 @@ import (
 // After a restart, a host usually reports the same messages again, because they
 // are still in the queue of a session. The verdict is then ReasonSeen. If
 // there are exactly as many such messages as the notification lacks, they
-// replace the common row.
+// replace the common row. The numbers can also agree by chance, so the page
+// says that this is a guess.
 
 // earlierPart is the part of a device's pending notification whose events are
 // not in the history.
@@ -155,12 +156,17 @@ func (part *earlierPart) giveTo(f *delivery) {
 	}
 	*f = part.delivery
 	f.of = m
+	f.guessed = true
 	if !m.earlier || part.since.After(m.at) { // the closest limit of all devices
 		m.at = part.since
 		m.raised = part.since
 		m.earlier = true
 	}
 }
+
+// guessNote follows the result of a delivery that is guessed.
+const guessNote = "This result is a guess. The notification is older than the history, " +
+	"and this server knows only how many messages were in it."
 
 // addTo adds the part to the row of another device that has the same messages,
 // or else as a new row.

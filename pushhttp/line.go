@@ -27,7 +27,7 @@ type line struct {
 	verdicts []push.Verdict
 	answers  *push.Answers
 	text     string   // the reason's detail, the error condition or the operator
-	extra    string   // the error type, the session of a change or an advice, or the action
+	extra    string   // the error type, the action, or the session that the line concerns
 	said     string   // publish: a sentence about its text, or the error's text if it failed
 	events   []uint64 // publish and drop: the numbers of the events that caused it
 

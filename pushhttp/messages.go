@@ -65,6 +65,9 @@ type delivery struct {
 	// elsewhere is set if the notification was waiting here but is not any
 	// more. Another node of the cluster then has the result.
 	elsewhere bool
+	// guessed is set if only the number of its messages suggests that a
+	// notification from before the history contained this one.
+	guessed bool
 	// delayed is set while the notification waits for a delay that the user,
 	// the host or the policy wants.
 	delayed bool
@@ -204,6 +207,7 @@ func (c *collector) verdictLine(event *line, v *push.Verdict, m *message, index 
 		number: event.number,
 		key:    v.Key,
 		count:  int32(v.Count),
+		extra:  event.session(),
 	}
 	// A restored session reports its whole queue in one event.
 	reportedAgain := v.Reason == push.ReasonSeen && m.number == event.number && !m.silent
@@ -288,8 +292,13 @@ func (c *collector) read(event *line, chat, id string, s *push.SessionStatus) {
 func (m *message) withdraw(event *line, s *push.SessionStatus) {
 	_, isAck := event.event.(push.Acknowledged)
 	for _, f := range m.deliveries {
+		if f.pending == nil {
+			continue
+		}
 		here := s != nil && s.IsBound && s.Bound == f.key
-		if f.pending != nil && (here || !isAck) {
+		// The session can have got a new token since the verdict.
+		wasHere := s != nil && s.ID == f.pending.extra
+		if here || wasHere || !isAck {
 			f.withdrawn = event.number
 			f.here = here
 		}

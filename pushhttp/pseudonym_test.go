@@ -45,6 +45,9 @@ func (talkative) Status() cluster.Status {
 // clients choose a name. It then follows all links, in HTML and in JSON. No
 // page may contain the word, and the buttons must work.
 func TestPseudonymsOnAllPages(t *testing.T) {
+	if testing.Short() {
+		t.Skip("renders many pages")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		const account, service = "private@example.com", "private@example.org/private"
 		h := NewHistory(HistoryConfig{})

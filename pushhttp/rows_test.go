@@ -107,6 +107,7 @@ func TestReportedAgainAfterRestart(t *testing.T) {
 		for _, id := range []string{"m1", "m2"} {
 			story := s.says("story?jid=" + juliet + "&stanza=" + id)
 			assert.Contains(t, story, "00:01:00 or later")
+			assert.Contains(t, story, "This result is a guess.")
 			assert.Contains(t, story, "The push service accepted the notification for phone")
 		}
 	})

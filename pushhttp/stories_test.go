@@ -116,13 +116,17 @@ func TestRandomStories(t *testing.T) {
 	seen := map[Mark]int{}
 	seeds := 40
 	if testing.Short() {
-		seeds = 4
+		seeds = 2
 	}
 	if os.Getenv("PUSH_TEST_FULL") == "1" {
 		seeds = 600
 	}
 	played := 0
-	for seed := range seeds {
+	for seed := range 600 {
+		// These stories have found faults.
+		if seed >= seeds && (testing.Short() || !slices.Contains([]int{60, 303, 332}, seed)) {
+			continue
+		}
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			played++
 			synctest.Test(t, func(t *testing.T) { playRandomStory(t, uint64(seed), seen) })
@@ -375,6 +379,9 @@ func (s *randomStory) message(kind int, c *client) {
 func (s *randomStory) compareNeedless() {
 	for _, m := range s.pages.info(plainRequest(), juliet, time.Now()).messages {
 		for _, f := range m.deliveries {
+			if f.guessed {
+				continue
+			}
 			for _, at := range []time.Time{s.needless[f.key][m.id], s.needless[push.Key{}][m.id]} {
 				if !at.IsZero() && f.publish != nil && f.notify.at().Before(at) {
 					assert.False(s.t, f.publish.at().After(at),

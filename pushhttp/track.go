@@ -86,6 +86,9 @@ func (t *tracker) undoChange(l *line) {
 			d.Health.Disabled = l.at()
 		}
 	}
+	if l.reason == push.ReasonDeviceBack && d.Health.Disabled.IsZero() {
+		d.Health.Disabled = l.at() // only a disabled device has this change
+	}
 	if l.extra != "" {
 		s := t.session(l.extra)
 		s.Bound = l.key

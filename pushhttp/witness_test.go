@@ -41,6 +41,7 @@ type seenEvent struct {
 	at     time.Time
 	ids    []string              // of the stanzas
 	wanted map[push.Key][]string // for each registration, the IDs that notify it
+	back   []push.Key            // the disabled devices that have logged in
 }
 
 type seenPublish struct {
@@ -66,6 +67,11 @@ func (w *witness) decided(number uint64, at time.Time, ev push.Event, d *push.De
 	}
 	for _, v := range d.Verdicts {
 		e.wanted[v.Key] = slices.Clone(v.Stanzas)
+	}
+	for _, c := range d.Changes {
+		if c.Reason == push.ReasonDeviceBack {
+			e.back = append(e.back, c.Key)
+		}
 	}
 	w.events = append(w.events, e)
 	if len(d.Answers.Elsewhere) > 0 { // connected to another node
@@ -264,8 +270,10 @@ func (w *witness) compareEarlier(s *scene, row shownRow) {
 		accepted := len(slices.DeleteFunc(certain, func(p *seenPublish) bool {
 			return !isAccepted(p)
 		}))
-		assert.Less(s.t, accepted, w.before.wanted(a.key(), row.ID),
-			"%s was not pending for %s at the restart", row.ID, a.Node)
+		if accepted >= w.before.wanted(a.key(), row.ID) {
+			assert.Contains(s.t, a.Text, "a guess",
+				"%s was not pending for %s at the restart", row.ID, a.Node)
+		}
 	}
 }
 
@@ -495,7 +503,20 @@ func (w *witness) compareStrips(s *scene, account string) {
 				}
 			}
 			want, _, _ := strings.Cut(st.devices[k], ",")
+			if want == "off" && state == "asleep" && w.vanishedUnseen(k) {
+				continue
+			}
 			assert.Equal(s.t, want, state, "%s at %s", k.Node, st.at.UTC().Format(time.StampMilli))
 		}
 	}
+}
+
+// vanishedUnseen reports whether a device was removed after a restart, before
+// anything could show whether it was disabled.
+func (w *witness) vanishedUnseen(k push.Key) bool {
+	seen := slices.ContainsFunc(w.events, func(e seenEvent) bool {
+		_, hasVerdict := e.wanted[k]
+		return hasVerdict || slices.Contains(e.back, k)
+	})
+	return w.before != nil && !seen && w.states[len(w.states)-1].devices[k] == ""
 }
