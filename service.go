@@ -22,6 +22,8 @@ type Service struct {
 	// last reply of the service, each between two newlines. It is no slice,
 	// because Service has to stay comparable.
 	silent string
+	// silentAt is when the latest account was added to silent.
+	silentAt time.Time
 	// failures is the number of accounts in silent, at most Policy.BreakAfter.
 	failures int
 	// outage is zero unless the service is broken.
@@ -39,8 +41,8 @@ type outage struct {
 	probeAt time.Time
 	// witness is the account whose failure began the latest pause.
 	witness string
-	// confirmed is the end of the latest pause for which publishes of other
-	// accounts have failed too.
+	// confirmed is the end of the latest pause that does not rest on the
+	// failures of a single account.
 	confirmed time.Time
 }
 
@@ -187,9 +189,10 @@ func (s *Service) missed(account string, now time.Time) {
 		s.failures++
 		if s.Broken() {
 			o.late = s.inFlight
+			o.confirmed = s.silentAt.Add(s.policy.ProbeEvery)
 			s.pause(now, account)
-			o.confirmed = o.probeAt
 		}
+		s.silentAt = now
 	case o.late > 0:
 		o.late--
 		o.pauses = 0

@@ -254,6 +254,33 @@ func TestEndOfPause(t *testing.T) {
 	})
 }
 
+// TestAccountCompletesOldCount lets hostileAccount be the one that makes a
+// service count as broken, long after the other failures.
+func TestAccountCompletesOldCount(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc := service{answer: func(n *Notification) error {
+			if n.Account == juliet {
+				return nil
+			}
+			return ErrNotReached
+		}}
+		policy := Policy{BreakAfter: 2, Expire: time.Minute}
+		e := newEngine(t, Config{Publisher: &svc, Policy: policy})
+		defer e.Close(t.Context())
+		notify := func(account string) {
+			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone})
+			handle(t, e, Offline{Account: account, Stanza: message("m1")})
+			synctest.Wait()
+		}
+		notify("romeo@example.com")
+		pass(5 * time.Minute)
+		notify(hostileAccount)
+		assert.True(t, e.Services()[0].Broken)
+		notify(juliet)
+		assert.False(t, e.Services()[0].Broken, "Juliet's publish was sent at once")
+	})
+}
+
 // TestBreakAfterOne checks that one account's failures then cause the pauses.
 func TestBreakAfterOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
