@@ -195,5 +195,8 @@ func (n *Node) appendResult(bytes int, err error) error {
 	case errors.Is(err, jetstream.ErrAsyncPublishTimeout):
 		err = nats.ErrTimeout
 	}
+	if isTimeout(err) {
+		n.storage.spend(bytes) // a busy server stores the message and answers late
+	}
 	return fmt.Errorf("%w: %w", partition.ErrDoubt, err)
 }

@@ -220,11 +220,24 @@ type clientURL string
 
 func (u clientURL) ClientURL() string { return string(u) }
 
+// largeEvent returns an event that takes about size bytes in the log.
+func largeEvent(account string, number, size int) push.Event {
+	return push.StanzaQueued{
+		Session: push.SessionID{Account: account, ID: "s1"},
+		Stanza: push.Stanza{
+			ID:   fmt.Sprint("m", number),
+			From: "romeo@example.net/" + strings.Repeat("x", size),
+			To:   account,
+		},
+	}
+}
+
 // TestStorageLimit uses a store with a limit, and several times as many events
 // as it can store. The events must wait until the log was shortened, and all
 // must be accepted.
 func TestStorageLimit(t *testing.T) {
 	jetstream.SkipShort(t)
+	t.Parallel()
 	srv := start(t, embedded.Config{MaxBytes: 16 << 20})
 	n := join(t, srv, "a", newService(), func(c *jetstream.Config) { c.SnapshotEvery = 1 << 30 })
 	const events, accounts = 2000, 64 // in all partitions together
@@ -236,16 +249,15 @@ func TestStorageLimit(t *testing.T) {
 	for range 64 {
 		wg.Go(func() {
 			for i := next.Add(1); i <= events && !t.Failed(); i = next.Add(1) {
-				account := userAccount(int(i % accounts))
+				ev := largeEvent(userAccount(int(i%accounts)), int(i), 20_000)
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-				_, err := n.Handle(ctx, push.StanzaQueued{
-					Session: push.SessionID{Account: account, ID: "s1"}, Stanza: push.Stanza{
-						ID: fmt.Sprint("m", i), From: "romeo@example.net/" +
-							strings.Repeat("x", 20_000), To: account,
-					},
-				})
+				_, err := n.Handle(ctx, ev)
+				// On an overloaded machine, the log can answer too late.
+				for errors.Is(err, jetstream.ErrUnreachable) && ctx.Err() == nil {
+					_, err = n.Handle(ctx, ev)
+				}
 				cancel()
-				if err != nil && !errors.Is(err, push.ErrClosed) {
+				if err != nil {
 					t.Errorf("event %d: %v", i, err)
 					return
 				}
@@ -259,6 +271,59 @@ func TestStorageLimit(t *testing.T) {
 		st.Bytes>>20, st.Snapshots)
 	assert.EqualValues(t, events, accepted.Load())
 	assert.Greater(t, st.Bytes, int64(30<<20))
+}
+
+// slowDialer makes connections that receive nothing while it is locked.
+type slowDialer struct{ sync.Mutex }
+
+func (d *slowDialer) Dial(network, address string) (net.Conn, error) {
+	c, err := net.Dial(network, address)
+	return slowConn{c, d}, err
+}
+
+type slowConn struct {
+	net.Conn
+	dialer *slowDialer
+}
+
+func (c slowConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	c.dialer.Lock()
+	defer c.dialer.Unlock()
+	return n, err
+}
+
+// TestStorageLimitWithLateAnswers delays the answers of NATS, as an overloaded
+// machine does. The node repeats its appends, and NATS stores each copy. The
+// copies must leave room for the snapshots, or the log can never be shortened.
+func TestStorageLimitWithLateAnswers(t *testing.T) {
+	jetstream.SkipShort(t)
+	t.Parallel()
+	s := ownNATS(t, nil)
+	require.NoError(t, s.GlobalAccount().UpdateJetStreamLimits(
+		map[string]server.JetStreamAccountLimits{"": {MaxStore: 16 << 20, MaxMemory: -1}}))
+	var answers slowDialer
+	n := joinConn(t, dial(t, s, nats.SetCustomDialer(&answers)), "a", newService())
+	const accounts = 32 // enough for all partitions
+	for i := range accounts {
+		handle(t, n, push.PushEnable{Session: push.SessionID{Account: userAccount(i)}, Key: phone})
+	}
+	for i := 0; n.Status().Bytes < 12<<20; i++ {
+		handle(t, n, largeEvent(userAccount(i%accounts), i, 120_000))
+	}
+
+	answers.Lock()
+	ctx, cancel := context.WithTimeout(t.Context(), 6*time.Second) // five tries
+	defer cancel()
+	var wg sync.WaitGroup
+	for i := range accounts {
+		wg.Go(func() { _, _ = n.Handle(ctx, largeEvent(userAccount(i), -1, 120_000)) })
+	}
+	wg.Wait()
+	used := s.GlobalAccount().JetStreamUsage().Store
+	answers.Unlock()
+	assert.Less(t, used, uint64(15500<<10), "bytes in the store of 16 MB")
+	handle(t, n, largeEvent(userAccount(0), -2, 120_000))
 }
 
 // TestStorageFullOfOtherData fills the store with data of another program. Then

@@ -231,6 +231,12 @@ func (l *localPartition) repeatAppend(data []byte, err error) {
 			missed++
 		}
 		sleep(l.n.ctx, 50*time.Millisecond)
+		// Each try can add a copy to the log. The copies must not use the
+		// storage that is left for snapshots.
+		if l.n.storage.full.Load() != nil {
+			err = ErrUnreachable
+			continue
+		}
 		err = l.n.append(l.n.names.events(l.p), data, answerTimeout(missed))
 	}
 }

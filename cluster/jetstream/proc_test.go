@@ -313,11 +313,17 @@ func (p *proc) tryStart() error {
 	cmd.Env = append(os.Environ(), childEnv+"="+string(text))
 	out, err := cmd.StdoutPipe()
 	require.NoError(p.f.t, err)
-	logs, err := cmd.StderrPipe()
+	// With StderrPipe, Wait would discard the last lines of a killed process.
+	logs, stderr, err := os.Pipe()
 	require.NoError(p.f.t, err)
+	cmd.Stderr = stderr
 	require.NoError(p.f.t, cmd.Start())
+	require.NoError(p.f.t, stderr.Close())
 	said := make(chan string, 1)
-	go func() { said <- p.read(logs) }()
+	go func() {
+		defer logs.Close()
+		said <- p.read(logs)
+	}()
 	line, err := bufio.NewReader(out).ReadString('\n')
 	if err != nil {
 		text := <-said

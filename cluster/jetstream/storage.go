@@ -161,6 +161,9 @@ func (m *storageMonitor) update(list []storageUsage, nodes int) (full, was *stor
 		if r.percent() >= most {
 			full = &r
 		}
+		if r.percent() < pausePercent {
+			most = min(most, pausePercent) // even a small log can grow until then
+		}
 		left := (r.limit*most/100 - r.used) / r.copies / int64(nodes)
 		if budget == nil || left < budget.bytes.Load() {
 			budget = &appendBudget{usage: r}

@@ -3,18 +3,25 @@ package partition
 import (
 	"errors"
 	"time"
+
+	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
 )
 
 // This file decides when an Owner saves a snapshot.
 
 // Shorten saves a snapshot as soon as possible, so that old messages can be
-// deleted from the log.
+// deleted from the log. The deletion can fail, so after some time Shorten saves
+// another snapshot even if there are no new messages.
 func (o *Owner) Shorten(now time.Time) {
-	if o.State() != nil && o.sinceSnapshot > 0 {
-		o.sinceSnapshot = max(o.sinceSnapshot, o.cfg.SnapshotEvery)
-		o.maybeSave(now)
-		o.flush()
+	if o.State() == nil {
+		return
 	}
+	if o.sinceSnapshot == 0 && now.Sub(o.savedAt) < timing.ShortenAgain {
+		return
+	}
+	o.sinceSnapshot = max(o.sinceSnapshot, o.cfg.SnapshotEvery)
+	o.maybeSave(now)
+	o.flush()
 }
 
 // maybeSave creates a snapshot if it is time for one.

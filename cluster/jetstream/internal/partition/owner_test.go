@@ -420,3 +420,50 @@ func TestOwnerErrIsCleared(t *testing.T) {
 	o.Saved(at(2), nil)
 	assert.NoError(t, o.Err)
 }
+
+// TestResentAfterFailedTakeover checks that an interrupted publish is counted
+// by the node that repeats it, even if another node has claimed the partition
+// first and has then failed to take it over.
+func TestResentAfterFailedTakeover(t *testing.T) {
+	const account = "juliet@example.com"
+	key := push.Key{Service: "push.example.net", Node: "n1"}
+	begin := Begin{When{1, at(time.Minute)}, account, key}
+	end := End{begin.When, account, key, push.Reply{}}
+	for _, c := range []struct {
+		name    string
+		records []Record
+		want    int
+	}{
+		{"one takeover", []Record{begin, Claim{}}, 1},
+		{"a failed takeover", []Record{begin, Claim{}, Claim{}}, 1},
+		{"a canceled takeover", []Record{begin, Claim{}, Release{}, Claim{}}, 1},
+		{"already repeated", []Record{begin, Claim{}, begin, end, Claim{}}, 0},
+	} {
+		s := New(&push.Policy{}, nil)
+		var out Out
+		s.Batch(1, at(0), &Batch{Origin: nodeA, Number: 1, Events: []push.Event{
+			push.PushEnable{Session: push.SessionID{Account: account}, Key: key},
+			push.ArchiveAdded{Account: account, Stanza: push.Stanza{
+				ID: "m1", From: "romeo@example.net/x", To: account, Class: push.ClassImportant,
+			}},
+		}}, &out)
+		for i, r := range c.records {
+			s.Record(uint64(2+i), nodeA, r, &out)
+		}
+		assert.Equal(t, c.want, out.Resent, c.name)
+	}
+}
+
+// TestShortenAgain checks that an Owner saves another snapshot if the store
+// stays full, because the request to shorten the log may have been lost. No new
+// message arrives in that case.
+func TestShortenAgain(t *testing.T) {
+	o, w := owning(t)
+	o.Shorten(at(0))
+	require.Equal(t, []string{"save"}, w.next())
+	o.Saved(at(0), nil)
+	o.Shorten(at(time.Second))
+	require.Empty(t, w.next(), "NATS may still be shortening the log")
+	o.Shorten(at(time.Minute))
+	require.Equal(t, []string{"save"}, w.next())
+}

@@ -79,8 +79,9 @@ type Out struct {
 	Ready []Ref
 	// Changed contains accounts whose registrations have changed.
 	Changed []string
-	// Resent is set after a Claim. It is the number of publishes that the
-	// former owner has started and whose result is unknown.
+	// Resent is set after a Claim. It is the number of publishes that former
+	// owners have started, whose result is unknown, and that nobody has
+	// repeated yet.
 	Resent int
 }
 
@@ -472,6 +473,7 @@ func (s *State) Record(seq uint64, by Origin, rec Record, out *Out) {
 	case Release:
 		s.owner = Origin{}
 	case Begin:
+		out.Resent = 0 // this owner has completed its takeover, and has counted them
 		s.Begin(Ref{rec.Account, rec.Key}, rec.Now, out)
 	case End:
 		s.End(Ref{rec.Account, rec.Key}, rec.Reply, rec.Now, out)
@@ -485,7 +487,7 @@ func (s *State) Record(seq uint64, by Origin, rec Record, out *Out) {
 // retryInterrupted schedules another try for the publishes that a former owner
 // has started and not ended.
 func (s *State) retryInterrupted(out *Out) {
-	out.Resent = len(s.inFlight)
+	out.Resent += len(s.inFlight)
 	for _, ref := range sortedRefs(s.inFlight) {
 		if a := s.account(ref.Account, false); a != nil {
 			var eff push.Effects

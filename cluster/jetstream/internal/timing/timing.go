@@ -187,6 +187,9 @@ const (
 	CopyAbsent = 6 * Election
 	// CopyAgain is the interval at which the node repeats the warning.
 	CopyAgain = 10 * CopyAbsent
+	// ShortenAgain is the time after which an owner tries again to shorten the
+	// log, if the store is still nearly full.
+	ShortenAgain = Election
 	// BucketReplaced is the time after which a bucket that has become shorter
 	// counts as a new bucket.
 	BucketReplaced = 6 * Election
