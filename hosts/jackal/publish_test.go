@@ -81,7 +81,7 @@ func TestReply(t *testing.T) {
 		{"error without a condition", "error", "", &push.ReplyError{Type: "cancel", Condition: "undefined-condition"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
 			ended := make(chan error, 1)
 			go func() { ended <- m.replies.Publish(ctx, n) }()

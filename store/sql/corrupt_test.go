@@ -17,6 +17,7 @@ import (
 // TestCorruptHookFails uses an Options.Corrupt that fails. The account's other
 // registrations must still be read.
 func TestCorruptHookFails(t *testing.T) {
+	t.Parallel()
 	end := make(chan struct{})
 	defer close(end)
 	for how, corrupt := range map[string]func(*sqlstore.CorruptError){
@@ -41,19 +42,20 @@ func TestCorruptHookFails(t *testing.T) {
 	}
 }
 
-// TestCorruptOutsideTransactions uses an Options.Corrupt that changes the
-// database through another connection. Nothing may be locked at that time.
+// TestCorruptOutsideTransactions uses an Options.Corrupt that locks the table
+// through another connection. Nothing else may be locked at that time.
 func TestCorruptOutsideTransactions(t *testing.T) {
 	backends(t, func(t *testing.T, d database) {
-		other := d.open(t, nil)
-		var calls atomic.Int32
-		s := d.open(t, &sqlstore.Options{CacheSize: -1, Corrupt: func(e *sqlstore.CorruptError) {
-			calls.Add(1)
-			ctx, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
-			defer cancel()
-			if err := other.Update(ctx, e.Account, e.Key, pushErrors(1)); err != nil {
-				t.Error(err)
-			}
+		// These statements fail instead of waiting for a lock.
+		lock := "PRAGMA busy_timeout = 0; BEGIN IMMEDIATE; COMMIT"
+		if d.dialect == sqlstore.Postgres {
+			lock = "BEGIN; LOCK TABLE " + d.table() + " NOWAIT; COMMIT"
+		}
+		other := d.handle(t)
+		locked := make(chan error, 10)
+		s := d.open(t, &sqlstore.Options{CacheSize: -1, Corrupt: func(*sqlstore.CorruptError) {
+			_, err := other.Exec(lock)
+			locked <- err
 		}})
 		mustEnable(t, s, registration(account(0), "n0", 0), 5)
 		if _, err := d.handle(t).Exec("UPDATE "+d.table()+" SET wishes = $1",
@@ -61,8 +63,16 @@ func TestCorruptOutsideTransactions(t *testing.T) {
 			t.Fatal(err)
 		}
 		mustEnable(t, s, registration(account(0), "n1", 0), 5)
-		if n := calls.Load(); n != 1 {
-			t.Errorf("the row was reported %d times, want once", n)
+		select {
+		case err := <-locked:
+			if err != nil {
+				t.Error(err)
+			}
+		case <-time.After(time.Minute):
+			t.Fatal("the row was not reported")
+		}
+		if n := len(locked); n > 0 {
+			t.Errorf("the row was reported %d times, want once", n+1)
 		}
 	})
 }
@@ -73,6 +83,7 @@ func TestListenerChangedFails(t *testing.T) {
 	if testing.Short() {
 		t.Skip("waits for a connection to be opened again")
 	}
+	t.Parallel()
 	for how, fault := range map[string]func(){"panics": func() {
 		panic("the host's")
 	}, "exits": runtime.Goexit} {

@@ -67,6 +67,7 @@ var storeFaults = map[string]func(t *testing.T) (d database, fault func(t *testi
 // if one service reports that its devices are gone, which must be stored. After
 // the fault, the database must get all of it.
 func TestPublishWithoutStore(t *testing.T) {
+	t.Parallel()
 	for name, fault := range storeFaults {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -54,7 +54,7 @@ func TestServerStopAndStart(t *testing.T) {
 			errors.Is(err, push.ErrNotRegistered) {
 			t.Errorf("%s: Update returned %v without a server", name, err)
 		}
-		if took := time.Since(begin); took > 5*time.Second {
+		if took := time.Since(begin); took > promptly {
 			t.Errorf("%s: three failures took %v", name, took)
 		}
 		d.serverOrNil.Start(t)
@@ -148,9 +148,6 @@ func TestReadOnly(t *testing.T) {
 }
 
 func testReadOnly(t *testing.T, d database, openReadOnly func(string) (*sql.DB, error)) {
-	// PostgreSQL may be a standby for a moment, so changes are repeated.
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
-	defer cancel()
 	kept := registration(account(0), "n1", 0)
 	mustEnable(t, d.open(t, nil), kept, 5)
 	db, err := openReadOnly(d.where)
@@ -161,6 +158,13 @@ func testReadOnly(t *testing.T, d database, openReadOnly func(string) (*sql.DB, 
 	s, err := d.tryOpen(db, nil)
 	if err != nil {
 		t.Fatalf("Open of a read-only database that is up to date: %v", err)
+	}
+	ctx := ctx
+	if d.dialect == sqlstore.Postgres {
+		// PostgreSQL may be a standby for a moment, so changes are repeated.
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, 2*time.Second)
+		defer cancel()
 	}
 	if _, err := s.Enable(ctx, registration(account(0), "n2", 0), 5); err == nil ||
 		!strings.Contains(strings.ToLower(err.Error()), "read") {
@@ -245,7 +249,7 @@ func testFull(t *testing.T, s *sqlstore.Store, makeRoom func()) {
 	// Large registrations fill the disk soon. PostgreSQL would compress a value
 	// that is not random.
 	large := func(i int) push.Registration {
-		r := registration(account(i%10), fmt.Sprint(i), time.Duration(i))
+		r := registration(account(i%100), fmt.Sprint(i), time.Duration(i))
 		random := make([]byte, 500)
 		_, _ = rand.Read(random)
 		r.Options[1].Values = []string{hex.EncodeToString(random)}
@@ -265,7 +269,7 @@ func testFull(t *testing.T, s *sqlstore.Store, makeRoom func()) {
 		t.Fatal("the first Enable failed")
 	}
 	count := func() (have int) {
-		for i := range 10 {
+		for i := range 100 {
 			have += len(mustList(t, s, account(i)))
 		}
 		return have

@@ -177,16 +177,9 @@ func TestCacheStaleness(t *testing.T) {
 		for i := range 5 {
 			mustList(t, here, account(0))
 			mustEnable(t, there, registration(account(0), fmt.Sprint("n", i), 0), 0)
-			changed := time.Now()
-			for n := 0; n != i+1; n = len(mustList(t, here, account(0))) {
-				if time.Since(changed) > bound+5*time.Second {
-					t.Fatal("the change of another process was not seen")
-				}
-			}
-			// Tolerate a second on a busy machine.
-			if late := time.Since(changed); late > bound+time.Second {
-				t.Errorf("the change of another process was seen after %v, the bound is %v",
-					late, bound)
+			time.Sleep(bound)
+			if n := len(mustList(t, here, account(0))); n != i+1 {
+				t.Errorf("%d registrations %v after a change, want %d", n, bound, i+1)
 			}
 		}
 	})

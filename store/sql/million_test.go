@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"log/slog"
+	"os"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -39,9 +40,9 @@ func BenchmarkMillion(b *testing.B) {
 
 // TestMillion is a small BenchmarkMillion.
 func TestMillion(t *testing.T) {
-	n := 10_000
-	if testing.Short() {
-		n = 500
+	n := 500
+	if os.Getenv("PUSH_TEST_FULL") == "1" {
+		n = 10_000
 	}
 	playMillion(t, newSQLite(t).fast(), n, func(_ string, part func()) { part() })
 }

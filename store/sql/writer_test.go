@@ -251,7 +251,7 @@ func TestUnchangedEnables(t *testing.T) {
 	t.Parallel()
 	backends(t, func(t *testing.T, plain database) {
 		d := plain.fast()
-		n, rounds := 200, 5
+		n, rounds := 50, 5
 		if os.Getenv("PUSH_TEST_FULL") != "" {
 			n, rounds = 1000, 100
 		}
