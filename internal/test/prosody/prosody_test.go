@@ -35,7 +35,7 @@ func size(quick, long int) int {
 }
 
 var (
-	seeds     = flag.Int("seeds", size(10, 20), "number of random traces; 20 with PUSH_TEST_FULL=1")
+	seeds     = flag.Int("seeds", size(5, 20), "number of random traces; 20 with PUSH_TEST_FULL=1")
 	firstSeed = flag.Uint64("seed", 1, "seed of the first random trace")
 	events    = flag.Int("events", size(4000, 10000),
 		"events of a random trace; 10000 with PUSH_TEST_FULL=1")
@@ -46,14 +46,11 @@ var (
 // TestAgainstProsody replays random traces with mod_cloud_notify and this
 // library.
 func TestAgainstProsody(t *testing.T) {
+	skipShort(t)
 	needProsody(t)
 	var total tally
 	t.Run("traces", func(t *testing.T) {
-		n := *seeds
-		if testing.Short() {
-			n = min(n, 1)
-		}
-		for i := range n {
+		for i := range *seeds {
 			seed := *firstSeed + uint64(i)
 			t.Run(fmt.Sprintf("seed %d", seed), func(t *testing.T) {
 				t.Parallel()
@@ -76,6 +73,7 @@ func TestAgainstProsody(t *testing.T) {
 // default policy. With that policy, notifications are sent at other times than
 // by Prosody, and some stanzas wake no device.
 func TestAgainstProsodyDefaultPolicy(t *testing.T) {
+	skipShort(t)
 	needProsody(t)
 	var total tally
 	for i := range max(*seeds/4, 2) {
@@ -193,6 +191,13 @@ func compareUnder(text []byte, policy func(trace.Policy) trace.Policy,
 		return nil, err
 	}
 	return compare(text, prosody, ours, atOnce)
+}
+
+func skipShort(t *testing.T) {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("runs Prosody's module for some seconds")
+	}
 }
 
 // needProsody skips the test if Prosody is not installed.

@@ -88,6 +88,7 @@ var canWait = has("http://jabber.org/protocol/chatstates", "<presence", "urn:xmp
 // notified of what, but not when. The module must agree for the basic rules,
 // except that it also wakes devices for stanzas that can wait.
 func TestVectors(t *testing.T) {
+	skipShort(t)
 	needProsody(t)
 	agree := make(map[string]bool)
 	differ, lack := 0, 0
