@@ -75,9 +75,7 @@ func onDisk(t *testing.T, test func(w *world, dir string)) {
 // in between. Only the stranger's oldest messages may leave it, and those that
 // are stored offline must still be delivered.
 func TestArchiveLimit(t *testing.T) {
-	if testing.Short() {
-		t.Skip("stores ten thousand messages")
-	}
+	skipHeavy(t, "stores ten thousand messages")
 	t.Parallel()
 	onDisk(t, func(w *world, dir string) {
 		users := []string{"juliet:pw", "romeo:pw", "nurse:pw"}
@@ -114,9 +112,7 @@ func TestArchiveLimit(t *testing.T) {
 // invented users of a component. The archives must keep a limited size, and the
 // user's small chat must stay.
 func TestArchiveQuota(t *testing.T) {
-	if testing.Short() {
-		t.Skip("stores megabytes")
-	}
+	skipHeavy(t, "stores megabytes")
 	t.Parallel()
 	bubble(t, func(w *world) {
 		w.store("juliet", "romeo@localhost/r", "juliet@localhost", "Hi")
@@ -140,9 +136,7 @@ func TestArchiveQuota(t *testing.T) {
 // written. The server must refuse it. If an earlier version has stored such a
 // message, its recipient must be able to log in and to read the archive.
 func TestNamespaceBomb(t *testing.T) {
-	if testing.Short() {
-		t.Skip("stores megabytes")
-	}
+	skipHeavy(t, "stores megabytes")
 	t.Parallel()
 	onDisk(t, func(w *world, dir string) {
 		w.restart(dir, "juliet:pw", "romeo:pw")

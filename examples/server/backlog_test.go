@@ -108,9 +108,8 @@ func TestBacklogHitsSender(t *testing.T) {
 // while a phone sleeps. Users of this server must still reach the phone, and
 // the room must still reach a connected client.
 func TestBacklogOfDomain(t *testing.T) {
-	if testing.Short() {
-		t.Skip("sends megabytes")
-	}
+	skipHeavy(t, "sends megabytes")
+	t.Parallel()
 	bubble(t, func(w *world) {
 		phone, laptop, romeo := w.connect("juliet", "phone"), w.connect("juliet", "laptop"),
 			w.connect("romeo", "balcony")
@@ -161,9 +160,8 @@ func TestBacklogOfComponent(t *testing.T) {
 
 // TestBacklogOfSender has a user write to many accounts, and little to each.
 func TestBacklogOfSender(t *testing.T) {
-	if testing.Short() {
-		t.Skip("sends megabytes")
-	}
+	skipHeavy(t, "sends megabytes")
+	t.Parallel()
 	bubble(t, func(w *world) {
 		nurse, juliet := w.connect("nurse", "n"), w.connect("juliet", "phone")
 		for i := range 36 {

@@ -31,6 +31,7 @@ func TestProfanity(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts several processes")
 	}
+	t.Parallel()
 	need(t, "profanity tmux", "profanity", "tmux")
 	c := newChat(t, freePort(t), freePort(t))
 	c.run(startProfanity(c, "romeo"), startProfanity(c, "juliet"))

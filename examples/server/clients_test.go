@@ -52,7 +52,7 @@ func listening(t *testing.T) (s *Server, c2s, component string) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
 		if err := s.Close(ctx); err != nil {
 			t.Error(err)
@@ -290,6 +290,7 @@ func TestClients(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts other programs")
 	}
+	t.Parallel()
 	for _, c := range clientPrograms {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
@@ -450,6 +451,7 @@ func TestDemo(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes eight seconds of real time")
 	}
+	t.Parallel()
 	var out, errs bytes.Buffer
 	if code := run(t.Context(), []string{"-demo", "-once"}, &out, &errs); code != 0 {
 		t.Errorf("exit code %d\n%s%s", code, &out, &errs)

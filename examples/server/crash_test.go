@@ -41,6 +41,18 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
+// raceEnabled is set if this program was built with -race.
+var raceEnabled bool
+
+// skipHeavy skips a test with -short, and with -race. It is for tests that fill
+// a limit with much data, which takes much longer with the race detector.
+func skipHeavy(t *testing.T, why string) {
+	t.Helper()
+	if testing.Short() || raceEnabled {
+		t.Skip(why)
+	}
+}
+
 // process is a server in its own process.
 type process struct {
 	t    testing.TB

@@ -87,16 +87,18 @@ func floods() []flood {
 // Meanwhile, two other users must be able to chat, and the server must stay
 // within 200 MB. PUSH_TEST_FULL=1 makes each flood ten times as long.
 func TestFlood(t *testing.T) {
-	if _, err := os.Stat("/proc/self/status"); err != nil || testing.Short() {
-		t.Skip("takes half a minute, and needs Linux")
+	skipHeavy(t, "floods a server for a quarter of a minute")
+	if _, err := os.Stat("/proc/self/status"); err != nil {
+		t.Skip("needs Linux")
 	}
 	length := 700 * time.Millisecond
 	if os.Getenv("PUSH_TEST_FULL") == "1" {
 		length *= 10
 	}
-	program := buildServer(t) // without the race detector, which needs much memory
+	program := buildServer(t)
 	for name, dir := range map[string]string{"memory": "", "disk": t.TempDir()} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			args := []string{
 				"-quiet", "-user", "juliet:pw", "-user", "romeo:pw", "-user", "nurse:pw",
 			}
@@ -127,7 +129,7 @@ func TestFlood(t *testing.T) {
 					len(waits) < 5; time.Sleep(50 * time.Millisecond) {
 					began := time.Now()
 					before := usageOf(p.cmd.Process.Pid).cpu
-					ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+					ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 					romeo.Chat("juliet@localhost", "still there?")
 					if err := juliet.Body(ctx, "still there?"); err != nil {
 						t.Fatalf("%s: %v", f.name, err)

@@ -301,9 +301,8 @@ func TestResumeConcurrently(t *testing.T) {
 
 // TestEnableManyNodes enables push repeatedly with new nodes.
 func TestEnableManyNodes(t *testing.T) {
-	if testing.Short() {
-		t.Skip("sends thousands of requests")
-	}
+	skipHeavy(t, "sends thousands of requests")
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorldLogged(t, 1, push.Policy{}, nil)
 		phone := w.connect("juliet", "phone")
@@ -332,9 +331,7 @@ func TestEnableManyNodes(t *testing.T) {
 // TestAccountLimits checks the limits of an account for sessions, contacts and
 // items.
 func TestAccountLimits(t *testing.T) {
-	if testing.Short() {
-		t.Skip("fills each limit")
-	}
+	skipHeavy(t, "fills each limit")
 	t.Parallel()
 	bubble(t, func(w *world) {
 		for i := range 3 * maxSessions {

@@ -20,6 +20,7 @@ func TestRecordingContinues(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes a second of real time")
 	}
+	t.Parallel()
 	if _, err := os.Stat("/dev/full"); err != nil {
 		t.Skip("this system has no /dev/full")
 	}
