@@ -93,8 +93,8 @@ type serviceQueue struct {
 
 	// accepted is when the latest successful attempt started, or zero.
 	accepted instant
-	// keepUntil delays the removal of the queue while a device is told to wait,
-	// because noteFailure needs the field accepted.
+	// keepUntil delays the removal of the queue while the service answers with
+	// errors of type wait, because noteFailure needs the field accepted.
 	keepUntil time.Time
 
 	idleSince time.Time // when the queue last became idle
@@ -202,8 +202,8 @@ func (q *serviceQueue) started() int {
 }
 
 // repeats returns how many attempts in q.sent are not the first of their
-// account. It returns 0 unless the service is limited. See Service.admit. q.mu
-// must be held.
+// account. It returns 0 unless the service is limited. See Service.AdmitFairly.
+// q.mu must be held.
 func (q *serviceQueue) repeats() int {
 	if !q.service.isLimited() {
 		return 0
@@ -436,7 +436,7 @@ func (e *Engine) admit(q *serviceQueue) bool {
 	if q.service.Broken() {
 		now = e.now()
 	}
-	ok, at := q.service.admit(now, q.repeats())
+	ok, at := q.service.AdmitFairly(now, q.repeats())
 	if !at.IsZero() {
 		setTimer(&q.retryTimer, at.Sub(now), func() { e.lockAndStartAdmitted(q) })
 	}

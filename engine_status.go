@@ -134,7 +134,7 @@ type ServiceStatus struct {
 	// were removed or have nothing to send any more.
 	Waiting int
 	// Broken is set if the service does not reply. The Engine then sends it
-	// only one publish at a time.
+	// the publishes of at most two accounts at a time.
 	Broken bool
 	// Hanging is the number of calls of the Publisher that have exceeded their
 	// time.

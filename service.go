@@ -19,8 +19,8 @@ type Service struct {
 	// window is the current limit for inFlight while the service works.
 	window int
 	// silent contains the accounts whose publishes have got no reply since the
-	// last reply of the service, each between two newlines. It is no slice,
-	// because Service has to stay comparable.
+	// last reply of the service, each between two newlines. It is not a
+	// slice, because Service has to stay comparable.
 	silent string
 	// silentAt is when the latest account was added to silent.
 	silentAt time.Time
@@ -52,8 +52,8 @@ func NewService(p *Policy) *Service {
 	return &Service{policy: p, window: p.ServiceInFlight}
 }
 
-// ready initialises the zero Service.
-func (s *Service) ready() {
+// ensurePolicy initialises the zero Service.
+func (s *Service) ensurePolicy() {
 	if s.policy == nil {
 		*s = *NewService(nil)
 	}
@@ -61,7 +61,7 @@ func (s *Service) ready() {
 
 // Broken reports whether the service has stopped replying.
 func (s *Service) Broken() bool {
-	s.ready()
+	s.ensurePolicy()
 	return s.failures >= s.policy.BreakAfter
 }
 
@@ -81,17 +81,18 @@ func (s *Service) Admit(now time.Time) (ok bool, retryAt time.Time) {
 			return false, s.outage.probeAt
 		}
 	}
-	return s.admit(now, 0)
+	return s.AdmitFairly(now, 0)
 }
 
-// admit is like Admit for a caller that knows the accounts of the publishes in
-// flight. repeats is the number of those that are not the first of their
-// account.
+// AdmitFairly is like Admit, but one account cannot delay the others after an
+// outage. The argument repeats is the number of publishes in flight that are
+// not the first of their account.
 //
-// The publishes of one account may fail although the service works again, and
-// must not keep the others waiting. So the limit applies to accounts, and a
-// pause needs the failures of two accounts.
-func (s *Service) admit(now time.Time, repeats int) (ok bool, retryAt time.Time) {
+// The publishes of one account may fail although the service works again. So
+// AdmitFairly counts the publishes of an account as one, and tries a broken
+// service with two accounts at a time. It pauses only when both have failed.
+func (s *Service) AdmitFairly(now time.Time, repeats int) (ok bool, retryAt time.Time) {
+	s.ensurePolicy()
 	switch {
 	case s.inFlight-repeats >= s.limit(), s.inFlight >= s.policy.ServiceInFlight:
 		return false, time.Time{}
@@ -106,7 +107,7 @@ func (s *Service) admit(now time.Time, repeats int) (ok bool, retryAt time.Time)
 // ([Account.Pressing]) may be sent now. Calls have a separate limit of the same
 // size. They are also sent to a broken service, because it may work again.
 func (s *Service) AdmitCall() bool {
-	s.ready()
+	s.ensurePolicy()
 	if s.inFlight >= 2*s.policy.ServiceInFlight {
 		return false
 	}

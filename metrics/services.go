@@ -284,7 +284,7 @@ func (s *Services) Now(now time.Time, engine []push.ServiceStatus, w *Waiting) m
 	waits := w.statusByService(now)
 	for _, e := range engine {
 		// Do not wait for several failures. The Engine sends a broken service
-		// only one notification at a time, so they would take minutes.
+		// few notifications at a time, so they would take minutes.
 		if e.Broken && waits[e.Service].Accounts >= minAccounts {
 			s.Accepted(e.Service)
 		}

@@ -86,7 +86,7 @@ func TestServicesThatFail(t *testing.T) {
 }
 
 // TestSilentServiceGetsLabel checks a service that does not answer, and
-// therefore gets one notification at a time. It must get its own label as soon
+// therefore gets few notifications at a time. It must get its own label as soon
 // as several accounts wait for it, even if only a few notifications have
 // failed.
 func TestSilentServiceGetsLabel(t *testing.T) {

@@ -35,8 +35,20 @@ type serviceQueue struct {
 	name       string
 	service    *push.Service
 	ready      []readyRegistration
-	refilledAt time.Time   // when refill was last called
-	timer      *time.Timer // calls sendAdmitted when service admits more
+	inFlight   map[string]int // the number of admitted publishes, by account
+	refilledAt time.Time      // when refill was last called
+	timer      *time.Timer    // calls sendAdmitted when service admits more
+}
+
+// repeats returns the argument of push.Service.AdmitFairly.
+func (q *serviceQueue) repeats() int { return q.service.InFlight() - len(q.inFlight) }
+
+// release removes an admitted publish from q.inFlight.
+func (q *serviceQueue) release(account string) {
+	q.inFlight[account]--
+	if q.inFlight[account] == 0 {
+		delete(q.inFlight, account)
+	}
 }
 
 func (qs *serviceQueues) init(n *Node) {
@@ -55,7 +67,11 @@ func (qs *serviceQueues) enqueue(l *localPartition, ref partition.Ref) {
 		if len(qs.byName) >= 256 {
 			qs.sweep()
 		}
-		q = &serviceQueue{name: name, service: push.NewService(qs.n.policy)}
+		q = &serviceQueue{
+			name:     name,
+			service:  push.NewService(qs.n.policy),
+			inFlight: make(map[string]int),
+		}
 		qs.byName[name] = q
 	}
 	q.ready = append(q.ready, readyRegistration{l, ref})
@@ -107,7 +123,7 @@ func (qs *serviceQueues) sweep() {
 func (qs *serviceQueues) sendAdmitted(q *serviceQueue) {
 	for len(q.ready) > 0 && !qs.stopped {
 		now := time.Now()
-		ok, at := q.service.Admit(now)
+		ok, at := q.service.AdmitFairly(now, q.repeats())
 		if !ok {
 			if !at.IsZero() {
 				qs.sendAfter(q, at.Sub(now))
@@ -122,6 +138,7 @@ func (qs *serviceQueues) sendAdmitted(q *serviceQueue) {
 			continue
 		}
 		qs.admitted[h] = q
+		q.inFlight[h.ref.Account]++
 		h.partition.enqueue(func() {
 			if !h.partition.owner.Begin(time.Now(), h.ref) {
 				qs.cancel(h)
@@ -150,6 +167,7 @@ func (qs *serviceQueues) cancel(h readyRegistration) {
 	defer qs.mu.Unlock()
 	if q := qs.admitted[h]; q != nil {
 		delete(qs.admitted, h)
+		q.release(h.ref.Account)
 		q.service.Cancel()
 		qs.sendAdmitted(q)
 	}
@@ -173,6 +191,7 @@ func (qs *serviceQueues) done(q *serviceQueue, account string, reply push.Reply)
 	}
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
+	q.release(account)
 	q.service.End(account, reply, time.Now())
 	qs.sendAdmitted(q)
 }
@@ -185,6 +204,7 @@ func (qs *serviceQueues) forget(l *localPartition) {
 	for h, q := range qs.admitted {
 		if h.partition == l {
 			delete(qs.admitted, h)
+			q.release(h.ref.Account)
 			q.service.Cancel()
 		}
 	}
