@@ -139,11 +139,12 @@ type Policy struct {
 	// BreakAfter says when a push service counts as broken: when the publishes
 	// of this many accounts have got no reply since its last reply. So one
 	// account cannot break a service for the others. The Engine sends a broken
-	// service only one publish at a time. Default 5.
+	// service the publishes of at most two accounts at a time. Default 5.
 	BreakAfter int
-	// ProbeEvery is the time between two publishes to a broken push service.
-	// The time doubles after each publish, but is never longer than 10 *
-	// ProbeEvery. Default 10 s.
+	// ProbeEvery is the first pause between the tries of a broken push service.
+	// A pause begins when the publishes of two accounts have failed. Each pause
+	// is twice as long as the one before it, but at most 10 * ProbeEvery.
+	// Default 10 s.
 	ProbeEvery time.Duration
 
 	// IncludeSender adds the sender's JID to notifications. By default it is
@@ -294,7 +295,7 @@ func visitNumber[T number](v *numberVisit, name string, field *T, def T, canBeOf
 type number interface{ int | time.Duration }
 
 // ServiceTable contains the traits of push services. The key is the JID of the
-// push service.
+// push service. For Web Push, it is the domain of the endpoints.
 type ServiceTable map[string]ServiceTraits
 
 // all returns the entries of t, which can be nil.
@@ -336,6 +337,10 @@ func (r *Registration) usesFpush() bool {
 // traits returns the traits of the push service of r.
 func (p *Policy) traits(r *registration) ServiceTraits {
 	t, listed := p.Services.all()[r.Service]
+	if !listed && r.IsWebPush() {
+		domain, _ := serviceHost(r.Service)
+		t, listed = p.Services.all()[domain]
+	}
 	if !listed && r.usesFpush() {
 		t.Interval = fpushInterval
 	}

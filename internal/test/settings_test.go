@@ -20,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/wishes"
 )
 
 func TestSet(t *testing.T) {
@@ -363,4 +364,21 @@ func FuzzSet(f *testing.F) {
 		}
 		require.Equal(t, maps.Collect(p.Settings()), maps.Collect(again.Settings()))
 	})
+}
+
+// TestServicesOfWebPush names a Web Push service by its domain, as in
+// AllowedServices.
+func TestServicesOfWebPush(t *testing.T) {
+	var p Policy
+	require.NoError(t, p.Set("Services=push.example.net:20s"))
+	k := Key{Service: "https://push.example.net", Node: Push2Node + "browser"}
+	w := &wishes.Wishes{Push2: &wishes.Push2{Matches: []wishes.Match{{Profile: wishes.MatchImportant}}}}
+	a := NewAccount(juliet, &p, []Registration{{Account: juliet, Key: k, Wishes: w}})
+
+	a.Handle(Offline{Account: juliet, Stanza: message("m1")}, Facts{Now: newYear}, nil)
+	require.Len(t, a.Due(newYear, nil, nil), 1)
+	a.Begin(k, newYear, nil)
+	a.End(k, Reply{}, newYear, nil)
+	a.Handle(Offline{Account: juliet, Stanza: message("m2")}, Facts{Now: newYear}, nil)
+	assert.WithinDuration(t, newYear.Add(20*time.Second), a.Next(), 0)
 }
