@@ -57,7 +57,7 @@ func (up *healthUpdate) apply(h Health) Health {
 
 // maxUnwritten limits Engine.unwrittenCount. At the limit, successful publishes
 // are no longer recorded.
-const maxUnwritten = 1 << 17
+const maxUnwritten = 1 << 15
 
 // queueUpdate adds a change to the health updates of an account, and calls
 // startWrite. The shard's mu must be held.
@@ -84,7 +84,8 @@ func (e *Engine) queueUpdate(s *shard, en *entry, k Key, u Update) {
 // must be held.
 //
 // If a session has ended before the registrations were read, storeLogins starts
-// to read them, unless the Store is in trouble. The next login then has to do.
+// to read them, unless the Store is failing or busy. The device then gets its
+// extra try at its next login.
 func (e *Engine) storeLogins(en *entry, eff *Effects) {
 	for i := range eff.Changes {
 		if c := &eff.Changes[i]; c.Reason == ReasonDeviceBack {
