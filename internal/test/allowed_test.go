@@ -39,6 +39,7 @@ func TestAllows(t *testing.T) {
 		"evil.example/@p2.siacs.eu": false,
 		"push.apple.com":            false,
 		"evilpush.apple.com":        false,
+		"evil.example..":            false,
 		"ntfy.example":              false,
 		"https://ntfy.example":      false,
 		"https://p2.siacs.eu:8443":  false,
