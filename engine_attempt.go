@@ -245,15 +245,14 @@ func (e *Engine) finishAttempt(q *serviceQueue, a *attempt, reply Reply) (callba
 	a.ctx.End()
 	a.step = stepNext
 	q.mu.Lock()
-	switch {
-	case a.lostSlot:
+	if a.lostSlot {
 		e.ops.add() // because expireAttempts has already called done for this attempt
 		e.hooks.publisher.Returned(a.account)
 		delete(q.hung, a.ref)
 		if a.requeue {
 			q.ready = append(q.ready, a.ref)
 		}
-	default:
+	} else {
 		a.unlink()
 		e.releaseSlot(q, a, reply)
 	}
@@ -498,10 +497,10 @@ func (e *Engine) stillWanted(a *attempt) bool {
 	if end := firstExpiry(r.pace.flight, e.policy); !end.IsZero() && !e.now().Before(end) {
 		return false
 	}
-	disabled := r.Health.Disabled
 	// If the registration was already disabled when the attempt started, the
 	// attempt is a retry (Policy.RetryDisabled).
-	return !r.Health.isOff() || e.policy.RetryDisabled > 0 && disabled.Before(a.started)
+	isRetry := e.policy.RetryDisabled > 0 && r.Health.Disabled.Before(a.started)
+	return !r.Health.isOff() || isRetry
 }
 
 // recordNoReply calls recordReply in a new goroutine, for an attempt without a

@@ -76,7 +76,7 @@ func (e *Engine) logReply(a *attempt, reply Reply, res Result, took time.Duratio
 	case res.Outcome == OutcomeAccepted:
 		level = slog.LevelDebug
 	case reply.Failure == ErrNoWayBack && res.RetryAt.IsZero():
-		level = slog.LevelWarn // only the operator can open the way
+		level = slog.LevelWarn // only the operator can make replies possible
 	}
 	attrs := []slog.Attr{
 		slog.String("account", a.account),
