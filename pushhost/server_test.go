@@ -421,6 +421,9 @@ func TestStrictNamesTheCall(t *testing.T) {
 		"Close late":                 "ToClient-disconnected",
 	} {
 		t.Run(mistake, func(t *testing.T) {
+			if testing.Short() && want != "" {
+				t.Skip("a smaller test makes the same mistake")
+			}
 			synctest.Test(t, func(t *testing.T) {
 				var s *server
 				f := &failures{TB: t}

@@ -67,6 +67,7 @@ type checker struct {
 	// seesAll is set if no other node calls Message for this Host's sessions.
 	seesAll bool
 	seed    maphash.Seed
+	limit   int // maxChecked, except in tests
 
 	// mu guards the fields below, and those of each sessionCheck.
 	mu     sync.Mutex
@@ -76,7 +77,7 @@ type checker struct {
 	examples [numCounts]string
 	// isHostClosed is set when Host.Close has returned.
 	isHostClosed bool
-	// messages contains the recent messages, by their contentID.
+	// messages contains the messages, by their contentID.
 	messages map[messageKey]*messageCheck
 	// archived contains the contentKey of recent messages, by their archive ID.
 	archived map[messageKey]uint64
@@ -127,6 +128,7 @@ func newChecker(h *Host, cfg push.Config) *checker {
 		returnsErrors: cfg.Strict,
 		seesAll:       isLocal && cfg.Liveness == nil,
 		seed:          maphash.MakeSeed(),
+		limit:         maxChecked,
 		found:         make(map[string]push.MisuseStatus),
 		messages:      make(map[messageKey]*messageCheck),
 		archived:      make(map[messageKey]uint64),
@@ -160,7 +162,7 @@ func (c *checker) calls(account string) *probe.Calls {
 		return n
 	}
 	n := new(probe.Calls)
-	if len(c.accounts) < maxChecked {
+	if len(c.accounts) < c.limit {
 		c.accounts[account] = n
 	}
 	return n

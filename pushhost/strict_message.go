@@ -41,17 +41,15 @@ func (c *checker) checkMessages(age time.Duration) {
 }
 
 // messageCheck returns the calls for a message, or nil if the message cannot be
-// recognised or is not important. c.mu must be held.
+// recognised, is not important, or is beyond maxChecked. c.mu must be held.
 func (c *checker) messageCheck(account string, st *push.Stanza) *messageCheck {
 	key := messageKey{account, contentID(st)}
 	if key.id == "" || !isImportantChat(st) {
 		return nil
 	}
-	if len(c.messages) >= maxChecked {
-		c.checkMessages(maxMessageDelay)
-		clear(c.messages)
-	}
-	if c.messages[key] == nil {
+	// No message is forgotten to make room. Its next copy would look as if
+	// Message had not been called.
+	if c.messages[key] == nil && len(c.messages) < c.limit {
 		c.messages[key] = new(messageCheck)
 	}
 	return c.messages[key]
@@ -150,7 +148,7 @@ func (c *checker) checkArchiveID(account, archiveID string, st *push.Stanza) {
 				"give each message its own ID, and never use an ID again",
 			words.Cut(archiveID, 64))
 	}
-	if len(c.archived) >= maxChecked {
+	if len(c.archived) >= c.limit {
 		clear(c.archived)
 	}
 	c.archived[key] = content

@@ -53,7 +53,7 @@ func (c *checker) open(s *Session, client *Client) *sessionCheck {
 			"call it after the resource is bound", words.Cut(client.JID, 100))
 	}
 	c.calls(s.id.Account).Open++
-	if len(c.unclosed) < maxChecked {
+	if len(c.unclosed) < c.limit {
 		c.unclosed[s] = false
 	}
 	return &sessionCheck{checker: c, s: s}
@@ -196,7 +196,6 @@ func (k *sessionCheck) checkStanza(sent *sentElement) {
 			"a stanza was passed to ToClient twice, so acknowledgements are misread; "+
 				"call ToClient once, and Resumed before the queue is sent again")
 	}
-	k.sent = nil
 	if s.counting {
 		k.sent = sent.Element
 		k.sentHash = sent.hash
@@ -224,14 +223,14 @@ func (k *sessionCheck) fromClient(data []byte) {
 	k.justResumed = false
 	hash := maphash.Bytes(k.seed, data)
 	switch {
-	case s.ended && k.isClosed:
+	case k.isClosed:
 		k.report("FromClient-late", "FromClient was called after Session.Close; "+
 			"close the session when its stream is read no more")
 	case t.name == "iq" && t.id != "" && hash == k.receivedHash &&
 		k.host.now()-k.receivedAt < atOnce:
 		k.report("FromClient-twice", "an IQ was passed to FromClient twice; "+
 			"call it once for each element")
-	case s.late && t.name != "a": // the client is connected, so it has probably acknowledged
+	case s.late: // the client is connected, so it has probably acknowledged
 		k.count(missedAcknowledgements, k.s.id.Account)
 	}
 	k.receivedHash = hash
@@ -248,7 +247,7 @@ func (k *sessionCheck) notQueued(o *missed, now time.Duration) {
 		return
 	}
 	defer k.mu.Unlock()
-	if !k.available || !o.asleep || !k.s.disconnected || o.Type == push.MessageGroupchat {
+	if !k.available || !k.s.disconnected || o.Type == push.MessageGroupchat {
 		return
 	}
 	if addr.Resource(o.To) != "" && o.To != k.s.jid { // it is for another client
