@@ -67,7 +67,7 @@ func (w *workers) init(isLocal bool) {
 func (w *workers) add(a *accountState) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if len(w.waiting) == 0 && w.hasRoom() {
+	if w.hasRoom() { // then no account waits
 		w.start(a)
 		return
 	}
