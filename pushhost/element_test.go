@@ -3,6 +3,9 @@ package pushhost_test
 import (
 	"context"
 	"encoding/xml"
+	"io"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -50,12 +53,13 @@ func TestTokensOfMellium(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "a<b", st.Body)
 
+	name := strings.Repeat("x", 1000)
 	endless := marshaler(func() xml.TokenReader {
 		return xmlstream.ReaderFunc(func() (xml.Token, error) {
-			return xml.StartElement{Name: xml.Name{Local: "x"}}, nil
+			return xml.StartElement{Name: xml.Name{Local: name}}, nil
 		})
 	})
-	require.Less(t, len(pushhost.XMLOf(endless)), push.MaxStanzaBytes+10)
+	require.Less(t, len(pushhost.XMLOf(endless)), push.MaxStanzaBytes+2*len(name))
 }
 
 // FuzzElement passes any text to each method. For a valid stanza, it also
@@ -104,4 +108,85 @@ func FuzzElement(f *testing.F) {
 			require.Equal(t, "new", push.ArchiveID(juliet, stamped))
 		}
 	})
+}
+
+// AddStanzaID removes only the IDs that a reader could take for the archive's.
+func TestAddStanzaIDKeepsOtherElements(t *testing.T) {
+	for _, child := range []string{
+		`<stanza-id xmlns="urn:example" by="juliet@example.com" id="1"/>`,
+		`<stanza-id xmlns="urn:xmpp:sid:0" by="example.net" id="juliet@example.com"/>`,
+		nestedElements(push.MaxStanzaDepth - 1),
+	} {
+		got := pushhost.AddStanzaID(el(`<message>%s</message>`, child), juliet, "a")
+		require.Equal(t, `<message>`+child+
+			`<stanza-id xmlns="urn:xmpp:sid:0" by="juliet@example.com" id="a"/></message>`,
+			string(got))
+	}
+}
+
+func nestedElements(depth int) string {
+	return strings.Repeat("<x>", depth) + strings.Repeat("</x>", depth)
+}
+
+func TestAddStanzaIDLeavesUnreadableMessages(t *testing.T) {
+	for _, child := range []string{
+		`<!-- a -->`,
+		`<stanza-id xmlns="urn:xmpp:sid:0" by="juliet@example.com">`,
+		nestedElements(push.MaxStanzaDepth),
+	} {
+		message := `<message>` + child + `</message>`
+		require.Equal(t, message, string(pushhost.AddStanzaID([]byte(message), juliet, "a")))
+	}
+}
+
+// failsWith is an element whose reader returns an error together with its
+// first token, and then goes on.
+func failsWith(first xml.Token, rest ...xml.Token) pushhost.Element {
+	return marshaler(func() xml.TokenReader {
+		failing := true
+		r := pushhost.Tokens(rest).TokenReader()
+		return xmlstream.ReaderFunc(func() (xml.Token, error) {
+			if failing {
+				failing = false
+				return first, io.ErrUnexpectedEOF
+			}
+			return r.Token()
+		})
+	})
+}
+
+// Clients with Push 2.0 receive the text that the package makes of tokens.
+func TestTextOfTokens(t *testing.T) {
+	start := func(space, local string, attrs ...xml.Attr) xml.StartElement {
+		return xml.StartElement{Name: xml.Name{Space: space, Local: local}, Attr: attrs}
+	}
+	end := xml.EndElement{}
+	for name, c := range map[string]struct {
+		element pushhost.Element
+		want    string
+	}{
+		"namespaces": {tokens(`<a xmlns="x"><b><c xmlns="y"/></b><p:d xmlns:p="z"/></a>`),
+			`<a xmlns="x"><b><c xmlns="y"></c></b><d xmlns="z"></d></a>`},
+		"namespace as an attribute": {pushhost.Tokens{
+			start("", "a", xml.Attr{Name: xml.Name{Local: "xmlns"}, Value: "x"}),
+			start("", "b"), start("x", "c"), end, end, end,
+		}, `<a xmlns="x"><b><c></c></b></a>`},
+		"attributes": {tokens(`<a xml:lang="en" p:b="1" c="&lt;" xmlns:p="x">&amp;</a>`),
+			`<a xml:lang="en" xmlns:n1="x" n1:b="1" c="&lt;">&amp;</a>`},
+		"text around it":  {tokens(` <a/> <b/>`), `<a></a>`},
+		"only an end tag": {pushhost.Tokens{end, start("", "a")}, ``},
+		"no end tag":      {pushhost.Tokens{start("", "a")}, `<a>`},
+		"error":           {failsWith(start("", "a"), end), `<a>`},
+		"no reader":       {marshaler(func() xml.TokenReader { return nil }), ``},
+	} {
+		require.Equal(t, c.want, string(pushhost.XMLOf(c.element)), name)
+	}
+}
+
+// The package stops writing when a stanza is too long to be read.
+func TestTextOfTokensIsLimited(t *testing.T) {
+	long := xml.Attr{Name: xml.Name{Local: "a"}, Value: strings.Repeat("a", push.MaxStanzaBytes/8)}
+	start := xml.StartElement{Name: xml.Name{Local: "message"}}
+	start.Attr = slices.Repeat([]xml.Attr{long}, 16)
+	require.Less(t, len(pushhost.XMLOf(pushhost.Tokens{start})), push.MaxStanzaBytes+len(long.Value))
 }

@@ -3,6 +3,7 @@ package pushhost_test
 import (
 	"encoding/xml"
 	"fmt"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -84,6 +85,9 @@ func TestResending(t *testing.T) {
 		{pushhost.ResendWithoutToClient, false, 2},
 	} {
 		t.Run(fmt.Sprint(c), func(t *testing.T) {
+			if testing.Short() && c.queued > 2 {
+				t.Skip("TestLongQueueIsCounted is the quick form")
+			}
 			inWorld(t, push.Config{}, func(w *world) {
 				w.Resending = c.mode
 				s := w.phone("phone")
@@ -191,29 +195,16 @@ func TestWhatCountsAsAStanza(t *testing.T) {
 	}
 }
 
-// The queue is longer than the package keeps. The client repeats its number
-// right after the resumption.
-func TestAckBeforeLongQueueIsResent(t *testing.T) {
-	const queued = 16_390
-	for _, mode := range []pushhost.Resending{pushhost.ResendUnknown, pushhost.ResendWithToClient} {
-		inWorld(t, push.Config{}, func(w *world) {
-			w.Resending = mode
-			s := w.phone("phone")
-			sendQueue := func() {
-				for range queued {
-					s.ToClient(el(`<presence/>`))
-				}
-			}
-			sendQueue()
-			s.Resumed(0)
-			s.FromClient(ack(0))
-			if mode == pushhost.ResendWithToClient {
-				sendQueue()
-			}
-			s.ToClient(el(`<presence from="nurse@example.net/a"/>`))
-			w.wantExactCount(s, queued+1)
-		})
-	}
+// withoutStrict is like inWorld, but the Host does not check the calls, and
+// the events are not recorded.
+func withoutStrict(t *testing.T, test func(w *world)) {
+	synctest.Test(t, func(t *testing.T) {
+		w := &world{T: t, cfg: push.Config{Host: "example.com"}}
+		w.cfg.Publisher = w
+		w.start()
+		defer w.Close(t.Context())
+		test(w)
+	})
 }
 
 // After a resumption, a stanza equals the first one in the queue. It is a new
@@ -221,18 +212,25 @@ func TestAckBeforeLongQueueIsResent(t *testing.T) {
 func TestEqualMessageAfterResumption(t *testing.T) {
 	m := el(`<message type="chat" from="bot@example.net/a" to="%s"><body>Hi</body></message>`,
 		juliet)
+	late := pushhost.XML(delayed(m))
 	for name, c := range map[string]struct {
 		before, after time.Duration // the pauses around the second call of Message
 		again         bool
+		resending     pushhost.Resending
+		resent        pushhost.Element // if nil, the message itself
 		count         uint32
 	}{
 		"sent again at once":     {count: 1},
 		"sent again later":       {before: 3 * time.Second, count: 1},
 		"new":                    {before: 3 * time.Second, again: true, count: 2},
 		"new, but for elsewhere": {again: true, after: 3 * time.Second, count: 1},
+		"with a delay":           {again: true, resent: late, count: 1},
+		"parsed, with a delay":   {again: true, resent: parsed{tokens: tokens(late)}, count: 1},
+		"the queue comes first":  {again: true, resending: pushhost.ResendWithToClient, count: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, push.Config{}, func(w *world) {
+				w.Resending = c.resending
 				s := w.phone("phone")
 				w.Message(juliet, "", m)
 				s.ToClient(m)
@@ -242,7 +240,11 @@ func TestEqualMessageAfterResumption(t *testing.T) {
 				}
 				time.Sleep(c.after)
 				s.Resumed(0)
-				s.ToClient(m)
+				if c.resent != nil {
+					s.ToClient(c.resent)
+				} else {
+					s.ToClient(m)
+				}
 				w.wantExactCount(s, c.count)
 			})
 		})
@@ -267,11 +269,7 @@ func (e watched) TokenReader() xml.TokenReader {
 // that the server sends again.
 func TestAckDuringComparison(t *testing.T) {
 	for _, queued := range []uint32{1, 2} {
-		synctest.Test(t, func(t *testing.T) {
-			w := &world{T: t, cfg: push.Config{Host: "example.com"}}
-			w.cfg.Publisher = w
-			w.start()
-			defer w.Close(t.Context())
+		withoutStrict(t, func(w *world) {
 			s := w.phone("phone")
 			var read func()
 			second := el(`<presence from="nurse@example.net/a"/>`)
@@ -282,11 +280,190 @@ func TestAckDuringComparison(t *testing.T) {
 			s.Resumed(0)
 			read = func() { s.FromClient(ack(1)) }
 			s.ToClient(tokens(`<presence></presence>`))
-			require.Nil(t, read)
+			require.Nil(w, read)
 			if queued == 2 {
 				s.ToClient(second)
 			}
 			w.wantExactCount(s, queued)
 		})
 	}
+}
+
+// The queue contains a stanza, and the server sends one after a resumption.
+// The client counts the second stanza only if it is a new one.
+func TestWhatIsSentAgain(t *testing.T) {
+	message := func(id, archiveID string) pushhost.XML {
+		return pushhost.AddStanzaID(el(`<message from="romeo@example.net/a" id="%s">`+
+			`<gone xmlns="http://jabber.org/protocol/chatstates"/></message>`, id), juliet, archiveID)
+	}
+	fetched := pushhost.XML(strings.ReplaceAll(string(result("", "a", message("1", ""))), `"`, `'`))
+	for name, c := range map[string]struct {
+		first, second pushhost.XML
+		count         uint32
+	}{
+		"with a delay":       {message("1", "a"), delayed(message("1", "a")), 1},
+		"another id":         {message("1", ""), delayed(message("2", "")), 2},
+		"another archive ID": {message("1", "a"), delayed(message("1", "b")), 2},
+		"another status":     {el(`<presence/>`), el(`<presence><show>xa</show></presence>`), 2},
+		"result of a query":  {fetched, fetched, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withoutStrict(t, func(w *world) {
+				s := w.phone("phone")
+				s.ToClient(c.first)
+				s.Resumed(0)
+				s.ToClient(c.second)
+				w.wantExactCount(s, c.count)
+			})
+		})
+	}
+}
+
+// The server has sent the first stanza again without ToClient, and the client
+// has acknowledged it. An equal stanza is then a new one.
+func TestAcknowledgedStanzaIsNotSentAgain(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		s.ToClient(el(`<presence/>`))
+		s.ToClient(el(`<presence from="nurse@example.net/a"/>`))
+		s.Resumed(0)
+		s.FromClient(ack(1))
+		s.ToClient(el(`<presence/>`))
+		w.wantExactCount(s, 3)
+	})
+}
+
+// The connection breaks again while the server sends the queue. The server
+// goes on with the queue, or queues a new stanza.
+func TestDisconnectedWhileResending(t *testing.T) {
+	for next, count := range map[string]int{`<presence/>`: 1, `<presence id="new"/>`: 2} {
+		withoutStrict(t, func(w *world) {
+			w.Resending = pushhost.ResendWithToClient
+			s := w.phone("phone")
+			s.ToClient(el(`<presence/>`))
+			s.Resumed(0)
+			s.Disconnected()
+			s.ToClient(pushhost.XML(next))
+			require.Equal(w, count, w.Sizes()["entries"])
+		})
+	}
+}
+
+// The session ends while the package compares a stanza with the queue.
+func TestCloseDuringComparison(t *testing.T) {
+	inCluster(t, func(w *world) {
+		s := w.login("phone")
+		var read func()
+		s.ToClient(watched{tokens(`<iq type="result" id="1"/>`), &read})
+		s.Resumed(0)
+		read = s.Close
+		s.ToClient(el(`<iq type="get" id="2"/>`))
+		require.Zero(w, s.QueueRoom())
+	})
+}
+
+// A client can repeat its number, or its numbers can overtake each other.
+func TestOlderNumberAcknowledgesNothing(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		w.chat("1", s)
+		s.FromClient(ack(1))
+		w.chat("2", s)
+		s.FromClient(ack(0))
+		time.Sleep(30 * time.Second)
+		w.want("phone")
+	})
+}
+
+// The number of stanzas begins at zero again after 2^32 (XEP-0198 §4). A server
+// that was killed can also have a higher number than the client.
+func TestNumberIsLowerAfterARestart(t *testing.T) {
+	for acked, h := range map[uint32]uint32{1<<32 - 1: 1<<32 - 1, 7: 5} {
+		withoutStrict(t, func(w *world) {
+			w.phone("phone").Close()
+			s := w.Open(pushhost.Client{
+				JID: juliet + "/phone", State: []byte{}, Acked: acked, Queue: []pushhost.Element{},
+			})
+			s.Resumed(h)
+			w.wantExactCount(s, h)
+		})
+	}
+}
+
+// The server has not passed <enabled/>. The client's first number shows how
+// many stanzas it has received, however high that number is.
+func TestCountingBeginsWithAnAcknowledgement(t *testing.T) {
+	for _, h := range []uint32{3, 1<<31 + 3} {
+		withoutStrict(t, func(w *world) {
+			s := w.Open(pushhost.Client{JID: juliet + "/phone"})
+			s.FromClient(enable("phone"))
+			s.FromClient(ack(h))
+			w.wantExactCount(s, h)
+		})
+	}
+}
+
+// The client does not count the messages before <enabled/>.
+func TestCountingBeginsWithEnabled(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.Open(pushhost.Client{JID: juliet + "/phone"})
+		s.FromClient(enable("phone"))
+		w.chat("early", s)
+		s.ToClient(el(`<enabled xmlns="urn:xmpp:sm:3"/>`))
+		w.wantExactCount(s, 0)
+	})
+}
+
+// The last acknowledgement of a lost connection arrives after Disconnected. It
+// does not mean that the client is back.
+func TestAckAfterDisconnected(t *testing.T) {
+	withoutStrict(t, func(w *world) {
+		s := w.phone("phone")
+		s.ToClient(el(`<presence/>`))
+		s.Disconnected()
+		s.FromClient(ack(1))
+		w.chat("1", s)
+		w.want("phone")
+	})
+}
+
+// A client that is late with the answer to an IQ is no longer late when it
+// sends anything.
+func TestLateAnswer(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		s.ToClient(el(`<iq type="get" id="1"><ping xmlns="urn:xmpp:ping"/></iq>`))
+		time.Sleep(time.Minute)
+		w.forget()
+		s.FromClient(el(`<iq type="result" id="1"/>`))
+		w.chat("1", s)
+		w.want()
+	})
+}
+
+// The Engine learns only once of each stanza of a client that is late or
+// disconnected.
+func TestLateStanzasAreReportedOnce(t *testing.T) {
+	inCluster(t, func(w *world) {
+		s := w.login("phone")
+		w.chat("1", s)
+		time.Sleep(time.Minute)
+		w.chat("2", s)
+		time.Sleep(time.Minute)
+		require.Equal(w, []string{"1", "2"}, w.delayedIDs())
+		s.Disconnected()
+		w.chat("3", s)
+		time.Sleep(time.Minute)
+		require.Equal(w, []string{"1", "2"}, w.delayedIDs())
+	})
+}
+
+// delayedIDs returns the IDs of the stanzas in all events AckDelayed.
+func (w *world) delayedIDs() (ids []string) {
+	for _, ev := range raised[push.AckDelayed](w) {
+		for _, st := range ev.Stanzas {
+			ids = append(ids, st.ID)
+		}
+	}
+	return ids
 }

@@ -1,9 +1,19 @@
 package pushhost_test
 
 import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/pushhost"
 )
 
 // A client in a room asks for another nickname, and the room answers with a
@@ -35,6 +45,220 @@ func TestRoomChoosesTheNickname(t *testing.T) {
 				s.ToClient(said("capulet", "1", "Hi"))
 				w.want(c.want...)
 			})
+		})
+	}
+}
+
+// selfPresence returns a room's presence about the user from an address.
+func selfPresence(from, attributes, children string) pushhost.XML {
+	return el(`<presence from="%s"%s><x xmlns="http://jabber.org/protocol/muc#user">`+
+		`<status code="110"/></x>%s</presence>`, from, attributes, children)
+}
+
+func occupantID(id string) string {
+	return `<occupant-id xmlns="urn:xmpp:occupant-id:0" id="` + id + `"/>`
+}
+
+// infoOfRoom returns what the Engine learns about the user with the next
+// message of a room.
+func (w *world) infoOfRoom(room string) push.ChatInfo {
+	n := len(raised[push.RoomMessage](w))
+	w.Message(juliet, "",
+		el(`<message type="groupchat" from="%s/romeo" id="%d"><body>Hi</body></message>`, room, n))
+	return *cmp.Or(raised[push.RoomMessage](w)[n].Stanza.Info, new(push.ChatInfo))
+}
+
+// Each story is a list of presences. Those with the attribute from go to the
+// client, and the others come from it.
+func TestWhichPresenceGivesANickname(t *testing.T) {
+	in := func(nick string) pushhost.XML { return selfPresence(room+"/"+nick, "", "") }
+	ask := func(nick string) pushhost.XML { return el(`<presence to="%s/%s"/>`, room, nick) }
+	assigned := selfPresence(room+"/c", "",
+		`<x xmlns="http://jabber.org/protocol/muc#user"><status code="210"/></x>`)
+	longest := strings.Repeat("n", 512-len(room))
+	type story []pushhost.XML
+	for name, c := range map[string]struct {
+		story story
+		want  string
+	}{
+		"joins":           {story{in("a")}, "a"},
+		"error":           {story{selfPresence(room+"/a", ` type="error"`, "")}, ""},
+		"not well-formed": {story{selfPresence(room+"/a", "", "<b>")}, ""},
+		"no nickname":     {story{selfPresence(room, "", ""), in("a")}, "a"},
+		"somebody else":   {story{el(`<presence from="%s/agent110"/>`, room)}, ""},
+		"new status": {story{in("a"),
+			el(`<presence from="%s/a"><status>unavailable</status></presence>`, room)}, "a"},
+		"changes":              {story{in("a"), ask("b"), in("b")}, "b"},
+		"one answer is enough": {story{in("a"), ask("b"), in("b"), assigned}, "b"},
+		"asks no nickname": {
+			story{in("a"), ask("b"), el(`<presence to="%s"/>`, room), in("b")}, "b"},
+		"asks its own nickname": {story{in("a"), ask("b"), ask("a"), in("b")}, "b"},
+		"asks too much":         {story{in("a"), ask("b"), ask(longest), in("b")}, "b"},
+		"asks for much":         {story{in("a"), ask(longest[1:]), in(longest[1:])}, longest[1:]},
+		"subscribes": {
+			story{in("a"), el(`<presence type="subscribe" to="%s/b"/>`, room), in("b")}, "a"},
+		"longest nickname": {story{in(longest)}, longest},
+		"too long":         {story{in(longest + "n")}, ""},
+		"leaves another room": {
+			story{in("a"), el(`<presence type="unavailable" to="padua@example.net/a"/>`)}, "a"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inCluster(t, func(w *world) {
+				s := w.login("phone")
+				for _, presence := range c.story {
+					if bytes.Contains(presence, []byte("from=")) {
+						s.ToClient(presence)
+					} else {
+						s.FromClient(presence)
+					}
+				}
+				require.Equal(w, c.want, w.infoOfRoom(room).Nick)
+			})
+		})
+	}
+}
+
+// A message can mention the user by any nickname, or by the occupant ID.
+func TestEngineLearnsAllNicknames(t *testing.T) {
+	inCluster(t, func(w *world) {
+		phone, laptop := w.login("phone"), w.login("laptop")
+		join(phone, "capulet")
+		phone.ToClient(selfPresence(room+"/capulet", "", occupantID("o1")))
+		join(laptop, "jules")
+		join(w.login("tablet"), "capulet")
+		want := push.ChatInfo{Nick: "capulet", Nicks: []string{"capulet", "jules"}, OccupantID: "o1"}
+		require.Equal(w, want, w.infoOfRoom(room))
+
+		// The server's own knowledge comes first.
+		info := &push.ChatInfo{Nick: "j", Nicks: []string{"jules"}}
+		w.Offline(juliet, parsed{tokens(said("romeo", "x", "Hi")), func(st *push.Stanza) {
+			st.Info = info
+		}})
+		want = push.ChatInfo{Nick: "j", Nicks: []string{"jules", "capulet"}, OccupantID: "o1"}
+		require.Equal(w, &want, raised[push.Offline](w)[0].Stanza.Info)
+	})
+}
+
+// Strangers can play rooms, so a session keeps only 1,000.
+func TestRoomsAreLimited(t *testing.T) {
+	inCluster(t, func(w *world) {
+		s := w.login("phone")
+		join(s, "capulet")
+		for i := range 1000 {
+			s.ToClient(selfPresence(fmt.Sprint(i, "@example.net/a"), "", ""))
+		}
+		require.Equal(w, "a", w.infoOfRoom("998@example.net").Nick)
+		require.Zero(w, w.infoOfRoom("999@example.net"))
+		s.FromClient(el(`<presence to="%s/jules"/>`, room))
+		join(s, "jules")
+		require.Equal(w, "jules", w.infoOfRoom(room).Nick)
+
+		s.FromClient(el(`<presence type="unavailable"/>`))
+		synctest.Wait()
+		require.Zero(w, w.Sizes()["rooms"])
+	})
+}
+
+// A session remembers only 1,000 requests that no room has answered.
+func TestRequestsForNicknamesAreLimited(t *testing.T) {
+	for others, want := range map[int]string{999: "jules", 1000: "capulet"} {
+		inCluster(t, func(w *world) {
+			s := w.login("phone")
+			join(s, "capulet")
+			s.FromClient(el(`<presence to="%s/jules"/>`, room))
+			for i := range others {
+				s.FromClient(el(`<presence to="%d@example.net/a"/>`, i))
+			}
+			join(s, "jules")
+			require.Equal(w, want, w.infoOfRoom(room).Nick)
+		})
+	}
+}
+
+// Each story begins when the laptop has joined. The room then sends a message
+// with a <delay/> that names its sender.
+func TestTimeForHistory(t *testing.T) {
+	const delay = `<delay xmlns="urn:xmpp:delay" from="romeo@example.net/a" ` +
+		`stamp="1999-01-01T00:00:00Z"/>`
+	rename := func(s *pushhost.Session) {
+		s.FromClient(el(`<presence to="%s/jules"/>`, room))
+		join(s, "jules")
+	}
+	repeat := func(s *pushhost.Session) { join(s, "juliet") }
+	for name, c := range map[string]struct {
+		pause     time.Duration
+		then      func(*pushhost.Session)
+		to, delay string
+		history   bool
+	}{
+		"in time":             {29 * time.Second, nil, "laptop", delay, true},
+		"too late":            {30 * time.Second, nil, "laptop", delay, false},
+		"not delayed":         {0, nil, "laptop", "", false},
+		"for another client":  {0, nil, "tablet", delay, false},
+		"new status in time":  {time.Second, repeat, "laptop", delay, true},
+		"new status too late": {time.Minute, repeat, "laptop", delay, false},
+		"joins again":         {time.Minute, rename, "laptop", delay, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inCluster(t, func(w *world) {
+				s := w.login("laptop")
+				join(s, "juliet")
+				s.FromClient(ack(1))
+				time.Sleep(c.pause)
+				if c.then != nil {
+					c.then(s)
+				}
+				m := el(`<message type="groupchat" from="%s/romeo" to="%s/%s" id="1">`+
+					`<body>Hi</body>%s</message>`, room, juliet, c.to, c.delay)
+				w.Message(juliet, "", m)
+				s.ToClient(m)
+				s.Close()
+				require.Equal(w, c.history, raised[push.RoomMessage](w)[0].Stanza.History)
+				require.Equal(w, c.history, raised[push.AckDelayed](w)[0].Stanzas[0].History)
+			})
+		})
+	}
+}
+
+// The Engine notifies at once all devices whose sessions do not get a room's
+// message. The package has not seen the phone join the room.
+func TestWhoGetsTheMessageOfARoom(t *testing.T) {
+	for name, c := range map[string]struct {
+		to, payload string
+		sentFirst   bool
+		gets        bool
+	}{
+		"for the account":    {to: juliet},
+		"for another client": {to: juliet + "/laptop"},
+		"for the phone":      {to: juliet + "/phone", gets: true},
+		"already sent":       {to: juliet, sentFirst: true, gets: true},
+		"MIX":                {to: juliet, payload: `<mix xmlns="urn:xmpp:mix:core:1"/>`, gets: true},
+		"MUC/Sub":            {to: juliet, payload: `<x xmlns="urn:xmpp:mucsub:0"/>`, gets: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inCluster(t, func(w *world) {
+				s := w.login("phone")
+				m := el(`<message type="groupchat" from="%s/romeo" to="%s"><body>Hi</body>%s</message>`,
+					room, c.to, c.payload)
+				if c.sentFirst {
+					s.ToClient(m)
+				}
+				w.Message(juliet, "", m)
+				joined := raised[push.RoomMessage](w)[0].Joined
+				require.Equal(w, c.gets, slices.Contains(joined, s.ID().ID))
+			})
+		})
+	}
+}
+
+// What the user writes to a room is not a message of the room.
+func TestMessageToARoom(t *testing.T) {
+	for _, from := range []string{``, ` from="` + juliet + `/laptop"`} {
+		inCluster(t, func(w *world) {
+			w.Message(juliet, "1",
+				el(`<message type="groupchat"%s to="%s"><body>Hi</body></message>`, from, room))
+			require.Empty(w, raised[push.RoomMessage](w))
+			require.Len(w, raised[push.ArchiveAdded](w), 1)
 		})
 	}
 }

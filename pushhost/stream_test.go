@@ -1,0 +1,181 @@
+package pushhost_test
+
+import (
+	"context"
+	"encoding/xml"
+	"errors"
+	"log/slog"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/pushhost"
+)
+
+// This file tests which elements of a stream have a meaning for the package.
+
+// With stream management, a client that does not acknowledge a message is late.
+func TestWhatEnablesStreamManagement(t *testing.T) {
+	for text, enables := range map[string]bool{
+		`<enabled xmlns="urn:xmpp:sm:2"/>`:                        true,
+		`<bound><other/><enabled xmlns="urn:xmpp:sm:3"/></bound>`: true,
+		`<enabled xmlns="urn:example"/>`:                          false,
+		`<success><bound/></success>`:                             false,
+	} {
+		inCluster(t, func(w *world) {
+			s := w.Open(pushhost.Client{JID: juliet + "/phone"})
+			s.ToClient(pushhost.XML(text))
+			w.chat("1", s)
+			time.Sleep(time.Minute)
+			require.Equal(w, enables, len(raised[push.AckDelayed](w)) > 0, text)
+		})
+	}
+}
+
+// The client is late, and sends an element. If that is no acknowledgement, the
+// next message notifies at once.
+func TestWhatIsAnAcknowledgement(t *testing.T) {
+	for text, want := range map[string][]string{
+		`<a xmlns="urn:xmpp:sm:2" h="1"/>`:   nil,
+		`<a xmlns="urn:xmpp:sm:3" h=" 1 "/>`: nil,
+		`<a xmlns="urn:xmpp:sm:3" h="0"/>`:   nil,
+		`<a xmlns="urn:xmpp:sm:3" h="one"/>`: {"phone"},
+		`<a xmlns="urn:example" h="1"/>`:     {"phone"},
+		`<presence/>`:                        {"phone"},
+	} {
+		t.Run(text, func(t *testing.T) {
+			inWorld(t, push.Config{}, func(w *world) {
+				s := w.phone("phone")
+				w.chat("1", s)
+				time.Sleep(30 * time.Second)
+				w.want("phone")
+				s.FromClient(pushhost.XML(text))
+				w.chat("2", s)
+				w.want(want...)
+			})
+		})
+	}
+}
+
+// The server passes no <r/>, and the client is silent after a stanza. It is
+// late only if it owes an answer.
+func TestWhichStanzasNeedAnAnswer(t *testing.T) {
+	for text, needs := range map[string]bool{
+		`<iq type="get" id="1"/>`:                       true,
+		`<iq type='set' id="1"/>`:                       true,
+		`<iq type="result" id="1"><x type="get"/></iq>`: false,
+		`<presence type="subscribe"/>`:                  true,
+		`<presence type="subscribed"/>`:                 false,
+		`<presence type="get"/>`:                        false,
+	} {
+		for _, e := range []pushhost.Element{pushhost.XML(text), tokens(text)} {
+			inCluster(t, func(w *world) {
+				s := w.login("phone")
+				s.ToClient(el(`<presence/>`))
+				s.ToClient(e)
+				time.Sleep(time.Minute)
+				require.Equal(w, needs, len(raised[push.AckDelayed](w)) > 0, "%T %s", e, text)
+			})
+		}
+	}
+}
+
+// The tokens of an element end with the first error.
+func TestNoStanzaAfterAnError(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		s.ToClient(failsWith(xml.CharData(" "), xml.StartElement{Name: xml.Name{Local: "presence"}}))
+		w.wantExactCount(s, 0)
+	})
+}
+
+// A client can address a request to its account or to its server. Other
+// requests are for somebody else.
+func TestAddressOfARequest(t *testing.T) {
+	for to, answered := range map[string]bool{
+		"Juliet@example.com": true,
+		"example.com":        true,
+		"nurse@example.com":  false,
+		juliet + "/laptop":   false,
+	} {
+		inWorld(t, push.Config{}, func(w *world) {
+			answer := w.login("phone").FromClient(el(`<iq type="set" id="1" to="%s">`+
+				`<enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="n"/></iq>`, to))
+			require.Equal(w, answered, answer != nil, to)
+		})
+	}
+}
+
+// The operator learns why a request has failed. Host.Misuses already has the
+// mistakes of the server.
+func TestFailedRequestIsLogged(t *testing.T) {
+	for err, logged := range map[error]bool{
+		nil: false, push.ErrMisuse: false, errors.New("disk full"): true,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var log strings.Builder
+			engine := engineFunc(func(_ context.Context, ev push.Event) error {
+				switch ev.(type) {
+				case push.SessionOpen, push.SessionClose:
+					return nil
+				}
+				return err
+			})
+			h, _, _ := pushhost.New(push.Config{Logger: slog.New(slog.NewTextHandler(&log, nil))},
+				func(push.Config) (engineFunc, error) { return engine, nil })
+			h.Open(pushhost.Client{JID: juliet + "/phone"}).FromClient(enable("phone"))
+			require.NoError(t, h.Close(t.Context()))
+			require.Equal(t, logged, strings.Contains(log.String(), "request failed"), err)
+		})
+	}
+}
+
+// The client is away, and then sends another presence.
+func TestWhatChangesThePresence(t *testing.T) {
+	for text, stays := range map[string]bool{
+		`<presence/>`: false,
+		`<presence><status>away</status></presence>`:                 false,
+		`<presence><show xmlns="urn:example">away</show></presence>`: false,
+		`<presence><show>xa</show></presence>`:                       true,
+		`<presence type="probe"/>`:                                   true,
+		`<presence type="unavailable" to="romeo@example.net"/>`:      true,
+		`<presence><b></presence>`:                                   true,
+	} {
+		inCluster(t, func(w *world) {
+			s := w.login("laptop")
+			s.FromClient(el(`<presence><show>away</show></presence>`))
+			s.FromClient(pushhost.XML(text))
+			want := []push.SessionPresence{{Session: s.ID(), Away: true}}
+			if !stays {
+				want = append(want, push.SessionPresence{Session: s.ID()})
+			}
+			require.Equal(w, want, raised[push.SessionPresence](w), text)
+		})
+	}
+}
+
+// A server can still pass elements when the session has ended.
+func TestElementsAfterTheEnd(t *testing.T) {
+	inCluster(t, func(w *world) {
+		s := w.login("phone")
+		s.Close()
+		join(s, "juliet")
+		for _, text := range []string{
+			`<enabled xmlns="urn:xmpp:sm:3"/>`,
+			`<r xmlns="urn:xmpp:sm:3"/>`,
+			`<a xmlns="urn:xmpp:sm:3" h="1"/>`,
+			`<active xmlns="urn:xmpp:csi:0"/>`,
+			`<presence><show>dnd</show></presence>`,
+			`<message to="romeo@example.net"><displayed xmlns="urn:xmpp:chat-markers:0" id="1"/>` +
+				`</message>`,
+		} {
+			s.ToClient(pushhost.XML(text))
+			s.FromClient(pushhost.XML(text))
+		}
+		require.Len(w, raised[push.Event](w), 2)
+	})
+}
