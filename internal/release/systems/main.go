@@ -10,12 +10,15 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"runtime/debug"
 	"strings"
 
 	"golang.org/x/tools/go/packages"
 )
 
 func main() {
+	// Most of the memory stays in use, so frequent collections free little.
+	debug.SetGCPercent(400)
 	if err := run(os.Args[1:]); err != nil {
 		fmt.Fprintln(os.Stderr, "systems:", err)
 		os.Exit(1)
