@@ -190,7 +190,7 @@ func (m *message) ensureID(sessions []*Session) string {
 	}
 	i := max(slices.IndexFunc(sessions, func(s *Session) bool { return s.disconnected }), 0)
 	switch {
-	case len(sessions) == 0 || !sessions[i].counting || m.older != nil:
+	case len(sessions) == 0 || !sessions[i].counting:
 		m.id = randomID(m.key)
 	case m.sentTo.has(sessions[i].tag):
 		m.id = sessions[i].claimID(sessions[i].numbered, m.key)
@@ -330,7 +330,7 @@ func (s *Session) entryOfCopy(e Element, st *push.Stanza, now time.Duration, res
 		s.deliveredPrivately(st, now)
 	}
 	n := entry{Element: e, message: m, sent: now, kind: push.KindMessage, mayAlert: mayAlert(st)}
-	n.doubtful = m.left || m.offline || m.sentTo.has(s.tag)
+	n.doubtful = m.left || m.offline
 	m.sentTo.add(s.tag)
 	if isExpected {
 		n.isOld = expected.held

@@ -85,6 +85,28 @@ func TestReceivedMessagesExpire(t *testing.T) {
 	})
 }
 
+// The list has only the last minute, also in a session that another process has
+// begun. It is freed even if nothing else happens.
+func TestReceivedListCoversAMinute(t *testing.T) {
+	inCluster(t, func(w *world) {
+		s := w.continuePhone([]byte{}, 0)
+		s.Resumed(0)
+		for i, pause := range []time.Duration{20, 5, 57} {
+			w.chat(fmt.Sprint(i), s)
+			s.FromClient(ack(uint32(i + 1)))
+			time.Sleep(pause * time.Second)
+		}
+		w.chat("queued", s)
+		s.Disconnected()
+		require.Equal(w, []string{"2"}, raised[push.HibernationStart](w)[0].Received.IDs)
+		time.Sleep(time.Hour)
+		s.Resumed(4)
+		time.Sleep(time.Minute)
+		synctest.Wait()
+		require.Zero(w, s.KeptStanzas())
+	})
+}
+
 // liveBytes returns the size of the objects in use.
 func liveBytes() int {
 	synctest.Wait()

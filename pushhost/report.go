@@ -34,23 +34,23 @@ func (s *Session) stanzaQueued(stanzas []push.Stanza) push.Event {
 }
 
 // reportLast reports the newest entry while the client is disconnected or late.
-// If the entry has a message, st can be its stanza, which is then not read
-// again. Otherwise st is nil.
+// The Engine then knows all earlier entries. If the entry is a message, st can
+// be its stanza, which is then not read again. Otherwise st is nil.
 func (s *Session) reportLast(st *push.Stanza) {
 	last := len(s.entries) - 1
 	e := &s.entries[last]
-	if st == nil || e.message == nil || e.isResult() || s.reported < last {
+	if st == nil || e.message == nil || e.isResult() {
 		if s.disconnected {
-			s.reportFrom(min(s.reported, last), s.stanzaQueued)
+			s.reportFrom(last, s.stanzaQueued)
 		} else {
-			s.reportFrom(min(s.reported, last), s.ackDelayed)
+			s.reportFrom(last, s.ackDelayed)
 		}
 		return
 	}
 	s.reported = len(s.entries)
 	queued := s.account.withNicks(*st, s.account.nicksIn)
 	queued.ID = s.ensureID(e)
-	queued.History = queued.History || e.message.history
+	queued.History = e.message.history
 	if s.disconnected {
 		s.account.raise(push.StanzaQueued{Session: s.id, Stanza: queued})
 	} else {

@@ -1,0 +1,187 @@
+package pushhost_test
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/pushhost"
+)
+
+func TestZeroSessionDoesNothing(t *testing.T) {
+	s := new(pushhost.Session)
+	s.Disconnected()
+	s.Resumed(1)
+	s.Close()
+	require.Nil(t, s.State())
+}
+
+func TestStrictFindsOpenAfterClose(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		require.NoError(w, w.Close(w.Context()))
+		w.login("phone")
+		require.ErrorContains(w, w.Close(w.Context()), "Open-late")
+		w.start()
+	})
+}
+
+// The server has changed the resource of a session that continues.
+func TestContinuedSessionReplacesItself(t *testing.T) {
+	inCluster(t, func(w *world) {
+		old := w.login("before")
+		w.continuePhone(old.State(), 0)
+		require.Nil(w, old.State())
+		require.Len(w, raised[push.SessionClose](w), 1)
+	})
+}
+
+// The server never closes a session. A connected client is spared.
+func TestDisconnectedSessionMakesRoom(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		w.phone("phone")
+		lost := w.login("tablet")
+		lost.Disconnected()
+		for i := range 127 {
+			w.login(fmt.Sprint(i))
+		}
+		require.Equal(w, []push.SessionClose{{Session: lost.ID()}}, raised[push.SessionClose](w))
+		require.ErrorContains(w, w.Close(w.Context()), "Close-missing")
+		w.start()
+	})
+}
+
+// ToClient has not seen <enabled/>, so the client's number says nothing about
+// the messages that were queued after the loss.
+func TestDisconnectedWithoutEnabled(t *testing.T) {
+	inCluster(t, func(w *world) {
+		s := w.Open(pushhost.Client{JID: juliet + "/phone"})
+		s.Disconnected()
+		w.chat("1", s)
+		s.Resumed(5)
+		w.wantReports("StanzaQueued 1")
+		s.FromClient(ack(6))
+		w.wantReports("Acknowledged 1")
+	})
+}
+
+// The Engine learns once of a lost connection and its queue. An acknowledgement
+// that was still on its way does not bring the client back.
+func TestLossIsReportedOnce(t *testing.T) {
+	inCluster(t, func(w *world) {
+		s := w.login("phone")
+		w.chat("1", s)
+		w.chat("2", s)
+		s.Disconnected()
+		time.Sleep(time.Minute)
+		s.FromClient(ack(1))
+		require.Empty(w, raised[push.HibernationEnd](w))
+		s.Close()
+		w.wantReports("HibernationStart 1 2", "Acknowledged 1")
+	})
+}
+
+// The connection breaks again while the server is sending the queue again.
+func TestLossWhileTheQueueIsResent(t *testing.T) {
+	inCluster(t, func(w *world) {
+		w.Resending = pushhost.ResendWithToClient
+		s := w.login("phone")
+		m := w.chat("1", s)
+		s.Resumed(0)
+		s.Disconnected()
+		s.ToClient(m)
+		w.chat("2", s)
+		w.wantReports("HibernationStart 1", "StanzaQueued 2")
+	})
+}
+
+// The queue is longer than the package keeps, and the connection breaks before
+// the server has sent it again. The next stanza is a new one.
+func TestLossBeforeALongQueueIsResent(t *testing.T) {
+	inCluster(t, func(w *world) {
+		s, presence := w.login("phone"), el(`<presence/>`)
+		for range 1<<14 + 1 {
+			s.ToClient(presence)
+		}
+		s.Resumed(0)
+		s.Disconnected()
+		s.ToClient(el(parisRequest))
+		require.Len(w, raised[push.StanzaQueued](w), 1)
+	})
+}
+
+// A resumed client has the whole AckTimeout for its queue.
+func TestResumptionStartsTheTimeAgain(t *testing.T) {
+	inCluster(t, func(w *world) {
+		s := w.login("phone")
+		w.chat("1", s)
+		time.Sleep(20 * time.Second)
+		s.Resumed(0)
+		time.Sleep(29 * time.Second)
+		w.wantReports()
+		time.Sleep(time.Second)
+		w.wantReports("AckDelayed 1")
+	})
+}
+
+// A resumption shows that the client is alive, as the answer to a ping would.
+func TestResumptionAnswersAPing(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		s.ToClient(el(`<iq type="get" id="1"><ping xmlns="urn:xmpp:ping"/></iq>`))
+		s.Resumed(1)
+		time.Sleep(time.Minute)
+		w.chat("1", s)
+		w.want()
+	})
+}
+
+// Only the messages that may not have arrived notify when a session ends.
+func TestWhatCloseReports(t *testing.T) {
+	for sm, want := range map[bool]string{false: "AckDelayed 2", true: "AckDelayed 1 2"} {
+		inCluster(t, func(w *world) {
+			w.AckTimeout = -1
+			s := w.Open(pushhost.Client{JID: juliet + "/phone"})
+			if sm {
+				s.ToClient(el(`<enabled xmlns="urn:xmpp:sm:3"/>`))
+			}
+			w.chat("1", s)
+			time.Sleep(10 * time.Minute)
+			w.chat("2", s)
+			s.ToClient(el(parisRequest))
+			time.Sleep(10 * time.Minute)
+			s.Close()
+			w.wantReports(want)
+		})
+	}
+}
+
+// The clients log out soon after a message, and their <a/> never reaches
+// FromClient.
+func TestStrictFindsLogoutsWithoutAck(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		for i := range 20 {
+			s := w.phone("phone")
+			w.chat(fmt.Sprint(i), s)
+			s.Close()
+		}
+		require.ErrorContains(w, w.Close(w.Context()), "FromClient-ack")
+		w.start()
+	})
+}
+
+// A server can hold on to a Session that has ended.
+func TestEndedSessionKeepsNoStanzas(t *testing.T) {
+	inCluster(t, func(w *world) {
+		s := w.login("phone")
+		w.chat("received", s)
+		w.chat("queued", s)
+		w.chat("missed")
+		s.Resumed(1)
+		s.State()
+		w.login("phone")
+		require.Zero(w, s.KeptStanzas())
+	})
+}
