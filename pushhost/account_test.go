@@ -43,17 +43,18 @@ func TestIdleAccountsLeaveMemory(t *testing.T) {
 	}
 }
 
-// A client logs in just as its account leaves memory.
+// Two clients log in just as their account leaves memory.
 func TestLoginWhileAccountIsRemoved(t *testing.T) {
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // Gosched lets the login begin
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // Gosched lets the logins begin
 	inCluster(t, func(w *world) {
 		w.WhileRemoving(juliet, func() {
 			go w.login("phone")
+			go w.login("laptop")
 			runtime.Gosched()
 		})
 		synctest.Wait()
 		require.NoError(w, w.Close(w.Context()))
-		require.Len(w, raised[push.SessionClose](w), 1)
+		require.Len(w, raised[push.SessionClose](w), 2)
 	})
 }
 

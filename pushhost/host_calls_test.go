@@ -5,12 +5,14 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/pushhost"
+	"github.com/xmpp-push/push/pushtest"
 )
 
 func TestNewRefusesNilHook(t *testing.T) {
@@ -226,6 +228,21 @@ func TestCloseReportsPendingEvents(t *testing.T) {
 		defer cancel()
 		require.EqualError(t, c.Close(ctx),
 			"pushhost: closed with pending events: context deadline exceeded")
+	})
+}
+
+// A test of package pushtest looks for mistakes, but Close returns them only
+// with Config.Strict.
+func TestCloseReturnsMistakesOnlyIfStrict(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var s *server
+		pushtest.Integration(&failures{TB: t},
+			func(t testing.TB, service func([]byte) [][]byte) pushtest.Server {
+				s = newServer(t, build{mistake: "Disconnected twice"}, false, service)
+				return s.suite()
+			})
+		require.NoError(t, s.host.Close(t.Context()))
+		require.NotEmpty(t, s.host.Misuses())
 	})
 }
 

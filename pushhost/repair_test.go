@@ -270,6 +270,7 @@ func TestLostMessagesOfAnAccountAreLimited(t *testing.T) {
 			c.chatFrom(fmt.Sprint(i), "old")
 			want = append(want, "old")
 		}
+		c.Message(juliet, "", said("romeo", "2", "mentions nobody"))
 		c.chatFrom("0", "new")
 		require.NotContains(c, c.logged(), "notify nobody")
 		c.chatFrom("romeo", "replaces the room")
@@ -296,19 +297,35 @@ func TestLostMessagesOfAllAccountsAreLimited(t *testing.T) {
 // There is a try every five seconds, which ends at the first failure.
 func TestRepairEndsAfterADay(t *testing.T) {
 	inFlakyCluster(t, func(c *flakyCluster) {
+		c.login("laptop")
 		c.failWith(push.ErrStore)
-		c.chatFrom("romeo", "Hi")
-		c.chatFrom("paris", "Hi")
+		c.Offline(juliet, said("romeo", "1", "Hi"))
+		c.Message(juliet, "", call())
 		c.takeTried()
 		time.Sleep(24*time.Hour + time.Minute)
 		require.Equal(c, 24*60*12, len(c.takeTried()))
 		require.Contains(c, c.logged(), "has not worked for a day")
-		require.Empty(c, c.Sizes())
 
-		c.login("laptop").Close()
+		c.login("phone")
 		require.Empty(c, c.comeBack())
+		require.Len(c, raised[push.SessionRestored](c.world), 2)
 		require.NoError(c, c.Close(c.Context()))
 	})
+}
+
+func TestSecondOutageIsRepaired(t *testing.T) {
+	for _, first := range []error{push.ErrStore, errNoMajority} {
+		inFlakyCluster(t, func(c *flakyCluster) {
+			c.login("laptop")
+			c.failWith(first)
+			c.Offline(juliet, said("romeo", "1", "Hi"))
+			c.comeBack()
+			c.failWith(errNoMajority)
+			c.login("phone")
+			c.comeBack()
+			require.Len(c, raised[push.SessionRestored](c.world), 2, first)
+		})
+	}
 }
 
 // Each try gets its own 30 seconds, and the tries do not pile up.
@@ -476,6 +493,7 @@ func TestNoTryAfterClose(t *testing.T) {
 			ctx, cancel := context.WithCancel(c.Context())
 			cancel()
 			require.Error(c, c.Close(ctx))
+			c.chatFrom("romeo", "too late")
 			time.Sleep(time.Hour)
 			require.Len(c, c.takeTried(), 1)
 			require.Empty(c, c.Sizes())
