@@ -168,6 +168,11 @@ func TestRecentMessagesAreForgotten(t *testing.T) {
 		require.Equal(w, 1, after(2*time.Second))
 		require.Zero(w, after(5*time.Second))
 
+		w.chat("1", phone)
+		phone.FromClient(ack(1))
+		require.Equal(w, 1, after(0))
+		require.Zero(w, after(5*time.Second))
+
 		for range 100 { // each further one would make the search slower
 			w.Message(juliet, "", m)
 		}

@@ -107,6 +107,14 @@ func TestReceivedListCoversAMinute(t *testing.T) {
 	})
 }
 
+// An empty list would say that the client has received nothing.
+func TestLocalEngineGetsNoReceivedList(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		w.phone("phone").Close()
+		require.Nil(w, raised[push.SessionClose](w)[0].Received)
+	})
+}
+
 // liveBytes returns the size of the objects in use.
 func liveBytes() int {
 	synctest.Wait()

@@ -3,10 +3,12 @@ package pushhost_test
 import (
 	"context"
 	"fmt"
+	"runtime"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
+	"weak"
 
 	"github.com/stretchr/testify/require"
 
@@ -181,7 +183,8 @@ func TestDamagedState(t *testing.T) {
 			s := w.continuePhone([]byte(state), 0)
 			require.NotEmpty(w, s.ID().ID)
 			require.Equal(w, usable, len(raised[push.SessionPresence](w)) > 0, state)
-			require.Equal(w, usable, !strings.Contains(fmt.Sprint(w.Close(w.Context())), "Open-state"))
+			mistakes := fmt.Sprint(w.Close(w.Context()))
+			require.Equal(w, !usable, strings.Contains(mistakes, "Open-state"))
 			w.start()
 		})
 	}
@@ -192,6 +195,18 @@ func TestStrictAcceptsStateInPlaceOfClose(t *testing.T) {
 	inWorld(t, push.Config{}, func(w *world) {
 		w.continuePhone(w.phone("phone").State(), 0).Close()
 		require.NoError(w, w.Close(w.Context()))
+	})
+}
+
+// Strict does not keep a moved session while it waits for a call of Close.
+func TestMovedSessionIsFreed(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.login("phone")
+		s.Move()
+		moved := weak.Make(s)
+		synctest.Wait()
+		runtime.GC()
+		require.Nil(w, moved.Value())
 	})
 }
 

@@ -292,6 +292,5 @@ func (s *Session) remove() {
 	s.received = nil
 	if !s.stored { // otherwise State still needs the entries
 		s.entries = nil
-		s.reported = 0
 	}
 }
