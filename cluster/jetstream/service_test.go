@@ -49,8 +49,8 @@ func (o *outage) set(down bool) (most int) {
 }
 
 // TestServiceDown makes a push service unavailable. Only one notification may
-// wait for each registration, however many events there are, and only one
-// publish at a time may check whether the service is back. After that, all
+// wait for each registration, however many events there are, and only two
+// accounts at a time may check whether the service is back. After that, all
 // notifications are sent.
 func TestServiceDown(t *testing.T) {
 	t.Parallel()
@@ -76,14 +76,14 @@ func TestServiceDown(t *testing.T) {
 	send("m0")
 	require.Eventually(t, func() bool {
 		s := n.Services()
-		return len(s) == 1 && s[0].Broken && s[0].InFlight <= 1
+		return len(s) == 1 && s[0].Broken && s[0].InFlight <= 2
 	}, time.Minute, time.Millisecond)
 	svc.set(true)
 	for i := range messages - 1 {
 		send("m" + string(rune('1'+i)))
 	}
 	assert.LessOrEqual(t, n.Services()[0].Waiting, accounts)
-	assert.LessOrEqual(t, svc.set(false), 1, "number of concurrent probes")
+	assert.LessOrEqual(t, svc.set(false), 2, "number of concurrent probes")
 	for range accounts {
 		assert.Equal(t, messages, svc.next(t, time.Minute).Count)
 	}
