@@ -177,9 +177,8 @@ func TestBacklogOfSender(t *testing.T) {
 // TestBacklogOfOwnRequests has a client acknowledge none of its answers. Its
 // session must end, and the account's sleeping phone must keep its own.
 func TestBacklogOfOwnRequests(t *testing.T) {
-	if testing.Short() {
-		t.Skip("sends megabytes")
-	}
+	skipHeavy(t, "sends megabytes")
+	t.Parallel()
 	bubble(t, func(w *world) {
 		phone, greedy := w.connect("juliet", "phone"), w.connect("juliet", "greedy")
 		w.drop(phone)

@@ -305,6 +305,16 @@ func (c *Client) read() {
 	defer c.conn.Close()
 	for {
 		e, err := c.in.Next()
+		select {
+		case <-c.readEnded:
+			// The connection is abandoned. Resume may hold c.mu, and virtual
+			// time stands still while a goroutine waits for a mutex.
+			if err != nil {
+				return
+			}
+			continue
+		default:
+		}
 		c.mu.Lock()
 		if err != nil {
 			if !c.abandoned {
