@@ -130,6 +130,11 @@ func TestUnconfirmedMessagesExpire(t *testing.T) {
 		time.Sleep(16 * time.Minute)
 		synctest.Wait()
 		require.Zero(w, s.QueueRoom())
+
+		time.Sleep(time.Hour)
+		s.ToClient(result("", "4", said("romeo", "4", "Hi")))
+		time.Sleep(17 * time.Minute)
+		require.Zero(w, s.QueueRoom())
 	})
 }
 

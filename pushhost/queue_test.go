@@ -158,18 +158,19 @@ func TestNoRepeatsAfterDisconnected(t *testing.T) {
 }
 
 // wantExactCount checks that the package agrees with the client, which has
-// received h stanzas. A message that the client acknowledges does not notify,
-// and the next one does.
+// received h stanzas. The next message notifies if the client does not
+// acknowledge it, and the one after it does not if the client does.
 func (w *world) wantExactCount(s *pushhost.Session, h uint32) {
 	w.Helper()
-	w.chat("acknowledged", s)
-	s.FromClient(ack(h + 1))
-	time.Sleep(time.Minute)
-	w.want()
-	w.chat("lost", s)
-	s.FromClient(ack(h + 1))
+	w.chat("late", s)
+	s.FromClient(ack(h))
 	time.Sleep(time.Minute)
 	w.want("phone")
+	s.FromClient(ack(h + 1))
+	w.chat("acknowledged", s)
+	s.FromClient(ack(h + 2))
+	time.Sleep(time.Minute)
+	w.want()
 }
 
 // The client counts stanzas, however the server writes them, and nothing else.
@@ -301,6 +302,7 @@ func TestWhatIsSentAgain(t *testing.T) {
 		first, second pushhost.XML
 		count         uint32
 	}{
+		"unchanged":          {message("1", "a"), message("1", "a"), 1},
 		"with a delay":       {message("1", "a"), delayed(message("1", "a")), 1},
 		"another id":         {message("1", ""), delayed(message("2", "")), 2},
 		"another archive ID": {message("1", "a"), delayed(message("1", "b")), 2},
@@ -466,4 +468,76 @@ func (w *world) delayedIDs() (ids []string) {
 		}
 	}
 	return ids
+}
+
+// The laptop gets a message that the server has not passed to Message yet. An
+// equal stanza for the phone is still the one in its queue.
+func TestResendingWhileAnotherClientGetsACopy(t *testing.T) {
+	m := el(`<message type="chat" from="bot@example.net/a"><body>Hi</body></message>`)
+	withoutStrict(t, func(w *world) {
+		s := w.phone("phone")
+		w.Message(juliet, "", m)
+		s.ToClient(m)
+		time.Sleep(3 * time.Second)
+		w.login("laptop").ToClient(m)
+		s.Resumed(0)
+		s.ToClient(m)
+		w.wantExactCount(s, 1)
+	})
+}
+
+// In a cluster, each event is a write. A prompt client causes none.
+func TestPromptAcknowledgementIsNoEvent(t *testing.T) {
+	inCluster(t, func(w *world) {
+		s := w.login("phone")
+		w.chat("1", s)
+		before := raised[push.Event](w)
+		s.FromClient(ack(1))
+		require.Equal(w, before, raised[push.Event](w))
+	})
+}
+
+// A message has no ID, and is newer than the stored state. It must not notify
+// again after a restart, so it has to get the same ID as before.
+func TestNumberOfAMessageSurvivesARestart(t *testing.T) {
+	enabled := el(`<enabled xmlns="urn:xmpp:sm:3"/>`)
+	presence := el(`<presence/>`)
+	for name, c := range map[string]struct {
+		sent  []pushhost.Element
+		acked uint32
+		queue []pushhost.Element
+	}{
+		"message before <enabled/>": {sent: []pushhost.Element{el(`<message/>`), enabled}},
+		"stanzas without ToClient":  {sent: []pushhost.Element{enabled}, acked: 3},
+		"stanza in the queue": {
+			[]pushhost.Element{enabled, presence, presence}, 1, []pushhost.Element{presence}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := said("romeo", "1", "Hi")
+			lastID := func(w *world) string {
+				events := raised[push.StanzaQueued](w)
+				return events[len(events)-1].Stanza.ID
+			}
+			client := pushhost.Client{JID: juliet + "/phone", Acked: c.acked}
+			var id string
+			inCluster(t, func(w *world) {
+				s := w.Open(client)
+				for _, e := range c.sent {
+					s.ToClient(e)
+				}
+				if c.acked > 0 {
+					s.FromClient(ack(c.acked))
+				}
+				s.Disconnected()
+				client.State = s.State()
+				s.ToClient(m)
+				id = lastID(w)
+			})
+			inCluster(t, func(w *world) {
+				client.Queue = append(c.queue, m)
+				w.Open(client)
+				require.Equal(w, id, lastID(w))
+			})
+		})
+	}
 }

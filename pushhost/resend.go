@@ -33,7 +33,7 @@ const (
 // one of the queue that the server sends again. skipRepeat releases account.mu
 // while it reads the elements.
 func (s *Session) skipRepeat(out *outgoing) bool {
-	if len(s.repeats) == 0 && s.repeatsForgotten == 0 {
+	if len(s.repeats) == 0 {
 		return false
 	}
 	a := s.account

@@ -206,7 +206,7 @@ func (a *accountState) publishNicks(room string) {
 // nicksIn returns the user's current nicknames in a room. a.mu must be held.
 func (a *accountState) nicksIn(room string) (all nicknames) {
 	for _, s := range a.sessions {
-		if o, ok := s.rooms[room]; ok && !slices.Contains(all.nicks, o.Nick) {
+		if o, ok := s.rooms[room]; ok {
 			all.nicks = append(all.nicks, o.Nick)
 			all.occupantID = cmp.Or(all.occupantID, o.ID)
 		}

@@ -179,3 +179,17 @@ func TestElementsAfterTheEnd(t *testing.T) {
 		require.Len(w, raised[push.Event](w), 2)
 	})
 }
+
+// A server sends no messages to a client that has become unavailable.
+// Config.Strict must not miss the calls of ToClient.
+func TestUnavailableClientGetsNoMessages(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		s.FromClient(el(`<presence/>`))
+		s.FromClient(el(`<presence type="unavailable"/>`))
+		s.Disconnected()
+		w.chat("1")
+		w.want("phone")
+		require.Empty(w, w.Misuses())
+	})
+}
