@@ -270,13 +270,12 @@ func TestLostMessagesOfAnAccountAreLimited(t *testing.T) {
 			c.chatFrom(fmt.Sprint(i), "old")
 			want = append(want, "old")
 		}
-		c.Message(juliet, "", said("romeo", "2", "mentions nobody"))
-		c.chatFrom("0", "new")
 		require.NotContains(c, c.logged(), "notify nobody")
 		c.chatFrom("romeo", "replaces the room")
 		require.Contains(c, c.logged(), "a message will notify nobody")
-		c.chatFrom("paris", "finds no room")
-		require.Equal(c, append(want[1:], "new", "replaces the room"), c.comeBack())
+		c.chatFrom("paris", "is not kept")
+		c.chatFrom("0", "new")
+		require.Equal(c, append(want[1:], "replaces the room", "new"), c.comeBack())
 		require.NoError(c, c.Close(c.Context()))
 	})
 }
