@@ -176,8 +176,12 @@ func TestWhichLostMessagesNotify(t *testing.T) {
 		calls calls
 		want  []string
 	}{
-		"archived":     {func(c *flakyCluster, _ *pushhost.Session) { c.chat("1") }, []string{"Hi"}},
-		"not archived": {func(c *flakyCluster, _ *pushhost.Session) { c.Message(juliet, "", hi) }, nil},
+		"archived": {func(c *flakyCluster, _ *pushhost.Session) {
+			c.chat("1")
+		}, []string{"Hi"}},
+		"not archived": {func(c *flakyCluster, _ *pushhost.Session) {
+			c.Message(juliet, "", hi)
+		}, nil},
 		"stored offline": {func(c *flakyCluster, _ *pushhost.Session) {
 			c.Offline(juliet, hi)
 		}, []string{"Hi"}},
