@@ -155,7 +155,7 @@ func (q *inquiry) setDevice(c *cause, r *registration) {
 		wishes:   r.Wishes,
 		disabled: !r.Health.Disabled.IsZero() && !a.mayRetry(r, q.f.Now),
 		barred:   r.barred,
-		loud:     a.policy.traits(r).Loud,
+		loud:     a.policy.isLoud(r),
 	}
 	q.tooManyMissing = r.missing != nil && len(r.missing.stanzas) >= maxMissing
 	switch s := q.session; {

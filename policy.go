@@ -298,6 +298,16 @@ type number interface{ int | time.Duration }
 // push service. For Web Push, it is the domain of the endpoints.
 type ServiceTable map[string]ServiceTraits
 
+// find returns the entry for the push service of k. t can be nil.
+func (t *ServiceTable) find(k Key) (traits ServiceTraits, listed bool) {
+	traits, listed = t.all()[k.Service]
+	if !listed && k.IsWebPush() {
+		domain, _ := serviceHost(k.Service)
+		traits, listed = t.all()[domain]
+	}
+	return traits, listed
+}
+
 // all returns the entries of t, which can be nil.
 func (t *ServiceTable) all() ServiceTable {
 	if t == nil {
@@ -336,17 +346,16 @@ func (r *Registration) usesFpush() bool {
 
 // traits returns the traits of the push service of r.
 func (p *Policy) traits(r *registration) ServiceTraits {
-	t, listed := p.Services.all()[r.Service]
-	if !listed && r.IsWebPush() {
-		domain, _ := serviceHost(r.Service)
-		t, listed = p.Services.all()[domain]
-	}
+	t, listed := p.Services.find(r.Key)
 	if !listed && r.usesFpush() {
 		t.Interval = fpushInterval
 	}
 	t.Interval = max(t.Interval, p.MinInterval)
 	return t
 }
+
+// isLoud returns traits(r).Loud. It is quick if the operator lists no service.
+func (p *Policy) isLoud(r *registration) bool { return p.Services != nil && p.traits(r).Loud }
 
 // resolve returns a copy of p in which the defaults are filled in. If p already
 // contains its defaults, resolve returns p itself.

@@ -11,6 +11,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"slices"
+	"sort"
 	"strings"
 	"time"
 
@@ -305,10 +306,9 @@ func (w *Wishes) Mutes(bare string) bool {
 // Room returns the options for the room with the given bare JID, and whether it
 // is listed.
 func (w *Wishes) Room(bare string) (Room, bool) {
-	i, ok := slices.BinarySearchFunc(w.Rooms, bare, func(r Room, bare string) int {
-		return strings.Compare(r.Room, bare)
-	})
-	if !ok {
+	// This is faster than slices.BinarySearchFunc, which copies each Room.
+	i := sort.Search(len(w.Rooms), func(i int) bool { return w.Rooms[i].Room >= bare })
+	if i == len(w.Rooms) || w.Rooms[i].Room != bare {
 		return Room{}, false
 	}
 	return w.Rooms[i], true
