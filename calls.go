@@ -121,9 +121,15 @@ func (a *Account) noteMissedCall(r *registration, hash uint64, now time.Time) {
 		if n.sender == callRings {
 			n.sender = callOver
 		}
-		if !r.notified.Has(n.endHash()) {
-			r.remember(n.endHash(), now, a.policy)
-		}
+		a.rememberEnd(r, n, now)
+	}
+}
+
+// rememberEnd records that r's device need not be notified of the end of the
+// call with the entry n.
+func (a *Account) rememberEnd(r *registration, n *recentStanza, now time.Time) {
+	if h := n.endHash(); !r.notified.Has(h) {
+		r.remember(h, now, a.policy)
 	}
 }
 
@@ -255,9 +261,7 @@ func (a *Account) endCall(st *Stanza, r *registration, fromBoundSession bool, no
 		return true, true
 	}
 	for n := range a.endedCallEntries(st) {
-		if h := n.endHash(); r.notified.Has(n.hash) && !r.notified.Has(h) {
-			r.remember(h, now, a.policy)
-		}
+		a.rememberEnd(r, n, now)
 	}
 	return ringing, false
 }

@@ -58,6 +58,7 @@ func TestSet(t *testing.T) {
 			"a.example": {Interval: 20 * time.Second, Loud: true}, "b.example": {Loud: true},
 			"c.example": {},
 		}},
+		"Services=a.example:-1s":               {Services: &ServiceTable{"a.example": {}}},
 		"services.my-push.example.interval=1m": {Services: &ServiceTable{"my-push.example": {Interval: time.Minute}}},
 	} {
 		var p Policy
