@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/claims"
 )
 
 // This file finds the registration of a session's device, and binds the session
@@ -173,6 +174,18 @@ func (s *session) claims(k Key) bool { return s.claim != nil && *s.claim == k }
 func (a *Account) nextClaimSeq() uint32 {
 	a.lastClaimSeq++
 	return a.lastClaimSeq
+}
+
+// A recording must contain session.claimSeq, which no exported type has.
+func init() {
+	claims.Seq = func(account any, id string) uint32 {
+		return account.(*Account).session(id).claimSeq
+	}
+	claims.SetSeq = func(account any, id string, seq uint32) {
+		a := account.(*Account)
+		a.session(id).claimSeq = seq
+		a.lastClaimSeq = max(a.lastClaimSeq, seq)
+	}
 }
 
 // bind binds s to r (rule R1). If another session was bound to r, bind unbinds

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/claims"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -41,8 +42,14 @@ type sessionState struct {
 	Dnd      bool    `json:"dnd,omitempty"`
 	Service  string  `json:"service,omitempty"`
 	Node     *string `json:"node,omitempty"`
+	Claim    *uint32 `json:"claim,omitempty"` // see claimOrder
 	sessionFlags
 }
+
+// claimOrder contains a number for each session ID. If several sessions claim a
+// registration and the bound one ends, the one with the highest number is bound
+// next. That need not be the session that began last.
+type claimOrder map[string]uint32
 
 // sessionFlags contains the fields that session-restored lines and the sessions
 // in account lines have in common.
@@ -90,6 +97,17 @@ func (r *Reader) account(l *line) (*push.AccountStatus, error) {
 		st.Sessions = append(st.Sessions, s)
 	}
 	return st, nil
+}
+
+// claimsIn returns the order of the claims in an account line.
+func claimsIn(l *line) *claimOrder {
+	order := make(claimOrder)
+	for _, s := range l.Sessions {
+		if s.Claim != nil {
+			order[s.Session] = *s.Claim
+		}
+	}
+	return &order
 }
 
 // registration returns the registration that t describes.
@@ -174,6 +192,20 @@ func (r *Replay) applyAccount(st *push.AccountStatus, now time.Time) {
 		r.observer.Read(a.name, now, a.Registrations())
 	}
 	r.publishDue(a, now)
+}
+
+// applyClaims is called after applyAccount. It gives the sessions the order of
+// claims that the account line contains, if any.
+func (r *Replay) applyClaims(rec *Record, now time.Time) {
+	if rec.claims == nil {
+		return
+	}
+	a := r.account(rec.Account.Account)
+	for _, s := range a.Status(now).Sessions {
+		if seq, ok := (*rec.claims)[s.ID]; ok {
+			claims.SetSeq(a.Account, s.ID, seq)
+		}
+	}
 }
 
 // forget removes an account. Publishes of the account that still wait for a

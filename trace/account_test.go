@@ -44,7 +44,7 @@ func TestAccountLines(t *testing.T) {
 		}
 		return text
 	}
-	for seed := range seeds(15, 100) {
+	forSeeds(t, seeds(15, 100), nil, func(t *testing.T, seed uint64) {
 		synctest.Test(t, func(t *testing.T) {
 			var files tape
 			rec, err := trace.NewRecorder(trace.RecorderConfig{Create: files.create, MaxBytes: 1})
@@ -81,7 +81,7 @@ func TestAccountLines(t *testing.T) {
 			}
 			require.Greater(t, compared, 200)
 		})
-	}
+	})
 }
 
 // recordedWith returns the lines that a Recorder writes for the calls of f.
@@ -131,6 +131,55 @@ func TestRecordsResource(t *testing.T) {
 	sessions := records(t, files.files[2])[1].Account.Sessions
 	require.Equal(t, []string{"desk", "phone"},
 		[]string{sessions[0].Resource, sessions[1].Resource})
+}
+
+// TestRecordsClaimOrder checks that the replay of a single file binds the same
+// session as the Engine when the bound session ends.
+func TestRecordsClaimOrder(t *testing.T) {
+	const account = "romeo@example.com"
+	k := push.Key{Service: "push.example.net", Node: "n"}
+	id := func(s string) push.SessionID { return push.SessionID{Account: account, ID: s} }
+	open := func(s string) push.Event { return push.SessionOpen{Session: id(s)} }
+	enable := func(s string) push.Event { return push.PushEnable{Session: id(s), Key: k} }
+	restore := func(s string) push.Event {
+		return push.SessionRestored{Session: id(s), Bound: k, IsBound: true, Superseded: true}
+	}
+	// In each case, the session "a" is bound when "c" ends.
+	for name, c := range map[string]struct{ before, after []push.Event }{
+		"older session has enabled later": {
+			before: []push.Event{
+				open("a"), open("b"), enable("b"), enable("a"), open("c"), enable("c"),
+			},
+		},
+		"restored in the file": {
+			before: []push.Event{open("a"), enable("a"), open("c"), enable("c")},
+			after:  []push.Event{restore("b")},
+		},
+		"enabled in the file": {
+			before: []push.Event{open("a"), open("b"), open("c"), enable("b"), enable("b")},
+			after:  []push.Event{enable("a"), enable("c")},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var steps []step
+			for _, ev := range append(c.before, push.SessionActive{Session: id("c")}) {
+				steps = append(steps, step{0, ev})
+			}
+			var files tape
+			synctest.Test(t, func(t *testing.T) {
+				run(t, steps, true, trace.RecorderConfig{Create: files.create, MaxBytes: 1})
+			})
+			replay := trace.NewReplay(func(*trace.Line) {})
+			last := files.files[len(files.files)-1]
+			require.ErrorIs(t, replay.Run(trace.NewReader(last)), io.EOF)
+			now := time.Now()
+			for _, ev := range append(c.after, push.SessionClose{Session: id("c")}) {
+				require.NoError(t, replay.Step(&trace.Record{At: now.UnixMilli(), Event: ev}))
+			}
+			first := replay.Inspect(account, now).Sessions[0]
+			require.Equal(t, push.SessionStatus{ID: "a", Bound: k, IsBound: true}, first)
+		})
+	}
 }
 
 // TestRecordsInOrder checks that times do not decrease if the line of one

@@ -82,7 +82,11 @@
 //	 "registrations":[{"service":…,"node":…,"client":…,"enabled":t,
 //	 "errors":0,"refusals":0,"succeeded":t,"disabled":t,"cause":…}],
 //	 "sessions":[{"session":"s1","client":…,"service":…,"node":…,
-//	 "superseded":true,"hibernated":true,"extended":true}]}
+//	 "claim":n,"superseded":true,"hibernated":true,"extended":true}]}
+//
+// Several sessions can name the same registration. If the one that is not
+// superseded ends, the connected session with the highest "claim" takes its
+// place. Without that field, the last one in the list does.
 //
 // # Recordings
 //

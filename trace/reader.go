@@ -67,6 +67,10 @@ type Record struct {
 	// Decided is the recorded Engine's decision about Event, or nil if the
 	// trace does not contain it.
 	Decided *Recorded
+
+	// claims belongs to Account, and can be nil. It is a pointer so that
+	// Records can be compared.
+	claims *claimOrder
 }
 
 // Time returns the time of the line.
@@ -367,6 +371,7 @@ func (r *Reader) parse(data []byte) (*Record, error) {
 		rec.Observed, err = readObserved(l)
 	case "account":
 		rec.Account, err = r.account(l)
+		rec.claims = claimsIn(l)
 	default:
 		rec.Event, err = r.event(l)
 		if err == nil {

@@ -351,7 +351,7 @@ func (r *Recorder) record(account string, at time.Time, line []byte) *shadow {
 	s := r.shadow(account, at)
 	if s.accountFile != r.fileNumber {
 		unnecessary := s.accountFile != noAccountLine && s.empty(at)
-		if unnecessary || r.enqueue(s, at, NewWriter(false).Account(at, s.status(at))) {
+		if unnecessary || r.enqueue(s, at, s.line(at)) {
 			s.accountFile = r.fileNumber
 		}
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/claims"
 )
 
 // shadow is a Recorder's copy of an account's sessions and registrations. The
@@ -39,6 +40,16 @@ func (s *shadow) status(now time.Time) *push.AccountStatus {
 		}
 	}
 	return &st
+}
+
+// line returns the account line.
+func (s *shadow) line(now time.Time) []byte {
+	st := s.status(now)
+	order := make(claimOrder)
+	for _, o := range st.Sessions {
+		order[o.ID] = claims.Seq(s.Account, o.ID)
+	}
+	return NewWriter(false).account(now, st, order)
 }
 
 // findSession returns the session with the given ID, or nil.

@@ -31,8 +31,6 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
-// seeds returns the number of random loads for a test: few, or with
-// PUSH_TEST_FULL=1 all.
 var seedCount = flag.Uint64("seeds", 0, "number of random loads for each test that has them")
 
 // seeds returns the number of random loads for a test: few, one with -short, or
@@ -47,6 +45,21 @@ func seeds(few, all uint64) uint64 {
 		return 1
 	}
 	return few
+}
+
+// forSeeds runs f in a subtest for each of the first n seeds, and for the kept
+// seeds, which have once shown a fault.
+func forSeeds(t *testing.T, n uint64, kept []uint64, f func(t *testing.T, seed uint64)) {
+	all := slices.DeleteFunc(slices.Clone(kept), func(seed uint64) bool { return seed < n })
+	for seed := range n {
+		all = append(all, seed)
+	}
+	for _, seed := range all {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			t.Parallel()
+			f(t, seed)
+		})
+	}
 }
 
 // tape contains the files of a recording in memory.
@@ -378,7 +391,8 @@ func replayed(t *testing.T, r io.Reader) (decided []string) {
 // same Decisions in a replay, and that its events give the same recording
 // again.
 func TestRecorderReplay(t *testing.T) {
-	for seed := range seeds(8, 25) {
+	// With the seed 75, an overdue event causes another one.
+	forSeeds(t, seeds(8, 25), []uint64{75}, func(t *testing.T, seed uint64) {
 		var first tape
 		steps := randomLoad(seed, 300)
 		synctest.Test(t, func(t *testing.T) {
@@ -399,7 +413,7 @@ func TestRecorderReplay(t *testing.T) {
 		// compare the second one.
 		sameLines(t, ofAccounts(replayed(t, second.joined())),
 			ofAccounts(replayed(t, third.joined())), seed)
-	}
+	})
 }
 
 // record passes the events of a recording to a running Engine, and records it.
@@ -466,11 +480,12 @@ func sameLines(t *testing.T, want, got []string, seed uint64) {
 	require.Equal(t, len(want), len(got), "seed %d", seed)
 }
 
-// readSteps returns the events of a recording that begins at the start time of
-// a synctest bubble. It omits the events that the Engine has raised itself
-// because the host had not, because the next Engine does the same.
+// readSteps returns the events of a recording that the function run has made.
+// It omits the events that the Engine has raised itself, because the next
+// Engine does the same. The nanoseconds tell them apart. They increase with
+// each event of the host, and an overdue event has those of an earlier one.
 func readSteps(t *testing.T, in io.Reader) (steps []step) {
-	left := make(map[string]time.Time) // time at which a message was archived
+	lastNanos := -1
 	start := time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC).UnixMilli()
 	r := trace.NewReader(in)
 	for {
@@ -479,22 +494,17 @@ func readSteps(t *testing.T, in io.Reader) (steps []step) {
 			return steps
 		}
 		require.NoError(t, err)
-		for _, st := range trace.Stanzas(rec.Event) {
-			id := rec.Event.Subject().Account + st.ID
-			if rec.Time().Sub(left[id]) == 2*time.Second {
-				rec.Event = nil
-			} else if _, ok := rec.Event.(push.ArchiveAdded); ok {
-				left[id] = rec.Time()
-			}
-		}
-		if rec.Event != nil {
+		nanos := rec.Time().Nanosecond() % int(time.Millisecond)
+		if rec.Event != nil && nanos > lastNanos {
+			lastNanos = nanos
 			steps = append(steps, step{time.Duration(rec.At-start) * time.Millisecond, rec.Event})
 		}
 	}
 }
 
 func TestRecorderRotates(t *testing.T) {
-	for seed := range seeds(4, 10) {
+	// With the seed 57, the order of the sessions' claims matters.
+	forSeeds(t, seeds(4, 10), []uint64{57}, func(t *testing.T, seed uint64) {
 		synctest.Test(t, func(t *testing.T) {
 			var files tape
 			decided, stats := run(t, randomLoad(seed, 400), true,
@@ -517,7 +527,7 @@ func TestRecorderRotates(t *testing.T) {
 				}
 			}
 		})
-	}
+	})
 }
 
 func TestRecorderDropsAndRecovers(t *testing.T) {

@@ -283,6 +283,11 @@ func (w *Writer) Reply(at time.Time, account string, k push.Key, r push.Reply,
 
 // Account returns an account line.
 func (w *Writer) Account(at time.Time, st *push.AccountStatus) []byte {
+	return w.account(at, st, nil)
+}
+
+// account returns an account line that also contains the order of the claims.
+func (w *Writer) account(at time.Time, st *push.AccountStatus, order claimOrder) []byte {
 	if !isReadable(st.Account) {
 		return nil
 	}
@@ -322,6 +327,9 @@ func (w *Writer) Account(at time.Time, st *push.AccountStatus) []byte {
 		if (s.IsBound || s.Superseded) && isReadableKey(s.Bound) {
 			ss.Service = s.Bound.Service
 			ss.Node = &s.Bound.Node
+			if seq, ok := order[s.ID]; ok {
+				ss.Claim = &seq
+			}
 		}
 		l.Sessions = append(l.Sessions, ss)
 	}
