@@ -219,7 +219,11 @@ func (h *Host) Message(account, archiveID string, message Element) {
 	}
 	fromRoom := isFromRoom(account, &st)
 	own := isOwn(account, &st)
-	if archiveID != "" && !fromRoom {
+	// The archive's ID cannot be read from the copies of an unreadable message.
+	// They are recognized by their start tag instead.
+	_, isParsed := message.(Parsed)
+	isReadable := isParsed || st.Kind != push.KindMessage || st.XML != ""
+	if archiveID != "" && !fromRoom && isReadable {
 		st.ID = archiveID
 		st.Archived = true
 	}

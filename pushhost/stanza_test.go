@@ -172,3 +172,22 @@ func TestPublisherReadsRequests(t *testing.T) {
 		require.NotNil(w, w.login("phone").FromClient(enable("phone")).Refusal)
 	})
 }
+
+// TestUnreadableMessageNotifiesOnce stores an archived message offline too. The
+// package cannot read the archive's ID from that copy.
+func TestUnreadableMessageNotifiesOnce(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		w.phone("phone").Close()
+		m := el("<message from='romeo@example.net' to='%s'><body>\x00</body></message>", juliet)
+		w.Message(juliet, "1", m)
+		time.Sleep(time.Second) // the notification is sent
+		w.Offline(juliet, m)
+		time.Sleep(time.Minute)
+		w.want("phone")
+
+		w.Message(juliet, "2", m) // an equal message
+		w.want("phone")
+		_ = w.Close(w.Context())
+		w.start()
+	})
+}

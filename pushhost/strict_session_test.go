@@ -253,8 +253,8 @@ func TestStrictFindsMissingAcks(t *testing.T) {
 }
 
 func TestStrictFindsWrongCount(t *testing.T) {
-	// late lets the client be late n times. It then calls answer with the number
-	// of stanzas that ToClient has seen.
+	// late lets the client be late n times. It then calls answer with the
+	// number of stanzas that ToClient has seen.
 	late := func(n uint32, answer func(s *pushhost.Session, h uint32)) func(w *world) {
 		return func(w *world) {
 			s := w.login("phone")
