@@ -103,7 +103,7 @@ func (p *pacer) markMissed(now time.Time, policy *Policy, match func(pendingStan
 			p.flight[i].markMissed(match)
 		}
 	}
-	if changed && p.waitingClass() < ClassUrgent {
+	if changed && !p.hasCall() {
 		p.resetPriority(priorityPressing)
 	}
 	return changed
