@@ -70,5 +70,6 @@ func hasPriority(st *Stanza, chat *chatFacts) bool {
 
 // forgetAlerts lets the chat with the given hash alert the user again at once.
 func (r *registration) forgetAlerts(chat uint32) {
-	r.alerts = slices.DeleteFunc(r.alerts, func(c chatAlert) bool { return unflagged(c.chat) == chat })
+	isOfChat := func(c chatAlert) bool { return unflagged(c.chat) == chat }
+	r.alerts = slices.DeleteFunc(r.alerts, isOfChat)
 }

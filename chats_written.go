@@ -91,8 +91,9 @@ func (a *Account) isToUser(st *Stanza) bool {
 	if st.Type == MessageGroupchat {
 		return a.hasWritten(message)
 	}
+	contact := shorten(chat)
 	return !slices.ContainsFunc(a.recent, func(n recentStanza) bool {
-		return unflagged(n.chat) == shorten(chat) && n.message == message && n.sender == shorten(chat)
+		return unflagged(n.chat) == contact && n.message == message && n.sender == contact
 	})
 }
 

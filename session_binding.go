@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push/internal/addr"
-	"github.com/xmpp-push/push/internal/claims"
 )
 
 // This file finds the registration of a session's device, and binds the session
@@ -176,15 +175,26 @@ func (a *Account) nextClaimSeq() uint32 {
 	return a.lastClaimSeq
 }
 
-// A recording must contain session.claimSeq, which no exported type has.
-func init() {
-	claims.Seq = func(account any, id string) uint32 {
-		return account.(*Account).session(id).claimSeq
+// ClaimNumber returns a number that tells when a session has last claimed a
+// registration, for example by enabling it. A later claim has a higher number.
+// If the bound session ends, the connected session with the highest number
+// takes its place. The result is zero for an unknown session.
+//
+// A host does not need this number. Package trace records it, so that a replay
+// binds the same sessions.
+func (a *Account) ClaimNumber(session string) uint32 {
+	if s := a.session(session); s != nil {
+		return s.claimSeq
 	}
-	claims.SetSeq = func(account any, id string, seq uint32) {
-		a := account.(*Account)
-		a.session(id).claimSeq = seq
-		a.lastClaimSeq = max(a.lastClaimSeq, seq)
+	return 0
+}
+
+// SetClaimNumber restores a result of [Account.ClaimNumber]. It ignores an
+// unknown session.
+func (a *Account) SetClaimNumber(session string, n uint32) {
+	if s := a.session(session); s != nil {
+		s.claimSeq = n
+		a.lastClaimSeq = max(a.lastClaimSeq, n)
 	}
 }
 

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/claims"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -196,15 +195,13 @@ func (r *Replay) applyAccount(st *push.AccountStatus, now time.Time) {
 
 // applyClaims is called after applyAccount. It gives the sessions the order of
 // claims that the account line contains, if any.
-func (r *Replay) applyClaims(rec *Record, now time.Time) {
+func (r *Replay) applyClaims(rec *Record) {
 	if rec.claims == nil {
 		return
 	}
 	a := r.account(rec.Account.Account)
-	for _, s := range a.Status(now).Sessions {
-		if seq, ok := (*rec.claims)[s.ID]; ok {
-			claims.SetSeq(a.Account, s.ID, seq)
-		}
+	for session, n := range *rec.claims {
+		a.SetClaimNumber(session, n)
 	}
 }
 

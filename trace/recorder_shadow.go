@@ -6,7 +6,6 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
-	"github.com/xmpp-push/push/internal/claims"
 )
 
 // shadow is a Recorder's copy of an account's sessions and registrations. The
@@ -47,7 +46,7 @@ func (s *shadow) line(now time.Time) []byte {
 	st := s.status(now)
 	order := make(claimOrder)
 	for _, o := range st.Sessions {
-		order[o.ID] = claims.Seq(s.Account, o.ID)
+		order[o.ID] = s.ClaimNumber(o.ID)
 	}
 	return NewWriter(false).account(now, st, order)
 }

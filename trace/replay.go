@@ -198,7 +198,7 @@ func (r *Replay) Step(rec *Record) error {
 		r.handleReply(rec.Reply, now)
 	case rec.Account != nil:
 		r.applyAccount(rec.Account, now)
-		r.applyClaims(rec, now)
+		r.applyClaims(rec)
 	case rec.Sent != nil && r.replies == recordedPublishes:
 		r.recordedSent(rec.Sent, now)
 	case rec.Dropped != nil && r.replies == recordedPublishes:
