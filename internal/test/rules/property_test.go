@@ -254,6 +254,7 @@ type book struct {
 type pages struct {
 	name     string
 	disabled bool
+	isBack   bool // the device has logged in since the registration was disabled
 	gone     bool // the registration was removed while a publish was in flight
 	// Each stanza that notifies is counted when it is decided, and again when
 	// it is accepted or dropped.
@@ -343,7 +344,7 @@ func (b *book) decided(a *simAccount, ev Event, d *Decision) {
 			require.Empty(b.t, v.Stanzas)
 			continue
 		}
-		require.True(b.t, !r.disabled || b.policy.RetryDisabled > 0, "R12: %s is disabled", r.name)
+		require.True(b.t, b.mayNotify(r), "R12: %s is disabled", r.name)
 		r.decided += v.Count
 		if v.Class >= ClassImportant || b.policy.ChatInterval > 0 {
 			r.messages += v.Count
@@ -369,6 +370,11 @@ func (b *book) decided(a *simAccount, ev Event, d *Decision) {
 				mark{id: st, class: classOf(st), event: b.s.number, at: b.s.now})
 		}
 	}
+}
+
+// mayNotify reports whether R12 allows a notification for r.
+func (b *book) mayNotify(r *pages) bool {
+	return !r.disabled || r.isBack || b.policy.RetryDisabled > 0
 }
 
 // returned records which device is connected according to an event.
@@ -497,6 +503,7 @@ func (b *book) effects(a *simAccount, e *Effects) {
 		}
 		require.NotNil(b.t, r, "change of a registration that does not exist: %v", c)
 		r.disabled = c.Kind == ChangeDisabled || r.disabled && c.Kind != ChangeEnabled
+		r.isBack = c.Reason == ReasonDeviceBack || r.isBack && c.Kind != ChangeDisabled
 	}
 	for _, ad := range e.Advice {
 		b.note("advice %+v", ad)
@@ -518,12 +525,13 @@ func (b *book) effects(a *simAccount, e *Effects) {
 
 func (b *book) sent(f *flight) {
 	n := &f.n
-	b.note("publish %+v", *n)
+	noted := *n
+	noted.Due = time.Time{} // it is only for operators, and snapshots do not keep it
+	b.note("publish %+v", noted)
 	b.publishes++
 	r := b.now[id(n.Account, n.Key)]
 	require.NotNil(b.t, r, "R12: published to a registration that does not exist")
-	require.True(b.t, !r.disabled || b.policy.RetryDisabled > 0,
-		"R12: published to a disabled registration")
+	require.True(b.t, b.mayNotify(r), "R12: published to a disabled registration")
 	require.NotContains(b.t, b.flying, r.name, "two publishes in flight")
 	b.flying[r.name] = true
 	b.of[f] = r
@@ -653,4 +661,33 @@ func TestProperties(t *testing.T) {
 		assert.Equal(t, first, tell(t, p, st, en, true),
 			"the same steps have another result with snapshots")
 	})
+}
+
+// TestRareStories plays stories that TestProperties finds only with many
+// checks.
+func TestRareStories(t *testing.T) {
+	act := func(what string, stanza int) step { return step{what: what, stanzas: []int{stanza}} }
+	notNow := Reply{Vetoed: "not now", NotBefore: time.Unix(600, 0)}
+	for name, c := range map[string]struct {
+		steps []step
+		reply Reply
+	}{
+		"a disabled device logs in": {
+			[]step{
+				act("open", 0), act("enable", 0), act("close", 0), act("archived", 1),
+				act("open", 0), act("offline", 2),
+			},
+			Reply{Type: "cancel", Condition: "gone"},
+		},
+		"a snapshot during the host's delay": {
+			[]step{act("enable", 0), act("offline", 1), act("snapshot", 0)},
+			notNow,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			endings := []ending{{reply: c.reply}}
+			want := tell(t, Policy{}, c.steps, endings, false)
+			assert.Equal(t, want, tell(t, Policy{}, c.steps, endings, true))
+		})
+	}
 }
