@@ -94,10 +94,15 @@ func TestBatch(t *testing.T) {
 		b.stanzas = slices.Compact(b.stanzas)
 		return b
 	}
+	seeds := []uint64{190777} // has more than maxCarried items with content
 	for seed := range uint64(3000) {
+		seeds = append(seeds, seed)
+	}
+	for _, seed := range seeds {
 		rng := rand.New(rand.NewPCG(seed, 1))
 		var items []item
 		var latest [ClassUrgent + 1]instant
+		carried := 0
 		random := func(limit int) (b batch) {
 			for range 1 + rng.IntN(limit) {
 				i := item{
@@ -112,6 +117,10 @@ func TestBatch(t *testing.T) {
 					// A host can raise two events with the same stanza.
 					n := 1 + rng.IntN(1<<(1+rng.IntN(20)))
 					i.id, i.class = uint64(n)<<3, Class(n%3)
+				}
+				if i.carried {
+					carried++
+					i.carried = carried <= maxCarried // TestBatchLimits has more
 				}
 				i.addTo(&b, policy)
 				items = append(items, i)
