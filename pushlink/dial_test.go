@@ -355,7 +355,8 @@ func TestDomainsOfOneAccount(t *testing.T) {
 // first. A dash stands for a peer of several accounts. The account m asks.
 func TestPeerToReplace(t *testing.T) {
 	for accounts, want := range map[string]string{
-		"abc": "0", "abb": "1", "am": "1", "aaam": "0", "---aa": "3", "a--": "0", "-a": "0",
+		"abc": "0", "abbbb": "0", "abbbbb": "1", "ammm": "0", "ammmm": "1",
+		"aaaaaammmm": "0", "------aaaaa": "6", "a-----": "0", "-a": "0",
 	} {
 		l := &Link{peers: make(map[string]*peer)}
 		for i, account := range accounts {

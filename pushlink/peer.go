@@ -166,17 +166,22 @@ func (l *Link) addPeer(domain, account string) *peer {
 	return p
 }
 
+// fewPeers is the number of peers that an ordinary account can have.
+const fewPeers = 4
+
 // peerToReplace returns the peer that has to make room for a new one of the
-// account. Of the account that would have the most peers, it is the one that
-// was used longest ago. So an account with many domains displaces only its own.
-// l.mu must be held.
+// account. Usually that is the peer that was used longest ago. But if accounts
+// have more than fewPeers, it is a peer of the account that would have the
+// most. So an account with many domains displaces only its own. l.mu must be
+// held.
 func (l *Link) peerToReplace(account string) *peer {
 	count := map[string]int{account: 1}
 	for _, p := range l.peers {
 		count[p.account]++
 	}
 	count[""] = 1 // each peer of several accounts counts by itself
+	weight := func(p *peer) int { return max(count[p.account], fewPeers) }
 	return slices.MinFunc(slices.Collect(maps.Values(l.peers)), func(a, b *peer) int {
-		return cmp.Or(count[b.account]-count[a.account], a.used.Compare(b.used))
+		return cmp.Or(weight(b)-weight(a), a.used.Compare(b.used))
 	})
 }
