@@ -427,7 +427,7 @@ func (r *Replay) service(name string) *service {
 }
 
 // publishReady publishes ready notifications as fast as the service accepts
-// them.
+// them. Unlike an Engine, it tries a broken service with one publish at a time.
 func (r *Replay) publishReady(s *service, now time.Time) {
 	for len(s.readyKeys) > 0 {
 		ok, at := s.gate.Admit(now)

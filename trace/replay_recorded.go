@@ -160,7 +160,7 @@ func (r *Replay) recordedSent(s *Sent, now time.Time) {
 	if s.Unread > 0 {
 		n.Unread = s.Unread
 	}
-	r.service(s.Service).gate.Admit(now)
+	r.service(s.Service).gate.AdmitCall() // unlike Admit, it counts a publish to a broken service
 	r.outputPublish(n, now)
 	r.addFlight(a, now, time.Time{})
 }

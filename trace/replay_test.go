@@ -148,6 +148,9 @@ func compareWithEngine(t *testing.T, seed uint64, policy push.Policy, steps []st
 	require.ErrorIs(t, r.Run(trace.NewReader(files.joined())), io.EOF)
 	r.Finish()
 	sameLines(t, byAccount(live), byAccount(again), seed)
+	for _, s := range r.Services() {
+		require.Zero(t, s.InFlight, "publishes in flight to %s", s.Service)
+	}
 }
 
 // told returns an Observer that records the actions of an Engine or a replay.
