@@ -142,9 +142,9 @@ type Policy struct {
 	// service the publishes of at most two accounts at a time. Default 5.
 	BreakAfter int
 	// ProbeEvery is the first pause between the tries of a broken push service.
-	// A pause begins when the publishes of two accounts have failed. Each pause
-	// is twice as long as the one before it, but at most 10 * ProbeEvery.
-	// Default 10 s.
+	// A pause begins when the publishes of two accounts have failed, or of one
+	// if BreakAfter is 1. Each pause is twice as long as the one before it, but
+	// at most 10 * ProbeEvery. Default 10 s.
 	ProbeEvery time.Duration
 
 	// IncludeSender adds the sender's JID to notifications. By default it is

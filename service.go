@@ -8,10 +8,11 @@ import (
 // This file contains Service, which limits the publishes to one push service.
 
 // Service limits how many publishes to one push service are in flight. If the
-// push service stops replying, Service admits only one publish at a time. When
-// the push service replies again, the limit starts at one and doubles, so that
-// pending publishes are not all sent at once. The zero Service has the default
-// policy. A Service is not safe for simultaneous use.
+// push service stops replying, Admit allows one publish at a time, and
+// AdmitFairly those of two accounts. When the push service replies again, the
+// limit starts at one and doubles, so that pending publishes are not all sent
+// at once. The zero Service has the default policy. A Service is not safe for
+// simultaneous use.
 type Service struct {
 	policy *Policy
 	// inFlight is the number of publishes in flight.
@@ -90,7 +91,8 @@ func (s *Service) Admit(now time.Time) (ok bool, retryAt time.Time) {
 //
 // The publishes of one account may fail although the service works again. So
 // AdmitFairly counts the publishes of an account as one, and tries a broken
-// service with two accounts at a time. It pauses only when both have failed.
+// service with two accounts at a time. It pauses only when both have failed,
+// unless Policy.BreakAfter is 1.
 func (s *Service) AdmitFairly(now time.Time, repeats int) (ok bool, retryAt time.Time) {
 	s.ensurePolicy()
 	switch {

@@ -38,7 +38,7 @@ func TestStrictFindsMissingMessage(t *testing.T) {
 			w.login("phone").ToClient(hi)
 			time.Sleep(justInTime)
 			require.Empty(w, w.mistakes())
-			time.Sleep(1)
+			time.Sleep(time.Nanosecond)
 			require.Equal(w, "Message-missing", w.mistakes())
 		}},
 		{"just before the end", "Message-missing", func(w *world) {
