@@ -66,8 +66,8 @@ type Status struct {
 	// notification twice.
 	Resent int64
 	// Advice counts the changes of resumption timeouts that this node
-	// requested. Lives counts how often other nodes considered this node dead,
-	// and it announced its sessions again.
+	// requested. Lives counts how often this node announced its sessions again
+	// because other nodes considered it dead.
 	Advice, Lives int64
 }
 

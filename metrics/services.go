@@ -63,9 +63,9 @@ type failures struct {
 }
 
 // refusesAll reports whether the service seems to refuse all accounts, and not
-// only some. This is the case if the number of refused accounts is at least a
-// tenth of the number of accounts for which the service accepted publishes in
-// the hour before.
+// only some. It compares the refused accounts with those that had accepted
+// publishes in the hour before. The refused accounts must be at least a tenth
+// as many.
 func (f *failures) refusesAll(now time.Time) bool {
 	if f.refused == 0 || now.Sub(f.lastRefusal) >= refusalTime {
 		return false
@@ -167,7 +167,8 @@ func (s *Services) Replied(
 	case push.OutcomeDropped, push.OutcomePostponed, push.OutcomeTooBig:
 		// The host has stopped the publish, or it is sent again at once.
 	default:
-		if s.addFailure(at, n, outcome != push.OutcomeTransient) >= minAccounts {
+		refused := outcome != push.OutcomeTransient
+		if s.addFailure(at, n, refused) >= minAccounts {
 			s.Accepted(n.Service)
 		}
 	}
@@ -255,9 +256,9 @@ type Service struct {
 	// Refused is the number of accounts that were refused since the last
 	// publish was accepted. It is 0 an hour after the last refusal.
 	//
-	// It is also 0 if the service refuses only some accounts. This is the case
-	// while Refused would be less than a tenth of the number of accounts for
-	// which publishes were accepted in the hour before.
+	// It is also 0 if the service refuses only some accounts. The refused
+	// accounts must be at least a tenth as many as the accounts with accepted
+	// publishes in the hour before.
 	Refused int
 }
 
@@ -283,14 +284,15 @@ func (s *Services) Now(now time.Time, engine []push.ServiceStatus, w *Waiting) m
 	}
 	waits := w.statusByService(now)
 	for _, e := range engine {
-		// Do not wait for several failures. The Engine sends a broken service
-		// few notifications at a time, so they would take minutes.
+		// Name a broken service before it has failed for several accounts. That
+		// would take minutes, because the Engine sends it few notifications at
+		// a time.
 		if e.Broken && waits[e.Service].Accounts >= minAccounts {
 			s.Accepted(e.Service)
 		}
 		change(e.Service, func(n *Service) {
 			n.InFlight += e.InFlight
-			if w.engine.Load() == nil { // w lacks what an earlier process has left
+			if w.engine.Load() == nil { // w lacks the notifications from before a restart
 				n.Waiting += max(e.Waiting-waits[e.Service].Waiting, 0)
 			}
 			if e.Broken {

@@ -12,8 +12,8 @@ import (
 
 // Waiting counts the notifications that wait, and measures for how long.
 //
-// If the Engine passed to [Waiting.Watch] has a method Waiting, the type
-// Waiting uses the results of that method. It then counts the same
+// Waiting asks the Engine that was passed to [Waiting.Watch], if that Engine
+// can list its pending notifications. Waiting then counts the same
 // notifications as package pushhttp: those that have failed once, or have been
 // due for ten seconds. A delay that the user, the host or the policy wants does
 // not count.
@@ -119,7 +119,9 @@ func (w *Waiting) add(k device, since time.Time) {
 		w.waiting = make(map[device]time.Time)
 	}
 	old, known := w.waiting[k]
-	if known && since.Before(old) || !known && len(w.waiting) < maxWaiting {
+	isOlder := known && since.Before(old)
+	canAdd := !known && len(w.waiting) < maxWaiting
+	if isOlder || canAdd {
 		w.waiting[k] = since
 	}
 }
@@ -159,7 +161,7 @@ func (w *Waiting) Sent(n *push.Notification) {
 		w.inFlight = make(map[device]flight)
 	}
 	if len(w.inFlight) < maxWaiting {
-		w.inFlight[k] = flight{since, n.Try > 1, ok}
+		w.inFlight[k] = flight{since: since, isRetry: n.Try > 1, sinceDecision: ok}
 	}
 }
 

@@ -88,8 +88,8 @@ type drawnPeriod struct {
 	end time.Time
 }
 
-// periods returns the periods of s on the axis, oldest first. They are the
-// short ones if those cover the axis.
+// periods returns the periods of s on the axis, oldest first. It returns the
+// short periods if they cover the whole axis.
 func (a *axis) periods(s *series) (all []drawnPeriod) {
 	r := &s.ring
 	length := periodTime

@@ -10,11 +10,11 @@ import (
 
 // This file describes messages that arrived before the history starts.
 //
-// A notification can be older than the history. It can have been pending when
-// the server was restarted or this node took over the account, or the lines of
-// its events can have been removed. The Engine then only tells how many
-// messages the notification has, and when the first one arrived. One row stands
-// for all these messages.
+// A notification can be older than the history. It may have been pending when
+// the server was restarted, or when this node took over the account. Or the
+// lines of its events may have been removed. The Engine then only reports how
+// many messages the notification has, and when the first one arrived. One row
+// stands for all these messages.
 //
 // After a restart, a host usually reports the same messages again, because they
 // are still in the queue of a session. The verdict is then ReasonSeen. If
@@ -70,8 +70,8 @@ func (c *collector) isEarlier(device push.Key, since time.Time) bool {
 	return len(pending) == 0 || pending[0].pending.at().Sub(since) >= sinceRounding
 }
 
-// sinceRounding is how much earlier than the first event the field Since of a
-// notification can be.
+// A notification's field Since can be earlier than its first event by up to
+// sinceRounding.
 const sinceRounding = time.Second
 
 // settleEarlier adds a publish or a drop to the earlier part of its
@@ -132,7 +132,7 @@ func (c *collector) placeEarlier() (rows []*message) {
 	return rows
 }
 
-// mayInclude reports whether a delivery can be that of a message of the part.
+// mayInclude reports whether the message of a delivery can belong to the part.
 func (part *earlierPart) mayInclude(f *delivery) bool {
 	if f.last.reason == push.ReasonClosed {
 		return !f.notify.at().Before(part.since)
@@ -144,7 +144,8 @@ func (part *earlierPart) mayInclude(f *delivery) bool {
 // before the message's first event in the history.
 func (f *delivery) isRepeated() bool { return f.last.reason == push.ReasonSeen && f.notify == nil }
 
-// giveTo makes the delivery f one of the part.
+// giveTo records that the message of f belongs to the part. The delivery f gets
+// the part's result.
 func (part *earlierPart) giveTo(f *delivery) {
 	m := f.of
 	if f.notify != nil { // the History has outlived the Engine that decided

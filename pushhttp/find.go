@@ -167,8 +167,9 @@ func searchPeriod(at time.Time) (from, till time.Time) {
 }
 
 // search returns the address of the page about the latest match in the history,
-// or "". If the question names a sender and a time, search takes the latest
-// recipient, and chooses the sender's message that went worst for it.
+// or "". If the question names a sender and a time, search looks at the
+// sender's messages to the latest recipient, and chooses the one with the worst
+// result.
 func (p *Handler) search(r *http.Request, q *question) string {
 	if p.cfg.History == nil {
 		return ""

@@ -144,7 +144,7 @@ func asSent(origin string) string {
 
 // skew returns how far the machine's clock is ahead of the Engine's clock. The
 // Engine's clock runs evenly from the start of the Engine. The machine's clock
-// can have been set since then. The Engine's clock can have stopped while the
+// may have been set since then. The Engine's clock may have stopped while the
 // machine was suspended. Differences below two seconds are ignored.
 func (p *Handler) skew() time.Duration {
 	if p.wall == nil {

@@ -172,8 +172,8 @@ func (p *Handler) waitingTroubles(waiting []waiter) (all []trouble) {
 	return all
 }
 
-// waitingTrouble returns a headline about waiting devices, the oldest of which
-// comes first.
+// waitingTrouble returns a headline about waiting devices. The device that has
+// waited longest must be first in waiting.
 func (p *Handler) waitingTrouble(waiting []waiter) (t trouble) {
 	services := countDistinct(waiting, func(w waiter) string { return w.Service })
 	users := countUsers(waiting)

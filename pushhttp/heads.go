@@ -170,10 +170,10 @@ func (v *accountPage) headlines(missed bool) {
 	}
 }
 
-// nearest returns the message that best answers a question about a time. Of the
-// minutes with messages, it takes the nearest within ten minutes. Of the
-// messages of that minute, it takes the first with the worst result. wrong is
-// the number of messages of that minute with which something went wrong.
+// nearest returns the message that best answers a question about a time. It
+// looks for the nearest minute that has messages, at most ten minutes away. In
+// that minute, it chooses the first message with the worst result. wrong counts
+// the messages of that minute that had a problem.
 func (a *accountInfo) nearest(all []*message, at time.Time) (m *message, wrong int) {
 	worst := -1
 	for _, o := range nearestMinute(all, at) {

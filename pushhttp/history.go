@@ -251,7 +251,7 @@ func (h *History) eachLine(lines *[]*line, f func(l *line) bool) {
 			h.mu.Unlock()
 			h.mu.Lock()
 		}
-		// While h.mu was released, the line can have been removed, and its
+		// While h.mu was released, the line may have been removed, and its
 		// memory used for a new line.
 		if l.removed() || l.seq > latest {
 			continue

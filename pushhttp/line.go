@@ -352,10 +352,9 @@ func (a *account) latest(k kind, device push.Key) *line {
 	return nil
 }
 
-// postponed returns zero if the decision on an event of the account was made
-// without delay. If the event had to wait for the database, postponed returns
-// the time at which the database failed. The argument decided is the time of
-// the decision.
+// postponed returns the time at which the database failed, if an event of the
+// account had to wait for it. Otherwise it returns zero. The argument decided
+// is the time of the decision.
 func (a *account) postponed(decided time.Time) int64 {
 	const atOnce = 100 * time.Millisecond // from reading the account to deciding its events
 	if a.outage.ended == 0 {

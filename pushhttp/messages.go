@@ -46,8 +46,8 @@ func (m *message) missed() bool { return m.nobody == push.ReasonNoRegistration &
 type delivery struct {
 	of  *message
 	key push.Key
-	// last is the verdict, publish or drop that determines the result. It does
-	// not change once a publish was accepted, nor do the next three fields.
+	// last is the verdict, publish or drop that determines the result. Once a
+	// publish was accepted, last and the next three fields do not change.
 	last      *line
 	notify    *line   // the latest verdict to notify the device
 	publishes []*line // the notifications that were sent to the push service
@@ -65,8 +65,9 @@ type delivery struct {
 	// elsewhere is set if the notification was waiting here but is not any
 	// more. Another node of the cluster then has the result.
 	elsewhere bool
-	// guessed is set if only the number of its messages suggests that a
-	// notification from before the history contained this one.
+	// guessed is set if the message is assumed to be part of a notification
+	// that is older than the history. Only the number of messages suggests
+	// that; see earlier.go.
 	guessed bool
 	// delayed is set while the notification waits for a delay that the user,
 	// the host or the policy wants.
@@ -226,8 +227,8 @@ func (c *collector) verdictLine(event *line, v *push.Verdict, m *message, index 
 	return l
 }
 
-// isAboutOther reports whether the reason of a verdict is that of another
-// stanza of the event than m. index is the place of m in the event.
+// isAboutOther reports whether a verdict's reason concerns a stanza other than
+// m. index is the position of m among the stanzas of the event.
 func isAboutOther(v *push.Verdict, m *message, index int) bool {
 	switch {
 	case !v.Notify:
@@ -296,7 +297,7 @@ func (m *message) withdraw(event *line, s *push.SessionStatus) {
 			continue
 		}
 		here := s != nil && s.IsBound && s.Bound == f.key
-		// The session can have got a new token since the verdict.
+		// The session may have enabled push with a new token since the verdict.
 		wasHere := s != nil && s.ID == f.pending.extra
 		if here || wasHere || !isAck {
 			f.withdrawn = event.number
@@ -438,7 +439,8 @@ func (f *delivery) fits(l *line) bool {
 	if len(l.events) > 0 && f.pending.number < l.events[0] {
 		return true // the line omits old events
 	}
-	// A call can leave the messages behind that wait for a quiet time to end.
+	// A call can be sent without the messages that wait for a quiet time to
+	// end.
 	return f.of.class != push.ClassImportant && f.isListedIn(l)
 }
 

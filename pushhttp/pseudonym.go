@@ -100,10 +100,11 @@ func (p *Handler) shownText(text string) string {
 // hiddenText replaces a text that can contain addresses.
 const hiddenText = "hidden, because it can contain addresses"
 
-// The methods hide… change copies of what the Engine and the History return,
-// before a page is made from them. They replace keys by pseudonyms, and remove
-// the names that clients have chosen. Accounts and IDs remain, because the
-// pages need them for look-ups. Without Config.Pseudonyms, they change nothing.
+// The methods below whose names begin with "hide" prepare data for a page. They
+// work on copies of the data from the Engine and the History. They replace keys
+// by pseudonyms, and remove the names that clients have chosen. Accounts and
+// IDs remain, because the pages need them for look-ups. Without
+// Config.Pseudonyms, they change nothing.
 
 func (p *Handler) hideRegistration(r *push.Registration) {
 	if !p.cfg.Pseudonyms {

@@ -170,8 +170,9 @@ func serviceOf(
 	return v
 }
 
-// isDown reports whether no notification gets through to the service, or no
-// answer back from it. broken is the Engine's opinion.
+// isDown reports whether notifications do not get through to the service, or
+// its answers do not come back. broken is set if the Engine considers the
+// service broken.
 func (v *serviceView) isDown(broken bool, s *service, off *givenUp, now time.Time) bool {
 	all := v.Accepted + v.Failed
 	isUsed := v.Waiting+v.InFlight > 0 || all > 0
@@ -199,8 +200,8 @@ func (v *serviceView) isAway() bool {
 }
 
 // failsOften reports whether the latest notification to the service has failed,
-// and so have too many others for a few lost devices. sum contains the
-// service's recent periods.
+// and there are more failures than a few lost devices would cause. sum contains
+// the service's recent periods.
 func (s *service) failsOften(sum *period) bool {
 	const many = 10
 	failed := sum.notAccepted() - sum.own

@@ -283,7 +283,7 @@ func (t *tracker) followEvent(l *line) {
 		if e.Wishes != nil && !l.refusesEnable() {
 			t.device(e.Key).name = cut(e.Wishes.Name)
 		}
-	case push.HibernationStart: // the device can have been gone for a while
+	case push.HibernationStart: // the device may have been gone for a while
 		s.Hibernated = true
 	case push.HibernationEnd:
 		s.Hibernated = false

@@ -90,7 +90,8 @@ func (l *Link) makeCall(
 	c := &call{user: u, link: l, out: o}
 	if u.purpose == forPublish && l.isWayBackClosed(o.peer) {
 		// A publish that waits occupies a slot of the Engine, and so delays
-		// other devices. It waits only to see if the way has opened.
+		// other devices. So it waits just long enough to notice that the way
+		// back has opened.
 		c.onSent = func() {
 			time.AfterFunc(minSilence, func() {
 				if l.isWayBackClosed(o.peer) {

@@ -40,7 +40,7 @@ func (t target) host() string { return strings.TrimSuffix(t.Target, ".") }
 // open returns an authenticated stream to p. If all targets fail, it returns
 // the error of the first one that accepted a connection, since that error says
 // the most. A caller may be unable to wait for all targets, so open updates
-// p.failure after each.
+// p.failure after each target.
 func (l *Link) open(p *peer) (*stream, error) {
 	var refusals, unreachable []error
 	failure := errors.New("DNS: its SRV record refuses servers; check the name")

@@ -89,8 +89,8 @@ func refusedTheirs(cause error) error {
 	return errors.New("TLS: the other server's certificate was refused: " + advice)
 }
 
-// refusedOurs adds the fault of this server's certificate to err, if it has
-// one. Other servers seldom say why they refuse a certificate.
+// refusedOurs returns err. If this server's certificate has a fault, it adds
+// the fault to err. Other servers seldom say why they refuse a certificate.
 func (l *Link) refusedOurs(err error) error {
 	if _, fault := l.checkCertificate(); fault != nil {
 		return fmt.Errorf("%w (%w)", fault, err)

@@ -20,12 +20,13 @@
 //
 //   - It connects only to public addresses and to Config.Networks. It cannot
 //     reach a domain whose name has letters outside ASCII.
-//   - It has streams to at most 256 domains. A further domain replaces one of
-//     the account that has the most.
-//   - In 10 minutes, the publishes of an account can lead to 16 new domains.
-//     So can its commands, and so can its other requests.
-//   - In that time, an account can forward 64 KiB of commands, and as much of
-//     other requests. Each counts as at least 1 KiB.
+//   - It has streams to at most 256 domains. If it needs another stream, it
+//     ends the least recently used one. Accounts with more than four domains
+//     lose their streams first.
+//   - In 10 minutes, an account can send publishes to 16 new domains. Its
+//     commands and its other requests each have the same limit.
+//   - In 10 minutes, an account can forward 64 KiB of commands and 64 KiB of
+//     other requests. Each stanza counts as at least 1 KiB.
 //   - It sends no stanza of more than 32 KiB or 900 elements, or with a tag of
 //     more than 8 KiB.
 //   - Accounts take turns on a stream. If the other server reads 30 kB a second,
@@ -35,9 +36,10 @@
 //
 // Anybody can connect to the listener. So a Link also has these limits:
 //
-//   - It accepts 512 connections, of which 384 can be authenticated. A further
-//     connection replaces the oldest one of the address that has the most. A
-//     further login does the same for certificates.
+//   - It accepts 512 connections. A further connection replaces the oldest one
+//     from the address with the most connections that have not logged in.
+//   - At most 384 connections can be logged in. A further login replaces the
+//     oldest connection of the server with the most logins.
 //   - An element can have 64 KiB, 32 levels and 1,024 attributes. A larger one
 //     ends a stream that is not authenticated, and is skipped otherwise.
 //   - An element that is not complete after 30 seconds ends its stream.
@@ -86,11 +88,12 @@ type Config struct {
 	Notice func(push.AffiliationNone)
 
 	// Policy is the same as in push.Config. The Link uses only its field
-	// AllowedServices, and exchanges no stanzas with other domains than those.
+	// AllowedServices, and exchanges stanzas only with the allowed services.
 	Policy push.Policy
-	// Services restricts the domains further, to those that it lists, such as
-	// "p2.siacs.eu". If empty, it restricts nothing. Prefer Policy, with which
-	// the Engine also refuses a client that enables push at another service.
+	// Services lists domains such as "p2.siacs.eu". If it is not empty, the
+	// Link uses only domains that both Policy and Services allow. Prefer
+	// Policy, because the Engine then also refuses a client that enables push
+	// at another service.
 	Services []string
 	// Networks lists networks to which the Link may connect although they are
 	// not public. Set Networks if you run your own push service in such a

@@ -14,8 +14,8 @@ const (
 	batchSize = 16 << 10
 
 	// Replies come over another connection, so they can arrive after the stream
-	// has ended. Calls then wait for them for lateReply. If the Link has ended
-	// the stream because the service is slow, they wait for slowReply.
+	// has ended. lateReply is how long calls then wait. slowReply replaces it
+	// if the Link has ended the stream because the service is slow.
 	lateReply = 2 * time.Second
 	slowReply = time.Minute
 )

@@ -46,13 +46,13 @@ type peer struct {
 	account string              // the only account that has used the peer, or ""
 	wayBack wayBack
 
-	failure error // of the current attempt so far, or else of the one before it
+	failure error // the latest error of the current or the previous attempt
 	backoff time.Duration
 	retryAt time.Time // after a failure, no attempt starts before this time
 }
 
 // streamTo returns the stream to a domain, and opens it if necessary. A new
-// domain counts against u. If u is nil, the operator asks, and neither that
+// domain counts against u. For the operator's calls, u is nil, and neither that
 // limit nor the backoff applies.
 //
 // The error wraps push.ErrUnsendable or push.ErrNotReached.

@@ -14,7 +14,7 @@ import (
 const (
 	// maxIncoming limits the incoming connections.
 	maxIncoming = 512
-	// maxAuthenticated limits those that are authenticated, so that there is
+	// maxAuthenticated limits the authenticated connections, so that there is
 	// always room to log in. It exceeds maxPeers, so that each peer can keep
 	// its stream.
 	maxAuthenticated = 384
@@ -118,11 +118,11 @@ func (l *Link) incomingStreams(authenticated bool) []*incoming {
 	return list
 }
 
-// evict ends one of the candidates, which are ordered by age: the oldest stream
-// of the owner that has the most. If owners have equally many, it spares those
-// that are peers. So a stranger displaces only its own streams, even if it has
-// the address of a push service, as everybody has behind a proxy. l.mu must be
-// held.
+// evict ends the oldest stream of the owner with the most candidates. The
+// oldest candidate must come first. If owners have equally many, evict spares
+// those that are peers. So a stranger displaces only its own streams, even
+// behind a proxy, where it has the same address as the push services. l.mu must
+// be held.
 func (l *Link) evict(candidates []*incoming) {
 	owners := make([]owner, len(candidates))
 	count := make(map[owner]int)
@@ -133,7 +133,8 @@ func (l *Link) evict(candidates []*incoming) {
 	worst := 0
 	for i, o := range owners {
 		more := count[o] - count[owners[worst]]
-		if more > 0 || more == 0 && owners[worst].isPeer && !o.isPeer {
+		sparesPeer := owners[worst].isPeer && !o.isPeer
+		if more > 0 || more == 0 && sparesPeer {
 			worst = i
 		}
 	}

@@ -92,7 +92,7 @@ func (s *stream) finish(raw net.Conn) {
 	defer close(s.closed)
 	giveUp := time.AfterFunc(closeTimeout, func() { _ = raw.Close() })
 	defer giveUp.Stop()
-	s.writing <- struct{}{} // for ever
+	s.writing <- struct{}{} // never released, so that nothing follows the end
 	if s.isOpen {
 		_ = s.conn.SetWriteDeadline(time.Time{})
 		_, _ = s.conn.Write(formatEnd(context.Cause(s.ctx)))
@@ -230,8 +230,9 @@ func (s *stream) readTag() (xml.Token, error) {
 
 // trust records that the other server is authenticated. From now on, an element
 // beyond the limits does not end the stream. The other server passes on the
-// stanzas of its users, and quotes those of ours in errors (RFC 6120 §8.3.1).
-// Neither must be able to end a stream that all accounts share.
+// stanzas of its users, and quotes this server's stanzas in errors (RFC 6120
+// §8.3.1). Such stanzas must not be able to end a stream that all accounts
+// share.
 func (s *stream) trust() { s.framer.skips = true }
 
 // read reads the next element. It returns a stream error of the other server as

@@ -45,8 +45,8 @@ const (
 )
 
 // A user is an account that sends stanzas for one purpose. Each purpose has
-// limits of its own. So a laptop that queries many domains can neither silence
-// its account, nor keep the phone from registering.
+// limits of its own. So a laptop that queries many domains can stop neither the
+// account's notifications nor the registration of its phone.
 type user struct {
 	account string
 	purpose purpose

@@ -104,8 +104,8 @@ func (p *Publisher) checkTarget(ctx context.Context, target string) error {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
 	addrs, err := p.resolve(ctx, host)
-	if err != nil && isLocalName(host) &&
-		!p.isListed(strings.TrimSuffix(net.JoinHostPort(host, port), ":443")) {
+	service := strings.TrimSuffix(net.JoinHostPort(host, port), ":443")
+	if err != nil && isLocalName(host) && !p.isListed(service) {
 		return errPrivate
 	}
 	for _, a := range addrs {

@@ -36,9 +36,9 @@ type Config struct {
 	// required unless Policy.Contact is such an address. Apple's service
 	// refuses addresses at localhost.
 	Contact string
-	// Services limits the hosts in endpoints further than
-	// Policy.AllowedServices does, which most servers do not need. An entry is
-	// a host such as "fcm.googleapis.com", "*.push.apple.com" or
+	// Services lists the allowed hosts of endpoints. An endpoint must also be
+	// allowed by Policy.AllowedServices, and most servers need only that. An
+	// entry is a host such as "fcm.googleapis.com", "*.push.apple.com" or
 	// "push.example.net:8443". If both lists are empty, all hosts on the public
 	// network are allowed, on port 443.
 	Services []string

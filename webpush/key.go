@@ -210,10 +210,10 @@ const maxTokenAge = int64(crypt.TokenFor / time.Second / 2)
 func (t *tokens) get(pkcs8 string, endpoint *url.URL, contact string, now int64) (string, error) {
 	id := tokenKey{key: pkcs8, origin: originOf(endpoint), contact: contact}
 	t.mu.Lock()
-	made, ok := t.cached[id]
+	cached, ok := t.cached[id]
 	t.mu.Unlock()
-	if ok && made.createdAt <= now && now < made.createdAt+maxTokenAge {
-		return made.header, nil
+	if ok && cached.createdAt <= now && now < cached.createdAt+maxTokenAge {
+		return cached.header, nil
 	}
 	token, public, err := crypt.Token(
 		[]byte(pkcs8), []crypt.Claim{{Name: "aud", Value: id.origin}}, contact, time.Unix(now, 0),
@@ -222,12 +222,11 @@ func (t *tokens) get(pkcs8 string, endpoint *url.URL, contact string, now int64)
 		return "", err
 	}
 	header := "vapid t=" + token + ", k=" + base64.RawURLEncoding.EncodeToString(public)
-	made = cachedToken{header: header, createdAt: now}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.cached == nil || len(t.cached) >= maxTokens {
 		t.cached = make(map[tokenKey]cachedToken)
 	}
-	t.cached[id] = made
-	return made.header, nil
+	t.cached[id] = cachedToken{header: header, createdAt: now}
+	return header, nil
 }

@@ -123,8 +123,8 @@ func (m *message) topicOf(n *push.Notification) string {
 
 // callID returns the ID of the call that the stanza belongs to, or "".
 func callID(st *push.Stanza) string {
-	if st.Details == nil || st.Details.Call == nil ||
-		st.Content != push.ContentCall && st.Content != push.ContentCallEnd {
+	isCall := st.Content == push.ContentCall || st.Content == push.ContentCallEnd
+	if !isCall || st.Details == nil || st.Details.Call == nil {
 		return ""
 	}
 	return st.Details.Call.ID

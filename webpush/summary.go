@@ -6,9 +6,9 @@ import (
 	"encoding/json"
 	"slices"
 	"strings"
-	"unicode/utf8"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/words"
 )
 
 // This file creates messages for clients that register with p1:push. Such a
@@ -186,9 +186,5 @@ func shorten(s string, limit int) string {
 		return s
 	}
 	const mark = "…"
-	end := max(limit-len(mark), 0)
-	for end > 0 && !utf8.RuneStart(s[end]) {
-		end--
-	}
-	return s[:end] + mark
+	return words.Prefix(s, max(limit-len(mark), 0)) + mark
 }

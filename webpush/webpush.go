@@ -182,7 +182,7 @@ func (p *Publisher) post(ctx context.Context, endpoint *url.URL, contact string,
 	return &push.ReplyError{Type: "modify", Condition: "payload-too-big"} // RFC 8030 §7.2
 }
 
-// do sends a request. If it has got no connection, the error wraps
+// do sends a request. If there was no connection, the error wraps
 // push.ErrNotReached. The error does not contain the endpoint, because whoever
 // knows the endpoint can notify the device.
 func (p *Publisher) do(req *http.Request) (*http.Response, error) {

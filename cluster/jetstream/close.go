@@ -93,8 +93,8 @@ var errNoAnswer = errors.New("the log does not answer")
 // majority.
 func (n *Node) handOver(ctx context.Context) error {
 	// If a node has begun to take over a partition, it must read the
-	// partition's log before it can release the partition. So the messages that
-	// it reads count as answers too.
+	// partition's log before it can release the partition. So each message that
+	// it reads counts as an answer of the log.
 	answers := func() int64 { return n.counts.appends.Load() + n.counts.read.Load() }
 	const failed = "jetstream: closed without transferring all partitions: %w"
 	progress := time.Now()

@@ -20,7 +20,7 @@ import (
 // server fails and the log loses its majority.
 type copyMonitor struct {
 	// bad contains the servers whose copy is missing or outdated. Only the
-	// method check uses it, and is not called simultaneously.
+	// method check uses it. Calls of check do not overlap.
 	bad    map[string]badCopy
 	status atomic.Pointer[copyStatus] // nil before the first check
 }

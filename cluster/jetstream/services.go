@@ -40,7 +40,8 @@ type serviceQueue struct {
 	timer      *time.Timer    // calls sendAdmitted when service admits more
 }
 
-// repeats returns the argument of push.Service.AdmitFairly.
+// repeats returns the number of publishes in flight beyond the first of each
+// account. It is the argument of push.Service.AdmitFairly.
 func (q *serviceQueue) repeats() int { return q.service.InFlight() - len(q.inFlight) }
 
 // release removes an admitted publish from q.inFlight.

@@ -99,8 +99,8 @@ func (n *Node) checkSettings(start time.Time, streams ...*jetstream.StreamInfo) 
 	n.settings.last.Store(&is)
 	for _, l := range n.partitions {
 		l.mu.Lock()
-		// The owners have read the events from before this time by now. So the
-		// log has not lost them.
+		// By now, the owners have read all events that are older than this
+		// time. So the log has not lost them.
 		l.queue.Verified(start.Add(-timing.Heartbeat(n.cfg.Lease)))
 		if mended {
 			l.queueBatch()

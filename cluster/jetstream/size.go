@@ -74,9 +74,9 @@ func (l *localPartition) split(ev push.Event) []push.Event {
 }
 
 // withShortReceived shortens the list of received messages in ev, so that it
-// takes at most half of an event. Others choose the IDs, and must not be able
-// to keep the end of a connection from the log. The device is notified of the
-// messages that are no longer listed.
+// takes at most half of an event. Senders choose the IDs, and long IDs must not
+// make the event too large for the log. The device is notified of the messages
+// that are no longer listed.
 func withShortReceived(ev push.Event) push.Event {
 	switch ev := ev.(type) {
 	case push.SessionClose:

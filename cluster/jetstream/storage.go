@@ -151,8 +151,9 @@ func (m *storageMonitor) isMeasuredFull() bool {
 	return full != nil && !full.estimated
 }
 
-// update applies the result of a check. The given number of nodes share the
-// remaining storage. update returns the new and the previous value of m.full.
+// update applies the result of a check. The argument nodes is the number of
+// nodes that share the remaining storage. update returns the new and the
+// previous value of m.full.
 func (m *storageMonitor) update(list []storageUsage, nodes int) (full, was *storageUsage) {
 	paused := m.isMeasuredFull()
 	var budget *appendBudget

@@ -12,7 +12,8 @@ type taskQueue struct {
 	afterTasks func() // called after each group of tasks, or nil
 }
 
-// enqueue adds a function, and starts the goroutine in work if necessary.
+// enqueue adds a function. If no goroutine runs the tasks, enqueue starts one
+// and adds it to work.
 func (t *taskQueue) enqueue(work *sync.WaitGroup, task func()) {
 	t.Lock()
 	defer t.Unlock()

@@ -44,7 +44,7 @@ type server struct {
 	// mu guards the fields below.
 	mu        sync.Mutex
 	passwords map[string]string            // by name
-	sessions  map[*mellium.Session]bool    // those that have sent presence map to true
+	sessions  map[*mellium.Session]bool    // true if the client is available
 	offline   map[string][]pushhost.Tokens // by name
 }
 
@@ -258,7 +258,7 @@ func (s *server) deliver(st routedStanza) {
 	s.push.Offline(st.to.String(), st.tokens)
 }
 
-// A routedStanza is a stanza with what the server needs to route it.
+// A routedStanza is a stanza, with the facts that the server needs to route it.
 type routedStanza struct {
 	tokens    pushhost.Tokens // in the namespace of clients
 	to        jid.JID

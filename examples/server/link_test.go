@@ -278,8 +278,8 @@ func TestLink(t *testing.T) {
 	assert.Empty(t, l.nodes, "a publish after the notice")
 }
 
-// TestLinkInCluster has three nodes, of which DNS names only the first. So each
-// reply and each dialback check for the others arrives there.
+// TestLinkInCluster has three nodes, but DNS names only the first. So the first
+// node also receives the replies and dialback checks for the others.
 func TestLinkInCluster(t *testing.T) {
 	if !isolated(t) {
 		return

@@ -350,8 +350,8 @@ func TestStoredAccessModels(t *testing.T) {
 	}
 }
 
-// events returns the items of which a client was notified since the last call,
-// as "sender node text".
+// events returns the items that a client has received since the last call, as
+// "sender node text".
 func (w *world) events(c *peer.Client) (got []string) {
 	for {
 		ctx, cancel := context.WithTimeout(w.ctx(), time.Second)

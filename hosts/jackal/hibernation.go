@@ -65,9 +65,9 @@ func (m *Module) endAfter(s *session, d time.Duration) {
 	stm := s.stream
 	s.endTimer = time.AfterFunc(d, func() {
 		m.sessions.mu.Lock()
-		still := s.state == hibernated && s.stream == stm
+		isStillHibernated := s.state == hibernated && s.stream == stm
 		m.sessions.mu.Unlock()
-		if still {
+		if isStillHibernated {
 			stm.Disconnect(nil) // jackal's hook then calls streamTerminated
 		}
 	})

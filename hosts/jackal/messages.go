@@ -72,8 +72,9 @@ func (m *Module) message(user *jid.JID, archiveID string, msg *stravaganza.Messa
 	if n.child("urn:xmpp:hints", "no-store") != nil {
 		archiveID = "" // jackal archives the message despite the hint
 	} else if archiveID != "" {
-		// The archive uses the first ID in the message, even if it is by
-		// another account. The clients' copies have the account's own ID.
+		// The archive uses the first ID in the message, even if another
+		// account's archive has assigned it. The clients' copies have the
+		// account's own ID.
 		archiveID = cmp.Or(n.stanzaID(account), archiveID)
 	}
 	m.host.Message(account, archiveID, element{msg})

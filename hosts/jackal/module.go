@@ -2,8 +2,9 @@
 // of github.com/ortuman/jackal.
 //
 // A [Module] is a module of jackal. It reports the calls of jackal's hooks to
-// package pushhost, and recognises what jackal has no hook for. It sends
-// publishes and receives their replies through jackal's components and streams.
+// package pushhost, and infers the events for which jackal has no hook. It
+// sends publishes and receives their replies through jackal's components and
+// streams.
 //
 // The files:
 //

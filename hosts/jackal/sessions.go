@@ -253,12 +253,12 @@ func (m *Module) elementSent(_ context.Context, stm stream, inf *hook.C2SStreamI
 func (m *Module) streamFailed(s *session, e stravaganza.Element) {
 	m.sessions.mu.Lock()
 	s.stop()
-	moves := e.Child("conflict") != nil && m.sessions.isRequested(s)
-	if moves {
+	isResuming := e.Child("conflict") != nil && m.sessions.isRequested(s)
+	if isResuming {
 		s.state = resuming
 	}
 	m.sessions.mu.Unlock()
-	if !moves {
+	if !isResuming {
 		m.endSession(s)
 	}
 }

@@ -75,7 +75,7 @@ var hostileFailures = map[string]func(context.Context, <-chan struct{}) error{
 	},
 }
 
-// testIsolation calls attack twelve times, each of which takes a minute. The
+// testIsolation calls attack twelve times. Each call takes a minute. The
 // publishes of hostileAccount fail in each possible way. Juliet's must be sent
 // at once.
 func testIsolation(t *testing.T, policy Policy, attack func(t *testing.T, e *Engine, minute int)) {

@@ -297,8 +297,8 @@ func failure(reply push.Reply, res push.Result) string {
 	return res.Outcome.String()
 }
 
-// wasSent reports whether a publish was sent. It was not if the host has vetoed
-// or delayed it.
+// wasSent reports whether a publish was sent. It returns false if the host has
+// vetoed or delayed the publish.
 func wasSent(res push.Result) bool {
 	return res.Outcome != push.OutcomeDropped && res.Outcome != push.OutcomePostponed
 }

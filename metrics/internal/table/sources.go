@@ -34,7 +34,7 @@ type (
 	Cluster  interface{ Status() cluster.Status }
 )
 
-// Source is an object of the host. The zero Source has none.
+// Source refers to an object of the host. The zero Source has no object.
 type Source[T any] struct{ p atomic.Pointer[T] }
 
 // Watch sets the object.

@@ -22,7 +22,8 @@ type location struct {
 	// events of the session may be outdated.
 	Left []departure
 	// Since is the number of the event with which the session's connection
-	// began or ended. Earlier messages were not left to this connection.
+	// began or ended. This connection is not expected to have received earlier
+	// messages.
 	Since uint64
 }
 

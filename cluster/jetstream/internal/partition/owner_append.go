@@ -30,8 +30,8 @@ type waitingPublish struct {
 	n   push.Notification
 }
 
-// isUncertain reports whether there is a message of which it is unknown whether
-// it is in the log.
+// isUncertain reports whether a message is in flight and may already be in the
+// log.
 func (f *flight) isUncertain() bool { return f != nil && f.uncertain }
 
 // toleratesOlder is called when the log has returned an older record than

@@ -78,8 +78,8 @@ func (o *Owner) readNewest(seq uint64, data []byte) (held bool, err error) {
 	return true, nil
 }
 
-// mustAwaitRelease reports whether the node that holds the partition is another
-// one, and can be expected to release it.
+// mustAwaitRelease reports whether another node holds the partition and can be
+// expected to release it.
 func (o *Owner) mustAwaitRelease(now time.Time) bool {
 	return o.prevOwner != o.me && o.cfg.runs(o.prevOwner) &&
 		now.Sub(o.wantedSince) < o.cfg.ReleaseTimeout

@@ -8,12 +8,13 @@ import (
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
 )
 
-// This file finds messages that were left to a session, and never reached it.
+// This file finds messages that a session should have received, but did not.
 //
-// A message does not notify a device that has a session. But the log learns of
-// the end of a session late: its node has died, or its event was overtaken by
-// the message from another node. So each account keeps such messages for some
-// minutes, and they can still notify the device.
+// A message does not notify a device that has a session. The message is left to
+// the session. But the end of a session can reach the log late. The session's
+// node may have died, or a message from another node may have overtaken the
+// event. So each account keeps such messages for some minutes, and they can
+// still notify the device.
 
 // recentMessage describes a message that was left to a session. Snapshots
 // contain the names of the fields.
@@ -103,10 +104,10 @@ func (a *account) numberOf(id string) uint64 {
 	return 0
 }
 
-// notifyOfLost is called before the event end, which ends the connection of the
-// session h, is decided. If the event lists what the client has received,
-// notifyOfLost raises AckDelayed for the other messages that were just left to
-// the connection.
+// notifyOfLost must be called before the Decision on the event end is made.
+// That event ends the connection of the session h. If it lists what the client
+// has received, notifyOfLost raises AckDelayed for the other messages that were
+// just left to the connection.
 func (s *State) notifyOfLost(a *account, h *location, end *Decided, out *Out) {
 	accounted, ok := accountedFor(end.Event)
 	if !ok {

@@ -79,9 +79,9 @@ type Out struct {
 	Ready []Ref
 	// Changed contains accounts whose registrations have changed.
 	Changed []string
-	// Resent is set after a Claim. It is the number of publishes that former
-	// owners have started, whose result is unknown, and that nobody has
-	// repeated yet.
+	// Resent is set after a Claim. It counts the publishes of former owners
+	// whose result is unknown. Publishes that were already repeated do not
+	// count.
 	Resent int
 }
 
@@ -264,8 +264,8 @@ func (s *State) addAffected(a *account, eff push.Effects, out *Out) {
 	}
 }
 
-// proceed is called after an account has changed without an event, with the
-// effects eff. It adds these effects and the due notifications to out.
+// proceed adds the effects eff and the due notifications to out. It is called
+// after an account has changed without an event.
 func (s *State) proceed(a *account, eff push.Effects, out *Out) {
 	s.addDue(a, &eff, out)
 	s.addAffected(a, eff, out)

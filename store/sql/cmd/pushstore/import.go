@@ -92,8 +92,9 @@ func (c *cli) rereadable(ctx context.Context, f *os.File) (*io.SectionReader, fu
 	if err != nil {
 		return nil, nil, err
 	}
-	// The copy contains secrets. Without a name, it does not outlast a process
-	// that is killed. Windows cannot remove a file that is open.
+	// The copy contains secrets. Remove its name at once, so that nothing is
+	// left behind if the process is killed. That fails on Windows, which cannot
+	// remove an open file.
 	isRemoved := os.Remove(temp.Name()) == nil
 	release := func() {
 		_ = temp.Close()

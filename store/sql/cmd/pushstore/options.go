@@ -17,10 +17,9 @@ import (
 
 // This file reads the column "options" of an import.
 //
-// Package push ignores what it does not know in a client's request, as XMPP
-// asks. In an import, that would drop a phone's secret without a word, and the
-// push service would refuse each notification. So anything unknown is an error
-// here.
+// Package push ignores unknown parts of a client's request, as XMPP requires.
+// In an import, that could silently drop a phone's secret, and the push service
+// would refuse each notification. So anything unknown is an error here.
 
 const (
 	nsForm      = "jabber:x:data"
@@ -30,8 +29,8 @@ const (
 	nsGroupchat = "tigase:push:filter:groupchat:0"
 )
 
-// A place is an element together with the local name of its parent. The parent
-// of an option is empty.
+// A place is an element together with the local name of its parent. The field
+// parent is empty for an element at the top level.
 type place struct{ parent, space, local string }
 
 // A content describes what an element can have besides its children.

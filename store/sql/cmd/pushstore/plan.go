@@ -113,7 +113,8 @@ const (
 )
 
 // compare removes the lines from p that must not replace a registration of s.
-// It counts the lines for which s has a registration.
+// If s has a registration for a line, compare counts the line by its relation
+// to that registration.
 func (p plan) compare(ctx context.Context, s *sqlstore.Store) (map[relation]int, error) {
 	counts := make(map[relation]int)
 	var errs []error

@@ -15,7 +15,7 @@ import (
 // This file splits the file of an import into rows and cells.
 
 // maxRowBytes limits a row. The options of a registration are much smaller, so
-// a longer row is a quote that is never closed.
+// a longer row means that a quote was not closed.
 const maxRowBytes = 1 << 20
 
 // A cell is one value of a row.
@@ -101,7 +101,8 @@ var (
 )
 
 // readHeader returns the header, and learns the separator from it. It skips
-// titles and the warnings of prosodyctl, but no registration.
+// titles and the warnings of prosodyctl. A registration before the header is an
+// error.
 func (t *table) readHeader() ([]cell, error) {
 	for {
 		line, err := t.readLine()

@@ -50,8 +50,9 @@ func (c *cli) parseTask(command string, args []string) (task, error) {
 	case "reseal":
 		return task{run: c.reseal, step: "encrypting"}, nil
 	case "migrate":
-		opened := func(context.Context, *sqlstore.Store) error { return nil }
-		return task{run: opened, creates: true}, nil
+		// Opening the Store creates or upgrades the tables.
+		nothing := func(context.Context, *sqlstore.Store) error { return nil }
+		return task{run: nothing, creates: true}, nil
 	}
 	return task{}, c.usage("no such command: " + command)
 }
