@@ -103,6 +103,8 @@ func (c *cli) rereadable(ctx context.Context, f *os.File) (*io.SectionReader, fu
 		}
 	}
 	c.progress.begin("reading the file", 0)
+	stop := context.AfterFunc(ctx, func() { _ = f.Close() }) // ends a blocked read
+	defer stop()
 	pipe := &watchedReader{ctx: ctx, r: f, progress: c.progress}
 	size, err := io.Copy(temp, io.LimitReader(pipe, maxImportBytes+1))
 	if err != nil {

@@ -3,6 +3,7 @@ package main
 import (
 	"bufio"
 	"bytes"
+	"context"
 	"encoding/binary"
 	"fmt"
 	"io"
@@ -403,6 +404,22 @@ func TestImportFromPipe(t *testing.T) {
 	files, err := os.ReadDir(dir)
 	require.NoError(t, err)
 	assert.Empty(t, files, "the secrets must not be in a file with a name")
+}
+
+// TestImportFromStalledPipe interrupts the command while nobody writes.
+func TestImportFromStalledPipe(t *testing.T) {
+	r, w, err := os.Pipe()
+	require.NoError(t, err)
+	defer r.Close()
+	defer w.Close()
+	require.NoError(t, r.SetReadDeadline(time.Now().Add(20*time.Second)))
+	ctx, interrupt := context.WithTimeout(t.Context(), 50*time.Millisecond)
+	defer interrupt()
+	c := &cli{progress: newProgress(io.Discard)}
+	defer c.progress.end()
+	_, _, err = c.rereadable(ctx, r)
+	require.Error(t, err)
+	assert.NotErrorIs(t, err, os.ErrDeadlineExceeded)
 }
 
 func TestProgress(t *testing.T) {

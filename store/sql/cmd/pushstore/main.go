@@ -45,6 +45,7 @@ import (
 	"os"
 	"os/signal"
 	"strings"
+	"syscall"
 
 	"github.com/xmpp-push/push/internal/textfile"
 	"github.com/xmpp-push/push/store/sql"
@@ -64,7 +65,7 @@ const synopsis = `Usage:
 Flags:`
 
 func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	err := run(ctx, os.Args[1:], os.Stdout, os.Stderr)
 	stop()
 	switch {
