@@ -63,12 +63,11 @@ func (a *aloneDecider) update(r bucketEntry) {
 	if len(r.Registrations) == 0 {
 		_, _ = a.store.Remove(ctx, r.Account, push.Key{})
 	}
-	has, _ := a.store.List(ctx, r.Account)
-	for _, h := range has {
-		if !slices.ContainsFunc(r.Registrations, func(reg push.Registration) bool {
-			return reg.Key == h.Key
-		}) {
-			_, _ = a.store.Remove(ctx, r.Account, h.Key)
+	stored, _ := a.store.List(ctx, r.Account)
+	for _, old := range stored {
+		sameKey := func(reg push.Registration) bool { return reg.Key == old.Key }
+		if !slices.ContainsFunc(r.Registrations, sameKey) {
+			_, _ = a.store.Remove(ctx, r.Account, old.Key)
 		}
 	}
 	for _, reg := range r.Registrations {

@@ -130,7 +130,8 @@ func (r *bucketReader) checkReplaced(logCreated time.Time, last uint64) error {
 	case r.shorterSince.IsZero():
 		r.shorterSince = time.Now()
 	}
-	if logCreated.Sub(r.logCreated).Abs() < time.Second {
+	sameLog := logCreated.Sub(r.logCreated).Abs() < time.Second
+	if sameLog {
 		if r.shorterSince.IsZero() {
 			return nil
 		}

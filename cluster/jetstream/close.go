@@ -107,13 +107,13 @@ func (n *Node) handOver(ctx context.Context) error {
 			progress = time.Now()
 			answered = count
 		}
-		last := len(n.members.live()) == 1
+		isLastNode := len(n.members.live()) == 1
 		switch waited := time.Since(progress); {
-		case last && waited > timing.Leave && n.flushed():
+		case isLastNode && waited > timing.Leave && n.flushed():
 			// This node could not release its partitions. The next start
 			// detects that this incarnation has ended.
 			return nil
-		case waited > timing.Election, last && waited > timing.Leave:
+		case waited > timing.Election, isLastNode && waited > timing.Leave:
 			return fmt.Errorf(failed, errNoAnswer)
 		}
 	}

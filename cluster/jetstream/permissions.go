@@ -54,8 +54,11 @@ func (s *streams) checkPermissions(ctx context.Context) error {
 			return fmt.Errorf("jetstream: %w", err)
 		}
 		err := conn.LastError()
-		if err != before && errors.Is(err, nats.ErrPermissionViolation) &&
-			strings.Contains(strings.ToLower(err.Error()), strings.ToLower(`"`+ask.subject+`"`)) {
+		if err == before || !errors.Is(err, nats.ErrPermissionViolation) {
+			continue
+		}
+		quoted := `"` + ask.subject + `"`
+		if strings.Contains(strings.ToLower(err.Error()), strings.ToLower(quoted)) {
 			missing = append(missing, ask.subject)
 		}
 	}

@@ -250,10 +250,10 @@ func (r *reader) announcedSeq() uint64 {
 // forget makes the reader stop its requests for an announced event that is no
 // longer in the log. Either a later owner has deleted the event after saving a
 // snapshot, or somebody has deleted it by hand.
-func (r *reader) forget(told uint64) {
+func (r *reader) forget(announced uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.lastAnnounced == told {
+	if r.lastAnnounced == announced {
 		r.lastAnnounced = 0
 	}
 }
@@ -276,9 +276,10 @@ func (r *reader) receive(m *nats.Msg) {
 	before, err := strconv.ParseUint(m.Header.Get("Nats-Last-Sequence"), 10, 64)
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	isNext := err == nil && before < r.next
 	switch {
-	case seq < r.next:
-	case err == nil && r.direct && before < r.next && !r.partition.overloaded():
+	case seq < r.next: // already delivered
+	case isNext && r.direct && !r.partition.overloaded():
 		r.next = seq + 1
 		r.checkRecords = true
 		r.deliver(partition.Message{Seq: seq, Time: at, Data: m.Data})
@@ -358,10 +359,10 @@ func (r *reader) readLeader(ctx context.Context, timeout time.Duration) (num int
 // during the check.
 func (r *reader) newestRecord(ctx context.Context, timeout time.Duration) {
 	r.mu.Lock()
-	since := r.checkRecords
+	needed := r.checkRecords
 	r.checkRecords = false
 	r.mu.Unlock()
-	if !since {
+	if !needed {
 		return
 	}
 	seq, data, err := r.n.tail(ctx, r.partition.p, timeout)

@@ -329,18 +329,16 @@ func (n *Node) putRegistered(ctx context.Context, r *bucketEntry) error {
 		if err != nil {
 			return err
 		}
-		if rev > 0 {
-			var has bucketEntry
-			if err := partition.Decode(value, &has); err == nil && has.Epoch > r.Epoch {
-				return partition.ErrFenced
-			}
-		}
 		if rev == 0 {
 			if len(r.Registrations) == 0 {
 				return nil
 			}
 			r.Revision, err = n.regs.Create(ctx, key, r.encode(n.format.version()))
 		} else {
+			var stored bucketEntry
+			if err := partition.Decode(value, &stored); err == nil && stored.Epoch > r.Epoch {
+				return partition.ErrFenced
+			}
 			r.Revision, err = n.regs.Update(ctx, key, r.encode(n.format.version()), rev)
 		}
 		if !wrongRevision(err) {

@@ -67,26 +67,26 @@ func (n *Node) resumeBatches() {
 // checkSettings checks the settings of the streams. The parameter start is a
 // time before the settings were read.
 func (n *Node) checkSettings(start time.Time, streams ...*jetstream.StreamInfo) {
-	var is settingFaults
+	var found settingFaults
 	for _, s := range streams {
 		if err := checkStream(&s.Config); err != nil {
 			text := "the stream " + s.Config.Name +
 				" was edited; events wait until its settings are corrected"
 			n.log.warn(text, noPartition, err)
-			is.faults = append(is.faults, err.Error())
-			is.unsafe = err
+			found.faults = append(found.faults, err.Error())
+			found.unsafe = err
 		}
 		if want := n.copiesOf(s); s.Config.Replicas < want {
 			fault := fmt.Errorf("the stream %s has %d of %d copies; "+
 				"change that with `nats stream edit %s --replicas %d`",
 				s.Config.Name, s.Config.Replicas, want, s.Config.Name, want)
 			n.log.warn("a stream has fewer copies than it should", noPartition, fault)
-			is.faults = append(is.faults, fault.Error())
+			found.faults = append(found.faults, fault.Error())
 		}
 	}
-	slices.Sort(is.faults)
-	if is.unsafe != nil {
-		n.settings.last.Store(&is)
+	slices.Sort(found.faults)
+	if found.unsafe != nil {
+		n.settings.last.Store(&found)
 		for _, l := range n.partitions {
 			l.enqueue(func() { l.owner.Save(time.Now()) })
 		}
@@ -96,7 +96,7 @@ func (n *Node) checkSettings(start time.Time, streams ...*jetstream.StreamInfo) 
 	if mended && !n.appendAgain() {
 		return
 	}
-	n.settings.last.Store(&is)
+	n.settings.last.Store(&found)
 	for _, l := range n.partitions {
 		l.mu.Lock()
 		// By now, the owners have read all events that are older than this

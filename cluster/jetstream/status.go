@@ -33,8 +33,9 @@ type counts struct {
 // refuse records that an event was refused.
 func (c *counts) refuse() {
 	c.refused.Add(1)
-	if taken := c.appends.Load(); c.refusingAt.Load() == 0 || c.appendsBefore.Load() != taken {
-		c.appendsBefore.Store(taken)
+	appends := c.appends.Load()
+	if c.refusingAt.Load() == 0 || c.appendsBefore.Load() != appends {
+		c.appendsBefore.Store(appends)
 		c.refusingAt.Store(time.Now().UnixNano())
 	}
 }

@@ -104,18 +104,18 @@ func (s *streams) streamLimit(ctx context.Context, copies int, divisor int64) (i
 		return 0, err
 	}
 	limits := info.Limits
-	of := limits.MaxStore / int64(copies)
+	total := limits.MaxStore / int64(copies)
 	if t, ok := info.Tiers[fmt.Sprint("R", copies)]; ok { // the limit of a tier is for one copy
 		limits = t.Limits
-		of = t.Limits.MaxStore
+		total = t.Limits.MaxStore
 	}
-	if of <= 0 {
-		of = 10 << 30
+	if total <= 0 {
+		total = 10 << 30
 	}
 	if most := limits.StoreMaxStreamBytes; most > 0 {
-		return min(of/divisor, most), nil
+		return min(total/divisor, most), nil
 	}
-	return of / divisor, nil
+	return total / divisor, nil
 }
 
 // checkLimits returns an error if a limit is below minStore.

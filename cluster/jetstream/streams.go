@@ -246,8 +246,10 @@ func checkReply(msg *nats.Msg, stream string, last uint64) (end bool, err error)
 // messagePosition returns the sequence number of a message in its stream, and
 // the time at which it was stored.
 func messagePosition(m *nats.Msg) (seq uint64, at time.Time, err error) {
-	if seq, err = strconv.ParseUint(m.Header.Get("Nats-Sequence"), 10, 64); err == nil {
-		at, err = time.Parse(time.RFC3339Nano, m.Header.Get("Nats-Time-Stamp"))
+	seq, err = strconv.ParseUint(m.Header.Get("Nats-Sequence"), 10, 64)
+	if err != nil {
+		return seq, time.Time{}, err
 	}
+	at, err = time.Parse(time.RFC3339Nano, m.Header.Get("Nats-Time-Stamp"))
 	return seq, at, err
 }

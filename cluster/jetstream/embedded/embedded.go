@@ -175,6 +175,7 @@ func (cfg Config) options() (*server.Options, error) {
 		return nil, errors.New("embedded: Config.Secret is empty; " +
 			"anybody who reaches the port could read and change all data")
 	}
+	syncsByDefault := cfg.Cluster == "" && cfg.SyncEvery == 0
 	o := &server.Options{
 		ServerName:            cmp.Or(cfg.Node, "push"),
 		DontListen:            !listens,
@@ -189,7 +190,7 @@ func (cfg Config) options() (*server.Options, error) {
 		JetStreamMaxStore:  cfg.maxStore(),
 		JetStreamMaxMemory: 64 << 20,
 		StoreDir:           cfg.Dir,
-		SyncAlways:         cfg.Sync || cfg.Cluster == "" && cfg.SyncEvery == 0,
+		SyncAlways:         cfg.Sync || syncsByDefault,
 		SyncInterval:       cmp.Or(cfg.SyncEvery, time.Second),
 	}
 	listen := cfg.Listen

@@ -188,7 +188,10 @@ func (m *Members) silent(now time.Time, p *peer) time.Duration {
 // dead reports whether a node counts as dead.
 func (m *Members) dead(now time.Time, p *peer) bool {
 	silent := m.silent(now, p)
-	return silent >= timing.Hang(m.lease) || silent >= m.lease && p.notListening
+	if silent >= timing.Hang(m.lease) {
+		return true
+	}
+	return silent >= m.lease && p.notListening
 }
 
 // SilentNodes returns the names of the nodes that have been silent for half a
@@ -369,7 +372,11 @@ func (m *Members) Heartbeat(now time.Time, leaving bool) *Heartbeat {
 // count too. Otherwise, if several nodes started together, each of them would
 // first take all partitions.
 func (m *Members) ownsPartitions(now time.Time, p *peer) bool {
-	return !m.dead(now, p) && !p.leaving && (!p.joining || now.Sub(m.started) < m.lease)
+	if m.dead(now, p) || p.leaving {
+		return false
+	}
+	justStarted := now.Sub(m.started) < m.lease
+	return !p.joining || justStarted
 }
 
 // Alive reports whether an incarnation of a node is alive. If this node has
@@ -389,8 +396,8 @@ func (m *Members) Alive(now time.Time, o Origin) bool {
 // in a later incarnation. If so, the node will release the partitions that it
 // owns.
 func (m *Members) Runs(now time.Time, o Origin) bool {
-	if p := m.peers[o.Node]; p != nil && o.Incarnation < p.incarnation &&
-		SameStart(o.Incarnation, p.incarnation) {
+	p := m.peers[o.Node]
+	if p != nil && o.Incarnation < p.incarnation && SameStart(o.Incarnation, p.incarnation) {
 		o.Incarnation = p.incarnation
 	}
 	return m.Alive(now, o)

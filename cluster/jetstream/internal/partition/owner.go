@@ -298,10 +298,11 @@ func (o *Owner) setStuck(now time.Time, err error) {
 // has a slow clock, the Owner's clock continues from its previous value. So it
 // never goes back or stops.
 func (o *Owner) setClock(now, msgTime time.Time) {
-	if is := o.now(now); msgTime.Before(is) {
-		msgTime = is
+	if current := o.now(now); msgTime.Before(current) {
+		msgTime = current
 	}
-	o.logTime, o.receivedAt = msgTime, now
+	o.logTime = msgTime
+	o.receivedAt = now
 }
 
 // advanceTo must be called before a batch is processed. The parameter batchTime

@@ -248,8 +248,8 @@ func lastOf[E any](list []E, sessions []push.SessionID, sessionOf func(E) push.S
 	var last []E
 	for i := len(list) - 1; i >= 0; i-- {
 		id := sessionOf(list[i])
-		if slices.Contains(sessions, id) &&
-			!slices.ContainsFunc(last, func(e E) bool { return sessionOf(e) == id }) {
+		sameSession := func(e E) bool { return sessionOf(e) == id }
+		if slices.Contains(sessions, id) && !slices.ContainsFunc(last, sameSession) {
 			last = append(last, list[i])
 		}
 	}

@@ -126,7 +126,8 @@ func (q *Queue) Next(version int) []byte {
 // their total size. The first event always fits.
 func (q *Queue) nextSize() (n, size int) {
 	for _, e := range q.waiting {
-		if n == MaxEvents || n > 0 && size+e.Size() > maxBatchBytes {
+		fits := n == 0 || size+e.Size() <= maxBatchBytes
+		if n == MaxEvents || !fits {
 			break
 		}
 		n++
