@@ -246,7 +246,9 @@ func (a *answerView) describeFailed(w word, l *line, now time.Time) {
 			a.Text.then("This server tries again now.")
 		}
 	}
-	if f.lost == nil || f.lost.change != push.ChangeDisabled || f.lost.nanos != l.end {
+	disabledByReply := f.lost != nil && f.lost.change == push.ChangeDisabled &&
+		f.lost.nanos == l.end
+	if !disabledByReply {
 		return
 	}
 	a.Text.then("So this server disabled the device at %v.", exact(f.lost.at()))

@@ -115,9 +115,13 @@ func (a *axis) periods(s *series) (all []drawnPeriod) {
 
 // appendStretch appends s, or lengthens the last stretch if s continues it.
 func appendStretch(all []stretch, s stretch) []stretch {
-	if n := len(all) - 1; n >= 0 && all[n].Class == s.Class && s.X-all[n].End() < 1e-9 {
-		all[n].W = s.End() - all[n].X
-		return all
+	if len(all) > 0 {
+		last := &all[len(all)-1]
+		touches := s.X-last.End() < 1e-9
+		if touches && last.Class == s.Class {
+			last.W = s.End() - last.X
+			return all
+		}
 	}
 	return append(all, s)
 }

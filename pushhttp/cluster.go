@@ -114,7 +114,8 @@ func clusterTroubles(st *cluster.Status) (all []trouble) {
 				"servers run. "+advice)
 	case missing != "":
 		more := "The other nodes have taken over its users."
-		if len(st.Nodes)-2 <= len(st.Missing) {
+		nextStopLosesMajority := len(st.Nodes)-1 <= len(st.Missing)+1
+		if nextStopLosesMajority {
 			more += " If one more node stops, the cluster accepts no more events, " +
 				"because its log needs more than half of its servers."
 		}
@@ -197,7 +198,8 @@ func clusterFigures(st *cluster.Status) []figure {
 // the partitions with an error.
 func (v *clusterView) Wrong() (ps []partitionView) {
 	for _, pt := range v.Partitions {
-		if pt.Err != "" || pt.Phase == cluster.PhaseStuck || !pt.Owned && pt.Owner == v.Node {
+		notTakenOver := !pt.Owned && pt.Owner == v.Node
+		if pt.Err != "" || pt.Phase == cluster.PhaseStuck || notTakenOver {
 			ps = append(ps, pt)
 		}
 	}

@@ -80,7 +80,8 @@ func (p *Handler) connection(w http.ResponseWriter, r *http.Request, operator st
 		}
 	}
 	v.Steps = p.steps(a.lines, id)
-	if id == "" || v.Session == nil && len(v.Steps) == 0 {
+	known := v.Session != nil || len(v.Steps) > 0
+	if id == "" || !known {
 		p.notFound(w, r, operator, "This server does not know this connection.")
 		return
 	}

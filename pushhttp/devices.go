@@ -214,7 +214,8 @@ func (a *accountInfo) failureOf(r *push.RegistrationStatus) (failure, time.Time)
 		return f, d.failingSince
 	}
 	// The Engine remembers an error even if the app has enabled push again.
-	if r.LastError.OK() || r.ErrorSince.Before(r.Enabled) && !r.DeviceProblem {
+	outdated := r.ErrorSince.Before(r.Enabled) && !r.DeviceProblem
+	if r.LastError.OK() || outdated {
 		return failure{}, r.Health.Failing
 	}
 	return failureOf(shownReply(r.LastError)), cmp.Or(r.Health.Failing, r.ErrorSince)

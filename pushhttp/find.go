@@ -146,8 +146,11 @@ func (q *question) means(name string) bool {
 
 // covers reports whether the question is about the time t.
 func (q *question) covers(t time.Time) bool {
+	if q.at.IsZero() {
+		return true
+	}
 	from, till := searchPeriod(q.at)
-	return q.at.IsZero() || !t.Before(from) && !t.After(till)
+	return !t.Before(from) && !t.After(till)
 }
 
 // knowsAccount reports whether an account has registrations, sessions or a

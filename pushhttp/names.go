@@ -26,7 +26,8 @@ func visible(s string) string {
 			continue
 		}
 		combining = 0
-		if r == ' ' || unicode.IsGraphic(r) && !unicode.Is(unicode.Zs, r) && !fillers[r] {
+		isVisible := unicode.IsGraphic(r) && !unicode.Is(unicode.Zs, r) && !fillers[r]
+		if r == ' ' || isVisible {
 			b.WriteRune(r)
 		} else {
 			fmt.Fprintf(&b, "⟨U+%04X⟩", r)

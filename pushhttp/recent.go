@@ -163,9 +163,12 @@ type accountRow struct {
 // accountRows returns the accounts in the history, ordered by their latest
 // line. If at is not zero, it only considers lines from around that time.
 func (p *Handler) accountRows(at time.Time) (rows []accountRow) {
+	isNear := func(t time.Time) bool {
+		return at.Sub(t) <= time.Minute && t.Sub(at) < 2*time.Minute
+	}
 	index := make(map[*account]int)
 	p.cfg.History.walk(func(l *line) bool {
-		if !at.IsZero() && (l.at().Sub(at) >= 2*time.Minute || at.Sub(l.at()) > time.Minute) {
+		if !at.IsZero() && !isNear(l.at()) {
 			return true
 		}
 		i, known := index[l.account]

@@ -149,10 +149,11 @@ func serviceOf(
 	case st.Broken || v.failure.fault == faultUnsendable:
 		v.failure = failure{fault: faultSilent, error: noAnswer}
 	}
+	retriesFail := retried >= 0 && v.failure.error != "" && v.Back.IsZero()
 	switch {
 	case v.isDown(st.Broken, s, off, now):
 		v.State = downStates[v.failure.fault]
-	case retried >= 0 && v.failure.error != "" && v.Back.IsZero(), s.failsOften(&sum):
+	case retriesFail, s.failsOften(&sum):
 		v.State = serviceErrors
 	case len(waiting) > 0 && v.Back.IsZero():
 		v.State = serviceBusy
@@ -208,7 +209,10 @@ func (s *service) failsOften(sum *period) bool {
 	if s.streak.fails == 0 || failed == 0 {
 		return false
 	}
-	return len(s.streak.users) >= minFailures || failed >= many && failed*5 >= sum.accepted+failed
+	if len(s.streak.users) >= minFailures {
+		return true
+	}
+	return failed >= many && failed*5 >= sum.accepted+failed
 }
 
 // serviceURL returns the address of the page about a push service.

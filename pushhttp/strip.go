@@ -90,7 +90,8 @@ func (a *accountInfo) mark(s *strip, x percentage, f *delivery) {
 	m := f.of
 	w, _ := f.outcome()
 	k := stripMark{X: x, Sign: sign(w.mark, f.lateness()), Call: m.kind == kindCall}
-	if k.Sign == "" || m.silent && w.mark != MarkFailed {
+	unimportant := m.silent && w.mark != MarkFailed
+	if k.Sign == "" || unimportant {
 		return
 	}
 	if last := len(s.Marks) - 1; last >= 0 && x-s.Marks[last].X < 100.0/maxMarks {
