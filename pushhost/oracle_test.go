@@ -69,6 +69,8 @@ type fate struct {
 	// reasons contains the times at which the device had a reason to ring.
 	reasons         []time.Duration
 	queued, arrived bool
+	// fetched is set if a query's result stands for the message in the queue.
+	fetched bool
 	// forgotten is set if a restart has lost that the message has arrived.
 	forgotten bool
 	// readAt is when the user has read the message on another device, or zero.
@@ -140,6 +142,7 @@ func (o *oracle) fetched(m *message, device string, acknowledges, prompt bool) {
 	if prompt || f.arrived || f.queued {
 		return
 	}
+	f.fetched = true
 	f.reasons = append(f.reasons, o.now())
 	if f.due > o.now() || f.untilEnd {
 		f.due = o.now() + inTime
@@ -318,10 +321,13 @@ func (o *oracle) explains(m *message, r ring) bool {
 	if o.isKnownAsRead(m, r) {
 		return false
 	}
-	if f := m.fates[r.device]; o.isLost(m) && f.queued && f.reasons != nil && r.at >= m.at {
+	// If the events of m were lost, it notifies when the queue is reported
+	// again.
+	f := m.fates[r.device]
+	if o.isLost(m) && (f.queued || f.fetched) && f.reasons != nil && r.at >= m.at {
 		return true
 	}
-	return slices.ContainsFunc(m.fates[r.device].reasons, func(at time.Duration) bool {
+	return slices.ContainsFunc(f.reasons, func(at time.Duration) bool {
 		return at <= r.at && r.at <= o.extend(at+inTime)
 	})
 }
