@@ -52,11 +52,12 @@ func (n *Node) retry(ctx context.Context, what string, f func(ctx context.Contex
 			cause = err
 			causeAt = time.Now()
 		}
-		switch {
-		case err == nil, isPermanent(err):
+		if err == nil || isPermanent(err) {
 			return err
-		case n.permissionError() != nil:
-			return n.permissionError()
+		}
+		switch denied := n.permissionError(); {
+		case denied != nil:
+			return denied
 		case n.conn.IsClosed():
 			err = cmp.Or(n.conn.LastError(), err)
 			return fmt.Errorf("%w: Config.Conn is closed: %w", ErrConfig, err)

@@ -69,6 +69,9 @@ func (o *Owner) readNewest(seq uint64, data []byte) (held bool, err error) {
 	if err != nil {
 		return false, err
 	}
+	if len(rs) == 0 {
+		return false, fmt.Errorf("partition: %w: no records", errMalformed)
+	}
 	o.prevOwner = by
 	if r, ok := rs[len(rs)-1].(Release); ok {
 		o.prevRelease = &Release{cmp.Or(r.After, seq)}

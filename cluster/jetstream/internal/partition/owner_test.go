@@ -235,6 +235,17 @@ func TestOwnerAfterLogRollback(t *testing.T) {
 	w.next()
 }
 
+// TestNewestMessageWithoutRecords gives an Owner a message that no node writes.
+func TestNewestMessageWithoutRecords(t *testing.T) {
+	o, _ := owning(t)
+	o.Message(at(0), event(t, 2))
+	o.Want(at(0), false)
+	o.Saved(at(time.Second), ErrFenced)
+	o.Want(at(time.Second), true)
+	o.Tailed(at(time.Second), 1, AppendRecords(nil, First, nodeA, nil), nil)
+	assert.Equal(t, PhaseStuck, o.Phase())
+}
+
 // TestStuckOwnerRetries checks that an Owner that cannot read the log tries
 // again by itself. The data may be restored.
 func TestStuckOwnerRetries(t *testing.T) {
