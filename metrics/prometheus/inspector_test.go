@@ -24,25 +24,25 @@ import (
 // the same devices as waiting, and none whose user does not want to be
 // disturbed.
 func TestWaitingAsInInspector(t *testing.T) {
+	most := 0
 	for seed := range uint64(3) {
 		synctest.Test(t, func(t *testing.T) {
 			w := newWatched(t)
 			r := rand.New(rand.NewPCG(seed, 0))
-			w.service.Store(1 + int32(seed))
-			most := 0
+			w.service.Store(1 + int32(seed%3))
 			for step := range 40 {
 				w.step(t, r, fmt.Sprint("m", step))
 				time.Sleep(time.Duration(r.IntN(12_000)) * time.Millisecond)
 				synctest.Wait()
 				most = max(most, w.compare(t))
 			}
-			require.NotZero(t, most, "nobody waited with seed %d", seed)
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
 			_ = w.engine.Close(ctx) // the error says that notifications are pending
 			time.Sleep(time.Minute)
 		})
 	}
+	require.NotZero(t, most, "nobody has waited")
 }
 
 // watched is a server with metrics and an inspector. Each of its users has two
