@@ -199,8 +199,11 @@ const (
 // offline. The shard's mu must be held.
 func (en *entry) hasHistory(now time.Time) bool {
 	justEnded := en.sessionJustEnded(now)
+	// The queue of a hibernated session can also notify other devices. When the
+	// session ends, the host stores the queue or delivers it elsewhere.
+	hibernated := slices.ContainsFunc(en.sessions, (*session).hibernated)
 	for _, r := range en.regs {
-		if connected, hibernated := en.sessionState(r); connected || hibernated || justEnded {
+		if connected, _ := en.sessionState(r); connected || hibernated || justEnded {
 			for s := range r.notified.Newest() {
 				if hibernated || s.Hash&noRepeat == 0 {
 					return true

@@ -32,7 +32,7 @@ func TestModel(t *testing.T) {
 	} else if testing.Short() {
 		seeds = 100
 	}
-	list := []uint64{1060, 4093, 7443, 28209} // these have found faults
+	list := []uint64{1060, 4093, 7443, 28209, 28927} // these have found faults
 	for seed := range seeds {
 		list = append(list, seed)
 	}

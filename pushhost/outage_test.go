@@ -288,6 +288,25 @@ func TestRestartRingsNobodyTwice(t *testing.T) {
 	}
 }
 
+// The phone has rung before the restart, and has no session. Its message is
+// still in the queue of the laptop, which the server then stores offline.
+func TestRestartWithQueueOfOtherDevice(t *testing.T) {
+	inWorld(t, push.Config{Store: push.NewMemoryStore()}, func(w *world) {
+		w.phone("phone").Close()
+		laptop := w.login("laptop")
+		laptop.Disconnected()
+		state, queue := laptop.State(), []pushhost.Element{w.chat("1", laptop)}
+		time.Sleep(time.Hour)
+		w.want("phone")
+		require.NoError(w, w.Close(w.Context()))
+		w.start()
+		w.Open(pushhost.Client{JID: juliet + "/laptop", State: state, Queue: queue}).Close()
+		w.Offline(juliet, queue[0])
+		time.Sleep(time.Minute)
+		w.want()
+	})
+}
+
 // stuckRemove is a Store that cannot remove registrations.
 type stuckRemove struct{ push.Store }
 
