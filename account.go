@@ -49,7 +49,7 @@ type Account struct {
 	removedInFlight *[]Drop
 	// closedBeforeLoad contains the sessions that began and ended before the
 	// registrations were read, for deviceLoggedIn. Usually it is nil.
-	closedBeforeLoad []*session
+	closedBeforeLoad *[]*session
 	// recent contains the latest stanzas that have caused notifications, and
 	// later stanzas of the same chats, oldest first.
 	recent []recentStanza

@@ -57,7 +57,7 @@ func (up *healthUpdate) apply(h Health) Health {
 
 // maxUnwritten limits Engine.unwrittenCount. At the limit, successful publishes
 // are no longer recorded.
-const maxUnwritten = 1 << 15
+const maxUnwritten = 1 << 14
 
 // queueUpdate adds a change to the health updates of an account, and calls
 // startWrite. The shard's mu must be held.

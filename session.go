@@ -289,7 +289,7 @@ func (a *Account) close(id string, now time.Time, e *Effects) bool {
 	s := a.sessions[i]
 	a.sessions = slices.Delete(a.sessions, i, i+1)
 	if s.onLoad.login && s.device != "" {
-		a.closedBeforeLoad = newest(append(a.closedBeforeLoad, s), maxSessions)
+		a.closedBeforeLoad = new(newest(append(a.closedSessions(), s), maxSessions))
 	}
 	a.lastSessionEnd = toInstant(now)
 	if a.lastRemembered != 0 {

@@ -315,10 +315,18 @@ func (a *Account) bindRestored(s *session, e SessionRestored, d *Decision) {
 	}
 }
 
+// closedSessions returns the sessions in a.closedBeforeLoad.
+func (a *Account) closedSessions() []*session {
+	if a.closedBeforeLoad == nil {
+		return nil
+	}
+	return *a.closedBeforeLoad
+}
+
 // bindEarlierSessions is called when the registrations have been read for the
 // first time. It binds the sessions that began before that.
 func (a *Account) bindEarlierSessions(now time.Time, e *Effects) {
-	for _, s := range slices.Concat(a.closedBeforeLoad, a.sessions) {
+	for _, s := range slices.Concat(a.closedSessions(), a.sessions) {
 		if s.onLoad.login {
 			a.deviceLoggedIn(s, e)
 		}

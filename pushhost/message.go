@@ -391,7 +391,7 @@ func (s *Session) claimDoubtful(m *message) {
 	e.message = m
 	e.doubtful = false
 	m.sentTo.add(s.tag)
-	if s.reported > last {
+	if int(s.reported) > last {
 		s.reportLast(nil)
 	}
 }

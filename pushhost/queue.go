@@ -13,31 +13,33 @@ import (
 //
 // account.mu must be held for the methods in this file.
 
-// queue is the part of Session that this file uses.
+// queue is the part of Session that this file uses. Its fields are small,
+// because a server can have a million sessions.
 type queue struct {
 	entries []entry // oldest first
 	// reported is the number of entries that the Engine knows. They are the
 	// oldest ones.
-	reported int
+	reported int32
 	// awaited is the number of entries that the client was asked to
 	// acknowledge. They are the oldest ones.
-	awaited int
+	awaited int32
 	// mayHaveReceived is negative, unless the client may have received stanzas
 	// that the package has not seen. It then limits the entries that the next
 	// acknowledgement can cover.
-	mayHaveReceived int
+	mayHaveReceived int32
+
+	// After a resumption, the server may still send repeatsForgotten stanzas
+	// again, and then the entries in repeats.
+	repeatsForgotten uint32
+	repeats          []entry
+
 	// deadline is when the client must have acknowledged the awaited entries,
 	// or answered an IQ. It is zero if the client need not do anything, or is
 	// already late.
 	deadline time.Duration
-	// formerNicks contains nicknames that the user has given up while there
-	// were entries.
-	formerNicks []formerNick
-
-	// After a resumption, the server may still send repeatsForgotten stanzas
-	// again, and then the entries in repeats.
-	repeats          []entry
-	repeatsForgotten uint32
+	// formerNick is the latest of the nicknames that the user has given up
+	// while there were entries, or nil.
+	formerNick *formerNick
 
 	// acked is the number of stanzas that the client has acknowledged, modulo
 	// 2^32.
@@ -96,6 +98,9 @@ func (h *Host) ackTimeout() time.Duration { return cmp.Or(h.AckTimeout, 30*time.
 
 // length returns the number of stanzas that the client has not acknowledged.
 func (q *queue) length() uint32 { return q.forgotten + uint32(len(q.entries)) }
+
+// size returns the number of entries.
+func (q *queue) size() int32 { return int32(len(q.entries)) }
 
 // stopDeadline is called when the client need not answer anything any more, or
 // gets new time for it.
@@ -190,15 +195,15 @@ func isBefore(a, b uint32) bool { return int32(a-b) < 0 }
 
 // removeOldest removes the n oldest entries.
 func (s *Session) removeOldest(n int) {
-	s.reported = max(s.reported-n, 0)
-	s.awaited = max(s.awaited-n, 0)
+	s.reported = max(s.reported-int32(n), 0)
+	s.awaited = max(s.awaited-int32(n), 0)
 	clear(s.entries[:n])
 	if n < len(s.entries) {
 		s.entries = s.entries[n:]
 		return
 	}
 	s.repeats = nil
-	s.formerNicks = nil
+	s.formerNick = nil
 	// The next stanzas can use a short list again, until a tick frees it.
 	if cap(s.entries) <= 32 && s.account.tickAt != 0 {
 		s.entries = s.entries[:0]
@@ -273,7 +278,7 @@ func (s *Session) acknowledge(h uint32) {
 // expectAck is called when the server asks the client to acknowledge all
 // entries.
 func (s *Session) expectAck() {
-	s.awaited = len(s.entries)
+	s.awaited = s.size()
 	s.startDeadline()
 }
 

@@ -47,7 +47,7 @@ func (s *Session) reportLast(st *push.Stanza) {
 		}
 		return
 	}
-	s.reported = len(s.entries)
+	s.reported = s.size()
 	queued := s.account.withNicks(*st, s.account.nicksIn)
 	queued.ID = s.ensureID(e)
 	queued.History = e.message.history
@@ -62,7 +62,7 @@ func (s *Session) reportLast(st *push.Stanza) {
 // entries.
 func (s *Session) reportFrom(start int, event eventMaker) {
 	s.report(s.entries[start:], event)
-	s.reported = len(s.entries)
+	s.reported = s.size()
 }
 
 // report adds a step that reads some entries, and raises the event for their
@@ -70,13 +70,13 @@ func (s *Session) reportFrom(start int, event eventMaker) {
 func (s *Session) report(entries []entry, event eventMaker) {
 	a := s.account
 	frozen := s.freeze(entries)
-	formerNicks := s.formerNicks
+	former := s.formerNick
 	a.post(step{build: func() push.Event {
 		var stanzas []push.Stanza
 		for _, e := range frozen {
 			st, isNews := s.stanzaOf(e)
 			if isNews {
-				st = withFormerNick(st, e.number, formerNicks)
+				st = withFormerNick(st, e.number, former)
 				stanzas = append(stanzas, a.withNicks(st, a.knownNicks))
 			}
 		}
@@ -89,7 +89,7 @@ func (s *Session) report(entries []entry, event eventMaker) {
 func (s *Session) reportAcknowledged(n int) {
 	var frozen []frozenEntry
 	for i := range s.entries[:n] {
-		if i < s.reported || s.entries[i].isOld {
+		if i < int(s.reported) || s.entries[i].isOld {
 			frozen = append(frozen, s.freezeOne(&s.entries[i]))
 		}
 	}

@@ -177,8 +177,8 @@ func (s *Session) setRoom(room string, o occupant) {
 // which the user had the given address in a room. a.mu must be held.
 func (a *accountState) noteFormerNick(jid string) {
 	for _, s := range a.sessions {
-		if len(s.entries) > 0 && len(s.formerNicks) < maxRooms {
-			s.formerNicks = append(s.formerNicks, formerNick{jid, s.numbered})
+		if len(s.entries) > 0 && s.formerNick.count() < maxRooms {
+			s.formerNick = &formerNick{jid: jid, last: s.numbered, older: s.formerNick}
 		}
 	}
 }
@@ -225,16 +225,30 @@ func (a *accountState) knownNicks(room string) nicknames {
 // formerNick is an address in a room that the user had until the entry with the
 // number last was queued.
 type formerNick struct {
-	jid  string
-	last uint32
+	jid   string
+	last  uint32
+	older *formerNick // the nickname that was given up before, or nil
+}
+
+// count returns the length of the list that begins with n.
+func (n *formerNick) count() (length int) {
+	for ; n != nil; n = n.older {
+		length++
+	}
+	return length
 }
 
 // withFormerNick returns st with its sender's nickname in Stanza.Info, if that
 // was the user's nickname when the stanza was queued with the given number.
-func withFormerNick(st push.Stanza, number uint32, list []formerNick) push.Stanza {
-	wasOwn := func(n formerNick) bool { return n.jid == st.From && !isBefore(n.last, number) }
-	if st.Type == push.MessageGroupchat && slices.ContainsFunc(list, wasOwn) {
-		st.Info = &push.ChatInfo{Nick: addr.Resource(st.From)}
+func withFormerNick(st push.Stanza, number uint32, latest *formerNick) push.Stanza {
+	if st.Type != push.MessageGroupchat {
+		return st
+	}
+	for n := latest; n != nil; n = n.older {
+		if n.jid == st.From && !isBefore(n.last, number) {
+			st.Info = &push.ChatInfo{Nick: addr.Resource(st.From)}
+			break
+		}
 	}
 	return st
 }

@@ -179,12 +179,12 @@ func (s *Session) restore(c *Client, saved *state, queued []outgoing) {
 	s.named = s.numbered + 1
 	s.sentBeforeLoss = s.numbered
 	if saved.Moved { // the client is about to resume the session
-		s.reported = len(s.entries)
+		s.reported = s.size()
 		s.expectAck()
 		return
 	}
 	if c.Queue != nil { // a server that was killed may not have stored the last stanzas
-		s.mayHaveReceived = len(queued)
+		s.mayHaveReceived = int32(len(queued))
 	}
 	s.hibernate()
 }

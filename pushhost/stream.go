@@ -72,7 +72,7 @@ func (s *Session) ToClient(e Element) {
 	// Servers need not request acknowledgements for stanzas other than
 	// messages. If the package sees no requests, it has to assume one.
 	if kind == push.KindMessage || out.isSubscription && !s.account.host.seesRequests.Load() {
-		s.awaited = len(s.entries)
+		s.awaited = s.size()
 	}
 	s.startDeadline()
 }
