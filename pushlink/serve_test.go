@@ -418,7 +418,7 @@ func TestStanzaFlood(t *testing.T) {
 		})
 		require.NoError(w, publish(l, evilDomain))
 		s, start := evil.logIn(), time.Now()
-		const rounds = 4000
+		const rounds = 16_000
 		var sizes []int
 		for i := range rounds {
 			user := fmt.Sprint("u", i, "@")
@@ -434,7 +434,8 @@ func TestStanzaFlood(t *testing.T) {
 			}
 		}
 		t.Log("bytes in use:", sizes)
-		assert.Less(w, sizes[3], sizes[1]+100_000)
+		// The heap of the whole process varies by about 100 kB without a leak.
+		assert.Less(w, sizes[3], sizes[1]+50*rounds/2, "each round has left 50 bytes behind")
 		assert.Less(w, float64(notices.Load()), 100*(time.Since(start).Seconds()+2))
 		assert.Greater(w, notices.Load(), int64(rounds/2))
 	})
