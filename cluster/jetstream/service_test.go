@@ -84,7 +84,13 @@ func TestServiceDown(t *testing.T) {
 	}
 	assert.LessOrEqual(t, n.Services()[0].Waiting, accounts)
 	assert.LessOrEqual(t, svc.set(false), 2, "number of concurrent probes")
-	for range accounts {
-		assert.Equal(t, messages, svc.next(t, time.Minute).Count)
+	// The two probes can have begun before their last messages had arrived.
+	// Those messages then follow in a further publish.
+	var total, publishes int
+	for total < accounts*messages {
+		total += svc.next(t, time.Minute).Count
+		publishes++
 	}
+	assert.Equal(t, accounts*messages, total)
+	assert.LessOrEqual(t, publishes, accounts+2)
 }
