@@ -106,6 +106,9 @@ type service struct {
 	gate      *push.Service // limits the publishes in flight
 	node      node
 	readyKeys []readyKey // the registrations that wait for gate, oldest first
+	// unadmitted counts the recorded publishes that gate has refused. It has
+	// still subtracted each of them when the reply came.
+	unadmitted int
 }
 
 // readyKey identifies a registration whose notification is due.
@@ -153,7 +156,7 @@ func (r *Replay) Services() []push.ServiceStatus {
 		s := r.services[name]
 		list = append(list, push.ServiceStatus{
 			Service:  name,
-			InFlight: s.gate.InFlight(),
+			InFlight: s.gate.InFlight() + s.unadmitted,
 			Waiting:  len(s.readyKeys),
 			Broken:   s.gate.Broken(),
 		})

@@ -160,7 +160,10 @@ func (r *Replay) recordedSent(s *Sent, now time.Time) {
 	if s.Unread > 0 {
 		n.Unread = s.Unread
 	}
-	r.service(s.Service).gate.AdmitCall() // unlike Admit, it counts a publish to a broken service
+	// The Engine has sent the publish, so it is in flight in any case.
+	if svc := r.service(s.Service); !svc.gate.AdmitCall() {
+		svc.unadmitted++
+	}
 	r.outputPublish(n, now)
 	r.addFlight(a, now, time.Time{})
 }

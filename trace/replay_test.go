@@ -33,8 +33,9 @@ var impatient = push.Policy{
 // publishes, even if push services were slow, or the host vetoed something.
 func TestReplayUsesRecordedReplies(t *testing.T) {
 	// With the seed 51, a waiting call becomes a missed call between two lines.
+	// With 28, more publishes are in flight than the policy allows for calls.
 	// With the others, it matters when the Engine has pruned the account.
-	all := []uint64{51, 279, 461, 473, 551, 665, 768, 875, 917, 1042, 1101, 1407}
+	all := []uint64{51, 28, 279, 461, 473, 551, 665, 768, 875, 917, 1042, 1101, 1407}
 	if testing.Short() {
 		all = all[:3]
 	}
