@@ -309,46 +309,21 @@ func TestCloseAfterOutage(t *testing.T) {
 	}
 }
 
-// unreachable returns a Host whose cluster loses all events while *down is set.
-// offline returns the texts of the events Offline that it has accepted.
-func unreachable(t *testing.T) (h *pushhost.Host, down *atomic.Bool, offline func() []string) {
-	down = new(atomic.Bool)
-	var texts []string
-	h = hostOf(t, func(_ context.Context, ev push.Event) error {
-		if down.Load() {
-			return context.DeadlineExceeded
-		}
-		if ev, ok := ev.(push.Offline); ok {
-			texts = append(texts, ev.Stanza.Body)
-		}
-		return nil
-	})
-	return h, down, func() []string {
-		synctest.Wait()
-		return texts
-	}
-}
-
 // The list of lost messages is full of rooms' messages that mention nobody.
 func TestPersonalMessagesAreNotPushedOut(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		h, down, offline := unreachable(t)
-		join(h.Open(pushhost.Client{JID: juliet + "/laptop"}), "Jul")
-		down.Store(true)
-		h.Message(juliet, "", said("romeo", "1", "Hi jul"))
-		h.Message(juliet, "", said("romeo", "2", "Anybody?"))
+	inFlakyCluster(t, func(c *flakyCluster) {
+		join(c.openPlain("laptop"), "Jul")
+		c.failWith(context.DeadlineExceeded)
+		c.Message(juliet, "", said("romeo", "1", "Hi jul"))
+		c.Message(juliet, "", said("romeo", "2", "Anybody?"))
 		for i := range 100 {
 			const other = `<message type="groupchat" from="%d@rooms.example.net/a">` +
 				`<body>Hi</body></message>`
-			h.Message(juliet, "", el(other, i))
+			c.Message(juliet, "", el(other, i))
 		}
-		h.Message(juliet, "a1", pushhost.XML(benchMessage))
-		synctest.Wait()
-		down.Store(false)
-		time.Sleep(time.Minute)
-		require.Contains(t, offline(), "Hi jul")
-		require.Contains(t, offline(), "Wherefore art thou?")
-		require.NoError(t, h.Close(t.Context()))
+		c.Message(juliet, "a1", pushhost.XML(benchMessage))
+		require.Subset(c, c.comeBack(), []string{"Hi jul", "Wherefore art thou?"})
+		require.NoError(c, c.Close(c.Context()))
 	})
 }
 

@@ -12,6 +12,9 @@ import (
 	"github.com/xmpp-push/push/pushhost"
 )
 
+// This file tests which message a copy belongs to, and how long the Host
+// remembers a message.
+
 // alertOfBot returns a message without any ID.
 func alertOfBot(text string) pushhost.XML {
 	return el(`<message type="chat" from="bot@example.net/a" to="%s"><body>%s</body></message>`,

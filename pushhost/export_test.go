@@ -2,6 +2,8 @@ package pushhost
 
 import "maps"
 
+// This file lets the tests look into a Host.
+
 // Sizes returns the sizes of the Host's data structures that are not empty.
 func (h *Host) Sizes() map[string]int {
 	sizes := make(map[string]int)
@@ -27,3 +29,63 @@ func (h *Host) Sizes() map[string]int {
 
 // XMLOf is xmlOf.
 var XMLOf = xmlOf
+
+// KeptText returns the bytes of the messages that the Host has read last.
+func (h *Host) KeptText() (n int) {
+	for i := range h.lastRead {
+		l := &h.lastRead[i]
+		l.mu.Lock()
+		n += len(l.stanza.XML)
+		l.mu.Unlock()
+	}
+	return n
+}
+
+// QueueRoom returns the number of entries for which the session has memory.
+func (s *Session) QueueRoom() int {
+	s.account.mu.Lock()
+	defer s.account.mu.Unlock()
+	return cap(s.entries)
+}
+
+// RecentMessages returns the number of messages that the Host remembers for an
+// account, including equal ones.
+func (h *Host) RecentMessages(account string) (n int) {
+	a := h.lock(account)
+	defer a.raiseAndUnlock(nil)
+	for m := range a.recent.all() {
+		for ; m != nil; m = m.older {
+			n++
+		}
+	}
+	return n
+}
+
+// KeptStanzas returns the number of stanzas that the session has in its lists.
+func (s *Session) KeptStanzas() int {
+	s.account.mu.Lock()
+	defer s.account.mu.Unlock()
+	return len(s.entries) + len(s.repeats) + len(s.missed) + len(s.received)
+}
+
+// AddLost changes the number of lost messages that other accounts have.
+func (h *Host) AddLost(n int64) { h.lost.Add(n) }
+
+// WhileRemoving calls f just before an idle account is removed from memory.
+// Calls for the account block until f has returned.
+func (h *Host) WhileRemoving(account string, f func()) {
+	a := h.lock(account)
+	f()
+	a.raiseAndUnlock(nil)
+}
+
+// LimitChecks replaces maxChecked. Call it before any other method.
+func (h *Host) LimitChecks(n int) { h.strict.limit = n }
+
+// LargestCheck returns the size of the largest map of Config.Strict.
+func (h *Host) LargestCheck() int {
+	c := h.strict
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return max(len(c.messages), len(c.archived), len(c.accounts), len(c.unclosed))
+}

@@ -15,6 +15,8 @@ import (
 	"github.com/xmpp-push/push/pushtest"
 )
 
+// This file tests the events, errors and log lines of the methods of Host.
+
 func TestNewRefusesNilHook(t *testing.T) {
 	cfg := push.Config{Host: "example.com", Publisher: new(world), Chats: chatsFunc(nil)}
 	_, _, err := pushhost.New(cfg, push.New)
@@ -126,9 +128,7 @@ func TestWhichMessagesASessionWaitsFor(t *testing.T) {
 		w.Message(juliet, "own", el(`<message to="romeo@example.net"><body>Hi</body></message>`))
 		w.Message(juliet, "", el(`<message from="romeo@example.net"><body>Hi</body></message>`))
 		time.Sleep(time.Minute)
-		missed := raised[push.AckDelayed](w)[0].Stanzas
-		require.Len(w, missed, 1)
-		require.Equal(w, "twice", missed[0].ID)
+		w.wantReports("AckDelayed twice")
 	})
 }
 

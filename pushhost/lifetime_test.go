@@ -11,21 +11,14 @@ import (
 	"github.com/xmpp-push/push/pushhost"
 )
 
+// This file tests how a session begins, loses its connection, and ends.
+
 func TestZeroSessionDoesNothing(t *testing.T) {
 	s := new(pushhost.Session)
 	s.Disconnected()
 	s.Resumed(1)
 	s.Close()
 	require.Nil(t, s.State())
-}
-
-func TestStrictFindsOpenAfterClose(t *testing.T) {
-	inWorld(t, push.Config{}, func(w *world) {
-		require.NoError(w, w.Close(w.Context()))
-		w.login("phone")
-		require.ErrorContains(w, w.Close(w.Context()), "Open-late")
-		w.start()
-	})
 }
 
 // The server has changed the resource of a session that continues.
@@ -102,7 +95,7 @@ func TestLossWhileTheQueueIsResent(t *testing.T) {
 func TestLossBeforeALongQueueIsResent(t *testing.T) {
 	inCluster(t, func(w *world) {
 		s, presence := w.login("phone"), el(`<presence/>`)
-		for range 1<<14 + 1 {
+		for range longestQueue + 1 {
 			s.ToClient(presence)
 		}
 		s.Resumed(0)
@@ -181,6 +174,7 @@ func TestEndedSessionKeepsNoStanzas(t *testing.T) {
 		w.chat("missed")
 		s.Resumed(1)
 		s.State()
+		require.NotZero(w, s.KeptStanzas())
 		w.login("phone")
 		require.Zero(w, s.KeptStanzas())
 	})

@@ -10,6 +10,8 @@ import (
 	"github.com/xmpp-push/push/pushhost"
 )
 
+// This file tests how the user's nicknames reach the Engine.
+
 type chatsFunc func(chat string) push.ChatInfo
 
 func (f chatsFunc) Chat(_ context.Context, _, chat string) (push.ChatInfo, error) {

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -194,18 +193,6 @@ func TestWhatCountsAsAStanza(t *testing.T) {
 			})
 		})
 	}
-}
-
-// withoutStrict is like inWorld, but the Host does not check the calls, and
-// the events are not recorded.
-func withoutStrict(t *testing.T, test func(w *world)) {
-	synctest.Test(t, func(t *testing.T) {
-		w := &world{T: t, cfg: push.Config{Host: "example.com"}}
-		w.cfg.Publisher = w
-		w.start()
-		defer w.Close(t.Context())
-		test(w)
-	})
 }
 
 // After a resumption, a stanza equals the first one in the queue. It is a new

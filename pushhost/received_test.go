@@ -1,7 +1,6 @@
 package pushhost_test
 
 import (
-	"context"
 	"fmt"
 	"runtime"
 	"testing"
@@ -13,21 +12,6 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/pushhost"
 )
-
-// inCluster runs a test with an Engine that is not a *push.Engine.
-func inCluster(t *testing.T, test func(w *world)) {
-	synctest.Test(t, func(t *testing.T) {
-		w := &world{T: t}
-		w.Host = hostOf(t, func(_ context.Context, ev push.Event) error {
-			w.mu.Lock()
-			defer w.mu.Unlock()
-			w.events = append(w.events, ev)
-			return nil
-		})
-		defer w.Close(t.Context())
-		test(w)
-	})
-}
 
 func TestClusterLearnsWhatWasReceived(t *testing.T) {
 	inCluster(t, func(w *world) {
@@ -129,11 +113,7 @@ func liveBytes() int {
 func TestOldMessagesCostNoMemory(t *testing.T) {
 	const accounts = 200
 	for _, sm := range []bool{true, false} {
-		synctest.Test(t, func(t *testing.T) {
-			w := &world{T: t, cfg: push.Config{Host: "example.com"}}
-			w.cfg.Publisher = w
-			w.start()
-			defer w.Close(t.Context())
+		withoutStrict(t, func(w *world) {
 			sessions := make([]*pushhost.Session, accounts)
 			for i := range sessions {
 				sessions[i] = w.Open(pushhost.Client{JID: fmt.Sprint(i, "@example.com/phone")})
@@ -151,6 +131,9 @@ func TestOldMessagesCostNoMemory(t *testing.T) {
 						if sm {
 							s.FromClient(ack(sent))
 						}
+						// The runtime never frees the record of a goroutine. So
+						// the workers must not pile up.
+						synctest.Wait()
 					}
 					time.Sleep(time.Second)
 				}
@@ -158,8 +141,8 @@ func TestOldMessagesCostNoMemory(t *testing.T) {
 				return liveBytes()
 			}
 			before := heapAfter(1)
-			require.Less(t, (heapAfter(20)-before)/accounts, 400, "bytes for each account")
-			require.Empty(t, w.published)
+			require.Less(w, (heapAfter(20)-before)/accounts, 400, "bytes for each account")
+			require.Empty(w, w.published)
 		})
 	}
 }

@@ -51,10 +51,7 @@ func (c *flakyCluster) receive(ctx context.Context, ev push.Event) error {
 			return err
 		}
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.events = append(c.events, ev)
-	return nil
+	return c.record(ctx, ev)
 }
 
 func (c *flakyCluster) Write(line []byte) (int, error) {
@@ -120,21 +117,21 @@ func (c *flakyCluster) chatFrom(name, text string) {
 var errNoMajority = errors.New("no majority")
 
 func TestWhichErrorsAreRepaired(t *testing.T) {
-	for err, want := range map[error]struct{ sessions, message bool }{
-		context.DeadlineExceeded: {true, true},
-		push.ErrStore:            {true, true},
-		errNoMajority:            {true, false},
-		push.ErrClosed:           {false, false},
-		push.ErrEvent:            {false, false},
-		push.ErrMisuse:           {false, false},
+	for err, want := range map[error]struct{ sessions, messages int }{
+		context.DeadlineExceeded: {1, 1},
+		push.ErrStore:            {1, 1},
+		errNoMajority:            {1, 0},
+		push.ErrClosed:           {0, 0},
+		push.ErrEvent:            {0, 0},
+		push.ErrMisuse:           {0, 0},
 	} {
 		inFlakyCluster(t, func(c *flakyCluster) {
 			c.failWith(fmt.Errorf("node 2: %w", err))
 			c.login("laptop")
 			c.chatFrom("romeo", "Hi")
 			time.Sleep(time.Minute)
-			require.Equal(c, want.message, len(c.comeBack()) == 1, err)
-			require.Equal(c, want.sessions, len(raised[push.SessionRestored](c.world)) == 1, err)
+			require.Len(c, c.comeBack(), want.messages, err)
+			require.Len(c, raised[push.SessionRestored](c.world), want.sessions, err)
 		})
 	}
 }

@@ -16,19 +16,7 @@ import (
 	"github.com/xmpp-push/push/pushhost"
 )
 
-// restartRecorder replaces the Host of inCluster, and forgets the events.
-func (w *world) restartRecorder() {
-	require.NoError(w, w.Close(w.Context()))
-	w.takeEvents()
-	h := hostOf(w.T, func(_ context.Context, ev push.Event) error {
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		w.events = append(w.events, ev)
-		return nil
-	})
-	w.Cleanup(func() { _ = h.Close(context.Background()) })
-	w.Host = h
-}
+// This file tests sessions that continue after a restart or on another node.
 
 // continuePhone continues the phone's session.
 func (w *world) continuePhone(state []byte, acked uint32,
@@ -131,11 +119,11 @@ func TestEqualMessageAfterARestart(t *testing.T) {
 	inCluster(t, func(w *world) {
 		state := w.login("phone").State()
 		w.Message(juliet, "", alertOfBot("Hi"))
-		before := w.takeIDs()
+		before := w.takeIDs()[0]
 		w.restartRecorder()
 		w.continuePhone(state, 0)
 		w.Message(juliet, "", alertOfBot("Hi"))
-		require.NotEqual(w, before, w.takeIDs())
+		require.NotEqual(w, before, w.takeIDs()[0])
 	})
 }
 

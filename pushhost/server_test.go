@@ -412,7 +412,7 @@ func TestStrictNamesTheCall(t *testing.T) {
 		"Offline late":               "Offline-late",
 		"Disconnected missing":       "Disconnected-missing",
 		"Disconnected twice":         "Disconnected-twice",
-		"Disconnected after Resumed": "Resumed-missing", // its text names Disconnected too,
+		"Disconnected after Resumed": "Resumed-missing", // its text names Disconnected too
 		"Resumed missing":            "Resumed-missing",
 		"Resumed twice":              "Resumed-twice",
 		"Resumed late":               "Resumed-missing",

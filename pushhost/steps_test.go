@@ -81,13 +81,7 @@ func TestServersGoroutineRunsNoHostCode(t *testing.T) {
 
 func TestMessageFollowsRaisedEnable(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // the steps begin after both calls
-	synctest.Test(t, func(t *testing.T) {
-		w := &world{T: t}
-		var err error
-		cfg := push.Config{Host: "example.com", Publisher: w}
-		w.Host, w.engine, err = pushhost.New(cfg, push.New)
-		require.NoError(t, err)
-		defer w.Close(t.Context())
+	withoutStrict(t, func(w *world) {
 		w.Raise(push.PushEnable{
 			Session: push.SessionID{Account: juliet},
 			Key:     push.Key{Service: "push.example.net", Node: "phone"},

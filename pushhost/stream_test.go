@@ -180,8 +180,8 @@ func TestElementsAfterTheEnd(t *testing.T) {
 	})
 }
 
-// A server sends no messages to a client that has become unavailable.
-// Config.Strict must not miss the calls of ToClient.
+// A server sends no messages to a client that has become unavailable. So
+// Config.Strict must not report that a call of ToClient is missing.
 func TestUnavailableClientGetsNoMessages(t *testing.T) {
 	inWorld(t, push.Config{}, func(w *world) {
 		s := w.phone("phone")

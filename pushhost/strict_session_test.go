@@ -84,7 +84,8 @@ func TestStrictFindsRepeatedToClient(t *testing.T) {
 	})
 }
 
-// The package keeps only stanzas.
+// The package keeps only stanzas, so inWorld must find no mistake if the server
+// reuses the buffer of another element.
 func TestStrictAllowsReusedBufferOfRequest(t *testing.T) {
 	inWorld(t, push.Config{}, func(w *world) {
 		s := w.login("phone")

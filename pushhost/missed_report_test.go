@@ -12,6 +12,8 @@ import (
 	"github.com/xmpp-push/push/pushhost"
 )
 
+// This file tests when the Engine learns that a session has not got a message.
+
 // idRange returns the numbers from first to last as wantReports writes them.
 func idRange(first, last int, suffix string) string {
 	var ids []string
@@ -248,22 +250,6 @@ func TestMissedMessageOutlastsAResumption(t *testing.T) {
 				time.Sleep(time.Minute)
 				w.wantReports(c.want...)
 			})
-		})
-	}
-}
-
-// The server forgets ToClient for a disconnected session.
-func TestStrictFindsMessageThatIsNotQueued(t *testing.T) {
-	for _, closedAfter := range []time.Duration{time.Second, time.Minute} {
-		inWorld(t, push.Config{}, func(w *world) {
-			s := w.phone("phone")
-			s.FromClient(el(`<presence/>`))
-			s.Disconnected()
-			w.chat("1")
-			time.Sleep(closedAfter)
-			s.Close()
-			require.ErrorContains(w, w.Close(w.Context()), "ToClient-disconnected")
-			w.start()
 		})
 	}
 }
