@@ -14,6 +14,7 @@ import (
 	"os"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -69,6 +70,16 @@ func TestIntegrationOverTCP(t *testing.T) {
 		far, err = l.Accept()
 		require.NoError(t, err)
 		return near, far
+	})
+}
+
+func TestSilentClientIsDisconnected(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newServer(jid.MustParse(pushtest.Host), selfSigned(t))
+		_, conn := net.Pipe()
+		start := time.Now()
+		assert.ErrorIs(t, s.serve(conn), os.ErrDeadlineExceeded)
+		assert.Equal(t, time.Minute, time.Since(start))
 	})
 }
 

@@ -147,9 +147,12 @@ func (s *server) logIn(conn net.Conn) (*xmpp.Session, jid.JID, error) {
 		return full, nil
 	}
 
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-	defer cancel()
-	stream, err := xmpp.ReceiveClientSession(ctx, jid.JID{}, conn,
+	// A deadline limits the login. A context would be unsafe: if it is canceled
+	// just after the login, mellium can still interrupt the connection (see
+	// setDeadline in its session.go, v0.23.0).
+	conn.SetDeadline(time.Now().Add(time.Minute))
+	defer conn.SetDeadline(time.Time{})
+	stream, err := xmpp.ReceiveClientSession(context.Background(), jid.JID{}, conn,
 		xmpp.StartTLS(&tls.Config{Certificates: []tls.Certificate{s.certificate}}),
 		xmpp.SASLServer(authenticate, sasl.Plain),
 		xmpp.BindCustom(bind),

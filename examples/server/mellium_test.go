@@ -55,8 +55,10 @@ func (m *mellium) chat(ctx context.Context, to, body string) error {
 
 func meet(t *testing.T, port, user string) *mellium {
 	t.Helper()
+	// The context outlives this function, because mellium can interrupt the
+	// connection if a context ends just after the call that got it.
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
+	t.Cleanup(cancel)
 	conn, err := net.Dial("tcp", "127.0.0.1:"+port)
 	if err != nil {
 		t.Fatal(err)

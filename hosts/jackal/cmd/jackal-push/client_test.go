@@ -137,8 +137,6 @@ type client struct {
 // resumed.
 func (ts *testServer) login(account string, old *client) *client {
 	ts.t.Helper()
-	ctx, cancel := context.WithTimeout(ts.t.Context(), patience)
-	defer cancel()
 	conn := ts.dial(ts.clients)
 	c := &client{
 		stream: stream{t: ts.t, conn: conn, in: make(chan element, 1024)}, account: account,
@@ -151,7 +149,7 @@ func (ts *testServer) login(account string, old *client) *client {
 	}
 	addr := jid.MustParse(account)
 	var err error
-	c.s, err = xmpp.NewSession(ctx, addr.Domain(), addr, conn, 0,
+	c.s, err = xmpp.NewSession(ts.loginContext(), addr.Domain(), addr, conn, 0,
 		xmpp.NewNegotiator(func(*xmpp.Session, *xmpp.StreamConfig) xmpp.StreamConfig {
 			return xmpp.StreamConfig{Features: []xmpp.StreamFeature{
 				xmpp.StartTLS(&tls.Config{RootCAs: roots, ServerName: "localhost"}),
@@ -311,15 +309,13 @@ type pushService struct {
 // not store the configured one.
 func (ts *testServer) connect() *pushService {
 	ts.t.Helper()
-	ctx, cancel := context.WithTimeout(ts.t.Context(), patience)
-	defer cancel()
 	conn := ts.dial(ts.components)
 	p := &pushService{
 		stream:    stream{t: ts.t, conn: conn, in: make(chan element, 1024)},
 		publishes: make(chan publish, 1024),
 	}
 	var err error
-	p.s, err = component.NewSession(ctx, jid.MustParse("push.localhost"), nil, conn)
+	p.s, err = component.NewSession(ts.loginContext(), jid.MustParse("push.localhost"), nil, conn)
 	require.NoError(ts.t, err)
 	go p.read(func(e *element) bool {
 		item := e.find("publish")
@@ -369,4 +365,12 @@ func (p *pushService) none() {
 		require.FailNow(p.t, "unexpected publish", "%+v", pub)
 	default:
 	}
+}
+
+// loginContext returns a context that limits a login. It is not canceled after
+// the login, because mellium could then still interrupt the connection.
+func (ts *testServer) loginContext() context.Context {
+	ctx, cancel := context.WithTimeout(ts.t.Context(), patience)
+	ts.t.Cleanup(cancel)
+	return ctx
 }
