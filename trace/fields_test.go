@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -43,7 +42,6 @@ func TestRecorderConfig(t *testing.T) {
 			_, err = e.Handle(t.Context(), push.Ping{Account: fmt.Sprintf("user%d@example.com", i)})
 			require.NoError(t, err)
 		}
-		time.Sleep(20 * time.Millisecond) // lines are written in the background
 		require.NoError(t, e.Close(t.Context()))
 		if err := rec.Close(); err != nil {
 			return err

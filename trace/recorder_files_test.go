@@ -184,7 +184,7 @@ func TestRecorderMaxFiles(t *testing.T) {
 			require.Eventually(t, func() bool {
 				st := rec.Stats()
 				return st.Lines == want || compress
-			}, 10*time.Second, time.Millisecond)
+			}, time.Minute, time.Millisecond)
 		}
 		require.NoError(t, rec.Close())
 		files, err := filepath.Glob(filepath.Join(dir, "*"))

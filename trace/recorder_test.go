@@ -97,8 +97,8 @@ func byAccount(lines []string) []string {
 	return lines
 }
 
-// ofAccounts sorts Decisions with the same time by account, because their order
-// is not defined.
+// ofAccounts sorts Decisions by account, because only the order within an
+// account is defined.
 func ofAccounts(decided []string) []string {
 	slices.SortStableFunc(decided, func(a, b string) int {
 		return cmp.Compare(userIn.FindString(a), userIn.FindString(b))
@@ -170,7 +170,11 @@ func TestRecorderDropsAndRecovers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var files tape
 		steps := randomLoad(1, 300)
-		_, stats := run(t, steps, false, trace.RecorderConfig{Create: files.create, QueueLines: 1})
+		createSlowly := func(name string) (io.WriteCloser, error) {
+			time.Sleep(10 * time.Second) // the queue overflows meanwhile
+			return files.create(name)
+		}
+		_, stats := run(t, steps, false, trace.RecorderConfig{Create: createSlowly, QueueLines: 1})
 		assert.NotZero(t, stats.Dropped)
 		got := readSteps(t, files.joined())
 		assert.Equal(t, steps[len(steps)-1].at, got[len(got)-1].at,
@@ -331,6 +335,7 @@ func TestRecorderConcurrent(t *testing.T) {
 			}
 		})
 		require.ErrorIs(t, replay.Run(trace.NewReader(files.joined())), io.EOF)
+		require.Len(t, live, 16)
 		for account := range live {
 			sameLines(t, live[account], got[account], 0)
 		}

@@ -48,7 +48,7 @@ func TestAllows(t *testing.T) {
 		assert.True(t, new(Policy).Allows(service), service)
 	}
 	p.AllowedServices = "*.push.monal-im.org, p2.siacs.eu"
-	assert.Zero(t, testing.AllocsPerRun(10, func() { p.Allows("p2.siacs.eu") }))
+	assert.Zero(t, testing.AllocsPerRun(1000, func() { p.Allows("p2.siacs.eu") }))
 }
 
 func TestSetAllowedServices(t *testing.T) {

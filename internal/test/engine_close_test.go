@@ -446,6 +446,7 @@ func TestCloseRace(t *testing.T) {
 	for i := range 16 {
 		var mu sync.Mutex
 		owed, unsure := make(map[string]int), make(map[string]bool)
+		var accepted atomic.Int64
 		cfg := Config{
 			Policy: Policy{Delay: time.Millisecond, ServiceInFlight: 2},
 			Publisher: PublisherFunc(func(ctx context.Context, n *Notification) error {
@@ -457,6 +458,7 @@ func TestCloseRace(t *testing.T) {
 				mu.Lock()
 				defer mu.Unlock()
 				owed[n.Account] -= n.Count
+				accepted.Add(1)
 				return nil
 			}),
 		}
@@ -492,7 +494,8 @@ func TestCloseRace(t *testing.T) {
 				})
 			}
 		}
-		time.Sleep(2 * time.Millisecond) // real time, for the load
+		isLoaded := func() bool { return accepted.Load() >= 4 }
+		assert.Eventually(t, isLoaded, time.Minute, time.Millisecond)
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Millisecond)
 		var unsent *UnsentError
 		if err := e.Close(ctx); err != nil {

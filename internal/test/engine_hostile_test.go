@@ -211,7 +211,9 @@ func TestCloseDuringHandle(t *testing.T) {
 	for range 20 {
 		led := &ledger{owed: map[debt]promise{}}
 		var svc service
-		e := newEngine(t, Config{Publisher: &svc, Observer: led.observer()})
+		e := newEngine(t, Config{
+			Publisher: &svc, Observer: led.observer(), HookTimeout: time.Minute,
+		})
 		var wg sync.WaitGroup
 		var refused atomic.Int64
 		for i := range 8 {
@@ -234,8 +236,9 @@ func TestCloseDuringHandle(t *testing.T) {
 				}
 			})
 		}
-		time.Sleep(2 * time.Millisecond)
-		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+		isLoaded := func() bool { return len(svc.published()) > 0 }
+		assert.Eventually(t, isLoaded, time.Minute, time.Millisecond)
+		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		require.NoError(t, e.Close(ctx))
 		cancel()
 		wg.Wait()
@@ -301,7 +304,7 @@ func TestStoreListsWrongRegistrations(t *testing.T) {
 			e := newEngine(t, Config{Publisher: &svc, Store: liar{NewMemoryStore(), c.list}})
 			began := time.Now()
 			d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
-			assert.Less(t, time.Since(began), 10*time.Second)
+			assert.Less(t, time.Since(began), time.Minute)
 			assert.Len(t, d.Verdicts, c.want)
 			for _, v := range d.Verdicts {
 				assert.True(t, v.Notify)
@@ -430,7 +433,7 @@ func TestNewRefusesSharedKeeper(t *testing.T) {
 				return false
 			}
 			return e.Close(t.Context()) == nil
-		}, 20*time.Second, 10*time.Millisecond)
+		}, time.Minute, 10*time.Millisecond)
 	})
 }
 

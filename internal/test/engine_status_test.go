@@ -217,11 +217,12 @@ var silent = PublisherFunc(func(ctx context.Context, _ *Notification) error {
 // that wait for a push service. Otherwise it would allocate memory for each of
 // them.
 func TestServicesAllocs(t *testing.T) {
-	e := benchEngine(t, Config{Publisher: silent, Policy: Policy{ServiceInFlight: 1}})
+	policy := Policy{ServiceInFlight: 1, ReplyTimeout: time.Hour}
+	e := benchEngine(t, Config{Publisher: silent, Policy: policy})
 	const accounts = 5000
 	notifyAll(t, e, users(accounts))
 	assert.InDelta(t, accounts, e.Services()[0].Waiting, 2)
-	assert.LessOrEqual(t, testing.AllocsPerRun(10, func() { e.Services() }), 2.0)
+	assert.LessOrEqual(t, testing.AllocsPerRun(1000, func() { e.Services() }), 2.0)
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	_ = e.Close(ended)

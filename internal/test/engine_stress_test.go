@@ -179,7 +179,7 @@ func TestStress(t *testing.T) {
 	})
 	e, err := New(Config{
 		Host: "example.com", Publisher: publisher, Observer: l.observer(),
-		Store: faultyStore{NewMemoryStore(), 0.02},
+		Store: faultyStore{NewMemoryStore(), 0.02}, HookTimeout: time.Minute,
 		Policy: Policy{Delay: 2 * time.Millisecond, RetryMin: time.Millisecond,
 			RetryMax: 20 * time.Millisecond, Expire: expire,
 			ExpireUrgent: 50 * time.Millisecond, ProbeEvery: 5 * time.Millisecond,
@@ -196,7 +196,8 @@ func TestStress(t *testing.T) {
 		wg.Go(func() {
 			r := rand.New(rand.NewPCG(uint64(g), 1))
 			n, bad := 0, 0
-			for ; time.Now().Before(stop); n++ {
+			// On a busy machine, the time can be over before the first event.
+			for ; n < 200 || time.Now().Before(stop); n++ {
 				account := fmt.Sprintf("user%d@example.com", r.IntN(40))
 				s := SessionID{Account: account, ID: fmt.Sprintf("s%d", r.IntN(3))}
 				k := Key{Service: fmt.Sprintf("push%d.example.net", r.IntN(3)),

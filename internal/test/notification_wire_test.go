@@ -146,7 +146,7 @@ func TestPublishToProsody(t *testing.T) {
 		t.Skip("starts a server")
 	}
 	port := prosody(t)
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 
 	session := connect(t, port, "server.localhost", "one", nil)
@@ -244,7 +244,7 @@ func TestPublishToProsody(t *testing.T) {
 		require.Eventually(t, func() bool { // until the server has closed the previous session
 			own = routed(t, port, "server.localhost", "one")
 			return own.Publish(ctx, note("pubsub.localhost", "n1")) == nil
-		}, 10*time.Second, 50*time.Millisecond)
+		}, time.Minute, 50*time.Millisecond)
 		check(t, own, routed(t, port, "stranger.localhost", "two"))
 	})
 }

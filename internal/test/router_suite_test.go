@@ -9,6 +9,7 @@ import (
 	"net"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -25,14 +26,22 @@ import (
 
 func TestRouterSuite(t *testing.T) {
 	pushtest.Publisher(t, openRouter)
-	t.Run("Push 2.0", func(t *testing.T) { pushtest.Push2Publisher(t, openRouter) })
+	t.Run("Push 2.0", func(t *testing.T) { runPush2Suite(t, openRouter) })
 }
 
-// settle is short for a test, and long enough for a reply.
-const settle = 100 * time.Millisecond
+// runPush2Suite runs the suite of Push 2.0 in virtual time. In real time, an
+// error can arrive so late that the Publisher has already reported success.
+func runPush2Suite(t *testing.T, open func(testing.TB, func([]byte) [][]byte) push.Publisher) {
+	synctest.Test(t, func(t *testing.T) {
+		// A bubble allows no subtests. The suite starts them only for a
+		// *testing.T.
+		pushtest.Push2Publisher(struct{ testing.TB }{t}, open)
+		pass(time.Minute) // until the Publisher's goroutines have ended
+	})
+}
 
 func openRouter(t testing.TB, service func([]byte) [][]byte) push.Publisher {
-	r := &push.Router{Host: pushtest.Host, Settle: settle}
+	r := &push.Router{Host: pushtest.Host}
 	// A single goroutine handles received stanzas, as for a stream.
 	in := make(chan []byte, 1024)
 	read := make(chan struct{})
@@ -61,7 +70,7 @@ func openRouter(t testing.TB, service func([]byte) [][]byte) push.Publisher {
 // with service-unavailable when there must be no reply.
 func TestMelliumPublisherSuite(t *testing.T) {
 	pushtest.Publisher(t, openMellium)
-	t.Run("Push 2.0", func(t *testing.T) { pushtest.Push2Publisher(t, openMellium) })
+	t.Run("Push 2.0", func(t *testing.T) { runPush2Suite(t, openMellium) })
 }
 
 func openMellium(t testing.TB, service func([]byte) [][]byte) push.Publisher {
@@ -106,5 +115,5 @@ func openMellium(t testing.TB, service func([]byte) [][]byte) push.Publisher {
 		b.Close()
 		wg.Wait()
 	})
-	return mellium.Publisher{Session: session, Settle: settle}
+	return mellium.Publisher{Session: session}
 }

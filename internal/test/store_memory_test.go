@@ -63,7 +63,7 @@ func TestMemoryStoreReleasesMemory(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if after := heap(); full-before < 8<<20 || after-before > 1<<20 {
+	if after := heap(); full-after < 8<<20 || after-before > 1<<20 {
 		t.Errorf("%d KB before, %d KB with %d registrations, %d KB after", before>>10, full>>10, n,
 			after>>10)
 	}
