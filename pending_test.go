@@ -251,10 +251,9 @@ func TestBatchLimits(t *testing.T) {
 		item{id: uint64(i+1) << 3, class: ClassImportant, event: uint64(i), at: 1}.addTo(&b, policy)
 		want := i + 1
 		if i >= 16 {
-			want = 8 + i%8 // the list is shortened to 8 when it exceeds 16
+			want = 8 + (i-16)%9 // the list is shortened to 8 when it exceeds 16
 		}
-		if n := len(b.stanzas); n != want && i <= 16 || n > 16 ||
-			b.stanzas[n-1].event != uint64(i) {
+		if n := len(b.stanzas); n != want || b.stanzas[n-1].event != uint64(i) {
 			t.Fatalf("after stanza %d, b.stanzas = %v", i, b.stanzas)
 		}
 	}

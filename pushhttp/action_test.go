@@ -160,6 +160,10 @@ func TestReviveButton(t *testing.T) {
 		require.Equal(t, 303, w.Code)
 		assert.Contains(t, page(w.Header().Get("Location")), "devices of 0 users")
 		assert.Contains(t, page(service), "Enable again")
+		s.pages.cfg.ReadOnly = true
+		assert.Equal(t, 403, s.post("revive", form).Code)
+		assert.NotContains(t, page(service), "Enable again")
+		s.pages.cfg.ReadOnly = false
 
 		form.Set("cause", "item-not-found")
 		w = s.post("revive", form)
@@ -176,8 +180,5 @@ func TestReviveButton(t *testing.T) {
 
 		assert.Equal(t, 400,
 			s.post("revive", url.Values{"service": {appServer}, "since": {"soon"}}).Code)
-		s.pages.cfg.ReadOnly = true
-		assert.Equal(t, 403, s.post("revive", form).Code)
-		assert.NotContains(t, page(service), "Enable again")
 	})
 }

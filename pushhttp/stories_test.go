@@ -123,8 +123,8 @@ func TestRandomStories(t *testing.T) {
 	}
 	played := 0
 	for seed := range 600 {
-		// These stories have found faults.
-		if seed >= seeds && (testing.Short() || !slices.Contains([]int{60, 303, 332}, seed)) {
+		hasFoundFault := slices.Contains([]int{60, 303, 332}, seed)
+		if seed >= seeds && (testing.Short() || !hasFoundFault) {
 			continue
 		}
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

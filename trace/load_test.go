@@ -311,6 +311,7 @@ func (f *flaky) Publish(ctx context.Context, n *push.Notification) error {
 func run(t *testing.T, steps []step, well bool,
 	cfg trace.RecorderConfig) (decided []string, stats trace.RecorderStats) {
 	policy := push.Policy{MinInterval: 2 * time.Second, RetryMin: time.Second, WakeForAll: true}
+	// A replay must not take a table of services for a change of the policy.
 	policy.Services = &push.ServiceTable{"unused.example": {}}
 	rec, err := trace.NewRecorder(cfg)
 	require.NoError(t, err)

@@ -498,8 +498,8 @@ func TestServiceLimits(t *testing.T) {
 		clear(most)
 		mu.Unlock()
 
-		// The service is available again. The number of concurrent publishes
-		// doubles each time.
+		// The service is available again. Two accounts are tried at once. From
+		// the next round on, the number of concurrent publishes doubles.
 		var windows []int
 		for total < accounts {
 			mu.Lock()

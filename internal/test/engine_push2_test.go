@@ -186,13 +186,7 @@ func TestPush2Outcomes(t *testing.T) {
 	// Notifications that could not be sent do not count, however long that
 	// lasts.
 	now = since.Add(100 * time.Hour)
-	n, ok := a.Begin(phone2, now, &e)
-	if !ok { // the notification had already expired
-		res, _ = publish(push.Reply{Missing: true})
-	} else {
-		require.NotNil(t, n)
-		res = a.End(phone2, push.Reply{Missing: true}, now, &e)
-	}
+	res, _ = publish(push.Reply{Missing: true})
 	assert.Equal(t, push.OutcomeTransient, res.Outcome)
 	assert.Zero(t, health().Disabled)
 
@@ -290,11 +284,11 @@ func TestPush2EndToEnd(t *testing.T) {
 		time.Sleep(time.Minute)
 		assert.Empty(t, published, "a stanza was published twice")
 
-		// Messages that were read or retracted in the meantime are not sent.
+		// A message that the client acknowledges in the meantime is not sent.
 		handle(push.StanzaQueued{Session: session, Stanza: said("a4", "it is the east")})
 		assert.Equal(t, "it is the east", read().Body)
 		time.Sleep(100 * time.Millisecond)
-		// Waits for the reply to the publish.
+		// The next message has to wait, because that publish is in flight.
 		handle(push.StanzaQueued{Session: session, Stanza: said("a5", "hush")})
 		handle(push.Acknowledged{Session: session, IDs: []string{"a5"}})
 		time.Sleep(time.Minute)
@@ -418,7 +412,11 @@ func TestContactIsMissing(t *testing.T) {
 				}}})
 			assert.Equal(t, c.missing, errors.Is(err, push.ErrMisuse), "%q: %v", c.contact, err)
 		}
-		assert.Equal(t, c.missing, strings.Count(log.String(), "Policy.Contact") == 1, "%q: %s",
+		warnings := 0
+		if c.missing {
+			warnings = 1
+		}
+		assert.Equal(t, warnings, strings.Count(log.String(), "Policy.Contact"), "%q: %s",
 			c.contact, log.String())
 		require.NoError(t, e.Close(t.Context()))
 	}

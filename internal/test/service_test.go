@@ -281,7 +281,8 @@ func TestAccountCompletesOldCount(t *testing.T) {
 	})
 }
 
-// TestBreakAfterOne checks that one account's failures then cause the pauses.
+// TestBreakAfterOne sets Policy.BreakAfter to 1. The failures of a single
+// account must then be enough to pause a push service.
 func TestBreakAfterOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		svc := service{answer: func(*Notification) error { return ErrNotReached }}
