@@ -35,21 +35,15 @@ func TestReplayUsesRecordedReplies(t *testing.T) {
 	// With the seed 51, a waiting call becomes a missed call between two lines.
 	// With 28, more publishes are in flight than the policy allows for calls.
 	// With the others, it matters when the Engine has pruned the account.
-	all := []uint64{51, 28, 279, 461, 473, 551, 665, 768, 875, 917, 1042, 1101, 1407}
+	kept := []uint64{51, 28, 279, 461, 473, 551, 665, 768, 875, 917, 1042, 1101, 1407}
 	if testing.Short() {
-		all = all[:3]
+		kept = kept[:3]
 	}
-	for seed := range seeds(2, 40) {
-		all = append(all, seed)
-	}
-	for _, seed := range all {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			t.Parallel()
-			synctest.Test(t, func(t *testing.T) {
-				compareWithEngine(t, seed, impatient, randomLoad(seed, 300))
-			})
+	forSeeds(t, seeds(2, 40), kept, func(t *testing.T, seed uint64) {
+		synctest.Test(t, func(t *testing.T) {
+			compareWithEngine(t, seed, impatient, randomLoad(seed, 300))
 		})
-	}
+	})
 }
 
 // TestReplayFollowsTimers is like TestReplayUsesRecordedReplies. Its policy
@@ -64,18 +58,11 @@ func TestReplayFollowsTimers(t *testing.T) {
 	policy.RetryDisabled = 30 * time.Second
 	// With the seed 35, a notification is dropped while it waits for its push
 	// service.
-	all := []uint64{35}
-	for seed := range seeds(4, 40) {
-		all = append(all, seed)
-	}
-	for _, seed := range all {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			t.Parallel()
-			synctest.Test(t, func(t *testing.T) {
-				compareWithEngine(t, seed, policy, withContents(seed, randomLoad(seed, 300)))
-			})
+	forSeeds(t, seeds(4, 40), []uint64{35}, func(t *testing.T, seed uint64) {
+		synctest.Test(t, func(t *testing.T) {
+			compareWithEngine(t, seed, policy, withContents(seed, randomLoad(seed, 300)))
 		})
-	}
+	})
 }
 
 // withContents gives a random content to the stanzas of archived and queued
@@ -148,6 +135,7 @@ func compareWithEngine(t *testing.T, seed uint64, policy push.Policy, steps []st
 	r.Observe(told(&again))
 	require.ErrorIs(t, r.Run(trace.NewReader(files.joined())), io.EOF)
 	r.Finish()
+	require.Zero(t, r.Incomparable(), "accounts whose differences the replay does not report")
 	sameLines(t, byAccount(live), byAccount(again), seed)
 	for _, s := range r.Services() {
 		require.Zero(t, s.InFlight, "publishes in flight to %s", s.Service)
@@ -155,9 +143,11 @@ func compareWithEngine(t *testing.T, seed uint64, policy push.Policy, steps []st
 }
 
 // told returns an Observer that records the actions of an Engine or a replay.
-// It leaves out which sessions are bound and extended. An Engine reports that
-// when it has read the Store, which can be at a later event. The verdicts show
-// the bindings.
+// It leaves out two kinds of effects, whose time is not in a recording:
+//   - An Engine reports whether a session is bound when it has read the Store,
+//     which can be at a later event. The verdicts show the bindings.
+//   - An Engine gives advice with ReasonWake when its timer fires. A replay
+//     gives it with the next line of the account.
 func told(to *[]string) *push.Observer {
 	var mu sync.Mutex
 	note := func(at time.Time, what ...any) {
@@ -165,31 +155,39 @@ func told(to *[]string) *push.Observer {
 		defer mu.Unlock()
 		*to = append(*to, at.UTC().Format("15:04:05.000000000 ")+fmt.Sprintln(what...))
 	}
-	decided := func(number uint64, at time.Time, ev push.Event, d *push.Decision, _ time.Duration) {
-		// For such an event, the reason only says whether the Engine had the
-		// account in memory.
-		reason := d.Reason
-		if !mayNotify(ev.Name()) {
-			reason = push.ReasonNone
+	affected := func(account string, at time.Time, e *push.Effects) {
+		for _, c := range e.Changes {
+			if c.Kind != push.ChangeBound && c.Kind != push.ChangeUnbound {
+				note(at, "changed", account, c)
+			}
 		}
-		note(at, number, ev.Name(), d.Account, reason, d.Verdicts, d.Answers, d.Effects.Drops)
+		for _, a := range e.Advice {
+			if a.Reason != push.ReasonUnbound && a.Reason != push.ReasonWake {
+				note(at, "advised", account, a)
+			}
+		}
+		if len(e.Drops) > 0 {
+			note(at, "dropped", account, e.Drops)
+		}
+	}
+	decided := func(number uint64, at time.Time, ev push.Event, d *push.Decision, _ time.Duration) {
+		note(at, number, ev.Name(), d.Account, d.Reason, d.Verdicts, d.Answers)
+		affected(d.Account, at, &d.Effects)
+	}
+	sent := func(at time.Time, n *push.Notification) {
+		note(at, "sent", n.Account, n.Key, n.Class, n.CallEnd, n.Count, n.Unread, n.TellZero,
+			n.Pending, len(n.Carried), n.Try, n.Events, n.Since.UTC(), n.Due.UTC())
 	}
 	replied := func(at time.Time, n *push.Notification, reply push.Reply, res push.Result,
 		took time.Duration) {
-		note(at, "replied", n.Account, n.Key, reply, res.Outcome, res.RetryAt.UTC(), took)
+		for _, t := range []*time.Time{
+			&res.RetryAt, &res.Update.Succeeded, &res.Update.Failing, &res.Update.Disabled,
+		} {
+			*t = t.UTC()
+		}
+		note(at, "replied", n.Account, n.Key, reply, res, took)
 	}
-	return &push.Observer{
-		Decided: decided,
-		Replied: replied,
-		Sent: func(at time.Time, n *push.Notification) {
-			note(at, "sent", n.Account, n.Key, n.Class, n.Count, n.Unread, n.Try, n.Events)
-		},
-		Affected: func(account string, at time.Time, e *push.Effects) {
-			if len(e.Drops) > 0 {
-				note(at, "dropped", account, e.Drops)
-			}
-		},
-	}
+	return &push.Observer{Decided: decided, Affected: affected, Sent: sent, Replied: replied}
 }
 
 // moody is a host that sometimes vetoes a stanza, and has sessions elsewhere.
