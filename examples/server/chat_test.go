@@ -385,6 +385,14 @@ func startProfanity(c *chat, user string) *profanity {
 	connect[1], connect[3], connect[5] = user+"@localhost", host, port
 	p.enter("Enter password", "/reconnect 1", "/omemo trustmode blind", strings.Join(connect, " "))
 	p.enter("logged in successfully", "demo")
+	// profanity 0.13.1 asks for open nodes only if it knows the server's
+	// features. If it publishes keys earlier, its next publish gets a conflict.
+	// It then submits the node's settings unchanged and retries forever,
+	// because _omemo_bundle_publish_configure in src/xmpp/omemo.c calls
+	// form_set_value with a field's name instead of its tag. The following
+	// notice shows that the features have arrived
+	// (sv_ev_connection_features_received in src/event/server_events.c).
+	p.enter("cannot publish crypto materials before they are generated")
 	p.enter("materials generated", "/omemo gen")
 	c.untilKeysArePublic(user)
 	return p
