@@ -52,7 +52,7 @@ func TestJoinNameInUse(t *testing.T) {
 	svc := newService()
 	srv := start(t, embedded.Config{})
 	n := join(t, srv, "a", svc)
-	err := joinErr(t, 10*time.Second, srv.Conn(), "a")
+	err := joinErr(t, time.Minute, srv.Conn(), "a")
 	require.ErrorIs(t, err, jetstream.ErrName)
 	assert.ErrorContains(t, err, `"a" has been running since 20`)
 	handle(t, n, push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone})
@@ -67,7 +67,7 @@ func TestJoinDifferentPartitions(t *testing.T) {
 	t.Parallel()
 	srv := start(t, embedded.Config{})
 	join(t, srv, "a", newService())
-	err := joinErr(t, 10*time.Second, srv.Conn(), "b", func(c *jetstream.Config) {
+	err := joinErr(t, time.Minute, srv.Conn(), "b", func(c *jetstream.Config) {
 		c.Partitions = 16
 	})
 	require.ErrorIs(t, err, jetstream.ErrConfig)
@@ -92,35 +92,29 @@ func TestJoinDifferentReplicas(t *testing.T) {
 func TestJoinBadConnection(t *testing.T) {
 	jetstream.SkipShort(t)
 	t.Parallel()
-	run := func(o *server.Options) *server.Server {
-		o.Host, o.Port, o.NoLog, o.NoSigs, o.StoreDir = "127.0.0.1", -1, true, true, t.TempDir()
-		s, err := server.NewServer(o)
-		require.NoError(t, err)
-		s.Start()
-		t.Cleanup(s.Shutdown)
-		require.True(t, s.ReadyForConnections(10*time.Second))
-		return s
+	c := dial(t, ownNATS(t, func(o *server.Options) { o.JetStream = false }))
+	// Join tries until its time is up. On a busy machine, that can be before
+	// the first answer.
+	var err error
+	for within := time.Second; within < time.Minute; within *= 2 {
+		err = joinErr(t, within, c, "a")
+		if !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, nats.ErrTimeout) {
+			break
+		}
 	}
-	connect := func(s *server.Server, opts ...nats.Option) *nats.Conn {
-		c, err := nats.Connect(s.ClientURL(), opts...)
-		require.NoError(t, err)
-		t.Cleanup(c.Close)
-		return c
-	}
-	c := connect(run(&server.Options{}))
-	err := joinErr(t, time.Second, c, "a")
 	require.ErrorIs(t, err, jetstream.ErrUnreachable)
 	assert.ErrorContains(t, err, "NATS has no JetStream, or it is not ready")
 	c.Close()
-	err = joinErr(t, 5*time.Second, c, "a")
+	err = joinErr(t, time.Minute, c, "a")
 	require.ErrorIs(t, err, jetstream.ErrConfig)
 	assert.ErrorContains(t, err, "is closed")
 
-	forbidden := run(&server.Options{JetStream: true,
-		Users: []*server.User{{Username: "u", Password: "p", Permissions: &server.Permissions{
+	forbidden := ownNATS(t, func(o *server.Options) {
+		o.Users = []*server.User{{Username: "u", Password: "p", Permissions: &server.Permissions{
 			Publish: &server.SubjectPermission{Allow: []string{"push.>"}},
-		}}}})
-	err = joinErr(t, 3*time.Second, connect(forbidden, nats.UserInfo("u", "p")), "a")
+		}}}
+	})
+	err = joinErr(t, time.Minute, dial(t, forbidden, nats.UserInfo("u", "p")), "a")
 	require.ErrorIs(t, err, jetstream.ErrConfig)
 	assert.ErrorContains(t, err, "lacks a permission")
 }
@@ -245,11 +239,10 @@ func TestJoinUnusableStreams(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			srv := start(t, embedded.Config{})
-			js, err := natsjs.New(srv.Conn())
-			require.NoError(t, err)
+			js := manage(t, srv.Conn())
 			cfg := base
 			c.change(&cfg)
-			_, err = js.CreateStream(t.Context(), cfg)
+			_, err := js.CreateStream(t.Context(), cfg)
 			require.NoError(t, err)
 			err = joinErr(t, 30*time.Second, srv.Conn(), "a")
 			require.ErrorIs(t, err, jetstream.ErrConfig)
@@ -274,8 +267,7 @@ func TestEditedStreamIsReported(t *testing.T) {
 	join(t, srv, "a", newService(), func(c *jetstream.Config) {
 		c.Lease, c.Push.Logger = time.Second, slog.New(slog.NewTextHandler(&out, nil))
 	})
-	js, err := natsjs.New(srv.Conn())
-	require.NoError(t, err)
+	js := manage(t, srv.Conn())
 	for _, name := range []string{"PUSH_LOG", "KV_push_registrations", "KV_push_snapshots"} {
 		s, err := js.Stream(t.Context(), name)
 		require.NoError(t, err)
@@ -332,8 +324,7 @@ func TestJoinWaitsForThirdServer(t *testing.T) {
 	}, time.Minute, 50*time.Millisecond, "%s", &out)
 	run(2)
 	require.NoError(t, <-joined)
-	js, err := natsjs.New(srv.Conn())
-	require.NoError(t, err)
+	js := manage(t, srv.Conn())
 	s, err := js.Stream(ctx, "PUSH_LOG")
 	require.NoError(t, err)
 	assert.Equal(t, 3, s.CachedInfo().Config.Replicas)
@@ -365,12 +356,10 @@ func TestNATSStoreReplaced(t *testing.T) {
 	jetstream.SkipShort(t)
 	t.Parallel()
 	const secret = "s3cret"
-	srv := start(t, embedded.Config{Listen: "127.0.0.1:0", Secret: secret})
-	url := srv.URL()
-	conn, err := nats.Connect(url, nats.UserInfo("push", secret), nats.MaxReconnects(-1),
+	addr := freeAddrs(1)[0]
+	srv := start(t, embedded.Config{Listen: addr, Secret: secret})
+	conn := dial(t, clientURL(srv.URL()), nats.UserInfo("push", secret),
 		nats.ReconnectWait(20*time.Millisecond))
-	require.NoError(t, err)
-	t.Cleanup(conn.Close)
 	svc := newService()
 	mine := func(c *jetstream.Config) { c.Conn, c.Lease = conn, time.Second }
 	n := join(t, srv, "a", svc, mine)
@@ -380,10 +369,9 @@ func TestNATSStoreReplaced(t *testing.T) {
 	handle(t, n, push.SessionOpen{Session: session("s1"), JID: juliet + "/phone"})
 	handle(t, n, push.PushEnable{Session: session("s1"), Key: phone})
 	srv.Close()
-	_, addr, _ := strings.Cut(url, "://")
 	srv = start(t, embedded.Config{Listen: addr, Secret: secret})
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
-	_, err = n.Handle(ctx, message("m0"))
+	_, err := n.Handle(ctx, message("m0"))
 	cancel()
 	require.ErrorIs(t, err, jetstream.ErrUnreachable)
 	b := join(t, srv, "b", svc)
@@ -474,7 +462,7 @@ func TestCloseDuringTakeover(t *testing.T) {
 			case <-time.After(2 * time.Millisecond):
 			}
 			u := userAccount(n % accounts)
-			ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+			ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 			_, err := a.Handle(ctx, push.ArchiveAdded{
 				Account: u,
 				Stanza:  push.Stanza{ID: fmt.Sprint(n), To: u, Class: push.ClassImportant},

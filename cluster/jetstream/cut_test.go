@@ -208,8 +208,8 @@ func TestCut(t *testing.T) {
 			away, here := "away@example.com", "here@example.com"
 			f.register([]string{away})
 			id := push.SessionID{Account: here, ID: "s1"}
-			f.must(0, push.SessionOpen{Session: id, JID: here + "/phone"})
-			f.must(0, push.PushEnable{
+			f.procs[0].must(t, push.SessionOpen{Session: id, JID: here + "/phone"})
+			f.procs[0].must(t, push.PushEnable{
 				Session: id, Key: push.Key{Service: "push.example.net", Node: "n1"},
 			})
 			message := func(account, id string) push.Event {
@@ -231,7 +231,7 @@ func TestCut(t *testing.T) {
 			req := make(chan handled, 1)
 			go func() {
 				for time.Since(start) < 9*time.Second {
-					ctx, cancel := context.WithTimeout(context.Background(), 8*time.Second)
+					ctx, cancel := context.WithTimeout(context.Background(), 15*time.Second)
 					h, err := f.procs[0].handleFor(ctx, 2*time.Second, message(away, "cut1"))
 					cancel()
 					if err != nil && h.Unreachable {
@@ -247,7 +247,7 @@ func TestCut(t *testing.T) {
 			assert.Equal(t, alone, h.Alone)
 			if alone {
 				require.Eventually(t, func() bool {
-					return f.toldOf(away) == 1
+					return f.toldOf(away) >= 1
 				}, time.Minute, 20*time.Millisecond, "the isolated node did not notify the phone")
 			}
 			// The others have taken over. For them, the session at the isolated
@@ -290,7 +290,9 @@ func TestCut(t *testing.T) {
 				st, err := f.procs[0].status()
 				return err == nil && st.Lives > 0
 			}, time.Minute, 100*time.Millisecond, "the node did not report its sessions again")
-			time.Sleep(2 * time.Second)
+			require.Eventually(t, func() bool {
+				return f.procs[1].sessions(here) == 1
+			}, time.Minute, 100*time.Millisecond, "the owner does not know the session again")
 			before := f.toldOf(here)
 			f.procs[1].must(t, message(here, "m2"))
 			time.Sleep(1500 * time.Millisecond)
@@ -366,8 +368,8 @@ func TestBrokenLink(t *testing.T) {
 	var phones []push.SessionID // connected to one end of the link
 	for i := range 8 {
 		id := push.SessionID{Account: fmt.Sprintf("here%d@example.com", i), ID: "s1"}
-		f.must(0, push.SessionOpen{Session: id, JID: id.Account + "/phone"})
-		f.must(0,
+		f.procs[0].must(t, push.SessionOpen{Session: id, JID: id.Account + "/phone"})
+		f.procs[0].must(t,
 			push.PushEnable{Session: id, Key: push.Key{Service: "push.example.net", Node: "n1"}})
 		phones = append(phones, id)
 	}

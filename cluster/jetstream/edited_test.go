@@ -42,8 +42,7 @@ func TestEditedRetention(t *testing.T) {
 	a := join(t, srv, "a", svc, func(c *jetstream.Config) { c.Push.Policy.MinInterval = -1 })
 	b := join(t, srv, "b", svc, func(c *jetstream.Config) { c.Push.Policy.MinInterval = -1 })
 	nodes := []*jetstream.Node{a, b}
-	js, err := natsjs.New(srv.Conn())
-	require.NoError(t, err)
+	js := manage(t, srv.Conn())
 	const phones = 40
 	for i := range phones {
 		handle(t, nodes[i%2],
@@ -127,8 +126,7 @@ func TestEditedCopies(t *testing.T) {
 		}
 	}
 	n := join(t, first, "a", newService())
-	js, err := natsjs.New(first.Conn())
-	require.NoError(t, err)
+	js := manage(t, first.Conn())
 	require.Empty(t, n.Status().Edited)
 	for name, copies := range map[string]int{"PUSH_LOG": 1, "KV_push_snapshots": 1} {
 		editStream(t, js, name, func(c *natsjs.StreamConfig) { c.Replicas = copies })
@@ -137,6 +135,7 @@ func TestEditedCopies(t *testing.T) {
 			return strings.Contains(strings.Join(n.Status().Edited, "\n"), says)
 		}, time.Minute, 20*time.Millisecond)
 	}
+	var err error
 	for range 20 { // wait for the election of a leader
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		_, err = n.Handle(ctx,

@@ -3,6 +3,8 @@ package jetstream_test
 import (
 	"context"
 	"runtime"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -14,7 +16,10 @@ import (
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 )
 
-type badVeto struct{ hang chan struct{} }
+type badVeto struct {
+	hang  chan struct{}
+	hangs *atomic.Uint64 // the number of calls that have waited for hang
+}
 
 func (v badVeto) VetoStanza(_ *push.Registration, st push.Stanza) string {
 	switch st.ID {
@@ -23,6 +28,7 @@ func (v badVeto) VetoStanza(_ *push.Registration, st push.Stanza) string {
 	case "muted":
 		return "muted"
 	case "hangs":
+		v.hangs.Add(1)
 		<-v.hang
 	}
 	return ""
@@ -35,13 +41,23 @@ func (badVeto) VetoPublish(context.Context, *push.Notification) string { panic("
 func TestBadHooks(t *testing.T) {
 	jetstream.SkipShort(t)
 	t.Parallel()
+	for timeout := 200 * time.Millisecond; !tryBadHooks(t, timeout); timeout *= 5 {
+		require.Less(t, timeout, 20*time.Second, "hooks that do not hang exceed HookTimeout")
+	}
+}
+
+// tryBadHooks returns false if the machine is so busy that a hook exceeds the
+// timeout although it does not hang.
+func tryBadHooks(t *testing.T, timeout time.Duration) bool {
 	svc := newService()
-	hang := make(chan struct{})
+	veto := badVeto{hang: make(chan struct{}), hangs: new(atomic.Uint64)}
+	release := sync.OnceFunc(func() { close(veto.hang) })
+	defer release()
 	n := join(t, start(t, embedded.Config{}), "a", svc, func(c *jetstream.Config) {
 		c.Lease, c.Wait = 4*time.Second, true
 		c.Push.Policy.MinInterval = -1
-		c.Push.HookTimeout = 200 * time.Millisecond
-		c.Push.Veto = badVeto{hang}
+		c.Push.HookTimeout = timeout
+		c.Push.Veto = veto
 		c.Push.Observer = &push.Observer{
 			Decided: func(uint64, time.Time, push.Event, *push.Decision, time.Duration) {
 				panic("and one more")
@@ -61,6 +77,16 @@ func TestBadHooks(t *testing.T) {
 		}
 		return push.HookStatus{}
 	}
+	tooBusy := func() bool {
+		var overruns uint64
+		for _, h := range n.Hooks() {
+			overruns += h.Overruns
+		}
+		return overruns > veto.hangs.Load()
+	}
+	if tooBusy() {
+		return false
+	}
 	assert.Equal(t, push.HookStatus{
 		Hook: "Vetoer.VetoStanza", Panics: 1, Overruns: 1, Skipped: 1, Hanging: 1,
 	}, of("Vetoer.VetoStanza"))
@@ -73,10 +99,13 @@ func TestBadHooks(t *testing.T) {
 		Account: "romeo@example.com",
 		Stanza:  push.Stanza{ID: "muted", To: "romeo@example.com", Class: push.ClassImportant},
 	})
+	if tooBusy() {
+		return false
+	}
 	require.Len(t, d.Verdicts, 1)
 	assert.Equal(t, push.ReasonVeto, d.Verdicts[0].Reason)
 	assert.EqualValues(t, 1, of("Vetoer.VetoStanza").Skipped)
-	close(hang)
+	release()
 	require.Eventually(t, func() bool {
 		return of("Vetoer.VetoStanza").Hanging == 0
 	}, time.Minute, 10*time.Millisecond)
@@ -84,6 +113,7 @@ func TestBadHooks(t *testing.T) {
 	svc.next(t, time.Minute)
 	assert.EqualValues(t, 1, of("Vetoer.VetoStanza").Skipped,
 		"the Vetoer was not called again after it had returned")
+	return true
 }
 
 // TestBadPublisher uses a Publisher that does not return for one account, and

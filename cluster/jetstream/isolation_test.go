@@ -16,6 +16,18 @@ import (
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 )
 
+// notifyDevices enables push for some devices of an account, and passes a
+// message for that account to the node.
+func notifyDevices(t *testing.T, n *jetstream.Node, account string, devices int) {
+	t.Helper()
+	for i := range devices {
+		key := push.Key{Service: phone.Service, Node: fmt.Sprint(i)}
+		handle(t, n, push.PushEnable{Session: push.SessionID{Account: account}, Key: key})
+	}
+	st := push.Stanza{ID: "m1", To: account, Class: push.ClassImportant}
+	handle(t, n, push.ArchiveAdded{Account: account, Stanza: st})
+}
+
 // TestAccountIsIsolated lets the publishes of one account fail at first, and
 // then get no answer. They must neither break the push service nor fill its
 // slots.
@@ -44,19 +56,11 @@ func TestAccountIsIsolated(t *testing.T) {
 		}
 	}
 	n := join(t, start(t, embedded.Config{}), "a", push.PublisherFunc(publish), configure)
-	notify := func(account string, devices int) {
-		for i := range devices {
-			key := push.Key{Service: phone.Service, Node: fmt.Sprint(i)}
-			handle(t, n, push.PushEnable{Session: push.SessionID{Account: account}, Key: key})
-		}
-		st := push.Stanza{ID: "m1", To: account, Class: push.ClassImportant}
-		handle(t, n, push.ArchiveAdded{Account: account, Stanza: st})
-	}
 
-	notify(hostile, devices)
+	notifyDevices(t, n, hostile, devices)
 	hanging := func() bool { return tries.Load() >= devices+2 }
 	require.Eventually(t, hanging, time.Minute, time.Millisecond)
-	notify(juliet, 1)
+	notifyDevices(t, n, juliet, 1)
 	assert.Equal(t, juliet, svc.next(t, time.Minute).Account)
 	assert.False(t, n.Services()[0].Broken)
 	assert.EqualValues(t, devices+2, tries.Load())

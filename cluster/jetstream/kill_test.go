@@ -1,7 +1,6 @@
 package jetstream_test
 
 import (
-	"context"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -163,12 +162,8 @@ func TestKill(t *testing.T) {
 		victim := round % len(f.procs)
 		account := fmt.Sprintf("victim%d@example.com", round)
 		id := push.SessionID{Account: account, ID: "s1"}
-		f.must(victim, push.SessionOpen{Session: id, JID: account + "/phone"})
-		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
-		_, err := f.procs[victim].handle(ctx,
-			push.PushEnable{Session: id, Key: push.Key{Service: "push.example.net", Node: "n1"}})
-		cancel()
-		require.NoError(t, err)
+		f.procs[victim].must(t, push.SessionOpen{Session: id, JID: account + "/phone"})
+		f.procs[victim].must(t, push.PushEnable{Session: id, Key: phone})
 		time.Sleep(200 * time.Millisecond)
 		f.procs[victim].kill()
 		at := time.Now()

@@ -23,10 +23,11 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
+	"github.com/xmpp-push/push/internal/test/freeport"
 )
 
-// ownNATS starts a server with the defaults of NATS. change can change its
-// options.
+// ownNATS starts a server with the defaults of NATS, except that it waits
+// longer for a client to log in. change can change its options.
 func ownNATS(t *testing.T, change func(*server.Options)) *server.Server {
 	t.Helper()
 	o := &server.Options{
@@ -36,6 +37,7 @@ func ownNATS(t *testing.T, change func(*server.Options)) *server.Server {
 	if change != nil {
 		change(o)
 	}
+	o.AuthTimeout = time.Minute.Seconds()
 	s, err := server.NewServer(o)
 	require.NoError(t, err)
 	s.Start()
@@ -49,10 +51,20 @@ func ownNATS(t *testing.T, change func(*server.Options)) *server.Server {
 
 func dial(t *testing.T, s interface{ ClientURL() string }, opts ...nats.Option) *nats.Conn {
 	t.Helper()
-	conn, err := nats.Connect(s.ClientURL(), append(opts, nats.MaxReconnects(-1))...)
+	opts = append(opts, nats.MaxReconnects(-1), nats.Timeout(time.Minute))
+	conn, err := nats.Connect(s.ClientURL(), opts...)
 	require.NoError(t, err)
 	t.Cleanup(conn.Close)
 	return conn
+}
+
+// manage returns a client of JetStream that waits long enough for a busy
+// machine.
+func manage(t *testing.T, conn *nats.Conn) natsjs.JetStream {
+	t.Helper()
+	js, err := natsjs.New(conn, natsjs.WithDefaultTimeout(time.Minute))
+	require.NoError(t, err)
+	return js
 }
 
 func joinConn(t *testing.T, conn *nats.Conn, name string, svc push.Publisher,
@@ -157,12 +169,9 @@ func TestJoinUnsuitableServer(t *testing.T) {
 func TestJoinBeforeServerStarts(t *testing.T) {
 	jetstream.SkipShort(t)
 	t.Parallel()
-	s := ownNATS(t, nil)
-	port := s.Addr().(*net.TCPAddr).Port
-	s.Shutdown()
-	s.WaitForShutdown()
-	conn, err := nats.Connect(s.ClientURL(), nats.RetryOnFailedConnect(true), nats.NoEcho(),
-		nats.ReconnectWait(10*time.Millisecond), nats.MaxReconnects(1e6))
+	addr := freeport.Addr()
+	conn, err := nats.Connect(addr.String(), nats.RetryOnFailedConnect(true), nats.NoEcho(),
+		nats.ReconnectWait(10*time.Millisecond), nats.MaxReconnects(1e6), nats.Timeout(time.Minute))
 	require.NoError(t, err)
 	t.Cleanup(conn.Close)
 	var said strings.Builder
@@ -173,7 +182,7 @@ func TestJoinBeforeServerStarts(t *testing.T) {
 		})
 	}()
 	time.Sleep(200 * time.Millisecond)
-	ownNATS(t, func(o *server.Options) { o.Port, o.MaxPayload = port, 256<<10 })
+	ownNATS(t, func(o *server.Options) { o.Port, o.MaxPayload = addr.Port, 256<<10 })
 	err = <-joined
 	require.ErrorIs(t, err, jetstream.ErrConfig)
 	require.ErrorContains(t, err, "change max_payload")
@@ -336,9 +345,8 @@ func TestStorageFullOfOtherData(t *testing.T) {
 	svc := newService()
 	n := join(t, srv, "a", svc, func(c *jetstream.Config) { c.Lease = time.Second })
 	handle(t, n, push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone})
-	js, err := natsjs.New(srv.Conn())
-	require.NoError(t, err)
-	_, err = js.CreateStream(t.Context(),
+	js := manage(t, srv.Conn())
+	_, err := js.CreateStream(t.Context(),
 		natsjs.StreamConfig{Name: "ORDERS", Subjects: []string{"orders"}})
 	require.NoError(t, err)
 	for err == nil {

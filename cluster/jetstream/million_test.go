@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
-	natsjs "github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
@@ -52,7 +51,7 @@ func TestTakeoverOfMany(t *testing.T) {
 	srv := start(t, embedded.Config{Listen: "127.0.0.1:0", Secret: "s3cret"})
 	own := func(c *jetstream.Config) { c.Partitions, c.Lease = 64, 4*time.Second }
 	a := join(t, srv, "a", svc, own)
-	conn, err := nats.Connect(srv.URL(), nats.UserInfo("push", "s3cret"))
+	conn, err := nats.Connect(srv.URL(), nats.UserInfo("push", "s3cret"), nats.Timeout(time.Minute))
 	require.NoError(t, err)
 	b, err := jetstream.Join(t.Context(), jetstream.Config{
 		Conn: conn, Node: "b", Partitions: 64,
@@ -80,8 +79,7 @@ func TestTakeoverOfMany(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, *accounts, n)
 	imported := time.Since(began)
-	js, err := natsjs.New(srv.Conn())
-	require.NoError(t, err)
+	js := manage(t, srv.Conn())
 	info, err := js.AccountInfo(t.Context())
 	require.NoError(t, err)
 	var mem runtime.MemStats

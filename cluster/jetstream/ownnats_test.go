@@ -132,8 +132,7 @@ func TestPermissions(t *testing.T) {
 
 func logOf(t *testing.T, conn *nats.Conn) natsjs.Stream {
 	t.Helper()
-	js, err := natsjs.New(conn)
-	require.NoError(t, err)
+	js := manage(t, conn)
 	s, err := js.Stream(t.Context(), "PUSH_LOG")
 	require.NoError(t, err)
 	return s
@@ -146,9 +145,8 @@ func asBefore(t *testing.T, conn *nats.Conn) {
 	cfg := logOf(t, conn).CachedInfo().Config
 	require.NotNil(t, cfg.RePublish)
 	cfg.RePublish = nil
-	js, err := natsjs.New(conn)
-	require.NoError(t, err)
-	_, err = js.UpdateStream(t.Context(), cfg)
+	js := manage(t, conn)
+	_, err := js.UpdateStream(t.Context(), cfg)
 	require.NoError(t, err)
 }
 
@@ -262,8 +260,7 @@ func TestCredentials(t *testing.T) {
 		conn = dial(t, s, nats.UserCredentials(file), nats.Secure(&tls.Config{RootCAs: roots}))
 		return conn
 	})
-	js, err := natsjs.New(conn)
-	require.NoError(t, err)
+	js := manage(t, conn)
 	log, err := js.Stream(t.Context(), "PUSH_LOG")
 	require.NoError(t, err)
 	assert.EqualValues(t, 1<<29, log.CachedInfo().Config.MaxBytes)

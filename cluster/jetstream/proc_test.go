@@ -149,6 +149,10 @@ func child(text string) {
 	http.HandleFunc("/status", func(w http.ResponseWriter, _ *http.Request) {
 		_ = json.NewEncoder(w).Encode(node.Status())
 	})
+	http.HandleFunc("/sessions", func(w http.ResponseWriter, r *http.Request) {
+		st, _ := node.Inspect(r.Context(), r.URL.Query().Get("account"))
+		_ = json.NewEncoder(w).Encode(len(st.Sessions))
+	})
 	http.HandleFunc("/close", func(w http.ResponseWriter, r *http.Request) {
 		err := node.Close(r.Context())
 		_ = json.NewEncoder(w).Encode(fmt.Sprint(err))
@@ -460,6 +464,18 @@ func (p *proc) status() (st jetstream.Status, err error) {
 	}
 	defer resp.Body.Close()
 	return st, json.NewDecoder(resp.Body).Decode(&st)
+}
+
+// sessions returns how many sessions of an account its owner knows. It returns
+// 0 if there is no answer.
+func (p *proc) sessions(account string) (n int) {
+	resp, err := http.Get("http://" + p.url() + "/sessions?account=" + account)
+	if err != nil {
+		return 0
+	}
+	defer resp.Body.Close()
+	_ = json.NewDecoder(resp.Body).Decode(&n)
+	return n
 }
 
 // must passes an event to one process after another until one accepts it, as a

@@ -3,7 +3,6 @@ package jetstream_test
 import (
 	"context"
 	"errors"
-	"fmt"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -44,21 +43,13 @@ func TestAccountCannotDelayRecovery(t *testing.T) {
 		}
 	}
 	n := join(t, start(t, embedded.Config{}), "a", push.PublisherFunc(publish), configure)
-	notify := func(account string, devices int) {
-		for i := range devices {
-			key := push.Key{Service: phone.Service, Node: fmt.Sprint(i)}
-			handle(t, n, push.PushEnable{Session: push.SessionID{Account: account}, Key: key})
-		}
-		st := push.Stanza{ID: "m1", To: account, Class: push.ClassImportant}
-		handle(t, n, push.ArchiveAdded{Account: account, Stanza: st})
-	}
 
-	notify("a@example.com", 1)
-	notify("b@example.com", 1)
+	notifyDevices(t, n, "a@example.com", 1)
+	notifyDevices(t, n, "b@example.com", 1)
 	isBroken := func() bool { return len(n.Services()) == 1 && n.Services()[0].Broken }
 	require.Eventually(t, isBroken, time.Minute, time.Millisecond)
-	notify(hostile, devices)
+	notifyDevices(t, n, hostile, devices)
 	require.Eventually(t, func() bool { return hanging.Load() > 0 }, time.Minute, time.Millisecond)
-	notify(juliet, 1)
+	notifyDevices(t, n, juliet, 1)
 	assert.Equal(t, juliet, svc.next(t, 20*time.Second).Account)
 }

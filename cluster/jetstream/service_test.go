@@ -56,6 +56,7 @@ func TestServiceDown(t *testing.T) {
 	t.Parallel()
 	svc := &outage{service: newService(), down: true}
 	n := join(t, start(t, embedded.Config{}), "a", svc, func(c *jetstream.Config) {
+		c.Wait = true // all messages must be decided before the service is back
 		c.Push.Policy = push.Policy{
 			MinInterval: -1, RetryMin: 50 * time.Millisecond, RetryMax: 200 * time.Millisecond,
 			ProbeEvery: 20 * time.Millisecond,

@@ -37,8 +37,7 @@ func TestSnapshotKeepsPrevious(t *testing.T) {
 	n := join(t, srv, "a", newService(), func(c *jetstream.Config) {
 		c.Partitions, c.SnapshotEvery, c.Wait = 1, 5, true
 	})
-	js, err := natsjs.New(srv.Conn())
-	require.NoError(t, err)
+	js := manage(t, srv.Conn())
 	handle(t, n, push.SessionOpen{Session: session("s1"), JID: juliet + "/phone"})
 	handle(t, n, push.PushEnable{Session: session("s1"), Key: phone})
 	kv, err := js.KeyValue(t.Context(), "push_snapshots")

@@ -81,7 +81,7 @@ func TestRollingUpgrade(t *testing.T) {
 		st, err := last.status()
 		return err == nil && st.Outdated
 	}, time.Minute, 50*time.Millisecond, "the old node does not report that it is outdated")
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	h, err := last.handle(ctx, push.Ping{Account: userAccount(0)})
 	cancel()
 	require.Error(t, err)

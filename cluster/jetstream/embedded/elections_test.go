@@ -118,8 +118,13 @@ func election(t *testing.T) time.Duration {
 		return -1
 	}
 	require.Eventually(t, func() bool { return leader(-1) >= 0 }, time.Minute, 10*time.Millisecond)
-	was := leader(-1)
 	time.Sleep(2 * time.Second) // until all servers know the leader
+	// On a busy machine, the leader can change at any time.
+	var was int
+	require.Eventually(t, func() bool {
+		was = leader(-1)
+		return was >= 0
+	}, time.Minute, 10*time.Millisecond)
 	for _, l := range links[was] {
 		l.sever()
 	}

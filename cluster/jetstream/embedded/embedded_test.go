@@ -39,15 +39,14 @@ func TestStartRefuses(t *testing.T) {
 		`Config.Node is "my server"`: {Node: "my server"},
 		"address already in use":     {Listen: taken.Addr().String(), Secret: "s"},
 	} {
-		cfg.Wait = 20 * time.Second
+		cfg.Wait = time.Minute
 		if cfg.Dir == "" {
 			cfg.Dir = t.TempDir()
 		}
 		began := time.Now()
 		_, err := Start(cfg)
 		if assert.ErrorContains(t, err, says) {
-			assert.Less(t, time.Since(began), 25*time.Second,
-				"%s: Start did not return at once", says)
+			assert.Less(t, time.Since(began), cfg.Wait/2, "%s: Start did not return at once", says)
 		}
 	}
 }
@@ -93,7 +92,7 @@ func TestFilesArePrivate(t *testing.T) {
 	s, err := Start(Config{Dir: dir})
 	require.NoError(t, err)
 	defer s.Close()
-	js, err := jetstream.New(s.Conn())
+	js, err := jetstream.New(s.Conn(), jetstream.WithDefaultTimeout(time.Minute))
 	require.NoError(t, err)
 	bucket, err := js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "b"})
 	require.NoError(t, err)

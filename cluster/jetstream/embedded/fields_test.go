@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/require"
@@ -30,7 +31,7 @@ func TestConfig(t *testing.T) {
 			return err
 		}
 		defer s.Close()
-		js, err := jetstream.New(s.Conn())
+		js, err := jetstream.New(s.Conn(), jetstream.WithDefaultTimeout(time.Minute))
 		require.NoError(t, err)
 		_, err = js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "a"})
 		return err
