@@ -2,7 +2,6 @@ package sqlstore_test
 
 import (
 	"context"
-	"errors"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -32,15 +31,21 @@ func TestSeveralDomains(t *testing.T) {
 			store, err := sqlstore.Open(t.Context(), db, sqlstore.SQLite,
 				&sqlstore.Options{Owner: domain})
 			require.NoError(t, err)
-			e, err := push.New(push.Config{Host: domain, Store: store, Policy: push.Policy{
-				RetryMin: 10 * time.Millisecond,
-			}, Publisher: push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
-				to <- n.Account
+			publish := func(_ context.Context, n *push.Notification) error {
+				select {
+				case to <- n.Account:
+				default:
+				}
 				if life == "first" {
-					return errors.New("the push service is not there")
+					// After this reply, Close does not wait for another try.
+					return &push.ReplyError{Type: "wait", Condition: "resource-constraint"}
 				}
 				return nil
-			})})
+			}
+			e, err := push.New(push.Config{
+				Host: domain, Store: store, Publisher: push.PublisherFunc(publish),
+				Policy: push.Policy{RetryMin: 10 * time.Millisecond},
+			})
 			require.NoError(t, err)
 			engines = append(engines, e)
 			if life == "first" {
@@ -68,8 +73,8 @@ func TestSeveralDomains(t *testing.T) {
 			}
 		}
 		for _, e := range engines {
-			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-			_ = e.Close(ctx) // stores the notifications that could not be sent
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			assert.NoError(t, e.Close(ctx)) // stores the notifications that could not be sent
 			cancel()
 		}
 	}

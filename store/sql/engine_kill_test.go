@@ -5,10 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"math"
 	"os"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
@@ -102,11 +102,20 @@ func TestPendingAfterRestart(t *testing.T) {
 			for _, u := range unsent.Unsent {
 				doubt[u.Account] = true
 			}
+			for _, ev := range unsent.Undecided {
+				doubt[ev.Subject().Account] = true
+			}
 		} else if err != nil {
 			t.Fatal(err)
 		}
 		if took := time.Since(begin); took > promptly {
 			t.Errorf("Close took %v", took)
+		}
+		stored := snapshots(t, s)
+		for i := range keptAccounts {
+			if a := account(i); stored[a] == "" && !doubt[a] {
+				t.Errorf("Close has neither kept nor reported the notification for %s", a)
+			}
 		}
 
 		well := newPublisher(false)
@@ -145,6 +154,44 @@ func TestPendingAfterRestart(t *testing.T) {
 			}
 		}
 	})
+}
+
+// snapshots returns the kept states by account.
+func snapshots(t *testing.T, s *sqlstore.Store) map[string]string {
+	t.Helper()
+	states := map[string]string{}
+	for k, err := range s.Kept(ctx) {
+		if err != nil {
+			t.Fatal(err)
+		}
+		states[k.Account] = string(k.State)
+	}
+	return states
+}
+
+// awaitSnapshots waits until the messages that another process has handled so
+// far are kept. That takes two more snapshots of each account, because the
+// first may have been made before the call.
+func awaitSnapshots(t *testing.T, s *sqlstore.Store) {
+	t.Helper()
+	deadline := time.Now().Add(time.Minute)
+	last := snapshots(t, s)
+	changes := map[string]int{}
+	for done := 0; done < keptAccounts; time.Sleep(20 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatalf("want two snapshots of each account, got %v", changes)
+		}
+		for a, state := range snapshots(t, s) {
+			if state == last[a] {
+				continue
+			}
+			last[a] = state
+			changes[a]++
+			if changes[a] == 2 {
+				done++
+			}
+		}
+	}
 }
 
 func sum(counts map[string]int) (all int) {
@@ -203,28 +250,47 @@ func TestPendingAfterKill(t *testing.T) {
 					mustEnable(t, s, registration(account(i), "n1", 0), 5)
 				}
 				p := run(t, d, "wait", "PUSH_TEST_KEEP="+mode.String())
-				time.AfterFunc(4*time.Second, func() { _ = p.Process.Signal(syscall.SIGKILL) })
+				defer func() { _ = p.Process.Kill() }()
 				var handled []time.Time
-				for line := range p.lines {
-					var i int
-					var ms int64
-					if _, err := fmt.Sscan(line, &i, &ms); err != nil || i != len(handled) {
-						t.Fatal(line, err)
+				readUpTo := func(n int) {
+					for len(handled) < n {
+						line, ok := <-p.lines
+						if !ok {
+							return
+						}
+						var i int
+						var ms int64
+						if _, err := fmt.Sscan(line, &i, &ms); err != nil || i != len(handled) {
+							t.Fatal(line, err)
+						}
+						handled = append(handled, time.UnixMilli(ms))
 					}
-					handled = append(handled, time.UnixMilli(ms))
 				}
+				const early, total = 50, 350 // messages
+				readUpTo(early)
+				if mode != push.KeepNone {
+					awaitSnapshots(t, s)
+				}
+				readUpTo(total)
+				_ = p.Process.Kill()
+				readUpTo(math.MaxInt)
 				_ = p.Wait()
-				if len(handled) < 50 {
-					t.Skipf("this machine is too slow: %d messages in 4 s", len(handled))
+				if len(handled) < total {
+					t.Fatalf("the process has ended after %d messages", len(handled))
 				}
 				killed := handled[len(handled)-1]
+				// The lag depends more on the machine than on the code.
+				timed := os.Getenv("PUSH_TEST_FULL") == "1"
 				safe, all := map[string]int{}, map[string]int{}
 				for i, at := range handled {
 					a := account(i % keptAccounts)
-					if all[a]++; killed.Sub(at) > lag {
+					all[a]++
+					if mode != push.KeepNone && i < early || timed && killed.Sub(at) > lag {
 						safe[a]++
 					}
 				}
+				// The process may have been killed before it printed a message.
+				all[account(len(handled)%keptAccounts)]++
 
 				well := newPublisher(false)
 				next := newWaiting(t, s, well, mode)

@@ -7,10 +7,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/store/sql"
@@ -60,6 +63,16 @@ var storeFaults = map[string]func(t *testing.T) (d database, fault func(t *testi
 			return func() { d.serverOrNil.Start(t) }
 		}
 	},
+}
+
+// awaitSuccesses waits until a successful publish is stored for each
+// registration.
+func awaitSuccesses(t *testing.T, s *sqlstore.Store) {
+	t.Helper()
+	untried := func(r push.Registration) bool { return r.Health.Succeeded.IsZero() }
+	require.Eventually(t, func() bool {
+		return !slices.ContainsFunc(all(t, s, sqlstore.Filter{}), untried)
+	}, time.Minute, 20*time.Millisecond, "not all successes were stored")
 }
 
 // TestPublishWithoutStore runs an Engine while its database is locked, stopped,
@@ -152,7 +165,7 @@ func TestPublishWithoutStore(t *testing.T) {
 				offline(i, 0) // so that each device has a success
 			}
 			wait(accounts)
-			time.Sleep(100 * time.Millisecond)
+			awaitSuccesses(t, s)
 
 			broken.Store(true)
 			mend := sync.OnceFunc(break_(t))

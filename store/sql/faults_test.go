@@ -159,20 +159,29 @@ func testReadOnly(t *testing.T, d database, openReadOnly func(string) (*sql.DB, 
 	if err != nil {
 		t.Fatalf("Open of a read-only database that is up to date: %v", err)
 	}
-	ctx := ctx
-	if d.dialect == sqlstore.Postgres {
-		// PostgreSQL may be a standby for a moment, so changes are repeated.
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, 2*time.Second)
-		defer cancel()
-	}
-	if _, err := s.Enable(ctx, registration(account(0), "n2", 0), 5); err == nil ||
-		!strings.Contains(strings.ToLower(err.Error()), "read") {
-		t.Errorf("Enable returned %v, want a read-only error", err)
-	}
-	if err := s.Update(ctx, kept.Account, kept.Key, pushErrors(1)); err == nil ||
-		errors.Is(err, push.ErrNotRegistered) {
-		t.Errorf("Update returned %v", err)
+	for name, change := range map[string]func(context.Context) error{
+		"Enable": func(ctx context.Context) error {
+			_, err := s.Enable(ctx, registration(account(0), "n2", 0), 5)
+			return err
+		},
+		"Update": func(ctx context.Context) error {
+			return s.Update(ctx, kept.Account, kept.Key, pushErrors(1))
+		},
+	} {
+		// PostgreSQL may be a standby for a moment, so a change is repeated
+		// until its time is up. On a busy machine, that can be before the first
+		// answer.
+		refused := false
+		for within := time.Second / 2; !refused; within *= 2 {
+			ctx, cancel := context.WithTimeout(ctx, within)
+			err := change(ctx)
+			late := errors.Is(err, context.DeadlineExceeded) && within < 30*time.Second
+			cancel()
+			refused = err != nil && strings.Contains(strings.ToLower(err.Error()), "read")
+			if err == nil || !refused && !late {
+				t.Fatalf("%s returned %v, want a read-only error", name, err)
+			}
+		}
 	}
 	if rs := mustList(t, s, account(0)); len(rs) != 1 || rs[0].Health.Errors != 0 {
 		t.Errorf("registrations after the errors: %+v, want one", rs)

@@ -60,8 +60,9 @@ func (w *wire) accept() {
 		w.mu.Lock()
 		w.conns = append(w.conns, client, server)
 		lost := w.lost
+		loseAt := w.loseAt
 		w.mu.Unlock()
-		go w.pass(server, client, lost, w.loseAt)
+		go w.pass(server, client, lost, loseAt)
 		go w.pass(client, server, lost, nil)
 	}
 }
@@ -142,14 +143,19 @@ func TestSilentLoss(t *testing.T) {
 		s := d.by(t, w.Addr().String()).open(t, &sqlstore.Options{CacheSize: -1})
 		lost := w.lost
 		var all sync.WaitGroup
+		ctx, giveUp := context.WithTimeout(ctx, time.Minute)
+		defer giveUp()
 		all.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, time.Second)
-			defer cancel()
 			if _, err := s.Enable(ctx, registration(account(0), "lost", 0), 0); err == nil {
 				t.Error("the enable succeeded without a connection")
 			}
 		})
-		<-lost
+		select {
+		case <-lost:
+		case <-ctx.Done():
+			t.Error("the enable has not reached the server")
+		}
+		giveUp()
 		enableSoon(t, other, "another process")
 		all.Wait()
 		enableSoon(t, s, "after")

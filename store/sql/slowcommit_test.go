@@ -87,7 +87,7 @@ func slowStandby(t *testing.T, d database, delay time.Duration) {
 		if state == "sync" {
 			return
 		}
-		if time.Since(begin) > 10*time.Second {
+		if time.Since(begin) > time.Minute {
 			t.Fatal("the server does not wait for its standby, which is", state)
 		}
 	}
