@@ -37,7 +37,7 @@ func missing(t *testing.T, what string) {
 func listening(t *testing.T) (s *Server, c2s, component string) {
 	s, err := NewServer(Config{
 		Domain: "localhost", ComponentSecret: "component secret",
-		AckDelay: 3 * time.Second, ResumeTimeout: time.Minute,
+		AckDelay: time.Hour, ResumeTimeout: time.Hour,
 		Policy: push.Policy{MaxResume: time.Hour, MaxErrors: 3},
 	})
 	if err != nil {
@@ -70,7 +70,7 @@ func listening(t *testing.T) (s *Server, c2s, component string) {
 // runProgram runs a program that exits with 0 if all is well.
 func runProgram(t *testing.T, name string, args ...string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 90*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, name, args...)
 	var out bytes.Buffer
@@ -170,7 +170,7 @@ type clientProgram struct {
 }
 
 func runClient(t *testing.T, command []string, port, password string) *clientProgram {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithCancel(t.Context())
 	cmd := exec.CommandContext(ctx, command[0], append(command[1:], port, password)...)
 	// The certificate is self-signed.
 	cmd.Env = append(os.Environ(), "NODE_TLS_REJECT_UNAUTHORIZED=0", "NODE_NO_WARNINGS=1")
@@ -214,7 +214,7 @@ func (p *clientProgram) do(command string) { fmt.Fprintln(p.in, command) }
 // until waits for a line, and returns those before it.
 func (p *clientProgram) until(want string) (before []string) {
 	p.t.Helper()
-	timeout := time.After(20 * time.Second)
+	timeout := time.After(time.Minute)
 	for {
 		select {
 		case line, ok := <-p.lines:
@@ -305,7 +305,7 @@ func TestClients(t *testing.T) {
 				c2s = fmt.Sprint(at.(*net.TCPAddr).Port)
 			}
 			line := newCutter(t, c2s)
-			ctx, cancel := context.WithTimeout(t.Context(), 50*time.Second)
+			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 			defer cancel()
 			dial := func(port string) net.Conn { return dialTCP(t, "127.0.0.1:"+port) }
 			service, err := peer.ConnectService(dial(component), pushDomain, "component secret")

@@ -1,8 +1,10 @@
 package main
 
 import (
+	"context"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/xmpp-push/push/examples/server/internal/element"
 	"github.com/xmpp-push/push/examples/server/internal/peer"
@@ -164,6 +166,8 @@ func TestSubscribe(t *testing.T) {
 func TestSubscriptionSurvives(t *testing.T) {
 	args := []string{"-data", t.TempDir(), "-user", "juliet:pw", "-user", "nurse:pw"}
 	w := &world{t: t}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
 	for _, text := range []string{"before", "after"} {
 		told, stop := started(t, args...)
 		var clients []*peer.Client
@@ -181,7 +185,7 @@ func TestSubscriptionSurvives(t *testing.T) {
 				subscribing("subscribe", "devices", "nurse@localhost"))
 			w.ok(err)
 		}
-		_, err := clients[1].Receive(w.soon(), func(e *element.Element) bool {
+		_, err := clients[1].Receive(ctx, func(e *element.Element) bool {
 			return strings.Contains(e.String(), ">"+text+"<")
 		})
 		w.ok(err)

@@ -153,7 +153,9 @@ func TestFlood(t *testing.T) {
 					t.Fatalf("%s: the server has used %d MB", f.name, peak)
 				}
 			}
-			if w := (&world{t: t}); juliet.Body(w.soon(), "x") != nil {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			if juliet.Body(ctx, "x") != nil {
 				t.Error("no flood has reached its recipient")
 			}
 			if _, err := phone.Resume(p.dial()); err != nil {

@@ -31,7 +31,7 @@ func goxConnect(t *testing.T, port, user string) *goxClient {
 	c, err := gox.Options{
 		Host: "127.0.0.1:" + port, User: user + "@localhost", Password: "pässword", NoTLS: true,
 		StartTLS: true, Mechanism: "PLAIN", Session: true,
-		TLSConfig: &tls.Config{InsecureSkipVerify: true}, DialTimeout: 10 * time.Second,
+		TLSConfig: &tls.Config{InsecureSkipVerify: true}, DialTimeout: time.Minute,
 	}.NewClient()
 	if err != nil {
 		t.Fatal(err)

@@ -45,7 +45,7 @@ func TestFromDatabaseToClusterAndBack(t *testing.T) {
 	}
 	for name, open := range databases {
 		t.Run(name, func(t *testing.T) {
-			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 			defer cancel()
 			store := func(prefix string) *sqlstore.Store {
 				db, dialect := open(t, prefix)

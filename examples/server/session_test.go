@@ -87,7 +87,8 @@ func closing(t testing.TB, s *Server) {
 
 func (w *world) ctx() context.Context { return w.t.Context() }
 
-// soon returns a context that ends after five seconds.
+// soon returns a context that ends after five seconds. That is only enough in
+// virtual time.
 func (w *world) soon() context.Context {
 	ctx, cancel := context.WithTimeout(w.ctx(), 5*time.Second)
 	w.t.Cleanup(cancel)

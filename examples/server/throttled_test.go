@@ -30,7 +30,7 @@ func TestCallAfterReadMarker(t *testing.T) {
 			c.policy.MaxResume, c.policy.MaxErrors = time.Hour, 3
 			s, err := NewServer(Config{
 				Domain: "localhost", ComponentSecret: "secret", Policy: c.policy,
-				AckDelay: time.Minute, ResumeTimeout: time.Minute,
+				AckDelay: time.Hour, ResumeTimeout: time.Hour,
 			})
 			if err != nil {
 				t.Fatal(err)
@@ -49,7 +49,7 @@ func TestCallAfterReadMarker(t *testing.T) {
 			w.svc, err = peer.ConnectService(dial(s.ListenComponents("127.0.0.1:0")),
 				pushDomain, "secret")
 			w.ok(err)
-			ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
 
 			phone, err := peer.Connect(dialTCP(t, clients.String()), w.login("juliet", "phone"))

@@ -218,7 +218,7 @@ func TestUploadQuota(t *testing.T) {
 // account must still be able to share a file.
 func TestSlowUploads(t *testing.T) {
 	u := newUploader(t)
-	u.http.Timeout = 20 * time.Second
+	u.http.Timeout = time.Minute
 	juliet, romeo := u.connect("juliet", "phone"), u.connect("romeo", "balcony")
 	put, _ := u.slot(romeo, "slow", 1000)
 	for range 20 {

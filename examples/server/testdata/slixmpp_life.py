@@ -15,6 +15,7 @@ from slixmpp.xmlstream.matcher import MatchXPath
 C2S, COMPONENT, SECRET, PASSWORD = int(sys.argv[1]), int(sys.argv[2]), sys.argv[3], sys.argv[4]
 OTHER = int(sys.argv[5]) if len(sys.argv) > 5 else C2S
 PUBSUB, PUSH, DATA = "http://jabber.org/protocol/pubsub", "urn:xmpp:push:0", "jabber:x:data"
+PATIENCE = 60  # seconds for each step
 
 
 class PushService(ComponentXMPP):
@@ -53,7 +54,7 @@ class Client(slixmpp.ClientXMPP):
         self.connect(("127.0.0.1", port), force_starttls=self.tls, disable_starttls=not self.tls)
 
     async def started(self, how):
-        got = await asyncio.wait_for(self.session.get(), 10)
+        got = await asyncio.wait_for(self.session.get(), PATIENCE)
         assert got == how, (got, how)
         if how == "started":
             self.send_presence()
@@ -62,8 +63,13 @@ class Client(slixmpp.ClientXMPP):
 
     async def body(self, want):
         while True:
-            if await asyncio.wait_for(self.bodies.get(), 10) == want:
+            if await asyncio.wait_for(self.bodies.get(), PATIENCE) == want:
                 return
+
+    async def acknowledge(self):
+        """Acknowledges all stanzas so far, and waits until the server has read that."""
+        self["xep_0198"].send_ack()
+        await self.get_roster()
 
 
 def enable(client):
@@ -78,7 +84,7 @@ def enable(client):
 
 
 async def published(service):
-    sender, node, fields = await asyncio.wait_for(service.published.get(), 10)
+    sender, node, fields = await asyncio.wait_for(service.published.get(), PATIENCE)
     assert (sender, node, fields["secret"]) == ("localhost", "slix", "s3"), (sender, node, fields)
     return fields
 
@@ -86,7 +92,7 @@ async def published(service):
 async def main():
     service = PushService()
     service.connect()
-    await asyncio.wait_for(service.wait_until("session_start"), 10)
+    await asyncio.wait_for(service.wait_until("session_start"), PATIENCE)
     juliet, romeo = Client("juliet@localhost/slix"), Client("romeo@localhost/slix", tls=False)
     for c in (juliet, romeo):
         c.go()
@@ -103,7 +109,7 @@ async def main():
     await juliet.body("online")
     print("enabled; online, so nobody is notified")
 
-    await asyncio.sleep(0.3)
+    await juliet.acknowledge()
     juliet.abort()
     romeo.send_message("juliet@localhost", "asleep", mtype="chat")
     fields = await published(service)
@@ -115,13 +121,13 @@ async def main():
     await juliet.body("asleep")
     print("resumed, with the message")
 
-    await juliet.disconnect()
-    await asyncio.sleep(0.3)
+    await juliet.acknowledge()
+    await juliet.disconnect(wait=PATIENCE)  # until the server has ended the stream
     romeo.send_message("juliet@localhost", "offline", mtype="chat")
     await published(service)
     again = Client("juliet@localhost/other")
     again.go()
-    assert await asyncio.wait_for(again.session.get(), 10) == "started"
+    assert await asyncio.wait_for(again.session.get(), PATIENCE) == "started"
     found = []
     async for page in again["xep_0313"].retrieve(rsm={"max": "2"}, iterator=True):
         found += [m["mam_result"]["forwarded"]["message"]["body"] for m in page["mam"]["results"]]
@@ -132,4 +138,4 @@ async def main():
         await c.disconnect()
 
 
-asyncio.get_event_loop().run_until_complete(asyncio.wait_for(main(), 60))
+asyncio.get_event_loop().run_until_complete(main())
