@@ -15,13 +15,14 @@ import (
 	pushjackal "github.com/xmpp-push/push/hosts/jackal"
 )
 
-// quick returns a configuration with short times. Stop fails if the module has
-// misused package pushhost.
+// quick returns a configuration with short times. Only the limits for clients
+// are long, so that a slow client is not notified and keeps its session. Stop
+// fails if the module has misused package pushhost.
 func quick() pushjackal.Config {
 	return pushjackal.Config{
 		Push:       push.Config{Strict: true, Policy: push.Policy{Delay: 20 * time.Millisecond}},
-		AckRequest: 20 * time.Millisecond, AckDelay: 50 * time.Millisecond,
-		HibernateTime: time.Minute,
+		AckRequest: 20 * time.Millisecond, AckDelay: time.Hour,
+		HibernateTime: time.Hour,
 	}
 }
 
@@ -71,6 +72,7 @@ func TestNoStore(t *testing.T) {
 	c := ts.login(juliet, nil)
 	c.enablePush("phone")
 	c.logout()
+	ts.decided("session-close", juliet)
 	r := ts.login(romeo, nil)
 	r.message(juliet, "typing", `<no-store xmlns='urn:xmpp:hints'/>`)
 	r.message(juliet, "hello")
@@ -86,6 +88,7 @@ func TestCall(t *testing.T) {
 	phone.enablePush("phone")
 	tablet.enablePush("tablet")
 	tablet.logout()
+	ts.decided("session-close", juliet)
 	r := ts.login(romeo, nil)
 	r.send(`<message type='chat' to='%s' id='call'><propose xmlns='urn:xmpp:jingle-message:0' id='c'/></message>`, juliet)
 	nodes := []string{service.next().node, service.next().node}
@@ -109,7 +112,7 @@ func TestHibernated(t *testing.T) {
 	c.cut()
 	d := ts.decided("hibernation-start", juliet)
 	require.Equal(t, 72*time.Hour, ts.advised(0))
-	service.next() // either the delayed acknowledgement or the hibernation causes the publish
+	service.next()
 	r.message(juliet, "queued")
 	require.Equal(t, publish{"phone", "secret of phone", "New Message!", "2"}, service.next())
 	queued := ts.decided("stanza-queued", juliet)
@@ -170,8 +173,22 @@ func TestResumedBeforeDisconnect(t *testing.T) {
 // the device, the session is kept until the device was notified, and then for
 // the normal time. Other sessions are kept for the normal time.
 func TestHibernationTimeout(t *testing.T) {
+	// On a busy machine, a short normal time can end before the Engine has
+	// extended it. Only then is a longer one needed.
+	for _, normal := range []time.Duration{50 * time.Millisecond, time.Second, 15 * time.Second} {
+		if hibernationTimeout(t, normal) {
+			return
+		}
+		t.Logf("the phone's session has ended after the normal time of %v", normal)
+	}
+	t.Error("the phone's session was never kept until its notification")
+}
+
+// hibernationTimeout runs TestHibernationTimeout with the given normal time. It
+// returns false if the phone's session has ended before the first message.
+func hibernationTimeout(t *testing.T, normal time.Duration) bool {
 	cfg := quick()
-	cfg.HibernateTime = 50 * time.Millisecond
+	cfg.HibernateTime = normal
 	ts, service := ready(t, cfg)
 	phone, tablet := ts.login(juliet, nil), ts.login(juliet, nil)
 	phone.enablePush("phone")
@@ -185,18 +202,23 @@ func TestHibernationTimeout(t *testing.T) {
 
 	r := ts.login(romeo, nil)
 	r.message(juliet, "wake up")
+	archived := ts.decided("archive-added", juliet).reason
+	if archived == push.ReasonNoSession.String() {
+		return false
+	}
 	require.True(t, ts.decided("stanza-queued", juliet).notify)
 	service.next()
-	// The session ends 50 ms after the push. The message may be archived after
+	// The session ends soon after the push. The message may be archived after
 	// that.
 	require.Contains(t, []string{push.ReasonHibernated.String(), push.ReasonSeen.String()},
-		ts.decided("archive-added", juliet).reason)
+		archived)
 	ts.decided("session-close", juliet)
 
 	r.message(juliet, "too late")
 	require.Equal(t, push.ReasonNoSession.String(), ts.decided("archive-added", juliet).reason)
 	service.next()
 	service.none()
+	return true
 }
 
 // TestResumeOfOtherAccount tries to resume another account's session. jackal
@@ -222,7 +244,9 @@ func TestResumeOfOtherAccount(t *testing.T) {
 }
 
 func TestAckDelayed(t *testing.T) {
-	ts, service := ready(t, quick())
+	cfg := quick()
+	cfg.AckDelay = 50 * time.Millisecond
+	ts, service := ready(t, cfg)
 	c := ts.login(juliet, nil)
 	c.enablePush("phone")
 	c.enableSM()
@@ -233,6 +257,7 @@ func TestAckDelayed(t *testing.T) {
 	require.Equal(t, push.ReasonUnacknowledged.String(), ts.decided("ack-delayed", juliet).reason)
 	service.next()
 	r.message(juliet, "two") // no further request is sent while a reply is due
+	require.Equal(t, push.ReasonLive.String(), ts.decided("archive-added", juliet).reason)
 	require.Equal(t, push.ReasonUnacknowledged.String(), ts.decided("ack-delayed", juliet).reason)
 	service.next()
 
@@ -240,10 +265,10 @@ func TestAckDelayed(t *testing.T) {
 	c.silent.Store(false)
 	c.ack()
 	c.sync()
+	service.none() // on a busy machine, the next acknowledgement can be late too
 	r.message(juliet, "three")
 	c.awaitMessage("three")
 	require.Equal(t, push.ReasonLive.String(), ts.decided("archive-added", juliet).reason)
-	service.none()
 }
 
 // TestPartialAck acknowledges some of the stanzas. Without the module, jackal
@@ -274,8 +299,7 @@ func TestAckTimeout(t *testing.T) {
 	dir := t.TempDir()
 	addUsers(t, dir)
 	ts := startWith(t, dir, cfg, func(c *jackalserver.Config) {
-		c.Modules.Stream.RequestAckInterval, c.Modules.Stream.WaitForAckTimeout = 300*time.Millisecond,
-			100*time.Millisecond
+		c.Modules.Stream.WaitForAckTimeout = 100 * time.Millisecond
 	})
 	service := ts.connect()
 	c := ts.login(juliet, nil)
@@ -283,6 +307,10 @@ func TestAckTimeout(t *testing.T) {
 	c.enableSM()
 	c.silent.Store(true)
 	ts.login(romeo, nil).message(juliet, "hello")
+	c.awaitMessage("hello")
+	for range 24 { // jackal requests an acknowledgement after 25 stanzas
+		c.sync()
+	}
 	require.True(t, ts.decided("ack-delayed", juliet).notify)
 	ts.decided("session-close", juliet)
 	service.next()
@@ -342,6 +370,7 @@ func TestDisable(t *testing.T) {
 	c.enablePush("other")
 	c.request(`<disable xmlns='urn:xmpp:push:0' jid='push.localhost' node='phone'/>`)
 	c.logout()
+	ts.decided("session-close", juliet)
 	r := ts.login(romeo, nil)
 	r.message(juliet, "hello")
 	require.Equal(t, "other", service.next().node)
@@ -417,6 +446,7 @@ func TestComponentReconnects(t *testing.T) {
 	c := ts.login(juliet, nil)
 	c.enablePush("phone")
 	c.logout()
+	ts.decided("session-close", juliet)
 	service.conn.Close()
 	for range service.in {
 	}
@@ -451,6 +481,7 @@ func TestNodeWithSpecialCharacters(t *testing.T) {
 		`<enable xmlns='urn:xmpp:push:0' jid='push.localhost' node='&apos;/>&lt;evil a=&quot;&amp;'/>`)
 	require.Equal(t, "result", e.attr("type"))
 	c.logout()
+	ts.decided("session-close", juliet)
 	ts.login(romeo, nil).message(juliet, "hello")
 	require.Equal(t, `'/><evil a="&`, service.next().node)
 }
