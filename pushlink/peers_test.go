@@ -454,6 +454,10 @@ func (s *server) outages(t *testing.T) {
 	require.NoError(t, publish(site.Link, service), "after an idle stream was closed")
 
 	require.NoError(t, s.cmd.Process.Signal(syscall.SIGSTOP))
+	// Some threads of the server can still answer until all have stopped.
+	var status syscall.WaitStatus
+	must(syscall.Wait4(s.cmd.Process.Pid, &status, syscall.WUNTRACED, nil))
+	require.True(t, status.Stopped())
 	ctx, cancel := context.WithTimeout(t.Context(), minSilence+time.Second)
 	defer cancel()
 	wantFailure(t, site.Publish(ctx, notification(juliet, service)), "does not answer")
