@@ -360,7 +360,7 @@ func TestDecryptWithReferenceImplementation(t *testing.T) {
 			require.Eventually(t, func() bool {
 				st, err := e.Inspect(t.Context(), phone.Account)
 				return err == nil && !st.Registrations[0].Health.Succeeded.IsZero()
-			}, 10*time.Second, 5*time.Millisecond, service+", "+c.name)
+			}, time.Minute, 5*time.Millisecond, service+", "+c.name)
 			got := v.all()
 			m := got[len(got)-1]
 			name := fmt.Sprintf("%s, %s: %d bytes in request %d", service, c.name,

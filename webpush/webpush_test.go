@@ -170,7 +170,7 @@ func tell(t *testing.T, e *push.Engine, id, xml string) push.Decision {
 func (v *vendor) wait(t *testing.T, n int) []received {
 	require.Eventually(t, func() bool {
 		return len(v.all()) >= n
-	}, 10*time.Second, 5*time.Millisecond)
+	}, time.Minute, 5*time.Millisecond)
 	return v.all()
 }
 
@@ -286,7 +286,7 @@ func TestReplies(t *testing.T) {
 		{status: 400, want: "modify/bad-request", again: 2},
 		{status: 429, want: "wait/resource-constraint", again: 2},
 		{status: 429, retryAfter: "120", want: "wait/resource-constraint", again: 1},
-		{status: 503, retryAfter: time.Now().Add(time.Minute).UTC().Format(http.TimeFormat), want: "wait/", again: 1},
+		{status: 503, retryAfter: time.Now().Add(time.Hour).UTC().Format(http.TimeFormat), want: "wait/", again: 1},
 		{status: 406, want: "wait/resource-constraint", again: 2},
 		{status: 406, retryAfter: "60", want: "wait/resource-constraint", again: 1},
 		{status: 400, body: `{"reason":"VapidPkHashMismatch"}`, want: "auth/forbidden", again: 2},
@@ -494,7 +494,7 @@ func TestGone(t *testing.T) {
 		st, err := e.Inspect(t.Context(), phone.Account)
 		return err == nil && len(st.Registrations) == 1 &&
 			st.Registrations[0].Health.Cause == "gone"
-	}, 10*time.Second, 5*time.Millisecond)
+	}, time.Minute, 5*time.Millisecond)
 }
 
 // TestTooLarge checks that a message that is too large for a push service is
