@@ -149,7 +149,7 @@ func (s *server) logIn(conn net.Conn) (*xmpp.Session, jid.JID, error) {
 
 	// A deadline limits the login. A context would be unsafe: if it is canceled
 	// just after the login, mellium can still interrupt the connection (see
-	// setDeadline in its session.go, v0.23.0).
+	// setDeadline in mellium.im/xmpp v0.23.0).
 	conn.SetDeadline(time.Now().Add(time.Minute))
 	defer conn.SetDeadline(time.Time{})
 	stream, err := xmpp.ReceiveClientSession(context.Background(), jid.JID{}, conn,
