@@ -16,7 +16,8 @@ type Facts struct {
 	// Number is the event's number. Notification.Events contains it.
 	Number uint64
 	// Elsewhere are the registrations with a session on another node. They
-	// count as connected.
+	// count as connected. For a message of a room, this applies only to those
+	// with a hibernated session that has joined the room.
 	Elsewhere []Key
 	// Chats are the host's answers to [Account.Asks].
 	Chats []ChatAnswer

@@ -167,6 +167,9 @@ func (q *inquiry) setDevice(c *cause, r *registration) {
 		q.pinged = len(c.pinged) == 0 || slices.Contains(c.pinged, r.Key)
 	case q.event == onGroupchat:
 		q.connected, q.hibernated = a.roomSessionState(r, c.joined)
+		if q.hibernated && slices.Contains(q.f.Elsewhere, r.Key) {
+			q.connected = true
+		}
 	default:
 		q.connected, q.hibernated = a.sessionState(r)
 		if !q.connected && !q.hibernated && r.Client != "" {

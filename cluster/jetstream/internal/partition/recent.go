@@ -175,16 +175,20 @@ func (m *recentMessage) mustReach(session string) bool {
 // received in a session that is now lost. The device was not notified of them.
 // decideAgain ignores messages that are older than cutoff, and registrations
 // for which include returns false.
+//
+// A device with a hibernated session counts as connected here. Otherwise the
+// rules would expect a StanzaQueued for each of the old messages, and notify
+// the device when that event is overdue.
 func (s *State) decideAgain(a *account, cutoff time.Time, include func(push.Key) bool, out *Out) {
 	a.dropOld(s)
+	hibernated := a.hibernated(s.now)
 	var left []recentMessage
 	for _, m := range a.recent {
 		if m.At.Before(cutoff) {
 			left = append(left, m) // may be needed for another dead node
 			continue
 		}
-		d := Decided{Number: m.Number, At: s.now, Event: m.event()}
-		s.decide(a, &d, out, func(reg *push.Registration, st push.Stanza) string {
+		veto := func(reg *push.Registration, st push.Stanza) string {
 			switch {
 			case reg.Enabled.After(m.At):
 				return "device was connected later"
@@ -194,11 +198,23 @@ func (s *State) decideAgain(a *account, cutoff time.Time, include func(push.Key)
 				return s.veto(reg, st)
 			}
 			return ""
-		})
+		}
+		d := Decided{Number: m.Number, At: s.now, Event: m.event()}
+		s.decide(a, &d, push.Facts{Veto: veto, Elsewhere: hibernated}, out)
 		out.Decided = append(out.Decided, d)
 		if suppressedBySession(&d.Decision) {
 			left = append(left, m)
 		}
 	}
 	a.recent = left
+}
+
+// hibernated returns the registrations that are bound to hibernated sessions.
+func (a *account) hibernated(now time.Time) (keys []push.Key) {
+	for _, ss := range a.Status(now).Sessions {
+		if ss.Hibernated && ss.IsBound {
+			keys = append(keys, ss.Bound)
+		}
+	}
+	return keys
 }

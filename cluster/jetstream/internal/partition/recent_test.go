@@ -232,3 +232,52 @@ func TestMessagesExpireWhileConnected(t *testing.T) {
 		assert.Less(t, size(), before+30) // the account now has a key for hashes
 	}
 }
+
+// TestDeadNodeOfOtherDevice ends the tablet's node after the phone has received
+// a message and has gone to sleep. Only the tablet may have missed the message.
+func TestDeadNodeOfOtherDevice(t *testing.T) {
+	for _, ev := range []push.Event{fromRomeo("m1"), fromRoom("m1", "phone", "tablet")} {
+		s := newStoryWithTablet(t)
+		s.happens(nodeA, ev)
+		s.happens(nodeB, push.HibernationStart{Session: julietsPhone})
+		assert.Equal(t, []string{"tablet"}, s.notifiedAfterDown(nodeA), ev.Name())
+	}
+}
+
+// TestDeadNodeBeforeQueue is like TestDeadNodeOfOtherDevice, but the message
+// arrives while the phone sleeps, and is never queued for the phone.
+func TestDeadNodeBeforeQueue(t *testing.T) {
+	for _, ev := range []push.Event{fromRomeo("m1"), fromRoom("m1", "phone", "tablet")} {
+		s := newStoryWithTablet(t)
+		s.happens(nodeB, push.HibernationStart{Session: julietsPhone})
+		s.happens(nodeA, ev)
+		assert.Equal(t, []string{"tablet", ""}, s.notifiedAfterDown(nodeA), ev.Name())
+	}
+}
+
+// newStoryWithTablet is like newStory. Juliet also has a tablet at node a.
+func newStoryWithTablet(t *testing.T) *story {
+	s := newStory(t)
+	tablet := push.SessionID{Account: julietsPhone.Account, ID: "tablet"}
+	s.happens(nodeA,
+		push.SessionOpen{Session: tablet, JID: tablet.Account + "/tablet"},
+		push.PushEnable{Session: tablet, Key: push.Key{Service: "push.example.net", Node: "tablet"}})
+	return s
+}
+
+// notifiedAfterDown ends a node, and returns the nodes of the registrations
+// that are notified within a minute. The phone's registration has no node.
+func (s *story) notifiedAfterDown(dead Origin) (nodes []string) {
+	var out Out
+	s.Down(dead, time.Time{}, s.now, &out)
+	s.Advance(s.now.Add(time.Minute), &out)
+	for _, d := range out.Decided {
+		for _, v := range d.Decision.Verdicts {
+			if v.Notify {
+				assert.NotZero(s.t, d.Number, "the number of the event that notifies")
+				nodes = append(nodes, v.Key.Node)
+			}
+		}
+	}
+	return nodes
+}

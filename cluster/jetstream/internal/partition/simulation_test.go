@@ -131,8 +131,9 @@ func TestSimulationOfRestarts(t *testing.T) {
 	st := runSeeds(t, cfg, seeds(10, 160))
 	require.NotZero(t, st.Crashes*st.Restarts)
 	// With these seeds, a new owner begins with a snapshot that was saved after
-	// a stanza was queued and before it was archived.
-	for _, cfg.seed = range []uint64{52, 131} {
+	// a stanza was queued and before it was archived. With the seed 25, a node
+	// ends while a phone sleeps at another one.
+	for _, cfg.seed = range []uint64{52, 131, 25} {
 		_, failures := simulate(cfg)
 		require.Empty(t, failures, "seed %d", cfg.seed)
 	}

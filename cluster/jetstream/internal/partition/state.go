@@ -435,14 +435,16 @@ func (s *State) processEvent(d *Decided, out *Out) {
 
 // handle passes an event to the account and adds the results to out.
 func (s *State) handle(a *account, d *Decided, out *Out) {
-	s.decide(a, d, out, s.veto)
+	s.decide(a, d, push.Facts{Veto: s.veto}, out)
 }
 
-// decide is like handle, but uses the given veto function.
-func (s *State) decide(a *account, d *Decided, out *Out, veto vetoFunc) {
+// decide is like handle, but takes Veto and Elsewhere from facts.
+func (s *State) decide(a *account, d *Decided, facts push.Facts, out *Out) {
+	facts.Now = s.now
+	facts.Number = d.Number
 	// A node checks Policy.AllowedServices before it writes a PushEnable to the
 	// log. If the setting changes later, the registration must not be lost.
-	facts := push.Facts{Now: s.now, Number: d.Number, Veto: veto, Confirmed: true}
+	facts.Confirmed = true
 	a.Handle(d.Event, facts, &d.Decision)
 	if d.Decision.Reason == push.ReasonTooManySessions {
 		a.forgetLocations(s.now)
