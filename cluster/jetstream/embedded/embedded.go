@@ -291,16 +291,29 @@ func run(cfg Config, o *server.Options, until time.Time) (*Server, error) {
 		s.Shutdown()
 		return nil, fmt.Errorf("embedded: Config.MaxBytes: %w", err)
 	}
-	conn, err := nats.Connect(
-		"", nats.InProcessServer(s), nats.UserInfo(o.Username, o.Password),
-		nats.Name("push "+o.ServerName), nats.MaxReconnects(-1),
-		nats.ReconnectWait(50*time.Millisecond),
-	)
+	conn, err := connect(s, o, until)
 	if err != nil {
 		s.Shutdown()
 		return nil, fmt.Errorf("embedded: %w", err)
 	}
 	return &Server{s: s, conn: conn}, nil
+}
+
+// connect connects to the server in this process. Both sides allow only two
+// seconds for a login (nats.DefaultTimeout and server.AUTH_TIMEOUT), which can
+// be too short on a busy machine. So connect tries until the given time.
+func connect(s *server.Server, o *server.Options, until time.Time) (*nats.Conn, error) {
+	const pause = 50 * time.Millisecond
+	for {
+		conn, err := nats.Connect(
+			"", nats.InProcessServer(s), nats.UserInfo(o.Username, o.Password),
+			nats.Name("push "+o.ServerName), nats.MaxReconnects(-1), nats.ReconnectWait(pause),
+		)
+		if err == nil || time.Now().After(until) {
+			return conn, err
+		}
+		time.Sleep(pause)
+	}
 }
 
 // limitAccount applies cfg.MaxBytes to the account. Nodes can read the limit of
