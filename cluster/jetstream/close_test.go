@@ -51,8 +51,11 @@ func TestHandleWhileClosing(t *testing.T) {
 	n.storage.full.Store(new(storageUsage)) // events wait
 	got := make(chan error, 1)
 	go func() {
-		_, err := n.Handle(context.Background(),
-			push.SessionClose{Session: push.SessionID{Account: "juliet@example.com", ID: "s1"}})
+		// Other events of an account without registrations may skip the log.
+		_, err := n.Handle(context.Background(), push.PushEnable{
+			Session: push.SessionID{Account: "juliet@example.com"},
+			Key:     push.Key{Service: "push.example.net"},
+		})
 		got <- err
 	}()
 	select {

@@ -230,6 +230,14 @@ func TestCatchUpOutdatedLeader(t *testing.T) {
 		cancel()
 		_ = n.Close(over)
 	}()
+	// A request has little time. So the node repeats it, and so does the test.
+	catchUp := func() error {
+		for {
+			if err := n.registrations.catchUp(ctx); !isTimeout(err) || ctx.Err() != nil {
+				return err
+			}
+		}
+	}
 	const juliet = "juliet@example.com"
 	_, err = n.regs.Put(ctx, regKey(juliet),
 		partition.Encode(partition.First, bucketEntry{
@@ -238,25 +246,25 @@ func TestCatchUpOutdatedLeader(t *testing.T) {
 			},
 		}))
 	require.NoError(t, err)
-	require.NoError(t, n.registrations.catchUp(ctx))
+	require.NoError(t, catchUp())
 	require.True(t, n.registered(juliet))
 	end := n.registrations.revision
 	for range 5 {
 		n.registrations.revision = end + 10
-		require.ErrorIs(t, n.registrations.catchUp(ctx), errBehind)
+		require.ErrorIs(t, catchUp(), errBehind)
 		require.True(t, n.registered(juliet))
 	}
 	n.registrations.revision = end
-	require.NoError(t, n.registrations.catchUp(ctx))
+	require.NoError(t, catchUp())
 	assert.True(t, n.registrations.shorterSince.IsZero())
 
 	n.registrations.revision = end + 10
-	require.ErrorIs(t, n.registrations.catchUp(ctx), errBehind, "the timeout must start again")
+	require.ErrorIs(t, catchUp(), errBehind, "the timeout must start again")
 	n.partitionOf(juliet).mu.Lock()
 	n.partitionOf(juliet).local.Register("romeo@example.com", true, end+9)
 	n.partitionOf(juliet).mu.Unlock()
 	n.registrations.shorterSince = n.registrations.shorterSince.Add(-timing.BucketReplaced)
-	require.NoError(t, n.registrations.catchUp(ctx))
+	require.NoError(t, catchUp())
 	assert.Equal(t, end, n.registrations.revision)
 	assert.True(t, n.registered(juliet), "registrations must be read again")
 	assert.Equal(t, 1, n.Status().Accounts,
@@ -270,14 +278,14 @@ func TestCatchUpOutdatedLeader(t *testing.T) {
 	require.NoError(t, regs.Purge(ctx,
 		jetstream.WithPurgeSubject("$KV."+n.names.regs+"."+regKey("nurse@example.com"))))
 	for range 3 {
-		require.ErrorIs(t, n.registrations.catchUp(ctx), errMissing)
+		require.ErrorIs(t, catchUp(), errMissing)
 		assert.Equal(t, end, n.registrations.revision)
 	}
 	n.registrations.missingSince = n.registrations.missingSince.Add(-timing.BucketReplaced)
-	require.NoError(t, n.registrations.catchUp(ctx),
+	require.NoError(t, catchUp(),
 		"a manually deleted entry must not block the node")
 	assert.Equal(t, rev, n.registrations.revision)
-	require.NoError(t, n.registrations.catchUp(ctx))
+	require.NoError(t, catchUp())
 }
 
 // TestBehindAfterDisconnect cuts a node off from the others for a moment. In

@@ -162,12 +162,12 @@ func TestReaderForwardedEvents(t *testing.T) {
 	}
 	next(3, true)
 	next(4, false)
-	require.Eventually(t, r.listens, time.Minute, time.Millisecond)
 
 	// The owner does not request forwarded events. But it asks from time to
 	// time whether there are more messages.
 	asked, began := f.asked(), time.Now()
 	for seq := uint64(10); seq < 60; seq++ {
+		require.Eventually(t, r.listens, time.Minute, time.Millisecond)
 		f.append(seq, "e", true)
 		next(seq, false)
 	}
