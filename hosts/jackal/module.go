@@ -183,12 +183,13 @@ func (m *Module) Start(context.Context) error {
 		// next lower one.
 		afterArchive = hook.LowestPriority + 1
 	)
-	m.addHook(hook.C2SStreamBinded, streamHandler(m.streamBound), first)
-	m.addHook(hook.C2SStreamElementReceived, streamHandler(m.elementReceived), first)
-	m.addHook(hook.C2SStreamElementReceived, streamHandler(m.stanzaReceived), afterCounting)
-	m.addHook(hook.C2SStreamElementSent, streamHandler(m.elementSent), first)
-	m.addHook(hook.C2SStreamDisconnected, streamHandler(m.streamDisconnected), first)
-	m.addHook(hook.C2SStreamTerminated, streamHandler(m.streamTerminated), first)
+	ss := &m.sessions
+	m.addHook(hook.C2SStreamBinded, ss.handler(m.streamBound), first)
+	m.addHook(hook.C2SStreamElementReceived, ss.handler(m.elementReceived), first)
+	m.addHook(hook.C2SStreamElementReceived, ss.handler(m.stanzaReceived), afterCounting)
+	m.addHook(hook.C2SStreamElementSent, ss.handler(m.elementSent), first)
+	m.addHook(hook.C2SStreamDisconnected, ss.handler(m.streamDisconnected), first)
+	m.addHook(hook.C2SStreamTerminated, ss.handler(m.streamTerminated), first)
 
 	m.addHook(hook.C2SStreamWillRouteElement, messageWillRoute, hook.LowestPriority)
 	m.addHook(hook.S2SInStreamWillRouteElement, messageWillRoute, hook.LowestPriority)
@@ -210,11 +211,13 @@ func (m *Module) addHook(name string, h hook.Handler, p hook.Priority) {
 
 // Stop closes the Engine and removes the hooks. The Engine sends pending
 // notifications until ctx is done. Call Stop before jackal's own parts are
-// stopped, because it needs components and streams to other servers.
+// stopped, because it needs components and streams to other servers. A message
+// that jackal routes during Stop notifies nobody.
 //
-// With Push.Strict, the error wraps push.ErrMisuse if the module has made a
-// mistake.
+// With Push.Strict, the error wraps push.ErrMisuse if there was such a message,
+// or if the module has made a mistake.
 func (m *Module) Stop(ctx context.Context) error {
+	m.sessions.stopCalls()
 	for _, s := range m.sessions.all() {
 		m.endSession(s)
 	}

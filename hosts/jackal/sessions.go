@@ -92,12 +92,16 @@ func stopTimer(t **time.Timer) {
 
 // sessions contains the sessions on this node.
 type sessions struct {
+	calls sync.WaitGroup // the handlers of client streams that are running
+
+	// mu guards the fields below.
 	mu    sync.Mutex
 	byJID map[string]*session
 	byID  map[push.SessionID]*session
 	// resumeRequests contains the streams on which a client has asked to resume
 	// a session.
 	resumeRequests map[jackalstream.C2SID]resumeRequest
+	isStopped      bool // set by stopCalls
 }
 
 // resumeRequest is a client's <resume/>.
@@ -133,8 +137,31 @@ func (ss *sessions) byStream(stm stream) *session {
 	return nil
 }
 
-// streamHandler converts a handler for client streams to a hook.Handler.
-func streamHandler(h func(context.Context, stream, *hook.C2SStreamInfo) error) hook.Handler {
+// beginCall counts a call of a handler, and returns true. After stopCalls, it
+// returns false.
+func (ss *sessions) beginCall() bool {
+	ss.mu.Lock()
+	defer ss.mu.Unlock()
+	if ss.isStopped {
+		return false
+	}
+	ss.calls.Add(1)
+	return true
+}
+
+// stopCalls waits for the handlers that are running, and lets no further ones
+// run. Otherwise they could use a session that Stop has closed.
+func (ss *sessions) stopCalls() {
+	ss.mu.Lock()
+	ss.isStopped = true
+	ss.mu.Unlock()
+	ss.calls.Wait()
+}
+
+// handler converts a handler for client streams to a hook.Handler.
+func (ss *sessions) handler(
+	h func(context.Context, stream, *hook.C2SStreamInfo) error,
+) hook.Handler {
 	return func(x *hook.ExecutionContext) error {
 		stm, ok := x.Sender.(stream)
 		if !ok {
@@ -144,6 +171,10 @@ func streamHandler(h func(context.Context, stream, *hook.C2SStreamInfo) error) h
 		if !ok {
 			return nil
 		}
+		if !ss.beginCall() {
+			return nil
+		}
+		defer ss.calls.Done()
 		return h(x.Context, stm, inf)
 	}
 }

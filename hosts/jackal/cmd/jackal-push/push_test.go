@@ -19,8 +19,9 @@ import (
 // are long, so that a slow client is not notified and keeps its session. Stop
 // fails if the module has misused package pushhost.
 func quick() pushjackal.Config {
+	policy := push.Policy{Delay: 20 * time.Millisecond, MinInterval: 20 * time.Millisecond}
 	return pushjackal.Config{
-		Push:       push.Config{Strict: true, Policy: push.Policy{Delay: 20 * time.Millisecond}},
+		Push:       push.Config{Strict: true, Policy: policy},
 		AckRequest: 20 * time.Millisecond, AckDelay: time.Hour,
 		HibernateTime: time.Hour,
 	}
@@ -97,6 +98,7 @@ func TestCall(t *testing.T) {
 
 	// The phone takes the call, and the tablet stops ringing.
 	phone.send(`<message type='chat' to='%s' id='taken'><proceed xmlns='urn:xmpp:jingle-message:0' id='c'/></message>`, romeo)
+	phone.sync()
 	require.Equal(t, "tablet", service.next().node)
 	service.none()
 }
@@ -333,6 +335,7 @@ func TestTwoDevices(t *testing.T) {
 	tablet.awaitMessage("hello")
 	ts.decided("hibernation-end", juliet)
 
+	phone.ack() // otherwise the first message would notify the phone too
 	phone.logout()
 	ts.decided("session-close", juliet)
 	r.message(juliet, "bye")
