@@ -299,6 +299,9 @@ func TestPush2ContentFallback(t *testing.T) {
 // TestPush2EncryptionInterop decrypts the message with the reference
 // implementation of Web Push encryption, and verifies the token with OpenSSL.
 func TestPush2EncryptionInterop(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts Node.js")
+	}
 	requirePeer(t, "http_ece (npm install http_ece, NODE_PATH)", "node", "-e",
 		"require('http_ece')")
 	k := newWebKeys(t)

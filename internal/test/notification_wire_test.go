@@ -288,6 +288,9 @@ for line in sys.stdin:
 
 // TestParseWithSlixmpp lets slixmpp read our publishes.
 func TestParseWithSlixmpp(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts Python")
+	}
 	var python string
 	err := errors.New("python3 with slixmpp is not installed")
 	// The distribution's may not be the first in PATH.

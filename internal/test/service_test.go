@@ -146,6 +146,9 @@ func TestAccountCannotUseUpSlots(t *testing.T) {
 				}
 			}
 			t.Run(fmt.Sprint(slots, " ", class), func(t *testing.T) {
+				if testing.Short() && slots > 4 {
+					t.Skip("takes a second")
+				}
 				testIsolation(t, Policy{ServiceInFlight: slots}, attack)
 			})
 		}

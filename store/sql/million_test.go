@@ -40,6 +40,9 @@ func BenchmarkMillion(b *testing.B) {
 
 // TestMillion is a small BenchmarkMillion.
 func TestMillion(t *testing.T) {
+	if testing.Short() {
+		t.Skip("has hundreds of phones")
+	}
 	n := 500
 	if os.Getenv("PUSH_TEST_FULL") == "1" {
 		n = 10_000

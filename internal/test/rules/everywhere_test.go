@@ -109,6 +109,9 @@ var closes = regexp.MustCompile(`(?m)^\d\S* +(flush|abandon)\b`)
 // and without texts, and replays the recording. The replay must have the same
 // events, verdicts and publishes.
 func TestRulesRecorded(t *testing.T) {
+	if testing.Short() {
+		t.Skip("records and replays each scenario twice")
+	}
 	eachScenario(t, func(t *testing.T, text string) {
 		if end := closes.FindStringIndex(text); end != nil {
 			text = text[:end[0]]
