@@ -75,7 +75,7 @@ var (
 	isCallEnd  = has("<retract xmlns='urn:xmpp:jingle-message:0'", "'session-terminate'")
 	// shows reports whether a message of the user shows that the chat was read.
 	shows = has("<body>", "<payload", "'urn:xmpp:chat-markers:0'", "<composing", "<propose",
-		"'jabber:x:encrypted'", "<openpgp",
+		"'jabber:x:encrypted'", "<openpgp", "<confirm ",
 		"'jabber:x:conference'", "<invite from=", "'urn:xmpp:sims:1'", "'urn:xmpp:sfs:0'")
 )
 
