@@ -98,6 +98,11 @@
 // The replay assumes that the Engine's timer was on time. If an event arrived
 // while the timer was late, the replay can report a difference.
 //
+// An Engine reads an account's registrations when an event first needs them,
+// and a recording does not say when that was. A replay knows them all the time.
+// So it reports at once what the start of a session does to registrations and
+// to other sessions, while the Engine may have reported that at a later event.
+//
 // Times are in milliseconds. In a recording, the field "ns" contains the
 // remaining nanoseconds. Event lines contain the number of the event, the
 // decision ("decided") and what the hooks of the embedding server returned

@@ -74,6 +74,9 @@ type account struct {
 	lastPrune time.Time
 	// pruneAt is the time of the recorded Engine's next call of Prune, or zero.
 	pruneAt time.Time
+	// changedAt is when the recorded Engine has last changed the account, at a
+	// line or with its timer.
+	changedAt time.Time
 	// startUnknown is set if the account existed before the trace began. Its
 	// earlier notifications are then unknown.
 	startUnknown bool
@@ -208,6 +211,7 @@ func (r *Replay) Step(rec *Record) error {
 		r.recordedDrop(rec.Dropped, now)
 	}
 	if a := r.accounts[rec.account()]; a != nil && r.replies == recordedPublishes {
+		a.changedAt = now
 		a.dequeueEmpty(now)
 		a.schedulePrune(now)
 	}

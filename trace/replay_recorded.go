@@ -24,6 +24,13 @@ func (r *Replay) catchUp(a *account, now time.Time) {
 			return
 		}
 		last = at
+		// Next is in the past if a notification has waited for another one of
+		// the account. The timer then fires at once. Due must not get the
+		// earlier time, because it would take later waits for intended delays.
+		if at.Before(a.changedAt) {
+			at = a.changedAt
+		}
+		a.changedAt = at
 		if at.Equal(a.pruneAt) {
 			a.pruneAt = time.Time{}
 			a.Prune(at)

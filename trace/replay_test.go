@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -34,8 +35,10 @@ var impatient = push.Policy{
 func TestReplayUsesRecordedReplies(t *testing.T) {
 	// With the seed 51, a waiting call becomes a missed call between two lines.
 	// With 28, more publishes are in flight than the policy allows for calls.
+	// With 2359, Account.Next is in the past while a retry waits.
+	// With 40, an extended session is replaced before the Store is read.
 	// With the others, it matters when the Engine has pruned the account.
-	kept := []uint64{51, 28, 279, 461, 473, 551, 665, 768, 875, 917, 1042, 1101, 1407}
+	kept := []uint64{51, 28, 279, 2359, 40, 461, 473, 551, 665, 768, 875, 917, 1042, 1101, 1407}
 	if testing.Short() {
 		kept = kept[:3]
 	}
@@ -57,8 +60,10 @@ func TestReplayFollowsTimers(t *testing.T) {
 	policy.Grace = 15 * time.Second
 	policy.RetryDisabled = 30 * time.Second
 	// With the seed 35, a notification is dropped while it waits for its push
-	// service.
-	forSeeds(t, seeds(4, 40), []uint64{35}, func(t *testing.T, seed uint64) {
+	// service. With 278, Account.Next is in the past during a grace period.
+	// With 85, the device of a disabled registration logs in before the Store
+	// is read.
+	forSeeds(t, seeds(4, 40), []uint64{35, 278, 85}, func(t *testing.T, seed uint64) {
 		synctest.Test(t, func(t *testing.T) {
 			compareWithEngine(t, seed, policy, withContents(seed, randomLoad(seed, 300)))
 		})
@@ -143,9 +148,14 @@ func compareWithEngine(t *testing.T, seed uint64, policy push.Policy, steps []st
 }
 
 // told returns an Observer that records the actions of an Engine or a replay.
-// It leaves out two kinds of effects, whose time is not in a recording:
+// It leaves out three kinds of effects, whose time is not in a recording:
 //   - An Engine reports whether a session is bound when it has read the Store,
 //     which can be at a later event. The verdicts show the bindings.
+//   - If an Engine has not read the Store yet, it cannot see that the device of
+//     a disabled registration is back, or that an extended session has lost its
+//     registration. It reports both when it reads, the second with
+//     ReasonUnbound. These effects are left out only while the Engine may not
+//     have read the Store (see storeReads).
 //   - An Engine gives advice with ReasonWake when its timer fires. A replay
 //     gives it with the next line of the account.
 func told(to *[]string) *push.Observer {
@@ -155,13 +165,21 @@ func told(to *[]string) *push.Observer {
 		defer mu.Unlock()
 		*to = append(*to, at.UTC().Format("15:04:05.000000000 ")+fmt.Sprintln(what...))
 	}
+	reads := newStoreReads()
 	affected := func(account string, at time.Time, e *push.Effects) {
+		early := !reads.isCertain(account)
 		for _, c := range e.Changes {
+			if early && c.Reason == push.ReasonDeviceBack {
+				continue
+			}
 			if c.Kind != push.ChangeBound && c.Kind != push.ChangeUnbound {
 				note(at, "changed", account, c)
 			}
 		}
 		for _, a := range e.Advice {
+			if early && slices.Contains(registrationLost, a.Reason) {
+				continue
+			}
 			if a.Reason != push.ReasonUnbound && a.Reason != push.ReasonWake {
 				note(at, "advised", account, a)
 			}
@@ -172,7 +190,9 @@ func told(to *[]string) *push.Observer {
 	}
 	decided := func(number uint64, at time.Time, ev push.Event, d *push.Decision, _ time.Duration) {
 		note(at, number, ev.Name(), d.Account, d.Reason, d.Verdicts, d.Answers)
+		reads.noteDecision(ev, d)
 		affected(d.Account, at, &d.Effects)
+		reads.noteSessions(ev)
 	}
 	sent := func(at time.Time, n *push.Notification) {
 		note(at, "sent", n.Account, n.Key, n.Class, n.CallEnd, n.Count, n.Unread, n.TellZero,
@@ -188,6 +208,61 @@ func told(to *[]string) *push.Observer {
 		note(at, "replied", n.Account, n.Key, reply, res, took)
 	}
 	return &push.Observer{Decided: decided, Affected: affected, Sent: sent, Replied: replied}
+}
+
+// registrationLost contains the reasons for which an event that does not read
+// the Store can take the registration from a session.
+var registrationLost = []push.Reason{
+	push.ReasonNewerSession, push.ReasonDisabledByUser, push.ReasonRevoked, push.ReasonAccount,
+}
+
+// storeReads derives from the Decisions whether an Engine certainly has the
+// registrations of an account in memory. It has them from the first event that
+// needs them, and at least until the account has no session.
+type storeReads struct {
+	mu       sync.Mutex
+	certain  map[string]bool
+	sessions map[string][]string
+}
+
+func newStoreReads() *storeReads {
+	return &storeReads{certain: map[string]bool{}, sessions: map[string][]string{}}
+}
+
+func (r *storeReads) isCertain(account string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.certain[account]
+}
+
+// noteDecision is called before the effects of an event are looked at.
+func (r *storeReads) noteDecision(ev push.Event, d *push.Decision) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if _, enables := ev.(push.PushEnable); enables || len(d.Verdicts) > 0 {
+		r.certain[d.Account] = true
+	}
+}
+
+// noteSessions is called after the effects of an event were looked at.
+func (r *storeReads) noteSessions(ev push.Event) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	s := ev.Subject()
+	ids := r.sessions[s.Account]
+	switch ev.(type) {
+	case push.SessionOpen, push.SessionRestored:
+		ids = append(ids, s.ID)
+	case push.SessionClose:
+		ids = slices.DeleteFunc(ids, func(id string) bool { return id == s.ID })
+	case push.AccountRemoved:
+		ids = nil
+	default:
+	}
+	r.sessions[s.Account] = ids
+	if len(ids) == 0 {
+		r.certain[s.Account] = false
+	}
 }
 
 // moody is a host that sometimes vetoes a stanza, and has sessions elsewhere.
