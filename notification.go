@@ -70,7 +70,8 @@ type Notification struct {
 	Since time.Time
 	// Due is when the last intended delay ended. The user, the host or the
 	// policy can ask for such a delay, for example with do not disturb. Without
-	// a delay, Due equals Since.
+	// a delay, Due equals Since. Snapshots do not keep Due. After an account
+	// was restored, Due ignores the delays that had ended before.
 	Due time.Time
 	// Try is the number of this try, starting at 1.
 	Try int

@@ -35,7 +35,8 @@ type RegistrationStatus struct {
 	// is wanted if the user is active elsewhere or does not want to be
 	// disturbed, or if the host (Notification.NotBefore) or the policy asks for
 	// it. While such a delay lasts, Due is in the future. Retries and queues do
-	// not change Due. It is zero if nothing is pending.
+	// not change Due. It is zero if nothing is pending. Snapshots do not keep
+	// Due (see Notification.Due).
 	Due time.Time
 	// Sent is when the publish in flight was sent. It is zero if no publish is
 	// in flight.
