@@ -310,6 +310,7 @@ func (n *simNode) renew(tries int) {
 		n.members.BeginIncarnation()
 		first := make([][]push.SessionRestored, len(n.queues))
 		for _, ev := range n.local.Restored() {
+			n.s.announced(n, ev.Session)
 			p := n.partition(ev.Session.Account)
 			first[p] = append(first[p], ev)
 		}

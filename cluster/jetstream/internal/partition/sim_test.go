@@ -184,6 +184,9 @@ type phone struct {
 	// Times at which it moved to nodes that have not told the log yet, or too
 	// late; if one of them ends now, it is unknown which was the last.
 	moving map[time.Time]bool
+	// outdated is set if a node has announced a session that the phone no
+	// longer has there. docs/cluster.md describes this limit.
+	outdated bool
 }
 
 // moves records that the phone's session has moved to another node. It returns
@@ -286,7 +289,7 @@ func (s *simulation) happen() {
 		p.sessions++
 		p.node, p.run, p.session, p.hibernated = n, n.run,
 			fmt.Sprint(p.key.Node, "-s", p.sessions), false
-		p.orphan = false
+		p.orphan, p.outdated = false, false
 		clear(p.moving)
 		delete(s.missed, p.ref()) // the client reads the archive
 		moved := p.moves(s.now)
@@ -327,7 +330,7 @@ func (s *simulation) happen() {
 		p.node = nil
 		here.handle(push.SessionClose{Session: p.id()}, nil)
 	case r < 29 && p.enabled && !p.asleep:
-		p.enabled, p.disabled = false, s.now
+		p.enabled, p.disabled, p.unacked = false, s.now, nil
 		delete(s.missed, p.ref())
 		n.handle(push.PushDisable{Session: push.SessionID{Account: p.account}, Key: p.key}, nil)
 	default:
@@ -354,7 +357,7 @@ func (s *simulation) happen() {
 		if !n.handle(push.ArchiveAdded{Account: p.account, Stanza: st}, func(ok bool) {
 			s.accept(st, ok, dead)
 			for _, q := range tunnels {
-				if ok && q.tunnel {
+				if ok && q.tunnel && q.enabled {
 					q.unacked = append(q.unacked, st)
 				}
 			}
@@ -419,10 +422,23 @@ func (s *simulation) accept(st push.Stanza, ok bool, dead []*phone) {
 			!p.left() { // it was disabled in the meantime, or has read the archive
 			continue
 		}
+		if p.outdated && st.Class == push.ClassPlain { // it is left to that session
+			continue
+		}
 		if s.missed[ref] == nil {
 			s.missed[ref] = make(map[string]bool)
 		}
 		s.missed[ref][id] = true
+	}
+}
+
+// announced is called when the node n announces a session again.
+func (s *simulation) announced(n *simNode, id push.SessionID) {
+	for _, p := range s.phones {
+		isItsSession := strings.HasPrefix(id.ID, p.key.Node+"-")
+		if isItsSession && (p.session != id.ID || p.node != n) {
+			p.outdated = true
+		}
 	}
 }
 
@@ -479,7 +495,7 @@ func (s *simulation) trouble() {
 			}
 			run := n.run
 			s.after(time.Duration(s.r.IntN(within))*time.Millisecond, func() {
-				if n.run == run {
+				if n.run == run && s.busy {
 					n.up = false
 				}
 			})
@@ -544,6 +560,7 @@ func (s *simulation) leave(n *simNode) {
 	for _, p := range s.phones {
 		if p.node == n {
 			p.node = nil
+			p.leaveTunnel(s) // otherwise its next session would inherit the stanzas
 			n.handle(push.SessionClose{Session: p.id()}, nil)
 		}
 	}

@@ -59,6 +59,15 @@ func runSeeds(t *testing.T, cfg simConfig, seeds int) simStats {
 	return sum
 }
 
+// keptSeeds simulates seeds that have found a fault.
+func keptSeeds(t *testing.T, cfg simConfig, seeds ...uint64) {
+	t.Helper()
+	for _, cfg.seed = range seeds {
+		_, failures := simulate(cfg)
+		require.Empty(t, failures, "seed %d", cfg.seed)
+	}
+}
+
 func (s *simStats) add(o simStats) {
 	s.Events += o.Events
 	s.Accepted += o.Accepted
@@ -108,12 +117,16 @@ func TestSimulationOfOneLink(t *testing.T) {
 // TestSimulation simulates crashes, pauses longer than the lease, cut networks,
 // lost messages and inaccurate clocks.
 func TestSimulation(t *testing.T) {
-	st := runSeeds(t, simConfig{
+	cfg := simConfig{
 		nodes: 3, parts: 4, accounts: 12, events: orDefault(*simEvents, 5000, 5000), faults: true,
 		joins: true, snapshotEvery: 300,
-	}, seeds(20, 160))
+	}
+	st := runSeeds(t, cfg, seeds(20, 160))
 	if *simSeed == 0 && !testing.Short() { // a few seeds do not cover everything
 		require.NotZero(t, st.Crashes*st.Pauses*st.Cuts*st.Behind*st.Parted*st.Restarts)
+		// With the seed 42, a node ends while a phone sleeps at another one.
+		// With 832, a node announces a session that has left it.
+		keptSeeds(t, cfg, 42, 832)
 	}
 }
 
@@ -133,10 +146,7 @@ func TestSimulationOfRestarts(t *testing.T) {
 	// With these seeds, a new owner begins with a snapshot that was saved after
 	// a stanza was queued and before it was archived. With the seed 25, a node
 	// ends while a phone sleeps at another one.
-	for _, cfg.seed = range []uint64{52, 131, 25} {
-		_, failures := simulate(cfg)
-		require.Empty(t, failures, "seed %d", cfg.seed)
-	}
+	keptSeeds(t, cfg, 52, 131, 25)
 }
 
 // TestSimulationFinds checks that the simulation finds errors. Each case breaks
