@@ -156,6 +156,11 @@ func (v *verdicts) observer() *push.Observer {
 			}
 		}
 		for _, c := range d.Changes {
+			// An Engine binds a session only when it has read the Store, and a
+			// short session can end before that. Verdicts show the bindings.
+			if c.Kind == push.ChangeBound {
+				continue
+			}
 			v.list = append(v.list,
 				fmt.Sprint(d.Account, " ", c.Service, "/", c.Node, " ", c.Kind, " ", c.Reason))
 		}
