@@ -208,9 +208,11 @@ func (q *inquiry) setStanza(st *Stanza, i int) {
 		q.missedCall = !q.acceptedOrRejected
 		q.class = min(q.class, ClassImportant)
 	}
-	if st.Content == ContentCallEnd && a.endsCall(st) && !q.r.notified.Has(q.identity(st)) {
-		q.endsCall = true
+	if st.Content == ContentCallEnd && a.endsCall(st) {
+		// If the device was notified of st before, R11 normally applies. But
+		// that may have been before the device was notified of the call.
 		q.ringing = a.isRinging(st, q.r)
+		q.endsCall = q.ringing || !q.r.notified.Has(q.identity(st))
 	}
 }
 
