@@ -55,11 +55,11 @@ func (c *comparison) anyCall(event int, k notice, match func(callEvent) bool) bo
 	})
 }
 
-// isOld reports whether a call began more than a minute before the event. The
-// library stores that time in seconds.
+// isOld reports whether a call began at least a minute before the event. The
+// library rounds the call's start down to a whole second.
 func (c *comparison) isOld(event int, k notice) bool {
 	return slices.ContainsFunc(c.calls[k.user], func(e callEvent) bool {
-		return e.id == k.stanza && c.events[event-1].At-c.events[e.event-1].At > 59_000
+		return e.id == k.stanza && c.events[event-1].At-c.events[e.event-1].At/1000*1000 >= 60_000
 	})
 }
 
@@ -76,6 +76,24 @@ func (c *comparison) over(event int, user, call, stanza string) bool {
 		case !e.end && c.anybodyDecided(e):
 			rung = e
 		case e.end && rung.event != 0 && endedBy(user, c.xml[stanzaOf{user, e.id}], rung):
+			return true
+		}
+	}
+	return false
+}
+
+// endedByUser reports whether the user has ended a call before the event, and
+// after a device was notified of the call.
+func (c *comparison) endedByUser(event int, user, call string) bool {
+	rung := false
+	for _, e := range c.calls[user] {
+		switch {
+		case e.event >= event:
+			return false
+		case e.call != call:
+		case !e.end && c.anybodyDecided(e):
+			rung = true
+		case e.end && rung && e.from == "":
 			return true
 		}
 	}

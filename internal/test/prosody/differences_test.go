@@ -37,6 +37,7 @@ var onlyProsody = []explanation{
 	{"R14 client", "The device has a session that has not enabled push. Prosody does not know whose session it is.", "session-active session-hibernated", (*dispute).isOnlineByClient},
 	{"R14 client", "The device has a session with a newer registration of the same service.", "session-active session-hibernated", (*dispute).hasMoved},
 	{"R15 call end", "The call has ended, and the user was notified of the missed call.", "already-notified", (*dispute).isCallOver},
+	{"R15 call end", "The user has ended the call, so it is not a missed call.", "call-over", (*dispute).isCallTaken},
 	{"R15 call end", "The device was notified of the missed call, so it need not be notified of the call's end.", "not-rung", (*dispute).endsMissedCall},
 	{"R15 call end", "The device does not ring for the call that has ended.", "not-rung session-active session-hibernated", (*dispute).endsSilentCall},
 	{"R16 content", "A device of the user invites the user's other devices to a room.", "own-message", (*dispute).isOwnInvitation},
@@ -156,8 +157,14 @@ func (d *dispute) isRemoved() bool {
 	return d.session != nil && d.session.prosody == d.address && d.session.ours != d.address
 }
 
+// isRepeated reports whether an earlier notification of the stanza suffices. It
+// does if it is still pending, or if the device has not missed the stanza.
 func (d *dispute) isRepeated() bool {
-	return d.earlier != 0 && !d.missed(d.earlier, d.event, d.notice)
+	if d.earlier == 0 {
+		return false
+	}
+	isPending := d.published[at{d.earlier, d.notice}] > d.line.At
+	return isPending || !d.missed(d.earlier, d.event, d.notice)
 }
 
 func (d *dispute) isRead() bool {
@@ -190,6 +197,10 @@ func (d *dispute) endsSilentCall() bool {
 
 func (d *dispute) isCallOver() bool {
 	return rings(d.xml) && d.over(d.event, d.user, callID(d.xml), "")
+}
+
+func (d *dispute) isCallTaken() bool {
+	return rings(d.xml) && d.endedByUser(d.event, d.user, callID(d.xml))
 }
 
 func (d *dispute) isCallCopy() bool { return rings(d.xml) && d.toldByCopy(d.event, d.notice) }

@@ -43,27 +43,53 @@ var (
 		"how long to look for the shortest trace that shows a difference")
 )
 
+// rareCases contains random traces with situations that the first seeds do not
+// reach. Each trace has only the events that lead to its situation. A change of
+// Generate or optionsFor can take the situations out of these traces.
+var rareCases = []struct {
+	seed      uint64
+	events    int
+	situation string
+}{
+	{188, 3006, "a stanza is reported again while its notification is pending"},
+	{210, 553, "the user reads a chat by answering a confirmation"},
+	{340, 1090, "a call that the user has ended is stored offline"},
+	{434, 325, "a call rings in the last second of its minute"},
+	{448, 3690, "a device is woken for the end of a call before the call"},
+}
+
 // TestAgainstProsody replays random traces with mod_cloud_notify and this
 // library.
 func TestAgainstProsody(t *testing.T) {
 	skipShort(t)
 	needProsody(t)
 	var total tally
+	run := func(t *testing.T, name string, seed uint64, o Options) {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			var trace bytes.Buffer
+			if err := Generate(&trace, seed, o); err != nil {
+				t.Fatal(err)
+			}
+			c, err := compareTrace(trace.Bytes())
+			if err != nil {
+				t.Fatal(explain(trace.Bytes(), err))
+			}
+			total.add(c)
+		})
+	}
 	t.Run("traces", func(t *testing.T) {
 		for i := range *seeds {
 			seed := *firstSeed + uint64(i)
-			t.Run(fmt.Sprintf("seed %d", seed), func(t *testing.T) {
-				t.Parallel()
-				var trace bytes.Buffer
-				if err := Generate(&trace, seed, optionsFor(seed)); err != nil {
-					t.Fatal(err)
-				}
-				c, err := compareTrace(trace.Bytes())
-				if err != nil {
-					t.Fatal(explain(trace.Bytes(), err))
-				}
-				total.add(c)
-			})
+			run(t, fmt.Sprintf("seed %d", seed), seed, optionsFor(seed))
+		}
+		if *firstSeed != 1 {
+			return // the flag -seed asks for particular traces
+		}
+		for _, rare := range rareCases {
+			o := optionsFor(rare.seed)
+			o.Events = rare.events
+			run(t, fmt.Sprintf("seed %d: %s", rare.seed, rare.situation), rare.seed, o)
 		}
 	})
 	t.Log(total.String())
