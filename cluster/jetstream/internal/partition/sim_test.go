@@ -67,7 +67,8 @@ type simulation struct {
 	service  map[Ref]map[string]time.Time // when the push service last received each stanza
 	settled  map[Ref]map[string]bool      // sent, answered, and written without faults
 	troubled time.Time                    // end of the log's last outage
-	disabled map[Ref]time.Time            // when a client last disabled it
+	disabled map[Ref]uint64               // the number of the event that last disabled it
+	arrived  map[string]uint64            // the number of each stanza's first event
 	stanzas  map[uint64]string            // the stanza of each event, by event number
 	// Numbers of the events whose Decisions an owner has reported.
 	shown    map[uint64]bool
@@ -184,8 +185,11 @@ type phone struct {
 	// Times at which it moved to nodes that have not told the log yet, or too
 	// late; if one of them ends now, it is unknown which was the last.
 	moving map[time.Time]bool
-	// outdated is set if a node has announced a session that the phone no
-	// longer has there. docs/cluster.md describes this limit.
+	// The node that it has left last, and when.
+	former    *simNode
+	movedAway time.Time
+	// outdated is set if the log may have a session of the phone on a node that
+	// it has left. docs/cluster.md describes this limit.
 	outdated bool
 }
 
@@ -221,7 +225,8 @@ func newSimulation(cfg simConfig) *simulation {
 	s := &simulation{
 		cfg: cfg, r: rand.New(rand.NewPCG(cfg.seed, 1)), now: simStart,
 		service: make(map[Ref]map[string]time.Time), stanzas: make(map[uint64]string),
-		shown: make(map[uint64]bool), disabled: make(map[Ref]time.Time),
+		shown: make(map[uint64]bool), disabled: make(map[Ref]uint64),
+		arrived:  make(map[string]uint64),
 		settled:  make(map[Ref]map[string]bool),
 		accepted: make(map[string]bool), known: make(map[string]bool),
 		knownBy: make(map[string]uint64), knownRev: make(map[string]uint64),
@@ -289,7 +294,7 @@ func (s *simulation) happen() {
 		p.sessions++
 		p.node, p.run, p.session, p.hibernated = n, n.run,
 			fmt.Sprint(p.key.Node, "-s", p.sessions), false
-		p.orphan, p.outdated = false, false
+		p.orphan = false
 		clear(p.moving)
 		delete(s.missed, p.ref()) // the client reads the archive
 		moved := p.moves(s.now)
@@ -298,9 +303,9 @@ func (s *simulation) happen() {
 		sure := s.now.Sub(p.disabled) > 10*time.Second
 		asked := s.now
 		told := func() {
-			if sure && s.known[p.account] {
+			if sure && s.known[p.account] && asked.After(p.disabled) {
 				s.sure[p.account] = true
-				p.enabled = p.enabled || asked.After(p.disabled)
+				p.enabled = true
 			}
 		}
 		s.enabling[p.session] = told
@@ -316,6 +321,9 @@ func (s *simulation) happen() {
 	case r < 24 && here != nil && p.hibernated: // resumed at this or another node
 		if n != here {
 			s.Stats.Moves++
+			isBackAtOnce := n == p.former && s.now.Sub(p.movedAway) < time.Second
+			p.outdated = p.outdated || len(p.moving) > 0 || isBackAtOnce
+			p.former, p.movedAway = here, s.now
 		}
 		p.node, p.run, p.hibernated = n, n.run, false
 		p.back = s.now
@@ -401,11 +409,7 @@ func (p *phone) lost(s *simulation) {
 	for _, st := range p.unacked {
 		if p.tunnel && st.Class != push.ClassUrgent {
 			s.Stats.Unacked++
-			ref := p.ref()
-			if s.missed[ref] == nil {
-				s.missed[ref] = make(map[string]bool)
-			}
-			s.missed[ref][st.ID] = true
+			s.miss(p, st)
 		}
 	}
 	p.leaveTunnel(s)
@@ -414,25 +418,30 @@ func (p *phone) lost(s *simulation) {
 // accept records whether a message is in the log. dead contains the phones that
 // cannot have received it.
 func (s *simulation) accept(st push.Stanza, ok bool, dead []*phone) {
-	id := st.ID
-	s.accepted[id] = ok
+	s.accepted[st.ID] = ok
 	for _, p := range dead {
-		ref := p.ref()
 		if !ok || st.Class == push.ClassUrgent || // calls expire after a minute
 			!p.left() { // it was disabled in the meantime, or has read the archive
 			continue
 		}
-		if p.outdated && st.Class == push.ClassPlain { // it is left to that session
-			continue
-		}
-		if s.missed[ref] == nil {
-			s.missed[ref] = make(map[string]bool)
-		}
-		s.missed[ref][id] = true
+		s.miss(p, st)
 	}
 }
 
-// announced is called when the node n announces a session again.
+// miss records that a phone has not received a stanza, and must be notified.
+func (s *simulation) miss(p *phone, st push.Stanza) {
+	if p.outdated && st.Class == push.ClassPlain { // it is left to the session
+		return
+	}
+	ref := p.ref()
+	if s.missed[ref] == nil {
+		s.missed[ref] = make(map[string]bool)
+	}
+	s.missed[ref][st.ID] = true
+}
+
+// announced is called when the node n announces a session again. The session
+// may have left n without its knowledge.
 func (s *simulation) announced(n *simNode, id push.SessionID) {
 	for _, p := range s.phones {
 		isItsSession := strings.HasPrefix(id.ID, p.key.Node+"-")

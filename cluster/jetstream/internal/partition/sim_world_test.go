@@ -32,17 +32,18 @@ func (s *simulation) append(p int, records bool, data []byte) uint64 {
 			panic(err)
 		}
 		for i, ev := range b.Events {
+			number := s.seq*MaxEvents + uint64(i)
 			switch ev := ev.(type) {
 			case push.ArchiveAdded:
-				s.stanzas[s.seq*MaxEvents+uint64(i)] = ev.Stanza.ID
+				s.noteStanza(number, ev.Stanza.ID)
 			case push.PushDisable:
 				// If it is enabled again, it is a new registration, which was
 				// not notified yet.
-				s.disabled[Ref{ev.Session.Account, ev.Key}] = s.now
+				s.disabled[Ref{ev.Session.Account, ev.Key}] = number
 			case push.AckDelayed:
-				s.stanzas[s.seq*MaxEvents+uint64(i)] = ev.Stanzas[0].ID
+				s.noteStanza(number, ev.Stanzas[0].ID)
 			case push.StanzaQueued:
-				s.stanzas[s.seq*MaxEvents+uint64(i)] = ev.Stanza.ID
+				s.noteStanza(number, ev.Stanza.ID)
 			}
 		}
 	}
@@ -52,6 +53,14 @@ func (s *simulation) append(p int, records bool, data []byte) uint64 {
 		}
 	}
 	return s.seq
+}
+
+// noteStanza records that the event with the given number contains a stanza.
+func (s *simulation) noteStanza(number uint64, id string) {
+	s.stanzas[number] = id
+	if s.arrived[id] == 0 {
+		s.arrived[id] = number
+	}
 }
 
 // tail returns the newest record. If stale is set, it returns the record
@@ -292,7 +301,7 @@ func (w *simWorld) Publish(ref Ref, n push.Notification) {
 		for _, num := range n.Events {
 			id := s.stanzas[num]
 			s.note("%v is notified of %s, event %d", ref, id, num)
-			if before, ok := told[id]; ok && s.disabled[ref].Before(before.Add(-under)) &&
+			if before, ok := told[id]; ok && s.disabled[ref] < s.arrived[id] &&
 				back.Before(before.Add(-under)) {
 				twice = true
 				if s.settled[ref][id] {
