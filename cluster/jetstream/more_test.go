@@ -137,6 +137,9 @@ type verdicts struct {
 	// that a node raises because they are missing are not compared, because
 	// they depend on the time.
 	raised map[queued]bool
+	// archived contains the accounts and IDs of the archived stanzas. If the
+	// session has ended, the missing event is a second ArchiveAdded.
+	archived [][2]string
 }
 
 type queued struct{ session, stanza string }
@@ -148,6 +151,13 @@ func (v *verdicts) observer() *push.Observer {
 		defer v.mu.Unlock()
 		if q, ok := ev.(push.StanzaQueued); ok && !v.raised[queued{q.Session.ID, q.Stanza.ID}] {
 			return
+		}
+		if a, ok := ev.(push.ArchiveAdded); ok {
+			id := [2]string{a.Account, a.Stanza.ID}
+			if slices.Contains(v.archived, id) {
+				return
+			}
+			v.archived = append(v.archived, id)
 		}
 		for _, x := range d.Verdicts {
 			if x.Notify {
