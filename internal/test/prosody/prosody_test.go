@@ -102,15 +102,22 @@ func TestAgainstProsodyDefaultPolicy(t *testing.T) {
 	skipShort(t)
 	needProsody(t)
 	var total tally
+	// With the seed 96, a registration is removed while its notification waits.
+	var list []uint64
+	if *firstSeed == 1 {
+		list = append(list, 96)
+	}
 	for i := range max(*seeds/4, 2) {
-		seed := *firstSeed + uint64(i)
+		list = append(list, *firstSeed+uint64(i))
+	}
+	for _, seed := range list {
 		var random bytes.Buffer
 		if err := Generate(&random, seed, optionsFor(seed)); err != nil {
 			t.Fatal(err)
 		}
 		c, err := compareUnder(random.Bytes(), func(p trace.Policy) trace.Policy { return p }, true)
 		if err != nil {
-			t.Fatal(err)
+			t.Fatalf("seed %d: %v", seed, err)
 		}
 		total.add(c)
 	}
