@@ -60,6 +60,9 @@ type delivery struct {
 	// notification needless. here is set if it came from the device itself.
 	withdrawn uint64
 	here      bool
+	// readBefore is the number of the latest event that says that the user has
+	// read the chat up to an earlier message.
+	readBefore uint64
 
 	status *push.RegistrationStatus // the current state of the device, or nil
 	// elsewhere is set if the notification was waiting here but is not any
@@ -281,8 +284,13 @@ func (c *collector) read(event *line, chat, id string, s *push.SessionStatus) {
 	}
 	for _, deliveries := range c.pending {
 		for _, f := range deliveries {
-			if addr.Bare(f.of.from) == chat && f.of.index <= last {
+			if addr.Bare(f.of.from) != chat {
+				continue
+			}
+			if f.of.index <= last {
 				f.of.withdraw(event, s)
+			} else {
+				f.readBefore = event.number
 			}
 		}
 	}
@@ -371,7 +379,7 @@ func (c *collector) settle(l *line) {
 	count := l.count - c.settleEarlier(l)
 	missing := count - c.countListed(l) // negative if the events have more messages
 	taken := int32(0)
-	for _, f := range slices.Backward(pending) {
+	for _, f := range likeliestFirst(pending, l) {
 		listed := f.isListedIn(l)
 		switch {
 		case !listed && (missing <= 0 || !f.fits(l)):
@@ -385,9 +393,46 @@ func (c *collector) settle(l *line) {
 		taken++
 		f.settle(l)
 	}
+	if l.reason == push.ReasonRead && l.number != 0 {
+		settleReadLater(pending, l, missing)
+	}
 	c.pending[l.key] = slices.DeleteFunc(pending, func(f *delivery) bool {
 		return f.pending == nil
 	})
+}
+
+// likeliestFirst returns the pending deliveries in the order in which a publish
+// or a drop takes those that it does not list.
+//
+// Usually the newest comes first. But old messages expire first. And a drop
+// omits an event mostly because another message of that event still waits.
+func likeliestFirst(pending []*delivery, l *line) []*delivery {
+	if l.reason != push.ReasonTooOld {
+		newestFirst := slices.Clone(pending)
+		slices.Reverse(newestFirst)
+		return newestFirst
+	}
+	var shared, alone []*delivery
+	for _, f := range pending {
+		if f.pending.count > 1 {
+			shared = append(shared, f)
+		} else {
+			alone = append(alone, f)
+		}
+	}
+	return append(shared, alone...)
+}
+
+// settleReadLater gives a drop up to n messages that arrived after the last one
+// that the user has read. The Engine orders a chat by the events that notify.
+// If an old message notifies again, newer ones can so count as read with it.
+func settleReadLater(pending []*delivery, l *line, n int32) {
+	for _, f := range pending {
+		if n > 0 && f.pending != nil && f.pending.count > 1 && f.readBefore == l.number {
+			f.settle(l)
+			n--
+		}
+	}
 }
 
 // countListed returns the number of pending messages whose events a publish or
@@ -428,6 +473,10 @@ func (f *delivery) fits(l *line) bool {
 	case push.ReasonAcknowledged, push.ReasonRead, push.ReasonRetracted:
 		sameEvent := l.number == 0 || l.number == f.withdrawn
 		return f.withdrawn != 0 && sameEvent && f.pending.count > 1
+	case push.ReasonToldAgain:
+		// Such a message waits on with its newer event. But the drop also has
+		// the messages that were withdrawn during the same publish.
+		return f.withdrawn != 0 && f.pending.count > 1
 	case push.ReasonCallEnded:
 		return f.of.kind == kindCall
 	case push.ReasonTooOld:

@@ -110,23 +110,42 @@ func TestScenarios(t *testing.T) {
 	t.Log(seen)
 }
 
+// keptSeeds are the seeds that have found a fault.
+var keptSeeds = []int{
+	60, 303, 332,
+	1069, // a disabled device is removed after a restart, and registers again
+	1070, // a message is reported again during a publish that fails
+	1270, // one message of an event expires while a newer one waits
+	2066, // a read marker for an old message drops a newer one too
+}
+
+// storySeeds returns the seeds of the stories to play.
+func storySeeds() []int {
+	count := 40
+	if testing.Short() {
+		count = 2
+	}
+	if os.Getenv("PUSH_TEST_FULL") == "1" {
+		count = 600
+	}
+	var seeds []int
+	for seed := range count {
+		seeds = append(seeds, seed)
+	}
+	for _, seed := range keptSeeds {
+		if seed >= count && !testing.Short() {
+			seeds = append(seeds, seed)
+		}
+	}
+	return seeds
+}
+
 // TestRandomStories plays random stories on an Engine, and compares the pages
 // with what the Publisher and the sessions saw.
 func TestRandomStories(t *testing.T) {
 	seen := map[Mark]int{}
-	seeds := 40
-	if testing.Short() {
-		seeds = 2
-	}
-	if os.Getenv("PUSH_TEST_FULL") == "1" {
-		seeds = 600
-	}
 	played := 0
-	for seed := range 600 {
-		hasFoundFault := slices.Contains([]int{60, 303, 332}, seed)
-		if seed >= seeds && (testing.Short() || !hasFoundFault) {
-			continue
-		}
+	for _, seed := range storySeeds() {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			played++
 			synctest.Test(t, func(t *testing.T) { playRandomStory(t, uint64(seed), seen) })
@@ -183,6 +202,12 @@ func playRandomStory(t *testing.T, seed uint64, seen map[Mark]int) {
 		},
 	}
 	s.scene = startWith(t, cfg)
+	// After a fatal failure too, no publish may outlive the story. Otherwise
+	// synctest panics, and the remaining stories are not played.
+	defer func() {
+		s.stop()
+		time.Sleep(time.Minute)
+	}()
 	for _, name := range []string{"phone", "tablet", "laptop"} {
 		s.clients = append(s.clients,
 			&client{resource: name, key: push.Key{Service: appServer, Node: name}})
@@ -194,8 +219,6 @@ func playRandomStory(t *testing.T, seed uint64, seen map[Mark]int) {
 	s.play(25)
 	s.compare(s.scene, juliet, seen)
 	s.compareNeedless()
-	s.stop()
-	time.Sleep(time.Minute)
 }
 
 // restart replaces the Engine, its History and the witness while the push

@@ -503,7 +503,7 @@ func (w *witness) compareStrips(s *scene, account string) {
 				}
 			}
 			want, _, _ := strings.Cut(st.devices[k], ",")
-			if want == "off" && state == "asleep" && w.vanishedUnseen(k) {
+			if want == "off" && state == "asleep" && w.vanishedUnseen(k, i) {
 				continue
 			}
 			assert.Equal(s.t, want, state, "%s at %s", k.Node, st.at.UTC().Format(time.StampMilli))
@@ -511,12 +511,16 @@ func (w *witness) compareStrips(s *scene, account string) {
 	}
 }
 
-// vanishedUnseen reports whether a device was removed after a restart, before
-// anything could show whether it was disabled.
-func (w *witness) vanishedUnseen(k push.Key) bool {
-	seen := slices.ContainsFunc(w.events, func(e seenEvent) bool {
+// vanishedUnseen reports whether the registration that a device has in the
+// state with the index i was removed after a restart, before anything could
+// show whether it was disabled. The device may have registered again since.
+func (w *witness) vanishedUnseen(k push.Key, i int) bool {
+	gone := slices.IndexFunc(w.states, func(st seenState) bool { return st.devices[k] == "" })
+	if w.before == nil || gone <= i {
+		return false
+	}
+	return !slices.ContainsFunc(w.events, func(e seenEvent) bool {
 		_, hasVerdict := e.wanted[k]
-		return hasVerdict || slices.Contains(e.back, k)
+		return !e.at.After(w.states[gone].at) && (hasVerdict || slices.Contains(e.back, k))
 	})
-	return w.before != nil && !seen && w.states[len(w.states)-1].devices[k] == ""
 }
