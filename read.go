@@ -199,14 +199,18 @@ func (a *Account) markRead(rd reading, now time.Time, e *Effects) Reason {
 // no longer needed.
 func (a *Account) readRecent(rd *reading, hashes []uint64) []uint64 {
 	end := len(a.recent)
+	var buf [16]uint64
+	var newer []uint64
 	if rd.upTo != "" {
 		end = 1 + slices.IndexFunc(a.recent, rd.endsAt)
+		newer = a.appendNewer(buf[:0], rd)
 	}
 	// Outside of rooms, only reactions can notify again (see notifiedOfTarget).
 	reactionsNotify := a.reactionsAlert()
 	kept := a.recent[:0]
 	for i, n := range a.recent {
-		if i >= end || !rd.covers(n) {
+		_, isNewer := slices.BinarySearch(newer, n.hash)
+		if i >= end || isNewer || !rd.covers(n) {
 			kept = append(kept, n)
 			continue
 		}
@@ -221,6 +225,25 @@ func (a *Account) readRecent(rd *reading, hashes []uint64) []uint64 {
 		}
 	}
 	a.recent = kept
+	return hashes
+}
+
+// appendNewer appends the hashes of the chat's entries that follow the last
+// entry of the stanza rd.upTo, and sorts the result.
+//
+// The list a.recent has the order of the notifications. A session can report an
+// old message after a newer one has notified another device. The newer message
+// then has entries before and after the old one, and must stay unread.
+func (a *Account) appendNewer(hashes []uint64, rd *reading) []uint64 {
+	for _, n := range slices.Backward(a.recent) {
+		if rd.endsAt(n) {
+			break
+		}
+		if rd.covers(n) {
+			hashes = append(hashes, n.hash)
+		}
+	}
+	slices.Sort(hashes)
 	return hashes
 }
 

@@ -60,9 +60,6 @@ type delivery struct {
 	// notification needless. here is set if it came from the device itself.
 	withdrawn uint64
 	here      bool
-	// readBefore is the number of the latest event that says that the user has
-	// read the chat up to an earlier message.
-	readBefore uint64
 
 	status *push.RegistrationStatus // the current state of the device, or nil
 	// elsewhere is set if the notification was waiting here but is not any
@@ -284,13 +281,8 @@ func (c *collector) read(event *line, chat, id string, s *push.SessionStatus) {
 	}
 	for _, deliveries := range c.pending {
 		for _, f := range deliveries {
-			if addr.Bare(f.of.from) != chat {
-				continue
-			}
-			if f.of.index <= last {
+			if addr.Bare(f.of.from) == chat && f.of.index <= last {
 				f.of.withdraw(event, s)
-			} else {
-				f.readBefore = event.number
 			}
 		}
 	}
@@ -393,9 +385,6 @@ func (c *collector) settle(l *line) {
 		taken++
 		f.settle(l)
 	}
-	if l.reason == push.ReasonRead && l.number != 0 {
-		settleReadLater(pending, l, missing)
-	}
 	c.pending[l.key] = slices.DeleteFunc(pending, func(f *delivery) bool {
 		return f.pending == nil
 	})
@@ -421,18 +410,6 @@ func likeliestFirst(pending []*delivery, l *line) []*delivery {
 		}
 	}
 	return append(shared, alone...)
-}
-
-// settleReadLater gives a drop up to n messages that arrived after the last one
-// that the user has read. The Engine orders a chat by the events that notify.
-// If an old message notifies again, newer ones can so count as read with it.
-func settleReadLater(pending []*delivery, l *line, n int32) {
-	for _, f := range pending {
-		if n > 0 && f.pending != nil && f.pending.count > 1 && f.readBefore == l.number {
-			f.settle(l)
-			n--
-		}
-	}
 }
 
 // countListed returns the number of pending messages whose events a publish or

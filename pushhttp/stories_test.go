@@ -116,7 +116,7 @@ var keptSeeds = []int{
 	1069, // a disabled device is removed after a restart, and registers again
 	1070, // a message is reported again during a publish that fails
 	1270, // one message of an event expires while a newer one waits
-	2066, // a read marker for an old message drops a newer one too
+	2066, // an old message notifies after a newer one, and is then read
 }
 
 // storySeeds returns the seeds of the stories to play.
