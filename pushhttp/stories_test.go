@@ -117,6 +117,9 @@ var keptSeeds = []int{
 	1070, // a message is reported again during a publish that fails
 	1270, // one message of an event expires while a newer one waits
 	2066, // an old message notifies after a newer one, and is then read
+	2803, // a device logs in, and enables a new token in the same step
+	3152, // a restored publish has a message that notifies again and is then read
+	3993, // a disabled device has one more try after a restart, and is removed
 }
 
 // storySeeds returns the seeds of the stories to play.
@@ -199,6 +202,7 @@ func playRandomStory(t *testing.T, seed uint64, seen map[Mark]int) {
 				_ time.Duration) {
 				s.witness.decided(n, at, ev, d)
 			},
+			Affected: func(_ string, at time.Time, e *push.Effects) { s.witness.affected(at, e) },
 		},
 	}
 	s.scene = startWith(t, cfg)

@@ -31,6 +31,9 @@ type witness struct {
 	events    []seenEvent
 	publishes []*seenPublish
 	states    []seenState
+	// shownOff says when the Engine first reported that a device is disabled, in
+	// a verdict or at a login.
+	shownOff map[push.Key]time.Time
 	// before is the witness of the time before the latest restart, or nil.
 	before *witness
 }
@@ -41,7 +44,7 @@ type seenEvent struct {
 	at     time.Time
 	ids    []string              // of the stanzas
 	wanted map[push.Key][]string // for each registration, the IDs that notify it
-	back   []push.Key            // the disabled devices that have logged in
+	bound  []push.Key            // the devices that the event has bound to a session
 }
 
 type seenPublish struct {
@@ -67,10 +70,12 @@ func (w *witness) decided(number uint64, at time.Time, ev push.Event, d *push.De
 	}
 	for _, v := range d.Verdicts {
 		e.wanted[v.Key] = slices.Clone(v.Stanzas)
+		w.noteOff(at, v.Key, v.Reason)
 	}
 	for _, c := range d.Changes {
-		if c.Reason == push.ReasonDeviceBack {
-			e.back = append(e.back, c.Key)
+		w.noteOff(at, c.Key, c.Reason)
+		if c.Kind == push.ChangeBound {
+			e.bound = append(e.bound, c.Key)
 		}
 	}
 	w.events = append(w.events, e)
@@ -81,6 +86,27 @@ func (w *witness) decided(number uint64, at time.Time, ev push.Event, d *push.De
 		}
 		w.states = append(w.states, st)
 	}
+}
+
+// affected records the effects that no event has caused.
+func (w *witness) affected(at time.Time, e *push.Effects) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, c := range e.Changes {
+		w.noteOff(at, c.Key, c.Reason)
+	}
+}
+
+// noteOff updates shownOff with the reason of a verdict or a change. w.mu must
+// be held.
+func (w *witness) noteOff(at time.Time, k push.Key, r push.Reason) {
+	if r != push.ReasonDisabled && r != push.ReasonDeviceBack {
+		return
+	}
+	if w.shownOff == nil {
+		w.shownOff = map[push.Key]time.Time{}
+	}
+	w.shownOff[k] = cmp.Or(w.shownOff[k], at)
 }
 
 func (w *witness) sent(at time.Time, n *push.Notification) *seenPublish {
@@ -133,7 +159,11 @@ func (w *witness) tries(k push.Key, id string) (certain, possible []*seenPublish
 		for _, e := range w.events {
 			if p.Key == k && slices.Contains(e.wanted[k], id) && !e.at.After(p.at) {
 				listed := slices.Contains(p.Events, e.number)
-				sure = sure || listed && len(e.wanted[k]) == 1 && len(e.ids) == 1 || p.Body == id
+				// A restored publish can begin just before its message is
+				// reported again, while the clock shows the same time.
+				precedes := p.at.Equal(e.at) && w.isRestored(p)
+				sure = sure || listed && len(e.wanted[k]) == 1 && len(e.ids) == 1 ||
+					p.Body == id && !precedes
 				may = may || listed || p.Count > len(p.Events)
 			}
 		}
@@ -145,6 +175,16 @@ func (w *witness) tries(k push.Key, id string) (certain, possible []*seenPublish
 		}
 	}
 	return certain, possible
+}
+
+// isRestored reports whether a publish lists only events from before the
+// restart.
+func (w *witness) isRestored(p *seenPublish) bool {
+	causes := func(e seenEvent) bool {
+		return len(e.wanted[p.Key]) > 0 && slices.Contains(p.Events, e.number)
+	}
+	return w.before != nil && slices.ContainsFunc(w.before.events, causes) &&
+		!slices.ContainsFunc(w.events, causes)
 }
 
 // shownAnswer and shownRow are the JSON of the pages.
@@ -368,7 +408,10 @@ func (w *witness) compareMessage(s *scene, row shownRow) {
 			check(a.Service == "" || w.connected(k, row.At, a.At), "the device was not connected")
 		case MarkFetched:
 			check(w.connected(k, row.At, a.At) || happened(func(e seenEvent) bool {
-				return e.Name() == "acknowledged" || e.Name() == "hibernation-end"
+				// A session can enable a new token before the witness looks.
+				loggedIn := e.Name() == "session-open" && slices.Contains(e.bound, k) &&
+					e.at.Equal(a.At)
+				return loggedIn || e.Name() == "acknowledged" || e.Name() == "hibernation-end"
 			}), "the device did not come back")
 		case MarkRead:
 			check(happened(func(e seenEvent) bool {
@@ -502,9 +545,9 @@ func (w *witness) compareStrips(s *scene, account string) {
 					state = g.Class
 				}
 			}
-			want, _, _ := strings.Cut(st.devices[k], ",")
-			if want == "off" && state == "asleep" && w.vanishedUnseen(k, i) {
-				continue
+			want, ifEnabled, _ := strings.Cut(st.devices[k], ", ")
+			if want == "off" && w.vanishedUnseen(k, i) {
+				want = ifEnabled
 			}
 			assert.Equal(s.t, want, state, "%s at %s", k.Node, st.at.UTC().Format(time.StampMilli))
 		}
@@ -512,15 +555,19 @@ func (w *witness) compareStrips(s *scene, account string) {
 }
 
 // vanishedUnseen reports whether the registration that a device has in the
-// state with the index i was removed after a restart, before anything could
-// show whether it was disabled. The device may have registered again since.
+// state with the index i was disabled from a restart until its removal, and
+// nothing showed that. The verdicts do not show it if a login before the
+// restart has given the device one more try. The device may have registered
+// again since.
 func (w *witness) vanishedUnseen(k push.Key, i int) bool {
 	gone := slices.IndexFunc(w.states, func(st seenState) bool { return st.devices[k] == "" })
 	if w.before == nil || gone <= i {
 		return false
 	}
-	return !slices.ContainsFunc(w.events, func(e seenEvent) bool {
-		_, hasVerdict := e.wanted[k]
-		return !e.at.After(w.states[gone].at) && (hasVerdict || slices.Contains(e.back, k))
+	if at, ok := w.shownOff[k]; ok && !at.After(w.states[gone].at) {
+		return false
+	}
+	return !slices.ContainsFunc(w.states[:gone], func(st seenState) bool {
+		return !strings.HasPrefix(st.devices[k], "off")
 	})
 }
