@@ -128,3 +128,11 @@ func TestUserAsPushService(t *testing.T) {
 		require.NoError(t, e.Close(t.Context()))
 	})
 }
+
+// TestReplyOfErrorWithoutCause checks that an error whose method Unwrap returns
+// nil does not count as an accepted publish.
+func TestReplyOfErrorWithoutCause(t *testing.T) {
+	var cause error
+	err := fmt.Errorf("not connected: %w", cause)
+	assert.Equal(t, OutcomeTransient, ReplyOf(err).Classify())
+}

@@ -139,6 +139,7 @@ func TestEnrollEvicts(t *testing.T) {
 	assert.Equal(t, []Key{key(older)}, evicted)
 	tie := reg("b.example", "n2", 2*time.Hour)
 	assert.Equal(t, []Key{key(older)}, Evict([]Registration{tie, older}, 1))
+	assert.Nil(t, Evict([]Registration{tie, older}, 2), "want nil at the limit")
 }
 
 // TestEnrollMatchesAccount checks that after every enable, an account and a
@@ -191,4 +192,15 @@ func TestUpdateApplyNegative(t *testing.T) {
 	assert.Equal(t, Health{Errors: 1}, h)
 	h = Update{Errors: -2, Refusals: -1}.Apply(h)
 	assert.Equal(t, Health{}, h)
+}
+
+// TestEnableAgainAfterClockWasSetBack checks that a registration does not keep
+// a time in the future when it is enabled again.
+func TestEnableAgainAfterClockWasSetBack(t *testing.T) {
+	ahead := Registration{Account: juliet, Key: phone, Enabled: newYear.Add(time.Hour)}
+	a := NewAccount(juliet, nil, []Registration{ahead})
+	a.Handle(PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Facts{Now: newYear}, nil)
+	rs := a.Registrations()
+	require.Len(t, rs, 1)
+	assert.WithinDuration(t, newYear, rs[0].Enabled, 0)
 }

@@ -17,6 +17,7 @@ func TestStanzaOpen(t *testing.T) {
 	for inside, want := range map[string]bool{
 		`<active ` + states: true, `<composing ` + states: true, `<paused ` + states: false,
 		`<inactive ` + states: false, `<gone ` + states: false,
+		`<body>hi</body><gone ` + states:                false,
 		`<active xmlns="urn:example:other"/>`:           false,
 		`<received xmlns="urn:xmpp:receipts" id="m1"/>`: false,
 	} {
