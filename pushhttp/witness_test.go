@@ -31,8 +31,8 @@ type witness struct {
 	events    []seenEvent
 	publishes []*seenPublish
 	states    []seenState
-	// shownOff says when the Engine first reported that a device is disabled, in
-	// a verdict or at a login.
+	// shownOff says when the Engine first reported that a device is disabled,
+	// in a verdict or at a login.
 	shownOff map[push.Key]time.Time
 	// before is the witness of the time before the latest restart, or nil.
 	before *witness
