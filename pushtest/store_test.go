@@ -5,7 +5,6 @@ import (
 	"errors"
 	"os"
 	"os/exec"
-	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -113,12 +112,12 @@ func (s *faulty) name(account string) string {
 	return account
 }
 
-// pause lets another call run in the middle of this one.
+// pause lets another call run in the middle of this one. runtime.Gosched would
+// not do, because the other goroutines can be queued at a thread that does not
+// run. A processor takes them from there only when it has nothing else to do.
 func (s *faulty) pause() {
 	s.mu.Unlock()
-	for range 10 {
-		runtime.Gosched()
-	}
+	time.Sleep(100 * time.Microsecond)
 	s.mu.Lock()
 }
 
