@@ -248,6 +248,7 @@ func (p *pacer) postpone(now time.Time, until instant, policy *Policy) {
 	if !p.pressing() {
 		p.priority = priorityDelayed
 	}
+	p.resetIfIdle() // the user may have read the stanzas in the meantime
 }
 
 // endHostDelay ends the delay that postpone has begun.

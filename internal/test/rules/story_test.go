@@ -467,15 +467,14 @@ func (s *story) known(asked []ChatQuestion) (answers []ChatAnswer) {
 func (s *story) answer(n *Notification) (Reply, time.Duration) {
 	text := cmp.Or(s.answers[n.Service], s.answers[""])
 	text, all := strings.CutPrefix(text, "all-")
-	if after, ok := strings.CutPrefix(text, "quiet-until:"); ok {
-		over, err := time.ParseDuration(after)
-		require.NoError(s.t, err)
-		if at := s.start.Add(over); (all || n.Class < ClassUrgent) && s.sim.now.Before(at) {
-			return Reply{Vetoed: "not now", NotBefore: at}, 0
-		}
-		return Reply{}, 0
+	reply, delay := s.reply(text)
+	if reply.NotBefore.IsZero() {
+		return reply, delay
 	}
-	return s.reply(text)
+	if (all || n.Class < ClassUrgent) && s.sim.now.Before(reply.NotBefore) {
+		return reply, delay
+	}
+	return Reply{}, 0
 }
 
 // reply parses a reply and its delay.
@@ -494,6 +493,11 @@ func (s *story) reply(text string) (Reply, time.Duration) {
 	}
 	if why, ok := strings.CutPrefix(text, "veto:"); ok {
 		return Reply{Vetoed: why}, 0
+	}
+	if after, ok := strings.CutPrefix(text, "quiet-until:"); ok {
+		over, err := time.ParseDuration(after)
+		require.NoError(s.t, err)
+		return Reply{Vetoed: "not now", NotBefore: s.start.Add(over)}, 0
 	}
 	typ, condition, _ := strings.Cut(text, "/")
 	return Reply{Type: typ, Condition: condition}, 0
