@@ -214,6 +214,9 @@ func (m *Module) addHook(name string, h hook.Handler, p hook.Priority) {
 // stopped, because it needs components and streams to other servers. A message
 // that jackal routes during Stop notifies nobody.
 //
+// Stop waits for the hooks that are running, even if ctx is done. jackal cannot
+// remove a hook before they have returned (Hooks.Run in its pkg/hook).
+//
 // With Push.Strict, the error wraps push.ErrMisuse if there was such a message,
 // or if the module has made a mistake.
 func (m *Module) Stop(ctx context.Context) error {

@@ -302,7 +302,7 @@ func run(cfg Config, o *server.Options, until time.Time) (*Server, error) {
 // connect connects to the server in this process. Both sides allow only two
 // seconds for a login (nats.DefaultTimeout and server.AUTH_TIMEOUT), which can
 // be too short on a busy machine. So connect tries until the given time.
-func connect(s *server.Server, o *server.Options, until time.Time) (*nats.Conn, error) {
+func connect(s nats.InProcessConnProvider, o *server.Options, until time.Time) (*nats.Conn, error) {
 	const pause = 50 * time.Millisecond
 	for {
 		conn, err := nats.Connect(

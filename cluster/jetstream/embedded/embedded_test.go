@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -107,4 +108,38 @@ func TestFilesArePrivate(t *testing.T) {
 		return nil
 	}))
 	assert.Greater(t, files, 5)
+}
+
+// busyServer is a server that closes the first connections, as it does if their
+// logins take too long.
+type busyServer struct {
+	*server.Server
+	failures int
+}
+
+func (s *busyServer) InProcessConn() (net.Conn, error) {
+	conn, err := s.Server.InProcessConn()
+	if err == nil && s.failures > 0 {
+		s.failures--
+		conn.Close()
+	}
+	return conn, err
+}
+
+// TestConnectTriesAgain checks that a failed login does not end the start
+// before its time is over.
+func TestConnectTriesAgain(t *testing.T) {
+	o := &server.Options{DontListen: true, NoSigs: true}
+	s, err := server.NewServer(o)
+	require.NoError(t, err)
+	s.Start()
+	defer s.Shutdown()
+	require.True(t, s.ReadyForConnections(time.Minute))
+
+	conn, err := connect(&busyServer{Server: s, failures: 2}, o, time.Now().Add(time.Minute))
+	require.NoError(t, err)
+	conn.Close()
+
+	_, err = connect(&busyServer{Server: s, failures: 2}, o, time.Now().Add(-time.Second))
+	assert.Error(t, err, "the time is over")
 }
