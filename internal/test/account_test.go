@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -187,6 +188,85 @@ func TestAccountNotified(t *testing.T) {
 	assert.False(t, b.Idle(newYear.Add(10*time.Minute-1)),
 		"Idle() = true while a stanza must be remembered")
 	assert.True(t, b.Idle(newYear.Add(10*time.Minute)))
+}
+
+// TestAccountNotifiedOfNothingNew checks that an empty or a known ID takes no
+// room in the account's memory.
+func TestAccountNotifiedOfNothingNew(t *testing.T) {
+	a := NewAccount(juliet, &Policy{Remember: 2}, registered("phone"))
+	a.Notified(phone, newYear, "")
+	assert.True(t, a.Idle(newYear))
+
+	a.Notified(phone, newYear, "m1", "m2", "m2")
+	var d Decision
+	a.Handle(Offline{Account: juliet, Stanza: message("m1")}, Facts{Now: newYear}, &d)
+	assert.Equal(t, ReasonSeen, d.Verdicts[0].Reason)
+}
+
+func TestPruneZeroAccount(t *testing.T) {
+	assert.True(t, new(Account).Prune(newYear))
+}
+
+// TestNextPruneInLongSession checks that a host that follows NextPrune frees
+// the memory for a stanza, although the account never becomes idle.
+func TestNextPruneInLongSession(t *testing.T) {
+	a := newTold(t, &Policy{RememberFor: time.Minute, MaxResume: time.Hour}, registered("n1")...)
+	a.Handle(SessionOpen{Session: phoneSession}, Facts{Now: a.now}, nil)
+	assert.Zero(t, a.NextPrune(a.now), "nothing is remembered yet")
+	a.message()
+	a.begin()
+	a.end(Reply{})
+	require.Equal(t, 1, sizes(a.Account).Marks)
+
+	at := a.NextPrune(a.now)
+	require.WithinDuration(t, newYear.Add(time.Minute+time.Hour), at, time.Second)
+	a.Prune(at)
+	assert.Zero(t, sizes(a.Account).Marks)
+	assert.Zero(t, a.NextPrune(at))
+}
+
+// TestNextPruneAfterDelivery checks that a message that was left to a connected
+// session is forgotten after three minutes.
+func TestNextPruneAfterDelivery(t *testing.T) {
+	a := NewAccount(juliet, nil, nil)
+	f := Facts{Now: newYear}
+	a.Handle(SessionOpen{Session: phoneSession}, f, nil)
+	a.Handle(PushEnable{Session: phoneSession, Key: phone}, f, nil)
+	a.Handle(ArchiveAdded{Account: juliet, Stanza: message("m1")}, f, nil)
+	assert.WithinDuration(t, newYear.Add(3*time.Minute), a.NextPrune(newYear), 0)
+
+	// A host that is late still gets a time in the future.
+	late := newYear.Add(time.Hour)
+	at := a.NextPrune(late)
+	assert.WithinRange(t, at, late.Add(1), late.Add(time.Second))
+	a.Prune(at)
+	assert.Zero(t, a.NextPrune(at))
+}
+
+// TestCloseKeepsQuietDeviceQuiet closes an Engine with a Keeper while a tablet
+// has a publish in flight. The user is active on that device, so the
+// notification of her phone waits. It must be stored, and not be sent.
+func TestCloseKeepsQuietDeviceQuiet(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc := service{answer: func(*Notification) error {
+			time.Sleep(time.Second)
+			return nil
+		}}
+		e := newEngine(t, Config{
+			Publisher: &svc, Store: NewMemoryStore(), Policy: Policy{Grace: time.Minute},
+		})
+		tablet := SessionID{Account: juliet, ID: "s2"}
+		handle(t, e,
+			PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			SessionOpen{Session: tablet},
+			PushEnable{Session: tablet, Key: node("tablet")},
+			SessionActive{Session: tablet},
+			Offline{Account: juliet, Stanza: message("m1")})
+		synctest.Wait()
+		require.NoError(t, e.Close(t.Context()))
+		require.Len(t, svc.published(), 1)
+		assert.Equal(t, node("tablet"), svc.published()[0].Key)
+	})
 }
 
 // TestHandleAllocs checks that an event that notifies nobody allocates no

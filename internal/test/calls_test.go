@@ -3,6 +3,7 @@ package test
 import (
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -72,4 +73,78 @@ func TestContactMemoryIsBounded(t *testing.T) {
 	some := size(256)
 	assert.Greater(t, some, 4*256, "the snapshot does not contain all contacts")
 	assert.InDelta(t, some, size(1000), 64)
+}
+
+// callStanza returns a stanza of Romeo about the call c1.
+func callStanza(id string, content Content, action CallAction) Stanza {
+	return Stanza{
+		ID: id, From: "romeo@example.net/orchard", To: juliet, Kind: KindMessage,
+		Class: content.Class(), Content: content,
+		Details: &Details{Call: &Call{ID: "c1", Action: action}},
+	}
+}
+
+// TestCallStartIsForgotten checks that an account with a session remembers a
+// call for RememberFor plus MaxResume, and no longer.
+func TestCallStartIsForgotten(t *testing.T) {
+	a := NewAccount(juliet, &Policy{RememberFor: time.Minute, MaxResume: time.Hour}, nil)
+	f := Facts{Now: newYear}
+	a.Handle(SessionOpen{Session: phoneSession}, f, nil)
+	call := callStanza("m1", ContentCall, CallPropose)
+	a.Handle(ArchiveAdded{Account: juliet, Stanza: call}, f, nil)
+	sizeAfter := func(age time.Duration) int {
+		a.Prune(newYear.Add(age))
+		data, err := a.MarshalBinary()
+		require.NoError(t, err)
+		return len(data)
+	}
+	withCall := sizeAfter(0)
+	assert.Equal(t, withCall, sizeAfter(time.Minute+time.Hour))
+	assert.Less(t, sizeAfter(time.Minute+time.Hour+time.Second), withCall)
+}
+
+// TestCallWithoutDetails uses stanzas of a host that sets no Details. An app
+// that rings only for the push is still rung after it has resumed its session.
+// An end that names no call ends none.
+func TestCallWithoutDetails(t *testing.T) {
+	call := callStanza("m1", ContentCall, CallPropose)
+	call.Details = nil
+	end := callStanza("m2", ContentCallEnd, CallRetract)
+	end.Details = nil
+	a := newTold(t, nil)
+	for _, ev := range []Event{
+		SessionOpen{Session: phoneSession},
+		PushEnable{Session: phoneSession, Key: phone, Wishes: &wishes.Wishes{Jingle: true}},
+		HibernationStart{Session: phoneSession, Stanzas: []Stanza{call, end}},
+		HibernationEnd{Session: phoneSession},
+	} {
+		a.Handle(ev, Facts{Now: a.now}, nil)
+	}
+	assert.Equal(t, ClassUrgent, a.begin().Class)
+}
+
+// TestCallEndAsksOnlyForRinging checks that the Vetoer is asked about the end
+// of a call only for the devices that ring.
+func TestCallEndAsksOnlyForRinging(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var asked []Key
+		onlyPhoneRings := func(r *Registration, st Stanza) string {
+			if st.Content == ContentCallEnd {
+				asked = append(asked, r.Key)
+			} else if r.Key != phone {
+				return "no calls"
+			}
+			return ""
+		}
+		store := NewMemoryStore()
+		keep(t, store, juliet, phone, node("tablet"))
+		e := newEngine(t, Config{
+			Publisher: &service{}, Store: store, Veto: veto{stanza: onlyPhoneRings},
+		})
+		handle(t, e,
+			ArchiveAdded{Account: juliet, Stanza: callStanza("m1", ContentCall, CallPropose)},
+			ArchiveAdded{Account: juliet, Stanza: callStanza("m2", ContentCallEnd, CallRetract)})
+		assert.Equal(t, []Key{phone}, asked)
+		require.NoError(t, e.Close(t.Context()))
+	})
 }

@@ -91,6 +91,7 @@ var meanings = []struct {
 	{"room's subject", "groupchat", `<subject>Verona</subject>`, ContentSubject, ClassPlain, nil},
 	{"room's subject removed", "groupchat", `<subject/><body/>`, ContentSubject, ClassPlain, nil},
 	{"a message with a subject in a room", "groupchat", `<subject>Verona</subject><body>hi</body>`, ContentText, ClassImportant, nil},
+	{"subject outside of a room", "chat", `<subject>Verona</subject>`, ContentNone, ClassPlain, nil},
 	{"headline", "headline", `<body>hi</body>`, ContentHeadline, ClassPlain, nil},
 	{"reactions removed", "chat", `<reactions xmlns="urn:xmpp:reactions:0" id="m0"/>`, ContentReactionRemoval, ClassPlain, &Details{Target: "m0"}},
 	{"call for attention", "headline", `<attention xmlns="urn:xmpp:attention:0"/>`, ContentAttention, ClassImportant, nil},

@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -79,4 +81,66 @@ func TestVetoIsNoDelay(t *testing.T) {
 	}, &d)
 	require.Equal(t, ReasonVeto, d.Verdicts[0].Reason)
 	assert.False(t, d.Verdicts[0].Waits())
+}
+
+// TestVerdictWaits checks that only a delayed notification waits.
+func TestVerdictWaits(t *testing.T) {
+	for _, dnd := range []bool{false, true} {
+		a := newTold(t, nil, registered("n1")...)
+		a.Handle(SessionOpen{Session: phoneSession}, Facts{Now: a.now}, nil)
+		a.Handle(SessionPresence{Session: phoneSession, DoNotDisturb: dnd}, Facts{Now: a.now}, nil)
+		a.message()
+		require.True(t, a.d.Notifies())
+		assert.Equal(t, dnd, a.d.Verdicts[0].Waits())
+	}
+}
+
+// TestReusedDecisionDoesNotGrow checks that the next event overwrites the IDs
+// of stanzas in a Decision.
+func TestReusedDecisionDoesNotGrow(t *testing.T) {
+	a := newTold(t, nil, registered("n1")...)
+	a.message()
+	first := a.d.Verdicts[0].Stanzas
+	a.message()
+	assert.Equal(t, []string{"m2"}, first)
+}
+
+// TestReusedDecisionHasNoOldAnswers reuses a Decision for an account without
+// registrations, about which the host is not asked.
+func TestReusedDecisionHasNoOldAnswers(t *testing.T) {
+	e := newEngine(t, Config{Publisher: &service{}})
+	d := Decision{Answers: Answers{
+		Elsewhere: []Key{phone},
+		Vetoes:    []VetoAnswer{{Key: phone, Text: "spam"}},
+		Chats:     []ChatAnswer{{Chat: "romeo@example.net"}},
+	}}
+	require.NoError(t, e.HandleTo(t.Context(), SessionClose{Session: phoneSession}, &d))
+	assert.True(t, d.Answers.None(), "%+v", d.Answers)
+	require.NoError(t, e.Close(t.Context()))
+}
+
+// TestObserverGetsAdviceAndAnswers checks that the Decision of an Observer has
+// the same advice and the same answers of the host as that of the caller.
+func TestObserverGetsAdviceAndAnswers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var advice []Advice
+		var vetoes []VetoAnswer
+		decided := func(_ uint64, _ time.Time, _ Event, d *Decision, _ time.Duration) {
+			advice = append(advice, d.Advice...)
+			vetoes = append(vetoes, d.Answers.Vetoes...)
+		}
+		e := newEngine(t, Config{
+			Publisher: &service{},
+			Veto:      veto{stanza: func(*Registration, Stanza) string { return "spam" }},
+			Observer:  &Observer{Decided: decided},
+		})
+		d := handle(t, e,
+			SessionOpen{Session: phoneSession},
+			PushEnable{Session: phoneSession, Key: phone},
+			HibernationStart{Session: phoneSession, Stanzas: []Stanza{message("m1")}})
+		require.NoError(t, e.Close(t.Context()))
+		require.Len(t, d.Advice, 1)
+		assert.Equal(t, d.Advice, advice)
+		assert.Equal(t, []VetoAnswer{{Key: phone, Text: "spam"}}, vetoes)
+	})
 }
