@@ -76,3 +76,43 @@ func TestDeliveriesAreLimited(t *testing.T) {
 	a.Handle(HibernationStart{Session: s, Stanzas: []Stanza{fromRomeo(0)}}, Facts{Now: now}, &d)
 	require.Equal(t, ReasonRead, d.Verdicts[0].Reason)
 }
+
+// An account remembers 128 messages that were left to a session. With one more,
+// it forgets the oldest, which then notifies although the user has read it.
+func TestOldestDeliveryIsForgottenAtLimit(t *testing.T) {
+	for messages, want := range map[int]Reason{128: ReasonRead, 129: ReasonUnacknowledged} {
+		a, s := phoneAccount(newYear)
+		f := Facts{Now: newYear}
+		for i := range messages {
+			a.Handle(ArchiveAdded{Account: juliet, Stanza: fromRomeo(i)}, f, nil)
+		}
+		a.Handle(Displayed{Account: juliet, Chat: "romeo@example.net"}, f, nil)
+		var d Decision
+		a.Handle(AckDelayed{Session: s, Stanzas: []Stanza{fromRomeo(0)}}, f, &d)
+		require.Equal(t, want, d.Verdicts[0].Reason, "%d messages", messages)
+	}
+}
+
+// A host that calls Prune when NextPrune says so gets back the memory of a
+// burst of messages for a connected session.
+func TestDeliveriesFreeTheirMemory(t *testing.T) {
+	a, _ := phoneAccount(newYear)
+	empty := bytesHeldBy(a)
+	for i := range 100 {
+		a.Handle(ArchiveAdded{Account: juliet, Stanza: fromRomeo(i)}, Facts{Now: newYear}, nil)
+	}
+	burst := bytesHeldBy(a) - empty
+	first := a.NextPrune(newYear)
+	require.WithinDuration(t, newYear.Add(3*time.Minute), first, 0)
+
+	later := newYear.Add(time.Minute)
+	a.Handle(ArchiveAdded{Account: juliet, Stanza: fromRomeo(100)}, Facts{Now: later}, nil)
+	a.Prune(first)
+	require.Less(t, bytesHeldBy(a)-empty, burst/10, "one message keeps the memory of the burst")
+
+	second := a.NextPrune(first)
+	require.WithinDuration(t, later.Add(3*time.Minute), second, 0)
+	a.Prune(second)
+	require.Equal(t, empty, bytesHeldBy(a))
+	require.Zero(t, a.NextPrune(second))
+}

@@ -165,3 +165,84 @@ func TestStanzaWithClassIsMessage(t *testing.T) {
 		assert.Equal(t, ReasonNone, d.Reason, kind.String())
 	}
 }
+
+// TestZeroAccountHandlesEvent checks that the zero Account has the default
+// policy from its first event on.
+func TestZeroAccountHandlesEvent(t *testing.T) {
+	var a Account
+	var d Decision
+	a.Handle(PushEnable{Key: phone}, Facts{Now: newYear}, &d)
+	a.Handle(Ping{}, Facts{Now: newYear}, &d)
+	assert.True(t, d.Notifies())
+}
+
+// TestConfirmedEnableIgnoresAllowedServices checks that a request that was
+// accepted earlier adds its registration, although the policy now excludes the
+// push service.
+func TestConfirmedEnableIgnoresAllowedServices(t *testing.T) {
+	var p Policy
+	require.NoError(t, p.Set("AllowedServices=push.example.org"))
+	a := NewAccount(juliet, &p, nil)
+	enable := PushEnable{Session: SessionID{Account: juliet}, Key: phone}
+	var d Decision
+	a.Handle(enable, Facts{Now: newYear}, &d)
+	assert.Equal(t, ReasonServiceNotAllowed, d.Reason)
+	assert.Empty(t, a.Registrations())
+
+	a.Handle(enable, Facts{Now: newYear, Confirmed: true}, &d)
+	assert.Equal(t, ReasonNone, d.Reason)
+	assert.Len(t, a.Registrations(), 1)
+}
+
+// TestAccountDisablesPush2OfDevice checks that a request of Push 2.0, which
+// names no push service, removes only the registration of its own device.
+func TestAccountDisablesPush2OfDevice(t *testing.T) {
+	a := NewAccount(juliet, nil, nil)
+	f := Facts{Now: newYear}
+	for _, client := range []string{"phone", "tablet"} {
+		s := SessionID{Account: juliet, ID: client}
+		a.Handle(SessionOpen{Session: s, Client: client}, f, nil)
+		a.Handle(PushEnable{Session: s, Key: Key{Service: phone.Service, Node: Push2Node}}, f, nil)
+	}
+	require.Len(t, a.Registrations(), 2)
+	s := SessionID{Account: juliet, ID: "phone"}
+	a.Handle(PushDisable{Session: s, Key: Key{Node: Push2Node}}, f, nil)
+	require.Len(t, a.Registrations(), 1)
+	assert.Equal(t, "tablet", a.Registrations()[0].Client)
+}
+
+// TestFirstLoadAfterReplyReportsNoChange restores an account with a publish in
+// flight, whose reply arrives before the registrations are read. What is read
+// then is no change by another node.
+func TestFirstLoadAfterReplyReportsNoChange(t *testing.T) {
+	a := NewAccount(juliet, nil, registered("phone"))
+	a.Handle(Offline{Account: juliet, Stanza: fromRomeo(1)}, Facts{Now: newYear}, nil)
+	require.Equal(t, []Key{phone}, a.Due(newYear, nil, nil))
+	_, ok := a.Begin(phone, newYear, nil)
+	require.True(t, ok)
+	data, err := a.MarshalBinary()
+	require.NoError(t, err)
+
+	b, err := RestoreAccount(juliet, nil, data)
+	require.NoError(t, err)
+	b.End(phone, Reply{Type: "cancel", Condition: "item-not-found"}, newYear, nil)
+	var e Effects
+	b.Load(registered("phone"), newYear, &e)
+	assert.Empty(t, e.Changes)
+}
+
+// TestOwnStanzasInQueueAllocateNothing checks a queue with a copy of the user's
+// chat state. If the account remembers no message, nothing can have been read.
+func TestOwnStanzasInQueueAllocateNothing(t *testing.T) {
+	if raceEnabled {
+		t.Skip("the race detector allocates")
+	}
+	a, s := phoneAccount(newYear)
+	var ev Event = AckDelayed{Session: s, Stanzas: []Stanza{
+		{ID: "m1", From: juliet + "/laptop", To: "romeo@example.net", Open: true},
+		{ID: "m2", From: "romeo@example.net/orchard", To: juliet, Content: ContentReceipt},
+	}}
+	var d Decision
+	assert.Zero(t, testing.AllocsPerRun(100, func() { a.Handle(ev, Facts{Now: newYear}, &d) }))
+	assert.False(t, d.Notifies())
+}

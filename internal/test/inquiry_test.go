@@ -1,0 +1,119 @@
+package test
+
+import (
+	"slices"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/wishes"
+)
+
+// TestVetoStanzaIsAskedForWhatNotifies checks for which stanzas of a queue the
+// host is asked for a veto. It must be asked for each stanza that would notify,
+// even if that depends on an earlier stanza of the same queue.
+func TestVetoStanzaIsAskedForWhatNotifies(t *testing.T) {
+	const verona = "verona@rooms.example.net"
+	plain := func(id string, c Content, target string) Stanza {
+		return Stanza{
+			ID: id, From: "romeo@example.net/orchard", To: juliet, Content: c,
+			Details: &Details{Target: target},
+		}
+	}
+	muted := func(id string) Stanza {
+		st := message(id)
+		st.Info = &ChatInfo{Settings: []wishes.ChatSetting{{Notify: wishes.NotifyNever}}}
+		return st
+	}
+	own := room("own", "we marry")
+	own.From = verona + "/juliet"
+	own.Info = &ChatInfo{Nick: "juliet"}
+	own.Details = &Details{RoomID: "g1"}
+	reaction := plain("reaction", ContentReaction, "g1")
+	reaction.From = verona + "/romeo"
+	reaction.Type = MessageGroupchat
+	receipt := plain("receipt", ContentReceipt, "")
+	retraction := plain("retraction", ContentRetraction, "shown")
+	shown := AckDelayed{Session: phoneSession, Stanzas: []Stanza{message("shown")}}
+	read := Displayed{Account: juliet, Chat: "romeo@example.net"}
+
+	for _, c := range []struct {
+		name     string
+		before   []Event
+		queue    []Stanza
+		vetoed   []string
+		asked    []string
+		notified []string
+	}{
+		{
+			name:     "each message has its own answer",
+			queue:    []Stanza{message("m1"), message("m2"), message("m3")},
+			vetoed:   []string{"m2"},
+			asked:    []string{"m1", "m2", "m3"},
+			notified: []string{"m1", "m3"},
+		},
+		{
+			// Whether a later reaction notifies is not known in advance.
+			name:     "an unused answer does not apply to the next message",
+			queue:    []Stanza{message("m1"), reaction, message("m2")},
+			vetoed:   []string{"m2"},
+			asked:    []string{"m1", "reaction", "m2"},
+			notified: []string{"m1"},
+		},
+		{name: "receipt", queue: []Stanza{receipt}},
+		{name: "muted chat", queue: []Stanza{muted("m1"), muted("m2")}},
+		{name: "reaction to another occupant", queue: []Stanza{reaction}},
+		{
+			name:   "reaction to the user's message in the same queue",
+			queue:  []Stanza{own, reaction},
+			vetoed: []string{"reaction"},
+			asked:  []string{"reaction"},
+		},
+		{
+			name:   "receipt for a device that shows a read message",
+			before: []Event{shown, read},
+			queue:  []Stanza{receipt},
+			vetoed: []string{"receipt"},
+			asked:  []string{"receipt"},
+		},
+		{
+			name:   "receipt after a retraction in the same queue",
+			before: []Event{shown},
+			queue:  []Stanza{retraction, receipt},
+			vetoed: []string{"retraction", "receipt"},
+			asked:  []string{"retraction", "receipt"},
+		},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var asked []string
+				ask := func(_ *Registration, st Stanza) string {
+					asked = append(asked, st.ID)
+					if slices.Contains(c.vetoed, st.ID) {
+						return "blocked"
+					}
+					return ""
+				}
+				e := newEngine(t, Config{
+					Publisher: new(service),
+					Veto:      veto{stanza: ask},
+					Policy:    Policy{AlertReactions: true, MinInterval: -1},
+				})
+				handle(t, e, SessionOpen{Session: phoneSession},
+					PushEnable{Session: phoneSession, Key: phone})
+				for _, ev := range c.before {
+					handle(t, e, ev)
+					synctest.Wait()
+				}
+				asked = nil
+				d := handle(t, e, AckDelayed{Session: phoneSession, Stanzas: c.queue})
+				assert.ElementsMatch(t, c.asked, asked)
+				assert.ElementsMatch(t, c.notified, d.Verdicts[0].Stanzas)
+				require.NoError(t, e.Close(t.Context()))
+			})
+		})
+	}
+}
