@@ -2,6 +2,7 @@ package test
 
 import (
 	"encoding/json"
+	"fmt"
 	"strings"
 	"testing"
 
@@ -35,6 +36,8 @@ func TestMentionsByElement(t *testing.T) {
 		return `<mention xmlns="urn:xmpp:mentions:0" ` + attrs + `>` + inside + `</mention>`
 	}
 	const active, noping = `<active/>`, `<noping/>`
+	const channel = `mentions="urn:xmpp:mentions:0#channel"`
+	const moderators = `mentions="urn:xmpp:mentions:0#moderators"`
 	for _, c := range []struct {
 		name, inside string
 		user         Self
@@ -62,11 +65,18 @@ func TestMentionsByElement(t *testing.T) {
 		{"no occupant-id", mention(`occupantid=""`, ``), Self{}, false, false},
 		{"uri", mention(`uri="xmpp:juliet@example.com"`, ``), Self{}, true, false},
 		{"channel", mention(`mentions="urn:xmpp:mentions:0#channel"`, ``), Self{}, true, false},
+		{"channel, empty URI", mention(channel+` uri="xmpp:?join"`, ``), Self{}, true, false},
+		{"server", mention(`mentions="urn:xmpp:mentions:0#server"`, ``), Self{}, true, false},
 		{"active occupants, user is active", mention(`mentions="urn:xmpp:mentions:0#channel"`, active), Self{Active: true}, true, false},
 		{"active occupants, user is not active", mention(`mentions="urn:xmpp:mentions:0#channel"`, active), Self{}, false, false},
 		{"noping", mention(`jid="juliet@example.com"`, noping), Self{}, false, false},
 		{"noping, but named in the text", mention(`jid="juliet@example.com"`, noping), Self{Nicks: [2]string{"hi"}}, false, false},
 		{"noping, and a second mention", mention(`jid="juliet@example.com"`, noping) + mention(`mentions="urn:xmpp:mentions:0#channel"`, ``), Self{}, true, false},
+		{
+			"noping for the user and a group, but named in the text",
+			mention(`jid="juliet@example.com"`, noping) + mention(moderators, noping),
+			Self{Nicks: [2]string{"hi"}}, false, false,
+		},
 		{"reply", `<reply xmlns="urn:xmpp:reply:0" to="juliet@example.com/b" id="m0"/>`, Self{}, false, true},
 		{"reply to the occupant", `<reply xmlns="urn:xmpp:reply:0" to="verona@rooms.example.net/juliet" id="m0"/>`, Self{Nicks: [2]string{"juliet"}}, false, true},
 		{"reply to another", `<reply xmlns="urn:xmpp:reply:0" to="verona@rooms.example.net/nurse" id="m0"/>`, Self{Nicks: [2]string{"juliet"}}, false, false},
@@ -93,14 +103,16 @@ func TestMentionWithoutText(t *testing.T) {
 	require.NoError(
 		t, json.Unmarshal([]byte(`{"groupchat":true,"rooms":[{"room":"verona@rooms.example.net","allow":"mentioned","nick":"juliet"}]}`), &w))
 	for _, c := range []struct {
-		noText bool
-		body   string
-		is     Content
-		notify bool
-		detail string
+		noText  bool
+		body    string
+		is      Content
+		details *Details
+		notify  bool
+		detail  string
 	}{
 		{is: ContentText, notify: true, detail: "text not known"},
 		{is: ContentCorrection, notify: true, detail: "text not known"},
+		{is: ContentText, details: &Details{RoomID: "r1"}, notify: true, detail: "text not known"},
 		{is: ContentFile},
 		{is: ContentText, body: "hi"},
 		{is: ContentText, noText: true},
@@ -112,8 +124,78 @@ func TestMentionWithoutText(t *testing.T) {
 		a.Handle(Groupchat{Account: juliet, Stanza: Stanza{
 			ID: "m1", From: "verona@rooms.example.net/romeo", To: juliet, Kind: KindMessage,
 			Type: MessageGroupchat, Class: ClassImportant, Content: c.is, Body: c.body,
+			Details: c.details,
 		}}, Facts{Now: newYear}, &d)
 		assert.Equal(t, c.notify, d.Verdicts[0].Notify, "%+v: %v", c, d.Verdicts[0].Reason)
 		assert.Equal(t, c.detail, d.Verdicts[0].Detail, "%+v", c)
 	}
+}
+
+// listingNicks returns an account with a device for each nickname. Each device
+// has listed its nickname in a room, and wants only the mentions in that room.
+func listingNicks(nicks ...string) *Account {
+	var rs []Registration
+	for i, nick := range nicks {
+		r := registered(fmt.Sprint("n", i))[0]
+		r.Wishes = &wishes.Wishes{Groupchat: true, Rooms: []wishes.Room{
+			{Room: "verona@rooms.example.net", Allow: wishes.RoomMentioned, Nick: nick},
+		}}
+		rs = append(rs, r)
+	}
+	return NewAccount(juliet, nil, rs)
+}
+
+// saidInVerona returns a text message in the room of listingNicks.
+func saidInVerona(body string) Stanza {
+	return Stanza{
+		ID: "m1", From: "verona@rooms.example.net/romeo", To: juliet, Kind: KindMessage,
+		Type: MessageGroupchat, Class: ClassImportant, Content: ContentText, Body: body,
+	}
+}
+
+// TestMentionOfListedNicks gives each of four devices its own nickname. Each of
+// them mentions the user on all devices, and so does the nickname that the host
+// knows.
+func TestMentionOfListedNicks(t *testing.T) {
+	listed := []string{"juliet", "jule", "capulet", "lady"}
+	notified := func(nick string, info *ChatInfo) int {
+		st := saidInVerona("hello " + nick)
+		st.Info = info
+		var d Decision
+		listingNicks(listed...).Handle(Groupchat{Account: juliet, Stanza: st},
+			Facts{Now: newYear}, &d)
+		return d.Reached()
+	}
+	info := &ChatInfo{Nick: "sun"}
+	for _, nick := range listed {
+		assert.Equal(t, 4, notified(nick, nil), nick)
+		assert.Equal(t, 4, notified(nick, info), nick)
+	}
+	assert.Equal(t, 4, notified("sun", info))
+	assert.Zero(t, notified("nurse", info))
+	assert.Equal(t, &ChatInfo{Nick: "sun"}, info, "the host's ChatInfo was changed")
+}
+
+// TestMentionInCaption sends a file with a text to a room in which the user's
+// nickname is not known. The text may mention the user, so it must notify.
+func TestMentionInCaption(t *testing.T) {
+	st := saidInVerona("look at this")
+	st.Content = ContentFile
+	var d Decision
+	listingNicks("").Handle(Groupchat{Account: juliet, Stanza: st}, Facts{Now: newYear}, &d)
+	assert.True(t, d.Notifies())
+	assert.Equal(t, "own nickname in the room not known", d.Verdicts[0].Detail)
+}
+
+// TestNoMentionAllocs checks that a room's message that mentions nobody
+// allocates no memory if the user's devices share a nickname.
+func TestNoMentionAllocs(t *testing.T) {
+	if raceEnabled {
+		t.Skip("the race detector allocates")
+	}
+	a := listingNicks("juliet", "juliet", "juliet")
+	var ev Event = Groupchat{Account: juliet, Stanza: saidInVerona("fine weather")}
+	var d Decision
+	assert.Zero(t, testing.AllocsPerRun(100, func() { a.Handle(ev, Facts{Now: newYear}, &d) }))
+	assert.Equal(t, ReasonNotMentioned, d.Verdicts[0].Reason)
 }

@@ -235,6 +235,36 @@ func TestPush2TokenSubject(t *testing.T) {
 	}
 }
 
+// TestPush2TokenWithoutContact checks the cases in which the server's domain
+// does not stand in for Policy.Contact.
+func TestPush2TokenWithoutContact(t *testing.T) {
+	send := newWebKeys(t).webPush()
+	n := notification2(send, carriedOf(t, wherefore, "a1"))
+	n.Contact = ""
+	claims := func(domain string) (set map[string]any) {
+		var m push2Message
+		require.NoError(t, xml.Unmarshal(n.AppendStanza(nil, domain, "i"), &m))
+		parts := strings.Split(m.Notification.JWT.Text, ".")
+		data, err := base64.RawURLEncoding.DecodeString(parts[1])
+		require.NoError(t, err)
+		require.NoError(t, json.Unmarshal(data, &set))
+		return set
+	}
+	assert.NotContains(t, claims(""), "sub", "the domain is not known")
+	send.Claims = append(send.Claims, wishes.Claim{Name: "sub", Value: "mailto:app@example.org"})
+	assert.Equal(t, "mailto:app@example.org", claims("example.com")["sub"],
+		"the client has named a subject")
+}
+
+// TestPush2ContentWithoutKeys checks that a stanza is left out if there are no
+// keys to encrypt it.
+func TestPush2ContentWithoutKeys(t *testing.T) {
+	for _, m := range both2(t, notification2(nil, carriedOf(t, wherefore, "a1"))) {
+		assert.Nil(t, m.Notification.Encrypted)
+		assert.Equal(t, "normal", m.Notification.Priority)
+	}
+}
+
 func TestPush2ContentFallback(t *testing.T) {
 	k := newWebKeys(t)
 	without := func(data string) push.Carried {

@@ -118,6 +118,14 @@ func TestEncryptedPayload(t *testing.T) {
 		},
 			`{"unread":7,"sender":"romeo@example.net/orchard","type":"call","sid":"call#1","media":["audio","video"]}`,
 			"voip", "high"},
+		{"a call that the user has rejected on another device", []string{
+			`<message from='juliet@example.com/laptop' to='romeo@example.net/orchard' type='chat'><reject xmlns='urn:xmpp:jingle-message:0' id='call#1'/></message>`,
+		},
+			`{"unread":7,"sender":"romeo@example.net","type":"call","sid":"call#1"}`, "", "low"},
+		{"the end of a call without a Jingle session", []string{
+			`<message from='romeo@example.net/orchard' type='chat'><retract xmlns='urn:xmpp:call-invites:0' id='call#1'/></message>`,
+		},
+			`{"unread":7,"sender":"romeo@example.net","type":"chat"}`, "", "low"},
 		{"subscription request", []string{`<presence from='romeo@example.net' type='subscribe'/>`},
 			`{"unread":7,"sender":"romeo@example.net","type":"unknown"}`, "", "high"},
 		{"the newest of two", []string{
@@ -221,6 +229,37 @@ func TestEncryptedPayloadSize(t *testing.T) {
 	assert.Equal(t, map[string]any{
 		"unread": 7.0, "type": "call", "sender": "romeo@example.net/orchard", "media": []any{},
 	}, payload)
+}
+
+// TestEncryptedPayloadOfLongSender checks that a message's sender is left out
+// if it does not fit.
+func TestEncryptedPayloadOfLongSender(t *testing.T) {
+	st := stanzaOf(t, `<message type='chat'><body>x</body></message>`)
+	st.From = strings.Repeat("r", 500) + "@example.net"
+	n := sealing(st)
+	n.Wishes.Encryption.MaxSize = wishes.MinPayloadBytes
+	payload, _ := unsealed(t, n.AppendStanza(nil, "example.com", "i"))
+	assert.Equal(t, map[string]any{"unread": 7.0, "type": "chat"}, payload)
+}
+
+// TestEncryptedPayloadOfUnknownCallEnd uses the end of a call that a host has
+// created without Details. The payload names no call.
+func TestEncryptedPayloadOfUnknownCallEnd(t *testing.T) {
+	n := sealing(push.Stanza{From: "romeo@example.net/orchard", Content: push.ContentCallEnd})
+	payload, _ := unsealed(t, n.AppendStanza(nil, "example.com", "i"))
+	assert.Equal(t,
+		map[string]any{"unread": 7.0, "type": "chat", "sender": "romeo@example.net"}, payload)
+}
+
+// TestEncryptedWakeUp checks that a wake-up without unread messages is
+// encrypted too, unless it is meant to remove the badge.
+func TestEncryptedWakeUp(t *testing.T) {
+	n := sealing()
+	n.Unread = 0
+	payload, _ := unsealed(t, n.AppendStanza(nil, "example.com", "i"))
+	assert.Equal(t, map[string]any{"unread": 0.0}, payload)
+	n.TellZero = true
+	assert.NotContains(t, string(n.AppendStanza(nil, "example.com", "i")), "<encrypted")
 }
 
 func TestEncryptedPayloadNonce(t *testing.T) {

@@ -181,6 +181,37 @@ func TestPublishWithoutOptions(t *testing.T) {
 		`<pubsub xmlns="http://jabber.org/protocol/pubsub">`), "%s", b.String())
 }
 
+// TestMessageCountOfZero checks that a count of zero is sent only to a device
+// that shows a higher one.
+func TestMessageCountOfZero(t *testing.T) {
+	n := full()
+	n.Unread = 0
+	assert.NotContains(t, string(n.AppendStanza(nil, "example.com", "i1")), "message-count")
+	n.TellZero = true
+	assert.Contains(t, string(n.AppendStanza(nil, "example.com", "i1")),
+		`<field var="message-count"><value>0</value>`)
+}
+
+// TestNotificationTokens reads all tokens before it uses them, as a host may do
+// that converts them to its own elements.
+func TestNotificationTokens(t *testing.T) {
+	var tokens []xml.Token
+	r := full().TokenReader()
+	for {
+		token, err := r.Token()
+		if err == io.EOF {
+			break
+		}
+		require.NoError(t, err)
+		tokens = append(tokens, token)
+	}
+	assert.Equal(t, xml.StartElement{
+		Name: xml.Name{Space: "http://jabber.org/protocol/pubsub", Local: "pubsub"},
+		Attr: []xml.Attr{},
+	}, tokens[0])
+	assert.Contains(t, tokens, xml.CharData("Wherefore art thou?"))
+}
+
 func BenchmarkPublish(b *testing.B) {
 	n := full()
 	b.Run("encoding=append", func(b *testing.B) {

@@ -184,6 +184,24 @@ func TestOverdueOnce(t *testing.T) {
 	assert.Nil(t, ev)
 }
 
+// TestOverdueOnceWithoutSession is like TestOverdueOnce, but the session of the
+// phone ends before the event is overdue.
+func TestOverdueOnceWithoutSession(t *testing.T) {
+	file := message("m1")
+	file.Content = ContentFile
+	file.MessageID = "file"
+	address := message("m2")
+	address.Content = ContentFile
+	address.MessageID = "address"
+	address.Details = &Details{Source: true, Target: "file"}
+
+	p := newSleepingPhone(t)
+	p.queue(file)
+	p.archive(address)
+	p.handle(SessionClose{Session: phoneSession})
+	assert.Equal(t, []Stanza{address}, p.overdue())
+}
+
 // TestSnapshotOverdue restores an account from a snapshot that was taken within
 // these two seconds. The account must still raise the event.
 func TestSnapshotOverdue(t *testing.T) {
