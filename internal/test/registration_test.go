@@ -204,3 +204,26 @@ func TestEnableAgainAfterClockWasSetBack(t *testing.T) {
 	require.Len(t, rs, 1)
 	assert.WithinDuration(t, newYear, rs[0].Enabled, 0)
 }
+
+// TestEvictAmongDisabled checks that disabled registrations are removed oldest
+// first, in whatever order a Store lists them.
+func TestEvictAmongDisabled(t *testing.T) {
+	older := reg("b.example", "n1", 2*time.Hour)
+	older.Health.Disabled = newYear
+	newer := reg("a.example", "n1", time.Hour)
+	newer.Health.Disabled = newYear
+	assert.Equal(t, []Key{older.Key}, Evict([]Registration{older, newer}, 1))
+	assert.Equal(t, []Key{older.Key}, Evict([]Registration{newer, older}, 1))
+}
+
+// TestKeyIsWebPush checks that only a registration of Push 2.0 can have a Web
+// Push endpoint.
+func TestKeyIsWebPush(t *testing.T) {
+	for k, want := range map[Key]bool{
+		{Service: "https://push.example.net", Node: Push2Node + "phone"}: true,
+		{Service: "https://push.example.net", Node: "n1"}:                false,
+		{Service: "push.example.net", Node: Push2Node + "phone"}:         false,
+	} {
+		assert.Equal(t, want, k.IsWebPush(), "%+v", k)
+	}
+}

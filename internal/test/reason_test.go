@@ -1,0 +1,20 @@
+package test
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+
+	. "github.com/xmpp-push/push"
+)
+
+// TestSentenceOfUnknownReason checks that each Reason without a name shows its
+// number.
+func TestSentenceOfUnknownReason(t *testing.T) {
+	for i := range 256 {
+		if r := Reason(i); strings.HasPrefix(r.String(), "reason(") {
+			assert.Equal(t, r.String(), r.Sentence())
+		}
+	}
+}
