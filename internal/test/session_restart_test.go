@@ -44,6 +44,60 @@ func TestRestartDelaysOnlyDelayed(t *testing.T) {
 	})
 }
 
+// TestRestartAtEndOfGrace checks that a notification waits for the clients only
+// if its grace period has not ended at the time of the restart.
+func TestRestartAtEndOfGrace(t *testing.T) {
+	const grace = time.Minute
+	for down, want := range map[time.Duration]int{grace - time.Second: 0, grace: 1} {
+		synctest.Test(t, func(t *testing.T) {
+			laptop := SessionID{Account: juliet, ID: "laptop"}
+			var svc service
+			config := Config{Publisher: &svc, Store: NewMemoryStore(), Policy: Policy{Grace: grace}}
+			e := newEngine(t, config)
+			handle(t, e,
+				PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+				SessionOpen{Session: laptop},
+				SessionActive{Session: laptop},
+				Offline{Account: juliet, Stanza: message("m1")},
+			)
+			require.NoError(t, e.Close(t.Context()))
+			pass(down)
+
+			e = newEngine(t, config)
+			e.Resumed()
+			pass(5 * time.Second)
+			assert.Len(t, svc.published(), want, "restart after %v", down)
+			require.NoError(t, e.Close(t.Context()))
+		})
+	}
+}
+
+// TestLoginBeforeLoadNotifiesAgain lets a device log in after a restart, before
+// its registration has been read. If it leaves without a message, it is
+// notified again (rule R11). A restored session is no login.
+func TestLoginBeforeLoadNotifiesAgain(t *testing.T) {
+	stored := []Registration{{Account: juliet, Key: phone, Client: "c1"}}
+	before := NewAccount(juliet, nil, stored)
+	before.Notified(phone, newYear, "m1")
+	snapshot, err := before.MarshalBinary()
+	require.NoError(t, err)
+
+	s := SessionID{Account: juliet, ID: "s1"}
+	for ev, again := range map[Event]bool{
+		SessionOpen{Session: s, Client: "c1"}:     true,
+		SessionRestored{Session: s, Client: "c1"}: false,
+	} {
+		a, err := RestoreAccount(juliet, nil, snapshot)
+		require.NoError(t, err)
+		f := Facts{Now: newYear}
+		a.Handle(ev, f, nil)
+		a.Load(stored, newYear, nil)
+		var d Decision
+		a.Handle(HibernationStart{Session: s, Stanzas: []Stanza{message("m1")}}, f, &d)
+		assert.Equal(t, again, d.Notifies(), "after %T", ev)
+	}
+}
+
 // TestRestartSendsRetryAtOnce checks that a notification that has only waited
 // for its push service does not wait for the clients after a restart.
 func TestRestartSendsRetryAtOnce(t *testing.T) {
@@ -71,6 +125,7 @@ func TestWakeOfSessionRestoredBeforeLoad(t *testing.T) {
 		Extended:   true,
 	}
 	a.Handle(restored, Facts{Now: now}, nil)
+	assert.Zero(t, a.Next(), "no device can be woken yet")
 	a.Load([]Registration{{Account: juliet, Key: phone}}, now, nil)
 	wake := now.Add(9 * time.Hour)
 	assert.Equal(t, wake, a.Next())

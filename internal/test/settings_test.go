@@ -52,6 +52,7 @@ func TestSet(t *testing.T) {
 		"Contact=none":                {},
 		"Contact=Off":                 {},
 		"Contact= mailto:a@b.example": {Contact: "mailto:a@b.example"},
+		"AllowedServices= all ":       {},
 		"Services=none":               {},
 		"Services=":                   {},
 		"Services=A.example:20s:loud, b.example:Loud,c.example:off": {Services: &ServiceTable{
@@ -97,6 +98,9 @@ func TestSetErrors(t *testing.T) {
 		"Services=*.example.net:20s":     "not a JID",
 		"Grace=none":                     "with a unit",
 		"Services=a.example:20":          "with a unit",
+		"Services=:20s":                  "not a JID",
+		"Services..Loud=yes":             "not a JID",
+		"Services.Loud=yes":              "write Services.a.example.Interval=20s",
 		"Services=a b@c:20s":             "not a JID",
 		"Services.a.example.intervl=20s": "does not end with Interval or Loud",
 	} {
@@ -154,7 +158,7 @@ func TestSetFromEverywhere(t *testing.T) {
 	require.NoError(t, p.SetEnv("PUSH_POLICY_", []string{
 		"PUSH_DATABASE=push.db", "A=", "PUSH_POLICY_MIN_INTERVAL=30s", "PUSH_POLICY_DELAY=off",
 		"PUSH_POLICY_REMEMBER=2000000", "Push_Policy_Include_Body=1", "PUSH_POLICY_GRACE=",
-		"PUSH_POLICY_SERVICES=push.example.net:20s:loud",
+		"PUSH_POLICY_SERVICES=push.example.net:20s:loud", "PUSH_POLICY_",
 	}))
 	assert.Equal(t, want, p)
 
@@ -183,8 +187,30 @@ push: unknown setting "tel_read"; the nearest is TellRead`)
 	assert.ErrorContains(t, p.SetMap(m{"services": m{"a.example": m{"pause": "20s"}}}), "or Loud")
 	assert.ErrorContains(t, p.SetMap(m{"services": m{"a.example": 20}}), "with a unit")
 	assert.ErrorContains(t, p.SetMap(m{"stand_in": false}), "NoStandIn") // "off" in YAML 1.1
+	assert.ErrorContains(t, p.SetMap(m{"Expire": "1h", "expire": "off"}), "cannot be off")
 	assert.NoError(t, p.SetMap(nil))
 	assert.Zero(t, p)
+}
+
+// TestSetServicesOfTable checks that a list replaces the table, and that a
+// trait can be added to a table that is still a nil map.
+func TestSetServicesOfTable(t *testing.T) {
+	p := Policy{Services: new(ServiceTable)}
+	require.NoError(t, p.Set("Services.a.example.Loud=yes"))
+	assert.Equal(t, &ServiceTable{"a.example": {Loud: true}}, p.Services)
+	require.NoError(t, p.Set("Services=b.example:loud"))
+	assert.Equal(t, &ServiceTable{"b.example": {Loud: true}}, p.Services)
+	require.NoError(t, p.Set("Services=none"))
+	assert.Nil(t, p.Services)
+}
+
+// TestSettingsRetryMax checks that the default of RetryMax is not listed as a
+// time. An operator who copied that time would keep the waits from growing.
+func TestSettingsRetryMax(t *testing.T) {
+	var p Policy
+	assert.Equal(t, "default", maps.Collect(p.Settings())["RetryMax"])
+	p.RetryMax = 5 * time.Minute
+	assert.Equal(t, "5m", maps.Collect(p.Settings())["RetryMax"])
 }
 
 // TestSetCopyOfEnginePolicy changes the result of Engine.Policy, in which zero

@@ -1,6 +1,7 @@
 package test
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -71,5 +72,79 @@ func TestReactionInRoomNeedsPublicMessage(t *testing.T) {
 		a.Handle(Offline{Account: juliet, Stanza: reaction}, Facts{Now: newYear}, &d)
 		require.Len(t, d.Verdicts, 1)
 		assert.Equal(t, alerts, d.Verdicts[0].Notify, "after a message of type %v", typ)
+	}
+}
+
+// TestQueueWithUnpreparedAddresses checks that the addresses in a session's
+// queue are prepared, and that the host's slice is not modified for that.
+func TestQueueWithUnpreparedAddresses(t *testing.T) {
+	a := NewAccount(juliet, &Policy{IncludeSender: true}, nil)
+	f := Facts{Now: newYear}
+	s := SessionID{Account: juliet, ID: "s1"}
+	a.Handle(SessionOpen{Session: s}, f, nil)
+	a.Handle(PushEnable{Session: s, Key: phone}, f, nil)
+	queue := []Stanza{message("m1"), message("m2")}
+	queue[1].From = "Nurse@Example.NET/kitchen"
+	before := slices.Clone(queue)
+	a.Handle(HibernationStart{Session: s, Stanzas: queue}, f, nil)
+	assert.Equal(t, before, queue)
+
+	n, ok := a.Begin(phone, newYear, nil)
+	require.True(t, ok)
+	assert.Equal(t, "nurse@example.net/kitchen", n.Sender)
+}
+
+// TestChatWithoutSender checks that a message without a sender counts as the
+// user's own, unless it is a message of a room.
+func TestChatWithoutSender(t *testing.T) {
+	own := Stanza{To: "romeo@example.net/orchard", Type: MessageChat}
+	assert.Equal(t, "romeo@example.net", own.Chat(juliet))
+	ofRoom := Stanza{To: juliet + "/balcony", Type: MessageGroupchat}
+	assert.Empty(t, ofRoom.Chat(juliet))
+}
+
+// TestFirstOfEqualSettingsApplies gives a chat two settings for all clients.
+func TestFirstOfEqualSettingsApplies(t *testing.T) {
+	info := ChatInfo{Settings: []wishes.ChatSetting{
+		{Notify: wishes.NotifyOnMention},
+		{Notify: wishes.NotifyNever},
+	}}
+	when, ok := info.When("client/phone")
+	assert.True(t, ok)
+	assert.Equal(t, wishes.NotifyOnMention, when)
+}
+
+// TestAsksAfterSignOfReading uses a queue with some stanza and then a chat
+// state. The chat state can only wake the device if the first stanza may show
+// that the user has read something. Otherwise the host is not asked about it.
+func TestAsksAfterSignOfReading(t *testing.T) {
+	const occupant = "verona@rooms.example.net/capulet"
+	marker := func(from string, d Details) Stanza {
+		return Stanza{ID: "m1", From: from, To: juliet, Content: ContentDisplayed, Details: &d}
+	}
+	old := marker(occupant, Details{Private: true, Target: "g1"})
+	old.History = true
+	state := Stanza{ID: "m2", From: "nurse@example.net/kitchen", To: juliet}
+	for name, c := range map[string]struct {
+		first Stanza
+		asks  bool
+	}{
+		"own marker":        {marker(juliet+"/laptop", Details{Target: "g1"}), true},
+		"private marker":    {marker(occupant, Details{Private: true, Target: "g1"}), true},
+		"without a target":  {marker(occupant, Details{Private: true}), false},
+		"from the history":  {old, false},
+		"from a contact":    {marker("romeo@example.net/orchard", Details{Target: "g1"}), false},
+		"a similar address": {marker(juliet+".example.net", Details{Target: "g1"}), false},
+	} {
+		a := NewAccount(juliet, nil, nil)
+		f := Facts{Now: newYear}
+		s := SessionID{Account: juliet, ID: "s1"}
+		a.Handle(SessionOpen{Session: s}, f, nil)
+		a.Handle(PushEnable{Session: s, Key: phone}, f, nil)
+		questions := a.Asks(HibernationStart{Session: s, Stanzas: []Stanza{c.first, state}}, f)
+		asked := slices.ContainsFunc(questions, func(q ChatQuestion) bool {
+			return q.Chat == "nurse@example.net"
+		})
+		assert.Equal(t, c.asks, asked, name)
 	}
 }
