@@ -61,3 +61,29 @@ func TestDue(t *testing.T) {
 	raise(Offline{Account: juliet, Stanza: message("m3")})
 	publish(now, Reply{})
 }
+
+// TestDueAfterFailure checks that a pause after a failed publish is not a
+// wanted delay. The notification has been due since its stanza arrived.
+func TestDueAfterFailure(t *testing.T) {
+	due := func(a *toldAccount) time.Time {
+		require.Empty(a.t, a.Due(a.now, nil, nil))
+		return a.Status(a.now).Registrations[0].Due
+	}
+	t.Run("no reply", func(t *testing.T) {
+		a := newTold(t, nil, registered("phone")...)
+		a.message()
+		a.begin()
+		a.end(Reply{Missing: true})
+		assert.WithinDuration(t, a.now, due(a), 0)
+	})
+	t.Run("the previous notification was rejected", func(t *testing.T) {
+		a := newTold(t, nil, registered("phone")...)
+		a.message()
+		a.begin()
+		a.end(Reply{Type: "cancel", Condition: "feature-not-implemented"})
+		require.Len(t, a.e.Drops, 1)
+		a.now = a.now.Add(time.Second)
+		a.message()
+		assert.WithinDuration(t, a.now, due(a), 0)
+	})
+}

@@ -44,6 +44,98 @@ func TestArchiveIDOfCarbons(t *testing.T) {
 	}
 	assert.Empty(t, push.ArchiveID("",
 		[]byte(`<message><stanza-id xmlns="urn:xmpp:sid:0" id="a1"/></message>`)))
+	for _, invalid := range []string{"", "@"} {
+		stanza := `<message to="juliet@example.com">` + id + `</message>`
+		assert.Empty(t, push.ArchiveID(invalid, []byte(stanza)), "account %q", invalid)
+	}
+}
+
+// TestParseStanzaForSetsIDAndXML checks the fields that ParseStanzaFor sets
+// only if it knows the account.
+func TestParseStanzaForSetsIDAndXML(t *testing.T) {
+	const stanza = `<message to="juliet@example.com"><body>hi</body>` +
+		`<stanza-id xmlns="urn:xmpp:sid:0" by="juliet@example.com" id="a1"/></message>`
+	st, err := push.ParseStanzaFor(juliet, []byte(stanza))
+	require.NoError(t, err)
+	assert.Equal(t, "a1", st.ID)
+	assert.True(t, st.Archived)
+	assert.Equal(t, stanza, st.XML)
+
+	st, err = push.ParseStanzaFor("", []byte(stanza))
+	require.NoError(t, err)
+	assert.Empty(t, st.ID)
+	assert.Empty(t, st.XML)
+}
+
+// TestParseSentWithoutText checks that the chat counts as open if the user has
+// sent something to read that has no text to show.
+func TestParseSentWithoutText(t *testing.T) {
+	for _, content := range []string{
+		`<body>the end of the play</body><spoiler xmlns="urn:xmpp:spoiler:0"/>`,
+		`<body>https://up.example.net/balcony.jpg</body><file-sharing xmlns="urn:xmpp:sfs:0"/>` +
+			`<fallback xmlns="urn:xmpp:fallback:0" for="urn:xmpp:sfs:0"/>`,
+	} {
+		stanza := `<message from="juliet@example.com" to="juliet@example.com/phone">` +
+			`<sent xmlns="urn:xmpp:carbons:2"><forwarded xmlns="urn:xmpp:forward:0">` +
+			`<message xmlns="jabber:client" from="juliet@example.com/laptop" ` +
+			`to="romeo@example.net">` + content + `</message></forwarded></sent></message>`
+		st, err := push.ParseStanza("", []byte(stanza))
+		require.NoError(t, err, content)
+		assert.Equal(t, push.ContentSent, st.Content, content)
+		assert.True(t, st.Open, content)
+	}
+}
+
+// TestParseStanzaDetails checks which Details a message has.
+func TestParseStanzaDetails(t *testing.T) {
+	const (
+		source = `<attach-to xmlns="urn:xmpp:message-attaching:1" id="m1"/>` +
+			`<sources xmlns="urn:xmpp:sfs:0"/>`
+		link      = `<x xmlns="jabber:x:oob"><url>https://up.example.net/balcony.jpg</url></x>`
+		encrypted = `<encrypted xmlns="eu.siacs.conversations.axolotl"><payload/></encrypted>`
+		marker    = `<displayed xmlns="urn:xmpp:chat-markers:0" id="m1"/>`
+		spoiler   = `<body>the end of the play</body><spoiler xmlns="urn:xmpp:spoiler:0"/>`
+		invite    = `<invite xmlns="urn:xmpp:call-invites:0" id="c1"/>`
+	)
+	mention := func(attribute string, length int) string {
+		return `<mention xmlns="urn:xmpp:mentions:0" ` + attribute + `="` +
+			strings.Repeat("a", length) + `"/>`
+	}
+	reference := func(length int) string {
+		return `<reference xmlns="urn:xmpp:reference:0" type="mention" uri="` +
+			strings.Repeat("a", length) + `"/>`
+	}
+	mentioning := func(m push.Mention) *push.Details {
+		return &push.Details{Mentions: []push.Mention{m}}
+	}
+	longest := strings.Repeat("a", 256)
+	call := &push.Call{ID: "c1", Invite: true, Media: []string{"audio"}}
+	for _, c := range []struct {
+		name, typ, content string
+		want               *push.Details
+	}{
+		{"address of a file", "chat", source + link, &push.Details{Target: "m1", Source: true}},
+		{"encrypted, with an address", "chat", source + encrypted, &push.Details{Target: "m1"}},
+		{"text with a marker", "chat", `<body>hi</body>` + marker, &push.Details{Target: "m1"}},
+		{"error that quotes a spoiler", "error", spoiler, nil},
+		{"call with the ID of its message", "chat", invite, &push.Details{Call: call}},
+		{"headline, which is no call", "headline", invite, nil},
+		{"longest URI", "groupchat", reference(256),
+			mentioning(push.Mention{Reference: true, URI: longest})},
+		{"URI too long", "groupchat", reference(257), nil},
+		{"longest occupant ID", "groupchat", mention("occupantid", 256),
+			mentioning(push.Mention{OccupantID: longest})},
+		{"occupant ID too long", "groupchat", mention("occupantid", 257), nil},
+		{"longest group", "groupchat", mention("mentions", 256),
+			mentioning(push.Mention{Group: longest})},
+		{"group too long", "groupchat", mention("mentions", 257), nil},
+	} {
+		stanza := `<message from="romeo@example.net/orchard" id="c1" type="` + c.typ + `">` +
+			c.content + `</message>`
+		st, err := push.ParseStanza("", []byte(stanza))
+		require.NoError(t, err, c.name)
+		assert.Equal(t, c.want, st.Details, c.name)
+	}
 }
 
 func TestParseDisplayed(t *testing.T) {
@@ -87,6 +179,8 @@ func TestParseDisplayed(t *testing.T) {
 		publish("urn:xmpp:mds:displayed:0", `<item id="romeo@example.net"/>`),
 		publish("urn:xmpp:mds:displayed:0", `<item>`+upTo+`</item>`),
 		strings.Replace(publish("urn:xmpp:mds:displayed:0", `<item id="romeo@example.net">`+upTo+`</item>`), "set", "result", 1),
+		strings.NewReplacer("<iq", "<presence", "</iq", "</presence").Replace(
+			publish("urn:xmpp:mds:displayed:0", `<item id="romeo@example.net">`+upTo+`</item>`)),
 	} {
 		_, err := push.ParseDisplayed(session, []byte(stanza))
 		assert.ErrorIs(t, err, push.ErrNotPush, stanza)

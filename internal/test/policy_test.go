@@ -1,6 +1,8 @@
 package test
 
 import (
+	"encoding/json"
+	"maps"
 	"reflect"
 	"slices"
 	"testing"
@@ -15,12 +17,7 @@ import (
 // TestPolicyCopy changes copies of the policy that an Engine returns. A new
 // Engine with the copy must behave as if the original policy had been changed.
 func TestPolicyCopy(t *testing.T) {
-	resolve := func(p Policy) Policy {
-		e, err := New(Config{Host: "example.com", Publisher: &service{}, Policy: p})
-		require.NoError(t, err)
-		defer e.Close(t.Context())
-		return e.Policy()
-	}
+	resolve := func(p Policy) Policy { return policyOfEngine(t, p) }
 	given := map[string]Policy{
 		"default":  {},
 		"expire":   {Expire: time.Minute},
@@ -72,6 +69,66 @@ func TestPolicyCopyObserved(t *testing.T) {
 	assert.EqualValues(t, -1, started.Delay)
 	assert.Equal(t, 7, started.Remember)
 	assert.True(t, again.Policy() == e.Policy())
+}
+
+// policyOfEngine returns the policy of an Engine that was given p.
+func policyOfEngine(t *testing.T, p Policy) Policy {
+	t.Helper()
+	e, err := New(Config{Host: "example.com", Publisher: &service{}, Policy: p})
+	require.NoError(t, err)
+	defer e.Close(t.Context())
+	return e.Policy()
+}
+
+// TestPolicyCopyKeepsSettings checks that the policy of an Engine has the same
+// settings as the policy that the Engine was given.
+func TestPolicyCopyKeepsSettings(t *testing.T) {
+	for _, given := range []Policy{{}, {Delay: time.Minute, MaxRegistrations: -1}} {
+		got := policyOfEngine(t, given)
+		assert.Equal(t, maps.Collect(given.Settings()), maps.Collect(got.Settings()))
+	}
+}
+
+// TestPolicyCopyInAccount gives an Account a changed copy of an Engine's
+// policy. ExpireImportant must follow the new Expire.
+func TestPolicyCopyInAccount(t *testing.T) {
+	p := policyOfEngine(t, Policy{})
+	p.Expire = time.Hour
+	a := newTold(t, &p, registered("phone")...)
+	a.message()
+	assert.Empty(t, a.Due(a.now.Add(time.Hour), nil, &a.e))
+	require.Len(t, a.e.Drops, 1)
+	assert.Equal(t, ReasonTooOld, a.e.Drops[0].Reason)
+}
+
+// TestPolicyCopyAfterSet checks that a copy of an Engine's policy has no hidden
+// state after a setting was changed. A host can store it, and compare it.
+func TestPolicyCopyAfterSet(t *testing.T) {
+	p := policyOfEngine(t, Policy{})
+	require.NoError(t, p.Set("Delay=2s"))
+	data, err := json.Marshal(p)
+	require.NoError(t, err)
+	var read Policy
+	require.NoError(t, json.Unmarshal(data, &read))
+	assert.Equal(t, p, read)
+}
+
+// TestPolicyServicesKeys checks which registrations an entry of Policy.Services
+// applies to. The key is a whole JID, or the domain of Web Push endpoints.
+func TestPolicyServicesKeys(t *testing.T) {
+	policy := &Policy{Services: &ServiceTable{"push.example.net": {Interval: time.Minute}}}
+	for key, want := range map[Key]time.Duration{
+		{Service: "push.example.net", Node: "phone"}:                     time.Minute,
+		{Service: "push.example.net/beta", Node: "phone"}:                time.Second,
+		{Service: "https://push.example.net", Node: Push2Node + "phone"}: time.Minute,
+	} {
+		a := newTold(t, policy, Registration{Account: juliet, Key: key})
+		a.message()
+		a.begin()
+		a.end(Reply{})
+		a.message()
+		assert.Equal(t, want, a.Next().Sub(a.now), key.Service)
+	}
 }
 
 // TestPolicyValidate checks that a negative number turns some settings off and

@@ -1,0 +1,180 @@
+package test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/wishes"
+)
+
+// TestSinceIsFirstArrival checks that a notification reports the time of its
+// oldest stanza, however its stanzas have come together.
+func TestSinceIsFirstArrival(t *testing.T) {
+	// asleep returns an account whose phone has a hibernated session.
+	asleep := func(t *testing.T) *toldAccount {
+		a := newTold(t, nil, registered("phone")...)
+		a.raiseLater(SessionRestored{
+			Session: phoneSession, JID: juliet + "/phone", IsBound: true, Bound: phone,
+			Hibernated: true,
+		})
+		return a
+	}
+	t.Run("a retry includes a newer message", func(t *testing.T) {
+		a := asleep(t)
+		first := a.raiseLater(Offline{Account: juliet, Stanza: message("m1")})
+		a.begin()
+		a.raiseLater(Offline{Account: juliet, Stanza: message("m2")})
+		a.now = a.end(Reply{Missing: true}).RetryAt
+		assert.WithinDuration(t, first, a.begin().Since, 0)
+	})
+	t.Run("the session of the older message ends", func(t *testing.T) {
+		a := asleep(t)
+		first := a.raiseLater(StanzaQueued{Session: phoneSession, Stanza: message("m1")})
+		a.raiseLater(Offline{Account: juliet, Stanza: message("m2")})
+		a.raiseLater(SessionClose{Session: phoneSession})
+		assert.WithinDuration(t, first, a.begin().Since, 0)
+	})
+	t.Run("a call that was sent ahead of a message fails", func(t *testing.T) {
+		a := asleep(t)
+		laptop := SessionID{Account: juliet, ID: "laptop"}
+		a.raiseLater(SessionOpen{Session: laptop})
+		a.raiseLater(SessionPresence{Session: laptop, DoNotDisturb: true})
+		first := a.raiseLater(Offline{Account: juliet, Stanza: message("m1")})
+		a.raiseLater(StanzaQueued{Session: phoneSession, Stanza: incoming("c1")})
+		require.Equal(t, 1, a.begin().Count)
+		a.end(Reply{Missing: true})
+		assert.WithinDuration(t, first, a.Status(a.now).Registrations[0].Since, 0)
+	})
+	// The age of a call counts from its start.
+	t.Run("an event has a message and an older call", func(t *testing.T) {
+		a := asleep(t)
+		call := stanzaWithXML(t, "c1", proposalXML)
+		first := a.now
+		call.Details.Call.Sent = first
+		a.raiseLater(AckDelayed{Session: phoneSession, Stanzas: []Stanza{message("m1"), call}})
+		assert.WithinDuration(t, first, a.begin().Since, 0)
+	})
+}
+
+// raiseLater raises an event one second later, and returns its time.
+func (a *toldAccount) raiseLater(ev Event) time.Time {
+	a.now = a.now.Add(time.Second)
+	a.number++
+	a.Handle(ev, Facts{Now: a.now, Number: a.number}, &a.d)
+	return a.now
+}
+
+// proposalXML is the content of a message that announces a call.
+const proposalXML = `<propose xmlns="urn:xmpp:jingle-message:0" id="c1"/>`
+
+// stanzaWithXML returns a message from Romeo with the given content. Its field
+// XML is set.
+func stanzaWithXML(t *testing.T, id, content string) Stanza {
+	t.Helper()
+	text := `<message from="romeo@example.net/orchard" to="juliet@example.com" type="chat" id="` +
+		id + `">` + content + `</message>`
+	st, err := ParseStanza(id, []byte(text))
+	require.NoError(t, err)
+	st.XML = text
+	return st
+}
+
+// newToldWithContent returns an account whose phone asks for every stanza in
+// encrypted form (Push 2.0).
+func newToldWithContent(t *testing.T) *toldAccount {
+	all := wishes.Match{Profile: wishes.MatchAll, Send: &wishes.WebPush{}}
+	return newTold(t, nil, Registration{
+		Account: juliet,
+		Key:     Key{Service: "push.example.net", Node: Push2Node + "phone"},
+		Wishes: &wishes.Wishes{
+			Push2: &wishes.Push2{Client: wishes.NewSecret("c"), Matches: []wishes.Match{all}},
+		},
+	})
+}
+
+// TestCarriedMissedCall checks that a notification does not include what would
+// make the device ring for a call that is over.
+func TestCarriedMissedCall(t *testing.T) {
+	assertMissed := func(t *testing.T, st Stanza) {
+		t.Helper()
+		assert.Equal(t, ClassImportant, st.Class)
+		assert.Equal(t, ContentNone, st.Content)
+		assert.Empty(t, st.XML)
+		assert.Equal(t, "romeo@example.net/orchard", st.From)
+	}
+	t.Run("it expires while it waits with a message", func(t *testing.T) {
+		a := newToldWithContent(t)
+		text := stanzaWithXML(t, "m1", `<body>hi</body>`)
+		a.raiseLater(Offline{Account: juliet, Stanza: text})
+		a.raiseLater(Offline{Account: juliet, Stanza: stanzaWithXML(t, "c1", proposalXML)})
+		a.now = a.now.Add(2 * time.Minute)
+		n := a.begin()
+		require.Len(t, n.Carried, 2)
+		assert.Equal(t, text.XML, n.Carried[0].Stanza.XML)
+		assertMissed(t, n.Carried[1].Stanza)
+	})
+	t.Run("it arrives too late", func(t *testing.T) {
+		a := newToldWithContent(t)
+		call := stanzaWithXML(t, "c1", proposalXML)
+		call.Details.Call.Sent = a.now.Add(-2 * time.Minute)
+		a.raiseLater(Offline{Account: juliet, Stanza: call})
+		n := a.begin()
+		require.Len(t, n.Carried, 1)
+		assertMissed(t, n.Carried[0].Stanza)
+	})
+}
+
+// TestCarriedCallInQuietTime checks that a call that has rung in the quiet time
+// is not included again when the waiting message is sent.
+func TestCarriedCallInQuietTime(t *testing.T) {
+	a := newToldWithContent(t)
+	laptop := SessionID{Account: juliet, ID: "laptop"}
+	a.raiseLater(SessionOpen{Session: laptop})
+	a.raiseLater(SessionPresence{Session: laptop, DoNotDisturb: true})
+	a.raiseLater(Offline{Account: juliet, Stanza: stanzaWithXML(t, "m1", `<body>hi</body>`)})
+	a.raiseLater(Offline{Account: juliet, Stanza: stanzaWithXML(t, "c1", proposalXML)})
+	n := a.begin()
+	require.Len(t, n.Carried, 1)
+	assert.Equal(t, "c1", n.Carried[0].Stanza.MessageID)
+	a.end(Reply{})
+
+	a.raiseLater(SessionPresence{Session: laptop})
+	for _, c := range a.begin().Carried {
+		assert.Equal(t, "m1", c.Stanza.MessageID)
+	}
+}
+
+// TestCarriedDetails checks that a notification includes the Details that a
+// device shows, and no others.
+func TestCarriedDetails(t *testing.T) {
+	for _, c := range []struct{ given, want *Details }{
+		{&Details{Inviter: "romeo@example.net"}, &Details{Inviter: "romeo@example.net"}},
+		{&Details{Private: true, OccupantID: "o1"}, &Details{Private: true}},
+		{&Details{Hidden: "the end of the play"}, nil},
+	} {
+		a := newToldWithContent(t)
+		a.message(func(st *Stanza) { st.Details = c.given })
+		n := a.begin()
+		require.Len(t, n.Carried, 1)
+		assert.Equal(t, c.want, n.Carried[0].Stanza.Details)
+	}
+}
+
+// TestCarriedForTigase checks the content of a notification with Tigase's
+// encryption. It has room for one message, and shows its corrected text.
+func TestCarriedForTigase(t *testing.T) {
+	r := registered("phone")[0]
+	r.Wishes = &wishes.Wishes{Encryption: &wishes.Encryption{}}
+	a := newTold(t, nil, r)
+	const correction = `<body>Juliet</body><replace xmlns="urn:xmpp:message-correct:0" id="m2"/>`
+	a.raiseLater(Offline{Account: juliet, Stanza: stanzaWithXML(t, "m1", `<body>hi</body>`)})
+	a.raiseLater(Offline{Account: juliet, Stanza: stanzaWithXML(t, "m2", `<body>Rosaline</body>`)})
+	a.raiseLater(Offline{Account: juliet, Stanza: stanzaWithXML(t, "m3", correction)})
+	n := a.begin()
+	require.Len(t, n.Carried, 1)
+	assert.Equal(t, "Juliet", n.Carried[0].Stanza.Body)
+}
