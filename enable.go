@@ -25,11 +25,12 @@ func (a *Account) remove(r *registration, reason Reason, e *Effects) {
 	e.addChange(r.Key, ChangeRemoved, reason, "")
 }
 
-// Remove removes a registration and reports whether it existed.
+// Remove removes a registration and reports whether it existed. A zero reason
+// means ReasonRemoved.
 func (a *Account) Remove(k Key, reason Reason, e *Effects) bool {
 	r := a.find(k)
 	if r != nil {
-		a.remove(r, reason, e.orNew())
+		a.remove(r, cmp.Or(reason, ReasonRemoved), e.orNew())
 	}
 	return r != nil
 }
@@ -104,9 +105,7 @@ func (a *Account) newRegistration(e PushEnable, now time.Time) Registration {
 	if s := a.session(e.Session.ID); s != nil {
 		n.Client = s.device
 	}
-	if len(a.regs) > 1 {
-		n.markShared(a.Registrations(), a.resourceOf(e.Session.ID))
-	}
+	n.markShared(a.Registrations(), a.resourceOf(e.Session.ID))
 	for _, r := range a.regs {
 		n.enableAfter(&r.Registration)
 	}

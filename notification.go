@@ -66,7 +66,8 @@ type Notification struct {
 	// Events are the numbers of the events that led to the notification, oldest
 	// first.
 	Events []uint64
-	// Since is the time of the first of these events.
+	// Since is the time of the first of these events. For a call that was
+	// delayed on its way, it is the time at which the call began.
 	Since time.Time
 	// Due is when the last intended delay ended. The user, the host or the
 	// policy can ask for such a delay, for example with do not disturb. Without

@@ -200,9 +200,13 @@ func (p *pacer) finish() {
 // retry is called when a publish has failed. It moves the stanzas in flight
 // back to the waiting notification, which is sent after the given delay. The
 // argument refused is set if the push service has refused the notification (see
-// pause).
-func (p *pacer) retry(now time.Time, delay time.Duration, refused bool, policy *Policy) {
-	moreUrgent := p.pressing() || p.waitingClass() > p.lastClass
+// pause). The argument quietUntil is the result of Account.quietUntil.
+func (p *pacer) retry(now time.Time, delay time.Duration, refused bool, quietUntil instant,
+	policy *Policy) {
+	// In a quiet time, the end of a call is tried again without the messages
+	// that wait. If they ended the backoff, it would be tried without a pause.
+	leftBehind := hasCallEnd(p.flight) && toInstant(now) < quietUntil
+	moreUrgent := p.pressing() || p.waitingClass() > p.lastClass && !leftBehind
 	p.waiting = mergeBatches(p.flight, p.waiting, policy)
 	p.flight = nil
 	p.state = paceIdle
@@ -242,7 +246,7 @@ func mergeBatches(earlier, later []batch, policy *Policy) []batch {
 // that it was not sent. It moves the stanzas back to the waiting notification.
 func (p *pacer) postpone(now time.Time, until instant, policy *Policy) {
 	p.tries--
-	p.retry(now, 0, false, policy)
+	p.retry(now, 0, false, 0, policy)
 	p.pausedUntil = 0 // the device was not notified
 	p.notBefore = max(until, toInstant(now.Add(time.Second)))
 	if !p.pressing() {
@@ -306,9 +310,14 @@ func (p *pacer) forgetTries() {
 	p.ring = ringEvidence{}
 }
 
-// resetIfIdle resets the delays if no notification is waiting. If none is in
-// flight either, it also resets what is remembered about earlier tries.
+// resetIfIdle is called when stanzas may have left the waiting notification. If
+// no call or end of a call is left, the notification is no longer pressing. If
+// nothing is left, the delays end. If nothing is in flight either, resetIfIdle
+// also resets what is remembered about earlier tries.
 func (p *pacer) resetIfIdle() {
+	if !p.hasCall() {
+		p.resetPriority(priorityPressing)
+	}
 	if len(p.waiting) > 0 {
 		return
 	}

@@ -241,7 +241,7 @@ func (b *batch) markMissed(match func(pendingStanza) bool) bool {
 		s.hash = s.hash&^classBits | uint64(ClassImportant)
 		n++
 		for j := range b.carried {
-			if c := &b.carried[j]; c.hash == s.idHash() {
+			if c := &b.carried[j]; c.isCall() && c.hash == s.idHash() {
 				c.Stanza.markMissed()
 			}
 		}
@@ -289,7 +289,7 @@ func (b *batch) addStanza(hash uint64, c Class, event uint64, policy *Policy) {
 // The new batch also has their text and content.
 func (b *batch) takeImportant() batch {
 	shown := b.text
-	all := b.carried
+	all := slices.Clone(b.carried) // removeStanzas changes the list
 	kept := b.removeStanzas(classSet{ClassImportant: true}, matchNone)
 	if b.text == nil {
 		kept.text = shown

@@ -62,7 +62,8 @@ func (a *Account) prepareWaiting(r *registration, now time.Time, e *Effects) boo
 		r.retriedAt = toSeconds(now)
 	}
 	a.dropExpired(r, now, e)
-	return len(p.waiting) > 0
+	// A call that has just expired is a missed call, and waits like a message.
+	return len(p.waiting) > 0 && toInstant(now) >= a.delayedUntil(r)
 }
 
 // describeFlight sets n to the notification that r has in flight.
@@ -72,6 +73,7 @@ func (a *Account) describeFlight(r *registration, n *Notification) {
 		Account:  a.name,
 		Key:      r.Key,
 		Class:    p.lastClass,
+		CallEnd:  hasCallEnd(p.flight),
 		Unread:   int(r.unread),
 		TellZero: p.hasBadge,
 		Options:  r.Options,
@@ -87,7 +89,6 @@ func (a *Account) describeFlight(r *registration, n *Notification) {
 		f := &p.flight[i]
 		n.Count += f.total()
 		n.TellZero = n.TellZero || f.updatesCount
-		n.CallEnd = n.CallEnd || f.callEnded
 		n.Events = f.appendEvents(n.Events)
 		if f.hasBetterText(shown) {
 			shown = f
@@ -153,8 +154,8 @@ func (b *batch) appendEvents(events []uint64) []uint64 {
 	return events
 }
 
-// countEvery is the minimum time between two errors that count towards
-// disabling a registration. Errors in between are ignored. So a registration is
+// countEvery is the time in which one error counts towards disabling a
+// registration. Further errors in that time are ignored. So a registration is
 // only disabled if the errors continue for a long time, no matter how often it
 // was tried.
 const countEvery = time.Hour
@@ -190,9 +191,7 @@ func (a *Account) End(k Key, reply Reply, now time.Time, e *Effects) Result {
 	case OutcomePostponed:
 		r.dropCancelled(e)
 		p.postpone(now, toInstant(reply.NotBefore), a.policy)
-		if len(p.waiting) > 0 {
-			res.RetryAt = p.notBefore.time()
-		}
+		res.RetryAt = p.notBefore.time()
 	case OutcomeDropped:
 		r.alerts = nil
 		r.giveUp(ReasonVeto, reply.Vetoed, e)
@@ -319,7 +318,7 @@ func (a *Account) retry(r *registration, delay time.Duration, refused bool, now 
 			r.alerts[i].at = 0
 		}
 	}
-	p.retry(now, delay, refused, a.policy)
+	p.retry(now, delay, refused, a.quietUntil(r), a.policy)
 	at := p.readyAt(toInstant(now))
 	if at.Before(lastExpiry(p.waiting, a.policy)) {
 		return at

@@ -106,17 +106,22 @@ func TestCarriedMissedCall(t *testing.T) {
 		assert.Empty(t, st.XML)
 		assert.Equal(t, "romeo@example.net/orchard", st.From)
 	}
-	t.Run("it expires while it waits with a message", func(t *testing.T) {
-		a := newToldWithContent(t)
-		text := stanzaWithXML(t, "m1", `<body>hi</body>`)
-		a.raiseLater(Offline{Account: juliet, Stanza: text})
-		a.raiseLater(Offline{Account: juliet, Stanza: stanzaWithXML(t, "c1", proposalXML)})
-		a.now = a.now.Add(2 * time.Minute)
-		n := a.begin()
-		require.Len(t, n.Carried, 2)
-		assert.Equal(t, text.XML, n.Carried[0].Stanza.XML)
-		assertMissed(t, n.Carried[1].Stanza)
-	})
+	for name, ids := range map[string][2]string{
+		"it expires while it waits with a message": {"m1", "c1"},
+		"neither it nor the message has an ID":     {},
+	} {
+		t.Run(name, func(t *testing.T) {
+			a := newToldWithContent(t)
+			text := stanzaWithXML(t, ids[0], `<body>hi</body>`)
+			a.raiseLater(Offline{Account: juliet, Stanza: text})
+			a.raiseLater(Offline{Account: juliet, Stanza: stanzaWithXML(t, ids[1], proposalXML)})
+			a.now = a.now.Add(2 * time.Minute)
+			n := a.begin()
+			require.Len(t, n.Carried, 2)
+			assert.Equal(t, text.XML, n.Carried[0].Stanza.XML)
+			assertMissed(t, n.Carried[1].Stanza)
+		})
+	}
 	t.Run("it arrives too late", func(t *testing.T) {
 		a := newToldWithContent(t)
 		call := stanzaWithXML(t, "c1", proposalXML)
@@ -126,6 +131,36 @@ func TestCarriedMissedCall(t *testing.T) {
 		require.Len(t, n.Carried, 1)
 		assertMissed(t, n.Carried[0].Stanza)
 	})
+}
+
+// TestCallExpiresInQuietTime checks that a call that expires between Due and
+// Begin does not alert a user who does not want to be disturbed.
+func TestCallExpiresInQuietTime(t *testing.T) {
+	a := newTold(t, nil, registered("phone")...)
+	laptop := SessionID{Account: juliet, ID: "laptop"}
+	a.raiseLater(SessionOpen{Session: laptop})
+	a.raiseLater(SessionPresence{Session: laptop, DoNotDisturb: true})
+	a.raiseLater(Offline{Account: juliet, Stanza: incoming("c1")})
+	require.Equal(t, []Key{phone}, a.Due(a.now, nil, nil))
+	a.now = a.now.Add(2 * time.Minute)
+	_, ok := a.Begin(phone, a.now, nil)
+	assert.False(t, ok)
+
+	a.raiseLater(SessionPresence{Session: laptop})
+	assert.Equal(t, ClassImportant, a.begin().Class)
+}
+
+// TestRemoveWithoutReason checks that the drop of a publish in flight has a
+// reason even if the host has given none. A snapshot needs it.
+func TestRemoveWithoutReason(t *testing.T) {
+	a := newTold(t, nil, registered("phone")...)
+	a.message()
+	a.begin()
+	require.True(t, a.Remove(phone, ReasonNone, nil))
+	var e Effects
+	a.End(phone, Reply{Missing: true}, a.now, &e)
+	require.Len(t, e.Drops, 1)
+	assert.Equal(t, ReasonRemoved, e.Drops[0].Reason)
 }
 
 // TestCarriedCallInQuietTime checks that a call that has rung in the quiet time
@@ -143,9 +178,9 @@ func TestCarriedCallInQuietTime(t *testing.T) {
 	a.end(Reply{})
 
 	a.raiseLater(SessionPresence{Session: laptop})
-	for _, c := range a.begin().Carried {
-		assert.Equal(t, "m1", c.Stanza.MessageID)
-	}
+	n = a.begin()
+	require.Len(t, n.Carried, 1)
+	assert.Equal(t, "m1", n.Carried[0].Stanza.MessageID)
 }
 
 // TestCarriedDetails checks that a notification includes the Details that a

@@ -39,20 +39,6 @@ func TestBeginAfterExpiry(t *testing.T) {
 	}
 }
 
-// TestBeginNothingEmpty lets a call stop ringing between Due and Begin, while
-// the user does not want to be disturbed. Whether the missed call is sent or
-// held back, there must be no notification without a stanza.
-func TestBeginNothingEmpty(t *testing.T) {
-	a := newTold(t, nil, registered("n1")...)
-	a.Handle(SessionOpen{Session: phoneSession}, Facts{Now: a.now}, nil)
-	a.Handle(SessionPresence{Session: phoneSession, DoNotDisturb: true}, Facts{Now: a.now}, nil)
-	a.message(asIncomingCall)
-	require.Len(t, a.Due(a.now, nil, nil), 1)
-	if n, ok := a.Begin(key("n1"), a.now.Add(5*time.Minute), nil); ok {
-		assert.Equal(t, 1, n.Count)
-	}
-}
-
 // TestBeginWhileInFlight checks that a registration has only one publish in
 // flight.
 func TestBeginWhileInFlight(t *testing.T) {
