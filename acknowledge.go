@@ -25,7 +25,7 @@ func (a *Account) handleAcknowledged(e Acknowledged, d *Decision) {
 	var hashes []uint64 // computed on first use
 	for _, r := range a.regs {
 		wasNotified := s.bound == r && r.notified.Len() > 0
-		if !wasNotified && !r.pace.pending() && r.unread == 0 {
+		if !wasNotified && !r.pace.pending() {
 			continue
 		}
 		if hashes == nil {

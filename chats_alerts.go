@@ -26,7 +26,8 @@ const maxAlerts = 32
 // interval.
 //
 // The argument alwaysAlerts is set if the push service alerts the user for
-// every notification (ServiceTraits.Loud).
+// every notification (ServiceTraits.Loud). The stanza then alerts the user at
+// the end of the interval, so checkAlert adds that alert too.
 func (a *Account) checkAlert(r *registration, st *Stanza, s *chatFacts, hash uint64,
 	alwaysAlerts bool, now time.Time) instant {
 	if hash == 0 || !st.isMessage() {
@@ -45,13 +46,17 @@ func (a *Account) checkAlert(r *registration, st *Stanza, s *chatFacts, hash uin
 	r.alerts = slices.DeleteFunc(r.alerts, func(c chatAlert) bool {
 		return c.at == 0 || now.Sub(fromSeconds(c.at)) >= a.policy.ChatInterval
 	})
+	var until instant
 	for _, c := range r.alerts {
 		if c.chat == chat || unflagged(c.chat) == chat {
-			return toInstant(fromSeconds(c.at).Add(a.policy.ChatInterval))
+			until = toInstant(fromSeconds(c.at).Add(a.policy.ChatInterval))
+			break
 		}
 	}
-	r.alerts = newest(append(r.alerts, chatAlert{chat: chat}), maxAlerts)
-	return 0
+	if until == 0 || alwaysAlerts {
+		r.alerts = newest(append(r.alerts, chatAlert{chat: chat}), maxAlerts)
+	}
+	return until
 }
 
 // hasPriority reports whether a stanza may alert the user even if an ordinary

@@ -127,9 +127,9 @@ func (a *Account) notifiedOfCopy(st *Stanza, r *registration, now time.Time) boo
 }
 
 // noteRecent remembers a stanza that causes a notification. The argument h is
-// the hash of the stanza's ID.
+// the hash of the stanza's ID, and is not zero.
 func (a *Account) noteRecent(st *Stanza, h uint64) {
-	if h == 0 || st.Content == ContentSent {
+	if st.Content == ContentSent {
 		return
 	}
 	if st.Content != ContentSubscription && !st.canBeReferredTo() {
@@ -156,7 +156,7 @@ func (a *Account) noteRecent(st *Stanza, h uint64) {
 // noteCorrection is called when a device is notified of a correction. Later
 // corrections of the same message then do not notify the device again.
 func (a *Account) noteCorrection(st *Stanza, h uint64) {
-	if st.Content != ContentCorrection || h == 0 {
+	if st.Content != ContentCorrection {
 		return
 	}
 	if n := a.recentEntry(st, h, st.Details.Target); !slices.Contains(a.recent, n) {

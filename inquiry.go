@@ -153,7 +153,7 @@ func (q *inquiry) setDevice(c *cause, r *registration) {
 	q.r = r
 	q.deviceFacts = deviceFacts{
 		wishes:   r.Wishes,
-		disabled: !r.Health.Disabled.IsZero() && !a.mayRetry(r, q.f.Now),
+		disabled: !a.mayRetry(r, q.f.Now),
 		barred:   r.barred,
 		loud:     a.policy.isLoud(r),
 	}
@@ -291,7 +291,8 @@ func (q *inquiry) chatMatters(st *Stanza) bool {
 	hostKnowsChats := st.Info != nil || len(q.f.Chats) > 0 ||
 		q.a.chats != nil && len(q.a.chats.answers) > 0
 	limitsCall := st.Class == ClassUrgent && q.policy.AskedCallsOnly
-	return (q.r.Wishes != nil || hostKnowsChats || limitsCall) && st.belongsToChat()
+	limitsRoom := st.Type == MessageGroupchat && q.policy.ChatInterval > 0 // see hasPriority
+	return (q.r.Wishes != nil || hostKnowsChats || limitsCall || limitsRoom) && st.belongsToChat()
 }
 
 // belongsToChat reports whether the settings of a chat apply to the stanza.

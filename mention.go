@@ -109,7 +109,7 @@ func (st *Stanza) Mentions(u *Self) bool {
 			if !m.NoPing && (!m.Active || u.Active) {
 				return true
 			}
-			namedSilently = namedSilently || m.Group == ""
+			namedSilently = namedSilently || m.Group == "" && !m.Channel
 		}
 	}
 	// If the sender does not want to notify the user, a nickname in the text

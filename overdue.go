@@ -101,6 +101,9 @@ func (m *missingEvents) findID(f fingerprint) int {
 
 // addQueuedEarly records a stanza that was queued, and may be archived soon.
 func (m *missingEvents) addQueuedEarly(f fingerprint, now time.Time) {
+	if !m.hasQueuedEarly(now) { // old stanzas must not count again
+		clear(m.queuedEarly[:])
+	}
 	copy(m.queuedEarly[1:], m.queuedEarly[:])
 	m.queuedEarly[0] = f
 	m.queuedEarlyAt = toInstant(now)

@@ -186,8 +186,8 @@ type Policy struct {
 	Grace time.Duration
 	// ChatInterval is the shortest time between two alerts for one chat on one
 	// device. Further messages in that time update the device silently. The
-	// time ends early if the user reads the chat or uses the device. By default
-	// every message alerts.
+	// time ends early if the user reads the chat or uses the device. A message
+	// without Stanza.ID always alerts, and by default every message does.
 	ChatInterval time.Duration
 	// TellRead sends a silent notification with the new unread count when the
 	// user has read messages on another device, or when they were retracted.

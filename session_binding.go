@@ -371,7 +371,7 @@ func (a *Account) resolveClaim(s *session, e *Effects) {
 }
 
 // bindNewestClaim binds the newest of the sessions that have waited for r to be
-// read, unless an even newer session is already bound to r.
+// read, unless a session that is at least as new is already bound to r.
 func (a *Account) bindNewestClaim(r *registration, now time.Time, e *Effects) {
 	var newest, current *session
 	for _, s := range a.sessions {
@@ -383,7 +383,7 @@ func (a *Account) bindNewestClaim(r *registration, now time.Time, e *Effects) {
 			newest = s
 		}
 	}
-	if newest == nil || current != nil && current.claimSeq > newest.claimSeq {
+	if newest == nil || current != nil && current.claimSeq >= newest.claimSeq {
 		return
 	}
 	if newest.onLoad.login {

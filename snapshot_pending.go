@@ -311,7 +311,7 @@ func codeCarriedStanza(c *codec, a *Account, b *batch, n int) {
 		return
 	}
 	// A stanza that cannot be read is from a newer version.
-	if json.Unmarshal([]byte(data), &s.Stanza) == nil && s.Stanza.Class <= ClassUrgent {
+	if json.Unmarshal([]byte(data), &s.Stanza) == nil {
 		b.carried = newest(append(b.carried, s), maxCarried)
 	}
 }
