@@ -29,6 +29,9 @@ func TestMain(m *testing.M) {
 	if os.Getenv("SERVER_TEST_RUN") == "1" {
 		main()
 	}
+	// The servers that the tests start must set up their collectors themselves.
+	os.Unsetenv("GOGC")
+	os.Unsetenv("GOMEMLIMIT")
 	flag.Parse()
 	if runtime.GOMAXPROCS(0) < 4 &&
 		flag.Lookup("test.parallel").Value.String() == strconv.Itoa(runtime.GOMAXPROCS(0)) {

@@ -268,7 +268,7 @@ func current(t *testing.T, got []byte) {
 	want, err := os.ReadFile(vectorsFile)
 	require.NoError(t, err)
 	if !bytes.Equal(got, want) {
-		t.Errorf("%s is outdated; update it with\n\tgo test ./internal/test/rules -run TestRules -update",
+		t.Errorf("%s is outdated; update it with\n\t.ci/rules -update",
 			vectorsFile)
 	}
 }

@@ -156,6 +156,8 @@ func TestSimulationFinds(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes a minute")
 	}
+	// The search begins with a seed that is known to find the fault.
+	first := map[string]uint64{"C2": 5, "C3": 2, "C4": 14, "C5": 3, "C10": 9}
 	for property, what := range map[string]string{
 		"C1":  "nodes assign accounts to different partitions",
 		"C3":  "the owner does not record replies",
@@ -171,7 +173,7 @@ func TestSimulationFinds(t *testing.T) {
 				sabotage: property,
 			}
 			cfg.restarts = property == "C4"
-			for cfg.seed = 1; cfg.seed <= 40; cfg.seed++ {
+			for cfg.seed = max(first[property], 1); cfg.seed <= 40; cfg.seed++ {
 				_, failures := simulate(cfg)
 				says := property
 				if says == "C11" { // its messages do not leave their node
