@@ -33,7 +33,8 @@ func (a *Account) checkAlert(r *registration, st *Stanza, s *chatFacts, hash uin
 	if hash == 0 || !st.isMessage() {
 		return 0
 	}
-	if !alwaysAlerts && r.pace.waitingClass() >= ClassImportant {
+	alertWaits := r.pace.waitingClass() >= ClassImportant
+	if alertWaits && !alwaysAlerts {
 		return 0 // the waiting notification alerts the user anyway
 	}
 	if st.Content == ContentConfirmation || st.Content == ContentRelayed {
@@ -44,13 +45,15 @@ func (a *Account) checkAlert(r *registration, st *Stanza, s *chatFacts, hash uin
 		chat = flagged(chat)
 	}
 	r.alerts = slices.DeleteFunc(r.alerts, func(c chatAlert) bool {
-		return c.at == 0 || now.Sub(fromSeconds(c.at)) >= a.policy.ChatInterval
+		if c.at == 0 { // the alerts that wait for other chats stay
+			return !alertWaits || c.chat == chat
+		}
+		return now.Sub(fromSeconds(c.at)) >= a.policy.ChatInterval
 	})
 	var until instant
 	for _, c := range r.alerts {
-		if c.chat == chat || unflagged(c.chat) == chat {
-			until = toInstant(fromSeconds(c.at).Add(a.policy.ChatInterval))
-			break
+		if c.at != 0 && (c.chat == chat || unflagged(c.chat) == chat) {
+			until = max(until, toInstant(fromSeconds(c.at).Add(a.policy.ChatInterval)))
 		}
 	}
 	if until == 0 || alwaysAlerts {

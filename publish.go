@@ -54,16 +54,20 @@ func (a *Account) prepareWaiting(r *registration, now time.Time, e *Effects) boo
 	}
 	// A disabled registration is tried again from time to time. This is only
 	// checked before the first try of a notification.
-	if !r.Health.Disabled.IsZero() && p.tries == 0 {
-		if !a.mayRetry(r, now) {
-			r.drop(p.takeAll(), ReasonDisabled, "", e)
-			return false
-		}
-		r.retriedAt = toSeconds(now)
+	triesDisabled := !r.Health.Disabled.IsZero() && p.tries == 0
+	if triesDisabled && !a.mayRetry(r, now) {
+		r.drop(p.takeAll(), ReasonDisabled, "", e)
+		return false
 	}
 	a.dropExpired(r, now, e)
 	// A call that has just expired is a missed call, and waits like a message.
-	return len(p.waiting) > 0 && toInstant(now) >= a.delayedUntil(r)
+	if len(p.waiting) == 0 || toInstant(now) < a.delayedUntil(r) {
+		return false
+	}
+	if triesDisabled {
+		r.retriedAt = toSeconds(now)
+	}
+	return true
 }
 
 // describeFlight sets n to the notification that r has in flight.

@@ -9,9 +9,9 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// TestStopWaitsForHooks checks that Stop does not close the Engine while a hook
-// of a client's stream may use it, and that no such hook begins afterwards.
-func TestStopWaitsForHooks(t *testing.T) {
+// TestStopCalls checks that stopCalls waits for a running hook of a client's
+// stream, and that no such hook begins afterwards.
+func TestStopCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var ss sessions
 		calls := 0

@@ -100,9 +100,10 @@ func TestCloseAfterBackoff(t *testing.T) {
 // the time of its wake-up without a panic.
 func TestPacingOfAlteredSnapshot(t *testing.T) {
 	policy := &Policy{WakeBefore: time.Hour}
-	a := newTold(t, policy, registered("phone")...)
+	a := newTold(t, policy)
+	a.Account = restoredHandmade(t, policy) // has a fixed key for its hashes
 	a.raiseLater(SessionRestored{
-		Session: phoneSession, JID: juliet + "/phone", IsBound: true, Bound: phone,
+		Session: phoneSession, JID: juliet + "/phone", IsBound: true, Bound: node("n1"),
 		Hibernated: true, Extended: true,
 	})
 	a.message()
@@ -120,7 +121,7 @@ func TestPacingOfAlteredSnapshot(t *testing.T) {
 			}
 			assert.NotPanics(t, func() {
 				b.Load(a.Registrations(), a.now, nil)
-				b.End(phone, Reply{Missing: true}, a.now, nil)
+				b.End(node("n1"), Reply{Missing: true}, a.now, nil)
 				b.Due(a.now.Add(72*time.Hour), nil, nil)
 			}, "bits %b at %d", bits, i)
 		}

@@ -121,7 +121,7 @@ func TestEndCallAfterEarlierError(t *testing.T) {
 
 	a = inFlightAfterError(t, 50*time.Minute, asIncomingCall)
 	a.end(Reply{Type: "auth", Condition: "forbidden"})
-	assert.Empty(t, a.Due(a.now.Add(30*time.Second), nil, nil))
+	assert.Empty(t, a.Due(a.now.Add(59*time.Second), nil, nil))
 }
 
 // TestEndDisablesPush2Again tries a disabled registration of Push 2.0 once

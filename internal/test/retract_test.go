@@ -7,19 +7,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/wishes"
 )
 
 // TestCorrectionOfCarriedXML corrects a message that waits to be sent with its
 // XML. The device gets both stanzas, and each keeps the body that its XML has.
 func TestCorrectionOfCarriedXML(t *testing.T) {
-	push2 := &wishes.Push2{
-		Client:  wishes.NewSecret("c"),
-		Matches: []wishes.Match{{Profile: wishes.MatchAll, Send: &wishes.WebPush{}}},
-	}
-	a := newTold(t, nil, Registration{
-		Account: juliet, Key: key(Push2Node + "phone"), Wishes: &wishes.Wishes{Push2: push2},
-	})
+	a := newToldWithContent(t)
 	a.message(func(st *Stanza) {
 		st.MessageID = "a1"
 		st.Body = "won"

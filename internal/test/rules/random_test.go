@@ -3,6 +3,7 @@ package rules
 import (
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -46,13 +47,16 @@ func randomCalls(r *rand.Rand) string {
 	return b.String()
 }
 
-// TestRandomCalls checks that each publish is for a stanza, that it ends a call
-// only if a stanza does, and that a publish that fails is not repeated without
-// a pause.
+// TestRandomCalls checks that each publish is for a stanza, that a publish for
+// a single message or call does not end a call, and that a publish that fails
+// is not repeated without a pause.
 func TestRandomCalls(t *testing.T) {
 	seeds := uint64(2000)
-	if testing.Short() {
+	switch {
+	case testing.Short():
 		seeds = 100
+	case os.Getenv("PUSH_TEST_FULL") == "1":
+		seeds = 20_000
 	}
 	for seed := range seeds {
 		text := randomCalls(rand.New(rand.NewPCG(seed, 0)))
