@@ -1,5 +1,7 @@
 package test
 
+//lint:file-ignore SA1019 Older hosts still call Service.Done.
+
 import (
 	"testing"
 	"testing/synctest"
