@@ -415,7 +415,9 @@ func (w *witness) compareMessage(s *scene, row shownRow) {
 			}), "the device did not come back")
 		case MarkRead:
 			check(happened(func(e seenEvent) bool {
-				return e.Name() == "displayed" || len(e.ids) > 0 && e.ids[0] != row.ID
+				// The user's reply can be in the same queue as the message.
+				isOther := func(id string) bool { return id != row.ID }
+				return e.Name() == "displayed" || slices.ContainsFunc(e.ids, isOther)
 			}), "nobody read it")
 		case MarkFailed:
 			check(slices.ContainsFunc(possible, func(p *seenPublish) bool {
