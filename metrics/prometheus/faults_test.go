@@ -295,7 +295,7 @@ func (r *alertRules) rings(t *testing.T, series map[string][]string, every time.
 	var test strings.Builder
 	fmt.Fprintf(&test,
 		"rule_files: [%s]\nevaluation_interval: %v\ntests:\n- interval: %v\n  input_series:\n",
-		r.file, every, every)
+		r.file, max(every, 30*time.Second), every) // evaluating takes most of the time
 	for s, values := range series {
 		fmt.Fprintf(&test, "  - {series: '%s', values: '%s'}\n", s, strings.Join(values, " "))
 	}
