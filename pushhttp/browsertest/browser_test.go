@@ -234,22 +234,36 @@ func goTo(url string) action { return chromedp.Navigate(url) }
 // a busy machine.
 const patience = 2 * time.Minute
 
-func ready(css string) action { return chromedp.WaitReady(chromedp.CSS(css)) }
+// ready waits for an element.
+func ready(css string) action { return withElement(css, "") }
 
-// click waits for an element and clicks it. A live page may replace the element
-// at any time, so click finds and clicks it in one step.
-func click(css string) action {
-	expression := fmt.Sprintf(`(e => e != null && (e.click(), true))(document.querySelector(%q))`,
-		css)
+// click waits for an element and clicks it.
+func click(css string) action { return withElement(css, "e.click()") }
+
+// choose waits for a <select> and chooses an option. Like a user, it gives the
+// element the focus, so that a live page leaves the form alone.
+func choose(css, value string) action {
+	return withElement(css, fmt.Sprintf(
+		`e.focus(); e.value = %q; if (e.selectedIndex < 0) return false`, value))
+}
+
+// withElement waits for an element, and runs JavaScript statements that refer
+// to it as e. If they return false, it continues to wait. A live page may
+// replace the element at any time, so withElement finds and uses it in one
+// step.
+func withElement(css, statements string) action {
+	expression := fmt.Sprintf(
+		`(e => { if (e == null) return false; %s; return true })(document.querySelector(%q))`,
+		statements, css)
 	return chromedp.Func(func(ctx context.Context, _ *chromedp.Target) error {
-		for until := time.Now().Add(patience); time.Now().Before(until); time.Sleep(
-			50 * time.Millisecond) {
-			if done, err := chromedp.Run(ctx, chromedp.Evaluate[bool](expression)); err == nil &&
-				done {
+		for until := time.Now().Add(patience); time.Now().Before(until); {
+			done, err := chromedp.Run(ctx, chromedp.Evaluate[bool](expression))
+			if err == nil && done {
 				return nil
 			}
+			time.Sleep(50 * time.Millisecond)
 		}
-		return errors.New("there is no element " + css)
+		return errors.New("there is no suitable element " + css)
 	})
 }
 
@@ -523,12 +537,12 @@ func TestBrowser(t *testing.T) {
 		s := open(t, ctx, nil)
 		s.night()
 		s.do(goTo(s.url+"account?view=events&jid="+juliet),
-			chromedp.SetValue(chromedp.CSS(`select[name=device]`), "push.example.org tablet"))
+			choose(`select[name=device]`, "push.example.org tablet"))
 		s.do(click("#filter button"), ready(`#filter a`))
 		assert.Contains(t, s.text(), "archive-added")
 		assert.NotContains(t, s.text(), "session-open")
-		s.do(goTo(s.url+"account?jid="+juliet), chromedp.SetValue(chromedp.CSS(`select[name=only]`),
-			"untold"), click("#filter button"), ready(`#filter a`))
+		s.do(goTo(s.url+"account?jid="+juliet), choose(`select[name=only]`, "untold"),
+			click("#filter button"), ready(`#filter a`))
 		s.see("failed")
 		s.do(click(`#ticket`), ready(`input[name=to]:not([value=""])`))
 		s.see("failed")
@@ -541,7 +555,8 @@ func TestBrowser(t *testing.T) {
 		s.do(goTo(s.url+"account?jid="+juliet), click(`form[action=ping] button:enabled`))
 		s.see("is waking the device")
 		s.is(`[...document.querySelectorAll(".message .what")].some((e) => e.textContent.includes("wake-up"))`)
-		s.do(click(`.sure summary`), chromedp.WaitVisible(chromedp.CSS(`.sure[open] button`)))
+		s.do(click(`.sure summary`), withElement(`.sure[open] button`,
+			"if (!e.checkVisibility()) return false"))
 		s.shot("switch-off")
 		s.do(click(`.sure[open] button`))
 		s.see("You have switched the device off")
@@ -558,7 +573,7 @@ func TestBrowser(t *testing.T) {
 		s.answer = nil
 		s.mu.Unlock()
 		s.do(goTo(s.url+"service?name="+lost.Service), click("#revive summary"),
-			chromedp.SetValue(chromedp.CSS("#revive [name=cause]"), "item-not-found"),
+			choose("#revive [name=cause]", "item-not-found"),
 			click("#revive button"))
 		s.see("The devices of 1 user are enabled again.")
 		assert.NotContains(t, s.text(), "Enable again")
