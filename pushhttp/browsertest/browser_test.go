@@ -555,8 +555,7 @@ func TestBrowser(t *testing.T) {
 		s.do(goTo(s.url+"account?jid="+juliet), click(`form[action=ping] button:enabled`))
 		s.see("is waking the device")
 		s.is(`[...document.querySelectorAll(".message .what")].some((e) => e.textContent.includes("wake-up"))`)
-		s.do(click(`.sure summary`), withElement(`.sure[open] button`,
-			"if (!e.checkVisibility()) return false"))
+		s.do(click(`.sure summary`), ready(`.sure[open] button`))
 		s.shot("switch-off")
 		s.do(click(`.sure[open] button`))
 		s.see("You have switched the device off")
