@@ -12,6 +12,9 @@ import (
 // TestPython runs the vectors as described in README.md, with the basic
 // rules in Python.
 func TestPython(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts Python")
+	}
 	if _, err := exec.LookPath("python3"); err != nil {
 		if os.Getenv("PUSH_REQUIRE_PEERS") == "1" {
 			t.Fatal(err)

@@ -133,6 +133,9 @@ func TestAccountCannotBreakService(t *testing.T) {
 // TestAccountCannotUseUpSlots lets an account replace its registrations while
 // their publishes are in flight.
 func TestAccountCannotUseUpSlots(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes more than a second")
+	}
 	for _, slots := range []int{4, 64} {
 		for _, class := range []Class{ClassImportant, ClassUrgent} {
 			attack := func(t *testing.T, e *Engine, minute int) {

@@ -17,6 +17,9 @@ import (
 // TestCorruptHookFails uses an Options.Corrupt that fails. The account's other
 // registrations must still be read.
 func TestCorruptHookFails(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes more than a second")
+	}
 	t.Parallel()
 	end := make(chan struct{})
 	defer close(end)

@@ -80,6 +80,9 @@ func awaitSuccesses(t *testing.T, s *sqlstore.Store) {
 // if one service reports that its devices are gone, which must be stored. After
 // the fault, the database must get all of it.
 func TestPublishWithoutStore(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes some seconds")
+	}
 	t.Parallel()
 	for name, fault := range storeFaults {
 		t.Run(name, func(t *testing.T) {

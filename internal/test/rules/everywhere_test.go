@@ -64,6 +64,9 @@ func verdictsInto(list *[]string) func(*story) {
 // them to its log. The verdicts must not change. TestScenariosThroughLog in
 // cluster/jetstream adds the encoding.
 func TestRulesWithoutTexts(t *testing.T) {
+	if testing.Short() {
+		t.Skip("plays each scenario twice")
+	}
 	eachScenario(t, func(t *testing.T, text string) {
 		var want, got []string
 		play(t, text, nil, decideOnce, verdictsInto(&want))

@@ -19,6 +19,9 @@ import (
 // spells them differently. Only the name of an account is always the same. The
 // results must not change.
 func TestRulesUnnormalizedAddresses(t *testing.T) {
+	if testing.Short() {
+		t.Skip("plays each scenario again")
+	}
 	if *update {
 		t.Skip("TestRules writes the scenarios that this test reads")
 	}
