@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20261226130542-5c59cf12283a
+	github.com/xmpp-push/push v0.0.0-20261226154900-925bceb46bd0
 	go.opentelemetry.io/otel v1.47.0
 	go.opentelemetry.io/otel/metric v1.47.0
 	go.opentelemetry.io/otel/sdk v1.47.0
