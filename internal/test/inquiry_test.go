@@ -12,9 +12,9 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
-// TestVetoStanzaIsAskedForWhatNotifies checks for which stanzas of a queue the
-// host is asked for a veto. It must be asked for each stanza that would notify,
-// even if that depends on an earlier stanza of the same queue.
+// TestVetoStanzaIsAskedForWhatNotifies checks that the host can veto each
+// stanza of a queue that would notify. Some stanzas notify only because of an
+// earlier stanza in the same queue.
 func TestVetoStanzaIsAskedForWhatNotifies(t *testing.T) {
 	const verona = "verona@rooms.example.net"
 	plain := func(id string, c Content, target string) Stanza {

@@ -148,19 +148,25 @@ func TestOverdueAtClose(t *testing.T) {
 	})
 }
 
+// fileInTwoMessages returns a message that announces a file, and one that adds
+// its address.
+func fileInTwoMessages() (file, address Stanza) {
+	file = message("m1")
+	file.Content = ContentFile
+	file.MessageID = "file"
+	address = message("m2")
+	address.Content = ContentFile
+	address.MessageID = "address"
+	address.Details = &Details{Source: true, Target: "file"}
+	return file, address
+}
+
 // TestOverdueOnce archives the address of a file while two phones sleep. The
 // stanza turns out to be plain, because the phones were alerted of the file
 // before. Its event must still be overdue only once for each phone. Otherwise
 // the Engine would raise the event without end.
 func TestOverdueOnce(t *testing.T) {
-	file := message("m1")
-	file.Content = ContentFile
-	file.MessageID = "file"
-	address := message("m2")
-	address.Content = ContentFile
-	address.MessageID = "address"
-	address.Details = &Details{Source: true, Target: "file"}
-
+	file, address := fileInTwoMessages()
 	f := Facts{Now: time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)}
 	a := NewAccount(juliet, nil, nil)
 	for _, name := range []string{"first", "second"} {
@@ -187,14 +193,7 @@ func TestOverdueOnce(t *testing.T) {
 // TestOverdueOnceWithoutSession is like TestOverdueOnce, but the session of the
 // phone ends before the event is overdue.
 func TestOverdueOnceWithoutSession(t *testing.T) {
-	file := message("m1")
-	file.Content = ContentFile
-	file.MessageID = "file"
-	address := message("m2")
-	address.Content = ContentFile
-	address.MessageID = "address"
-	address.Details = &Details{Source: true, Target: "file"}
-
+	file, address := fileInTwoMessages()
 	p := newSleepingPhone(t)
 	p.queue(file)
 	p.archive(address)

@@ -150,6 +150,25 @@ func TestCallExpiresInQuietTime(t *testing.T) {
 	assert.Equal(t, ClassImportant, a.begin().Class)
 }
 
+// TestDisabledKeepsItsTry lets a call expire between Due and Begin in a quiet
+// time. Nothing is sent, so the disabled registration must still get its try.
+func TestDisabledKeepsItsTry(t *testing.T) {
+	r := registered("phone")[0]
+	r.Health.Disabled = newYear.Add(-time.Hour)
+	a := newTold(t, &Policy{RetryDisabled: time.Hour}, r)
+	laptop := SessionID{Account: juliet, ID: "laptop"}
+	a.raiseLater(SessionOpen{Session: laptop})
+	a.raiseLater(SessionPresence{Session: laptop, DoNotDisturb: true})
+	a.raiseLater(Offline{Account: juliet, Stanza: incoming("c1")})
+	require.Equal(t, []Key{phone}, a.Due(a.now, nil, nil))
+	a.now = a.now.Add(2 * time.Minute)
+	_, ok := a.Begin(phone, a.now, nil)
+	require.False(t, ok)
+
+	a.raiseLater(SessionPresence{Session: laptop})
+	assert.Equal(t, ClassImportant, a.begin().Class)
+}
+
 // TestRemoveWithoutReason checks that the drop of a publish in flight has a
 // reason even if the host has given none. A snapshot needs it.
 func TestRemoveWithoutReason(t *testing.T) {
