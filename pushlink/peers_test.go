@@ -89,7 +89,9 @@ func isolate(t testing.TB, args ...string) bool {
 	cmd.Env = append(os.Environ(), isolatedEnv+"=1")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	out, err := cmd.CombinedOutput()
-	require.NoError(t, err, "%s", out)
+	if err != nil {
+		t.Fatalf("%v:\n%s", err, out)
+	}
 	if _, isBenchmark := t.(*testing.B); isBenchmark {
 		fmt.Printf("%s\n",
 			bytes.Join(regexp.MustCompile(`(?m)^Benchmark.*`).FindAll(out, -1), []byte("\n")))
@@ -451,7 +453,14 @@ func (s *server) outages(t *testing.T) {
 	}
 	require.NoError(t, publish(site.Link, service))
 	ended()
-	require.NoError(t, publish(site.Link, service), "after an idle stream was closed")
+	// The server closes its own stream a moment later. ejabberd loses a reply
+	// that it sends in that moment, and only an Engine would publish again.
+	require.Eventually(t, func() bool {
+		site.mu.Lock()
+		defer site.mu.Unlock()
+		return len(site.incoming) == 0
+	}, time.Minute, 10*time.Millisecond, "the server keeps its own stream")
+	require.NoError(t, publish(site.Link, service), "after the idle streams were closed")
 
 	require.NoError(t, s.cmd.Process.Signal(syscall.SIGSTOP))
 	// Some threads of the server can still answer until all have stopped.
