@@ -170,7 +170,9 @@ func TestCloseDuringHook(t *testing.T) {
 	_, err := n.Handle(t.Context(), message("m1"))
 	require.NoError(t, err)
 	<-called
-	require.ErrorIs(t, closeWithin(t, n, time.Second), context.DeadlineExceeded)
+	// A later deadline would race with timing.Leave, after which the last node
+	// closes without an error.
+	require.ErrorIs(t, closeWithin(t, n, 0), context.DeadlineExceeded)
 }
 
 // closeWithin closes a node and returns the error. It fails the test if Close
