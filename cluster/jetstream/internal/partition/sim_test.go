@@ -362,10 +362,12 @@ func (s *simulation) happen() {
 				tunnels = append(tunnels, q)
 			}
 		}
+		sent := s.now
 		if !n.handle(push.ArchiveAdded{Account: p.account, Stanza: st}, func(ok bool) {
 			s.accept(st, ok, dead)
 			for _, q := range tunnels {
-				if ok && q.tunnel && q.enabled {
+				isSameTunnel := q.tunnel && !q.entered.After(sent)
+				if ok && isSameTunnel && q.enabled {
 					q.unacked = append(q.unacked, st)
 				}
 			}

@@ -125,8 +125,9 @@ func TestSimulation(t *testing.T) {
 	if *simSeed == 0 && !testing.Short() { // a few seeds do not cover everything
 		require.NotZero(t, st.Crashes*st.Pauses*st.Cuts*st.Behind*st.Parted*st.Restarts)
 		// With the seed 42, a node ends while a phone sleeps at another one.
-		// With the others, a node misses a move (see phone.outdated).
-		keptSeeds(t, cfg, 42, 1323, 1843, 1864)
+		// With 55, the log accepts a message when its phone is in a later
+		// tunnel. With the others, a node misses a move (see phone.outdated).
+		keptSeeds(t, cfg, 42, 55, 1323, 1843, 1864)
 	}
 }
 
