@@ -18,15 +18,17 @@ import (
 )
 
 // editStream changes the settings of a stream like the command "nats stream
-// edit".
+// edit". It waits while the NATS servers elect a leader.
 func editStream(t *testing.T, js natsjs.JetStream, name string, change func(*natsjs.StreamConfig)) {
 	t.Helper()
-	s, err := js.Stream(t.Context(), name)
-	require.NoError(t, err)
-	cfg := s.CachedInfo().Config
-	change(&cfg)
-	_, err = js.UpdateStream(t.Context(), cfg)
-	require.NoError(t, err)
+	require.EventuallyWithT(t, func(c *assert.CollectT) {
+		s, err := js.Stream(t.Context(), name)
+		require.NoError(c, err)
+		cfg := s.CachedInfo().Config
+		change(&cfg)
+		_, err = js.UpdateStream(t.Context(), cfg)
+		require.NoError(c, err)
+	}, time.Minute, 100*time.Millisecond)
 }
 
 // TestEditedRetention sets the retention of the log to "interest". NATS then
