@@ -161,6 +161,7 @@ func (b *batch) cancelStanza(i int, reason Reason) {
 func (b *batch) removeCancelled() batch {
 	removed := b.removeStanzas(classSet{}, pendingStanza.isCancelled)
 	removed.noRetryReason = b.noRetryReason
+	b.noRetryReason = ReasonNone
 	return removed
 }
 
@@ -215,6 +216,7 @@ func (b *batch) merge(o *batch, policy *Policy) {
 	b.wakes = b.wakes || o.wakes
 	b.updatesCount = b.updatesCount || o.updatesCount
 	b.callEnded = b.callEnded || o.callEnded
+	b.noRetryReason = cmp.Or(b.noRetryReason, o.noRetryReason)
 	b.carried = trimCarried(append(b.carried, o.carried...))
 	b.stanzas = newest(append(b.stanzas, o.stanzas...), policy.maxStanzas())
 }

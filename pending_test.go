@@ -342,7 +342,7 @@ func TestPacerWithdraw(t *testing.T) {
 	p = pacer{flight: batches(), state: paceInFlight}
 	expect(t, "p.withdraw() in flight", describe(p.withdraw(isMine, second, ReasonRead)), "")
 	expect(t, "p.takeCancelled()", describe(p.takeCancelled()), "mine:1:read")
-	expect(t, "p.flight", describe(p.flight), "mine:3:read other:4")
+	expect(t, "p.flight", describe(p.flight), "mine:3 other:4")
 	p.withdraw(isMine, all, ReasonRetracted)
 	expect(t, "p.takeCancelled() again", describe(p.takeCancelled()), "mine:2:retracted")
 	p = pacer{flight: []batch{batchOf(mine, policy, item{id: 8, at: 1})}, state: paceInFlight}
