@@ -78,6 +78,7 @@ var sections = []section{
 	{53, codeInRoom},
 	{55, codeDeliveries},
 	{61, codeRingEvidence},
+	{63, codeIgnoreQuiet},
 }
 
 // AppendBinary appends a snapshot of the account to b. Equal accounts have

@@ -255,6 +255,16 @@ func codeDelays(c *codec, a *Account) {
 	}
 }
 
+// codeIgnoreQuiet codes the field ignoreQuiet of each pacer. Without this
+// section, the notification waits until the quiet time of the device has ended.
+func codeIgnoreQuiet(c *codec, a *Account) {
+	for i, r := range a.regs {
+		if c.entry(i, r.pace.ignoreQuiet) && c.reading {
+			r.pace.ignoreQuiet = true
+		}
+	}
+}
+
 // hasCallEnd reports whether the batches include the end of a call.
 func hasCallEnd(batches []batch) bool {
 	return slices.ContainsFunc(batches, func(b batch) bool {
