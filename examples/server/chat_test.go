@@ -181,6 +181,10 @@ func (c *chat) run(romeo, juliet chatProgram) {
 	c.relay.cut()
 	arrived()
 
+	// The relay must not freeze until the clients can send again.
+	send("connected again")
+	arrived()
+
 	sendToServer("in a killed server")
 	c.ok(c.server.Process.Kill())
 	c.server.Wait()
@@ -447,7 +451,21 @@ func (p *profanity) encrypt() {
 	})
 }
 
-func (p *profanity) say(text string) { p.enter("me: "+text, text) }
+// say types the text again if profanity refuses it. After a lost connection,
+// profanity does so until it has fetched the contact's devices again
+// (omemo_on_message_send in src/omemo/omemo.c).
+func (p *profanity) say(text string) {
+	const refusal = "This message cannot be decrypted for any recipient"
+	typedAt := -1 // the number of refusals when the text was last typed
+	p.until("profanity has sent "+text, func() bool {
+		screen := p.screen()
+		if refusals := strings.Count(screen, refusal); refusals > typedAt {
+			typedAt = refusals
+			p.enter("", text)
+		}
+		return strings.Contains(screen, "me: "+text)
+	})
+}
 
 // received counts lines with "~", which marks messages with OMEMO.
 func (p *profanity) received(text string) int {
