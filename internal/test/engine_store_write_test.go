@@ -728,13 +728,16 @@ func TestCloseDuringEnable(t *testing.T) {
 func TestCallerCancelsStoreCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var last context.Context
-		var failure error
+		var fails atomic.Bool // the Engine reads the Store by itself after a failure
 		e := newEngine(t,
 			Config{Publisher: &service{}, Store: &hookedStore{Store: NewMemoryStore(),
 				before: func(ctx context.Context, method, _ string) error {
 					last = ctx
 					time.Sleep(time.Second)
-					return failure
+					if fails.Load() {
+						return errFault
+					}
+					return nil
 				}}})
 		enable := PushEnable{Session: SessionID{Account: juliet}, Key: phone}
 		ctx, cancel := context.WithTimeout(t.Context(), 950*time.Millisecond)
@@ -743,7 +746,7 @@ func TestCallerCancelsStoreCall(t *testing.T) {
 		require.NoError(t, err)
 		assert.Equal(t, ChangeAdded, d.Changes[0].Kind)
 		assert.Error(t, last.Err(), "want the Store's context canceled after the call")
-		failure = errFault
+		fails.Store(true)
 		_, err = e.Handle(t.Context(), enable)
 		assert.EqualError(t, err, ErrStore.Error()+": "+errFault.Error())
 		ctx, cancel = context.WithTimeout(t.Context(), 950*time.Millisecond)
@@ -751,7 +754,7 @@ func TestCallerCancelsStoreCall(t *testing.T) {
 		_, err = e.Handle(ctx, enable)
 		assert.ErrorIs(t, err, context.DeadlineExceeded)
 		assert.ErrorIs(t, err, errFault)
-		failure = nil
+		fails.Store(false)
 		pass(time.Hour)
 		closeAtOnce(t, e)
 	})
