@@ -134,39 +134,30 @@ func TestCarriedMissedCall(t *testing.T) {
 }
 
 // TestCallExpiresInQuietTime checks that a call that expires between Due and
-// Begin does not alert a user who does not want to be disturbed.
+// Begin does not alert a user who does not want to be disturbed. Nothing is
+// sent then, so a disabled registration keeps its try for the missed call.
 func TestCallExpiresInQuietTime(t *testing.T) {
-	a := newTold(t, nil, registered("phone")...)
-	laptop := SessionID{Account: juliet, ID: "laptop"}
-	a.raiseLater(SessionOpen{Session: laptop})
-	a.raiseLater(SessionPresence{Session: laptop, DoNotDisturb: true})
-	a.raiseLater(Offline{Account: juliet, Stanza: incoming("c1")})
-	require.Equal(t, []Key{phone}, a.Due(a.now, nil, nil))
-	a.now = a.now.Add(2 * time.Minute)
-	_, ok := a.Begin(phone, a.now, nil)
-	assert.False(t, ok)
+	for name, health := range map[string]Health{
+		"enabled":  {},
+		"disabled": {Disabled: newYear.Add(-time.Hour)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := registered("phone")[0]
+			r.Health = health
+			a := newTold(t, &Policy{RetryDisabled: time.Hour}, r)
+			laptop := SessionID{Account: juliet, ID: "laptop"}
+			a.raiseLater(SessionOpen{Session: laptop})
+			a.raiseLater(SessionPresence{Session: laptop, DoNotDisturb: true})
+			a.raiseLater(Offline{Account: juliet, Stanza: incoming("c1")})
+			require.Equal(t, []Key{phone}, a.Due(a.now, nil, nil))
+			a.now = a.now.Add(2 * time.Minute)
+			_, ok := a.Begin(phone, a.now, nil)
+			require.False(t, ok)
 
-	a.raiseLater(SessionPresence{Session: laptop})
-	assert.Equal(t, ClassImportant, a.begin().Class)
-}
-
-// TestDisabledKeepsItsTry lets a call expire between Due and Begin in a quiet
-// time. Nothing is sent, so the disabled registration must still get its try.
-func TestDisabledKeepsItsTry(t *testing.T) {
-	r := registered("phone")[0]
-	r.Health.Disabled = newYear.Add(-time.Hour)
-	a := newTold(t, &Policy{RetryDisabled: time.Hour}, r)
-	laptop := SessionID{Account: juliet, ID: "laptop"}
-	a.raiseLater(SessionOpen{Session: laptop})
-	a.raiseLater(SessionPresence{Session: laptop, DoNotDisturb: true})
-	a.raiseLater(Offline{Account: juliet, Stanza: incoming("c1")})
-	require.Equal(t, []Key{phone}, a.Due(a.now, nil, nil))
-	a.now = a.now.Add(2 * time.Minute)
-	_, ok := a.Begin(phone, a.now, nil)
-	require.False(t, ok)
-
-	a.raiseLater(SessionPresence{Session: laptop})
-	assert.Equal(t, ClassImportant, a.begin().Class)
+			a.raiseLater(SessionPresence{Session: laptop})
+			assert.Equal(t, ClassImportant, a.begin().Class)
+		})
+	}
 }
 
 // TestRemoveWithoutReason checks that the drop of a publish in flight has a
