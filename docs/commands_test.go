@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // command is a command that a page tells its reader to run.
@@ -38,6 +40,7 @@ func commands(t *testing.T, page string) (cs []command) {
 // packages must exist, a test or benchmark must match, and the programs of this
 // repository must have the flags.
 func TestCommands(t *testing.T) {
+	testenv.Slow(t)
 	functions := make(map[string][]string) // by kind, such as Test or Benchmark
 	err := filepath.WalkDir("..", func(path string, d os.DirEntry, err error) error {
 		if err != nil || !strings.HasSuffix(path, "_test.go") {

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"iter"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -19,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhost"
 )
 
@@ -27,7 +27,7 @@ import (
 // nothing.
 func TestModel(t *testing.T) {
 	seeds := uint64(300)
-	if os.Getenv("PUSH_TEST_FULL") != "" {
+	if testenv.Full {
 		seeds = 20_000
 	} else if testing.Short() {
 		seeds = 100

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhost"
 )
 
@@ -71,6 +72,7 @@ func TestAckWithoutProgress(t *testing.T) {
 // After the resumption, the count must be exact: a prompt client is not
 // notified, and a lost message is noticed.
 func TestResending(t *testing.T) {
+	testenv.Slow(t)
 	for _, c := range []struct {
 		mode    pushhost.Resending
 		resends bool

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/trace"
 	"github.com/xmpp-push/push/wishes"
 )
@@ -110,6 +111,7 @@ func TestLinesOfWhileLinesChange(t *testing.T) {
 }
 
 func TestPageOfTenThousandLines(t *testing.T) {
+	testenv.Slow(t)
 	if testing.Short() {
 		t.Skip("fills the history of an account")
 	}
@@ -220,6 +222,7 @@ func large(id string) push.Stanza {
 // TestHistoryOfLargeEvents checks that the size of the history in bytes is
 // limited. A large event counts as several lines.
 func TestHistoryOfLargeEvents(t *testing.T) {
+	testenv.Slow(t)
 	h := NewHistory(HistoryConfig{Lines: 2000, PerAccount: 1000})
 	o := h.Observer()
 	queue := make([]push.Stanza, 300)

@@ -17,6 +17,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // The pages read the current state from the Engine and the Store. The tests in
@@ -289,6 +290,7 @@ var nextTryAt = regexp.MustCompile(`[Nn]ext try (?:is at )?(\d\d:\d\d:\d\d)`)
 // TestDeviceTimes checks that the next try is always in the future, and that
 // notifications do not change the time at which the device was last seen.
 func TestDeviceTimes(t *testing.T) {
+	testenv.Slow(t)
 	if testing.Short() {
 		t.Skip("renders many pages")
 	}
@@ -454,6 +456,7 @@ func TestBusySender(t *testing.T) {
 // TestManyDevices checks the pages of an account with 500 devices. They must
 // show only some devices, and the total number.
 func TestManyDevices(t *testing.T) {
+	testenv.Slow(t)
 	if testing.Short() {
 		t.Skip("has 500 devices")
 	}
@@ -493,6 +496,7 @@ func TestManyDevices(t *testing.T) {
 // TestRefusesAfterHours checks a push service that begins to refuse everything
 // after hours of normal load. The pages must report that within two minutes.
 func TestRefusesAfterHours(t *testing.T) {
+	testenv.Slow(t)
 	if testing.Short() {
 		t.Skip("simulates hours of messages")
 	}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -45,6 +46,7 @@ func (talkative) Status() cluster.Status {
 // clients choose a name. It then follows all links, in HTML and in JSON. No
 // page may contain the word, and the buttons must work.
 func TestPseudonymsOnAllPages(t *testing.T) {
+	testenv.Slow(t)
 	if testing.Short() {
 		t.Skip("renders many pages")
 	}

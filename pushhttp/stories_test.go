@@ -1,5 +1,3 @@
-//go:build !race
-
 package pushhttp
 
 import (
@@ -20,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/trace"
 )
 
@@ -40,6 +39,7 @@ func (r *replayed) Inspect(_ context.Context, account string) (push.AccountStatu
 // TestScenarios plays the scenarios of the rules, and compares the pages with
 // what happened.
 func TestScenarios(t *testing.T) {
+	testenv.Slow(t)
 	if testing.Short() {
 		t.Skip("renders the pages of several hundred scenarios")
 	}
@@ -128,7 +128,7 @@ func storySeeds() []int {
 	if testing.Short() {
 		count = 2
 	}
-	if os.Getenv("PUSH_TEST_FULL") == "1" {
+	if testenv.Full {
 		count = 600
 	}
 	var seeds []int
@@ -146,6 +146,7 @@ func storySeeds() []int {
 // TestRandomStories plays random stories on an Engine, and compares the pages
 // with what the Publisher and the sessions saw.
 func TestRandomStories(t *testing.T) {
+	testenv.Slow(t)
 	seen := map[Mark]int{}
 	played := 0
 	for _, seed := range storySeeds() {

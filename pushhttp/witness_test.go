@@ -1,5 +1,3 @@
-//go:build !race
-
 package pushhttp
 
 // This file compares the pages with what a witness has seen. stories_test.go

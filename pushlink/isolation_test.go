@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"strings"
 	"sync"
 	"testing"
@@ -16,15 +15,17 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhost"
 )
 
 // TestQuietAccount lets other accounts enable and forward random input. Each of
 // Juliet's publishes has to arrive once and in time, over the same stream.
 func TestQuietAccount(t *testing.T) {
+	testenv.Slow(t)
 	seeds := uint64(10)
 	switch {
-	case os.Getenv("PUSH_TEST_FULL") != "":
+	case testenv.Full:
 		seeds = 1000
 	case testing.Short():
 		seeds = 1

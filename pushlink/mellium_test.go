@@ -1,4 +1,4 @@
-//go:build linux && !race
+//go:build linux
 
 package pushlink
 
@@ -18,12 +18,15 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // TestMelliumExample runs the command in examples/mellium with a push service
 // behind a real Prosody. An app registers, enables push, and is notified. The
 // test is in this package because it needs the lab of peers_test.go.
 func TestMelliumExample(t *testing.T) {
+	testenv.Slow(t)
 	if !isolate(t, "-test.v", "-test.timeout=10m", "-test.run", "^TestMelliumExample$") {
 		return
 	}

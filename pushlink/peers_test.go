@@ -1,4 +1,4 @@
-//go:build linux && !race
+//go:build linux
 
 package pushlink
 
@@ -30,6 +30,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhost"
 )
 
@@ -66,14 +67,10 @@ func isolate(t testing.TB, args ...string) bool {
 	if testing.Short() {
 		t.Skip("starts other servers")
 	}
-	missing := t.Skipf
-	if os.Getenv("PUSH_REQUIRE_PEERS") == "1" {
-		missing = t.Fatalf
-	}
 	for _, program := range []string{"prosody", "erl", "ip", "unshare", ejabberdExample} {
 		_, notInPath := exec.LookPath(program)
 		if _, noFile := os.Stat(program); notInPath != nil && noFile != nil {
-			missing("%s is missing; install prosody, lua-unbound, ejabberd and iproute2", program)
+			testenv.Missing(t, "no %s; install prosody, lua-unbound, ejabberd, iproute2", program)
 		}
 	}
 	// All processes in the new PID namespace end when the test's process ends.
@@ -83,7 +80,7 @@ func isolate(t testing.TB, args ...string) bool {
 	}
 	if out, err := exec.Command("unshare",
 		append(unshare, "true")...).CombinedOutput(); err != nil {
-		missing("cannot create a network namespace: %v: %s", err, out)
+		testenv.Missing(t, "cannot create a network namespace: %v: %s", err, out)
 	}
 	cmd := exec.Command("unshare", append(append(unshare, must(os.Executable())), args...)...)
 	cmd.Env = append(os.Environ(), isolatedEnv+"=1")
@@ -604,6 +601,7 @@ func (s *server) oddities(t *testing.T) {
 }
 
 func TestPeers(t *testing.T) {
+	testenv.Slow(t)
 	only := "^TestPeers$"
 	if _, sub, ok := strings.Cut(flag.Lookup("test.run").Value.String(), "/"); ok {
 		only += "/" + sub

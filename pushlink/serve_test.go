@@ -20,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 const evilDomain = "evil.example.org"
@@ -405,6 +406,7 @@ func TestConnectionFlood(t *testing.T) {
 
 // TestStanzaFlood sends stanzas that all differ on an authenticated stream.
 func TestStanzaFlood(t *testing.T) {
+	testenv.Slow(t)
 	skipIfShort(t)
 	inWorld(t, func(w *world) {
 		l, notices := w.countNotices()

@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhost"
 )
 
@@ -244,6 +245,7 @@ func TestRequestBeyondTigase(t *testing.T) {
 // TestStrangerAtSameAddress lets one other server, with one certificate, use
 // the address of the service. That happens behind a proxy, and within a /48.
 func TestStrangerAtSameAddress(t *testing.T) {
+	testenv.Slow(t)
 	skipIfShort(t)
 	inWorld(t, func(w *world) {
 		l, r, evil := w.home(), w.remote(service), w.remote(evilDomain)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/regtest"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/trace"
 )
 
@@ -30,6 +31,7 @@ func records(t *testing.T, in io.Reader) (all []*trace.Record) {
 // TestAccountLines starts a new file for each event of a random load. Each
 // account line must describe the account as the Engine had it before the event.
 func TestAccountLines(t *testing.T) {
+	testenv.Slow(t)
 	describe := func(st *push.AccountStatus) (text []string) {
 		for _, r := range st.Registrations {
 			h := r.Health

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/trace"
 )
 
@@ -26,6 +27,7 @@ func (e endless) Read(p []byte) (n int, err error) {
 // TestReaderLimitsIgnoredLines reads data that is small when it is compressed,
 // and would keep a Reader busy for minutes.
 func TestReaderLimitsIgnoredLines(t *testing.T) {
+	testenv.Slow(t)
 	if testing.Short() {
 		t.Skip("reads a million lines")
 	}

@@ -11,7 +11,6 @@ import (
 	"hash/fnv"
 	"io"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"sync"
 	"testing"
@@ -21,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/trace"
 	"github.com/xmpp-push/push/wishes"
 )
@@ -35,7 +35,7 @@ func seeds(few, all uint64) uint64 {
 	switch {
 	case *seedCount > 0:
 		return *seedCount
-	case os.Getenv("PUSH_TEST_FULL") == "1":
+	case testenv.Full:
 		return all
 	case testing.Short():
 		return 1

@@ -19,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/trace"
 )
 
@@ -195,6 +196,7 @@ func (z *zeros) Read(p []byte) (int, error) {
 // TestReaderTooLargeFiles checks that files larger than any recording cause an
 // error at once, in every format.
 func TestReaderTooLargeFiles(t *testing.T) {
+	testenv.Slow(t)
 	if testing.Short() {
 		t.Skip("reads a hundred megabytes")
 	}

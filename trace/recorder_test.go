@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/trace"
 )
 
@@ -27,6 +28,7 @@ import (
 // same Decisions in a replay, and that its events give the same recording
 // again.
 func TestRecorderReplay(t *testing.T) {
+	testenv.Slow(t)
 	// With the seed 75, an overdue event causes another one.
 	forSeeds(t, seeds(8, 25), []uint64{75}, func(t *testing.T, seed uint64) {
 		var first tape

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/trace"
 )
 
@@ -33,6 +34,7 @@ var impatient = push.Policy{
 // publishes and replies with their times. It must give the same Decisions and
 // publishes, even if push services were slow, or the host vetoed something.
 func TestReplayUsesRecordedReplies(t *testing.T) {
+	testenv.Slow(t)
 	// With the seed 51, a waiting call becomes a missed call between two lines.
 	// With 28, more publishes are in flight than the policy allows for calls.
 	// With 2359, Account.Next is in the past while a retry waits.

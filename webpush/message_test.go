@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"os"
 	"os/exec"
 	"strings"
 	"sync"
@@ -20,6 +19,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/device"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/webpush"
 )
 
@@ -294,10 +294,7 @@ func TestDecryptWithReferenceImplementation(t *testing.T) {
 		t.Skip("starts Node.js")
 	}
 	if exec.Command("node", "-e", "require('http_ece')").Run() != nil {
-		if os.Getenv("PUSH_REQUIRE_PEERS") != "" {
-			t.Fatal("needs http_ece (npm install http_ece, NODE_PATH)")
-		}
-		t.Skip("needs http_ece (npm install http_ece, NODE_PATH)")
+		testenv.Missing(t, "needs http_ece (npm install http_ece, NODE_PATH)")
 	}
 	stanza := func(endpoint string, d *device.Device) string {
 		return enable2(endpoint, "all", whole(d))

@@ -14,6 +14,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // commands returns the commands in the n-th code block after a heading of a
@@ -35,10 +36,7 @@ func TestBackup(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath("nats"); err != nil {
 		const how = "no nats: go install github.com/nats-io/natscli/nats@latest"
-		if os.Getenv("PUSH_REQUIRE_PEERS") == "1" {
-			t.Fatal(how)
-		}
-		t.Skip(how)
+		testenv.Missing(t, how)
 	}
 	dir := t.TempDir()
 	require.NoError(t, os.Mkdir(filepath.Join(dir, "backup"), 0o700))
@@ -83,6 +81,7 @@ func TestBackup(t *testing.T) {
 // an empty folder. When no copy is late any more, the new machine has all data,
 // so another machine may stop.
 func TestReplaceMachine(t *testing.T) {
+	testenv.SecondTry(t, "NATS can refuse to write for minutes after a loss")
 	t.Parallel()
 	f := newFleet(t, 3, nil, nil)
 	f.start()

@@ -18,6 +18,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // wire is a TCP connection between two processes that passes through the test.
@@ -325,7 +326,7 @@ func TestCut(t *testing.T) {
 					f.resent += int(st.Alone)
 					f.mu.Unlock()
 				}
-				if os.Getenv("PUSH_TEST_FULL") != "" {
+				if testenv.Full {
 					rings = 2
 				}
 				assert.LessOrEqual(t, f.toldOf(away), rings)

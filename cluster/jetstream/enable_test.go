@@ -2,7 +2,6 @@ package jetstream_test
 
 import (
 	"context"
-	"os"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -11,6 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // TestEnableAfterNodeKilled kills a node. Clients then enable push at the other
@@ -76,7 +76,7 @@ func TestEnableAfterNodeKilled(t *testing.T) {
 	assert.Eventually(t, func() bool { return rang() == phones }, time.Minute, 50*time.Millisecond)
 	assert.Equal(t, phones, rang(), "number of notified phones")
 	// Otherwise the time depends more on the machine than on the code.
-	if os.Getenv("PUSH_TEST_FULL") != "" {
+	if testenv.Full {
 		assert.Less(t, time.Duration(longest.Load()), 6*time.Second)
 	}
 }

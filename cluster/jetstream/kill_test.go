@@ -3,7 +3,6 @@ package jetstream_test
 import (
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -16,6 +15,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // load sends messages to phones without a session until it is stopped. Several
@@ -188,7 +188,7 @@ func TestKill(t *testing.T) {
 	slices.Sort(times)
 	t.Logf("time from kill to notification: median %v, longest %v", times[len(times)/2],
 		times[len(times)-1])
-	if os.Getenv("PUSH_TEST_FULL") == "" {
+	if !testenv.Full {
 		return // the speed depends more on the machine than on the code
 	}
 	// About 10 s on an idle machine, because the NATS servers need up to 9 s

@@ -26,6 +26,7 @@ import (
 	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 	"github.com/xmpp-push/push/internal/test/freeport"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // ownNATS starts a server with the defaults of NATS, except that it waits
@@ -81,6 +82,7 @@ func joinConn(t *testing.T, conn *nats.Conn, name string, svc push.Publisher,
 // megabyte. A phone has many unacknowledged messages with texts. An event that
 // is too large must be divided, and the phone must be notified.
 func TestLargeEvents(t *testing.T) {
+	testenv.Slow(t)
 	jetstream.SkipShort(t)
 	t.Parallel()
 	svc := newService()
@@ -368,6 +370,7 @@ func (c slowConn) Read(p []byte) (int, error) {
 // machine does. The node repeats its appends, and NATS stores each copy. The
 // copies must leave room for the snapshots, or the log can never be shortened.
 func TestStorageLimitWithLateAnswers(t *testing.T) {
+	testenv.Slow(t)
 	jetstream.SkipShort(t)
 	t.Parallel()
 	s := ownNATS(t, nil)

@@ -20,6 +20,7 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/trace"
 )
 
@@ -79,7 +80,7 @@ func TestJoinAndLeave(t *testing.T) {
 		})
 	}
 	rounds := 2
-	if os.Getenv("PUSH_TEST_FULL") == "1" {
+	if testenv.Full {
 		rounds = 15
 	}
 	for round := range rounds {

@@ -1,13 +1,14 @@
 package jetstream_test
 
 import (
-	"os"
 	"slices"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // rangAfter returns when the phones were last notified, in order. It omits
@@ -65,7 +66,7 @@ func TestNotifiedAfterKill(t *testing.T) {
 		after[len(after)/2], after[len(after)*98/100], needless, len(others))
 	assert.LessOrEqual(t, needless, len(others)/20)
 	// Otherwise the time depends more on the machine than on the code.
-	if os.Getenv("PUSH_TEST_FULL") == "1" {
+	if testenv.Full {
 		assert.Less(t, after[len(after)*98/100], 10*time.Second)
 	}
 }

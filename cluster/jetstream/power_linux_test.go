@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // disk is a file system in a file. After a simulated power failure, it contains
@@ -75,6 +76,7 @@ const maxLost = 2 * time.Second
 // fail with Sync set. Without Sync, only registrations younger than maxLost may
 // be lost.
 func TestPowerFailure(t *testing.T) {
+	testenv.SecondTry(t, "NATS can refuse to write for minutes after a power failure")
 	t.Parallel()
 	for _, c := range []struct {
 		name          string

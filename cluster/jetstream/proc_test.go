@@ -29,6 +29,7 @@ import (
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
 	"github.com/xmpp-push/push/internal/test/freeport"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // This file starts processes, each with an embedded server and a node. The test
@@ -43,7 +44,7 @@ func rounds(full int) int {
 	switch {
 	case *kills > 0:
 		return *kills
-	case os.Getenv("PUSH_TEST_FULL") == "1":
+	case testenv.Full:
 		return full
 	}
 	return 1
@@ -63,9 +64,6 @@ type childConfig struct {
 }
 
 const childEnv = "PUSH_CLUSTER_CHILD"
-
-// raceEnabled is set if this program was built with -race.
-var raceEnabled bool
 
 func TestMain(m *testing.M) {
 	if text := os.Getenv(childEnv); text != "" {
@@ -233,7 +231,7 @@ func newFleet(t *testing.T, n int, change func(*childConfig), link func(from, to
 	if testing.Short() {
 		t.Skip("starts several processes")
 	}
-	if raceEnabled {
+	if testenv.Race {
 		t.Skip("runs only without -race, which would not report the races of processes that are killed")
 	}
 	f := &fleet{t: t, told: make(map[string]int), last: make(map[string]time.Time)}

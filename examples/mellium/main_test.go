@@ -23,6 +23,7 @@ import (
 	"mellium.im/xmpp/jid"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushtest"
 )
 
@@ -59,7 +60,7 @@ func integration(t *testing.T, pipe func() (near, far net.Conn)) {
 
 // TestIntegrationOverTCP takes four minutes.
 func TestIntegrationOverTCP(t *testing.T) {
-	if os.Getenv("PUSH_TEST_FULL") == "" {
+	if !testenv.Full {
 		t.Skip("set PUSH_TEST_FULL=1")
 	}
 	l, err := net.Listen("tcp", "127.0.0.1:0")

@@ -11,6 +11,7 @@ import (
 
 	"github.com/xmpp-push/push/examples/server/internal/element"
 	"github.com/xmpp-push/push/examples/server/internal/peer"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // stalling is a connection whose reads can be stopped.
@@ -39,6 +40,7 @@ func (w *world) expectTooMuch(c *peer.Client) {
 // stranger must get an error. The account must keep its session, and receive
 // the next message of a friend.
 func TestBacklogHitsSender(t *testing.T) {
+	testenv.Slow(t)
 	if testing.Short() {
 		t.Skip("moves megabytes")
 	}

@@ -1,4 +1,4 @@
-//go:build linux && !race
+//go:build linux
 
 package main
 
@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push/examples/server/internal/peer"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // This file lets two people chat after the demo, with programs that Debian has.
@@ -28,6 +29,7 @@ import (
 
 // TestProfanity lets two instances of profanity chat.
 func TestProfanity(t *testing.T) {
+	testenv.Slow(t)
 	if testing.Short() {
 		t.Skip("starts several processes")
 	}
@@ -93,6 +95,7 @@ func newChat(t *testing.T, front, c2s string) *chat {
 
 // TestDemoProcess is the server of a chat.
 func TestDemoProcess(t *testing.T) {
+	testenv.Slow(t)
 	args := os.Getenv("SERVER_TEST_DEMO")
 	if args == "" {
 		t.Skip("only runs in a process that a test has started")

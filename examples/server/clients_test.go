@@ -18,6 +18,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/examples/server/internal/peer"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // This file tests the server with clients of other projects, over TCP. If a
@@ -26,10 +27,7 @@ import (
 
 func missing(t *testing.T, what string) {
 	t.Helper()
-	if os.Getenv("PUSH_REQUIRE_PEERS") == "1" {
-		t.Fatalf("missing: %s", what)
-	}
-	t.Skipf("missing: %s", what)
+	testenv.Missing(t, "missing: %s", what)
 }
 
 // listening runs a server with accounts juliet and romeo, and returns its
@@ -287,6 +285,7 @@ func (c *cutter) cut() {
 // its connection, is notified, and resumes its session. After it has ended the
 // session, it is notified again. Then it logs in and reads the archive.
 func TestClients(t *testing.T) {
+	testenv.SecondTry(t, "xmpp.js can lose its parser right after a resumption")
 	if testing.Short() {
 		t.Skip("starts other programs")
 	}

@@ -19,6 +19,7 @@ import (
 
 	"github.com/xmpp-push/push/examples/server/internal/element"
 	"github.com/xmpp-push/push/examples/server/internal/peer"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // This file tests a server in its own process that is killed and started again.
@@ -44,14 +45,11 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// raceEnabled is set if this program was built with -race.
-var raceEnabled bool
-
 // skipHeavy skips a test with -short, and with -race. It is for tests that fill
 // a limit with much data, which takes much longer with the race detector.
 func skipHeavy(t *testing.T, why string) {
 	t.Helper()
-	if testing.Short() || raceEnabled {
+	if testing.Short() || testenv.Race {
 		t.Skip(why)
 	}
 }
@@ -191,7 +189,7 @@ func archive(t testing.TB, c *peer.Client) (texts []string) {
 func TestServerKilled(t *testing.T) {
 	t.Parallel()
 	rounds := 6
-	if os.Getenv("PUSH_TEST_FULL") == "1" {
+	if testenv.Full {
 		rounds = 50
 	}
 	seed := *seedFlag

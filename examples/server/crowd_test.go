@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
-	"os"
 	"slices"
 	"strconv"
 	"sync"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/xmpp-push/push/examples/server/internal/element"
 	"github.com/xmpp-push/push/examples/server/internal/peer"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // TestCrowd connects a hundred clients, or a thousand with PUSH_TEST_FULL.
@@ -26,7 +26,7 @@ func TestCrowd(t *testing.T) {
 	}
 	t.Parallel()
 	clients := 100
-	if os.Getenv("PUSH_TEST_FULL") == "1" {
+	if testenv.Full {
 		clients = 1000
 	}
 	const (

@@ -1,4 +1,4 @@
-//go:build linux && !race
+//go:build linux
 
 package main
 
@@ -11,12 +11,15 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // TestDesktop lets Gajim, Dino and profanity chat with each other. The names of
 // buttons are those of Debian 12. Dino needs port 5222, so the relay has that
 // port, and the server has it at another address.
 func TestDesktop(t *testing.T) {
+	testenv.Slow(t)
 	if os.Getenv("PUSH_TEST_DESKTOP") != "1" {
 		t.Skip("takes minutes; set PUSH_TEST_DESKTOP=1")
 	}

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push/examples/server/internal/peer"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // A flood is one way in which an account sends as much as it can.
@@ -92,7 +93,7 @@ func TestFlood(t *testing.T) {
 		t.Skip("needs Linux")
 	}
 	length := 700 * time.Millisecond
-	if os.Getenv("PUSH_TEST_FULL") == "1" {
+	if testenv.Full {
 		length *= 10
 	}
 	program := buildServer(t)

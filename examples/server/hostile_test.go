@@ -22,6 +22,7 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/examples/server/internal/element"
 	"github.com/xmpp-push/push/examples/server/internal/peer"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -397,6 +398,7 @@ func (w *world) refusedSet(c *peer.Client, payload *element.Element, want string
 // than on the wire, with the greatest depth and the most attributes. The server
 // must be able to read them when it starts.
 func TestLargeStanzasAfterRestart(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	dir := t.TempDir()
 	args := []string{"-user", "juliet:pw", "-user", "romeo:pw", "-quiet"}

@@ -1,4 +1,4 @@
-//go:build linux && !race
+//go:build linux
 
 package main
 
@@ -20,6 +20,7 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/examples/server/internal/element"
 	"github.com/xmpp-push/push/examples/server/internal/peer"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // These tests run the server's command with a push service behind a real
@@ -208,6 +209,7 @@ func (l *lab) ring(sender *peer.Client, user, node string) {
 
 // TestLink goes the whole way from the flags to a publish on another domain.
 func TestLink(t *testing.T) {
+	testenv.Slow(t)
 	if !isolated(t) {
 		return
 	}
@@ -281,6 +283,7 @@ func TestLink(t *testing.T) {
 // TestLinkInCluster has three nodes, but DNS names only the first. So the first
 // node also receives the replies and dialback checks for the others.
 func TestLinkInCluster(t *testing.T) {
+	testenv.Slow(t)
 	if !isolated(t) {
 		return
 	}

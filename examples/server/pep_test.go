@@ -10,6 +10,7 @@ import (
 
 	"github.com/xmpp-push/push/examples/server/internal/element"
 	"github.com/xmpp-push/push/examples/server/internal/peer"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // publishing returns a request that publishes an item with a text.
@@ -414,6 +415,7 @@ func TestLatestItems(t *testing.T) {
 
 // TestPrivateXML stores bookmarks and notes as older clients do (XEP-0049).
 func TestPrivateXML(t *testing.T) {
+	testenv.Slow(t)
 	bubble(t, func(w *world) {
 		juliet, romeo := w.connect("juliet", "phone"), w.connect("romeo", "balcony")
 		befriend(w, juliet, "juliet", romeo, "romeo")

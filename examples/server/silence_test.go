@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/examples/server/internal/peer"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 var seedFlag = flag.Uint64("seed", 1, "the first seed of random tests")
@@ -28,7 +28,7 @@ func TestMissedMessagesNotify(t *testing.T) {
 	if testing.Short() {
 		stories = 3
 	}
-	if os.Getenv("PUSH_TEST_FULL") == "1" {
+	if testenv.Full {
 		stories = 300
 	}
 	for seed := *seedFlag; seed < *seedFlag+uint64(stories) && !t.Failed(); seed++ {

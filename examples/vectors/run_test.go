@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // TestPython runs the vectors as described in README.md, with the basic
@@ -16,10 +18,7 @@ func TestPython(t *testing.T) {
 		t.Skip("starts Python")
 	}
 	if _, err := exec.LookPath("python3"); err != nil {
-		if os.Getenv("PUSH_REQUIRE_PEERS") == "1" {
-			t.Fatal(err)
-		}
-		t.Skip("this test needs python3")
+		testenv.Missing(t, "%v", err)
 	}
 	out, err := exec.Command("python3", "run.py", "vectors.jsonl").CombinedOutput()
 	var failed *exec.ExitError // the program does not implement all rules

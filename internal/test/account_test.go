@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -254,7 +255,7 @@ func TestCloseKeepsQuietDeviceQuiet(t *testing.T) {
 // TestHandleAllocs checks that an event that notifies nobody allocates no
 // memory.
 func TestHandleAllocs(t *testing.T) {
-	if raceEnabled {
+	if testenv.Race {
 		t.Skip("the race detector allocates")
 	}
 	a := NewAccount(juliet, &Policy{WakeForAll: true}, registered("n1"))

@@ -8,12 +8,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // TestAcknowledgedManyAllocs checks that a long acknowledgement allocates no
 // memory if the device was not notified, even if another device was.
 func TestAcknowledgedManyAllocs(t *testing.T) {
-	if raceEnabled {
+	if testenv.Race {
 		t.Skip("the race detector allocates")
 	}
 	a := NewAccount(juliet, nil, registered("tablet"))

@@ -18,6 +18,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 var chaosSeed = flag.Int("chaos", 0, "the first seed of TestChaos")
@@ -61,7 +63,7 @@ func (b *books) Publish(ctx context.Context, n *Notification) error {
 // reason, or be reported or kept by Close. Handle and Close must return in
 // time. When the host works again, nothing may wait.
 func TestChaos(t *testing.T) {
-	if raceEnabled {
+	if testenv.Race {
 		t.Skip("see TestMemoryAfterFaults")
 	}
 	seeds := 60

@@ -13,6 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // slowDisk is a Keeper whose writes take some time.
@@ -27,7 +29,7 @@ func (s slowDisk) Keep(ctx context.Context, account string, state []byte) error 
 // The push service is unavailable, so each account must be written to the
 // Store. The time must grow linearly.
 func TestCloseTimeGrowsLinearly(t *testing.T) {
-	if testing.Short() || raceEnabled {
+	if testing.Short() || testenv.Race {
 		t.Skip("closes with thousands of accounts")
 	}
 	closing := func(accounts int) (took time.Duration) {

@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -328,7 +329,7 @@ func TestFaults(t *testing.T) {
 		t.Skip("tries each fault of each hook")
 	}
 	phases := []string{"before", "during", "after"}
-	if raceEnabled {
+	if testenv.Race {
 		phases = phases[1:2] // the detector may crash, see TestMemoryAfterFaults
 	}
 	for _, hook := range faultHooks {

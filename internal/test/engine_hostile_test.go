@@ -17,6 +17,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // This file tests mistakes of hosts that TestFaults does not generate: hooks
@@ -264,6 +266,7 @@ func (l liar) Cached()                                         {}
 // other accounts, duplicates, or far too many. Each device must only be
 // notified for its own account, and only once.
 func TestStoreListsWrongRegistrations(t *testing.T) {
+	testenv.Slow(t)
 	if testing.Short() {
 		t.Skip("reads very many registrations")
 	}
@@ -322,7 +325,7 @@ func TestStoreListsWrongRegistrations(t *testing.T) {
 // TestIdleEngineHasNoGoroutines checks that an idle Engine has no goroutines,
 // even if it was never closed.
 func TestIdleEngineHasNoGoroutines(t *testing.T) {
-	if raceEnabled {
+	if testenv.Race {
 		t.Skip("checks resources, not data races")
 	}
 	var all []*Engine

@@ -12,6 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // TestSeenAfterRestart raises a message again after an orderly restart. The
@@ -54,6 +56,7 @@ func TestSeenAfterRestart(t *testing.T) {
 // TestCloseKeepLimit closes an Engine with more sleeping phones than it can
 // store, and a slow Store.
 func TestCloseKeepLimit(t *testing.T) {
+	testenv.Slow(t)
 	if testing.Short() {
 		t.Skip("closes with thousands of accounts")
 	}

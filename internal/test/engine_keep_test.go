@@ -17,6 +17,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // TestIdleAccountsAreForgotten counts how often registrations are read, to
@@ -235,6 +237,7 @@ func TestConcurrentPushEnable(t *testing.T) {
 // TestManyServices uses many push services, some of which have waiting
 // notifications.
 func TestManyServices(t *testing.T) {
+	testenv.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		var svc service
 		busy := true

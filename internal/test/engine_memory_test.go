@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -243,7 +244,7 @@ func TestMemoryAfterFaults(t *testing.T) {
 	// crashed in it under load. A check of the detector's own data fails, which
 	// code without cgo and unsafe cannot cause. The Go issue with a small
 	// example for Go 1.26 is open.
-	if raceEnabled {
+	if testenv.Race {
 		t.Skip(
 			"the race detector crashes in Go 1.26 with many timers in a bubble (golang/go#78156)")
 	}
@@ -256,7 +257,7 @@ func TestMemoryAfterFaults(t *testing.T) {
 		return
 	}
 	residents, strangers, each := 100, 4000, 500
-	if os.Getenv("PUSH_TEST_FULL") == "1" {
+	if testenv.Full {
 		residents, strangers, each = 200, 20_000, 3000
 	}
 	synctest.Test(t, func(t *testing.T) {

@@ -13,6 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // TestServicesAreRemembered checks that a push service is remembered while it
@@ -218,7 +220,7 @@ func TestDownServiceMemory(t *testing.T) {
 // and enables one registration again and again, and then the registrations of
 // many accounts once. The service's queue must remain short.
 func TestDownServiceQueueIsBounded(t *testing.T) {
-	if testing.Short() || raceEnabled {
+	if testing.Short() || testenv.Race {
 		t.Skip("raises thousands of events")
 	}
 	synctest.Test(t, func(t *testing.T) {

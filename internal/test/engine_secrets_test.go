@@ -20,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/trace"
 	"github.com/xmpp-push/push/wishes"
 )
@@ -41,7 +42,7 @@ func (b *lockedBuffer) Close() error { return nil }
 // TestSecrets checks that no output of a busy Engine contains secrets of
 // registrations or texts of messages.
 func TestSecrets(t *testing.T) {
-	if testing.Short() || raceEnabled {
+	if testing.Short() || testenv.Race {
 		t.Skip("searches every message that is sent or logged")
 	}
 	const secret, text = "tiger-lily-42", "parting is such sweet sorrow"

@@ -15,6 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 var stressFor = flag.Duration("stress", 2*time.Second, "how long TestStress runs")
@@ -275,7 +277,7 @@ func TestStress(t *testing.T) {
 // that works.
 func TestOutage(t *testing.T) {
 	registrations := 100_000
-	if testing.Short() || raceEnabled {
+	if testing.Short() || testenv.Race {
 		registrations = 5_000
 	}
 	synctest.Test(t, func(t *testing.T) {

@@ -10,12 +10,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
 )
 
 // TestHandleIncompleteStanzas checks stanzas that a host has created with
 // missing or contradictory fields. Each must get a Decision.
 func TestHandleIncompleteStanzas(t *testing.T) {
+	testenv.Slow(t)
 	details := []*Details{
 		nil, {}, {Call: &Call{}}, {Call: &Call{Action: CallRetract}}, {Target: "m1"}, {Room: "x"},
 		{Mentions: []Mention{{}}},
@@ -234,7 +236,7 @@ func TestFirstLoadAfterReplyReportsNoChange(t *testing.T) {
 // TestOwnStanzasInQueueAllocateNothing checks a queue with a copy of the user's
 // chat state. If the account remembers no message, nothing can have been read.
 func TestOwnStanzasInQueueAllocateNothing(t *testing.T) {
-	if raceEnabled {
+	if testenv.Race {
 		t.Skip("the race detector allocates")
 	}
 	a, s := phoneAccount(newYear)

@@ -8,6 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // TestVerdictsAfterTruncation reuses a Decision whose Verdicts the host has
@@ -44,7 +46,7 @@ func TestMentionedOnlyIfNeeded(t *testing.T) {
 // TestQueueAllocs checks that a queue of several stanzas allocates no memory if
 // it notifies nobody.
 func TestQueueAllocs(t *testing.T) {
-	if raceEnabled {
+	if testenv.Race {
 		t.Skip("the race detector allocates")
 	}
 	receipt := Stanza{

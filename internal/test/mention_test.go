@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -190,7 +191,7 @@ func TestMentionInCaption(t *testing.T) {
 // TestNoMentionAllocs checks that a room's message that mentions nobody
 // allocates no memory if the user's devices share a nickname.
 func TestNoMentionAllocs(t *testing.T) {
-	if raceEnabled {
+	if testenv.Race {
 		t.Skip("the race detector allocates")
 	}
 	a := listingNicks("juliet", "juliet", "juliet")

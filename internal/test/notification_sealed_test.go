@@ -9,7 +9,6 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"encoding/xml"
-	"os"
 	"os/exec"
 	"regexp"
 	"strings"
@@ -21,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -292,10 +292,7 @@ func TestEncryptionWithInvalidKey(t *testing.T) {
 func requirePeer(t *testing.T, name string, probe ...string) {
 	t.Helper()
 	if err := exec.Command(probe[0], probe[1:]...).Run(); err != nil {
-		if os.Getenv("PUSH_REQUIRE_PEERS") != "" {
-			t.Fatalf("%s is missing: %v", name, err)
-		}
-		t.Skipf("%s is missing (%v); PUSH_REQUIRE_PEERS=1 makes this a failure", name, err)
+		testenv.Missing(t, "%s is missing: %v", name, err)
 	}
 }
 
@@ -321,6 +318,7 @@ process.stdout.write(Buffer.concat([d.update(text.subarray(0, -16)), d.final()])
 }
 
 func TestEncryptedPayloadInterop(t *testing.T) {
+	testenv.Slow(t)
 	if testing.Short() {
 		t.Skip("starts other programs")
 	}

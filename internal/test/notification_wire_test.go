@@ -27,6 +27,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/freeport"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/mellium"
 )
 
@@ -37,10 +38,7 @@ func needPeer(t *testing.T, missing error, how string) {
 	if missing == nil {
 		return
 	}
-	if os.Getenv("PUSH_REQUIRE_PEERS") == "1" {
-		t.Fatalf("%v; %s", missing, how)
-	}
-	t.Skipf("%v; %s", missing, how)
+	testenv.Missing(t, "%v; %s", missing, how)
 }
 
 // prosodyConfig configures a pubsub service and three components. The tests

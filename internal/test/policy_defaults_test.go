@@ -18,11 +18,14 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // TestDefaults compares the defaults in the comments of fields and in the help
 // of flags with those in the code.
 func TestDefaults(t *testing.T) {
+	testenv.Slow(t)
 	compared := 0
 	var usages []usage
 	all := make(map[string][]constant.Value) // all defaults in the code

@@ -14,6 +14,8 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	. "github.com/xmpp-push/push"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // This file checks that one account cannot spoil a push service for the others.
@@ -133,6 +135,7 @@ func TestAccountCannotBreakService(t *testing.T) {
 // TestAccountCannotUseUpSlots lets an account replace its registrations while
 // their publishes are in flight.
 func TestAccountCannotUseUpSlots(t *testing.T) {
+	testenv.Slow(t)
 	if testing.Short() {
 		t.Skip("takes more than a second")
 	}

@@ -17,6 +17,7 @@ import (
 
 	. "github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/regtest"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // eventful returns an account whose snapshot contains all kinds of data.
@@ -307,6 +308,7 @@ func summed(sections []byte) []byte {
 }
 
 func TestRestoreAccountErrors(t *testing.T) {
+	testenv.Slow(t)
 	a, p := eventful(t)
 	data, err := a.MarshalBinary()
 	require.NoError(t, err)

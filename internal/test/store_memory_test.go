@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushtest"
 )
 
@@ -42,6 +43,7 @@ func TestMemoryStoreListAllocations(t *testing.T) {
 // TestMemoryStoreReleasesMemory checks that a MemoryStore releases the memory
 // of removed accounts.
 func TestMemoryStoreReleasesMemory(t *testing.T) {
+	testenv.Slow(t)
 	s := push.NewMemoryStore()
 	ctx := context.Background()
 	heap := func() int64 {

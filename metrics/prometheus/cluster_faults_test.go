@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push/cluster"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // clusterFaults contains faults of a cluster with three nodes.
@@ -136,6 +137,7 @@ func own(st *cluster.Status, its func(p int) bool) {
 // TestClusterAlerts checks which alerts fire for each fault of a cluster. It
 // uses the metrics of all nodes.
 func TestClusterAlerts(t *testing.T) {
+	testenv.Slow(t)
 	if testing.Short() {
 		t.Skip("takes a minute")
 	}

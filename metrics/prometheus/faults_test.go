@@ -21,6 +21,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/trace"
 )
 
@@ -235,6 +236,7 @@ var ways = []struct {
 // TestAlerts checks which alerts fire for each fault. It collects the metrics
 // of a server with a zero Config, and evaluates the rules with promtool.
 func TestAlerts(t *testing.T) {
+	testenv.Slow(t)
 	if testing.Short() {
 		t.Skip("simulates hours for each alert")
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhttp"
 	"github.com/xmpp-push/push/trace"
 )
@@ -300,10 +301,7 @@ func promtool(t *testing.T) string {
 	tool, err := exec.LookPath("promtool")
 	if err != nil {
 		const how = "no promtool; on Debian: apt-get install prometheus"
-		if os.Getenv("PUSH_REQUIRE_PEERS") == "1" {
-			t.Fatal(how)
-		}
-		t.Skip(how)
+		testenv.Missing(t, how)
 	}
 	return tool
 }

@@ -23,12 +23,14 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/freeport"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // TestPrometheus starts Prometheus with the rules in alerts.yml, and checks
 // that alerts fire during a fault and end after it. With PUSH_TEST_FULL=1, it
 // also checks an alert that fires only after some minutes.
 func TestPrometheus(t *testing.T) {
+	testenv.Slow(t)
 	if testing.Short() {
 		t.Skip("starts Prometheus")
 	}
@@ -140,7 +142,7 @@ func TestPrometheus(t *testing.T) {
 	answer.Store(nil)
 	rings(30 * time.Second)
 
-	if os.Getenv("PUSH_TEST_FULL") != "1" {
+	if !testenv.Full {
 		return
 	}
 	silent := errors.New("no answer")

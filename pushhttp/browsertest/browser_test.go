@@ -27,6 +27,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhttp"
 )
 
@@ -39,10 +40,6 @@ var (
 	tablet = push.Key{Service: "push.example.org", Node: "tablet"}
 	lost   = push.Key{Service: "push.example.net", Node: "lost"}
 )
-
-// full is set for long test runs. They check every page in every theme and
-// width, and the pages of all hostile names.
-var full = os.Getenv("PUSH_TEST_FULL") == "1"
 
 // chromium is the browser for all tests. They share it because its start takes
 // longer than most tests.
@@ -72,10 +69,7 @@ func browser(t *testing.T) context.Context {
 	require.NoError(t, chromium.err)
 	if chromium.ctx == nil {
 		const how = "no Chromium; on Debian: apt-get install chromium"
-		if os.Getenv("PUSH_REQUIRE_PEERS") == "1" {
-			t.Fatal(how)
-		}
-		t.Skip(how)
+		testenv.Missing(t, how)
 	}
 	return chromium.ctx
 }
@@ -393,6 +387,8 @@ func (s *site) night() {
 }
 
 func TestBrowser(t *testing.T) {
+	testenv.Slow(t)
+	testenv.SecondTry(t, "the browser is driven through its user interface")
 	t.Parallel()
 	ctx := browser(t)
 
@@ -620,7 +616,7 @@ func TestBrowser(t *testing.T) {
 			st.From = name
 			s.raise(push.SessionOpen{Session: id, JID: account + "/" + name, Client: name},
 				push.PushEnable{Session: id, Key: k}, push.Offline{Account: account, Stanza: st})
-			if full || i%4 == 0 {
+			if testenv.Full || i%4 == 0 {
 				q := url.QueryEscape
 				paths = append(paths, "account?jid="+q(account), "account?view=events&jid="+
 					q(account), "story?jid="+q(account)+"&stanza="+q(name),
@@ -697,6 +693,7 @@ func (s *site) scenes() map[string]string {
 // light theme is tested at all widths, and axe runs at one width for each
 // theme.
 func TestPages(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	ctx := browser(t)
 	axe := axeScript(t)
@@ -714,7 +711,7 @@ func TestPages(t *testing.T) {
 	} {
 		media(features...)
 		for _, width := range []int64{390, 768, 1440} {
-			if !full && theme != "light" && width != 1440 {
+			if !testenv.Full && theme != "light" && width != 1440 {
 				continue
 			}
 			s.do(chromedp.EmulateViewport(width, 800))
@@ -734,7 +731,7 @@ func TestPages(t *testing.T) {
 				if theme != "forced" {
 					s.shot(what)
 				}
-				if axe != "" && (full || width == 390 || width == 1440 && theme != "light") {
+				if axe != "" && (testenv.Full || width == 390 || width == 1440 && theme != "light") {
 					assert.Empty(t, s.axe(axe), what)
 				}
 			}
@@ -742,10 +739,7 @@ func TestPages(t *testing.T) {
 	}
 	if axe == "" {
 		const how = "axe-core is not installed; run npm ci in pushhttp/browsertest"
-		if os.Getenv("PUSH_REQUIRE_PEERS") == "1" {
-			t.Fatal(how)
-		}
-		t.Skip("accessibility was not checked: " + how)
+		testenv.Missing(t, how)
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -19,6 +20,7 @@ import (
 // or written from right to left. On a phone and a tablet, no page may be too
 // wide or too long. On a phone, axe must find no violations.
 func TestCrowd(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	ctx := browser(t)
 	axe := axeScript(t)

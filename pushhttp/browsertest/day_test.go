@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhttp"
 	"github.com/xmpp-push/push/trace"
 )
@@ -284,6 +285,7 @@ func (f *frozen) show(t *testing.T, ctx context.Context) *site {
 // TestGallery saves full screenshots of the day's pages, and the one in the
 // README, if PUSH_SCREENSHOTS is set.
 func TestGallery(t *testing.T) {
+	testenv.Slow(t)
 	if os.Getenv("PUSH_SCREENSHOTS") == "" {
 		t.Skip("PUSH_SCREENSHOTS is not set")
 	}

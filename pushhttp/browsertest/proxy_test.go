@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhttp"
 )
 
@@ -21,6 +22,7 @@ const adminHost = "admin.example.test"
 // TestProxyWithoutHost checks that operators' actions work behind a proxy that
 // changes the Host header, if Config.Origin is set.
 func TestProxyWithoutHost(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	ctx := browser(t)
 	l, err := net.Listen("tcp", "127.0.0.1:0")

@@ -13,6 +13,8 @@ import (
 	"github.com/chromedp/chromedp/kb"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // asker opens pages and counts the clicks. A search and a link count as one
@@ -40,6 +42,7 @@ func (a *asker) click(css string) {
 // day of aDay. Each answer must be on a page that is at most two clicks away
 // from the overview.
 func TestOperatorsQuestions(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	ctx := browser(t)
 	day := aDay(t)
@@ -107,6 +110,7 @@ func TestOperatorsQuestions(t *testing.T) {
 // version. The first page must show which Decisions are different in this
 // version.
 func TestDifferencesAfterUpgrade(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	ctx := browser(t)
 	recording := string(aDay(t).recording)

@@ -14,6 +14,8 @@ import (
 	"github.com/chromedp/chromedp"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // startDemo runs the demo of examples/server until its last event. It returns
@@ -64,6 +66,7 @@ const outside = `[...document.querySelectorAll("svg text")].filter((t) => {
 // TestServer checks that the pages show the Decisions that the demo of
 // examples/server prints, and that their drawings are legible on a phone.
 func TestServer(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	ctx := browser(t)
 	url, told := startDemo(t)
@@ -87,7 +90,7 @@ func TestServer(t *testing.T) {
 		return note.textContent;
 	})()`), "the script must not take the note after a time for a date")
 	widths := []int64{390}
-	if full || os.Getenv("PUSH_SCREENSHOTS") != "" {
+	if testenv.Full || os.Getenv("PUSH_SCREENSHOTS") != "" {
 		widths = append(widths, 1200)
 	}
 	for _, width := range widths {

@@ -24,6 +24,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push/internal/test/device"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // vendor takes the place of the push service that a browser's vendor runs.
@@ -127,6 +128,8 @@ func promised[T any](s *site, expression string) T {
 // subscription and the vendor's push service. The page, the server and the
 // service worker are real.
 func TestWebPush(t *testing.T) {
+	testenv.Slow(t)
+	testenv.SecondTry(t, "the browser is driven through its user interface")
 	t.Parallel()
 	ctx := browser(t)
 	v, d := newVendor(t), device.New()

@@ -20,7 +20,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/store/sql"
+	"github.com/xmpp-push/push/internal/test/testenv"
+	sqlstore "github.com/xmpp-push/push/store/sql"
 	"github.com/xmpp-push/push/store/sql/postgres"
 	"github.com/xmpp-push/push/store/sql/sqlite"
 )
@@ -784,7 +785,7 @@ func TestPendingAfterKill(t *testing.T) {
 				}
 				killed := handled[len(handled)-1]
 				// The lag depends more on the machine than on the code.
-				timed := os.Getenv("PUSH_TEST_FULL") == "1"
+				timed := testenv.Full
 				safe, all := map[string]int{}, map[string]int{}
 				for i, at := range handled {
 					a := account(i % keptAccounts)
@@ -906,16 +907,13 @@ func TestPublishWithSlowFsync(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long")
 	}
-	if raceEnabled {
+	if testenv.Race {
 		t.Skip("measures a process, see begin")
 	}
 	strace, err := exec.LookPath("strace")
 	if err != nil {
 		const how = "this test needs strace to delay writes (Debian: apt-get install strace)"
-		if os.Getenv("PUSH_REQUIRE_PEERS") == "1" {
-			t.Fatal(how)
-		}
-		t.Skip(how)
+		testenv.Missing(t, how)
 	}
 	inject := fmt.Sprint("inject=fsync,fdatasync:delay_enter=", fsyncDelay.Microseconds())
 	slow := []string{
@@ -925,7 +923,7 @@ func TestPublishWithSlowFsync(t *testing.T) {
 	if err := exec.Command(slow[0], append(slow[1:], "true")...).Run(); err != nil {
 		t.Skip("strace is not allowed to trace here: ", err)
 	}
-	if os.Getenv("PUSH_TEST_FULL") == "1" {
+	if testenv.Full {
 		publishTimes(t, nil) // the page compares with this
 	}
 	// A busy machine can delay publishes, too. Publishes that wait for the disk

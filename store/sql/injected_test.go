@@ -15,7 +15,8 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/store/sql"
+	"github.com/xmpp-push/push/internal/test/testenv"
+	sqlstore "github.com/xmpp-push/push/store/sql"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -215,7 +216,7 @@ var errInjected = errors.New("injected")
 
 // stride determines how many similar steps are tested: a few, or with
 // PUSH_TEST_FULL=1 most of them.
-var stride = map[bool]int{false: 4, true: 12}[os.Getenv("PUSH_TEST_FULL") == "1"]
+var stride = map[bool]int{false: 4, true: 12}[testenv.Full]
 
 // storeCalls contains calls of a Store on a database that prepareInjected has
 // filled. Each returns the number of rows that it has reported as changed or

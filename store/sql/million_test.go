@@ -5,7 +5,6 @@ import (
 	"flag"
 	"fmt"
 	"log/slog"
-	"os"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -13,6 +12,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhost"
 )
 
@@ -44,7 +44,7 @@ func TestMillion(t *testing.T) {
 		t.Skip("has hundreds of phones")
 	}
 	n := 500
-	if os.Getenv("PUSH_TEST_FULL") == "1" {
+	if testenv.Full {
 		n = 10_000
 	}
 	playMillion(t, newSQLite(t).fast(), n, func(_ string, part func()) { part() })

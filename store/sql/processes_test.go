@@ -17,12 +17,10 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 func pushErrors(n int) push.Update { return push.Update{Errors: n} }
-
-// raceEnabled is set if this program was built with -race.
-var raceEnabled bool
 
 // process is this program in another role.
 type process struct {
@@ -39,7 +37,7 @@ func run(t *testing.T, d database, role string, env ...string) *process {
 // begin starts a command with pipes for its input and output.
 func begin(t *testing.T, cmd *exec.Cmd, env []string) *process {
 	t.Helper()
-	if raceEnabled {
+	if testenv.Race {
 		t.Skip("runs only without -race, which does not see what several processes do")
 	}
 	p := &process{Cmd: cmd, lines: make(chan string, 10_000)}

@@ -17,7 +17,8 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/configtest"
-	"github.com/xmpp-push/push/store/sql"
+	"github.com/xmpp-push/push/internal/test/testenv"
+	sqlstore "github.com/xmpp-push/push/store/sql"
 	"github.com/xmpp-push/push/store/sql/postgres"
 	"github.com/xmpp-push/push/store/sql/sqlite"
 )
@@ -25,6 +26,7 @@ import (
 // TestDefaults checks that a Store without Options caches thousands of
 // accounts.
 func TestDefaults(t *testing.T) {
+	testenv.Slow(t)
 	s, err := sqlstore.Open(ctx, newSQLite(t).fast().handle(t), sqlstore.SQLite, nil)
 	if err != nil {
 		t.Fatal(err)

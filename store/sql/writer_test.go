@@ -6,7 +6,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -17,7 +16,8 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/store/sql"
+	"github.com/xmpp-push/push/internal/test/testenv"
+	sqlstore "github.com/xmpp-push/push/store/sql"
 )
 
 // lock makes another process lock all data until release is called.
@@ -257,7 +257,7 @@ func TestUnchangedEnables(t *testing.T) {
 	backends(t, func(t *testing.T, plain database) {
 		d := plain.fast()
 		n, rounds := 50, 5
-		if os.Getenv("PUSH_TEST_FULL") != "" {
+		if testenv.Full {
 			n, rounds = 1000, 100
 		}
 		for name, o := range map[string]*sqlstore.Options{

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // An explanation describes an intended difference between this library and
@@ -355,6 +357,7 @@ func (d *dispute) wasSooner() bool {
 // TestExplanations checks that each explanation names a rule or a heading of
 // docs/rules.md.
 func TestExplanations(t *testing.T) {
+	testenv.Slow(t)
 	text, err := os.ReadFile("../../../docs/rules.md")
 	if err != nil {
 		t.Fatal(err)

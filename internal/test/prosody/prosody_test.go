@@ -21,14 +21,12 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/trace"
 )
 
-// full is set for long test runs.
-var full = os.Getenv("PUSH_TEST_FULL") == "1"
-
 func size(quick, long int) int {
-	if full {
+	if testenv.Full {
 		return long
 	}
 	return quick
@@ -61,6 +59,7 @@ var rareCases = []struct {
 // TestAgainstProsody replays random traces with mod_cloud_notify and this
 // library.
 func TestAgainstProsody(t *testing.T) {
+	testenv.Slow(t)
 	skipShort(t)
 	needProsody(t)
 	var total tally
@@ -99,6 +98,7 @@ func TestAgainstProsody(t *testing.T) {
 // default policy. With that policy, notifications are sent at other times than
 // by Prosody, and some stanzas wake no device.
 func TestAgainstProsodyDefaultPolicy(t *testing.T) {
+	testenv.Slow(t)
 	skipShort(t)
 	needProsody(t)
 	var total tally
@@ -127,6 +127,7 @@ func TestAgainstProsodyDefaultPolicy(t *testing.T) {
 // TestGenerate checks that the same seed gives the same trace, and that traces
 // contain all types of events and all kinds of stanzas.
 func TestGenerate(t *testing.T) {
+	testenv.Slow(t)
 	o := Options{Events: 20000, Registrations: 8, Clients: true, Services: true, Held: true}
 	var a, b bytes.Buffer
 	if err := errors.Join(Generate(&a, 1, o), Generate(&b, 1, o)); err != nil {
@@ -177,6 +178,7 @@ func optionsFor(seed uint64) Options {
 // TestRecording compares this library and the driver with a recording of a real
 // server.
 func TestRecording(t *testing.T) {
+	testenv.Slow(t)
 	needProsody(t)
 	trace, err := os.ReadFile("../../../trace/testdata/prosody-0.12.3.jsonl")
 	if err != nil {
@@ -237,10 +239,7 @@ func skipShort(t *testing.T) {
 func needProsody(t testing.TB) {
 	if _, err := drive([]byte(`{"type":"config","host":"` + host + `"}` + "\n")); err != nil {
 		text := fmt.Sprintf("this test needs Prosody's modules; on Debian: apt-get install lua5.4 prosody prosody-modules\n%v", err)
-		if os.Getenv("PUSH_REQUIRE_PEERS") == "1" {
-			t.Fatal(text)
-		}
-		t.Skip(text)
+		testenv.Missing(t, "%v", text)
 	}
 }
 

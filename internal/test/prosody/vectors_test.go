@@ -8,6 +8,8 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // told is a notification of a device about a stanza.
@@ -88,6 +90,7 @@ var canWait = has("http://jabber.org/protocol/chatstates", "<presence", "urn:xmp
 // notified of what, but not when. The module must agree for the basic rules,
 // except that it also wakes devices for stanzas that can wait.
 func TestVectors(t *testing.T) {
+	testenv.Slow(t)
 	skipShort(t)
 	needProsody(t)
 	agree := make(map[string]bool)

@@ -20,6 +20,7 @@ import (
 
 	. "github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/redact"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/trace"
 )
 
@@ -64,6 +65,7 @@ func verdictsInto(list *[]string) func(*story) {
 // them to its log. The verdicts must not change. TestScenariosThroughLog in
 // cluster/jetstream adds the encoding.
 func TestRulesWithoutTexts(t *testing.T) {
+	testenv.Slow(t)
 	if testing.Short() {
 		t.Skip("plays each scenario twice")
 	}
@@ -112,6 +114,7 @@ var closes = regexp.MustCompile(`(?m)^\d\S* +(flush|abandon)\b`)
 // and without texts, and replays the recording. The replay must have the same
 // events, verdicts and publishes.
 func TestRulesRecorded(t *testing.T) {
+	testenv.Slow(t)
 	if testing.Short() {
 		t.Skip("records and replays each scenario twice")
 	}

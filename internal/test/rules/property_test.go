@@ -16,6 +16,7 @@ import (
 
 	. "github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/accountsize"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // step is an action in a random story. The meaning of its numbers depends on
@@ -692,6 +693,7 @@ func init() { flag.Set("rapid.seed", "1") }
 // may be lost. Each registration may have only one publish in flight. The
 // memory must be limited, and the same input must give the same output.
 func TestProperties(t *testing.T) {
+	testenv.Slow(t)
 	rapid.Check(t, func(t *rapid.T) {
 		p, st, en := policies.Draw(t, "policy"), steps.Draw(t, "steps"), endings.Draw(t, "endings")
 		first := tell(t, p, st, en, false)
@@ -703,6 +705,7 @@ func TestProperties(t *testing.T) {
 // TestRareStories plays stories that TestProperties finds only with many
 // checks.
 func TestRareStories(t *testing.T) {
+	testenv.Slow(t)
 	act := func(what string, stanza int) step { return step{what: what, stanzas: []int{stanza}} }
 	notNow := Reply{Vetoed: "not now", NotBefore: time.Unix(600, 0)}
 	for name, c := range map[string]struct {

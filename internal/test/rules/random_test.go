@@ -3,7 +3,6 @@ package rules
 import (
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"strings"
 	"testing"
 	"time"
@@ -11,6 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // callActions are the actions of TestRandomCalls. The phone has the session s1,
@@ -51,11 +52,12 @@ func randomCalls(r *rand.Rand) string {
 // a single message or call does not end a call, and that a publish that fails
 // is not repeated without a pause.
 func TestRandomCalls(t *testing.T) {
+	testenv.Slow(t)
 	seeds := uint64(2000)
 	switch {
 	case testing.Short():
 		seeds = 100
-	case os.Getenv("PUSH_TEST_FULL") == "1":
+	case testenv.Full:
 		seeds = 20_000
 	}
 	for seed := range seeds {

@@ -18,6 +18,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 var update = flag.Bool(
@@ -77,6 +79,7 @@ var newYear = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 // Events are numbered from 1. Publishes and drops list the numbers of their
 // events.
 func TestRules(t *testing.T) {
+	testenv.Slow(t)
 	files, err := filepath.Glob("testdata/rules/*.txt")
 	require.NoError(t, err)
 	require.NotEmpty(t, files)

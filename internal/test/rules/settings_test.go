@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	. "github.com/xmpp-push/push"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // settingsOfEngine contains the settings that no scenario can show, because an
@@ -20,6 +22,7 @@ var settingsOfEngine = map[string]string{
 // TestEachSettingActs checks that each setting, set by its name, has a scenario
 // that shows what it does: without the setting, the scenario has other results.
 func TestEachSettingActs(t *testing.T) {
+	testenv.Slow(t)
 	texts := scenarios(t)
 	names := slices.Sorted(maps.Keys(texts))
 	for setting := range (Policy{}).Settings() {

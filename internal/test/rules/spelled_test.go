@@ -12,6 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // TestRulesUnnormalizedAddresses runs the scenarios of testdata/rules on a
@@ -19,6 +21,7 @@ import (
 // spells them differently. Only the name of an account is always the same. The
 // results must not change.
 func TestRulesUnnormalizedAddresses(t *testing.T) {
+	testenv.Slow(t)
 	if testing.Short() {
 		t.Skip("plays each scenario again")
 	}
@@ -133,6 +136,7 @@ func (s *speller) event(ev Event) Event {
 
 // TestUnnormalizedAddresses tests addresses that the scenarios do not contain.
 func TestUnnormalizedAddresses(t *testing.T) {
+	testenv.Slow(t)
 	const anna, decomposed = "Anna@Bücher.Example.", "Ju\u0308rgen" // the same as Jürgen
 	st := func(id, xml string) Stanza {
 		st, err := ParseStanza(id, []byte(xml))

@@ -19,6 +19,7 @@ import (
 
 	. "github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/redact"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/trace"
 )
 
@@ -32,6 +33,7 @@ var notTexts = strings.Fields(`ID From To MessageID OriginID Details.Target Deta
 // TestStanzaFields names each place that lacks a field of Stanza, or of a
 // struct in it.
 func TestStanzaFields(t *testing.T) {
+	testenv.Slow(t)
 	var stanzas []Stanza
 	for _, text := range scenarios(t) {
 		play(t, text, nil, decideOnce, func(s *story) {
@@ -171,6 +173,7 @@ func sampleWith(name string) Stanza {
 // TestEnumsOfMessage compares the constants that parse.go converts by their
 // numbers. Each has the same name and value in both packages.
 func TestEnumsOfMessage(t *testing.T) {
+	testenv.Slow(t)
 	for _, name := range []string{"Kind", "Carbon", "CallAction"} {
 		want := constantsOf(t, "../../..", name)
 		require.NotEmpty(t, want, name)

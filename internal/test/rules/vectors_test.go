@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/trace"
 )
 
@@ -298,6 +299,7 @@ var notReplayed = map[string]string{
 // TestReplayVectors replays the vectors from the file alone. The Decisions must
 // be the same.
 func TestReplayVectors(t *testing.T) {
+	testenv.Slow(t)
 	text, err := os.ReadFile(vectorsFile)
 	require.NoError(t, err)
 	lines := bytes.Split(bytes.TrimSpace(text), []byte("\n"))

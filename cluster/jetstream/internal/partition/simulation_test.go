@@ -1,24 +1,22 @@
 package partition
 
 import (
-	"os"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
-)
 
-// full is set for long simulations, with a million events.
-var full = os.Getenv("PUSH_TEST_FULL") == "1"
+	"github.com/xmpp-push/push/internal/test/testenv"
+)
 
 // orDefault returns n. If n is 0, it returns short or, in full runs, long.
 func orDefault(n, short, long int) int {
 	switch {
 	case n != 0:
 		return n
-	case full:
+	case testenv.Full:
 		return long
 	}
 	return short
@@ -92,6 +90,7 @@ func (s *simStats) add(o simStats) {
 // TestSimulationWithoutFaults simulates only delays, joins and leaves. Nothing
 // may be lost or published twice.
 func TestSimulationWithoutFaults(t *testing.T) {
+	testenv.Slow(t)
 	st := runSeeds(t, simConfig{
 		nodes: 3, parts: 4, accounts: 12, events: orDefault(*simEvents, 3000, 3000), joins: true,
 		snapshotEvery: 300,
@@ -105,6 +104,7 @@ func TestSimulationWithoutFaults(t *testing.T) {
 // connected to the others. Partitions must not move repeatedly between them. So
 // publishes in flight are not sent again.
 func TestSimulationOfOneLink(t *testing.T) {
+	testenv.Slow(t)
 	cfg := simConfig{nodes: 3, parts: 8, accounts: 12, events: 3000, snapshotEvery: 300, part: true}
 	cfg.seed = 1
 	st, failures := simulate(cfg)
@@ -117,6 +117,7 @@ func TestSimulationOfOneLink(t *testing.T) {
 // TestSimulation simulates crashes, pauses longer than the lease, cut networks,
 // lost messages and inaccurate clocks.
 func TestSimulation(t *testing.T) {
+	testenv.Slow(t)
 	cfg := simConfig{
 		nodes: 3, parts: 4, accounts: 12, events: orDefault(*simEvents, 5000, 5000), faults: true,
 		joins: true, snapshotEvery: 300,
@@ -135,6 +136,7 @@ func TestSimulation(t *testing.T) {
 // some seconds with the same names. No message may be assigned to a session
 // that has ended with its node.
 func TestSimulationOfRestarts(t *testing.T) {
+	testenv.Slow(t)
 	if testing.Short() {
 		t.Skip("takes seconds")
 	}
@@ -154,6 +156,7 @@ func TestSimulationOfRestarts(t *testing.T) {
 // one property on purpose, at the place in the simulation where the code relies
 // on it.
 func TestSimulationFinds(t *testing.T) {
+	testenv.Slow(t)
 	if testing.Short() {
 		t.Skip("takes a minute")
 	}

@@ -4,25 +4,26 @@ import (
 	"bytes"
 	"encoding/xml"
 	"net"
-	"os"
 	"testing"
 	"time"
 
 	adminpb "github.com/ortuman/jackal/pkg/admin/pb"
 	jackalserver "github.com/ortuman/jackal/pkg/jackal"
 	"github.com/stretchr/testify/require"
-	pushjackal "github.com/xmpp-push/push/hosts/jackal"
-	"github.com/xmpp-push/push/pushtest"
 	"mellium.im/xmlstream"
 	"mellium.im/xmpp"
 	"mellium.im/xmpp/component"
 	"mellium.im/xmpp/jid"
+
+	pushjackal "github.com/xmpp-push/push/hosts/jackal"
+	"github.com/xmpp-push/push/internal/test/testenv"
+	"github.com/xmpp-push/push/pushtest"
 )
 
 // TestIntegration runs the integration test of package pushtest, which takes
 // three minutes.
 func TestIntegration(t *testing.T) {
-	if os.Getenv("PUSH_TEST_FULL") == "" {
+	if !testenv.Full {
 		t.Skip("set PUSH_TEST_FULL=1")
 	}
 	new(srv).resolve(t) // jackal must not look for the test's domains

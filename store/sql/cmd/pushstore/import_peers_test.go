@@ -24,6 +24,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/freeport"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -167,10 +168,7 @@ type move struct {
 }
 
 func missing(t *testing.T, what string) {
-	if os.Getenv("PUSH_REQUIRE_PEERS") == "1" {
-		t.Fatal(what)
-	}
-	t.Skip(what)
+	testenv.Missing(t, "%v", what)
 }
 
 // newMove prepares a move. It needs files that match the patterns.

@@ -25,6 +25,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/xmpp-push/push/internal/test/freeport"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // Server is a PostgreSQL server without passwords. It is not safe for
@@ -95,11 +96,8 @@ func needPrograms(tb testing.TB) string {
 
 func skipIfMissing(tb testing.TB, err error) {
 	tb.Helper()
-	if err != nil && os.Getenv("PUSH_REQUIRE_PEERS") == "1" {
-		tb.Fatal(err)
-	}
 	if err != nil {
-		tb.Skip(err)
+		testenv.Missing(tb, "%v", err)
 	}
 }
 

@@ -1,0 +1,45 @@
+// Package testenv lets a test say what it needs, so that the gate has no lists
+// of tests.
+package testenv
+
+import (
+	"fmt"
+	"os"
+	"testing"
+)
+
+// Full reports whether the tests should try more seeds and larger sizes than in
+// the gate. PUSH_TEST_FULL=1 asks for that.
+var Full = os.Getenv("PUSH_TEST_FULL") == "1"
+
+// Slow skips the test if it runs with the race detector, which makes a test up
+// to ten times slower. The gate runs the test without the detector instead.
+//
+// It is for tests in which the detector would find nothing new: those that
+// start other programs, that run on one goroutine, or that repeat at a large
+// size what a smaller test does.
+func Slow(tb testing.TB) {
+	tb.Helper()
+	if Race {
+		tb.Skip("too slow with the race detector")
+	}
+}
+
+// Missing skips a test that needs a program which is not installed. With
+// PUSH_REQUIRE_PEERS=1, which the gate sets, the test fails instead. The
+// message should say how to install the program.
+func Missing(tb testing.TB, format string, args ...any) {
+	tb.Helper()
+	message := fmt.Sprintf(format, args...)
+	if os.Getenv("PUSH_REQUIRE_PEERS") == "1" {
+		tb.Fatal(message)
+	}
+	tb.Skip(message)
+}
+
+// SecondTry asks the gate to run the test once more if it fails. The reason
+// names the fault of another program that can make the test fail by chance. Any
+// other test that fails by chance has a cause in this project, so find it.
+func SecondTry(tb testing.TB, reason string) {
+	tb.Attr("second-try", reason)
+}

@@ -1,5 +1,0 @@
-//go:build race
-
-package sqlstore_test
-
-func init() { raceEnabled = true }
