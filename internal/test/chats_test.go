@@ -13,6 +13,8 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
+// This file tests what an account remembers of its chats.
+
 // bytesHeldBy estimates the memory to which v refers, without strings. Unlike
 // the size of the heap, the result does not depend on other tests.
 func bytesHeldBy(v any) int {

@@ -16,6 +16,8 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
+// This file tests Decisions and their reasons.
+
 // TestTokens checks that UnmarshalText accepts every token, and that all tokens
 // are different.
 func TestTokens(t *testing.T) {
@@ -143,4 +145,15 @@ func TestObserverGetsAdviceAndAnswers(t *testing.T) {
 		assert.Equal(t, d.Advice, advice)
 		assert.Equal(t, []VetoAnswer{{Key: phone, Text: "spam"}}, vetoes)
 	})
+}
+
+// TestSentenceOfUnknownReason checks that each Reason without a name shows its
+// number.
+func TestSentenceOfUnknownReason(t *testing.T) {
+	assert.Equal(t, "reason(255)", Reason(255).Sentence())
+	for i := range 256 {
+		if r := Reason(i); strings.HasPrefix(r.String(), "reason(") {
+			assert.Equal(t, r.String(), r.Sentence())
+		}
+	}
 }

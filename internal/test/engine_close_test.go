@@ -18,7 +18,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
+
+// This file tests Engine.Close.
 
 // TestCloseSendsPending checks that Close sends notifications at once that wait
 // for more stanzas, for the interval or for a retry.
@@ -721,4 +724,174 @@ func TestCloseAfterRefusal(t *testing.T) {
 			})
 		}
 	}
+}
+
+// slowDisk is a Keeper whose writes take some time.
+type slowDisk struct{ *MemoryStore }
+
+func (s slowDisk) Keep(ctx context.Context, account string, state []byte) error {
+	time.Sleep(50 * time.Millisecond)
+	return s.MemoryStore.Keep(ctx, account, state)
+}
+
+// TestCloseTimeGrowsLinearly closes Engines with different numbers of accounts.
+// The push service is unavailable, so each account must be written to the
+// Store. The time must grow linearly.
+func TestCloseTimeGrowsLinearly(t *testing.T) {
+	if testing.Short() || testenv.Race {
+		t.Skip("closes with thousands of accounts")
+	}
+	closing := func(accounts int) (took time.Duration) {
+		synctest.Test(t, func(t *testing.T) {
+			down := PublisherFunc(func(context.Context, *Notification) error {
+				return errors.New("down")
+			})
+			e, err := New(Config{
+				Host: "example.com", Publisher: down, Store: slowDisk{NewMemoryStore()},
+			})
+			require.NoError(t, err)
+			for i := range accounts {
+				account := fmt.Sprintf("u%d@example.com", i)
+				handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone},
+					Offline{Account: account, Stanza: message("m")})
+			}
+			pass(5 * time.Second)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			began := time.Now()
+			require.NoError(t, e.Close(ctx))
+			took = time.Since(began)
+		})
+		t.Logf("%d accounts: %v", accounts, took)
+		return took
+	}
+	few := closing(500)
+	assert.Less(t, closing(5000), 10*few)
+}
+
+// TestStoreAnswersAfterClose closes the Engine while the Observer hangs and a
+// client enables push. When the Store returns, Handle must not wait for the
+// Observer.
+func TestStoreAnswersAfterClose(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := newEngine(t, Config{
+			Publisher: &service{},
+			Store: &hookedStore{Store: NewMemoryStore(), before: func(_ context.Context,
+				method, _ string) error {
+				if method == "Enable" {
+					time.Sleep(10 * time.Second)
+				}
+				return nil
+			}},
+			Observer: &Observer{Decided: func(_ uint64, _ time.Time, ev Event, _ *Decision,
+				_ time.Duration) {
+				if ev.Name() == "session-active" {
+					time.Sleep(time.Hour)
+				}
+			}},
+		})
+		handle(t, e, SessionOpen{Session: phoneSession})
+		began := time.Now()
+		var all sync.WaitGroup
+		for _, ev := range []Event{
+			PushEnable{Session: phoneSession, Key: phone}, SessionActive{Session: phoneSession},
+		} {
+			all.Go(func() { _, _ = e.Handle(t.Context(), ev) })
+		}
+		synctest.Wait()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_ = e.Close(ctx)
+		all.Wait()
+		assert.Equal(t, 10*time.Second, time.Since(began))
+		pass(time.Hour)
+	})
+}
+
+// TestCloseDuringRead closes the Engine while registrations are being read. The
+// event must be decided if there is enough time.
+func TestCloseDuringRead(t *testing.T) {
+	for wait, published := range map[time.Duration]int{
+		20 * time.Second: 1, 2 * time.Second: 0, 8 * time.Second: 0,
+	} {
+		t.Run(wait.String(), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				memory := NewMemoryStore()
+				keep(t, memory, juliet, phone)
+				var svc service
+				decided := 0
+				e := newEngine(t, Config{
+					Publisher: &svc, Store: &hookedStore{
+						Store: memory, before: func(context.Context, string, string) error {
+							time.Sleep(10 * time.Second)
+							return nil
+						},
+					},
+					Observer: &Observer{
+						Decided: func(uint64, time.Time, Event, *Decision, time.Duration) {
+							decided++
+						},
+					},
+				})
+				var wg sync.WaitGroup
+				refused := false
+				wg.Go(func() {
+					d, err := e.Handle(t.Context(), Offline{Account: juliet, Stanza: message("m1")})
+					if refused = err != nil; refused {
+						assert.ErrorIs(t, err, ErrClosed)
+						assert.Equal(t, ReasonNone, d.Reason)
+					} else {
+						assert.Equal(t, ReasonDeferred, d.Reason)
+					}
+				})
+				synctest.Wait()
+				began := time.Now()
+				ctx, cancel := context.WithTimeout(t.Context(), wait)
+				defer cancel()
+				err := e.Close(ctx)
+				assert.LessOrEqual(t, time.Since(began), wait)
+				wg.Wait()
+				assert.LessOrEqual(t, time.Since(began), wait,
+					"Handle returned after the deadline of Close")
+				assert.Len(t, svc.published(), published)
+				if published == 0 && !refused {
+					var unsent *UnsentError
+					require.ErrorAs(t, err, &unsent)
+					assert.Equal(t, []Event{Offline{Account: juliet, Stanza: message("m1")}},
+						unsent.Undecided)
+				} else {
+					assert.NoError(t, err)
+				}
+				pass(time.Minute)
+				assert.Equal(t, published, decided, "an event was decided after Close")
+			})
+		})
+	}
+}
+
+// TestCloseDoesNotReadIdleAccounts closes the Engine while the Store is
+// unavailable and an account without pending notifications must be read again.
+// Close must not wait for that.
+func TestCloseDoesNotReadIdleAccounts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		down := on()
+		down.Store(false)
+		e := newEngine(t,
+			Config{Publisher: &service{}, Store: &hookedStore{Store: NewMemoryStore(),
+				before: func(context.Context, string, string) error {
+					if down.Load() {
+						return errFault
+					}
+					return nil
+				}}})
+		handle(t, e, SessionOpen{Session: phoneSession},
+			PushEnable{Session: phoneSession, Key: phone})
+		synctest.Wait()
+		down.Store(true)
+		_, err := e.Handle(t.Context(), PushEnable{Session: phoneSession, Key: node("new")})
+		require.ErrorIs(t, err, ErrStore)
+		began := time.Now()
+		require.NoError(t, e.Close(t.Context()))
+		assert.Less(t, time.Since(began), time.Microsecond)
+	})
 }

@@ -9,6 +9,7 @@ import (
 	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -17,268 +18,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
-
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
-// TestIdleAccountsAreForgotten counts how often registrations are read, to
-// check how long the Engine keeps an account in memory: while it has a session,
-// something is pending, or something must be remembered.
-func TestIdleAccountsAreForgotten(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		reads := 0
-		memory := NewMemoryStore()
-		keep(t, memory, juliet, phone)
-		e := newEngine(t,
-			Config{Publisher: &service{}, Store: &hookedStore{Store: memory,
-				before: func(_ context.Context, m, account string) error {
-					if m == "List" && account == juliet {
-						reads++
-					}
-					return nil
-				}}})
-		read := func(want int, evs ...Event) {
-			t.Helper()
-			before := reads
-			handle(t, e, evs...)
-			synctest.Wait()
-			assert.Equal(t, want, reads-before)
-		}
-		read(0, SessionClose{Session: phoneSession}, SessionClose{Session: phoneSession})
-		read(1, Offline{Account: juliet, Stanza: message("m1")}, Offline{
-			Account: juliet, Stanza: message("m1"),
-		}, Offline{Account: juliet, Stanza: message("m2")})
-		pass(9 * time.Minute)
-		read(0, Offline{Account: juliet, Stanza: message("m1")})
-		pass(9 * time.Minute)
-		read(1, Offline{Account: juliet, Stanza: message("m1")})
-		pass(time.Hour)
-		read(0, SessionOpen{Session: phoneSession})
-		pass(1000 * time.Hour)
-		read(1, Ping{Account: juliet}, SessionClose{Session: phoneSession})
-		pass(11 * time.Minute)
-		read(1, Ping{Account: juliet})
-		read(0, AccountRemoved{Account: juliet})
-		read(1, Ping{Account: juliet})
-
-		// Other accounts in the same shard have no effect on that.
-		for i := range 300 {
-			account := fmt.Sprintf("user%d@example.com", i)
-			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone},
-				Offline{Account: account, Stanza: message("m1")})
-			pass(time.Second)
-		}
-		keep(t, memory, juliet, phone)
-		read(1, Offline{Account: juliet, Stanza: message("m1")})
-		pass(11 * time.Minute)
-		read(1, Offline{Account: juliet, Stanza: message("m1")})
-		require.NoError(t, e.Close(t.Context()))
-	})
-}
-
-// TestHandleUnknownSession raises events for sessions and registrations that
-// the Engine does not know.
-func TestHandleUnknownSession(t *testing.T) {
-	e := newEngine(t, Config{Publisher: &service{}})
-	for _, ev := range []Event{
-		SessionClose{Session: phoneSession}, AckDelayed{
-			Session: phoneSession, Stanzas: []Stanza{message("m1")},
-		}, HibernationStart{Session: phoneSession, Stanzas: nil}, StanzaQueued{
-			Session: phoneSession, Stanza: message("m1"),
-		}, HibernationEnd{Session: phoneSession},
-	} {
-		d := handle(t, e, ev)
-		assert.Equal(t, ReasonUnknownSession, d.Reason, ev.Name())
-	}
-	for _, ev := range []Event{
-		ArchiveAdded{Account: juliet, Stanza: message("m1")}, Offline{
-			Account: juliet, Stanza: message("m1"),
-		}, RoomMessage{Account: juliet, Stanza: message("m1")}, Ping{Account: juliet},
-	} {
-		d := handle(t, e, ev)
-		assert.Equal(t, ReasonNoRegistration, d.Reason, ev.Name())
-	}
-	require.NoError(t, e.Close(t.Context()))
-}
-
-// TestCloseDuringRead closes the Engine while registrations are being read. The
-// event must be decided if there is enough time.
-func TestCloseDuringRead(t *testing.T) {
-	for wait, published := range map[time.Duration]int{
-		20 * time.Second: 1, 2 * time.Second: 0, 8 * time.Second: 0,
-	} {
-		t.Run(wait.String(), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				memory := NewMemoryStore()
-				keep(t, memory, juliet, phone)
-				var svc service
-				decided := 0
-				e := newEngine(t, Config{
-					Publisher: &svc, Store: &hookedStore{
-						Store: memory, before: func(context.Context, string, string) error {
-							time.Sleep(10 * time.Second)
-							return nil
-						},
-					},
-					Observer: &Observer{
-						Decided: func(uint64, time.Time, Event, *Decision, time.Duration) {
-							decided++
-						},
-					},
-				})
-				var wg sync.WaitGroup
-				refused := false
-				wg.Go(func() {
-					d, err := e.Handle(t.Context(), Offline{Account: juliet, Stanza: message("m1")})
-					if refused = err != nil; refused {
-						assert.ErrorIs(t, err, ErrClosed)
-						assert.Equal(t, ReasonNone, d.Reason)
-					} else {
-						assert.Equal(t, ReasonDeferred, d.Reason)
-					}
-				})
-				synctest.Wait()
-				began := time.Now()
-				ctx, cancel := context.WithTimeout(t.Context(), wait)
-				defer cancel()
-				err := e.Close(ctx)
-				assert.LessOrEqual(t, time.Since(began), wait)
-				wg.Wait()
-				assert.LessOrEqual(t, time.Since(began), wait,
-					"Handle returned after the deadline of Close")
-				assert.Len(t, svc.published(), published)
-				if published == 0 && !refused {
-					var unsent *UnsentError
-					require.ErrorAs(t, err, &unsent)
-					assert.Equal(t, []Event{Offline{Account: juliet, Stanza: message("m1")}},
-						unsent.Undecided)
-				} else {
-					assert.NoError(t, err)
-				}
-				pass(time.Minute)
-				assert.Equal(t, published, decided, "an event was decided after Close")
-			})
-		})
-	}
-}
-
-// TestCloseDoesNotReadIdleAccounts closes the Engine while the Store is
-// unavailable and an account without pending notifications must be read again.
-// Close must not wait for that.
-func TestCloseDoesNotReadIdleAccounts(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		down := on()
-		down.Store(false)
-		e := newEngine(t,
-			Config{Publisher: &service{}, Store: &hookedStore{Store: NewMemoryStore(),
-				before: func(context.Context, string, string) error {
-					if down.Load() {
-						return errFault
-					}
-					return nil
-				}}})
-		handle(t, e, SessionOpen{Session: phoneSession},
-			PushEnable{Session: phoneSession, Key: phone})
-		synctest.Wait()
-		down.Store(true)
-		_, err := e.Handle(t.Context(), PushEnable{Session: phoneSession, Key: node("new")})
-		require.ErrorIs(t, err, ErrStore)
-		began := time.Now()
-		require.NoError(t, e.Close(t.Context()))
-		assert.Less(t, time.Since(began), time.Microsecond)
-	})
-}
-
-// TestConcurrentPushEnable enables several registrations of an account at the
-// same time, while the Store is slow and some callers stop waiting.
-func TestConcurrentPushEnable(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		memory := NewMemoryStore()
-		e := newEngine(t, Config{Publisher: &service{},
-			Store: &hookedStore{Store: memory, before: func(_ context.Context, m, _ string) error {
-				if m == "Enable" {
-					time.Sleep(10 * time.Second)
-				}
-				return nil
-			}}})
-		handle(t, e, SessionOpen{Session: phoneSession})
-		var wg sync.WaitGroup
-		var order []int
-		var mu sync.Mutex
-		for i, limit := range []time.Duration{
-			time.Hour, time.Second, time.Hour, 10 * time.Second, time.Hour,
-		} {
-			wg.Go(func() {
-				ctx, cancel := context.WithTimeout(t.Context(), limit)
-				defer cancel()
-				_, err := e.Handle(ctx,
-					PushEnable{Session: phoneSession, Key: node(fmt.Sprint("n", i))})
-				mu.Lock()
-				defer mu.Unlock()
-				if err == nil {
-					order = append(order, i)
-				} else {
-					assert.ErrorIs(t, err, context.DeadlineExceeded)
-				}
-			})
-			synctest.Wait()
-		}
-		wg.Wait()
-		// If the caller's time ends when it is its turn, both results are
-		// allowed.
-		if len(order) == 4 {
-			order = append(order[:2], order[3])
-		}
-		assert.Equal(t, []int{0, 2, 4}, order)
-		require.NoError(t, e.Close(t.Context()))
-	})
-}
-
-// TestManyServices uses many push services, some of which have waiting
-// notifications.
-func TestManyServices(t *testing.T) {
-	testenv.Slow(t)
-	synctest.Test(t, func(t *testing.T) {
-		var svc service
-		busy := true
-		svc.answer = func(n *Notification) error {
-			if busy && n.Node == "busy" {
-				time.Sleep(20 * time.Second)
-			}
-			return nil
-		}
-		e := newEngine(t, Config{Publisher: &svc, Policy: Policy{ServiceInFlight: 1}})
-		services := 2000
-		if testing.Short() {
-			services = 300
-		}
-		for i := range services {
-			for j := range 2 {
-				account := fmt.Sprintf("user%d-%d@example.com", i, j)
-				k := Key{Service: fmt.Sprintf("push%d.example.net", i), Node: "idle"}
-				if i%100 == 0 {
-					k.Node = "busy"
-				}
-				handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: k},
-					Ping{Account: account})
-			}
-			synctest.Wait()
-		}
-		pass(15 * time.Second)
-		known := e.Services()
-		working := 0
-		for _, s := range known {
-			working += s.InFlight + s.Waiting
-		}
-		assert.Equal(t, 2*services/100, working,
-			"Services() must list all services with notifications")
-		assert.Len(t, svc.published(), 2*services-services/100)
-		pass(time.Hour)
-		assert.Len(t, svc.published(), 2*services)
-		assert.Empty(t, e.Services(), "Services() lists services without notifications")
-		require.NoError(t, e.Close(t.Context()))
-	})
-}
+// This file tests what an Engine keeps in memory, and what it passes on to the
+// next Engine through a Keeper.
 
 // endingKeeper is a Keeper that calls runtime.Goexit in the first calls.
 type endingKeeper struct {
@@ -721,5 +465,79 @@ func TestKeepClearsStoreAway(t *testing.T) {
 		down.Store(false)
 		pass(time.Hour)
 		closeAtOnce(t, e)
+	})
+}
+
+// TestSeenAfterRestart raises a message again after an orderly restart. The
+// sleeping phone must only be notified once.
+func TestSeenAfterRestart(t *testing.T) {
+	for _, mode := range []KeepMode{KeepLate, KeepAll, KeepNone} {
+		t.Run(mode.String(), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var svc service
+				store := NewMemoryStore()
+				start := func() *Engine {
+					return newEngine(t, Config{Publisher: &svc, Store: store, Keep: mode})
+				}
+				e := start()
+				handle(t, e, SessionOpen{Session: phoneSession, JID: juliet + "/phone"},
+					PushEnable{Session: phoneSession, Key: phone},
+					HibernationStart{Session: phoneSession},
+					StanzaQueued{Session: phoneSession, Stanza: message("m1")})
+				pass(time.Minute)
+				require.Len(t, svc.published(), 1)
+				require.NoError(t, e.Close(t.Context()))
+
+				e = start()
+				handle(t, e, SessionRestored{
+					Session: phoneSession, JID: juliet + "/phone", Bound: phone, IsBound: true,
+					Hibernated: true,
+				})
+				d := handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m1")})
+				assert.Equal(t, ReasonSeen, d.Verdicts[0].Reason)
+				d = handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m2")})
+				assert.True(t, d.Notifies())
+				pass(time.Minute)
+				assert.Len(t, svc.published(), 2)
+				require.NoError(t, e.Close(t.Context()))
+			})
+		})
+	}
+}
+
+// TestCloseKeepLimit closes an Engine with more sleeping phones than it can
+// store, and a slow Store.
+func TestCloseKeepLimit(t *testing.T) {
+	testenv.Slow(t)
+	if testing.Short() {
+		t.Skip("closes with thousands of accounts")
+	}
+	synctest.Test(t, func(t *testing.T) {
+		tells := &tellingKeeper{MemoryStore: NewMemoryStore()}
+		var kept atomic.Int32
+		tells.tell = func([]byte) error {
+			kept.Add(1)
+			time.Sleep(10 * time.Millisecond)
+			return nil
+		}
+		log := &lines{level: slog.LevelWarn}
+		e := newEngine(t, Config{
+			Publisher: &service{}, Store: tells, Keep: KeepNone, Logger: slog.New(log),
+		})
+		for i := range 12_000 {
+			account := fmt.Sprintf("user%d@example.com", i)
+			s := SessionID{Account: account, ID: "s"}
+			handle(t, e, SessionOpen{Session: s}, PushEnable{Session: s, Key: phone},
+				HibernationStart{Session: s}, StanzaQueued{Session: s, Stanza: message("m1")})
+		}
+		pass(time.Minute)
+		began := time.Now()
+		require.NoError(t, e.Close(t.Context()))
+		assert.LessOrEqual(t, time.Since(began), 1100*time.Millisecond)
+		assert.Positive(t, kept.Load())
+		assert.LessOrEqual(t, kept.Load(), int32(10_000))
+		pass(time.Minute)
+		assert.Empty(t, log.got, "the calls that Close has given up are no failures of the Store")
+		assert.Zero(t, e.Store().Fails)
 	})
 }

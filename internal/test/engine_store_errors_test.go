@@ -15,7 +15,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
+
+// This file tests the Engine with a Store that fails.
 
 // hookedStore is a Store with faults that a test controls. before is called
 // before each call, and can return an error or block. lists changes the result
@@ -71,12 +74,6 @@ func (s *hookedStore) Update(ctx context.Context, account string, k Key, u Updat
 	return s.Store.Update(ctx, account, k, u)
 }
 
-func on() *atomic.Bool {
-	b := new(atomic.Bool)
-	b.Store(true)
-	return b
-}
-
 // failing returns a function for before that makes one method fail while on is
 // set.
 func failing(method string, on *atomic.Bool) func(context.Context, string, string) error {
@@ -85,32 +82,6 @@ func failing(method string, on *atomic.Bool) func(context.Context, string, strin
 			return errFault
 		}
 		return nil
-	}
-}
-
-func node(n string) Key { return Key{Service: "push.example.net", Node: n} }
-
-func remove(t *testing.T, s Store, k Key) {
-	t.Helper()
-	_, err := s.Remove(t.Context(), juliet, k)
-	require.NoError(t, err)
-}
-
-func stored(t *testing.T, s Store, account string) []Registration {
-	t.Helper()
-	rs, err := s.List(t.Context(), account)
-	require.NoError(t, err)
-	return rs
-}
-
-// keep adds registrations to a Store, without an Engine.
-func keep(t *testing.T, s Store, account string, keys ...Key) {
-	t.Helper()
-	for i, k := range keys {
-		_, err := s.Enable(t.Context(), Registration{
-			Account: account, Key: k, Enabled: time.Date(2026, 1, 1, 0, 0, i, 0, time.UTC),
-		}, 0)
-		require.NoError(t, err)
 	}
 }
 
@@ -387,32 +358,6 @@ func TestStoreUpdateFails(t *testing.T) {
 	})
 }
 
-// TestLogMissingReply checks that the log contains the result of a publish even
-// if there was no reply.
-func TestLogMissingReply(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		svc := service{answer: func(n *Notification) error {
-			if n.Try == 1 {
-				return context.DeadlineExceeded
-			}
-			return &ReplyError{Type: "cancel", Condition: "item-not-found"}
-		}}
-		var log bytes.Buffer
-		memory := NewMemoryStore()
-		keep(t, memory, juliet, phone)
-		e := newEngine(t, Config{
-			Publisher: &svc, Store: memory, Logger: slog.New(slog.NewTextHandler(&log, nil)),
-		})
-		handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
-		time.Sleep(time.Minute)
-		require.NoError(t, e.Close(t.Context()))
-		assert.Regexp(t,
-			`push: publish transient.* try=1 error="no answer: context deadline exceeded"`,
-			log.String())
-		assert.Regexp(t, `push: publish fatal.* try=2 error=item-not-found`, log.String())
-	})
-}
-
 // TestStoreGarbage uses a Store that returns invalid registrations, in each
 // call that returns registrations.
 func TestStoreGarbage(t *testing.T) {
@@ -539,4 +484,64 @@ func TestStoreEnableSlow(t *testing.T) {
 func counts(st StoreStatus) StoreStatus {
 	st.Failing, st.Fails, st.Failed = time.Time{}, 0, ""
 	return st
+}
+
+// TestStoreListsWrongRegistrations uses Stores that return registrations of
+// other accounts, duplicates, or far too many. Each device must only be
+// notified for its own account, and only once.
+func TestStoreListsWrongRegistrations(t *testing.T) {
+	testenv.Slow(t)
+	if testing.Short() {
+		t.Skip("reads very many registrations")
+	}
+	mine := Registration{Account: juliet, Key: phone}
+	for name, c := range map[string]struct {
+		list func(account string) []Registration
+		want int
+	}{
+		"registrations of other accounts": {func(string) []Registration {
+			return []Registration{
+				{Account: "romeo@example.com", Key: phone}, mine, {Account: "", Key: phone},
+			}
+		}, 1},
+		"duplicates": {func(string) []Registration {
+			return []Registration{mine, mine, mine, {Account: juliet, Key: phone, Client: "x"}}
+		}, 1},
+		"unsorted": {func(string) []Registration {
+			return []Registration{
+				{Account: juliet, Key: node("z")}, mine, {Account: juliet, Key: node("a")},
+			}
+		}, 3},
+		"registration without service": {func(string) []Registration {
+			return []Registration{{Account: juliet, Key: Key{Node: "n"}}, mine}
+		}, 1},
+		"200,000 registrations": {func(string) []Registration {
+			rs := make([]Registration, 200_000)
+			for i := range rs {
+				rs[i] = Registration{
+					Account: juliet, Key: node(fmt.Sprintf("n%07d", i)),
+					Enabled: time.Unix(int64(i), 0),
+				}
+			}
+			return rs
+		}, 256},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var svc service
+			e := newEngine(t, Config{Publisher: &svc, Store: liar{NewMemoryStore(), c.list}})
+			began := time.Now()
+			d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+			assert.Less(t, time.Since(began), time.Minute)
+			assert.Len(t, d.Verdicts, c.want)
+			for _, v := range d.Verdicts {
+				assert.True(t, v.Notify)
+				assert.True(t, c.want < 256 || v.Node >= "n0199744",
+					"%s was notified, but is not among the newest 256", v.Node)
+			}
+			d = handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+			assert.False(t, d.Notifies())
+			require.NoError(t, e.Close(t.Context()))
+			assert.Len(t, svc.published(), c.want)
+		})
+	}
 }

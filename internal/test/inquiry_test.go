@@ -12,6 +12,8 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
+// This file tests the questions that the rules ask of the host.
+
 // TestVetoStanzaIsAskedForWhatNotifies checks that the host can veto each
 // stanza of a queue that would notify. Some stanzas notify only because of an
 // earlier stanza in the same queue.
@@ -115,5 +117,27 @@ func TestVetoStanzaIsAskedForWhatNotifies(t *testing.T) {
 				require.NoError(t, e.Close(t.Context()))
 			})
 		})
+	}
+}
+
+// TestAnswersContainMention checks that a Decision says whether the user was
+// mentioned, even if the host has told nothing about the room. A recording
+// without texts needs that for its replay.
+func TestAnswersContainMention(t *testing.T) {
+	const room = "verona@rooms.example.net"
+	w := &wishes.Wishes{
+		Groupchat: true,
+		Rooms:     []wishes.Room{{Room: room, Allow: wishes.RoomMentioned, Nick: "capulet"}},
+	}
+	for body, mentioned := range map[string]Fact{"capulet?": FactYes, "anybody?": FactNo} {
+		a := NewAccount(juliet, nil, []Registration{{Account: juliet, Key: phone, Wishes: w}})
+		st := message("m1")
+		st.From = room + "/romeo"
+		st.Type = MessageGroupchat
+		st.Body = body
+		var d Decision
+		a.Handle(RoomMessage{Account: juliet, Stanza: st}, Facts{Now: newYear}, &d)
+		want := ChatAnswer{Chat: room, ChatInfo: ChatInfo{Mentioned: mentioned}}
+		assert.Equal(t, []ChatAnswer{want}, d.Answers.Chats, body)
 	}
 }

@@ -1,6 +1,8 @@
 package test
 
 import (
+	"bytes"
+	"context"
 	"crypto/aes"
 	"crypto/cipher"
 	"crypto/ecdh"
@@ -11,19 +13,25 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"encoding/xml"
+	"errors"
 	"fmt"
+	"log/slog"
 	"math/big"
 	"os/exec"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	. "github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/wishes"
 )
+
+// This file tests the notifications of Push 2.0.
 
 // push2Message contains what a push service of Push 2.0 can read.
 type push2Message struct {
@@ -45,7 +53,7 @@ type push2Message struct {
 	} `xml:"urn:xmpp:push2:0 notification"`
 }
 
-var phone2 = push.Key{Service: "push.example.net", Node: push.Push2Node + "phone"}
+var phone2 = Key{Service: "push.example.net", Node: Push2Node + "phone"}
 
 func (k webKeys) webPush() *wishes.WebPush {
 	return &wishes.WebPush{
@@ -56,8 +64,8 @@ func (k webKeys) webPush() *wishes.WebPush {
 }
 
 // notification2 returns a notification of Push 2.0 with the given stanzas.
-func notification2(send *wishes.WebPush, carried ...push.Carried) *push.Notification {
-	n := &push.Notification{Account: "juliet@example.com", Key: phone2, Class: push.ClassPlain,
+func notification2(send *wishes.WebPush, carried ...push.Carried) *Notification {
+	n := &Notification{Account: "juliet@example.com", Key: phone2, Class: ClassPlain,
 		Contact: "mailto:ops@example.com", Unread: 5, Sender: "form@example.net", Body: "form body",
 		Wishes: &wishes.Wishes{
 			Push2: &wishes.Push2{
@@ -75,14 +83,14 @@ func notification2(send *wishes.WebPush, carried ...push.Carried) *push.Notifica
 
 const wherefore = `<message xmlns='jabber:client' from='romeo@example.net/orchard' to='juliet@example.com' type='chat' id='o1'><body>Wherefore art thou?</body><thread>t</thread></message>`
 
-func carriedOf(t testing.TB, data, archive string) push.Carried {
+func carriedOf(t testing.TB, data, archive string) Carried {
 	st := stanzaOf(t, data)
 	st.XML = data
-	return push.Carried{Stanza: st, Archive: archive}
+	return Carried{Stanza: st, Archive: archive}
 }
 
-func both2(t *testing.T, n *push.Notification) []push2Message {
-	tokens, err := xml.Marshal(push.PublishMessage{Notification: n})
+func both2(t *testing.T, n *Notification) []push2Message {
+	tokens, err := xml.Marshal(PublishMessage{Notification: n})
 	require.NoError(t, err)
 	var ms []push2Message
 	for _, doc := range [][]byte{n.AppendStanza(nil, "example.com", "id<1"), tokens} {
@@ -104,13 +112,13 @@ func TestNotifyOnly(t *testing.T) {
 	n := notification2(nil)
 	assert.Equal(t, `<message from="example.com" to="push.example.net" id="i"><notification xmlns="urn:xmpp:push2:0"><client>https://push.example.net/abc</client><priority>low</priority></notification></message>`,
 		string(n.AppendStanza(nil, "example.com", "i")))
-	for class, want := range map[push.Class]string{
-		push.ClassPlain: "low", push.ClassImportant: "normal", push.ClassUrgent: "high",
+	for class, want := range map[Class]string{
+		ClassPlain: "low", ClassImportant: "normal", ClassUrgent: "high",
 	} {
 		n.Class = class
 		for _, m := range both2(t, n) {
 			assert.Equal(t, want, m.Notification.Priority)
-			assert.Equal(t, class == push.ClassUrgent, m.Notification.VoIP != nil)
+			assert.Equal(t, class == ClassUrgent, m.Notification.VoIP != nil)
 			assert.Nil(t, m.Notification.Encrypted)
 			assert.Nil(t, m.Notification.JWT)
 			assert.Equal(t, "https://push.example.net/abc", m.Notification.Client)
@@ -267,8 +275,8 @@ func TestPush2ContentWithoutKeys(t *testing.T) {
 
 func TestPush2ContentFallback(t *testing.T) {
 	k := newWebKeys(t)
-	without := func(data string) push.Carried {
-		return push.Carried{Stanza: stanzaOf(t, data), Archive: "a1"}
+	without := func(data string) Carried {
+		return Carried{Stanza: stanzaOf(t, data), Archive: "a1"}
 	}
 	// Without the XML of a message, the payload is made from its fields.
 	m := both2(t, notification2(k.webPush(), without(wherefore)))[0]
@@ -329,7 +337,7 @@ func TestPush2TokenWithoutContent(t *testing.T) {
 
 // forwardedIn returns the XML inside the envelope's <forwarded/>, with single
 // quotes and without the namespace of stanzas.
-func forwardedIn(t *testing.T, c *push.Carried) string {
+func forwardedIn(t *testing.T, c *Carried) string {
 	envelope, err := c.Envelope(juliet, 2847)
 	require.NoError(t, err)
 	_, inner, _ := strings.Cut(string(envelope), `<forwarded xmlns="urn:xmpp:forward:0">`)
@@ -365,9 +373,9 @@ func TestPush2StanzaAsInSession(t *testing.T) {
 			fmt.Sprintf(jingle, codecs), fmt.Sprintf(jingle, "/>") + thin + `>` + propose + `</message>`,
 		},
 	} {
-		st, err := push.ParseStanzaFor(juliet, []byte(c.stanza))
+		st, err := ParseStanzaFor(juliet, []byte(c.stanza))
 		require.NoError(t, err, name)
-		assert.Equal(t, c.want, forwardedIn(t, &push.Carried{Stanza: st}), name)
+		assert.Equal(t, c.want, forwardedIn(t, &Carried{Stanza: st}), name)
 	}
 }
 
@@ -412,9 +420,9 @@ func TestPush2ContentAfterRestart(t *testing.T) {
 		before, key := accountWithContent(t, start+child+`</message>`)
 		snapshot, err := before.AppendBinary(nil)
 		require.NoError(t, err)
-		after, err := push.RestoreAccount(juliet, nil, snapshot)
+		after, err := RestoreAccount(juliet, nil, snapshot)
 		require.NoError(t, err)
-		after.Load(wantingContent(t), newYear, new(push.Effects))
+		after.Load(wantingContent(t), newYear, new(Effects))
 		n := beginOnly(t, after, key)
 		require.Len(t, n.Carried, 1)
 		assert.Equal(t, start+want+id+`</message>`, forwardedIn(t, &n.Carried[0]))
@@ -423,7 +431,7 @@ func TestPush2ContentAfterRestart(t *testing.T) {
 }
 
 // wantingContent returns a registration whose client has asked for content.
-func wantingContent(t *testing.T) []push.Registration {
+func wantingContent(t *testing.T) []Registration {
 	rs := registered(phone2.Node)
 	rs[0].Wishes = notification2(newWebKeys(t).webPush()).Wishes
 	return rs
@@ -431,19 +439,19 @@ func wantingContent(t *testing.T) []push.Registration {
 
 // accountWithContent returns an account in which a notification of the archived
 // stanza waits for a client that has asked for content.
-func accountWithContent(t *testing.T, stanza string) (*push.Account, push.Key) {
+func accountWithContent(t *testing.T, stanza string) (*Account, Key) {
 	rs := wantingContent(t)
-	a := push.NewAccount(juliet, nil, rs)
+	a := NewAccount(juliet, nil, rs)
 	st := carriedOf(t, stanza, "").Stanza
 	st.ID = "a1"
-	var d push.Decision
-	a.Handle(push.ArchiveAdded{Account: juliet, Stanza: st}, push.Facts{Now: newYear}, &d)
+	var d Decision
+	a.Handle(ArchiveAdded{Account: juliet, Stanza: st}, Facts{Now: newYear}, &d)
 	require.True(t, d.Notifies())
 	return a, rs[0].Key
 }
 
 // beginOnly returns the only notification that is due.
-func beginOnly(t *testing.T, a *push.Account, key push.Key) *push.Notification {
+func beginOnly(t *testing.T, a *Account, key Key) *Notification {
 	require.Len(t, a.Due(newYear, nil, nil), 1)
 	n, ok := a.Begin(key, newYear, nil)
 	require.True(t, ok)
@@ -506,8 +514,8 @@ func TestNotificationSplit(t *testing.T) {
 			"a1"), carriedOf(t, `<message from='x@y' type='chat'><propose xmlns='urn:xmpp:jingle-message:0' id='c1'/></message>`, ""))
 	parts := n.Split()
 	require.Len(t, parts, 2)
-	assert.Equal(t, push.ClassImportant, parts[0].Class)
-	assert.Equal(t, push.ClassUrgent, parts[1].Class)
+	assert.Equal(t, ClassImportant, parts[0].Class)
+	assert.Equal(t, ClassUrgent, parts[1].Class)
 	assert.Nil(t, both2(t, &parts[0])[0].Notification.VoIP)
 	assert.NotNil(t, both2(t, &parts[1])[0].Notification.VoIP)
 	assert.Len(t, notification2(nil).Split(), 1)
@@ -517,7 +525,7 @@ func TestNotificationSplit(t *testing.T) {
 
 func BenchmarkPush2(b *testing.B) {
 	k := newWebKeys(b)
-	for name, n := range map[string]*push.Notification{
+	for name, n := range map[string]*Notification{
 		"notify-only": notification2(nil),
 		"encrypted":   notification2(k.webPush(), carriedOf(b, wherefore, "a1")),
 	} {
@@ -528,5 +536,503 @@ func BenchmarkPush2(b *testing.B) {
 				dst = n.AppendStanza(dst[:0], "example.com", "id1")
 			}
 		})
+	}
+}
+
+// TestCallEndMatch checks that a device with Push 2.0 is notified of the end of
+// a call for which it was notified, even if none of its matches selects such
+// stanzas.
+func TestCallEndMatch(t *testing.T) {
+	rs := registered(Push2Node + "phone")
+	rs[0].Wishes = &wishes.Wishes{
+		Push2: &wishes.Push2{
+			Client:  wishes.NewSecret("c"),
+			Matches: []wishes.Match{{Profile: wishes.MatchImportant}},
+		},
+	}
+	a := NewAccount(juliet, nil, rs)
+	var d Decision
+	call := Stanza{
+		ID: "c1", Kind: KindMessage, Class: ClassUrgent, Content: ContentCall,
+		From: "romeo@example.net/x", To: juliet, Details: &Details{Call: &Call{ID: "c"}},
+	}
+	end := call
+	end.ID, end.Class, end.Content, end.Details = "c2", ClassPlain, ContentCallEnd,
+		&Details{Call: &Call{ID: "c", Action: CallRetract}}
+	a.Handle(ArchiveAdded{Account: juliet, Stanza: call}, Facts{Now: newYear}, &d)
+	require.True(t, d.Notifies())
+	require.Len(t, a.Due(newYear, nil, &d.Effects), 1)
+	_, ok := a.Begin(rs[0].Key, newYear, &d.Effects)
+	require.True(t, ok)
+	a.Handle(ArchiveAdded{Account: juliet, Stanza: end}, Facts{Now: newYear}, &d)
+	require.Equal(t, ReasonCallEnded, d.Verdicts[0].Reason)
+	assert.Equal(t, 1, d.Verdicts[0].Match)
+}
+
+// TestPush2OneRegistrationPerDevice checks that each device has a single
+// registration at all push services together. A device is identified by its
+// SASL2 user agent, or else by its resource.
+func TestPush2OneRegistrationPerDevice(t *testing.T) {
+	store := NewMemoryStore()
+	e, err := New(Config{
+		Host: "example.com", Store: store,
+		Publisher: PublisherFunc(func(context.Context, *Notification) error {
+			return nil
+		}),
+	})
+	require.NoError(t, err)
+	juliet := "juliet@example.com"
+	handle := func(ev Event) Decision {
+		d, err := e.Handle(t.Context(), ev)
+		require.NoError(t, err)
+		return d
+	}
+	session := func(id string) SessionID { return SessionID{Account: juliet, ID: id} }
+	handle(SessionOpen{Session: session("s1"), JID: juliet + "/balcony"})
+	handle(SessionOpen{Session: session("s2"), JID: juliet + "/x7", Client: "d4565f"})
+	ask := func(id, request string) {
+		request = strings.Replace(request, "<client>", "<client>"+id, 1) // its own endpoint
+		q, err := ParseRequest(session(id), []byte(set(request)))
+		require.NoError(t, err)
+		require.Nil(t, q.Answer(t.Context(), e).Refusal)
+	}
+	enable := func(service string) string {
+		return `<enable xmlns='urn:xmpp:push2:0'><service>` + service +
+			`</service><client>c</client><match profile='urn:xmpp:push2:match:all'/></enable>`
+	}
+	registered := func() (keys []string) {
+		rs, err := store.List(t.Context(), juliet)
+		require.NoError(t, err)
+		st, err := e.Inspect(t.Context(), juliet)
+		require.NoError(t, err)
+		require.Len(t, st.Registrations, len(rs))
+		for i, r := range rs {
+			assert.Equal(t, r.Key, st.Registrations[i].Key)
+			keys = append(keys, r.Service+" "+strings.TrimPrefix(r.Node, Push2Node))
+		}
+		return keys
+	}
+	ask("s1", enable("a.example.net"))
+	ask("s2", enable("a.example.net"))
+	ask("s2", `<enable xmlns='urn:xmpp:push:0' jid='a.example.net' node='n1'/>`)
+	assert.Equal(t, []string{"a.example.net n1", "a.example.net balcony", "a.example.net d4565f"},
+		registered())
+	ask("s1", enable("b.example.net"))
+	assert.Equal(t, []string{"a.example.net n1", "a.example.net d4565f", "b.example.net balcony"},
+		registered(), "want the device's registration at the old service removed")
+	ask("s2", `<disable xmlns='urn:xmpp:push:0' jid='a.example.net'/>`)
+	assert.Equal(t, []string{"a.example.net d4565f", "b.example.net balcony"}, registered(),
+		"want only the registration of XEP-0357 disabled")
+	ask("s1", `<disable xmlns='urn:xmpp:push2:0'/>`)
+	assert.Equal(t, []string{"a.example.net d4565f"}, registered())
+	ask("s1", `<disable xmlns='urn:xmpp:push2:0'/>`)
+	assert.Equal(t, []string{"a.example.net d4565f"}, registered(),
+		"a second disable changed the registrations")
+	ask("s2", `<disable xmlns='urn:xmpp:push2:0'/>`)
+	assert.Empty(t, registered())
+
+	// A session without a client ID counts as a device. So does an unknown
+	// session.
+	handle(SessionOpen{Session: session("s3")})
+	ask("s3", enable("a.example.net"))
+	ask("s4", enable("a.example.net"))
+	assert.Equal(t, []string{"a.example.net s3", "a.example.net s4"}, registered())
+	require.NoError(t, e.Close(t.Context()))
+}
+
+// TestPush2Outcomes checks the errors of Push 2.0. The error type determines
+// the outcome, and the elapsed time whether the registration is disabled.
+func TestPush2Outcomes(t *testing.T) {
+	const juliet = "juliet@example.com"
+	begin := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
+	reg := Registration{
+		Account: juliet, Key: phone2, Wishes: notification2(nil).Wishes, Enabled: begin,
+	}
+	a := NewAccount(juliet, nil, []Registration{reg})
+	now, number := begin, 0
+	// publish raises a new message and answers its publish.
+	publish := func(reply Reply) (Result, Effects) {
+		t.Helper()
+		number++
+		var d Decision
+		var e Effects
+		st := Stanza{
+			ID: fmt.Sprint("m", number), From: "romeo@example.net/x", To: juliet,
+			Kind: KindMessage, Class: ClassImportant, Content: ContentText,
+			Body: "x",
+		}
+		a.Handle(Offline{Account: juliet, Stanza: st},
+			Facts{Now: now, Number: uint64(number)}, &d)
+		now = now.Add(time.Minute)
+		// A registration with errors for a long time is tried rarely.
+		if next := a.Next(); next.After(now) {
+			now = next
+		}
+		require.Equal(t, []Key{phone2}, a.Due(now, nil, &e))
+		n, ok := a.Begin(phone2, now, &e)
+		require.True(t, ok)
+		assert.Equal(t, reg.Wishes, n.Wishes)
+		res := a.End(phone2, reply, now, &e)
+		return res, e
+	}
+	again := func(reply Reply) Result {
+		t.Helper()
+		var e Effects
+		now = now.Add(time.Minute)
+		require.Equal(t, []Key{phone2}, a.Due(now, nil, &e))
+		_, ok := a.Begin(phone2, now, &e)
+		require.True(t, ok)
+		return a.End(phone2, reply, now, &e)
+	}
+	health := func() Health { return a.Registrations()[0].Health }
+	cancel := Reply{Type: "cancel", Condition: "item-not-found"}
+	wait := Reply{Type: "wait", Condition: "gone"}
+
+	res, _ := publish(Reply{Missing: true})
+	assert.Equal(t, OutcomeTransient, res.Outcome)
+	assert.False(t, res.Store, "a missing reply must not change the health")
+	again(Reply{Vetoed: "quiet"})
+	begin = now
+	for _, reply := range []Reply{
+		cancel, {Type: "cancel", Condition: "service-unavailable"},
+		{Type: "auth", Condition: "forbidden"}, {Type: "modify", Condition: "not-acceptable"},
+	} {
+		res, e := publish(reply)
+		assert.Equal(t, OutcomeFailed, res.Outcome)
+		assert.Zero(t, res.RetryAt, "want no retry")
+		require.Len(t, e.Drops, 1)
+		assert.Equal(t, ReasonRejected, e.Drops[0].Reason)
+	}
+	assert.Equal(t, Health{Errors: 4, Failing: begin.Add(time.Minute)}, health())
+	for range 20 {
+		publish(cancel)
+	}
+	assert.Zero(t, health().Disabled, "disabled by errors within a short time")
+
+	res, _ = publish(Reply{})
+	assert.Equal(t, Update{Succeeded: now}, res.Update)
+	assert.Equal(t, Health{Succeeded: now}, health())
+
+	publish(wait)
+	assert.Equal(t, now, health().Failing)
+	res = again(Reply{})
+	assert.Equal(t, Update{Succeeded: now}, res.Update, "want Failing reset by a success")
+	assert.Zero(t, health().Failing)
+
+	res, e := publish(wait)
+	assert.Equal(t, OutcomeTransient, res.Outcome)
+	assert.Equal(t, Update{Failing: now}, res.Update,
+		"want Failing set by an error of type wait")
+	assert.False(t, res.RetryAt.IsZero())
+	assert.Empty(t, e.Drops)
+	since := health().Failing
+	res = again(wait)
+	assert.Equal(t, OutcomeTransient, res.Outcome)
+	assert.False(t, res.Store, "Failing was stored twice")
+	res, e = publish(Reply{Vetoed: "quiet"})
+	assert.Equal(t, OutcomeDropped, res.Outcome)
+	require.Len(t, e.Drops, 1)
+	assert.Equal(t, since, health().Failing)
+
+	// Notifications that could not be sent do not count, however long that
+	// lasts.
+	now = since.Add(100 * time.Hour)
+	res, _ = publish(Reply{Missing: true})
+	assert.Equal(t, OutcomeTransient, res.Outcome)
+	assert.Zero(t, health().Disabled)
+
+	// A success resets the time.
+	now = now.Add(24 * time.Hour)
+	publish(Reply{})
+	publish(cancel)
+	since = now
+	now = since.Add(72*time.Hour - 2*time.Minute)
+	publish(cancel)
+	assert.Zero(t, health().Disabled)
+	now = since.Add(72*time.Hour - time.Minute) // the reply arrives after exactly 72 hours
+	res, e = publish(wait)
+	assert.Equal(t, OutcomeFailed, res.Outcome,
+		"want OutcomeFailed for an error of type wait after 72 hours")
+	assert.Equal(t, now, health().Disabled)
+	require.Len(t, e.Changes, 1)
+	assert.Equal(t, ChangeDisabled, e.Changes[0].Kind)
+}
+
+// TestPush2EndToEnd tests the complete path from Borogove's request to enable
+// push to the text on the device, with a hibernated session, a call and an
+// archive.
+func TestPush2EndToEnd(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const account = "juliet@example.com"
+		k := newWebKeys(t)
+		published := make(chan push2Message, 100)
+		router := &Router{Host: "example.com"}
+		router.Send = func(_ context.Context, _ string, stanza []byte) error {
+			var m push2Message
+			if err := xml.Unmarshal(stanza, &m); err != nil {
+				t.Error(err)
+			}
+			for _, readable := range []string{"romeo", "light", "secret thread"} {
+				assert.NotContains(t, string(stanza), readable)
+			}
+			published <- m
+			return nil
+		}
+		e, err := New(Config{
+			Host: "example.com", Publisher: router,
+			Policy: Policy{Contact: "mailto:ops@example.com"},
+		})
+		require.NoError(t, err)
+		session := SessionID{Account: account, ID: "s1"}
+		handle := func(ev Event) Decision {
+			d, err := e.Handle(t.Context(), ev)
+			require.NoError(t, err)
+			return d
+		}
+		handle(SessionOpen{Session: session, JID: account + "/phone"})
+		q, err := ParseRequest(session, []byte(set(`<enable xmlns='urn:xmpp:push2:0'><service>push.example.net</service><client>c1</client><match profile='urn:xmpp:push2:match:important'>`+
+			`<send xmlns='urn:xmpp:push2:send:sce+rfc8291+rfc8292:0'><ua-public>`+b64(k.public)+
+			`</ua-public><auth-secret>`+b64(k.auth)+`</auth-secret>`+
+			`<jwt-alg>ES256</jwt-alg><jwt-key>`+b64(k.signer)+`</jwt-key><jwt-claim name='aud'>https://push.example.net</jwt-claim></send></match></enable>`)))
+		require.NoError(t, err)
+		require.Nil(t, q.Answer(t.Context(), e).Refusal)
+		said := func(id, body string) Stanza {
+			data := `<message from='romeo@example.net/orchard' to='juliet@example.com' type='chat' id='o-` +
+				id + `'><body>` + body + `</body><thread>secret thread</thread></message>`
+			st, err := ParseStanza(id, []byte(data))
+			require.NoError(t, err)
+			st.XML, st.Archived = data, true
+			return st
+		}
+		read := func() sceMessage {
+			m := <-published
+			assert.Equal(t, "c1", m.Notification.Client)
+			require.NotNil(t, m.Notification.Encrypted)
+			require.NotNil(t, m.Notification.JWT)
+			return sceStanza(t, k.open(t, m.Notification.Encrypted.Payload))
+		}
+		// If three messages are in the queue of a lost connection, the device
+		// gets three messages.
+		state, err := ParseStanza(
+			"x", []byte(`<message from='romeo@example.net/orchard'><active xmlns='http://jabber.org/protocol/chatstates'/></message>`))
+		require.NoError(t, err)
+		d := handle(HibernationStart{
+			Session: session, Stanzas: []Stanza{
+				said("a1", "what light"), state, said("a2", "through yonder"),
+				said("a3", "window breaks"),
+			},
+		})
+		require.Len(t, d.Verdicts, 1)
+		assert.Equal(t, 1, d.Verdicts[0].Match)
+		assert.Equal(t, []string{"a1", "a2", "a3"}, d.Verdicts[0].Stanzas,
+			"want the chat state left out")
+		for _, want := range []string{"what light", "through yonder", "window breaks"} {
+			st := read()
+			assert.Equal(t, want, st.Body)
+			assert.Equal(t, "secret thread", st.Thread)
+			require.Len(t, st.StanzaID, 1)
+		}
+		time.Sleep(time.Minute)
+		assert.Empty(t, published, "a stanza was published twice")
+
+		// A message that the client acknowledges in the meantime is not sent.
+		handle(StanzaQueued{Session: session, Stanza: said("a4", "it is the east")})
+		assert.Equal(t, "it is the east", read().Body)
+		time.Sleep(100 * time.Millisecond)
+		// The next message has to wait, because that publish is in flight.
+		handle(StanzaQueued{Session: session, Stanza: said("a5", "hush")})
+		handle(Acknowledged{Session: session, IDs: []string{"a5"}})
+		time.Sleep(time.Minute)
+		assert.Empty(t, published)
+
+		// For a call, the payload contains the stanza and a mark that it is a
+		// call.
+		call := `<message from='romeo@example.net/orchard' to='juliet@example.com' type='chat'><propose xmlns='urn:xmpp:jingle-message:0' id='ring'/></message>`
+		st, err := ParseStanza("c1", []byte(call))
+		require.NoError(t, err)
+		st.XML = call
+		handle(ArchiveAdded{Account: account, Stanza: st})
+		m := <-published
+		assert.NotNil(t, m.Notification.VoIP)
+		assert.Equal(t, "high", m.Notification.Priority)
+		ring := sceStanza(t, k.open(t, m.Notification.Encrypted.Payload))
+		assert.NotNil(t, ring.Propose)
+		require.Len(t, ring.StanzaID, 1)
+		assert.Equal(t, "c1", ring.StanzaID[0].ID)
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// TestCarriedIsBounded checks the limits for stanzas in a notification. It
+// contains the eight latest ones. A large stanza is replaced by its fields. The
+// data for a restart contains none of them.
+func TestCarriedIsBounded(t *testing.T) {
+	const juliet = "juliet@example.com"
+	k := newWebKeys(t)
+	reg := Registration{
+		Account: juliet, Key: phone2, Wishes: notification2(k.webPush()).Wishes,
+	}
+	plain := Registration{
+		Account: juliet, Key: Key{Service: "push.example.net", Node: "n1"},
+	}
+	a := NewAccount(juliet, nil, []Registration{reg, plain})
+	var d Decision
+	var e Effects
+	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
+	for i := range 50 {
+		st := Stanza{
+			ID: fmt.Sprint("m", i), From: "romeo@example.net/x", To: juliet, Kind: KindMessage,
+			Class: ClassImportant, Content: ContentText, Body: fmt.Sprint("hunter2-", i),
+		}
+		st.XML = "<message><body>" + st.Body + "</body></message>"
+		if i%2 == 1 {
+			st.XML = "<message><body>" + st.Body + "</body><x>" + strings.Repeat("x", 16<<10) +
+				"</x></message>"
+		}
+		a.Handle(Offline{Account: juliet, Stanza: st},
+			Facts{Now: now, Number: uint64(i + 1)}, &d)
+	}
+	snapshot, err := a.MarshalBinary()
+	require.NoError(t, err)
+	assert.NotContains(t, string(snapshot), "hunter2")
+	a.Due(now, nil, &e)
+	n, ok := a.Begin(phone2, now, &e)
+	require.True(t, ok)
+	require.Len(t, n.Carried, 8)
+	for i, c := range n.Carried {
+		assert.Equal(t, fmt.Sprint("hunter2-", 42+i), c.Stanza.Body)
+		assert.Equal(t, i%2 == 1, c.Stanza.XML == "")
+		assert.NotNil(t, c.Send)
+	}
+	other, ok := a.Begin(plain.Key, now, &e)
+	require.True(t, ok)
+	assert.Empty(t, other.Carried)
+	assert.Nil(t, other.Wishes)
+
+	// After a restart, the stanzas have no text.
+	b, err := RestoreAccount(juliet, nil, snapshot)
+	require.NoError(t, err)
+	b.Load([]Registration{reg, plain}, now, &e)
+	b.Due(now, nil, &e)
+	n, ok = b.Begin(phone2, now, &e)
+	require.True(t, ok)
+	assert.Len(t, n.Carried, 8)
+	assert.Equal(t, 50, n.Count)
+}
+
+// TestContactIsMissing checks a host that offers Push 2.0 without a contact
+// that push services accept. When a client first requests a token, this must be
+// logged once, and returned as an error each time with Config.Strict.
+func TestContactIsMissing(t *testing.T) {
+	token := newWebKeys(t).webPush()
+	noToken := *token
+	noToken.TokenKey = wishes.Secret{}
+	for _, c := range []struct {
+		contact string
+		send    *wishes.WebPush
+		missing bool
+	}{
+		{"", token, true},
+		{"xmpp:ops@example.com", token, true},
+		{"mailto: <ops@example.com>", token, true},
+		{"mailto:ops@example.com", token, false},
+		{"https://example.com/ops", token, false},
+		{"", &noToken, false},
+		{"", nil, false},
+	} {
+		var log bytes.Buffer
+		e, err := New(Config{
+			Host: "example.com", Policy: Policy{Contact: c.contact}, Strict: true,
+			Logger: slog.New(slog.NewTextHandler(&log, nil)),
+			Publisher: PublisherFunc(func(context.Context, *Notification) error {
+				return nil
+			}),
+		})
+		require.NoError(t, err)
+		_, err = e.Handle(t.Context(),
+			SessionOpen{Session: device, JID: device.Account + "/phone"})
+		require.NoError(t, err)
+		for range 2 {
+			_, err = e.Handle(t.Context(),
+				PushEnable{Session: device, Key: Key{
+					Service: "push.example.net", Node: Push2Node,
+				}, Wishes: &wishes.Wishes{Push2: &wishes.Push2{
+					Client: wishes.NewSecret("c"), Matches: []wishes.Match{{Send: c.send}},
+				}}})
+			assert.Equal(t, c.missing, errors.Is(err, ErrMisuse), "%q: %v", c.contact, err)
+		}
+		warnings := 0
+		if c.missing {
+			warnings = 1
+		}
+		assert.Equal(t, warnings, strings.Count(log.String(), "Policy.Contact"), "%q: %s",
+			c.contact, log.String())
+		require.NoError(t, e.Close(t.Context()))
+	}
+}
+
+// TestPush2Matches checks Push 2.0 if several matches select a stanza. One that
+// sends the content must be used, and the shortest grace period must apply.
+func TestPush2Matches(t *testing.T) {
+	send := &wishes.WebPush{}
+	key := Key{Service: "push.example.net", Node: Push2Node + "phone"}
+	phone := SessionID{Account: juliet, ID: "desk"}
+	for _, c := range []struct {
+		matches []wishes.Match
+		match   int
+		carries int
+		after   time.Duration
+	}{
+		{[]wishes.Match{{}}, 1, 0, 0},
+		{[]wishes.Match{{}, {Send: send}}, 2, 1, 0},
+		{[]wishes.Match{{Send: send}, {}}, 1, 1, 0},
+		{[]wishes.Match{{Send: send}, {Send: send}}, 1, 1, 0},
+		{[]wishes.Match{{Grace: time.Minute}, {Grace: time.Hour}}, 1, 0, time.Minute},
+		{[]wishes.Match{{Grace: time.Hour}, {Grace: time.Minute}}, 1, 0, time.Minute},
+		{[]wishes.Match{{Grace: time.Hour}, {Profile: wishes.MatchArchived}}, 1, 0, time.Hour},
+		{[]wishes.Match{{Profile: wishes.MatchArchived, Send: send}, {}}, 2, 0, 0},
+	} {
+		r := Registration{
+			Account: juliet, Key: key, Wishes: &wishes.Wishes{
+				Push2: &wishes.Push2{Client: wishes.NewSecret("c"), Matches: c.matches},
+			},
+		}
+		a := newTold(t, nil, r)
+		a.Handle(SessionOpen{Session: phone, JID: juliet + "/desk"}, Facts{Now: a.now}, &a.d)
+		a.Handle(SessionActive{Session: phone}, Facts{Now: a.now}, &a.d)
+		a.message()
+		require.Len(t, a.d.Verdicts, 1)
+		assert.Equal(t, c.match, a.d.Verdicts[0].Match, "%+v", c.matches)
+		if c.after > 0 {
+			assert.Equal(t, a.now.Add(c.after), a.Next().UTC(), "%+v", c.matches)
+			a.now = a.Next()
+		}
+		assert.Len(t, a.begin().Carried, c.carries, "%+v", c.matches)
+	}
+
+	// The end of a call can use any match, preferably one that sends the
+	// content. Registrations of XEP-0357 have no matches.
+	for _, matches := range [][]wishes.Match{nil, {{}}, {{}, {Send: send}}} {
+		r := registered("n1")[0]
+		if matches != nil {
+			r.Key, r.Wishes = key, &wishes.Wishes{
+				Push2: &wishes.Push2{Client: wishes.NewSecret("c"), Matches: matches},
+			}
+		}
+		a := newTold(t, nil, r)
+		for _, content := range []Content{ContentCall, ContentCallEnd} {
+			a.message(func(st *Stanza) {
+				st.Content, st.Class = content, content.Class()
+				st.Details = &Details{Call: &Call{ID: "c1"}}
+				if content == ContentCallEnd {
+					st.Details.Call.Action = CallRetract
+				}
+			})
+			require.True(t, a.d.Notifies())
+			assert.Equal(t, len(matches), a.d.Verdicts[0].Match)
+			assert.Len(t, a.begin().Carried, max(len(matches)-1, 0))
+			a.end(Reply{})
+			a.now = a.now.Add(time.Minute / 2)
+		}
 	}
 }

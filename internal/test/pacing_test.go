@@ -1,7 +1,9 @@
 package test
 
 import (
+	"context"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -11,6 +13,8 @@ import (
 
 	. "github.com/xmpp-push/push"
 )
+
+// This file tests when the notifications of a registration are sent.
 
 // TestGraceWithOddClocks checks that only real activity delays a notification,
 // and only with Policy.Grace, whatever the clock shows.
@@ -126,4 +130,231 @@ func TestPacingOfAlteredSnapshot(t *testing.T) {
 			}, "bits %b at %d", bits, i)
 		}
 	}
+}
+
+// TestInterruptedShortensWaits lets another process take over during a long
+// outage. The new process may reach the push service, so the waits between its
+// tries begin anew.
+func TestInterruptedShortensWaits(t *testing.T) {
+	a := newTold(t, nil, registered("phone")...)
+	a.message()
+	for a.now.Before(newYear.Add(6 * time.Hour)) {
+		a.begin()
+		a.now = a.end(Reply{Missing: true}).RetryAt
+	}
+	a.Interrupted(a.now, nil)
+	assert.Equal(t, 2, a.begin().Try)
+	res := a.end(Reply{Missing: true})
+	assert.WithinRange(t, res.RetryAt, a.now, a.now.Add(10*time.Second))
+}
+
+// TestInterruptedWakeAfterClockWasSetBack checks that a silent wake-up does not
+// wait for the time of the previous one if that time is now in the future.
+func TestInterruptedWakeAfterClockWasSetBack(t *testing.T) {
+	a := newTold(t, nil, registered("phone")...)
+	bounce := func(st *Stanza) {
+		st.Class = ClassPlain
+		st.Content = ContentError
+	}
+	a.message(bounce)
+	require.Equal(t, ClassPlain, a.begin().Class)
+	a.end(Reply{})
+
+	a.now = a.now.Add(-time.Hour)
+	a.Interrupted(a.now, nil)
+	a.message(bounce)
+	assert.WithinRange(t, a.Next(), a.now, a.now.Add(20*time.Second))
+}
+
+// TestCallWaitsForLoad checks that a restored account sends nothing before its
+// registrations were read, not even a call that waits behind another publish.
+func TestCallWaitsForLoad(t *testing.T) {
+	a := newTold(t, nil, registered("phone")...)
+	a.message()
+	a.begin()
+	a.message(func(st *Stanza) { st.Class = ClassUrgent })
+	data, err := a.MarshalBinary()
+	require.NoError(t, err)
+	restored, err := RestoreAccount(juliet, nil, data)
+	require.NoError(t, err)
+
+	now := a.now.Add(5 * time.Second)
+	assert.Empty(t, restored.Due(now, nil, nil))
+	restored.Load(a.Registrations(), now, nil)
+	assert.Equal(t, []Key{phone}, restored.Due(now, nil, nil))
+}
+
+// quietHours is a Vetoer that delays everything except calls until a given
+// time.
+type quietHours struct{ until atomic.Int64 }
+
+func (*quietHours) VetoStanza(*Registration, Stanza) string { return "" }
+
+func (q *quietHours) VetoPublish(_ context.Context, n *Notification) string {
+	if n.Class < ClassUrgent {
+		n.NotBefore = time.Unix(q.until.Load(), 0)
+	}
+	return ""
+}
+
+// TestNotBefore lets the host delay notifications in the evening. Messages must
+// cause one publish in the morning, and a call must be sent at once. A restart
+// in the night must neither send nor lose anything.
+func TestNotBefore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		memory := NewMemoryStore()
+		svc := &service{}
+		host := new(quietHours)
+		morning := time.Now().Add(9 * time.Hour)
+		host.until.Store(morning.Unix())
+		config := Config{
+			Publisher: svc, Store: memory, Veto: host, Policy: Policy{Expire: 48 * time.Hour},
+		}
+		e := newEngine(t, config)
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
+		handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+		pass(time.Hour)
+		handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
+		pass(time.Hour)
+		assert.Empty(t, svc.published())
+		handle(t, e, Offline{Account: juliet, Stanza: incoming("c1")})
+		pass(time.Second)
+		require.Len(t, svc.published(), 1)
+		assert.Equal(t, ClassUrgent, svc.published()[0].Class)
+		assert.Equal(t, 1, svc.published()[0].Count)
+
+		began := time.Now()
+		require.NoError(t, e.Close(t.Context()))
+		assert.Less(t, time.Since(began), 2*time.Second, "Close waited for Notification.NotBefore")
+		e = newEngine(t, config)
+		pass(time.Hour)
+		assert.Len(t, svc.published(), 1, "published before NotBefore after a restart")
+		handle(t, e, Offline{Account: juliet, Stanza: message("m3")})
+		pass(time.Until(morning) - time.Second)
+		assert.Len(t, svc.published(), 1)
+		pass(2 * time.Second)
+		require.Len(t, svc.published(), 2)
+		assert.Equal(t, 3, svc.published()[1].Count)
+		pass(24 * time.Hour)
+		assert.Len(t, svc.published(), 2)
+
+		// The user ends the quiet hours early.
+		host.until.Store(time.Now().Add(8 * time.Hour).Unix())
+		handle(t, e, Offline{Account: juliet, Stanza: message("m4")})
+		pass(time.Hour)
+		assert.Len(t, svc.published(), 2)
+		host.until.Store(0)
+		handle(t, e, ChatChanged{Account: juliet})
+		pass(time.Second)
+		assert.Len(t, svc.published(), 3)
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// TestRestartWithDoNotDisturb restarts a server while the user's laptop has the
+// presence "dnd". The phone must remain quiet until the laptop is connected and
+// has sent its presence again.
+func TestRestartWithDoNotDisturb(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		memory := NewMemoryStore()
+		svc := &service{}
+		laptop := func(id string) SessionID { return SessionID{Account: juliet, ID: id} }
+		e := newEngine(t,
+			Config{Publisher: svc, Store: memory, Policy: Policy{Expire: 48 * time.Hour}})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			SessionOpen{Session: laptop("l1")},
+			SessionPresence{Session: laptop("l1"), DoNotDisturb: true},
+			ArchiveAdded{Account: juliet, Stanza: message("m1")})
+		pass(time.Hour)
+		require.NoError(t, e.Close(t.Context()))
+		e = newEngine(t,
+			Config{Publisher: svc, Store: memory, Policy: Policy{Expire: 48 * time.Hour}})
+		pass(10 * time.Second)
+		handle(t, e, SessionOpen{Session: laptop("l2")},
+			SessionPresence{Session: laptop("l2"), DoNotDisturb: true})
+		pass(time.Hour)
+		assert.Empty(t, svc.published())
+		handle(t, e, SessionPresence{Session: laptop("l2")})
+		pass(time.Second)
+		assert.Len(t, svc.published(), 1)
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// TestDue checks that RegistrationStatus.Due and Notification.Due leave out the
+// delays that are wanted, and no others.
+func TestDue(t *testing.T) {
+	start := time.Unix(1e9, 0)
+	now := start
+	laptop := SessionID{Account: juliet, ID: "laptop"}
+	regs := []Registration{{Account: juliet, Key: phone}}
+	a := NewAccount(juliet, &Policy{MinInterval: time.Minute}, regs)
+	raise := func(ev Event) {
+		a.Handle(ev, Facts{Now: now}, nil)
+		a.Due(now, nil, nil)
+	}
+	due := func() time.Time { return a.Status(now).Registrations[0].Due }
+	// publish waits in the push service's queue, and then sends.
+	publish := func(wantDue time.Time, reply Reply) {
+		t.Helper()
+		a.Due(now, nil, nil)
+		now = now.Add(time.Second)
+		n, ok := a.Begin(phone, now, nil)
+		require.True(t, ok)
+		assert.Equal(t, wantDue, n.Due)
+		assert.Equal(t, wantDue, due(), "in flight")
+		a.End(phone, reply, now, nil)
+		a.Due(now, nil, nil)
+	}
+
+	raise(SessionOpen{Session: laptop})
+	raise(SessionPresence{Session: laptop, DoNotDisturb: true})
+	raise(Offline{Account: juliet, Stanza: message("m1")})
+	now = now.Add(3 * time.Hour)
+	assert.True(t, due().After(now), "while the user does not want to be disturbed")
+
+	raise(SessionPresence{Session: laptop})
+	end := now
+	for range 3 {
+		publish(end, Reply{Missing: true})
+		assert.Equal(t, end, due(), "before a retry")
+		now = a.Next()
+	}
+	publish(end, Reply{})
+	assert.Zero(t, due())
+
+	raise(Offline{Account: juliet, Stanza: message("m2")})
+	now = now.Add(time.Minute)
+	assert.Equal(t, now, due(), "after Policy.MinInterval")
+	publish(now, Reply{})
+
+	now = now.Add(time.Hour)
+	raise(Offline{Account: juliet, Stanza: message("m3")})
+	publish(now, Reply{})
+}
+
+// TestDueAfterFailure checks that a pause after a failed publish is not a
+// wanted delay. The notification has been due since its stanza arrived.
+func TestDueAfterFailure(t *testing.T) {
+	due := func(a *toldAccount) time.Time {
+		require.Empty(a.t, a.Due(a.now, nil, nil))
+		return a.Status(a.now).Registrations[0].Due
+	}
+	t.Run("no reply", func(t *testing.T) {
+		a := newTold(t, nil, registered("phone")...)
+		a.message()
+		a.begin()
+		a.end(Reply{Missing: true})
+		assert.WithinDuration(t, a.now, due(a), 0)
+	})
+	t.Run("the previous notification was rejected", func(t *testing.T) {
+		a := newTold(t, nil, registered("phone")...)
+		a.message()
+		a.begin()
+		a.end(Reply{Type: "cancel", Condition: "feature-not-implemented"})
+		require.Len(t, a.e.Drops, 1)
+		a.now = a.now.Add(time.Second)
+		a.message()
+		assert.WithinDuration(t, a.now, due(a), 0)
+	})
 }

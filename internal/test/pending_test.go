@@ -11,6 +11,8 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
+// This file tests what a pending notification carries.
+
 // TestSinceIsFirstArrival checks that a notification reports the time of its
 // oldest stanza, however its stanzas have come together.
 func TestSinceIsFirstArrival(t *testing.T) {

@@ -1,18 +1,38 @@
 package test
 
 import (
+	"bytes"
+	"cmp"
+	"context"
 	"encoding/json"
+	"flag"
+	"go/ast"
+	"go/constant"
+	"go/parser"
+	"go/token"
+	"go/types"
+	"io/fs"
+	"log/slog"
 	"maps"
+	"os"
+	"path/filepath"
 	"reflect"
+	"regexp"
 	"slices"
+	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
+	"github.com/xmpp-push/push/wishes"
 )
+
+// This file tests Policy: its defaults, its copies and its settings as text.
 
 // TestPolicyCopy changes copies of the policy that an Engine returns. A new
 // Engine with the copy must behave as if the original policy had been changed.
@@ -165,4 +185,818 @@ func TestPolicyValidate(t *testing.T) {
 			assert.EqualError(t, err, c.want)
 		}
 	}
+}
+
+// TestDefaults compares the defaults in the comments of fields and in the help
+// of flags with those in the code.
+func TestDefaults(t *testing.T) {
+	testenv.Slow(t)
+	compared := 0
+	var usages []usage
+	all := make(map[string][]constant.Value) // all defaults in the code
+	err := filepath.WalkDir("../..", func(dir string, d fs.DirEntry, err error) error {
+		if err != nil || !d.IsDir() {
+			return err
+		}
+		if name := d.Name(); name == "testdata" || name == "node_modules" ||
+			strings.HasPrefix(name, ".") && name != ".." {
+			return filepath.SkipDir
+		}
+		p := readPackage(t, dir)
+		for field, values := range p.documented {
+			for _, want := range values {
+				compared++
+				assert.True(t, has(p.filled[strings.ToLower(field)], want),
+					"%s: the comment on %s says %v, the code has %v", dir, field, want,
+					p.filled[strings.ToLower(field)])
+			}
+		}
+		usages = append(usages, p.usages...)
+		for field, values := range p.filled {
+			all[field] = append(all[field], values...)
+		}
+		return nil
+	})
+	require.NoError(t, err)
+	t.Log(compared, "defaults of fields,", len(usages), "of flags")
+	assert.GreaterOrEqual(t, compared, 55)
+	for _, u := range usages {
+		assert.True(t, has(all[u.field], u.says), "the help of -%s says %v, the code has %v",
+			u.flag, u.says, all[u.field])
+	}
+	assert.GreaterOrEqual(t, len(usages), 3)
+}
+
+func has(values []constant.Value, want constant.Value) bool {
+	return slices.ContainsFunc(values, func(v constant.Value) bool {
+		return v.Kind() == want.Kind() && constant.Compare(v, token.EQL, want)
+	})
+}
+
+// source contains the documented and the actual defaults of a package.
+type source struct {
+	documented map[string][]constant.Value // defaults in comments, by field
+	// Defaults in the code, by field or variable in lower case.
+	filled    map[string][]constant.Value
+	usages    []usage
+	constants map[string]string
+}
+
+// usage is a default in the help of a flag whose own default is zero.
+type usage struct {
+	flag, field string
+	says        constant.Value
+}
+
+func readPackage(t *testing.T, dir string) *source {
+	t.Helper()
+	files, err := filepath.Glob(filepath.Join(dir, "*.go"))
+	require.NoError(t, err)
+	s := &source{
+		make(map[string][]constant.Value), make(map[string][]constant.Value), nil,
+		constants(filepath.Join(dir, "internal", "*", "*.go"), dir+"/*.go"),
+	}
+	for _, name := range files {
+		if strings.HasSuffix(name, "_test.go") {
+			continue
+		}
+		file, err := parser.ParseFile(token.NewFileSet(), name, nil, parser.ParseComments)
+		require.NoError(t, err)
+		ast.Inspect(file, s.node)
+	}
+	return s
+}
+
+func (s *source) node(n ast.Node) bool {
+	switch n := n.(type) {
+	case *ast.StructType:
+		for _, f := range n.Fields.List {
+			values := promised(f.Doc.Text())
+			for i, name := range f.Names {
+				if !name.IsExported() {
+					continue
+				}
+				if len(f.Names) == 1 {
+					s.documented[name.Name] = append(s.documented[name.Name], values...)
+				} else if i < len(values) { // "the defaults of 5 s and 5 min"
+					s.documented[name.Name] = append(s.documented[name.Name], values[i])
+				}
+			}
+		}
+	case *ast.CallExpr: // cmp.Or(c.Field, value), and functions like it
+		if len(n.Args) == 2 {
+			s.fill(n.Args[0], n.Args[1])
+		}
+		if len(n.Args) == 5 && nameOf(n.Fun) == "visitnumber" { // the table in policy.go
+			s.fill(n.Args[2], n.Args[3])
+		}
+		if len(n.Args) == 4 { // DurationVar(&o.Field, "flag", 0, "usage")
+			s.flag(n.Args)
+		}
+	case *ast.AssignStmt: // if c.Field == 0 { c.Field = value }
+		if len(n.Lhs) == 1 {
+			s.fill(n.Lhs[0], n.Rhs[0])
+		}
+	}
+	return true
+}
+
+// nameOf returns the last name of a field or variable in lower case.
+func nameOf(e ast.Expr) string {
+	switch e := e.(type) {
+	case *ast.UnaryExpr:
+		return nameOf(e.X)
+	case *ast.SelectorExpr:
+		return strings.ToLower(e.Sel.Name)
+	case *ast.Ident:
+		return strings.ToLower(e.Name)
+	}
+	return ""
+}
+
+func (s *source) fill(field, value ast.Expr) {
+	values := []ast.Expr{value}
+	switch v := value.(type) {
+	case *ast.CallExpr:
+		values = v.Args // arguments of min
+	case *ast.BinaryExpr:
+		values = append(values, v.X) // "xmpp:" + host
+	}
+	for _, v := range values {
+		text := types.ExprString(v)
+		if c := s.constants[text]; c != "" {
+			text = c
+		}
+		if v := constantOf(text); v != nil {
+			s.filled[nameOf(field)] = append(s.filled[nameOf(field)], v)
+		}
+	}
+}
+
+func (s *source) flag(args []ast.Expr) {
+	name, ok := args[1].(*ast.BasicLit)
+	if !ok {
+		return
+	}
+	text := "" // a long help consists of several literals
+	for n := range ast.Preorder(args[3]) {
+		if part, ok := n.(*ast.BasicLit); ok {
+			text += strings.Trim(part.Value, `"`)
+		}
+	}
+	m := regexp.MustCompile(`(?:of -(\w+) )?\(default (\d[\w.:]*)`).FindStringSubmatch(text)
+	if m == nil {
+		return
+	}
+	u := usage{strings.Trim(name.Value, `"`), cmp.Or(m[1], nameOf(args[0])), constantOf(m[2])}
+	if d, err := time.ParseDuration(m[2]); err == nil {
+		u.says = constant.MakeInt64(int64(d))
+	} else if u.says == nil {
+		u.says = constant.MakeString(m[2])
+	}
+	s.usages = append(s.usages, u)
+}
+
+// constants returns the values of constants that are declared in one line. The
+// keys include names with the package, such as timing.Lease.
+func constants(patterns ...string) map[string]string {
+	all := make(map[string]string)
+	for _, pattern := range patterns {
+		files, _ := filepath.Glob(pattern)
+		for _, file := range files {
+			text, _ := os.ReadFile(file)
+			for _, m := range regexp.MustCompile(
+				`(?m)^(?:const|\t) ?(\w+) += (.*)$`).FindAllStringSubmatch(string(text), -1) {
+				all[m[1]] = m[2]
+				all[filepath.Base(filepath.Dir(file))+"."+m[1]] = m[2]
+			}
+		}
+	}
+	return all
+}
+
+const valueText = `("[^"]*"|(?:[0-9][0-9,]*|one)(?: [a-zA-Z]+)?)`
+
+var (
+	defaultText = regexp.MustCompile(`[Dd]efaults?:? (?:of |is )?` + valueText + `(?: and ` +
+		valueText + `)?|(?:zero|empty), ` + valueText + ` is used\.|otherwise ` + valueText)
+	units = strings.NewReplacer("time.Nanosecond", "1", "time.Microsecond", "1000",
+		"time.Millisecond", "1000000", "time.Second", "1000000000",
+		"time.Minute", "60000000000", "time.Hour", "3600000000000")
+	unitNames = map[string]string{
+		"s": "time.Second", "second": "time.Second", "seconds": "time.Second", "min": "time.Minute",
+		"minute": "time.Minute", "minutes": "time.Minute",
+		"h": "time.Hour", "hours": "time.Hour", "days": "24*time.Hour", "KiB": "1<<10",
+		"MiB": "1<<20", "GiB": "1<<30",
+	}
+)
+
+// promised returns the defaults in a comment.
+func promised(doc string) (values []constant.Value) {
+	for _, m := range defaultText.FindAllStringSubmatch(strings.Join(strings.Fields(doc), " "),
+		-1) {
+		for _, text := range m[1:] {
+			switch {
+			case text == "":
+				continue
+			case text[0] == '"':
+				values = append(values, constantOf(text))
+				continue
+			}
+			number, unit, _ := strings.Cut(strings.ReplaceAll(strings.Replace(text, "one", "1", 1),
+				",", ""), " ")
+			if factor := unitNames[unit]; factor != "" {
+				number += " * (" + factor + ")"
+			}
+			values = append(values, constantOf(number))
+		}
+	}
+	return values
+}
+
+// constantOf returns the value of a constant expression with numbers, durations
+// and strings, or nil.
+func constantOf(expr string) constant.Value {
+	v, err := types.Eval(token.NewFileSet(), nil, token.NoPos, units.Replace(expr))
+	if err != nil || v.Value == nil {
+		return nil
+	}
+	if v.Value.Kind() == constant.String {
+		return v.Value
+	}
+	return constant.ToInt(v.Value)
+}
+
+func TestSet(t *testing.T) {
+	const day = 24 * time.Hour
+	for text, want := range map[string]Policy{
+		"MinInterval=30s":             {MinInterval: 30 * time.Second},
+		"min_interval=1m30s":          {MinInterval: 90 * time.Second},
+		"MIN-INTERVAL = 5 Min\r":      {MinInterval: 5 * time.Minute},
+		"min.interval=500ms":          {MinInterval: 500 * time.Millisecond},
+		"MaxResume=3d":                {MaxResume: 3 * day},
+		"MaxResume=1.5d":              {MaxResume: 36 * time.Hour},
+		"MaxResume=1 day 2 hours":     {MaxResume: 26 * time.Hour},
+		"MaxResume=2w":                {MaxResume: 14 * day},
+		"MaxResume=off":               {MaxResume: -1},
+		"MaxResume=-1s":               {MaxResume: -time.Second},
+		"Delay=0":                     {Delay: -1},
+		"Delay=0s":                    {Delay: -1},
+		"Delay=default":               {},
+		"Delay=":                      {},
+		"Grace=off":                   {},
+		"Grace=-1s":                   {},
+		"MaxRegistrations=OFF":        {MaxRegistrations: -1},
+		"MaxErrors=010":               {MaxErrors: 10},
+		"IncludeBody=yes":             {IncludeBody: true},
+		"IncludeBody=On":              {IncludeBody: true},
+		"IncludeBody=no":              {},
+		"StandIn=Post = off":          {StandIn: "Post = off"},
+		"StandIn=default":             {},
+		"StandIn=off":                 {NoStandIn: true},
+		"StandIn=None":                {NoStandIn: true},
+		"StandIn=true":                {},
+		"Contact=xmpp:a@b.example":    {Contact: "xmpp:a@b.example"},
+		"Contact=none":                {},
+		"Contact=Off":                 {},
+		"Contact= mailto:a@b.example": {Contact: "mailto:a@b.example"},
+		"AllowedServices= all ":       {},
+		"Services=none":               {},
+		"Services=":                   {},
+		"Services=A.example:20s:loud, b.example:Loud,c.example:off": {Services: &ServiceTable{
+			"a.example": {Interval: 20 * time.Second, Loud: true}, "b.example": {Loud: true},
+			"c.example": {},
+		}},
+		"Services=a.example:-1s":               {Services: &ServiceTable{"a.example": {}}},
+		"services.my-push.example.interval=1m": {Services: &ServiceTable{"my-push.example": {Interval: time.Minute}}},
+	} {
+		var p Policy
+		require.NoError(t, p.Set(text), text)
+		assert.Equal(t, want, p, text)
+	}
+}
+
+func TestSetErrors(t *testing.T) {
+	for text, want := range map[string]string{
+		"Grace":                          "NAME=VALUE",
+		"min_intervall=1s":               `unknown setting "min_intervall"; the nearest is MinInterval`,
+		"body=yes":                       "the nearest is IncludeBody",
+		"expire_ms=5":                    "the nearest is Expire",
+		"expire_importnt=5":              "the nearest is ExpireImportant",
+		"max_errors_unprovn=5":           "the nearest is MaxErrorsUnproven",
+		"resolved=yes":                   "unknown setting",
+		"Expire=43200":                   `Policy.Expire must be a duration with a unit, such as 30s, 5m, 12h or 3d, not "43200"`,
+		"Expire=1h30":                    "with a unit",
+		"Expire=1,5h":                    "with a unit",
+		"Expire=1 month":                 "with a unit",
+		"Expire=999999d":                 "with a unit",
+		"Grace=yes":                      "with a unit",
+		"Expire=off":                     "Policy.Expire cannot be off",
+		"MaxErrors=0":                    "Policy.MaxErrors cannot be off",
+		"MaxErrors=1.5":                  "whole number",
+		"TellRead=perhaps":               "yes or no",
+		"Services=a.example":             "to allow only some push services, set AllowedServices",
+		"Services.a.example=20s":         "write Services.a.example.Interval=20s",
+		"Services=*.example.net:20s":     "not a JID",
+		"Grace=none":                     "with a unit",
+		"Services=a.example:20":          "with a unit",
+		"Services=:20s":                  "not a JID",
+		"Services..Loud=yes":             "not a JID",
+		"Services.Loud=yes":              "write Services.a.example.Interval=20s",
+		"Services=a b@c:20s":             "not a JID",
+		"Services.a.example.intervl=20s": "does not end with Interval or Loud",
+	} {
+		before := Policy{
+			Grace: time.Minute, Expire: time.Hour, Services: &ServiceTable{"z.example": {}},
+		}
+		p := before
+		assert.ErrorContains(t, p.Set(text), want, text)
+		assert.True(t, p == before && len(*p.Services) == 1, text)
+	}
+}
+
+// TestSetFromEverywhere gives the same settings in the forms that decoders,
+// configuration libraries, flags and the environment have.
+func TestSetFromEverywhere(t *testing.T) {
+	want := Policy{
+		MinInterval: 30 * time.Second, Delay: -1, Remember: 2000000, IncludeBody: true,
+		Services: &ServiceTable{"push.example.net": {Interval: 20 * time.Second, Loud: true}},
+	}
+	const text = `{"min_interval": "30s", "delay": false, "Remember": 2000000, "include-body": true,
+		"grace": null, "services": {"push.example.net": {"interval": "20s", "loud": "yes"}}}`
+	var floats, numbers map[string]any
+	require.NoError(t, json.Unmarshal([]byte(text), &floats))
+	d := json.NewDecoder(strings.NewReader(text))
+	d.UseNumber()
+	require.NoError(t, d.Decode(&numbers))
+	type m = map[string]any
+	for name, settings := range map[string]m{
+		"floats": floats, "json.Number": numbers,
+		"keys of any type": {
+			"mininterval": 30 * time.Second, "delay": "off", "remember": uint64(2000000),
+			"includebody": 1,
+			"services":    map[any]any{"push.example.net": map[string]string{"interval": "20s", "loud": "on"}},
+		},
+		"nested at each dot": {
+			"min": m{"interval": "30s"}, "delay": 0, "remember": new(2000000),
+			"include":  m{"body": true},
+			"services": m{"push": m{"example": m{"net": m{"interval": "20s", "loud": true}}}},
+		},
+		"the short form of a service": {
+			"MinInterval": "30s", "Delay": "no", "Remember": "2000000", "IncludeBody": "true",
+			"services": m{"push.example.net": "20s:loud"},
+		},
+		"a list, and a trait": {
+			"MinInterval": "30s", "Delay": "no", "Remember": "2000000", "IncludeBody": "true",
+			"services": []any{"push.example.net:20s"}, "Services.push.example.net.Loud": true,
+		},
+	} {
+		var p Policy
+		require.NoError(t, p.SetMap(settings), name)
+		assert.Equal(t, want, p, name)
+	}
+
+	var p Policy
+	require.NoError(t, p.SetEnv("PUSH_POLICY_", []string{
+		"PUSH_DATABASE=push.db", "A=", "PUSH_POLICY_MIN_INTERVAL=30s", "PUSH_POLICY_DELAY=off",
+		"PUSH_POLICY_REMEMBER=2000000", "Push_Policy_Include_Body=1", "PUSH_POLICY_GRACE=",
+		"PUSH_POLICY_SERVICES=push.example.net:20s:loud", "PUSH_POLICY_",
+	}))
+	assert.Equal(t, want, p)
+
+	p = Policy{}
+	fs := flag.NewFlagSet("", flag.ContinueOnError)
+	fs.Func("push", "", p.Set)
+	require.NoError(t, fs.Parse(strings.Fields("-push min-interval=30s -push delay=off -push "+
+		"remember=2000000 -push include-body=yes -push services=push.example.net:20s:loud")))
+	assert.Equal(t, want, p)
+}
+
+func TestSetMapErrors(t *testing.T) {
+	var p Policy
+	err := p.SetMap(map[string]any{
+		"Expire": 43200.0, "Grace": "1m", "grace": "2m", "tel_read": true,
+	})
+	assert.EqualError(t, err,
+		`push: Policy.Expire must be a duration with a unit, such as 30s, 5m, 12h or 3d, not "43200"
+push: "Grace" and "grace" are the same setting
+push: unknown setting "tel_read"; the nearest is TellRead`)
+	cycle := map[string]any{}
+	cycle["a"], cycle["b"] = cycle, cycle
+	assert.ErrorContains(t, p.SetMap(cycle), "nested too deeply")
+	assert.ErrorContains(t, p.SetMap(map[string]any{"services": []any{cycle}}), "only text")
+	type m = map[string]any
+	assert.ErrorContains(t, p.SetMap(m{"services": m{"a.example": m{"pause": "20s"}}}), "or Loud")
+	assert.ErrorContains(t, p.SetMap(m{"services": m{"a.example": 20}}), "with a unit")
+	assert.ErrorContains(t, p.SetMap(m{"Expire": "1h", "expire": "off"}), "cannot be off")
+	assert.NoError(t, p.SetMap(nil))
+	assert.Zero(t, p)
+}
+
+// TestSetServicesOfTable checks that a list replaces the table, and that a
+// trait can be added to a table that is still a nil map.
+func TestSetServicesOfTable(t *testing.T) {
+	p := Policy{Services: new(ServiceTable)}
+	require.NoError(t, p.Set("Services.a.example.Loud=yes"))
+	assert.Equal(t, &ServiceTable{"a.example": {Loud: true}}, p.Services)
+	require.NoError(t, p.Set("Services=b.example:loud"))
+	assert.Equal(t, &ServiceTable{"b.example": {Loud: true}}, p.Services)
+	require.NoError(t, p.Set("Services=none"))
+	assert.Nil(t, p.Services)
+}
+
+// TestSettingsRetryMax checks that the default of RetryMax is not listed as a
+// time. An operator who copied that time would keep the waits from growing.
+func TestSettingsRetryMax(t *testing.T) {
+	var p Policy
+	assert.Equal(t, "default", maps.Collect(p.Settings())["RetryMax"])
+	p.RetryMax = 5 * time.Minute
+	assert.Equal(t, "5m", maps.Collect(p.Settings())["RetryMax"])
+}
+
+// TestSetCopyOfEnginePolicy changes the result of Engine.Policy, in which zero
+// means off, and which shares its table with the Engine.
+func TestSetCopyOfEnginePolicy(t *testing.T) {
+	e, _ := startLogged(t, Config{
+		Policy: Policy{Delay: -1, MinInterval: -1, Services: &ServiceTable{"a.example": {}}},
+	})
+	p := e.Policy()
+	require.NoError(t,
+		p.SetMap(map[string]any{
+			"MinInterval": "default", "Expire": "1h", "Services.a.example.Loud": true,
+		}))
+	got := maps.Collect(p.Settings())
+	assert.Subset(t, got, map[string]string{
+		"Delay": "off", "MinInterval": "1s", "ExpireImportant": "1h",
+		"Services": "a.example:off:loud",
+	})
+	assert.False(t, (*e.Policy().Services)["a.example"].Loud)
+}
+
+// TestEverySetting checks that each field of Policy and ServiceTraits can be
+// listed and set again, also a field that is added later.
+func TestEverySetting(t *testing.T) {
+	var want Policy
+	var traits ServiceTraits
+	for _, v := range []any{&want, &traits} {
+		for field, f := range reflect.ValueOf(v).Elem().Fields() {
+			switch {
+			case !field.IsExported():
+			case f.Kind() == reflect.Bool:
+				f.SetBool(field.Name != "NoStandIn")
+			case f.Kind() == reflect.String:
+				f.SetString("https://a.example") // fits each of these settings
+			case f.Kind() == reflect.Int:
+				f.SetInt(7)
+			case f.Kind() == reflect.Int64:
+				f.SetInt(int64(time.Duration(field.Index[0]+1) * 10 * time.Minute))
+			default:
+				require.Equal(t, "Services", field.Name,
+					"Policy.Set does not know the field's type")
+			}
+		}
+	}
+	want.Services = &ServiceTable{"a.example": traits, "b.example": {}}
+	var got Policy
+	for name, value := range want.Settings() {
+		require.NoError(t, got.Set(name+"="+value))
+	}
+	assert.Equal(t, want, got)
+}
+
+// TestSettingsPage compares the settings in docs/operators.md with the code.
+func TestSettingsPage(t *testing.T) {
+	page, err := os.ReadFile("../../docs/operators.md")
+	require.NoError(t, err)
+	_, section, _ := strings.Cut(string(page), "\n## Settings\n")
+	section, _, _ = strings.Cut(section, "\n## ")
+	// A setting is a row of a table, or an item of a list.
+	entry := regexp.MustCompile(
+		"(?m)^[|-] `(\\w+)` (?:\\| |\\(default )(?:`([^`]+)`|none)([^|)]*)")
+	listed := make(map[string]string)
+	for _, m := range entry.FindAllStringSubmatch(section, -1) {
+		name, value, rest := m[1], m[2], m[3]
+		listed[name] = value
+		canBeOff := new(Policy).Set(name+"=-1s") == nil || new(Policy).Set(name+"=-1") == nil
+		if name != "StandIn" && name != "Contact" && value != "off" {
+			assert.Equal(t, canBeOff, strings.Contains(rest, "can be `off`"),
+				"whether the default of %s is followed by \", can be `off`\"", name)
+		}
+	}
+	assert.NotEmpty(t, listed)
+	assert.Subset(t, maps.Collect(Policy{}.Settings()), listed, "want the defaults")
+}
+
+// policyWith returns a Policy with one setting.
+func policyWith(t *testing.T, setting string) (p Policy) {
+	require.NoError(t, p.Set(setting))
+	return p
+}
+
+func TestSetReplyTimeout(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		waited := make(chan time.Duration, 100)
+		silent := PublisherFunc(func(ctx context.Context, _ *Notification) error {
+			began := time.Now()
+			<-ctx.Done()
+			waited <- time.Since(began)
+			return ctx.Err()
+		})
+		e := newEngine(t, Config{Publisher: silent, Policy: policyWith(t, "reply_timeout=7s")})
+		handle(t, e, PushEnable{Session: phoneSession, Key: phone}, Ping{Account: juliet})
+		assert.Equal(t, 7*time.Second, <-waited)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		assert.Error(t, e.Close(ctx), "the wake-up is still unsent")
+	})
+}
+
+func TestSetContact(t *testing.T) {
+	var svc service
+	e := newEngine(t, Config{Publisher: &svc, Policy: policyWith(t, "contact=mailto:a@b.example")})
+	handle(t, e, PushEnable{Session: phoneSession, Key: phone}, Ping{Account: juliet})
+	require.NoError(t, e.Close(t.Context()))
+	assert.Equal(t, "mailto:a@b.example", svc.published()[0].Contact)
+}
+
+// startLogged returns an Engine, and what New has logged.
+func startLogged(t *testing.T, cfg Config) (*Engine, string) {
+	var log bytes.Buffer
+	cfg.Host, cfg.Logger = "example.com", slog.New(slog.NewTextHandler(&log, nil))
+	cfg.Publisher = PublisherFunc(func(context.Context, *Notification) error { return nil })
+	e, err := New(cfg)
+	require.NoError(t, err)
+	t.Cleanup(func() { assert.NoError(t, e.Close(context.Background())) })
+	return e, log.String()
+}
+
+func TestNewWarnsOfMissingUnits(t *testing.T) {
+	for text, want := range map[string]string{
+		`{"Policy": {"Expire": 43200}}`:                                "Policy.Expire is 43.2µs",
+		`{"Policy": {"MaxResume": 259200000, "Grace": 30}}`:            "Policy.MaxResume is 259.2ms, Policy.Grace is 30ns",
+		`{"Policy": {"Services": {"a.example": {"Interval": 20000}}}}`: "].Interval is 20µs",
+		`{"StoreTimeout": 30}`:                                         "Config.StoreTimeout is 30ns",
+		`{"Policy": {"Delay": -1, "MinInterval": 1000000}}`:            "",
+		`{"Policy": {"Expire": 1000000000}}`:                           "",
+	} {
+		cfg := Config{Store: NewMemoryStore()}
+		require.NoError(t, json.Unmarshal([]byte(text), &cfg))
+		if _, log := startLogged(t, cfg); want == "" {
+			assert.Empty(t, log)
+		} else {
+			assert.Regexp(t, "level=WARN .*lack its unit.*"+regexp.QuoteMeta(want), log)
+		}
+	}
+}
+
+func TestNewWarnsOfContact(t *testing.T) {
+	logged := func(contact string) string {
+		policy := policyWith(t, "Contact="+contact)
+		_, log := startLogged(t, Config{Store: NewMemoryStore(), Policy: policy})
+		return log
+	}
+	assert.Regexp(t, "level=WARN .*not a mailto or https URI", logged("xmpp:ops@example.com"))
+	assert.Regexp(t, "level=WARN .*not a mailto or https URI", logged("ops@example.com"))
+	assert.Empty(t, logged("mailto:ops@example.com"))
+}
+
+func TestNewWarnsWithoutStore(t *testing.T) {
+	_, log := startLogged(t, Config{})
+	assert.Regexp(t, "^[^\n]*level=WARN .*Siskin and Snikket, stay silent after a restart.*\n$",
+		log)
+	_, log = startLogged(t, Config{Store: NewMemoryStore()})
+	assert.Empty(t, log)
+}
+
+// FuzzSet checks that an error changes nothing, and that the settings that a
+// Policy lists give the same Policy again.
+func FuzzSet(f *testing.F) {
+	for _, s := range []string{
+		"grace=1.5d 3 min", "Delay=off", "max_errors=3", "Services=a.example:20s:loud,b:1s",
+		"services.a.b.loud=yes", "StandIn=x", "Expire=9223372036854775807ns", "retry-max=-1w",
+		`{"services": {"a": {"interval": "1s"}}, "remember": 1e3}`, "services.a/b:c,d.loud=1",
+	} {
+		f.Add(s)
+	}
+	f.Fuzz(func(t *testing.T, text string) {
+		var p, again Policy
+		var m map[string]any
+		err := json.Unmarshal([]byte(text), &m)
+		if err == nil {
+			err = p.SetMap(m)
+		} else {
+			err = p.Set(text)
+		}
+		if err != nil {
+			require.Zero(t, p)
+			return
+		}
+		for service := range *cmp.Or(p.Services, new(ServiceTable)) {
+			if strings.ContainsAny(service, ":,") {
+				return // a list cannot contain it
+			}
+		}
+		for name, value := range p.Settings() {
+			require.NoError(t, again.Set(name+"="+value))
+		}
+		require.Equal(t, maps.Collect(p.Settings()), maps.Collect(again.Settings()))
+	})
+}
+
+// TestServicesOfWebPush names a Web Push service by its domain, as in
+// AllowedServices.
+func TestServicesOfWebPush(t *testing.T) {
+	var p Policy
+	require.NoError(t, p.Set("Services=push.example.net:20s"))
+	k := Key{Service: "https://push.example.net", Node: Push2Node + "browser"}
+	w := &wishes.Wishes{Push2: &wishes.Push2{Matches: []wishes.Match{{Profile: wishes.MatchImportant}}}}
+	a := NewAccount(juliet, &p, []Registration{{Account: juliet, Key: k, Wishes: w}})
+
+	a.Handle(Offline{Account: juliet, Stanza: message("m1")}, Facts{Now: newYear}, nil)
+	require.Len(t, a.Due(newYear, nil, nil), 1)
+	a.Begin(k, newYear, nil)
+	a.End(k, Reply{}, newYear, nil)
+	a.Handle(Offline{Account: juliet, Stanza: message("m2")}, Facts{Now: newYear}, nil)
+	assert.WithinDuration(t, newYear.Add(20*time.Second), a.Next(), 0)
+}
+
+func TestAllows(t *testing.T) {
+	p := Policy{AllowedServices: "P2.siacs.eu,*.push.apple.com ntfy.example:8443,\n" +
+		"https://fcm.googleapis.com:443, xn--bcher-kva.example, [2001:db8::1]"}
+	require.NoError(t, p.Validate())
+	for service, want := range map[string]bool{
+		"p2.siacs.eu":                   true,
+		"P2.Siacs.EU":                   true,
+		"bot@p2.siacs.eu/r":             true,
+		"https://p2.siacs.eu":           true,
+		"https://web.push.apple.com":    true,
+		"a.b.push.apple.com":            true,
+		"https://ntfy.example:8443":     true,
+		"https://fcm.googleapis.com":    true,
+		"bücher.example":                true,
+		"https://xn--bcher-kva.example": true,
+		"https://[2001:db8::1]":         true,
+
+		"":                          false,
+		"siacs.eu":                  false,
+		"xp2.siacs.eu":              false,
+		"x.p2.siacs.eu":             false,
+		"p2.siacs.eu.evil.example":  false,
+		"p2.siacs.eu@evil.example":  false,
+		"evil.example/@p2.siacs.eu": false,
+		"push.apple.com":            false,
+		"evilpush.apple.com":        false,
+		"evil.example..":            false,
+		"ntfy.example":              false,
+		"https://ntfy.example":      false,
+		"https://p2.siacs.eu:8443":  false,
+	} {
+		assert.Equal(t, want, p.Allows(service), service)
+		assert.True(t, new(Policy).Allows(service), service)
+	}
+	p.AllowedServices = "*.push.monal-im.org, p2.siacs.eu"
+	assert.Zero(t, testing.AllocsPerRun(1000, func() { p.Allows("p2.siacs.eu") }))
+}
+
+func TestSetAllowedServices(t *testing.T) {
+	for _, all := range []string{"", "default", "All", "*", "off"} {
+		p := Policy{AllowedServices: "a.example"}
+		require.NoError(t, p.Set("allowed_services="+all))
+		assert.Zero(t, p, all)
+	}
+	var p Policy
+	require.NoError(t,
+		p.SetMap(map[string]any{"allowed-services": []any{"a.example", "*.b.example"}}))
+	assert.Equal(t, "a.example,*.b.example", p.AllowedServices)
+
+	for list, cause := range map[string]string{
+		"none":                    "is not a domain; list the domains",
+		"a.example, all":          "is not a domain; list the domains",
+		",":                       "lists nothing",
+		"bot@a.example":           "write only the domain",
+		"https://a.example/x":     "write only the domain",
+		"http://a.example":        "write only the domain",
+		"a.example:20s":           "port",
+		"a.example:":              "port",
+		"a.example:080":           "port",
+		":https":                  "port",
+		":8443":                   "not a domain such as",
+		"*.":                      "not a domain such as",
+		"[192.0.2.10":             "not a domain such as",
+		"192.0.2.1]":              "not a domain such as",
+		"::ffff:192.0.2.1:8443":   "not a domain such as",
+		"a.example;b.example":     "not a domain such as",
+		"*a.example":              "not a domain such as",
+		".example":                "not a domain such as",
+		`["a.example"]`:           "not a domain such as",
+		"a.example,*.*.b.example": "not a domain such as",
+	} {
+		assert.ErrorContains(t, new(Policy).Set("AllowedServices="+list), cause, list)
+		assert.ErrorContains(t, Policy{AllowedServices: list}.Validate(), cause, list)
+	}
+}
+
+// TestEnableAtOtherService checks what the client and the operator learn of a
+// refused request.
+func TestEnableAtOtherService(t *testing.T) {
+	var log bytes.Buffer
+	var observed []Reason
+	store := NewMemoryStore()
+	e := newEngine(t, Config{
+		Publisher: &service{},
+		Store:     store,
+		Policy:    Policy{AllowedServices: "push.example.net"},
+		Logger:    slog.New(slog.NewTextHandler(&log, nil)),
+		Observer: &Observer{
+			Decided: func(_ uint64, _ time.Time, _ Event, d *Decision, _ time.Duration) {
+				observed = append(observed, d.Reason)
+			},
+		},
+	})
+	defer e.Close(t.Context())
+
+	want := refusal("cancel", "not-allowed", "this server does not allow this push service")
+	for _, payload := range []string{
+		`<enable xmlns="urn:xmpp:push:0" jid="other.example" node="token"/>`,
+		`<enable xmlns="urn:xmpp:push2:0"><service>other.example</service>` +
+			`<client>token</client><match profile="urn:xmpp:push2:match:all">` +
+			`<send xmlns="urn:xmpp:push2:send:notify-only:0"/></match></enable>`,
+	} {
+		log.Reset()
+		observed = nil
+		request, err := ParseRequest(phoneSession, []byte(set(payload)))
+		require.NoError(t, err)
+		answer := request.Answer(t.Context(), e)
+		assert.Equal(t, want, string(answer.AppendXML(nil)))
+		assert.NoError(t, answer.Err)
+		assert.Equal(t, []Reason{ReasonServiceNotAllowed}, observed)
+		assert.Regexp(t, "level=WARN .*juliet.*AllowedServices.*other.example", log.String())
+		assert.NotContains(t, log.String(), "token")
+	}
+
+	_, err := e.Handle(t.Context(),
+		PushEnable{Session: phoneSession, Key: Key{Service: "b.example"}})
+	assert.ErrorIs(t, err, ErrServiceNotAllowed)
+	stored, err := store.List(t.Context(), juliet)
+	require.NoError(t, err)
+	assert.Empty(t, stored)
+}
+
+// TestPendingAtOtherService restarts a server with a list that excludes the
+// service of a pending notification, and later without the list.
+func TestPendingAtOtherService(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := NewMemoryStore()
+		down := &service{answer: func(*Notification) error {
+			return &ReplyError{Type: "wait", Condition: "resource-constraint"}
+		}}
+		e := newEngine(t, Config{Publisher: down, Store: store})
+		handle(t, e, PushEnable{Session: phoneSession, Key: phone})
+		handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+		time.Sleep(time.Second)
+		require.NoError(t, e.Close(t.Context()))
+
+		var up service
+		var drops []Reason
+		e = newEngine(t, Config{
+			Publisher: &up,
+			Store:     store,
+			Policy:    Policy{AllowedServices: "other.example"},
+			Observer: &Observer{Affected: func(_ string, _ time.Time, eff *Effects) {
+				for _, drop := range eff.Drops {
+					drops = append(drops, drop.Reason)
+				}
+			}},
+		})
+		d := handle(t, e, Ping{Account: juliet})
+		assert.Equal(t, ReasonServiceNotAllowed, d.Verdicts[0].Reason)
+		time.Sleep(time.Minute)
+		require.NoError(t, e.Close(t.Context()))
+		assert.Empty(t, up.published())
+		assert.Equal(t, []Reason{ReasonServiceNotAllowed}, drops)
+
+		e = newEngine(t, Config{Publisher: &up, Store: store})
+		handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
+		time.Sleep(time.Minute)
+		require.NoError(t, e.Close(t.Context()))
+		assert.Len(t, up.published(), 1, "the registration was kept")
+	})
+}
+
+// FuzzAllowedServices checks that a further entry leaves a list valid, and
+// excludes no service.
+func FuzzAllowedServices(f *testing.F) {
+	for _, s := range []string{"a.example", "*.a.example:8443", "[::1]:1", "https://A", "a,b c"} {
+		f.Add(s, "https://a.example")
+	}
+	f.Fuzz(func(t *testing.T, list, service string) {
+		p := Policy{AllowedServices: list}
+		allowed := p.Allows(service)
+		if list == "" || p.Validate() != nil {
+			return
+		}
+		longer := Policy{AllowedServices: "unrelated.invalid, " + list}
+		require.NoError(t, longer.Validate())
+		require.True(t, !allowed || longer.Allows(service))
+	})
 }

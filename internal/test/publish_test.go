@@ -1,11 +1,7 @@
 package test
 
 import (
-	"encoding/xml"
-	"errors"
 	"fmt"
-	"io"
-	"strings"
 	"testing"
 	"time"
 
@@ -15,6 +11,8 @@ import (
 	. "github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/wishes"
 )
+
+// This file tests the beginning and the end of a publish in the core.
 
 // toldAccount is an account that gets messages, and records the results.
 type toldAccount struct {
@@ -206,22 +204,6 @@ func TestPush2WithoutMatches(t *testing.T) {
 	assert.Empty(t, a.begin().Carried)
 }
 
-// TestReplyAnswered checks Reply.Answered. An error that reports that the
-// service cannot be reached must not count as an answer of the service.
-func TestReplyAnswered(t *testing.T) {
-	for reply, want := range map[Reply]bool{
-		{}:              true,
-		{Missing: true}: false,
-		{Type: "wait", Condition: "resource-constraint"}:       true,
-		{Type: "cancel", Condition: "gone"}:                    true,
-		{Type: "wait", Condition: "recipient-unavailable"}:     true,
-		{Type: "wait", Condition: "remote-server-timeout"}:     false,
-		{Type: "cancel", Condition: "remote-server-not-found"}: false,
-	} {
-		assert.Equal(t, want, reply.Answered(), "%+v", reply)
-	}
-}
-
 // TestLoadChangesOfOtherNode checks that an account accepts registrations that
 // another node has changed, and ignores those of other accounts.
 func TestLoadChangesOfOtherNode(t *testing.T) {
@@ -239,46 +221,230 @@ func TestLoadChangesOfOtherNode(t *testing.T) {
 	assert.Len(t, a.Registrations(), 1)
 }
 
-func TestReadReply(t *testing.T) {
-	const e = `<error type="wait"><resource-constraint xmlns="urn:ietf:params:xml:ns:xmpp-stanzas"/></error>`
-	for _, c := range []struct {
-		text string
-		want *ReplyError
-		err  error
-	}{
-		{`<iq from="a.example" type="result"/>`, nil, nil},
-		{`<iq from="a.example" type="error">` + e + `</iq>`, &ReplyError{Type: "wait", Condition: "resource-constraint"}, nil},
-		{`<message from="a.example" type="error">` + e + `</message>`, &ReplyError{Type: "wait", Condition: "resource-constraint"}, nil},
-		{`<iq from="a.example" type="get"/>`, nil, ErrNotPush},
-		{`<iq from="a.example"/>`, nil, ErrNotPush},
-		{`<message from="a.example" type="result"/>`, nil, ErrNotPush},
-		{`<message from="a.example"/>`, nil, ErrNotPush},
-		{`<presence from="a.example" type="error">` + e + `</presence>`, nil, ErrNotPush},
-		{`<iq from="a.example" type="error"/>`, &ReplyError{Type: "cancel", Condition: "undefined-condition"}, nil},
-		{`<iq from="a.example" type="error"><error xmlns="urn:x" type="auth"/>` + e + `</iq>`, &ReplyError{Type: "wait", Condition: "resource-constraint"}, nil},
-		{`<iq from="a.example" type="error"><publish type="auth"/>` + e + `</iq>`, &ReplyError{Type: "wait", Condition: "resource-constraint"}, nil},
-		{`<iq from="a.example" type="error">` + e + strings.Replace(e, "wait", "auth", 1) + `</iq>`, &ReplyError{Type: "wait", Condition: "resource-constraint"}, nil},
-		{`<iq from="a.example" type="error"><error type="modify"><text xmlns="urn:ietf:params:xml:ns:xmpp-stanzas">no</text><bad-request xmlns="urn:ietf:params:xml:ns:xmpp-stanzas"/><gone xmlns="urn:ietf:params:xml:ns:xmpp-stanzas"/></error></iq>`, &ReplyError{Type: "modify", Condition: "bad-request", Text: "no"}, nil},
-		{`<iq from="a.example" type="error"><error type="modify"><not-acceptable xmlns="urn:ietf:params:xml:ns:xmpp-stanzas"/><payload-too-big xmlns="http://jabber.org/protocol/pubsub#errors"/></error></iq>`, &ReplyError{Type: "modify", Condition: "payload-too-big"}, nil},
-		{`<iq from="a.example" type="error"><error type="no"><` + strings.Repeat("x", 64) + ` xmlns="urn:ietf:params:xml:ns:xmpp-stanzas"/></error></iq>`, &ReplyError{Type: "cancel", Condition: strings.Repeat("x", 64)}, nil},
-		{`<iq from="a.example" type="error"><error type="no"><` + strings.Repeat("x", 65) + ` xmlns="urn:ietf:params:xml:ns:xmpp-stanzas"/></error></iq>`, &ReplyError{Type: "cancel", Condition: "undefined-condition"}, nil},
-		{`<iq from="a.example" type="error"><error type="auth"><aZ xmlns="urn:ietf:params:xml:ns:xmpp-stanzas"/></error></iq>`, &ReplyError{Type: "auth", Condition: "undefined-condition"}, nil},
-		{`<iq from="a.example" type="error"><error type="auth"><gön xmlns="urn:ietf:params:xml:ns:xmpp-stanzas"/></error></iq>`, &ReplyError{Type: "auth", Condition: "undefined-condition"}, nil},
-		{`<iq from="a.example" type="error"><error type="auth"><az-za xmlns="urn:ietf:params:xml:ns:xmpp-stanzas"/></error></iq>`, &ReplyError{Type: "auth", Condition: "az-za"}, nil},
-	} {
-		from, got, err := ReadReply(xml.NewDecoder(strings.NewReader(c.text)))
-		assert.Equal(t, c.want, got, c.text)
-		require.ErrorIs(t, err, c.err, c.text)
-		if c.err == nil {
-			assert.Equal(t, "a.example", from)
+// asIncomingCall turns a message into the announcement of a call.
+func asIncomingCall(st *Stanza) {
+	st.Content = ContentCall
+	st.Class = ClassUrgent
+	st.Details = &Details{Call: &Call{ID: "c1"}}
+}
+
+// TestBeginAfterExpiry lets a notification expire between Due and Begin, as it
+// does while it waits for a busy push service.
+func TestBeginAfterExpiry(t *testing.T) {
+	k := key("n1")
+	for _, e := range []*Effects{new(Effects), nil} {
+		a := newTold(t, &Policy{Expire: time.Minute}, registered("n1")...)
+		a.message()
+		require.Equal(t, []Key{k}, a.Due(a.now, nil, nil))
+		_, ok := a.Begin(k, a.now.Add(2*time.Minute), e)
+		assert.False(t, ok)
+		if e != nil {
+			want := Drop{
+				Key: k, Class: ClassImportant, Count: 1, Events: []uint64{1}, Reason: ReasonTooOld,
+			}
+			assert.Equal(t, []Drop{want}, e.Drops)
 		}
 	}
-	for _, broken := range []string{
-		``, `x`, `<iq from="a.example" type="error"><error>`,
-		`<iq from="a.example" type="error"><error type="wait"></iq>`,
-	} {
-		_, _, err := ReadReply(xml.NewDecoder(strings.NewReader(broken)))
-		require.Error(t, err, broken)
-		require.False(t, errors.Is(err, io.EOF) && !errors.Is(err, ErrStanza), broken)
+}
+
+// TestBeginWhileInFlight checks that a registration has only one publish in
+// flight.
+func TestBeginWhileInFlight(t *testing.T) {
+	a := newTold(t, nil, registered("n1")...)
+	a.message()
+	a.begin()
+	a.message()
+	_, ok := a.Begin(key("n1"), a.now, nil)
+	assert.False(t, ok)
+	a.end(Reply{})
+	a.now = a.now.Add(time.Minute)
+	assert.Equal(t, []uint64{2}, a.begin().Events)
+}
+
+// TestBeginCallEnd checks that Notification.CallEnd is set for the end of a
+// call, even if a message from a session is sent together with it.
+func TestBeginCallEnd(t *testing.T) {
+	a := newTold(t, nil, registered("n1")...)
+	asleep := SessionRestored{
+		Session: phoneSession, IsBound: true, Bound: key("n1"), Hibernated: true,
 	}
+	a.Handle(asleep, Facts{Now: a.now}, nil)
+	a.message(asIncomingCall)
+	assert.False(t, a.begin().CallEnd)
+	a.end(Reply{})
+
+	a.now = a.now.Add(10 * time.Second)
+	a.message(func(st *Stanza) {
+		st.Content = ContentCallEnd
+		st.Class = ClassPlain
+		st.Details = &Details{Call: &Call{ID: "c1", Action: CallRetract}}
+	})
+	a.Handle(StanzaQueued{Session: phoneSession, Stanza: message("q1")}, Facts{Now: a.now}, nil)
+	n := a.begin()
+	assert.Equal(t, 2, n.Count)
+	assert.True(t, n.CallEnd)
+}
+
+// TestRetryDisabledByOtherNode sends a publish before the account learns that
+// another node has disabled the registration. That publish must not put off the
+// try after Policy.RetryDisabled.
+func TestRetryDisabledByOtherNode(t *testing.T) {
+	rs := registered("n1")
+	a := newTold(t, &Policy{RetryDisabled: 24 * time.Hour}, rs...)
+	a.now = newYear.Add(time.Hour)
+	a.message()
+	a.begin()
+	a.end(Reply{Vetoed: "busy"})
+	rs[0].Health.Disabled = newYear
+	a.Load(rs, a.now, nil)
+
+	a.now = newYear.Add(24 * time.Hour)
+	a.message()
+	assert.True(t, a.d.Notifies())
+}
+
+// TestInterruptedWithEarlierClock checks that an account forgets its stanzas
+// and becomes idle after Policy.RememberFor, although its last events seem to
+// lie in the future.
+func TestInterruptedWithEarlierClock(t *testing.T) {
+	a := newTold(t, &Policy{MinInterval: -1}, registered("n1")...)
+	a.message()
+	a.begin()
+	a.end(Reply{})
+	ahead := Facts{Now: newYear.Add(1000 * time.Hour)}
+	a.Handle(SessionOpen{Session: phoneSession}, ahead, nil)
+	a.Handle(SessionClose{Session: phoneSession}, ahead, nil)
+
+	a.Interrupted(newYear, nil)
+	a.now = newYear.Add(11 * time.Minute)
+	assert.True(t, a.Prune(a.now))
+	a.message(func(st *Stanza) { st.ID = "m1" })
+	assert.True(t, a.d.Notifies(), "the first message is still remembered")
+}
+
+// TestEndWithoutPublish checks that a reply changes nothing if no publish is in
+// flight for its key.
+func TestEndWithoutPublish(t *testing.T) {
+	a := newTold(t, nil, registered("n1")...)
+	for _, node := range []string{"n1", "unknown"} {
+		res := a.End(key(node), Reply{Type: "cancel", Condition: "gone"}, a.now, &a.e)
+		assert.Equal(t, Result{Outcome: OutcomeFatal}, res, node)
+	}
+	assert.Empty(t, a.e)
+	assert.Equal(t, registered("n1"), a.Registrations())
+}
+
+// TestEndOvertaken checks that a publish counts as overtaken only if a call
+// waits for it and it has no reply.
+func TestEndOvertaken(t *testing.T) {
+	tests := []struct {
+		callWaits bool
+		reply     Reply
+		want      bool
+	}{
+		{true, Reply{Missing: true}, true},
+		{true, Reply{}, false},
+		{false, Reply{Missing: true}, false},
+	}
+	for _, tt := range tests {
+		a := newTold(t, nil, registered("n1")...)
+		a.message()
+		a.begin()
+		a.now = a.now.Add(5 * time.Second)
+		if tt.callWaits {
+			a.message(asIncomingCall)
+			require.Len(t, a.Due(a.now, nil, nil), 1)
+		}
+		assert.Equal(t, tt.want, a.end(tt.reply).Overtaken, "%+v", tt)
+	}
+}
+
+// TestEndPostponed checks that a notification that the host has delayed is
+// tried again at the end of the delay, unless the user has read it meanwhile.
+func TestEndPostponed(t *testing.T) {
+	until := newYear.Add(time.Hour)
+	for _, read := range []bool{false, true} {
+		a := newTold(t, nil, registered("n1")...)
+		a.message()
+		a.begin()
+		want := until
+		if read {
+			a.Handle(Displayed{Account: juliet, Chat: "romeo@example.net"}, Facts{Now: a.now}, nil)
+			want = time.Time{}
+		}
+		assert.WithinDuration(t, want, a.end(Reply{NotBefore: until}).RetryAt, 0)
+	}
+}
+
+// inFlightAfterError returns an account with a publish in flight. The previous
+// notification of the account was rejected the given time ago. The functions in
+// change modify the message in flight.
+func inFlightAfterError(t *testing.T, ago time.Duration, change ...func(*Stanza)) *toldAccount {
+	rs := registered("n1")
+	rs[0].Health.Succeeded = newYear
+	a := newTold(t, nil, rs...)
+	a.message()
+	a.begin()
+	a.end(Reply{Type: "cancel", Condition: "conflict"})
+	a.now = a.now.Add(ago)
+	a.message(change...)
+	a.begin()
+	return a
+}
+
+// TestEndBlocked checks the limits of the time after an error in which
+// policy-violation is a temporary block. The next try must come after the
+// block, which lasts twice as long if it is hit in its second half.
+func TestEndBlocked(t *testing.T) {
+	blocked := Reply{Type: "cancel", Condition: "policy-violation"}
+	for ago, block := range map[time.Duration]time.Duration{
+		5*time.Minute - time.Second: 10 * time.Minute,
+		5 * time.Minute:             20 * time.Minute,
+		time.Hour - time.Second:     20 * time.Minute,
+	} {
+		a := inFlightAfterError(t, ago)
+		res := a.end(blocked)
+		assert.Equal(t, OutcomeTransient, res.Outcome, "after %v", ago)
+		assert.WithinRange(t, res.RetryAt, a.now.Add(block), a.now.Add(block*3/2), "after %v", ago)
+	}
+	assert.Equal(t, OutcomeFatal, inFlightAfterError(t, time.Hour).end(blocked).Outcome)
+}
+
+// TestEndWaitAfterEarlierError checks that an error continues an earlier one up
+// to an hour later, so that the wait for the next try is long.
+func TestEndWaitAfterEarlierError(t *testing.T) {
+	busy := Reply{Type: "wait", Condition: "resource-constraint"}
+	a := inFlightAfterError(t, time.Hour)
+	assert.Greater(t, a.end(busy).RetryAt.Sub(a.now), 5*time.Minute)
+	a = inFlightAfterError(t, time.Hour+time.Second)
+	assert.WithinRange(t, a.end(busy).RetryAt, a.now, a.now.Add(5*time.Second))
+}
+
+// TestEndCallAfterEarlierError checks that a call is tried again soon after a
+// temporary error. If the push service keeps refusing the device, the call is
+// not repeated while it can ring.
+func TestEndCallAfterEarlierError(t *testing.T) {
+	a := inFlightAfterError(t, 50*time.Minute, asIncomingCall)
+	res := a.end(Reply{Type: "wait", Condition: "resource-constraint"})
+	assert.WithinRange(t, res.RetryAt, a.now, a.now.Add(5*time.Second))
+
+	a = inFlightAfterError(t, 50*time.Minute, asIncomingCall)
+	a.end(Reply{Type: "auth", Condition: "forbidden"})
+	assert.Empty(t, a.Due(a.now.Add(59*time.Second), nil, nil))
+}
+
+// TestEndDisablesPush2Again tries a disabled registration of Push 2.0 once
+// more. A single error must disable it again.
+func TestEndDisablesPush2Again(t *testing.T) {
+	push2 := &wishes.Push2{
+		Client: wishes.NewSecret("c"), Matches: []wishes.Match{{Profile: wishes.MatchAll}},
+	}
+	a := newTold(t, &Policy{RetryDisabled: time.Hour}, Registration{
+		Account: juliet, Key: key(Push2Node + "phone"), Wishes: &wishes.Wishes{Push2: push2},
+		Health: Health{Disabled: newYear.Add(-time.Hour)},
+	})
+	a.message()
+	a.begin()
+	res := a.end(Reply{Type: "cancel", Condition: "item-not-found"})
+	assert.Equal(t, a.now, res.Update.Disabled)
 }

@@ -14,6 +14,8 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
+// This file tests how registrations are added, replaced and evicted.
+
 func reg(service, node string, age time.Duration) Registration {
 	return Registration{
 		Account: juliet, Key: Key{Service: service, Node: node}, Client: "c",

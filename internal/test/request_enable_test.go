@@ -19,10 +19,13 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/xmpp-push/push"
+	. "github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/enable"
 	"github.com/xmpp-push/push/wishes"
 )
+
+// This file tests the requests with which real clients enable push, and their
+// wishes.
 
 // webKeys contains the keys that a client creates: a key pair and a secret for
 // encryption, and a key pair to sign tokens.
@@ -47,15 +50,15 @@ func b64(b []byte) string { return base64.StdEncoding.EncodeToString(b) }
 
 // askedFor returns the event for a request, and checks that it is valid and
 // that a token reader gives the same result.
-func askedFor(t *testing.T, iq string) push.PushEnable {
+func askedFor(t *testing.T, iq string) PushEnable {
 	t.Helper()
-	q, err := push.ParseRequest(device, []byte(iq))
+	q, err := ParseRequest(device, []byte(iq))
 	require.NoError(t, err)
 	require.Nil(t, q.Refusal)
-	again, err := push.ReadRequest(device, xml.NewDecoder(strings.NewReader(iq)))
+	again, err := ReadRequest(device, xml.NewDecoder(strings.NewReader(iq)))
 	require.NoError(t, err)
 	assert.Equal(t, q, again)
-	ev := q.Event.(push.PushEnable)
+	ev := q.Event.(PushEnable)
 	require.NoError(t, ev.Wishes.Validate())
 	return ev
 }
@@ -65,7 +68,7 @@ func askedFor(t *testing.T, iq string) push.PushEnable {
 // notify. Borogove and Snikket's SDK use Push 2.0.
 func TestEnableRequestsOfClients(t *testing.T) {
 	key := []byte("0123456789abcdef")
-	service := push.Key{Service: "push.tigase.im", Node: "yxs32uqsflafdk3iuqo"}
+	service := Key{Service: "push.tigase.im", Node: "yxs32uqsflafdk3iuqo"}
 
 	t.Run("Siskin, with everything", func(t *testing.T) {
 		ev := askedFor(t, `<iq type="set" id="4B1F" to="juliet@example.com"><enable xmlns="urn:xmpp:push:0" jid="push.tigase.im" node="yxs32uqsflafdk3iuqo" away="true">`+
@@ -97,7 +100,7 @@ func TestEnableRequestsOfClients(t *testing.T) {
 	})
 	t.Run("Siskin, server without filters", func(t *testing.T) {
 		ev := askedFor(t, `<iq type="set" id="x"><enable xmlns="urn:xmpp:push:0" jid="push.tigase.im" node="yxs32uqsflafdk3iuqo"/></iq>`)
-		assert.Equal(t, push.PushEnable{Session: device, Key: service}, ev)
+		assert.Equal(t, PushEnable{Session: device, Key: service}, ev)
 	})
 	t.Run("Beagle, key on its own line, device name", func(t *testing.T) {
 		ev := askedFor(t, `<iq type="set" id="x"><enable xmlns="urn:xmpp:push:0" jid="push.tigase.im" node="n" name="Beagle on Mac"><encrypt xmlns="tigase:push:encrypt:0" alg="aes-128-gcm">`+
@@ -117,7 +120,7 @@ func TestEnableRequestsOfClients(t *testing.T) {
 			`<send xmlns="urn:xmpp:push2:send:sce+rfc8291+rfc8292:0"><ua-public>`+b64(k.public)+
 			`</ua-public><auth-secret>`+b64(k.auth)+`</auth-secret>`+
 			`<jwt-alg>ES256</jwt-alg><jwt-key>`+b64(k.signer)+`</jwt-key><jwt-claim name="aud">https://push.example.com</jwt-claim></send></match></enable></iq>`)
-		assert.Equal(t, push.Key{Service: "push.borogove.dev", Node: push.Push2Node}, ev.Key)
+		assert.Equal(t, Key{Service: "push.borogove.dev", Node: Push2Node}, ev.Key)
 		assert.True(t, ev.IsPush2())
 		assert.Equal(t, &wishes.Wishes{Push2: &wishes.Push2{
 			Client: wishes.NewSecret("https://api.push.apple.com/3/device/0123#dev.borogove&abcd"),
@@ -194,10 +197,10 @@ func TestEnableRequestsOfClients(t *testing.T) {
 			"want no claims without an algorithm")
 	})
 	t.Run("Push 2.0 disable", func(t *testing.T) {
-		q, err := push.ParseRequest(device,
+		q, err := ParseRequest(device,
 			[]byte(`<iq type="set" id="x"><disable xmlns="urn:xmpp:push2:0"/></iq>`))
 		require.NoError(t, err)
-		assert.Equal(t, push.PushDisable{Session: device, Key: push.Key{Node: push.Push2Node}},
+		assert.Equal(t, PushDisable{Session: device, Key: Key{Node: Push2Node}},
 			q.Event)
 	})
 }
@@ -281,7 +284,7 @@ func TestRefusedWishes(t *testing.T) {
 		{"push2: a claim without name", encrypted(b64(k.public), b64(k.auth), `<jwt-claim>y</jwt-claim>`), "bad-request", "claim"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			q, err := push.ParseRequest(device, []byte(tt.iq))
+			q, err := ParseRequest(device, []byte(tt.iq))
 			require.NoError(t, err)
 			require.NotNil(t, q.Refusal)
 			assert.Nil(t, q.Event)
@@ -327,26 +330,26 @@ func TestDuplicateRoomLastWins(t *testing.T) {
 // TestInvalidPushEnable checks that events created by a host have the same
 // limits as requests of clients.
 func TestInvalidPushEnable(t *testing.T) {
-	e, err := push.New(push.Config{
+	e, err := New(Config{
 		Host: "example.com",
-		Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+		Publisher: PublisherFunc(func(context.Context, *Notification) error {
 			return nil
 		}),
 	})
 	require.NoError(t, err)
 	matches := []wishes.Match{{}}
-	for name, ev := range map[string]push.PushEnable{
-		"a key of another size": {Key: push.Key{Service: "p"}, Wishes: &wishes.Wishes{Encryption: &wishes.Encryption{Algorithm: wishes.AES128GCM, Key: wishes.NewSecret("hunter2")}}},
-		"no match":              {Key: push.Key{Service: "p", Node: push.Push2Node + "x"}, Wishes: &wishes.Wishes{Push2: &wishes.Push2{Client: wishes.NewSecret("hunter2")}}},
-		"no client":             {Key: push.Key{Service: "p", Node: push.Push2Node + "x"}, Wishes: &wishes.Wishes{Push2: &wishes.Push2{Matches: matches}}},
-		"list not sorted":       {Key: push.Key{Service: "p"}, Wishes: &wishes.Wishes{Muted: []string{"b@x", "a@x"}}},
-		"node without prefix":   {Key: push.Key{Service: "p", Node: "n"}, Wishes: &wishes.Wishes{Push2: &wishes.Push2{Client: wishes.NewSecret("hunter2"), Matches: matches}}},
-		"no wishes":             {Key: push.Key{Service: "p", Node: push.Push2Node}},
-		"invalid public key":    {Key: push.Key{Service: "p", Node: push.Push2Node}, Wishes: &wishes.Wishes{Push2: &wishes.Push2{Client: wishes.NewSecret("c"), Matches: []wishes.Match{{Send: &wishes.WebPush{Public: []byte("hunter2")}}}}}},
+	for name, ev := range map[string]PushEnable{
+		"a key of another size": {Key: Key{Service: "p"}, Wishes: &wishes.Wishes{Encryption: &wishes.Encryption{Algorithm: wishes.AES128GCM, Key: wishes.NewSecret("hunter2")}}},
+		"no match":              {Key: Key{Service: "p", Node: Push2Node + "x"}, Wishes: &wishes.Wishes{Push2: &wishes.Push2{Client: wishes.NewSecret("hunter2")}}},
+		"no client":             {Key: Key{Service: "p", Node: Push2Node + "x"}, Wishes: &wishes.Wishes{Push2: &wishes.Push2{Matches: matches}}},
+		"list not sorted":       {Key: Key{Service: "p"}, Wishes: &wishes.Wishes{Muted: []string{"b@x", "a@x"}}},
+		"node without prefix":   {Key: Key{Service: "p", Node: "n"}, Wishes: &wishes.Wishes{Push2: &wishes.Push2{Client: wishes.NewSecret("hunter2"), Matches: matches}}},
+		"no wishes":             {Key: Key{Service: "p", Node: Push2Node}},
+		"invalid public key":    {Key: Key{Service: "p", Node: Push2Node}, Wishes: &wishes.Wishes{Push2: &wishes.Push2{Client: wishes.NewSecret("c"), Matches: []wishes.Match{{Send: &wishes.WebPush{Public: []byte("hunter2")}}}}}},
 	} {
 		ev.Session = device
 		_, err := e.Handle(t.Context(), ev)
-		assert.ErrorIs(t, err, push.ErrEvent, name)
+		assert.ErrorIs(t, err, ErrEvent, name)
 		assert.NotContains(t, fmt.Sprintf("%v %+v %#v", err, err, err), "hunter2", name)
 	}
 	st, err := e.Inspect(t.Context(), device.Account)
@@ -359,21 +362,21 @@ func TestInvalidPushEnable(t *testing.T) {
 // supports.
 func TestOfferFeatures(t *testing.T) {
 	always := []string{
-		push.NS, enable.NSMuted, enable.NSGroupchat, enable.NSPriority, enable.NSEncrypt,
+		NS, enable.NSMuted, enable.NSGroupchat, enable.NSPriority, enable.NSEncrypt,
 		"tigase:push:encrypt:aes-128-gcm", enable.NSJingle,
 	}
-	push2 := []string{push.NSPush2, push.NSMatch + "all", push.NSMatch + "important"}
+	push2 := []string{NSPush2, NSMatch + "all", NSMatch + "important"}
 	for _, c := range []struct {
-		offer push.Offer
+		offer Offer
 		more  []string // besides always
 	}{
-		{push.Offer{}, nil},
-		{push.Offer{Contacts: true}, []string{enable.NSIgnoreUnknown}},
-		{push.Offer{Presence: true}, []string{enable.NSAway}},
-		{push.Offer{Archive: true, Content: true}, nil},
-		{push.Offer{Push2: true}, slices.Concat(push2, []string{push.NSNotifyOnly})},
-		{push.Offer{Push2: true, Archive: true}, slices.Concat(push2, []string{push.NSMatch + "archived", push.NSMatch + "archived-with-body", push.NSNotifyOnly})},
-		{push.Offer{Push2: true, Content: true}, slices.Concat(push2, []string{push.NSNotifyOnly, push.NSEncrypted})},
+		{Offer{}, nil},
+		{Offer{Contacts: true}, []string{enable.NSIgnoreUnknown}},
+		{Offer{Presence: true}, []string{enable.NSAway}},
+		{Offer{Archive: true, Content: true}, nil},
+		{Offer{Push2: true}, slices.Concat(push2, []string{NSNotifyOnly})},
+		{Offer{Push2: true, Archive: true}, slices.Concat(push2, []string{NSMatch + "archived", NSMatch + "archived-with-body", NSNotifyOnly})},
+		{Offer{Push2: true, Content: true}, slices.Concat(push2, []string{NSNotifyOnly, NSEncrypted})},
 	} {
 		assert.Equal(t, slices.Concat(always, c.more), c.offer.Features(), "%+v", c.offer)
 	}

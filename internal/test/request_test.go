@@ -13,37 +13,45 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"mellium.im/xmlstream"
+	"mellium.im/xmpp"
 	"mellium.im/xmpp/disco"
 	"mellium.im/xmpp/jid"
 	"mellium.im/xmpp/mux"
 	"mellium.im/xmpp/stanza"
 
 	"github.com/xmpp-push/push"
+	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/configtest"
 	"github.com/xmpp-push/push/mellium"
 	"github.com/xmpp-push/push/wishes"
 )
 
+// This file tests how the requests of clients and push services are read and
+// answered.
+
 // recorder is an EventHandler that records the events, or returns an error.
 type recorder struct {
 	mu     sync.Mutex
-	events []push.Event
+	events []Event
 	err    error
 }
 
-func (r *recorder) Handle(_ context.Context, ev push.Event) (push.Decision, error) {
+func (r *recorder) Handle(_ context.Context, ev Event) (Decision, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.err != nil {
-		return push.Decision{}, r.err
+		return Decision{}, r.err
 	}
 	r.events = append(r.events, ev)
-	return push.Decision{}, nil
+	return Decision{}, nil
 }
 
-func (r *recorder) taken() []push.Event {
+func (r *recorder) taken() []Event {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	evs := r.events
@@ -51,7 +59,7 @@ func (r *recorder) taken() []push.Event {
 	return evs
 }
 
-var device = push.SessionID{Account: "juliet@example.com", ID: "s1"}
+var device = SessionID{Account: "juliet@example.com", ID: "s1"}
 
 // refusal returns the error reply to an IQ with the ID "x" and without
 // addresses.
@@ -77,14 +85,14 @@ const (
 	resultX  = `<iq type="result" id="x"/>`
 )
 
-func enabled(node string, options ...push.Field) push.Event {
-	return push.PushEnable{
-		Session: device, Key: push.Key{Service: "push.example.net", Node: node}, Options: options,
+func enabled(node string, options ...push.Field) Event {
+	return PushEnable{
+		Session: device, Key: Key{Service: "push.example.net", Node: node}, Options: options,
 	}
 }
 
-func disabled(node string) push.Event {
-	return push.PushDisable{Session: device, Key: push.Key{Service: "push.example.net", Node: node}}
+func disabled(node string) Event {
+	return PushDisable{Session: device, Key: Key{Service: "push.example.net", Node: node}}
 }
 
 // requests contains requests to enable or disable push with their exact
@@ -93,7 +101,7 @@ var requests = []struct {
 	name  string
 	iq    string
 	reply string
-	event push.Event
+	event Event
 	err   error // returned by the Engine
 	// mellium is the reply over a mellium session, if it differs. It is "-" if
 	// mellium ends the stream.
@@ -133,24 +141,24 @@ var requests = []struct {
 			`<field var='none' type='boolean'/><field type='fixed'><value> x </value></field><field var='secret'/></x></enable>`),
 		reply: resultX,
 		event: enabled("n1",
-			push.Field{
+			Field{
 				Var: "FORM_TYPE", Type: "hidden",
 				Values: []string{"http://jabber.org/protocol/pubsub#publish-options"},
 			},
-			push.Field{Var: "secret", Values: []string{"a<b"}},
-			push.Field{Var: "list", Type: "list-multi", Values: []string{"2", "", "1", "2"}},
-			push.Field{Var: "lines", Type: "text-multi", Values: []string{"one\n"}},
-			push.Field{Var: "none", Type: "boolean"},
-			push.Field{Type: "fixed", Values: []string{" x "}},
-			push.Field{Var: "secret"}),
+			Field{Var: "secret", Values: []string{"a<b"}},
+			Field{Var: "list", Type: "list-multi", Values: []string{"2", "", "1", "2"}},
+			Field{Var: "lines", Type: "text-multi", Values: []string{"one\n"}},
+			Field{Var: "none", Type: "boolean"},
+			Field{Type: "fixed", Values: []string{" x "}},
+			Field{Var: "secret"}),
 	}, {
 		name:  "a form of type form",
 		iq:    set(enableNS + `jid='push.example.net'>` + formNS + `type='form'><field var='a'><value>1</value></field></x></enable>`),
-		reply: resultX, event: enabled("", push.Field{Var: "a", Values: []string{"1"}}),
+		reply: resultX, event: enabled("", Field{Var: "a", Values: []string{"1"}}),
 	}, {
 		name:  "form without type",
 		iq:    set(enableNS + `jid='push.example.net'>` + formNS + `><field var='a'><value>1</value></field></x></enable>`),
-		reply: resultX, event: enabled("", push.Field{Var: "a", Values: []string{"1"}}),
+		reply: resultX, event: enabled("", Field{Var: "a", Values: []string{"1"}}),
 	}, {
 		name:  "empty form",
 		iq:    set(enableNS + `jid='push.example.net'>` + formNS + `type='submit'/></enable>`),
@@ -256,11 +264,11 @@ var requests = []struct {
 		reply: refusal("modify", "bad-request", "a value of the form contains elements"),
 	}, {
 		name:  "the longest node",
-		iq:    set(enableNS + `jid='push.example.net' node='` + strings.Repeat("n", push.MaxNodeBytes) + `'/>`),
-		reply: resultX, event: enabled(strings.Repeat("n", push.MaxNodeBytes)),
+		iq:    set(enableNS + `jid='push.example.net' node='` + strings.Repeat("n", MaxNodeBytes) + `'/>`),
+		reply: resultX, event: enabled(strings.Repeat("n", MaxNodeBytes)),
 	}, {
 		name:  "node that is too long",
-		iq:    set(enableNS + `jid='push.example.net' node='` + strings.Repeat("n", push.MaxNodeBytes+1) + `'/>`),
+		iq:    set(enableNS + `jid='push.example.net' node='` + strings.Repeat("n", MaxNodeBytes+1) + `'/>`),
 		reply: refusal("modify", "not-acceptable", "node is longer than 1024 bytes"),
 	}, {
 		name:  "field without var",
@@ -288,21 +296,21 @@ var requests = []struct {
 		reply: refusal("modify", "bad-request", "the value of FORM_TYPE has white space around it; send the form without indentation"),
 	}, {
 		name:  "maximum number of fields",
-		iq:    set(enableNS + `jid='push.example.net'>` + formNS + `>` + strings.Repeat(`<field var='v'/>`, push.MaxFormFields) + `</x></enable>`),
+		iq:    set(enableNS + `jid='push.example.net'>` + formNS + `>` + strings.Repeat(`<field var='v'/>`, MaxFormFields) + `</x></enable>`),
 		reply: resultX,
-		event: enabled("", slices.Repeat([]push.Field{{Var: "v"}}, push.MaxFormFields)...),
+		event: enabled("", slices.Repeat([]Field{{Var: "v"}}, MaxFormFields)...),
 	}, {
 		name:  "too many fields",
-		iq:    set(enableNS + `jid='push.example.net'>` + formNS + `>` + strings.Repeat(`<field var='v'/>`, push.MaxFormFields+1) + `</x></enable>`),
+		iq:    set(enableNS + `jid='push.example.net'>` + formNS + `>` + strings.Repeat(`<field var='v'/>`, MaxFormFields+1) + `</x></enable>`),
 		reply: refusal("modify", "not-acceptable", "the form has more than 32 fields"),
 	}, {
 		name:  "maximum size of a form",
-		iq:    set(enableNS + `jid='push.example.net'>` + formNS + `><field var='v'><value>` + strings.Repeat("v", push.MaxFormBytes-33) + `</value></field></x></enable>`),
+		iq:    set(enableNS + `jid='push.example.net'>` + formNS + `><field var='v'><value>` + strings.Repeat("v", MaxFormBytes-33) + `</value></field></x></enable>`),
 		reply: resultX, event: enabled("",
-			push.Field{Var: "v", Values: []string{strings.Repeat("v", push.MaxFormBytes-33)}}),
+			Field{Var: "v", Values: []string{strings.Repeat("v", MaxFormBytes-33)}}),
 	}, {
 		name:  "form that is too large",
-		iq:    set(enableNS + `jid='push.example.net'>` + formNS + `><field var='v'><value>` + strings.Repeat("v", push.MaxFormBytes-32) + `</value></field></x></enable>`),
+		iq:    set(enableNS + `jid='push.example.net'>` + formNS + `><field var='v'><value>` + strings.Repeat("v", MaxFormBytes-32) + `</value></field></x></enable>`),
 		reply: refusal("modify", "not-acceptable", "the form is larger than 8192 bytes"),
 	}, {
 		name:  "too many empty values",
@@ -311,7 +319,7 @@ var requests = []struct {
 	}, {
 		name:  "a store that fails",
 		iq:    set(enableNS + `jid='push.example.net'/>`),
-		err:   fmt.Errorf("%w: disk on fire", push.ErrStore),
+		err:   fmt.Errorf("%w: disk on fire", ErrStore),
 		reply: refusal("wait", "internal-server-error", ""),
 	},
 }
@@ -320,13 +328,13 @@ func TestRequests(t *testing.T) {
 	for _, tt := range requests {
 		t.Run(tt.name, func(t *testing.T) {
 			h := &recorder{err: tt.err}
-			q, err := push.ParseRequest(device, []byte(tt.iq))
+			q, err := ParseRequest(device, []byte(tt.iq))
 			require.NoError(t, err)
 			a := q.Answer(t.Context(), h)
 			assert.Equal(t, tt.reply, string(a.AppendXML(nil)))
 			assert.ErrorIs(t, a.Err, tt.err)
 			if tt.event != nil {
-				assert.Equal(t, []push.Event{tt.event}, h.taken())
+				assert.Equal(t, []Event{tt.event}, h.taken())
 			} else {
 				assert.Empty(t, h.taken())
 			}
@@ -335,7 +343,7 @@ func TestRequests(t *testing.T) {
 			require.NoError(t, err)
 			assert.Equal(t, canonical(t, []byte(tt.reply)), canonical(t, tokens),
 				"Answer.MarshalXML and AppendXML differ")
-			again, err := push.ReadRequest(device, xml.NewDecoder(strings.NewReader(tt.iq)))
+			again, err := ReadRequest(device, xml.NewDecoder(strings.NewReader(tt.iq)))
 			require.NoError(t, err)
 			assert.Equal(t, q, again, "ReadRequest and ParseRequest have different results")
 		})
@@ -347,10 +355,10 @@ func TestRequests(t *testing.T) {
 func TestRequestsOverMellium(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := &recorder{}
-		var session func(iq stanza.IQ) (push.SessionID, bool)
+		var session func(iq stanza.IQ) (SessionID, bool)
 		m := mux.New(stanza.NSClient,
 			mellium.HandleRequests(mellium.RequestHandler{
-				Engine: h, Session: func(iq stanza.IQ) (push.SessionID, bool) {
+				Engine: h, Session: func(iq stanza.IQ) (SessionID, bool) {
 					return session(iq)
 				},
 			}), disco.Handle())
@@ -361,7 +369,7 @@ func TestRequestsOverMellium(t *testing.T) {
 			require.NoError(t, reply.Close())
 			return server.written()
 		}
-		session = func(stanza.IQ) (push.SessionID, bool) { return device, true }
+		session = func(stanza.IQ) (SessionID, bool) { return device, true }
 		for _, tt := range requests {
 			if tt.mellium == "-" {
 				continue
@@ -371,12 +379,12 @@ func TestRequestsOverMellium(t *testing.T) {
 			want = strings.Replace(want, "<iq", "<iq xmlns='jabber:client'", 1)
 			assert.Equal(t, canonical(t, []byte(want)), canonical(t, []byte(ask(tt.iq))), tt.name)
 			if tt.event != nil {
-				assert.Equal(t, []push.Event{tt.event}, h.taken(), tt.name)
+				assert.Equal(t, []Event{tt.event}, h.taken(), tt.name)
 			} else {
 				assert.Empty(t, h.taken(), tt.name)
 			}
 		}
-		session = func(stanza.IQ) (push.SessionID, bool) { return device, false }
+		session = func(stanza.IQ) (SessionID, bool) { return device, false }
 		assert.Contains(t, ask(set(enableNS+`jid='push.example.net'/>`)), "forbidden",
 			"request without a session")
 		assert.Empty(t, h.taken())
@@ -408,8 +416,8 @@ func TestParseRequestErrors(t *testing.T) {
 		`<message type='set' id='x'><enable xmlns='urn:xmpp:push:0' jid='push.example.net'/></message>`,
 		`<iq xmlns='urn:other' type='set' id='x'><enable xmlns='urn:xmpp:push:0' jid='push.example.net'/></iq>`,
 	} {
-		_, err := push.ParseRequest(device, []byte(iq))
-		assert.ErrorIs(t, err, push.ErrNotPush, iq)
+		_, err := ParseRequest(device, []byte(iq))
+		assert.ErrorIs(t, err, ErrNotPush, iq)
 	}
 	for _, iq := range []string{
 		``, ` `, `text`, `<iq`, `<iq type='set' id='x'>`, `</iq>`,
@@ -423,14 +431,14 @@ func TestParseRequestErrors(t *testing.T) {
 		`<iq type='set' id='x'><enable xmlns='urn:xmpp:push:0' jid='p' node='&#xD800;'/></iq>`,
 		set(enableNS + `jid='p'><x xmlns='jabber:x:data'><field var='secret'><value>&#57343;</value></field></x></enable>`),
 		set(enableNS + `jid='p'>` + strings.Repeat(`<a>`, 100) + strings.Repeat(`</a>`, 100) + `</enable>`),
-		set(enableNS + `jid='p'>` + strings.Repeat(` `, push.MaxStanzaBytes) + `</enable>`),
+		set(enableNS + `jid='p'>` + strings.Repeat(` `, MaxStanzaBytes) + `</enable>`),
 	} {
-		_, err := push.ParseRequest(device, []byte(iq))
-		assert.ErrorIs(t, err, push.ErrStanza, "%.100s", iq)
+		_, err := ParseRequest(device, []byte(iq))
+		assert.ErrorIs(t, err, ErrStanza, "%.100s", iq)
 	}
-	_, err := push.ReadRequest(device, nothing{})
-	assert.ErrorIs(t, err, push.ErrStanza, "TokenReader that never returns a token")
-	_, err = push.ReadRequest(device, broken{})
+	_, err := ReadRequest(device, nothing{})
+	assert.ErrorIs(t, err, ErrStanza, "TokenReader that never returns a token")
+	_, err = ReadRequest(device, broken{})
 	assert.ErrorIs(t, err, io.ErrClosedPipe)
 }
 
@@ -447,15 +455,15 @@ func (broken) Token() (xml.Token, error) { return nil, io.ErrClosedPipe }
 func TestCommentsAreRefused(t *testing.T) {
 	k := newWebKeys(t)
 	request := func(text string) error {
-		_, err := push.ParseRequest(device, []byte(text))
+		_, err := ParseRequest(device, []byte(text))
 		return err
 	}
 	notices := func(text string) error {
-		_, err := push.ParseAffiliation([]byte(text))
+		_, err := ParseAffiliation([]byte(text))
 		return err
 	}
 	reply := func(text string) error {
-		_, _, err := push.ReadReply(xml.NewDecoder(strings.NewReader(text)))
+		_, _, err := ReadReply(xml.NewDecoder(strings.NewReader(text)))
 		return err
 	}
 	for _, c := range []struct {
@@ -478,7 +486,7 @@ func TestCommentsAreRefused(t *testing.T) {
 		require.NoError(t, c.read(c.text), c.text)
 		for i := range len(c.text) - 1 {
 			if c.text[i] == '>' {
-				assert.ErrorIs(t, c.read(c.text[:i+1]+`<!-- no -->`+c.text[i+1:]), push.ErrStanza,
+				assert.ErrorIs(t, c.read(c.text[:i+1]+`<!-- no -->`+c.text[i+1:]), ErrStanza,
 					"after %s", c.text[:i+1])
 			}
 		}
@@ -537,14 +545,14 @@ func TestReadRequestInvalidText(t *testing.T) {
 		claim("BAD", "y"):   "a claim has no name, or is not text",
 		claim("aud", "BAD"): "a claim has no name, or is not text",
 	} {
-		q, err := push.ReadRequest(device, foreignTokens(t, text, map[string]string{"BAD": "\x01"}))
+		q, err := ReadRequest(device, foreignTokens(t, text, map[string]string{"BAD": "\x01"}))
 		require.NoError(t, err, text)
 		require.NotNil(t, q.Refusal, text)
 		assert.Equal(t, stanza.BadRequest, q.Refusal.Condition, text)
 		assert.Equal(t, want, q.Refusal.Text["en"], text)
 		reply := string(q.Answer(t.Context(), nil).AppendXML(nil))
 		assert.Equal(t, strings.Contains(text, "id='BAD'"), !strings.Contains(reply, " id="), reply)
-		q, err = push.ReadRequest(device, foreignTokens(t, text, nil))
+		q, err = ReadRequest(device, foreignTokens(t, text, nil))
 		require.NoError(t, err, text)
 		assert.Nil(t, q.Refusal, text)
 	}
@@ -553,15 +561,15 @@ func TestReadRequestInvalidText(t *testing.T) {
 // TestMarshalXMLError checks that an error of the encoder's writer is returned.
 func TestMarshalXMLError(t *testing.T) {
 	long := strings.Repeat("x", 1<<16)
-	n := &push.Notification{
-		Key: push.Key{Service: "push.example.net", Node: "n1"}, Body: long,
-		Class: push.ClassImportant,
+	n := &Notification{
+		Key: Key{Service: "push.example.net", Node: "n1"}, Body: long,
+		Class: ClassImportant,
 	}
-	q, err := push.ParseRequest(device, []byte(set(enableNS+`/>`)))
+	q, err := ParseRequest(device, []byte(set(enableNS+`/>`)))
 	require.NoError(t, err)
 	q.Refusal.Text["en"] = long
 	for _, m := range []xml.Marshaler{
-		n, push.PublishIQ{Notification: n}, push.PublishMessage{Notification: n},
+		n, PublishIQ{Notification: n}, PublishMessage{Notification: n},
 		q.Answer(t.Context(), nil),
 	} {
 		pr, pw := io.Pipe()
@@ -572,7 +580,7 @@ func TestMarshalXMLError(t *testing.T) {
 }
 
 func TestRequestWithoutSession(t *testing.T) {
-	q, err := push.ParseRequest(push.SessionID{}, []byte(set(enableNS+`jid='push.example.net'/>`)))
+	q, err := ParseRequest(SessionID{}, []byte(set(enableNS+`jid='push.example.net'/>`)))
 	require.NoError(t, err)
 	assert.Nil(t, q.Event)
 	a := q.Answer(t.Context(), nil)
@@ -584,40 +592,40 @@ func TestRequestWithoutSession(t *testing.T) {
 // TestHostChangesRequest lets the host refuse a request, so that nothing
 // happens. Then the host passes another event to the Engine.
 func TestHostChangesRequest(t *testing.T) {
-	session := push.SessionID{Account: "juliet@example.com", ID: "s1"}
+	session := SessionID{Account: "juliet@example.com", ID: "s1"}
 	enable := []byte(`<iq type="set" id="e1"><enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="n1"/></iq>`)
 	var r recorder
-	q, err := push.ParseRequest(session, enable)
+	q, err := ParseRequest(session, enable)
 	require.NoError(t, err)
 	q.Refusal = &stanza.Error{Type: stanza.Cancel, Condition: stanza.NotAllowed}
 	assert.Equal(t, `<iq type="error" id="e1"><error type="cancel"><not-allowed xmlns="urn:ietf:params:xml:ns:xmpp-stanzas"/></error></iq>`,
 		string(q.Answer(t.Context(), &r).AppendXML(nil)))
 	assert.Empty(t, r.events, "the refused request raised an event")
 
-	q, err = push.ParseRequest(session, enable)
+	q, err = ParseRequest(session, enable)
 	require.NoError(t, err)
-	ev := q.Event.(push.PushEnable)
+	ev := q.Event.(PushEnable)
 	ev.Wishes = &wishes.Wishes{Identity: "client/phone"}
 	q.Event = ev
 	assert.Equal(t, `<iq type="result" id="e1"/>`, string(q.Answer(t.Context(), &r).AppendXML(nil)))
-	assert.Equal(t, []push.Event{ev}, r.events)
+	assert.Equal(t, []Event{ev}, r.events)
 }
 
 // TestRequestsToEngine tests the complete path from a client's request to the
 // push service, with a Store that fails at first.
 func TestRequestsToEngine(t *testing.T) {
 	var published []string
-	router := &push.Router{Host: "example.com"}
+	router := &Router{Host: "example.com"}
 	router.Send = func(_ context.Context, to string, iq []byte) error {
 		published = append(published, to)
 		go router.Reply(to, idOf.FindStringSubmatch(string(iq))[1], nil)
 		return nil
 	}
-	store := &failingStore{Store: push.NewMemoryStore()}
-	e, err := push.New(push.Config{Host: "example.com", Publisher: router, Store: store})
+	store := &failingStore{Store: NewMemoryStore()}
+	e, err := New(Config{Host: "example.com", Publisher: router, Store: store})
 	require.NoError(t, err)
 	ask := func(iq string) string {
-		q, err := push.ParseRequest(device, []byte(iq))
+		q, err := ParseRequest(device, []byte(iq))
 		require.NoError(t, err)
 		return string(q.Answer(t.Context(), e).AppendXML(nil))
 	}
@@ -629,19 +637,19 @@ func TestRequestsToEngine(t *testing.T) {
 	enable := set(enableNS + `jid='push.example.net' node='n1'/>`)
 	store.err = errors.New("disk on fire")
 	assert.Equal(t, refusal("wait", "internal-server-error", ""), ask(enable))
-	store.err = fmt.Errorf("%w: index row size exceeds maximum", push.ErrUnstorable)
+	store.err = fmt.Errorf("%w: index row size exceeds maximum", ErrUnstorable)
 	assert.Equal(t, refusal("modify", "not-acceptable",
 		"this server cannot store the push service and node for this account"), ask(enable))
 	store.err = nil
 	assert.Zero(t, registered())
 	assert.Equal(t, resultX, ask(enable))
 	assert.Equal(t, 1, registered())
-	_, err = e.Handle(t.Context(), push.Ping{Account: device.Account})
+	_, err = e.Handle(t.Context(), Ping{Account: device.Account})
 	require.NoError(t, err)
 	require.NoError(t, e.Close(t.Context()))
 	assert.Equal(t, []string{"push.example.net"}, published)
 
-	e, err = push.New(push.Config{Host: "example.com", Publisher: router, Store: store})
+	e, err = New(Config{Host: "example.com", Publisher: router, Store: store})
 	require.NoError(t, err)
 	disable := set(`<disable xmlns='urn:xmpp:push:0' jid='push.example.net'/>`)
 	store.err = errors.New("disk on fire")
@@ -656,27 +664,27 @@ func TestRequestsToEngine(t *testing.T) {
 
 // failingStore returns err from calls that write, unless it is nil.
 type failingStore struct {
-	push.Store
+	Store
 	err error
 }
 
-func (s *failingStore) Remove(ctx context.Context, account string, k push.Key) ([]push.Key, error) {
+func (s *failingStore) Remove(ctx context.Context, account string, k Key) ([]Key, error) {
 	if s.err != nil {
 		return nil, s.err
 	}
 	return s.Store.Remove(ctx, account, k)
 }
 
-func (s *failingStore) Enable(ctx context.Context, r push.Registration,
-	limit int) ([]push.Registration, error) {
+func (s *failingStore) Enable(ctx context.Context, r Registration,
+	limit int) ([]Registration, error) {
 	if s.err != nil {
 		return nil, s.err
 	}
 	return s.Store.Enable(ctx, r, limit)
 }
 
-func (s *failingStore) Update(ctx context.Context, account string, k push.Key,
-	u push.Update) error {
+func (s *failingStore) Update(ctx context.Context, account string, k Key,
+	u Update) error {
 	if s.err != nil {
 		return s.err
 	}
@@ -707,18 +715,18 @@ func FuzzParseRequest(f *testing.F) {
 		f.Add([]byte(iq))
 	}
 	f.Fuzz(func(t *testing.T, iq []byte) {
-		q, err := push.ParseRequest(device, iq)
+		q, err := ParseRequest(device, iq)
 		if err != nil {
-			require.True(t, errors.Is(err, push.ErrStanza) || errors.Is(err, push.ErrNotPush), err)
+			require.True(t, errors.Is(err, ErrStanza) || errors.Is(err, ErrNotPush), err)
 			return
 		}
 		require.NotEqual(t, q.Event == nil, q.Refusal == nil)
 		switch ev := q.Event.(type) {
-		case push.PushEnable:
+		case PushEnable:
 			require.NotEmpty(t, ev.Service)
 			require.NotEqual(t, device.Account, ev.Service)
-			require.LessOrEqual(t, len(ev.Node), push.MaxNodeBytes)
-			require.LessOrEqual(t, len(ev.Options), push.MaxFormFields)
+			require.LessOrEqual(t, len(ev.Node), MaxNodeBytes)
+			require.LessOrEqual(t, len(ev.Options), MaxFormFields)
 			require.NoError(t, ev.Wishes.Validate())
 			require.Equal(t, ev.IsPush2(), ev.Wishes != nil && ev.Wishes.Push2 != nil)
 			if ev.Wishes != nil {
@@ -728,12 +736,12 @@ func FuzzParseRequest(f *testing.F) {
 				require.NoError(t, back.UnmarshalBinary(data))
 				require.True(t, ev.Wishes.Equal(&back))
 			}
-			n := push.Notification{Key: ev.Key, Options: ev.Options}
+			n := Notification{Key: ev.Key, Options: ev.Options}
 			require.Equal(t, ev.Options,
 				publishedOptions(t, n.AppendStanza(nil, "example.com", "i")),
 				"the published options differ from those of the client")
-		case push.PushDisable:
-			require.NotEqual(t, ev.Service == "", ev.Node != push.Push2Node)
+		case PushDisable:
+			require.NotEqual(t, ev.Service == "", ev.Node != Push2Node)
 		}
 		a := q.Answer(t.Context(), &recorder{})
 		tokens, err := xml.Marshal(a)
@@ -772,7 +780,7 @@ func canonical(t testing.TB, doc []byte) string {
 }
 
 // publishedOptions returns the publish options in a publish.
-func publishedOptions(t testing.TB, iq []byte) []push.Field {
+func publishedOptions(t testing.TB, iq []byte) []Field {
 	var doc struct {
 		Fields []struct {
 			Var    string   `xml:"var,attr"`
@@ -781,9 +789,227 @@ func publishedOptions(t testing.TB, iq []byte) []push.Field {
 		} `xml:"pubsub>publish-options>x>field"`
 	}
 	require.NoError(t, xml.Unmarshal(iq, &doc), "%s", iq)
-	var fs []push.Field
+	var fs []Field
 	for _, f := range doc.Fields {
-		fs = append(fs, push.Field{Var: f.Var, Type: f.Type, Values: f.Values})
+		fs = append(fs, Field{Var: f.Var, Type: f.Type, Values: f.Values})
 	}
 	return fs
+}
+
+// notice returns a message from the push service with the given payload.
+func notice(payload string) string {
+	return `<message from='push.example.net' to='juliet@example.com'>` + payload + `</message>`
+}
+
+const (
+	pubsubNS = `<pubsub xmlns='http://jabber.org/protocol/pubsub'`
+	none     = `<affiliation jid='juliet@example.com' affiliation='none'/>`
+)
+
+func revoked(service, node string) AffiliationNone {
+	return AffiliationNone{
+		Account: "juliet@example.com", Key: Key{Service: service, Node: node},
+	}
+}
+
+var notices = []struct {
+	name, message string
+	event         AffiliationNone
+}{
+	{"format of XEP-0357", notice(pubsubNS + ` node='n1'>` + none + `</pubsub>`), revoked("push.example.net", "n1")},
+	{"format of XEP-0060", notice(pubsubNS + `><affiliations node='n1'>` + none + `</affiliations></pubsub>`), revoked("push.example.net", "n1")},
+	{"a registration without node", notice(pubsubNS + `>` + none + `</pubsub>`), revoked("push.example.net", "")},
+	{"among others", notice(`<body>x</body>` + pubsubNS + ` node='n1'><affiliation jid='romeo@example.com' affiliation='none'/>` + none + `</pubsub><x/>`), revoked("push.example.net", "n1")},
+	{"a headline", `<message type='headline' from='push.example.net' to='juliet@example.com'>` + pubsubNS + ` node='n1'>` + none + `</pubsub></message>`, revoked("push.example.net", "n1")},
+	{"service with a resource", `<message from='Push.example.net/1' to='Juliet@example.com'>` + pubsubNS + ` node='n1'>` + none + `</pubsub></message>`, revoked("push.example.net/1", "n1")},
+	{"maximum number of children", notice(strings.Repeat(`<x/>`, 15) + pubsubNS + ` node='n1'>` + none + `</pubsub>`), revoked("push.example.net", "n1")},
+	{"the longest node", notice(pubsubNS + ` node='` + strings.Repeat("n", 1024) + `'>` + none + `</pubsub>`), revoked("push.example.net", strings.Repeat("n", 1024))},
+	{name: "another affiliation", message: notice(pubsubNS + ` node='n1'><affiliation jid='juliet@example.com' affiliation='publish-only'/></pubsub>`)},
+	{name: "affiliation of another account", message: notice(pubsubNS + ` node='n1'><affiliation jid='romeo@example.com' affiliation='none'/></pubsub>`)},
+	{name: "invalid jid attribute", message: notice(pubsubNS + ` node='n1'><affiliation jid='@' affiliation='none'/></pubsub>`)},
+	{name: "no affiliation", message: notice(pubsubNS + ` node='n1'/>`)},
+	{name: "no pubsub", message: notice(`<body>hi</body>`)},
+	{name: "another namespace", message: notice(`<pubsub xmlns='http://jabber.org/protocol/pubsub#event' node='n1'>` + none + `</pubsub>`)},
+	{name: "too deep", message: notice(`<forwarded>` + pubsubNS + ` node='n1'>` + none + `</pubsub></forwarded>`)},
+	{name: "several pubsubs", message: notice(pubsubNS + ` node='n1'>` + none + `</pubsub>` + pubsubNS + ` node='n2'>` + none + `</pubsub>`)},
+	{name: "many children after it", message: notice(pubsubNS + ` node='n1'>` + none + `</pubsub>` + strings.Repeat(`<x/>`, 20))},
+	{name: "without jid and to", message: `<message from='push.example.net'>` + pubsubNS + ` node='n1'><affiliation affiliation='none'/></pubsub></message>`},
+	{name: "a resource's affiliation", message: `<message from='push.example.net' to='juliet@example.com/x'>` + pubsubNS + ` node='n1'><affiliation jid='juliet@example.com/x' affiliation='none'/></pubsub></message>`},
+	{name: "another element", message: notice(pubsubNS + ` node='n1'><subscription jid='juliet@example.com' affiliation='none'/></pubsub>`)},
+	{name: "from an invalid JID", message: `<message from='@' to='juliet@example.com'>` + pubsubNS + ` node='n1'>` + none + `</pubsub></message>`},
+	{name: "to an invalid JID", message: `<message from='push.example.net' to='@'>` + pubsubNS + ` node='n1'>` + none + `</pubsub></message>`},
+	{name: "many children", message: notice(strings.Repeat(`<x/>`, 20) + pubsubNS + ` node='n1'>` + none + `</pubsub>`)},
+	{name: "a long node", message: notice(pubsubNS + ` node='` + strings.Repeat("n", 1025) + `'>` + none + `</pubsub>`)},
+	{name: "an error", message: `<message type='error' from='push.example.net' to='juliet@example.com'>` + pubsubNS + ` node='n1'>` + none + `</pubsub></message>`},
+	{name: "without from", message: `<message to='juliet@example.com'>` + pubsubNS + ` node='n1'>` + none + `</pubsub></message>`},
+	{name: "without to", message: `<message from='push.example.net'>` + pubsubNS + ` node='n1'>` + none + `</pubsub></message>`},
+	{name: "to a resource", message: `<message from='push.example.net' to='juliet@example.com/balcony'>` + pubsubNS + ` node='n1'>` + none + `</pubsub></message>`},
+	{name: "from the account itself", message: `<message from='juliet@example.com/x' to='juliet@example.com'>` + pubsubNS + ` node='n1'>` + none + `</pubsub></message>`},
+	{name: "an iq", message: `<iq from='push.example.net' to='juliet@example.com'>` + pubsubNS + ` node='n1'>` + none + `</pubsub></iq>`},
+}
+
+func TestParseAffiliation(t *testing.T) {
+	for _, tt := range notices {
+		t.Run(tt.name, func(t *testing.T) {
+			ev, err := ParseAffiliation([]byte(tt.message))
+			again, err2 := ReadAffiliation(xml.NewDecoder(strings.NewReader(tt.message)))
+			assert.Equal(t, ev, again)
+			assert.Equal(t, err, err2)
+			assert.Equal(t, tt.event, ev)
+			if tt.event == (AffiliationNone{}) {
+				assert.ErrorIs(t, err, ErrNotPush)
+			} else {
+				assert.NoError(t, err)
+			}
+		})
+	}
+	for _, message := range []string{
+		"", "<message", notice("<a>"), notice("&#xDBFF;"), notice(strings.Repeat("x", 9000)),
+	} {
+		_, err := ParseAffiliation([]byte(message))
+		assert.ErrorIs(t, err, ErrStanza, "%.80s", message)
+	}
+}
+
+// TestAffiliationOverMellium sends the notices over a stream between servers.
+// Other messages must not end the stream.
+func TestAffiliationOverMellium(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := &recorder{}
+		m := mux.New(stanza.NSServer, mellium.HandleAffiliations(mellium.AffiliationHandler{
+			Engine:  h,
+			Account: func(a string) bool { return a == "juliet@example.com" },
+		}))
+		near, _ := serverPair(t, "push.example.net", "example.com", m)
+		for _, tt := range notices {
+			// Mellium adds the attribute, or ends the stream.
+			if strings.HasPrefix(tt.message, "<iq") || tt.name == "without from" ||
+				strings.HasSuffix(tt.name, "invalid JID") {
+				continue
+			}
+			require.NoError(t,
+				near.Send(t.Context(), xml.NewDecoder(strings.NewReader(tt.message))), tt.name)
+			synctest.Wait()
+			if tt.event == (AffiliationNone{}) {
+				assert.Empty(t, h.taken(), tt.name)
+			} else {
+				assert.Equal(t, []Event{tt.event}, h.taken(), tt.name)
+			}
+		}
+		h.err = errors.New("store failed")
+		require.NoError(t,
+			near.Send(t.Context(), xml.NewDecoder(strings.NewReader(notices[0].message))))
+		synctest.Wait()
+		h.err = nil
+		require.NoError(t, near.Send(t.Context(), xml.NewDecoder(strings.NewReader(
+			`<message from='push.example.net' to='nobody@example.com'>`+pubsubNS+` node='n1'><affiliation jid='nobody@example.com' affiliation='none'/></pubsub></message>`))))
+		synctest.Wait()
+		assert.Empty(t, h.taken(), "an event was raised for an unknown account")
+		require.NoError(t,
+			near.Send(t.Context(), xml.NewDecoder(strings.NewReader(notices[0].message))))
+		synctest.Wait()
+		assert.Len(t, h.taken(), 1, "want an event after the errors on the stream")
+	})
+}
+
+func FuzzParseAffiliation(f *testing.F) {
+	for _, tt := range notices {
+		f.Add([]byte(tt.message))
+	}
+	f.Fuzz(func(t *testing.T, message []byte) {
+		ev, err := ParseAffiliation(message)
+		if err != nil {
+			require.True(t, errors.Is(err, ErrStanza) || errors.Is(err, ErrNotPush), err)
+			require.Zero(t, ev)
+			return
+		}
+		require.NotEmpty(t, ev.Account)
+		require.NotEmpty(t, ev.Service)
+		require.NotContains(t, ev.Account, "/")
+	})
+}
+
+// TestRequestHandlerFields enables push with each value of each field.
+func TestRequestHandlerFields(t *testing.T) {
+	session := func(stanza.IQ) (SessionID, bool) { return device, true }
+	configtest.Run(t, mellium.RequestHandler{
+		Engine: &recorder{}, Session: session,
+	}, func(t *testing.T, h mellium.RequestHandler) (err error) {
+		_ = mellium.HandleRequests(h) // HandleRequests panics if the configuration is invalid
+		synctest.Test(t, func(t *testing.T) {
+			h.Engine = newEngine(t, Config{Publisher: &service{}})
+			client, server := clientPair(t, mux.New(stanza.NSClient, mellium.HandleRequests(h)))
+			reply, sent := client.SendIQ(t.Context(),
+				xml.NewDecoder(strings.NewReader(set(enableNS+`jid='push.example.net'/>`))))
+			require.NoError(t, sent)
+			require.NoError(t, reply.Close())
+			if said := server.written(); !strings.Contains(said, "result") {
+				err = errors.New(said)
+			}
+			require.NoError(t, h.Engine.(*Engine).Close(t.Context()))
+		})
+		return err
+	}, map[string]configtest.Values{
+		"Engine":  {Refused: []any{nil}},
+		"Session": {Refused: []any{nil}},
+		"Offer":   {Works: []any{Offer{}, Offer{Push2: true}}},
+		"Timeout": {Works: []any{-1, configtest.Least}},
+	})
+}
+
+// TestAffiliationHandlerFields lets a push service remove a node, with each
+// value of each field.
+func TestAffiliationHandlerFields(t *testing.T) {
+	configtest.Run(t, mellium.AffiliationHandler{Engine: &recorder{}}, func(t *testing.T,
+		h mellium.AffiliationHandler) (err error) {
+		m := mux.New(stanza.NSServer, mellium.HandleAffiliations(h))
+		synctest.Test(t, func(t *testing.T) {
+			near, _ := serverPair(t, "push.example.net", "example.com", m)
+			require.NoError(t,
+				near.Send(t.Context(), xml.NewDecoder(strings.NewReader(notices[0].message))))
+			synctest.Wait()
+			if len(h.Engine.(*recorder).taken()) != 1 {
+				err = errors.New("the Engine was not called")
+			}
+		})
+		return err
+	}, map[string]configtest.Values{
+		"Engine":  {Refused: []any{nil}},
+		"Account": {Works: []any{nil, func(string) bool { return true }}},
+		"Timeout": {Works: []any{-1, configtest.Least}},
+	})
+}
+
+// TestPublisherFields publishes with both protocols, for each value of each
+// field.
+func TestPublisherFields(t *testing.T) {
+	configtest.Run(t, mellium.Publisher{Session: &xmpp.Session{}}, func(t *testing.T,
+		p mellium.Publisher) (err error) {
+		synctest.Test(t, func(t *testing.T) {
+			near, _ := serverPair(t, "example.com", "push.example.net",
+				xmpp.HandlerFunc(func(rw xmlstream.TokenReadEncoder,
+					start *xml.StartElement) error {
+					iq, err := stanza.NewIQ(*start)
+					if err != nil || start.Name.Local != "iq" {
+						return err
+					}
+					_, err = xmlstream.Copy(rw, iq.Result(nil))
+					return err
+				}))
+			if p.Session != nil {
+				p.Session = near
+			}
+			for _, n := range []*Notification{full(), notification2(nil)} {
+				ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second) // like the Engine
+				err = errors.Join(err, p.Publish(ctx, n))
+				cancel()
+			}
+			time.Sleep(time.Second)
+		})
+		return err
+	}, map[string]configtest.Values{
+		"Session": {Refused: []any{nil}},
+		"Host":    {Works: []any{"", "example.com"}, Refused: []any{"@"}},
+		"Settle":  {},
+	})
 }

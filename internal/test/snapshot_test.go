@@ -3,6 +3,7 @@ package test
 import (
 	"bytes"
 	"encoding/binary"
+	"errors"
 	"flag"
 	"fmt"
 	"hash/crc32"
@@ -10,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -18,7 +20,10 @@ import (
 	. "github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/regtest"
 	"github.com/xmpp-push/push/internal/test/testenv"
+	"github.com/xmpp-push/push/wishes"
 )
+
+// This file tests how the state of an account is encoded and restored.
 
 // eventful returns an account whose snapshot contains all kinds of data.
 func eventful(t testing.TB) (*Account, *Policy) {
@@ -595,4 +600,378 @@ func TestSnapshotGivesNoAdvice(t *testing.T) {
 func shown(d Decision) string {
 	return fmt.Sprintf("%s %v %+v %+v %+v %+v", d.Account, d.Reason, d.Verdicts, d.Changes,
 		d.Advice, d.Drops)
+}
+
+// offlineCallStep returns the event for a stanza with which romeo proposes or
+// retracts a call.
+func offlineCallStep(t *testing.T, action string) Offline {
+	st, err := ParseStanza(action, []byte(`<message from="romeo@example.net/orchard" type="chat">`+
+		`<`+action+` xmlns="urn:xmpp:jingle-message:0" id="c1"/></message>`))
+	require.NoError(t, err)
+	return Offline{Account: juliet, Stanza: st}
+}
+
+// A call that has not been tried yet is still pressing in a restored account.
+func TestSnapshotPressingCall(t *testing.T) {
+	a := NewAccount(juliet, nil, registered("n1"))
+	a.Handle(offlineCallStep(t, "propose"), Facts{Now: newYear}, nil)
+	assert.True(t, restored(t, a, nil, newYear).Pressing(node("n1")))
+}
+
+// TestSnapshotOvertaking checks that a call overtakes a publish in flight at
+// the same time in a restored account, and only once. Taking the snapshot does
+// not change the original account.
+func TestSnapshotOvertaking(t *testing.T) {
+	p := &Policy{MinInterval: -1}
+	k := node("n1")
+	a := NewAccount(juliet, p, registered("n1"))
+	a.Handle(Offline{Account: juliet, Stanza: message("m1")}, Facts{Now: newYear}, nil)
+	_, ok := a.Begin(k, newYear, nil)
+	require.True(t, ok)
+
+	a = restored(t, a, p, newYear)
+	a.Handle(offlineCallStep(t, "propose"), Facts{Now: newYear}, nil)
+	assert.Empty(t, a.Due(newYear, nil, nil), "the push service has a second for its reply")
+	now := newYear.Add(time.Second)
+	require.Equal(t, []Key{k}, a.Due(now, nil, nil))
+
+	for name, a := range map[string]*Account{"original": a, "restored": restored(t, a, p, now)} {
+		assert.Empty(t, a.Due(now, nil, nil), name)
+		assert.True(t, a.End(k, Reply{Missing: true}, now, nil).Overtaken, name)
+	}
+}
+
+// After hours of failures, the waits between two tries are long. They stay long
+// in a restored account.
+func TestSnapshotLongOutage(t *testing.T) {
+	p := &Policy{MinInterval: -1}
+	k := node("n1")
+	fail := func(a *Account, now time.Time) (wait time.Duration) {
+		_, ok := a.Begin(k, now, nil)
+		require.True(t, ok)
+		return a.End(k, Reply{Missing: true}, now, nil).RetryAt.Sub(now)
+	}
+	a := NewAccount(juliet, p, registered("n1"))
+	a.Handle(Offline{Account: juliet, Stanza: message("m1")}, Facts{Now: newYear}, nil)
+	fail(a, newYear)
+
+	now := newYear.Add(4 * time.Hour)
+	assert.GreaterOrEqual(t, fail(restored(t, a, p, now), now), 30*time.Minute)
+}
+
+// TestSnapshotCallEnd checks that the end of a call still stops the ringing if
+// it was waiting or in flight when the snapshot was taken.
+func TestSnapshotCallEnd(t *testing.T) {
+	for _, inFlight := range []bool{false, true} {
+		k := node("n1")
+		a := NewAccount(juliet, nil, registered("n1"))
+		a.Handle(offlineCallStep(t, "propose"), Facts{Now: newYear}, nil)
+		_, ok := a.Begin(k, newYear, nil)
+		require.True(t, ok)
+		a.End(k, Reply{}, newYear, nil)
+		now := newYear.Add(10 * time.Second)
+		a.Handle(offlineCallStep(t, "retract"), Facts{Now: now}, nil)
+		if inFlight {
+			_, ok := a.Begin(k, now, nil)
+			require.True(t, ok)
+		}
+
+		b := restored(t, a, nil, now)
+		b.Interrupted(now, nil)
+		n, ok := b.Begin(k, now, nil)
+		require.True(t, ok)
+		assert.True(t, n.CallEnd, "in flight: %v", inFlight)
+	}
+}
+
+// The notification in flight and the waiting one each keep the time of their
+// own first stanza.
+func TestSnapshotSinceOfEach(t *testing.T) {
+	k := node("n1")
+	a := NewAccount(juliet, nil, registered("n1"))
+	now := newYear
+	arrive := func(id string) time.Time {
+		now = now.Add(time.Second)
+		a.Handle(Offline{Account: juliet, Stanza: message(id)}, Facts{Now: now}, nil)
+		return now
+	}
+	first := arrive("m1")
+	arrive("m2")
+	_, ok := a.Begin(k, now, nil)
+	require.True(t, ok)
+	third := arrive("m3")
+
+	b := restored(t, a, nil, now)
+	assert.WithinDuration(t, first, b.Status(now).Registrations[0].Since, 0)
+	b.End(k, Reply{}, now, nil)
+	assert.WithinDuration(t, third, b.Status(now).Registrations[0].Since, 0)
+}
+
+// If a newer version has stored the content of a notification in a form that
+// this one cannot read, the notification is sent without that content.
+func TestSnapshotUnreadableContent(t *testing.T) {
+	rs := registered("n1")
+	rs[0].Wishes = &wishes.Wishes{Encryption: &wishes.Encryption{
+		Algorithm: wishes.AES128GCM, Key: wishes.NewSecret(string(sealKey)),
+	}}
+	a := NewAccount(juliet, nil, rs)
+	a.Handle(Offline{Account: juliet, Stanza: message("m1")}, Facts{Now: newYear}, nil)
+	data, err := a.MarshalBinary()
+	require.NoError(t, err)
+
+	for class, carried := range map[string]int{"important": 1, "momentous": 0} {
+		sections := bytes.Replace(data[5:], []byte("important"), []byte(class), 1)
+		b, err := RestoreAccount(juliet, nil, summed(sections))
+		require.NoError(t, err, class)
+		b.Load(rs, newYear, nil)
+		n, ok := b.Begin(node("n1"), newYear, nil)
+		require.True(t, ok, class)
+		assert.Len(t, n.Carried, carried, class)
+	}
+}
+
+// A message that the host has yet to queue for a sleeping phone is in the
+// snapshot. Its text is not, neither as the body nor as part of the XML.
+func TestSnapshotOmitsXML(t *testing.T) {
+	a := NewAccount(juliet, nil, nil)
+	for _, ev := range asleep {
+		a.Handle(ev, Facts{Now: newYear}, nil)
+	}
+	st := message("m1")
+	st.XML = "<message><body>" + st.Body + "</body></message>"
+	a.Handle(ArchiveAdded{Account: juliet, Stanza: st}, Facts{Now: newYear}, nil)
+	data, err := a.MarshalBinary()
+	require.NoError(t, err)
+	assert.Contains(t, string(data), st.From)
+	assert.NotContains(t, string(data), st.Body)
+}
+
+// A call for Siskin still rings after the Engine was restarted. The Keeper
+// receives neither the text of a message nor the client's key.
+func TestEncryptedCallAfterRestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		key := string(sealKey)
+		w := &wishes.Wishes{
+			Encryption: &wishes.Encryption{Algorithm: wishes.AES128GCM, Key: wishes.NewSecret(key)},
+		}
+		call := Stanza{ID: "m0", From: "romeo@example.net/orchard", To: juliet, Class: ClassUrgent,
+			Content: ContentCall,
+			Details: &Details{Call: &Call{ID: "c1", Media: []string{"audio"}}}}
+		store := NewMemoryStore()
+		down := service{answer: func(*Notification) error { return errors.New("no route") }}
+		e := newEngine(t, Config{Publisher: &down, Store: store})
+		handle(t, e, SessionOpen{Session: phoneSession},
+			PushEnable{Session: phoneSession, Key: phone, Wishes: w},
+			HibernationStart{Session: phoneSession, Stanzas: []Stanza{call, message("m1")}})
+		require.NoError(t, e.Close(t.Context()))
+		for kept, err := range store.Kept(t.Context()) {
+			require.NoError(t, err)
+			assert.NotContains(t, string(kept.State), message("m1").Body)
+			assert.NotContains(t, string(kept.State), key)
+		}
+
+		var up service
+		e = newEngine(t, Config{Publisher: &up, Store: store})
+		e.Resumed()
+		pass(2 * time.Second)
+		require.NoError(t, e.Close(t.Context()))
+		require.Len(t, up.published(), 1)
+		wire := string(up.published()[0].AppendStanza(nil, "example.com", "1"))
+		assert.Contains(t, wire, `type="voip"`)
+		payload, _ := unsealed(t, []byte(wire))
+		assert.Equal(t, map[string]any{
+			"unread": 2.0, "sender": "romeo@example.net/orchard", "type": "call", "sid": "c1",
+			"media": []any{"audio"},
+		}, payload)
+	})
+}
+
+// TestSnapshotQueuedEarly saves an account after a stanza without an ID was
+// queued for a sleeping phone, and before it is archived. The restored
+// account must not wait for a second StanzaQueued.
+func TestSnapshotQueuedEarly(t *testing.T) {
+	f := Facts{Now: time.Unix(1e9, 0)}
+	a := NewAccount(juliet, nil, nil)
+	for _, ev := range asleep {
+		a.Handle(ev, f, nil)
+	}
+	a.Handle(StanzaQueued{Session: phoneSession, Stanza: message("")}, f, nil)
+	data, err := a.MarshalBinary()
+	require.NoError(t, err)
+	restored, err := RestoreAccount(juliet, nil, data)
+	require.NoError(t, err)
+	restored.Load(a.Registrations(), f.Now, nil)
+	for _, a := range []*Account{a, restored} {
+		a.Handle(ArchiveAdded{Account: juliet, Stanza: message("m1")}, f, nil)
+		ev, _ := a.Overdue(f.Now.Add(time.Minute))
+		require.Nil(t, ev)
+	}
+}
+
+// Nothing identifies the device of a session without a client ID and a
+// resource. If two such sessions enable push after a restart, they must not
+// count as one device.
+func TestSnapshotUnknownDevices(t *testing.T) {
+	f := Facts{Now: newYear}
+	a := NewAccount(juliet, nil, nil)
+	a.Handle(SessionOpen{Session: phoneSession}, f, nil)
+	a.Handle(SessionOpen{Session: laptopSession}, f, nil)
+
+	b := restored(t, a, nil, newYear)
+	b.Handle(PushEnable{Session: phoneSession, Key: node("n1")}, f, nil)
+	b.Handle(PushEnable{Session: laptopSession, Key: node("n2")}, f, nil)
+	rs := b.Registrations()
+	require.Len(t, rs, 2)
+	assert.Empty(t, rs[0].Client)
+	assert.Empty(t, rs[1].Client)
+}
+
+// snapshotValues encodes values as a snapshot does. A uint64 takes eight bytes,
+// an int as few as possible, and a []byte is copied.
+func snapshotValues(values ...any) (b []byte) {
+	for _, v := range values {
+		switch v := v.(type) {
+		case int:
+			b = binary.AppendUvarint(b, uint64(v))
+		case uint64:
+			b = binary.LittleEndian.AppendUint64(b, v)
+		case string:
+			b = binary.AppendUvarint(b, uint64(len(v)))
+			b = append(b, v...)
+		case []byte:
+			b = append(b, v...)
+		}
+	}
+	return b
+}
+
+// snapshotSection returns a section with the given values.
+func snapshotSection(tag int, values ...any) []byte {
+	return snapshotValues(tag, string(snapshotValues(values...)))
+}
+
+// handmadeSnapshot returns a snapshot of juliet's account with the registration
+// n1 and further sections. The time 1 in these sections is newYear.
+func handmadeSnapshot(hasHashKey bool, sections ...[]byte) []byte {
+	base := binary.AppendVarint(nil, newYear.UnixNano()+1)
+	data := snapshotSection(2, juliet, base, 0, 0, 0)
+	if hasHashKey {
+		data = append(data, snapshotSection(4, uint64(1), uint64(2))...)
+	}
+	data = append(data, snapshotSection(6, "push.example.net", "n1")...)
+	return summed(append(data, slices.Concat(sections...)...))
+}
+
+// notifiedSection returns the state of n1, which was notified of the stanzas
+// with the given hashes.
+func notifiedSection(unread int, hashes ...uint64) []byte {
+	notified := snapshotValues(len(hashes))
+	for _, h := range hashes {
+		notified = append(notified, snapshotValues(h, 0)...)
+	}
+	return snapshotSection(10, 0, unread, 0, 0, notified, make([]byte, 7))
+}
+
+// inFlightSection returns the state of n1, which has a plain stanza with the
+// given hash in flight.
+func inFlightSection(hash uint64) []byte {
+	batch := snapshotValues(0, 0, "", 1, 1, make([]byte, 5), 1, 8, hash, 2)
+	return snapshotSection(10, make([]byte, 5), 1, 1, make([]byte, 5), 1, batch)
+}
+
+// TestSnapshotDamagedHead checks that the version and the checksum count even
+// if all sections can be read.
+func TestSnapshotDamagedHead(t *testing.T) {
+	data, err := NewAccount(juliet, nil, registered("n1")).MarshalBinary()
+	require.NoError(t, err)
+
+	newer := bytes.Clone(data)
+	newer[0]++
+	_, err = RestoreAccount(juliet, nil, newer)
+	assert.ErrorIs(t, err, ErrSnapshot, "a newer version")
+
+	_, err = RestoreAccount(juliet, nil, bytes.Replace(data, []byte("n1"), []byte("n2"), 1))
+	assert.ErrorIs(t, err, ErrSnapshot, "a changed byte")
+}
+
+// TestSnapshotDamagedSections restores pairs of snapshots with valid checksums.
+// The two differ in one detail, which makes the second one unusable.
+func TestSnapshotDamagedSections(t *testing.T) {
+	with := func(sections ...[]byte) []byte { return handmadeSnapshot(true, sections...) }
+	keyless := func(sections ...[]byte) []byte { return handmadeSnapshot(false, sections...) }
+	written := snapshotSection(41, 7)
+	missing := func(n, archivedAt int) []byte {
+		stanza := snapshotValues(0, archivedAt, `{"ID":"m1"}`)
+		return snapshotSection(43, bytes.Repeat(stanza, n))
+	}
+	const obsolete, retracted = 2, 4
+	delivery := func(hash uint64, flags int) []byte {
+		return snapshotSection(55, 0, 1, hash, 1, 1, 1, 1, 1, flags)
+	}
+	lastPublish := func(c Class) []byte { return snapshotSection(23, 1, int(c)<<2, 1, 0) }
+	var many []uint64
+	for i := range uint64(40) {
+		many = append(many, 8*(i+1))
+	}
+	for _, c := range []struct {
+		name      string
+		good, bad []byte
+	}{
+		{"empty section", with(written), with(snapshotSection(41))},
+		{"written chats without a key", with(written), keyless(written)},
+		{"stanza in flight without a key", with(inFlightSection(8)), keyless(inFlightSection(8))},
+		{"delivery without a key", with(delivery(8, 0)), keyless(delivery(8, 0))},
+		{"missing event without a key", with(missing(1, 1)), keyless(missing(1, 1))},
+		{"missing event without a time", with(missing(1, 1)), with(missing(1, 0))},
+		{"too many missing events", with(missing(64, 1)), with(missing(65, 1))},
+		{"notified without a hash", with(notifiedSection(1, 8|1)), with(notifiedSection(1, 1))},
+		{
+			"long list that begins without a hash",
+			with(notifiedSection(0, many...)),
+			with(notifiedSection(0, append([]uint64{0}, many...)...)),
+		},
+		{"stanza with other flags", with(inFlightSection(8)), with(inFlightSection(8 | 4))},
+		{"no deliveries", with(delivery(8, 0)), with(snapshotSection(55, 0, 0))},
+		{"delivery without a hash", with(delivery(8, 0)), with(delivery(0, 0))},
+		{
+			"retracted delivery that is still needed",
+			with(delivery(8, retracted|obsolete)),
+			with(delivery(8, retracted)),
+		},
+		{"unknown class", with(lastPublish(ClassUrgent)), with(lastPublish(ClassUrgent + 1))},
+	} {
+		_, err := RestoreAccount(juliet, nil, c.good)
+		assert.NoError(t, err, c.name)
+		_, err = RestoreAccount(juliet, nil, c.bad)
+		assert.ErrorIs(t, err, ErrSnapshot, c.name)
+	}
+}
+
+// restoredHandmade returns the account of a handmadeSnapshot, with its
+// registration.
+func restoredHandmade(t *testing.T, p *Policy, sections ...[]byte) *Account {
+	a, err := RestoreAccount(juliet, p, handmadeSnapshot(true, sections...))
+	require.NoError(t, err)
+	a.Load(registered("n1"), newYear, nil)
+	return a
+}
+
+// Earlier versions marked a publish as overtaken even after its end. The device
+// must not wait for a reply to that publish.
+func TestSnapshotOvertakenLongAgo(t *testing.T) {
+	const overtaken = 2
+	a := restoredHandmade(t, nil, snapshotSection(23, 1, overtaken, 1, 0))
+	a.Handle(Offline{Account: juliet, Stanza: message("m1")}, Facts{Now: newYear}, nil)
+	assert.Equal(t, []Key{node("n1")}, a.Due(newYear, nil, nil))
+}
+
+// A device with unread messages shows a badge, even if the snapshot has no flag
+// for that. Its notifications therefore include the count.
+func TestSnapshotBadgeWithoutFlag(t *testing.T) {
+	const lastWake = 1
+	a := restoredHandmade(t, nil, notifiedSection(1, 8|1), snapshotSection(15, 1, lastWake, 0))
+	a.Handle(Ping{Account: juliet}, Facts{Now: newYear}, nil)
+	n, ok := a.Begin(node("n1"), newYear, nil)
+	require.True(t, ok)
+	assert.True(t, n.TellZero)
 }

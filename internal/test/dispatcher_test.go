@@ -1,0 +1,1140 @@
+package test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"runtime"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
+)
+
+// This file tests when the Engine calls the Publisher, and in which order.
+
+// accounts returns the accounts of notifications, in order.
+func accounts(ns []Notification) (list []string) {
+	for i := range ns {
+		list = append(list, ns[i].Account)
+	}
+	return list
+}
+
+// TestPublisherPanics uses a Publisher that panics or ends its goroutine. This
+// counts as a missing reply. So the notification must be sent again, and the
+// slot must be free for others at once.
+func TestPublisherPanics(t *testing.T) {
+	for name, fault := range map[string]func(){"panics": func() {
+		panic("at the disco")
+	}, "exits": runtime.Goexit} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var mu sync.Mutex
+				outcomes := make(map[string][]string)
+				svc := service{}
+				svc.answer = func(*Notification) error {
+					if len(svc.published()) == 1 {
+						time.Sleep(time.Second)
+						fault()
+					}
+					return nil
+				}
+				e := newEngine(t, Config{
+					Publisher: &svc, Policy: Policy{ServiceInFlight: 1, RetryMin: time.Minute},
+					Observer: &Observer{Replied: func(_ time.Time, n *Notification, _ Reply,
+						res Result, _ time.Duration) {
+						mu.Lock()
+						defer mu.Unlock()
+						outcomes[n.Account] = append(outcomes[n.Account], res.Outcome.String())
+					}},
+				})
+				raise(t, e, message("m1"), juliet, "nurse@example.com")
+				pass(time.Second)
+				assert.Equal(t, []string{juliet, "nurse@example.com"}, accounts(svc.published()))
+				pass(5 * time.Minute)
+				assert.Equal(t, []string{juliet, "nurse@example.com", juliet},
+					accounts(svc.published()))
+				mu.Lock()
+				assert.Equal(t, map[string][]string{
+					juliet: {"transient", "accepted"}, "nurse@example.com": {"accepted"},
+				}, outcomes)
+				mu.Unlock()
+				closeAtOnce(t, e)
+			})
+		})
+	}
+}
+
+// TestPublishContext checks the context of a Publisher. It must be done after
+// Policy.ReplyTimeout, which leaves some time to return, and after the call has
+// returned.
+func TestPublishContext(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		began := time.Now()
+		var last context.Context
+		e := newEngine(t,
+			Config{Publisher: PublisherFunc(func(ctx context.Context, n *Notification) error {
+				last = ctx
+				if n.Account == juliet {
+					<-ctx.Done()
+					assert.Equal(t, 30*time.Second, time.Since(began))
+					time.Sleep(90 * time.Millisecond)
+					return ctx.Err()
+				}
+				assert.NoError(t, ctx.Err())
+				return nil
+			})})
+		raise(t, e, message("m1"), "nurse@example.com")
+		synctest.Wait()
+		assert.ErrorIs(t, last.Err(), context.Canceled,
+			"want the context canceled after Publish has returned")
+		raise(t, e, message("m1"), juliet)
+		pass(30*time.Second + 95*time.Millisecond)
+		assert.Empty(t, e.Hooks(), "Hooks() reports an overrun, although Publish returned in time")
+		handle(t, e, AccountRemoved{Account: juliet})
+		closeAtOnce(t, e)
+	})
+}
+
+// TestHangingPublishDeadlines lets two publishes to a push service hang. Each
+// must release its slot at its own time, and its stanzas must be dropped once,
+// at their own time.
+func TestHangingPublishDeadlines(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		began := time.Now()
+		free := make(chan struct{})
+		var told []string
+		e := newEngine(t, Config{
+			Publisher: PublisherFunc(func(context.Context, *Notification) error {
+				<-free
+				return nil
+			}), Policy: Policy{Expire: 3 * time.Minute},
+			Observer: &Observer{Replied: func(_ time.Time, n *Notification, _ Reply, res Result,
+				_ time.Duration) {
+				told = append(told, fmt.Sprint(time.Since(began), " ", n.Account, " ", res.Outcome))
+			}},
+		})
+		call := message("c1")
+		call.Class = ClassUrgent
+		raise(t, e, call, juliet)
+		time.Sleep(20 * time.Second)
+		raise(t, e, message("m1"), "nurse@example.com")
+		for _, c := range []struct{ after, inFlight, hanging int }{
+			{11, 1, 1}, {20, 0, 2}, {3600, 0, 2},
+		} {
+			pass(time.Duration(c.after) * time.Second)
+			assert.Equal(t, []ServiceStatus{
+				{Service: phone.Service, InFlight: c.inFlight, Hanging: c.hanging},
+			}, e.Services())
+		}
+		assert.Equal(t,
+			[]string{"1m0s " + juliet + " transient", "3m20s nurse@example.com transient"}, told)
+		close(free)
+		closeAtOnce(t, e)
+		assert.Len(t, told, 2)
+	})
+}
+
+// TestDropBeforePublish removes what waits for a slot before it gets one.
+// Nothing may be published or reported as sent, and no memory may remain in
+// use.
+func TestDropBeforePublish(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc := service{answer: func(*Notification) error { time.Sleep(time.Second); return nil }}
+		var sent atomic.Int32
+		e := newEngine(t, Config{
+			Publisher: &svc, Policy: Policy{ServiceInFlight: 1},
+			Observer: &Observer{Sent: func(time.Time, *Notification) { sent.Add(1) }},
+		})
+		raise(t, e, message("m1"), "nurse@example.com")
+		synctest.Wait()
+		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
+			Session: phoneSession, Key: phone,
+		}, HibernationStart{Session: phoneSession, Stanzas: []Stanza{message("m1")}})
+		assert.Len(t, handle(t, e, HibernationEnd{Session: phoneSession}).Drops, 1)
+		handle(t, e, SessionClose{Session: phoneSession})
+		raise(t, e, message("m1"), "romeo@example.com")
+		handle(t, e, AccountRemoved{Account: "romeo@example.com"})
+		assert.Equal(t, 1, e.Services()[0].Waiting,
+			"want the entry of the resumed session to remain until its turn")
+		pass(time.Minute)
+		assert.Equal(t, []string{"nurse@example.com"}, accounts(svc.published()))
+		assert.EqualValues(t, 1, sent.Load())
+		pass(time.Hour)
+		assert.Empty(t, parts(e))
+		closeAtOnce(t, e)
+	})
+}
+
+// TestObserverSent checks that Observer.Sent is called exactly once for a
+// publish, whether or not Quick is set. It must be called before the host's
+// other hooks and before the reply.
+func TestObserverSent(t *testing.T) {
+	for _, quick := range []bool{false, true} {
+		for _, asked := range []bool{false, true} {
+			t.Run(fmt.Sprint("quick=", quick, " asked=", asked), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					var sent atomic.Int32
+					cfg := Config{
+						Publisher: PublisherFunc(func(context.Context, *Notification) error {
+							time.Sleep(time.Second)
+							return nil
+						}),
+						Observer: &Observer{Quick: quick, Sent: func(time.Time, *Notification) {
+							sent.Add(1)
+						}},
+					}
+					if asked {
+						cfg.Unread = unread(func(string) (int, error) {
+							time.Sleep(20 * time.Millisecond)
+							return 1, nil
+						})
+					}
+					e := newEngine(t, cfg)
+					raise(t, e, message("m1"), juliet)
+					synctest.Wait()
+					assert.EqualValues(t, 1, sent.Load())
+					pass(time.Minute)
+					assert.EqualValues(t, 1, sent.Load())
+					closeAtOnce(t, e)
+				})
+			})
+		}
+	}
+}
+
+// TestDisableBeforeRetry disables a registration again while its retry waits
+// for a slot. Observers with and without Quick must be notified of the drop at
+// once.
+func TestDisableBeforeRetry(t *testing.T) {
+	for _, quick := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			memory := NewMemoryStore()
+			keep(t, memory, juliet, phone)
+			disable := func() {
+				require.NoError(t, memory.Update(t.Context(), juliet, phone,
+					Update{Disabled: time.Now(), Cause: "gone"}))
+			}
+			disable()
+			time.Sleep(2 * time.Hour)
+			var dropped []Reason
+			svc := service{answer: func(*Notification) error {
+				time.Sleep(time.Second)
+				return nil
+			}}
+			e := newEngine(t, Config{Publisher: &svc, Store: memory,
+				Policy: Policy{ServiceInFlight: 1, RetryDisabled: time.Hour}, Observer: &Observer{
+					Quick: quick,
+					Affected: func(_ string, _ time.Time, eff *Effects) {
+						for _, d := range eff.Drops {
+							dropped = append(dropped, d.Reason)
+						}
+					},
+				}})
+			raise(t, e, message("m1"), "nurse@example.com")
+			d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+			require.True(t, d.Notifies())
+			disable()
+			require.NoError(t, e.Refresh(t.Context(), juliet))
+			pass(2 * time.Second)
+			assert.Equal(t, []string{"nurse@example.com"}, accounts(svc.published()))
+			assert.Equal(t, []Reason{ReasonDisabled}, dropped)
+			closeAtOnce(t, e)
+		})
+	}
+}
+
+// TestNotificationCounters checks the host's counters in notifications.
+// Negative values must be sent as zero. An error of the Vetoer must not count
+// as a veto.
+func TestNotificationCounters(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var svc service
+		pending := 3
+		said := &lines{level: slog.LevelWarn}
+		e := newEngine(t, Config{
+			Publisher: &svc, Subscriptions: subscriptions(func(string) (int, error) {
+				return pending, nil
+			}), Logger: slog.New(said),
+			Veto: veto{publish: func(*Notification) string { panic("at the disco") }},
+		})
+		raise(t, e, message("m1"), juliet)
+		synctest.Wait()
+		pending = -1
+		handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
+		synctest.Wait()
+		require.Len(t, svc.published(), 2)
+		assert.Equal(t, 3, svc.published()[0].Pending)
+		assert.Zero(t, svc.published()[1].Pending)
+		assert.Contains(t, said.got, "WARN Vetoer.VetoPublish failed juliet error=push: the host's code panicked: Vetoer.VetoPublish")
+		closeAtOnce(t, e)
+	})
+}
+
+// TestDisableDuringHook disables a registration while the host is asked about
+// its notification. The notification must not be sent (R12), and its slot must
+// be free for others. A retry of a disabled registration must still be sent.
+func TestDisableDuringHook(t *testing.T) {
+	for name, c := range map[string]struct {
+		retry time.Duration // Policy.RetryDisabled
+		// When it is disabled by errors, before the publish begins; if 0, the
+		// client disables it.
+		at time.Duration
+		// Whether it is disabled before the message arrives, and whether the
+		// message is sent.
+		first, sent bool
+	}{
+		"disabled by the client":                       {0, 0, false, false},
+		"disabled by another node":                     {0, -10 * time.Millisecond, false, false},
+		"disabled by another node long ago":            {0, 2 * time.Hour, false, false},
+		"disabled by another node, with RetryDisabled": {time.Hour, -10 * time.Millisecond, false, false},
+		"retry of a disabled registration":             {time.Hour, 2 * time.Hour, true, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				time.Sleep(24 * time.Hour)
+				memory := NewMemoryStore()
+				keep(t, memory, juliet, phone)
+				began := time.Now()
+				disable := func(ago time.Duration) {
+					require.NoError(t, memory.Update(t.Context(), juliet, phone,
+						Update{Disabled: began.Add(-ago), Cause: "gone"}))
+				}
+				if c.first {
+					disable(2 * time.Hour)
+				}
+				var svc service
+				e := newEngine(t, Config{Publisher: &svc, Store: memory, Policy: Policy{
+					ServiceInFlight: 1, RetryDisabled: c.retry,
+				}, Unread: unread(func(account string) (int, error) {
+					if account == juliet {
+						time.Sleep(20 * time.Millisecond)
+					}
+					return 1, nil
+				})})
+				d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+				require.True(t, d.Notifies())
+				pass(15 * time.Millisecond)
+				if c.at == 0 {
+					handle(t, e, PushDisable{Session: SessionID{Account: juliet}, Key: phone})
+				} else {
+					disable(c.at)
+					require.NoError(t, e.Refresh(t.Context(), juliet))
+				}
+				raise(t, e, message("m1"), "nurse@example.com")
+				pass(time.Minute)
+				want := []string{"nurse@example.com"}
+				if c.sent {
+					want = []string{juliet, "nurse@example.com"}
+				}
+				assert.Equal(t, want, accounts(svc.published()))
+				pass(time.Hour)
+				closeAtOnce(t, e)
+			})
+		})
+	}
+}
+
+// TestExpireDuringHook makes a push service unavailable while the host is asked
+// about more notifications than the service has slots. Notifications must not
+// be sent after they have expired, however long the service is unavailable.
+func TestExpireDuringHook(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		down := on()
+		var dropped, late atomic.Int32
+		svc := service{}
+		began := time.Now()
+		svc.answer = func(n *Notification) error {
+			if n.Class == ClassUrgent && time.Since(began) > time.Minute {
+				late.Add(1)
+			}
+			if down.Load() {
+				return errors.New("no route")
+			}
+			return nil
+		}
+		e := newEngine(t, Config{
+			Publisher: &svc, Policy: Policy{ServiceInFlight: 8, Expire: time.Hour},
+			Unread: unread(func(string) (int, error) {
+				time.Sleep(60 * time.Millisecond)
+				return 1, nil
+			}),
+			Observer: &Observer{Affected: func(_ string, _ time.Time, eff *Effects) {
+				dropped.Add(int32(len(eff.Drops)))
+			}},
+		})
+		call := message("c1")
+		call.Class = ClassUrgent
+		for i := range 30 {
+			raise(t, e, call, fmt.Sprintf("user%d@example.com", i))
+		}
+		raise(t, e, message("m1"), juliet)
+		pass(10 * time.Minute)
+		require.True(t, e.Services()[0].Broken)
+		down.Store(false)
+		pass(20 * time.Minute)
+		assert.Zero(t, late.Load(), "expired calls were published")
+		assert.Zero(t, dropped.Load(), "notifications of missed calls were dropped")
+		got := svc.published()
+		told := map[string]Class{}
+		for _, n := range got[len(got)-31:] {
+			told[n.Account] = n.Class
+		}
+		assert.Len(t, told, 31)
+		for account, class := range told {
+			assert.Equal(t, ClassImportant, class, account)
+		}
+		closeAtOnce(t, e)
+	})
+}
+
+// TestServicesAreRemembered checks that a push service is remembered while it
+// has publishes, and for ten to twenty minutes afterwards.
+func TestServicesAreRemembered(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		takes := make(map[string]time.Duration)
+		e := newEngine(t, Config{
+			Publisher: PublisherFunc(func(_ context.Context, n *Notification) error {
+				time.Sleep(takes[n.Node])
+				return nil
+			}),
+		})
+		began := time.Now()
+		ping := func(service, node string) {
+			account := node + "@example.com"
+			handle(t, e, PushEnable{
+				Session: SessionID{Account: account}, Key: Key{Service: service, Node: node},
+			}, Ping{Account: account})
+			synctest.Wait()
+		}
+		until := func(d time.Duration) { pass(d - time.Since(began)) }
+		names := func() (list []string) {
+			for _, s := range e.Services() {
+				list = append(list, s.Service)
+			}
+			return list
+		}
+		var all []string
+		for i := range 20 {
+			all = append(all, fmt.Sprintf("push%02d.example.net", i))
+			ping(all[i], fmt.Sprint("n", i))
+		}
+		assert.Equal(t, all, names())
+		until(10*time.Minute + 30*time.Second) // the Engine checks this every ten minutes
+		assert.Equal(t, all, names())
+		ping("later.example.net", "n")
+		until(20*time.Minute + 30*time.Second)
+		assert.Equal(t, []string{"later.example.net"}, names())
+
+		takes["slow"], takes["hung"] = 20*time.Second, 12*time.Minute
+		ping("slow.example.net", "slow")
+		until(29 * time.Minute)
+		ping("hung.example.net", "hung")
+		// Idle for slightly more than ten minutes at the next check.
+		until(40*time.Minute - 10*time.Second)
+		ping("slow.example.net", "slow")
+		until(40*time.Minute + time.Second)
+		assert.Equal(t, []string{"hung.example.net", "slow.example.net"}, names())
+		assert.Equal(t, 1, e.Services()[0].Hanging)
+		assert.Equal(t, 1, e.Services()[1].InFlight)
+		pass(24 * time.Hour)
+		assert.Empty(t, names())
+		ping("again.example.net", "n")
+		pass(time.Hour)
+		assert.Empty(t, names())
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// TestServiceStatusWaiting counts the notifications that wait for a push
+// service that accepts two publishes at a time. It counts them before, during
+// and after the call of UnreadCounter.
+func TestServiceStatusWaiting(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var mu sync.Mutex
+		asked, most := 0, 0
+		e := newEngine(t, Config{
+			Policy: Policy{ServiceInFlight: 2},
+			Publisher: PublisherFunc(func(context.Context, *Notification) error {
+				time.Sleep(time.Second)
+				return nil
+			}),
+			Unread: unread(func(string) (int, error) {
+				mu.Lock()
+				asked++
+				most = max(most, asked)
+				mu.Unlock()
+				time.Sleep(20 * time.Millisecond)
+				mu.Lock()
+				asked--
+				mu.Unlock()
+				return 1, nil
+			}),
+		})
+		const all = 10
+		for i := range all {
+			account := fmt.Sprintf("user%d@example.com", i)
+			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone},
+				Ping{Account: account})
+		}
+		for done := 0; done < all; done += 2 {
+			for _, d := range []time.Duration{10 * time.Millisecond, 500 * time.Millisecond} {
+				pass(d)
+				s := e.Services()[0]
+				assert.Equal(t, all-done, s.InFlight+s.Waiting)
+				assert.LessOrEqual(t, s.InFlight, 2)
+			}
+			pass(510 * time.Millisecond)
+		}
+		pass(time.Minute)
+		assert.Zero(t, e.Services()[0].Waiting)
+		assert.LessOrEqual(t, most, 3, "too many concurrent calls of Unread")
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// TestHangingPublishLimit uses a Publisher that never returns. When 64 calls
+// for a push service hang, it must not be called again for that service until
+// one returns.
+func TestHangingPublishLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		free := make(chan struct{})
+		svc := service{answer: func(n *Notification) error {
+			if n.Service == phone.Service {
+				<-free
+			}
+			return nil
+		}}
+		e := newEngine(t,
+			Config{Publisher: &svc, Policy: Policy{Expire: time.Hour, BreakAfter: 1000}})
+		for i := range 200 {
+			account := fmt.Sprintf("user%d@example.com", i)
+			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone},
+				Offline{Account: account, Stanza: message("m1")})
+		}
+		pass(10 * time.Minute)
+		hanging := len(svc.published())
+		assert.Less(t, hanging, 2*64, "the limit, and those that were in flight by then")
+		assert.Equal(t, hanging, e.Services()[0].Hanging)
+		handle(t, e, PushEnable{
+			Session: SessionID{Account: juliet}, Key: Key{Service: "other.example.net"},
+		}, Offline{Account: juliet, Stanza: message("m1")})
+		synctest.Wait()
+		assert.Len(t, svc.published(), hanging+1, "a notification for another service was not sent")
+		close(free)
+		pass(time.Minute)
+		assert.Len(t, svc.published(), 201)
+		assert.Equal(t, StoreStatus{}, e.Store())
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// TestDownServiceMemory sends more notifications to an unavailable push service
+// than it can receive. Registrations that have nothing left to send must use no
+// memory, and the others must be sent later.
+func TestDownServiceMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		down := on()
+		svc := service{answer: func(*Notification) error {
+			if down.Load() {
+				return errors.New("no route")
+			}
+			return nil
+		}}
+		host := &directory{chat: func(string) (ChatInfo, error) {
+			time.Sleep(time.Minute)
+			return ChatInfo{}, nil
+		}}
+		e := newEngine(t, Config{
+			Publisher: &svc, Chats: host, HookTimeout: time.Hour,
+			Policy: Policy{Expire: 24 * time.Hour},
+		})
+		enable := func(account, node string) {
+			handle(t, e, PushEnable{
+				Session: SessionID{Account: account}, Key: Key{Service: phone.Service, Node: node},
+			}, Ping{Account: account})
+		}
+		for i := range 10 { // now the service counts as broken
+			enable(fmt.Sprintf("first%d@example.com", i), "n")
+		}
+		synctest.Wait()
+		enable(juliet, "hers")
+		// The Engine is making a Decision about this account.
+		go func() {
+			_, _ = e.Handle(context.Background(),
+				RoomMessage{Account: juliet, Stanza: room("r1", "hi")})
+		}()
+		synctest.Wait()
+		for i := range 3000 {
+			account := "nurse@example.com"
+			if i%3 == 0 {
+				account = fmt.Sprintf("user%d@example.com", i)
+			}
+			enable(account, "n") // the same registration is enabled again and again
+			handle(t, e, AccountRemoved{Account: account})
+		}
+		assert.LessOrEqual(t, e.Services()[0].Waiting, 1030)
+		down.Store(false)
+		pass(10 * time.Minute)
+		sent := 0
+		for _, n := range svc.published() {
+			if n.Account == juliet {
+				sent++
+			}
+		}
+		assert.Equal(t, 2, sent, "publishes for juliet, want the ping and the room's message")
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// TestDownServiceQueueIsBounded uses an unavailable push service. It disables
+// and enables one registration again and again, and then the registrations of
+// many accounts once. The service's queue must remain short.
+func TestDownServiceQueueIsBounded(t *testing.T) {
+	if testing.Short() || testenv.Race {
+		t.Skip("raises thousands of events")
+	}
+	synctest.Test(t, func(t *testing.T) {
+		e := newEngine(t, Config{
+			Publisher: PublisherFunc(func(context.Context, *Notification) error {
+				return errors.New("no route")
+			}),
+		})
+		nurse := SessionID{Account: "nurse@example.com"}
+		for range 3000 {
+			handle(t, e, PushDisable{Session: nurse, Key: phone},
+				PushEnable{Session: nurse, Key: phone}, Ping{Account: nurse.Account})
+		}
+		assert.LessOrEqual(t, e.Services()[0].Waiting, 1100)
+		for i := range 3000 {
+			s := SessionID{Account: fmt.Sprintf("user%d@example.com", i)}
+			handle(t, e, PushEnable{Session: s, Key: phone}, Ping{Account: s.Account},
+				PushDisable{Session: s, Key: phone}, PushEnable{Session: s, Key: phone})
+		}
+		assert.LessOrEqual(t, e.Services()[0].Waiting, 1100)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_ = e.Close(ctx)
+	})
+}
+
+// TestLongReplyTimeout uses a policy that waits longer for a reply than idle
+// push services are remembered.
+func TestLongReplyTimeout(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := newEngine(t, Config{
+			Publisher: PublisherFunc(func(context.Context, *Notification) error {
+				time.Sleep(time.Hour)
+				return nil
+			}), Policy: Policy{ReplyTimeout: 2 * time.Hour, Expire: 12 * time.Hour},
+		})
+		raise(t, e, message("m1"), juliet)
+		pass(50 * time.Minute)
+		assert.Equal(t, []ServiceStatus{{Service: phone.Service, InFlight: 1}}, e.Services())
+		pass(time.Hour)
+		assert.Empty(t, parts(e))
+		closeAtOnce(t, e)
+	})
+}
+
+// TestCloseProbesBrokenService closes the Engine while a push service is broken
+// and its next probe is not due yet. Waiting notifications must be sent
+// nevertheless.
+func TestCloseProbesBrokenService(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		down := on()
+		svc := service{answer: func(*Notification) error {
+			if down.Load() {
+				return errors.New("no route")
+			}
+			return nil
+		}}
+		e := newEngine(t, Config{
+			Publisher: &svc, Policy: Policy{
+				BreakAfter: 1, ServiceInFlight: 1, ProbeEvery: time.Hour, Expire: 12 * time.Hour,
+			},
+		})
+		raise(t, e, message("m1"), juliet)
+		synctest.Wait()
+		raise(t, e, message("m1"), "nurse@example.com")
+		handle(t, e, AccountRemoved{Account: juliet})
+		down.Store(false)
+		closeAtOnce(t, e)
+		assert.Equal(t, []string{juliet, "nurse@example.com"}, accounts(svc.published()))
+	})
+}
+
+// silence is a Publisher that records its calls, with a push service that does
+// not answer while it is silent.
+type silence struct {
+	t      *testing.T
+	mu     sync.Mutex
+	began  time.Time
+	silent bool
+	deaf   time.Duration // how long the Publisher ignores its context
+	asked  []string
+	now    map[string]bool
+}
+
+func (s *silence) Publish(ctx context.Context, n *Notification) error {
+	who := n.Account + " " + n.Node
+	s.mu.Lock()
+	assert.False(s.t, s.now[who], "concurrent publishes for one registration")
+	if s.now == nil {
+		s.now = map[string]bool{}
+	}
+	s.now[who] = true
+	s.asked = append(s.asked, fmt.Sprintf("%v %s %v %d",
+		time.Since(s.began).Round(time.Millisecond), n.Account[:1], n.Class, n.Count))
+	silent := s.silent
+	s.mu.Unlock()
+	defer func() {
+		s.mu.Lock()
+		delete(s.now, who)
+		s.mu.Unlock()
+	}()
+	if !silent {
+		return nil
+	}
+	time.Sleep(s.deaf)
+	<-ctx.Done()
+	return ctx.Err()
+}
+
+// log returns the calls since reset.
+func (s *silence) log() []string {
+	synctest.Wait()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Clone(s.asked)
+}
+
+func (s *silence) reset() {
+	synctest.Wait()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.began, s.asked = time.Now(), nil
+}
+
+func (s *silence) answers() {
+	s.mu.Lock()
+	s.silent = false
+	s.mu.Unlock()
+}
+
+// lateYes is a Vetoer that allows everything after a delay.
+type lateYes time.Duration
+
+func (v lateYes) VetoStanza(*Registration, Stanza) string {
+	time.Sleep(time.Duration(v))
+	return ""
+}
+func (v lateYes) VetoPublish(context.Context, *Notification) string { return "" }
+
+// TestCallPreemptsPublish raises a call during each step of a message's
+// publish. The call must be sent at once, together with the message. The
+// Publisher must never be called concurrently for a registration.
+func TestCallPreemptsPublish(t *testing.T) {
+	slowly := unread(func(string) (int, error) { time.Sleep(2 * time.Second); return 7, nil })
+	for name, c := range map[string]struct {
+		cfg  Config
+		deaf time.Duration
+		call time.Duration // time after the message
+		want []string
+	}{
+		"no reply":                             {call: 3 * time.Second, want: []string{"0s j important 1", "3s j urgent 2"}},
+		"call immediately after the message":   {want: []string{"0s j important 1", "1s j urgent 2"}},
+		"call during UnreadCounter":            {cfg: Config{Unread: slowly}, call: 1500 * time.Millisecond, want: []string{"4s j urgent 2"}},
+		"call after UnreadCounter":             {cfg: Config{Unread: slowly}, call: 5 * time.Second, want: []string{"2s j important 1", "7s j urgent 2"}},
+		"slow Vetoer":                          {cfg: Config{Veto: lateYes(time.Second)}, call: 3 * time.Second, want: []string{"1s j important 1", "4s j urgent 2"}},
+		"Publisher returns late":               {deaf: 10 * time.Second, call: 3 * time.Second, want: []string{"0s j important 1", "10s j urgent 2"}},
+		"Publisher returns after ReplyTimeout": {deaf: 40 * time.Second, call: 3 * time.Second, want: []string{"0s j important 1", "40s j urgent 2"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				svc := &silence{t: t, began: time.Now(), silent: true, deaf: c.deaf}
+				c.cfg.Publisher = svc
+				e := newEngine(t, c.cfg)
+				handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
+				svc.reset()
+				go handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+				time.Sleep(c.call)
+				synctest.Wait()
+				go handle(t, e, Offline{Account: juliet, Stanza: incoming("c1")})
+				pass(max(c.deaf, 8*time.Second) - time.Millisecond)
+				svc.answers()
+				pass(time.Minute)
+				assert.Equal(t, c.want, svc.log()[:len(c.want)])
+				closeAtOnce(t, e)
+			})
+		})
+	}
+}
+
+// TestMessagePreemptsSilentWakeUp checks that an important notification waits
+// at most a second for the reply to a silent wake-up, and that a silent wake-up
+// waits for all other publishes.
+func TestMessagePreemptsSilentWakeUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc := &silence{t: t, began: time.Now(), silent: true}
+		e := newEngine(t, Config{Publisher: svc})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			Ping{Account: juliet})
+		time.Sleep(300 * time.Millisecond)
+		handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+		time.Sleep(3 * time.Second)
+		handle(t, e, Offline{Account: juliet, Stanza: message("m2")}, Ping{Account: juliet})
+		time.Sleep(20 * time.Second)
+		assert.Equal(t, []string{"0s j plain 0", "1s j important 1"}, svc.log())
+		svc.answers()
+		pass(time.Minute)
+		assert.Len(t, svc.log(), 3)
+		closeAtOnce(t, e)
+	})
+}
+
+// TestCallSlots raises calls for a push service that is busy or does not
+// answer. Calls must be sent at once and before all waiting notifications. They
+// have as many additional slots as other notifications.
+func TestCallSlots(t *testing.T) {
+	for _, hooked := range []bool{false, true} {
+		for _, broken := range []bool{false, true} {
+			t.Run(fmt.Sprintf("hooked=%v/broken=%v", hooked, broken), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					svc := &silence{t: t, silent: true}
+					cfg := Config{
+						Publisher: svc, Policy: Policy{
+							ServiceInFlight: 2, BreakAfter: 1000, ReplyTimeout: time.Hour,
+							ProbeEvery: time.Hour,
+						},
+					}
+					if broken {
+						cfg.Policy.BreakAfter, cfg.Policy.ReplyTimeout = 1, time.Second
+					}
+					if hooked {
+						cfg.Unread = unread(func(string) (int, error) { return 7, nil })
+					}
+					e := newEngine(t, cfg)
+					for i := range 9 {
+						account := fmt.Sprint(i, "@example.com")
+						handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone})
+						if i < 5 {
+							handle(t, e, Offline{Account: account, Stanza: message("m1")})
+						}
+						synctest.Wait()
+					}
+					time.Sleep(2 * time.Second)
+					svc.reset()
+					for i := range 4 { // one of these accounts has a waiting message
+						account := fmt.Sprint([]int{8, 4, 6, 5}[i], "@example.com")
+						handle(t, e, Offline{Account: account, Stanza: incoming("c1")})
+						synctest.Wait()
+					}
+					want := []string{"0s 8 urgent 1", "0s 4 urgent 2"}
+					if broken { // no other publish is in flight
+						want = append(want, "0s 6 urgent 1", "0s 5 urgent 1")
+					}
+					assert.Equal(t, want, svc.log())
+					_ = e.Close(t.Context())
+				})
+			})
+		}
+	}
+}
+
+// TestCallAfterRestart closes an Engine while a push service does not answer.
+// The tries of Close must not increase the delay after the restart.
+func TestCallAfterRestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		memory := NewMemoryStore()
+		svc := &silence{t: t, began: time.Now()}
+		down := PublisherFunc(func(context.Context, *Notification) error {
+			return &ReplyError{Type: "wait", Condition: "internal-server-error"}
+		})
+		e := newEngine(t, Config{Publisher: down, Store: memory})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			Offline{Account: juliet, Stanza: incoming("c1")})
+		time.Sleep(time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		defer cancel()
+		require.NoError(t, e.Close(ctx), "Close failed, although the Store keeps the notification")
+		svc.reset()
+		e = newEngine(t, Config{Publisher: svc, Store: memory})
+		e.Resumed()
+		time.Sleep(100 * time.Millisecond)
+		assert.Equal(t, []string{"0s j urgent 1"}, svc.log())
+		require.NoError(t, e.Close(t.Context()))
+
+		e = newEngine(t, Config{Publisher: down, Store: memory})
+		handle(t, e, Offline{Account: juliet, Stanza: incoming("c2")})
+		require.NoError(t, e.Close(ctx))
+		time.Sleep(time.Minute)
+		svc.reset()
+		e = newEngine(t, Config{Publisher: svc, Store: memory})
+		handle(t, e, Offline{Account: juliet, Stanza: incoming("c2")})
+		pass(time.Hour)
+		assert.Equal(t, []string{"0s j important 1"}, svc.log(),
+			"want a missed call with class important")
+		closeAtOnce(t, e)
+	})
+}
+
+// holdingService passes one push to a device in 20 seconds, as fpush does. It
+// holds a second publish and its reply back, and drops further ones.
+type holdingService struct {
+	mu     sync.Mutex
+	pushes map[string][]time.Time // by account; the last one can be in the future
+	held   int
+}
+
+func (s *holdingService) Publish(ctx context.Context, n *Notification) error {
+	s.mu.Lock()
+	at, earlier := time.Now(), s.pushes[n.Account]
+	if len(earlier) > 0 {
+		last := earlier[len(earlier)-1]
+		if last.After(at) {
+			s.mu.Unlock()
+			return nil
+		}
+		if free := last.Add(20 * time.Second); free.After(at) {
+			at = free
+			s.held++
+		}
+	}
+	s.pushes[n.Account] = append(earlier, at)
+	s.mu.Unlock()
+	select {
+	case <-time.After(time.Until(at) + 10*time.Millisecond):
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// A busy group does not delay the first notification of another user, whether
+// or not the library knows that the service holds replies back.
+func TestHeldRepliesDelayNobodyElse(t *testing.T) {
+	const monal, unknown, members = "eu.prod.push.monal-im.org", "push.example.net", 300
+	for name, c := range map[string]struct {
+		service string
+		options []Field
+		cfg     Config
+		known   bool
+	}{
+		"by address": {service: monal, known: true},
+		"by option":  {service: unknown, options: []Field{{Var: "pushModule"}}, known: true},
+		"unknown":    {service: unknown},
+		"overridden": {service: monal, cfg: Config{Policy: Policy{Services: &ServiceTable{monal: {}}}}},
+		"with a hook": {service: unknown, cfg: Config{Unread: unread(func(string) (int, error) {
+			time.Sleep(time.Millisecond)
+			return 1, nil
+		})}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				svc := &holdingService{pushes: map[string][]time.Time{}}
+				c.cfg.Host, c.cfg.Publisher = "example.com", svc
+				e, err := New(c.cfg)
+				require.NoError(t, err)
+				send := func(account, id string) {
+					handle(t, e, PushEnable{Session: SessionID{Account: account},
+						Key: Key{Service: c.service, Node: "n"}, Options: c.options},
+						Offline{Account: account, Stanza: Stanza{ID: id, Class: ClassImportant}})
+				}
+				for _, id := range []string{"m1", "m2"} {
+					for i := range members {
+						send(fmt.Sprintf("member%d@example.com", i), id)
+					}
+					pass(1500 * time.Millisecond)
+				}
+				sent := time.Now()
+				send(juliet, "m3")
+				pass(20 * time.Second)
+				require.NoError(t, e.Close(t.Context()))
+
+				require.Len(t, svc.pushes[juliet], 1)
+				assert.LessOrEqual(t, svc.pushes[juliet][0].Sub(sent), time.Millisecond)
+				for i := range members {
+					pushes := svc.pushes[fmt.Sprintf("member%d@example.com", i)]
+					require.Len(t, pushes, 2)
+					assert.Less(t, pushes[1].Sub(pushes[0]), 21*time.Second)
+				}
+				assert.Equal(t, c.known, svc.held == 0, "%d publishes were held back", svc.held)
+			})
+		})
+	}
+}
+
+// TestOutage uses one push service that is unavailable for an hour, and one
+// that works.
+func TestOutage(t *testing.T) {
+	registrations := 100_000
+	if testing.Short() || testenv.Race {
+		registrations = 5_000
+	}
+	synctest.Test(t, func(t *testing.T) {
+		var mu sync.Mutex
+		dead := true
+		var sentDead, probes int
+		var slowest time.Duration
+		var asked time.Time
+		counts := make(map[string]int)
+		publisher := PublisherFunc(func(ctx context.Context, n *Notification) error {
+			mu.Lock()
+			isDead := dead && n.Service == "dead.example.net"
+			if isDead {
+				probes++
+			}
+			mu.Unlock()
+			if isDead {
+				<-ctx.Done()
+				return ctx.Err()
+			}
+			time.Sleep(5 * time.Millisecond)
+			mu.Lock()
+			defer mu.Unlock()
+			if n.Service == "dead.example.net" {
+				sentDead++
+				counts[n.Account]++
+			} else {
+				slowest = max(slowest, time.Since(asked))
+			}
+			return nil
+		})
+		e, err := New(Config{
+			Host: "example.com", Publisher: publisher, Policy: Policy{Expire: 3 * time.Hour},
+		})
+		require.NoError(t, err)
+		ctx := t.Context()
+		for i := range registrations {
+			account := fmt.Sprintf("user%d@example.com", i)
+			_, err := e.Handle(ctx, PushEnable{
+				Session: SessionID{Account: account},
+				Key:     Key{Service: "dead.example.net", Node: "n"},
+			})
+			require.NoError(t, err)
+			_, err = e.Handle(ctx,
+				Offline{Account: account, Stanza: Stanza{ID: "m1", Class: ClassImportant}})
+			require.NoError(t, err)
+		}
+		handle(t, e, PushEnable{
+			Session: SessionID{Account: juliet},
+			Key:     Key{Service: "healthy.example.net", Node: "n"},
+		})
+		for i := range 60 {
+			mu.Lock()
+			asked = time.Now()
+			mu.Unlock()
+			handle(t, e, Offline{Account: juliet, Stanza: message(fmt.Sprint("m", i))})
+			time.Sleep(time.Minute)
+		}
+		mu.Lock()
+		assert.Equal(t, 5*time.Millisecond, slowest, "maximum delay at the working service")
+		assert.Less(t, probes, 64+60*3, "too many publishes to the unavailable service")
+		dead = false
+		mu.Unlock()
+		start := time.Now()
+		for {
+			time.Sleep(time.Second)
+			mu.Lock()
+			n := sentDead
+			mu.Unlock()
+			if n >= registrations {
+				break
+			}
+			require.Less(t, time.Since(start), 30*time.Minute,
+				"%d of %d notifications sent within 30 minutes", n, registrations)
+		}
+		time.Sleep(time.Hour)
+		mu.Lock()
+		defer mu.Unlock()
+		t.Logf("%d registrations waited for an hour, %d probes; all sent %v after the recovery",
+			registrations, probes, time.Since(start)-time.Hour)
+		assert.Len(t, counts, registrations)
+		for account, n := range counts {
+			require.Equal(t, 1, n, account)
+		}
+		require.NoError(t, e.Close(ctx))
+	})
+}
+
+// TestManyServices uses many push services, some of which have waiting
+// notifications.
+func TestManyServices(t *testing.T) {
+	testenv.Slow(t)
+	synctest.Test(t, func(t *testing.T) {
+		var svc service
+		busy := true
+		svc.answer = func(n *Notification) error {
+			if busy && n.Node == "busy" {
+				time.Sleep(20 * time.Second)
+			}
+			return nil
+		}
+		e := newEngine(t, Config{Publisher: &svc, Policy: Policy{ServiceInFlight: 1}})
+		services := 2000
+		if testing.Short() {
+			services = 300
+		}
+		for i := range services {
+			for j := range 2 {
+				account := fmt.Sprintf("user%d-%d@example.com", i, j)
+				k := Key{Service: fmt.Sprintf("push%d.example.net", i), Node: "idle"}
+				if i%100 == 0 {
+					k.Node = "busy"
+				}
+				handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: k},
+					Ping{Account: account})
+			}
+			synctest.Wait()
+		}
+		pass(15 * time.Second)
+		known := e.Services()
+		working := 0
+		for _, s := range known {
+			working += s.InFlight + s.Waiting
+		}
+		assert.Equal(t, 2*services/100, working,
+			"Services() must list all services with notifications")
+		assert.Len(t, svc.published(), 2*services-services/100)
+		pass(time.Hour)
+		assert.Len(t, svc.published(), 2*services)
+		assert.Empty(t, e.Services(), "Services() lists services without notifications")
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// TestServicesAreForgotten checks that push services are forgotten after a
+// failure, and that repeatedly enabling and disabling a registration uses no
+// memory if its push service is unavailable.
+func TestServicesAreForgotten(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc := service{answer: func(*Notification) error { return errors.New("no route") }}
+		e := newEngine(t, Config{Publisher: &svc})
+		for i := range 5000 {
+			k := Key{Service: "dead.example.net", Node: fmt.Sprint(i)}
+			if i < 500 {
+				k.Service = fmt.Sprintf("push%d.example.net", i)
+			}
+			handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: k},
+				Ping{Account: juliet}, PushDisable{Session: SessionID{Account: juliet}, Key: k})
+		}
+		synctest.Wait()
+		for _, s := range e.Services() {
+			assert.LessOrEqual(t, s.Waiting, 1100, s.Service)
+		}
+		pass(time.Hour)
+		assert.Empty(t, e.Services())
+		require.NoError(t, e.Close(t.Context()))
+	})
+}

@@ -1,0 +1,854 @@
+package test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	. "github.com/xmpp-push/push"
+)
+
+// This file tests how the Engine reads the Store, and the events that wait for
+// it.
+
+// listing is a Store whose List takes a different time for each account. It
+// returns the registrations that existed when it was called.
+func listing(s Store, takes func(account string) (time.Duration, error)) *hookedStore {
+	var failed sync.Map
+	return &hookedStore{
+		Store: s,
+		before: func(_ context.Context, method, account string) error {
+			if method != "List" {
+				return nil
+			}
+			d, err := takes(account)
+			failed.Store(account, d)
+			if err != nil {
+				time.Sleep(d)
+			}
+			return err
+		},
+		lists: func(account string, rs []Registration) []Registration {
+			if d, ok := failed.Load(account); ok {
+				time.Sleep(d.(time.Duration))
+			}
+			return rs
+		},
+	}
+}
+
+// TestStoreListSlow lets the Store be slow to return registrations for an
+// event. The event must wait only for a limited time, and other accounts must
+// not wait.
+func TestStoreListSlow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var svc service
+		memory := NewMemoryStore()
+		accounts := []string{juliet, "nurse@example.com", "romeo@example.com", "friar@example.com"}
+		for _, account := range accounts {
+			keep(t, memory, account, phone)
+		}
+		var told, friar atomic.Int32
+		keep(t, memory, "mercutio@example.com", phone)
+		e := newEngine(t,
+			Config{Publisher: &svc, Observer: &Observer{
+				Decided: func(uint64, time.Time, Event, *Decision, time.Duration) { told.Add(1) },
+			},
+				Store: listing(memory, func(account string) (time.Duration, error) {
+					switch account {
+					case juliet:
+						return 3 * time.Second, nil
+					case "nurse@example.com":
+						return 8 * time.Second, nil
+					case "friar@example.com":
+						friar.Add(1)
+						return 0, errFault
+					}
+					return 0, nil
+				})})
+		began := time.Now()
+		at := func(d time.Duration) { t.Helper(); assert.Equal(t, d, time.Since(began)) }
+		deferred := func(ev Event) {
+			t.Helper()
+			d := handle(t, e, ev)
+			assert.Equal(t, ReasonDeferred, d.Reason)
+			assert.False(t, d.Notifies())
+		}
+		var wg sync.WaitGroup
+		wg.Go(func() {
+			d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+			at(3 * time.Second)
+			assert.True(t, d.Notifies())
+			assert.Equal(t, juliet, d.Account)
+			assert.Equal(t, ReasonNone, d.Reason)
+			assert.Positive(t, told.Load(), "the Observer was not called before Handle returned")
+		})
+		synctest.Wait()
+		// This event needs no registrations, but must keep its order.
+		deferred(SessionOpen{Session: phoneSession})
+		at(0)
+		wg.Go(func() {
+			st, err := e.Inspect(t.Context(), juliet)
+			assert.NoError(t, err)
+			assert.Len(t, st.Registrations, 1, "Inspect must wait for the registrations")
+			at(3 * time.Second)
+		})
+		synctest.Wait()
+		ended, cancel := context.WithCancel(t.Context())
+		cancel()
+		st, _ := e.Inspect(ended, juliet)
+		at(0)
+		assert.Equal(t, 2, st.Deferred)
+		assert.Equal(t, StoreStatus{Deferred: 2, Calling: 1}, e.Store())
+		handle(t, e, Offline{Account: "romeo@example.com", Stanza: message("m1")})
+		at(0)
+		wg.Wait()
+
+		// This takes longer than Config.HookTimeout.
+		wg.Go(func() {
+			deferred(Offline{Account: "nurse@example.com", Stanza: message("m1")})
+			at(8 * time.Second)
+		})
+		time.Sleep(4 * time.Second)
+		assert.Equal(t, StoreStatus{Deferred: 1, Calling: 1}, e.Store())
+		wg.Wait()
+		assert.Equal(t, StoreStatus{Away: true, Deferred: 1, Calling: 1}, e.Store())
+		// The account is known to have no session.
+		deferred(Offline{Account: "nurse@example.com", Stanza: message("m2")})
+		at(8 * time.Second)
+		pass(10 * time.Second)
+		assert.Equal(t, StoreStatus{}, e.Store())
+
+		// Reading fails for one account only.
+		began = time.Now()
+		deferred(Offline{Account: "friar@example.com", Stanza: message("m1")})
+		handle(t, e, Offline{Account: "paris@example.com", Stanza: message("m1")})
+		synctest.Wait()
+		assert.False(t, e.Store().Away)
+		deferred(Offline{Account: "friar@example.com", Stanza: message("m2")})
+		at(0)
+		_, err := e.Inspect(t.Context(), "friar@example.com")
+		require.NoError(t, err)
+		at(0)
+		assert.EqualValues(t, 1, friar.Load(), "the failed List was repeated too early")
+		assert.NotNil(t,
+			inspected(t, e, "mercutio@example.com", SessionOpen{
+				Session: SessionID{Account: "mercutio@example.com", ID: "s"},
+			}).Registrations, "Inspect must read the registrations")
+		require.Error(t, e.Close(t.Context()))
+		stanzas := make(map[string]int)
+		for _, n := range svc.published() {
+			stanzas[n.Account] += n.Count
+		}
+		assert.Equal(t, map[string]int{juliet: 1, "romeo@example.com": 1, "nurse@example.com": 2},
+			stanzas)
+	})
+}
+
+// inspected returns the result of Inspect after an event.
+func inspected(t *testing.T, e *Engine, account string, ev Event) AccountStatus {
+	handle(t, e, ev)
+	is, err := e.Inspect(t.Context(), account)
+	require.NoError(t, err)
+	return is
+}
+
+// TestDeferredIsBounded raises more events than the Engine keeps for one
+// account, and for unknown accounts. Refused events must use no memory.
+func TestDeferredIsBounded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		down := on()
+		memory := NewMemoryStore()
+		keep(t, memory, juliet, phone)
+		var svc service
+		e := newEngine(t, Config{
+			Publisher: &svc, MaxDeferred: 300,
+			Store: &hookedStore{Store: memory, before: failing("List", down)},
+		})
+		for i := range 300 {
+			_, err := e.Handle(t.Context(),
+				Offline{Account: juliet, Stanza: message(fmt.Sprint(i))})
+			assert.Equal(t, i >= 256, errors.Is(err, ErrStore), i)
+		}
+		for i := range 300 {
+			account := fmt.Sprintf("user%d@example.com", i)
+			_, err := e.Handle(t.Context(), Offline{Account: account, Stanza: message("m1")})
+			assert.Equal(t, i >= 44, errors.Is(err, ErrStore), i)
+		}
+		down.Store(false)
+		pass(24 * time.Hour)
+		assert.Empty(t, parts(e))
+		assert.Equal(t, 256, svc.published()[0].Count)
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// TestDeferredTextIsBounded checks that the texts of waiting events use limited
+// memory. A text that will not be part of a notification must not be kept.
+func TestDeferredTextIsBounded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		down := on()
+		memory := NewMemoryStore()
+		keep(t, memory, juliet, phone)
+		var svc service
+		e := newEngine(t, Config{
+			Publisher: &svc, MaxDeferred: 300,
+			Store: &hookedStore{Store: memory, before: failing("List", down)},
+		})
+		large := func(id string, bytes int) Stanza {
+			st := message(id)
+			st.XML = strings.Repeat("x", bytes)
+			return st
+		}
+		refused := func(ev Event) bool {
+			_, err := e.Handle(t.Context(), ev)
+			return errors.Is(err, ErrStore)
+		}
+		for i := range 60 {
+			// Each has the weight of five events.
+			assert.Equal(t, i >= 52,
+				refused(Offline{Account: juliet, Stanza: large(fmt.Sprint(i), 16<<10)}), i)
+		}
+		const romeo = "romeo@example.com"
+		for i := range 40 {
+			// Too large to be part of a notification.
+			assert.Equal(t, i >= 40,
+				refused(ArchiveAdded{Account: romeo, Stanza: large(fmt.Sprint(i), 1<<20)}), i)
+		}
+		assert.True(t, refused(Offline{Account: romeo, Stanza: message("last")}),
+			"accepted an event beyond MaxDeferred")
+		assert.Equal(t, 92, e.Store().Deferred)
+		down.Store(false)
+		pass(24 * time.Hour)
+		assert.Empty(t, parts(e))
+		assert.Zero(t, e.Store().Deferred)
+		assert.Equal(t, 52, svc.published()[0].Count)
+
+		down.Store(true) // all memory is available again
+		for i := range 300 {
+			account := fmt.Sprintf("user%d@example.com", i)
+			assert.False(t, refused(Offline{Account: account, Stanza: message("m1")}), i)
+		}
+		assert.True(t, refused(Offline{Account: romeo, Stanza: message("m1")}))
+		down.Store(false)
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// TestStoreListRetries lets a call of the Store fail with an unknown result.
+// The account must be read again automatically.
+func TestStoreListRetries(t *testing.T) {
+	for name, fails := range map[string]func(t *testing.T, e *Engine){
+		"Enable": func(t *testing.T, e *Engine) { // repeated errors must not delay the read
+			for range 10 {
+				_, err := e.Handle(t.Context(),
+					PushEnable{Session: phoneSession, Key: node("other")})
+				assert.ErrorIs(t, err, ErrStore)
+				time.Sleep(500 * time.Millisecond)
+			}
+		},
+		"Remove": func(t *testing.T, e *Engine) {
+			_, err := e.Handle(t.Context(), PushDisable{Session: phoneSession, Key: phone})
+			assert.ErrorIs(t, err, ErrStore)
+		},
+		"List": func(t *testing.T, e *Engine) {
+			assert.ErrorIs(t, e.Refresh(t.Context(), juliet), ErrStore)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				down := on()
+				memory := NewMemoryStore()
+				e := newEngine(t,
+					Config{Publisher: &service{}, Store: &hookedStore{Store: memory,
+						before: func(ctx context.Context, method, account string) error {
+							if method == "List" && name != "List" {
+								return nil
+							}
+							return failing(name, down)(ctx, method, account)
+						}}})
+				down.Store(false)
+				handle(t, e, SessionOpen{Session: phoneSession})
+				for range 4 {
+					handle(t, e, PushEnable{Session: phoneSession, Key: phone})
+					synctest.Wait()
+					down.Store(true)
+					remove(t, memory, phone) // by another process
+					fails(t, e)
+					down.Store(false)
+					pass(2 * time.Second)
+					assert.Equal(t, ReasonNoRegistration,
+						handle(t, e, Offline{Account: juliet, Stanza: message("m1")}).Reason)
+				}
+				pass(time.Minute)
+				assert.Zero(t, parts(e)["store queues"])
+				require.NoError(t, e.Close(t.Context()))
+			})
+		})
+	}
+}
+
+// TestRefreshDuringFailedRead lets the first read of an account fail, while
+// another node has changed the account. Pending notifications must be sent
+// after the second read succeeded.
+func TestRefreshDuringFailedRead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var svc service
+		memory := NewMemoryStore()
+		reads := 0
+		e := newEngine(t,
+			Config{Publisher: &svc, Store: listing(memory, func(string) (time.Duration, error) {
+				if reads++; reads == 1 {
+					return time.Second, errFault
+				}
+				return 0, nil
+			})})
+		handle(t, e, SessionOpen{Session: SessionID{Account: "nurse@example.com", ID: "s"}})
+		require.NoError(t, e.Refresh(t.Context(), "nurse@example.com"))
+		assert.Zero(t, reads, "Refresh called List for an account that was never read")
+
+		go func() {
+			_, _ = e.Handle(context.Background(), Offline{Account: juliet, Stanza: message("m1")})
+		}()
+		synctest.Wait()
+		keep(t, memory, juliet, phone)
+		began := time.Now()
+		require.NoError(t, e.Refresh(t.Context(), juliet))
+		synctest.Wait()
+		assert.Equal(t, time.Second, time.Since(began))
+		assert.Len(t, svc.published(), 1)
+		require.NoError(t, e.Close(t.Context()))
+		for range 2 {
+			assert.ErrorIs(t, e.Refresh(t.Context(), juliet), ErrClosed)
+		}
+	})
+}
+
+// TestVetoDeferredEvent checks that the Vetoer is asked about an event that had
+// to wait for the Store.
+func TestVetoDeferredEvent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var svc service
+		memory := NewMemoryStore()
+		keep(t, memory, juliet, phone)
+		asked := 0
+		e := newEngine(t, Config{
+			Publisher: &svc, Store: listing(memory, func(string) (time.Duration, error) {
+				return time.Minute, nil
+			}),
+			Veto: veto{stanza: func(_ *Registration, st Stanza) string {
+				asked++
+				return map[string]string{"m1": "muted"}[st.ID]
+			}},
+		})
+		assert.Equal(t, ReasonDeferred,
+			handle(t, e, Offline{Account: juliet, Stanza: message("m1")}).Reason)
+		handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
+		pass(time.Hour)
+		require.Len(t, svc.published(), 1)
+		assert.Equal(t, 1, svc.published()[0].Count)
+		assert.Equal(t, 2, asked)
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// caching is a Store that takes long to return cached registrations, which it
+// must not do.
+type caching struct {
+	hookedStore
+	cached func(account string) ([]Registration, bool)
+}
+
+func (c *caching) Cached(account string) ([]Registration, bool) { return c.cached(account) }
+
+// TestCachedIsOutdated changes an account after the Store has returned its
+// cached registrations, and before the Engine uses them. They must not be used.
+func TestCachedIsOutdated(t *testing.T) {
+	enable := PushEnable{Session: SessionID{Account: juliet}, Key: node("new")}
+	for name, c := range map[string]struct {
+		meanwhile func(t *testing.T, e *Engine)
+		err       error
+		nodes     []string
+	}{
+		"no change": {func(*testing.T, *Engine) {}, nil, []string{"phone"}},
+		"enabled": {func(t *testing.T, e *Engine) {
+			handle(t, e, enable)
+		}, nil, []string{"new", "phone"}},
+		"disabled": {func(t *testing.T, e *Engine) {
+			handle(t, e, PushDisable{Session: SessionID{Account: juliet}, Key: phone})
+		}, nil, nil},
+		"closed": {func(t *testing.T, e *Engine) {
+			assert.NoError(t, e.Close(t.Context()))
+		}, ErrClosed, nil},
+		"panicked": {nil, nil, []string{"phone"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				memory := NewMemoryStore()
+				keep(t, memory, juliet, phone)
+				first := true
+				e := newEngine(t,
+					Config{Publisher: &service{}, Store: &caching{hookedStore{Store: memory},
+						func(account string) ([]Registration, bool) {
+							rs, ok := memory.Cached(account)
+							if first {
+								if c.meanwhile == nil {
+									panic("cached")
+								}
+								first = false
+								time.Sleep(time.Second)
+							}
+							return rs, ok
+						}}})
+				handle(t, e, SessionOpen{Session: phoneSession})
+				var wg sync.WaitGroup
+				var d Decision
+				var err error
+				wg.Go(func() { d, err = e.Handle(t.Context(), Ping{Account: juliet}) })
+				synctest.Wait()
+				if c.meanwhile != nil {
+					c.meanwhile(t, e)
+				}
+				wg.Wait()
+				require.ErrorIs(t, err, c.err)
+				var nodes []string
+				for _, v := range d.Verdicts {
+					nodes = append(nodes, v.Node)
+				}
+				assert.Equal(t, c.nodes, nodes)
+				_, err = e.Handle(t.Context(), SessionClose{Session: phoneSession})
+				assert.ErrorIs(t, err, c.err)
+				if c.meanwhile == nil {
+					assert.Equal(t, "Store.List", e.Hooks()[0].Hook)
+				}
+				require.NoError(t, e.Close(t.Context()))
+			})
+		})
+	}
+}
+
+// An event waits because List has failed. The next event finds the
+// registrations in the Store's cache. Both must be decided.
+func TestCachedAfterFailedList(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		memory := NewMemoryStore()
+		keep(t, memory, juliet, phone)
+		down := on()
+		cached := func(account string) ([]Registration, bool) {
+			rs, _ := memory.Cached(account)
+			return rs, !down.Load()
+		}
+		store := &caching{hookedStore{Store: memory, before: failing("List", down)}, cached}
+		e := newEngine(t, Config{Publisher: &service{}, Store: store})
+		d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+		require.Equal(t, ReasonDeferred, d.Reason)
+		down.Store(false)
+		handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
+		pass(time.Minute)
+		assert.Zero(t, e.Store().Deferred)
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// TestSessionOpenDuringCached opens a session after the Store has returned that
+// it has cached nothing, and before the Engine continues with another event of
+// the account. Both events must use the same account. The Engine asks the Store
+// twice: before it locks anything, and when it is the event's turn.
+func TestSessionOpenDuringCached(t *testing.T) {
+	for _, opens := range []time.Duration{500 * time.Millisecond, 1500 * time.Millisecond} {
+		synctest.Test(t, func(t *testing.T) {
+			memory := NewMemoryStore()
+			_, err := memory.Enable(t.Context(),
+				Registration{Account: juliet, Key: phone, Client: "c1"}, 0)
+			require.NoError(t, err)
+			e := newEngine(t, Config{
+				Publisher: &service{}, Store: &caching{
+					hookedStore{Store: memory}, func(string) ([]Registration, bool) {
+						time.Sleep(time.Second)
+						return nil, false
+					},
+				},
+			})
+			var wg sync.WaitGroup
+			wg.Go(func() { handle(t, e, Ping{Account: juliet}) })
+			pass(opens)
+			handle(t, e, SessionOpen{Session: phoneSession, Client: "c1"})
+			wg.Wait()
+			is, err := e.Inspect(t.Context(), juliet)
+			require.NoError(t, err)
+			require.Len(t, is.Sessions, 1)
+			assert.True(t, is.Sessions[0].IsBound)
+			assert.Equal(t, 1, parts(e)["fingerprints"])
+			require.NoError(t, e.Close(t.Context()))
+		})
+	}
+}
+
+// slowKeeper takes long to return pending notifications.
+type slowKeeper struct {
+	*MemoryStore
+	takes time.Duration
+}
+
+func (k slowKeeper) Kept(ctx context.Context) iter.Seq2[Kept, error] {
+	time.Sleep(k.takes)
+	return k.MemoryStore.Kept(ctx)
+}
+
+// TestEventsWaitForKept raises an event before the Store has returned the
+// account's pending notifications. The event must wait, and all notifications
+// must be sent.
+func TestEventsWaitForKept(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		memory := NewMemoryStore()
+		e := newEngine(t, Config{
+			Publisher: PublisherFunc(func(context.Context, *Notification) error {
+				return errors.New("no route")
+			}), Store: memory, Policy: Policy{Expire: 24 * time.Hour},
+		})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			Offline{Account: juliet, Stanza: message("m1")})
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		defer cancel()
+		require.NoError(t, e.Close(ctx))
+
+		var svc service
+		e = newEngine(t, Config{
+			Publisher: &svc, Store: slowKeeper{memory, 3 * time.Second},
+			Policy: Policy{Expire: 24 * time.Hour},
+		})
+		began := time.Now()
+		d := handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
+		assert.Equal(t, 3*time.Second, time.Since(began))
+		assert.True(t, d.Notifies())
+		pass(time.Hour)
+		stanzas := 0
+		for _, n := range svc.published() {
+			stanzas += n.Count
+		}
+		assert.Equal(t, 2, stanzas)
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// TestInterruptedPublishIsSentOnce restores a publish that was in flight in
+// another process, and reads the registrations again while it is sent. It must
+// be sent only once.
+func TestInterruptedPublishIsSentOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		memory := NewMemoryStore()
+		hang := PublisherFunc(func(ctx context.Context, _ *Notification) error {
+			<-ctx.Done()
+			return ctx.Err()
+		})
+		e := newEngine(t, Config{Publisher: hang, Store: memory})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			Offline{Account: juliet, Stanza: message("m1")})
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		defer cancel()
+		require.NoError(t, e.Close(ctx))
+
+		svc := service{answer: func(*Notification) error {
+			time.Sleep(20 * time.Second)
+			return nil
+		}}
+		e = newEngine(t,
+			Config{Publisher: &svc, Store: &hookedKeeper{hookedStore{Store: memory}, memory}})
+		pass(10 * time.Second)
+		require.Len(t, svc.published(), 1)
+		require.NoError(t, e.Refresh(t.Context(), juliet))
+		pass(time.Hour)
+		assert.Len(t, svc.published(), 1)
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// TestStoreChangedElsewhere lets another node of the cluster remove a
+// registration. The Engine notices that when it stores the registration's
+// health.
+func TestStoreChangedElsewhere(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc := service{}
+		memory := NewMemoryStore()
+		keep(t, memory, juliet, phone)
+		var affected []Change
+		e := newEngine(t, Config{
+			Publisher: &svc, Store: memory, Observer: &Observer{
+				Affected: func(_ string, _ time.Time, eff *Effects) {
+					affected = append(affected, eff.Changes...)
+				},
+			},
+		})
+		svc.answer = func(*Notification) error {
+			_, err := memory.Remove(context.Background(), juliet, phone)
+			return err
+		}
+		handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+		synctest.Wait()
+		assert.Equal(t, []Change{{Key: phone, Kind: ChangeRemoved, Reason: ReasonRemoved}},
+			affected)
+		assert.Equal(t, ReasonNoRegistration,
+			handle(t, e, Offline{Account: juliet, Stanza: message("m2")}).Reason)
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// TestRefreshRemovedRegistration checks that a registration of another account
+// does not hide that the account's own one was removed.
+func TestRefreshRemovedRegistration(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		memory := NewMemoryStore()
+		keep(t, memory, juliet, phone)
+		s := &hookedStore{Store: memory}
+		var affected []Change
+		e := newEngine(t, Config{
+			Publisher: &service{}, Store: s, Observer: &Observer{
+				Affected: func(_ string, _ time.Time, eff *Effects) {
+					affected = append(affected, eff.Changes...)
+				},
+			},
+		})
+		handle(t, e, SessionOpen{Session: phoneSession},
+			ArchiveAdded{Account: juliet, Stanza: message("m1")})
+		remove(t, memory, phone)
+		s.lists = func(string, []Registration) []Registration {
+			return []Registration{{Account: "nurse@example.com", Key: phone}}
+		}
+		require.NoError(t, e.Refresh(t.Context(), juliet))
+		assert.Equal(t, []Change{{Key: phone, Kind: ChangeRemoved, Reason: ReasonRemoved}},
+			affected)
+		require.NoError(t, e.Refresh(t.Context(), "nobody@example.com"),
+			"Refresh of an unknown account")
+		synctest.Wait()
+		s.before = func(context.Context, string, string) error { return errFault }
+		assert.ErrorIs(t, e.Refresh(t.Context(), juliet), ErrStore)
+		require.NoError(t, e.Close(t.Context()))
+		assert.ErrorIs(t, e.Refresh(t.Context(), juliet), ErrClosed)
+	})
+}
+
+// TestStoreReadRace reads registrations while a client changes them. The result
+// must not replace the new ones.
+func TestStoreReadRace(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var svc service
+		memory := NewMemoryStore()
+		s := &hookedStore{Store: memory}
+		hold := true
+		s.lists = func(account string, rs []Registration) []Registration {
+			if hold {
+				hold = false
+				time.Sleep(time.Second) // the old registrations have been read, but not returned
+			}
+			return rs
+		}
+		e := newEngine(t, Config{Publisher: &svc, Store: s})
+		var wg sync.WaitGroup
+		wg.Go(func() {
+			_, err := e.Handle(t.Context(), Offline{Account: juliet, Stanza: message("m0")})
+			assert.NoError(t, err)
+		})
+		synctest.Wait()
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
+		wg.Wait()
+		d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+		assert.True(t, d.Notifies())
+		require.NoError(t, e.Close(t.Context()))
+		assert.Len(t, svc.published(), 1)
+	})
+}
+
+// TestRefreshDuringRead lets another node change registrations while they are
+// read here, and calls Refresh.
+func TestRefreshDuringRead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		memory := NewMemoryStore()
+		s := &hookedStore{Store: memory}
+		hold := true
+		s.lists = func(_ string, rs []Registration) []Registration {
+			if hold {
+				hold = false
+				time.Sleep(time.Second)
+			}
+			return rs
+		}
+		e := newEngine(t, Config{Publisher: &service{}, Store: s})
+		var wg sync.WaitGroup
+		wg.Go(func() {
+			_, err := e.Handle(t.Context(), Offline{Account: juliet, Stanza: message("m0")})
+			assert.NoError(t, err)
+		})
+		synctest.Wait()
+		keep(t, memory, juliet, phone)
+		require.NoError(t, e.Refresh(t.Context(), juliet))
+		wg.Wait()
+		d := handle(t, e, Ping{Account: juliet})
+		assert.True(t, d.Notifies())
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+func TestEviction(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc := service{answer: func(n *Notification) error { return errors.New("no answer") }}
+		memory := NewMemoryStore()
+		e := newEngine(t, Config{
+			Publisher: &svc, Store: struct{ Store }{memory}, Policy: Policy{MaxRegistrations: 2},
+		})
+		handle(t, e, SessionOpen{Session: phoneSession},
+			PushEnable{Session: phoneSession, Key: node("n1")})
+		time.Sleep(time.Second)
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: node("n2")},
+			Offline{Account: juliet, Stanza: message("m1")})
+		synctest.Wait()
+		time.Sleep(time.Second)
+		d := handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: node("n3")})
+		assert.Equal(t, []Change{
+			{Key: node("n3"), Kind: ChangeAdded, Reason: ReasonEnabled},
+			{Key: node("n3"), Kind: ChangeUnbound, Rule: RuleBind, Reason: ReasonOperator},
+			{Key: node("n1"), Kind: ChangeRemoved, Reason: ReasonLimit},
+		}, d.Changes)
+		require.Len(t, d.Drops, 1)
+		assert.Equal(t, Drop{
+			Key: node("n1"), Class: ClassImportant, Count: 1, Events: d.Drops[0].Events,
+			Reason: ReasonLimit,
+		}, d.Drops[0])
+		assert.Len(t, stored(t, memory, juliet), 2)
+		d = handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m2")})
+		for _, v := range d.Verdicts {
+			assert.Equal(t, ReasonUnbound, v.Reason)
+		}
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		assert.Error(t, e.Close(ctx))
+	})
+}
+
+// TestRestart checks that the counters of a registration and its disabled state
+// survive a restart in the Store.
+func TestRestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc := service{answer: func(*Notification) error {
+			return &ReplyError{Type: "cancel", Condition: "conflict"}
+		}}
+		memory, policy := NewMemoryStore(), Policy{MaxErrorsUnproven: 3}
+		e := newEngine(t, Config{Publisher: &svc, Store: memory, Policy: policy})
+		restart := func() {
+			require.NoError(t, e.Close(t.Context()))
+			e = newEngine(t, Config{Publisher: &svc, Store: memory, Policy: policy})
+		}
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
+		for i := range 3 {
+			assert.Equal(t, i, stored(t, memory, juliet)[0].Health.Errors)
+			d := handle(t, e, Offline{Account: juliet, Stanza: message(fmt.Sprint("m", i))})
+			assert.True(t, d.Notifies())
+			restart()
+			time.Sleep(time.Hour) // only one error counts in an hour
+		}
+		h := stored(t, memory, juliet)[0].Health
+		assert.Equal(t, "conflict", h.Cause)
+		assert.False(t, h.Disabled.IsZero())
+		d := handle(t, e, Offline{Account: juliet, Stanza: message("m4")})
+		assert.Equal(t, ReasonDisabled, d.Verdicts[0].Reason)
+		restart()
+		svc.answer = nil
+		d = handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
+		assert.Equal(t, []Change{
+			{Key: phone, Kind: ChangeEnabled, Reason: ReasonReenabled},
+			{Key: phone, Kind: ChangeUnbound, Rule: RuleBind, Reason: ReasonOperator},
+		}, d.Changes)
+		assert.Equal(t, Health{}, stored(t, memory, juliet)[0].Health)
+		d = handle(t, e, Offline{Account: juliet, Stanza: message("m4")})
+		assert.True(t, d.Notifies())
+		restart()
+		assert.Len(t, svc.published(), 4)
+		assert.False(t, stored(t, memory, juliet)[0].Health.Succeeded.IsZero())
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// TestEvictionWithOtherNode enables a registration at the limit, while another
+// node of the cluster has stored more registrations than the Engine knows.
+func TestEvictionWithOtherNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		memory := NewMemoryStore()
+		var affected []Change
+		e := newEngine(t, Config{Publisher: &service{}, Store: memory,
+			Policy: Policy{MaxRegistrations: 3}, Observer: &Observer{
+				Affected: func(_ string, _ time.Time, eff *Effects) {
+					affected = append(affected, eff.Changes...)
+				},
+			}})
+		handle(t, e, SessionOpen{Session: phoneSession},
+			PushEnable{Session: phoneSession, Key: phone})
+		pass(time.Hour)
+		for _, n := range []string{"n2", "n3"} {
+			_, err := memory.Enable(t.Context(),
+				Registration{Account: juliet, Key: node(n), Enabled: time.Now()}, 3)
+			require.NoError(t, err)
+		}
+		d := handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: node("n4")})
+		assert.Equal(t, []Change{
+			{Key: node("n2"), Kind: ChangeAdded, Reason: ReasonElsewhere},
+			{Key: node("n3"), Kind: ChangeAdded, Reason: ReasonElsewhere},
+		}, affected)
+		assert.Equal(t, []Change{
+			{Key: node("n4"), Kind: ChangeAdded, Reason: ReasonEnabled},
+			{Key: node("n4"), Kind: ChangeUnbound, Rule: RuleBind, Reason: ReasonOperator},
+			{Key: phone, Kind: ChangeRemoved, Reason: ReasonLimit},
+		}, d.Changes)
+		d = handle(t, e, Ping{Account: juliet})
+		assert.Len(t, d.Verdicts, 3)
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// TestPushDisableAfterOtherNode disables a registration that another node has
+// already removed.
+func TestPushDisableAfterOtherNode(t *testing.T) {
+	memory := NewMemoryStore()
+	e := newEngine(t, Config{Publisher: &service{}, Store: memory})
+	handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone})
+	remove(t, memory, phone)
+	d := handle(t, e, PushDisable{Session: phoneSession, Key: phone})
+	assert.Equal(t, []Change{{Key: phone, Kind: ChangeRemoved, Reason: ReasonDisabledByUser}},
+		d.Changes)
+	require.NoError(t, e.Close(t.Context()))
+}
+
+// TestDeferredEventsAreCopies changes the data of an event after Handle has
+// returned, and before the event is decided.
+func TestDeferredEventsAreCopies(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		down := on()
+		memory := NewMemoryStore()
+		keep(t, memory, juliet, phone)
+		var ids []string
+		e := newEngine(t, Config{Publisher: &service{},
+			Store: &hookedStore{Store: memory, before: failing("List", down)}, Observer: &Observer{
+				Decided: func(_ uint64, _ time.Time, _ Event, d *Decision, _ time.Duration) {
+					for _, v := range d.Verdicts {
+						ids = append(ids, v.Stanzas...)
+					}
+				},
+			}})
+		stanzas := []Stanza{message("m1")}
+		handle(t, e, SessionRestored{Session: phoneSession, Bound: phone, IsBound: true},
+			HibernationStart{Session: phoneSession, Stanzas: stanzas})
+		stanzas[0] = message("x")
+		down.Store(false)
+		pass(time.Minute)
+		assert.Equal(t, []string{"m1"}, ids)
+		require.NoError(t, e.Close(t.Context()))
+	})
+}

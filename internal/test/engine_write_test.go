@@ -1,0 +1,855 @@
+package test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	. "github.com/xmpp-push/push"
+)
+
+// This file tests how the Engine writes changes of registrations to the Store.
+
+// TestStoreHangs lets the Store hang while a client enables or disables push.
+// Handle must return after Config.StoreTimeout, and the final result of the
+// Store must count.
+func TestStoreHangs(t *testing.T) {
+	for _, ev := range []Event{
+		PushEnable{Session: phoneSession, Key: node("new")},
+		PushDisable{Session: phoneSession, Key: phone},
+	} {
+		t.Run(ev.Name(), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				memory := NewMemoryStore()
+				hangs := false
+				e := newEngine(t,
+					Config{Publisher: &service{}, Store: &hookedStore{Store: memory,
+						before: func(context.Context, string, string) error {
+							if hangs {
+								time.Sleep(40 * time.Second)
+							}
+							return nil
+						}}})
+				handle(t, e, SessionOpen{Session: phoneSession},
+					PushEnable{Session: phoneSession, Key: phone})
+				synctest.Wait()
+				hangs = true
+				began := time.Now()
+				var d Decision
+				err := e.HandleTo(t.Context(), ev, &d)
+				assert.ErrorIs(t, err, ErrStore)
+				assert.ErrorContains(t, err, "the change may still be made")
+				assert.ErrorContains(t, err, "did not return in time")
+				assert.Equal(t, 30100*time.Millisecond, time.Since(began))
+				want := Decision{Account: juliet, Reason: ReasonStore}
+				assert.Equal(t, want, Decision{Account: d.Account, Reason: d.Reason})
+				synctest.Wait()
+				assert.True(t, e.Store().Away)
+				pass(time.Minute)
+				assert.Equal(t, want, Decision{Account: d.Account, Reason: d.Reason},
+					"the Decision was changed after Handle had returned")
+				assert.Empty(t, d.Changes)
+				is, err := e.Inspect(t.Context(), juliet)
+				require.NoError(t, err)
+				assert.Len(t, is.Registrations,
+					map[string]int{"push-enable": 2, "push-disable": 0}[ev.Name()])
+				assert.Equal(t, StoreStatus{}, e.Store())
+				require.NoError(t, e.Close(t.Context()))
+			})
+		})
+	}
+}
+
+// TestRegistrationEnabledTime checks that a registration has the same time in
+// the Engine and in a slow Store, so that both remove the same one at the
+// limit.
+func TestRegistrationEnabledTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		memory := NewMemoryStore()
+		e := newEngine(t, Config{
+			Publisher: &service{}, Store: &hookedStore{
+				Store: memory, before: func(context.Context, string, string) error {
+					time.Sleep(time.Second)
+					return nil
+				},
+			},
+		})
+		handle(t, e, SessionOpen{Session: phoneSession})
+		for _, after := range []time.Duration{time.Hour, RenewAfter, 0} {
+			handle(t, e, PushEnable{Session: phoneSession, Key: phone})
+			is, err := e.Inspect(t.Context(), juliet)
+			require.NoError(t, err)
+			assert.Equal(t, stored(t, memory, juliet)[0].Enabled, is.Registrations[0].Enabled.UTC())
+			time.Sleep(after)
+		}
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// TestClientOfDeferredSession enables push in a session whose SessionOpen is
+// waiting, because the account cannot be read. The registration must have the
+// client's ID.
+func TestClientOfDeferredSession(t *testing.T) {
+	for _, c := range []struct {
+		open Event
+		want string
+	}{
+		{SessionOpen{Session: phoneSession, Client: "c1"}, "c1"},
+		{SessionRestored{Session: phoneSession, Client: "c1"}, "c1"},
+		{SessionOpen{Session: SessionID{Account: juliet, ID: "other"}, Client: "c1"}, ""},
+		{SessionRestored{Session: SessionID{Account: juliet, ID: "other"}, Client: "c1"}, ""},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			down := on()
+			memory := NewMemoryStore()
+			e := newEngine(t, Config{
+				Publisher: &service{},
+				Store:     &hookedStore{Store: memory, before: failing("List", down)},
+			})
+			for _, ev := range []Event{Offline{Account: juliet, Stanza: message("m1")}, c.open} {
+				assert.Equal(t, ReasonDeferred, handle(t, e, ev).Reason)
+			}
+			handle(t, e, PushEnable{Session: phoneSession, Key: phone})
+			assert.Equal(t, c.want, stored(t, memory, juliet)[0].Client)
+			require.NoError(t, e.Close(t.Context()))
+		})
+	}
+}
+
+// TestUpdateBeforeChange lets the Store fail to save the result of a publish
+// just before the client enables or disables push. The Store must get the
+// result before it enables push, and must not get it for a removed device.
+func TestUpdateBeforeChange(t *testing.T) {
+	for name, c := range map[string]struct {
+		ev   Event
+		want []string
+	}{
+		"enabled":             {PushEnable{Session: SessionID{Account: juliet}, Key: phone, Options: []Field{{Var: "x"}}}, []string{"Enable", "Update", "Update", "Enable", "Update"}},
+		"disabled":            {PushDisable{Session: SessionID{Account: juliet}, Key: phone}, []string{"Enable", "Update", "Remove"}},
+		"other node disabled": {PushDisable{Session: SessionID{Account: juliet}, Key: node("another")}, []string{"Enable", "Update", "Remove", "Update", "Update"}},
+		"removed":             {AccountRemoved{Account: juliet}, []string{"Enable", "Update", "Remove"}},
+		"no change":           {Ping{Account: juliet}, []string{"Enable", "Update", "Update"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var calls []string
+				failures := 1
+				if c.ev.Name() != "ping" {
+					failures = 2 // the try before the change fails too
+				}
+				e := newEngine(t, Config{
+					Publisher: PublisherFunc(func(context.Context, *Notification) error {
+						return &ReplyError{Type: "cancel", Condition: "internal-server-error"}
+					}),
+					Policy: Policy{RetryMin: time.Hour, RetryMax: time.Hour},
+					Store: &hookedStore{Store: NewMemoryStore(), before: func(_ context.Context,
+						method, _ string) error {
+						if method == "List" {
+							return nil
+						}
+						calls = append(calls, method)
+						if method == "Update" && failures > 0 {
+							failures--
+							return errFault
+						}
+						return nil
+					}},
+				})
+				handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+					Offline{Account: juliet, Stanza: message("m1")})
+				synctest.Wait()
+				assert.Equal(t, StoreStatus{Away: true, Unwritten: 1}, counts(e.Store()))
+				handle(t, e, c.ev)
+				pass(10 * time.Minute)
+				assert.Equal(t, c.want, calls)
+				assert.Equal(t, StoreStatus{}, e.Store())
+				ctx, cancel := context.WithCancel(t.Context())
+				cancel()
+				_ = e.Close(ctx)
+			})
+		})
+	}
+}
+
+// TestAffiliationNoneWithoutNode lets a push service revoke the registration
+// with an empty node. The account's other registrations at the service must
+// remain.
+func TestAffiliationNoneWithoutNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		memory := NewMemoryStore()
+		keep(t, memory, juliet, phone, node(""), Key{Service: "other.example.net"})
+		e := newEngine(t, Config{Publisher: &service{}, Store: memory})
+		d := handle(t, e, AffiliationNone{Account: juliet, Key: node("")})
+		assert.Equal(t, []Change{{Key: node(""), Kind: ChangeRemoved, Reason: ReasonRevoked}},
+			d.Changes)
+		assert.Len(t, stored(t, memory, juliet), 2)
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// TestConcurrentStoreCallsLimit lets the Store hang for the maximum number of
+// concurrent accounts. Further events must be refused, or their accounts read
+// later.
+func TestConcurrentStoreCallsLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		free := make(chan struct{})
+		memory := NewMemoryStore()
+		keep(t, memory, juliet, phone)
+		var svc service
+		e := newEngine(t, Config{
+			Publisher: &svc, Store: &hookedStore{
+				Store: memory, before: func(context.Context, string, string) error {
+					<-free
+					return nil
+				},
+			},
+		})
+		ended, cancel := context.WithCancel(t.Context())
+		cancel()
+		for i := range 4096 + 64 {
+			_, err := e.Handle(ended,
+				Offline{Account: fmt.Sprintf("user%d@example.com", i), Stanza: message("m1")})
+			require.NoError(t, err)
+		}
+		synctest.Wait()
+		assert.Equal(t, 64, e.Store().Calling)
+		pass(33 * time.Minute) // further reads begin when the earlier ones time out
+		assert.Equal(t, 4096+64, e.Store().Calling)
+		d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+		assert.Equal(t, ReasonDeferred, d.Reason)
+		d, err := e.Handle(t.Context(),
+			PushEnable{Session: SessionID{Account: juliet}, Key: node("new")})
+		assert.ErrorIs(t, err, ErrStore)
+		assert.ErrorContains(t, err, "too many changes")
+		assert.Equal(t, ReasonStore, d.Reason)
+		assert.Equal(t, 4096+64, e.Store().Calling)
+		pass(time.Minute)
+		close(free)
+		pass(time.Second)
+		assert.Len(t, svc.published(), 1)
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: node("new")})
+		pass(time.Hour)
+		assert.Empty(t, parts(e))
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// After a restart, more clients enable push at once than may hang in the Store.
+// The Store answers, so none is refused.
+func TestBurstOfEnables(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		slow := func(context.Context, string, string) error {
+			time.Sleep(time.Second)
+			return nil
+		}
+		store := &hookedStore{Store: NewMemoryStore(), before: slow}
+		e := newEngine(t, Config{Publisher: &service{}, Store: store})
+		var clients sync.WaitGroup
+		for i := range 4200 {
+			clients.Go(func() {
+				s := SessionID{Account: fmt.Sprintf("user%d@example.com", i)}
+				_, err := e.Handle(t.Context(), PushEnable{Session: s, Key: phone})
+				assert.NoError(t, err)
+			})
+		}
+		clients.Wait()
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// Many sessions end before their registrations were read. The reads for them
+// must not pile up in front of the read for a message.
+func TestLogoutsDoNotDelayMessages(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		memory := NewMemoryStore()
+		keep(t, memory, juliet, phone)
+		store := listing(memory, func(string) (time.Duration, error) {
+			return 100 * time.Millisecond, nil
+		})
+		e := newEngine(t, Config{Publisher: &service{}, Store: store})
+		for i := range 3000 {
+			s := SessionID{Account: fmt.Sprintf("user%d@example.com", i), ID: "s"}
+			handle(t, e, SessionOpen{Session: s, Client: "c"}, SessionClose{Session: s})
+		}
+		began := time.Now()
+		d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+		assert.True(t, d.Notifies())
+		assert.LessOrEqual(t, time.Since(began), 500*time.Millisecond)
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// TestStoreRetryDelays checks the delays between retries for which no caller
+// waits. They begin with a second, and double up to half a minute.
+func TestStoreRetryDelays(t *testing.T) {
+	for _, method := range []string{"List", "Update"} {
+		synctest.Test(t, func(t *testing.T) {
+			memory := NewMemoryStore()
+			keep(t, memory, juliet, phone)
+			var at []time.Duration
+			began := time.Now()
+			e := newEngine(t,
+				Config{Publisher: &service{}, Store: &hookedStore{Store: memory,
+					before: func(_ context.Context, m, _ string) error {
+						if m != method {
+							return nil
+						}
+						if at = append(at, time.Since(began)); len(at) < 9 {
+							return errFault
+						}
+						return nil
+					}}})
+			handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+			pass(time.Hour)
+			var want []time.Duration
+			sum := time.Duration(0)
+			for _, s := range []time.Duration{0, 1, 2, 4, 8, 16, 30, 30, 30} {
+				sum += s * time.Second
+				want = append(want, sum)
+			}
+			assert.Equal(t, want, at, method)
+			require.NoError(t, e.Close(t.Context()))
+		})
+	}
+}
+
+// TestBackgroundUpdates checks that the results of publishes are written for 64
+// accounts at once, and that calls that hang block others for at most
+// Config.StoreTimeout.
+func TestBackgroundUpdates(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var calling, most atomic.Int32
+		free := make(chan struct{})
+		memory := NewMemoryStore()
+		e := newEngine(t,
+			Config{Publisher: &service{}, Store: &hookedStore{Store: memory,
+				before: func(_ context.Context, method, account string) error {
+					if method != "Update" {
+						return nil
+					}
+					if n := calling.Add(1); n > most.Load() {
+						most.Store(n)
+					}
+					defer calling.Add(-1)
+					if account < "user100" {
+						<-free
+					} else {
+						time.Sleep(time.Millisecond)
+					}
+					return nil
+				}}})
+		account := func(i int) string { return fmt.Sprintf("user%03d@example.com", i) }
+		for i := range 200 {
+			handle(t, e, PushEnable{Session: SessionID{Account: account(i)}, Key: phone},
+				Ping{Account: account(i)})
+			synctest.Wait()
+		}
+		assert.EqualValues(t, 64, most.Load())
+		written := func() (n int) {
+			for i := range 200 {
+				if !stored(t, memory, account(i))[0].Health.Succeeded.IsZero() {
+					n++
+				}
+			}
+			return n
+		}
+		assert.Zero(t, written())
+		pass(31 * time.Second)
+		assert.Equal(t, 100, written())
+		assert.EqualValues(t, 128, most.Load())
+		pass(time.Minute)
+		close(free)
+		pass(time.Minute)
+		assert.Equal(t, 200, written())
+		assert.Equal(t, StoreStatus{}, e.Store())
+		assert.Zero(t, parts(e)["background"])
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// TestBackgroundUpdatesOfBlockedAccounts lets the Store hang for some accounts
+// whose next background calls must wait. They must not block other accounts.
+func TestBackgroundUpdatesOfBlockedAccounts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		memory, free := NewMemoryStore(), make(chan struct{})
+		var hangs atomic.Bool
+		e := newEngine(t,
+			Config{Publisher: &service{}, Store: &hookedStore{Store: memory,
+				before: func(_ context.Context, method, _ string) error {
+					if method == "Enable" && hangs.Load() {
+						<-free
+					}
+					return nil
+				}}})
+		ping := func(from, to int) {
+			for i := from; i < to; i++ {
+				handle(t, e, Ping{Account: fmt.Sprintf("user%d@example.com", i)})
+			}
+		}
+		for i := range 200 {
+			s := SessionID{Account: fmt.Sprintf("user%d@example.com", i), ID: "s1"}
+			handle(t, e, SessionOpen{Session: s}, PushEnable{Session: s, Key: phone})
+		}
+		hangs.Store(true)
+		for i := range 128 {
+			go func() {
+				_, _ = e.Handle(t.Context(), PushEnable{
+					Session: SessionID{Account: fmt.Sprintf("user%d@example.com", i)},
+					Key:     node("new"),
+				})
+			}()
+		}
+		synctest.Wait()
+		ping(0, 64)
+		pass(31 * time.Second)
+		ping(64, 200)
+		pass(time.Second)
+		assert.Equal(t, 128, e.Store().Unwritten,
+			"want only the results of blocked accounts unwritten")
+		close(free)
+		pass(time.Minute)
+		assert.Equal(t, StoreStatus{}, e.Store())
+		assert.Zero(t, parts(e)["background"])
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// TestEnableBeforeBackgroundUpdate enables push while the result of a publish
+// waits for a background slot. Afterwards, the account must have no pending
+// work.
+func TestEnableBeforeBackgroundUpdate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		free := make(chan struct{})
+		e := newEngine(t,
+			Config{Publisher: &service{}, Store: &hookedStore{Store: NewMemoryStore(),
+				before: func(_ context.Context, method, account string) error {
+					if method == "Update" && account != juliet {
+						<-free
+					}
+					return nil
+				}}})
+		for i := range 64 {
+			handle(t, e, PushEnable{
+				Session: SessionID{Account: fmt.Sprintf("user%d@example.com", i)}, Key: phone,
+			}, Ping{Account: fmt.Sprintf("user%d@example.com", i)})
+		}
+		synctest.Wait()
+		handle(t, e, SessionOpen{Session: phoneSession},
+			PushEnable{Session: phoneSession, Key: phone}, Ping{Account: juliet})
+		synctest.Wait()
+		handle(t, e, PushEnable{Session: phoneSession, Key: node("new")})
+		synctest.Wait()
+		close(free)
+		synctest.Wait()
+		assert.Zero(t, parts(e)["store queues"])
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// calls records the calls of a Store's methods.
+type calls struct {
+	mu   sync.Mutex
+	list []string
+}
+
+// of returns a function for hookedStore.before that records the method and then
+// calls do.
+func (c *calls) of(do func(method string) error) func(context.Context, string, string) error {
+	return func(_ context.Context, method, _ string) error {
+		c.mu.Lock()
+		c.list = append(c.list, method)
+		c.mu.Unlock()
+		return do(method)
+	}
+}
+
+func (c *calls) got() []string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Clone(c.list)
+}
+
+// TestPushDisableUnloadedAccount disables push in an account that is not in
+// memory. The Store removes the registration, so the Engine need not read it.
+// Push 2.0 is an exception, because the client does not name the registration.
+// The account's other registration must remain.
+func TestPushDisableUnloadedAccount(t *testing.T) {
+	for name, c := range map[string]struct {
+		k    Key
+		want []string
+	}{
+		"push":     {phone, []string{"Remove"}},
+		"push 2.0": {Key{Node: Push2Node}, []string{"List", "Remove"}},
+	} {
+		for _, known := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, " known=", known), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					var list calls
+					var svc service
+					memory := NewMemoryStore()
+					keep(t, memory, juliet, phone, node("tablet"), node(Push2Node+"phone"))
+					e := newEngine(t, Config{
+						Publisher: &svc, Store: &hookedStore{
+							Store: memory, before: list.of(func(string) error { return nil }),
+						},
+					})
+					want := c.want
+					if known {
+						handle(t, e, SessionOpen{
+							Session: SessionID{Account: juliet, ID: "another"},
+						}, HibernationStart{Session: SessionID{Account: juliet, ID: "another"}})
+						want = []string{"List", "Remove"}
+					}
+					d := handle(t, e,
+						PushDisable{Session: SessionID{Account: juliet, ID: "phone"}, Key: c.k})
+					require.Len(t, d.Changes, 1)
+					assert.Equal(t, ChangeRemoved, d.Changes[0].Kind)
+					assert.Len(t, stored(t, memory, juliet), 2)
+					assert.Equal(t, want, list.got())
+					d = handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+					assert.Len(t, d.Verdicts, 2)
+					pass(time.Minute)
+					assert.Len(t, svc.published(), 2)
+					closeAtOnce(t, e)
+				})
+			})
+		}
+	}
+}
+
+// TestStoreChangeReplacesRead raises a message while the account cannot be
+// read. If the Store then enables a registration or removes the account, its
+// result must count like a read.
+func TestStoreChangeReplacesRead(t *testing.T) {
+	for name, c := range map[string]struct {
+		ev        Event
+		published int
+		reason    Reason // reason of the Decision about the message
+	}{
+		"enabled": {PushEnable{Session: SessionID{Account: juliet}, Key: node("new")}, 1, ReasonNone},
+		"removed": {AccountRemoved{Account: juliet}, 0, ReasonNoRegistration},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				down := on()
+				var list calls
+				var svc service
+				decided := make(map[string]Reason)
+				memory := NewMemoryStore()
+				keep(t, memory, juliet, phone)
+				e := newEngine(t, Config{
+					Publisher: &svc,
+					Store: &hookedStore{Store: memory, before: list.of(func(method string) error {
+						if method == "List" && down.Load() {
+							return errFault
+						}
+						return nil
+					})},
+					Observer: &Observer{Decided: func(_ uint64, _ time.Time, ev Event, d *Decision,
+						_ time.Duration) {
+						decided[ev.Name()] = d.Reason
+					}},
+				})
+				assert.Equal(t, ReasonDeferred,
+					handle(t, e, Offline{Account: juliet, Stanza: message("m1")}).Reason)
+				down.Store(false)
+				handle(t, e, c.ev)
+				synctest.Wait()
+				assert.Len(t, svc.published(), c.published)
+				assert.Equal(t, map[string]Reason{"offline": c.reason, c.ev.Name(): ReasonNone},
+					decided)
+				assert.Equal(t, StoreStatus{}, e.Store())
+				pass(time.Hour)
+				assert.NotContains(t, list.got()[1:], "List")
+				closeAtOnce(t, e)
+			})
+		})
+	}
+}
+
+// strangeStore returns more removed registrations than requested, and can fail.
+type strangeStore struct {
+	Store
+	before []Registration
+	gone   []Key
+	err    error
+}
+
+func (s *strangeStore) Enable(ctx context.Context, r Registration,
+	limit int) ([]Registration, error) {
+	rs, err := s.Store.Enable(ctx, r, limit)
+	return append(rs, s.before...), err
+}
+
+func (s *strangeStore) Remove(ctx context.Context, account string, k Key) ([]Key, error) {
+	keys, err := s.Store.Remove(ctx, account, k)
+	if err == nil {
+		err = s.err
+	}
+	return append(keys, s.gone...), err
+}
+
+// TestStoreRemovesMore checks that registrations that the Store reports as
+// removed are removed from the Engine, even if they were not requested or the
+// call has failed. The reason must be that of the event.
+func TestStoreRemovesMore(t *testing.T) {
+	for _, failure := range []error{nil, errFault} {
+		for reason, ev := range map[Reason]Event{
+			ReasonDisabledByUser: PushDisable{Session: SessionID{Account: juliet}, Key: phone},
+			ReasonRevoked:        AffiliationNone{Account: juliet, Key: phone},
+			ReasonAccount:        AccountRemoved{Account: juliet},
+		} {
+			t.Run(fmt.Sprint(ev.Name(), " failure=", failure), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					memory := NewMemoryStore()
+					keep(t, memory, juliet, phone, node("tablet"))
+					var affected []Change
+					e := newEngine(t, Config{
+						Publisher: &service{}, Store: &strangeStore{
+							Store: memory, gone: []Key{node("tablet"), {}}, err: failure,
+						},
+						Observer: &Observer{Affected: func(_ string, _ time.Time, eff *Effects) {
+							affected = append(affected, eff.Changes...)
+						}},
+					})
+					handle(t, e, SessionOpen{Session: phoneSession},
+						HibernationStart{Session: phoneSession})
+					d, err := e.Handle(t.Context(), ev)
+					assert.Equal(t, failure != nil, errors.Is(err, ErrStore))
+					want := []Change{
+						{Key: phone, Kind: ChangeRemoved, Reason: reason},
+						{Key: node("tablet"), Kind: ChangeRemoved, Reason: reason},
+					}
+					assert.Equal(t, want, d.Changes)
+					synctest.Wait()
+					if reason != ReasonAccount {
+						assert.Equal(t, want[1:], affected, "want Observer.Affected called for the registration that was not requested")
+					}
+					handle(t, e, SessionClose{Session: phoneSession})
+					pass(time.Hour)
+					if failure == nil {
+						closeAtOnce(t, e)
+						return
+					}
+					var unsent *UnsentError
+					require.ErrorAs(t, e.Close(t.Context()), &unsent)
+					assert.Equal(t, []Event{ev}, unsent.Undecided)
+				})
+			})
+		}
+	}
+}
+
+// TestStoreEnableReturnsOtherAccount uses a Store that returns another
+// account's registration with the same key from Enable.
+func TestStoreEnableReturnsOtherAccount(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := newEngine(t, Config{
+			Publisher: &service{}, Store: &strangeStore{
+				Store: NewMemoryStore(), before: []Registration{
+					{Account: "romeo@example.com", Key: phone, Health: Health{Errors: 2}},
+				},
+			},
+		})
+		d := handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
+		assert.Equal(t, ChangeAdded, d.Changes[0].Kind)
+		pass(time.Hour)
+		closeAtOnce(t, e)
+	})
+}
+
+// TestSessionOpenDuringEnable enables push in an account that is not in memory.
+// The session is opened while the Store is slow, and another session is opened
+// and closed. The registration must be bound to its session.
+func TestSessionOpenDuringEnable(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := newEngine(t, Config{
+			Publisher: &service{}, Store: &hookedStore{
+				Store: NewMemoryStore(), before: func(context.Context, string, string) error {
+					time.Sleep(time.Second)
+					return nil
+				},
+			},
+		})
+		var enabled sync.WaitGroup
+		enabled.Go(func() {
+			_, _ = e.Handle(context.Background(), PushEnable{Session: phoneSession, Key: phone})
+		})
+		time.Sleep(200 * time.Millisecond)
+		another := SessionID{Account: juliet, ID: "another"}
+		handle(t, e, SessionOpen{Session: another}, SessionClose{Session: another},
+			SessionOpen{Session: phoneSession})
+		enabled.Wait()
+		assert.Equal(t, ReasonLive,
+			handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m1")}).Verdicts[0].Reason)
+		closeAtOnce(t, e)
+	})
+}
+
+// TestCloseDuringEnable closes the Engine while two clients enable push and the
+// Store hangs. The Store was not called for the second one, and the error of
+// Handle must not claim that.
+func TestCloseDuringEnable(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var list calls
+		e := newEngine(t, Config{
+			Publisher: &service{}, Store: &hookedStore{
+				Store: NewMemoryStore(), before: list.of(func(string) error {
+					time.Sleep(5 * time.Second)
+					return nil
+				}),
+			},
+		})
+		var errs [2]error
+		var all sync.WaitGroup
+		for i := range errs {
+			all.Go(func() {
+				_, errs[i] = e.Handle(context.Background(),
+					PushEnable{Session: SessionID{Account: juliet}, Key: node(fmt.Sprint(i))})
+			})
+			synctest.Wait()
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_ = e.Close(ctx)
+		all.Wait()
+		assert.ErrorIs(t, errs[1], ErrStore)
+		assert.Equal(t, []string{"Enable"}, list.got())
+	})
+}
+
+// TestCallerCancelsStoreCall ends the caller's context during a call of the
+// Store. The result must still count, and the Store's context must be done
+// after the call.
+func TestCallerCancelsStoreCall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var last context.Context
+		var fails atomic.Bool // the Engine reads the Store by itself after a failure
+		e := newEngine(t,
+			Config{Publisher: &service{}, Store: &hookedStore{Store: NewMemoryStore(),
+				before: func(ctx context.Context, method, _ string) error {
+					last = ctx
+					time.Sleep(time.Second)
+					if fails.Load() {
+						return errFault
+					}
+					return nil
+				}}})
+		enable := PushEnable{Session: SessionID{Account: juliet}, Key: phone}
+		ctx, cancel := context.WithTimeout(t.Context(), 950*time.Millisecond)
+		defer cancel()
+		d, err := e.Handle(ctx, enable)
+		require.NoError(t, err)
+		assert.Equal(t, ChangeAdded, d.Changes[0].Kind)
+		assert.Error(t, last.Err(), "want the Store's context canceled after the call")
+		fails.Store(true)
+		_, err = e.Handle(t.Context(), enable)
+		assert.EqualError(t, err, ErrStore.Error()+": "+errFault.Error())
+		ctx, cancel = context.WithTimeout(t.Context(), 950*time.Millisecond)
+		defer cancel()
+		_, err = e.Handle(ctx, enable)
+		assert.ErrorIs(t, err, context.DeadlineExceeded)
+		assert.ErrorIs(t, err, errFault)
+		fails.Store(false)
+		pass(time.Hour)
+		closeAtOnce(t, e)
+	})
+}
+
+// TestRemovalDuringEnable removes a device while the Store is still enabling
+// it. The Store then hangs in Remove.
+func TestRemovalDuringEnable(t *testing.T) {
+	for _, ev := range []Event{
+		AccountRemoved{Account: juliet},
+		PushDisable{Session: phoneSession, Key: phone},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			memory := NewMemoryStore()
+			takes := map[string]time.Duration{"Enable": time.Second, "Remove": time.Hour}
+			slow := func(_ context.Context, method, _ string) error {
+				time.Sleep(takes[method])
+				return nil
+			}
+			store := &hookedStore{Store: memory, before: slow}
+			e := newEngine(t, Config{Publisher: &service{}, Store: store})
+			go e.Handle(t.Context(), PushEnable{Session: phoneSession, Key: phone})
+			synctest.Wait()
+			_, err := e.Handle(t.Context(), ev)
+			require.ErrorIs(t, err, ErrStore)
+			assert.Empty(t, handle(t, e, Ping{Account: juliet}).Verdicts)
+			pass(time.Hour)
+			assert.Empty(t, stored(t, memory, juliet))
+			require.NoError(t, e.Close(t.Context()))
+		})
+	}
+}
+
+// TestConcurrentPushEnable enables several registrations of an account at the
+// same time, while the Store is slow and some callers stop waiting.
+func TestConcurrentPushEnable(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		memory := NewMemoryStore()
+		e := newEngine(t, Config{Publisher: &service{},
+			Store: &hookedStore{Store: memory, before: func(_ context.Context, m, _ string) error {
+				if m == "Enable" {
+					time.Sleep(10 * time.Second)
+				}
+				return nil
+			}}})
+		handle(t, e, SessionOpen{Session: phoneSession})
+		var wg sync.WaitGroup
+		var order []int
+		var mu sync.Mutex
+		for i, limit := range []time.Duration{
+			time.Hour, time.Second, time.Hour, 10 * time.Second, time.Hour,
+		} {
+			wg.Go(func() {
+				ctx, cancel := context.WithTimeout(t.Context(), limit)
+				defer cancel()
+				_, err := e.Handle(ctx,
+					PushEnable{Session: phoneSession, Key: node(fmt.Sprint("n", i))})
+				mu.Lock()
+				defer mu.Unlock()
+				if err == nil {
+					order = append(order, i)
+				} else {
+					assert.ErrorIs(t, err, context.DeadlineExceeded)
+				}
+			})
+			synctest.Wait()
+		}
+		wg.Wait()
+		// If the caller's time ends when it is its turn, both results are
+		// allowed.
+		if len(order) == 4 {
+			order = append(order[:2], order[3])
+		}
+		assert.Equal(t, []int{0, 2, 4}, order)
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// TestPushDisableRemovesForeignRegistrations checks that PushDisable removes
+// registrations that another process has added, and reports them.
+func TestPushDisableRemovesForeignRegistrations(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		memory := NewMemoryStore()
+		e := newEngine(t, Config{Publisher: &service{}, Store: memory})
+		handle(t, e, SessionOpen{Session: phoneSession},
+			PushEnable{Session: phoneSession, Key: phone})
+		keep(t, memory, juliet, node("theirs"))
+		d := handle(t, e, PushDisable{Session: phoneSession, Key: Key{Service: phone.Service}})
+		assert.Len(t, d.Changes, 2)
+		assert.Empty(t, stored(t, memory, juliet))
+		require.NoError(t, e.Close(t.Context()))
+	})
+}

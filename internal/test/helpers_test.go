@@ -1,0 +1,225 @@
+package test
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"log/slog"
+	"runtime"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/probe"
+)
+
+// This file contains the values and helpers that many tests use.
+
+const juliet = "juliet@example.com"
+
+var (
+	phone        = Key{Service: "push.example.net", Node: "phone"}
+	phoneSession = SessionID{Account: juliet, ID: "s1"}
+)
+
+var newYear = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
+
+func node(n string) Key { return Key{Service: "push.example.net", Node: n} }
+
+func registered(nodes ...string) (rs []Registration) {
+	for _, n := range nodes {
+		rs = append(rs, Registration{
+			Account: juliet, Key: Key{Service: "push.example.net", Node: n}, Enabled: newYear,
+		})
+	}
+	return rs
+}
+
+func message(id string) Stanza {
+	return Stanza{
+		ID: id, From: "romeo@example.net/orchard", To: juliet, Class: ClassImportant,
+		Body: "wherefore",
+	}
+}
+
+func incoming(id string) Stanza {
+	st := message(id)
+	st.Class = ClassUrgent
+	return st
+}
+
+func accept(context.Context, *Notification) error { return nil }
+
+// silent is a Publisher whose push service never replies.
+var silent = PublisherFunc(func(ctx context.Context, _ *Notification) error {
+	<-ctx.Done()
+	return ctx.Err()
+})
+
+func on() *atomic.Bool {
+	b := new(atomic.Bool)
+	b.Store(true)
+	return b
+}
+
+func newEngine(t *testing.T, cfg Config) *Engine {
+	t.Helper()
+	cfg.Host = "example.com"
+	// These tests do not cover pacing, which is tested in testdata/rules.
+	if p := &cfg.Policy; p.MinInterval == 0 {
+		p.MinInterval, p.DelayImportant = -1, true
+	}
+	if cfg.Policy.Expire == 0 {
+		cfg.Policy.Expire = 10 * time.Minute
+	}
+	e, err := New(cfg)
+	require.NoError(t, err)
+	return e
+}
+
+func handle(t *testing.T, e *Engine, evs ...Event) Decision {
+	t.Helper()
+	var d Decision
+	for _, ev := range evs {
+		var err error
+		d, err = e.Handle(t.Context(), ev)
+		require.NoError(t, err, ev.Name())
+	}
+	return d
+}
+
+// raise enables a device at the same push service for each account, and raises
+// a message for it.
+func raise(t *testing.T, e *Engine, st Stanza, accounts ...string) {
+	t.Helper()
+	for _, account := range accounts {
+		st.To = account
+		handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone},
+			Offline{Account: account, Stanza: st})
+	}
+}
+
+// pass waits in virtual time, and lets all goroutines finish what is due.
+func pass(d time.Duration) {
+	time.Sleep(d)
+	synctest.Wait()
+}
+
+// closeAtOnce closes an idle Engine, which must not take any time.
+func closeAtOnce(t *testing.T, e *Engine) {
+	t.Helper()
+	synctest.Wait()
+	assert.Zero(t, parts(e)["operations"])
+	began := time.Now()
+	require.NoError(t, e.Close(t.Context()))
+	assert.Less(t, time.Since(began), time.Microsecond, "Close of an idle Engine was not immediate")
+}
+
+// parts returns the number of elements in each data structure of e. It is empty
+// if e holds nothing.
+func parts(e *Engine) map[string]int { return probe.Sizes(e) }
+
+// keep adds registrations to a Store, without an Engine.
+func keep(t *testing.T, s Store, account string, keys ...Key) {
+	t.Helper()
+	for i, k := range keys {
+		_, err := s.Enable(t.Context(), Registration{
+			Account: account, Key: k, Enabled: time.Date(2026, 1, 1, 0, 0, i, 0, time.UTC),
+		}, 0)
+		require.NoError(t, err)
+	}
+}
+
+func remove(t *testing.T, s Store, k Key) {
+	t.Helper()
+	_, err := s.Remove(t.Context(), juliet, k)
+	require.NoError(t, err)
+}
+
+func stored(t *testing.T, s Store, account string) []Registration {
+	t.Helper()
+	rs, err := s.List(t.Context(), account)
+	require.NoError(t, err)
+	return rs
+}
+
+// health returns a registration's health from the Store.
+func health(t *testing.T, s Store) Health {
+	t.Helper()
+	rs := stored(t, s, juliet)
+	require.Len(t, rs, 1)
+	return rs[0].Health
+}
+
+// heap returns the number of bytes in use.
+func heap() float64 {
+	var m runtime.MemStats
+	runtime.GC()
+	runtime.GC() // pools release their memory in the second collection
+	runtime.ReadMemStats(&m)
+	return float64(m.HeapAlloc)
+}
+
+// numbered formats the numbers from 1 to n with the given format, and joins the
+// results.
+func numbered(format string, n int) string {
+	var b strings.Builder
+	for i := range n {
+		fmt.Fprintf(&b, format, i)
+	}
+	return b.String()
+}
+
+// lines is a slog.Handler that records the levels and texts of messages, and
+// the values of the given attributes.
+type lines struct {
+	mu    sync.Mutex
+	level slog.Level
+	got   []string
+}
+
+func (l *lines) Enabled(_ context.Context, level slog.Level) bool { return level >= l.level }
+
+func (l *lines) WithAttrs([]slog.Attr) slog.Handler { return l }
+
+func (l *lines) WithGroup(string) slog.Handler { return l }
+
+func (l *lines) Handle(_ context.Context, r slog.Record) error {
+	var b strings.Builder
+	b.WriteString(r.Level.String() + " " + strings.TrimPrefix(r.Message, "push: "))
+	r.Attrs(func(a slog.Attr) bool {
+		switch a.Key {
+		case "number", "service", "took":
+		case "account":
+			b.WriteString(" " + strings.TrimSuffix(a.Value.String(), "@example.com"))
+		default:
+			b.WriteString(" " + a.Key + "=" + a.Value.String())
+		}
+		return true
+	})
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.got = append(l.got, b.String())
+	return nil
+}
+
+// lockedBuffer is a bytes.Buffer for concurrent use.
+type lockedBuffer struct {
+	mu sync.Mutex
+	bytes.Buffer
+}
+
+func (b *lockedBuffer) Write(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.Buffer.Write(p)
+}
+
+func (b *lockedBuffer) Close() error { return nil }

@@ -1,0 +1,1060 @@
+package test
+
+import (
+	"bytes"
+	"context"
+	"encoding/xml"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"reflect"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"mellium.im/xmpp/mux"
+	"mellium.im/xmpp/stanza"
+
+	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/mellium"
+	"github.com/xmpp-push/push/trace"
+	"github.com/xmpp-push/push/wishes"
+)
+
+// This file tests how the Engine calls the host's optional hooks.
+
+// veto is a Vetoer that calls the functions in its fields. If one is nil,
+// nothing is vetoed.
+type veto struct {
+	stanza  func(r *Registration, st Stanza) string
+	publish func(n *Notification) string
+}
+
+func (v veto) VetoStanza(r *Registration, st Stanza) string {
+	if v.stanza == nil {
+		return ""
+	}
+	return v.stanza(r, st)
+}
+
+func (v veto) VetoPublish(_ context.Context, n *Notification) string {
+	if v.publish == nil {
+		return ""
+	}
+	return v.publish(n)
+}
+
+func TestVeto(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var svc service
+		var drops []Drop
+		var replies []Reply
+		memory := NewMemoryStore()
+		e := newEngine(t, Config{Publisher: &svc, Store: memory, Veto: veto{
+			stanza: func(r *Registration, st Stanza) string {
+				assert.Equal(t, phone, r.Key)
+				if st.From == "tybalt@example.net" {
+					return "muted contact"
+				}
+				return ""
+			},
+			publish: func(n *Notification) string {
+				if n.Count == 1 {
+					return "quiet hours"
+				}
+				n.Body, n.Unread = "changed", 17
+				return ""
+			},
+		}, Observer: &Observer{
+			Affected: func(_ string, _ time.Time, eff *Effects) {
+				drops = append(drops, eff.Drops...)
+			},
+			Replied: func(_ time.Time, _ *Notification, r Reply, res Result, _ time.Duration) {
+				replies = append(replies, r)
+			},
+		}})
+		handle(t, e, SessionOpen{Session: phoneSession},
+			PushEnable{Session: phoneSession, Key: phone})
+		muted := message("m1")
+		muted.From = "tybalt@example.net"
+		d := handle(t, e, Offline{Account: juliet, Stanza: muted})
+		assert.Equal(t, []Verdict{
+			{Key: phone, Rule: RuleVeto, Reason: ReasonVeto, Detail: "muted contact",
+				Class: ClassImportant, Stanzas: d.Verdicts[0].Stanzas},
+		}, d.Verdicts)
+		d = handle(t, e,
+			HibernationStart{Session: phoneSession, Stanzas: []Stanza{muted, message("m2")}})
+		assert.Equal(t, []string{"m2"}, d.Verdicts[0].Stanzas,
+			"want only the vetoed stanza left out")
+		synctest.Wait()
+		assert.Empty(t, svc.published())
+		assert.Equal(t, []Reply{{Vetoed: "quiet hours"}}, replies)
+		require.Len(t, drops, 1)
+		assert.Equal(t, Drop{
+			Key: phone, Class: ClassImportant, Count: 1, Events: drops[0].Events,
+			Reason: ReasonVeto, Detail: "quiet hours",
+		}, drops[0])
+		assert.Equal(t, Health{}, health(t, memory), "a veto changed the registration's Health")
+
+		handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m3")},
+			StanzaQueued{Session: phoneSession, Stanza: message("m4")})
+		require.NoError(t, e.Close(t.Context()))
+		require.Len(t, svc.published(), 1)
+		assert.Equal(t, "changed", svc.published()[0].Body)
+		assert.Equal(t, 17, svc.published()[0].Unread)
+	})
+}
+
+type unread func(account string) (int, error)
+
+func (u unread) Unread(_ context.Context, account string) (int, error) { return u(account) }
+
+func TestUnreadCounter(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var svc service
+		n, err, slow := 42, error(nil), false
+		e := newEngine(t, Config{Publisher: &svc, Unread: unread(func(account string) (int, error) {
+			assert.Equal(t, juliet, account)
+			if slow {
+				// Like a hook that returns because its context is done.
+				time.Sleep(5*time.Second + 10*time.Millisecond)
+			}
+			return n, err
+		})})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
+		send := func(id string) int {
+			handle(t, e, Offline{Account: juliet, Stanza: message(id)})
+			synctest.Wait()
+			got := svc.published()
+			return got[len(got)-1].Unread
+		}
+		assert.Equal(t, 42, send("m1"))
+		n = 0
+		assert.Equal(t, 0, send("m2"), "want the 0 that UnreadCounter returned")
+		n = -5
+		assert.Equal(t, 0, send("m3"))
+		n, err = 7, errors.New("database is away")
+		assert.Equal(t, 4, send("m4"),
+			"want the Engine's own count after an error of UnreadCounter")
+		slow = true
+		handle(t, e, Offline{Account: juliet, Stanza: message("m5")})
+		pass(6 * time.Second)
+		got := svc.published()
+		require.Len(t, got, 5)
+		assert.Equal(t, 5, got[4].Unread,
+			"want the Engine's own count after UnreadCounter timed out")
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+type liveness func(account string) ([]Key, error)
+
+func (l liveness) Elsewhere(_ context.Context, account string) ([]Key, error) { return l(account) }
+
+func TestLiveness(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var svc service
+		asked := 0
+		var err error
+		e := newEngine(t, Config{Publisher: &svc, Veto: veto{},
+			Liveness: liveness(func(account string) ([]Key, error) {
+				asked++
+				return []Key{phone, node("nobody's")}, err
+			})})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			PushEnable{Session: SessionID{Account: juliet}, Key: node("tablet")})
+		d := handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m1")})
+		require.Len(t, d.Verdicts, 2)
+		assert.Equal(t, ReasonLive, d.Verdicts[0].Reason)
+		assert.True(t, d.Verdicts[1].Notify)
+		assert.Equal(t, 1, asked)
+		d = handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+		assert.True(t, d.Verdicts[0].Notify, "Liveness was used for an Offline event")
+		assert.Equal(t, 1, asked)
+		err = errors.New("cluster is split")
+		d = handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m2")})
+		assert.True(t, d.Verdicts[1].Notify, "no notification after an error of Liveness")
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// TestOptionalHooks implements each optional hook alone. The Engine must not
+// call the others. Each error of a hook must be logged once.
+func TestOptionalHooks(t *testing.T) {
+	down := errors.New("database is away")
+	broken := &directory{chat: func(string) (ChatInfo, error) {
+		return ChatInfo{}, down
+	}, contact: func(string) (bool, error) { return false, down }}
+	for name, c := range map[string]struct {
+		cfg  Config
+		text string
+	}{
+		"Unread": {
+			Config{Unread: unread(func(string) (int, error) { return 0, down })},
+			"push: UnreadCounter failed",
+		},
+		"Subscriptions": {
+			Config{Subscriptions: subscriptions(func(string) (int, error) { return 0, down })},
+			"push: SubscriptionCounter failed",
+		},
+		"Liveness": {
+			Config{Liveness: liveness(func(string) ([]Key, error) { return nil, down })},
+			"push: Liveness failed",
+		},
+		"Chats":    {Config{Chats: broken}, "push: Chats failed"},
+		"Contacts": {Config{Contacts: broken}, "push: Contacts failed"},
+		"Veto":     {Config{Veto: veto{}}, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var svc service
+				var log bytes.Buffer
+				c.cfg.Publisher, c.cfg.Logger = &svc, slog.New(slog.NewTextHandler(&log, nil))
+				c.cfg.Store = NewMemoryStore()
+				e := newEngine(t, c.cfg)
+				handle(t, e, PushEnable{
+					Session: SessionID{Account: juliet}, Key: phone,
+					Wishes: &wishes.Wishes{IgnoreUnknown: true},
+				})
+				d := handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m1")})
+				assert.True(t, d.Notifies())
+				require.NoError(t, e.Close(t.Context()))
+				assert.Len(t, svc.published(), 1)
+				assert.Empty(t, e.Hooks())
+				if c.text == "" {
+					assert.NotContains(t, log.String(), "level=WARN")
+					return
+				}
+				assert.Equal(t, 1, strings.Count(log.String(), "level=WARN"), log.String())
+				assert.Contains(t, log.String(),
+					fmt.Sprintf("level=WARN msg=%q account=%s error=%q", c.text, juliet, down))
+			})
+		})
+	}
+}
+
+// TestContactsWithoutChats checks that a host that only implements Contacts is
+// asked about people, but not about rooms.
+func TestContactsWithoutChats(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		host := &directory{contact: func(string) (bool, error) { return false, nil }}
+		e := newEngine(t, Config{Publisher: &service{}, Contacts: host})
+		handle(t, e, PushEnable{
+			Session: SessionID{Account: juliet}, Key: phone,
+			Wishes: &wishes.Wishes{IgnoreUnknown: true},
+		})
+		d := handle(t, e, RoomMessage{Account: juliet, Stanza: room("r1", "hi")})
+		assert.True(t, d.Answers.None())
+		assert.Zero(t, host.contacts)
+		d = handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m1")})
+		assert.Equal(t, ReasonNotContact, d.Verdicts[0].Reason)
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// TestHookPanicIsLoggedOnce lets a hook panic repeatedly. Only the first panic
+// is logged, with its stack, and all are counted.
+func TestHookPanicIsLoggedOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var svc service
+		var log bytes.Buffer
+		e := newEngine(t, Config{
+			Store: NewMemoryStore(), Publisher: &svc,
+			Logger: slog.New(slog.NewTextHandler(&log, nil)),
+			Unread: unread(func(string) (int, error) { panic("at the disco") }),
+		})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
+		for i := range 3 {
+			handle(t, e, Offline{Account: juliet, Stanza: message(fmt.Sprint(i))})
+			synctest.Wait()
+		}
+		require.NoError(t, e.Close(t.Context()))
+		assert.Equal(t, []HookStatus{{Hook: "UnreadCounter.Unread", Panics: 3}}, e.Hooks())
+		assert.Len(t, svc.published(), 3)
+		assert.Equal(t, 1, strings.Count(log.String(), "level=ERROR"))
+		for _, text := range []string{
+			`hook=UnreadCounter.Unread panic="at the disco"`, "hooks_test.go",
+		} {
+			assert.Contains(t, log.String(), text)
+		}
+	})
+}
+
+// TestHookHangsForOneAccount lets a hook hang for one account. The account's
+// events continue without the hook, and it is still called for other accounts.
+func TestHookHangsForOneAccount(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var svc service
+		free := make(chan struct{})
+		e := newEngine(t, Config{Publisher: &svc, Unread: unread(func(account string) (int, error) {
+			if account == juliet {
+				<-free
+			}
+			return 7, nil
+		})})
+		unread := func(account, id string) int {
+			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone},
+				Offline{Account: account, Stanza: message(id)})
+			pass(10 * time.Second)
+			got := svc.published()
+			require.Equal(t, account, got[len(got)-1].Account)
+			return got[len(got)-1].Unread
+		}
+		assert.Equal(t, 1, unread(juliet, "m1"))
+		assert.Equal(t, 7, unread("nurse@example.com", "m1"))
+		assert.Equal(t, 2, unread(juliet, "m2"))
+		assert.Equal(t, []HookStatus{
+			{Hook: "UnreadCounter.Unread", Overruns: 1, Skipped: 1, Hanging: 1},
+		}, e.Hooks())
+		close(free)
+		synctest.Wait()
+		assert.Equal(t, 7, unread(juliet, "m3"))
+		assert.Equal(t, []HookStatus{{Hook: "UnreadCounter.Unread", Overruns: 1, Skipped: 1}},
+			e.Hooks())
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// TestHookHangsForManyAccounts lets a hook hang for the maximum number of
+// accounts. It must not be called for any account until a call returns.
+func TestHookHangsForManyAccounts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var svc service
+		free := make(chan struct{})
+		e := newEngine(t, Config{Publisher: &svc, Unread: unread(func(account string) (int, error) {
+			if account < "user256" {
+				<-free
+			}
+			return 7, nil
+		})})
+		send := func(i int) int {
+			account := fmt.Sprintf("user%03d@example.com", i)
+			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone},
+				Offline{Account: account, Stanza: message("m1")})
+			pass(6 * time.Second)
+			got := svc.published()
+			return got[len(got)-1].Unread
+		}
+		for i := range 255 {
+			send(i)
+		}
+		assert.Equal(t, 7, send(256))
+		assert.Equal(t, 1, send(255))
+		assert.Equal(t, 1, send(257))
+		assert.Equal(t, []HookStatus{
+			{Hook: "UnreadCounter.Unread", Overruns: 256, Skipped: 1, Hanging: 256},
+		}, e.Hooks())
+		close(free)
+		synctest.Wait()
+		assert.Equal(t, 7, send(258))
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+type subscriptions func(account string) (int, error)
+
+func (s subscriptions) PendingSubscriptions(_ context.Context, account string) (int, error) {
+	return s(account)
+}
+
+// TestPublisherCallsEngine calls the Engine from its Publisher for the same
+// account.
+func TestPublisherCallsEngine(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var e *Engine
+		calls := 0
+		e = newEngine(t,
+			Config{Publisher: PublisherFunc(func(ctx context.Context, n *Notification) error {
+				if calls++; calls > 5 {
+					return nil
+				}
+				for _, ev := range []Event{
+					Offline{Account: juliet, Stanza: message(fmt.Sprint("m", calls))},
+					SessionOpen{Session: phoneSession},
+					PushEnable{Session: phoneSession, Key: phone},
+				} {
+					_, err := e.Handle(ctx, ev)
+					assert.NoError(t, err)
+				}
+				st, err := e.Inspect(ctx, juliet)
+				assert.NoError(t, err)
+				assert.True(t, st.Registrations[0].InFlight)
+				assert.NoError(t, e.Refresh(ctx, juliet))
+				assert.Equal(t, 1, e.Services()[0].InFlight)
+				return nil
+			})})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			Ping{Account: juliet})
+		synctest.Wait()
+		require.NoError(t, e.Close(t.Context()))
+		assert.Equal(t, 6, calls)
+	})
+}
+
+// lateVeto vetoes notifications after a delay.
+type lateVeto time.Duration
+
+func (v lateVeto) VetoStanza(*Registration, Stanza) string {
+	time.Sleep(time.Duration(v))
+	return "muted"
+}
+
+func (v lateVeto) VetoPublish(context.Context, *Notification) string { return "" }
+
+// TestVetoWithCanceledContext raises an event whose context is done. A muted
+// contact must still be muted, and the hook must not count as hanging.
+func TestVetoWithCanceledContext(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc := &service{}
+		e := newEngine(t, Config{Publisher: svc, Veto: lateVeto(time.Second)})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		d, err := e.Handle(ctx, Offline{Account: juliet, Stanza: message("m1")})
+		require.NoError(t, err)
+		assert.Equal(t, ReasonVeto, d.Verdicts[0].Reason)
+		assert.Empty(t, e.Hooks())
+		require.NoError(t, e.Close(t.Context()))
+		assert.Empty(t, svc.published())
+	})
+}
+
+// TestNilContextDuringHook passes a nil context while the host is being asked
+// about another event of the account. The account must continue.
+func TestNilContextDuringHook(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := newEngine(t, Config{Publisher: &service{}, Veto: lateVeto(time.Second)})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
+		go func() {
+			_, _ = e.Handle(context.Background(), Offline{Account: juliet, Stanza: message("m1")})
+		}()
+		synctest.Wait()
+		var none context.Context
+		began := time.Now()
+		d, err := e.Handle(none, Offline{Account: juliet, Stanza: message("m2")})
+		require.NoError(t, err)
+		assert.Equal(t, ReasonVeto, d.Verdicts[0].Reason)
+		assert.Equal(t, time.Second, time.Since(began),
+			"the calls of VetoStanza did not run in parallel")
+		go func() {
+			_, _ = e.Handle(context.Background(), Offline{Account: juliet, Stanza: message("m1")})
+		}()
+		synctest.Wait()
+		st, err := e.Inspect(none, juliet)
+		require.NoError(t, err)
+		assert.Len(t, st.Registrations, 1)
+		d = handle(t, e, Offline{Account: juliet, Stanza: message("m3")})
+		assert.Equal(t, ReasonVeto, d.Verdicts[0].Reason)
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// TestServicesDuringHook lets the host take long to answer before a publish.
+// Services must show that the registration is waiting, and the push service
+// must not be forgotten.
+func TestServicesDuringHook(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc := &service{}
+		e := newEngine(t, Config{
+			Publisher: svc, Policy: Policy{Expire: time.Hour},
+			Unread: unread(func(string) (int, error) {
+				time.Sleep(time.Hour)
+				return 1, nil
+			}), HookTimeout: 30 * time.Minute,
+		})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			Offline{Account: juliet, Stanza: message("m1")})
+		for _, after := range []time.Duration{time.Millisecond, time.Second, 25 * time.Minute} {
+			pass(after)
+			assert.Equal(t, []ServiceStatus{{Service: phone.Service, Waiting: 1}},
+				e.Services(), after)
+		}
+		pass(5 * time.Minute)
+		assert.Len(t, svc.published(), 1)
+		assert.Equal(t, []ServiceStatus{{Service: phone.Service}}, e.Services())
+		require.NoError(t, e.Close(t.Context()))
+		pass(time.Hour)
+	})
+}
+
+// directory is a host that implements Contacts and Chats, and counts the calls.
+type directory struct {
+	mu              sync.Mutex
+	chat            func(chat string) (ChatInfo, error)
+	contact         func(jid string) (bool, error)
+	chats, contacts int
+}
+
+func (d *directory) Chat(_ context.Context, _, chat string) (ChatInfo, error) {
+	d.mu.Lock()
+	d.chats++
+	f := d.chat
+	d.mu.Unlock()
+	return f(chat)
+}
+
+func (d *directory) Contact(_ context.Context, _, jid string) (bool, error) {
+	d.mu.Lock()
+	d.contacts++
+	f := d.contact
+	d.mu.Unlock()
+	return f(jid)
+}
+
+func room(id, body string) Stanza {
+	return Stanza{
+		ID: id, From: "verona@rooms.example.net/romeo", To: juliet, Type: MessageGroupchat,
+		Content: ContentText, Class: ClassImportant, Body: body,
+	}
+}
+
+// TestChats checks that the host is asked about a chat only if the answer
+// matters, and not again for a while.
+func TestChats(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var svc service
+		host := &directory{
+			chat: func(chat string) (ChatInfo, error) {
+				return ChatInfo{Nick: "juliet", Public: FactOf(chat == "verona@rooms.example.net")},
+					nil
+			},
+			contact: func(jid string) (bool, error) { return jid == "romeo@example.net", nil },
+		}
+		e := newEngine(t, Config{Publisher: &svc, Chats: host, Contacts: host})
+		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
+			Session: phoneSession, Key: phone, Wishes: &wishes.Wishes{IgnoreUnknown: true},
+		})
+		d := handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m0")})
+		assert.Equal(t, ReasonLive, d.Verdicts[0].Reason)
+		assert.Zero(t, host.chats+host.contacts,
+			"Chat or Contact was called, although the device is connected")
+		assert.True(t, d.Answers.None())
+		handle(t, e, SessionClose{Session: phoneSession})
+
+		d = handle(t, e, RoomMessage{Account: juliet, Stanza: room("r1", "hi")})
+		assert.Equal(t, ReasonNotMentioned, d.Verdicts[0].Reason)
+		assert.Equal(t, RuleSettings, d.Verdicts[0].Rule)
+		d = handle(t, e, RoomMessage{Account: juliet, Stanza: room("r2", "hi juliet")})
+		assert.True(t, d.Notifies())
+		assert.Equal(t, 1, host.chats, "Chat was called twice for the same room")
+		assert.Zero(t, host.contacts, "Contact was called for a room")
+		require.Len(t, d.Answers.Chats, 1, "want the remembered answer in Answers.Chats")
+		assert.Equal(t, "verona@rooms.example.net", d.Answers.Chats[0].Chat)
+		assert.Equal(t, FactYes, d.Answers.Chats[0].Mentioned)
+
+		stranger := message("m1")
+		stranger.From = "tybalt@example.net/x"
+		d = handle(t, e, ArchiveAdded{Account: juliet, Stanza: stranger})
+		assert.Equal(t, ReasonNotContact, d.Verdicts[0].Reason)
+		assert.Equal(t, 1, host.contacts)
+		d = handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m2")})
+		assert.True(t, d.Notifies())
+
+		// If the event contains the answer, the host is not asked.
+		known := room("r3", "hi")
+		known.Info = &ChatInfo{Settings: []wishes.ChatSetting{{Notify: wishes.NotifyAlways}}}
+		handle(t, e, ChatChanged{Account: juliet})
+		d = handle(t, e, RoomMessage{Account: juliet, Stanza: known})
+		assert.True(t, d.Notifies())
+		asked := host.chats
+		d = handle(t, e, RoomMessage{Account: juliet, Stanza: room("r4", "hi")})
+		assert.False(t, d.Notifies())
+		assert.Equal(t, asked+1, host.chats, "want a new call of Chat after ChatChanged")
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// TestChatsErrors checks that a failed or late answer of the host filters
+// nothing, and that the verdict mentions it.
+func TestChatsErrors(t *testing.T) {
+	for _, c := range []struct {
+		name string
+		chat func(string) (ChatInfo, error)
+	}{
+		{"error", func(string) (ChatInfo, error) { return ChatInfo{}, errors.New("no database") }},
+		{"panic", func(string) (ChatInfo, error) { panic("no database") }},
+		{"hang", func(string) (ChatInfo, error) { time.Sleep(time.Hour); return ChatInfo{}, nil }},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var svc service
+				host := &directory{chat: c.chat, contact: func(jid string) (bool, error) {
+					_, err := c.chat(jid)
+					return false, err
+				}}
+				e := newEngine(t, Config{Publisher: &svc, Chats: host, Contacts: host})
+				handle(t, e, PushEnable{
+					Session: SessionID{Account: juliet}, Key: phone,
+					Wishes: &wishes.Wishes{IgnoreUnknown: true},
+				})
+				d := handle(t, e, RoomMessage{Account: juliet, Stanza: room("r1", "hi")})
+				assert.True(t, d.Notifies())
+				assert.Equal(t, "chat settings not known", d.Verdicts[0].Detail)
+				d = handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m1")})
+				assert.True(t, d.Notifies())
+				assert.Equal(t, "not known whether the sender is a contact", d.Verdicts[0].Detail)
+				require.NoError(t, e.Close(t.Context()))
+				time.Sleep(2 * time.Hour)
+			})
+		})
+	}
+}
+
+// TestChatChangedDuringChat checks an answer that was requested before a
+// ChatChanged event. It must be used for the current event, and not be
+// remembered.
+func TestChatChangedDuringChat(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var svc service
+		host := &directory{chat: func(string) (ChatInfo, error) {
+			time.Sleep(time.Second)
+			return ChatInfo{}, nil
+		}}
+		e := newEngine(t, Config{Publisher: &svc, Chats: host})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
+		done := make(chan struct{})
+		go func() {
+			defer close(done)
+			handle(t, e, RoomMessage{Account: juliet, Stanza: room("r1", "hi")})
+		}()
+		synctest.Wait()
+		host.mu.Lock()
+		host.chat = func(string) (ChatInfo, error) {
+			return ChatInfo{Settings: []wishes.ChatSetting{{Notify: wishes.NotifyNever}}}, nil
+		}
+		host.mu.Unlock()
+		handle(t, e, ChatChanged{Account: juliet, Chat: "verona@rooms.example.net"})
+		<-done
+		d := handle(t, e, RoomMessage{Account: juliet, Stanza: room("r2", "hi")})
+		assert.Equal(t, ReasonChatNever, d.Verdicts[0].Reason)
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// obedient is a host whose data is unavailable. It returns when its context
+// ends.
+type obedient struct{ calls atomic.Int32 }
+
+func (o *obedient) Chat(ctx context.Context, _, _ string) (ChatInfo, error) {
+	o.calls.Add(1)
+	<-ctx.Done()
+	return ChatInfo{}, ctx.Err()
+}
+
+func (o *obedient) Contact(ctx context.Context, _, _ string) (bool, error) {
+	o.calls.Add(1)
+	<-ctx.Done()
+	return false, ctx.Err()
+}
+
+// TestChatsTimeout asks about many chats while the host's data is unavailable.
+// Handle must wait for each hook only once.
+func TestChatsTimeout(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var host obedient
+		e := newEngine(t, Config{Publisher: &service{}, Chats: &host, Contacts: &host})
+		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
+			Session: phoneSession, Key: phone, Wishes: &wishes.Wishes{IgnoreUnknown: true},
+		})
+		var stanzas []Stanza
+		for i := range 20 {
+			st := message(fmt.Sprint("m", i))
+			st.From = fmt.Sprintf("friend%d@example.net/x", i)
+			stanzas = append(stanzas, st)
+		}
+		began := time.Now()
+		d := handle(t, e, HibernationStart{Session: phoneSession, Stanzas: stanzas})
+		assert.Equal(t, 10*time.Second, time.Since(began))
+		assert.EqualValues(t, 2, host.calls.Load())
+		assert.True(t, d.Notifies())
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// TestValidateHooks checks that New refuses invalid hooks, and that the error
+// says what to do.
+func TestValidateHooks(t *testing.T) {
+	var none *faultyHost
+	for what, cfg := range map[string]Config{
+		"Router without Send": {Publisher: &Router{}},
+		"nil *push.Router":    {Publisher: (*Router)(nil)},
+		"Config.Unread":       {Publisher: &service{}, Unread: none},
+		"Config.Veto":         {Publisher: &service{}, Veto: none},
+		"Config.Store":        {Publisher: &service{}, Store: (*MemoryStore)(nil)},
+		"Router of": {
+			Publisher: &Router{
+				Host: "other.example", Send: func(context.Context, string, []byte) error {
+					return nil
+				},
+			},
+		},
+	} {
+		cfg.Host = "example.com"
+		_, err := New(cfg)
+		assert.ErrorContains(t, err, what)
+	}
+	e := newEngine(t, Config{Publisher: &service{}})
+	_, err := e.Handle(t.Context(), &Offline{Account: juliet, Stanza: message("m1")})
+	assert.ErrorIs(t, err, ErrEvent)
+	assert.ErrorContains(t, err, "not a pointer")
+	require.NoError(t, e.Close(t.Context()))
+	assert.True(t, ReplyOf((*ReplyError)(nil)).OK())
+}
+
+// TestHangingHookUsesNoServiceSlot checks that a Store that hangs does not use
+// a slot of a push service, and that a hook that hangs does not count as a
+// fault of the push service.
+func TestHangingHookUsesNoServiceSlot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		free := make(chan struct{})
+		var svc service
+		e := newEngine(t, Config{
+			Publisher: &svc, Policy: Policy{ServiceInFlight: 4},
+			Store: &hookedStore{Store: NewMemoryStore(), before: func(_ context.Context,
+				m, _ string) error {
+				if m == "Update" {
+					<-free
+				}
+				return nil
+			}},
+			Unread: unread(func(account string) (int, error) {
+				if account == juliet {
+					<-free
+				}
+				return 1, nil
+			}),
+		})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
+			Offline{Account: juliet, Stanza: message("m1")})
+		for i := range 400 {
+			account := fmt.Sprintf("user%d@example.com", i)
+			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone},
+				Offline{Account: account, Stanza: Stanza{ID: "m1", Class: ClassUrgent}})
+		}
+		synctest.Wait()
+		assert.Len(t, svc.published(), 400)
+		handle(t, e, PushDisable{Session: SessionID{Account: juliet}, Key: phone})
+		pass(time.Minute)
+		assert.Len(t, svc.published(), 400, "published after the registration was disabled")
+		assert.False(t, e.Services()[0].Broken)
+		assert.Equal(t, 400, e.Store().Unwritten)
+		close(free)
+		pass(time.Minute)
+		assert.Zero(t, e.Store().Unwritten)
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// storeMethods are the methods of a Store that concern all accounts.
+var storeMethods = []string{"Disabled", "Count", "Revive"}
+
+// TestEveryHookHasFaults checks that each function of a host is tested with
+// faults.
+func TestEveryHookHasFaults(t *testing.T) {
+	tested := slices.Concat(faultHooks, storeMethods)
+	check := func(hook reflect.Type) {
+		for i := range hook.NumMethod() {
+			assert.Contains(t, tested, hook.Method(i).Name,
+				"no fault is tested for this method of %v", hook)
+		}
+	}
+	for i := range reflect.TypeFor[Config]().NumField() {
+		if f := reflect.TypeFor[Config]().Field(i); f.Type.Kind() == reflect.Interface {
+			check(f.Type)
+		}
+	}
+	check(reflect.TypeFor[Keeper]())
+	check(reflect.TypeFor[Reviver]())
+	check(reflect.TypeFor[DisabledLister]())
+}
+
+// faultyLists is a Store in which one of the storeMethods has a fault while
+// broken is true.
+type faultyLists struct {
+	*MemoryStore
+	method string
+	fault  func()
+	broken atomic.Bool
+}
+
+func (s *faultyLists) call(method string) {
+	if s.method == method && s.broken.Load() {
+		s.fault()
+	}
+}
+
+func (s *faultyLists) Disabled(ctx context.Context, limit int) ([]Registration, error) {
+	s.call("Disabled")
+	return s.MemoryStore.Disabled(ctx, limit)
+}
+
+func (s *faultyLists) Count(ctx context.Context) (RegistrationCounts, error) {
+	s.call("Count")
+	return s.MemoryStore.Count(ctx)
+}
+
+func (s *faultyLists) Revive(ctx context.Context, r Revival) ([]string, error) {
+	s.call("Revive")
+	return s.MemoryStore.Revive(ctx, r)
+}
+
+// TestDisabledCountReviveFaults tests faults of these methods. The caller must
+// get an error in time, and the next call must succeed if the method works
+// again.
+func TestDisabledCountReviveFaults(t *testing.T) {
+	for _, method := range storeMethods {
+		for how, fault := range map[string]func(){
+			"panics": func() { panic("the host's") },
+			"exits":  runtime.Goexit,
+			"hangs":  func() { time.Sleep(time.Hour) },
+		} {
+			t.Run(method+" "+how, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					store := &faultyLists{
+						MemoryStore: NewMemoryStore(), method: method, fault: fault,
+					}
+					store.broken.Store(true)
+					e := newEngine(t, Config{Publisher: &service{}, Store: store})
+					call := func() error {
+						ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+						defer cancel()
+						switch method {
+						case "Disabled":
+							_, err := e.Disabled(ctx, 1)
+							return err
+						case "Count":
+							_, err := e.Count(ctx)
+							return err
+						}
+						_, err := e.Revive(ctx, Revival{Service: "push.example.net"})
+						return err
+					}
+					began := time.Now()
+					require.ErrorIs(t, call(), ErrStore)
+					assert.LessOrEqual(t, time.Since(began), time.Minute+time.Second)
+					assert.Equal(t, "Store."+method, e.Hooks()[0].Hook)
+					store.broken.Store(false)
+					pass(time.Hour)
+					require.NoError(t, call())
+					require.NoError(t, e.Close(t.Context()))
+				})
+			})
+		}
+	}
+}
+
+// faults contains the possible faults of a host's function.
+var faults = map[string]func(){
+	"panics": func() { panic("the host's") },
+	"exits":  runtime.Goexit,
+	"hangs":  func() { time.Sleep(time.Hour) },
+}
+
+// disk is a file in which one function has a fault while broken is true.
+type disk struct {
+	function string
+	fault    func()
+	broken   atomic.Bool
+}
+
+func (d *disk) call(function string) {
+	if d.function == function && d.broken.Load() {
+		d.fault()
+	}
+}
+
+func (d *disk) Create(name string) (io.WriteCloser, error) {
+	if d.function == "Logger" && d.broken.Load() { // in this case, the other functions work
+		return nil, errors.New("disk full")
+	}
+	d.call("Create")
+	return d, nil
+}
+func (d *disk) Write(b []byte) (int, error) { d.call("Write"); return len(b), nil }
+func (d *disk) Close() error                { d.call("Close"); return nil }
+func (d *disk) Sync() error                 { d.call("Sync"); return nil }
+func (d *disk) Truncate(size int64) error   { d.call("Truncate"); return nil }
+
+// Handle implements slog.Handler.
+func (d *disk) Handle(context.Context, slog.Record) error { d.call("Logger"); return nil }
+func (*disk) Enabled(context.Context, slog.Level) bool    { return true }
+func (d *disk) WithAttrs([]slog.Attr) slog.Handler        { return d }
+func (d *disk) WithGroup(string) slog.Handler             { return d }
+
+// TestRecorderFaults uses faulty functions for a Recorder. The Engine must
+// continue at once, and the recording when the function works again.
+func TestRecorderFaults(t *testing.T) {
+	for _, function := range []string{"Create", "Write", "Close", "Sync", "Truncate", "Logger"} {
+		for how, fault := range faults {
+			t.Run(function+" "+how, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					d := &disk{function: function, fault: fault}
+					d.broken.Store(true)
+					rec, err := trace.NewRecorder(trace.RecorderConfig{
+						Create: d.Create, MaxBytes: 1 << 10, Sync: time.Second, Logger: slog.New(d),
+					})
+					require.NoError(t, err)
+					e := newEngine(t, Config{Publisher: &service{}, Observer: rec.Observer()})
+					sessions := func() {
+						began := time.Now()
+						for range 10 {
+							handle(t, e, SessionOpen{Session: phoneSession},
+								SessionClose{Session: phoneSession})
+						}
+						assert.Zero(t, time.Since(began))
+					}
+					for range 5 {
+						sessions()
+						pass(time.Second)
+					}
+					d.broken.Store(false)
+					pass(3 * time.Hour)
+					before := rec.Stats().Lines
+					sessions()
+					pass(2 * time.Minute)
+					sessions()
+					pass(time.Minute)
+					assert.Greater(t, rec.Stats().Lines, before,
+						"nothing was recorded after the function worked again")
+					d.broken.Store(true)
+					require.NoError(t, e.Close(t.Context()))
+					began := time.Now()
+					_ = rec.Close()
+					assert.LessOrEqual(t, time.Since(began), time.Minute)
+					pass(3 * time.Hour)
+				})
+			})
+		}
+	}
+}
+
+// TestRequestHandlerFaults uses faulty functions for the handler of a stream.
+// The client must get an error, and the stream must continue.
+func TestRequestHandlerFaults(t *testing.T) {
+	for how, fault := range faults {
+		for function, want := range map[string]string{
+			"Session": "forbidden", "Engine": "internal-server-error",
+		} {
+			t.Run(function+" "+how, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) { playStream(t, function, want, fault) })
+			})
+		}
+	}
+}
+
+// brokenEngine is an EventHandler that calls the function.
+type brokenEngine func()
+
+func (f brokenEngine) Handle(context.Context, Event) (Decision, error) {
+	f()
+	return Decision{}, errors.New("the host's")
+}
+
+func playStream(t *testing.T, function, want string, fault func()) {
+	h := mellium.RequestHandler{
+		Engine:  brokenEngine(fault),
+		Session: func(stanza.IQ) (SessionID, bool) { return phoneSession, true },
+	}
+	if function == "Session" {
+		h.Session = func(stanza.IQ) (SessionID, bool) { fault(); return SessionID{}, false }
+	}
+	client, server := clientPair(t, mux.New(stanza.NSClient, mellium.HandleRequests(h)))
+	for range 2 {
+		reply, err := client.SendIQ(t.Context(),
+			xml.NewDecoder(strings.NewReader(set(enableNS+`jid='push.example.net'/>`))))
+		require.NoError(t, err)
+		require.NoError(t, reply.Close())
+		assert.Contains(t, server.written(), want)
+	}
+	time.Sleep(2 * time.Hour)
+}
+
+// TestConcurrentEventsDuringHook lets the host take a second to answer a
+// question about an event. Other events of the account must be decided in the
+// meantime, and the event itself must be decided with the state at the time of
+// the answer.
+func TestConcurrentEventsDuringHook(t *testing.T) {
+	// asks raises an event in the background, about which the host is asked.
+	asks := func(e *Engine, ev Event) (d *Decision, err *error) {
+		d, err = new(Decision), new(error)
+		go func() { *d, *err = e.Handle(context.Background(), ev) }()
+		synctest.Wait()
+		return d, err
+	}
+	slowly := func(string) (ChatInfo, error) { time.Sleep(time.Second); return ChatInfo{}, nil }
+	devices := []Event{
+		PushEnable{
+			Session: SessionID{Account: juliet}, Key: phone,
+		}, SessionOpen{Session: phoneSession},
+		PushEnable{Session: phoneSession, Key: node("tablet")},
+	}
+
+	t.Run("other events", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			host := &directory{chat: slowly}
+			e := newEngine(t,
+				Config{Publisher: &service{}, Chats: host, Policy: Policy{AskAgain: time.Minute}})
+			handle(t, e, devices...)
+			began := time.Now()
+			d, err := asks(e, RoomMessage{Account: juliet, Stanza: room("r1", "hi")})
+			handle(t, e, SessionActive{Session: phoneSession},
+				PushDisable{Session: phoneSession, Key: phone})
+			st, inspected := e.Inspect(t.Context(), juliet)
+			require.NoError(t, inspected)
+			assert.Len(t, st.Registrations, 1)
+			assert.Zero(t, time.Since(began), "other events waited for the hook")
+			pass(time.Second)
+			require.NoError(t, *err)
+			assert.Len(t, d.Verdicts, 1, "want no verdict for the disabled phone")
+			handle(t, e, RoomMessage{Account: juliet, Stanza: room("r2", "hi")})
+			assert.Equal(t, 1, host.chats, "Chat was called again within Policy.AskAgain")
+			closeAtOnce(t, e)
+			assert.Zero(t, parts(e)["operations"])
+		})
+	})
+
+	t.Run("device enabled during VetoStanza", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			var asked []string
+			e := newEngine(t, Config{Publisher: &service{}, Veto: veto{stanza: func(r *Registration,
+				_ Stanza) string {
+				asked = append(asked, r.Node)
+				r.Node = "the host may change its copy"
+				time.Sleep(time.Second)
+				return "muted"
+			}}})
+			handle(t, e, devices[0])
+			d, _ := asks(e, Offline{Account: juliet, Stanza: message("m1")})
+			handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: node("laptop")})
+			pass(5 * time.Second)
+			assert.Equal(t, []string{"phone", "laptop"}, asked)
+			require.Len(t, d.Verdicts, 2)
+			for _, v := range d.Verdicts {
+				assert.Equal(t, ReasonVeto, v.Reason, v.Node)
+			}
+			closeAtOnce(t, e)
+		})
+	})
+
+	t.Run("closed during VetoStanza", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			e := newEngine(t, Config{Publisher: &service{}, Veto: lateVeto(4 * time.Second)})
+			handle(t, e, devices[0])
+			d, err := asks(e, Offline{Account: juliet, Stanza: message("m1")})
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			_ = e.Close(ctx)
+			pass(5 * time.Second)
+			require.ErrorIs(t, *err, ErrClosed)
+			assert.Empty(t, d.Verdicts)
+		})
+	})
+}

@@ -1,0 +1,181 @@
+package test
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"runtime"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
+	"github.com/xmpp-push/push/pushtest"
+)
+
+// This file tests MemoryStore.
+
+func TestMemoryStore(t *testing.T) {
+	pushtest.Store(t, func(t *testing.T) Store { return NewMemoryStore() })
+	pushtest.Keeper(t, func(t *testing.T) Keeper { return NewMemoryStore() })
+}
+
+func TestMemoryStoreListAllocations(t *testing.T) {
+	s := NewMemoryStore()
+	ctx := context.Background()
+	for i := range 5 {
+		if _, err := s.Enable(ctx, usualRegistration(0, fmt.Sprint("n", i)), 0); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for account, want := range map[string]float64{
+		"nobody@example.com": 0, usualRegistration(0, "").Account: 3,
+	} {
+		got := testing.AllocsPerRun(100, func() {
+			if _, err := s.List(ctx, account); err != nil {
+				t.Fatal(err)
+			}
+		})
+		if got != want {
+			t.Errorf("List(%q): %v allocations, want %v", account, got, want)
+		}
+	}
+}
+
+// TestMemoryStoreReleasesMemory checks that a MemoryStore releases the memory
+// of removed accounts.
+func TestMemoryStoreReleasesMemory(t *testing.T) {
+	testenv.Slow(t)
+	s := NewMemoryStore()
+	ctx := context.Background()
+	heap := func() int64 {
+		var m runtime.MemStats
+		runtime.GC()
+		runtime.ReadMemStats(&m)
+		return int64(m.HeapAlloc)
+	}
+	before := heap()
+	const n = 50_000
+	for i := range n {
+		if _, err := s.Enable(ctx, usualRegistration(i, "n"), 0); err != nil {
+			t.Fatal(err)
+		}
+	}
+	full := heap()
+	for i := range n {
+		if _, err := s.Remove(ctx, usualRegistration(i, "").Account, Key{}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if after := heap(); full-after < 8<<20 || after-before > 1<<20 {
+		t.Errorf("%d KB before, %d KB with %d registrations, %d KB after", before>>10, full>>10, n,
+			after>>10)
+	}
+	runtime.KeepAlive(s)
+}
+
+func usualRegistration(account int, node string) Registration {
+	return Registration{
+		Account: fmt.Sprintf("user%07d@example.com", account),
+		Key:     Key{Service: "push.example.net", Node: node},
+		Options: []Field{
+			{Var: "FORM_TYPE", Type: "hidden", Values: []string{"http://jabber.org/protocol/pubsub#publish-options"}},
+			{Var: "secret", Values: []string{"3f2a9c0d7be14e55"}},
+		},
+		Client:  "a3d1f0c2-5e0b-4c55-8d6e-0f1d2c3b4a59",
+		Enabled: time.Date(2026, 1, 2, 3, 4, 5, account, time.UTC),
+	}
+}
+
+func BenchmarkMemoryStore(b *testing.B) {
+	const accounts = 1_000_000
+	ctx := context.Background()
+	names := make([]string, accounts)
+	for i := range names {
+		names[i] = usualRegistration(i, "").Account
+	}
+	var before, after runtime.MemStats
+	runtime.GC()
+	runtime.ReadMemStats(&before)
+	s := NewMemoryStore()
+	for i := range accounts {
+		if _, err := s.Enable(ctx, usualRegistration(i, fmt.Sprintf("node-%08d-abcdef", i)),
+			5); err != nil {
+			b.Fatal(err)
+		}
+	}
+	runtime.GC()
+	runtime.ReadMemStats(&after)
+	bytes := float64(after.HeapAlloc-before.HeapAlloc) / accounts
+
+	for _, c := range []struct {
+		name string
+		want int
+		pick func(i int) string
+	}{
+		{"known", 1, func(i int) string { return names[i*7919%accounts] }},
+		{"unknown", 0, func(i int) string { return "nobody@example.com" }},
+	} {
+		b.Run(fmt.Sprintf("List/account=%s/registrations=%d", c.name, accounts),
+			func(b *testing.B) {
+				b.ReportAllocs()
+				i := 0
+				for b.Loop() {
+					i++
+					if rs, err := s.List(ctx, c.pick(i)); err != nil || len(rs) != c.want {
+						b.Fatal(len(rs), err)
+					}
+				}
+				b.ReportMetric(bytes, "B/registration")
+			})
+	}
+	runtime.KeepAlive(s)
+}
+
+// TestMemoryStoreExtremes stores the largest numbers, and a time before the
+// year 1.
+func TestMemoryStoreExtremes(t *testing.T) {
+	want := Registration{
+		Account: juliet, Key: phone, Client: "c",
+		Enabled: time.Date(-5, 1, 1, 0, 0, 0, 0, time.UTC),
+		Health:  Health{Errors: math.MaxInt, Refusals: math.MinInt},
+	}
+	s := NewMemoryStore()
+	if _, err := s.Enable(t.Context(), want, 0); err != nil {
+		t.Fatal(err)
+	}
+	got, err := s.List(t.Context(), juliet)
+	if err != nil || len(got) != 1 || !got[0].Enabled.Equal(want.Enabled) ||
+		got[0].Health != want.Health || got[0].Client != "c" {
+		t.Errorf("List() = %+v, %v", got, err)
+	}
+}
+
+// TestRegistrationCounts checks the numbers that a Store returns for operators.
+func TestRegistrationCounts(t *testing.T) {
+	s := NewMemoryStore()
+	for i, h := range []Health{
+		{}, {Succeeded: newYear}, {Succeeded: newYear}, {Succeeded: newYear, Errors: 1},
+		{Refusals: 2}, {Refusals: 1}, {Errors: 3}, {Errors: 1, Disabled: newYear},
+		{Succeeded: newYear, Disabled: newYear},
+	} {
+		r := registered(fmt.Sprint("n", i))[0]
+		r.Account = fmt.Sprintf("u%d@example.com", i%3)
+		r.Health = h
+		_, err := s.Enable(t.Context(), r, 0)
+		require.NoError(t, err)
+	}
+	c, err := s.Count(t.Context())
+	require.NoError(t, err)
+	assert.Equal(t, RegistrationCounts{Enabled: 2, Untried: 1, Failing: 4, Disabled: 2}, c)
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	c, err = s.Count(ended)
+	assert.ErrorIs(t, err, context.Canceled)
+	assert.Zero(t, c)
+	_, err = s.Enable(t.Context(), registered("one more")[0], 0)
+	require.NoError(t, err, "Enable failed after a canceled Count")
+}
