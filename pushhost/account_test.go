@@ -14,6 +14,9 @@ import (
 	"github.com/xmpp-push/push/pushhost"
 )
 
+// This file tests when the Host keeps an account, and the timer of all
+// accounts.
+
 func TestIdleAccountsLeaveMemory(t *testing.T) {
 	typing := tokens(`<message type="chat" from="romeo@example.net/a"/>`)
 	for name, calls := range map[string]func(*world){
@@ -88,16 +91,27 @@ func TestTimeoutsOfSeveralAccounts(t *testing.T) {
 	})
 }
 
-// A session that continues after a restart does not end with the Host. But only
-// this process knows which messages the session has missed.
-func TestCloseLeavesStoredSession(t *testing.T) {
-	inCluster(t, func(w *world) {
-		s := w.login("phone")
-		s.State()
-		w.chat("missed")
-		require.NoError(w, w.Close(w.Context()))
-		s.Close()
-		require.Equal(w, "missed", raised[push.AckDelayed](w)[0].Stanzas[0].ID)
-		require.Empty(w, raised[push.SessionClose](w))
+func TestMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := hostOf(t, func(context.Context, push.Event) error { return nil })
+		s := h.Open(pushhost.Client{JID: juliet + "/phone"})
+		s.ToClient(el(`<enabled xmlns="urn:xmpp:sm:3"/>`))
+		for i := range 20_000 { // the server reports no acknowledgements, and strangers play rooms
+			s.ToClient(el(`<presence from="%d@evil.example/x"><x xmlns="http://jabber.org/protocol/muc#user"><status code="110"/></x></presence>`, i))
+		}
+		all := []*pushhost.Session{s}
+		for i := range 200 { // the server closes no session
+			all = append(all, h.Open(pushhost.Client{JID: fmt.Sprint("nurse@example.com/", i)}))
+			h.Message(fmt.Sprint(i, "@example.com"), "1", pushhost.XML(benchMessage))
+		}
+		synctest.Wait()
+		require.Equal(t, map[string]int{
+			"accounts": 2, "sessions": 129, "entries": 1 << 14, "rooms": 1000,
+		}, h.Sizes())
+		for _, s := range all {
+			s.Close()
+		}
+		time.Sleep(2 * time.Minute)
+		require.Empty(t, h.Sizes())
 	})
 }

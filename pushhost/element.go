@@ -4,14 +4,19 @@ import (
 	"bytes"
 	"encoding/xml"
 	"io"
+	"slices"
+	"strconv"
+	"strings"
 
 	"mellium.im/xmlstream"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/stanzaxml"
 )
 
-// This file reads the forms in which a server passes XML.
+// This file reads the forms in which a server passes XML. It also turns tokens
+// into text, and adds the ID of an account's archive to a message.
 
 // Element is one top-level element of a stream, such as a stanza. A server that
 // has its elements as text uses [XML], and one that reads tokens uses [Tokens].
@@ -221,4 +226,197 @@ func attr(start xml.StartElement, name string) string {
 		}
 	}
 	return ""
+}
+
+// xmlOf returns the text of an element. If its tokens end early or exceed
+// push.MaxStanzaBytes, the text is incomplete, and parsers refuse it.
+//
+// xml.Encoder would declare a namespace twice if a token has it both in its
+// name and as an attribute, as the tokens of xml.Decoder do.
+func xmlOf(e Element) []byte {
+	switch e := e.(type) {
+	case nil:
+		return nil
+	case embedsXML:
+		return e.text()
+	}
+	r := tokensOf(e)
+	if r == nil {
+		return nil
+	}
+	var w elementWriter
+	for w.Len() <= push.MaxStanzaBytes {
+		t, err := r.Token()
+		if t == nil {
+			break
+		}
+		done := w.writeToken(t)
+		if done || err != nil {
+			break
+		}
+	}
+	return w.Bytes()
+}
+
+// elementWriter writes the tokens of one element.
+type elementWriter struct {
+	bytes.Buffer
+	open []xml.Name // the elements that have not ended, outermost first
+}
+
+// writeToken writes a token, and reports whether the element has ended.
+func (w *elementWriter) writeToken(t xml.Token) (done bool) {
+	var parent xml.Name
+	if len(w.open) > 0 {
+		parent = w.open[len(w.open)-1]
+	}
+	switch t := t.(type) {
+	case xml.StartElement:
+		w.open = append(w.open, writeStart(&w.Buffer, t, parent.Space))
+	case xml.CharData:
+		if len(w.open) > 0 {
+			_ = xml.EscapeText(w, t)
+		}
+	case xml.EndElement:
+		if len(w.open) > 0 {
+			w.WriteString("</" + parent.Local + ">")
+			w.open = w.open[:len(w.open)-1]
+		}
+		return len(w.open) == 0
+	}
+	return false
+}
+
+// writeStart writes a start tag, and returns the name of its element. The
+// argument outer is the namespace of the parent.
+func writeStart(b *bytes.Buffer, start xml.StartElement, outer string) xml.Name {
+	name := start.Name
+	if name.Space == "" {
+		name.Space = attr(start, "xmlns")
+	}
+	b.WriteString("<" + name.Local)
+	if name.Space == "" {
+		name.Space = outer
+	} else if name.Space != outer {
+		writeAttr(b, "xmlns", name.Space)
+	}
+	for i, a := range start.Attr {
+		switch a.Name.Space {
+		case "":
+			if a.Name.Local != "xmlns" {
+				writeAttr(b, a.Name.Local, a.Value)
+			}
+		case "xmlns":
+		case "xml", "http://www.w3.org/XML/1998/namespace":
+			writeAttr(b, "xml:"+a.Name.Local, a.Value)
+		default:
+			prefix := "n" + strconv.Itoa(i)
+			writeAttr(b, "xmlns:"+prefix, a.Name.Space)
+			writeAttr(b, prefix+":"+a.Name.Local, a.Value)
+		}
+		if b.Len() > push.MaxStanzaBytes {
+			break
+		}
+	}
+	b.WriteByte('>')
+	return name
+}
+
+func writeAttr(b *bytes.Buffer, name, value string) {
+	b.WriteString(" " + name + `="`)
+	_ = xml.EscapeText(b, []byte(value))
+	b.WriteByte('"')
+}
+
+const (
+	nsStanzaID    = "urn:xmpp:sid:0"
+	emptyStanzaID = `<stanza-id xmlns="` + nsStanzaID + `" by="" id=""/>`
+)
+
+// AddStanzaID returns a copy of a message with the ID that an account's archive
+// has given to it (XEP-0359). It removes other IDs in the account's name, which
+// the sender has forged (XEP-0359 §3). If id is empty, it only removes them.
+//
+// Use the result for [Host.Message], and for all copies that the account's
+// clients receive. If message is not one well-formed element, AddStanzaID
+// returns it unchanged.
+func AddStanzaID(message []byte, account, id string) []byte {
+	// A session's queue can hold the result for days, so it has no spare room.
+	size := len(message) + len(emptyStanzaID) + len(account) + len(id)
+	body := bytes.NewBuffer(make([]byte, 0, size))
+	endTag, ok := writeWithoutStanzaIDs(body, message, account)
+	if !ok {
+		return message
+	}
+	if len(endTag) == 0 { // the element is one tag, which ends with "/>"
+		endTag = endTagOf(body.Bytes())
+		body.Truncate(body.Len() - len("/>"))
+		body.WriteByte('>')
+	}
+	writeStanzaID(body, account, id)
+	body.Write(endTag)
+	return body.Bytes()
+}
+
+// writeWithoutStanzaIDs writes a message up to its end tag to body, without the
+// IDs in the account's name. It returns the end tag. The result ok is false if
+// the message is not one well-formed element.
+func writeWithoutStanzaIDs(body *bytes.Buffer, message []byte,
+	account string) (endTag []byte, ok bool) {
+	d := xml.NewDecoder(bytes.NewReader(message))
+	var copied int64 // the offset up to which body has the message
+	for depth := 0; depth <= push.MaxStanzaDepth; {
+		start := d.InputOffset()
+		t, err := d.Token()
+		if err != nil {
+			return nil, false
+		}
+		switch t := t.(type) {
+		case xml.StartElement:
+			if depth != 1 || !isStanzaIDBy(t, account) {
+				depth++
+				continue
+			}
+			if d.Skip() != nil {
+				return nil, false
+			}
+			body.Write(message[copied:start])
+			copied = d.InputOffset()
+		case xml.EndElement:
+			depth--
+			if depth == 0 {
+				end := d.InputOffset()
+				body.Write(message[copied:start])
+				return message[start:end], len(bytes.TrimSpace(message[end:])) == 0
+			}
+		case xml.Comment, xml.ProcInst, xml.Directive: // RFC 6120 §11.1
+			return nil, false
+		}
+	}
+	return nil, false
+}
+
+// isStanzaIDBy reports whether start begins an ID in the account's name.
+func isStanzaIDBy(start xml.StartElement, account string) bool {
+	if start.Name != (xml.Name{Space: nsStanzaID, Local: "stanza-id"}) {
+		return false
+	}
+	return slices.ContainsFunc(start.Attr, func(a xml.Attr) bool {
+		return a.Name.Local == "by" && addr.Same(a.Value, account)
+	})
+}
+
+// endTagOf returns the end tag for the start tag in data.
+func endTagOf(data []byte) []byte {
+	_, name, _ := strings.Cut(string(data), "<")
+	return []byte("</" + name[:strings.IndexAny(name, " \t\r\n/")] + ">")
+}
+
+func writeStanzaID(w *bytes.Buffer, account, id string) {
+	if id != "" {
+		w.WriteString(`<stanza-id xmlns="` + nsStanzaID + `"`)
+		writeAttr(w, "by", account)
+		writeAttr(w, "id", id)
+		w.WriteString("/>")
+	}
 }

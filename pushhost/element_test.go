@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"mellium.im/xmlstream"
@@ -17,6 +16,8 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/pushhost"
 )
+
+// This file tests the forms in which a server passes XML.
 
 func TestAddStanzaID(t *testing.T) {
 	const id = `<stanza-id xmlns="urn:xmpp:sid:0" by="juliet@example.com" id="a&amp;"/>`
@@ -61,27 +62,6 @@ func TestTokensOfMellium(t *testing.T) {
 		})
 	})
 	require.Less(t, len(pushhost.XMLOf(endless)), push.MaxStanzaBytes+2*len(name))
-}
-
-// TestSpellingsOfRequests checks which IQs a client has to answer. A client
-// that is late with an answer is notified of the next message at once.
-func TestSpellingsOfRequests(t *testing.T) {
-	for iq, isRequest := range map[string]bool{
-		`<iq type = "get" id="1"/>`:           true,
-		"<iq id='1'\ntype\t=\n'set'/>":        true,
-		`<iq id="a>b" type="get"/>`:           true,
-		`<iq id='type="get"' type="result"/>`: false,
-		`<iq subtype="get" type="result"/>`:   false,
-		`<iq id="1"><query type="get"/></iq>`: false,
-	} {
-		inCluster(t, func(w *world) {
-			s := w.login("phone")
-			s.ToClient(pushhost.XML(iq))
-			time.Sleep(time.Minute)
-			w.chat("1", s)
-			require.Equal(w, isRequest, len(w.delayedIDs()) > 0, iq)
-		})
-	}
 }
 
 // FuzzElement passes any text to each method. For a valid stanza, it also
@@ -211,4 +191,20 @@ func TestTextOfTokensIsLimited(t *testing.T) {
 	start := xml.StartElement{Name: xml.Name{Local: "message"}}
 	start.Attr = slices.Repeat([]xml.Attr{long}, 16)
 	require.Less(t, len(pushhost.XMLOf(pushhost.Tokens{start})), push.MaxStanzaBytes+len(long.Value))
+}
+
+// Session.Send of mellium.im/xmpp removes attributes in place.
+func TestReaderChangesTokens(t *testing.T) {
+	all, err := xmlstream.ReadAll(xml.NewDecoder(strings.NewReader(string(benchMessage))))
+	require.NoError(t, err)
+	e := pushhost.Tokens(all)
+	before := string(pushhost.XMLOf(e))
+	for r := e.TokenReader(); err == nil; {
+		var token xml.Token
+		if token, err = r.Token(); token != nil {
+			start, _ := token.(xml.StartElement)
+			clear(start.Attr)
+		}
+	}
+	require.Equal(t, before, string(pushhost.XMLOf(e)))
 }

@@ -46,26 +46,21 @@ import (
 	"github.com/xmpp-push/push/internal/summary"
 )
 
-// The files of this package:
+// This file contains what a server reports about accounts. The other files are:
 //
-//   - host.go: what a server reports about accounts
 //   - session.go: what a server reports about the life of a session
 //   - stream.go: what a server reports about the elements of a stream
-//   - queue.go: the stanzas that a client has not acknowledged
-//   - report.go: the events for these stanzas
-//   - resend.go: the stanzas that are sent again after a resumption
-//   - message.go: the copies of a message, and its ID
-//   - missed.go: the messages that a session never gets
-//   - result.go: the messages that a client fetches from an archive
-//   - received.go: the messages that a client has received, for a cluster
-//   - rooms.go: the rooms that clients have joined, and their nicknames
 //   - state.go: sessions that continue in another process
-//   - account.go, steps.go: an account, and how its events reach the Engine
-//   - ticker.go: the timer of all accounts
-//   - workers.go: the goroutines that raise the events
+//   - queue.go: the stanzas that a client has not acknowledged
+//   - message.go: the copies of a message, and its ID
+//   - missed.go: the messages that a session never gets, or fetches later
+//   - rooms.go: the rooms that clients have joined, and their nicknames
+//   - account.go: the state of an account, and its timer
+//   - steps.go: how the events of an account reach the Engine
 //   - repair.go: what follows if an event fails
-//   - element.go, write.go, stanza.go, stanzaid.go: the server's XML
-//   - strict*.go: what Config.Strict finds
+//   - element.go: the server's XML
+//   - stanza.go: what an element means to the Engine
+//   - strict.go: what Config.Strict finds
 
 // Engine receives the events of a Host. *push.Engine and the Node of package
 // cluster/jetstream implement it.

@@ -2,13 +2,11 @@ package pushhost_test
 
 import (
 	"context"
-	"encoding/xml"
 	"errors"
 	"fmt"
-	"runtime"
 	"slices"
+	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -17,8 +15,9 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/pushhost"
-	"github.com/xmpp-push/push/wishes"
 )
+
+// This file tests the events, errors and log lines of the methods of Host.
 
 func TestCloseEndsSessions(t *testing.T) {
 	inWorld(t, push.Config{}, func(w *world) {
@@ -61,116 +60,6 @@ func TestOff(t *testing.T) {
 	require.ErrorContains(t, err, "pass push.New")
 }
 
-// The server holds its lock during all calls, and its hook takes the same lock.
-func TestHookTakesTheServersLock(t *testing.T) {
-	var lock chan struct{} // a Mutex would stop the virtual clock
-	muted := chatsFunc(func(chat string) (info push.ChatInfo) {
-		lock <- struct{}{}
-		defer func() { <-lock }()
-		if chat == room {
-			info.Settings = []wishes.ChatSetting{{Notify: wishes.NotifyNever}}
-		}
-		return info
-	})
-	inWorld(t, push.Config{Chats: muted}, func(w *world) {
-		s := w.phone("phone")
-		began := time.Now()
-		lock = make(chan struct{}, 1)
-		lock <- struct{}{}
-		s.Disconnected()
-		s.ToClient(said("romeo", "g", "Hi"))
-		w.chat("1", s)
-		s.Close()
-		synctest.Wait()
-		<-lock
-		require.NoError(w, w.Wait(w.Context(), juliet))
-		require.Zero(w, time.Since(began))
-		require.Equal(w, []string{"1"}, w.notified)
-	})
-}
-
-// hangingStore does not answer until its channel is closed.
-type hangingStore struct {
-	push.Store
-	back chan struct{}
-}
-
-func (s *hangingStore) List(ctx context.Context, account string) ([]push.Registration, error) {
-	select {
-	case <-s.back:
-		return s.Store.List(ctx, account)
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
-}
-
-func TestNoCallWaitsForTheStore(t *testing.T) {
-	store := &hangingStore{Store: push.NewMemoryStore()}
-	_, err := store.Enable(t.Context(), push.Registration{
-		Account: juliet, Key: push.Key{Service: "push.example.net", Node: "phone"},
-		Client: "/phone", Enabled: time.Unix(1, 0),
-	}, 0)
-	require.NoError(t, err)
-	inWorld(t, push.Config{Store: store}, func(w *world) {
-		store.back = make(chan struct{})
-		began := time.Now()
-		s := w.login("phone")
-		w.chat("1", s)
-		s.FromClient(ack(1))
-		s.Disconnected()
-		w.chat("2", s)
-		s.Close()
-		require.Zero(w, time.Since(began))
-		time.Sleep(20 * time.Second)
-		close(store.back)
-		w.want("phone")
-	})
-}
-
-// Each hook call takes so long that later events are older than their context
-// allows. An Engine handles them nevertheless.
-func TestSlowHookLosesNoEvent(t *testing.T) {
-	slow := chatsFunc(func(string) push.ChatInfo {
-		time.Sleep(4 * time.Second)
-		return push.ChatInfo{}
-	})
-	inWorld(t, push.Config{Chats: slow}, func(w *world) {
-		s := w.phone("phone")
-		s.Disconnected()
-		for i := range 20 {
-			s.ToClient(el(`<message type="groupchat" from="room%d@rooms.example.net/romeo" id="1"><body>Hi</body></message>`, i))
-		}
-		s.Close()
-		w.login("laptop")
-		require.NoError(w, w.Wait(w.Context(), juliet))
-		require.Len(w, w.notified, 20)
-		require.Len(w, raised[push.SessionClose](w), 1)
-		require.Len(w, raised[push.SessionOpen](w), 2)
-	})
-}
-
-func TestPendingEventsAreLimited(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var handled atomic.Int64
-		h := hostOf(t, func(ctx context.Context, _ push.Event) error {
-			<-ctx.Done()
-			handled.Add(1)
-			return ctx.Err()
-		})
-		for sent := range int64(10_000) {
-			began := time.Now()
-			h.Message(juliet, "1", pushhost.XML(benchMessage))
-			require.LessOrEqual(t, time.Since(began), 100*time.Millisecond)
-			require.Less(t, sent-handled.Load(), int64(1400))
-		}
-		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
-		defer cancel()
-		require.ErrorContains(t, h.Close(ctx), "pending events")
-		require.ErrorIs(t, h.Wait(t.Context(), juliet), context.DeadlineExceeded)
-		require.EqualValues(t, 10_000, handled.Load())
-	})
-}
-
 func TestWaitReturnsRefusal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		refusal := errors.New("no majority")
@@ -186,74 +75,6 @@ func TestWaitReturnsRefusal(t *testing.T) {
 		require.NoError(t, h.Wait(t.Context(), "nurse@example.com"))
 		time.Sleep(2 * time.Second)
 		require.NoError(t, h.Wait(t.Context(), juliet))
-	})
-}
-
-// broken is a message whose tokens can be read only once.
-type broken struct{ read *atomic.Bool }
-
-func (b broken) TokenReader() xml.TokenReader {
-	if b.read.Swap(true) {
-		panic("read twice")
-	}
-	return tokens(benchMessage).TokenReader()
-}
-
-func TestFaultsOfTheServersCode(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var events []push.Event
-		h := hostOf(t, func(_ context.Context, ev push.Event) error {
-			switch events = append(events, ev); len(events) {
-			case 1:
-				panic("fault")
-			case 2:
-				runtime.Goexit()
-			}
-			return errors.New("failed")
-		})
-		s := h.Open(pushhost.Client{JID: juliet + "/phone"})
-		s.Disconnected()
-		s.ToClient(broken{new(atomic.Bool)})
-		require.NoError(t, h.Close(t.Context()))
-		require.Len(t, events, 4)
-		require.Equal(t, push.ClassImportant, events[2].(push.StanzaQueued).Stanza.Class)
-	})
-}
-
-func TestMemory(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		h := hostOf(t, func(context.Context, push.Event) error { return nil })
-		s := h.Open(pushhost.Client{JID: juliet + "/phone"})
-		s.ToClient(el(`<enabled xmlns="urn:xmpp:sm:3"/>`))
-		for i := range 20_000 { // the server reports no acknowledgements, and strangers play rooms
-			s.ToClient(el(`<presence from="%d@evil.example/x"><x xmlns="http://jabber.org/protocol/muc#user"><status code="110"/></x></presence>`, i))
-		}
-		all := []*pushhost.Session{s}
-		for i := range 200 { // the server closes no session
-			all = append(all, h.Open(pushhost.Client{JID: fmt.Sprint("nurse@example.com/", i)}))
-			h.Message(fmt.Sprint(i, "@example.com"), "1", pushhost.XML(benchMessage))
-		}
-		synctest.Wait()
-		require.Equal(t, map[string]int{
-			"accounts": 2, "sessions": 129, "entries": 1 << 14, "rooms": 1000,
-		}, h.Sizes())
-		for _, s := range all {
-			s.Close()
-		}
-		time.Sleep(2 * time.Minute)
-		require.Empty(t, h.Sizes())
-	})
-}
-
-func TestStrictFindsReusedBuffer(t *testing.T) {
-	inWorld(t, push.Config{}, func(w *world) {
-		s := w.phone("phone")
-		buffer := said("romeo", "1", "Hi")
-		s.ToClient(buffer)
-		copy(buffer, said("romeo", "2", "Ho"))
-		s.ToClient(buffer)
-		require.ErrorContains(w, w.Close(w.Context()), "ToClient-changed")
-		w.start()
 	})
 }
 
@@ -296,5 +117,208 @@ func TestTwoGoroutines(t *testing.T) {
 		require.Equal(w, []string{"Disconnected-twice", "Resumed-twice", "ToClient-concurrent"},
 			slices.Compact(kinds))
 		w.start()
+	})
+}
+
+func TestNewRefusesNilHook(t *testing.T) {
+	cfg := push.Config{Host: "example.com", Publisher: new(world), Chats: chatsFunc(nil)}
+	_, _, err := pushhost.New(cfg, push.New)
+	require.ErrorContains(t, err, "Config.Chats holds a nil")
+}
+
+func TestMessageCompletesTheStanza(t *testing.T) {
+	const romeo = "romeo@example.net"
+	inCluster(t, func(w *world) {
+		w.Message(juliet, "in", el(`<message from="%s"><body>Hi</body></message>`, romeo))
+		w.Message(juliet, "out", el(`<message to="%s"><body>Hi</body></message>`, romeo))
+		w.Message(juliet, "", el(`<message from="%s"><body>Hi</body></message>`, romeo))
+		w.Message(juliet, "room", said("romeo", "1", "Hi"))
+		added := raised[push.ArchiveAdded](w)
+		in, out, unarchived := added[0].Stanza, added[1].Stanza, added[2].Stanza
+		require.Equal(w, []string{"in", romeo, juliet}, []string{in.ID, in.From, in.To})
+		require.Equal(w, []string{"out", juliet, romeo}, []string{out.ID, out.From, out.To})
+		require.True(w, in.Archived)
+		require.False(w, unarchived.Archived)
+		require.NotEmpty(w, unarchived.ID)
+		require.False(w, raised[push.RoomMessage](w)[0].Stanza.Archived)
+	})
+}
+
+// Only an empty message to the account itself removes a registration.
+func TestWhichNoticesRemoveARegistration(t *testing.T) {
+	for _, c := range []struct {
+		typ, to, more string
+		removes       bool
+	}{
+		{"normal", juliet, "", true},
+		{"headline", juliet, "", true},
+		{"chat", juliet, "", false},
+		{"normal", "nurse@example.com", "", false},
+		{"headline", juliet, `<body>Hi</body>`, false},
+		{"normal", juliet, `<x xmlns="jabber:x:conference" jid="` + room + `"/>`, false},
+	} {
+		inCluster(t, func(w *world) {
+			w.Message(juliet, "", el(`<message type="%s" from="push.example.net" to="%s">`+
+				`<pubsub xmlns="http://jabber.org/protocol/pubsub" node="phone">`+
+				`<affiliation jid="%[2]s" affiliation="none"/></pubsub>%s</message>`,
+				c.typ, c.to, c.more))
+			require.Equal(w, c.removes, len(raised[push.AffiliationNone](w)) == 1, c)
+		})
+	}
+}
+
+// A message that is not archived needs an event only if it can alert the user,
+// or can withdraw a notification. A call also concerns devices without a
+// session.
+func TestWhichMessagesNeedAnEvent(t *testing.T) {
+	const none, sessions, all = "no devices", "devices with a session", "all devices"
+	for _, c := range []struct{ archiveID, payload, want string }{
+		{"", `<composing xmlns="http://jabber.org/protocol/chatstates"/>`, none},
+		{"1", `<composing xmlns="http://jabber.org/protocol/chatstates"/>`, all},
+		{"", `<body>Hi</body>`, sessions},
+		{"", `<retract xmlns="urn:xmpp:message-retract:1" id="m"/>`, sessions},
+		{"", `<retract xmlns="urn:xmpp:jingle-message:0" id="c"/>`, all},
+		{"", `<propose xmlns="urn:xmpp:jingle-message:0" id="c">` +
+			`<description xmlns="urn:xmpp:jingle:apps:rtp:1" media="audio"/></propose>`, all},
+	} {
+		inCluster(t, func(w *world) {
+			w.Message(juliet, c.archiveID,
+				el(`<message type="chat" from="romeo@example.net/a">%s</message>`, c.payload))
+			got := none
+			for _, ev := range raised[push.ArchiveAdded](w) {
+				got = all
+				if ev.NotArchived {
+					got = sessions
+				}
+			}
+			require.Equal(w, c.want, got, c.payload)
+		})
+	}
+}
+
+// A session waits for a copy of each archived message to the user, once.
+func TestWhichMessagesASessionWaitsFor(t *testing.T) {
+	inCluster(t, func(w *world) {
+		w.login("phone")
+		w.chat("twice")
+		w.chat("twice")
+		w.Message(juliet, "own", el(`<message to="romeo@example.net"><body>Hi</body></message>`))
+		w.Message(juliet, "", el(`<message from="romeo@example.net"><body>Hi</body></message>`))
+		time.Sleep(time.Minute)
+		w.wantReports("AckDelayed twice")
+	})
+}
+
+// An offline message has the ID of its call of Message, so that it notifies
+// only once. Each other stanza gets an ID of its own.
+func TestIDsOfOfflineStanzas(t *testing.T) {
+	inCluster(t, func(w *world) {
+		m := el(`<message from="romeo@example.net"><body>Hi</body></message>`)
+		w.Message(juliet, "", m)
+		w.Offline("Juliet@Example.com/phone", m)
+		w.Offline(juliet, w.chat("archived"))
+		for range 2 {
+			w.Offline(juliet, el(`<presence type="subscribe" from="paris@example.net"/>`))
+		}
+		var ids []string
+		for _, ev := range raised[push.Offline](w) {
+			require.Equal(w, juliet, ev.Account)
+			ids = append(ids, ev.Stanza.ID)
+		}
+		require.Equal(w, []string{raised[push.ArchiveAdded](w)[0].Stanza.ID, "archived"}, ids[:2])
+		require.NotEqual(w, ids[2], ids[3])
+	})
+}
+
+// The server stores a message offline that a session has or had in its queue.
+// That is silent only if the session has ended, and another client has the
+// message.
+func TestOfflineCopyOfAReceivedMessage(t *testing.T) {
+	for _, c := range []struct{ ended, received, raises bool }{
+		{true, true, false}, {true, false, true}, {false, true, true},
+	} {
+		inCluster(t, func(w *world) {
+			phone, laptop := w.login("phone"), w.login("laptop")
+			m := w.chat("1", phone, laptop)
+			if c.received {
+				laptop.FromClient(ack(1))
+			}
+			if c.ended {
+				phone.Close()
+			}
+			w.Offline(juliet, m)
+			require.Equal(w, c.raises, len(raised[push.Offline](w)) == 1, c)
+		})
+	}
+}
+
+// The offline message has notified the device, so the session does not report
+// it as missed.
+func TestSessionDoesNotWaitForOfflineMessage(t *testing.T) {
+	inCluster(t, func(w *world) {
+		w.login("phone")
+		w.Offline(juliet, w.chat("1"))
+		time.Sleep(time.Minute)
+		require.Empty(w, raised[push.AckDelayed](w))
+	})
+}
+
+func TestUnusableEventIsRefused(t *testing.T) {
+	inFlakyCluster(t, func(c *flakyCluster) {
+		c.Raise(push.Ping{})
+		require.Contains(c, c.logged(), "the event is unusable")
+		_, err := c.Handle(c.Context(), push.Ping{})
+		require.ErrorIs(c, err, push.ErrEvent)
+		require.Empty(c, c.takeTried())
+	})
+}
+
+// Handle and Wait wait for earlier events, until their context ends. A nil
+// context never ends.
+func TestContextLimitsWaiting(t *testing.T) {
+	inFlakyCluster(t, func(c *flakyCluster) {
+		c.answerWith(func(context.Context, push.Event) error {
+			time.Sleep(time.Second)
+			return nil
+		})
+		c.chat("1")
+		ctx, cancel := context.WithTimeout(c.Context(), time.Millisecond)
+		defer cancel()
+		_, err := c.Handle(ctx, push.Ping{Account: juliet})
+		require.ErrorIs(c, err, context.DeadlineExceeded)
+		require.ErrorIs(c, c.Wait(ctx, juliet), context.DeadlineExceeded)
+
+		var endless context.Context
+		require.NoError(c, c.Wait(endless, juliet))
+		require.Len(c, raised[push.Event](c.world), 1)
+		c.failWith(push.ErrStore)
+		c.chat("2")
+		c.answerWith(nil)
+		require.NoError(c, c.Close(endless))
+	})
+}
+
+func TestCloseReportsPendingEvents(t *testing.T) {
+	inStuckCluster(t, func(t *testing.T, c *stuckCluster) {
+		c.logIn(2)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		require.EqualError(t, c.Close(ctx),
+			"pushhost: closed with pending events: context deadline exceeded")
+	})
+}
+
+// The log names the first calls after Close. A further Close sums up the rest.
+func TestCallsAfterCloseAreLogged(t *testing.T) {
+	inFlakyCluster(t, func(c *flakyCluster) {
+		require.NoError(c, c.Close(c.Context()))
+		for i := range 5 {
+			c.Offline(juliet, c.chat(fmt.Sprint(i)))
+		}
+		c.Raise(push.Ping{Account: juliet})
+		require.Equal(c, 3, strings.Count(c.logged(), "the Host is closed, so an event is lost"))
+		require.NoError(c, c.Close(c.Context()))
+		require.Contains(c, c.logged(), `an event is lost (summary)" times=8 `)
+		require.Empty(c, c.takeTried())
 	})
 }

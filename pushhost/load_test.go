@@ -1,9 +1,11 @@
 package pushhost_test
 
 import (
+	"bytes"
 	"context"
-	"errors"
 	"fmt"
+	"log/slog"
+	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -17,7 +19,193 @@ import (
 	"github.com/xmpp-push/push/pushhost"
 )
 
-// This file checks what goes first under load, and that removals are not lost.
+// This file tests what goes first under load, and that a burst loses nothing.
+
+// crowd is a server at which each account has a phone that is logged out.
+type crowd struct {
+	*pushhost.Host
+	push.Store
+	// beforeList is called for each read of the Store.
+	beforeList func(ctx context.Context) error
+	rang       atomic.Int64
+
+	mu  sync.Mutex // guards log
+	log bytes.Buffer
+}
+
+func newCrowd(t *testing.T, cfg push.Config, beforeList func(context.Context) error) *crowd {
+	c := &crowd{Store: push.NewMemoryStore(), beforeList: beforeList}
+	cfg.Host = "example.com"
+	cfg.Store = c
+	cfg.Publisher = c
+	cfg.Logger = slog.New(slog.NewTextHandler(c, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	var err error
+	c.Host, _, err = pushhost.New(cfg, push.New)
+	require.NoError(t, err)
+	return c
+}
+
+func (c *crowd) List(ctx context.Context, account string) ([]push.Registration, error) {
+	if c.beforeList != nil {
+		if err := c.beforeList(ctx); err != nil {
+			return nil, err
+		}
+	}
+	key := push.Key{Service: "push.example.net", Node: "phone"}
+	return []push.Registration{{Account: account, Key: key, Enabled: time.Unix(1, 0)}}, nil
+}
+
+func (c *crowd) Update(context.Context, string, push.Key, push.Update) error { return nil }
+
+func (c *crowd) Publish(context.Context, *push.Notification) error {
+	c.rang.Add(1)
+	return nil
+}
+
+func (c *crowd) Write(line []byte) (int, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.log.Write(line)
+}
+
+func (c *crowd) logged() string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.log.String()
+}
+
+// write sends a message to an account, and returns how long the call took.
+func (c *crowd) write(account, from, id string) time.Duration {
+	began := time.Now()
+	c.Message(account, id, el(`<message type="chat" from="%s"><body>Hi</body></message>`, from))
+	return time.Since(began)
+}
+
+// announce writes to n accounts, and returns the time of the longest call.
+func (c *crowd) announce(n int) (longest time.Duration) {
+	for i := range n {
+		longest = max(longest, c.write(fmt.Sprintf("u%d@example.com", i), "example.com", "a1"))
+	}
+	return longest
+}
+
+// oneAtATime is a database with one connection, on which a query takes some
+// time.
+func oneAtATime(takes time.Duration) func(context.Context) error {
+	connection := make(serverLock, 1)
+	return func(ctx context.Context) error {
+		connection.lock()
+		defer connection.unlock()
+		time.Sleep(takes)
+		return ctx.Err()
+	}
+}
+
+// The burst is far larger than MaxDeferred. With the slower Store, the last
+// account waits longer than HookTimeout and StoreTimeout.
+func TestBurstIsNotLost(t *testing.T) {
+	const accounts = 3000
+	for _, takes := range []time.Duration{100 * time.Microsecond, 50 * time.Millisecond} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newCrowd(t, push.Config{MaxDeferred: 10}, oneAtATime(takes))
+			require.LessOrEqual(t, c.announce(accounts), 100*time.Millisecond)
+			time.Sleep(accounts*takes + time.Second)
+			require.EqualValues(t, accounts, c.rang.Load())
+			require.NoError(t, c.Close(t.Context()))
+			require.Empty(t, c.logged())
+		})
+	}
+}
+
+func TestBurstSlowsTheServerDown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		before := runtime.NumGoroutine()
+		c := newCrowd(t, push.Config{}, oneAtATime(100*time.Microsecond))
+		c.announce(4000)
+		require.Less(t, 4000-c.rang.Load(), int64(2000), "pending messages")
+		require.Less(t, runtime.NumGoroutine()-before, 1200)
+		require.NoError(t, c.Close(t.Context()))
+	})
+}
+
+// All accounts wait for a slow Store, for many rounds of workers.
+func TestWorkersAreLimited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		before := runtime.NumGoroutine()
+		c := newCrowd(t, push.Config{}, func(context.Context) error {
+			time.Sleep(4 * time.Second)
+			return nil
+		})
+		c.announce(3500)
+		time.Sleep(2 * time.Second)
+		require.Less(t, runtime.NumGoroutine()-before, 2500)
+		time.Sleep(5 * time.Minute)
+		require.EqualValues(t, 3500, c.rang.Load())
+		require.NoError(t, c.Close(t.Context()))
+	})
+}
+
+// The server holds its lock during the whole burst. Its Store needs that lock.
+func TestBurstUnderTheServersLock(t *testing.T) {
+	for name, c := range map[string]struct {
+		burst  func(*crowd)
+		phones int64
+	}{
+		"many accounts": {func(c *crowd) { c.announce(3000) }, 3000},
+		"one account": {func(c *crowd) {
+			for i := range 3000 {
+				c.write(juliet, "romeo@example.net/a", fmt.Sprint(i))
+			}
+		}, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				lock := make(serverLock, 1)
+				server := newCrowd(t, push.Config{MaxDeferred: 10}, func(context.Context) error {
+					lock.pass()
+					return nil
+				})
+				lock.lock()
+				began := time.Now()
+				c.burst(server)
+				took := time.Since(began)
+				time.Sleep(10 * time.Second) // longer than HookTimeout
+				lock.unlock()
+				require.LessOrEqual(t, took, 200*time.Millisecond)
+				time.Sleep(time.Second)
+				require.GreaterOrEqual(t, server.rang.Load(), c.phones)
+				require.NoError(t, server.Close(t.Context()))
+				require.Empty(t, server.logged())
+			})
+		})
+	}
+}
+
+// blockAll is a Vetoer that refuses each stanza after some time.
+type blockAll time.Duration
+
+func (takes blockAll) VetoStanza(*push.Registration, push.Stanza) string {
+	time.Sleep(time.Duration(takes))
+	return "blocked"
+}
+
+func (blockAll) VetoPublish(context.Context, *push.Notification) string { return "" }
+
+// A blocked sender writes a lot, and then calls.
+func TestBurstPassesTheVeto(t *testing.T) {
+	for _, takes := range []time.Duration{100 * time.Millisecond, 4 * time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newCrowd(t, push.Config{Veto: blockAll(takes)}, nil)
+			for i := range 500 {
+				c.write(juliet, "paris@example.net/a", fmt.Sprint(i))
+			}
+			c.Message(juliet, "", call())
+			time.Sleep(time.Hour)
+			require.Zero(t, c.rang.Load(), takes)
+			require.NoError(t, c.Close(t.Context()))
+		})
+	}
+}
 
 // blocklist is a Vetoer that looks each sender up in a database. It refuses
 // everything but phone calls.
@@ -189,96 +377,22 @@ func TestIgnoredDevicesDelayNobody(t *testing.T) {
 	}
 }
 
-// removalStore fails or hangs in Remove while down is set.
-type removalStore struct {
-	push.Store
-	down  atomic.Bool
-	takes time.Duration
-}
-
-func (s *removalStore) Remove(ctx context.Context, account string, k push.Key) ([]push.Key, error) {
-	if s.down.Load() {
-		time.Sleep(s.takes)
-		return nil, errors.New("connection refused")
-	}
-	return s.Store.Remove(ctx, account, k)
-}
-
-func TestRemovalOutlastsOutage(t *testing.T) {
-	for _, takes := range []time.Duration{0, 10 * time.Minute} {
-		store := &removalStore{Store: push.NewMemoryStore(), takes: takes}
-		inWorld(t, push.Config{Store: store}, func(w *world) {
+// Rooms say something each second for five minutes, and then somebody calls.
+func TestCallBehindSlowHook(t *testing.T) {
+	for takes, within := range map[time.Duration]time.Duration{
+		time.Hour: 6 * time.Second, 4 * time.Second: 9 * time.Second,
+	} {
+		inWorld(t, push.Config{Chats: slowChats(takes)}, func(w *world) {
 			w.phone("phone").Close()
-			store.down.Store(true)
-			w.Raise(push.AccountRemoved{Account: juliet})
-			for i := range 10 {
-				w.chat(fmt.Sprint(i))
-				time.Sleep(20 * time.Minute)
+			for i := range 300 {
+				w.Message(juliet,
+					"", el(`<message type="groupchat" from="%d@rooms.example.net/a"><body>Hi</body></message>`, i))
+				time.Sleep(time.Second)
 			}
-			w.want()
-
-			// The next owner of the name has to wait for the removal.
-			enable := push.PushEnable{
-				Session: push.SessionID{Account: juliet},
-				Key:     push.Key{Service: "push.example.net", Node: "next"},
-			}
-			_, err := w.Handle(w.Context(), enable)
-			require.ErrorIs(w, err, push.ErrStore)
-			store.down.Store(false)
-			time.Sleep(time.Hour)
-			left, err := store.List(w.Context(), juliet)
-			require.NoError(w, err)
-			require.Empty(w, left)
-			w.phone("next").Close()
-			w.chat("hello")
-			w.want("next")
+			w.Message(juliet, "", call())
+			time.Sleep(within)
+			require.True(w, w.rangForCall(), takes)
+			time.Sleep(20 * time.Minute) // for the other messages
 		})
 	}
-}
-
-func TestRemovalIsRepeatedInACluster(t *testing.T) {
-	inFlakyCluster(t, func(c *flakyCluster) {
-		c.failWith(context.DeadlineExceeded)
-		c.Raise(push.AccountRemoved{Account: juliet})
-		time.Sleep(48 * time.Hour)
-		var removals atomic.Int64
-		c.answerWith(func(_ context.Context, ev push.Event) error {
-			if _, ok := ev.(push.AccountRemoved); ok {
-				removals.Add(1)
-			}
-			return nil
-		})
-		enable := push.PushEnable{
-			Session: push.SessionID{Account: juliet},
-			Key:     push.Key{Service: "push.example.net"},
-		}
-		_, err := c.Handle(c.Context(), enable)
-		if removals.Load() == 0 {
-			require.ErrorIs(c, err, push.ErrStore)
-		}
-		time.Sleep(time.Minute)
-		require.EqualValues(c, 1, removals.Load())
-	})
-}
-
-func TestDeletedDeviceFallsSilent(t *testing.T) {
-	store := &downStore{Store: push.NewMemoryStore()}
-	inWorld(t, push.Config{Store: store}, func(w *world) {
-		s := w.phone("phone")
-		s.Disconnected()
-		w.chat("1", s)
-		w.want("phone")
-
-		time.Sleep(time.Hour)
-		store.down.Store(true)
-		w.chat("2", s)
-		w.want("phone") // a failing Store silences nobody
-		store.down.Store(false)
-
-		time.Sleep(time.Hour)
-		_, err := store.Remove(w.Context(), juliet, push.Key{})
-		require.NoError(w, err)
-		w.chat("3", s)
-		w.want()
-	})
 }

@@ -1,6 +1,7 @@
 package pushhost
 
 import (
+	"bytes"
 	"cmp"
 	"slices"
 	"time"
@@ -9,9 +10,12 @@ import (
 )
 
 // This file follows the server's queue of stanzas that a client has not
-// acknowledged (XEP-0198 §4).
+// acknowledged (XEP-0198 §4). It has four parts: the counting of the stanzas,
+// the events for them, the list of messages that the client has received, and
+// the stanzas that the server sends again after a resumption.
 //
-// account.mu must be held for the methods in this file.
+// account.mu must be held for the methods in this file, unless their comments
+// say that steps call them.
 
 // queue is the part of Session that this file uses. Its fields are small,
 // because a server can have a million sessions.
@@ -313,4 +317,298 @@ func (s *Session) checkQueue(now time.Duration) {
 	if len(s.entries) == 0 {
 		s.entries = nil
 	}
+}
+
+// Most stanzas are acknowledged in time, and need no event. So a queue keeps
+// only their elements, and a step reads an element when an event needs it.
+
+// An eventMaker returns the event for some stanzas of a queue, or nil.
+type eventMaker func([]push.Stanza) push.Event
+
+// ackDelayed is the eventMaker for a connected client. Steps can call it.
+func (s *Session) ackDelayed(stanzas []push.Stanza) push.Event {
+	if len(stanzas) == 0 {
+		return nil
+	}
+	return push.AckDelayed{Session: s.id, Stanzas: stanzas}
+}
+
+// stanzaQueued is the eventMaker for a disconnected client. Steps can call it.
+func (s *Session) stanzaQueued(stanzas []push.Stanza) push.Event {
+	if len(stanzas) == 1 {
+		return push.StanzaQueued{Session: s.id, Stanza: stanzas[0]}
+	}
+	return s.ackDelayed(stanzas)
+}
+
+// reportLast reports the newest entry while the client is disconnected or late.
+// The Engine then knows all earlier entries. If the entry is a message, st can
+// be its stanza, which is then not read again. Otherwise st is nil.
+func (s *Session) reportLast(st *push.Stanza) {
+	last := len(s.entries) - 1
+	e := &s.entries[last]
+	if st == nil || e.message == nil || e.isResult() {
+		if s.disconnected {
+			s.reportFrom(last, s.stanzaQueued)
+		} else {
+			s.reportFrom(last, s.ackDelayed)
+		}
+		return
+	}
+	s.reported = s.size()
+	queued := s.account.withNicks(*st, s.account.nicksIn)
+	queued.ID = s.ensureID(e)
+	queued.History = e.message.history
+	if s.disconnected {
+		s.account.raise(push.StanzaQueued{Session: s.id, Stanza: queued})
+	} else {
+		s.account.raise(s.ackDelayed([]push.Stanza{queued}))
+	}
+}
+
+// reportFrom reports s.entries[start:], and records that the Engine knows all
+// entries.
+func (s *Session) reportFrom(start int, event eventMaker) {
+	s.report(s.entries[start:], event)
+	s.reported = s.size()
+}
+
+// report adds a step that reads some entries, and raises the event for their
+// stanzas.
+func (s *Session) report(entries []entry, event eventMaker) {
+	a := s.account
+	frozen := s.freeze(entries)
+	former := s.formerNick
+	a.post(step{build: func() push.Event {
+		var stanzas []push.Stanza
+		for _, e := range frozen {
+			st, isNews := s.stanzaOf(e)
+			if isNews {
+				st = withFormerNick(st, e.number, former)
+				stanzas = append(stanzas, a.withNicks(st, a.knownNicks))
+			}
+		}
+		return event(stanzas)
+	}})
+}
+
+// reportAcknowledged is called when the client has acknowledged the n oldest
+// entries. It raises an event for those that may have caused a notification.
+func (s *Session) reportAcknowledged(n int) {
+	var frozen []frozenEntry
+	for i := range s.entries[:n] {
+		if i < int(s.reported) || s.entries[i].isOld {
+			frozen = append(frozen, s.freezeOne(&s.entries[i]))
+		}
+	}
+	if len(frozen) > 0 {
+		s.account.post(step{build: s.acknowledged(frozen), isAck: true})
+	}
+}
+
+// acknowledged returns the function step.build for acknowledged entries.
+func (s *Session) acknowledged(entries []frozenEntry) func() push.Event {
+	return func() push.Event {
+		ids := make([]string, len(entries))
+		for i, e := range entries {
+			ids[i] = e.id
+			if e.id == "" {
+				st, _ := s.stanzaOf(e)
+				ids[i] = st.ID
+			}
+		}
+		return push.Acknowledged{Session: s.id, IDs: ids}
+	}
+}
+
+// frozenEntry is an entry that a step can use without account.mu.
+type frozenEntry struct {
+	entry
+	id      string // of the entry's message
+	history bool   // message.history
+}
+
+// freeze returns copies of entries for a step.
+func (s *Session) freeze(entries []entry) []frozenEntry {
+	list := make([]frozenEntry, len(entries))
+	for i := range entries {
+		list[i] = s.freezeOne(&entries[i])
+	}
+	return list
+}
+
+func (s *Session) freezeOne(e *entry) frozenEntry {
+	if e.message == nil {
+		return frozenEntry{entry: *e}
+	}
+	return frozenEntry{entry: *e, id: s.ensureID(e), history: e.message.history}
+}
+
+// stanzaOf returns the stanza of an entry with its ID. isNews is false if the
+// client has asked for the stanza itself, so that nobody waits for the device.
+// Steps call stanzaOf.
+func (s *Session) stanzaOf(e frozenEntry) (st push.Stanza, isNews bool) {
+	if r, ok := e.Element.(*result); ok {
+		if r.missed == nil {
+			return push.Stanza{}, false
+		}
+		return *r.missed, true
+	}
+	st, isReply := s.account.host.queuedStanza(s.id.Account, e.Element, e.kind)
+	st.ID = cmp.Or(e.id, st.ID)
+	if st.ID == "" {
+		st.ID = s.idFor(e.number, contentKey(&st))
+	}
+	st.History = st.History || e.history
+	return st, !isReply
+}
+
+// receipt is a message that the client has received lately. A cluster needs
+// the list of them when the client's connection ends; see [push.Received].
+type receipt struct {
+	id string
+	at time.Duration
+}
+
+// These are the limits that push.Received asks for. If a message is missing in
+// the list, it can notify a device that already has it.
+const (
+	receivedFor = time.Minute
+	maxReceived = 1024
+)
+
+// listsReceived reports whether the Engine can be a cluster.
+func (h *Host) listsReceived() bool { return h.local == nil }
+
+// noteReceived records that the client has received the message with this ID.
+func (s *Session) noteReceived(id string) {
+	h := s.account.host
+	if !h.listsReceived() {
+		return
+	}
+	if len(s.received) == maxReceived {
+		s.received = s.received[1:]
+	}
+	now := h.now()
+	s.received = append(s.received, receipt{id, now})
+	s.account.tickBy(now + receivedFor)
+}
+
+// expireReceived forgets the old messages.
+func (s *Session) expireReceived(now time.Duration) {
+	if len(s.received) == 0 {
+		return
+	}
+	newest := s.received[len(s.received)-1]
+	if s.account.isDue(newest.at+receivedFor, now) {
+		s.received = nil
+		return
+	}
+	s.received = slices.DeleteFunc(s.received, func(r receipt) bool {
+		return now-r.at >= receivedFor
+	})
+}
+
+// lastReceived returns the list for an event that ends the connection. It
+// returns nil if the Engine needs no list, or if the connection belonged to
+// another process.
+func (s *Session) lastReceived() *push.Received {
+	if !s.account.host.listsReceived() || s.disconnected || s.restored {
+		return nil
+	}
+	s.expireReceived(s.account.host.now())
+	list := new(push.Received)
+	for _, r := range s.received {
+		list.IDs = append(list.IDs, r.id)
+	}
+	return list
+}
+
+// Resending says whether a server calls [Session.ToClient] when it sends the
+// queue of a resumed session again (XEP-0198 §5).
+type Resending uint8
+
+const (
+	// ResendUnknown compares each stanza with the next one of the queue. It can
+	// mistake a new presence or IQ for an equal one in the queue. A later
+	// message then counts as acknowledged too early.
+	ResendUnknown Resending = iota
+	// ResendWithToClient means that the server passes the whole queue to
+	// ToClient again, in order and before any new stanza.
+	ResendWithToClient
+	// ResendWithoutToClient means that the server passes each stanza to
+	// ToClient only once.
+	ResendWithoutToClient
+)
+
+// skipRepeat reports whether a stanza needs no entry, because it is the next
+// one of the queue that the server sends again. skipRepeat releases account.mu
+// while it reads the elements.
+func (s *Session) skipRepeat(out *outgoing) bool {
+	if len(s.repeats) == 0 {
+		return false
+	}
+	a := s.account
+	sure := a.host.Resending == ResendWithToClient && !s.disconnected
+	if !sure && !out.isDelayed && s.isNewMessage(out.message()) {
+		return false
+	}
+	if s.repeatsForgotten > 0 {
+		s.repeatsForgotten--
+		return true
+	}
+	next := s.repeats[0]
+	same := sure
+	if !sure {
+		a.mu.Unlock()
+		same = isRepeat(s.id.Account, xmlOf(next.original()), xmlOf(out.Element))
+		a.mu.Lock()
+	}
+	if same && len(s.repeats) > 0 && s.repeats[0].number == next.number {
+		s.repeats = s.repeats[1:]
+	}
+	return same || s.ended
+}
+
+// isNewMessage reports whether st is the session's first copy of a message that
+// the server has just passed to Message. st can be nil.
+func (s *Session) isNewMessage(st *push.Stanza) bool {
+	if st == nil {
+		return false
+	}
+	now := s.account.host.now()
+	isNew := func(m *message) bool { return m.reported && m.isFresh(now) && !m.sentTo.has(s.tag) }
+	m := s.account.find(st, now, isNew)
+	return m != nil && isNew(m)
+}
+
+// expectRepeats is called when the server is about to send the queue again.
+func (s *Session) expectRepeats() {
+	if s.account.host.Resending != ResendWithoutToClient {
+		s.repeatsForgotten = s.forgotten
+		s.repeats = slices.Clone(s.entries)
+	}
+}
+
+// isRepeat reports whether the stanza again is a repetition of the stanza
+// first. Some servers add a <delay/> to it.
+func isRepeat(account string, first, again []byte) bool {
+	if bytes.Equal(first, again) {
+		return true
+	}
+	return isDelayed(again) && tagOf(first) == tagOf(again) &&
+		push.ArchiveID(account, first) == push.ArchiveID(account, again)
+}
+
+// isDelayed reports whether a stanza has a <delay/> (XEP-0203).
+func isDelayed(data []byte) bool { return bytes.Contains(data, []byte(nsDelay)) }
+
+// isDelayedElement is isDelayed for an element. It returns false if the
+// server's code panics. account.mu must not be held.
+func (h *Host) isDelayedElement(e Element) (delayed bool) {
+	_ = h.hostCode.Guard(func() error {
+		delayed = isDelayed(xmlOf(e))
+		return nil
+	})
+	return delayed
 }

@@ -1,18 +1,20 @@
 package pushhost_test
 
 import (
-	"encoding/xml"
 	"fmt"
-	"strings"
+	"runtime"
 	"testing"
+	"testing/synctest"
 	"time"
+	"weak"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhost"
 )
+
+// This file tests how a queue is counted and reported, and how long it can get.
 
 // The server requests acknowledgements only after messages.
 func TestPromptClientIsNotNotified(t *testing.T) {
@@ -69,290 +71,6 @@ func TestAckWithoutProgress(t *testing.T) {
 	})
 }
 
-// After the resumption, the count must be exact: a prompt client is not
-// notified, and a lost message is noticed.
-func TestResending(t *testing.T) {
-	testenv.Slow(t)
-	for _, c := range []struct {
-		mode    pushhost.Resending
-		resends bool
-		queued  int
-	}{
-		{pushhost.ResendUnknown, true, 16_400},
-		{pushhost.ResendUnknown, false, 16_400},
-		{pushhost.ResendWithToClient, true, 16_400},
-		{pushhost.ResendWithToClient, true, 2},
-		{pushhost.ResendWithoutToClient, false, 16_400},
-		{pushhost.ResendWithoutToClient, false, 2},
-	} {
-		t.Run(fmt.Sprint(c), func(t *testing.T) {
-			if testing.Short() && c.queued > 2 {
-				t.Skip("TestLongQueueIsCounted is the quick form")
-			}
-			inWorld(t, push.Config{}, func(w *world) {
-				w.Resending = c.mode
-				s := w.phone("phone")
-				s.Disconnected()
-				presence := func(i int, extra string) {
-					s.ToClient(el(`<presence from="%s/%d"%s/>`, room, i, extra))
-				}
-				for i := range c.queued {
-					presence(i, "")
-				}
-				s.Resumed(0)
-				for i := 0; c.resends && i < c.queued; i++ {
-					presence(i,
-						map[bool]string{true: ` changed="yes"`}[c.mode == pushhost.ResendWithToClient])
-				}
-				h := uint32(c.queued)
-				if c.mode != pushhost.ResendUnknown { // a new stanza that equals the first one
-					presence(0, "")
-					h++
-				}
-				w.chat("1", s)
-				s.FromClient(ack(h))
-				time.Sleep(30 * time.Second)
-				w.want("phone")
-				w.chat("2", s)
-				s.FromClient(ack(h + 2))
-				time.Sleep(time.Minute)
-				w.forget()
-				w.chat("3", s)
-				s.FromClient(ack(h + 3))
-				time.Sleep(time.Minute)
-				w.want()
-			})
-		})
-	}
-}
-
-// A server that was killed has not stored the last stanzas that the client has
-// received.
-func TestNumberAfterKill(t *testing.T) {
-	inWorld(t, push.Config{}, func(w *world) {
-		w.phone("phone").Close()
-		s := w.Open(pushhost.Client{
-			JID: juliet + "/phone", State: []byte{}, Queue: []pushhost.Element{},
-		})
-		w.chat("1", s)
-		w.want("phone")
-		s.Resumed(1)
-		s.Disconnected()
-		w.want("phone")
-	})
-}
-
-// The connection breaks again before the server has sent anything.
-func TestNoRepeatsAfterDisconnected(t *testing.T) {
-	inWorld(t, push.Config{}, func(w *world) {
-		s := w.phone("phone")
-		s.ToClient(el(`<presence/>`))
-		s.Resumed(0)
-		s.Disconnected()
-		s.ToClient(el(`<presence/>`))
-		w.chat("1", s)
-		w.want("phone")
-		s.Resumed(2) // the message is still missing
-		s.Disconnected()
-		w.want("phone")
-	})
-}
-
-// wantExactCount checks that the package agrees with the client, which has
-// received h stanzas. The next message notifies if the client does not
-// acknowledge it, and the one after it does not if the client does.
-func (w *world) wantExactCount(s *pushhost.Session, h uint32) {
-	w.Helper()
-	w.chat("late", s)
-	s.FromClient(ack(h))
-	time.Sleep(time.Minute)
-	w.want("phone")
-	s.FromClient(ack(h + 1))
-	w.chat("acknowledged", s)
-	s.FromClient(ack(h + 2))
-	time.Sleep(time.Minute)
-	w.want()
-}
-
-// The client counts stanzas, however the server writes them, and nothing else.
-func TestWhatCountsAsAStanza(t *testing.T) {
-	for name, c := range map[string]struct {
-		element pushhost.Element
-		count   uint32
-	}{
-		"white space before tokens": {tokens("\n <presence/>"), 1},
-		"comment before tokens":     {tokens("<!-- a --><presence/>"), 0},
-		"only white space":          {tokens(" "), 0},
-		"prefix":                    {el(`<c:presence xmlns:c="jabber:client"/>`), 1},
-		"no tag":                    {el(`presence `), 0},
-		"half a tag":                {el(`<presence`), 0},
-	} {
-		t.Run(name, func(t *testing.T) {
-			inWorld(t, push.Config{}, func(w *world) {
-				s := w.phone("phone")
-				s.ToClient(c.element)
-				w.wantExactCount(s, c.count)
-			})
-		})
-	}
-}
-
-// After a resumption, a stanza equals the first one in the queue. It is a new
-// message only if the server has just passed one to Message.
-func TestEqualMessageAfterResumption(t *testing.T) {
-	m := el(`<message type="chat" from="bot@example.net/a" to="%s"><body>Hi</body></message>`,
-		juliet)
-	late := pushhost.XML(delayed(m))
-	for name, c := range map[string]struct {
-		before, after time.Duration // the pauses around the second call of Message
-		again         bool
-		resending     pushhost.Resending
-		resent        pushhost.Element // if nil, the message itself
-		count         uint32
-	}{
-		"sent again at once":     {count: 1},
-		"sent again later":       {before: 3 * time.Second, count: 1},
-		"new":                    {before: 3 * time.Second, again: true, count: 2},
-		"new, but for elsewhere": {again: true, after: 3 * time.Second, count: 1},
-		"with a delay":           {again: true, resent: late, count: 1},
-		"parsed, with a delay":   {again: true, resent: parsed{tokens: tokens(late)}, count: 1},
-		"the queue comes first":  {again: true, resending: pushhost.ResendWithToClient, count: 1},
-	} {
-		t.Run(name, func(t *testing.T) {
-			inWorld(t, push.Config{}, func(w *world) {
-				w.Resending = c.resending
-				s := w.phone("phone")
-				w.Message(juliet, "", m)
-				s.ToClient(m)
-				time.Sleep(c.before)
-				if c.again {
-					w.Message(juliet, "", m)
-				}
-				time.Sleep(c.after)
-				s.Resumed(0)
-				if c.resent != nil {
-					s.ToClient(c.resent)
-				} else {
-					s.ToClient(m)
-				}
-				w.wantExactCount(s, c.count)
-			})
-		})
-	}
-}
-
-// watched is an element that calls a function whenever it is read.
-type watched struct {
-	tokens
-	read *func()
-}
-
-func (e watched) TokenReader() xml.TokenReader {
-	if read := *e.read; read != nil {
-		*e.read = nil
-		read()
-	}
-	return e.tokens.TokenReader()
-}
-
-// The client acknowledges a stanza while the package compares it with the one
-// that the server sends again.
-func TestAckDuringComparison(t *testing.T) {
-	for _, queued := range []uint32{1, 2} {
-		withoutStrict(t, func(w *world) {
-			s := w.phone("phone")
-			var read func()
-			second := el(`<presence from="nurse@example.net/a"/>`)
-			s.ToClient(watched{tokens(`<presence></presence>`), &read})
-			if queued == 2 {
-				s.ToClient(second)
-			}
-			s.Resumed(0)
-			read = func() { s.FromClient(ack(1)) }
-			s.ToClient(tokens(`<presence></presence>`))
-			require.Nil(w, read)
-			if queued == 2 {
-				s.ToClient(second)
-			}
-			w.wantExactCount(s, queued)
-		})
-	}
-}
-
-// The queue contains a stanza, and the server sends one after a resumption.
-// The client counts the second stanza only if it is a new one.
-func TestWhatIsSentAgain(t *testing.T) {
-	message := func(id, archiveID string) pushhost.XML {
-		return pushhost.AddStanzaID(el(`<message from="romeo@example.net/a" id="%s">`+
-			`<gone xmlns="http://jabber.org/protocol/chatstates"/></message>`, id), juliet, archiveID)
-	}
-	fetched := pushhost.XML(strings.ReplaceAll(string(result("", "a", message("1", ""))), `"`, `'`))
-	for name, c := range map[string]struct {
-		first, second pushhost.XML
-		count         uint32
-	}{
-		"unchanged":          {message("1", "a"), message("1", "a"), 1},
-		"with a delay":       {message("1", "a"), delayed(message("1", "a")), 1},
-		"another id":         {message("1", ""), delayed(message("2", "")), 2},
-		"another archive ID": {message("1", "a"), delayed(message("1", "b")), 2},
-		"another status":     {el(`<presence/>`), el(`<presence><show>xa</show></presence>`), 2},
-		"result of a query":  {fetched, fetched, 1},
-	} {
-		t.Run(name, func(t *testing.T) {
-			withoutStrict(t, func(w *world) {
-				s := w.phone("phone")
-				s.ToClient(c.first)
-				s.Resumed(0)
-				s.ToClient(c.second)
-				w.wantExactCount(s, c.count)
-			})
-		})
-	}
-}
-
-// The server has sent the first stanza again without ToClient, and the client
-// has acknowledged it. An equal stanza is then a new one.
-func TestAcknowledgedStanzaIsNotSentAgain(t *testing.T) {
-	inWorld(t, push.Config{}, func(w *world) {
-		s := w.phone("phone")
-		s.ToClient(el(`<presence/>`))
-		s.ToClient(el(`<presence from="nurse@example.net/a"/>`))
-		s.Resumed(0)
-		s.FromClient(ack(1))
-		s.ToClient(el(`<presence/>`))
-		w.wantExactCount(s, 3)
-	})
-}
-
-// The connection breaks again while the server sends the queue. The server
-// goes on with the queue, or queues a new stanza.
-func TestDisconnectedWhileResending(t *testing.T) {
-	for next, count := range map[string]int{`<presence/>`: 1, `<presence id="new"/>`: 2} {
-		withoutStrict(t, func(w *world) {
-			w.Resending = pushhost.ResendWithToClient
-			s := w.phone("phone")
-			s.ToClient(el(`<presence/>`))
-			s.Resumed(0)
-			s.Disconnected()
-			s.ToClient(pushhost.XML(next))
-			require.Equal(w, count, w.Sizes()["entries"])
-		})
-	}
-}
-
-// The session ends while the package compares a stanza with the queue.
-func TestCloseDuringComparison(t *testing.T) {
-	inCluster(t, func(w *world) {
-		s := w.login("phone")
-		var read func()
-		s.ToClient(watched{tokens(`<iq type="result" id="1"/>`), &read})
-		s.Resumed(0)
-		read = s.Close
-		s.ToClient(el(`<iq type="get" id="2"/>`))
-		require.Zero(w, s.QueueRoom())
-	})
-}
-
 // A client can repeat its number, or its numbers can overtake each other.
 func TestOlderNumberAcknowledgesNothing(t *testing.T) {
 	inWorld(t, push.Config{}, func(w *world) {
@@ -364,21 +82,6 @@ func TestOlderNumberAcknowledgesNothing(t *testing.T) {
 		time.Sleep(30 * time.Second)
 		w.want("phone")
 	})
-}
-
-// The number of stanzas begins at zero again after 2^32 (XEP-0198 §4). A server
-// that was killed can also have a higher number than the client.
-func TestNumberIsLowerAfterARestart(t *testing.T) {
-	for acked, h := range map[uint32]uint32{1<<32 - 1: 1<<32 - 1, 7: 5} {
-		withoutStrict(t, func(w *world) {
-			w.phone("phone").Close()
-			s := w.Open(pushhost.Client{
-				JID: juliet + "/phone", State: []byte{}, Acked: acked, Queue: []pushhost.Element{},
-			})
-			s.Resumed(h)
-			w.wantExactCount(s, h)
-		})
-	}
 }
 
 // The server has not passed <enabled/>. The client's first number shows how
@@ -449,32 +152,6 @@ func TestLateStanzasAreReportedOnce(t *testing.T) {
 	})
 }
 
-// delayedIDs returns the IDs of the stanzas in all events AckDelayed.
-func (w *world) delayedIDs() (ids []string) {
-	for _, ev := range raised[push.AckDelayed](w) {
-		for _, st := range ev.Stanzas {
-			ids = append(ids, st.ID)
-		}
-	}
-	return ids
-}
-
-// The laptop gets a message that the server has not passed to Message yet. An
-// equal stanza for the phone is still the one in its queue.
-func TestResendingWhileAnotherClientGetsACopy(t *testing.T) {
-	m := el(`<message type="chat" from="bot@example.net/a"><body>Hi</body></message>`)
-	withoutStrict(t, func(w *world) {
-		s := w.phone("phone")
-		w.Message(juliet, "", m)
-		s.ToClient(m)
-		time.Sleep(3 * time.Second)
-		w.login("laptop").ToClient(m)
-		s.Resumed(0)
-		s.ToClient(m)
-		w.wantExactCount(s, 1)
-	})
-}
-
 // In a cluster, each event is a write. A prompt client causes none.
 func TestPromptAcknowledgementIsNoEvent(t *testing.T) {
 	inCluster(t, func(w *world) {
@@ -484,51 +161,6 @@ func TestPromptAcknowledgementIsNoEvent(t *testing.T) {
 		s.FromClient(ack(1))
 		require.Equal(w, before, raised[push.Event](w))
 	})
-}
-
-// A message has no ID, and is newer than the stored state. It must not notify
-// again after a restart, so it has to get the same ID as before.
-func TestNumberOfAMessageSurvivesARestart(t *testing.T) {
-	enabled := el(`<enabled xmlns="urn:xmpp:sm:3"/>`)
-	presence := el(`<presence/>`)
-	for name, c := range map[string]struct {
-		sent  []pushhost.Element
-		acked uint32
-		queue []pushhost.Element
-	}{
-		"message before <enabled/>": {sent: []pushhost.Element{el(`<message/>`), enabled}},
-		"stanzas without ToClient":  {sent: []pushhost.Element{enabled}, acked: 3},
-		"stanza in the queue": {
-			[]pushhost.Element{enabled, presence, presence}, 1, []pushhost.Element{presence}},
-	} {
-		t.Run(name, func(t *testing.T) {
-			m := said("romeo", "1", "Hi")
-			lastID := func(w *world) string {
-				events := raised[push.StanzaQueued](w)
-				return events[len(events)-1].Stanza.ID
-			}
-			client := pushhost.Client{JID: juliet + "/phone", Acked: c.acked}
-			var id string
-			inCluster(t, func(w *world) {
-				s := w.Open(client)
-				for _, e := range c.sent {
-					s.ToClient(e)
-				}
-				if c.acked > 0 {
-					s.FromClient(ack(c.acked))
-				}
-				s.Disconnected()
-				client.State = s.State()
-				s.ToClient(m)
-				id = lastID(w)
-			})
-			inCluster(t, func(w *world) {
-				client.Queue = append(c.queue, m)
-				w.Open(client)
-				require.Equal(w, id, lastID(w))
-			})
-		})
-	}
 }
 
 // A client resumes with a lower number than it has acknowledged, and counts on
@@ -547,5 +179,460 @@ func TestResumptionWithALowerCount(t *testing.T) {
 		w.chat("3", s)
 		time.Sleep(time.Minute)
 		w.want("phone")
+	})
+}
+
+// An acknowledgement withdraws a pending notification only if both events have
+// the same ID. That also holds for a stanza without an ID of its own.
+func TestUnreachableClientsStanzasAreReportedOnce(t *testing.T) {
+	for event, lose := range map[string]func(*pushhost.Session){
+		"StanzaQueued": (*pushhost.Session).Disconnected,
+		"AckDelayed":   func(*pushhost.Session) { time.Sleep(time.Minute) },
+	} {
+		inCluster(t, func(w *world) {
+			s := w.login("phone")
+			w.chat("1", s)
+			lose(s)
+			w.takeEvents()
+			s.ToClient(el(parisRequest))
+			events := w.takeEvents()
+			require.Len(w, events, 1)
+			require.Equal(w, "push."+event, fmt.Sprintf("%T", events[0]))
+			id := idsIn(events[0])[0]
+			require.NotEmpty(w, id)
+			w.chat("2", s)
+			w.wantReports(event + " 2")
+			s.Resumed(3)
+			w.wantReports("Acknowledged 1 " + id + " 2")
+		})
+	}
+}
+
+// The Engine learns of an acknowledgement if the message may already have a
+// pending notification. Other acknowledgements cost no event.
+func TestAcknowledgementsThatReachTheEngine(t *testing.T) {
+	archived := pushhost.XML(pushhost.AddStanzaID(alertOfBot("Hi"), juliet, "1"))
+	composing := el(`<message from="romeo@example.net/a">` +
+		`<composing xmlns="http://jabber.org/protocol/chatstates"/></message>`)
+	for name, c := range map[string]struct {
+		before, missed func(*world, *pushhost.Session) // before and after the login
+		sent           pushhost.XML
+		want           []string
+	}{
+		"ordinary": {sent: archived},
+		"delayed":  {sent: withChild(archived, serverDelay), want: []string{"Acknowledged 1"}},
+		"unknown":  {sent: withChild(alertOfBot("Hi"), serverDelay)},
+		"harmless": {sent: pushhost.AddStanzaID(withChild(composing, serverDelay), juliet, "1")},
+		"from an ended session": {
+			before: func(_ *world, laptop *pushhost.Session) {
+				laptop.ToClient(archived)
+				laptop.Close()
+			},
+			sent: archived, want: []string{"Acknowledged 1"},
+		},
+		"from offline storage": {
+			before: func(w *world, _ *pushhost.Session) { w.Offline(juliet, w.chat("1")) },
+			sent:   archived, want: []string{"Acknowledged 1"},
+		},
+		"stored instead of delivered": {
+			missed: func(w *world, _ *pushhost.Session) {
+				w.Offline(juliet, w.chat("1"))
+				time.Sleep(time.Hour)
+			},
+			sent: archived, want: []string{"Acknowledged 1"},
+		},
+		"missed before a resumption": {
+			missed: func(w *world, s *pushhost.Session) {
+				w.chat("1")
+				s.Disconnected()
+				s.Resumed(0)
+			},
+			sent: archived, want: []string{"Acknowledged 1"},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inCluster(t, func(w *world) {
+				if c.before != nil {
+					c.before(w, w.login("laptop"))
+				}
+				s := w.login("phone")
+				if c.missed != nil {
+					c.missed(w, s)
+				}
+				w.takeEvents()
+				s.ToClient(c.sent)
+				s.FromClient(ack(1))
+				w.wantReports(c.want...)
+			})
+		})
+	}
+}
+
+// A room's history notifies nobody, whenever the connection is lost.
+func TestHistoryInTheQueue(t *testing.T) {
+	for _, delayedBy := range []string{room, "romeo@example.net/a"} {
+		inWorld(t, push.Config{}, func(w *world) {
+			s := w.phone("phone")
+			join(s, "juliet")
+			send := func(id string) {
+				m := el(`<message type="groupchat" from="%s/romeo" to="%s/phone" id="%s">`+
+					`<body>Hi</body><delay xmlns="urn:xmpp:delay" from="%s" `+
+					`stamp="1999-01-01T00:00:00Z"/></message>`, room, juliet, id, delayedBy)
+				w.Message(juliet, "", m)
+				s.ToClient(m)
+			}
+			send("1")
+			s.Disconnected()
+			send("2")
+			w.want()
+		})
+	}
+}
+
+// The connection is lost while the server answers an archive query. A result
+// matters only if the session has missed its message.
+func TestResultsForADisconnectedClient(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		s.Disconnected()
+		s.ToClient(result("", "old", alertOfBot("Hi")))
+		w.wantReports()
+		s.ToClient(result("", "1", w.chat("1")))
+		queued := raised[push.StanzaQueued](w)
+		require.Len(w, queued, 1)
+		require.False(w, queued[0].Stanza.History)
+		w.want("phone")
+	})
+}
+
+// longestQueue is the number of stanzas that the package keeps for a session.
+const longestQueue = 1 << 14
+
+// sendReplies sends n stanzas that are cheap, and can never notify.
+func sendReplies(s *pushhost.Session, n int) {
+	var reply pushhost.Element = el(`<iq type="result"/>`)
+	for range n {
+		s.ToClient(reply)
+	}
+}
+
+// A stanza that can alert the user is reported before a full queue drops it.
+func TestFullQueueReportsWhatItDrops(t *testing.T) {
+	send := func(text string) func(*world, *pushhost.Session) {
+		return func(_ *world, s *pushhost.Session) { s.ToClient(pushhost.XML(text)) }
+	}
+	for name, c := range map[string]struct {
+		first    func(*world, *pushhost.Session)
+		reported int
+	}{
+		"request":      {send(`<iq type="get" id="1"/>`), 1},
+		"subscription": {send(`<presence type="subscribe" from="paris@example.net"/>`), 1},
+		"presence":     {send(`<presence/>`), 0},
+		"missed message": {func(w *world, s *pushhost.Session) {
+			s.ToClient(result("", "1", w.chat("1")))
+		}, 1},
+		"already reported": {func(w *world, s *pushhost.Session) {
+			w.chat("1", s)
+			sendReplies(s, longestQueue-1)
+			s.Disconnected()
+		}, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inCluster(t, func(w *world) {
+				s := w.login("phone")
+				c.first(w, s)
+				sendReplies(s, longestQueue+1-w.Sizes()["entries"])
+				require.Len(w, w.delayedIDs(), c.reported)
+			})
+		})
+	}
+}
+
+// Without stream management, the package keeps 1,024 messages, and no other
+// stanzas. A message that has to make room notifies.
+func TestUnconfirmedMessagesAreLimited(t *testing.T) {
+	inCluster(t, func(w *world) {
+		s := w.Open(pushhost.Client{JID: juliet + "/phone"})
+		w.chat("first", s)
+		sendReplies(s, 1)
+		require.Equal(w, 1, w.Sizes()["entries"])
+		for i := range 1024 {
+			s.ToClient(said("romeo", fmt.Sprint(i), "Hi"))
+		}
+		require.Equal(w, []string{"first"}, w.delayedIDs())
+		require.Equal(w, 1024, w.Sizes()["entries"])
+	})
+}
+
+// Without stream management, each message has arrived after 16 minutes.
+func TestUnconfirmedMessagesExpire(t *testing.T) {
+	inCluster(t, func(w *world) {
+		s := w.Open(pushhost.Client{JID: juliet + "/phone"})
+		w.chat("1", s)
+		time.Sleep(time.Minute)
+		s.ToClient(result("", "2", w.chat("2")))
+		time.Sleep(15 * time.Minute)
+		w.chat("3", s)
+		require.Equal(w, 2, w.Sizes()["entries"])
+		time.Sleep(16 * time.Minute)
+		synctest.Wait()
+		require.Zero(w, s.QueueRoom())
+
+		time.Sleep(time.Hour)
+		s.ToClient(result("", "4", said("romeo", "4", "Hi")))
+		time.Sleep(17 * time.Minute)
+		require.Zero(w, s.QueueRoom())
+	})
+}
+
+// With stream management, only an acknowledgement shows that a message has
+// arrived.
+func TestUnacknowledgedMessageDoesNotExpire(t *testing.T) {
+	inCluster(t, func(w *world) {
+		s := w.login("phone")
+		w.chat("1", s)
+		time.Sleep(time.Hour)
+		require.Empty(w, raised[push.Acknowledged](w))
+	})
+}
+
+// The package does not keep an element that the client has acknowledged.
+func TestAcknowledgedElementIsFreed(t *testing.T) {
+	inCluster(t, func(w *world) {
+		s := w.login("phone")
+		e := new(pushhost.XML)
+		*e = el(`<presence/>`)
+		kept := weak.Make(e)
+		s.ToClient(e)
+		sendReplies(s, 1)
+		s.ToClient(el(`<presence/>`))
+		s.FromClient(ack(1))
+		runtime.GC()
+		require.Nil(w, kept.Value())
+	})
+}
+
+// An empty queue keeps a little memory for the next stanzas, for a short time.
+func TestEmptyQueueFreesItsMemory(t *testing.T) {
+	for name, c := range map[string]struct {
+		stanzas   int
+		requested bool
+		keeps     bool
+	}{
+		"short":         {2, true, true},
+		"long":          {40, true, false},
+		"without timer": {2, false, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inCluster(t, func(w *world) {
+				s := w.login("phone")
+				sendReplies(s, c.stanzas)
+				if c.requested {
+					s.ToClient(el(`<r xmlns="urn:xmpp:sm:3"/>`))
+				}
+				s.FromClient(ack(uint32(c.stanzas)))
+				require.Equal(w, c.keeps, s.QueueRoom() > 0)
+				time.Sleep(time.Minute)
+				require.Zero(w, s.QueueRoom())
+			})
+		})
+	}
+}
+
+func TestClusterLearnsWhatWasReceived(t *testing.T) {
+	inCluster(t, func(w *world) {
+		s := w.login("phone")
+		join(s, "juliet")
+		w.chat("old", s)
+		s.FromClient(ack(2))
+		time.Sleep(40 * time.Second)
+		w.chat("live", s)
+		s.ToClient(archivedInRoom("1", "Hi")) // another node has called Message
+		s.ToClient(result("", "fetched", said("romeo", "2", "Ho")))
+		s.ToClient(el(`<message type="chat" from="nurse@example.net/a"/>`))
+		w.Message(juliet, "laptop's", whispered("laptop", "p1"))
+		s.ToClient(pushhost.XML(pushhost.AddStanzaID(whispered("phone", "p1"), juliet, "own")))
+		s.FromClient(ack(7))
+		w.chat("unacknowledged", s)
+		time.Sleep(20 * time.Second)
+		s.Disconnected()
+		want := &push.Received{IDs: []string{"laptop's", "live", room + "#1", "fetched", "own"}}
+		require.Equal(w, want, raised[push.HibernationStart](w)[0].Received)
+		s.Close()
+		require.Nil(w, raised[push.SessionClose](w)[0].Received)
+
+		w.login("phone")
+		s = w.login("phone")
+		require.Nil(w, raised[push.SessionClose](w)[1].Received, "the device is connected")
+		for i := range 1030 {
+			w.chat(fmt.Sprint(i), s)
+		}
+		s.FromClient(ack(1030))
+		state := s.State()
+		s.Close()
+		ids := raised[push.SessionClose](w)[2].Received.IDs
+		require.Len(w, ids, 1024)
+		require.Equal(w, "1029", ids[1023])
+
+		w.Open(pushhost.Client{JID: juliet + "/phone", State: state})
+		require.Nil(w, raised[push.HibernationStart](w)[1].Received, "another process knew that")
+		w.login("laptop").Close()
+		require.Equal(w, new(push.Received), raised[push.SessionClose](w)[3].Received)
+	})
+}
+
+func TestReceivedMessagesExpire(t *testing.T) {
+	inCluster(t, func(w *world) {
+		s := w.login("phone")
+		for h := range uint32(3) {
+			w.chat(fmt.Sprint(h), s)
+			time.Sleep(20 * time.Second)
+			s.FromClient(ack(h + 1))
+		}
+		time.Sleep(time.Minute)
+		synctest.Wait()
+		require.Equal(w, map[string]int{"accounts": 1, "sessions": 1}, w.Sizes())
+	})
+}
+
+// The list has only the last minute, also in a session that another process has
+// begun. It is freed even if nothing else happens.
+func TestReceivedListCoversAMinute(t *testing.T) {
+	inCluster(t, func(w *world) {
+		s := w.continuePhone([]byte{}, 0)
+		s.Resumed(0)
+		for i, pause := range []time.Duration{20, 5, 57} {
+			w.chat(fmt.Sprint(i), s)
+			s.FromClient(ack(uint32(i + 1)))
+			time.Sleep(pause * time.Second)
+		}
+		w.chat("queued", s)
+		s.Disconnected()
+		require.Equal(w, []string{"2"}, raised[push.HibernationStart](w)[0].Received.IDs)
+		time.Sleep(time.Hour)
+		s.Resumed(4)
+		time.Sleep(time.Minute)
+		synctest.Wait()
+		require.Zero(w, s.KeptStanzas())
+	})
+}
+
+// An empty list would say that the client has received nothing.
+func TestLocalEngineGetsNoReceivedList(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		w.phone("phone").Close()
+		require.Nil(w, raised[push.SessionClose](w)[0].Received)
+	})
+}
+
+// liveBytes returns the size of the objects in use.
+func liveBytes() int {
+	synctest.Wait()
+	runtime.GC()
+	runtime.GC() // pools are emptied in two steps
+	var m runtime.MemStats
+	runtime.ReadMemStats(&m)
+	return int(m.HeapAlloc)
+}
+
+// The Host keeps nothing of a message that has arrived. The Engine keeps only
+// its hashes, because it does not learn of the arrival.
+func TestOldMessagesCostLittleMemory(t *testing.T) {
+	const accounts = 200
+	for _, sm := range []bool{true, false} {
+		withoutStrict(t, func(w *world) {
+			sessions := make([]*pushhost.Session, accounts)
+			for i := range sessions {
+				sessions[i] = w.Open(pushhost.Client{JID: fmt.Sprint(i, "@example.com/phone")})
+				if sm {
+					sessions[i].ToClient(el(`<enabled xmlns="urn:xmpp:sm:3"/>`))
+				}
+				sessions[i].FromClient(enable("phone"))
+			}
+			var sent uint32
+			heapAfter := func(messages int) int {
+				for range messages {
+					sent++
+					for _, s := range sessions {
+						deliverTo(w, s, fmt.Sprint(sent))
+						if sm {
+							s.FromClient(ack(sent))
+						}
+						// The runtime never frees the record of a goroutine. So
+						// the workers must not pile up.
+						synctest.Wait()
+					}
+					time.Sleep(time.Second)
+				}
+				time.Sleep(map[bool]time.Duration{true: 4, false: 17}[sm] * time.Minute)
+				return liveBytes()
+			}
+			before := heapAfter(1)
+			require.Less(w, (heapAfter(20)-before)/accounts/20, 64, "bytes for each message")
+			require.Empty(w, w.published)
+		})
+	}
+}
+
+// deliverTo archives a message for the account of a session, and sends it.
+func deliverTo(w *world, s *pushhost.Session, id string) {
+	account := s.ID().Account
+	m := el(`<message type="chat" from="romeo@example.net/a" to="%s"><body>Hi</body>`+
+		`<stanza-id xmlns="urn:xmpp:sid:0" by="%[1]s" id="%s"/></message>`, account, id)
+	w.Message(account, id, m)
+	s.ToClient(m)
+}
+
+func TestLateAcknowledgement(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		w.chat("1", s)
+		time.Sleep(20 * time.Second)
+		w.chat("2", s)
+		s.FromClient(ack(1)) // the time begins again
+		time.Sleep(24 * time.Second)
+		w.want()
+		w.want("phone")
+		w.chat("3", s) // while the client is late, a message notifies at once
+		w.want("phone")
+		s.FromClient(ack(3))
+		require.Equal(w, []string{"2", "3"}, raised[push.Acknowledged](w)[0].IDs)
+		w.chat("4", s)
+		s.FromClient(ack(4))
+		s.FromClient(ack(2)) // an old number
+		time.Sleep(time.Hour)
+		w.want()
+		require.Len(w, raised[push.Acknowledged](w), 1, "the Engine does not know message 4")
+	})
+}
+
+func TestAckTimeout(t *testing.T) {
+	for timeout, want := range map[time.Duration][]string{time.Second: {"phone"}, -1: nil} {
+		inWorld(t, push.Config{}, func(w *world) {
+			w.AckTimeout = timeout
+			w.chat("1", w.phone("phone"))
+			w.want(want...)
+			time.Sleep(time.Hour)
+			w.want()
+		})
+	}
+}
+
+func TestRepliesWakeNobody(t *testing.T) {
+	inWorld(t, push.Config{Policy: push.Policy{WakeForAll: true}}, func(w *world) {
+		s := w.phone("phone")
+		s.ToClient(s.FromClient(el(
+			`<iq type="set" id="2"><disable xmlns="urn:xmpp:push:0" jid="other.example"/></iq>`)))
+		s.ToClient(el(`<iq type="error" id="3"/>`))
+		m := w.chat("1", s)
+		s.FromClient(ack(2)) // the replies count
+		s.ToClient(el(`<iq type="result" id="4"/>`))
+		s.Disconnected()
+		stanzas := raised[push.HibernationStart](w)[0].Stanzas
+		require.Len(w, stanzas, 1)
+		require.Equal(w, string(m), stanzas[0].XML)
+		w.want("phone")
+		s.ToClient(el(`<iq type="result" id="5"/>`))
+		w.want()
 	})
 }

@@ -4,9 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
+	"runtime"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -17,102 +18,7 @@ import (
 	"github.com/xmpp-push/push/pushhost"
 )
 
-// flakyCluster is a world whose Engine is a cluster that can fail. The field
-// events contains the events that the cluster has accepted.
-type flakyCluster struct {
-	*world
-	// world.mu guards these fields.
-	answer engineFunc // if nil, the cluster accepts all events
-	tried  []push.Event
-	log    strings.Builder
-}
-
-func inFlakyCluster(t *testing.T, test func(c *flakyCluster)) {
-	synctest.Test(t, func(t *testing.T) {
-		c := &flakyCluster{world: &world{T: t}}
-		cfg := push.Config{Logger: slog.New(slog.NewTextHandler(c, nil))}
-		var err error
-		c.Host, _, err = pushhost.New(cfg, func(push.Config) (engineFunc, error) {
-			return c.receive, nil
-		})
-		require.NoError(t, err)
-		defer c.Close(t.Context())
-		test(c)
-	})
-}
-
-func (c *flakyCluster) receive(ctx context.Context, ev push.Event) error {
-	c.mu.Lock()
-	c.tried = append(c.tried, ev)
-	answer := c.answer
-	c.mu.Unlock()
-	if answer != nil {
-		if err := answer(ctx, ev); err != nil {
-			return err
-		}
-	}
-	return c.record(ctx, ev)
-}
-
-func (c *flakyCluster) Write(line []byte) (int, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.log.Write(line)
-}
-
-func (c *flakyCluster) logged() string {
-	synctest.Wait()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.log.String()
-}
-
-// answerWith lets f answer the events of later calls.
-func (c *flakyCluster) answerWith(f engineFunc) {
-	synctest.Wait()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.answer = f
-}
-
-func (c *flakyCluster) failWith(err error) {
-	c.answerWith(func(context.Context, push.Event) error { return err })
-}
-
-// hang lets each later event wait until its context ends.
-func (c *flakyCluster) hang() {
-	c.answerWith(func(ctx context.Context, _ push.Event) error {
-		<-ctx.Done()
-		return ctx.Err()
-	})
-}
-
-// comeBack ends an outage, and waits for the repair. It returns the texts of
-// all offline messages that the cluster has accepted.
-func (c *flakyCluster) comeBack() (texts []string) {
-	c.answerWith(nil)
-	time.Sleep(time.Minute)
-	for _, ev := range raised[push.Offline](c.world) {
-		texts = append(texts, ev.Stanza.Body)
-	}
-	return texts
-}
-
-// takeTried returns the events since the last call, including the failed ones.
-func (c *flakyCluster) takeTried() []push.Event {
-	synctest.Wait()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	tried := c.tried
-	c.tried = nil
-	return tried
-}
-
-// chatFrom archives a message for Juliet.
-func (c *flakyCluster) chatFrom(name, text string) {
-	const format = `<message type="chat" from="%s@example.net/a"><body>%s</body></message>`
-	c.Message(juliet, name+text, el(format, name, text))
-}
+// This file tests what follows if the Store or a cluster fails.
 
 var errNoMajority = errors.New("no majority")
 
@@ -530,5 +436,292 @@ func TestDroppedEventIsRepaired(t *testing.T) {
 		last := events[len(events)-3:]
 		require.True(w, last[0].(push.SessionRestored).Hibernated)
 		require.IsType(w, push.Ping{}, last[2])
+	})
+}
+
+// downStore is a Store whose database can be down.
+type downStore struct {
+	push.Store
+	down atomic.Bool
+}
+
+func (s *downStore) List(ctx context.Context, account string) ([]push.Registration, error) {
+	if s.down.Load() {
+		return nil, errors.New("connection refused")
+	}
+	return s.Store.List(ctx, account)
+}
+
+// The phone reads a busy room while the database is down, and logs out.
+func TestLogoutDuringStoreOutage(t *testing.T) {
+	store := &downStore{Store: push.NewMemoryStore()}
+	inWorld(t, push.Config{Store: store}, func(w *world) {
+		w.phone("phone").Close()
+		time.Sleep(time.Hour) // the account leaves memory
+		store.down.Store(true)
+		s := w.login("phone")
+		join(s, "juliet")
+		for i := range uint32(300) {
+			m := said("romeo", fmt.Sprint(i), "Hi")
+			w.Message(juliet, "", m)
+			s.ToClient(m)
+			s.FromClient(ack(i + 2))
+			time.Sleep(time.Second)
+		}
+		s.Close()
+		w.chat("refused")
+		require.ErrorIs(w, w.Wait(w.Context(), juliet), push.ErrStore)
+		time.Sleep(time.Hour)
+		store.down.Store(false)
+		time.Sleep(time.Minute)
+		w.forget()
+		require.Contains(w, w.notified, "refused")
+		w.chat("1")
+		w.want("phone")
+	})
+}
+
+// A cluster loses the events of a login, a logout and do not disturb.
+func TestSessionsAreRepaired(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := &world{T: t}
+		var down atomic.Bool
+		var err error
+		w.Host, _, err = pushhost.New(push.Config{
+			Host: "example.com", Publisher: w,
+		}, func(cfg push.Config) (engineFunc, error) {
+			w.engine, err = push.New(cfg)
+			return func(ctx context.Context, ev push.Event) error {
+				if down.Load() {
+					return errors.New("no majority")
+				}
+				_, err := w.engine.Handle(ctx, ev)
+				return err
+			}, err
+		})
+		require.NoError(t, err)
+		defer w.engine.Close(t.Context())
+		defer w.Close(t.Context())
+		w.phone("tablet").Close()
+		phone, laptop := w.phone("phone"), w.login("laptop")
+		laptop.FromClient(el(`<presence><show>dnd</show></presence>`))
+		synctest.Wait()
+
+		down.Store(true)
+		phone.Close()
+		tablet := w.login("tablet")
+		laptop.FromClient(el(`<presence/>`))
+		time.Sleep(time.Hour + time.Second)
+		down.Store(false)
+		w.chat("1", tablet, laptop) // before the next try of the timer
+		w.want("phone")
+	})
+}
+
+func TestCallDuringStoreOutage(t *testing.T) {
+	store := &downStore{Store: push.NewMemoryStore()}
+	inWorld(t, push.Config{Store: store}, func(w *world) {
+		w.phone("phone").Close()
+		time.Sleep(time.Hour)
+		store.down.Store(true)
+		w.Message(juliet, "", call())
+		time.Sleep(20 * time.Minute)
+		store.down.Store(false)
+		time.Sleep(time.Minute)
+		require.False(w, w.rangForCall())
+		w.want("phone") // a missed call
+	})
+}
+
+// outage returns a function for newCrowd that fails until *over is set.
+func outage() (beforeList func(context.Context) error, over *atomic.Bool) {
+	over = new(atomic.Bool)
+	return func(context.Context) error {
+		if !over.Load() {
+			return errors.New("connection refused")
+		}
+		return nil
+	}, over
+}
+
+// withFullQueue returns a crowd whose Engine refuses messages, because its
+// Store fails.
+func withFullQueue(t *testing.T) (c *crowd, over *atomic.Bool) {
+	beforeList, over := outage()
+	c = newCrowd(t, push.Config{MaxDeferred: 1}, beforeList)
+	c.write("nurse@example.com", "romeo@example.net/a", "1")
+	synctest.Wait()
+	return c, over
+}
+
+func TestOutageIsSummarized(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, over := withFullQueue(t)
+		c.announce(500)
+		time.Sleep(150 * time.Second)
+		over.Store(true)
+		time.Sleep(time.Minute)
+		require.EqualValues(t, 501, c.rang.Load())
+		require.NoError(t, c.Close(t.Context()))
+		log := c.logged()
+		require.Less(t, strings.Count(log, "\n"), 15, log)
+		require.Contains(t, log, `the Engine returned an error (summary)" times=497 `)
+		require.Contains(t, log, `store failed (summary)`)
+	})
+}
+
+func TestCloseAfterOutage(t *testing.T) {
+	for _, recovered := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			c, over := withFullQueue(t)
+			c.announce(2)
+			synctest.Wait()
+			if !recovered {
+				require.ErrorContains(t, c.Close(t.Context()), "closed with 2 messages")
+				return
+			}
+			over.Store(true)
+			time.Sleep(2 * time.Second) // the next repair is not due yet
+			require.NoError(t, c.Close(t.Context()))
+			require.EqualValues(t, 3, c.rang.Load())
+		})
+	}
+}
+
+// The list of lost messages is full of rooms' messages that mention nobody.
+func TestPersonalMessagesAreNotPushedOut(t *testing.T) {
+	inFlakyCluster(t, func(c *flakyCluster) {
+		join(c.openPlain("laptop"), "Jul")
+		c.failWith(context.DeadlineExceeded)
+		c.Message(juliet, "", said("romeo", "1", "Hi jul"))
+		c.Message(juliet, "", said("romeo", "2", "Anybody?"))
+		for i := range 100 {
+			const other = `<message type="groupchat" from="%d@rooms.example.net/a">` +
+				`<body>Hi</body></message>`
+			c.Message(juliet, "", el(other, i))
+		}
+		c.Message(juliet, "a1", pushhost.XML(benchMessage))
+		require.Subset(c, c.comeBack(), []string{"Hi jul", "Wherefore art thou?"})
+		require.NoError(c, c.Close(c.Context()))
+	})
+}
+
+// While a cluster fails, many sessions begin and end. Each of their steps tries
+// to repair the sessions.
+func TestRepairIsLinear(t *testing.T) {
+	bytesPerSession := func(n uint64) (allocated uint64) {
+		synctest.Test(t, func(t *testing.T) {
+			posted := make(chan struct{})
+			h := hostOf(t, func(context.Context, push.Event) error {
+				<-posted
+				return errors.New("unreachable")
+			})
+			for range n {
+				h.Open(pushhost.Client{JID: juliet + "/phone"}).Close()
+			}
+			var before, after runtime.MemStats
+			runtime.ReadMemStats(&before)
+			close(posted)
+			synctest.Wait()
+			runtime.ReadMemStats(&after)
+			allocated = (after.TotalAlloc - before.TotalAlloc) / n
+			require.NoError(t, h.Close(t.Context()))
+		})
+		return allocated
+	}
+	require.Less(t, bytesPerSession(3000), 2*bytesPerSession(500))
+}
+
+// removalStore fails or hangs in Remove while down is set.
+type removalStore struct {
+	push.Store
+	down  atomic.Bool
+	takes time.Duration
+}
+
+func (s *removalStore) Remove(ctx context.Context, account string, k push.Key) ([]push.Key, error) {
+	if s.down.Load() {
+		time.Sleep(s.takes)
+		return nil, errors.New("connection refused")
+	}
+	return s.Store.Remove(ctx, account, k)
+}
+
+func TestRemovalOutlastsOutage(t *testing.T) {
+	for _, takes := range []time.Duration{0, 10 * time.Minute} {
+		store := &removalStore{Store: push.NewMemoryStore(), takes: takes}
+		inWorld(t, push.Config{Store: store}, func(w *world) {
+			w.phone("phone").Close()
+			store.down.Store(true)
+			w.Raise(push.AccountRemoved{Account: juliet})
+			for i := range 10 {
+				w.chat(fmt.Sprint(i))
+				time.Sleep(20 * time.Minute)
+			}
+			w.want()
+
+			// The next owner of the name has to wait for the removal.
+			enable := push.PushEnable{
+				Session: push.SessionID{Account: juliet},
+				Key:     push.Key{Service: "push.example.net", Node: "next"},
+			}
+			_, err := w.Handle(w.Context(), enable)
+			require.ErrorIs(w, err, push.ErrStore)
+			store.down.Store(false)
+			time.Sleep(time.Hour)
+			left, err := store.List(w.Context(), juliet)
+			require.NoError(w, err)
+			require.Empty(w, left)
+			w.phone("next").Close()
+			w.chat("hello")
+			w.want("next")
+		})
+	}
+}
+
+func TestRemovalIsRepeatedInACluster(t *testing.T) {
+	inFlakyCluster(t, func(c *flakyCluster) {
+		c.failWith(context.DeadlineExceeded)
+		c.Raise(push.AccountRemoved{Account: juliet})
+		time.Sleep(48 * time.Hour)
+		var removals atomic.Int64
+		c.answerWith(func(_ context.Context, ev push.Event) error {
+			if _, ok := ev.(push.AccountRemoved); ok {
+				removals.Add(1)
+			}
+			return nil
+		})
+		enable := push.PushEnable{
+			Session: push.SessionID{Account: juliet},
+			Key:     push.Key{Service: "push.example.net"},
+		}
+		_, err := c.Handle(c.Context(), enable)
+		if removals.Load() == 0 {
+			require.ErrorIs(c, err, push.ErrStore)
+		}
+		time.Sleep(time.Minute)
+		require.EqualValues(c, 1, removals.Load())
+	})
+}
+
+func TestDeletedDeviceFallsSilent(t *testing.T) {
+	store := &downStore{Store: push.NewMemoryStore()}
+	inWorld(t, push.Config{Store: store}, func(w *world) {
+		s := w.phone("phone")
+		s.Disconnected()
+		w.chat("1", s)
+		w.want("phone")
+
+		time.Sleep(time.Hour)
+		store.down.Store(true)
+		w.chat("2", s)
+		w.want("phone") // a failing Store silences nobody
+		store.down.Store(false)
+
+		time.Sleep(time.Hour)
+		_, err := store.Remove(w.Context(), juliet, push.Key{})
+		require.NoError(w, err)
+		w.chat("3", s)
+		w.want()
 	})
 }

@@ -3,6 +3,7 @@ package pushhost_test
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -15,6 +16,9 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/pushhost"
 )
+
+// This file tests which rooms a client is in, and how the user's nicknames
+// reach the Engine.
 
 // A client in a room asks for another nickname, and the room answers with a
 // presence from a third one. A message from the user's nickname is silent.
@@ -47,16 +51,6 @@ func TestRoomChoosesTheNickname(t *testing.T) {
 			})
 		})
 	}
-}
-
-// selfPresence returns a room's presence about the user from an address.
-func selfPresence(from, attributes, children string) pushhost.XML {
-	return el(`<presence from="%s"%s><x xmlns="http://jabber.org/protocol/muc#user">`+
-		`<status code="110"/></x>%s</presence>`, from, attributes, children)
-}
-
-func occupantID(id string) string {
-	return `<occupant-id xmlns="urn:xmpp:occupant-id:0" id="` + id + `"/>`
 }
 
 // infoOfRoom returns what the Engine learns about the user with the next
@@ -261,4 +255,278 @@ func TestMessageToARoom(t *testing.T) {
 			require.Len(w, raised[push.ArchiveAdded](w), 1)
 		})
 	}
+}
+
+func TestNicknamesAreAddedToTheHook(t *testing.T) {
+	public := chatsFunc(func(string) push.ChatInfo { return push.ChatInfo{Public: push.FactYes} })
+	inWorld(t, push.Config{Chats: public}, func(w *world) {
+		phone, laptop := w.phone("phone"), w.login("laptop")
+		join(phone, "capulet")
+		phone.Disconnected()
+		phone.ToClient(said("romeo", "1", "Where is juliet?"))
+		w.want()
+		join(laptop, "juliet") // the Engine has to call the hook again
+		phone.ToClient(said("romeo", "2", "Where is juliet?"))
+		w.want("phone")
+		laptop.Close()
+		phone.ToClient(said("romeo", "3", "Where is juliet?"))
+		w.want()
+		w.Raise(nil)
+		w.Raise(push.Ping{Account: juliet})
+		w.want("phone silently")
+	})
+}
+
+// The Engine must not guess that a connected laptop has the account's name in
+// the room.
+func TestNamesake(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		phone := w.phone("phone")
+		w.login("laptop")
+		join(phone, "capulet")
+		phone.Disconnected()
+		phone.ToClient(said("juliet", "1", "Hi"))
+		w.want("phone")
+	})
+}
+
+func TestWaysToLeaveARoom(t *testing.T) {
+	for name, leave := range map[string]func(*pushhost.Session){
+		"stays": nil,
+		"tells room": func(s *pushhost.Session) {
+			s.FromClient(el(`<presence type="unavailable" to="%s/capulet"/>`, room))
+		},
+		"unavailable": func(s *pushhost.Session) {
+			s.FromClient(el(`<presence type="unavailable"/>`))
+		},
+		"destroyed": func(s *pushhost.Session) {
+			s.ToClient(el(`<presence type="unavailable" from="%s/capulet"/>`, room))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, push.Config{}, func(w *world) {
+				s := w.phone("phone")
+				join(s, "capulet")
+				s.ToClient(el(`<presence type="unavailable" from="%s/romeo"/>`, room))
+				var want []string
+				if leave != nil {
+					leave(s)
+					want = []string{"phone"}
+				}
+				w.Message(juliet, "", said("romeo", "1", "Hi"))
+				w.want(want...)
+			})
+		})
+	}
+}
+
+// A room sends a copy of its message to each client, and the server passes each
+// copy to Message.
+func TestCopiesOfARoom(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		for range 2 {
+			w.Message(juliet, "", said("romeo", "1", "Hi"))
+		}
+		require.Len(w, raised[push.RoomMessage](w), 1)
+		w.want("phone")
+		s.Disconnected()
+		for _, other := range []string{room, "padua@rooms.example.net"} { // both count from 1
+			s.ToClient(el(`<message type="groupchat" from="%s/romeo"><body>Hi</body><stanza-id xmlns="urn:xmpp:sid:0" by="%[1]s" id="1"/></message>`, other))
+			w.want("phone")
+		}
+	})
+}
+
+// The Engine has to ask the server's hook again only if a nickname changes.
+func TestOnlyNewNicknamesChangeAChat(t *testing.T) {
+	hook := chatsFunc(func(string) push.ChatInfo { return push.ChatInfo{} })
+	inWorld(t, push.Config{Chats: hook}, func(w *world) {
+		s := w.phone("phone")
+		join(s, "capulet")
+		join(s, "capulet")
+		s.FromClient(el(`<presence type="unavailable" to="romeo@example.net"/>`))
+		require.Equal(w, []push.ChatChanged{{Account: juliet, Chat: room}},
+			raised[push.ChatChanged](w))
+	})
+}
+
+// The laptop leaves the room while the phone's queue contains messages. Only
+// what the user has said in the room counts as the user's own.
+func TestWhoseMessagesAreInTheQueue(t *testing.T) {
+	inCluster(t, func(w *world) {
+		phone, laptop := w.login("phone"), w.login("laptop")
+		join(laptop, "juliet")
+		phone.ToClient(said("romeo", "1", "Hi"))
+		phone.ToClient(el(`<message type="chat" from="%s/juliet"><body>Psst</body></message>`, room))
+		phone.ToClient(said("juliet", "2", "Bye"))
+		laptop.Close()
+		phone.ToClient(said("juliet", "3", "I am somebody else"))
+		phone.Disconnected()
+		var infos []*push.ChatInfo
+		for _, st := range raised[push.HibernationStart](w)[0].Stanzas {
+			infos = append(infos, st.Info)
+		}
+		require.Equal(w, []*push.ChatInfo{nil, nil, {Nick: "juliet"}, nil}, infos)
+	})
+}
+
+// A queue remembers 1,000 former nicknames, and only until it is empty.
+func TestFormerNicknamesAreLimited(t *testing.T) {
+	for name, c := range map[string]struct {
+		changes       int
+		queued, acked bool // the phone has a stanza during the changes; it acknowledges it
+		remembered    bool
+	}{
+		"below the limit": {changes: 999, queued: true, remembered: true},
+		"at the limit":    {changes: 1000, queued: true},
+		"empty queue":     {changes: 1000, remembered: true},
+		"emptied queue":   {changes: 1000, queued: true, acked: true, remembered: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inCluster(t, func(w *world) {
+				phone, laptop := w.login("phone"), w.login("laptop")
+				if c.queued {
+					phone.ToClient(el(`<iq type="result" id="1"/>`))
+				}
+				enter := selfPresence(room+"/jules", "", "")
+				leave := el(`<presence type="unavailable"/>`)
+				for range c.changes {
+					laptop.ToClient(enter)
+					laptop.FromClient(leave)
+				}
+				if c.acked {
+					phone.FromClient(ack(1))
+				}
+				join(laptop, "juliet")
+				phone.ToClient(said("juliet", "1", "Bye"))
+				laptop.Close()
+				phone.Disconnected()
+				info := raised[push.HibernationStart](w)[0].Stanzas[0].Info
+				require.Equal(w, c.remembered, info != nil)
+			})
+		})
+	}
+}
+
+// A presence in a room mentions nobody, so the Engine needs no nickname for it.
+func TestOnlyMessagesGetNicknames(t *testing.T) {
+	inCluster(t, func(w *world) {
+		s := w.login("phone")
+		join(s, "juliet")
+		s.Disconnected()
+		require.Nil(w, raised[push.HibernationStart](w)[0].Stanzas[0].Info)
+	})
+}
+
+// A server that sets Stanza.Info has no need of its hook, but needs nicknames.
+func TestNicknamesAreAddedToInfoDespiteTheHook(t *testing.T) {
+	hook := chatsFunc(func(string) push.ChatInfo { return push.ChatInfo{} })
+	inWorld(t, push.Config{Chats: hook}, func(w *world) {
+		s := w.phone("phone")
+		join(s, "capulet")
+		s.Disconnected()
+		s.ToClient(parsed{tokens(said("capulet", "1", "Hi")), func(st *push.Stanza) {
+			st.Info = new(push.ChatInfo)
+		}})
+		w.want()
+	})
+}
+
+// Tigase sends the status 110 about each client of the account.
+func TestSelfPresenceOfOtherClients(t *testing.T) {
+	for _, order := range [][]string{{"capulet", "jules"}, {"jules", "capulet"}} {
+		inWorld(t, push.Config{}, func(w *world) {
+			s := w.phone("phone")
+			s.FromClient(el(`<presence to="%s/capulet"/>`, room))
+			for _, nick := range order {
+				join(s, nick)
+			}
+			s.ToClient(el(`<presence type="unavailable" from="%s/jules"/>`, room))
+			require.Contains(w, string(s.State()), `"nick":"capulet"`)
+			s.FromClient(el(`<presence to="%s/juliet"/>`, room))
+			join(s, "juliet")
+			require.Contains(w, string(s.State()), `"nick":"juliet"`)
+		})
+	}
+}
+
+// The clients of MIX and MUC/Sub get a room's messages without joining it.
+func TestRoomWritesToTheAccount(t *testing.T) {
+	for _, m := range []pushhost.XML{
+		el(`<message type="groupchat" from="%s/123" to="%s" id="1"><body>Hi</body>`+
+			`<mix xmlns="urn:xmpp:mix:core:1"><nick>romeo</nick></mix></message>`, room, juliet),
+		el(`<message from="%s" to="%s"><event xmlns="http://jabber.org/protocol/pubsub#event">`+
+			`<items node="urn:xmpp:mucsub:nodes:messages"><item>%s</item></items></event></message>`,
+			room, juliet, said("romeo", "1", "Hi")),
+	} {
+		inWorld(t, push.Config{}, func(w *world) {
+			phone := w.phone("phone")
+			w.phone("tablet") // its server does not pass the message on
+			w.Message(juliet, "", m)
+			phone.ToClient(m)
+			phone.FromClient(ack(1))
+			time.Sleep(30 * time.Second)
+			w.want("tablet")
+		})
+	}
+}
+
+// Openfire names the sender in the <delay/> of a room's history.
+func TestHistoryWithRealJID(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		w.phone("phone").Close()
+		join(w.login("laptop"), "juliet")
+		delayed := func(id int) {
+			w.Message(juliet, "",
+				el(`<message type="groupchat" from="%s/romeo" to="%s/laptop" id="%d"><body>Hi</body>`+
+					`<delay xmlns="urn:xmpp:delay" from="romeo@example.net/a" stamp="1999-01-01T00:00:00Z"/></message>`,
+					room, juliet, id))
+		}
+		delayed(1)
+		w.want()
+		time.Sleep(time.Minute)
+		delayed(2) // Romeo has written it without a connection
+		w.want("phone")
+	})
+}
+
+type noStrangers struct{}
+
+func (noStrangers) Contact(context.Context, string, string) (bool, error) { return true, nil }
+
+// The Engine calls no hook for a stanza with Info. So if the server has only
+// the hook Contacts, the nicknames must reach the Engine in another way.
+func TestNicknamesWithHookForContacts(t *testing.T) {
+	inWorld(t, push.Config{Contacts: noStrangers{}}, func(w *world) {
+		w.phone("phone").Close()
+		join(w.login("laptop"), "capulet")
+		w.Message(juliet, "", said("capulet", "1", "Hi"))
+		w.want()
+		require.Nil(w, raised[push.RoomMessage](w)[0].Stanza.Info)
+	})
+}
+
+// A cluster can have no hooks, so each event contains the nicknames.
+func TestEventsContainNicknames(t *testing.T) {
+	inCluster(t, func(w *world) {
+		join(w.login("laptop"), "capulet")
+		m := el(`<message type="chat" from="%s/romeo"><body>Hi</body></message>`, room)
+		w.Message(juliet, "1", m)
+		require.Equal(w, "capulet", raised[push.ArchiveAdded](w)[0].Stanza.Info.Nick)
+	})
+}
+
+// The user writes in a room and shuts the laptop, while the phone is late.
+func TestFormerNickname(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		phone, laptop := w.phone("phone"), w.login("laptop")
+		join(laptop, "juliet")
+		phone.ToClient(said("juliet", "1", "Bye"))
+		laptop.Close()
+		time.Sleep(time.Minute)
+		w.want()
+		phone.ToClient(said("juliet", "2", "I am somebody else"))
+		w.want("phone")
+	})
 }

@@ -3,7 +3,6 @@ package pushhost_test
 import (
 	"bytes"
 	"context"
-	"encoding/xml"
 	"fmt"
 	"slices"
 	"strings"
@@ -18,6 +17,8 @@ import (
 	"github.com/xmpp-push/push/pushtest"
 )
 
+// This file runs pushtest.Integration on servers that work in different ways.
+
 // build says how a test server works.
 type build struct {
 	element      func([]byte) pushhost.Element // if nil, pushhost.XML
@@ -28,25 +29,6 @@ type build struct {
 	resendsQueue bool // calls ToClient again after a resumption
 	// mistake is a call and what is wrong with it, such as "Message twice".
 	mistake string
-}
-
-// tokens is an Element that is not of the type pushhost.XML.
-type tokens []byte
-
-func (e tokens) TokenReader() xml.TokenReader { return xml.NewDecoder(bytes.NewReader(e)) }
-
-// parsed is an Element with a parser of its own.
-type parsed struct {
-	tokens
-	edit func(*push.Stanza)
-}
-
-func (e parsed) Stanza(string) push.Stanza {
-	st, _ := push.ReadStanza("", e.TokenReader())
-	if e.edit != nil {
-		e.edit(&st)
-	}
-	return st
 }
 
 // server is an XMPP server without a network. It implements pushtest.Server.

@@ -11,133 +11,7 @@ import (
 	"github.com/xmpp-push/push/pushhost"
 )
 
-func TestLateAcknowledgement(t *testing.T) {
-	inWorld(t, push.Config{}, func(w *world) {
-		s := w.phone("phone")
-		w.chat("1", s)
-		time.Sleep(20 * time.Second)
-		w.chat("2", s)
-		s.FromClient(ack(1)) // the time begins again
-		time.Sleep(24 * time.Second)
-		w.want()
-		w.want("phone")
-		w.chat("3", s) // while the client is late, a message notifies at once
-		w.want("phone")
-		s.FromClient(ack(3))
-		require.Equal(w, []string{"2", "3"}, raised[push.Acknowledged](w)[0].IDs)
-		w.chat("4", s)
-		s.FromClient(ack(4))
-		s.FromClient(ack(2)) // an old number
-		time.Sleep(time.Hour)
-		w.want()
-		require.Len(w, raised[push.Acknowledged](w), 1, "the Engine does not know message 4")
-	})
-}
-
-func TestAckTimeout(t *testing.T) {
-	for timeout, want := range map[time.Duration][]string{time.Second: {"phone"}, -1: nil} {
-		inWorld(t, push.Config{}, func(w *world) {
-			w.AckTimeout = timeout
-			w.chat("1", w.phone("phone"))
-			w.want(want...)
-			time.Sleep(time.Hour)
-			w.want()
-		})
-	}
-}
-
-func TestRepliesWakeNobody(t *testing.T) {
-	inWorld(t, push.Config{Policy: push.Policy{WakeForAll: true}}, func(w *world) {
-		s := w.phone("phone")
-		s.ToClient(s.FromClient(el(
-			`<iq type="set" id="2"><disable xmlns="urn:xmpp:push:0" jid="other.example"/></iq>`)))
-		s.ToClient(el(`<iq type="error" id="3"/>`))
-		m := w.chat("1", s)
-		s.FromClient(ack(2)) // the replies count
-		s.ToClient(el(`<iq type="result" id="4"/>`))
-		s.Disconnected()
-		stanzas := raised[push.HibernationStart](w)[0].Stanzas
-		require.Len(w, stanzas, 1)
-		require.Equal(w, string(m), stanzas[0].XML)
-		w.want("phone")
-		s.ToClient(el(`<iq type="result" id="5"/>`))
-		w.want()
-	})
-}
-
-func TestAfterResumption(t *testing.T) {
-	// The server sends its queue again without ToClient. A bot uses one id.
-	inWorld(t, push.Config{}, func(w *world) {
-		s := w.phone("phone")
-		bot := func(id string) {
-			m := pushhost.AddStanzaID(
-				el(`<message from="bot@example.net" id="1"><body>Hi</body></message>`), juliet, id)
-			w.Message(juliet, id, pushhost.XML(m))
-			s.ToClient(pushhost.XML(m))
-		}
-		s.Disconnected()
-		bot("a1")
-		w.want("phone")
-		s.Resumed(0)
-		bot("a2")
-		s.FromClient(ack(1))
-		s.Disconnected()
-		w.want("phone")
-	})
-	// The server sends a new stanza before its queue.
-	inWorld(t, push.Config{}, func(w *world) {
-		s := w.phone("phone")
-		old := el(`<presence from="romeo@example.net/a"/>`)
-		s.ToClient(old)
-		s.Disconnected()
-		s.Resumed(0)
-		s.ToClient(el(`<presence from="nurse@example.net/a"/>`))
-		s.ToClient(old)
-		w.chat("1", s)
-		s.FromClient(ack(3))
-		time.Sleep(time.Hour)
-		w.want()
-	})
-	// The client is back before the server has noticed the loss.
-	inWorld(t, push.Config{
-		Policy: push.Policy{Delay: 3 * time.Second, DelayImportant: true},
-	}, func(w *world) {
-		s := w.phone("phone")
-		w.chat("1", s)
-		time.Sleep(31 * time.Second)
-		s.Resumed(0)
-		w.want()
-	})
-}
-
-// The user writes in a room and shuts the laptop, while the phone is late.
-func TestFormerNickname(t *testing.T) {
-	inWorld(t, push.Config{}, func(w *world) {
-		phone, laptop := w.phone("phone"), w.login("laptop")
-		join(laptop, "juliet")
-		phone.ToClient(said("juliet", "1", "Bye"))
-		laptop.Close()
-		time.Sleep(time.Minute)
-		w.want()
-		phone.ToClient(said("juliet", "2", "I am somebody else"))
-		w.want("phone")
-	})
-}
-
-// The server stores a session's queue some seconds after all sessions have
-// ended. Meanwhile the phone has received the message.
-func TestLateOffline(t *testing.T) {
-	inWorld(t, push.Config{}, func(w *world) {
-		phone, laptop := w.phone("phone"), w.login("laptop")
-		m := w.chat("1", phone, laptop)
-		laptop.Close()
-		phone.FromClient(ack(1))
-		phone.Close()
-		w.want()
-		w.Offline(juliet, m)
-		w.want()
-	})
-}
+// This file tests how a session begins, loses its connection, and ends.
 
 // If the server forgets Resumed, an acknowledgement shows that the client is
 // back.
@@ -155,39 +29,6 @@ func TestForgottenResumed(t *testing.T) {
 	})
 }
 
-func TestStrictFindsSurplus(t *testing.T) {
-	inWorld(t, push.Config{}, func(w *world) {
-		s := w.phone("phone")
-		s.ToClient(el(`<presence from="never@sent.example"/>`))
-		for h := range uint32(3) {
-			w.chat(fmt.Sprint(h), s)
-			s.FromClient(ack(h + 1))
-			time.Sleep(time.Minute)
-		}
-		require.ErrorContains(w, w.Close(w.Context()), "ToClient-surplus")
-		w.start()
-	})
-}
-
-// What clients and their contacts do is no mistake of the server.
-func TestStrictBlamesNoPeer(t *testing.T) {
-	inWorld(t, push.Config{}, func(w *world) {
-		s := w.phone("phone")
-		for range 2 {
-			s.ToClient(el(`<presence id="p" from="romeo@example.net/a"/>`))
-			s.FromClient(el(`<iq type="get" id="ping"><ping xmlns="urn:xmpp:ping"/></iq>`))
-			time.Sleep(16 * time.Second)
-		}
-		s.FromClient(el(`<presence/>`))
-		w.Message("nurse@example.com", "",
-			el(`<message id="c" from="romeo@example.net/a" to="nurse@example.com">`+
-				`<propose xmlns="urn:xmpp:jingle-message:0" id="c"/></message>`))
-		require.Empty(w, w.Misuses())
-		s.FromClient(ack(2))
-		require.NoError(w, w.Close(w.Context()))
-	})
-}
-
 func TestNewSessionReplacesOld(t *testing.T) {
 	inWorld(t, push.Config{}, func(w *world) {
 		old := w.phone("phone")
@@ -201,5 +42,142 @@ func TestNewSessionReplacesOld(t *testing.T) {
 		time.Sleep(time.Hour)
 		w.want()
 		require.Equal(w, []push.SessionClose{{Session: old.ID()}}, raised[push.SessionClose](w))
+	})
+}
+
+func TestZeroSessionDoesNothing(t *testing.T) {
+	s := new(pushhost.Session)
+	s.Disconnected()
+	s.Resumed(1)
+	s.Close()
+	require.Nil(t, s.State())
+}
+
+// The server has changed the resource of a session that continues.
+func TestContinuedSessionReplacesItself(t *testing.T) {
+	inCluster(t, func(w *world) {
+		old := w.login("before")
+		w.continuePhone(old.State(), 0)
+		require.Nil(w, old.State())
+		require.Len(w, raised[push.SessionClose](w), 1)
+	})
+}
+
+// The server never closes a session. A connected client is spared.
+func TestDisconnectedSessionMakesRoom(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		w.phone("phone")
+		lost := w.login("tablet")
+		lost.Disconnected()
+		for i := range 127 {
+			w.login(fmt.Sprint(i))
+		}
+		require.Equal(w, []push.SessionClose{{Session: lost.ID()}}, raised[push.SessionClose](w))
+		require.ErrorContains(w, w.Close(w.Context()), "Close-missing")
+		w.start()
+	})
+}
+
+// ToClient has not seen <enabled/>, so the client's number says nothing about
+// the messages that were queued after the loss.
+func TestDisconnectedWithoutEnabled(t *testing.T) {
+	inCluster(t, func(w *world) {
+		s := w.Open(pushhost.Client{JID: juliet + "/phone"})
+		s.Disconnected()
+		w.chat("1", s)
+		s.Resumed(5)
+		w.wantReports("StanzaQueued 1")
+		s.FromClient(ack(6))
+		w.wantReports("Acknowledged 1")
+	})
+}
+
+// The Engine learns once of a lost connection and its queue. An acknowledgement
+// that was still on its way does not bring the client back.
+func TestLossIsReportedOnce(t *testing.T) {
+	inCluster(t, func(w *world) {
+		s := w.login("phone")
+		w.chat("1", s)
+		w.chat("2", s)
+		s.Disconnected()
+		time.Sleep(time.Minute)
+		s.FromClient(ack(1))
+		require.Empty(w, raised[push.HibernationEnd](w))
+		s.Close()
+		w.wantReports("HibernationStart 1 2", "Acknowledged 1")
+	})
+}
+
+// A resumed client has the whole AckTimeout for its queue.
+func TestResumptionStartsTheTimeAgain(t *testing.T) {
+	inCluster(t, func(w *world) {
+		s := w.login("phone")
+		w.chat("1", s)
+		time.Sleep(20 * time.Second)
+		s.Resumed(0)
+		time.Sleep(29 * time.Second)
+		w.wantReports()
+		time.Sleep(time.Second)
+		w.wantReports("AckDelayed 1")
+	})
+}
+
+// A resumption shows that the client is alive, as the answer to a ping would.
+func TestResumptionAnswersAPing(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		s.ToClient(el(`<iq type="get" id="1"><ping xmlns="urn:xmpp:ping"/></iq>`))
+		s.Resumed(1)
+		time.Sleep(time.Minute)
+		w.chat("1", s)
+		w.want()
+	})
+}
+
+// Only the messages that may not have arrived notify when a session ends.
+func TestWhatCloseReports(t *testing.T) {
+	for sm, want := range map[bool]string{false: "AckDelayed 2", true: "AckDelayed 1 2"} {
+		inCluster(t, func(w *world) {
+			w.AckTimeout = -1
+			s := w.Open(pushhost.Client{JID: juliet + "/phone"})
+			if sm {
+				s.ToClient(el(`<enabled xmlns="urn:xmpp:sm:3"/>`))
+			}
+			w.chat("1", s)
+			time.Sleep(10 * time.Minute)
+			w.chat("2", s)
+			s.ToClient(el(parisRequest))
+			time.Sleep(10 * time.Minute)
+			s.Close()
+			w.wantReports(want)
+		})
+	}
+}
+
+// A server can hold on to a Session that has ended.
+func TestEndedSessionKeepsNoStanzas(t *testing.T) {
+	inCluster(t, func(w *world) {
+		s := w.login("phone")
+		w.chat("received", s)
+		w.chat("queued", s)
+		w.chat("missed")
+		s.Resumed(1)
+		s.State()
+		require.NotZero(w, s.KeptStanzas())
+		w.login("phone")
+		require.Zero(w, s.KeptStanzas())
+	})
+}
+
+// The server closes no session, so the package ends the oldest one.
+func TestOldestSessionEnds(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		w.chat("1", s)
+		for i := range 128 {
+			w.login(fmt.Sprint(i))
+		}
+		w.want("phone")
+		s.Close()
 	})
 }

@@ -2,8 +2,12 @@ package pushhost_test
 
 import (
 	"context"
+	"fmt"
+	"math/rand/v2"
+	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -11,6 +15,8 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/pushhost"
 )
+
+// This file tests sessions that continue after a restart or on another node.
 
 type resumptionFunc func(push.SessionID, time.Duration)
 
@@ -125,5 +131,474 @@ func TestMove(t *testing.T) {
 		w.want()
 		w.chat("2", moved)
 		w.want("phone")
+	})
+}
+
+// The server has stored the state before some messages without IDs arrive, and
+// is killed. They get the same IDs again, so they do not notify twice.
+func TestIDsSurviveAKill(t *testing.T) {
+	m := alertOfBot("Hi")
+	for name, deliver := range map[string]func(*world, *pushhost.Session){
+		"Message first": func(w *world, s *pushhost.Session) {
+			s.Disconnected()
+			w.Message(juliet, "", m)
+			s.ToClient(m)
+		},
+		"ToClient first": func(w *world, s *pushhost.Session) {
+			s.ToClient(m)
+			w.Message(juliet, "", m)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inCluster(t, func(w *world) {
+				s := w.Open(pushhost.Client{JID: juliet + "/phone"})
+				w.Message(juliet, "", alertOfBot("Before stream management"))
+				s.ToClient(el(`<enabled xmlns="urn:xmpp:sm:3"/>`))
+				state := s.State()
+				deliver(w, s)
+				deliver(w, s)
+				added := raised[push.ArchiveAdded](w)
+				w.restartRecorder()
+				w.continuePhone(state, 0, m, m)
+				require.Equal(w, []string{added[1].Stanza.ID, added[2].Stanza.ID}, w.takeIDs())
+			})
+		})
+	}
+}
+
+// The server is killed twice. The client's number can have any value.
+func TestIDsSurviveTwoKills(t *testing.T) {
+	for _, acked := range []uint32{7, 3 << 30, 1<<32 - 1} {
+		inCluster(t, func(w *world) {
+			m, state := alertOfBot("Hi"), w.login("phone").State()
+			w.restartRecorder()
+			w.continuePhone(state, acked, m, m)
+			ids := w.takeIDs()
+			w.restartRecorder()
+			w.continuePhone(state, acked+1, m)
+			require.Equal(w, ids[1:], w.takeIDs())
+		})
+	}
+}
+
+// A message waits for two devices, and the state is stored after it. An equal
+// message, or one that has taken its place in the queue, is a new one.
+func TestStateContainsChosenIDs(t *testing.T) {
+	inCluster(t, func(w *world) {
+		m := alertOfBot("Hi")
+		laptop, phone := w.login("laptop"), w.login("phone")
+		phone.ToClient(el(`<presence/>`))
+		w.Message(juliet, "", m)
+		laptop.ToClient(m)
+		phone.ToClient(m)
+		id := w.takeIDs()[0]
+		w.chat("archived", phone)
+		phone.State()
+		w.restartRecorder()
+		state := phone.State()
+		require.NotContains(w, string(state), "archived")
+
+		w.continuePhone(state, 1, m, m)
+		w.Open(pushhost.Client{
+			JID: juliet + "/laptop", State: []byte{}, Queue: []pushhost.Element{m},
+		})
+		w.Message(juliet, "", m)
+		ids := w.takeIDs()
+		require.Equal(w, id, ids[0])
+		require.NotEqual(w, id, ids[1])
+		require.Equal(w, id, ids[2])
+		require.NotContains(w, ids[:3], ids[3])
+
+		w.restartRecorder()
+		w.continuePhone(state, 1, alertOfBot("Ho"))
+		require.NotEqual(w, id, w.takeIDs()[0])
+	})
+}
+
+// Servers store states, so the hash at the end of an ID must not change.
+func TestStoredID(t *testing.T) {
+	const id = "~#s0#4#14hf8ut"
+	inCluster(t, func(w *world) {
+		w.continuePhone([]byte(`{"id":"s1","ids":{"1":"`+id+`"}}`), 0, alertOfBot("Hi"))
+		w.wantReports("StanzaQueued " + id)
+	})
+}
+
+// The session has not got the last message before the restart.
+func TestEqualMessageAfterARestart(t *testing.T) {
+	inCluster(t, func(w *world) {
+		state := w.login("phone").State()
+		w.Message(juliet, "", alertOfBot("Hi"))
+		before := w.takeIDs()[0]
+		w.restartRecorder()
+		w.continuePhone(state, 0)
+		w.Message(juliet, "", alertOfBot("Hi"))
+		require.NotEqual(w, before, w.takeIDs()[0])
+	})
+}
+
+// The Engine learns of a restored queue once, and then of its acknowledgement.
+func TestRestoredQueueIsReportedOnce(t *testing.T) {
+	for state, want := range map[string][]string{
+		`{"id":"s1"}`:                  {"StanzaQueued 1", "StanzaQueued 2"},
+		`{"id":"s1","connected":true}`: {"HibernationStart 1 2"},
+		`{"id":"s1","moved":true}`:     nil, // the other node has done that
+	} {
+		inCluster(t, func(w *world) {
+			request := el(`<r xmlns="urn:xmpp:sm:3"/>`) // the client does not count it
+			s := w.continuePhone([]byte(state), 5, w.chat("1"), request, w.chat("2"))
+			w.wantReports(want...)
+			s.FromClient(ack(6)) // the last element of the old connection
+			require.Empty(w, raised[push.HibernationEnd](w))
+			w.wantReports("Acknowledged 1")
+			s.Resumed(7)
+			w.wantReports("Acknowledged 2")
+		})
+	}
+}
+
+// The server passes the restored queue to ToClient, and not to Open.
+func TestRestoredQueueThroughToClient(t *testing.T) {
+	inCluster(t, func(w *world) {
+		s := w.continuePhone([]byte(`{"id":"s1"}`), 5)
+		w.chat("1", s)
+		w.chat("2", s)
+		s.Resumed(6)
+		w.wantReports("StanzaQueued 1", "StanzaQueued 2", "Acknowledged 1")
+	})
+}
+
+// A damaged state is not used at all, and Strict names the mistake.
+func TestDamagedState(t *testing.T) {
+	long := strings.Repeat("x", 64)
+	for state, usable := range map[string]bool{
+		`{"away":true,"id":"` + long + `"}`:  true,
+		`{"away":true,"id":"` + long + `x"}`: false,
+		`{"away":true,"id":"s1","dnd":1}`:    false,
+		`{"away":true}`:                      false,
+	} {
+		inWorld(t, push.Config{}, func(w *world) {
+			s := w.continuePhone([]byte(state), 0)
+			require.NotEmpty(w, s.ID().ID)
+			require.Equal(w, usable, len(raised[push.SessionPresence](w)) > 0, state)
+			mistakes := fmt.Sprint(w.Close(w.Context()))
+			require.Equal(w, !usable, strings.Contains(mistakes, "Open-state"))
+			w.start()
+		})
+	}
+}
+
+// The other node's events must come after those of this one.
+func TestMoveWaitsForTheEngine(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var last push.Event
+		h := hostOf(t, func(_ context.Context, ev push.Event) error {
+			time.Sleep(time.Second)
+			last = ev
+			return nil
+		})
+		defer h.Close(t.Context())
+		s := h.Open(pushhost.Client{JID: juliet + "/phone"})
+		s.ToClient(result("", "old", alertOfBot("Hi")))
+		s.Move()
+		require.Equal(t, push.SessionClose{Session: s.ID()}, last)
+	})
+}
+
+// The Engine keeps the session of an occupant for longer; see
+// push.HibernationStart.
+func TestEngineLearnsWhetherClientIsInARoom(t *testing.T) {
+	for _, joined := range []bool{false, true} {
+		inCluster(t, func(w *world) {
+			s := w.login("phone")
+			if joined {
+				join(s, "juliet")
+			}
+			s.Disconnected()
+			w.continuePhone(s.Move(), 0)
+			require.Equal(w, push.FactOf(joined), raised[push.HibernationStart](w)[0].InRoom)
+			require.Equal(w, push.FactOf(joined), raised[push.SessionRestored](w)[0].InRoom)
+		})
+	}
+}
+
+// TestRandomStreams plays a client whose connection breaks, on a server that
+// restarts and moves sessions. Its counter wraps at 2^32. A message must notify
+// if, and only if, it was unacknowledged while the client was away or late.
+func TestRandomStreams(t *testing.T) {
+	for seed := range uint64(60) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			inWorld(t, push.Config{}, func(w *world) {
+				playStream(w, rand.New(rand.NewPCG(seed, 0)))
+			})
+		})
+	}
+}
+
+func playStream(w *world, r *rand.Rand) {
+	w.phone("phone").Close()
+	client := pushhost.Client{JID: juliet + "/phone", State: []byte{}, Acked: 1<<32 - 20}
+	s := w.Open(client)
+	s.Resumed(client.Acked)
+	s.FromClient(ack(client.Acked))
+	var ids []string // of client.Queue; empty for other stanzas than messages
+	sent := 0        // the part of the queue that may have reached the client
+	away := false
+	want := make(map[string]bool)
+	missed := func() {
+		for _, id := range ids {
+			if id != "" {
+				want[id] = true
+			}
+		}
+	}
+	acknowledge := func(n int) uint32 {
+		client.Queue, ids, sent = client.Queue[n:], ids[n:], sent-n
+		client.Acked += uint32(n)
+		return client.Acked
+	}
+	resume := func() {
+		s.Resumed(acknowledge(r.IntN(sent + 1)))
+		s.ToClient(el(`<resumed xmlns="urn:xmpp:sm:3"/>`))
+		if away, sent = false, len(ids); r.IntN(2) == 0 {
+			for _, e := range client.Queue {
+				s.ToClient(e)
+			}
+		}
+		s.FromClient(ack(acknowledge(0)))
+	}
+	for step := range 150 {
+		switch action := r.IntN(20); {
+		case action < 9:
+			id := fmt.Sprint("m", step)
+			e := el(`<presence from="nurse@example.net/%d"/>`, step)
+			if action < 5 {
+				e = w.chat(id)
+			} else if id = ""; action < 7 {
+				e = el(`<iq type="result" id="%d"/>`, step)
+			}
+			s.ToClient(e)
+			if client.Queue, ids = append(client.Queue, e), append(ids, id); away {
+				missed()
+			} else {
+				sent++
+			}
+		case away && action < 14:
+			resume()
+		case away:
+			time.Sleep(time.Minute)
+		case action < 15:
+			s.FromClient(ack(acknowledge(r.IntN(sent + 1))))
+		case action == 15:
+			time.Sleep(time.Minute)
+			missed()
+			s.FromClient(ack(acknowledge(sent)))
+		case action < 18:
+			s.Disconnected()
+			away = true
+			missed()
+		case action == 18:
+			client.State = s.Move()
+			s = w.Open(client)
+			resume()
+		default:
+			client.State = s.State()
+			require.NoError(w, w.Close(context.Background()))
+			w.start()
+			s, away = w.Open(client), true
+			missed()
+		}
+		synctest.Wait()
+	}
+	s.Close()
+	missed()
+	synctest.Wait()
+	got := make(map[string]bool)
+	for _, id := range w.notified {
+		got[id] = true
+	}
+	require.Equal(w, want, got)
+}
+
+// A session that continues after a restart does not end with the Host. But only
+// this process knows which messages the session has missed.
+func TestCloseLeavesStoredSession(t *testing.T) {
+	inCluster(t, func(w *world) {
+		s := w.login("phone")
+		s.State()
+		w.chat("missed")
+		require.NoError(w, w.Close(w.Context()))
+		s.Close()
+		require.Equal(w, "missed", raised[push.AckDelayed](w)[0].Stanzas[0].ID)
+		require.Empty(w, raised[push.SessionClose](w))
+	})
+}
+
+// A server that was killed has not stored the last stanzas that the client has
+// received.
+func TestNumberAfterKill(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		w.phone("phone").Close()
+		s := w.Open(pushhost.Client{
+			JID: juliet + "/phone", State: []byte{}, Queue: []pushhost.Element{},
+		})
+		w.chat("1", s)
+		w.want("phone")
+		s.Resumed(1)
+		s.Disconnected()
+		w.want("phone")
+	})
+}
+
+// The number of stanzas begins at zero again after 2^32 (XEP-0198 §4). A server
+// that was killed can also have a higher number than the client.
+func TestNumberIsLowerAfterARestart(t *testing.T) {
+	for acked, h := range map[uint32]uint32{1<<32 - 1: 1<<32 - 1, 7: 5} {
+		withoutStrict(t, func(w *world) {
+			w.phone("phone").Close()
+			s := w.Open(pushhost.Client{
+				JID: juliet + "/phone", State: []byte{}, Acked: acked, Queue: []pushhost.Element{},
+			})
+			s.Resumed(h)
+			w.wantExactCount(s, h)
+		})
+	}
+}
+
+// A message has no ID, and is newer than the stored state. It must not notify
+// again after a restart, so it has to get the same ID as before.
+func TestNumberOfAMessageSurvivesARestart(t *testing.T) {
+	enabled := el(`<enabled xmlns="urn:xmpp:sm:3"/>`)
+	presence := el(`<presence/>`)
+	for name, c := range map[string]struct {
+		sent  []pushhost.Element
+		acked uint32
+		queue []pushhost.Element
+	}{
+		"message before <enabled/>": {sent: []pushhost.Element{el(`<message/>`), enabled}},
+		"stanzas without ToClient":  {sent: []pushhost.Element{enabled}, acked: 3},
+		"stanza in the queue": {
+			[]pushhost.Element{enabled, presence, presence}, 1, []pushhost.Element{presence}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := said("romeo", "1", "Hi")
+			lastID := func(w *world) string {
+				events := raised[push.StanzaQueued](w)
+				return events[len(events)-1].Stanza.ID
+			}
+			client := pushhost.Client{JID: juliet + "/phone", Acked: c.acked}
+			var id string
+			inCluster(t, func(w *world) {
+				s := w.Open(client)
+				for _, e := range c.sent {
+					s.ToClient(e)
+				}
+				if c.acked > 0 {
+					s.FromClient(ack(c.acked))
+				}
+				s.Disconnected()
+				client.State = s.State()
+				s.ToClient(m)
+				id = lastID(w)
+			})
+			inCluster(t, func(w *world) {
+				client.Queue = append(c.queue, m)
+				w.Open(client)
+				require.Equal(w, id, lastID(w))
+			})
+		})
+	}
+}
+
+// The server restarts before the phone has acknowledged two messages. The phone
+// stays silent if the user has read both of them on the laptop.
+func TestReadMessageStaysReadAfterARestart(t *testing.T) {
+	for read, want := range map[string][]string{"1": {"phone"}, "2": nil} {
+		inWorld(t, push.Config{Store: push.NewMemoryStore()}, func(w *world) {
+			s := w.phone("phone")
+			state, queue := s.State(), []pushhost.Element{w.chat("1", s), w.chat("2", s)}
+			w.login("laptop").FromClient(el(`<message type="chat" to="romeo@example.net">`+
+				`<displayed xmlns="urn:xmpp:chat-markers:0" id="r%s"/></message>`, read))
+			require.NoError(w, w.Close(w.Context()))
+			w.start()
+			w.Open(pushhost.Client{JID: juliet + "/phone", State: state, Queue: queue})
+			time.Sleep(time.Minute)
+			w.want(want...)
+		})
+	}
+}
+
+// The first Engine has not stored the notification, so the second one has to
+// learn of the queue.
+func TestRestartWithoutKeeper(t *testing.T) {
+	inWorld(t, push.Config{Store: struct{ push.Store }{push.NewMemoryStore()}}, func(w *world) {
+		s := w.phone("phone")
+		s.Disconnected()
+		state := s.State()
+		require.NoError(w, w.Close(w.Context()))
+		w.start()
+		m := el(`<message from="romeo@example.net/a" to="%s"><body>Hi</body></message>`, juliet)
+		w.Open(pushhost.Client{JID: juliet + "/phone", State: state, Queue: []pushhost.Element{m}})
+		w.want("phone")
+	})
+}
+
+func TestMovedClientDoesNotResume(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		queue := []pushhost.Element{w.chat("1", s)}
+		w.Open(pushhost.Client{JID: juliet + "/phone", State: s.Move(), Queue: queue})
+		w.want()
+		time.Sleep(30 * time.Second)
+		w.want("phone")
+	})
+}
+
+// The phone has rung long before the restart, and its message is still in the
+// queue.
+func TestRestartRingsNobodyTwice(t *testing.T) {
+	for _, c := range []struct{ kill, frozen bool }{
+		{false, false}, {false, true}, {true, false}, {true, true},
+	} {
+		m := &model{db: push.NewMemoryStore()}
+		cfg := push.Config{Store: &process{Store: m.db, m: m}}
+		if c.kill {
+			cfg.Keep = push.KeepAll
+		}
+		inWorld(t, cfg, func(w *world) {
+			s := w.phone("phone")
+			if !c.frozen {
+				s.Disconnected()
+			}
+			state, queue := s.State(), []pushhost.Element{w.chat("1", s)}
+			time.Sleep(8 * time.Hour)
+			w.want("phone")
+			w.cfg.Store.(*process).killed.Store(c.kill)
+			require.NoError(w, w.Close(w.Context()))
+			w.cfg.Store = &process{Store: m.db, m: m}
+			w.start()
+			w.Open(pushhost.Client{JID: juliet + "/phone", State: state, Queue: queue})
+			time.Sleep(time.Minute)
+			w.want()
+		})
+	}
+}
+
+// The phone has rung before the restart, and has no session. Its message is
+// still in the queue of the laptop, which the server then stores offline.
+func TestRestartWithQueueOfOtherDevice(t *testing.T) {
+	inWorld(t, push.Config{Store: push.NewMemoryStore()}, func(w *world) {
+		w.phone("phone").Close()
+		laptop := w.login("laptop")
+		laptop.Disconnected()
+		state, queue := laptop.State(), []pushhost.Element{w.chat("1", laptop)}
+		time.Sleep(time.Hour)
+		w.want("phone")
+		require.NoError(w, w.Close(w.Context()))
+		w.start()
+		w.Open(pushhost.Client{JID: juliet + "/laptop", State: state, Queue: queue}).Close()
+		w.Offline(juliet, queue[0])
+		time.Sleep(time.Minute)
+		w.want()
 	})
 }

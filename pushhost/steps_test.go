@@ -1,7 +1,12 @@
 package pushhost_test
 
 import (
+	"context"
+	"encoding/xml"
+	"errors"
+	"fmt"
 	"runtime"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -11,19 +16,11 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/pushhost"
+	"github.com/xmpp-push/push/wishes"
 )
 
-// serverLock is a lock for which a goroutine can wait in virtual time.
-type serverLock chan struct{}
-
-func (l serverLock) lock()   { l <- struct{}{} }
-func (l serverLock) unlock() { <-l }
-
-// pass waits until the lock is free.
-func (l serverLock) pass() {
-	l.lock()
-	l.unlock()
-}
+// This file tests how events reach the Engine: their order, the workers, and
+// the brakes.
 
 // lockedCache is a Store whose cache needs the server's lock.
 type lockedCache struct {
@@ -88,5 +85,414 @@ func TestMessageFollowsRaisedEnable(t *testing.T) {
 		})
 		w.chat("1")
 		w.want("phone")
+	})
+}
+
+// stuckCluster is a Host whose events hang until the test lets them finish.
+type stuckCluster struct {
+	*pushhost.Host
+	turn     chan struct{}
+	began    atomic.Int64
+	accounts int
+}
+
+func inStuckCluster(t *testing.T, test func(*testing.T, *stuckCluster)) {
+	synctest.Test(t, func(t *testing.T) {
+		c := &stuckCluster{turn: make(chan struct{})}
+		c.Host = hostOf(t, func(context.Context, push.Event) error {
+			c.began.Add(1)
+			<-c.turn
+			return nil
+		})
+		defer c.Close(t.Context())
+		defer close(c.turn)
+		test(t, c)
+	})
+}
+
+// begun returns the number of events that have reached the cluster.
+func (c *stuckCluster) begun() int {
+	synctest.Wait()
+	return int(c.began.Load())
+}
+
+// finish lets n events finish, those first that have hung the longest.
+func (c *stuckCluster) finish(n int) {
+	for range n {
+		c.turn <- struct{}{}
+	}
+}
+
+func (c *stuckCluster) newAccount() string {
+	c.accounts++
+	return fmt.Sprintf("u%d@example.com", c.accounts)
+}
+
+// logIn raises an event for each of n further accounts. Open never waits.
+func (c *stuckCluster) logIn(n int) {
+	for range n {
+		c.Open(pushhost.Client{JID: c.newAccount() + "/phone"})
+	}
+	synctest.Wait()
+}
+
+// pingTakes raises an event, and returns how long the call has waited.
+func pingTakes(h *pushhost.Host, account string) time.Duration {
+	began := time.Now()
+	h.Raise(push.Ping{Account: account})
+	took := time.Since(began)
+	synctest.Wait()
+	return took
+}
+
+// A burst gets 256 goroutines. An account that waits gets the next free one.
+func TestWorkersAreReused(t *testing.T) {
+	inStuckCluster(t, func(t *testing.T, c *stuckCluster) {
+		c.logIn(257)
+		require.Equal(t, 256, c.begun())
+		c.finish(1)
+		require.Equal(t, 257, c.begun())
+		c.logIn(1)
+		require.Equal(t, 257, c.begun())
+		c.finish(2)
+		require.Equal(t, 258, c.begun())
+		c.logIn(2)
+		require.Equal(t, 259, c.begun())
+	})
+}
+
+// While workers are stuck, 256 more start every 100 milliseconds.
+func TestLateWorkers(t *testing.T) {
+	inStuckCluster(t, func(t *testing.T, c *stuckCluster) {
+		c.logIn(600)
+		time.Sleep(100 * time.Millisecond)
+		require.Equal(t, 512, c.begun())
+		c.finish(10) // these workers have no slot any more
+		require.Equal(t, 512, c.begun())
+		time.Sleep(100 * time.Millisecond)
+		require.Equal(t, 600, c.begun())
+
+		time.Sleep(time.Second)
+		c.logIn(300)
+		require.Equal(t, 856, c.begun())
+		time.Sleep(100 * time.Millisecond)
+		require.Equal(t, 900, c.begun())
+	})
+}
+
+// Message begins to wait when 1,024 accounts wait for a worker, and continues
+// when an account is done.
+func TestManyAccountsSlowTheServerDown(t *testing.T) {
+	inStuckCluster(t, func(t *testing.T, c *stuckCluster) {
+		c.logIn(256 + 1023)
+		require.Zero(t, pingTakes(c.Host, c.newAccount()))
+		for _, n := range []int{1, 2} {
+			time.AfterFunc(time.Millisecond, func() { c.finish(n) })
+			require.Equal(t, time.Millisecond, pingTakes(c.Host, c.newAccount()))
+		}
+		require.Zero(t, pingTakes(c.Host, c.newAccount()))
+	})
+}
+
+// The workers may need a lock that the server holds. So after a call has waited
+// in vain, none waits until an account is done.
+func TestWaitingInVainIsNotRepeated(t *testing.T) {
+	inStuckCluster(t, func(t *testing.T, c *stuckCluster) {
+		c.logIn(2100)
+		for range 2 {
+			require.Equal(t, 100*time.Millisecond, pingTakes(c.Host, c.newAccount()))
+			require.Zero(t, pingTakes(c.Host, c.newAccount()))
+			c.finish(1)
+			synctest.Wait()
+		}
+		time.Sleep(time.Second)
+		require.Equal(t, c.accounts, c.begun(), "a cluster gets more than 2,048 workers")
+	})
+}
+
+// Events for a cluster expire, so each call waits while 1,024 events of its
+// account are pending.
+func TestBusyAccountSlowsTheServerDown(t *testing.T) {
+	inStuckCluster(t, func(t *testing.T, c *stuckCluster) {
+		for range 1 + 1024 {
+			require.Zero(t, pingTakes(c.Host, juliet))
+		}
+		require.Equal(t, 100*time.Millisecond, pingTakes(c.Host, juliet))
+		require.Equal(t, 100*time.Millisecond, pingTakes(c.Host, juliet))
+		require.Zero(t, pingTakes(c.Host, c.newAccount()))
+
+		began := time.Now()
+		c.Message(juliet, "", el(`<message from="romeo@example.net/a"/>`))
+		require.Zero(t, time.Since(began), "this message causes no event")
+	})
+}
+
+// A local Engine can need the server's lock, so only one call waits in vain.
+func TestBusyAccountOfLocalEngine(t *testing.T) {
+	inWorld(t, push.Config{Chats: slowChats(time.Second)}, func(w *world) {
+		w.phone("phone").Close()
+		w.chat("1")
+		synctest.Wait()
+		began := time.Now()
+		for range 1030 {
+			w.Raise(push.ChatChanged{Account: juliet, Chat: room})
+		}
+		require.Equal(w, 100*time.Millisecond, time.Since(began))
+	})
+}
+
+// A cluster has 30 seconds from the server's call, and its context ends with
+// the event.
+func TestContextOfAClustersEvent(t *testing.T) {
+	inFlakyCluster(t, func(c *flakyCluster) {
+		contexts := make(chan context.Context, 2)
+		c.answerWith(func(ctx context.Context, _ push.Event) error {
+			time.Sleep(time.Second)
+			contexts <- ctx
+			return nil
+		})
+		time.Sleep(time.Hour)
+		want := time.Now().Add(30 * time.Second)
+		c.chat("1")
+		c.chat("2")
+		require.NoError(c, c.Wait(c.Context(), juliet))
+		for range 2 {
+			ctx := <-contexts
+			deadline, _ := ctx.Deadline()
+			require.WithinDuration(c, want, deadline, 0)
+			require.ErrorIs(c, ctx.Err(), context.Canceled)
+		}
+	})
+}
+
+// The server holds its lock during all calls, and its hook takes the same lock.
+func TestHookTakesTheServersLock(t *testing.T) {
+	var lock chan struct{} // a Mutex would stop the virtual clock
+	muted := chatsFunc(func(chat string) (info push.ChatInfo) {
+		lock <- struct{}{}
+		defer func() { <-lock }()
+		if chat == room {
+			info.Settings = []wishes.ChatSetting{{Notify: wishes.NotifyNever}}
+		}
+		return info
+	})
+	inWorld(t, push.Config{Chats: muted}, func(w *world) {
+		s := w.phone("phone")
+		began := time.Now()
+		lock = make(chan struct{}, 1)
+		lock <- struct{}{}
+		s.Disconnected()
+		s.ToClient(said("romeo", "g", "Hi"))
+		w.chat("1", s)
+		s.Close()
+		synctest.Wait()
+		<-lock
+		require.NoError(w, w.Wait(w.Context(), juliet))
+		require.Zero(w, time.Since(began))
+		require.Equal(w, []string{"1"}, w.notified)
+	})
+}
+
+// hangingStore does not answer until its channel is closed.
+type hangingStore struct {
+	push.Store
+	back chan struct{}
+}
+
+func (s *hangingStore) List(ctx context.Context, account string) ([]push.Registration, error) {
+	select {
+	case <-s.back:
+		return s.Store.List(ctx, account)
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+func TestNoCallWaitsForTheStore(t *testing.T) {
+	store := &hangingStore{Store: push.NewMemoryStore()}
+	_, err := store.Enable(t.Context(), push.Registration{
+		Account: juliet, Key: push.Key{Service: "push.example.net", Node: "phone"},
+		Client: "/phone", Enabled: time.Unix(1, 0),
+	}, 0)
+	require.NoError(t, err)
+	inWorld(t, push.Config{Store: store}, func(w *world) {
+		store.back = make(chan struct{})
+		began := time.Now()
+		s := w.login("phone")
+		w.chat("1", s)
+		s.FromClient(ack(1))
+		s.Disconnected()
+		w.chat("2", s)
+		s.Close()
+		require.Zero(w, time.Since(began))
+		time.Sleep(20 * time.Second)
+		close(store.back)
+		w.want("phone")
+	})
+}
+
+// Each hook call takes so long that later events are older than their context
+// allows. An Engine handles them nevertheless.
+func TestSlowHookLosesNoEvent(t *testing.T) {
+	slow := chatsFunc(func(string) push.ChatInfo {
+		time.Sleep(4 * time.Second)
+		return push.ChatInfo{}
+	})
+	inWorld(t, push.Config{Chats: slow}, func(w *world) {
+		s := w.phone("phone")
+		s.Disconnected()
+		for i := range 20 {
+			s.ToClient(el(`<message type="groupchat" from="room%d@rooms.example.net/romeo" id="1"><body>Hi</body></message>`, i))
+		}
+		s.Close()
+		w.login("laptop")
+		require.NoError(w, w.Wait(w.Context(), juliet))
+		require.Len(w, w.notified, 20)
+		require.Len(w, raised[push.SessionClose](w), 1)
+		require.Len(w, raised[push.SessionOpen](w), 2)
+	})
+}
+
+func TestPendingEventsAreLimited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var handled atomic.Int64
+		h := hostOf(t, func(ctx context.Context, _ push.Event) error {
+			<-ctx.Done()
+			handled.Add(1)
+			return ctx.Err()
+		})
+		for sent := range int64(10_000) {
+			began := time.Now()
+			h.Message(juliet, "1", pushhost.XML(benchMessage))
+			require.LessOrEqual(t, time.Since(began), 100*time.Millisecond)
+			require.Less(t, sent-handled.Load(), int64(1400))
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+		defer cancel()
+		require.ErrorContains(t, h.Close(ctx), "pending events")
+		require.ErrorIs(t, h.Wait(t.Context(), juliet), context.DeadlineExceeded)
+		require.EqualValues(t, 10_000, handled.Load())
+	})
+}
+
+// broken is a message whose tokens can be read only once.
+type broken struct{ read *atomic.Bool }
+
+func (b broken) TokenReader() xml.TokenReader {
+	if b.read.Swap(true) {
+		panic("read twice")
+	}
+	return tokens(benchMessage).TokenReader()
+}
+
+func TestFaultsOfTheServersCode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var events []push.Event
+		h := hostOf(t, func(_ context.Context, ev push.Event) error {
+			switch events = append(events, ev); len(events) {
+			case 1:
+				panic("fault")
+			case 2:
+				runtime.Goexit()
+			}
+			return errors.New("failed")
+		})
+		s := h.Open(pushhost.Client{JID: juliet + "/phone"})
+		s.Disconnected()
+		s.ToClient(broken{new(atomic.Bool)})
+		require.NoError(t, h.Close(t.Context()))
+		require.Len(t, events, 4)
+		require.Equal(t, push.ClassImportant, events[2].(push.StanzaQueued).Stanza.Class)
+	})
+}
+
+// More accounts than there are workers wait for a part of a cluster that does
+// not answer.
+func TestStuckAccountsDelayNobody(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := hostOf(t, func(ctx context.Context, ev push.Event) error {
+			if ev.Subject().Account != juliet {
+				time.Sleep(time.Minute)
+			}
+			return nil
+		})
+		for i := range 600 {
+			h.Message(fmt.Sprintf("u%d@example.com", i), "1", pushhost.XML(benchMessage))
+		}
+		began := time.Now()
+		h.Message(juliet, "1", pushhost.XML(benchMessage))
+		require.NoError(t, h.Wait(t.Context(), juliet))
+		require.Less(t, time.Since(began), time.Second)
+		require.NoError(t, h.Close(t.Context()))
+	})
+}
+
+// The Engine hangs and ignores its context, and a sleeping client's queue
+// grows.
+func TestStepsAreLimited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		back := make(chan struct{})
+		var last []push.Event
+		h := hostOf(t, func(_ context.Context, ev push.Event) error {
+			<-back
+			if _, queued := ev.(push.StanzaQueued); !queued {
+				last = append(last, ev)
+			}
+			return nil
+		})
+		gone := h.Open(pushhost.Client{JID: juliet + "/laptop"})
+		synctest.Wait()
+		gone.Close()
+		s := h.Open(pushhost.Client{JID: juliet + "/phone"})
+		s.Disconnected()
+		for range 40_000 {
+			s.ToClient(el(`<presence/>`))
+		}
+		require.Equal(t, 1<<15, h.Sizes()["steps"])
+		close(back)
+		time.Sleep(time.Minute)
+		require.NoError(t, h.Wait(t.Context(), juliet))
+		require.Contains(t, last, push.SessionClose{Session: gone.ID()})
+		require.True(t, slices.ContainsFunc(last, func(ev push.Event) bool {
+			restored, _ := ev.(push.SessionRestored)
+			return restored.Session == s.ID() && restored.Hibernated
+		}))
+		require.NoError(t, h.Close(t.Context()))
+	})
+}
+
+// A caller that is slowed down continues as soon as the Engine does.
+func TestThrottleEndsWithProgress(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := hostOf(t, func(context.Context, push.Event) error {
+			time.Sleep(time.Millisecond)
+			return nil
+		})
+		for range 3000 {
+			began := time.Now()
+			h.Message(juliet, "1", pushhost.XML(benchMessage))
+			require.Less(t, time.Since(began), 10*time.Millisecond)
+		}
+		require.LessOrEqual(t, h.Sizes()["steps"], 1025)
+		require.NoError(t, h.Close(t.Context()))
+	})
+}
+
+// stuckRemove is a Store that cannot remove registrations.
+type stuckRemove struct{ push.Store }
+
+func (stuckRemove) Remove(ctx context.Context, _ string, _ push.Key) ([]push.Key, error) {
+	<-ctx.Done()
+	return nil, ctx.Err()
+}
+
+func TestNoticeDoesNotWaitForTheStore(t *testing.T) {
+	inWorld(t, push.Config{Store: stuckRemove{push.NewMemoryStore()}}, func(w *world) {
+		w.phone("phone")
+		began := time.Now()
+		w.Raise(push.AffiliationNone{
+			Account: juliet, Key: push.Key{Service: "push.example.net", Node: "phone"},
+		})
+		require.Zero(w, time.Since(began))
 	})
 }

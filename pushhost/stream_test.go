@@ -180,16 +180,94 @@ func TestElementsAfterTheEnd(t *testing.T) {
 	})
 }
 
-// A server sends no messages to a client that has become unavailable. So
-// Config.Strict must not report that a call of ToClient is missing.
-func TestUnavailableClientGetsNoMessages(t *testing.T) {
+// The client counts stanzas, however the server writes them, and nothing else.
+func TestWhatCountsAsAStanza(t *testing.T) {
+	for name, c := range map[string]struct {
+		element pushhost.Element
+		count   uint32
+	}{
+		"white space before tokens": {tokens("\n <presence/>"), 1},
+		"comment before tokens":     {tokens("<!-- a --><presence/>"), 0},
+		"only white space":          {tokens(" "), 0},
+		"prefix":                    {el(`<c:presence xmlns:c="jabber:client"/>`), 1},
+		"no tag":                    {el(`presence `), 0},
+		"half a tag":                {el(`<presence`), 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, push.Config{}, func(w *world) {
+				s := w.phone("phone")
+				s.ToClient(c.element)
+				w.wantExactCount(s, c.count)
+			})
+		})
+	}
+}
+
+// TestSpellingsOfRequests checks which IQs a client has to answer. A client
+// that is late with an answer is notified of the next message at once.
+func TestSpellingsOfRequests(t *testing.T) {
+	for iq, isRequest := range map[string]bool{
+		`<iq type = "get" id="1"/>`:           true,
+		"<iq id='1'\ntype\t=\n'set'/>":        true,
+		`<iq id="a>b" type="get"/>`:           true,
+		`<iq id='type="get"' type="result"/>`: false,
+		`<iq subtype="get" type="result"/>`:   false,
+		`<iq id="1"><query type="get"/></iq>`: false,
+	} {
+		inCluster(t, func(w *world) {
+			s := w.login("phone")
+			s.ToClient(pushhost.XML(iq))
+			time.Sleep(time.Minute)
+			w.chat("1", s)
+			require.Equal(w, isRequest, len(w.delayedIDs()) > 0, iq)
+		})
+	}
+}
+
+func TestWhatClientsSend(t *testing.T) {
 	inWorld(t, push.Config{}, func(w *world) {
-		s := w.phone("phone")
-		s.FromClient(el(`<presence/>`))
-		s.FromClient(el(`<presence type="unavailable"/>`))
-		s.Disconnected()
-		w.chat("1")
-		w.want("phone")
-		require.Empty(w, w.Misuses())
+		s := w.login("laptop")
+		for _, text := range []string{
+			`<presence><show>dnd</show></presence>`,
+			`<presence xmlns="jabber:client"><show>dnd</show></presence>`,
+			`<presence to="romeo@example.net"><show>away</show></presence>`,
+			`<presence><show>xa</show></presence>`,
+			`<presence type="unavailable"/>`,
+			`<active xmlns="urn:xmpp:csi:0"/>`,
+			`<inactive xmlns="urn:xmpp:csi:0"/>`,
+			`<message to="romeo@example.net"><displayed xmlns="urn:xmpp:chat-markers:0" id="r1"/></message>`,
+			`<iq type="set" id="1"><pubsub xmlns="http://jabber.org/protocol/pubsub"><publish node="urn:xmpp:mds:displayed:0">` +
+				`<item id="nurse@example.net"><displayed xmlns="urn:xmpp:mds:displayed:0"><stanza-id xmlns="urn:xmpp:sid:0" id="7"/>` +
+				`</displayed></item></publish></pubsub></iq>`,
+			`<iq type="set" id="2" to="other.example"><enable xmlns="urn:xmpp:push:0" jid="push.example.net"/></iq>`,
+			``, ` `, `</stream:stream>`,
+		} {
+			require.Nil(w, s.FromClient(tokens(text)), text)
+		}
+		id := s.ID()
+		require.Equal(w, []push.Event{
+			push.SessionOpen{Session: id, JID: juliet + "/laptop"},
+			push.SessionPresence{Session: id, DoNotDisturb: true},
+			push.SessionPresence{Session: id, Away: true},
+			push.SessionPresence{Session: id},
+			push.SessionActive{Session: id},
+			push.Displayed{Account: juliet, Chat: "romeo@example.net", UpTo: "r1", Session: id.ID},
+			push.Displayed{Account: juliet, Chat: "nurse@example.net", UpTo: "7", Session: id.ID},
+		}, raised[push.Event](w))
+	})
+}
+
+// refusing is a Publisher that reads requests itself, as that of package
+// webpush does.
+type refusing struct{ push.PublisherFunc }
+
+func (refusing) ParseRequest(s push.SessionID, data []byte) (*push.Request, error) {
+	return push.ParseRequest(s,
+		[]byte(strings.Replace(string(data), `type="set"`, `type="get"`, 1)))
+}
+
+func TestPublisherReadsRequests(t *testing.T) {
+	inWorld(t, push.Config{Publisher: refusing{}}, func(w *world) {
+		require.NotNil(w, w.login("phone").FromClient(enable("phone")).Refusal)
 	})
 }

@@ -5,17 +5,21 @@ import (
 	"fmt"
 	"hash/maphash"
 	"maps"
+	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/probe"
 	"github.com/xmpp-push/push/internal/words"
 )
 
-// This file collects the mistakes of a server, and finds the calls that the
-// server never makes.
+// This file finds the mistakes of a server for Config.Strict. A checker finds
+// the calls that the server never makes, and the mistakes in the calls for one
+// message. A sessionCheck finds those in the calls for one session.
 
 // Misuses returns the mistakes that the server has made so far, ordered by
 // kind. The kind names the call, such as "ToClient-missing". The result
@@ -333,4 +337,585 @@ func (c *checker) checkOpen() {
 	case c.seesAll && c.counts[clientMessages] >= tooOften:
 		c.reportFor(c.examples[clientMessages], "Open-missing", text)
 	}
+}
+
+// messageKey identifies a message of an account by some ID.
+type messageKey struct{ account, id string }
+
+// messageCheck contains the calls for one message.
+type messageCheck struct {
+	reported   bool          // set by Message
+	reportedAt time.Duration // the time of Message
+	archiveID  string        // the argument of Message
+	// awaitsOffline is set if the account had no session, until Offline is
+	// called.
+	awaitsOffline bool
+	sentAt        time.Duration // the time of ToClient, if that was called first
+	sentID        string        // the ID that the message had then
+}
+
+// checkMessages reports the messages that were sent to a client at least age
+// ago, and for which Message was not called. c.mu must be held.
+func (c *checker) checkMessages(age time.Duration) {
+	for key, m := range c.messages {
+		if !m.reported && c.host.now()-m.sentAt >= age {
+			delete(c.messages, key)
+			c.reportFor(key.account, "Message-missing",
+				"Message was not called for a message to the account; "+
+					"call it for each message, or devices without a session are not notified")
+		}
+	}
+}
+
+// messageCheck returns the calls for a message, or nil if the message cannot be
+// recognised, is not important, or is beyond maxChecked. c.mu must be held.
+func (c *checker) messageCheck(account string, st *push.Stanza) *messageCheck {
+	key := messageKey{account, contentID(st)}
+	if key.id == "" || !isImportantChat(st) {
+		return nil
+	}
+	// No message is forgotten to make room. Its next copy would look as if
+	// Message had not been called.
+	if c.messages[key] == nil && len(c.messages) < c.limit {
+		c.messages[key] = new(messageCheck)
+	}
+	return c.messages[key]
+}
+
+// isImportantChat reports whether st is an important message that a server must
+// deliver or store.
+func isImportantChat(st *push.Stanza) bool {
+	return st.Kind == push.KindMessage && st.Class != push.ClassPlain &&
+		st.Type != push.MessageGroupchat && st.Type != push.MessageHeadline
+}
+
+// recipient describes the account of a call of Message.
+type recipient struct {
+	hasSession bool
+	available  bool // a session gets the messages to the bare JID
+	failed     bool // the Engine has refused an event, so the server may repeat a call
+}
+
+// recipient describes an account. It locks account.mu and c.mu.
+func (c *checker) recipient(account string) recipient {
+	a := c.host.loadAccount(account)
+	if a == nil {
+		return recipient{}
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	isAvailable := func(s *Session) bool { return s.check.available }
+	return recipient{
+		hasSession: len(a.sessions) > 0,
+		available:  slices.ContainsFunc(a.sessions, isAvailable),
+		failed:     a.losses != nil,
+	}
+}
+
+// message checks a call of Message.
+func (c *checker) message(account, archiveID string, st *push.Stanza) {
+	if c == nil {
+		return
+	}
+	to := c.recipient(account)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.countMessage(account, archiveID, st)
+	c.checkArchiveID(account, archiveID, st)
+	isIncoming := addr.Bare(st.To) == account || st.To == "" && !isOwn(account, st)
+	if isIncoming && to.available && isImportantChat(st) {
+		c.count(expectedMessages, account)
+	}
+	isUndelivered := isIncoming && !to.hasSession && isImportantChat(st) &&
+		st.Class == push.ClassImportant && !st.NoStore
+	if isUndelivered {
+		c.countUndelivered(account)
+	}
+	m := c.messageCheck(account, st)
+	if m == nil {
+		return
+	}
+	if isIncoming && to.hasSession {
+		c.count(deliverableMessages, account)
+	} else if isUndelivered {
+		m.awaitsOffline = true
+	}
+	if !m.reported {
+		c.checkEarlierCopy(account, archiveID, m)
+	} else if !to.failed {
+		c.checkRepeatedCall(account, archiveID, m)
+	}
+	m.reported = true
+	m.reportedAt = c.host.now()
+	m.archiveID = archiveID
+}
+
+// countUndelivered counts a message for an account without a session. After the
+// first one, it logs if the server does not call Offline. c.mu must be held.
+func (c *checker) countUndelivered(account string) {
+	c.count(undeliveredMessages, account)
+	if c.counts[undeliveredMessages] > 1 {
+		return
+	}
+	c.firstUndelivered = c.host.now()
+	time.AfterFunc(maxMessageDelay, func() {
+		c.mu.Lock()
+		text := c.missingOffline()
+		c.mu.Unlock()
+		if text != "" && !c.host.closed.Load() {
+			c.host.log.Warn(mistakeMessage, "kind", "Offline-missing", "what", text)
+		}
+	})
+}
+
+// countMessage counts a call of Message. c.mu must be held.
+func (c *checker) countMessage(account, archiveID string, st *push.Stanza) {
+	c.count(allMessages, account)
+	if addr.Bare(st.From) == account && st.From != account {
+		c.count(clientMessages, account)
+	}
+	c.calls(account).Message++
+	if archiveID != "" {
+		c.calls(account).Archived++
+		c.count(archivedMessages, account)
+	}
+}
+
+// checkArchiveID reports a mistake if an earlier message of the account had the
+// same archive ID. c.mu must be held.
+func (c *checker) checkArchiveID(account, archiveID string, st *push.Stanza) {
+	if archiveID == "" || isFromRoom(account, st) {
+		return
+	}
+	key := messageKey{account, archiveID}
+	content := contentKey(st)
+	if earlier, ok := c.archived[key]; ok && earlier != content {
+		c.reportFor(account, "Message-archiveID",
+			"the archive ID %q was used for two messages, so the second notifies nobody; "+
+				"give each message its own ID, and never use an ID again",
+			words.Cut(archiveID, 64))
+	}
+	if len(c.archived) >= c.limit {
+		clear(c.archived)
+	}
+	c.archived[key] = content
+}
+
+// checkRepeatedCall checks a call of Message for a message that equals an
+// earlier one. A server may send a message again on purpose, but not at once.
+// c.mu must be held.
+func (c *checker) checkRepeatedCall(account, archiveID string, m *messageCheck) {
+	if archiveID != "" && archiveID == m.archiveID && c.host.now()-m.reportedAt < maxMessageDelay {
+		c.reportFor(account, "Message-twice", "Message was called twice for the message %q; "+
+			"call it once for each account, and give each message its own archive ID",
+			words.Cut(archiveID, 64))
+	}
+}
+
+// checkEarlierCopy checks the first call of Message for a message. ToClient may
+// already have seen a copy. c.mu must be held.
+func (c *checker) checkEarlierCopy(account, archiveID string, m *messageCheck) {
+	if m.sentID == "" {
+		return
+	}
+	if delay := c.host.now() - m.sentAt; delay >= maxMessageDelay {
+		c.reportFor(account, "Message-late", "Message was called %v after ToClient; "+
+			"call it at once, or devices are notified of messages that they have",
+			delay.Round(time.Second))
+	} else if archiveID != "" && m.sentID != archiveID {
+		c.reportUnstamped(account)
+	}
+}
+
+// checkCopy checks a call of ToClient with a new message. c.mu must be held.
+func (c *checker) checkCopy(account string, st *push.Stanza) {
+	switch m := c.messageCheck(account, st); {
+	case m == nil:
+	case !m.reported && m.sentID == "":
+		m.sentAt = c.host.now()
+		m.sentID = cmp.Or(st.ID, "none")
+	case m.archiveID != "" && !st.Archived && st.ID != m.archiveID:
+		c.reportUnstamped(account)
+	default:
+		m.awaitsOffline = false
+	}
+}
+
+// offline checks a call of Offline.
+func (c *checker) offline(account string, st *push.Stanza) {
+	if !c.lock() {
+		return
+	}
+	defer c.mu.Unlock()
+	c.count(calledOffline, account)
+	c.calls(account).Offline++
+	m := c.messages[messageKey{account, contentID(st)}]
+	if m == nil || !m.awaitsOffline {
+		return
+	}
+	m.awaitsOffline = false
+	if m.archiveID == "" && c.host.now()-m.reportedAt >= maxMessageDelay {
+		c.reportFor(account, "Offline-late", "Offline was called more than %v after Message, "+
+			"so devices are notified late; call it at once", maxMessageDelay)
+	}
+}
+
+func (c *checker) reportUnstamped(account string) {
+	c.reportFor(account, "AddStanzaID-missing",
+		"a client's copy of a message lacks the ID that was passed to Message, "+
+			"so it can notify twice; add the ID with AddStanzaID before the message is delivered")
+}
+
+// sessionCheck finds the mistakes in the calls for one session.
+type sessionCheck struct {
+	*checker
+	s       *Session
+	sending atomic.Int32 // the number of calls of ToClient that have not returned
+
+	// sent contains the last element of ToClient, and the hash of its text.
+	sent     Element
+	sentHash uint64
+	sentAt   time.Duration
+	// available is set while the client gets messages to the bare JID (RFC 6121
+	// §8.5.2).
+	available bool
+	// receivedHash is the hash of the last stanza of FromClient.
+	receivedHash uint64
+	receivedAt   time.Duration
+	// timeouts is the number of times that the client was late, since it has
+	// last acknowledged all stanzas.
+	timeouts int
+	// justResumed is set from Resumed until the next call.
+	justResumed bool
+	resumedAt   time.Duration
+	isClosed    bool
+}
+
+// open checks a call of Open, and returns the checks for its session.
+func (c *checker) open(s *Session, client *Client) *sessionCheck {
+	if !c.lock() {
+		return nil
+	}
+	defer c.mu.Unlock()
+	c.count(calledOpen, s.id.Account)
+	if client.State == nil {
+		c.count(newSessions, s.id.Account)
+	}
+	if _, err := addr.Parse(client.JID); err != nil || addr.Resource(client.JID) == "" {
+		c.reportFor(s.id.Account, "Open-jid", "Open was called with %q, which is not a full JID; "+
+			"call it after the resource is bound", words.Cut(client.JID, 100))
+	}
+	c.calls(s.id.Account).Open++
+	if len(c.unclosed) < c.limit {
+		c.unclosed[s] = false
+	}
+	return &sessionCheck{checker: c, s: s}
+}
+
+// lock locks the checker and returns true, unless k is nil.
+func (k *sessionCheck) lock() bool { return k != nil && k.checker.lock() }
+
+// report counts a mistake that concerns the session. k.mu must be held.
+func (k *sessionCheck) report(kind, text string) { k.reportFor(k.s.id.Account, kind, "%s", text) }
+
+func (k *sessionCheck) setAvailable(available bool) {
+	if k.lock() {
+		defer k.mu.Unlock()
+		k.available = available
+	}
+}
+
+func (k *sessionCheck) unusableState() {
+	if k.lock() {
+		defer k.mu.Unlock()
+		k.report("Open-state", "Client.State is not a result of State or Move, "+
+			"so the session's nicknames and presence are lost")
+	}
+}
+
+// replaced is called when the package ends the session.
+func (k *sessionCheck) replaced() {
+	if k.lock() {
+		defer k.mu.Unlock()
+		if _, ok := k.unclosed[k.s]; ok {
+			k.unclosed[k.s] = true
+		}
+	}
+}
+
+// released is called for Close, Move and State. The argument closed is set for
+// Close.
+func (k *sessionCheck) released(closed bool) {
+	if k.lock() {
+		defer k.mu.Unlock()
+		k.count(calledClose, k.s.id.Account)
+		if _, ok := k.unclosed[k.s]; ok {
+			k.calls(k.s.id.Account).Close++
+		}
+		k.isClosed = k.isClosed || closed
+		delete(k.unclosed, k.s)
+	}
+}
+
+// sentElement describes the argument of ToClient.
+type sentElement struct {
+	Element
+	kind   push.Kind
+	name   string
+	hash   uint64      // of its text
+	stanza push.Stanza // only set for a message
+	// isUnique is set if no other stanza is equal to it by chance.
+	isUnique bool
+	// isCopy is set if the server need not call Message for it now.
+	isCopy bool
+}
+
+// describe reads the argument of ToClient.
+func (k *sessionCheck) describe(e Element) *sentElement {
+	account := k.s.id.Account
+	data := xmlOf(e)
+	t := tagOf(data)
+	sent := &sentElement{Element: e, hash: maphash.Bytes(k.seed, data)}
+	sent.kind, sent.name = kindOf(e)
+	if sent.kind == push.KindMessage {
+		sent.stanza = k.host.stanza(account, e, true)
+	}
+	sent.isUnique = sent.stanza.ID != "" || sent.kind == push.KindIQ && t.id != ""
+	isOwn := addr.Bare(t.from) == account || addr.Bare(sent.stanza.From) == account
+	// For a delayed message, Message may have been called before a restart.
+	sent.isCopy = isOwn || isDelayed(data)
+	return sent
+}
+
+// hasChanged reports whether the server has changed the last element that it
+// passed to ToClient.
+func (k *sessionCheck) hasChanged() bool {
+	k.mu.Lock()
+	previous, hash := k.sent, k.sentHash
+	k.mu.Unlock()
+	return previous != nil && maphash.Bytes(k.seed, xmlOf(previous)) != hash
+}
+
+// toClient checks a call of ToClient. The caller must call toClientReturns when
+// it returns.
+func (k *sessionCheck) toClient(e Element) {
+	overlaps := k.sending.Add(1) > 1
+	runtime.Gosched() // so that simultaneous calls overlap more often
+	s := k.s
+	sent := k.describe(e)
+	changed := k.hasChanged()
+
+	s.account.mu.Lock()
+	defer s.account.mu.Unlock()
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.count(calledToClient, s.id.Account)
+	if sent.kind == push.KindMessage {
+		k.count(messagesToClient, s.id.Account)
+	}
+	k.justResumed = false
+	switch {
+	case overlaps:
+		k.report("ToClient-concurrent", "ToClient was called from two goroutines at once; "+
+			"call it under the lock that orders the session's stanzas, "+
+			"or acknowledgements are misread")
+	case changed:
+		k.report("ToClient-changed", "an element has changed after ToClient; "+
+			"pass a copy if the server reuses its buffers")
+	case sent.name == "resumed" && s.disconnected:
+		k.report("Resumed-missing", "<resumed/> was sent to a disconnected session; "+
+			"call Resumed before that")
+	}
+	if sent.kind == push.KindNonza || s.ended {
+		k.sent = nil
+		return
+	}
+	k.checkStanza(sent)
+}
+
+// checkStanza checks a call of ToClient with a stanza. account.mu and k.mu must
+// be held.
+func (k *sessionCheck) checkStanza(sent *sentElement) {
+	s := k.s
+	now := k.host.now()
+	// The server may deliver the queue of an ended session to this one.
+	m := s.account.find(&sent.stanza, now, func(m *message) bool { return m.left })
+	isCopy := sent.isCopy || m != nil && m.left
+	isResent := len(s.repeats) > 0
+
+	isSameAgain := k.sent != nil && sent.hash == k.sentHash && now-k.sentAt < atOnce
+	if isSameAgain && sent.isUnique && !isResent && (sent.kind == push.KindIQ || !isCopy) {
+		k.report("ToClient-twice",
+			"a stanza was passed to ToClient twice, so acknowledgements are misread; "+
+				"call ToClient once, and Resumed before the queue is sent again")
+	}
+	if s.counting {
+		k.sent = sent.Element
+		k.sentHash = sent.hash
+		k.sentAt = now
+	}
+	if k.seesAll && !isCopy && !isResent && !s.restored {
+		k.checkCopy(s.id.Account, &sent.stanza)
+	}
+}
+
+func (k *sessionCheck) toClientReturns() { k.sending.Add(-1) }
+
+// fromClient checks a call of FromClient.
+func (k *sessionCheck) fromClient(data []byte) {
+	if k == nil {
+		return
+	}
+	s := k.s
+	t := tagOf(data)
+	s.account.mu.Lock()
+	defer s.account.mu.Unlock()
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.count(calledFromClient, k.s.id.Account)
+	k.justResumed = false
+	hash := maphash.Bytes(k.seed, data)
+	switch {
+	case k.isClosed:
+		k.report("FromClient-late", "FromClient was called after Session.Close; "+
+			"close the session when its stream is read no more")
+	case t.name == "iq" && t.id != "" && hash == k.receivedHash &&
+		k.host.now()-k.receivedAt < atOnce:
+		k.report("FromClient-twice", "an IQ was passed to FromClient twice; "+
+			"call it once for each element")
+	case s.late: // the client is connected, so it has probably acknowledged
+		k.count(missedAcknowledgements, k.s.id.Account)
+	}
+	k.receivedHash = hash
+	k.receivedAt = k.host.now()
+}
+
+// The following methods are called with account.mu held.
+
+// notQueued is called when a disconnected session has not got a message. That
+// is right if the server has given it to another session or stored it, and a
+// room can have removed the client without telling it (XEP-0410).
+func (k *sessionCheck) notQueued(o *missed, now time.Duration) {
+	if !k.lock() {
+		return
+	}
+	defer k.mu.Unlock()
+	if !k.available || !k.s.disconnected || o.Type == push.MessageGroupchat {
+		return
+	}
+	if addr.Resource(o.To) != "" && o.To != k.s.jid { // it is for another client
+		return
+	}
+	if now-o.message.at >= time.Second && o.message.sentTo == (sessionSet{}) {
+		k.report("ToClient-disconnected", "a message was not queued for a disconnected session; "+
+			"call ToClient for disconnected sessions as for connected ones, "+
+			"and Close if a session has ended")
+	}
+}
+
+// unacknowledged is called when a connected client has not acknowledged
+// stanzas.
+func (k *sessionCheck) unacknowledged() {
+	if k != nil && k.s.awaited > 0 && k.s.counting && k.lock() {
+		defer k.mu.Unlock()
+		k.count(missedAcknowledgements, k.s.id.Account)
+	}
+}
+
+// timedOut is called when the client is late.
+func (k *sessionCheck) timedOut() {
+	if !k.lock() {
+		return
+	}
+	defer k.mu.Unlock()
+	k.count(missedAcknowledgements, k.s.id.Account)
+	k.timeouts++
+	if k.timeouts == tooOften {
+		k.report("ToClient-surplus",
+			"a client sends acknowledgements, but never for all stanzas; "+
+				"request one (<r/>) after each message, "+
+				"and call ToClient only for stanzas that the client counts")
+	}
+}
+
+// acknowledged checks an <a/> of the client.
+func (k *sessionCheck) acknowledged(h uint32) {
+	if !k.lock() {
+		return
+	}
+	defer k.mu.Unlock()
+	k.count(acknowledgements, k.s.id.Account)
+	if int32(h-k.s.acked) >= int32(k.s.length()) {
+		k.timeouts = 0
+	}
+	if k.s.disconnected && isBefore(k.s.sentBeforeLoss, h) {
+		k.report("Resumed-missing", "a disconnected client has acknowledged new stanzas; "+
+			"call Resumed when it resumes its session, "+
+			"and do not call Disconnected for its old connection afterwards")
+	}
+	k.checkNumber(h)
+}
+
+// checkNumber checks the number of stanzas that the client has received. k.mu
+// must be held.
+func (k *sessionCheck) checkNumber(h uint32) {
+	switch s := k.s; {
+	case !s.counting:
+		k.reportNotCounting()
+	case s.mayHaveReceived < 0 && int32(h-s.acked) > int32(s.length()):
+		k.report("ToClient-missing",
+			"a client has acknowledged more stanzas than ToClient has seen; "+callToClient)
+	}
+}
+
+func (k *sessionCheck) reportNotCounting() {
+	k.report("ToClient-enabled",
+		"a session uses stream management, but ToClient has not seen its <enabled/>; "+
+			"call Open before that, and pass all elements to ToClient; "+
+			"end a session without stream management with Close")
+}
+
+// disconnected checks a call of Disconnected.
+func (k *sessionCheck) disconnected() {
+	if !k.lock() {
+		return
+	}
+	defer k.mu.Unlock()
+	k.count(calledDisconnected, k.s.id.Account)
+	k.justResumed = false
+	switch s := k.s; {
+	case s.disconnected && !s.restored:
+		k.report("Disconnected-twice", "Disconnected was called for a disconnected session; "+
+			"call it once for each lost connection, and Resumed in between")
+	case !s.counting:
+		k.reportNotCounting()
+	case !s.disconnected && s.awaited > 0:
+		k.count(missedAcknowledgements, k.s.id.Account)
+	}
+}
+
+// resumed checks a call of Resumed.
+func (k *sessionCheck) resumed(h uint32) {
+	if !k.lock() {
+		return
+	}
+	defer k.mu.Unlock()
+	k.checkNumber(h)
+	k.timeouts = 0
+	switch s := k.s; {
+	case k.justResumed && k.host.now()-k.resumedAt < atOnce:
+		k.report("Resumed-twice", "Resumed was called twice; call it once for each resumption")
+	case !s.disconnected && !s.restored:
+		// A client can resume its session before the server notices the loss.
+		k.count(resumedWhileConnected, k.s.id.Account)
+		if k.isEnough(resumedWhileConnected, tooOften) && k.counts[calledDisconnected] == 0 {
+			k.report("Disconnected-missing",
+				"sessions are resumed, but Disconnected was never called, "+
+					"so devices are notified late; call it when a connection is lost")
+		}
+	}
+	k.justResumed = true
+	k.resumedAt = k.host.now()
 }

@@ -3,19 +3,25 @@ package pushhost_test
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
+	"runtime"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
+	"weak"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/probe"
 	"github.com/xmpp-push/push/pushhost"
+	"github.com/xmpp-push/push/pushtest"
 )
+
+// This file tests what Config.Strict finds.
 
 // strictStory is what a server does, and the mistakes that it makes thereby.
 type strictStory struct {
@@ -121,11 +127,6 @@ func (w *world) acceptOwn(n int, from string) {
 	for i := range n {
 		w.Message(juliet, "", toRomeo(from, i))
 	}
-}
-
-// openPlain opens a session without stream management.
-func (w *world) openPlain(resource any) *pushhost.Session {
-	return w.Open(pushhost.Client{JID: fmt.Sprint(juliet, "/", resource)})
 }
 
 // openMany opens n sessions whose clients send nothing.
@@ -398,5 +399,657 @@ func TestStrictAtItsLimit(t *testing.T) {
 			require.LessOrEqual(w, w.LargestCheck(), limit)
 		}
 		require.NoError(w, w.Close(w.Context()))
+	})
+}
+
+// A server has two seconds for the calls of one message.
+const (
+	justInTime = 2*time.Second - 1
+	justLate   = 2 * time.Second
+)
+
+// stampedHi returns the copy of a message that has an archive ID.
+func stampedHi(archiveID string) pushhost.XML {
+	return pushhost.AddStanzaID(fromRomeo(1, bodyHi), juliet, archiveID)
+}
+
+// noneElsewhere is a push.Liveness that knows no sessions.
+type noneElsewhere struct{}
+
+func (noneElsewhere) Elsewhere(context.Context, string) ([]push.Key, error) { return nil, nil }
+
+func TestStrictFindsMissingMessage(t *testing.T) {
+	hi := fromRomeo(1, bodyHi)
+	sends := func(m pushhost.Element) func(w *world) {
+		return func(w *world) { w.login("phone").ToClient(m) }
+	}
+	playStrictly(t, []strictStory{
+		{"while the server runs", "Message-missing", func(w *world) {
+			w.login("phone").ToClient(hi)
+			time.Sleep(justInTime)
+			require.Empty(w, w.mistakes())
+			time.Sleep(time.Nanosecond)
+			require.Equal(w, "Message-missing", w.mistakes())
+		}},
+		{"just before the end", "Message-missing", func(w *world) {
+			w.login("phone").ToClient(hi)
+			require.Error(w, w.Close(w.Context()))
+		}},
+		{"chat state", "", sends(fromRomeo(1, isComposing))},
+		{"room", "", sends(said("romeo", "1", "Hi"))},
+		{"headline", "", sends(parsed{tokens(el(
+			`<message type="headline" from="example.net" id="1">%s</message>`, bodyHi)),
+			func(st *push.Stanza) { st.Class = push.ClassImportant }})},
+		{"no attribute id", "", sends(el(`<message from="example.net">%s</message>`, bodyHi))},
+		{"offline storage", "", sends(fromRomeo(1,
+			bodyHi+`<delay xmlns="urn:xmpp:delay" stamp="2000-01-01T00:00:00Z"/>`))},
+		{"own message", "", sends(toRomeo("Juliet@example.com/laptop", 1))},
+		{"carbon copy", "", sends(el(`<message from="%s"><received xmlns="urn:xmpp:carbons:2">`+
+			`<forwarded xmlns="urn:xmpp:forward:0">`+
+			`<message xmlns="jabber:client" type="chat" from="romeo@example.net/a" id="1">%s`+
+			`</message></forwarded></received></message>`, juliet, bodyHi))},
+		{"the session has ended", "", func(w *world) {
+			s := w.login("phone")
+			s.Close()
+			s.ToClient(hi)
+		}},
+		{"queue from before a restart", "", func(w *world) {
+			w.Open(pushhost.Client{JID: juliet + "/phone", State: []byte{}}).ToClient(hi)
+		}},
+		{"that queue is sent again", "", func(w *world) {
+			s := w.Open(pushhost.Client{
+				JID: juliet + "/phone", State: []byte{}, Queue: []pushhost.Element{hi},
+			})
+			s.Resumed(0)
+			s.ToClient(hi)
+		}},
+		{"cluster", "", func(w *world) {
+			w.startWrapped(asNode)
+			w.login("phone").ToClient(hi)
+		}},
+		{"several Engines", "", func(w *world) {
+			w.cfg.Liveness = noneElsewhere{}
+			w.startWrapped(func(e *push.Engine) pushhost.Engine { return e })
+			w.login("phone").ToClient(hi)
+		}},
+	})
+}
+
+// The time for Message begins with the first copy.
+func TestStrictFindsLateMessage(t *testing.T) {
+	after := func(delay time.Duration) func(w *world) {
+		return func(w *world) {
+			w.login("phone").ToClient(stampedHi("1"))
+			time.Sleep(delay)
+			w.login("laptop").ToClient(stampedHi("1"))
+			w.Message(juliet, "1", stampedHi("1"))
+		}
+	}
+	playStrictly(t, []strictStory{
+		{"late", "Message-late", after(justLate)},
+		{"in time", "", after(justInTime)},
+	})
+}
+
+// unreachableNode is an Engine that refuses all events.
+type unreachableNode struct{ pushhost.Engine }
+
+func (unreachableNode) Handle(context.Context, push.Event) (push.Decision, error) {
+	return push.Decision{}, errors.New("connection refused")
+}
+
+func TestStrictFindsRepeatedMessage(t *testing.T) {
+	twice := func(first string, delay time.Duration, second string) func(w *world) {
+		return func(w *world) {
+			w.Message(juliet, first, fromRomeo(1, bodyHi))
+			time.Sleep(delay)
+			w.Message(juliet, second, fromRomeo(1, bodyHi))
+		}
+	}
+	playStrictly(t, []strictStory{
+		{"at once", "Message-twice", twice("1", justInTime, "1")},
+		{"later on purpose", "", twice("1", justLate, "1")},
+		{"equal messages", "", twice("1", 0, "2")},
+		{"equal messages without an archive", "Offline-missing", twice("", 0, "")},
+		{"after an error", "", func(w *world) {
+			w.startWrapped(func(e *push.Engine) pushhost.Engine { return unreachableNode{e} })
+			w.chat("1")
+			require.Error(w, w.Wait(w.Context(), juliet))
+			w.chat("1")
+		}},
+	})
+}
+
+func TestStrictFindsReusedArchiveID(t *testing.T) {
+	playStrictly(t, []strictStory{
+		{"two messages", "Message-archiveID", func(w *world) {
+			w.chat("1")
+			w.chat("2")
+			w.Message(juliet, "1", fromRomeo(3, bodyHi))
+		}},
+		{"two accounts", "", func(w *world) {
+			w.chat("1")
+			w.Message("nurse@example.com", "1", el(`<message>%s</message>`, bodyHi))
+		}},
+		{"the ID is ignored for a room", "", func(w *world) {
+			w.chat("1")
+			w.Message(juliet, "1", said("romeo", "2", "Hi"))
+		}},
+	})
+}
+
+func TestStrictFindsMissingStanzaID(t *testing.T) {
+	hi := fromRomeo(1, bodyHi)
+	withID := parsed{tokens(hi), func(st *push.Stanza) { st.ID = "1" }}
+	for _, c := range []struct {
+		name, want, archiveID string
+		copy                  pushhost.Element
+	}{
+		{"no ID", "AddStanzaID-missing", "1", hi},
+		{"AddStanzaID", "", "1", stampedHi("1")},
+		{"Parsed", "", "1", withID},
+		{"not archived", "", "", withID},
+	} {
+		playStrictly(t, []strictStory{
+			{c.name + ", Message first", c.want, func(w *world) {
+				s := w.login("phone")
+				w.Message(juliet, c.archiveID, hi)
+				s.ToClient(c.copy)
+			}},
+			{c.name + ", ToClient first", c.want, func(w *world) {
+				w.login("phone").ToClient(c.copy)
+				w.Message(juliet, c.archiveID, hi)
+			}},
+		})
+	}
+	playStrictly(t, []strictStory{{"copy of an earlier equal message", "", func(w *world) {
+		s := w.login("phone")
+		w.Message(juliet, "1", hi)
+		w.Message(juliet, "2", hi)
+		s.ToClient(stampedHi("1"))
+	}}})
+}
+
+func TestStrictFindsLateOffline(t *testing.T) {
+	hi := fromRomeo(1, bodyHi)
+	after := func(archiveID string, delay time.Duration) func(w *world) {
+		return func(w *world) {
+			w.Message(juliet, archiveID, hi)
+			time.Sleep(delay)
+			w.Offline(juliet, hi)
+		}
+	}
+	playStrictly(t, []strictStory{
+		{"late", "Offline-late", after("", justLate)},
+		{"in time", "", after("", justInTime)},
+		{"archived", "", after("1", justLate)},
+		{"stored again", "", func(w *world) {
+			after("", 0)(w)
+			time.Sleep(time.Minute)
+			w.Offline(juliet, hi)
+		}},
+		{"queue of a session that began after Message", "", func(w *world) {
+			w.Message(juliet, "", hi)
+			s := w.login("phone")
+			s.ToClient(hi)
+			time.Sleep(time.Minute)
+			s.Close()
+			w.Offline(juliet, hi)
+		}},
+		{"subscription request", "", func(w *world) {
+			w.Offline(juliet, el(`<presence type="subscribe" from="romeo@example.net"/>`))
+		}},
+	})
+}
+
+// Two equal calls are one mistake if less than this time lies between them.
+const separateCalls = 10 * time.Millisecond
+
+func TestStrictFindsWrongJID(t *testing.T) {
+	for _, jid := range []string{juliet, "jul iet@example.com/phone"} {
+		inWorld(t, push.Config{}, func(w *world) {
+			w.Open(pushhost.Client{JID: jid}).Close()
+			require.Contains(w, w.mistakes(), "Open-jid", jid)
+			require.Error(w, w.Close(w.Context()))
+			w.start()
+		})
+	}
+}
+
+func TestStrictFindsWrongState(t *testing.T) {
+	opens := func(state string) func(w *world) {
+		return func(w *world) { w.Open(pushhost.Client{JID: juliet + "/a", State: []byte(state)}) }
+	}
+	playStrictly(t, []strictStory{
+		{"foreign state", "Open-state", opens("x")},
+		{"empty state", "", opens("")},
+	})
+}
+
+func TestStrictFindsRepeatedToClient(t *testing.T) {
+	iq := el(`<iq type="result" from="%s" id="1"/>`, juliet)
+	sends := func(list ...pushhost.XML) func(w *world) {
+		return func(w *world) {
+			s := w.login("phone")
+			for _, e := range list {
+				s.ToClient(e)
+			}
+		}
+	}
+	twice := func(e pushhost.XML) func(w *world) { return sends(e, e) }
+	playStrictly(t, []strictStory{
+		{"IQ", "ToClient-twice", twice(iq)},
+		{"message", "ToClient-twice", func(w *world) {
+			s := w.login("phone")
+			w.chat("1", s, s)
+		}},
+		{"two IQs", "", sends(iq, el(`<iq type="result" id="2"/>`))},
+		{"a request in between", "", sends(iq, el(`<r xmlns="urn:xmpp:sm:3"/>`), iq)},
+		{"IQs without an ID", "", twice(el(`<iq type="error"/>`))},
+		{"equal presence", "", twice(el(`<presence id="p" from="romeo@example.net/a"/>`))},
+		{"equal chat states", "", twice(fromRomeo(1, isComposing))},
+		{"later", "", func(w *world) {
+			s := w.login("phone")
+			s.ToClient(iq)
+			time.Sleep(separateCalls)
+			s.ToClient(iq)
+		}},
+		{"without stream management", "", func(w *world) {
+			s := w.openPlain("phone")
+			w.chat("1", s, s)
+		}},
+		{"after a resumption", "", func(w *world) {
+			s := w.login("phone")
+			s.ToClient(iq)
+			s.Disconnected()
+			s.Resumed(0)
+			s.ToClient(iq)
+		}},
+		{"queue of an expired session", "", func(w *world) {
+			phone, laptop := w.login("phone"), w.login("laptop")
+			m := w.chat("1", phone, laptop)
+			phone.Close()
+			laptop.ToClient(m)
+			laptop.FromClient(ack(2))
+		}},
+	})
+}
+
+// The package keeps only stanzas, so inWorld must find no mistake if the server
+// reuses the buffer of another element.
+func TestStrictAllowsReusedBufferOfRequest(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.login("phone")
+		buffer := el(`<r xmlns="urn:xmpp:sm:3"/>`)
+		s.ToClient(buffer)
+		clear(buffer)
+		w.chat("1", s)
+	})
+}
+
+func TestStrictFindsWrongFromClient(t *testing.T) {
+	ping := el(`<iq type="get" id="1"><ping xmlns="urn:xmpp:ping"/></iq>`)
+	receives := func(first pushhost.XML, delay time.Duration, second pushhost.XML) func(*world) {
+		return func(w *world) {
+			s := w.login("phone")
+			s.FromClient(first)
+			time.Sleep(delay)
+			s.FromClient(second)
+		}
+	}
+	playStrictly(t, []strictStory{
+		{"an IQ twice", "FromClient-twice", receives(ping, separateCalls-1, ping)},
+		{"later", "", receives(ping, separateCalls, ping)},
+		{"two IQs", "", receives(ping, 0, el(`<iq type="result" id="1"/>`))},
+		{"IQs without an ID", "", receives(el(`<iq/>`), 0, el(`<iq/>`))},
+		{"equal presence", "", receives(el(`<presence id="p"/>`), 0, el(`<presence id="p"/>`))},
+		{"after Close", "FromClient-late", func(w *world) {
+			s := w.login("phone")
+			s.Close()
+			s.FromClient(ping)
+		}},
+		{"after State and Move", "", func(w *world) {
+			s := w.login("phone")
+			s.State()
+			s.Move()
+			s.FromClient(ping)
+		}},
+	})
+}
+
+func TestStrictFindsMessageNotQueued(t *testing.T) {
+	const mistake = "ToClient-disconnected"
+	asleep := func(w *world) *pushhost.Session {
+		s := w.online("phone")
+		s.Disconnected()
+		return s
+	}
+	addressedTo := func(resource string) func(w *world) {
+		return func(w *world) {
+			asleep(w)
+			w.Message(juliet, "1", el(`<message type="chat" from="romeo@example.net/a" `+
+				`to="%s%s">%s</message>`, juliet, resource, bodyHi))
+		}
+	}
+	endsAfter := func(delay time.Duration) func(w *world) {
+		return func(w *world) {
+			s := asleep(w)
+			w.chat("1")
+			time.Sleep(delay)
+			s.Close()
+		}
+	}
+	playStrictly(t, []strictStory{
+		{"to the account", mistake, addressedTo("")},
+		{"to the client", mistake, addressedTo("/phone")},
+		{"to another client", "", addressedTo("/laptop")},
+		{"the session ends soon", mistake, endsAfter(time.Second)},
+		{"the session was just ending", "", endsAfter(time.Second - 1)},
+		{"queued", "", func(w *world) { w.chat("1", asleep(w)) }},
+		{"another session gets it", "", func(w *world) {
+			asleep(w)
+			w.chat("1", w.online("laptop"))
+		}},
+		{"no presence", "", func(w *world) {
+			w.login("phone").Disconnected()
+			w.chat("1")
+		}},
+		{"the client resumes its session", "", func(w *world) {
+			s := asleep(w)
+			w.chat("1")
+			s.Resumed(0)
+		}},
+		{"the message was held back", "", func(w *world) {
+			s := w.online("phone")
+			w.chat("1")
+			time.Sleep(10 * time.Second)
+			s.Disconnected()
+		}},
+		{"the room has dropped the client", "", func(w *world) {
+			join(asleep(w), "juliet")
+			w.Message(juliet, "", said("romeo", "1", "Hi"))
+		}},
+	})
+}
+
+// If no <a/> ever reaches FromClient, three signs of that suffice in a test.
+func TestStrictFindsMissingAcks(t *testing.T) {
+	for _, c := range []struct {
+		name   string
+		rounds int // after which the mistake is found, or 0
+		play   func(w *world, id string)
+	}{
+		{"late", 3, func(w *world, id string) {
+			w.chat(id, w.online(id))
+			time.Sleep(time.Minute)
+		}},
+		{"late but talking", 2, func(w *world, id string) {
+			s := w.online(id)
+			w.chat(id, s)
+			time.Sleep(time.Minute)
+			s.FromClient(el(`<presence/>`))
+		}},
+		{"late after one acknowledgement", 0, func(w *world, id string) {
+			s := w.online(id)
+			s.FromClient(ack(0))
+			w.chat(id, s)
+			time.Sleep(time.Minute)
+		}},
+		{"closed with a message", 3, func(w *world, id string) {
+			s := w.online(id)
+			w.chat(id, s)
+			s.Close()
+		}},
+		{"closed with a presence", 0, func(w *world, id string) {
+			s := w.online(id)
+			join(s, "juliet")
+			s.Close()
+		}},
+		{"closed without stream management", 0, func(w *world, id string) {
+			s := w.openPlain(id)
+			w.chat(id, s)
+			s.Close()
+		}},
+		{"disconnected with a message", 3, func(w *world, id string) {
+			s := w.login(id)
+			w.chat(id, s)
+			s.Disconnected()
+		}},
+		{"disconnected with a presence", 0, func(w *world, id string) {
+			s := w.login(id)
+			join(s, "juliet")
+			s.Disconnected()
+		}},
+		{"disconnected by a restart", 0, func(w *world, id string) {
+			s := w.Open(pushhost.Client{JID: juliet + "/" + id, State: []byte{}})
+			w.chat(id, s)
+			s.Disconnected()
+		}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			inWorld(t, push.Config{}, func(w *world) {
+				w.startWatched()
+				for round := 1; round <= 3; round++ {
+					c.play(w, fmt.Sprint(round))
+					if round == c.rounds {
+						require.Equal(w, "FromClient-ack", w.mistakes())
+						break
+					}
+					require.Empty(w, w.mistakes(), "round %d", round)
+				}
+				_ = w.Close(w.Context())
+				w.start()
+			})
+		})
+	}
+}
+
+func TestStrictFindsWrongCount(t *testing.T) {
+	// late lets the client be late n times. It then calls answer with the
+	// number of stanzas that ToClient has seen.
+	late := func(n uint32, answer func(s *pushhost.Session, h uint32)) func(w *world) {
+		return func(w *world) {
+			s := w.login("phone")
+			for i := range n {
+				w.chat(fmt.Sprint(i), s)
+				time.Sleep(time.Minute)
+				answer(s, i+1)
+			}
+			s.Close()
+		}
+	}
+	oneLess := func(s *pushhost.Session, h uint32) { s.FromClient(ack(h - 1)) }
+	all := func(s *pushhost.Session, h uint32) { s.FromClient(ack(h)) }
+	oneMore := func(s *pushhost.Session, h uint32) { s.FromClient(ack(h + 1)) }
+	playStrictly(t, []strictStory{
+		{"always too few", "ToClient-surplus", late(3, oneLess)},
+		{"twice too few", "", late(2, oneLess)},
+		{"a slow client", "", late(3, all)},
+		{"a bad network", "", late(3, (*pushhost.Session).Resumed)},
+		{"too many", "ToClient-missing", late(1, oneMore)},
+		{"too many in a resumption", "ToClient-missing", func(w *world) {
+			w.login("phone").Resumed(1)
+		}},
+		{"the server was killed before it stored them", "", func(w *world) {
+			w.Open(pushhost.Client{
+				JID: juliet + "/phone", State: []byte{}, Queue: []pushhost.Element{},
+			}).Resumed(1)
+		}},
+		{"acknowledgement without <enabled>", "ToClient-enabled", func(w *world) {
+			w.openPlain("phone").FromClient(ack(0))
+		}},
+		{"Disconnected without <enabled>", "ToClient-enabled", func(w *world) {
+			w.openPlain("phone").Disconnected()
+		}},
+	})
+}
+
+func TestStrictFindsWrongResumption(t *testing.T) {
+	resumed := el(`<resumed xmlns="urn:xmpp:sm:3" previd="x" h="0"/>`)
+	// lost disconnects a session between two messages, and then calls f.
+	lost := func(f func(s *pushhost.Session)) func(w *world) {
+		return func(w *world) {
+			s := w.login("phone")
+			w.chat("1", s)
+			s.Disconnected()
+			w.chat("2", s)
+			f(s)
+		}
+	}
+	twice := func(between func(s *pushhost.Session)) func(w *world) {
+		return lost(func(s *pushhost.Session) {
+			s.Resumed(0)
+			between(s)
+			s.Resumed(0)
+		})
+	}
+	playStrictly(t, []strictStory{
+		{"<resumed> without Resumed", "Resumed-missing",
+			lost(func(s *pushhost.Session) { s.ToClient(resumed) })},
+		{"acknowledgement of a new stanza", "Resumed-missing",
+			lost(func(s *pushhost.Session) { s.FromClient(ack(2)) })},
+		{"acknowledgement from the old connection", "",
+			lost(func(s *pushhost.Session) { s.FromClient(ack(1)) })},
+		{"Disconnected twice", "Disconnected-twice", lost((*pushhost.Session).Disconnected)},
+		{"Resumed twice", "Resumed-twice",
+			twice(func(*pushhost.Session) { time.Sleep(separateCalls - 1) })},
+		{"again later", "", twice(func(*pushhost.Session) { time.Sleep(separateCalls) })},
+		{"again after Disconnected", "", twice((*pushhost.Session).Disconnected)},
+		{"again after ToClient", "", twice(func(s *pushhost.Session) { s.ToClient(resumed) })},
+		{"again after FromClient", "", twice(func(s *pushhost.Session) { s.FromClient(ack(2)) })},
+	})
+}
+
+// A client can resume its session before the server notices the loss, but not
+// every time.
+func TestStrictFindsMissingDisconnected(t *testing.T) {
+	resume := func(s *pushhost.Session, n int) {
+		for range n {
+			time.Sleep(time.Second)
+			s.Resumed(0)
+		}
+	}
+	playStrictly(t, []strictStory{
+		{"never called", "Disconnected-missing", func(w *world) { resume(w.login("phone"), 20) }},
+		{"too few resumptions", "", func(w *world) { resume(w.login("phone"), 19) }},
+		{"called once", "", func(w *world) {
+			w.login("laptop").Disconnected()
+			resume(w.login("phone"), 20)
+		}},
+		{"the session moves between nodes", "", func(w *world) {
+			s := w.login("phone")
+			for range 20 {
+				s = w.Open(pushhost.Client{JID: juliet + "/phone", State: s.Move()})
+				s.Resumed(0)
+			}
+		}},
+	})
+}
+
+func TestStrictFindsReusedBuffer(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		buffer := said("romeo", "1", "Hi")
+		s.ToClient(buffer)
+		copy(buffer, said("romeo", "2", "Ho"))
+		s.ToClient(buffer)
+		require.ErrorContains(w, w.Close(w.Context()), "ToClient-changed")
+		w.start()
+	})
+}
+
+// A test of package pushtest looks for mistakes, but Close returns them only
+// with Config.Strict.
+func TestCloseReturnsMistakesOnlyIfStrict(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var s *server
+		pushtest.Integration(&failures{TB: t},
+			func(t testing.TB, service func([]byte) [][]byte) pushtest.Server {
+				s = newServer(t, build{mistake: "Disconnected twice"}, false, service)
+				return s.suite()
+			})
+		require.NoError(t, s.host.Close(t.Context()))
+		require.NotEmpty(t, s.host.Misuses())
+	})
+}
+
+func TestStrictFindsSurplus(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		s.ToClient(el(`<presence from="never@sent.example"/>`))
+		for h := range uint32(3) {
+			w.chat(fmt.Sprint(h), s)
+			s.FromClient(ack(h + 1))
+			time.Sleep(time.Minute)
+		}
+		require.ErrorContains(w, w.Close(w.Context()), "ToClient-surplus")
+		w.start()
+	})
+}
+
+// What clients and their contacts do is no mistake of the server.
+func TestStrictBlamesNoPeer(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		for range 2 {
+			s.ToClient(el(`<presence id="p" from="romeo@example.net/a"/>`))
+			s.FromClient(el(`<iq type="get" id="ping"><ping xmlns="urn:xmpp:ping"/></iq>`))
+			time.Sleep(16 * time.Second)
+		}
+		s.FromClient(el(`<presence/>`))
+		w.Message("nurse@example.com", "",
+			el(`<message id="c" from="romeo@example.net/a" to="nurse@example.com">`+
+				`<propose xmlns="urn:xmpp:jingle-message:0" id="c"/></message>`))
+		require.Empty(w, w.Misuses())
+		s.FromClient(ack(2))
+		require.NoError(w, w.Close(w.Context()))
+	})
+}
+
+// The clients log out soon after a message, and their <a/> never reaches
+// FromClient.
+func TestStrictFindsLogoutsWithoutAck(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		for i := range 20 {
+			s := w.phone("phone")
+			w.chat(fmt.Sprint(i), s)
+			s.Close()
+		}
+		require.ErrorContains(w, w.Close(w.Context()), "FromClient-ack")
+		w.start()
+	})
+}
+
+// A server sends no messages to a client that has become unavailable. So
+// Config.Strict must not report that a call of ToClient is missing.
+func TestUnavailableClientGetsNoMessages(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		s.FromClient(el(`<presence/>`))
+		s.FromClient(el(`<presence type="unavailable"/>`))
+		s.Disconnected()
+		w.chat("1")
+		w.want("phone")
+		require.Empty(w, w.Misuses())
+	})
+}
+
+// A session whose state the server has taken needs no Close.
+func TestStrictAcceptsStateInPlaceOfClose(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		w.continuePhone(w.phone("phone").State(), 0).Close()
+		require.NoError(w, w.Close(w.Context()))
+	})
+}
+
+// Strict does not keep a moved session while it waits for a call of Close.
+func TestMovedSessionIsFreed(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.login("phone")
+		s.Move()
+		moved := weak.Make(s)
+		synctest.Wait()
+		runtime.GC()
+		require.Nil(w, moved.Value())
 	})
 }

@@ -1,9 +1,14 @@
 package pushhost_test
 
 import (
+	"bytes"
+	"cmp"
 	"context"
+	"encoding/xml"
 	"fmt"
 	"log/slog"
+	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -15,7 +20,8 @@ import (
 	"github.com/xmpp-push/push/pushhost"
 )
 
-// This file contains the Host and the stanzas that most tests use.
+// This file contains the Hosts, the doubles and the stanzas that the tests
+// share.
 
 const (
 	juliet = "juliet@example.com"
@@ -208,4 +214,324 @@ func join(s *pushhost.Session, nick string) { s.ToClient(selfPresence(room+"/"+n
 func said(nick, id, text string) pushhost.XML {
 	return el(`<message type="groupchat" from="%s/%s" id="%s"><body>%s</body></message>`, room,
 		nick, id, text)
+}
+
+// continuePhone continues the phone's session.
+func (w *world) continuePhone(state []byte, acked uint32,
+	queue ...pushhost.Element) *pushhost.Session {
+	return w.Open(pushhost.Client{JID: juliet + "/phone", State: state, Acked: acked, Queue: queue})
+}
+
+// wantExactCount checks that the package agrees with the client, which has
+// received h stanzas. The next message notifies if the client does not
+// acknowledge it, and the one after it does not if the client does.
+func (w *world) wantExactCount(s *pushhost.Session, h uint32) {
+	w.Helper()
+	w.chat("late", s)
+	s.FromClient(ack(h))
+	time.Sleep(time.Minute)
+	w.want("phone")
+	s.FromClient(ack(h + 1))
+	w.chat("acknowledged", s)
+	s.FromClient(ack(h + 2))
+	time.Sleep(time.Minute)
+	w.want()
+}
+
+// watched is an element that calls a function whenever it is read.
+type watched struct {
+	tokens
+	read *func()
+}
+
+func (e watched) TokenReader() xml.TokenReader {
+	if read := *e.read; read != nil {
+		*e.read = nil
+		read()
+	}
+	return e.tokens.TokenReader()
+}
+
+// delayedIDs returns the IDs of the stanzas in all events AckDelayed.
+func (w *world) delayedIDs() (ids []string) {
+	for _, ev := range raised[push.AckDelayed](w) {
+		for _, st := range ev.Stanzas {
+			ids = append(ids, st.ID)
+		}
+	}
+	return ids
+}
+
+// takeEvents returns the events so far, and forgets them.
+func (w *world) takeEvents() []push.Event {
+	synctest.Wait()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	events := w.events
+	w.events = nil
+	return events
+}
+
+// idsIn returns the IDs of an event's stanzas. It marks held stanzas.
+func idsIn(ev push.Event) (ids []string) {
+	var stanzas []push.Stanza
+	switch ev := ev.(type) {
+	case push.Acknowledged:
+		return ev.IDs
+	case push.ArchiveAdded:
+		return []string{ev.Stanza.ID}
+	case push.RoomMessage:
+		return []string{ev.Stanza.ID}
+	case push.Offline:
+		return []string{ev.Stanza.ID}
+	case push.StanzaQueued:
+		return []string{ev.Stanza.ID}
+	case push.AckDelayed:
+		stanzas = ev.Stanzas
+	case push.HibernationStart:
+		stanzas = ev.Stanzas
+	}
+	for _, st := range stanzas {
+		if st.Held {
+			st.ID += "(held)"
+		}
+		ids = append(ids, st.ID)
+	}
+	return ids
+}
+
+// takeIDs returns the IDs of the stanzas in the events so far, and forgets the
+// events.
+func (w *world) takeIDs() (ids []string) {
+	for _, ev := range w.takeEvents() {
+		ids = append(ids, idsIn(ev)...)
+	}
+	return ids
+}
+
+// wantReports checks the events about the stanzas of sessions since the last
+// call. Each is written as its type and its IDs, such as "AckDelayed 1 2". The
+// room's address is left out of the IDs.
+func (w *world) wantReports(want ...string) {
+	w.Helper()
+	var got []string
+	for _, ev := range w.takeEvents() {
+		if ids := idsIn(ev); len(ids) > 0 && ev.Subject().ID != "" {
+			name := strings.TrimPrefix(fmt.Sprintf("%T", ev), "push.")
+			list := strings.ReplaceAll(strings.Join(ids, " "), room+"#", "")
+			got = append(got, name+" "+list)
+		}
+	}
+	require.Equal(w, want, got)
+}
+
+// withChild returns a message with one more child.
+func withChild(m pushhost.XML, child string) pushhost.XML {
+	return el("%s%s</message>", strings.TrimSuffix(string(m), "</message>"), child)
+}
+
+const (
+	serverDelay  = `<delay xmlns="urn:xmpp:delay" stamp="1999-01-01T00:00:00Z"/>`
+	parisRequest = `<presence type="subscribe" from="paris@example.net"/>`
+)
+
+// alertOfBot returns a message without any ID.
+func alertOfBot(text string) pushhost.XML {
+	return el(`<message type="chat" from="bot@example.net/a" to="%s"><body>%s</body></message>`,
+		juliet, text)
+}
+
+// result returns the result of an archive query for a message. The archive is
+// the account's if from is empty.
+func result(from, id string, m pushhost.XML) pushhost.XML {
+	inner := strings.Replace(string(m), "<message ", `<message xmlns="jabber:client" `, 1)
+	return el(`<message from="%s" to="%s/phone"><result xmlns="urn:xmpp:mam:2" id="%s">`+
+		`<forwarded xmlns="urn:xmpp:forward:0">%s</forwarded></result></message>`,
+		cmp.Or(from, juliet), juliet, id, inner)
+}
+
+// archivedInRoom returns a room's message to which the room has given an ID.
+func archivedInRoom(id, text string) pushhost.XML {
+	return pushhost.AddStanzaID(said("romeo", "g"+id, text), room, id)
+}
+
+// whispered returns a private message in the room for one of Juliet's clients.
+func whispered(resource, id string) pushhost.XML {
+	return el(`<message type="chat" from="%s/romeo" to="%s/%s" id="%s"><body>Psst</body>`+
+		`<x xmlns="http://jabber.org/protocol/muc#user"/></message>`, room, juliet, resource, id)
+}
+
+// selfPresence returns a room's presence about the user from an address.
+func selfPresence(from, attributes, children string) pushhost.XML {
+	return el(`<presence from="%s"%s><x xmlns="http://jabber.org/protocol/muc#user">`+
+		`<status code="110"/></x>%s</presence>`, from, attributes, children)
+}
+
+func occupantID(id string) string {
+	return `<occupant-id xmlns="urn:xmpp:occupant-id:0" id="` + id + `"/>`
+}
+
+type chatsFunc func(chat string) push.ChatInfo
+
+func (f chatsFunc) Chat(_ context.Context, _, chat string) (push.ChatInfo, error) {
+	return f(chat), nil
+}
+
+// serverLock is a lock for which a goroutine can wait in virtual time.
+type serverLock chan struct{}
+
+func (l serverLock) lock()   { l <- struct{}{} }
+func (l serverLock) unlock() { <-l }
+
+// pass waits until the lock is free.
+func (l serverLock) pass() {
+	l.lock()
+	l.unlock()
+}
+
+// flakyCluster is a world whose Engine is a cluster that can fail. The field
+// events contains the events that the cluster has accepted.
+type flakyCluster struct {
+	*world
+	// world.mu guards these fields.
+	answer engineFunc // if nil, the cluster accepts all events
+	tried  []push.Event
+	log    strings.Builder
+}
+
+func inFlakyCluster(t *testing.T, test func(c *flakyCluster)) {
+	synctest.Test(t, func(t *testing.T) {
+		c := &flakyCluster{world: &world{T: t}}
+		cfg := push.Config{Logger: slog.New(slog.NewTextHandler(c, nil))}
+		var err error
+		c.Host, _, err = pushhost.New(cfg, func(push.Config) (engineFunc, error) {
+			return c.receive, nil
+		})
+		require.NoError(t, err)
+		defer c.Close(t.Context())
+		test(c)
+	})
+}
+
+func (c *flakyCluster) receive(ctx context.Context, ev push.Event) error {
+	c.mu.Lock()
+	c.tried = append(c.tried, ev)
+	answer := c.answer
+	c.mu.Unlock()
+	if answer != nil {
+		if err := answer(ctx, ev); err != nil {
+			return err
+		}
+	}
+	return c.record(ctx, ev)
+}
+
+func (c *flakyCluster) Write(line []byte) (int, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.log.Write(line)
+}
+
+func (c *flakyCluster) logged() string {
+	synctest.Wait()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.log.String()
+}
+
+// answerWith lets f answer the events of later calls.
+func (c *flakyCluster) answerWith(f engineFunc) {
+	synctest.Wait()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.answer = f
+}
+
+func (c *flakyCluster) failWith(err error) {
+	c.answerWith(func(context.Context, push.Event) error { return err })
+}
+
+// hang lets each later event wait until its context ends.
+func (c *flakyCluster) hang() {
+	c.answerWith(func(ctx context.Context, _ push.Event) error {
+		<-ctx.Done()
+		return ctx.Err()
+	})
+}
+
+// comeBack ends an outage, and waits for the repair. It returns the texts of
+// all offline messages that the cluster has accepted.
+func (c *flakyCluster) comeBack() (texts []string) {
+	c.answerWith(nil)
+	time.Sleep(time.Minute)
+	for _, ev := range raised[push.Offline](c.world) {
+		texts = append(texts, ev.Stanza.Body)
+	}
+	return texts
+}
+
+// takeTried returns the events since the last call, including the failed ones.
+func (c *flakyCluster) takeTried() []push.Event {
+	synctest.Wait()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	tried := c.tried
+	c.tried = nil
+	return tried
+}
+
+// chatFrom archives a message for Juliet.
+func (c *flakyCluster) chatFrom(name, text string) {
+	const format = `<message type="chat" from="%s@example.net/a"><body>%s</body></message>`
+	c.Message(juliet, name+text, el(format, name, text))
+}
+
+type slowChats time.Duration
+
+func (d slowChats) Chat(ctx context.Context, _, _ string) (push.ChatInfo, error) {
+	select {
+	case <-ctx.Done():
+	case <-time.After(time.Duration(d)):
+	}
+	return push.ChatInfo{}, ctx.Err()
+}
+
+func call() pushhost.XML {
+	return el(`<message from="paris@example.net/a" to="%s"><propose xmlns="urn:xmpp:jingle-message:0" id="c">`+
+		`<description xmlns="urn:xmpp:jingle:apps:rtp:1" media="audio"/></propose></message>`,
+		juliet)
+}
+
+// rangForCall reports whether a device has rung for a call.
+func (w *world) rangForCall() bool {
+	synctest.Wait()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return slices.ContainsFunc(w.published, func(n push.Notification) bool {
+		return n.Class == push.ClassUrgent
+	})
+}
+
+// openPlain opens a session without stream management.
+func (w *world) openPlain(resource any) *pushhost.Session {
+	return w.Open(pushhost.Client{JID: fmt.Sprint(juliet, "/", resource)})
+}
+
+// tokens is an Element that is not of the type pushhost.XML.
+type tokens []byte
+
+func (e tokens) TokenReader() xml.TokenReader { return xml.NewDecoder(bytes.NewReader(e)) }
+
+// parsed is an Element with a parser of its own.
+type parsed struct {
+	tokens
+	edit func(*push.Stanza)
+}
+
+func (e parsed) Stanza(string) push.Stanza {
+	st, _ := push.ReadStanza("", e.TokenReader())
+	if e.edit != nil {
+		e.edit(&st)
+	}
+	return st
 }
