@@ -164,6 +164,64 @@ func (a *Account) ensurePolicy() {
 	}
 }
 
+// Load sets the registrations that are stored for the account. Call it when
+// they have been read for the first time, and again when another node may have
+// changed them. The account keeps its sessions. It also keeps the notifications
+// of registrations that remain.
+//
+// Load adds to e the changes that other nodes have made. At the first call, it
+// also adds a Change for each session that it has bound to a registration.
+func (a *Account) Load(rs []Registration, now time.Time, e *Effects) {
+	a.ensurePolicy()
+	e = e.orNew()
+	first := !a.loaded
+	a.loaded = true
+	for _, r := range slices.Clone(a.regs) {
+		if !slices.ContainsFunc(rs, func(n Registration) bool {
+			return n.Key == r.Key && n.Account == a.name
+		}) {
+			a.remove(r, ReasonRemoved, e)
+		}
+	}
+	for _, n := range rs {
+		if n.Account != a.name {
+			continue
+		}
+		if old := a.find(n.Key); old != nil {
+			a.reload(old, n, e)
+			continue
+		}
+		a.put(n)
+		if !first {
+			e.addChange(n.Key, ChangeAdded, ReasonElsewhere, "")
+		}
+	}
+	a.markDuplicates()
+	if first {
+		a.bindEarlierSessions(now, e)
+	}
+}
+
+// reload replaces the stored part of r with n, and adds to e what another node
+// has changed.
+func (a *Account) reload(r *registration, n Registration, e *Effects) {
+	wasDisabled := !r.Health.Disabled.IsZero()
+	wasOff := r.Health.isOff()
+	wasKnown := !r.pace.keyOnly // a snapshot has only the key
+	a.put(n)
+	disabled := !r.Health.Disabled.IsZero()
+	if wasKnown && disabled && !wasDisabled {
+		e.addChange(n.Key, ChangeDisabled, ReasonElsewhere, n.Health.Cause)
+	} else if wasKnown && wasDisabled && !disabled {
+		e.addChange(n.Key, ChangeEnabled, ReasonElsewhere, "")
+	}
+	// If r was off before, a retry may be waiting (Policy.RetryDisabled).
+	if r.Health.isOff() && !wasOff {
+		a.unbind(r, ReasonErrors, e)
+		r.drop(r.pace.takeWaiting(ReasonDisabled), ReasonDisabled, "", e)
+	}
+}
+
 // Loaded reports whether the account's registrations have been read.
 func (a *Account) Loaded() bool { return a.loaded }
 
@@ -646,6 +704,56 @@ func (r *registration) ensureMissing() *missingEvents {
 		r.missing = missingPool.Get().(*missingEvents)
 	}
 	return r.missing
+}
+
+// noteExpected records that the host must raise another event for the stanza,
+// or that it has now raised this event (see Account.Overdue).
+func (j *judgement) noteExpected(st *Stanza, n *ruling) {
+	r := j.r
+	awaitsQueue := n.reason == ReasonHibernated && j.a.isHibernated(r)
+	concernsDevice := j.session == nil || j.fromBoundSession
+	// An overdue stanza must leave the list, whatever the rules decide.
+	// Otherwise its event would be raised again without end.
+	if r.hasMissing() && concernsDevice && !awaitsQueue {
+		wasOverdue := r.takeOverdue(j.fingerprint(st), j.f.Now)
+		if wasOverdue {
+			return
+		}
+	}
+	// Client state indication can hold a plain stanza back without an event.
+	if n.class < ClassImportant {
+		return
+	}
+	if awaitsQueue {
+		if st.ID == "" || !r.notified.Has(j.identity(st)) {
+			j.a.expectEvent(r, st, j.fingerprint(st), j.f.Now)
+		}
+		return
+	}
+	if j.endsWait() {
+		r.eventRaised(j.fingerprint(st), j.fromBoundSession, j.f.Now)
+	}
+}
+
+// endsWait reports whether the current event can be the one that the host must
+// raise after it has archived a stanza for a hibernated session.
+func (j *judgement) endsWait() bool {
+	if j.session != nil {
+		return j.fromBoundSession
+	}
+	if j.notArchived || j.r.missing == nil {
+		return false
+	}
+	// The stanza was stored offline instead, or the session is over.
+	return j.event == onOffline || !j.hibernated
+}
+
+// fingerprint returns the fingerprint of the current stanza st.
+func (q *inquiry) fingerprint(st *Stanza) fingerprint {
+	if st.Content == ContentSubscription {
+		return q.a.fingerprint(st, q.a.hash(st.ID))
+	}
+	return q.a.fingerprint(st, q.identity(st))
 }
 
 // expectEvent is called when a stanza was archived while the session bound to r

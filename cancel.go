@@ -389,6 +389,21 @@ func (j *judgement) applyToEarlier(stanzas []Stanza, i int, e *Effects) {
 	}
 }
 
+// after returns the hashes of the stanzas that follow the one with the index i.
+// The index must not be lower than in the previous call.
+func (j *judgement) after(stanzas []Stanza, i int) map[uint64]bool {
+	if j.later == nil && i+1 < len(stanzas) && j.a.remembersStanzas() {
+		j.later = make(map[uint64]bool)
+		for k := range stanzas {
+			j.later[j.a.hash(stanzas[k].ID)] = true
+		}
+	}
+	for ; j.later != nil && j.passed <= i; j.passed++ {
+		delete(j.later, j.a.hash(stanzas[j.passed].ID))
+	}
+	return j.later
+}
+
 // handleOwn handles a message that the user has sent. The argument rd contains
 // what is known about the message's event.
 func (a *Account) handleOwn(st *Stanza, rd reading, now time.Time, e *Effects) {

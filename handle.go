@@ -1,0 +1,355 @@
+package push
+
+import (
+	"slices"
+	"time"
+
+	"github.com/xmpp-push/push/internal/addr"
+)
+
+// This file passes an event to an Account. It also finds the questions that the
+// host's hooks must answer before that.
+
+// Facts holds information that the rules may need in addition to the event.
+type Facts struct {
+	// Now is the time. It must not be earlier than in previous calls.
+	Now time.Time
+	// Number is the event's number. Notification.Events contains it.
+	Number uint64
+	// Elsewhere are the registrations with a session on another node. They
+	// count as connected. For a message of a room, this applies only to those
+	// with a hibernated session that has joined the room.
+	Elsewhere []Key
+	// Chats are the host's answers to [Account.Asks].
+	Chats []ChatAnswer
+	// Veto, if not nil, is called for each stanza and each registration that
+	// would be notified of it. A non-empty result is a veto.
+	Veto func(r *Registration, st Stanza) string
+	// Confirmed is set if the event was accepted earlier, such as an event in
+	// the log of a cluster. A PushEnable then adds its registration even if
+	// Policy.AllowedServices has excluded the push service since.
+	Confirmed bool
+}
+
+// Handle processes an event and writes the Decision to d. It copies all parts
+// of the event that it keeps.
+func (a *Account) Handle(ev Event, f Facts, d *Decision) {
+	a.ensurePolicy()
+	if d == nil {
+		d = new(Decision)
+	}
+	d.reset(a.name)
+	d.Answers.Elsewhere = f.Elsewhere
+	switch e := ev.(type) {
+	case SessionOpen:
+		a.open(e, f.Now, d)
+		a.session(e.Session.ID).stopWaiting()
+	case SessionRestored:
+		a.restore(e, f.Now, d)
+	case SessionClose:
+		if !a.close(e.Session.ID, f.Now, &d.Effects) {
+			d.Reason = ReasonUnknownSession
+		}
+	case PushEnable:
+		a.handleEnable(e, &f, d)
+	case PushDisable:
+		a.handleDisable(e, d)
+	case AckDelayed:
+		if s := a.session(e.Session.ID); s != nil {
+			s.lastActive = 0 // the connection may be lost
+		}
+		a.judge(ev, &f, d)
+	case Acknowledged:
+		a.handleAcknowledged(e, d)
+	case SessionActive:
+		a.handleActive(e, f.Now, d)
+	case SessionPresence:
+		a.handlePresence(e, d)
+	case Displayed:
+		d.Reason = a.handleDisplayed(e, f.Now, &d.Effects)
+	case ChatChanged:
+		a.handleChatChanged(e)
+	case HibernationStart:
+		a.beginHibernation(e, f.Now, d)
+		a.judge(ev, &f, d)
+		a.withdrawExtensionIfNotified(e.Session.ID, d)
+	case HibernationEnd:
+		a.judge(ev, &f, d)
+		if s := a.session(e.Session.ID); s != nil {
+			a.resume(s, f.Now, d)
+		}
+	case StanzaQueued:
+		a.judge(ev, &f, d)
+	case ArchiveAdded, Offline, RoomMessage, Groupchat, Ping:
+		if a.canIgnore(ev) {
+			d.Reason = a.emptyReason()
+			return
+		}
+		a.judge(ev, &f, d)
+	case AffiliationNone:
+		if r := a.find(e.Key); r != nil {
+			a.remove(r, ReasonRevoked, &d.Effects)
+		}
+	case AccountRemoved:
+		a.handleRemoved(d)
+	}
+}
+
+// canIgnore reports whether an event about a stanza has no effect. Most
+// accounts have no registration. They only need to remember a call, in case a
+// session enables push before the call ends.
+func (a *Account) canIgnore(ev Event) bool {
+	if len(a.regs) > 0 {
+		return false
+	}
+	if len(a.sessions) == 0 {
+		return true
+	}
+	e, ok := ev.(ArchiveAdded)
+	return ok && e.Stanza.Class < ClassUrgent
+}
+
+func (a *Account) handleEnable(e PushEnable, f *Facts, d *Decision) {
+	if !f.Confirmed && !a.policy.Allows(e.Service) {
+		d.Reason = ReasonServiceNotAllowed
+		return
+	}
+	a.enable(a.withDeviceName(e).(PushEnable), f.Now, d)
+}
+
+func (a *Account) handleDisable(e PushDisable, d *Decision) {
+	e = a.withDeviceName(e).(PushDisable)
+	if e.Service == "" {
+		return // the device has no registration of Push 2.0
+	}
+	duplicates := a.duplicatesOf(e.Key)
+	for _, r := range slices.Clone(a.regs) {
+		if e.Key.Names(r.Key) || slices.Contains(duplicates, r.Key) {
+			a.remove(r, ReasonDisabledByUser, &d.Effects)
+		}
+	}
+}
+
+func (a *Account) handleActive(e SessionActive, now time.Time, d *Decision) {
+	s := a.session(e.Session.ID)
+	if s == nil {
+		d.Reason = ReasonUnknownSession
+		return
+	}
+	s.markActive(now)
+	s.noteTraffic()
+	if s.bound != nil {
+		s.bound.alerts = nil
+	}
+}
+
+func (a *Account) handlePresence(e SessionPresence, d *Decision) {
+	s := a.session(e.Session.ID)
+	if s == nil {
+		d.Reason = ReasonUnknownSession
+		return
+	}
+	if e.Away && !s.away {
+		s.lastActive = 0 // the user has left the device
+	}
+	s.away = e.Away
+	s.dnd = e.DoNotDisturb
+}
+
+func (a *Account) handleChatChanged(e ChatChanged) {
+	a.chatChanges++
+	a.forgetAnswers(addr.Spelled(e.Chat))
+	if e.Chat == "" {
+		a.clearNotBefore()
+	}
+}
+
+// beginHibernation changes the session of e, before its stanzas are judged.
+func (a *Account) beginHibernation(e HibernationStart, now time.Time, d *Decision) {
+	s := a.session(e.Session.ID)
+	if s == nil {
+		return
+	}
+	s.setInRoom(e.InRoom)
+	a.hibernate(s, e.Until, e.Extendable, now, d)
+	if s.bound != nil && len(e.Stanzas) == 0 { // the device has received everything
+		s.bound.stale = false
+	}
+}
+
+func (a *Account) handleRemoved(d *Decision) {
+	for _, r := range slices.Clone(a.regs) {
+		a.remove(r, ReasonAccount, &d.Effects)
+	}
+	a.sessions = nil
+	a.recent = nil
+	a.chats = nil
+	a.lastRemembered = 0
+}
+
+// clearNotBefore ends the delays that the host has requested
+// (Notification.NotBefore). The Engine then calls the host's hooks again for
+// these notifications.
+func (a *Account) clearNotBefore() {
+	for _, r := range a.regs {
+		r.pace.endHostDelay()
+	}
+}
+
+// emptyReason returns the reason for a Decision about an account without
+// registrations.
+func (a *Account) emptyReason() Reason {
+	if !a.loaded {
+		return ReasonStore
+	}
+	return ReasonNoRegistration
+}
+
+// A visitor receives the ruling n on the stanza st for the registration r. The
+// last two arguments are copies, so that they need not be allocated.
+type visitor func(r *registration, st Stanza, n ruling)
+
+// preview calls visit for each stanza of ev and each registration that may be
+// notified of the stanza, with the ruling of the rules. It does not change the
+// account. If byChat is false, the rules that depend on the chat are skipped.
+func (a *Account) preview(ev Event, f *Facts, byChat bool, visit visitor) {
+	var c cause
+	if !c.read(ev) {
+		return
+	}
+	var s *session
+	if c.ofSession {
+		s = a.session(c.session)
+		if s == nil {
+			return
+		}
+	}
+	var q inquiry
+	var unused Decision
+	stanzas := q.begin(a, &c, s, f)
+	for _, r := range a.regs {
+		// The host is asked for vetoes in advance, so it is not known yet
+		// whether r stands in.
+		mayStandIn := s != nil && byChat && r.isSiblingOf(s.bound)
+		if s != nil && s.bound != r && !mayStandIn {
+			continue
+		}
+		q.setDevice(&c, r)
+		refers := false
+		for i := range stanzas {
+			st := &stanzas[i]
+			q.setStanza(st, i)
+			// The earlier stanzas of ev have not been applied. They may make
+			// the device stale, and change whether a condition is met.
+			refers = refers || st.refers(q.account)
+			q.stale = q.stale || refers
+			q.standsIn = mayStandIn
+			var d *Decision
+			if byChat && (i == 0 || !q.conditional) {
+				d = &unused
+			}
+			var n ruling
+			q.applyRules(st, d, &n)
+			visit(r, *st, n)
+		}
+	}
+}
+
+// Asks returns the questions to ask the host before ev is passed to Handle. Put
+// the answers into Facts.Chats. Asks returns a question only if a stanza would
+// cause a notification and the answer is not known yet. Pass the same f as to
+// Handle, but without Chats. Asks does not change the account. A host without
+// the hooks Contacts and Chats need not call it.
+func (a *Account) Asks(ev Event, f Facts) []ChatQuestion {
+	var list []ChatQuestion
+	a.preview(ev, &f, false, func(r *registration, st Stanza, n ruling) {
+		if n.rule != RuleCallEnd && n.reason.mayDependOnChat(&st) {
+			list = a.appendQuestion(list, r, &st, f.Now)
+		}
+	})
+	return list
+}
+
+// appendQuestion appends the question about the chat of st to list, if the
+// answer is needed for r and not known yet. It returns the result.
+func (a *Account) appendQuestion(list []ChatQuestion, r *registration, st *Stanza,
+	now time.Time) []ChatQuestion {
+	if st.Info != nil || !st.belongsToChat() {
+		return list
+	}
+	chat := st.chat(a.jid())
+	contact := a.needsContact(r, st, chat)
+	known := a.knownInfo(chat, now)
+	if known != nil && (!contact || known.Contact != FactUnknown) {
+		return list
+	}
+	for i := range list {
+		if list[i].Chat == chat {
+			list[i].Contact = list[i].Contact || contact
+			return list
+		}
+	}
+	version := uint32(a.chatChanges) + 1
+	return append(list, ChatQuestion{Chat: chat, Contact: contact, version: version})
+}
+
+// needsContact reports whether the rules for r need the host to say whether the
+// sender of st is a contact. The argument chat is the chat of st.
+func (a *Account) needsContact(r *registration, st *Stanza, chat string) bool {
+	if st.Type == MessageGroupchat {
+		return false
+	}
+	filtersStrangers := r.Wishes != nil && r.Wishes.IgnoreUnknown
+	onlyForContacts := st.Content == ContentAttention || st.isAnnouncement(a.jid())
+	if !filtersStrangers && !onlyForContacts {
+		return false
+	}
+	return st.mayBeFromStranger(chat) && !a.isAcquainted(st, chat)
+}
+
+// vetoQuestion holds the arguments and the result of a call of
+// Vetoer.VetoStanza.
+type vetoQuestion struct {
+	registration Registration
+	stanza       Stanza
+	why          string
+}
+
+// vetoes holds the results of VetoStanza for one event.
+type vetoes struct {
+	list []vetoQuestion
+	next int // the index at which the method find starts to search
+}
+
+// find returns the entry for a registration and a stanza, or nil.
+func (v *vetoes) find(k Key, st *Stanza) *vetoQuestion {
+	for n := range v.list {
+		i := (v.next + n) % len(v.list)
+		if q := &v.list[i]; q.registration.Key == k && q.stanza == *st {
+			v.next = i + 1
+			return q
+		}
+	}
+	return nil
+}
+
+// veto implements Facts.Veto. It returns the results that v contains.
+func (v *vetoes) veto(r *Registration, st Stanza) string {
+	if q := v.find(r.Key, &st); q != nil {
+		return q.why
+	}
+	return ""
+}
+
+// asksVeto returns the calls of VetoStanza that are needed to decide ev. It
+// omits the calls whose results are already in the argument answers. The
+// argument f is the same as for Handle, but without Veto. asksVeto does not
+// change the account.
+func (a *Account) asksVeto(ev Event, f *Facts, answers *vetoes) (list []vetoQuestion) {
+	a.preview(ev, f, true, func(r *registration, st Stanza, n ruling) {
+		if n.reason.Notifies() && answers.find(r.Key, &st) == nil {
+			list = append(list, vetoQuestion{registration: r.Registration, stanza: st})
+		}
+	})
+	return list
+}
