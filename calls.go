@@ -9,9 +9,7 @@ import (
 	"github.com/xmpp-push/push/internal/seen"
 )
 
-// This file contains what an account remembers of phone calls.
-
-// This part contains what an account knows about audio and video calls: which
+// This file contains what an account knows about audio and video calls: which
 // calls ring, have ended, or were missed.
 //
 // Several stanzas belong to a call: one or more announce it, and others accept,
@@ -28,6 +26,15 @@ type callStart struct {
 
 // maxCalls limits the calls in chats.calls.
 const maxCalls = 64
+
+// noteCallStarts calls noteCallStart for each stanza that announces a call.
+func (a *Account) noteCallStarts(stanzas []Stanza, now time.Time) {
+	for i := range stanzas {
+		if stanzas[i].Class >= ClassUrgent {
+			a.noteCallStart(&stanzas[i], now)
+		}
+	}
+}
 
 // noteCallStart records the start time of the call that st announces. Later
 // events can repeat st, from a queue or from offline storage. With the recorded

@@ -11,10 +11,8 @@ import (
 )
 
 // This file cancels notifications whose messages were acknowledged, read or
-// retracted.
-
-// This part records what a device has received: the stanzas that its session
-// acknowledges, and that it has connected again.
+// retracted. It begins with what a device has received: the stanzas that its
+// session acknowledges, and that it has connected again.
 
 // handleAcknowledged is called when a session has acknowledged stanzas. It
 // drops the pending notifications of the session's device for these stanzas.
@@ -371,7 +369,7 @@ func (j *judgement) applyToEarlier(stanzas []Stanza, i int, e *Effects) {
 	if !st.isMessage() || st.Type == MessageError || st.History {
 		return
 	}
-	rd := reading{later: j.after(stanzas, i), isCopy: j.event != onArchiveAdded}
+	rd := reading{later: j.rest.after(a, stanzas, i), isCopy: j.event != onArchiveAdded}
 	switch {
 	case addr.Bare(st.From) == a.jid():
 		a.handleOwn(st, rd, now, e)
@@ -389,19 +387,26 @@ func (j *judgement) applyToEarlier(stanzas []Stanza, i int, e *Effects) {
 	}
 }
 
+// laterStanzas contains the stanzas of an event that have not been applied yet.
+// A marker can refer to one of them.
+type laterStanzas struct {
+	hashes map[uint64]bool
+	passed int // the number of stanzas that were removed from hashes
+}
+
 // after returns the hashes of the stanzas that follow the one with the index i.
 // The index must not be lower than in the previous call.
-func (j *judgement) after(stanzas []Stanza, i int) map[uint64]bool {
-	if j.later == nil && i+1 < len(stanzas) && j.a.remembersStanzas() {
-		j.later = make(map[uint64]bool)
+func (l *laterStanzas) after(a *Account, stanzas []Stanza, i int) map[uint64]bool {
+	if l.hashes == nil && i+1 < len(stanzas) && a.remembersStanzas() {
+		l.hashes = make(map[uint64]bool)
 		for k := range stanzas {
-			j.later[j.a.hash(stanzas[k].ID)] = true
+			l.hashes[a.hash(stanzas[k].ID)] = true
 		}
 	}
-	for ; j.later != nil && j.passed <= i; j.passed++ {
-		delete(j.later, j.a.hash(stanzas[j.passed].ID))
+	for ; l.hashes != nil && l.passed <= i; l.passed++ {
+		delete(l.hashes, a.hash(stanzas[l.passed].ID))
 	}
-	return j.later
+	return l.hashes
 }
 
 // handleOwn handles a message that the user has sent. The argument rd contains

@@ -217,19 +217,16 @@ func (a *Account) preview(ev Event, f *Facts, byChat bool, visit visitor) {
 	if !c.read(ev) {
 		return
 	}
-	var s *session
-	if c.ofSession {
-		s = a.session(c.session)
-		if s == nil {
-			return
-		}
+	s, known := a.sessionFor(&c)
+	if !known {
+		return
 	}
 	var q inquiry
-	var unused Decision
+	var unused Answers
 	stanzas := q.begin(a, &c, s, f)
 	for _, r := range a.regs {
-		// The host is asked for vetoes in advance, so it is not known yet
-		// whether r stands in.
+		// Whether r stands in for the session's registration depends on a veto
+		// that the host has not given yet. So assume that it does.
 		mayStandIn := s != nil && byChat && r.isSiblingOf(s.bound)
 		if s != nil && s.bound != r && !mayStandIn {
 			continue
@@ -239,18 +236,16 @@ func (a *Account) preview(ev Event, f *Facts, byChat bool, visit visitor) {
 		for i := range stanzas {
 			st := &stanzas[i]
 			q.setStanza(st, i)
+			q.standsIn = mayStandIn
 			// The earlier stanzas of ev have not been applied. They may make
 			// the device stale, and change whether a condition is met.
 			refers = refers || st.refers(q.account)
 			q.stale = q.stale || refers
-			q.standsIn = mayStandIn
-			var d *Decision
 			if byChat && (i == 0 || !q.conditional) {
-				d = &unused
+				visit(r, *st, q.applyRules(st, &unused))
+			} else {
+				visit(r, *st, q.applyRulesWithoutChat(st))
 			}
-			var n ruling
-			q.applyRules(st, d, &n)
-			visit(r, *st, n)
 		}
 	}
 }

@@ -10,13 +10,20 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
-// This file leads from an event to the rules.
-
-// This part leads from an event to the rules. All events that can notify take
-// the same path. The method cause.read says what has happened. An inquiry then
-// prepares the situation for each registration and each stanza, and applies the
-// rules. Account.judge acts on the rulings. Account.preview takes the same
-// steps without acting, to find the questions for the host's hooks.
+// This file leads from an event to the rules. It turns an event and the state
+// of its account into a situation, which is all that rules.go knows.
+//
+// A situation describes one event, one registration and one stanza. An inquiry
+// fills it in from the outside in:
+//
+//  1. The method begin adds the facts about the event.
+//  2. For each registration, setDevice adds the facts about the device.
+//  3. For each stanza, setStanza adds what the stanza means for this device.
+//  4. applyRules passes the situation to the rules, and returns their ruling.
+//
+// An inquiry changes nothing. The code in judge.go acts on its rulings.
+// Account.preview takes the same steps without acting, to find the questions
+// for the host's hooks.
 
 // cause is an event that can notify devices, in the form that the rules need.
 type cause struct {
@@ -95,30 +102,32 @@ func (c *cause) stanzas() []Stanza {
 	return c.many
 }
 
+// sessionFor returns the session that c belongs to, or nil if it belongs to
+// none. The second result is false if the account does not know the session.
+func (a *Account) sessionFor(c *cause) (s *session, known bool) {
+	if !c.ofSession {
+		return nil, true
+	}
+	s = a.session(c.session)
+	return s, s != nil
+}
+
 // inquiry applies the rules to one event, for each registration and each stanza
-// in turn. Its methods do not change the account.
+// in turn. Its methods take the cause and the stanzas as arguments, because
+// these would be allocated if the inquiry pointed to them.
 type inquiry struct {
 	situation
 	a       *Account
 	f       Facts
 	session *session      // the session of the event, or nil
 	r       *registration // the current registration
+	index   int           // the index of the current stanza in the event
 
-	// index is the index of the current stanza in the event.
-	index int
-	// hash identifies the current stanza. It is zero until the method identity
-	// has computed it.
-	hash uint64
-	// chat describes the chat of the current stanza, if chat.collected is set.
-	chat chatFacts
-	// byChat is set if the last ruling has used chat.
-	byChat bool
-	// notifiedBefore is set if the last ruling has found that the device was
-	// notified of the stanza before. The field before then has the details.
-	notifiedBefore bool
-	before         earlierNotification
-	// ofCopy is set if that notification was for another copy of the stanza.
-	ofCopy bool
+	// The last two fields describe the current stanza. They cost time, so they
+	// are only computed when a rule needs them.
+
+	hash uint64    // the result of the method identity, or zero
+	chat chatFacts // valid after the method collectChat
 }
 
 // begin starts an inquiry about the cause c. The argument s is the session of
@@ -152,47 +161,65 @@ func (st *Stanza) isForOtherThan(account string) bool {
 
 // setDevice makes r the current registration.
 func (q *inquiry) setDevice(c *cause, r *registration) {
-	a := q.a
 	q.r = r
 	q.deviceFacts = deviceFacts{
-		wishes:   r.Wishes,
-		disabled: !a.mayRetry(r, q.f.Now),
-		barred:   r.barred,
-		loud:     a.policy.isLoud(r),
+		wishes:         r.Wishes,
+		disabled:       !q.a.mayRetry(r, q.f.Now),
+		barred:         r.barred,
+		loud:           q.policy.isLoud(r),
+		tooManyMissing: r.missing != nil && len(r.missing.stanzas) >= maxMissing,
 	}
-	q.tooManyMissing = r.missing != nil && len(r.missing.stanzas) >= maxMissing
-	switch s := q.session; {
-	case s != nil:
-		q.fromBoundSession = s.bound == r
-		q.sessionUnbound = s.bound == nil
-		q.superseded = q.sessionUnbound && s.claims(r.Key)
+	switch {
+	case q.session != nil:
+		q.findBinding()
 	case q.event == onPing:
 		q.pinged = len(c.pinged) == 0 || slices.Contains(c.pinged, r.Key)
 	case q.event == onGroupchat:
-		q.connected, q.hibernated = a.roomSessionState(r, c.joined)
-		if q.hibernated && slices.Contains(q.f.Elsewhere, r.Key) {
-			q.connected = true
-		}
+		q.findSessionsInRoom(c.joined)
 	default:
-		q.connected, q.hibernated = a.sessionState(r)
-		if !q.connected && !q.hibernated && r.Client != "" {
-			q.connected, q.hibernated = a.movedSessionState(r)
-		}
-		if len(q.f.Elsewhere) > 0 {
-			q.connected = q.connected || slices.Contains(q.f.Elsewhere, r.Key)
-		} else if wantsAway(r.Wishes) {
-			q.userAway = !a.anyConnected((*session).isAvailable)
-		}
+		q.findSessions()
 	}
 	// If a session ends, the host stores its unacknowledged stanzas offline.
 	storesQueue := q.event == onOffline && !q.connected && r.justDisconnected(q.f.Now)
 	q.connectionEnded = q.event == onHibernationStart || storesQueue
 }
 
+// findBinding finds out what the session of the event is to the device.
+func (q *inquiry) findBinding() {
+	q.fromBoundSession = q.session.bound == q.r
+	q.sessionUnbound = q.session.bound == nil
+	q.superseded = q.sessionUnbound && q.session.claims(q.r.Key)
+}
+
+// findSessions finds out which sessions the device has.
+func (q *inquiry) findSessions() {
+	q.connected, q.hibernated = q.a.sessionState(q.r)
+	// The device may have enabled another registration since.
+	if !q.connected && !q.hibernated && q.r.Client != "" {
+		q.connected, q.hibernated = q.a.movedSessionState(q.r)
+	}
+	if slices.Contains(q.f.Elsewhere, q.r.Key) {
+		q.connected = true
+	}
+	// It is not known whether the user is away in a session on another node.
+	if wantsAway(q.wishes) && len(q.f.Elsewhere) == 0 {
+		q.userAway = !q.a.anyConnected((*session).isAvailable)
+	}
+}
+
+// findSessionsInRoom finds out which sessions the device has in a room. The
+// argument joined is RoomMessage.Joined.
+func (q *inquiry) findSessionsInRoom(joined []string) {
+	q.connected, q.hibernated = q.a.roomSessionState(q.r, joined)
+	// A session on another node has taken the place of the hibernated one.
+	if q.hibernated && slices.Contains(q.f.Elsewhere, q.r.Key) {
+		q.connected = true
+	}
+}
+
 // setStanza makes st the current stanza. The argument i is its index in the
 // event.
 func (q *inquiry) setStanza(st *Stanza, i int) {
-	a := q.a
 	if q.index != i {
 		q.index = i
 		q.hash = 0
@@ -206,65 +233,115 @@ func (q *inquiry) setStanza(st *Stanza, i int) {
 		q.class = ClassImportant
 	}
 	if q.conditional || st.isSource() {
-		q.originalNotified = a.notifiedOfTarget(st, q.r)
+		q.originalNotified = q.a.notifiedOfTarget(st, q.r)
 	}
-	hasStopped := st.Content == ContentCall && a.stoppedRinging(st)
-	if hasStopped || q.class == ClassUrgent && a.tooLateToRing(st, q.f.Now) {
-		q.acceptedOrRejected = a.acceptedOrRejected(st)
+	// A call that can no longer ring is at most a message about that call.
+	hasStopped := st.Content == ContentCall && q.a.stoppedRinging(st)
+	if hasStopped || q.class == ClassUrgent && q.a.tooLateToRing(st, q.f.Now) {
+		q.acceptedOrRejected = q.a.acceptedOrRejected(st)
 		q.missedCall = !q.acceptedOrRejected
 		q.class = min(q.class, ClassImportant)
 	}
-	if st.Content == ContentCallEnd && a.endsCall(st) {
-		// If the device was notified of st before, R11 normally applies. But
-		// that may have been before the device was notified of the call.
-		q.ringing = a.isRinging(st, q.r)
+	// If the device was notified of the end of a call before, R11 normally
+	// applies. But that may have been before the device began to ring.
+	if st.Content == ContentCallEnd && q.a.endsCall(st) {
+		q.ringing = q.a.isRinging(st, q.r)
 		q.endsCall = q.ringing || !q.r.notified.Has(q.identity(st))
 	}
 }
 
 // identity returns the hash that identifies the current stanza st, or zero if
-// the stanza has no ID. For a subscription request, this is the hash of the
-// sender. The server repeats such a request until the user answers (RFC 6121
-// §3.1.3).
+// the stanza has no ID.
 func (q *inquiry) identity(st *Stanza) uint64 {
-	switch {
-	case q.hash != 0:
-	case st.Content == ContentSubscription:
-		q.hash = q.a.hash("subscribe " + addr.Bare(st.From))
-	default:
-		q.hash = q.a.hash(st.ID)
+	if q.hash != 0 {
+		return q.hash
 	}
+	id := st.ID
+	// The server repeats a subscription request until the user answers (RFC
+	// 6121 §3.1.3), so all requests of one sender count as one stanza.
+	if st.Content == ContentSubscription {
+		id = "subscribe " + addr.Bare(st.From)
+	}
+	q.hash = q.a.hash(id)
 	return q.hash
 }
 
-// applyRules sets n to the ruling on the current stanza st. If d is nil, the
-// rules that depend on the chat are skipped. Otherwise the facts that these
-// rules have used are added to d.Answers.
-func (q *inquiry) applyRules(st *Stanza, d *Decision, n *ruling) {
-	q.notifiedBefore = false
-	q.ofCopy = false
-	n.rule, n.reason = decide(&q.situation, st, nil, &n.terms)
-	q.byChat = d != nil && n.reason.mayDependOnChat(st) && q.chatMatters(st)
-	if q.byChat {
-		q.collectFacts(st, d)
+// applyRules returns the ruling on the current stanza st. If the rules have
+// needed facts about the chat, these are later added to the argument answers.
+func (q *inquiry) applyRules(st *Stanza, answers *Answers) ruling {
+	n := q.decideWithoutChat(st)
+	if n.reason.mayDependOnChat(st) && q.chatMatters(st) {
+		q.collectChat(st, answers)
 		n.rule, n.reason = decide(&q.situation, st, &q.chat, &n.terms)
-	} else if q.conditional { // the condition was not checked
+		n.usedChat = true
+	}
+	q.applyOnce(st, &n)
+	return n
+}
+
+// applyRulesWithoutChat is like applyRules, but skips the rules that depend on
+// the chat.
+func (q *inquiry) applyRulesWithoutChat(st *Stanza) ruling {
+	n := q.decideWithoutChat(st)
+	q.applyOnce(st, &n)
+	return n
+}
+
+// decideWithoutChat calls the function decide without the facts of the chat.
+func (q *inquiry) decideWithoutChat(st *Stanza) (n ruling) {
+	n.rule, n.reason = decide(&q.situation, st, nil, &n.terms)
+	if q.conditional { // the condition was not checked
 		n.class = st.Class
+	}
+	return n
+}
+
+// applyOnce applies R11 to the ruling n on the current stanza st.
+func (q *inquiry) applyOnce(st *Stanza, n *ruling) {
+	if !n.reason.Notifies() {
+		return
+	}
+	// The device is not notified of a stanza twice, but a device that rings
+	// must always stop.
+	n.before = q.recall(st)
+	if n.before.exists && !q.endsCall {
+		notifyOnce(&q.situation, n)
 	}
 	if !n.reason.Notifies() {
 		return
 	}
-	if q.identity(st) != 0 {
-		q.recall(st)
-	}
-	if q.notifiedBefore && !q.endsCall {
-		notifyOnce(&q.situation, q.before, n)
-	}
-	if why := q.r.whyObsolete(q.hash); why != ReasonNone && n.reason.Notifies() {
+	// The message was read or retracted while a session had it.
+	if why := q.r.whyObsolete(q.identity(st)); why != ReasonNone {
 		n.refuse(RuleOnce, why)
+		return
 	}
-	if q.missedCall && n.reason.Notifies() {
+	if q.missedCall {
 		n.noteFirst(detailMissed)
+	}
+}
+
+// recall returns whether the device was notified of the current stanza st
+// before, and what has happened since.
+func (q *inquiry) recall(st *Stanza) earlierNotification {
+	hash := q.identity(st)
+	if hash == 0 {
+		return earlierNotification{}
+	}
+	entry := q.r.notified.Find(hash)
+	switch {
+	case entry == nil && q.a.notifiedOfCopy(st, q.r, q.f.Now):
+		return earlierNotification{exists: true, ofCopy: true}
+	case entry == nil: // another stanza can have announced the same call
+		return earlierNotification{exists: st.Details != nil && q.a.notifiedOfCall(st, q.r)}
+	case entry.Hash&connectedSince == 0:
+		return earlierNotification{exists: true}
+	}
+	return earlierNotification{
+		exists:         true,
+		connectedSince: true,
+		noRepeat:       entry.Hash&noRepeat != 0,
+		pending:        q.r.pace.isWaiting(hash),
+		repeats:        entry.Repeats,
 	}
 }
 
@@ -306,36 +383,15 @@ func (st *Stanza) belongsToChat() bool {
 	return st.isMessage() || st.Content == ContentSubscription
 }
 
-// recall finds out whether the device was notified of the current stanza st
-// before.
-func (q *inquiry) recall(st *Stanza) {
-	r := q.r
-	q.before = earlierNotification{}
-	entry := r.notified.Find(q.hash)
-	if entry == nil {
-		q.ofCopy = q.a.notifiedOfCopy(st, r, q.f.Now)
-		q.notifiedBefore = q.ofCopy || st.Details != nil && q.a.notifiedOfCall(st, r)
-		return
-	}
-	q.notifiedBefore = true
-	if entry.Hash&connectedSince != 0 {
-		q.before = earlierNotification{
-			connectedSince: true,
-			noRepeat:       entry.Hash&noRepeat != 0,
-			pending:        r.pace.isWaiting(q.hash),
-			repeats:        entry.Repeats,
-		}
-	}
-}
 
-// collectFacts sets q.chat for the current stanza st, unless it is already set.
-// If q.chat describes another stanza, these facts are first added to d.Answers.
-func (q *inquiry) collectFacts(st *Stanza, d *Decision) {
+// collectChat sets q.chat for the current stanza st, unless it is already set.
+// If q.chat describes another stanza, these facts are first added to answers.
+func (q *inquiry) collectChat(st *Stanza, answers *Answers) {
 	a, c := q.a, &q.chat
 	if c.collected && c.index == q.index {
 		return
 	}
-	c.report(d)
+	c.report(answers)
 	*c = chatFacts{
 		collected:     true,
 		index:         q.index,
@@ -398,7 +454,7 @@ func (a *Account) isOnline() bool {
 	return slices.ContainsFunc(a.sessions, func(s *session) bool { return !s.hibernated() })
 }
 
-// This part contains the input and the output of the rules in rules.go.
+// The rest of this file defines the input and the output of the rules.
 
 // situation is the input of the function decide. It describes an event, one
 // registration of the account, and one stanza of the event. In the comments,
@@ -494,9 +550,13 @@ type stanzaFacts struct {
 	missedCall bool
 }
 
-// earlierNotification describes what has happened since a device was notified
-// of a stanza.
+// earlierNotification says whether a device was notified of a stanza before,
+// and what has happened since.
 type earlierNotification struct {
+	// exists is set if the device was notified of the stanza.
+	exists bool
+	// ofCopy is set if that notification was for another copy of the stanza.
+	ofCopy bool
 	// connectedSince is set if the device has connected since then.
 	connectedSince bool
 	// noRepeat is set if the device has received the stanza, or if the user has
@@ -514,6 +574,10 @@ type ruling struct {
 	rule   Rule
 	reason Reason
 	terms
+	// usedChat is set if the rules have used inquiry.chat.
+	usedChat bool
+	// before is only set if R11 was checked.
+	before earlierNotification
 }
 
 // refuse changes n so that the device is not notified.
@@ -636,15 +700,15 @@ func (c *chatFacts) isFromUser(st *Stanza) bool {
 // isStranger reports whether the sender is known to be a stranger to the user.
 func (c *chatFacts) isStranger() bool { return !c.acquainted && c.info.Contact == FactNo }
 
-// report adds the facts to the Decision's Answers. With them, a replay of the
-// event leads to the same Decision.
-func (c *chatFacts) report(d *Decision) {
+// report adds the facts to the answers of a Decision. With them, a replay of
+// the event leads to the same Decision.
+func (c *chatFacts) report(answers *Answers) {
 	if c.collected && (c.hasInfo || c.hookFailed || c.mentioned != FactUnknown) {
 		answer := ChatAnswer{Stanza: c.index, Chat: c.jid, Failed: c.hookFailed, ChatInfo: c.info}
 		if !c.onlyAnswers {
 			answer.Mentioned = c.mentioned
 		}
-		d.Answers.Chats = append(d.Answers.Chats, answer)
+		answers.Chats = append(answers.Chats, answer)
 	}
 	c.collected = false
 }

@@ -7,76 +7,73 @@ import (
 	"github.com/xmpp-push/push/internal/seen"
 )
 
-// This part acts on the rulings of rules.go. It fills in the Verdicts of a
-// Decision, and adds stanzas to the waiting notifications.
+// This file leads back from the rules. It acts on their rulings, and explains
+// them in a Decision, which has one Verdict for each registration.
+//
+//   - Account.judge goes through the registrations, and judgeDevice through the
+//     stanzas of the event.
+//   - judgeStanza gets the ruling on one stanza, and lets the host veto it.
+//   - If the device is not notified, skip remembers what later events need to
+//     know about the stanza.
+//   - Otherwise notify adds the stanza to the device's waiting notification.
+//   - After the last stanza, schedule sets the time of that notification. From
+//     there on, pacing.go applies.
 
 // judge decides an event that can notify devices. It adds a Verdict for each
 // registration to d.
 func (a *Account) judge(ev Event, f *Facts, d *Decision) {
 	var c cause
 	c.read(ev)
-	var s *session
-	if c.ofSession {
-		s = a.session(c.session)
-		if s == nil {
-			d.Reason = ReasonUnknownSession
-			return
-		}
+	s, known := a.sessionFor(&c)
+	if !known {
+		d.Reason = ReasonUnknownSession
+		return
 	}
-	stanzas := c.stanzas()
-	for i := range stanzas {
-		if stanzas[i].Class >= ClassUrgent {
-			a.noteCallStart(&stanzas[i], f.Now)
-		}
-	}
+	// A session can enable push while a call rings, so an account without
+	// registrations remembers calls too.
+	a.noteCallStarts(c.stanzas(), f.Now)
 	if len(a.regs) == 0 {
 		d.Reason = a.emptyReason()
 		return
 	}
 	var j judgement
-	stanzas = j.begin(a, &c, s, f)
+	stanzas := j.begin(a, &c, s, f)
 	j.noteOccupants(c.joined, stanzas)
 	if len(f.Chats) > 0 {
 		a.storeAnswers(f)
 	}
 	d.Verdicts = slices.Grow(d.Verdicts, len(a.regs))[:len(a.regs)]
 	clear(d.Verdicts)
+
 	// The registration of the event's session comes first, because others can
-	// stand in for it.
-	first := 0
+	// stand in for it if the host vetoes it.
 	if s != nil && s.bound != nil {
-		first = slices.Index(a.regs, s.bound)
+		j.first = slices.Index(a.regs, s.bound)
 	}
-	j.v = &d.Verdicts[first]
-	j.setDevice(&c, a.regs[first])
-	j.judgeDevice(a.regs[first], stanzas, true, d)
+	j.judgeDevice(&c, j.first, stanzas, d)
 	j.firstVetoes = d.Answers.Vetoes
-	for i, r := range a.regs {
-		if i != first {
-			j.v = &d.Verdicts[i]
-			j.setDevice(&c, r)
-			j.judgeDevice(r, stanzas, false, d)
+	for device := range a.regs {
+		if device != j.first {
+			j.judgeDevice(&c, device, stanzas, d)
 		}
 	}
-	j.chat.report(d)
+	j.chat.report(&d.Answers)
 	a.noteCallEnds(stanzas)
 }
 
 // judgement is an inquiry that acts on its rulings.
 type judgement struct {
 	inquiry
-	v *Verdict // the Verdict of the current registration
-	// part is the part of the waiting notification to which stanzas are added.
-	// It is nil if it must be looked up again.
-	part *batch
-	when timing
-	// later is the latest result of the method after.
-	later map[uint64]bool
-	// passed is the number of stanzas that were removed from later.
-	passed int
-	// firstVetoes contains the host's vetoes for the registration that was
-	// judged first, in the order of the stanzas.
+	v    *Verdict // the Verdict of the current registration
+	when timing   // why its notification is delayed
+
+	// first is the index of the registration that is judged first.
+	first int
+	// firstVetoes contains the host's vetoes for that registration, in the
+	// order of the stanzas.
 	firstVetoes []VetoAnswer
+	// rest contains the stanzas of the event that follow the current one.
+	rest laterStanzas
 }
 
 // noteOccupants records which sessions the event shows to be in a room. The
@@ -97,14 +94,12 @@ func (j *judgement) noteOccupants(joined []string, stanzas []Stanza) {
 	}
 }
 
-// judgeDevice applies the rules to the stanzas of the event for the current
-// registration r, and fills in its Verdict. It remembers the stanzas that cause
-// a notification, and schedules the notification. If lead is set, judgeDevice
-// also does the work that is needed only once for each event.
-func (j *judgement) judgeDevice(r *registration, stanzas []Stanza, lead bool, d *Decision) {
-	v := j.v
-	v.Key = r.Key
-	j.part = nil
+// judgeDevice judges the stanzas of the event for the registration with the
+// given index, and fills in its Verdict.
+func (j *judgement) judgeDevice(c *cause, device int, stanzas []Stanza, d *Decision) {
+	j.setDevice(c, j.a.regs[device])
+	j.v = &d.Verdicts[device]
+	j.v.Key = j.r.Key
 	j.when = timing{}
 	if len(stanzas) == 0 {
 		j.judgeWithoutStanza()
@@ -112,23 +107,31 @@ func (j *judgement) judgeDevice(r *registration, stanzas []Stanza, lead bool, d 
 	}
 	firstID := len(d.ids)
 	for i := range stanzas {
-		st := &stanzas[i]
-		if lead && st.Type == MessageGroupchat {
-			j.a.noteOwn(st, i, &j.f)
+		if device == j.first {
+			j.applyToAccount(stanzas, i, &d.Effects)
 		}
-		if lead && st.refers(j.account) {
-			j.applyToEarlier(stanzas, i, &d.Effects)
-			j.part = nil
-		}
-		j.judgeStanza(st, i, d)
+		j.judgeStanza(&stanzas[i], i, d)
 	}
-	if !v.Notify {
+	if !j.v.Notify {
 		return
 	}
-	v.Stanzas = d.ids[firstID:len(d.ids):len(d.ids)]
-	if len(r.pace.waiting) > 0 {
+	j.v.Stanzas = d.ids[firstID:len(d.ids):len(d.ids)]
+	// A later stanza of the event may have withdrawn the notification.
+	if len(j.r.pace.waiting) > 0 {
 		j.a.lastRemembered = toInstant(j.f.Now)
 		j.schedule()
+	}
+}
+
+// applyToAccount applies what the stanza with the index i means for all devices
+// of the account. It must be called only once for each stanza.
+func (j *judgement) applyToAccount(stanzas []Stanza, i int, e *Effects) {
+	st := &stanzas[i]
+	if st.Type == MessageGroupchat {
+		j.a.noteOwn(st, i, &j.f)
+	}
+	if st.refers(j.account) {
+		j.applyToEarlier(stanzas, i, e)
 	}
 }
 
@@ -146,16 +149,19 @@ func (j *judgement) judgeWithoutStanza() {
 func (j *judgement) judgeStanza(st *Stanza, i int, d *Decision) {
 	j.setStanza(st, i)
 	j.standsIn = j.session != nil && j.r.isSiblingOf(j.session.bound) && j.isVetoedForFirst(i)
+	// If the notification of a call has not been sent yet, its end withdraws
+	// it. The device then does not ring, and need not be stopped.
 	if j.endsCall {
 		j.ringing, j.receivesEnd = j.a.endCall(st, j.r, j.fromBoundSession, j.f.Now, &d.Effects)
-		j.part = nil
 	}
-	var n ruling
-	j.applyRules(st, d, &n)
+	n := j.applyRules(st, &d.Answers)
+
+	// If the rules leave the stanza to a session, later events will refer to it.
 	j.noteExpected(st, &n)
 	j.noteDelivery(st, &n)
+
 	if n.reason.Notifies() && j.f.Veto != nil {
-		j.applyVeto(st, &n, d)
+		j.applyVeto(st, &n, &d.Answers)
 	}
 	if !n.reason.Notifies() {
 		j.skip(st, &n, d)
@@ -177,7 +183,7 @@ func (j *judgement) isVetoedForFirst(i int) bool {
 }
 
 // applyVeto changes the ruling n if the host vetoes the notification.
-func (j *judgement) applyVeto(st *Stanza, n *ruling, d *Decision) {
+func (j *judgement) applyVeto(st *Stanza, n *ruling, answers *Answers) {
 	text := j.f.Veto(&j.r.Registration, *st)
 	if text == "" {
 		return
@@ -185,7 +191,7 @@ func (j *judgement) applyVeto(st *Stanza, n *ruling, d *Decision) {
 	n.rule = RuleVeto
 	n.reason = ReasonVeto
 	n.detail = text
-	d.Answers.Vetoes = append(d.Answers.Vetoes, VetoAnswer{j.r.Key, j.index, text})
+	answers.Vetoes = append(answers.Vetoes, VetoAnswer{j.r.Key, j.index, text})
 }
 
 // setRuling makes n the ruling that v shows.
@@ -195,45 +201,54 @@ func (v *Verdict) setRuling(n *ruling) {
 	v.Detail = n.detail
 }
 
-// skip records that a stanza causes no notification. The Verdict shows the
-// reason for the first stanza of the event.
+// skip acts on a ruling that does not notify the device.
 func (j *judgement) skip(st *Stanza, n *ruling, d *Decision) {
-	a, v := j.a, j.v
-	// If the user has sent the message, the room is marked as read. This does
-	// not apply to an unacknowledged stanza, because the device that sent the
-	// message may not have received the other messages.
-	own := n.reason == ReasonReflection && !st.isReflectedByMIX(j.account)
-	late := j.event == onAckDelayed || j.event == onHibernationStart
-	switch {
-	case n.rule == RuleFilter, n.rule == RuleSettings, n.rule == RuleVeto,
-		n.reason.isPlain(), own && late:
-		a.noteSkipped(st)
-	case j.ofCopy: // later events can contain this copy
-		j.r.remember(j.hash|noRepeat, j.f.Now, a.policy)
-		a.noteSkipped(st)
-	case own:
-		a.handleReflection(st, j.f.Now, &d.Effects)
-		j.part = nil
-	case n.reason == ReasonSeen && j.before.repeats >= maxRepeats:
-		// The stanza may stay in the queue for weeks. If it were forgotten, it
-		// would notify the device anew.
-		j.r.notified.Find(j.hash).At = toSeconds(j.f.Now)
-		a.lastRemembered = toInstant(j.f.Now)
-	}
-	if n.reason == ReasonSeen && n.class >= ClassImportant && !j.before.connectedSince {
+	j.rememberSkipped(st, n, &d.Effects)
+	if n.reason == ReasonSeen && n.class >= ClassImportant && !n.before.connectedSince {
 		d.alertedBefore = true
 	}
-	if !v.Notify {
-		v.Class = max(v.Class, n.class)
-		if j.index == 0 {
-			v.setRuling(n)
-		}
+	if j.v.Notify {
+		return
+	}
+	// If no stanza notifies the device, the Verdict explains the first one.
+	j.v.Class = max(j.v.Class, n.class)
+	if j.index == 0 {
+		j.v.setRuling(n)
+	}
+}
+
+// rememberSkipped remembers what later events need to know about a stanza that
+// does not notify the device.
+func (j *judgement) rememberSkipped(st *Stanza, n *ruling, e *Effects) {
+	isOwn := n.reason == ReasonReflection && !st.isReflectedByMIX(j.account)
+	isUnacknowledged := j.event == onAckDelayed || j.event == onHibernationStart
+	switch {
+	// The user can later read the chat up to this stanza, and so withdraw the
+	// notifications of earlier ones.
+	case n.rule == RuleFilter, n.rule == RuleSettings, n.rule == RuleVeto, n.reason.isPlain():
+		j.a.noteSkipped(st)
+	// The user's own message to a room marks the room as read. But a device
+	// that has not acknowledged it may not have received the others either.
+	case isOwn && isUnacknowledged:
+		j.a.noteSkipped(st)
+	case isOwn:
+		j.a.handleReflection(st, j.f.Now, e)
+	// Later events can contain this copy again.
+	case n.before.ofCopy:
+		j.r.remember(j.hash|noRepeat, j.f.Now, j.policy)
+		j.a.noteSkipped(st)
+	// A stanza that the device never acknowledges may stay in the queue for
+	// weeks. If it were forgotten, it would notify the device anew.
+	case n.reason == ReasonSeen && n.before.repeats >= maxRepeats:
+		j.r.notified.Find(j.hash).At = toSeconds(j.f.Now)
+		j.a.lastRemembered = toInstant(j.f.Now)
 	}
 }
 
 // notify adds a stanza to the waiting notification of the registration.
 func (j *judgement) notify(st *Stanza, n *ruling) {
 	v := j.v
+	// The Verdict explains the first stanza that notifies the device.
 	if !v.Notify {
 		v.Notify = true
 		v.setRuling(n)
@@ -258,6 +273,9 @@ func (j *judgement) notify(st *Stanza, n *ruling) {
 	}
 	j.setGrace(st, n)
 	j.count(b, st, n.class, shown)
+	if j.hash != 0 {
+		j.remember(st, n, shown)
+	}
 	j.setText(b, st, n.class)
 	if j.r.Wishes != nil {
 		b.addContent(&j.situation, st, &n.terms, j.hash, j.f.Now)
@@ -269,7 +287,7 @@ func (j *judgement) notify(st *Stanza, n *ruling) {
 // notification waits.
 func (j *judgement) limitAlerts(st *Stanza, n *ruling) {
 	var facts *chatFacts
-	if j.byChat {
+	if n.usedChat {
 		facts = &j.chat
 	}
 	next := j.a.checkAlert(j.r, st, facts, j.hash, j.loud, j.f.Now)
@@ -313,17 +331,13 @@ func (j *judgement) count(b *batch, st *Stanza, c Class, shown bool) {
 	j.v.Count++
 	b.count[c]++
 	b.addStanza(j.hash, c, j.f.Number, j.policy)
-	mark := j.hash
-	if shown && st.countsAsUnread() {
-		j.r.unread++
-		j.r.pace.hasBadge = true
-		mark |= seen.Counts
-		if j.hash == 0 {
-			b.unreadWithoutID++
-		}
+	if !shown || !st.countsAsUnread() {
+		return
 	}
-	if j.hash != 0 {
-		j.remember(st, mark, shown)
+	j.r.unread++
+	j.r.pace.hasBadge = true
+	if j.hash == 0 {
+		b.unreadWithoutID++
 	}
 }
 
@@ -344,36 +358,34 @@ func (j *judgement) setText(b *batch, st *Stanza, c Class) {
 }
 
 // batchFor returns the part of the waiting notification to which the stanza st
-// of class c is added.
+// of class c is added. That is the part of the event's session, which is
+// withdrawn if the session delivers its stanzas after all.
 func (j *judgement) batchFor(st *Stanza, c Class) *batch {
 	if j.r.needsPush(st, c) {
-		j.part = nil // batchFrom can move it
 		return j.r.pace.batchFrom(nil)
 	}
-	if j.part == nil {
-		j.part = j.r.pace.batchFrom(j.session)
-	}
-	return j.part
+	return j.r.pace.batchFrom(j.session)
 }
 
 // remember records the ID of a stanza that causes a notification, so that the
-// device is not notified of it again. The argument mark is the hash of the ID
-// with its flags. The argument shown reports whether the device shows the
-// notification.
-func (j *judgement) remember(st *Stanza, mark uint64, shown bool) {
-	a, r := j.a, j.r
-	hash := j.hash
-	if j.notifiedBefore {
-		r.rememberAgain(mark, j.f.Now, a.policy)
+// device is not notified of it again. The argument shown reports whether the
+// device shows the notification.
+func (j *judgement) remember(st *Stanza, n *ruling, shown bool) {
+	mark := j.hash
+	if shown && st.countsAsUnread() {
+		mark |= seen.Counts
+	}
+	if n.before.exists {
+		j.r.rememberAgain(mark, j.f.Now, j.policy)
 	} else {
-		a.noteRecent(st, hash)
-		r.remember(mark, j.f.Now, a.policy)
+		j.a.noteRecent(st, j.hash)
+		j.r.remember(mark, j.f.Now, j.policy)
 	}
 	if j.conditional && shown && st.Details != nil {
-		a.noteCorrection(st, hash)
+		j.a.noteCorrection(st, j.hash)
 	}
 	if j.missedCall {
-		a.noteMissedCall(r, hash, j.f.Now)
+		j.a.noteMissedCall(j.r, j.hash, j.f.Now)
 	}
 }
 
@@ -406,18 +418,22 @@ func (j *judgement) schedule() {
 	p.schedule(sendAt, j.when.grace)
 	p.hurry(v.Class, v.Class == ClassUrgent || j.when.ends)
 	if until := j.a.quietUntil(j.r); until > sendAt && !p.cannotWait() {
-		switch until {
-		case never:
-			why = detailDoNotDisturb
-		case p.notBefore:
-			why = detailNotBefore
-		default:
-			why = detailGrace
-		}
+		why = p.whyQuiet(until)
 	}
 	if v.Detail == "" {
 		v.Detail = why
 	}
+}
+
+// whyQuiet returns the Verdict's Detail for a result of Account.quietUntil.
+func (p *pacer) whyQuiet(until instant) string {
+	switch until {
+	case never:
+		return detailDoNotDisturb
+	case p.notBefore:
+		return detailNotBefore
+	}
+	return detailGrace
 }
 
 // usualSendTime returns the time at which a notification is sent because of its
@@ -430,7 +446,8 @@ func (j *judgement) usualSendTime() instant {
 	if j.waitsForSession() {
 		at += instant(j.policy.Delay)
 	}
-	wantsAll := j.policy.WakeForAll || j.r.Wishes != nil && j.r.Wishes.Push2 != nil
+	// Silent wake-ups are rationed, unless somebody has asked for all of them.
+	wantsAll := j.policy.WakeForAll || usesPush2(j.wishes)
 	if j.v.Class == ClassPlain && j.event != onPing && !wantsAll {
 		return j.r.pace.wakeAt(at)
 	}

@@ -94,8 +94,9 @@
 //
 // The files are best read in this order:
 //
-//   - events.go, rules.go: what happens, who is notified, and why. inquiry.go
-//     leads from an event to the rules, and judge.go acts on their results.
+//   - events.go, rules.go: what happens, who is notified, and why.
+//   - handle.go, inquiry.go, judge.go: the way from an event to the rules, and
+//     back to a Decision.
 //   - account.go, session.go, chats.go, calls.go: the state that the rules use.
 //   - pacing.go, pending.go, cancel.go: when a notification is sent, if at all.
 //   - notification.go, reply.go, publish.go: what a push service receives, and
@@ -127,8 +128,6 @@ const NS = "urn:xmpp:push:0"
 
 // NSPush2 is the namespace of Push 2.0. Accounts announce it as a feature.
 const NSPush2 = "urn:xmpp:push2:0"
-
-// This part contains Config, and finds the mistakes in it.
 
 // Config configures an Engine. Host and Publisher are required.
 type Config struct {

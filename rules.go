@@ -75,7 +75,8 @@ func decide(s *situation, st *Stanza, chat *chatFacts, out *terms) (Rule, Reason
 	// R12. The server publishes only to the push services that the operator
 	// allows, and never to one of its own users. Clients cannot enable other
 	// services, but the Store can have such a registration from earlier times.
-	// It can also have several for one endpoint, of which only the last counts.
+	// If the Store has several registrations for one endpoint, only the newest
+	// one is notified.
 	if s.barred != ReasonNone {
 		return RuleEnabled, s.barred
 	}
@@ -588,8 +589,8 @@ func worthWaking(s *situation, st *Stanza) bool {
 //
 // notifyOnce is called if decide would notify the device, and the device was
 // notified of the stanza before. It changes the ruling n of decide.
-func notifyOnce(s *situation, before earlierNotification, n *ruling) {
-	if mayRepeat(s, before, n.class) {
+func notifyOnce(s *situation, n *ruling) {
+	if mayRepeat(s, n.before, n.class) {
 		n.detail = detailAgain
 		return
 	}
