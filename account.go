@@ -10,10 +10,8 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
-// This file contains the state of an account, its timers, and its status for
-// operators.
-
-// This part contains Account, the state of one account, and its timers.
+// This file contains Account, the state of one account. It also contains its
+// timers, the events that it waits for, and its status for operators.
 
 // Account is the state of one account: its registrations and sessions, the
 // stanzas that have already caused notifications, and the pending

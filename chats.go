@@ -10,10 +10,8 @@ import (
 	"github.com/xmpp-push/push/internal/seen"
 )
 
-// This file contains what an account remembers of its chats.
-
-// This part contains what an account remembers about its chats. The files named
-// like it, and calls.go, each keep one part of that.
+// This file contains what an account remembers of its chats, except for calls,
+// which are in calls.go.
 
 // chats contains what an account remembers about its chats and calls, apart
 // from Account.recent. Most accounts need none of it.

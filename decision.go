@@ -9,10 +9,8 @@ import (
 	"github.com/xmpp-push/push/internal/enum"
 )
 
-// This file contains what the Engine says about an event: Decisions, reasons
-// and errors.
-
-// This part contains the results of an event: Decision, Verdict and Effects.
+// This file contains what the Engine says about an event: the Decision with its
+// Verdicts and Effects, their rules and reasons, and errors.
 
 // Decision is the result of an event. It says which devices are notified, and
 // why. The zero Decision notifies nobody. A Decision can be reused for another

@@ -17,8 +17,6 @@ import (
 
 // This file contains the Engine, which adds the clock, locks and goroutines to
 // the rules.
-
-// This part contains the Engine and New.
 //
 // The host is the program that uses the Engine. The Engine calls the host's
 // code in three ways:

@@ -16,8 +16,6 @@ import (
 
 // This file lets operators and tests look into an Engine.
 
-// This part contains the Engine's status reports.
-
 // Inspect returns the state of an account. If the account is not in memory,
 // Inspect reads its registrations from the Store. Inspect returns the same
 // errors as Handle.

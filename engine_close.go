@@ -17,9 +17,8 @@ import (
 	"weak"
 )
 
-// This file stops an Engine, and passes what is pending on to the next one.
-
-// This part stops an Engine, and sends or reports what is pending.
+// This file stops an Engine. It sends or reports what is pending, or passes it
+// on to the next Engine.
 
 // Close stops the Engine. It accepts no more events and sends the pending
 // notifications. It tries again until ctx ends, or for Policy.ReplyTimeout if

@@ -14,9 +14,8 @@ import (
 	"github.com/xmpp-push/push/internal/line"
 )
 
-// This file calls the Store, and keeps the events that wait for its reads.
-
-// This part contains the queue of an account's calls of the Store.
+// This file calls the Store, and keeps the events that wait for its reads. Each
+// account has a queue for its calls.
 //
 // The Engine calls the Store for these reasons:
 //

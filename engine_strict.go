@@ -16,9 +16,8 @@ import (
 	"github.com/xmpp-push/push/internal/words"
 )
 
-// This file finds the mistakes that a host makes in using the Engine.
-
-// This part counts the mistakes that a host makes in using the Engine.
+// This file finds and counts the mistakes that a host makes in using the
+// Engine.
 
 // ErrMisuse is wrapped by the errors that Handle returns with Config.Strict.
 // The event was handled, and the Decision is the same as without Strict.

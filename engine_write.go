@@ -12,9 +12,8 @@ import (
 	"github.com/xmpp-push/push/internal/line"
 )
 
-// This file writes changes to the Store.
-
-// This part handles the events that add or remove registrations.
+// This file writes changes to the Store. It begins with the events that add or
+// remove registrations.
 
 // changeRegistrations handles an event that adds or removes registrations, and
 // waits until the Store has made the change. It must be called with s.mu held,

@@ -11,8 +11,6 @@ import (
 
 // This file contains the events that a host raises, and checks them.
 
-// This part contains the events that a host raises.
-
 // An Event is something that has happened on the host's server. The host raises
 // an event by passing it to [Engine.Handle], from any goroutine. Other packages
 // cannot implement Event.

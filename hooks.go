@@ -15,8 +15,6 @@ import (
 
 // This file calls the host's hooks, and reports to its Observer and Logger.
 
-// This part calls the host's hooks.
-
 // hostCode contains what is needed to call the host's code. An Engine and its
 // Dispatcher share it.
 type hostCode struct {

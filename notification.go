@@ -27,9 +27,7 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
-// This file contains what a push service receives.
-
-// This part contains Notification, and writes the stanza that a push service
+// This file contains Notification, and writes the stanza that a push service
 // receives.
 
 // Notification is a notification to publish to one registration.

@@ -8,8 +8,6 @@ import (
 
 // This file determines when the notifications of a registration are sent.
 
-// This part determines when a notification is sent.
-
 // Next returns when to call Due. Zero means never. The result can change with
 // every call of Handle, Due, Begin and End.
 func (a *Account) Next() time.Time {

@@ -13,9 +13,7 @@ import (
 	"github.com/xmpp-push/push/internal/stanzaxml"
 )
 
-// This file reads a Stanza from XML.
-
-// This part reads stanzas, read markers and notices of push services from XML.
+// This file reads stanzas, read markers and notices of push services from XML.
 
 const (
 	nsMarkers    = "urn:xmpp:chat-markers:0"

@@ -20,9 +20,7 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
-// This file contains the settings of the rules.
-
-// This part contains Policy, the settings of the rules.
+// This file contains Policy, the settings of the rules.
 
 // Policy adjusts the rules. The zero value is the default policy.
 //

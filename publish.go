@@ -15,8 +15,6 @@ import (
 // This file contains the rules for a publish: its beginning, its result, its
 // retries, and the limits of its push service.
 
-// This part begins and ends a publish for an Account, and counts errors.
-
 // Begin returns the notification to send for k. It returns false if there is
 // nothing to send, because the notification was dropped, or because the
 // registration was removed or disabled (rule R12). Begin adds dropped

@@ -12,8 +12,6 @@ import (
 
 // This file contains registrations, and how they are added and removed.
 
-// This part contains Registration, its Key and its Health.
-
 // Key identifies a registration within its account: a push service and the node
 // that the client was given there (XEP-0357 §5).
 type Key struct {

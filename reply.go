@@ -19,8 +19,6 @@ import (
 
 // This file contains the reply of a push service, and what it means.
 
-// This part classifies the reply of a push service.
-
 // Reply is the result of a publish. The zero Reply is success.
 type Reply struct {
 	// Missing is set if there was no reply in time, or if the publish could not

@@ -14,8 +14,6 @@ import (
 // This file contains the sessions of an account, and how they are bound to
 // registrations.
 
-// This part contains an account's sessions and their states.
-
 // session is the state of a client connection. If the connection is lost, the
 // session remains until it is resumed or closed.
 type session struct {

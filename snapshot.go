@@ -14,8 +14,6 @@ import (
 )
 
 // This file encodes the state of an account, and checks it when it is read.
-
-// This part writes and reads snapshots.
 //
 // A snapshot is an encoded Account. It contains the sessions, the pending
 // notifications, the unread counts, and the hashes of stanzas that have caused
@@ -37,7 +35,7 @@ import (
 // possible with a new section, it needs a new snapshotVersion and a reader for
 // the old one.
 //
-// Most sections are in the files whose names begin with snapshot_.
+// Most sections are in snapshot_sections.go.
 
 // snapshotVersion is the first byte of a snapshot.
 const snapshotVersion = 1
@@ -216,7 +214,10 @@ func codeKeys(c *codec, a *Account) {
 
 // A codec writes or reads the values of a snapshot. To code a value means to do
 // whichever of the two the codec does. So one function describes a section for
-// both directions.
+// both directions. This is unusual, but with a separate reader and writer, each
+// of the many sections would stand twice, and the two could disagree. Packages
+// such as encoding/gob cannot be used, because the format is fixed by the
+// snapshots that servers have stored.
 //
 // Most methods take pointers to variables. A codec that writes appends the
 // variables to b, and does not modify them. A codec that reads consumes b, and

@@ -15,8 +15,6 @@ import (
 
 // This file contains Stanza, and what a stanza means to its recipient.
 
-// This part contains Stanza, the facts about a stanza that the rules use.
-
 // Limits on the XML of a stanza. Larger stanzas are refused with [ErrStanza].
 // No server accepts such stanzas from clients.
 const (

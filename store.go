@@ -21,8 +21,6 @@ import (
 
 // This file contains the interface Store, and its implementation in memory.
 
-// This part contains Store and the interfaces that a Store can add.
-
 // RegistrationCounts holds the number of registrations by state.
 type RegistrationCounts struct {
 	Enabled  int // registrations whose last publish succeeded
