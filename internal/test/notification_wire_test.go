@@ -8,9 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -26,34 +24,19 @@ import (
 	"mellium.im/xmpp/stanza"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/daemon"
 	"github.com/xmpp-push/push/internal/test/freeport"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/mellium"
 )
-
-// needPeer skips the test if missing is not nil. With PUSH_REQUIRE_PEERS=1, the
-// test fails instead.
-func needPeer(t *testing.T, missing error, how string) {
-	t.Helper()
-	if missing == nil {
-		return
-	}
-	testenv.Missing(t, "%v; %s", missing, how)
-}
 
 // prosodyConfig configures a pubsub service and three components. The tests
 // connect as server.localhost, which is an administrator of the service and so
 // can create nodes, and as stranger.localhost, which cannot even publish.
 // asleep.localhost is never connected.
 const prosodyConfig = `
-run_as_root = true
-pidfile = %[1]q
-data_path = %[2]q
-log = { { levels = { min = "info" }, to = "console" } }
-interfaces = { "127.0.0.1" }
 local_interfaces = { "127.0.0.1" }
-component_ports = { %[3]d }
-component_interfaces = { "127.0.0.1" }
+component_ports = { %d }
 c2s_ports = {}
 c2s_direct_tls_ports = {}
 legacy_ssl_ports = {}
@@ -75,28 +58,18 @@ Component "asleep.localhost"
 // prosody runs Prosody until the test ends, and returns its port for
 // components.
 func prosody(t *testing.T) int {
-	path, err := exec.LookPath("prosody")
-	needPeer(t, err, "install it with: apt-get install prosody")
-	dir := t.TempDir()
 	addr := freeport.Addr()
-	config := filepath.Join(dir, "prosody.cfg.lua")
-	require.NoError(t, os.WriteFile(config,
-		fmt.Appendf(nil, prosodyConfig, filepath.Join(dir, "pid"), dir, addr.Port), 0o600))
-	var log bytes.Buffer
-	cmd := exec.Command(path, "-F", "--config", config)
-	cmd.Stdout, cmd.Stderr = &log, &log
-	require.NoError(t, cmd.Start())
+	p, err := daemon.Prosody(t.TempDir(), fmt.Sprintf(prosodyConfig, addr.Port), addr.String())
+	if errors.Is(err, daemon.ErrMissing) {
+		testenv.Missing(t, "%v", err)
+	}
+	require.NoError(t, err)
 	t.Cleanup(func() {
-		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
+		p.Kill()
 		if t.Failed() {
-			t.Logf("output of Prosody:\n%s", log.String())
+			t.Logf("output of Prosody:\n%s", p.Log())
 		}
 	})
-	require.Eventually(t, func() bool {
-		c, err := net.Dial("tcp", addr.String())
-		return err == nil && c.Close() == nil
-	}, time.Minute, 20*time.Millisecond, "Prosody does not listen")
 	return addr.Port
 }
 
@@ -290,15 +263,16 @@ func TestParseWithSlixmpp(t *testing.T) {
 		t.Skip("starts Python")
 	}
 	var python string
-	err := errors.New("python3 with slixmpp is not installed")
 	// The distribution's may not be the first in PATH.
 	for _, name := range []string{"python3", "/usr/bin/python3"} {
 		if exec.Command(name, "-c", "import slixmpp").Run() == nil {
-			python, err = name, nil
+			python = name
 			break
 		}
 	}
-	needPeer(t, err, "install it with: apt-get install python3-slixmpp")
+	if python == "" {
+		testenv.Missing(t, "no slixmpp; on Debian: apt-get install python3-slixmpp")
+	}
 
 	type field struct {
 		Var    string   `json:"var"`
