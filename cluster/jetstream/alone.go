@@ -12,6 +12,8 @@ import (
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
 )
 
+// This file makes Decisions while the log cannot be reached.
+
 // aloneDecider makes the Decisions while this node cannot reach the log
 // (Config.Alone). It uses a push.Engine with the sessions of this node and all
 // registrations that the node knows. When the log answers again, the node adds

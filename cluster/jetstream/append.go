@@ -15,6 +15,8 @@ import (
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
 )
 
+// This file appends messages to the log.
+
 // An appender appends messages to the log in groups. NATS replicates a group as
 // a whole, so ten appends in a group cost little more than one append.
 type appender struct {

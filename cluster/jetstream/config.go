@@ -13,6 +13,8 @@ import (
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
 )
 
+// This file contains the settings of a Node, and checks them.
+
 // Config configures a Node. Conn, Node and Push are required.
 type Config struct {
 	// Conn is the connection to NATS with JetStream. The caller closes it after

@@ -34,13 +34,20 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"sync"
+	"sync/atomic"
 	"time"
+
+	"github.com/nats-io/nats.go"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
 	"github.com/xmpp-push/push/internal/hostcall"
+	"github.com/xmpp-push/push/internal/summary"
 )
+
+// This file contains the Node, from Join to Close.
 
 // Errors that callers can test for with errors.Is.
 var (
@@ -286,4 +293,232 @@ func (n *Node) Policy() push.Policy {
 		return push.Policy{}
 	}
 	return n.dispatcher.Policy()
+}
+
+// Close transfers this node's partitions to other nodes and leaves the cluster.
+// The sessions of this node then count as closed. The other nodes send the
+// pending notifications. If no other node is running, they are sent after the
+// next start.
+//
+// Close returns an error if ctx is done first, or if the log has not answered
+// for some seconds. The other nodes then notice by themselves that this node is
+// gone. It is not an error if this is the last node of a cluster and the NATS
+// servers have already stopped. Further calls do nothing.
+func (n *Node) Close(ctx context.Context) error {
+	if n.notJoined() || n.closed.Swap(true) {
+		return nil
+	}
+	ctx = contextOrBackground(ctx)
+	if n.alone != nil {
+		defer context.AfterFunc(ctx, n.alone.cancel)()
+	}
+	n.startHandOver()
+	err := n.handOver(ctx)
+	n.members.setHandedOver(err == nil)
+	n.sendHeartbeat()
+	_ = n.conn.FlushTimeout(time.Second)
+	n.cancel()
+	for _, s := range n.subs {
+		_ = s.Unsubscribe()
+	}
+	for _, l := range n.partitions {
+		l.stop()
+	}
+	n.work.Wait()
+	close(n.stopped)
+	n.dispatcher.Stop(ctx)
+	for _, l := range n.partitions {
+		if l.timer != nil { // a running timer keeps the node in memory
+			l.timer.Stop()
+		}
+	}
+	n.js.CleanupPublisher()
+	if err == nil {
+		n.updateIncarnation(ctx) // records that this node ran until now
+	}
+	if n.alone != nil {
+		n.alone.closeEngine()
+	}
+	n.log.repeats.Flush() // stops its timers
+	return err
+}
+
+// leave makes this node leave the cluster although Close was not called. From
+// then on, Handle returns err.
+func (n *Node) leave(err error) {
+	if !n.leaveReason.CompareAndSwap(nil, &err) {
+		return
+	}
+	n.log.say(slog.LevelError, "this node has left the cluster", "error", err)
+	n.work.Go(func() {
+		n.startHandOver()
+		until := time.Now().Add(10 * n.cfg.Lease)
+		for !n.all((*localPartition).idle) && time.Now().Before(until) {
+			if !sleep(n.ctx, 10*time.Millisecond) {
+				return
+			}
+		}
+		n.members.setHandedOver(true)
+		n.sendHeartbeat()
+	})
+}
+
+// startHandOver begins to transfer this node's partitions to other nodes.
+func (n *Node) startHandOver() {
+	n.leaving.Store(true)
+	n.sendHeartbeat()
+	for _, l := range n.partitions {
+		l.enqueue(func() { l.owner.Want(time.Now(), false) })
+	}
+}
+
+// drainTimeout returns how long a handover waits for publishes in flight. Only
+// a Publisher that hangs takes longer.
+func (n *Node) drainTimeout() time.Duration { return n.dispatcher.Policy().ReplyTimeout }
+
+var errNoAnswer = errors.New("the log does not answer")
+
+// handOver waits until this node owns no partitions, and gives up if the log
+// does not answer. That is normal if the NATS servers run inside the nodes
+// (package embedded) and all nodes are stopped: the log then loses its
+// majority.
+func (n *Node) handOver(ctx context.Context) error {
+	// If a node has begun to take over a partition, it must read the
+	// partition's log before it can release the partition. So each message that
+	// it reads counts as an answer of the log.
+	answers := func() int64 { return n.counts.appends.Load() + n.counts.read.Load() }
+	const failed = "jetstream: closed without transferring all partitions: %w"
+	began := time.Now()
+	progress := began
+	answered := answers()
+	for !n.all((*localPartition).idle) {
+		if !sleep(ctx, 10*time.Millisecond) {
+			return fmt.Errorf(failed, context.Cause(ctx))
+		}
+		draining := n.counts.publishing.Load() > 0 && time.Since(began) < n.drainTimeout()
+		if count := answers(); count != answered || draining {
+			progress = time.Now()
+			answered = count
+		}
+		isLastNode := len(n.members.live()) == 1
+		switch waited := time.Since(progress); {
+		case isLastNode && waited > timing.Leave && n.all((*localPartition).flushed):
+			// This node could not release its partitions. The next start
+			// detects that this incarnation has ended.
+			return nil
+		case waited > timing.Election, isLastNode && waited > timing.Leave:
+			return fmt.Errorf(failed, errNoAnswer)
+		}
+	}
+	return nil
+}
+
+// all reports whether f returns true for each partition.
+func (n *Node) all(f func(*localPartition) bool) bool {
+	for _, l := range n.partitions {
+		if !f(l) {
+			return false
+		}
+	}
+	return true
+}
+
+// lifecycle is the state of a Node between Join and the end of Close. A Node
+// first leaves the cluster, and is then closed.
+type lifecycle struct {
+	// ctx ends when the Node is closed.
+	ctx    context.Context
+	cancel context.CancelFunc
+	// stopped is closed when Close has ended all tasks of the partitions.
+	stopped chan struct{}
+
+	subs    []*nats.Subscription
+	work    sync.WaitGroup // goroutines for which Close waits
+	joined  atomic.Bool    // this node sends heartbeats
+	leaving atomic.Bool    // this node has begun to leave the cluster
+	closed  atomic.Bool    // Close was called
+	// leaveReason is set when this node leaves the cluster although Close was
+	// not called.
+	leaveReason atomic.Pointer[error]
+}
+
+func (l *lifecycle) init() {
+	l.ctx, l.cancel = context.WithCancel(context.Background())
+	l.stopped = make(chan struct{})
+}
+
+// whyLeft returns why this node has had to leave the cluster, or nil.
+func (l *lifecycle) whyLeft() error {
+	if err := l.leaveReason.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
+// whyStopped returns why this node accepts no more events, or nil.
+func (l *lifecycle) whyStopped() error {
+	if l.closed.Load() {
+		return push.ErrClosed
+	}
+	return l.whyLeft()
+}
+
+// every calls f at intervals of d until the Node is closed.
+func (l *lifecycle) every(d time.Duration, f func()) {
+	l.work.Go(func() {
+		for sleep(l.ctx, d) {
+			f()
+		}
+	})
+}
+
+// sleep waits for d. It returns false if ctx ends first.
+func sleep(ctx context.Context, d time.Duration) bool {
+	t := time.NewTimer(d)
+	defer t.Stop()
+	select {
+	case <-t.C:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// nodeLog writes the log records of a Node.
+type nodeLog struct {
+	*slog.Logger
+	node    string // Config.Node
+	repeats summary.Limiter
+}
+
+// say logs a record about this node.
+func (l *nodeLog) say(level slog.Level, text string, args ...any) {
+	args = append([]any{"node", l.node}, args...)
+	l.Log(context.Background(), level, "push cluster: "+text, args...)
+}
+
+// noPartition is the argument of warn for an error that concerns the whole
+// node.
+const noPartition = -1
+
+// warn logs an error in partition p, after which the node tries again. The
+// record has LevelWarn, or LevelDebug if the text was logged too often. While
+// the log does not answer, such errors occur every second in each partition.
+func (l *nodeLog) warn(text string, p int, err error) { l.limited(slog.LevelWarn, text, p, err) }
+
+// limited is like warn, but logs with the given level.
+func (l *nodeLog) limited(level slog.Level, text string, p int, err error) {
+	if !l.repeats.Admit(text, err) {
+		level = slog.LevelDebug
+	}
+	if p == noPartition {
+		l.say(level, text, "error", err)
+	} else {
+		l.say(level, text, "error", err, "partition", p)
+	}
+}
+
+// summarize logs how often limited has lowered the level of a text.
+func (l *nodeLog) summarize(s summary.Summary) {
+	l.say(slog.LevelWarn, s.Text(), "times", s.Times, "last_error", s.Last)
 }

@@ -5,8 +5,11 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -18,9 +21,13 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
-// Each node knows which accounts have registrations. It does not send the
-// events of other accounts to the log. When the registrations of an account
-// change, its owner writes them to a bucket and announces them to all nodes.
+// This file lets each node know which accounts have registrations. A node does
+// not send the events of other accounts to the log.
+//
+// When the registrations of an account change, its owner writes them to a
+// bucket and announces them to all nodes. A node reads all entries of the
+// bucket when it starts. In case an announcement is lost, it regularly reads
+// the new entries too.
 
 // bucketEntry is an entry in the bucket of registrations. It contains the
 // registrations of one account. When the account loses its last registration,
@@ -367,3 +374,251 @@ func wrongRevision(err error) bool {
 	return errors.Is(err, jetstream.ErrKeyExists) ||
 		code == int(jetstream.JSErrCodeStreamWrongLastSequence) || code == inProcess
 }
+
+// bucketReader reads the bucket of registrations for a Node. Only the method
+// isCurrent may be called while catchUp runs.
+type bucketReader struct {
+	n *Node
+	// readAt is the time at which the last successful read began, as a duration
+	// since the start of the Node.
+	readAt atomic.Int64
+
+	revision   uint64    // the last revision that was read
+	logCreated time.Time // when the log was created
+	// shorterSince is the time since which NATS reports a last revision that is
+	// lower than the field revision. It is zero if the bucket is as expected.
+	shorterSince time.Time
+	// missingSince is the time since which the last entries of the bucket are
+	// unreadable. It is zero if they can be read.
+	missingSince time.Time
+	timeouts     int // consecutive requests without an answer
+}
+
+// isCurrent reports whether the bucket was read recently, and not too soon
+// after the start. The argument uptime is the time since the start of the Node.
+func (r *bucketReader) isCurrent(uptime time.Duration) bool {
+	at := time.Duration(r.readAt.Load())
+	lease := r.n.cfg.Lease
+	return at >= timing.ConfirmSlow(lease) && uptime-at <= timing.Behind(lease)
+}
+
+// catchUp reads the entries that this node has not read yet. It is called at
+// the start and then several times in each lease, because a node that is cut
+// off, suspended or slow can miss announcements.
+func (r *bucketReader) catchUp(ctx context.Context) error {
+	n := r.n
+	began := time.Now()
+	// The leader answers this request, and it knows the last entry.
+	regs, err := n.info(ctx, answerTimeout(r.timeouts), "KV_"+n.names.regs)
+	if err != nil {
+		if isTimeout(err) {
+			r.timeouts++
+		}
+		return err
+	}
+	r.timeouts = 0
+	n.members.logReached()
+	log, err := n.checkStreams(ctx, began, regs)
+	if err != nil {
+		return err
+	}
+	last := regs.State.LastSeq
+	if err := r.checkReplaced(log.Created, last); err != nil {
+		return err
+	}
+	err = n.entries(ctx, r.revision, last, func(key string, value []byte, revision uint64) error {
+		err := n.readEntry(key, value, revision)
+		if err == nil { // the next call continues here
+			r.revision = max(r.revision, revision)
+		}
+		return err
+	})
+	if err = r.ignoreDeleted(err); err != nil {
+		return err
+	}
+	r.revision = max(r.revision, last)
+	// After an interruption, these entries may be from a former leader, or
+	// owners may not announce changes to this node yet. Then do not change
+	// readAt, so that this node still counts as behind.
+	if !n.members.mayReadOldData() {
+		r.readAt.Store(int64(began.Sub(n.started)))
+	}
+	return nil
+}
+
+// errBehind is returned if a NATS server has fewer entries of the bucket than
+// this node has already read. The server may be a new leader that does not have
+// all entries yet, or a former leader that does not know that it was replaced.
+var errBehind = errors.New("the NATS server that answered " +
+	"has an older state of the bucket of registrations than this node")
+
+// errMissing is returned if the last entries of the bucket cannot be read.
+// Either they were deleted, or the server that was asked is not the leader.
+var errMissing = errors.New("the bucket of registrations lacks entries")
+
+// ignoreDeleted returns nil if catchUp has failed with errMissing for longer
+// than timing.BucketReplaced, because then somebody has deleted the entries by
+// hand. Otherwise it returns err.
+func (r *bucketReader) ignoreDeleted(err error) error {
+	switch {
+	case !errors.Is(err, errMissing):
+		r.missingSince = time.Time{}
+	case r.missingSince.IsZero():
+		r.missingSince = time.Now()
+	case time.Since(r.missingSince) >= timing.BucketReplaced:
+		r.missingSince = time.Time{}
+		return nil
+	}
+	return err
+}
+
+// checkReplaced checks whether the streams were replaced. This happens if NATS
+// has lost its data and a node creates the streams again, or if somebody
+// restores a backup while nodes are running. The node then discards the data
+// that it has read from the old streams.
+//
+// The argument logCreated is the time at which NATS has created the log, and
+// last is the last revision of the bucket.
+func (r *bucketReader) checkReplaced(logCreated time.Time, last uint64) error {
+	switch {
+	case last >= r.revision:
+		r.shorterSince = time.Time{}
+	case r.shorterSince.IsZero():
+		r.shorterSince = time.Now()
+	}
+	sameLog := logCreated.Sub(r.logCreated).Abs() < time.Second
+	if sameLog {
+		if r.shorterSince.IsZero() {
+			return nil
+		}
+		// The reply may be outdated. Then the bucket may have entries that this
+		// node has not read.
+		if time.Since(r.shorterSince) < timing.BucketReplaced {
+			return fmt.Errorf("%w: its last revision is %d, and this node has read revision %d",
+				errBehind, last, r.revision)
+		}
+	}
+	const text = "the streams in NATS were replaced: NATS has lost its store, or a backup was " +
+		"restored while nodes ran; this node reads them from the beginning"
+	r.n.log.say(slog.LevelError, text,
+		"log_made", logCreated, "registrations_end_at", last, "were_read_to", r.revision)
+	r.logCreated = logCreated
+	r.shorterSince = time.Time{}
+	r.revision = 0
+	r.readAt.Store(0)
+	r.n.forgetStreams()
+	return nil
+}
+
+// forgetStreams discards what this node has read from streams that were
+// replaced.
+func (n *Node) forgetStreams() {
+	for _, l := range n.partitions {
+		l.mu.Lock()
+		l.local.Forget()
+		l.mu.Unlock()
+		l.enqueue(func() { l.owner.LogReplaced(time.Now()) })
+	}
+	n.members.markStale() // the log does not know this node's sessions either
+}
+
+// checkStreams checks the copies, the storage and the settings of the streams,
+// and returns the description of the log. The argument regs describes the
+// bucket of registrations, and was requested at the time start.
+func (n *Node) checkStreams(ctx context.Context, start time.Time,
+	regs *jetstream.StreamInfo) (*jetstream.StreamInfo, error) {
+	ctx, cancel := context.WithTimeout(ctx, timing.Answer)
+	defer cancel()
+	log, err := n.info(ctx, timing.Answer, n.names.stream)
+	if err != nil {
+		return nil, err
+	}
+	n.copies.check(log, time.Now(), &n.log)
+	n.checkStorage(ctx, log)
+	n.checkRepublish(&log.Config)
+	if snaps, err := n.info(ctx, timing.Answer, "KV_"+n.names.snaps); err == nil {
+		n.checkSettings(start, log, regs, snaps)
+	}
+	return log, nil
+}
+
+// entries calls f for each entry of the bucket of registrations whose revision
+// is higher than lastRead, but not higher than newest. The value of newest must
+// come from the leader. Entries that somebody has deleted by hand are skipped.
+//
+// Like the log, the bucket is read without a JetStream consumer. A consumer can
+// only be created by a leader, and there is none during an election.
+func (s *streams) entries(ctx context.Context, lastRead, newest uint64,
+	f func(key string, value []byte, revision uint64) error) error {
+	prefix := "$KV." + s.names.regs + "."
+	sub, inbox, err := s.subscribeInbox()
+	if err != nil {
+		return err
+	}
+	defer sub.Unsubscribe() //nolint:errcheck
+	entry := func(subject string, value []byte, revision uint64) error {
+		if len(value) > 0 {
+			if err := f(strings.TrimPrefix(subject, prefix), value, revision); err != nil {
+				return err
+			}
+		}
+		lastRead = revision
+		return nil
+	}
+	// With each batch, NATS returns the number of remaining messages. To count
+	// them, it looks at the subject of every account, which is slow. So request
+	// few large batches.
+	//
+	// If all subjects were written only once, NATS can count faster
+	// (fileStore.NumPending in server/filestore.go). But this only works with
+	// the filter ">".
+	stream := "KV_" + s.names.regs
+	missed := 0
+	for turn := 0; lastRead < newest; turn++ {
+		was := lastRead
+		req := readRequest{
+			stream: stream, subjects: ">", start: lastRead + 1, limit: entriesBatch,
+			inbox:        fmt.Sprint(inbox, ".", turn),
+			firstTimeout: answerTimeout(missed), timeout: timing.AnswerLongest,
+		}
+		_, err := s.readBatch(ctx, sub, req, func(m *nats.Msg, seq uint64, _ time.Time) error {
+			return entry(m.Header.Get("Nats-Subject"), m.Data, seq)
+		})
+		switch {
+		case ctx.Err() != nil:
+			return ctx.Err()
+		case isTimeout(err) && lastRead > was: // the connection is slow, but works
+			missed = 0
+			continue
+		case isTimeout(err) && missed < readTries:
+			missed++
+			continue
+		case err != nil:
+			return err
+		}
+		missed = 0
+		if lastRead > was {
+			continue
+		}
+		// The replica does not have the next entry yet. Ask the leader.
+		m, err := s.getFromLeader(ctx, timing.AnswerLongest, stream,
+			map[string]any{"seq": lastRead + 1, "next_by_subj": ">"})
+		if err != nil {
+			return err
+		}
+		if m == nil {
+			return fmt.Errorf("%w: nothing after revision %d, and the last revision is %d",
+				errMissing, lastRead, newest)
+		}
+		if err := entry(m.Subject, m.Data, m.Seq); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// entriesBatch is the number of entries that are requested at once.
+const entriesBatch = 1 << 16
+
+// readTries limits the consecutive timeouts while the bucket is read.
+const readTries = 6

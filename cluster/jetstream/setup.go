@@ -9,13 +9,17 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
+	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
 )
 
-// This file creates the streams, and checks whether existing ones can be used.
+// This file contains the steps of Join that need NATS. They create the streams,
+// and check existing streams and the permissions.
 
 // setUp creates the streams that do not exist yet, and checks the others.
 func (n *Node) setUp(ctx context.Context) error {
@@ -323,5 +327,183 @@ func (s *streams) bucketConfig(name, description string) jetstream.StreamConfig 
 		AllowDirect:       true,
 		AllowRollup:       true,
 		DenyDelete:        true,
+	}
+}
+
+// checkPermissions returns an error that lists the permissions that the user of
+// the connection lacks. If a permission is missing, NATS does not reply to the
+// request. Without this check, a node would only see timeouts, some of them
+// hours later.
+//
+// The streams must exist. checkPermissions does not change them.
+func (s *streams) checkPermissions(ctx context.Context) error {
+	type request struct {
+		subject string
+		data    []byte
+	}
+	names := s.names
+	get := []byte(`{"last_by_subj":"` + names.prefix + `.nothing"}`)
+	purge := []byte(`{"filter":"` + names.prefix + `.nothing"}`)
+	all := []string{names.stream, "KV_" + names.snaps, "KV_" + names.regs}
+	requests := []request{
+		{names.events(0), nil},
+		{"$KV." + names.snaps + ".nothing", nil},
+		{"$KV." + names.regs + ".nothing", nil},
+	}
+	for _, api := range []string{"STREAM.MSG.GET.", "DIRECT.GET."} {
+		for _, stream := range all {
+			requests = append(requests, request{names.api + api + stream, get})
+		}
+	}
+	for _, stream := range []string{names.stream, "KV_" + names.snaps} {
+		requests = append(requests, request{names.api + "STREAM.PURGE." + stream, purge})
+	}
+	conn := s.conn
+	var missing []string
+	for _, ask := range requests {
+		msg := nats.NewMsg(ask.subject)
+		msg.Data = ask.data
+		if ask.data == nil { // the stream rejects this message
+			msg.Header.Set("Nats-Expected-Stream", "nothing")
+		}
+		before := conn.LastError()
+		if err := conn.PublishMsg(msg); err != nil {
+			return fmt.Errorf("jetstream: %w", err)
+		}
+		// NATS reports a missing permission before it replies to the flush.
+		if err := conn.FlushWithContext(ctx); err != nil {
+			return fmt.Errorf("jetstream: %w", err)
+		}
+		err := conn.LastError()
+		if err == before || !errors.Is(err, nats.ErrPermissionViolation) {
+			continue
+		}
+		quoted := `"` + ask.subject + `"`
+		if strings.Contains(strings.ToLower(err.Error()), strings.ToLower(quoted)) {
+			missing = append(missing, ask.subject)
+		}
+	}
+	if missing == nil {
+		return nil
+	}
+	return fmt.Errorf("%w: the user of Config.Conn may not publish to %s; "+
+		"cluster/jetstream/README.md lists all permissions that a node needs",
+		ErrConfig, strings.Join(missing, ", "))
+}
+
+// permissionError returns an error if the user of the connection lacks a
+// permission that a node needs. NATS reports this as an error of the
+// connection, and never replies to the request itself.
+func (s *streams) permissionError() error {
+	err := s.conn.LastError()
+	// Ignore a missing permission to update streams. Only enableRepublish needs
+	// it, and the cluster also works without republishing.
+	if !errors.Is(err, nats.ErrPermissionViolation) ||
+		strings.Contains(err.Error(), ".STREAM.UPDATE.") {
+		return nil
+	}
+	inbox, _, _ := strings.Cut(s.conn.NewInbox(), ".")
+	prefix := s.names.prefix
+	for _, ours := range []string{s.names.api, prefix + ".", "$KV." + prefix + "_", inbox} {
+		if strings.Contains(strings.ToLower(err.Error()), `"`+strings.ToLower(ours)) {
+			return fmt.Errorf("%w: the user of Config.Conn lacks a permission: %w; "+
+				"cluster/jetstream/README.md lists all that a node needs", ErrConfig, err)
+		}
+	}
+	return nil // the error is about subjects that only the host uses
+}
+
+// The timeout for a reply from JetStream starts short and grows with each
+// request that gets no reply. If a leader has died, it never replies, and the
+// request must be repeated soon. But if a server is busy, it replies late, and
+// a short timeout would always end before the reply.
+
+// answerTimeout returns the timeout for the next request after a number of
+// consecutive timeouts.
+func answerTimeout(missed int) time.Duration {
+	return min(timing.Answer<<min(max(missed-2, 0), 8), timing.AnswerLongest)
+}
+
+// isTimeout reports whether err is a timeout.
+func isTimeout(err error) bool {
+	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, nats.ErrTimeout)
+}
+
+// logEvery is the interval at which Join logs what it is waiting for.
+const logEvery = 5 * time.Second
+
+// retry calls f until it succeeds or ctx is done. This is necessary because a
+// server can reply late, or not at all, just after its start. Meanwhile, retry
+// logs what it is waiting for. If another attempt cannot help, for example
+// because the Config is invalid, retry returns the error at once.
+func (n *Node) retry(ctx context.Context, what string, f func(ctx context.Context) error) error {
+	began := time.Now()
+	said := began
+	missed := 0
+	// cause is the latest error that is not a timeout. Such an error says more
+	// than a timeout.
+	var cause error
+	var causeAt time.Time
+	for {
+		try, cancel := context.WithTimeout(ctx, answerTimeout(missed))
+		err := f(try)
+		cancel()
+		if err != nil && !isTimeout(err) {
+			cause = err
+			causeAt = time.Now()
+		}
+		if err == nil || isPermanent(err) {
+			return err
+		}
+		switch denied := n.permissionError(); {
+		case denied != nil:
+			return denied
+		case n.conn.IsClosed():
+			err = cmp.Or(n.conn.LastError(), err)
+			return fmt.Errorf("%w: Config.Conn is closed: %w", ErrConfig, err)
+		case isTimeout(err):
+			missed++
+		default:
+			missed = 0
+		}
+		if cause != nil && time.Since(causeAt) < 2*logEvery {
+			err = cause
+		}
+		if time.Since(said) >= logEvery {
+			said = time.Now()
+			n.log.say(slog.LevelWarn, "not joined yet", "waits_for", what,
+				"since", time.Since(began).Round(time.Second), "error", n.explain(err))
+		}
+		if !sleep(ctx, 100*time.Millisecond) {
+			return fmt.Errorf("%w: waited %v for %s: %w", ErrUnreachable,
+				time.Since(began).Round(100*time.Millisecond), what, n.explain(err))
+		}
+	}
+}
+
+// isPermanent reports whether another attempt to join would fail in the same
+// way.
+func isPermanent(err error) bool {
+	return errors.Is(err, ErrVersion) || errors.Is(err, ErrConfig) || errors.Is(err, ErrName)
+}
+
+// explain adds the likely cause to an error.
+func (n *Node) explain(err error) error {
+	switch last := n.conn.LastError(); {
+	case errors.Is(err, nats.ErrNoResponders) && n.cfg.Domain != "":
+		return fmt.Errorf("NATS has no JetStream in the domain %q of Config.Domain, "+
+			"or it is not ready: %w", n.cfg.Domain, err)
+	case errors.Is(err, nats.ErrNoResponders):
+		return fmt.Errorf("NATS has no JetStream, or it is not ready: %w", err)
+	// NATS reports missing permissions as an error of the connection.
+	case last != nil:
+		return fmt.Errorf("%w; last error of the connection: %w", err, last)
+	case (isTimeout(err) || apiError(err) == unavailable) && n.conn.IsConnected():
+		return fmt.Errorf("%w: NATS is connected, but no leader answers; check that more than "+
+			"half of its servers are running, can reach each other, and are not overloaded", err)
+	case !n.conn.IsConnected():
+		return fmt.Errorf("%w: there is no connection to NATS", err)
+	default:
+		return err
 	}
 }

@@ -1,12 +1,23 @@
 package partition
 
 import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
 )
+
+// This file contains the Owner, and what it needs from its node.
+//
+// To take over a partition, the Owner finds the current owner, claims the
+// partition, loads the snapshot and replays the log after it. It then appends
+// its records to the log, one message at a time, and saves snapshots.
 
 // Phase is the state of an Owner.
 type Phase uint8
@@ -510,4 +521,652 @@ func (o *Owner) InFlight() int {
 		return len(s.inFlight)
 	}
 	return 0
+}
+
+// Errors that a World passes to an Owner.
+var (
+	// ErrFenced means that another node owns the partition now. Either the log
+	// contains a newer record than the writer expected, or another owner has
+	// reserved the snapshot.
+	ErrFenced = errors.New("partition: another node owns it")
+	// ErrDoubt means that it is unknown whether a message is in the log.
+	ErrDoubt = errors.New("partition: no answer")
+	// ErrDamaged means that the log and the snapshot do not belong together.
+	ErrDamaged = errors.New("damaged")
+)
+
+// World connects an Owner to the log, the snapshots, the push services and the
+// other nodes. Its methods only start a request, and return at once. When the
+// answer arrives, the World passes it to the Owner, with the method that is
+// mentioned below. Answers can arrive in any order, except that the messages of
+// the log have a fixed order.
+type World interface {
+	// Tail requests the newest record in the log. The answer is a call of
+	// Owner.Tailed.
+	Tail()
+	// Append appends records if the newest record in the log has the sequence
+	// number prev. Otherwise the error is ErrFenced. The answer is a call of
+	// Owner.Appended.
+	Append(records []byte, prev uint64)
+	// Load reserves the snapshot for this owner, and reads it. From then on, no
+	// earlier owner can replace the snapshot. The parameter epoch is the
+	// sequence number of this owner's Claim. The answer is a call of
+	// Owner.Loaded.
+	Load(epoch uint64)
+	// Read starts to call Owner.Message for each message of the log, in order
+	// and without gaps. It begins with the sequence number first.
+	Read(first uint64)
+	// Stop ends the calls that Read has started.
+	Stop()
+	// Save replaces the snapshot, unless a later owner has reserved it. Then it
+	// deletes old messages from the log. The parameters batch and record are
+	// the sequence numbers of the oldest batch and the oldest record to keep.
+	// The answer is a call of Owner.Saved.
+	Save(snapshot []byte, batch, record uint64)
+	// Publish sends a notification. The answer is a call of Owner.Replied.
+	Publish(ref Ref, n push.Notification)
+	// Show passes the results of a step to the host and to other nodes.
+	//
+	// If replayed is set, a new owner has computed the results from the log,
+	// and the former owner may have shown some of them already. Decided.Shown
+	// is set for these Decisions. All results in Affected were shown before.
+	// The fields Advice and Moved only contain messages that the former owner
+	// may not have sent.
+	Show(out *Out, replayed bool)
+}
+
+// Message is a message of the log.
+type Message struct {
+	Seq  uint64 // sequence number
+	Time time.Time
+	// Records is set if Data contains records of an owner. Otherwise, Data is a
+	// Batch.
+	Records bool
+	Data    []byte
+}
+
+// Config contains the settings that the Owners of a node have in common.
+type Config struct {
+	Policy *push.Policy
+	Veto   func(r *push.Registration, st push.Stanza) string
+	// Writes returns the format version to write. If nil, First is used.
+	Writes func() int
+	// Alive reports whether an incarnation of a node is alive, as far as this
+	// node knows.
+	Alive func(o Origin) bool
+	// Runs reports whether the process of an incarnation is still running,
+	// perhaps in a later incarnation. If nil, Alive is used.
+	Runs func(o Origin) bool
+	// Silent returns the time since the last sign of life of an incarnation. It
+	// is negative if that time is unknown.
+	Silent func(o Origin) time.Duration
+	// Renew is the time for which the sessions of a former incarnation stay
+	// open if the process of the node is still running. In that time, the node
+	// announces the sessions that it still has. If zero, the sessions are
+	// closed at once.
+	Renew time.Duration
+	// SnapshotEvery is the number of log messages after which a snapshot is
+	// saved.
+	SnapshotEvery int
+	// SnapshotAge is the time after which a snapshot is saved even if there
+	// were fewer messages.
+	SnapshotAge time.Duration
+	// ReleaseTimeout is the time for which a new owner waits for a live owner
+	// to release the partition.
+	ReleaseTimeout time.Duration
+	// Drain is the time for which an owner waits for replies before it releases
+	// the partition. The next owner repeats the publishes without a reply. If
+	// zero, there is no limit.
+	Drain time.Duration
+}
+
+func (c *Config) writes() int {
+	if c.Writes == nil {
+		return First
+	}
+	return c.Writes()
+}
+
+func (c *Config) runs(o Origin) bool {
+	if c.Runs == nil {
+		return c.Alive(o)
+	}
+	return c.Runs(o)
+}
+
+// tail enters PhaseTailing, to find out who owns the partition.
+func (o *Owner) tail() {
+	o.phase = PhaseTailing
+	o.retryAt = time.Time{}
+	o.world.Tail()
+}
+
+// Tailed receives the answer to World.Tail. The parameter seq is the sequence
+// number of the newest record, or zero if there is none.
+func (o *Owner) Tailed(now time.Time, seq uint64, data []byte, err error) {
+	if o.flight.isUncertain() {
+		o.resolve(now, seq, data, err)
+		return
+	}
+	if o.phase != PhaseTailing {
+		return
+	}
+	if err != nil {
+		o.retryAfter(now, err)
+		return
+	}
+	// If the record is unreadable, it is from another node.
+	held, err := o.readNewest(seq, data)
+	switch {
+	case !o.wanted && !o.unreleased:
+		o.finish()
+	case !o.wanted:
+		o.phase = PhaseReleasing
+		o.lastRecord = seq
+		o.append([]Record{Release{o.lastShown}}, nil)
+	case err != nil:
+		o.setStuck(now, err)
+	case held && o.mustAwaitRelease(now):
+		o.waitUntil(now.Add(retryDelay))
+		o.Err = fmt.Errorf("%q has not released it yet", o.prevOwner.Node)
+	default:
+		o.phase = PhaseClaiming
+		o.lastRecord = seq
+		o.unreleased = true
+		o.append([]Record{Claim{}}, nil)
+	}
+}
+
+// readNewest sets the fields that describe the newest record in the log. It
+// reports whether the writer of that record still holds the partition.
+func (o *Owner) readNewest(seq uint64, data []byte) (held bool, err error) {
+	o.unreleased = false
+	o.prevOwner = Origin{}
+	o.prevRelease = nil
+	if seq == 0 {
+		return false, nil
+	}
+	by, rs, err := ReadRecords(data)
+	if err != nil {
+		return false, err
+	}
+	if len(rs) == 0 {
+		return false, fmt.Errorf("partition: %w: no records", errMalformed)
+	}
+	o.prevOwner = by
+	if r, ok := rs[len(rs)-1].(Release); ok {
+		o.prevRelease = &Release{cmp.Or(r.After, seq)}
+		return false, nil
+	}
+	o.unreleased = by == o.me
+	return true, nil
+}
+
+// mustAwaitRelease reports whether another node holds the partition and can be
+// expected to release it.
+func (o *Owner) mustAwaitRelease(now time.Time) bool {
+	return o.prevOwner != o.me && o.cfg.runs(o.prevOwner) &&
+		now.Sub(o.wantedSince) < o.cfg.ReleaseTimeout
+}
+
+// Loaded receives the answer to World.Load. The parameter snapshot is nil if
+// there is none.
+func (o *Owner) Loaded(now time.Time, snapshot []byte, err error) {
+	if o.phase != PhaseLoading {
+		return
+	}
+	if err == nil {
+		err = o.restore(snapshot)
+	}
+	switch {
+	case err == nil:
+		o.phase = PhaseReading
+		o.toReplay = nil
+		o.world.Read(min(o.snapshotBatch, o.snapshotRecord) + 1)
+	case errors.Is(err, ErrFenced):
+		o.loseOwnership(now)
+	case errors.Is(err, ErrUnknown), errors.Is(err, errMalformed), errors.Is(err, ErrDamaged):
+		o.setStuck(now, err)
+	default:
+		o.retryAfter(now, err)
+	}
+}
+
+// restore creates the State from a snapshot, which is nil if there is none.
+func (o *Owner) restore(snapshot []byte) (err error) {
+	o.state = New(o.cfg.Policy, o.cfg.Veto)
+	o.snapshotBatch = 0
+	o.snapshotRecord = 0
+	if snapshot != nil {
+		o.snapshotBatch, o.snapshotRecord, err = o.state.restore(snapshot)
+	}
+	return err
+}
+
+// replayLog rebuilds the State when a node becomes the owner of a partition. It
+// processes the log from the snapshot to this owner's Claim.
+func (o *Owner) replayLog(now time.Time) {
+	entries, err := o.readEntries()
+	if err != nil {
+		o.giveUp(now, err)
+		return
+	}
+	o.applyEntries(entries, o.wasShown(now))
+	o.logTime = o.toReplay[len(o.toReplay)-1].Time
+	if o.logTime.Before(o.state.Now()) {
+		o.logTime = o.state.Now()
+	}
+	o.receivedAt = now
+	o.toReplay = nil
+	o.savedAt = now
+	o.sinceSnapshot = len(entries)
+	o.becomeOwner(now)
+}
+
+// becomeOwner enters PhaseOwning after the log was replayed, and shows the
+// results.
+func (o *Owner) becomeOwner(now time.Time) {
+	o.phase = PhaseOwning
+	o.Err = nil
+	o.Takeovers++
+	o.TakenIn = now.Sub(o.wantedSince)
+	o.Resent += o.out.Resent
+	o.nodesCheckedAt = now
+	o.out.Ready = nil
+	for _, a := range o.state.accounts {
+		a.shown = false
+	}
+	o.show(true)
+	o.world.Show(&Out{Ready: o.state.Waiting()}, false)
+	o.Tick(now)
+	if !o.wanted {
+		o.phase = PhaseDraining
+		o.drain()
+	}
+}
+
+// entry is a batch or a record in the log.
+type entry struct {
+	after uint64 // a batch's sequence number, or a record's When.After
+	order int    // 0 for a batch, so that it comes before its records
+	seq   uint64
+	at    time.Time
+	batch *Batch // nil for a record
+	by    Origin // the writer of the record
+	rec   Record
+}
+
+// readEntries returns the entries of o.toReplay that the snapshot does not
+// include, in the order in which the former owners have processed them.
+func (o *Owner) readEntries() ([]entry, error) {
+	var list []entry
+	for i, m := range o.toReplay {
+		switch {
+		case !m.Records && m.Seq > o.snapshotBatch:
+			b, err := ReadBatch(m.Data)
+			if err != nil {
+				return nil, err
+			}
+			list = append(list, entry{after: m.Seq, seq: m.Seq, at: m.Time, batch: b})
+		case m.Records && m.Seq > o.snapshotRecord:
+			by, rs, err := ReadRecords(m.Data)
+			if err != nil {
+				return nil, err
+			}
+			for _, r := range rs {
+				e := entry{after: m.Seq, order: i + 1, seq: m.Seq, at: m.Time, by: by, rec: r}
+				if w, ok := r.(interface{ position() When }); ok {
+					e.after = w.position().After
+				}
+				list = append(list, e)
+			}
+		}
+	}
+	slices.SortStableFunc(list, func(a, b entry) int {
+		return cmp.Or(cmp.Compare(a.after, b.after), cmp.Compare(a.order, b.order))
+	})
+	return list, nil
+}
+
+// applyEntries passes entries to the State, and collects the results in o.out.
+// The function wasShown reports whether a former owner has shown the results of
+// a batch.
+func (o *Owner) applyEntries(entries []entry, wasShown func(*entry) bool) {
+	out := &o.out
+	// These are the sessions whose Advice or Moved may not have been sent.
+	var advised, moved []push.SessionID
+	for i := range entries {
+		e := &entries[i]
+		if e.batch == nil {
+			o.state.Record(e.seq, e.by, e.rec, out)
+			continue
+		}
+		o.lastShown = max(o.lastShown, e.seq)
+		before := *out
+		o.state.Batch(e.seq, e.at, e.batch, out)
+		if wasShown(e) {
+			for k := len(before.Decided); k < len(out.Decided); k++ {
+				out.Decided[k].Shown = true
+			}
+			continue
+		}
+		for _, a := range out.Advice[len(before.Advice):] {
+			advised = append(advised, a.Session)
+		}
+		for _, m := range out.Moved[len(before.Moved):] {
+			moved = append(moved, m.Session)
+		}
+	}
+	out.Advice = lastOf(out.Advice, advised, func(a Advice) push.SessionID { return a.Session })
+	out.Moved = lastOf(out.Moved, moved, func(m Moved) push.SessionID { return m.Session })
+	out.Moved = slices.DeleteFunc(out.Moved, o.state.hasReturned)
+}
+
+// hasReturned reports whether a session that has moved is on its former node
+// again.
+func (s *State) hasReturned(m Moved) bool {
+	a := s.accounts[m.Session.Account]
+	return a != nil && a.location(m.Session.ID).isOn(m.Node)
+}
+
+// lastOf returns the last element of list for each of the given sessions, in
+// order.
+func lastOf[E any](list []E, sessions []push.SessionID, sessionOf func(E) push.SessionID) []E {
+	var last []E
+	for i := len(list) - 1; i >= 0; i-- {
+		id := sessionOf(list[i])
+		sameSession := func(e E) bool { return sessionOf(e) == id }
+		if slices.Contains(sessions, id) && !slices.ContainsFunc(last, sameSession) {
+			last = append(last, list[i])
+		}
+	}
+	slices.Reverse(last)
+	return last
+}
+
+// wasShown returns a function that reports whether the results of a batch were
+// already passed to World.Show.
+//
+// If the former owner has released the partition, its Release contains the last
+// batch whose results it has shown. Otherwise, a batch counts as shown if it is
+// older than the last sign of life of the former owner. If that time is unknown
+// too, a batch counts as shown only if this owner itself has shown it. The
+// results of some batches may then be shown twice, which is better than never.
+func (o *Owner) wasShown(now time.Time) func(*entry) bool {
+	shown := o.lastShown
+	if o.prevRelease != nil {
+		shown = max(shown, o.prevRelease.After)
+	}
+	former := o.prevOwner
+	var lastSign time.Time
+	if o.prevRelease == nil && former != (Origin{}) && former != o.me {
+		if silent := o.cfg.Silent(former); silent >= 0 {
+			lastSign = o.toReplay[len(o.toReplay)-1].Time.Add(-silent)
+		}
+	}
+	return func(e *entry) bool {
+		if e.seq <= shown {
+			return true
+		}
+		// If the former owner's node has sent the batch in a later incarnation,
+		// that owner had already stopped.
+		bySuccessor := e.batch.Node == former.Node && e.batch.Incarnation > former.Incarnation
+		return e.at.Before(lastSign) && !bySuccessor
+	}
+}
+
+// flight is a message with records that is on its way to the log.
+type flight struct {
+	data []byte
+	// publishes start when the message is in the log.
+	publishes   []waitingPublish
+	uncertain   bool // it is unknown whether the message is in the log
+	failedTries int  // how often it was sent again without success
+	paused      bool // the Owner waits before it sends the message again
+	// olderSince is the time at which the log began to return older records
+	// than before. It is zero while the log returns current records.
+	olderSince time.Time
+}
+
+// waitingPublish is a publish that starts when its Begin is in the log.
+type waitingPublish struct {
+	ref Ref
+	n   push.Notification
+}
+
+// isUncertain reports whether a message is in flight and may already be in the
+// log.
+func (f *flight) isUncertain() bool { return f != nil && f.uncertain }
+
+// toleratesOlder is called when the log has returned an older record than
+// before. It reports whether the answer can be from a former leader.
+func (f *flight) toleratesOlder(now time.Time) bool {
+	if f.olderSince.IsZero() {
+		f.olderSince = now
+	}
+	return now.Sub(f.olderSince) < timing.StaleLeader
+}
+
+// maxRecords limits the records in one message. Each record has less than 5 KB,
+// even with the longest names and replies.
+const maxRecords = 128
+
+// flush appends the pending records, unless a message is in flight.
+func (o *Owner) flush() {
+	if o.flight == nil && len(o.pending) > 0 && o.phase.Owns() {
+		o.write()
+	}
+}
+
+// write appends the pending records, but not more than maxRecords. If there is
+// a new snapshot, write only appends the records that the snapshot includes.
+func (o *Owner) write() {
+	n := len(o.pending)
+	if o.pendingInSnapshot > 0 {
+		n = o.pendingInSnapshot
+	}
+	n = min(n, maxRecords)
+	rs := o.pending[:n:n]
+	o.pending = slices.Clone(o.pending[n:])
+	o.pendingInSnapshot = max(o.pendingInSnapshot-n, 0)
+	// A publish must not start before its Begin is in the log.
+	ready := 0
+	for _, p := range o.pendingPublishes {
+		if begins(o.pending, p.ref) {
+			break
+		}
+		ready++
+	}
+	publishes := o.pendingPublishes[:ready:ready]
+	o.pendingPublishes = slices.Clone(o.pendingPublishes[ready:])
+	o.append(rs, publishes)
+}
+
+// begins reports whether rs contains a Begin for ref.
+func begins(rs []Record, ref Ref) bool {
+	return slices.ContainsFunc(rs, func(r Record) bool {
+		b, ok := r.(Begin)
+		return ok && b.Account == ref.Account && b.Key == ref.Key
+	})
+}
+
+// append sends records to the log. The given publishes start when the records
+// are in the log.
+func (o *Owner) append(rs []Record, publishes []waitingPublish) {
+	o.flight = &flight{data: AppendRecords(nil, o.cfg.writes(), o.me, rs), publishes: publishes}
+	o.world.Append(o.flight.data, o.lastRecord)
+}
+
+// Appended receives the answer to World.Append.
+func (o *Owner) Appended(now time.Time, seq uint64, err error) {
+	if o.flight == nil || o.flight.uncertain {
+		return
+	}
+	// The message may be in the log in spite of the error, perhaps from an
+	// earlier try. Or the log has lost its newest record, and therefore refuses
+	// the message. Read the newest record to find out.
+	if err != nil {
+		o.Err = err
+		o.flight.uncertain = true
+		o.world.Tail()
+		return
+	}
+	o.appended(now, seq)
+}
+
+// resolve finds out whether the message in flight is in the log after all. The
+// parameters seq and data describe the newest record in the log.
+func (o *Owner) resolve(now time.Time, seq uint64, data []byte, err error) {
+	f := o.flight
+	switch {
+	case err != nil:
+		o.retryAt = now.Add(retryDelay)
+	// The log returns an older record than before. Perhaps the answer is from a
+	// former leader that does not know that it was replaced.
+	case seq < o.lastRecord && f.toleratesOlder(now):
+		o.retryAt = now.Add(retryDelay)
+	case seq > o.lastRecord && bytes.Equal(data, f.data):
+		o.appended(now, seq)
+	case seq != o.lastRecord:
+		o.loseOwnership(now)
+	// The log may refuse the message because an earlier copy is still in
+	// flight. This can last until another server becomes the leader.
+	case f.failedTries > 0 && !f.paused:
+		f.paused = true
+		o.retryAt = now.Add(min(retryDelay<<min(f.failedTries, 8), time.Second))
+	// The message is not in the log, so send it again. If the earlier copy
+	// still arrives, the log refuses the new one.
+	default:
+		f.uncertain = false
+		f.paused = false
+		f.failedTries++
+		o.world.Append(f.data, o.lastRecord)
+	}
+}
+
+// appended continues after the message in flight was added to the log.
+func (o *Owner) appended(now time.Time, seq uint64) {
+	publishes := o.flight.publishes
+	o.flight = nil
+	o.lastRecord = seq
+	if !o.saveFailed {
+		o.Err = nil
+	}
+	switch o.phase {
+	case PhaseClaiming:
+		o.epoch = seq
+		o.phase = PhaseLoading
+		o.world.Load(seq)
+		return
+	case PhaseReleasing:
+		o.unreleased = false
+		o.finish()
+		if o.wanted {
+			o.wantedSince = now
+			o.tail()
+		}
+		return
+	}
+	for _, p := range publishes {
+		o.Published++
+		o.world.Publish(p.ref, p.n)
+	}
+	if o.snapshot != nil && o.pendingInSnapshot == 0 && !o.saving {
+		o.save()
+	}
+	o.flush()
+	o.drain()
+}
+
+// Shorten saves a snapshot as soon as possible, so that old messages can be
+// deleted from the log. The deletion can fail, so after some time Shorten saves
+// another snapshot even if there are no new messages.
+func (o *Owner) Shorten(now time.Time) {
+	if o.State() == nil {
+		return
+	}
+	if o.sinceSnapshot == 0 && now.Sub(o.savedAt) < timing.ShortenAgain {
+		return
+	}
+	o.sinceSnapshot = max(o.sinceSnapshot, o.cfg.SnapshotEvery)
+	o.maybeSave(now)
+	o.flush()
+}
+
+// maybeSave creates a snapshot if it is time for one.
+func (o *Owner) maybeSave(now time.Time) {
+	if o.snapshot != nil || o.saving || o.phase != PhaseOwning || o.sinceSnapshot == 0 {
+		return
+	}
+	if o.sinceSnapshot < o.cfg.SnapshotEvery && now.Sub(o.savedAt) < o.cfg.SnapshotAge {
+		return
+	}
+	o.savedAt = now
+	o.sinceSnapshot = 0
+	o.snapshotBatch = o.state.Seq
+	o.snapshot = o.state.snapshot()
+	o.pendingInSnapshot = len(o.pending)
+	if o.pendingInSnapshot == 0 && o.flight == nil {
+		o.save()
+	}
+}
+
+// save saves the new snapshot. It must be called when the log contains exactly
+// the records that the snapshot includes.
+func (o *Owner) save() {
+	data := sealSnapshot(o.cfg.writes(), o.snapshot, o.snapshotBatch, o.lastRecord)
+	o.snapshot = nil
+	o.saving = true
+	o.world.Save(data, o.snapshotBatch, o.lastRecord)
+}
+
+// Save saves the state and gives up the partition. It is called while the
+// settings of the log could lose messages. When somebody has corrected the
+// settings, the next owner continues from the saved state. It repeats the
+// publishes that have no reply yet.
+//
+// If another snapshot is being saved, Save does nothing. The caller therefore
+// repeats the call until the settings are correct.
+func (o *Owner) Save(now time.Time) {
+	if o.saving || o.phase == PhaseSaving || o.phase == PhaseIdle {
+		return
+	}
+	if !o.phase.Owns() {
+		o.finish()
+		return
+	}
+	was := *o
+	o.reset()
+	o.phase = PhaseSaving
+	o.epoch = was.epoch
+	o.lastRecord = was.lastRecord
+	o.snapshotBatch = was.state.Seq
+	o.snapshot = sealSnapshot(o.cfg.writes(), was.state.snapshot(), o.snapshotBatch, o.lastRecord)
+	o.world.Save(o.snapshot, o.snapshotBatch, o.lastRecord)
+}
+
+// Saved receives the answer to World.Save.
+func (o *Owner) Saved(now time.Time, err error) {
+	if o.phase == PhaseSaving {
+		if err != nil && !errors.Is(err, ErrFenced) {
+			o.retryAfter(now, err)
+			return
+		}
+		o.loseOwnership(now)
+		return
+	}
+	o.saving = false
+	switch {
+	case errors.Is(err, ErrFenced):
+		if o.phase >= PhaseOwning && o.phase <= PhaseReleasing {
+			o.loseOwnership(now)
+		}
+	case err != nil:
+		o.Err = err
+		o.saveFailed = true
+		o.sinceSnapshot++
+	case o.saveFailed:
+		o.Err = nil
+		o.saveFailed = false
+	}
 }

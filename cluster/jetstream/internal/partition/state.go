@@ -23,12 +23,16 @@ package partition
 
 import (
 	"cmp"
+	"iter"
 	"slices"
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
 	"github.com/xmpp-push/push/internal/deadline"
 )
+
+// This file contains the State of a partition, and its accounts.
 
 // Ref identifies a registration.
 type Ref struct {
@@ -554,4 +558,156 @@ func (s *State) End(ref Ref, reply push.Reply, now time.Time, out *Out) push.Res
 	}
 	s.proceed(a, eff, out)
 	return res
+}
+
+// account combines a push.Account with the nodes that have its sessions.
+type account struct {
+	deadline.Item          // for State.queue
+	idleItem      idleItem // for State.idleQueue
+	name          string
+	*push.Account
+	registered bool // the account has registrations
+	shown      bool // a Decided of this owner had them in its field Read
+	// locations contains the sessions of the account, each with its node.
+	locations []location
+	// recent contains the recent messages that did not notify a device because
+	// of its session, oldest first. See sessions.go.
+	recent []recentMessage
+	// lost contains sessions that were closed because their node seemed dead.
+	// If such a session is still open, it gets its registration back.
+	lost []lostSession
+}
+
+// idleItem is an element of State.idleQueue.
+type idleItem struct {
+	deadline.Item
+	a *account
+}
+
+// dropOld removes old elements from the lists recent and lost.
+func (a *account) dropOld(s *State) {
+	now := s.now
+	since := now.Add(-timing.Recent)
+	// The time of the pause does not count, because perhaps no owner has
+	// checked for dead nodes.
+	if now.Sub(s.pause.To) < timing.Recent {
+		since = s.pause.From.Add(-timing.Recent)
+	}
+	for len(a.recent) > 0 && a.recent[0].At.Before(since) {
+		a.recent[0] = recentMessage{}
+		a.recent = a.recent[1:]
+	}
+	if len(a.recent) == 0 {
+		a.recent = nil // frees the array
+	}
+	for len(a.lost) > 0 && now.Sub(a.lost[0].At) > timing.Lost {
+		a.lost = a.lost[1:]
+	}
+}
+
+// idle reports whether the account has nothing except registrations. It can
+// then be packed.
+func (a *account) idle(now time.Time) bool {
+	return len(a.locations) == 0 && len(a.lost) == 0 && len(a.recent) == 0 && a.Idle(now)
+}
+
+// Inspect returns the status of an account.
+func (s *State) Inspect(name string) push.AccountStatus {
+	a := s.accounts[name]
+	if a == nil {
+		packed, ok := s.packed[name]
+		if !ok {
+			return push.AccountStatus{Account: name}
+		}
+		a = s.unpack(name, packed)
+	}
+	return a.Status(s.now)
+}
+
+// Account returns an account for a look at its notifications. If the account is
+// packed or unknown, it has none, and the result is an empty account.
+func (s *State) Account(name string) *push.Account {
+	if a := s.accounts[name]; a != nil {
+		return a.Account
+	}
+	return push.NewAccount(name, s.policy, nil)
+}
+
+// IsReady reports whether Waiting contains a registration.
+func (s *State) IsReady(ref Ref) bool { return s.ready[ref] }
+
+// Registrations returns the registrations of an account.
+func (s *State) Registrations(name string) []push.Registration {
+	if a := s.accounts[name]; a != nil {
+		return a.Registrations()
+	}
+	if packed, ok := s.packed[name]; ok {
+		return s.unpack(name, packed).Registrations()
+	}
+	return nil
+}
+
+// Registered returns the sorted names of the accounts that have registrations.
+func (s *State) Registered() []string {
+	list := make([]string, 0, len(s.packed))
+	for name := range s.packed {
+		list = append(list, name)
+	}
+	for name, a := range s.accounts {
+		if a.registered {
+			list = append(list, name)
+		}
+	}
+	slices.Sort(list)
+	return list
+}
+
+// Size returns the number of accounts, and how many of them are not packed.
+func (s *State) Size() (accounts, active int) {
+	return len(s.accounts) + len(s.packed), len(s.accounts)
+}
+
+// Waiting returns the registrations with a notification that can be sent and
+// whose publish has not started.
+func (s *State) Waiting() []Ref { return sortedRefs(s.ready) }
+
+func sortedRefs(m map[Ref]bool) []Ref {
+	list := make([]Ref, 0, len(m))
+	for r := range m {
+		list = append(list, r)
+	}
+	slices.SortFunc(list, Ref.Compare)
+	return list
+}
+
+// Undelivered returns the accounts with a pending notification or a publish in
+// flight, in any order.
+func (s *State) Undelivered() (all []push.AccountStatus) {
+	// Packed accounts have no notifications.
+	for _, a := range s.accounts {
+		if rs := a.Waiting(); rs != nil {
+			all = append(all, push.AccountStatus{Account: a.name, Registrations: rs})
+		}
+	}
+	return all
+}
+
+// All returns all registrations, in any order.
+func (s *State) All() iter.Seq[push.Registration] {
+	return func(yield func(push.Registration) bool) {
+		for _, a := range s.accounts {
+			for _, r := range a.Registrations() {
+				if !yield(r) {
+					return
+				}
+			}
+		}
+		for name := range s.packed {
+			for _, r := range s.Registrations(name) {
+				if !yield(r) {
+					return
+				}
+			}
+		}
+	}
 }

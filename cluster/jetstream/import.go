@@ -15,6 +15,8 @@ import (
 	"github.com/xmpp-push/push/internal/hostcall"
 )
 
+// This file works on many registrations at once: Import, Export and Revive.
+
 // importAtOnce limits the accounts that are imported at the same time.
 const importAtOnce = 1024
 

@@ -4,11 +4,18 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
 )
+
+// This file watches NATS while the node runs: its storage, the settings of the
+// streams, and their copies.
 
 // The storage of NATS can have a limit, which the log must not reach. When an
 // owner has saved a snapshot, NATS can delete the messages before it. But the
@@ -219,4 +226,204 @@ func (n *Node) checkStorage(ctx context.Context, log *jetstream.StreamInfo) {
 	for _, l := range n.partitions {
 		l.enqueue(func() { l.owner.Shorten(time.Now()) })
 	}
+}
+
+// Somebody may edit the streams in NATS while the nodes are running. So each
+// node checks the settings of the streams several times in each lease. If the
+// new settings could lose events, the nodes accept no events, and the owners
+// save their states and stop.
+//
+// The log may already have lost events that it acknowledged after the last
+// successful check. So each node keeps these events in memory, and appends them
+// again when somebody has corrected the settings.
+
+// settingFaults describes faults in the settings of the streams.
+type settingFaults struct {
+	unsafe error    // set if events could be lost
+	faults []string // all faults
+}
+
+// settingsMonitor contains the result of the last check of the streams'
+// settings.
+type settingsMonitor struct {
+	last atomic.Pointer[settingFaults] // nil before the first check
+	// republishes is set if NATS forwards new events from the log to the
+	// owners.
+	republishes atomic.Bool
+}
+
+// unsafe returns an error if the log could lose events because of its settings.
+func (m *settingsMonitor) unsafe() error {
+	if last := m.last.Load(); last != nil {
+		return last.unsafe
+	}
+	return nil
+}
+
+// faults returns a copy of the list of all faults.
+func (m *settingsMonitor) faults() []string {
+	if last := m.last.Load(); last != nil {
+		return slices.Clone(last.faults)
+	}
+	return nil
+}
+
+// mustWait reports whether events must wait before they are sent to the log.
+func (n *Node) mustWait() bool {
+	return n.appender.held.Load() || n.storage.full.Load() != nil || n.settings.unsafe() != nil
+}
+
+// resumeBatches is called when the result of mustWait may have become false.
+func (n *Node) resumeBatches() {
+	for _, l := range n.partitions {
+		l.resumeBatches()
+	}
+}
+
+// checkSettings checks the settings of the streams. The parameter start is a
+// time before the settings were read.
+func (n *Node) checkSettings(start time.Time, streams ...*jetstream.StreamInfo) {
+	var found settingFaults
+	for _, s := range streams {
+		if err := checkStream(&s.Config); err != nil {
+			text := "the stream " + s.Config.Name +
+				" was edited; events wait until its settings are corrected"
+			n.log.warn(text, noPartition, err)
+			found.faults = append(found.faults, err.Error())
+			found.unsafe = err
+		}
+		if want := n.copiesOf(s); s.Config.Replicas < want {
+			fault := fmt.Errorf("the stream %s has %d of %d copies; "+
+				"change that with `nats stream edit %s --replicas %d`",
+				s.Config.Name, s.Config.Replicas, want, s.Config.Name, want)
+			n.log.warn("a stream has fewer copies than it should", noPartition, fault)
+			found.faults = append(found.faults, fault.Error())
+		}
+	}
+	slices.Sort(found.faults)
+	if found.unsafe != nil {
+		n.settings.last.Store(&found)
+		for _, l := range n.partitions {
+			l.enqueue(func() { l.owner.Save(time.Now()) })
+		}
+		return
+	}
+	mended := n.settings.unsafe() != nil
+	if mended && !n.appendAgain() {
+		return
+	}
+	n.settings.last.Store(&found)
+	for _, l := range n.partitions {
+		l.mu.Lock()
+		// By now, the owners have read all events that are older than this
+		// time. So the log has not lost them.
+		l.queue.Verified(start.Add(-timing.Heartbeat(n.cfg.Lease)))
+		if mended {
+			l.queueBatch()
+		}
+		l.mu.Unlock()
+	}
+}
+
+// copiesOf returns the number of copies that a stream should have. This is
+// Config.Replicas, or the number of copies that the log had when this node
+// joined, whichever is larger. If Config.Replicas is zero and NATS has several
+// servers, the result is at least 3.
+func (n *Node) copiesOf(s *jetstream.StreamInfo) int {
+	want := max(n.replicas, n.cfg.Replicas)
+	if n.cfg.Replicas == 0 && s.Cluster != nil && s.Cluster.Name != "" {
+		want = max(want, 3)
+	}
+	return want
+}
+
+// appendAgain appends events that the log has acknowledged but may have lost.
+// It reports whether all of them are in the log now.
+func (n *Node) appendAgain() bool {
+	if slices.ContainsFunc(n.partitions, (*localPartition).inFlight) {
+		// The batch in flight could get into the log first. The owner would
+		// then ignore the earlier batches.
+		return false
+	}
+	var wg sync.WaitGroup
+	var failed atomic.Bool
+	for _, l := range n.partitions {
+		l.mu.Lock()
+		list := l.queue.Unverified()
+		l.mu.Unlock()
+		if len(list) == 0 {
+			continue
+		}
+		wg.Go(func() {
+			for _, data := range list {
+				if err := n.append(n.names.events(l.p), data, timing.AnswerLongest); err != nil {
+					failed.Store(true)
+					return
+				}
+			}
+		})
+	}
+	wg.Wait()
+	return !failed.Load()
+}
+
+// copyMonitor watches whether every NATS server with a copy of the log is
+// online and up to date.
+//
+// If a server is restarted with another name, NATS treats it as a new server
+// without a copy. If the disk of a server is full, the server continues without
+// JetStream. Without this check, nobody would notice either fault until another
+// server fails and the log loses its majority.
+type copyMonitor struct {
+	// bad contains the servers whose copy is missing or outdated. Only the
+	// method check uses it. Calls of check do not overlap.
+	bad    map[string]badCopy
+	status atomic.Pointer[copyStatus] // nil before the first check
+}
+
+// badCopy describes a NATS server whose copy of the log is missing or outdated.
+type badCopy struct {
+	noticed time.Time // when this node noticed the fault
+	logged  time.Time // when this node last logged the fault
+}
+
+// copyStatus describes the copies of the log for Status.
+type copyStatus struct {
+	all      int
+	outdated []string // names of the servers with an outdated copy
+}
+
+// check updates the status from a description of the log, and warns of copies
+// that have been bad for long.
+func (m *copyMonitor) check(info *jetstream.StreamInfo, now time.Time, log *nodeLog) {
+	status := copyStatus{all: max(info.Config.Replicas, 1)}
+	var peers []*jetstream.PeerInfo
+	if info.Cluster != nil {
+		peers = info.Cluster.Replicas
+	}
+	bad := make(map[string]badCopy)
+	for _, p := range peers {
+		if !p.Offline && p.Current {
+			continue
+		}
+		c, ok := m.bad[p.Name]
+		if !ok {
+			c.noticed = now
+		}
+		since := now.Sub(c.noticed)
+		if since >= timing.CopyLate {
+			status.outdated = append(status.outdated, p.Name)
+		}
+		if since >= timing.CopyAbsent && now.Sub(c.logged) >= timing.CopyAgain {
+			c.logged = now
+			const text = "a NATS server with a copy of the log is offline, or its copy is " +
+				"incomplete; check its disk, or start it with the same name"
+			log.say(slog.LevelWarn, text, "server", p.Name, "there", !p.Offline, "behind", p.Lag,
+				"since", since.Round(time.Second), "copies", status.all)
+		}
+		bad[p.Name] = c
+	}
+	slices.Sort(status.outdated)
+	m.bad = bad
+	m.status.Store(&status)
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
@@ -12,8 +13,13 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
+	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
 	"github.com/xmpp-push/push/internal/hostcall"
 )
+
+// This file carries out the work of a partition's owner: its requests to the
+// log, its reports, its publishes through the node's push.Dispatcher, and its
+// messages to other nodes.
 
 // world implements partition.World with JetStream. Its methods are called by
 // the tasks of a localPartition and return at once. When the reply to a request
@@ -219,5 +225,222 @@ func (w *world) Show(out *partition.Out, replayed bool) {
 	}
 	if !replayed && len(out.Changed)+len(answers) > 0 {
 		n.announceAccounts(l, out.Changed, answers, false)
+	}
+}
+
+// accounts implements push.Accounts. Its methods wait for a task of the
+// account's partition.
+type accounts struct{ n *Node }
+
+// An attempt is a publish between Accounts.Begin and Accounts.End.
+type attempt struct {
+	epoch uint64 // of the owner that has begun the publish
+	// began is the argument of Begin. It is nil once it was called.
+	began func(push.Notification, time.Time)
+	done  chan struct{} // closed when Begin can return
+}
+
+// Begin returns when the start of the publish is in the log.
+func (as accounts) Begin(_ context.Context, account string, k push.Key,
+	began func(push.Notification, time.Time)) {
+	l := as.n.partitionOf(account)
+	ref := partition.Ref{Account: account, Key: k}
+	done := make(chan struct{})
+	l.enqueue(func() {
+		// If an earlier attempt has not ended, End queues the registration.
+		if l.attempts[ref] != nil || !l.owner.Begin(time.Now(), ref) {
+			close(done)
+			return
+		}
+		l.attempts[ref] = &attempt{l.owner.Epoch(), began, done}
+	})
+	as.n.await(done)
+}
+
+// Publish implements partition.World.
+func (w *world) Publish(ref partition.Ref, n push.Notification) {
+	l := w.partition
+	a := l.attempts[ref]
+	l.n.counts.publishing.Add(1)
+	a.began(n, l.owner.Now(time.Now()))
+	a.began = nil
+	close(a.done)
+}
+
+// cancelAttempts ends the calls of Begin that still wait for the log. It is
+// called when this node has lost the partition.
+func (l *localPartition) cancelAttempts() {
+	for ref, a := range l.attempts {
+		if a.began != nil {
+			delete(l.attempts, ref)
+			close(a.done)
+		}
+	}
+}
+
+func (as accounts) View(account string, f func(*push.Account, time.Time)) {
+	l := as.n.partitionOf(account)
+	l.run(func() {
+		if s := l.owner.State(); s != nil {
+			f(s.Account(account), l.owner.Now(time.Now()))
+		}
+	})
+}
+
+func (as accounts) End(account string, k push.Key, reply push.Reply,
+	ended func(*push.Account, push.Result, time.Time)) {
+	l := as.n.partitionOf(account)
+	ref := partition.Ref{Account: account, Key: k}
+	l.n.counts.publishing.Add(-1)
+	l.run(func() {
+		epoch := l.attempts[ref].epoch
+		delete(l.attempts, ref)
+		now := time.Now()
+		s := l.owner.State()
+		if s != nil && epoch == l.owner.Epoch() {
+			l.owner.Replied(now, ref, reply, func(res push.Result) {
+				ended(s.Account(account), res, l.owner.Now(now))
+			})
+		} else {
+			ended(nil, push.Result{Outcome: reply.Classify()}, now)
+		}
+		if s != nil && s.IsReady(ref) {
+			l.update(ref)
+		}
+	})
+}
+
+// update tells the Dispatcher that a registration has a notification to send,
+// or that it was removed.
+func (l *localPartition) update(ref partition.Ref) {
+	if s := l.owner.State(); s != nil {
+		l.n.dispatcher.Update(s.Account(ref.Account), ref.Key, l.owner.Now(time.Now()))
+	}
+}
+
+// run runs f as a task, and waits for it.
+func (l *localPartition) run(f func()) {
+	done := make(chan struct{})
+	l.enqueue(func() {
+		f()
+		close(done)
+	})
+	l.n.await(done)
+}
+
+// await waits until done is closed, or until no task can run any more.
+func (l *lifecycle) await(done <-chan struct{}) {
+	select {
+	case <-done:
+	case <-l.stopped:
+	}
+}
+
+// The owner of an account sends messages to nodes that wait for Decisions, and
+// to nodes that have sessions of the account.
+
+// answer is a message with a Decision, for the node that waits for it. The
+// other fields identify the event.
+type answer struct {
+	Partition int
+	Origin    partition.Origin
+	Batch     uint64
+	Index     int
+	Decision  push.Decision
+}
+
+func (n *Node) receiveAnswer(m *nats.Msg) {
+	var a answer
+	if err := partition.Decode(m.Data, &a); err == nil {
+		n.deliverAnswer(&a)
+	}
+}
+
+// deliverAnswer passes a Decision to the call on this node that waits for it.
+// It returns false if there is no such call.
+func (n *Node) deliverAnswer(a *answer) bool {
+	if a.Partition < 0 || a.Partition >= len(n.partitions) {
+		return false
+	}
+	return n.partitions[a.Partition].deliver(eventID{a.Origin, a.Batch, a.Index}, a.Decision)
+}
+
+// sendAnswer sends a Decision to the node that waits for it.
+func (n *Node) sendAnswer(a answer) {
+	if a.Origin.Node == n.cfg.Node && n.deliverAnswer(&a) {
+		return
+	}
+	// If no call waits on this node, another node may have the same name.
+	_ = n.conn.Publish(n.names.node(a.Origin.Node, "answer"), n.format.encode(a))
+}
+
+// advise sends an Advice to the node that has the session, after all earlier
+// advice of the partition. It gives up if that node dies, or after a minute.
+func (l *localPartition) advise(a partition.Advice) {
+	n := l.n
+	n.counts.advice.Add(1)
+	deadline := time.Now().Add(time.Minute)
+	l.adviser.enqueue(&n.work, func() {
+		if a.Node == n.cfg.Node {
+			n.deliverAdvice(a.Advice)
+		} else {
+			n.sendTo(a.Node, "advice", n.format.encode(a.Advice), deadline)
+		}
+	})
+}
+
+// sendTo repeats a message until a node has confirmed it, or no longer needs
+// it, or until the deadline.
+func (n *Node) sendTo(node, kind string, data []byte, deadline time.Time) {
+	ctx, cancel := context.WithDeadline(n.ctx, deadline)
+	defer cancel()
+	for wait := timing.ConfirmTry; ; wait *= 2 {
+		try, stop := context.WithTimeout(ctx, wait)
+		_, err := n.conn.RequestWithContext(try, n.names.node(node, kind), data)
+		stop()
+		if err == nil || !slices.Contains(n.members.receivers(), node) {
+			return
+		}
+		if !sleep(ctx, 10*time.Millisecond) {
+			return
+		}
+	}
+}
+
+func (n *Node) receiveAdvice(m *nats.Msg) {
+	var a push.Advice
+	if err := partition.Decode(m.Data, &a); err != nil {
+		return
+	}
+	_ = m.Respond(nil)
+	n.deliverAdvice(a)
+}
+
+// deliverAdvice passes an Advice to the host.
+func (n *Node) deliverAdvice(a push.Advice) {
+	l := n.partitionOf(a.Session.Account)
+	l.mu.Lock()
+	l.local.Advised(a)
+	l.mu.Unlock()
+	n.dispatcher.Advise(a)
+}
+
+// sendMoved notifies a node that one of its sessions has moved to another node.
+func (n *Node) sendMoved(m partition.Moved) {
+	_ = n.conn.Publish(n.names.node(m.Node, "moved"), n.format.encode(m))
+}
+
+// receiveMoved forgets a session that has moved, and confirms that in the log.
+func (n *Node) receiveMoved(m *nats.Msg) {
+	var moved partition.Moved
+	if err := partition.Decode(m.Data, &moved); err != nil {
+		return
+	}
+	l := n.partitionOf(moved.Session.Account)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if ev := l.local.Moved(moved.Session); ev != nil {
+		l.queueUnawaited(ev)
+		l.queueBatch()
 	}
 }
