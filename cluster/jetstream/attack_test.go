@@ -1,4 +1,4 @@
-package jetstream_test
+package jetstream
 
 import (
 	"context"
@@ -16,20 +16,19 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
-	natsjs "github.com/nats-io/nats.go/jetstream"
+	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster"
-	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 )
 
 func joinErr(t *testing.T, within time.Duration, conn *nats.Conn, name string,
-	change ...func(*jetstream.Config)) error {
+	change ...func(*Config)) error {
 	t.Helper()
-	cfg := jetstream.Config{
+	cfg := Config{
 		Conn: conn, Node: name, Partitions: 8, Lease: 2 * time.Second,
 		Push: push.Config{Host: "example.com", Publisher: newService()},
 	}
@@ -38,7 +37,7 @@ func joinErr(t *testing.T, within time.Duration, conn *nats.Conn, name string,
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), within)
 	defer cancel()
-	n, err := jetstream.Join(ctx, cfg)
+	n, err := Join(ctx, cfg)
 	if err == nil {
 		_ = n.Close(ctx)
 	}
@@ -53,7 +52,7 @@ func TestJoinNameInUse(t *testing.T) {
 	srv := start(t, embedded.Config{})
 	n := join(t, srv, "a", svc)
 	err := joinErr(t, time.Minute, srv.Conn(), "a")
-	require.ErrorIs(t, err, jetstream.ErrName)
+	require.ErrorIs(t, err, ErrName)
 	assert.ErrorContains(t, err, `"a" has been running since 20`)
 	handle(t, n, push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone})
 	handle(t, n, message("m1"))
@@ -67,10 +66,10 @@ func TestJoinDifferentPartitions(t *testing.T) {
 	t.Parallel()
 	srv := start(t, embedded.Config{})
 	join(t, srv, "a", newService())
-	err := joinErr(t, time.Minute, srv.Conn(), "b", func(c *jetstream.Config) {
+	err := joinErr(t, time.Minute, srv.Conn(), "b", func(c *Config) {
 		c.Partitions = 16
 	})
-	require.ErrorIs(t, err, jetstream.ErrConfig)
+	require.ErrorIs(t, err, ErrConfig)
 	assert.ErrorContains(t, err, "number of partitions cannot be changed")
 }
 
@@ -81,7 +80,7 @@ func TestJoinDifferentReplicas(t *testing.T) {
 	srv := start(t, embedded.Config{})
 	join(t, srv, "a", newService())
 	var out syncBuffer
-	require.NoError(t, joinErr(t, 30*time.Second, srv.Conn(), "b", func(c *jetstream.Config) {
+	require.NoError(t, joinErr(t, 30*time.Second, srv.Conn(), "b", func(c *Config) {
 		c.Replicas, c.Push.Logger = 3, slog.New(slog.NewTextHandler(&out, nil))
 	}))
 	assert.Contains(t, out.String(), "copies=1 configured=3")
@@ -90,7 +89,7 @@ func TestJoinDifferentReplicas(t *testing.T) {
 // TestJoinBadConnection checks that the error for an unsuitable connection
 // differs from the error for an unavailable log.
 func TestJoinBadConnection(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	c := dial(t, ownNATS(t, func(o *server.Options) { o.JetStream = false }))
 	// Join tries until its time is up. On a busy machine, that can be before
@@ -102,11 +101,11 @@ func TestJoinBadConnection(t *testing.T) {
 			break
 		}
 	}
-	require.ErrorIs(t, err, jetstream.ErrUnreachable)
+	require.ErrorIs(t, err, ErrUnreachable)
 	assert.ErrorContains(t, err, "NATS has no JetStream, or it is not ready")
 	c.Close()
 	err = joinErr(t, time.Minute, c, "a")
-	require.ErrorIs(t, err, jetstream.ErrConfig)
+	require.ErrorIs(t, err, ErrConfig)
 	assert.ErrorContains(t, err, "is closed")
 
 	forbidden := ownNATS(t, func(o *server.Options) {
@@ -115,7 +114,7 @@ func TestJoinBadConnection(t *testing.T) {
 		}}}
 	})
 	err = joinErr(t, time.Minute, dial(t, forbidden, nats.UserInfo("u", "p")), "a")
-	require.ErrorIs(t, err, jetstream.ErrConfig)
+	require.ErrorIs(t, err, ErrConfig)
 	assert.ErrorContains(t, err, "lacks a permission")
 }
 
@@ -126,7 +125,7 @@ func TestJoinSameNameConcurrently(t *testing.T) {
 	t.Parallel()
 	srv := start(t, embedded.Config{})
 	type joined struct {
-		n   *jetstream.Node
+		n   *Node
 		err error
 	}
 	got := make(chan joined, 2)
@@ -134,19 +133,19 @@ func TestJoinSameNameConcurrently(t *testing.T) {
 	defer cancel()
 	for range 2 {
 		go func() {
-			n, err := jetstream.Join(ctx, jetstream.Config{
+			n, err := Join(ctx, Config{
 				Conn: srv.Conn(), Node: "a", Partitions: 4, Lease: time.Second,
 				Push: push.Config{Host: "example.com", Publisher: newService()},
 			})
 			got <- joined{n, err}
 		}()
 	}
-	var nodes []*jetstream.Node
+	var nodes []*Node
 	refused := 0
 	for range 2 {
 		j := <-got
 		if j.err != nil {
-			require.ErrorIs(t, j.err, jetstream.ErrName)
+			require.ErrorIs(t, j.err, ErrName)
 			refused++
 			continue
 		}
@@ -159,7 +158,7 @@ func TestJoinSameNameConcurrently(t *testing.T) {
 		for _, n := range nodes {
 			if _, err := n.Handle(ctx, push.PushEnable{
 				Session: push.SessionID{Account: juliet}, Key: phone,
-			}); errors.Is(err, jetstream.ErrName) {
+			}); errors.Is(err, ErrName) {
 				left++
 			} else {
 				require.NoError(t, err)
@@ -174,65 +173,65 @@ func TestJoinSameNameConcurrently(t *testing.T) {
 // else, or was changed so that it would lose events. The error contains the
 // name.
 func TestJoinUnusableStreams(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
-	base := natsjs.StreamConfig{
+	base := jetstream.StreamConfig{
 		Name: "PUSH_LOG", Description: "events of push, partitions=8 version=1",
-		Subjects: []string{"push.log.>"}, AllowDirect: true, Discard: natsjs.DiscardNew,
+		Subjects: []string{"push.log.>"}, AllowDirect: true, Discard: jetstream.DiscardNew,
 	}
 	for name, c := range map[string]struct {
-		change func(s *natsjs.StreamConfig)
+		change func(s *jetstream.StreamConfig)
 		says   string
 	}{
-		"other application": {func(s *natsjs.StreamConfig) {
+		"other application": {func(s *jetstream.StreamConfig) {
 			s.Description, s.Subjects = "orders", []string{"orders.>"}
 		}, "choose another Config.Name"},
-		"other subjects": {func(s *natsjs.StreamConfig) {
+		"other subjects": {func(s *jetstream.StreamConfig) {
 			s.Subjects = []string{"push.log.1.>"}
 		}, "has the subjects"},
-		"overlap": {func(s *natsjs.StreamConfig) {
+		"overlap": {func(s *jetstream.StreamConfig) {
 			s.Name, s.Subjects = "ALL", []string{"push.>"}
 		}, `choose another Config.Name than "push"`},
-		"maximum age": {func(s *natsjs.StreamConfig) {
+		"maximum age": {func(s *jetstream.StreamConfig) {
 			s.MaxAge = time.Hour
 		}, "max_age is not 0"},
-		"interest retention": {func(s *natsjs.StreamConfig) {
-			s.Retention = natsjs.InterestPolicy
+		"interest retention": {func(s *jetstream.StreamConfig) {
+			s.Retention = jetstream.InterestPolicy
 		}, "retention is not limits"},
-		"discard old messages": {func(s *natsjs.StreamConfig) {
-			s.Discard, s.MaxBytes = natsjs.DiscardOld, 1<<20
+		"discard old messages": {func(s *jetstream.StreamConfig) {
+			s.Discard, s.MaxBytes = jetstream.DiscardOld, 1<<20
 		}, "discard is not new"},
-		"no direct access": {func(s *natsjs.StreamConfig) {
+		"no direct access": {func(s *jetstream.StreamConfig) {
 			s.AllowDirect = false
 		}, "allow_direct is off"},
-		"one message per subject": {func(s *natsjs.StreamConfig) {
+		"one message per subject": {func(s *jetstream.StreamConfig) {
 			s.MaxMsgsPerSubject = 1
 		}, "max_msgs_per_subject is set"},
-		"message limit": {func(s *natsjs.StreamConfig) {
+		"message limit": {func(s *jetstream.StreamConfig) {
 			s.MaxMsgs = 1000
 		}, "max_msgs is set"},
-		"memory storage": {func(s *natsjs.StreamConfig) {
-			s.Storage = natsjs.MemoryStorage
+		"memory storage": {func(s *jetstream.StreamConfig) {
+			s.Storage = jetstream.MemoryStorage
 		}, "storage is not file"},
-		"async persistence": {func(s *natsjs.StreamConfig) {
-			s.PersistMode = natsjs.AsyncPersistMode
+		"async persistence": {func(s *jetstream.StreamConfig) {
+			s.PersistMode = jetstream.AsyncPersistMode
 		}, "persist_mode is async"},
-		"small message size": {func(s *natsjs.StreamConfig) {
+		"small message size": {func(s *jetstream.StreamConfig) {
 			s.MaxMsgSize = 1000
 		}, "max_msg_size is less than a megabyte"},
-		"purge denied": {func(s *natsjs.StreamConfig) {
+		"purge denied": {func(s *jetstream.StreamConfig) {
 			s.DenyPurge = true
 		}, "deny_purge is on"},
-		"subject transform": {func(s *natsjs.StreamConfig) {
-			s.SubjectTransform = &natsjs.SubjectTransformConfig{
+		"subject transform": {func(s *jetstream.StreamConfig) {
+			s.SubjectTransform = &jetstream.SubjectTransformConfig{
 				Source: "push.log.>", Destination: "old.log.>",
 			}
 		}, "subject_transform is set"},
-		"bucket with TTL": {func(s *natsjs.StreamConfig) {
-			*s = natsjs.StreamConfig{
+		"bucket with TTL": {func(s *jetstream.StreamConfig) {
+			*s = jetstream.StreamConfig{
 				Name: "KV_push_registrations", Subjects: []string{"$KV.push_registrations.>"},
 				MaxMsgsPerSubject: 1, MaxAge: time.Hour, AllowDirect: true, AllowRollup: true,
-				DenyDelete: true, Discard: natsjs.DiscardNew,
+				DenyDelete: true, Discard: jetstream.DiscardNew,
 			}
 		}, "KV_push_registrations has settings that would lose events"},
 	} {
@@ -245,15 +244,15 @@ func TestJoinUnusableStreams(t *testing.T) {
 			_, err := js.CreateStream(t.Context(), cfg)
 			require.NoError(t, err)
 			err = joinErr(t, 30*time.Second, srv.Conn(), "a")
-			require.ErrorIs(t, err, jetstream.ErrConfig)
+			require.ErrorIs(t, err, ErrConfig)
 			assert.ErrorContains(t, err, c.says)
 		})
 	}
 	t.Run("three copies of one server", func(t *testing.T) {
 		t.Parallel()
 		err := joinErr(t, 30*time.Second, start(t, embedded.Config{}).Conn(), "a",
-			func(c *jetstream.Config) { c.Replicas = 3 })
-		require.ErrorIs(t, err, jetstream.ErrConfig)
+			func(c *Config) { c.Replicas = 3 })
+		require.ErrorIs(t, err, ErrConfig)
 		assert.ErrorContains(t, err, "Config.Replicas is 3, but NATS is a single server")
 	})
 }
@@ -264,7 +263,7 @@ func TestEditedStreamIsReported(t *testing.T) {
 	t.Parallel()
 	srv := start(t, embedded.Config{})
 	var out syncBuffer
-	join(t, srv, "a", newService(), func(c *jetstream.Config) {
+	join(t, srv, "a", newService(), func(c *Config) {
 		c.Lease, c.Push.Logger = time.Second, slog.New(slog.NewTextHandler(&out, nil))
 	})
 	js := manage(t, srv.Conn())
@@ -280,7 +279,7 @@ func TestEditedStreamIsReported(t *testing.T) {
 			return strings.Contains(out.String(), says)
 		}, time.Minute, 20*time.Millisecond, "%s", &out)
 		err = joinErr(t, 30*time.Second, srv.Conn(), "b")
-		require.ErrorIs(t, err, jetstream.ErrConfig)
+		require.ErrorIs(t, err, ErrConfig)
 		require.ErrorContains(t, err, says)
 		cfg.MaxAge = 0
 		_, err = js.UpdateStream(t.Context(), cfg)
@@ -292,7 +291,7 @@ func TestEditedStreamIsReported(t *testing.T) {
 // three servers is missing. The node does not create a log with fewer copies,
 // but waits and logs the reason.
 func TestJoinWaitsForThirdServer(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	addrs := freeAddrs(3)
 	run := func(i int) *embedded.Server {
@@ -308,7 +307,7 @@ func TestJoinWaitsForThirdServer(t *testing.T) {
 	defer cancel()
 	joined := make(chan error, 1)
 	go func() {
-		n, err := jetstream.Join(ctx, jetstream.Config{
+		n, err := Join(ctx, Config{
 			Conn: srv.Conn(), Node: "a", Partitions: 4, Push: push.Config{
 				Host: "example.com", Publisher: newService(),
 				Logger: slog.New(slog.NewTextHandler(&out, nil)),
@@ -353,7 +352,7 @@ func (b *syncBuffer) String() string {
 // again. It then continues, ignores what it has read from the old streams, and
 // writes its sessions to the new log.
 func TestNATSStoreReplaced(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	const secret = "s3cret"
 	addr := freeAddrs(1)[0]
@@ -361,7 +360,7 @@ func TestNATSStoreReplaced(t *testing.T) {
 	conn := dial(t, clientURL(srv.URL()), nats.UserInfo("push", secret),
 		nats.ReconnectWait(20*time.Millisecond))
 	svc := newService()
-	mine := func(c *jetstream.Config) { c.Conn, c.Lease = conn, time.Second }
+	mine := func(c *Config) { c.Conn, c.Lease = conn, time.Second }
 	n := join(t, srv, "a", svc, mine)
 	for i := range 30 {
 		handle(t, n, push.PushEnable{Session: push.SessionID{Account: userAccount(i)}, Key: phone})
@@ -373,14 +372,14 @@ func TestNATSStoreReplaced(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 	_, err := n.Handle(ctx, message("m0"))
 	cancel()
-	require.ErrorIs(t, err, jetstream.ErrUnreachable)
+	require.ErrorIs(t, err, ErrUnreachable)
 	b := join(t, srv, "b", svc)
 	handle(t, b, push.PushEnable{Session: push.SessionID{Account: userAccount(100)}, Key: phone})
 	require.Eventually(t, func() bool {
 		st := n.Status()
 		return st.Lives > 0 && !st.Behind && st.Accounts == 1
 	}, time.Minute, 50*time.Millisecond, "the node did not continue with the new streams")
-	owned := func(n *jetstream.Node) int {
+	owned := func(n *Node) int {
 		st := n.Status()
 		return st.Sum().Owned
 	}
@@ -401,11 +400,11 @@ func TestNATSStoreReplaced(t *testing.T) {
 // not treat this as a new cluster. They make no Decisions, and report what to
 // do.
 func TestMissingLogIsReported(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	dir := t.TempDir()
 	svc := newService()
-	one := func(c *jetstream.Config) { c.Partitions, c.SnapshotEvery, c.Lease = 1, 2, time.Second }
+	one := func(c *Config) { c.Partitions, c.SnapshotEvery, c.Lease = 1, 2, time.Second }
 	func() {
 		srv := start(t, embedded.Config{Dir: dir})
 		n := join(t, srv, "a", svc, one)
@@ -440,7 +439,7 @@ func TestCloseDuringTakeover(t *testing.T) {
 	t.Parallel()
 	svc := newService()
 	srv := start(t, embedded.Config{})
-	quick := func(c *jetstream.Config) { c.Push.Policy.MinInterval, c.Lease = -1, 6*time.Second }
+	quick := func(c *Config) { c.Push.Policy.MinInterval, c.Lease = -1, 6*time.Second }
 	a := join(t, srv, "a", svc, quick)
 	const accounts = 20
 	for i := range accounts {

@@ -1,4 +1,4 @@
-package jetstream_test
+package jetstream
 
 import (
 	"context"
@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 )
 
@@ -29,10 +28,10 @@ var synced = flag.Bool("sync", false,
 	"in benchmarks, servers sync each append to disk before they acknowledge it")
 
 // benchCluster starts servers and nodes in this process.
-func benchCluster(b *testing.B, servers int, wait bool, host push.Config) []*jetstream.Node {
+func benchCluster(b *testing.B, servers int, wait bool, host push.Config) []*Node {
 	b.Helper()
 	addrs := freeAddrs(servers)
-	nodes := make([]*jetstream.Node, servers)
+	nodes := make([]*Node, servers)
 	running := make([]*embedded.Server, servers)
 	// Close all nodes before the first server, because a node needs most of the
 	// servers to hand over its partitions.
@@ -71,7 +70,7 @@ func benchCluster(b *testing.B, servers int, wait bool, host push.Config) []*jet
 			running[i] = srv
 			ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 			defer cancel()
-			nodes[i], err = jetstream.Join(ctx, jetstream.Config{
+			nodes[i], err = Join(ctx, Config{
 				Conn: srv.Conn(), Node: cfg.Node, Wait: wait, Push: host,
 			})
 			if err != nil {
@@ -218,9 +217,9 @@ func BenchmarkEvents(b *testing.B) {
 	}
 }
 
-func measure(b *testing.B, nodes []*jetstream.Node, goroutines int, at func(i int) taker) {
+func measure(b *testing.B, nodes []*Node, goroutines int, at func(i int) taker) {
 	b.Helper()
-	sum := func() (s jetstream.Status) {
+	sum := func() (s Status) {
 		for _, n := range nodes {
 			st := n.Status()
 			s.Decided += st.Decided

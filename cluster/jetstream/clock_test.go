@@ -15,7 +15,7 @@ import (
 // TestClockSetBack restarts a node while its clock is a day behind. The other
 // nodes must not ignore its events as outdated.
 func TestClockSetBack(t *testing.T) {
-	SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	srv, err := embedded.Start(embedded.Config{Dir: t.TempDir()})
 	require.NoError(t, err)

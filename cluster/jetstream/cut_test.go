@@ -1,4 +1,4 @@
-package jetstream_test
+package jetstream
 
 import (
 	"bufio"
@@ -17,7 +17,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
@@ -306,7 +305,7 @@ func TestCut(t *testing.T) {
 				// wait, so this can also happen to nodes that are not isolated.
 				rings := 1
 				for i, p := range f.procs {
-					var st jetstream.Status
+					var st Status
 					// A request that was in flight when the servers were
 					// connected again must time out before the next one.
 					require.Eventually(t, func() bool {

@@ -1,4 +1,4 @@
-package jetstream_test
+package jetstream
 
 import (
 	"context"
@@ -8,18 +8,17 @@ import (
 	"testing"
 	"time"
 
-	natsjs "github.com/nats-io/nats.go/jetstream"
+	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 )
 
 // editStream changes the settings of a stream like the command "nats stream
 // edit". It waits while the NATS servers elect a leader.
-func editStream(t *testing.T, js natsjs.JetStream, name string, change func(*natsjs.StreamConfig)) {
+func editStream(t *testing.T, js jetstream.JetStream, name string, change func(*jetstream.StreamConfig)) {
 	t.Helper()
 	require.EventuallyWithT(t, func(c *assert.CollectT) {
 		s, err := js.Stream(t.Context(), name)
@@ -37,21 +36,21 @@ func editStream(t *testing.T, js natsjs.JetStream, name string, change func(*nat
 // every phone is notified of its accepted messages, even if it enabled push
 // just before.
 func TestEditedRetention(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	srv := start(t, embedded.Config{})
 	svc := newService()
-	a := join(t, srv, "a", svc, func(c *jetstream.Config) { c.Push.Policy.MinInterval = -1 })
-	b := join(t, srv, "b", svc, func(c *jetstream.Config) { c.Push.Policy.MinInterval = -1 })
-	nodes := []*jetstream.Node{a, b}
+	a := join(t, srv, "a", svc, func(c *Config) { c.Push.Policy.MinInterval = -1 })
+	b := join(t, srv, "b", svc, func(c *Config) { c.Push.Policy.MinInterval = -1 })
+	nodes := []*Node{a, b}
 	js := manage(t, srv.Conn())
 	const phones = 40
 	for i := range phones {
 		handle(t, nodes[i%2],
 			push.PushEnable{Session: push.SessionID{Account: userAccount(i)}, Key: phone})
 	}
-	editStream(t, js, "PUSH_LOG", func(c *natsjs.StreamConfig) {
-		c.Retention = natsjs.InterestPolicy
+	editStream(t, js, "PUSH_LOG", func(c *jetstream.StreamConfig) {
+		c.Retention = jetstream.InterestPolicy
 	})
 	accepted := make(map[string]int)
 	var refused error
@@ -74,14 +73,14 @@ func TestEditedRetention(t *testing.T) {
 			refused = err
 		}
 	}
-	assert.ErrorIs(t, refused, jetstream.ErrUnreachable)
+	assert.ErrorIs(t, refused, ErrUnreachable)
 	require.Eventually(t, func() bool {
 		return len(a.Status().Edited)*len(b.Status().Edited) == 1
 	}, time.Minute, 10*time.Millisecond)
 	assert.Contains(t, a.Status().Edited[0], "retention is not limits")
 
-	editStream(t, js, "PUSH_LOG", func(c *natsjs.StreamConfig) {
-		c.Retention = natsjs.LimitsPolicy
+	editStream(t, js, "PUSH_LOG", func(c *jetstream.StreamConfig) {
+		c.Retention = jetstream.LimitsPolicy
 	})
 	missing := func() (list []string) {
 		told := make(map[string]int)
@@ -115,7 +114,7 @@ func TestEditedRetention(t *testing.T) {
 // TestEditedCopies reduces the number of copies of the log. Nodes report this
 // and continue.
 func TestEditedCopies(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	addrs := freeAddrs(3)
 	var first *embedded.Server
@@ -131,7 +130,7 @@ func TestEditedCopies(t *testing.T) {
 	js := manage(t, first.Conn())
 	require.Empty(t, n.Status().Edited)
 	for name, copies := range map[string]int{"PUSH_LOG": 1, "KV_push_snapshots": 1} {
-		editStream(t, js, name, func(c *natsjs.StreamConfig) { c.Replicas = copies })
+		editStream(t, js, name, func(c *jetstream.StreamConfig) { c.Replicas = copies })
 		says := "the stream " + name + " has 1 of 3 copies"
 		require.Eventually(t, func() bool {
 			return strings.Contains(strings.Join(n.Status().Edited, "\n"), says)
@@ -143,7 +142,7 @@ func TestEditedCopies(t *testing.T) {
 		_, err = n.Handle(ctx,
 			push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone})
 		cancel()
-		if !errors.Is(err, jetstream.ErrUnreachable) {
+		if !errors.Is(err, ErrUnreachable) {
 			break
 		}
 	}

@@ -1,4 +1,4 @@
-package jetstream_test
+package jetstream
 
 import (
 	"context"
@@ -13,7 +13,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 )
 
@@ -34,13 +33,13 @@ func smallDisk(t *testing.T, megabytes int) string {
 // a specific error. When there is space again, the notifications for all
 // accepted events are sent.
 func TestFullDisk(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	disk := smallDisk(t, 12)
 	dir, ballast := filepath.Join(disk, "store"), filepath.Join(disk, "ballast")
 	require.NoError(t, os.WriteFile(ballast, make([]byte, 9<<20), 0o600))
 	svc := newService()
-	one := func(c *jetstream.Config) {
+	one := func(c *Config) {
 		c.Partitions, c.Lease, c.Push.Policy.MinInterval = 1, time.Second, -1
 	}
 	accepted := 0
@@ -63,7 +62,7 @@ func TestFullDisk(t *testing.T) {
 				accepted++
 				continue
 			}
-			require.ErrorIs(t, err, jetstream.ErrUnreachable)
+			require.ErrorIs(t, err, ErrUnreachable)
 			refused++
 		}
 		require.Equal(t, 2, refused, "the disk was never full")

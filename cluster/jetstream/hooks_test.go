@@ -1,4 +1,4 @@
-package jetstream_test
+package jetstream
 
 import (
 	"context"
@@ -8,14 +8,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 )
 
 // TestHandOverWhilePublisherHangs closes the owner of an account whose publish
 // never ends. The other node must take over, and publish again.
 func TestHandOverWhilePublisherHangs(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	srv := start(t, embedded.Config{})
 	svc := newService()
@@ -24,7 +23,7 @@ func TestHandOverWhilePublisherHangs(t *testing.T) {
 		<-t.Context().Done()
 		return nil
 	})
-	quick := func(c *jetstream.Config) { c.Push.Policy.ReplyTimeout = 200 * time.Millisecond }
+	quick := func(c *Config) { c.Push.Policy.ReplyTimeout = 200 * time.Millisecond }
 	a := join(t, srv, "a", hang, quick)
 	handle(t, a, push.PushEnable{Session: session(""), Key: phone})
 	handle(t, a, message("m1"))
@@ -37,10 +36,10 @@ func TestHandOverWhilePublisherHangs(t *testing.T) {
 // TestCloseDuringHook closes a node while an Observer hangs. Close must return
 // soon after its context has ended, whatever HookTimeout is.
 func TestCloseDuringHook(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	end, called := make(chan struct{}), make(chan struct{}, 1)
-	n := join(t, start(t, embedded.Config{}), "a", newService(), func(c *jetstream.Config) {
+	n := join(t, start(t, embedded.Config{}), "a", newService(), func(c *Config) {
 		c.Push.HookTimeout = 50 * time.Second
 		c.Push.Observer = &push.Observer{Decided: func(uint64, time.Time, push.Event,
 			*push.Decision, time.Duration) {
@@ -59,7 +58,7 @@ func TestCloseDuringHook(t *testing.T) {
 
 // closeWithin closes a node and returns the error. It fails the test if Close
 // does not return soon after the end of its context.
-func closeWithin(t *testing.T, n *jetstream.Node, within time.Duration) error {
+func closeWithin(t *testing.T, n *Node, within time.Duration) error {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), within)
 	defer cancel()

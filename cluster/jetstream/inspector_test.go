@@ -1,4 +1,4 @@
-package jetstream_test
+package jetstream
 
 import (
 	"context"
@@ -15,7 +15,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 	"github.com/xmpp-push/push/pushhttp"
 )
@@ -52,13 +51,13 @@ func (w *witness) count(account string) int {
 
 // inspected is a node with its pages.
 type inspected struct {
-	*jetstream.Node
+	*Node
 	pages *pushhttp.Handler
 }
 
 func joinInspected(t *testing.T, srv *embedded.Server, name string, w *witness) inspected {
 	history := pushhttp.NewHistory(pushhttp.HistoryConfig{})
-	n := join(t, srv, name, w, func(c *jetstream.Config) {
+	n := join(t, srv, name, w, func(c *Config) {
 		c.Push.Observer = history.Observer()
 		c.Push.Policy = push.Policy{
 			RetryMin:   100 * time.Millisecond,

@@ -46,7 +46,7 @@ func only(t *testing.T, cfg Config) *Node {
 // another node joins, which may take long. They move when the new node
 // participates.
 func TestJoiningNodeOwnsNothing(t *testing.T) {
-	SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	n := only(t, Config{Partitions: 16, Lease: time.Second})
 	say := func(joining bool) {
@@ -75,7 +75,7 @@ func TestJoiningNodeOwnsNothing(t *testing.T) {
 // dead. It then begins another incarnation and writes its sessions to the log,
 // even if it is so busy that events are always in flight.
 func TestBeginIncarnationUnderLoad(t *testing.T) {
-	SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	n := only(t, Config{Partitions: 16, Lease: time.Second})
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

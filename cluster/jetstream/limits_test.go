@@ -1,4 +1,4 @@
-package jetstream_test
+package jetstream
 
 import (
 	"bufio"
@@ -18,12 +18,11 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
-	natsjs "github.com/nats-io/nats.go/jetstream"
+	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 	"github.com/xmpp-push/push/internal/test/freeport"
 	"github.com/xmpp-push/push/internal/test/testenv"
@@ -63,17 +62,17 @@ func dial(t *testing.T, s interface{ ClientURL() string }, opts ...nats.Option) 
 
 // manage returns a client of JetStream that waits long enough for a busy
 // machine.
-func manage(t *testing.T, conn *nats.Conn) natsjs.JetStream {
+func manage(t *testing.T, conn *nats.Conn) jetstream.JetStream {
 	t.Helper()
-	js, err := natsjs.New(conn, natsjs.WithDefaultTimeout(time.Minute))
+	js, err := jetstream.New(conn, jetstream.WithDefaultTimeout(time.Minute))
 	require.NoError(t, err)
 	return js
 }
 
 func joinConn(t *testing.T, conn *nats.Conn, name string, svc push.Publisher,
-	change ...func(*jetstream.Config)) *jetstream.Node {
+	change ...func(*Config)) *Node {
 	t.Helper()
-	return join(t, nil, name, svc, append([]func(*jetstream.Config){func(c *jetstream.Config) {
+	return join(t, nil, name, svc, append([]func(*Config){func(c *Config) {
 		c.Conn = conn
 	}}, change...)...)
 }
@@ -83,10 +82,10 @@ func joinConn(t *testing.T, conn *nats.Conn, name string, svc push.Publisher,
 // is too large must be divided, and the phone must be notified.
 func TestLargeEvents(t *testing.T) {
 	testenv.Slow(t)
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	svc := newService()
-	n := joinConn(t, dial(t, ownNATS(t, nil)), "a", svc, func(c *jetstream.Config) {
+	n := joinConn(t, dial(t, ownNATS(t, nil)), "a", svc, func(c *Config) {
 		c.Push.Policy.IncludeBody = true
 	})
 	list := func(num, size int) (list []push.Stanza) {
@@ -153,17 +152,17 @@ func TestLargeEvents(t *testing.T) {
 // TestJoinUnsuitableServer checks that Join returns an error at once if NATS
 // lacks something. The error says what to change.
 func TestJoinUnsuitableServer(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	err := joinErr(t, 20*time.Second,
 		dial(t, ownNATS(t, func(o *server.Options) { o.MaxPayload = 256 << 10 })), "a")
-	require.ErrorIs(t, err, jetstream.ErrConfig)
+	require.ErrorIs(t, err, ErrConfig)
 	assert.ErrorContains(t, err, "change max_payload")
 	err = joinErr(t, 20*time.Second, start(t, embedded.Config{MaxBytes: 4 << 20}).Conn(), "a")
-	require.ErrorIs(t, err, jetstream.ErrConfig)
+	require.ErrorIs(t, err, ErrConfig)
 	assert.ErrorContains(t, err, "the minimum is 16777216")
 	err = joinErr(t, 20*time.Second, dial(t, earlier(t, ownNATS(t, nil), "2.10.29")), "a")
-	require.ErrorIs(t, err, jetstream.ErrConfig)
+	require.ErrorIs(t, err, ErrConfig)
 	assert.ErrorContains(t, err, "the version of NATS is 2.10.29; nodes need 2.11 or later")
 }
 
@@ -171,7 +170,7 @@ func TestJoinUnsuitableServer(t *testing.T) {
 // something must be refused then too. The log must contain warnings about the
 // options of the connection: it gives up after a while, and has no echo.
 func TestJoinBeforeServerStarts(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	addr := freeport.Addr()
 	conn, err := nats.Connect(addr.String(), nats.RetryOnFailedConnect(true), nats.NoEcho(),
@@ -181,14 +180,14 @@ func TestJoinBeforeServerStarts(t *testing.T) {
 	var said strings.Builder
 	joined := make(chan error, 1)
 	go func() {
-		joined <- joinErr(t, 2*time.Minute, conn, "a", func(c *jetstream.Config) {
+		joined <- joinErr(t, 2*time.Minute, conn, "a", func(c *Config) {
 			c.Push.Logger = slog.New(slog.NewTextHandler(&said, nil))
 		})
 	}()
 	time.Sleep(200 * time.Millisecond)
 	ownNATS(t, func(o *server.Options) { o.Port, o.MaxPayload = addr.Port, 256<<10 })
 	err = <-joined
-	require.ErrorIs(t, err, jetstream.ErrConfig)
+	require.ErrorIs(t, err, ErrConfig)
 	require.ErrorContains(t, err, "change max_payload")
 	assert.Contains(t, said.String(), "nats.MaxReconnects(-1)")
 	assert.Contains(t, said.String(), "NoEcho")
@@ -249,7 +248,7 @@ func largeEvent(account string, number, size int) push.Event {
 // as it can store. The events must wait until the log was shortened, and all
 // must be accepted.
 func TestStorageLimit(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	t.Run("of the account", func(t *testing.T) {
 		t.Parallel()
@@ -263,7 +262,7 @@ func TestStorageLimit(t *testing.T) {
 
 // overfill passes 40 MB of events to a node.
 func overfill(t *testing.T, conn *nats.Conn) {
-	n := joinConn(t, conn, "a", newService(), func(c *jetstream.Config) {
+	n := joinConn(t, conn, "a", newService(), func(c *Config) {
 		c.SnapshotEvery = 1 << 30
 	})
 	const events, accounts = 2000, 64 // in all partitions together
@@ -279,7 +278,7 @@ func overfill(t *testing.T, conn *nats.Conn) {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				_, err := n.Handle(ctx, ev)
 				// On an overloaded machine, the log can answer too late.
-				for errors.Is(err, jetstream.ErrUnreachable) && ctx.Err() == nil {
+				for errors.Is(err, ErrUnreachable) && ctx.Err() == nil {
 					_, err = n.Handle(ctx, ev)
 				}
 				cancel()
@@ -300,7 +299,7 @@ func overfill(t *testing.T, conn *nats.Conn) {
 // TestLogFitsIntoServers checks the limit of a log with three copies. NATS then
 // reports the lack of storage with another error than a single server.
 func TestLogFitsIntoServers(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	var routes []*url.URL
 	for _, addr := range freeAddrs(3) {
@@ -332,7 +331,7 @@ func TestLogWithoutLimit(t *testing.T) {
 	_, err := manage(t, conn).UpdateStream(t.Context(), cfg)
 	require.NoError(t, err)
 	var said strings.Builder
-	require.NoError(t, joinErr(t, time.Minute, conn, "a", func(c *jetstream.Config) {
+	require.NoError(t, joinErr(t, time.Minute, conn, "a", func(c *Config) {
 		c.Push.Logger = slog.New(slog.NewTextHandler(&said, nil))
 	}))
 	assert.Contains(t, said.String(), "the log has no limit")
@@ -371,7 +370,7 @@ func (c slowConn) Read(p []byte) (int, error) {
 // copies must leave room for the snapshots, or the log can never be shortened.
 func TestStorageLimitWithLateAnswers(t *testing.T) {
 	testenv.Slow(t)
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	s := ownNATS(t, nil)
 	require.NoError(t, s.GlobalAccount().UpdateJetStreamLimits(
@@ -404,15 +403,15 @@ func TestStorageLimitWithLateAnswers(t *testing.T) {
 // it does not help to shorten the log, and the error must say which limit is
 // reached. When there is space again, events are accepted.
 func TestStorageFullOfOtherData(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	srv := start(t, embedded.Config{MaxBytes: 32 << 20})
 	svc := newService()
-	n := join(t, srv, "a", svc, func(c *jetstream.Config) { c.Lease = time.Second })
+	n := join(t, srv, "a", svc, func(c *Config) { c.Lease = time.Second })
 	handle(t, n, push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone})
 	js := manage(t, srv.Conn())
 	_, err := js.CreateStream(t.Context(),
-		natsjs.StreamConfig{Name: "ORDERS", Subjects: []string{"orders"}})
+		jetstream.StreamConfig{Name: "ORDERS", Subjects: []string{"orders"}})
 	require.NoError(t, err)
 	for err == nil {
 		_, err = js.Publish(t.Context(), "orders", make([]byte, 100<<10))
@@ -422,7 +421,7 @@ func TestStorageFullOfOtherData(t *testing.T) {
 		defer cancel()
 		_, err = n.Handle(ctx, message("m1"))
 		// The node may have checked the limit just before.
-		return errors.Is(err, jetstream.ErrUnreachable) &&
+		return errors.Is(err, ErrUnreachable) &&
 			strings.Contains(err.Error(), "the account in NATS has 31 of 32 MB, and hardly any of it is used by events; raise the limit")
 	}, time.Minute, 20*time.Millisecond, "%v", err)
 	require.NoError(t, js.DeleteStream(t.Context(), "ORDERS"))

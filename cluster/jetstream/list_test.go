@@ -1,4 +1,4 @@
-package jetstream_test
+package jetstream
 
 import (
 	"context"
@@ -11,14 +11,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 )
 
 // TestWaitingAfterTakeover checks that only the account's current owner lists
 // its waiting notifications, with the time since when they have been waiting.
 func TestWaitingAfterTakeover(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	accepting := newService()
 	var works atomic.Bool
@@ -29,7 +28,7 @@ func TestWaitingAfterTakeover(t *testing.T) {
 		return accepting.Publish(ctx, n)
 	})
 	srv := start(t, embedded.Config{})
-	quick := func(c *jetstream.Config) {
+	quick := func(c *Config) {
 		c.Push.Policy = push.Policy{
 			MinInterval: -1, RetryMin: 50 * time.Millisecond, RetryMax: 200 * time.Millisecond,
 			ProbeEvery: 20 * time.Millisecond,
@@ -40,7 +39,7 @@ func TestWaitingAfterTakeover(t *testing.T) {
 	begun := time.Now()
 	handle(t, a, message("m1"))
 	var since time.Time
-	waits := func(n *jetstream.Node) bool {
+	waits := func(n *Node) bool {
 		all := n.Waiting()
 		if len(all) != 1 || all[0].Account != juliet {
 			return false
@@ -79,7 +78,7 @@ func (refusing) Publish(context.Context, *push.Notification) error {
 // TestNodeDisabled checks that a node lists the disabled registrations in its
 // partitions, even of idle accounts.
 func TestNodeDisabled(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	n := join(t, start(t, embedded.Config{}), "a", refusing{})
 	for i := range 5 {
@@ -111,7 +110,7 @@ func TestNodeDisabled(t *testing.T) {
 // ended, as hosts do. The log answers, so it must get them, and the node must
 // not announce all its sessions again.
 func TestEndedContext(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	svc := newService()
 	n := join(t, start(t, embedded.Config{}), "a", svc)
@@ -121,7 +120,7 @@ func TestEndedContext(t *testing.T) {
 	cancel()
 	for _, ev := range []push.Event{push.SessionClose{Session: session("s1")}, message("m1")} {
 		if _, err := n.Handle(ended, ev); err != nil {
-			require.ErrorIs(t, err, jetstream.ErrUnreachable)
+			require.ErrorIs(t, err, ErrUnreachable)
 		}
 	}
 	svc.next(t, time.Minute)
@@ -132,7 +131,7 @@ func TestEndedContext(t *testing.T) {
 // TestStatusRefusing checks that a node reports since when it refuses events,
 // while the log accepts none.
 func TestStatusRefusing(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	srv := start(t, embedded.Config{})
 	n := join(t, srv, "a", newService())
@@ -144,7 +143,7 @@ func TestStatusRefusing(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
 		_, err := n.Handle(ctx, message("m1"))
-		require.ErrorIs(t, err, jetstream.ErrUnreachable)
+		require.ErrorIs(t, err, ErrUnreachable)
 	}
 	refuse()
 	first := time.Now()

@@ -1,4 +1,4 @@
-package jetstream_test
+package jetstream
 
 //lint:file-ignore SA1019 Older hosts still raise push.Groupchat.
 
@@ -12,7 +12,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 	"github.com/xmpp-push/push/wishes"
 )
@@ -25,7 +24,7 @@ func TestLogContainsNoTexts(t *testing.T) {
 	t.Parallel()
 	policy := push.Policy{MinInterval: -1}
 	svc := newService()
-	n := join(t, start(t, embedded.Config{}), "a", svc, func(c *jetstream.Config) {
+	n := join(t, start(t, embedded.Config{}), "a", svc, func(c *Config) {
 		c.Push.Policy, c.Wait, c.Lease = policy, true, time.Second
 	})
 	e, err := push.New(push.Config{Host: "example.com", Publisher: newService(), Policy: policy})

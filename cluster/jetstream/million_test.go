@@ -1,4 +1,4 @@
-package jetstream_test
+package jetstream
 
 import (
 	"context"
@@ -13,12 +13,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
 )
 
-var accounts = flag.Int("accounts", 500,
+var manyAccounts = flag.Int("accounts", 500,
 	"number of accounts in TestTakeoverOfMany; the README uses 1000000")
 
 // made is a store with many accounts, each with one phone.
@@ -45,15 +44,15 @@ func (made) all(n int) iter.Seq2[push.Registration, error] {
 // It measures how long it takes until the other node owns all partitions and
 // notifies one of these phones.
 func TestTakeoverOfMany(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	svc := newService()
 	srv := start(t, embedded.Config{Listen: "127.0.0.1:0", Secret: "s3cret"})
-	own := func(c *jetstream.Config) { c.Partitions, c.Lease = 64, 4*time.Second }
+	own := func(c *Config) { c.Partitions, c.Lease = 64, 4*time.Second }
 	a := join(t, srv, "a", svc, own)
 	conn, err := nats.Connect(srv.URL(), nats.UserInfo("push", "s3cret"), nats.Timeout(time.Minute))
 	require.NoError(t, err)
-	b, err := jetstream.Join(t.Context(), jetstream.Config{
+	b, err := Join(t.Context(), Config{
 		Conn: conn, Node: "b", Partitions: 64,
 		Push: push.Config{Host: "example.com", Publisher: svc},
 	})
@@ -63,7 +62,7 @@ func TestTakeoverOfMany(t *testing.T) {
 		cancel() // it can no longer hand over its partitions
 		_ = b.Close(ctx)
 	}()
-	owned := func(n *jetstream.Node) int {
+	owned := func(n *Node) int {
 		st := n.Status()
 		return st.Sum().Owned
 	}
@@ -71,13 +70,13 @@ func TestTakeoverOfMany(t *testing.T) {
 		return owned(a)+owned(b) == 64 && owned(b) > 0
 	}, time.Minute, 10*time.Millisecond)
 	began := time.Now()
-	n, err := a.Import(t.Context(), made{}, made{}.all(*accounts))
+	n, err := a.Import(t.Context(), made{}, made{}.all(*manyAccounts))
 	// An overloaded machine may need longer.
-	for errors.Is(err, jetstream.ErrUnreachable) && time.Since(began) < 2*time.Minute {
-		n, err = a.Import(t.Context(), made{}, made{}.all(*accounts))
+	for errors.Is(err, ErrUnreachable) && time.Since(began) < 2*time.Minute {
+		n, err = a.Import(t.Context(), made{}, made{}.all(*manyAccounts))
 	}
 	require.NoError(t, err)
-	require.Equal(t, *accounts, n)
+	require.Equal(t, *manyAccounts, n)
 	imported := time.Since(began)
 	js := manage(t, srv.Conn())
 	info, err := js.AccountInfo(t.Context())
@@ -109,7 +108,7 @@ func TestTakeoverOfMany(t *testing.T) {
 	rang := time.Since(killed)
 	require.Eventually(t, func() bool { return owned(a) == 64 }, time.Minute, 10*time.Millisecond)
 	t.Logf("%d accounts; %d of 64 partitions moved; import took %v (%.0f per second); first phone notified %v after the cut; all partitions owned after %v; slowest takeover %v",
-		*accounts, moved, imported.Round(time.Millisecond), float64(*accounts)/imported.Seconds(),
+		*manyAccounts, moved, imported.Round(time.Millisecond), float64(*manyAccounts)/imported.Seconds(),
 		rang.Round(time.Millisecond), time.Since(killed).Round(time.Millisecond),
 		func() time.Duration { st := a.Status(); return st.Sum().Slowest }())
 }

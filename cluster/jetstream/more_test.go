@@ -1,4 +1,4 @@
-package jetstream_test
+package jetstream
 
 import (
 	"context"
@@ -18,7 +18,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/trace"
@@ -27,16 +26,16 @@ import (
 // TestJoinAndLeave starts and closes nodes under load. Nothing may be lost or
 // published twice.
 func TestJoinAndLeave(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	svc := newService()
 	srv := start(t, embedded.Config{})
 	// The lease must be long enough for a busy machine. Another test covers
 	// nodes that count as dead by mistake.
-	quick := func(c *jetstream.Config) { c.Push.Policy.MinInterval, c.Lease = -1, 6*time.Second }
-	nodes := []*jetstream.Node{join(t, srv, "n0", svc, quick), join(t, srv, "n1", svc, quick)}
+	quick := func(c *Config) { c.Push.Policy.MinInterval, c.Lease = -1, 6*time.Second }
+	nodes := []*Node{join(t, srv, "n0", svc, quick), join(t, srv, "n1", svc, quick)}
 	var mu sync.RWMutex
-	pick := func(i int) *jetstream.Node {
+	pick := func(i int) *Node {
 		mu.RLock()
 		defer mu.RUnlock()
 		return nodes[i%len(nodes)]
@@ -190,7 +189,7 @@ func (v *verdicts) sorted() []string {
 // Notifications that a resumption can still drop are not compared, because this
 // depends on the speed of the publishes.
 func TestDifferential(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	traces := map[string][]push.Event{
 		"recording of Prosody": recording(t), "random 1": randomEvents(1, 1500),
@@ -218,10 +217,10 @@ func TestDifferential(t *testing.T) {
 			}
 			srv := start(t, embedded.Config{})
 			svc3 := newService()
-			var nodes []*jetstream.Node
+			var nodes []*Node
 			for i := range 3 {
 				nodes = append(nodes,
-					join(t, srv, fmt.Sprint("n", i), svc3, func(c *jetstream.Config) {
+					join(t, srv, fmt.Sprint("n", i), svc3, func(c *Config) {
 						c.Push.Policy, c.Push.Observer, c.Wait, c.Lease = policy, three.observer(),
 							true, 10*time.Second
 					}))
@@ -343,7 +342,7 @@ func randomEvents(seed uint64, n int) []push.Event {
 // TestAdvice checks that Advice reaches the node that has the session, no
 // matter which node owns the account.
 func TestAdvice(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	srv := start(t, embedded.Config{})
 	svc := newService()
@@ -353,10 +352,10 @@ func TestAdvice(t *testing.T) {
 		timeout time.Duration
 	}
 	got := make(chan advice, 100)
-	var nodes []*jetstream.Node
+	var nodes []*Node
 	for i := range 3 {
 		name := fmt.Sprint("n", i)
-		nodes = append(nodes, join(t, srv, name, svc, func(c *jetstream.Config) {
+		nodes = append(nodes, join(t, srv, name, svc, func(c *Config) {
 			c.Lease = 6 * time.Second
 			c.Push.Resumption = resumption(func(s push.SessionID, d time.Duration) {
 				got <- advice{name, s, d}

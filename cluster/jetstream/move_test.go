@@ -1,4 +1,4 @@
-package jetstream_test
+package jetstream
 
 import (
 	"context"
@@ -12,7 +12,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 )
 
@@ -78,7 +77,7 @@ func TestImportFromHangingStore(t *testing.T) {
 // TestImportAndExport imports the registrations of a single server into a
 // cluster, and exports them again.
 func TestImportAndExport(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	const accounts = 300
 	svc := newService()

@@ -1,4 +1,4 @@
-package jetstream_test
+package jetstream
 
 import (
 	"context"
@@ -11,7 +11,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 	"github.com/xmpp-push/push/pushhttp"
 )
@@ -19,8 +18,8 @@ import (
 // A Node implements the interfaces that pushhttp requires of an Engine and of a
 // cluster.
 var (
-	_ pushhttp.Engine  = (*jetstream.Node)(nil)
-	_ pushhttp.Cluster = (*jetstream.Node)(nil)
+	_ pushhttp.Engine  = (*Node)(nil)
+	_ pushhttp.Cluster = (*Node)(nil)
 )
 
 // service is a push service that counts its notifications.
@@ -61,9 +60,9 @@ func (s *service) count() int {
 }
 
 func join(t *testing.T, srv *embedded.Server, name string, svc push.Publisher,
-	change ...func(*jetstream.Config)) *jetstream.Node {
+	change ...func(*Config)) *Node {
 	t.Helper()
-	cfg := jetstream.Config{
+	cfg := Config{
 		Conn: srv.Conn(), Node: name, Partitions: 8, Lease: 2 * time.Second,
 		Push: push.Config{Host: "example.com", Publisher: svc},
 	}
@@ -72,7 +71,7 @@ func join(t *testing.T, srv *embedded.Server, name string, svc push.Publisher,
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	n, err := jetstream.Join(ctx, cfg)
+	n, err := Join(ctx, cfg)
 	require.NoError(t, err)
 	t.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
@@ -95,7 +94,7 @@ func start(t *testing.T, cfg embedded.Config) *embedded.Server {
 
 // handle passes an event to a node, and fails the test if the node does not
 // accept it.
-func handle(t *testing.T, n *jetstream.Node, ev push.Event) push.Decision {
+func handle(t *testing.T, n *Node, ev push.Event) push.Decision {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -181,7 +180,7 @@ func TestWrongUse(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, 1, sum)
 
-	for _, unmade := range []*jetstream.Node{nil, {}} {
+	for _, unmade := range []*Node{nil, {}} {
 		_, err := unmade.Handle(t.Context(), message("m1"))
 		require.ErrorIs(t, err, push.ErrClosed)
 		require.ErrorIs(t, unmade.HandleTo(t.Context(), message("m1"), nil), push.ErrClosed)
@@ -212,7 +211,7 @@ func TestSeveralNodes(t *testing.T) {
 	t.Parallel()
 	svc := newService()
 	srv := start(t, embedded.Config{})
-	var nodes []*jetstream.Node
+	var nodes []*Node
 	for i := range 3 {
 		nodes = append(nodes, join(t, srv, fmt.Sprint("n", i), svc))
 	}

@@ -1,4 +1,4 @@
-package jetstream_test
+package jetstream
 
 import (
 	"context"
@@ -14,7 +14,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 	"github.com/xmpp-push/push/pushhost"
 	"github.com/xmpp-push/push/trace"
@@ -23,7 +22,7 @@ import (
 // xmppServer is a server that uses package pushhost, and records its decisions.
 type xmppServer struct {
 	*pushhost.Host
-	node     *jetstream.Node
+	node     *Node
 	recorder *trace.Recorder
 	dir      string // of the recording
 }
@@ -34,8 +33,8 @@ func newXMPPServer(t *testing.T, srv *embedded.Server, name string, svc *service
 	s.recorder, err = trace.NewRecorder(trace.RecorderConfig{Dir: s.dir})
 	require.NoError(t, err)
 	cfg := push.Config{Host: "example.com", Publisher: svc, Observer: s.recorder.Observer()}
-	s.Host, s.node, err = pushhost.New(cfg, func(cfg push.Config) (*jetstream.Node, error) {
-		return join(t, srv, name, svc, func(c *jetstream.Config) { c.Push = cfg }), nil
+	s.Host, s.node, err = pushhost.New(cfg, func(cfg push.Config) (*Node, error) {
+		return join(t, srv, name, svc, func(c *Config) { c.Push = cfg }), nil
 	})
 	require.NoError(t, err)
 	s.AckTimeout = -1
@@ -116,7 +115,7 @@ func TestMessageOvertakesEndOfConnection(t *testing.T) {
 // very long IDs. The log must still learn of the end.
 func TestLongReceivedIDs(t *testing.T) {
 	t.Parallel()
-	n := join(t, start(t, embedded.Config{}), "a", newService(), func(c *jetstream.Config) {
+	n := join(t, start(t, embedded.Config{}), "a", newService(), func(c *Config) {
 		c.Wait = true
 	})
 	handle(t, n, push.SessionOpen{Session: session("s1"), JID: juliet + "/phone"})

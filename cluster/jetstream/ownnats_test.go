@@ -1,4 +1,4 @@
-package jetstream_test
+package jetstream
 
 import (
 	"crypto/ecdsa"
@@ -18,22 +18,21 @@ import (
 	"github.com/nats-io/jwt/v2"
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
-	natsjs "github.com/nats-io/nats.go/jetstream"
+	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nkeys"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 )
 
 // works checks that two nodes can do everything that nodes need: announce
 // registrations, answer requests, hand over partitions, and publish.
-func works(t *testing.T, connect func() *nats.Conn, change ...func(*jetstream.Config)) {
+func works(t *testing.T, connect func() *nats.Conn, change ...func(*Config)) {
 	t.Helper()
 	svc := newService()
-	change = append(change, func(c *jetstream.Config) { c.SnapshotEvery = 5 })
+	change = append(change, func(c *Config) { c.SnapshotEvery = 5 })
 	a, b := joinConn(t, connect(), "a", svc, change...), joinConn(t, connect(), "b", svc, change...)
 	handle(t, a, push.SessionOpen{Session: session("s1"), JID: juliet + "/phone"})
 	handle(t, a, push.PushEnable{Session: session("s1"), Key: phone})
@@ -43,7 +42,7 @@ func works(t *testing.T, connect func() *nats.Conn, change ...func(*jetstream.Co
 	handle(t, a, push.SessionClose{Session: session("s1")})
 	handle(t, b, message("m2"))
 	svc.next(t, time.Minute)
-	for _, n := range []*jetstream.Node{a, b} {
+	for _, n := range []*Node{a, b} {
 		st, err := n.Inspect(t.Context(), juliet)
 		require.NoError(t, err)
 		assert.Len(t, st.Registrations, 1)
@@ -77,7 +76,7 @@ func configured(t *testing.T, changes ...string) *server.Server {
 // TestPermissions checks that the permissions in README.md are
 // sufficient, and that Join names a missing one.
 func TestPermissions(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	user := nats.UserInfo("push", "s3cret")
 	t.Run("as written", func(t *testing.T) {
@@ -123,14 +122,14 @@ func TestPermissions(t *testing.T) {
 			s := configured(t, right, "")
 			began := time.Now()
 			err := joinErr(t, 2*time.Minute, dial(t, s, user), "a")
-			require.ErrorIs(t, err, jetstream.ErrConfig)
+			require.ErrorIs(t, err, ErrConfig)
 			assert.ErrorContains(t, err, strings.TrimSuffix(strings.Trim(right, `", `), ">"))
 			assert.Less(t, time.Since(began), time.Minute)
 		})
 	}
 }
 
-func logOf(t *testing.T, conn *nats.Conn) natsjs.Stream {
+func logOf(t *testing.T, conn *nats.Conn) jetstream.Stream {
 	t.Helper()
 	js := manage(t, conn)
 	s, err := js.Stream(t.Context(), "PUSH_LOG")
@@ -154,10 +153,10 @@ func asBefore(t *testing.T, conn *nats.Conn) {
 // forwards events to owners as soon as a node joins that may change the log.
 // Until then, the nodes announce events.
 func TestLogOfOlderVersion(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	srv := start(t, embedded.Config{})
-	a := join(t, srv, "a", newService(), func(c *jetstream.Config) {
+	a := join(t, srv, "a", newService(), func(c *Config) {
 		c.Wait, c.Lease = true, time.Second
 	})
 	asBefore(t, srv.Conn())
@@ -188,7 +187,7 @@ func TestLogOfOlderVersion(t *testing.T) {
 // TestDomain connects the nodes to a leaf node without JetStream. The hub has
 // JetStream in a domain.
 func TestDomain(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	hub := ownNATS(t, func(o *server.Options) {
 		o.JetStreamDomain, o.LeafNode.Host, o.LeafNode.Port = "hub", "127.0.0.1", server.RANDOM_PORT
@@ -206,7 +205,7 @@ func TestDomain(t *testing.T) {
 	require.Eventually(t, func() bool {
 		return leaf.NumLeafNodes() == 1
 	}, time.Minute, 10*time.Millisecond)
-	works(t, func() *nats.Conn { return dial(t, leaf) }, func(c *jetstream.Config) {
+	works(t, func() *nats.Conn { return dial(t, leaf) }, func(c *Config) {
 		c.Domain = "hub"
 	})
 }
@@ -216,7 +215,7 @@ func itoa(n int) string { return big.NewInt(int64(n)).String() }
 // TestCredentials connects with credentials over TLS. The account requires a
 // limit for each stream.
 func TestCredentials(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	cert, roots := certificate(t)
 	key := func(make func() (nkeys.KeyPair, error)) (nkeys.KeyPair, string) {

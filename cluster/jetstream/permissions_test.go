@@ -1,4 +1,4 @@
-package jetstream_test
+package jetstream
 
 import (
 	"os"
@@ -10,14 +10,12 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-
-	"github.com/xmpp-push/push/cluster/jetstream"
 )
 
 // TestJoinMissingPermission checks that Join names each right that
 // README.md lists, if the user of the connection only lacks this one.
 func TestJoinMissingPermission(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	page, err := os.ReadFile("README.md")
 	require.NoError(t, err)
@@ -31,7 +29,7 @@ func TestJoinMissingPermission(t *testing.T) {
 			s := configured(t, right, `"none"`)
 			err := joinErr(t, time.Minute, dial(t, s, nats.UserInfo("push", "s3cret"),
 				nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {})), "a")
-			require.ErrorIs(t, err, jetstream.ErrConfig)
+			require.ErrorIs(t, err, ErrConfig)
 			assert.ErrorContains(t, err, strings.TrimSuffix(strings.Trim(right, `"`), ">"))
 		})
 	}

@@ -1,4 +1,4 @@
-package jetstream_test
+package jetstream
 
 import (
 	"bufio"
@@ -25,7 +25,6 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster"
-	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
 	"github.com/xmpp-push/push/internal/test/freeport"
@@ -114,7 +113,7 @@ func child(text string) {
 	// Long enough for an overloaded machine.
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
 	defer cancel()
-	node, err := jetstream.Join(ctx, jetstream.Config{
+	node, err := Join(ctx, Config{
 		Conn: srv.Conn(), Node: cfg.Name, Alone: cfg.Alone, Lease: cfg.Lease,
 		Partitions: cfg.Partitions, SnapshotEvery: 200,
 		Push: push.Config{
@@ -139,8 +138,8 @@ func child(text string) {
 		res := handled{Decision: d.Reason.String(), Changes: len(d.Changes)}
 		if err != nil {
 			res.Err = err.Error()
-			res.Unreachable, res.Alone, res.Outdated = errors.Is(err, jetstream.ErrUnreachable),
-				errors.Is(err, jetstream.ErrAlone), errors.Is(err, jetstream.ErrVersion)
+			res.Unreachable, res.Alone, res.Outdated = errors.Is(err, ErrUnreachable),
+				errors.Is(err, ErrAlone), errors.Is(err, ErrVersion)
 		}
 		_ = json.NewEncoder(w).Encode(res)
 	})
@@ -461,7 +460,7 @@ func (p *proc) handleFor(ctx context.Context, d time.Duration, ev push.Event) (h
 	return h, nil
 }
 
-func (p *proc) status() (st jetstream.Status, err error) {
+func (p *proc) status() (st Status, err error) {
 	resp, err := http.Get("http://" + p.url() + "/status")
 	if err != nil {
 		return st, err

@@ -101,7 +101,7 @@ func TestReadBatchMissingMessage(t *testing.T) {
 // contain the new owner's Claim, or from one that does not answer. The owner
 // must then ask the leader, even if nothing announces a new message.
 func TestReaderOutdatedReplica(t *testing.T) {
-	SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	for name, answer := range map[string]func(conn *nats.Conn, m *nats.Msg){
 		"no message": func(conn *nats.Conn, m *nats.Msg) {
@@ -273,7 +273,7 @@ func TestCatchUpOutdatedLeader(t *testing.T) {
 // may not know that yet. So the node must not rely on the registrations that it
 // reads now.
 func TestBehindAfterDisconnect(t *testing.T) {
-	SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	n := only(t, Config{Partitions: 1, Lease: time.Second})
 	sendHeartbeats := func() {

@@ -1,4 +1,4 @@
-package jetstream_test
+package jetstream
 
 import (
 	"context"
@@ -14,23 +14,22 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/cluster/jetstream"
 )
 
 // TestReconnects repeatedly ends the connections of both nodes to NATS.
 // Forwarded events and replies in flight are lost each time. No event may be
 // lost, and no notification may be sent twice.
 func TestReconnects(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	s := ownNATS(t, nil)
 	svc := newService()
 	var conns []*nats.Conn
-	var nodes []*jetstream.Node
+	var nodes []*Node
 	for _, name := range []string{"a", "b"} {
 		conn := dial(t, s, nats.ReconnectWait(10*time.Millisecond))
 		conns = append(conns, conn)
-		nodes = append(nodes, joinConn(t, conn, name, svc, func(c *jetstream.Config) {
+		nodes = append(nodes, joinConn(t, conn, name, svc, func(c *Config) {
 			c.Push.Policy.MinInterval = -1
 		}))
 	}
@@ -100,7 +99,7 @@ func (r *refuser) Check(server.ClientAuthentication) bool {
 // TestLoginRefusedBriefly lets NATS refuse a node for a while, as during a
 // change of passwords.
 func TestLoginRefusedBriefly(t *testing.T) {
-	jetstream.SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	var logins refuser
 	s := ownNATS(t, func(o *server.Options) { o.CustomClientAuthentication = &logins })

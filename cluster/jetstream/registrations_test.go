@@ -20,7 +20,7 @@ import (
 // another node has little time. The owner must announce many registrations
 // together, so that clients do not wait for one announcement after another.
 func TestAnnounceRegistrationsTogether(t *testing.T) {
-	SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	n := only(t, Config{Partitions: 1, Lease: 10 * time.Second})
 	var told atomic.Int64

@@ -12,7 +12,7 @@ import (
 // that NATS forwards events. It must keep other settings that somebody edits at
 // the same time.
 func TestEnableRepublish(t *testing.T) {
-	SkipShort(t)
+	skipShort(t)
 	t.Parallel()
 	n := only(t, Config{Partitions: 4, Lease: time.Second})
 	edited := n.stream.CachedInfo().Config

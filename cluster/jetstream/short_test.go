@@ -2,9 +2,9 @@ package jetstream
 
 import "testing"
 
-// SkipShort skips a test with the flag -short. It is for tests that wait for
+// skipShort skips a test with the flag -short. It is for tests that wait for
 // several leases, or that move much data.
-func SkipShort(t *testing.T) {
+func skipShort(t *testing.T) {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("takes some seconds")

@@ -1,4 +1,4 @@
-package jetstream_test
+package jetstream
 
 import (
 	"fmt"
@@ -8,12 +8,11 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
-	natsjs "github.com/nats-io/nats.go/jetstream"
+	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 )
 
@@ -34,7 +33,7 @@ func TestSnapshotKeepsPrevious(t *testing.T) {
 	})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = sub.Unsubscribe() })
-	n := join(t, srv, "a", newService(), func(c *jetstream.Config) {
+	n := join(t, srv, "a", newService(), func(c *Config) {
 		c.Partitions, c.SnapshotEvery, c.Wait = 1, 5, true
 	})
 	js := manage(t, srv.Conn())
@@ -56,7 +55,7 @@ func TestSnapshotKeepsPrevious(t *testing.T) {
 		if err != nil {
 			return false
 		}
-		info, err := s.Info(t.Context(), natsjs.WithSubjectFilter("$KV.push_snapshots.p0.>"))
+		info, err := s.Info(t.Context(), jetstream.WithSubjectFilter("$KV.push_snapshots.p0.>"))
 		return err == nil && len(info.State.Subjects) == 1
 	}, time.Minute, 20*time.Millisecond, "older snapshots were not deleted")
 	mu.Lock()
