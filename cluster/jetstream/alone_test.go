@@ -9,7 +9,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
 )
 
 // statusVeto is a Vetoer that uses the Node. It vetoes all notifications.
@@ -71,27 +70,4 @@ func TestAlone(t *testing.T) {
 	assert.Less(t, time.Since(begun), 25*time.Second, "Close has waited for the Publisher")
 	_, ok := n.alone.decide(push.Offline{Account: account})
 	assert.False(t, ok, "the node is closed")
-}
-
-// TestUpdateLocalIgnoresOldRevision gives a node an outdated announcement. The
-// node must keep the registrations that it knows.
-func TestUpdateLocalIgnoresOldRevision(t *testing.T) {
-	t.Parallel()
-	n := &Node{cfg: Config{Alone: true}}
-	n.alone = newAloneDecider(n)
-	l := newLocalPartition(n, 0, partition.Origin{Node: "a"}, &partition.Config{})
-	n.partitions = []*localPartition{l}
-	r := push.Registration{
-		Account: "juliet@example.com", Key: push.Key{Service: "push.example.net", Node: "old"},
-	}
-	old := bucketEntry{Account: r.Account, Registrations: []push.Registration{r}, Revision: 1}
-	r.Node = "new"
-	n.updateLocal(bucketEntry{
-		Account: r.Account, Registrations: []push.Registration{r}, Revision: 2,
-	})
-	n.updateLocal(old)
-	has, err := n.known.List(t.Context(), r.Account)
-	require.NoError(t, err)
-	require.Len(t, has, 1)
-	assert.Equal(t, "new", has[0].Node)
 }

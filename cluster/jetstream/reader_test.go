@@ -4,8 +4,10 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -13,9 +15,13 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
 )
+
+// This file tests how an owner reads the log.
 
 // fakeLog is the log of one partition. The test plays the role of the NATS
 // servers.
@@ -287,4 +293,260 @@ func TestReaderForwardedEventDeleted(t *testing.T) {
 			require.FailNow(t, "not delivered", "%d", seq)
 		}
 	}
+}
+
+// TestReadBatchMissingMessage loses a message in the middle of a batch, as when
+// a connection between NATS servers is replaced. The node must ignore the rest
+// of the batch and request it again. Otherwise it would miss an event that the
+// log has accepted.
+func TestReadBatchMissingMessage(t *testing.T) {
+	t.Parallel()
+	conn := plain(t)
+	n := fakeNode(t.Context(), conn)
+	type sent struct{ seq, before uint64 } // seq 0 is the end
+	for name, c := range map[string]struct {
+		sent []sent
+		got  []uint64
+		says string
+	}{
+		"whole":              {[]sent{{4, 0}, {7, 4}, {0, 7}}, []uint64{4, 7}, ""},
+		"begins earlier":     {[]sent{{2, 0}, {4, 2}, {0, 4}}, []uint64{4}, ""},
+		"without the first":  {[]sent{{7, 4}, {0, 7}}, nil, "message 4 of the stream FAKE is missing"},
+		"without the second": {[]sent{{4, 0}, {9, 7}, {0, 9}}, []uint64{4}, "message 7 of the stream FAKE is missing"},
+		"without the last":   {[]sent{{4, 0}, {0, 7}}, []uint64{4}, "message 7 of the stream FAKE is missing"},
+		"only the end":       {[]sent{{0, 7}}, nil, "message 7 of the stream FAKE is missing"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			answers, err := conn.Subscribe("$JS.API.DIRECT.GET.FAKE", func(m *nats.Msg) {
+				for _, s := range c.sent {
+					a := nats.NewMsg(m.Reply)
+					a.Header.Set("Nats-Last-Sequence", strconv.FormatUint(s.before, 10))
+					if s.seq == 0 {
+						a.Header.Set("Status", "204")
+					} else {
+						a.Header.Set("Nats-Sequence", strconv.FormatUint(s.seq, 10))
+						a.Header.Set("Nats-Time-Stamp", time.Now().UTC().Format(time.RFC3339Nano))
+					}
+					_ = conn.PublishMsg(a)
+				}
+			})
+			require.NoError(t, err)
+			defer answers.Unsubscribe() //nolint:errcheck
+			inbox := nats.NewInbox()
+			sub, err := conn.SubscribeSync(inbox + ".*")
+			require.NoError(t, err)
+			defer sub.Unsubscribe() //nolint:errcheck
+			var got []uint64
+			req := readRequest{
+				stream: "FAKE", subjects: "x", start: 3, limit: 10, inbox: inbox + ".0",
+				firstTimeout: 20 * time.Second, timeout: 20 * time.Second,
+			}
+			_, err = n.readBatch(t.Context(), sub, req, func(_ *nats.Msg, seq uint64,
+				_ time.Time) error {
+				got = append(got, seq)
+				return nil
+			})
+			assert.Equal(t, c.got, got)
+			if c.says == "" {
+				assert.NoError(t, err)
+			} else {
+				assert.ErrorContains(t, err, c.says)
+			}
+		})
+	}
+}
+
+// TestReaderOutdatedReplica reads from a replica whose copy of the log does not
+// contain the new owner's Claim, or from one that does not answer. The owner
+// must then ask the leader, even if nothing announces a new message.
+func TestReaderOutdatedReplica(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	for name, answer := range map[string]func(conn *nats.Conn, m *nats.Msg){
+		"no message": func(conn *nats.Conn, m *nats.Msg) {
+			a := nats.NewMsg(m.Reply)
+			a.Header.Set("Status", "404")
+			_ = conn.PublishMsg(a)
+		},
+		"no answer": func(*nats.Conn, *nats.Msg) {},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			conn := plain(t)
+			const claim = 5
+			_, err := conn.Subscribe("$JS.API.DIRECT.GET.FAKE", func(m *nats.Msg) {
+				answer(conn, m)
+			})
+			require.NoError(t, err)
+			asked := make(chan uint64, 100)
+			_, err = conn.Subscribe("$JS.API.STREAM.MSG.GET.FAKE", func(m *nats.Msg) {
+				var q struct{ Seq uint64 }
+				_ = json.Unmarshal(m.Data, &q)
+				if q.Seq <= claim {
+					_ = m.Respond([]byte(`{"message": {"subject": "push.log.0.r", "seq": 5, "time": "2026-01-01T00:00:00Z"}}`))
+				} else {
+					_ = m.Respond([]byte(`{"error": {"code": 404, "err_code": 10037}}`))
+				}
+				select {
+				case asked <- q.Seq:
+				default:
+				}
+			})
+			require.NoError(t, err)
+			ctx, cancel := context.WithCancel(t.Context())
+			n := fakeNode(ctx, conn)
+			l := &localPartition{n: n}
+			l.world = &world{partition: l}
+			r := newReader(l, 1, claim)
+			r.deliver = func(partition.Message) {}
+			done := make(chan error, 1)
+			go func() { done <- r.read(ctx, 20*time.Second) }()
+			for _, want := range []uint64{1, claim + 1} {
+				select {
+				case got := <-asked:
+					assert.Equal(t, want, got)
+				case <-time.After(time.Minute):
+					require.FailNow(t, "the leader got no request", "for messages after %d", want-1)
+				}
+			}
+			cancel()
+			require.ErrorIs(t, <-done, context.Canceled)
+			n.work.Wait()
+		})
+	}
+}
+
+// TestEnableRepublish checks that a node changes a log of an earlier version so
+// that NATS forwards events. It must keep other settings that somebody edits at
+// the same time.
+func TestEnableRepublish(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	n := only(t, Config{Partitions: 4, Lease: time.Second})
+	edited := n.stream.CachedInfo().Config
+	edited.RePublish, edited.MaxBytes = nil, 1<<30
+	_, err := n.js.UpdateStream(t.Context(), edited)
+	require.NoError(t, err)
+	n.enableRepublish()
+	require.Eventually(t, func() bool {
+		s, err := n.js.Stream(t.Context(), n.names.stream)
+		if err == nil {
+			edited = s.CachedInfo().Config
+		}
+		return edited.RePublish != nil
+	}, time.Minute, 10*time.Millisecond)
+	assert.EqualValues(t, 1<<30, edited.MaxBytes)
+}
+
+// asBefore creates a log as earlier versions did, without the setting that
+// makes NATS forward events to owners.
+func asBefore(t *testing.T, conn *nats.Conn) {
+	t.Helper()
+	cfg := logOf(t, conn).CachedInfo().Config
+	require.NotNil(t, cfg.RePublish)
+	cfg.RePublish = nil
+	js := manage(t, conn)
+	_, err := js.UpdateStream(t.Context(), cfg)
+	require.NoError(t, err)
+}
+
+// TestLogOfOlderVersion uses a log that an earlier version has created. NATS
+// forwards events to owners as soon as a node joins that may change the log.
+// Until then, the nodes announce events.
+func TestLogOfOlderVersion(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	srv := start(t, embedded.Config{})
+	a := join(t, srv, "a", newService(), func(c *Config) {
+		c.Wait, c.Lease = true, time.Second
+	})
+	asBefore(t, srv.Conn())
+	handle(t, a, push.SessionOpen{Session: session("s1"), JID: juliet + "/phone"})
+	handle(t, a, push.PushEnable{Session: session("s1"), Key: phone})
+	// Until the node has noticed the change, which can take long on a busy
+	// machine.
+	for try := 0; ; try++ {
+		began := time.Now()
+		for i := range 20 {
+			handle(t, a, message(itoa(try)+"-"+itoa(i)))
+		}
+		if time.Since(began) < 5*time.Second {
+			break
+		}
+		require.Less(t, try, 20,
+			"20 events would take ten seconds, with nobody who says that there is something")
+	}
+	join(t, srv, "b", newService())
+	require.Eventually(t, func() bool {
+		return logOf(t, srv.Conn()).CachedInfo().Config.RePublish != nil
+	}, time.Minute, 10*time.Millisecond)
+	for i := range 20 {
+		handle(t, a, message("again "+itoa(i)))
+	}
+}
+
+// TestReconnects repeatedly ends the connections of both nodes to NATS.
+// Forwarded events and replies in flight are lost each time. No event may be
+// lost, and no notification may be sent twice.
+func TestReconnects(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	s := ownNATS(t, nil)
+	svc := newService()
+	var conns []*nats.Conn
+	var nodes []*Node
+	for _, name := range []string{"a", "b"} {
+		conn := dial(t, s, nats.ReconnectWait(10*time.Millisecond))
+		conns = append(conns, conn)
+		nodes = append(nodes, joinConn(t, conn, name, svc, func(c *Config) {
+			c.Push.Policy.MinInterval = -1
+		}))
+	}
+	require.Eventually(t, func() bool {
+		st := nodes[1].Status()
+		return st.Sum().Owned == st.Share("b")
+	}, time.Minute, 10*time.Millisecond)
+	const accounts = 20
+	for i := range accounts {
+		handle(t, nodes[0],
+			push.PushEnable{Session: push.SessionID{Account: userAccount(i)}, Key: phone})
+	}
+	var accepted atomic.Int64
+	var off atomic.Bool
+	var wg sync.WaitGroup
+	for w := range 8 {
+		wg.Go(func() {
+			for i := 0; !off.Load(); i++ {
+				u := userAccount((i*8 + w) % accounts)
+				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				_, err := nodes[w%2].Handle(ctx, push.ArchiveAdded{
+					Account: u, Stanza: push.Stanza{
+						ID: fmt.Sprint(w, "-", i), To: u, Class: push.ClassImportant,
+					},
+				})
+				cancel()
+				if assert.NoError(t, err) {
+					accepted.Add(1)
+				}
+			}
+		})
+	}
+	for i := range 20 {
+		time.Sleep(150 * time.Millisecond)
+		assert.NoError(t, conns[i%2].ForceReconnect())
+	}
+	off.Store(true)
+	wg.Wait()
+	told := func() (sum int64) {
+		svc.mu.Lock()
+		defer svc.mu.Unlock()
+		for _, n := range svc.notes {
+			sum += int64(n.Count)
+		}
+		return sum
+	}
+	assert.Eventually(t, func() bool {
+		return told() >= accepted.Load()
+	}, time.Minute, 20*time.Millisecond)
+	assert.Equal(t, accepted.Load(), told())
 }

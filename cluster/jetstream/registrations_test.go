@@ -1,6 +1,7 @@
 package jetstream
 
 import (
+	"context"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -8,13 +9,18 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
+	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
 	"github.com/xmpp-push/push/internal/test/regtest"
 )
+
+// This file tests what nodes know about registrations.
 
 // TestAnnounceRegistrationsTogether lets many phones enable push at once, while
 // another node has little time. The owner must announce many registrations
@@ -68,4 +74,190 @@ func TestBucketKeepsWholeRegistration(t *testing.T) {
 	require.Len(t, got.Registrations, 1)
 	assert.True(t, regtest.Same(want, got.Registrations[0]), "want %+v\ngot  %+v", want,
 		got.Registrations[0])
+}
+
+// TestUpdateLocalIgnoresOldRevision gives a node an outdated announcement. The
+// node must keep the registrations that it knows.
+func TestUpdateLocalIgnoresOldRevision(t *testing.T) {
+	t.Parallel()
+	n := &Node{cfg: Config{Alone: true}}
+	n.alone = newAloneDecider(n)
+	l := newLocalPartition(n, 0, partition.Origin{Node: "a"}, &partition.Config{})
+	n.partitions = []*localPartition{l}
+	r := push.Registration{
+		Account: "juliet@example.com", Key: push.Key{Service: "push.example.net", Node: "old"},
+	}
+	old := bucketEntry{Account: r.Account, Registrations: []push.Registration{r}, Revision: 1}
+	r.Node = "new"
+	n.updateLocal(bucketEntry{
+		Account: r.Account, Registrations: []push.Registration{r}, Revision: 2,
+	})
+	n.updateLocal(old)
+	has, err := n.known.List(t.Context(), r.Account)
+	require.NoError(t, err)
+	require.Len(t, has, 1)
+	assert.Equal(t, "new", has[0].Node)
+}
+
+// TestCatchUpOutdatedLeader reads the bucket of registrations from a NATS
+// server that is not up to date, because it was the leader before or has just
+// become the leader. The node must keep the registrations that it knows. But it
+// must not assume that it knows all registrations, so it writes events of
+// unknown accounts to the log. Only if the old entries are still missing after
+// a while does the node treat the bucket as a new one.
+func TestCatchUpOutdatedLeader(t *testing.T) {
+	t.Parallel()
+	srv, err := embedded.Start(embedded.Config{Dir: t.TempDir()})
+	require.NoError(t, err)
+	t.Cleanup(srv.Close)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	// With such a long lease, only the test reads the bucket.
+	n, err := Join(ctx, Config{
+		Conn: srv.Conn(), Node: "a", Partitions: 4, Lease: time.Hour,
+		Push: push.Config{Host: "example.com", Publisher: asked{}},
+	})
+	require.NoError(t, err)
+	defer func() {
+		over, cancel := context.WithCancel(context.Background())
+		cancel()
+		_ = n.Close(over)
+	}()
+	// A request has little time. So the node repeats it, and so does the test.
+	catchUp := func() error {
+		for {
+			if err := n.registrations.catchUp(ctx); !isTimeout(err) || ctx.Err() != nil {
+				return err
+			}
+		}
+	}
+	const juliet = "juliet@example.com"
+	_, err = n.regs.Put(ctx, regKey(juliet),
+		partition.Encode(partition.First, bucketEntry{
+			Account: juliet, Registrations: []push.Registration{
+				{Account: juliet, Key: push.Key{Service: "push.example.net"}},
+			},
+		}))
+	require.NoError(t, err)
+	require.NoError(t, catchUp())
+	require.True(t, n.registered(juliet))
+	end := n.registrations.revision
+	for range 5 {
+		n.registrations.revision = end + 10
+		require.ErrorIs(t, catchUp(), errBehind)
+		require.True(t, n.registered(juliet))
+	}
+	n.registrations.revision = end
+	require.NoError(t, catchUp())
+	assert.True(t, n.registrations.shorterSince.IsZero())
+
+	n.registrations.revision = end + 10
+	require.ErrorIs(t, catchUp(), errBehind, "the timeout must start again")
+	n.partitionOf(juliet).mu.Lock()
+	n.partitionOf(juliet).local.Register("romeo@example.com", true, end+9)
+	n.partitionOf(juliet).mu.Unlock()
+	n.registrations.shorterSince = n.registrations.shorterSince.Add(-timing.BucketReplaced)
+	require.NoError(t, catchUp())
+	assert.Equal(t, end, n.registrations.revision)
+	assert.True(t, n.registered(juliet), "registrations must be read again")
+	assert.Equal(t, 1, n.Status().Accounts,
+		"a registration that is not in the bucket must be removed")
+
+	// The last entry of the bucket cannot be read.
+	rev, err := n.regs.Put(ctx, regKey("nurse@example.com"), []byte("x"))
+	require.NoError(t, err)
+	regs, err := n.js.Stream(ctx, "KV_"+n.names.regs)
+	require.NoError(t, err)
+	require.NoError(t, regs.Purge(ctx,
+		jetstream.WithPurgeSubject("$KV."+n.names.regs+"."+regKey("nurse@example.com"))))
+	for range 3 {
+		require.ErrorIs(t, catchUp(), errMissing)
+		assert.Equal(t, end, n.registrations.revision)
+	}
+	n.registrations.missingSince = n.registrations.missingSince.Add(-timing.BucketReplaced)
+	require.NoError(t, catchUp(),
+		"a manually deleted entry must not block the node")
+	assert.Equal(t, rev, n.registrations.revision)
+	require.NoError(t, catchUp())
+}
+
+// TestBehindAfterDisconnect cuts a node off from the others for a moment. In
+// that time another NATS server may have become the leader, and the former one
+// may not know that yet. So the node must not rely on the registrations that it
+// reads now.
+func TestBehindAfterDisconnect(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	n := only(t, Config{Partitions: 1, Lease: time.Second})
+	sendHeartbeats := func() {
+		for _, name := range []string{"b", "c"} {
+			origin := partition.Origin{Node: name, Incarnation: 1}
+			b := partition.Heartbeat{Origin: origin, Version: 1, Quick: true}
+			n.receiveHeartbeat(&nats.Msg{Data: partition.Encode(partition.First, b)})
+		}
+	}
+	require.Eventually(t, func() bool {
+		sendHeartbeats()
+		return !n.isBehind()
+	}, 2*time.Minute, 50*time.Millisecond)
+	cutOff := func() bool { return n.members.mayBeCutOff(time.Now()) }
+	require.Eventually(t, cutOff, time.Minute, time.Millisecond)
+	require.True(t, n.isBehind())
+
+	// The node reads the bucket several times in a lease, and stays behind.
+	reconnected := time.Now()
+	for time.Since(reconnected) < 2*n.cfg.Lease {
+		sendHeartbeats()
+		time.Sleep(50 * time.Millisecond)
+	}
+	assert.True(t, n.isBehind() || time.Since(reconnected) >= timing.StaleLeader)
+}
+
+// TestNATSStoreReplaced replaces the store of NATS by an empty one. A node that
+// was running before refuses events until another node has created the streams
+// again. It then continues, ignores what it has read from the old streams, and
+// writes its sessions to the new log.
+func TestNATSStoreReplaced(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	const secret = "s3cret"
+	addr := freeAddrs(1)[0]
+	srv := start(t, embedded.Config{Listen: addr, Secret: secret})
+	conn := dial(t, clientURL(srv.URL()), nats.UserInfo("push", secret),
+		nats.ReconnectWait(20*time.Millisecond))
+	svc := newService()
+	mine := func(c *Config) { c.Conn, c.Lease = conn, time.Second }
+	n := join(t, srv, "a", svc, mine)
+	for i := range 30 {
+		handle(t, n, push.PushEnable{Session: push.SessionID{Account: userAccount(i)}, Key: phone})
+	}
+	handle(t, n, push.SessionOpen{Session: session("s1"), JID: juliet + "/phone"})
+	handle(t, n, push.PushEnable{Session: session("s1"), Key: phone})
+	srv.Close()
+	srv = start(t, embedded.Config{Listen: addr, Secret: secret})
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+	_, err := n.Handle(ctx, message("m0"))
+	cancel()
+	require.ErrorIs(t, err, ErrUnreachable)
+	b := join(t, srv, "b", svc)
+	handle(t, b, push.PushEnable{Session: push.SessionID{Account: userAccount(100)}, Key: phone})
+	require.Eventually(t, func() bool {
+		st := n.Status()
+		return st.Lives > 0 && !st.Behind && st.Accounts == 1
+	}, time.Minute, 50*time.Millisecond, "the node did not continue with the new streams")
+	owned := func(n *Node) int {
+		st := n.Status()
+		return st.Sum().Owned
+	}
+	require.Eventually(t, func() bool {
+		return owned(n)+owned(b) == 8 && owned(n) > 0
+	}, time.Minute, 50*time.Millisecond)
+	// After the client has enabled push again, both nodes decide as usual.
+	handle(t, n, push.PushEnable{Session: session("s1"), Key: phone})
+	handle(t, b, message("m1")) // the session at a is known
+	handle(t, n, push.SessionClose{Session: session("s1")})
+	handle(t, b, message("m2"))
+	svc.next(t, time.Minute)
+	time.Sleep(500 * time.Millisecond)
+	assert.Equal(t, 1, svc.count())
 }

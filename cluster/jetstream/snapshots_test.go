@@ -1,7 +1,15 @@
 package jetstream
 
 import (
+	"context"
+	"errors"
+	"flag"
 	"fmt"
+	"iter"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
 	"strings"
 	"sync"
 	"testing"
@@ -13,8 +21,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/cluster"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
+	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
+
+// This file tests snapshots and backups.
 
 // TestSnapshotKeepsPrevious checks that a new snapshot does not overwrite the
 // previous one, so that the previous one remains complete if the node dies in
@@ -66,4 +79,194 @@ func TestSnapshotKeepsPrevious(t *testing.T) {
 			assert.Equal(t, 1, times, "number of writes to %s", subject)
 		}
 	}
+}
+
+// TestMissingLogIsReported deletes the log but not the snapshots. Nodes must
+// not treat this as a new cluster. They make no Decisions, and report what to
+// do.
+func TestMissingLogIsReported(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	dir := t.TempDir()
+	svc := newService()
+	one := func(c *Config) { c.Partitions, c.SnapshotEvery, c.Lease = 1, 2, time.Second }
+	func() {
+		srv := start(t, embedded.Config{Dir: dir})
+		n := join(t, srv, "a", svc, one)
+		handle(t, n, push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone})
+		for i := range 10 {
+			handle(t, n, message(fmt.Sprint("m", i)))
+		}
+		require.Eventually(t, func() bool {
+			return n.Status().Snapshots > 0
+		}, time.Minute, 10*time.Millisecond)
+		require.NoError(t, n.Close(t.Context()))
+		srv.Close()
+	}()
+	found, err := filepath.Glob(filepath.Join(dir, "jetstream", "*", "streams", "PUSH_LOG"))
+	require.NoError(t, err)
+	require.Len(t, found, 1)
+	require.NoError(t, os.RemoveAll(found[0]))
+	n := join(t, start(t, embedded.Config{Dir: dir}), "a", svc, one)
+	require.Eventually(t, func() bool {
+		return n.Status().Partitions[0].Phase == cluster.PhaseStuck
+	}, time.Minute, 10*time.Millisecond)
+	assert.Contains(t, n.Status().Partitions[0].Err,
+		"restore a backup of PUSH_LOG, push_snapshots and push_registrations")
+}
+
+var manyAccounts = flag.Int("accounts", 500,
+	"number of accounts in TestTakeoverOfMany; the README uses 1000000")
+
+// made is a store with many accounts, each with one phone.
+type made struct{ push.Store }
+
+func (made) List(_ context.Context, account string) ([]push.Registration, error) {
+	return []push.Registration{{Account: account, Key: push.Key{
+		Service: "push.example.net", Node: "b2f0c7d4-7f5e-4d6e-9a45-4b2f21a9d7be",
+	}, Enabled: time.Now(),
+		Options: []push.Field{{Var: "FORM_TYPE", Values: []string{"http://jabber.org/protocol/pubsub#publish-options"}}, {Var: "secret", Values: []string{"0123456789abcdef"}}}}}, nil
+}
+
+func (made) all(n int) iter.Seq2[push.Registration, error] {
+	return func(yield func(push.Registration, error) bool) {
+		for i := range n {
+			if !yield(push.Registration{Account: userAccount(i)}, nil) {
+				return
+			}
+		}
+	}
+}
+
+// TestTakeoverOfMany permanently cuts off one of two nodes with many accounts.
+// It measures how long it takes until the other node owns all partitions and
+// notifies one of these phones.
+func TestTakeoverOfMany(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	svc := newService()
+	srv := start(t, embedded.Config{Listen: "127.0.0.1:0", Secret: "s3cret"})
+	own := func(c *Config) { c.Partitions, c.Lease = 64, 4*time.Second }
+	a := join(t, srv, "a", svc, own)
+	conn, err := nats.Connect(srv.URL(), nats.UserInfo("push", "s3cret"), nats.Timeout(time.Minute))
+	require.NoError(t, err)
+	b, err := Join(t.Context(), Config{
+		Conn: conn, Node: "b", Partitions: 64,
+		Push: push.Config{Host: "example.com", Publisher: svc},
+	})
+	require.NoError(t, err)
+	defer func() {
+		ctx, cancel := context.WithCancel(context.Background())
+		cancel() // it can no longer hand over its partitions
+		_ = b.Close(ctx)
+	}()
+	owned := func(n *Node) int {
+		st := n.Status()
+		return st.Sum().Owned
+	}
+	require.Eventually(t, func() bool {
+		return owned(a)+owned(b) == 64 && owned(b) > 0
+	}, time.Minute, 10*time.Millisecond)
+	began := time.Now()
+	n, err := a.Import(t.Context(), made{}, made{}.all(*manyAccounts))
+	// An overloaded machine may need longer.
+	for errors.Is(err, ErrUnreachable) && time.Since(began) < 2*time.Minute {
+		n, err = a.Import(t.Context(), made{}, made{}.all(*manyAccounts))
+	}
+	require.NoError(t, err)
+	require.Equal(t, *manyAccounts, n)
+	imported := time.Since(began)
+	js := manage(t, srv.Conn())
+	info, err := js.AccountInfo(t.Context())
+	require.NoError(t, err)
+	var mem runtime.MemStats
+	runtime.GC()
+	runtime.ReadMemStats(&mem)
+	t.Logf("NATS stores %d MB; the server and both nodes use %d MB of memory", info.Store>>20,
+		mem.HeapInuse>>20)
+
+	var account string
+	for _, p := range b.Status().Partitions {
+		for i := 0; p.Owned && account == ""; i++ {
+			if partition.Of(userAccount(i), 64) == p.Partition {
+				account = userAccount(i)
+			}
+		}
+	}
+	moved := owned(b)
+	conn.Close()
+	killed := time.Now()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	_, err = a.Handle(ctx, push.ArchiveAdded{
+		Account: account, Stanza: push.Stanza{ID: "m1", To: account, Class: push.ClassImportant},
+	})
+	require.NoError(t, err)
+	svc.next(t, time.Minute)
+	rang := time.Since(killed)
+	require.Eventually(t, func() bool { return owned(a) == 64 }, time.Minute, 10*time.Millisecond)
+	t.Logf("%d accounts; %d of 64 partitions moved; import took %v (%.0f per second); first phone notified %v after the cut; all partitions owned after %v; slowest takeover %v",
+		*manyAccounts, moved, imported.Round(time.Millisecond), float64(*manyAccounts)/imported.Seconds(),
+		rang.Round(time.Millisecond), time.Since(killed).Round(time.Millisecond),
+		func() time.Duration { st := a.Status(); return st.Sum().Slowest }())
+}
+
+// commands returns the commands in the n-th code block after a heading of a
+// page.
+func commands(t *testing.T, page, heading string, n int) string {
+	t.Helper()
+	data, err := os.ReadFile(page)
+	require.NoError(t, err)
+	_, text, found := strings.Cut(string(data), "\n"+heading+"\n")
+	require.True(t, found)
+	blocks := strings.Split(text, "```")
+	require.Greater(t, len(blocks), 2*n+1)
+	return blocks[2*n+1]
+}
+
+// TestBackup runs the commands for backups in README.md with NATS' own
+// tool. It copies all three streams, deletes everything and restores it.
+func TestBackup(t *testing.T) {
+	t.Parallel()
+	if _, err := exec.LookPath("nats"); err != nil {
+		const how = "no nats: go install github.com/nats-io/natscli/nats@latest"
+		testenv.Missing(t, how)
+	}
+	dir := t.TempDir()
+	require.NoError(t, os.Mkdir(filepath.Join(dir, "backup"), 0o700))
+	run := func(srv *embedded.Server, n int) {
+		t.Helper()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		cmd := exec.CommandContext(ctx, "sh", "-c",
+			commands(t, "README.md", "## Backups", n))
+		cmd.Dir, cmd.Env = dir, append(os.Environ(), "HOME="+dir, "NATS_URL="+srv.URL(),
+			"NATS_USER=push", "NATS_PASSWORD=s3cret")
+		out, err := cmd.CombinedOutput()
+		require.NoError(t, err, "%s", out)
+	}
+	serve := func() *embedded.Server {
+		return start(t, embedded.Config{Listen: "127.0.0.1:0", Secret: "s3cret"})
+	}
+	svc := newService()
+	srv := serve()
+	n := join(t, srv, "a", svc)
+	handle(t, n, push.PushEnable{
+		Session: push.SessionID{Account: juliet}, Key: phone,
+		Options: []push.Field{{Var: "secret", Values: []string{"s"}}},
+	})
+	handle(t, n, message("m1"))
+	svc.next(t, time.Minute)
+	run(srv, 0)
+	require.NoError(t, n.Close(t.Context()))
+	srv.Close()
+
+	srv = serve()
+	run(srv, 1)
+	n = join(t, srv, "a", svc)
+	handle(t, n, message("m1")) // the device was already notified of this message
+	handle(t, n, message("m2"))
+	got := svc.next(t, time.Minute)
+	assert.Equal(t, 1, got.Count)
+	assert.Equal(t, "s", got.Options[0].Values[0])
 }

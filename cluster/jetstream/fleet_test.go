@@ -10,10 +10,12 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"math/rand/v2"
 	"net"
 	"net/http"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -21,13 +23,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
-	"github.com/xmpp-push/push/internal/test/freeport"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
@@ -63,22 +65,6 @@ type childConfig struct {
 }
 
 const childEnv = "PUSH_CLUSTER_CHILD"
-
-func TestMain(m *testing.M) {
-	if text := os.Getenv(childEnv); text != "" {
-		child(text)
-		return
-	}
-	flag.Parse()
-	if p := flag.Lookup("test.parallel"); p.Value.String() == p.DefValue {
-		parallel := "5" // the tests mostly wait for leases and elections
-		if testing.Short() {
-			parallel = "30" // these tests start no processes
-		}
-		_ = p.Value.Set(parallel)
-	}
-	os.Exit(m.Run())
-}
 
 // child is the main function of a process. text is its childConfig.
 func child(text string) {
@@ -212,14 +198,6 @@ type proc struct {
 	cmd  *exec.Cmd
 	mu   sync.Mutex
 	addr string
-}
-
-// freeAddrs returns addresses for servers that listen later.
-func freeAddrs(n int) (addrs []string) {
-	for range n {
-		addrs = append(addrs, freeport.Addr().String())
-	}
-	return addrs
 }
 
 // newFleet prepares n processes. If link is not nil, it returns the address at
@@ -533,6 +511,421 @@ func (f *fleet) owned() {
 		}
 		if time.Now().After(until) {
 			f.t.Fatalf("partitions without an owner:\n%s", strings.Join(said, "\n"))
+		}
+	}
+}
+
+// late waits until each running process reports that exactly these servers have
+// a late or missing copy.
+func (f *fleet) late(servers ...string) {
+	f.t.Helper()
+	for _, p := range f.procs {
+		if p.url() == "" {
+			continue
+		}
+		var says []string
+		require.Eventually(f.t, func() bool {
+			st, err := p.status()
+			says = st.LateCopies
+			return err == nil && st.Copies == 3 && slices.Equal(says, servers)
+		}, 90*time.Second, 50*time.Millisecond,
+			"%s does not report %q as the servers with late copies", p.cfg.Name, servers)
+	}
+}
+
+// register adds a registration without a session to each account.
+func (f *fleet) register(accounts []string) {
+	sem := make(chan struct{}, 32)
+	var wg sync.WaitGroup
+	for i, a := range accounts {
+		sem <- struct{}{}
+		wg.Go(func() {
+			defer func() { <-sem }()
+			f.must(i, push.PushEnable{
+				Session: push.SessionID{Account: a},
+				Key:     push.Key{Service: "push.example.net", Node: "n1"},
+			})
+		})
+	}
+	wg.Wait()
+}
+
+// load sends messages to phones without a session until it is stopped. Several
+// goroutines pass them to random processes.
+type load struct {
+	f        *fleet
+	accounts []string
+	mu       sync.Mutex
+	accepted map[string]int
+	n        atomic.Int64
+	stop     chan struct{}
+	once     sync.Once
+	wg       sync.WaitGroup
+}
+
+// halt stops the load.
+func (l *load) halt() {
+	l.once.Do(func() { close(l.stop) })
+	l.wg.Wait()
+}
+
+// end stops the load and checks the result. Nothing may be lost. A message may
+// only be sent twice if it was in flight when an owner ended.
+func (l *load) end(t *testing.T) {
+	t.Helper()
+	l.halt()
+	missing := func() (n int) {
+		for a, want := range l.accepted {
+			n += max(want-l.f.toldOf(a), 0)
+		}
+		return n
+	}
+	assert.Eventually(t, func() bool { return missing() == 0 }, time.Minute, 50*time.Millisecond)
+	time.Sleep(time.Second)
+	accepted, twice := 0, 0
+	for a, want := range l.accepted {
+		accepted += want
+		twice += max(l.f.toldOf(a)-want, 0)
+	}
+	lost := missing()
+	l.f.mu.Lock()
+	defer l.f.mu.Unlock()
+	slices.Sort(l.f.took)
+	var worst time.Duration
+	if len(l.f.took) > 0 {
+		worst = l.f.took[len(l.f.took)-1]
+	}
+	t.Logf("events %d, accepted %d, publishes %d, stanzas twice %d (publishes sent again %d), lost %d; takeovers %d, longest %v",
+		l.n.Load(), accepted, l.f.publishes, twice, l.f.resent, lost, len(l.f.took), worst)
+	if lost > 0 {
+		for a, want := range l.accepted {
+			if got := l.f.told[a]; got < want {
+				t.Logf("%s of partition %d: %d events accepted, %d notified", a,
+					partition.Of(a, l.f.procs[0].cfg.Partitions), want, got)
+			}
+		}
+		for _, p := range l.f.procs {
+			st, err := p.status()
+			if err != nil {
+				continue
+			}
+			for _, ps := range st.Partitions {
+				if ps.Owned || ps.Phase != "idle" || ps.Err != "" {
+					t.Logf("%s %+v", p.cfg.Name, ps)
+				}
+			}
+		}
+	}
+	assert.Zero(t, lost, "number of lost messages")
+	if l.f.resent == 0 {
+		assert.Zero(t, twice,
+			"messages were published twice, although nothing was in flight when an owner ended")
+	}
+}
+
+func (f *fleet) load(accounts, goroutines int, pause time.Duration) *load {
+	l := &load{f: f, accepted: make(map[string]int), stop: make(chan struct{})}
+	f.t.Cleanup(l.halt)
+	for i := range accounts {
+		l.accounts = append(l.accounts, userAccount(i))
+	}
+	f.register(l.accounts)
+	began := time.Now()
+	for g := range goroutines {
+		l.wg.Go(func() {
+			r := rand.New(rand.NewPCG(uint64(g), 7))
+			for {
+				select {
+				case <-l.stop:
+					return
+				case <-time.After(pause):
+				}
+				a := l.accounts[r.IntN(len(l.accounts))]
+				id := fmt.Sprint("m", l.n.Add(1))
+				first, at := r.IntN(len(f.procs)), time.Now()
+				h := f.must(first, push.ArchiveAdded{
+					Account: a, Stanza: push.Stanza{
+						ID: id, From: "romeo@example.net/x", To: a, Class: push.ClassImportant,
+					},
+				})
+				if h.Decision == "no-registration" {
+					f.t.Errorf("a node (n%d or a later one) does not know the registration of %s, %v after the load began and %v after the call",
+						first, a, time.Since(began), time.Since(at))
+				}
+				l.mu.Lock()
+				l.accepted[a]++
+				l.mu.Unlock()
+			}
+		})
+	}
+	return l
+}
+
+// connected is an account with a phone that has a session at a process.
+type connected struct {
+	account string
+	at      int
+}
+
+// connect creates phones that are connected to the given processes.
+func (f *fleet) connect(name string, each int, procs ...int) (list []connected) {
+	var wg sync.WaitGroup
+	sem := make(chan struct{}, 32)
+	for _, p := range procs {
+		for i := range each {
+			c := connected{fmt.Sprintf("%s-%d-%d@example.com", name, p, i), p}
+			list = append(list, c)
+			sem <- struct{}{}
+			wg.Go(func() {
+				defer func() { <-sem }()
+				id := push.SessionID{Account: c.account, ID: "s1"}
+				for _, ev := range []push.Event{
+					push.SessionOpen{Session: id, JID: c.account + "/phone"}, push.PushEnable{
+						Session: id, Key: push.Key{Service: "push.example.net", Node: "n1"},
+					},
+				} {
+					ctx, cancel := context.WithTimeout(f.t.Context(), 30*time.Second)
+					_, err := f.procs[c.at].handle(ctx, ev)
+					cancel()
+					assert.NoError(f.t, err)
+				}
+			})
+		}
+	}
+	wg.Wait()
+	return list
+}
+
+// call sends a message to each phone through any process. It returns when all
+// messages are accepted.
+func (f *fleet) call(list []connected, over time.Duration) {
+	var wg sync.WaitGroup
+	for i, c := range list {
+		wg.Go(func() {
+			time.Sleep(over * time.Duration(i) / time.Duration(len(list)))
+			h := f.must(rand.IntN(len(f.procs)), push.ArchiveAdded{
+				Account: c.account, Stanza: push.Stanza{
+					ID: "call", From: "romeo@example.net/x", To: c.account,
+					Class: push.ClassImportant,
+				},
+			})
+			assert.NotEqual(f.t, "no-registration", h.Decision)
+		})
+	}
+	wg.Wait()
+}
+
+// rang waits until all phones were notified, and returns how many stanzas
+// caused two notifications.
+func (f *fleet) rang(list []connected) (twice int) {
+	f.t.Helper()
+	silent := func() (n int) {
+		for _, c := range list {
+			if f.toldOf(c.account) == 0 {
+				n++
+			}
+		}
+		return n
+	}
+	assert.Eventually(f.t, func() bool { return silent() == 0 }, time.Minute, 50*time.Millisecond)
+	if n := silent(); n > 0 {
+		f.t.Errorf("%d of %d phones were not notified", n, len(list))
+	}
+	for _, c := range list {
+		twice += max(f.toldOf(c.account)-1, 0)
+	}
+	return twice
+}
+
+// rangAfter returns when the phones were last notified, in order. It omits
+// phones that were not notified.
+func (f *fleet) rangAfter(since time.Time, list []connected) (after []time.Duration) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, c := range list {
+		if f.told[c.account] > 0 {
+			after = append(after, f.last[c.account].Sub(since))
+		}
+	}
+	slices.Sort(after)
+	return after
+}
+
+// wire is a TCP connection between two processes that passes through the test.
+// If it is cut, data is lost without an error.
+type wire struct {
+	from, to int
+	addr     string
+	target   string
+	mu       sync.Mutex
+	cut      bool
+	conns    []net.Conn
+}
+
+func (w *wire) isCut() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.cut
+}
+
+// meet forwards the first messages between two NATS servers. It removes the
+// addresses of other servers from them. Otherwise these servers would connect
+// to each other directly, and not through a wire. meet returns false if the
+// connection has ended.
+func (w *wire) meet(dst io.Writer, src *bufio.Reader) bool {
+	for {
+		if start, err := src.Peek(4); err != nil ||
+			!slices.Contains([]string{"INFO", "CONN", "PING", "PONG"}, string(start)) {
+			return err == nil
+		}
+		line, err := src.ReadString('\n')
+		if err != nil {
+			return false
+		}
+		line = strings.Replace(line, "INFO {", `INFO {"gossip_mode":1,`, 1)
+		if w.isCut() {
+			continue
+		}
+		if _, err := io.WriteString(dst, line); err != nil {
+			return false
+		}
+	}
+}
+
+func (w *wire) pump(dst, from net.Conn) {
+	src := bufio.NewReaderSize(from, 64<<10)
+	if !w.meet(dst, src) {
+		_ = dst.Close()
+		_, _ = io.Copy(io.Discard, src)
+		return
+	}
+	buf := make([]byte, 64<<10)
+	for {
+		n, err := src.Read(buf)
+		if err != nil {
+			_ = dst.Close()
+			return
+		}
+		if w.isCut() {
+			continue
+		}
+		if _, err := dst.Write(buf[:n]); err != nil {
+			_, _ = io.Copy(io.Discard, src)
+			return
+		}
+	}
+}
+
+func (w *wire) end() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, c := range w.conns {
+		_ = c.Close()
+	}
+	w.conns = nil
+}
+
+func (w *wire) set(cut bool) {
+	w.mu.Lock()
+	w.cut = cut
+	w.mu.Unlock()
+	if !cut {
+		w.end() // data was lost, so both sides must connect again
+	}
+}
+
+func newWire(t *testing.T, from, to int, target string) *wire {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	w := &wire{from: from, to: to, addr: l.Addr().String(), target: target}
+	t.Cleanup(func() {
+		_ = l.Close()
+		w.end()
+	})
+	go func() {
+		for {
+			c, err := l.Accept()
+			if err != nil {
+				return
+			}
+			if w.isCut() {
+				_ = c.Close()
+				continue
+			}
+			d, err := net.Dial("tcp", target)
+			if err != nil {
+				_ = c.Close()
+				continue
+			}
+			w.mu.Lock()
+			w.conns = append(w.conns, c, d)
+			w.mu.Unlock()
+			go w.pump(c, d)
+			go w.pump(d, c)
+		}
+	}()
+	return w
+}
+
+// wires contains all wires of a fleet.
+type wires []*wire
+
+func (ws *wires) link(t *testing.T) func(from, to int, addr string) string {
+	return func(from, to int, addr string) string {
+		w := newWire(t, from, to, addr)
+		*ws = append(*ws, w)
+		return w.addr
+	}
+}
+
+// whole fails the test if two processes are connected directly. It works only
+// if the operating system lists connections.
+func (ws wires) whole(t *testing.T) {
+	t.Helper()
+	data, err := os.ReadFile("/proc/net/tcp")
+	if err != nil {
+		t.Logf("cannot check for direct connections: %v", err)
+		return
+	}
+	targets, own := make(map[string]*wire), make(map[string]bool)
+	hex := func(addr net.Addr) string {
+		return fmt.Sprintf("0100007F:%04X", addr.(*net.TCPAddr).Port)
+	}
+	for _, w := range ws {
+		addr, err := net.ResolveTCPAddr("tcp", w.target)
+		require.NoError(t, err)
+		targets[hex(addr)] = w
+		w.mu.Lock()
+		for _, c := range w.conns {
+			own[hex(c.LocalAddr())] = true
+		}
+		w.mu.Unlock()
+	}
+	for line := range strings.Lines(string(data)) {
+		// f[1] is the local address, f[2] the remote address, and f[3] the
+		// state; 01 means established.
+		f := strings.Fields(line)
+		if len(f) > 3 && f[3] == "01" && targets[f[1]] != nil && !own[f[2]] {
+			t.Errorf("n%d has a connection that bypasses the test's wires, so cutting them proves nothing",
+				targets[f[1]].to)
+		}
+	}
+}
+
+// isolate cuts a process off from the others, or connects it again.
+func (ws wires) isolate(i int, cut bool) {
+	for _, w := range ws {
+		if w.from == i || w.to == i {
+			w.set(cut)
+		}
+	}
+}
+
+// part cuts the link between two processes, or restores it.
+func (ws wires) part(a, b int, cut bool) {
+	for _, w := range ws {
+		if w.from == a && w.to == b || w.from == b && w.to == a {
+			w.set(cut)
 		}
 	}
 }

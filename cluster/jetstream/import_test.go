@@ -15,6 +15,8 @@ import (
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 )
 
+// This file tests Import and Export.
+
 // all returns the registrations of some accounts in a store, like a database.
 func all(s push.Store, accounts int) iter.Seq2[push.Registration, error] {
 	return func(yield func(push.Registration, error) bool) {

@@ -1,0 +1,657 @@
+package jetstream
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
+)
+
+// This file tests clusters whose processes are killed, suspended, cut off or
+// replaced.
+
+// TestKill kills whole processes one after another, like kill -9. No accepted
+// event may be lost. A phone that was connected to the killed process must be
+// notified within ten seconds.
+func TestKill(t *testing.T) {
+	t.Parallel() // mostly waits for leases and elections
+	f := newFleet(t, 3, nil, nil)
+	f.start()
+	f.owned()
+	l := f.load(200, 4, 5*time.Millisecond)
+	var times []time.Duration
+	for round := range rounds(50) {
+		victim := round % len(f.procs)
+		account := fmt.Sprintf("victim%d@example.com", round)
+		id := push.SessionID{Account: account, ID: "s1"}
+		f.procs[victim].must(t, push.SessionOpen{Session: id, JID: account + "/phone"})
+		f.procs[victim].must(t, push.PushEnable{Session: id, Key: phone})
+		time.Sleep(200 * time.Millisecond)
+		f.procs[victim].kill()
+		at := time.Now()
+		h := f.must((victim+1)%3, push.ArchiveAdded{
+			Account: account, Stanza: push.Stanza{
+				ID: "call", From: "romeo@example.net/x", To: account, Class: push.ClassImportant,
+			},
+		})
+		require.NotEqual(t, "no-registration", h.Decision, "a node does not know the registration")
+		require.Eventually(t, func() bool {
+			return f.toldOf(account) > 0
+		}, time.Minute, 10*time.Millisecond,
+			"round %d: the phone of the killed node was not notified", round)
+		took := time.Since(at)
+		times = append(times, took)
+		t.Logf("round %d: %s killed, its phone notified after %v", round, f.procs[victim].cfg.Name,
+			took.Round(10*time.Millisecond))
+		f.procs[victim].start()
+		f.owned()
+	}
+	l.end(t)
+	slices.Sort(times)
+	t.Logf("time from kill to notification: median %v, longest %v", times[len(times)/2],
+		times[len(times)-1])
+	if !testenv.Full {
+		return // the speed depends more on the machine than on the code
+	}
+	// About 10 s on an idle machine, because the NATS servers need up to 9 s
+	// for an election.
+	assert.Less(t, times[len(times)-1], 20*time.Second)
+}
+
+// TestKillSingle kills a single process with an embedded server, between a
+// Decision and its publish, and between a publish and its reply. Nothing may be
+// lost.
+func TestKillSingle(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t, 1, func(c *childConfig) { c.Lease = time.Second }, nil)
+	f.start()
+	f.owned()
+	f.slow.Store(int64(50 * time.Millisecond)) // so that a publish is always in flight
+	l := f.load(50, 4, time.Millisecond)
+	for range rounds(12) {
+		time.Sleep(700 * time.Millisecond)
+		f.procs[0].kill()
+		f.procs[0].start()
+		f.owned()
+	}
+	l.end(t)
+}
+
+// TestStop suspends a process for longer than the lease. When it continues, it
+// must not change what the next owner has decided.
+func TestStop(t *testing.T) {
+	t.Parallel() // mostly waits for leases and elections
+	f := newFleet(t, 3, nil, nil)
+	f.start()
+	f.owned()
+	f.slow.Store(int64(30 * time.Millisecond)) // so that a publish is always in flight
+	l := f.load(200, 4, 5*time.Millisecond)
+	for round := range rounds(5) {
+		p := f.procs[round%3]
+		p.signal(syscall.SIGSTOP)
+		time.Sleep(7 * time.Second)
+		p.signal(syscall.SIGCONT)
+		time.Sleep(2 * time.Second)
+		f.owned()
+	}
+	l.end(t)
+}
+
+// TestOverloadedNodes simulates overloaded machines. Each process is suspended
+// most of the time. The nodes must wait for late replies, and nothing may be
+// lost.
+func TestOverloadedNodes(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t, 3, nil, nil)
+	f.start()
+	f.owned()
+	l := f.load(50, 2, 10*time.Millisecond)
+	before := l.n.Load()
+	for end := time.Now().Add(8 * time.Second); time.Now().Before(end); {
+		for _, p := range f.procs {
+			p.signal(syscall.SIGSTOP)
+		}
+		time.Sleep(200 * time.Millisecond)
+		for _, p := range f.procs {
+			p.signal(syscall.SIGCONT)
+		}
+		time.Sleep(20 * time.Millisecond)
+	}
+	t.Logf("%d events accepted meanwhile", l.n.Load()-before)
+	f.owned()
+	l.end(t)
+}
+
+// TestSuspendedNodeIsNotDead suspends a process for longer than the lease, as
+// on an overloaded machine. It must not count as dead, because NATS still has
+// its connection. So phones that are connected to it and have just received a
+// message must not be notified.
+func TestSuspendedNodeIsNotDead(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t, 3, nil, nil)
+	f.start()
+	f.owned()
+	phones := f.connect("phone", 20, 0)
+	f.call(phones, 0)
+	began := time.Now()
+	f.procs[0].signal(syscall.SIGSTOP)
+	time.Sleep(5 * time.Second) // the lease is 4 seconds, and a node may hang for 8
+	f.procs[0].signal(syscall.SIGCONT)
+	f.owned()
+	time.Sleep(4 * time.Second)
+	assert.LessOrEqual(t, len(f.rangAfter(began, phones)), 1, "number of notified phones, of 20")
+}
+
+// TestNotifiedAfterKill kills a process to which 100 phones are connected. Each
+// of them must be notified of a message that arrives right afterwards, 99 of
+// them within ten seconds. Phones that are connected to other processes must
+// not be notified.
+func TestNotifiedAfterKill(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t, 3, nil, nil)
+	f.start()
+	f.owned()
+	dead, others := f.connect("dead", 100, 0), f.connect("other", 100, 1, 2)
+	f.call(others, time.Second)
+	f.procs[0].kill()
+	killed := time.Now()
+	f.call(dead, time.Second)
+	f.rang(dead)
+	time.Sleep(3 * time.Second)
+	after, needless := f.rangAfter(killed, dead), len(f.rangAfter(killed, others))
+	t.Logf("phones notified after %v (median), %v (99 of 100); %d of %d phones connected to other processes were notified",
+		after[len(after)/2], after[len(after)*98/100], needless, len(others))
+	assert.LessOrEqual(t, needless, len(others)/20)
+	// Otherwise the time depends more on the machine than on the code.
+	if testenv.Full {
+		assert.Less(t, after[len(after)*98/100], 10*time.Second)
+	}
+}
+
+// TestEnableAfterNodeKilled kills a node. Clients then enable push at the other
+// nodes, while some partitions have no owner. Hosts wait two seconds for an
+// answer, and clients try again. If a client was told that push is enabled, its
+// phone must be notified of a message that another node receives right
+// afterwards. No client may wait longer than it takes to find another owner.
+func TestEnableAfterNodeKilled(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t, 3, nil, nil)
+	f.start()
+	f.owned()
+	time.Sleep(2 * time.Second)
+	f.procs[0].kill()
+	var (
+		wg      sync.WaitGroup
+		longest atomic.Int64
+		refused atomic.Int64
+	)
+	const phones = 60
+	for i := range phones {
+		wg.Go(func() {
+			began := time.Now()
+			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+			defer cancel()
+			account := userAccount(i)
+			for {
+				_, err := f.procs[1+i%2].handleFor(ctx, 2*time.Second, push.PushEnable{
+					Session: push.SessionID{Account: account},
+					Key:     push.Key{Service: "push.example.net", Node: "n1"},
+				})
+				if err == nil {
+					break
+				}
+				refused.Add(1)
+				if !assert.NoError(t, ctx.Err()) {
+					return
+				}
+			}
+			took := time.Since(began)
+			f.procs[2-i%2].must(t, push.ArchiveAdded{
+				Account: account, Stanza: push.Stanza{
+					ID: "m1", From: "romeo@example.net/x", To: account, Class: push.ClassImportant,
+				},
+			})
+			for was := longest.Load(); int64(took) > was &&
+				!longest.CompareAndSwap(was, int64(took)); was = longest.Load() {
+			}
+		})
+		time.Sleep(50 * time.Millisecond)
+	}
+	wg.Wait()
+	t.Logf("the slowest enable took %v; %d attempts were refused",
+		time.Duration(longest.Load()).Round(10*time.Millisecond), refused.Load())
+	rang := func() (n int) {
+		for i := range phones {
+			if f.toldOf(userAccount(i)) > 0 {
+				n++
+			}
+		}
+		return n
+	}
+	assert.Eventually(t, func() bool { return rang() == phones }, time.Minute, 50*time.Millisecond)
+	assert.Equal(t, phones, rang(), "number of notified phones")
+	// Otherwise the time depends more on the machine than on the code.
+	if testenv.Full {
+		assert.Less(t, time.Duration(longest.Load()), 6*time.Second)
+	}
+}
+
+// TestKillAndStart kills a process under load, and starts it again some seconds
+// later, before or after it counts as dead. All phones that were connected to
+// it must be notified of the messages that arrived in the meantime.
+func TestKillAndStart(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t, 3, nil, nil)
+	f.start()
+	f.owned()
+	l := f.load(100, 2, 10*time.Millisecond)
+	phones, twice := 0, 0
+	times := rounds(50)
+	for round := range times {
+		victim := round % 3
+		away := 3 * time.Second
+		if round > 0 {
+			away = time.Duration(100+rand.IntN(9900)) * time.Millisecond
+		}
+		list := f.connect(fmt.Sprint("r", round), 40, victim)
+		f.procs[victim].kill()
+		var wg sync.WaitGroup
+		wg.Go(func() { f.call(list, away) })
+		time.Sleep(away)
+		f.procs[victim].start()
+		wg.Wait()
+		twice += f.rang(list)
+		phones += len(list)
+		f.owned()
+	}
+	t.Logf(
+		"killed and restarted %d times; %d connected phones notified, %d stanzas published twice",
+		times, phones, twice)
+	l.end(t)
+}
+
+// TestRestartOfAll ends all processes one after another under load, by a kill
+// or an orderly end, and starts them again. Messages for phones whose process
+// had already ended must cause notifications after the restart.
+func TestRestartOfAll(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t, 3, nil, nil)
+	f.start()
+	f.owned()
+	l := f.load(100, 2, 10*time.Millisecond)
+	phones, twice := 0, 0
+	times := max(2, rounds(10)) // half of them by a kill
+	for round := range times {
+		list := f.connect(fmt.Sprint("r", round), 20, 0, 1, 2)
+		var wg sync.WaitGroup
+		for i, p := range f.procs {
+			time.Sleep(200 * time.Millisecond)
+			if round%2 == 0 {
+				p.kill()
+			} else {
+				p.leave()
+			}
+			wg.Go(func() { f.call(list[20*i:20*i+20], 400*time.Millisecond) })
+		}
+		time.Sleep(time.Duration(rand.IntN(5000)) * time.Millisecond)
+		f.start()
+		wg.Wait()
+		twice += f.rang(list)
+		phones += len(list)
+		f.owned()
+	}
+	t.Logf("%d restarts of all processes; %d connected phones notified, %d stanzas published twice",
+		times, phones, twice)
+	l.end(t)
+}
+
+// TestStopAll stops all nodes and their NATS servers within seconds, one after
+// another or all at once. The last node cannot hand over its partitions, and
+// has no log.
+func TestStopAll(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t, 3, nil, nil)
+	f.start()
+	f.owned()
+	list := f.connect("stop", 10, 0, 1, 2)
+	for _, p := range f.procs {
+		began := time.Now()
+		p.leave()
+		assert.Less(t, time.Since(began), time.Minute, "%s", p.cfg.Name)
+		t.Logf("%s stopped in %v", p.cfg.Name, time.Since(began).Round(10*time.Millisecond))
+	}
+	f.start()
+	f.owned()
+	f.call(list, 0)
+	f.rang(list)
+	var wg sync.WaitGroup
+	began := time.Now()
+	for _, p := range f.procs {
+		wg.Go(p.leave)
+	}
+	wg.Wait()
+	assert.Less(t, time.Since(began), time.Minute)
+	t.Logf("all processes stopped in %v", time.Since(began).Round(10*time.Millisecond))
+}
+
+// TestCut cuts a node off from the others. It must return a specific error
+// before the caller's context ends. The other nodes take over its partitions,
+// and nothing is lost. When the node is connected again, its sessions are known
+// again.
+func TestCut(t *testing.T) {
+	t.Parallel()
+	for _, alone := range []bool{false, true} {
+		t.Run(fmt.Sprintf("alone=%v", alone), func(t *testing.T) {
+			t.Parallel()
+			var ws wires
+			f := newFleet(t, 3, func(c *childConfig) { c.Alone = alone }, ws.link(t))
+			f.start()
+			f.owned()
+			// One phone has no session. Another one is connected to the node
+			// that will be cut off.
+			away, here := "away@example.com", "here@example.com"
+			f.register([]string{away})
+			id := push.SessionID{Account: here, ID: "s1"}
+			f.procs[0].must(t, push.SessionOpen{Session: id, JID: here + "/phone"})
+			f.procs[0].must(t, push.PushEnable{
+				Session: id, Key: push.Key{Service: "push.example.net", Node: "n1"},
+			})
+			message := func(account, id string) push.Event {
+				return push.ArchiveAdded{
+					Account: account, Stanza: push.Stanza{
+						ID: id, From: "romeo@example.net/x", To: account,
+						Class: push.ClassImportant,
+					},
+				}
+			}
+			l := f.load(50, 2, 20*time.Millisecond)
+			time.Sleep(500 * time.Millisecond)
+
+			ws.whole(t)
+			ws.isolate(0, true)
+			start := time.Now()
+			// The process gets events over HTTP, and passes the request's
+			// context to Handle. It must answer before the context ends.
+			req := make(chan handled, 1)
+			go func() {
+				for time.Since(start) < 9*time.Second {
+					ctx, cancel := context.WithTimeout(context.Background(), 15*time.Second)
+					h, err := f.procs[0].handleFor(ctx, 2*time.Second, message(away, "cut1"))
+					cancel()
+					if err != nil && h.Unreachable {
+						req <- h
+						return
+					}
+				}
+				close(req)
+			}()
+			h, ok := <-req
+			require.True(t, ok, "the isolated node accepted the event or did not reply")
+			assert.True(t, h.Unreachable)
+			assert.Equal(t, alone, h.Alone)
+			if alone {
+				require.Eventually(t, func() bool {
+					return f.toldOf(away) >= 1
+				}, time.Minute, 20*time.Millisecond, "the isolated node did not notify the phone")
+			}
+			// The others have taken over. For them, the session at the isolated
+			// node has ended.
+			f.procs[1].must(t, message(here, "m1"))
+			require.Eventually(t, func() bool {
+				return f.toldOf(here) > 0
+			}, time.Minute, 20*time.Millisecond)
+			// The isolated node does not know of a phone that enables push now.
+			// So it must not ignore messages to this phone.
+			late := "late@example.com"
+			f.must(1, push.PushEnable{
+				Session: push.SessionID{Account: late},
+				Key:     push.Key{Service: "push.example.net", Node: "n1"},
+			})
+			h, err := f.procs[0].handleFor(t.Context(), time.Second, message(late, "cut2"))
+			ws.whole(t)
+			require.Error(t, err,
+				"the isolated node accepted an event of a phone that it does not know: %+v", h)
+			assert.True(t, h.Unreachable)
+
+			ws.isolate(0, false)
+			// An event may still fail if it was in flight when the servers were
+			// connected again.
+			require.Eventually(t, func() bool {
+				_, err := f.procs[0].handleFor(t.Context(), 5*time.Second, message(late, "late1"))
+				return err == nil
+			}, time.Minute, 20*time.Millisecond)
+			require.Eventually(t, func() bool {
+				return f.toldOf(late) >= 1
+			}, time.Minute, 20*time.Millisecond)
+			f.must(0, message(away, "cut1")) // the event is raised again, and is accepted now
+			f.owned()
+			require.Eventually(t, func() bool {
+				return f.toldOf(away) >= 1
+			}, time.Minute, 20*time.Millisecond)
+			// The session is known again, so a message to it does not notify
+			// the phone.
+			require.Eventually(t, func() bool {
+				st, err := f.procs[0].status()
+				return err == nil && st.Lives > 0
+			}, time.Minute, 100*time.Millisecond, "the node did not report its sessions again")
+			require.Eventually(t, func() bool {
+				return f.procs[1].sessions(here) == 1
+			}, time.Minute, 100*time.Millisecond, "the owner does not know the session again")
+			before := f.toldOf(here)
+			f.procs[1].must(t, message(here, "m2"))
+			time.Sleep(1500 * time.Millisecond)
+			assert.Equal(t, before, f.toldOf(here), "a connected phone was notified")
+			l.halt()
+			if alone {
+				// Each node that gets no answer from the log notifies the phone
+				// itself. The log may have accepted the event nevertheless. On
+				// a busy machine, an election can take longer than the callers
+				// wait, so this can also happen to nodes that are not isolated.
+				rings := 1
+				for i, p := range f.procs {
+					var st Status
+					// A request that was in flight when the servers were
+					// connected again must time out before the next one.
+					require.Eventually(t, func() bool {
+						var err error
+						st, err = p.status()
+						return err == nil && (i > 0 || st.Reported > 0)
+					}, time.Minute, 50*time.Millisecond,
+						"%s did not report the decisions it made alone", p.cfg.Name)
+					t.Logf("%s made %d decisions alone, and reported %d", p.cfg.Name, st.Alone,
+						st.Reported)
+					if st.Alone > 0 {
+						rings++
+					}
+					f.mu.Lock()
+					// The load has also passed these events to other nodes,
+					// which could not know of the notifications.
+					f.resent += int(st.Alone)
+					f.mu.Unlock()
+				}
+				if testenv.Full {
+					rings = 2
+				}
+				assert.LessOrEqual(t, f.toldOf(away), rings)
+			} else {
+				f.mu.Lock()
+				// One notification may have been sent again because its owner
+				// ended.
+				rings := 1 + f.resent
+				f.mu.Unlock()
+				assert.GreaterOrEqual(t, f.toldOf(away), 1, "cut1 did not notify the phone")
+				assert.LessOrEqual(t, f.toldOf(away), rings, "cut1 notified the phone too often")
+			}
+			l.end(t)
+		})
+	}
+}
+
+// TestBrokenLink cuts one of three links for longer than the lease. Both ends
+// learn from the third node that the other end is alive. So partitions do not
+// move repeatedly, and the sessions at both ends remain known. Nothing is lost.
+// A notification is only sent again if it was in flight when its partition had
+// to move.
+func TestBrokenLink(t *testing.T) {
+	t.Parallel()
+	var ws wires
+	// One end hears of the other up to half a lease late, so a busy machine
+	// needs a long lease.
+	f := newFleet(t, 3, func(c *childConfig) { c.Lease = 8 * time.Second }, ws.link(t))
+	f.start()
+	f.owned()
+	var phones []push.SessionID // connected to one end of the link
+	for i := range 8 {
+		id := push.SessionID{Account: fmt.Sprintf("here%d@example.com", i), ID: "s1"}
+		f.procs[0].must(t, push.SessionOpen{Session: id, JID: id.Account + "/phone"})
+		f.procs[0].must(t,
+			push.PushEnable{Session: id, Key: push.Key{Service: "push.example.net", Node: "n1"}})
+		phones = append(phones, id)
+	}
+	l := f.load(50, 2, 20*time.Millisecond)
+	time.Sleep(500 * time.Millisecond)
+	ws.whole(t)
+	ws.part(0, 1, true)
+	began := l.n.Load()
+	time.Sleep(10 * time.Second)
+	for i, p := range f.procs { // each process knows all three
+		require.Eventually(t, func() bool {
+			st, err := p.status()
+			return err == nil && len(st.Nodes) == 3
+		}, time.Minute, 50*time.Millisecond, "n%d does not list all three nodes", i)
+	}
+	f.owned() // after the NATS servers have elected a leader that both ends can reach
+	taken := func() (n int) {
+		for _, p := range f.procs {
+			if st, err := p.status(); err == nil {
+				for _, ps := range st.Partitions {
+					n += ps.Takeovers
+				}
+			}
+		}
+		return n
+	}
+	before := taken()
+	for i, id := range phones {
+		f.must(1, push.ArchiveAdded{
+			Account: id.Account, Stanza: push.Stanza{
+				ID: fmt.Sprint("m", i), From: "romeo@example.net/x", To: id.Account,
+				Class: push.ClassImportant,
+			},
+		})
+	}
+	time.Sleep(6 * time.Second)
+	for _, id := range phones {
+		assert.Zero(t, f.toldOf(id.Account), "a connected phone was notified")
+	}
+	t.Logf("%d takeovers in six seconds of the cut; %d events accepted during the whole cut",
+		taken()-before, l.n.Load()-began)
+	assert.LessOrEqual(t, taken()-before, f.procs[0].cfg.Partitions, "partitions moved repeatedly")
+	ws.whole(t)
+	ws.part(0, 1, false)
+	f.owned()
+	l.end(t)
+}
+
+// TestMajorityGone kills two of three servers. The remaining node accepts no
+// events, and returns an error before the caller's context ends. When the
+// servers are back, all accepted events must cause their notifications.
+func TestMajorityGone(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t, 3, nil, nil)
+	f.start()
+	f.owned()
+	l := f.load(50, 2, 10*time.Millisecond)
+	f.register([]string{juliet})
+	f.procs[1].kill()
+	f.procs[2].kill()
+	for range 3 {
+		began := time.Now()
+		h, err := f.procs[0].handleFor(t.Context(), time.Second, push.ArchiveAdded{
+			Account: juliet,
+			Stanza:  push.Stanza{ID: "in-doubt", To: juliet, Class: push.ClassImportant},
+		})
+		require.Error(t, err)
+		assert.True(t, h.Unreachable, "%v", err)
+		assert.Less(t, time.Since(began), 15*time.Second)
+	}
+	require.Eventually(t, func() bool { // the node reports the missing servers, and repeats that
+		st, err := f.procs[0].status()
+		return err == nil && !st.Refusing.IsZero() && len(st.Missing) == 2
+	}, time.Minute, 10*time.Millisecond)
+	var wg sync.WaitGroup
+	for _, p := range f.procs[1:] {
+		wg.Go(p.start)
+	}
+	wg.Wait()
+	f.owned()
+	l.end(t)
+	st, err := f.procs[0].status()
+	require.NoError(t, err)
+	assert.Zero(t, st.Refusing)
+	assert.Empty(t, st.Missing)
+}
+
+// TestRenamedServer starts a server with another name and the same folder. NATS
+// treats it as a new server, and nodes report that the copy of the former one
+// is missing. With its old name, the server is known again. But NATS continues
+// to count the other name as a server (trackPeer in server/raft.go) until
+// somebody removes it. If another server ends before that, there is no
+// majority.
+func TestRenamedServer(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t, 3, nil, nil)
+	f.start()
+	f.owned()
+	l := f.load(50, 2, 10*time.Millisecond)
+	p := f.procs[0]
+	p.leave()
+	p.cfg.Name = "other"
+	p.start()
+	f.late("n0")
+	p.leave()
+	p.cfg.Name = "n0"
+	p.start()
+	f.late()
+	f.owned()
+	l.end(t)
+}
+
+// TestReplaceMachine replaces a machine by another one with the same name and
+// an empty folder. When no copy is late any more, the new machine has all data,
+// so another machine may stop.
+func TestReplaceMachine(t *testing.T) {
+	testenv.SecondTry(t, "NATS can refuse to write for minutes after a loss")
+	t.Parallel()
+	f := newFleet(t, 3, nil, nil)
+	f.start()
+	f.owned()
+	l := f.load(50, 2, 10*time.Millisecond)
+	f.procs[0].kill()
+	require.Eventually(t, func() bool {
+		st, err := f.procs[1].status()
+		return err == nil && st.Copies == 3 && len(st.LateCopies) == 1 && st.LateCopies[0] == "n0"
+	}, time.Minute, 100*time.Millisecond, "Status does not report the missing copy of n0")
+	f.procs[0].cfg.Dir = t.TempDir()
+	f.procs[0].start()
+	require.Eventually(t, func() bool {
+		st, err := f.procs[1].status()
+		return err == nil && st.Copies == 3 && len(st.LateCopies) == 0
+	}, time.Minute, 100*time.Millisecond, "the new machine did not receive all data")
+	f.owned()
+	f.procs[1].kill()
+	f.owned()
+	time.Sleep(500 * time.Millisecond)
+	l.end(t)
+}

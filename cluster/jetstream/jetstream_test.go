@@ -1,0 +1,636 @@
+package jetstream
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/cluster/jetstream/embedded"
+	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
+	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
+	"github.com/xmpp-push/push/internal/test/testenv"
+	"github.com/xmpp-push/push/pushhttp"
+	"github.com/xmpp-push/push/trace"
+)
+
+// This file tests nodes that work together, join and leave.
+
+// A Node implements the interfaces that pushhttp requires of an Engine and of a
+// cluster.
+var (
+	_ pushhttp.Engine  = (*Node)(nil)
+	_ pushhttp.Cluster = (*Node)(nil)
+)
+
+func TestOneNode(t *testing.T) {
+	t.Parallel()
+	svc := newService()
+	n := join(t, start(t, embedded.Config{}), "a", svc)
+	// A new node does not know yet that the account has no registrations.
+	require.Eventually(t, func() bool {
+		return handle(t, n, message("m0")).Reason == push.ReasonNoRegistration
+	}, time.Minute, 100*time.Millisecond)
+	assert.EqualValues(t, 1, n.Status().Kept)
+
+	handle(t, n, push.SessionOpen{Session: session("s1"), JID: juliet + "/phone"})
+	d := handle(t, n, push.PushEnable{Session: session("s1"), Key: phone})
+	require.NotEmpty(t, d.Changes, "Handle must return the owner's Decision on an enable")
+	assert.Equal(t, push.ChangeAdded, d.Changes[0].Kind)
+	handle(t, n, message("m1")) // the session is connected
+	handle(t, n, push.SessionClose{Session: session("s1")})
+	handle(t, n, message("m2"))
+	note := svc.next(t, time.Minute)
+	assert.Equal(t, 1, note.Count)
+	assert.Equal(t, phone, note.Key)
+
+	st, err := n.Inspect(t.Context(), juliet)
+	require.NoError(t, err)
+	require.Len(t, st.Registrations, 1)
+	assert.Empty(t, st.Sessions)
+	assert.Equal(t, 1, svc.count())
+}
+
+// TestWrongUse checks that wrong use returns an error at once, as with an
+// Engine. Such events do not count as accepted, and cause no panic.
+func TestWrongUse(t *testing.T) {
+	t.Parallel()
+	srv := start(t, embedded.Config{})
+	n := join(t, srv, "a", newService())
+	var nobody *push.Offline
+	for name, ev := range map[string]push.Event{
+		"nil": nil, "a pointer": &push.Offline{Account: juliet}, "a nil pointer": nobody,
+		"no account":                      push.Ping{},
+		"no session":                      push.SessionOpen{Session: session("")},
+		"no service":                      push.PushEnable{Session: session("s1")},
+		"AffiliationNone without service": push.AffiliationNone{Account: juliet},
+	} {
+		_, err := n.Handle(t.Context(), ev)
+		require.ErrorIs(t, err, push.ErrEvent, name)
+	}
+	assert.Zero(t, n.Status().Accepted)
+	assert.Zero(t, n.Status().Appends)
+
+	var none context.Context
+	handle(t, n, push.SessionOpen{Session: session("s1"), JID: juliet + "/phone"})
+	_, err := n.Handle(none, push.PushEnable{Session: session("s1"), Key: phone})
+	require.NoError(t, err)
+	st, err := n.Inspect(none, juliet)
+	require.NoError(t, err)
+	assert.Len(t, st.Registrations, 1)
+	st, err = n.Inspect(none, "")
+	require.NoError(t, err)
+	assert.Empty(t, st.Registrations)
+	sum, err := n.Export(none, push.NewMemoryStore())
+	require.NoError(t, err)
+	assert.Equal(t, 1, sum)
+
+	for _, unmade := range []*Node{nil, {}} {
+		_, err := unmade.Handle(t.Context(), message("m1"))
+		require.ErrorIs(t, err, push.ErrClosed)
+		require.ErrorIs(t, unmade.HandleTo(t.Context(), message("m1"), nil), push.ErrClosed)
+		_, err = unmade.Inspect(t.Context(), juliet)
+		require.ErrorIs(t, err, push.ErrClosed)
+		_, err = unmade.Import(t.Context(), push.NewMemoryStore(), nil)
+		require.ErrorIs(t, err, push.ErrClosed)
+		_, err = unmade.Export(t.Context(), push.NewMemoryStore())
+		require.ErrorIs(t, err, push.ErrClosed)
+		assert.Empty(t, unmade.Status())
+		assert.Empty(t, unmade.Services())
+		assert.Empty(t, unmade.Hooks())
+		assert.Empty(t, unmade.Host())
+		assert.Empty(t, unmade.Owner(juliet))
+		assert.Empty(t, unmade.Policy())
+		require.NoError(t, unmade.Close(t.Context()))
+	}
+	require.NoError(t, n.Close(none))
+	_, err = n.Handle(none, message("m1"))
+	require.ErrorIs(t, err, push.ErrClosed)
+	for _, unmade := range []*embedded.Server{nil, {}} {
+		assert.Nil(t, unmade.Conn())
+		unmade.Close()
+	}
+}
+
+func TestSeveralNodes(t *testing.T) {
+	t.Parallel()
+	svc := newService()
+	srv := start(t, embedded.Config{})
+	var nodes []*Node
+	for i := range 3 {
+		nodes = append(nodes, join(t, srv, fmt.Sprint("n", i), svc))
+	}
+	a, b, c := nodes[0], nodes[1], nodes[2]
+	handle(t, a, push.SessionOpen{Session: session("s1"), JID: juliet + "/phone"})
+	handle(t, a, push.PushEnable{Session: session("s1"), Key: phone})
+	// The other node knows at once that there is a registration with a
+	// connected session.
+	handle(t, b, message("m1"))
+	handle(t, a, push.HibernationStart{Session: session("s1")})
+	handle(t, c, message("m2"))
+	handle(t, a, push.StanzaQueued{Session: session("s1"), Stanza: message("m2").Stanza})
+	assert.Equal(t, 1, svc.next(t, time.Minute).Count)
+	// The session is resumed at b, and continues there.
+	handle(t, b, push.HibernationEnd{Session: session("s1")})
+	handle(t, a, message("m3"))
+	handle(t, b, push.SessionClose{Session: session("s1")})
+	handle(t, c, message("m3"))
+	handle(t, c, message("m3"))
+	assert.Equal(t, 1, svc.next(t, time.Minute).Count)
+	// The owner has decided all events when it answers a later one.
+	handle(t, c, push.PushDisable{Session: session(""), Key: push.Key{Service: "other.example"}})
+	require.EventuallyWithT(t, func(c *assert.CollectT) {
+		for _, n := range nodes {
+			assert.Empty(c, n.Waiting())
+		}
+	}, time.Minute, 10*time.Millisecond)
+	assert.Equal(t, 2, svc.count())
+
+	// All nodes name the one that has Juliet's registration.
+	require.EventuallyWithT(t, func(c *assert.CollectT) {
+		for _, n := range nodes {
+			counts, err := n.Count(t.Context())
+			require.NoError(c, err)
+			for _, asked := range nodes {
+				named := asked.Owner(juliet) == n.Status().Node
+				assert.Equal(c, counts != push.RegistrationCounts{}, named)
+			}
+		}
+	}, time.Minute, 50*time.Millisecond)
+}
+
+// TestJoinAndLeave starts and closes nodes under load. Nothing may be lost or
+// published twice.
+func TestJoinAndLeave(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	svc := newService()
+	srv := start(t, embedded.Config{})
+	// The lease must be long enough for a busy machine. Another test covers
+	// nodes that count as dead by mistake.
+	quick := func(c *Config) { c.Push.Policy.MinInterval, c.Lease = -1, 6*time.Second }
+	nodes := []*Node{join(t, srv, "n0", svc, quick), join(t, srv, "n1", svc, quick)}
+	var mu sync.RWMutex
+	pick := func(i int) *Node {
+		mu.RLock()
+		defer mu.RUnlock()
+		return nodes[i%len(nodes)]
+	}
+	const accounts = 40
+	for i := range accounts {
+		handle(t, pick(i),
+			push.PushEnable{Session: push.SessionID{Account: userAccount(i)}, Key: phone})
+	}
+	stop := make(chan struct{})
+	var accepted [accounts]atomic.Int64
+	var wg sync.WaitGroup
+	for g := range 4 {
+		wg.Go(func() {
+			r := rand.New(rand.NewPCG(uint64(g), 1))
+			for n := 0; ; n++ {
+				select {
+				case <-stop:
+					return
+				case <-time.After(time.Millisecond):
+				}
+				i := r.IntN(accounts)
+				ev := push.ArchiveAdded{
+					Account: userAccount(i), Stanza: push.Stanza{
+						ID: fmt.Sprint(g, "-", n), To: userAccount(i), Class: push.ClassImportant,
+					},
+				}
+				for {
+					ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+					d, err := pick(r.IntN(100)).Handle(ctx, ev)
+					cancel()
+					if errors.Is(err, push.ErrClosed) {
+						continue // it is leaving now
+					}
+					if assert.NoError(t, err) && assert.Zero(t, d.Reason) {
+						accepted[i].Add(1)
+					}
+					break
+				}
+			}
+		})
+	}
+	rounds := 2
+	if testenv.Full {
+		rounds = 15
+	}
+	for round := range rounds {
+		n := join(t, srv, fmt.Sprint("x", round), svc, quick)
+		mu.Lock()
+		nodes = append(nodes, n)
+		mu.Unlock()
+		time.Sleep(4 * time.Second)
+		mu.Lock()
+		leaving := nodes[0]
+		nodes = nodes[1:]
+		mu.Unlock()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		require.NoError(t, leaving.Close(ctx))
+		cancel()
+	}
+	close(stop)
+	wg.Wait()
+	told := func() map[string]int {
+		svc.mu.Lock()
+		defer svc.mu.Unlock()
+		m := make(map[string]int)
+		for _, n := range svc.notes {
+			m[n.Account] += n.Count
+		}
+		return m
+	}
+	sum := 0
+	require.Eventually(t, func() bool {
+		m := told()
+		sum = 0
+		for i := range accounts {
+			sum += int(accepted[i].Load())
+			if m[userAccount(i)] < int(accepted[i].Load()) {
+				return false
+			}
+		}
+		return true
+	}, time.Minute, 50*time.Millisecond, "notifications were lost")
+	time.Sleep(time.Second)
+	m := told()
+	for i := range accounts {
+		assert.EqualValues(t, accepted[i].Load(), m[userAccount(i)], userAccount(i))
+	}
+	t.Logf(
+		"%d nodes joined and %d left; %d events accepted, %d publishes, each stanza published once",
+		rounds, rounds, sum, svc.count())
+}
+
+// verdicts collects the notifications, from all nodes that make Decisions.
+type verdicts struct {
+	mu   sync.Mutex
+	list []string
+	// raised contains the stanzas of StanzaQueued events, by session. Events
+	// that a node raises because they are missing are not compared, because
+	// they depend on the time.
+	raised map[queued]bool
+	// archived contains the accounts and IDs of the archived stanzas. If the
+	// session has ended, the missing event is a second ArchiveAdded.
+	archived [][2]string
+}
+
+type queued struct{ session, stanza string }
+
+func (v *verdicts) observer() *push.Observer {
+	return &push.Observer{Decided: func(_ uint64, _ time.Time, ev push.Event, d *push.Decision,
+		_ time.Duration) {
+		v.mu.Lock()
+		defer v.mu.Unlock()
+		if q, ok := ev.(push.StanzaQueued); ok && !v.raised[queued{q.Session.ID, q.Stanza.ID}] {
+			return
+		}
+		if a, ok := ev.(push.ArchiveAdded); ok {
+			id := [2]string{a.Account, a.Stanza.ID}
+			if slices.Contains(v.archived, id) {
+				return
+			}
+			v.archived = append(v.archived, id)
+		}
+		for _, x := range d.Verdicts {
+			if x.Notify {
+				v.list = append(v.list, fmt.Sprint(d.Account, " ", x.Service, "/", x.Node, " ",
+					x.Class, " ", x.Rule, " ", x.Stanzas, " by ", ev.Name()))
+			}
+		}
+		for _, c := range d.Changes {
+			// An Engine binds a session only when it has read the Store, and a
+			// short session can end before that. Verdicts show the bindings.
+			if c.Kind == push.ChangeBound {
+				continue
+			}
+			v.list = append(v.list,
+				fmt.Sprint(d.Account, " ", c.Service, "/", c.Node, " ", c.Kind, " ", c.Reason))
+		}
+	}}
+}
+
+func (v *verdicts) sorted() []string {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return slices.Sorted(slices.Values(v.list))
+}
+
+// TestDifferential passes the same events to one Engine and to three random
+// nodes, whose partitions move in the meantime. Both must notify the same
+// registrations of the same stanzas, with the same classes and reasons.
+// Notifications that a resumption can still drop are not compared, because this
+// depends on the speed of the publishes.
+func TestDifferential(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	traces := map[string][]push.Event{
+		"recording of Prosody": recording(t), "random 1": randomEvents(1, 1500),
+	}
+	traces["random 2"] = randomEvents(2, 1500)
+	for name, events := range traces {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			policy := push.Policy{MinInterval: -1}
+			raised := make(map[queued]bool)
+			for _, ev := range events {
+				if q, ok := ev.(push.StanzaQueued); ok {
+					raised[queued{q.Session.ID, q.Stanza.ID}] = true
+				}
+			}
+			one, three := verdicts{raised: raised}, verdicts{raised: raised}
+			svc := newService()
+			e, err := push.New(push.Config{
+				Host: "example.com", Publisher: svc, Policy: policy, Observer: one.observer(),
+			})
+			require.NoError(t, err)
+			for _, ev := range events {
+				_, err := e.Handle(t.Context(), ev)
+				require.NoError(t, err)
+			}
+			srv := start(t, embedded.Config{})
+			svc3 := newService()
+			var nodes []*Node
+			for i := range 3 {
+				nodes = append(nodes,
+					join(t, srv, fmt.Sprint("n", i), svc3, func(c *Config) {
+						c.Push.Policy, c.Push.Observer, c.Wait, c.Lease = policy, three.observer(),
+							true, 10*time.Second
+					}))
+			}
+			r := rand.New(rand.NewPCG(7, 7))
+			// A session belongs to one node, but may be resumed at another one.
+			home := make(map[push.SessionID]int)
+			for _, ev := range events {
+				n := r.IntN(3)
+				if id := ev.Subject(); id.ID != "" {
+					if _, resumed := ev.(push.HibernationEnd); !resumed {
+						if at, ok := home[id]; ok {
+							n = at
+						}
+					}
+					home[id] = n
+				}
+				handle(t, nodes[n], ev)
+			}
+			want, got := one.sorted(), three.sorted()
+			require.Equal(t, want, got)
+			kept := int64(0)
+			for _, n := range nodes {
+				kept += n.Status().Kept
+			}
+			t.Logf("%d events, %d of them not written to the log; %d equal verdicts and changes",
+				len(events), kept, len(want))
+			assert.NotEmpty(t, want)
+			ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+			defer cancel()
+			_ = e.Close(ctx)
+		})
+	}
+}
+
+func recording(t *testing.T) []push.Event {
+	data, err := os.ReadFile("../../trace/testdata/prosody-0.12.3.jsonl")
+	require.NoError(t, err)
+	r := trace.NewReader(strings.NewReader(string(data)))
+	var list []push.Event
+	for {
+		rec, err := r.Next()
+		if errors.Is(err, io.EOF) {
+			return list
+		}
+		require.NoError(t, err)
+		if rec.Event != nil {
+			list = append(list, rec.Event)
+		}
+	}
+}
+
+// randomEvents returns random events for some accounts with phones.
+func randomEvents(seed uint64, n int) []push.Event {
+	r := rand.New(rand.NewPCG(seed, 3))
+	type device struct {
+		id                push.SessionID
+		key               push.Key
+		open, hibernating bool
+		number            int
+	}
+	var devices []*device
+	for a := range 12 {
+		for d := range 2 {
+			devices = append(devices, &device{
+				id:  push.SessionID{Account: userAccount(a)},
+				key: push.Key{Service: "push.example.net", Node: fmt.Sprint("n", a, "-", d)},
+			})
+		}
+	}
+	var list []push.Event
+	stanza := func(account string) push.Stanza {
+		return push.Stanza{
+			ID: fmt.Sprint("m", len(list)), From: "romeo@example.net/x", To: account,
+			Class: push.Class(r.IntN(3)),
+		}
+	}
+	for len(list) < n {
+		d := devices[r.IntN(len(devices))]
+		switch k := r.IntN(20); {
+		case k < 3 && !d.open:
+			d.number++
+			d.open, d.hibernating = true, false
+			d.id.ID = fmt.Sprint(d.key.Node, "s", d.number)
+			list = append(list,
+				push.SessionOpen{Session: d.id, JID: d.id.Account + "/" + d.key.Node})
+			if r.IntN(4) > 0 {
+				list = append(list, push.PushEnable{Session: d.id, Key: d.key})
+			}
+		case k < 5 && d.open && !d.hibernating:
+			d.hibernating = true
+			list = append(list,
+				push.HibernationStart{Session: d.id, Stanzas: []push.Stanza{stanza(d.id.Account)}})
+		case k < 7 && d.hibernating:
+			d.hibernating = false
+			list = append(list, push.HibernationEnd{Session: d.id})
+		case k < 8 && d.open:
+			d.open, d.hibernating = false, false
+			list = append(list, push.SessionClose{Session: d.id})
+		case k < 9 && d.open && !d.hibernating:
+			list = append(list,
+				push.AckDelayed{Session: d.id, Stanzas: []push.Stanza{stanza(d.id.Account)}})
+		case k == 9 && r.IntN(10) == 0:
+			list = append(list,
+				push.PushDisable{Session: push.SessionID{Account: d.id.Account}, Key: d.key})
+		case k == 10:
+			list = append(list, push.Offline{Account: d.id.Account, Stanza: stanza(d.id.Account)})
+		default:
+			st := stanza(d.id.Account)
+			list = append(list, push.ArchiveAdded{Account: d.id.Account, Stanza: st})
+			if d.hibernating {
+				list = append(list, push.StanzaQueued{Session: d.id, Stanza: st})
+			}
+		}
+	}
+	return list
+}
+
+// TestCloseDuringTakeover checks that nothing is lost or sent twice if nodes
+// join and leave in the middle of takeovers.
+func TestCloseDuringTakeover(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow; TestJoinAndLeave covers a single join and leave")
+	}
+	t.Parallel()
+	svc := newService()
+	srv := start(t, embedded.Config{})
+	quick := func(c *Config) { c.Push.Policy.MinInterval, c.Lease = -1, 6*time.Second }
+	a := join(t, srv, "a", svc, quick)
+	const accounts = 20
+	for i := range accounts {
+		handle(t, a, push.PushEnable{Session: push.SessionID{Account: userAccount(i)}, Key: phone})
+	}
+	var accepted atomic.Int64
+	stop := make(chan struct{})
+	var wg sync.WaitGroup
+	end := sync.OnceFunc(func() {
+		close(stop)
+		wg.Wait()
+	})
+	defer end()
+	wg.Go(func() {
+		for n := 0; ; n++ {
+			select {
+			case <-stop:
+				return
+			case <-time.After(2 * time.Millisecond):
+			}
+			u := userAccount(n % accounts)
+			ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+			_, err := a.Handle(ctx, push.ArchiveAdded{
+				Account: u,
+				Stanza:  push.Stanza{ID: fmt.Sprint(n), To: u, Class: push.ClassImportant},
+			})
+			cancel()
+			if assert.NoError(t, err) {
+				accepted.Add(1)
+			}
+		}
+	})
+	// A new node participates after half a lease, and takes its partitions an
+	// eighth of a lease later: leave before, during and after that.
+	for i := range 4 {
+		n := join(t, srv, fmt.Sprint("x", i), svc, quick)
+		time.Sleep(3*time.Second + time.Duration(i)*time.Millisecond*380)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		require.NoError(t, n.Close(ctx))
+		cancel()
+		_, err := n.Handle(t.Context(), message("late"))
+		require.True(t, err == nil || errors.Is(err, push.ErrClosed), "%v", err)
+	}
+	end()
+	told := func() (sum int64) {
+		svc.mu.Lock()
+		defer svc.mu.Unlock()
+		for _, n := range svc.notes {
+			sum += int64(n.Count)
+		}
+		return sum
+	}
+	if !assert.Eventually(t, func() bool {
+		return told() >= accepted.Load()
+	}, time.Minute, 50*time.Millisecond, "notifications were lost") {
+		t.Fatalf("%d events accepted, %d notified; status: %+v", accepted.Load(), told(),
+			a.Status())
+	}
+	time.Sleep(500 * time.Millisecond)
+	assert.Equal(t, accepted.Load(), told())
+}
+
+// TestCloseWhileReading closes a node during a takeover. The node first reads
+// the log, so that it can release the partition. That can take long, and must
+// not count as a log that does not answer.
+func TestCloseWhileReading(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		n := fakeNode(t.Context(), nil)
+		n.members.init(partition.Origin{Node: "a"}, &Config{Lease: time.Second}, nil)
+		l := newLocalPartition(n, 0, partition.Origin{Node: "a"}, &partition.Config{})
+		n.partitions = []*localPartition{l}
+		l.phase.Store(int32(partition.PhaseReading))
+		go func() {
+			for range 60 {
+				time.Sleep(timing.Leave / 2)
+				n.counts.read.Add(1)
+			}
+			l.phase.Store(int32(partition.PhaseIdle))
+		}()
+		require.NoError(t, n.handOver(t.Context()))
+		assert.True(t, l.idle())
+		l.phase.Store(int32(partition.PhaseReading))
+		require.NoError(t, n.handOver(t.Context()), "the last node has nobody to hand over to")
+		assert.False(t, l.idle())
+	})
+}
+
+// TestHandleWhileClosing passes an event to a node that is closed at the same
+// moment. Handle has not noticed that yet, and must not wait for ever.
+func TestHandleWhileClosing(t *testing.T) {
+	t.Parallel()
+	n := only(t, Config{Partitions: 1, Lease: time.Second})
+	require.NoError(t, n.Close(t.Context()))
+	n.closed.Store(false)
+	defer n.closed.Store(true)
+	n.storage.full.Store(new(storageUsage)) // events wait
+	got := make(chan error, 1)
+	go func() {
+		// Other events of an account without registrations may skip the log.
+		_, err := n.Handle(context.Background(), push.PushEnable{
+			Session: push.SessionID{Account: "juliet@example.com"},
+			Key:     push.Key{Service: "push.example.net"},
+		})
+		got <- err
+	}()
+	select {
+	case err := <-got:
+		require.Error(t, err)
+	case <-time.After(time.Minute):
+		require.FailNow(t, "Handle does not return")
+	}
+}
+
+// TestCloseDuringHook closes a node while an Observer hangs. Close must return
+// soon after its context has ended, whatever HookTimeout is.
+func TestCloseDuringHook(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	end, called := make(chan struct{}), make(chan struct{}, 1)
+	n := join(t, start(t, embedded.Config{}), "a", newService(), func(c *Config) {
+		c.Push.HookTimeout = 50 * time.Second
+		c.Push.Observer = &push.Observer{Decided: func(uint64, time.Time, push.Event,
+			*push.Decision, time.Duration) {
+			called <- struct{}{}
+			<-end
+		}}
+	})
+	t.Cleanup(func() { close(end) })
+	_, err := n.Handle(t.Context(), message("m1"))
+	require.NoError(t, err)
+	<-called
+	// A later deadline would race with timing.Leave, after which the last node
+	// closes without an error.
+	require.ErrorIs(t, closeWithin(t, n, 0), context.DeadlineExceeded)
+}

@@ -1,0 +1,407 @@
+package jetstream
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/url"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/cluster/jetstream/embedded"
+	"github.com/xmpp-push/push/internal/test/testenv"
+)
+
+// This file tests limits of the storage, edited streams and missing copies.
+
+// largeEvent returns an event that takes about size bytes in the log.
+func largeEvent(account string, number, size int) push.Event {
+	return push.StanzaQueued{
+		Session: push.SessionID{Account: account, ID: "s1"},
+		Stanza: push.Stanza{
+			ID:   fmt.Sprint("m", number),
+			From: "romeo@example.net/" + strings.Repeat("x", size),
+			To:   account,
+		},
+	}
+}
+
+// TestStorageLimit uses a store with a limit, and several times as many events
+// as it can store. The events must wait until the log was shortened, and all
+// must be accepted.
+func TestStorageLimit(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	t.Run("of the account", func(t *testing.T) {
+		t.Parallel()
+		overfill(t, start(t, embedded.Config{MaxBytes: 16 << 20}).Conn())
+	})
+	t.Run("of the server", func(t *testing.T) {
+		t.Parallel()
+		overfill(t, dial(t, ownNATS(t, func(o *server.Options) { o.JetStreamMaxStore = 24 << 20 })))
+	})
+}
+
+// overfill passes 40 MB of events to a node.
+func overfill(t *testing.T, conn *nats.Conn) {
+	n := joinConn(t, conn, "a", newService(), func(c *Config) {
+		c.SnapshotEvery = 1 << 30
+	})
+	const events, accounts = 2000, 64 // in all partitions together
+	for i := range accounts {
+		handle(t, n, push.PushEnable{Session: push.SessionID{Account: userAccount(i)}, Key: phone})
+	}
+	var wg sync.WaitGroup
+	var accepted, next atomic.Int64
+	for range 64 {
+		wg.Go(func() {
+			for i := next.Add(1); i <= events && !t.Failed(); i = next.Add(1) {
+				ev := largeEvent(userAccount(int(i%accounts)), int(i), 20_000)
+				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				_, err := n.Handle(ctx, ev)
+				// On an overloaded machine, the log can answer too late.
+				for errors.Is(err, ErrUnreachable) && ctx.Err() == nil {
+					_, err = n.Handle(ctx, ev)
+				}
+				cancel()
+				if err != nil {
+					t.Errorf("event %d: %v", i, err)
+					return
+				}
+				accepted.Add(1)
+			}
+		})
+	}
+	wg.Wait()
+	st := n.Status()
+	assert.EqualValues(t, events, accepted.Load())
+	assert.Greater(t, st.Bytes, int64(30<<20))
+}
+
+// TestLogFitsIntoServers checks the limit of a log with three copies. NATS then
+// reports the lack of storage with another error than a single server.
+func TestLogFitsIntoServers(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	var routes []*url.URL
+	for _, addr := range freeAddrs(3) {
+		routes = append(routes, &url.URL{Scheme: "nats", Host: addr})
+	}
+	var s *server.Server
+	for i, route := range routes {
+		port, err := strconv.Atoi(route.Port())
+		require.NoError(t, err)
+		s = ownNATS(t, func(o *server.Options) {
+			o.ServerName = fmt.Sprint("n", i)
+			o.Cluster = server.ClusterOpts{Name: "c", Host: "127.0.0.1", Port: port}
+			o.Routes = routes
+			o.JetStreamMaxStore = 100 << 20
+		})
+	}
+	conn := dial(t, s)
+	joinConn(t, conn, "a", newService())
+	assert.EqualValues(t, 68<<20, logOf(t, conn).CachedInfo().Config.MaxBytes)
+}
+
+// TestLogWithoutLimit uses a log that an earlier version has created.
+func TestLogWithoutLimit(t *testing.T) {
+	t.Parallel()
+	conn := start(t, embedded.Config{}).Conn()
+	require.NoError(t, joinErr(t, time.Minute, conn, "a"))
+	cfg := logOf(t, conn).CachedInfo().Config
+	cfg.MaxBytes = -1
+	_, err := manage(t, conn).UpdateStream(t.Context(), cfg)
+	require.NoError(t, err)
+	var said strings.Builder
+	require.NoError(t, joinErr(t, time.Minute, conn, "a", func(c *Config) {
+		c.Push.Logger = slog.New(slog.NewTextHandler(&said, nil))
+	}))
+	assert.Contains(t, said.String(), "the log has no limit")
+}
+
+// slowDialer makes connections that receive nothing while it is locked.
+type slowDialer struct{ sync.Mutex }
+
+func (d *slowDialer) Dial(network, address string) (net.Conn, error) {
+	c, err := net.Dial(network, address)
+	return slowConn{c, d}, err
+}
+
+type slowConn struct {
+	net.Conn
+	dialer *slowDialer
+}
+
+func (c slowConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	c.dialer.Lock()
+	defer c.dialer.Unlock()
+	return n, err
+}
+
+// TestStorageLimitWithLateAnswers delays the answers of NATS, as an overloaded
+// machine does. The node repeats its appends, and NATS stores each copy. The
+// copies must leave room for the snapshots, or the log can never be shortened.
+func TestStorageLimitWithLateAnswers(t *testing.T) {
+	testenv.Slow(t)
+	skipShort(t)
+	t.Parallel()
+	s := ownNATS(t, nil)
+	require.NoError(t, s.GlobalAccount().UpdateJetStreamLimits(
+		map[string]server.JetStreamAccountLimits{"": {MaxStore: 16 << 20, MaxMemory: -1}}))
+	var answers slowDialer
+	n := joinConn(t, dial(t, s, nats.SetCustomDialer(&answers)), "a", newService())
+	const accounts = 32 // enough for all partitions
+	for i := range accounts {
+		handle(t, n, push.PushEnable{Session: push.SessionID{Account: userAccount(i)}, Key: phone})
+	}
+	for i := 0; n.Status().Bytes < 12<<20; i++ {
+		handle(t, n, largeEvent(userAccount(i%accounts), i, 120_000))
+	}
+
+	answers.Lock()
+	ctx, cancel := context.WithTimeout(t.Context(), 6*time.Second) // five tries
+	defer cancel()
+	var wg sync.WaitGroup
+	for i := range accounts {
+		wg.Go(func() { _, _ = n.Handle(ctx, largeEvent(userAccount(i), -1, 120_000)) })
+	}
+	wg.Wait()
+	used := s.GlobalAccount().JetStreamUsage().Store
+	answers.Unlock()
+	assert.Less(t, used, uint64(15500<<10), "bytes in the store of 16 MB")
+	handle(t, n, largeEvent(userAccount(0), -2, 120_000))
+}
+
+// TestStorageFullOfOtherData fills the store with data of another program. Then
+// it does not help to shorten the log, and the error must say which limit is
+// reached. When there is space again, events are accepted.
+func TestStorageFullOfOtherData(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	srv := start(t, embedded.Config{MaxBytes: 32 << 20})
+	svc := newService()
+	n := join(t, srv, "a", svc, func(c *Config) { c.Lease = time.Second })
+	handle(t, n, push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone})
+	js := manage(t, srv.Conn())
+	_, err := js.CreateStream(t.Context(),
+		jetstream.StreamConfig{Name: "ORDERS", Subjects: []string{"orders"}})
+	require.NoError(t, err)
+	for err == nil {
+		_, err = js.Publish(t.Context(), "orders", make([]byte, 100<<10))
+	}
+	require.Eventually(t, func() bool {
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		defer cancel()
+		_, err = n.Handle(ctx, message("m1"))
+		// The node may have checked the limit just before.
+		return errors.Is(err, ErrUnreachable) &&
+			strings.Contains(err.Error(), "the account in NATS has 31 of 32 MB, and hardly any of it is used by events; raise the limit")
+	}, time.Minute, 20*time.Millisecond, "%v", err)
+	require.NoError(t, js.DeleteStream(t.Context(), "ORDERS"))
+	handle(t, n, message("m2"))
+	svc.next(t, time.Minute)
+}
+
+// TestBudgetOfEmptyLog checks that events wait in time if the log was nearly
+// empty at the last check, and then grows quickly.
+func TestBudgetOfEmptyLog(t *testing.T) {
+	const limit = 100 << 20
+	var m storageMonitor
+	m.update([]storageUsage{{limit: limit, used: 1 << 20, copies: 1}}, 1)
+	m.spend(70 << 20)
+	assert.Nil(t, m.full.Load())
+	m.spend(10 << 20)
+	assert.NotNil(t, m.full.Load(), "events must wait if 81% may be in use")
+}
+
+// TestEditedStreamIsReported edits a stream while nodes are running, so that it
+// would lose events. The nodes report this, and no other node can join.
+func TestEditedStreamIsReported(t *testing.T) {
+	t.Parallel()
+	srv := start(t, embedded.Config{})
+	var out syncBuffer
+	join(t, srv, "a", newService(), func(c *Config) {
+		c.Lease, c.Push.Logger = time.Second, slog.New(slog.NewTextHandler(&out, nil))
+	})
+	js := manage(t, srv.Conn())
+	for _, name := range []string{"PUSH_LOG", "KV_push_registrations", "KV_push_snapshots"} {
+		s, err := js.Stream(t.Context(), name)
+		require.NoError(t, err)
+		cfg := s.CachedInfo().Config
+		cfg.MaxAge = time.Hour
+		_, err = js.UpdateStream(t.Context(), cfg)
+		require.NoError(t, err)
+		says := "the stream " + name + " has settings that would lose events: max_age is not 0"
+		require.Eventually(t, func() bool {
+			return strings.Contains(out.String(), says)
+		}, time.Minute, 20*time.Millisecond, "%s", &out)
+		err = joinErr(t, 30*time.Second, srv.Conn(), "b")
+		require.ErrorIs(t, err, ErrConfig)
+		require.ErrorContains(t, err, says)
+		cfg.MaxAge = 0
+		_, err = js.UpdateStream(t.Context(), cfg)
+		require.NoError(t, err)
+	}
+}
+
+// TestEditedRetention sets the retention of the log to "interest". NATS then
+// deletes the whole log, and acknowledges events without storing them. Nodes
+// soon refuse events and report the reason. After the setting is corrected,
+// every phone is notified of its accepted messages, even if it enabled push
+// just before.
+func TestEditedRetention(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	srv := start(t, embedded.Config{})
+	svc := newService()
+	a := join(t, srv, "a", svc, func(c *Config) { c.Push.Policy.MinInterval = -1 })
+	b := join(t, srv, "b", svc, func(c *Config) { c.Push.Policy.MinInterval = -1 })
+	nodes := []*Node{a, b}
+	js := manage(t, srv.Conn())
+	const phones = 40
+	for i := range phones {
+		handle(t, nodes[i%2],
+			push.PushEnable{Session: push.SessionID{Account: userAccount(i)}, Key: phone})
+	}
+	editStream(t, js, "PUSH_LOG", func(c *jetstream.StreamConfig) {
+		c.Retention = jetstream.InterestPolicy
+	})
+	accepted := make(map[string]int)
+	var refused error
+	begun := time.Now()
+	for i := 0; refused == nil; i++ {
+		require.Less(t, time.Since(begun), 2*time.Minute, "the nodes do not notice the setting")
+		account := userAccount(i % phones)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		_, err := nodes[i/phones%2].Handle(ctx, push.ArchiveAdded{
+			Account: account, Stanza: push.Stanza{
+				ID: fmt.Sprint("m", i), From: "romeo@example.net/x", To: account,
+				Class: push.ClassImportant,
+			},
+		})
+		cancel()
+		if err == nil {
+			accepted[account]++
+			time.Sleep(2 * time.Millisecond)
+		} else if strings.Contains(err.Error(), "retention is not limits") { // not merely slow
+			refused = err
+		}
+	}
+	assert.ErrorIs(t, refused, ErrUnreachable)
+	require.Eventually(t, func() bool {
+		return len(a.Status().Edited)*len(b.Status().Edited) == 1
+	}, time.Minute, 10*time.Millisecond)
+	assert.Contains(t, a.Status().Edited[0], "retention is not limits")
+
+	editStream(t, js, "PUSH_LOG", func(c *jetstream.StreamConfig) {
+		c.Retention = jetstream.LimitsPolicy
+	})
+	missing := func() (list []string) {
+		told := make(map[string]int)
+		svc.mu.Lock()
+		for _, n := range svc.notes {
+			told[n.Account] += n.Count
+		}
+		svc.mu.Unlock()
+		for account, want := range accepted {
+			if told[account] < want {
+				list = append(list, fmt.Sprintf("%s %d of %d", account, told[account], want))
+			}
+		}
+		return list
+	}
+	assert.Eventually(t, func() bool {
+		return len(missing()) == 0
+	}, time.Minute, 20*time.Millisecond)
+	assert.Empty(t, missing(), "accepted messages did not notify their phones")
+	assert.NotEmpty(t, accepted)
+	require.Eventually(t, func() bool {
+		return len(a.Status().Edited)+len(b.Status().Edited) == 0
+	}, time.Minute, 10*time.Millisecond)
+	handle(t, a, push.ArchiveAdded{
+		Account: userAccount(0), Stanza: push.Stanza{
+			ID: "after", From: "romeo@example.net/x", Class: push.ClassImportant,
+		},
+	})
+}
+
+// TestEditedCopies reduces the number of copies of the log. Nodes report this
+// and continue.
+func TestEditedCopies(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	addrs := freeAddrs(3)
+	var first *embedded.Server
+	for i, addr := range addrs {
+		srv := start(t, embedded.Config{
+			Node: fmt.Sprint("n", i), Cluster: addr, Routes: addrs, Secret: "s3cret",
+		})
+		if i == 0 {
+			first = srv
+		}
+	}
+	n := join(t, first, "a", newService())
+	js := manage(t, first.Conn())
+	require.Empty(t, n.Status().Edited)
+	for name, copies := range map[string]int{"PUSH_LOG": 1, "KV_push_snapshots": 1} {
+		editStream(t, js, name, func(c *jetstream.StreamConfig) { c.Replicas = copies })
+		says := "the stream " + name + " has 1 of 3 copies"
+		require.Eventually(t, func() bool {
+			return strings.Contains(strings.Join(n.Status().Edited, "\n"), says)
+		}, time.Minute, 20*time.Millisecond)
+	}
+	var err error
+	for range 20 { // wait for the election of a leader
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		_, err = n.Handle(ctx,
+			push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone})
+		cancel()
+		if !errors.Is(err, ErrUnreachable) {
+			break
+		}
+	}
+	require.NoError(t, err)
+}
+
+// TestCheckCopies checks that a missing copy of the log is reported after a
+// minute, and then repeated from time to time, with the name of the server.
+func TestCheckCopies(t *testing.T) {
+	t.Parallel()
+	var out strings.Builder
+	var m copyMonitor
+	log := &nodeLog{Logger: slog.New(slog.NewTextHandler(&out, nil))}
+	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
+	during := func(d time.Duration, off bool) (said int) {
+		out.Reset()
+		for end := now.Add(d); now.Before(end); now = now.Add(time.Second) {
+			m.check(&jetstream.StreamInfo{Config: jetstream.StreamConfig{Replicas: 3},
+				Cluster: &jetstream.ClusterInfo{Replicas: []*jetstream.PeerInfo{
+					{Name: "s1", Offline: off, Current: !off}, {Name: "s2", Current: true},
+				}}}, now, log)
+		}
+		return strings.Count(out.String(), "server=s1")
+	}
+	m.check(&jetstream.StreamInfo{}, now, log) // one server has no copy
+	assert.Equal(t, copyStatus{all: 1}, *m.status.Load())
+	assert.Zero(t, during(10*time.Second, true))
+	assert.Empty(t, m.status.Load().outdated)
+	assert.Zero(t, during(49*time.Second, true), "a server that restarts must not be reported")
+	assert.Equal(t, copyStatus{3, []string{"s1"}}, *m.status.Load())
+	assert.Zero(t, during(time.Second, false))
+	assert.Zero(t, during(59*time.Second, true))
+	assert.Equal(t, 2, during(15*time.Minute, true))
+}

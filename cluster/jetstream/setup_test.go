@@ -1,0 +1,573 @@
+package jetstream
+
+import (
+	"bufio"
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"math/big"
+	"net"
+	"net/url"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/nats-io/jwt/v2"
+	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+	"github.com/nats-io/nkeys"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/cluster/jetstream/embedded"
+	"github.com/xmpp-push/push/internal/test/freeport"
+)
+
+// This file tests Join with NATS servers of different configurations.
+
+// TestJoinDifferentPartitions checks that a node cannot join if its settings do
+// not match those of the cluster.
+func TestJoinDifferentPartitions(t *testing.T) {
+	t.Parallel()
+	srv := start(t, embedded.Config{})
+	join(t, srv, "a", newService())
+	err := joinErr(t, time.Minute, srv.Conn(), "b", func(c *Config) {
+		c.Partitions = 16
+	})
+	require.ErrorIs(t, err, ErrConfig)
+	assert.ErrorContains(t, err, "number of partitions cannot be changed")
+}
+
+// TestJoinDifferentReplicas checks that the first node determines the number of
+// copies. A node with another setting joins, and logs the difference.
+func TestJoinDifferentReplicas(t *testing.T) {
+	t.Parallel()
+	srv := start(t, embedded.Config{})
+	join(t, srv, "a", newService())
+	var out syncBuffer
+	require.NoError(t, joinErr(t, 30*time.Second, srv.Conn(), "b", func(c *Config) {
+		c.Replicas, c.Push.Logger = 3, slog.New(slog.NewTextHandler(&out, nil))
+	}))
+	assert.Contains(t, out.String(), "copies=1 configured=3")
+}
+
+// TestJoinBadConnection checks that the error for an unsuitable connection
+// differs from the error for an unavailable log.
+func TestJoinBadConnection(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	c := dial(t, ownNATS(t, func(o *server.Options) { o.JetStream = false }))
+	// Join tries until its time is up. On a busy machine, that can be before
+	// the first answer.
+	var err error
+	for within := time.Second; within < time.Minute; within *= 2 {
+		err = joinErr(t, within, c, "a")
+		if !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, nats.ErrTimeout) {
+			break
+		}
+	}
+	require.ErrorIs(t, err, ErrUnreachable)
+	assert.ErrorContains(t, err, "NATS has no JetStream, or it is not ready")
+	c.Close()
+	err = joinErr(t, time.Minute, c, "a")
+	require.ErrorIs(t, err, ErrConfig)
+	assert.ErrorContains(t, err, "is closed")
+
+	forbidden := ownNATS(t, func(o *server.Options) {
+		o.Users = []*server.User{{Username: "u", Password: "p", Permissions: &server.Permissions{
+			Publish: &server.SubjectPermission{Allow: []string{"push.>"}},
+		}}}
+	})
+	err = joinErr(t, time.Minute, dial(t, forbidden, nats.UserInfo("u", "p")), "a")
+	require.ErrorIs(t, err, ErrConfig)
+	assert.ErrorContains(t, err, "lacks a permission")
+}
+
+// TestJoinUnusableStreams checks that Join returns an error at once if a stream
+// or bucket in NATS has one of the cluster's names but belongs to something
+// else, or was changed so that it would lose events. The error contains the
+// name.
+func TestJoinUnusableStreams(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	base := jetstream.StreamConfig{
+		Name: "PUSH_LOG", Description: "events of push, partitions=8 version=1",
+		Subjects: []string{"push.log.>"}, AllowDirect: true, Discard: jetstream.DiscardNew,
+	}
+	for name, c := range map[string]struct {
+		change func(s *jetstream.StreamConfig)
+		says   string
+	}{
+		"other application": {func(s *jetstream.StreamConfig) {
+			s.Description, s.Subjects = "orders", []string{"orders.>"}
+		}, "choose another Config.Name"},
+		"other subjects": {func(s *jetstream.StreamConfig) {
+			s.Subjects = []string{"push.log.1.>"}
+		}, "has the subjects"},
+		"overlap": {func(s *jetstream.StreamConfig) {
+			s.Name, s.Subjects = "ALL", []string{"push.>"}
+		}, `choose another Config.Name than "push"`},
+		"maximum age": {func(s *jetstream.StreamConfig) {
+			s.MaxAge = time.Hour
+		}, "max_age is not 0"},
+		"interest retention": {func(s *jetstream.StreamConfig) {
+			s.Retention = jetstream.InterestPolicy
+		}, "retention is not limits"},
+		"discard old messages": {func(s *jetstream.StreamConfig) {
+			s.Discard, s.MaxBytes = jetstream.DiscardOld, 1<<20
+		}, "discard is not new"},
+		"no direct access": {func(s *jetstream.StreamConfig) {
+			s.AllowDirect = false
+		}, "allow_direct is off"},
+		"one message per subject": {func(s *jetstream.StreamConfig) {
+			s.MaxMsgsPerSubject = 1
+		}, "max_msgs_per_subject is set"},
+		"message limit": {func(s *jetstream.StreamConfig) {
+			s.MaxMsgs = 1000
+		}, "max_msgs is set"},
+		"memory storage": {func(s *jetstream.StreamConfig) {
+			s.Storage = jetstream.MemoryStorage
+		}, "storage is not file"},
+		"async persistence": {func(s *jetstream.StreamConfig) {
+			s.PersistMode = jetstream.AsyncPersistMode
+		}, "persist_mode is async"},
+		"small message size": {func(s *jetstream.StreamConfig) {
+			s.MaxMsgSize = 1000
+		}, "max_msg_size is less than a megabyte"},
+		"purge denied": {func(s *jetstream.StreamConfig) {
+			s.DenyPurge = true
+		}, "deny_purge is on"},
+		"subject transform": {func(s *jetstream.StreamConfig) {
+			s.SubjectTransform = &jetstream.SubjectTransformConfig{
+				Source: "push.log.>", Destination: "old.log.>",
+			}
+		}, "subject_transform is set"},
+		"bucket with TTL": {func(s *jetstream.StreamConfig) {
+			*s = jetstream.StreamConfig{
+				Name: "KV_push_registrations", Subjects: []string{"$KV.push_registrations.>"},
+				MaxMsgsPerSubject: 1, MaxAge: time.Hour, AllowDirect: true, AllowRollup: true,
+				DenyDelete: true, Discard: jetstream.DiscardNew,
+			}
+		}, "KV_push_registrations has settings that would lose events"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			srv := start(t, embedded.Config{})
+			js := manage(t, srv.Conn())
+			cfg := base
+			c.change(&cfg)
+			_, err := js.CreateStream(t.Context(), cfg)
+			require.NoError(t, err)
+			err = joinErr(t, 30*time.Second, srv.Conn(), "a")
+			require.ErrorIs(t, err, ErrConfig)
+			assert.ErrorContains(t, err, c.says)
+		})
+	}
+	t.Run("three copies of one server", func(t *testing.T) {
+		t.Parallel()
+		err := joinErr(t, 30*time.Second, start(t, embedded.Config{}).Conn(), "a",
+			func(c *Config) { c.Replicas = 3 })
+		require.ErrorIs(t, err, ErrConfig)
+		assert.ErrorContains(t, err, "Config.Replicas is 3, but NATS is a single server")
+	})
+}
+
+// TestJoinWaitsForThirdServer starts the first node of a cluster while one of
+// three servers is missing. The node does not create a log with fewer copies,
+// but waits and logs the reason.
+func TestJoinWaitsForThirdServer(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	addrs := freeAddrs(3)
+	run := func(i int) *embedded.Server {
+		return start(t, embedded.Config{
+			Node: fmt.Sprint("s", i), Cluster: addrs[i],
+			Routes: slices.Delete(slices.Clone(addrs), i, i+1), Secret: "s3cret",
+		})
+	}
+	srv := run(0)
+	run(1)
+	var out syncBuffer
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	joined := make(chan error, 1)
+	go func() {
+		n, err := Join(ctx, Config{
+			Conn: srv.Conn(), Node: "a", Partitions: 4, Push: push.Config{
+				Host: "example.com", Publisher: newService(),
+				Logger: slog.New(slog.NewTextHandler(&out, nil)),
+			},
+		})
+		if err == nil {
+			err = n.Close(ctx)
+		}
+		joined <- err
+	}()
+	require.Eventually(t, func() bool {
+		return strings.Contains(out.String(), "fewer than 3 servers")
+	}, time.Minute, 50*time.Millisecond, "%s", &out)
+	run(2)
+	require.NoError(t, <-joined)
+	js := manage(t, srv.Conn())
+	s, err := js.Stream(ctx, "PUSH_LOG")
+	require.NoError(t, err)
+	assert.Equal(t, 3, s.CachedInfo().Config.Replicas)
+}
+
+// TestJoinUnsuitableServer checks that Join returns an error at once if NATS
+// lacks something. The error says what to change.
+func TestJoinUnsuitableServer(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	err := joinErr(t, 20*time.Second,
+		dial(t, ownNATS(t, func(o *server.Options) { o.MaxPayload = 256 << 10 })), "a")
+	require.ErrorIs(t, err, ErrConfig)
+	assert.ErrorContains(t, err, "change max_payload")
+	err = joinErr(t, 20*time.Second, start(t, embedded.Config{MaxBytes: 4 << 20}).Conn(), "a")
+	require.ErrorIs(t, err, ErrConfig)
+	assert.ErrorContains(t, err, "the minimum is 16777216")
+	err = joinErr(t, 20*time.Second, dial(t, earlier(t, ownNATS(t, nil), "2.10.29")), "a")
+	require.ErrorIs(t, err, ErrConfig)
+	assert.ErrorContains(t, err, "the version of NATS is 2.10.29; nodes need 2.11 or later")
+}
+
+// TestJoinBeforeServerStarts joins before NATS is running. A server that lacks
+// something must be refused then too. The log must contain warnings about the
+// options of the connection: it gives up after a while, and has no echo.
+func TestJoinBeforeServerStarts(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	addr := freeport.Addr()
+	conn, err := nats.Connect(addr.String(), nats.RetryOnFailedConnect(true), nats.NoEcho(),
+		nats.ReconnectWait(10*time.Millisecond), nats.MaxReconnects(1e6), nats.Timeout(time.Minute))
+	require.NoError(t, err)
+	t.Cleanup(conn.Close)
+	var said strings.Builder
+	joined := make(chan error, 1)
+	go func() {
+		joined <- joinErr(t, 2*time.Minute, conn, "a", func(c *Config) {
+			c.Push.Logger = slog.New(slog.NewTextHandler(&said, nil))
+		})
+	}()
+	time.Sleep(200 * time.Millisecond)
+	ownNATS(t, func(o *server.Options) { o.Port, o.MaxPayload = addr.Port, 256<<10 })
+	err = <-joined
+	require.ErrorIs(t, err, ErrConfig)
+	require.ErrorContains(t, err, "change max_payload")
+	assert.Contains(t, said.String(), "nats.MaxReconnects(-1)")
+	assert.Contains(t, said.String(), "NoEcho")
+}
+
+// earlier makes a server claim to be of an earlier version. The server tells
+// its version to each client that connects, and repeats it.
+func earlier(t *testing.T, s *server.Server, version string) clientURL {
+	t.Helper()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = l.Close() })
+	go func() {
+		for {
+			c, err := l.Accept()
+			if err != nil {
+				return
+			}
+			d, err := net.Dial("tcp", s.Addr().String())
+			if err != nil {
+				_ = c.Close()
+				continue
+			}
+			go func() {
+				r := bufio.NewReader(d)
+				for line, err := r.ReadString('\n'); err == nil; line, err = r.ReadString('\n') {
+					_, _ = io.WriteString(c, strings.Replace(line, `"version":"`+server.VERSION,
+						`"version":"`+version, 1))
+				}
+				_ = c.Close()
+			}()
+			go func() {
+				_, _ = io.Copy(d, c)
+				_ = d.Close()
+			}()
+		}
+	}()
+	return clientURL("nats://" + l.Addr().String())
+}
+
+func TestShortDuplicateWindow(t *testing.T) {
+	t.Parallel()
+	s := ownNATS(t, func(o *server.Options) {
+		o.JetStreamLimits.Duplicates = 500 * time.Millisecond
+	})
+	assert.NoError(t, joinErr(t, time.Minute, dial(t, s), "a"))
+}
+
+// works checks that two nodes can do everything that nodes need: announce
+// registrations, answer requests, hand over partitions, and publish.
+func works(t *testing.T, connect func() *nats.Conn, change ...func(*Config)) {
+	t.Helper()
+	svc := newService()
+	change = append(change, func(c *Config) { c.SnapshotEvery = 5 })
+	a, b := joinConn(t, connect(), "a", svc, change...), joinConn(t, connect(), "b", svc, change...)
+	handle(t, a, push.SessionOpen{Session: session("s1"), JID: juliet + "/phone"})
+	handle(t, a, push.PushEnable{Session: session("s1"), Key: phone})
+	for i := range 10 {
+		handle(t, b, message(string(rune('a'+i))))
+	}
+	handle(t, a, push.SessionClose{Session: session("s1")})
+	handle(t, b, message("m2"))
+	svc.next(t, time.Minute)
+	for _, n := range []*Node{a, b} {
+		st, err := n.Inspect(t.Context(), juliet)
+		require.NoError(t, err)
+		assert.Len(t, st.Registrations, 1)
+	}
+	require.Eventually(t, func() bool {
+		return a.Status().Snapshots+b.Status().Snapshots > 0
+	}, time.Minute, 20*time.Millisecond)
+	require.NoError(t, a.Close(t.Context()))
+	handle(t, b, message("m3"))
+	svc.next(t, time.Minute)
+}
+
+// configured starts a server with the configuration in README.md. changes
+// are pairs of an old and a new text.
+func configured(t *testing.T, changes ...string) *server.Server {
+	t.Helper()
+	page, err := os.ReadFile("README.md")
+	require.NoError(t, err)
+	_, text, found := strings.Cut(string(page), "```\nauthorization {")
+	require.True(t, found)
+	text, _, _ = strings.Cut(text, "```")
+	for i := 0; i < len(changes); i += 2 {
+		require.Contains(t, text, changes[i])
+		text = strings.ReplaceAll(text, changes[i], changes[i+1])
+	}
+	file := filepath.Join(t.TempDir(), "nats.conf")
+	require.NoError(t, os.WriteFile(file, []byte("authorization {"+text), 0o600))
+	return ownNATS(t, func(o *server.Options) { require.NoError(t, o.ProcessConfigFile(file)) })
+}
+
+// TestPermissions checks that the permissions in README.md are
+// sufficient, and that Join names a missing one.
+func TestPermissions(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	user := nats.UserInfo("push", "s3cret")
+	t.Run("as written", func(t *testing.T) {
+		t.Parallel()
+		s := configured(t)
+		var denied []string
+		works(t, func() *nats.Conn {
+			return dial(t, s, user,
+				nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
+					denied = append(denied, err.Error())
+				}))
+		})
+		assert.Empty(t, denied)
+	})
+	t.Run("own inboxes", func(t *testing.T) {
+		t.Parallel()
+		s := configured(t, "_INBOX.>", "_INBOX_push.>")
+		works(t, func() *nats.Conn {
+			return dial(t, s, user, nats.CustomInboxPrefix("_INBOX_push"))
+		})
+	})
+	// The user must not change this log, so nodes announce events themselves.
+	t.Run("log of an older version", func(t *testing.T) {
+		t.Parallel()
+		s := configured(t, "users = [", "users = [ { user: admin, password: s3cret },")
+		admin := dial(t, s, nats.UserInfo("admin", "s3cret"))
+		require.NoError(t, joinConn(t, admin, "a", newService()).Close(t.Context()))
+		asBefore(t, admin)
+		conn := dial(t, s, user)
+		works(t, func() *nats.Conn { return conn })
+		require.Eventually(t, func() bool {
+			return conn.LastError() != nil
+		}, time.Minute, 10*time.Millisecond)
+		joinConn(t, conn, "c", newService())
+		assert.Nil(t, logOf(t, admin).CachedInfo().Config.RePublish)
+	})
+	for _, right := range []string{
+		`"$JS.API.STREAM.CREATE.PUSH_LOG", `, `"$KV.push_snapshots.>", `,
+		`"$JS.API.DIRECT.GET.KV_push_snapshots", `, `"_INBOX.>"`,
+	} {
+		t.Run("without "+right, func(t *testing.T) {
+			t.Parallel()
+			s := configured(t, right, "")
+			began := time.Now()
+			err := joinErr(t, 2*time.Minute, dial(t, s, user), "a")
+			require.ErrorIs(t, err, ErrConfig)
+			assert.ErrorContains(t, err, strings.TrimSuffix(strings.Trim(right, `", `), ">"))
+			assert.Less(t, time.Since(began), time.Minute)
+		})
+	}
+}
+
+// TestDomain connects the nodes to a leaf node without JetStream. The hub has
+// JetStream in a domain.
+func TestDomain(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	hub := ownNATS(t, func(o *server.Options) {
+		o.JetStreamDomain, o.LeafNode.Host, o.LeafNode.Port = "hub", "127.0.0.1", server.RANDOM_PORT
+	})
+	info, err := hub.Varz(nil)
+	require.NoError(t, err)
+	leaf := ownNATS(t, func(o *server.Options) {
+		o.JetStream, o.ServerName = false, "leaf"
+		o.LeafNode.Remotes = []*server.RemoteLeafOpts{
+			{URLs: []*url.URL{
+				{Scheme: "nats", Host: net.JoinHostPort("127.0.0.1", itoa(info.LeafNode.Port))},
+			}},
+		}
+	})
+	require.Eventually(t, func() bool {
+		return leaf.NumLeafNodes() == 1
+	}, time.Minute, 10*time.Millisecond)
+	works(t, func() *nats.Conn { return dial(t, leaf) }, func(c *Config) {
+		c.Domain = "hub"
+	})
+}
+
+func itoa(n int) string { return big.NewInt(int64(n)).String() }
+
+// TestCredentials connects with credentials over TLS. The account requires a
+// limit for each stream.
+func TestCredentials(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	cert, roots := certificate(t)
+	key := func(make func() (nkeys.KeyPair, error)) (nkeys.KeyPair, string) {
+		k, err := make()
+		require.NoError(t, err)
+		public, err := k.PublicKey()
+		require.NoError(t, err)
+		return k, public
+	}
+	operator, operatorID := key(nkeys.CreateOperator)
+	account, accountID := key(nkeys.CreateAccount)
+	user, userID := key(nkeys.CreateUser)
+	_, systemID := key(nkeys.CreateAccount)
+	op := jwt.NewOperatorClaims(operatorID)
+	claims := jwt.NewAccountClaims(accountID)
+	claims.Limits.JetStreamLimits = jwt.JetStreamLimits{
+		DiskStorage: 1 << 30, Streams: -1, Consumer: -1, MaxBytesRequired: true,
+	}
+	token, err := claims.Encode(operator)
+	require.NoError(t, err)
+	system, err := jwt.NewAccountClaims(systemID).Encode(operator)
+	require.NoError(t, err)
+	accounts := &server.MemAccResolver{}
+	require.NoError(t, accounts.Store(accountID, token))
+	require.NoError(t, accounts.Store(systemID, system))
+	s := ownNATS(t, func(o *server.Options) {
+		o.TrustedOperators, o.AccountResolver, o.SystemAccount = []*jwt.OperatorClaims{op},
+			accounts, systemID
+		o.TLS, o.TLSConfig = true, &tls.Config{Certificates: []tls.Certificate{cert}}
+	})
+	userToken, err := jwt.NewUserClaims(userID).Encode(account)
+	require.NoError(t, err)
+	seed, err := user.Seed()
+	require.NoError(t, err)
+	creds, err := jwt.FormatUserConfig(userToken, seed)
+	require.NoError(t, err)
+	file := filepath.Join(t.TempDir(), "push.creds")
+	require.NoError(t, os.WriteFile(file, creds, 0o600))
+	var conn *nats.Conn
+	works(t, func() *nats.Conn {
+		conn = dial(t, s, nats.UserCredentials(file), nats.Secure(&tls.Config{RootCAs: roots}))
+		return conn
+	})
+	js := manage(t, conn)
+	log, err := js.Stream(t.Context(), "PUSH_LOG")
+	require.NoError(t, err)
+	assert.EqualValues(t, 1<<29, log.CachedInfo().Config.MaxBytes)
+}
+
+func certificate(t *testing.T) (tls.Certificate, *x509.CertPool) {
+	t.Helper()
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	require.NoError(t, err)
+	c := &x509.Certificate{
+		SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(time.Hour),
+		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, IsCA: true, BasicConstraintsValid: true,
+	}
+	der, err := x509.CreateCertificate(rand.Reader, c, c, &key.PublicKey, key)
+	require.NoError(t, err)
+	c, err = x509.ParseCertificate(der)
+	require.NoError(t, err)
+	roots := x509.NewCertPool()
+	roots.AddCert(c)
+	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, roots
+}
+
+// TestJoinMissingPermission checks that Join names each right that
+// README.md lists, if the user of the connection only lacks this one.
+func TestJoinMissingPermission(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	page, err := os.ReadFile("README.md")
+	require.NoError(t, err)
+	_, text, _ := strings.Cut(string(page), "publish: [")
+	text, _, _ = strings.Cut(text, "]")
+	rights := regexp.MustCompile(`"[^"]+"`).FindAllString(text, -1)
+	require.Len(t, rights, 18)
+	for _, right := range rights {
+		t.Run(strings.Trim(right, `"`), func(t *testing.T) {
+			t.Parallel()
+			s := configured(t, right, `"none"`)
+			err := joinErr(t, time.Minute, dial(t, s, nats.UserInfo("push", "s3cret"),
+				nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {})), "a")
+			require.ErrorIs(t, err, ErrConfig)
+			assert.ErrorContains(t, err, strings.TrimSuffix(strings.Trim(right, `"`), ">"))
+		})
+	}
+}
+
+// refuser is a server.Authentication that can refuse all logins.
+type refuser struct {
+	refuses atomic.Bool
+	refused atomic.Int32
+}
+
+func (r *refuser) Check(server.ClientAuthentication) bool {
+	if r.refuses.Load() {
+		r.refused.Add(1)
+		return false
+	}
+	return true
+}
+
+// TestLoginRefusedBriefly lets NATS refuse a node for a while, as during a
+// change of passwords.
+func TestLoginRefusedBriefly(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	var logins refuser
+	s := ownNATS(t, func(o *server.Options) { o.CustomClientAuthentication = &logins })
+	conn := dial(t, s, nats.ReconnectWait(10*time.Millisecond),
+		nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
+	n := joinConn(t, conn, "a", newService())
+	logins.refuses.Store(true)
+	require.NoError(t, conn.ForceReconnect())
+	require.Eventually(t, func() bool {
+		return logins.refused.Load() > 3 || conn.IsClosed()
+	}, time.Minute, 10*time.Millisecond)
+	require.False(t, conn.IsClosed())
+	logins.refuses.Store(false)
+	handle(t, n, push.PushEnable{Session: session(""), Key: phone})
+}
