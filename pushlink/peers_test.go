@@ -30,6 +30,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/daemon"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhost"
 )
@@ -128,8 +129,8 @@ type server struct {
 	*lab
 	name, dir string
 	address   netip.Addr
-	command   func() *exec.Cmd
-	cmd       *exec.Cmd
+	launch    func() (*daemon.Process, error)
+	process   *daemon.Process
 
 	mu         sync.Mutex
 	components map[string]*stream
@@ -178,9 +179,12 @@ func (l *lab) newServer(t testing.TB, name string) *server {
 	s.writeFile("ca.pem", certificatePEM(&ca.root))
 	s.writeFile("empty", "") // no keys for DNSSEC
 	t.Cleanup(func() {
-		s.kill()
-		if log, _ := os.ReadFile(filepath.Join(s.dir, "log")); t.Failed() {
-			t.Logf("the log of %s ends with:\n%s", name, log[max(0, len(log)-2000):])
+		if s.process == nil {
+			return
+		}
+		s.process.Kill()
+		if t.Failed() {
+			t.Logf("the log of %s ends with:\n%s", name, s.process.Log())
 		}
 	})
 	return s
@@ -204,8 +208,7 @@ func (l *lab) prosody(t testing.TB, name, settings string) *server {
 		config, _, _ = strings.Cut(string(installed), "\nVirtualHost")
 	}
 	config += strings.NewReplacer("DIR", s.dir, "ADDRESS", s.address.String()).Replace(`
-		run_as_root = true
-		data_path = "DIR"; pidfile = "DIR/pid"; admin_socket = "DIR/socket"; certificates = "DIR"
+		pidfile = "DIR/pid"; admin_socket = "DIR/socket"; certificates = "DIR"
 		log = { info = "*console" }
 		interfaces = { "ADDRESS" }; component_interfaces = { "ADDRESS" }
 		s2s_direct_tls_ports = { 5270 }
@@ -215,11 +218,7 @@ func (l *lab) prosody(t testing.TB, name, settings string) *server {
 	for _, way := range ways {
 		config += fmt.Sprintf("Component %q\ncomponent_secret = \"secret\"\n", s.service(way))
 	}
-	// Prosody fails to warn of a repeated option if the file has a long path.
-	s.writeFile("prosody.cfg.lua", config)
-	s.command = func() *exec.Cmd {
-		return exec.Command("prosody", "-F", "--config", "./prosody.cfg.lua")
-	}
+	s.launch = func() (*daemon.Process, error) { return daemon.Prosody(s.dir, config) }
 	return s
 }
 
@@ -239,39 +238,21 @@ listen:
 		"\nlisten:\n", listen, `"::"`, `"`+s.address.String()+`"`,
 		"/etc/ejabberd/ejabberd.pem", s.dir+"/server.pem")...,
 	).Replace(string(must(os.ReadFile(ejabberdExample))))
-	path := s.writeFile("ejabberd.yml", config+"\nca_file: "+s.dir+"/ca.pem\nacme: {auto: false}\n")
-	libraries := must(filepath.Glob("/usr/lib/*/ejabberd-*"))
-	require.NotEmpty(t, libraries)
-	s.command = func() *exec.Cmd {
-		cmd := exec.Command("erl", "-noinput", "+S", "1", "+sbwt", "none",
-			"-mnesia", "dir", `"`+s.dir+`/db"`, "-s", "ejabberd")
-		cmd.Env = append(os.Environ(), "HOME="+s.dir, "ERL_LIBS="+filepath.Dir(libraries[0]),
-			"EJABBERD_CONFIG_PATH="+path, "EJABBERD_LOG_PATH="+s.dir+"/ejabberd.log")
-		return cmd
+	config += "\nca_file: " + s.dir + "/ca.pem\nacme: {auto: false}\n"
+	s.launch = func() (*daemon.Process, error) {
+		return daemon.Ejabberd(s.dir, config, []string{"+S", "1", "+sbwt", "none"})
 	}
 	return s
 }
 
 // start starts the server, and connects its push services.
 func (s *server) start(t testing.TB) {
-	log := must(os.OpenFile(filepath.Join(s.dir, "log"),
-		os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600))
-	defer log.Close()
-	s.cmd = s.command()
-	s.cmd.Dir, s.cmd.Stdout, s.cmd.Stderr = s.dir, log, log
-	require.NoError(t, s.cmd.Start())
+	var err error
+	s.process, err = s.launch()
+	require.NoError(t, err)
 	s.components = make(map[string]*stream)
 	for _, way := range ways {
-		require.Eventually(t, func() bool { return s.connect(s.service(way)) },
-			5*time.Minute, 100*time.Millisecond, "%s does not start", s.name)
-	}
-}
-
-func (s *server) kill() {
-	if s.cmd != nil {
-		_ = s.cmd.Process.Kill()
-		_ = s.cmd.Wait()
-		s.cmd = nil
+		require.NoError(t, s.process.WaitUntil(func() bool { return s.connect(s.service(way)) }))
 	}
 }
 
@@ -459,19 +440,19 @@ func (s *server) outages(t *testing.T) {
 	}, time.Minute, 10*time.Millisecond, "the server keeps its own stream")
 	require.NoError(t, publish(site.Link, service), "after the idle streams were closed")
 
-	require.NoError(t, s.cmd.Process.Signal(syscall.SIGSTOP))
+	require.NoError(t, s.process.Cmd.Process.Signal(syscall.SIGSTOP))
 	// Some threads of the server can still answer until all have stopped.
 	var status syscall.WaitStatus
-	must(syscall.Wait4(s.cmd.Process.Pid, &status, syscall.WUNTRACED, nil))
+	must(syscall.Wait4(s.process.Cmd.Process.Pid, &status, syscall.WUNTRACED, nil))
 	require.True(t, status.Stopped())
 	ctx, cancel := context.WithTimeout(t.Context(), minSilence+time.Second)
 	defer cancel()
 	wantFailure(t, site.Publish(ctx, notification(juliet, service)), "does not answer")
 	ended()
-	require.NoError(t, s.cmd.Process.Signal(syscall.SIGCONT))
+	require.NoError(t, s.process.Cmd.Process.Signal(syscall.SIGCONT))
 	require.NoError(t, publish(site.Link, service), "after the server had stopped answering")
 
-	s.kill()
+	s.process.Kill()
 	ended()
 	wantFailure(t, publish(site.Link, service), "connect:", "connection refused")
 	s.start(t)
@@ -724,9 +705,9 @@ func BenchmarkProsody(b *testing.B) {
 	}
 	s := newLab(b).prosody(b, "prosody", `modules_disabled = { "limits" }`)
 	used := func() time.Duration {
-		cmd := s.cmd
-		s.kill()
-		return cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
+		s.process.Kill()
+		state := s.process.Cmd.ProcessState
+		return state.UserTime() + state.SystemTime()
 	}
 	s.start(b)
 	toStart := used()

@@ -16,7 +16,9 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/examples/server/internal/element"
+	"github.com/xmpp-push/push/examples/server/internal/launch"
 	"github.com/xmpp-push/push/examples/server/internal/peer"
+	"github.com/xmpp-push/push/internal/test/freeport"
 )
 
 // TestAppServer sends notifications to mod_push_appserver in a real Prosody. It
@@ -35,12 +37,8 @@ func TestAppServer(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	addr, err := peer.FreePort()
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, port, _ := net.SplitHostPort(addr)
-	p, err := peer.StartProsody("server.localhost", "secret", "pw", fmt.Sprintf(`
+	port := fmt.Sprint(freeport.Addr().Port)
+	p, err := launch.Prosody("server.localhost", "secret", "pw", fmt.Sprintf(`
 plugin_paths = { "/usr/lib/prosody/modules", %q, %q }
 http_ports = { %s }
 http_interfaces = { "127.0.0.1" }

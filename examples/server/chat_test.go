@@ -19,7 +19,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/xmpp-push/push/examples/server/internal/peer"
+	"github.com/xmpp-push/push/internal/test/freeport"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
@@ -35,7 +35,7 @@ func TestProfanity(t *testing.T) {
 	}
 	t.Parallel()
 	need(t, "profanity tmux", "profanity", "tmux")
-	c := newChat(t, freePort(t), freePort(t))
+	c := newChat(t, freeport.Addr().String(), freeport.Addr().String())
 	c.run(startProfanity(c, "romeo"), startProfanity(c, "juliet"))
 }
 
@@ -81,7 +81,7 @@ func newChat(t *testing.T, front, c2s string) *chat {
 		patience: time.Minute, args: []string{
 			"-data", dir + "/data", "-certificate", dir + "/certificate.pem", "-c2s", c2s,
 			"-upload",
-			freePort(t),
+			freeport.Addr().String(),
 		}}
 	c.ok(os.Chmod(dir, 0o755))
 	t.Cleanup(func() {
@@ -265,17 +265,9 @@ func need(t *testing.T, packages string, programs ...string) {
 	t.Helper()
 	for _, p := range programs {
 		if _, err := exec.LookPath(p); err != nil {
-			missing(t, p+"; apt-get install "+packages)
+			testenv.Missing(t, "no %s; on Debian: apt-get install %s", p, packages)
 		}
 	}
-}
-
-func freePort(t *testing.T) string {
-	addr, err := peer.FreePort()
-	if err != nil {
-		t.Fatal(err)
-	}
-	return addr
 }
 
 // partner returns the JID of the person with whom user chats.

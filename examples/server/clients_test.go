@@ -25,11 +25,6 @@ import (
 // program is missing, its test is skipped. With PUSH_REQUIRE_PEERS=1, the test
 // fails instead.
 
-func missing(t *testing.T, what string) {
-	t.Helper()
-	testenv.Missing(t, "missing: %s", what)
-}
-
 // listening runs a server with accounts juliet and romeo, and returns its
 // ports.
 func listening(t *testing.T) (s *Server, c2s, component string) {
@@ -117,7 +112,7 @@ var clientPrograms = []struct {
 func xmppjs(kind string) func(t *testing.T) []string {
 	return func(t *testing.T) []string {
 		if _, err := os.Stat("testdata/xmppjs/node_modules/@xmpp/client"); err != nil {
-			missing(t, "xmpp.js; with node: npm ci --prefix examples/server/testdata/xmppjs")
+			testenv.Missing(t, "no xmpp.js; run npm ci --prefix examples/server/testdata/xmppjs")
 		}
 		return []string{"node", "testdata/xmppjs/client.mjs", kind}
 	}
@@ -133,7 +128,7 @@ func python(module, debian, script string) func(t *testing.T) []string {
 				return []string{name, "-u", "testdata/" + script}
 			}
 		}
-		missing(t, module+"; on Debian: apt-get install "+debian)
+		testenv.Missing(t, "no %s; on Debian: apt-get install %s", module, debian)
 		return nil
 	}
 }
@@ -144,7 +139,7 @@ func compiled(source, libraries, debian string) func(t *testing.T) []string {
 		flags, err := exec.Command("pkg-config",
 			append([]string{"--cflags", "--libs"}, strings.Fields(libraries)...)...).Output()
 		if err != nil {
-			missing(t, libraries+"; on Debian: apt-get install "+debian)
+			testenv.Missing(t, "no %s; on Debian: apt-get install %s", libraries, debian)
 		}
 		program := filepath.Join(t.TempDir(), "client")
 		compiler := "cc"

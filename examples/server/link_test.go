@@ -17,9 +17,13 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/net/dns/dnsmessage"
 
+	"errors"
+
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/examples/server/internal/element"
+	"github.com/xmpp-push/push/examples/server/internal/launch"
 	"github.com/xmpp-push/push/examples/server/internal/peer"
+	"github.com/xmpp-push/push/internal/test/daemon"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
@@ -55,8 +59,8 @@ func isolated(t *testing.T) bool {
 	}
 	if out, err := exec.Command("unshare",
 		append(unshare, "sh", "-c", "which ip prosody")...).CombinedOutput(); err != nil {
-		missing(t,
-			fmt.Sprintf("network namespaces, iproute2, prosody and lua-unbound (%v: %s)", err, out))
+		testenv.Missing(t, "needs network namespaces, iproute2, prosody and lua-unbound: %v: %s",
+			err, out)
 	}
 	cmd := exec.Command("unshare",
 		append(unshare, os.Args[0], "-test.run", "^"+t.Name()+"$", "-test.timeout", "4m")...)
@@ -115,14 +119,14 @@ func newLab(t *testing.T, login string) *lab {
 	l.renew(issue(t, l.issuer, "example.com"))
 	roots, theirs := written(t, root.cert), issue(t, root, remoteService)
 	t.Setenv("SSL_CERT_FILE", roots)
-	prosody, err := peer.StartProsody(remoteService, "secret", "", fmt.Sprintf(`
+	prosody, err := launch.Prosody(remoteService, "secret", "", fmt.Sprintf(`
 		modules_enabled = { "tls", %q }; modules_disabled = {}
 		s2s_interfaces = { "127.0.0.9" }; s2s_secure_auth = true
 		ssl = { cafile = %q, certificate = %q, key = %q }
 		unbound = { resolvconf = true, trustfile = %q }`,
 		login, roots, written(t, theirs.cert), written(t, theirs.key), written(t, "")))
-	if err == peer.ErrNoProsody {
-		missing(t, err.Error())
+	if errors.Is(err, daemon.ErrMissing) {
+		testenv.Missing(t, "%v", err)
 	}
 	l.ok(err)
 	t.Cleanup(func() {

@@ -14,7 +14,9 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push/examples/server/internal/element"
+	"github.com/xmpp-push/push/examples/server/internal/launch"
 	"github.com/xmpp-push/push/examples/server/internal/peer"
+	"github.com/xmpp-push/push/internal/test/daemon"
 )
 
 // This file implements the flag -load.
@@ -65,8 +67,8 @@ func load(ctx context.Context, w io.Writer, o *options) error {
 			continue
 		}
 		server, err := c.start()
-		if errors.Is(err, peer.ErrNoProsody) || errors.Is(err, peer.ErrNoEjabberd) {
-			fmt.Fprintf(w, "missing: %v\n", err)
+		if errors.Is(err, daemon.ErrMissing) {
+			fmt.Fprintf(w, "%v\n", err)
 			continue
 		}
 		if err != nil {
@@ -86,26 +88,26 @@ func load(ctx context.Context, w io.Writer, o *options) error {
 // A candidate is a server that load measures.
 type candidate struct {
 	name  string
-	start func() (*peer.Program, error)
+	start func() (*launch.Server, error)
 }
 
 // candidates returns the servers, each with the given accounts. database is the
 // value of the flag -database.
 func candidates(database string, users []string) []candidate {
-	ours := func(flags ...string) func() (*peer.Program, error) {
+	ours := func(flags ...string) func() (*launch.Server, error) {
 		flags = append(flags, "-policy", "min-interval=off")
-		return func() (*peer.Program, error) {
-			return peer.StartSelf(loadSecret, loadSecret, flags, users...)
+		return func() (*launch.Server, error) {
+			return launch.Self(loadSecret, loadSecret, flags, users...)
 		}
 	}
-	prosody := func(settings ...string) func() (*peer.Program, error) {
+	prosody := func(settings ...string) func() (*launch.Server, error) {
 		config := "limits = {}\n" + strings.Join(settings, "\n")
-		return func() (*peer.Program, error) {
-			return peer.StartProsody(loadDomain, loadSecret, loadSecret, config, users...)
+		return func() (*launch.Server, error) {
+			return launch.Prosody(loadDomain, loadSecret, loadSecret, config, users...)
 		}
 	}
-	ejabberd := func() (*peer.Program, error) {
-		return peer.StartEjabberd(loadDomain, loadSecret, loadSecret, users...)
+	ejabberd := func() (*launch.Server, error) {
+		return launch.Ejabberd(loadDomain, loadSecret, loadSecret, users...)
 	}
 	const sqlite = `default_storage = "sql"
 		sql = { driver = "SQLite3", database = "prosody.sqlite" }`
@@ -181,7 +183,7 @@ func (l *loadScript) phases() []phase {
 type loadRun struct {
 	*loadScript
 	name    string
-	server  *peer.Program
+	server  *launch.Server
 	senders []*peer.Client
 	meter   atomic.Pointer[meter] // of the current phase
 	// fail ends the run with a cause.
@@ -301,7 +303,7 @@ func (r *loadRun) prepareClient(
 func (r *loadRun) measurePhase(ctx context.Context, p phase) error {
 	m := newMeter(p.prefix, r.clients, p.inFlight, r.fail)
 	r.meter.Store(m)
-	serverBefore := usageOf(r.server.PID())
+	serverBefore := usageOf(r.server.Cmd.Process.Pid)
 	ownBefore := usageOf(os.Getpid())
 	began := time.Now()
 	var sending sync.WaitGroup
@@ -319,7 +321,7 @@ func (r *loadRun) measurePhase(ctx context.Context, p phase) error {
 			p.name, got.sent, p.messages, len(got.latencies), err)
 	}
 
-	server := usageOf(r.server.PID())
+	server := usageOf(r.server.Cmd.Process.Pid)
 	own := usageOf(os.Getpid())
 	perSecond := float64(p.messages) / got.lastPublish.Sub(began).Seconds()
 	fmt.Fprintf(r.w, loadRow, r.name, p.name, p.messages, got.publishes, int(perSecond),

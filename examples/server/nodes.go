@@ -17,6 +17,7 @@ import (
 
 	"github.com/xmpp-push/push/examples/server/internal/element"
 	"github.com/xmpp-push/push/examples/server/internal/peer"
+	"github.com/xmpp-push/push/internal/test/freeport"
 )
 
 // This file contains the story of the flags -demo and -nodes.
@@ -105,11 +106,7 @@ type nodeProcess struct {
 func (c *demoCluster) start(ctx context.Context, n int) error {
 	addrs := make([]string, n)
 	for i := range addrs {
-		addr, err := peer.FreePort()
-		if err != nil {
-			return err
-		}
-		addrs[i] = addr
+		addrs[i] = freeport.Addr().String()
 	}
 	ready := make(chan error, n)
 	for i := range n {

@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/xmpp-push/push/examples/server/internal/peer"
+	"github.com/xmpp-push/push/internal/test/freeport"
 )
 
 // TestNodesDemo runs the demo with several servers. It uses a phone at one
@@ -46,8 +46,7 @@ func TestNodesDemoWithInspector(t *testing.T) {
 		t.Skip("starts processes")
 	}
 	t.Parallel()
-	addr, err := peer.FreePort()
-	require.NoError(t, err)
+	addr := freeport.Addr().String()
 	var out output
 	cmd := exec.Command(buildServer(t), "-demo", "-nodes", "3", "-v", "-inspect", addr)
 	cmd.Stdout = &out

@@ -14,7 +14,10 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/examples/server/internal/element"
+	"github.com/xmpp-push/push/examples/server/internal/launch"
 	"github.com/xmpp-push/push/examples/server/internal/peer"
+	"github.com/xmpp-push/push/internal/test/daemon"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // This file contains stories that run on this server in virtual time, and on a
@@ -471,10 +474,10 @@ func TestStoriesOnProsody(t *testing.T) {
 			users = append(users, "alice-"+name(st, try), "bob-"+name(st, try))
 		}
 	}
-	p, err := peer.StartProsody(pushDomain, "secret", "pw",
+	p, err := launch.Prosody(pushDomain, "secret", "pw",
 		"smacks_max_ack_delay = 3\nsmacks_hibernation_time = 8\npush_max_hibernation_timeout = 20\npush_max_errors = 3", users...)
-	if errors.Is(err, peer.ErrNoProsody) {
-		missing(t, err.Error())
+	if errors.Is(err, daemon.ErrMissing) {
+		testenv.Missing(t, "%v", err)
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -15,14 +15,16 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"strconv"
+
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/daemon"
 	"github.com/xmpp-push/push/internal/test/freeport"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
@@ -74,14 +76,9 @@ func TestImportFromProsody(t *testing.T) {
 				"/usr/bin/prosody", "/usr/lib/prosody/modules/mod_cloud_notify",
 				"/usr/lib/*/lua/*/dbd/sqlite3.so")
 			write(t, filepath.Join(m.dir, "mod_add_ons.lua"), addOns)
-			m.env = append(m.env, "PROSODY_CONFIG="+
-				write(t, filepath.Join(m.dir, "prosody.cfg.lua"), fmt.Sprintf(`
-run_as_root = true
-data_path = %[1]q
-certificates = %[1]q
+			server := m.started(daemon.Prosody(m.dir, fmt.Sprintf(`
 plugin_paths = { %[1]q }
-interfaces = { "127.0.0.1" }
-c2s_ports = { %[2]s }
+c2s_ports = { %[2]d }
 modules_enabled = { "saslauth", "cloud_notify", "add_ons" }
 modules_disabled = { "s2s", "tls" }
 c2s_require_encryption = false
@@ -89,11 +86,11 @@ allow_unencrypted_plain_auth = true
 storage = %[3]q
 sql = { driver = "SQLite3", database = "prosody.sqlite" }
 VirtualHost "example.com"
-`, m.dir, m.port, storage)))
+`, m.dir, m.clients.Port, storage), m.clients.String()))
+			m.env = append(m.env, "PROSODY_CONFIG="+filepath.Join(m.dir, "prosody.cfg.lua"))
 			m.shell("prosodyctl register juliet example.com pw; prosodyctl register zoë.o-b example.com pw")
-			stop := m.start("prosody", "-F")
 			m.enable()
-			stop()
+			server.Stop()
 			if storage == "sql" {
 				require.NoDirExists(t, filepath.Join(m.dir, "example%2ecom", "cloud_notify"))
 			}
@@ -110,48 +107,44 @@ func TestImportFromEjabberd(t *testing.T) {
 			m := newMove(t, "ejabberd erlang-p1-sqlite3 sqlite3",
 				"/usr/sbin/ejabberdctl", "/usr/bin/sqlite3", "/usr/lib/erlang/lib/*sqlite3*")
 			if os.Getuid() != 0 {
-				missing(t, "ejabberdctl needs the user root")
+				testenv.Missing(t, "ejabberdctl needs the user root")
 			}
 			config := fmt.Sprintf(`
 hosts: [example.com]
 loglevel: warning
 acme: {auto: false}
-listen: [{port: %s, ip: "127.0.0.1", module: ejabberd_c2s}]
+listen: [{port: %d, ip: "127.0.0.1", module: ejabberd_c2s}]
 modules: {mod_push: {db_type: %s}}
-`, m.port, storage)
+`, m.clients.Port, storage)
 			if storage == "sql" {
 				config += fmt.Sprintf(
 					"sql_type: sqlite\nsql_database: %s/ejabberd.db\nsql_pool_size: 1\n", m.dir)
 				m.shell("sqlite3 ejabberd.db < /usr/share/ejabberd/sql/lite.sql")
 			}
-			write(t, filepath.Join(m.dir, "ejabberd.yml"), config)
-			write(t, filepath.Join(m.dir, "inetrc"),
+			inetrc := write(t, filepath.Join(m.dir, "inetrc"),
 				"{lookup, [file]}.\n{host, {127,0,0,1}, [\"localhost\"]}.\n")
 			// The node has its own port on the loopback interface, and no epmd.
 			// The test does not start it with ejabberdctl, which uses epmd.
-			port, cookie := freePort(), fmt.Sprint("c", rand.Uint64())
-			libraries, _ := filepath.Glob("/usr/lib/*/ejabberd-*")
-			require.NotEmpty(t, libraries)
+			port, cookie := fmt.Sprint(freeport.Addr().Port), fmt.Sprint("c", rand.Uint64())
 			write(t, filepath.Join(m.dir, "ejabberdctl.cfg"),
 				fmt.Sprintf("ERL_DIST_PORT=%s\nERL_OPTIONS='-setcookie %s'\n", port, cookie))
 			m.env = append(m.env, "CONFIG_DIR="+m.dir, "LOGS_DIR="+m.dir, "SPOOL_DIR="+m.dir,
-				"HOME="+m.dir,
-				"EJABBERD_CONFIG_PATH="+m.dir+"/ejabberd.yml", "EJABBERD_LOG_PATH="+m.dir+"/log",
-				"ERL_LIBS="+filepath.Dir(libraries[0]), "ERL_INETRC="+m.dir+"/inetrc")
-			stop := m.start("erl", "-noinput", "-sname", "ejabberd@localhost", "-setcookie", cookie,
-				"-start_epmd", "false", "-erl_epmd_port", port, "-kernel",
-				"inet_dist_use_interface", "{127,0,0,1}",
-				"-mnesia", "dir", `"."`, "-s", "ejabberd")
+				"HOME="+m.dir, "ERL_INETRC="+inetrc)
+			server := m.started(daemon.Ejabberd(m.dir, config, []string{
+				"-sname", "ejabberd@localhost", "-setcookie", cookie,
+				"-start_epmd", "false", "-erl_epmd_port", port,
+				"-kernel", "inet_dist_use_interface", "{127,0,0,1}", "inetrc", strconv.Quote(inetrc),
+			}, m.clients.String()))
 			m.shell("ejabberdctl register juliet example.com pw; ejabberdctl register zoë.o-b example.com pw")
 			m.enable()
 			if storage == "mnesia" {
 				m.shell("ejabberdctl dump_table " + m.dir + "/push.dump push_session")
-				stop()
+				server.Stop()
 				m.page("escript")
 				// Earlier versions of the page exported a dump.
 				m.shell("escript export.escript push.dump | sort > dump.csv; sort push.csv | cmp - dump.csv")
 			} else {
-				stop()
+				server.Stop()
 				m.page("sqlite3")
 			}
 			m.page("pushstore import")
@@ -162,13 +155,10 @@ modules: {mod_push: {db_type: %s}}
 
 // move is a move from an old server, whose files are in dir.
 type move struct {
-	t         *testing.T
-	dir, port string
-	env       []string
-}
-
-func missing(t *testing.T, what string) {
-	testenv.Missing(t, "%v", what)
+	t       *testing.T
+	dir     string
+	clients *net.TCPAddr // the old server's address
+	env     []string
 }
 
 // newMove prepares a move. It needs files that match the patterns.
@@ -178,7 +168,7 @@ func newMove(t *testing.T, packages string, patterns ...string) *move {
 	}
 	for _, pattern := range patterns {
 		if found, _ := filepath.Glob(pattern); found == nil {
-			missing(t, pattern+" is missing; on Debian: apt-get install "+packages)
+			testenv.Missing(t, "no %s; on Debian: apt-get install %s", pattern, packages)
 		}
 	}
 	// Not t.TempDir, because ejabberdctl reads the folder as another user.
@@ -189,11 +179,10 @@ func newMove(t *testing.T, packages string, patterns ...string) *move {
 	self, err := os.Executable()
 	require.NoError(t, err)
 	require.NoError(t, os.Symlink(self, filepath.Join(dir, "pushstore"))) // see TestMain
-	return &move{t, dir, freePort(), append(os.Environ(), "LC_ALL=C.UTF-8", "PUSH_DATABASE=push.db",
-		"PATH="+dir+":/usr/sbin:"+os.Getenv("PATH"))}
+	env := append(os.Environ(), "LC_ALL=C.UTF-8", "PUSH_DATABASE=push.db",
+		"PATH="+dir+":/usr/sbin:"+os.Getenv("PATH"))
+	return &move{t: t, dir: dir, clients: freeport.Addr(), env: env}
 }
-
-func freePort() string { return fmt.Sprint(freeport.Addr().Port) }
 
 func (m *move) shell(script string) {
 	m.t.Helper()
@@ -221,26 +210,24 @@ func (m *move) page(text string) {
 	m.t.Fatalf("the page has no commands with %q", text)
 }
 
-// start starts the old server, and waits until it answers a client.
-func (m *move) start(program string, args ...string) (stop func()) {
-	var log bytes.Buffer
-	ctx, cancel := context.WithCancel(context.Background())
-	cmd := exec.CommandContext(ctx, program, args...)
-	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = m.dir, m.env, &log, &log,
-		10*time.Second
-	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
-	require.NoError(m.t, cmd.Start())
-	stop = func() { cancel(); _ = cmd.Wait() }
-	m.t.Cleanup(func() { stop(); m.t.Log(&log) })
-	require.Eventually(m.t, func() bool {
-		conn, err := net.Dial("tcp", "127.0.0.1:"+m.port)
+// started waits until the old server answers a client. It takes the results of
+// the function that has started the server.
+func (m *move) started(server *daemon.Process, err error) *daemon.Process {
+	require.NoError(m.t, err)
+	m.t.Cleanup(func() {
+		server.Stop()
+		m.t.Log(server.Log())
+	})
+	// ejabberd listens before it has started.
+	require.NoError(m.t, server.WaitUntil(func() bool {
+		conn, err := net.Dial("tcp", m.clients.String())
 		if err != nil {
 			return false
 		}
 		defer conn.Close()
 		return exchange(conn, streamHeader, "PLAIN") == nil
-	}, 2*time.Minute, 100*time.Millisecond)
-	return stop
+	}))
+	return server
 }
 
 const streamHeader = `<stream:stream xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams' to='example.com' version='1.0'>`
@@ -276,7 +263,7 @@ func (m *move) enable() {
 		if form != "" {
 			form = "<x xmlns='jabber:x:data' type='submit'>" + form + "</x>"
 		}
-		conn, err := net.Dial("tcp", "127.0.0.1:"+m.port)
+		conn, err := net.Dial("tcp", m.clients.String())
 		require.NoError(m.t, err)
 		for _, step := range [][2]string{
 			{streamHeader, "</stream:features>"},
