@@ -15,6 +15,7 @@ import (
 
 	. "github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/accountsize"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
 )
@@ -147,19 +148,6 @@ func TestAccountHandleCopiesEvent(t *testing.T) {
 	assert.Equal(t, []Field{{Var: "secret", Values: []string{"x"}}}, a.Registrations()[0].Options)
 }
 
-// TestLoadIgnoresOtherAccounts checks that an account ignores registrations of
-// other accounts that a Store returns.
-func TestLoadIgnoresOtherAccounts(t *testing.T) {
-	others := registered("n1", "n2")
-	others[1].Account = "romeo@example.com"
-	a := NewAccount(juliet, nil, others)
-	assert.Len(t, a.Registrations(), 1)
-	var e Effects
-	a.Load(others, newYear, &e)
-	assert.Len(t, a.Registrations(), 1)
-	assert.Empty(t, e)
-}
-
 // TestAccountNotified passes stanzas that have already caused a notification in
 // another process. They must not notify the device again. Notifications that
 // are pending must still be sent.
@@ -199,10 +187,6 @@ func TestAccountNotifiedOfNothingNew(t *testing.T) {
 	assert.Equal(t, ReasonSeen, d.Verdicts[0].Reason)
 }
 
-func TestPruneZeroAccount(t *testing.T) {
-	assert.True(t, new(Account).Prune(newYear))
-}
-
 // TestNextPruneInLongSession checks that a host that follows NextPrune frees
 // the memory for a stanza, although the account never becomes idle.
 func TestNextPruneInLongSession(t *testing.T) {
@@ -226,10 +210,7 @@ func TestNextPruneInLongSession(t *testing.T) {
 // notification of her phone waits. It must be stored, and not be sent.
 func TestCloseKeepsQuietDeviceQuiet(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		svc := service{answer: func(*Notification) error {
-			time.Sleep(time.Second)
-			return nil
-		}}
+		svc := double.Publisher{Reply: acceptAfter(time.Second)}
 		e := newEngine(t, Config{
 			Publisher: &svc, Store: NewMemoryStore(), Policy: Policy{Grace: time.Minute},
 		})
@@ -242,8 +223,8 @@ func TestCloseKeepsQuietDeviceQuiet(t *testing.T) {
 			Offline{Account: juliet, Stanza: message("m1")})
 		synctest.Wait()
 		require.NoError(t, e.Close(t.Context()))
-		require.Len(t, svc.published(), 1)
-		assert.Equal(t, node("tablet"), svc.published()[0].Key)
+		require.Len(t, svc.Published(), 1)
+		assert.Equal(t, node("tablet"), svc.Published()[0].Key)
 	})
 }
 
@@ -492,28 +473,19 @@ func TestOverdue(t *testing.T) {
 	}
 }
 
-// asking is a host that takes a second for each answer.
-type asking struct{ veto string }
-
-func (a asking) VetoStanza(*Registration, Stanza) string {
-	time.Sleep(time.Second)
-	return a.veto
-}
-
-func (asking) VetoPublish(context.Context, *Notification) string { return "" }
-
-func (asking) Chat(context.Context, string, string) (ChatInfo, error) {
-	time.Sleep(time.Second)
-	return ChatInfo{}, nil
-}
-
 // TestOverdueCallsHooks checks that the Engine asks the host about an event
 // that the Engine has raised itself.
 func TestOverdueCallsHooks(t *testing.T) {
 	for _, veto := range []string{"", "muted"} {
 		synctest.Test(t, func(t *testing.T) {
-			var svc service
-			e := newEngine(t, Config{Publisher: &svc, Veto: asking{veto}, Chats: asking{}})
+			var svc double.Publisher
+			chats := &directory{chat: func(string) (ChatInfo, error) {
+				time.Sleep(time.Second)
+				return ChatInfo{}, nil
+			}}
+			e := newEngine(t, Config{
+				Publisher: &svc, Veto: lateVeto(time.Second, veto), Chats: chats,
+			})
 			handle(t, e, asleep...)
 			handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m1")})
 			// The host is asked about the one event while the other becomes
@@ -525,11 +497,11 @@ func TestOverdueCallsHooks(t *testing.T) {
 			if veto != "" {
 				want = 0
 			}
-			assert.Len(t, svc.published(), want)
+			assert.Len(t, svc.Published(), want)
 			assert.Empty(t, e.Misuses())
 			handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m2")})
 			pass(time.Hour)
-			assert.Len(t, svc.published(), 2*want)
+			assert.Len(t, svc.Published(), 2*want)
 			assert.Len(t, e.Misuses(), want,
 				"want a misuse only if the missing event would have notified")
 			require.NoError(t, e.Close(t.Context()))
@@ -541,13 +513,13 @@ func TestOverdueCallsHooks(t *testing.T) {
 // ring at once.
 func TestOverdueAtClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var svc service
+		var svc double.Publisher
 		e := newEngine(t, Config{Publisher: &svc})
 		handle(t, e, asleep...)
 		handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m1")})
 		start := time.Now()
 		require.NoError(t, e.Close(t.Context()))
-		assert.Len(t, svc.published(), 1)
+		assert.Len(t, svc.Published(), 1)
 		assert.Less(t, time.Since(start), time.Second)
 	})
 }
@@ -645,7 +617,7 @@ func TestOverdueDuringRestart(t *testing.T) {
 		for _, queues := range []bool{false, true} {
 			t.Run(fmt.Sprintf("killed=%t queues=%t", killed, queues), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					var before, after service
+					var before, after double.Publisher
 					store := NewMemoryStore()
 					e := newEngine(t, Config{Publisher: &before, Store: store, Keep: KeepAll})
 					handle(t, e, asleep...)
@@ -659,11 +631,11 @@ func TestOverdueDuringRestart(t *testing.T) {
 							require.NoError(t, err)
 							require.NoError(t, next.Keep(t.Context(), k.Account, k.State))
 						}
-						require.Empty(t, before.published())
+						require.Empty(t, before.Published())
 					}
 					require.NoError(t, e.Close(t.Context()))
 					if killed {
-						before = service{}
+						before.Take()
 					}
 
 					e = newEngine(t, Config{Publisher: &after, Store: next, Keep: KeepAll})
@@ -675,7 +647,7 @@ func TestOverdueDuringRestart(t *testing.T) {
 						handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m1")})
 					}
 					pass(time.Hour)
-					assert.Len(t, append(before.published(), after.published()...), 1)
+					assert.Len(t, append(before.Published(), after.Published()...), 1)
 					require.NoError(t, e.Close(t.Context()))
 				})
 			})

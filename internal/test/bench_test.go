@@ -337,17 +337,17 @@ func BenchmarkGrowth(b *testing.B) {
 		for _, n := range sizes {
 			b.Run(fmt.Sprintf("%s=%d", what, n), func(b *testing.B) {
 				var took time.Duration
-				var heap uint64
+				var grown float64
 				for b.Loop() {
-					before := inUse()
+					before := heap()
 					began := time.Now()
 					kept := do(b, n)
 					took = time.Since(began)
-					heap = inUse() - before
+					grown = heap() - before
 					runtime.KeepAlive(kept)
 				}
 				b.ReportMetric(float64(took.Nanoseconds())/float64(n), "ns/"+what)
-				b.ReportMetric(float64(int64(heap))/float64(n), "B/"+what)
+				b.ReportMetric(grown/float64(n), "B/"+what)
 			})
 		}
 	}
@@ -401,18 +401,10 @@ func BenchmarkGrowth(b *testing.B) {
 	})
 }
 
-func inUse() uint64 {
-	runtime.GC()
-	runtime.GC()
-	var m runtime.MemStats
-	runtime.ReadMemStats(&m)
-	return m.HeapAlloc
-}
-
 func benchEngine(b testing.TB, cfg Config) *Engine {
 	cfg.Host = "example.com"
 	if cfg.Publisher == nil {
-		cfg.Publisher = PublisherFunc(accept)
+		cfg.Publisher = accept
 	}
 	e, err := New(cfg)
 	if err != nil {

@@ -141,7 +141,7 @@ func TestCallEndAsksOnlyForRinging(t *testing.T) {
 		store := NewMemoryStore()
 		keep(t, store, juliet, phone, node("tablet"))
 		e := newEngine(t, Config{
-			Publisher: &service{}, Store: store, Veto: veto{stanza: onlyPhoneRings},
+			Publisher: accept, Store: store, Veto: veto{stanza: onlyPhoneRings},
 		})
 		handle(t, e,
 			ArchiveAdded{Account: juliet, Stanza: callStanza("m1", ContentCall, CallPropose)},
@@ -160,8 +160,7 @@ func TestMessagesDoNotPushOutCall(t *testing.T) {
 	w := &wishes.Wishes{Push2: &wishes.Push2{Matches: []wishes.Match{match}}}
 	a := NewAccount(juliet, nil, []Registration{{Account: juliet, Key: phone, Wishes: w}})
 
-	call := message("call")
-	call.Class = ClassUrgent
+	call := incoming("call")
 	a.Handle(Offline{Account: juliet, Stanza: call}, Facts{Now: now}, nil)
 	for i := range 20 {
 		a.Handle(Offline{Account: juliet, Stanza: message(fmt.Sprint(i))}, Facts{Now: now}, nil)

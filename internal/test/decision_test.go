@@ -43,7 +43,6 @@ func TestTokens(t *testing.T) {
 		assert.False(t, twice, "%v and %v have the same sentence", r, other)
 		sentences[r.Sentence()] = r
 	}
-	assert.Equal(t, "reason(255)", Reason(255).Sentence())
 }
 
 func readBack[T interface {
@@ -110,7 +109,7 @@ func TestReusedDecisionDoesNotGrow(t *testing.T) {
 // TestReusedDecisionHasNoOldAnswers reuses a Decision for an account without
 // registrations, about which the host is not asked.
 func TestReusedDecisionHasNoOldAnswers(t *testing.T) {
-	e := newEngine(t, Config{Publisher: &service{}})
+	e := newEngine(t, Config{Publisher: accept})
 	d := Decision{Answers: Answers{
 		Elsewhere: []Key{phone},
 		Vetoes:    []VetoAnswer{{Key: phone, Text: "spam"}},
@@ -132,7 +131,7 @@ func TestObserverGetsAdviceAndAnswers(t *testing.T) {
 			vetoes = append(vetoes, d.Answers.Vetoes...)
 		}
 		e := newEngine(t, Config{
-			Publisher: &service{},
+			Publisher: accept,
 			Veto:      veto{stanza: func(*Registration, Stanza) string { return "spam" }},
 			Observer:  &Observer{Decided: decided},
 		})

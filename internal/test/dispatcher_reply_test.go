@@ -20,6 +20,7 @@ import (
 	"mellium.im/xmpp/stanza"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 )
 
 // This file tests what the Engine does with the result of a publish.
@@ -60,7 +61,7 @@ func TestReplyOutcomes(t *testing.T) {
 		for _, proven := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s/proven=%v", c.name, proven), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					var svc service
+					var svc double.Publisher
 					memory := NewMemoryStore()
 					var changes []Change
 					e := newEngine(t, Config{
@@ -77,11 +78,9 @@ func TestReplyOutcomes(t *testing.T) {
 						disabledAt = c.proven
 						handle(t, e, Offline{Account: juliet, Stanza: message("first")})
 						synctest.Wait()
-						svc.got = nil
+						svc.Take()
 					}
-					svc.mu.Lock()
-					svc.answer = func(*Notification) error { return c.reply }
-					svc.mu.Unlock()
+					svc.SetReply(func(context.Context, *Notification) error { return c.reply })
 					for i := range min(disabledAt, 20) {
 						require.True(t, health(t, memory).Disabled.IsZero(),
 							"the registration was disabled before notification %d", i)
@@ -90,7 +89,7 @@ func TestReplyOutcomes(t *testing.T) {
 						require.True(t, d.Notifies(), "message %d did not notify", i)
 						pass(time.Hour)
 					}
-					sent := len(svc.published())
+					sent := len(svc.Published())
 					if c.retried {
 						assert.Greater(t, sent, min(disabledAt, 20))
 						assert.Less(t, sent, 9*min(disabledAt, 20), "too many retries")
@@ -134,12 +133,12 @@ func TestReplyOutcomes(t *testing.T) {
 // TestHealthReset checks that a success between errors resets the counters.
 func TestHealthReset(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var svc service
+		var svc double.Publisher
 		memory := NewMemoryStore()
 		e := newEngine(t, Config{Publisher: &svc, Store: memory})
 		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
 		for i := range 40 {
-			svc.answer = func(*Notification) error {
+			svc.Reply = func(context.Context, *Notification) error {
 				switch i % 3 {
 				case 0:
 					return nil
@@ -161,18 +160,15 @@ func TestHealthReset(t *testing.T) {
 func TestOutcomeTooBig(t *testing.T) {
 	for _, condition := range []string{"payload-too-big", "not-acceptable"} {
 		synctest.Test(t, func(t *testing.T) {
-			svc := service{answer: func(n *Notification) error {
-				return &ReplyError{Type: "modify", Condition: condition}
-			}}
+			svc := double.Publisher{Reply: refusing("modify", condition)}
 			memory := NewMemoryStore()
 			e := newEngine(t, Config{
 				Publisher: &svc, Store: memory,
 				Policy: Policy{IncludeBody: true, IncludeSender: true},
 			})
-			handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
-				Offline{Account: juliet, Stanza: message("m1")})
+			raise(t, e, message("m1"), juliet)
 			synctest.Wait()
-			got := svc.published()
+			got := svc.Published()
 			require.Len(t, got, 2)
 			assert.Equal(t, "wherefore", got[0].Body)
 			assert.Equal(t, "romeo@example.net/orchard", got[0].Sender)
@@ -181,7 +177,7 @@ func TestOutcomeTooBig(t *testing.T) {
 			assert.Equal(t, 1, health(t, memory).Errors)
 			handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
 			require.NoError(t, e.Close(t.Context()))
-			got = svc.published()
+			got = svc.Published()
 			require.Len(t, got, 4)
 			assert.Equal(t, "wherefore", got[2].Body, "want the body in the next notification")
 		})
@@ -203,8 +199,7 @@ func TestRemoveBeforePublish(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				var svc service
-				svc.answer = func(*Notification) error { time.Sleep(10 * time.Second); return nil }
+				svc := double.Publisher{Reply: acceptAfter(10 * time.Second)}
 				memory := NewMemoryStore()
 				var drops []Drop
 				e := newEngine(t,
@@ -230,13 +225,13 @@ func TestRemoveBeforePublish(t *testing.T) {
 					require.NoError(t, e.Refresh(t.Context(), juliet))
 				}
 				pass(time.Minute)
-				require.Len(t, svc.published(), 1)
-				assert.Equal(t, nurse, svc.published()[0].Account)
+				require.Len(t, svc.Published(), 1)
+				assert.Equal(t, nurse, svc.Published()[0].Account)
 				require.Len(t, drops, 1)
 				assert.Equal(t, end.reason, drops[0].Reason)
 				handle(t, e, Ping{Account: nurse})
 				require.NoError(t, e.Close(t.Context()))
-				assert.Len(t, svc.published(), 2,
+				assert.Len(t, svc.Published(), 2,
 					"the dropped notification still uses a slot of the service")
 			})
 		})
@@ -251,11 +246,11 @@ func TestReenableDuringPublish(t *testing.T) {
 	} {
 		t.Run(gone.Name(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				var svc service
+				var svc double.Publisher
 				var at []time.Duration
 				began := time.Now()
 				open := 0
-				svc.answer = func(*Notification) error {
+				svc.Reply = func(context.Context, *Notification) error {
 					first := len(at) == 0
 					at = append(at, time.Since(began))
 					open++
@@ -332,7 +327,7 @@ func TestBackoff(t *testing.T) {
 // must expire earlier.
 func TestExpireByClass(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		svc := service{answer: func(*Notification) error { return errors.New("no route") }}
+		svc := double.Publisher{Reply: unreachable}
 		var drops []Drop
 		var at []time.Duration
 		began := time.Now()
@@ -342,16 +337,14 @@ func TestExpireByClass(t *testing.T) {
 				drops, at = append(drops, d), append(at, time.Since(began))
 			}
 		}}})
-		call := message("call")
-		call.Class = ClassUrgent
+		call := incoming("call")
 		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
 			Offline{Account: juliet, Stanza: message("m1")}, Offline{Account: juliet, Stanza: call})
 		pass(50 * time.Second)
-		svc.mu.Lock()
-		assert.Equal(t, ClassUrgent, svc.got[len(svc.got)-1].Class)
-		svc.mu.Unlock()
+		sent := svc.Published()
+		assert.Equal(t, ClassUrgent, sent[len(sent)-1].Class)
 		pass(5 * time.Minute)
-		last := svc.published()
+		last := svc.Published()
 		assert.Equal(t, ClassImportant, last[len(last)-1].Class)
 		assert.Equal(t, 2, last[len(last)-1].Count, "want the expired call counted as well")
 		pass(time.Hour)
@@ -361,9 +354,7 @@ func TestExpireByClass(t *testing.T) {
 		assert.Equal(t, []time.Duration{10 * time.Minute}, at)
 		d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
 		assert.True(t, d.Notifies(), "a dropped stanza did not notify again")
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		assert.Error(t, e.Close(ctx))
+		assert.Error(t, closeWithin(t, e, time.Second))
 	})
 }
 
@@ -371,9 +362,7 @@ func TestExpireByClass(t *testing.T) {
 // day.
 func TestRetryDisabled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		svc := service{answer: func(*Notification) error {
-			return &ReplyError{Type: "cancel", Condition: "item-not-found"}
-		}}
+		svc := double.Publisher{Reply: refusing("cancel", "item-not-found")}
 		memory := NewMemoryStore()
 		var changes []Change
 		e := newEngine(t,
@@ -386,10 +375,8 @@ func TestRetryDisabled(t *testing.T) {
 			handle(t, e, Offline{Account: juliet, Stanza: message(fmt.Sprint("m", i))})
 			pass(time.Hour)
 		}
-		assert.Len(t, svc.published(), 3)
-		svc.mu.Lock()
-		svc.answer = nil
-		svc.mu.Unlock()
+		assert.Len(t, svc.Published(), 3)
+		svc.SetReply(nil)
 		for i := range 48 {
 			handle(t, e, Offline{Account: juliet, Stanza: message(fmt.Sprint("n", i))})
 			pass(time.Hour)
@@ -398,7 +385,7 @@ func TestRetryDisabled(t *testing.T) {
 			[]ChangeKind{changes[0].Kind, changes[1].Kind, changes[2].Kind, changes[3].Kind})
 		assert.Equal(t, ReasonRecovered, changes[3].Reason)
 		assert.True(t, health(t, memory).Disabled.IsZero())
-		assert.Greater(t, len(svc.published()), 24)
+		assert.Greater(t, len(svc.Published()), 24)
 		require.NoError(t, e.Close(t.Context()))
 	})
 }
@@ -512,7 +499,7 @@ func TestServiceLimits(t *testing.T) {
 // push service. A veto must not count as an answer of the service.
 func TestVetoIsNotServiceReply(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		svc := service{answer: func(*Notification) error { return errors.New("no route") }}
+		svc := double.Publisher{Reply: unreachable}
 		e := newEngine(t, Config{Publisher: &svc, Veto: veto{publish: func(n *Notification) string {
 			if strings.HasPrefix(n.Account, "muted") {
 				return "muted"
@@ -534,7 +521,7 @@ func TestVetoIsNotServiceReply(t *testing.T) {
 		pass(time.Minute)
 		assert.Equal(t, ServiceStatus{Service: phone.Service, Broken: true}, e.Services()[0],
 			"want a broken service without waiting notifications")
-		assert.Len(t, svc.published(), 5)
+		assert.Len(t, svc.Published(), 5)
 		assert.Error(t, e.Close(t.Context()))
 	})
 }
@@ -544,9 +531,7 @@ func TestVetoIsNotServiceReply(t *testing.T) {
 // another node.
 func TestRetryDisabledRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		svc := service{answer: func(*Notification) error {
-			return &ReplyError{Type: "modify", Condition: "bad-request"}
-		}}
+		svc := double.Publisher{Reply: refusing("modify", "bad-request")}
 		memory := NewMemoryStore()
 		_, err := memory.Enable(t.Context(), Registration{
 			Account: juliet, Key: phone,
@@ -558,7 +543,7 @@ func TestRetryDisabledRefused(t *testing.T) {
 		e := newEngine(t, Config{Publisher: &svc, Store: memory, Policy: policy})
 		handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
 		require.NoError(t, e.Close(t.Context()))
-		require.Len(t, svc.published(), 1)
+		require.Len(t, svc.Published(), 1)
 		assert.Equal(t, "bad-request", health(t, memory).Cause)
 		assert.Zero(t, time.Since(health(t, memory).Disabled))
 
@@ -580,10 +565,8 @@ func TestErrorsAfterSilence(t *testing.T) {
 		}, 0)
 		require.NoError(t, err)
 		e := newEngine(t, Config{Store: store,
-			Policy: Policy{Expire: 10 * time.Minute, ExpireImportant: 7 * 24 * time.Hour},
-			Publisher: PublisherFunc(func(context.Context, *Notification) error {
-				return &ReplyError{Type: "modify", Condition: "bad-request"}
-			})})
+			Policy:    Policy{Expire: 10 * time.Minute, ExpireImportant: 7 * 24 * time.Hour},
+			Publisher: refusing("modify", "bad-request")})
 		defer func() { _ = e.Close(t.Context()) }()
 		handle(t, e, Ping{Account: juliet})
 		time.Sleep(72 * time.Hour)
@@ -688,7 +671,7 @@ func TestDeviceProblem(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				start := time.Now()
-				svc := service{answer: func(n *Notification) error {
+				svc := double.Publisher{Reply: func(_ context.Context, n *Notification) error {
 					if n.Account == romeo || time.Since(start) > 6*time.Hour {
 						return nil
 					}
@@ -744,8 +727,7 @@ func TestDeviceProblem(t *testing.T) {
 // So the Engine must not send it again before the Publisher returns.
 // Notifications that expire before that are dropped.
 func TestPublisherReturnsLate(t *testing.T) {
-	call := message("c1")
-	call.Class = ClassUrgent
+	call := incoming("c1")
 	for name, c := range map[string]struct {
 		stanza Stanza
 		late   time.Duration // 0 means never
@@ -838,8 +820,8 @@ func TestPublisherReturnsLate(t *testing.T) {
 // after the call has expired. The device must still be notified of the message.
 func TestCallExpiresBeforeMessage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		svc := service{}
-		svc.answer = func(n *Notification) error {
+		var svc double.Publisher
+		svc.Reply = func(_ context.Context, n *Notification) error {
 			if n.Try > 1 {
 				return nil
 			}
@@ -853,7 +835,7 @@ func TestCallExpiresBeforeMessage(t *testing.T) {
 			Session: phoneSession, Stanzas: []Stanza{message("m1"), incoming("c1")},
 		})
 		pass(5 * time.Minute)
-		got := svc.published()
+		got := svc.Published()
 		require.Len(t, got, 2)
 		assert.Equal(t, []Class{ClassUrgent, ClassImportant}, []Class{got[0].Class, got[1].Class})
 		closeAtOnce(t, e)
@@ -935,10 +917,8 @@ func TestCloseReportsRemovedRegistration(t *testing.T) {
 			Offline{Account: juliet, Stanza: message("m1")})
 		synctest.Wait()
 		handle(t, e, PushDisable{Session: s, Key: phone})
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
 		var unsent *UnsentError
-		require.ErrorAs(t, e.Close(ctx), &unsent)
+		require.ErrorAs(t, closeWithin(t, e, time.Second), &unsent)
 		require.Len(t, unsent.Unsent, 1)
 		assert.True(t, unsent.Unsent[0].Asked)
 		assert.Equal(t, ReasonDisabledByUser, unsent.Unsent[0].Reason)

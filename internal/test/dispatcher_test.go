@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
-	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -17,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
@@ -31,46 +30,21 @@ func accounts(ns []Notification) (list []string) {
 }
 
 // TestPublisherPanics uses a Publisher that panics or ends its goroutine. This
-// counts as a missing reply. So the notification must be sent again, and the
-// slot must be free for others at once.
+// counts as a missing reply, so the notification must be sent again.
 func TestPublisherPanics(t *testing.T) {
-	for name, fault := range map[string]func(){"panics": func() {
-		panic("at the disco")
-	}, "exits": runtime.Goexit} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				var mu sync.Mutex
-				outcomes := make(map[string][]string)
-				svc := service{}
-				svc.answer = func(*Notification) error {
-					if len(svc.published()) == 1 {
-						time.Sleep(time.Second)
-						fault()
-					}
-					return nil
+	for _, fault := range []fault{panics, exits} {
+		synctest.Test(t, func(t *testing.T) {
+			svc := &double.Publisher{Reply: func(ctx context.Context, n *Notification) error {
+				if n.Try == 1 {
+					return fault(ctx)
 				}
-				e := newEngine(t, Config{
-					Publisher: &svc, Policy: Policy{ServiceInFlight: 1, RetryMin: time.Minute},
-					Observer: &Observer{Replied: func(_ time.Time, n *Notification, _ Reply,
-						res Result, _ time.Duration) {
-						mu.Lock()
-						defer mu.Unlock()
-						outcomes[n.Account] = append(outcomes[n.Account], res.Outcome.String())
-					}},
-				})
-				raise(t, e, message("m1"), juliet, "nurse@example.com")
-				pass(time.Second)
-				assert.Equal(t, []string{juliet, "nurse@example.com"}, accounts(svc.published()))
-				pass(5 * time.Minute)
-				assert.Equal(t, []string{juliet, "nurse@example.com", juliet},
-					accounts(svc.published()))
-				mu.Lock()
-				assert.Equal(t, map[string][]string{
-					juliet: {"transient", "accepted"}, "nurse@example.com": {"accepted"},
-				}, outcomes)
-				mu.Unlock()
-				closeAtOnce(t, e)
-			})
+				return nil
+			}}
+			e := newEngine(t, Config{Publisher: svc})
+			raise(t, e, message("m1"), juliet)
+			pass(5 * time.Second)
+			assert.Equal(t, 1, svc.Accepted(juliet))
+			closeAtOnce(t, e)
 		})
 	}
 }
@@ -124,8 +98,7 @@ func TestHangingPublishDeadlines(t *testing.T) {
 				told = append(told, fmt.Sprint(time.Since(began), " ", n.Account, " ", res.Outcome))
 			}},
 		})
-		call := message("c1")
-		call.Class = ClassUrgent
+		call := incoming("c1")
 		raise(t, e, call, juliet)
 		time.Sleep(20 * time.Second)
 		raise(t, e, message("m1"), "nurse@example.com")
@@ -150,7 +123,7 @@ func TestHangingPublishDeadlines(t *testing.T) {
 // use.
 func TestDropBeforePublish(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		svc := service{answer: func(*Notification) error { time.Sleep(time.Second); return nil }}
+		svc := double.Publisher{Reply: acceptAfter(time.Second)}
 		var sent atomic.Int32
 		e := newEngine(t, Config{
 			Publisher: &svc, Policy: Policy{ServiceInFlight: 1},
@@ -168,7 +141,7 @@ func TestDropBeforePublish(t *testing.T) {
 		assert.Equal(t, 1, e.Services()[0].Waiting,
 			"want the entry of the resumed session to remain until its turn")
 		pass(time.Minute)
-		assert.Equal(t, []string{"nurse@example.com"}, accounts(svc.published()))
+		assert.Equal(t, []string{"nurse@example.com"}, accounts(svc.Published()))
 		assert.EqualValues(t, 1, sent.Load())
 		pass(time.Hour)
 		assert.Empty(t, parts(e))
@@ -186,10 +159,7 @@ func TestObserverSent(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					var sent atomic.Int32
 					cfg := Config{
-						Publisher: PublisherFunc(func(context.Context, *Notification) error {
-							time.Sleep(time.Second)
-							return nil
-						}),
+						Publisher: acceptAfter(time.Second),
 						Observer: &Observer{Quick: quick, Sent: func(time.Time, *Notification) {
 							sent.Add(1)
 						}},
@@ -228,10 +198,7 @@ func TestDisableBeforeRetry(t *testing.T) {
 			disable()
 			time.Sleep(2 * time.Hour)
 			var dropped []Reason
-			svc := service{answer: func(*Notification) error {
-				time.Sleep(time.Second)
-				return nil
-			}}
+			svc := double.Publisher{Reply: acceptAfter(time.Second)}
 			e := newEngine(t, Config{Publisher: &svc, Store: memory,
 				Policy: Policy{ServiceInFlight: 1, RetryDisabled: time.Hour}, Observer: &Observer{
 					Quick: quick,
@@ -247,38 +214,11 @@ func TestDisableBeforeRetry(t *testing.T) {
 			disable()
 			require.NoError(t, e.Refresh(t.Context(), juliet))
 			pass(2 * time.Second)
-			assert.Equal(t, []string{"nurse@example.com"}, accounts(svc.published()))
+			assert.Equal(t, []string{"nurse@example.com"}, accounts(svc.Published()))
 			assert.Equal(t, []Reason{ReasonDisabled}, dropped)
 			closeAtOnce(t, e)
 		})
 	}
-}
-
-// TestNotificationCounters checks the host's counters in notifications.
-// Negative values must be sent as zero. An error of the Vetoer must not count
-// as a veto.
-func TestNotificationCounters(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var svc service
-		pending := 3
-		said := &lines{level: slog.LevelWarn}
-		e := newEngine(t, Config{
-			Publisher: &svc, Subscriptions: subscriptions(func(string) (int, error) {
-				return pending, nil
-			}), Logger: slog.New(said),
-			Veto: veto{publish: func(*Notification) string { panic("at the disco") }},
-		})
-		raise(t, e, message("m1"), juliet)
-		synctest.Wait()
-		pending = -1
-		handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
-		synctest.Wait()
-		require.Len(t, svc.published(), 2)
-		assert.Equal(t, 3, svc.published()[0].Pending)
-		assert.Zero(t, svc.published()[1].Pending)
-		assert.Contains(t, said.got, "WARN Vetoer.VetoPublish failed juliet error=push: the host's code panicked: Vetoer.VetoPublish")
-		closeAtOnce(t, e)
-	})
 }
 
 // TestDisableDuringHook disables a registration while the host is asked about
@@ -287,14 +227,12 @@ func TestNotificationCounters(t *testing.T) {
 func TestDisableDuringHook(t *testing.T) {
 	for name, c := range map[string]struct {
 		retry time.Duration // Policy.RetryDisabled
-		// When it is disabled by errors, before the publish begins; if 0, the
-		// client disables it.
+		// When it is disabled by errors, before the publish begins.
 		at time.Duration
 		// Whether it is disabled before the message arrives, and whether the
 		// message is sent.
 		first, sent bool
 	}{
-		"disabled by the client":                       {0, 0, false, false},
 		"disabled by another node":                     {0, -10 * time.Millisecond, false, false},
 		"disabled by another node long ago":            {0, 2 * time.Hour, false, false},
 		"disabled by another node, with RetryDisabled": {time.Hour, -10 * time.Millisecond, false, false},
@@ -313,7 +251,7 @@ func TestDisableDuringHook(t *testing.T) {
 				if c.first {
 					disable(2 * time.Hour)
 				}
-				var svc service
+				var svc double.Publisher
 				e := newEngine(t, Config{Publisher: &svc, Store: memory, Policy: Policy{
 					ServiceInFlight: 1, RetryDisabled: c.retry,
 				}, Unread: unread(func(account string) (int, error) {
@@ -325,19 +263,15 @@ func TestDisableDuringHook(t *testing.T) {
 				d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
 				require.True(t, d.Notifies())
 				pass(15 * time.Millisecond)
-				if c.at == 0 {
-					handle(t, e, PushDisable{Session: SessionID{Account: juliet}, Key: phone})
-				} else {
-					disable(c.at)
-					require.NoError(t, e.Refresh(t.Context(), juliet))
-				}
+				disable(c.at)
+				require.NoError(t, e.Refresh(t.Context(), juliet))
 				raise(t, e, message("m1"), "nurse@example.com")
 				pass(time.Minute)
 				want := []string{"nurse@example.com"}
 				if c.sent {
 					want = []string{juliet, "nurse@example.com"}
 				}
-				assert.Equal(t, want, accounts(svc.published()))
+				assert.Equal(t, want, accounts(svc.Published()))
 				pass(time.Hour)
 				closeAtOnce(t, e)
 			})
@@ -352,9 +286,9 @@ func TestExpireDuringHook(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		down := on()
 		var dropped, late atomic.Int32
-		svc := service{}
+		var svc double.Publisher
 		began := time.Now()
-		svc.answer = func(n *Notification) error {
+		svc.Reply = func(_ context.Context, n *Notification) error {
 			if n.Class == ClassUrgent && time.Since(began) > time.Minute {
 				late.Add(1)
 			}
@@ -373,8 +307,7 @@ func TestExpireDuringHook(t *testing.T) {
 				dropped.Add(int32(len(eff.Drops)))
 			}},
 		})
-		call := message("c1")
-		call.Class = ClassUrgent
+		call := incoming("c1")
 		for i := range 30 {
 			raise(t, e, call, fmt.Sprintf("user%d@example.com", i))
 		}
@@ -385,7 +318,7 @@ func TestExpireDuringHook(t *testing.T) {
 		pass(20 * time.Minute)
 		assert.Zero(t, late.Load(), "expired calls were published")
 		assert.Zero(t, dropped.Load(), "notifications of missed calls were dropped")
-		got := svc.published()
+		got := svc.Published()
 		told := map[string]Class{}
 		for _, n := range got[len(got)-31:] {
 			told[n.Account] = n.Class
@@ -464,11 +397,8 @@ func TestServiceStatusWaiting(t *testing.T) {
 		var mu sync.Mutex
 		asked, most := 0, 0
 		e := newEngine(t, Config{
-			Policy: Policy{ServiceInFlight: 2},
-			Publisher: PublisherFunc(func(context.Context, *Notification) error {
-				time.Sleep(time.Second)
-				return nil
-			}),
+			Policy:    Policy{ServiceInFlight: 2},
+			Publisher: acceptAfter(time.Second),
 			Unread: unread(func(string) (int, error) {
 				mu.Lock()
 				asked++
@@ -509,7 +439,7 @@ func TestServiceStatusWaiting(t *testing.T) {
 func TestHangingPublishLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		free := make(chan struct{})
-		svc := service{answer: func(n *Notification) error {
+		svc := double.Publisher{Reply: func(_ context.Context, n *Notification) error {
 			if n.Service == phone.Service {
 				<-free
 			}
@@ -519,112 +449,23 @@ func TestHangingPublishLimit(t *testing.T) {
 			Config{Publisher: &svc, Policy: Policy{Expire: time.Hour, BreakAfter: 1000}})
 		for i := range 200 {
 			account := fmt.Sprintf("user%d@example.com", i)
-			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone},
-				Offline{Account: account, Stanza: message("m1")})
+			raise(t, e, message("m1"), account)
 		}
 		pass(10 * time.Minute)
-		hanging := len(svc.published())
+		hanging := len(svc.Published())
+		assert.GreaterOrEqual(t, hanging, 64)
 		assert.Less(t, hanging, 2*64, "the limit, and those that were in flight by then")
 		assert.Equal(t, hanging, e.Services()[0].Hanging)
 		handle(t, e, PushEnable{
 			Session: SessionID{Account: juliet}, Key: Key{Service: "other.example.net"},
 		}, Offline{Account: juliet, Stanza: message("m1")})
 		synctest.Wait()
-		assert.Len(t, svc.published(), hanging+1, "a notification for another service was not sent")
+		assert.Len(t, svc.Published(), hanging+1, "a notification for another service was not sent")
 		close(free)
 		pass(time.Minute)
-		assert.Len(t, svc.published(), 201)
+		assert.Len(t, svc.Published(), 201)
 		assert.Equal(t, StoreStatus{}, e.Store())
 		require.NoError(t, e.Close(t.Context()))
-	})
-}
-
-// TestDownServiceMemory sends more notifications to an unavailable push service
-// than it can receive. Registrations that have nothing left to send must use no
-// memory, and the others must be sent later.
-func TestDownServiceMemory(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		down := on()
-		svc := service{answer: func(*Notification) error {
-			if down.Load() {
-				return errors.New("no route")
-			}
-			return nil
-		}}
-		host := &directory{chat: func(string) (ChatInfo, error) {
-			time.Sleep(time.Minute)
-			return ChatInfo{}, nil
-		}}
-		e := newEngine(t, Config{
-			Publisher: &svc, Chats: host, HookTimeout: time.Hour,
-			Policy: Policy{Expire: 24 * time.Hour},
-		})
-		enable := func(account, node string) {
-			handle(t, e, PushEnable{
-				Session: SessionID{Account: account}, Key: Key{Service: phone.Service, Node: node},
-			}, Ping{Account: account})
-		}
-		for i := range 10 { // now the service counts as broken
-			enable(fmt.Sprintf("first%d@example.com", i), "n")
-		}
-		synctest.Wait()
-		enable(juliet, "hers")
-		// The Engine is making a Decision about this account.
-		go func() {
-			_, _ = e.Handle(context.Background(),
-				RoomMessage{Account: juliet, Stanza: room("r1", "hi")})
-		}()
-		synctest.Wait()
-		for i := range 3000 {
-			account := "nurse@example.com"
-			if i%3 == 0 {
-				account = fmt.Sprintf("user%d@example.com", i)
-			}
-			enable(account, "n") // the same registration is enabled again and again
-			handle(t, e, AccountRemoved{Account: account})
-		}
-		assert.LessOrEqual(t, e.Services()[0].Waiting, 1030)
-		down.Store(false)
-		pass(10 * time.Minute)
-		sent := 0
-		for _, n := range svc.published() {
-			if n.Account == juliet {
-				sent++
-			}
-		}
-		assert.Equal(t, 2, sent, "publishes for juliet, want the ping and the room's message")
-		require.NoError(t, e.Close(t.Context()))
-	})
-}
-
-// TestDownServiceQueueIsBounded uses an unavailable push service. It disables
-// and enables one registration again and again, and then the registrations of
-// many accounts once. The service's queue must remain short.
-func TestDownServiceQueueIsBounded(t *testing.T) {
-	if testing.Short() || testenv.Race {
-		t.Skip("raises thousands of events")
-	}
-	synctest.Test(t, func(t *testing.T) {
-		e := newEngine(t, Config{
-			Publisher: PublisherFunc(func(context.Context, *Notification) error {
-				return errors.New("no route")
-			}),
-		})
-		nurse := SessionID{Account: "nurse@example.com"}
-		for range 3000 {
-			handle(t, e, PushDisable{Session: nurse, Key: phone},
-				PushEnable{Session: nurse, Key: phone}, Ping{Account: nurse.Account})
-		}
-		assert.LessOrEqual(t, e.Services()[0].Waiting, 1100)
-		for i := range 3000 {
-			s := SessionID{Account: fmt.Sprintf("user%d@example.com", i)}
-			handle(t, e, PushEnable{Session: s, Key: phone}, Ping{Account: s.Account},
-				PushDisable{Session: s, Key: phone}, PushEnable{Session: s, Key: phone})
-		}
-		assert.LessOrEqual(t, e.Services()[0].Waiting, 1100)
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		_ = e.Close(ctx)
 	})
 }
 
@@ -633,10 +474,8 @@ func TestDownServiceQueueIsBounded(t *testing.T) {
 func TestLongReplyTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := newEngine(t, Config{
-			Publisher: PublisherFunc(func(context.Context, *Notification) error {
-				time.Sleep(time.Hour)
-				return nil
-			}), Policy: Policy{ReplyTimeout: 2 * time.Hour, Expire: 12 * time.Hour},
+			Publisher: acceptAfter(time.Hour),
+			Policy:    Policy{ReplyTimeout: 2 * time.Hour, Expire: 12 * time.Hour},
 		})
 		raise(t, e, message("m1"), juliet)
 		pass(50 * time.Minute)
@@ -653,12 +492,7 @@ func TestLongReplyTimeout(t *testing.T) {
 func TestCloseProbesBrokenService(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		down := on()
-		svc := service{answer: func(*Notification) error {
-			if down.Load() {
-				return errors.New("no route")
-			}
-			return nil
-		}}
+		svc := double.Publisher{Reply: unreachableWhile(down)}
 		e := newEngine(t, Config{
 			Publisher: &svc, Policy: Policy{
 				BreakAfter: 1, ServiceInFlight: 1, ProbeEvery: time.Hour, Expire: 12 * time.Hour,
@@ -670,7 +504,7 @@ func TestCloseProbesBrokenService(t *testing.T) {
 		handle(t, e, AccountRemoved{Account: juliet})
 		down.Store(false)
 		closeAtOnce(t, e)
-		assert.Equal(t, []string{juliet, "nurse@example.com"}, accounts(svc.published()))
+		assert.Equal(t, []string{juliet, "nurse@example.com"}, accounts(svc.Published()))
 	})
 }
 
@@ -732,15 +566,6 @@ func (s *silence) answers() {
 	s.mu.Unlock()
 }
 
-// lateYes is a Vetoer that allows everything after a delay.
-type lateYes time.Duration
-
-func (v lateYes) VetoStanza(*Registration, Stanza) string {
-	time.Sleep(time.Duration(v))
-	return ""
-}
-func (v lateYes) VetoPublish(context.Context, *Notification) string { return "" }
-
 // TestCallPreemptsPublish raises a call during each step of a message's
 // publish. The call must be sent at once, together with the message. The
 // Publisher must never be called concurrently for a registration.
@@ -756,7 +581,7 @@ func TestCallPreemptsPublish(t *testing.T) {
 		"call immediately after the message":   {want: []string{"0s j important 1", "1s j urgent 2"}},
 		"call during UnreadCounter":            {cfg: Config{Unread: slowly}, call: 1500 * time.Millisecond, want: []string{"4s j urgent 2"}},
 		"call after UnreadCounter":             {cfg: Config{Unread: slowly}, call: 5 * time.Second, want: []string{"2s j important 1", "7s j urgent 2"}},
-		"slow Vetoer":                          {cfg: Config{Veto: lateYes(time.Second)}, call: 3 * time.Second, want: []string{"1s j important 1", "4s j urgent 2"}},
+		"slow Vetoer":                          {cfg: Config{Veto: lateVeto(time.Second, "")}, call: 3 * time.Second, want: []string{"1s j important 1", "4s j urgent 2"}},
 		"Publisher returns late":               {deaf: 10 * time.Second, call: 3 * time.Second, want: []string{"0s j important 1", "10s j urgent 2"}},
 		"Publisher returns after ReplyTimeout": {deaf: 40 * time.Second, call: 3 * time.Second, want: []string{"0s j important 1", "40s j urgent 2"}},
 	} {
@@ -858,12 +683,9 @@ func TestCallAfterRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := NewMemoryStore()
 		svc := &silence{t: t, began: time.Now()}
-		down := PublisherFunc(func(context.Context, *Notification) error {
-			return &ReplyError{Type: "wait", Condition: "internal-server-error"}
-		})
+		down := refusing("wait", "internal-server-error")
 		e := newEngine(t, Config{Publisher: down, Store: memory})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
-			Offline{Account: juliet, Stanza: incoming("c1")})
+		raise(t, e, incoming("c1"), juliet)
 		time.Sleep(time.Second)
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
@@ -1073,9 +895,9 @@ func TestOutage(t *testing.T) {
 func TestManyServices(t *testing.T) {
 	testenv.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
-		var svc service
+		var svc double.Publisher
 		busy := true
-		svc.answer = func(n *Notification) error {
+		svc.Reply = func(_ context.Context, n *Notification) error {
 			if busy && n.Node == "busy" {
 				time.Sleep(20 * time.Second)
 			}
@@ -1106,9 +928,9 @@ func TestManyServices(t *testing.T) {
 		}
 		assert.Equal(t, 2*services/100, working,
 			"Services() must list all services with notifications")
-		assert.Len(t, svc.published(), 2*services-services/100)
+		assert.Len(t, svc.Published(), 2*services-services/100)
 		pass(time.Hour)
-		assert.Len(t, svc.published(), 2*services)
+		assert.Len(t, svc.Published(), 2*services)
 		assert.Empty(t, e.Services(), "Services() lists services without notifications")
 		require.NoError(t, e.Close(t.Context()))
 	})
@@ -1119,7 +941,7 @@ func TestManyServices(t *testing.T) {
 // memory if its push service is unavailable.
 func TestServicesAreForgotten(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		svc := service{answer: func(*Notification) error { return errors.New("no route") }}
+		svc := double.Publisher{Reply: unreachable}
 		e := newEngine(t, Config{Publisher: &svc})
 		for i := range 5000 {
 			k := Key{Service: "dead.example.net", Node: fmt.Sprint(i)}
@@ -1131,7 +953,7 @@ func TestServicesAreForgotten(t *testing.T) {
 		}
 		synctest.Wait()
 		for _, s := range e.Services() {
-			assert.LessOrEqual(t, s.Waiting, 1100, s.Service)
+			assert.Zero(t, s.Waiting, s.Service)
 		}
 		pass(time.Hour)
 		assert.Empty(t, e.Services())

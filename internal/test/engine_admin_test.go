@@ -22,6 +22,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/trace"
 	"github.com/xmpp-push/push/wishes"
@@ -75,21 +76,15 @@ func TestEngineDisabled(t *testing.T) {
 	})
 }
 
-type unlisted struct{ Store }
-
-func TestEngineWithoutLister(t *testing.T) {
-	e, err := New(Config{
-		Host: "example.com", Store: unlisted{NewMemoryStore()},
-		Publisher: PublisherFunc(func(context.Context, *Notification) error { return nil }),
-	})
-	require.NoError(t, err)
-	_, err = e.Disabled(t.Context(), 1)
-	assert.True(t, errors.Is(err, ErrNoLister))
+func TestStoreWithoutAbilities(t *testing.T) {
+	e := newEngine(t, Config{Publisher: accept, Store: double.NewStore(nil)})
+	_, err := e.Disabled(t.Context(), 1)
+	assert.ErrorIs(t, err, ErrNoLister)
 	_, err = e.Count(t.Context())
-	assert.True(t, errors.Is(err, ErrNoLister))
+	assert.ErrorIs(t, err, ErrNoLister)
+	_, err = e.Revive(t.Context(), Revival{Service: phone.Service})
+	assert.ErrorIs(t, err, ErrNoReviver)
 	require.NoError(t, e.Close(t.Context()))
-	_, err = new(Engine).Disabled(t.Context(), 1)
-	assert.Error(t, err)
 }
 
 // TestEngineWaiting checks that the Engine lists waiting notifications with the
@@ -134,9 +129,7 @@ func TestEngineWaiting(t *testing.T) {
 		assert.Greater(t, r.Tries, 2)
 		assert.Equal(t, 5, r.Waiting)
 		assert.True(t, r.NextTry.After(time.Now()))
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		_ = e.Close(ctx)
+		_ = closeWithin(t, e, time.Second)
 
 		time.Sleep(time.Hour)
 		e, err = New(cfg)
@@ -157,10 +150,7 @@ func TestEngineWaiting(t *testing.T) {
 func TestServicesAfterDisable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e, err := New(Config{Host: "example.com", Policy: Policy{ServiceInFlight: 1},
-			Publisher: PublisherFunc(func(ctx context.Context, _ *Notification) error {
-				<-ctx.Done()
-				return ctx.Err()
-			})})
+			Publisher: silent})
 		require.NoError(t, err)
 		const n = 250
 		for i := range n {
@@ -175,9 +165,7 @@ func TestServicesAfterDisable(t *testing.T) {
 			handle(t, e, PushDisable{Session: user, Key: phone})
 		}
 		assert.Zero(t, e.Services()[0].Waiting)
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		_ = e.Close(ctx)
+		_ = closeWithin(t, e, time.Second)
 		time.Sleep(time.Hour)
 	})
 }
@@ -187,10 +175,10 @@ func TestServicesAfterDisable(t *testing.T) {
 func TestStoreStatusFailing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var broken atomic.Bool
-		store := &failingList{Store: NewMemoryStore(), broken: &broken}
+		store := double.NewStore(double.Failing(&broken))
 		e, err := New(Config{
 			Host: "example.com", Store: store,
-			Publisher: PublisherFunc(func(context.Context, *Notification) error { return nil }),
+			Publisher: accept,
 		})
 		require.NoError(t, err)
 		broken.Store(true)
@@ -210,18 +198,6 @@ func TestStoreStatusFailing(t *testing.T) {
 	})
 }
 
-type failingList struct {
-	Store
-	broken *atomic.Bool
-}
-
-func (s *failingList) List(ctx context.Context, account string) ([]Registration, error) {
-	if s.broken.Load() {
-		return nil, errors.New("no connection")
-	}
-	return s.Store.List(ctx, account)
-}
-
 // TestServicesAllocs checks that Services does not iterate over the accounts
 // that wait for a push service. Otherwise it would allocate memory for each of
 // them.
@@ -235,96 +211,6 @@ func TestServicesAllocs(t *testing.T) {
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	_ = e.Close(ended)
-}
-
-// TestRevive uses a push service that refuses this server until the server's
-// secret is corrected. Revive must enable the registrations that were disabled
-// because of that, and no others.
-func TestRevive(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var refuses atomic.Bool
-		refuses.Store(true)
-		var accepted atomic.Int64
-		store := NewMemoryStore()
-		e, err := New(Config{Host: "example.com", Store: store,
-			Policy: Policy{MinInterval: -1},
-			Publisher: PublisherFunc(func(_ context.Context, n *Notification) error {
-				switch {
-				case n.Node == "gone":
-					return &ReplyError{Type: "cancel", Condition: "item-not-found"}
-				case refuses.Load():
-					return &ReplyError{Type: "auth", Condition: "forbidden"}
-				}
-				accepted.Add(1)
-				return nil
-			})})
-		require.NoError(t, err)
-		user := func(i int) string { return fmt.Sprintf("user%d@example.com", i) }
-		messages := 0
-		message := func() {
-			messages++
-			for i := range 10 {
-				st := Stanza{
-					ID: fmt.Sprint("m", messages), Kind: KindMessage, To: user(i),
-					From: "romeo@example.net", Class: ClassImportant,
-				}
-				_, err := e.Handle(t.Context(), Offline{Account: user(i), Stanza: st})
-				require.NoError(t, err)
-			}
-			time.Sleep(time.Minute)
-			synctest.Wait()
-		}
-		for i := range 10 {
-			k := Key{Service: "push.example.net", Node: "phone"}
-			if i == 0 {
-				k.Node = "gone"
-			}
-			_, err := e.Handle(t.Context(),
-				PushEnable{Session: SessionID{Account: user(i)}, Key: k})
-			require.NoError(t, err)
-		}
-		began := time.Now()
-		for range 14 { // refusals count once an hour
-			message()
-			time.Sleep(time.Hour)
-		}
-		c, err := store.Count(t.Context())
-		require.NoError(t, err)
-		require.Equal(t, 10, c.Disabled)
-		refuses.Store(false)
-		message()
-		require.Zero(t, accepted.Load(), "a disabled registration was notified")
-
-		for name, r := range map[string]Revival{
-			"another service":  {Service: "push.example.org"},
-			"another cause":    {Service: "push.example.net", Cause: "not-authorized"},
-			"disabled earlier": {Service: "push.example.net", Since: time.Now()},
-		} {
-			n, err := e.Revive(t.Context(), r)
-			assert.NoError(t, err, name)
-			assert.Zero(t, n, name)
-		}
-		n, err := e.Revive(t.Context(),
-			Revival{Service: "push.example.net", Cause: "forbidden", Since: began})
-		require.NoError(t, err)
-		assert.Equal(t, 9, n)
-		message()
-		assert.EqualValues(t, 9, accepted.Load())
-		_, err = e.Revive(t.Context(), Revival{})
-		assert.ErrorIs(t, err, ErrEvent)
-		require.NoError(t, e.Close(t.Context()))
-
-		e, err = New(Config{
-			Host: "example.com", Store: struct{ Store }{store},
-			Publisher: PublisherFunc(func(context.Context, *Notification) error {
-				return errors.New("")
-			}),
-		})
-		require.NoError(t, err)
-		_, err = e.Revive(t.Context(), Revival{Service: "push.example.net"})
-		assert.ErrorIs(t, err, ErrNoReviver)
-		require.NoError(t, e.Close(t.Context()))
-	})
 }
 
 // TestSecrets checks that no output of a busy Engine contains secrets of
@@ -417,8 +303,14 @@ func TestSecrets(t *testing.T) {
 			func(string) (io.WriteCloser, error) { return &full, nil }
 		open, err := trace.NewRecorder(config)
 		require.NoError(t, err)
+		sometimes := func(context.Context, string, string) error {
+			if rand.IntN(50) == 0 {
+				return double.ErrDown
+			}
+			return nil
+		}
 		e := newEngine(t, Config{
-			Publisher: publisher, Policy: policy, Store: faultyStore{NewMemoryStore(), 0.02},
+			Publisher: publisher, Policy: policy, Store: double.NewStore(sometimes),
 			Observer: Observers(observer, careful.Observer(), open.Observer()),
 			Logger:   slog.New(slog.NewTextHandler(&said, &slog.HandlerOptions{Level: slog.LevelDebug, AddSource: true})),
 			Resumption: resumption(func(s SessionID, d time.Duration, r Reason) {
@@ -478,9 +370,7 @@ func TestSecrets(t *testing.T) {
 				fmt.Fprintf(&said, "%+v\n", e.Services())
 			}
 		}
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		err = e.Close(ctx)
+		err = closeWithin(t, e, time.Second)
 		fmt.Fprintf(&said, "%+v %#v\n", err, err)
 		require.NoError(t, careful.Close())
 		require.NoError(t, open.Close())

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"iter"
 	"runtime"
 	"strings"
 	"sync"
@@ -18,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
@@ -27,9 +27,9 @@ import (
 // for more stanzas, for the interval or for a retry.
 func TestCloseSendsPending(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var svc service
+		var svc double.Publisher
 		failed := false
-		svc.answer = func(n *Notification) error {
+		svc.Reply = func(_ context.Context, n *Notification) error {
 			if n.Node == "retried" && !failed {
 				failed = true
 				return errors.New("no route")
@@ -50,12 +50,12 @@ func TestCloseSendsPending(t *testing.T) {
 		synctest.Wait()
 		handle(t, e, Offline{Account: romeo, Stanza: message("m2")})
 		synctest.Wait()
-		assert.Len(t, svc.published(), 2)
+		assert.Len(t, svc.Published(), 2)
 		began := time.Now()
 		require.NoError(t, e.Close(t.Context()))
 		assert.Less(t, time.Since(began), time.Microsecond)
 		sent := make(map[string]int)
-		for _, n := range svc.published() {
+		for _, n := range svc.Published() {
 			sent[n.Node]++
 		}
 		assert.Equal(t, map[string]int{"delayed": 1, "retried": 2, "interval": 2}, sent)
@@ -79,14 +79,9 @@ func TestCloseWithoutReplies(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				var svc service
-				silent := PublisherFunc(func(ctx context.Context, n *Notification) error {
-					_ = svc.Publish(ctx, n)
-					<-ctx.Done()
-					return ctx.Err()
-				})
+				svc := double.Publisher{Reply: silent}
 				e := newEngine(t, Config{
-					Publisher: silent, Policy: Policy{
+					Publisher: &svc, Policy: Policy{
 						Delay: time.Minute, DelayImportant: true, ServiceInFlight: 4,
 						ReplyTimeout: 20 * time.Second,
 					},
@@ -117,7 +112,7 @@ func TestCloseWithoutReplies(t *testing.T) {
 					}, u)
 					assert.Len(t, u.Events, 2)
 				}
-				assert.Len(t, svc.published(), c.sent)
+				assert.Len(t, svc.Published(), c.sent)
 				assert.NoError(t, e.Close(t.Context()), "second Close")
 			})
 		})
@@ -129,19 +124,11 @@ func TestCloseWithoutReplies(t *testing.T) {
 // one, or until its own context is done.
 func TestConcurrentClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		e := newEngine(t, Config{
-			Publisher: PublisherFunc(func(ctx context.Context, _ *Notification) error {
-				<-ctx.Done()
-				return ctx.Err()
-			}),
-		})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
-			Offline{Account: juliet, Stanza: message("m1")})
+		e := newEngine(t, Config{Publisher: silent})
+		raise(t, e, message("m1"), juliet)
 		began := time.Now()
 		within := func(d time.Duration) error {
-			ctx, cancel := context.WithTimeout(t.Context(), d)
-			defer cancel()
-			return e.Close(ctx)
+			return closeWithin(t, e, d)
 		}
 		var wg sync.WaitGroup
 		wg.Go(func() { assert.Error(t, within(10*time.Second)) })
@@ -163,20 +150,12 @@ func TestCloseWaitsForOverduePublish(t *testing.T) {
 		t.Run(late.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				defer pass(time.Hour)
-				e := newEngine(t, Config{
-					Publisher: PublisherFunc(func(context.Context, *Notification) error {
-						time.Sleep(late)
-						return nil
-					}),
-				})
-				handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
-					Offline{Account: juliet, Stanza: message("m1")})
+				e := newEngine(t, Config{Publisher: acceptAfter(late)})
+				raise(t, e, message("m1"), juliet)
 				pass(40 * time.Second)
 				require.Equal(t, 1, e.Services()[0].Hanging)
-				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
-				defer cancel()
 				began := time.Now()
-				err := e.Close(ctx)
+				err := closeWithin(t, e, 2*time.Minute)
 				assert.Equal(t, took, time.Since(began))
 				if late < time.Hour {
 					assert.NoError(t, err)
@@ -206,18 +185,16 @@ func TestCloseRetries(t *testing.T) {
 					keep(t, memory, accounts[i], phone)
 				}
 				var accepted atomic.Int32
-				svc := service{answer: func(*Notification) error {
+				svc := double.Publisher{Reply: func(context.Context, *Notification) error {
 					if away == "Keep" || away == "push service" && down.Load() {
 						return errors.New("no route")
 					}
 					accepted.Add(1)
 					return nil
 				}}
-				store := &hookedKeeper{
-					hookedStore{Store: memory, before: failing(away, down)}, memory,
-				}
+				store := &double.Store{Store: memory, Before: double.Failing(down, away)}
 				e := newEngine(t, Config{
-					Publisher: &svc, Store: store, Keep: KeepAll,
+					Publisher: &svc, Store: store.Full(), Keep: KeepAll,
 					Policy: Policy{Expire: 24 * time.Hour},
 				})
 				for _, account := range accounts {
@@ -231,10 +208,8 @@ func TestCloseRetries(t *testing.T) {
 				if away == "Keep" {
 					within, took, sent, left = 10*time.Second, 8*time.Second, 0, 10
 				}
-				ctx, cancel := context.WithTimeout(t.Context(), within)
-				defer cancel()
 				began := time.Now()
-				assert.NoError(t, e.Close(ctx))
+				assert.NoError(t, closeWithin(t, e, within))
 				assert.LessOrEqual(t, time.Since(began), took)
 				assert.EqualValues(t, sent, accepted.Load())
 				for _, err := range memory.Kept(t.Context()) {
@@ -250,28 +225,11 @@ func TestCloseRetries(t *testing.T) {
 	}
 }
 
-// hookedKeeper is a hookedStore that also implements Keeper.
-type hookedKeeper struct {
-	hookedStore
-	keeper Keeper
-}
-
-func (k *hookedKeeper) Keep(ctx context.Context, account string, state []byte) error {
-	if err := k.call(ctx, "Keep", account); err != nil {
-		return err
-	}
-	return k.keeper.Keep(ctx, account, state)
-}
-
-func (k *hookedKeeper) Kept(ctx context.Context) iter.Seq2[Kept, error] {
-	return k.keeper.Kept(ctx)
-}
-
 // TestCloseDoesNotWaitForDownService checks that an unavailable push service
 // does not delay Close if the Store keeps the pending notifications.
 func TestCloseDoesNotWaitForDownService(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		svc := service{answer: func(n *Notification) error {
+		svc := double.Publisher{Reply: func(_ context.Context, n *Notification) error {
 			if n.Service != phone.Service {
 				return errors.New("no route")
 			}
@@ -288,10 +246,8 @@ func TestCloseDoesNotWaitForDownService(t *testing.T) {
 				Account: account, Stanza: message("m1"),
 			}, Offline{Account: account, Stanza: message("m2")})
 		}
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		defer cancel()
 		began := time.Now()
-		assert.NoError(t, e.Close(ctx))
+		assert.NoError(t, closeWithin(t, e, time.Minute))
 		assert.Less(t, time.Since(began), 5*time.Second)
 		var kept []string
 		for k, err := range store.Kept(t.Context()) {
@@ -306,27 +262,14 @@ func TestCloseDoesNotWaitForDownService(t *testing.T) {
 // reserved for the Keeper, if a publish is not answered.
 func TestCloseLeavesTimeToKeep(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		memory := NewMemoryStore()
-		slow := func(_ context.Context, method, _ string) error {
-			if method == "Keep" {
-				time.Sleep(2 * time.Second)
-			}
-			return nil
-		}
 		e := newEngine(t, Config{
-			Publisher: PublisherFunc(func(ctx context.Context, _ *Notification) error {
-				<-ctx.Done()
-				return ctx.Err()
-			}),
-			Store: &hookedKeeper{hookedStore{Store: memory, before: slow}, memory},
-			Keep:  KeepNone,
+			Publisher: silent,
+			Store:     double.NewStore(double.Slow(2*time.Second, "Keep")).Full(),
+			Keep:      KeepNone,
 		})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
-			Offline{Account: juliet, Stanza: message("m1")})
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-		defer cancel()
+		raise(t, e, message("m1"), juliet)
 		began := time.Now()
-		assert.NoError(t, e.Close(ctx))
+		assert.NoError(t, closeWithin(t, e, 10*time.Second))
 		assert.Equal(t, 9500*time.Millisecond, time.Since(began).Truncate(100*time.Millisecond))
 	})
 }
@@ -346,14 +289,11 @@ func TestCloseIgnoresLateReply(t *testing.T) {
 				return &ReplyError{Type: "cancel", Condition: "item-not-found"}
 			}),
 		})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
-			Offline{Account: juliet, Stanza: message("m1")})
+		raise(t, e, message("m1"), juliet)
 		synctest.Wait()
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
 		began := time.Now()
 		var unsent *UnsentError
-		require.ErrorAs(t, e.Close(ctx), &unsent)
+		require.ErrorAs(t, closeWithin(t, e, time.Second), &unsent)
 		assert.Len(t, unsent.Unsent, 1)
 		assert.Equal(t, time.Second, time.Since(began))
 		pass(time.Hour)
@@ -372,17 +312,14 @@ func TestCloseStoresLastReply(t *testing.T) {
 				<-ctx.Done()
 				return &ReplyError{Type: "cancel", Condition: "item-not-found"}
 			}),
-			Store: &hookedStore{
-				Store: memory, before: func(ctx context.Context, _, _ string) error {
+			Store: &double.Store{
+				Store: memory, Before: func(ctx context.Context, _, _ string) error {
 					return ctx.Err()
 				},
 			},
 		})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
-			Offline{Account: juliet, Stanza: message("m1")})
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		require.NoError(t, e.Close(ctx))
+		raise(t, e, message("m1"), juliet)
+		require.NoError(t, closeWithin(t, e, time.Second))
 		assert.Equal(t, "item-not-found", health(t, memory).Cause)
 	})
 }
@@ -391,13 +328,8 @@ func TestCloseStoresLastReply(t *testing.T) {
 func TestCloseWaitsForStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := NewMemoryStore()
-		e := newEngine(t, Config{Publisher: &service{},
-			Store: &hookedStore{Store: memory, before: func(_ context.Context, m, _ string) error {
-				if m == "Enable" {
-					time.Sleep(20 * time.Second)
-				}
-				return nil
-			}}})
+		e := newEngine(t, Config{Publisher: accept,
+			Store: &double.Store{Store: memory, Before: double.Slow(20*time.Second, "Enable")}})
 		var wg sync.WaitGroup
 		wg.Go(func() {
 			_, err := e.Handle(t.Context(), PushEnable{Session: phoneSession, Key: phone})
@@ -422,7 +354,7 @@ func TestClosed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := NewMemoryStore()
 		keep(t, memory, juliet, phone)
-		e := newEngine(t, Config{Publisher: &service{}, Store: memory})
+		e := newEngine(t, Config{Publisher: accept, Store: memory})
 		handle(t, e, SessionOpen{Session: phoneSession})
 		require.NoError(t, e.Close(t.Context()))
 		for _, ev := range []Event{
@@ -529,9 +461,7 @@ func TestCloseReleasesEngine(t *testing.T) {
 	before := runtime.NumGoroutine()
 	p := func() weak.Pointer[Engine] {
 		e := newEngine(t, Config{
-			Publisher: PublisherFunc(func(context.Context, *Notification) error {
-				return errors.New("no route")
-			}),
+			Publisher: unreachable,
 			// Longer than this test.
 			Policy: Policy{RetryMin: time.Hour, RetryMax: time.Hour, ProbeEvery: time.Hour},
 		})
@@ -541,9 +471,7 @@ func TestCloseReleasesEngine(t *testing.T) {
 				Session: s, Stanza: message("m1"),
 			}, Offline{Account: s.Account, Stanza: message("m2")})
 		}
-		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-		defer cancel()
-		assert.Error(t, e.Close(ctx))
+		assert.Error(t, closeWithin(t, e, 50*time.Millisecond))
 		return weak.Make(e)
 	}()
 	for range 1000 {
@@ -559,32 +487,25 @@ func TestCloseReleasesEngine(t *testing.T) {
 	assert.LessOrEqual(t, runtime.NumGoroutine(), before)
 }
 
-// slowVeto takes long to answer for the stanza m2.
-type slowVeto struct{}
-
-func (slowVeto) VetoStanza(_ *Registration, st Stanza) string {
-	if st.ID == "m2" {
-		time.Sleep(5 * time.Second)
-	}
-	return ""
-}
-
-func (slowVeto) VetoPublish(context.Context, *Notification) string { return "" }
-
 // TestCloseSendsAfterDelayedReply checks a reply that must wait for an earlier
 // event of its account. Notifications that were decided before the reply is
 // handled must then be due, even if only Close triggers them.
 func TestCloseSendsAfterDelayedReply(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		svc := service{answer: func(*Notification) error { time.Sleep(time.Second); return nil }}
-		e := newEngine(t, Config{Publisher: &svc, Veto: slowVeto{}})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
-			Offline{Account: juliet, Stanza: message("m1")})
+		svc := double.Publisher{Reply: acceptAfter(time.Second)}
+		slow := func(_ *Registration, st Stanza) string {
+			if st.ID == "m2" {
+				time.Sleep(5 * time.Second)
+			}
+			return ""
+		}
+		e := newEngine(t, Config{Publisher: &svc, Veto: veto{stanza: slow}})
+		raise(t, e, message("m1"), juliet)
 		time.Sleep(500 * time.Millisecond)
 		go e.Handle(context.Background(), Offline{Account: juliet, Stanza: message("m2")})
 		time.Sleep(300 * time.Millisecond)
 		require.NoError(t, e.Close(t.Context()))
-		assert.Len(t, svc.published(), 2)
+		assert.Len(t, svc.Published(), 2)
 	})
 }
 
@@ -596,10 +517,8 @@ func TestCloseReportsUnsentAndUndecided(t *testing.T) {
 		memory := NewMemoryStore()
 		keep(t, memory, "nurse@example.com", phone)
 		e := newEngine(t, Config{
-			Publisher: PublisherFunc(func(context.Context, *Notification) error {
-				return errors.New("no route")
-			}),
-			Store: &hookedStore{Store: memory, before: failing("List", on())},
+			Publisher: unreachable,
+			Store:     &double.Store{Store: memory, Before: double.Failing(on(), "List")},
 		})
 		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
 			Session: phoneSession, Key: phone,
@@ -635,13 +554,13 @@ func TestCloseDuringVeto(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				memory := NewMemoryStore()
 				keep(t, memory, juliet, phone)
-				var svc service
+				var svc double.Publisher
 				asked := false
 				e := newEngine(t, Config{
 					Publisher: &svc,
 					Store: listing(memory, func(string) (time.Duration, error) {
 						if enables {
-							return 0, errFault
+							return 0, double.ErrDown
 						}
 						return 10 * time.Second, nil
 					}),
@@ -667,10 +586,8 @@ func TestCloseDuringVeto(t *testing.T) {
 				}
 				synctest.Wait()
 				require.True(t, asked)
-				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-				defer cancel()
 				var unsent *UnsentError
-				require.ErrorAs(t, e.Close(ctx), &unsent)
+				require.ErrorAs(t, closeWithin(t, e, time.Second), &unsent)
 				assert.Equal(t, []Event{Offline{Account: juliet, Stanza: message("m1")}},
 					unsent.Undecided)
 				assert.Empty(t, unsent.Unsent)
@@ -678,7 +595,7 @@ func TestCloseDuringVeto(t *testing.T) {
 					assert.NoError(t, <-enabled)
 				}
 				pass(time.Minute)
-				assert.Empty(t, svc.published())
+				assert.Empty(t, svc.Published())
 				assert.Zero(t, e.Store())
 			})
 		})
@@ -692,46 +609,33 @@ func TestCloseAfterRefusal(t *testing.T) {
 		for _, keeps := range []bool{true, false} {
 			synctest.Test(t, func(t *testing.T) {
 				typ, condition, _ := strings.Cut(typ, "/")
-				svc := service{answer: func(*Notification) error {
-					return &ReplyError{Type: typ, Condition: condition}
-				}}
+				svc := double.Publisher{Reply: refusing(typ, condition)}
 				var store Store = NewMemoryStore()
 				if !keeps {
 					store = struct{ Store }{store}
 				}
 				e := newEngine(t, Config{Publisher: &svc, Store: store})
-				handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
-					Offline{Account: juliet, Stanza: message("m1")})
+				raise(t, e, message("m1"), juliet)
 				synctest.Wait()
-				ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-				defer cancel()
-				began, err := time.Now(), e.Close(ctx)
+				began, err := time.Now(), closeWithin(t, e, 5*time.Second)
 				if !keeps {
 					assert.ErrorAs(t, err, new(*UnsentError))
-					assert.Len(t, svc.published(), 2)
+					assert.Len(t, svc.Published(), 2)
 					return
 				}
 				require.NoError(t, err)
-				assert.Len(t, svc.published(), 1)
+				assert.Len(t, svc.Published(), 1)
 				assert.Less(t, time.Since(began), time.Second)
 
-				var next service
+				var next double.Publisher
 				e = newEngine(t, Config{Publisher: &next, Store: store})
 				e.Resumed()
 				pass(2 * time.Second)
-				assert.Len(t, next.published(), 1, "the next Engine has not tried again")
+				assert.Len(t, next.Published(), 1, "the next Engine has not tried again")
 				require.NoError(t, e.Close(t.Context()))
 			})
 		}
 	}
-}
-
-// slowDisk is a Keeper whose writes take some time.
-type slowDisk struct{ *MemoryStore }
-
-func (s slowDisk) Keep(ctx context.Context, account string, state []byte) error {
-	time.Sleep(50 * time.Millisecond)
-	return s.MemoryStore.Keep(ctx, account, state)
 }
 
 // TestCloseTimeGrowsLinearly closes Engines with different numbers of accounts.
@@ -743,23 +647,18 @@ func TestCloseTimeGrowsLinearly(t *testing.T) {
 	}
 	closing := func(accounts int) (took time.Duration) {
 		synctest.Test(t, func(t *testing.T) {
-			down := PublisherFunc(func(context.Context, *Notification) error {
-				return errors.New("down")
-			})
 			e, err := New(Config{
-				Host: "example.com", Publisher: down, Store: slowDisk{NewMemoryStore()},
+				Host: "example.com", Publisher: unreachable,
+				Store: double.NewStore(double.Slow(50*time.Millisecond, "Keep")).Full(),
 			})
 			require.NoError(t, err)
 			for i := range accounts {
 				account := fmt.Sprintf("u%d@example.com", i)
-				handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone},
-					Offline{Account: account, Stanza: message("m")})
+				raise(t, e, message("m"), account)
 			}
 			pass(5 * time.Second)
-			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-			defer cancel()
 			began := time.Now()
-			require.NoError(t, e.Close(ctx))
+			require.NoError(t, closeWithin(t, e, time.Minute))
 			took = time.Since(began)
 		})
 		t.Logf("%d accounts: %v", accounts, took)
@@ -775,14 +674,8 @@ func TestCloseTimeGrowsLinearly(t *testing.T) {
 func TestStoreAnswersAfterClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := newEngine(t, Config{
-			Publisher: &service{},
-			Store: &hookedStore{Store: NewMemoryStore(), before: func(_ context.Context,
-				method, _ string) error {
-				if method == "Enable" {
-					time.Sleep(10 * time.Second)
-				}
-				return nil
-			}},
+			Publisher: accept,
+			Store:     double.NewStore(double.Slow(10*time.Second, "Enable")),
 			Observer: &Observer{Decided: func(_ uint64, _ time.Time, ev Event, _ *Decision,
 				_ time.Duration) {
 				if ev.Name() == "session-active" {
@@ -799,9 +692,7 @@ func TestStoreAnswersAfterClose(t *testing.T) {
 			all.Go(func() { _, _ = e.Handle(t.Context(), ev) })
 		}
 		synctest.Wait()
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		_ = e.Close(ctx)
+		_ = closeWithin(t, e, time.Second)
 		all.Wait()
 		assert.Equal(t, 10*time.Second, time.Since(began))
 		pass(time.Hour)
@@ -818,15 +709,11 @@ func TestCloseDuringRead(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				memory := NewMemoryStore()
 				keep(t, memory, juliet, phone)
-				var svc service
+				var svc double.Publisher
 				decided := 0
 				e := newEngine(t, Config{
-					Publisher: &svc, Store: &hookedStore{
-						Store: memory, before: func(context.Context, string, string) error {
-							time.Sleep(10 * time.Second)
-							return nil
-						},
-					},
+					Publisher: &svc,
+					Store:     &double.Store{Store: memory, Before: double.Slow(10 * time.Second)},
 					Observer: &Observer{
 						Decided: func(uint64, time.Time, Event, *Decision, time.Duration) {
 							decided++
@@ -846,14 +733,12 @@ func TestCloseDuringRead(t *testing.T) {
 				})
 				synctest.Wait()
 				began := time.Now()
-				ctx, cancel := context.WithTimeout(t.Context(), wait)
-				defer cancel()
-				err := e.Close(ctx)
+				err := closeWithin(t, e, wait)
 				assert.LessOrEqual(t, time.Since(began), wait)
 				wg.Wait()
 				assert.LessOrEqual(t, time.Since(began), wait,
 					"Handle returned after the deadline of Close")
-				assert.Len(t, svc.published(), published)
+				assert.Len(t, svc.Published(), published)
 				if published == 0 && !refused {
 					var unsent *UnsentError
 					require.ErrorAs(t, err, &unsent)
@@ -877,13 +762,7 @@ func TestCloseDoesNotReadIdleAccounts(t *testing.T) {
 		down := on()
 		down.Store(false)
 		e := newEngine(t,
-			Config{Publisher: &service{}, Store: &hookedStore{Store: NewMemoryStore(),
-				before: func(context.Context, string, string) error {
-					if down.Load() {
-						return errFault
-					}
-					return nil
-				}}})
+			Config{Publisher: accept, Store: double.NewStore(double.Failing(down))})
 		handle(t, e, SessionOpen{Session: phoneSession},
 			PushEnable{Session: phoneSession, Key: phone})
 		synctest.Wait()

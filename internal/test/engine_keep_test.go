@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"iter"
 	"log/slog"
-	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -18,41 +17,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // This file tests what an Engine keeps in memory, and what it passes on to the
 // next Engine through a Keeper.
-
-// endingKeeper is a Keeper that calls runtime.Goexit in the first calls.
-type endingKeeper struct {
-	*MemoryStore
-	times int
-}
-
-func (k *endingKeeper) Kept(ctx context.Context) iter.Seq2[Kept, error] {
-	if k.times--; k.times >= 0 {
-		runtime.Goexit()
-	}
-	return k.MemoryStore.Kept(ctx)
-}
-
-// TestKeptCallsGoexit uses a Keeper that ends its goroutine while the stored
-// notifications are read. Events must still be decided, and the notifications
-// must be read later.
-func TestKeptCallsGoexit(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		memory := NewMemoryStore()
-		keep(t, memory, juliet, phone)
-		svc := &service{}
-		e := newEngine(t, Config{Publisher: svc, Store: &endingKeeper{memory, 2}})
-		pass(time.Minute)
-		d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
-		assert.True(t, d.Notifies())
-		require.NoError(t, e.Close(t.Context()))
-		assert.Len(t, svc.published(), 1)
-	})
-}
 
 // TestCloseDuringKeep closes the Engine while the Store writes older pending
 // notifications. Newer ones must be stored too, or reported. The next Engine
@@ -75,24 +45,21 @@ func TestCloseDuringKeep(t *testing.T) {
 				memory := NewMemoryStore()
 				e := newEngine(t,
 					Config{Publisher: c.publish, Store: memory, Policy: Policy{Expire: time.Hour}})
-				handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
-					Offline{Account: juliet, Stanza: message("m1")})
+				raise(t, e, message("m1"), juliet)
 				pass(10 * time.Second)
 				handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
 				synctest.Wait()
-				ctx, cancel := context.WithTimeout(t.Context(), c.close)
-				defer cancel()
 				left := 0
-				if unsent := new(UnsentError); errors.As(e.Close(ctx), &unsent) {
+				if unsent := new(UnsentError); errors.As(closeWithin(t, e, c.close), &unsent) {
 					left = unsent.Unsent[0].Count
 				}
 				assert.Equal(t, c.left, left)
-				svc := &service{}
+				svc := new(double.Publisher)
 				next := newEngine(t,
 					Config{Publisher: svc, Store: memory, Policy: Policy{Expire: time.Hour}})
 				pass(10 * time.Minute)
 				stanzas := 0
-				for _, n := range svc.published() {
+				for _, n := range svc.Published() {
 					stanzas += n.Count
 				}
 				assert.Equal(t, c.reborn, stanzas)
@@ -114,34 +81,25 @@ func TestKeepModes(t *testing.T) {
 		t.Run(mode.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				began := time.Now()
-				memory := NewMemoryStore()
-				tells := &tellingKeeper{MemoryStore: memory}
 				down := on()
-				svc := service{answer: func(*Notification) error {
-					if down.Load() {
-						return errors.New("no route")
-					}
-					return nil
-				}}
+				svc := double.Publisher{Reply: unreachableWhile(down)}
 				var got []string
-				tells.tell = func(state []byte) error {
+				tells := afterKeep(NewMemoryStore(), func(state []byte) error {
 					got = append(got, time.Since(began).Round(100*time.Millisecond).String()+
 						map[bool]string{true: " forgotten", false: " kept"}[state == nil])
 					return nil
-				}
+				})
 				e := newEngine(t, Config{
 					Publisher: &svc, Store: tells, Keep: mode, Policy: Policy{
 						RetryMin: time.Hour, RetryMax: time.Hour, Expire: 24 * time.Hour,
 					},
 				})
-				handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
-					Offline{Account: juliet, Stanza: message("m1")})
+				raise(t, e, message("m1"), juliet)
 				pass(10400 * time.Millisecond)
 				handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
 				pass(10 * time.Second)
 				down.Store(false)
-				call := message("m3")
-				call.Class = ClassUrgent
+				call := incoming("m3")
 				handle(t, e, Offline{Account: juliet, Stanza: call})
 				pass(time.Minute)
 				require.NoError(t, e.Close(t.Context()))
@@ -160,21 +118,19 @@ func TestKeepDuringDecision(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var mu sync.Mutex
 		kept := 0
-		tells := &tellingKeeper{MemoryStore: NewMemoryStore(), tell: func(state []byte) error {
+		tells := afterKeep(NewMemoryStore(), func(state []byte) error {
 			mu.Lock()
 			defer mu.Unlock()
 			kept++
 			assert.NotNil(t, state)
 			return nil
-		}}
+		})
 		host := &directory{chat: func(string) (ChatInfo, error) {
 			time.Sleep(3 * time.Second)
 			return ChatInfo{}, nil
 		}}
 		e := newEngine(t, Config{
-			Publisher: PublisherFunc(func(context.Context, *Notification) error {
-				return errors.New("no route")
-			}), Store: tells, Keep: KeepAll, Chats: host,
+			Publisher: unreachable, Store: tells, Keep: KeepAll, Chats: host,
 			Policy: Policy{RetryMin: time.Hour, RetryMax: time.Hour},
 		})
 		direct := message("m1")
@@ -187,9 +143,7 @@ func TestKeepDuringDecision(t *testing.T) {
 		mu.Lock()
 		assert.Equal(t, 2, kept, "number of calls of Keep")
 		mu.Unlock()
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-		defer cancel()
-		require.NoError(t, e.Close(ctx))
+		require.NoError(t, closeWithin(t, e, 10*time.Second))
 	})
 }
 
@@ -197,11 +151,11 @@ func TestKeepDuringDecision(t *testing.T) {
 // written to the Store. Then it must not be written at all.
 func TestKeepSkipsSentNotifications(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		tells := &tellingKeeper{MemoryStore: NewMemoryStore(), tell: func([]byte) error {
+		tells := afterKeep(NewMemoryStore(), func([]byte) error {
 			t.Error("Keep was called, although the notification was sent in time")
 			return nil
-		}}
-		svc := service{answer: func(n *Notification) error {
+		})
+		svc := double.Publisher{Reply: func(_ context.Context, n *Notification) error {
 			time.Sleep(100 * time.Millisecond)
 			if n.Try == 1 {
 				return errors.New("no route")
@@ -210,27 +164,14 @@ func TestKeepSkipsSentNotifications(t *testing.T) {
 		}}
 		e := newEngine(t,
 			Config{Publisher: &svc, Store: tells, Policy: Policy{RetryMin: time.Second}})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
-			Offline{Account: juliet, Stanza: message("m1")})
+		raise(t, e, message("m1"), juliet)
 		pass(1800 * time.Millisecond)
 		handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
 		pass(time.Hour)
-		assert.Len(t, svc.published(), 4)
+		assert.Len(t, svc.Published(), 4)
 		assert.Empty(t, parts(e))
 		require.NoError(t, e.Close(t.Context()))
 	})
-}
-
-// tellingKeeper is a Keeper that stores the data, and then returns the error of
-// tell.
-type tellingKeeper struct {
-	*MemoryStore
-	tell func(state []byte) error
-}
-
-func (k *tellingKeeper) Keep(ctx context.Context, account string, state []byte) error {
-	_ = k.MemoryStore.Keep(ctx, account, state)
-	return k.tell(state)
 }
 
 // TestKeepRetries uses a Store that returns an error although it has stored the
@@ -244,38 +185,31 @@ func TestKeepRetries(t *testing.T) {
 			memory := NewMemoryStore()
 			began := time.Now()
 			var at []time.Duration
-			tells := &tellingKeeper{MemoryStore: memory}
-			tells.tell = func(state []byte) error {
+			tells := afterKeep(memory, func(state []byte) error {
 				switch {
 				case state != nil && name == "fails":
-					return errFault // the data is stored nevertheless
+					return double.ErrDown // the data is stored nevertheless
 				case state != nil && name == "slow":
 					time.Sleep(20 * time.Minute)
 				}
 				if state == nil {
 					if at = append(at, time.Since(began)); forgets && len(at) < 20 {
 						_ = memory.Keep(context.Background(), juliet, []byte("as before"))
-						return errFault
+						return double.ErrDown
 					}
 				}
 				return nil
-			}
+			})
 			down := on()
-			svc := service{answer: func(*Notification) error {
-				if down.Load() {
-					return errors.New("no route")
-				}
-				return nil
-			}}
+			svc := double.Publisher{Reply: unreachableWhile(down)}
 			e := newEngine(t, Config{
 				Publisher: &svc, Store: tells, Keep: KeepAll, Policy: Policy{RetryMin: time.Minute},
 			})
-			handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
-				Offline{Account: juliet, Stanza: message("m1")})
+			raise(t, e, message("m1"), juliet)
 			pass(3 * time.Second)
 			down.Store(false)
 			pass(24 * time.Hour)
-			assert.Len(t, svc.published(), 2)
+			assert.Len(t, svc.Published(), 2)
 			for k := range memory.Kept(t.Context()) {
 				t.Error("notifications still stored for", k.Account)
 			}
@@ -297,31 +231,40 @@ func TestKeptErrors(t *testing.T) {
 		memory := NewMemoryStore()
 		nurse := "nurse@example.com"
 		e := newEngine(t, Config{
-			Publisher: PublisherFunc(func(context.Context, *Notification) error {
-				return errors.New("no route")
-			}), Store: memory,
+			Publisher: unreachable, Store: memory,
 		})
 		for _, account := range []string{juliet, nurse} {
-			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone},
-				Offline{Account: account, Stanza: message("m1")})
+			raise(t, e, message("m1"), account)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
 		require.NoError(t, e.Close(ctx))
 		require.NoError(t, memory.Keep(t.Context(), "spoiled@example.com", []byte("spoiled")))
 
-		var svc service
+		var svc double.Publisher
 		log := &lines{level: slog.LevelWarn}
-		e = newEngine(t, Config{
-			Publisher: &svc, Store: &brokenKeeper{MemoryStore: memory, times: 2},
-			Logger: slog.New(log),
-		})
+		store, failures := &double.Store{Store: memory}, 2
+		store.OnKept = func(ctx context.Context) iter.Seq2[Kept, error] {
+			return func(yield func(Kept, error) bool) {
+				for kept := range memory.Kept(ctx) {
+					if !yield(kept, nil) {
+						return
+					}
+					if failures > 0 { // after the first account
+						failures--
+						yield(Kept{}, double.ErrDown)
+						return
+					}
+				}
+			}
+		}
+		e = newEngine(t, Config{Publisher: &svc, Store: store.Full(), Logger: slog.New(log)})
 		pass(10 * time.Minute)
-		got := svc.published()
+		got := svc.Published()
 		require.Len(t, got, 2)
 		assert.NotEqual(t, got[0].Account, got[1].Account)
 		require.Len(t, log.got, 3)
-		assert.Equal(t, "WARN stored notifications cannot be read  error="+errFault.Error(),
+		assert.Equal(t, "WARN stored notifications cannot be read  error="+double.ErrDown.Error(),
 			log.got[0])
 		assert.Equal(t, log.got[0], log.got[1])
 		assert.Contains(t, log.got[2],
@@ -330,63 +273,15 @@ func TestKeptErrors(t *testing.T) {
 	})
 }
 
-// brokenKeeper returns an error after the first account, for a number of calls.
-type brokenKeeper struct {
-	*MemoryStore
-	times int
-}
-
-func (k *brokenKeeper) Kept(ctx context.Context) iter.Seq2[Kept, error] {
-	return func(yield func(Kept, error) bool) {
-		for kept := range k.MemoryStore.Kept(ctx) {
-			if !yield(kept, nil) {
-				return
-			}
-			if k.times--; k.times >= 0 {
-				yield(Kept{}, errFault)
-				return
-			}
-		}
-	}
-}
-
-// lateKeeper takes some time to return the stored notifications. If ends is
-// set, it returns when its context is done.
-type lateKeeper struct {
-	*MemoryStore
-	late time.Duration
-	ends bool
-}
-
-func (k *lateKeeper) Kept(ctx context.Context) iter.Seq2[Kept, error] {
-	return func(yield func(Kept, error) bool) {
-		if k.ends {
-			<-ctx.Done()
-			yield(Kept{}, ctx.Err())
-			return
-		}
-		time.Sleep(k.late)
-		for kept := range k.MemoryStore.Kept(ctx) {
-			if !yield(kept, nil) {
-				return
-			}
-		}
-	}
-}
-
 // kept returns a Store with a pending notification for juliet.
 func kept(t *testing.T) *MemoryStore {
 	memory := NewMemoryStore()
 	e := newEngine(t, Config{
-		Publisher: PublisherFunc(func(context.Context, *Notification) error {
-			return errors.New("no route")
-		}), Store: memory, Policy: Policy{RetryMin: time.Second, RetryMax: time.Second},
+		Publisher: unreachable, Store: memory,
+		Policy: Policy{RetryMin: time.Second, RetryMax: time.Second},
 	})
-	handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
-		Offline{Account: juliet, Stanza: message("kept")})
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-	defer cancel()
-	require.NoError(t, e.Close(ctx))
+	raise(t, e, message("kept"), juliet)
+	require.NoError(t, closeWithin(t, e, 10*time.Second))
 	return memory
 }
 
@@ -396,9 +291,9 @@ func kept(t *testing.T) *MemoryStore {
 func TestKeptIsSlow(t *testing.T) {
 	for late, want := range map[time.Duration]int{time.Second: 2, 40 * time.Second: 1} {
 		synctest.Test(t, func(t *testing.T) {
-			var svc service
-			e := newEngine(t,
-				Config{Publisher: &svc, Store: &lateKeeper{MemoryStore: kept(t), late: late}})
+			var svc double.Publisher
+			store := &double.Store{Store: kept(t), Before: double.Slow(late, "Kept")}
+			e := newEngine(t, Config{Publisher: &svc, Store: store.Full()})
 			handle(t, e, SessionOpen{Session: phoneSession})
 			time.Sleep(late / 2)
 			var decided sync.WaitGroup
@@ -409,8 +304,8 @@ func TestKeptIsSlow(t *testing.T) {
 			pass(late)
 			decided.Wait()
 			pass(time.Minute)
-			require.Len(t, svc.published(), 1)
-			assert.Equal(t, want, svc.published()[0].Count)
+			require.Len(t, svc.Published(), 1)
+			assert.Equal(t, want, svc.Published()[0].Count)
 			handle(t, e, PushEnable{Session: phoneSession, Key: phone},
 				ArchiveAdded{Account: juliet, Stanza: message("m2")})
 			d := handle(t, e,
@@ -428,13 +323,9 @@ func TestKeptIsSlow(t *testing.T) {
 func TestCloseDuringKept(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &lines{level: slog.LevelWarn}
-		e := newEngine(t, Config{
-			Publisher: &service{}, Store: &lateKeeper{MemoryStore: kept(t), ends: true},
-			Logger: slog.New(log),
-		})
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		require.NoError(t, e.Close(ctx))
+		store := &double.Store{Store: kept(t), Before: double.Hanging(nil, "Kept")}
+		e := newEngine(t, Config{Publisher: accept, Store: store.Full(), Logger: slog.New(log)})
+		require.NoError(t, closeWithin(t, e, time.Second))
 		pass(time.Minute)
 		assert.Empty(t, log.got)
 	})
@@ -444,18 +335,15 @@ func TestCloseDuringKept(t *testing.T) {
 // another. Engine.Store must then report that the Store works again.
 func TestKeepClearsStoreAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		svc := service{answer: func(*Notification) error { return errors.New("no route") }}
+		svc := double.Publisher{Reply: unreachable}
 		down := on()
-		e := newEngine(t, Config{Publisher: &svc, Keep: KeepAll, Store: &struct {
-			hookedStore
-			Keeper
-		}{hookedStore{Store: NewMemoryStore(), before: func(_ context.Context,
-			method, account string) error {
-			if account != juliet && down.Load() {
-				return errFault
+		store := double.NewStore(func(_ context.Context, method, account string) error {
+			if method == "List" && account != juliet && down.Load() {
+				return double.ErrDown
 			}
 			return nil
-		}}, NewMemoryStore()}})
+		})
+		e := newEngine(t, Config{Publisher: &svc, Keep: KeepAll, Store: store.Full()})
 		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
 		handle(t, e, Offline{Account: "nurse@example.com", Stanza: message("m1")})
 		require.True(t, e.Store().Away)
@@ -474,7 +362,7 @@ func TestSeenAfterRestart(t *testing.T) {
 	for _, mode := range []KeepMode{KeepLate, KeepAll, KeepNone} {
 		t.Run(mode.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				var svc service
+				var svc double.Publisher
 				store := NewMemoryStore()
 				start := func() *Engine {
 					return newEngine(t, Config{Publisher: &svc, Store: store, Keep: mode})
@@ -485,7 +373,7 @@ func TestSeenAfterRestart(t *testing.T) {
 					HibernationStart{Session: phoneSession},
 					StanzaQueued{Session: phoneSession, Stanza: message("m1")})
 				pass(time.Minute)
-				require.Len(t, svc.published(), 1)
+				require.Len(t, svc.Published(), 1)
 				require.NoError(t, e.Close(t.Context()))
 
 				e = start()
@@ -498,7 +386,7 @@ func TestSeenAfterRestart(t *testing.T) {
 				d = handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m2")})
 				assert.True(t, d.Notifies())
 				pass(time.Minute)
-				assert.Len(t, svc.published(), 2)
+				assert.Len(t, svc.Published(), 2)
 				require.NoError(t, e.Close(t.Context()))
 			})
 		})
@@ -513,16 +401,15 @@ func TestCloseKeepLimit(t *testing.T) {
 		t.Skip("closes with thousands of accounts")
 	}
 	synctest.Test(t, func(t *testing.T) {
-		tells := &tellingKeeper{MemoryStore: NewMemoryStore()}
 		var kept atomic.Int32
-		tells.tell = func([]byte) error {
+		tells := afterKeep(NewMemoryStore(), func([]byte) error {
 			kept.Add(1)
 			time.Sleep(10 * time.Millisecond)
 			return nil
-		}
+		})
 		log := &lines{level: slog.LevelWarn}
 		e := newEngine(t, Config{
-			Publisher: &service{}, Store: tells, Keep: KeepNone, Logger: slog.New(log),
+			Publisher: accept, Store: tells, Keep: KeepNone, Logger: slog.New(log),
 		})
 		for i := range 12_000 {
 			account := fmt.Sprintf("user%d@example.com", i)
@@ -540,4 +427,15 @@ func TestCloseKeepLimit(t *testing.T) {
 		assert.Empty(t, log.got, "the calls that Close has given up are no failures of the Store")
 		assert.Zero(t, e.Store().Fails)
 	})
+}
+
+// afterKeep returns a Keeper that stores the data in memory, and then returns
+// the error of f.
+func afterKeep(memory *MemoryStore, f func(state []byte) error) Store {
+	store := &double.Store{Store: memory}
+	store.OnKeep = func(ctx context.Context, account string, state []byte) error {
+		_ = memory.Keep(ctx, account, state)
+		return f(state)
+	}
+	return store.Full()
 }

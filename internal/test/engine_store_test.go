@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"iter"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -16,35 +15,36 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 )
 
 // This file tests how the Engine reads the Store, and the events that wait for
 // it.
 
-// listing is a Store whose List takes a different time for each account. It
-// returns the registrations that existed when it was called.
-func listing(s Store, takes func(account string) (time.Duration, error)) *hookedStore {
-	var failed sync.Map
-	return &hookedStore{
-		Store: s,
-		before: func(_ context.Context, method, account string) error {
-			if method != "List" {
-				return nil
-			}
-			d, err := takes(account)
-			failed.Store(account, d)
-			if err != nil {
-				time.Sleep(d)
-			}
-			return err
-		},
-		lists: func(account string, rs []Registration) []Registration {
-			if d, ok := failed.Load(account); ok {
-				time.Sleep(d.(time.Duration))
-			}
-			return rs
-		},
+// listing returns a Store whose List takes a different time for each account.
+// It returns the registrations that existed when it was called.
+func listing(s Store, takes func(account string) (time.Duration, error)) Store {
+	list := func(ctx context.Context, account string) ([]Registration, error) {
+		rs, _ := s.List(ctx, account)
+		d, err := takes(account)
+		time.Sleep(d)
+		if err != nil {
+			return nil, err
+		}
+		return rs, nil
 	}
+	return &double.Store{Store: s, OnList: list}
+}
+
+// slowAtFirst returns a Store whose first List takes a second.
+func slowAtFirst(s Store) Store {
+	var called atomic.Bool
+	return listing(s, func(string) (time.Duration, error) {
+		if called.Swap(true) {
+			return 0, nil
+		}
+		return time.Second, nil
+	})
 }
 
 // TestStoreListSlow lets the Store be slow to return registrations for an
@@ -52,7 +52,7 @@ func listing(s Store, takes func(account string) (time.Duration, error)) *hooked
 // not wait.
 func TestStoreListSlow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var svc service
+		var svc double.Publisher
 		memory := NewMemoryStore()
 		accounts := []string{juliet, "nurse@example.com", "romeo@example.com", "friar@example.com"}
 		for _, account := range accounts {
@@ -72,7 +72,7 @@ func TestStoreListSlow(t *testing.T) {
 						return 8 * time.Second, nil
 					case "friar@example.com":
 						friar.Add(1)
-						return 0, errFault
+						return 0, double.ErrDown
 					}
 					return 0, nil
 				})})
@@ -147,7 +147,7 @@ func TestStoreListSlow(t *testing.T) {
 			}).Registrations, "Inspect must read the registrations")
 		require.Error(t, e.Close(t.Context()))
 		stanzas := make(map[string]int)
-		for _, n := range svc.published() {
+		for _, n := range svc.Published() {
 			stanzas[n.Account] += n.Count
 		}
 		assert.Equal(t, map[string]int{juliet: 1, "romeo@example.com": 1, "nurse@example.com": 2},
@@ -170,10 +170,10 @@ func TestDeferredIsBounded(t *testing.T) {
 		down := on()
 		memory := NewMemoryStore()
 		keep(t, memory, juliet, phone)
-		var svc service
+		var svc double.Publisher
 		e := newEngine(t, Config{
 			Publisher: &svc, MaxDeferred: 300,
-			Store: &hookedStore{Store: memory, before: failing("List", down)},
+			Store: &double.Store{Store: memory, Before: double.Failing(down, "List")},
 		})
 		for i := range 300 {
 			_, err := e.Handle(t.Context(),
@@ -182,13 +182,16 @@ func TestDeferredIsBounded(t *testing.T) {
 		}
 		for i := range 300 {
 			account := fmt.Sprintf("user%d@example.com", i)
-			_, err := e.Handle(t.Context(), Offline{Account: account, Stanza: message("m1")})
+			d, err := e.Handle(t.Context(), Offline{Account: account, Stanza: message("m1")})
 			assert.Equal(t, i >= 44, errors.Is(err, ErrStore), i)
+			assert.Equal(t, i >= 44, d.Reason == ReasonStore, i)
 		}
+		synctest.Wait()
+		assert.Equal(t, StoreStatus{Away: true, Deferred: 300}, counts(e.Store()))
 		down.Store(false)
 		pass(24 * time.Hour)
 		assert.Empty(t, parts(e))
-		assert.Equal(t, 256, svc.published()[0].Count)
+		assert.Equal(t, 256, svc.Published()[0].Count)
 		require.NoError(t, e.Close(t.Context()))
 	})
 }
@@ -200,10 +203,10 @@ func TestDeferredTextIsBounded(t *testing.T) {
 		down := on()
 		memory := NewMemoryStore()
 		keep(t, memory, juliet, phone)
-		var svc service
+		var svc double.Publisher
 		e := newEngine(t, Config{
 			Publisher: &svc, MaxDeferred: 300,
-			Store: &hookedStore{Store: memory, before: failing("List", down)},
+			Store: &double.Store{Store: memory, Before: double.Failing(down, "List")},
 		})
 		large := func(id string, bytes int) Stanza {
 			st := message(id)
@@ -232,7 +235,7 @@ func TestDeferredTextIsBounded(t *testing.T) {
 		pass(24 * time.Hour)
 		assert.Empty(t, parts(e))
 		assert.Zero(t, e.Store().Deferred)
-		assert.Equal(t, 52, svc.published()[0].Count)
+		assert.Equal(t, 52, svc.Published()[0].Count)
 
 		down.Store(true) // all memory is available again
 		for i := range 300 {
@@ -270,12 +273,12 @@ func TestStoreListRetries(t *testing.T) {
 				down := on()
 				memory := NewMemoryStore()
 				e := newEngine(t,
-					Config{Publisher: &service{}, Store: &hookedStore{Store: memory,
-						before: func(ctx context.Context, method, account string) error {
+					Config{Publisher: accept, Store: &double.Store{Store: memory,
+						Before: func(ctx context.Context, method, account string) error {
 							if method == "List" && name != "List" {
 								return nil
 							}
-							return failing(name, down)(ctx, method, account)
+							return double.Failing(down, name)(ctx, method, account)
 						}}})
 				down.Store(false)
 				handle(t, e, SessionOpen{Session: phoneSession})
@@ -303,13 +306,13 @@ func TestStoreListRetries(t *testing.T) {
 // after the second read succeeded.
 func TestRefreshDuringFailedRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var svc service
+		var svc double.Publisher
 		memory := NewMemoryStore()
 		reads := 0
 		e := newEngine(t,
 			Config{Publisher: &svc, Store: listing(memory, func(string) (time.Duration, error) {
 				if reads++; reads == 1 {
-					return time.Second, errFault
+					return time.Second, double.ErrDown
 				}
 				return 0, nil
 			})})
@@ -326,7 +329,7 @@ func TestRefreshDuringFailedRead(t *testing.T) {
 		require.NoError(t, e.Refresh(t.Context(), juliet))
 		synctest.Wait()
 		assert.Equal(t, time.Second, time.Since(began))
-		assert.Len(t, svc.published(), 1)
+		assert.Len(t, svc.Published(), 1)
 		require.NoError(t, e.Close(t.Context()))
 		for range 2 {
 			assert.ErrorIs(t, e.Refresh(t.Context(), juliet), ErrClosed)
@@ -338,7 +341,7 @@ func TestRefreshDuringFailedRead(t *testing.T) {
 // to wait for the Store.
 func TestVetoDeferredEvent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var svc service
+		var svc double.Publisher
 		memory := NewMemoryStore()
 		keep(t, memory, juliet, phone)
 		asked := 0
@@ -355,21 +358,12 @@ func TestVetoDeferredEvent(t *testing.T) {
 			handle(t, e, Offline{Account: juliet, Stanza: message("m1")}).Reason)
 		handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
 		pass(time.Hour)
-		require.Len(t, svc.published(), 1)
-		assert.Equal(t, 1, svc.published()[0].Count)
+		require.Len(t, svc.Published(), 1)
+		assert.Equal(t, 1, svc.Published()[0].Count)
 		assert.Equal(t, 2, asked)
 		require.NoError(t, e.Close(t.Context()))
 	})
 }
-
-// caching is a Store that takes long to return cached registrations, which it
-// must not do.
-type caching struct {
-	hookedStore
-	cached func(account string) ([]Registration, bool)
-}
-
-func (c *caching) Cached(account string) ([]Registration, bool) { return c.cached(account) }
 
 // TestCachedIsOutdated changes an account after the Store has returned its
 // cached registrations, and before the Engine uses them. They must not be used.
@@ -397,19 +391,19 @@ func TestCachedIsOutdated(t *testing.T) {
 				memory := NewMemoryStore()
 				keep(t, memory, juliet, phone)
 				first := true
-				e := newEngine(t,
-					Config{Publisher: &service{}, Store: &caching{hookedStore{Store: memory},
-						func(account string) ([]Registration, bool) {
-							rs, ok := memory.Cached(account)
-							if first {
-								if c.meanwhile == nil {
-									panic("cached")
-								}
-								first = false
-								time.Sleep(time.Second)
-							}
-							return rs, ok
-						}}})
+				slow := func(account string) ([]Registration, bool) {
+					rs, ok := memory.Cached(account)
+					if first {
+						if c.meanwhile == nil {
+							panic("cached")
+						}
+						first = false
+						time.Sleep(time.Second)
+					}
+					return rs, ok
+				}
+				store := double.Cached(&double.Store{Store: memory}, slow)
+				e := newEngine(t, Config{Publisher: accept, Store: store})
 				handle(t, e, SessionOpen{Session: phoneSession})
 				var wg sync.WaitGroup
 				var d Decision
@@ -448,8 +442,8 @@ func TestCachedAfterFailedList(t *testing.T) {
 			rs, _ := memory.Cached(account)
 			return rs, !down.Load()
 		}
-		store := &caching{hookedStore{Store: memory, before: failing("List", down)}, cached}
-		e := newEngine(t, Config{Publisher: &service{}, Store: store})
+		store := &double.Store{Store: memory, Before: double.Failing(down, "List")}
+		e := newEngine(t, Config{Publisher: accept, Store: double.Cached(store, cached)})
 		d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
 		require.Equal(t, ReasonDeferred, d.Reason)
 		down.Store(false)
@@ -471,14 +465,12 @@ func TestSessionOpenDuringCached(t *testing.T) {
 			_, err := memory.Enable(t.Context(),
 				Registration{Account: juliet, Key: phone, Client: "c1"}, 0)
 			require.NoError(t, err)
-			e := newEngine(t, Config{
-				Publisher: &service{}, Store: &caching{
-					hookedStore{Store: memory}, func(string) ([]Registration, bool) {
-						time.Sleep(time.Second)
-						return nil, false
-					},
-				},
-			})
+			slow := func(string) ([]Registration, bool) {
+				time.Sleep(time.Second)
+				return nil, false
+			}
+			store := double.Cached(&double.Store{Store: memory}, slow)
+			e := newEngine(t, Config{Publisher: accept, Store: store})
 			var wg sync.WaitGroup
 			wg.Go(func() { handle(t, e, Ping{Account: juliet}) })
 			pass(opens)
@@ -494,81 +486,24 @@ func TestSessionOpenDuringCached(t *testing.T) {
 	}
 }
 
-// slowKeeper takes long to return pending notifications.
-type slowKeeper struct {
-	*MemoryStore
-	takes time.Duration
-}
-
-func (k slowKeeper) Kept(ctx context.Context) iter.Seq2[Kept, error] {
-	time.Sleep(k.takes)
-	return k.MemoryStore.Kept(ctx)
-}
-
-// TestEventsWaitForKept raises an event before the Store has returned the
-// account's pending notifications. The event must wait, and all notifications
-// must be sent.
-func TestEventsWaitForKept(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		memory := NewMemoryStore()
-		e := newEngine(t, Config{
-			Publisher: PublisherFunc(func(context.Context, *Notification) error {
-				return errors.New("no route")
-			}), Store: memory, Policy: Policy{Expire: 24 * time.Hour},
-		})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
-			Offline{Account: juliet, Stanza: message("m1")})
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-		defer cancel()
-		require.NoError(t, e.Close(ctx))
-
-		var svc service
-		e = newEngine(t, Config{
-			Publisher: &svc, Store: slowKeeper{memory, 3 * time.Second},
-			Policy: Policy{Expire: 24 * time.Hour},
-		})
-		began := time.Now()
-		d := handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
-		assert.Equal(t, 3*time.Second, time.Since(began))
-		assert.True(t, d.Notifies())
-		pass(time.Hour)
-		stanzas := 0
-		for _, n := range svc.published() {
-			stanzas += n.Count
-		}
-		assert.Equal(t, 2, stanzas)
-		require.NoError(t, e.Close(t.Context()))
-	})
-}
-
 // TestInterruptedPublishIsSentOnce restores a publish that was in flight in
 // another process, and reads the registrations again while it is sent. It must
 // be sent only once.
 func TestInterruptedPublishIsSentOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := NewMemoryStore()
-		hang := PublisherFunc(func(ctx context.Context, _ *Notification) error {
-			<-ctx.Done()
-			return ctx.Err()
-		})
+		hang := silent
 		e := newEngine(t, Config{Publisher: hang, Store: memory})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
-			Offline{Account: juliet, Stanza: message("m1")})
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-		defer cancel()
-		require.NoError(t, e.Close(ctx))
+		raise(t, e, message("m1"), juliet)
+		require.NoError(t, closeWithin(t, e, 10*time.Second))
 
-		svc := service{answer: func(*Notification) error {
-			time.Sleep(20 * time.Second)
-			return nil
-		}}
-		e = newEngine(t,
-			Config{Publisher: &svc, Store: &hookedKeeper{hookedStore{Store: memory}, memory}})
+		svc := double.Publisher{Reply: acceptAfter(20 * time.Second)}
+		e = newEngine(t, Config{Publisher: &svc, Store: (&double.Store{Store: memory}).Full()})
 		pass(10 * time.Second)
-		require.Len(t, svc.published(), 1)
+		require.Len(t, svc.Published(), 1)
 		require.NoError(t, e.Refresh(t.Context(), juliet))
 		pass(time.Hour)
-		assert.Len(t, svc.published(), 1)
+		assert.Len(t, svc.Published(), 1)
 		require.NoError(t, e.Close(t.Context()))
 	})
 }
@@ -578,7 +513,7 @@ func TestInterruptedPublishIsSentOnce(t *testing.T) {
 // health.
 func TestStoreChangedElsewhere(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		svc := service{}
+		var svc double.Publisher
 		memory := NewMemoryStore()
 		keep(t, memory, juliet, phone)
 		var affected []Change
@@ -589,7 +524,7 @@ func TestStoreChangedElsewhere(t *testing.T) {
 				},
 			},
 		})
-		svc.answer = func(*Notification) error {
+		svc.Reply = func(context.Context, *Notification) error {
 			_, err := memory.Remove(context.Background(), juliet, phone)
 			return err
 		}
@@ -609,10 +544,10 @@ func TestRefreshRemovedRegistration(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := NewMemoryStore()
 		keep(t, memory, juliet, phone)
-		s := &hookedStore{Store: memory}
+		s := &double.Store{Store: memory}
 		var affected []Change
 		e := newEngine(t, Config{
-			Publisher: &service{}, Store: s, Observer: &Observer{
+			Publisher: accept, Store: s, Observer: &Observer{
 				Affected: func(_ string, _ time.Time, eff *Effects) {
 					affected = append(affected, eff.Changes...)
 				},
@@ -621,8 +556,8 @@ func TestRefreshRemovedRegistration(t *testing.T) {
 		handle(t, e, SessionOpen{Session: phoneSession},
 			ArchiveAdded{Account: juliet, Stanza: message("m1")})
 		remove(t, memory, phone)
-		s.lists = func(string, []Registration) []Registration {
-			return []Registration{{Account: "nurse@example.com", Key: phone}}
+		s.OnList = func(context.Context, string) ([]Registration, error) {
+			return []Registration{{Account: "nurse@example.com", Key: phone}}, nil
 		}
 		require.NoError(t, e.Refresh(t.Context(), juliet))
 		assert.Equal(t, []Change{{Key: phone, Kind: ChangeRemoved, Reason: ReasonRemoved}},
@@ -630,7 +565,7 @@ func TestRefreshRemovedRegistration(t *testing.T) {
 		require.NoError(t, e.Refresh(t.Context(), "nobody@example.com"),
 			"Refresh of an unknown account")
 		synctest.Wait()
-		s.before = func(context.Context, string, string) error { return errFault }
+		s.Before = double.Failing(on())
 		assert.ErrorIs(t, e.Refresh(t.Context(), juliet), ErrStore)
 		require.NoError(t, e.Close(t.Context()))
 		assert.ErrorIs(t, e.Refresh(t.Context(), juliet), ErrClosed)
@@ -641,18 +576,8 @@ func TestRefreshRemovedRegistration(t *testing.T) {
 // must not replace the new ones.
 func TestStoreReadRace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var svc service
-		memory := NewMemoryStore()
-		s := &hookedStore{Store: memory}
-		hold := true
-		s.lists = func(account string, rs []Registration) []Registration {
-			if hold {
-				hold = false
-				time.Sleep(time.Second) // the old registrations have been read, but not returned
-			}
-			return rs
-		}
-		e := newEngine(t, Config{Publisher: &svc, Store: s})
+		var svc double.Publisher
+		e := newEngine(t, Config{Publisher: &svc, Store: slowAtFirst(NewMemoryStore())})
 		var wg sync.WaitGroup
 		wg.Go(func() {
 			_, err := e.Handle(t.Context(), Offline{Account: juliet, Stanza: message("m0")})
@@ -664,7 +589,7 @@ func TestStoreReadRace(t *testing.T) {
 		d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
 		assert.True(t, d.Notifies())
 		require.NoError(t, e.Close(t.Context()))
-		assert.Len(t, svc.published(), 1)
+		assert.Len(t, svc.Published(), 1)
 	})
 }
 
@@ -673,16 +598,7 @@ func TestStoreReadRace(t *testing.T) {
 func TestRefreshDuringRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := NewMemoryStore()
-		s := &hookedStore{Store: memory}
-		hold := true
-		s.lists = func(_ string, rs []Registration) []Registration {
-			if hold {
-				hold = false
-				time.Sleep(time.Second)
-			}
-			return rs
-		}
-		e := newEngine(t, Config{Publisher: &service{}, Store: s})
+		e := newEngine(t, Config{Publisher: accept, Store: slowAtFirst(memory)})
 		var wg sync.WaitGroup
 		wg.Go(func() {
 			_, err := e.Handle(t.Context(), Offline{Account: juliet, Stanza: message("m0")})
@@ -700,7 +616,7 @@ func TestRefreshDuringRead(t *testing.T) {
 
 func TestEviction(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		svc := service{answer: func(n *Notification) error { return errors.New("no answer") }}
+		svc := double.Publisher{Reply: unreachable}
 		memory := NewMemoryStore()
 		e := newEngine(t, Config{
 			Publisher: &svc, Store: struct{ Store }{memory}, Policy: Policy{MaxRegistrations: 2},
@@ -738,9 +654,7 @@ func TestEviction(t *testing.T) {
 // survive a restart in the Store.
 func TestRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		svc := service{answer: func(*Notification) error {
-			return &ReplyError{Type: "cancel", Condition: "conflict"}
-		}}
+		svc := double.Publisher{Reply: refusing("cancel", "conflict")}
 		memory, policy := NewMemoryStore(), Policy{MaxErrorsUnproven: 3}
 		e := newEngine(t, Config{Publisher: &svc, Store: memory, Policy: policy})
 		restart := func() {
@@ -761,7 +675,7 @@ func TestRestart(t *testing.T) {
 		d := handle(t, e, Offline{Account: juliet, Stanza: message("m4")})
 		assert.Equal(t, ReasonDisabled, d.Verdicts[0].Reason)
 		restart()
-		svc.answer = nil
+		svc.SetReply(nil)
 		d = handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
 		assert.Equal(t, []Change{
 			{Key: phone, Kind: ChangeEnabled, Reason: ReasonReenabled},
@@ -771,7 +685,7 @@ func TestRestart(t *testing.T) {
 		d = handle(t, e, Offline{Account: juliet, Stanza: message("m4")})
 		assert.True(t, d.Notifies())
 		restart()
-		assert.Len(t, svc.published(), 4)
+		assert.Len(t, svc.Published(), 4)
 		assert.False(t, stored(t, memory, juliet)[0].Health.Succeeded.IsZero())
 		require.NoError(t, e.Close(t.Context()))
 	})
@@ -783,7 +697,7 @@ func TestEvictionWithOtherNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := NewMemoryStore()
 		var affected []Change
-		e := newEngine(t, Config{Publisher: &service{}, Store: memory,
+		e := newEngine(t, Config{Publisher: accept, Store: memory,
 			Policy: Policy{MaxRegistrations: 3}, Observer: &Observer{
 				Affected: func(_ string, _ time.Time, eff *Effects) {
 					affected = append(affected, eff.Changes...)
@@ -817,7 +731,7 @@ func TestEvictionWithOtherNode(t *testing.T) {
 // already removed.
 func TestPushDisableAfterOtherNode(t *testing.T) {
 	memory := NewMemoryStore()
-	e := newEngine(t, Config{Publisher: &service{}, Store: memory})
+	e := newEngine(t, Config{Publisher: accept, Store: memory})
 	handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone})
 	remove(t, memory, phone)
 	d := handle(t, e, PushDisable{Session: phoneSession, Key: phone})
@@ -834,14 +748,14 @@ func TestDeferredEventsAreCopies(t *testing.T) {
 		memory := NewMemoryStore()
 		keep(t, memory, juliet, phone)
 		var ids []string
-		e := newEngine(t, Config{Publisher: &service{},
-			Store: &hookedStore{Store: memory, before: failing("List", down)}, Observer: &Observer{
-				Decided: func(_ uint64, _ time.Time, _ Event, d *Decision, _ time.Duration) {
-					for _, v := range d.Verdicts {
-						ids = append(ids, v.Stanzas...)
-					}
-				},
-			}})
+		store := &double.Store{Store: memory, Before: double.Failing(down, "List")}
+		e := newEngine(t, Config{Publisher: accept, Store: store, Observer: &Observer{
+			Decided: func(_ uint64, _ time.Time, _ Event, d *Decision, _ time.Duration) {
+				for _, v := range d.Verdicts {
+					ids = append(ids, v.Stanzas...)
+				}
+			},
+		}})
 		stanzas := []Stanza{message("m1")}
 		handle(t, e, SessionRestored{Session: phoneSession, Bound: phone, IsBound: true},
 			HibernationStart{Session: phoneSession, Stanzas: stanzas})

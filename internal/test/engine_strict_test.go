@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 )
 
 // This file tests Config.Strict.
@@ -113,8 +114,8 @@ func TestStrict(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				lax, strict := newEngine(t, Config{Publisher: &service{}}),
-					newEngine(t, Config{Publisher: &service{}, Strict: true})
+				lax, strict := newEngine(t, Config{Publisher: accept}),
+					newEngine(t, Config{Publisher: accept, Strict: true})
 				for i, ev := range c.evs {
 					pass(time.Microsecond)
 					want, err := lax.Handle(t.Context(), ev)
@@ -145,7 +146,7 @@ func TestStrict(t *testing.T) {
 		})
 	}
 	t.Run("several", func(t *testing.T) {
-		e := newEngine(t, Config{Publisher: &service{}, Strict: true})
+		e := newEngine(t, Config{Publisher: accept, Strict: true})
 		bad := message("m1")
 		bad.From = "romeo@@"
 		for range 10 {
@@ -171,7 +172,7 @@ func TestStrict(t *testing.T) {
 		assert.Len(t, e.Misuses(), 3)
 	})
 	t.Run("bounded", func(t *testing.T) { // texts and accounts are remembered for a limited time
-		e := newEngine(t, Config{Publisher: &service{}, Strict: true})
+		e := newEngine(t, Config{Publisher: accept, Strict: true})
 		again := func(stanzas, accounts int) error {
 			_, err := e.Handle(t.Context(), Offline{Account: juliet, Stanza: message("m1")})
 			require.NoError(t, err)
@@ -216,7 +217,7 @@ func TestStrict(t *testing.T) {
 			}
 		})
 	})
-	e := newEngine(t, Config{Publisher: &service{}, Strict: true})
+	e := newEngine(t, Config{Publisher: accept, Strict: true})
 	_, err := e.Handle(t.Context(), &open)
 	require.ErrorIs(t, err, ErrEvent, "want ErrEvent, as without Strict")
 	assert.NotErrorIs(t, err, ErrMisuse)
@@ -242,7 +243,7 @@ func TestStrictNamesTheCause(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				e := newEngine(t, Config{Publisher: &service{}, Strict: true})
+				e := newEngine(t, Config{Publisher: accept, Strict: true})
 				var err error
 				for _, ev := range c.evs {
 					_, err = e.Handle(t.Context(), ev)
@@ -280,7 +281,7 @@ func TestStrictHookTimeout(t *testing.T) {
 		}},
 		// Handle stops waiting before the hook's own time is over.
 		{"Chats after the Store", "Chats.Chat", func(l accountLock) Config {
-			return Config{Chats: l, Store: slowList{NewMemoryStore()}}
+			return Config{Chats: l, Store: double.NewStore(double.Slow(time.Second, "List"))}
 		}},
 		{"Liveness", "Liveness.Elsewhere", func(l accountLock) Config {
 			return Config{Liveness: liveness(func(string) ([]Key, error) {
@@ -289,7 +290,7 @@ func TestStrictHookTimeout(t *testing.T) {
 			})}
 		}},
 		{"Vetoer", "Vetoer.VetoStanza", func(accountLock) Config {
-			return Config{Veto: lateVeto(6 * time.Second)}
+			return Config{Veto: lateVeto(6*time.Second, "muted")}
 		}},
 		{"Observer", "Observer", func(l accountLock) Config {
 			return Config{
@@ -299,7 +300,7 @@ func TestStrictHookTimeout(t *testing.T) {
 			}
 		}},
 		{"a slow hook in time", "", func(accountLock) Config {
-			return Config{Veto: lateVeto(4 * time.Second)}
+			return Config{Veto: lateVeto(4*time.Second, "muted")}
 		}},
 		{"a hook for publishes", "", func(l accountLock) Config {
 			return Config{Unread: unread(func(string) (int, error) {
@@ -312,7 +313,7 @@ func TestStrictHookTimeout(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				l := make(accountLock, 1)
 				cfg := c.config(l)
-				cfg.Publisher, cfg.Strict = &service{}, true
+				cfg.Publisher, cfg.Strict = accept, true
 				if cfg.Store == nil {
 					cfg.Store = NewMemoryStore()
 				}
@@ -339,12 +340,4 @@ func TestStrictHookTimeout(t *testing.T) {
 			})
 		})
 	}
-}
-
-// slowList is a Store without a cache.
-type slowList struct{ Store }
-
-func (s slowList) List(ctx context.Context, account string) ([]Registration, error) {
-	time.Sleep(time.Second)
-	return s.Store.List(ctx, account)
 }

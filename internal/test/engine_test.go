@@ -2,15 +2,12 @@ package test
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"iter"
 	"log/slog"
 	"math"
 	"runtime"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -20,41 +17,16 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
 )
 
 // This file tests New and Handle, also with hosts that misuse them.
 
-// service is a push service that records the notifications, and answers as the
-// test says.
-type service struct {
-	mu     sync.Mutex
-	got    []Notification
-	answer func(n *Notification) error
-}
-
-func (s *service) Publish(ctx context.Context, n *Notification) error {
-	s.mu.Lock()
-	c := *n
-	s.got = append(s.got, c)
-	answer := s.answer
-	s.mu.Unlock()
-	if answer == nil {
-		return nil
-	}
-	return answer(n)
-}
-
-func (s *service) published() []Notification {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return append([]Notification(nil), s.got...)
-}
-
 func TestEngine(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var svc service
+		var svc double.Publisher
 		e := newEngine(t, Config{Publisher: &svc})
 		d := handle(t, e, SessionOpen{Session: phoneSession, JID: juliet + "/phone"},
 			PushEnable{Session: phoneSession, Key: phone})
@@ -67,147 +39,65 @@ func TestEngine(t *testing.T) {
 		d = handle(t, e, HibernationStart{Session: phoneSession, Stanzas: []Stanza{message("m1")}})
 		assert.True(t, d.Notifies())
 		synctest.Wait()
-		require.Len(t, svc.published(), 1)
-		assert.Equal(t, 1, svc.published()[0].Unread)
-		assert.Equal(t, "New Message!", svc.published()[0].Body,
+		require.Len(t, svc.Published(), 1)
+		assert.Equal(t, 1, svc.Published()[0].Unread)
+		assert.Equal(t, "New Message!", svc.Published()[0].Body,
 			"want the replacement text, not the text of the message")
 
 		handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m2")},
 			StanzaQueued{Session: phoneSession, Stanza: message("m3")})
 		synctest.Wait()
-		assert.Len(t, svc.published(), 1, "published before Policy.Delay")
+		assert.Len(t, svc.Published(), 1, "published before Policy.Delay")
 		time.Sleep(time.Second)
 		synctest.Wait()
-		require.Len(t, svc.published(), 2)
-		assert.Equal(t, 3, svc.published()[1].Unread)
-		assert.Equal(t, 2, svc.published()[1].Count)
+		require.Len(t, svc.Published(), 2)
+		assert.Equal(t, 3, svc.Published()[1].Unread)
+		assert.Equal(t, 2, svc.Published()[1].Count)
 
 		handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m4")})
 		d = handle(t, e, HibernationEnd{Session: phoneSession})
 		require.Len(t, d.Drops, 1)
 		time.Sleep(time.Minute)
 		synctest.Wait()
-		assert.Len(t, svc.published(), 2, "published although the session was resumed")
+		assert.Len(t, svc.Published(), 2, "published although the session was resumed")
 		require.NoError(t, e.Close(t.Context()))
 		_, err := e.Handle(t.Context(), HibernationEnd{Session: phoneSession})
 		assert.ErrorIs(t, err, ErrClosed)
 	})
 }
 
-func TestEngineRetries(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var fail atomic.Bool
-		fail.Store(true)
-		svc := service{}
-		svc.answer = func(*Notification) error {
-			if fail.Load() {
-				return &ReplyError{Type: "wait", Condition: "resource-constraint"}
-			}
-			return nil
-		}
-		e := newEngine(t, Config{Publisher: &svc})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
-			Offline{Account: juliet, Stanza: message("m1")})
-		synctest.Wait()
-		require.Len(t, svc.published(), 1)
-		time.Sleep(time.Minute)
-		assert.Greater(t, len(svc.published()), 2)
-		fail.Store(false)
-		time.Sleep(5 * time.Minute)
-		n := len(svc.published())
-		assert.Less(t, n, 9)
-		assert.Equal(t, n, svc.published()[n-1].Try)
-		time.Sleep(time.Hour)
-		assert.Len(t, svc.published(), n)
-		require.NoError(t, e.Close(t.Context()))
-	})
-}
-
-func TestExpireDropsNotification(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		svc := service{answer: func(*Notification) error { return errors.New("no route") }}
-		var drops []Drop
-		e := newEngine(t, Config{Publisher: &svc, Observer: &Observer{Affected: func(_ string,
-			_ time.Time, eff *Effects) {
-			drops = append(drops, eff.Drops...)
-		}}})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
-			Offline{Account: juliet, Stanza: message("m1")})
-		time.Sleep(time.Hour)
-		synctest.Wait()
-		require.Len(t, drops, 1)
-		assert.Equal(t, ReasonTooOld, drops[0].Reason)
-		require.NoError(t, e.Close(t.Context()))
-	})
-}
-
-func TestCloseReportsUnsent(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		svc := service{answer: func(*Notification) error { return errors.New("no route") }}
-		e := newEngine(t, Config{Publisher: &svc})
-		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
-			Session: phoneSession, Key: phone,
-		}, StanzaQueued{Session: phoneSession, Stanza: message("m1")})
-		err := e.Close(t.Context())
-		var unsent *UnsentError
-		require.ErrorAs(t, err, &unsent)
-		require.Len(t, unsent.Unsent, 1)
-		assert.Equal(t, 1, unsent.Unsent[0].Count)
-		assert.NotEmpty(t, svc.published(), "Close did not try to publish")
-		require.NoError(t, e.Close(t.Context()))
-	})
-}
-
-// wrapper is a Store as hosts write it for metrics. It also marks the
-// registrations that List returns.
+// wrapper is a Store with the method Unwrap, which returns inner.
 type wrapper struct {
 	Store
-	lists *atomic.Int32
+	inner Store
 }
 
-func wrap(s Store) wrapper { return wrapper{s, new(atomic.Int32)} }
-
-func (w wrapper) Unwrap() Store { return w.Store }
-
-func (w wrapper) List(ctx context.Context, account string) ([]Registration, error) {
-	w.lists.Add(1)
-	rs, err := w.Store.List(ctx, account)
-	for i := range rs {
-		rs[i].Options = []Field{{Var: "secret", Values: []string{"from the wrapper"}}}
-	}
-	return rs, err
-}
-
-// ownReviver is a wrapper with an ability that the inner Store has too.
-type ownReviver struct{ wrapper }
-
-func (ownReviver) Revive(context.Context, Revival) ([]string, error) {
-	return nil, errors.ErrUnsupported
-}
-
-// selfWrapper returns itself from Unwrap.
-type selfWrapper struct{ Store }
-
-func (w selfWrapper) Unwrap() Store { return w }
-
-// nilWrapper returns a nil pointer from Unwrap.
-type nilWrapper struct{ Store }
-
-func (nilWrapper) Unwrap() Store { return (*MemoryStore)(nil) }
+func (w *wrapper) Unwrap() Store { return w.inner }
 
 // TestWrappedStore checks that the Engine finds all abilities of a Store
 // through two wrappers, but reads registrations through the outer one.
 func TestWrappedStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var svc service
+		var svc double.Publisher
 		memory := kept(t)
-		store := wrap(wrap(memory))
+		var lists atomic.Int32
+		outer := &double.Store{Store: memory}
+		outer.OnList = func(ctx context.Context, account string) ([]Registration, error) {
+			lists.Add(1)
+			rs, err := memory.List(ctx, account)
+			for i := range rs {
+				rs[i].Options = []Field{{Var: "secret", Values: []string{"from the wrapper"}}}
+			}
+			return rs, err
+		}
+		inner := &wrapper{memory, memory}
+		store := &wrapper{outer, inner}
 		e := newEngine(t, Config{Publisher: &svc, Store: store, Keep: KeepAll})
 		pass(time.Minute)
-		require.Len(t, svc.published(), 1, "the kept notification was not sent")
+		require.Len(t, svc.Published(), 1, "the kept notification was not sent")
 		assert.Empty(t, e.Misuses())
 
-		_, err := New(Config{Host: "example.com", Publisher: &svc, Store: wrap(memory)})
+		_, err := New(Config{Host: "example.com", Publisher: &svc, Store: inner})
 		assert.ErrorContains(t, err, "close that Engine first")
 		counts, err := e.Count(t.Context())
 		assert.NoError(t, err)
@@ -218,19 +108,24 @@ func TestWrappedStore(t *testing.T) {
 		assert.NoError(t, err)
 
 		pass(100 * time.Hour) // the account leaves the memory
-		store.lists.Store(0)
+		lists.Store(0)
 		handle(t, e, Offline{Account: "nurse@example.com", Stanza: message("m1")})
-		assert.Zero(t, store.lists.Load(), "List was called for an account without registrations")
+		assert.Zero(t, lists.Load(), "List was called for an account without registrations")
 		handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
 		pass(time.Minute)
-		require.Len(t, svc.published(), 2)
+		require.Len(t, svc.Published(), 2)
 		assert.Equal(t, []Field{{Var: "secret", Values: []string{"from the wrapper"}}},
-			svc.published()[1].Options)
+			svc.Published()[1].Options)
 		require.NoError(t, e.Close(t.Context()))
 
-		e = newEngine(t, Config{Publisher: &svc, Store: ownReviver{store}})
+		own := &double.Store{Store: memory, Before: double.Failing(on(), "Revive")}
+		both := struct {
+			*wrapper
+			Reviver
+		}{store, own.Full()}
+		e = newEngine(t, Config{Publisher: &svc, Store: both})
 		_, err = e.Revive(t.Context(), Revival{Service: phone.Service})
-		assert.ErrorIs(t, err, errors.ErrUnsupported, "the wrapper's own method was not called")
+		assert.ErrorIs(t, err, double.ErrDown, "the wrapper's own method was not called")
 		require.NoError(t, e.Close(t.Context()))
 	})
 }
@@ -239,12 +134,14 @@ func TestWrappedStore(t *testing.T) {
 // notifications.
 func TestKeepAllWithoutKeeper(t *testing.T) {
 	memory := NewMemoryStore()
+	cycle := &wrapper{Store: memory}
+	cycle.inner = cycle
 	for _, store := range []Store{
-		struct{ Store }{memory}, selfWrapper{memory}, nilWrapper{memory},
+		struct{ Store }{memory}, cycle, &wrapper{memory, (*MemoryStore)(nil)},
 	} {
 		for _, keep := range []KeepMode{KeepAll, KeepLate} {
 			var log strings.Builder
-			e := newEngine(t, Config{Publisher: &service{}, Store: store, Keep: keep,
+			e := newEngine(t, Config{Publisher: accept, Store: store, Keep: keep,
 				Logger: slog.New(slog.NewTextHandler(&log, nil))})
 			require.NoError(t, e.Close(t.Context()))
 			assert.Equal(t, keep == KeepAll, strings.Contains(log.String(), "Unwrap() push.Store"),
@@ -269,7 +166,7 @@ func TestNewDoesNotPublish(t *testing.T) {
 	} {
 		for _, keeper := range []func(*MemoryStore) Store{
 			func(s *MemoryStore) Store { return s },
-			func(s *MemoryStore) Store { return slowDisk{s} },
+			func(s *MemoryStore) Store { return (&double.Store{Store: s}).Full() },
 		} {
 			synctest.Test(t, func(t *testing.T) {
 				store := keeper(kept(t))
@@ -330,40 +227,13 @@ func testNewIsOrderedBeforePublish(t *testing.T) {
 	require.NoError(t, engine.Close(t.Context()))
 }
 
-// TestKeptIsSentWithoutEvents restarts a server on which nothing happens.
-func TestKeptIsSentWithoutEvents(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var svc service
-		store := kept(t)
-		pass(time.Minute)
-		e := newEngine(t, Config{Publisher: &svc, Store: store})
-		pass(time.Second + time.Millisecond)
-		assert.Len(t, svc.published(), 1)
-		require.NoError(t, e.Close(t.Context()))
-	})
-}
-
-// listOutage is a Store that cannot be read while down is set.
-type listOutage struct {
-	Store
-	down atomic.Bool
-}
-
-func (s *listOutage) List(ctx context.Context, account string) ([]Registration, error) {
-	if s.down.Load() {
-		return nil, errors.New("connection refused")
-	}
-	return s.Store.List(ctx, account)
-}
-
 // Many more events than the limits allow arrive while the Store is down.
 // Afterwards the Engine must know exactly the last session.
 func TestSessionsSurviveFullQueue(t *testing.T) {
 	for _, limit := range []int{0, 10} {
 		synctest.Test(t, func(t *testing.T) {
-			store := &listOutage{Store: NewMemoryStore()}
-			store.down.Store(true)
-			accept := PublisherFunc(func(context.Context, *Notification) error { return nil })
+			down := on()
+			store := double.NewStore(double.Failing(down, "List"))
 			e, err := New(Config{
 				Host: "example.com", Publisher: accept, Store: store, MaxDeferred: limit,
 			})
@@ -387,7 +257,7 @@ func TestSessionsSurviveFullQueue(t *testing.T) {
 				last = s
 				require.LessOrEqual(t, e.Store().Deferred, map[int]int{0: 512, 10: 20}[limit])
 			}
-			store.down.Store(false)
+			down.Store(false)
 			time.Sleep(time.Minute)
 			status, err := e.Inspect(t.Context(), juliet)
 			require.NoError(t, err)
@@ -399,7 +269,7 @@ func TestSessionsSurviveFullQueue(t *testing.T) {
 }
 
 func TestUnusableEvents(t *testing.T) {
-	e := newEngine(t, Config{Publisher: &service{}})
+	e := newEngine(t, Config{Publisher: accept})
 	for _, c := range []struct {
 		ev   Event
 		says string
@@ -411,6 +281,7 @@ func TestUnusableEvents(t *testing.T) {
 		{AffiliationNone{Account: juliet}, "no service"},
 		{nil, "the event is nil"},
 		{&Offline{Account: juliet}, "*push.Offline"},
+		{&Offline{Account: juliet}, "not a pointer"},
 	} {
 		ev := c.ev
 		d, err := e.Handle(t.Context(), ev)
@@ -427,7 +298,7 @@ func TestUnusableEvents(t *testing.T) {
 // highest one, and cause no panic.
 func TestClassUnknown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		svc := &service{}
+		svc := new(double.Publisher)
 		e := newEngine(t, Config{Publisher: svc})
 		wishes := &wishes.Wishes{
 			Encryption: &wishes.Encryption{
@@ -440,15 +311,15 @@ func TestClassUnknown(t *testing.T) {
 			Account: juliet, Stanza: Stanza{ID: "m1", Class: 77, Kind: 99, Type: 50, Content: 200},
 		}, Offline{Account: juliet, Stanza: message("m2")})
 		require.NoError(t, e.Close(t.Context()))
-		require.NotEmpty(t, svc.published())
-		assert.Equal(t, ClassUrgent, svc.published()[0].Class)
+		require.NotEmpty(t, svc.Published())
+		assert.Equal(t, ClassUrgent, svc.Published()[0].Class)
 	})
 }
 
 // TestNilContext passes a nil context, which must have no time limit.
 func TestNilContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		svc := &service{}
+		svc := new(double.Publisher)
 		e := newEngine(t, Config{Publisher: svc})
 		var none context.Context
 		for _, ev := range []Event{
@@ -467,7 +338,7 @@ func TestNilContext(t *testing.T) {
 		require.NoError(t, e.RefreshAll(none))
 		require.NoError(t, e.Close(none))
 		require.NoError(t, e.Close(none))
-		assert.Len(t, svc.published(), 1)
+		assert.Len(t, svc.Published(), 1)
 	})
 }
 
@@ -490,49 +361,18 @@ func TestMaximumDurations(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				svc := &service{}
-				c.Publisher, c.Store = svc, &hookedStore{Store: NewMemoryStore()}
+				svc := new(double.Publisher)
+				c.Publisher, c.Store = svc, double.NewStore(nil)
 				e := newEngine(t, c)
 				handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
 					Session: phoneSession, Key: phone,
 				}, HibernationStart{Session: phoneSession, Stanzas: []Stanza{message("m1")}},
 					SessionClose{Session: phoneSession})
 				pass(time.Hour)
-				assert.Len(t, svc.published(), 1)
+				assert.Len(t, svc.Published(), 1)
 				handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
 				require.NoError(t, e.Close(t.Context()))
 				assert.Empty(t, e.Hooks())
-			})
-		})
-	}
-}
-
-// TestMaximumNumbers sets each number to its maximum, which hosts use for "no
-// limit".
-func TestMaximumNumbers(t *testing.T) {
-	const most = math.MaxInt
-	for name, c := range map[string]Config{
-		"ServiceInFlight":  {Policy: Policy{ServiceInFlight: most}},
-		"BreakAfter":       {Policy: Policy{BreakAfter: most}},
-		"Remember":         {Policy: Policy{Remember: most}},
-		"Causes":           {Policy: Policy{Causes: most}},
-		"MaxErrors":        {Policy: Policy{MaxErrors: most, MaxErrorsUnproven: most, MaxRefusals: most}},
-		"MaxRegistrations": {Policy: Policy{MaxRegistrations: most}},
-		"MaxDeferred":      {MaxDeferred: most},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				svc := &service{}
-				c.Publisher, c.Store = svc, &hookedStore{Store: NewMemoryStore()}
-				e := newEngine(t, c)
-				handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
-				for i := range 3 {
-					handle(t, e, Offline{Account: juliet, Stanza: message(fmt.Sprint(i))},
-						Offline{Account: juliet, Stanza: message(fmt.Sprint(i))})
-					pass(time.Minute)
-				}
-				assert.Len(t, svc.published(), 3)
-				require.NoError(t, e.Close(t.Context()))
 			})
 		})
 	}
@@ -543,7 +383,7 @@ func TestMaximumNumbers(t *testing.T) {
 func TestUnlimitedRegistrations(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const devices = 400
-		memory, svc := NewMemoryStore(), &service{}
+		memory, svc := NewMemoryStore(), new(double.Publisher)
 		for i := range devices {
 			_, err := memory.Enable(t.Context(), Registration{
 				Account: juliet, Key: node(fmt.Sprint("n", i)), Enabled: time.Now(),
@@ -555,7 +395,7 @@ func TestUnlimitedRegistrations(t *testing.T) {
 		d := handle(t, e, Offline{Account: juliet, Stanza: message("m")})
 		assert.Len(t, d.Verdicts, devices)
 		pass(time.Minute)
-		assert.Len(t, svc.published(), devices)
+		assert.Len(t, svc.Published(), devices)
 		require.NoError(t, e.Close(t.Context()))
 	})
 }
@@ -573,7 +413,7 @@ func TestClockSetBack(t *testing.T) {
 			_, err := memory.Enable(t.Context(), r, 5)
 			require.NoError(t, err)
 		}
-		e := newEngine(t, Config{Publisher: &service{}, Store: memory})
+		e := newEngine(t, Config{Publisher: accept, Store: memory})
 		for i := range 5 {
 			d := handle(t, e,
 				PushEnable{Session: SessionID{Account: juliet}, Key: node(fmt.Sprint("new", i))})
@@ -592,74 +432,6 @@ func TestClockSetBack(t *testing.T) {
 		}
 		require.NoError(t, e.Close(t.Context()))
 	})
-}
-
-// reentrant is a host whose hooks call the Engine, which is not allowed.
-type reentrant struct {
-	*MemoryStore
-	e     atomic.Pointer[Engine]
-	in    string
-	with  func(e *Engine)
-	deep  atomic.Int32
-	times atomic.Int32
-}
-
-func (r *reentrant) call(in string) {
-	// Only one nested call at a time, to avoid an endless recursion.
-	if e := r.e.Load(); e != nil && in == r.in && r.deep.Add(1) == 1 {
-		r.times.Add(1)
-		r.with(e)
-	}
-	if in == r.in {
-		r.deep.Add(-1)
-	}
-}
-
-func (r *reentrant) List(ctx context.Context, account string) ([]Registration, error) {
-	r.call("List")
-	return r.MemoryStore.List(ctx, account)
-}
-
-func (r *reentrant) Enable(ctx context.Context, n Registration, limit int) ([]Registration, error) {
-	r.call("Enable")
-	return r.MemoryStore.Enable(ctx, n, limit)
-}
-
-func (r *reentrant) Remove(ctx context.Context, account string, k Key) ([]Key, error) {
-	r.call("Remove")
-	return r.MemoryStore.Remove(ctx, account, k)
-}
-
-func (r *reentrant) Update(ctx context.Context, account string, k Key, u Update) error {
-	r.call("Update")
-	return r.MemoryStore.Update(ctx, account, k, u)
-}
-func (r *reentrant) Publish(context.Context, *Notification) error { r.call("Publish"); return nil }
-func (r *reentrant) Unread(context.Context, string) (int, error) {
-	r.call("Unread")
-	return 1, nil
-}
-func (r *reentrant) Elsewhere(context.Context, string) ([]Key, error) {
-	r.call("Elsewhere")
-	return nil, nil
-}
-func (r *reentrant) Chat(context.Context, string, string) (ChatInfo, error) {
-	r.call("Chat")
-	return ChatInfo{}, nil
-}
-func (r *reentrant) VetoStanza(*Registration, Stanza) string { r.call("VetoStanza"); return "" }
-func (r *reentrant) VetoPublish(context.Context, *Notification) string {
-	r.call("VetoPublish")
-	return ""
-}
-func (r *reentrant) ResumeTimeout(SessionID, time.Duration, Reason) { r.call("ResumeTimeout") }
-func (r *reentrant) observer(name string) *Observer {
-	return &Observer{
-		Quick:   name == "Quick",
-		Decided: func(uint64, time.Time, Event, *Decision, time.Duration) { r.call(name) },
-		Sent:    func(time.Time, *Notification) { r.call(name) },
-		Replied: func(time.Time, *Notification, Reply, Result, time.Duration) { r.call(name) },
-	}
 }
 
 // TestHooksCallEngine checks hooks that call Handle, Inspect or Close for the
@@ -694,13 +466,25 @@ func TestHooksCallEngine(t *testing.T) {
 		for name, with := range calls {
 			t.Run(in+" calls "+name, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					r := &reentrant{MemoryStore: NewMemoryStore(), in: in, with: with}
-					e := newEngine(t, Config{
-						Publisher: r, Store: struct{ Store }{r}, Unread: r, Liveness: r, Chats: r,
-						Veto: r, Resumption: r,
-						Observer: Observers(r.observer("Observer"), r.observer("Quick")),
+					h := new(faultyHost)
+					cfg := h.config(NewMemoryStore())
+					cfg.Observer = h.observer(in == "Quick")
+					e := newEngine(t, cfg)
+					var nested, called atomic.Bool
+					callEngine := func(context.Context) error {
+						if !nested.Swap(true) { // avoids an endless recursion
+							called.Store(true)
+							with(e)
+							nested.Store(false)
+						}
+						return nil
+					}
+					h.follow(func(hook, _ string) fault {
+						if hook == in {
+							return callEngine
+						}
+						return nil
 					})
-					r.e.Store(e)
 					do := func(ev Event) {
 						began := time.Now()
 						_, err := e.Handle(t.Context(), ev)
@@ -722,8 +506,8 @@ func TestHooksCallEngine(t *testing.T) {
 					do(Offline{Account: "romeo@example.com", Stanza: message("m3")})
 					do(PushDisable{Session: phoneSession, Key: phone})
 					assert.Less(t, time.Since(began), 5*time.Minute)
-					assert.Positive(t, r.times.Load())
-					r.e.Store(nil)
+					assert.True(t, called.Load())
+					h.follow(nil)
 					pass(time.Hour)
 					require.NoError(t, e.Close(t.Context()))
 					pass(time.Hour)
@@ -739,7 +523,7 @@ func TestEndedContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ended, cancel := context.WithCancel(t.Context())
 		cancel()
-		var svc service
+		var svc double.Publisher
 		memory := NewMemoryStore()
 		e := newEngine(t, Config{Publisher: &svc, Store: struct{ Store }{memory}})
 		began := time.Now()
@@ -751,12 +535,12 @@ func TestEndedContext(t *testing.T) {
 		_, err = e.Handle(ended, Offline{Account: juliet, Stanza: message("m1")})
 		assert.NoError(t, err)
 		pass(time.Second)
-		assert.Len(t, svc.published(), 1)
+		assert.Len(t, svc.Published(), 1)
 		pass(time.Hour) // then the account is read again
 		_, err = e.Handle(ended, Offline{Account: juliet, Stanza: message("m2")})
 		assert.NoError(t, err, "Handle failed because its context was canceled")
 		pass(time.Second)
-		assert.Len(t, svc.published(), 2)
+		assert.Len(t, svc.Published(), 2)
 		_, err = e.Inspect(ended, juliet)
 		_ = err // both results are allowed
 		assert.Less(t, time.Since(began), time.Hour+10*time.Second)
@@ -768,68 +552,12 @@ func TestEndedContext(t *testing.T) {
 		pass(time.Second)
 		handle(t, e, Offline{Account: juliet, Stanza: message("m3")})
 		pass(time.Second)
-		assert.Len(t, svc.published(), 4,
+		assert.Len(t, svc.Published(), 4,
 			"want the phone and the new tablet notified after Refresh")
 		require.NoError(t, e.Close(t.Context()))
 		assert.NoError(t, e.Close(ended), "Close failed on a closed Engine")
 	})
 }
-
-// TestCloseDuringHandle closes the Engine while many goroutines raise events.
-// Each event must be handled or return ErrClosed. Each Decision to notify must
-// end in a publish, a drop or an error of Close.
-func TestCloseDuringHandle(t *testing.T) {
-	for range 20 {
-		led := &ledger{owed: map[debt]promise{}}
-		var svc service
-		e := newEngine(t, Config{
-			Publisher: &svc, Observer: led.observer(), HookTimeout: time.Minute,
-		})
-		var wg sync.WaitGroup
-		var refused atomic.Int64
-		for i := range 8 {
-			wg.Go(func() {
-				for j := 0; ; j++ {
-					name := fmt.Sprintf("user%d@example.com", j%50)
-					s := SessionID{Account: name, ID: fmt.Sprint("s", i)}
-					for _, ev := range []Event{
-						SessionOpen{Session: s}, PushEnable{Session: s, Key: phone},
-						HibernationStart{Session: s, Stanzas: nil}, Offline{
-							Account: name, Stanza: message(fmt.Sprint(i, "-", j)),
-						}, SessionClose{Session: s},
-					} {
-						if _, err := e.Handle(context.Background(), ev); err != nil {
-							assert.ErrorIs(t, err, ErrClosed)
-							refused.Add(1)
-							return
-						}
-					}
-				}
-			})
-		}
-		isLoaded := func() bool { return len(svc.published()) > 0 }
-		assert.Eventually(t, isLoaded, time.Minute, time.Millisecond)
-		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-		require.NoError(t, e.Close(ctx))
-		cancel()
-		wg.Wait()
-		assert.EqualValues(t, 8, refused.Load())
-		assert.Empty(t, led.owed)
-		assert.Empty(t, led.problems)
-	}
-}
-
-// liar is a Store whose List returns wrong registrations.
-type liar struct {
-	*MemoryStore
-	list func(account string) []Registration
-}
-
-func (l liar) List(_ context.Context, account string) ([]Registration, error) {
-	return l.list(account), nil
-}
-func (l liar) Kept(ctx context.Context) iter.Seq2[Kept, error] { return l.MemoryStore.Kept(ctx) }
-func (l liar) Cached()                                         {}
 
 // TestIdleEngineHasNoGoroutines checks that an idle Engine has no goroutines,
 // even if it was never closed.
@@ -840,7 +568,7 @@ func TestIdleEngineHasNoGoroutines(t *testing.T) {
 	var all []*Engine
 	make1 := func() {
 		e, err := New(Config{
-			Host: "example.com", Publisher: PublisherFunc(accept), Observer: &Observer{
+			Host: "example.com", Publisher: accept, Observer: &Observer{
 				Quick: true, Decided: func(uint64, time.Time, Event, *Decision, time.Duration) {},
 			},
 		})
@@ -878,22 +606,19 @@ type incomparable struct {
 // TestNewRefusesSharedKeeper passes the same Keeper to a second Engine. New
 // must refuse that while the first Engine could send the same notifications.
 func TestNewRefusesSharedKeeper(t *testing.T) {
-	down := PublisherFunc(func(context.Context, *Notification) error {
-		return errors.New("no route")
-	})
+	down := unreachable
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	waits := func(t *testing.T, cfg Config) *Engine {
 		cfg.Host, cfg.Publisher, cfg.Keep = "example.com", down, KeepAll
 		e, err := New(cfg)
 		require.NoError(t, err)
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
-			Offline{Account: juliet, Stanza: message("m1")})
+		raise(t, e, message("m1"), juliet)
 		return e
 	}
 	t.Run("refused until Close", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
-			store, svc := NewMemoryStore(), &service{}
+			store, svc := NewMemoryStore(), new(double.Publisher)
 			first := waits(t, Config{Store: store})
 			pass(10 * time.Second)
 			second, err := New(Config{Host: "example.com", Publisher: svc, Store: store})
@@ -903,7 +628,7 @@ func TestNewRefusesSharedKeeper(t *testing.T) {
 				"Close failed, although the Store keeps the notification")
 			second = newEngine(t, Config{Publisher: svc, Store: store})
 			pass(10 * time.Minute) // longer than the delay of a retry
-			assert.Len(t, svc.published(), 1)
+			assert.Len(t, svc.Published(), 1)
 			// Closing it again must not release the Keeper of the second
 			// Engine.
 			_ = first.Close(t.Context())
@@ -914,11 +639,11 @@ func TestNewRefusesSharedKeeper(t *testing.T) {
 	})
 	t.Run("Stores that cannot be checked", func(t *testing.T) {
 		for name, store := range map[string]Store{
-			"no Keeper":    struct{ Store }{NewMemoryStore()},
+			"no Keeper":    double.NewStore(nil),
 			"incomparable": incomparable{MemoryStore: NewMemoryStore()},
 		} {
 			first := waits(t, Config{Store: store})
-			second, err := New(Config{Host: "example.com", Publisher: &service{}, Store: store})
+			second, err := New(Config{Host: "example.com", Publisher: accept, Store: store})
 			require.NoError(t, err, name)
 			_ = first.Close(ended)
 			_ = second.Close(ended)
@@ -936,11 +661,11 @@ func TestNewRefusesSharedKeeper(t *testing.T) {
 			t.Skip("a timer refers to a new Engine for a second")
 		}
 		store := NewMemoryStore()
-		_, err := New(Config{Host: "example.com", Publisher: &service{}, Store: store})
+		_, err := New(Config{Host: "example.com", Publisher: accept, Store: store})
 		require.NoError(t, err)
 		assert.Eventually(t, func() bool {
 			runtime.GC()
-			e, err := New(Config{Host: "example.com", Publisher: &service{}, Store: store})
+			e, err := New(Config{Host: "example.com", Publisher: accept, Store: store})
 			if err != nil {
 				return false
 			}
@@ -954,9 +679,9 @@ func TestNewRefusesSharedKeeper(t *testing.T) {
 // original event.
 func TestHandleCopiesSlices(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		memory, svc, away := NewMemoryStore(), &service{}, make(chan struct{})
+		memory, svc, away := NewMemoryStore(), new(double.Publisher), make(chan struct{})
 		keep(t, memory, juliet, phone, node("other"))
-		store := &hookedStore{Store: memory, before: func(_ context.Context,
+		store := &double.Store{Store: memory, Before: func(_ context.Context,
 			method, _ string) error {
 			if method == "List" {
 				<-away
@@ -982,10 +707,10 @@ func TestHandleCopiesSlices(t *testing.T) {
 		keys[0] = phone
 		close(away)
 		require.NoError(t, e.Close(t.Context()))
-		for _, n := range svc.published() {
+		for _, n := range svc.Published() {
 			assert.NotEqual(t, phone, n.Key, "the phone was notified of acknowledged stanzas")
 		}
-		assert.Len(t, svc.published(), 1)
+		assert.Len(t, svc.Published(), 1)
 	})
 }
 
@@ -1001,19 +726,10 @@ func TestStoreSlicesAreNotModified(t *testing.T) {
 			rs = append(rs, Registration{Account: juliet, Key: node(fmt.Sprint(i))})
 		}
 		before := slices.Clone(rs)
-		store := &hookedStore{Store: NewMemoryStore(),
-			lists: func(string, []Registration) []Registration {
-				return rs
-			}, before: func(_ context.Context, method, _ string) error {
-				if method == "Update" {
-					return errFault
-				}
-				return nil
-			}}
+		store := double.NewStore(double.Failing(on(), "Update"))
+		store.OnList = func(context.Context, string) ([]Registration, error) { return rs, nil }
 		e := newEngine(t, Config{
-			Store: store, Publisher: PublisherFunc(func(context.Context, *Notification) error {
-				return &ReplyError{Type: "cancel", Condition: "gone"}
-			}),
+			Store: store, Publisher: refusing("cancel", "gone"),
 		})
 		handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
 		pass(time.Second)
@@ -1036,7 +752,7 @@ func TestStoreSlicesAreNotModified(t *testing.T) {
 // not do. The answer must report it, and the host must be able to correct it.
 func TestEnableBeforeOpen(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		e := newEngine(t, Config{Publisher: &service{}})
+		e := newEngine(t, Config{Publisher: accept})
 		d := handle(t, e, PushEnable{Session: phoneSession, Key: phone})
 		require.Len(t, d.Changes, 2)
 		assert.Equal(t, Change{
@@ -1061,7 +777,7 @@ func TestEnableBeforeOpen(t *testing.T) {
 func TestEventNumbersAreUnique(t *testing.T) {
 	numbers := make(map[uint64]bool)
 	e := newEngine(t, Config{
-		Publisher: &service{}, Observer: &Observer{
+		Publisher: accept, Observer: &Observer{
 			Quick: true, Decided: func(n uint64, _ time.Time, _ Event, _ *Decision,
 				_ time.Duration) {
 				numbers[n] = true
@@ -1080,7 +796,7 @@ func TestEventNumbersAreUnique(t *testing.T) {
 // TestHandleToReusesDecision passes the same Decision for several events. It
 // must contain nothing of the earlier ones.
 func TestHandleToReusesDecision(t *testing.T) {
-	e := newEngine(t, Config{Publisher: &service{}})
+	e := newEngine(t, Config{Publisher: accept})
 	handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
 	var d Decision
 	yes := func() {
@@ -1107,7 +823,7 @@ func TestHandleToReusesDecision(t *testing.T) {
 // TestHandleUnknownSession raises events for sessions and registrations that
 // the Engine does not know.
 func TestHandleUnknownSession(t *testing.T) {
-	e := newEngine(t, Config{Publisher: &service{}})
+	e := newEngine(t, Config{Publisher: accept})
 	for _, ev := range []Event{
 		SessionClose{Session: phoneSession}, AckDelayed{
 			Session: phoneSession, Stanzas: []Stanza{message("m1")},
@@ -1138,8 +854,8 @@ func TestIdleAccountsAreForgotten(t *testing.T) {
 		memory := NewMemoryStore()
 		keep(t, memory, juliet, phone)
 		e := newEngine(t,
-			Config{Publisher: &service{}, Store: &hookedStore{Store: memory,
-				before: func(_ context.Context, m, account string) error {
+			Config{Publisher: accept, Store: &double.Store{Store: memory,
+				Before: func(_ context.Context, m, account string) error {
 					if m == "List" && account == juliet {
 						reads++
 					}
@@ -1172,8 +888,7 @@ func TestIdleAccountsAreForgotten(t *testing.T) {
 		// Other accounts in the same shard have no effect on that.
 		for i := range 300 {
 			account := fmt.Sprintf("user%d@example.com", i)
-			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone},
-				Offline{Account: account, Stanza: message("m1")})
+			raise(t, e, message("m1"), account)
 			pass(time.Second)
 		}
 		keep(t, memory, juliet, phone)

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 )
 
 // This file tests how the Engine writes the Health of registrations to the
@@ -29,12 +30,12 @@ func TestReplyDuringEnable(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					memory := NewMemoryStore()
 					var faulty atomic.Bool
-					store := &hookedStore{Store: memory, before: func(_ context.Context,
+					store := &double.Store{Store: memory, Before: func(_ context.Context,
 						method, _ string) error {
 						if method == "Enable" {
 							time.Sleep(2 * time.Second)
 						} else if method == "Update" && faulty.Load() {
-							return errFault
+							return double.ErrDown
 						}
 						return nil
 					}}
@@ -92,13 +93,7 @@ func TestReenableAfterFailedUpdate(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					memory, answer := NewMemoryStore(), error(nil)
 					var faulty atomic.Bool
-					store := &hookedStore{Store: memory, before: func(_ context.Context,
-						method, _ string) error {
-						if method == "Update" && faulty.Load() {
-							return errFault
-						}
-						return nil
-					}}
+					store := &double.Store{Store: memory, Before: double.Failing(&faulty, "Update")}
 					e := newEngine(t, Config{
 						Store: store, Policy: Policy{MaxErrors: 3, MaxRefusals: 3},
 						Publisher: PublisherFunc(func(context.Context, *Notification) error {
@@ -156,8 +151,8 @@ func TestRefreshAllTimeout(t *testing.T) {
 			free := make(chan struct{})
 			memory := NewMemoryStore()
 			e := newEngine(t,
-				Config{Publisher: &service{}, Store: &hookedStore{Store: memory,
-					before: func(_ context.Context, method, account string) error {
+				Config{Publisher: accept, Store: &double.Store{Store: memory,
+					Before: func(_ context.Context, method, account string) error {
 						if method == "List" && account == "user0@example.com" {
 							<-free
 						}
@@ -182,9 +177,7 @@ func TestRefreshAllTimeout(t *testing.T) {
 				assert.Len(t, is.Registrations, 2, i)
 			}
 			if closes {
-				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-				defer cancel()
-				_ = e.Close(ctx)
+				_ = closeWithin(t, e, time.Second)
 				synctest.Wait()
 			} else {
 				time.Sleep(31 * time.Second)
@@ -246,7 +239,7 @@ func newTaught(t *testing.T, keys ...Key) *taught {
 			}
 			return nil
 		}),
-		Store: &hookedStore{Store: l.memory, before: func(_ context.Context,
+		Store: &double.Store{Store: l.memory, Before: func(_ context.Context,
 			method, _ string) error {
 			if method != "Update" {
 				return nil
@@ -313,12 +306,12 @@ func (l *taught) stored(n string) Health {
 	return Health{}
 }
 
-func fails() error { return errFault }
+func fails() error { return double.ErrDown }
 
 // TestReplyDuringUpdate lets replies arrive while the Store is slow to save
 // earlier ones. The Store must get each result once and in order.
 func TestReplyDuringUpdate(t *testing.T) {
-	for _, failure := range []error{nil, errFault} {
+	for _, failure := range []error{nil, double.ErrDown} {
 		synctest.Test(t, func(t *testing.T) {
 			l := newTaught(t, node("phone"), node("tablet"))
 			l.set(func() error { time.Sleep(2 * time.Hour); return failure })
@@ -358,7 +351,7 @@ func TestUpdateRetryDelayResets(t *testing.T) {
 			calls := 0
 			l.set(func() error {
 				if calls++; calls == 2 { // after the success
-					return errFault
+					return double.ErrDown
 				}
 				return nil
 			})
@@ -486,8 +479,8 @@ func TestBackgroundUpdateSlots(t *testing.T) {
 		free, hang := make(chan struct{}), on()
 		memory := NewMemoryStore()
 		e := newEngine(t,
-			Config{Publisher: &service{}, StoreTimeout: time.Hour,
-				Store: &hookedStore{Store: memory, before: func(_ context.Context,
+			Config{Publisher: accept, StoreTimeout: time.Hour,
+				Store: &double.Store{Store: memory, Before: func(_ context.Context,
 					method, _ string) error {
 					if method == "Update" && hang.Load() {
 						<-free
@@ -552,10 +545,10 @@ func TestStoreRetryIsNotEarly(t *testing.T) {
 			var list calls
 			memory := NewMemoryStore()
 			keep(t, memory, juliet, phone)
-			e := newEngine(t, Config{Publisher: &service{},
-				Store: &hookedStore{Store: memory, before: list.of(func(m string) error {
+			e := newEngine(t, Config{Publisher: accept,
+				Store: &double.Store{Store: memory, Before: list.of(func(m string) error {
 					if m == method && down.Load() {
-						return errFault
+						return double.ErrDown
 					}
 					return nil
 				})}})
@@ -614,9 +607,7 @@ func TestLoginIsRememberedInStore(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				memory := NewMemoryStore()
-				svc := &service{answer: func(*Notification) error {
-					return &ReplyError{Type: "cancel", Condition: "item-not-found"}
-				}}
+				svc := &double.Publisher{Reply: refusing("cancel", "item-not-found")}
 				run := func(evs ...Event) {
 					e := newEngine(t, Config{Publisher: svc, Store: struct{ Store }{memory}})
 					for _, ev := range evs {
@@ -631,21 +622,22 @@ func TestLoginIsRememberedInStore(t *testing.T) {
 					SessionClose{Session: phoneSession},
 					Offline{Account: juliet, Stanza: message("m1")},
 					Offline{Account: juliet, Stanza: message("m2")})
-				require.Len(t, svc.published(), 1)
+				require.Len(t, svc.Published(), 1)
 
 				var last Event = SessionClose{Session: phoneSession}
 				if c.stays {
 					last = HibernationStart{Session: phoneSession}
 				}
 				run(SessionOpen{Session: phoneSession, JID: juliet + "/" + c.resource}, last)
-				require.Len(t, svc.published(), 1, "a login alone notifies nobody")
+				require.Len(t, svc.Published(), 1, "a login alone notifies nobody")
 
-				if svc.got = nil; c.works {
-					svc.answer = nil
+				svc.Take()
+				if c.works {
+					svc.SetReply(nil)
 				}
 				run(Offline{Account: juliet, Stanza: message("m3")})
 				run(Offline{Account: juliet, Stanza: message("m4")})
-				assert.Len(t, svc.published(), c.want)
+				assert.Len(t, svc.Published(), c.want)
 				if h := health(t, memory); c.want == 2 {
 					assert.Zero(t, h.Disabled)
 				} else {

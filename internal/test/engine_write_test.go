@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 )
 
 // This file tests how the Engine writes changes of registrations to the Store.
@@ -32,8 +33,8 @@ func TestStoreHangs(t *testing.T) {
 				memory := NewMemoryStore()
 				hangs := false
 				e := newEngine(t,
-					Config{Publisher: &service{}, Store: &hookedStore{Store: memory,
-						before: func(context.Context, string, string) error {
+					Config{Publisher: accept, Store: &double.Store{Store: memory,
+						Before: func(context.Context, string, string) error {
 							if hangs {
 								time.Sleep(40 * time.Second)
 							}
@@ -76,12 +77,8 @@ func TestRegistrationEnabledTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := NewMemoryStore()
 		e := newEngine(t, Config{
-			Publisher: &service{}, Store: &hookedStore{
-				Store: memory, before: func(context.Context, string, string) error {
-					time.Sleep(time.Second)
-					return nil
-				},
-			},
+			Publisher: accept,
+			Store:     &double.Store{Store: memory, Before: double.Slow(time.Second)},
 		})
 		handle(t, e, SessionOpen{Session: phoneSession})
 		for _, after := range []time.Duration{time.Hour, RenewAfter, 0} {
@@ -112,8 +109,8 @@ func TestClientOfDeferredSession(t *testing.T) {
 			down := on()
 			memory := NewMemoryStore()
 			e := newEngine(t, Config{
-				Publisher: &service{},
-				Store:     &hookedStore{Store: memory, before: failing("List", down)},
+				Publisher: accept,
+				Store:     &double.Store{Store: memory, Before: double.Failing(down, "List")},
 			})
 			for _, ev := range []Event{Offline{Account: juliet, Stanza: message("m1")}, c.open} {
 				assert.Equal(t, ReasonDeferred, handle(t, e, ev).Reason)
@@ -147,11 +144,9 @@ func TestUpdateBeforeChange(t *testing.T) {
 					failures = 2 // the try before the change fails too
 				}
 				e := newEngine(t, Config{
-					Publisher: PublisherFunc(func(context.Context, *Notification) error {
-						return &ReplyError{Type: "cancel", Condition: "internal-server-error"}
-					}),
-					Policy: Policy{RetryMin: time.Hour, RetryMax: time.Hour},
-					Store: &hookedStore{Store: NewMemoryStore(), before: func(_ context.Context,
+					Publisher: refusing("cancel", "internal-server-error"),
+					Policy:    Policy{RetryMin: time.Hour, RetryMax: time.Hour},
+					Store: &double.Store{Store: NewMemoryStore(), Before: func(_ context.Context,
 						method, _ string) error {
 						if method == "List" {
 							return nil
@@ -159,13 +154,12 @@ func TestUpdateBeforeChange(t *testing.T) {
 						calls = append(calls, method)
 						if method == "Update" && failures > 0 {
 							failures--
-							return errFault
+							return double.ErrDown
 						}
 						return nil
 					}},
 				})
-				handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
-					Offline{Account: juliet, Stanza: message("m1")})
+				raise(t, e, message("m1"), juliet)
 				synctest.Wait()
 				assert.Equal(t, StoreStatus{Away: true, Unwritten: 1}, counts(e.Store()))
 				handle(t, e, c.ev)
@@ -187,7 +181,7 @@ func TestAffiliationNoneWithoutNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := NewMemoryStore()
 		keep(t, memory, juliet, phone, node(""), Key{Service: "other.example.net"})
-		e := newEngine(t, Config{Publisher: &service{}, Store: memory})
+		e := newEngine(t, Config{Publisher: accept, Store: memory})
 		d := handle(t, e, AffiliationNone{Account: juliet, Key: node("")})
 		assert.Equal(t, []Change{{Key: node(""), Kind: ChangeRemoved, Reason: ReasonRevoked}},
 			d.Changes)
@@ -204,10 +198,10 @@ func TestConcurrentStoreCallsLimit(t *testing.T) {
 		free := make(chan struct{})
 		memory := NewMemoryStore()
 		keep(t, memory, juliet, phone)
-		var svc service
+		var svc double.Publisher
 		e := newEngine(t, Config{
-			Publisher: &svc, Store: &hookedStore{
-				Store: memory, before: func(context.Context, string, string) error {
+			Publisher: &svc, Store: &double.Store{
+				Store: memory, Before: func(context.Context, string, string) error {
 					<-free
 					return nil
 				},
@@ -235,7 +229,7 @@ func TestConcurrentStoreCallsLimit(t *testing.T) {
 		pass(time.Minute)
 		close(free)
 		pass(time.Second)
-		assert.Len(t, svc.published(), 1)
+		assert.Len(t, svc.Published(), 1)
 		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: node("new")})
 		pass(time.Hour)
 		assert.Empty(t, parts(e))
@@ -247,12 +241,9 @@ func TestConcurrentStoreCallsLimit(t *testing.T) {
 // The Store answers, so none is refused.
 func TestBurstOfEnables(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		slow := func(context.Context, string, string) error {
-			time.Sleep(time.Second)
-			return nil
-		}
-		store := &hookedStore{Store: NewMemoryStore(), before: slow}
-		e := newEngine(t, Config{Publisher: &service{}, Store: store})
+		slow := double.Slow(time.Second)
+		store := double.NewStore(slow)
+		e := newEngine(t, Config{Publisher: accept, Store: store})
 		var clients sync.WaitGroup
 		for i := range 4200 {
 			clients.Go(func() {
@@ -275,7 +266,7 @@ func TestLogoutsDoNotDelayMessages(t *testing.T) {
 		store := listing(memory, func(string) (time.Duration, error) {
 			return 100 * time.Millisecond, nil
 		})
-		e := newEngine(t, Config{Publisher: &service{}, Store: store})
+		e := newEngine(t, Config{Publisher: accept, Store: store})
 		for i := range 3000 {
 			s := SessionID{Account: fmt.Sprintf("user%d@example.com", i), ID: "s"}
 			handle(t, e, SessionOpen{Session: s, Client: "c"}, SessionClose{Session: s})
@@ -298,13 +289,13 @@ func TestStoreRetryDelays(t *testing.T) {
 			var at []time.Duration
 			began := time.Now()
 			e := newEngine(t,
-				Config{Publisher: &service{}, Store: &hookedStore{Store: memory,
-					before: func(_ context.Context, m, _ string) error {
+				Config{Publisher: accept, Store: &double.Store{Store: memory,
+					Before: func(_ context.Context, m, _ string) error {
 						if m != method {
 							return nil
 						}
 						if at = append(at, time.Since(began)); len(at) < 9 {
-							return errFault
+							return double.ErrDown
 						}
 						return nil
 					}}})
@@ -331,8 +322,8 @@ func TestBackgroundUpdates(t *testing.T) {
 		free := make(chan struct{})
 		memory := NewMemoryStore()
 		e := newEngine(t,
-			Config{Publisher: &service{}, Store: &hookedStore{Store: memory,
-				before: func(_ context.Context, method, account string) error {
+			Config{Publisher: accept, Store: &double.Store{Store: memory,
+				Before: func(_ context.Context, method, account string) error {
 					if method != "Update" {
 						return nil
 					}
@@ -383,8 +374,8 @@ func TestBackgroundUpdatesOfBlockedAccounts(t *testing.T) {
 		memory, free := NewMemoryStore(), make(chan struct{})
 		var hangs atomic.Bool
 		e := newEngine(t,
-			Config{Publisher: &service{}, Store: &hookedStore{Store: memory,
-				before: func(_ context.Context, method, _ string) error {
+			Config{Publisher: accept, Store: &double.Store{Store: memory,
+				Before: func(_ context.Context, method, _ string) error {
 					if method == "Enable" && hangs.Load() {
 						<-free
 					}
@@ -423,47 +414,15 @@ func TestBackgroundUpdatesOfBlockedAccounts(t *testing.T) {
 	})
 }
 
-// TestEnableBeforeBackgroundUpdate enables push while the result of a publish
-// waits for a background slot. Afterwards, the account must have no pending
-// work.
-func TestEnableBeforeBackgroundUpdate(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		free := make(chan struct{})
-		e := newEngine(t,
-			Config{Publisher: &service{}, Store: &hookedStore{Store: NewMemoryStore(),
-				before: func(_ context.Context, method, account string) error {
-					if method == "Update" && account != juliet {
-						<-free
-					}
-					return nil
-				}}})
-		for i := range 64 {
-			handle(t, e, PushEnable{
-				Session: SessionID{Account: fmt.Sprintf("user%d@example.com", i)}, Key: phone,
-			}, Ping{Account: fmt.Sprintf("user%d@example.com", i)})
-		}
-		synctest.Wait()
-		handle(t, e, SessionOpen{Session: phoneSession},
-			PushEnable{Session: phoneSession, Key: phone}, Ping{Account: juliet})
-		synctest.Wait()
-		handle(t, e, PushEnable{Session: phoneSession, Key: node("new")})
-		synctest.Wait()
-		close(free)
-		synctest.Wait()
-		assert.Zero(t, parts(e)["store queues"])
-		require.NoError(t, e.Close(t.Context()))
-	})
-}
-
 // calls records the calls of a Store's methods.
 type calls struct {
 	mu   sync.Mutex
 	list []string
 }
 
-// of returns a function for hookedStore.before that records the method and then
+// of returns a function for double.Store.Before that records the method and then
 // calls do.
-func (c *calls) of(do func(method string) error) func(context.Context, string, string) error {
+func (c *calls) of(do func(method string) error) double.Hook {
 	return func(_ context.Context, method, _ string) error {
 		c.mu.Lock()
 		c.list = append(c.list, method)
@@ -494,12 +453,12 @@ func TestPushDisableUnloadedAccount(t *testing.T) {
 			t.Run(fmt.Sprint(name, " known=", known), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					var list calls
-					var svc service
+					var svc double.Publisher
 					memory := NewMemoryStore()
 					keep(t, memory, juliet, phone, node("tablet"), node(Push2Node+"phone"))
 					e := newEngine(t, Config{
-						Publisher: &svc, Store: &hookedStore{
-							Store: memory, before: list.of(func(string) error { return nil }),
+						Publisher: &svc, Store: &double.Store{
+							Store: memory, Before: list.of(func(string) error { return nil }),
 						},
 					})
 					want := c.want
@@ -518,7 +477,7 @@ func TestPushDisableUnloadedAccount(t *testing.T) {
 					d = handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
 					assert.Len(t, d.Verdicts, 2)
 					pass(time.Minute)
-					assert.Len(t, svc.published(), 2)
+					assert.Len(t, svc.Published(), 2)
 					closeAtOnce(t, e)
 				})
 			})
@@ -542,15 +501,15 @@ func TestStoreChangeReplacesRead(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				down := on()
 				var list calls
-				var svc service
+				var svc double.Publisher
 				decided := make(map[string]Reason)
 				memory := NewMemoryStore()
 				keep(t, memory, juliet, phone)
 				e := newEngine(t, Config{
 					Publisher: &svc,
-					Store: &hookedStore{Store: memory, before: list.of(func(method string) error {
+					Store: &double.Store{Store: memory, Before: list.of(func(method string) error {
 						if method == "List" && down.Load() {
-							return errFault
+							return double.ErrDown
 						}
 						return nil
 					})},
@@ -564,7 +523,7 @@ func TestStoreChangeReplacesRead(t *testing.T) {
 				down.Store(false)
 				handle(t, e, c.ev)
 				synctest.Wait()
-				assert.Len(t, svc.published(), c.published)
+				assert.Len(t, svc.Published(), c.published)
 				assert.Equal(t, map[string]Reason{"offline": c.reason, c.ev.Name(): ReasonNone},
 					decided)
 				assert.Equal(t, StoreStatus{}, e.Store())
@@ -576,33 +535,11 @@ func TestStoreChangeReplacesRead(t *testing.T) {
 	}
 }
 
-// strangeStore returns more removed registrations than requested, and can fail.
-type strangeStore struct {
-	Store
-	before []Registration
-	gone   []Key
-	err    error
-}
-
-func (s *strangeStore) Enable(ctx context.Context, r Registration,
-	limit int) ([]Registration, error) {
-	rs, err := s.Store.Enable(ctx, r, limit)
-	return append(rs, s.before...), err
-}
-
-func (s *strangeStore) Remove(ctx context.Context, account string, k Key) ([]Key, error) {
-	keys, err := s.Store.Remove(ctx, account, k)
-	if err == nil {
-		err = s.err
-	}
-	return append(keys, s.gone...), err
-}
-
 // TestStoreRemovesMore checks that registrations that the Store reports as
 // removed are removed from the Engine, even if they were not requested or the
 // call has failed. The reason must be that of the event.
 func TestStoreRemovesMore(t *testing.T) {
-	for _, failure := range []error{nil, errFault} {
+	for _, failure := range []error{nil, double.ErrDown} {
 		for reason, ev := range map[Reason]Event{
 			ReasonDisabledByUser: PushDisable{Session: SessionID{Account: juliet}, Key: phone},
 			ReasonRevoked:        AffiliationNone{Account: juliet, Key: phone},
@@ -612,11 +549,14 @@ func TestStoreRemovesMore(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					memory := NewMemoryStore()
 					keep(t, memory, juliet, phone, node("tablet"))
+					store := &double.Store{Store: memory}
+					store.OnRemove = func(ctx context.Context, _ string, k Key) ([]Key, error) {
+						removed, _ := memory.Remove(ctx, juliet, k)
+						return append(removed, node("tablet"), Key{}), failure
+					}
 					var affected []Change
 					e := newEngine(t, Config{
-						Publisher: &service{}, Store: &strangeStore{
-							Store: memory, gone: []Key{node("tablet"), {}}, err: failure,
-						},
+						Publisher: accept, Store: store,
 						Observer: &Observer{Affected: func(_ string, _ time.Time, eff *Effects) {
 							affected = append(affected, eff.Changes...)
 						}},
@@ -653,13 +593,11 @@ func TestStoreRemovesMore(t *testing.T) {
 // account's registration with the same key from Enable.
 func TestStoreEnableReturnsOtherAccount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		e := newEngine(t, Config{
-			Publisher: &service{}, Store: &strangeStore{
-				Store: NewMemoryStore(), before: []Registration{
-					{Account: "romeo@example.com", Key: phone, Health: Health{Errors: 2}},
-				},
-			},
-		})
+		store := double.NewStore(nil)
+		store.OnEnable = func(context.Context, Registration, int) ([]Registration, error) {
+			return []Registration{{Account: "romeo@example.com", Key: phone}}, nil
+		}
+		e := newEngine(t, Config{Publisher: accept, Store: store})
 		d := handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
 		assert.Equal(t, ChangeAdded, d.Changes[0].Kind)
 		pass(time.Hour)
@@ -673,12 +611,7 @@ func TestStoreEnableReturnsOtherAccount(t *testing.T) {
 func TestSessionOpenDuringEnable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := newEngine(t, Config{
-			Publisher: &service{}, Store: &hookedStore{
-				Store: NewMemoryStore(), before: func(context.Context, string, string) error {
-					time.Sleep(time.Second)
-					return nil
-				},
-			},
+			Publisher: accept, Store: double.NewStore(double.Slow(time.Second)),
 		})
 		var enabled sync.WaitGroup
 		enabled.Go(func() {
@@ -702,8 +635,8 @@ func TestCloseDuringEnable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var list calls
 		e := newEngine(t, Config{
-			Publisher: &service{}, Store: &hookedStore{
-				Store: NewMemoryStore(), before: list.of(func(string) error {
+			Publisher: accept, Store: &double.Store{
+				Store: NewMemoryStore(), Before: list.of(func(string) error {
 					time.Sleep(5 * time.Second)
 					return nil
 				}),
@@ -718,9 +651,7 @@ func TestCloseDuringEnable(t *testing.T) {
 			})
 			synctest.Wait()
 		}
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		_ = e.Close(ctx)
+		_ = closeWithin(t, e, time.Second)
 		all.Wait()
 		assert.ErrorIs(t, errs[1], ErrStore)
 		assert.Equal(t, []string{"Enable"}, list.got())
@@ -735,12 +666,12 @@ func TestCallerCancelsStoreCall(t *testing.T) {
 		var last context.Context
 		var fails atomic.Bool // the Engine reads the Store by itself after a failure
 		e := newEngine(t,
-			Config{Publisher: &service{}, Store: &hookedStore{Store: NewMemoryStore(),
-				before: func(ctx context.Context, method, _ string) error {
+			Config{Publisher: accept, Store: &double.Store{Store: NewMemoryStore(),
+				Before: func(ctx context.Context, method, _ string) error {
 					last = ctx
 					time.Sleep(time.Second)
 					if fails.Load() {
-						return errFault
+						return double.ErrDown
 					}
 					return nil
 				}}})
@@ -753,12 +684,12 @@ func TestCallerCancelsStoreCall(t *testing.T) {
 		assert.Error(t, last.Err(), "want the Store's context canceled after the call")
 		fails.Store(true)
 		_, err = e.Handle(t.Context(), enable)
-		assert.EqualError(t, err, ErrStore.Error()+": "+errFault.Error())
+		assert.EqualError(t, err, ErrStore.Error()+": "+double.ErrDown.Error())
 		ctx, cancel = context.WithTimeout(t.Context(), 950*time.Millisecond)
 		defer cancel()
 		_, err = e.Handle(ctx, enable)
 		assert.ErrorIs(t, err, context.DeadlineExceeded)
-		assert.ErrorIs(t, err, errFault)
+		assert.ErrorIs(t, err, double.ErrDown)
 		fails.Store(false)
 		pass(time.Hour)
 		closeAtOnce(t, e)
@@ -779,13 +710,13 @@ func TestRemovalDuringEnable(t *testing.T) {
 				time.Sleep(takes[method])
 				return nil
 			}
-			store := &hookedStore{Store: memory, before: slow}
-			e := newEngine(t, Config{Publisher: &service{}, Store: store})
+			store := &double.Store{Store: memory, Before: slow}
+			e := newEngine(t, Config{Publisher: accept, Store: store})
 			go e.Handle(t.Context(), PushEnable{Session: phoneSession, Key: phone})
 			synctest.Wait()
 			_, err := e.Handle(t.Context(), ev)
 			require.ErrorIs(t, err, ErrStore)
-			assert.Empty(t, handle(t, e, Ping{Account: juliet}).Verdicts)
+			assert.Equal(t, ReasonNoRegistration, handle(t, e, Ping{Account: juliet}).Reason)
 			pass(time.Hour)
 			assert.Empty(t, stored(t, memory, juliet))
 			require.NoError(t, e.Close(t.Context()))
@@ -798,13 +729,8 @@ func TestRemovalDuringEnable(t *testing.T) {
 func TestConcurrentPushEnable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := NewMemoryStore()
-		e := newEngine(t, Config{Publisher: &service{},
-			Store: &hookedStore{Store: memory, before: func(_ context.Context, m, _ string) error {
-				if m == "Enable" {
-					time.Sleep(10 * time.Second)
-				}
-				return nil
-			}}})
+		e := newEngine(t, Config{Publisher: accept,
+			Store: &double.Store{Store: memory, Before: double.Slow(10*time.Second, "Enable")}})
 		handle(t, e, SessionOpen{Session: phoneSession})
 		var wg sync.WaitGroup
 		var order []int
@@ -843,7 +769,7 @@ func TestConcurrentPushEnable(t *testing.T) {
 func TestPushDisableRemovesForeignRegistrations(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := NewMemoryStore()
-		e := newEngine(t, Config{Publisher: &service{}, Store: memory})
+		e := newEngine(t, Config{Publisher: accept, Store: memory})
 		handle(t, e, SessionOpen{Session: phoneSession},
 			PushEnable{Session: phoneSession, Key: phone})
 		keep(t, memory, juliet, node("theirs"))

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 )
 
 // This file tests the events, and how they are checked.
@@ -83,11 +84,11 @@ func TestDeferredCallsAge(t *testing.T) {
 		HibernationStart{Session: phoneSession, Stanzas: []Stanza{call}},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			var svc service
+			var svc double.Publisher
 			down := on()
 			memory := NewMemoryStore()
 			keep(t, memory, juliet, phone)
-			store := &hookedStore{Store: memory, before: failing("List", down)}
+			store := &double.Store{Store: memory, Before: double.Failing(down, "List")}
 			e := newEngine(t, Config{Publisher: &svc, Store: store})
 			handle(t, e, SessionRestored{
 				Session: phoneSession, Bound: phone, IsBound: true, Hibernated: true,
@@ -96,8 +97,8 @@ func TestDeferredCallsAge(t *testing.T) {
 			down.Store(false)
 			pass(2 * time.Minute)
 			require.NoError(t, e.Close(t.Context()))
-			require.Len(t, svc.published(), 1, ev.Name())
-			assert.Equal(t, ClassImportant, svc.published()[0].Class, ev.Name())
+			require.Len(t, svc.Published(), 1, ev.Name())
+			assert.Equal(t, ClassImportant, svc.Published()[0].Class, ev.Name())
 		})
 	}
 }
@@ -107,8 +108,8 @@ func TestDeferredCallsAge(t *testing.T) {
 // XML that is too large for a notification.
 func TestDeferredRoomMessages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		store := &hookedStore{Store: NewMemoryStore(), before: failing("List", on())}
-		e := newEngine(t, Config{Publisher: &service{}, Store: store})
+		store := double.NewStore(double.Failing(on(), "List"))
+		e := newEngine(t, Config{Publisher: accept, Store: store})
 		st := message("m1")
 		st.From = "verona@rooms.example.net/romeo"
 		st.Type = MessageGroupchat

@@ -3,6 +3,7 @@ package test
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"runtime"
@@ -55,13 +56,45 @@ func incoming(id string) Stanza {
 	return st
 }
 
-func accept(context.Context, *Notification) error { return nil }
+// These Publishers record nothing. They also serve as the Reply of a
+// double.Publisher.
+var (
+	// accept accepts everything.
+	accept PublisherFunc = func(context.Context, *Notification) error { return nil }
+	// unreachable cannot reach its push service.
+	unreachable = unreachableWhile(on())
+	// silent has a push service that never replies.
+	silent PublisherFunc = func(ctx context.Context, _ *Notification) error {
+		<-ctx.Done()
+		return ctx.Err()
+	}
+)
 
-// silent is a Publisher whose push service never replies.
-var silent = PublisherFunc(func(ctx context.Context, _ *Notification) error {
-	<-ctx.Done()
-	return ctx.Err()
-})
+// unreachableWhile returns a Publisher that fails while down is set.
+func unreachableWhile(down *atomic.Bool) PublisherFunc {
+	return func(context.Context, *Notification) error {
+		if down.Load() {
+			return errors.New("no route")
+		}
+		return nil
+	}
+}
+
+// refusing returns a Publisher whose push service replies with an error.
+func refusing(typ, condition string) PublisherFunc {
+	return func(context.Context, *Notification) error {
+		return &ReplyError{Type: typ, Condition: condition}
+	}
+}
+
+// acceptAfter returns a Publisher that succeeds after d, even if its context is
+// done.
+func acceptAfter(d time.Duration) PublisherFunc {
+	return func(context.Context, *Notification) error {
+		time.Sleep(d)
+		return nil
+	}
+}
 
 func on() *atomic.Bool {
 	b := new(atomic.Bool)
@@ -110,6 +143,13 @@ func raise(t *testing.T, e *Engine, st Stanza, accounts ...string) {
 func pass(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
+}
+
+// closeWithin closes an Engine with a time limit.
+func closeWithin(t *testing.T, e *Engine, limit time.Duration) error {
+	ctx, cancel := context.WithTimeout(t.Context(), limit)
+	defer cancel()
+	return e.Close(ctx)
 }
 
 // closeAtOnce closes an idle Engine, which must not take any time.

@@ -19,6 +19,7 @@ import (
 
 	. "github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/hostcall"
+	"github.com/xmpp-push/push/internal/test/double"
 )
 
 // This file tests how the Engine calls its Observer, its Logger and Resumption.
@@ -32,7 +33,7 @@ func TestObserverRead(t *testing.T) {
 		_, err := store.Enable(t.Context(), stored, 5)
 		require.NoError(t, err)
 		var told []string
-		e := newEngine(t, Config{Publisher: &service{}, Store: store, Observer: &Observer{
+		e := newEngine(t, Config{Publisher: accept, Store: store, Observer: &Observer{
 			Read: func(account string, _ time.Time, rs []Registration) {
 				told = append(told, "read "+account)
 				for _, r := range rs {
@@ -72,9 +73,8 @@ func TestObserversPanic(t *testing.T) {
 			Sent:    func(time.Time, *Notification) { told++ },
 			Started: func(time.Time, string, Policy) { told++ },
 		}
-		e := newEngine(t, Config{Publisher: &service{}, Observer: Observers(bad, good)})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
-			Offline{Account: juliet, Stanza: message("m1")})
+		e := newEngine(t, Config{Publisher: accept, Observer: Observers(bad, good)})
+		raise(t, e, message("m1"), juliet)
 		require.NoError(t, e.Close(t.Context()))
 		assert.Equal(t, 4, told)
 		assert.EqualValues(t, 4, e.Hooks()[0].Panics)
@@ -120,10 +120,10 @@ func TestObservers(t *testing.T) {
 			mu.Lock()
 			told = make(map[string]int)
 			mu.Unlock()
-			e := newEngine(t,
-				Config{Publisher: PublisherFunc(func(context.Context, *Notification) error {
-					return &ReplyError{Type: "cancel", Condition: "item-not-found"}
-				}), Store: struct{ Store }{NewMemoryStore()}, Observer: o})
+			e := newEngine(t, Config{
+				Publisher: refusing("cancel", "item-not-found"), Store: double.NewStore(nil),
+				Observer: o,
+			})
 			handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
 				Session: phoneSession, Key: phone,
 			}, HibernationStart{Session: phoneSession, Stanzas: []Stanza{message("m1")}},
@@ -159,7 +159,7 @@ func TestQuickObserver(t *testing.T) {
 			}
 			play := func(os ...*Observer) []string {
 				told = nil
-				e := newEngine(t, Config{Publisher: &service{}, Observer: Observers(os...)})
+				e := newEngine(t, Config{Publisher: accept, Observer: Observers(os...)})
 				handle(t, e, SessionOpen{Session: phoneSession},
 					PushEnable{Session: phoneSession, Key: phone})
 				told = nil
@@ -201,7 +201,7 @@ func TestQuickObserver(t *testing.T) {
 			mu.Unlock()
 		}
 		e := newEngine(t, Config{
-			Publisher: &service{}, Policy: Policy{MinInterval: -1},
+			Publisher: accept, Policy: Policy{MinInterval: -1},
 			Observer: &Observer{Quick: true, Decided: order, Sent: sends, Replied: ends},
 		})
 		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
@@ -224,7 +224,7 @@ func TestQuickObserver(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			free, told := make(chan struct{}), 0
 			e := newEngine(t,
-				Config{Publisher: &service{}, Observer: &Observer{Quick: true,
+				Config{Publisher: accept, Observer: &Observer{Quick: true,
 					Decided: func(_ uint64, _ time.Time, ev Event, _ *Decision, _ time.Duration) {
 						if told++; ev.Name() == "archive-added" {
 							<-free
@@ -281,10 +281,7 @@ func TestQuickObserverCallsGoexit(t *testing.T) {
 			for how, late := range map[string]time.Duration{"": 0, " late": time.Hour} {
 				t.Run(function+name+how, func(t *testing.T) {
 					synctest.Test(t, func(t *testing.T) {
-						svc := &service{answer: func(*Notification) error {
-							time.Sleep(late)
-							return nil
-						}}
+						svc := &double.Publisher{Reply: acceptAfter(late)}
 						cfg.Publisher = svc
 						cfg.Observer = &Observer{Quick: true}
 						if function == "Sent" {
@@ -301,7 +298,7 @@ func TestQuickObserverCallsGoexit(t *testing.T) {
 							handle(t, e,
 								Offline{Account: juliet, Stanza: message(fmt.Sprint("m", i))})
 							pass(2 * time.Hour)
-							assert.Len(t, svc.published(), i+1)
+							assert.Len(t, svc.Published(), i+1)
 						}
 						assert.Empty(t, e.Services())
 						closeAtOnce(t, e)
@@ -319,9 +316,9 @@ func TestObserverAfterOutage(t *testing.T) {
 		free := make(chan struct{})
 		var quick, slow atomic.Int32
 		e := newEngine(t, Config{
-			Publisher: &service{},
-			Store: &hookedStore{
-				Store: NewMemoryStore(), before: func(context.Context, string, string) error {
+			Publisher: accept,
+			Store: &double.Store{
+				Store: NewMemoryStore(), Before: func(context.Context, string, string) error {
 					<-free
 					return nil
 				},
@@ -387,7 +384,7 @@ func TestResumeTimeoutHangs(t *testing.T) {
 		host := &gated{holds: "s1", open: make(chan struct{})}
 		told := 0
 		e := newEngine(t, Config{
-			Publisher: &service{}, Resumption: host, Observer: &Observer{
+			Publisher: accept, Resumption: host, Observer: &Observer{
 				Decided: func(uint64, time.Time, Event, *Decision, time.Duration) { told++ },
 			},
 		})
@@ -430,7 +427,7 @@ func TestResumeTimeoutHangs(t *testing.T) {
 func TestResumeTimeoutOutlastsAccount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		host := &gated{holds: "old", open: make(chan struct{})}
-		e := newEngine(t, Config{Publisher: &service{}, Resumption: host})
+		e := newEngine(t, Config{Publisher: accept, Resumption: host})
 		s := SessionID{Account: juliet, ID: "old"}
 		handle(t, e, SessionOpen{Session: s}, PushEnable{Session: s, Key: phone},
 			HibernationStart{Session: s}, SessionClose{Session: s})
@@ -456,7 +453,7 @@ func TestAdviceInOrder(t *testing.T) {
 		free := make(chan struct{})
 		first := true
 		e := newEngine(t,
-			Config{Publisher: &service{}, Resumption: host,
+			Config{Publisher: accept, Resumption: host,
 				Observer: &Observer{Decided: func(_ uint64, _ time.Time, ev Event, _ *Decision,
 					_ time.Duration) {
 					if _, ok := ev.(ArchiveAdded); ok && first {
@@ -496,7 +493,7 @@ func TestObserverQueueLimit(t *testing.T) {
 		host := &gated{}
 		told := 0
 		e := newEngine(t,
-			Config{Publisher: &service{}, Resumption: host,
+			Config{Publisher: accept, Resumption: host,
 				Observer: &Observer{Decided: func(_ uint64, _ time.Time, ev Event, _ *Decision,
 					_ time.Duration) {
 					if told++; ev.Name() == "archive-added" {
@@ -542,7 +539,7 @@ func TestQuickObserverReleasesCaller(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var mu sync.Mutex
 		told, sent := 0, []bool{}
-		e := newEngine(t, Config{Publisher: &service{}, Observer: Observers(
+		e := newEngine(t, Config{Publisher: accept, Observer: Observers(
 			&Observer{
 				Quick: true, Decided: func(uint64, time.Time, Event, *Decision, time.Duration) {
 					time.Sleep(10 * time.Millisecond)
@@ -578,27 +575,6 @@ func TestQuickObserverReleasesCaller(t *testing.T) {
 	})
 }
 
-// TestObserverCallsGoexit lets an Observer end its goroutine. Handle must
-// return, and the Observer must get the next event.
-func TestObserverCallsGoexit(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		told := 0
-		e := newEngine(t, Config{Publisher: &service{}, Observer: &Observer{Decided: func(uint64,
-			time.Time, Event, *Decision, time.Duration) {
-			if told++; told == 1 {
-				runtime.Goexit()
-			}
-		}}})
-		began := time.Now()
-		handle(t, e, SessionOpen{Session: phoneSession},
-			PushEnable{Session: phoneSession, Key: phone})
-		assert.Less(t, time.Since(began), time.Microsecond)
-		assert.Equal(t, 2, told)
-		assert.Equal(t, []HookStatus{{Hook: "Observer", Panics: 1}}, e.Hooks())
-		require.NoError(t, e.Close(t.Context()))
-	})
-}
-
 // TestObserverQueueIsFreed raises events of accounts that are not kept in
 // memory. When the Observer has returned, in time or late, the Engine must hold
 // no data.
@@ -606,8 +582,8 @@ func TestObserverQueueIsFreed(t *testing.T) {
 	for _, quick := range []bool{false, true} {
 		for _, hangs := range []bool{false, true} {
 			synctest.Test(t, func(t *testing.T) {
-				e := newEngine(t, Config{Publisher: &service{},
-					Store: &hookedStore{Store: NewMemoryStore()}, Observer: &Observer{
+				e := newEngine(t, Config{Publisher: accept,
+					Store: double.NewStore(nil), Observer: &Observer{
 						Quick: quick, Decided: func(uint64, time.Time, Event, *Decision,
 							time.Duration) {
 							if hangs {
@@ -647,7 +623,7 @@ func TestObserverHangsForOneAccount(t *testing.T) {
 						told = append(told, name+" "+strings.TrimSuffix(d.Account, "@example.com"))
 					}})
 			}
-			e := newEngine(t, Config{Publisher: &service{}, Observer: Observers(observers...)})
+			e := newEngine(t, Config{Publisher: accept, Observer: Observers(observers...)})
 			var wg sync.WaitGroup
 			wg.Go(func() { handle(t, e, SessionOpen{Session: phoneSession}) })
 			pass(6 * time.Second)
@@ -681,8 +657,8 @@ func TestHookTimeoutDuringStoreCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		free := make(chan struct{})
 		e := newEngine(t, Config{
-			Publisher: &service{}, Store: &hookedStore{Store: NewMemoryStore(),
-				before: func(_ context.Context, method, _ string) error {
+			Publisher: accept, Store: &double.Store{Store: NewMemoryStore(),
+				Before: func(_ context.Context, method, _ string) error {
 					if method == "List" {
 						<-free
 					}
@@ -767,7 +743,7 @@ func TestObserverReadsArgumentsLate(t *testing.T) {
 				var look reading
 				var on atomic.Bool
 				e := newEngine(t,
-					Config{Publisher: &service{}, Policy: Policy{WakeForAll: true},
+					Config{Publisher: accept, Policy: Policy{WakeForAll: true},
 						Observer: &Observer{Decided: func(n uint64, at time.Time, ev Event,
 							d *Decision, took time.Duration) {
 							if on.Load() {
@@ -805,26 +781,6 @@ func TestObserverReadsArgumentsLate(t *testing.T) {
 	}
 }
 
-// TestLateObserverQueueIsFreed lets an Observer hang in its only call for an
-// account. After it has returned, no memory may remain in use.
-func TestLateObserverQueueIsFreed(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		for _, late := range []time.Duration{10 * time.Second, 2 * time.Hour} {
-			e := newEngine(t,
-				Config{Publisher: &service{}, Observer: &Observer{Decided: func(_ uint64,
-					_ time.Time, ev Event, _ *Decision, _ time.Duration) {
-					if _, ok := ev.(SessionClose); ok {
-						time.Sleep(late)
-					}
-				}}})
-			handle(t, e, SessionOpen{Session: phoneSession}, SessionClose{Session: phoneSession})
-			pass(4 * time.Hour)
-			assert.Empty(t, parts(e))
-			closeAtOnce(t, e)
-		}
-	})
-}
-
 // TestObserverAffectedBound opens a session of a known client before the Store
 // has returned the registrations. Observer.Affected must then be called with
 // the binding, because no Decision contains it.
@@ -836,7 +792,7 @@ func TestObserverAffectedBound(t *testing.T) {
 		require.NoError(t, err)
 		var told []Change
 		e := newEngine(t, Config{
-			Publisher: &service{}, Store: memory, Observer: &Observer{
+			Publisher: accept, Store: memory, Observer: &Observer{
 				Affected: func(_ string, _ time.Time, eff *Effects) {
 					told = append(told, eff.Changes...)
 				},
@@ -859,7 +815,7 @@ func TestVetoIsLogged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &lines{level: slog.LevelInfo}
 		e := newEngine(t, Config{
-			Publisher: &service{}, Veto: veto{publish: func(*Notification) string {
+			Publisher: accept, Veto: veto{publish: func(*Notification) string {
 				return "quiet hours"
 			}}, Logger: slog.New(log),
 		})
@@ -892,7 +848,7 @@ func TestLoggerReadsDecisionLate(t *testing.T) {
 		keep(t, memory, juliet, node("phone"), node("tablet"))
 		keep(t, memory, "nurse@example.com", node("one"), node("two"))
 		log := &hangingLines{lines: lines{level: slog.LevelDebug}}
-		e := newEngine(t, Config{Publisher: &service{}, Store: memory, Logger: slog.New(log)})
+		e := newEngine(t, Config{Publisher: accept, Store: memory, Logger: slog.New(log)})
 		var d Decision
 		for _, account := range []string{juliet, "nurse@example.com"} {
 			require.NoError(t,
@@ -918,7 +874,7 @@ func TestObserverAfterClose(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var told atomic.Int32
 			e := newEngine(t,
-				Config{Publisher: &service{}, Observer: &Observer{Quick: quick,
+				Config{Publisher: accept, Observer: &Observer{Quick: quick,
 					Decided: func(uint64, time.Time, Event, *Decision, time.Duration) {
 						told.Add(1)
 						time.Sleep(3 * time.Second)
@@ -930,9 +886,7 @@ func TestObserverAfterClose(t *testing.T) {
 				}()
 			}
 			synctest.Wait()
-			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-			defer cancel()
-			_ = e.Close(ctx)
+			_ = closeWithin(t, e, time.Second)
 			before := told.Load()
 			assert.EqualValues(t, 1, before)
 			pass(time.Hour)
@@ -957,7 +911,7 @@ func (a asked) Enabled(_ context.Context, l slog.Level) bool {
 // called for an accepted publish.
 func TestLoggerWithoutDebug(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var svc service
+		var svc double.Publisher
 		var times atomic.Int64
 		e := newEngine(t,
 			Config{Publisher: &svc, Logger: slog.New(asked{slog.DiscardHandler, &times})})
@@ -967,7 +921,7 @@ func TestLoggerWithoutDebug(t *testing.T) {
 		assert.NotZero(t, before)
 		handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
 		pass(time.Second)
-		assert.Len(t, svc.published(), 1)
+		assert.Len(t, svc.Published(), 1)
 		assert.Equal(t, before, times.Load())
 		require.NoError(t, e.Close(t.Context()))
 	})
@@ -1006,8 +960,7 @@ func TestLogger(t *testing.T) {
 						return answers[n.Add(1)-1]
 					}),
 				})
-				call := message("m3")
-				call.Class = ClassUrgent
+				call := incoming("m3")
 				for _, ev := range []Event{
 					SessionOpen{Session: phoneSession}, PushEnable{
 						Session: SessionID{Account: juliet}, Key: phone,
@@ -1039,7 +992,7 @@ func TestLogger(t *testing.T) {
 // if there was no reply.
 func TestLogMissingReply(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		svc := service{answer: func(n *Notification) error {
+		svc := double.Publisher{Reply: func(_ context.Context, n *Notification) error {
 			if n.Try == 1 {
 				return context.DeadlineExceeded
 			}

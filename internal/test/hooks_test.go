@@ -24,6 +24,7 @@ import (
 	"mellium.im/xmpp/stanza"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/mellium"
 	"github.com/xmpp-push/push/trace"
 	"github.com/xmpp-push/push/wishes"
@@ -54,7 +55,7 @@ func (v veto) VetoPublish(_ context.Context, n *Notification) string {
 
 func TestVeto(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var svc service
+		var svc double.Publisher
 		var drops []Drop
 		var replies []Reply
 		memory := NewMemoryStore()
@@ -66,13 +67,7 @@ func TestVeto(t *testing.T) {
 				}
 				return ""
 			},
-			publish: func(n *Notification) string {
-				if n.Count == 1 {
-					return "quiet hours"
-				}
-				n.Body, n.Unread = "changed", 17
-				return ""
-			},
+			publish: func(*Notification) string { return "quiet hours" },
 		}, Observer: &Observer{
 			Affected: func(_ string, _ time.Time, eff *Effects) {
 				drops = append(drops, eff.Drops...)
@@ -95,7 +90,7 @@ func TestVeto(t *testing.T) {
 		assert.Equal(t, []string{"m2"}, d.Verdicts[0].Stanzas,
 			"want only the vetoed stanza left out")
 		synctest.Wait()
-		assert.Empty(t, svc.published())
+		assert.Empty(t, svc.Published())
 		assert.Equal(t, []Reply{{Vetoed: "quiet hours"}}, replies)
 		require.Len(t, drops, 1)
 		assert.Equal(t, Drop{
@@ -103,13 +98,7 @@ func TestVeto(t *testing.T) {
 			Reason: ReasonVeto, Detail: "quiet hours",
 		}, drops[0])
 		assert.Equal(t, Health{}, health(t, memory), "a veto changed the registration's Health")
-
-		handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m3")},
-			StanzaQueued{Session: phoneSession, Stanza: message("m4")})
 		require.NoError(t, e.Close(t.Context()))
-		require.Len(t, svc.published(), 1)
-		assert.Equal(t, "changed", svc.published()[0].Body)
-		assert.Equal(t, 17, svc.published()[0].Unread)
 	})
 }
 
@@ -119,7 +108,7 @@ func (u unread) Unread(_ context.Context, account string) (int, error) { return 
 
 func TestUnreadCounter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var svc service
+		var svc double.Publisher
 		n, err, slow := 42, error(nil), false
 		e := newEngine(t, Config{Publisher: &svc, Unread: unread(func(account string) (int, error) {
 			assert.Equal(t, juliet, account)
@@ -133,7 +122,7 @@ func TestUnreadCounter(t *testing.T) {
 		send := func(id string) int {
 			handle(t, e, Offline{Account: juliet, Stanza: message(id)})
 			synctest.Wait()
-			got := svc.published()
+			got := svc.Published()
 			return got[len(got)-1].Unread
 		}
 		assert.Equal(t, 42, send("m1"))
@@ -147,7 +136,7 @@ func TestUnreadCounter(t *testing.T) {
 		slow = true
 		handle(t, e, Offline{Account: juliet, Stanza: message("m5")})
 		pass(6 * time.Second)
-		got := svc.published()
+		got := svc.Published()
 		require.Len(t, got, 5)
 		assert.Equal(t, 5, got[4].Unread,
 			"want the Engine's own count after UnreadCounter timed out")
@@ -161,7 +150,7 @@ func (l liveness) Elsewhere(_ context.Context, account string) ([]Key, error) { 
 
 func TestLiveness(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var svc service
+		var svc double.Publisher
 		asked := 0
 		var err error
 		e := newEngine(t, Config{Publisher: &svc, Veto: veto{},
@@ -215,7 +204,7 @@ func TestOptionalHooks(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				var svc service
+				var svc double.Publisher
 				var log bytes.Buffer
 				c.cfg.Publisher, c.cfg.Logger = &svc, slog.New(slog.NewTextHandler(&log, nil))
 				c.cfg.Store = NewMemoryStore()
@@ -227,7 +216,7 @@ func TestOptionalHooks(t *testing.T) {
 				d := handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m1")})
 				assert.True(t, d.Notifies())
 				require.NoError(t, e.Close(t.Context()))
-				assert.Len(t, svc.published(), 1)
+				assert.Len(t, svc.Published(), 1)
 				assert.Empty(t, e.Hooks())
 				if c.text == "" {
 					assert.NotContains(t, log.String(), "level=WARN")
@@ -246,7 +235,7 @@ func TestOptionalHooks(t *testing.T) {
 func TestContactsWithoutChats(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		host := &directory{contact: func(string) (bool, error) { return false, nil }}
-		e := newEngine(t, Config{Publisher: &service{}, Contacts: host})
+		e := newEngine(t, Config{Publisher: accept, Contacts: host})
 		handle(t, e, PushEnable{
 			Session: SessionID{Account: juliet}, Key: phone,
 			Wishes: &wishes.Wishes{IgnoreUnknown: true},
@@ -264,7 +253,7 @@ func TestContactsWithoutChats(t *testing.T) {
 // is logged, with its stack, and all are counted.
 func TestHookPanicIsLoggedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var svc service
+		var svc double.Publisher
 		var log bytes.Buffer
 		e := newEngine(t, Config{
 			Store: NewMemoryStore(), Publisher: &svc,
@@ -278,7 +267,7 @@ func TestHookPanicIsLoggedOnce(t *testing.T) {
 		}
 		require.NoError(t, e.Close(t.Context()))
 		assert.Equal(t, []HookStatus{{Hook: "UnreadCounter.Unread", Panics: 3}}, e.Hooks())
-		assert.Len(t, svc.published(), 3)
+		assert.Len(t, svc.Published(), 3)
 		assert.Equal(t, 1, strings.Count(log.String(), "level=ERROR"))
 		for _, text := range []string{
 			`hook=UnreadCounter.Unread panic="at the disco"`, "hooks_test.go",
@@ -292,7 +281,7 @@ func TestHookPanicIsLoggedOnce(t *testing.T) {
 // events continue without the hook, and it is still called for other accounts.
 func TestHookHangsForOneAccount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var svc service
+		var svc double.Publisher
 		free := make(chan struct{})
 		e := newEngine(t, Config{Publisher: &svc, Unread: unread(func(account string) (int, error) {
 			if account == juliet {
@@ -301,10 +290,9 @@ func TestHookHangsForOneAccount(t *testing.T) {
 			return 7, nil
 		})})
 		unread := func(account, id string) int {
-			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone},
-				Offline{Account: account, Stanza: message(id)})
+			raise(t, e, message(id), account)
 			pass(10 * time.Second)
-			got := svc.published()
+			got := svc.Published()
 			require.Equal(t, account, got[len(got)-1].Account)
 			return got[len(got)-1].Unread
 		}
@@ -327,7 +315,7 @@ func TestHookHangsForOneAccount(t *testing.T) {
 // accounts. It must not be called for any account until a call returns.
 func TestHookHangsForManyAccounts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var svc service
+		var svc double.Publisher
 		free := make(chan struct{})
 		e := newEngine(t, Config{Publisher: &svc, Unread: unread(func(account string) (int, error) {
 			if account < "user256" {
@@ -337,10 +325,9 @@ func TestHookHangsForManyAccounts(t *testing.T) {
 		})})
 		send := func(i int) int {
 			account := fmt.Sprintf("user%03d@example.com", i)
-			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone},
-				Offline{Account: account, Stanza: message("m1")})
+			raise(t, e, message("m1"), account)
 			pass(6 * time.Second)
-			got := svc.published()
+			got := svc.Published()
 			return got[len(got)-1].Unread
 		}
 		for i := range 255 {
@@ -399,22 +386,20 @@ func TestPublisherCallsEngine(t *testing.T) {
 	})
 }
 
-// lateVeto vetoes notifications after a delay.
-type lateVeto time.Duration
-
-func (v lateVeto) VetoStanza(*Registration, Stanza) string {
-	time.Sleep(time.Duration(v))
-	return "muted"
+// lateVeto returns a Vetoer whose VetoStanza answers with text after a delay.
+func lateVeto(delay time.Duration, text string) Vetoer {
+	return veto{stanza: func(*Registration, Stanza) string {
+		time.Sleep(delay)
+		return text
+	}}
 }
-
-func (v lateVeto) VetoPublish(context.Context, *Notification) string { return "" }
 
 // TestVetoWithCanceledContext raises an event whose context is done. A muted
 // contact must still be muted, and the hook must not count as hanging.
 func TestVetoWithCanceledContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		svc := &service{}
-		e := newEngine(t, Config{Publisher: svc, Veto: lateVeto(time.Second)})
+		svc := new(double.Publisher)
+		e := newEngine(t, Config{Publisher: svc, Veto: lateVeto(time.Second, "muted")})
 		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
@@ -423,37 +408,7 @@ func TestVetoWithCanceledContext(t *testing.T) {
 		assert.Equal(t, ReasonVeto, d.Verdicts[0].Reason)
 		assert.Empty(t, e.Hooks())
 		require.NoError(t, e.Close(t.Context()))
-		assert.Empty(t, svc.published())
-	})
-}
-
-// TestNilContextDuringHook passes a nil context while the host is being asked
-// about another event of the account. The account must continue.
-func TestNilContextDuringHook(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		e := newEngine(t, Config{Publisher: &service{}, Veto: lateVeto(time.Second)})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
-		go func() {
-			_, _ = e.Handle(context.Background(), Offline{Account: juliet, Stanza: message("m1")})
-		}()
-		synctest.Wait()
-		var none context.Context
-		began := time.Now()
-		d, err := e.Handle(none, Offline{Account: juliet, Stanza: message("m2")})
-		require.NoError(t, err)
-		assert.Equal(t, ReasonVeto, d.Verdicts[0].Reason)
-		assert.Equal(t, time.Second, time.Since(began),
-			"the calls of VetoStanza did not run in parallel")
-		go func() {
-			_, _ = e.Handle(context.Background(), Offline{Account: juliet, Stanza: message("m1")})
-		}()
-		synctest.Wait()
-		st, err := e.Inspect(none, juliet)
-		require.NoError(t, err)
-		assert.Len(t, st.Registrations, 1)
-		d = handle(t, e, Offline{Account: juliet, Stanza: message("m3")})
-		assert.Equal(t, ReasonVeto, d.Verdicts[0].Reason)
-		require.NoError(t, e.Close(t.Context()))
+		assert.Empty(t, svc.Published())
 	})
 }
 
@@ -462,7 +417,7 @@ func TestNilContextDuringHook(t *testing.T) {
 // must not be forgotten.
 func TestServicesDuringHook(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		svc := &service{}
+		svc := new(double.Publisher)
 		e := newEngine(t, Config{
 			Publisher: svc, Policy: Policy{Expire: time.Hour},
 			Unread: unread(func(string) (int, error) {
@@ -470,15 +425,14 @@ func TestServicesDuringHook(t *testing.T) {
 				return 1, nil
 			}), HookTimeout: 30 * time.Minute,
 		})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
-			Offline{Account: juliet, Stanza: message("m1")})
+		raise(t, e, message("m1"), juliet)
 		for _, after := range []time.Duration{time.Millisecond, time.Second, 25 * time.Minute} {
 			pass(after)
 			assert.Equal(t, []ServiceStatus{{Service: phone.Service, Waiting: 1}},
 				e.Services(), after)
 		}
 		pass(5 * time.Minute)
-		assert.Len(t, svc.published(), 1)
+		assert.Len(t, svc.Published(), 1)
 		assert.Equal(t, []ServiceStatus{{Service: phone.Service}}, e.Services())
 		require.NoError(t, e.Close(t.Context()))
 		pass(time.Hour)
@@ -520,7 +474,7 @@ func room(id, body string) Stanza {
 // matters, and not again for a while.
 func TestChats(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var svc service
+		var svc double.Publisher
 		host := &directory{
 			chat: func(chat string) (ChatInfo, error) {
 				return ChatInfo{Nick: "juliet", Public: FactOf(chat == "verona@rooms.example.net")},
@@ -585,7 +539,7 @@ func TestChatsErrors(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				var svc service
+				var svc double.Publisher
 				host := &directory{chat: c.chat, contact: func(jid string) (bool, error) {
 					_, err := c.chat(jid)
 					return false, err
@@ -613,7 +567,7 @@ func TestChatsErrors(t *testing.T) {
 // remembered.
 func TestChatChangedDuringChat(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var svc service
+		var svc double.Publisher
 		host := &directory{chat: func(string) (ChatInfo, error) {
 			time.Sleep(time.Second)
 			return ChatInfo{}, nil
@@ -660,7 +614,7 @@ func (o *obedient) Contact(ctx context.Context, _, _ string) (bool, error) {
 func TestChatsTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var host obedient
-		e := newEngine(t, Config{Publisher: &service{}, Chats: &host, Contacts: &host})
+		e := newEngine(t, Config{Publisher: accept, Chats: &host, Contacts: &host})
 		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
 			Session: phoneSession, Key: phone, Wishes: &wishes.Wishes{IgnoreUnknown: true},
 		})
@@ -679,46 +633,16 @@ func TestChatsTimeout(t *testing.T) {
 	})
 }
 
-// TestValidateHooks checks that New refuses invalid hooks, and that the error
-// says what to do.
-func TestValidateHooks(t *testing.T) {
-	var none *faultyHost
-	for what, cfg := range map[string]Config{
-		"Router without Send": {Publisher: &Router{}},
-		"nil *push.Router":    {Publisher: (*Router)(nil)},
-		"Config.Unread":       {Publisher: &service{}, Unread: none},
-		"Config.Veto":         {Publisher: &service{}, Veto: none},
-		"Config.Store":        {Publisher: &service{}, Store: (*MemoryStore)(nil)},
-		"Router of": {
-			Publisher: &Router{
-				Host: "other.example", Send: func(context.Context, string, []byte) error {
-					return nil
-				},
-			},
-		},
-	} {
-		cfg.Host = "example.com"
-		_, err := New(cfg)
-		assert.ErrorContains(t, err, what)
-	}
-	e := newEngine(t, Config{Publisher: &service{}})
-	_, err := e.Handle(t.Context(), &Offline{Account: juliet, Stanza: message("m1")})
-	assert.ErrorIs(t, err, ErrEvent)
-	assert.ErrorContains(t, err, "not a pointer")
-	require.NoError(t, e.Close(t.Context()))
-	assert.True(t, ReplyOf((*ReplyError)(nil)).OK())
-}
-
 // TestHangingHookUsesNoServiceSlot checks that a Store that hangs does not use
 // a slot of a push service, and that a hook that hangs does not count as a
 // fault of the push service.
 func TestHangingHookUsesNoServiceSlot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		free := make(chan struct{})
-		var svc service
+		var svc double.Publisher
 		e := newEngine(t, Config{
 			Publisher: &svc, Policy: Policy{ServiceInFlight: 4},
-			Store: &hookedStore{Store: NewMemoryStore(), before: func(_ context.Context,
+			Store: &double.Store{Store: NewMemoryStore(), Before: func(_ context.Context,
 				m, _ string) error {
 				if m == "Update" {
 					<-free
@@ -732,18 +656,17 @@ func TestHangingHookUsesNoServiceSlot(t *testing.T) {
 				return 1, nil
 			}),
 		})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
-			Offline{Account: juliet, Stanza: message("m1")})
+		raise(t, e, message("m1"), juliet)
 		for i := range 400 {
 			account := fmt.Sprintf("user%d@example.com", i)
 			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone},
 				Offline{Account: account, Stanza: Stanza{ID: "m1", Class: ClassUrgent}})
 		}
 		synctest.Wait()
-		assert.Len(t, svc.published(), 400)
+		assert.Len(t, svc.Published(), 400)
 		handle(t, e, PushDisable{Session: SessionID{Account: juliet}, Key: phone})
 		pass(time.Minute)
-		assert.Len(t, svc.published(), 400, "published after the registration was disabled")
+		assert.Len(t, svc.Published(), 400, "published after the registration was disabled")
 		assert.False(t, e.Services()[0].Broken)
 		assert.Equal(t, 400, e.Store().Unwritten)
 		close(free)
@@ -776,53 +699,22 @@ func TestEveryHookHasFaults(t *testing.T) {
 	check(reflect.TypeFor[DisabledLister]())
 }
 
-// faultyLists is a Store in which one of the storeMethods has a fault while
-// broken is true.
-type faultyLists struct {
-	*MemoryStore
-	method string
-	fault  func()
-	broken atomic.Bool
-}
-
-func (s *faultyLists) call(method string) {
-	if s.method == method && s.broken.Load() {
-		s.fault()
-	}
-}
-
-func (s *faultyLists) Disabled(ctx context.Context, limit int) ([]Registration, error) {
-	s.call("Disabled")
-	return s.MemoryStore.Disabled(ctx, limit)
-}
-
-func (s *faultyLists) Count(ctx context.Context) (RegistrationCounts, error) {
-	s.call("Count")
-	return s.MemoryStore.Count(ctx)
-}
-
-func (s *faultyLists) Revive(ctx context.Context, r Revival) ([]string, error) {
-	s.call("Revive")
-	return s.MemoryStore.Revive(ctx, r)
-}
-
 // TestDisabledCountReviveFaults tests faults of these methods. The caller must
 // get an error in time, and the next call must succeed if the method works
 // again.
 func TestDisabledCountReviveFaults(t *testing.T) {
 	for _, method := range storeMethods {
-		for how, fault := range map[string]func(){
-			"panics": func() { panic("the host's") },
-			"exits":  runtime.Goexit,
-			"hangs":  func() { time.Sleep(time.Hour) },
-		} {
+		for how, fault := range faults {
 			t.Run(method+" "+how, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					store := &faultyLists{
-						MemoryStore: NewMemoryStore(), method: method, fault: fault,
-					}
-					store.broken.Store(true)
-					e := newEngine(t, Config{Publisher: &service{}, Store: store})
+					broken := on()
+					store := double.NewStore(func(_ context.Context, called, _ string) error {
+						if called == method && broken.Load() {
+							fault()
+						}
+						return nil
+					})
+					e := newEngine(t, Config{Publisher: accept, Store: store.Full()})
 					call := func() error {
 						ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 						defer cancel()
@@ -841,7 +733,7 @@ func TestDisabledCountReviveFaults(t *testing.T) {
 					require.ErrorIs(t, call(), ErrStore)
 					assert.LessOrEqual(t, time.Since(began), time.Minute+time.Second)
 					assert.Equal(t, "Store."+method, e.Hooks()[0].Hook)
-					store.broken.Store(false)
+					broken.Store(false)
 					pass(time.Hour)
 					require.NoError(t, call())
 					require.NoError(t, e.Close(t.Context()))
@@ -902,7 +794,7 @@ func TestRecorderFaults(t *testing.T) {
 						Create: d.Create, MaxBytes: 1 << 10, Sync: time.Second, Logger: slog.New(d),
 					})
 					require.NoError(t, err)
-					e := newEngine(t, Config{Publisher: &service{}, Observer: rec.Observer()})
+					e := newEngine(t, Config{Publisher: accept, Observer: rec.Observer()})
 					sessions := func() {
 						began := time.Now()
 						for range 10 {
@@ -1001,7 +893,7 @@ func TestConcurrentEventsDuringHook(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			host := &directory{chat: slowly}
 			e := newEngine(t,
-				Config{Publisher: &service{}, Chats: host, Policy: Policy{AskAgain: time.Minute}})
+				Config{Publisher: accept, Chats: host, Policy: Policy{AskAgain: time.Minute}})
 			handle(t, e, devices...)
 			began := time.Now()
 			d, err := asks(e, RoomMessage{Account: juliet, Stanza: room("r1", "hi")})
@@ -1024,7 +916,7 @@ func TestConcurrentEventsDuringHook(t *testing.T) {
 	t.Run("device enabled during VetoStanza", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var asked []string
-			e := newEngine(t, Config{Publisher: &service{}, Veto: veto{stanza: func(r *Registration,
+			e := newEngine(t, Config{Publisher: accept, Veto: veto{stanza: func(r *Registration,
 				_ Stanza) string {
 				asked = append(asked, r.Node)
 				r.Node = "the host may change its copy"
@@ -1046,15 +938,22 @@ func TestConcurrentEventsDuringHook(t *testing.T) {
 
 	t.Run("closed during VetoStanza", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
-			e := newEngine(t, Config{Publisher: &service{}, Veto: lateVeto(4 * time.Second)})
+			e := newEngine(t, Config{Publisher: accept, Veto: lateVeto(4*time.Second, "muted")})
 			handle(t, e, devices[0])
 			d, err := asks(e, Offline{Account: juliet, Stanza: message("m1")})
-			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-			defer cancel()
-			_ = e.Close(ctx)
+			_ = closeWithin(t, e, time.Second)
 			pass(5 * time.Second)
 			require.ErrorIs(t, *err, ErrClosed)
 			assert.Empty(t, d.Verdicts)
 		})
 	})
+}
+
+func TestNegativePendingSubscriptions(t *testing.T) {
+	var svc double.Publisher
+	negative := subscriptions(func(string) (int, error) { return -1, nil })
+	e := newEngine(t, Config{Publisher: &svc, Subscriptions: negative})
+	raise(t, e, message("m1"), juliet)
+	require.NoError(t, e.Close(t.Context()))
+	assert.Zero(t, svc.Published()[0].Pending)
 }

@@ -100,7 +100,7 @@ func TestVetoStanzaIsAskedForWhatNotifies(t *testing.T) {
 					return ""
 				}
 				e := newEngine(t, Config{
-					Publisher: new(service),
+					Publisher: accept,
 					Veto:      veto{stanza: ask},
 					Policy:    Policy{AlertReactions: true, MinInterval: -1},
 				})

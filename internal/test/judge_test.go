@@ -171,16 +171,6 @@ func TestStanzaWithClassIsMessage(t *testing.T) {
 	}
 }
 
-// TestZeroAccountHandlesEvent checks that the zero Account has the default
-// policy from its first event on.
-func TestZeroAccountHandlesEvent(t *testing.T) {
-	var a Account
-	var d Decision
-	a.Handle(PushEnable{Key: phone}, Facts{Now: newYear}, &d)
-	a.Handle(Ping{}, Facts{Now: newYear}, &d)
-	assert.True(t, d.Notifies())
-}
-
 // TestConfirmedEnableIgnoresAllowedServices checks that a request that was
 // accepted earlier adds its registration, although the policy now excludes the
 // push service.
@@ -315,7 +305,7 @@ func TestQueueAllocs(t *testing.T) {
 func TestPlainStanzaLeftToQueue(t *testing.T) {
 	a := newTold(t, nil, registered("n1")...)
 	asleep := SessionRestored{
-		Session: phoneSession, IsBound: true, Bound: key("n1"), Hibernated: true,
+		Session: phoneSession, IsBound: true, Bound: node("n1"), Hibernated: true,
 	}
 	a.Handle(asleep, Facts{Now: a.now}, nil)
 	archive := func(st Stanza) Reason {

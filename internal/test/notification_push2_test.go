@@ -576,9 +576,7 @@ func TestPush2OneRegistrationPerDevice(t *testing.T) {
 	store := NewMemoryStore()
 	e, err := New(Config{
 		Host: "example.com", Store: store,
-		Publisher: PublisherFunc(func(context.Context, *Notification) error {
-			return nil
-		}),
+		Publisher: accept,
 	})
 	require.NoError(t, err)
 	juliet := "juliet@example.com"
@@ -916,7 +914,8 @@ func TestCarriedIsBounded(t *testing.T) {
 	b.Due(now, nil, &e)
 	n, ok = b.Begin(phone2, now, &e)
 	require.True(t, ok)
-	assert.Len(t, n.Carried, 8)
+	require.Len(t, n.Carried, 8)
+	assert.Empty(t, n.Carried[7].Stanza.Body+n.Carried[7].Stanza.XML)
 	assert.Equal(t, 50, n.Count)
 }
 
@@ -943,10 +942,8 @@ func TestContactIsMissing(t *testing.T) {
 		var log bytes.Buffer
 		e, err := New(Config{
 			Host: "example.com", Policy: Policy{Contact: c.contact}, Strict: true,
-			Logger: slog.New(slog.NewTextHandler(&log, nil)),
-			Publisher: PublisherFunc(func(context.Context, *Notification) error {
-				return nil
-			}),
+			Logger:    slog.New(slog.NewTextHandler(&log, nil)),
+			Publisher: accept,
 		})
 		require.NoError(t, err)
 		_, err = e.Handle(t.Context(),

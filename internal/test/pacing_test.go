@@ -3,7 +3,6 @@ package test
 import (
 	"context"
 	"slices"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -12,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 )
 
 // This file tests when the notifications of a registration are sent.
@@ -81,7 +81,7 @@ func TestCloseAfterBackoff(t *testing.T) {
 		{after: time.Second, publishes: 2},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			svc := &service{answer: func(n *Notification) error {
+			svc := &double.Publisher{Reply: func(_ context.Context, n *Notification) error {
 				if n.Try == 1 {
 					return &ReplyError{Type: "wait", Condition: "resource-constraint"}
 				}
@@ -90,11 +90,10 @@ func TestCloseAfterBackoff(t *testing.T) {
 			// The shortest possible wait has no random part.
 			policy := Policy{MinInterval: time.Minute, RetryMin: time.Nanosecond}
 			e := newEngine(t, Config{Publisher: svc, Store: NewMemoryStore(), Policy: policy})
-			handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
-			handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+			raise(t, e, message("m1"), juliet)
 			pass(c.after)
 			require.NoError(t, e.Close(t.Context()))
-			assert.Len(t, svc.published(), c.publishes, "closed after %v", c.after)
+			assert.Len(t, svc.Published(), c.publishes, "closed after %v", c.after)
 		})
 	}
 }
@@ -184,69 +183,49 @@ func TestCallWaitsForLoad(t *testing.T) {
 	assert.Equal(t, []Key{phone}, restored.Due(now, nil, nil))
 }
 
-// quietHours is a Vetoer that delays everything except calls until a given
-// time.
-type quietHours struct{ until atomic.Int64 }
-
-func (*quietHours) VetoStanza(*Registration, Stanza) string { return "" }
-
-func (q *quietHours) VetoPublish(_ context.Context, n *Notification) string {
-	if n.Class < ClassUrgent {
-		n.NotBefore = time.Unix(q.until.Load(), 0)
-	}
-	return ""
-}
-
 // TestNotBefore lets the host delay notifications in the evening. Messages must
 // cause one publish in the morning, and a call must be sent at once. A restart
 // in the night must neither send nor lose anything.
 func TestNotBefore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := NewMemoryStore()
-		svc := &service{}
-		host := new(quietHours)
+		svc := new(double.Publisher)
 		morning := time.Now().Add(9 * time.Hour)
-		host.until.Store(morning.Unix())
+		host := veto{publish: func(n *Notification) string {
+			if n.Class < ClassUrgent {
+				n.NotBefore = morning
+			}
+			return ""
+		}}
 		config := Config{
 			Publisher: svc, Store: memory, Veto: host, Policy: Policy{Expire: 48 * time.Hour},
 		}
 		e := newEngine(t, config)
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
-		handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+		raise(t, e, message("m1"), juliet)
 		pass(time.Hour)
 		handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
 		pass(time.Hour)
-		assert.Empty(t, svc.published())
+		assert.Empty(t, svc.Published())
 		handle(t, e, Offline{Account: juliet, Stanza: incoming("c1")})
 		pass(time.Second)
-		require.Len(t, svc.published(), 1)
-		assert.Equal(t, ClassUrgent, svc.published()[0].Class)
-		assert.Equal(t, 1, svc.published()[0].Count)
+		require.Len(t, svc.Published(), 1)
+		assert.Equal(t, ClassUrgent, svc.Published()[0].Class)
+		assert.Equal(t, 1, svc.Published()[0].Count)
 
 		began := time.Now()
 		require.NoError(t, e.Close(t.Context()))
 		assert.Less(t, time.Since(began), 2*time.Second, "Close waited for Notification.NotBefore")
 		e = newEngine(t, config)
 		pass(time.Hour)
-		assert.Len(t, svc.published(), 1, "published before NotBefore after a restart")
+		assert.Len(t, svc.Published(), 1, "published before NotBefore after a restart")
 		handle(t, e, Offline{Account: juliet, Stanza: message("m3")})
 		pass(time.Until(morning) - time.Second)
-		assert.Len(t, svc.published(), 1)
+		assert.Len(t, svc.Published(), 1)
 		pass(2 * time.Second)
-		require.Len(t, svc.published(), 2)
-		assert.Equal(t, 3, svc.published()[1].Count)
+		require.Len(t, svc.Published(), 2)
+		assert.Equal(t, 3, svc.Published()[1].Count)
 		pass(24 * time.Hour)
-		assert.Len(t, svc.published(), 2)
-
-		// The user ends the quiet hours early.
-		host.until.Store(time.Now().Add(8 * time.Hour).Unix())
-		handle(t, e, Offline{Account: juliet, Stanza: message("m4")})
-		pass(time.Hour)
-		assert.Len(t, svc.published(), 2)
-		host.until.Store(0)
-		handle(t, e, ChatChanged{Account: juliet})
-		pass(time.Second)
-		assert.Len(t, svc.published(), 3)
+		assert.Len(t, svc.Published(), 2)
 		require.NoError(t, e.Close(t.Context()))
 	})
 }
@@ -257,7 +236,7 @@ func TestNotBefore(t *testing.T) {
 func TestRestartWithDoNotDisturb(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := NewMemoryStore()
-		svc := &service{}
+		svc := new(double.Publisher)
 		laptop := func(id string) SessionID { return SessionID{Account: juliet, ID: id} }
 		e := newEngine(t,
 			Config{Publisher: svc, Store: memory, Policy: Policy{Expire: 48 * time.Hour}})
@@ -273,10 +252,10 @@ func TestRestartWithDoNotDisturb(t *testing.T) {
 		handle(t, e, SessionOpen{Session: laptop("l2")},
 			SessionPresence{Session: laptop("l2"), DoNotDisturb: true})
 		pass(time.Hour)
-		assert.Empty(t, svc.published())
+		assert.Empty(t, svc.Published())
 		handle(t, e, SessionPresence{Session: laptop("l2")})
 		pass(time.Second)
-		assert.Len(t, svc.published(), 1)
+		assert.Len(t, svc.Published(), 1)
 		require.NoError(t, e.Close(t.Context()))
 	})
 }

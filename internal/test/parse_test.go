@@ -228,10 +228,8 @@ func FuzzParseDisplayed(f *testing.F) {
 // names are not normalised.
 func TestAnswerWithUnnormalizedAccount(t *testing.T) {
 	e, err := New(Config{
-		Host: "example.com",
-		Publisher: PublisherFunc(func(context.Context, *Notification) error {
-			return nil
-		}),
+		Host:      "example.com",
+		Publisher: accept,
 	})
 	require.NoError(t, err)
 	defer e.Close(t.Context())
@@ -306,9 +304,7 @@ func TestStoreKeepsAccountSpelling(t *testing.T) {
 func TestAnswerWithMisuse(t *testing.T) {
 	e, err := New(Config{
 		Host: "example.com", Strict: true,
-		Publisher: PublisherFunc(func(context.Context, *Notification) error {
-			return nil
-		}),
+		Publisher: accept,
 	})
 	require.NoError(t, err)
 	defer e.Close(t.Context())

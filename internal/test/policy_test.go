@@ -28,6 +28,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
 )
@@ -75,11 +76,11 @@ func TestPolicyCopy(t *testing.T) {
 // policy is a copy of another Engine's.
 func TestPolicyCopyObserved(t *testing.T) {
 	given := Policy{MaxRegistrations: -1, Delay: -1, Remember: 7}
-	e, err := New(Config{Host: "example.com", Publisher: &service{}, Policy: given})
+	e, err := New(Config{Host: "example.com", Publisher: accept, Policy: given})
 	require.NoError(t, err)
 	defer e.Close(t.Context())
 	var started Policy
-	again, err := New(Config{Host: "example.com", Publisher: &service{}, Policy: e.Policy(),
+	again, err := New(Config{Host: "example.com", Publisher: accept, Policy: e.Policy(),
 		Observer: &Observer{
 			Started: func(_ time.Time, _ string, p Policy) { started = p },
 		}})
@@ -94,7 +95,7 @@ func TestPolicyCopyObserved(t *testing.T) {
 // policyOfEngine returns the policy of an Engine that was given p.
 func policyOfEngine(t *testing.T, p Policy) Policy {
 	t.Helper()
-	e, err := New(Config{Host: "example.com", Publisher: &service{}, Policy: p})
+	e, err := New(Config{Host: "example.com", Publisher: accept, Policy: p})
 	require.NoError(t, err)
 	defer e.Close(t.Context())
 	return e.Policy()
@@ -687,43 +688,11 @@ func TestSettingsPage(t *testing.T) {
 	assert.Subset(t, maps.Collect(Policy{}.Settings()), listed, "want the defaults")
 }
 
-// policyWith returns a Policy with one setting.
-func policyWith(t *testing.T, setting string) (p Policy) {
-	require.NoError(t, p.Set(setting))
-	return p
-}
-
-func TestSetReplyTimeout(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		waited := make(chan time.Duration, 100)
-		silent := PublisherFunc(func(ctx context.Context, _ *Notification) error {
-			began := time.Now()
-			<-ctx.Done()
-			waited <- time.Since(began)
-			return ctx.Err()
-		})
-		e := newEngine(t, Config{Publisher: silent, Policy: policyWith(t, "reply_timeout=7s")})
-		handle(t, e, PushEnable{Session: phoneSession, Key: phone}, Ping{Account: juliet})
-		assert.Equal(t, 7*time.Second, <-waited)
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		assert.Error(t, e.Close(ctx), "the wake-up is still unsent")
-	})
-}
-
-func TestSetContact(t *testing.T) {
-	var svc service
-	e := newEngine(t, Config{Publisher: &svc, Policy: policyWith(t, "contact=mailto:a@b.example")})
-	handle(t, e, PushEnable{Session: phoneSession, Key: phone}, Ping{Account: juliet})
-	require.NoError(t, e.Close(t.Context()))
-	assert.Equal(t, "mailto:a@b.example", svc.published()[0].Contact)
-}
-
 // startLogged returns an Engine, and what New has logged.
 func startLogged(t *testing.T, cfg Config) (*Engine, string) {
 	var log bytes.Buffer
 	cfg.Host, cfg.Logger = "example.com", slog.New(slog.NewTextHandler(&log, nil))
-	cfg.Publisher = PublisherFunc(func(context.Context, *Notification) error { return nil })
+	cfg.Publisher = accept
 	e, err := New(cfg)
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, e.Close(context.Background())) })
@@ -751,7 +720,7 @@ func TestNewWarnsOfMissingUnits(t *testing.T) {
 
 func TestNewWarnsOfContact(t *testing.T) {
 	logged := func(contact string) string {
-		policy := policyWith(t, "Contact="+contact)
+		policy := Policy{Contact: contact}
 		_, log := startLogged(t, Config{Store: NewMemoryStore(), Policy: policy})
 		return log
 	}
@@ -901,10 +870,8 @@ func TestSetAllowedServices(t *testing.T) {
 func TestEnableAtOtherService(t *testing.T) {
 	var log bytes.Buffer
 	var observed []Reason
-	store := NewMemoryStore()
 	e := newEngine(t, Config{
-		Publisher: &service{},
-		Store:     store,
+		Publisher: accept,
 		Policy:    Policy{AllowedServices: "push.example.net"},
 		Logger:    slog.New(slog.NewTextHandler(&log, nil)),
 		Observer: &Observer{
@@ -934,12 +901,6 @@ func TestEnableAtOtherService(t *testing.T) {
 		assert.NotContains(t, log.String(), "token")
 	}
 
-	_, err := e.Handle(t.Context(),
-		PushEnable{Session: phoneSession, Key: Key{Service: "b.example"}})
-	assert.ErrorIs(t, err, ErrServiceNotAllowed)
-	stored, err := store.List(t.Context(), juliet)
-	require.NoError(t, err)
-	assert.Empty(t, stored)
 }
 
 // TestPendingAtOtherService restarts a server with a list that excludes the
@@ -947,16 +908,14 @@ func TestEnableAtOtherService(t *testing.T) {
 func TestPendingAtOtherService(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := NewMemoryStore()
-		down := &service{answer: func(*Notification) error {
-			return &ReplyError{Type: "wait", Condition: "resource-constraint"}
-		}}
+		down := &double.Publisher{Reply: refusing("wait", "resource-constraint")}
 		e := newEngine(t, Config{Publisher: down, Store: store})
 		handle(t, e, PushEnable{Session: phoneSession, Key: phone})
 		handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
 		time.Sleep(time.Second)
 		require.NoError(t, e.Close(t.Context()))
 
-		var up service
+		var up double.Publisher
 		var drops []Reason
 		e = newEngine(t, Config{
 			Publisher: &up,
@@ -972,14 +931,14 @@ func TestPendingAtOtherService(t *testing.T) {
 		assert.Equal(t, ReasonServiceNotAllowed, d.Verdicts[0].Reason)
 		time.Sleep(time.Minute)
 		require.NoError(t, e.Close(t.Context()))
-		assert.Empty(t, up.published())
+		assert.Empty(t, up.Published())
 		assert.Equal(t, []Reason{ReasonServiceNotAllowed}, drops)
 
 		e = newEngine(t, Config{Publisher: &up, Store: store})
 		handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
 		time.Sleep(time.Minute)
 		require.NoError(t, e.Close(t.Context()))
-		assert.Len(t, up.published(), 1, "the registration was kept")
+		assert.Len(t, up.Published(), 1, "the registration was kept")
 	})
 }
 

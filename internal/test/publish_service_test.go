@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
@@ -198,8 +199,7 @@ func testRecovery(t *testing.T, fail func(context.Context, <-chan struct{}) erro
 	defer e.Close(t.Context())
 	defer close(end)
 	notify := func(account, id string) {
-		handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone})
-		handle(t, e, Offline{Account: account, Stanza: message(id)})
+		raise(t, e, message(id), account)
 	}
 	attack := func(id string) {
 		for i := range 5 {
@@ -255,8 +255,7 @@ func TestEndOfPause(t *testing.T) {
 			enableHostile(t, e, fmt.Sprint("n", i))
 		}
 		for _, account := range []string{"a@example.com", "b@example.com", hostileAccount, juliet} {
-			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone})
-			handle(t, e, Offline{Account: account, Stanza: message("m1")})
+			raise(t, e, message("m1"), account)
 			synctest.Wait()
 		}
 		pass(9 * time.Second)
@@ -270,7 +269,7 @@ func TestEndOfPause(t *testing.T) {
 // service count as broken, long after the other failures.
 func TestAccountCompletesOldCount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		svc := service{answer: func(n *Notification) error {
+		svc := double.Publisher{Reply: func(_ context.Context, n *Notification) error {
 			if n.Account == juliet {
 				return nil
 			}
@@ -280,8 +279,7 @@ func TestAccountCompletesOldCount(t *testing.T) {
 		e := newEngine(t, Config{Publisher: &svc, Policy: policy})
 		defer e.Close(t.Context())
 		notify := func(account string) {
-			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone})
-			handle(t, e, Offline{Account: account, Stanza: message("m1")})
+			raise(t, e, message("m1"), account)
 			synctest.Wait()
 		}
 		notify("romeo@example.com")
@@ -297,15 +295,14 @@ func TestAccountCompletesOldCount(t *testing.T) {
 // account must then be enough to pause a push service.
 func TestBreakAfterOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		svc := service{answer: func(*Notification) error { return ErrNotReached }}
+		svc := double.Publisher{Reply: unreachable}
 		e := newEngine(t, Config{Publisher: &svc, Policy: Policy{
 			BreakAfter: 1, ProbeEvery: 10 * time.Second, RetryMin: time.Second, RetryMax: time.Second,
 		}})
 		defer e.Close(t.Context())
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
-		handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+		raise(t, e, message("m1"), juliet)
 		pass(time.Minute)
-		assert.Len(t, svc.published(), 3, "after 0, 10 and 30 seconds")
+		assert.Len(t, svc.Published(), 3, "after 0, 10 and 30 seconds")
 	})
 }
 
@@ -419,8 +416,7 @@ func TestNoWayBack(t *testing.T) {
 		e := newEngine(t, Config{Publisher: PublisherFunc(publish), Logger: slog.New(warnings)})
 		for i := range accounts {
 			account := fmt.Sprintf("user%d@example.com", i)
-			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone})
-			handle(t, e, Offline{Account: account, Stanza: message("m1")})
+			raise(t, e, message("m1"), account)
 			synctest.Wait()
 			assert.EqualValues(t, i+1, sent.Load())
 		}
@@ -500,20 +496,20 @@ func TestServicePauseNeedsTwoAccounts(t *testing.T) {
 // once, and that the service is paused again if this try fails.
 func TestClosePausesBrokenService(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		svc := service{answer: func(*Notification) error { return ErrNotReached }}
+		svc := double.Publisher{Reply: unreachable}
 		policy := Policy{BreakAfter: 1, ProbeEvery: time.Hour}
 		e := newEngine(t, Config{Publisher: &svc, Policy: policy})
-		for _, node := range []string{"n1", "n2", "n3"} {
-			handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: key(node)})
+		for _, n := range []string{"n1", "n2", "n3"} {
+			handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: node(n)})
 		}
 		handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
 		pass(time.Minute)
-		before := len(svc.published())
+		before := len(svc.Published())
 
 		closed := make(chan error)
 		go func() { closed <- e.Close(t.Context()) }()
 		synctest.Wait()
-		assert.Len(t, svc.published(), before+1)
+		assert.Len(t, svc.Published(), before+1)
 		assert.Error(t, <-closed)
 	})
 }

@@ -231,7 +231,7 @@ func asIncomingCall(st *Stanza) {
 // TestBeginAfterExpiry lets a notification expire between Due and Begin, as it
 // does while it waits for a busy push service.
 func TestBeginAfterExpiry(t *testing.T) {
-	k := key("n1")
+	k := node("n1")
 	for _, e := range []*Effects{new(Effects), nil} {
 		a := newTold(t, &Policy{Expire: time.Minute}, registered("n1")...)
 		a.message()
@@ -254,7 +254,7 @@ func TestBeginWhileInFlight(t *testing.T) {
 	a.message()
 	a.begin()
 	a.message()
-	_, ok := a.Begin(key("n1"), a.now, nil)
+	_, ok := a.Begin(node("n1"), a.now, nil)
 	assert.False(t, ok)
 	a.end(Reply{})
 	a.now = a.now.Add(time.Minute)
@@ -266,7 +266,7 @@ func TestBeginWhileInFlight(t *testing.T) {
 func TestBeginCallEnd(t *testing.T) {
 	a := newTold(t, nil, registered("n1")...)
 	asleep := SessionRestored{
-		Session: phoneSession, IsBound: true, Bound: key("n1"), Hibernated: true,
+		Session: phoneSession, IsBound: true, Bound: node("n1"), Hibernated: true,
 	}
 	a.Handle(asleep, Facts{Now: a.now}, nil)
 	a.message(asIncomingCall)
@@ -326,9 +326,9 @@ func TestInterruptedWithEarlierClock(t *testing.T) {
 // flight for its key.
 func TestEndWithoutPublish(t *testing.T) {
 	a := newTold(t, nil, registered("n1")...)
-	for _, node := range []string{"n1", "unknown"} {
-		res := a.End(key(node), Reply{Type: "cancel", Condition: "gone"}, a.now, &a.e)
-		assert.Equal(t, Result{Outcome: OutcomeFatal}, res, node)
+	for _, n := range []string{"n1", "unknown"} {
+		res := a.End(node(n), Reply{Type: "cancel", Condition: "gone"}, a.now, &a.e)
+		assert.Equal(t, Result{Outcome: OutcomeFatal}, res, n)
 	}
 	assert.Empty(t, a.e)
 	assert.Equal(t, registered("n1"), a.Registrations())
@@ -440,7 +440,7 @@ func TestEndDisablesPush2Again(t *testing.T) {
 		Client: wishes.NewSecret("c"), Matches: []wishes.Match{{Profile: wishes.MatchAll}},
 	}
 	a := newTold(t, &Policy{RetryDisabled: time.Hour}, Registration{
-		Account: juliet, Key: key(Push2Node + "phone"), Wishes: &wishes.Wishes{Push2: push2},
+		Account: juliet, Key: node(Push2Node + "phone"), Wishes: &wishes.Wishes{Push2: push2},
 		Health: Health{Disabled: newYear.Add(-time.Hour)},
 	})
 	a.message()

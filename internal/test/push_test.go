@@ -27,6 +27,7 @@ import (
 
 	. "github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/configtest"
+	"github.com/xmpp-push/push/internal/test/double"
 )
 
 // This file tests Config, and the zero values of the exported types.
@@ -34,7 +35,7 @@ import (
 // TestConfig passes invalid configurations. The error must contain all faults
 // in a fixed order, and no other fields.
 func TestConfig(t *testing.T) {
-	publisher := PublisherFunc(func(context.Context, *Notification) error { return nil })
+	publisher := accept
 	send := func(context.Context, string, []byte) error { return nil }
 	var none *faultyHost
 	for name, c := range map[string]struct {
@@ -92,42 +93,20 @@ func TestErrorTexts(t *testing.T) {
 	assert.Equal(t, Reply{}, ReplyOf(nil))
 }
 
-// unhurried is a host whose functions take a moment.
-type unhurried struct {
-	*MemoryStore
-	takes time.Duration
-}
-
-func (u unhurried) List(ctx context.Context, account string) ([]Registration, error) {
-	time.Sleep(u.takes)
-	return u.MemoryStore.List(ctx, account)
-}
-
-func (u unhurried) Enable(ctx context.Context, r Registration, limit int) ([]Registration, error) {
-	time.Sleep(u.takes)
-	return u.MemoryStore.Enable(ctx, r, limit)
-}
-
-func (u unhurried) VetoStanza(*Registration, Stanza) string {
-	time.Sleep(u.takes)
-	return ""
-}
-
-func (unhurried) VetoPublish(context.Context, *Notification) string { return "" }
-
 // notifies starts an Engine and checks that a phone is notified of a message.
 func notifies(t *testing.T, cfg Config) (err error) {
 	synctest.Test(t, func(t *testing.T) {
-		var svc service
+		var svc double.Publisher
 		if cfg.Publisher == nil {
 			cfg.Publisher = &svc
 		}
 		if cfg.Store == nil && cfg.Veto == nil {
-			host := unhurried{NewMemoryStore(), time.Second}
+			takes := time.Second
 			if cfg.StoreTimeout == 1 {
-				host.takes = 0
+				takes = 0
 			}
-			cfg.Store, cfg.Veto = host, host
+			cfg.Store = double.NewStore(double.Slow(takes, "List", "Enable")).Full()
+			cfg.Veto = lateVeto(takes, "")
 		}
 		var e *Engine
 		if e, err = New(cfg); err != nil {
@@ -143,12 +122,10 @@ func notifies(t *testing.T, cfg Config) (err error) {
 			}
 		}
 		pass(time.Minute)
-		if n := len(svc.published()); n == 0 {
+		if n := len(svc.Published()); n == 0 {
 			err = errors.New("nothing was published in a minute")
 		}
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		defer cancel()
-		err = errors.Join(err, e.Close(ctx))
+		err = errors.Join(err, closeWithin(t, e, time.Minute))
 	})
 	return err
 }
@@ -477,11 +454,11 @@ func receivers(t *testing.T, typ reflect.Type, m reflect.Method) []reflect.Value
 		if m.Type.NumOut() > 0 && m.Type.Out(m.Type.NumOut()-1) == reflect.TypeFor[error]() {
 			list = append(list, reflect.Zero(typ)) // New returns nil together with an error
 		}
-		closed, err := New(Config{Host: "example.com", Publisher: PublisherFunc(accept)})
+		closed, err := New(Config{Host: "example.com", Publisher: accept})
 		require.NoError(t, err)
 		require.NoError(t, closed.Close(t.Context()))
 		list = append(list, reflect.ValueOf(closed))
-		open, err := New(Config{Host: "example.com", Publisher: PublisherFunc(accept)})
+		open, err := New(Config{Host: "example.com", Publisher: accept})
 		require.NoError(t, err)
 		t.Cleanup(func() { _ = open.Close(context.Background()) })
 		list = append(list, reflect.ValueOf(open))

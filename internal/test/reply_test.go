@@ -119,8 +119,7 @@ func TestPublisherError(t *testing.T) {
 					},
 				},
 			})
-			handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
-				Offline{Account: juliet, Stanza: message("m1")})
+			raise(t, e, message("m1"), juliet)
 			pass(time.Second)
 			require.NotEmpty(t, got)
 			assert.True(t, got[0].Missing)
@@ -158,9 +157,7 @@ func TestErrorReplyForms(t *testing.T) {
 // TestUserAsPushService checks events that the host has made itself.
 func TestUserAsPushService(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		e := newEngine(t, Config{
-			Publisher: PublisherFunc(func(context.Context, *Notification) error { return nil }),
-		})
+		e := newEngine(t, Config{Publisher: accept})
 		for service, want := range map[string]error{
 			"nurse@example.com": ErrEvent, "nurse@EXAMPLE.com/hall": ErrEvent,
 			"example.com": nil, "example.com/a@example.com": nil, "bot@push.example.com": nil,

@@ -2,7 +2,6 @@ package test
 
 import (
 	"bytes"
-	"context"
 	"crypto/ecdh"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -242,9 +241,9 @@ func TestRefusedWishes(t *testing.T) {
 		{"invalid max-size", encrypt(`alg='aes-128-gcm' max-size='big'`, goodKey), "bad-request", "max-size"},
 		{"max-size too small", encrypt(`alg='aes-128-gcm' max-size='255'`, goodKey), "not-acceptable", "256 bytes"},
 		{"two encryptions", old(strings.Repeat(`<encrypt xmlns='tigase:push:encrypt:0' alg='aes-128-gcm'>`+goodKey+`</encrypt>`, 2)), "bad-request", "more than one"},
-		{"too many muted", old(`<muted xmlns='tigase:push:filter:muted:0'>` + counted(`<item jid='u%d@example.com'/>`, wishes.MaxListed+1) + `</muted>`), "not-acceptable", "500"},
-		{"too many rooms", rooms(counted(`<room jid='u%d@example.com' allow='always'/>`, wishes.MaxListed+1)), "not-acceptable", "500"},
-		{"wishes too large", rooms(counted(`<room jid='u%d`+strings.Repeat("x", 100)+`@example.com' allow='always'/>`, wishes.MaxListed)), "not-acceptable", "bytes of wishes"},
+		{"too many muted", old(`<muted xmlns='tigase:push:filter:muted:0'>` + numbered(`<item jid='u%d@example.com'/>`, wishes.MaxListed+1) + `</muted>`), "not-acceptable", "500"},
+		{"too many rooms", rooms(numbered(`<room jid='u%d@example.com' allow='always'/>`, wishes.MaxListed+1)), "not-acceptable", "500"},
+		{"wishes too large", rooms(numbered(`<room jid='u%d`+strings.Repeat("x", 100)+`@example.com' allow='always'/>`, wishes.MaxListed)), "not-acceptable", "bytes of wishes"},
 		{"name too long", set(enableNS + `jid='push.example.net' name='` + strings.Repeat("x", 129) + `'/>`), "not-acceptable", "name"},
 		{"a node of Push 2.0", set(enableNS + `jid='push.example.net' node='urn:xmpp:push2:0#phone'/>`), "not-acceptable", "node begins"},
 
@@ -261,7 +260,7 @@ func TestRefusedWishes(t *testing.T) {
 		{"push2: too many matches", push2(head + strings.Repeat(important+`</match>`, wishes.MaxMatches+1)), "not-acceptable", "8 matches"},
 		{"push2: invalid grace", push2(head + important + `<grace>long</grace></match>`), "bad-request", "grace"},
 		{"push2: negative grace", push2(head + important + `<grace>-1</grace></match>`), "bad-request", "grace"},
-		{"push2: too many filters", push2(head + important + counted(`<filter jid='u%d@example.com'/>`, wishes.MaxListed+1) + `</match>`), "not-acceptable", "500"},
+		{"push2: too many filters", push2(head + important + numbered(`<filter jid='u%d@example.com'/>`, wishes.MaxListed+1) + `</match>`), "not-acceptable", "500"},
 		{"push2: client too long", push2(`<service>push.example.net</service><client>` + strings.Repeat("x", wishes.MaxClientBytes+1) + `</client>` + important + `</match>`), "not-acceptable", "2048"},
 		{"push2: elements in the service", push2(`<service>push.example.net<x/></service><client>c</client>` + important + `</match>`), "bad-request", "service contains elements"},
 		{"push2: two clients", push2(head + `<client>d</client>` + important + `</match>`), "bad-request", "more than one client"},
@@ -296,16 +295,6 @@ func TestRefusedWishes(t *testing.T) {
 	}
 }
 
-// counted formats the numbers from 1 to n with the given format, and joins the
-// results.
-func counted(format string, n int) string {
-	var b strings.Builder
-	for i := range n {
-		fmt.Fprintf(&b, format, i)
-	}
-	return b.String()
-}
-
 // TestInvalidListItemsAreIgnored checks that invalid elements of a list are
 // ignored, and that the other elements apply.
 func TestInvalidListItemsAreIgnored(t *testing.T) {
@@ -331,10 +320,8 @@ func TestDuplicateRoomLastWins(t *testing.T) {
 // limits as requests of clients.
 func TestInvalidPushEnable(t *testing.T) {
 	e, err := New(Config{
-		Host: "example.com",
-		Publisher: PublisherFunc(func(context.Context, *Notification) error {
-			return nil
-		}),
+		Host:      "example.com",
+		Publisher: accept,
 	})
 	require.NoError(t, err)
 	matches := []wishes.Match{{}}

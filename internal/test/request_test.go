@@ -27,6 +27,7 @@ import (
 	"github.com/xmpp-push/push"
 	. "github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/configtest"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/mellium"
 	"github.com/xmpp-push/push/wishes"
 )
@@ -621,7 +622,13 @@ func TestRequestsToEngine(t *testing.T) {
 		go router.Reply(to, idOf.FindStringSubmatch(string(iq))[1], nil)
 		return nil
 	}
-	store := &failingStore{Store: NewMemoryStore()}
+	var failure error // of the calls that write
+	store := double.NewStore(func(_ context.Context, method, _ string) error {
+		if method == "List" {
+			return nil
+		}
+		return failure
+	})
 	e, err := New(Config{Host: "example.com", Publisher: router, Store: store})
 	require.NoError(t, err)
 	ask := func(iq string) string {
@@ -635,12 +642,12 @@ func TestRequestsToEngine(t *testing.T) {
 		return len(rs)
 	}
 	enable := set(enableNS + `jid='push.example.net' node='n1'/>`)
-	store.err = errors.New("disk on fire")
+	failure = errors.New("disk on fire")
 	assert.Equal(t, refusal("wait", "internal-server-error", ""), ask(enable))
-	store.err = fmt.Errorf("%w: index row size exceeds maximum", ErrUnstorable)
+	failure = fmt.Errorf("%w: index row size exceeds maximum", ErrUnstorable)
 	assert.Equal(t, refusal("modify", "not-acceptable",
 		"this server cannot store the push service and node for this account"), ask(enable))
-	store.err = nil
+	failure = nil
 	assert.Zero(t, registered())
 	assert.Equal(t, resultX, ask(enable))
 	assert.Equal(t, 1, registered())
@@ -652,43 +659,14 @@ func TestRequestsToEngine(t *testing.T) {
 	e, err = New(Config{Host: "example.com", Publisher: router, Store: store})
 	require.NoError(t, err)
 	disable := set(`<disable xmlns='urn:xmpp:push:0' jid='push.example.net'/>`)
-	store.err = errors.New("disk on fire")
+	failure = errors.New("disk on fire")
 	assert.Equal(t, refusal("wait", "internal-server-error", ""), ask(disable))
-	store.err = nil
+	failure = nil
 	assert.Equal(t, 1, registered())
 	assert.Equal(t, resultX, ask(disable))
 	assert.Zero(t, registered())
 	assert.Equal(t, resultX, ask(disable), "disable of an unknown registration")
 	require.NoError(t, e.Close(t.Context()))
-}
-
-// failingStore returns err from calls that write, unless it is nil.
-type failingStore struct {
-	Store
-	err error
-}
-
-func (s *failingStore) Remove(ctx context.Context, account string, k Key) ([]Key, error) {
-	if s.err != nil {
-		return nil, s.err
-	}
-	return s.Store.Remove(ctx, account, k)
-}
-
-func (s *failingStore) Enable(ctx context.Context, r Registration,
-	limit int) ([]Registration, error) {
-	if s.err != nil {
-		return nil, s.err
-	}
-	return s.Store.Enable(ctx, r, limit)
-}
-
-func (s *failingStore) Update(ctx context.Context, account string, k Key,
-	u Update) error {
-	if s.err != nil {
-		return s.err
-	}
-	return s.Store.Update(ctx, account, k, u)
 }
 
 // FuzzParseRequest checks that no request causes a panic, that accepted ones
@@ -937,7 +915,7 @@ func TestRequestHandlerFields(t *testing.T) {
 	}, func(t *testing.T, h mellium.RequestHandler) (err error) {
 		_ = mellium.HandleRequests(h) // HandleRequests panics if the configuration is invalid
 		synctest.Test(t, func(t *testing.T) {
-			h.Engine = newEngine(t, Config{Publisher: &service{}})
+			h.Engine = newEngine(t, Config{Publisher: accept})
 			client, server := clientPair(t, mux.New(stanza.NSClient, mellium.HandleRequests(h)))
 			reply, sent := client.SendIQ(t.Context(),
 				xml.NewDecoder(strings.NewReader(set(enableNS+`jid='push.example.net'/>`))))

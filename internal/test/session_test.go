@@ -25,6 +25,7 @@ import (
 	"mellium.im/xmpp/stream"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 )
 
 // This file tests sessions, and how they are bound to registrations.
@@ -103,7 +104,7 @@ func TestSessionsThatNeverEnd(t *testing.T) {
 		}, d.Advice, "want Advice to keep the closed session for the normal time")
 	})
 	t.Run("Strict", func(t *testing.T) {
-		e := newEngine(t, Config{Publisher: &service{}, Strict: true})
+		e := newEngine(t, Config{Publisher: accept, Strict: true})
 		for i := range most {
 			handle(t, e, open(i))
 		}
@@ -119,12 +120,12 @@ func TestSessionsThatNeverEnd(t *testing.T) {
 func TestSharedClientIDAfterRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		// No method Cached.
-		config := Config{Publisher: &service{}, Store: struct{ Store }{NewMemoryStore()}}
-		for i, node := range []string{"n1", "n2", "n1", "n1", "n2", "n2"} {
+		config := Config{Publisher: accept, Store: double.NewStore(nil)}
+		for i, n := range []string{"n1", "n2", "n1", "n1", "n2", "n2"} {
 			e := newEngine(t, config)
-			s := SessionID{Account: juliet, ID: "s" + node}
+			s := SessionID{Account: juliet, ID: "s" + n}
 			handle(t, e, SessionOpen{Session: s, Client: "c1"},
-				PushEnable{Session: s, Key: key(node)})
+				PushEnable{Session: s, Key: node(n)})
 			d, err := e.Handle(t.Context(),
 				ArchiveAdded{Account: juliet, Stanza: message(fmt.Sprint("m", i))})
 			require.NoError(t, err)
@@ -135,9 +136,6 @@ func TestSharedClientIDAfterRestart(t *testing.T) {
 		}
 	})
 }
-
-// key returns the key of a registration at push.example.net.
-func key(node string) Key { return Key{Service: "push.example.net", Node: node} }
 
 // wire is a connection that records the data written to it.
 type wire struct {
@@ -277,7 +275,7 @@ func TestSessionWithoutDevice(t *testing.T) {
 		a.Handle(SessionOpen{Session: s, JID: jid}, f, nil)
 		for _, n := range []string{"n1", "n2", "n1"} {
 			f.Now = f.Now.Add(time.Minute)
-			a.Handle(PushEnable{Session: s, Key: key(n)}, f, nil)
+			a.Handle(PushEnable{Session: s, Key: node(n)}, f, nil)
 		}
 		for _, r := range a.Registrations() {
 			assert.Empty(t, r.Client, "JID %q, node %s", jid, r.Node)
@@ -319,7 +317,7 @@ func TestOldSessionIsNoTwin(t *testing.T) {
 			SessionOpen{Session: older, JID: juliet + "/phone", Client: "c1"},
 			HibernationStart{Session: older},
 			SessionOpen{Session: newer, JID: juliet + resource, Client: "c1"},
-			PushEnable{Session: newer, Key: key("n2")},
+			PushEnable{Session: newer, Key: node("n2")},
 		} {
 			a.Handle(ev, Facts{Now: newYear}, nil)
 		}
@@ -371,7 +369,7 @@ func TestRestartDelaysOnlyDelayed(t *testing.T) {
 		tablet := Key{Service: phone.Service, Node: "tablet"}
 		laptop := SessionID{Account: juliet, ID: "laptop"}
 		store := NewMemoryStore()
-		var svc service
+		var svc double.Publisher
 		e := newEngine(t, Config{Publisher: &svc, Store: store})
 		handle(t, e,
 			PushEnable{Session: SessionID{Account: juliet}, Key: phone},
@@ -387,11 +385,11 @@ func TestRestartDelaysOnlyDelayed(t *testing.T) {
 		pass(time.Second)
 		handle(t, e, Offline{Account: juliet, Stanza: message("after")})
 		pass(time.Second)
-		require.Len(t, svc.published(), 1)
-		assert.Equal(t, tablet, svc.published()[0].Key)
+		require.Len(t, svc.Published(), 1)
+		assert.Equal(t, tablet, svc.Published()[0].Key)
 		pass(time.Minute)
-		require.Len(t, svc.published(), 2)
-		assert.Equal(t, 2, svc.published()[1].Count)
+		require.Len(t, svc.Published(), 2)
+		assert.Equal(t, 2, svc.Published()[1].Count)
 		require.NoError(t, e.Close(t.Context()))
 	})
 }
@@ -403,7 +401,7 @@ func TestRestartAtEndOfGrace(t *testing.T) {
 	for down, want := range map[time.Duration]int{grace - time.Second: 0, grace: 1} {
 		synctest.Test(t, func(t *testing.T) {
 			laptop := SessionID{Account: juliet, ID: "laptop"}
-			var svc service
+			var svc double.Publisher
 			config := Config{Publisher: &svc, Store: NewMemoryStore(), Policy: Policy{Grace: grace}}
 			e := newEngine(t, config)
 			handle(t, e,
@@ -418,7 +416,7 @@ func TestRestartAtEndOfGrace(t *testing.T) {
 			e = newEngine(t, config)
 			e.Resumed()
 			pass(5 * time.Second)
-			assert.Len(t, svc.published(), want, "restart after %v", down)
+			assert.Len(t, svc.Published(), want, "restart after %v", down)
 			require.NoError(t, e.Close(t.Context()))
 		})
 	}
@@ -454,11 +452,11 @@ func TestLoginBeforeLoadNotifiesAgain(t *testing.T) {
 // for its push service does not wait for the clients after a restart.
 func TestRestartSendsRetryAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var svc service
+		var svc double.Publisher
 		e := newEngine(t, Config{Publisher: &svc, Store: kept(t)})
 		e.Resumed()
 		pass(time.Second)
-		assert.Len(t, svc.published(), 1)
+		assert.Len(t, svc.Published(), 1)
 		require.NoError(t, e.Close(t.Context()))
 	})
 }
@@ -583,7 +581,7 @@ func TestUntil(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var told []string
 				e := newEngine(t, Config{
-					Publisher: &service{}, Observer: &Observer{
+					Publisher: accept, Observer: &Observer{
 						Decided: func(_ uint64, at time.Time, ev Event, _ *Decision,
 							_ time.Duration) {
 							told = append(told, ev.Name())
@@ -659,7 +657,7 @@ func TestUntilWithAdvice(t *testing.T) {
 				store := NewMemoryStore()
 				start := func() *Engine {
 					return newEngine(t,
-						Config{Publisher: &service{}, Resumption: host, Store: store})
+						Config{Publisher: accept, Resumption: host, Store: store})
 				}
 				e := start()
 				handle(t, e, SessionOpen{Session: phoneSession, JID: juliet + "/phone"},
@@ -724,7 +722,7 @@ func TestSnapshotUntilWithAdvice(t *testing.T) {
 // is bound by the client's ID, even after a restart.
 func TestClientID(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var svc service
+		var svc double.Publisher
 		memory := NewMemoryStore()
 		e := newEngine(t, Config{Publisher: &svc, Store: memory})
 		handle(t, e, SessionOpen{Session: phoneSession, Client: "c1"},
@@ -759,7 +757,7 @@ func TestSessionRestored(t *testing.T) {
 		memory := NewMemoryStore()
 		_, err := memory.Enable(t.Context(), Registration{Account: juliet, Key: phone}, 5)
 		require.NoError(t, err)
-		e := newEngine(t, Config{Publisher: &service{}, Store: memory})
+		e := newEngine(t, Config{Publisher: accept, Store: memory})
 		handle(t, e,
 			SessionRestored{Session: phoneSession, Bound: phone, IsBound: true, Hibernated: true})
 		d := handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m1")})
@@ -840,7 +838,7 @@ func TestResumption(t *testing.T) {
 				var got []advice
 				var began time.Time
 				memory := NewMemoryStore()
-				svc := service{answer: func(n *Notification) error {
+				svc := double.Publisher{Reply: func(_ context.Context, n *Notification) error {
 					if n.Count == 0 {
 						return &ReplyError{Type: "cancel", Condition: "gone"}
 					}
@@ -880,10 +878,10 @@ func TestWakeBefore(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				var svc service
+				var svc double.Publisher
 				var at []time.Duration
 				began := time.Now()
-				svc.answer = func(n *Notification) error {
+				svc.Reply = func(_ context.Context, n *Notification) error {
 					at = append(at, time.Since(began))
 					return nil
 				}
@@ -899,7 +897,7 @@ func TestWakeBefore(t *testing.T) {
 				pass(100 * time.Hour)
 				assert.Equal(t, c.want, at)
 				if name == "asleep" {
-					n := svc.published()[0]
+					n := svc.Published()[0]
 					assert.Equal(t, ClassPlain, n.Class)
 					assert.Empty(t, n.Body)
 					assert.Zero(t, n.Count)

@@ -3,7 +3,6 @@ package test
 import (
 	"bytes"
 	"encoding/binary"
-	"errors"
 	"flag"
 	"fmt"
 	"hash/crc32"
@@ -18,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/regtest"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
@@ -51,16 +51,15 @@ func eventful(t testing.TB) (*Account, *Policy) {
 			}
 		}
 	}
-	key := func(n string) Key { return Key{Service: "push.example.net", Node: n} }
 	s := func(n int) SessionID { return SessionID{Account: juliet, ID: fmt.Sprint("s", n)} }
 	st := func(id string, c Class) Stanza {
 		return Stanza{
 			ID: id, From: "romeo@example.net/orchard", To: juliet, Class: c, Body: "text of " + id,
 		}
 	}
-	do(SessionOpen{Session: s(1), Client: "c1"}, PushEnable{Session: s(1), Key: key("n1")},
-		SessionOpen{Session: s(2)}, PushEnable{Session: s(2), Key: key("n2")})
-	do(SessionOpen{Session: s(3)}, PushEnable{Session: s(3), Key: key("n2")}) // s2 is superseded
+	do(SessionOpen{Session: s(1), Client: "c1"}, PushEnable{Session: s(1), Key: node("n1")},
+		SessionOpen{Session: s(2)}, PushEnable{Session: s(2), Key: node("n2")})
+	do(SessionOpen{Session: s(3)}, PushEnable{Session: s(3), Key: node("n2")}) // s2 is superseded
 	do(SessionOpen{Session: s(4), Client: "c4"}, HibernationStart{Session: s(4)})
 	do(Offline{Account: juliet, Stanza: st("m1", ClassImportant)})
 	do(AckDelayed{
@@ -69,7 +68,8 @@ func eventful(t testing.TB) (*Account, *Policy) {
 	}, Offline{Account: juliet, Stanza: st("", ClassImportant)}, Ping{Account: juliet})
 	do(AckDelayed{Session: s(3), Stanzas: []Stanza{st("m4", ClassUrgent), st("m5", ClassPlain)}})
 	send("n1", "n4", "") // the others are in flight
-	do(Acknowledged{Session: s(3), IDs: []string{"m1"}}, PushDisable{Session: s(1), Key: key("n3")})
+	do(Acknowledged{Session: s(3), IDs: []string{"m1"}},
+		PushDisable{Session: s(1), Key: node("n3")})
 	for i := range 70 { // so many that the account uses an index
 		do(Offline{Account: juliet, Stanza: st(fmt.Sprint("o", i), Class(i%3))})
 	}
@@ -758,7 +758,7 @@ func TestEncryptedCallAfterRestart(t *testing.T) {
 			Content: ContentCall,
 			Details: &Details{Call: &Call{ID: "c1", Media: []string{"audio"}}}}
 		store := NewMemoryStore()
-		down := service{answer: func(*Notification) error { return errors.New("no route") }}
+		down := double.Publisher{Reply: unreachable}
 		e := newEngine(t, Config{Publisher: &down, Store: store})
 		handle(t, e, SessionOpen{Session: phoneSession},
 			PushEnable{Session: phoneSession, Key: phone, Wishes: w},
@@ -770,13 +770,13 @@ func TestEncryptedCallAfterRestart(t *testing.T) {
 			assert.NotContains(t, string(kept.State), key)
 		}
 
-		var up service
+		var up double.Publisher
 		e = newEngine(t, Config{Publisher: &up, Store: store})
 		e.Resumed()
 		pass(2 * time.Second)
 		require.NoError(t, e.Close(t.Context()))
-		require.Len(t, up.published(), 1)
-		wire := string(up.published()[0].AppendStanza(nil, "example.com", "1"))
+		require.Len(t, up.Published(), 1)
+		wire := string(up.Published()[0].AppendStanza(nil, "example.com", "1"))
 		assert.Contains(t, wire, `type="voip"`)
 		payload, _ := unsealed(t, []byte(wire))
 		assert.Equal(t, map[string]any{

@@ -51,12 +51,6 @@ func TestMemoryStoreReleasesMemory(t *testing.T) {
 	testenv.Slow(t)
 	s := NewMemoryStore()
 	ctx := context.Background()
-	heap := func() int64 {
-		var m runtime.MemStats
-		runtime.GC()
-		runtime.ReadMemStats(&m)
-		return int64(m.HeapAlloc)
-	}
 	before := heap()
 	const n = 50_000
 	for i := range n {
@@ -71,8 +65,8 @@ func TestMemoryStoreReleasesMemory(t *testing.T) {
 		}
 	}
 	if after := heap(); full-after < 8<<20 || after-before > 1<<20 {
-		t.Errorf("%d KB before, %d KB with %d registrations, %d KB after", before>>10, full>>10, n,
-			after>>10)
+		t.Errorf("%.0f bytes before, %.0f with %d registrations, %.0f after",
+			before, full, n, after)
 	}
 	runtime.KeepAlive(s)
 }
@@ -178,4 +172,19 @@ func TestRegistrationCounts(t *testing.T) {
 	assert.Zero(t, c)
 	_, err = s.Enable(t.Context(), registered("one more")[0], 0)
 	require.NoError(t, err, "Enable failed after a canceled Count")
+}
+
+// TestRevivalChooses checks which registrations a Revival selects.
+func TestRevivalChooses(t *testing.T) {
+	disabled := Health{Disabled: newYear, Cause: "forbidden"}
+	for r, want := range map[Revival]bool{
+		{Service: phone.Service}:                                     true,
+		{Service: phone.Service, Cause: "forbidden", Since: newYear}: true,
+		{Service: "push.example.org"}:                                false,
+		{Service: phone.Service, Cause: "not-authorized"}:            false,
+		{Service: phone.Service, Since: newYear.Add(1)}:              false,
+	} {
+		assert.Equal(t, want, r.Chooses(phone, disabled), "%+v", r)
+		assert.False(t, r.Chooses(phone, Health{Cause: "forbidden"}), "%+v", r)
+	}
 }
