@@ -1,10 +1,21 @@
 package push
 
 import (
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
 	"math"
+	"math/rand/v2"
 	"reflect"
+	"slices"
+	"strings"
 	"testing"
 	"time"
+
+	"github.com/xmpp-push/push/internal/message"
+	"github.com/xmpp-push/push/internal/seen"
 )
 
 // The tests in this file need unexported names. Tests that do not need them
@@ -158,4 +169,878 @@ func TestQueueUpdateLimit(t *testing.T) {
 	other := &entry{Account: *accountWithKeys(0)}
 	e.queueUpdate(s, other, succeeded, Update{Succeeded: time.Unix(1, 0)})
 	expect(t, "the queue of an account whose success is not recorded", other.storeQueue, nil)
+}
+
+// TestHasDetails checks the shortcut with which detailsOf avoids an allocation.
+// If a field of a message becomes part of its Details, it must do so even if
+// the message has no other details.
+func TestHasDetails(t *testing.T) {
+	for _, f := range reflect.VisibleFields(reflect.TypeFor[message.Message]()) {
+		if !f.IsExported() || f.Anonymous {
+			continue
+		}
+		for c := range contents {
+			var m message.Message
+			fill(reflect.ValueOf(&m).Elem().FieldByIndex(f.Index))
+			alone := detailsOf(&m, Content(c))
+
+			// An ID that is too long prevents the shortcut, and is not kept.
+			if m.RoomID == "" {
+				m.RoomID = string(make([]byte, 300))
+			}
+			if want := detailsOf(&m, Content(c)); !reflect.DeepEqual(alone, want) {
+				t.Errorf("a message with only %[1]s loses it; in internal/message/message.go, "+
+					"move %[1]s into the struct Details, or add it to HasDetails", f.Name)
+				break
+			}
+		}
+	}
+}
+
+// fill sets v, and each exported field in it, to a value that is not zero.
+func fill(v reflect.Value) {
+	switch {
+	case !v.CanSet():
+	case v.Kind() == reflect.String:
+		v.SetString("a.example")
+	case v.Kind() == reflect.Bool:
+		v.SetBool(true)
+	case v.CanInt():
+		v.SetInt(1)
+	case v.CanUint():
+		v.SetUint(1)
+	case v.Kind() == reflect.Pointer:
+		v.Set(reflect.New(v.Type().Elem()))
+		fill(v.Elem())
+	case v.Kind() == reflect.Slice:
+		v.Set(reflect.MakeSlice(v.Type(), 1, 1))
+		fill(v.Index(0))
+	case v.Kind() == reflect.Array:
+		fill(v.Index(0))
+	case v.Kind() == reflect.Struct:
+		for _, field := range v.Fields() {
+			fill(field)
+		}
+	}
+}
+
+// item is a stanza or a silent wake-up that a test adds to a batch.
+type item struct {
+	id    uint64 // multiple of 8, or 0 without an ID
+	class Class
+	event uint64
+	at    instant
+	// wake is set for a wake-up. text and carried are set if the batch gets a
+	// text or the content of the stanza.
+	wake, text, carried bool
+}
+
+// addTo adds i to b in the same way as judgement.judge.
+func (i item) addTo(b *batch, policy *Policy) {
+	b.latest[i.class] = i.at
+	b.addStanza(i.id, i.class, i.event, policy)
+	if i.wake {
+		b.wakes = true
+		return
+	}
+	b.count[i.class]++
+	if i.id == 0 && i.class >= ClassImportant {
+		b.unreadWithoutID++
+	}
+	if i.text {
+		b.text = &text{at: i.at, hash: i.id}
+	}
+	if i.carried {
+		b.carried = append(b.carried,
+			carriedStanza{Carried: Carried{Stanza: Stanza{Class: i.class}}, at: i.at, hash: i.id})
+	}
+}
+
+// batchOf returns a batch with the given items.
+func batchOf(from *session, policy *Policy, items ...item) batch {
+	b := batch{session: from}
+	for _, i := range items {
+		i.addTo(&b, policy)
+	}
+	return b
+}
+
+// describe returns the session, the number of stanzas and the noRetryReason of
+// each batch. It adds an exclamation mark if noRetry is set.
+func describe(batches []batch) string {
+	var all []string
+	for i := range batches {
+		b, s := &batches[i], "none"
+		if b.session != nil {
+			s = b.session.id
+		}
+		s += fmt.Sprint(":", b.total())
+		if b.noRetryReason != ReasonNone {
+			s += ":" + b.noRetryReason.String()
+		}
+		if b.noRetry {
+			s += "!"
+		}
+		all = append(all, s)
+	}
+	return strings.Join(all, " ")
+}
+
+// TestBatch adds random items to a batch, merges batches and removes stanzas.
+// Each result must equal a batch that is computed from a list of the items.
+func TestBatch(t *testing.T) {
+	policy := (&Policy{Remember: 1000}).resolve()
+	// normalize returns b without since and text. Adjacent stanzas without an
+	// ID share an entry. Which ones are adjacent depends on earlier removals,
+	// so normalize sorts them.
+	normalize := func(b batch) batch {
+		b.since, b.text = 0, nil
+		b.stanzas, b.carried = append([]pendingStanza(nil), b.stanzas...),
+			append([]carriedStanza(nil), b.carried...)
+		slices.SortStableFunc(b.stanzas, func(x, y pendingStanza) int {
+			if x.hasID() || y.hasID() {
+				return cmp.Compare(x.hash&^seen.Flags, 0) - cmp.Compare(y.hash&^seen.Flags, 0)
+			}
+			return cmp.Or(cmp.Compare(x.hash, y.hash), cmp.Compare(x.event, y.event))
+		})
+		b.stanzas = slices.Compact(b.stanzas)
+		return b
+	}
+	seeds := []uint64{190777} // has more than maxCarried items with content
+	for seed := range uint64(3000) {
+		seeds = append(seeds, seed)
+	}
+	for _, seed := range seeds {
+		rng := rand.New(rand.NewPCG(seed, 1))
+		var items []item
+		var latest [ClassUrgent + 1]instant
+		carried := 0
+		random := func(limit int) (b batch) {
+			for range 1 + rng.IntN(limit) {
+				i := item{
+					class: Class(rng.IntN(3)), event: uint64(1 + rng.IntN(4)),
+					at: instant(1000 + len(items)), carried: rng.IntN(3) == 0,
+				}
+				switch rng.IntN(5) {
+				case 0:
+					i.wake, i.class, i.carried = true, ClassPlain, false
+				case 1: // without an ID
+				default:
+					// A host can raise two events with the same stanza.
+					n := 1 + rng.IntN(1<<(1+rng.IntN(20)))
+					i.id, i.class = uint64(n)<<3, Class(n%3)
+				}
+				if i.carried {
+					carried++
+					i.carried = carried <= maxCarried // TestBatchLimits has more
+				}
+				i.addTo(&b, policy)
+				items = append(items, i)
+				latest[i.class] = i.at
+			}
+			return b
+		}
+		compare := func(what string, got batch, items []item) {
+			t.Helper()
+			want := batchOf(nil, policy, items...)
+			for c := range want.latest {
+				if want.latest[c] != 0 {
+					want.latest[c] = latest[c]
+				}
+			}
+			if expect(t, what, normalize(got), normalize(want)); t.Failed() {
+				t.Fatalf("seed %d: items are %+v", seed, items)
+			}
+		}
+		b := random(8)
+		if rng.IntN(3) == 0 {
+			o := random(4)
+			b.merge(&o, policy)
+		}
+		compare("b", b, items)
+
+		// Remove some stanzas by their IDs, and perhaps all of a class.
+		var classes classSet
+		if rng.IntN(2) == 0 {
+			classes[rng.IntN(3)] = true
+		}
+		chosen := map[uint64]bool{}
+		for _, i := range items {
+			chosen[i.id] = chosen[i.id] || i.id != 0 && rng.IntN(3) == 0
+		}
+		removed := b.removeStanzas(classes, func(n pendingStanza) bool {
+			return chosen[n.hash&^seen.Flags]
+		})
+		var wantLeft, wantRemoved []item
+		for _, i := range items {
+			if classes[i.class] || chosen[i.id] {
+				i.carried = false // removeStanzas does not return the content
+				wantRemoved = append(wantRemoved, i)
+			} else {
+				wantLeft = append(wantLeft, i)
+			}
+		}
+		compare("b after removeStanzas", b, wantLeft)
+		compare("b.removeStanzas()", removed, wantRemoved)
+	}
+}
+
+// TestBatchMerge checks that merge keeps the flags of both batches.
+func TestBatchMerge(t *testing.T) {
+	policy := (&Policy{}).resolve()
+	flags := batch{wakes: true, updatesCount: true, callEnded: true}
+	var b batch
+	b.merge(&flags, policy)
+	expect(t, "b after merge", b, flags)
+	b.merge(&batch{}, policy)
+	expect(t, "b after merge of an empty batch", b, flags)
+}
+
+// TestBatchText checks which text a batch has after stanzas were added or
+// removed.
+func TestBatchText(t *testing.T) {
+	policy := (&Policy{}).resolve()
+	with := func(c Class, at instant) *batch {
+		b := batchOf(nil, policy, item{id: uint64(at) << 3, class: c, at: at, text: true})
+		return &b
+	}
+	silent := func() *batch { return &batch{latest: [3]instant{ClassImportant: 1}} }
+	for i, c := range []struct {
+		b, o *batch
+		want bool
+	}{
+		{with(ClassImportant, 2), with(ClassImportant, 1), true},
+		{with(ClassImportant, 1), with(ClassImportant, 1), true},
+		{with(ClassImportant, 1), with(ClassImportant, 2), false},
+		{with(ClassImportant, 1), with(ClassPlain, 2), true},
+		{with(ClassPlain, 2), with(ClassImportant, 1), false},
+		{with(ClassPlain, 1), silent(), true},
+		{with(ClassPlain, 1), nil, true},
+		{silent(), with(ClassPlain, 1), false},
+		{silent(), silent(), false},
+		{silent(), nil, false},
+	} {
+		if got := c.b.hasBetterText(c.o); got != c.want {
+			t.Errorf("case %d: b.hasBetterText(o) = %v, want %v", i, got, c.want)
+		}
+		if c.o != nil && c.b.text != nil {
+			want := c.o.text
+			if c.want {
+				want = c.b.text
+			}
+			c.o.merge(c.b, policy)
+			expect(t, fmt.Sprintf("case %d: text after o.merge(b)", i), c.o.text, want)
+		}
+	}
+	for _, c := range []struct {
+		textOf, remove uint64
+		classes        classSet
+		want           bool // whether the text stays
+	}{
+		{2 << 3, 1 << 3, classSet{}, true},
+		{2 << 3, 2 << 3, classSet{}, false},
+		{0, 1 << 3, classSet{}, true},
+		{0, 0, classSet{ClassImportant: true}, false},
+	} {
+		b := batchOf(nil, policy, item{id: 1 << 3, class: ClassImportant, at: 1},
+			item{id: c.textOf, class: ClassImportant, at: 2, text: true})
+		b.removeStanzas(c.classes, func(n pendingStanza) bool {
+			return n.hasID() && n.hash&^seen.Flags == c.remove
+		})
+		if got := b.text != nil; got != c.want {
+			t.Errorf("text of %d after removal of %d, %v: b.text != nil = %v, want %v", c.textOf,
+				c.remove, c.classes, got, c.want)
+		}
+	}
+}
+
+// TestBatchLimits checks that a batch lists a limited number of stanzas and
+// counts all of them.
+func TestBatchLimits(t *testing.T) {
+	policy := (&Policy{Remember: 8, Causes: 3}).resolve()
+	var b batch
+	for i := range 100 {
+		item{id: uint64(i+1) << 3, class: ClassImportant, event: uint64(i), at: 1}.addTo(&b, policy)
+		want := i + 1
+		if i >= 16 {
+			want = 8 + (i-16)%9 // the list is shortened to 8 when it exceeds 16
+		}
+		if n := len(b.stanzas); n != want || b.stanzas[n-1].event != uint64(i) {
+			t.Fatalf("after stanza %d, b.stanzas = %v", i, b.stanzas)
+		}
+	}
+	o := b
+	o.stanzas = slices.Clone(b.stanzas)
+	for i := range 2 * maxCarried {
+		b.carried = append(b.carried, carriedStanza{at: instant(i)})
+		o.carried = append(o.carried, carriedStanza{at: instant(1000 + i)})
+	}
+	b.merge(&o, policy)
+	expect(t, "len(b.stanzas)", len(b.stanzas), 8)
+	expect(t, "b.total()", b.total(), 200)
+	expect(t, "b.carried", b.carried, o.carried[maxCarried:])
+
+	// Stanzas of one event without an ID share an entry. Stanzas that are no
+	// longer listed do not count as stanzas without an ID.
+	b = batchOf(nil, policy, slices.Repeat([]item{{class: ClassImportant, at: 1}}, 100)...)
+	expect(t, "b.stanzas", b.stanzas, []pendingStanza{{hash: uint64(ClassImportant)}})
+	for i := range 40 {
+		item{id: uint64(i+1) << 3, class: ClassUrgent, at: 1}.addTo(&b, policy)
+	}
+	removed := b.removeStanzas(classSet{ClassImportant: true, ClassUrgent: true},
+		func(pendingStanza) bool { return false })
+	expect(t, "removed.unreadWithoutID", removed.unreadWithoutID, 100)
+	expect(t, "b.unreadWithoutID", b.unreadWithoutID, 0)
+}
+
+// TestPacerTakeExpired checks that the stanzas of each class expire on time.
+func TestPacerTakeExpired(t *testing.T) {
+	policy := (&Policy{}).resolve()
+	start, s := time.Unix(1000, 0), &session{id: "s"}
+	var p pacer
+	for _, c := range []struct {
+		from  *session
+		class Class
+		after time.Duration
+	}{{nil, ClassPlain, 0}, {nil, ClassUrgent, 10 * time.Minute}, {s, ClassImportant, time.Minute},
+		{s, ClassUrgent, 20 * time.Minute}} {
+		item{id: 8, class: c.class, at: toInstant(start.Add(c.after))}.addTo(p.batchFrom(c.from),
+			policy)
+	}
+	expect(t, "firstExpiry()", firstExpiry(p.waiting, policy),
+		start.Add(10*time.Minute+policy.ExpireUrgent))
+	expect(t, "lastExpiry()", lastExpiry(p.waiting, policy),
+		start.Add(time.Minute+policy.ExpireImportant))
+	for _, c := range []struct {
+		after     time.Duration
+		from      string
+		wantClass Class
+	}{
+		{10*time.Minute + policy.ExpireUrgent, "none:1", ClassUrgent},
+		{20*time.Minute + policy.ExpireUrgent, "s:1", ClassUrgent},
+		{policy.Expire, "none:1", ClassPlain},
+		{time.Minute + policy.ExpireImportant, "s:1", ClassImportant},
+	} {
+		expect(t, "p.takeExpired() before",
+			describe(p.takeExpired(start.Add(c.after-1), policy)), "")
+		expired := p.takeExpired(start.Add(c.after), policy)
+		if expect(t, "p.takeExpired()", describe(expired), c.from); !t.Failed() {
+			expect(t, "class", expired[0].class(), c.wantClass)
+		}
+	}
+	expect(t, "p.waiting", describe(p.waiting), "")
+	expect(t, "firstExpiry(nil)", firstExpiry(nil, policy), time.Time{})
+	expect(t, "lastExpiry(nil)", lastExpiry(nil, policy), time.Time{})
+}
+
+// TestPacerWithdraw checks that stanzas are removed from the waiting
+// notification at once, and from the notification in flight when the publish
+// has failed.
+func TestPacerWithdraw(t *testing.T) {
+	policy := (&Policy{}).resolve()
+	mine, other := &session{id: "mine"}, &session{id: "other"}
+	batches := func() []batch {
+		items := []item{{id: 1 << 3, at: 1}, {id: 2 << 3, at: 1}, {id: 3 << 3, at: 1}, {at: 1}}
+		return []batch{batchOf(mine, policy, items...), batchOf(other, policy, items...)}
+	}
+	isMine := func(b *batch) bool { return b.session == mine }
+	all := func(pendingStanza) bool { return true }
+	second := func(n pendingStanza) bool { return n.hash&^seen.Flags == 2<<3 || !n.hasID() }
+
+	p := pacer{waiting: batches()}
+	expect(t, "p.withdraw()", describe(p.withdraw(isMine, second, ReasonRead)), "mine:1")
+	expect(t, "p.waiting", describe(p.waiting), "mine:3 other:4")
+
+	p = pacer{flight: batches(), state: paceInFlight}
+	expect(t, "p.withdraw() in flight", describe(p.withdraw(isMine, second, ReasonRead)), "")
+	expect(t, "p.takeCancelled()", describe(p.takeCancelled()), "mine:1:read")
+	expect(t, "p.flight", describe(p.flight), "mine:3 other:4")
+	p.withdraw(isMine, all, ReasonRetracted)
+	expect(t, "p.takeCancelled() again", describe(p.takeCancelled()), "mine:2:retracted")
+	p = pacer{flight: []batch{batchOf(mine, policy, item{id: 8, at: 1})}, state: paceInFlight}
+	p.withdraw(isMine, all, ReasonRead)
+	expect(t, "p.takeCancelled() of all stanzas", describe(p.takeCancelled()), "mine:1:read")
+	expect(t, "p.flight", describe(p.flight), "")
+
+	p = pacer{flight: batches(), waiting: batches(), state: paceInFlight}
+	expect(t, "p.takeSession()", describe(p.takeSession(mine, ReasonResumed)), "mine:4")
+	expect(t, "p.waiting", describe(p.waiting), "other:4")
+	p.withdraw(isMine, second, ReasonRead) // does not change the reason
+	expect(t, "p.takeCancelled()", describe(p.takeCancelled()), "mine:4:resumed!")
+	expect(t, "p.flight", describe(p.flight), "other:4")
+}
+
+// TestPacerTakeWaiting checks that takeWaiting prevents a retry of the publish
+// in flight.
+func TestPacerTakeWaiting(t *testing.T) {
+	flight := []batch{{noRetryReason: ReasonResumed, noRetry: true}, {}}
+	p := pacer{flight: flight, waiting: []batch{{}}, state: paceInFlight}
+	expect(t, "p.takeWaiting()", describe(p.takeWaiting(ReasonDisabled)), "none:0")
+	expect(t, "p.waiting", describe(p.waiting), "")
+	expect(t, "p.flight", describe(p.flight), "none:0:resumed! none:0:disabled!")
+
+	p = pacer{waiting: []batch{{}}, tries: 3, withoutText: true, failingSince: 7, retryAt: 9}
+	p.takeAll()
+	expect(t, "p after takeAll", p, pacer{})
+}
+
+// TestPacerBegin checks that without a minimum interval, the next publish does
+// not wait, even if the clock is set back.
+func TestPacerBegin(t *testing.T) {
+	p := pacer{waiting: []batch{{}}}
+	p.begin(time.Unix(1000, 0), 0)
+	expect(t, "p.pausedUntil", p.pausedUntil, 0)
+}
+
+// TestPacerFinish checks that finish keeps no data of the publish in memory,
+// and keeps its list only if another notification is waiting.
+func TestPacerFinish(t *testing.T) {
+	sent := func() []batch {
+		return []batch{{session: &session{}, text: &text{body: "x"}, carried: []carriedStanza{{}}}}
+	}
+	p := pacer{flight: sent(), waiting: []batch{{}}, state: paceInFlight}
+	p.finish()
+	expect(t, "p.flight[:1]", p.flight[:1], []batch{{}})
+	p = pacer{flight: sent(), waiting: make([]batch, 0, 4), state: paceInFlight}
+	p.finish()
+	expect(t, "p", p, pacer{})
+}
+
+// TestDetach checks that the stanzas of a closed session are merged with those
+// that belong to no session, except in final batches.
+func TestDetach(t *testing.T) {
+	policy := (&Policy{}).resolve()
+	s, other := &session{id: "s"}, &session{id: "other"}
+	of := func(from *session, n int32, final bool) batch {
+		return batch{session: from, noRetry: final, count: [3]int32{n}, latest: [3]instant{1}}
+	}
+	for _, c := range []struct {
+		batches []batch
+		want    string
+	}{
+		{[]batch{of(other, 1, false), of(s, 2, false)}, "other:1 none:2"},
+		{[]batch{of(nil, 1, false), of(s, 2, false)}, "none:3"},
+		{[]batch{of(nil, 1, true), of(s, 2, false)}, "none:1! none:2"},
+		{[]batch{of(nil, 1, false), of(s, 2, true)}, "none:1 s:2!"},
+		{[]batch{of(nil, 1, false), of(other, 2, false)}, "none:1 other:2"},
+	} {
+		before := describe(c.batches)
+		expect(t, "detach("+before+")", describe(detach(c.batches, s, policy)), c.want)
+	}
+	batches := []batch{of(other, 1, false), of(s, 2, true), of(s, 3, false), of(nil, 4, false)}
+	expect(t, "findBatch(batches, s)", findBatch(batches, s), &batches[2])
+	expect(t, "findBatch(batches, &session{})", findBatch(batches, &session{}), nil)
+	expect(t, "countUpdate(batches)", countUpdate(batches), nil)
+}
+
+// TestPacerRestart checks that no notification waits for a time far in the
+// future after the clock was set back. A retry is due at once. All other times
+// must stay the same.
+func TestPacerRestart(t *testing.T) {
+	now := time.Unix(1000, 0)
+	at := func(after time.Duration) instant { return toInstant(now.Add(after)) }
+	// waiting returns two batches. The first has an important stanza and a text
+	// of the given time.
+	waiting := func(after time.Duration) []batch {
+		return []batch{
+			{latest: [3]instant{ClassPlain: at(-time.Second), ClassImportant: at(after)}, text: &text{at: at(after)}},
+			{latest: [3]instant{ClassUrgent: at(-time.Minute)}, text: &text{at: at(-time.Minute)}},
+		}
+	}
+	for i, c := range []struct{ p, want pacer }{
+		{
+			pacer{sendAt: at(time.Hour), pausedUntil: at(time.Hour), retryAt: at(time.Hour), waiting: waiting(time.Hour)},
+			pacer{sendAt: at(0), pausedUntil: at(time.Second), waiting: waiting(0)},
+		},
+		{
+			pacer{sendAt: at(time.Second), pausedUntil: at(time.Millisecond), retryAt: at(time.Second), waiting: waiting(0)},
+			pacer{sendAt: at(time.Second), pausedUntil: at(time.Millisecond), waiting: waiting(0)},
+		},
+		{pacer{retryAt: at(time.Hour)}, pacer{}},
+	} {
+		c.p.restart(now, time.Second)
+		expect(t, fmt.Sprintf("case %d: p", i), c.p, c.want)
+	}
+}
+
+// accountWithKeys returns an account as after a restart. It has n registrations
+// that have not been read yet.
+func accountWithKeys(n int) *Account {
+	a := OpenAccount(testAccount, nil)
+	for i := range n {
+		k := Key{Service: "push.example.net", Node: fmt.Sprintf("n%02d", i)}
+		a.regs = append(a.regs, &registration{
+			Registration: Registration{Account: a.name, Key: k}, pace: pacer{keyOnly: true},
+		})
+	}
+	return a
+}
+
+// pendingAccount returns an account with two registrations, two sessions, and
+// notifications that are waiting and in flight.
+func pendingAccount() *Account {
+	a := accountWithKeys(2)
+	a.hashKey, a.lastClaimSeq, a.lastRemembered = seen.Key{1, 2}, 2, 100
+	r := a.regs[0]
+	a.sessions = []*session{
+		{id: "s1", bound: r, claim: &r.Key, claimSeq: 1},
+		{id: "s2", claim: &a.regs[1].Key, claimSeq: 2},
+	}
+	r.unread = 2
+	r.notified.Add(8|seen.Counts, time.Unix(1, 0), 9)
+	r.notified.Add(16, time.Unix(1, 0), 9)
+	r.pace.sendAt, r.pace.state = 50, paceInFlight
+	r.pace.waiting = []batch{{
+		stanzas: []pendingStanza{{hash: 8 | 1, event: 1}}, unreadWithoutID: 1,
+		count: [3]int32{ClassImportant: 2}, latest: [3]instant{ClassImportant: 50},
+	}}
+	r.pace.flight = []batch{
+		{session: a.sessions[0], noRetry: true, wakes: true, stanzas: []pendingStanza{{hash: 16, event: 1}}, count: [3]int32{1}, latest: [3]instant{50}},
+		{session: a.sessions[0], wakes: true, latest: [3]instant{50}},
+	}
+	return a
+}
+
+// restore returns the account that results from a snapshot of a.
+func restore(t *testing.T, a *Account) (*Account, error) {
+	t.Helper()
+	data, err := a.MarshalBinary()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return RestoreAccount(testAccount, nil, data)
+}
+
+// TestSnapshotInvariants checks that RestoreAccount returns an error for
+// snapshots that are well-formed but violate an invariant.
+func TestSnapshotInvariants(t *testing.T) {
+	for _, c := range []struct {
+		name   string
+		change func(a *Account, r *registration)
+		valid  bool
+	}{
+		{"no change", func(*Account, *registration) {}, true},
+		{"final batch after another", func(_ *Account, r *registration) {
+			slices.Reverse(r.pace.flight)
+		}, true},
+		{"other account", func(a *Account, _ *registration) {
+			a.name = "romeo@example.com"
+		}, false},
+		{"session without ID", func(a *Account, _ *registration) { a.sessions[1].id = "" }, false},
+		{"duplicate session ID", func(a *Account, _ *registration) {
+			a.sessions[1].id = "s1"
+		}, false},
+		{"claimSeq above lastClaimSeq", func(a *Account, _ *registration) {
+			a.sessions[1].claimSeq = 3
+		}, false},
+		{"registration with two sessions", func(a *Account, r *registration) {
+			a.sessions[1].bound, a.sessions[1].claim = r, &r.Key
+		}, false},
+		{"duplicate hash in notified", func(_ *Account, r *registration) {
+			r.notified.Find(16).Hash = 8
+		}, false},
+		{"two batches of a session", func(_ *Account, r *registration) {
+			r.pace.flight[0].noRetry = false
+		}, false},
+		{"two batches of a session and a final one", func(_ *Account, r *registration) {
+			f := r.pace.flight
+			r.pace.flight = []batch{f[1], f[0], f[1]}
+		}, false},
+		{"two batches without a session", func(_ *Account, r *registration) {
+			r.pace.waiting = append(r.pace.waiting, r.pace.waiting[0])
+		}, false},
+		{"empty batch", func(_ *Account, r *registration) {
+			r.pace.flight[1].wakes, r.pace.flight[1].latest = false, [3]instant{}
+		}, false},
+		{"unread below notified", func(_ *Account, r *registration) { r.unread = 1 }, false},
+		{"unreadWithoutID above count", func(_ *Account, r *registration) {
+			r.pace.waiting[0].unreadWithoutID, r.unread = 3, 9
+		}, false},
+		{"waiting without sendAt", func(_ *Account, r *registration) { r.pace.sendAt = 0 }, false},
+		{"unknown class", func(_ *Account, r *registration) {
+			r.pace.waiting[0].stanzas[0].hash = 8 | 3
+		}, false},
+		{"stanzas above count", func(_ *Account, r *registration) {
+			r.pace.flight[0].count[ClassPlain] = 0
+		}, false},
+		{"latest without count", func(_ *Account, r *registration) {
+			r.pace.waiting[0].latest[ClassUrgent] = 50
+		}, false},
+		{"count without latest", func(_ *Account, r *registration) {
+			r.pace.waiting[0].count[ClassPlain] = 1
+		}, false},
+		{"unsorted keys", func(a *Account, _ *registration) { slices.Reverse(a.regs) }, false},
+		{"duplicate key", func(a *Account, r *registration) { a.regs[1].Key = r.Key }, false},
+		{"no hashKey", func(a *Account, _ *registration) { a.hashKey = seen.Key{} }, false},
+		// Each kind of hash needs the key, even without the other kinds.
+		{"no hashes", func(a *Account, _ *registration) { *a = *accountWithKeys(1) }, true},
+		{"notified without hashKey", func(a *Account, _ *registration) {
+			*a = *accountWithKeys(1)
+			a.regs[0].notified.Add(8, time.Unix(1, 0), 9)
+		}, false},
+		{"recent without hashKey", func(a *Account, _ *registration) {
+			*a = *accountWithKeys(1)
+			a.recent = []recentStanza{{hash: 8, chat: 1}}
+		}, false},
+		{"waiting without hashKey", func(a *Account, _ *registration) {
+			*a = *accountWithKeys(1)
+			p := &a.regs[0].pace
+			p.waiting, p.sendAt = []batch{
+				{count: [3]int32{1}, latest: [3]instant{50}, stanzas: []pendingStanza{{hash: 8}}},
+			}, 50
+		}, false},
+	} {
+		a := pendingAccount()
+		c.change(a, a.regs[0])
+		if _, err := restore(t, a); c.valid && err != nil ||
+			!c.valid && !errors.Is(err, ErrSnapshot) {
+			t.Errorf("%s: RestoreAccount error = %v, want ErrSnapshot = %v", c.name, err, !c.valid)
+		}
+	}
+}
+
+// TestSnapshotFields checks that a snapshot contains each field, even if all
+// other fields are zero.
+func TestSnapshotFields(t *testing.T) {
+	wake := func(updatesCount bool) []batch {
+		return []batch{{wakes: true, updatesCount: updatesCount, latest: [3]instant{50}, since: 50}}
+	}
+	for i, change := range []func(a *Account, r *registration){
+		func(_ *Account, r *registration) { r.unread, r.pace.hasBadge = 1, true },
+		func(_ *Account, r *registration) { r.pace.hasBadge = true },
+		func(_ *Account, r *registration) { r.retriedAt = 5 },
+		func(_ *Account, r *registration) { r.Health.Disabled = time.Unix(100, 0) },
+		func(_ *Account, r *registration) { r.pace.pausedUntil = 60 },
+		func(_ *Account, r *registration) { r.pace.lastError = 1234 },
+		func(_ *Account, r *registration) { r.pace.lastWake = 7 },
+		func(_ *Account, r *registration) { r.pace.notBefore = 60 },
+		func(_ *Account, r *registration) { r.pace.grace = time.Second },
+		func(_ *Account, r *registration) { r.stale = true },
+		func(_ *Account, r *registration) { r.alerts = []chatAlert{{chat: 1, at: 2}} },
+		func(_ *Account, r *registration) { r.pace.waiting, r.pace.sendAt = wake(false), 50 },
+		func(_ *Account, r *registration) { r.pace.waiting, r.pace.sendAt = wake(true), 50 },
+		func(_ *Account, r *registration) {
+			r.pace.flight, r.pace.state = wake(false), paceInFlight
+		},
+		func(_ *Account, r *registration) {
+			r.pace.flight, r.pace.state = wake(true), paceInFlight
+		},
+		func(_ *Account, r *registration) {
+			for i := range 40 { // so many that the memory has an index
+				r.notified.Add(uint64(i+1)<<3, time.Unix(int64(i), 0), 1024)
+			}
+		},
+		func(a *Account, r *registration) {
+			a.sessions = []*session{{id: "s1", claim: &r.Key, claimSeq: 3}}
+		},
+		func(a *Account, r *registration) {
+			a.sessions = []*session{{id: "s1", claim: &r.Key, bound: r}}
+		},
+		func(a *Account, _ *registration) {
+			a.sessions = []*session{{id: "s1", claim: &Key{Service: "push.example.org", Node: "x"}}}
+		},
+		func(a *Account, _ *registration) {
+			a.sessions = []*session{
+				{id: "s1", resource: 5}, {id: "s2", lastActive: 6}, {id: "s3", away: true},
+				{id: "s4", dnd: true},
+				{id: "s5", resumableUntil: 7}, {id: "s6", normalTimeout: 8},
+			}
+		},
+		func(a *Account, _ *registration) { // as earlier versions wrote it
+			a.removedInFlight = &[]Drop{{Key: Key{Service: "push.example.org"}}}
+		},
+	} {
+		a := accountWithKeys(3)
+		a.hashKey, a.lastRemembered, a.lastClaimSeq = seen.Key{1, 2}, 100, 9
+		change(a, a.regs[1])
+		b, err := restore(t, a)
+		if err != nil {
+			t.Fatalf("change %d: %v", i, err)
+		}
+		expect(t, fmt.Sprintf("change %d: registration", i), b.regs[1], a.regs[1])
+		expect(t, fmt.Sprintf("change %d: account", i), b, a)
+	}
+	// Earlier versions also stored the text of silent wake-ups.
+	a := pendingAccount()
+	a.regs[0].pace.flight[0].text = &text{
+		at: 50, hash: 16, sender: "romeo@example.net", body: "sealed",
+	}
+	b, err := restore(t, a)
+	if err != nil {
+		t.Fatal(err)
+	}
+	expect(t, "text", b.regs[0].pace.flight[0].text,
+		&text{at: 50, hash: 16, sender: "romeo@example.net"})
+}
+
+// TestSnapshotOmitsEmptyState checks that a snapshot contains no state of
+// registrations and sessions without any.
+func TestSnapshotOmitsEmptyState(t *testing.T) {
+	a := accountWithKeys(2)
+	a.sessions = []*session{{id: "s1"}, {id: "s2"}}
+	for _, s := range sections {
+		var e codec
+		s.code(&e, a)
+		if always := s.tag == 2 || s.tag == 6 || s.tag == 8; len(e.b) > 0 != always {
+			t.Errorf("section %d has %d bytes, want some = %v", s.tag, len(e.b), always)
+		}
+	}
+}
+
+// encodeSection returns a section of a snapshot. A uint64 is written with eight
+// bytes, and an int with as few as possible.
+func encodeSection(tag int, values ...any) []byte {
+	var content, e codec
+	for _, v := range values {
+		switch v := v.(type) {
+		case byte:
+			content.b = append(content.b, v)
+		case int:
+			content.uint(uint64(v), 0)
+		case int64:
+			content.uint(uint64(v), 0)
+		case uint64:
+			content.fixed(&v)
+		case string:
+			content.string(&v)
+		}
+	}
+	e.uint(uint64(tag), 0)
+	e.string(new(string(content.b)))
+	return e.b
+}
+
+// TestSnapshotSections checks which sections RestoreAccount accepts.
+func TestSnapshotSections(t *testing.T) {
+	restoreSections := func(sections ...[]byte) (*Account, error) {
+		body := slices.Concat(sections...)
+		data := binary.LittleEndian.AppendUint32([]byte{snapshotVersion},
+			crc32.Checksum(body, castagnoli))
+		return RestoreAccount(testAccount, nil, append(data, body...))
+	}
+	head := encodeSection(2, testAccount, 0, 0, 0, 9)
+	hash := encodeSection(4, uint64(1), uint64(2))
+	keys := encodeSection(6, "push.example.net", "n1", "push.example.net", "n2")
+	session := func(flags byte, more ...any) []byte {
+		return encodeSection(8, append([]any{"s1", "", flags}, more...)...)
+	}
+	// state returns the state of registration i without notifications.
+	state := func(i, flags int) []any { return []any{i, 0, 0, 0, 0, flags, 0, 0, 0, 0, 0, 0} }
+	// waiting returns the state of a registration with a waiting batch.
+	waiting := func(notified []any, flags int, stanza ...any) []byte {
+		n := len(stanza) / 3
+		values := slices.Concat([]any{0, 0, 0, 0}, notified,
+			[]any{0, 0, 3, 0, 0, 0, 1, 0, flags, "", n, 3, 0, 0, 0, 0, 0, n}, stanza)
+		return encodeSection(10, values...)
+	}
+	none, one := []any{0}, func(hash uint64) []any { return []any{1, hash, 2} }
+	removed := encodeSection(12, "push.example.net", "n3")
+	drop := func(reason string) []byte { return encodeSection(19, reason, 1, 2, 1, 7) }
+	for _, c := range []struct {
+		name     string
+		valid    bool
+		sections [][]byte
+	}{
+		{"session", true, [][]byte{head, hash, keys, session(claimsNothing, 1, 0)}},
+		{"bound session", true, [][]byte{head, hash, keys, session(claimsBound, 1, 1, 0)}},
+		{"session with an unknown key", true, [][]byte{head, hash, keys, session(claimsUnknown, "a.example", "", 1, 0)}},
+		{"unknown optional section", true, [][]byte{head, encodeSection(99, 7)}},
+		{"unknown optional section in the middle", true, [][]byte{head, encodeSection(3), hash}},
+		{"states", true, [][]byte{head, keys, encodeSection(10, append(state(0, 0), state(1, 0)...)...)}},
+		{"wake-up", true, [][]byte{head, hash, keys, waiting(none, 2)}},
+		{"wake-up and notified stanza", true, [][]byte{head, hash, keys, waiting(one(16), 2)}},
+		{"stanza", true, [][]byte{head, hash, keys, waiting(none, 0, 8, uint64(8), 2)}},
+		{"drop", true, [][]byte{head, removed, drop(ReasonRevoked.String())}},
+		{"updated count without a notification", true, [][]byte{head, keys, encodeSection(15, 1, 9, 3)}},
+
+		{"no sections", false, nil},
+		{"duplicate section", false, [][]byte{head, hash, hash}},
+		{"unsorted sections", false, [][]byte{head, keys, hash}},
+		{"unknown mandatory section", false, [][]byte{head, encodeSection(14)}},
+		{"unknown mandatory section with a long tag", false, [][]byte{head, encodeSection(5000)}},
+		{"unknown mandatory section after an optional one", false, [][]byte{head, encodeSection(3), encodeSection(100)}},
+		{"section too long", false, [][]byte{head, encodeSection(4, uint64(1), uint64(2), 0)}},
+		{"section too short", false, [][]byte{head, encodeSection(4, uint64(1))}},
+		{"unterminated number", false, [][]byte{head, {4, 1, 0x80}, keys}},
+		{"unterminated length", false, [][]byte{head, {4, 0x80}}},
+		{"length above the rest", false, [][]byte{head, {4, 9, 1}}},
+		{"unterminated base time", false, [][]byte{{2, 2, 0, 0x80}}},
+		{"unknown flags of a session", false, [][]byte{head, hash, keys, session(128, 1, 0)}},
+		{"session of an unknown registration", false, [][]byte{head, hash, keys, session(claimsBound, 2, 1, 0)}},
+		{"time that means none", false, [][]byte{encodeSection(2, testAccount, 2, 0, 0, 9), keys, session(claimsNothing, 1, 2)}},
+		{"duplicate state", false, [][]byte{head, keys, encodeSection(10, append(state(1, 0), state(1, 0)...)...)}},
+		{"unsorted states", false, [][]byte{head, keys, encodeSection(10, append(state(1, 0), state(0, 0)...)...)}},
+		{"unknown flags of a registration", false, [][]byte{head, keys, encodeSection(10, state(0, 4)...)}},
+		{"state of an unknown registration", false, [][]byte{head, keys, encodeSection(10, state(2, 0)...)}},
+		{"notified stanza without a hash", false, [][]byte{head, hash, keys, waiting(one(1), 2)}},
+		{"notified stanza with unknown flags", false, [][]byte{head, hash, keys, waiting(one(16|2), 2)}},
+		{"unknown flags of a batch", false, [][]byte{head, hash, keys, waiting(none, 8|2)}},
+		{"stanza with other flags than its hash", false, [][]byte{head, hash, keys, waiting(none, 0, 8, uint64(9), 2)}},
+		{"drop without a removed registration", false, [][]byte{head, drop(ReasonRevoked.String())}},
+		{"drop without a reason", false, [][]byte{head, removed, drop(ReasonNone.String())}},
+		{"recent stanza without a hash", false, [][]byte{head, hash, keys, encodeSection(17, uint64(0), 1, 1, 1, 1)}},
+		{"recent stanza with a long chat hash", false, [][]byte{head, hash, keys, encodeSection(17, uint64(8), int64(1<<32), 1, 1, 1)}},
+		{"old recent stanza without a hash", false, [][]byte{head, hash, keys, encodeSection(13, uint64(0), uint64(0), 0, 0, 0, 0)}},
+		{"activity of an unknown session", false, [][]byte{head, hash, keys, encodeSection(15, 0, 1, 1, 0)}},
+		{"activity without values", false, [][]byte{head, hash, keys, encodeSection(15, 0)}},
+		{"count of an unknown registration", false, [][]byte{head, hash, keys, encodeSection(15, 2<<1|1, 1, 0)}},
+		{"count without values", false, [][]byte{head, hash, keys, encodeSection(15, 2<<1|1)}},
+	} {
+		if _, err := restoreSections(c.sections...); c.valid && err != nil ||
+			!c.valid && !errors.Is(err, ErrSnapshot) {
+			t.Errorf("%s: RestoreAccount error = %v, want ErrSnapshot = %v", c.name, err, !c.valid)
+		}
+	}
+
+	a, err := restoreSections(head, removed, drop("reason-of-a-newer-version"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	expect(t, "*a.removedInFlight", *a.removedInFlight, []Drop{{
+		Key: Key{Service: "push.example.net", Node: "n3"}, Class: ClassImportant, Count: 2,
+		Reason: ReasonRemoved, Events: []uint64{7},
+	}})
+	a, err = restoreSections(head, hash, encodeSection(13, uint64(8), uint64(1<<40), 1, 2, 3, 4))
+	if err != nil {
+		t.Fatal(err)
+	}
+	expect(t, "a.recent", a.recent,
+		[]recentStanza{{hash: 8, chat: shorten(1 << 40), message: 1, roomID: 2, sender: 3}})
+}
+
+// TestCodecErrors checks that the methods of a codec return an error for
+// invalid data, and zero after an error, so that loops over lists end.
+func TestCodecErrors(t *testing.T) {
+	for _, tt := range []struct {
+		name string
+		data []byte // invalid if base is 5
+		read func(c *codec) any
+	}{
+		{"bits", nil, func(c *codec) any { return c.bits(1) }},
+		{"flags", []byte{2}, func(c *codec) any { var f bool; c.flags(&f); return f }},
+		{"truncated uint", []byte{0x80}, func(c *codec) any { return c.uint(1, 200) }},
+		{"large uint", []byte{5}, func(c *codec) any { return c.uint(1, 4) }},
+		{"count", append([]byte{3}, make([]byte, 21)...), func(c *codec) any {
+			return c.count(1, 11)
+		}},
+		{"int", []byte{0x80}, func(c *codec) any { return c.int(1) }},
+		{"fixed", make([]byte, 7), func(c *codec) any { var u uint64; c.fixed(&u); return u }},
+		{"string", []byte{2, 0}, func(c *codec) any { var s string; c.string(&s); return s }},
+		{"key", []byte{1, 'x'}, func(c *codec) any { var k Key; c.key(&k); return k }},
+		{"instant", []byte{10}, func(c *codec) any { var i instant; c.instant(&i); return i }},
+	} {
+		c := codec{b: tt.data, base: 5, reading: true}
+		if got := tt.read(&c); c.err == nil {
+			t.Errorf("%s of %v = %v, want an error", tt.name, tt.data, got)
+		}
+		c = codec{b: make([]byte, 99), reading: true}
+		c.fail("first")
+		c.fail("second")
+		if got := tt.read(&c); !reflect.ValueOf(got).IsZero() || c.err.Error() != "first" {
+			t.Errorf("%s after an error = %v, %v, want zero and the first error", tt.name,
+				got, c.err)
+		}
+	}
+	c := codec{b: append([]byte{2}, make([]byte, 21)...), reading: true}
+	expect(t, "c.count(0, 11)", c.count(0, 11), 2)
 }
