@@ -28,6 +28,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -464,8 +465,9 @@ func TestPush2EncryptionInterop(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts Node.js")
 	}
-	requirePeer(t, "http_ece (npm install http_ece, NODE_PATH)", "node", "-e",
-		"require('http_ece')")
+	if err := exec.Command("node", "-e", "require('http_ece')").Run(); err != nil {
+		testenv.Missing(t, "no http_ece (%v); run npm install http_ece, and set NODE_PATH", err)
+	}
 	k := newWebKeys(t)
 	m := both2(t, notification2(k.webPush(), carriedOf(t, wherefore, "a1")))[0]
 	run := func(payload, token string) (string, error) {

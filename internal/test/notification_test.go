@@ -535,15 +535,6 @@ func TestEncryptionWithInvalidKey(t *testing.T) {
 	}
 }
 
-// requirePeer skips the test if a program is not installed, or fails it where
-// the program must exist.
-func requirePeer(t *testing.T, name string, probe ...string) {
-	t.Helper()
-	if err := exec.Command(probe[0], probe[1:]...).Run(); err != nil {
-		testenv.Missing(t, "%s is missing: %v", name, err)
-	}
-}
-
 // decryptors are two independent implementations of AES-GCM. Each reads the
 // key, the IV and the text as lines in hexadecimal. The exit status is not zero
 // if the tag is wrong.
@@ -578,7 +569,9 @@ func TestEncryptedPayloadInterop(t *testing.T) {
 	require.NoError(t, err)
 	for _, d := range decryptors {
 		t.Run(d.name, func(t *testing.T) {
-			requirePeer(t, d.name, d.probe...)
+			if err := exec.Command(d.probe[0], d.probe[1:]...).Run(); err != nil {
+				testenv.Missing(t, "%s is missing: %v", d.name, err)
+			}
 			open := func(key, iv, text []byte) ([]byte, error) {
 				cmd := exec.Command(d.run[0], d.run[1:]...)
 				cmd.Stdin = strings.NewReader(hexLines(key, iv, text))
