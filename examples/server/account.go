@@ -7,9 +7,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/xmpp-push/push/examples/server/internal/element"
-	"github.com/xmpp-push/push/pushhost"
 	"mellium.im/xmpp/jid"
+
+	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/pushhost"
 )
 
 // account is a user of this server. The account's mutex also guards its

@@ -7,8 +7,9 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/xmpp-push/push/examples/server/internal/element"
 	"mellium.im/xmpp/jid"
+
+	"github.com/xmpp-push/push/internal/element"
 )
 
 // This file implements an account's message archive (XEP-0313) and the

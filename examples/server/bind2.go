@@ -6,7 +6,7 @@ import (
 	"errors"
 	"strings"
 
-	"github.com/xmpp-push/push/examples/server/internal/element"
+	"github.com/xmpp-push/push/internal/element"
 )
 
 // With XEP-0388, clients need only one round trip to log in. They can bind a

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/xmpp-push/push/examples/server/internal/element"
-	"github.com/xmpp-push/push/examples/server/internal/peer"
+	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/peer"
 )
 
 // TestClientID tests rule R14. If a client has sent its ID, the server

@@ -7,11 +7,12 @@ import (
 	"slices"
 	"sync"
 
+	"mellium.im/xmpp/jid"
+
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/examples/server/internal/element"
+	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/pushhost"
 	"github.com/xmpp-push/push/wishes"
-	"mellium.im/xmpp/jid"
 )
 
 // This file tells the push Engine what an account knows about a chat:

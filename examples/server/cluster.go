@@ -12,11 +12,12 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"mellium.im/xmpp/jid"
+
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
-	"github.com/xmpp-push/push/examples/server/internal/element"
-	"mellium.im/xmpp/jid"
+	"github.com/xmpp-push/push/internal/element"
 )
 
 // This file connects several servers to a cluster. Push notifications only need

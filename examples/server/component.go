@@ -10,8 +10,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/xmpp-push/push/examples/server/internal/element"
 	"mellium.im/xmpp/jid"
+
+	"github.com/xmpp-push/push/internal/element"
 )
 
 // ServeComponent serves the connection of an external component (XEP-0114),

@@ -6,8 +6,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/xmpp-push/push/examples/server/internal/element"
-	"github.com/xmpp-push/push/examples/server/internal/peer"
+	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/peer"
 )
 
 // TestHandshakeFirst checks that a component gets the reply to its handshake

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/xmpp-push/push/examples/server/internal/element"
-	"github.com/xmpp-push/push/examples/server/internal/peer"
+	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/peer"
 )
 
 // This file tests the time between the arrival of a message and its commit. To

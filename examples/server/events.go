@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/xmpp-push/push/examples/server/internal/element"
+	"github.com/xmpp-push/push/internal/element"
 )
 
 // This file decides who is notified of the nodes of pep.go: the account itself,

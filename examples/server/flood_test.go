@@ -17,7 +17,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/xmpp-push/push/examples/server/internal/peer"
+	"github.com/xmpp-push/push/internal/peer"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 

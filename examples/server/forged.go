@@ -3,7 +3,7 @@ package main
 import (
 	"strings"
 
-	"github.com/xmpp-push/push/examples/server/internal/element"
+	"github.com/xmpp-push/push/internal/element"
 )
 
 // Some elements mean something only if the recipient's own server has created

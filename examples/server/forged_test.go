@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/xmpp-push/push/examples/server/internal/element"
-	"github.com/xmpp-push/push/examples/server/internal/peer"
+	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/peer"
 )
 
 func withID(id string) func(*element.Element) bool {

@@ -10,7 +10,7 @@ import (
 
 	gox "github.com/xmppo/go-xmpp"
 
-	"github.com/xmpp-push/push/examples/server/internal/peer"
+	"github.com/xmpp-push/push/internal/peer"
 )
 
 // goxClient is a client of github.com/xmppo/go-xmpp. It logs in with XEP-0388,

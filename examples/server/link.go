@@ -10,7 +10,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/examples/server/internal/element"
+	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/pushlink"
 )
 

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"net"
 
-	"github.com/xmpp-push/push/examples/server/internal/element"
+	"github.com/xmpp-push/push/internal/element"
 )
 
 // This file takes a client from its connection to its session.

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/xmpp-push/push/examples/server/internal/element"
+	"github.com/xmpp-push/push/internal/element"
 )
 
 // This file delivers messages to accounts. If an account has no session for a

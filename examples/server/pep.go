@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/xmpp-push/push/examples/server/internal/element"
+	"github.com/xmpp-push/push/internal/element"
 )
 
 // This file implements personal eventing (XEP-0163) for bookmarks (XEP-0402),

@@ -7,8 +7,9 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/xmpp-push/push/examples/server/internal/element"
 	"mellium.im/xmpp/jid"
+
+	"github.com/xmpp-push/push/internal/element"
 )
 
 // This file implements rosters and presence (RFC 6121 §2 to §4), as far as the

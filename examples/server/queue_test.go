@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/xmpp-push/push/examples/server/internal/peer"
+	"github.com/xmpp-push/push/internal/peer"
 )
 
 var missed = []string{"O Romeo", "wherefore art thou", "Romeo?"}

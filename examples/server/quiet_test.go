@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/xmpp-push/push/examples/server/internal/element"
+	"github.com/xmpp-push/push/internal/element"
 )
 
 // TestDoNotDisturb sets the presence "dnd" on Juliet's laptop. Her phone must

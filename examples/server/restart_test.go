@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/examples/server/internal/element"
-	"github.com/xmpp-push/push/examples/server/internal/peer"
+	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/peer"
 )
 
 // TestCallAcrossRestart restarts the server while a call waits for an

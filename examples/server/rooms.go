@@ -3,8 +3,9 @@ package main
 import (
 	"slices"
 
-	"github.com/xmpp-push/push/examples/server/internal/element"
 	"mellium.im/xmpp/jid"
+
+	"github.com/xmpp-push/push/internal/element"
 )
 
 // When a client becomes unavailable, its server has to tell the rooms that the

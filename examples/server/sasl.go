@@ -8,8 +8,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/xmpp-push/push/examples/server/internal/element"
 	"mellium.im/xmpp/jid"
+
+	"github.com/xmpp-push/push/internal/element"
 )
 
 // This file implements SASL in the profiles of RFC 6120 §6 and XEP-0388. The

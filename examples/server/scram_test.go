@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"mellium.im/sasl"
 
-	"github.com/xmpp-push/push/examples/server/internal/element"
+	"github.com/xmpp-push/push/internal/element"
 )
 
 // The example in RFC 7677 §3.

@@ -4,8 +4,8 @@ import (
 	"context"
 	"net"
 
-	"github.com/xmpp-push/push/examples/server/internal/element"
-	"github.com/xmpp-push/push/examples/server/internal/peer"
+	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/peer"
 )
 
 // This file contains the steps that both demos take with their clients.

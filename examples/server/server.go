@@ -13,11 +13,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/examples/server/internal/element"
-	"github.com/xmpp-push/push/examples/server/internal/keep"
-	"github.com/xmpp-push/push/pushlink"
 	"mellium.im/xmpp/jid"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/examples/server/internal/keep"
+	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/pushlink"
 )
 
 // Config contains the server's settings.

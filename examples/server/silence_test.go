@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/examples/server/internal/peer"
+	"github.com/xmpp-push/push/internal/peer"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 

@@ -4,7 +4,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/xmpp-push/push/examples/server/internal/element"
+	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/pushhost"
 )
 

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/xmpp-push/push/examples/server/internal/element"
+	"github.com/xmpp-push/push/internal/element"
 )
 
 // Data that must survive a restart is in a database (package keep). The

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/xmpp-push/push/examples/server/internal/element"
+	"github.com/xmpp-push/push/internal/element"
 )
 
 const (

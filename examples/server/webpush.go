@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/examples/server/internal/element"
+	"github.com/xmpp-push/push/internal/element"
 	crypt "github.com/xmpp-push/push/internal/webpush"
 	"github.com/xmpp-push/push/webpush"
 )

@@ -96,7 +96,7 @@ trace:Sent            trace:readPublish
 cluster:Sums          cluster:Status.Sum
 
 cluster/jetstream/internal/partition:Out cluster/jetstream/internal/partition:Out.isEmpty Resent Began
-examples/server/internal/element:Element examples/server/internal/element:Element.Copy
+internal/element:Element internal/element:Element.Copy
 `
 
 func TestLists(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/xmpp-push/push/examples/server/internal/element"
+	"github.com/xmpp-push/push/internal/element"
 )
 
 const (

@@ -5,7 +5,7 @@ import (
 	"strconv"
 	"sync/atomic"
 
-	"github.com/xmpp-push/push/examples/server/internal/element"
+	"github.com/xmpp-push/push/internal/element"
 )
 
 const nsRoomUser = "http://jabber.org/protocol/muc#user"
