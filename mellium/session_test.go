@@ -174,7 +174,7 @@ func TestHandlerEncodes(t *testing.T) {
 			_ *xml.StartElement) error {
 			return errors.Join(
 				w.Encode(ping.IQ{IQ: stanza.IQ{ID: "writer", Type: stanza.GetIQ}}),
-				w.Encode(tokens(`<message id="marshaler"/>`)),
+				w.Encode(tokens(`<message id="marshaler"><x xmlns="urn:example"/></message>`)),
 				w.Encode(tokens(`<message id="reader"/>`).TokenReader()),
 				w.Encode(stanza.Message{ID: "struct"}),
 				w.EncodeElement("text", tokens(`<x id="element"/>`)[0].(xml.StartElement)))
@@ -182,6 +182,7 @@ func TestHandlerEncodes(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, []string{"writer", "marshaler", "reader", "struct", "element"},
 			ids(output))
+		require.Equal(t, 1, strings.Count(output, `xmlns="urn:example"`), output)
 	})
 }
 

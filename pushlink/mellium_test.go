@@ -4,7 +4,6 @@ package pushlink
 
 import (
 	"crypto/tls"
-	"encoding/base64"
 	"fmt"
 	"net"
 	"net/netip"
@@ -19,6 +18,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"context"
+
+	xmpppeer "github.com/xmpp-push/push/internal/peer"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
@@ -40,6 +42,8 @@ func TestMelliumExample(t *testing.T) {
 		fmt.Sprintf("Component %q\ncomponent_secret = \"secret\"", componentDomain))
 	prosody.start(t)
 	service := prosody.service("plain")
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	defer cancel()
 
 	// start runs the example until the end of the test, and returns its log.
 	start := func(t *testing.T, domain string, a netip.Addr, flags ...string) *journal {
@@ -60,18 +64,15 @@ func TestMelliumExample(t *testing.T) {
 	}
 	ring := func(t *testing.T, domain string, a netip.Addr) {
 		phone := logInClient(t, a, domain, "juliet")
-		reply := askServer(t, phone, command(service))
-		assert.Equal(t, "a&b for juliet@"+domain+"/phone", reply.text)
-		askServer(t, phone, format(
-			`<iq type="set" id="e"><enable xmlns="urn:xmpp:push:0" jid="%s" node="n"/></iq>`,
-			service))
-		phone.send("</stream:stream>")
-		_ = drain(phone)
+		reply := must(phone.Ask(ctx, string(command(service))))
+		assert.Equal(t, "a&b for juliet@"+domain+"/phone", reply.Find("note").Text())
+		require.NoError(t, phone.EnablePush(ctx, service, "n", ""))
+		phone.Close()
 
 		romeo := logInClient(t, a, domain, "romeo")
 		for range 2 { // the second publish waits for the reply to the first
 			want := prosody.publishes.Load() + 1
-			romeo.send(`<message type="chat" to="juliet@%s"><body>Hi</body></message>`, domain)
+			must(romeo.Chat("juliet@"+domain, "Hi"))
 			require.Eventually(t, func() bool { return prosody.publishes.Load() == want },
 				25*time.Second, 10*time.Millisecond)
 		}
@@ -89,9 +90,8 @@ func TestMelliumExample(t *testing.T) {
 		ring(t, home, a)
 
 		phone := logInClient(t, a, home, "juliet")
-		_, _ = phone.Write(command(prosody.service("srv")))
-		refusal := must(phone.read())
-		assert.True(t, refusal.has("not-allowed"), "%s", refusal.data)
+		refusal := must(phone.Ask(ctx, string(command(prosody.service("srv")))))
+		assert.NotNil(t, refusal.Find("not-allowed"), "%s", refusal)
 		assert.Eventually(t, logs("unable to register"), time.Minute, 10*time.Millisecond)
 	})
 	t.Run("via", func(t *testing.T) {
@@ -103,40 +103,17 @@ func TestMelliumExample(t *testing.T) {
 }
 
 // logInClient logs in to the server at a, as soon as that listens.
-func logInClient(t *testing.T, a netip.Addr, domain, name string) *stream {
+func logInClient(t *testing.T, a netip.Addr, domain, name string) *xmpppeer.Client {
 	var conn net.Conn
 	require.Eventually(t, func() bool {
 		conn, _ = net.Dial("tcp", netip.AddrPortFrom(a, 5222).String())
 		return conn != nil
 	}, time.Minute, 10*time.Millisecond)
-	s := newStream(t.Context(), conn)
-	s.endAfter(2 * time.Minute)
-	restart := func() {
-		s.send(`<stream:stream xmlns="jabber:client" xmlns:stream="%s" version="1.0" to="%s">`,
-			nsStream, domain)
-		must(s.readHeader())
-		must(s.read())
-	}
-	restart()
-	s.send(`<starttls xmlns="%s"/>`, nsTLS)
-	must(s.read())
-	require.NoError(t,
-		s.secure(tls.Client(conn, &tls.Config{ServerName: domain, RootCAs: ca.roots})))
-	restart()
-	password := base64.StdEncoding.EncodeToString([]byte("\x00" + name + "\x00pw"))
-	s.send(`<auth xmlns="%s" mechanism="PLAIN">%s</auth>`, nsSASL, password)
-	require.Equal(t, "success", must(s.read()).Local)
-	restart()
-	askServer(t, s, []byte(`<iq type="set" id="b"><bind xmlns="urn:ietf:params:xml:ns:xmpp-bind">`+
-		`<resource>phone</resource></bind></iq>`))
-	return s
-}
-
-// askServer sends a client's IQ, and returns the result.
-func askServer(t *testing.T, client *stream, iq []byte) element {
-	_, _ = client.Write(iq)
-	reply := must(client.read())
-	require.Equal(t, "result", reply.typ, "%s", reply.data)
-	require.NoError(t, checkSyntax(reply.data), "%s", reply.data)
-	return reply
+	client, err := xmpppeer.Connect(conn, xmpppeer.Login{
+		Domain: domain, User: name, Password: "pw", Resource: "phone",
+		TLS: &tls.Config{ServerName: domain, RootCAs: ca.roots},
+	})
+	require.NoError(t, err)
+	t.Cleanup(client.Drop)
+	return client
 }

@@ -9,7 +9,6 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/base64"
-	"encoding/xml"
 	"errors"
 	"fmt"
 	"hash"
@@ -21,9 +20,13 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"mellium.im/sasl"
+
+	"github.com/xmpp-push/push/internal/element"
 )
 
 // The tests of package mellium run Integration with Clients.
+
+const nsSM = `xmlns="urn:xmpp:sm:3"`
 
 // login is a server that lets a client log in, and answers its IQs.
 type login struct {
@@ -68,20 +71,21 @@ func (s *login) serve() {
 			key, err = pbkdf2.Key(s.hash, s.password, []byte("salt"), 1, s.hash().Size())
 			return []byte("salt"), key, 1, err
 		}))
-	d := xml.NewDecoder(s.conn)
+	r := element.NewReader(s.conn)
 	open := func(features string) {
-		d.Token()
-		fmt.Fprintf(s.conn, `<stream><features>%s</features>`, features)
+		r.Header()
+		fmt.Fprintf(s.conn, `<s:stream xmlns="jabber:client" xmlns:s=%q><s:features>%s</s:features>`,
+			element.NSStream, features)
 	}
-	open(`<mechanisms><mechanism>X</mechanism><mechanism>` + s.mechanism.Name +
-		`</mechanism></mechanisms>`)
-	for e, err := next(d); err == nil; e, err = next(d) {
-		switch name := e.XMLName.Local; {
-		case e.find(s.ignore).XMLName.Local != "":
-		case e.find(s.refuse).XMLName.Local != "":
-			fmt.Fprintf(s.conn, `<iq type="error" id=%q><not-allowed/></iq>`, e.attr("id"))
+	open(`<mechanisms xmlns="urn:ietf:params:xml:ns:xmpp-sasl"><mechanism>X</mechanism>` +
+		`<mechanism>` + s.mechanism.Name + `</mechanism></mechanisms>`)
+	for e, err := r.Next(); err == nil; e, err = r.Next() {
+		switch name := e.Name.Local; {
+		case e.Find(s.ignore) != nil:
+		case e.Find(s.refuse) != nil:
+			fmt.Fprintf(s.conn, `<iq type="error" id=%q><not-allowed/></iq>`, e.Get("id"))
 		case name == "auth" || name == "response":
-			data, _ := base64.StdEncoding.DecodeString(e.Text)
+			data, _ := base64.StdEncoding.DecodeString(e.Text())
 			more, data, err := negotiator.Step(data)
 			if err != nil {
 				return
@@ -95,11 +99,12 @@ func (s *login) serve() {
 		case name == "enable":
 			fmt.Fprint(s.conn, `<enabled `+nsSM+`/>`)
 		case name == "a":
-			s.acks <- e.attr("h")
+			s.acks <- e.Get("h")
 		case name == "iq":
 			fmt.Fprintf(s.conn,
-				`<iq type="result" id=%q><jid>j@d/r</jid><feature var="urn:xmpp:push:0"/></iq>`,
-				e.attr("id"))
+				`<iq type="result" id=%q><bind xmlns="urn:ietf:params:xml:ns:xmpp-bind">`+
+					`<jid>j@d/r</jid></bind><feature var="urn:xmpp:push:0"/></iq>`,
+				e.Get("id"))
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/internal/probe"
 )
 
@@ -184,10 +185,10 @@ type story struct {
 
 	// mu guards the fields below.
 	mu        sync.Mutex
-	pushes    []element         // publishes since the last call of wantPushes
-	published bool              // set when service has received a publish
-	sentAway  bool              // set when service has received a message with a body
-	failures  map[string]string // maps nodes to the errors with which service replies
+	pushes    []*element.Element // publishes since the last call of wantPushes
+	published bool               // set when service has received a publish
+	sentAway  bool               // set when service has received a message with a body
+	failures  map[string]string  // maps nodes to the errors with which service replies
 }
 
 // quietTime is how long each check waits for unexpected publishes.
@@ -203,8 +204,8 @@ func (s *story) serve(iq []byte) [][]byte {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !e.has("publish") { // another stanza to a remote server
-		if e.find("body").Text != "" && e.attr("to") == "romeo@example.net" {
+	if e.Find("publish") == nil { // another stanza to a remote server
+		if e.Find("body").Text() != "" && e.Get("to") == "romeo@example.net" {
 			s.sentAway = true
 		}
 		return nil
@@ -215,7 +216,7 @@ func (s *story) serve(iq []byte) [][]byte {
 	case s.pushed <- struct{}{}:
 	default:
 	}
-	return [][]byte{reply(&e, s.failures[e.find("publish").attr("node")])}
+	return [][]byte{reply(e, s.failures[e.Find("publish").Get("node")])}
 }
 
 // hasPublished reports whether service has ever received a publish.
@@ -252,7 +253,7 @@ func (s *story) connect(account, resource string) Device {
 	if c, ok := d.(*client); ok && s.client == nil {
 		s.client = c
 		s.hasArchive = s.hasArchive && c.hasArchive
-		s.canResume = s.canResume && c.resumeID != ""
+		s.canResume = s.canResume && c.session.ResumeID() != ""
 		s.Log("the server has an archive:", s.hasArchive, "and resumes sessions:", s.canResume)
 	}
 	return d

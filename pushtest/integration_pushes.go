@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/xmpp-push/push/internal/element"
 )
 
 // This file compares the publishes of a scenario with the expected ones.
@@ -27,7 +29,7 @@ func (s *story) awaitPushes(n int, limit time.Duration) bool {
 }
 
 // takePushes returns s.pushes and empties it.
-func (s *story) takePushes() []element {
+func (s *story) takePushes() []*element.Element {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	pushed := s.pushes
@@ -61,12 +63,12 @@ func (s *story) silent(resource string) expectation {
 }
 
 // pingOf returns the ping in a publish.
-func pingOf(iq *element) ping {
-	fields := iq.find("notification").find("x").Children
-	hasBody := slices.ContainsFunc(fields, func(f element) bool {
-		return f.attr("var") == "last-message-body"
+func pingOf(iq *element.Element) ping {
+	fields := iq.Find("notification").Find("x").Children()
+	hasBody := slices.ContainsFunc(fields, func(f *element.Element) bool {
+		return f.Get("var") == "last-message-body"
 	})
-	return ping{node: iq.find("publish").attr("node"), isAlert: hasBody}
+	return ping{node: iq.Find("publish").Get("node"), isAlert: hasBody}
 }
 
 func (p ping) String() string {
@@ -95,7 +97,7 @@ func (s *story) wantPushes(when string, want ...expectation) {
 
 	got := make(map[ping]int)
 	for _, iq := range s.takePushes() {
-		got[pingOf(&iq)]++
+		got[pingOf(iq)]++
 	}
 	for _, w := range want {
 		switch {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/element"
 )
 
 // This file contains the scenarios of Integration.
@@ -459,13 +460,13 @@ func storyOptions(s *story) {
 		{Var: "FORM_TYPE", Type: "hidden", Values: []string{nsPublishOptions}},
 		{Var: "secret", Values: []string{"s&<"}},
 	})
-	want := newElement(nsPubsub, "publish-options").with(form).String()
+	want := outline(element.New(nsPubsub, "publish-options").Add(form))
 	for _, iq := range s.takePushes() {
-		if iq.attr("type") != "set" || iq.attr("from") != Host || iq.attr("to") != Service {
+		if iq.Get("type") != "set" || iq.Get("from") != Host || iq.Get("to") != Service {
 			s.Errorf("%s: the IQ is %s from %s to %s",
-				s.name, iq.attr("type"), iq.attr("from"), iq.attr("to"))
+				s.name, iq.Get("type"), iq.Get("from"), iq.Get("to"))
 		}
-		if got := iq.find("publish-options").String(); got != want {
+		if got := outline(iq.Find("publish-options")); got != want {
 			s.Errorf("%s: sent\n%swant\n%s", s.name, got, want)
 		}
 	}

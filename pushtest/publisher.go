@@ -2,7 +2,6 @@ package pushtest
 
 import (
 	"context"
-	"encoding/xml"
 	"fmt"
 	"math"
 	"runtime"
@@ -13,6 +12,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/element"
 )
 
 // The tests use these addresses.
@@ -91,8 +91,8 @@ type publisherTest struct {
 	push.Publisher
 
 	mu       sync.Mutex
-	requests []element
-	answer   func(iq *element) [][]byte // called with mu held
+	requests []*element.Element
+	answer   func(iq *element.Element) [][]byte // called with mu held
 }
 
 // serve simulates the push service. Publisher passes it to newPublisher as the
@@ -106,23 +106,23 @@ func (p *publisherTest) serve(iq []byte) [][]byte {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.requests = append(p.requests, e)
-	return p.answer(&e)
+	return p.answer(e)
 }
 
 // accept is the answer of a push service that accepts a publish.
-func accept(iq *element) [][]byte { return [][]byte{reply(iq, "")} }
+func accept(iq *element.Element) [][]byte { return [][]byte{reply(iq, "")} }
 
 // keepSilent is the answer of a push service that does not reply.
-func keepSilent(*element) [][]byte { return nil }
+func keepSilent(*element.Element) [][]byte { return nil }
 
 // answerWith sets the function that replies to all further requests.
-func (p *publisherTest) answerWith(answer func(iq *element) [][]byte) {
+func (p *publisherTest) answerWith(answer func(iq *element.Element) [][]byte) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.answer = answer
 }
 
-func (p *publisherTest) sent() []element {
+func (p *publisherTest) sent() []*element.Element {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return slices.Clone(p.requests)
@@ -196,9 +196,9 @@ func publishAccepted(p *publisherTest) {
 	if err := p.publish("a result with a payload", testNotification("n1")); err != nil {
 		p.Errorf("a result with a payload: %v", err)
 	}
-	p.answerWith(func(iq *element) [][]byte {
+	p.answerWith(func(iq *element.Element) [][]byte {
 		const result = `<iq type="result" from="%s" to="%s" id="%s"/>`
-		return [][]byte{fmt.Appendf(nil, result, Service, Host, iq.attr("id"))}
+		return [][]byte{fmt.Appendf(nil, result, Service, Host, iq.Get("id"))}
 	})
 	if err := p.publish("an empty result", testNotification("n1")); err != nil {
 		p.Errorf("an empty result: %v", err)
@@ -217,7 +217,7 @@ func publishRefused(p *publisherTest) {
 			`<publish node="n1"><item/></publish></pubsub>`
 	)
 	refuse := func(payload string) {
-		p.answerWith(func(iq *element) [][]byte { return [][]byte{reply(iq, payload)} })
+		p.answerWith(func(iq *element.Element) [][]byte { return [][]byte{reply(iq, payload)} })
 	}
 	for _, c := range []struct {
 		name, typ, condition string
@@ -255,41 +255,20 @@ func publishRefused(p *publisherTest) {
 	}
 }
 
-// newElement returns an element. pairs contains names and values of attributes.
-// Attributes with an empty value are omitted.
-func newElement(space, local string, pairs ...string) element {
-	e := element{XMLName: xml.Name{Space: space, Local: local}}
-	for pair := range slices.Chunk(pairs, 2) {
-		if pair[1] != "" {
-			e.Attrs = append(e.Attrs, xml.Attr{Name: xml.Name{Local: pair[0]}, Value: pair[1]})
-		}
-	}
-	return e
-}
-
-// with returns e with further children.
-func (e element) with(children ...element) element {
-	e.Children = append(e.Children, children...)
-	return e
-}
-
 // wantedForm returns a submitted data form (XEP-0004).
-func wantedForm(fields []push.Field) element {
-	form := newElement(nsForm, "x", "type", "submit")
+func wantedForm(fields []push.Field) *element.Element {
+	form := element.New(element.NSForm, "x", "type", "submit")
 	for _, f := range fields {
-		field := newElement(nsForm, "field", "var", f.Var, "type", f.Type)
+		field := element.New(element.NSForm, "field", "var", f.Var, "type", f.Type)
 		for _, text := range f.Values {
-			value := newElement(nsForm, "value")
-			value.Text = text
-			field = field.with(value)
+			field.Add(element.New(element.NSForm, "value").Add(text))
 		}
-		form = form.with(field)
+		form.Add(field)
 	}
 	return form
 }
 
-// wantedPublish returns the expected publish of a notification, in the format
-// of element.String.
+// wantedPublish returns the outline of the expected publish of a notification.
 func wantedPublish(n *push.Notification, id string) string {
 	summary := []push.Field{
 		{Var: "FORM_TYPE", Type: "hidden", Values: []string{"urn:xmpp:push:summary"}},
@@ -303,15 +282,15 @@ func wantedPublish(n *push.Notification, id string) string {
 	add("last-message-sender", n.Sender)
 	add("last-message-body", n.Body)
 
-	notification := newElement(push.NS, "notification").with(wantedForm(summary))
-	item := newElement(nsPubsub, "item").with(notification)
-	publish := newElement(nsPubsub, "publish", "node", n.Node).with(item)
-	pubsub := newElement(nsPubsub, "pubsub").with(publish)
+	notification := element.New(push.NS, "notification").Add(wantedForm(summary))
+	item := element.New(nsPubsub, "item").Add(notification)
+	publish := element.New(nsPubsub, "publish", "node", n.Node).Add(item)
+	pubsub := element.New(nsPubsub, "pubsub").Add(publish)
 	if n.Options != nil {
-		pubsub = pubsub.with(newElement(nsPubsub, "publish-options").with(wantedForm(n.Options)))
+		pubsub.Add(element.New(nsPubsub, "publish-options").Add(wantedForm(n.Options)))
 	}
-	iq := newElement("", "iq", "type", "set", "from", Host, "to", n.Service, "id", id)
-	return iq.with(pubsub).String()
+	iq := element.New("", "iq", "type", "set", "from", Host, "to", n.Service, "id", id)
+	return outline(iq.Add(pubsub))
 }
 
 func (p *publisherTest) wantDocument(what string, n *push.Notification) {
@@ -325,9 +304,9 @@ func (p *publisherTest) wantDocument(what string, n *push.Notification) {
 	if len(got) != 1 {
 		p.Fatalf("%s: %d IQs were sent", what, len(got))
 	}
-	wanted := wantedPublish(&want, got[0].attr("id"))
-	if got[0].String() != wanted {
-		p.Errorf("%s: sent\n%s\nwant\n%s", what, got[0], wanted)
+	wanted := wantedPublish(&want, got[0].Get("id"))
+	if sent := outline(got[0]); sent != wanted {
+		p.Errorf("%s: sent\n%s\nwant\n%s", what, sent, wanted)
 	}
 }
 
@@ -380,7 +359,7 @@ func publishHostile(p *publisherTest) {
 
 func publishSilence(p *publisherTest) {
 	got := make(chan bool, 1)
-	p.answerWith(func(*element) [][]byte {
+	p.answerWith(func(*element.Element) [][]byte {
 		got <- true
 		return nil
 	})
@@ -425,14 +404,14 @@ func publishStranger(p *publisherTest) {
 		"push.example.org"} {
 		for _, payload := range []string{"", errorPayload("cancel", "item-not-found", "")} {
 			what := fmt.Sprintf("a reply of %s", from)
-			p.answerWith(func(iq *element) [][]byte {
-				return [][]byte{replyFrom(from, iq.attr("id"), Host, payload)}
+			p.answerWith(func(iq *element.Element) [][]byte {
+				return [][]byte{replyFrom(from, iq.Get("id"), Host, payload)}
 			})
 			p.publishUnanswered(what)
 
-			p.answerWith(func(iq *element) [][]byte {
+			p.answerWith(func(iq *element.Element) [][]byte {
 				return [][]byte{
-					replyFrom(from, iq.attr("id"), Host, payload),
+					replyFrom(from, iq.Get("id"), Host, payload),
 					reply(iq, errorPayload("wait", "conflict", "")),
 				}
 			})
@@ -455,8 +434,8 @@ func (p *publisherTest) publishUnanswered(what string) {
 }
 
 func publishOtherID(p *publisherTest) {
-	p.answerWith(func(iq *element) [][]byte {
-		id := iq.attr("id")
+	p.answerWith(func(iq *element.Element) [][]byte {
+		id := iq.Get("id")
 		var all [][]byte
 		for _, id := range []string{"", "1", strings.ToUpper(id) + "x", id + " ", id[1:], id + id} {
 			all = append(
@@ -470,7 +449,7 @@ func publishOtherID(p *publisherTest) {
 				errorPayload("cancel", "gone", "")+`</message>`))
 	})
 	p.publishUnanswered("a reply with another ID")
-	p.answerWith(func(iq *element) [][]byte {
+	p.answerWith(func(iq *element.Element) [][]byte {
 		other := replyFrom(Service, "1", Host, errorPayload("cancel", "gone", ""))
 		return [][]byte{other, reply(iq, "")}
 	})
@@ -481,12 +460,12 @@ func publishOtherID(p *publisherTest) {
 
 func publishLate(p *publisherTest) {
 	var late [][]byte
-	p.answerWith(func(iq *element) [][]byte {
+	p.answerWith(func(iq *element.Element) [][]byte {
 		late = append(late, reply(iq, errorPayload("cancel", "gone", "")))
 		return nil
 	})
 	p.publishUnanswered("silence")
-	p.answerWith(func(iq *element) [][]byte { return append(late, reply(iq, "")) })
+	p.answerWith(func(iq *element.Element) [][]byte { return append(late, reply(iq, "")) })
 	for range 2 {
 		if err := p.publish("a late reply to another", testNotification("n1")); err != nil {
 			p.Errorf("a late reply to another publish: %v", err)
@@ -504,7 +483,7 @@ func publishIDs(p *publisherTest) {
 	seen := make(map[string]bool)
 	var places []map[byte]bool // for each position of an ID, the bytes that occurred there
 	for _, iq := range p.sent() {
-		id := iq.attr("id")
+		id := iq.Get("id")
 		seen[id] = true
 		for i := range len(id) {
 			if i == len(places) {
@@ -522,7 +501,7 @@ func publishIDs(p *publisherTest) {
 	}
 	if bits < 80 {
 		p.Errorf("the IDs differ in about %.0f bits and can be guessed, for example %q; "+
-			"use crypto/rand.Text", bits, p.sent()[0].attr("id"))
+			"use crypto/rand.Text", bits, p.sent()[0].Get("id"))
 	}
 }
 
@@ -531,10 +510,10 @@ func publishMany(p *publisherTest) {
 	var held [][]byte
 	// The service answers after the last request, in reverse order. It refuses
 	// every second request, beginning with the first.
-	p.answerWith(func(iq *element) [][]byte {
+	p.answerWith(func(iq *element.Element) [][]byte {
 		payload := ""
 		if len(held)%2 == 0 {
-			detail := `<` + iq.find("publish").attr("node") + ` xmlns="urn:example:n"/>`
+			detail := `<` + iq.Find("publish").Get("node") + ` xmlns="urn:example:n"/>`
 			payload = errorPayload("wait", "resource-constraint", detail)
 		}
 		held = slices.Insert(held, 0, reply(iq, payload))
@@ -558,7 +537,7 @@ func publishMany(p *publisherTest) {
 		if i%2 == 0 {
 			r = push.Reply{Type: "wait", Condition: "resource-constraint"}
 		}
-		want[iq.find("publish").attr("node")] = r
+		want[iq.Find("publish").Get("node")] = r
 	}
 	if len(got) != n || len(want) != n {
 		p.Fatalf("%d publishes at once sent %d IQs to %d nodes", n, len(got), len(want))
@@ -578,12 +557,12 @@ func publishLeaks(p *publisherTest) {
 	before := runtime.NumGoroutine()
 	const n = 90
 	for i := range n {
-		p.answerWith(func(iq *element) [][]byte {
+		p.answerWith(func(iq *element.Element) [][]byte {
 			switch i % 3 {
 			case 0:
 				return nil
 			case 1:
-				return [][]byte{replyFrom("evil.example", iq.attr("id"), Host, "")}
+				return [][]byte{replyFrom("evil.example", iq.Get("id"), Host, "")}
 			}
 			return [][]byte{reply(iq, "")}
 		})

@@ -29,40 +29,35 @@ type publisher struct {
 
 func (p *publisher) receive(reply []byte) {
 	e, err := parse(reply)
-	if err != nil || e.XMLName.Local != "iq" {
+	if err != nil || e.Name.Local != "iq" {
 		return
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	id := e.attr("id")
+	id := e.Get("id")
 	c := p.open[id]
 	if p.mistake == "the ID of a reply is ignored" {
 		for _, c = range p.open {
 		}
 	}
-	if c == nil || e.attr("from") != Service && p.mistake != "the sender of a reply is ignored" {
+	if c == nil || e.Get("from") != Service && p.mistake != "the sender of a reply is ignored" {
 		return
 	}
 	delete(p.open, id)
-	if e.attr("type") == "result" {
+	if e.Get("type") == "result" {
 		c <- nil
 		return
 	}
-	er := push.ReplyError{Type: e.find("error").attr("type")}
-	for i := range e.Children {
-		if e.Children[i].XMLName.Local != "error" {
-			continue
-		}
-		for _, child := range e.Children[i].Children {
-			switch child.XMLName.Space {
-			case stanza.NSError:
-				if child.XMLName.Local != "text" {
-					er.Condition = child.XMLName.Local
-				}
-			case "http://jabber.org/protocol/pubsub#errors":
-				if child.XMLName.Local == "payload-too-big" {
-					er.Condition = child.XMLName.Local
-				}
+	er := push.ReplyError{Type: e.Find("error").Get("type")}
+	for _, child := range e.Child("", "error").Children() {
+		switch child.Name.Space {
+		case stanza.NSError:
+			if child.Name.Local != "text" {
+				er.Condition = child.Name.Local
+			}
+		case "http://jabber.org/protocol/pubsub#errors":
+			if child.Name.Local == "payload-too-big" {
+				er.Condition = child.Name.Local
 			}
 		}
 	}

@@ -1,11 +1,11 @@
 package pushtest
 
 import (
-	"encoding/xml"
 	"fmt"
 	"testing"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -71,15 +71,15 @@ func (p *publisherTest) wantMessages(what string, n *push.Notification, want int
 	got := p.sent()[before:]
 	ids := map[string]bool{}
 	for _, m := range got {
-		ids[m.attr("id")] = true
-		isAddressed := m.attr("from") == Host && m.attr("to") == Service
-		if m.XMLName.Local != "message" || !isAddressed || len(m.attr("id")) < 16 {
-			p.Errorf("%s: sent %s", what, m)
+		ids[m.Get("id")] = true
+		isAddressed := m.Get("from") == Host && m.Get("to") == Service
+		if m.Name.Local != "message" || !isAddressed || len(m.Get("id")) < 16 {
+			p.Errorf("%s: sent %s", what, outline(m))
 		}
-		for _, c := range m.Children {
-			isNotification := c.XMLName == xml.Name{Space: push.NSPush2, Local: "notification"}
-			if !isNotification || len(c.Children) < 2 || c.Children[0].Text != "c-phone" {
-				p.Errorf("%s: the payload is %s", what, c)
+		for _, c := range m.Children() {
+			parts := c.Children()
+			if !c.Is(push.NSPush2, "notification") || len(parts) < 2 || parts[0].Text() != "c-phone" {
+				p.Errorf("%s: the payload is %s", what, outline(c))
 			}
 		}
 	}
@@ -91,9 +91,9 @@ func (p *publisherTest) wantMessages(what string, n *push.Notification, want int
 
 func push2Accepted(p *publisherTest) {
 	p.wantMessages("a notification", notification2(), 1)
-	p.answerWith(func(m *element) [][]byte {
+	p.answerWith(func(m *element.Element) [][]byte {
 		const thanks = `<message from="%s" to="%s" id="%s"><body>thanks</body></message>`
-		return [][]byte{fmt.Appendf(nil, thanks, Service, Host, m.attr("id"))}
+		return [][]byte{fmt.Appendf(nil, thanks, Service, Host, m.Get("id"))}
 	})
 	p.wantMessages("a message that is no error", notification2(), 1)
 }
@@ -106,8 +106,8 @@ func push2Refused(p *publisherTest) {
 		{Type: "modify", Condition: "bad-request"},
 	} {
 		payload := errorPayload(want.Type, want.Condition, "")
-		p.answerWith(func(m *element) [][]byte {
-			return [][]byte{errorMessage(Service, m.attr("id"), payload)}
+		p.answerWith(func(m *element.Element) [][]byte {
+			return [][]byte{errorMessage(Service, m.Get("id"), payload)}
 		})
 		p.wantReply(want.Condition, notification2(), want)
 	}
@@ -117,12 +117,12 @@ func push2Split(p *publisherTest) {
 	p.wantMessages("one stanza", notification2("a"), 1)
 	p.wantMessages("three stanzas", notification2("a", "b", "c"), 3)
 	sent := 0
-	p.answerWith(func(m *element) [][]byte {
+	p.answerWith(func(m *element.Element) [][]byte {
 		sent++
 		if sent < 3 {
 			return nil
 		}
-		return [][]byte{errorMessage(Service, m.attr("id"), errorPayload("cancel", "gone", ""))}
+		return [][]byte{errorMessage(Service, m.Get("id"), errorPayload("cancel", "gone", ""))}
 	})
 	p.wantReply("an error to the last of three", notification2("a", "b", "c"),
 		push.Reply{Type: "cancel", Condition: "gone"})
@@ -150,7 +150,7 @@ func push2Strangers(p *publisherTest) {
 			return replyFrom(Service, id, Host, "")
 		},
 	} {
-		p.answerWith(func(m *element) [][]byte { return [][]byte{reply(m.attr("id"))} })
+		p.answerWith(func(m *element.Element) [][]byte { return [][]byte{reply(m.Get("id"))} })
 		err := p.publish(what, notification2())
 		if err != nil && push.ReplyOf(err) != (push.Reply{Missing: true}) {
 			p.Errorf("%s was accepted: %v", what, err)

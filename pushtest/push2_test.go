@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/element"
 )
 
 // messenger is a push.Publisher for Push 2.0 as a host might write it. It is
@@ -31,18 +32,18 @@ func (p messenger) Publish(ctx context.Context, n *push.Notification) error {
 		}
 		for _, r := range p.service(parts[i].AppendStanza(nil, Host, id)) {
 			e, err := parse(r)
-			typ := e.attr("type")
+			typ := e.Get("type")
 			switch {
 			case err != nil, typ == "" &&
 				p.mistake != "a message without an error counts as an error":
-			case e.XMLName.Local != "message" && p.mistake != "an IQ counts as a reply":
-			case e.attr("from") != Service && p.mistake != "the sender of a reply is ignored",
-				e.attr("id") != id && p.mistake != "the ID of a reply is ignored":
+			case e.Name.Local != "message" && p.mistake != "an IQ counts as a reply":
+			case e.Get("from") != Service && p.mistake != "the sender of a reply is ignored",
+				e.Get("id") != id && p.mistake != "the ID of a reply is ignored":
 			case p.mistake == "errors are ignored", first != nil:
 			case p.mistake == "only errors to the first message are returned" && i > 0:
 			default:
 				first = &push.ReplyError{
-					Type: e.find("error").attr("type"), Condition: condition(&e),
+					Type: e.Find("error").Get("type"), Condition: condition(e),
 				}
 			}
 		}
@@ -54,9 +55,9 @@ func (p messenger) Publish(ctx context.Context, n *push.Notification) error {
 	return first
 }
 
-func condition(e *element) string {
-	if c := e.find("error").Children; len(c) > 0 {
-		return c[0].XMLName.Local
+func condition(e *element.Element) string {
+	if c := e.Find("error").Children(); len(c) > 0 {
+		return c[0].Name.Local
 	}
 	return ""
 }

@@ -30,7 +30,8 @@ import (
 const appService = "apps.localhost"
 
 // An app is Juliet's phone. It writes XML as the test gives it, and reads only
-// when the test waits for something.
+// when the test waits for something. It is no peer.Client, because the tests
+// check each step of a login, in the words and the order of a real app.
 type app struct {
 	t          *testing.T
 	w          *world

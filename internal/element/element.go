@@ -1,5 +1,7 @@
 // Package element provides XML elements for stanzas, and a reader and a writer
-// for the elements of a stream.
+// for the elements of a stream. It serves the example server and the tests. The
+// library does not use it, so that tests read the library's XML with code that
+// has not written it.
 //
 // Stanzas have the namespace jabber:client on the streams of clients, and
 // jabber:component:accept on those of components. A Reader replaces both by the
@@ -150,6 +152,20 @@ func (e *Element) Child(space, local string) *Element {
 		c, ok := n.(*Element)
 		if ok && c.Name.Space == space && (local == "" || c.Name.Local == local) {
 			return c
+		}
+	}
+	return nil
+}
+
+// Find returns the first element with a local name: e itself, or a descendant.
+// It returns nil if there is none. e may be nil.
+func (e *Element) Find(local string) *Element {
+	if e == nil || e.Name.Local == local {
+		return e
+	}
+	for _, c := range e.Children() {
+		if found := c.Find(local); found != nil {
+			return found
 		}
 	}
 	return nil

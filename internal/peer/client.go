@@ -1,5 +1,6 @@
-// Package peer provides clients, push services and other servers for the demo,
-// the tests and the load measurement.
+// Package peer provides an XMPP client, a push service and a room. They connect
+// to the servers in tests, in package pushtest, and in the demo and the load
+// measurement of the example server.
 package peer
 
 import (
@@ -13,10 +14,16 @@ import (
 	"sync"
 	"time"
 
+	"crypto/tls"
+	"slices"
+
+	"mellium.im/sasl"
+
 	"github.com/xmpp-push/push/internal/element"
 )
 
 const (
+	nsTLS  = "urn:ietf:params:xml:ns:xmpp-tls"
 	nsSASL = "urn:ietf:params:xml:ns:xmpp-sasl"
 	nsBind = "urn:ietf:params:xml:ns:xmpp-bind"
 	nsSM   = "urn:xmpp:sm:3"
@@ -30,6 +37,8 @@ const (
 // Login contains a client's account and settings.
 type Login struct {
 	Domain, User, Password, Resource string
+	// TLS is used if the server offers STARTTLS. If nil, the offer is ignored.
+	TLS *tls.Config
 	// Resumable enables stream management.
 	Resumable bool
 	// Client is the client's permanent ID. If it is set, the client logs in and
@@ -48,27 +57,32 @@ type Login struct {
 type Client struct {
 	// JID is the full JID of the session.
 	JID string
+	// Features contains the stream's features after a login in several steps.
+	Features *element.Element
 
 	login     Login
-	conn      net.Conn
+	raw, conn net.Conn // conn is raw, or TLS on raw
 	in        *element.Reader
 	readEnded chan struct{} // closed when reading has ended
 
-	received     chan struct{} // receives a value for new stanzas and acknowledgements
-	ackRequested chan struct{} // receives a value when the server requests an acknowledgement
-	ackMu        sync.Mutex    // held while an acknowledgement is sent
+	received     chan struct{}         // receives a value for new stanzas and acknowledgements
+	ackRequested chan struct{}         // receives a value when the server requests an acknowledgement
+	ackMu        sync.Mutex            // held while an acknowledgement is sent
+	nonzas       chan *element.Element // receives the answer for Exchange
 
 	// mu guards the fields below.
 	mu sync.Mutex
 	sessionState
 	acksReceived int  // number of acknowledgements from the server
 	deaf         bool // see the method Deaf
+	stalled      bool // see the method Stall
 	abandoned    bool // see the method Abandon
 }
 
 // sessionState is what a Client takes over when it resumes a session.
 type sessionState struct {
-	resumeID string
+	managed  bool               // stream management is enabled
+	resumeID string             // empty if the session cannot be resumed
 	handled  uint32             // number of received stanzas
 	inbox    []*element.Element // received stanzas that Receive has not returned
 	sent     []*element.Element // sent stanzas that the server has not acknowledged
@@ -78,7 +92,8 @@ type sessionState struct {
 // ErrGone is returned after the connection has ended.
 var ErrGone = errors.New("connection is gone")
 
-// Connect logs in on a new connection and binds the resource.
+// Connect logs in on a new connection and binds the resource. It uses PLAIN,
+// SCRAM-SHA-256 or SCRAM-SHA-1. An error names the step that has failed.
 func Connect(conn net.Conn, l Login) (*Client, error) {
 	c := newClient(conn, l)
 	enter := c.connectInline
@@ -99,33 +114,52 @@ func (c *Client) connectInSteps() error {
 		return err
 	}
 	bind := element.New(nsBind, "bind").Add(element.New(nsBind, "resource").Add(c.login.Resource))
-	bound, err := c.exchange(element.New("", "iq", "type", "set", "id", "bind").Add(bind))
+	bound, err := c.step(element.New("", "iq", "type", "set", "id", "bind").Add(bind), "iq")
 	if err != nil {
-		return err
+		return fmt.Errorf("binding: %w", err)
 	}
 	c.JID = bound.Child(nsBind, "bind").Child(nsBind, "jid").Text()
 	if c.JID == "" {
-		return fmt.Errorf("no resource: %s", bound)
+		return fmt.Errorf("binding: the server sent %s", bound)
 	}
 	if !c.login.Resumable {
 		return nil
 	}
-	enabled, err := c.exchange(element.New(nsSM, "enable", "resume", "true"))
+	enabled, err := c.step(element.New(nsSM, "enable", "resume", "true"), "enabled")
 	if err != nil {
-		return fmt.Errorf("no stream management: %w", err)
+		return err
 	}
-	if !enabled.Is(nsSM, "enabled") {
-		return fmt.Errorf("no stream management: %s", enabled)
-	}
-	c.resumeID = enabled.Get("id")
+	c.manage(enabled)
 	return nil
 }
 
-// exchange sends an element during the login, and returns the server's answer.
-func (c *Client) exchange(request *element.Element) (*element.Element, error) {
+// manage begins stream management with the server's element <enabled/>.
+func (s *sessionState) manage(enabled *element.Element) {
+	s.managed = true
+	s.handled = 0
+	if resume := enabled.Get("resume"); resume == "true" || resume == "1" {
+		s.resumeID = enabled.Get("id")
+	}
+}
+
+// step sends an element during the login, and returns the server's answer,
+// which must have one of the names.
+func (c *Client) step(request *element.Element, names ...string) (*element.Element, error) {
 	// If the write fails, the server may still have sent the cause.
 	_ = c.write(request)
-	return c.in.Next()
+	return c.expect(names...)
+}
+
+// expect reads an element during the login. It must have one of the names.
+func (c *Client) expect(names ...string) (*element.Element, error) {
+	e, err := c.in.Next()
+	if err != nil {
+		return nil, fmt.Errorf("waiting for <%s/>: %w", names[0], err)
+	}
+	if !slices.Contains(names, e.Name.Local) {
+		return nil, fmt.Errorf("waiting for <%s/>: the server sent %s", names[0], e)
+	}
+	return e, nil
 }
 
 // run starts the goroutines of a client that has a session.
@@ -142,15 +176,22 @@ func newClient(conn net.Conn, l Login) *Client {
 	conn.SetDeadline(time.Now().Add(30 * time.Second))
 	c := &Client{
 		login:        l,
-		conn:         conn,
-		in:           element.NewReader(conn),
+		raw:          conn,
 		readEnded:    make(chan struct{}),
 		received:     make(chan struct{}, 1),
 		ackRequested: make(chan struct{}, 1),
+		nonzas:       make(chan *element.Element, 1),
 		deaf:         l.Deaf,
 	}
-	c.in.Trust()
+	c.use(conn)
 	return c
+}
+
+// use makes the client write to conn and read from it.
+func (c *Client) use(conn net.Conn) {
+	c.conn = conn
+	c.in = element.NewReader(conn)
+	c.in.Trust()
 }
 
 // Resume continues the session of c on the new connection conn. c must have
@@ -201,41 +242,57 @@ func (c *Client) requestResumption() (*element.Element, error) {
 	if err := c.authenticate(); err != nil {
 		return nil, err
 	}
-	answer, err := c.exchange(resume)
-	if err != nil {
-		return nil, err
-	}
-	if !answer.Is(nsSM, "resumed") {
-		return nil, errors.New(answer.String())
-	}
-	return answer, nil
+	return c.step(resume, "resumed")
 }
 
-// plain returns the message of the SASL mechanism PLAIN, in Base64.
-func (l Login) plain() string {
-	return base64.StdEncoding.EncodeToString([]byte("\x00" + l.User + "\x00" + l.Password))
-}
-
-// authenticate opens the stream and logs in with SASL PLAIN.
+// authenticate opens the stream and logs in (RFC 6120 §6.4).
 func (c *Client) authenticate() error {
-	if _, err := c.open(); err != nil {
-		return err
-	}
-	e, err := c.exchange(element.New(nsSASL, "auth", "mechanism", "PLAIN").Add(c.login.plain()))
+	features, err := c.openSecurely()
 	if err != nil {
 		return err
 	}
-	if !e.Is(nsSASL, "success") {
-		return fmt.Errorf("not logged in: %s", e)
+	mechanism := chooseMechanism(features)
+	negotiator := sasl.NewClient(mechanism, sasl.Credentials(func() (name, password, _ []byte) {
+		return []byte(c.login.User), []byte(c.login.Password), nil
+	}))
+	request := element.New(nsSASL, "auth", "mechanism", mechanism.Name)
+	var challenge []byte
+	for {
+		_, response, err := negotiator.Step(challenge)
+		if err != nil {
+			return fmt.Errorf("%s: %w", mechanism.Name, err)
+		}
+		request.Add(base64.StdEncoding.EncodeToString(response))
+		answer, err := c.step(request, "success", "challenge")
+		if err != nil {
+			return err
+		}
+		if answer.Name.Local == "success" {
+			break
+		}
+		challenge, _ = base64.StdEncoding.DecodeString(answer.Text()) // "=" means no data
+		request = element.New(nsSASL, "response")
 	}
-	_, err = c.open()
+	c.Features, err = c.open()
 	return err
 }
 
-// authenticateInline logs in with XEP-0388, and sends request together with the
-// login. It returns the success element.
+// chooseMechanism returns a mechanism that the features offer. If they offer
+// none that the client knows, it returns PLAIN, which the server will refuse.
+func chooseMechanism(features *element.Element) sasl.Mechanism {
+	offered := features.Child(nsSASL, "mechanisms").Children()
+	for _, m := range []sasl.Mechanism{sasl.Plain, sasl.ScramSha256, sasl.ScramSha1} {
+		if slices.ContainsFunc(offered, func(e *element.Element) bool { return e.Text() == m.Name }) {
+			return m
+		}
+	}
+	return sasl.Plain
+}
+
+// authenticateInline logs in with XEP-0388 and PLAIN, and sends request together
+// with the login. It returns the success element.
 func (c *Client) authenticateInline(request *element.Element) (*element.Element, error) {
-	features, err := c.open()
+	features, err := c.openSecurely()
 	if err != nil {
 		return nil, err
 	}
@@ -244,18 +301,12 @@ func (c *Client) authenticateInline(request *element.Element) (*element.Element,
 		return nil, fmt.Errorf("no XEP-0388 with XEP-0386: %s", features)
 	}
 	software := element.New(nsSASL2, "software").Add("peer")
-	e, err := c.exchange(element.New(nsSASL2, "authenticate", "mechanism", "PLAIN").Add(
-		element.New(nsSASL2, "initial-response").Add(c.login.plain()),
+	plain := []byte("\x00" + c.login.User + "\x00" + c.login.Password)
+	return c.step(element.New(nsSASL2, "authenticate", "mechanism", "PLAIN").Add(
+		element.New(nsSASL2, "initial-response").Add(base64.StdEncoding.EncodeToString(plain)),
 		element.New(nsSASL2, "user-agent", "id", c.login.Client).Add(software),
 		request,
-	))
-	if err != nil {
-		return nil, err
-	}
-	if !e.Is(nsSASL2, "success") {
-		return nil, fmt.Errorf("not logged in: %s", e)
-	}
-	return e, nil
+	), "success")
 }
 
 // connectInline logs in and binds a resource in one step.
@@ -272,12 +323,28 @@ func (c *Client) connectInline() error {
 	}
 	bound := success.Child(nsBind2, "bound")
 	c.JID = success.Child(nsSASL2, "authorization-identifier").Text()
-	c.resumeID = bound.Child(nsSM, "enabled").Get("id")
+	if enabled := bound.Child(nsSM, "enabled"); enabled != nil {
+		c.manage(enabled)
+	}
 	if bound == nil || c.login.Resumable && c.resumeID == "" {
 		return fmt.Errorf("not bound: %s", success)
 	}
-	_, err = c.in.Next() // the features
+	_, err = c.expect("features")
 	return err
+}
+
+// openSecurely opens the first stream and returns its features. With Login.TLS,
+// it opens another stream after STARTTLS (RFC 6120 §5.4).
+func (c *Client) openSecurely() (*element.Element, error) {
+	features, err := c.open()
+	if err != nil || c.login.TLS == nil || features.Child(nsTLS, "starttls") == nil {
+		return features, err
+	}
+	if _, err := c.step(element.New(nsTLS, "starttls"), "proceed"); err != nil {
+		return nil, err
+	}
+	c.use(tls.Client(c.raw, c.login.TLS))
+	return c.open()
 }
 
 // open opens a stream and returns its features.
@@ -287,9 +354,9 @@ func (c *Client) open() (*element.Element, error) {
 		"<stream:stream xmlns='jabber:client' xmlns:stream='%s' version='1.0' to='%s'>"
 	fmt.Fprintf(c.conn, header, element.NSStream, c.login.Domain)
 	if _, err := c.in.Header(); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("waiting for the stream: %w", err)
 	}
-	return c.in.Next()
+	return c.expect("features")
 }
 
 func (c *Client) write(es ...*element.Element) error {
@@ -302,7 +369,7 @@ func (c *Client) write(es ...*element.Element) error {
 }
 
 func (c *Client) read() {
-	defer c.conn.Close()
+	defer c.raw.Close()
 	for {
 		e, err := c.in.Next()
 		select {
@@ -323,28 +390,44 @@ func (c *Client) read() {
 			c.mu.Unlock()
 			return
 		}
-		switch {
-		case c.abandoned:
-		case e.Name.Space == "":
-			c.handled++
-			if c.login.Got != nil {
-				c.login.Got(e)
-			}
-			c.inbox = append(c.inbox, e)
-			c.signalReceived()
-		case e.Is(nsSM, "r"):
-			if !c.deaf {
-				select {
-				case c.ackRequested <- struct{}{}:
-				default:
-				}
-			}
-		case e.Is(nsSM, "a"):
-			c.acknowledged(e.Get("h"))
-			c.acksReceived++
-			c.signalReceived()
+		if !c.abandoned {
+			c.handle(e)
 		}
 		c.mu.Unlock()
+	}
+}
+
+// handle processes an element from the server. c.mu must be held.
+func (c *Client) handle(e *element.Element) {
+	switch {
+	case e.Name.Space == "":
+		if !c.stalled {
+			c.handled++
+		}
+		if c.login.Got != nil {
+			c.login.Got(e)
+		}
+		c.inbox = append(c.inbox, e)
+		c.signalReceived()
+	case e.Is(nsSM, "r"):
+		if !c.deaf {
+			select {
+			case c.ackRequested <- struct{}{}:
+			default:
+			}
+		}
+	case e.Is(nsSM, "a"):
+		c.acknowledged(e.Get("h"))
+		c.acksReceived++
+		c.signalReceived()
+	default:
+		if e.Is(nsSM, "enabled") {
+			c.manage(e)
+		}
+		select {
+		case c.nonzas <- e:
+		default:
+		}
 	}
 }
 
@@ -361,6 +444,10 @@ func (c *Client) acknowledge() {
 	}
 }
 
+// Ack acknowledges the received stanzas without a request from the server. It
+// does nothing if the client is deaf or has no stream management.
+func (c *Client) Ack() error { return c.sendAck() }
+
 // sendAck sends the number of received stanzas, followed by the elements in
 // more.
 func (c *Client) sendAck(more ...*element.Element) error {
@@ -368,9 +455,9 @@ func (c *Client) sendAck(more ...*element.Element) error {
 	defer c.ackMu.Unlock()
 	c.mu.Lock()
 	h := strconv.FormatUint(uint64(c.handled), 10)
-	deaf := c.deaf
+	silent := c.deaf || !c.managed
 	c.mu.Unlock()
-	if deaf && len(more) == 0 { // Deaf was called after the server's request
+	if silent && len(more) == 0 {
 		return nil
 	}
 	return c.write(append([]*element.Element{element.New(nsSM, "a", "h", h)}, more...)...)
@@ -477,13 +564,63 @@ func (c *Client) Request(
 	if err := c.Send(iq); err != nil {
 		return nil, err
 	}
-	reply, err := c.Receive(ctx, func(e *element.Element) bool {
-		return e.Name.Local == "iq" && e.Get("id") == id
-	})
+	reply, err := c.reply(ctx, id)
 	if err == nil && reply.Get("type") == "error" {
 		err = fmt.Errorf("refused: %s", reply.Child("", "error"))
 	}
 	return reply, err
+}
+
+// Ask sends the XML of an IQ as Raw does, and returns the reply of either type.
+func (c *Client) Ask(ctx context.Context, iq string) (*element.Element, error) {
+	request, err := element.Parse([]byte(iq))
+	if err != nil {
+		return nil, err
+	}
+	if err := c.Raw([]byte(iq)); err != nil {
+		return nil, err
+	}
+	return c.reply(ctx, request.Get("id"))
+}
+
+// reply waits for the IQ with an ID.
+func (c *Client) reply(ctx context.Context, id string) (*element.Element, error) {
+	return c.Receive(ctx, func(e *element.Element) bool {
+		return e.Name.Local == "iq" && e.Get("id") == id
+	})
+}
+
+// Exchange sends an element that is not a stanza, and returns the next such
+// element from the server, apart from acknowledgements.
+func (c *Client) Exchange(ctx context.Context, e *element.Element) (*element.Element, error) {
+	if err := c.write(e); err != nil {
+		return nil, err
+	}
+	select {
+	case answer := <-c.nonzas:
+		return answer, nil
+	case <-c.readEnded:
+		return nil, ErrGone
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+// EnableSM enables stream management after the login. The server decides
+// whether the session can be resumed; see ResumeID.
+func (c *Client) EnableSM(ctx context.Context) error {
+	answer, err := c.Exchange(ctx, element.New(nsSM, "enable", "resume", "true"))
+	if err == nil && !answer.Is(nsSM, "enabled") {
+		return fmt.Errorf("the server sent %s", answer)
+	}
+	return err
+}
+
+// ResumeID returns the ID with which the session can be resumed, or "".
+func (c *Client) ResumeID() string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.resumeID
 }
 
 // Settle waits until all stanzas in both directions are received and
@@ -550,6 +687,22 @@ func (c *Client) Deaf() {
 	c.deaf = true
 }
 
+// Hear ends the effect of Deaf.
+func (c *Client) Hear() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.deaf = false
+}
+
+// Stall is like Deaf, but the client also stops counting stanzas. So the server
+// has to send them again after a resumption.
+func (c *Client) Stall() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.deaf = true
+	c.stalled = true
+}
+
 // Abandon makes the client ignore its connection. The connection stays open, so
 // the server does not notice.
 func (c *Client) Abandon() {
@@ -570,7 +723,7 @@ func (c *Client) Nonza(e *element.Element) error { return c.write(e) }
 
 // Drop closes the connection without closing the stream.
 func (c *Client) Drop() {
-	c.conn.Close()
+	c.raw.Close()
 	<-c.readEnded
 }
 
@@ -580,6 +733,6 @@ func (c *Client) Close() {
 	select {
 	case <-c.readEnded:
 	case <-time.After(5 * time.Second):
-		c.conn.Close()
+		c.raw.Close()
 	}
 }

@@ -264,7 +264,9 @@ func (s *PushService) Next(ctx context.Context) (Publish, error) {
 		select {
 		case <-s.recorded:
 		case <-s.readEnded:
-			return Publish{}, ErrGone
+			if len(s.recorded) == 0 {
+				return Publish{}, ErrGone
+			}
 		case <-ctx.Done():
 			return Publish{}, ctx.Err()
 		}

@@ -1,8 +1,6 @@
 package main
 
 import (
-	"bytes"
-	"encoding/xml"
 	"net"
 	"testing"
 	"time"
@@ -10,12 +8,10 @@ import (
 	adminpb "github.com/ortuman/jackal/pkg/admin/pb"
 	jackalserver "github.com/ortuman/jackal/pkg/jackal"
 	"github.com/stretchr/testify/require"
-	"mellium.im/xmlstream"
-	"mellium.im/xmpp"
-	"mellium.im/xmpp/component"
-	"mellium.im/xmpp/jid"
 
 	pushjackal "github.com/xmpp-push/push/hosts/jackal"
+	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/peer"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushtest"
 )
@@ -30,23 +26,13 @@ func TestIntegration(t *testing.T) {
 	pushtest.Integration(t, func(_ testing.TB, service func([]byte) [][]byte) pushtest.Server {
 		ts := startWith(t, t.TempDir(), pushjackal.Config{AckRequest: 20 * time.Millisecond},
 			func(c *jackalserver.Config) { c.Hosts[0].Domain = pushtest.Host })
-		link, err := component.NewSession(t.Context(), jid.MustParse(pushtest.Service), nil,
-			ts.dial(ts.components))
-		require.NoError(t, err)
-		go link.Serve(xmpp.HandlerFunc(func(r xmlstream.TokenReadEncoder,
-			start *xml.StartElement) error {
-			var text bytes.Buffer
-			e := xml.NewEncoder(&text)
-			xmlstream.Copy(e, xmlstream.RemoveAttr(func(_ xml.StartElement, a xml.Attr) bool {
-				return a.Name.Local == "xmlns"
-			})(
-				xmlstream.MultiReader(xmlstream.Token(*start), r)))
-			e.Flush()
-			for _, reply := range service(text.Bytes()) {
-				link.Conn().Write(reply)
+		link := ts.dial(ts.components)
+		_, err := peer.ConnectComponent(link, pushtest.Service, "", func(e *element.Element) {
+			for _, reply := range service(e.Append(nil)) {
+				link.Write(reply)
 			}
-			return nil
-		}))
+		})
+		require.NoError(t, err)
 		users := ts.users()
 		return pushtest.Clients(t, pushtest.ClientConfig{
 			Dial: func() (net.Conn, error) { return net.Dial("tcp", ts.clients) },

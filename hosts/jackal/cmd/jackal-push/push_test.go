@@ -11,8 +11,11 @@ import (
 	adminpb "github.com/ortuman/jackal/pkg/admin/pb"
 	jackalserver "github.com/ortuman/jackal/pkg/jackal"
 	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push"
 	pushjackal "github.com/xmpp-push/push/hosts/jackal"
+	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/peer"
 )
 
 // quick returns a configuration with short times. Only the limits for clients
@@ -42,8 +45,8 @@ func TestFeature(t *testing.T) {
 	c := ts.login(juliet, nil)
 	info := c.iq("get", juliet, `<query xmlns='http://jabber.org/protocol/disco#info'/>`)
 	announced := false
-	for _, f := range info.find("query").Nodes {
-		announced = announced || f.attr("var") == push.NS
+	for _, f := range info.Find("query").Children() {
+		announced = announced || f.Get("var") == push.NS
 	}
 	require.True(t, announced, "%+v", info)
 }
@@ -52,7 +55,7 @@ func TestOffline(t *testing.T) {
 	ts, service := ready(t, quick())
 	c := ts.login(juliet, nil)
 	c.enablePush("phone")
-	c.logout()
+	c.Close()
 	ts.decided("session-close", juliet)
 
 	ts.login(romeo, nil).message(juliet, "hello")
@@ -72,7 +75,7 @@ func TestNoStore(t *testing.T) {
 	ts, service := ready(t, quick())
 	c := ts.login(juliet, nil)
 	c.enablePush("phone")
-	c.logout()
+	c.Close()
 	ts.decided("session-close", juliet)
 	r := ts.login(romeo, nil)
 	r.message(juliet, "typing", `<no-store xmlns='urn:xmpp:hints'/>`)
@@ -88,7 +91,7 @@ func TestCall(t *testing.T) {
 	phone, tablet := ts.login(juliet, nil), ts.login(juliet, nil)
 	phone.enablePush("phone")
 	tablet.enablePush("tablet")
-	tablet.logout()
+	tablet.Close()
 	ts.decided("session-close", juliet)
 	r := ts.login(romeo, nil)
 	r.send(`<message type='chat' to='%s' id='call'><propose xmlns='urn:xmpp:jingle-message:0' id='c'/></message>`, juliet)
@@ -108,10 +111,10 @@ func TestHibernated(t *testing.T) {
 	c := ts.login(juliet, nil)
 	c.enablePush("phone")
 	c.enableSM()
-	c.silent.Store(true)
+	c.Deaf()
 	r := ts.login(romeo, nil)
 	r.message(juliet, "unacknowledged")
-	c.cut()
+	c.Drop()
 	d := ts.decided("hibernation-start", juliet)
 	require.Equal(t, 72*time.Hour, ts.advised(0))
 	service.next()
@@ -134,7 +137,7 @@ func TestResumed(t *testing.T) {
 	c := ts.login(juliet, nil)
 	c.enablePush("phone")
 	c.enableSM()
-	c.cut()
+	c.Drop()
 	ts.decided("hibernation-start", juliet)
 	r := ts.login(romeo, nil)
 	r.message(juliet, "while away")
@@ -150,7 +153,7 @@ func TestResumed(t *testing.T) {
 		"the resumed session must belong to the registration")
 	service.none()
 
-	c.cut()
+	c.Drop()
 	ts.decided("hibernation-start", juliet)
 	r.message(juliet, "away again")
 	require.True(t, ts.decided("stanza-queued", juliet).notify)
@@ -195,10 +198,10 @@ func hibernationTimeout(t *testing.T, normal time.Duration) bool {
 	phone, tablet := ts.login(juliet, nil), ts.login(juliet, nil)
 	phone.enablePush("phone")
 	phone.enableSM()
-	phone.cut()
+	phone.Drop()
 	ts.decided("hibernation-start", juliet)
 	tablet.enableSM()
-	tablet.cut()
+	tablet.Drop()
 	ts.decided("hibernation-start", juliet)
 	ts.decided("session-close", juliet) // the tablet's session; the phone's normal time is over too
 
@@ -230,15 +233,16 @@ func TestResumeOfOtherAccount(t *testing.T) {
 	c := ts.login(juliet, nil)
 	c.enablePush("phone")
 	c.enableSM()
-	c.cut()
+	c.Drop()
 	ts.decided("hibernation-start", juliet)
 	r := ts.login(romeo, nil)
-	previd, err := base64.StdEncoding.DecodeString(c.resume)
+	previd, err := base64.StdEncoding.DecodeString(c.ResumeID())
 	require.NoError(t, err)
 	name, _, _ := bytes.Cut(previd, []byte{0})
-	r.send(`<resume xmlns='%s' h='0' previd='%s'/>`, nsSM,
-		base64.StdEncoding.EncodeToString(append(name, 0, 'x')))
-	r.await("failed", func(e *element) bool { return e.XMLName.Local == "failed" })
+	forged := base64.StdEncoding.EncodeToString(append(name, 0, 'x'))
+	answer, err := r.Exchange(patiently(t), element.New(nsSM, "resume", "h", "0", "previd", forged))
+	require.NoError(t, err)
+	require.Equal(t, "failed", answer.Name.Local)
 	ts.decided("session-close", juliet)
 	r.message(juliet, "hello")
 	require.Equal(t, push.ReasonNoSession.String(), ts.decided("archive-added", juliet).reason)
@@ -252,7 +256,7 @@ func TestAckDelayed(t *testing.T) {
 	c := ts.login(juliet, nil)
 	c.enablePush("phone")
 	c.enableSM()
-	c.silent.Store(true)
+	c.Deaf()
 	r := ts.login(romeo, nil)
 	r.message(juliet, "one")
 	require.Equal(t, push.ReasonLive.String(), ts.decided("archive-added", juliet).reason)
@@ -264,8 +268,8 @@ func TestAckDelayed(t *testing.T) {
 	service.next()
 
 	c.awaitMessage("two")
-	c.silent.Store(false)
-	c.ack()
+	c.Hear()
+	c.Ack()
 	c.sync()
 	service.none() // on a busy machine, the next acknowledgement can be late too
 	r.message(juliet, "three")
@@ -279,17 +283,17 @@ func TestPartialAck(t *testing.T) {
 	ts, _ := ready(t, quick())
 	c := ts.login(juliet, nil)
 	c.enableSM()
-	c.silent.Store(true)
+	c.Deaf()
 	r := ts.login(romeo, nil)
 	r.message(juliet, "one")
 	c.awaitMessage("one")
 	r.message(juliet, "two")
 	c.awaitMessage("two")
 	c.send(`<a xmlns='%s' h='1'/><iq type='get' id='next' to='localhost'><ping xmlns='urn:xmpp:ping'/></iq>`, nsSM)
-	next := c.await("a stanza", func(e *element) bool {
-		return e.XMLName.Local == "message" || e.XMLName.Local == "iq"
+	next := c.await("a stanza", func(e *element.Element) bool {
+		return e.Name.Local == "message" || e.Name.Local == "iq"
 	})
-	require.Equal(t, "iq", next.XMLName.Local, "%+v", next)
+	require.Equal(t, "iq", next.Name.Local, "%+v", next)
 }
 
 // TestAckTimeout checks a client that does not answer a request for
@@ -307,7 +311,7 @@ func TestAckTimeout(t *testing.T) {
 	c := ts.login(juliet, nil)
 	c.enablePush("phone")
 	c.enableSM()
-	c.silent.Store(true)
+	c.Deaf()
 	ts.login(romeo, nil).message(juliet, "hello")
 	c.awaitMessage("hello")
 	for range 24 { // jackal requests an acknowledgement after 25 stanzas
@@ -325,7 +329,7 @@ func TestTwoDevices(t *testing.T) {
 	phone.enableSM()
 	tablet.enablePush("tablet")
 	tablet.enableSM()
-	tablet.cut()
+	tablet.Drop()
 	ts.decided("hibernation-start", juliet)
 	r := ts.login(romeo, nil)
 	r.message(juliet, "hello")
@@ -335,8 +339,8 @@ func TestTwoDevices(t *testing.T) {
 	tablet.awaitMessage("hello")
 	ts.decided("hibernation-end", juliet)
 
-	phone.ack() // otherwise the first message would notify the phone too
-	phone.logout()
+	phone.Ack() // otherwise the first message would notify the phone too
+	phone.Close()
 	ts.decided("session-close", juliet)
 	r.message(juliet, "bye")
 	tablet.awaitMessage("bye")
@@ -350,7 +354,7 @@ func TestCarbons(t *testing.T) {
 	tablet.enablePush("tablet")
 	tablet.request(`<enable xmlns='urn:xmpp:carbons:2'/>`)
 	tablet.enableSM()
-	tablet.cut()
+	tablet.Drop()
 	ts.decided("hibernation-start", juliet)
 
 	phone.message(romeo, "sent by the phone")
@@ -359,7 +363,7 @@ func TestCarbons(t *testing.T) {
 	require.Equal(t, "plain", sent.class)
 
 	r := ts.login(romeo, nil)
-	r.message(phone.s.LocalAddr().String(), "for the phone")
+	r.message(phone.JID, "for the phone")
 	received := ts.decided("stanza-queued", juliet)
 	require.Equal(t, "important", received.class)
 	require.Equal(t, "New Message!", service.next().body)
@@ -372,7 +376,7 @@ func TestDisable(t *testing.T) {
 	c.enablePush("phone")
 	c.enablePush("other")
 	c.request(`<disable xmlns='urn:xmpp:push:0' jid='push.localhost' node='phone'/>`)
-	c.logout()
+	c.Close()
 	ts.decided("session-close", juliet)
 	r := ts.login(romeo, nil)
 	r.message(juliet, "hello")
@@ -381,7 +385,7 @@ func TestDisable(t *testing.T) {
 
 	c = ts.login(juliet, nil)
 	c.request(`<disable xmlns='urn:xmpp:push:0' jid='push.localhost'/>`)
-	c.logout()
+	c.Close()
 	ts.decided("push-disable", juliet)
 	r.message(juliet, "hello")
 	require.Equal(t, push.ReasonNoRegistration.String(), ts.decided("archive-added", juliet).reason)
@@ -390,11 +394,10 @@ func TestDisable(t *testing.T) {
 
 func TestErrorDisables(t *testing.T) {
 	ts, service := ready(t, quick())
-	gone := func(publish) string { return "item-not-found" }
-	service.answer.Store(&gone)
+	service.Answer(func(peer.Publish) (string, string) { return "cancel", "item-not-found" })
 	c := ts.login(juliet, nil)
 	c.enablePush("phone")
-	c.logout()
+	c.Close()
 	ts.decided("session-close", juliet)
 	r := ts.login(romeo, nil)
 	r.message(juliet, "one")
@@ -405,10 +408,10 @@ func TestErrorDisables(t *testing.T) {
 	require.Equal(t, push.ReasonDisabled.String(), ts.decided("archive-added", juliet).reason)
 	service.none()
 
-	service.answer.Store(nil)
+	service.Answer(nil)
 	c = ts.login(juliet, nil)
 	c.enablePush("phone")
-	c.logout()
+	c.Close()
 	ts.decided("push-enable", juliet)
 	ts.decided("session-close", juliet)
 	r.message(juliet, "three")
@@ -448,11 +451,9 @@ func TestComponentReconnects(t *testing.T) {
 	ts, service := ready(t, cfg)
 	c := ts.login(juliet, nil)
 	c.enablePush("phone")
-	c.logout()
+	c.Close()
 	ts.decided("session-close", juliet)
-	service.conn.Close()
-	for range service.in {
-	}
+	service.Close()
 	ts.seen.gone(t)
 	service = ts.connect()
 	ts.login(romeo, nil).message(juliet, "hello")
@@ -470,8 +471,8 @@ func TestRefused(t *testing.T) {
 		{"set", romeo, `<enable xmlns='urn:xmpp:push:0' jid='push.localhost' node='n'/>`, "forbidden"},
 	} {
 		e := c.iq(refused.typ, refused.to, refused.payload)
-		require.Equal(t, "error", e.attr("type"), refused.payload)
-		require.NotNil(t, e.find(refused.condition), "%s: %+v", refused.payload, e)
+		require.Equal(t, "error", e.Get("type"), refused.payload)
+		require.NotNil(t, e.Find(refused.condition), "%s: %+v", refused.payload, e)
 	}
 }
 
@@ -482,8 +483,8 @@ func TestNodeWithSpecialCharacters(t *testing.T) {
 	c := ts.login(juliet, nil)
 	e := c.iq("set", "",
 		`<enable xmlns='urn:xmpp:push:0' jid='push.localhost' node='&apos;/>&lt;evil a=&quot;&amp;'/>`)
-	require.Equal(t, "result", e.attr("type"))
-	c.logout()
+	require.Equal(t, "result", e.Get("type"))
+	c.Close()
 	ts.decided("session-close", juliet)
 	ts.login(romeo, nil).message(juliet, "hello")
 	require.Equal(t, `'/><evil a="&`, service.next().node)
@@ -497,7 +498,7 @@ func TestComponentMessages(t *testing.T) {
 	c := ts.login(juliet, nil)
 	c.enablePush("phone")
 	c.enablePush("other")
-	c.logout()
+	c.Close()
 	ts.decided("session-close", juliet)
 	service.send(`<message from='push.localhost' to='%s'><pubsub xmlns='http://jabber.org/protocol/pubsub' node='other'>`+
 		`<affiliation jid='%[1]s' affiliation='none'/></pubsub></message>`, juliet)
@@ -524,20 +525,20 @@ func TestOwnMessageInRoom(t *testing.T) {
 	phone.enableSM()
 	for nick, c := range map[string]*client{"juliet": phone, "jules": laptop} {
 		service.send(`<presence from='room@push.localhost/%s' to='%s'><x xmlns='http://jabber.org/protocol/muc#user'>`+
-			`<status code='110'/></x></presence>`, nick, c.s.LocalAddr())
-		c.await("the room's presence", func(e *element) bool { return e.find("status") != nil })
+			`<status code='110'/></x></presence>`, nick, c.JID)
+		c.await("the room's presence", func(e *element.Element) bool { return e.Find("status") != nil })
 		// jackal calls its hook after it has sent the presence. Only then does
 		// the module know the nickname.
 		c.sync()
 	}
-	phone.ack()
+	phone.Ack()
 	phone.sync()
-	phone.cut()
+	phone.Drop()
 	ts.decided("hibernation-start", juliet)
 	say := func(nick, body string) decision {
 		for _, c := range []*client{laptop, phone} {
 			service.send(`<message type='groupchat' id='%s' from='room@push.localhost/%s' to='%s'><body>%[1]s</body></message>`,
-				body, nick, c.s.LocalAddr())
+				body, nick, c.JID)
 		}
 		return ts.decided("stanza-queued", juliet)
 	}
@@ -570,11 +571,11 @@ func TestForeignStanzaID(t *testing.T) {
 	tablet.enablePush("tablet")
 	tablet.request(`<enable xmlns='urn:xmpp:carbons:2'/>`)
 	tablet.enableSM()
-	tablet.cut()
+	tablet.Drop()
 	ts.decided("hibernation-start", juliet)
 	r := ts.login(romeo, nil)
 	for _, body := range []string{"one", "two"} {
-		r.message(phone.s.LocalAddr().String(), body,
+		r.message(phone.JID, body,
 			`<stanza-id xmlns='urn:xmpp:sid:0' by='other@localhost' id='same'/>`)
 		require.True(t, ts.decided("stanza-queued", juliet).notify)
 		service.next()
@@ -591,12 +592,12 @@ func TestCarbonsOfBothAccounts(t *testing.T) {
 	tablet.request(`<enable xmlns='urn:xmpp:carbons:2'/>`)
 	tablet.enablePush("tablet")
 	tablet.enableSM()
-	tablet.cut()
+	tablet.Drop()
 	ts.decided("hibernation-start", juliet)
-	phone.message(r.s.LocalAddr().String(), "hello", `<origin-id xmlns='urn:xmpp:sid:0' id='o'/>`)
+	phone.message(r.JID, "hello", `<origin-id xmlns='urn:xmpp:sid:0' id='o'/>`)
 	copied := ts.login(juliet, tablet).awaitMessage("hello")
-	inner := copied.find("forwarded").find("message").Nodes
-	require.Equal(t, juliet, inner[len(inner)-1].attr("by"))
+	inner := copied.Find("forwarded").Find("message").Children()
+	require.Equal(t, juliet, inner[len(inner)-1].Get("by"))
 }
 
 // TestUncountedError resumes a session that has received an error which jackal
@@ -607,7 +608,7 @@ func TestUncountedError(t *testing.T) {
 	c.enablePush("phone")
 	c.enableSM()
 	c.message("nobody@localhost", "bounces")
-	c.cut()
+	c.Drop()
 	ts.decided("hibernation-start", juliet)
 	ts.login(romeo, nil).message(juliet, "hello")
 	service.next()
@@ -622,9 +623,9 @@ func TestStoredMessages(t *testing.T) {
 	c := ts.login(juliet, nil)
 	c.enablePush("phone")
 	c.enableSM()
-	c.silent.Store(true)
+	c.Deaf()
 	c.request(`<query xmlns='urn:xmpp:mam:2'/>`)
-	c.cut()
+	c.Drop()
 	require.False(t, ts.decided("hibernation-start", juliet).notify)
 	service.none()
 }
@@ -633,7 +634,7 @@ func TestAccountRemoved(t *testing.T) {
 	ts, service := ready(t, quick())
 	c := ts.login(juliet, nil)
 	c.enablePush("phone")
-	c.logout()
+	c.Close()
 	// This returns an error halfway, because it also deletes data that the user
 	// never had.
 	_, _ = ts.users().DeleteUser(t.Context(), &adminpb.DeleteUserRequest{Username: "juliet"})
@@ -652,7 +653,7 @@ func TestStop(t *testing.T) {
 	c := ts.login(juliet, nil)
 	c.enablePush("phone")
 	c.enableSM()
-	c.cut()
+	c.Drop()
 	ts.decided("hibernation-start", juliet)
 	ts.login(romeo, nil).message(juliet, "hello")
 	ts.decided("stanza-queued", juliet)

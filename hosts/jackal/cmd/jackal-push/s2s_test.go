@@ -16,8 +16,9 @@ import (
 	jackalserver "github.com/ortuman/jackal/pkg/jackal"
 	"github.com/ortuman/jackal/pkg/s2s"
 	"github.com/stretchr/testify/require"
-	"github.com/xmpp-push/push"
 	"golang.org/x/net/dns/dnsmessage"
+
+	"github.com/xmpp-push/push"
 
 	"github.com/xmpp-push/push/internal/test/freeport"
 )
@@ -134,7 +135,7 @@ func TestPublishToOtherServer(t *testing.T) {
 	ts := startWith(t, dir, cfg, listen("localhost"))
 	c := ts.login(juliet, nil)
 	c.request(`<enable xmlns='urn:xmpp:push:0' jid='romeo@shakespeare.example' node='phone'/>`)
-	c.logout()
+	c.Close()
 	ts.decided("session-close", juliet)
 	ts.login(romeo, nil).message(juliet, "hello")
 	select {

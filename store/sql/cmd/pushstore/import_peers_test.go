@@ -3,11 +3,8 @@
 package main
 
 import (
-	"bytes"
 	"context"
-	"encoding/base64"
 	"fmt"
-	"io"
 	"math/rand/v2"
 	"net"
 	"os"
@@ -24,6 +21,8 @@ import (
 	"strconv"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/peer"
 	"github.com/xmpp-push/push/internal/test/daemon"
 	"github.com/xmpp-push/push/internal/test/freeport"
 	"github.com/xmpp-push/push/internal/test/testenv"
@@ -135,6 +134,7 @@ modules: {mod_push: {db_type: %s}}
 				"-start_epmd", "false", "-erl_epmd_port", port,
 				"-kernel", "inet_dist_use_interface", "{127,0,0,1}", "inetrc", strconv.Quote(inetrc),
 			}, m.clients.String()))
+			m.shell("ejabberdctl started") // it listens before it has started
 			m.shell("ejabberdctl register juliet example.com pw; ejabberdctl register zoë.o-b example.com pw")
 			m.enable()
 			if storage == "mnesia" {
@@ -210,7 +210,7 @@ func (m *move) page(text string) {
 	m.t.Fatalf("the page has no commands with %q", text)
 }
 
-// started waits until the old server answers a client. It takes the results of
+// started stops the old server at the end of the test. It takes the results of
 // the function that has started the server.
 func (m *move) started(server *daemon.Process, err error) *daemon.Process {
 	require.NoError(m.t, err)
@@ -218,68 +218,34 @@ func (m *move) started(server *daemon.Process, err error) *daemon.Process {
 		server.Stop()
 		m.t.Log(server.Log())
 	})
-	// ejabberd listens before it has started.
-	require.NoError(m.t, server.WaitUntil(func() bool {
-		conn, err := net.Dial("tcp", m.clients.String())
-		if err != nil {
-			return false
-		}
-		defer conn.Close()
-		return exchange(conn, streamHeader, "PLAIN") == nil
-	}))
 	return server
-}
-
-const streamHeader = `<stream:stream xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams' to='example.com' version='1.0'>`
-
-// exchange sends a text, and reads until the answer contains want.
-func exchange(conn net.Conn, text, want string) error {
-	_ = conn.SetDeadline(time.Now().Add(time.Minute))
-	_, err := io.WriteString(conn, text)
-	var answer []byte
-	for buf := make([]byte, 4096); err == nil; {
-		var n int
-		n, err = conn.Read(buf)
-		if answer = append(answer, buf[:n]...); bytes.Contains(answer, []byte(want)) {
-			return nil
-		}
-	}
-	return fmt.Errorf("%s got %s: %w", text, answer, err)
 }
 
 // enable lets each phone log in and enable push.
 func (m *move) enable() {
-	escape := strings.NewReplacer("&", "&amp;", "<", "&lt;", "'", "&apos;").Replace
+	ctx, cancel := context.WithTimeout(m.t.Context(), 2*time.Minute)
+	defer cancel()
 	for _, p := range phones {
-		form := ""
+		form := element.New(element.NSForm, "x", "type", "submit")
 		for _, f := range p.options {
-			form += strings.Replace(fmt.Sprintf("<field var='%s' type='%s'>", f.Var, f.Type),
-				" type=''", "", 1)
+			field := element.New(element.NSForm, "field", "var", f.Var, "type", f.Type)
 			for _, v := range f.Values {
-				form += "<value>" + escape(v) + "</value>"
+				field.Add(element.New(element.NSForm, "value").Add(v))
 			}
-			form += "</field>"
+			form.Add(field)
 		}
-		if form != "" {
-			form = "<x xmlns='jabber:x:data' type='submit'>" + form + "</x>"
+		enable := element.New(push.NS, "enable", "jid", "push.example.net", "node", p.node)
+		if p.options != nil {
+			enable.Add(form)
 		}
 		conn, err := net.Dial("tcp", m.clients.String())
 		require.NoError(m.t, err)
-		for _, step := range [][2]string{
-			{streamHeader, "</stream:features>"},
-			{"<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>" +
-				base64.StdEncoding.EncodeToString([]byte("\x00"+p.user+"\x00pw")) + "</auth>",
-				"<success"},
-			{streamHeader, "</stream:features>"},
-			{"<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>" +
-				p.resource +
-				"</resource></bind></iq>", "</iq>"},
-			{"<iq type='set' id='e'><enable xmlns='urn:xmpp:push:0' jid='push.example.net' node='" +
-				escape(p.node) + "'>" + form + "</enable></iq>", "type='result'"},
-		} {
-			require.NoError(m.t, exchange(conn, step[0], step[1]))
-		}
-		require.NoError(m.t, conn.Close())
+		client, err := peer.Connect(conn,
+			peer.Login{Domain: "example.com", User: p.user, Password: "pw", Resource: p.resource})
+		require.NoError(m.t, err)
+		_, err = client.Request(ctx, "set", "", enable)
+		require.NoError(m.t, err)
+		client.Drop()
 	}
 }
 
