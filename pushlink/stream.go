@@ -513,7 +513,8 @@ const (
 	maxText  = 512
 )
 
-// An element is a child of the stream, or the stream's header.
+// An element is a child of the stream, or the stream's header. It is a summary
+// and not a tree, so that its memory does not depend on what a stranger sends.
 type element struct {
 	xml.Name
 	from, to, id, typ string
@@ -645,7 +646,8 @@ func (e *remoteError) Error() string {
 	return fmt.Sprintf("it says %.160q", strings.TrimSpace(words))
 }
 
-// format replaces each %s in layout by an argument, which it escapes.
+// format replaces each %s in layout by an argument, which it escapes. The Link's
+// own elements are so simple that they need no tree.
 func format(layout string, args ...string) []byte {
 	var b bytes.Buffer
 	for _, arg := range args {

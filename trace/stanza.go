@@ -2,11 +2,11 @@ package trace
 
 import (
 	"cmp"
-	"encoding/xml"
 	"strings"
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/stanzaxml"
 )
 
 // stanza returns the JSON form of st, which contains a short form of its XML. A
@@ -392,7 +392,7 @@ func (x *xmlWriter) details(d *push.Details, room string) {
 	if d.Sender != "" {
 		x.open("mix", "xmlns", "urn:xmpp:mix:core:1")
 		x.open("jid")
-		_ = xml.EscapeText(&x.b, []byte(address(d.Sender)))
+		x.b.Write(stanzaxml.AppendEscaped(nil, address(d.Sender)))
 		x.close("jid", "mix")
 	}
 	if d.Private {
@@ -423,7 +423,8 @@ func (x *xmlWriter) details(d *push.Details, room string) {
 }
 
 // xmlWriter writes XML elements. Attributes are passed as pairs of names and
-// values. Attributes with empty values are omitted.
+// values. Attributes with empty values are omitted. A Recorder writes each
+// stanza once and never changes it, so it needs no stanzaxml.Element.
 type xmlWriter struct{ b strings.Builder }
 
 func (x *xmlWriter) open(name string, attrs ...string) {
@@ -440,12 +441,9 @@ func (x *xmlWriter) start(name string, attrs []string) {
 	x.b.WriteByte('<')
 	x.b.WriteString(name)
 	for i := 0; i < len(attrs); i += 2 {
-		if attrs[i+1] == "" {
-			continue
+		if attrs[i+1] != "" {
+			x.b.Write(stanzaxml.AppendAttr(nil, attrs[i], attrs[i+1]))
 		}
-		x.b.WriteString(" " + attrs[i] + `="`)
-		_ = xml.EscapeText(&x.b, []byte(attrs[i+1]))
-		x.b.WriteByte('"')
 	}
 }
 

@@ -106,36 +106,18 @@ type request struct {
 	fault string
 }
 
-// element is an XML element of a request. After the conversion,
-// push.ParseRequest checks the size of the request again.
-type element struct {
-	XMLName  xml.Name
-	Attrs    []xml.Attr `xml:",any,attr"`
-	Text     string     `xml:",chardata"`
-	Children []element  `xml:",any"`
-}
-
-// child returns the first child with that name, or an empty element.
-func (e *element) child(name string) *element {
-	for i := range e.Children {
-		if e.Children[i].XMLName.Local == name {
-			return &e.Children[i]
+// child returns the first child of e with a local name, or an empty element.
+func child(e *stanzaxml.Element, local string) *stanzaxml.Element {
+	for _, c := range e.Children() {
+		if c.Name.Local == local {
+			return c
 		}
 	}
-	return &element{}
-}
-
-func (e *element) attr(name string) string {
-	for _, a := range e.Attrs {
-		if a.Name == (xml.Name{Local: name}) {
-			return a.Value
-		}
-	}
-	return ""
+	return new(stanzaxml.Element)
 }
 
 // convertRequest converts a request. It returns nil if push.ParseRequest can
-// parse the stanza unchanged.
+// parse the stanza unchanged. push.ParseRequest checks the size of the result.
 func convertRequest(data []byte) (*request, error) {
 	if !bytes.Contains(data, []byte(nsRegister)) && !bytes.Contains(data, []byte("https://")) {
 		return nil, nil
@@ -143,32 +125,32 @@ func convertRequest(data []byte) (*request, error) {
 	if err := checkLimits(data); err != nil {
 		return nil, err
 	}
-	var iq element
-	if err := xml.Unmarshal(data, &iq); err != nil || len(iq.Children) == 0 {
+	iq, err := stanzaxml.ParseElement(data)
+	if err != nil || len(iq.Children()) == 0 {
 		return nil, nil // push.ParseRequest returns the error
 	}
-	payload := &iq.Children[0]
+	payload := iq.Children()[0]
 	r := &request{}
-	switch payload.XMLName {
+	switch payload.Name {
 	case xml.Name{Space: nsRegister, Local: "push"}:
 		r.convertRegistration(payload)
 	case xml.Name{Space: nsRegister, Local: "disable"}:
-		*payload = element{XMLName: xml.Name{Space: push.NSPush2, Local: "disable"}}
+		*payload = *stanzaxml.NewElement(push.NSPush2, "disable")
 	case xml.Name{Space: push.NSPush2, Local: "enable"}:
-		service := payload.child("service")
-		r.endpoint = strings.TrimSpace(service.Text)
+		service := child(payload, "service")
+		r.endpoint = strings.TrimSpace(service.Text())
 		if !strings.Contains(r.endpoint, "://") {
 			return nil, nil
 		}
-		service.Text = placeholderJID
-		if payload.child("client").Text == "" {
-			payload.Children = append(payload.Children, push2Element("client", "-"))
+		service.SetText(placeholderJID)
+		if child(payload, "client").Text() == "" {
+			payload.Add(push2Text("client", "-"))
 		}
 		r.useSignalKeys(payload)
 	default:
 		return nil, nil
 	}
-	r.iq = iq.append(nil)
+	r.iq = iq.Append(nil)
 	return r, nil
 }
 
@@ -180,29 +162,11 @@ func checkLimits(data []byte) error {
 	return r.Close()
 }
 
-// append appends the XML of e. It leaves out attributes with a prefix.
-func (e *element) append(dst []byte) []byte {
-	dst = append(dst, "<"+e.XMLName.Local...)
-	dst = stanzaxml.AppendAttr(dst, "xmlns", e.XMLName.Space)
-	for _, a := range e.Attrs {
-		if a.Name.Space == "" && a.Name.Local != "xmlns" {
-			dst = stanzaxml.AppendAttr(dst, a.Name.Local, a.Value)
-		}
-	}
-	dst = append(dst, '>')
-	if len(e.Children) == 0 {
-		dst = stanzaxml.AppendEscaped(dst, e.Text)
-	}
-	for i := range e.Children {
-		dst = e.Children[i].append(dst)
-	}
-	return append(dst, "</"+e.XMLName.Local+">"...)
-}
-
-// push2Element returns an element in the namespace of Push 2.0.
-func push2Element(local, text string, children ...element) element {
-	name := xml.Name{Space: push.NSPush2, Local: local}
-	return element{XMLName: name, Text: text, Children: children}
+// push2Text returns an element of Push 2.0 that contains a text.
+func push2Text(local, text string) *stanzaxml.Element {
+	e := stanzaxml.NewElement(push.NSPush2, local)
+	e.SetText(text)
+	return e
 }
 
 // convertRegistration converts a registration in the format of
@@ -214,59 +178,52 @@ func push2Element(local, text string, children ...element) element {
 //
 // A browser must show a notification for each message, so this client gets no
 // silent messages.
-func (r *request) convertRegistration(payload *element) {
-	notification := payload.child("notification")
-	body := payload.child("body")
-	parts := strings.Split(strings.TrimSpace(notification.child("id").Text), "#")
+func (r *request) convertRegistration(payload *stanzaxml.Element) {
+	notification := child(payload, "notification")
+	body := child(payload, "body")
+	parts := strings.Split(strings.TrimSpace(child(notification, "id").Text()), "#")
 	switch {
-	case strings.TrimSpace(notification.child("type").Text) != "webpush":
+	case strings.TrimSpace(child(notification, "type").Text()) != "webpush":
 		r.fault = "only notifications of type webpush are known"
 	case len(parts) != 3:
 		r.fault = "the notification's id is not endpoint#p256dh#auth"
-	case body.attr("groupchat") == "false":
+	case body.Attr("groupchat") == "false":
 		r.fault = "rooms cannot be left out here; " +
 			"the chat's own notification settings can mute them"
 	}
 	values := []string{payloadSummary}
-	if body.attr("send") == "none" {
+	if body.Attr("send") == "none" {
 		values = append(values, withoutText)
 	}
-	if body.attr("from") == "none" {
+	if body.Attr("from") == "none" {
 		values = append(values, withoutTitle)
 	}
 	r.options = newOption(values...)
-	send := element{XMLName: xml.Name{Space: push.NSNotifyOnly, Local: "send"}}
+	send := stanzaxml.NewElement(push.NSNotifyOnly, "send")
 	if r.fault == "" {
 		r.endpoint = parts[0]
-		send = element{
-			XMLName: xml.Name{Space: push.NSEncrypted, Local: "send"},
-			Children: []element{
-				push2Element("ua-public", parts[1]),
-				push2Element("auth-secret", parts[2]),
-			},
-		}
+		send = stanzaxml.NewElement(push.NSEncrypted, "send",
+			push2Text("ua-public", parts[1]), push2Text("auth-secret", parts[2]))
 	}
-	match := push2Element("match", "", send)
-	match.Attrs = []xml.Attr{{
-		Name: xml.Name{Local: "profile"}, Value: push.NSMatch + wishes.MatchImportant.String(),
-	}}
-	service := push2Element("service", placeholderJID)
-	*payload = push2Element("enable", "", service, push2Element("client", "-"), match)
+	match := stanzaxml.NewElement(push.NSPush2, "match", send)
+	match.SetAttr("profile", push.NSMatch+wishes.MatchImportant.String())
+	*payload = *stanzaxml.NewElement(push.NSPush2, "enable",
+		push2Text("service", placeholderJID), push2Text("client", "-"), match)
 }
 
 // useSignalKeys accepts encryption keys from a client that requests messages
 // without content. In the draft of Push 2.0, a match with notify-only has no
 // keys, but UnifiedPush requires encrypted messages. If another match requests
 // content, the keys of that match are used for all messages.
-func (r *request) useSignalKeys(enable *element) {
-	var keys *element
-	for i := range enable.Children {
-		for j := range enable.Children[i].Children {
-			switch send := &enable.Children[i].Children[j]; send.XMLName {
+func (r *request) useSignalKeys(enable *stanzaxml.Element) {
+	var keys *stanzaxml.Element
+	for _, match := range enable.Children() {
+		for _, send := range match.Children() {
+			switch send.Name {
 			case xml.Name{Space: push.NSEncrypted, Local: "send"}:
 				return
 			case xml.Name{Space: push.NSNotifyOnly, Local: "send"}:
-				if keys == nil && len(send.Children) > 0 {
+				if keys == nil && len(send.Children()) > 0 {
 					keys = send
 				}
 			}
@@ -275,20 +232,21 @@ func (r *request) useSignalKeys(enable *element) {
 	if keys == nil {
 		return
 	}
-	keys.XMLName.Space = push.NSEncrypted
-	for i := range keys.Children {
-		keys.Children[i].XMLName.Space = push.NSPush2
+	keys.Name.Space = push.NSEncrypted
+	for _, key := range keys.Children() {
+		key.Name.Space = push.NSPush2
 	}
 	r.options = newOption(payloadSignal)
 }
 
 // asksForServices reports whether e is an IQ that requests the server's key.
-func (e *element) asksForServices() bool {
-	if e.XMLName.Local != "iq" || e.attr("type") != "get" || e.attr("id") == "" {
+func asksForServices(e *stanzaxml.Element) bool {
+	if e.Name.Local != "iq" || e.Attr("type") != "get" || e.Attr("id") == "" {
 		return false
 	}
 	services := xml.Name{Space: Feature, Local: "services"}
-	return len(e.Children) == 1 && e.Children[0].XMLName == services
+	children := e.Children()
+	return len(children) == 1 && children[0].Name == services
 }
 
 // AnswerServices answers a client's request for the server's key, <services
@@ -298,15 +256,15 @@ func (p *Publisher) AnswerServices(host string, data []byte) ([]byte, bool) {
 	if !bytes.Contains(data, []byte(Feature)) || checkLimits(data) != nil {
 		return nil, false
 	}
-	var iq element
-	if xml.Unmarshal(data, &iq) != nil || !iq.asksForServices() {
+	iq, err := stanzaxml.ParseElement(data)
+	if err != nil || !asksForServices(iq) {
 		return nil, false
 	}
-	reply := stanzaxml.AppendAttr([]byte(`<iq type="result"`), "id", iq.attr("id"))
-	if client := iq.attr("from"); client != "" {
+	reply := stanzaxml.AppendAttr([]byte(`<iq type="result"`), "id", iq.Attr("id"))
+	if client := iq.Attr("from"); client != "" {
 		reply = stanzaxml.AppendAttr(reply, "to", client)
 	}
-	if server := iq.attr("to"); server != "" {
+	if server := iq.Attr("to"); server != "" {
 		reply = stanzaxml.AppendAttr(reply, "from", server)
 	}
 	reply = append(reply, `><services xmlns="`+Feature+`"><service`...)

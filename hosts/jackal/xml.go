@@ -15,7 +15,8 @@ type element struct{ stravaganza.Element }
 func (e element) TokenReader() xml.TokenReader { return newTokens(e.Element) }
 
 // node is one of jackal's elements with its expanded name. jackal itself does
-// not resolve namespaces, and stores their declarations as attributes.
+// not resolve namespaces, and stores their declarations as attributes. A
+// node is a view of jackal's tree, so that no stanza has to be copied.
 type node struct {
 	*stravaganza.PBElement
 	parent *node

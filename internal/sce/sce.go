@@ -4,154 +4,44 @@
 package sce
 
 import (
-	"bytes"
 	"cmp"
 	"crypto/rand"
 	"encoding/base64"
 	"encoding/xml"
 	"errors"
-	"io"
 	"slices"
-	"strconv"
 	"strings"
-	"unicode"
 	"unicode/utf8"
 
 	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/stanzaxml"
 )
 
-// nsClient is the namespace of stanzas in an envelope. It does not depend on
-// the stream from which a stanza came.
-const nsClient = "jabber:client"
-
-var (
-	// ErrTooLarge is returned if the stanza does not fit even without its
-	// optional parts.
-	ErrTooLarge = errors.New("sce: the stanza is too large")
-	// errStanza is returned for invalid XML. It does not contain any part of
-	// the stanza.
-	errStanza = errors.New("sce: not one well-formed element")
-)
-
-// element is an element of a stanza. It keeps text and children in their order,
-// which a struct for xml.Unmarshal cannot.
-type element struct {
-	name  xml.Name
-	attrs []xml.Attr
-	nodes []node // the children and the text between them, in their order
-}
-
-// node is a child element, or text if element is nil.
-type node struct {
-	*element
-	text string
-}
+// ErrTooLarge is returned if the stanza does not fit even without its optional
+// parts.
+var ErrTooLarge = errors.New("sce: the stanza is too large")
 
 // Stanza is a stanza to be put into an envelope. It is not safe for
 // simultaneous use.
 type Stanza struct {
 	// root is the stanza. For a carbon copy, it is the message inside.
-	root *element
+	root *stanzaxml.Element
 	// forwarded contains the children of the envelope's <forwarded/>. The first
 	// is root, or the carbon copy that contains root.
-	forwarded []*element
+	forwarded []*stanzaxml.Element
 }
 
-// maxDepth limits the nesting of elements.
-const maxDepth = 64
-
-// Parse parses a stanza. It replaces an empty namespace, and the namespaces of
-// streams of servers and components, by the namespace of client streams.
+// Parse parses a stanza. Its error does not contain any part of the stanza.
 func Parse(data []byte) (*Stanza, error) {
-	d := xml.NewDecoder(bytes.NewReader(data))
-	var open []*element
-	var root *element
-	for {
-		tok, err := d.Token()
-		if err == io.EOF && root != nil && len(open) == 0 {
-			return &Stanza{root: root, forwarded: []*element{root}}, nil
-		}
-		if err != nil {
-			return nil, errStanza
-		}
-		switch t := tok.(type) {
-		case xml.StartElement:
-			e := newElement(t)
-			switch {
-			case len(open) >= maxDepth, root != nil && len(open) == 0, !e.hasValidNames():
-				return nil, errStanza
-			case root == nil:
-				root = e
-			default:
-				in := open[len(open)-1]
-				in.nodes = append(in.nodes, node{element: e})
-			}
-			open = append(open, e)
-		case xml.EndElement:
-			open = open[:len(open)-1]
-		case xml.CharData:
-			if len(open) > 0 {
-				in := open[len(open)-1]
-				in.nodes = append(in.nodes, node{text: string(t)})
-			} else if len(bytes.TrimSpace(t)) > 0 {
-				return nil, errStanza
-			}
-		default:
-			return nil, errStanza
-		}
+	root, err := stanzaxml.ParseElement(data)
+	if err != nil {
+		return nil, err
 	}
-}
-
-// newElement returns an element without children.
-func newElement(start xml.StartElement) *element {
-	e := &element{name: start.Name}
-	e.name.Space = clientNamespace(e.name.Space)
-	for _, a := range start.Attr {
-		// Leave out namespace declarations, because append writes new ones.
-		if a.Name.Space != "xmlns" && a.Name.Local != "xmlns" {
-			e.attrs = append(e.attrs, a)
-		}
-	}
-	return e
-}
-
-// hasValidNames reports whether the names of the element and its attributes
-// stay valid if they are written with other prefixes. The decoder does not
-// check that.
-func (e *element) hasValidNames() bool {
-	if !isName(e.name.Local) {
-		return false
-	}
-	for i, a := range e.attrs {
-		if !isName(a.Name.Local) {
-			return false
-		}
-		if slices.ContainsFunc(e.attrs[:i], func(b xml.Attr) bool { return b.Name == a.Name }) {
-			return false
-		}
-	}
-	return true
-}
-
-// isName reports whether s begins like a name without a prefix. The decoder has
-// checked the rest.
-func isName(s string) bool {
-	r, _ := utf8.DecodeRuneInString(s)
-	return (r == '_' || unicode.IsLetter(r)) && !strings.ContainsRune(s, ':')
-}
-
-// clientNamespace returns the namespace of client streams if ns is that of
-// another kind of stream or empty. Otherwise it returns ns.
-func clientNamespace(ns string) string {
-	switch ns {
-	case "", "jabber:server", "jabber:component:accept":
-		return nsClient
-	}
-	return ns
+	return &Stanza{root: root, forwarded: []*stanzaxml.Element{root}}, nil
 }
 
 const (
+	nsClient   = stanzaxml.NSClient
 	nsCarbons  = "urn:xmpp:carbons:2"
 	nsForward  = "urn:xmpp:forward:0"
 	nsJingle   = "urn:xmpp:jingle:1"
@@ -168,37 +58,38 @@ const (
 // names none. Call Address once, before the other methods.
 func (s *Stanza) Address(account, sender string) {
 	e := s.root
-	if inner := e.copied(account); inner != nil {
-		e.setAttr("from", account)
-		e.setAttr("to", cmp.Or(e.attr("to"), account))
+	if inner := copied(e, account); inner != nil {
+		e.SetAttr("from", account)
+		e.SetAttr("to", cmp.Or(e.Attr("to"), account))
 		s.root = inner
 		return
 	}
-	from := cmp.Or(e.attr("from"), sender, account)
-	to := e.attr("to")
-	e.setAttr("from", from)
+	from := cmp.Or(e.Attr("from"), sender, account)
+	to := e.Attr("to")
+	e.SetAttr("from", from)
 	switch {
 	case addr.Same(addr.Bare(to), account):
 	case to == "" || !addr.Same(addr.Bare(from), account):
-		e.setAttr("to", account)
-	case e.name.Local == "message":
-		sent := wrap(nsCarbons, "sent", wrap(nsForward, "forwarded", e))
-		carbon := wrap(nsClient, "message", sent)
-		carbon.setAttr("from", account)
-		carbon.setAttr("to", account)
-		carbon.setAttr("type", cmp.Or(e.attr("type"), "normal"))
+		e.SetAttr("to", account)
+	case e.Name.Local == "message":
+		forwarded := stanzaxml.NewElement(nsForward, "forwarded", e)
+		sent := stanzaxml.NewElement(nsCarbons, "sent", forwarded)
+		carbon := stanzaxml.NewElement(nsClient, "message", sent)
+		carbon.SetAttr("from", account)
+		carbon.SetAttr("to", account)
+		carbon.SetAttr("type", cmp.Or(e.Attr("type"), "normal"))
 		s.forwarded[0] = carbon
 	}
 }
 
 // copied returns the message inside e if e is a carbon copy from the account,
 // and otherwise nil.
-func (e *element) copied(account string) *element {
-	if from := e.attr("from"); from != "" && !addr.Same(from, account) {
+func copied(e *stanzaxml.Element, account string) *stanzaxml.Element {
+	if from := e.Attr("from"); from != "" && !addr.Same(from, account) {
 		return nil
 	}
-	carbon := cmp.Or(e.child(nsCarbons, "received"), e.child(nsCarbons, "sent"))
-	return carbon.child(nsForward, "forwarded").child(nsClient, "message")
+	carbon := cmp.Or(e.Child(nsCarbons, "received"), e.Child(nsCarbons, "sent"))
+	return carbon.Child(nsForward, "forwarded").Child(nsClient, "message")
 }
 
 // Add puts the stanza o behind s in the envelope. Envelope does not shorten o.
@@ -208,80 +99,35 @@ func (s *Stanza) Add(o *Stanza) { s.forwarded = append(s.forwarded, o.forwarded.
 // archive is the JID of the archive's account or room. Identify removes other
 // IDs that claim to be from the same archive.
 func (s *Stanza) Identify(archive, id string) {
-	s.removeOthers(func(e *element) bool {
-		return !isStanzaID(e) || !addr.Same(e.attr("by"), archive)
+	s.removeOthers(func(e *stanzaxml.Element) bool {
+		return !isStanzaID(e) || !addr.Same(e.Attr("by"), archive)
 	})
-	s.root.nodes = append(s.root.nodes, node{element: &element{
-		name: xml.Name{Space: nsStanzaID, Local: "stanza-id"},
-		attrs: []xml.Attr{
-			{Name: xml.Name{Local: "by"}, Value: archive}, {Name: xml.Name{Local: "id"}, Value: id},
-		},
-	}})
+	stanzaID := stanzaxml.NewElement(nsStanzaID, "stanza-id")
+	stanzaID.SetAttr("by", archive)
+	stanzaID.SetAttr("id", id)
+	s.root.Add(stanzaID)
 }
 
-func isStanzaID(e *element) bool {
-	return e.name == xml.Name{Space: nsStanzaID, Local: "stanza-id"}
-}
-
-func (e *element) attr(name string) string {
-	for _, a := range e.attrs {
-		if a.Name.Space == "" && a.Name.Local == name {
-			return a.Value
-		}
-	}
-	return ""
-}
-
-// setAttr sets an attribute without a namespace.
-func (e *element) setAttr(name, value string) {
-	a := xml.Attr{Name: xml.Name{Local: name}, Value: value}
-	if i := slices.IndexFunc(e.attrs, func(b xml.Attr) bool { return b.Name == a.Name }); i >= 0 {
-		e.attrs[i] = a
-		return
-	}
-	e.attrs = append(e.attrs, a)
-}
-
-// child returns the first child with the given name, or nil. e can be nil.
-func (e *element) child(space, local string) *element {
-	if e == nil {
-		return nil
-	}
-	for _, k := range e.nodes {
-		if k.element != nil && k.name == (xml.Name{Space: space, Local: local}) {
-			return k.element
-		}
-	}
-	return nil
-}
-
-// wrap returns an element with the given name and one child.
-func wrap(space, local string, child *element) *element {
-	return &element{name: xml.Name{Space: space, Local: local}, nodes: []node{{element: child}}}
+func isStanzaID(e *stanzaxml.Element) bool {
+	return e.Name == xml.Name{Space: nsStanzaID, Local: "stanza-id"}
 }
 
 // prune removes everything that is more than depth levels below e.
-func (e *element) prune(depth int) {
+func prune(e *stanzaxml.Element, depth int) {
 	if depth == 0 {
-		e.nodes = nil
+		e.Nodes = nil
 	}
-	for _, k := range e.nodes {
-		if k.element != nil {
-			k.prune(depth - 1)
-		}
+	for _, child := range e.Children() {
+		prune(child, depth-1)
 	}
 }
 
 // removeOthers removes the children for which keep returns false. It also
 // removes all text between the children.
-func (s *Stanza) removeOthers(keep func(*element) bool) {
-	kept := make([]node, 0, len(s.root.nodes))
-	for _, k := range s.root.nodes {
-		if k.element != nil && keep(k.element) {
-			kept = append(kept, k)
-		}
-	}
-	s.root.nodes = kept
+func (s *Stanza) removeOthers(keep func(*stanzaxml.Element) bool) {
+	s.root.Nodes = slices.DeleteFunc(s.root.Nodes, func(n stanzaxml.Node) bool {
+		return n.Element == nil || !keep(n.Element)
+	})
 }
 
 // Envelope returns the stanza in an envelope of at most limit bytes. If the
@@ -300,6 +146,7 @@ func (s *Stanza) removeOthers(keep func(*element) bool) {
 // there is room, it adds padding of a random length, so that the size of the
 // envelope does not reveal the size of the message.
 func (s *Stanza) Envelope(limit int) ([]byte, error) {
+	limit = min(limit, stanzaxml.MaxBytes) // longer XML is incomplete
 	text, sealed := s.firstBody()
 	for _, smaller := range []func(){
 		func() {},
@@ -310,8 +157,8 @@ func (s *Stanza) Envelope(limit int) ([]byte, error) {
 			s.shorten(text, sealed, limit)
 		},
 		func() {
-			if jingle := s.root.child(nsJingle, "jingle"); jingle != nil {
-				jingle.prune(2) // keep <content/> and its <description/>
+			if jingle := s.root.Child(nsJingle, "jingle"); jingle != nil {
+				prune(jingle, 2) // keep <content/> and its <description/>
 			}
 		},
 		func() { s.removeOthers(identifies) },
@@ -362,8 +209,8 @@ func newPadding(room int) string {
 // isUseful reports whether a child can be useful in a notification: text, the
 // address of a file, an encrypted payload, a call, an invitation, or the ID in
 // an archive.
-func isUseful(e *element) bool {
-	switch e.name.Space {
+func isUseful(e *stanzaxml.Element) bool {
+	switch e.Name.Space {
 	case nsClient, "jabber:x:oob", "urn:xmpp:sce:1":
 		return true
 	}
@@ -373,8 +220,8 @@ func isUseful(e *element) bool {
 // isEncrypted reports whether a child is the encrypted payload of the message
 // (XEP-0384, XEP-0027, XEP-0373). The body of such a message only says that the
 // message is encrypted.
-func isEncrypted(e *element) bool {
-	switch e.name.Space {
+func isEncrypted(e *stanzaxml.Element) bool {
+	switch e.Name.Space {
 	case "eu.siacs.conversations.axolotl", "urn:xmpp:omemo:0", "urn:xmpp:omemo:1",
 		"urn:xmpp:omemo:2", "jabber:x:encrypted", "urn:xmpp:openpgp:0":
 		return true
@@ -384,8 +231,8 @@ func isEncrypted(e *element) bool {
 
 // isEssential reports whether a child determines the kind of the stanza, is its
 // body, or identifies it.
-func isEssential(e *element) bool {
-	switch e.name.Space {
+func isEssential(e *stanzaxml.Element) bool {
+	switch e.Name.Space {
 	case nsClient:
 		return isBody(e)
 	case nsJingle, "urn:xmpp:jingle-message:0", "urn:xmpp:call-invites:0", "jabber:x:conference",
@@ -402,8 +249,8 @@ func isEssential(e *element) bool {
 // to find its chat and its author. Borogove recognises a private message in a
 // room by <x/>, its author by <occupant-id/>, and a chat with several people by
 // <addresses/> (Message.hx, fromStanza).
-func identifies(e *element) bool {
-	switch e.name.Space {
+func identifies(e *stanzaxml.Element) bool {
+	switch e.Name.Space {
 	case "http://jabber.org/protocol/muc#user", "urn:xmpp:occupant-id:0",
 		"http://jabber.org/protocol/address":
 		return true
@@ -415,21 +262,18 @@ func identifies(e *element) bool {
 // body would be shorter, Envelope first removes other parts of the stanza.
 const minShortened = 50
 
-func isBody(e *element) bool { return e.name == xml.Name{Space: nsClient, Local: "body"} }
+func isBody(e *stanzaxml.Element) bool { return e.Name == xml.Name{Space: nsClient, Local: "body"} }
 
 // firstBody returns the text of the first body, and whether the message is
 // encrypted.
 func (s *Stanza) firstBody() (text string, sealed bool) {
 	found := false
-	for _, k := range s.root.nodes {
+	for _, child := range s.root.Children() {
 		switch {
-		case k.element == nil:
-		case isBody(k.element) && !found:
+		case isBody(child) && !found:
 			found = true
-			for _, t := range k.nodes {
-				text += t.text
-			}
-		case isEncrypted(k.element):
+			text = child.Text()
+		case isEncrypted(child):
 			sealed = true
 		}
 	}
@@ -441,8 +285,8 @@ func (s *Stanza) firstBody() (text string, sealed bool) {
 // most limit bytes. If sealed is set, the message is encrypted, and shorten
 // removes all bodies.
 func (s *Stanza) shorten(text string, sealed bool, limit int) {
-	var body *element
-	s.removeOthers(func(e *element) bool {
+	var body *stanzaxml.Element
+	s.removeOthers(func(e *stanzaxml.Element) bool {
 		if !isBody(e) {
 			return true
 		}
@@ -456,7 +300,7 @@ func (s *Stanza) shorten(text string, sealed bool, limit int) {
 		return
 	}
 	text = withoutQuotations(text)
-	body.nodes = []node{{text: text}}
+	body.SetText(text)
 	over := len(s.append(nil)) + envelopeBytes - limit
 	if over <= 0 {
 		return
@@ -475,7 +319,7 @@ func (s *Stanza) shorten(text string, sealed bool, limit int) {
 		over -= len(stanzaxml.AppendEscaped(nil, text[end:end+size]))
 	}
 	if end < len(text) {
-		body.nodes = []node{{text: text[:end] + mark}}
+		body.SetText(text[:end] + mark)
 	}
 }
 
@@ -494,46 +338,10 @@ func withoutQuotations(text string) string {
 	return text
 }
 
-// append appends the XML that the envelope's <forwarded/> contains. An element
-// declares its namespace if it differs from that of its parent.
+// append appends the XML that the envelope's <forwarded/> contains.
 func (s *Stanza) append(b []byte) []byte {
 	for _, e := range s.forwarded {
-		b = e.append(b, "")
+		b = e.Append(b)
 	}
 	return b
-}
-
-const nsXML = "http://www.w3.org/XML/1998/namespace"
-
-func (e *element) append(b []byte, space string) []byte {
-	b = append(b, "<"+e.name.Local...)
-	if e.name.Space != space {
-		b = stanzaxml.AppendAttr(b, "xmlns", e.name.Space)
-	}
-	prefixes := 0
-	for _, a := range e.attrs {
-		switch a.Name.Space {
-		case "":
-			b = stanzaxml.AppendAttr(b, a.Name.Local, a.Value)
-		case nsXML, "xml":
-			b = stanzaxml.AppendAttr(b, "xml:"+a.Name.Local, a.Value)
-		default: // declare a new prefix for each attribute
-			prefixes++
-			prefix := "n" + strconv.Itoa(prefixes)
-			b = stanzaxml.AppendAttr(b, "xmlns:"+prefix, a.Name.Space)
-			b = stanzaxml.AppendAttr(b, prefix+":"+a.Name.Local, a.Value)
-		}
-	}
-	if len(e.nodes) == 0 {
-		return append(b, "/>"...)
-	}
-	b = append(b, '>')
-	for _, k := range e.nodes {
-		if k.element != nil {
-			b = k.append(b, e.name.Space)
-		} else {
-			b = stanzaxml.AppendEscaped(b, k.text)
-		}
-	}
-	return append(b, "</"+e.name.Local+">"...)
 }

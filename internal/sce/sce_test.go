@@ -170,7 +170,7 @@ func TestParseInvalidStanza(t *testing.T) {
 		strings.Repeat("<a>", 65) + strings.Repeat("</a>", 65),
 	} {
 		_, err := Parse([]byte(s))
-		assert.ErrorIs(t, err, errStanza, s)
+		assert.EqualError(t, err, "not one well-formed element", s)
 	}
 }
 

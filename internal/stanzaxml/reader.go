@@ -1,6 +1,7 @@
 // Package stanzaxml reads the XML of stanzas, from bytes or from tokens. It
 // limits their size and depth, and refuses XML that RFC 6120 §11 forbids. It
-// also escapes the texts and attributes that other packages write.
+// also has a tree of elements, and escapes the texts and attributes that other
+// packages write.
 package stanzaxml
 
 import (
