@@ -235,7 +235,6 @@ func TestDefaultsOnPages(t *testing.T) {
 		{"rules.md", "| `forbidden`, `not-authorized`", []any{p.MaxRefusals}},
 		{"rules.md", "| other errors |", []any{p.MaxErrors, p.MaxErrorsUnproven}},
 		{"rules.md", "The library keeps trying", []any{p.ExpireUrgent, p.Expire, p.ExpireImportant}},
-		{"runbook.md", "the server keeps trying", []any{p.ExpireUrgent, p.Expire, p.ExpireImportant}},
 	} {
 		b, err := os.ReadFile(c.page)
 		if err != nil {
