@@ -21,11 +21,12 @@ type accountState struct {
 
 	// mu guards the fields below, and the fields of the account's sessions.
 	mu       sync.Mutex
-	removed  bool       // set when the account is no longer in Host.accounts
-	sessions []*Session // oldest first
-	steps    *steps     // nil if no step is pending or running
-	losses   *losses    // nil if no step has failed lately
-	messages
+	removed  bool          // set when the account is no longer in Host.accounts
+	sessions []*Session    // oldest first
+	steps    *steps        // nil if no step is pending or running
+	losses   *losses       // nil if no step has failed lately
+	recent   messageIndex  // see message.go
+	sweepAt  time.Duration // when to forget old messages, or zero
 	// rooms contains the user's nicknames, by room. Steps change it, so it
 	// agrees with the event that the Engine is handling.
 	rooms map[string]nicknames

@@ -20,10 +20,7 @@ import (
 func TestIdleAccountsLeaveMemory(t *testing.T) {
 	typing := tokens(`<message type="chat" from="romeo@example.net/a"/>`)
 	for name, calls := range map[string]func(*world){
-		"logout": func(w *world) { w.login("phone").Close() },
-		"no event": func(w *world) {
-			w.Message(juliet, "", parsed{typing, func(st *push.Stanza) { st.ID = "1" }})
-		},
+		"logout":                     func(w *world) { w.login("phone").Close() },
 		"archived without a session": func(w *world) { w.chat("1") },
 		"forgotten message": func(w *world) {
 			w.Message(juliet, "", typing)
@@ -64,10 +61,10 @@ func TestLoginWhileAccountIsRemoved(t *testing.T) {
 // All accounts share a timer. Each timeout is on time, whether it comes before
 // or after those that are already planned.
 func TestTimeoutsOfSeveralAccounts(t *testing.T) {
-	inFlakyCluster(t, func(c *flakyCluster) {
-		c.AckTimeout = 2 * time.Second
+	inCluster(t, func(w *world) {
+		w.AckTimeout = 2 * time.Second
 		late := make(chan time.Time, 10)
-		c.answerWith(func(_ context.Context, ev push.Event) error {
+		w.answerWith(func(_ context.Context, ev push.Event) error {
 			if _, ok := ev.(push.AckDelayed); ok {
 				late <- time.Now()
 			}
@@ -76,16 +73,16 @@ func TestTimeoutsOfSeveralAccounts(t *testing.T) {
 		for range 2 { // the timer has stopped before the second time
 			var want []time.Time
 			for i := range 3 {
-				s := c.Open(pushhost.Client{JID: fmt.Sprintf("u%d@example.com/phone", i)})
+				s := w.Open(pushhost.Client{JID: fmt.Sprintf("u%d@example.com/phone", i)})
 				s.ToClient(el(`<enabled xmlns="urn:xmpp:sm:3"/>`))
 				s.ToClient(said("romeo", "1", "Hi"))
-				want = append(want, time.Now().Add(c.AckTimeout))
+				want = append(want, time.Now().Add(w.AckTimeout))
 				time.Sleep(300 * time.Millisecond)
 			}
 			time.Sleep(time.Hour)
-			require.Len(c, late, len(want))
+			require.Len(w, late, len(want))
 			for _, at := range want {
-				require.WithinDuration(c, at, <-late, 0)
+				require.WithinDuration(w, at, <-late, 0)
 			}
 		}
 	})

@@ -84,13 +84,14 @@ func BenchmarkDelivery(b *testing.B) {
 }
 
 // BenchmarkUnregistered measures a message for an account without
-// registrations.
+// registrations. The texts alternate, because the Host keeps the last one.
 func BenchmarkUnregistered(b *testing.B) {
 	host, _ := connected(b)
-	var e pushhost.Element = pushhost.XML(benchMessage)
+	ids, messages := archived(2)
+	elements := []pushhost.Element{messages[0], messages[1]}
 	b.ReportAllocs()
-	for b.Loop() {
-		host.Message("nurse@example.com", "a1", e)
+	for i := 0; b.Loop(); i++ {
+		host.Message("nurse@example.com", ids[i%2], elements[i%2])
 	}
 }
 

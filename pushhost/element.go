@@ -80,6 +80,10 @@ func (t Tokens) reader() xml.TokenReader {
 // or Stanza.Info. To make a payload of its own alert the user, it sets
 // Stanza.Class to push.ClassImportant. It passes a Parsed for the message and
 // for each copy. See also [Read].
+//
+// Two messages with the same text and the same attribute id notify twice. So a
+// server that sends a message again on purpose, and has no archive ID for it,
+// gives both the same Stanza.ID.
 type Parsed interface {
 	Element
 	// Stanza returns the stanza for an account. If Stanza.ID is empty, the
@@ -93,14 +97,11 @@ type Parsed interface {
 const nameRequest = "request"
 
 // kindOf returns the kind and the local name of an element. It reads only the
-// start tag. The name is empty if the package has no use for the element. It is
-// nameRequest for some IQs.
+// start tag. The name is nameRequest for some IQs.
 func kindOf(e Element) (push.Kind, string) {
 	switch e := e.(type) {
 	case nil:
 		return push.KindNonza, ""
-	case XML:
-		return kindOfText(e)
 	case embedsXML:
 		return kindOfText(e.text())
 	}
@@ -161,9 +162,6 @@ func typeIn(data []byte) []byte {
 	}
 }
 
-// nonzas contains the names of the other elements that the package reads.
-var nonzas = [...]string{"a", "r", "active", "enabled", "success", "bound", "resumed"}
-
 // kindOfName is kindOf for the local name of an element.
 func kindOfName(name []byte) (push.Kind, string) {
 	switch string(name) {
@@ -173,13 +171,9 @@ func kindOfName(name []byte) (push.Kind, string) {
 		return push.KindPresence, "presence"
 	case "iq":
 		return push.KindIQ, "iq"
+	default: // for the frequent <a/> and <r/>, the conversion does not allocate
+		return push.KindNonza, string(name)
 	}
-	for _, known := range nonzas {
-		if string(name) == known {
-			return push.KindNonza, known
-		}
-	}
-	return push.KindNonza, ""
 }
 
 // localName returns the name in the first tag of data, without its prefix.
@@ -323,9 +317,7 @@ func writeStart(b *bytes.Buffer, start xml.StartElement, outer string) xml.Name 
 }
 
 func writeAttr(b *bytes.Buffer, name, value string) {
-	b.WriteString(" " + name + `="`)
-	_ = xml.EscapeText(b, []byte(value))
-	b.WriteByte('"')
+	b.Write(stanzaxml.AppendAttr(b.AvailableBuffer(), name, value))
 }
 
 const (
@@ -338,7 +330,8 @@ const (
 // the sender has forged (XEP-0359 §3). If id is empty, it only removes them.
 //
 // Use the result for [Host.Message], and for all copies that the account's
-// clients receive. If message is not one well-formed element, AddStanzaID
+// clients receive. The package recognises a copy by its last <stanza-id/> in
+// the account's name. If message is not one well-formed element, AddStanzaID
 // returns it unchanged.
 func AddStanzaID(message []byte, account, id string) []byte {
 	// A session's queue can hold the result for days, so it has no spare room.

@@ -52,8 +52,9 @@ func (s *Session) QueueRoom() int {
 // account, including equal ones.
 func (h *Host) RecentMessages(account string) (n int) {
 	a := h.lock(account)
-	defer a.raiseAndUnlock(nil)
-	for m := range a.recent.all() {
+	defer a.mu.Unlock()
+	defer a.removeIfIdle()
+	for _, m := range a.recent.all() {
 		for ; m != nil; m = m.older {
 			n++
 		}
@@ -76,7 +77,8 @@ func (h *Host) AddLost(n int64) { h.lost.Add(n) }
 func (h *Host) WhileRemoving(account string, f func()) {
 	a := h.lock(account)
 	f()
-	a.raiseAndUnlock(nil)
+	a.removeIfIdle()
+	a.mu.Unlock()
 }
 
 // LimitChecks replaces maxChecked. Call it before any other method.

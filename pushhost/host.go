@@ -14,6 +14,17 @@
 // [Session.Resumed]. With Config.Strict, [Host.Close] returns the mistakes that
 // the package has noticed in these calls. docs/hosts.md is the guide.
 //
+// # Rooms
+//
+// Call [Host.Message] for a room's message too: at least once for the account
+// of each member and occupant, with an empty archiveID. Equal messages of a
+// room within two seconds count as one. Devices that have not joined the room
+// are then notified.
+//
+// The package knows the user's nickname while a client is in the room. For
+// other members, Config.Chats has to provide it. Without a nickname, every text
+// counts as a mention of the user.
+//
 // # Locks
 //
 // All methods are safe for simultaneous use. The package raises the events of
@@ -26,6 +37,15 @@
 // [Host.Handle], [Host.Wait], [Host.Close], [Session.Move], and
 // [Session.FromClient] for a request to enable or disable push. Do not call
 // them while you hold a lock that a hook or the Store needs.
+//
+// # Bursts
+//
+// [Host.Message], [Host.Offline] and [Host.Raise] slow the server down if more
+// than 1,024 events of the account are pending, or events of more than 1,024
+// accounts. They then wait until one of them is done, but at most 100
+// milliseconds. If none was done in that time, the Store or a hook may need a
+// lock of the caller. So further calls do not wait until one is done. A phone
+// call never waits.
 package pushhost
 
 import (
@@ -80,6 +100,10 @@ type Host struct {
 	// For other stanzas, it begins with the next <r/>. An acknowledgement of
 	// further stanzas starts the time again.
 	//
+	// The device is also notified if its session gets no copy of an archived
+	// message within AckTimeout, or before its connection ends. A result of an
+	// archive query counts as a copy.
+	//
 	// If zero, the default of 30 seconds is used. A negative value disables the
 	// timeout. Set AckTimeout before the first call of Open.
 	AckTimeout time.Duration
@@ -105,7 +129,7 @@ type Host struct {
 	workers      line.Line // the accounts that have steps
 	brake        *brake    // for too many waiting accounts
 	ticker       ticker
-	failures     summary.Limiter // see logFailure
+	failures     summary.Limiter // for errors that can repeat themselves
 	lost         atomic.Int64    // see maxAllLost
 	lastRead     [32]lastRead    // by the hash of the account
 }
@@ -173,166 +197,71 @@ func accountOf(jid string) string { return addr.Spelled(addr.Bare(jid)) }
 // Message reports a message to or from an account. Call it for each message
 // that the server accepts, before the message is delivered or right after that.
 // If sender and recipient are different accounts of this server, call it for
-// both. A message that the account has sent should have the client's full JID
-// in its attribute from.
-//
-// Each call is a new message, even if its text and its attribute id are those
-// of an earlier one. If the server sends a message again on purpose, it passes
-// the same archiveID, or a [Parsed] with the same Stanza.ID. A device is then
-// notified only once.
+// both. Carbon copies, results of archive queries and a room's history notify
+// nobody, and can be left out. Message does not keep the element.
 //
 // archiveID is the ID of the message in the account's archive (XEP-0313), or
 // empty if the message is not archived. The copies that clients receive must
-// contain this ID in their last <stanza-id/> by the account; see [AddStanzaID].
-//
-// If a session does not get an archived message within AckTimeout, or before
-// its connection ends, its device is notified. A result of an archive query
-// counts as a copy. A message that is not archived notifies a device only if
-// the device's session gets a copy, or if the server calls Offline.
-//
-// Call Message for a room's message too: at least once for the account of each
-// member and occupant, with an empty archiveID. Equal messages of a room within
-// two seconds count as one. Devices that have not joined the room are then
-// notified. The package knows the user's nickname while a client is in the
-// room. For other members, Config.Chats has to provide it. Without a nickname,
-// every text counts as a mention of the user.
-//
-// A server can hold a room's messages back while a client is inactive
-// (XEP-0352). They notify the client's device when the connection ends, or when
-// more than 64 have waited for over a minute.
-//
-// Carbon copies, results of archive queries and a room's history notify nobody,
-// so the server need not pass them to Message.
+// contain it; see [AddStanzaID]. Each call is a new message, unless it repeats
+// an archiveID or the ID of a [Parsed].
 //
 // The attribute from must be authenticated, because a push service can remove
-// its registrations with a message (XEP-0357 §8).
-//
-// Message does not keep the element. It waits only in a burst: if more than
-// 1,024 events of the account are pending, or events of more than 1,024
-// accounts. It then waits until one of them is done, but at most 100
-// milliseconds. If none was done in that time, the Store or a hook may need a
-// lock of the caller. So further calls do not wait until one is done.
+// its registrations with a message (XEP-0357 §8). If the account has sent the
+// message, the attribute should be the client's full JID.
 func (h *Host) Message(account, archiveID string, message Element) {
 	if h.isOff() {
 		return
 	}
 	account = accountOf(account)
-	st := h.stanza(account, message, false)
+	st := h.stanza(account, message)
 	if isCarbonCopy(account, st.XML) {
 		return
 	}
-	fromRoom := isFromRoom(account, &st)
-	own := isOwn(account, &st)
-	// The archive's ID cannot be read from the copies of an unreadable message.
-	// They are recognized by their start tag instead.
-	_, isParsed := message.(Parsed)
-	isReadable := isParsed || st.Kind != push.KindMessage || st.XML != ""
-	if archiveID != "" && !fromRoom && isReadable {
+	if archiveID != "" && !isFromRoom(account, &st) && isReadable(message, &st) {
 		st.ID = archiveID
 		st.Archived = true
 	}
-	h.strict.message(account, archiveID, &st)
-	if own {
+	var notice push.Event
+	if isOwn(account, &st) {
 		st.From = cmp.Or(st.From, account)
 	} else {
 		st.To = cmp.Or(st.To, account)
-	}
-	var notice push.Event
-	if !own {
 		notice = affiliationNotice(account, &st, message)
 	}
 	a := h.lockFor(account, "Message")
 	if a == nil {
 		return
 	}
+	h.strict.message(a, archiveID, &st)
 	switch {
 	case notice != nil:
 		a.raiseAndThrottle(notice)
-	case fromRoom:
-		a.raiseAndThrottle(a.roomMessage(&st))
+	case isFromRoom(account, &st):
+		a.raiseAndThrottle(a.roomEvent(&st))
+	case archiveID != "":
+		a.raiseAndThrottle(a.archivedEvent(&st))
 	default:
-		a.raiseAndThrottle(a.message(&st, archiveID != "", own))
+		a.raiseAndThrottle(a.unarchivedEvent(&st))
 	}
-}
-
-// affiliationNotice returns the event for a message with which a push service
-// removes a registration of the account (XEP-0357 §8). For other messages it
-// returns nil. The argument st is the stanza of the element.
-func affiliationNotice(account string, st *push.Stanza, e Element) push.Event {
-	if st.Class != push.ClassPlain || st.Body != "" {
-		return nil
-	}
-	if st.Type != push.MessageNormal && st.Type != push.MessageHeadline {
-		return nil
-	}
-	notice, err := push.ParseAffiliation(xmlOf(e))
-	if err != nil || notice.Account != account {
-		return nil
-	}
-	return notice
-}
-
-// message records a message that is not from a room, and returns its event or
-// nil. a.mu must be held.
-func (a *accountState) message(st *push.Stanza, archived, own bool) push.Event {
-	now := a.host.now()
-	var m *message
-	var isNew bool
-	if len(a.sessions) > 0 || st.ID == "" {
-		m, isNew = a.messageOfCall(st, now)
-	}
-	// A message that is not archived reaches only the account's sessions. But a
-	// call rings on all devices.
-	isCall := st.Content == push.ContentCall || st.Content == push.ContentCallEnd
-	notArchived := !archived && !isCall
-	if notArchived && !mayAlert(st) && !mayWithdraw(st) {
-		return nil
-	}
-	if st.ID == "" {
-		st.ID = m.ensureID(a.sessions)
-	}
-	*st = a.withNicks(*st, a.nicksIn)
-	if isNew && archived && !own {
-		for _, s := range a.sessions {
-			s.expect(m, st, now)
-		}
-	}
-	return push.ArchiveAdded{Account: a.jid, Stanza: *st, NotArchived: notArchived}
 }
 
 // Offline reports that a message was put into an account's offline storage
 // (XEP-0160), or a subscription request was stored for it (RFC 6121 §3.1.3).
 // Call it after Message, and also when the server stores the queue of a session
-// that has ended. The call is optional for a message that is in the archive.
+// that has ended. Offline does not keep the element.
 //
-// Offline waits in the same case as Message, and does not keep the element.
+// The call is optional for an archived message. Without it, another message
+// notifies a device only if the device's session gets a copy.
 func (h *Host) Offline(account string, message Element) {
 	if h.isOff() {
 		return
 	}
 	account = accountOf(account)
-	st := h.stanza(account, message, true)
+	st := h.stanza(account, message)
 	h.strict.offline(account, &st)
-	a := h.lockFor(account, "Offline")
-	if a == nil {
-		return
+	if a := h.lockFor(account, "Offline"); a != nil {
+		a.raiseAndThrottle(a.offlineEvent(&st))
 	}
-	m := a.messageOfOffline(&st, h.now())
-	// A session can end with a copy of a message that another client has. That
-	// client's device must not be notified of it.
-	if m != nil && m.left && m.received {
-		a.raiseAndUnlock(nil)
-		return
-	}
-	for _, s := range a.sessions {
-		s.storedOffline(m)
-	}
-	if st.ID == "" && m != nil {
-		st.ID = m.ensureID(nil)
-	} else if st.ID == "" {
-		st.ID = randomID(keyOf(&st))
-	}
-	a.raiseAndThrottle(push.Offline{Account: account, Stanza: a.withNicks(st, a.nicksIn)})
 }
 
 // lockFor is like lock, and reports a late call of the given method.
@@ -350,9 +279,8 @@ func (h *Host) lockFor(account, method string) *accountState {
 
 // Raise passes an event to the Engine, after the earlier events of its account.
 // It is for events that the package does not raise, such as push.ChatChanged.
-// Raise waits in the same case as Message. The event must not change
-// afterwards. A removal, such as push.AccountRemoved, is repeated until the
-// Store or the cluster has made it.
+// The event must not change afterwards. A removal, such as push.AccountRemoved,
+// is repeated until the Store or the cluster has made it.
 func (h *Host) Raise(ev push.Event) {
 	if h.isOff() {
 		return
@@ -366,7 +294,8 @@ func (h *Host) Raise(ev push.Event) {
 	}
 }
 
-// Handle is like Raise, but waits for the Engine and returns its results.
+// Handle is like Raise, but waits for the Engine and returns its results. If a
+// cluster refuses the event, Handle does not repeat it.
 //
 // Handle implements [push.EventHandler], so a server can refuse some requests
 // to enable push. It reads an IQ with [push.ParseRequest] and [Session.ID], and
@@ -383,7 +312,7 @@ func (h *Host) Handle(ctx context.Context, ev push.Event) (push.Decision, error)
 	if err := a.wait(ctx); err != nil {
 		return push.Decision{}, err
 	}
-	if _, ok := ev.(push.PushEnable); ok && a.hasLostRemovals() {
+	if a.waitsForRemoval(ev) {
 		return push.Decision{}, errNotRemoved
 	}
 	return h.engine.Handle(ctx, ev)
@@ -423,9 +352,9 @@ func (h *Host) Wait(ctx context.Context, account string) error {
 // restart.
 //
 // Close returns the error of the Engine. It also returns an error if the Engine
-// has refused messages during an outage, and still refuses them. With
-// Config.Strict, the error also contains the mistakes of the server, and then
-// wraps [push.ErrMisuse].
+// has refused messages or removals during an outage, and still refuses them.
+// With Config.Strict, the error also contains the mistakes of the server, and
+// then wraps [push.ErrMisuse].
 func (h *Host) Close(ctx context.Context) error {
 	if h.isOff() {
 		return nil
@@ -448,10 +377,14 @@ func (h *Host) Close(ctx context.Context) error {
 			break
 		}
 	}
-	if slices.ContainsFunc(all, (*accountState).hasLostRemovals) {
+	if slices.ContainsFunc(all, func(a *accountState) bool { return a.lostRemoval() != nil }) {
 		errs = append(errs, errors.New("pushhost: closed with removals that have not been made"))
 	}
-	errs = append(errs, h.lostError(), h.engine.Close(ctx))
+	if n := h.lost.Load(); n > 0 {
+		errs = append(errs, fmt.Errorf("pushhost: closed with %d messages "+
+			"that the Engine has not accepted; they notify nobody", n))
+	}
+	errs = append(errs, h.engine.Close(ctx))
 	for _, s := range h.failures.Flush() {
 		h.logSummary(s)
 	}

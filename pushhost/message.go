@@ -1,89 +1,51 @@
 package pushhost
 
 import (
+	"cmp"
 	"crypto/rand"
-	"iter"
+	"maps"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/xmpp-push/push"
 	parts "github.com/xmpp-push/push/internal/message"
 )
 
-// This file finds the message that a copy belongs to.
+// This file finds the message that a stanza belongs to, and gives it an ID.
+//
+// The Engine notifies a device once for each ID. So all copies of a message
+// need the same ID, or the device is notified twice. And a new message needs a
+// new ID, or the device is not notified at all.
 //
 // A message is one call of Host.Message. Its copies reach Session.ToClient and
-// Host.Offline, shortly before or after that call. If the message has an ID of
-// an archive, a room or the server, its copies have the same one. Otherwise
-// they are recognised by their content, and the package chooses the ID.
+// Host.Offline, shortly before or after that call. So an account remembers its
+// recent messages, and each of these calls looks for its message among them.
+//
+// If an archive, a room or the server has given the message an ID, the copies
+// have that ID too, and the search is simple. Otherwise only the content
+// identifies a copy, and several messages can be equal: a bot may send "Door
+// open" twice in a second. Four functions choose among equal messages:
+//
+//   - messageOfCall, for Host.Message
+//   - messageOfCopy, for Session.ToClient
+//   - messageOfOffline, for Host.Offline
+//   - messageOfRestoredCopy, for a stanza of Client.Queue
+//
+// A message without an ID gets one from ensureID as soon as an event needs it.
 //
 // account.mu must be held for the methods in this file.
-
-// messages is the part of accountState that this file uses.
-type messages struct {
-	recent  messageIndex
-	sweepAt time.Duration // when to remove old messages, or zero
-}
-
-// messageIndex contains the newest message for each key; see keyOf. Most
-// accounts have only one recent message, which needs no map.
-type messageIndex struct {
-	one  *message
-	more map[uint64]*message
-}
-
-// newest returns the newest message with a key, or nil.
-func (x *messageIndex) newest(key uint64) *message {
-	if x.one != nil && x.one.key == key {
-		return x.one
-	}
-	return x.more[key]
-}
-
-// set makes m the newest message with its key.
-func (x *messageIndex) set(m *message) {
-	switch {
-	case x.one != nil && x.one.key == m.key, x.len() == 0:
-		x.one = m
-	case x.more == nil:
-		x.more = map[uint64]*message{m.key: m}
-	default:
-		x.more[m.key] = m
-	}
-}
-
-// len returns the number of keys.
-func (x *messageIndex) len() int {
-	if x.one == nil {
-		return len(x.more)
-	}
-	return len(x.more) + 1
-}
-
-// all returns the newest message of each key.
-func (x messageIndex) all() iter.Seq[*message] {
-	return func(yield func(*message) bool) {
-		if x.one != nil && !yield(x.one) {
-			return
-		}
-		for _, m := range x.more {
-			if !yield(m) {
-				return
-			}
-		}
-	}
-}
 
 // message is a message of an account.
 type message struct {
 	// id is its Stanza.ID. It is empty until an event needs it.
 	id    string
-	key   uint64
+	key   uint64   // the result of keyOf
 	older *message // the previous one with the same key, while both are recent
 	// at is the time of the call of Message, or of the first copy before that.
 	at time.Duration
-	// until is the time for which the message stays in messages.recent.
+	// until is the time until which the account remembers the message.
 	until time.Duration
 	// sentTo contains the tags of the sessions that have a copy.
 	sentTo sessionSet
@@ -97,13 +59,6 @@ type message struct {
 	history  bool // it is part of a room's history
 }
 
-// sessionSet is a set of values of Session.tag.
-type sessionSet [maxSessions / 64]uint64
-
-func (t *sessionSet) add(tag uint8)      { t[tag/64] |= 1 << (tag % 64) }
-func (t *sessionSet) remove(tag uint8)   { t[tag/64] &^= 1 << (tag % 64) }
-func (t *sessionSet) has(tag uint8) bool { return t[tag/64]&(1<<(tag%64)) != 0 }
-
 const (
 	// maxMessageDelay is the time within which a server makes the calls for a
 	// message and for its copies.
@@ -113,11 +68,245 @@ const (
 	// leftFor is how long the messages of an ended session are remembered. The
 	// server may store them offline, or deliver them to another session.
 	leftFor = time.Minute
-	// maxRecent limits the keys of messages.recent, and maxEqual the messages
-	// of a key. If a message is forgotten, it can notify twice.
+	// maxRecent limits the keys of an account's recent messages, and maxEqual
+	// the messages of a key. If a message is forgotten, it can notify twice.
 	maxRecent = 2 * maxQueue
 	maxEqual  = 64
 )
+
+// isFresh reports whether the server can still be making its calls for m.
+func (m *message) isFresh(now time.Duration) bool { return now-m.at < maxMessageDelay && !m.old }
+
+// archivedEvent handles a call of Host.Message for an archived message, and
+// returns its event.
+func (a *accountState) archivedEvent(st *push.Stanza) push.Event {
+	// Without a session, only Offline can get a copy, which has the same ID.
+	if len(a.sessions) == 0 && st.ID != "" {
+		return push.ArchiveAdded{Account: a.jid, Stanza: *st}
+	}
+	m, isNew := a.recordCall(st)
+	ev := a.archiveAdded(m, st)
+	if isNew && !isOwn(a.jid, st) {
+		for _, s := range a.sessions {
+			s.expect(m, &ev.Stanza)
+		}
+	}
+	return ev
+}
+
+// unarchivedEvent handles a call of Host.Message for a message that is not
+// archived, and returns its event or nil.
+func (a *accountState) unarchivedEvent(st *push.Stanza) push.Event {
+	m, _ := a.recordCall(st)
+	switch {
+	// A phone call rings on all devices, whether it is archived or not.
+	case st.Content == push.ContentCall || st.Content == push.ContentCallEnd:
+		return a.archiveAdded(m, st)
+	// Other messages reach only the account's sessions.
+	case mayAlert(st) || mayWithdraw(st):
+		ev := a.archiveAdded(m, st)
+		ev.NotArchived = true
+		return ev
+	default:
+		return nil
+	}
+}
+
+// archiveAdded returns the event for the message m, whose stanza is st.
+func (a *accountState) archiveAdded(m *message, st *push.Stanza) push.ArchiveAdded {
+	st.ID = cmp.Or(st.ID, m.ensureID(a.sessions))
+	return push.ArchiveAdded{Account: a.jid, Stanza: a.withNicks(*st, a.nicksIn)}
+}
+
+// recordCall records a call of Host.Message, and returns its message. isNew is
+// false if an earlier call has already reported the message to the Engine.
+func (a *accountState) recordCall(st *push.Stanza) (m *message, isNew bool) {
+	m = a.messageOfCall(st)
+	if st.ID == "" {
+		for _, s := range a.sessions {
+			s.claimDoubtful(m)
+		}
+	}
+	m.id = cmp.Or(m.id, st.ID)
+	// If the Engine has refused the event, the server can call Message again.
+	isNew = !m.reported || a.failureSince(m.at) != nil
+	m.reported = true
+	return m, isNew
+}
+
+// messageOfCall returns the message for a call of Host.Message.
+func (a *accountState) messageOfCall(st *push.Stanza) *message {
+	now := a.host.now()
+	// The server may have delivered the message first.
+	isUnreported := func(m *message) bool { return !m.reported && m.isFresh(now) }
+	if m := a.find(st, now, isUnreported); m != nil {
+		return m
+	}
+	// It may even have done so before the archive had chosen the ID.
+	withoutID := *st
+	withoutID.ID = ""
+	if m := a.find(&withoutID, now, isUnreported); m != nil {
+		return m
+	}
+	// A room sends a copy to each of the account's clients (XEP-0045 §7.4), and
+	// the server can pass each of them to Message.
+	isRepeated := func(m *message) bool { return m.isFresh(now) && isFromRoom(a.jid, st) }
+	if m := a.find(st, now, isRepeated); m != nil {
+		return m
+	}
+	return a.add(st, now)
+}
+
+// entryOfCopy handles a call of ToClient with a message, and returns its entry.
+func (s *Session) entryOfCopy(e Element, st *push.Stanza) entry {
+	now := s.account.host.now()
+	n := entry{Element: e, sent: now, kind: push.KindMessage, mayAlert: mayAlert(st)}
+	if expected := s.delivered(st); expected != nil {
+		n.message = expected.message
+	} else {
+		n.message = s.messageOfCopy(st, now)
+		n.isOld = n.mayAlert && s.mayHaveNotified(n.message, st)
+	}
+	n.message.sentTo.add(s.tag)
+	// The stanza looks like one that the server passes on from an ended session
+	// or from offline storage. But a call of Message can still follow.
+	n.doubtful = n.message.left || n.message.offline
+	if s.isPrivate(st) {
+		s.deliveredPrivately(st, now)
+	}
+	return n
+}
+
+// messageOfCopy returns the message for a copy that the session did not expect.
+func (s *Session) messageOfCopy(st *push.Stanza, now time.Duration) *message {
+	a := s.account
+	// Usually a session gets only one copy of each message.
+	lacksCopy := func(m *message) bool {
+		switch {
+		case m.sentTo.has(s.tag):
+			return false
+		// The server adds a <delay/> to a message from offline storage.
+		case m.offline && !m.isFresh(now):
+			return hasDelay(st)
+		default:
+			return m.isFresh(now) || m.left
+		}
+	}
+	if m := a.find(st, now, lacksCopy); m != nil {
+		return m
+	}
+	// It gets a second one if the server passes on an ended session's queue.
+	isPassedOn := func(m *message) bool { return m.left && !m.offline }
+	if m := a.find(st, now, isPassedOn); m != nil {
+		return m
+	}
+	return a.add(st, now)
+}
+
+// mayHaveNotified reports whether the Engine may have decided to notify the
+// device of m before the session got the copy st.
+func (s *Session) mayHaveNotified(m *message, st *push.Stanza) bool {
+	// The Engine knows a message only by its ID.
+	return m.id != "" && (m.left || m.offline || s.hasMissedSome || hasDelay(st))
+}
+
+// claimDoubtful is called for the message m of a call of Host.Message. The
+// server may have delivered m just before. If the package has taken that copy
+// for an older, equal message, claimDoubtful corrects the session's entry.
+func (s *Session) claimDoubtful(m *message) {
+	if len(s.entries) == 0 || m.sentTo.has(s.tag) {
+		return
+	}
+	e := &s.entries[len(s.entries)-1]
+	if !e.doubtful || e.message.key != m.key || m.at-e.sent >= maxMessageDelay {
+		return
+	}
+	e.message = m
+	e.doubtful = false
+	m.sentTo.add(s.tag)
+	// The Engine may already know the entry under the wrong ID.
+	if s.reported == s.size() {
+		s.reportLast(rankFixed)
+	}
+}
+
+// offlineEvent handles a call of Host.Offline, and returns its event or nil.
+func (a *accountState) offlineEvent(st *push.Stanza) push.Event {
+	m := a.messageOfOffline(st)
+	m.offline = true
+	// A session can end with a copy of a message that another client has. That
+	// client's device must not be notified of it.
+	if m.left && m.received {
+		return nil
+	}
+	for _, s := range a.sessions {
+		s.storedOffline(m)
+	}
+	st.ID = m.ensureID(nil)
+	return push.Offline{Account: a.jid, Stanza: a.withNicks(*st, a.nicksIn)}
+}
+
+// messageOfOffline returns the message for a call of Host.Offline.
+func (a *accountState) messageOfOffline(st *push.Stanza) *message {
+	now := a.host.now()
+	// The server stores a new message, or one from an ended session's queue.
+	isUnstored := func(m *message) bool { return !m.offline && (m.reported || m.left) }
+	if m := a.find(st, now, isUnstored); m != nil {
+		return m
+	}
+	// It can store a message again, if several sessions have ended with a copy.
+	isStoredAgain := func(m *message) bool { return m.left || m.reported && m.isFresh(now) }
+	if m := a.find(st, now, isStoredAgain); m != nil {
+		return m
+	}
+	// No further copy will follow, so the account need not remember it.
+	return &message{id: st.ID, key: keyOf(st)}
+}
+
+// messageOfRestoredCopy returns the message for a stanza of Client.Queue. The
+// argument id is the ID that the stored state has for the stanza, or empty.
+func (s *Session) messageOfRestoredCopy(st *push.Stanza, id string) *message {
+	a := s.account
+	now := a.host.now()
+	// Another session may have restored the same message.
+	isSame := func(m *message) bool { return m.id == id }
+	// If the state is older than the queue, its ID can be that of another
+	// message. Then only the content can show that two copies belong together.
+	if !strings.HasSuffix(id, suffixOf(keyOf(st))) {
+		id = st.ID
+		isSame = func(m *message) bool {
+			return !m.sentTo.has(s.tag) && (m.old || m.left || m.isFresh(now))
+		}
+	}
+	if m := a.find(st, now, isSame); m != nil {
+		return m
+	}
+	m := a.add(st, now)
+	m.id = id
+	m.old = true
+	return m
+}
+
+// find returns the recent message that st belongs to, or nil. If st has an ID,
+// that is the message with this ID. Otherwise find considers the equal messages
+// for which fits returns true. It returns the oldest fresh one, or else the
+// oldest one.
+func (a *accountState) find(st *push.Stanza, now time.Duration,
+	fits func(*message) bool) (found *message) {
+	for m := a.recent.newest(keyOf(st)); m != nil; m = m.older {
+		switch {
+		case st.ID != "":
+			if m.id == st.ID {
+				return m
+			}
+		// No server removes a <delay/>, so st is not a copy of this message.
+		case m.delayed && !hasDelay(st):
+		case fits(m) && (found == nil || m.isFresh(now) || !found.isFresh(now)):
+			found = m
+		}
+	}
+	return found
+}
 
 // keyOf returns a hash of the ID of st, or of its content if it has no ID.
 func keyOf(st *push.Stanza) uint64 {
@@ -145,20 +334,47 @@ func hashOf(parts ...string) uint64 {
 	return sum
 }
 
-// idFor returns the ID of a stanza in the session's queue that has none of its
-// own. The ID stays the same when the session continues after a restart, so
-// that the stanza does not notify again. The key is part of it, because a
-// server that was killed can use a number again.
-func (s *Session) idFor(number uint32, key uint64) string {
-	position := strconv.FormatUint(uint64(number), 10)
-	return parts.ChosenIDPrefix + s.id.ID + "#" + position + suffixOf(key)
+// The package chooses an ID from the place of a copy in a session's queue: the
+// ID of the session, and the number of the stanza (XEP-0198 §4). Both stay the
+// same when the session continues after a restart. So the copy gets the same ID
+// again, and does not notify twice.
+
+// ensureID returns the ID of m for an event that belongs to no session, and
+// chooses one if necessary. The argument sessions contains the sessions that
+// get a copy.
+func (m *message) ensureID(sessions []*Session) string {
+	if m.id != "" {
+		return m.id
+	}
+	switch s := likelyToContinue(sessions); {
+	case s == nil || !s.counting:
+		m.id = randomID(m.key)
+	case m.sentTo.has(s.tag): // the copy is probably the latest stanza
+		m.id = s.claimID(s.numbered, m.key)
+	default: // it will probably be the next one
+		m.id = s.claimID(s.numbered+1, m.key)
+	}
+	return m.id
 }
 
-// suffixOf returns the end of the IDs that the package chooses for a key.
-func suffixOf(key uint64) string { return "#" + strconv.FormatUint(key>>32, 36) }
+// likelyToContinue returns the session that is most likely to have a queue at a
+// restart: a disconnected one, or else the oldest. It returns nil if there is
+// no session.
+func likelyToContinue(sessions []*Session) *Session {
+	if len(sessions) == 0 {
+		return nil
+	}
+	i := slices.IndexFunc(sessions, func(s *Session) bool { return s.disconnected })
+	return sessions[max(i, 0)]
+}
 
-// randomID returns a new ID for a message with the given key.
-func randomID(key uint64) string { return parts.ChosenIDPrefix + rand.Text() + suffixOf(key) }
+// ensureID returns the ID of an entry's message, and chooses one if necessary.
+func (s *Session) ensureID(e *entry) string {
+	if e.message.id == "" {
+		e.message.id = s.claimID(e.number, e.message.key)
+	}
+	return e.message.id
+}
 
 // claimID returns an ID for a message that has, or probably gets, the given
 // number in the session's queue. If the session did not get the last message
@@ -172,43 +388,32 @@ func (s *Session) claimID(number uint32, key uint64) string {
 	return s.idFor(number, key)
 }
 
-// ensureID returns the ID of an entry's message, and chooses one if necessary.
-func (s *Session) ensureID(e *entry) string {
-	if e.message.id == "" {
-		e.message.id = s.claimID(e.number, e.message.key)
-	}
-	return e.message.id
+// idFor returns the ID of the stanza with the given number in the session's
+// queue. The key is part of it, because a server that was killed can use a
+// number again.
+func (s *Session) idFor(number uint32, key uint64) string {
+	position := strconv.FormatUint(uint64(number), 10)
+	return parts.ChosenIDPrefix + s.id.ID + "#" + position + suffixOf(key)
 }
 
-// ensureID returns the ID of m for an event that belongs to no session, and
-// chooses one if necessary. The argument sessions contains the sessions that
-// get a copy. If possible, the ID is the one that idFor returns for such a copy
-// after a restart.
-func (m *message) ensureID(sessions []*Session) string {
-	if m.id != "" {
-		return m.id
-	}
-	i := max(slices.IndexFunc(sessions, func(s *Session) bool { return s.disconnected }), 0)
-	switch {
-	case len(sessions) == 0 || !sessions[i].counting:
-		m.id = randomID(m.key)
-	case m.sentTo.has(sessions[i].tag):
-		m.id = sessions[i].claimID(sessions[i].numbered, m.key)
-	default:
-		m.id = sessions[i].claimID(sessions[i].numbered+1, m.key)
-	}
-	return m.id
+// randomID returns a new ID for a message with the given key.
+func randomID(key uint64) string { return parts.ChosenIDPrefix + rand.Text() + suffixOf(key) }
+
+// suffixOf returns the end of the IDs that the package chooses for a key.
+func suffixOf(key uint64) string { return "#" + strconv.FormatUint(key>>32, 36) }
+
+// add returns a new recent message for st.
+func (a *accountState) add(st *push.Stanza, now time.Duration) *message {
+	m := &message{id: st.ID, key: keyOf(st), at: now, delayed: st.ID == "" && hasDelay(st)}
+	a.remember(m, now+recentFor)
+	return m
 }
 
-// isFresh reports whether the server can still be making its calls for m.
-func (m *message) isFresh(now time.Duration) bool { return now-m.at < maxMessageDelay && !m.old }
-
-// remember makes m the newest message with its key until the given time.
+// remember makes sure that the account remembers m until the given time.
 func (a *accountState) remember(m *message, until time.Duration) {
 	m.until = max(m.until, until)
 	if a.sweepAt == 0 {
-		a.sweepAt = a.host.now() + recentFor
-		a.tickBy(a.sweepAt)
+		a.planSweep()
 	}
 	if a.recent.len() >= maxRecent {
 		a.recent = messageIndex{}
@@ -228,26 +433,24 @@ func (a *accountState) remember(m *message, until time.Duration) {
 	a.recent.set(m)
 }
 
-// add returns a new recent message for st.
-func (a *accountState) add(st *push.Stanza, now time.Duration) *message {
-	m := &message{id: st.ID, key: keyOf(st), at: now, delayed: st.ID == "" && hasDelay(st)}
-	a.remember(m, now+recentFor)
-	return m
+// planSweep plans the next call of sweep.
+func (a *accountState) planSweep() {
+	a.sweepAt = a.host.now() + recentFor
+	a.tickBy(a.sweepAt)
 }
 
 // sweep forgets old messages.
 func (a *accountState) sweep(now time.Duration) {
-	before := a.recent
+	before := a.recent.all()
 	a.recent = messageIndex{} // a map does not shrink
-	for m := range before.all() {
+	for _, m := range before {
 		if m := m.withoutExpired(now); m != nil {
 			a.recent.set(m)
 		}
 	}
 	a.sweepAt = 0
 	if a.recent.len() > 0 {
-		a.sweepAt = now + recentFor
-		a.tickBy(a.sweepAt)
+		a.planSweep()
 	}
 }
 
@@ -266,153 +469,62 @@ func (m *message) withoutExpired(now time.Duration) *message {
 	return m
 }
 
-// find returns the recent message that st can be a copy of, or nil. A message
-// with an ID is always the same. Among equal messages without one, find
-// considers those for which isFree returns true. It returns the oldest fresh
-// one, or else the oldest one.
-func (a *accountState) find(st *push.Stanza, now time.Duration,
-	isFree func(*message) bool) (found *message) {
-	for m := a.recent.newest(keyOf(st)); m != nil; m = m.older {
-		switch {
-		case st.ID != "":
-			if m.id == st.ID {
-				return m
-			}
-		case m.delayed && !hasDelay(st): // no server removes that element
-		case isFree(m) && (found == nil || m.isFresh(now) || !found.isFresh(now)):
-			found = m
-		}
-	}
-	return found
+// messageIndex contains the newest message for each key; see keyOf. Most
+// accounts have only one recent message, which needs no map.
+type messageIndex struct {
+	one  *message // nil only if the index is empty
+	more map[uint64]*message
 }
 
-// messageOfCall returns the message for a call of Host.Message. isNew is false
-// if an earlier call has reported the same message.
-func (a *accountState) messageOfCall(st *push.Stanza, now time.Duration) (m *message, isNew bool) {
-	// The server may have delivered the message first.
-	isUnreported := func(m *message) bool { return !m.reported && m.isFresh(now) }
-	m = a.find(st, now, isUnreported)
-	if m == nil && st.ID != "" && a.recent.len() > 0 { // and without its ID
-		unstamped := *st
-		unstamped.ID = ""
-		m = a.find(&unstamped, now, isUnreported)
+// newest returns the newest message with a key, or nil.
+func (x *messageIndex) newest(key uint64) *message {
+	if x.one != nil && x.one.key == key {
+		return x.one
 	}
-	// A room sends a copy to each of the account's clients (XEP-0045 §7.4), and
-	// the server can pass each of them to Message.
-	if m == nil && isFromRoom(a.jid, st) {
-		m = a.find(st, now, func(m *message) bool { return m.isFresh(now) })
-	}
-	if m == nil {
-		m = a.add(st, now)
-	}
-	for _, s := range a.sessions {
-		if st.ID == "" && !m.sentTo.has(s.tag) {
-			s.claimDoubtful(m)
-		}
-	}
-	if m.id == "" {
-		m.id = st.ID
-	}
-	isNew = !m.reported || a.failureSince(m.at) != nil // see Host.Wait
-	m.reported = true
-	return m, isNew
+	return x.more[key]
 }
 
-// entryOfCopy returns the entry for a message to the client. The argument
-// restoring is set for a stanza of Client.Queue.
-func (s *Session) entryOfCopy(e Element, st *push.Stanza, now time.Duration, restoring bool) entry {
-	expected, isExpected := s.delivered(st)
-	m := expected.message
-	if !isExpected {
-		m = s.messageOfCopy(st, now, restoring)
-	}
-	if s.isPrivate(st) {
-		s.deliveredPrivately(st, now)
-	}
-	n := entry{Element: e, message: m, sent: now, kind: push.KindMessage, mayAlert: mayAlert(st)}
-	n.doubtful = m.left || m.offline
-	m.sentTo.add(s.tag)
-	if !isExpected && n.mayAlert && m.id != "" { // the Engine knows a message only by its ID
-		n.isOld = m.left || m.offline || s.hasMissedSome || hasDelay(st)
-	}
-	return n
-}
-
-// messageOfCopy returns the message for a copy that is not in s.missed.
-func (s *Session) messageOfCopy(st *push.Stanza, now time.Duration, restoring bool) *message {
-	a := s.account
-	m := a.find(st, now, func(m *message) bool {
-		switch {
-		case m.sentTo.has(s.tag):
-			return false
-		case m.offline && !m.isFresh(now):
-			return hasDelay(st)
-		}
-		return m.isFresh(now) || m.left || m.old && restoring
-	})
-	if m == nil { // the server delivers the queue of an ended session
-		m = a.find(st, now, func(m *message) bool { return m.left && !m.offline })
-	}
-	if m == nil {
-		m = a.add(st, now)
-		m.old = restoring
-	}
-	return m
-}
-
-// restoredCopy returns the message of a stanza in Client.Queue that had the
-// given ID in the last process.
-func (s *Session) restoredCopy(st *push.Stanza, id string) *message {
-	a := s.account
-	now := a.host.now()
-	m := a.find(st, now, func(m *message) bool { return m.id == id })
-	if m == nil {
-		m = a.add(st, now)
-	}
-	m.id = id
-	m.old = true
-	m.sentTo.add(s.tag)
-	return m
-}
-
-// claimDoubtful is called for a new message. If the session's last stanza was
-// a doubtful copy of an equal message, it is a copy of m instead.
-func (s *Session) claimDoubtful(m *message) {
-	last := len(s.entries) - 1
-	if last < 0 {
-		return
-	}
-	e := &s.entries[last]
-	if !e.doubtful || e.message.key != m.key || m.at-e.sent >= maxMessageDelay {
-		return
-	}
-	e.message = m
-	e.doubtful = false
-	m.sentTo.add(s.tag)
-	if int(s.reported) > last {
-		s.reportLast(nil)
+// set makes m the newest message with its key.
+func (x *messageIndex) set(m *message) {
+	switch {
+	case x.one == nil || x.one.key == m.key:
+		x.one = m
+	case x.more == nil:
+		x.more = map[uint64]*message{m.key: m}
+	default:
+		x.more[m.key] = m
 	}
 }
 
-// messageOfOffline returns the message that a call of Host.Offline belongs to,
-// or nil if its ID is enough.
-func (a *accountState) messageOfOffline(st *push.Stanza, now time.Duration) *message {
-	m := a.find(st, now, func(m *message) bool { return !m.offline && (m.reported || m.left) })
-	if m == nil { // several sessions have ended with a copy
-		m = a.find(st, now, func(m *message) bool { return m.left || m.reported && m.isFresh(now) })
+// len returns the number of keys.
+func (x *messageIndex) len() int {
+	if x.one == nil {
+		return 0
 	}
-	if m != nil {
-		m.offline = true
-	}
-	return m
+	return len(x.more) + 1
 }
+
+// all returns the newest message of each key.
+func (x *messageIndex) all() []*message {
+	if x.one == nil {
+		return nil
+	}
+	return slices.AppendSeq([]*message{x.one}, maps.Values(x.more))
+}
+
+// sessionSet is a set of values of Session.tag.
+type sessionSet [maxSessions / 64]uint64
+
+func (t *sessionSet) add(tag uint8)      { t[tag/64] |= 1 << (tag % 64) }
+func (t *sessionSet) remove(tag uint8)   { t[tag/64] &^= 1 << (tag % 64) }
+func (t *sessionSet) has(tag uint8) bool { return t[tag/64]&(1<<(tag%64)) != 0 }
 
 // freeTag returns a value for Session.tag that no session of the account has.
 func (a *accountState) freeTag() (tag uint8) {
 	for slices.ContainsFunc(a.sessions, func(s *Session) bool { return s.tag == tag }) {
 		tag++
 	}
-	for m := range a.recent.all() {
+	for _, m := range a.recent.all() {
 		for ; m != nil; m = m.older {
 			m.sentTo.remove(tag)
 		}

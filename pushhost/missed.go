@@ -40,19 +40,21 @@ const maxMissed = 1024
 
 // expect records that the session should get a message that is reported to the
 // Engine.
-func (s *Session) expect(m *message, st *push.Stanza, now time.Duration) {
+func (s *Session) expect(m *message, st *push.Stanza) {
 	// A call rings on all devices anyway.
 	if st.Class != push.ClassImportant || st.History || st.NoStore || m.sentTo.has(s.tag) {
 		return
 	}
+	now := s.account.host.now()
 	if s.isForOtherClient(st) && s.account.privateCopies(st, now).sentTo.has(s.tag) {
 		s.noteReceived(st.ID)
 		return
 	}
 	if len(s.missed) == maxMissed {
-		s.reportMissed([]push.Stanza{s.removeMissed(0).Stanza})
+		s.reportMissed([]push.Stanza{s.missed[0].Stanza})
+		s.missed = slices.Delete(s.missed, 0, 1)
 	}
-	o := missed{Stanza: *st, message: m, due: s.dueTime(st, now), asleep: s.disconnected}
+	o := &missed{Stanza: *st, message: m, due: s.dueTime(st, now), asleep: s.disconnected}
 	s.missed = append(s.missed, o)
 	if o.due != 0 {
 		s.account.tickBy(o.due)
@@ -76,62 +78,36 @@ func (s *Session) dueTime(st *push.Stanza, now time.Duration) time.Duration {
 	return 0
 }
 
-// removeMissed removes s.missed[i] and returns it.
-func (s *Session) removeMissed(i int) missed {
-	o := s.missed[i]
-	switch {
-	case len(s.missed) == 1:
-		s.missed = nil
-	case i == 0: // the usual case need not move the others
-		s.missed[0] = missed{}
-		s.missed = s.missed[1:]
-	default:
-		s.missed = slices.Delete(s.missed, i, i+1)
+// removeMissed removes the oldest message for which match returns true. It
+// returns that message, or nil.
+func (s *Session) removeMissed(match func(*missed) bool) *missed {
+	i := slices.IndexFunc(s.missed, match)
+	if i < 0 {
+		return nil
 	}
+	o := s.missed[i]
+	s.missed = slices.Delete(s.missed, i, i+1)
 	return o
 }
 
-// dropMissed removes the messages for which drop returns true.
+// dropMissed removes all messages for which drop returns true. It frees the
+// list if none is left.
 func (s *Session) dropMissed(drop func(*missed) bool) {
-	kept := s.missed[:0]
-	for i := range s.missed {
-		if !drop(&s.missed[i]) {
-			kept = append(kept, s.missed[i])
-		}
-	}
-	clear(s.missed[len(kept):])
-	switch {
-	case len(kept) == 0:
+	s.missed = slices.DeleteFunc(s.missed, drop)
+	if len(s.missed) == 0 {
 		s.missed = nil
-	case len(kept) < cap(kept)/4: // a burst must not keep its memory
-		s.missed = slices.Clone(kept)
-	default:
-		s.missed = kept
 	}
-}
-
-// indexOfMissed returns the index in s.missed of the first message for which
-// match returns true, or -1.
-func (s *Session) indexOfMissed(match func(*missed) bool) int {
-	for i := range s.missed {
-		if match(&s.missed[i]) {
-			return i
-		}
-	}
-	return -1
 }
 
 // delivered is called with a copy for the session. If the session expects the
-// copy, delivered removes its message from s.missed and returns it.
-func (s *Session) delivered(st *push.Stanza) (o missed, ok bool) {
-	i := s.indexOfMissed(func(o *missed) bool { return o.ID == st.ID })
-	if i < 0 && !st.Archived { // the server has not added the ID
-		i = s.indexOfMissed(func(o *missed) bool { return hasSameContent(&o.Stanza, st) })
+// copy, delivered removes its message from s.missed and returns it. Otherwise
+// it returns nil.
+func (s *Session) delivered(st *push.Stanza) *missed {
+	o := s.removeMissed(func(o *missed) bool { return o.ID == st.ID })
+	if o == nil && !st.Archived { // the server has not added the ID
+		o = s.removeMissed(func(o *missed) bool { return hasSameContent(&o.Stanza, st) })
 	}
-	if i < 0 {
-		return missed{}, false
-	}
-	return s.removeMissed(i), true
+	return o
 }
 
 // hasSameContent reports whether two stanzas can be copies of one message.
@@ -183,8 +159,7 @@ func (s *Session) deliveredPrivately(st *push.Stanza, now time.Duration) {
 // storedOffline is called when the server stores m offline. That notifies the
 // device, so the session no longer waits for m.
 func (s *Session) storedOffline(m *message) {
-	if i := s.indexOfMissed(func(o *missed) bool { return o.message == m }); i >= 0 {
-		s.removeMissed(i)
+	if s.removeMissed(func(o *missed) bool { return o.message == m }) != nil {
 		s.hasMissedSome = true
 	}
 }
@@ -213,8 +188,7 @@ func (s *Session) forgetNotified(now time.Duration) {
 // the device must now be notified of.
 func (s *Session) takeMissed() (stanzas []push.Stanza) {
 	now := s.account.host.now()
-	for i := range s.missed {
-		o := &s.missed[i]
+	for _, o := range s.missed {
 		s.check.notQueued(o, now)
 		stanzas = append(stanzas, o.Stanza)
 		s.hasMissedSome = true
@@ -309,14 +283,13 @@ func (old oldMessage) is(st *push.Stanza) bool {
 
 // entryOfResult returns the entry for an element that contains an old message.
 // account.mu must be held.
-func (s *Session) entryOfResult(e Element, old oldMessage, now time.Duration) entry {
+func (s *Session) entryOfResult(e Element, old oldMessage) entry {
 	n := entry{Element: e, kind: push.KindMessage}
 	if old.id == "" {
 		return n
 	}
 	r := &result{Element: e}
-	if i := s.indexOfMissed(func(o *missed) bool { return old.is(&o.Stanza) }); i >= 0 {
-		o := s.removeMissed(i)
+	if o := s.removeMissed(func(o *missed) bool { return old.is(&o.Stanza) }); o != nil {
 		r.missed = &o.Stanza
 		n.message = o.message
 		n.mayAlert = true
@@ -324,7 +297,7 @@ func (s *Session) entryOfResult(e Element, old oldMessage, now time.Duration) en
 		n.message = &message{id: old.stanzaID()}
 	}
 	n.Element = r
-	n.sent = now
+	n.sent = s.account.host.now()
 	n.isOld = true
 	return n
 }

@@ -113,9 +113,10 @@ func (q *queue) stopDeadline() {
 	q.late = false
 }
 
-// enqueue adds a stanza that the server sends or queues. If e has a message, st
-// is its stanza. If the client is disconnected or late, enqueue reports e.
-func (s *Session) enqueue(e entry, st *push.Stanza) {
+// enqueue adds a stanza that the server sends or queues. If the client is
+// disconnected or late, enqueue reports the stanza.
+func (s *Session) enqueue(out *outgoing) {
+	e := s.entryOf(out)
 	if !s.counting {
 		if e.message == nil {
 			return
@@ -124,8 +125,14 @@ func (s *Session) enqueue(e entry, st *push.Stanza) {
 		s.account.tickBy(e.sent + writeTimeout)
 	}
 	s.appendEntry(e)
-	if s.disconnected || s.late {
-		s.reportLast(st)
+	switch {
+	case !s.disconnected && !s.late:
+	case e.message != nil && !e.isResult():
+		s.reportMessage(out.stanza)
+	case out.isJingle:
+		s.reportLast(rankCall)
+	default:
+		s.reportLast(rankYields)
 	}
 }
 
@@ -159,7 +166,7 @@ func (s *Session) dropUnconfirmed() {
 // already been reported.
 func (s *Session) dropOldest() {
 	if s.entries[0].mayAlert && !s.disconnected {
-		s.report(s.entries[:1], s.ackDelayed)
+		s.report(s.entries[:1], s.ackDelayed, rankFixed)
 	}
 	s.removeOldest(1)
 }
@@ -307,7 +314,7 @@ func (s *Session) checkQueue(now time.Duration) {
 		s.deadline = 0
 		s.late = true
 		s.check.timedOut()
-		s.reportFrom(0, s.ackDelayed)
+		s.reportAll(s.ackDelayed)
 	}
 	if n := len(s.entries); n > 0 && !s.counting {
 		if s.account.isDue(s.entries[n-1].sent+writeTimeout, now) {
@@ -333,53 +340,57 @@ func (s *Session) ackDelayed(stanzas []push.Stanza) push.Event {
 	return push.AckDelayed{Session: s.id, Stanzas: stanzas}
 }
 
-// stanzaQueued is the eventMaker for a disconnected client. Steps can call it.
-func (s *Session) stanzaQueued(stanzas []push.Stanza) push.Event {
-	if len(stanzas) == 1 {
+// lateEvent returns the eventMaker for one new stanza of a client that is
+// disconnected or late.
+func (s *Session) lateEvent() eventMaker {
+	if !s.disconnected {
+		return s.ackDelayed
+	}
+	return func(stanzas []push.Stanza) push.Event {
+		if len(stanzas) == 0 {
+			return nil
+		}
 		return push.StanzaQueued{Session: s.id, Stanza: stanzas[0]}
 	}
-	return s.ackDelayed(stanzas)
 }
 
 // reportLast reports the newest entry while the client is disconnected or late.
-// The Engine then knows all earlier entries. If the entry is a message, st can
-// be its stanza, which is then not read again. Otherwise st is nil.
-func (s *Session) reportLast(st *push.Stanza) {
-	last := len(s.entries) - 1
-	e := &s.entries[last]
-	if st == nil || e.message == nil || e.isResult() {
-		if s.disconnected {
-			s.reportFrom(last, s.stanzaQueued)
-		} else {
-			s.reportFrom(last, s.ackDelayed)
-		}
-		return
-	}
+// The Engine already knows all earlier entries.
+func (s *Session) reportLast(r rank) {
+	s.report(s.entries[len(s.entries)-1:], s.lateEvent(), r)
 	s.reported = s.size()
-	queued := s.account.withNicks(*st, s.account.nicksIn)
-	queued.ID = s.ensureID(e)
-	queued.History = e.message.history
-	if s.disconnected {
-		s.account.raise(push.StanzaQueued{Session: s.id, Stanza: queued})
-	} else {
-		s.account.raise(s.ackDelayed([]push.Stanza{queued}))
-	}
 }
 
-// reportFrom reports s.entries[start:], and records that the Engine knows all
-// entries.
-func (s *Session) reportFrom(start int, event eventMaker) {
-	s.report(s.entries[start:], event)
+// reportMessage is like reportLast for a message whose stanza has been read.
+func (s *Session) reportMessage(st push.Stanza) {
+	e := &s.entries[len(s.entries)-1]
+	st = s.account.withNicks(st, s.account.nicksIn)
+	st.ID = s.ensureID(e)
+	st.History = e.message.history
+	if s.disconnected {
+		s.account.raise(push.StanzaQueued{Session: s.id, Stanza: st})
+	} else {
+		s.account.raise(s.ackDelayed([]push.Stanza{st}))
+	}
+	s.reported = s.size()
+}
+
+// reportAll reports all entries.
+func (s *Session) reportAll(event eventMaker) {
+	s.report(s.entries, event, rankFixed)
 	s.reported = s.size()
 }
 
 // report adds a step that reads some entries, and raises the event for their
 // stanzas.
-func (s *Session) report(entries []entry, event eventMaker) {
+func (s *Session) report(entries []entry, event eventMaker, r rank) {
 	a := s.account
-	frozen := s.freeze(entries)
+	frozen := make([]frozenEntry, len(entries))
+	for i := range entries {
+		frozen[i] = s.freeze(&entries[i])
+	}
 	former := s.formerNick
-	a.post(step{build: func() push.Event {
+	a.post(step{rank: r, build: func() push.Event {
 		var stanzas []push.Stanza
 		for _, e := range frozen {
 			st, isNews := s.stanzaOf(e)
@@ -398,11 +409,11 @@ func (s *Session) reportAcknowledged(n int) {
 	var frozen []frozenEntry
 	for i := range s.entries[:n] {
 		if i < int(s.reported) || s.entries[i].isOld {
-			frozen = append(frozen, s.freezeOne(&s.entries[i]))
+			frozen = append(frozen, s.freeze(&s.entries[i]))
 		}
 	}
 	if len(frozen) > 0 {
-		s.account.post(step{build: s.acknowledged(frozen), isAck: true})
+		s.account.post(step{build: s.acknowledged(frozen), rank: rankYields})
 	}
 }
 
@@ -428,16 +439,8 @@ type frozenEntry struct {
 	history bool   // message.history
 }
 
-// freeze returns copies of entries for a step.
-func (s *Session) freeze(entries []entry) []frozenEntry {
-	list := make([]frozenEntry, len(entries))
-	for i := range entries {
-		list[i] = s.freezeOne(&entries[i])
-	}
-	return list
-}
-
-func (s *Session) freezeOne(e *entry) frozenEntry {
+// freeze returns a copy of an entry for a step.
+func (s *Session) freeze(e *entry) frozenEntry {
 	if e.message == nil {
 		return frozenEntry{entry: *e}
 	}
@@ -454,7 +457,10 @@ func (s *Session) stanzaOf(e frozenEntry) (st push.Stanza, isNews bool) {
 		}
 		return *r.missed, true
 	}
-	st, isReply := s.account.host.queuedStanza(s.id.Account, e.Element, e.kind)
+	isReply := e.kind == push.KindIQ && !e.mayAlert
+	if !isReply {
+		st = s.account.host.queuedStanza(s.id.Account, e.Element, e.kind)
+	}
 	st.ID = cmp.Or(e.id, st.ID)
 	if st.ID == "" {
 		st.ID = s.idFor(e.number, contentKey(&st))
@@ -550,7 +556,7 @@ func (s *Session) skipRepeat(out *outgoing) bool {
 	}
 	a := s.account
 	sure := a.host.Resending == ResendWithToClient && !s.disconnected
-	if !sure && !out.isDelayed && s.isNewMessage(out.message()) {
+	if !sure && !out.isDelayed && out.kind == push.KindMessage && s.isNewMessage(&out.stanza) {
 		return false
 	}
 	if s.repeatsForgotten > 0 {
@@ -571,11 +577,8 @@ func (s *Session) skipRepeat(out *outgoing) bool {
 }
 
 // isNewMessage reports whether st is the session's first copy of a message that
-// the server has just passed to Message. st can be nil.
+// the server has just passed to Message.
 func (s *Session) isNewMessage(st *push.Stanza) bool {
-	if st == nil {
-		return false
-	}
 	now := s.account.host.now()
 	isNew := func(m *message) bool { return m.reported && m.isFresh(now) && !m.sentTo.has(s.tag) }
 	m := s.account.find(st, now, isNew)

@@ -30,7 +30,7 @@ type losses struct {
 	// unclosed contains the sessions whose SessionClose has failed.
 	unclosed []*Session
 	// removals contains the failed events that remove registrations, oldest
-	// first. The account's later events must not get ahead of them.
+	// first.
 	removals []push.Event
 	// messages contains important stanzas of failed events, oldest first.
 	messages []*lostMessage
@@ -52,15 +52,14 @@ const (
 	repairEvery = 5 * time.Second
 	// repairFor limits the tries, counted from the last failure.
 	repairFor = 24 * time.Hour
-	// maxLost limits losses.messages.
+	// maxLost limits losses.messages. It also limits the notices of push
+	// services in losses.removals, because any stranger can send those.
 	maxLost = 64
+	// maxRemovals limits losses.removals.
+	maxRemovals = 1024
 	// maxAllLost limits the sum of losses.messages for all accounts.
 	maxAllLost = 1 << 16
 )
-
-// isStale reports whether the Engine may be wrong about the sessions. l can be
-// nil.
-func (l *losses) isStale() bool { return l != nil && l.stale }
 
 // failureSince returns the error of the last failed step, or nil if no step has
 // failed at the given time or later. a.mu must be held.
@@ -83,7 +82,9 @@ func (a *accountState) lose(s *step, err error) {
 	if errors.Is(err, push.ErrClosed) || errors.Is(err, push.ErrEvent) {
 		return
 	}
-	a.keepRemoval(s.event, err)
+	if a.mustRepeat(err) {
+		l.keepRemoval(s.event)
+	}
 	// An Engine of package push refuses no event that changes a session.
 	refused := errors.Is(err, push.ErrStore)
 	mayChangeSession := s.event == nil || s.event.Subject().ID != ""
@@ -101,55 +102,76 @@ func (a *accountState) lose(s *step, err error) {
 	}
 }
 
-// keepRemoval keeps a failed event if it removes registrations. An Engine of
-// package push repeats such an event itself, once it has got it. a.mu must be
-// held.
-func (a *accountState) keepRemoval(ev push.Event, err error) {
-	l := a.losses
-	if a.host.local != nil && err != errDropped {
-		return
+// mustRepeat reports whether a removal has to be repeated if its result is err.
+// An Engine of package push repeats a removal itself, once it has got it.
+func (a *accountState) mustRepeat(err error) bool {
+	if a.host.local != nil {
+		return err == errDropped
 	}
+	return err != nil && !errors.Is(err, push.ErrEvent)
+}
+
+// keepRemoval keeps a failed event if it removes registrations.
+func (l *losses) keepRemoval(ev push.Event) {
+	limit := 0
 	switch ev.(type) {
 	case push.AccountRemoved:
 		l.removals = []push.Event{ev}
-	case push.AffiliationNone, push.PushDisable:
-		if len(l.removals) < maxLost && !slices.Contains(l.removals, ev) {
-			l.removals = append(l.removals, ev)
-		}
+	case push.PushDisable:
+		limit = maxRemovals
+	case push.AffiliationNone:
+		limit = maxLost
 	default:
+	}
+	if len(l.removals) < limit && !slices.Contains(l.removals, ev) {
+		l.removals = append(l.removals, ev)
 	}
 }
 
-// errNotRemoved is returned for a request to enable push while a removal has to
-// be repeated, because that would remove the new registration too.
+// lostRemoval returns the oldest removal that has to be repeated, or nil. It
+// locks a.mu.
+func (a *accountState) lostRemoval() push.Event {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.losses == nil || len(a.losses.removals) == 0 {
+		return nil
+	}
+	return a.losses.removals[0]
+}
+
+// errNotRemoved is the error of an event that must not get ahead of a removal.
 var errNotRemoved = fmt.Errorf("%w: an earlier removal has not been made yet", push.ErrStore)
 
-// hasLostRemovals reports whether a removal has to be repeated. a can be nil.
-func (a *accountState) hasLostRemovals() bool {
+// waitsForRemoval reports whether ev must not get ahead of a lost removal. a
+// can be nil.
+//
+// No event may notify the devices of a removed account. And a new registration
+// would be removed too when a removal is repeated. But the removal of one
+// device must not silence the others, which the node of a cluster can notify
+// even during an outage.
+func (a *accountState) waitsForRemoval(ev push.Event) bool {
 	if a == nil {
 		return false
 	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.losses != nil && len(a.losses.removals) > 0
+	removal := a.lostRemoval()
+	_, isAccountRemoved := removal.(push.AccountRemoved)
+	_, isEnable := ev.(push.PushEnable)
+	return isAccountRemoved || isEnable && removal != nil
 }
 
-// repeatRemovals raises the lost removals, and returns the first error. It is
-// called by steps.
-func (a *accountState) repeatRemovals(posted time.Duration) error {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	for l := a.losses; l != nil && len(l.removals) > 0; {
-		ev := l.removals[0]
-		a.mu.Unlock()
-		err := a.handle(ev, posted)
-		a.mu.Lock()
-		if err != nil && a.host.local == nil {
-			return err
+// repeatRemovals raises the lost removals, until one of them fails. It reports
+// whether none is left. It is called by steps.
+func (a *accountState) repeatRemovals(posted time.Duration) bool {
+	for ev := a.lostRemoval(); ev != nil; ev = a.lostRemoval() {
+		if a.mustRepeat(a.handle(ev, posted)) {
+			return false
 		}
+		a.mu.Lock()
+		l := a.losses
 		l.removals = slices.DeleteFunc(l.removals, func(o push.Event) bool { return o == ev })
+		a.mu.Unlock()
 	}
-	return nil
+	return true
 }
 
 // stanzasOf returns the stanzas of an event.
@@ -271,13 +293,7 @@ func (a *accountState) checkRepair(now time.Duration) {
 		a.losses = nil
 	case l.stale || len(l.messages) > 0 || len(l.removals) > 0:
 		a.planRepair()
-		a.post(step{build: func() push.Event {
-			began := a.host.now()
-			if a.repeatRemovals(began) == nil && a.repairSessions(began, nil) {
-				a.raiseLost(began)
-			}
-			return nil
-		}})
+		a.postRepair(context.Background())
 	case now-l.failedAt < 2*recentFor: // the server may report the message again
 		a.planRepair()
 	default:
@@ -285,47 +301,42 @@ func (a *accountState) checkRepair(now time.Duration) {
 	}
 }
 
-// finishRepair adds a step that makes a last try when the Host is closed. The
-// step does nothing if ctx has ended by then.
+// finishRepair makes a last try when the Host is closed.
 func (a *accountState) finishRepair(ctx context.Context) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	// While there are steps, one of them can still be dropped or fail.
-	if a.losses == nil && a.steps == nil {
-		return
+	if a.losses != nil || a.steps != nil {
+		a.postRepair(ctx)
 	}
+}
+
+// postRepair adds a step that makes a try, unless ctx has ended by then. a.mu
+// must be held.
+func (a *accountState) postRepair(ctx context.Context) {
 	a.post(step{build: func() push.Event {
-		if ctx.Err() == nil && a.repeatRemovals(a.host.now()) == nil {
-			a.raiseLost(a.host.now())
+		began := a.host.now()
+		if ctx.Err() == nil && a.repeatRemovals(began) && a.repairSessions(began, nil) {
+			a.raiseLost(began)
 		}
 		return nil
 	}})
 }
 
-// lostError returns an error for Host.Close if there are lost messages.
-func (h *Host) lostError() error {
-	n := h.lost.Load()
-	if n == 0 {
-		return nil
-	}
-	return fmt.Errorf("pushhost: closed with %d messages that the Engine has not accepted; "+
-		"they notify nobody", n)
-}
-
 // repairSessions tells the Engine the state of all sessions if it may be wrong
-// about them, and reports whether the Engine knows it now. It is called by
-// steps, while a.losses is not nil. The arguments are the fields of the running
-// step.
+// about them. It returns false if that fails. It is called by steps, and the
+// arguments are the fields of the running step.
 //
 // Pending steps then repeat some changes, but they end in the same state.
 func (a *accountState) repairSessions(posted time.Duration, closes *Session) bool {
 	h := a.host
-	if h.closed.Load() || h.local == nil && h.now() >= posted+eventTimeout {
-		return false // a cluster ends the sessions of a node that leaves
+	if h.local == nil && h.now() >= posted+eventTimeout {
+		return false
 	}
 	a.mu.Lock()
 	l := a.losses
-	if !l.stale {
+	// A cluster ends the sessions of a node that leaves.
+	if l == nil || !l.stale || h.closed.Load() {
 		a.mu.Unlock()
 		return true
 	}

@@ -272,11 +272,10 @@ func isFromRoom(account string, st *push.Stanza) bool {
 	return st.Type == push.MessageGroupchat && st.From != "" && addr.Bare(st.From) != account
 }
 
-// roomMessage records a message of a room, and returns its event or nil. a.mu
-// must be held.
-func (a *accountState) roomMessage(st *push.Stanza) push.Event {
-	now := a.host.now()
-	m, isNew := a.messageOfCall(st, now)
+// roomEvent handles a call of Host.Message for a room's message, and returns
+// its event or nil. a.mu must be held.
+func (a *accountState) roomEvent(st *push.Stanza) push.Event {
+	m, isNew := a.recordCall(st)
 	if !isNew {
 		return nil
 	}
@@ -292,7 +291,7 @@ func (a *accountState) roomMessage(st *push.Stanza) push.Event {
 		}
 		// In a room that is not anonymous, Openfire names the sender and not
 		// the room in the <delay/> of the history (MUCRoomHistory.java).
-		if now < o.historyUntil && s.jid == st.To && hasDelay(st) {
+		if a.host.now() < o.historyUntil && s.jid == st.To && hasDelay(st) {
 			m.history = true
 			st.History = true
 		}
@@ -301,7 +300,7 @@ func (a *accountState) roomMessage(st *push.Stanza) push.Event {
 	ev := push.RoomMessage{Account: a.jid, Stanza: a.withNicks(*st, a.nicksIn)}
 	for _, s := range joined {
 		ev.Joined = append(ev.Joined, s.id.ID)
-		s.expect(m, &ev.Stanza, now)
+		s.expect(m, &ev.Stanza)
 	}
 	return ev
 }

@@ -59,7 +59,7 @@ type Session struct {
 	rooms map[string]occupant
 	// joining contains the nicknames that the client has asked rooms for.
 	joining  map[string]string
-	missed   []missed  // oldest first
+	missed   []*missed // oldest first
 	received []receipt // oldest first
 	queue
 }
@@ -184,7 +184,7 @@ func (s *Session) hibernate() {
 	s.repeatsForgotten = 0
 	// The missed messages come last. Otherwise a copy of the user's own message
 	// in the queue would mark them as read.
-	s.reportFrom(0, func(queued []push.Stanza) push.Event {
+	s.reportAll(func(queued []push.Stanza) push.Event {
 		ev.Stanzas = append(queued, missed...)
 		return ev
 	})
@@ -257,7 +257,7 @@ func (s *Session) notifyAndEnd() {
 		s.reportMissed(missed)
 	} else {
 		s.check.unacknowledged()
-		s.reportFrom(0, func(queued []push.Stanza) push.Event {
+		s.reportAll(func(queued []push.Stanza) push.Event {
 			// Other stanzas end with the session, so the device cannot fetch
 			// them.
 			queued = slices.DeleteFunc(queued, func(st push.Stanza) bool {

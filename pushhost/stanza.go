@@ -95,18 +95,15 @@ func (l *lastRead) set(account string, st *push.Stanza) {
 }
 
 // stanza returns the push.Stanza of an element for an account. Its ID is empty
-// if only the content identifies the stanza. The argument isCopy is set for
-// elements that have probably been passed to Host.Message.
-func (h *Host) stanza(account string, e Element, isCopy bool) push.Stanza {
+// if only the content identifies the stanza.
+func (h *Host) stanza(account string, e Element) push.Stanza {
 	if p, ok := e.(Parsed); ok {
 		return parsedStanza(account, p)
 	}
 	data := xmlOf(e)
 	last := &h.lastRead[names.Hash(account)%uint64(len(h.lastRead))]
-	if isCopy {
-		if st, ok := last.get(account, data); ok {
-			return st
-		}
+	if st, ok := last.get(account, data); ok {
+		return st
 	}
 	st, err := read(account, data)
 	if err != nil {
@@ -132,31 +129,26 @@ func parsedStanza(account string, p Parsed) push.Stanza {
 	return st
 }
 
-// queuedStanza returns the push.Stanza of an element for a client, and whether
-// it is the reply to an IQ. If the server's code panics, a message counts as
-// important.
-func (h *Host) queuedStanza(account string, e Element,
-	kind push.Kind) (st push.Stanza, isReply bool) {
-	err := h.hostCode.Guard(func() error {
-		isReply = kind == push.KindIQ && isIQReply(xmlOf(e))
-		if !isReply {
-			st = h.stanza(account, e, kind == push.KindMessage)
-		}
-		return nil
-	})
-	if err == nil {
-		return st, isReply
-	}
-	if kind == push.KindMessage {
-		return push.Stanza{Kind: kind, Class: push.ClassImportant}, false
-	}
-	return push.Stanza{Kind: kind}, false
+// isReadable reports whether the package could read the element e, whose stanza
+// is st. The copies of an unreadable message do not show their archive ID. They
+// are recognised by their start tag instead.
+func isReadable(e Element, st *push.Stanza) bool {
+	_, isParsed := e.(Parsed)
+	return isParsed || st.Kind != push.KindMessage || st.XML != ""
 }
 
-// isIQReply reports whether an IQ answers a request (RFC 6120 §8.2.3).
-func isIQReply(iq []byte) bool {
-	typ := tagOf(iq).typ
-	return typ == "result" || typ == "error"
+// queuedStanza returns the push.Stanza of an element for a client. If the
+// server's code panics, a message counts as important.
+func (h *Host) queuedStanza(account string, e Element, kind push.Kind) push.Stanza {
+	st := push.Stanza{Kind: kind}
+	if kind == push.KindMessage {
+		st.Class = push.ClassImportant
+	}
+	_ = h.hostCode.Guard(func() error {
+		st = h.stanza(account, e)
+		return nil
+	})
+	return st
 }
 
 // contentID returns an ID that consists of the sender, the attribute id and the
@@ -211,4 +203,21 @@ func isCarbonCopy(account, message string) bool {
 	return strings.Contains(message, "urn:xmpp:carbons:2") &&
 		strings.Contains(message, "urn:xmpp:forward:0") &&
 		addr.Same(tagOf([]byte(message)).from, account)
+}
+
+// affiliationNotice returns the event for a message with which a push service
+// removes a registration of the account (XEP-0357 §8). For other messages it
+// returns nil. The argument st is the stanza of the element.
+func affiliationNotice(account string, st *push.Stanza, e Element) push.Event {
+	if st.Class != push.ClassPlain || st.Body != "" {
+		return nil
+	}
+	if st.Type != push.MessageNormal && st.Type != push.MessageHeadline {
+		return nil
+	}
+	notice, err := push.ParseAffiliation(xmlOf(e))
+	if err != nil || notice.Account != account {
+		return nil
+	}
+	return notice
 }

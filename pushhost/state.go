@@ -171,7 +171,7 @@ func (s *Session) restore(c *Client, saved *state, queued []outgoing) {
 		// After a restart, the Engine may have lost the notification. It knows
 		// the stanza if it has not.
 		if s.disconnected && !saved.Moved {
-			s.reportLast(nil)
+			s.reportLast(rankFixed)
 		}
 	}
 	// In the last process, a message that the session never got may have
@@ -193,14 +193,11 @@ func (s *Session) restore(c *Client, saved *state, queued []outgoing) {
 // is the ID that the state has for its number, or empty. account.mu must be
 // held.
 func (s *Session) restoredEntry(out *outgoing, id string) entry {
-	st := out.message()
-	if st == nil || !strings.HasSuffix(id, suffixOf(keyOf(st))) {
-		return s.entryOf(out, true)
+	st := &out.stanza
+	if out.kind != push.KindMessage || st.History {
+		return s.entryOf(out)
 	}
-	return entry{
-		Element:  out.Element,
-		message:  s.restoredCopy(st, id),
-		kind:     push.KindMessage,
-		mayAlert: mayAlert(st),
-	}
+	m := s.messageOfRestoredCopy(st, id)
+	m.sentTo.add(s.tag)
+	return entry{Element: out.Element, message: m, kind: push.KindMessage, mayAlert: mayAlert(st)}
 }

@@ -29,7 +29,7 @@ type steps struct {
 	// closing contains the sessions of the pending events SessionClose, oldest
 	// first. Its elements never change.
 	closing []*Session
-	// phoneCalls is the number of pending steps that raise a phone call.
+	// phoneCalls is the number of pending steps with rankCall.
 	phoneCalls int
 	// brake is nil until there are maxPending steps.
 	brake *brake
@@ -50,30 +50,35 @@ type step struct {
 	// closes is the session of a SessionClose.
 	closes *Session
 	posted time.Duration
-	// isAck is set if build returns an acknowledgement.
-	isAck bool
+	rank   rank
 }
 
-// isPhoneCall reports whether the step is known to raise a phone call or its
-// end.
-func (s *step) isPhoneCall() bool {
-	stanzas := stanzasOf(s.event)
-	if ev, ok := s.event.(push.ArchiveAdded); ok {
-		stanzas = []push.Stanza{ev.Stanza} // also if it is not archived
+// A rank says whether a step can overtake others, or can be overtaken.
+type rank uint8
+
+const (
+	// rankFixed is for a step that can change which devices a phone call rings,
+	// such as a login. No step overtakes it.
+	rankFixed rank = iota
+	// rankYields is for a step that a later phone call overtakes.
+	rankYields
+	// rankCall is for a step that raises a phone call or its end.
+	rankCall
+)
+
+// rankOf returns the rank of a step that raises ev.
+func rankOf(ev push.Event) rank {
+	for _, st := range stanzasOf(ev) {
+		if st.Class == push.ClassUrgent || st.Content == push.ContentCallEnd {
+			return rankCall
+		}
 	}
-	return slices.ContainsFunc(stanzas, func(st push.Stanza) bool {
-		return st.Class == push.ClassUrgent || st.Content == push.ContentCallEnd
-	})
-}
-
-// yieldsToCall reports whether a later phone call may run before the step. That
-// is so if the step cannot change which devices the call rings.
-func (s *step) yieldsToCall() bool {
-	switch s.event.(type) {
-	case push.ArchiveAdded, push.Offline, push.RoomMessage, push.StanzaQueued, push.Displayed:
-		return !s.isPhoneCall()
+	switch ev.(type) {
+	case push.ArchiveAdded, push.Offline, push.RoomMessage, push.StanzaQueued, push.AckDelayed,
+		push.Displayed:
+		return rankYields
 	default:
-		return s.isAck
+		return rankFixed
 	}
 }
 
@@ -96,43 +101,38 @@ var errDropped = errors.New("pushhost: too many events of the account are pendin
 
 // post adds a step. a.mu must be held.
 func (a *accountState) post(s step) {
-	isNew := a.steps == nil
-	if isNew {
-		a.steps = newSteps()
-	}
-	q := a.steps
-	if len(q.pending) >= maxSteps {
-		if q.pending[0].isPhoneCall() && q.pending[1].yieldsToCall() {
-			q.pending[0], q.pending[1] = q.pending[1], q.pending[0] // the call is not the oldest
-		}
-		oldest := q.take()
-		a.lose(&oldest, errDropped)
-	}
-	s.posted = a.host.now()
-	isCall := s.isPhoneCall()
-	q.add(s, isCall)
-	if isNew {
-		a.host.workers.Go(&q.slot, isCall, func() { a.work(&q.slot) })
-	} else if isCall {
+	isCall := s.rank == rankCall
+	switch q := a.steps; {
+	case q == nil:
+		a.startSteps(isCall)
+	case isCall:
 		q.slot.Hurry()
 	}
+	if len(a.steps.pending) >= maxSteps {
+		dropped := a.steps.drop()
+		a.lose(&dropped, errDropped)
+	}
+	s.posted = a.host.now()
+	a.steps.add(s)
 }
 
-func newSteps() *steps {
+// startSteps creates a.steps, and gets in line for a worker. a.mu must be held.
+func (a *accountState) startSteps(isCall bool) {
 	q := new(steps)
 	q.pending = q.first[:0]
 	q.slot.Turn = workerTurn
 	q.ctx = line.WithWork(context.Background(), &q.work)
-	return q
+	a.steps = q
+	a.host.workers.Go(&q.slot, isCall, func() { a.work(&q.slot) })
 }
 
 // add adds a step. A phone call goes before the steps that yield to it.
-func (q *steps) add(s step, isCall bool) {
+func (q *steps) add(s step) {
 	i := len(q.pending)
-	if isCall {
+	if s.rank == rankCall {
 		q.phoneCalls++
 		q.work.CallWaits().Set(true)
-		for i > 0 && q.pending[i-1].yieldsToCall() {
+		for i > 0 && q.pending[i-1].rank == rankYields {
 			i--
 		}
 	}
@@ -153,7 +153,7 @@ func (q *steps) take() step {
 	if s.closes != nil {
 		q.closing = q.closing[1:]
 	}
-	if s.isPhoneCall() {
+	if s.rank == rankCall {
 		q.phoneCalls--
 	}
 	if s.begin != nil {
@@ -162,29 +162,32 @@ func (q *steps) take() step {
 	return s
 }
 
-// raise adds a step that raises ev. a.mu must be held.
-func (a *accountState) raise(ev push.Event) { a.post(step{event: ev}) }
-
-// raiseAndUnlock adds a step that raises ev, unless ev is nil. Then it releases
-// a.mu.
-func (a *accountState) raiseAndUnlock(ev push.Event) {
-	if ev != nil {
-		a.raise(ev)
+// drop is like take, but spares the phone calls if there are other steps.
+func (q *steps) drop() step {
+	if i := slices.IndexFunc(q.pending, func(s step) bool { return s.rank != rankCall }); i > 0 {
+		other := q.pending[i]
+		copy(q.pending[1:], q.pending[:i])
+		q.pending[0] = other
 	}
-	a.removeIfIdle()
-	a.mu.Unlock()
+	return q.take()
 }
 
-// raiseAndThrottle is like raiseAndUnlock. It then waits briefly if the account
-// has too many steps, or if too many accounts have steps. A phone call does not
-// wait, because the server has yet to pass it to the sessions.
+// raise adds a step that raises ev. a.mu must be held.
+func (a *accountState) raise(ev push.Event) { a.post(step{event: ev, rank: rankOf(ev)}) }
+
+// raiseAndThrottle adds a step that raises ev, unless ev is nil, and releases
+// a.mu. It then waits briefly if the account has too many steps, or if too many
+// accounts have steps. A phone call does not wait, because the server has yet
+// to pass it to the sessions.
 func (a *accountState) raiseAndThrottle(ev push.Event) {
-	var b *brake
-	if next := (step{event: ev}); ev != nil && !next.isPhoneCall() {
-		b = a.brake()
+	if ev == nil {
+		a.mu.Unlock()
+		return
 	}
-	a.raiseAndUnlock(ev)
-	if b != nil {
+	b := a.brake()
+	a.raise(ev)
+	a.mu.Unlock()
+	if b != nil && rankOf(ev) != rankCall {
 		b.wait()
 	}
 }
@@ -224,23 +227,13 @@ func (a *accountState) wait(ctx context.Context) error {
 		return nil
 	}
 	done := make(chan struct{})
-	a.post(step{begin: func() { close(done) }})
+	a.post(step{begin: func() { close(done) }, rank: rankYields})
 	a.mu.Unlock()
 	select {
 	case <-done:
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
-	}
-}
-
-// runSteps runs the steps until there are none.
-func (a *accountState) runSteps() {
-	for more := true; more; {
-		_ = a.host.hostCode.Guard(func() error {
-			more = a.runNext()
-			return nil
-		})
 	}
 }
 
@@ -260,7 +253,7 @@ func (a *accountState) runNext() bool {
 	if q.brake != nil {
 		q.brake.release()
 	}
-	stale := a.losses.isStale()
+	hasLosses := a.losses != nil
 	a.mu.Unlock()
 
 	if s.build != nil {
@@ -269,19 +262,14 @@ func (a *accountState) runNext() bool {
 	if s.event == nil {
 		return true
 	}
-	err := a.repeatRemovals(s.posted)
-	if err == nil && stale { // the Engine needs the current sessions for this event
+	if hasLosses { // the Engine needs the current devices and sessions for this event
+		a.repeatRemovals(s.posted)
 		a.repairSessions(s.posted, s.closes)
 	}
-	if err == nil {
-		err = a.handle(s.event, s.posted)
-	}
-	if err != nil {
-		a.mu.Lock()
-		a.lose(&s, err)
-		a.mu.Unlock()
-		a.host.logFailure("pushhost: the Engine returned an error", err,
-			"event", s.event.Name(), "account", a.jid)
+	if hasLosses && a.waitsForRemoval(s.event) {
+		a.fail(&s, errNotRemoved)
+	} else if err := a.handle(s.event, s.posted); err != nil {
+		a.fail(&s, err)
 	}
 	return true
 }
@@ -306,11 +294,15 @@ func (a *accountState) handle(ev push.Event, posted time.Duration) (err error) {
 	return err
 }
 
-// logFailure logs an error with the given attributes. If there are many with
-// the same message, most of them only appear in a summary.
-func (h *Host) logFailure(message string, err error, attrs ...any) {
-	if h.failures.Admit(message, err) {
-		h.log.Error(message, append(attrs, "err", err)...)
+// fail records and logs that the event of a step has failed. If many fail, most
+// of them only appear in a summary. It locks a.mu.
+func (a *accountState) fail(s *step, err error) {
+	a.mu.Lock()
+	a.lose(s, err)
+	a.mu.Unlock()
+	const message = "pushhost: the Engine returned an error"
+	if h := a.host; h.failures.Admit(message, err) {
+		h.log.Error(message, "event", s.event.Name(), "account", a.jid, "err", err)
 	}
 }
 
@@ -347,16 +339,21 @@ const (
 // work is a worker. It runs the steps of an account, which has got the slot.
 func (a *accountState) work(slot *line.Task) {
 	hostcall.GrowStack()
-	exited := true
+	more := true
 	defer func() {
-		if exited { // the server's code has called runtime.Goexit
+		if more { // the server's code has panicked, or has called runtime.Goexit
 			go a.work(slot)
+			return
 		}
+		slot.Done()
+		a.host.brake.release()
 	}()
-	a.runSteps()
-	exited = false
-	slot.Done()
-	a.host.brake.release()
+	_ = a.host.hostCode.Guard(func() error {
+		for more {
+			more = a.runNext()
+		}
+		return nil
+	})
 }
 
 // A brake slows down the server while too much work is pending. For each piece

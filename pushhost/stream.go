@@ -20,9 +20,10 @@ import (
 // stream.
 
 const (
-	nsSM  = "urn:xmpp:sm:3"
-	nsSM2 = "urn:xmpp:sm:2"
-	nsCSI = "urn:xmpp:csi:0"
+	nsSM     = "urn:xmpp:sm:3"
+	nsSM2    = "urn:xmpp:sm:2"
+	nsCSI    = "urn:xmpp:csi:0"
+	nsJingle = "urn:xmpp:jingle:1"
 )
 
 // ToClient reports one element that the server sends to the client, or queues
@@ -32,11 +33,14 @@ const (
 //
 // The calls must have the order in which the client receives the elements. Each
 // must come before the client's acknowledgement reaches FromClient, so call
-// ToClient before the element is written. If the server holds a stanza back
-// (XEP-0352), call ToClient when the stanza is released. If such a stanza is in
-// the server's queue from the beginning, pass a [Parsed] that sets Stanza.Held.
-// After Resumed, the server can send its queue again with or without ToClient;
-// see [Resending].
+// ToClient before the element is written. After Resumed, the server can send
+// its queue again with or without ToClient; see [Resending].
+//
+// If the server holds a stanza back while the client is inactive (XEP-0352),
+// call ToClient when the stanza is released. If such a stanza is in the
+// server's queue from the beginning, pass a [Parsed] that sets Stanza.Held. A
+// room's message that has not reached ToClient notifies the device when the
+// connection ends, or when 1,024 later ones are held back too.
 //
 // ToClient keeps e, and can read it later from another goroutine. So e must not
 // change afterwards, and neither must memory that it shares with other
@@ -65,7 +69,7 @@ func (s *Session) ToClient(e Element) {
 	if s.skipRepeat(&out) {
 		return
 	}
-	s.enqueue(s.entryOf(&out, false), out.message())
+	s.enqueue(&out)
 	if out.isRequest {
 		s.asked = true
 	}
@@ -83,18 +87,11 @@ type outgoing struct {
 	Element
 	kind           push.Kind
 	isRequest      bool        // it is an IQ that the client must answer
+	isJingle       bool        // it is a request that can begin or end a phone call
 	isSubscription bool        // it is a subscription request
 	isDelayed      bool        // it is a message that is known to have a <delay/>
 	stanza         push.Stanza // only set for a message
 	old            oldMessage  // only set if stanza.History is
-}
-
-// message returns the stanza if it is a message, and otherwise nil.
-func (out *outgoing) message() *push.Stanza {
-	if out.kind != push.KindMessage {
-		return nil
-	}
-	return &out.stanza
 }
 
 // readOutgoing reads a stanza to the client. The arguments kind and name are
@@ -103,12 +100,11 @@ func (h *Host) readOutgoing(account string, e Element, kind push.Kind, name stri
 	out := outgoing{Element: e, kind: kind, isRequest: name == nameRequest}
 	switch kind {
 	case push.KindPresence:
-		data := xmlOf(e)
-		if bytes.Contains(data, []byte("subscribe")) {
-			out.isSubscription = tagOf(data).typ == "subscribe"
-		}
+		out.isSubscription = string(typeIn(xmlOf(e))) == "subscribe"
+	case push.KindIQ: // XEP-0166 §6
+		out.isJingle = out.isRequest && bytes.Contains(xmlOf(e), []byte(nsJingle))
 	case push.KindMessage:
-		out.stanza, _ = h.queuedStanza(account, e, kind)
+		out.stanza = h.queuedStanza(account, e, kind)
 		out.isDelayed = hasDelay(&out.stanza)
 		// A Parsed need not provide its text, but skipRepeat may have to know.
 		if out.stanza.XML == "" && h.Resending == ResendUnknown {
@@ -122,26 +118,26 @@ func (h *Host) readOutgoing(account string, e Element, kind push.Kind, name stri
 	return out
 }
 
-// entryOf returns the entry for a stanza to the client. The argument restoring
-// is set for a stanza of Client.Queue. account.mu must be held.
-func (s *Session) entryOf(out *outgoing, restoring bool) entry {
-	st := out.message()
-	if st == nil {
+// entryOf returns the entry for a stanza to the client. account.mu must be
+// held.
+func (s *Session) entryOf(out *outgoing) entry {
+	switch {
+	case out.kind != push.KindMessage:
 		mayAlert := out.isRequest || out.isSubscription
 		return entry{Element: out.Element, kind: out.kind, mayAlert: mayAlert}
+	case out.stanza.History:
+		return s.entryOfResult(out.Element, out.old)
+	default:
+		return s.entryOfCopy(out.Element, &out.stanza)
 	}
-	now := s.account.host.now()
-	if st.History {
-		return s.entryOfResult(out.Element, out.old, now)
-	}
-	return s.entryOfCopy(out.Element, st, now, restoring)
 }
 
 // nonzaToClient handles an element of the server that is not a stanza.
 func (s *Session) nonzaToClient(e Element, name string) {
 	switch name {
 	case "enabled", "success", "bound":
-		if enablesSM(xmlOf(e)) && s.lock() {
+		r := stanzaxml.Parse(xmlOf(e))
+		if r.Open() && enablesSM(r) && s.lock() {
 			s.startCounting()
 			s.account.mu.Unlock()
 		}
@@ -157,23 +153,19 @@ func (s *Session) nonzaToClient(e Element, name string) {
 	}
 }
 
-// enablesSM reports whether an element starts stream management. With Bind 2,
-// <enabled/> is inside <bound/>, which is inside <success/> (XEP-0198 §9.1).
-func enablesSM(data []byte) bool {
-	r := stanzaxml.Parse(data)
-	var search func() bool
-	search = func() bool {
-		if r.Is(nsSM, "enabled") || r.Is(nsSM2, "enabled") {
+// enablesSM reports whether the current element of r starts stream management.
+// With Bind 2, <enabled/> is inside <bound/>, which is inside <success/>
+// (XEP-0198 §9.1).
+func enablesSM(r *stanzaxml.Reader) bool {
+	if r.Is(nsSM, "enabled") || r.Is(nsSM2, "enabled") {
+		return true
+	}
+	for range r.Children {
+		if enablesSM(r) {
 			return true
 		}
-		for range r.Children {
-			if search() {
-				return true
-			}
-		}
-		return false
 	}
-	return r.Open() && search()
+	return false
 }
 
 // requestTimeout limits how long FromClient waits to answer a request.
@@ -218,7 +210,8 @@ func (s *Session) FromClient(e Element) *push.Answer {
 // has read a chat.
 func (s *Session) handleMarker(data []byte) {
 	if ev, err := push.ParseDisplayed(s.id, data); err == nil && s.lock() {
-		s.account.raiseAndUnlock(ev)
+		s.account.raise(ev)
+		s.account.mu.Unlock()
 	}
 }
 
@@ -256,7 +249,8 @@ func (s *Session) handleNonza(data []byte) {
 	case !r.Open():
 	case r.Is(nsCSI, "active"):
 		if s.lock() {
-			s.account.raiseAndUnlock(push.SessionActive{Session: s.id})
+			s.account.raise(push.SessionActive{Session: s.id})
+			s.account.mu.Unlock()
 		}
 	case r.Is(nsSM, "a") || r.Is(nsSM2, "a"):
 		h, err := strconv.ParseUint(strings.TrimSpace(r.SharedAttr("h")), 10, 32)

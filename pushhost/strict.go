@@ -389,67 +389,43 @@ func isImportantChat(st *push.Stanza) bool {
 		st.Type != push.MessageGroupchat && st.Type != push.MessageHeadline
 }
 
-// recipient describes the account of a call of Message.
-type recipient struct {
-	hasSession bool
-	available  bool // a session gets the messages to the bare JID
-	failed     bool // the Engine has refused an event, so the server may repeat a call
-}
-
-// recipient describes an account. It locks account.mu and c.mu.
-func (c *checker) recipient(account string) recipient {
-	a := c.host.loadAccount(account)
-	if a == nil {
-		return recipient{}
-	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	isAvailable := func(s *Session) bool { return s.check.available }
-	return recipient{
-		hasSession: len(a.sessions) > 0,
-		available:  slices.ContainsFunc(a.sessions, isAvailable),
-		failed:     a.losses != nil,
-	}
-}
-
-// message checks a call of Message.
-func (c *checker) message(account, archiveID string, st *push.Stanza) {
-	if c == nil {
+// message checks a call of Message. a.mu must be held.
+func (c *checker) message(a *accountState, archiveID string, st *push.Stanza) {
+	if !c.lock() {
 		return
 	}
-	to := c.recipient(account)
-	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.countMessage(account, archiveID, st)
-	c.checkArchiveID(account, archiveID, st)
-	isIncoming := addr.Bare(st.To) == account || st.To == "" && !isOwn(account, st)
-	if isIncoming && to.available && isImportantChat(st) {
-		c.count(expectedMessages, account)
+	c.countMessage(a.jid, archiveID, st)
+	c.checkArchiveID(a.jid, archiveID, st)
+	if !isImportantChat(st) {
+		return
 	}
-	isUndelivered := isIncoming && !to.hasSession && isImportantChat(st) &&
-		st.Class == push.ClassImportant && !st.NoStore
-	if isUndelivered {
-		c.countUndelivered(account)
+	isIncoming := addr.Bare(st.To) == a.jid
+	isAvailable := func(s *Session) bool { return s.check.available }
+	if isIncoming && slices.ContainsFunc(a.sessions, isAvailable) {
+		c.count(expectedMessages, a.jid)
 	}
-	m := c.messageCheck(account, st)
+	hasSession := len(a.sessions) > 0
+	mustBeStored := isIncoming && !hasSession && st.Class == push.ClassImportant && !st.NoStore
+	if mustBeStored {
+		c.countUndelivered(a.jid)
+	}
+	m := c.messageCheck(a.jid, st)
 	if m == nil {
 		return
 	}
-	if isIncoming && to.hasSession {
-		c.count(deliverableMessages, account)
-	} else if isUndelivered {
-		m.awaitsOffline = true
+	if isIncoming && hasSession {
+		c.count(deliverableMessages, a.jid)
 	}
 	if !m.reported {
-		c.checkEarlierCopy(account, archiveID, m)
-	} else if !to.failed {
-		c.checkRepeatedCall(account, archiveID, m)
+		c.checkEarlierCopy(a.jid, archiveID, m)
+	} else if a.losses == nil { // after an error, the server may repeat a call
+		c.checkRepeatedCall(a.jid, archiveID, m)
 	}
 	m.reported = true
 	m.reportedAt = c.host.now()
 	m.archiveID = archiveID
+	m.awaitsOffline = mustBeStored
 }
 
 // countUndelivered counts a message for an account without a session. After the
@@ -680,7 +656,7 @@ func (k *sessionCheck) describe(e Element) *sentElement {
 	sent := &sentElement{Element: e, hash: maphash.Bytes(k.seed, data)}
 	sent.kind, sent.name = kindOf(e)
 	if sent.kind == push.KindMessage {
-		sent.stanza = k.host.stanza(account, e, true)
+		sent.stanza = k.host.stanza(account, e)
 	}
 	sent.isUnique = sent.stanza.ID != "" || sent.kind == push.KindIQ && t.id != ""
 	isOwn := addr.Bare(t.from) == account || addr.Bare(sent.stanza.From) == account
