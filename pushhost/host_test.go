@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/pushhost"
 )
 
@@ -36,15 +37,7 @@ func TestCloseEndsSessions(t *testing.T) {
 
 func TestOff(t *testing.T) {
 	for _, h := range []*pushhost.Host{nil, {}} {
-		s := h.Open(pushhost.Client{JID: juliet + "/phone"})
-		require.Nil(t, s.FromClient(enable("phone")))
-		s.ToClient(nil)
-		s.Disconnected()
-		s.Resumed(1)
-		require.Nil(t, s.State())
-		require.Nil(t, s.Move())
-		require.Zero(t, s.ID())
-		s.Close()
+		require.Nil(t, h.Open(pushhost.Client{JID: juliet + "/phone"}))
 		h.Message(juliet, "1", nil)
 		h.Offline(juliet, nil)
 		h.Raise(push.Ping{Account: juliet})
@@ -53,6 +46,16 @@ func TestOff(t *testing.T) {
 		require.NoError(t, h.Wait(t.Context(), juliet))
 		require.Empty(t, h.Misuses())
 		require.NoError(t, h.Close(t.Context()))
+	}
+	for _, s := range []*pushhost.Session{nil, {}} {
+		require.Nil(t, s.FromClient(enable("phone")))
+		s.ToClient(nil)
+		s.Disconnected()
+		s.Resumed(1)
+		require.Nil(t, s.State())
+		require.Nil(t, s.Move())
+		require.Zero(t, s.ID())
+		s.Close()
 	}
 	_, _, err := pushhost.New(push.Config{}, push.New)
 	require.ErrorContains(t, err, "Config.Host")
@@ -121,7 +124,7 @@ func TestTwoGoroutines(t *testing.T) {
 }
 
 func TestNewRefusesNilHook(t *testing.T) {
-	cfg := push.Config{Host: "example.com", Publisher: new(world), Chats: chatsFunc(nil)}
+	cfg := push.Config{Host: "example.com", Publisher: new(double.Publisher), Chats: chatsFunc(nil)}
 	_, _, err := pushhost.New(cfg, push.New)
 	require.ErrorContains(t, err, "Config.Chats holds a nil")
 }
@@ -252,49 +255,35 @@ func TestOfflineCopyOfAReceivedMessage(t *testing.T) {
 	}
 }
 
-// The offline message has notified the device, so the session does not report
-// it as missed.
-func TestSessionDoesNotWaitForOfflineMessage(t *testing.T) {
-	inCluster(t, func(w *world) {
-		w.login("phone")
-		w.Offline(juliet, w.chat("1"))
-		time.Sleep(time.Minute)
-		require.Empty(w, raised[push.AckDelayed](w))
-	})
-}
-
 func TestUnusableEventIsRefused(t *testing.T) {
-	inFlakyCluster(t, func(c *flakyCluster) {
-		c.Raise(push.Ping{})
-		require.Contains(c, c.logged(), "the event is unusable")
-		_, err := c.Handle(c.Context(), push.Ping{})
-		require.ErrorIs(c, err, push.ErrEvent)
-		require.Empty(c, c.takeTried())
+	inCluster(t, func(w *world) {
+		w.Raise(push.Ping{})
+		require.Contains(w, w.log.String(), "the event is unusable")
+		_, err := w.Handle(w.Context(), push.Ping{})
+		require.ErrorIs(w, err, push.ErrEvent)
+		require.Empty(w, w.takeTried())
 	})
 }
 
 // Handle and Wait wait for earlier events, until their context ends. A nil
 // context never ends.
 func TestContextLimitsWaiting(t *testing.T) {
-	inFlakyCluster(t, func(c *flakyCluster) {
-		c.answerWith(func(context.Context, push.Event) error {
-			time.Sleep(time.Second)
-			return nil
-		})
-		c.chat("1")
-		ctx, cancel := context.WithTimeout(c.Context(), time.Millisecond)
+	inCluster(t, func(w *world) {
+		w.slowDown()
+		w.chat("1")
+		ctx, cancel := context.WithTimeout(w.Context(), time.Millisecond)
 		defer cancel()
-		_, err := c.Handle(ctx, push.Ping{Account: juliet})
-		require.ErrorIs(c, err, context.DeadlineExceeded)
-		require.ErrorIs(c, c.Wait(ctx, juliet), context.DeadlineExceeded)
+		_, err := w.Handle(ctx, push.Ping{Account: juliet})
+		require.ErrorIs(w, err, context.DeadlineExceeded)
+		require.ErrorIs(w, w.Wait(ctx, juliet), context.DeadlineExceeded)
 
 		var endless context.Context
-		require.NoError(c, c.Wait(endless, juliet))
-		require.Len(c, raised[push.Event](c.world), 1)
-		c.failWith(push.ErrStore)
-		c.chat("2")
-		c.answerWith(nil)
-		require.NoError(c, c.Close(endless))
+		require.NoError(w, w.Wait(endless, juliet))
+		require.Len(w, raised[push.Event](w), 1)
+		w.failWith(push.ErrStore)
+		w.chat("2")
+		w.answerWith(nil)
+		require.NoError(w, w.Close(endless))
 	})
 }
 
@@ -310,15 +299,15 @@ func TestCloseReportsPendingEvents(t *testing.T) {
 
 // The log names the first calls after Close. A further Close sums up the rest.
 func TestCallsAfterCloseAreLogged(t *testing.T) {
-	inFlakyCluster(t, func(c *flakyCluster) {
-		require.NoError(c, c.Close(c.Context()))
+	inCluster(t, func(w *world) {
+		require.NoError(w, w.Close(w.Context()))
 		for i := range 5 {
-			c.Offline(juliet, c.chat(fmt.Sprint(i)))
+			w.Offline(juliet, w.chat(fmt.Sprint(i)))
 		}
-		c.Raise(push.Ping{Account: juliet})
-		require.Equal(c, 3, strings.Count(c.logged(), "the Host is closed, so an event is lost"))
-		require.NoError(c, c.Close(c.Context()))
-		require.Contains(c, c.logged(), `an event is lost (summary)" times=8 `)
-		require.Empty(c, c.takeTried())
+		w.Raise(push.Ping{Account: juliet})
+		require.Equal(w, 3, strings.Count(w.log.String(), "the Host is closed, so an event is lost"))
+		require.NoError(w, w.Close(w.Context()))
+		require.Contains(w, w.log.String(), `an event is lost (summary)" times=8 `)
+		require.Empty(w, w.takeTried())
 	})
 }

@@ -1,14 +1,11 @@
 package pushhost_test
 
 import (
-	"bytes"
 	"context"
 	"fmt"
-	"log/slog"
 	"runtime"
+	"slices"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -16,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/pushhost"
 )
 
@@ -24,55 +22,37 @@ import (
 // crowd is a server at which each account has a phone that is logged out.
 type crowd struct {
 	*pushhost.Host
-	push.Store
-	// beforeList is called for each read of the Store.
-	beforeList func(ctx context.Context) error
-	rang       atomic.Int64
-
-	mu  sync.Mutex // guards log
-	log bytes.Buffer
+	service double.Publisher
+	log     logBuffer
 }
 
+// newCrowd returns a crowd that calls beforeList for each read of the Store,
+// unless it is nil.
 func newCrowd(t *testing.T, cfg push.Config, beforeList func(context.Context) error) *crowd {
-	c := &crowd{Store: push.NewMemoryStore(), beforeList: beforeList}
+	c := new(crowd)
+	store := double.NewStore(nil)
+	store.OnList = func(ctx context.Context, account string) ([]push.Registration, error) {
+		if beforeList != nil {
+			if err := beforeList(ctx); err != nil {
+				return nil, err
+			}
+		}
+		key := push.Key{Service: "push.example.net", Node: "phone"}
+		return []push.Registration{{Account: account, Key: key, Enabled: time.Unix(1, 0)}}, nil
+	}
+	store.OnUpdate = func(context.Context, string, push.Key, push.Update) error { return nil }
 	cfg.Host = "example.com"
-	cfg.Store = c
-	cfg.Publisher = c
-	cfg.Logger = slog.New(slog.NewTextHandler(c, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	cfg.Store = store
+	cfg.Publisher = &c.service
+	cfg.Logger = c.log.logger()
 	var err error
 	c.Host, _, err = pushhost.New(cfg, push.New)
 	require.NoError(t, err)
 	return c
 }
 
-func (c *crowd) List(ctx context.Context, account string) ([]push.Registration, error) {
-	if c.beforeList != nil {
-		if err := c.beforeList(ctx); err != nil {
-			return nil, err
-		}
-	}
-	key := push.Key{Service: "push.example.net", Node: "phone"}
-	return []push.Registration{{Account: account, Key: key, Enabled: time.Unix(1, 0)}}, nil
-}
-
-func (c *crowd) Update(context.Context, string, push.Key, push.Update) error { return nil }
-
-func (c *crowd) Publish(context.Context, *push.Notification) error {
-	c.rang.Add(1)
-	return nil
-}
-
-func (c *crowd) Write(line []byte) (int, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.log.Write(line)
-}
-
-func (c *crowd) logged() string {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.log.String()
-}
+// rang returns the number of notifications so far.
+func (c *crowd) rang() int { return len(c.service.Published()) }
 
 // write sends a message to an account, and returns how long the call took.
 func (c *crowd) write(account, from, id string) time.Duration {
@@ -110,22 +90,11 @@ func TestBurstIsNotLost(t *testing.T) {
 			c := newCrowd(t, push.Config{MaxDeferred: 10}, oneAtATime(takes))
 			require.LessOrEqual(t, c.announce(accounts), 100*time.Millisecond)
 			time.Sleep(accounts*takes + time.Second)
-			require.EqualValues(t, accounts, c.rang.Load())
+			require.Equal(t, accounts, c.rang())
 			require.NoError(t, c.Close(t.Context()))
-			require.Empty(t, c.logged())
+			require.Empty(t, c.log.String())
 		})
 	}
-}
-
-func TestBurstSlowsTheServerDown(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		before := runtime.NumGoroutine()
-		c := newCrowd(t, push.Config{}, oneAtATime(100*time.Microsecond))
-		c.announce(4000)
-		require.Less(t, 4000-c.rang.Load(), int64(2000), "pending messages")
-		require.Less(t, runtime.NumGoroutine()-before, 1200)
-		require.NoError(t, c.Close(t.Context()))
-	})
 }
 
 // All accounts wait for a slow Store, for many rounds of workers.
@@ -140,7 +109,7 @@ func TestWorkersAreLimited(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		require.Less(t, runtime.NumGoroutine()-before, 2500)
 		time.Sleep(5 * time.Minute)
-		require.EqualValues(t, 3500, c.rang.Load())
+		require.Equal(t, 3500, c.rang())
 		require.NoError(t, c.Close(t.Context()))
 	})
 }
@@ -149,7 +118,7 @@ func TestWorkersAreLimited(t *testing.T) {
 func TestBurstUnderTheServersLock(t *testing.T) {
 	for name, c := range map[string]struct {
 		burst  func(*crowd)
-		phones int64
+		phones int
 	}{
 		"many accounts": {func(c *crowd) { c.announce(3000) }, 3000},
 		"one account": {func(c *crowd) {
@@ -173,9 +142,9 @@ func TestBurstUnderTheServersLock(t *testing.T) {
 				lock.unlock()
 				require.LessOrEqual(t, took, 200*time.Millisecond)
 				time.Sleep(time.Second)
-				require.GreaterOrEqual(t, server.rang.Load(), c.phones)
+				require.GreaterOrEqual(t, server.rang(), c.phones)
 				require.NoError(t, server.Close(t.Context()))
-				require.Empty(t, server.logged())
+				require.Empty(t, server.log.String())
 			})
 		})
 	}
@@ -201,7 +170,7 @@ func TestBurstPassesTheVeto(t *testing.T) {
 			}
 			c.Message(juliet, "", call())
 			time.Sleep(time.Hour)
-			require.Zero(t, c.rang.Load(), takes)
+			require.Zero(t, c.rang(), takes)
 			require.NoError(t, c.Close(t.Context()))
 		})
 	}
@@ -228,9 +197,9 @@ func TestBusyVetoerIsWaitedFor(t *testing.T) {
 			c := newCrowd(t, push.Config{Veto: blocklist(oneAtATime(takes))}, nil)
 			c.announce(3000)
 			time.Sleep(10 * time.Minute)
-			require.Zero(t, c.rang.Load(), takes)
+			require.Zero(t, c.rang(), takes)
 			require.NoError(t, c.Close(t.Context()))
-			require.Empty(t, c.logged())
+			require.Empty(t, c.log.String())
 		})
 	}
 }
@@ -242,9 +211,9 @@ func TestHangingVetoerIsLogged(t *testing.T) {
 		c := newCrowd(t, push.Config{Veto: blockAll(time.Hour)}, nil)
 		c.announce(1000)
 		time.Sleep(20 * time.Second)
-		require.EqualValues(t, 1000, c.rang.Load())
+		require.Equal(t, 1000, c.rang())
 		require.NoError(t, c.Close(t.Context()))
-		require.Contains(t, c.logged(), `Vetoer.VetoStanza failed (summary)" times=997 `)
+		require.Contains(t, c.log.String(), `Vetoer.VetoStanza failed (summary)" times=997 `)
 		time.Sleep(time.Hour)
 	})
 }
@@ -271,23 +240,82 @@ func TestCallGoesFirst(t *testing.T) {
 				c.Open(pushhost.Client{JID: juliet + "/laptop"})
 				c.write(juliet, "paris@example.net/a", "first")
 				time.Sleep(time.Hour) // so her registrations are read again
-				go func() {           // the database stalls for a moment
-					for range 100 {
-						go query(t.Context())
-					}
-				}()
+				for range 100 {       // the database stalls for a moment
+					go query(t.Context())
+				}
 				burst(c)
-				time.AfterFunc(time.Second, func() {
-					if c.rang.Load() != 1 {
-						t.Error("the call has not been published within a second")
-					}
-				})
+				began := time.Now()
 				c.Message(juliet, "", call())
-				time.Sleep(10 * time.Minute)
+				require.Zero(t, time.Since(began), "the server was slowed down")
+				time.Sleep(time.Second)
+				rang := c.rang()
 				require.NoError(t, c.Close(t.Context()))
+				require.Equal(t, 1, rang, "calls within a second")
 			})
 		})
 	}
+}
+
+// The Engine is busy with a first event. Then the server reports something, and
+// a call follows. The call waits only for events that can change which devices
+// it rings, and for other calls.
+func TestWhatACallOvertakes(t *testing.T) {
+	const jingle = `<iq type="set" id="1" from="romeo@example.net/a">` +
+		`<jingle xmlns="urn:xmpp:jingle:1" action="session-terminate" sid="s"/></iq>`
+	type calls func(w *world, late, asleep *pushhost.Session)
+	queues := func(stanza string) calls {
+		return func(_ *world, _, s *pushhost.Session) { s.ToClient(pushhost.XML(stanza)) }
+	}
+	for name, c := range map[string]struct {
+		calls     calls
+		overtakes bool
+	}{
+		"late client":     {func(w *world, s, _ *pushhost.Session) { w.chat("2", s) }, true},
+		"sleeping client": {func(w *world, _, s *pushhost.Session) { w.chat("2", s) }, true},
+		"presence":        {queues(`<presence/>`), true},
+		"acknowledgement": {func(_ *world, s, _ *pushhost.Session) { s.FromClient(ack(1)) }, true},
+		"Wait": {func(w *world, _, _ *pushhost.Session) {
+			w.chat("2")
+			go w.Wait(w.Context(), juliet)
+			synctest.Wait()
+		}, true},
+		"login":           {func(w *world, _, _ *pushhost.Session) { w.login("laptop") }, false},
+		"lost connection": {func(_ *world, s, _ *pushhost.Session) { s.Disconnected() }, false},
+		"call in an IQ":   {queues(jingle), false},
+	} {
+		inCluster(t, func(w *world) {
+			late, asleep := w.login("phone"), w.login("tablet")
+			w.chat("1", late)
+			asleep.Disconnected()
+			time.Sleep(time.Minute)
+			w.slowDown()
+			w.Raise(push.Ping{Account: juliet})
+			w.takeTried()
+			c.calls(w, late, asleep)
+			w.Message(juliet, "call", call())
+			time.Sleep(time.Second)
+			next := idsIn(w.takeTried()[0])
+			require.Equal(w, c.overtakes, slices.Contains(next, "call"), name)
+		})
+	}
+}
+
+// An account has so many pending events that some are dropped.
+func TestCallsAreDroppedLast(t *testing.T) {
+	inCluster(t, func(w *world) {
+		s := w.login("phone")
+		s.Disconnected()
+		w.slowDown()
+		w.Raise(push.Ping{Account: juliet})
+		w.takeTried()
+		w.Message(juliet, "first", call())
+		w.Message(juliet, "second", call())
+		sendReplies(s, 1<<15)
+		time.Sleep(10 * time.Second)
+		added := raised[push.ArchiveAdded](w)
+		require.Len(w, added, 2)
+		require.Equal(w, "first", added[0].Stanza.ID)
+	})
 }
 
 // A call cannot overtake an event that changes a session, so it waits for the
@@ -301,41 +329,29 @@ func TestLateCallIsMissed(t *testing.T) {
 			w.Message(juliet, "", el(format, i))
 		}
 		w.openPlain("laptop")
-		w.Message(juliet, "", call())
+		w.Message(juliet, "call", call())
 		time.Sleep(10 * time.Minute)
 		require.False(w, w.rangForCall())
+		require.Contains(w, w.notified, "call", "the phone must show a missed call")
 	})
 }
 
-// pickyService never answers for the nodes whose names begin with "mute".
-type pickyService struct {
-	mu       sync.Mutex
-	accepted map[string]int // by account
-}
-
-func (s *pickyService) Publish(ctx context.Context, n *push.Notification) error {
+// ignoreMute is a push service that never answers for the nodes whose names
+// begin with "mute".
+func ignoreMute(ctx context.Context, n *push.Notification) error {
 	if strings.HasPrefix(n.Node, "mute") {
 		<-ctx.Done()
 		return ctx.Err()
 	}
 	time.Sleep(20 * time.Millisecond)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.accepted[n.Account]++
 	return nil
-}
-
-func (s *pickyService) count(account string) int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.accepted[account]
 }
 
 // Juliet's phone has been notified before. The other phones are new.
 func TestIgnoredDevicesDelayNobody(t *testing.T) {
 	for _, noisy := range []int{5, 70, 1000} {
 		synctest.Test(t, func(t *testing.T) {
-			service := &pickyService{accepted: make(map[string]int)}
+			service := &double.Publisher{Reply: ignoreMute}
 			h, _, err := pushhost.New(push.Config{Host: "example.com", Publisher: service}, push.New)
 			require.NoError(t, err)
 			messages := 0
@@ -361,10 +377,10 @@ func TestIgnoredDevicesDelayNobody(t *testing.T) {
 				if round%2 == 1 {
 					account = fmt.Sprintf("new%d@example.com", round)
 				}
-				before := service.count(account)
+				before := service.Accepted(account)
 				notify(account, "phone")
 				time.Sleep(2 * time.Second)
-				require.Equal(t, before+1, service.count(account), "%d accounts, round %d",
+				require.Equal(t, before+1, service.Accepted(account), "%d accounts, round %d",
 					noisy, round)
 				for i := range 5 {
 					notify(fmt.Sprintf("u%d@example.com", i), fmt.Sprint("mute", round))

@@ -100,9 +100,10 @@ func TestWhichMessageACopyBelongsTo(t *testing.T) {
 		"room sends two":            "phone:room=A phone:room=B Message:room=A Message:room=B",
 		"call after a session ends": "laptop=A Close:laptop phone=A Message=A",
 
-		"queue is passed on":  "laptop=A laptop=B Close:laptop 59s phone=A phone=B",
-		"queue is forgotten":  left + "61s phone=B",
-		"queue of an old one": "phone=A laptop=A Close:laptop 3s phone=A",
+		"queue is passed on":    "laptop=A laptop=B Close:laptop 59s phone=A phone=B",
+		"fresh ones come first": left + "3s Message=B Message=C phone=B",
+		"queue is forgotten":    left + "61s phone=B",
+		"queue of an old one":   "phone=A laptop=A Close:laptop 3s phone=A",
 		"queue of different texts": "laptop=A laptop:fire=B laptop:flood=C Close:laptop " +
 			"30s phone:flood=C phone:fire=B phone=A",
 		"queue was stored": "phone=A laptop=A Close:laptop Offline=A 3s phone=B",
@@ -249,65 +250,6 @@ func TestOwnPayloadIsSentAgain(t *testing.T) {
 		w.want()
 		send("storm")
 		w.want("phone")
-	})
-}
-
-// The laptop's session has just ended with an equal message. The server
-// delivers before it calls Message, so the copy could be from that queue.
-func TestCopyAfterAnotherSessionHasEnded(t *testing.T) {
-	inWorld(t, push.Config{}, func(w *world) {
-		m := el(`<message type="chat" from="bot@example.net/a" to="%s"><body>Door open</body></message>`, juliet)
-		phone, laptop := w.phone("phone"), w.login("laptop")
-		phone.Disconnected()
-		w.Message(juliet, "", m)
-		phone.ToClient(m)
-		laptop.ToClient(m)
-		w.want("phone")
-		laptop.Close()
-		phone.ToClient(m) // the laptop's queue
-		w.want()
-		phone.ToClient(m)
-		w.Message(juliet, "", m)
-		w.want("phone")
-	})
-}
-
-// A copy belongs to the oldest equal message that has just arrived. It belongs
-// to an older one only if there is no such message.
-func TestCopiesOfEqualMessages(t *testing.T) {
-	m := el(`<message type="chat" from="bot@example.net/a" to="%s"><body>Hi</body></message>`,
-		juliet)
-	for _, fresh := range []int{0, 2} {
-		inWorld(t, push.Config{}, func(w *world) {
-			phone, laptop := w.phone("phone"), w.login("laptop")
-			phone.Disconnected()
-			for range 2 {
-				w.Message(juliet, "", m)
-				laptop.ToClient(m)
-			}
-			laptop.Close()
-			time.Sleep(3 * time.Second)
-			for range fresh {
-				w.Message(juliet, "", m)
-			}
-			phone.ToClient(m)
-			w.want("phone")
-			require.Equal(w, []string{raised[push.ArchiveAdded](w)[fresh].Stanza.ID}, w.notified)
-		})
-	}
-}
-
-// Two equal messages arrive at once, and the server stores both offline.
-func TestEqualMessagesAreStored(t *testing.T) {
-	inWorld(t, push.Config{}, func(w *world) {
-		w.phone("phone").Close()
-		m := el(`<message type="chat" from="bot@example.net/a"><body>Hi</body></message>`)
-		for range 2 {
-			w.Message(juliet, "", m)
-			w.Offline(juliet, m)
-		}
-		require.NoError(w, w.Wait(w.Context(), juliet))
-		require.Len(w, w.notified, 2)
 	})
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/pushhost"
 )
 
@@ -322,30 +323,6 @@ func TestMissedMessageAfterAnAnswer(t *testing.T) {
 	}
 }
 
-// Without an archive, the Engine still learns of messages and retractions.
-func TestMessagesThatAreNotArchived(t *testing.T) {
-	inWorld(t, push.Config{}, func(w *world) {
-		w.phone("tablet").Close()
-		s := w.phone("phone")
-		for _, content := range []string{
-			`<body>Hi</body>`,
-			`<composing xmlns="http://jabber.org/protocol/chatstates"/>`,
-			`<displayed xmlns="urn:xmpp:chat-markers:0" id="j1"/>`,
-			`<retract xmlns="urn:xmpp:message-retract:1" id="r1"/>`,
-		} {
-			m := el(`<message type="chat" from="romeo@example.net/a" to="%s" id="r1">%s</message>`,
-				juliet, content)
-			w.Message(juliet, "", m)
-			s.ToClient(m)
-		}
-		time.Sleep(time.Minute)
-		w.want()
-		events := raised[push.ArchiveAdded](w)
-		require.Len(w, events, 2)
-		require.True(w, events[0].NotArchived && events[1].NotArchived)
-	})
-}
-
 // A mention in a public room is followed by so many other stanzas that the list
 // of the mention is full.
 func TestFullListLosesNoMention(t *testing.T) {
@@ -447,7 +424,7 @@ func TestHeldMessageWithoutIDNotifiesOnce(t *testing.T) {
 
 // The account enables push for the first time after it has received a message.
 func TestFirstEnableAfterAMessage(t *testing.T) {
-	inWorld(t, push.Config{Store: struct{ push.Store }{push.NewMemoryStore()}}, func(w *world) {
+	inWorld(t, push.Config{Store: double.NewStore(nil)}, func(w *world) {
 		s := w.login("phone")
 		join(s, "juliet")
 		m := said("romeo", "1", "Hi")

@@ -3,9 +3,7 @@ package pushhost_test
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
-	"iter"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -18,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhost"
 )
@@ -26,8 +25,7 @@ import (
 // notifications.
 
 // TestModel plays random days on random servers that follow docs/hosts.md. The
-// oracle in oracle_test.go judges the notifications, and Strict must report
-// nothing.
+// oracle judges the notifications, and Strict must report nothing.
 func TestModel(t *testing.T) {
 	seeds := uint64(300)
 	if testenv.Full {
@@ -131,29 +129,27 @@ type client struct {
 	requested         bool // it has not answered an <r/>
 }
 
-// process is what one process sees of the database and the push service. A
-// process that was killed has no effect on them.
+// process is what one process sees of the database, the push service and the
+// hooks. A process that was killed has no effect on them.
 type process struct {
-	push.Store
 	m      *model
 	killed atomic.Bool
 }
 
-func (p *process) List(ctx context.Context, account string) ([]push.Registration, error) {
-	if p.m.down.Load() && !p.m.cluster {
-		return nil, errors.New("connection refused")
+// store returns the process's view of the database.
+func (p *process) store() push.Store {
+	store := &double.Store{Store: p.m.db}
+	if !p.m.cluster {
+		store.Before = double.Failing(&p.m.down, "List")
 	}
-	return p.Store.List(ctx, account)
-}
-
-func (p *process) Keep(ctx context.Context, account string, state []byte) error {
-	if p.killed.Load() {
-		return nil
+	store.OnKeep = func(ctx context.Context, account string, state []byte) error {
+		if p.killed.Load() {
+			return nil
+		}
+		return p.m.db.Keep(ctx, account, state)
 	}
-	return p.m.db.Keep(ctx, account, state)
+	return store.Full()
 }
-
-func (p *process) Kept(ctx context.Context) iter.Seq2[push.Kept, error] { return p.m.db.Kept(ctx) }
 
 func (p *process) Publish(_ context.Context, n *push.Notification) error {
 	if !p.killed.Load() && n.Class > push.ClassPlain {
@@ -242,9 +238,10 @@ func (m *model) element(data []byte) pushhost.Element {
 }
 
 func (m *model) start() {
-	m.process = &process{Store: m.db, m: m}
+	m.process = &process{m: m}
 	cfg := push.Config{
-		Host: "example.com", Store: m.process, Publisher: m.process, Keep: m.keep, Strict: m.strict,
+		Host: "example.com", Store: m.process.store(), Publisher: m.process,
+		Keep: m.keep, Strict: m.strict,
 	}
 	if m.hook {
 		cfg.Chats = m.process

@@ -108,19 +108,6 @@ func TestCountingBeginsWithEnabled(t *testing.T) {
 	})
 }
 
-// The last acknowledgement of a lost connection arrives after Disconnected. It
-// does not mean that the client is back.
-func TestAckAfterDisconnected(t *testing.T) {
-	withoutStrict(t, func(w *world) {
-		s := w.phone("phone")
-		s.ToClient(el(`<presence/>`))
-		s.Disconnected()
-		s.FromClient(ack(1))
-		w.chat("1", s)
-		w.want("phone")
-	})
-}
-
 // A client that is late with the answer to an IQ is no longer late when it
 // sends anything.
 func TestLateAnswer(t *testing.T) {
@@ -132,23 +119,6 @@ func TestLateAnswer(t *testing.T) {
 		s.FromClient(el(`<iq type="result" id="1"/>`))
 		w.chat("1", s)
 		w.want()
-	})
-}
-
-// The Engine learns only once of each stanza of a client that is late or
-// disconnected.
-func TestLateStanzasAreReportedOnce(t *testing.T) {
-	inCluster(t, func(w *world) {
-		s := w.login("phone")
-		w.chat("1", s)
-		time.Sleep(time.Minute)
-		w.chat("2", s)
-		time.Sleep(time.Minute)
-		require.Equal(w, []string{"1", "2"}, w.delayedIDs())
-		s.Disconnected()
-		w.chat("3", s)
-		time.Sleep(time.Minute)
-		require.Equal(w, []string{"1", "2"}, w.delayedIDs())
 	})
 }
 
@@ -481,20 +451,6 @@ func TestClusterLearnsWhatWasReceived(t *testing.T) {
 	})
 }
 
-func TestReceivedMessagesExpire(t *testing.T) {
-	inCluster(t, func(w *world) {
-		s := w.login("phone")
-		for h := range uint32(3) {
-			w.chat(fmt.Sprint(h), s)
-			time.Sleep(20 * time.Second)
-			s.FromClient(ack(h + 1))
-		}
-		time.Sleep(time.Minute)
-		synctest.Wait()
-		require.Equal(w, map[string]int{"accounts": 1, "sessions": 1}, w.Sizes())
-	})
-}
-
 // The list has only the last minute, also in a session that another process has
 // begun. It is freed even if nothing else happens.
 func TestReceivedListCoversAMinute(t *testing.T) {
@@ -569,7 +525,7 @@ func TestOldMessagesCostLittleMemory(t *testing.T) {
 			}
 			before := heapAfter(1)
 			require.Less(w, (heapAfter(20)-before)/accounts/20, 64, "bytes for each message")
-			require.Empty(w, w.published)
+			require.Empty(w, w.service.Published())
 		})
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/pushhost"
 )
 
@@ -31,39 +32,40 @@ func TestWhichErrorsAreRepaired(t *testing.T) {
 		push.ErrEvent:            {0, 0},
 		push.ErrMisuse:           {0, 0},
 	} {
-		inFlakyCluster(t, func(c *flakyCluster) {
-			c.failWith(fmt.Errorf("node 2: %w", err))
-			c.login("laptop")
-			c.chatFrom("romeo", "Hi")
+		inCluster(t, func(w *world) {
+			w.failWith(fmt.Errorf("node 2: %w", err))
+			w.login("laptop")
+			w.chatFrom("romeo", "Hi")
 			time.Sleep(time.Minute)
-			require.Len(c, c.comeBack(), want.messages, err)
-			require.Len(c, raised[push.SessionRestored](c.world), want.sessions, err)
+			require.Len(w, w.comeBack(), want.messages, err)
+			require.Len(w, raised[push.SessionRestored](w), want.sessions, err)
 		})
 	}
 }
 
 // The cluster is not burdened with sessions that it already knows.
 func TestLostMessageLeavesSessionsAlone(t *testing.T) {
-	inFlakyCluster(t, func(c *flakyCluster) {
-		c.login("laptop")
-		c.failWith(push.ErrStore)
-		c.chatFrom("romeo", "Hi")
-		require.Contains(c, c.logged(), `the Engine returned an error" event=`)
-		require.Equal(c, []string{"Hi"}, c.comeBack())
-		require.Empty(c, raised[push.SessionRestored](c.world))
+	inCluster(t, func(w *world) {
+		w.login("laptop")
+		w.failWith(push.ErrStore)
+		w.chatFrom("romeo", "Hi")
+		require.Contains(w, w.log.String(), `the Engine returned an error" event=`)
+		require.Equal(w, []string{"Hi"}, w.comeBack())
+		require.Empty(w, raised[push.SessionRestored](w))
 	})
 }
 
 // A local Engine that refuses a queued stanza still knows the session.
 func TestRefusedStanzaLeavesSessionsAlone(t *testing.T) {
-	store := &downStore{Store: push.NewMemoryStore()}
+	var down atomic.Bool
+	store := double.NewStore(double.Failing(&down, "List"))
 	inWorld(t, push.Config{Store: store, MaxDeferred: 1}, func(w *world) {
-		store.down.Store(true)
+		down.Store(true)
 		s := w.login("phone")
 		s.Disconnected()
 		s.ToClient(said("romeo", "1", "Hi"))
 		require.ErrorIs(w, w.Wait(w.Context(), juliet), push.ErrStore)
-		store.down.Store(false)
+		down.Store(false)
 		time.Sleep(time.Minute)
 		require.Len(w, raised[push.Offline](w), 1)
 		require.Empty(w, raised[push.SessionRestored](w))
@@ -74,65 +76,65 @@ func TestRefusedStanzaLeavesSessionsAlone(t *testing.T) {
 // alert the user, and the device can fetch it.
 func TestWhichLostMessagesNotify(t *testing.T) {
 	hi := el(`<message type="chat" from="romeo@example.net/a"><body>Hi</body></message>`)
-	type calls func(*flakyCluster, *pushhost.Session)
+	type calls func(*world, *pushhost.Session)
 	for name, tc := range map[string]struct {
 		calls calls
 		want  []string
 	}{
-		"archived": {func(c *flakyCluster, _ *pushhost.Session) {
-			c.chat("1")
+		"archived": {func(w *world, _ *pushhost.Session) {
+			w.chat("1")
 		}, []string{"Hi"}},
-		"not archived": {func(c *flakyCluster, _ *pushhost.Session) {
-			c.Message(juliet, "", hi)
+		"not archived": {func(w *world, _ *pushhost.Session) {
+			w.Message(juliet, "", hi)
 		}, nil},
-		"stored offline": {func(c *flakyCluster, _ *pushhost.Session) {
-			c.Offline(juliet, hi)
+		"stored offline": {func(w *world, _ *pushhost.Session) {
+			w.Offline(juliet, hi)
 		}, []string{"Hi"}},
-		"queued": {func(_ *flakyCluster, s *pushhost.Session) {
+		"queued": {func(_ *world, s *pushhost.Session) {
 			s.Disconnected()
 			s.ToClient(hi)
 		}, []string{"Hi"}},
-		"not acknowledged": {func(_ *flakyCluster, s *pushhost.Session) {
+		"not acknowledged": {func(_ *world, s *pushhost.Session) {
 			s.ToClient(hi)
 			time.Sleep(31 * time.Second)
 		}, []string{"Hi"}},
-		"sent before the connection was lost": {func(_ *flakyCluster, s *pushhost.Session) {
+		"sent before the connection was lost": {func(_ *world, s *pushhost.Session) {
 			s.ToClient(hi)
 			s.Disconnected()
 		}, []string{"Hi"}},
-		"held back": {func(_ *flakyCluster, s *pushhost.Session) {
+		"held back": {func(_ *world, s *pushhost.Session) {
 			s.Disconnected()
 			s.ToClient(parsed{tokens(hi), func(st *push.Stanza) { st.Held = true }})
 		}, nil},
-		"history": {func(c *flakyCluster, _ *pushhost.Session) {
+		"history": {func(w *world, _ *pushhost.Session) {
 			old := tokens(said("romeo", "1", "Hi"))
-			c.Message(juliet, "", parsed{old, func(st *push.Stanza) { st.History = true }})
+			w.Message(juliet, "", parsed{old, func(st *push.Stanza) { st.History = true }})
 		}, nil},
-		"without a text": {func(c *flakyCluster, _ *pushhost.Session) {
-			c.Message(juliet, "1", el(`<message from="romeo@example.net/a"/>`))
+		"without a text": {func(w *world, _ *pushhost.Session) {
+			w.Message(juliet, "1", el(`<message from="romeo@example.net/a"/>`))
 		}, nil},
-		"the user's own": {func(c *flakyCluster, _ *pushhost.Session) {
-			c.Message(juliet, "1", el(`<message to="romeo@example.net"><body>Hi</body></message>`))
+		"the user's own": {func(w *world, _ *pushhost.Session) {
+			w.Message(juliet, "1", el(`<message to="romeo@example.net"><body>Hi</body></message>`))
 		}, nil},
 	} {
-		inFlakyCluster(t, func(c *flakyCluster) {
-			s := c.login("phone")
-			c.failWith(push.ErrStore)
-			tc.calls(c, s)
-			require.Equal(c, tc.want, c.comeBack(), name)
+		inCluster(t, func(w *world) {
+			s := w.login("phone")
+			w.failWith(push.ErrStore)
+			tc.calls(w, s)
+			require.Equal(w, tc.want, w.comeBack(), name)
 		})
 	}
 }
 
 // A call that was lost does not ring later, and its XML is not kept for a day.
 func TestLostCallIsAMissedCall(t *testing.T) {
-	inFlakyCluster(t, func(c *flakyCluster) {
-		c.failWith(push.ErrStore)
-		c.Message(juliet, "", call())
-		c.comeBack()
-		st := raised[push.Offline](c.world)[0].Stanza
-		require.Equal(c, push.ClassImportant, st.Class)
-		require.Empty(c, st.XML)
+	inCluster(t, func(w *world) {
+		w.failWith(push.ErrStore)
+		w.Message(juliet, "", call())
+		w.comeBack()
+		st := raised[push.Offline](w)[0].Stanza
+		require.Equal(w, push.ClassImportant, st.Class)
+		require.Empty(w, st.XML)
 	})
 }
 
@@ -156,128 +158,128 @@ func TestWhichMessageOfARoomIsKept(t *testing.T) {
 		{reply, plain, "first"},
 		{mention, plain, "first"},
 	} {
-		inFlakyCluster(t, func(c *flakyCluster) {
-			join(c.login("laptop"), "Jul")
-			c.failWith(push.ErrStore)
+		inCluster(t, func(w *world) {
+			join(w.login("laptop"), "Jul")
+			w.failWith(push.ErrStore)
 			const format = `<message type="groupchat" from="%s/romeo" id="%s">%s</message>`
-			c.Message(juliet, "", el(format, room, "first", tc.first))
-			c.Message(juliet, "", el(format, room, "second", tc.second))
-			require.Len(c, c.comeBack(), 1, tc)
-			require.Equal(c, tc.want, raised[push.Offline](c.world)[0].Stanza.MessageID, tc)
+			w.Message(juliet, "", el(format, room, "first", tc.first))
+			w.Message(juliet, "", el(format, room, "second", tc.second))
+			require.Len(w, w.comeBack(), 1, tc)
+			require.Equal(w, tc.want, raised[push.Offline](w)[0].Stanza.MessageID, tc)
 		})
 	}
 }
 
 func TestLostMessagesOfAnAccountAreLimited(t *testing.T) {
-	inFlakyCluster(t, func(c *flakyCluster) {
-		c.failWith(push.ErrStore)
-		c.Message(juliet, "", said("romeo", "1", "mentions nobody"))
+	inCluster(t, func(w *world) {
+		w.failWith(push.ErrStore)
+		w.Message(juliet, "", said("romeo", "1", "mentions nobody"))
 		var want []string
 		for i := range 63 {
-			c.chatFrom(fmt.Sprint(i), "old")
+			w.chatFrom(fmt.Sprint(i), "old")
 			want = append(want, "old")
 		}
-		require.NotContains(c, c.logged(), "notify nobody")
-		c.chatFrom("romeo", "replaces the room")
-		require.Contains(c, c.logged(), "a message will notify nobody")
-		c.chatFrom("paris", "is not kept")
-		c.chatFrom("0", "new")
-		require.Equal(c, append(want[1:], "replaces the room", "new"), c.comeBack())
-		require.NoError(c, c.Close(c.Context()))
+		require.NotContains(w, w.log.String(), "notify nobody")
+		w.chatFrom("romeo", "replaces the room")
+		require.Contains(w, w.log.String(), "a message will notify nobody")
+		w.chatFrom("paris", "is not kept")
+		w.chatFrom("0", "new")
+		require.Equal(w, append(want[1:], "replaces the room", "new"), w.comeBack())
+		require.NoError(w, w.Close(w.Context()))
 	})
 }
 
 func TestLostMessagesOfAllAccountsAreLimited(t *testing.T) {
-	inFlakyCluster(t, func(c *flakyCluster) {
-		c.AddLost(1<<16 - 1)
-		c.failWith(push.ErrStore)
-		c.chatFrom("romeo", "kept")
+	inCluster(t, func(w *world) {
+		w.AddLost(1<<16 - 1)
+		w.failWith(push.ErrStore)
+		w.chatFrom("romeo", "kept")
 		for i := range 10 {
-			c.chatFrom("paris", fmt.Sprint(i))
+			w.chatFrom("paris", fmt.Sprint(i))
 		}
-		require.Equal(c, []string{"kept"}, c.comeBack())
-		require.Equal(c, 3, strings.Count(c.logged(), `a message will notify nobody"`))
+		require.Equal(w, []string{"kept"}, w.comeBack())
+		require.Equal(w, 3, strings.Count(w.log.String(), `a message will notify nobody"`))
 	})
 }
 
 // There is a try every five seconds, which ends at the first failure.
 func TestRepairEndsAfterADay(t *testing.T) {
-	inFlakyCluster(t, func(c *flakyCluster) {
-		c.login("laptop")
-		c.failWith(push.ErrStore)
-		c.Offline(juliet, said("romeo", "1", "Hi"))
-		c.Message(juliet, "", call())
-		c.takeTried()
+	inCluster(t, func(w *world) {
+		w.login("laptop")
+		w.failWith(push.ErrStore)
+		w.Offline(juliet, said("romeo", "1", "Hi"))
+		w.Message(juliet, "", call())
+		w.takeTried()
 		time.Sleep(24*time.Hour + time.Minute)
-		require.Equal(c, 24*60*12, len(c.takeTried()))
-		require.Contains(c, c.logged(), "has not worked for a day")
+		require.Equal(w, 24*60*12, len(w.takeTried()))
+		require.Contains(w, w.log.String(), "has not worked for a day")
 
-		c.login("phone")
-		require.Empty(c, c.comeBack())
-		require.Len(c, raised[push.SessionRestored](c.world), 2)
-		require.NoError(c, c.Close(c.Context()))
+		w.login("phone")
+		require.Empty(w, w.comeBack())
+		require.Len(w, raised[push.SessionRestored](w), 2)
+		require.NoError(w, w.Close(w.Context()))
 	})
 }
 
 func TestSecondOutageIsRepaired(t *testing.T) {
 	for _, first := range []error{push.ErrStore, errNoMajority} {
-		inFlakyCluster(t, func(c *flakyCluster) {
-			c.login("laptop")
-			c.failWith(first)
-			c.Offline(juliet, said("romeo", "1", "Hi"))
-			c.comeBack()
-			c.failWith(errNoMajority)
-			c.login("phone")
-			c.comeBack()
-			require.Len(c, raised[push.SessionRestored](c.world), 2, first)
+		inCluster(t, func(w *world) {
+			w.login("laptop")
+			w.failWith(first)
+			w.Offline(juliet, said("romeo", "1", "Hi"))
+			w.comeBack()
+			w.failWith(errNoMajority)
+			w.login("phone")
+			w.comeBack()
+			require.Len(w, raised[push.SessionRestored](w), 2, first)
 		})
 	}
 }
 
 // Each try gets its own 30 seconds, and the tries do not pile up.
 func TestRepairWhileTheClusterHangs(t *testing.T) {
-	inFlakyCluster(t, func(c *flakyCluster) {
-		c.hang()
-		c.chatFrom("romeo", "Hi")
+	inCluster(t, func(w *world) {
+		w.hang()
+		w.chatFrom("romeo", "Hi")
 		time.Sleep(90 * time.Second)
-		require.Len(c, c.takeTried(), 3)
-		require.Zero(c, c.Sizes()["steps"])
-		require.Equal(c, []string{"Hi"}, c.comeBack())
-		require.Empty(c, c.Sizes())
+		require.Len(w, w.takeTried(), 3)
+		require.Zero(w, w.Sizes()["steps"])
+		require.Equal(w, []string{"Hi"}, w.comeBack())
+		require.Empty(w, w.Sizes())
 	})
 }
 
 // An event whose time is over does not try to repair the sessions first.
 func TestExpiredEventRepairsNothing(t *testing.T) {
-	inFlakyCluster(t, func(c *flakyCluster) {
-		c.hang()
-		c.login("phone")
-		c.login("laptop")
+	inCluster(t, func(w *world) {
+		w.hang()
+		w.login("phone")
+		w.login("laptop")
 		time.Sleep(30 * time.Second)
-		require.Len(c, c.takeTried(), 2)
-		c.comeBack()
-		require.Len(c, raised[push.SessionRestored](c.world), 2)
+		require.Len(w, w.takeTried(), 2)
+		w.comeBack()
+		require.Len(w, raised[push.SessionRestored](w), 2)
 	})
 }
 
 // A lost message must not notify before the cluster knows of do not disturb.
 func TestSessionsAreRepairedBeforeMessages(t *testing.T) {
-	inFlakyCluster(t, func(c *flakyCluster) {
-		s := c.login("laptop")
-		c.failWith(push.ErrStore)
+	inCluster(t, func(w *world) {
+		s := w.login("laptop")
+		w.failWith(push.ErrStore)
 		s.FromClient(el(`<presence><show>dnd</show></presence>`))
-		c.Offline(juliet, said("romeo", "1", "Hi"))
-		c.answerWith(func(_ context.Context, ev push.Event) error {
+		w.Offline(juliet, said("romeo", "1", "Hi"))
+		w.answerWith(func(_ context.Context, ev push.Event) error {
 			if _, ok := ev.(push.SessionPresence); ok {
 				return push.ErrStore
 			}
 			return nil
 		})
 		time.Sleep(time.Minute)
-		require.Empty(c, raised[push.Offline](c.world))
-		require.Equal(c, []string{"Hi"}, c.comeBack())
-		require.Equal(c, []push.SessionPresence{{Session: s.ID(), DoNotDisturb: true}},
-			raised[push.SessionPresence](c.world))
+		require.Empty(w, raised[push.Offline](w))
+		require.Equal(w, []string{"Hi"}, w.comeBack())
+		require.Equal(w, []push.SessionPresence{{Session: s.ID(), DoNotDisturb: true}},
+			raised[push.SessionPresence](w))
 	})
 }
 
@@ -289,14 +291,14 @@ func TestInterruptedRepair(t *testing.T) {
 		"restore open", "presence open",
 	}
 	for fails := range len(repair) + 1 {
-		inFlakyCluster(t, func(c *flakyCluster) {
-			lost, a, b, open := c.login("lost"), c.login("a"), c.login("b"), c.login("open")
+		inCluster(t, func(w *world) {
+			lost, a, b, open := w.login("lost"), w.login("a"), w.login("b"), w.login("open")
 			names := map[push.SessionID]string{
 				lost.ID(): "lost", a.ID(): "a", b.ID(): "b", open.ID(): "open",
 			}
-			c.takeTried()
+			w.takeTried()
 			n := 0
-			c.answerWith(func(context.Context, push.Event) error {
+			w.answerWith(func(context.Context, push.Event) error {
 				time.Sleep(time.Millisecond)
 				n++
 				if n == 1 || n == 1+fails {
@@ -310,7 +312,7 @@ func TestInterruptedRepair(t *testing.T) {
 			time.Sleep(time.Minute)
 
 			var got []string
-			for _, ev := range c.takeTried()[1:] {
+			for _, ev := range w.takeTried()[1:] {
 				switch ev := ev.(type) {
 				case push.SessionClose:
 					got = append(got, "close "+names[ev.Session])
@@ -325,7 +327,7 @@ func TestInterruptedRepair(t *testing.T) {
 				want = slices.Concat(repair[:fails], []string{"close a", "close lost"}, repair[3:],
 					[]string{"close b"})
 			}
-			require.Equal(c, want, got)
+			require.Equal(w, want, got)
 		})
 	}
 }
@@ -333,76 +335,76 @@ func TestInterruptedRepair(t *testing.T) {
 // The cluster can know at most 256 of the sessions that have ended. Each is
 // closed once, even if another outage follows at once.
 func TestLostLogoutsAreLimited(t *testing.T) {
-	inFlakyCluster(t, func(c *flakyCluster) {
-		c.failWith(errNoMajority)
+	inCluster(t, func(w *world) {
+		w.failWith(errNoMajority)
 		for range 260 {
-			c.login("phone").Close()
+			w.login("phone").Close()
 		}
-		c.answerWith(nil)
-		c.login("laptop")
-		c.failWith(errNoMajority)
-		c.login("tablet")
-		c.comeBack()
-		require.Equal(c, 256, len(raised[push.SessionClose](c.world)))
+		w.answerWith(nil)
+		w.login("laptop")
+		w.failWith(errNoMajority)
+		w.login("tablet")
+		w.comeBack()
+		require.Equal(w, 256, len(raised[push.SessionClose](w)))
 	})
 }
 
 // After an error of Wait, the server reports a room's message again. It does
 // not count as a copy, although the Host still remembers the message.
 func TestRefusedMessageIsReportedAgainLater(t *testing.T) {
-	inFlakyCluster(t, func(c *flakyCluster) {
-		c.Message(juliet, "", said("romeo", "earlier", "Hi"))
+	inCluster(t, func(w *world) {
+		w.Message(juliet, "", said("romeo", "earlier", "Hi"))
 		time.Sleep(time.Second)
-		c.failWith(errNoMajority)
+		w.failWith(errNoMajority)
 		m := el(`<message type="groupchat" from="%s/romeo"><body>Hi</body>`+
 			`<stanza-id xmlns="urn:xmpp:sid:0" by="%[1]s" id="1"/></message>`, room)
-		c.Message(juliet, "", m)
+		w.Message(juliet, "", m)
 		time.Sleep(time.Second)
-		require.Equal(c, errNoMajority, c.Wait(c.Context(), juliet))
-		c.answerWith(nil)
+		require.Equal(w, errNoMajority, w.Wait(w.Context(), juliet))
+		w.answerWith(nil)
 		time.Sleep(7 * time.Second)
-		c.Message(juliet, "", m)
-		require.Len(c, raised[push.RoomMessage](c.world), 2)
+		w.Message(juliet, "", m)
+		require.Len(w, raised[push.RoomMessage](w), 2)
 		time.Sleep(3 * time.Second)
-		require.Empty(c, c.Sizes())
+		require.Empty(w, w.Sizes())
 	})
 }
 
 // A message that fails during Close gets a last try. The sessions get none,
 // because the cluster ends those of a node that leaves.
 func TestLastTryOfClose(t *testing.T) {
-	inFlakyCluster(t, func(c *flakyCluster) {
-		c.answerWith(func(_ context.Context, ev push.Event) error {
+	inCluster(t, func(w *world) {
+		w.answerWith(func(_ context.Context, ev push.Event) error {
 			if _, ok := ev.(push.Offline); ok {
 				return nil
 			}
 			time.Sleep(time.Second)
 			return push.ErrStore
 		})
-		c.login("laptop")
-		c.Message(juliet, "", said("romeo", "1", "Hi"))
-		require.NoError(c, c.Close(c.Context()))
-		require.Len(c, c.takeTried(), 4) // the login, the message, the logout and the last try
-		require.Equal(c, []string{"Hi"}, c.comeBack())
+		w.login("laptop")
+		w.Message(juliet, "", said("romeo", "1", "Hi"))
+		require.NoError(w, w.Close(w.Context()))
+		require.Len(w, w.takeTried(), 4) // the login, the message, the logout and the last try
+		require.Equal(w, []string{"Hi"}, w.comeBack())
 	})
 }
 
 // When Close has given up, the Host leaves the Engine alone.
 func TestNoTryAfterClose(t *testing.T) {
 	for _, failsBeforeClose := range []bool{true, false} {
-		inFlakyCluster(t, func(c *flakyCluster) {
-			c.hang()
-			c.chatFrom("romeo", "Hi")
+		inCluster(t, func(w *world) {
+			w.hang()
+			w.chatFrom("romeo", "Hi")
 			if failsBeforeClose {
 				time.Sleep(31 * time.Second)
 			}
-			ctx, cancel := context.WithCancel(c.Context())
+			ctx, cancel := context.WithCancel(w.Context())
 			cancel()
-			require.Error(c, c.Close(ctx))
-			c.chatFrom("romeo", "too late")
+			require.Error(w, w.Close(ctx))
+			w.chatFrom("romeo", "too late")
 			time.Sleep(time.Hour)
-			require.Len(c, c.takeTried(), 1)
-			require.Empty(c, c.Sizes())
+			require.Len(w, w.takeTried(), 1)
+			require.Empty(w, w.Sizes())
 		})
 	}
 }
@@ -437,28 +439,21 @@ func TestDroppedEventIsRepaired(t *testing.T) {
 		require.True(w, last[0].(push.SessionRestored).Hibernated)
 		require.IsType(w, push.Ping{}, last[2])
 	})
-}
-
-// downStore is a Store whose database can be down.
-type downStore struct {
-	push.Store
-	down atomic.Bool
-}
-
-func (s *downStore) List(ctx context.Context, account string) ([]push.Registration, error) {
-	if s.down.Load() {
-		return nil, errors.New("connection refused")
-	}
-	return s.Store.List(ctx, account)
+	inWorld(t, cfg, func(w *world) {
+		w.phone("phone").Close()
+		dropAfter(w, func() { w.Raise(push.AccountRemoved{Account: juliet}) })
+		require.Len(w, raised[push.AccountRemoved](w), 1)
+	})
 }
 
 // The phone reads a busy room while the database is down, and logs out.
 func TestLogoutDuringStoreOutage(t *testing.T) {
-	store := &downStore{Store: push.NewMemoryStore()}
+	var down atomic.Bool
+	store := double.NewStore(double.Failing(&down, "List"))
 	inWorld(t, push.Config{Store: store}, func(w *world) {
 		w.phone("phone").Close()
 		time.Sleep(time.Hour) // the account leaves memory
-		store.down.Store(true)
+		down.Store(true)
 		s := w.login("phone")
 		join(s, "juliet")
 		for i := range uint32(300) {
@@ -472,7 +467,7 @@ func TestLogoutDuringStoreOutage(t *testing.T) {
 		w.chat("refused")
 		require.ErrorIs(w, w.Wait(w.Context(), juliet), push.ErrStore)
 		time.Sleep(time.Hour)
-		store.down.Store(false)
+		down.Store(false)
 		time.Sleep(time.Minute)
 		w.forget()
 		require.Contains(w, w.notified, "refused")
@@ -488,7 +483,7 @@ func TestSessionsAreRepaired(t *testing.T) {
 		var down atomic.Bool
 		var err error
 		w.Host, _, err = pushhost.New(push.Config{
-			Host: "example.com", Publisher: w,
+			Host: "example.com", Publisher: &w.service,
 		}, func(cfg push.Config) (engineFunc, error) {
 			w.engine, err = push.New(cfg)
 			return func(ctx context.Context, ev push.Event) error {
@@ -519,36 +514,31 @@ func TestSessionsAreRepaired(t *testing.T) {
 }
 
 func TestCallDuringStoreOutage(t *testing.T) {
-	store := &downStore{Store: push.NewMemoryStore()}
+	var down atomic.Bool
+	store := double.NewStore(double.Failing(&down, "List"))
 	inWorld(t, push.Config{Store: store}, func(w *world) {
 		w.phone("phone").Close()
 		time.Sleep(time.Hour)
-		store.down.Store(true)
+		down.Store(true)
 		w.Message(juliet, "", call())
 		time.Sleep(20 * time.Minute)
-		store.down.Store(false)
+		down.Store(false)
 		time.Sleep(time.Minute)
 		require.False(w, w.rangForCall())
 		w.want("phone") // a missed call
 	})
 }
 
-// outage returns a function for newCrowd that fails until *over is set.
-func outage() (beforeList func(context.Context) error, over *atomic.Bool) {
-	over = new(atomic.Bool)
-	return func(context.Context) error {
-		if !over.Load() {
-			return errors.New("connection refused")
-		}
-		return nil
-	}, over
-}
-
 // withFullQueue returns a crowd whose Engine refuses messages, because its
 // Store fails.
 func withFullQueue(t *testing.T) (c *crowd, over *atomic.Bool) {
-	beforeList, over := outage()
-	c = newCrowd(t, push.Config{MaxDeferred: 1}, beforeList)
+	over = new(atomic.Bool)
+	c = newCrowd(t, push.Config{MaxDeferred: 1}, func(context.Context) error {
+		if !over.Load() {
+			return double.ErrDown
+		}
+		return nil
+	})
 	c.write("nurse@example.com", "romeo@example.net/a", "1")
 	synctest.Wait()
 	return c, over
@@ -561,9 +551,9 @@ func TestOutageIsSummarized(t *testing.T) {
 		time.Sleep(150 * time.Second)
 		over.Store(true)
 		time.Sleep(time.Minute)
-		require.EqualValues(t, 501, c.rang.Load())
+		require.Equal(t, 501, c.rang())
 		require.NoError(t, c.Close(t.Context()))
-		log := c.logged()
+		log := c.log.String()
 		require.Less(t, strings.Count(log, "\n"), 15, log)
 		require.Contains(t, log, `the Engine returned an error (summary)" times=497 `)
 		require.Contains(t, log, `store failed (summary)`)
@@ -583,26 +573,26 @@ func TestCloseAfterOutage(t *testing.T) {
 			over.Store(true)
 			time.Sleep(2 * time.Second) // the next repair is not due yet
 			require.NoError(t, c.Close(t.Context()))
-			require.EqualValues(t, 3, c.rang.Load())
+			require.Equal(t, 3, c.rang())
 		})
 	}
 }
 
 // The list of lost messages is full of rooms' messages that mention nobody.
 func TestPersonalMessagesAreNotPushedOut(t *testing.T) {
-	inFlakyCluster(t, func(c *flakyCluster) {
-		join(c.openPlain("laptop"), "Jul")
-		c.failWith(context.DeadlineExceeded)
-		c.Message(juliet, "", said("romeo", "1", "Hi jul"))
-		c.Message(juliet, "", said("romeo", "2", "Anybody?"))
+	inCluster(t, func(w *world) {
+		join(w.openPlain("laptop"), "Jul")
+		w.failWith(context.DeadlineExceeded)
+		w.Message(juliet, "", said("romeo", "1", "Hi jul"))
+		w.Message(juliet, "", said("romeo", "2", "Anybody?"))
 		for i := range 100 {
 			const other = `<message type="groupchat" from="%d@rooms.example.net/a">` +
 				`<body>Hi</body></message>`
-			c.Message(juliet, "", el(other, i))
+			w.Message(juliet, "", el(other, i))
 		}
-		c.Message(juliet, "a1", pushhost.XML(benchMessage))
-		require.Subset(c, c.comeBack(), []string{"Hi jul", "Wherefore art thou?"})
-		require.NoError(c, c.Close(c.Context()))
+		w.Message(juliet, "a1", pushhost.XML(benchMessage))
+		require.Subset(w, w.comeBack(), []string{"Hi jul", "Wherefore art thou?"})
+		require.NoError(w, w.Close(w.Context()))
 	})
 }
 
@@ -632,27 +622,19 @@ func TestRepairIsLinear(t *testing.T) {
 	require.Less(t, bytesPerSession(3000), 2*bytesPerSession(500))
 }
 
-// removalStore fails or hangs in Remove while down is set.
-type removalStore struct {
-	push.Store
-	down  atomic.Bool
-	takes time.Duration
-}
-
-func (s *removalStore) Remove(ctx context.Context, account string, k push.Key) ([]push.Key, error) {
-	if s.down.Load() {
-		time.Sleep(s.takes)
-		return nil, errors.New("connection refused")
-	}
-	return s.Store.Remove(ctx, account, k)
-}
-
 func TestRemovalOutlastsOutage(t *testing.T) {
 	for _, takes := range []time.Duration{0, 10 * time.Minute} {
-		store := &removalStore{Store: push.NewMemoryStore(), takes: takes}
+		var down atomic.Bool
+		store := double.NewStore(func(_ context.Context, method, _ string) error {
+			if method != "Remove" || !down.Load() {
+				return nil
+			}
+			time.Sleep(takes)
+			return double.ErrDown
+		})
 		inWorld(t, push.Config{Store: store}, func(w *world) {
 			w.phone("phone").Close()
-			store.down.Store(true)
+			down.Store(true)
 			w.Raise(push.AccountRemoved{Account: juliet})
 			for i := range 10 {
 				w.chat(fmt.Sprint(i))
@@ -667,7 +649,7 @@ func TestRemovalOutlastsOutage(t *testing.T) {
 			}
 			_, err := w.Handle(w.Context(), enable)
 			require.ErrorIs(w, err, push.ErrStore)
-			store.down.Store(false)
+			down.Store(false)
 			time.Sleep(time.Hour)
 			left, err := store.List(w.Context(), juliet)
 			require.NoError(w, err)
@@ -679,49 +661,103 @@ func TestRemovalOutlastsOutage(t *testing.T) {
 	}
 }
 
+// A cluster refuses a removal for more than a day. The removal of an account
+// holds all later events back. That of a device must not silence the others.
 func TestRemovalIsRepeatedInACluster(t *testing.T) {
-	inFlakyCluster(t, func(c *flakyCluster) {
-		c.failWith(context.DeadlineExceeded)
-		c.Raise(push.AccountRemoved{Account: juliet})
-		time.Sleep(48 * time.Hour)
-		var removals atomic.Int64
-		c.answerWith(func(_ context.Context, ev push.Event) error {
-			if _, ok := ev.(push.AccountRemoved); ok {
-				removals.Add(1)
-			}
-			return nil
+	owner := push.SessionID{Account: juliet}
+	key := push.Key{Service: "push.example.net", Node: "phone"}
+	for removal, holdsMessages := range map[push.Event]bool{
+		push.AccountRemoved{Account: juliet}:            true,
+		push.PushDisable{Session: owner, Key: key}:      false,
+		push.AffiliationNone{Account: juliet, Key: key}: false,
+	} {
+		inCluster(t, func(w *world) {
+			w.answerWith(func(_ context.Context, ev push.Event) error {
+				if ev == removal {
+					return errNoMajority
+				}
+				return nil
+			})
+			w.Raise(removal)
+			w.Raise(removal)
+			w.chat("1")
+			_, err := w.Handle(w.Context(), push.PushEnable{Session: owner, Key: key})
+			require.ErrorIs(w, err, push.ErrStore)
+			_, err = w.Handle(w.Context(), push.Ping{Account: juliet})
+			require.Equal(w, holdsMessages, err != nil)
+			time.Sleep(25 * time.Hour)
+			require.Equal(w, holdsMessages, len(w.takeIDs()) == 0)
+
+			missed := w.comeBack()
+			require.Equal(w, holdsMessages, len(missed) == 1)
+			events := w.takeEvents()
+			require.Len(w, events, 1+len(missed))
+			require.Equal(w, removal, events[0])
+			require.NoError(w, w.Close(w.Context()))
 		})
-		enable := push.PushEnable{
-			Session: push.SessionID{Account: juliet},
-			Key:     push.Key{Service: "push.example.net"},
+	}
+}
+
+// Strangers can send notices without end. They must not displace a removal that
+// the server has raised.
+func TestLostRemovalsAreLimited(t *testing.T) {
+	inCluster(t, func(w *world) {
+		w.failWith(errNoMajority)
+		for i := range 1100 {
+			key := push.Key{Service: "push.example.net", Node: fmt.Sprint(i)}
+			if i < 100 {
+				w.Raise(push.AffiliationNone{Account: juliet, Key: key})
+			} else {
+				w.Raise(push.PushDisable{Session: push.SessionID{Account: juliet}, Key: key})
+			}
 		}
-		_, err := c.Handle(c.Context(), enable)
-		if removals.Load() == 0 {
-			require.ErrorIs(c, err, push.ErrStore)
-		}
-		time.Sleep(time.Minute)
-		require.EqualValues(c, 1, removals.Load())
+		w.answerWith(nil)
+		require.NoError(w, w.Close(w.Context()))
+		require.Len(w, raised[push.AffiliationNone](w), 64)
+		require.Len(w, raised[push.PushDisable](w), 1024-64)
 	})
 }
 
+// A removal that the cluster can never accept must not hold other events back.
+func TestUnusableRemovalIsGivenUp(t *testing.T) {
+	inCluster(t, func(w *world) {
+		w.failWith(errNoMajority)
+		w.Raise(push.AccountRemoved{Account: juliet})
+		w.failWith(push.ErrEvent)
+		time.Sleep(time.Minute)
+		require.Empty(w, w.Sizes())
+	})
+}
+
+// A sleeping session keeps the account in memory all the time.
 func TestDeletedDeviceFallsSilent(t *testing.T) {
-	store := &downStore{Store: push.NewMemoryStore()}
+	var down atomic.Bool
+	store := double.NewStore(double.Failing(&down, "List"))
 	inWorld(t, push.Config{Store: store}, func(w *world) {
 		s := w.phone("phone")
 		s.Disconnected()
+		time.Sleep(time.Hour)
+		down.Store(true)
 		w.chat("1", s)
-		w.want("phone")
-
-		time.Sleep(time.Hour)
-		store.down.Store(true)
-		w.chat("2", s)
 		w.want("phone") // a failing Store silences nobody
-		store.down.Store(false)
+		down.Store(false)
 
 		time.Sleep(time.Hour)
+		w.chat("2", s)
+		synctest.Wait()
 		_, err := store.Remove(w.Context(), juliet, push.Key{})
 		require.NoError(w, err)
+		w.want("phone")
+		time.Sleep(5*time.Minute - 5*time.Second)
 		w.chat("3", s)
 		w.want()
+	})
+}
+
+func TestCloseReportsLostRemoval(t *testing.T) {
+	inCluster(t, func(w *world) {
+		w.failWith(errNoMajority)
+		w.Raise(push.AccountRemoved{Account: juliet})
+		require.ErrorContains(w, w.Close(w.Context()), "removals that have not been made")
 	})
 }

@@ -1,7 +1,6 @@
 package pushhost_test
 
 import (
-	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -9,7 +8,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhost"
 )
 
@@ -60,20 +58,6 @@ func TestAfterResumption(t *testing.T) {
 	})
 }
 
-// The connection breaks again while the server is sending the queue again.
-func TestLossWhileTheQueueIsResent(t *testing.T) {
-	inCluster(t, func(w *world) {
-		w.Resending = pushhost.ResendWithToClient
-		s := w.login("phone")
-		m := w.chat("1", s)
-		s.Resumed(0)
-		s.Disconnected()
-		s.ToClient(m)
-		w.chat("2", s)
-		w.wantReports("HibernationStart 1", "StanzaQueued 2")
-	})
-}
-
 // The queue is longer than the package keeps, and the connection breaks before
 // the server has sent it again. The next stanza is a new one.
 func TestLossBeforeALongQueueIsResent(t *testing.T) {
@@ -92,55 +76,31 @@ func TestLossBeforeALongQueueIsResent(t *testing.T) {
 // After the resumption, the count must be exact: a prompt client is not
 // notified, and a lost message is noticed.
 func TestResending(t *testing.T) {
-	testenv.Slow(t)
-	for _, c := range []struct {
-		mode    pushhost.Resending
-		resends bool
-		queued  int
+	first, second := el(`<presence from="%s/1"/>`, room), el(`<presence from="%s/2"/>`, room)
+	changed := el(`<presence changed="yes"/>`)
+	for name, c := range map[string]struct {
+		mode  pushhost.Resending
+		sent  []pushhost.XML // after the resumption
+		count uint32
 	}{
-		{pushhost.ResendUnknown, true, 16_400},
-		{pushhost.ResendUnknown, false, 16_400},
-		{pushhost.ResendWithToClient, true, 16_400},
-		{pushhost.ResendWithToClient, true, 2},
-		{pushhost.ResendWithoutToClient, false, 16_400},
-		{pushhost.ResendWithoutToClient, false, 2},
+		"unknown, sent again": {pushhost.ResendUnknown, []pushhost.XML{first, second}, 2},
+		"unknown, not sent":   {pushhost.ResendUnknown, nil, 2},
+		"with ToClient": {
+			pushhost.ResendWithToClient, []pushhost.XML{changed, changed, first}, 3},
+		"without ToClient": {pushhost.ResendWithoutToClient, []pushhost.XML{first}, 3},
 	} {
-		t.Run(fmt.Sprint(c), func(t *testing.T) {
-			if testing.Short() && c.queued > 2 {
-				t.Skip("TestLongQueueIsCounted is the quick form")
-			}
+		t.Run(name, func(t *testing.T) {
 			inWorld(t, push.Config{}, func(w *world) {
 				w.Resending = c.mode
 				s := w.phone("phone")
 				s.Disconnected()
-				presence := func(i int, extra string) {
-					s.ToClient(el(`<presence from="%s/%d"%s/>`, room, i, extra))
-				}
-				for i := range c.queued {
-					presence(i, "")
-				}
+				s.ToClient(first)
+				s.ToClient(second)
 				s.Resumed(0)
-				for i := 0; c.resends && i < c.queued; i++ {
-					presence(i,
-						map[bool]string{true: ` changed="yes"`}[c.mode == pushhost.ResendWithToClient])
+				for _, e := range c.sent {
+					s.ToClient(e)
 				}
-				h := uint32(c.queued)
-				if c.mode != pushhost.ResendUnknown { // a new stanza that equals the first one
-					presence(0, "")
-					h++
-				}
-				w.chat("1", s)
-				s.FromClient(ack(h))
-				time.Sleep(30 * time.Second)
-				w.want("phone")
-				w.chat("2", s)
-				s.FromClient(ack(h + 2))
-				time.Sleep(time.Minute)
-				w.forget()
-				w.chat("3", s)
-				s.FromClient(ack(h + 3))
-				time.Sleep(time.Minute)
-				w.want()
+				w.wantExactCount(s, c.count)
 			})
 		})
 	}

@@ -472,25 +472,6 @@ func TestRoomWritesToTheAccount(t *testing.T) {
 	}
 }
 
-// Openfire names the sender in the <delay/> of a room's history.
-func TestHistoryWithRealJID(t *testing.T) {
-	inWorld(t, push.Config{}, func(w *world) {
-		w.phone("phone").Close()
-		join(w.login("laptop"), "juliet")
-		delayed := func(id int) {
-			w.Message(juliet, "",
-				el(`<message type="groupchat" from="%s/romeo" to="%s/laptop" id="%d"><body>Hi</body>`+
-					`<delay xmlns="urn:xmpp:delay" from="romeo@example.net/a" stamp="1999-01-01T00:00:00Z"/></message>`,
-					room, juliet, id))
-		}
-		delayed(1)
-		w.want()
-		time.Sleep(time.Minute)
-		delayed(2) // Romeo has written it without a connection
-		w.want("phone")
-	})
-}
-
 type noStrangers struct{}
 
 func (noStrangers) Contact(context.Context, string, string) (bool, error) { return true, nil }

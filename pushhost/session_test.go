@@ -45,14 +45,6 @@ func TestNewSessionReplacesOld(t *testing.T) {
 	})
 }
 
-func TestZeroSessionDoesNothing(t *testing.T) {
-	s := new(pushhost.Session)
-	s.Disconnected()
-	s.Resumed(1)
-	s.Close()
-	require.Nil(t, s.State())
-}
-
 // The server has changed the resource of a session that continues.
 func TestContinuedSessionReplacesItself(t *testing.T) {
 	inCluster(t, func(w *world) {

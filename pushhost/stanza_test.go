@@ -16,18 +16,6 @@ import (
 
 // This file tests what the Engine learns about a stanza.
 
-func TestUnreadableMessageNotifies(t *testing.T) {
-	inWorld(t, push.Config{}, func(w *world) {
-		w.phone("phone").Close()
-		w.Message(juliet, "1",
-			el("<message from='romeo@example.net' to='%s'><body>\x00</body></message>", juliet))
-		w.want("phone")
-		require.Equal(w, "element", w.Misuses()[0].Kind)
-		_ = w.Close(w.Context())
-		w.start()
-	})
-}
-
 func TestSpellingOfAccounts(t *testing.T) {
 	inWorld(t, push.Config{}, func(w *world) {
 		s := w.Open(pushhost.Client{JID: "Juliet@Example.COM/phone"})
@@ -124,8 +112,8 @@ func TestPush2CarriesTheStanza(t *testing.T) {
 		m := w.chat("1")
 		time.Sleep(time.Second)
 		synctest.Wait()
-		require.Len(w, w.published, 1)
-		require.Equal(w, string(m), w.published[0].Carried[0].Stanza.XML)
+		require.Len(w, w.service.Published(), 1)
+		require.Equal(w, string(m), w.service.Published()[0].Carried[0].Stanza.XML)
 	})
 }
 
@@ -143,6 +131,7 @@ func TestUnreadableMessageNotifiesOnce(t *testing.T) {
 
 		w.Message(juliet, "2", m) // an equal message
 		w.want("phone")
+		require.Equal(w, "element", w.Misuses()[0].Kind)
 		_ = w.Close(w.Context())
 		w.start()
 	})

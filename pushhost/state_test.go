@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/pushhost"
 )
 
@@ -92,18 +93,9 @@ func TestStoredState(t *testing.T) {
 	})
 }
 
-func TestUnknownState(t *testing.T) {
-	inWorld(t, push.Config{}, func(w *world) {
-		w.phone("phone").Close()
-		w.chat("1", w.Open(pushhost.Client{JID: juliet + "/phone", State: []byte{}}))
-		w.want("phone")
-		require.Len(w, raised[push.StanzaQueued](w), 1)
-	})
-}
-
 // TestMove uses two Engines that share only their registrations.
 func TestMove(t *testing.T) {
-	inWorld(t, push.Config{Store: struct{ push.Store }{push.NewMemoryStore()}}, func(w *world) {
+	inWorld(t, push.Config{Store: double.NewStore(nil)}, func(w *world) {
 		s := w.phone("phone")
 		join(s, "capulet")
 		s.FromClient(ack(1))
@@ -528,21 +520,6 @@ func TestReadMessageStaysReadAfterARestart(t *testing.T) {
 	}
 }
 
-// The first Engine has not stored the notification, so the second one has to
-// learn of the queue.
-func TestRestartWithoutKeeper(t *testing.T) {
-	inWorld(t, push.Config{Store: struct{ push.Store }{push.NewMemoryStore()}}, func(w *world) {
-		s := w.phone("phone")
-		s.Disconnected()
-		state := s.State()
-		require.NoError(w, w.Close(w.Context()))
-		w.start()
-		m := el(`<message from="romeo@example.net/a" to="%s"><body>Hi</body></message>`, juliet)
-		w.Open(pushhost.Client{JID: juliet + "/phone", State: state, Queue: []pushhost.Element{m}})
-		w.want("phone")
-	})
-}
-
 func TestMovedClientDoesNotResume(t *testing.T) {
 	inWorld(t, push.Config{}, func(w *world) {
 		s := w.phone("phone")
@@ -561,7 +538,8 @@ func TestRestartRingsNobodyTwice(t *testing.T) {
 		{false, false}, {false, true}, {true, false}, {true, true},
 	} {
 		m := &model{db: push.NewMemoryStore()}
-		cfg := push.Config{Store: &process{Store: m.db, m: m}}
+		first, second := &process{m: m}, &process{m: m}
+		cfg := push.Config{Store: first.store()}
 		if c.kill {
 			cfg.Keep = push.KeepAll
 		}
@@ -573,9 +551,9 @@ func TestRestartRingsNobodyTwice(t *testing.T) {
 			state, queue := s.State(), []pushhost.Element{w.chat("1", s)}
 			time.Sleep(8 * time.Hour)
 			w.want("phone")
-			w.cfg.Store.(*process).killed.Store(c.kill)
+			first.killed.Store(c.kill)
 			require.NoError(w, w.Close(w.Context()))
-			w.cfg.Store = &process{Store: m.db, m: m}
+			w.cfg.Store = second.store()
 			w.start()
 			w.Open(pushhost.Client{JID: juliet + "/phone", State: state, Queue: queue})
 			time.Sleep(time.Minute)

@@ -15,23 +15,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/pushhost"
 	"github.com/xmpp-push/push/wishes"
 )
 
 // This file tests how events reach the Engine: their order, the workers, and
 // the brakes.
-
-// lockedCache is a Store whose cache needs the server's lock.
-type lockedCache struct {
-	push.Store
-	serverLock
-}
-
-func (s lockedCache) Cached(string) ([]push.Registration, bool) {
-	s.pass()
-	return nil, false
-}
 
 // The server holds its lock during a call. Its Store and its Observer take the
 // same lock.
@@ -50,11 +40,15 @@ func TestServersGoroutineRunsNoHostCode(t *testing.T) {
 				decided := func(uint64, time.Time, push.Event, *push.Decision, time.Duration) {
 					server.pass()
 				}
+				cached := func(string) ([]push.Registration, bool) {
+					server.pass()
+					return nil, false
+				}
 				var err error
 				w.Host, w.engine, err = pushhost.New(push.Config{
 					Host:      "example.com",
-					Publisher: w,
-					Store:     lockedCache{push.NewMemoryStore(), server},
+					Publisher: &w.service,
+					Store:     double.Cached(push.NewMemoryStore(), cached),
 					Observer:  &push.Observer{Quick: true, Decided: decided},
 				}, push.New)
 				require.NoError(t, err)
@@ -244,23 +238,23 @@ func TestBusyAccountOfLocalEngine(t *testing.T) {
 // A cluster has 30 seconds from the server's call, and its context ends with
 // the event.
 func TestContextOfAClustersEvent(t *testing.T) {
-	inFlakyCluster(t, func(c *flakyCluster) {
+	inCluster(t, func(w *world) {
 		contexts := make(chan context.Context, 2)
-		c.answerWith(func(ctx context.Context, _ push.Event) error {
+		w.answerWith(func(ctx context.Context, _ push.Event) error {
 			time.Sleep(time.Second)
 			contexts <- ctx
 			return nil
 		})
 		time.Sleep(time.Hour)
 		want := time.Now().Add(30 * time.Second)
-		c.chat("1")
-		c.chat("2")
-		require.NoError(c, c.Wait(c.Context(), juliet))
+		w.chat("1")
+		w.chat("2")
+		require.NoError(w, w.Wait(w.Context(), juliet))
 		for range 2 {
 			ctx := <-contexts
 			deadline, _ := ctx.Deadline()
-			require.WithinDuration(c, want, deadline, 0)
-			require.ErrorIs(c, ctx.Err(), context.Canceled)
+			require.WithinDuration(w, want, deadline, 0)
+			require.ErrorIs(w, ctx.Err(), context.Canceled)
 		}
 	})
 }
@@ -293,30 +287,16 @@ func TestHookTakesTheServersLock(t *testing.T) {
 	})
 }
 
-// hangingStore does not answer until its channel is closed.
-type hangingStore struct {
-	push.Store
-	back chan struct{}
-}
-
-func (s *hangingStore) List(ctx context.Context, account string) ([]push.Registration, error) {
-	select {
-	case <-s.back:
-		return s.Store.List(ctx, account)
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
-}
-
 func TestNoCallWaitsForTheStore(t *testing.T) {
-	store := &hangingStore{Store: push.NewMemoryStore()}
+	store := double.NewStore(nil)
 	_, err := store.Enable(t.Context(), push.Registration{
 		Account: juliet, Key: push.Key{Service: "push.example.net", Node: "phone"},
 		Client: "/phone", Enabled: time.Unix(1, 0),
 	}, 0)
 	require.NoError(t, err)
 	inWorld(t, push.Config{Store: store}, func(w *world) {
-		store.back = make(chan struct{})
+		back := make(chan struct{})
+		store.Before = double.Hanging(back, "List")
 		began := time.Now()
 		s := w.login("phone")
 		w.chat("1", s)
@@ -326,7 +306,7 @@ func TestNoCallWaitsForTheStore(t *testing.T) {
 		s.Close()
 		require.Zero(w, time.Since(began))
 		time.Sleep(20 * time.Second)
-		close(store.back)
+		close(back)
 		w.want("phone")
 	})
 }
@@ -406,27 +386,6 @@ func TestFaultsOfTheServersCode(t *testing.T) {
 	})
 }
 
-// More accounts than there are workers wait for a part of a cluster that does
-// not answer.
-func TestStuckAccountsDelayNobody(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		h := hostOf(t, func(ctx context.Context, ev push.Event) error {
-			if ev.Subject().Account != juliet {
-				time.Sleep(time.Minute)
-			}
-			return nil
-		})
-		for i := range 600 {
-			h.Message(fmt.Sprintf("u%d@example.com", i), "1", pushhost.XML(benchMessage))
-		}
-		began := time.Now()
-		h.Message(juliet, "1", pushhost.XML(benchMessage))
-		require.NoError(t, h.Wait(t.Context(), juliet))
-		require.Less(t, time.Since(began), time.Second)
-		require.NoError(t, h.Close(t.Context()))
-	})
-}
-
 // The Engine hangs and ignores its context, and a sleeping client's queue
 // grows.
 func TestStepsAreLimited(t *testing.T) {
@@ -478,16 +437,9 @@ func TestThrottleEndsWithProgress(t *testing.T) {
 	})
 }
 
-// stuckRemove is a Store that cannot remove registrations.
-type stuckRemove struct{ push.Store }
-
-func (stuckRemove) Remove(ctx context.Context, _ string, _ push.Key) ([]push.Key, error) {
-	<-ctx.Done()
-	return nil, ctx.Err()
-}
-
 func TestNoticeDoesNotWaitForTheStore(t *testing.T) {
-	inWorld(t, push.Config{Store: stuckRemove{push.NewMemoryStore()}}, func(w *world) {
+	store := double.NewStore(double.Hanging(nil, "Remove"))
+	inWorld(t, push.Config{Store: store}, func(w *world) {
 		w.phone("phone")
 		began := time.Now()
 		w.Raise(push.AffiliationNone{

@@ -1,13 +1,10 @@
 package pushhost_test
 
 import (
-	"context"
 	"encoding/xml"
 	"errors"
-	"log/slog"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -66,6 +63,12 @@ func TestWhatIsAnAcknowledgement(t *testing.T) {
 func TestWhichStanzasNeedAnAnswer(t *testing.T) {
 	for text, needs := range map[string]bool{
 		`<iq type="get" id="1"/>`:                       true,
+		`<iq type = "get" id="1"/>`:                     true,
+		"<iq id='1'\ntype\t=\n'set'/>":                  true,
+		`<iq id="a>b" type="get"/>`:                     true,
+		`<iq id='type="get"' type="result"/>`:           false,
+		`<iq subtype="get" type="result"/>`:             false,
+		`<iq id="1"><query type="get"/></iq>`:           false,
 		`<iq type='set' id="1"/>`:                       true,
 		`<iq type="result" id="1"><x type="get"/></iq>`: false,
 		`<presence type="subscribe"/>`:                  true,
@@ -116,20 +119,11 @@ func TestFailedRequestIsLogged(t *testing.T) {
 	for err, logged := range map[error]bool{
 		nil: false, push.ErrMisuse: false, errors.New("disk full"): true,
 	} {
-		synctest.Test(t, func(t *testing.T) {
-			var log strings.Builder
-			engine := engineFunc(func(_ context.Context, ev push.Event) error {
-				switch ev.(type) {
-				case push.SessionOpen, push.SessionClose:
-					return nil
-				}
-				return err
-			})
-			h, _, _ := pushhost.New(push.Config{Logger: slog.New(slog.NewTextHandler(&log, nil))},
-				func(push.Config) (engineFunc, error) { return engine, nil })
-			h.Open(pushhost.Client{JID: juliet + "/phone"}).FromClient(enable("phone"))
-			require.NoError(t, h.Close(t.Context()))
-			require.Equal(t, logged, strings.Contains(log.String(), "request failed"), err)
+		inCluster(t, func(w *world) {
+			s := w.login("phone")
+			w.failWith(err)
+			s.FromClient(enable("phone"))
+			require.Equal(w, logged, strings.Contains(w.log.String(), "request failed"), err)
 		})
 	}
 }
@@ -199,27 +193,6 @@ func TestWhatCountsAsAStanza(t *testing.T) {
 				s.ToClient(c.element)
 				w.wantExactCount(s, c.count)
 			})
-		})
-	}
-}
-
-// TestSpellingsOfRequests checks which IQs a client has to answer. A client
-// that is late with an answer is notified of the next message at once.
-func TestSpellingsOfRequests(t *testing.T) {
-	for iq, isRequest := range map[string]bool{
-		`<iq type = "get" id="1"/>`:           true,
-		"<iq id='1'\ntype\t=\n'set'/>":        true,
-		`<iq id="a>b" type="get"/>`:           true,
-		`<iq id='type="get"' type="result"/>`: false,
-		`<iq subtype="get" type="result"/>`:   false,
-		`<iq id="1"><query type="get"/></iq>`: false,
-	} {
-		inCluster(t, func(w *world) {
-			s := w.login("phone")
-			s.ToClient(pushhost.XML(iq))
-			time.Sleep(time.Minute)
-			w.chat("1", s)
-			require.Equal(w, isRequest, len(w.delayedIDs()) > 0, iq)
 		})
 	}
 }

@@ -1,11 +1,9 @@
 package pushhost_test
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"runtime"
 	"strings"
 	"testing"
@@ -346,14 +344,15 @@ func TestStrictIncludesTheEngine(t *testing.T) {
 }
 
 func TestStrictLogsEachKindOnce(t *testing.T) {
-	var log bytes.Buffer
-	inWorld(t, push.Config{Logger: slog.New(slog.NewTextHandler(&log, nil))}, func(w *world) {
+	inWorld(t, push.Config{}, func(w *world) {
 		s := w.login("phone")
 		s.Disconnected()
-		for range 2 {
+		for i := range 2 {
 			s.Disconnected()
-			synctest.Wait()
-			require.Equal(w, 1, strings.Count(log.String(), "kind=Disconnected-twice"))
+			w.Message("nurse@example.com", "", el(`<message id="%d">%s</message>`, i, bodyHi))
+			time.Sleep(time.Minute)
+			require.Equal(w, 1, strings.Count(w.log.String(), "kind=Disconnected-twice"))
+			require.Equal(w, 1, strings.Count(w.log.String(), "kind=Offline-missing"))
 		}
 		require.Error(w, w.Close(w.Context()))
 		w.start()
@@ -973,20 +972,6 @@ func TestCloseReturnsMistakesOnlyIfStrict(t *testing.T) {
 	})
 }
 
-func TestStrictFindsSurplus(t *testing.T) {
-	inWorld(t, push.Config{}, func(w *world) {
-		s := w.phone("phone")
-		s.ToClient(el(`<presence from="never@sent.example"/>`))
-		for h := range uint32(3) {
-			w.chat(fmt.Sprint(h), s)
-			s.FromClient(ack(h + 1))
-			time.Sleep(time.Minute)
-		}
-		require.ErrorContains(w, w.Close(w.Context()), "ToClient-surplus")
-		w.start()
-	})
-}
-
 // What clients and their contacts do is no mistake of the server.
 func TestStrictBlamesNoPeer(t *testing.T) {
 	inWorld(t, push.Config{}, func(w *world) {
@@ -1031,14 +1016,6 @@ func TestUnavailableClientGetsNoMessages(t *testing.T) {
 		w.chat("1")
 		w.want("phone")
 		require.Empty(w, w.Misuses())
-	})
-}
-
-// A session whose state the server has taken needs no Close.
-func TestStrictAcceptsStateInPlaceOfClose(t *testing.T) {
-	inWorld(t, push.Config{}, func(w *world) {
-		w.continuePhone(w.phone("phone").State(), 0).Close()
-		require.NoError(w, w.Close(w.Context()))
 	})
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/pushhost"
 )
 
@@ -28,17 +29,44 @@ const (
 	room   = "verona@rooms.example.net"
 )
 
-// world is a Host whose notifications and events a test can read.
+// world is a Host whose notifications, events and log a test can read.
 type world struct {
 	*testing.T
 	*pushhost.Host
-	cfg    push.Config
-	engine *push.Engine
+	cfg     push.Config
+	engine  *push.Engine
+	service double.Publisher
+	log     logBuffer
 
-	mu        sync.Mutex
-	published []push.Notification
-	events    []push.Event
-	notified  []string // the IDs of the stanzas in all verdicts that notify
+	mu       sync.Mutex
+	events   []push.Event // those that the Engine has accepted
+	notified []string     // the IDs of the stanzas in all verdicts that notify
+	// Only inCluster uses the following fields.
+	answer engineFunc // if nil, the cluster accepts all events
+	tried  []push.Event
+}
+
+// logBuffer collects warnings and errors.
+type logBuffer struct {
+	mu   sync.Mutex
+	text strings.Builder
+}
+
+func (b *logBuffer) logger() *slog.Logger {
+	return slog.New(slog.NewTextHandler(b, &slog.HandlerOptions{Level: slog.LevelWarn}))
+}
+
+func (b *logBuffer) Write(line []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.text.Write(line)
+}
+
+func (b *logBuffer) String() string {
+	synctest.Wait()
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.text.String()
 }
 
 // inWorld runs a test in virtual time. The last Host must find no mistakes. So
@@ -51,8 +79,9 @@ func inWorld(t *testing.T, cfg push.Config, test func(w *world)) {
 			cfg.Store = push.NewMemoryStore()
 		}
 		if cfg.Publisher == nil {
-			cfg.Publisher = w
+			cfg.Publisher = &w.service
 		}
+		cfg.Logger = w.log.logger()
 		cfg.Observer = &push.Observer{Quick: true,
 			Decided: func(_ uint64, _ time.Time, ev push.Event, d *push.Decision, _ time.Duration) {
 				w.mu.Lock()
@@ -76,7 +105,7 @@ func inWorld(t *testing.T, cfg push.Config, test func(w *world)) {
 func withoutStrict(t *testing.T, test func(w *world)) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &world{T: t, cfg: push.Config{Host: "example.com"}}
-		w.cfg.Publisher = w
+		w.cfg.Publisher = &w.service
 		w.start()
 		defer w.Close(t.Context())
 		test(w)
@@ -84,29 +113,45 @@ func withoutStrict(t *testing.T, test func(w *world)) {
 }
 
 // inCluster runs a test with an Engine that is not a *push.Engine. That Engine
-// only records the events.
+// only records the events, and fails if the test says so.
 func inCluster(t *testing.T, test func(w *world)) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &world{T: t}
-		w.Host = hostOf(t, w.record)
+		w.startNode()
 		defer func() { _ = w.Close(t.Context()) }()
 		test(w)
 	})
+}
+
+func (w *world) startNode() {
+	var err error
+	w.Host, _, err = pushhost.New(push.Config{Logger: w.log.logger()},
+		func(push.Config) (engineFunc, error) { return w.receive, nil })
+	require.NoError(w, err)
+}
+
+// receive is the Engine of inCluster.
+func (w *world) receive(ctx context.Context, ev push.Event) error {
+	w.mu.Lock()
+	w.tried = append(w.tried, ev)
+	answer := w.answer
+	w.mu.Unlock()
+	if answer != nil {
+		if err := answer(ctx, ev); err != nil {
+			return err
+		}
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.events = append(w.events, ev)
+	return nil
 }
 
 // restartRecorder replaces the Host of inCluster, and forgets the events.
 func (w *world) restartRecorder() {
 	require.NoError(w, w.Close(w.Context()))
 	w.takeEvents()
-	w.Host = hostOf(w.T, w.record)
-}
-
-// record is an engineFunc that accepts all events.
-func (w *world) record(_ context.Context, ev push.Event) error {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.events = append(w.events, ev)
-	return nil
+	w.startNode()
 }
 
 // engineFunc is an Engine such as the node of a cluster.
@@ -131,35 +176,23 @@ func (w *world) start() {
 	require.NoError(w, err)
 }
 
-func (w *world) Publish(_ context.Context, n *push.Notification) error {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.published = append(w.published, *n)
-	return nil
-}
-
 // want lets some seconds pass, and checks the nodes that have alerted since the
 // last call.
 func (w *world) want(nodes ...string) {
 	w.Helper()
 	time.Sleep(5 * time.Second)
 	synctest.Wait()
-	w.mu.Lock()
-	defer w.mu.Unlock()
 	var got []string
-	for _, n := range w.published {
+	for _, n := range w.service.Take() {
 		got = append(got, n.Node+map[bool]string{true: " silently"}[n.Class == push.ClassPlain])
 	}
-	w.published = nil
 	require.ElementsMatch(w, nodes, got)
 }
 
 // forget forgets the notifications so far.
 func (w *world) forget() {
 	synctest.Wait()
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.published = nil
+	w.service.Take()
 }
 
 // raised returns the events of type E so far.
@@ -389,71 +422,29 @@ func (l serverLock) pass() {
 	l.unlock()
 }
 
-// flakyCluster is a world whose Engine is a cluster that can fail. The field
-// events contains the events that the cluster has accepted.
-type flakyCluster struct {
-	*world
-	// world.mu guards these fields.
-	answer engineFunc // if nil, the cluster accepts all events
-	tried  []push.Event
-	log    strings.Builder
+// answerWith lets f answer the events of later calls.
+func (w *world) answerWith(f engineFunc) {
+	synctest.Wait()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.answer = f
 }
 
-func inFlakyCluster(t *testing.T, test func(c *flakyCluster)) {
-	synctest.Test(t, func(t *testing.T) {
-		c := &flakyCluster{world: &world{T: t}}
-		cfg := push.Config{Logger: slog.New(slog.NewTextHandler(c, nil))}
-		var err error
-		c.Host, _, err = pushhost.New(cfg, func(push.Config) (engineFunc, error) {
-			return c.receive, nil
-		})
-		require.NoError(t, err)
-		defer c.Close(t.Context())
-		test(c)
+func (w *world) failWith(err error) {
+	w.answerWith(func(context.Context, push.Event) error { return err })
+}
+
+// slowDown lets each later event take a second.
+func (w *world) slowDown() {
+	w.answerWith(func(context.Context, push.Event) error {
+		time.Sleep(time.Second)
+		return nil
 	})
 }
 
-func (c *flakyCluster) receive(ctx context.Context, ev push.Event) error {
-	c.mu.Lock()
-	c.tried = append(c.tried, ev)
-	answer := c.answer
-	c.mu.Unlock()
-	if answer != nil {
-		if err := answer(ctx, ev); err != nil {
-			return err
-		}
-	}
-	return c.record(ctx, ev)
-}
-
-func (c *flakyCluster) Write(line []byte) (int, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.log.Write(line)
-}
-
-func (c *flakyCluster) logged() string {
-	synctest.Wait()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.log.String()
-}
-
-// answerWith lets f answer the events of later calls.
-func (c *flakyCluster) answerWith(f engineFunc) {
-	synctest.Wait()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.answer = f
-}
-
-func (c *flakyCluster) failWith(err error) {
-	c.answerWith(func(context.Context, push.Event) error { return err })
-}
-
 // hang lets each later event wait until its context ends.
-func (c *flakyCluster) hang() {
-	c.answerWith(func(ctx context.Context, _ push.Event) error {
+func (w *world) hang() {
+	w.answerWith(func(ctx context.Context, _ push.Event) error {
 		<-ctx.Done()
 		return ctx.Err()
 	})
@@ -461,29 +452,29 @@ func (c *flakyCluster) hang() {
 
 // comeBack ends an outage, and waits for the repair. It returns the texts of
 // all offline messages that the cluster has accepted.
-func (c *flakyCluster) comeBack() (texts []string) {
-	c.answerWith(nil)
+func (w *world) comeBack() (texts []string) {
+	w.answerWith(nil)
 	time.Sleep(time.Minute)
-	for _, ev := range raised[push.Offline](c.world) {
+	for _, ev := range raised[push.Offline](w) {
 		texts = append(texts, ev.Stanza.Body)
 	}
 	return texts
 }
 
 // takeTried returns the events since the last call, including the failed ones.
-func (c *flakyCluster) takeTried() []push.Event {
+func (w *world) takeTried() []push.Event {
 	synctest.Wait()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	tried := c.tried
-	c.tried = nil
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	tried := w.tried
+	w.tried = nil
 	return tried
 }
 
 // chatFrom archives a message for Juliet.
-func (c *flakyCluster) chatFrom(name, text string) {
+func (w *world) chatFrom(name, text string) {
 	const format = `<message type="chat" from="%s@example.net/a"><body>%s</body></message>`
-	c.Message(juliet, name+text, el(format, name, text))
+	w.Message(juliet, name+text, el(format, name, text))
 }
 
 type slowChats time.Duration
@@ -505,9 +496,7 @@ func call() pushhost.XML {
 // rangForCall reports whether a device has rung for a call.
 func (w *world) rangForCall() bool {
 	synctest.Wait()
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return slices.ContainsFunc(w.published, func(n push.Notification) bool {
+	return slices.ContainsFunc(w.service.Published(), func(n push.Notification) bool {
 		return n.Class == push.ClassUrgent
 	})
 }
