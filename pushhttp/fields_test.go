@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
@@ -39,7 +40,7 @@ func TestConfigFields(t *testing.T) {
 		}
 		return nil
 	}, map[string]configtest.Values{
-		"Engine":              {Refused: []any{nil, (*push.Engine)(nil)}},
+		"Engine":              {Refused: []any{nil}},
 		"History":             {Works: []any{nil, history}},
 		"Cluster":             {Works: []any{nil}},
 		"Authorize":           {Refused: []any{nil}},
@@ -57,6 +58,17 @@ func TestConfigFields(t *testing.T) {
 		"Host":        {Works: []any{"ignored"}},
 		"Policy":      {Works: []any{push.Policy{Expire: -1}}}, // ignored
 	})
+}
+
+// TestNilPointerAsEngine gives New a value with which earlier versions have
+// started.
+func TestNilPointerAsEngine(t *testing.T) {
+	var logged strings.Builder
+	defer log.SetOutput(log.Writer())
+	log.SetOutput(&logged)
+	_, err := pushhttp.New(pushhttp.Config{Engine: (*push.Engine)(nil), LoopbackDevelopment: true})
+	require.NoError(t, err)
+	require.Contains(t, logged.String(), "WARN pushhttp: Config.Engine")
 }
 
 // TestHistoryFields records events with each value of each field of

@@ -48,15 +48,3 @@ func TestReaderLimitsIgnoredLines(t *testing.T) {
 		`{"type":"ping","at":1,"user":"juliet@example.com"}` + "\n")).Next()
 	assert.NoError(t, err)
 }
-
-// TestNewRecorderNegativeLimits checks that NewRecorder refuses negative limits
-// of its queue.
-func TestNewRecorderNegativeLimits(t *testing.T) {
-	for name, cfg := range map[string]trace.RecorderConfig{
-		"QueueLines": {QueueLines: -1}, "QueueBytes": {QueueBytes: -1},
-	} {
-		cfg.Dir = t.TempDir()
-		_, err := trace.NewRecorder(cfg)
-		assert.ErrorContains(t, err, "RecorderConfig."+name+" is negative")
-	}
-}

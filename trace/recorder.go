@@ -45,7 +45,7 @@ type RecorderConfig struct {
 	// A negative value means no limit.
 	MaxFiles int
 	// QueueLines and QueueBytes limit the queue of lines to be written. If
-	// zero, the defaults of 16384 lines and 16 MiB are used.
+	// zero or negative, the defaults of 16384 lines and 16 MiB are used.
 	QueueLines, QueueBytes int
 	// Compress writes files in gzip format, called .jsonl.gz. They take about a
 	// tenth of the space. After a crash, the last second can be missing.
@@ -146,18 +146,16 @@ func NewRecorder(cfg RecorderConfig) (*Recorder, error) {
 	if cfg.MaxBytes < 0 {
 		cfg.MaxBytes = math.MaxInt64
 	}
-	const negative = "trace: RecorderConfig.%s is negative; leave it 0 for the default"
-	if cfg.QueueLines < 0 {
-		return nil, fmt.Errorf(negative, "QueueLines")
-	}
-	if cfg.QueueBytes < 0 {
-		return nil, fmt.Errorf(negative, "QueueBytes")
-	}
 	cfg.MaxBytes = cmp.Or(cfg.MaxBytes, 64<<20)
 	cfg.MaxFiles = cmp.Or(cfg.MaxFiles, 10)
+	if cfg.QueueLines <= 0 {
+		cfg.QueueLines = 16384
+	}
 	// An event can need a second line for its account.
-	cfg.QueueLines = max(cmp.Or(cfg.QueueLines, 16384), 2)
-	cfg.QueueBytes = cmp.Or(cfg.QueueBytes, 16<<20)
+	cfg.QueueLines = max(cfg.QueueLines, 2)
+	if cfg.QueueBytes <= 0 {
+		cfg.QueueBytes = 16 << 20
+	}
 	if cfg.Create == nil {
 		if cfg.Dir == "" {
 			return nil, errors.New("trace: RecorderConfig has neither Dir nor Create")

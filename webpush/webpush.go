@@ -271,13 +271,16 @@ func (cfg *Config) check() error {
 	bad := func(format string, args ...any) {
 		errs = append(errs, fmt.Errorf("webpush: Config."+format, args...))
 	}
-	if cfg.Next == nil || hostcall.IsNil(cfg.Next) {
+	if cfg.Next == nil {
 		bad("Next is nil; set it to the Publisher for all other registrations")
+	} else if hostcall.IsNil(cfg.Next) {
+		warnOfConfig("Next holds a nil %T, so only browsers are notified", cfg.Next)
 	}
 	if cfg.Key == nil {
 		bad("Key is nil; KeyFile makes a key and keeps it")
 	} else if len(cfg.Key.private) == 0 {
-		bad("Key is empty; make it with KeyFile, ParseKey or GenerateKey")
+		warnOfConfig("Key is empty, so browsers cannot subscribe; " +
+			"make it with KeyFile, ParseKey or GenerateKey")
 	}
 	const contactFault = "Contact is %.80q; set it to an address like mailto:admin@example.com " +
 		"or https://example.com/contact, without spaces or angle brackets"

@@ -711,8 +711,8 @@ func TestConfig(t *testing.T) {
 		_, err := webpush.New(c)
 		return err
 	}, map[string]configtest.Values{
-		"Next": {Refused: []any{nil, (*push.Router)(nil), push.PublisherFunc(nil)}},
-		"Key":  {Refused: []any{nil, new(webpush.Key)}},
+		"Next": {Refused: []any{nil}},
+		"Key":  {Refused: []any{nil}},
 		"Contact": {
 			Works:   []any{"mailto:admin@example.org", "mailto:admin@example.org,ops@example.org", "https://example.org/contact", "https://example.org"},
 			Refused: []any{"", "mailto:a@b\n", "http://example.org", "xmpp:example.org"},
@@ -763,6 +763,14 @@ func TestDoubtfulConfig(t *testing.T) {
 		cfg.Services = []string{service}
 		wantWarning(cfg, "Services")
 	}
+	for _, next := range []push.Publisher{(*push.Router)(nil), push.PublisherFunc(nil)} {
+		cfg := valid
+		cfg.Next = next
+		wantWarning(cfg, "Next")
+	}
+	withoutKey := valid
+	withoutKey.Key = new(webpush.Key)
+	wantWarning(withoutKey, "Key")
 	valid.Networks = make([]netip.Prefix, 1)
 	wantWarning(valid, "Networks")
 }
