@@ -270,7 +270,8 @@ func (panicked) Hooks() []push.HookStatus {
 // also after the Engine has stopped trying.
 func TestOverviewWithOneUser(t *testing.T) {
 	errs := []error{&push.ReplyError{Type: "cancel", Condition: "item-not-found"},
-		&push.ReplyError{Type: "cancel", Condition: "feature-not-implemented"}}
+		&push.ReplyError{Type: "cancel", Condition: "feature-not-implemented"},
+		&push.ReplyError{Type: "wait", Condition: "resource-constraint"}}
 	for _, c := range faultCases {
 		errs = append(errs, c.err)
 	}
@@ -286,15 +287,50 @@ func TestOverviewWithOneUser(t *testing.T) {
 			time.Sleep(time.Minute)
 			assert.NotContains(t, s.says(""), "All is well", err)
 			s.raise(push.HibernationEnd{Session: session}) // nobody waits any longer
-			for _, wait := range []time.Duration{time.Second, time.Hour} {
+			for _, wait := range []time.Duration{time.Second, time.Hour, 30 * aDay} {
 				time.Sleep(wait)
 				assert.Regexp(t, "phone: (failing|disabled)", s.says("account?jid="+juliet), err)
 				assert.NotContains(t, s.says(""), "All is well", "%v, after %v", err, wait)
 			}
-			time.Sleep(aDay)
-			if strings.Contains(s.says("account?jid="+juliet), "phone: disabled") {
-				assert.Contains(t, s.says(""), "but 1 device is disabled", err)
+			s.raise(push.PushDisable{Session: session, Key: phone})
+			assert.Contains(t, s.says(""), "All is well", "%v, without the device", err)
+		})
+	}
+}
+
+// TestOverviewWithManyUsers lets the last notification of one user among many
+// fail. The overview reports that as long as the operator may have to act.
+func TestOverviewWithManyUsers(t *testing.T) {
+	for _, c := range []struct {
+		err           error
+		othersGetSome bool // the push service then accepts other notifications
+		isWell        bool
+	}{
+		{err: push.ErrUnsendable, othersGetSome: true},
+		{err: push.ErrNotReached},
+		{err: push.ErrNotReached, othersGetSome: true, isWell: true},
+		{err: &push.ReplyError{Type: "wait", Condition: "resource-constraint"}, isWell: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var replies answering
+			replies.set(juliet, c.err)
+			s := newScene(t, Config{}, func(_ context.Context, n *push.Notification) error {
+				return replies.to(n.Account)
+			})
+			for i := range 20 {
+				s.enable(fmt.Sprintf("user%d@example.com", i), phone)
 			}
+			s.raise(push.HibernationEnd{Session: s.asleep(juliet, phone)})
+			time.Sleep(2 * aDay)
+			if c.othersGetSome {
+				s.raise(push.Ping{Account: "user0@example.com"})
+				time.Sleep(time.Minute)
+			}
+			want := "The last notification for " + juliet + " has failed"
+			if c.isWell {
+				want = "All is well"
+			}
+			assert.Contains(t, s.says(""), want, "%+v", c)
 		})
 	}
 }

@@ -625,6 +625,13 @@ func (l *line) ends() bool {
 	return l.change == push.ChangeDisabled || l.change == push.ChangeRemoved
 }
 
+// endsFailure reports whether the line is a change after which earlier failures
+// of its device no longer matter.
+func (l *line) endsFailure() bool {
+	isNew := l.change == push.ChangeAdded || l.change == push.ChangeEnabled
+	return l.kind == isChange && (isNew || l.ends())
+}
+
 // refusesEnable reports whether the line is a client's request for a push
 // service that the policy does not allow.
 func (l *line) refusesEnable() bool {

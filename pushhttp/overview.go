@@ -373,23 +373,20 @@ func (p *Handler) allWell(v *overviewPage, now *current) (t trouble) {
 	}
 	nobody := "Nobody is waiting" + p.node()
 	off := &now.off
-	unsent := slices.IndexFunc(now.services, func(s serviceView) bool {
-		return s.Last == notSent && s.LastAt.Equal(s.Used) && v.Now.Sub(s.LastAt) < aDay
-	})
+	failed := p.failedDevices(v.Now)
+	mendable := slices.IndexFunc(failed, failedDevice.needsOperator)
+	failing := max(off.failing, len(failed))
 	commands := p.failedCommands("", v.Now)
 	switch {
-	case unsent >= 0:
-		s := &now.services[unsent]
-		t.Head.add("*This server could not send* the last notification to %v",
-			serviceLink(s.Service))
-		t.More.add("That was at %v.%v", s.LastAt, quote(s.Said))
+	case mendable >= 0:
+		t = failed[mendable].trouble()
 	case len(commands) > 0:
 		c := &commands[0]
 		t = c.trouble()
 		t.More.then("The user is %v.", link{c.account, accountAt(c.account, time.Time{})})
-	case off.areMany(off.failing):
-		failing := plural(off.failing, "device gets", "devices get") + " errors"
-		t.Head.add(nobody+", but %v", link{failing, pageURL("accounts", "only", "trouble")})
+	case off.areMany(failing):
+		text := plural(failing, "device gets", "devices get") + " errors"
+		t.Head.add(nobody+", but %v", link{text, pageURL("accounts", "only", "trouble")})
 	case off.areMany(len(off.all)):
 		disabled := plural(len(off.all), "device is", "devices are") + " disabled"
 		t.Head.add(nobody+", but %v", link{disabled, "devices"})
@@ -412,6 +409,76 @@ func (p *Handler) allWell(v *overviewPage, now *current) (t trouble) {
 		t.More.then("This server has disabled %v, %v of them in the last 24 hours.",
 			link{plural(n, "device"), "devices"}, off.count("", v.Now.Add(-aDay)))
 	}
+	return t
+}
+
+// failedDevice is an enabled device whose latest publish has failed. The page
+// of its account shows it as failing.
+type failedDevice struct {
+	account, service string
+	at               time.Time
+	failure          failure
+	// answered is set if the push service has answered this publish, or a later
+	// one to any device.
+	answered bool
+}
+
+// failedDevices returns the failed devices in the history, as the pages show
+// them. The latest failure is first. What happens after now does not count,
+// although the replay of a trace goes on.
+func (p *Handler) failedDevices(now time.Time) (all []failedDevice) {
+	if p.cfg.History == nil {
+		return nil
+	}
+	type device struct {
+		*account
+		push.Key
+	}
+	known := make(map[device]bool)
+	answered := make(map[string]bool) // by push service
+	p.cfg.History.walk(func(l *line) bool {
+		d := device{l.account, l.key}
+		if l.endsFailure() && !l.at().After(now) {
+			known[d] = true
+		}
+		if !l.done || !l.sent() || l.ended().After(now) {
+			return true
+		}
+		if l.accepted() || faultOf(l.text) == faultRefused {
+			answered[d.Service] = true
+		}
+		if !known[d] && !l.accepted() {
+			all = append(all, failedDevice{
+				account:  d.name,
+				service:  d.Service,
+				at:       l.at(),
+				failure:  l.failure(),
+				answered: answered[d.Service],
+			})
+		}
+		known[d] = true
+		return true
+	})
+	for i := range all {
+		d := &all[i]
+		d.account = p.shownJID(d.account)
+		d.service = p.shownService(d.service)
+		p.hideFailure(&d.failure)
+	}
+	return all
+}
+
+// needsOperator reports whether the operator may be able to mend the failure.
+func (d failedDevice) needsOperator() bool {
+	return d.failure.fault == faultUnsendable || !d.answered
+}
+
+// trouble returns a headline about the failure of the device.
+func (d failedDevice) trouble() (t trouble) {
+	user := link{d.account, accountAt(d.account, time.Time{})}
+	t.Head.add("The last notification for %v *has failed*", user)
+	t.More.add("It was for %v, at %v.", serviceLink(d.service), d.at)
+	t.More.then("%v", d.failure.sentence())
 	return t
 }
 

@@ -62,5 +62,6 @@ func TestPagesEndWithTrace(t *testing.T) {
 	require.NoError(t, err)
 	var p lookupPage
 	p.get(pages, "")
-	assert.Contains(t, p.Summary, "All is well since 00:01:")
+	// Later, the notifications of one of these devices get no answer.
+	assert.Regexp(t, "^Nobody is waiting, but 2 devices get errors", p.Summary)
 }
