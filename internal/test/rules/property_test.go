@@ -170,10 +170,13 @@ func tell(t require.TestingT, policy Policy, steps []step, endings []ending,
 			s.event(StanzaQueued{Session: session, Stanza: sts[0]})
 		case "resume":
 			s.event(HibernationEnd{Session: session})
-		case "naps": // the app is woken again and again, and acknowledges one stanza or none
+		case "naps": // the app is woken again and again, and fetches one stanza or none
 			for n := range 6 {
 				s.event(HibernationEnd{Session: session})
-				if n == st.key && len(sts) > 2 {
+				if st.key != 1 { // this is no progress
+					s.event(Acknowledged{Session: session, IDs: []string{"a presence"}})
+				}
+				if n >= st.key && len(sts) > 2 {
 					s.event(Acknowledged{Session: session, IDs: []string{sts[0].ID}})
 					s.event(AckDelayed{Session: session, Stanzas: sts[1:]})
 				}
@@ -317,7 +320,7 @@ type mark struct {
 	// set if it has acknowledged the stanza.
 	back, has bool
 	// repeats is how often the stanza has notified the device again since the
-	// device last acknowledged a stanza.
+	// device last acknowledged a stanza that had notified it.
 	repeats int
 }
 
@@ -431,12 +434,19 @@ func (b *book) returned(a *simAccount, ev Event) {
 			continue
 		}
 		r := b.now[id(a.name, s.Bound)]
-		// The registration may be added by this event.
-		for i := 0; r != nil && i < len(r.marks); i++ {
+		if r == nil { // this event adds the registration
+			continue
+		}
+		// To acknowledge a stanza again, or one that did not notify the device,
+		// is no progress.
+		progress := slices.ContainsFunc(r.marks, func(m mark) bool {
+			return m.id != "" && !m.has && slices.Contains(has, m.id)
+		})
+		for i := range r.marks {
 			m := &r.marks[i]
 			m.back = !restarted && (m.back || enables || !s.Hibernated)
 			m.has = m.has || slices.Contains(has, m.id)
-			if has != nil {
+			if progress {
 				m.repeats = 0
 			}
 		}
