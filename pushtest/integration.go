@@ -3,6 +3,8 @@ package pushtest
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -10,6 +12,9 @@ import (
 	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/internal/probe"
 )
+
+// This file contains Integration, which tests a whole server. It plays the
+// scenarios, and compares their publishes with the expected ones.
 
 // Server is a server with an Engine, which the function Integration tests.
 // [Clients] implements it for a server that accepts connections.
@@ -316,3 +321,234 @@ const (
 	body      = `<body>Wherefore art thou?</body>`
 	chatState = `<composing xmlns="http://jabber.org/protocol/chatstates"/>`
 )
+
+// awaitPushes reports whether s.pushes has n publishes within the given time.
+func (s *story) awaitPushes(n int, limit time.Duration) bool {
+	timeout := time.After(limit)
+	for {
+		s.mu.Lock()
+		enough := len(s.pushes) >= n
+		s.mu.Unlock()
+		if enough {
+			return true
+		}
+		select {
+		case <-s.pushed:
+		case <-timeout:
+			return false
+		}
+	}
+}
+
+// takePushes returns s.pushes and empties it.
+func (s *story) takePushes() []*element.Element {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	pushed := s.pushes
+	s.pushes = nil
+	return pushed
+}
+
+// A ping is a notification as the scenarios see it.
+type ping struct {
+	node    string
+	isAlert bool // whether the user sees it
+}
+
+// An expectation is a ping that the server must or may send.
+type expectation struct {
+	ping
+	isOptional bool
+}
+
+// alert expects a visible notification for a device of Juliet.
+func (s *story) alert(resource string) expectation { return s.alertOf("juliet", resource) }
+
+// alertOf is like alert, for any account.
+func (s *story) alertOf(account, resource string) expectation {
+	return expectation{ping: ping{node: s.node(account, resource), isAlert: true}}
+}
+
+// silent expects a silent notification for a device of Juliet.
+func (s *story) silent(resource string) expectation {
+	return expectation{ping: ping{node: s.node("juliet", resource)}}
+}
+
+// pingOf returns the ping in a publish.
+func pingOf(iq *element.Element) ping {
+	fields := iq.Find("notification").Find("x").Children()
+	hasBody := slices.ContainsFunc(fields, func(f *element.Element) bool {
+		return f.Get("var") == "last-message-body"
+	})
+	return ping{node: iq.Find("publish").Get("node"), isAlert: hasBody}
+}
+
+func (p ping) String() string {
+	if p.isAlert {
+		return "alert to " + p.node
+	}
+	return "silent push to " + p.node
+}
+
+// wantPushes checks that exactly the expected notifications were sent since the
+// last call.
+//
+// The argument when can end with a hint in parentheses. It is reported with
+// missing notifications, or with unexpected ones if none was required.
+func (s *story) wantPushes(when string, want ...expectation) {
+	s.Helper()
+	when, hint := s.cutHint(when)
+	required := 0
+	for _, w := range want {
+		if !w.isOptional {
+			required++
+		}
+	}
+	s.awaitPushes(required, maxWait)
+	time.Sleep(quietTime)
+
+	got := make(map[ping]int)
+	for _, iq := range s.takePushes() {
+		got[pingOf(iq)]++
+	}
+	for _, w := range want {
+		switch {
+		case got[w.ping] > 0:
+			got[w.ping]--
+		case !w.isOptional:
+			s.wrongPushes = true
+			s.Errorf("%s: %s: no %s%s", s.name, when, w.ping, hint)
+		}
+	}
+	if required > 0 {
+		hint = ""
+	}
+	for p, count := range got {
+		if count > 0 {
+			s.wrongPushes = true
+			s.Errorf("%s: %s: unexpected %s%s", s.name, when, p, hint)
+		}
+	}
+}
+
+// cutHint splits the argument of wantPushes. Most hints name events, which a
+// server with package pushhost does not raise. Such a server gets its advice
+// from explain.
+func (s *story) cutHint(text string) (when, hint string) {
+	when, _, _ = strings.Cut(text, " (")
+	hint = text[len(when):]
+	if s.usesPushhost() && (!strings.Contains(hint, "Router") || s.misusesPushhost()) {
+		return when, ""
+	}
+	return when, hint
+}
+
+// The code below finds the causes of the failures of Integration.
+
+// explain reports the causes of failures at the end of the test. It gives
+// general advice only if it knows no cause.
+func (s *story) explain(created probe.Created) {
+	misused := s.checkMisuses(created)
+	switch {
+	case s.Failed() && s.lacksOpen():
+		s.Errorf("Host.Open was not called for %s@%s; call it when a client has bound a "+
+			"resource, and use the Session that it returns", s.accountIn(1, "juliet"), Host)
+	case s.isCertain || s.Failed() && s.missingCall != "":
+		s.Errorf("%s", s.missingCall)
+	case s.wrongPushes && !misused && s.usesPushhost():
+		s.Errorf("check that the server calls Message for each message, also of rooms, " +
+			"and sends <r/> after each message and after a resumption")
+	}
+}
+
+// lacksOpen reports whether the server has created a Host of package pushhost,
+// but has not called its method Open for the first device.
+func (s *story) lacksOpen() bool {
+	if !s.hasConnected || len(s.started.Hosts) == 0 || s.callsIn(1).Open > 0 {
+		return false
+	}
+	// If the server calls an Engine itself, the Host belongs to another test.
+	return s.usesPushhost() || !slices.ContainsFunc(s.started.Engines, s.isUsed)
+}
+
+// isUsed reports whether the server has used e. Otherwise e belongs to another
+// test that runs at the same time.
+func (s *story) isUsed(e probe.Engine) bool {
+	for n := 1; n <= s.storyNumber; n++ {
+		account := s.accountIn(n, "juliet") // some servers forget the domain
+		if e.HasChecked(account+"@"+Host) || e.HasChecked(account) {
+			return true
+		}
+	}
+	return false
+}
+
+// usesPushhost reports whether the server uses package pushhost.
+func (s *story) usesPushhost() bool {
+	return slices.ContainsFunc(s.started.Hosts, func(h probe.Host) bool { return s.isUsed(h) })
+}
+
+// calls returns the calls of package pushhost for Juliet's account in the
+// current scenario. They are zero if the server does not use that package.
+func (s *story) calls() probe.Calls { return s.callsIn(s.storyNumber) }
+
+// callsIn returns what calls has returned in the given scenario.
+func (s *story) callsIn(scenario int) probe.Calls {
+	var sum probe.Calls
+	for _, h := range s.started.Hosts {
+		n := h.Calls(s.accountIn(scenario, "juliet") + "@" + Host)
+		sum.Open += n.Open
+		sum.Close += n.Close
+		sum.Message += n.Message
+		sum.Archived += n.Archived
+		sum.Offline += n.Offline
+	}
+	return sum
+}
+
+// findMissingCall sets s.missingCall after a scenario, when all its sessions
+// have ended. The first scenario sends messages to an account without sessions.
+func (s *story) findMissingCall() {
+	switch n := s.calls(); {
+	case s.missingCall != "":
+	case n.Close < n.Open:
+		s.missingCall = s.name + ": a session has ended without Session.Close; " +
+			"call it after a logout, and when a lost connection is not resumed"
+		// The author's own Devices may be unable to let a session expire.
+		s.isCertain = s.storyNumber == 1 || s.client != nil
+	case s.storyNumber == 1 && n.Message > 0 && n.Archived+n.Offline == 0:
+		s.missingCall = "a message to an account without sessions had no archive ID, " +
+			"and Host.Offline was not called; call it for each message that is stored offline"
+	}
+}
+
+// checkMisuses reports the mistakes that the server's Engines and Hosts have
+// found. It returns whether there are any.
+func (s *story) checkMisuses(created probe.Created) (found bool) {
+	report := func(what string, e probe.Engine) {
+		if !s.isUsed(e) {
+			return
+		}
+		for _, m := range e.Misuses() {
+			s.Errorf("the server uses %s wrongly, %d times (%s): %s", what, m.Times, m.Kind, m.Last)
+			found = true
+		}
+	}
+	for _, h := range created.Hosts {
+		report("package pushhost", h)
+	}
+	if s.usesPushhost() { // the Host reports the Engine's findings in its own terms
+		return found
+	}
+	for _, e := range created.Engines {
+		report("the Engine", e)
+	}
+	return found
+}
+
+// misusesPushhost reports whether the server's Host has found a mistake so far.
+func (s *story) misusesPushhost() bool {
+	return slices.ContainsFunc(s.started.Hosts, func(h probe.Host) bool {
+		return s.isUsed(h) && len(h.Misuses()) > 0
+	})
+}

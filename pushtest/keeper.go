@@ -11,6 +11,8 @@ import (
 	"github.com/xmpp-push/push"
 )
 
+// This file tests a Store that keeps snapshots.
+
 // Keeper tests that a push.Keeper meets its contract. Each part of the contract
 // has a subtest.
 //

@@ -15,6 +15,8 @@ import (
 	"github.com/xmpp-push/push/internal/element"
 )
 
+// This file tests a Publisher of XEP-0357.
+
 // The tests use these addresses.
 const (
 	// Host is the domain that sends publishes.

@@ -9,6 +9,8 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
+// This file tests a Publisher of Push 2.0.
+
 // Push2Publisher tests a push.Publisher for hosts that offer Push 2.0
 // (urn:xmpp:push2:0).
 //

@@ -13,6 +13,8 @@ import (
 	"github.com/xmpp-push/push/pushhost"
 )
 
+// This file contains accounts and their sessions.
+
 // account is a user of this server. The account's mutex also guards its
 // sessions. It is held during the calls of package pushhost, so that they have
 // the order of the streams.

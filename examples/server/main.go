@@ -12,24 +12,17 @@
 //
 //   - push.go: the connection between the server and package pushhost
 //   - link.go: push services on other domains, with package pushlink
-//   - bookmarks.go, rooms.go: what the server tells the Engine about a chat
-//   - account.go, sm.go: sessions, and how they end, hibernate and are resumed
-//   - route.go, address.go, archive.go, offline.go: delivery of messages
-//   - successor.go: messages for a client that has died and logs in again
-//   - backlog.go, quota.go, forged.go: what protects users from each other
-//   - storage.go, owners.go: data that survives a restart, and whose it is
-//   - server.go, stream.go, tls.go, websocket.go, component.go, survive.go:
-//     connections of clients and components
-//   - login.go, sasl.go, scram.go, bind2.go, strangers.go: the login
 //   - webpush.go and webpage/: Web Push for browsers, and a client for it
-//   - iq.go, presence.go, pep.go, events.go, upload.go: other features that
-//     clients need
+//   - bookmarks.go: what the server tells the Engine about a chat
+//   - account.go, sm.go: sessions, and how they end, hibernate and are resumed
+//   - route.go, archive.go: delivery of messages
+//   - backlog.go: limits for the stanzas that wait for a recipient
+//   - storage.go: data that survives a restart, and whose it is
+//   - server.go, stream.go, tls.go, login.go: from a connection to a session
+//   - iq.go, presence.go, pep.go, upload.go: other features that clients need
 //   - cluster.go: several servers in a cluster
-//   - flags.go, serve.go, database.go, inspect.go: from the command line to a
-//     running server
-//   - demo.go, nodes.go, script.go, timeline.go: the flag -demo
-//   - try.go: what readers need to log in after the demo
-//   - load.go, meter.go: the flag -load
+//   - flags.go, main.go: from the command line to a running server
+//   - demo.go, demo_cluster.go, load.go: the flags -demo and -load
 //
 // stories_test.go runs the same scenarios with this server and with a real
 // Prosody, and compares the publishes.
@@ -37,17 +30,39 @@ package main
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"flag"
 	"fmt"
 	"io"
 	"log/slog"
+	"math"
+	"net"
+	"net/http"
 	"os"
 	"os/signal"
+	"path/filepath"
+	"runtime"
+	"runtime/debug"
+	"sync"
 	"syscall"
+	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/metrics"
+	pushprometheus "github.com/xmpp-push/push/metrics/prometheus"
 	"github.com/xmpp-push/push/pushhttp"
+	sqlstore "github.com/xmpp-push/push/store/sql"
+	"github.com/xmpp-push/push/store/sql/postgres"
+	"github.com/xmpp-push/push/store/sql/sqlite"
+	"github.com/xmpp-push/push/trace"
 )
+
+// This file starts the parts of the server that the flags select.
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -111,4 +126,365 @@ func demoAndServe(ctx context.Context, o *options, stdout, stderr io.Writer) err
 	}
 	o.Observer = o.timeline.observer()
 	return serve(ctx, o, stdout)
+}
+
+// serve runs the server until ctx is done.
+func serve(ctx context.Context, o *options, stdout io.Writer) error {
+	if o.record != "" {
+		recorder, err := record(o)
+		if err != nil {
+			return err
+		}
+		o.recorder = recorder
+		defer stopRecording(o)
+	}
+	if o.Data != "" || o.database != "" {
+		db, err := openStore(ctx, o)
+		if err != nil {
+			return err
+		}
+		defer db.Close()
+	}
+	if o.history != nil {
+		observeForInspector(o)
+	}
+	restoreCollector := tuneCollector(o)
+	defer restoreCollector()
+
+	s, err := openServer(o)
+	if err != nil {
+		return err
+	}
+	defer closeServer(s)
+	stopFollowing := followStore(ctx, o, s)
+	defer stopFollowing()
+
+	clients, components, err := listen(s, o, stdout)
+	if err != nil {
+		return err
+	}
+	if o.demo {
+		phones, err := givePhones(s, o, components)
+		if err != nil {
+			return err
+		}
+		defer phones.Close()
+		phones.Answer(o.timeline.ring)
+	}
+	if o.inspect != "" {
+		pages, err := inspect(s, o)
+		if err != nil {
+			return err
+		}
+		defer pages.Close()
+		fmt.Fprintf(stdout, "inspector   http://%s/   why a phone did not ring: "+
+			"look up juliet@%s (on this machine); /metrics for Prometheus\n", pages.Addr, s.domain)
+	}
+	printAddresses(stdout, s, o, clients, components)
+
+	err = s.checkLink(ctx, stdout, o.checks)
+	if o.once && o.checks != nil {
+		return err
+	}
+	<-ctx.Done()
+	return nil
+}
+
+// tuneCollector adapts the garbage collector to the server's storage, until
+// restore is called.
+func tuneCollector(o *options) (restore func()) {
+	if o.Data == "" && os.Getenv("GOGC") == "" {
+		// Without a folder, the database takes memory too. A flood then stays
+		// within 200 MB only if the heap has less room to grow.
+		previous := debug.SetGCPercent(50)
+		return func() { debug.SetGCPercent(previous) }
+	}
+	// The collector counts this untouched memory as live, so it runs less often
+	// while the heap is small. A higher GOGC would multiply a large heap too.
+	ballast := make([]byte, 16<<20)
+	return func() { runtime.KeepAlive(ballast) }
+}
+
+// openServer returns a server with its accounts, certificate and stored data.
+func openServer(o *options) (*Server, error) {
+	s, err := NewServer(o.Config)
+	if err != nil {
+		return nil, err
+	}
+	for _, u := range o.users {
+		if err := s.AddAccount(u.name, u.password); err != nil {
+			return nil, err
+		}
+	}
+	if err := useTLS(s, o); err != nil {
+		return nil, err
+	}
+	if err := s.restore(); err != nil {
+		return nil, fmt.Errorf("%s: %w", filepath.Join(o.Data, "server.db"), err)
+	}
+	return s, nil
+}
+
+// closeServer closes s. Pending notifications get five seconds.
+func closeServer(s *Server) {
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	defer cancel()
+	if err := s.Close(ctx); err != nil {
+		s.log.Warn("closed", "err", err)
+	}
+}
+
+// listen opens the server's ports, and returns two of their addresses.
+func listen(s *Server, o *options, stdout io.Writer) (clients, components net.Addr, err error) {
+	if o.upload != "" {
+		if err := s.ListenUploads(o.upload); err != nil {
+			return nil, nil, err
+		}
+	}
+	clients, err = s.ListenClients(o.c2s)
+	if err != nil {
+		return nil, nil, err
+	}
+	components, err = s.ListenComponents(o.component)
+	if err != nil {
+		return nil, nil, err
+	}
+	if o.websocket == "" {
+		return clients, components, nil
+	}
+	at, err := s.ListenWebSocket(o.websocket)
+	if err != nil {
+		return nil, nil, err
+	}
+	fmt.Fprintf(stdout, "websocket   ws://%s/xmpp-websocket   "+
+		"from this machine only; a proxy with TLS makes it reachable\n", at)
+	if o.webpush {
+		fmt.Fprintf(stdout, "page        http://%s/   "+
+			"a client that is notified after you close it\n", at)
+	}
+	return clients, components, nil
+}
+
+// printAddresses says where and how clients and components can log in.
+func printAddresses(w io.Writer, s *Server, o *options, clients, components net.Addr) {
+	fmt.Fprintf(w, "domain      %s\n", s.domain)
+	fmt.Fprintf(w, "clients     %s   STARTTLS with %s; without TLS from this machine only\n",
+		clients, s.certificate)
+	if s.link != nil {
+		fmt.Fprintf(w, "s2s         %s   port 5269 of the domain, "+
+			"or its SRV record _xmpp-server, must lead here\n", s.linkListener.Addr())
+	}
+	fmt.Fprintf(w, "components  %s   secret %s\n", components, o.ComponentSecret)
+	for _, u := range o.users {
+		if o.DefaultAccounts {
+			fmt.Fprintf(w, "account     %s@%s   password %s\n", u.name, s.domain, u.password)
+		} else {
+			fmt.Fprintf(w, "account     %s@%s\n", u.name, s.domain)
+		}
+	}
+	if o.demo {
+		invite(w, s, o, clients)
+	}
+}
+
+// With the flag -database, package store/sql keeps the push registrations.
+
+// openStore sets o.Store, and returns its database: PostgreSQL with the flag
+// -database, and otherwise SQLite in the data folder.
+func openStore(ctx context.Context, o *options) (*sql.DB, error) {
+	if o.database != "" {
+		db, err := postgres.Open(o.database)
+		if err != nil {
+			return nil, err
+		}
+		return useDatabase(ctx, o, db, sqlstore.Postgres)
+	}
+
+	if err := os.MkdirAll(o.Data, 0o700); err != nil {
+		return nil, err
+	}
+	file := filepath.Join(o.Data, "push.db")
+	db, err := sqlite.Open(file)
+	if err != nil {
+		return nil, err
+	}
+	db, err = useDatabase(ctx, o, db, sqlstore.SQLite)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", file, err)
+	}
+	return db, nil
+}
+
+// useDatabase sets o.Store and returns db. If it fails, it closes db.
+func useDatabase(
+	ctx context.Context, o *options, db *sql.DB, dialect *sqlstore.Dialect,
+) (*sql.DB, error) {
+	store, err := sqlstore.Open(ctx, db, dialect, nil)
+	if err != nil {
+		db.Close()
+		return nil, err
+	}
+	o.Store = store
+	return db, nil
+}
+
+// followStore notifies the Engine when another program, such as the command
+// pushstore, changes the database. It does that until stop is called.
+func followStore(ctx context.Context, o *options, s *Server) (stop func()) {
+	store, hasDatabase := o.Store.(*sqlstore.Store)
+	engine, isAlone := s.push.engine.(*push.Engine) // a cluster stores its registrations itself
+	if !hasDatabase || !isAlone {
+		return func() {}
+	}
+	problem := func(err error) {
+		o.Logger.Warn("changes of the database are noticed only after minutes", "err", err)
+	}
+	changed := func(ctx context.Context, account string) {
+		var err error
+		if account == "" {
+			err = engine.RefreshAll(ctx)
+		} else {
+			err = engine.Refresh(ctx, account)
+		}
+		if err != nil && ctx.Err() == nil {
+			problem(err)
+		}
+	}
+	var listener interface{ Run(context.Context) error }
+	if o.database != "" {
+		listener = &postgres.Listener{
+			URL: o.database, Store: store, Changed: changed, Problem: problem,
+		}
+	} else {
+		listener = &sqlite.Listener{Store: store, Changed: changed, Problem: problem}
+	}
+
+	ctx, cancel := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	running.Go(func() {
+		if err := listener.Run(ctx); err != nil && ctx.Err() == nil {
+			problem(err)
+		}
+	})
+	return func() {
+		cancel()
+		running.Wait()
+	}
+}
+
+// The operator sees the Engine's work on the pages of the inspector, in
+// metrics, and in a recording.
+
+// observeForInspector adds the Observers that inspect needs. It must be called
+// before the server is created.
+func observeForInspector(o *options) {
+	if o.Store == nil {
+		// This is the Engine's default, but the metrics need the Store to count
+		// its registrations.
+		o.Store = push.NewMemoryStore()
+	}
+	o.metrics = pushprometheus.New(pushprometheus.Config{})
+	o.Observer = push.Observers(o.Observer, o.history.Observer(), o.metrics.Observer())
+	o.Link.CommandFailed = o.history.CommandFailed
+}
+
+// inspect serves the pages of package pushhttp, and the metrics. The pages show
+// who talks to whom, so they can only be opened on this machine.
+func inspect(s *Server, o *options) (*http.Server, error) {
+	cfg := pushhttp.Config{
+		Engine:              s.push.engine,
+		History:             o.history,
+		LoopbackDevelopment: true,
+		Logger:              o.Logger,
+	}
+	if s.cluster != nil {
+		cfg.Cluster = s.cluster.node
+	}
+	pages, err := pushhttp.New(cfg)
+	if err != nil {
+		return nil, err
+	}
+	mux := http.NewServeMux()
+	mux.Handle("/", pages)
+	mux.Handle("GET /metrics", metricsHandler(s, o))
+
+	l, err := net.Listen("tcp", o.inspect)
+	if err != nil {
+		return nil, err
+	}
+	h := &http.Server{Addr: l.Addr().String(), Handler: mux, ReadHeaderTimeout: 10 * time.Second}
+	go h.Serve(l)
+	return h, nil
+}
+
+// metricsHandler returns the handler from which Prometheus reads the metrics.
+func metricsHandler(s *Server, o *options) http.Handler {
+	o.metrics.Watch(s.push.engine)
+	o.metrics.WatchHistory(o.history)
+	if r, ok := o.Store.(metrics.Registrations); ok {
+		o.metrics.WatchRegistrations(r)
+	}
+	if o.recorder != nil {
+		o.metrics.WatchRecorder(o.recorder)
+	}
+	if s.cluster != nil {
+		o.metrics.WatchCluster(s.cluster.node)
+	}
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(
+		o.metrics,
+		collectors.NewGoCollector(),
+		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
+	)
+	exposition := promhttp.HandlerFor(registry, promhttp.HandlerOpts{})
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if !pushhttp.FromLoopback(r) {
+			http.Error(w, "only for programs on this machine", http.StatusForbidden)
+			return
+		}
+		exposition.ServeHTTP(w, r)
+	})
+}
+
+// record starts a recording of the push Engine. It does not contain the text of
+// messages and the secrets of push services. If the file already exists, record
+// renames it.
+func record(o *options) (*trace.Recorder, error) {
+	old, err := os.Stat(o.record)
+	if err == nil && old.Mode().IsRegular() && old.Size() > 0 {
+		suffix := old.ModTime().UTC().Format(".20060102T150405.000")
+		if err := os.Rename(o.record, o.record+suffix); err != nil {
+			return nil, err
+		}
+	}
+	// The file is opened now, so that a wrong name stops the start.
+	opened, err := os.OpenFile(o.record, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	create := func(string) (io.WriteCloser, error) {
+		if opened == nil { // the Recorder begins again after the disk was full
+			return os.OpenFile(o.record, os.O_WRONLY|os.O_APPEND, 0o600)
+		}
+		file := opened
+		opened = nil
+		return file, nil
+	}
+	recorder, err := trace.NewRecorder(trace.RecorderConfig{
+		MaxBytes: math.MaxInt64,
+		Logger:   o.Logger,
+		Create:   create,
+	})
+	if err != nil {
+		return nil, err
+	}
+	o.Observer = push.Observers(o.Observer, recorder.Observer())
+	return recorder, nil
+}
+
+// stopRecording writes the rest of the recording.
+func stopRecording(o *options) {
+	if err := o.recorder.Close(); err != nil {
+		o.Logger.Error("recording failed", "file", o.record, "err", err)
+	}
 }

@@ -32,7 +32,7 @@ type contact struct {
 	// notifications, the contact then does not count as a stranger.
 	Wrote bool `json:",omitempty"`
 	// Nicks contains the nicknames of the account's clients, by resource, if
-	// the contact is a room (rooms.go).
+	// the contact is a room.
 	Nicks map[string]string `json:",omitempty"`
 	// Nick is a nickname that an earlier version has stored without the
 	// resource.
@@ -469,6 +469,88 @@ func (a *account) deliverPresence(st *element.Element, direct *session) {
 	for _, x := range a.sessions {
 		if x.presence != nil {
 			x.sendNew(st)
+		}
+	}
+}
+
+// When a client becomes unavailable, its server has to tell the rooms that the
+// client is in (RFC 6121 §4.6.3). For that, it needs the client's nicknames. A
+// room sends them in a presence with status 110 (XEP-0045 §7.2.2).
+
+const nsRoomUser = "http://jabber.org/protocol/muc#user"
+
+// isAboutClient reports whether st is a room's presence about the client that
+// receives it.
+func isAboutClient(st *element.Element) bool {
+	return st.Name.Local == "presence" &&
+		slices.ContainsFunc(st.Child(nsRoomUser, "x").Children(), func(s *element.Element) bool {
+			return s.Is(nsRoomUser, "status") && s.Get("code") == "110"
+		})
+}
+
+// saveNick records the client's nickname from a room's presence. It is stored
+// with the contacts.
+func (x *session) saveNick(st *element.Element, room jid.JID) {
+	nick := room.Resourcepart()
+	if !isAboutClient(st) || nick == "" {
+		return
+	}
+	switch st.Get("type") {
+	case "":
+		x.acct.setNick(room.Bare().String(), x.jid.Resourcepart(), nick)
+	case "unavailable": // the client has left the room, or is about to get another nickname
+		x.acct.setNick(room.Bare().String(), x.jid.Resourcepart(), "")
+	}
+}
+
+// setNick changes the nickname that the client with the given resource has in a
+// room. If nick is empty, the client is not in the room.
+func (a *account) setNick(room, resource, nick string) {
+	c := a.roster[room]
+	if c == nil && (nick == "" || !a.canAddContact(room)) {
+		return
+	}
+	if c != nil && c.Nick == "" && c.Nicks[resource] == nick { // nothing changes
+		return
+	}
+	c = a.contact(room)
+	c.Nick = "" // this and Occupant are from earlier versions
+	c.Occupant = ""
+	switch {
+	case nick == "":
+		delete(c.Nicks, resource)
+	case c.Nicks == nil:
+		c.Nicks = map[string]string{resource: nick}
+	default:
+		c.Nicks[resource] = nick
+	}
+	if len(c.Nicks) == 0 {
+		c.Nicks = nil
+	}
+	a.saveContact(room)
+}
+
+// leaveRooms is called when a client becomes unavailable. It returns an
+// unavailable presence for each room that the client is in (RFC 6121 §4.6.3).
+func (a *account) leaveRooms(resource string) (out []*element.Element) {
+	for _, room := range a.contacts(func(c *contact) bool { return c.Nicks[resource] != "" }) {
+		occupant := room + "/" + a.roster[room].Nicks[resource]
+		out = append(out, newPresence("unavailable", a.jid+"/"+resource, occupant))
+		a.setNick(room, resource, "")
+	}
+	return out
+}
+
+// forgetLostNicks forgets the nicknames of clients whose sessions have not
+// survived a restart.
+func (a *account) forgetLostNicks() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, c := range a.roster {
+		for resource := range c.Nicks {
+			if a.session(resource) == nil {
+				a.leaveRooms(resource)
+			}
 		}
 	}
 }

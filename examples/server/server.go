@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"runtime/debug"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,6 +22,8 @@ import (
 	"github.com/xmpp-push/push/pushlink"
 )
 
+// This file contains the Server: its settings, its start and its end.
+
 // Config contains the server's settings.
 type Config struct {
 	Domain string
@@ -30,7 +33,7 @@ type Config struct {
 	// ServiceSecrets contains the passwords of single components, by domain.
 	ServiceSecrets map[string]string
 	// DefaultAccounts is set if the server has chosen the accounts and their
-	// passwords, and not the operator; see owners.go.
+	// passwords, and not the operator; see storage.go.
 	DefaultAccounts bool
 	// AckDelay is how long a client may take to acknowledge a stanza. After
 	// that, its device is notified.
@@ -346,3 +349,35 @@ func newID() string {
 }
 
 var idEncoding = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567")
+
+// A panic in this server ends only the stream for which the code was running,
+// because callSafely calls all code that runs for a stream or a timer. Code
+// that handles stanzas must release its locks with defer.
+//
+// After a panic, the client's session is hibernated, as after a lost
+// connection. The stanza that caused the panic counts as handled. Otherwise the
+// client would send it again and again.
+
+// errBroken ends a stream after a panic.
+var errBroken = errors.New("internal error")
+
+// callSafely calls f. If f panics, callSafely logs the panic and returns an
+// error that wraps errBroken. what describes f in the log.
+func (s *Server) callSafely(what string, f func() error) (err error) {
+	defer func() {
+		if r := recover(); r != nil {
+			err = fmt.Errorf("%w: %v", errBroken, r)
+			s.log.Error("this server's code panicked",
+				"in", what, "panic", r, "stack", string(debug.Stack()))
+		}
+	}()
+	return f()
+}
+
+// runSafely is like callSafely, for functions that return no error.
+func (s *Server) runSafely(what string, f func()) {
+	_ = s.callSafely(what, func() error {
+		f()
+		return nil
+	})
+}

@@ -2,16 +2,30 @@ package main
 
 import (
 	"bytes"
+	"context"
+	"crypto/hmac"
+	"crypto/sha1"
 	"crypto/tls"
+	"encoding/hex"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
+	"net/http"
+	"net/netip"
 	"runtime"
+	"slices"
 	"sync"
 	"time"
 
+	"github.com/coder/websocket"
+	"mellium.im/xmpp/jid"
+
 	"github.com/xmpp-push/push/internal/element"
 )
+
+// This file contains the streams of clients and components, over TCP and over
+// WebSocket.
 
 const (
 	// negotiateTimeout limits the time from the connection to a bound session.
@@ -350,4 +364,219 @@ func (t *stream) closeWithError(err error) {
 	default:
 		t.close("")
 	}
+}
+
+// Clients in browsers use XMPP over WebSocket (RFC 7395). Each WebSocket
+// message contains one element. <open/> and <close/> replace the start and end
+// tags of the stream, and there is no STARTTLS. See stream.framed for the other
+// differences.
+
+const nsFraming = element.NSFraming
+
+// ListenWebSocket accepts clients at ws://ADDR/xmpp-websocket. Clients on other
+// machines need a proxy with TLS.
+func (s *Server) ListenWebSocket(addr string) (net.Addr, error) {
+	l, err := net.Listen("tcp", addr)
+	if err != nil {
+		return nil, err
+	}
+	mux := http.NewServeMux()
+	mux.HandleFunc("/xmpp-websocket", s.serveWebSocket)
+	if s.push.web != nil {
+		s.servePage(mux)
+	}
+	h := &http.Server{
+		Handler:           mux,
+		ReadHeaderTimeout: negotiateTimeout,
+		IdleTimeout:       negotiateTimeout,
+	}
+	s.serveListener(l, func() { h.Serve(l) })
+	return l.Addr(), nil
+}
+
+func (s *Server) serveWebSocket(w http.ResponseWriter, r *http.Request) {
+	// Pages of any origin may connect, because clients log in with a password
+	// and not with a cookie.
+	c, err := websocket.Accept(w, r, &websocket.AcceptOptions{
+		Subprotocols:   []string{"xmpp"},
+		OriginPatterns: []string{"*"},
+	})
+	if err != nil {
+		return // Accept has sent the error
+	}
+	if c.Subprotocol() != "xmpp" {
+		c.Close(websocket.StatusPolicyViolation, "the subprotocol is xmpp")
+		return
+	}
+	c.SetReadLimit(maxStanza)
+	remote, _ := netip.ParseAddrPort(r.RemoteAddr)
+	s.ServeClient(&socket{
+		Conn:   websocket.NetConn(context.Background(), c, websocket.MessageText),
+		remote: net.TCPAddrFromAddrPort(remote),
+	})
+}
+
+// socket implements net.Conn for a WebSocket. Each Write sends one message.
+// Read returns the contents of all messages as one stream.
+type socket struct {
+	net.Conn
+	remote net.Addr
+}
+
+func (c *socket) RemoteAddr() net.Addr { return c.remote }
+
+// writeFrames writes each element in b as a message. ends contains the
+// positions at which the elements end.
+func (c *socket) writeFrames(b []byte, ends []int) error {
+	from := 0
+	for _, end := range ends {
+		if _, err := c.Conn.Write(b[from:end]); err != nil {
+			return err
+		}
+		from = end
+	}
+	return nil
+}
+
+// Close closes the WebSocket. It waits up to a second for the other side to
+// confirm that.
+func (c *socket) Close() error {
+	c.Conn.SetDeadline(time.Now().Add(time.Second))
+	return c.Conn.Close()
+}
+
+// ServeComponent serves the connection of an external component (XEP-0114),
+// such as a push service.
+func (s *Server) ServeComponent(conn net.Conn) {
+	s.serveStream(conn, element.NSComponent, func(t *stream, loggedIn func()) {
+		go t.writeLoop()
+		err := s.serveComponent(t, loggedIn)
+		t.closeWithError(err)
+		<-t.writeEnded
+	})
+}
+
+// serveComponent authenticates a component, calls loggedIn, and routes the
+// component's stanzas. It returns why the stream ended.
+func (s *Server) serveComponent(t *stream, loggedIn func()) error {
+	var name string
+	err := s.callSafely("a component's login", func() (err error) {
+		name, err = s.shakeHands(t)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	loggedIn()
+	s.log.Info("component connected", "domain", name)
+	err = s.callSafely("a component's stream", func() error { return s.readComponent(t, name) })
+	s.mu.Lock()
+	if s.components[name] == t {
+		delete(s.components, name)
+	}
+	s.mu.Unlock()
+	s.log.Info("component disconnected", "domain", name, "err", err)
+	return err
+}
+
+var errHandshake = errors.New("the component could not log in")
+
+// shakeHands authenticates a component and returns its domain. A component with
+// its own secret replaces an older connection, which is probably dead. A
+// component with the common secret cannot replace one, because it could be
+// another service.
+func (s *Server) shakeHands(t *stream) (name string, err error) {
+	head, err := t.readHeader(s.domain)
+	if err != nil {
+		return "", err
+	}
+	to, err := jid.Parse(head.Get("to"))
+	id := newID()
+	t.sendHeader(to.String(), id)
+	if err != nil || to.Domain().String() != to.String() || to.String() == s.domain {
+		t.close("host-unknown")
+		return "", errHandshake
+	}
+	shake, err := t.in.Next()
+	if err != nil {
+		return "", err
+	}
+	name = to.String()
+	secret, own := s.cfg.ServiceSecrets[name]
+	account := "@" + name // no user has such a name
+	if !own {
+		secret = s.cfg.ComponentSecret
+		account = "@"
+	}
+	sum := sha1.Sum([]byte(id + secret))
+	want := hex.EncodeToString(sum[:])
+	right := shake.Is("", "handshake") && hmac.Equal([]byte(shake.Text()), []byte(want))
+	if !s.pause(t.conn, account, !right) || !right {
+		t.close("not-authorized")
+		return "", errHandshake
+	}
+	if old := s.component(name); old != nil && !own {
+		old.sendBytes([]byte(" ")) // fails if the other side has forgotten the connection
+		select {
+		case <-old.readEnded:
+		case <-time.After(2 * time.Second):
+		}
+	}
+	s.mu.Lock()
+	old := s.components[name]
+	if old != nil && !own {
+		s.mu.Unlock()
+		s.log.Warn("component refused, because its name is in use", "domain", name)
+		t.close("conflict")
+		return "", errHandshake
+	}
+	s.components[name] = t
+	t.send(element.New("", "handshake")) // before other goroutines can send stanzas on t
+	s.mu.Unlock()
+	if old != nil {
+		old.close("conflict")
+	}
+	return name, nil
+}
+
+func (s *Server) readComponent(t *stream, name string) error {
+	for {
+		s.db.Room()
+		st, err := t.in.Next()
+		if err != nil {
+			return err
+		}
+		from, err := s.addresses.parse(st.Get("from"))
+		if err != nil || from.Domainpart() != name {
+			t.close("invalid-from")
+			return errHandshake
+		}
+		if st.Name.Space == "" {
+			s.accept(st.Set("from", from.String()))
+		}
+	}
+}
+
+// accept routes a stanza from a component or another node. All changes that the
+// stanza causes are committed in one transaction, unless it is an IQ; see
+// session.handle.
+func (s *Server) accept(st *element.Element) {
+	if st.Name.Local != "iq" {
+		defer s.db.Whole()()
+	}
+	s.route(st)
+}
+
+// component returns the stream of the component for a domain, or nil.
+func (s *Server) component(domain string) *stream {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.components[domain]
+}
+
+// componentNames returns the domains of the connected components.
+func (s *Server) componentNames() []string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Sorted(maps.Keys(s.components))
 }

@@ -8,12 +8,10 @@
 //
 // The files:
 //
-//   - sessions.go: the streams of a session, and how sessions begin and end
-//   - hibernation.go, ack.go: sessions whose client does not respond
-//   - messages.go: messages to and from accounts
+//   - sessions.go: how sessions begin, acknowledge, hibernate and end
+//   - stanzas.go: requests of clients, and messages to and from accounts
+//   - publish.go: publishes, and external components
 //   - xml.go: conversion of jackal's elements to XML tokens
-//   - iq.go, publish.go: the stanzas of XEP-0357
-//   - component.go: external components that reconnect
 //
 // cmd/jackal-push is a complete server. README.md lists what works and what
 // does not.

@@ -3,6 +3,7 @@ package jackal
 import (
 	"context"
 	"encoding/base64"
+	"errors"
 	"maps"
 	"slices"
 	"strconv"
@@ -11,12 +12,19 @@ import (
 	"time"
 
 	"github.com/jackal-xmpp/stravaganza"
+	streamerror "github.com/jackal-xmpp/stravaganza/errors/stream"
 	"github.com/jackal-xmpp/stravaganza/jid"
+	xmppparser "github.com/jackal-xmpp/stravaganza/parser"
 	"github.com/ortuman/jackal/pkg/hook"
+	streamqueue "github.com/ortuman/jackal/pkg/module/xep0198/queue"
 	jackalstream "github.com/ortuman/jackal/pkg/router/stream"
+
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/pushhost"
 )
+
+// This file follows the sessions of clients: their streams, their
+// acknowledgements, their hibernation and their end.
 
 // nsSM is the namespace of stream management (XEP-0198).
 const nsSM = "urn:xmpp:sm:3"
@@ -337,4 +345,132 @@ func (m *Module) endSession(s *session) {
 	}
 	ss.mu.Unlock()
 	s.Close()
+}
+
+// stanzaSent is called when a stanza was sent to a session, before stream
+// management adds it to its queue.
+func (m *Module) stanzaSent(s *session, e stravaganza.Element) {
+	q := m.Queues.Get(s.jid)
+	if q == nil {
+		s.ToClient(element{e})
+		return
+	}
+	// After a resumption, jackal sends its queue again. New stanzas can come
+	// first, so package pushhost could not recognise the repetitions.
+	isRepeated := slices.ContainsFunc(q.Elements(), func(queued streamqueue.Element) bool {
+		return queued.Stanza == e
+	})
+	if !isRepeated {
+		s.ToClient(element{e})
+	}
+	// jackal does not count some of its own errors, but the client does. jackal
+	// would then take later stanzas as acknowledged, and lose them.
+	if _, counted := e.(stravaganza.Stanza); !counted {
+		if st, err := stravaganza.NewBuilderFromElement(e).BuildStanza(); err == nil {
+			q.HandleOut(st)
+		}
+	}
+	m.sessions.mu.Lock()
+	defer m.sessions.mu.Unlock()
+	m.requestAck(s)
+}
+
+// requestAck schedules a request for an acknowledgement (XEP-0198 §4), unless
+// one is scheduled or unanswered. m.sessions.mu must be held.
+//
+// jackal requests acknowledgements so rarely that it would take minutes to
+// notice a lost phone. And if a client does not answer jackal's own request,
+// jackal disconnects the client and discards its unacknowledged stanzas.
+func (m *Module) requestAck(s *session) {
+	if m.cfg.AckRequest < 0 || s.state != connected || s.requestTimer != nil {
+		return
+	}
+	stm := s.stream
+	s.requestTimer = time.AfterFunc(m.cfg.AckRequest, func() {
+		request := stravaganza.NewBuilder("r").WithAttribute(stravaganza.Namespace, nsSM)
+		stm.SendElement(request.Build())
+	})
+}
+
+// ackReceived handles an acknowledgement in place of jackal's own module. If an
+// acknowledgement covers only some of the stanzas, jackal's module sends all
+// others again. The client would receive and count these stanzas twice.
+func (m *Module) ackReceived(s *session, a stravaganza.Element) error {
+	h, err := strconv.ParseUint(a.Attribute("h"), 10, 32)
+	q := m.Queues.Get(s.jid)
+	if err != nil || q == nil {
+		return nil
+	}
+	s.FromClient(element{a})
+	q.Acknowledge(uint32(h))
+	m.sessions.mu.Lock()
+	defer m.sessions.mu.Unlock()
+	stopTimer(&s.requestTimer)
+	if q.Len() > 0 {
+		m.requestAck(s)
+	}
+	return hook.ErrStopped
+}
+
+// willHibernate reports whether stream management will keep the session of a
+// disconnected stream. jackal has no hook for this, so willHibernate checks the
+// same condition as jackal (xep0198, onDisconnect).
+func (m *Module) willHibernate(s *session, inf *hook.C2SStreamInfo) bool {
+	_, failed := inf.DisconnectError.(*streamerror.Error)
+	closed := errors.Is(inf.DisconnectError, xmppparser.ErrStreamClosedByPeer)
+	if failed || closed {
+		return false
+	}
+	return m.Queues.Get(s.jid) != nil && inf.Presence.IsAvailable()
+}
+
+// startHibernation is called when a session has lost its connection and can be
+// resumed.
+func (m *Module) startHibernation(s *session) {
+	m.sessions.mu.Lock()
+	s.stop()
+	if s.state == connected {
+		s.state = hibernated
+	}
+	m.endAfter(s, m.cfg.HibernateTime)
+	m.sessions.mu.Unlock()
+	s.Disconnected()
+}
+
+// ResumeTimeout implements push.Resumption. jackal has the same timeout for all
+// sessions. So the module uses a timer for each session, and ends sessions in
+// the same way as jackal.
+func (m *Module) ResumeTimeout(id push.SessionID, timeout time.Duration, _ push.Reason) {
+	if timeout == 0 {
+		timeout = m.cfg.HibernateTime
+	}
+	m.sessions.mu.Lock()
+	defer m.sessions.mu.Unlock()
+	if s := m.sessions.byID[id]; s != nil && s.state == hibernated {
+		m.endAfter(s, timeout)
+	}
+}
+
+// MaxHibernateTime returns the value for HibernateTime in jackal's own
+// configuration. With this value, the module ends sessions before jackal does.
+func (m *Module) MaxHibernateTime() time.Duration {
+	resume := m.cfg.Push.Policy.MaxResume
+	if resume == 0 {
+		resume = 72 * time.Hour
+	}
+	return max(m.cfg.HibernateTime, resume) + time.Minute
+}
+
+// endAfter ends a hibernated session after d. m.sessions.mu must be held.
+func (m *Module) endAfter(s *session, d time.Duration) {
+	stopTimer(&s.endTimer)
+	stm := s.stream
+	s.endTimer = time.AfterFunc(d, func() {
+		m.sessions.mu.Lock()
+		isStillHibernated := s.state == hibernated && s.stream == stm
+		m.sessions.mu.Unlock()
+		if isStillHibernated {
+			stm.Disconnect(nil) // jackal's hook then calls streamTerminated
+		}
+	})
 }

@@ -9,6 +9,8 @@ import (
 	"github.com/jackal-xmpp/stravaganza"
 )
 
+// This file converts jackal's elements to XML tokens.
+
 // element implements pushhost.Element for one of jackal's elements.
 type element struct{ stravaganza.Element }
 
