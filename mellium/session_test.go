@@ -1,12 +1,15 @@
 package mellium_test
 
 import (
+	"bytes"
 	"context"
+	"crypto/tls"
 	"encoding/xml"
 	"errors"
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -15,6 +18,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"mellium.im/xmlstream"
 	"mellium.im/xmpp"
@@ -27,7 +31,10 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/mellium"
 	"github.com/xmpp-push/push/pushhost"
+	"github.com/xmpp-push/push/pushlink"
 )
+
+// This file tests a Session and its functions for tokens.
 
 // newSession returns a Session without push, and the client's end of it.
 func newSession(t *testing.T) (*mellium.Session, net.Conn) {
@@ -314,4 +321,129 @@ func TestServeEndsIfTheClientDoesNotRead(t *testing.T) {
 		go fmt.Fprint(far, "</stream:stream>")
 		require.NoError(t, s.Serve(nil))
 	})
+}
+
+// TestForward uses a service that is not allowed, and so needs no network. The
+// Link says so only if it has understood the request. TestMelliumExample in
+// package pushlink goes the whole way.
+func TestForward(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		link, err := pushlink.New(pushlink.Config{
+			Domain: "example.com",
+			Certificate: func() (*tls.Certificate, error) {
+				return &tls.Certificate{Certificate: [][]byte{nil}, PrivateKey: "unused"}, nil
+			},
+			Policy: push.Policy{AllowedServices: "other.example.net"},
+		})
+		require.NoError(t, err)
+		defer link.Close()
+		replies := make(chan pushhost.Tokens, 2)
+		s := &mellium.Session{
+			JID:   jid.MustParse("juliet@example.com/phone"),
+			Reply: func(e pushhost.Tokens) { replies <- e },
+		}
+		for _, text := range []string{
+			`<message xmlns="jabber:client" to="push.example.net"/>`,
+			`<iq xmlns="jabber:client" xml:lang="en" type="set" id="1" to="push.example.net">` +
+				`<c:command xmlns:c="http://jabber.org/protocol/commands" node="register">` +
+				`<x xmlns="jabber:x:data"/></c:command></iq>`,
+		} {
+			tokens, err := xmlstream.ReadAll(pushhost.XML(text).TokenReader())
+			require.NoError(t, err)
+			s.Forward(link, tokens)
+		}
+		synctest.Wait()
+
+		require.Len(t, replies, 1)
+		var reply struct {
+			stanza.IQ
+			Error stanza.Error `xml:"error"`
+		}
+		require.NoError(t, xml.NewTokenDecoder((<-replies).TokenReader()).Decode(&reply))
+		assert.Equal(t, "1", reply.ID)
+		assert.Equal(t, s.JID.String(), reply.To.String())
+		assert.Equal(t, stanza.NotAllowed, reply.Error.Condition)
+	})
+}
+
+func tokens(text string) pushhost.Tokens {
+	all, _ := xmlstream.ReadAll(xml.NewDecoder(strings.NewReader(text)))
+	return all
+}
+
+func attr(start xml.StartElement, name string) string {
+	for _, a := range start.Attr {
+		if a.Name.Local == name {
+			return a.Value
+		}
+	}
+	return ""
+}
+
+// outline returns the names, texts, and attributes by and id of an element.
+func outline(e pushhost.Tokens) string {
+	var b strings.Builder
+	for _, t := range e {
+		switch t := t.(type) {
+		case xml.StartElement:
+			b.WriteString("<" + t.Name.Space + " " + t.Name.Local + " " + attr(t, "by") + " " +
+				attr(t, "id") + ">")
+		case xml.CharData:
+			b.Write(t)
+		case xml.EndElement:
+			b.WriteString("</>")
+		}
+	}
+	return b.String()
+}
+
+// FuzzAddStanzaID compares AddStanzaID with its twin for text.
+func FuzzAddStanzaID(f *testing.F) {
+	const sid = `<stanza-id xmlns="urn:xmpp:sid:0" id="forged" `
+	for _, message := range []string{
+		`<message/>`,
+		`<message><body>Hi</body>` + sid + `by="room@example.net"/></message>`,
+		`<message>` + sid + `by="Juliet@Example.com"><a><b/></a>x</stanza-id>y<body>Hi</body></message>`,
+		`<message>` + sid + `by="juliet@example.com"/>` + sid + `by="juliet@example.com"/></message>`,
+		`<message><forwarded>` + sid + `by="juliet@example.com"/></forwarded></message>`,
+		`<message><stanza-id xmlns="urn:example" by="juliet@example.com"/></message>`,
+	} {
+		f.Add(message)
+	}
+	f.Fuzz(func(t *testing.T, message string) {
+		if !strings.HasPrefix(message, "<") ||
+			bytes.Equal(pushhost.AddStanzaID([]byte(message), "a@b", "1"), []byte(message)) {
+			return // not one element
+		}
+		if slices.ContainsFunc(tokens(message), func(t xml.Token) bool {
+			return t == xml.Token(xml.EndElement{Name: xml.Name{Local: "stanza-id"}})
+		}) {
+			return // see TestAddStanzaIDWithEmptyPrefix
+		}
+		for _, id := range []string{"", "a&1"} {
+			e := tokens(message)
+			got := mellium.AddStanzaID(e, jid.MustParse("juliet@example.com/phone"), id)
+			want := pushhost.AddStanzaID([]byte(message), "juliet@example.com", id)
+			require.Equal(t, outline(tokens(string(want))), outline(got))
+			require.Equal(t, tokens(message), e)
+		}
+	})
+}
+
+// TestAddStanzaIDWithEmptyPrefix tests an element that only becomes a
+// <stanza-id/> when it is encoded.
+func TestAddStanzaIDWithEmptyPrefix(t *testing.T) {
+	e := tokens(`<message><p:stanza-id xmlns:p="" xmlns="urn:xmpp:sid:0" by="juliet@example.com" id="x"/></message>`)
+	require.Len(t, e, 4)
+	require.Len(t, mellium.AddStanzaID(e, jid.MustParse("juliet@example.com"), ""), 2)
+}
+
+func TestRead(t *testing.T) {
+	e := tokens(`<a><b>text</b></a><next/>`)
+	start := e[0].(xml.StartElement)
+	got, err := mellium.Read(e[1:].TokenReader(), &start)
+	require.NoError(t, err)
+	require.Equal(t, outline(e[:5]), outline(got))
+	_, err = mellium.Read(e[1:4].TokenReader(), &start)
+	require.ErrorIs(t, err, io.ErrUnexpectedEOF)
 }

@@ -23,6 +23,8 @@ import (
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
+// This file tests the streams that other servers open.
+
 const evilDomain = "evil.example.org"
 
 // countNotices starts home, and counts what it passes to its host.
@@ -499,5 +501,26 @@ func TestHeaderOfListener(t *testing.T) {
 		header := must(s.readHeader())
 		assert.Equal(w, []string{home, service}, []string{header.from, header.to})
 		assert.NotEmpty(w, header.id)
+	})
+}
+
+// TestDialbackForOtherDomain checks XEP-0220 §2.2.1: a server that offers
+// <errors/> answers a key for a domain that it does not serve with an error.
+func TestDialbackForOtherDomain(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.home()
+		s := must(w.remote(service).connectHome())
+		defer s.endAfter(time.Minute)()
+		s.send(`<db:result from="%s" to="%s">key</db:result>`, service, home)
+		require.Equal(w, "valid", must(s.read()).typ)
+		s.send(`<db:result from="%s" to="rooms.%s">key</db:result>`, service, home)
+		e, err := s.read()
+		assert.Equal(w, "error", e.typ, "%v", err)
+		assert.True(w, e.is(nsDialback, "result") && e.has("item-not-found"))
+
+		s.send(`<db:verify from="%s" to="rooms.%s" id="1">key</db:verify>`, service, home)
+		e = must(s.read())
+		assert.True(w, e.is(nsDialback, "verify") && e.has("item-not-found"))
+		assert.Equal(w, "1", e.id)
 	})
 }

@@ -20,6 +20,8 @@ import (
 	"github.com/xmpp-push/push/internal/stanzaxml"
 )
 
+// This file tests how a stream is read, written and ended.
+
 // playback is a connection that reads from r, and discards what is written.
 type playback struct {
 	net.Conn
@@ -206,4 +208,46 @@ func TestStalledWrite(t *testing.T) {
 		assert.Error(t, s.ctx.Err())
 		assert.Zero(t, timed(func() { s.close(nil) }), "nothing follows a broken write")
 	})
+}
+
+// TestErrorOnSameStream uses a server that writes an error to the stream on
+// which the request came. ejabberd does that if stringprep refuses an address.
+func TestErrorOnSameStream(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l, r := w.home(), w.remote(service)
+		r.answerWith(func(e element) [][]byte {
+			_, _ = r.accepted()[0].Write(formatError(e.to, e.from, e.id, "modify", "bad-request"))
+			return nil
+		})
+		start := time.Now()
+		reply, _ := l.Forward(w.Context(), juliet+"/phone \u05d0", command(service))
+		assert.Contains(w, string(reply), "bad-request")
+		assert.Less(w, time.Since(start), time.Second)
+	})
+}
+
+// TestEndOfStream checks RFC 6120 §4.4 and §4.9.1.1.
+func TestEndOfStream(t *testing.T) {
+	t.Run("Close", func(t *testing.T) {
+		inWorld(t, func(w *world) {
+			l, s := w.home(), w.remote(service).logIn()
+			synctest.Wait()
+			go func() { _ = l.Close() }()
+			assert.Contains(w, remainder(s), "</stream:stream>")
+		})
+	})
+	for condition, text := range map[string]string{
+		"not-well-formed":    "<a></b>",
+		"restricted-xml":     "<a><!-- -->",
+		"connection-timeout": strings.Repeat("<a>", maxDepth+1),
+	} {
+		t.Run(condition, func(t *testing.T) {
+			inWorld(t, func(w *world) {
+				w.home()
+				s := w.remote(service).logIn()
+				writeString(s, text)
+				assert.Contains(w, remainder(s), "<stream:error><"+condition)
+			})
+		})
+	}
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"slices"
@@ -10,7 +11,162 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/peer"
 )
+
+// This file tests the message archive and its limits.
+
+// TestArchive reads the pages of an archive in both directions.
+func TestArchive(t *testing.T) {
+	bubble(t, func(w *world) {
+		romeo, nurse := w.connect("romeo", "balcony"), w.connect("nurse", "n")
+		for i := range 5 {
+			romeo.Chat("juliet@localhost", fmt.Sprint("r", i))
+			time.Sleep(time.Second)
+		}
+		nurse.Chat("juliet@localhost", "n0")
+		romeo.Send(element.New("", "message", "type", "chat", "to",
+			"juliet@localhost").Add(element.New("", "body").Add("secret"),
+			element.New(nsHints, "no-store")))
+		time.Sleep(time.Second)
+		juliet := w.connect("juliet", "phone")
+		query := func(form *element.Element, rsm ...any) (bodies []string, fin *element.Element) {
+			t.Helper()
+			reply, err := juliet.Request(w.ctx(), "set", "",
+				element.New(nsMAM, "query", "queryid", "q").Add(form,
+					element.New(nsRSM, "set").Add(rsm...)))
+			w.ok(err)
+			for {
+				ctx, cancel := context.WithTimeout(w.ctx(), time.Millisecond)
+				e, err := juliet.Receive(ctx, func(e *element.Element) bool {
+					return e.Child(nsMAM, "result") != nil
+				})
+				cancel()
+				if err != nil {
+					return bodies, reply.First()
+				}
+				bodies = append(bodies, peer.BodyOf(e))
+			}
+		}
+		maximum := func(n string) *element.Element { return element.New(nsRSM, "max").Add(n) }
+		check := func(bodies []string, fin *element.Element, complete bool,
+			want ...string) *element.Element {
+			t.Helper()
+			if !slices.Equal(bodies, want) || (fin.Get("complete") == "true") != complete {
+				t.Errorf("%q, %s; want %q", bodies, fin, want)
+			}
+			return fin.Child(nsRSM, "set")
+		}
+		bodies, fin := query(nil)
+		check(bodies, fin, true, "r0", "r1", "r2", "r3", "r4", "n0")
+		bodies, fin = query(nil, maximum("4"))
+		set := check(bodies, fin, false, "r0", "r1", "r2", "r3")
+		bodies, fin = query(nil, maximum("4"),
+			element.New(nsRSM, "after").Add(set.Child(nsRSM, "last").Text()))
+		check(bodies, fin, true, "r4", "n0")
+		bodies, fin = query(nil, maximum("2"), element.New(nsRSM, "before"))
+		set = check(bodies, fin, false, "r4", "n0")
+		bodies, fin = query(nil, maximum("9"),
+			element.New(nsRSM, "before").Add(set.Child(nsRSM, "first").Text()))
+		check(bodies, fin, true, "r0", "r1", "r2", "r3")
+		bodies, fin = query(element.Form("submit", nsMAM, "with", "nurse@localhost"))
+		check(bodies, fin, true, "n0")
+		for with, want := range map[string][]string{
+			"nurse@localhost/n": {"n0"}, "nurse@localhost/other": nil, "juliet@localhost": nil,
+		} {
+			bodies, fin = query(element.Form("submit", nsMAM, "with", with))
+			check(bodies, fin, true, want...)
+		}
+		bodies, fin = query(element.Form("submit", nsMAM, "start",
+			time.Now().Add(-2500*time.Millisecond).UTC().Format(time.RFC3339Nano)))
+		check(bodies, fin, true, "r4", "n0")
+		juliet.Chat("NURSE@localhost/it's", "j0")
+		for _, with := range []string{"nurse@localhost/it's", juliet.JID} {
+			bodies, fin = query(element.Form("submit", nsMAM, "with", with))
+			check(bodies, fin, true, "j0")
+		}
+		if _, err := juliet.Request(w.ctx(), "set", "",
+			element.New(nsMAM, "query").Add(element.New(nsRSM,
+				"set").Add(element.New(nsRSM, "after").Add("?")))); err == nil {
+			t.Error("a query after an unknown message returned no error")
+		}
+		for _, c := range []*peer.Client{romeo, nurse, juliet} {
+			c.Close()
+		}
+	})
+}
+
+// TestPreferences checks the archive preferences of an account.
+func TestPreferences(t *testing.T) {
+	bubble(t, func(w *world) {
+		juliet, romeo, nurse := w.connect("juliet", "phone"), w.connect("romeo", "balcony"),
+			w.connect("nurse", "n")
+		prefs := func(def, always, never string) *element.Element {
+			p := element.New(nsMAM, "prefs", "default", def)
+			for name, j := range map[string]string{"always": always, "never": never} {
+				list := element.New(nsMAM, name)
+				if j != "" {
+					list.Add(element.New(nsMAM, "jid").Add(j))
+				}
+				p.Add(list)
+			}
+			return p
+		}
+		reply, err := juliet.Request(w.ctx(), "get", "", element.New(nsMAM, "prefs"))
+		w.ok(err)
+		if p := reply.First(); !p.Is(nsMAM, "prefs") || p.Get("default") != "always" {
+			t.Errorf("default preferences: %s", p)
+		}
+		n := 0
+		// kept sends a message from both contacts, and returns whose messages
+		// are archived.
+		kept := func(set *element.Element) (got string) {
+			t.Helper()
+			_, err := juliet.Request(w.ctx(), "set", "", set)
+			w.ok(err)
+			n++
+			for _, c := range []*peer.Client{romeo, nurse} {
+				body := fmt.Sprint(c.JID, n)
+				_, err := c.Chat("juliet@localhost", body)
+				w.ok(err)
+				w.ok(juliet.Body(w.ctx(), body)) // it is delivered in any case
+			}
+			for _, text := range archive(w.t, juliet) {
+				if strings.HasSuffix(text, fmt.Sprint(n)) {
+					got += text[:1]
+				}
+			}
+			return got
+		}
+		for _, c := range []struct {
+			set  *element.Element
+			want string
+		}{
+			{prefs("never", "", ""), ""},
+			{prefs("never", "nurse@localhost/any", ""), "n"},
+			{prefs("always", "", "nurse@localhost"), "r"},
+			{prefs("roster", "", ""), ""},
+			{prefs("always", "", ""), "rn"},
+		} {
+			if got := kept(c.set); got != c.want {
+				t.Errorf("%s: archived from %q, want %q", c.set, got, c.want)
+			}
+		}
+		_, err = juliet.Request(w.ctx(), "set", "",
+			element.New(nsRoster, "query").Add(element.New(nsRoster, "item", "jid",
+				"nurse@localhost")))
+		w.ok(err)
+		if got := kept(prefs("roster", "", "")); got != "n" {
+			t.Errorf("contacts only: archived from %q, want only the nurse", got)
+		}
+		if _, err := juliet.Request(w.ctx(), "set", "", prefs("sometimes", "", "")); err == nil {
+			t.Error("an unknown default was accepted")
+		}
+		for _, c := range []*peer.Client{juliet, romeo, nurse} {
+			c.Close()
+		}
+	})
+}
 
 // rows returns the number of stored messages that meet an SQL condition.
 func (w *world) rows(where string, args ...any) (n int) {

@@ -4,6 +4,8 @@ import (
 	"bufio"
 	"bytes"
 	"context"
+	"crypto/tls"
+	"encoding/xml"
 	"fmt"
 	"io"
 	"net"
@@ -16,14 +18,23 @@ import (
 	"testing"
 	"time"
 
+	gox "github.com/xmppo/go-xmpp"
+	"mellium.im/sasl"
+	"mellium.im/xmlstream"
+	"mellium.im/xmpp"
+	"mellium.im/xmpp/component"
+	"mellium.im/xmpp/form"
+	"mellium.im/xmpp/history"
+	"mellium.im/xmpp/jid"
+	"mellium.im/xmpp/ping"
+	"mellium.im/xmpp/stanza"
+
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/peer"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
-// This file tests the server with clients of other projects, over TCP. If a
-// program is missing, its test is skipped. With PUSH_REQUIRE_PEERS=1, the test
-// fails instead.
+// This file tests the server with clients of other projects, over TCP.
 
 // listening runs a server with accounts juliet and romeo, and returns its
 // ports.
@@ -439,18 +450,307 @@ func TestSlixmpp(t *testing.T) {
 		append(command[1:], c2s, component, "component secret", "pässword")...)
 }
 
-// TestDemo runs the demo, which is the first command in the README.
-// TestDemoReplays also runs it, in virtual time.
-func TestDemo(t *testing.T) {
+// goxClient is a client of github.com/xmppo/go-xmpp. It logs in with XEP-0388,
+// binds with XEP-0386, and does not support stream management. It must use
+// PLAIN here, because SCRAM fails with version 0.4.1. That version first says
+// that the server lacks channel binding ("y"), and then that the client does
+// not support it (c=biws). RFC 5802 §6 requires the server to refuse that. With
+// PLAIN, the client does not send its ID.
+type goxClient struct {
+	*gox.Client
+	// Texts of messages; those from the archive with the prefix "archive: ";
+	// results of IQs as "result ID".
+	got chan string
+}
+
+func goxConnect(t *testing.T, port, user string) *goxClient {
+	t.Helper()
+	c, err := gox.Options{
+		Host: "127.0.0.1:" + port, User: user + "@localhost", Password: "pässword", NoTLS: true,
+		StartTLS: true, Mechanism: "PLAIN", Session: true,
+		TLSConfig: &tls.Config{InsecureSkipVerify: true}, DialTimeout: time.Minute,
+	}.NewClient()
+	if err != nil {
+		t.Fatal(err)
+	}
+	g := &goxClient{c, make(chan string, 100)}
+	go func() {
+		defer close(g.got)
+		for {
+			st, err := c.Recv()
+			if err != nil {
+				return
+			}
+			switch st := st.(type) {
+			case gox.Chat:
+				if st.Text != "" {
+					g.got <- st.Text
+				}
+				for _, e := range st.OtherElem {
+					if _, text, ok := strings.Cut(e.InnerXML, "<body>"); ok {
+						text, _, _ = strings.Cut(text, "</body>")
+						g.got <- "archive: " + text
+					}
+				}
+			case gox.IQ:
+				if len(st.ID) > 2 {
+					continue // sent by the client itself
+				}
+				g.got <- st.Type + " " + st.ID
+			}
+		}
+	}()
+	return g
+}
+
+// leave ends the stream. It does not use Client.Close, which has a data race
+// with Recv.
+func (g *goxClient) leave(t *testing.T) {
+	t.Helper()
+	if _, err := g.SendOrg("</stream:stream>"); err != nil {
+		t.Error(err)
+	}
+	for range g.got {
+	}
+}
+
+// expect waits for the given entries in order.
+func (g *goxClient) expect(t *testing.T, want ...string) {
+	t.Helper()
+	for _, w := range want {
+		select {
+		case got, ok := <-g.got:
+			if got != w {
+				t.Fatalf("got %q (%v), want %q", got, ok, w)
+			}
+		case <-time.After(time.Minute):
+			t.Fatalf("%q did not arrive", w)
+		}
+	}
+}
+
+// TestGoXMPP uses a client that enables push, disconnects, is woken, and
+// connects again.
+func TestGoXMPP(t *testing.T) {
 	if testing.Short() {
-		t.Skip("takes eight seconds of real time")
+		t.Skip("takes seconds of real time")
 	}
 	t.Parallel()
-	var out, errs bytes.Buffer
-	if code := run(t.Context(), []string{"-demo", "-once"}, &out, &errs); code != 0 {
-		t.Errorf("exit code %d\n%s%s", code, &out, &errs)
+	srv, c2s, components := listening(t)
+	service, err := peer.ConnectService(dialTCP(t, "127.0.0.1:"+components), pushDomain,
+		"component secret")
+	if err != nil {
+		t.Fatal(err)
 	}
-	if !strings.Contains(out.String(), "Everything went as expected, in ") {
-		t.Errorf("the demo did not end as expected: %s", &out)
+	next := func(wait time.Duration) string {
+		ctx, cancel := context.WithTimeout(t.Context(), wait)
+		defer cancel()
+		p, err := service.Next(ctx)
+		if err != nil {
+			return "nothing"
+		}
+		return fmt.Sprint(p.Node, " ", p.Alert)
 	}
+	phone := goxConnect(t, c2s, "juliet")
+	if !strings.HasPrefix(phone.JID(), "juliet@localhost/") {
+		t.Errorf("the client's JID is %s", phone.JID())
+	}
+	enable := func(id string) {
+		t.Helper()
+		if _, err := phone.RawInformation(phone.JID(), "juliet@localhost", id, "set",
+			"<enable xmlns='urn:xmpp:push:0' jid='"+pushDomain+"' node='n1'/>"); err != nil {
+			t.Fatal(err)
+		}
+		phone.expect(t, "result "+id)
+	}
+	enable("e1")
+	phone.leave(t)
+	for len(srv.sessions("juliet")) > 0 {
+		time.Sleep(time.Millisecond)
+	}
+	romeo := goxConnect(t, c2s, "romeo")
+	chat := func(text string) {
+		t.Helper()
+		if _, _, err := romeo.Send(gox.Chat{
+			Remote: "juliet@localhost", Type: "chat", Text: text,
+		}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	chat("are you there?")
+	if got := next(time.Minute); got != "n1 true" {
+		t.Errorf("published %s", got)
+	}
+	phone = goxConnect(t, c2s, "juliet")
+	phone.expect(t, "are you there?")
+	enable("e2")
+	chat("here you are")
+	phone.expect(t, "here you are")
+	if got := next(1500 * time.Millisecond); got != "nothing" {
+		t.Errorf("the phone is online, but was notified: %s", got)
+	}
+	if _, err := phone.RawInformation(phone.JID(), "juliet@localhost", "a1", "set",
+		"<query xmlns='urn:xmpp:mam:2'/>"); err != nil {
+		t.Fatal(err)
+	}
+	phone.expect(t, "archive: are you there?", "archive: here you are", "result a1")
+	phone.leave(t)
+	romeo.leave(t)
+	service.Close()
+}
+
+// mellium is a session of mellium.im/xmpp. It sends the texts of all messages
+// to bodies, including those from the archive.
+type mellium struct {
+	*xmpp.Session
+	bodies chan string
+}
+
+func (m *mellium) HandleXMPP(t xmlstream.TokenReadEncoder, start *xml.StartElement) error {
+	msg := struct {
+		Body     string `xml:"body"`
+		Archived string `xml:"result>forwarded>message>body"`
+	}{}
+	if start.Name.Local != "message" {
+		return nil
+	}
+	if err := xml.NewTokenDecoder(xmlstream.MultiReader(xmlstream.Token(*start),
+		t)).Decode(&msg); err != nil {
+		return err
+	}
+	if body := msg.Body + msg.Archived; body != "" {
+		m.bodies <- body
+	}
+	return nil
+}
+
+func (m *mellium) chat(ctx context.Context, to, body string) error {
+	return m.Send(ctx, stanza.Message{To: jid.MustParse(to), Type: stanza.ChatMessage}.Wrap(
+		xmlstream.Wrap(xmlstream.Token(xml.CharData(body)),
+			xml.StartElement{Name: xml.Name{Local: "body"}})))
+}
+
+func meet(t *testing.T, port, user string) *mellium {
+	t.Helper()
+	// The context outlives this function, because mellium can interrupt the
+	// connection if a context ends just after the call that got it.
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	t.Cleanup(cancel)
+	conn, err := net.Dial("tcp", "127.0.0.1:"+port)
+	if err != nil {
+		t.Fatal(err)
+	}
+	account := jid.MustParse(user + "@localhost")
+	s, err := xmpp.NewSession(ctx, account.Domain(), account, conn, 0,
+		xmpp.NewNegotiator(func(*xmpp.Session, *xmpp.StreamConfig) xmpp.StreamConfig {
+			return xmpp.StreamConfig{Features: []xmpp.StreamFeature{
+				xmpp.StartTLS(&tls.Config{InsecureSkipVerify: true}), // the certificate is self-signed
+				xmpp.SASL("", "pässword", sasl.ScramSha256),
+				xmpp.BindResource(),
+			}}
+		}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	m := &mellium{Session: s, bodies: make(chan string, 100)}
+	go s.Serve(m)
+	if err := s.Send(ctx, stanza.Presence{}.Wrap(nil)); err != nil {
+		t.Fatal(err)
+	}
+	return m
+}
+
+// TestMellium uses a client without stream management and a component, both
+// based on mellium. The client enables push, loses its connection, is notified,
+// and reads the archive.
+func TestMellium(t *testing.T) {
+	srv, c2s, components := listening(t)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	conn, err := net.Dial("tcp", "127.0.0.1:"+components)
+	if err != nil {
+		t.Fatal(err)
+	}
+	service := jid.MustParse("push.localhost")
+	comp, err := component.NewSession(ctx, service, []byte("component secret"), conn)
+	if err != nil {
+		t.Fatal(err)
+	}
+	published := make(chan string, 10)
+	go comp.Serve(xmpp.HandlerFunc(func(t xmlstream.TokenReadEncoder,
+		start *xml.StartElement) error {
+		iq := struct {
+			stanza.IQ
+			Publish struct {
+				Node string `xml:"node,attr"`
+			} `xml:"http://jabber.org/protocol/pubsub pubsub>publish"`
+		}{}
+		if err := xml.NewTokenDecoder(xmlstream.MultiReader(xmlstream.Token(*start),
+			t)).Decode(&iq); err != nil {
+			return err
+		}
+		published <- iq.From.String() + " " + iq.Publish.Node
+		_, err := xmlstream.Copy(t, iq.Result(nil))
+		return err
+	}))
+
+	juliet, romeo := meet(t, c2s, "juliet"), meet(t, c2s, "romeo")
+	enable := xmlstream.Wrap(
+		form.New(form.Hidden("FORM_TYPE",
+			form.Value("http://jabber.org/protocol/pubsub#publish-options")),
+			form.Text("secret", form.Value("s3"))).TokenReader(),
+		xml.StartElement{Name: xml.Name{Space: push.NS, Local: "enable"}, Attr: []xml.Attr{
+			{Name: xml.Name{Local: "jid"}, Value: service.String()},
+			{Name: xml.Name{Local: "node"}, Value: "n1"}}})
+	if err := juliet.UnmarshalIQElement(ctx, enable, stanza.IQ{Type: stanza.SetIQ},
+		nil); err != nil {
+		t.Fatal(err)
+	}
+	if err := romeo.chat(ctx, "juliet@localhost", "online"); err != nil {
+		t.Fatal(err)
+	}
+	if got := <-juliet.bodies; got != "online" {
+		t.Fatalf("received %q", got)
+	}
+	// Without stream management, only a later stanza shows that a message has
+	// arrived.
+	if err := ping.Send(ctx, juliet.Session, jid.MustParse("localhost")); err != nil {
+		t.Fatal(err)
+	}
+	juliet.Conn().Close()
+	// Without stream management, a message is lost if it is sent before the
+	// server notices the end.
+	for len(srv.sessions("juliet")) > 0 {
+		time.Sleep(time.Millisecond)
+	}
+	romeo.chat(ctx, "juliet@localhost", "are you there?")
+	select {
+	case got := <-published:
+		if got != "localhost n1" {
+			t.Errorf("published %q", got)
+		}
+	case <-ctx.Done():
+		t.Fatal("no notification was published")
+	}
+	juliet = meet(t, c2s, "juliet")
+	if got := <-juliet.bodies; got != "are you there?" {
+		t.Errorf("offline storage had %q", got)
+	}
+	if _, err := history.Fetch(ctx, history.Query{Last: true, Limit: 2},
+		jid.MustParse("juliet@localhost"), juliet.Session); err != nil {
+		t.Fatal(err)
+	}
+	if got := []string{
+		<-juliet.bodies, <-juliet.bodies,
+	}; !slices.Equal(got, []string{"online", "are you there?"}) {
+		t.Errorf("the archive had %q", got)
+	}
+	select {
+	case got := <-published:
+		t.Errorf("published again: %q", got)
+	default:
+	}
+	juliet.Close()
+	romeo.Close()
+	comp.Close()
 }

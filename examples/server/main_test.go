@@ -1,217 +1,28 @@
 package main
 
 import (
-	"bufio"
 	"bytes"
-	"context"
 	"fmt"
 	"io"
-	"net"
+	"log/slog"
 	"net/http"
-	"net/http/httptest"
 	"os"
+	"os/exec"
 	"path/filepath"
-	"slices"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/peer"
-	"github.com/xmpp-push/push/pushhttp"
-	"github.com/xmpp-push/push/trace"
 )
 
-// started runs the program. It returns the first lines of its output, by their
-// first word, and a function that ends it.
-func started(t *testing.T, args ...string) (told map[string]string, stop func()) {
-	t.Helper()
-	ctx, cancel := context.WithCancel(t.Context())
-	out, w := io.Pipe()
-	var errs bytes.Buffer
-	done := make(chan int)
-	go func() {
-		code := run(ctx,
-			append([]string{"-c2s", "127.0.0.1:0", "-component", "127.0.0.1:0"}, args...), w, &errs)
-		w.Close()
-		done <- code
-	}()
-	told = make(map[string]string)
-	lines := bufio.NewScanner(out)
-	for lines.Scan() {
-		if f := strings.Fields(lines.Text()); len(f) > 1 {
-			told[f[0]] = strings.Join(f[1:], " ")
-			if f[0] == "account" {
-				break
-			}
-		}
-	}
-	go func() { _, _ = io.Copy(io.Discard, out) }() // skip the other accounts
-	return told, func() {
-		cancel()
-		if code := <-done; code != 0 {
-			t.Errorf("exit code %d: %s", code, &errs)
-		}
-	}
-}
-
-func dialTCP(t testing.TB, told string) net.Conn {
-	t.Helper()
-	addr, _, _ := strings.Cut(told, " ")
-	conn, err := net.Dial("tcp", addr)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return conn
-}
-
-// TestRestart enables push and restarts the server, which must then notify the
-// device. The recording must contain these events.
-func TestRestart(t *testing.T) {
-	dir := t.TempDir()
-	recording := filepath.Join(dir, "trace.jsonl")
-	args := []string{
-		"-data", dir, "-user", "juliet:pw", "-component-secret", "s", "-record", recording,
-	}
-	juliet := peer.Login{
-		Domain: "localhost", User: "juliet", Password: "pw", Resource: "phone", Resumable: true,
-	}
-	for round := range 2 {
-		told, stop := started(t, args...)
-		service, err := peer.ConnectService(dialTCP(t, told["components"]), "push.localhost", "s")
-		if err != nil {
-			t.Fatal(err)
-		}
-		phone, err := peer.Connect(dialTCP(t, told["clients"]), juliet)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if round == 0 {
-			if err := phone.EnablePush(t.Context(), "push.localhost", "n1", "s3"); err != nil {
-				t.Fatal(err)
-			}
-		} else {
-			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-			if _, err := phone.Chat("juliet@localhost", "a note to myself"); err != nil {
-				t.Fatal(err)
-			}
-			p, err := service.Next(ctx) // no session is available
-			if err != nil || p.Node != "n1" || p.Secret != "s3" {
-				t.Errorf("published %+v, %v", p, err)
-			}
-			cancel()
-		}
-		phone.Close()
-		service.Close()
-		stop()
-	}
-	f, err := os.Open(recording)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
-	seen := make(map[string]bool)
-	for r := trace.NewReader(f); ; {
-		rec, err := r.Next()
-		if err == io.EOF {
-			break
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-		seen[rec.Type] = true
-	}
-	for _, want := range []string{
-		"config", "session-open", "archive-added", "offline", "publish-result", "session-close",
-	} {
-		if !seen[want] {
-			t.Errorf("the recording has no %s: %v", want, seen)
-		}
-	}
-}
-
-// pipes connects to a server without sockets, so that the test can use virtual
-// time.
-func pipes(s *Server) (client, component dialer, err error) {
-	client = func() (net.Conn, error) { return pipe(s.ServeClient), nil }
-	component = func() (net.Conn, error) { return pipe(s.ServeComponent), nil }
-	return client, component, nil
-}
-
-// TestDemoReplays runs the demo in virtual time, records it, and downloads
-// Juliet's part from the pages. Both recordings must contain no texts or
-// secrets, and their replay must give the same Decisions and publishes.
-func TestDemoReplays(t *testing.T) {
-	var file bytes.Buffer
-	history := pushhttp.NewHistory(pushhttp.HistoryConfig{})
-	var live []string
-	synctest.Test(t, func(t *testing.T) {
-		began := time.Now()
-		rec, err := trace.NewRecorder(trace.RecorderConfig{
-			Create: func(string) (io.WriteCloser, error) { return unclosed{&file}, nil },
-		})
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := runScript(t.Context(), newTimeline(testWriter{t}),
-			push.Observers(rec.Observer(), history.Observer(), told(&live)), pipes, 1); err != nil {
-			t.Error(err)
-		}
-		if took := time.Since(began); took > 8*time.Second {
-			t.Errorf("the demo took %v, want at most 8s", took)
-		}
-		if err := rec.Close(); err != nil {
-			t.Error(err)
-		}
-		time.Sleep(time.Minute) // until the connections have ended
-	})
-	// The pages use another Engine, as they do after the demo. The history must
-	// contain the policy of the first one.
-	other, err := push.New(push.Config{
-		Host: "localhost",
-		Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
-			return nil
-		}),
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	pages, err := pushhttp.New(pushhttp.Config{
-		Engine: other, History: history, LoopbackDevelopment: true,
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	r := httptest.NewRequest("GET", "http://localhost/trace?jid=juliet@localhost", nil)
-	r.RemoteAddr = "127.0.0.1:1"
-	w := httptest.NewRecorder()
-	pages.ServeHTTP(w, r)
-	for what, recording := range map[string]string{
-		"recording": file.String(), "download": w.Body.String(),
-	} {
-		for _, text := range []string{"sweet sorrow", "s3cret"} {
-			if strings.Contains(recording, text) {
-				t.Errorf("%q must not be in the %s", text, what)
-			}
-		}
-		var again []string
-		replay := trace.NewReplay(func(l *trace.Line) {
-			if l.Kind == "difference" {
-				t.Errorf("%s: %s", what, l.Text)
-			}
-		})
-		replay.Observe(told(&again))
-		if err := replay.Run(trace.NewReader(strings.NewReader(recording))); err != io.EOF {
-			t.Fatal(err)
-		}
-		if len(live) < 20 || !slices.Equal(live, again) {
-			t.Errorf("live:\n%s\n\n%s:\n%s", strings.Join(live, "\n"), what,
-				strings.Join(again, "\n"))
-		}
-	}
-}
+// This file tests the inspector, the recordings, and the program of the guide.
 
 // told returns an Observer that records Decisions and publishes for Juliet.
 func told(to *[]string) *push.Observer {
@@ -237,8 +48,6 @@ func told(to *[]string) *push.Observer {
 		},
 	}
 }
-
-type unclosed struct{ io.Writer }
 
 func (unclosed) Close() error { return nil }
 
@@ -297,27 +106,6 @@ func TestInspector(t *testing.T) {
 	}
 }
 
-// TestRouterReadyDuringNew checks that the server can receive replies to
-// publishes while push.New is running, because push.New may send notifications
-// from before a restart.
-func TestRouterReadyDuringNew(t *testing.T) {
-	srv := &Server{domain: "localhost"}
-	ready := false
-	srv.cfg.Observer = &push.Observer{Started: func(time.Time, string, push.Policy) {
-		ready = srv.push != nil && srv.push.router != nil
-	}}
-	p, err := newPushHost(srv)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if !ready {
-		t.Error("the router is not ready while push.New is running")
-	}
-	if err := p.engine.Close(t.Context()); err != nil {
-		t.Error(err)
-	}
-}
-
 // TestRecordKeepsOlder starts a recording where one already exists. The older
 // one must be kept.
 func TestRecordKeepsOlder(t *testing.T) {
@@ -346,4 +134,98 @@ func TestRecordKeepsOlder(t *testing.T) {
 			t.Errorf("%s has %q, %v", name, b, err)
 		}
 	}
+}
+
+// TestRecordingContinues checks that the server logs when it cannot write a
+// recording, and continues the recording when there is space again.
+func TestRecordingContinues(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes a second of real time")
+	}
+	t.Parallel()
+	if _, err := os.Stat("/dev/full"); err != nil {
+		t.Skip("this system has no /dev/full")
+	}
+	dir := t.TempDir()
+	file, room := filepath.Join(dir, "recording.jsonl"), filepath.Join(dir, "room")
+	require.NoError(t, os.Symlink("/dev/full", file))
+	require.NoError(t, os.WriteFile(room, nil, 0o600))
+	var log bytes.Buffer
+	o := &options{record: file}
+	o.Logger = slog.New(slog.NewTextHandler(&log, nil))
+	recorder, err := record(o)
+	require.NoError(t, err)
+	tell := func() {
+		o.Observer.Decided(1, time.Now(), push.AccountRemoved{Account: "juliet@localhost"},
+			&push.Decision{Account: "juliet@localhost"}, 0)
+	}
+	for begin := time.Now(); !recorder.Stats().Failing; time.Sleep(10 * time.Millisecond) {
+		require.Less(t, time.Since(begin), time.Minute)
+		tell()
+	}
+	require.NoError(t, os.Remove(file))
+	require.NoError(t, os.Symlink(room, file))
+	for begin := time.Now(); recorder.Stats().Lines == 0; time.Sleep(10 * time.Millisecond) {
+		require.Less(t, time.Since(begin), time.Minute)
+		tell()
+	}
+	require.Error(t, recorder.Close(), "Close must report missing lines")
+	assert.Contains(t, log.String(), "recording stopped")
+	assert.Contains(t, log.String(), "recording continues")
+	written, err := os.ReadFile(room)
+	require.NoError(t, err)
+	assert.Contains(t, string(written), "account-removed")
+}
+
+// TestGuide runs the program of docs/hosts.md. It then adds the Store, and
+// checks that the phone rings after a restart without enabling push again.
+func TestGuide(t *testing.T) {
+	if testing.Short() {
+		t.Skip("builds three programs")
+	}
+	t.Parallel()
+	page, err := os.ReadFile("../../docs/hosts.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(string(page), -1)
+	if len(blocks) != 2 {
+		t.Fatalf("the page has %d blocks of Go, want 2", len(blocks))
+	}
+	dir, program := t.TempDir(), blocks[0][1]
+	change := func(old, new string) {
+		if !strings.Contains(program, old) {
+			t.Fatalf("the program lacks %q", old)
+		}
+		program = strings.Replace(program, old, new, 1)
+	}
+	rings := func() {
+		t.Helper()
+		source, binary := filepath.Join(dir, "main.go"), filepath.Join(dir, "guide")
+		if err := os.WriteFile(source, []byte(program), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if out, err := exec.Command("go", "build", "-o", binary,
+			source).CombinedOutput(); err != nil {
+			t.Fatalf("%v\n%s\n%s", err, out, program)
+		}
+		cmd := exec.Command(binary)
+		cmd.Dir = dir
+		if out, err := cmd.CombinedOutput(); err != nil ||
+			strings.Count(string(out), "ring: <iq") != 1 {
+			t.Fatalf("the phone did not ring once: %v\n%s", err, out)
+		}
+	}
+	rings()
+
+	change("import (\n", `import (
+	sqlstore "github.com/xmpp-push/push/store/sql"
+	"github.com/xmpp-push/push/store/sql/sqlite"
+`)
+	change("\thost, _, err := pushhost.New(", blocks[1][1]+"\thost, _, err := pushhost.New(")
+	rings()
+
+	change("<enable ", "<other ")
+	program = strings.ReplaceAll(program, "archive-1", "archive-2")
+	rings()
 }

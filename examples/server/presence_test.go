@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -10,6 +11,55 @@ import (
 	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/internal/peer"
 )
+
+// This file tests rosters and presence.
+
+// TestContacts makes two users contacts of each other, so that they see each
+// other's presence.
+func TestContacts(t *testing.T) {
+	bubble(t, func(w *world) {
+		juliet, romeo := w.connect("juliet", "phone"), w.connect("romeo", "balcony")
+		for _, c := range []*peer.Client{juliet, romeo} {
+			_, err := c.Request(w.ctx(), "get", "", element.New(nsRoster, "query"))
+			w.ok(err)
+		}
+		presence := func(typ, from string) func(*element.Element) bool {
+			return func(e *element.Element) bool {
+				return e.Name.Local == "presence" && e.Get("type") == typ &&
+					strings.HasPrefix(e.Get("from"), from)
+			}
+		}
+		for _, p := range [][2]*peer.Client{{juliet, romeo}, {romeo, juliet}} {
+			a, b := p[0], p[1]
+			bareA, _, _ := strings.Cut(a.JID, "/")
+			bareB, _, _ := strings.Cut(b.JID, "/")
+			w.ok(a.Send(element.New("", "presence", "type", "subscribe", "to", bareB)))
+			_, err := b.Receive(w.ctx(), presence("subscribe", bareA))
+			w.ok(err)
+			w.ok(b.Send(element.New("", "presence", "type", "subscribed", "to", bareA)))
+			_, err = a.Receive(w.ctx(), presence("subscribed", bareB))
+			w.ok(err)
+			_, err = a.Receive(w.ctx(), presence("", b.JID))
+			w.ok(err)
+		}
+		reply, err := juliet.Request(w.ctx(), "get", "", element.New(nsRoster, "query"))
+		w.ok(err)
+		if item := reply.First().First(); item == nil || item.Get("jid") != "romeo@localhost" ||
+			item.Get("subscription") != "both" {
+			t.Errorf("roster: got %s, want romeo with subscription both", reply)
+		}
+		romeo.Close()
+		_, err = juliet.Receive(w.ctx(), presence("unavailable", "romeo@localhost/balcony"))
+		w.ok(err)
+		romeo = w.connect("romeo", "balcony")
+		_, err = juliet.Receive(w.ctx(), presence("", "romeo@localhost/balcony"))
+		w.ok(err)
+		_, err = romeo.Receive(w.ctx(), presence("", "juliet@localhost/phone"))
+		w.ok(err)
+		juliet.Close()
+		romeo.Close()
+	})
+}
 
 // presences returns the presence that a client has received since the last
 // call, as "type from".

@@ -11,8 +11,9 @@ import (
 	"github.com/jackal-xmpp/stravaganza"
 	xmppparser "github.com/jackal-xmpp/stravaganza/parser"
 	"github.com/stretchr/testify/require"
-	"github.com/xmpp-push/push"
 	"mellium.im/xmlstream"
+
+	"github.com/xmpp-push/push"
 )
 
 const account = "juliet@example.com"

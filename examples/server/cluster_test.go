@@ -5,7 +5,10 @@ import (
 	"database/sql"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -19,6 +22,40 @@ import (
 	"github.com/xmpp-push/push/store/sql/postgres"
 	"github.com/xmpp-push/push/store/sql/sqlite"
 )
+
+// This file tests servers in a cluster.
+
+var built = sync.OnceValues(func() (string, error) {
+	dir, err := os.MkdirTemp("", "server") // TestMain removes the folder
+	if err != nil {
+		return "", err
+	}
+	buildDir = dir
+	self := filepath.Join(dir, "server")
+	if out, err := exec.Command("go", "build", "-o", self, ".").CombinedOutput(); err != nil {
+		return "", fmt.Errorf("%w: %s", err, out)
+	}
+	return self, nil
+})
+
+// TestSlixmppResumesOnOtherNode uses a real client. After it has lost its
+// connection, it resumes its session at another server, and push must remain
+// enabled.
+func TestSlixmppResumesOnOtherNode(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts processes")
+	}
+	t.Parallel()
+	command := python("slixmpp", "python3-slixmpp", "slixmpp_life.py")(t)
+	c := &demoCluster{program: buildServer(t)}
+	t.Cleanup(c.stop)
+	require.NoError(t, c.start(t.Context(), 3))
+	first, second, third := c.nodes[0], c.nodes[1], c.nodes[2]
+	port := func(addr string) string { return addr[strings.LastIndexByte(addr, ':')+1:] }
+	args := append(command[1:],
+		port(first.clients), port(third.components), "demo", "demo", port(second.clients))
+	runProgram(t, command[0], args...)
+}
 
 // TestFromDatabaseToClusterAndBack moves registrations from a database to a
 // cluster, and from there to another database. They must not change. If

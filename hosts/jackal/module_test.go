@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	kitlog "github.com/go-kit/log"
@@ -14,9 +15,14 @@ import (
 	"github.com/ortuman/jackal/pkg/host"
 	streamqueue "github.com/ortuman/jackal/pkg/module/xep0198/queue"
 	"github.com/ortuman/jackal/pkg/router"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push"
 )
+
+// This file tests the Module without a server. The tests in cmd/jackal-push
+// have one.
 
 // remote replaces jackal's router. Here, it only sends stanzas to other
 // servers.
@@ -127,4 +133,36 @@ func TestNewRefusesNegativeDurations(t *testing.T) {
 		_, err := New(Server{}, cfg)
 		require.ErrorContains(t, err, "must not be negative")
 	}
+}
+
+// TestStopCalls checks that stopCalls waits for a running hook of a client's
+// stream, and that no such hook begins afterwards.
+func TestStopCalls(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var ss sessions
+		calls := 0
+		release := make(chan struct{})
+		handler := ss.handler(func(context.Context, stream, *hook.C2SStreamInfo) error {
+			calls++
+			<-release
+			return nil
+		})
+		x := &hook.ExecutionContext{Sender: struct{ stream }{}, Info: &hook.C2SStreamInfo{}}
+		go func() { assert.NoError(t, handler(x)) }()
+		synctest.Wait()
+
+		stopped := false
+		go func() {
+			ss.stopCalls()
+			stopped = true
+		}()
+		synctest.Wait()
+		assert.False(t, stopped, "the hook is still running")
+
+		close(release)
+		synctest.Wait()
+		assert.True(t, stopped)
+		assert.NoError(t, handler(x))
+		assert.Equal(t, 1, calls)
+	})
 }

@@ -7,6 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// This file tests the command line and the configuration file.
+
 func TestExample(t *testing.T) {
 	cfg, own, err := load("example.yaml")
 	require.NoError(t, err)

@@ -1,0 +1,472 @@
+package main
+
+import (
+	"context"
+	"encoding/base64"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/peer"
+)
+
+// This file tests how sessions hibernate, are resumed and end (XEP-0198), and
+// who then gets their messages.
+
+// TestSessionLifetime tests a session from its beginning to its end, with three
+// days of hibernation.
+func TestSessionLifetime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, 2)
+		romeo := w.connect("romeo", "balcony")
+		phone := w.connect("juliet", "phone")
+		w.ok(phone.EnablePush(w.ctx(), pushDomain, "n1", "s3"))
+
+		// While the client is connected, nothing is published.
+		_, err := romeo.Chat("juliet@localhost", "one")
+		w.ok(err)
+		w.ok(phone.Body(w.ctx(), "one"))
+		w.published(time.Minute)
+
+		// The client does not acknowledge. One notification is sent after the
+		// delay for acknowledgements.
+		phone.Deaf()
+		romeo.Chat("juliet@localhost", "two")
+		w.published(2900 * time.Millisecond)
+		w.published(200*time.Millisecond, "n1 alert")
+		romeo.Chat("juliet@localhost", "three")
+		w.published(800 * time.Millisecond) // within a second of the last publish
+		w.published(200*time.Millisecond, "n1 alert")
+
+		// The connection is lost. The device was already notified of both
+		// messages.
+		w.drop(phone)
+		w.published(time.Second)
+
+		// The client resumes its session and has both messages.
+		phone = w.resume(phone)
+		w.ok(phone.Body(w.ctx(), "two"))
+		w.ok(phone.Body(w.ctx(), "three"))
+
+		// The session is hibernated for nearly three days without a
+		// notification, because there are no messages.
+		w.drop(phone)
+		w.published(72*time.Hour - time.Minute)
+		romeo.Chat("juliet@localhost", "four")
+		w.published(2*time.Second, "n1 alert")
+		phone = w.resume(phone)
+		w.ok(phone.Body(w.ctx(), "four"))
+
+		// After the user was notified, the session can only be resumed within
+		// the server's normal time.
+		w.drop(phone)
+		w.published(time.Hour)
+		romeo.Chat("juliet@localhost", "five")
+		w.published(2*time.Second, "n1 alert")
+		w.published(10 * time.Minute)
+		if _, err := phone.Resume(pipe(w.srv.ServeClient)); err == nil {
+			t.Error("an expired session was resumed")
+		}
+
+		// The unacknowledged messages are stored offline, and do not notify
+		// again. Now the device has no session.
+		romeo.Chat("juliet@localhost", "six")
+		w.published(time.Second, "n1 alert")
+		phone = w.connect("juliet", "phone")
+		w.ok(phone.Body(w.ctx(), "five"))
+		w.ok(phone.Body(w.ctx(), "six"))
+		w.ok(phone.EnablePush(w.ctx(), pushDomain, "n1", "s3"))
+		w.ok(phone.DisablePush(w.ctx(), pushDomain, "n1"))
+		w.drop(phone)
+		romeo.Chat("juliet@localhost", "seven")
+		w.published(time.Hour)
+		romeo.Close()
+	})
+}
+
+// TestResumeRace resumes a session at different moments before and after a
+// waiting notification is due. At most one notification may be sent, and the
+// message must arrive exactly once.
+func TestResumeRace(t *testing.T) {
+	for _, after := range []time.Duration{
+		0, 999 * time.Millisecond, time.Second - time.Nanosecond, time.Second,
+		time.Second + time.Nanosecond, 1001 * time.Millisecond,
+	} {
+		t.Run(after.String(), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := newWorldWith(t, 2, push.Policy{DelayImportant: true})
+				romeo := w.connect("romeo", "balcony")
+				phone := w.connect("juliet", "phone")
+				w.ok(phone.EnablePush(w.ctx(), pushDomain, "n1", ""))
+				w.drop(phone)
+				synctest.Wait()
+				romeo.Chat("juliet@localhost", "hello")
+				time.Sleep(after)
+				phone = w.resume(phone)
+				w.ok(phone.Body(w.ctx(), "hello"))
+				time.Sleep(time.Minute)
+				n := len(w.svc.Seen())
+				if n > 1 || n == 1 && after < time.Second-time.Nanosecond ||
+					n == 0 && after > time.Second {
+					t.Errorf("resumed after %v: published %d times", after, n)
+				}
+				ctx, cancel := context.WithTimeout(w.ctx(), time.Hour)
+				defer cancel()
+				if err := phone.Body(ctx, "hello"); err == nil {
+					t.Error("the message arrived twice")
+				}
+				w.drop(phone)
+				w.drop(romeo)
+			})
+		})
+	}
+}
+
+// TestRedeliverAfterTimeout checks unacknowledged messages when a session times
+// out. They must be delivered to another resource that does not have them yet.
+func TestRedeliverAfterTimeout(t *testing.T) {
+	bubble(t, func(w *world) {
+		romeo, desktop := w.connect("romeo", "balcony"), w.connect("juliet", "desktop")
+		phone := w.connect("juliet", "phone")
+		w.drop(phone)
+		romeo.Chat("juliet@localhost/phone", "one")
+		synctest.Wait()
+		romeo.Chat("juliet@localhost", "two") // both resources receive it
+		w.ok(desktop.Body(w.ctx(), "two"))
+		time.Sleep(11 * time.Minute)
+		e, err := desktop.Receive(w.ctx(), func(e *element.Element) bool {
+			return peer.BodyOf(e) == "one"
+		})
+		w.ok(err)
+		if e.Child("urn:xmpp:delay", "delay") == nil {
+			t.Error("the message has no delay element")
+		}
+		w.nothing(desktop, "a message that it has", func(e *element.Element) bool {
+			return peer.BodyOf(e) != ""
+		})
+		// The sender of an IQ to the session gets an error.
+		tablet := w.connect("juliet", "tablet")
+		w.drop(tablet)
+		w.ok(romeo.Send(element.New("", "iq", "type", "get", "id", "q", "to",
+			tablet.JID).Add(element.New(nsPing, "ping"))))
+		_, err = romeo.Receive(w.ctx(), isError("recipient-unavailable"))
+		w.ok(err)
+		romeo.Close()
+		desktop.Close()
+	})
+}
+
+// TestResumeBeforeDisconnect resumes a session before the server knows that the
+// old connection is lost.
+func TestResumeBeforeDisconnect(t *testing.T) {
+	bubble(t, func(w *world) {
+		romeo := w.connect("romeo", "balcony")
+		phone := w.connect("juliet", "phone")
+		w.ok(phone.EnablePush(w.ctx(), pushDomain, "n1", ""))
+		synctest.Wait()
+		phone.Deaf()
+		romeo.Chat("juliet@localhost", "one")
+		synctest.Wait()
+		phone.Abandon()
+		n := w.resume(phone)
+		w.ok(n.Body(w.ctx(), "one"))
+		w.published(time.Hour)
+		// Another account cannot resume the session.
+		if _, err := n.ResumeAs(pipe(w.srv.ServeClient), w.login("romeo", "thief")); err == nil {
+			t.Error("resumed the session of another account")
+		}
+		romeo.Chat("juliet@localhost", "two")
+		w.ok(n.Body(w.ctx(), "two"))
+		n.Close()
+		romeo.Close()
+	})
+}
+
+// TestConflict binds the same resource twice. The older session must end, and
+// its unacknowledged messages must not be lost.
+func TestConflict(t *testing.T) {
+	bubble(t, func(w *world) {
+		romeo := w.connect("romeo", "balcony")
+		first := w.connect("juliet", "phone")
+		synctest.Wait()
+		first.Deaf()
+		romeo.Chat("juliet@localhost", "one")
+		synctest.Wait()
+		second := w.connect("juliet", "phone")
+		w.ok(second.Body(w.ctx(), "one"))
+		w.ok(first.Body(w.ctx(), "one"))
+		if _, err := first.Receive(w.ctx(), func(*element.Element) bool {
+			return false
+		}); err != peer.ErrGone {
+			t.Errorf("the first session: got %v, want ErrGone", err)
+		}
+		if got := w.srv.sessions("juliet"); !slices.Equal(got, []string{"juliet@localhost/phone"}) {
+			t.Errorf("sessions %q, want only the phone", got)
+		}
+		second.Close()
+		romeo.Close()
+	})
+}
+
+// TestClientState checks that an inactive client (XEP-0352) receives no
+// presence or typing notifications, and is not woken for them.
+func TestClientState(t *testing.T) {
+	bubble(t, func(w *world) {
+		romeo := w.connect("romeo", "balcony")
+		phone := w.connect("juliet", "phone")
+		w.ok(phone.EnablePush(w.ctx(), pushDomain, "n1", ""))
+		w.ok(phone.Nonza(element.New(nsCSI, "inactive")))
+		w.drop(phone)
+		for range 3 {
+			w.ok(romeo.Send(element.New("", "message", "type", "chat", "to",
+				"juliet@localhost").Add(
+				element.New("http://jabber.org/protocol/chatstates", "composing"))))
+		}
+		w.published(time.Minute)
+		romeo.Chat("juliet@localhost", "hello")
+		w.published(2*time.Second, "n1 alert")
+		phone = w.resume(phone)
+		w.ok(phone.Body(w.ctx(), "hello"))
+		typing := func(e *element.Element) bool {
+			return e.Child("http://jabber.org/protocol/chatstates", "composing") != nil
+		}
+		_, err := phone.Receive(w.ctx(), typing)
+		w.ok(err)
+		w.nothing(phone, "an outdated chat state", typing)
+		phone.Close()
+		romeo.Close()
+	})
+}
+
+// TestClosedUnacknowledged ends the session of a phone that has not
+// acknowledged a message. The phone must be notified, even though a laptop has
+// received the message.
+func TestClosedUnacknowledged(t *testing.T) {
+	bubble(t, func(w *world) {
+		romeo, phone, laptop := w.connect("romeo", "balcony"), w.connect("juliet", "phone"),
+			w.connect("juliet", "laptop")
+		w.ok(phone.EnablePush(w.ctx(), pushDomain, "n1", ""))
+		synctest.Wait()
+		phone.Deaf()
+		w.ok(romeo.Send(element.New("", "iq", "type", "get", "id", "q", "to",
+			phone.JID).Add(element.New(nsPing, "ping"))))
+		synctest.Wait()
+		phone.Close()
+		w.published(time.Second) // a request is useless without the session
+
+		phone = w.connect("juliet", "phone")
+		synctest.Wait()
+		phone.Deaf()
+		_, err := romeo.Chat("juliet@localhost", "Hi")
+		w.ok(err)
+		w.ok(laptop.Body(w.ctx(), "Hi"))
+		synctest.Wait()
+		phone.Close()
+		w.published(time.Second, "n1 alert")
+		laptop.Close()
+		romeo.Close()
+	})
+}
+
+// TestResumeOthersSession checks that an account cannot resume a session of
+// another account.
+func TestResumeOthersSession(t *testing.T) {
+	bubble(t, func(w *world) {
+		phone := w.connect("juliet", "phone")
+		w.drop(phone)
+		if _, err := phone.ResumeAs(pipe(w.srv.ServeClient), peer.Login{
+			Domain: "localhost", User: "romeo", Password: "pw",
+		}); err == nil || !strings.Contains(err.Error(), "item-not-found") {
+			t.Errorf("romeo resuming juliet's session: got %v, want item-not-found", err)
+		}
+		phone = w.resume(phone)
+		w.ok(phone.Settle(w.ctx()))
+		phone.Close()
+	})
+}
+
+// TestResumeConcurrently resumes a session from several connections at the same
+// time. Exactly one must get it, and the others an error.
+func TestResumeConcurrently(t *testing.T) {
+	bubble(t, func(w *world) {
+		romeo := w.connect("romeo", "balcony")
+		var id string
+		conn := pipe(w.srv.ServeClient)
+		say := func(c net.Conn, what string) { go c.Write([]byte(what)) }
+		in := streamHeader + "<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>" +
+			base64.StdEncoding.EncodeToString([]byte("\x00juliet\x00pw")) + "</auth>" + streamHeader
+		say(conn, in+"<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq><enable xmlns='urn:xmpp:sm:3' resume='true'/><presence/>")
+		type heard struct {
+			text string
+			over bool
+		}
+		var mu sync.Mutex
+		said := make(map[net.Conn]*heard)
+		listen := func(c net.Conn) {
+			h := &heard{}
+			said[c] = h
+			go func() {
+				b := make([]byte, 4096)
+				for {
+					n, err := c.Read(b)
+					mu.Lock()
+					h.text += string(b[:n])
+					h.over = err != nil
+					mu.Unlock()
+					if err != nil {
+						return
+					}
+				}
+			}()
+		}
+		listen(conn)
+		synctest.Wait()
+		mu.Lock()
+		_, id, _ = strings.Cut(said[conn].text, "<enabled xmlns='urn:xmpp:sm:3' resume='true' id='")
+		mu.Unlock()
+		id, _, _ = strings.Cut(id, "'")
+		if id == "" {
+			t.Fatalf("the session cannot be resumed: %s", said[conn].text)
+		}
+		var all []net.Conn
+		for range 8 {
+			c := pipe(w.srv.ServeClient)
+			all = append(all, c)
+			listen(c)
+			say(c, in+"<resume xmlns='urn:xmpp:sm:3' h='0' previd='"+id+"'/>")
+		}
+		time.Sleep(time.Minute)
+		_, err := romeo.Chat("juliet@localhost", "hello")
+		w.ok(err)
+		time.Sleep(time.Minute)
+		synctest.Wait()
+		mu.Lock()
+		have := 0
+		for _, c := range all {
+			text, over := said[c].text, said[c].over
+			switch {
+			case strings.Contains(text, "hello"):
+				if have++; over {
+					t.Errorf("a closed stream received the message: %s", text)
+				}
+			case !over:
+				t.Errorf("a stream without the session was not closed: %s", text)
+			case !strings.Contains(text, "<conflict"):
+				t.Errorf("a stream was closed without a conflict error: %s", text)
+			}
+		}
+		mu.Unlock()
+		if have != 1 || len(w.srv.sessions("juliet")) != 1 {
+			t.Errorf("%d streams have the session, want 1; sessions: %v", have,
+				w.srv.sessions("juliet"))
+		}
+		for _, c := range append(all, conn) {
+			c.Close()
+		}
+		romeo.Close()
+	})
+}
+
+// A client that resumes with a lower count than it has acknowledged is refused.
+func TestResumptionWithALowerCount(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, 1)
+		phone := w.connect("juliet", "phone")
+		w.drop(phone)
+		synctest.Wait()
+		a := w.srv.accountNamed("juliet")
+		a.mu.Lock()
+		a.sessions[0].sm.acked += 10 // the client has forgotten these
+		a.mu.Unlock()
+		if _, err := phone.Resume(pipe(w.srv.ServeClient)); err == nil {
+			t.Error("the session was resumed")
+		}
+	})
+}
+
+// TestSuccessor lets one of two clients die, and log in with a new resource. It
+// must get its messages at once, and only once, whether the server has noticed
+// its end or not. The other client must get no message twice.
+func TestSuccessor(t *testing.T) {
+	for _, noticed := range []bool{true, false} {
+		t.Run(fmt.Sprint("noticed=", noticed), func(t *testing.T) {
+			bubble(t, func(w *world) {
+				connect := func(resource string) (*peer.Client, *bodies) {
+					got, login := &bodies{seen: make(map[string]int)}, w.login("juliet", resource)
+					login.Got = got.got
+					c, err := peer.Connect(pipe(w.srv.ServeClient), login)
+					w.ok(err)
+					w.ok(c.Available())
+					w.ok(c.Settle(w.ctx()))
+					return c, got
+				}
+				_, other := connect("other")
+				dead, _ := connect("first")
+				romeo := w.connect("romeo", "balcony")
+				if synctest.Wait(); noticed {
+					dead.Drop()
+				} else {
+					dead.Abandon()
+				}
+				romeo.Chat("juliet@localhost", "to both")
+				romeo.Chat(dead.JID, "to the dead one")
+				time.Sleep(time.Second)
+
+				again, got := connect("second")
+				w.ok(again.Body(w.soon(), "to both"))
+				w.ok(again.Body(w.soon(), "to the dead one"))
+				for _, text := range []string{"still to the dead one", "and again"} {
+					romeo.Chat(dead.JID, text)
+					w.ok(again.Body(w.soon(), text))
+				}
+				dead.Drop()
+				time.Sleep(time.Hour) // the old session ends
+				got.check(w.t.(*testing.T), "the new session", 4)
+				other.check(w.t.(*testing.T), "the other client", 1)
+			})
+		})
+	}
+}
+
+// TestSameResource lets one of two clients die, and log in with its old
+// resource, as profanity does. That ends the old session. The client must get
+// its messages, although the other client has them too.
+func TestSameResource(t *testing.T) {
+	bubble(t, func(w *world) {
+		connect := func(resource string) (*peer.Client, *bodies) {
+			got, login := &bodies{seen: make(map[string]int)}, w.login("juliet", resource)
+			login.Got = got.got
+			c, err := peer.Connect(pipe(w.srv.ServeClient), login)
+			w.ok(err)
+			w.ok(c.Available())
+			w.ok(c.Settle(w.ctx()))
+			return c, got
+		}
+		_, other := connect("other")
+		dead, _ := connect("first")
+		romeo := w.connect("romeo", "balcony")
+		w.drop(dead)
+		romeo.Chat("juliet@localhost", "to both")
+		romeo.Chat(dead.JID, "to the dead one")
+		romeo.Send(element.New("", "message", "type", "chat", "to", "juliet@localhost").Add(
+			element.New("", "body").Add("not archived"),
+			element.New(nsHints, "no-permanent-store")))
+		time.Sleep(time.Second)
+		again, got := connect("first")
+		time.Sleep(time.Second)
+		got.check(t, "the new session", 3)
+		w.ok(again.Settle(w.ctx()))
+		again.Close()
+		_, got = connect("first")
+		time.Sleep(time.Hour)
+		got.check(t, "the third session", 0)
+		other.check(t, "the other client", 3)
+	})
+}
