@@ -3,7 +3,10 @@ package main
 import (
 	"bytes"
 	"context"
+	"flag"
 	"fmt"
+	"os"
+	"os/exec"
 	"slices"
 	"strings"
 	"testing"
@@ -35,6 +38,18 @@ func TestIntegration(t *testing.T) {
 			return &suite{server: s}
 		})
 	})
+}
+
+// TestArguments runs main in another process, with an argument.
+func TestArguments(t *testing.T) {
+	if flag.NArg() > 0 {
+		main()
+		return
+	}
+	out, err := exec.Command(os.Args[0], "-test.run=^TestArguments$", "extra").CombinedOutput()
+	if err == nil || !strings.Contains(string(out), "takes no arguments") {
+		t.Errorf("the argument was not refused: %v\n%s", err, out)
+	}
 }
 
 // suite implements pushtest.Server for this server.

@@ -139,7 +139,7 @@ class Rules:
 
 
 if __name__ == "__main__":
-    if len(sys.argv) < 2:
+    if len(sys.argv) < 2 or sys.argv[1].startswith("-"):
         sys.exit("usage: run.py VECTORS [SCENARIO...]")
     unknown = set(sys.argv[2:])
     passed = total = 0

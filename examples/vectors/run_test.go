@@ -34,6 +34,16 @@ func TestPython(t *testing.T) {
 	if !strings.Contains(string(out), "FAIL mention: event 1, groupchat: too much {('push.example.net', 'n1', 'none1')}, too little {}\n") {
 		t.Error("the program does not report the difference")
 	}
+	for args, want := range map[string]string{
+		"run.py":                             "usage",
+		"run.py -v vectors.jsonl":            "usage",
+		"run.py vectors.jsonl r01-bind typo": "no such scenario: typo",
+	} {
+		out, err := exec.Command("python3", strings.Fields(args)...).CombinedOutput()
+		if err == nil || !strings.Contains(string(out), want) {
+			t.Errorf("%s: got %v and %q, want an error with %q", args, err, out, want)
+		}
+	}
 	page, err := os.ReadFile("README.md")
 	if err != nil {
 		t.Fatal(err)

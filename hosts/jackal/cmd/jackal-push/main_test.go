@@ -1,6 +1,10 @@
 package main
 
 import (
+	"flag"
+	"os"
+	"os/exec"
+	"strings"
 	"testing"
 	"time"
 
@@ -24,4 +28,16 @@ func TestExample(t *testing.T) {
 
 	_, _, err = load("")
 	require.ErrorContains(t, err, "-config FILE")
+}
+
+// TestArguments runs main in another process, with an argument.
+func TestArguments(t *testing.T) {
+	if flag.NArg() > 0 {
+		main()
+		return
+	}
+	out, err := exec.Command(os.Args[0], "-test.run=^TestArguments$", "extra").CombinedOutput()
+	if err == nil || !strings.Contains(string(out), `unexpected argument "extra"`) {
+		t.Errorf("the argument was not refused: %v\n%s", err, out)
+	}
 }
