@@ -29,6 +29,7 @@ import (
 	"mellium.im/xmpp/stream"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/mellium"
 	"github.com/xmpp-push/push/pushhost"
 	"github.com/xmpp-push/push/pushlink"
@@ -269,11 +270,7 @@ func TestLargeAnswersPauseServe(t *testing.T) {
 func TestServeReadsWhileItWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, far := newSession(t)
-		var rings atomic.Int32
-		ring := push.PublisherFunc(func(context.Context, *push.Notification) error {
-			rings.Add(1)
-			return nil
-		})
+		ring := new(double.Publisher)
 		host, _, err := pushhost.New(push.Config{Host: "example.com", Publisher: ring}, push.New)
 		require.NoError(t, err)
 		defer host.Close(t.Context())
@@ -309,7 +306,7 @@ func TestServeReadsWhileItWrites(t *testing.T) {
 			socket <- `<iq type="get" id="p"><ping xmlns="urn:xmpp:ping"/></iq>`
 			time.Sleep(250 * time.Millisecond)
 		}
-		require.Zero(t, rings.Load())
+		require.Empty(t, ring.Published())
 	})
 }
 

@@ -7,7 +7,6 @@ import (
 	"iter"
 	"maps"
 	"os"
-	"os/exec"
 	"runtime"
 	"slices"
 	"strings"
@@ -43,28 +42,7 @@ var keeperFaults = map[string]string{
 	"removing a registration deletes the state": "removing an account deletes its state",
 }
 
-func TestKeeperFindsFaults(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts a process for each fault")
-	}
-	for fault, subtest := range keeperFaults {
-		t.Run(fault, func(t *testing.T) {
-			t.Parallel()
-			c := exec.Command(os.Args[0], "-test.run=^TestFaultyKeeper$", "-test.timeout=20s")
-			c.Env = append(os.Environ(), "PUSHTEST_FAULT="+fault+".")
-			out, err := c.CombinedOutput()
-			switch {
-			case fault == "" && err != nil:
-				t.Errorf("Keeper fails without a fault: %v\n%s", err, out)
-			case fault != "" && err == nil:
-				t.Error("Keeper does not find the fault")
-			case fault != "" && !strings.Contains(string(out),
-				"--- FAIL: TestFaultyKeeper/"+strings.ReplaceAll(subtest, " ", "_")):
-				t.Errorf("the subtest %q does not find the fault:\n%s", subtest, out)
-			}
-		})
-	}
-}
+func TestKeeperFindsFaults(t *testing.T) { findsFaults(t, "TestFaultyKeeper", keeperFaults) }
 
 // TestFaultyKeeper is run by TestKeeperFindsFaults.
 func TestFaultyKeeper(t *testing.T) {

@@ -62,23 +62,26 @@ var faults = map[string]string{
 	"Enable is not atomic":                                "simultaneous enables keep the limit and lose none",
 }
 
-func TestStoreFindsFaults(t *testing.T) {
+func TestStoreFindsFaults(t *testing.T) { findsFaults(t, "TestFaultyStore", faults) }
+
+// findsFaults runs a test once for each fault, whose subtest must then fail.
+func findsFaults(t *testing.T, test string, faults map[string]string) {
 	if testing.Short() {
 		t.Skip("starts a process for each fault")
 	}
 	for fault, subtest := range faults {
 		t.Run(fault, func(t *testing.T) {
 			t.Parallel()
-			c := exec.Command(os.Args[0], "-test.run=^TestFaultyStore$")
+			c := exec.Command(os.Args[0], "-test.run=^"+test+"$", "-test.timeout=2m")
 			c.Env = append(os.Environ(), "PUSHTEST_FAULT="+fault+".")
 			out, err := c.CombinedOutput()
 			switch {
 			case fault == "" && err != nil:
-				t.Errorf("Store fails without a fault: %v\n%s", err, out)
+				t.Errorf("the test fails without a fault: %v\n%s", err, out)
 			case fault != "" && err == nil:
-				t.Error("Store does not find the fault")
+				t.Error("the test does not find the fault")
 			case fault != "" && !strings.Contains(string(out),
-				"--- FAIL: TestFaultyStore/"+strings.ReplaceAll(subtest, " ", "_")):
+				"--- FAIL: "+test+"/"+strings.ReplaceAll(subtest, " ", "_")):
 				t.Errorf("the subtest %q does not find the fault:\n%s", subtest, out)
 			}
 		})

@@ -51,10 +51,7 @@ func (w *world) expectTooMuch(c *peer.Client) {
 // stranger must get an error. The account must keep its session, and receive
 // the next message of a friend.
 func TestBacklogHitsSender(t *testing.T) {
-	testenv.Slow(t)
-	if testing.Short() {
-		t.Skip("moves megabytes")
-	}
+	skipHeavy(t, "moves megabytes")
 	large := strings.Repeat("x", 250_000)
 	for _, c := range []struct {
 		name, state, stanza string

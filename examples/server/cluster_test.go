@@ -18,6 +18,7 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
+	"github.com/xmpp-push/push/internal/test/double"
 	sqlstore "github.com/xmpp-push/push/store/sql"
 	"github.com/xmpp-push/push/store/sql/postgres"
 	"github.com/xmpp-push/push/store/sql/sqlite"
@@ -118,10 +119,8 @@ func TestFromDatabaseToClusterAndBack(t *testing.T) {
 			defer srv.Close()
 			node, err := jetstream.Join(ctx, jetstream.Config{Conn: srv.Conn(), Node: "n0",
 				Partitions: 8, Lease: time.Second, Push: push.Config{
-					Host: "example.com",
-					Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
-						return nil
-					}),
+					Host:      "example.com",
+					Publisher: new(double.Publisher),
 				}})
 			require.NoError(t, err)
 			defer node.Close(ctx)

@@ -22,6 +22,7 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/internal/peer"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/freeport"
 	"github.com/xmpp-push/push/pushhttp"
 	"github.com/xmpp-push/push/trace"
@@ -125,10 +126,8 @@ func TestDemoReplays(t *testing.T) {
 	// The pages use another Engine, as they do after the demo. The history must
 	// contain the policy of the first one.
 	other, err := push.New(push.Config{
-		Host: "localhost",
-		Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
-			return nil
-		}),
+		Host:      "localhost",
+		Publisher: new(double.Publisher),
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -204,7 +204,8 @@ func (w *world) nothing(c *peer.Client, what string, ok func(*element.Element) b
 // a limit with much data, which takes much longer with the race detector.
 func skipHeavy(t *testing.T, why string) {
 	t.Helper()
-	if testing.Short() || testenv.Race {
+	testenv.Slow(t)
+	if testing.Short() {
 		t.Skip(why)
 	}
 }

@@ -238,8 +238,8 @@ func skipShort(t *testing.T) {
 // needProsody skips the test if Prosody is not installed.
 func needProsody(t testing.TB) {
 	if _, err := drive([]byte(`{"type":"config","host":"` + host + `"}` + "\n")); err != nil {
-		text := fmt.Sprintf("this test needs Prosody's modules; on Debian: apt-get install lua5.4 prosody prosody-modules\n%v", err)
-		testenv.Missing(t, "%v", text)
+		testenv.Missing(t, "this test needs Prosody's modules; "+
+			"on Debian: apt-get install lua5.4 prosody prosody-modules\n%v", err)
 	}
 }
 
