@@ -378,9 +378,12 @@ func (s *Server) readSessions() ([]storedSession, error) {
 const recentPeriod = 10 * time.Second
 
 // saveStop is called when the Engine has sent or stored all notifications. The
-// argument at is when the Engine began to close. Earlier messages need never be
-// reported again. Later ones must be, because the Engine has refused them.
-func (s *Server) saveStop(at time.Time) { s.db.Do("UPDATE stopped SET at = ?", at.UnixMilli()) }
+// argument at is when the Engine began to close. Later messages must be
+// reported again, because the Engine has refused them. So must those of the
+// second before, because a message gets its time before it reaches the Engine.
+func (s *Server) saveStop(at time.Time) {
+	s.db.Do("UPDATE stopped SET at = ?", at.Add(-time.Second).UnixMilli())
+}
 
 // repeatEvents reports the messages that were archived or stored offline in the
 // recentPeriod, and after the last orderly stop.

@@ -18,6 +18,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/internal/peer"
@@ -525,6 +527,7 @@ func TestOrderlyRestartRingsNothing(t *testing.T) {
 
 // A component can deliver a message while the Engine closes. The Engine refuses
 // the event, so the server must report the message again after the restart.
+// The same can have happened to a message that arrived just before the stop.
 func TestMessageDuringStopRingsAfterRestart(t *testing.T) {
 	onDisk(t, func(w *world, dir string) {
 		start := func() {
@@ -554,7 +557,12 @@ func TestMessageDuringStopRingsAfterRestart(t *testing.T) {
 		write("romeo@localhost")
 		synctest.Wait()
 		start()
-		w.published(time.Hour, "juliet alert")
+		time.Sleep(time.Hour)
+		var rung []string
+		for _, p := range w.svc.Seen() {
+			rung = append(rung, p.Node)
+		}
+		require.ElementsMatch(w.t, []string{"juliet", "romeo"}, rung)
 	})
 }
 
