@@ -1,4 +1,3 @@
-// Package metrics contains the code that the exporters in its submodules share.
 package metrics
 
 import (
@@ -12,6 +11,9 @@ import (
 
 	"github.com/xmpp-push/push"
 )
+
+// This file chooses the push services that get a label of their own, and
+// follows their failures.
 
 // Services assigns names to push services for use in metrics.
 //

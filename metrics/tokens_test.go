@@ -26,7 +26,7 @@ func TestEventsAreComplete(t *testing.T) {
 		names = append(names, m[1])
 	}
 	require.Greater(t, len(names), 15)
-	assert.ElementsMatch(t, names, Events, "list each event in metrics/tokens.go")
+	assert.ElementsMatch(t, names, Events, "list each event in metrics/metrics.go")
 	assert.Greater(t, len(Reasons()), 40)
 	assert.True(t, slices.IsSorted(Reasons()))
 }

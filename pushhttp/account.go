@@ -14,6 +14,9 @@ import (
 	"github.com/xmpp-push/push"
 )
 
+// This file makes the page of an account: headlines, a strip for each device,
+// and a list of messages or events.
+
 type accountPage struct {
 	page
 	JID string `json:"jid"`
@@ -375,9 +378,6 @@ func (a *accountInfo) messageLink(m *message) string {
 	}
 	return pageURL("story", "jid", a.jid, "event", strconv.FormatUint(m.number, 10))
 }
-
-// This part contains the top of an account's page: the headlines, and a strip
-// for each device.
 
 // accountAxis is the time axis of the strips.
 type accountAxis struct {

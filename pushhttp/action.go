@@ -13,6 +13,8 @@ import (
 	"github.com/xmpp-push/push"
 )
 
+// This file implements the buttons of the pages.
+
 // Action describes a change that an operator made to a device.
 type Action struct {
 	At       time.Time

@@ -11,6 +11,8 @@ import (
 	"github.com/xmpp-push/push/cluster"
 )
 
+// This file makes the page about a cluster, and its part of the overview.
+
 // Cluster returns the status of a cluster. A Node of cluster/jetstream
 // implements it.
 type Cluster interface {

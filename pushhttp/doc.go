@@ -28,7 +28,7 @@ package pushhttp
 // The Handler answers requests:
 //
 //   - handler.go: Config, access and routes
-//   - render.go: writing a page as HTML or JSON, with its sentences and names
+//   - render.go: writing a page as HTML or JSON
 //   - action.go: the buttons
 //   - find.go: the search field
 //   - download.go: an account's history as a trace
@@ -45,16 +45,14 @@ package pushhttp
 // These files make the pages, with the files in templates:
 //
 //   - overview.go: the overview; cluster.go has its part about a cluster
-//   - account.go: an account; devices.go and connection.go have parts of it
+//   - account.go: an account; devices.go has its devices and connections
 //   - story.go: one message, and History.Explain, which needs no Handler
-//   - service.go: a push service; servicestate.go determines its state
-//   - barred.go: push services that are not allowed
-//   - command.go: apps that could not register at their push service
+//   - service.go: a push service, and its state
+//   - enable.go: apps that could not enable push
 //   - lists.go: the lists of accounts, devices and push services
 //
 // All pages use:
 //
-//   - words.go: the sentences for reasons and outcomes
+//   - words.go: sentences, and the words for reasons and outcomes
 //   - fault.go: the ways in which a publish can fail
-//   - mark.go: the short result of a message for a device
-//   - axis.go: the time axis of charts
+//   - chart.go: the charts and their time axis

@@ -11,6 +11,8 @@ import (
 	"github.com/xmpp-push/push/trace"
 )
 
+// This file writes the history of an account as a trace.
+
 // trace returns an account's history as a trace for pushreplay.
 func (p *Handler) trace(w http.ResponseWriter, r *http.Request, _ string) {
 	name, ok := p.resolve(r.FormValue("jid"))

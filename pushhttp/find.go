@@ -7,11 +7,14 @@ import (
 	"strings"
 	"time"
 
+	"mellium.im/xmpp/jid"
+
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/trace"
-	"mellium.im/xmpp/jid"
 )
+
+// This file implements the search field.
 
 // findPage redirects to the page about the text in the search field. That can
 // be:

@@ -18,6 +18,8 @@ import (
 	"github.com/xmpp-push/push/internal/hostcall"
 )
 
+// This file contains Handler: its Config, who may use it, and its routes.
+
 // Engine is the part of a [push.Engine] that the pages use.
 type Engine interface {
 	Handle(ctx context.Context, ev push.Event) (push.Decision, error)

@@ -16,6 +16,9 @@ import (
 	"github.com/xmpp-push/push/trace"
 )
 
+// This file contains History, the Observer that fills it, and the lines that it
+// keeps for each account.
+
 // HistoryConfig limits the size of a History.
 type HistoryConfig struct {
 	// Lines is the total number of lines to keep. An event takes one line, and
@@ -277,8 +280,6 @@ func (h *History) findAccount(f func(name string) bool) string {
 	}
 	return ""
 }
-
-// This part contains the Observer, which adds the lines to a History.
 
 // Observer returns the Observer to pass to the Engine.
 func (h *History) Observer() *push.Observer {

@@ -14,6 +14,8 @@ import (
 	"github.com/xmpp-push/push"
 )
 
+// This file makes the lists of accounts, devices and push services.
+
 // listPage is a page with a searchable list. The list contains waiting devices,
 // given-up devices (see givenUp), push services or accounts.
 type listPage struct {

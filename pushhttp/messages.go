@@ -12,6 +12,9 @@ import (
 	"github.com/xmpp-push/push/trace"
 )
 
+// This file collects the messages of an account from its lines, with the
+// delivery of each message to each device.
+
 // message is a message, call or wake-up for an account. It combines all events
 // about the same stanza.
 type message struct {
@@ -574,7 +577,8 @@ var contentNames = map[push.Content]string{
 	push.ContentStanding:        "change of membership or contact",
 }
 
-// This part describes messages that arrived before the history starts.
+// earlierPart is the part of a device's pending notification whose events are
+// not in the history.
 //
 // A notification can be older than the history. It may have been pending when
 // the server was restarted, or when this node took over the account. Or the
@@ -587,9 +591,6 @@ var contentNames = map[push.Content]string{
 // there are exactly as many such messages as the notification lacks, they
 // replace the common row. The numbers can also agree by chance, so the page
 // says that this is a guess.
-
-// earlierPart is the part of a device's pending notification whose events are
-// not in the history.
 type earlierPart struct {
 	delivery           // without a message
 	since    time.Time // when its first message arrived

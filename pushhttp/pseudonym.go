@@ -9,10 +9,13 @@ import (
 	"strings"
 	"sync"
 
+	"mellium.im/xmpp/jid"
+
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
-	"mellium.im/xmpp/jid"
 )
+
+// This file hides names if Config.Pseudonyms is set.
 
 // pseudonyms replaces JIDs by pseudonyms. A JID keeps its pseudonym for the
 // life of the Handler. Nobody can compute the JID from it.

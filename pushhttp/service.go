@@ -7,7 +7,11 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/xmpp-push/push"
 )
+
+// This file determines the state of each push service, and makes its page.
 
 type servicePage struct {
 	page
@@ -95,4 +99,353 @@ func (p *Handler) addReplies(v *servicePage) {
 	slices.SortFunc(v.Errors, func(a, b conditionView) int {
 		return cmp.Or(cmp.Compare(b.Times, a.Times), strings.Compare(a.Text, b.Text))
 	})
+}
+
+// These are the values of serviceView.State.
+const (
+	serviceAnswers   = "answers"
+	serviceBusy      = "busy"
+	serviceErrors    = "errors lately"
+	serviceRefuses   = "refuses everything"
+	serviceSilent    = "does not answer"
+	serviceUnreached = "not reached"
+	serviceNoWayBack = "cannot answer"
+	serviceUnsent    = "not sent"
+	serviceUnused    = "not used lately"
+)
+
+// downStates contains the state of a service whose notifications all fail.
+var downStates = map[fault]string{
+	faultRefused:   serviceRefuses,
+	faultSilent:    serviceSilent,
+	faultUnreached: serviceUnreached,
+	faultNoWayBack: serviceNoWayBack,
+}
+
+// serviceWords says how the pages show each state.
+var serviceWords = map[string]struct {
+	mood  string
+	now   string // follows the name of the service
+	since string // stands between the name and "since"
+	began string // describes the change to this state
+	drawn string // the class in a chart
+}{
+	serviceAnswers: {mood: "good", now: "answers"},
+	serviceBusy:    {mood: "wait", now: "is busy"},
+	serviceErrors:  {mood: "wait"}, // see errorWords
+	serviceUnsent:  {mood: "wait", now: "gets nothing from this server"},
+	serviceUnused:  {now: "has not been used lately"},
+	serviceRefuses: {
+		mood:  "bad",
+		now:   "refuses everything",
+		since: "has refused everything",
+		began: "began to refuse everything",
+		drawn: "refuses",
+	},
+	serviceSilent: {
+		mood:  "bad",
+		now:   "does not answer",
+		since: "has not answered",
+		began: "stopped answering",
+		drawn: "silent",
+	},
+	serviceUnreached: {
+		mood:  "bad",
+		now:   "is not reached",
+		since: "has not been reached",
+		began: "could no longer be reached",
+		drawn: "unreached",
+	},
+	serviceNoWayBack: {
+		mood:  "bad",
+		now:   "cannot connect back",
+		since: "has been unable to connect back",
+		began: "could no longer connect back",
+		drawn: "silent",
+	},
+}
+
+// errorWords describes a service at which only some notifications fail.
+var errorWords = map[fault]string{
+	faultRefused:   "answers with errors",
+	faultSilent:    "does not always answer",
+	faultUnreached: "is not always reached",
+	faultNoWayBack: "cannot always connect back",
+}
+
+// serviceView describes a push service. Its numbers are of the last 15 to 20
+// minutes.
+type serviceView struct {
+	Service  string    `json:"service"`
+	State    string    `json:"state"`
+	Mood     string    `json:"-"`
+	InFlight int       `json:"in_flight"`
+	Waiting  int       `json:"waiting"`
+	Accepted uint32    `json:"accepted"`
+	Failed   uint32    `json:"failed"`
+	P50      string    `json:"p50"`
+	P99      string    `json:"p99"`
+	Last     string    `json:"last_error,omitempty"`
+	Said     string    `json:"last_error_text,omitempty"`
+	LastAt   time.Time `json:"last_error_at,omitzero"`
+	Used     time.Time `json:"used_at,omitzero"`
+	// Since is when the service stopped accepting notifications. Users is the
+	// number of users with notifications that the service has not accepted
+	// since.
+	Since time.Time `json:"failing_since,omitzero"`
+	Users int       `json:"users_affected,omitempty"`
+	// Off is the number of the service's devices that were disabled (see
+	// givenUp). Back is when the service accepted notifications again, if that
+	// was recently.
+	Off  int       `json:"devices_given_up"`
+	Back time.Time `json:"accepting_since,omitzero"`
+	Link string    `json:"-"`
+	// failure is the reason for the state, if notifications fail.
+	failure failure
+}
+
+// serviceOf describes a push service. waiting contains the devices that wait
+// for it.
+func serviceOf(
+	st push.ServiceStatus, s *service, waiting []waiter, off *givenUp, now time.Time,
+) serviceView {
+	sum := s.sumOfLast(now, recentPeriods)
+	v := serviceView{
+		Service:  st.Service,
+		Link:     serviceURL(st.Service),
+		InFlight: st.InFlight,
+		Waiting:  len(waiting),
+		Accepted: sum.accepted,
+		Failed:   sum.notAccepted(),
+		P50:      sum.answers.text(.5),
+		P99:      sum.answers.text(.99),
+		Last:     s.last.error,
+		Said:     s.last.said,
+		LastAt:   fromNanos(s.lastAt),
+		Used:     fromNanos(s.used),
+		Since:    fromNanos(s.streak.since),
+		Off:      off.count(st.Service, time.Time{}),
+		failure:  s.last,
+	}
+	if v.Failed > 0 && s.back > s.lastAt {
+		v.Back = fromNanos(s.back)
+	}
+	waiting = slices.DeleteFunc(slices.Clone(waiting), waiter.hasOwnProblem)
+	v.Users = max(countUsers(waiting), len(s.streak.users))
+	retried := slices.IndexFunc(waiting, func(w waiter) bool { return w.Tries > 0 })
+	switch {
+	case s.streak.fails > 0:
+		v.failure = s.streak.last
+	case retried >= 0 && waiting[retried].failure.error != "":
+		v.failure = waiting[retried].failure
+	case st.Broken || v.failure.fault == faultUnsendable:
+		v.failure = failure{fault: faultSilent, error: noAnswer}
+	}
+	retriesFail := retried >= 0 && v.failure.error != "" && v.Back.IsZero()
+	switch {
+	case v.isDown(st.Broken, s, off, now):
+		v.State = downStates[v.failure.fault]
+	case retriesFail, s.failsOften(&sum):
+		v.State = serviceErrors
+	case len(waiting) > 0 && v.Back.IsZero():
+		v.State = serviceBusy
+	case sum.accepted+sum.faults[faultRefused] > 0:
+		v.State = serviceAnswers
+	case v.Failed == 0:
+		v.State = serviceUnused
+	case s.last.fault == faultUnsendable:
+		v.State = serviceUnsent
+		v.failure = s.last
+	default: // only devices with problems of their own were tried
+		v.State = serviceErrors
+	}
+	v.Mood = serviceWords[v.State].mood
+	return v
+}
+
+// isDown reports whether notifications do not get through to the service, or
+// its answers do not come back. broken is set if the Engine considers the
+// service broken.
+func (v *serviceView) isDown(broken bool, s *service, off *givenUp, now time.Time) bool {
+	all := v.Accepted + v.Failed
+	isUsed := v.Waiting+v.InFlight > 0 || all > 0
+	switch {
+	case broken && isUsed:
+		return true
+	case s.streak.fails == 0:
+		return false
+	case v.failure.fault == faultRefused:
+		// Devices that were disabled cause no further errors.
+		hasDisabled := off.count(v.Service, now.Add(-aDay)) >= minFailures
+		return s.down(now) && (all >= minFailures || hasDisabled)
+	}
+	// A refusal can be about one device, but the other faults cannot. So one is
+	// enough, unless the service has accepted other notifications. The Engine
+	// may have stopped trying, and then nothing else reminds the operator.
+	age := now.Sub(v.LastAt) // negative if the replay of a trace has gone on
+	isUsed = isUsed || 0 <= age && age < aDay
+	return isUsed && (v.Accepted == 0 || s.down(now))
+}
+
+// isAway reports whether the service is not reached or does not answer.
+func (v *serviceView) isAway() bool {
+	return v.State == serviceSilent || v.State == serviceUnreached
+}
+
+// failsOften reports whether the latest notification to the service has failed,
+// and a few lost devices would not explain the failures. sum contains the
+// service's recent periods.
+func (s *service) failsOften(sum *period) bool {
+	const many = 10
+	failed := sum.notAccepted() - sum.own
+	if s.streak.fails == 0 || failed == 0 {
+		return false
+	}
+	if s.streak.last.fault != faultRefused || len(s.streak.users) >= minFailures {
+		return true
+	}
+	return failed >= many && failed*5 >= sum.accepted+failed
+}
+
+// serviceURL returns the address of the page about a push service.
+func serviceURL(name string) string { return pageURL("service", "name", name) }
+
+// serviceLink returns a link to the page about a push service.
+func serviceLink(name string) link { return link{Text: name, To: serviceURL(name)} }
+
+// findService returns the push service with the given name, or nil.
+func findService(all []serviceView, name string) *serviceView {
+	for i := range all {
+		if all[i].Service == name {
+			return &all[i]
+		}
+	}
+	return nil
+}
+
+// serviceViews returns all push services. Services with trouble come first.
+func (p *Handler) serviceViews(now time.Time, waiting []waiter, off *givenUp) []serviceView {
+	known := make(map[string]push.ServiceStatus)
+	waitingAt := make(map[string][]waiter)
+	for _, w := range waiting {
+		known[w.Service] = push.ServiceStatus{}
+		waitingAt[w.Service] = append(waitingAt[w.Service], w)
+	}
+	for _, r := range off.all {
+		known[r.Service] = push.ServiceStatus{}
+	}
+	for _, s := range p.cfg.Engine.Services() {
+		known[p.shownService(s.Service)] = s
+	}
+	var sums map[string]*service
+	started := now
+	if h := p.cfg.History; h != nil {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		sums = p.serviceSums()
+		started = h.began()
+	}
+	for name := range sums {
+		if _, ok := known[name]; !ok {
+			known[name] = push.ServiceStatus{}
+		}
+	}
+	var all []serviceView
+	for name, st := range known {
+		st.Service = name
+		waiting := waitingAt[name]
+		v := serviceOf(st, cmp.Or(sums[name], &service{}), waiting, off, now)
+		if v.isAway() && len(waiting) > 0 && waiting[0].Since.Before(started) {
+			v.Since = waiting[0].Since // it failed before the server was started
+		}
+		if _, lists := p.cfg.Engine.(waitingEngine); !lists {
+			v.Waiting = st.Waiting // only the queue is known
+		}
+		if p.cfg.Pseudonyms {
+			v.Said = ""
+		}
+		p.hideFailure(&v.failure)
+		all = append(all, v)
+	}
+	weight := map[string]int{"bad": 3, "wait": 2, "good": 1}
+	slices.SortFunc(all, func(a, b serviceView) int {
+		return cmp.Or(weight[b.Mood]-weight[a.Mood], strings.Compare(a.Service, b.Service))
+	})
+	return all
+}
+
+// serviceSums returns the counts of each push service, by its name on the
+// pages. History.mu must be held.
+func (p *Handler) serviceSums() map[string]*service {
+	all := make(map[string]*service, len(p.cfg.History.sums.services))
+	for name, s := range p.cfg.History.sums.services {
+		all[p.shownService(name)] = s
+	}
+	return all
+}
+
+// headline returns the words that follow the service's name in a headline: the
+// state of the service, and since when it has been in this state.
+func (v *serviceView) headline() sentence {
+	switch {
+	case v.Mood == "bad" && !v.Since.IsZero():
+		return phrase("*"+serviceWords[v.State].since+"* since %v", v.Since)
+	case v.State == serviceAnswers && !v.Back.IsZero():
+		return phrase("accepts notifications again since %v", v.Back)
+	}
+	return v.state()
+}
+
+// state describes the state of the service, in words that can follow its name
+// in a sentence.
+func (v *serviceView) state() sentence {
+	p := piece{Text: serviceWords[v.State].now}
+	if v.State == serviceErrors {
+		p.Text = errorWords[v.failure.fault]
+	}
+	switch v.Mood {
+	case "bad":
+		p.Mood = "bad"
+	case "wait":
+		p.Mood = "late"
+	}
+	return sentence{p}
+}
+
+// explain explains the trouble of a push service. It compares the service with
+// the others to find out whether the trouble is on this server.
+func (v *serviceView) explain(all []serviceView) (s sentence) {
+	switch v.State {
+	case serviceSilent, serviceUnreached:
+		s = v.failure.sentence()
+		othersAnswer := slices.ContainsFunc(all, func(o serviceView) bool {
+			return o.Service != v.Service && o.Accepted > 0
+		})
+		if othersAnswer {
+			s.then("Other push services answer, so this server’s own connection works. " +
+				"The problem is at this push service, or on the way to it.")
+		} else if v.failure.said == "" {
+			s.then("No other push service has answered lately. " +
+				"Check this server’s own connection first.")
+		}
+		s.then("This server keeps the notifications, " +
+			"and sends them when the service answers again.")
+	case serviceNoWayBack:
+		s = v.failure.sentence()
+		s.then("Phones probably ring, and some ring more than once. " +
+			"Check this server’s DNS records, its port for other servers, and its certificate.")
+	case serviceRefuses:
+		s.then("The service answers, so the connection to it works. %v", v.failure.sentence())
+		if v.Off > 0 {
+			s.then("This server has disabled *" + plural(v.Off, "device") + "* because of " +
+				"such answers. They get no notifications until they are enabled again.")
+		}
+	case serviceErrors, serviceUnsent:
+		s = v.failure.sentence()
+	default:
+		if v.Said != "" {
+			s.add("The last failure was at %v (%v).%v", v.LastAt, v.Last, quote(v.Said))
+		}
+	}
+	return s
 }

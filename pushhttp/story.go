@@ -12,6 +12,9 @@ import (
 	"github.com/xmpp-push/push/trace"
 )
 
+// This file makes the page of one message. History.Explain gives the same
+// answers without a Handler.
+
 // storyPage describes one message, event or notification.
 type storyPage struct {
 	page

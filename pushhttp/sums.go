@@ -13,7 +13,7 @@ import (
 )
 
 // This file contains what a History counts about all accounts together. h.mu
-// must be held for the methods of sums.
+// must be held for all of its methods.
 
 // sums contains the counts of a History.
 type sums struct {
@@ -280,8 +280,7 @@ func (s *sums) gaveUp(at int64, service, device string) {
 }
 
 // A History counts what happens in periods of five minutes, and keeps the
-// counts for six hours. h.mu must be held for everything in this file.
-
+// counts for six hours.
 const (
 	periodTime  = 5 * time.Minute
 	periodCount = 72
@@ -444,48 +443,4 @@ func (s *series) sumOfLast(now time.Time, periods int) (sum period) {
 		sum.add(new(s.readPeriod(sum.start + i)))
 	}
 	return sum
-}
-
-type bars struct {
-	Title  string  `json:"title"`
-	Unit   string  `json:"unit"`
-	Layers []layer `json:"layers"`
-	Bars   []bar   `json:"bars"`
-}
-
-type layer struct {
-	Name  string `json:"name"`
-	Total uint64 `json:"total"`
-}
-
-type bar struct {
-	At      time.Time `json:"at"`
-	Seconds int       `json:"seconds"`
-	Of      []uint32  `json:"of"` // by layer
-}
-
-// bars returns a bar chart with a bar for each period. For each period, values
-// returns one value for each layer.
-func (s *series) bars(
-	now time.Time, title string, layers []string, values func(p *period) []uint32,
-) bars {
-	b := bars{Title: title, Unit: "in 5 minutes"}
-	for _, name := range layers {
-		b.Layers = append(b.Layers, layer{Name: name})
-	}
-	last := periodOf(now)
-	for n := last - periodCount + 1; n <= last; n++ {
-		p := s.readPeriod(n)
-		one := bar{At: startOf(n), Seconds: int(periodTime / time.Second), Of: values(&p)}
-		for i, times := range one.Of {
-			b.Layers[i].Total += uint64(times)
-		}
-		b.Bars = append(b.Bars, one)
-	}
-	return b
-}
-
-func (s *series) replies(now time.Time) bars {
-	return s.bars(now, "Replies of push services", []string{"accepted", "tried again", "failed"},
-		func(p *period) []uint32 { return []uint32{p.accepted, p.retried, p.failed} })
 }

@@ -11,6 +11,8 @@ import (
 	"github.com/xmpp-push/push/trace"
 )
 
+// This file describes the events of an account one by one.
+
 // entry describes something that happened to an account: an event with its
 // decisions, a publish, or another change.
 type entry struct {

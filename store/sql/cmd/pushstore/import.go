@@ -148,8 +148,6 @@ func (w *watchedReader) Read(p []byte) (int, error) {
 
 type entrySeq = iter.Seq2[entry, error]
 
-// The following code decides which lines of a file an import stores.
-
 // maxLineErrors is the number of errors after which an import stops.
 const maxLineErrors = 20
 

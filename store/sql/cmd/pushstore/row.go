@@ -230,8 +230,6 @@ func (r *row) registration() (push.Registration, error) {
 	}, nil
 }
 
-// The following code reads the column "enabled".
-
 var (
 	// number matches the digits before and after a decimal separator.
 	number = regexp.MustCompile(`^(\d+)(?:[.,](\d+))?$`)
@@ -343,12 +341,6 @@ func parseAny(layouts []string, text string) (time.Time, error) {
 	return result, nil
 }
 
-// The following code reads the column "options".
-//
-// Package push ignores unknown parts of a client's request, as XMPP requires.
-// In an import, that could silently drop a phone's secret, and the push service
-// would refuse each notification. So anything unknown is an error here.
-
 const (
 	nsForm      = "jabber:x:data"
 	nsPubSub    = "http://jabber.org/protocol/pubsub"
@@ -395,6 +387,10 @@ var known = map[place]content{
 var errNotXML = errors.New("options is not well-formed XML, or a value has a control character")
 
 // parseEnable returns the event for a client's request with these values.
+//
+// Package push ignores unknown parts of a client's request, as XMPP requires.
+// In an import, that could silently drop a phone's secret, and the push service
+// would refuse each notification. So anything unknown is an error here.
 func parseEnable(account string, key push.Key, options string) (push.PushEnable, error) {
 	o := optionReader{key: key, rooms: make(map[string]wishes.Room)}
 	if err := o.read(options); err != nil {

@@ -348,8 +348,6 @@ func parseJID(text string) (jid.JID, error) {
 	return j, nil
 }
 
-// The following code contains the formats of the command list.
-
 // line is a registration in the output of list -json.
 type line struct {
 	Account   string    `json:"account"`

@@ -1,13 +1,53 @@
+// Package metrics contains the code that the exporters in its submodules share.
 package metrics
 
 import (
 	"context"
+	"runtime/debug"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/hostcall"
 )
+
+// Events lists the names of all events. The exporters create a counter for each
+// of them at the start.
+var Events = []string{
+	"session-open", "session-restored", "session-close", "push-enable", "push-disable",
+	"ack-delayed", "acknowledged", "hibernation-start", "stanza-queued", "hibernation-end",
+	"session-active", "session-presence", "displayed", "chat-changed", "archive-added", "offline",
+	"room-message", "groupchat", "ping", "affiliation-none", "account-removed",
+}
+
+// Reasons returns all reasons that have a token.
+func Reasons() (all []push.Reason) {
+	for r := push.ReasonNone + 1; !strings.HasPrefix(r.String(), "reason("); r++ {
+		all = append(all, r)
+	}
+	return all
+}
+
+// Calls lists the names of those methods of push.Store and push.Keeper that
+// concern one account. The exporters create an error counter for each of them
+// at the start.
+var Calls = []string{"Store.List", "Store.Enable", "Store.Remove", "Store.Update", "Keeper.Keep"}
+
+// Version returns the version of package push in the running program, or "" if
+// it is unknown.
+var Version = sync.OnceValue(func() string {
+	info, ok := debug.ReadBuildInfo()
+	if !ok {
+		return ""
+	}
+	for _, m := range append([]*debug.Module{&info.Main}, info.Deps...) {
+		if m.Path == "github.com/xmpp-push/push" && m.Version != "" {
+			return m.Version
+		}
+	}
+	return ""
+})
 
 // Registrations counts the registrations of a store by state. push.MemoryStore
 // and the Store of store/sql implement it.
