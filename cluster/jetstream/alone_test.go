@@ -34,19 +34,14 @@ func TestAlone(t *testing.T) {
 	const account = "juliet@example.com"
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	_, err := n.Handle(ctx, push.PushEnable{
-		Session: push.SessionID{Account: account},
-		Key:     push.Key{Service: "push.example.net", Node: "n1"},
-	})
+	_, err := n.Handle(ctx, enable(account))
 	require.NoError(t, err)
 	n.cfg.Conn.Close()
 	decide := func(id string) []push.Verdict {
 		t.Helper()
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
-		d, err := n.Handle(ctx, push.ArchiveAdded{
-			Account: account, Stanza: push.Stanza{ID: id, To: account, Class: push.ClassImportant},
-		})
+		d, err := n.Handle(ctx, messageTo(account, id))
 		require.ErrorIs(t, err, ErrAlone)
 		require.Len(t, d.Verdicts, 1)
 		return d.Verdicts

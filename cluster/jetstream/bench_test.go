@@ -20,10 +20,6 @@ type taker interface {
 	Handle(ctx context.Context, ev push.Event) (push.Decision, error)
 }
 
-type quiet struct{}
-
-func (quiet) Publish(context.Context, *push.Notification) error { return nil }
-
 var synced = flag.Bool("sync", false,
 	"in benchmarks, servers sync each append to disk before they acknowledge it")
 
@@ -99,7 +95,7 @@ func benchCluster(b *testing.B, servers int, wait bool, host push.Config) []*Nod
 	return nodes
 }
 
-var silent = push.Config{Host: "example.com", Publisher: quiet{}}
+var silent = push.Config{Host: "example.com", Publisher: acceptAll}
 
 const benchAccounts = 2000
 
@@ -189,7 +185,7 @@ func drive(b *testing.B, goroutines int, t func(i int) taker) {
 // "wait", 8 goroutines wait for each Decision.
 func BenchmarkEvents(b *testing.B) {
 	b.Run("engine", func(b *testing.B) {
-		e, err := push.New(push.Config{Host: "example.com", Publisher: quiet{}})
+		e, err := push.New(push.Config{Host: "example.com", Publisher: acceptAll})
 		if err != nil {
 			b.Fatal(err)
 		}

@@ -16,8 +16,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
@@ -45,7 +45,7 @@ func TestFullDisk(t *testing.T) {
 	disk := smallDisk(t, 12)
 	dir, ballast := filepath.Join(disk, "store"), filepath.Join(disk, "ballast")
 	require.NoError(t, os.WriteFile(ballast, make([]byte, 9<<20), 0o600))
-	svc := newService()
+	svc := new(double.Publisher)
 	one := func(c *Config) {
 		c.Partitions, c.Lease, c.Push.Policy.MinInterval = 1, time.Second, -1
 	}
@@ -54,16 +54,12 @@ func TestFullDisk(t *testing.T) {
 		srv, err := embedded.Start(embedded.Config{Dir: dir})
 		require.NoError(t, err)
 		defer srv.Close()
-		n := join(t, srv, "a", svc, one)
-		handle(t, n, push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone})
+		n := join(t, srv.Conn(), "a", svc, one)
+		handle(t, n, enable(juliet))
 		refused := 0
 		for i := 0; refused < 2 && i < 100_000; i++ {
 			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
-			_, err := n.Handle(ctx, push.ArchiveAdded{
-				Account: juliet, Stanza: push.Stanza{
-					ID: fmt.Sprintf("%01000d", i), To: juliet, Class: push.ClassImportant,
-				},
-			})
+			_, err := n.Handle(ctx, messageTo(juliet, fmt.Sprintf("%01000d", i)))
 			cancel()
 			if err == nil {
 				accepted++
@@ -82,22 +78,14 @@ func TestFullDisk(t *testing.T) {
 	srv, err := embedded.Start(embedded.Config{Dir: dir})
 	require.NoError(t, err)
 	defer srv.Close()
-	n := join(t, srv, "a", svc, one)
+	n := join(t, srv.Conn(), "a", svc, one)
 	handle(t, n, message("after"))
-	told := func() (sum int) {
-		svc.mu.Lock()
-		defer svc.mu.Unlock()
-		for _, n := range svc.notes {
-			sum += n.Count
-		}
-		return sum
-	}
 	assert.Eventually(t, func() bool {
-		return told() >= accepted+1
+		return stanzasSent(svc) >= accepted+1
 	}, time.Minute, 50*time.Millisecond, "notifications were lost")
 	t.Logf(
 		"%d events accepted, %d notified, %d of them sent again or refused with an unknown result",
-		accepted+1, told(), told()-accepted-1)
+		accepted+1, stanzasSent(svc), stanzasSent(svc)-accepted-1)
 }
 
 // TestFullDiskOfOneServer fills the disk of one of three servers. The others
@@ -255,10 +243,7 @@ func powerFailure(t *testing.T, servers, fail int, always bool,
 			for !off.Load() {
 				i := int(next.Add(1))
 				ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
-				_, err := f.procs[i%servers].handle(ctx, push.PushEnable{
-					Session: push.SessionID{Account: userAccount(i)},
-					Key:     push.Key{Service: "push.example.net", Node: "n1"},
-				})
+				_, err := f.procs[i%servers].handle(ctx, enable(userAccount(i)))
 				cancel()
 				if err == nil {
 					mu.Lock()
@@ -296,11 +281,7 @@ func powerFailure(t *testing.T, servers, fail int, always bool,
 	require.False(t, t.Failed(), "a server has not started again")
 	f.owned()
 	for i, a := range list {
-		f.must(i, push.ArchiveAdded{
-			Account: a.account, Stanza: push.Stanza{
-				ID: "m1", From: "romeo@example.net/x", To: a.account, Class: push.ClassImportant,
-			},
-		})
+		f.must(i, messageTo(a.account, "m1"))
 	}
 	count := func() (int, time.Duration) {
 		num, oldest := 0, time.Duration(0)

@@ -6,7 +6,6 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -23,7 +22,7 @@ import (
 
 // TestKill kills whole processes one after another, like kill -9. No accepted
 // event may be lost. A phone that was connected to the killed process must be
-// notified within ten seconds.
+// notified within ten seconds. Meanwhile other clients enable push.
 func TestKill(t *testing.T) {
 	t.Parallel() // mostly waits for leases and elections
 	f := newFleet(t, 3, nil, nil)
@@ -40,11 +39,10 @@ func TestKill(t *testing.T) {
 		time.Sleep(200 * time.Millisecond)
 		f.procs[victim].kill()
 		at := time.Now()
-		h := f.must((victim+1)%3, push.ArchiveAdded{
-			Account: account, Stanza: push.Stanza{
-				ID: "call", From: "romeo@example.net/x", To: account, Class: push.ClassImportant,
-			},
-		})
+		var enables sync.WaitGroup
+		enables.Go(func() { enableAfterKill(f, round, victim) })
+		defer enables.Wait()
+		h := f.must((victim+1)%3, messageTo(account, "call"))
 		require.NotEqual(t, "no-registration", h.Decision, "a node does not know the registration")
 		require.Eventually(t, func() bool {
 			return f.toldOf(account) > 0
@@ -54,6 +52,7 @@ func TestKill(t *testing.T) {
 		times = append(times, took)
 		t.Logf("round %d: %s killed, its phone notified after %v", round, f.procs[victim].cfg.Name,
 			took.Round(10*time.Millisecond))
+		enables.Wait()
 		f.procs[victim].start()
 		f.owned()
 	}
@@ -67,6 +66,40 @@ func TestKill(t *testing.T) {
 	// About 10 s on an idle machine, because the NATS servers need up to 9 s
 	// for an election.
 	assert.Less(t, times[len(times)-1], 20*time.Second)
+}
+
+// enableAfterKill lets clients enable push at the two other processes, while
+// some partitions have no owner. Hosts wait two seconds for an answer, and
+// clients try again. If a client was told that push is enabled, its phone must
+// be notified of a message that another node receives right afterwards. No
+// client may wait longer than it takes to find another owner.
+func enableAfterKill(f *fleet, round, victim int) {
+	t := f.t
+	others := slices.Delete(slices.Clone(f.procs), victim, victim+1)
+	var phones []connected
+	var wg sync.WaitGroup
+	for i := range 60 {
+		account := fmt.Sprintf("new-%d-%d@example.com", round, i)
+		phones = append(phones, connected{account: account})
+		wg.Go(func() {
+			began := time.Now()
+			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+			defer cancel()
+			for assert.NoError(t, ctx.Err()) {
+				if _, err := others[i%2].handleFor(ctx, 2*time.Second, enable(account)); err == nil {
+					break
+				}
+			}
+			// Otherwise the time depends more on the machine than on the code.
+			if testenv.Full {
+				assert.Less(t, time.Since(began), 6*time.Second)
+			}
+			others[1-i%2].must(t, messageTo(account, "m1"))
+		})
+		time.Sleep(50 * time.Millisecond)
+	}
+	wg.Wait()
+	f.rang(phones)
 }
 
 // TestKillSingle kills a single process with an embedded server, between a
@@ -88,19 +121,32 @@ func TestKillSingle(t *testing.T) {
 	l.end(t)
 }
 
-// TestStop suspends a process for longer than the lease. When it continues, it
-// must not change what the next owner has decided.
+// TestStop suspends a process, as on an overloaded machine. For a while after
+// the lease, it must not count as dead, because NATS still has its connection.
+// When it continues after a takeover, it must not change what the next owner
+// has decided.
 func TestStop(t *testing.T) {
-	t.Parallel() // mostly waits for leases and elections
+	t.Parallel()
 	f := newFleet(t, 3, nil, nil)
 	f.start()
 	f.owned()
+	phones := f.connect("phone", 20, 0)
+	f.call(phones, 0)
+	began := time.Now()
+	f.procs[0].signal(syscall.SIGSTOP)
+	time.Sleep(5 * time.Second) // the lease is 4 seconds, and a node may hang for 8
+	f.procs[0].signal(syscall.SIGCONT)
+	f.owned()
+	time.Sleep(4 * time.Second)
+	assert.LessOrEqual(t, len(f.rangAfter(began, phones)), 1, "connected phones that were notified")
+
 	f.slow.Store(int64(30 * time.Millisecond)) // so that a publish is always in flight
 	l := f.load(200, 4, 5*time.Millisecond)
 	for round := range rounds(5) {
+		time.Sleep(500 * time.Millisecond)
 		p := f.procs[round%3]
 		p.signal(syscall.SIGSTOP)
-		time.Sleep(7 * time.Second)
+		f.ownedBy(f.procs[(round+1)%3], f.procs[(round+2)%3])
 		p.signal(syscall.SIGCONT)
 		time.Sleep(2 * time.Second)
 		f.owned()
@@ -133,26 +179,6 @@ func TestOverloadedNodes(t *testing.T) {
 	l.end(t)
 }
 
-// TestSuspendedNodeIsNotDead suspends a process for longer than the lease, as
-// on an overloaded machine. It must not count as dead, because NATS still has
-// its connection. So phones that are connected to it and have just received a
-// message must not be notified.
-func TestSuspendedNodeIsNotDead(t *testing.T) {
-	t.Parallel()
-	f := newFleet(t, 3, nil, nil)
-	f.start()
-	f.owned()
-	phones := f.connect("phone", 20, 0)
-	f.call(phones, 0)
-	began := time.Now()
-	f.procs[0].signal(syscall.SIGSTOP)
-	time.Sleep(5 * time.Second) // the lease is 4 seconds, and a node may hang for 8
-	f.procs[0].signal(syscall.SIGCONT)
-	f.owned()
-	time.Sleep(4 * time.Second)
-	assert.LessOrEqual(t, len(f.rangAfter(began, phones)), 1, "number of notified phones, of 20")
-}
-
 // TestNotifiedAfterKill kills a process to which 100 phones are connected. Each
 // of them must be notified of a message that arrives right afterwards, 99 of
 // them within ten seconds. Phones that are connected to other processes must
@@ -176,74 +202,6 @@ func TestNotifiedAfterKill(t *testing.T) {
 	// Otherwise the time depends more on the machine than on the code.
 	if testenv.Full {
 		assert.Less(t, after[len(after)*98/100], 10*time.Second)
-	}
-}
-
-// TestEnableAfterNodeKilled kills a node. Clients then enable push at the other
-// nodes, while some partitions have no owner. Hosts wait two seconds for an
-// answer, and clients try again. If a client was told that push is enabled, its
-// phone must be notified of a message that another node receives right
-// afterwards. No client may wait longer than it takes to find another owner.
-func TestEnableAfterNodeKilled(t *testing.T) {
-	t.Parallel()
-	f := newFleet(t, 3, nil, nil)
-	f.start()
-	f.owned()
-	time.Sleep(2 * time.Second)
-	f.procs[0].kill()
-	var (
-		wg      sync.WaitGroup
-		longest atomic.Int64
-		refused atomic.Int64
-	)
-	const phones = 60
-	for i := range phones {
-		wg.Go(func() {
-			began := time.Now()
-			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
-			defer cancel()
-			account := userAccount(i)
-			for {
-				_, err := f.procs[1+i%2].handleFor(ctx, 2*time.Second, push.PushEnable{
-					Session: push.SessionID{Account: account},
-					Key:     push.Key{Service: "push.example.net", Node: "n1"},
-				})
-				if err == nil {
-					break
-				}
-				refused.Add(1)
-				if !assert.NoError(t, ctx.Err()) {
-					return
-				}
-			}
-			took := time.Since(began)
-			f.procs[2-i%2].must(t, push.ArchiveAdded{
-				Account: account, Stanza: push.Stanza{
-					ID: "m1", From: "romeo@example.net/x", To: account, Class: push.ClassImportant,
-				},
-			})
-			for was := longest.Load(); int64(took) > was &&
-				!longest.CompareAndSwap(was, int64(took)); was = longest.Load() {
-			}
-		})
-		time.Sleep(50 * time.Millisecond)
-	}
-	wg.Wait()
-	t.Logf("the slowest enable took %v; %d attempts were refused",
-		time.Duration(longest.Load()).Round(10*time.Millisecond), refused.Load())
-	rang := func() (n int) {
-		for i := range phones {
-			if f.toldOf(userAccount(i)) > 0 {
-				n++
-			}
-		}
-		return n
-	}
-	assert.Eventually(t, func() bool { return rang() == phones }, time.Minute, 50*time.Millisecond)
-	assert.Equal(t, phones, rang(), "number of notified phones")
-	// Otherwise the time depends more on the machine than on the code.
-	if testenv.Full {
-		assert.Less(t, time.Duration(longest.Load()), 6*time.Second)
 	}
 }
 
@@ -283,7 +241,8 @@ func TestKillAndStart(t *testing.T) {
 
 // TestRestartOfAll ends all processes one after another under load, by a kill
 // or an orderly end, and starts them again. Messages for phones whose process
-// had already ended must cause notifications after the restart.
+// had already ended must cause notifications after the restart. At last, all
+// processes end at once, so that none can hand over its partitions.
 func TestRestartOfAll(t *testing.T) {
 	t.Parallel()
 	f := newFleet(t, 3, nil, nil)
@@ -314,27 +273,7 @@ func TestRestartOfAll(t *testing.T) {
 	t.Logf("%d restarts of all processes; %d connected phones notified, %d stanzas published twice",
 		times, phones, twice)
 	l.end(t)
-}
 
-// TestStopAll stops all nodes and their NATS servers within seconds, one after
-// another or all at once. The last node cannot hand over its partitions, and
-// has no log.
-func TestStopAll(t *testing.T) {
-	t.Parallel()
-	f := newFleet(t, 3, nil, nil)
-	f.start()
-	f.owned()
-	list := f.connect("stop", 10, 0, 1, 2)
-	for _, p := range f.procs {
-		began := time.Now()
-		p.leave()
-		assert.Less(t, time.Since(began), time.Minute, "%s", p.cfg.Name)
-		t.Logf("%s stopped in %v", p.cfg.Name, time.Since(began).Round(10*time.Millisecond))
-	}
-	f.start()
-	f.owned()
-	f.call(list, 0)
-	f.rang(list)
 	var wg sync.WaitGroup
 	began := time.Now()
 	for _, p := range f.procs {
@@ -342,7 +281,6 @@ func TestStopAll(t *testing.T) {
 	}
 	wg.Wait()
 	assert.Less(t, time.Since(began), time.Minute)
-	t.Logf("all processes stopped in %v", time.Since(began).Round(10*time.Millisecond))
 }
 
 // TestCut cuts a node off from the others. It must return a specific error
@@ -365,16 +303,8 @@ func TestCut(t *testing.T) {
 			id := push.SessionID{Account: here, ID: "s1"}
 			f.procs[0].must(t, push.SessionOpen{Session: id, JID: here + "/phone"})
 			f.procs[0].must(t, push.PushEnable{
-				Session: id, Key: push.Key{Service: "push.example.net", Node: "n1"},
+				Session: id, Key: phone,
 			})
-			message := func(account, id string) push.Event {
-				return push.ArchiveAdded{
-					Account: account, Stanza: push.Stanza{
-						ID: id, From: "romeo@example.net/x", To: account,
-						Class: push.ClassImportant,
-					},
-				}
-			}
 			l := f.load(50, 2, 20*time.Millisecond)
 			time.Sleep(500 * time.Millisecond)
 
@@ -387,7 +317,7 @@ func TestCut(t *testing.T) {
 			go func() {
 				for time.Since(start) < 9*time.Second {
 					ctx, cancel := context.WithTimeout(context.Background(), 15*time.Second)
-					h, err := f.procs[0].handleFor(ctx, 2*time.Second, message(away, "cut1"))
+					h, err := f.procs[0].handleFor(ctx, 2*time.Second, messageTo(away, "cut1"))
 					cancel()
 					if err != nil && h.Unreachable {
 						req <- h
@@ -407,18 +337,15 @@ func TestCut(t *testing.T) {
 			}
 			// The others have taken over. For them, the session at the isolated
 			// node has ended.
-			f.procs[1].must(t, message(here, "m1"))
+			f.procs[1].must(t, messageTo(here, "m1"))
 			require.Eventually(t, func() bool {
 				return f.toldOf(here) > 0
 			}, time.Minute, 20*time.Millisecond)
 			// The isolated node does not know of a phone that enables push now.
 			// So it must not ignore messages to this phone.
 			late := "late@example.com"
-			f.must(1, push.PushEnable{
-				Session: push.SessionID{Account: late},
-				Key:     push.Key{Service: "push.example.net", Node: "n1"},
-			})
-			h, err := f.procs[0].handleFor(t.Context(), time.Second, message(late, "cut2"))
+			f.must(1, enable(late))
+			h, err := f.procs[0].handleFor(t.Context(), time.Second, messageTo(late, "cut2"))
 			ws.whole(t)
 			require.Error(t, err,
 				"the isolated node accepted an event of a phone that it does not know: %+v", h)
@@ -428,13 +355,13 @@ func TestCut(t *testing.T) {
 			// An event may still fail if it was in flight when the servers were
 			// connected again.
 			require.Eventually(t, func() bool {
-				_, err := f.procs[0].handleFor(t.Context(), 5*time.Second, message(late, "late1"))
+				_, err := f.procs[0].handleFor(t.Context(), 5*time.Second, messageTo(late, "late1"))
 				return err == nil
 			}, time.Minute, 20*time.Millisecond)
 			require.Eventually(t, func() bool {
 				return f.toldOf(late) >= 1
 			}, time.Minute, 20*time.Millisecond)
-			f.must(0, message(away, "cut1")) // the event is raised again, and is accepted now
+			f.must(0, messageTo(away, "cut1")) // the event is raised again, and is accepted now
 			f.owned()
 			require.Eventually(t, func() bool {
 				return f.toldOf(away) >= 1
@@ -449,7 +376,7 @@ func TestCut(t *testing.T) {
 				return f.procs[1].sessions(here) == 1
 			}, time.Minute, 100*time.Millisecond, "the owner does not know the session again")
 			before := f.toldOf(here)
-			f.procs[1].must(t, message(here, "m2"))
+			f.procs[1].must(t, messageTo(here, "m2"))
 			time.Sleep(1500 * time.Millisecond)
 			assert.Equal(t, before, f.toldOf(here), "a connected phone was notified")
 			l.halt()
@@ -516,7 +443,7 @@ func TestBrokenLink(t *testing.T) {
 		id := push.SessionID{Account: fmt.Sprintf("here%d@example.com", i), ID: "s1"}
 		f.procs[0].must(t, push.SessionOpen{Session: id, JID: id.Account + "/phone"})
 		f.procs[0].must(t,
-			push.PushEnable{Session: id, Key: push.Key{Service: "push.example.net", Node: "n1"}})
+			push.PushEnable{Session: id, Key: phone})
 		phones = append(phones, id)
 	}
 	l := f.load(50, 2, 20*time.Millisecond)
@@ -544,12 +471,7 @@ func TestBrokenLink(t *testing.T) {
 	}
 	before := taken()
 	for i, id := range phones {
-		f.must(1, push.ArchiveAdded{
-			Account: id.Account, Stanza: push.Stanza{
-				ID: fmt.Sprint("m", i), From: "romeo@example.net/x", To: id.Account,
-				Class: push.ClassImportant,
-			},
-		})
+		f.must(1, messageTo(id.Account, fmt.Sprint("m", i)))
 	}
 	time.Sleep(6 * time.Second)
 	for _, id := range phones {
@@ -578,10 +500,7 @@ func TestMajorityGone(t *testing.T) {
 	f.procs[2].kill()
 	for range 3 {
 		began := time.Now()
-		h, err := f.procs[0].handleFor(t.Context(), time.Second, push.ArchiveAdded{
-			Account: juliet,
-			Stanza:  push.Stanza{ID: "in-doubt", To: juliet, Class: push.ClassImportant},
-		})
+		h, err := f.procs[0].handleFor(t.Context(), time.Second, messageTo(juliet, "in-doubt"))
 		require.Error(t, err)
 		assert.True(t, h.Unreachable, "%v", err)
 		assert.Less(t, time.Since(began), 15*time.Second)

@@ -483,10 +483,16 @@ func (f *fleet) must(first int, ev push.Event) handled {
 // for a busy machine.
 func (f *fleet) owned() {
 	f.t.Helper()
+	f.ownedBy(f.procs...)
+}
+
+// ownedBy is like owned, but asks only the given processes.
+func (f *fleet) ownedBy(procs ...*proc) {
+	f.t.Helper()
 	for until := time.Now().Add(2 * time.Minute); ; time.Sleep(50 * time.Millisecond) {
 		n := 0
 		var said []string
-		for _, p := range f.procs {
+		for _, p := range procs {
 			if p.url() == "" {
 				continue
 			}
@@ -541,10 +547,7 @@ func (f *fleet) register(accounts []string) {
 		sem <- struct{}{}
 		wg.Go(func() {
 			defer func() { <-sem }()
-			f.must(i, push.PushEnable{
-				Session: push.SessionID{Account: a},
-				Key:     push.Key{Service: "push.example.net", Node: "n1"},
-			})
+			f.must(i, enable(a))
 		})
 	}
 	wg.Wait()
@@ -643,11 +646,7 @@ func (f *fleet) load(accounts, goroutines int, pause time.Duration) *load {
 				a := l.accounts[r.IntN(len(l.accounts))]
 				id := fmt.Sprint("m", l.n.Add(1))
 				first, at := r.IntN(len(f.procs)), time.Now()
-				h := f.must(first, push.ArchiveAdded{
-					Account: a, Stanza: push.Stanza{
-						ID: id, From: "romeo@example.net/x", To: a, Class: push.ClassImportant,
-					},
-				})
+				h := f.must(first, messageTo(a, id))
 				if h.Decision == "no-registration" {
 					f.t.Errorf("a node (n%d or a later one) does not know the registration of %s, %v after the load began and %v after the call",
 						first, a, time.Since(began), time.Since(at))
@@ -681,7 +680,7 @@ func (f *fleet) connect(name string, each int, procs ...int) (list []connected) 
 				id := push.SessionID{Account: c.account, ID: "s1"}
 				for _, ev := range []push.Event{
 					push.SessionOpen{Session: id, JID: c.account + "/phone"}, push.PushEnable{
-						Session: id, Key: push.Key{Service: "push.example.net", Node: "n1"},
+						Session: id, Key: phone,
 					},
 				} {
 					ctx, cancel := context.WithTimeout(f.t.Context(), 30*time.Second)
@@ -703,12 +702,7 @@ func (f *fleet) call(list []connected, over time.Duration) {
 	for i, c := range list {
 		wg.Go(func() {
 			time.Sleep(over * time.Duration(i) / time.Duration(len(list)))
-			h := f.must(rand.IntN(len(f.procs)), push.ArchiveAdded{
-				Account: c.account, Stanza: push.Stanza{
-					ID: "call", From: "romeo@example.net/x", To: c.account,
-					Class: push.ClassImportant,
-				},
-			})
+			h := f.must(rand.IntN(len(f.procs)), messageTo(c.account, "call"))
 			assert.NotEqual(f.t, "no-registration", h.Decision)
 		})
 	}

@@ -23,6 +23,7 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhost"
 	"github.com/xmpp-push/push/trace"
@@ -68,7 +69,7 @@ func TestDecisionTimeout(t *testing.T) {
 			return !waits()
 		}, time.Minute, time.Millisecond, "l.waiting is not empty after the call returned")
 	}
-	key := push.Key{Service: "push.example.net", Node: "n1"}
+	key := phone
 	lose(func() error {
 		_, err := n.Handle(context.Background(),
 			push.PushEnable{Session: push.SessionID{Account: "juliet@example.com"}, Key: key})
@@ -118,10 +119,7 @@ func TestEnableWithoutOwner(t *testing.T) {
 		cancel(context.DeadlineExceeded)
 		return <-result
 	}
-	ev := push.PushEnable{
-		Session: push.SessionID{Account: "juliet@example.com"},
-		Key:     push.Key{Service: "push.example.net", Node: "n1"},
-	}
+	ev := enable("juliet@example.com")
 	err := handle(ev)
 	require.ErrorIs(t, err, ErrUndecided)
 	require.ErrorIs(t, err, ErrUnreachable,
@@ -163,10 +161,9 @@ func TestEnableWithoutOwner(t *testing.T) {
 func TestEndedContext(t *testing.T) {
 	skipShort(t)
 	t.Parallel()
-	svc := newService()
-	n := join(t, start(t, embedded.Config{}), "a", svc)
-	handle(t, n, push.SessionOpen{Session: session("s1"), JID: juliet + "/phone"})
-	handle(t, n, push.PushEnable{Session: session("s1"), Key: phone})
+	svc := new(double.Publisher)
+	n := join(t, newNATS(t), "a", svc)
+	logIn(t, n)
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	for _, ev := range []push.Event{push.SessionClose{Session: session("s1")}, message("m1")} {
@@ -174,7 +171,7 @@ func TestEndedContext(t *testing.T) {
 			require.ErrorIs(t, err, ErrUnreachable)
 		}
 	}
-	svc.next(t, time.Minute)
+	awaitSent(t, svc, 1)
 	time.Sleep(time.Second)
 	assert.Zero(t, n.Status().Lives)
 }
@@ -186,8 +183,8 @@ func TestLargeEvents(t *testing.T) {
 	testenv.Slow(t)
 	skipShort(t)
 	t.Parallel()
-	svc := newService()
-	n := joinConn(t, dial(t, ownNATS(t, nil)), "a", svc, func(c *Config) {
+	svc := new(double.Publisher)
+	n := join(t, dial(t, ownNATS(t, nil)), "a", svc, func(c *Config) {
 		c.Push.Policy.IncludeBody = true
 	})
 	list := func(num, size int) (list []push.Stanza) {
@@ -199,21 +196,14 @@ func TestLargeEvents(t *testing.T) {
 		}
 		return list
 	}
-	handle(t, n, push.SessionOpen{Session: session("s1"), JID: juliet + "/phone"})
-	handle(t, n, push.PushEnable{Session: session("s1"), Key: phone})
+	logIn(t, n)
 	// told waits until the phone was notified of at least want messages. There
 	// can be more, because stanzas are sent again if there are more than a
 	// registration remembers.
 	told := func(want int) {
 		t.Helper()
 		assert.Eventually(t, func() bool {
-			svc.mu.Lock()
-			defer svc.mu.Unlock()
-			sum := 0
-			for _, n := range svc.notes {
-				sum += n.Count
-			}
-			return sum >= want
+			return stanzasSent(svc) >= want
 		}, time.Minute, 20*time.Millisecond, "fewer than %d messages", want)
 	}
 	large := func(ev push.Event) { // a busy machine needs time for many consecutive appends
@@ -259,14 +249,14 @@ type xmppServer struct {
 	dir      string // of the recording
 }
 
-func newXMPPServer(t *testing.T, srv *embedded.Server, name string, svc *service) *xmppServer {
+func newXMPPServer(t *testing.T, srv *embedded.Server, name string, svc push.Publisher) *xmppServer {
 	s := &xmppServer{dir: t.TempDir()}
 	var err error
 	s.recorder, err = trace.NewRecorder(trace.RecorderConfig{Dir: s.dir})
 	require.NoError(t, err)
 	cfg := push.Config{Host: "example.com", Publisher: svc, Observer: s.recorder.Observer()}
 	s.Host, s.node, err = pushhost.New(cfg, func(cfg push.Config) (*Node, error) {
-		return join(t, srv, name, svc, func(c *Config) { c.Push = cfg }), nil
+		return join(t, srv.Conn(), name, svc, func(c *Config) { c.Push = cfg }), nil
 	})
 	require.NoError(t, err)
 	s.AckTimeout = -1
@@ -306,7 +296,7 @@ func TestMessageOvertakesEndOfConnection(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			svc := newService()
+			svc := new(double.Publisher)
 			srv := start(t, embedded.Config{})
 			a := newXMPPServer(t, srv, "a", svc)
 			b := newXMPPServer(t, srv, "b", svc)
@@ -335,7 +325,7 @@ func TestMessageOvertakesEndOfConnection(t *testing.T) {
 			phone.FromClient(pushhost.XML(`<a xmlns="urn:xmpp:sm:3" h="2"/>`))
 			end(phone)
 
-			assert.Equal(t, 1, svc.next(t, time.Minute).Count)
+			assert.Equal(t, 1, awaitSent(t, svc, 1).Count)
 			// Handle returns when the recorder has all events so far.
 			handle(t, a.node, push.PushDisable{Session: session(""), Key: push.Key{Service: "x"}})
 			assert.Equal(t, []string{"m3"}, append(a.replay(t), b.replay(t)...))
@@ -347,11 +337,10 @@ func TestMessageOvertakesEndOfConnection(t *testing.T) {
 // very long IDs. The log must still learn of the end.
 func TestLongReceivedIDs(t *testing.T) {
 	t.Parallel()
-	n := join(t, start(t, embedded.Config{}), "a", newService(), func(c *Config) {
+	n := join(t, newNATS(t), "a", acceptAll, func(c *Config) {
 		c.Wait = true
 	})
-	handle(t, n, push.SessionOpen{Session: session("s1"), JID: juliet + "/phone"})
-	handle(t, n, push.PushEnable{Session: session("s1"), Key: phone})
+	logIn(t, n)
 	handle(t, n, message("m1"))
 	received := &push.Received{IDs: []string{"m1"}}
 	for i := range 100 {
@@ -460,18 +449,17 @@ func withInfo(ev push.Event, answers *push.Answers) push.Event {
 	return v.Interface().(push.Event)
 }
 
-// TestLogContainsNoTexts checks that texts are not written to the log, and that
-// a cluster nevertheless makes the same Decisions as a single Engine. This
-// concerns mentions of the user's nickname from the host or the client, texts
-// that cannot be read, and the user's own messages elsewhere.
-func TestLogContainsNoTexts(t *testing.T) {
+// TestDecisionsWithoutTexts checks that a cluster makes the same Decisions as a
+// single Engine, although its log has no texts. This concerns mentions of the
+// user's nickname from the host or the client, texts that cannot be read, and
+// the user's own messages elsewhere.
+func TestDecisionsWithoutTexts(t *testing.T) {
 	t.Parallel()
 	policy := push.Policy{MinInterval: -1}
-	svc := newService()
-	n := join(t, start(t, embedded.Config{}), "a", svc, func(c *Config) {
+	n := join(t, newNATS(t), "a", acceptAll, func(c *Config) {
 		c.Push.Policy, c.Wait, c.Lease = policy, true, time.Second
 	})
-	e, err := push.New(push.Config{Host: "example.com", Publisher: newService(), Policy: policy})
+	e, err := push.New(push.Config{Host: "example.com", Publisher: acceptAll, Policy: policy})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = e.Close(t.Context()) })
 	const room, other, set = "padua@rooms.example.net", "verona@rooms.example.net", "mantua@rooms.example.net"
@@ -488,7 +476,7 @@ func TestLogContainsNoTexts(t *testing.T) {
 	nobodyKnows := &push.ChatInfo{Settings: onMention.Settings}
 	for _, ev := range []push.Event{
 		push.PushEnable{Session: push.SessionID{Account: juliet}, Key: push.Key{Service: "push.example.net", Node: "tigase"}, Wishes: tigase},
-		push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone},
+		enable(juliet),
 	} {
 		_, err := e.Handle(t.Context(), ev)
 		require.NoError(t, err)

@@ -19,6 +19,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/freeport"
 )
 
@@ -150,56 +151,34 @@ func editStream(t *testing.T, js jetstream.JetStream, name string, change func(*
 	}, time.Minute, 100*time.Millisecond)
 }
 
-// service is a push service that counts its notifications.
-type service struct {
-	mu    sync.Mutex
-	notes []push.Notification
-	got   chan push.Notification
-}
-
-func (s *service) Publish(_ context.Context, n *push.Notification) error {
-	s.mu.Lock()
-	s.notes = append(s.notes, *n)
-	s.mu.Unlock()
-	select {
-	case s.got <- *n:
-	default:
-	}
-	return nil
-}
-
-func (s *service) next(t *testing.T, within time.Duration) push.Notification {
+// newNATS starts an embedded server, and returns its connection.
+func newNATS(t *testing.T) *nats.Conn {
 	t.Helper()
-	select {
-	case n := <-s.got:
-		return n
-	case <-time.After(within):
-		require.FailNow(t, "nothing was published", "within %v", within)
-		return push.Notification{}
-	}
+	return start(t, embedded.Config{}).Conn()
 }
 
-func (s *service) count() int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return len(s.notes)
-}
-
-func newService() *service { return &service{got: make(chan push.Notification, 1000)} }
-
-func join(t *testing.T, srv *embedded.Server, name string, svc push.Publisher,
-	change ...func(*Config)) *Node {
-	t.Helper()
+// configOf returns the Config of a node, with the given changes.
+func configOf(conn *nats.Conn, name string, svc push.Publisher, change ...func(*Config)) Config {
 	cfg := Config{
-		Conn: srv.Conn(), Node: name, Partitions: 8, Lease: 2 * time.Second,
+		Conn: conn, Node: name, Partitions: 8, Lease: 2 * time.Second,
 		Push: push.Config{Host: "example.com", Publisher: svc},
 	}
 	for _, c := range change {
 		c(&cfg)
 	}
+	return cfg
+}
+
+// acceptAll is a push service for tests that do not look at its notifications.
+var acceptAll = push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })
+
+// join starts a node that is closed at the end of the test.
+func join(t *testing.T, conn *nats.Conn, name string, svc push.Publisher,
+	change ...func(*Config)) *Node {
+	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	n, err := Join(ctx, cfg)
+	n, err := Join(ctx, configOf(conn, name, svc, change...))
 	require.NoError(t, err)
 	t.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
@@ -209,27 +188,13 @@ func join(t *testing.T, srv *embedded.Server, name string, svc push.Publisher,
 	return n
 }
 
-func joinConn(t *testing.T, conn *nats.Conn, name string, svc push.Publisher,
-	change ...func(*Config)) *Node {
-	t.Helper()
-	return join(t, nil, name, svc, append([]func(*Config){func(c *Config) {
-		c.Conn = conn
-	}}, change...)...)
-}
-
+// joinErr returns the error of Join. It closes the node at once.
 func joinErr(t *testing.T, within time.Duration, conn *nats.Conn, name string,
 	change ...func(*Config)) error {
 	t.Helper()
-	cfg := Config{
-		Conn: conn, Node: name, Partitions: 8, Lease: 2 * time.Second,
-		Push: push.Config{Host: "example.com", Publisher: newService()},
-	}
-	for _, c := range change {
-		c(&cfg)
-	}
 	ctx, cancel := context.WithTimeout(t.Context(), within)
 	defer cancel()
-	n, err := Join(ctx, cfg)
+	n, err := Join(ctx, configOf(conn, name, acceptAll, change...))
 	if err == nil {
 		_ = n.Close(ctx)
 	}
@@ -239,27 +204,21 @@ func joinErr(t *testing.T, within time.Duration, conn *nats.Conn, name string,
 // only returns the only node of a cluster, which owns all partitions.
 func only(t *testing.T, cfg Config) *Node {
 	t.Helper()
-	srv, err := embedded.Start(embedded.Config{Dir: t.TempDir()})
-	require.NoError(t, err)
-	t.Cleanup(srv.Close)
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	cfg.Conn, cfg.Node, cfg.Push.Host = srv.Conn(), "a", "example.com"
-	cfg.Push.Publisher = push.PublisherFunc(func(context.Context, *push.Notification) error {
-		return nil
-	})
-	n, err := Join(ctx, cfg)
-	require.NoError(t, err)
-	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
-		defer cancel()
-		_ = n.Close(ctx)
-	})
+	cfg.Conn = newNATS(t)
+	cfg.Node = "a"
+	cfg.Push.Host = "example.com"
+	cfg.Push.Publisher = acceptAll
+	n := join(t, nil, "", nil, func(c *Config) { *c = cfg })
 	require.Eventually(t, func() bool {
-		st := n.Status()
-		return st.Sum().Owned == cfg.Partitions
+		return owned(n) == cfg.Partitions
 	}, time.Minute, 5*time.Millisecond)
 	return n
+}
+
+// owned returns the number of partitions that a node owns.
+func owned(n *Node) int {
+	st := n.Status()
+	return st.Sum().Owned
 }
 
 // fakeNode returns a Node for tests of its parts. Its log is the stream FAKE.
@@ -299,6 +258,30 @@ func handle(t *testing.T, n *Node, ev push.Event) push.Decision {
 	return d
 }
 
+// logIn opens the session s1 of Juliet's phone, which enables push.
+func logIn(t *testing.T, n *Node) {
+	t.Helper()
+	handle(t, n, push.SessionOpen{Session: session("s1"), JID: juliet + "/phone"})
+	handle(t, n, push.PushEnable{Session: session("s1"), Key: phone})
+}
+
+// awaitSent waits for publish number n, counted from 1, and returns it.
+func awaitSent(t *testing.T, svc *double.Publisher, n int) push.Notification {
+	t.Helper()
+	require.Eventually(t, func() bool {
+		return len(svc.Published()) >= n
+	}, time.Minute, 5*time.Millisecond, "there are fewer than %d publishes", n)
+	return svc.Published()[n-1]
+}
+
+// stanzasSent returns the number of stanzas in all publishes.
+func stanzasSent(svc *double.Publisher) (sum int) {
+	for _, n := range svc.Published() {
+		sum += n.Count
+	}
+	return sum
+}
+
 const juliet = "juliet@example.com"
 
 var phone = push.Key{Service: "push.example.net", Node: "n1"}
@@ -307,13 +290,18 @@ func userAccount(i int) string { return fmt.Sprintf("user%d@example.com", i) }
 
 func session(id string) push.SessionID { return push.SessionID{Account: juliet, ID: id} }
 
-func message(id string) push.ArchiveAdded {
-	return push.ArchiveAdded{
-		Account: juliet, Stanza: push.Stanza{
-			ID: id, From: "romeo@example.net/orchard", To: juliet, Class: push.ClassImportant,
-			Body: "secret",
-		},
+// enable gives an account a phone without a session.
+func enable(account string) push.PushEnable {
+	return push.PushEnable{Session: push.SessionID{Account: account}, Key: phone}
+}
+
+func message(id string) push.ArchiveAdded { return messageTo(juliet, id) }
+
+func messageTo(account, id string) push.ArchiveAdded {
+	st := push.Stanza{
+		ID: id, From: "romeo@example.net/orchard", To: account, Class: push.ClassImportant,
 	}
+	return push.ArchiveAdded{Account: account, Stanza: st}
 }
 
 // syncBuffer is a buffer that is safe for concurrent use.

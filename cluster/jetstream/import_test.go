@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/cluster/jetstream/embedded"
+	"github.com/xmpp-push/push/internal/test/double"
 )
 
 // This file tests Import and Export.
@@ -31,38 +31,19 @@ func all(s push.Store, accounts int) iter.Seq2[push.Registration, error] {
 	}
 }
 
-// brokenStore is a Store whose List panics for some accounts.
-type brokenStore struct{ push.Store }
-
-func (s brokenStore) List(ctx context.Context, account string) ([]push.Registration, error) {
-	if account == userAccount(200) {
-		panic("the host's")
-	}
-	return s.Store.List(ctx, account)
-}
-
-// hangingStore is a Store whose List does not return.
-type hangingStore struct {
-	push.Store
-	end chan struct{}
-}
-
-func (s hangingStore) List(context.Context, string) ([]push.Registration, error) {
-	<-s.end
-	return nil, nil
-}
-
 // TestImportFromHangingStore checks that Import returns when its context ends.
 func TestImportFromHangingStore(t *testing.T) {
 	t.Parallel()
-	end := make(chan struct{})
-	n := join(t, start(t, embedded.Config{}), "a", newService())
-	t.Cleanup(func() { close(end) })
+	hanging := double.NewStore(func(context.Context, string, string) error {
+		<-t.Context().Done()
+		return nil
+	})
+	n := join(t, newNATS(t), "a", acceptAll)
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
 	done := make(chan error, 1)
 	go func() {
-		_, err := n.Import(ctx, hangingStore{end: end},
+		_, err := n.Import(ctx, hanging,
 			func(yield func(push.Registration, error) bool) {
 				yield(push.Registration{Account: juliet, Key: phone}, nil)
 			})
@@ -82,9 +63,9 @@ func TestImportAndExport(t *testing.T) {
 	skipShort(t)
 	t.Parallel()
 	const accounts = 300
-	svc := newService()
-	srv := start(t, embedded.Config{})
-	a, b := join(t, srv, "a", svc), join(t, srv, "b", svc)
+	svc := new(double.Publisher)
+	conn := newNATS(t)
+	a, b := join(t, conn, "a", svc), join(t, conn, "b", svc)
 	old := push.NewMemoryStore()
 	now := time.Now().UTC().Truncate(time.Second)
 	for i := range accounts {
@@ -122,7 +103,13 @@ func TestImportAndExport(t *testing.T) {
 		}
 	})
 	require.ErrorIs(t, err, broken)
-	_, err = a.Import(t.Context(), brokenStore{old}, all(old, accounts))
+	panicking := &double.Store{Store: old, Before: func(_ context.Context, _, account string) error {
+		if account == userAccount(200) {
+			panic("the host's")
+		}
+		return nil
+	}}
+	_, err = a.Import(t.Context(), panicking, all(old, accounts))
 	require.ErrorContains(t, err, "panicked")
 	n, err := a.Import(t.Context(), old, all(old, accounts))
 	require.NoError(t, err)
@@ -134,14 +121,10 @@ func TestImportAndExport(t *testing.T) {
 	require.Len(t, st.Registrations, 3)
 	assert.Equal(t, "item-not-found", st.Registrations[0].Health.Cause,
 		"a disabled registration must stay disabled")
-	handle(t, b, push.ArchiveAdded{
-		Account: userAccount(2), Stanza: push.Stanza{
-			ID: "m1", From: "romeo@example.net/x", To: userAccount(2), Class: push.ClassImportant,
-		},
-	})
+	handle(t, b, messageTo(userAccount(2), "m1"))
 	keys := map[string]bool{}
-	for range 2 {
-		n := svc.next(t, time.Minute)
+	for i := range 2 {
+		n := awaitSent(t, svc, i+1)
 		assert.Equal(t, "s2", n.Options[0].Values[0])
 		keys[n.Node] = true
 	}

@@ -22,6 +22,7 @@ import (
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhttp"
 	"github.com/xmpp-push/push/trace"
@@ -36,40 +37,23 @@ var (
 	_ pushhttp.Cluster = (*Node)(nil)
 )
 
-func TestOneNode(t *testing.T) {
+// TestEventWithoutRegistration checks that such an event stays on its node.
+func TestEventWithoutRegistration(t *testing.T) {
 	t.Parallel()
-	svc := newService()
-	n := join(t, start(t, embedded.Config{}), "a", svc)
+	n := join(t, newNATS(t), "a", acceptAll)
 	// A new node does not know yet that the account has no registrations.
 	require.Eventually(t, func() bool {
 		return handle(t, n, message("m0")).Reason == push.ReasonNoRegistration
 	}, time.Minute, 100*time.Millisecond)
 	assert.EqualValues(t, 1, n.Status().Kept)
-
-	handle(t, n, push.SessionOpen{Session: session("s1"), JID: juliet + "/phone"})
-	d := handle(t, n, push.PushEnable{Session: session("s1"), Key: phone})
-	require.NotEmpty(t, d.Changes, "Handle must return the owner's Decision on an enable")
-	assert.Equal(t, push.ChangeAdded, d.Changes[0].Kind)
-	handle(t, n, message("m1")) // the session is connected
-	handle(t, n, push.SessionClose{Session: session("s1")})
-	handle(t, n, message("m2"))
-	note := svc.next(t, time.Minute)
-	assert.Equal(t, 1, note.Count)
-	assert.Equal(t, phone, note.Key)
-
-	st, err := n.Inspect(t.Context(), juliet)
-	require.NoError(t, err)
-	require.Len(t, st.Registrations, 1)
-	assert.Empty(t, st.Sessions)
-	assert.Equal(t, 1, svc.count())
 }
 
 // TestWrongUse checks that wrong use returns an error at once, as with an
 // Engine. Such events do not count as accepted, and cause no panic.
 func TestWrongUse(t *testing.T) {
 	t.Parallel()
-	srv := start(t, embedded.Config{})
-	n := join(t, srv, "a", newService())
+	conn := newNATS(t)
+	n := join(t, conn, "a", acceptAll)
 	var nobody *push.Offline
 	for name, ev := range map[string]push.Event{
 		"nil": nil, "a pointer": &push.Offline{Account: juliet}, "a nil pointer": nobody,
@@ -127,29 +111,28 @@ func TestWrongUse(t *testing.T) {
 
 func TestSeveralNodes(t *testing.T) {
 	t.Parallel()
-	svc := newService()
-	srv := start(t, embedded.Config{})
+	svc := new(double.Publisher)
+	conn := newNATS(t)
 	var nodes []*Node
 	for i := range 3 {
-		nodes = append(nodes, join(t, srv, fmt.Sprint("n", i), svc))
+		nodes = append(nodes, join(t, conn, fmt.Sprint("n", i), svc))
 	}
 	a, b, c := nodes[0], nodes[1], nodes[2]
-	handle(t, a, push.SessionOpen{Session: session("s1"), JID: juliet + "/phone"})
-	handle(t, a, push.PushEnable{Session: session("s1"), Key: phone})
+	logIn(t, a)
 	// The other node knows at once that there is a registration with a
 	// connected session.
 	handle(t, b, message("m1"))
 	handle(t, a, push.HibernationStart{Session: session("s1")})
 	handle(t, c, message("m2"))
 	handle(t, a, push.StanzaQueued{Session: session("s1"), Stanza: message("m2").Stanza})
-	assert.Equal(t, 1, svc.next(t, time.Minute).Count)
+	assert.Equal(t, 1, awaitSent(t, svc, 1).Count)
 	// The session is resumed at b, and continues there.
 	handle(t, b, push.HibernationEnd{Session: session("s1")})
 	handle(t, a, message("m3"))
 	handle(t, b, push.SessionClose{Session: session("s1")})
 	handle(t, c, message("m3"))
 	handle(t, c, message("m3"))
-	assert.Equal(t, 1, svc.next(t, time.Minute).Count)
+	assert.Equal(t, 1, awaitSent(t, svc, 2).Count)
 	// The owner has decided all events when it answers a later one.
 	handle(t, c, push.PushDisable{Session: session(""), Key: push.Key{Service: "other.example"}})
 	require.EventuallyWithT(t, func(c *assert.CollectT) {
@@ -157,7 +140,7 @@ func TestSeveralNodes(t *testing.T) {
 			assert.Empty(c, n.Waiting())
 		}
 	}, time.Minute, 10*time.Millisecond)
-	assert.Equal(t, 2, svc.count())
+	assert.Len(t, svc.Published(), 2)
 
 	// All nodes name the one that has Juliet's registration.
 	require.EventuallyWithT(t, func(c *assert.CollectT) {
@@ -172,17 +155,17 @@ func TestSeveralNodes(t *testing.T) {
 	}, time.Minute, 50*time.Millisecond)
 }
 
-// TestJoinAndLeave starts and closes nodes under load. Nothing may be lost or
-// published twice.
+// TestJoinAndLeave starts and closes nodes under load, also in the middle of
+// takeovers. Nothing may be lost or published twice.
 func TestJoinAndLeave(t *testing.T) {
 	skipShort(t)
 	t.Parallel()
-	svc := newService()
-	srv := start(t, embedded.Config{})
+	svc := new(double.Publisher)
+	conn := newNATS(t)
 	// The lease must be long enough for a busy machine. Another test covers
 	// nodes that count as dead by mistake.
 	quick := func(c *Config) { c.Push.Policy.MinInterval, c.Lease = -1, 6*time.Second }
-	nodes := []*Node{join(t, srv, "n0", svc, quick), join(t, srv, "n1", svc, quick)}
+	nodes := []*Node{join(t, conn, "n0", svc, quick), join(t, conn, "n1", svc, quick)}
 	var mu sync.RWMutex
 	pick := func(i int) *Node {
 		mu.RLock()
@@ -191,8 +174,7 @@ func TestJoinAndLeave(t *testing.T) {
 	}
 	const accounts = 40
 	for i := range accounts {
-		handle(t, pick(i),
-			push.PushEnable{Session: push.SessionID{Account: userAccount(i)}, Key: phone})
+		handle(t, pick(i), enable(userAccount(i)))
 	}
 	stop := make(chan struct{})
 	var accepted [accounts]atomic.Int64
@@ -207,11 +189,7 @@ func TestJoinAndLeave(t *testing.T) {
 				case <-time.After(time.Millisecond):
 				}
 				i := r.IntN(accounts)
-				ev := push.ArchiveAdded{
-					Account: userAccount(i), Stanza: push.Stanza{
-						ID: fmt.Sprint(g, "-", n), To: userAccount(i), Class: push.ClassImportant,
-					},
-				}
+				ev := messageTo(userAccount(i), fmt.Sprint(g, "-", n))
 				for {
 					ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 					d, err := pick(r.IntN(100)).Handle(ctx, ev)
@@ -227,17 +205,23 @@ func TestJoinAndLeave(t *testing.T) {
 			}
 		})
 	}
-	rounds := 2
+	rounds := 4
 	if testenv.Full {
-		rounds = 15
+		rounds = 16
 	}
 	for round := range rounds {
-		n := join(t, srv, fmt.Sprint("x", round), svc, quick)
+		n := join(t, conn, fmt.Sprint("x", round), svc, quick)
 		mu.Lock()
 		nodes = append(nodes, n)
 		mu.Unlock()
-		time.Sleep(4 * time.Second)
+		// A new node participates after half a lease, and takes its partitions
+		// an eighth of a lease later. It leaves before or during that, or another
+		// node leaves.
+		time.Sleep(3*time.Second + time.Duration(round%4)*380*time.Millisecond)
 		mu.Lock()
+		if round%2 == 0 {
+			slices.Reverse(nodes)
+		}
 		leaving := nodes[0]
 		nodes = nodes[1:]
 		mu.Unlock()
@@ -247,35 +231,18 @@ func TestJoinAndLeave(t *testing.T) {
 	}
 	close(stop)
 	wg.Wait()
-	told := func() map[string]int {
-		svc.mu.Lock()
-		defer svc.mu.Unlock()
-		m := make(map[string]int)
-		for _, n := range svc.notes {
-			m[n.Account] += n.Count
-		}
-		return m
-	}
-	sum := 0
 	require.Eventually(t, func() bool {
-		m := told()
-		sum = 0
 		for i := range accounts {
-			sum += int(accepted[i].Load())
-			if m[userAccount(i)] < int(accepted[i].Load()) {
+			if svc.Accepted(userAccount(i)) < int(accepted[i].Load()) {
 				return false
 			}
 		}
 		return true
 	}, time.Minute, 50*time.Millisecond, "notifications were lost")
 	time.Sleep(time.Second)
-	m := told()
 	for i := range accounts {
-		assert.EqualValues(t, accepted[i].Load(), m[userAccount(i)], userAccount(i))
+		assert.EqualValues(t, accepted[i].Load(), svc.Accepted(userAccount(i)), userAccount(i))
 	}
-	t.Logf(
-		"%d nodes joined and %d left; %d events accepted, %d publishes, each stanza published once",
-		rounds, rounds, sum, svc.count())
 }
 
 // verdicts collects the notifications, from all nodes that make Decisions.
@@ -355,21 +322,19 @@ func TestDifferential(t *testing.T) {
 				}
 			}
 			one, three := verdicts{raised: raised}, verdicts{raised: raised}
-			svc := newService()
 			e, err := push.New(push.Config{
-				Host: "example.com", Publisher: svc, Policy: policy, Observer: one.observer(),
+				Host: "example.com", Publisher: acceptAll, Policy: policy, Observer: one.observer(),
 			})
 			require.NoError(t, err)
 			for _, ev := range events {
 				_, err := e.Handle(t.Context(), ev)
 				require.NoError(t, err)
 			}
-			srv := start(t, embedded.Config{})
-			svc3 := newService()
+			conn := newNATS(t)
 			var nodes []*Node
 			for i := range 3 {
 				nodes = append(nodes,
-					join(t, srv, fmt.Sprint("n", i), svc3, func(c *Config) {
+					join(t, conn, fmt.Sprint("n", i), acceptAll, func(c *Config) {
 						c.Push.Policy, c.Push.Observer, c.Wait, c.Lease = policy, three.observer(),
 							true, 10*time.Second
 					}))
@@ -488,78 +453,6 @@ func randomEvents(seed uint64, n int) []push.Event {
 	return list
 }
 
-// TestCloseDuringTakeover checks that nothing is lost or sent twice if nodes
-// join and leave in the middle of takeovers.
-func TestCloseDuringTakeover(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow; TestJoinAndLeave covers a single join and leave")
-	}
-	t.Parallel()
-	svc := newService()
-	srv := start(t, embedded.Config{})
-	quick := func(c *Config) { c.Push.Policy.MinInterval, c.Lease = -1, 6*time.Second }
-	a := join(t, srv, "a", svc, quick)
-	const accounts = 20
-	for i := range accounts {
-		handle(t, a, push.PushEnable{Session: push.SessionID{Account: userAccount(i)}, Key: phone})
-	}
-	var accepted atomic.Int64
-	stop := make(chan struct{})
-	var wg sync.WaitGroup
-	end := sync.OnceFunc(func() {
-		close(stop)
-		wg.Wait()
-	})
-	defer end()
-	wg.Go(func() {
-		for n := 0; ; n++ {
-			select {
-			case <-stop:
-				return
-			case <-time.After(2 * time.Millisecond):
-			}
-			u := userAccount(n % accounts)
-			ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-			_, err := a.Handle(ctx, push.ArchiveAdded{
-				Account: u,
-				Stanza:  push.Stanza{ID: fmt.Sprint(n), To: u, Class: push.ClassImportant},
-			})
-			cancel()
-			if assert.NoError(t, err) {
-				accepted.Add(1)
-			}
-		}
-	})
-	// A new node participates after half a lease, and takes its partitions an
-	// eighth of a lease later: leave before, during and after that.
-	for i := range 4 {
-		n := join(t, srv, fmt.Sprint("x", i), svc, quick)
-		time.Sleep(3*time.Second + time.Duration(i)*time.Millisecond*380)
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		require.NoError(t, n.Close(ctx))
-		cancel()
-		_, err := n.Handle(t.Context(), message("late"))
-		require.True(t, err == nil || errors.Is(err, push.ErrClosed), "%v", err)
-	}
-	end()
-	told := func() (sum int64) {
-		svc.mu.Lock()
-		defer svc.mu.Unlock()
-		for _, n := range svc.notes {
-			sum += int64(n.Count)
-		}
-		return sum
-	}
-	if !assert.Eventually(t, func() bool {
-		return told() >= accepted.Load()
-	}, time.Minute, 50*time.Millisecond, "notifications were lost") {
-		t.Fatalf("%d events accepted, %d notified; status: %+v", accepted.Load(), told(),
-			a.Status())
-	}
-	time.Sleep(500 * time.Millisecond)
-	assert.Equal(t, accepted.Load(), told())
-}
-
 // TestCloseWhileReading closes a node during a takeover. The node first reads
 // the log, so that it can release the partition. That can take long, and must
 // not count as a log that does not answer.
@@ -618,7 +511,7 @@ func TestCloseDuringHook(t *testing.T) {
 	skipShort(t)
 	t.Parallel()
 	end, called := make(chan struct{}), make(chan struct{}, 1)
-	n := join(t, start(t, embedded.Config{}), "a", newService(), func(c *Config) {
+	n := join(t, newNATS(t), "a", acceptAll, func(c *Config) {
 		c.Push.HookTimeout = 50 * time.Second
 		c.Push.Observer = &push.Observer{Decided: func(uint64, time.Time, push.Event,
 			*push.Decision, time.Duration) {

@@ -17,8 +17,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
+	"github.com/xmpp-push/push/internal/test/double"
 )
 
 // This file tests the names, heartbeats and incarnations of nodes.
@@ -27,15 +27,15 @@ import (
 // node, and that the other node continues.
 func TestJoinNameInUse(t *testing.T) {
 	t.Parallel()
-	svc := newService()
-	srv := start(t, embedded.Config{})
-	n := join(t, srv, "a", svc)
-	err := joinErr(t, time.Minute, srv.Conn(), "a")
+	svc := new(double.Publisher)
+	conn := newNATS(t)
+	n := join(t, conn, "a", svc)
+	err := joinErr(t, time.Minute, conn, "a")
 	require.ErrorIs(t, err, ErrName)
 	assert.ErrorContains(t, err, `"a" has been running since 20`)
-	handle(t, n, push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone})
+	handle(t, n, enable(juliet))
 	handle(t, n, message("m1"))
-	svc.next(t, time.Minute)
+	awaitSent(t, svc, 1)
 	assert.False(t, n.Status().Outdated)
 }
 
@@ -44,7 +44,7 @@ func TestJoinNameInUse(t *testing.T) {
 // from its next event.
 func TestJoinSameNameConcurrently(t *testing.T) {
 	t.Parallel()
-	srv := start(t, embedded.Config{})
+	conn := newNATS(t)
 	type joined struct {
 		n   *Node
 		err error
@@ -55,8 +55,8 @@ func TestJoinSameNameConcurrently(t *testing.T) {
 	for range 2 {
 		go func() {
 			n, err := Join(ctx, Config{
-				Conn: srv.Conn(), Node: "a", Partitions: 4, Lease: time.Second,
-				Push: push.Config{Host: "example.com", Publisher: newService()},
+				Conn: conn, Node: "a", Partitions: 4, Lease: time.Second,
+				Push: push.Config{Host: "example.com", Publisher: acceptAll},
 			})
 			got <- joined{n, err}
 		}()
@@ -77,9 +77,7 @@ func TestJoinSameNameConcurrently(t *testing.T) {
 	require.Eventually(t, func() bool {
 		left := refused
 		for _, n := range nodes {
-			if _, err := n.Handle(ctx, push.PushEnable{
-				Session: push.SessionID{Account: juliet}, Key: phone,
-			}); errors.Is(err, ErrName) {
+			if _, err := n.Handle(ctx, enable(juliet)); errors.Is(err, ErrName) {
 				left++
 			} else {
 				require.NoError(t, err)
@@ -129,7 +127,7 @@ func TestBeginIncarnationUnderLoad(t *testing.T) {
 	defer cancel()
 	const accounts = 64
 	account := func(i int) string { return fmt.Sprintf("user%d@example.com", i%accounts) }
-	key := push.Key{Service: "push.example.net", Node: "n1"}
+	key := phone
 	for i := range accounts {
 		id := push.SessionID{Account: account(i), ID: "s1"}
 		for _, ev := range []push.Event{
@@ -151,11 +149,7 @@ func TestBeginIncarnationUnderLoad(t *testing.T) {
 				default:
 				}
 				a := account(g + 7*i)
-				if _, err := n.Handle(ctx, push.ArchiveAdded{
-					Account: a, Stanza: push.Stanza{
-						ID: fmt.Sprint(g, "-", i), To: a, Class: push.ClassImportant,
-					},
-				}); !assert.NoError(t, err) {
+				if _, err := n.Handle(ctx, messageTo(a, fmt.Sprint(g, "-", i))); !assert.NoError(t, err) {
 					return
 				}
 			}
@@ -203,21 +197,14 @@ func TestBeginIncarnationUnderLoad(t *testing.T) {
 func TestClockSetBack(t *testing.T) {
 	skipShort(t)
 	t.Parallel()
-	srv, err := embedded.Start(embedded.Config{Dir: t.TempDir()})
-	require.NoError(t, err)
-	t.Cleanup(srv.Close)
+	conn := newNATS(t)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	account, key := "juliet@example.com", push.Key{Service: "push.example.net", Node: "n1"}
+	account, key := "juliet@example.com", phone
 	start := func(off time.Duration) *Node {
 		n, err := joinAt(ctx, Config{
-			Conn: srv.Conn(), Node: "a", Partitions: 1, Lease: time.Second, Wait: true,
-			Push: push.Config{
-				Host: "example.com",
-				Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
-					return nil
-				}),
-			},
+			Conn: conn, Node: "a", Partitions: 1, Lease: time.Second, Wait: true,
+			Push: push.Config{Host: "example.com", Publisher: acceptAll},
 		}, func() time.Time { return time.Now().Add(off) })
 		require.NoError(t, err)
 		return n
@@ -230,11 +217,7 @@ func TestClockSetBack(t *testing.T) {
 	for i, off := range []time.Duration{0, -24 * time.Hour, 0} {
 		n = start(off)
 		n.beginAgain() // and in another incarnation
-		d, err = n.Handle(ctx, push.ArchiveAdded{
-			Account: account, Stanza: push.Stanza{
-				ID: string(rune('a' + i)), To: account, Class: push.ClassImportant,
-			},
-		})
+		d, err = n.Handle(ctx, messageTo(account, string(rune('a'+i))))
 		require.NoError(t, err)
 		require.Len(t, d.Verdicts, 1, "the event was accepted but not decided")
 		assert.True(t, d.Verdicts[0].Notify)

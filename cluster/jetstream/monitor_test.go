@@ -22,6 +22,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
@@ -57,12 +58,12 @@ func TestStorageLimit(t *testing.T) {
 
 // overfill passes 40 MB of events to a node.
 func overfill(t *testing.T, conn *nats.Conn) {
-	n := joinConn(t, conn, "a", newService(), func(c *Config) {
+	n := join(t, conn, "a", acceptAll, func(c *Config) {
 		c.SnapshotEvery = 1 << 30
 	})
 	const events, accounts = 2000, 64 // in all partitions together
 	for i := range accounts {
-		handle(t, n, push.PushEnable{Session: push.SessionID{Account: userAccount(i)}, Key: phone})
+		handle(t, n, enable(userAccount(i)))
 	}
 	var wg sync.WaitGroup
 	var accepted, next atomic.Int64
@@ -112,14 +113,14 @@ func TestLogFitsIntoServers(t *testing.T) {
 		})
 	}
 	conn := dial(t, s)
-	joinConn(t, conn, "a", newService())
+	join(t, conn, "a", acceptAll)
 	assert.EqualValues(t, 68<<20, logOf(t, conn).CachedInfo().Config.MaxBytes)
 }
 
 // TestLogWithoutLimit uses a log that an earlier version has created.
 func TestLogWithoutLimit(t *testing.T) {
 	t.Parallel()
-	conn := start(t, embedded.Config{}).Conn()
+	conn := newNATS(t)
 	require.NoError(t, joinErr(t, time.Minute, conn, "a"))
 	cfg := logOf(t, conn).CachedInfo().Config
 	cfg.MaxBytes = -1
@@ -163,10 +164,10 @@ func TestStorageLimitWithLateAnswers(t *testing.T) {
 	require.NoError(t, s.GlobalAccount().UpdateJetStreamLimits(
 		map[string]server.JetStreamAccountLimits{"": {MaxStore: 16 << 20, MaxMemory: -1}}))
 	var answers slowDialer
-	n := joinConn(t, dial(t, s, nats.SetCustomDialer(&answers)), "a", newService())
+	n := join(t, dial(t, s, nats.SetCustomDialer(&answers)), "a", acceptAll)
 	const accounts = 32 // enough for all partitions
 	for i := range accounts {
-		handle(t, n, push.PushEnable{Session: push.SessionID{Account: userAccount(i)}, Key: phone})
+		handle(t, n, enable(userAccount(i)))
 	}
 	for i := 0; n.Status().Bytes < 12<<20; i++ {
 		handle(t, n, largeEvent(userAccount(i%accounts), i, 120_000))
@@ -193,9 +194,9 @@ func TestStorageFullOfOtherData(t *testing.T) {
 	skipShort(t)
 	t.Parallel()
 	srv := start(t, embedded.Config{MaxBytes: 32 << 20})
-	svc := newService()
-	n := join(t, srv, "a", svc, func(c *Config) { c.Lease = time.Second })
-	handle(t, n, push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone})
+	svc := new(double.Publisher)
+	n := join(t, srv.Conn(), "a", svc, func(c *Config) { c.Lease = time.Second })
+	handle(t, n, enable(juliet))
 	js := manage(t, srv.Conn())
 	_, err := js.CreateStream(t.Context(),
 		jetstream.StreamConfig{Name: "ORDERS", Subjects: []string{"orders"}})
@@ -213,7 +214,7 @@ func TestStorageFullOfOtherData(t *testing.T) {
 	}, time.Minute, 20*time.Millisecond, "%v", err)
 	require.NoError(t, js.DeleteStream(t.Context(), "ORDERS"))
 	handle(t, n, message("m2"))
-	svc.next(t, time.Minute)
+	awaitSent(t, svc, 1)
 }
 
 // TestBudgetOfEmptyLog checks that events wait in time if the log was nearly
@@ -232,12 +233,12 @@ func TestBudgetOfEmptyLog(t *testing.T) {
 // would lose events. The nodes report this, and no other node can join.
 func TestEditedStreamIsReported(t *testing.T) {
 	t.Parallel()
-	srv := start(t, embedded.Config{})
+	conn := newNATS(t)
 	var out syncBuffer
-	join(t, srv, "a", newService(), func(c *Config) {
+	join(t, conn, "a", acceptAll, func(c *Config) {
 		c.Lease, c.Push.Logger = time.Second, slog.New(slog.NewTextHandler(&out, nil))
 	})
-	js := manage(t, srv.Conn())
+	js := manage(t, conn)
 	for _, name := range []string{"PUSH_LOG", "KV_push_registrations", "KV_push_snapshots"} {
 		s, err := js.Stream(t.Context(), name)
 		require.NoError(t, err)
@@ -249,7 +250,7 @@ func TestEditedStreamIsReported(t *testing.T) {
 		require.Eventually(t, func() bool {
 			return strings.Contains(out.String(), says)
 		}, time.Minute, 20*time.Millisecond, "%s", &out)
-		err = joinErr(t, 30*time.Second, srv.Conn(), "b")
+		err = joinErr(t, 30*time.Second, conn, "b")
 		require.ErrorIs(t, err, ErrConfig)
 		require.ErrorContains(t, err, says)
 		cfg.MaxAge = 0
@@ -266,16 +267,15 @@ func TestEditedStreamIsReported(t *testing.T) {
 func TestEditedRetention(t *testing.T) {
 	skipShort(t)
 	t.Parallel()
-	srv := start(t, embedded.Config{})
-	svc := newService()
-	a := join(t, srv, "a", svc, func(c *Config) { c.Push.Policy.MinInterval = -1 })
-	b := join(t, srv, "b", svc, func(c *Config) { c.Push.Policy.MinInterval = -1 })
+	conn := newNATS(t)
+	svc := new(double.Publisher)
+	a := join(t, conn, "a", svc, func(c *Config) { c.Push.Policy.MinInterval = -1 })
+	b := join(t, conn, "b", svc, func(c *Config) { c.Push.Policy.MinInterval = -1 })
 	nodes := []*Node{a, b}
-	js := manage(t, srv.Conn())
+	js := manage(t, conn)
 	const phones = 40
 	for i := range phones {
-		handle(t, nodes[i%2],
-			push.PushEnable{Session: push.SessionID{Account: userAccount(i)}, Key: phone})
+		handle(t, nodes[i%2], enable(userAccount(i)))
 	}
 	editStream(t, js, "PUSH_LOG", func(c *jetstream.StreamConfig) {
 		c.Retention = jetstream.InterestPolicy
@@ -287,12 +287,7 @@ func TestEditedRetention(t *testing.T) {
 		require.Less(t, time.Since(begun), 2*time.Minute, "the nodes do not notice the setting")
 		account := userAccount(i % phones)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		_, err := nodes[i/phones%2].Handle(ctx, push.ArchiveAdded{
-			Account: account, Stanza: push.Stanza{
-				ID: fmt.Sprint("m", i), From: "romeo@example.net/x", To: account,
-				Class: push.ClassImportant,
-			},
-		})
+		_, err := nodes[i/phones%2].Handle(ctx, messageTo(account, fmt.Sprint("m", i)))
 		cancel()
 		if err == nil {
 			accepted[account]++
@@ -311,15 +306,9 @@ func TestEditedRetention(t *testing.T) {
 		c.Retention = jetstream.LimitsPolicy
 	})
 	missing := func() (list []string) {
-		told := make(map[string]int)
-		svc.mu.Lock()
-		for _, n := range svc.notes {
-			told[n.Account] += n.Count
-		}
-		svc.mu.Unlock()
 		for account, want := range accepted {
-			if told[account] < want {
-				list = append(list, fmt.Sprintf("%s %d of %d", account, told[account], want))
+			if told := svc.Accepted(account); told < want {
+				list = append(list, fmt.Sprintf("%s %d of %d", account, told, want))
 			}
 		}
 		return list
@@ -354,7 +343,7 @@ func TestEditedCopies(t *testing.T) {
 			first = srv
 		}
 	}
-	n := join(t, first, "a", newService())
+	n := join(t, first.Conn(), "a", acceptAll)
 	js := manage(t, first.Conn())
 	require.Empty(t, n.Status().Edited)
 	for name, copies := range map[string]int{"PUSH_LOG": 1, "KV_push_snapshots": 1} {
@@ -368,7 +357,7 @@ func TestEditedCopies(t *testing.T) {
 	for range 20 { // wait for the election of a leader
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		_, err = n.Handle(ctx,
-			push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone})
+			enable(juliet))
 		cancel()
 		if !errors.Is(err, ErrUnreachable) {
 			break

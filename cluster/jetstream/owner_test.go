@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/cluster/jetstream/embedded"
+	"github.com/xmpp-push/push/internal/test/double"
 )
 
 // This file tests the work of a partition's owner.
@@ -20,21 +20,20 @@ import (
 func TestHandOverWhilePublisherHangs(t *testing.T) {
 	skipShort(t)
 	t.Parallel()
-	srv := start(t, embedded.Config{})
-	svc := newService()
-	hang := push.PublisherFunc(func(ctx context.Context, n *push.Notification) error {
-		_ = svc.Publish(ctx, n)
+	conn := newNATS(t)
+	svc := new(double.Publisher)
+	hang := &double.Publisher{Reply: func(context.Context, *push.Notification) error {
 		<-t.Context().Done()
 		return nil
-	})
+	}}
 	quick := func(c *Config) { c.Push.Policy.ReplyTimeout = 200 * time.Millisecond }
-	a := join(t, srv, "a", hang, quick)
-	handle(t, a, push.PushEnable{Session: session(""), Key: phone})
+	a := join(t, conn, "a", hang, quick)
+	handle(t, a, enable(juliet))
 	handle(t, a, message("m1"))
-	svc.next(t, time.Minute)
-	join(t, srv, "b", svc, quick)
+	awaitSent(t, hang, 1)
+	join(t, conn, "b", svc, quick)
 	require.NoError(t, closeWithin(t, a, time.Minute))
-	svc.next(t, time.Minute)
+	awaitSent(t, svc, 1)
 }
 
 // TestAdvice checks that Advice reaches the node that has the session, no
@@ -42,8 +41,7 @@ func TestHandOverWhilePublisherHangs(t *testing.T) {
 func TestAdvice(t *testing.T) {
 	skipShort(t)
 	t.Parallel()
-	srv := start(t, embedded.Config{})
-	svc := newService()
+	conn := newNATS(t)
 	type advice struct {
 		node    string
 		session push.SessionID
@@ -53,7 +51,7 @@ func TestAdvice(t *testing.T) {
 	var nodes []*Node
 	for i := range 3 {
 		name := fmt.Sprint("n", i)
-		nodes = append(nodes, join(t, srv, name, svc, func(c *Config) {
+		nodes = append(nodes, join(t, conn, name, acceptAll, func(c *Config) {
 			c.Lease = 6 * time.Second
 			c.Push.Resumption = resumption(func(s push.SessionID, d time.Duration) {
 				got <- advice{name, s, d}

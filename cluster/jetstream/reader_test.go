@@ -15,10 +15,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
+	"github.com/xmpp-push/push/internal/test/double"
 )
 
 // This file tests how an owner reads the log.
@@ -456,19 +455,18 @@ func asBefore(t *testing.T, conn *nats.Conn) {
 func TestLogOfOlderVersion(t *testing.T) {
 	skipShort(t)
 	t.Parallel()
-	srv := start(t, embedded.Config{})
-	a := join(t, srv, "a", newService(), func(c *Config) {
+	conn := newNATS(t)
+	a := join(t, conn, "a", acceptAll, func(c *Config) {
 		c.Wait, c.Lease = true, time.Second
 	})
-	asBefore(t, srv.Conn())
-	handle(t, a, push.SessionOpen{Session: session("s1"), JID: juliet + "/phone"})
-	handle(t, a, push.PushEnable{Session: session("s1"), Key: phone})
+	asBefore(t, conn)
+	logIn(t, a)
 	// Until the node has noticed the change, which can take long on a busy
 	// machine.
 	for try := 0; ; try++ {
 		began := time.Now()
 		for i := range 20 {
-			handle(t, a, message(itoa(try)+"-"+itoa(i)))
+			handle(t, a, message(fmt.Sprint(try, "-", i)))
 		}
 		if time.Since(began) < 5*time.Second {
 			break
@@ -476,12 +474,12 @@ func TestLogOfOlderVersion(t *testing.T) {
 		require.Less(t, try, 20,
 			"20 events would take ten seconds, with nobody who says that there is something")
 	}
-	join(t, srv, "b", newService())
+	join(t, conn, "b", acceptAll)
 	require.Eventually(t, func() bool {
-		return logOf(t, srv.Conn()).CachedInfo().Config.RePublish != nil
+		return logOf(t, conn).CachedInfo().Config.RePublish != nil
 	}, time.Minute, 10*time.Millisecond)
 	for i := range 20 {
-		handle(t, a, message("again "+itoa(i)))
+		handle(t, a, message(fmt.Sprint("again ", i)))
 	}
 }
 
@@ -492,13 +490,13 @@ func TestReconnects(t *testing.T) {
 	skipShort(t)
 	t.Parallel()
 	s := ownNATS(t, nil)
-	svc := newService()
+	svc := new(double.Publisher)
 	var conns []*nats.Conn
 	var nodes []*Node
 	for _, name := range []string{"a", "b"} {
 		conn := dial(t, s, nats.ReconnectWait(10*time.Millisecond))
 		conns = append(conns, conn)
-		nodes = append(nodes, joinConn(t, conn, name, svc, func(c *Config) {
+		nodes = append(nodes, join(t, conn, name, svc, func(c *Config) {
 			c.Push.Policy.MinInterval = -1
 		}))
 	}
@@ -508,8 +506,7 @@ func TestReconnects(t *testing.T) {
 	}, time.Minute, 10*time.Millisecond)
 	const accounts = 20
 	for i := range accounts {
-		handle(t, nodes[0],
-			push.PushEnable{Session: push.SessionID{Account: userAccount(i)}, Key: phone})
+		handle(t, nodes[0], enable(userAccount(i)))
 	}
 	var accepted atomic.Int64
 	var off atomic.Bool
@@ -519,11 +516,7 @@ func TestReconnects(t *testing.T) {
 			for i := 0; !off.Load(); i++ {
 				u := userAccount((i*8 + w) % accounts)
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-				_, err := nodes[w%2].Handle(ctx, push.ArchiveAdded{
-					Account: u, Stanza: push.Stanza{
-						ID: fmt.Sprint(w, "-", i), To: u, Class: push.ClassImportant,
-					},
-				})
+				_, err := nodes[w%2].Handle(ctx, messageTo(u, fmt.Sprint(w, "-", i)))
 				cancel()
 				if assert.NoError(t, err) {
 					accepted.Add(1)
@@ -537,16 +530,8 @@ func TestReconnects(t *testing.T) {
 	}
 	off.Store(true)
 	wg.Wait()
-	told := func() (sum int64) {
-		svc.mu.Lock()
-		defer svc.mu.Unlock()
-		for _, n := range svc.notes {
-			sum += int64(n.Count)
-		}
-		return sum
-	}
 	assert.Eventually(t, func() bool {
-		return told() >= accepted.Load()
+		return stanzasSent(svc) >= int(accepted.Load())
 	}, time.Minute, 20*time.Millisecond)
-	assert.Equal(t, accepted.Load(), told())
+	assert.EqualValues(t, accepted.Load(), stanzasSent(svc))
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/regtest"
 )
 
@@ -107,15 +108,12 @@ func TestUpdateLocalIgnoresOldRevision(t *testing.T) {
 // a while does the node treat the bucket as a new one.
 func TestCatchUpOutdatedLeader(t *testing.T) {
 	t.Parallel()
-	srv, err := embedded.Start(embedded.Config{Dir: t.TempDir()})
-	require.NoError(t, err)
-	t.Cleanup(srv.Close)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	// With such a long lease, only the test reads the bucket.
 	n, err := Join(ctx, Config{
-		Conn: srv.Conn(), Node: "a", Partitions: 4, Lease: time.Hour,
-		Push: push.Config{Host: "example.com", Publisher: asked{}},
+		Conn: newNATS(t), Node: "a", Partitions: 4, Lease: time.Hour,
+		Push: push.Config{Host: "example.com", Publisher: acceptAll},
 	})
 	require.NoError(t, err)
 	defer func() {
@@ -225,30 +223,25 @@ func TestNATSStoreReplaced(t *testing.T) {
 	srv := start(t, embedded.Config{Listen: addr, Secret: secret})
 	conn := dial(t, clientURL(srv.URL()), nats.UserInfo("push", secret),
 		nats.ReconnectWait(20*time.Millisecond))
-	svc := newService()
+	svc := new(double.Publisher)
 	mine := func(c *Config) { c.Conn, c.Lease = conn, time.Second }
-	n := join(t, srv, "a", svc, mine)
+	n := join(t, srv.Conn(), "a", svc, mine)
 	for i := range 30 {
-		handle(t, n, push.PushEnable{Session: push.SessionID{Account: userAccount(i)}, Key: phone})
+		handle(t, n, enable(userAccount(i)))
 	}
-	handle(t, n, push.SessionOpen{Session: session("s1"), JID: juliet + "/phone"})
-	handle(t, n, push.PushEnable{Session: session("s1"), Key: phone})
+	logIn(t, n)
 	srv.Close()
 	srv = start(t, embedded.Config{Listen: addr, Secret: secret})
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 	_, err := n.Handle(ctx, message("m0"))
 	cancel()
 	require.ErrorIs(t, err, ErrUnreachable)
-	b := join(t, srv, "b", svc)
-	handle(t, b, push.PushEnable{Session: push.SessionID{Account: userAccount(100)}, Key: phone})
+	b := join(t, srv.Conn(), "b", svc)
+	handle(t, b, enable(userAccount(100)))
 	require.Eventually(t, func() bool {
 		st := n.Status()
 		return st.Lives > 0 && !st.Behind && st.Accounts == 1
 	}, time.Minute, 50*time.Millisecond, "the node did not continue with the new streams")
-	owned := func(n *Node) int {
-		st := n.Status()
-		return st.Sum().Owned
-	}
 	require.Eventually(t, func() bool {
 		return owned(n)+owned(b) == 8 && owned(n) > 0
 	}, time.Minute, 50*time.Millisecond)
@@ -257,7 +250,7 @@ func TestNATSStoreReplaced(t *testing.T) {
 	handle(t, b, message("m1")) // the session at a is known
 	handle(t, n, push.SessionClose{Session: session("s1")})
 	handle(t, b, message("m2"))
-	svc.next(t, time.Minute)
+	awaitSent(t, svc, 1)
 	time.Sleep(500 * time.Millisecond)
-	assert.Equal(t, 1, svc.count())
+	assert.Len(t, svc.Published(), 1)
 }

@@ -19,6 +19,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -34,33 +35,27 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/freeport"
 )
 
 // This file tests Join with NATS servers of different configurations.
 
-// TestJoinDifferentPartitions checks that a node cannot join if its settings do
-// not match those of the cluster.
-func TestJoinDifferentPartitions(t *testing.T) {
+// TestJoinDifferentSettings checks that the first node determines the number of
+// partitions and of copies. A node with other partitions cannot join. A node
+// with other copies joins, and logs the difference.
+func TestJoinDifferentSettings(t *testing.T) {
 	t.Parallel()
-	srv := start(t, embedded.Config{})
-	join(t, srv, "a", newService())
-	err := joinErr(t, time.Minute, srv.Conn(), "b", func(c *Config) {
-		c.Partitions = 16
-	})
+	conn := newNATS(t)
+	join(t, conn, "a", acceptAll)
+	err := joinErr(t, time.Minute, conn, "b", func(c *Config) { c.Partitions = 16 })
 	require.ErrorIs(t, err, ErrConfig)
 	assert.ErrorContains(t, err, "number of partitions cannot be changed")
-}
 
-// TestJoinDifferentReplicas checks that the first node determines the number of
-// copies. A node with another setting joins, and logs the difference.
-func TestJoinDifferentReplicas(t *testing.T) {
-	t.Parallel()
-	srv := start(t, embedded.Config{})
-	join(t, srv, "a", newService())
 	var out syncBuffer
-	require.NoError(t, joinErr(t, 30*time.Second, srv.Conn(), "b", func(c *Config) {
-		c.Replicas, c.Push.Logger = 3, slog.New(slog.NewTextHandler(&out, nil))
+	require.NoError(t, joinErr(t, time.Minute, conn, "b", func(c *Config) {
+		c.Replicas = 3
+		c.Push.Logger = slog.New(slog.NewTextHandler(&out, nil))
 	}))
 	assert.Contains(t, out.String(), "copies=1 configured=3")
 }
@@ -86,15 +81,6 @@ func TestJoinBadConnection(t *testing.T) {
 	err = joinErr(t, time.Minute, c, "a")
 	require.ErrorIs(t, err, ErrConfig)
 	assert.ErrorContains(t, err, "is closed")
-
-	forbidden := ownNATS(t, func(o *server.Options) {
-		o.Users = []*server.User{{Username: "u", Password: "p", Permissions: &server.Permissions{
-			Publish: &server.SubjectPermission{Allow: []string{"push.>"}},
-		}}}
-	})
-	err = joinErr(t, time.Minute, dial(t, forbidden, nats.UserInfo("u", "p")), "a")
-	require.ErrorIs(t, err, ErrConfig)
-	assert.ErrorContains(t, err, "lacks a permission")
 }
 
 // TestJoinUnusableStreams checks that Join returns an error at once if a stream
@@ -166,20 +152,20 @@ func TestJoinUnusableStreams(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			srv := start(t, embedded.Config{})
-			js := manage(t, srv.Conn())
+			conn := newNATS(t)
+			js := manage(t, conn)
 			cfg := base
 			c.change(&cfg)
 			_, err := js.CreateStream(t.Context(), cfg)
 			require.NoError(t, err)
-			err = joinErr(t, 30*time.Second, srv.Conn(), "a")
+			err = joinErr(t, 30*time.Second, conn, "a")
 			require.ErrorIs(t, err, ErrConfig)
 			assert.ErrorContains(t, err, c.says)
 		})
 	}
 	t.Run("three copies of one server", func(t *testing.T) {
 		t.Parallel()
-		err := joinErr(t, 30*time.Second, start(t, embedded.Config{}).Conn(), "a",
+		err := joinErr(t, 30*time.Second, newNATS(t), "a",
 			func(c *Config) { c.Replicas = 3 })
 		require.ErrorIs(t, err, ErrConfig)
 		assert.ErrorContains(t, err, "Config.Replicas is 3, but NATS is a single server")
@@ -202,30 +188,18 @@ func TestJoinWaitsForThirdServer(t *testing.T) {
 	srv := run(0)
 	run(1)
 	var out syncBuffer
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
-	defer cancel()
 	joined := make(chan error, 1)
 	go func() {
-		n, err := Join(ctx, Config{
-			Conn: srv.Conn(), Node: "a", Partitions: 4, Push: push.Config{
-				Host: "example.com", Publisher: newService(),
-				Logger: slog.New(slog.NewTextHandler(&out, nil)),
-			},
+		joined <- joinErr(t, 2*time.Minute, srv.Conn(), "a", func(c *Config) {
+			c.Push.Logger = slog.New(slog.NewTextHandler(&out, nil))
 		})
-		if err == nil {
-			err = n.Close(ctx)
-		}
-		joined <- err
 	}()
 	require.Eventually(t, func() bool {
 		return strings.Contains(out.String(), "fewer than 3 servers")
 	}, time.Minute, 50*time.Millisecond, "%s", &out)
 	run(2)
 	require.NoError(t, <-joined)
-	js := manage(t, srv.Conn())
-	s, err := js.Stream(ctx, "PUSH_LOG")
-	require.NoError(t, err)
-	assert.Equal(t, 3, s.CachedInfo().Config.Replicas)
+	assert.Equal(t, 3, logOf(t, srv.Conn()).CachedInfo().Config.Replicas)
 }
 
 // TestJoinUnsuitableServer checks that Join returns an error at once if NATS
@@ -319,17 +293,16 @@ func TestShortDuplicateWindow(t *testing.T) {
 // registrations, answer requests, hand over partitions, and publish.
 func works(t *testing.T, connect func() *nats.Conn, change ...func(*Config)) {
 	t.Helper()
-	svc := newService()
+	svc := new(double.Publisher)
 	change = append(change, func(c *Config) { c.SnapshotEvery = 5 })
-	a, b := joinConn(t, connect(), "a", svc, change...), joinConn(t, connect(), "b", svc, change...)
-	handle(t, a, push.SessionOpen{Session: session("s1"), JID: juliet + "/phone"})
-	handle(t, a, push.PushEnable{Session: session("s1"), Key: phone})
+	a, b := join(t, connect(), "a", svc, change...), join(t, connect(), "b", svc, change...)
+	logIn(t, a)
 	for i := range 10 {
 		handle(t, b, message(string(rune('a'+i))))
 	}
 	handle(t, a, push.SessionClose{Session: session("s1")})
 	handle(t, b, message("m2"))
-	svc.next(t, time.Minute)
+	awaitSent(t, svc, 1)
 	for _, n := range []*Node{a, b} {
 		st, err := n.Inspect(t.Context(), juliet)
 		require.NoError(t, err)
@@ -340,7 +313,7 @@ func works(t *testing.T, connect func() *nats.Conn, change ...func(*Config)) {
 	}, time.Minute, 20*time.Millisecond)
 	require.NoError(t, a.Close(t.Context()))
 	handle(t, b, message("m3"))
-	svc.next(t, time.Minute)
+	awaitSent(t, svc, 2)
 }
 
 // configured starts a server with the configuration in README.md. changes
@@ -361,8 +334,7 @@ func configured(t *testing.T, changes ...string) *server.Server {
 	return ownNATS(t, func(o *server.Options) { require.NoError(t, o.ProcessConfigFile(file)) })
 }
 
-// TestPermissions checks that the permissions in README.md are
-// sufficient, and that Join names a missing one.
+// TestPermissions checks that the permissions in README.md are sufficient.
 func TestPermissions(t *testing.T) {
 	skipShort(t)
 	t.Parallel()
@@ -391,30 +363,16 @@ func TestPermissions(t *testing.T) {
 		t.Parallel()
 		s := configured(t, "users = [", "users = [ { user: admin, password: s3cret },")
 		admin := dial(t, s, nats.UserInfo("admin", "s3cret"))
-		require.NoError(t, joinConn(t, admin, "a", newService()).Close(t.Context()))
+		require.NoError(t, join(t, admin, "a", acceptAll).Close(t.Context()))
 		asBefore(t, admin)
 		conn := dial(t, s, user)
 		works(t, func() *nats.Conn { return conn })
 		require.Eventually(t, func() bool {
 			return conn.LastError() != nil
 		}, time.Minute, 10*time.Millisecond)
-		joinConn(t, conn, "c", newService())
+		join(t, conn, "c", acceptAll)
 		assert.Nil(t, logOf(t, admin).CachedInfo().Config.RePublish)
 	})
-	for _, right := range []string{
-		`"$JS.API.STREAM.CREATE.PUSH_LOG", `, `"$KV.push_snapshots.>", `,
-		`"$JS.API.DIRECT.GET.KV_push_snapshots", `, `"_INBOX.>"`,
-	} {
-		t.Run("without "+right, func(t *testing.T) {
-			t.Parallel()
-			s := configured(t, right, "")
-			began := time.Now()
-			err := joinErr(t, 2*time.Minute, dial(t, s, user), "a")
-			require.ErrorIs(t, err, ErrConfig)
-			assert.ErrorContains(t, err, strings.TrimSuffix(strings.Trim(right, `", `), ">"))
-			assert.Less(t, time.Since(began), time.Minute)
-		})
-	}
 }
 
 // TestDomain connects the nodes to a leaf node without JetStream. The hub has
@@ -431,7 +389,7 @@ func TestDomain(t *testing.T) {
 		o.JetStream, o.ServerName = false, "leaf"
 		o.LeafNode.Remotes = []*server.RemoteLeafOpts{
 			{URLs: []*url.URL{
-				{Scheme: "nats", Host: net.JoinHostPort("127.0.0.1", itoa(info.LeafNode.Port))},
+				{Scheme: "nats", Host: net.JoinHostPort("127.0.0.1", strconv.Itoa(info.LeafNode.Port))},
 			}},
 		}
 	})
@@ -442,8 +400,6 @@ func TestDomain(t *testing.T) {
 		c.Domain = "hub"
 	})
 }
-
-func itoa(n int) string { return big.NewInt(int64(n)).String() }
 
 // TestCredentials connects with credentials over TLS. The account requires a
 // limit for each stream.
@@ -492,10 +448,7 @@ func TestCredentials(t *testing.T) {
 		conn = dial(t, s, nats.UserCredentials(file), nats.Secure(&tls.Config{RootCAs: roots}))
 		return conn
 	})
-	js := manage(t, conn)
-	log, err := js.Stream(t.Context(), "PUSH_LOG")
-	require.NoError(t, err)
-	assert.EqualValues(t, 1<<29, log.CachedInfo().Config.MaxBytes)
+	assert.EqualValues(t, 1<<29, logOf(t, conn).CachedInfo().Config.MaxBytes)
 }
 
 func certificate(t *testing.T) (tls.Certificate, *x509.CertPool) {
@@ -526,7 +479,7 @@ func TestJoinMissingPermission(t *testing.T) {
 	text, _, _ = strings.Cut(text, "]")
 	rights := regexp.MustCompile(`"[^"]+"`).FindAllString(text, -1)
 	require.Len(t, rights, 18)
-	for _, right := range rights {
+	for _, right := range append(rights, `"_INBOX.>"`) {
 		t.Run(strings.Trim(right, `"`), func(t *testing.T) {
 			t.Parallel()
 			s := configured(t, right, `"none"`)
@@ -561,7 +514,7 @@ func TestLoginRefusedBriefly(t *testing.T) {
 	s := ownNATS(t, func(o *server.Options) { o.CustomClientAuthentication = &logins })
 	conn := dial(t, s, nats.ReconnectWait(10*time.Millisecond),
 		nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
-	n := joinConn(t, conn, "a", newService())
+	n := join(t, conn, "a", acceptAll)
 	logins.refuses.Store(true)
 	require.NoError(t, conn.ForceReconnect())
 	require.Eventually(t, func() bool {
@@ -569,5 +522,5 @@ func TestLoginRefusedBriefly(t *testing.T) {
 	}, time.Minute, 10*time.Millisecond)
 	require.False(t, conn.IsClosed())
 	logins.refuses.Store(false)
-	handle(t, n, push.PushEnable{Session: session(""), Key: phone})
+	handle(t, n, enable(juliet))
 }

@@ -24,6 +24,7 @@ import (
 	"github.com/xmpp-push/push/cluster"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
@@ -36,22 +37,21 @@ import (
 // and incomplete ones must be deleted completely.
 func TestSnapshotKeepsPrevious(t *testing.T) {
 	t.Parallel()
-	srv := start(t, embedded.Config{})
+	conn := newNATS(t)
 	var mu sync.Mutex
 	written := make(map[string]int)
-	sub, err := srv.Conn().Subscribe("$KV.push_snapshots.p0.>", func(m *nats.Msg) {
+	sub, err := conn.Subscribe("$KV.push_snapshots.p0.>", func(m *nats.Msg) {
 		mu.Lock()
 		defer mu.Unlock()
 		written[m.Subject]++
 	})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = sub.Unsubscribe() })
-	n := join(t, srv, "a", newService(), func(c *Config) {
+	n := join(t, conn, "a", acceptAll, func(c *Config) {
 		c.Partitions, c.SnapshotEvery, c.Wait = 1, 5, true
 	})
-	js := manage(t, srv.Conn())
-	handle(t, n, push.SessionOpen{Session: session("s1"), JID: juliet + "/phone"})
-	handle(t, n, push.PushEnable{Session: session("s1"), Key: phone})
+	js := manage(t, conn)
+	logIn(t, n)
 	kv, err := js.KeyValue(t.Context(), "push_snapshots")
 	require.NoError(t, err)
 	_, err = kv.Put(t.Context(), "p0.left.0", []byte("of an owner that ended in between"))
@@ -88,12 +88,12 @@ func TestMissingLogIsReported(t *testing.T) {
 	skipShort(t)
 	t.Parallel()
 	dir := t.TempDir()
-	svc := newService()
+	svc := new(double.Publisher)
 	one := func(c *Config) { c.Partitions, c.SnapshotEvery, c.Lease = 1, 2, time.Second }
 	func() {
 		srv := start(t, embedded.Config{Dir: dir})
-		n := join(t, srv, "a", svc, one)
-		handle(t, n, push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone})
+		n := join(t, srv.Conn(), "a", svc, one)
+		handle(t, n, enable(juliet))
 		for i := range 10 {
 			handle(t, n, message(fmt.Sprint("m", i)))
 		}
@@ -107,7 +107,7 @@ func TestMissingLogIsReported(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, found, 1)
 	require.NoError(t, os.RemoveAll(found[0]))
-	n := join(t, start(t, embedded.Config{Dir: dir}), "a", svc, one)
+	n := join(t, start(t, embedded.Config{Dir: dir}).Conn(), "a", svc, one)
 	require.Eventually(t, func() bool {
 		return n.Status().Partitions[0].Phase == cluster.PhaseStuck
 	}, time.Minute, 10*time.Millisecond)
@@ -118,18 +118,22 @@ func TestMissingLogIsReported(t *testing.T) {
 var manyAccounts = flag.Int("accounts", 500,
 	"number of accounts in TestTakeoverOfMany; the README uses 1000000")
 
-// made is a store with many accounts, each with one phone.
-type made struct{ push.Store }
-
-func (made) List(_ context.Context, account string) ([]push.Registration, error) {
-	return []push.Registration{{Account: account, Key: push.Key{
-		Service: "push.example.net", Node: "b2f0c7d4-7f5e-4d6e-9a45-4b2f21a9d7be",
-	}, Enabled: time.Now(),
-		Options: []push.Field{{Var: "FORM_TYPE", Values: []string{"http://jabber.org/protocol/pubsub#publish-options"}}, {Var: "secret", Values: []string{"0123456789abcdef"}}}}}, nil
-}
-
-func (made) all(n int) iter.Seq2[push.Registration, error] {
-	return func(yield func(push.Registration, error) bool) {
+// manyPhones returns a Store in which each account has one phone, and the first
+// n of these accounts.
+func manyPhones(n int) (push.Store, iter.Seq2[push.Registration, error]) {
+	list := func(_ context.Context, account string) ([]push.Registration, error) {
+		const formType = "http://jabber.org/protocol/pubsub#publish-options"
+		return []push.Registration{{
+			Account: account,
+			Key:     push.Key{Service: phone.Service, Node: "b2f0c7d4-7f5e-4d6e-9a45-4b2f21a9d7be"},
+			Enabled: time.Now(),
+			Options: []push.Field{
+				{Var: "FORM_TYPE", Values: []string{formType}},
+				{Var: "secret", Values: []string{"0123456789abcdef"}},
+			},
+		}}, nil
+	}
+	return &double.Store{OnList: list}, func(yield func(push.Registration, error) bool) {
 		for i := range n {
 			if !yield(push.Registration{Account: userAccount(i)}, nil) {
 				return
@@ -144,10 +148,10 @@ func (made) all(n int) iter.Seq2[push.Registration, error] {
 func TestTakeoverOfMany(t *testing.T) {
 	skipShort(t)
 	t.Parallel()
-	svc := newService()
+	svc := new(double.Publisher)
 	srv := start(t, embedded.Config{Listen: "127.0.0.1:0", Secret: "s3cret"})
 	own := func(c *Config) { c.Partitions, c.Lease = 64, 4*time.Second }
-	a := join(t, srv, "a", svc, own)
+	a := join(t, srv.Conn(), "a", svc, own)
 	conn, err := nats.Connect(srv.URL(), nats.UserInfo("push", "s3cret"), nats.Timeout(time.Minute))
 	require.NoError(t, err)
 	b, err := Join(t.Context(), Config{
@@ -160,18 +164,15 @@ func TestTakeoverOfMany(t *testing.T) {
 		cancel() // it can no longer hand over its partitions
 		_ = b.Close(ctx)
 	}()
-	owned := func(n *Node) int {
-		st := n.Status()
-		return st.Sum().Owned
-	}
 	require.Eventually(t, func() bool {
 		return owned(a)+owned(b) == 64 && owned(b) > 0
 	}, time.Minute, 10*time.Millisecond)
+	store, phones := manyPhones(*manyAccounts)
 	began := time.Now()
-	n, err := a.Import(t.Context(), made{}, made{}.all(*manyAccounts))
+	n, err := a.Import(t.Context(), store, phones)
 	// An overloaded machine may need longer.
 	for errors.Is(err, ErrUnreachable) && time.Since(began) < 2*time.Minute {
-		n, err = a.Import(t.Context(), made{}, made{}.all(*manyAccounts))
+		n, err = a.Import(t.Context(), store, phones)
 	}
 	require.NoError(t, err)
 	require.Equal(t, *manyAccounts, n)
@@ -198,11 +199,9 @@ func TestTakeoverOfMany(t *testing.T) {
 	killed := time.Now()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	_, err = a.Handle(ctx, push.ArchiveAdded{
-		Account: account, Stanza: push.Stanza{ID: "m1", To: account, Class: push.ClassImportant},
-	})
+	_, err = a.Handle(ctx, messageTo(account, "m1"))
 	require.NoError(t, err)
-	svc.next(t, time.Minute)
+	awaitSent(t, svc, 1)
 	rang := time.Since(killed)
 	require.Eventually(t, func() bool { return owned(a) == 64 }, time.Minute, 10*time.Millisecond)
 	t.Logf("%d accounts; %d of 64 partitions moved; import took %v (%.0f per second); first phone notified %v after the cut; all partitions owned after %v; slowest takeover %v",
@@ -248,25 +247,25 @@ func TestBackup(t *testing.T) {
 	serve := func() *embedded.Server {
 		return start(t, embedded.Config{Listen: "127.0.0.1:0", Secret: "s3cret"})
 	}
-	svc := newService()
+	svc := new(double.Publisher)
 	srv := serve()
-	n := join(t, srv, "a", svc)
+	n := join(t, srv.Conn(), "a", svc)
 	handle(t, n, push.PushEnable{
 		Session: push.SessionID{Account: juliet}, Key: phone,
 		Options: []push.Field{{Var: "secret", Values: []string{"s"}}},
 	})
 	handle(t, n, message("m1"))
-	svc.next(t, time.Minute)
+	awaitSent(t, svc, 1)
 	run(srv, 0)
 	require.NoError(t, n.Close(t.Context()))
 	srv.Close()
 
 	srv = serve()
 	run(srv, 1)
-	n = join(t, srv, "a", svc)
+	n = join(t, srv.Conn(), "a", svc)
 	handle(t, n, message("m1")) // the device was already notified of this message
 	handle(t, n, message("m2"))
-	got := svc.next(t, time.Minute)
+	got := awaitSent(t, svc, 2)
 	assert.Equal(t, 1, got.Count)
 	assert.Equal(t, "s", got.Options[0].Values[0])
 }

@@ -8,8 +8,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"slices"
-	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -18,6 +16,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/pushhttp"
 )
 
@@ -28,23 +27,18 @@ import (
 func TestWaitingAfterTakeover(t *testing.T) {
 	skipShort(t)
 	t.Parallel()
-	accepting := newService()
-	var works atomic.Bool
-	svc := push.PublisherFunc(func(ctx context.Context, n *push.Notification) error {
-		if !works.Load() {
-			return errors.New("no answer")
-		}
-		return accepting.Publish(ctx, n)
-	})
-	srv := start(t, embedded.Config{})
+	svc := &double.Publisher{Reply: func(context.Context, *push.Notification) error {
+		return errors.New("no answer")
+	}}
+	conn := newNATS(t)
 	quick := func(c *Config) {
 		c.Push.Policy = push.Policy{
 			MinInterval: -1, RetryMin: 50 * time.Millisecond, RetryMax: 200 * time.Millisecond,
 			ProbeEvery: 20 * time.Millisecond,
 		}
 	}
-	a := join(t, srv, "a", svc, quick)
-	handle(t, a, push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone})
+	a := join(t, conn, "a", svc, quick)
+	handle(t, a, enable(juliet))
 	begun := time.Now()
 	handle(t, a, message("m1"))
 	var since time.Time
@@ -58,7 +52,7 @@ func TestWaitingAfterTakeover(t *testing.T) {
 	}
 	require.Eventually(t, func() bool { return waits(a) }, time.Minute, time.Millisecond)
 	tried := time.Now()
-	b := join(t, srv, "b", svc, quick)
+	b := join(t, conn, "b", svc, quick)
 
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
@@ -70,18 +64,10 @@ func TestWaitingAfterTakeover(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, since.Unix(), st.Registrations[0].Since.Unix())
 
-	works.Store(true)
-	accepting.next(t, time.Minute)
+	svc.SetReply(nil)
 	require.Eventually(t, func() bool {
-		return len(b.Waiting()) == 0
+		return svc.Accepted(juliet) == 1 && len(b.Waiting()) == 0
 	}, time.Minute, time.Millisecond)
-}
-
-// refusing is a push service that answers that each device has left it.
-type refusing struct{}
-
-func (refusing) Publish(context.Context, *push.Notification) error {
-	return &push.ReplyError{Type: "cancel", Condition: "item-not-found"}
 }
 
 // TestNodeDisabled checks that a node lists the disabled registrations in its
@@ -89,14 +75,14 @@ func (refusing) Publish(context.Context, *push.Notification) error {
 func TestNodeDisabled(t *testing.T) {
 	skipShort(t)
 	t.Parallel()
-	n := join(t, start(t, embedded.Config{}), "a", refusing{})
+	refusing := push.PublisherFunc(func(context.Context, *push.Notification) error {
+		return &push.ReplyError{Type: "cancel", Condition: "item-not-found"}
+	})
+	n := join(t, newNATS(t), "a", refusing)
 	for i := range 5 {
-		handle(t, n, push.PushEnable{Session: push.SessionID{Account: userAccount(i)}, Key: phone})
+		handle(t, n, enable(userAccount(i)))
 		if i < 3 {
-			handle(t, n, push.ArchiveAdded{
-				Account: userAccount(i),
-				Stanza:  push.Stanza{ID: "m", To: userAccount(i), Class: push.ClassImportant},
-			})
+			handle(t, n, messageTo(userAccount(i), "m"))
 		}
 	}
 	require.Eventually(t, func() bool {
@@ -121,8 +107,8 @@ func TestStatusRefusing(t *testing.T) {
 	skipShort(t)
 	t.Parallel()
 	srv := start(t, embedded.Config{})
-	n := join(t, srv, "a", newService())
-	handle(t, n, push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone})
+	n := join(t, srv.Conn(), "a", acceptAll)
+	handle(t, n, enable(juliet))
 	require.Zero(t, n.Status().Refusing)
 	srv.Close()
 	begun := time.Now()
@@ -138,45 +124,15 @@ func TestStatusRefusing(t *testing.T) {
 	assert.WithinRange(t, n.Status().Refusing, begun, first)
 }
 
-// witness is a push service that records what it accepts, without the help of
-// an Observer.
-type witness struct {
-	mu       sync.Mutex
-	down     bool
-	accepted map[string]int // the number of messages, by account
-}
-
-func (w *witness) Publish(_ context.Context, n *push.Notification) error {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.down {
-		return fmt.Errorf("%w: the port is closed", push.ErrNotReached)
-	}
-	w.accepted[n.Account] += n.Count
-	return nil
-}
-
-func (w *witness) setDown(down bool) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.down = down
-}
-
-func (w *witness) count(account string) int {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.accepted[account]
-}
-
 // inspected is a node with its pages.
 type inspected struct {
 	*Node
 	pages *pushhttp.Handler
 }
 
-func joinInspected(t *testing.T, srv *embedded.Server, name string, w *witness) inspected {
+func joinInspected(t *testing.T, srv *embedded.Server, name string, w push.Publisher) inspected {
 	history := pushhttp.NewHistory(pushhttp.HistoryConfig{})
-	n := join(t, srv, name, w, func(c *Config) {
+	n := join(t, srv.Conn(), name, w, func(c *Config) {
 		c.Push.Observer = history.Observer()
 		c.Push.Policy = push.Policy{
 			RetryMin:   100 * time.Millisecond,
@@ -230,7 +186,9 @@ func TestInspector(t *testing.T) {
 		t.Skip("waits for a takeover")
 	}
 	t.Parallel()
-	w := &witness{down: true, accepted: make(map[string]int)}
+	w := &double.Publisher{Reply: func(context.Context, *push.Notification) error {
+		return fmt.Errorf("%w: the port is closed", push.ErrNotReached)
+	}}
 	srv := start(t, embedded.Config{})
 	nodes := make(map[string]inspected)
 	for _, name := range []string{"a", "b", "c"} {
@@ -241,7 +199,7 @@ func TestInspector(t *testing.T) {
 	for i := range 9 {
 		account := fmt.Sprintf("user%d@example.com", i)
 		accounts = append(accounts, account)
-		handle(t, a, push.PushEnable{Session: push.SessionID{Account: account}, Key: phone})
+		handle(t, a, enable(account))
 		for _, id := range []string{"m1", "m2"} {
 			st := push.Stanza{ID: id, To: account, Class: push.ClassImportant}
 			handle(t, a, push.Offline{Account: account, Stanza: st})
@@ -279,9 +237,9 @@ func TestInspector(t *testing.T) {
 	defer cancel()
 	_ = nodes[leaving].Close(ctx) // the error says that notifications are pending
 	delete(nodes, leaving)
-	w.setDown(false)
+	w.SetReply(nil)
 	compare(func(c *assert.CollectT, account string, page accountPage) {
-		assert.Equal(c, 2, w.count(account), account)
+		assert.Equal(c, 2, w.Accepted(account), account)
 		assert.Equal(c, 2, page.count(pushhttp.MarkAlerted), account)
 		assert.Zero(c, page.count(pushhttp.MarkWaiting), account)
 	})

@@ -252,7 +252,7 @@ func TestSessionBeforeFirstRegistration(t *testing.T) {
 func TestRevive(t *testing.T) {
 	both(t, func(w *world) {
 		var works atomic.Bool
-		w.answer = func(_ context.Context, n *push.Notification) error {
+		w.service.Reply = func(_ context.Context, n *push.Notification) error {
 			if n.Account == nurse {
 				return &push.ReplyError{Type: "cancel", Condition: "gone"}
 			}
@@ -368,7 +368,7 @@ func TestQuietHours(t *testing.T) {
 
 func TestObserver(t *testing.T) {
 	both(t, func(w *world) {
-		w.answer = func(context.Context, *push.Notification) error { return errGone }
+		w.service.Reply = func(context.Context, *push.Notification) error { return errGone }
 		var mu sync.Mutex
 		var calls []string
 		var deciding time.Duration

@@ -101,7 +101,7 @@ func TestNotifiedOnce(t *testing.T) {
 
 func TestRepeatedUntilAccepted(t *testing.T) {
 	both(t, func(w *world) {
-		w.answer = func(_ context.Context, n *push.Notification) error {
+		w.service.Reply = func(_ context.Context, n *push.Notification) error {
 			return []error{errNoAnswer, errLater, nil}[n.Try-1]
 		}
 		w.start(push.Config{Policy: quickRetries})
@@ -117,7 +117,7 @@ func TestOutageEnds(t *testing.T) {
 	both(t, func(w *world) {
 		var works atomic.Bool
 		var accepted atomic.Int64
-		w.answer = func(_ context.Context, n *push.Notification) error {
+		w.service.Reply = func(_ context.Context, n *push.Notification) error {
 			if !works.Load() {
 				return errNoAnswer
 			}
@@ -152,7 +152,7 @@ func (w *world) awaitBroken() {
 
 func TestPendingSurvivesRestart(t *testing.T) {
 	both(t, func(w *world) {
-		w.answer = func(context.Context, *push.Notification) error { return errLater }
+		w.service.Reply = func(context.Context, *push.Notification) error { return errLater }
 		cfg := push.Config{Policy: quickRetries}
 		w.start(cfg)
 		w.enable(juliet)
@@ -160,7 +160,7 @@ func TestPendingSurvivesRestart(t *testing.T) {
 		w.awaitSent(1)
 		w.stop()
 		failed := len(w.sent())
-		w.answer = nil
+		w.service.SetReply(nil)
 		w.start(cfg)
 		assert.Equal(w, 1, w.awaitSent(failed + 1)[failed].Count)
 	})
@@ -168,7 +168,7 @@ func TestPendingSurvivesRestart(t *testing.T) {
 
 func TestDropHasReason(t *testing.T) {
 	both(t, func(w *world) {
-		w.answer = func(context.Context, *push.Notification) error { return push.ErrNoWayBack }
+		w.service.Reply = func(context.Context, *push.Notification) error { return push.ErrNoWayBack }
 		var reason atomic.Value
 		affected := func(_ string, _ time.Time, e *push.Effects) {
 			for _, d := range e.Drops {
@@ -212,7 +212,7 @@ func (w *world) fillSlots() {
 
 func TestBrokenServiceHarmsNoOther(t *testing.T) {
 	both(t, func(w *world) {
-		w.answer = ignore
+		w.service.Reply = ignore
 		w.fillSlots()
 		other := push.Key{Service: "other.example", Node: "phone"}
 		w.raise(push.PushEnable{Session: push.SessionID{Account: nurse}, Key: other})
@@ -226,7 +226,7 @@ func TestBrokenServiceHarmsNoOther(t *testing.T) {
 func TestIgnoredDevicesHarmNoOther(t *testing.T) {
 	both(t, func(w *world) {
 		const devices = 10
-		w.answer = func(ctx context.Context, n *push.Notification) error {
+		w.service.Reply = func(ctx context.Context, n *push.Notification) error {
 			if n.Try == 1 {
 				return errNoAnswer
 			}
@@ -254,7 +254,7 @@ func TestIgnoredDevicesHarmNoOther(t *testing.T) {
 
 func TestCallNeedsNoSlot(t *testing.T) {
 	both(t, func(w *world) {
-		w.answer = ignoreMessages
+		w.service.Reply = ignoreMessages
 		w.fillSlots()
 		w.raise(call(juliet))
 		w.awaitSentTo(juliet)
@@ -263,7 +263,7 @@ func TestCallNeedsNoSlot(t *testing.T) {
 
 func TestCallPreempts(t *testing.T) {
 	both(t, func(w *world) {
-		w.answer = ignoreMessages
+		w.service.Reply = ignoreMessages
 		w.start(push.Config{Policy: push.Policy{ReplyTimeout: time.Hour}})
 		w.enable(juliet)
 		w.raise(message(juliet, "m1"))
@@ -275,7 +275,7 @@ func TestCallPreempts(t *testing.T) {
 
 func TestCallToBrokenService(t *testing.T) {
 	both(t, func(w *world) {
-		w.answer = func(context.Context, *push.Notification) error { return errNoAnswer }
+		w.service.Reply = func(context.Context, *push.Notification) error { return errNoAnswer }
 		w.start(push.Config{Policy: push.Policy{BreakAfter: 1, ProbeEvery: time.Hour}})
 		w.enable(juliet, nurse)
 		w.raise(message(nurse, "m1"))
@@ -415,7 +415,7 @@ func TestFaultyHooks(t *testing.T) {
 func TestFaultyPublisher(t *testing.T) {
 	both(t, func(w *world) {
 		faults := w.faults()
-		w.answer = func(_ context.Context, n *push.Notification) error {
+		w.service.Reply = func(_ context.Context, n *push.Notification) error {
 			name, _, _ := strings.Cut(n.Account, "@")
 			if fault := faults[name]; fault != nil {
 				fault()
@@ -446,7 +446,7 @@ func (w *world) disable(account string) {
 func TestDisabledWhileWaiting(t *testing.T) {
 	both(t, func(w *world) {
 		gate, open := w.gate()
-		w.answer = func(context.Context, *push.Notification) error {
+		w.service.Reply = func(context.Context, *push.Notification) error {
 			<-gate
 			return nil
 		}
@@ -480,7 +480,7 @@ func TestDisabledDuringHook(t *testing.T) {
 
 func TestPrivacy(t *testing.T) {
 	both(t, func(w *world) {
-		w.answer = func(context.Context, *push.Notification) error { return errGone }
+		w.service.Reply = func(context.Context, *push.Notification) error { return errGone }
 		w.start(push.Config{Veto: stanzaVeto(blockSpammer)})
 		w.raise(push.PushEnable{
 			Session: push.SessionID{Account: juliet}, Key: phone,

@@ -81,7 +81,7 @@ func TestEachRecordIsTested(t *testing.T) {
 
 func TestRecords(t *testing.T) {
 	both(t, func(w *world) {
-		w.answer = func(_ context.Context, n *push.Notification) error {
+		w.service.Reply = func(_ context.Context, n *push.Notification) error {
 			switch {
 			case n.Account == nurse:
 				return errGone

@@ -26,6 +26,7 @@ import (
 	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/pushhost"
 )
 
@@ -70,13 +71,11 @@ func (p pair) Close(ctx context.Context) error {
 type world struct {
 	*testing.T
 	subject
-	store push.Store       // of the Engine
-	nats  *embedded.Server // of the cluster
-	// answer is the push service. If nil, it accepts everything.
-	answer func(ctx context.Context, n *push.Notification) error
+	store   push.Store       // of the Engine
+	nats    *embedded.Server // of the cluster
+	service double.Publisher
 
 	mu      sync.Mutex
-	calls   []push.Notification // of the Publisher
 	records []record
 }
 
@@ -104,7 +103,7 @@ func (w *world) isCluster() bool { return w.nats != nil }
 // complete sets the fields of a Config that the test has left out.
 func (w *world) complete(c push.Config) push.Config {
 	c.Host = "example.com"
-	c.Publisher = w
+	c.Publisher = &w.service
 	c.Store = cmp.Or(c.Store, w.store)
 	c.Logger = cmp.Or(c.Logger, slog.New(recorder{w}))
 	c.HookTimeout = cmp.Or(c.HookTimeout, time.Hour)
@@ -179,23 +178,8 @@ func (w *world) until(what string, condition func() bool) {
 	require.Eventually(w, condition, patience, 5*time.Millisecond, "waiting until %s", what)
 }
 
-// Publish implements push.Publisher.
-func (w *world) Publish(ctx context.Context, n *push.Notification) error {
-	w.mu.Lock()
-	w.calls = append(w.calls, *n)
-	w.mu.Unlock()
-	if w.answer == nil {
-		return nil
-	}
-	return w.answer(ctx, n)
-}
-
 // sent returns the calls of the Publisher so far.
-func (w *world) sent() []push.Notification {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return slices.Clone(w.calls)
-}
+func (w *world) sent() []push.Notification { return w.service.Published() }
 
 // awaitSent waits for n calls of the Publisher, and returns all calls.
 func (w *world) awaitSent(n int) []push.Notification {
