@@ -89,6 +89,10 @@ type Server struct {
 
 // Start runs a server and connects to it inside the process.
 func Start(cfg Config) (*Server, error) {
+	if cfg.SyncEvery < 0 {
+		hostcall.Logger(cfg.Logger).Warn("embedded: Config.SyncEvery is negative, and counts as 0")
+		cfg.SyncEvery = 0
+	}
 	temporary := ""
 	if cfg.Dir == "" {
 		dir, err := os.MkdirTemp("", "push-nats-")
@@ -112,9 +116,6 @@ func Start(cfg Config) (*Server, error) {
 
 // start is Start with cfg.Dir set.
 func start(cfg Config) (*Server, error) {
-	if cfg.SyncEvery < 0 {
-		return nil, errors.New("embedded: Config.SyncEvery is negative; leave it 0 for the default")
-	}
 	if cfg.SyncEvery > 0 {
 		cfg.SyncEvery = max(cfg.SyncEvery, time.Millisecond)
 	}
