@@ -415,10 +415,8 @@ func (p *proc) handleFor(ctx context.Context, d time.Duration, ev push.Event) (h
 	if addr == "" {
 		return h, errDown
 	}
-	data, err := (&partition.Batch{Events: []push.Event{ev}}).AppendBinary(nil)
-	if err != nil {
-		return h, err
-	}
+	data := partition.AppendBatch(nil, partition.First, partition.Origin{}, 0, nil, 1,
+		partition.AppendEvent(nil, ev))
 	req, err := http.NewRequestWithContext(ctx, "POST", "http://"+addr+"/handle?for="+d.String(),
 		bytes.NewReader(data))
 	if err != nil {

@@ -358,3 +358,12 @@ func TestOlderVersions(t *testing.T) {
 	require.Len(t, out.Decided, 1)
 	assert.Equal(t, push.ReasonSeen, out.Decided[0].Decision.Verdicts[0].Reason)
 }
+
+// AppendBinary appends the encoding of the batch.
+func (m *Batch) AppendBinary(b []byte) ([]byte, error) {
+	var raw []byte
+	for _, ev := range m.Events {
+		raw = AppendEvent(raw, ev)
+	}
+	return AppendBatch(b, First, m.Origin, m.Number, m.Wanted, len(m.Events), raw), nil
+}

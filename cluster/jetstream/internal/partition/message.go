@@ -176,14 +176,14 @@ type Notified struct {
 }
 
 // records contains all kinds of records.
-var records = kinds(map[string]any{
-	"claim":   Claim{},
-	"release": Release{},
-	"begin":   Begin{},
-	"end":     End{},
-	"down":    Down{},
-	"tick":    Tick{},
-})
+var records = map[string]reflect.Type{
+	"claim":   reflect.TypeFor[Claim](),
+	"release": reflect.TypeFor[Release](),
+	"begin":   reflect.TypeFor[Begin](),
+	"end":     reflect.TypeFor[End](),
+	"down":    reflect.TypeFor[Down](),
+	"tick":    reflect.TypeFor[Tick](),
+}
 
 // events contains all kinds of events. A test compares it with package push.
 var events = eventKinds(
@@ -203,15 +203,6 @@ func eventKinds(list ...push.Event) map[string]reflect.Type {
 	types := make(map[string]reflect.Type)
 	for _, ev := range list {
 		types[ev.Name()] = reflect.TypeOf(ev)
-	}
-	return types
-}
-
-// kinds returns the types of the values in m.
-func kinds(m map[string]any) map[string]reflect.Type {
-	types := make(map[string]reflect.Type, len(m))
-	for name, v := range m {
-		types[name] = reflect.TypeOf(v)
 	}
 	return types
 }
@@ -367,15 +358,6 @@ func AppendBatch(b []byte, version int, o Origin, number uint64, wanted []int,
 	}
 	b = binary.AppendUvarint(b, uint64(n))
 	return append(b, raw...)
-}
-
-// AppendBinary appends the encoding of the batch.
-func (m *Batch) AppendBinary(b []byte) ([]byte, error) {
-	var raw []byte
-	for _, ev := range m.Events {
-		raw = AppendEvent(raw, ev)
-	}
-	return AppendBatch(b, First, m.Origin, m.Number, m.Wanted, len(m.Events), raw), nil
 }
 
 // ReadBatch reads a batch. The error wraps ErrUnknown if a later version wrote

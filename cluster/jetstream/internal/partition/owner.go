@@ -6,11 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
+	"github.com/xmpp-push/push/internal/words"
 )
 
 // This file contains the Owner, and what it needs from its node.
@@ -358,13 +358,6 @@ func (o *Owner) show(replayed bool) {
 // record, in bytes.
 const maxText = 256
 
-func truncate(s string) string {
-	if len(s) > maxText {
-		s = strings.ToValidUTF8(s[:maxText], "")
-	}
-	return s
-}
-
 // Begin starts the publish for a registration in Out.Ready. It returns false if
 // there is nothing to publish, or if this Owner must not publish.
 func (o *Owner) Begin(now time.Time, ref Ref) bool {
@@ -390,9 +383,9 @@ func (o *Owner) Replied(now time.Time, ref Ref, reply push.Reply, ended func(pus
 	if !o.phase.Owns() {
 		return
 	}
-	reply.Condition = truncate(reply.Condition)
-	reply.Type = truncate(reply.Type)
-	reply.Vetoed = truncate(reply.Vetoed)
+	reply.Condition = words.Prefix(reply.Condition, maxText)
+	reply.Type = words.Prefix(reply.Type, maxText)
+	reply.Vetoed = words.Prefix(reply.Vetoed, maxText)
 	ended(o.state.End(ref, reply, o.Now(now), &o.out))
 	// Nodes with an earlier version of this program do not know NotBefore. So
 	// the record says that there was no reply, and such nodes try again.

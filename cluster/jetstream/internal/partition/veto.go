@@ -7,6 +7,7 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/redact"
+	"github.com/xmpp-push/push/internal/words"
 )
 
 // This file puts the answers of the host's Vetoer into the log.
@@ -69,7 +70,7 @@ func Ask(ev push.Event, registrations []push.Registration, veto vetoFunc) *Vetoe
 				return v
 			}
 			if reason := veto(&r, st); reason != "" {
-				v.List = append(v.List, Veto{key, hashStanza(&st), truncate(reason)})
+				v.List = append(v.List, Veto{key, hashStanza(&st), words.Prefix(reason, maxText)})
 			}
 		}
 		v.Asked = append(v.Asked, key)
