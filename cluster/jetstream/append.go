@@ -85,7 +85,7 @@ func (d *appender) add(f func() *appendRequest) {
 // sendDue sends the next group if it is due. d.mu must be held.
 func (d *appender) sendDue() {
 	n := min(len(d.queue), maxInFlight-d.inFlight)
-	if n == 0 {
+	if n <= 0 {
 		return
 	}
 	now := time.Now()

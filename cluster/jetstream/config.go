@@ -150,9 +150,7 @@ func (n *Node) warnOfDifferences() {
 	const perNode = "a limit counts for each node, not for the cluster"
 	warn(c.Policy.ServiceInFlight != 0, "Policy.ServiceInFlight", perNode)
 	warn(c.Policy.BreakAfter != 0, "Policy.BreakAfter", perNode)
-	if c.Veto != nil {
-		n.log.say(slog.LevelInfo, "VetoStanza is also called for stanzas that notify nobody")
-	}
+	warn(c.Veto != nil, "Veto", "VetoStanza is also called for stanzas that notify nobody")
 }
 
 func (c Config) withDefaults() Config {

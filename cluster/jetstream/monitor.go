@@ -129,7 +129,13 @@ func (s *streams) streamLimit(ctx context.Context, copies int, divisor int64) (i
 }
 
 // checkLimits returns an error if a limit is below minStore. It warns if
-// there is no limit.
+// there is no limit, as for a log that an earlier version has created.
+//
+// A node cannot safely set that limit itself. NATS checks a change only against
+// the storage of one server, and the copies on smaller servers then fail
+// (jsClusteredStreamUpdateRequest in server/jetstream_cluster.go). NATS also
+// deletes the oldest events if the log exceeds the new limit
+// (fileStore.UpdateConfig in server/filestore.go).
 func (n *Node) checkLimits(ctx context.Context) error {
 	log, err := n.js.Stream(ctx, n.names.stream)
 	if err != nil {

@@ -161,27 +161,27 @@ func (l *localPartition) showAffected(a partition.Affected) {
 	l.reported(a.Account, &a.Effects)
 }
 
-// maxUnawaited limits localPartition.unawaited. It is far below the number of
-// pending reports at which the Dispatcher leaves some out.
-const maxUnawaited = hostcall.MaxQueued / 4
+// maxReports limits the reports of a partition that have not reached the host.
+// It is far below the number at which the Dispatcher leaves some out.
+const maxReports = hostcall.MaxQueued / 4
 
 // reported is called after a report about an account. It takes removed
-// registrations out of the Dispatcher's queues. From time to time it waits for
-// the reports, so that they cannot pile up in front of a slow Observer.
+// registrations out of the Dispatcher's queues. It waits if there are too many
+// pending reports, so that they cannot pile up in front of a slow Observer.
 func (l *localPartition) reported(account string, eff *push.Effects) {
 	for _, c := range eff.Changes {
 		if c.Kind == push.ChangeRemoved {
 			l.update(partition.Ref{Account: account, Key: c.Key})
 		}
 	}
-	l.unawaited = append(l.unawaited, account)
-	if len(l.unawaited) < maxUnawaited {
+	if cfg := &l.n.cfg.Push; cfg.Observer == nil && cfg.Logger == nil {
 		return
 	}
-	for _, account := range l.unawaited {
+	l.reports <- struct{}{}
+	go func() {
+		defer func() { <-l.reports }()
 		l.n.dispatcher.Wait(l.n.ctx, account)
-	}
-	l.unawaited = l.unawaited[:0]
+	}()
 }
 
 // Show implements partition.World. It passes the results of a step to the
@@ -208,10 +208,7 @@ func (w *world) Show(out *partition.Out, replayed bool) {
 	}
 	if replayed {
 		n.counts.resent.Add(int64(out.Resent))
-		// The former owner may not have announced all changes. So announce all
-		// accounts that have registrations.
-		out.Changed = l.owner.State().Registered()
-		n.announceAccounts(l, out.Changed, answers, true)
+		out.Changed = append(out.Changed, l.unannounced()...)
 	} else {
 		for _, a := range out.Affected {
 			l.showAffected(a)
@@ -223,8 +220,8 @@ func (w *world) Show(out *partition.Out, replayed bool) {
 	for _, m := range out.Moved {
 		n.sendMoved(m)
 	}
-	if !replayed && len(out.Changed)+len(answers) > 0 {
-		n.announceAccounts(l, out.Changed, answers, false)
+	if len(out.Changed)+len(answers) > 0 {
+		n.announceAccounts(l, out.Changed, answers)
 	}
 }
 
@@ -374,13 +371,21 @@ func (n *Node) sendAnswer(a answer) {
 	_ = n.conn.Publish(n.names.node(a.Origin.Node, "answer"), n.format.encode(a))
 }
 
-// advise sends an Advice to the node that has the session, after all earlier
-// advice of the partition. It gives up if that node dies, or after a minute.
+// advise sends an Advice to the node that has the session, after the
+// partition's earlier advice to that node. It gives up if the node dies, or
+// after a minute.
 func (l *localPartition) advise(a partition.Advice) {
 	n := l.n
 	n.counts.advice.Add(1)
 	deadline := time.Now().Add(time.Minute)
-	l.adviser.enqueue(&n.work, func() {
+	if l.advising.Add(1) == 1 {
+		clear(l.advisers) // all are idle
+	}
+	if l.advisers[a.Node] == nil {
+		l.advisers[a.Node] = new(taskQueue)
+	}
+	l.advisers[a.Node].enqueue(&n.work, func() {
+		defer l.advising.Add(-1)
 		if a.Node == n.cfg.Node {
 			n.deliverAdvice(a.Advice)
 		} else {
@@ -394,7 +399,7 @@ func (l *localPartition) advise(a partition.Advice) {
 func (n *Node) sendTo(node, kind string, data []byte, deadline time.Time) {
 	ctx, cancel := context.WithDeadline(n.ctx, deadline)
 	defer cancel()
-	for wait := timing.ConfirmTry; ; wait *= 2 {
+	for wait := timing.ConfirmTry; ; wait = min(2*wait, timing.AnswerLongest) {
 		try, stop := context.WithTimeout(ctx, wait)
 		_, err := n.conn.RequestWithContext(try, n.names.node(node, kind), data)
 		stop()

@@ -3,13 +3,17 @@ package jetstream
 import (
 	"context"
 	"fmt"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
 	"github.com/xmpp-push/push/internal/test/double"
 )
 
@@ -34,6 +38,54 @@ func TestHandOverWhilePublisherHangs(t *testing.T) {
 	join(t, conn, "b", svc, quick)
 	require.NoError(t, closeWithin(t, a, time.Minute))
 	awaitSent(t, svc, 1)
+}
+
+// TestPartitionRegained lets a node lose its partition and take it over again.
+// The publishes that it has begun before must not keep their devices silent.
+func TestPartitionRegained(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	const nurse = "nurse@example.com"
+	replies, reply := context.WithCancel(t.Context())
+	defer reply()
+	svc := &double.Publisher{Reply: func(context.Context, *push.Notification) error {
+		<-replies.Done()
+		return nil
+	}}
+	n := join(t, newNATS(t), "a", svc, func(c *Config) { c.Partitions = 1 })
+	l := n.partitions[0]
+	await := func(what string, condition func() bool) {
+		t.Helper()
+		require.Eventually(t, func() (ok bool) {
+			l.run(func() { ok = condition() })
+			return ok
+		}, time.Minute, time.Millisecond, what)
+	}
+	occupyAppender := func(appends int) {
+		n.appender.mu.Lock()
+		defer n.appender.mu.Unlock()
+		n.appender.inFlight += appends
+		n.appender.sendDue()
+	}
+	handle(t, n, enable(juliet))
+	handle(t, n, enable(nurse))
+
+	// Juliet's publish waits for its reply, and the nurse's waits for the log.
+	handle(t, n, message("m1"))
+	awaitSent(t, svc, 1)
+	l.run(func() {
+		_, err := n.Handle(t.Context(), messageTo(nurse, "m1"))
+		assert.NoError(t, err)
+		occupyAppender(maxInFlight)
+	})
+	await("both publishes have begun", func() bool { return len(l.attempts) == 2 })
+	l.run(func() { l.owner.LogReplaced(time.Now()) })
+	occupyAppender(-maxInFlight)
+
+	assert.Equal(t, nurse, awaitSent(t, svc, 2).Account)
+	reply()
+	assert.Equal(t, juliet, awaitSent(t, svc, 3).Account)
+	await("nothing is in flight", func() bool { return l.owner.InFlight() == 0 })
 }
 
 // TestAdvice checks that Advice reaches the node that has the session, no
@@ -71,6 +123,36 @@ func TestAdvice(t *testing.T) {
 			require.FailNow(t, "no Advice after HibernationStart")
 		}
 	}
+}
+
+// TestAdviceToAbsentNode advises a node that is connecting to NATS again. The
+// owner must keep trying, and must not delay its advice to other nodes.
+func TestAdviceToAbsentNode(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	conn := newNATS(t)
+	var advised atomic.Bool
+	// With such a long lease, the node sends hardly any other messages.
+	n := join(t, conn, "a", acceptAll, func(c *Config) {
+		c.Lease = time.Hour
+		c.Push.Resumption = resumption(func(push.SessionID, time.Duration) { advised.Store(true) })
+	})
+	b := partition.Heartbeat{Origin: partition.Origin{Node: "b", Incarnation: 1}, Version: 1}
+	n.receiveHeartbeat(&nats.Msg{Data: partition.Encode(partition.First, b)})
+	before := conn.Stats().OutMsgs
+	l := n.partitionOf(juliet)
+	l.run(func() {
+		l.advise(partition.Advice{Node: "b", Advice: push.Advice{Session: session("s1")}})
+		l.advise(partition.Advice{Node: "a", Advice: push.Advice{Session: session("s2")}})
+	})
+	const patience = 30 * time.Second // the owner gives up after a minute
+	assert.Eventually(t, advised.Load, patience, time.Millisecond, "node a waits for node b")
+	require.Eventually(t, func() bool {
+		return conn.Stats().OutMsgs > before+100
+	}, patience, time.Millisecond, "the owner has stopped trying")
+	_, err := conn.Subscribe(n.names.node("b", "advice"), func(m *nats.Msg) { _ = m.Respond(nil) })
+	require.NoError(t, err)
+	assert.Eventually(t, l.idle, patience, time.Millisecond)
 }
 
 type resumption func(push.SessionID, time.Duration)

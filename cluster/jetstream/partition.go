@@ -43,12 +43,14 @@ type localPartition struct {
 	owner    *partition.Owner
 	world    *world
 	attempts map[partition.Ref]*attempt
-	// unawaited contains the accounts of the latest reports to the Dispatcher.
-	unawaited []string
-	timer     *time.Timer // calls tick
-	timerAt   time.Time   // when timer fires
+	// advisers send the owner's advice in order. Each node has its own, so that
+	// an absent node delays no other.
+	advisers map[string]*taskQueue
+	timer    *time.Timer // calls tick
+	timerAt  time.Time   // when timer fires
 
-	adviser taskQueue // sends the owner's advice, in order
+	advising atomic.Int64  // advice that was not sent yet
+	reports  chan struct{} // has an element for each pending report
 
 	// announcer tells the other nodes which accounts have registrations.
 	announcer     taskQueue
@@ -77,6 +79,8 @@ func newLocalPartition(n *Node, p int, me partition.Origin, cfg *partition.Confi
 		queue:    partition.NewQueue(me),
 		waiting:  make(map[eventID]*call),
 		attempts: make(map[partition.Ref]*attempt),
+		advisers: make(map[string]*taskQueue),
+		reports:  make(chan struct{}, maxReports),
 	}
 	l.world = &world{partition: l}
 	l.owner = partition.NewOwner(cfg, me, l.world)
@@ -405,7 +409,7 @@ func (l *localPartition) flushed() bool {
 // registrations and all advice were sent.
 func (l *localPartition) idle() bool {
 	return l.flushed() && partition.Phase(l.phase.Load()) == partition.PhaseIdle &&
-		!l.announcer.busy() && !l.adviser.busy()
+		!l.announcer.busy() && l.advising.Load() == 0
 }
 
 // enqueue adds a function to l.tasks.
@@ -465,7 +469,6 @@ func (l *localPartition) tick() {
 func (l *localPartition) stop() {
 	l.tasks.stop()
 	l.announcer.stop()
-	l.adviser.stop()
 	l.world.Stop()
 	l.mu.Lock()
 	defer l.mu.Unlock()

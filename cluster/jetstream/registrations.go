@@ -176,22 +176,26 @@ func (n *Node) updateKnown(r bucketEntry) {
 	}
 }
 
+// unannounced returns the accounts that a new owner announces in addition to
+// those whose changes it has replayed, because the former owner may not have
+// announced everything. These are the accounts of whose registrations this node
+// does not know. With Config.Alone, they are all accounts with registrations.
+func (l *localPartition) unannounced() []string {
+	all := l.owner.State().Registered()
+	if l.n.cfg.Alone {
+		return all
+	}
+	return slices.DeleteFunc(all, l.isRegistered)
+}
+
 // announceAccounts writes the registrations of accounts to the bucket and
 // announces them to all nodes. Then it sends the answers, which are Decisions
 // for waiting nodes.
-//
-// If onlyNew is set, announceAccounts skips accounts that this node already
-// knows to have registrations. With Config.Alone, announceAccounts skips no
-// account, because every node then keeps a copy of all registrations.
-func (n *Node) announceAccounts(l *localPartition, accounts []string, answers []answer,
-	onlyNew bool) {
+func (n *Node) announceAccounts(l *localPartition, accounts []string, answers []answer) {
 	accounts = slices.Compact(slices.Sorted(slices.Values(accounts)))
 	var list []bucketEntry
 	s := l.owner.State()
 	for _, a := range accounts {
-		if onlyNew && !n.cfg.Alone && l.isRegistered(a) {
-			continue
-		}
 		r := bucketEntry{Account: a, Epoch: l.owner.Epoch()}
 		if s != nil {
 			r.Registrations = s.Registrations(a)
@@ -206,13 +210,17 @@ func (n *Node) announceAccounts(l *localPartition, accounts []string, answers []
 			failed = append(failed, n.announce(part)...)
 		}
 		for _, a := range answers {
-			// As with an Engine, Handle returns after the Observer's calls.
-			n.dispatcher.Wait(n.ctx, a.Decision.Account)
 			// If the account's registrations were not written, another node
 			// owns the account now, and sends the answer.
-			if !slices.Contains(failed, a.Decision.Account) {
-				n.sendAnswer(a)
+			if slices.Contains(failed, a.Decision.Account) {
+				continue
 			}
+			// As with an Engine, Handle returns after the Observer's calls.
+			// They must not delay the answers for other accounts.
+			n.work.Go(func() {
+				n.dispatcher.Wait(n.ctx, a.Decision.Account)
+				n.sendAnswer(a)
+			})
 		}
 	})
 }

@@ -65,6 +65,30 @@ func TestAnnounceRegistrationsTogether(t *testing.T) {
 	assert.Less(t, told.Load(), int64(50))
 }
 
+// TestTakeoverAnnouncesChanges lets an owner lose its partition before it has
+// announced the second device of an account. The next owner confirms that
+// device to its client, so it must also write it to the bucket.
+func TestTakeoverAnnouncesChanges(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	n := only(t, Config{Partitions: 1, Lease: time.Second})
+	handle(t, n, enable(juliet))
+	l := n.partitions[0]
+	tablet := enable(juliet)
+	tablet.Node = "tablet"
+	l.announcer.enqueue(&n.work, func() {
+		assert.Eventually(t, func() bool {
+			list, _ := l.announcements.take()
+			return len(list) > 0
+		}, time.Minute, time.Millisecond)
+		l.run(func() { l.owner.LogReplaced(time.Now()) })
+	})
+	handle(t, n, tablet)
+	exported, err := n.Export(t.Context(), push.NewMemoryStore())
+	require.NoError(t, err)
+	assert.Equal(t, 2, exported)
+}
+
 // TestBucketKeepsWholeRegistration checks that an entry of the bucket contains
 // every field of a Registration, including fields that are added later.
 func TestBucketKeepsWholeRegistration(t *testing.T) {

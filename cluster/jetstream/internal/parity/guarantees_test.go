@@ -16,6 +16,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/pushhost"
 )
@@ -31,7 +33,7 @@ var guarantees = map[string][]func(*testing.T){
 	"5":  {TestCallNeedsNoSlot, TestCallPreempts, TestCallToBrokenService, TestCallPassesSlowHook},
 	"6":  {TestBurstUnderLock, TestHangingVetoes},
 	"7":  {TestBurstUnderLock},
-	"8":  {TestFaultyHooks, TestFaultyPublisher},
+	"8":  {TestFaultyHooks, TestFaultyPublisher, TestHangingObserver},
 	"9":  {TestDisabledWhileWaiting, TestDisabledDuringHook},
 	"10": {TestPrivacy},
 }
@@ -350,6 +352,27 @@ func TestHangingVetoes(t *testing.T) {
 	})
 }
 
+// An Observer that hangs for one account does not delay the others.
+func TestHangingObserver(t *testing.T) {
+	both(t, func(w *world) {
+		gate, _ := w.gate()
+		var hangs atomic.Bool
+		decided := func(_ uint64, _ time.Time, _ push.Event, d *push.Decision, _ time.Duration) {
+			if d.Account == nurse {
+				hangs.Store(true)
+				<-gate
+			}
+		}
+		w.start(push.Config{Observer: &push.Observer{Decided: decided}})
+		enable := push.PushEnable{Session: push.SessionID{Account: nurse}, Key: phone}
+		go func() { _, _ = w.Handle(w.Context(), enable) }()
+		w.until("the Observer hangs", hangs.Load)
+		w.enable(append(users(200), juliet)...)
+		w.raise(call(juliet))
+		w.awaitSentTo(juliet)
+	})
+}
+
 // faultyHooks implements several hooks. Each of them calls the function.
 type faultyHooks func()
 
@@ -480,6 +503,12 @@ func TestDisabledDuringHook(t *testing.T) {
 
 func TestPrivacy(t *testing.T) {
 	both(t, func(w *world) {
+		if w.isCluster() {
+			_, err := w.nats.Subscribe(">", func(m *nats.Msg) {
+				assert.NotContains(w, string(m.Data), "balcony", "the text is in NATS")
+			})
+			require.NoError(w, err)
+		}
 		w.service.Reply = func(context.Context, *push.Notification) error { return errGone }
 		w.start(push.Config{Veto: stanzaVeto(blockSpammer)})
 		w.raise(push.PushEnable{

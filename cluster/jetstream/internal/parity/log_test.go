@@ -52,8 +52,20 @@ var records = []wantRecord{
 	{slog.LevelError, "push: the host's code panicked", "hook panic stack"},
 }
 
-// needsHours is a record that only a test in virtual time can cause.
-const needsHours = "push: the push service accepts other devices, but not this one"
+// deviceProblem is the record that only appears after hours.
+var deviceProblem = wantRecord{
+	slog.LevelWarn,
+	"push: the push service accepts other devices, but not this one",
+	"account node service text",
+}
+
+// assertLogged waits for a record, and checks its level and its keys.
+func (w *world) assertLogged(want wantRecord) {
+	w.Helper()
+	r := w.logged(want.text)
+	keys := strings.Join(slices.Sorted(maps.Keys(r.attrs)), " ")
+	assert.Equal(w, want, wantRecord{r.level, want.text, keys})
+}
 
 // The methods of push.hostCode whose names begin with "log" write the records
 // that an Engine and a cluster share.
@@ -72,10 +84,10 @@ func TestEachRecordIsTested(t *testing.T) {
 	}
 	require.NotEmpty(t, texts)
 	for _, m := range texts {
-		isTested := slices.ContainsFunc(records, func(r wantRecord) bool {
+		isTested := slices.ContainsFunc(append(records, deviceProblem), func(r wantRecord) bool {
 			return strings.HasPrefix(r.text, m[1])
 		})
-		assert.True(t, isTested || m[1] == needsHours, "add %q to TestRecords", m[1])
+		assert.True(t, isTested, "add %q to TestRecords", m[1])
 	}
 }
 
@@ -103,11 +115,31 @@ func TestRecords(t *testing.T) {
 		w.logged("push: the host's code panicked")
 		w.stop()
 		for _, want := range records {
-			r := w.logged(want.text)
-			keys := strings.Join(slices.Sorted(maps.Keys(r.attrs)), " ")
-			assert.Equal(w, want, wantRecord{r.level, want.text, keys})
+			w.assertLogged(want)
 		}
 		assert.Equal(w, errLater.Condition, w.logged("transient").attrs["error"])
+	})
+}
+
+func TestDeviceProblem(t *testing.T) {
+	bothForHours(t, func(w *world) {
+		w.service.Reply = func(_ context.Context, n *push.Notification) error {
+			if n.Account == juliet {
+				return errLater
+			}
+			return nil
+		}
+		w.start(push.Config{})
+		others := users(8)
+		w.enable(append(others, juliet)...)
+		w.raise(message(juliet, "m1"))
+		w.logged("push: publish transient")
+		for _, a := range others {
+			w.pass(time.Hour)
+			w.raise(message(a, "m1"))
+			w.awaitSentTo(a)
+		}
+		w.assertLogged(deviceProblem)
 	})
 }
 

@@ -12,15 +12,21 @@ import (
 	"flag"
 	"fmt"
 	"log/slog"
+	"net"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/nats-io/nats.go"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream"
@@ -71,8 +77,9 @@ func (p pair) Close(ctx context.Context) error {
 type world struct {
 	*testing.T
 	subject
-	store   push.Store       // of the Engine
-	nats    *embedded.Server // of the cluster
+	store   push.Store // of the Engine
+	nats    *nats.Conn // of the cluster
+	clock   clock      // of NATS
 	service double.Publisher
 
 	mu      sync.Mutex
@@ -91,14 +98,67 @@ func both(t *testing.T, body func(w *world)) {
 			t.Skip("starts a NATS server")
 		}
 		t.Parallel()
-		srv, err := embedded.Start(embedded.Config{Dir: t.TempDir(), SyncEvery: time.Hour})
+		srv, err := embedded.Start(embedded.Config{Listen: "127.0.0.1:0", Secret: "password"})
 		require.NoError(t, err)
 		t.Cleanup(srv.Close)
-		body(&world{T: t, nats: srv})
+		w := &world{T: t}
+		w.nats, err = nats.Connect(srv.URL(), nats.UserInfo("push", "password"),
+			nats.SetCustomDialer(&w.clock), nats.MaxReconnects(-1), nats.Timeout(patience))
+		require.NoError(t, err)
+		t.Cleanup(w.nats.Close)
+		body(w)
 	})
 }
 
 func (w *world) isCluster() bool { return w.nats != nil }
+
+// bothForHours is like both, for a body that calls pass.
+func bothForHours(t *testing.T, body func(w *world)) {
+	both(t, func(w *world) {
+		if w.isCluster() {
+			body(w)
+			return
+		}
+		synctest.Test(w.T, func(t *testing.T) { body(&world{T: t, store: w.store}) })
+	})
+}
+
+// pass lets time pass. A cluster notices that with its next event.
+func (w *world) pass(d time.Duration) {
+	if w.isCluster() {
+		w.clock.ahead.Add(int64(d))
+	} else {
+		time.Sleep(d)
+	}
+}
+
+// clock is a nats.CustomDialer that advances the clock of the log, which the
+// rules use. It changes the times of the messages that NATS sends.
+type clock struct{ ahead atomic.Int64 }
+
+func (c *clock) Dial(network, address string) (net.Conn, error) {
+	conn, err := net.Dial(network, address)
+	return clockConn{conn, c}, err
+}
+
+type clockConn struct {
+	net.Conn
+	clock *clock
+}
+
+var timeHeader = regexp.MustCompile(`Nats-Time-Stamp: (\S{19})`)
+
+func (c clockConn) Read(p []byte) (int, error) {
+	const layout = "2006-01-02T15:04:05"
+	n, err := c.Conn.Read(p)
+	ahead := time.Duration(c.clock.ahead.Load())
+	for _, m := range timeHeader.FindAllSubmatch(p[:n], -1) {
+		if at, err := time.Parse(layout, string(m[1])); err == nil {
+			copy(m[1], at.Add(ahead).Format(layout))
+		}
+	}
+	return n, err
+}
 
 // complete sets the fields of a Config that the test has left out.
 func (w *world) complete(c push.Config) push.Config {
@@ -131,7 +191,7 @@ func (w *world) joinPair(c push.Config) (p pair, err error) {
 		slices.Reverse(names)
 	}
 	cfg := jetstream.Config{
-		Conn: w.nats.Conn(), Node: names[0], Partitions: 1, Lease: 2 * time.Second, Push: c,
+		Conn: w.nats, Node: names[0], Partitions: 1, Lease: 2 * time.Second, Push: c,
 	}
 	if p.owner, err = jetstream.Join(w.limited(), cfg); err != nil {
 		return p, err
