@@ -3,11 +3,9 @@
 package main
 
 import (
-	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"testing"
 )
 
@@ -22,19 +20,26 @@ import (
 
 func first(t *testing.T) bool { return os.Mkdir(t.Name(), 0o700) == nil }
 
-func TestGood(t *testing.T)   {}
-func TestPartly(t *testing.T) { t.Run("part", func(t *testing.T) { t.Skip() }) }
-func TestBroken(t *testing.T) { t.Fail() }
+func TestGood(t *testing.T) {}
 
-func TestListed(t *testing.T) {
+func TestByChance(t *testing.T) {
 	if first(t) {
-		t.Fail()
+		t.Run("part", func(t *testing.T) { t.Fail() })
 	}
 }
 
-func TestUnlisted(t *testing.T) { TestListed(t) }
+func TestExcused(t *testing.T) {
+	t.Attr("second-try", "a reason")
+	TestByChance(t)
+}
+
+func TestBroken(t *testing.T) {
+	t.Attr("second-try", "a reason")
+	t.Fail()
+}
 
 func TestRace(t *testing.T) {
+	t.Attr("second-try", "a reason")
 	if first(t) {
 		fmt.Println("WARNING: DATA RACE")
 		t.Fail()
@@ -42,6 +47,7 @@ func TestRace(t *testing.T) {
 }
 
 func TestPanic(t *testing.T) {
+	t.Attr("second-try", "a reason")
 	if first(t) {
 		panic("once")
 	}
@@ -53,44 +59,32 @@ func TestSecondTry(t *testing.T) {
 	if testing.Short() {
 		t.Skip("runs the go command many times")
 	}
+	if _, err := exec.LookPath("jq"); err != nil {
+		t.Skip("needs jq, which the gate installs")
+	}
 	script, err := filepath.Abs("../../.ci/tests")
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Chdir(t.TempDir())
 	t.Setenv("GOWORK", "off")
-	t.Setenv("PUSH_SECOND_TRY", "list")
-	for name, text := range map[string]string{
-		"go.mod":        "module flaky\n",
-		"flaky_test.go": flakyTests,
-		"list":          "flaky TestListed\nflaky TestBroken\nflaky TestRace\nflaky TestPanic\n",
-	} {
+	files := map[string]string{"go.mod": "module flaky\n", "flaky_test.go": flakyTests}
+	for name, text := range files {
 		if err := os.WriteFile(name, []byte(text), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
-	for _, c := range []struct {
-		test, result string
-		green        bool
-	}{
-		{"TestGood", "pass", true},
-		{"TestPartly", "skip", true},
-		{"TestListed", "again", true},
-		{"TestUnlisted", "fail", false},
-		{"TestBroken", "fail", false},
-		{"TestRace", "fail", false},
-		{"TestPanic", "fail", false},
+	for test, want := range map[string]bool{
+		"TestGood":     true,
+		"TestExcused":  true,
+		"TestByChance": false,
+		"TestBroken":   false,
+		"TestRace":     false,
+		"TestPanic":    false,
 	} {
-		out, err := exec.Command(script, "results", "-count=1", "-run="+c.test,
-			".").CombinedOutput()
-		if green := err == nil; green != c.green {
-			t.Errorf("%s: the gate is green: %v, want %v\n%s", c.test, green, c.green, out)
-		}
-		results, err := os.ReadFile("results")
-		if want := fmt.Sprintln(c.result, "flaky",
-			c.test); !strings.HasSuffix(string(results), want) &&
-			!strings.HasSuffix(string(results), want+"fail flaky -\n") {
-			t.Errorf("%s: the results do not end with %q: %v\n%s", c.test, want, err, results)
+		out, err := exec.Command(script, "results.json", ".", "-run="+test).CombinedOutput()
+		if green := err == nil; green != want {
+			t.Errorf("%s: the gate is green: %v, want %v\n%s", test, green, want, out)
 		}
 	}
 }
