@@ -383,7 +383,6 @@ func (st *Stanza) belongsToChat() bool {
 	return st.isMessage() || st.Content == ContentSubscription
 }
 
-
 // collectChat sets q.chat for the current stanza st, unless it is already set.
 // If q.chat describes another stanza, these facts are first added to answers.
 func (q *inquiry) collectChat(st *Stanza, answers *Answers) {
