@@ -94,7 +94,9 @@ func TestMemory(t *testing.T) {
 		s := h.Open(pushhost.Client{JID: juliet + "/phone"})
 		s.ToClient(el(`<enabled xmlns="urn:xmpp:sm:3"/>`))
 		for i := range 20_000 { // the server reports no acknowledgements, and strangers play rooms
-			s.ToClient(el(`<presence from="%d@evil.example/x"><x xmlns="http://jabber.org/protocol/muc#user"><status code="110"/></x></presence>`, i))
+			s.ToClient(el(`<presence from="%d@evil.example/x">`+
+				`<x xmlns="http://jabber.org/protocol/muc#user"><status code="110"/></x>`+
+				`</presence>`, i))
 		}
 		all := []*pushhost.Session{s}
 		for i := range 200 { // the server closes no session

@@ -14,7 +14,8 @@ import (
 
 var benchMessage = []byte(
 	`<message type="chat" from="romeo@example.net/orchard" to="juliet@example.com" id="m1">` +
-		`<body>Wherefore art thou?</body><stanza-id xmlns="urn:xmpp:sid:0" by="juliet@example.com" id="a1"/></message>`)
+		`<body>Wherefore art thou?</body>` +
+		`<stanza-id xmlns="urn:xmpp:sid:0" by="juliet@example.com" id="a1"/></message>`)
 
 // connected returns a connected session with stream management and push.
 func connected(tb testing.TB) (*pushhost.Host, *pushhost.Session) {
@@ -25,7 +26,8 @@ func connected(tb testing.TB) (*pushhost.Host, *pushhost.Session) {
 	s := host.Open(pushhost.Client{JID: "juliet@example.com/phone"})
 	s.ToClient(pushhost.XML(`<enabled xmlns="urn:xmpp:sm:3"/>`))
 	require.NotNil(tb, s.FromClient(pushhost.XML(
-		`<iq type="set" id="1"><enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="n"/></iq>`)))
+		`<iq type="set" id="1">`+
+			`<enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="n"/></iq>`)))
 	return host, s
 }
 

@@ -22,19 +22,23 @@ import (
 func TestAddStanzaID(t *testing.T) {
 	const id = `<stanza-id xmlns="urn:xmpp:sid:0" by="juliet@example.com" id="a&amp;"/>`
 	const ofRoom = `<stanza-id xmlns="urn:xmpp:sid:0" by="verona@rooms.example.net" id="1"/>`
-	for message, want := range map[string]string{
-		`<message><body>Hi</body></message>`:                                     `<message><body>Hi</body>` + id + `</message>`,
-		`<message to="a/>"/>`:                                                    `<message to="a/>">` + id + `</message>`,
-		` <c:message xmlns:c="jabber:client" />`:                                 ` <c:message xmlns:c="jabber:client" >` + id + `</c:message>`,
-		`<message>` + ofRoom + `<x>` + id + `</x></message >`:                    `<message>` + ofRoom + `<x>` + id + `</x>` + id + `</message >`,
-		`<message><![CDATA[</message>]]></message>`:                              `<message><![CDATA[</message>]]>` + id + `</message>`,
-		`<message>` + id + `a` + id + `</message>`:                               `<message>a` + id + `</message>`,
-		`<m xmlns:s="urn:xmpp:sid:0"><s:stanza-id by="JULIET@example.com"/></m>`: `<m xmlns:s="urn:xmpp:sid:0">` + id + `</m>`,
-		`<message>`:            `<message>`,
-		`<message/><message/>`: `<message/><message/>`,
-		``:                     ``,
+	for _, c := range []struct{ message, want string }{
+		{`<message><body>Hi</body></message>`, `<message><body>Hi</body>` + id + `</message>`},
+		{`<message to="a/>"/>`, `<message to="a/>">` + id + `</message>`},
+		{` <c:message xmlns:c="jabber:client" />`,
+			` <c:message xmlns:c="jabber:client" >` + id + `</c:message>`},
+		{`<message>` + ofRoom + `<x>` + id + `</x></message >`,
+			`<message>` + ofRoom + `<x>` + id + `</x>` + id + `</message >`},
+		{`<message><![CDATA[</message>]]></message>`,
+			`<message><![CDATA[</message>]]>` + id + `</message>`},
+		{`<message>` + id + `a` + id + `</message>`, `<message>a` + id + `</message>`},
+		{`<m xmlns:s="urn:xmpp:sid:0"><s:stanza-id by="JULIET@example.com"/></m>`,
+			`<m xmlns:s="urn:xmpp:sid:0">` + id + `</m>`},
+		{`<message>`, `<message>`},
+		{`<message/><message/>`, `<message/><message/>`},
+		{``, ``},
 	} {
-		require.Equal(t, want, string(pushhost.AddStanzaID([]byte(message), juliet, "a&")))
+		require.Equal(t, c.want, string(pushhost.AddStanzaID([]byte(c.message), juliet, "a&")))
 	}
 	require.Equal(t, `<message></message>`,
 		string(pushhost.AddStanzaID([]byte(`<message>`+id+`</message>`), juliet, "")))
@@ -69,8 +73,10 @@ func TestTokensOfMellium(t *testing.T) {
 func FuzzElement(f *testing.F) {
 	for _, seed := range []pushhost.XML{
 		benchMessage, ack(7), enable("n"), said("romeo", "1", "&lt;"), el(`<message/>`),
-		el(`<presence from="%s/a"><x xmlns="http://jabber.org/protocol/muc#user"><status code="110"/></x></presence>`, room),
-		el(`<c:message xmlns:c="jabber:client" xmlns:o="o" o:a="1" xml:lang="en"><c:body>a</c:body><body xmlns="">b</body></c:message>`),
+		el(`<presence from="%s/a"><x xmlns="http://jabber.org/protocol/muc#user">`+
+			`<status code="110"/></x></presence>`, room),
+		el(`<c:message xmlns:c="jabber:client" xmlns:o="o" o:a="1" xml:lang="en">` +
+			`<c:body>a</c:body><body xmlns="">b</body></c:message>`),
 		el(`<success><bound><enabled xmlns="urn:xmpp:sm:3"/></bound></success>`),
 		el(`{"id":"s","moved":true,"rooms":{"a":{"nick":"b"}}}`),
 	} {

@@ -305,7 +305,8 @@ func TestCallsAfterCloseAreLogged(t *testing.T) {
 			w.Offline(juliet, w.chat(fmt.Sprint(i)))
 		}
 		w.Raise(push.Ping{Account: juliet})
-		require.Equal(w, 3, strings.Count(w.log.String(), "the Host is closed, so an event is lost"))
+		const warning = "the Host is closed, so an event is lost"
+		require.Equal(w, 3, strings.Count(w.log.String(), warning))
 		require.NoError(w, w.Close(w.Context()))
 		require.Contains(w, w.log.String(), `an event is lost (summary)" times=8 `)
 		require.Empty(w, w.takeTried())

@@ -193,7 +193,8 @@ func TestRecentMessagesAreForgotten(t *testing.T) {
 func TestSameTextIsANewMessage(t *testing.T) {
 	for _, id := range []string{``, ` id="1"`} {
 		inWorld(t, push.Config{}, func(w *world) {
-			m := el(`<message type="chat" from="bot@example.net/a" to="%s"%s><body>Door open</body></message>`,
+			m := el(`<message type="chat" from="bot@example.net/a" to="%s"%s>`+
+				`<body>Door open</body></message>`,
 				juliet, id)
 			s := w.phone("phone")
 			s.Disconnected()
@@ -237,7 +238,8 @@ func TestOwnPayloadIsSentAgain(t *testing.T) {
 		s.Disconnected()
 		send := func(id string) {
 			m := warning{
-				el(`<message type="headline" from="example.com" to="%s"><alert xmlns="urn:example"/></message>`,
+				el(`<message type="headline" from="example.com" to="%s">`+
+					`<alert xmlns="urn:example"/></message>`,
 					juliet), id,
 			}
 			w.Message(juliet, "", m)

@@ -50,7 +50,8 @@ func TestMessageThatNoSessionGets(t *testing.T) {
 			s.Close()
 		}, false},
 		"read elsewhere": {func(w *world, _ *pushhost.Session, _ pushhost.XML) {
-			w.login("laptop").FromClient(el(`<message to="romeo@example.net"><displayed xmlns="urn:xmpp:chat-markers:0" id="r1"/></message>`))
+			w.login("laptop").FromClient(el(`<message to="romeo@example.net">` +
+				`<displayed xmlns="urn:xmpp:chat-markers:0" id="r1"/></message>`))
 		}, false},
 		"another chat is read": {func(w *world, _ *pushhost.Session, _ pushhost.XML) {
 			w.Message(juliet, "2", el(`<message to="nurse@example.net"><body>Hi</body></message>`))
@@ -60,7 +61,8 @@ func TestMessageThatNoSessionGets(t *testing.T) {
 		}, false},
 		"retracted": {func(w *world, _ *pushhost.Session, _ pushhost.XML) {
 			w.Message(juliet,
-				"2", el(`<message from="romeo@example.net/b"><retract xmlns="urn:xmpp:message-retract:1" id="r1"/></message>`))
+				"2", el(`<message from="romeo@example.net/b">`+
+					`<retract xmlns="urn:xmpp:message-retract:1" id="r1"/></message>`))
 		}, false},
 		"new session": {func(w *world, s *pushhost.Session, _ pushhost.XML) {
 			w.login("phone")
@@ -440,10 +442,10 @@ func TestFirstEnableAfterAMessage(t *testing.T) {
 }
 
 // idRange returns the numbers from first to last as wantReports writes them.
-func idRange(first, last int, suffix string) string {
+func idRange(first, last int) string {
 	var ids []string
 	for i := first; i <= last; i++ {
-		ids = append(ids, fmt.Sprint(i, suffix))
+		ids = append(ids, fmt.Sprint(i))
 	}
 	return strings.Join(ids, " ")
 }
@@ -545,7 +547,7 @@ func TestMissedMessagesAreReportedInTurn(t *testing.T) {
 			w.Offline(juliet, w.chat("stored")) // that notifies by itself
 			w.chat("last")
 			time.Sleep(20 * time.Second)
-			w.wantReports("AckDelayed " + idRange(1, burst, ""))
+			w.wantReports("AckDelayed " + idRange(1, burst))
 			time.Sleep(10 * time.Second)
 			w.wantReports("AckDelayed last")
 		})
@@ -560,7 +562,7 @@ func TestTooManyMissedMessages(t *testing.T) {
 		}
 		w.wantReports("AckDelayed 0")
 		time.Sleep(30 * time.Second)
-		w.wantReports("AckDelayed " + idRange(1, 1024, ""))
+		w.wantReports("AckDelayed " + idRange(1, 1024))
 	})
 }
 

@@ -422,7 +422,8 @@ func (m *model) logIn(c *client) {
 
 func delayed(xml []byte) []byte {
 	return bytes.Replace(xml, []byte(`</message>`),
-		[]byte(`<delay xmlns="urn:xmpp:delay" from="example.com" stamp="2000-01-01T00:00:00Z"/></message>`), 1)
+		[]byte(`<delay xmlns="urn:xmpp:delay" from="example.com" stamp="2000-01-01T00:00:00Z"/>`+
+			`</message>`), 1)
 }
 
 func (m *model) end(c *client) {
@@ -670,7 +671,8 @@ func (m *model) mark(c *client) {
 			`<pubsub xmlns="http://jabber.org/protocol/pubsub">`+
 			`<publish node="urn:xmpp:mds:displayed:0"><item id="%s">`+
 			`<displayed xmlns="urn:xmpp:mds:displayed:0">`+
-			`<stanza-id xmlns="urn:xmpp:sid:0" id="%s"/></displayed></item></publish></pubsub></iq>`,
+			`<stanza-id xmlns="urn:xmpp:sid:0" id="%s"/></displayed></item></publish></pubsub>`+
+			`</iq>`,
 			m.nextID(), chat, a.id)))
 		m.read(a.chat, a.message, c.name)
 		return
@@ -714,8 +716,10 @@ func (m *model) noise(c *client) {
 	}
 	xml := []pushhost.XML{
 		el(`<presence from="%s"/>`, from),
-		el(`<iq type="get" from="%s" id="%s"><query xmlns="jabber:iq:version"/></iq>`, from, m.nextID()),
-		el(`<message type="chat" from="%s" to="%s"><composing xmlns="http://jabber.org/protocol/chatstates"/></message>`, from, juliet),
+		el(`<iq type="get" from="%s" id="%s"><query xmlns="jabber:iq:version"/>`+
+			`</iq>`, from, m.nextID()),
+		el(`<message type="chat" from="%s" to="%s">`+
+			`<composing xmlns="http://jabber.org/protocol/chatstates"/></message>`, from, juliet),
 	}[m.IntN(3)]
 	if bytes.HasPrefix(xml, []byte("<message")) {
 		m.host.Message(juliet, "", m.element(xml))
@@ -735,7 +739,8 @@ func (m *model) reply(c *client) {
 		archiveID = "a" + id
 	}
 	xml := el(
-		`<message xmlns="jabber:client" type="chat" from="%s/%s" to="romeo@example.net" id="%s"><body>Ho</body></message>`,
+		`<message xmlns="jabber:client" type="chat" from="%s/%s" `+
+			`to="romeo@example.net" id="%s"><body>Ho</body></message>`,
 		juliet, c.name, id)
 	c.session.FromClient(m.element(xml))
 	xml = pushhost.AddStanzaID(xml, juliet, archiveID)

@@ -195,7 +195,8 @@ func TestAckDuringComparison(t *testing.T) {
 func TestWhatIsSentAgain(t *testing.T) {
 	message := func(id, archiveID string) pushhost.XML {
 		return pushhost.AddStanzaID(el(`<message from="romeo@example.net/a" id="%s">`+
-			`<gone xmlns="http://jabber.org/protocol/chatstates"/></message>`, id), juliet, archiveID)
+			`<gone xmlns="http://jabber.org/protocol/chatstates"/>`+
+			`</message>`, id), juliet, archiveID)
 	}
 	fetched := pushhost.XML(strings.ReplaceAll(string(result("", "a", message("1", ""))), `"`, `'`))
 	for name, c := range map[string]struct {

@@ -232,7 +232,8 @@ func TestWhoGetsTheMessageOfARoom(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inCluster(t, func(w *world) {
 				s := w.login("phone")
-				m := el(`<message type="groupchat" from="%s/romeo" to="%s"><body>Hi</body>%s</message>`,
+				m := el(`<message type="groupchat" from="%s/romeo" to="%s">`+
+					`<body>Hi</body>%s</message>`,
 					room, c.to, c.payload)
 				if c.sentFirst {
 					s.ToClient(m)
@@ -332,7 +333,8 @@ func TestCopiesOfARoom(t *testing.T) {
 		w.want("phone")
 		s.Disconnected()
 		for _, other := range []string{room, "padua@rooms.example.net"} { // both count from 1
-			s.ToClient(el(`<message type="groupchat" from="%s/romeo"><body>Hi</body><stanza-id xmlns="urn:xmpp:sid:0" by="%[1]s" id="1"/></message>`, other))
+			s.ToClient(el(`<message type="groupchat" from="%s/romeo"><body>Hi</body>`+
+				`<stanza-id xmlns="urn:xmpp:sid:0" by="%[1]s" id="1"/></message>`, other))
 			w.want("phone")
 		}
 	})
@@ -358,7 +360,8 @@ func TestWhoseMessagesAreInTheQueue(t *testing.T) {
 		phone, laptop := w.login("phone"), w.login("laptop")
 		join(laptop, "juliet")
 		phone.ToClient(said("romeo", "1", "Hi"))
-		phone.ToClient(el(`<message type="chat" from="%s/juliet"><body>Psst</body></message>`, room))
+		phone.ToClient(el(`<message type="chat" from="%s/juliet"><body>Psst</body>`+
+			`</message>`, room))
 		phone.ToClient(said("juliet", "2", "Bye"))
 		laptop.Close()
 		phone.ToClient(said("juliet", "3", "I am somebody else"))
@@ -457,7 +460,8 @@ func TestRoomWritesToTheAccount(t *testing.T) {
 		el(`<message type="groupchat" from="%s/123" to="%s" id="1"><body>Hi</body>`+
 			`<mix xmlns="urn:xmpp:mix:core:1"><nick>romeo</nick></mix></message>`, room, juliet),
 		el(`<message from="%s" to="%s"><event xmlns="http://jabber.org/protocol/pubsub#event">`+
-			`<items node="urn:xmpp:mucsub:nodes:messages"><item>%s</item></items></event></message>`,
+			`<items node="urn:xmpp:mucsub:nodes:messages"><item>%s</item></items></event>`+
+			`</message>`,
 			room, juliet, said("romeo", "1", "Hi")),
 	} {
 		inWorld(t, push.Config{}, func(w *world) {

@@ -32,7 +32,8 @@ func TestSpellingOfAccounts(t *testing.T) {
 func TestOwnMessagesWithoutArchive(t *testing.T) {
 	inWorld(t, push.Config{Policy: push.Policy{TellRead: true}}, func(w *world) {
 		w.phone("phone").Close()
-		m := el(`<message type="chat" from="romeo@example.net/a" to="%s" id="1"><body>Hi</body></message>`, juliet)
+		m := el(`<message type="chat" from="romeo@example.net/a" to="%s" id="1"><body>Hi</body>`+
+			`</message>`, juliet)
 		w.Message(juliet, "", m)
 		w.Offline(juliet, m)
 		w.want("phone")
@@ -40,12 +41,15 @@ func TestOwnMessagesWithoutArchive(t *testing.T) {
 			el(`<message type="chat" to="romeo@example.net" id="2"><body>Ho</body></message>`))
 		w.want("phone silently")
 		w.Message(juliet,
-			"", el(`<message from="romeo@example.net/a" to="%s"><propose xmlns="urn:xmpp:jingle-message:0" id="c">`+
-				`<description xmlns="urn:xmpp:jingle:apps:rtp:1" media="audio"/></propose></message>`,
+			"", el(`<message from="romeo@example.net/a" to="%s">`+
+				`<propose xmlns="urn:xmpp:jingle-message:0" id="c">`+
+				`<description xmlns="urn:xmpp:jingle:apps:rtp:1" media="audio"/></propose>`+
+				`</message>`,
 				juliet))
 		w.want("phone")
 		w.Message(juliet,
-			"", el(`<message from="%s/laptop" to="romeo@example.net/a"><proceed xmlns="urn:xmpp:jingle-message:0" id="c"/></message>`, juliet))
+			"", el(`<message from="%s/laptop" to="romeo@example.net/a">`+
+				`<proceed xmlns="urn:xmpp:jingle-message:0" id="c"/></message>`, juliet))
 		w.want("phone silently")
 	})
 }
@@ -54,7 +58,8 @@ func TestCarbonCopyIsNoMessage(t *testing.T) {
 	inWorld(t, push.Config{}, func(w *world) {
 		s := w.phone("phone")
 		s.Disconnected()
-		carbon := el(`<message from="%s"><received xmlns="urn:xmpp:carbons:2"><forwarded xmlns="urn:xmpp:forward:0">%s</forwarded></received></message>`,
+		carbon := el(`<message from="%s"><received xmlns="urn:xmpp:carbons:2">`+
+			`<forwarded xmlns="urn:xmpp:forward:0">%s</forwarded></received></message>`,
 			juliet, strings.Replace(string(w.chat("1")), "<message",
 				`<message xmlns="jabber:client"`, 1))
 		w.Message(juliet, "2", carbon)
@@ -69,7 +74,8 @@ func TestRevocation(t *testing.T) {
 		w.phone("phone").Close()
 		for i, from := range []string{"tybalt.example.net", "push.example.net"} {
 			w.Message(juliet,
-				"", el(`<message from="%s" to="%s"><pubsub xmlns="http://jabber.org/protocol/pubsub" node="phone">`+
+				"", el(`<message from="%s" to="%s">`+
+					`<pubsub xmlns="http://jabber.org/protocol/pubsub" node="phone">`+
 					`<affiliation jid="%[2]s" affiliation="none"/></pubsub></message>`,
 					from, juliet))
 			w.chat(from)
@@ -103,8 +109,10 @@ func TestParsed(t *testing.T) {
 func TestPush2CarriesTheStanza(t *testing.T) {
 	inWorld(t, push.Config{}, func(w *world) {
 		s := w.login("phone")
-		answer := s.FromClient(tokens(`<iq type="set" id="1"><enable xmlns="urn:xmpp:push2:0"><service>push.example.net</service>` +
-			`<client>c</client><match profile="urn:xmpp:push2:match:important"><send xmlns="urn:xmpp:push2:send:sce+rfc8291+rfc8292:0">` +
+		answer := s.FromClient(tokens(`<iq type="set" id="1"><enable xmlns="urn:xmpp:push2:0">` +
+			`<service>push.example.net</service>` +
+			`<client>c</client><match profile="urn:xmpp:push2:match:important">` +
+			`<send xmlns="urn:xmpp:push2:send:sce+rfc8291+rfc8292:0">` +
 			`<ua-public>BCVxsr7N/eNgVRqvHtD0zTZsEc6+VV+JvLexhqUzORcxaOzi6+AYWXvTBHm4bjyPjs7Vd8pZGH6SRpkNtoIAiw4=</ua-public>` +
 			`<auth-secret>BTBZMqHH6r4Tts7J/aSIgg==</auth-secret></send></match></enable></iq>`))
 		require.Nil(w, answer.Refusal)
@@ -372,7 +380,8 @@ func TestBodyDeclaresItsNamespace(t *testing.T) {
 		w.phone("phone").Close()
 		for i, ns := range []string{``, ` xmlns="jabber:server"`} {
 			w.Message(
-				juliet, fmt.Sprint(i), el(`<message%s from="romeo@example.net"><body xmlns="jabber:client">Hi</body></message>`, ns))
+				juliet, fmt.Sprint(i), el(`<message%s from="romeo@example.net">`+
+					`<body xmlns="jabber:client">Hi</body></message>`, ns))
 			w.want("phone")
 		}
 	})
@@ -383,7 +392,8 @@ func TestOlderAddresses(t *testing.T) {
 		inWorld(t, push.Config{}, func(w *world) {
 			s := w.phone("phone")
 			s.Disconnected()
-			s.ToClient(el(`<message from="%s"><composing xmlns="http://jabber.org/protocol/chatstates"/></message>`, from))
+			s.ToClient(el(`<message from="%s">`+
+				`<composing xmlns="http://jabber.org/protocol/chatstates"/></message>`, from))
 			w.want()
 			w.Message(juliet, "",
 				pushhost.XML(strings.Replace(string(call()), "paris@example.net/a", from, 1)))

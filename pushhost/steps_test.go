@@ -218,6 +218,8 @@ func TestBusyAccountSlowsTheServerDown(t *testing.T) {
 		began := time.Now()
 		c.Message(juliet, "", el(`<message from="romeo@example.net/a"/>`))
 		require.Zero(t, time.Since(began), "this message causes no event")
+		c.Message(juliet, "", call())
+		require.Zero(t, time.Since(began), "a phone call must not wait")
 	})
 }
 
@@ -322,7 +324,8 @@ func TestSlowHookLosesNoEvent(t *testing.T) {
 		s := w.phone("phone")
 		s.Disconnected()
 		for i := range 20 {
-			s.ToClient(el(`<message type="groupchat" from="room%d@rooms.example.net/romeo" id="1"><body>Hi</body></message>`, i))
+			s.ToClient(el(`<message type="groupchat" from="room%d@rooms.example.net/a" id="1">`+
+				`<body>Hi</body></message>`, i))
 		}
 		s.Close()
 		w.login("laptop")

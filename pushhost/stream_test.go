@@ -208,11 +208,15 @@ func TestWhatClientsSend(t *testing.T) {
 			`<presence type="unavailable"/>`,
 			`<active xmlns="urn:xmpp:csi:0"/>`,
 			`<inactive xmlns="urn:xmpp:csi:0"/>`,
-			`<message to="romeo@example.net"><displayed xmlns="urn:xmpp:chat-markers:0" id="r1"/></message>`,
-			`<iq type="set" id="1"><pubsub xmlns="http://jabber.org/protocol/pubsub"><publish node="urn:xmpp:mds:displayed:0">` +
-				`<item id="nurse@example.net"><displayed xmlns="urn:xmpp:mds:displayed:0"><stanza-id xmlns="urn:xmpp:sid:0" id="7"/>` +
+			`<message to="romeo@example.net">` +
+				`<displayed xmlns="urn:xmpp:chat-markers:0" id="r1"/></message>`,
+			`<iq type="set" id="1"><pubsub xmlns="http://jabber.org/protocol/pubsub">` +
+				`<publish node="urn:xmpp:mds:displayed:0">` +
+				`<item id="nurse@example.net"><displayed xmlns="urn:xmpp:mds:displayed:0">` +
+				`<stanza-id xmlns="urn:xmpp:sid:0" id="7"/>` +
 				`</displayed></item></publish></pubsub></iq>`,
-			`<iq type="set" id="2" to="other.example"><enable xmlns="urn:xmpp:push:0" jid="push.example.net"/></iq>`,
+			`<iq type="set" id="2" to="other.example">` +
+				`<enable xmlns="urn:xmpp:push:0" jid="push.example.net"/></iq>`,
 			``, ` `, `</stream:stream>`,
 		} {
 			require.Nil(w, s.FromClient(tokens(text)), text)

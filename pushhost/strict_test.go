@@ -230,7 +230,8 @@ func TestStrictFindsMissingOffline(t *testing.T) {
 			w.accept(20, bodyHi)
 		}},
 		{"one message without an ID, while the server runs", "Offline-missing", func(w *world) {
-			w.Message(juliet, "", el(`<message from="romeo@example.net/a"><body>Hi</body></message>`))
+			w.Message(juliet, "", el(`<message from="romeo@example.net/a"><body>Hi</body>`+
+				`</message>`))
 			require.Empty(w, w.Misuses())
 			time.Sleep(time.Minute)
 			require.Len(w, w.Misuses(), 1)

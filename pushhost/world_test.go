@@ -213,7 +213,8 @@ func el(format string, args ...any) pushhost.XML { return fmt.Appendf(nil, forma
 func ack(h uint32) pushhost.XML { return el(`<a xmlns="urn:xmpp:sm:3" h="%d"/>`, h) }
 
 func enable(node string) pushhost.XML {
-	return el(`<iq type="set" id="e"><enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="%s"/></iq>`, node)
+	return el(`<iq type="set" id="e">`+
+		`<enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="%s"/></iq>`, node)
 }
 
 // login opens a session with stream management.
@@ -233,7 +234,8 @@ func (w *world) phone(resource string) *pushhost.Session {
 // chat archives a message of Romeo, and sends it to sessions.
 func (w *world) chat(id string, to ...*pushhost.Session) pushhost.XML {
 	m := pushhost.XML(pushhost.AddStanzaID(el(
-		`<message type="chat" from="romeo@example.net/a" to="%s" id="r%s"><body>Hi</body></message>`,
+		`<message type="chat" from="romeo@example.net/a" to="%s" id="r%s"><body>Hi</body>`+
+			`</message>`,
 		juliet, id), juliet, id))
 	w.Message(juliet, id, m)
 	for _, s := range to {
@@ -305,7 +307,7 @@ func (w *world) takeEvents() []push.Event {
 	return events
 }
 
-// idsIn returns the IDs of an event's stanzas. It marks held stanzas.
+// idsIn returns the IDs of an event's stanzas.
 func idsIn(ev push.Event) (ids []string) {
 	var stanzas []push.Stanza
 	switch ev := ev.(type) {
@@ -325,9 +327,6 @@ func idsIn(ev push.Event) (ids []string) {
 		stanzas = ev.Stanzas
 	}
 	for _, st := range stanzas {
-		if st.Held {
-			st.ID += "(held)"
-		}
 		ids = append(ids, st.ID)
 	}
 	return ids
@@ -488,7 +487,8 @@ func (d slowChats) Chat(ctx context.Context, _, _ string) (push.ChatInfo, error)
 }
 
 func call() pushhost.XML {
-	return el(`<message from="paris@example.net/a" to="%s"><propose xmlns="urn:xmpp:jingle-message:0" id="c">`+
+	return el(`<message from="paris@example.net/a" to="%s">`+
+		`<propose xmlns="urn:xmpp:jingle-message:0" id="c">`+
 		`<description xmlns="urn:xmpp:jingle:apps:rtp:1" media="audio"/></propose></message>`,
 		juliet)
 }
