@@ -668,6 +668,7 @@ func playRandomFaults(t *testing.T, rng *rand.Rand) {
 	for _, change := range []func(){
 		func() { cfg.Unread, cfg.Subscriptions = nil, nil },
 		func() { cfg.Chats, cfg.Contacts = nil, nil },
+		func() { cfg.Store = struct{ Store }{cfg.Store} }, // no Keeper
 		func() { cfg.Liveness = nil },
 		func() { cfg.Veto = nil },
 		func() { cfg.Resumption = nil },
@@ -751,7 +752,7 @@ func playInParallel(t *testing.T) {
 	h, rng := new(faultyHost), seeded(0)
 	h.follow(func(hook, _ string) fault {
 		switch n := rng.IntN(50); {
-		case n == 0 && hook != "Kept":
+		case n == 0:
 			return returns(double.ErrDown)
 		case n == 1:
 			return sleeps(time.Duration(rng.IntN(int(2 * time.Millisecond))))
@@ -762,6 +763,7 @@ func playInParallel(t *testing.T) {
 	})
 	memory := NewMemoryStore()
 	cfg := h.config(memory)
+	cfg.Store = struct{ Store }{cfg.Store} // Close must report what is left
 	cfg.HookTimeout = time.Minute
 	cfg.Policy = Policy{
 		Delay: 2 * time.Millisecond, RetryMin: time.Millisecond, RetryMax: 20 * time.Millisecond,
