@@ -80,7 +80,8 @@ func (p *publisherTest) wantMessages(what string, n *push.Notification, want int
 		}
 		for _, c := range m.Children() {
 			parts := c.Children()
-			if !c.Is(push.NSPush2, "notification") || len(parts) < 2 || parts[0].Text() != "c-phone" {
+			namesClient := len(parts) >= 2 && parts[0].Text() == "c-phone"
+			if !c.Is(push.NSPush2, "notification") || !namesClient {
 				p.Errorf("%s: the payload is %s", what, outline(c))
 			}
 		}

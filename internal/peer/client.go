@@ -66,7 +66,7 @@ type Client struct {
 	readEnded chan struct{} // closed when reading has ended
 
 	received     chan struct{}         // receives a value for new stanzas and acknowledgements
-	ackRequested chan struct{}         // receives a value when the server requests an acknowledgement
+	ackRequested chan struct{}         // receives a value when the server sends <r/>
 	ackMu        sync.Mutex            // held while an acknowledgement is sent
 	nonzas       chan *element.Element // receives the answer for Exchange
 
@@ -282,7 +282,8 @@ func (c *Client) authenticate() error {
 func chooseMechanism(features *element.Element) sasl.Mechanism {
 	offered := features.Child(nsSASL, "mechanisms").Children()
 	for _, m := range []sasl.Mechanism{sasl.Plain, sasl.ScramSha256, sasl.ScramSha1} {
-		if slices.ContainsFunc(offered, func(e *element.Element) bool { return e.Text() == m.Name }) {
+		isNamed := func(e *element.Element) bool { return e.Text() == m.Name }
+		if slices.ContainsFunc(offered, isNamed) {
 			return m
 		}
 	}
