@@ -496,6 +496,7 @@ func TestCallAcrossRestart(t *testing.T) {
 				if _, err := w.svc.Next(ctx); err != nil {
 					t.Fatal(err)
 				}
+				synctest.Wait() // the publish can overtake the call of the Observer
 				if rings := push.Class(last.Load()) == push.ClassUrgent; rings != c.rings {
 					t.Errorf("published as a call: %t", rings)
 				}
