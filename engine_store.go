@@ -54,14 +54,13 @@ type storeQueue struct {
 	work       line.Work        // for the hooks of these events
 	deciding   bool             // decideDeferred is running
 
-	enables      int            // the requests to enable push that have not ended
-	removals     []*removal     // the removals that the Store has not confirmed
-	unwritten    []healthUpdate // changes of Health that the Store must still receive
-	waitsToWrite bool           // the next round of writes waits for a slot
-	rounds       int            // rounds that are queued or running
-	writeFailed  bool           // a write has failed since the end of the last round
-	writeFails   int            // consecutive failed rounds
-	nextWrite    time.Time      // when to begin the next round, or zero
+	enables     int            // the requests to enable push that have not ended
+	removals    []*removal     // the removals that the Store has not confirmed
+	unwritten   []healthUpdate // changes of Health that the Store must still receive
+	rounds      int            // rounds that are queued or running
+	writeFailed bool           // a write has failed since the end of the last round
+	writeFails  int            // consecutive failed rounds
+	nextWrite   time.Time      // when to begin the next round, or zero
 }
 
 // storeCall is a call of a method of the Store.
@@ -150,8 +149,7 @@ func (l *storeQueue) isBusy() bool {
 		return false
 	}
 	hasWork := len(l.deferred) > 0 || len(l.unwritten) > 0 || len(l.removals) > 0
-	isWriting := l.waitsToWrite || !l.nextWrite.IsZero()
-	return hasWork || l.running || l.isReading() || isWriting
+	return hasWork || l.running || l.isReading() || !l.nextWrite.IsZero()
 }
 
 // waitInLine calls f with s.mu held as soon as the account has a slot in the
@@ -165,7 +163,7 @@ func (e *Engine) waitInLine(in *line.Line, s *shard, en *entry, isCall bool,
 		defer e.ops.add(-1)
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if en.storeQueue.late { // the account would only block the slot
+		if l := en.storeQueue; l != nil && l.late { // the account would only block the slot
 			slot.Done()
 		}
 		f(slot)

@@ -441,17 +441,23 @@ func (en *entry) mustWrite() bool {
 // is nothing to write, or if a round or the pause after it has not ended. s.mu
 // must be held.
 func (e *Engine) startWrite(s *shard, en *entry) {
-	if !en.mustWrite() {
+	if !en.mustWrite() || en.waitsToWrite {
 		return
 	}
-	l := en.getStoreQueue()
-	if l.waitsToWrite || l.rounds > 0 || !l.nextWrite.IsZero() {
+	if l := en.storeQueue; l != nil && (l.rounds > 0 || !l.nextWrite.IsZero()) {
 		return
 	}
-	l.waitsToWrite = true
+	en.waitsToWrite = true
 	e.waitInLine(&e.writes, s, en, false, func(slot *line.Task) {
-		l.waitsToWrite = false
-		e.queueRound(s, en, slot)
+		en.waitsToWrite = false
+		if en.storeQueue != nil || en.stored.exists || e.needsSnapshot(en) {
+			e.queueRound(s, en, slot)
+			return
+		}
+		// The notifications have been sent while their snapshot waited.
+		en.stored.isDue = false
+		slot.Done()
+		s.reschedule(e, en, e.now())
 	})
 }
 

@@ -174,6 +174,42 @@ func TestKeepSkipsSentNotifications(t *testing.T) {
 	})
 }
 
+// TestKeepInBurst sends notifications while their snapshots wait for a slow
+// Store. Those snapshots must not be written, and their accounts must leave the
+// memory.
+func TestKeepInBurst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const accounts = 200
+		var kept atomic.Int32
+		slow := afterKeep(NewMemoryStore(), func(state []byte) error {
+			if state != nil {
+				kept.Add(1)
+			}
+			time.Sleep(4 * time.Second)
+			return nil
+		})
+		svc := new(double.Publisher)
+		e := newEngine(t,
+			Config{Publisher: svc, Store: slow, Policy: Policy{ServiceInFlight: accounts}})
+		for i := range accounts { // only the first success changes the Health in the Store
+			raise(t, e, message("m1"), fmt.Sprintf("u%d@example.com", i))
+		}
+		pass(time.Minute)
+		svc.SetReply(func(context.Context, *Notification) error {
+			time.Sleep(3 * time.Second)
+			return nil
+		})
+		for i := range accounts {
+			handle(t, e, Offline{Account: fmt.Sprintf("u%d@example.com", i), Stanza: message("m2")})
+		}
+		pass(time.Hour)
+		assert.Len(t, svc.Published(), 2*accounts)
+		assert.Less(t, int(kept.Load()), accounts/2)
+		assert.Empty(t, parts(e))
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
 // TestKeepRetries uses a Store that returns an error although it has stored the
 // pending notifications, that is slow, or that does not delete them. After they
 // were sent, the Engine must repeat the call until it succeeds, even if the
