@@ -65,9 +65,11 @@ type row struct {
 type span struct{ first, last row }
 
 // inSpan is the SQL condition for the rows of a span. It compares whole primary
-// keys.
-const inSpan = "(account, service, node) >= ($1, $2, $3) AND " +
-	"(account, service, node) <= ($4, $5, $6)"
+// keys. PostgreSQL's planner does not see that these comparisons form a narrow
+// range, and would read the whole table for each page. It sees that of BETWEEN
+// (clauselist_selectivity in src/backend/optimizer/path/clausesel.c).
+const inSpan = "account BETWEEN $1 AND $4 AND " +
+	"(account, service, node) >= ($1, $2, $3) AND (account, service, node) <= ($4, $5, $6)"
 
 // spanArgs is the number of the arguments of inSpan.
 const spanArgs = 6

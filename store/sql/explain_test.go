@@ -6,6 +6,7 @@ import (
 	"database/sql/driver"
 	"fmt"
 	"net/url"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -200,7 +201,16 @@ func TestIndexes(t *testing.T) {
 				continue
 			}
 			n++
+			isPage := strings.Contains(query, "<= ($4, $5, $6)")
+			if isPage { // a page in the middle of the table has the worst plan
+				args[0] = "user19000@example.com"
+				args[3] = "user19400@example.com"
+			}
 			plan := explain(t, plain, query, args)
+			// If PostgreSQL expects thousands of rows, it scans a larger table.
+			if isPage && regexp.MustCompile(`rows=\d{4}`).MatchString(plan) {
+				t.Errorf("the plan expects more than a page: %s\n%s", query, plan)
+			}
 			bad := []string{"SCAN", "Seq Scan on"}
 			if strings.Contains(query, "LIMIT") {
 				bad = append(bad, "TEMP B-TREE", "Sort") // these sort more than a page
