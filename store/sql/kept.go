@@ -128,12 +128,13 @@ func (s *Store) keptRowsOnce(ctx context.Context, query string,
 }
 
 // resealKept is the part of Reseal for pending notifications. It encrypts the
-// rows of all owners.
+// rows of all owners, except for the row of Announce, which has no account.
 func (s *Store) resealKept(ctx context.Context) (resealed, unreadable int, err error) {
-	rows := s.keptRows(ctx, "(owner, account) > ($1, $2) AND key_id <> $3 ORDER BY owner, account",
-		func(last keptRow) []any {
-			return []any{last.owner, last.account, s.sealer.current}
-		})
+	const outdated = `(owner, account) > ($1, $2) AND key_id <> $3 AND account <> ''
+		ORDER BY owner, account`
+	rows := s.keptRows(ctx, outdated, func(last keptRow) []any {
+		return []any{last.owner, last.account, s.sealer.current}
+	})
 	for r, err := range rows {
 		if err != nil {
 			return resealed, unreadable, err

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/store/sql"
+	sqlstore "github.com/xmpp-push/push/store/sql"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -93,6 +93,10 @@ func TestKeptIsEncrypted(t *testing.T) {
 		}
 		s := open("a", keyring("k1", "k1"))
 		mustKeep(t, open("b", keyring("k1", "k1")), account(0), "of another")
+		// Reseal must not count the row that Announce writes on SQLite.
+		if err := s.Announce(ctx); err != nil {
+			t.Fatal(err)
+		}
 		if got, err := s.Reseal(ctx); got != n || err != nil {
 			t.Errorf("Reseal without an earlier key: %d, %v", got, err)
 		}

@@ -333,7 +333,7 @@ func (c *cli) importTask(args []string) (task, error) {
 
 func (c *cli) reseal(ctx context.Context, s *sqlstore.Store) error {
 	n, err := s.Reseal(ctx)
-	c.printf("%d registrations encrypted again\n", n)
+	c.printf("%d rows encrypted again\n", n)
 	return err
 }
 
