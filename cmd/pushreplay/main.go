@@ -147,7 +147,7 @@ func replay(src io.Reader, stdout, stderr io.Writer, o options) (status int, err
 	if o.format == "json" {
 		view = newJSONView(out)
 	} else {
-		view = newTextView(out, wantColor(o.color, stdout), o.summary, o.zone)
+		view = newTextView(out, wantColor(o.color, stdout), &o)
 	}
 	show := &filter{options: &o}
 	var pending *trace.Record // not yet shown, in case all of its lines are filtered out
@@ -181,7 +181,7 @@ func replay(src io.Reader, stdout, stderr io.Writer, o options) (status int, err
 		return 2, err // not a recording
 	}
 	middle, cut := read.Missing()
-	view.end(middle + cut)
+	view.end(middle+cut, r.Differences())
 	reportMissing(read, stderr)
 	reportIncomparable(r, stderr)
 	if o.since.isSet && o.until.isSet && o.until.ms <= o.since.ms {
@@ -245,8 +245,9 @@ type view interface {
 	record(rec *trace.Record)
 	// line is called with each result of the replay.
 	line(l *trace.Line)
-	// end is called once, with the number of missing lines.
-	end(missing int)
+	// end is called once, with the numbers of missing lines and of differences
+	// in the whole trace.
+	end(missing, differences int)
 }
 
 type jsonView struct{ enc *json.Encoder }
@@ -259,4 +260,4 @@ func newJSONView(w io.Writer) jsonView {
 
 func (v jsonView) record(*trace.Record) {}
 func (v jsonView) line(l *trace.Line)   { _ = v.enc.Encode(l) }
-func (v jsonView) end(int)              {}
+func (v jsonView) end(int, int)         {}

@@ -251,6 +251,7 @@ func TestTroubleOmitsOwnMessages(t *testing.T) {
 	require.Zero(t, status, stderr)
 	assert.Equal(t, 2, strings.Count(out, "nobody: no registration"), out)
 	assert.NotContains(t, out, "#1 ", out)
+	assert.Contains(t, out, "Summary of the selected lines  2 events")
 	_, out, _ = command(t, in)
 	assert.Contains(t, out, "#1 ")
 }
@@ -302,6 +303,11 @@ func TestReplayReportsDifferences(t *testing.T) {
 	status, out, _ := command(t, "", append([]string{"-trouble"}, fs...)...)
 	assert.Equal(t, 1, status)
 	assert.Contains(t, out, "differs from the recorded decision: push.example.net/n1 notify urgent of 1: call (urgent), recorded was push.example.net/n1 no: held-back (csi)")
+
+	// The differences are also counted if their lines are not selected.
+	status, out, _ = command(t, "", append([]string{"-until", "1s"}, fs...)...)
+	assert.Equal(t, 1, status)
+	assert.Contains(t, out, "from what was recorded")
 }
 
 func TestUnknownPolicyField(t *testing.T) {

@@ -123,6 +123,11 @@ func (o *options) mode() (mode string, used []string) {
 	return "", nil
 }
 
+// filters reports whether a flag selects the lines to show.
+func (o *options) filters() bool {
+	return o.user != "" || o.device != "" || o.trouble || o.since.isSet || o.until.isSet
+}
+
 // moment is a time given by a flag. The user can write it as a time of the
 // trace, a time of day, or a duration after the first line.
 type moment struct {

@@ -20,11 +20,10 @@ type summary struct {
 	started     bool           // first is set
 	publishes   map[string]int // first attempts by class
 	retries     int
-	notifiedBy  map[string]int // decisions to notify a device, by reason
-	skippedBy   map[string]int // decisions not to notify a device, by reason
-	drops       map[string]int // dropped notifications by reason
-	failures    map[string]int // failed publishes by error
-	differences int
+	notifiedBy  map[string]int  // decisions to notify a device, by reason
+	skippedBy   map[string]int  // decisions not to notify a device, by reason
+	drops       map[string]int  // dropped notifications by reason
+	failures    map[string]int  // failed publishes by error
 	recorded    bool            // the trace contains decisions to compare with
 	notified    map[string]bool // pairs of a device and a stanza that were notified
 	observed    map[string]int  // notifications of the recorded server, by device and stanza
@@ -91,17 +90,19 @@ func (s *summary) line(l *trace.Line) {
 		}
 	case "drop":
 		s.drops[l.Text]++
-	case "difference":
-		s.differences++
 	case "reply":
 		s.failures[l.Reason+detail(l.Detail)]++
 	}
 }
 
-func (v *textView) end(missing int) {
+func (v *textView) end(missing, differences int) {
 	s := &v.sum
 	w, c := v.w, v.c
-	fmt.Fprintf(w, "\n%sSummary%s  %s on %s in %v\n", c.bold, c.off, plural(s.events, "event"),
+	title := "Summary"
+	if v.filtered {
+		title = "Summary of the selected lines"
+	}
+	fmt.Fprintf(w, "\n%s  %s on %s in %v\n", c.paint(c.bold, title), plural(s.events, "event"),
 		plural(len(s.accounts), "account"),
 		(time.Duration(s.last-s.first) * time.Millisecond).Round(time.Second))
 	total := s.publishes["urgent"] + s.publishes["important"] + s.publishes["plain"]
@@ -114,9 +115,9 @@ func (v *textView) end(missing int) {
 	table(w, c.yellow, c.off, "⌫ dropped, by reason", s.drops)
 	table(w, c.red, c.off, "← replies that were no success", s.failures)
 	switch {
-	case s.differences > 0:
+	case differences > 0:
 		fmt.Fprintf(w, "\n  %s≠ %s from what was recorded%s\n", c.red,
-			plural(s.differences, "difference"), c.off)
+			plural(differences, "difference"), c.off)
 	case s.recorded && missing > 0:
 		fmt.Fprintf(w, "\n  What is there is decided and sent as it was recorded; %s missing.\n",
 			are(missing, "line"))

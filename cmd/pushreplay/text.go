@@ -20,14 +20,15 @@ type textView struct {
 	w        *bufio.Writer
 	c        palette // empty strings if the output has no colors
 	quiet    bool    // print only the summary
+	filtered bool    // the view gets only some records and lines
 	zone     *time.Location
 	day      string // the date that was printed last
 	lastTime int64  // the time that was printed last
 	sum      summary
 }
 
-func newTextView(w *bufio.Writer, color, quiet bool, zone *time.Location) *textView {
-	v := &textView{w: w, quiet: quiet, zone: zone, sum: newSummary()}
+func newTextView(w *bufio.Writer, color bool, o *options) *textView {
+	v := &textView{w: w, quiet: o.summary, filtered: o.filters(), zone: o.zone, sum: newSummary()}
 	if color {
 		v.c = palette{dim: "\x1b[2m", bold: "\x1b[1m", green: "\x1b[32m", red: "\x1b[31m",
 			yellow: "\x1b[33m", cyan: "\x1b[36m", off: "\x1b[0m"}
