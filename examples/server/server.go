@@ -306,7 +306,7 @@ func (s *Server) Close(ctx context.Context) error {
 	}
 	// Close the Engine after the streams of clients, and before those of
 	// components and the link, which carry its last notifications.
-	stop := time.Now()
+	stop := s.reportedUntil()
 	err := s.push.Close(ctx)
 	if err == nil {
 		s.saveStop(stop)

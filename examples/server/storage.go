@@ -377,13 +377,24 @@ func (s *Server) readSessions() ([]storedSession, error) {
 // the Engine knows a message, it recognises the ID and does not notify again.
 const recentPeriod = 10 * time.Second
 
-// saveStop is called when the Engine has sent or stored all notifications. The
-// argument at is when the Engine began to close. Later messages must be
-// reported again, because the Engine has refused them. So must those of the
-// second before, because a message gets its time before it reaches the Engine.
-func (s *Server) saveStop(at time.Time) {
-	s.db.Do("UPDATE stopped SET at = ?", at.Add(-time.Second).UnixMilli())
+// reportedUntil returns a time up to which all messages have been reported to
+// package pushhost.
+func (s *Server) reportedUntil() time.Time {
+	// Times are stored in milliseconds, and more messages can arrive in this one.
+	until := time.Now().Add(-time.Millisecond)
+	// A message gets its time and is reported while its account is locked.
+	for a := range s.allAccounts() {
+		a.mu.Lock()
+		//lint:ignore SA2001 this only waits for the holder of the lock
+		a.mu.Unlock()
+	}
+	return until
 }
+
+// saveStop is called when the Engine has sent or stored all notifications.
+// Messages up to the time at need never be reported again. Later ones must be,
+// because the Engine may have refused them.
+func (s *Server) saveStop(at time.Time) { s.db.Do("UPDATE stopped SET at = ?", at.UnixMilli()) }
 
 // repeatEvents reports the messages that were archived or stored offline in the
 // recentPeriod, and after the last orderly stop.

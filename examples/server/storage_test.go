@@ -520,7 +520,7 @@ func TestOrderlyRestartRingsNothing(t *testing.T) {
 		phone.Close()
 		_, err := w.connect("romeo", "balcony").Chat("juliet@localhost", "hi")
 		w.ok(err)
-		w.published(time.Hour, "phone alert")
+		w.published(10*time.Millisecond, "phone alert")
 		start()
 		w.published(time.Hour)
 	})
@@ -528,7 +528,7 @@ func TestOrderlyRestartRingsNothing(t *testing.T) {
 
 // A component can deliver a message while the Engine closes. The Engine refuses
 // the event, so the server must report the message again after the restart.
-// The same can have happened to a message that arrived just before the stop.
+// The same can have happened to a message in the millisecond of the stop.
 func TestMessageDuringStopRingsAfterRestart(t *testing.T) {
 	onDisk(t, func(w *world, dir string) {
 		start := func() {
