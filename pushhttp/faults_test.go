@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
 )
@@ -294,6 +295,29 @@ func TestOverviewWithOneUser(t *testing.T) {
 			}
 			s.raise(push.PushDisable{Session: session, Key: phone})
 			assert.Contains(t, s.says(""), "All is well", "%v, without the device", err)
+		})
+	}
+}
+
+// TestOverviewAfterPurge removes a failed device from the database, as the
+// command pushstore does. The History is not told of that.
+func TestOverviewAfterPurge(t *testing.T) {
+	for _, err := range []error{
+		push.ErrNotReached, &push.ReplyError{Type: "wait", Condition: "resource-constraint"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			store := push.NewMemoryStore()
+			s := startOn(t, store, func(context.Context, *push.Notification) error { return err })
+			s.enable("romeo@example.com", phone)
+			s.enable(juliet, phone)
+			s.raise(push.Offline{Account: juliet, Stanza: chat("m1", juliet)})
+			time.Sleep(30 * aDay) // the Engine forgets the account
+			assert.NotContains(t, s.says(""), "All is well", err)
+			_, removeErr := store.Remove(t.Context(), juliet, phone)
+			require.NoError(t, removeErr)
+			require.NoError(t, s.RefreshAll(t.Context()))
+			time.Sleep(time.Minute)
+			assert.Contains(t, s.says(""), "All is well", err)
 		})
 	}
 }

@@ -2,6 +2,7 @@ package pushhttp
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"maps"
 	"net/http"
@@ -110,7 +111,7 @@ func (p *Handler) overview(w http.ResponseWriter, r *http.Request, operator stri
 		p.addHistory(&v, now)
 	}
 	p.addDifferences(&v)
-	p.headline(&v, now)
+	p.headline(r.Context(), &v, now)
 	p.render(w, r, http.StatusOK, "overview", &v)
 }
 
@@ -311,7 +312,7 @@ const maxFailing = 4
 // headline sets the headlines of the overview: the current problems, the worst
 // first. If there are no problems, the headline says since when there have been
 // none.
-func (p *Handler) headline(v *overviewPage, now *current) {
+func (p *Handler) headline(ctx context.Context, v *overviewPage, now *current) {
 	var all []trouble
 	if v.Cluster != nil {
 		all = append(all, v.Cluster.Troubles...)
@@ -337,7 +338,7 @@ func (p *Handler) headline(v *overviewPage, now *current) {
 		}
 	}
 	if len(all) == 0 {
-		all = append(all, p.allWell(v, now))
+		all = append(all, p.allWell(ctx, v, now))
 	}
 	if p.cfg.Differences != nil {
 		all = slices.Insert(all, 0, differencesHeadline(len(p.cfg.Differences)))
@@ -369,19 +370,23 @@ func (h *hookView) trouble() trouble {
 
 // allWell returns the headline for a server at which nobody waits. It says that
 // all is well only if no page shows a problem that the operator can mend.
-func (p *Handler) allWell(v *overviewPage, now *current) (t trouble) {
+func (p *Handler) allWell(ctx context.Context, v *overviewPage, now *current) (t trouble) {
 	if _, known := p.cfg.Engine.(waitingEngine); !known {
 		return trouble{Head: phrase("No problem is known"), More: phrase(waitingUnknown)}
 	}
 	nobody := "Nobody is waiting" + p.node()
 	off := &now.off
 	failed := p.failedDevices(v.Now)
+	if !off.areMany(len(failed)) {
+		failed = slices.DeleteFunc(failed, func(d failedDevice) bool { return !d.needsOperator() })
+	}
+	failed = p.stillRegistered(ctx, failed)
 	mendable := slices.IndexFunc(failed, failedDevice.needsOperator)
 	failing := max(off.failing, len(failed))
 	commands := p.failedCommands("", v.Now)
 	switch {
 	case mendable >= 0:
-		t = failed[mendable].trouble()
+		t = p.failedTrouble(failed[mendable])
 	case len(commands) > 0:
 		c := &commands[0]
 		t = c.trouble()
@@ -417,17 +422,18 @@ func (p *Handler) allWell(v *overviewPage, now *current) (t trouble) {
 // failedDevice is an enabled device whose latest publish has failed. The page
 // of its account shows it as failing.
 type failedDevice struct {
-	account, service string
-	at               time.Time
-	failure          failure
+	account string
+	key     push.Key
+	at      time.Time
+	failure failure
 	// answered is set if the push service has answered this publish, or a later
 	// one to any device.
 	answered bool
 }
 
-// failedDevices returns the failed devices in the history, as the pages show
-// them. The latest failure is first. What happens after now does not count,
-// although the replay of a trace goes on.
+// failedDevices returns the failed devices in the history. The latest failure
+// is first. What happens after now does not count, although the replay of a
+// trace goes on.
 func (p *Handler) failedDevices(now time.Time) (all []failedDevice) {
 	if p.cfg.History == nil {
 		return nil
@@ -452,7 +458,7 @@ func (p *Handler) failedDevices(now time.Time) (all []failedDevice) {
 		if !known[d] && !l.accepted() {
 			all = append(all, failedDevice{
 				account:  d.name,
-				service:  d.Service,
+				key:      d.Key,
 				at:       l.at(),
 				failure:  l.failure(),
 				answered: answered[d.Service],
@@ -461,13 +467,23 @@ func (p *Handler) failedDevices(now time.Time) (all []failedDevice) {
 		known[d] = true
 		return true
 	})
-	for i := range all {
-		d := &all[i]
-		d.account = p.shownJID(d.account)
-		d.service = p.shownService(d.service)
-		p.hideFailure(&d.failure)
-	}
 	return all
+}
+
+// stillRegistered leaves out the devices that the Store no longer has. The
+// history does not learn of a deletion in the database, unless the account is
+// in memory. Devices that cannot be checked within a second stay.
+func (p *Handler) stillRegistered(ctx context.Context, all []failedDevice) []failedDevice {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	return slices.DeleteFunc(all, func(d failedDevice) bool {
+		if ctx.Err() != nil {
+			return false
+		}
+		st, err := p.cfg.Engine.Inspect(ctx, d.account)
+		isDevice := func(r push.RegistrationStatus) bool { return r.Key == d.key }
+		return err == nil && !slices.ContainsFunc(st.Registrations, isDevice)
+	})
 }
 
 // needsOperator reports whether the operator may be able to mend the failure.
@@ -475,11 +491,12 @@ func (d failedDevice) needsOperator() bool {
 	return d.failure.fault == faultUnsendable || !d.answered
 }
 
-// trouble returns a headline about the failure of the device.
-func (d failedDevice) trouble() (t trouble) {
-	user := link{d.account, accountAt(d.account, time.Time{})}
-	t.Head.add("The last notification for %v *has failed*", user)
-	t.More.add("It was for %v, at %v.", serviceLink(d.service), d.at)
+// failedTrouble returns a headline about the failure of a device.
+func (p *Handler) failedTrouble(d failedDevice) (t trouble) {
+	p.hideFailure(&d.failure)
+	jid := p.shownJID(d.account)
+	t.Head.add("The last notification for %v *has failed*", link{jid, accountAt(jid, time.Time{})})
+	t.More.add("It was for %v, at %v.", serviceLink(p.shownService(d.key.Service)), d.at)
 	t.More.then("%v", d.failure.sentence())
 	return t
 }
