@@ -17,6 +17,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
@@ -187,29 +188,19 @@ func TestUnreachableOwner(t *testing.T) {
 	})
 }
 
-// slowStore is a MemoryStore whose List is delayed by takes.
-type slowStore struct {
-	push.Store
-	push.Keeper
-	push.DisabledLister
-	takes time.Duration
-}
-
-func newSlowStore() *slowStore {
-	m := push.NewMemoryStore()
-	return &slowStore{Store: m, Keeper: m, DisabledLister: m}
-}
-
-func (s *slowStore) List(ctx context.Context, account string) ([]push.Registration, error) {
-	time.Sleep(s.takes)
-	return s.Store.List(ctx, account)
+// slowList returns a Store whose List is delayed by *takes.
+func slowList(takes *time.Duration) push.Store {
+	return double.NewStore(func(ctx context.Context, method, account string) error {
+		return double.Slow(*takes, "List")(ctx, method, account)
+	}).Full()
 }
 
 // TestSlowDatabase checks that the overview reports a database that takes 1.5 s
 // for each answer.
 func TestSlowDatabase(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		store := newSlowStore()
+		var takes time.Duration
+		store := slowList(&takes)
 		s := startOn(t, store, func(context.Context, *push.Notification) error { return nil })
 		wake := func(from, to int) {
 			for i := from; i < to; i++ {
@@ -223,51 +214,38 @@ func TestSlowDatabase(t *testing.T) {
 		wake(0, 60)
 		assert.Contains(t, s.says(""), "All is well")
 		assert.Contains(t, s.says(""), "Database answers")
-		store.takes = 1500 * time.Millisecond
+		takes = 1500 * time.Millisecond
 		wake(60, 120)
 		page := s.says("")
 		assert.Contains(t, page, "The database has been slow since 00:1")
 		assert.NotContains(t, page, "log has its errors", "a slow answer is not an error")
 		assert.Contains(t, page, "An answer takes 1.4")
 		assert.NotContains(t, page, "All is well")
-		store.takes = 0
+		takes = 0
 		wake(120, 200)
 		page = s.says("")
 		assert.Contains(t, page, "All is well since 00:2")
 		assert.Regexp(t, `00:2\d The database works again00:1\d The database became slow`, page)
 
 		// A few fast answers are enough after very slow ones.
-		store.takes = 20 * time.Second
+		takes = 20 * time.Second
 		wake(200, 220)
 		assert.Contains(t, s.says(""), "The database has been slow since")
-		store.takes = 0
+		takes = 0
 		wake(220, 230)
 		assert.Contains(t, s.says(""), "All is well since")
 	})
-}
-
-// keeping is a Store that can be read, but refuses writes while full is set.
-type keeping struct {
-	*push.MemoryStore
-	full bool
-}
-
-func (k *keeping) Enable(ctx context.Context, r push.Registration,
-	limit int) ([]push.Registration, error) {
-	if k.full {
-		return nil, errors.New("disk full")
-	}
-	return k.MemoryStore.Enable(ctx, r, limit)
 }
 
 // TestDatabaseRefusesWrites checks that the overview reports a database that
 // can be read but not written.
 func TestDatabaseRefusesWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		store := &keeping{MemoryStore: push.NewMemoryStore()}
+		var full atomic.Bool
+		store := double.NewStore(double.Failing(&full, "Enable")).Full()
 		s := startOn(t, store, func(context.Context, *push.Notification) error { return nil })
 		s.enable("romeo@example.com", phone)
-		store.full = true
+		full.Store(true)
 		enable := func() {
 			_, _ = s.Handle(t.Context(),
 				push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone})
@@ -278,7 +256,7 @@ func TestDatabaseRefusesWrites(t *testing.T) {
 		page := s.says("")
 		assert.Contains(t, page, "The database has not answered since 00:00")
 		assert.NotContains(t, page, "All is well")
-		store.full = false
+		full.Store(false)
 		enable()
 		time.Sleep(time.Minute)
 		assert.Contains(t, s.says(""), "All is well")
@@ -533,45 +511,23 @@ func TestRefusesAfterHours(t *testing.T) {
 	})
 }
 
-// stuck is a Store that can stop answering.
-type stuck struct {
-	*push.MemoryStore
-	hangs atomic.Bool
-}
-
-func (s *stuck) wait(ctx context.Context) error {
-	if s.hangs.Load() {
-		<-ctx.Done()
-	}
-	return ctx.Err()
-}
-
-func (s *stuck) List(ctx context.Context, account string) ([]push.Registration, error) {
-	if err := s.wait(ctx); err != nil {
-		return nil, err
-	}
-	return s.MemoryStore.List(ctx, account)
-}
-
-func (s *stuck) Disabled(ctx context.Context, limit int) ([]push.Registration, error) {
-	if err := s.wait(ctx); err != nil {
-		return nil, err
-	}
-	return s.MemoryStore.Disabled(ctx, limit)
-}
-
-func (s *stuck) Count(ctx context.Context) (push.RegistrationCounts, error) {
-	if err := s.wait(ctx); err != nil {
-		return push.RegistrationCounts{}, err
-	}
-	return s.MemoryStore.Count(ctx)
+// stuck returns a Store that does not answer reads while hangs is set.
+func stuck(hangs *atomic.Bool) push.Store {
+	hang := double.Hanging(nil, "List", "Disabled", "Count")
+	return double.NewStore(func(ctx context.Context, method, account string) error {
+		if !hangs.Load() {
+			return nil
+		}
+		return hang(ctx, method, account)
+	}).Full()
 }
 
 // TestPagesWhileDatabaseHangs checks that pages do not wait long for a database
 // that hangs, and still show the disabled registrations.
 func TestPagesWhileDatabaseHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		store := &stuck{MemoryStore: push.NewMemoryStore()}
+		var hangs atomic.Bool
+		store := stuck(&hangs)
 		s := startOn(t, store, func(context.Context, *push.Notification) error {
 			return &push.ReplyError{Type: "cancel", Condition: "item-not-found"}
 		})
@@ -579,7 +535,7 @@ func TestPagesWhileDatabaseHangs(t *testing.T) {
 		s.raise(push.Offline{Account: juliet, Stanza: chat("m1", juliet)})
 		time.Sleep(2 * time.Hour)
 		assert.Contains(t, s.says("devices"), "1 device disabled")
-		store.hangs.Store(true)
+		hangs.Store(true)
 		time.Sleep(time.Minute)
 		begun := time.Now()
 		for range 5 {
@@ -590,7 +546,7 @@ func TestPagesWhileDatabaseHangs(t *testing.T) {
 		page := s.says("devices")
 		assert.Contains(t, page, "1 device disabled")
 		assert.Contains(t, page, "The database does not answer.")
-		store.hangs.Store(false)
+		hangs.Store(false)
 		time.Sleep(time.Minute)
 		assert.NotContains(t, s.says("devices"), "does not answer")
 	})
@@ -638,14 +594,15 @@ func TestEngineCalledWithoutLock(t *testing.T) {
 // does not answer, even before the first event.
 func TestStartWithoutDatabase(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		store := &stuck{MemoryStore: push.NewMemoryStore()}
-		store.hangs.Store(true)
+		var hangs atomic.Bool
+		store := stuck(&hangs)
+		hangs.Store(true)
 		s := startOn(t, store, func(context.Context, *push.Notification) error { return nil })
 		time.Sleep(time.Minute)
 		page := s.says("")
 		assert.NotContains(t, page, "All is well")
 		assert.Contains(t, page, "The database does not answer")
-		store.hangs.Store(false)
+		hangs.Store(false)
 		time.Sleep(time.Minute)
 		assert.Contains(t, s.says(""), "All is well")
 	})

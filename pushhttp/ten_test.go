@@ -21,7 +21,8 @@ func TestTenQuestions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		time.Sleep(14 * time.Hour)
 		var answer answering
-		store := newSlowStore()
+		var takes time.Duration
+		store := slowList(&takes)
 		publish := func(_ context.Context, n *push.Notification) error {
 			return answer.to(n.Service)
 		}
@@ -97,7 +98,7 @@ func TestTenQuestions(t *testing.T) {
 			"This server was started. Notifications for 12 users were waiting, and none were lost")
 
 		ask("Whether the database is slow", 0, here, "Database answers")
-		store.takes = 1500 * time.Millisecond
+		takes = 1500 * time.Millisecond
 		for i := range 60 {
 			send(fmt.Sprintf("new%d@example.com", i), "m4")
 			time.Sleep(5 * time.Second)

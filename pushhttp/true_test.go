@@ -3,7 +3,6 @@ package pushhttp
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -16,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 )
 
 // data requests a page as JSON and decodes it into v.
@@ -32,21 +32,6 @@ func (s *scene) says(path string) string {
 	return plain(s.get(path).Body.String())
 }
 
-// breaking is a Store whose List fails while broken is set.
-type breaking struct {
-	push.Store
-	broken atomic.Bool
-}
-
-var errBroken = errors.New("password of the database")
-
-func (b *breaking) List(ctx context.Context, account string) ([]push.Registration, error) {
-	if b.broken.Load() {
-		return nil, errBroken
-	}
-	return b.Store.List(ctx, account)
-}
-
 func (s *scene) enable(account string, k push.Key) {
 	s.raise(push.PushEnable{Session: push.SessionID{Account: account}, Key: k})
 }
@@ -56,30 +41,21 @@ func (s *scene) enable(account string, k push.Key) {
 // must be shown as late.
 func TestDatabaseUnavailable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		store := &breaking{Store: push.NewMemoryStore()}
-		h := NewHistory(HistoryConfig{})
-		e, err := push.New(push.Config{
-			Host: "example.com", Store: store, Observer: h.Observer(),
-			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
-				return nil
-			}),
-		})
-		require.NoError(t, err)
-		p, err := New(Config{Engine: e, History: h, Authorize: anybody})
-		require.NoError(t, err)
-		s := &scene{t, e, h, p}
+		var broken atomic.Bool
+		store := double.NewStore(double.Failing(&broken, "List"))
+		s := startOn(t, store, func(context.Context, *push.Notification) error { return nil })
 		s.enable(juliet, phone)
 		assert.Contains(t, s.says(""), "All is well since 00:00: nobody is waiting")
 		s.raise(push.Offline{Account: juliet, Stanza: chat("m0", juliet)})
 		time.Sleep(2 * time.Hour) // the engine forgets the account
-		store.broken.Store(true)
+		broken.Store(true)
 		s.raise(push.Offline{Account: juliet, Stanza: chat("m1", juliet)})
 		time.Sleep(10 * time.Minute)
 		page := s.says("")
 		assert.Contains(t, page, "The database has not answered since 02:00")
 		assert.Contains(t, page, "1 event is waiting for the database.")
 		assert.NotContains(t, page, "All is well")
-		assert.NotContains(t, page, errBroken.Error())
+		assert.NotContains(t, page, double.ErrDown.Error())
 		assert.Contains(t, s.says("account?jid="+juliet), "1 event is waiting for the database")
 		assert.Contains(t, s.get("find?q=m0").Header().Get("Location"), "story",
 			"the search must lead to the message")
@@ -89,7 +65,7 @@ func TestDatabaseUnavailable(t *testing.T) {
 		assert.Contains(t, s.says("account?jid=romeo@example.com"),
 			"The database does not answer, so this server does not know the user’s devices")
 
-		store.broken.Store(false)
+		broken.Store(false)
 		time.Sleep(time.Minute)
 		assert.Contains(t, s.says(""), "All is well since")
 		page = s.says("story?stanza=m1&jid=" + juliet)
@@ -259,7 +235,7 @@ func TestAccountPageShowsPendingFirst(t *testing.T) {
 		s.enable(juliet, phone)
 		assert.Contains(t,
 			s.says("account?jid="+juliet), "So this server disabled the device at 00:00:00. Notifications for the device are on again now.")
-		answer.set("silent", errBroken)
+		answer.set("silent", double.ErrDown)
 		s.raise(push.Offline{Account: juliet, Stanza: chat("m2", juliet)})
 		time.Sleep(15 * time.Second)
 		page := s.says("account?jid=" + juliet)

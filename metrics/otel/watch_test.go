@@ -2,7 +2,6 @@ package pushotel
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -16,6 +15,7 @@ import (
 	"go.opentelemetry.io/otel/sdk/metric/metricdata"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/metrics"
 	"github.com/xmpp-push/push/pushhttp"
 	"github.com/xmpp-push/push/trace"
@@ -81,19 +81,6 @@ func collect(t *testing.T, r sdkmetric.Reader) collected {
 	return c
 }
 
-// counter is a store whose count sometimes fails.
-type counter struct {
-	*push.MemoryStore
-	fails atomic.Bool
-}
-
-func (c *counter) Count(ctx context.Context) (push.RegistrationCounts, error) {
-	if c.fails.Load() {
-		return push.RegistrationCounts{}, errors.New("no database")
-	}
-	return c.MemoryStore.Count(ctx)
-}
-
 // TestWhatWaitsAndWhatIsStored checks the metrics of waiting notifications,
 // registrations and the history.
 func TestWhatWaitsAndWhatIsStored(t *testing.T) {
@@ -104,7 +91,8 @@ func TestWhatWaitsAndWhatIsStored(t *testing.T) {
 			Services: []string{"push.example.net"},
 		})
 		require.NoError(t, err)
-		store := &counter{MemoryStore: push.NewMemoryStore()}
+		var countFails atomic.Bool
+		store := double.NewStore(double.Failing(&countFails, "Count")).Full()
 		rec, err := trace.NewRecorder(trace.RecorderConfig{Dir: t.TempDir()})
 		require.NoError(t, err)
 		history := pushhttp.NewHistory(pushhttp.HistoryConfig{})
@@ -148,7 +136,7 @@ func TestWhatWaitsAndWhatIsStored(t *testing.T) {
 		assert.Equal(t, float64(began.Unix()), got.values["push.registration.counted"])
 
 		down.Store(false)
-		store.fails.Store(true)
+		countFails.Store(true)
 		time.Sleep(5 * time.Minute)
 		collect(t, reader)
 		synctest.Wait()
@@ -158,7 +146,7 @@ func TestWhatWaitsAndWhatIsStored(t *testing.T) {
 		assert.Equal(t, float64(began.Unix()), got.values["push.registration.counted"],
 			"the time of the last count must remain if the Store fails")
 
-		store.fails.Store(false)
+		countFails.Store(false)
 		time.Sleep(5 * time.Minute)
 		collect(t, reader)
 		synctest.Wait()

@@ -21,6 +21,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/trace"
 )
@@ -201,22 +202,6 @@ var faults = []fault{{
 
 func user(i int) string { return fmt.Sprintf("user%04d@example.com", i) }
 
-// away is a store that fails, or is slow, while the fault lasts.
-type away struct {
-	push.Store
-	*fault
-	now func() bool
-}
-
-func (a away) List(ctx context.Context, account string) ([]push.Registration, error) {
-	if a.now() {
-		if time.Sleep(a.slow); a.store != nil {
-			return nil, a.store
-		}
-	}
-	return a.Store.List(ctx, account)
-}
-
 // fullDisk is a recorder that cannot write while the fault lasts.
 type fullDisk func() bool
 
@@ -345,7 +330,14 @@ func (f *fault) run(t *testing.T, used map[string]bool,
 		_, err := memory.Enable(t.Context(), r, 0)
 		require.NoError(t, err)
 	}
-	e, err := push.New(push.Config{Host: "example.com", Store: away{memory, f, now},
+	store := &double.Store{Store: memory, Before: func(_ context.Context, method, _ string) error {
+		if method != "List" || !now() {
+			return nil
+		}
+		time.Sleep(f.slow)
+		return f.store
+	}}
+	e, err := push.New(push.Config{Host: "example.com", Store: store,
 		Observer: m.Observer(), Policy: push.Policy{Grace: 3 * time.Minute},
 		Publisher: push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
 			if f.publish != nil && now() {

@@ -20,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	sqlstore "github.com/xmpp-push/push/store/sql"
 	"github.com/xmpp-push/push/store/sql/postgres"
@@ -521,36 +522,16 @@ func TestSeveralDomains(t *testing.T) {
 	}
 }
 
-// publisher is a push service that is unavailable until it is repaired. It
-// records the notifications.
-type publisher struct {
-	mu   sync.Mutex
-	down bool
-	sent map[string]int // by account
-	some chan struct{}
-}
+// unavailable is a push service that does not answer.
+var unavailable = push.PublisherFunc(func(context.Context, *push.Notification) error {
+	return errors.New("no answer")
+})
 
-func newPublisher(down bool) *publisher {
-	return &publisher{down: down, sent: map[string]int{}, some: make(chan struct{}, 10_000)}
-}
-
-func (p *publisher) Publish(_ context.Context, n *push.Notification) error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.down {
-		return errors.New("no answer")
-	}
-	p.sent[n.Account] += n.Count
-	p.some <- struct{}{}
-	return nil
-}
-
-func (p *publisher) counts() map[string]int {
-	p.mu.Lock()
-	defer p.mu.Unlock()
+// counts returns the number of messages of which p was notified, by account.
+func counts(p *double.Publisher) map[string]int {
 	all := map[string]int{}
-	for a, n := range p.sent {
-		all[a] = n
+	for _, n := range p.Published() {
+		all[n.Account] += n.Count
 	}
 	return all
 }
@@ -588,7 +569,7 @@ func TestPendingAfterRestart(t *testing.T) {
 		for i := range keptAccounts {
 			mustEnable(t, s, registration(account(i), "n1", 0), 5)
 		}
-		e := newWaiting(t, s, newPublisher(true), push.KeepLate)
+		e := newWaiting(t, s, unavailable, push.KeepLate)
 		const messages = 5 * keptAccounts
 		for i := range messages {
 			if _, err := e.Handle(ctx, offlineMessage(i)); err != nil {
@@ -623,7 +604,7 @@ func TestPendingAfterRestart(t *testing.T) {
 			}
 		}
 
-		well := newPublisher(false)
+		well := new(double.Publisher)
 		next := newWaiting(t, open(), well, push.KeepLate)
 		// The host raises the same stanzas again, because it reads its offline
 		// storage after the restart.
@@ -632,20 +613,14 @@ func TestPendingAfterRestart(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		timeout := time.After(20 * time.Second)
-		for sum(well.counts()) < messages {
-			select {
-			case <-well.some:
-			case <-timeout:
-				t.Fatalf("not all %d messages were sent within 20 s: %v", messages, well.counts())
-			}
-		}
+		require.Eventually(t, func() bool { return sum(counts(well)) >= messages },
+			20*time.Second, 10*time.Millisecond, "not all %d messages were sent", messages)
 		late, cancel := context.WithTimeout(ctx, 20*time.Second)
 		defer cancel()
 		if err := next.Close(late); err != nil {
 			t.Error(err)
 		}
-		for a, n := range well.counts() {
+		for a, n := range counts(well) {
 			if n != messages/keptAccounts {
 				t.Errorf("%s was notified of %d messages, want %d", a, n, messages/keptAccounts)
 			}
@@ -716,7 +691,7 @@ func init() {
 			log.Fatal(err)
 		}
 		e, err := push.New(push.Config{
-			Host: "example.com", Store: s, Publisher: newPublisher(true), Keep: mode,
+			Host: "example.com", Store: s, Publisher: unavailable, Keep: mode,
 		})
 		if err != nil {
 			log.Fatal(err)
@@ -797,10 +772,10 @@ func TestPendingAfterKill(t *testing.T) {
 				// The process may have been killed before it printed a message.
 				all[account(len(handled)%keptAccounts)]++
 
-				well := newPublisher(false)
+				well := new(double.Publisher)
 				next := newWaiting(t, s, well, mode)
 				for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline) &&
-					len(well.counts()) < len(safe); {
+					len(counts(well)) < len(safe); {
 					time.Sleep(20 * time.Millisecond)
 				}
 				late, cancel := context.WithTimeout(ctx, 20*time.Second)
@@ -809,14 +784,14 @@ func TestPendingAfterKill(t *testing.T) {
 					t.Error(err)
 				}
 				for a, n := range all {
-					if got := well.counts()[a]; got < safe[a] || got > n ||
+					if got := counts(well)[a]; got < safe[a] || got > n ||
 						mode == push.KeepNone && got != 0 {
 						t.Errorf("%s was notified of %d messages; %d were handled, and %d had to be kept",
 							a, got, n, safe[a])
 					}
 				}
 				t.Logf("%d messages, %d of them kept, at least %d had to be kept", len(handled),
-					sum(well.counts()), sum(safe))
+					sum(counts(well)), sum(safe))
 				if left := kept(t, s); left != "" {
 					t.Errorf("a notification for %s is still kept", strings.Fields(left)[0])
 				}
