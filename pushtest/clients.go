@@ -2,23 +2,22 @@ package pushtest
 
 import (
 	"bytes"
+	"context"
 	"crypto/rand"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"net"
 	"strings"
 	"testing"
 	"time"
 
-	"context"
-	"errors"
-
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/internal/peer"
 )
 
-// This file lets Integration test a server with the XMPP client of package peer.
+// This file lets Integration test a server with the client of package peer.
 
 // ClientConfig tells [Clients] how to reach a server for the domain Host.
 type ClientConfig struct {

@@ -6,16 +6,15 @@ package peer
 import (
 	"context"
 	"crypto/rand"
+	"crypto/tls"
 	"encoding/base64"
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
-
-	"crypto/tls"
-	"slices"
 
 	"mellium.im/sasl"
 
