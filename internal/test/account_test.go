@@ -865,6 +865,13 @@ func TestOverdueQueuedEarlier(t *testing.T) {
 		p.archive(archived)
 		assert.Equal(t, []Stanza{archived}, p.overdue(), "queued in time: %t", inTime)
 	}
+
+	// If the stanza is never archived, Prune frees its memory.
+	p := newSleepingPhone(t)
+	p.queue(queued)
+	require.True(t, sizes(p.account).Missing)
+	p.account.Prune(p.account.NextPrune(p.now))
+	assert.False(t, sizes(p.account).Missing)
 }
 
 // TestOverdueRead reads a chat while its messages wait to be queued. Only the

@@ -198,8 +198,8 @@ func TestNewDoesNotPublish(t *testing.T) {
 	}
 }
 
-// TestNewIsOrderedBeforePublish is for -race. It does not use testing/synctest,
-// whose waits would order the assignment before the Publisher in any case.
+// TestNewIsOrderedBeforePublish assigns the result of New late. The Publisher
+// must see the assignment.
 func TestNewIsOrderedBeforePublish(t *testing.T) { synctest.Test(t, testNewIsOrderedBeforePublish) }
 
 func testNewIsOrderedBeforePublish(t *testing.T) {

@@ -72,10 +72,15 @@ func TestDecisionReached(t *testing.T) {
 	assert.Equal(t, 1, a.d.Reached())
 }
 
-// TestDeferredCallsAge lets a call wait for the Store for longer than it can
-// ring. Whichever event contains it, the device is notified of a missed call.
+// TestDeferredCallsAge lets a call wait for the Store or a hook for longer than
+// it can ring. Whichever event contains it, the device is notified of a missed
+// call.
 func TestDeferredCallsAge(t *testing.T) {
 	call := callStanza("m1", ContentCall, CallPropose)
+	slow := veto{stanza: func(*Registration, Stanza) string {
+		time.Sleep(2 * time.Minute)
+		return ""
+	}}
 	for _, ev := range []Event{
 		ArchiveAdded{Account: juliet, Stanza: call},
 		Offline{Account: juliet, Stanza: call},
@@ -83,23 +88,30 @@ func TestDeferredCallsAge(t *testing.T) {
 		AckDelayed{Session: phoneSession, Stanzas: []Stanza{call}},
 		HibernationStart{Session: phoneSession, Stanzas: []Stanza{call}},
 	} {
-		synctest.Test(t, func(t *testing.T) {
-			var svc double.Publisher
-			down := on()
-			memory := NewMemoryStore()
-			keep(t, memory, juliet, phone)
-			store := &double.Store{Store: memory, Before: double.Failing(down, "List")}
-			e := newEngine(t, Config{Publisher: &svc, Store: store})
-			handle(t, e, SessionRestored{
-				Session: phoneSession, Bound: phone, IsBound: true, Hibernated: true,
-			}, ev)
-			pass(2 * time.Minute)
-			down.Store(false)
-			pass(2 * time.Minute)
-			require.NoError(t, e.Close(t.Context()))
-			require.Len(t, svc.Published(), 1, ev.Name())
-			assert.Equal(t, ClassImportant, svc.Published()[0].Class, ev.Name())
-		})
+		for _, waitsFor := range []string{"Store", "hook"} {
+			synctest.Test(t, func(t *testing.T) {
+				var svc double.Publisher
+				down := on()
+				memory := NewMemoryStore()
+				keep(t, memory, juliet, phone)
+				cfg := Config{Publisher: &svc, Store: memory, Veto: slow, HookTimeout: time.Hour}
+				if waitsFor == "Store" {
+					cfg.Veto = nil
+					cfg.Store = &double.Store{Store: memory, Before: double.Failing(down, "List")}
+				}
+				e := newEngine(t, cfg)
+				handle(t, e, SessionRestored{
+					Session: phoneSession, Bound: phone, IsBound: true, Hibernated: true,
+				}, ev)
+				pass(2 * time.Minute)
+				down.Store(false)
+				pass(2 * time.Minute)
+				require.NoError(t, e.Close(t.Context()))
+				require.Len(t, svc.Published(), 1, "%s, %s", ev.Name(), waitsFor)
+				assert.Equal(t, ClassImportant, svc.Published()[0].Class, "%s, %s",
+					ev.Name(), waitsFor)
+			})
+		}
 	}
 }
 

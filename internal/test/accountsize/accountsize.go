@@ -15,6 +15,8 @@ type Sizes struct {
 	Memory int // capacity for remembered stanzas
 	Parts  int // parts of the pending notification
 	Hashes int // stanzas in the pending notification
+	// Missing is set if memory is in use for the events that can be overdue.
+	Missing bool
 }
 
 // Of returns the largest sizes among the registrations of an account.
@@ -23,6 +25,7 @@ func Of(a *push.Account) (s Sizes) {
 		notified := privateField(r, "notified").Interface().(seen.Memory)
 		s.Marks = max(s.Marks, notified.Len())
 		s.Memory = max(s.Memory, notified.Size())
+		s.Missing = s.Missing || !privateField(r, "missing").IsNil()
 		waiting := privateField(privateField(r, "pace"), "waiting")
 		s.Parts = max(s.Parts, waiting.Len())
 		for _, part := range waiting.Seq2() {
