@@ -659,8 +659,8 @@ var (
 	//
 	//   - If the Store did not confirm a change in time, the change may still
 	//     be made. The error text then says so.
-	//   - If the event removes several registrations, some of them may have
-	//     been removed. Decision.Changes lists them.
+	//   - If the event removes registrations, the Engine silences them and
+	//     repeats the removal; see [Engine.Handle].
 	ErrStore = errors.New("push: store failed")
 	// ErrUnstorable is wrapped by errors of the Store about a value that it can
 	// never accept, for example because the value is too long. The client then

@@ -254,8 +254,9 @@ var decisionPool = sync.Pool{New: func() any { return new(Decision) }}
 // Store did not answer in time, a request to enable push may still take effect.
 // It is safe to pass the event to Handle again.
 //
-// If a device is not in memory, a failing Store can make the Engine refuse its
-// removal: beyond Config.MaxDeferred, and if the Node is only Push2Node.
+// While the Store fails, Config.MaxDeferred limits the removals that wait for
+// it. Beyond that, the Engine refuses to remove a device that is not in memory,
+// and does not repeat that removal.
 func (e *Engine) Handle(ctx context.Context, ev Event) (Decision, error) {
 	var d Decision
 	err := e.HandleTo(ctx, ev, &d)

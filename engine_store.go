@@ -54,7 +54,6 @@ type storeQueue struct {
 	work       line.Work        // for the hooks of these events
 	deciding   bool             // decideDeferred is running
 
-	enables     int            // the requests to enable push that have not ended
 	removals    []*removal     // the removals that the Store has not confirmed
 	unwritten   []healthUpdate // changes of Health that the Store must still receive
 	rounds      int            // rounds that are queued or running
@@ -431,6 +430,9 @@ func (e *Engine) loadRegistrations(s *shard, en *entry, rs []Registration) {
 	en.Load(rs, now, &eff)
 	en.readAt = toSeconds(now)
 	e.storeLogins(s, en, &eff)
+	if en.storeQueue != nil {
+		e.removeAgain(en)
+	}
 	if en.restored {
 		en.restored = false
 		en.Interrupted(now, &eff)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/xmpp-push/push/internal/hostcall"
@@ -88,18 +89,19 @@ func (e *Engine) queueEnable(ctx context.Context, s *shard, en *entry, p *deferr
 		p.fail(en, errTooManyChanges)
 		return
 	}
+	l := en.getStoreQueue()
 	enable := en.withDeviceName(p.ev).(PushEnable)
 	call := e.enableCall(s, en, p, enable)
 	call.ctx = ctx
-	en.getStoreQueue().enables++
-	if en.mustWrite() || en.storeQueue.running {
+	if en.mustWrite() || l.running {
 		e.queueRound(s, en, nil) // the Store looks at the Health of registrations
 	}
 	// A removal that is repeated later would remove the new registration.
-	conflicts := func(rm *removal) bool { return rm.failed && rm.names(enable.Key) }
+	conflicts := func(rm *removal) bool {
+		return rm.failed && (rm.names(enable.Key) || rm.device != "" && rm.device == enable.Node)
+	}
 	e.queueStoreCall(s, en, func() *storeCall {
-		if slices.ContainsFunc(en.storeQueue.removals, conflicts) {
-			en.storeQueue.enables--
+		if slices.ContainsFunc(l.removals, conflicts) {
 			p.fail(en, errNotRemoved)
 			return nil
 		}
@@ -133,7 +135,6 @@ func (e *Engine) enableCall(s *shard, en *entry, p *deferredEvent, enable PushEn
 			return err
 		},
 		apply: func(err error) {
-			defer func() { en.storeQueue.enables-- }()
 			s.registrationChanges.Add(1)
 			if err != nil {
 				e.scheduleReread(en) // the change may have been made
@@ -144,11 +145,9 @@ func (e *Engine) enableCall(s *shard, en *entry, p *deferredEvent, enable PushEn
 			e.decideDeferred(s, en)
 			e.resetHealth(s, en, r.Key, before)
 			var d Decision
-			e.decideInBackground(s, en, en.withDeviceName(p.ev), new(Facts), &d)
+			e.decideInBackground(s, en, enable, new(Facts), &d) // with the Store's key
 			en.useStoredTime(&r)
-			for _, rm := range en.storeQueue.removals { // they came after the request
-				e.removeRest(en, rm, nil)
-			}
+			e.removeAgain(en) // for the removals that came after the request
 			p.answer(&d, nil)
 		},
 	}
@@ -227,86 +226,80 @@ type removal struct {
 	key Key
 	// duplicates contains further registrations of the same endpoint.
 	duplicates []Key
-	reason     Reason
-	decision   Decision
-	failed     bool // the rounds of writes have to repeat it
+	// device is set if a client disables Push 2.0. It is the Node of the
+	// client's device. Only the registrations show the rest of the key.
+	device   string
+	reason   Reason
+	decision Decision
+	failed   bool // the rounds of writes have to repeat it
 }
 
-// removalOf returns the key and the reason of the removal for an event.
-func removalOf(ev Event) (Key, Reason) {
-	switch ev := ev.(type) {
+// newRemoval returns the removal for a request. The shard's mu must be held.
+func (en *entry) newRemoval(p *deferredEvent) *removal {
+	rm := &removal{request: p}
+	switch ev := p.ev.(type) {
 	case PushDisable:
-		return ev.Key, ReasonDisabledByUser
+		rm.reason = ReasonDisabledByUser
+		rm.key = en.withDeviceName(ev).(PushDisable).Key
+		rm.duplicates = en.duplicatesOf(rm.key)
+		if ev.Node == Push2Node {
+			deferred := strings.TrimPrefix(en.deferredClient(ev.Session.ID), "/")
+			rm.device = Push2Node + cmp.Or(deferred, en.deviceName(ev.Session.ID))
+		}
 	case AffiliationNone:
+		rm.reason = ReasonRevoked
 		ev.Node = cmp.Or(ev.Node, noNode) // only the registration without a node
-		return ev.Key, ReasonRevoked
+		rm.key = ev.Key
 	default: // AccountRemoved
-		return Key{}, ReasonAccount
+		rm.reason = ReasonAccount
 	}
+	return rm
 }
 
 func hasFailed(rm *removal) bool { return rm.failed }
 
-// queueRemoval carries out an event that removes registrations. s.mu must be
-// held.
+// queueRemoval removes registrations from memory, and queues the calls that
+// remove them from the Store. s.mu must be held.
 func (e *Engine) queueRemoval(s *shard, en *entry, p *deferredEvent) {
 	l := en.getStoreQueue()
-	_, isAccount := p.ev.(AccountRemoved)
+	rm := en.newRemoval(p)
 	isFull := len(l.removals) >= maxDeferred || e.removalCount.Load() >= int64(e.cfg.MaxDeferred)
 	// Each removal of a registration in memory makes room for itself.
-	key, _ := removalOf(en.withDeviceName(p.ev))
-	isKnown := slices.ContainsFunc(en.regs, func(r *registration) bool {
-		return key.Service != "" && key.Names(r.Key)
-	})
-	if isFull && !isAccount && !isKnown && (e.readsFail(l) || e.storeStats.failures.Load() > 0) {
+	isKnown := slices.ContainsFunc(en.regs, func(r *registration) bool { return rm.names(r.Key) })
+	mayRefuse := rm.reason != ReasonAccount && !isKnown
+	if isFull && mayRefuse && (e.readsFail(l) || e.storeStats.failures.Load() > 0) {
 		p.fail(en, errTooManyChanges)
 		en.releaseStoreQueue()
 		return
 	}
-	if dis, ok := p.ev.(PushDisable); ok && dis.Node == Push2Node && !en.isSettled() {
-		// Only the registrations show which push service the device has.
-		if !en.Loaded() {
-			e.queueRead(s, en, nil, func(error) {})
-		}
-		e.queueStoreCall(s, en, func() *storeCall {
-			if !en.Loaded() {
-				p.fail(en, errNotRead)
-				return nil
-			}
-			return e.removeCall(s, en, e.decideRemoval(s, en, p))
-		})
-		return
-	}
-	rm := e.decideRemoval(s, en, p)
+	e.decideInBackground(s, en, p.ev, new(Facts), &rm.decision)
+	l.removals = append(l.removals, rm)
+	e.removalCount.Add(1)
 	if e.storeStats.lateQueues.Load() >= maxLateQueues {
 		e.applyRemoval(s, en, rm, nil, errTooManyChanges)
 		return
 	}
+	e.queueReadForRemovals(s, en)
 	e.queueStoreCall(s, en, func() *storeCall { return e.removeCall(s, en, rm) })
 }
 
-// isSettled reports whether the account has its registrations, and no earlier
-// request or event can still change them. The shard's mu must be held.
-func (en *entry) isSettled() bool {
-	l := en.storeQueue
-	return en.Loaded() && l.enables == 0 && len(l.deferred) == 0
+// queueReadForRemovals queues a read of the registrations, if a removal needs
+// them. s.mu must be held.
+func (e *Engine) queueReadForRemovals(s *shard, en *entry) {
+	if slices.ContainsFunc(en.storeQueue.removals, en.needsRead) {
+		e.queueRead(s, en, nil, func(error) {})
+	}
 }
 
-// decideRemoval removes registrations from memory, and adds the removal to
-// those that the Store has to confirm. s.mu must be held.
-func (e *Engine) decideRemoval(s *shard, en *entry, p *deferredEvent) *removal {
-	rm := &removal{request: p}
-	rm.key, rm.reason = removalOf(en.withDeviceName(p.ev))
-	if rm.reason == ReasonDisabledByUser {
-		rm.duplicates = en.duplicatesOf(rm.key)
+// needsRead reports whether the removal has to wait for the registrations.
+func (en *entry) needsRead(rm *removal) bool { return rm.device != "" && !en.Loaded() }
+
+// removeAgain applies the unconfirmed removals to the registrations that have
+// just come into memory. The shard's mu must be held.
+func (e *Engine) removeAgain(en *entry) {
+	for _, rm := range en.storeQueue.removals {
+		e.removeRest(en, rm, nil)
 	}
-	e.decideInBackground(s, en, p.ev, new(Facts), &rm.decision)
-	if !rm.isEmpty() {
-		l := en.getStoreQueue()
-		l.removals = append(l.removals, rm)
-		e.removalCount.Add(1)
-	}
-	return rm
 }
 
 // names reports whether the removal selects the registration with key k.
@@ -314,14 +307,20 @@ func (rm *removal) names(k Key) bool {
 	return !rm.isEmpty() && rm.key.Names(k) || slices.Contains(rm.duplicates, k)
 }
 
-// isEmpty reports whether the removal is for a device without a registration.
+// isEmpty reports whether the removal is for a device whose registration has
+// not been found.
 func (rm *removal) isEmpty() bool { return rm.key.Service == "" && rm.reason != ReasonAccount }
 
 // removeCall returns the call of Store.Remove, or nil if none is necessary.
 // s.mu must be held.
 func (e *Engine) removeCall(s *shard, en *entry, rm *removal) *storeCall {
+	if en.needsRead(rm) {
+		e.applyRemoval(s, en, rm, nil, errNotRead)
+		return nil
+	}
+	e.removeRest(en, rm, nil) // the device's session may have been deferred
 	if rm.isEmpty() {
-		rm.request.answer(&rm.decision, nil)
+		e.applyRemoval(s, en, rm, nil, nil)
 		return nil
 	}
 	var removed []Key
@@ -347,8 +346,9 @@ func (e *Engine) applyRemoval(s *shard, en *entry, rm *removal, removed []Key, e
 	e.removeRest(en, rm, removed)
 	l := en.storeQueue
 	isRepeated := func(o *removal) bool { return o != rm && o.failed && o.key == rm.key }
-	rm.failed = err != nil && !rm.isEmpty() && !slices.ContainsFunc(l.removals, isRepeated)
-	if i := slices.Index(l.removals, rm); i >= 0 && !rm.failed {
+	rm.failed = err != nil && !slices.ContainsFunc(l.removals, isRepeated)
+	if !rm.failed {
+		i := slices.Index(l.removals, rm)
 		l.removals = slices.Delete(l.removals, i, i+1)
 		e.removalCount.Add(-1)
 	}
@@ -377,6 +377,11 @@ func (e *Engine) applyRemoval(s *shard, en *entry, rm *removal, removed []Key, e
 // enabled them since. The argument removed is the result of Store.Remove. The
 // shard's mu must be held.
 func (e *Engine) removeRest(en *entry, rm *removal, removed []Key) {
+	device := en.push2Registration(rm.request.ev.Subject().ID, rm.device)
+	if rm.device != "" && device != nil {
+		rm.key = device.Key
+		rm.duplicates = en.duplicatesOf(device.Key)
+	}
 	d := &rm.decision
 	for _, k := range removed {
 		isReported := func(c Change) bool { return c.Key == k && c.Kind == ChangeRemoved }
@@ -401,9 +406,6 @@ func (e *Engine) removeRest(en *entry, rm *removal, removed []Key) {
 // deferredClient returns the device of a session whose SessionOpen or
 // SessionRestored is deferred. It returns "" if there is no such event.
 func (en *entry) deferredClient(session string) (client string) {
-	if en.storeQueue == nil {
-		return ""
-	}
 	for _, p := range en.storeQueue.deferred {
 		switch o := p.ev.(type) {
 		case SessionOpen:
@@ -466,6 +468,7 @@ func (e *Engine) startWrite(s *shard, en *entry) {
 func (e *Engine) queueRound(s *shard, en *entry, slot *line.Task) {
 	l := en.getStoreQueue()
 	l.rounds++
+	e.queueReadForRemovals(s, en)
 	for _, rm := range l.removals {
 		e.queueStoreCall(s, en, func() *storeCall {
 			if !hasFailed(rm) {
@@ -591,9 +594,9 @@ func (e *Engine) storeLogins(s *shard, en *entry, eff *Effects) {
 	}
 }
 
-// dropUpdates discards the health updates for which match returns true. Only a
-// function in storeCall.apply may call dropUpdates, because no health updates
-// are being written while such a function runs. The shard's mu must be held.
+// dropUpdates discards the health updates for which match returns true. It
+// misses those that are being written, so call it between two calls of the
+// Store. The shard's mu must be held.
 func (e *Engine) dropUpdates(en *entry, match func(up *healthUpdate) bool) {
 	l := en.getStoreQueue()
 	rest := l.unwritten[:0]

@@ -280,7 +280,8 @@ func (h *Host) lockFor(account, method string) *accountState {
 // Raise passes an event to the Engine, after the earlier events of its account.
 // It is for events that the package does not raise, such as push.ChatChanged.
 // The event must not change afterwards. A removal, such as push.AccountRemoved,
-// is repeated until the Store or the cluster has made it.
+// is repeated until the Store or the cluster has made it. Only the removals of
+// single devices have a limit; see [push.Engine.Handle].
 func (h *Host) Raise(ev push.Event) {
 	if h.isOff() {
 		return

@@ -103,7 +103,8 @@ func (a *accountState) lose(s *step, err error) {
 }
 
 // mustRepeat reports whether a removal has to be repeated if its result is err.
-// An Engine of package push repeats a removal itself, once it has got it.
+// An Engine of package push repeats removals itself, up to Config.MaxDeferred.
+// A removal that it refuses beyond that limit is only logged.
 func (a *accountState) mustRepeat(err error) bool {
 	if a.host.local != nil {
 		return err == errDropped

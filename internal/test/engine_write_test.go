@@ -94,7 +94,7 @@ func TestRegistrationEnabledTime(t *testing.T) {
 
 // TestClientOfDeferredSession enables push in a session whose SessionOpen is
 // waiting, because the account cannot be read. The registration must have the
-// client's ID.
+// client's ID, and the client must be able to remove it from the Store.
 func TestClientOfDeferredSession(t *testing.T) {
 	for _, c := range []struct {
 		open Event
@@ -115,8 +115,12 @@ func TestClientOfDeferredSession(t *testing.T) {
 			for _, ev := range []Event{Offline{Account: juliet, Stanza: message("m1")}, c.open} {
 				assert.Equal(t, ReasonDeferred, handle(t, e, ev).Reason)
 			}
-			handle(t, e, PushEnable{Session: phoneSession, Key: phone})
+			handle(t, e, PushEnable{
+				Session: phoneSession, Key: node(Push2Node), Wishes: notification2(nil).Wishes,
+			})
 			assert.Equal(t, c.want, stored(t, memory, juliet)[0].Client)
+			handle(t, e, PushDisable{Session: phoneSession, Key: Key{Node: Push2Node}})
+			assert.Empty(t, stored(t, memory, juliet))
 			require.NoError(t, e.Close(t.Context()))
 		})
 	}
@@ -192,12 +196,12 @@ func TestAffiliationNoneWithoutNode(t *testing.T) {
 
 // TestConcurrentStoreCallsLimit lets the Store hang for the maximum number of
 // concurrent accounts. Further events must be refused, or their accounts read
-// later.
+// later. A removal must be made later.
 func TestConcurrentStoreCallsLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		free := make(chan struct{})
 		memory := NewMemoryStore()
-		keep(t, memory, juliet, phone)
+		keep(t, memory, juliet, phone, phone2)
 		var svc double.Publisher
 		e := newEngine(t, Config{
 			Publisher: &svc, Store: &double.Store{
@@ -225,6 +229,9 @@ func TestConcurrentStoreCallsLimit(t *testing.T) {
 		assert.ErrorIs(t, err, ErrStore)
 		assert.ErrorContains(t, err, "too many changes")
 		assert.Equal(t, ReasonStore, d.Reason)
+		_, err = e.Handle(t.Context(),
+			PushDisable{Session: SessionID{Account: juliet, ID: "phone"}, Key: node(Push2Node)})
+		assert.ErrorContains(t, err, "too many changes")
 		assert.Equal(t, 4096+64, e.Store().Calling)
 		pass(time.Minute)
 		close(free)
@@ -232,6 +239,7 @@ func TestConcurrentStoreCallsLimit(t *testing.T) {
 		assert.Len(t, svc.Published(), 1)
 		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: node("new")})
 		pass(time.Hour)
+		assert.Len(t, stored(t, memory, juliet), 2)
 		assert.Empty(t, parts(e))
 		require.NoError(t, e.Close(t.Context()))
 	})
@@ -485,6 +493,125 @@ func TestPushDisableUnloadedAccount(t *testing.T) {
 	}
 }
 
+// TestPush2DisableOutlastsOutage lets a client disable Push 2.0 and log out,
+// while the registrations cannot be read. Only the account's other device may
+// be notified afterwards.
+func TestPush2DisableOutlastsOutage(t *testing.T) {
+	open := SessionOpen{Session: phoneSession, JID: juliet + "/phone"}
+	early := Offline{Account: juliet, Stanza: message("m1")}
+	for name, c := range map[string]struct {
+		takes  time.Duration // until a read fails
+		before []Event
+	}{
+		"error":            {0, []Event{open}},
+		"timeout":          {time.Minute, []Event{open}},
+		"deferred session": {0, []Event{early, open}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				down := on()
+				memory := NewMemoryStore()
+				keep(t, memory, juliet, node("tablet"))
+				enable := PushEnable{
+					Session: SessionID{Account: juliet}, Key: phone2,
+					Wishes: notification2(nil).Wishes,
+				}
+				_, err := memory.Enable(t.Context(),
+					Registration{Account: juliet, Key: phone2, Wishes: enable.Wishes}, 0)
+				require.NoError(t, err)
+				store := listing(memory, func(string) (time.Duration, error) {
+					if down.Load() {
+						return c.takes, double.ErrDown
+					}
+					return 0, nil
+				})
+				var svc double.Publisher
+				e := newEngine(t, Config{Publisher: &svc, Store: store})
+				handle(t, e, c.before...)
+				_, err = e.Handle(t.Context(),
+					PushDisable{Session: phoneSession, Key: Key{Node: Push2Node}})
+				require.ErrorIs(t, err, ErrStore)
+				handle(t, e, SessionClose{Session: phoneSession},
+					Offline{Account: juliet, Stanza: message("m2")})
+				pass(5 * time.Minute)
+
+				// The repeated removal would remove a new registration too.
+				_, err = e.Handle(t.Context(), enable)
+				require.ErrorIs(t, err, ErrStore)
+				pass(5 * time.Minute)
+				down.Store(false)
+				pass(time.Hour)
+				require.Len(t, svc.Published(), 1)
+				assert.Equal(t, "tablet", svc.Published()[0].Node)
+				assert.Len(t, stored(t, memory, juliet), 1)
+				assert.Empty(t, parts(e))
+				closeAtOnce(t, e)
+			})
+		})
+	}
+}
+
+// TestPush2DisableInDeferredSession disables Push 2.0 while the session waits
+// behind a message, first for the Store and then for a hook. An earlier version
+// has stored the device's endpoint twice.
+func TestPush2DisableInDeferredSession(t *testing.T) {
+	for _, after := range []time.Duration{time.Second, 3 * time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			rs := registered(Push2Node+"earlier", phone2.Node)
+			for i := range rs {
+				rs[i].Wishes = notification2(nil).Wishes
+			}
+			var removed []Key
+			store := double.NewStore(double.Slow(2*time.Second, "List"))
+			store.OnList = func(context.Context, string) ([]Registration, error) { return rs, nil }
+			store.OnRemove = func(_ context.Context, _ string, k Key) ([]Key, error) {
+				removed = append(removed, k)
+				return nil, nil
+			}
+			slow := lateVeto(2*time.Second, "")
+			e := newEngine(t, Config{Publisher: accept, Store: store, Veto: slow})
+			go e.Handle(t.Context(), Offline{Account: juliet, Stanza: message("m1")})
+			pass(after)
+			handle(t, e, SessionOpen{Session: phoneSession, Client: "phone"},
+				PushDisable{Session: phoneSession, Key: Key{Node: Push2Node}})
+			assert.ElementsMatch(t, []Key{rs[0].Key, rs[1].Key}, removed, after)
+			require.NoError(t, e.Close(t.Context()))
+		})
+	}
+}
+
+// TestRemovalsAreLimited removes more devices than the Engine keeps while the
+// Store fails. It still keeps the removal of an account, or of a device in
+// memory.
+func TestRemovalsAreLimited(t *testing.T) {
+	for limit, want := range map[int]int{10: 10, 1000: 256} {
+		synctest.Test(t, func(t *testing.T) {
+			down := on()
+			store := double.NewStore(double.Failing(down, "Remove"))
+			e := newEngine(t, Config{Publisher: accept, Store: store, MaxDeferred: limit})
+			handle(t, e, SessionOpen{Session: phoneSession},
+				PushEnable{Session: phoneSession, Key: phone})
+			var evs []Event
+			for i := range 300 {
+				evs = append(evs, AffiliationNone{Account: juliet, Key: node(fmt.Sprint(i))})
+			}
+			evs = append(evs, PushDisable{Session: phoneSession, Key: phone},
+				AccountRemoved{Account: "nurse@example.com"})
+			for _, ev := range evs {
+				_, err := e.Handle(t.Context(), ev)
+				require.ErrorIs(t, err, ErrStore)
+			}
+			assert.Equal(t, want+2, parts(e)["removals"])
+			handle(t, e, SessionClose{Session: phoneSession})
+			down.Store(false)
+			pass(time.Hour)
+			assert.Empty(t, stored(t, store, juliet))
+			assert.Empty(t, parts(e))
+			closeAtOnce(t, e)
+		})
+	}
+}
+
 // TestStoreChangeReplacesRead raises a message while the account cannot be
 // read. If the Store then enables a registration or removes the account, its
 // result must count like a read.
@@ -699,9 +826,10 @@ func TestCallerCancelsStoreCall(t *testing.T) {
 // TestRemovalDuringEnable removes a device while the Store is still enabling
 // it. The Store then hangs in Remove.
 func TestRemovalDuringEnable(t *testing.T) {
-	for _, ev := range []Event{
-		AccountRemoved{Account: juliet},
-		PushDisable{Session: phoneSession, Key: phone},
+	for ev, k := range map[Event]Key{
+		AccountRemoved{Account: juliet}:                               phone,
+		PushDisable{Session: phoneSession, Key: phone}:                phone,
+		PushDisable{Session: phoneSession, Key: Key{Node: Push2Node}}: node(Push2Node),
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			memory := NewMemoryStore()
@@ -712,7 +840,11 @@ func TestRemovalDuringEnable(t *testing.T) {
 			}
 			store := &double.Store{Store: memory, Before: slow}
 			e := newEngine(t, Config{Publisher: accept, Store: store})
-			go e.Handle(t.Context(), PushEnable{Session: phoneSession, Key: phone})
+			enable := PushEnable{Session: phoneSession, Key: k}
+			if k.IsPush2() {
+				enable.Wishes = notification2(nil).Wishes
+			}
+			go e.Handle(t.Context(), enable)
 			synctest.Wait()
 			_, err := e.Handle(t.Context(), ev)
 			require.ErrorIs(t, err, ErrStore)
