@@ -29,8 +29,8 @@ import (
 	"github.com/xmpp-push/push/internal/hostcall"
 )
 
-// Config configures a Server. The zero value is a single server with data in
-// memory. It does not listen for connections.
+// Config configures a Server. The zero value is a single server with a
+// temporary directory. It does not listen for connections.
 type Config struct {
 	// Dir is the directory for all data. Only one server can use it. If another
 	// process still uses it, Start waits for that process to end. If it does
