@@ -1,10 +1,12 @@
 package sqlstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"iter"
+	"slices"
 	"strings"
 	"time"
 
@@ -324,8 +326,9 @@ func (s *Store) Revive(ctx context.Context, r push.Revival) (accounts []string, 
 		args = append(args, r.Cause)
 	}
 	for changed, err := range s.changePages(ctx, "", statement, args...) {
+		// The pages are in order, but the changed rows of a page need not be.
+		slices.SortFunc(changed, func(a, b row) int { return cmp.Compare(a.account, b.account) })
 		for _, c := range changed {
-			// The rows are ordered by account.
 			if len(accounts) == 0 || accounts[len(accounts)-1] != c.account {
 				accounts = append(accounts, c.account)
 			}

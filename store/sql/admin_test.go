@@ -352,3 +352,25 @@ func TestDisabled(t *testing.T) {
 		}
 	})
 }
+
+// TestRevive checks that Revive returns each account once, in whatever order
+// the database changes the rows.
+func TestRevive(t *testing.T) {
+	backends(t, func(t *testing.T, d database) {
+		s := d.open(t, nil)
+		var disabled []push.Registration
+		for i := range 4 {
+			r := registration(account(i%2), fmt.Sprint("n", i), 0)
+			r.Health.Disabled = start
+			disabled = append(disabled, r)
+		}
+		require.NoError(t, s.Import(ctx, disabled))
+		if d.dialect == sqlstore.Postgres { // it then knows that the table is small
+			_, err := d.handle(t).Exec("ANALYZE " + d.table())
+			require.NoError(t, err)
+		}
+		accounts, err := s.Revive(ctx, push.Revival{Service: disabled[0].Service})
+		require.NoError(t, err)
+		assert.Equal(t, []string{account(0), account(1)}, accounts)
+	})
+}
