@@ -41,8 +41,7 @@ func (e *Engine) Inspect(ctx context.Context, account string) (AccountStatus, er
 		}
 		s.mu.Lock()
 	}
-	now := e.now()
-	st := en.Status(now)
+	st := en.Status(e.now())
 	if l := en.storeQueue; l != nil {
 		st.Deferred = len(l.deferred)
 	}

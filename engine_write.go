@@ -98,7 +98,7 @@ func (e *Engine) queueEnable(ctx context.Context, s *shard, en *entry, p *deferr
 	}
 	// A removal that is repeated later would remove the new registration.
 	conflicts := func(rm *removal) bool {
-		return rm.failed && (rm.names(enable.Key) || rm.device != "" && rm.device == enable.Node)
+		return rm.failed && (rm.names(enable.Key) || enable.IsPush2() && rm.device == enable.Node)
 	}
 	e.queueStoreCall(s, en, func() *storeCall {
 		if slices.ContainsFunc(l.removals, conflicts) {
@@ -377,10 +377,12 @@ func (e *Engine) applyRemoval(s *shard, en *entry, rm *removal, removed []Key, e
 // enabled them since. The argument removed is the result of Store.Remove. The
 // shard's mu must be held.
 func (e *Engine) removeRest(en *entry, rm *removal, removed []Key) {
-	device := en.push2Registration(rm.request.ev.Subject().ID, rm.device)
-	if rm.device != "" && device != nil {
-		rm.key = device.Key
-		rm.duplicates = en.duplicatesOf(device.Key)
+	// After the device has been found, only its name counts. The session may
+	// be bound to the registration of another device, which has to stay.
+	r := en.push2Registration(rm.request.ev.Subject().ID, rm.device)
+	if r != nil && r.IsPush2() && (rm.isEmpty() || r.Node == rm.device) {
+		rm.key = r.Key
+		rm.duplicates = en.duplicatesOf(r.Key)
 	}
 	d := &rm.decision
 	for _, k := range removed {

@@ -580,6 +580,22 @@ func TestPush2DisableInDeferredSession(t *testing.T) {
 	}
 }
 
+// TestPush2DisableRemovesOneDevice disables Push 2.0 in a session that is bound
+// to the registration of another device. That registration has to stay.
+func TestPush2DisableRemovesOneDevice(t *testing.T) {
+	memory := NewMemoryStore()
+	other := node(Push2Node + "tablet")
+	keep(t, memory, juliet, phone2, other)
+	e := newEngine(t, Config{Publisher: accept, Store: memory})
+	d := handle(t, e,
+		SessionRestored{Session: phoneSession, Client: "phone", Bound: other, IsBound: true},
+		PushDisable{Session: phoneSession, Key: Key{Node: Push2Node}})
+	assert.Equal(t, []Change{{Key: phone2, Kind: ChangeRemoved, Reason: ReasonDisabledByUser}},
+		d.Changes)
+	assert.Equal(t, other, stored(t, memory, juliet)[0].Key)
+	require.NoError(t, e.Close(t.Context()))
+}
+
 // TestRemovalsAreLimited removes more devices than the Engine keeps while the
 // Store fails. It still keeps the removal of an account, or of a device in
 // memory.
@@ -843,6 +859,8 @@ func TestRemovalDuringEnable(t *testing.T) {
 			enable := PushEnable{Session: phoneSession, Key: k}
 			if k.IsPush2() {
 				enable.Wishes = notification2(nil).Wishes
+				// The device has had another push service.
+				keep(t, memory, juliet, Key{Service: "old.example.net", Node: Push2Node + "s1"})
 			}
 			go e.Handle(t.Context(), enable)
 			synctest.Wait()
