@@ -329,6 +329,26 @@ func TestExpireDuringHook(t *testing.T) {
 		}
 		closeAtOnce(t, e)
 	})
+
+	// The service works, but the hook takes longer than a call can ring. The
+	// call shares its notification with a message, which does not expire.
+	synctest.Test(t, func(t *testing.T) {
+		var svc double.Publisher
+		slow := unread(func(string) (int, error) {
+			time.Sleep(2 * time.Minute)
+			return 1, nil
+		})
+		e := newEngine(t, Config{Publisher: &svc, Unread: slow, HookTimeout: time.Hour})
+		handle(t, e, SessionOpen{Session: phoneSession},
+			PushEnable{Session: phoneSession, Key: phone})
+		handle(t, e, HibernationStart{
+			Session: phoneSession, Stanzas: []Stanza{message("m1"), incoming("c1")},
+		})
+		pass(10 * time.Minute)
+		require.Len(t, svc.Published(), 1)
+		assert.Equal(t, ClassImportant, svc.Published()[0].Class)
+		closeAtOnce(t, e)
+	})
 }
 
 // TestServicesAreRemembered checks that a push service is remembered while it

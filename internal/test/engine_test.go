@@ -163,6 +163,8 @@ func TestNewDoesNotPublish(t *testing.T) {
 		"Resumed": func(e *Engine) { e.Resumed() },
 		"Waiting": func(e *Engine) { e.Waiting() },
 		"Close":   func(e *Engine) { _ = e.Close(context.Background()) },
+		// After a second, the Engine starts by itself.
+		"no call": func(*Engine) { time.Sleep(500 * time.Millisecond) },
 	} {
 		for _, keeper := range []func(*MemoryStore) Store{
 			func(s *MemoryStore) Store { return s },

@@ -28,6 +28,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
 )
@@ -923,7 +924,8 @@ func TestCarriedIsBounded(t *testing.T) {
 
 // TestContactIsMissing checks a host that offers Push 2.0 without a contact
 // that push services accept. When a client first requests a token, this must be
-// logged once, and returned as an error each time with Config.Strict.
+// logged once, and returned as an error each time with Config.Strict. A valid
+// contact must reach the Publisher.
 func TestContactIsMissing(t *testing.T) {
 	token := newWebKeys(t).webPush()
 	noToken := *token
@@ -942,10 +944,11 @@ func TestContactIsMissing(t *testing.T) {
 		{"", nil, false},
 	} {
 		var log bytes.Buffer
+		var svc double.Publisher
 		e, err := New(Config{
 			Host: "example.com", Policy: Policy{Contact: c.contact}, Strict: true,
 			Logger:    slog.New(slog.NewTextHandler(&log, nil)),
-			Publisher: accept,
+			Publisher: &svc,
 		})
 		require.NoError(t, err)
 		_, err = e.Handle(t.Context(),
@@ -966,7 +969,11 @@ func TestContactIsMissing(t *testing.T) {
 		}
 		assert.Equal(t, warnings, strings.Count(log.String(), "Policy.Contact"), "%q: %s",
 			c.contact, log.String())
+		handle(t, e, Ping{Account: device.Account})
 		require.NoError(t, e.Close(t.Context()))
+		if !c.missing {
+			assert.Equal(t, c.contact, svc.Published()[0].Contact)
+		}
 	}
 }
 
