@@ -331,7 +331,7 @@ func (o *options) defineClusterFlags(f *flag.FlagSet) {
 func (o *options) defineOutputFlags(f *flag.FlagSet) {
 	f.StringVar(&o.record, "record", "",
 		"record the push engine's events in this `FILE`, for cmd/pushreplay; "+
-			"an existing file is renamed")
+			"an existing file is renamed; the story of -demo is not recorded")
 	f.StringVar(&o.inspect, "inspect", "",
 		"an address on this machine for pages that show why a phone did not ring, "+
 			"and for /metrics (with -demo and one server, 127.0.0.1:5288)")

@@ -83,7 +83,8 @@ func startWebPush(t *testing.T, v *vendor) string {
 	return ""
 }
 
-// writeAs is a minimal client that sends one message.
+// writeAs is a minimal client that sends one message. It runs in the browser,
+// because package peer cannot connect over WebSocket.
 const writeAs = `(async (user, password, to, text) => {
 	const socket = new WebSocket(location.origin.replace('http', 'ws') + '/xmpp-websocket', 'xmpp');
 	const until = what => new Promise((done, failed) => {
