@@ -182,3 +182,58 @@ func TestReviveButton(t *testing.T) {
 			s.post("revive", url.Values{"service": {appServer}, "since": {"soon"}}).Code)
 	})
 }
+
+// After a restart, the page of a push service still says that its devices were
+// switched on again, although nothing else is known of the service then.
+func TestReviveAfterRestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := push.NewMemoryStore()
+		refuse := func(context.Context, *push.Notification) error {
+			return &push.ReplyError{Type: "cancel", Condition: "item-not-found"}
+		}
+		s := startOn(t, store, refuse)
+		s.enable(juliet, phone)
+		s.raise(push.Offline{Account: juliet, Stanza: chat("m1", juliet)})
+		require.NoError(t, s.Close(t.Context()))
+		s = startOn(t, store, refuse)
+		w := s.post("revive",
+			url.Values{"service": {appServer}, "cause": {"item-not-found"}, "since": {"24h"}})
+		require.Equal(t, 303, w.Code)
+		assert.Contains(t, s.says(w.Header().Get("Location")),
+			"The devices of 1 user are enabled again.")
+	})
+}
+
+// TestOrigin checks that operators' actions work behind a proxy that changes
+// the Host header, if Config.Origin is set. Forms of other websites must be
+// refused.
+func TestOrigin(t *testing.T) {
+	for _, bad := range []string{
+		"admin.example.com", "https://admin.example.com/push/", "https://",
+	} {
+		_, err := New(Config{Engine: new(push.Engine), Authorize: anybody, Origin: bad})
+		require.ErrorContains(t, err, "Config.Origin", bad)
+	}
+	synctest.Test(t, func(t *testing.T) {
+		form := url.Values{"jid": {juliet}, "service": {appServer}, "node": {"phone"}}
+		proxied := func(origin string) func(r *http.Request) {
+			return func(r *http.Request) {
+				r.Host = "127.0.0.1:8080"
+				r.Header.Del("Sec-Fetch-Site")
+				r.Header.Set("Origin", origin)
+			}
+		}
+		for _, origin := range []string{"", "https://Admin.example.com:443/"} {
+			s := newScene(t, Config{Origin: origin}, nil)
+			s.asleep(juliet, phone)
+			want := 403
+			if origin != "" {
+				want = 303
+			}
+			assert.Equal(t, want, s.post("ping", form, proxied("https://admin.example.com")).Code,
+				origin)
+			assert.Equal(t, 403, s.post("ping", form, proxied("https://evil.example")).Code, origin)
+			assert.Equal(t, 403, s.post("ping", form, proxied("null")).Code, origin)
+		}
+	})
+}

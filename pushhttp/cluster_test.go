@@ -3,9 +3,11 @@ package pushhttp
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"net/http"
 	"net/http/httptest"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -112,3 +114,106 @@ func TestCluster(t *testing.T) {
 type statusFunc func() cluster.Status
 
 func (f statusFunc) Status() cluster.Status { return f() }
+
+// takenOver is the Engine of a node whose accounts another node has taken over.
+type takenOver struct{ *push.Engine }
+
+func (takenOver) Waiting() []push.AccountStatus { return nil }
+
+func (e takenOver) Inspect(ctx context.Context, account string) (push.AccountStatus, error) {
+	st, err := e.Engine.Inspect(ctx, account)
+	for i := range st.Registrations {
+		r := &st.Registrations[i]
+		*r = push.RegistrationStatus{Registration: r.Registration}
+	}
+	return st, err
+}
+
+// TestAccountTakenOver checks that an account no longer counts as waiting at
+// this node after another node has taken it over.
+func TestAccountTakenOver(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newScene(t, Config{}, func(context.Context, *push.Notification) error {
+			return context.DeadlineExceeded
+		})
+		s.enable(juliet, phone)
+		s.raise(push.Offline{Account: juliet, Stanza: chat("m1", juliet)})
+		time.Sleep(time.Minute)
+		assert.Contains(t, s.says(""), "1 user is waiting for push.example.net since 00:00")
+		assert.Contains(t, s.says("account?jid="+juliet), "phone waiting")
+
+		p, err := New(Config{Engine: takenOver{s.Engine}, History: s.History, Authorize: anybody})
+		require.NoError(t, err)
+		s.pages = p
+		assert.NotContains(t, s.says(""), "is waiting for")
+		var got struct{ Total int }
+		s.data("waiting", &got)
+		assert.Zero(t, got.Total)
+		assert.Contains(t, s.says("account?jid="+juliet), "phone result not known here")
+		assert.Contains(t, s.says("story?stanza=m1&jid="+juliet),
+			"Another node may have taken over the user")
+		assert.NotContains(t, s.says("story?stanza=m1&jid="+juliet), "next try is")
+
+		// This node's history does not contain events of other nodes.
+		s.enable("romeo@example.com", phone)
+		p, err = New(Config{
+			Engine: s.Engine, History: s.History, Authorize: anybody,
+			Cluster: statusFunc(func() cluster.Status { return cluster.Status{} }),
+		})
+		require.NoError(t, err)
+		s.pages = p
+		assert.Contains(t, s.says("account?jid=romeo@example.com"),
+			"Nothing has happened at this node since 00:00")
+		o := &operator{t: t, s: s}
+		assert.Contains(t, plain(o.lookUp("romeo 00:01").body),
+			"There was no message, call or wake-up at this node around that time.")
+		for _, path := range []string{"find?q=m9", "account?jid=nobody@example.com"} {
+			assert.Contains(t, s.says(path), "This node knows nothing about", path)
+		}
+	})
+}
+
+// unreachable is the Engine of a node that cannot ask the owner of an account.
+type unreachable struct{ *push.Engine }
+
+func (unreachable) Inspect(context.Context, string) (push.AccountStatus, error) {
+	return push.AccountStatus{}, errors.New("no answer")
+}
+
+// TestUnreachableOwner checks that the page of an account shows its connections
+// as unknown if Inspect fails.
+func TestUnreachableOwner(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newScene(t, Config{}, nil)
+		s.asleep(juliet, phone)
+		p, err := New(Config{Engine: unreachable{s.Engine}, History: s.History, Authorize: anybody})
+		require.NoError(t, err)
+		s.pages = p
+		assert.Contains(t, s.says("account?jid="+juliet), "Connections Not known.")
+	})
+}
+
+// ownedBy is a cluster in which this node is n1, and one node owns all
+// accounts.
+type ownedBy string
+
+func (ownedBy) Status() cluster.Status { return cluster.Status{Node: "n1"} }
+func (o ownedBy) Owner(string) string  { return string(o) }
+
+// TestOwnerIsNamed checks that a node sends the operator to the node that owns
+// an account.
+func TestOwnerIsNamed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		owner := newScene(t, Config{Cluster: ownedBy("n1")}, nil)
+		owner.asleep(juliet, phone)
+		assert.NotContains(t, owner.says("account?jid="+juliet), "owns this user")
+
+		other := newScene(t, Config{Cluster: ownedBy("n2")}, nil)
+		other.pages.cfg.Engine = owner.Engine // a Node asks the owner
+		for _, path := range []string{"account?jid=", "story?stanza=m1&jid="} {
+			assert.Contains(t, other.says(path+juliet), "The node n2 owns this user", path)
+		}
+		assert.Contains(t, other.says("account?jid="+juliet), "notified lastsee the node n2")
+		assert.NotContains(t, other.get("account?jid="+juliet).Body.String(), `class="strip"`)
+	})
+}

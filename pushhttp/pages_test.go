@@ -132,27 +132,6 @@ func TestHostileNames(t *testing.T) {
 	})
 }
 
-func TestPseudonyms(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := newScene(t, Config{Pseudonyms: true}, nil)
-		s.asleep(juliet, phone)
-		over := s.get("").Body.String()
-		assert.NotContains(t, over, "juliet")
-		name := regexp.MustCompile(`user-[0-9a-f]{16}`).FindString(over)
-		require.NotEmpty(t, name)
-		page := s.get("account?view=events&jid=" + name).Body.String()
-		assert.Contains(t, page, "stanza-queued")
-		assert.NotContains(t, page, "juliet")
-		assert.NotContains(t, page, "romeo")
-		w := s.get("account?jid=" + juliet)
-		assert.Equal(t, "account?jid="+name, w.Header().Get("Location"))
-		assert.Equal(t, 303, s.post("ping",
-			url.Values{"jid": {name}, "service": {appServer}, "node": {"phone"}}).Code)
-		assert.Equal(t, 404, s.get("account?jid=user-0000000000000000").Code)
-		assert.Equal(t, 403, s.get("trace?jid="+name).Code)
-	})
-}
-
 // TestAccountPageShowsWishes checks that the page of an account lists what its
 // clients have asked for.
 func TestAccountPageShowsWishes(t *testing.T) {
@@ -229,4 +208,36 @@ func TestAccountPageShowsWishes(t *testing.T) {
 	}
 	assert.Equal(t, "x, x, x, x, x, x, x, x, x, x, x, x, 2 more",
 		firstOf(make([]int, 14), func(int) string { return "x" }))
+}
+
+// TestJSON checks that each page is also available as JSON.
+func TestJSON(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newScene(t, Config{}, nil)
+		id := s.asleep(juliet, phone)
+		for path, wants := range map[string][]string{
+			"":                                   {`"summary": "All is well since 00:00:00 UTC: nobody is waiting."`, `"reason": "queued"`, `"text": "stanza queued for hibernated session"`},
+			"account?jid=" + juliet:              {`"kind": "message"`, `"mark": "alert accepted"`, `"state": "on"`, `"name": "phone"`},
+			"account?view=events&jid=" + juliet:  {`"title": "stanza-queued"`, `"rule": "queued"`},
+			"story?jid=" + juliet + "&stanza=m1": {`"mark": "alert accepted"`, `"at": "2000-01-01T00:00:00Z"`},
+			"session?jid=" + juliet + "&id=" + strings.ReplaceAll(id.ID, " ", "+"): {`"what": "fell asleep"`},
+			"service?name=" + appServer:      {`"state": "answers"`, `"accepted": 1`},
+			"services":                       {`"state": "answers"`},
+			"accounts":                       {`"jid": "juliet@example.com"`},
+			"devices":                        {`"total": 0`, `"note": `},
+			"account?jid=nobody@example.com": {`"error": "This server knows nothing about nobody@example.com`},
+		} {
+			w := httptest.NewRecorder()
+			r := httptest.NewRequest("GET", "http://localhost/admin/push/"+path, nil)
+			r.Header.Set("Accept", "application/json")
+			s.pages.ServeHTTP(w, r)
+			assert.Equal(t, "application/json", w.Header().Get("Content-Type"), path)
+			assert.Contains(t, w.Header().Values("Vary"), "Accept")
+			for _, want := range wants {
+				assert.Contains(t, w.Body.String(), want, path)
+			}
+			assert.NotContains(t, w.Body.String(), text)
+			assert.NotContains(t, w.Body.String(), secret)
+		}
+	})
 }

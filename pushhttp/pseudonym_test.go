@@ -188,3 +188,24 @@ func TestPseudonymsOnAllPages(t *testing.T) {
 		assert.Empty(t, st.Registrations)
 	})
 }
+
+func TestPseudonyms(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newScene(t, Config{Pseudonyms: true}, nil)
+		s.asleep(juliet, phone)
+		over := s.get("").Body.String()
+		assert.NotContains(t, over, "juliet")
+		name := regexp.MustCompile(`user-[0-9a-f]{16}`).FindString(over)
+		require.NotEmpty(t, name)
+		page := s.get("account?view=events&jid=" + name).Body.String()
+		assert.Contains(t, page, "stanza-queued")
+		assert.NotContains(t, page, "juliet")
+		assert.NotContains(t, page, "romeo")
+		w := s.get("account?jid=" + juliet)
+		assert.Equal(t, "account?jid="+name, w.Header().Get("Location"))
+		assert.Equal(t, 303, s.post("ping",
+			url.Values{"jid": {name}, "service": {appServer}, "node": {"phone"}}).Code)
+		assert.Equal(t, 404, s.get("account?jid=user-0000000000000000").Code)
+		assert.Equal(t, 403, s.get("trace?jid="+name).Code)
+	})
+}

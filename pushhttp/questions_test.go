@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"html"
 	"net/http"
-	"net/http/httptest"
 	"regexp"
 	"strings"
 	"testing"
@@ -18,6 +17,8 @@ import (
 
 	"github.com/xmpp-push/push"
 )
+
+// This file tests that an operator finds answers with a few clicks.
 
 // operator opens pages and counts the clicks. A search and a link count as one
 // click each.
@@ -79,13 +80,6 @@ func (o *operator) row(at string) *operator {
 	}
 	o.t.Fatalf("the timeline has no row with %s", at)
 	return o
-}
-
-var anyTag = regexp.MustCompile(`<[^>]*>`)
-
-// plain returns the text of a page without its tags.
-func plain(s string) string {
-	return strings.Join(strings.Fields(html.UnescapeString(anyTag.ReplaceAllString(s, ""))), " ")
 }
 
 // TestClicksToAnswers checks the answers to operators' questions, and the
@@ -209,145 +203,6 @@ func TestClicksToAnswers(t *testing.T) {
 	})
 }
 
-// TestFind checks where the search leads for addresses, IDs and times in
-// different notations.
-func TestFind(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := newScene(t, Config{}, nil)
-		id := s.asleep(juliet, phone)
-		named := chat("archive-7", juliet)
-		named.MessageID = "client's own"
-		s.raise(push.Offline{Account: juliet, Stanza: named})
-		account := "account?jid=juliet%40example.com"
-		for what, want := range map[string]string{
-			juliet: account, "JULIET@Example.COM": account, " juliet@example.com/phone ": account,
-			"xmpp:juliet@example.com":                      account,
-			"xmpp:juliet@example.com/phone?message;body=x": account,
-			"m1": "story?jid=juliet%40example.com&stanza=m1", id.ID: "account?jid=juliet%40example.com&session=session+of+juliet%40example.com#connection",
-			"client's own":                        "story?jid=juliet%40example.com&stanza=archive-7",
-			"phone":                               "account?device=push.example.net+phone&jid=juliet%40example.com",
-			appServer:                             "service?name=push.example.net",
-			"00:00":                               "accounts?at=2000-01-01T00%3A00%3A00",
-			"juliet@example.com 2000-01-01 00:00": "account?at=2000-01-01T00%3A00%3A00&from=1999-12-31T23%3A55%3A00&jid=juliet%40example.com&to=2000-01-01T00%3A10%3A00",
-			"juliet@example.com 00:00 UTC":        "account?at=2000-01-01T00%3A00%3A00&from=1999-12-31T23%3A55%3A00&jid=juliet%40example.com&to=2000-01-01T00%3A10%3A00",
-			"23:59":                               "accounts?at=1999-12-31T23%3A59%3A00", // yesterday, because this time is still to come today
-			"":                                    "./",
-		} {
-			w := s.get(pageURL("find", "q", what))
-			assert.Equal(t, 303, w.Code, what)
-			assert.Equal(t, want, w.Header().Get("Location"), what)
-		}
-		// Messages are also found by the address of a sender at another server.
-		from := func(id, sender string) push.Stanza {
-			st, err := push.ParseStanza(id,
-				[]byte("<message type='chat' to='"+juliet+"' from='"+sender+
-					"'><body>x</body></message>"))
-			require.NoError(t, err)
-			return st
-		}
-		mercutio, room := from("w1", "mercutio@example.net/x"),
-			from("w2", "verona@rooms.example.net/tybalt")
-		s.raise(push.Offline{Account: juliet, Stanza: mercutio})
-		time.Sleep(time.Hour)
-		s.raise(push.Offline{Account: juliet, Stanza: from("w3", "mercutio@example.net/x")},
-			push.RoomMessage{Account: juliet, Stanza: room})
-		for what, want := range map[string]string{
-			"mercutio@example.net": "w3", "Mercutio@example.net/y": "w3",
-			"mercutio@example.net 00:04": "w1", "mercutio@example.net 00:58": "w3",
-			"verona@rooms.example.net": "w2",
-		} {
-			assert.Equal(t, "story?jid=juliet%40example.com&stanza="+want,
-				s.get(pageURL("find", "q", what)).Header().Get("Location"), what)
-		}
-		assert.Equal(t, 404, s.get(pageURL("find", "q", "mercutio@example.net 00:30")).Code)
-		// The time is in the viewer's zone.
-		assert.Equal(t, "accounts?at=1999-12-31T23%3A30%3A00",
-			s.get(pageURL("find", "q", "00:30", "tz", "60")).Header().Get("Location"))
-		for _, what := range []string{
-			"julet@example.com", "nobody", "xmpp:", "@", "\x00", strings.Repeat("x", 5000), "99:99",
-		} {
-			assert.Equal(t, 404, s.get(pageURL("find", "q", what)).Code, what)
-		}
-		assert.Contains(t, s.get("account?jid=juliett@example.com").Body.String(),
-			"<bdi>juliet@example.com</bdi>")
-		assert.Equal(t, 404, s.get("account?jid=juliett@example.com").Code)
-	})
-}
-
-// TestClockSet checks the pages after the system clock was set while the server
-// runs. This happens if the clock is right only once there is a network, or
-// after the machine slept. Pages must report the change, and the search must
-// convert times of the new clock.
-func TestClockSet(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := newScene(t, Config{}, nil)
-		s.asleep(juliet, phone)
-		time.Sleep(time.Hour)
-		s.raise(push.Offline{Account: juliet, Stanza: chat("m7", juliet)})
-		assert.NotContains(t, s.get("").Body.String(), "clock was set")
-		set := time.Duration(0)
-		s.pages.wall = func() time.Time { return time.Now().Add(set) }
-		set = 8 * time.Hour
-		overview := s.get("", func(r *http.Request) {
-			r.Header.Set("Accept", "application/json")
-		}).Body.String()
-		assert.Contains(t, overview, "set forward by 8h0m0s")
-		assert.Contains(t, overview, `"at": "2000-01-01T01:00:02Z"`,
-			"times on pages must not follow the new clock")
-		assert.Contains(t, overview, `"used_at": "2000-01-01T01:00:02Z"`)
-		assert.Contains(t, s.get("account?jid="+juliet).Body.String(), "set forward by 8h0m0s")
-		find := func(what string) string {
-			return s.get(pageURL("find", "q", what)).Header().Get("Location")
-		}
-		assert.Equal(t, "accounts?at=2000-01-01T00%3A55%3A00", find("08:55"))
-		assert.Equal(t, "accounts?at=1999-12-31T01%3A05%3A00", find("09:05"),
-			"this time is still to come today, so it must mean yesterday")
-		set = -time.Minute
-		assert.Contains(t, s.get("").Body.String(), "set back by 1m0s")
-		assert.Equal(t, "accounts?at=2000-01-01T00%3A59%3A00", find("00:58"))
-		set = time.Second
-		assert.NotContains(t, s.get("").Body.String(), "clock was set")
-	})
-}
-
-// TestLookUpSpellings looks up what people type, and what they copy from pages,
-// logs and mails.
-func TestLookUpSpellings(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := newScene(t, Config{}, nil)
-		tablet := push.Key{Service: appServer, Node: "f81d4fae-7dec-11d0-a765-00a0c91e6bf6"}
-		s.enable(juliet, phone)
-		s.enable(juliet, tablet)
-		time.Sleep(15*time.Hour + 30*time.Minute)
-		s.raise(push.Offline{Account: juliet, Stanza: chat("m1", juliet)})
-		time.Sleep(time.Minute)
-		at := func(day, minute string) string {
-			from, _ := time.Parse("2006-01-02 15:04", day+" "+minute)
-			return accountAt(juliet, from)
-		}
-		const today, yesterday, lastYear = "2000-01-01", "1999-12-31", "1999-12-23"
-		for what, want := range map[string]string{
-			"14:02 juliet":                          at(today, "14:02"),
-			"juliet@example.com 1 Jan 14:02":        at(today, "14:02"),
-			"juliet@example.com 1 Jan 14:02:00":     at(today, "14:02"),
-			"juliet@example.com 23 Dec 14:02":       at(lastYear, "14:02"),
-			"juliet yesterday 14:02":                at(yesterday, "14:02"),
-			"juliet 23:50":                          at(yesterday, "23:50"),
-			"<juliet@example.com>":                  pageURL("account", "jid", juliet),
-			strings.ToUpper(appServer):              pageURL("service", "name", appServer),
-			bareName(tablet):                        pageURL("account", "jid", juliet, "device", appServer+" "+tablet.Node),
-			"…":                                     "",
-			"yesterday":                             "",
-			"juliet@example.com a quarter past two": "",
-		} {
-			assert.Equal(t, want, s.get(pageURL("find", "q", what)).Header().Get("Location"), what)
-		}
-		assert.Contains(t, s.says("find?q=juliet+at+14h02"),
-			"write the address and the time like this")
-		assert.Contains(t, s.says("find?q="+appServer[:6]), "Similar names"+appServer)
-	})
-}
-
 // TestOwnMessage checks the pages for a message that was sent by a user without
 // registrations. It notifies nobody, which must not be reported as a problem.
 func TestOwnMessage(t *testing.T) {
@@ -411,34 +266,97 @@ func TestServiceOutOfReach(t *testing.T) {
 	})
 }
 
-// TestJSON checks that each page is also available as JSON.
-func TestJSON(t *testing.T) {
+// TestTenQuestions checks the answers to the main questions of operators, and
+// the number of clicks from the overview to each answer. The tenth question,
+// about the effect of another policy, is tested by TestTryPolicy in
+// cmd/pushreplay.
+func TestTenQuestions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newScene(t, Config{}, nil)
-		id := s.asleep(juliet, phone)
-		for path, wants := range map[string][]string{
-			"":                                   {`"summary": "All is well since 00:00:00 UTC: nobody is waiting."`, `"reason": "queued"`, `"text": "stanza queued for hibernated session"`},
-			"account?jid=" + juliet:              {`"kind": "message"`, `"mark": "alert accepted"`, `"state": "on"`, `"name": "phone"`},
-			"account?view=events&jid=" + juliet:  {`"title": "stanza-queued"`, `"rule": "queued"`},
-			"story?jid=" + juliet + "&stanza=m1": {`"mark": "alert accepted"`, `"at": "2000-01-01T00:00:00Z"`},
-			"session?jid=" + juliet + "&id=" + strings.ReplaceAll(id.ID, " ", "+"): {`"what": "fell asleep"`},
-			"service?name=" + appServer:      {`"state": "answers"`, `"accepted": 1`},
-			"services":                       {`"state": "answers"`},
-			"accounts":                       {`"jid": "juliet@example.com"`},
-			"devices":                        {`"total": 0`, `"note": `},
-			"account?jid=nobody@example.com": {`"error": "This server knows nothing about nobody@example.com`},
-		} {
-			w := httptest.NewRecorder()
-			r := httptest.NewRequest("GET", "http://localhost/admin/push/"+path, nil)
-			r.Header.Set("Accept", "application/json")
-			s.pages.ServeHTTP(w, r)
-			assert.Equal(t, "application/json", w.Header().Get("Content-Type"), path)
-			assert.Contains(t, w.Header().Values("Vary"), "Accept")
-			for _, want := range wants {
-				assert.Contains(t, w.Body.String(), want, path)
-			}
-			assert.NotContains(t, w.Body.String(), text)
-			assert.NotContains(t, w.Body.String(), secret)
+		time.Sleep(14 * time.Hour)
+		var answer answering
+		var takes time.Duration
+		store := slowList(&takes)
+		publish := func(_ context.Context, n *push.Notification) error {
+			return answer.to(n.Service)
 		}
+		s := startOn(t, store, publish)
+		ask := func(question string, most int, way func(o *operator), answers ...string) {
+			t.Helper()
+			o := &operator{t: t, s: s}
+			o.open("")
+			way(o)
+			assert.LessOrEqual(t, o.clicks, most, question)
+			for _, want := range answers {
+				assert.Contains(t, plain(o.body), want, question)
+			}
+			t.Logf("%d  %s", o.clicks, question)
+		}
+		here := func(*operator) {}
+		send := func(account, id string) {
+			s.raise(push.Offline{Account: account, Stanza: chat(id, account)})
+		}
+		user := func(i int) string { return fmt.Sprintf("user%d@example.com", i) }
+
+		s.enable(juliet, phone)
+		for i := range 12 {
+			s.enable(user(i), push.Key{Service: "push.example.org", Node: "n"})
+			send(user(i), "hello")
+		}
+		time.Sleep(2 * time.Minute)
+		send(juliet, "m1") // 14:02
+		time.Sleep(8 * time.Minute)
+		answer.set(appServer, &push.ReplyError{Type: "cancel", Condition: "item-not-found"})
+		send(juliet, "m2") // 14:10
+		time.Sleep(10 * time.Minute)
+		ask("Whether her phone rang, and when", 2, func(o *operator) {
+			o.lookUp("juliet 14:02").row("14:02")
+		},
+			"The push service accepted the notification for phone at 14:02:0")
+		ask("Why her phone did not ring at 14:10", 2, func(o *operator) {
+			o.lookUp("juliet 14:10").row("14:10")
+		},
+			"The push service says that phone is gone (cancel/item-not-found). So this server disabled the device at 14:10:0")
+		ask("Which devices were disabled, and why", 1, func(o *operator) { o.click("Disabled") },
+			juliet, "phone", "item-not-found", "The push service says that the device is gone.")
+		ask("Whether all is well, and since when", 0, here,
+			"All is well since 14:00: nobody is waiting")
+
+		answer.set("push.example.org", context.DeadlineExceeded)
+		for i := range 12 { // from 14:20
+			send(user(i), "m3")
+		}
+		time.Sleep(10 * time.Minute)
+		ask("Which push service has trouble, since when, for how many users", 0, here,
+			"12 users are waiting for push.example.org, the first since 14:20",
+			"push.example.org has not answered since 14:20")
+		ask("What waits, how long, for what", 1, func(o *operator) { o.click("Waiting") },
+			"user11@example.com", "push.example.org", "14:20", "after other notifications")
+
+		for i := range 60 {
+			s.raise(push.Offline{
+				Account: "busy@example.com", Stanza: push.Stanza{
+					ID: fmt.Sprint("b", i), From: "flood@example.net/x", To: "busy@example.com",
+					Class: push.ClassImportant,
+				},
+			})
+		}
+		ask("Which account or sender causes a burst", 0, here, "busy@example.com 60 messages",
+			"flood@example.net 60 messages")
+
+		require.NoError(t, s.Close(t.Context()))
+		answer.set("push.example.org", nil)
+		s = startOn(t, store, publish)
+		time.Sleep(time.Minute)
+		ask("Whether the restart lost anything", 0, here,
+			"This server was started. Notifications for 12 users were waiting, and none were lost")
+
+		ask("Whether the database is slow", 0, here, "Database answers")
+		takes = 1500 * time.Millisecond
+		for i := range 60 {
+			send(fmt.Sprintf("new%d@example.com", i), "m4")
+			time.Sleep(5 * time.Second)
+		}
+		ask("Whether the database is slow", 0, here, "The database has been slow since 14:3",
+			"An answer takes 1")
 	})
 }

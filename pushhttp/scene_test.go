@@ -1,10 +1,14 @@
 package pushhttp
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
+	"html"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -124,4 +128,67 @@ func (s *scene) asleep(account string, k push.Key) push.SessionID {
 	time.Sleep(2 * time.Second)
 	synctest.Wait()
 	return id
+}
+
+// startOn starts an Engine with the given Store, and its pages.
+func startOn(t *testing.T, store push.Store, publish push.PublisherFunc) *scene {
+	h := NewHistory(HistoryConfig{})
+	e, err := push.New(push.Config{
+		Host: "example.com", Store: store, Observer: h.Observer(), Publisher: publish,
+	})
+	require.NoError(t, err)
+	p, err := New(Config{Engine: e, History: h, Authorize: anybody})
+	require.NoError(t, err)
+	return &scene{t, e, h, p}
+}
+
+// data requests a page as JSON and decodes it into v.
+func (s *scene) data(path string, v any) {
+	s.t.Helper()
+	w := s.get(path, func(r *http.Request) { r.Header.Set("Accept", "application/json") })
+	require.Equal(s.t, 200, w.Code, path)
+	require.NoError(s.t, json.Unmarshal(w.Body.Bytes(), v), path)
+}
+
+// says returns the text of a page.
+func (s *scene) says(path string) string {
+	s.t.Helper()
+	return plain(s.get(path).Body.String())
+}
+
+func (s *scene) enable(account string, k push.Key) {
+	s.raise(push.PushEnable{Session: push.SessionID{Account: account}, Key: k})
+}
+
+// startWith starts an Engine with a new History, and its pages.
+func startWith(t *testing.T, cfg push.Config) *scene {
+	h := NewHistory(HistoryConfig{})
+	cfg.Host = "example.com"
+	cfg.Observer = push.Observers(h.Observer(), cmp.Or(cfg.Observer, new(push.Observer)))
+	if cfg.Publisher == nil {
+		cfg.Publisher = failWith(nil)
+	}
+	e, err := push.New(cfg)
+	require.NoError(t, err)
+	p, err := New(Config{Engine: e, History: h, Authorize: anybody})
+	require.NoError(t, err)
+	return &scene{t, e, h, p}
+}
+
+func failWith(err error) push.PublisherFunc {
+	return func(context.Context, *push.Notification) error { return err }
+}
+
+// stop closes the Engine, which stores the pending notifications.
+func (s *scene) stop() {
+	ctx, cancel := context.WithTimeout(s.t.Context(), time.Second)
+	defer cancel()
+	_ = s.Close(ctx) // the error says that notifications are pending
+}
+
+var anyTag = regexp.MustCompile(`<[^>]*>`)
+
+// plain returns the text of a page without its tags.
+func plain(s string) string {
+	return strings.Join(strings.Fields(html.UnescapeString(anyTag.ReplaceAllString(s, ""))), " ")
 }

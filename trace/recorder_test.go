@@ -1,11 +1,16 @@
 package trace_test
 
 import (
+	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"math/rand/v2"
+	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -18,11 +23,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/configtest"
+	"github.com/xmpp-push/push/internal/test/regtest"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/trace"
 )
 
-// This file tests that a replay can use what a Recorder has recorded.
+// This file tests what a Recorder records, and how it writes and removes its
+// files.
 
 // TestRecorderReplay checks that the recording of an Engine gives the
 // same Decisions in a replay, and that its events give the same recording
@@ -377,4 +385,534 @@ func TestRecorderWithoutSessionClose(t *testing.T) {
 		assert.Contains(t, last, `{"session":"s0"`,
 			"the session with a registration must not be dropped")
 	})
+}
+
+// records returns all lines of a trace.
+func records(t *testing.T, in io.Reader) (all []*trace.Record) {
+	for r := trace.NewReader(in); ; {
+		rec, err := r.Next()
+		if err == io.EOF {
+			return all
+		}
+		require.NoError(t, err)
+		all = append(all, rec)
+	}
+}
+
+// TestAccountLines starts a new file for each event of a random load. Each
+// account line must describe the account as the Engine had it before the event.
+func TestAccountLines(t *testing.T) {
+	testenv.Slow(t)
+	describe := func(st *push.AccountStatus) (text []string) {
+		for _, r := range st.Registrations {
+			h := r.Health
+			text = append(text, fmt.Sprint(r.Key, r.Client, r.Enabled.UnixMilli(), h.Errors,
+				h.Refusals, h.Disabled.IsZero(), h.Cause))
+		}
+		for _, s := range st.Sessions {
+			if s.Client != "" {
+				s.Resource = "" // an Engine does not report it
+			}
+			text = append(text, fmt.Sprintf("%+v", s))
+		}
+		return text
+	}
+	forSeeds(t, seeds(15, 100), nil, func(t *testing.T, seed uint64) {
+		synctest.Test(t, func(t *testing.T) {
+			var files tape
+			rec, err := trace.NewRecorder(trace.RecorderConfig{Create: files.create, MaxBytes: 1})
+			require.NoError(t, err)
+			e, err := push.New(push.Config{
+				Host: "example.com", Observer: rec.Observer(),
+				Publisher: &flaky{count: map[string]int{}},
+			})
+			require.NoError(t, err)
+			want := make(map[int64][]string) // by the time of the event
+			start := time.Now()
+			for i, s := range randomLoad(seed, 300) {
+				time.Sleep(time.Until(start.Add(s.at + time.Duration(i))))
+				st, err := e.Inspect(t.Context(), s.ev.Subject().Account)
+				require.NoError(t, err)
+				synctest.Wait()
+				want[time.Now().UnixNano()] = describe(&st)
+				_, err = e.Handle(t.Context(), s.ev)
+				require.NoError(t, err)
+				synctest.Wait()
+			}
+			time.Sleep(time.Hour)
+			require.NoError(t, e.Close(t.Context()))
+			require.NoError(t, rec.Close())
+			compared := 0
+			for _, r := range records(t, files.joined()) {
+				if text, ok := want[r.Time().UnixNano()]; ok && r.Account != nil {
+					require.Equal(t, text, describe(r.Account), "seed %d, line %d", seed, r.Line)
+					compared++
+				}
+				if r.Event != nil {
+					delete(want, r.Time().UnixNano())
+				}
+			}
+			require.Greater(t, compared, 200)
+		})
+	})
+}
+
+// recordedWith returns the lines that a Recorder writes for the calls of f.
+func recordedWith(t *testing.T, f func(o *push.Observer)) []*trace.Record {
+	var files tape
+	rec, err := trace.NewRecorder(trace.RecorderConfig{Create: files.create, Options: true})
+	require.NoError(t, err)
+	f(rec.Observer())
+	require.NoError(t, rec.Close())
+	return records(t, files.joined())
+}
+
+// TestRecordsWholeRegistration checks that an account line contains every field
+// of a Registration, including fields that are added later.
+func TestRecordsWholeRegistration(t *testing.T) {
+	for _, k := range []push.Key{
+		{Service: "push.example.net", Node: "n"},
+		{Service: "https://push.example.net:8443", Node: push.Push2Node + "phone"},
+	} {
+		want := regtest.Filled("juliet@example.com")
+		want.Key = k
+		lines := recordedWith(t, func(o *push.Observer) {
+			o.Read(want.Account, time.Now(), []push.Registration{want})
+			o.Decided(1, time.Now(), push.Ping{Account: want.Account},
+				&push.Decision{Account: want.Account}, 0)
+		})
+		require.Len(t, lines[1].Account.Registrations, 1, k)
+		got := lines[1].Account.Registrations[0].Registration
+		want.Options[0].Type = "" // the format has only names and values
+		require.True(t, regtest.Same(want, got), "want %+v\ngot  %+v", want, got)
+	}
+}
+
+// TestRecordsResource checks that an account line contains the resource of a
+// session with a client ID. A replay needs it to see which session has sent a
+// message.
+func TestRecordsResource(t *testing.T) {
+	var files tape
+	synctest.Test(t, func(t *testing.T) {
+		id := push.SessionID{Account: "romeo@example.com", ID: "s1"}
+		run(t, []step{
+			{0, push.SessionOpen{Session: id, JID: id.Account + "/desk", Client: "c1"}},
+			{0, push.SessionOpen{Session: push.SessionID{Account: id.Account, ID: "s2"}, JID: id.Account + "/phone", Client: "c2"}},
+			{0, push.SessionActive{Session: id}},
+		}, true, trace.RecorderConfig{Create: files.create, MaxBytes: 1})
+	})
+	sessions := records(t, files.files[2])[1].Account.Sessions
+	require.Equal(t, []string{"desk", "phone"},
+		[]string{sessions[0].Resource, sessions[1].Resource})
+}
+
+// TestRecordsClaimOrder checks that the replay of a single file binds the same
+// session as the Engine when the bound session ends.
+func TestRecordsClaimOrder(t *testing.T) {
+	const account = "romeo@example.com"
+	k := push.Key{Service: "push.example.net", Node: "n"}
+	id := func(s string) push.SessionID { return push.SessionID{Account: account, ID: s} }
+	open := func(s string) push.Event { return push.SessionOpen{Session: id(s)} }
+	enable := func(s string) push.Event { return push.PushEnable{Session: id(s), Key: k} }
+	restore := func(s string) push.Event {
+		return push.SessionRestored{Session: id(s), Bound: k, IsBound: true, Superseded: true}
+	}
+	// In each case, the session "a" is bound when "c" ends.
+	for name, c := range map[string]struct{ before, after []push.Event }{
+		"older session has enabled later": {
+			before: []push.Event{
+				open("a"), open("b"), enable("b"), enable("a"), open("c"), enable("c"),
+			},
+		},
+		"restored in the file": {
+			before: []push.Event{open("a"), enable("a"), open("c"), enable("c")},
+			after:  []push.Event{restore("b")},
+		},
+		"enabled in the file": {
+			before: []push.Event{open("a"), open("b"), open("c"), enable("b"), enable("b")},
+			after:  []push.Event{enable("a"), enable("c")},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var steps []step
+			for _, ev := range append(c.before, push.SessionActive{Session: id("c")}) {
+				steps = append(steps, step{0, ev})
+			}
+			var files tape
+			synctest.Test(t, func(t *testing.T) {
+				run(t, steps, true, trace.RecorderConfig{Create: files.create, MaxBytes: 1})
+			})
+			replay := trace.NewReplay(func(*trace.Line) {})
+			last := files.files[len(files.files)-1]
+			require.ErrorIs(t, replay.Run(trace.NewReader(last)), io.EOF)
+			now := time.Now()
+			for _, ev := range append(c.after, push.SessionClose{Session: id("c")}) {
+				require.NoError(t, replay.Step(&trace.Record{At: now.UnixMilli(), Event: ev}))
+			}
+			first := replay.Inspect(account, now).Sessions[0]
+			require.Equal(t, push.SessionStatus{ID: "a", Bound: k, IsBound: true}, first)
+		})
+	}
+}
+
+// TestRecordsInOrder checks that times do not decrease if the line of one
+// account overtakes that of another.
+func TestRecordsInOrder(t *testing.T) {
+	now := time.Unix(1000, 1234567)
+	lines := recordedWith(t, func(o *push.Observer) {
+		for i, account := range []string{"juliet@example.com", "romeo@example.com"} {
+			o.Decided(1, now.Add(-time.Duration(i)*time.Second), push.Ping{Account: account},
+				&push.Decision{Account: account}, 0)
+		}
+	})
+	require.Equal(t, push.Ping{Account: "romeo@example.com"}, lines[2].Event)
+	require.True(t, lines[2].Time().Equal(now))
+}
+
+// TestRecordsChatInfo checks that a replay knows all that the host has said
+// about a chat, such as the user's further nicknames.
+func TestRecordsChatInfo(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var files tape
+		rec, err := trace.NewRecorder(trace.RecorderConfig{Create: files.create})
+		require.NoError(t, err)
+		e, err := push.New(push.Config{Host: "example.com", Observer: rec.Observer(),
+			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+				return nil
+			})})
+		require.NoError(t, err)
+		const account = "juliet@example.com"
+		_, err = e.Handle(t.Context(), push.PushEnable{
+			Session: push.SessionID{Account: account}, Key: push.Key{Service: "push.example.net"},
+		})
+		require.NoError(t, err)
+		info := push.ChatInfo{Public: push.FactYes, Nick: "Juliet", Nicks: []string{"Jules"}}
+		for i, m := range []struct {
+			nick, text string
+			notify     bool
+		}{{"Jules", "Juliet is my name", false}, {"Romeo", "Jules, wake up", true},
+			{"Romeo", "Good morning", false}} {
+			st, err := push.ParseStanza(fmt.Sprint(i), fmt.Appendf(nil,
+				`<message type="groupchat" from="garden@rooms.example.com/%s"><body>%s</body></message>`,
+				m.nick, m.text))
+			require.NoError(t, err)
+			st.Info = &info
+			d, err := e.Handle(t.Context(), push.RoomMessage{Account: account, Stanza: st})
+			require.NoError(t, err)
+			require.Equal(t, m.notify, d.Verdicts[0].Notify, m.text)
+			time.Sleep(time.Minute)
+		}
+		require.NoError(t, e.Close(t.Context()))
+		require.NoError(t, rec.Close())
+		require.Contains(t, files.String(), `"nicks":["Jules"]`)
+		replay := trace.NewReplay(func(*trace.Line) {})
+		require.ErrorIs(t, replay.Run(trace.NewReader(files.joined())), io.EOF)
+		require.Zero(t, replay.Differences())
+	})
+}
+
+// TestRecordsSessionBeforeRead checks a session that an Engine binds before it
+// has read the Store, because a snapshot contains the registration's key.
+func TestRecordsSessionBeforeRead(t *testing.T) {
+	id, k := push.SessionID{Account: "juliet@example.com", ID: "s1"},
+		push.Key{Service: "push.example.net"}
+	lines := recordedWith(t, func(o *push.Observer) {
+		d := push.Decision{Account: id.Account}
+		d.Changes = []push.Change{
+			{Key: k, Kind: push.ChangeBound, Session: id.ID, Reason: push.ReasonRestored},
+		}
+		o.Decided(1, time.Now(), push.SessionRestored{Session: id, Bound: k, IsBound: true}, &d, 0)
+		o.Read(id.Account, time.Now(), []push.Registration{{Account: id.Account, Key: k}})
+		o.Decided(2, time.Now(), push.Ping{Account: id.Account},
+			&push.Decision{Account: id.Account}, 0)
+	})
+	require.True(t, lines[2].Account.Sessions[0].IsBound)
+}
+
+// TestRecorderConfig records an event with each value of each field, and reads
+// the recording.
+func TestRecorderConfig(t *testing.T) {
+	dir := t.TempDir()
+	tries := 0
+	valid := trace.RecorderConfig{Dir: dir}
+	configtest.Run(t, valid, func(t *testing.T, c trace.RecorderConfig) error {
+		if tries++; c.Dir == dir {
+			c.Dir = filepath.Join(dir, fmt.Sprint(tries))
+		}
+		rec, err := trace.NewRecorder(c)
+		if err != nil {
+			return err
+		}
+		e, err := push.New(push.Config{
+			Host: "example.com", Observer: rec.Observer(),
+			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+				return nil
+			}),
+		})
+		require.NoError(t, err)
+		for i := range 10 {
+			_, err = e.Handle(t.Context(), push.Ping{Account: fmt.Sprintf("user%d@example.com", i)})
+			require.NoError(t, err)
+		}
+		require.NoError(t, e.Close(t.Context()))
+		if err := rec.Close(); err != nil {
+			return err
+		}
+		if st := rec.Stats(); st.Lines == 0 ||
+			st.Dropped > 0 && c.QueueLines != 1 && c.QueueBytes != 1 {
+			return fmt.Errorf("%+v", st)
+		}
+		if files, _ := filepath.Glob(filepath.Join(c.Dir, "*")); c.Create == nil &&
+			len(files) == 0 {
+			return errors.New("the recording has no files")
+		}
+		return nil
+	}, map[string]configtest.Values{
+		"Dir": {Works: []any{dir + "/new"}, Refused: []any{"", "/dev/null/x"}},
+		"Create": {Works: []any{nil, func(string) (io.WriteCloser, error) {
+			return new(discard), nil
+		}}},
+		"MaxBytes":   {},
+		"MaxFiles":   {},
+		"QueueLines": {},
+		"QueueBytes": {},
+		"Compress":   {Works: []any{true}},
+		"Sync":       {},
+		"Bodies":     {Works: []any{true}},
+		"Options":    {Works: []any{true}},
+		"Logger":     {Works: []any{nil, slog.New(slog.DiscardHandler)}},
+		"Host":       {Works: []any{"", "ignored"}},
+		"Policy":     {Works: []any{push.Policy{Expire: -1}}}, // ignored
+	})
+}
+
+type discard struct{ strings.Builder }
+
+func (*discard) Close() error { return nil }
+
+// disk stores files up to a total number of bytes, like a full disk. A write
+// that is too large is cut off.
+type disk struct {
+	mu          sync.Mutex
+	room        int
+	files       map[string]*diskFile
+	syncs, made int
+}
+
+type diskFile struct {
+	d    *disk
+	data []byte
+}
+
+func (d *disk) create(name string) (io.WriteCloser, error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.made++
+	f := &diskFile{d: d}
+	d.files[name] = f
+	return f, nil
+}
+
+func (f *diskFile) Write(p []byte) (int, error) {
+	f.d.mu.Lock()
+	defer f.d.mu.Unlock()
+	n := min(len(p), f.d.room)
+	f.d.room -= n
+	f.data = append(f.data, p[:n]...)
+	if n < len(p) {
+		return n, errors.New("disk full")
+	}
+	return n, nil
+}
+
+func (f *diskFile) Truncate(n int64) error {
+	f.d.mu.Lock()
+	defer f.d.mu.Unlock()
+	f.d.room += len(f.data) - int(n)
+	f.data = f.data[:n]
+	return nil
+}
+
+func (f *diskFile) Sync() error {
+	f.d.mu.Lock()
+	defer f.d.mu.Unlock()
+	f.d.syncs++
+	return nil
+}
+
+func (f *diskFile) Close() error { return nil }
+
+// TestRecorderFullDisk fills the disk during a recording. No written line
+// may be lost or incomplete, and the error must be reported once. When there is
+// space again, the recording must continue.
+func TestRecorderFullDisk(t *testing.T) {
+	for _, compress := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			d := &disk{room: 3000, files: make(map[string]*diskFile)}
+			var log bytes.Buffer
+			rec, err := trace.NewRecorder(trace.RecorderConfig{
+				Create: d.create, Compress: compress, Sync: time.Second,
+				Logger: slog.New(slog.NewTextHandler(&log, nil)),
+			})
+			require.NoError(t, err)
+			o := rec.Observer()
+			o.Started(time.Now(), "example.com", push.Policy{})
+			rnd := rand.New(rand.NewPCG(1, 2))
+			told := 0
+			event := func() {
+				ev := push.ArchiveAdded{
+					Account: "juliet@example.com", Stanza: push.Stanza{
+						ID: fmt.Sprintf("%016x%016x", rnd.Uint64(), rnd.Uint64()),
+						To: "juliet@example.com", Class: push.ClassImportant,
+					},
+				}
+				told++
+				o.Decided(uint64(told), time.Now(), ev,
+					&push.Decision{Account: ev.Account, Reason: push.ReasonNoRegistration}, 0)
+				synctest.Wait()
+				time.Sleep(1100 * time.Millisecond)
+				synctest.Wait()
+			}
+			for range 200 {
+				event()
+			}
+			st := rec.Stats()
+			assert.True(t, st.Failing)
+			assert.ErrorContains(t, st.Err, "disk full")
+			assert.NotZero(t, st.Dropped)
+			assert.Equal(t, 1, strings.Count(log.String(), "recording stopped"), log.String())
+			assert.Less(t, d.made, 14, "the Recorder must not create files all the time")
+			d.mu.Lock()
+			d.room = 1 << 20
+			d.mu.Unlock()
+			for range 100 {
+				event()
+			}
+			assert.ErrorContains(t, rec.Close(), "disk full", "lines are missing")
+			st = rec.Stats()
+			assert.False(t, st.Failing)
+			assert.NotZero(t, d.syncs)
+			assert.Equal(t, 1, strings.Count(log.String(), "recording continues"), log.String())
+			read := uint64(0)
+			for name, f := range d.files {
+				assert.Equal(t, compress, strings.HasSuffix(name, ".gz"))
+				if !compress && len(f.data) > 0 {
+					assert.True(t, bytes.HasSuffix(f.data, []byte("\n")),
+						"%s must end with a complete line", name)
+				}
+				r := trace.NewReader(bytes.NewReader(f.data))
+				for {
+					rec, err := r.Next()
+					if err == io.EOF || len(f.data) == 0 {
+						break
+					}
+					require.NoError(t, err)
+					if rec.Event != nil {
+						read++
+					}
+				}
+			}
+			assert.Equal(t, st.Lines, read, "the number of readable lines must be that in Stats")
+			assert.Equal(t, uint64(told), st.Lines+st.Dropped,
+				"each line must be counted as written or as dropped")
+		})
+	}
+}
+
+func TestRecorderFiles(t *testing.T) {
+	dir := t.TempDir()
+	rec, err := trace.NewRecorder(trace.RecorderConfig{Dir: dir + "/traces"})
+	require.NoError(t, err)
+	ev := push.Ping{Account: "juliet@example.com"}
+	rec.Observer().Decided(1, time.Now(), ev, &push.Decision{Account: ev.Account}, 0)
+	require.NoError(t, rec.Close())
+	assert.Equal(t, uint64(1), rec.Stats().Lines)
+	_, err = trace.NewRecorder(trace.RecorderConfig{})
+	assert.Error(t, err)
+}
+
+// TestRecorderMaxFiles checks that old files are removed as soon as the
+// newest file has content, and not before.
+func TestRecorderMaxFiles(t *testing.T) {
+	for _, compress := range []bool{false, true} {
+		dir := t.TempDir()
+		rec, err := trace.NewRecorder(trace.RecorderConfig{
+			Dir: dir, MaxBytes: 300, MaxFiles: 3, Compress: compress,
+		})
+		require.NoError(t, err)
+		o := rec.Observer()
+		o.Started(time.Unix(0, 0), "example.com", push.Policy{})
+		for i := range 60 {
+			ev := push.Ping{Account: "juliet@example.com"}
+			o.Decided(uint64(i+1), time.Unix(int64(i), 0), ev,
+				&push.Decision{Account: ev.Account}, 0)
+			want := uint64(i + 1)
+			require.Eventually(t, func() bool {
+				st := rec.Stats()
+				return st.Lines == want || compress
+			}, time.Minute, time.Millisecond)
+		}
+		require.NoError(t, rec.Close())
+		files, err := filepath.Glob(filepath.Join(dir, "*"))
+		require.NoError(t, err)
+		st := rec.Stats()
+		assert.Equal(t, uint64(60), st.Lines)
+		assert.LessOrEqual(t, len(files), 3)
+		if !compress {
+			assert.Len(t, files, 3)
+			assert.Greater(t, st.Files, uint64(10))
+		}
+		last, err := os.Open(files[len(files)-1])
+		require.NoError(t, err)
+		defer last.Close()
+		read, newest := trace.NewReader(last), uint64(0)
+		for {
+			r, err := read.Next()
+			if err == io.EOF {
+				break
+			}
+			require.NoError(t, err)
+			newest = max(newest, r.Number)
+		}
+		assert.Equal(t, uint64(60), newest)
+		info, err := os.Stat(files[0])
+		require.NoError(t, err)
+		assert.Equal(t, os.FileMode(0o600), info.Mode().Perm())
+	}
+}
+
+// TestRecorderAfterClockWasSetBack records into a directory whose files have
+// names from the future. The Recorder must remove these, and not the file that
+// it is writing.
+func TestRecorderAfterClockWasSetBack(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "push[1]") // the name must not be taken for a pattern
+	record := func(at time.Time) {
+		rec, err := trace.NewRecorder(trace.RecorderConfig{Dir: dir, MaxFiles: 2})
+		require.NoError(t, err)
+		o := rec.Observer()
+		o.Started(at, "example.com", push.Policy{})
+		o.Decided(1, at, push.Ping{Account: "juliet@example.com"},
+			&push.Decision{Account: "juliet@example.com"}, 0)
+		require.NoError(t, rec.Close())
+	}
+	now := time.Date(2026, 12, 23, 0, 0, 0, 0, time.UTC)
+	for _, c := range []struct {
+		at   time.Time
+		want []string
+	}{
+		{now.AddDate(10, 0, 0), []string{"push-20361223T000000.000-0001.jsonl"}},
+		{now.AddDate(10, 0, 1), []string{"push-20361223T000000.000-0001.jsonl", "push-20361224T000000.000-0001.jsonl"}},
+		{now, []string{"push-20261223T000000.000-0001.jsonl", "push-20361224T000000.000-0001.jsonl"}},
+		{now.AddDate(0, 0, 1), []string{"push-20261223T000000.000-0001.jsonl", "push-20261224T000000.000-0001.jsonl"}},
+		{now.AddDate(0, 0, 2), []string{"push-20261224T000000.000-0001.jsonl", "push-20261225T000000.000-0001.jsonl"}},
+	} {
+		record(c.at)
+		files, err := os.ReadDir(dir)
+		require.NoError(t, err)
+		var names []string
+		for _, f := range files {
+			names = append(names, f.Name())
+		}
+		assert.Equal(t, c.want, names)
+	}
 }

@@ -4,10 +4,12 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"fmt"
 	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -381,4 +383,243 @@ func TestServeNegativeTimes(t *testing.T) {
 			}
 		}
 	}
+}
+
+// afterRestart returns a recording that begins with a restart of the server,
+// while notifications wait for 20 users. Their push service is unavailable, and
+// answers ten minutes later.
+func afterRestart(t *testing.T) (file string) {
+	dir := t.TempDir()
+	synctest.Test(t, func(t *testing.T) {
+		var down atomic.Bool
+		down.Store(true)
+		cfg := push.Config{Host: "example.com", Store: push.NewMemoryStore(),
+			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+				if down.Load() {
+					return &push.ReplyError{Type: "wait", Condition: "resource-constraint"}
+				}
+				return nil
+			})}
+		user := func(i int) string { return fmt.Sprintf("user%02d@example.com", i) }
+		session := func(i int) push.SessionID {
+			return push.SessionID{Account: user(i), ID: fmt.Sprint("c2s-", i)}
+		}
+		k := push.Key{Service: "push.example.net", Node: "n"}
+		var e *push.Engine
+		raise := func(ev push.Event) {
+			_, err := e.Handle(t.Context(), ev)
+			require.NoError(t, err)
+		}
+		send := func(id string) {
+			for i := range 20 {
+				st := push.Stanza{
+					ID: id, From: "romeo@example.net", To: user(i), Class: push.ClassImportant,
+				}
+				raise(push.ArchiveAdded{Account: user(i), Stanza: st})
+				raise(push.StanzaQueued{Session: session(i), Stanza: st})
+			}
+			time.Sleep(time.Minute)
+		}
+		var err error
+		e, err = push.New(cfg)
+		require.NoError(t, err)
+		for i := range 20 {
+			raise(push.SessionOpen{Session: session(i), JID: user(i) + "/phone"})
+			raise(push.PushEnable{Session: session(i), Key: k})
+			raise(push.HibernationStart{Session: session(i)})
+		}
+		send("before-1")
+		send("before-2")
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_ = e.Close(ctx)
+
+		rec, err := trace.NewRecorder(trace.RecorderConfig{Dir: dir})
+		require.NoError(t, err)
+		cfg.Observer = rec.Observer()
+		e, err = push.New(cfg)
+		require.NoError(t, err)
+		for i := range 20 {
+			raise(push.SessionRestored{
+				Session: session(i), JID: user(i) + "/phone", Bound: k, IsBound: true,
+				Hibernated: true,
+			})
+		}
+		send("before-2") // servers repeat the events that a restart may have lost
+		for i := range 5 {
+			send(fmt.Sprint("down-", i))
+		}
+		down.Store(false)
+		time.Sleep(10 * time.Minute)
+		for i := range 5 {
+			send(fmt.Sprint("up-", i))
+		}
+		require.NoError(t, e.Close(t.Context()))
+		require.NoError(t, rec.Close())
+	})
+	fs, err := filepath.Glob(filepath.Join(dir, "push-*"))
+	require.NoError(t, err)
+	require.Len(t, fs, 1)
+	return fs[0]
+}
+
+// TestReplayWithPendingNotifications checks a recording that begins while
+// notifications are pending. The recording does not contain them, so they must
+// not be reported as differences.
+func TestReplayWithPendingNotifications(t *testing.T) {
+	status, out, stderr := command(t, "", "-trouble", afterRestart(t))
+	assert.Zero(t, status, stderr)
+	assert.NotContains(t, out, "≠")
+	assert.Contains(t, stderr, "20 accounts are not compared with what was recorded: something waited for them when the recording began")
+}
+
+// TestReplayWithoutFirstLines checks that a recording without its first
+// lines can be used. The devices are known from the recorded Decisions.
+func TestReplayWithoutFirstLines(t *testing.T) {
+	data, err := os.ReadFile(afterRestart(t))
+	require.NoError(t, err)
+	lines := strings.SplitAfter(string(data), "\n")
+	for _, cut := range []int{1, 150, 300} {
+		file := filepath.Join(t.TempDir(), "cut.jsonl")
+		require.NoError(t, os.WriteFile(file, []byte(strings.Join(lines[cut:], "")), 0o600))
+		status, out, stderr := command(t, "", file)
+		assert.Less(t, status, 2, stderr)
+		assert.NotContains(t, out, "no registration", "without the first %d lines", cut)
+		assert.NotContains(t, out, "differs from the recorded decision",
+			"without the first %d lines", cut)
+		_, out, stderr = command(t, "", "-why", "up-3", file)
+		assert.Equal(t, 20, strings.Count(out,
+			"alert accepted: The push service accepted the notification for"), "%s%s", out, stderr)
+	}
+}
+
+// TestWhySearch checks that -why accepts the same searches as the pages, and
+// reports if there is no result.
+func TestWhySearch(t *testing.T) {
+	fs := files(t, recorded(t, false))
+	why := func(what string, more ...string) (int, string, string) {
+		return command(t, "", append(append(more, "-why", what), fs...)...)
+	}
+	for what, wants := range map[string][]string{
+		"juliet@example.com 00:03":        {"message of juliet@example.com from romeo@example.net", "alert accepted: The push service accepted the notification for phone"},
+		"xmpp:Juliet@EXAMPLE.com/balcony": {"No device has notifications switched on", "failed: The push service says that phone is gone"},
+		"romeo@example.net":               {"message of juliet@example.com", "no device"}, // a sender: their newest message
+		"push.example.net":                {"push.example.net", "cancel/item-not-found"},
+		"c2s-1":                           {"fell asleep"},
+		"n1":                              {"gone"},
+		"00:03":                           {"juliet@example.com"},
+	} {
+		status, out, stderr := why(what)
+		assert.Zero(t, status, "%s: %s", what, stderr)
+		for _, want := range wants {
+			assert.Contains(t, out, want, what)
+		}
+		assert.NotContains(t, out, "hush")
+	}
+	_, out, _ := why("juliet@example.com 02:03", "-zone", "Africa/Cairo")
+	assert.Contains(t, out, "02:03:00 EET")
+	status, _, stderr := why("julet@example.com")
+	assert.Equal(t, 1, status)
+	assert.Contains(t, stderr, "perhaps juliet@example.com")
+	status, out, stderr = why("juliet@example.com 23:00") // of the previous day
+	assert.Zero(t, status, stderr)
+	assert.Contains(t, out, "These pages show nothing from before 00:00:00 UTC")
+}
+
+// TestIncompleteRecording checks that pushreplay reports missing lines, and
+// does not claim that missing Decisions are equal.
+func TestIncompleteRecording(t *testing.T) {
+	fs := files(t, recorded(t, false))
+	slices.Sort(fs)
+	data, err := os.ReadFile(fs[0])
+	require.NoError(t, err)
+	lines := strings.SplitAfter(string(data), "\n")
+	require.Greater(t, len(lines), 4)
+	gap := filepath.Join(t.TempDir(), "gap.jsonl")
+	require.NoError(t,
+		os.WriteFile(gap, []byte(strings.Join(slices.Delete(lines, 1, 2), "")), 0o600))
+	_, out, stderr := command(t, "", gap)
+	assert.Contains(t, stderr, "1 line is missing in the middle of the recording")
+	assert.NotContains(t, out, "Everything is decided and sent as it was recorded")
+	_, _, stderr = command(t, "")
+	assert.Contains(t, stderr, "there is nothing in it")
+}
+
+// TestFlags tests values of each flag. Some are valid, and others are refused
+// or have no effect. The output must explain that.
+func TestFlags(t *testing.T) {
+	values := map[string]struct {
+		works            []string
+		refused, ignored map[string]string
+	}{
+		"format":  {[]string{"text", "json"}, map[string]string{"xml": "text or json", "": "text or json"}, nil},
+		"color":   {[]string{"auto", "always", "never"}, nil, map[string]string{"yes": "auto, always or never"}},
+		"user":    {[]string{"", "Juliet@Example.com", "juliet@example.com/phone"}, map[string]string{"a b@c": "not a JID"}, nil},
+		"device":  {[]string{"", "n1", "push.example.net", "push.example.net/n1"}, nil, nil},
+		"trouble": {[]string{"true"}, map[string]string{"x": "invalid"}, nil},
+		"summary": {[]string{"true"}, map[string]string{"x": "invalid"}, nil},
+		"since":   {[]string{"1s", "0", "00:00", "1970-01-01T00:00:00Z"}, map[string]string{"yesterday": "neither a duration", "25:00": "neither"}, nil},
+		"until":   {[]string{"1s", "-1s", "1000", "00:01"}, map[string]string{"": "neither a duration"}, nil},
+		"zone":    {[]string{"Local", "Europe/Berlin"}, map[string]string{"Mars": "no such time zone"}, nil},
+		"why":     {[]string{"", "m1", "juliet@example.com"}, map[string]string{"m9": "This server knows nothing about"}, nil},
+		"serve":   {nil, map[string]string{"nonsense": "address", "127.0.0.1:99999": "port"}, nil}, // see TestServe
+		"policy":  {[]string{"MinInterval=-1s", "max-resume=3d", "delay=off", "Expire=0", "expire_ms=0", "SkipPlain=T", "StandIn=a_ms=b", "Services=push.example.net:20s"}, map[string]string{"Expire=-1s": "Policy.Expire", "x": "NAME=VALUE", "MinInterval=30": "with a unit", "SkipPlain=perhaps": "yes or no", "Grase=1m": "nearest is Grace", "Grace=t": `not "t"`}, nil},
+	}
+	_, _, usage := command(t, "", "-h")
+	for _, m := range regexp.MustCompile(`(?m)^  -(\S+)`).FindAllStringSubmatch(usage, -1) {
+		assert.Contains(t, values, m[1])
+	}
+	for name, v := range values {
+		for _, value := range v.works {
+			status, out, stderr := command(t, story, "-"+name+"="+value)
+			assert.Zero(t, status, "-%s=%s", name, value)
+			assert.Empty(t, stderr, "-%s=%s", name, value)
+			assert.NotEmpty(t, out, "-%s=%s", name, value)
+		}
+		for value, want := range v.refused {
+			status, _, stderr := command(t, story, "-"+name+"="+value)
+			assert.NotZero(t, status, "-%s=%s", name, value)
+			assert.Contains(t, stderr, want)
+		}
+		for value, want := range v.ignored {
+			status, _, stderr := command(t, story, "-"+name+"="+value)
+			assert.Zero(t, status, "-%s=%s", name, value)
+			assert.Contains(t, stderr, want)
+		}
+	}
+	_, out, _ := command(t, story, "-user", "Juliet@Example.com/phone")
+	assert.Contains(t, out, "#3 ack-delayed juliet@example.com")
+}
+
+// TestFlagsWithoutEffect tests combinations of flags in which one has no
+// effect. pushreplay must ignore that flag as before, and report it.
+func TestFlagsWithoutEffect(t *testing.T) {
+	for _, c := range []struct {
+		args   []string
+		says   string
+		status int
+	}{
+		{[]string{"-format", "json", "-summary"}, "-summary has no effect with -format json", 0},
+		{[]string{"-why", "m1", "-since", "1s"}, "-since has no effect with -why", 0},
+		{[]string{"-policy", "SkipPlain=true", "-trouble"}, "-trouble has no effect with -policy", 0},
+		{[]string{"recording.jsonl", "-summary"}, "no such file", 2},
+		{[]string{"--", "-summary"}, "write flags before the names of files", 2},
+		{[]string{"-since", "10s", "-until", "5s"}, "-until is not after -since", 0},
+		{[]string{"-why", "m1", "-user", "romeo@example.com"}, "nothing is known of m1 romeo@example.com", 1},
+		{[]string{"-why", "m1", "-user", "juliet@example.com", "-policy", "SkipPlain=true", "-zone", "Local"}, "", 0},
+	} {
+		status, _, stderr := command(t, story, c.args...)
+		assert.Equal(t, c.status, status, c.args)
+		if c.says == "" {
+			assert.Empty(t, stderr, c.args)
+		}
+		assert.Contains(t, stderr, c.says, c.args)
+	}
+}
+
+// TestControlCharacters checks that the ID in a read marker, which a client
+// chooses, cannot control the terminal.
+func TestControlCharacters(t *testing.T) {
+	_, out, _ := command(t, `{"at":1,"type":"displayed","user":"a@example.com","chat":"b@example.com","up_to":"\u001b[2J"}`)
+	assert.Contains(t, out, "up to \uFFFD[2J")
 }

@@ -10,12 +10,17 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"go.opentelemetry.io/otel/attribute"
+	"go.opentelemetry.io/otel/codes"
 	sdkmetric "go.opentelemetry.io/otel/sdk/metric"
 	"go.opentelemetry.io/otel/sdk/metric/metricdata"
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 	"go.opentelemetry.io/otel/sdk/trace/tracetest"
+	"go.opentelemetry.io/otel/trace"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/configtest"
+	"github.com/xmpp-push/push/metrics/internal/watchtest"
 )
 
 const juliet = "juliet@example.com"
@@ -192,4 +197,239 @@ func BenchmarkDecided(b *testing.B) {
 	for b.Loop() {
 		o.Decided(1, now, ev, d, time.Microsecond)
 	}
+}
+
+// vetoer vetoes the notifications of one service, and delays those of another.
+type vetoer struct{}
+
+func (vetoer) VetoStanza(*push.Registration, push.Stanza) string { return "" }
+
+func (vetoer) VetoPublish(_ context.Context, n *push.Notification) string {
+	switch n.Service {
+	case "vetoed.example":
+		return "not now"
+	case "later.example":
+		n.NotBefore = time.Now().Add(24 * time.Hour)
+	}
+	return ""
+}
+
+// TestPublishesThatFail checks that a publish without a reply is in the
+// standard metrics, with its duration and error.type. Publishes that the host
+// has held back must not be there.
+func TestPublishesThatFail(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		reader, spans := sdkmetric.NewManualReader(), tracetest.NewSpanRecorder()
+		tel, err := New(Config{
+			Meter:    sdkmetric.NewMeterProvider(sdkmetric.WithReader(reader)).Meter("push"),
+			Tracer:   sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(spans)).Tracer("push"),
+			Services: []string{"dead.example", "good.example", "full.example", "vetoed.example", "later.example"},
+		})
+		require.NoError(t, err)
+		e, err := push.New(push.Config{
+			Host: "example.com", Observer: tel.Observer(), Veto: vetoer{},
+			Publisher: push.PublisherFunc(func(ctx context.Context, n *push.Notification) error {
+				switch n.Service {
+				case "dead.example":
+					<-ctx.Done()
+					return ctx.Err()
+				case "full.example":
+					return &push.ReplyError{Type: "wait", Condition: "resource-constraint"}
+				}
+				time.Sleep(time.Second)
+				return nil
+			}),
+		})
+		require.NoError(t, err)
+		for _, service := range tel.cfg.Services {
+			for _, ev := range []push.Event{
+				push.PushEnable{Session: push.SessionID{Account: juliet}, Key: push.Key{Service: service}},
+				push.Ping{Account: juliet, Registrations: []push.Key{{Service: service}}},
+			} {
+				_, err := e.Handle(t.Context(), ev)
+				require.NoError(t, err)
+			}
+		}
+		time.Sleep(10 * time.Minute)
+		synctest.Wait()
+
+		var got metricdata.ResourceMetrics
+		require.NoError(t, reader.Collect(t.Context(), &got))
+		failures, sent, took := make(map[string]string), make(map[string]string),
+			make(map[string]float64)
+		value := func(set attribute.Set, key attribute.Key) string {
+			v, _ := set.Value(key)
+			return v.AsString()
+		}
+		for _, m := range got.ScopeMetrics[0].Metrics {
+			switch d := m.Data.(type) {
+			case metricdata.Sum[int64]:
+				for _, p := range d.DataPoints {
+					if service := value(p.Attributes,
+						destination); m.Name == "messaging.client.sent.messages" {
+						sent[service] = value(p.Attributes, errorType)
+					}
+				}
+			case metricdata.Histogram[float64]:
+				for _, p := range d.DataPoints {
+					if service := value(p.Attributes,
+						destination); m.Name == "messaging.client.operation.duration" {
+						failures[service] = value(p.Attributes, errorType)
+						took[service] = p.Sum / float64(p.Count)
+					}
+				}
+			}
+		}
+		assert.Equal(t, map[string]string{
+			"dead.example": "timeout", "full.example": "transient", "good.example": "",
+		}, failures)
+		assert.Greater(t, took["dead.example"], 5.0,
+			"the duration must include the time without a reply")
+		assert.Equal(t, 1.0, took["good.example"])
+		assert.Equal(t, failures, sent)
+
+		for _, s := range spans.Ended() {
+			service := value(attribute.NewSet(s.Attributes()...), destination)
+			if service == "" {
+				assert.Equal(t, trace.SpanKindConsumer, s.SpanKind(), s.Name())
+				continue
+			}
+			assert.Equal(t, trace.SpanKindClient, s.SpanKind(), s.Name())
+			assert.Equal(t, failures[service] != "", s.Status().Code == codes.Error, service)
+		}
+		assert.Error(t, e.Close(t.Context()), "two notifications are waiting")
+	})
+}
+
+// TestUnusableEvents passes events that the Engine refuses. Handle must return
+// the Engine's error, even if the caller's span is sampled.
+func TestUnusableEvents(t *testing.T) {
+	tracer := sdktrace.NewTracerProvider().Tracer("push")
+	tel, err := New(Config{Tracer: tracer})
+	require.NoError(t, err)
+	e, err := push.New(push.Config{
+		Host: "example.com", Observer: tel.Observer(),
+		Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+			return nil
+		}),
+	})
+	require.NoError(t, err)
+	defer e.Close(t.Context())
+	ctx, span := tracer.Start(t.Context(), "request")
+	defer span.End()
+	for _, ev := range []push.Event{nil, (*push.Ping)(nil), push.Ping{}} {
+		_, err := tel.Handle(ctx, e, ev)
+		assert.ErrorIs(t, err, push.ErrEvent)
+	}
+}
+
+// TestSourcesThatFail watches sources that panic or hang.
+func TestSourcesThatFail(t *testing.T) {
+	watchtest.Run(t, map[string]string{
+		"Services": "push.service.in_flight", "Waiting": "push.service.in_flight",
+		"Hooks": "push.hook.hanging",
+		"Stats": "push.recorder.failing", "Reach": "push.history.lines",
+		"Status": "push.cluster.nodes", "Count": "push.registrations",
+	}, func(t *testing.T, s *watchtest.Source) func() []string {
+		reader := sdkmetric.NewManualReader()
+		tel, err := New(Config{
+			Meter:    sdkmetric.NewMeterProvider(sdkmetric.WithReader(reader)).Meter("push"),
+			Services: []string{"Push.Example.net"},
+		})
+		require.NoError(t, err)
+		tel.Watch(s)
+		tel.WatchRecorder(s)
+		tel.WatchHistory(s)
+		tel.WatchCluster(s)
+		tel.WatchRegistrations(s)
+		return func() (names []string) {
+			var got metricdata.ResourceMetrics
+			require.NoError(t, reader.Collect(t.Context(), &got))
+			for _, scope := range got.ScopeMetrics {
+				for _, m := range scope.Metrics {
+					names = append(names, m.Name)
+				}
+			}
+			return names
+		}
+	})
+}
+
+// TestConfig creates a Telemetry with each value of each field.
+func TestConfig(t *testing.T) {
+	configtest.Run(t, Config{}, func(t *testing.T, c Config) error {
+		tel, err := New(c)
+		if err != nil {
+			return err
+		}
+		e, err := push.New(push.Config{
+			Host: "example.com", Observer: tel.Observer(),
+			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+				return nil
+			}),
+		})
+		require.NoError(t, err)
+		tel.Watch(e)
+		_, err = tel.Handle(t.Context(), e, push.Ping{Account: juliet})
+		require.NoError(t, err)
+		return e.Close(t.Context())
+	}, map[string]configtest.Values{
+		"Meter":       {Works: []any{nil, sdkmetric.NewMeterProvider().Meter("push")}},
+		"Tracer":      {Works: []any{nil, sdktrace.NewTracerProvider().Tracer("push")}},
+		"Services":    {Works: []any{[]string{"push.example.net", "", "Push.Example.net", "\xff"}}},
+		"MaxServices": {},
+	})
+}
+
+// stuckTracer blocks when a span with a certain name is started.
+type stuckTracer struct {
+	trace.Tracer
+	name        string
+	stuck, free chan struct{}
+}
+
+func (s stuckTracer) Start(ctx context.Context, name string,
+	o ...trace.SpanStartOption) (context.Context, trace.Span) {
+	if name == s.name {
+		close(s.stuck)
+		<-s.free
+	}
+	return s.Tracer.Start(ctx, name, o...)
+}
+
+// TestTracerThatHangs uses a Tracer that hangs for one account. Events of other
+// accounts must not wait.
+func TestTracerThatHangs(t *testing.T) {
+	stuck, free := make(chan struct{}), make(chan struct{})
+	tel, err := New(Config{
+		Services: []string{"stuck.example"}, Tracer: stuckTracer{
+			sdktrace.NewTracerProvider().Tracer("push"), "publish stuck.example", stuck, free,
+		},
+	})
+	require.NoError(t, err)
+	e, err := push.New(push.Config{
+		Host: "example.com", Observer: tel.Observer(),
+		Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+			return nil
+		}),
+	})
+	require.NoError(t, err)
+	ping := func(account, service string) {
+		for _, ev := range []push.Event{
+			push.PushEnable{
+				Session: push.SessionID{Account: account}, Key: push.Key{Service: service},
+			}, push.Ping{Account: account},
+		} {
+			_, err := e.Handle(t.Context(), ev)
+			require.NoError(t, err)
+		}
+	}
+	ping(juliet, "stuck.example")
+	<-stuck
+	began := time.Now()
+	ping("romeo@example.com", "push.example.net")
+	require.Less(t, time.Since(began), 4*time.Second,
+		"an event of another account waited for the Tracer")
+	close(free)
+	require.NoError(t, e.Close(t.Context()))
 }

@@ -20,7 +20,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/cluster"
+	"github.com/xmpp-push/push/internal/test/configtest"
 	"github.com/xmpp-push/push/internal/test/testenv"
+	"github.com/xmpp-push/push/metrics/internal/watchtest"
 	"github.com/xmpp-push/push/pushhttp"
 	"github.com/xmpp-push/push/trace"
 )
@@ -439,4 +442,101 @@ func behindServiceMonitor(t *testing.T) string {
 	file := filepath.Join(t.TempDir(), "alerts_test.yml")
 	require.NoError(t, os.WriteFile(file, []byte(renamed), 0o600))
 	return file
+}
+
+// TestSourcesThatFail watches sources that panic and hang.
+func TestSourcesThatFail(t *testing.T) {
+	watchtest.Run(t, map[string]string{
+		"Services": "push_service_in_flight", "Waiting": "push_service_in_flight",
+		"Hooks": "push_hook_hanging",
+		"Stats": "push_recorder_failing", "Reach": "push_history_lines",
+		"Status": "push_cluster_nodes", "Count": "push_registrations",
+	}, func(t *testing.T, s *watchtest.Source) func() []string {
+		m := New(Config{Services: []string{"Push.Example.net"}})
+		m.Watch(s)
+		m.WatchRecorder(s)
+		m.WatchHistory(s)
+		m.WatchCluster(s)
+		m.WatchRegistrations(s)
+		reg := prometheus.NewPedanticRegistry()
+		require.NoError(t, reg.Register(m))
+		return func() (names []string) {
+			families, err := reg.Gather()
+			require.NoError(t, err)
+			for _, f := range families {
+				names = append(names, f.GetName())
+			}
+			return names
+		}
+	})
+}
+
+// TestConfig registers Metrics with each value.
+func TestConfig(t *testing.T) {
+	configtest.Run(t, Config{}, func(t *testing.T, c Config) error {
+		m := New(c)
+		e, err := push.New(push.Config{
+			Host: "example.com", Observer: m.Observer(),
+			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+				return nil
+			}),
+		})
+		require.NoError(t, err)
+		defer e.Close(t.Context())
+		m.Watch(e)
+		reg := prometheus.NewPedanticRegistry()
+		if err := reg.Register(m); err != nil {
+			return err
+		}
+		_, err = reg.Gather()
+		return err
+	}, map[string]configtest.Values{
+		"Services":    {Works: []any{[]string{"push.example.net", "push.example.net", "", "Push.Example.net", "\xff"}}},
+		"MaxServices": {},
+		"Namespace":   {Works: []any{"", "xmpp_push", "push-1", "Größe", "1"}},
+	})
+}
+
+type someCluster cluster.Status
+
+func (c *someCluster) Status() cluster.Status { return cluster.Status(*c) }
+
+// TestCluster checks that a node's metrics exist only after it is watched.
+func TestCluster(t *testing.T) {
+	m := New(Config{})
+	reg := prometheus.NewPedanticRegistry()
+	require.NoError(t, reg.Register(m))
+	assert.Zero(t, testutil.CollectAndCount(m, "push_cluster_nodes", "push_cluster_events_total"))
+	m.WatchCluster(&someCluster{
+		Node: "n0", Nodes: []string{"n0", "n1"}, Missing: []string{"n2"}, Version: 1, Accepted: 7,
+		Refused: 2, Alone: 1, Unreported: 1, Resent: 3, Lives: 4, Behind: true,
+		Partitions: []cluster.Partition{
+			{Owner: "n0", Owned: true, Phase: cluster.PhaseOwning, Lag: 9, Takeovers: 2, TakenIn: 1500 * time.Millisecond, InFlight: 1},
+			{Owner: "n0", Owned: true, Phase: cluster.PhaseOwning, Lag: 4, Takeovers: 1},
+			{Owner: "n0", Phase: cluster.PhaseStuck},
+			{Owner: "n0", Phase: "claiming"},
+			{Owner: "n1", Phase: cluster.PhaseIdle},
+		},
+	})
+	problems, err := testutil.GatherAndLint(reg)
+	require.NoError(t, err)
+	assert.Empty(t, problems)
+	require.NoError(t,
+		testutil.GatherAndCompare(reg, strings.NewReader(`# HELP push_cluster_partitions Partitions at this node: owned, taking (being taken over), stuck (with something that it cannot read).
+# TYPE push_cluster_partitions gauge
+push_cluster_partitions{state="owned"} 2
+push_cluster_partitions{state="stuck"} 1
+push_cluster_partitions{state="taking"} 1
+# HELP push_cluster_lag_messages Unread messages of the log, in the partition of this node that has most.
+# TYPE push_cluster_lag_messages gauge
+push_cluster_lag_messages 9
+# HELP push_cluster_takeovers_total Partitions that this node has taken over.
+# TYPE push_cluster_takeovers_total counter
+push_cluster_takeovers_total 3
+# HELP push_cluster_takeover_seconds How long the slowest recent takeover of a partition took.
+# TYPE push_cluster_takeover_seconds gauge
+push_cluster_takeover_seconds 1.5
+`), "push_cluster_partitions", "push_cluster_lag_messages", "push_cluster_takeovers_total",
+			"push_cluster_takeover_seconds"))
+	assert.Equal(t, 6, testutil.CollectAndCount(m, "push_cluster_events_total"))
 }

@@ -23,6 +23,8 @@ import (
 	"github.com/xmpp-push/push/trace"
 )
 
+// This file tests how recordings are read, also damaged and older ones.
+
 // mailed is a small trace with a policy, a name with a letter beyond ASCII, and
 // an emoji.
 const mailed = `{"type":"config","host":"example.com","policy":{"delay_ms":500,"max_errors":4,"skip_plain":false}}
@@ -318,5 +320,154 @@ func FuzzMailed(f *testing.F) {
 			}
 		}
 		require.Equal(t, read(), read())
+	})
+}
+
+// endless is a reader that repeats a line forever.
+type endless string
+
+func (e endless) Read(p []byte) (n int, err error) {
+	for n+len(e) <= len(p) {
+		n += copy(p[n:], e)
+	}
+	return n, nil
+}
+
+// TestReaderLimitsIgnoredLines reads data that is small when it is compressed,
+// and would keep a Reader busy for minutes.
+func TestReaderLimitsIgnoredLines(t *testing.T) {
+	testenv.Slow(t)
+	if testing.Short() {
+		t.Skip("reads a million lines")
+	}
+	for _, line := range []string{"\n", "  \r\n", "# a comment\n"} {
+		_, err := trace.NewReader(endless(line)).Next()
+		assert.ErrorContains(t, err, "lines in a row that are empty or not of a trace", "%q", line)
+	}
+	var file bytes.Buffer
+	z := gzip.NewWriter(&file)
+	_, err := io.CopyN(z, endless("\n"), 32<<20)
+	require.NoError(t, err)
+	require.NoError(t, z.Close())
+	assert.Less(t, file.Len(), 100<<10)
+	_, err = trace.NewReader(&file).Next()
+	assert.ErrorContains(t, err, "more than 1048576 lines in a row")
+
+	_, err = trace.NewReader(strings.NewReader(strings.Repeat("\n", 100_000) +
+		`{"type":"ping","at":1,"user":"juliet@example.com"}` + "\n")).Next()
+	assert.NoError(t, err)
+}
+
+// TestPolicyServices writes and reads the part of a policy about push services.
+func TestPolicyServices(t *testing.T) {
+	p := push.Policy{Grace: time.Minute, Services: &push.ServiceTable{
+		"push.example.net": {Interval: 20 * time.Second, Loud: true}, "push.example.org": {},
+	}}
+	data, err := json.Marshal(trace.Policy(p))
+	require.NoError(t, err)
+	assert.JSONEq(t, `{"grace_ms":60000,"services":{"push.example.net":{"interval_ms":20000,"loud":true},"push.example.org":{}}}`,
+		string(data))
+	var again trace.Policy
+	require.NoError(t, json.Unmarshal(data, &again))
+	assert.Equal(t, trace.Policy(p), again)
+	assert.ErrorContains(t,
+		json.Unmarshal([]byte(`{"services":{"push.example.net":{"interval_ms":"soon"}}}`), &again),
+		"services")
+}
+
+// TestReactionsOfOlderRecordings reads reactions as recorded by earlier
+// versions, without the reactions themselves. Clients send the same stanza with
+// a hint when they remove a reaction.
+func TestReactionsOfOlderRecordings(t *testing.T) {
+	read := func(hint string) push.Content {
+		line := `{"type":"offline","at":1,"user":"juliet@example.com","stanza":{"id":"r1","xml":"<message from=\"romeo@example.net/orchard\" to=\"juliet@example.com\" id=\"m2\" type=\"chat\"><reactions xmlns=\"urn:xmpp:reactions:0\" id=\"m1\"/>` +
+			hint + `</message>"}}` + "\n"
+		rec, err := trace.NewReader(strings.NewReader(line)).Next()
+		require.NoError(t, err)
+		return rec.Event.(push.Offline).Stanza.Content
+	}
+	assert.Equal(t, push.ContentReaction, read(""))
+	assert.Equal(t, push.ContentReactionRemoval, read(`<store xmlns=\"urn:xmpp:hints\"/>`))
+}
+
+// replay returns the output of pushreplay for a trace, and the error at its
+// end.
+func replay(t testing.TB, text []byte) (string, error) { return replayIn(t, bytes.NewReader(text)) }
+
+func replayIn(t testing.TB, in io.Reader) (string, error) {
+	var out bytes.Buffer
+	enc := json.NewEncoder(&out)
+	r := trace.NewReplay(func(l *trace.Line) { require.NoError(t, enc.Encode(l)) })
+	err := r.Run(trace.NewReader(in))
+	r.Finish()
+	return out.String(), err
+}
+
+// FuzzTraceReader checks that reading any data ends with io.EOF or an error
+// with the line's number. Everything that was read must be valid, and always
+// give the same result in a replay.
+func FuzzTraceReader(f *testing.F) {
+	recording, err := os.ReadFile("testdata/prosody-0.12.3.jsonl")
+	require.NoError(f, err)
+	lines := bytes.SplitAfter(recording, []byte("\n"))
+	for i := 0; i+8 < len(lines); i += 8 {
+		f.Add(bytes.Join(lines[i:i+8], nil))
+	}
+	for _, text := range []string{
+		"", "\n\n", "{}", "null", "[]", `"config"`, `{"type":"config"}`,
+		`{"type":"config","replies":"maybe"}`, `{"type":"config","policy":{"expire_ms":-1}}`,
+		`{"type":"config","policy":{"retry_min_ms":9223372036854775807,"delay_ms":9223372036854775807}}`,
+		`{"type":"session-open","at":1,"session":"s1","jid":"a@b/c"}` + "\n" + `{"type":"config"}`,
+		`{"type":"session-open","at":8796093022208,"session":"s1","jid":"a@b/c"}` + "\n" +
+			`{"type":"push-enable","at":8796093022208,"session":"s1","service":"p"}` + "\n" +
+			`{"type":"ping","at":8796093022208,"user":"a@b"}`,
+		`{"type":"ping","at":-8796093022208,"user":"a@b"}`,
+		`{"type":"ping","at":1700000000000000,"user":"a@b"}`,
+		`{"type":"ping","at":1e3,"user":"a@b"}`, `{"type":"ping","at":1.5,"user":"a@b"}`,
+		`{"type":"ping","at":2,"user":"a@b"}` + "\n" + `{"type":"ping","at":1,"user":"a@b"}`,
+		`{"type":"offline","at":1,"user":"a@b","stanza":{"id":"m1"}}`,
+		`{"type":"offline","at":1,"user":"a@b","stanza":"m1"}`,
+		`{"type":"offline","at":1,"user":"a@b","stanza":{"id":"m1","xml":"<message"}}`,
+		`{"type":"ack-delayed","at":1,"session":"s1","queue":{}}`,
+		`{"type":"ack-delayed","at":1,"session":"s1","queue":{"a":1}}`,
+		`{"type":"push-enable","at":1,"session":"s1","service":"p","options":{"a":["b","c"],"d":"e","a":null,"f":1}}`,
+		`{"type":"push-enable","at":1,"session":"s1","service":"p","options":[]}`,
+		`{"type":"publish-error","at":1,"user":"a@b","service":"p"}`,
+		`{"type":"observed-push","at":1,"stanza":7}`, `{"type":"sing","at":1}`,
+		`{"type":"session-open","at":1,"session":"s1","jid":"@"}`,
+		"{\"type\":\"ping\",\"at\":1,\"user\":\"\xff\"}", `{"type":`, strings.Repeat("[", 20000),
+	} {
+		f.Add([]byte(text))
+	}
+	f.Fuzz(func(t *testing.T, text []byte) {
+		r := trace.NewReader(bytes.NewReader(text))
+		last := int64(-1 << 62)
+		for {
+			rec, err := r.Next()
+			if err != nil {
+				var at *trace.Error
+				if !errors.Is(err, io.EOF) {
+					require.ErrorAs(t, err, &at)
+					assert.Positive(t, at.Line)
+				}
+				assert.Nil(t, rec)
+				break
+			}
+			if rec.Config != nil {
+				last = -1 << 62 // the server was restarted
+			} else {
+				assert.GreaterOrEqual(t, rec.At, last)
+				assert.Equal(t, rec.At*1e6+rec.Nanos, rec.Time().UnixNano())
+				last = rec.At
+			}
+			if rec.Event != nil {
+				assert.NotZero(t, rec.Number)
+				assert.Equal(t, rec.Type, rec.Event.Name())
+			}
+		}
+		first, err := replay(t, text)
+		require.Error(t, err)
+		second, _ := replay(t, text)
+		assert.Equal(t, first, second)
 	})
 }

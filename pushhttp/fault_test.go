@@ -2,8 +2,13 @@ package pushhttp
 
 import (
 	"context"
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
+	"net"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -13,7 +18,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/pushlink"
 )
+
+// This file tests how the pages show publishes that fail.
 
 // diagnosis is as long as the advice of package pushlink.
 var diagnosis = fmt.Sprintf("connection refused%300s, so check the port", "")
@@ -202,163 +210,6 @@ func TestDiagnosisHasNoSecrets(t *testing.T) {
 	}
 }
 
-// TestHeadlinesAgree checks headlines against what stands under them.
-func TestHeadlinesAgree(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var replies answering
-		s := newScene(t, Config{}, func(_ context.Context, n *push.Notification) error {
-			return replies.to(n.Account)
-		})
-		user := func(i int) string { return fmt.Sprintf("user%d@example.com", i) }
-		send := func(i int, err error) {
-			replies.set(user(i), err)
-			s.enable(user(i), phone)
-			s.raise(push.Offline{Account: user(i), Stanza: chat("m1", user(i))})
-			time.Sleep(time.Second)
-		}
-		// These errors are not retried, so nobody waits.
-		send(0, nil)
-		for i := 1; i <= 3; i++ {
-			send(i, &push.ReplyError{Type: "cancel", Condition: "feature-not-implemented"})
-		}
-		assert.NotContains(t, s.says(""), "All is well")
-		assert.Contains(t, s.says(""), appServer+" answers with errors, which affects 3 users")
-		assert.Contains(t, s.says("account?jid="+user(1)), "phone: failing")
-		assert.NotContains(t, s.says("account?jid="+user(1)), "Notifications are on for")
-
-		send(4, &push.ReplyError{Type: "wait", Condition: "resource-constraint"})
-		assert.Contains(t, s.says("service?name="+appServer), "1 user is waiting")
-		assert.Contains(t, s.says("waiting"), "1 device is waiting")
-		assert.NotContains(t, s.says("waiting?q=romeo"), "Nobody is waiting")
-
-		replies.set(user(4), nil)
-		time.Sleep(time.Minute)
-		assert.Contains(t, s.says(""), "Nobody is waiting, but 3 devices get errors")
-		assert.NotContains(t, s.says(""), "answers with errors")
-		for i := 1; i <= 3; i++ {
-			replies.set(user(i), nil)
-			s.raise(push.Ping{Account: user(i)})
-		}
-		time.Sleep(time.Minute)
-		assert.Contains(t, s.says(""), "All is well")
-
-		// A lost device is no problem of its service, nor of a user who has a
-		// new one.
-		for range 3 {
-			s.enable(user(5), phone)
-			replies.set(user(5), &push.ReplyError{Type: "cancel", Condition: "item-not-found"})
-			s.raise(push.Ping{Account: user(5)})
-			time.Sleep(5 * time.Second)
-		}
-		s.enable(user(5), phone)
-		assert.Contains(t, s.says(""), "All is well")
-		assert.Contains(t, s.says("account?jid="+user(5)), "There is no problem now.")
-
-		s.pages.cfg.Engine = panicked{s.Engine}
-		assert.Contains(t, s.says(""), "Nobody is waiting, but the server’s program has had")
-	})
-}
-
-// panicked is an Engine one of whose hooks has panicked.
-type panicked struct{ *push.Engine }
-
-func (panicked) Hooks() []push.HookStatus {
-	return []push.HookStatus{{Hook: "Vetoer.VetoStanza", Panics: 1}}
-}
-
-// TestOverviewWithOneUser lets the notifications of a server's only user work,
-// and then fail in each way. The overview has to agree with the user's page,
-// also after the Engine has stopped trying.
-func TestOverviewWithOneUser(t *testing.T) {
-	errs := []error{&push.ReplyError{Type: "cancel", Condition: "item-not-found"},
-		&push.ReplyError{Type: "cancel", Condition: "feature-not-implemented"},
-		&push.ReplyError{Type: "wait", Condition: "resource-constraint"}}
-	for _, c := range faultCases {
-		errs = append(errs, c.err)
-	}
-	for _, err := range errs {
-		synctest.Test(t, func(t *testing.T) {
-			var replies answering
-			s := newScene(t, Config{}, func(context.Context, *push.Notification) error {
-				return replies.to("")
-			})
-			session := s.asleep(juliet, phone)
-			replies.set("", err)
-			s.raise(push.StanzaQueued{Session: session, Stanza: chat("m2", juliet)})
-			time.Sleep(time.Minute)
-			assert.NotContains(t, s.says(""), "All is well", err)
-			s.raise(push.HibernationEnd{Session: session}) // nobody waits any longer
-			for _, wait := range []time.Duration{time.Second, time.Hour, 30 * aDay} {
-				time.Sleep(wait)
-				assert.Regexp(t, "phone: (failing|disabled)", s.says("account?jid="+juliet), err)
-				assert.NotContains(t, s.says(""), "All is well", "%v, after %v", err, wait)
-			}
-			s.raise(push.PushDisable{Session: session, Key: phone})
-			assert.Contains(t, s.says(""), "All is well", "%v, without the device", err)
-		})
-	}
-}
-
-// TestOverviewAfterPurge removes a failed device from the database, as the
-// command pushstore does. The History is not told of that.
-func TestOverviewAfterPurge(t *testing.T) {
-	for _, err := range []error{
-		push.ErrNotReached, &push.ReplyError{Type: "wait", Condition: "resource-constraint"},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			store := push.NewMemoryStore()
-			s := startOn(t, store, func(context.Context, *push.Notification) error { return err })
-			s.enable("romeo@example.com", phone)
-			s.enable(juliet, phone)
-			s.raise(push.Offline{Account: juliet, Stanza: chat("m1", juliet)})
-			time.Sleep(30 * aDay) // the Engine forgets the account
-			assert.NotContains(t, s.says(""), "All is well", err)
-			_, removeErr := store.Remove(t.Context(), juliet, phone)
-			require.NoError(t, removeErr)
-			require.NoError(t, s.RefreshAll(t.Context()))
-			time.Sleep(time.Minute)
-			assert.Contains(t, s.says(""), "All is well", err)
-		})
-	}
-}
-
-// TestOverviewWithManyUsers lets the last notification of one user among many
-// fail. The overview reports that as long as the operator may have to act.
-func TestOverviewWithManyUsers(t *testing.T) {
-	for _, c := range []struct {
-		err           error
-		othersGetSome bool // the push service then accepts other notifications
-		isWell        bool
-	}{
-		{err: push.ErrUnsendable, othersGetSome: true},
-		{err: push.ErrNotReached},
-		{err: push.ErrNotReached, othersGetSome: true, isWell: true},
-		{err: &push.ReplyError{Type: "wait", Condition: "resource-constraint"}, isWell: true},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			var replies answering
-			replies.set(juliet, c.err)
-			s := newScene(t, Config{}, func(_ context.Context, n *push.Notification) error {
-				return replies.to(n.Account)
-			})
-			for i := range 20 {
-				s.enable(fmt.Sprintf("user%d@example.com", i), phone)
-			}
-			s.raise(push.HibernationEnd{Session: s.asleep(juliet, phone)})
-			time.Sleep(2 * aDay)
-			if c.othersGetSome {
-				s.raise(push.Ping{Account: "user0@example.com"})
-				time.Sleep(time.Minute)
-			}
-			want := "The last notification for " + juliet + " has failed"
-			if c.isWell {
-				want = "All is well"
-			}
-			assert.Contains(t, s.says(""), want, "%+v", c)
-		})
-	}
-}
-
 // TestFailedCommand checks that the pages show why an app could not register,
 // until it has enabled push.
 func TestFailedCommand(t *testing.T) {
@@ -384,5 +235,154 @@ func TestFailedCommand(t *testing.T) {
 				assert.NotContains(t, s.says(path), "could not register")
 			}
 		})
+	}
+}
+
+// TestErrorText checks that the pages of the message, the device and the push
+// service show the text of an error as text, unless they use pseudonyms.
+func TestErrorText(t *testing.T) {
+	const said = "Unknown field <b>'secret'</b> of Juliet’s app, which is longer than a name may be"
+	for _, typ := range []string{"wait", "cancel"} {
+		for _, pseudonyms := range []bool{false, true} {
+			synctest.Test(t, func(t *testing.T) {
+				s := newScene(t, Config{Pseudonyms: pseudonyms}, func(context.Context,
+					*push.Notification) error {
+					return &push.ReplyError{Type: typ, Condition: "item-not-found", Text: said}
+				})
+				s.asleep(juliet, phone)
+				jid := s.pages.shownJID(juliet)
+				var account struct{ Devices []struct{ Text string } }
+				s.data("account?jid="+jid, &account)
+				if !pseudonyms {
+					assert.Contains(t, account.Devices[0].Text, said)
+				}
+				for _, path := range []string{
+					"account?jid=" + jid, "story?stanza=m1&jid=" + jid, "service?name=" + appServer,
+				} {
+					assert.NotContains(t, s.get(path).Body.String(), "<b>'secret'", path)
+					if pseudonyms {
+						assert.NotContains(t, s.get(path).Body.String()+
+							s.get(path, asData).Body.String(), "Unknown field", path)
+					} else {
+						assert.Contains(t, s.says(path), said, path)
+					}
+				}
+			})
+		}
+	}
+}
+
+// TestDeviceProblem checks that hours of one error for one device do not count
+// against a push service that accepts other devices.
+func TestDeviceProblem(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newScene(t, Config{}, func(_ context.Context, n *push.Notification) error {
+			if n.Account == juliet {
+				return &push.ReplyError{
+					Type: "wait", Condition: "internal-server-error", Text: "Unknown field",
+				}
+			}
+			return nil
+		})
+		s.asleep(juliet, phone)
+		s.enable("nurse@example.com", phone)
+		for i := range 18 {
+			if i == 6 {
+				assert.Contains(t, s.says(""), "1 user is waiting for "+appServer)
+			}
+			time.Sleep(10 * time.Minute)
+			s.raise(push.Offline{
+				Account: "nurse@example.com", Stanza: chat(fmt.Sprint(i), "nurse@example.com"),
+			})
+		}
+		assert.Contains(t, s.says(""),
+			"1 user is waiting because of a problem with the device since 00:00")
+		var service struct{ Service struct{ State string } }
+		s.data("service?name="+appServer, &service)
+		assert.Equal(t, "answers", service.Service.State)
+		for _, path := range []string{"account?jid=" + juliet, "story?stanza=m1&jid=" + juliet} {
+			assert.Contains(t, s.says(path), "So the problem is with this device.", path)
+			assert.Contains(t, s.says(path), "Unknown field", path)
+		}
+	})
+}
+
+// TestProblemInMinute checks that questions about a minute lead to the message
+// that failed, although an earlier and a later one were accepted.
+func TestProblemInMinute(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var replies answering
+		s := newScene(t, Config{}, func(_ context.Context, n *push.Notification) error {
+			return replies.to(n.Account)
+		})
+		for i, err := range []error{
+			nil, &push.ReplyError{Type: "cancel", Condition: "item-not-found"}, nil,
+		} {
+			replies.set(juliet, err)
+			s.enable(juliet, phone)
+			s.raise(push.Offline{Account: juliet, Stanza: chat(fmt.Sprint("m", i), juliet)})
+			time.Sleep(15 * time.Second)
+		}
+		s.enable("nurse@example.com", phone)
+		find := func(q string) string { return s.get("find?q=" + q).Header().Get("Location") }
+		var account struct{ Summary string }
+		s.data(find("juliet+00:00"), &account)
+		assert.Regexp(t, `^1 message had a problem at 00:00:15 UTC\..* says that phone is gone`,
+			account.Summary)
+		assert.Contains(t, find("romeo@example.net+00:00"), "stanza=m1")
+		var list struct{ Accounts []struct{ JID string } }
+		s.data(find("00:00"), &list)
+		assert.Equal(t, juliet, list.Accounts[0].JID)
+
+		// The device was enabled again, so the overview has no link to it.
+		assert.Contains(t, s.says(""),
+			"This server disabled 1 device at "+appServer+". None is disabled there now.")
+		assert.Contains(t, s.says(""), "2 notifications")
+	})
+}
+
+// selfSigned returns a function that returns a certificate for example.com.
+func selfSigned(t *testing.T) func() (*tls.Certificate, error) {
+	public, private, err := ed25519.GenerateKey(nil)
+	require.NoError(t, err)
+	template := &x509.Certificate{
+		DNSNames: []string{"example.com"},
+		NotAfter: time.Now().Add(time.Hour),
+	}
+	der, err := x509.CreateCertificate(rand.Reader, template, template, public, private)
+	require.NoError(t, err)
+	return func() (*tls.Certificate, error) {
+		return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: private}, nil
+	}
+}
+
+// TestDiagnosisOfLink checks that the pages show why a Link has not reached a
+// push service, in the words of the Link.
+func TestDiagnosisOfLink(t *testing.T) {
+	noDNS := func(context.Context, string, string) (net.Conn, error) {
+		return nil, errors.New("the test has no network")
+	}
+	link, err := pushlink.New(pushlink.Config{
+		Domain:      "example.com",
+		Certificate: selfSigned(t),
+		Resolver:    &net.Resolver{PreferGo: true, Dial: noDNS},
+	})
+	require.NoError(t, err)
+	defer link.Close()
+	s := startWith(t, push.Config{Publisher: link})
+	defer s.stop()
+	for _, ev := range []push.Event{
+		push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone},
+		push.Offline{Account: juliet, Stanza: chat("m1", juliet)},
+	} {
+		_, err := s.Handle(t.Context(), ev)
+		require.NoError(t, err)
+	}
+	require.Eventually(t, func() bool {
+		return s.latestFailure(juliet, phone).error != ""
+	}, time.Minute, 10*time.Millisecond)
+	for _, path := range faultPages {
+		assert.Contains(t, s.says(path), "has not been reached", path)
+		assert.Contains(t, s.says(path), "DNS", path)
 	}
 }
