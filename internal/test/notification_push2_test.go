@@ -26,7 +26,6 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/xmpp-push/push"
 	. "github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
@@ -66,7 +65,7 @@ func (k webKeys) webPush() *wishes.WebPush {
 }
 
 // notification2 returns a notification of Push 2.0 with the given stanzas.
-func notification2(send *wishes.WebPush, carried ...push.Carried) *Notification {
+func notification2(send *wishes.WebPush, carried ...Carried) *Notification {
 	n := &Notification{Account: "juliet@example.com", Key: phone2, Class: ClassPlain,
 		Contact: "mailto:ops@example.com", Unread: 5, Sender: "form@example.net", Body: "form body",
 		Wishes: &wishes.Wishes{

@@ -24,7 +24,6 @@ import (
 	"mellium.im/xmpp/jid"
 	"mellium.im/xmpp/stanza"
 
-	"github.com/xmpp-push/push"
 	. "github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
@@ -288,7 +287,7 @@ type sealedIQ struct {
 
 var sealKey = []byte("hunter2-16bytes!")
 
-func sealing(carried ...push.Stanza) *Notification {
+func sealing(carried ...Stanza) *Notification {
 	n := &Notification{
 		Account: "juliet@example.com", Key: Key{Service: "push.example.net", Node: "n1"},
 		Unread: 7,

@@ -24,7 +24,6 @@ import (
 	"mellium.im/xmpp/mux"
 	"mellium.im/xmpp/stanza"
 
-	"github.com/xmpp-push/push"
 	. "github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/configtest"
 	"github.com/xmpp-push/push/internal/test/double"
@@ -86,7 +85,7 @@ const (
 	resultX  = `<iq type="result" id="x"/>`
 )
 
-func enabled(node string, options ...push.Field) Event {
+func enabled(node string, options ...Field) Event {
 	return PushEnable{
 		Session: device, Key: Key{Service: "push.example.net", Node: node}, Options: options,
 	}
