@@ -380,7 +380,7 @@ const recentPeriod = 10 * time.Second
 // reportedUntil returns a time up to which all messages have been reported to
 // package pushhost.
 func (s *Server) reportedUntil() time.Time {
-	// Times are stored in milliseconds, and more messages can arrive in this one.
+	// Times are stored in milliseconds. More messages can arrive in this one.
 	until := time.Now().Add(-time.Millisecond)
 	// A message gets its time and is reported while its account is locked.
 	for a := range s.allAccounts() {
