@@ -664,9 +664,9 @@ type entry struct {
 	// restored is set when the account is restored from a snapshot. It is reset
 	// when the registrations have been read.
 	restored bool
-	// waitsToWrite is set while the next round of writes waits for a slot. In a
-	// burst, most accounts can wait, so they need no storeQueue for that.
-	waitsToWrite bool
+	// writeSlot is set while the next round of writes waits in Engine.writes.
+	// In a burst, most accounts can wait, so they need no storeQueue for that.
+	writeSlot *line.Task
 	// storeQueue contains the pending Store calls. It is nil if there are none.
 	storeQueue *storeQueue
 }
@@ -701,6 +701,7 @@ func (s *shard) nextNumber() uint64 {
 func (s *shard) reschedule(e *Engine, en *entry, now time.Time) {
 	next := earlier(en.Next(), en.overdueAt(now))
 	if e.keeper != nil {
+		e.cancelNeedlessWrite(en)
 		e.scheduleSnapshot(en, now)
 		next = earlier(next, en.stored.updateAt.time())
 	}
@@ -729,7 +730,7 @@ func (s *shard) reschedule(e *Engine, en *entry, now time.Time) {
 // isBusy reports whether any hooks or Store calls of the account are
 // running or pending. The shard's mu must be held.
 func (en *entry) isBusy() bool {
-	return en.inHooks > 0 || en.waitsToWrite || en.storeQueue.isBusy() || en.stored.isBusy()
+	return en.inHooks > 0 || en.writeSlot != nil || en.storeQueue.isBusy() || en.stored.isBusy()
 }
 
 // armTimer sets the shard's timer to the earliest time in s.queue. s.mu must be

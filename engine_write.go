@@ -445,24 +445,30 @@ func (en *entry) mustWrite() bool {
 // is nothing to write, or if a round or the pause after it has not ended. s.mu
 // must be held.
 func (e *Engine) startWrite(s *shard, en *entry) {
-	if !en.mustWrite() || en.waitsToWrite {
+	if !en.mustWrite() || en.writeSlot != nil {
 		return
 	}
 	if l := en.storeQueue; l != nil && (l.rounds > 0 || !l.nextWrite.IsZero()) {
 		return
 	}
-	en.waitsToWrite = true
-	e.waitInLine(&e.writes, s, en, false, func(slot *line.Task) {
-		en.waitsToWrite = false
-		if en.storeQueue != nil || en.stored.exists || e.needsSnapshot(en) {
-			e.queueRound(s, en, slot)
-			return
-		}
-		// The notifications have been sent while their snapshot waited.
-		en.stored.isDue = false
-		slot.Done()
-		s.reschedule(e, en, e.now())
+	en.writeSlot = e.waitInLine(&e.writes, s, en, false, func(slot *line.Task) {
+		en.writeSlot = nil
+		e.queueRound(s, en, slot)
 	})
+}
+
+// cancelNeedlessWrite cancels a waiting round that has nothing to write any
+// more, because the notifications for its snapshot have been sent. The shard's
+// mu must be held.
+func (e *Engine) cancelNeedlessWrite(en *entry) {
+	if en.writeSlot == nil || en.storeQueue != nil || en.stored.exists || e.needsSnapshot(en) {
+		return
+	}
+	if en.writeSlot.Cancel() {
+		en.writeSlot = nil
+		en.stored.isDue = false
+		e.ops.add(-1) // see waitInLine
+	}
 }
 
 // queueRound queues the calls of a round. The slot can be nil. s.mu must be

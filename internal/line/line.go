@@ -173,6 +173,10 @@ func (t *Task) Hurry() {
 	l.add(t, true)
 }
 
+// Cancel removes a waiting task from its Line. It returns false if the task has
+// already got its slot.
+func (t *Task) Cancel() bool { return t.line.leave(t, ErrGaveUp) != nil }
+
 // EndTurn makes a running task late, without waiting for the end of its turn.
 func (t *Task) EndTurn() {
 	t.mu.Lock()

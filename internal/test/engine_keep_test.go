@@ -175,8 +175,8 @@ func TestKeepSkipsSentNotifications(t *testing.T) {
 }
 
 // TestKeepInBurst sends notifications while their snapshots wait for a slow
-// Store. Those snapshots must not be written, and their accounts must leave the
-// memory.
+// Store. Those snapshots must stop waiting, because a million of them would
+// take much memory.
 func TestKeepInBurst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const accounts = 200
@@ -202,6 +202,10 @@ func TestKeepInBurst(t *testing.T) {
 		for i := range accounts {
 			handle(t, e, Offline{Account: fmt.Sprintf("u%d@example.com", i), Stanza: message("m2")})
 		}
+		pass(2500 * time.Millisecond)
+		require.Positive(t, parts(e)["background"], "no snapshot waits")
+		pass(2 * time.Second)
+		assert.Zero(t, parts(e)["background"], "snapshots of sent notifications still wait")
 		pass(time.Hour)
 		assert.Len(t, svc.Published(), 2*accounts)
 		assert.Less(t, int(kept.Load()), accounts/2)
