@@ -173,10 +173,12 @@ func TestNewDoesNotPublish(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				store := keeper(kept(t))
 				pass(time.Minute) // the next try is due
-				var engine *Engine
+				// Only time orders the assignment before a start without a call,
+				// and the race detector does not accept that.
+				var assigned atomic.Pointer[Engine]
 				var calls, published atomic.Int32
-				called := func() { calls.Add(1); _ = engine.Host() }
-				engine = newEngine(t, Config{
+				called := func() { calls.Add(1); _ = assigned.Load().Host() }
+				engine := newEngine(t, Config{
 					Store: store,
 					Publisher: PublisherFunc(func(context.Context, *Notification) error {
 						called()
@@ -188,6 +190,7 @@ func TestNewDoesNotPublish(t *testing.T) {
 						called()
 					}},
 				})
+				assigned.Store(engine)
 				pass(500 * time.Millisecond)
 				assert.Zero(t, calls.Load(), "the host's code was called before the first use")
 				use(engine)
