@@ -555,6 +555,7 @@ func TestRefreshRemovedRegistration(t *testing.T) {
 		})
 		handle(t, e, SessionOpen{Session: phoneSession},
 			ArchiveAdded{Account: juliet, Stanza: message("m1")})
+		synctest.Wait() // otherwise the write of the Health could find the removal
 		remove(t, memory, phone)
 		s.OnList = func(context.Context, string) ([]Registration, error) {
 			return []Registration{{Account: "nurse@example.com", Key: phone}}, nil

@@ -162,6 +162,7 @@ func TestQuickObserver(t *testing.T) {
 				e := newEngine(t, Config{Publisher: accept, Observer: Observers(os...)})
 				handle(t, e, SessionOpen{Session: phoneSession},
 					PushEnable{Session: phoneSession, Key: phone})
+				synctest.Wait() // a report would follow earlier ones in their goroutine
 				told = nil
 				raiseHere(t, e, ArchiveAdded{Account: juliet, Stanza: message("m1")})
 				raiseHere(t, e, Offline{Account: "nobody@example.com", Stanza: message("m1")})
