@@ -8,13 +8,11 @@ require (
 	github.com/kkyr/fig v0.2.0
 	github.com/ortuman/jackal v0.64.0
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20261227000724-fe7898797915
-	github.com/xmpp-push/push/store/sql v0.0.0-20261227000724-fe7898797915
+	github.com/xmpp-push/push v0.0.0-20261227070132-4bf0b92003da
+	github.com/xmpp-push/push/store/sql v0.0.0-20261227070132-4bf0b92003da
 	golang.org/x/net v0.61.0
 	google.golang.org/grpc v1.38.0
-	mellium.im/sasl v0.3.2
 	mellium.im/xmlstream v0.15.4
-	mellium.im/xmpp v0.23.0
 )
 
 require (
@@ -64,16 +62,15 @@ require (
 	go.yaml.in/yaml/v3 v3.0.6 // indirect
 	golang.org/x/crypto v0.58.0 // indirect
 	golang.org/x/exp v0.0.0-20220303212507-bbda1eaf7a17 // indirect
-	golang.org/x/mod v0.42.0 // indirect
-	golang.org/x/sync v0.24.0 // indirect
 	golang.org/x/sys v0.49.0 // indirect
 	golang.org/x/text v0.43.0 // indirect
 	golang.org/x/time v0.0.0-20210220033141-f8bda1e9f3ba // indirect
-	golang.org/x/tools v0.52.0 // indirect
 	google.golang.org/genproto v0.0.0-20210602131652-f16073e35f0c // indirect
 	google.golang.org/protobuf v1.28.0 // indirect
 	gopkg.in/yaml.v2 v2.4.0 // indirect
 	mellium.im/reader v0.1.0 // indirect
+	mellium.im/sasl v0.3.2 // indirect
+	mellium.im/xmpp v0.23.0 // indirect
 	modernc.org/libc v1.79.0 // indirect
 	modernc.org/mathutil v1.7.1 // indirect
 	modernc.org/memory v1.12.1 // indirect
