@@ -527,7 +527,7 @@ var unavailable = push.PublisherFunc(func(context.Context, *push.Notification) e
 	return errors.New("no answer")
 })
 
-// counts returns the number of messages of which p was notified, by account.
+// counts adds up the field Count of p's notifications, for each account.
 func counts(p *double.Publisher) map[string]int {
 	all := map[string]int{}
 	for _, n := range p.Published() {
