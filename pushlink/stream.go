@@ -332,7 +332,9 @@ func (s *stream) charge(extra time.Duration) {
 	s.unpaid = 0
 	debt := max(time.Until(s.busyUntil), 0) + cost
 	s.busyUntil = time.Now().Add(debt)
-	sleep(s.ctx, debt-time.Second)
+	if debt > time.Second {
+		sleep(s.ctx, debt-time.Second)
+	}
 }
 
 // waive takes the place of charge for an element that the Link has asked for.

@@ -79,15 +79,10 @@ func ConnectFirst(
 		err  error
 	}
 	done := make(chan attempt, len(addrs))
-	next := time.NewTimer(0)
-	defer next.Stop()
 	var failed error
 	for started, running := 0, 0; started < len(addrs) || running > 0; {
-		select {
-		case <-next.C:
-			if started == len(addrs) {
-				continue
-			}
+		var fallback <-chan time.Time
+		if started < len(addrs) {
 			to := addrs[started]
 			go func() {
 				conn, err := connect(ctx, to)
@@ -95,7 +90,10 @@ func ConnectFirst(
 			}()
 			started++
 			running++
-			next.Reset(fallbackDelay)
+			fallback = time.After(fallbackDelay)
+		}
+		select {
+		case <-fallback:
 		case a := <-done:
 			running--
 			if a.err == nil {
@@ -111,7 +109,6 @@ func ConnectFirst(
 			if failed == nil {
 				failed = a.err
 			}
-			next.Reset(0)
 		}
 	}
 	return nil, failed
