@@ -61,12 +61,12 @@ type Client struct {
 
 	login     Login
 	raw, conn net.Conn // conn is raw, or TLS on raw
+	writing   writeLock
 	in        *element.Reader
 	readEnded chan struct{} // closed when reading has ended
 
 	received     chan struct{}         // receives a value for new stanzas and acknowledgements
 	ackRequested chan struct{}         // receives a value when the server sends <r/>
-	ackMu        sync.Mutex            // held while an acknowledgement is sent
 	nonzas       chan *element.Element // receives the answer for Exchange
 
 	// mu guards the fields below.
@@ -176,6 +176,7 @@ func newClient(conn net.Conn, l Login) *Client {
 	c := &Client{
 		login:        l,
 		raw:          conn,
+		writing:      newWriteLock(),
 		readEnded:    make(chan struct{}),
 		received:     make(chan struct{}, 1),
 		ackRequested: make(chan struct{}, 1),
@@ -359,14 +360,7 @@ func (c *Client) open() (*element.Element, error) {
 	return c.expect("features")
 }
 
-func (c *Client) write(es ...*element.Element) error {
-	var b []byte
-	for _, e := range es {
-		b = e.Append(b)
-	}
-	_, err := c.conn.Write(b)
-	return err
-}
+func (c *Client) write(e *element.Element) error { return c.Raw(e.Append(nil)) }
 
 func (c *Client) read() {
 	defer c.raw.Close()
@@ -451,8 +445,9 @@ func (c *Client) Ack() error { return c.sendAck() }
 // sendAck sends the number of received stanzas, followed by the elements in
 // more.
 func (c *Client) sendAck(more ...*element.Element) error {
-	c.ackMu.Lock()
-	defer c.ackMu.Unlock()
+	// The lock is taken first, so that the numbers are written in order.
+	c.writing.lock()
+	defer c.writing.unlock()
 	c.mu.Lock()
 	h := strconv.FormatUint(uint64(c.handled), 10)
 	silent := c.deaf || !c.managed
@@ -460,7 +455,12 @@ func (c *Client) sendAck(more ...*element.Element) error {
 	if silent && len(more) == 0 {
 		return nil
 	}
-	return c.write(append([]*element.Element{element.New(nsSM, "a", "h", h)}, more...)...)
+	b := element.New(nsSM, "a", "h", h).Append(nil)
+	for _, e := range more {
+		b = e.Append(b)
+	}
+	_, err := c.conn.Write(b)
+	return err
 }
 
 func (c *Client) signalReceived() {
@@ -714,6 +714,8 @@ func (c *Client) Abandon() {
 
 // Raw sends bytes unchanged. They are not sent again after a resumption.
 func (c *Client) Raw(b []byte) error {
+	c.writing.lock()
+	defer c.writing.unlock()
 	_, err := c.conn.Write(b)
 	return err
 }
@@ -729,7 +731,7 @@ func (c *Client) Drop() {
 
 // Close ends the session.
 func (c *Client) Close() {
-	c.conn.Write([]byte("</stream:stream>"))
+	c.Raw([]byte("</stream:stream>"))
 	select {
 	case <-c.readEnded:
 	case <-time.After(5 * time.Second):

@@ -33,6 +33,7 @@ type Publish struct {
 type PushService struct {
 	Domain    string
 	conn      net.Conn
+	writing   writeLock
 	in        *element.Reader
 	readEnded chan struct{}
 
@@ -62,6 +63,7 @@ func connect(conn net.Conn, domain, secret string, read func(*PushService)) (*Pu
 	s := &PushService{
 		Domain:    domain,
 		conn:      conn,
+		writing:   newWriteLock(),
 		in:        element.NewReader(conn),
 		readEnded: make(chan struct{}),
 		recorded:  make(chan struct{}, 1),
@@ -162,7 +164,7 @@ func (s *PushService) read() {
 	defer func() { s.record(answered...) }()
 	for {
 		if len(answered) > 0 && s.in.Buffered() == 0 {
-			if _, err := s.conn.Write(answers); err != nil {
+			if err := s.write(answers); err != nil {
 				return
 			}
 			s.record(answered...)
@@ -274,8 +276,12 @@ func (s *PushService) Next(ctx context.Context) (Publish, error) {
 }
 
 // Send sends a stanza.
-func (s *PushService) Send(st *element.Element) error {
-	_, err := s.conn.Write(st.Append(nil))
+func (s *PushService) Send(st *element.Element) error { return s.write(st.Append(nil)) }
+
+func (s *PushService) write(b []byte) error {
+	s.writing.lock()
+	defer s.writing.unlock()
+	_, err := s.conn.Write(b)
 	return err
 }
 
@@ -332,7 +338,7 @@ func ConnectSink(
 				answers = result.Append(answers)
 				got(attr(iq, "<publish", "node"))
 			}
-			if _, err := conn.Write(answers); err != nil {
+			if err := s.write(answers); err != nil {
 				return
 			}
 		}
