@@ -115,7 +115,7 @@ func (a *app) published() *element.Element {
 // to read all of it.
 func (a *app) send(format string, args ...any) {
 	go fmt.Fprintf(a.conn, format, args...)
-	synctest.Wait()
+	settle()
 }
 
 // next reads an element, which must have the given name.
@@ -162,7 +162,7 @@ func (a *app) connect() {
 func (a *app) drop() {
 	a.read()
 	a.conn.(*tls.Conn).NetConn().Close()
-	synctest.Wait()
+	settle()
 }
 
 // logOut closes the stream, which ends the session.
@@ -171,7 +171,7 @@ func (a *app) logOut() {
 	a.send("</stream:stream>")
 	a.conn.(*tls.Conn).NetConn().Close()
 	a.resumeID = ""
-	synctest.Wait()
+	settle()
 }
 
 // A scramClient is the app's side of SCRAM-SHA-256.

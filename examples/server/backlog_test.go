@@ -15,7 +15,6 @@ import (
 	"sync"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/xmpp-push/push/internal/element"
@@ -75,7 +74,7 @@ func TestBacklogHitsSender(t *testing.T) {
 				w.ok(err)
 				w.ok(phone.Available())
 				romeo, nurse := w.connect("romeo", "balcony"), w.connect("nurse", "n")
-				synctest.Wait()
+				settle()
 				var back func()
 				switch c.state {
 				case "asleep":
@@ -249,10 +248,10 @@ func TestAccountLimits(t *testing.T) {
 		for i := range 3 * maxSessions {
 			w.connect("nurse", fmt.Sprint("r", i)).Drop()
 			if i%10 == 0 {
-				synctest.Wait()
+				settle()
 			}
 		}
-		synctest.Wait()
+		settle()
 		if n := len(w.srv.sessions("nurse")); n > maxSessions {
 			t.Errorf("%d sessions, want at most maxSessions", n)
 		}
@@ -262,7 +261,7 @@ func TestAccountLimits(t *testing.T) {
 			w.ok(w.svc.Send(element.New("", "presence", "type", "subscribe", "from",
 				fmt.Sprint("u", i, "@"+pushDomain), "to", "juliet@localhost")))
 		}
-		synctest.Wait()
+		settle()
 		if n := len(w.srv.accountNamed("juliet").roster); n != maxRequests {
 			t.Errorf("%d subscription requests, want maxRequests", n)
 		}

@@ -436,7 +436,7 @@ func TestUnauthenticatedConnections(t *testing.T) {
 		for range 3000 {
 			pipe(w.srv.ServeClient)
 		}
-		synctest.Wait()
+		settle()
 		juliet, romeo := w.connect("juliet", "phone"), w.connect("romeo", "balcony")
 		_, err := romeo.Chat("juliet@localhost", "hello")
 		w.ok(err)

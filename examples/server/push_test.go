@@ -177,7 +177,7 @@ func TestNodeRevoked(t *testing.T) {
 		romeo.Chat("juliet@localhost", "one")
 		w.published(time.Second, "n1 alert")
 		w.ok(w.svc.Send(revoke(pushDomain)))
-		synctest.Wait()
+		settle()
 		romeo.Chat("juliet@localhost", "two")
 		w.published(time.Second)
 		romeo.Close()
@@ -204,7 +204,7 @@ func TestEnableManyNodes(t *testing.T) {
 			t.Errorf("%d services are remembered, want at most 5", n)
 		}
 		phone.Close()
-		synctest.Wait()
+		settle()
 		st, err = w.srv.push.engine.Inspect(w.ctx(), "juliet@localhost")
 		w.ok(err)
 		if n := len(st.Sessions); n != 0 {

@@ -315,7 +315,7 @@ func neverSilent(t *testing.T, seed uint64) {
 			login(d)
 			d.state = "live"
 		}
-		synctest.Wait()
+		settle()
 		if d.state != before {
 			fmt.Fprintf(&story, "%v: %s is %s\n", time.Since(began), d.name, d.state)
 		}

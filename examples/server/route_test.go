@@ -63,7 +63,7 @@ func TestRouting(t *testing.T) {
 		// Headlines are not stored.
 		w.ok(romeo.Send(element.New("", "message", "type", "headline", "to",
 			"nurse@localhost").Add(element.New("", "body").Add("news"))))
-		synctest.Wait()
+		settle()
 		nurse := w.connect("nurse", "n")
 		w.nothing(nurse, "a headline out of offline storage", func(e *element.Element) bool {
 			return e.Name.Local == "message"
@@ -89,7 +89,7 @@ func TestPriorities(t *testing.T) {
 		prio(low, "1")
 		prio(never, "-1")
 		w.ok(low.EnableCarbons(w.ctx()))
-		synctest.Wait()
+		settle()
 		romeo.Chat("juliet@localhost", "hello")
 		w.ok(high.Body(w.ctx(), "hello"))
 		e, err := low.Receive(w.ctx(), func(e *element.Element) bool {
@@ -120,7 +120,7 @@ func TestOfflineMessageWithCarbon(t *testing.T) {
 		w.ok(err)
 		w.ok(tablet.EnableCarbons(w.ctx()))
 		romeo := w.connect("romeo", "balcony")
-		synctest.Wait()
+		settle()
 		tablet.Deaf()
 		_, err = romeo.Chat("juliet@localhost", "hello")
 		w.ok(err)

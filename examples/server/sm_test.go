@@ -106,7 +106,7 @@ func TestResumeRace(t *testing.T) {
 				phone := w.connect("juliet", "phone")
 				w.ok(phone.EnablePush(w.ctx(), pushDomain, "n1", ""))
 				w.drop(phone)
-				synctest.Wait()
+				settle()
 				romeo.Chat("juliet@localhost", "hello")
 				time.Sleep(after)
 				phone = w.resume(phone)
@@ -137,7 +137,7 @@ func TestRedeliverAfterTimeout(t *testing.T) {
 		phone := w.connect("juliet", "phone")
 		w.drop(phone)
 		romeo.Chat("juliet@localhost/phone", "one")
-		synctest.Wait()
+		settle()
 		romeo.Chat("juliet@localhost", "two") // both resources receive it
 		w.ok(desktop.Body(w.ctx(), "two"))
 		time.Sleep(11 * time.Minute)
@@ -170,10 +170,10 @@ func TestResumeBeforeDisconnect(t *testing.T) {
 		romeo := w.connect("romeo", "balcony")
 		phone := w.connect("juliet", "phone")
 		w.ok(phone.EnablePush(w.ctx(), pushDomain, "n1", ""))
-		synctest.Wait()
+		settle()
 		phone.Deaf()
 		romeo.Chat("juliet@localhost", "one")
-		synctest.Wait()
+		settle()
 		phone.Abandon()
 		n := w.resume(phone)
 		w.ok(n.Body(w.ctx(), "one"))
@@ -195,10 +195,10 @@ func TestConflict(t *testing.T) {
 	bubble(t, func(w *world) {
 		romeo := w.connect("romeo", "balcony")
 		first := w.connect("juliet", "phone")
-		synctest.Wait()
+		settle()
 		first.Deaf()
 		romeo.Chat("juliet@localhost", "one")
-		synctest.Wait()
+		settle()
 		second := w.connect("juliet", "phone")
 		w.ok(second.Body(w.ctx(), "one"))
 		w.ok(first.Body(w.ctx(), "one"))
@@ -253,21 +253,21 @@ func TestClosedUnacknowledged(t *testing.T) {
 		romeo, phone, laptop := w.connect("romeo", "balcony"), w.connect("juliet", "phone"),
 			w.connect("juliet", "laptop")
 		w.ok(phone.EnablePush(w.ctx(), pushDomain, "n1", ""))
-		synctest.Wait()
+		settle()
 		phone.Deaf()
 		w.ok(romeo.Send(element.New("", "iq", "type", "get", "id", "q", "to",
 			phone.JID).Add(element.New(nsPing, "ping"))))
-		synctest.Wait()
+		settle()
 		phone.Close()
 		w.published(time.Second) // a request is useless without the session
 
 		phone = w.connect("juliet", "phone")
-		synctest.Wait()
+		settle()
 		phone.Deaf()
 		_, err := romeo.Chat("juliet@localhost", "Hi")
 		w.ok(err)
 		w.ok(laptop.Body(w.ctx(), "Hi"))
-		synctest.Wait()
+		settle()
 		phone.Close()
 		w.published(time.Second, "n1 alert")
 		laptop.Close()
@@ -327,7 +327,7 @@ func TestResumeConcurrently(t *testing.T) {
 			}()
 		}
 		listen(conn)
-		synctest.Wait()
+		settle()
 		mu.Lock()
 		_, id, _ = strings.Cut(said[conn].text, "<enabled xmlns='urn:xmpp:sm:3' resume='true' id='")
 		mu.Unlock()
@@ -380,7 +380,7 @@ func TestResumptionWithALowerCount(t *testing.T) {
 		w := newWorld(t, 1)
 		phone := w.connect("juliet", "phone")
 		w.drop(phone)
-		synctest.Wait()
+		settle()
 		a := w.srv.accountNamed("juliet")
 		a.mu.Lock()
 		a.sessions[0].sm.acked += 10 // the client has forgotten these
@@ -410,7 +410,8 @@ func TestSuccessor(t *testing.T) {
 				_, other := connect("other")
 				dead, _ := connect("first")
 				romeo := w.connect("romeo", "balcony")
-				if synctest.Wait(); noticed {
+				settle()
+				if noticed {
 					dead.Drop()
 				} else {
 					dead.Abandon()

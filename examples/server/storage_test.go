@@ -556,7 +556,7 @@ func TestMessageDuringStopRingsAfterRestart(t *testing.T) {
 			return "", ""
 		})
 		write("romeo@localhost")
-		synctest.Wait()
+		synctest.Wait() // the stop must be in the same millisecond
 		start()
 		time.Sleep(time.Hour)
 		var rung []string

@@ -152,7 +152,7 @@ func TestComponentMessageIsAtomic(t *testing.T) {
 		w := newWorld(t, 1)
 		phone := w.connect("juliet", "phone")
 		w.drop(phone)
-		synctest.Wait()
+		settle()
 		for i := range 200 {
 			w.ok(w.svc.Send(element.New("", "message", "type", "chat", "from", pushDomain, "to",
 				"juliet@localhost").Add(element.New("", "body").Add("x"))))

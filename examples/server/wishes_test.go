@@ -65,7 +65,7 @@ func TestWishes(t *testing.T) {
 				p.Add(element.New("", "show").Add(what))
 			}
 			w.ok(c.Send(p))
-			synctest.Wait() // other clients have their own connections
+			settle() // other clients have their own connections
 		}
 		chat(romeo, "one")
 		w.published(time.Minute)

@@ -142,9 +142,17 @@ func (w *world) resume(c *peer.Client) *peer.Client {
 	return n
 }
 
+// settle waits until the server has handled what it has received. synctest.Wait
+// would not be enough: stanzas wait for the database, whose writer sleeps for
+// two milliseconds after a large batch. The size of a batch depends on chance.
+func settle() {
+	time.Sleep(20 * time.Millisecond)
+	synctest.Wait()
+}
+
 // drop ends a client's connection when no stanza is in flight.
 func (w *world) drop(c *peer.Client) {
-	synctest.Wait()
+	settle()
 	c.Drop()
 }
 
@@ -366,7 +374,7 @@ func befriend(w *world, a *peer.Client, nameA string, b *peer.Client, nameB stri
 		})
 		w.ok(err)
 	}
-	synctest.Wait()
+	settle()
 }
 
 // bubble runs a test in virtual time with the accounts juliet, romeo and nurse.
