@@ -110,6 +110,9 @@ func (a *accountState) removeIfIdle() {
 	if a.removed || len(a.sessions) > 0 || a.steps != nil || a.tickAt != 0 {
 		return
 	}
+	if a.losses != nil { // a closing Host plans no tick, but must find them
+		return
+	}
 	a.removed = true
 	s := a.host.accounts.lockShard(a.jid)
 	defer s.mu.Unlock()
