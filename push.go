@@ -552,7 +552,8 @@ type Observer struct {
 	// called Handle, which saves a goroutine for each event. The observers of
 	// package trace, pushhttp and metrics/prometheus set it.
 	//
-	// If Decided blocks nevertheless, it blocks its caller. If it calls
+	// That goroutine can also make other pending calls about the account. If a
+	// function blocks nevertheless, it blocks its caller. If it calls
 	// runtime.Goexit, it ends that goroutine. Panics are recovered as usual.
 	// After HookTimeout, the Engine continues with other events of the account.
 	// Until the function returns, the Engine treats the Observer as if Quick

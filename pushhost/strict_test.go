@@ -1026,7 +1026,7 @@ func TestMovedSessionIsFreed(t *testing.T) {
 		s := w.login("phone")
 		s.Move()
 		moved := weak.Make(s)
-		synctest.Wait()
+		time.Sleep(time.Second) // the runtime keeps a worker's timer until it is due
 		runtime.GC()
 		require.Nil(w, moved.Value())
 	})

@@ -272,8 +272,9 @@ func hasFrame(name string) bool {
 	return strings.Contains(string(debug.Stack()), name+"(")
 }
 
-// TestQuickObserverCallsGoexit lets a quick Observer end the goroutine of a
-// publish. Each message must still be sent once, and Close must not wait.
+// TestQuickObserverCallsGoexit lets a quick Observer end the goroutine that
+// reports a publish. Each message must still be sent once, and Close must not
+// wait.
 func TestQuickObserverCallsGoexit(t *testing.T) {
 	for _, function := range []string{"Sent", "Replied"} {
 		for name, cfg := range map[string]Config{
@@ -296,7 +297,8 @@ func TestQuickObserverCallsGoexit(t *testing.T) {
 						e := newEngine(t, cfg)
 						handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
 						for i := range 3 {
-							handle(t, e,
+							// The Observer can end the goroutine of Handle too.
+							go e.Handle(t.Context(),
 								Offline{Account: juliet, Stanza: message(fmt.Sprint("m", i))})
 							pass(2 * time.Hour)
 							assert.Len(t, svc.Published(), i+1)
