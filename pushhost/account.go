@@ -22,6 +22,7 @@ type accountState struct {
 	// mu guards the fields below, and the fields of the account's sessions.
 	mu       sync.Mutex
 	removed  bool          // set when the account is no longer in Host.accounts
+	closed   bool          // set by shutDown; no tick is planned after that
 	sessions []*Session    // oldest first
 	steps    *steps        // nil if no step is pending or running
 	losses   *losses       // nil if no step has failed lately
@@ -110,9 +111,6 @@ func (a *accountState) removeIfIdle() {
 	if a.removed || len(a.sessions) > 0 || a.steps != nil || a.tickAt != 0 {
 		return
 	}
-	if a.losses != nil { // a closing Host plans no tick, but must find them
-		return
-	}
 	a.removed = true
 	s := a.host.accounts.lockShard(a.jid)
 	defer s.mu.Unlock()
@@ -126,7 +124,7 @@ func (a *accountState) removeIfIdle() {
 // is often called with nothing to do.
 func (a *accountState) tickBy(at time.Duration) {
 	isPlanned := a.tickAt != 0 && a.tickAt <= at
-	if isPlanned || a.host.closed.Load() {
+	if isPlanned || a.closed {
 		return
 	}
 	a.tickAt = at
@@ -164,6 +162,7 @@ func (a *accountState) tick() {
 func (a *accountState) shutDown() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	a.closed = true
 	for _, s := range slices.Clone(a.sessions) {
 		if s.stored {
 			s.reportBeforeLeaving()
