@@ -233,6 +233,7 @@ func TestQuickObserver(t *testing.T) {
 					}}})
 			handle(t, e, SessionOpen{Session: phoneSession},
 				PushEnable{Session: phoneSession, Key: phone})
+			synctest.Wait() // the call would follow earlier ones in their goroutine
 			held := true
 			go func() {
 				_, _ = e.Handle(context.Background(),
