@@ -91,3 +91,6 @@ func (h *Host) LargestCheck() int {
 	defer c.mu.Unlock()
 	return max(len(c.messages), len(c.archived), len(c.accounts), len(c.unclosed))
 }
+
+// BeginClose does what Close does before it lists the accounts.
+func (h *Host) BeginClose() { h.closed.Store(true) }

@@ -755,9 +755,18 @@ func TestDeletedDeviceFallsSilent(t *testing.T) {
 }
 
 func TestCloseReportsLostRemoval(t *testing.T) {
-	inCluster(t, func(w *world) {
-		w.failWith(errNoMajority)
-		w.Raise(push.AccountRemoved{Account: juliet})
-		require.ErrorContains(w, w.Close(w.Context()), "removals that have not been made")
-	})
+	for _, failsAsCloseBegins := range []bool{false, true} {
+		inCluster(t, func(w *world) {
+			w.answerWith(func(context.Context, push.Event) error {
+				time.Sleep(time.Second)
+				return errNoMajority
+			})
+			w.Raise(push.AccountRemoved{Account: juliet})
+			if failsAsCloseBegins {
+				w.BeginClose()
+				time.Sleep(2 * time.Second)
+			}
+			require.ErrorContains(w, w.Close(w.Context()), "removals that have not been made")
+		})
+	}
 }
