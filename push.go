@@ -552,12 +552,12 @@ type Observer struct {
 	// called Handle, which saves a goroutine for each event. The observers of
 	// package trace, pushhttp and metrics/prometheus set it.
 	//
-	// That goroutine can also make other pending calls about the account. If a
-	// function blocks nevertheless, it blocks its caller. If it calls
-	// runtime.Goexit, it ends that goroutine. Panics are recovered as usual.
-	// After HookTimeout, the Engine continues with other events of the account.
-	// Until the function returns, the Engine treats the Observer as if Quick
-	// were not set.
+	// Handle can also make other calls about the account that are pending, such
+	// as one of Sent. If a function blocks although Quick is set, it blocks its
+	// caller. If it calls runtime.Goexit, it ends its caller's goroutine.
+	// Panics are recovered as usual. After HookTimeout, the Engine continues
+	// with other events of the account. Until the function returns, the Engine
+	// treats the Observer as if Quick were not set.
 	Quick bool
 	// Started is called once by New, before any other function. An Observer
 	// that is used for several Engines, one after another, must then forget all
