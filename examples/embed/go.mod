@@ -2,7 +2,7 @@ module github.com/xmpp-push/push/examples/embed
 
 go 1.26.0
 
-require github.com/xmpp-push/push v0.0.0-20261227091439-43830a8f73fe
+require github.com/xmpp-push/push v0.0.0-20261227094616-81e4c31d2a8e
 
 require (
 	golang.org/x/crypto v0.58.0 // indirect

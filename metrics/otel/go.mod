@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20261227091439-43830a8f73fe
+	github.com/xmpp-push/push v0.0.0-20261227094616-81e4c31d2a8e
 	go.opentelemetry.io/otel v1.47.0
 	go.opentelemetry.io/otel/metric v1.47.0
 	go.opentelemetry.io/otel/sdk v1.47.0
