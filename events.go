@@ -504,8 +504,9 @@ func (AffiliationNone) event() {}
 
 func (AccountRemoved) event() {}
 
-// This part checks and copies events, and says what the Engine needs to decide
-// them.
+// This part reads, copies and checks events of any type. It does so with
+// switches instead of methods, because an event escapes to the heap if one of
+// its methods is called through the interface.
 
 // needs is a set of flags. They say what the Engine needs to decide an event,
 // and what the event can change.
@@ -527,10 +528,9 @@ const (
 )
 
 // subjectAndNeeds returns the subject of ev, and what the Engine needs to
-// decide ev. It does not call ev.Subject, because every event would then escape
-// to the heap.
+// decide ev.
 func subjectAndNeeds(ev Event) (SessionID, needs) {
-	switch e := ev.(type) {
+	switch e := upToDate(ev).(type) {
 	case SessionOpen:
 		return e.Session, addsAccount
 	case SessionRestored:
@@ -565,8 +565,6 @@ func subjectAndNeeds(ev Event) (SessionID, needs) {
 		return SessionID{Account: e.Account}, needsRegistrations
 	case RoomMessage:
 		return SessionID{Account: e.Account}, needsRegistrations
-	case Groupchat:
-		return SessionID{Account: e.Account}, needsRegistrations
 	case Ping:
 		return SessionID{Account: e.Account}, needsRegistrations
 	case AffiliationNone:
@@ -577,13 +575,37 @@ func subjectAndNeeds(ev Event) (SessionID, needs) {
 	return SessionID{}, 0
 }
 
-// copyEvent returns a copy of ev on the heap. Because of this copy, the events
-// that are passed to Handle need not escape to the heap. The result is nil if
-// ev is not one of the structs of this package.
+// stanzasOf returns the stanzas of ev, which the caller must not modify. It is
+// inlined, so it allocates nothing unless the caller keeps the result.
+func stanzasOf(ev Event) []Stanza {
+	switch e := upToDate(ev).(type) {
+	case AckDelayed:
+		return e.Stanzas
+	case HibernationStart:
+		return e.Stanzas
+	case StanzaQueued:
+		return []Stanza{e.Stanza}
+	case ArchiveAdded:
+		return []Stanza{e.Stanza}
+	case Offline:
+		return []Stanza{e.Stanza}
+	case RoomMessage:
+		return []Stanza{e.Stanza}
+	default:
+		return nil
+	}
+}
+
+// copyEvent returns a copy of ev that shares no slice with it. Each stanza is
+// replaced with the result of edit. The result is nil if ev is not one of the
+// structs of this package.
 //
-// If edit is nil, the copy shares its slices with ev. Otherwise it is a deep
-// copy, in which each stanza is replaced with the result of edit.
-func copyEvent(ev Event, edit stanzaEdit) Event {
+// Each type has a case of its own, because a shared case would return ev
+// itself. Every event that is passed to Handle would then escape to the heap.
+func copyEvent(ev Event, edit func(Stanza) Stanza) Event {
+	if edit == nil {
+		edit = unedited
+	}
 	switch e := ev.(type) {
 	case SessionOpen:
 		return e
@@ -592,17 +614,15 @@ func copyEvent(ev Event, edit stanzaEdit) Event {
 	case SessionClose:
 		return e
 	case PushEnable:
-		if edit != nil {
-			e.Options = cloneFields(e.Options)
-		}
+		e.Options = cloneFields(e.Options)
 		return e
 	case PushDisable:
 		return e
 	case AckDelayed:
-		e.Stanzas = edit.applyToAll(e.Stanzas)
+		e.Stanzas = copyStanzas(e.Stanzas, edit)
 		return e
 	case Acknowledged:
-		e.IDs = cloneIf(edit != nil, e.IDs)
+		e.IDs = slices.Clone(e.IDs)
 		return e
 	case SessionActive:
 		return e
@@ -613,28 +633,28 @@ func copyEvent(ev Event, edit stanzaEdit) Event {
 	case ChatChanged:
 		return e
 	case HibernationStart:
-		e.Stanzas = edit.applyToAll(e.Stanzas)
+		e.Stanzas = copyStanzas(e.Stanzas, edit)
 		return e
 	case StanzaQueued:
-		edit.apply(&e.Stanza)
+		e.Stanza = edit(e.Stanza)
 		return e
 	case HibernationEnd:
 		return e
 	case ArchiveAdded:
-		edit.apply(&e.Stanza)
+		e.Stanza = edit(e.Stanza)
 		return e
 	case Offline:
-		edit.apply(&e.Stanza)
+		e.Stanza = edit(e.Stanza)
 		return e
 	case RoomMessage:
-		edit.apply(&e.Stanza)
-		e.Joined = cloneIf(edit != nil, e.Joined)
+		e.Stanza = edit(e.Stanza)
+		e.Joined = slices.Clone(e.Joined)
 		return e
-	case Groupchat:
-		edit.apply(&e.Stanza)
+	case Groupchat: // an Observer gets the event that the host has raised
+		e.Stanza = edit(e.Stanza)
 		return e
 	case Ping:
-		e.Registrations = cloneIf(edit != nil, e.Registrations)
+		e.Registrations = slices.Clone(e.Registrations)
 		return e
 	case AffiliationNone:
 		return e
@@ -644,33 +664,15 @@ func copyEvent(ev Event, edit stanzaEdit) Event {
 	return nil
 }
 
-// stanzaEdit changes a stanza for copyEvent. A nil stanzaEdit changes nothing.
-type stanzaEdit func(Stanza) Stanza
-
-// unedited makes copyEvent return a deep copy without changes.
+// unedited is the edit for copyEvent that changes nothing.
 func unedited(st Stanza) Stanza { return st }
 
-func (edit stanzaEdit) apply(st *Stanza) {
-	if edit != nil {
-		*st = edit(*st)
-	}
-}
-
-// applyToAll returns an edited copy of stanzas, or stanzas itself if edit is
-// nil.
-func (edit stanzaEdit) applyToAll(stanzas []Stanza) []Stanza {
-	stanzas = cloneIf(edit != nil, stanzas)
-	for i := range stanzas {
-		edit.apply(&stanzas[i])
+func copyStanzas(stanzas []Stanza, edit func(Stanza) Stanza) []Stanza {
+	stanzas = slices.Clone(stanzas)
+	for i, st := range stanzas {
+		stanzas[i] = edit(st)
 	}
 	return stanzas
-}
-
-func cloneIf[T any](clone bool, list []T) []T {
-	if clone {
-		return slices.Clone(list)
-	}
-	return list
 }
 
 // missingField returns the name of a required field that ev lacks, or "". It
@@ -708,7 +710,7 @@ func CheckEvent(ev Event) error {
 	switch {
 	case ev == nil:
 		return fmt.Errorf("%w: the event is nil", ErrEvent)
-	case subject.Account == "" && copyEvent(ev, nil) == nil:
+	case subject.Account == "" && copyEvent(ev, unedited) == nil:
 		return fmt.Errorf("%w: %v is not an event of this package; pass a struct such as "+
 			"push.SessionOpen{…}, not a pointer to it", ErrEvent, reflect.TypeOf(ev).String())
 	case subject.Account == "":

@@ -55,6 +55,15 @@ func (e Groupchat) Subject() SessionID { return SessionID{Account: e.Account} }
 
 func (Groupchat) event() {}
 
+// upToDate returns the event that has replaced ev, or ev itself if it is not
+// deprecated. It is inlined, so the new event is not allocated.
+func upToDate(ev Event) Event {
+	if e, ok := ev.(Groupchat); ok {
+		return RoomMessage{Account: e.Account, Stanza: e.Stanza}
+	}
+	return ev
+}
+
 // AppendIQ does the same as AppendStanza.
 //
 // Deprecated: Use [Notification.AppendStanza]. Not every result is an IQ.
