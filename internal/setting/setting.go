@@ -4,6 +4,7 @@ package setting
 
 import (
 	"errors"
+	"flag"
 	"fmt"
 	"iter"
 	"math"
@@ -132,20 +133,51 @@ func parseNumber(kind reflect.Kind, text string) (int64, error) {
 	if IsNo(text) {
 		return 0, nil
 	}
-	word := strings.ToLower(strings.TrimSpace(text))
-	if kind == reflect.Int {
-		n, err := strconv.ParseInt(word, 10, strconv.IntSize)
-		if err != nil {
-			return 0, fmt.Errorf("must be a whole number, not %.64q", text)
-		}
-		return n, nil
+	if kind != reflect.Int {
+		d, err := ParseDuration(text)
+		return int64(d), err
 	}
-	d, ok := parseDuration(word)
+	n, err := strconv.ParseInt(strings.TrimSpace(text), 10, strconv.IntSize)
+	if err != nil {
+		return 0, fmt.Errorf("must be a whole number, not %.64q", text)
+	}
+	return n, nil
+}
+
+// ParseDuration reads a duration, such as "90s" or "3 days". The text of an
+// error continues a sentence that begins with the name of the setting.
+func ParseDuration(text string) (time.Duration, error) {
+	if d, err := time.ParseDuration(text); err == nil { // such as "0", which has no unit
+		return d, nil
+	}
+	d, ok := parseDuration(strings.ToLower(strings.TrimSpace(text)))
 	if !ok {
 		return 0, fmt.Errorf("must be a duration with a unit, such as 30s, 5m, 12h or 3d, "+
 			"not %.64q", text)
 	}
-	return int64(d), nil
+	return d, nil
+}
+
+// DurationVar is like f.DurationVar, but the flag accepts the same durations as
+// a setting. The exception is the unit M: with "purge -older 6M", somebody who
+// means months would delete nearly everything.
+func DurationVar(f *flag.FlagSet, p *time.Duration, name string, value time.Duration,
+	usage string) {
+	*p = value
+	f.Var((*durationFlag)(p), name, usage)
+}
+
+type durationFlag time.Duration
+
+func (d *durationFlag) String() string { return time.Duration(*d).String() }
+
+func (d *durationFlag) Set(text string) error {
+	if strings.HasSuffix(text, "M") {
+		return errors.New("write m for minutes, or 30d for a month")
+	}
+	value, err := ParseDuration(text)
+	*d = durationFlag(value)
+	return err
 }
 
 const day = 24 * time.Hour
