@@ -62,8 +62,8 @@ func (c *cli) importFile(ctx context.Context, s *sqlstore.Store, name string, wr
 	if err != nil {
 		return fmt.Errorf("nothing was changed:\n%w", err)
 	}
-	c.printf("%s has %d registrations: %d to add, %d to replace, %d already stored",
-		name, total, len(p)-n[replaces], n[replaces], n[isStored])
+	c.printf("%s has %s: %d to add, %d to replace, %d already stored",
+		name, plural(total, "registration"), len(p)-n[replaces], n[replaces], n[isStored])
 	if n[isOutdated] > 0 {
 		c.printf(", %d older than the stored ones", n[isOutdated])
 	}
@@ -79,7 +79,7 @@ func (c *cli) importFile(ctx context.Context, s *sqlstore.Store, name string, wr
 	if err := s.ImportFrom(ctx, p.choose(c.read(ctx, "importing", file))); err != nil {
 		return err
 	}
-	c.printf("%d registrations written to the database\n%s\n", len(p), announced)
+	c.printf("%s written to the database\n%s\n", plural(len(p), "registration"), announced)
 	return nil
 }
 

@@ -17,9 +17,12 @@
 // The command list leaves out the publish options, because they are secret.
 // Without a node, delete deletes all registrations of the account at the
 // service. The command revive is for registrations that a fault of the push
-// service has disabled. The command restore reads a backup of any database, or
-// a copy of an SQLite database. Without -write, the command import only prints
-// what it would do. The README of package sqlstore describes its file.
+// service has disabled. Without -write, the command import only prints what it
+// would do. The README of package sqlstore describes its file.
+//
+// The command backup replaces only an empty file or a backup, which it keeps
+// under another name. The command restore reads a backup of any database, or a
+// copy of an SQLite database. It first saves the current data in a new file.
 //
 // Servers with a sqlite.Listener or postgres.Listener notice a change at once.
 // Other servers notice it within minutes, when they read the account again.
@@ -35,6 +38,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"encoding/hex"
@@ -58,7 +62,7 @@ import (
 )
 
 const synopsis = `Usage:
-       pushstore [flags] list|purge [-account A] [-service S] [-older 720h] [-disabled]
+       pushstore [flags] list|purge [-account A] [-service S] [-older 30d] [-disabled]
        pushstore [flags] delete ACCOUNT SERVICE [NODE]
        pushstore [flags] revive -service S [-cause CONDITION] [-since 24h]
        pushstore [flags] backup|restore FILE
@@ -106,6 +110,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if c.flags.NArg() == 0 {
 		return c.usage("no command")
 	}
+	c.prefix = cmp.Or(c.prefix, "push_") // as in sqlstore.Options
 	command := c.flags.Arg(0)
 	args = c.flags.Args()[1:]
 	switch command {

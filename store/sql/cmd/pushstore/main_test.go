@@ -103,7 +103,7 @@ func testCommands(t *testing.T, database string) {
 		"account":  {[]string{"-account", "juliet@example.com"}, 2},
 		"service":  {[]string{"-service", "other.example.net"}, 1},
 		"disabled": {[]string{"-disabled"}, 1},
-		"older":    {[]string{"-older", "60h"}, 2},
+		"older":    {[]string{"-older", "2.5d"}, 2},
 		"both":     {[]string{"-older", "60h", "-service", "push.example.net"}, 1},
 	} {
 		if got := count(c.filter...); got != c.want {
@@ -186,6 +186,7 @@ func TestUsage(t *testing.T) {
 		{"-database", file, "purge", "-account", "", "-service", "push.example.net"},
 		{"-database", file, "revive", "-service", "push.example.net", "now"},
 		{"-database", file, "purge", "-account", "juliet@example.com", "-older", "-720h"},
+		{"-database", file, "purge", "-older", "6M"},
 		{"-database", file, "revive", "-service", "push.example.net", "-since", "-24h"},
 	} {
 		if out, err := command(t, args...); !errors.Is(err, errUsage) || out == "" {

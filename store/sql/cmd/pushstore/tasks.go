@@ -11,7 +11,6 @@ import (
 	"io"
 	"maps"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -19,8 +18,8 @@ import (
 	"mellium.im/xmpp/jid"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/setting"
 	"github.com/xmpp-push/push/store/sql"
-	"github.com/xmpp-push/push/store/sql/sqlite"
 )
 
 // This file turns the arguments of each command into a task.
@@ -134,7 +133,7 @@ func (c *cli) purgeTask(args []string) (task, error) {
 			return errors.New(
 				"purge needs at least one of -account, -service, -older and -disabled")
 		}
-		c.printf("%d registrations deleted\n", n)
+		c.printf("%s deleted\n", plural(n, "registration"))
 		return err
 	}
 	return task{run: run, step: "deleting", announces: true}, nil
@@ -146,17 +145,17 @@ func (c *cli) parseFilter(flags *flag.FlagSet, args []string) (sqlstore.Filter, 
 	account := flags.String("account", "", "bare `JID`")
 	service := flags.String("service", "", "`JID` of the push service")
 	flags.BoolVar(&f.Disabled, "disabled", false, "only registrations that errors disabled")
-	older := flags.Duration("older", 0,
+	var older time.Duration
+	setting.DurationVar(flags, &older, "older", 0,
 		"only registrations without an enable or a successful publish for this `time`")
 	if err := c.parseFlags(flags, args); err != nil {
 		return f, err
 	}
-	if *older < 0 { // purge would ignore a negative value and delete more
-		return f, c.refuse(
-			"-older is negative; write 720h for registrations that are older than 30 days")
+	if older < 0 { // purge would ignore a negative value and delete more
+		return f, c.refuse("-older is negative; write 30d for older than 30 days")
 	}
-	if *older > 0 {
-		f.Before = time.Now().Add(-*older)
+	if older > 0 {
+		f.Before = time.Now().Add(-older)
 	}
 	if *account != "" {
 		j, err := parseJID(*account)
@@ -200,7 +199,7 @@ func (c *cli) deleteTask(args []string) (task, error) {
 	}
 	run := func(ctx context.Context, s *sqlstore.Store) error {
 		removed, err := s.Remove(ctx, account.Bare().String(), key)
-		c.printf("%d registrations deleted\n", len(removed))
+		c.printf("%s deleted\n", plural(len(removed), "registration"))
 		if err == nil && len(removed) == 0 {
 			return push.ErrNotRegistered
 		}
@@ -214,14 +213,16 @@ func (c *cli) reviveTask(args []string) (task, error) {
 	service := flags.String("service", "", "`JID` of the push service")
 	cause := flags.String("cause", "",
 		"only registrations disabled by this error `condition`, such as forbidden")
-	since := flags.Duration("since", 0, "only registrations disabled within this `time`")
+	var since time.Duration
+	setting.DurationVar(flags, &since, "since", 0,
+		"only registrations disabled within this `time`")
 	if err := c.parseFlags(flags, args); err != nil {
 		return task{}, err
 	}
 	if *service == "" {
 		return task{}, c.refuse("revive needs -service")
 	}
-	if *since < 0 {
+	if since < 0 {
 		return task{}, c.refuse("-since is negative; write 24h for the last day")
 	}
 	j, err := parseJID(*service)
@@ -233,12 +234,12 @@ func (c *cli) reviveTask(args []string) (task, error) {
 	if _, condition, ok := strings.Cut(*cause, "/"); ok {
 		r.Cause = condition
 	}
-	if *since > 0 {
-		r.Since = time.Now().Add(-*since)
+	if since > 0 {
+		r.Since = time.Now().Add(-since)
 	}
 	run := func(ctx context.Context, s *sqlstore.Store) error {
 		accounts, err := s.Revive(ctx, r)
-		c.printf("%d accounts have registrations that are enabled again\n", len(accounts))
+		c.printf("%s with registrations that are enabled again\n", plural(len(accounts), "account"))
 		if err == nil && len(accounts) == 0 {
 			return c.printCauses(ctx, s, r.Service)
 		}
@@ -261,55 +262,10 @@ func (c *cli) printCauses(ctx context.Context, s *sqlstore.Store, service string
 		c.printf("No registration at %s is disabled.\n", service)
 	}
 	for _, cause := range slices.Sorted(maps.Keys(causes)) {
-		c.printf("%d registrations at %s were disabled by %q; see -cause and -since\n",
-			causes[cause], service, cause)
+		c.printf("%q has disabled %s at %s; see -cause and -since\n",
+			cause, plural(causes[cause], "registration"), service)
 	}
 	return nil
-}
-
-func (c *cli) backupTask(args []string) (task, error) {
-	file, err := c.parseFile("backup", args)
-	if err != nil {
-		return task{}, err
-	}
-	run := func(ctx context.Context, s *sqlstore.Store) error {
-		n, err := backup(ctx, s, file, c.prefix)
-		if err != nil {
-			return err
-		}
-		c.printf("%d registrations written to %s\n", n, file)
-		return nil
-	}
-	return task{run: run, step: "copying", onlyReads: true}, nil
-}
-
-func (c *cli) restoreTask(args []string) (task, error) {
-	file, err := c.parseFile("restore", args)
-	if err != nil {
-		return task{}, err
-	}
-	run := func(ctx context.Context, s *sqlstore.Store) error {
-		n, err := restore(ctx, s, file, c.prefix)
-		if err != nil {
-			return err
-		}
-		c.printf("%d registrations written to the database\n", n)
-		return nil
-	}
-	// The operator may have moved a damaged database away.
-	missing := isMissingFile(c.database)
-	return task{run: run, step: "restoring", creates: missing, announces: true}, nil
-}
-
-// parseFile returns the argument of backup or restore.
-func (c *cli) parseFile(command string, args []string) (string, error) {
-	if !isOneWord(args) {
-		return "", c.usage(command + " needs a FILE, and accepts no flags")
-	}
-	if sameFile(c.database, args[0]) {
-		return "", fmt.Errorf("%s is the database itself", args[0])
-	}
-	return args[0], nil
 }
 
 func (c *cli) importTask(args []string) (task, error) {
@@ -333,8 +289,20 @@ func (c *cli) importTask(args []string) (task, error) {
 
 func (c *cli) reseal(ctx context.Context, s *sqlstore.Store) error {
 	n, err := s.Reseal(ctx)
-	c.printf("%d rows encrypted again\n", n)
+	if c.keys.Current == "" {
+		c.printf("%s decrypted, because -current names no key\n", plural(n, "row"))
+	} else {
+		c.printf("%s encrypted again\n", plural(n, "row"))
+	}
 	return err
+}
+
+// plural returns a number with its noun, such as "2 rows".
+func plural(n int, noun string) string {
+	if n == 1 {
+		return "1 " + noun
+	}
+	return fmt.Sprintf("%d %ss", n, noun)
 }
 
 // parseJID parses a JID. It also accepts an xmpp URI, and surrounding spaces
@@ -406,103 +374,4 @@ func makeKey(file string) error {
 	}
 	_, err = fmt.Fprintln(f, hex.EncodeToString(key))
 	return errors.Join(err, f.Close())
-}
-
-// backup writes all data of a Store to an SQLite file. An existing file is only
-// replaced when the new one is complete. backup returns the number of
-// registrations.
-func backup(ctx context.Context, s *sqlstore.Store, file, prefix string) (int, error) {
-	dir, err := os.MkdirTemp(filepath.Dir(file), ".pushstore")
-	if err != nil {
-		return 0, err
-	}
-	defer os.RemoveAll(dir)
-	made := filepath.Join(dir, "push.db")
-	registrations, err := withFile(ctx, made, prefix, func(to *sqlstore.Store) (int, error) {
-		return to.Replace(ctx, s)
-	})
-	if err != nil {
-		return 0, err
-	}
-	// SQLite would apply the log of an earlier database to the new file.
-	if err := os.Remove(file + "-wal"); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return 0, err
-	}
-	return registrations, os.Rename(made, file)
-}
-
-// restore replaces all data of a Store with the data of a file, and does not
-// change the file. If there is a write-ahead log beside the file, restore reads
-// the log too. It returns the number of registrations.
-func restore(ctx context.Context, s *sqlstore.Store, file, prefix string) (int, error) {
-	dir, err := os.MkdirTemp("", "pushstore")
-	if err != nil {
-		return 0, err
-	}
-	defer os.RemoveAll(dir)
-	copied := filepath.Join(dir, "push.db")
-	if err := copyFile(copied, file); err != nil {
-		return 0, err
-	}
-	if err := copyFile(copied+"-wal", file+"-wal"); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return 0, err
-	}
-	db, err := sqlite.Open(copied)
-	if err != nil {
-		return 0, err
-	}
-	tables := 0
-	err = db.QueryRowContext(
-		ctx, "SELECT count(*) FROM sqlite_master WHERE type = 'table' AND name = $1",
-		prefix+"registrations",
-	).Scan(&tables)
-	if err = errors.Join(err, db.Close()); err != nil {
-		return 0, fmt.Errorf("%s: %w", file, err)
-	}
-	if tables == 0 {
-		return 0, fmt.Errorf(
-			"%s has no registrations with the prefix %q; nothing was changed", file, prefix,
-		)
-	}
-	return withFile(ctx, copied, prefix, func(from *sqlstore.Store) (int, error) {
-		return s.Replace(ctx, from)
-	})
-}
-
-// withFile opens an SQLite file, upgrades its tables, and calls f with its
-// Store.
-func withFile(
-	ctx context.Context, file, prefix string, f func(*sqlstore.Store) (int, error),
-) (n int, err error) {
-	db, err := sqlite.Open(file)
-	if err != nil {
-		return 0, err
-	}
-	defer func() { err = errors.Join(err, db.Close()) }()
-	s, err := sqlstore.Open(ctx, db, sqlstore.SQLite,
-		&sqlstore.Options{Prefix: prefix, CacheSize: -1})
-	if err != nil {
-		return 0, err
-	}
-	return f(s)
-}
-
-func copyFile(dst, src string) error {
-	r, err := os.Open(src)
-	if err != nil {
-		return err
-	}
-	defer r.Close()
-	w, err := os.OpenFile(dst, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = io.Copy(w, r)
-	return errors.Join(err, w.Close())
-}
-
-func sameFile(a, b string) bool {
-	infoA, errA := os.Stat(a)
-	infoB, errB := os.Stat(b)
-	return errA == nil && errB == nil && os.SameFile(infoA, infoB)
 }

@@ -6,9 +6,13 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/regtest"
@@ -102,6 +106,7 @@ func TestRunningServer(t *testing.T) {
 }
 
 func testRunningServer(t *testing.T, database string) {
+	t.Chdir(t.TempDir()) // restore writes a file there
 	e, _ := server(t, database)
 	phone := push.SessionID{Account: juliet, ID: "s1"}
 	handle := func(ev push.Event) {
@@ -150,12 +155,12 @@ func testRunningServer(t *testing.T, database string) {
 	eventually(t, "after refusals the server has", "n1(off) n2(off)", has)
 	if out := must(t, "-database", database, "revive", "-service", "push.example.net", "-cause",
 		"not-authorized"); !strings.Contains(out,
-		`1 registrations at push.example.net were disabled by "forbidden"`) {
+		`"forbidden" has disabled 1 registration at push.example.net`) {
 		t.Errorf("revive without a match printed %s", out)
 	}
 	if out := must(t, "-database", database, "revive", "-service", "push.example.net", "-cause",
-		"auth/forbidden", "-since", "1h"); !strings.HasPrefix(out, "1 accounts") {
-		t.Errorf("revive printed %s, want 1 accounts", out)
+		"auth/forbidden", "-since", "3d"); !strings.HasPrefix(out, "1 account ") {
+		t.Errorf("revive printed %s, want 1 account", out)
 	}
 	eventually(t, "after revive the server has", "n1(off) n2", has)
 	must(t, "-database", database, "import", "-write",
@@ -203,19 +208,6 @@ func TestRestoreAfterKill(t *testing.T) {
 	if got := nodes(filepath.Join(dir, "new.db")); got != "yesterday today" {
 		t.Errorf("registrations restored from the live files: %q, want both", got)
 	}
-	// The backup replaces a copied database and its log.
-	must(t, "-database", filepath.Join(dir, "new.db"), "delete", juliet,
-		"push.example.net", "today")
-	copied := filepath.Join(dir, "copied.db")
-	for _, suffix := range []string{"", "-wal"} {
-		if err := copyFile(copied+suffix, live+suffix); err != nil {
-			t.Fatal(err)
-		}
-	}
-	must(t, "-database", filepath.Join(dir, "new.db"), "backup", copied)
-	if got := nodes(copied); got != "yesterday " {
-		t.Errorf("registrations in a backup over other files: %q, want only yesterday's", got)
-	}
 	for _, command := range []string{"backup", "restore"} {
 		if err := run(context.Background(), []string{
 			"-database", live, command, dir + "/./live.db",
@@ -251,6 +243,67 @@ func TestRestoreAfterKill(t *testing.T) {
 	if got := nodes(killed); got != "yesterday " {
 		t.Errorf("registrations after failed restores: %q, want only yesterday's", got)
 	}
+}
+
+// TestBackupKeepsFiles checks that backup destroys neither other files nor the
+// last good backup.
+func TestBackupKeepsFiles(t *testing.T) {
+	t.Chdir(t.TempDir())
+	t.Setenv("PUSH_DATABASE", "push.db")
+	_, err := store(t, "push.db").Enable(t.Context(), regtest.Filled(juliet), 0)
+	require.NoError(t, err)
+
+	write(t, "notes.txt", "not a backup")
+	store(t, "running.db")
+	must(t, "backup", "server.db")
+	db, err := sqlite.Open("server.db")
+	require.NoError(t, err)
+	_, err = db.Exec("CREATE TABLE messages (body)")
+	require.NoError(t, errors.Join(err, db.Close()))
+	must(t, "backup", "taken.db")
+	write(t, "taken.db.previous", "not a backup")
+	for _, file := range []string{"notes.txt", "running.db", "server.db", "taken.db"} {
+		before, _ := os.ReadFile(file)
+		_, err := command(t, "backup", file)
+		assert.ErrorContains(t, err, "not a backup", file)
+		after, _ := os.ReadFile(file)
+		assert.Equal(t, before, after, file)
+	}
+
+	const nightly = "night?ly 100%.db"
+	write(t, nightly, "")
+	assert.Equal(t, "1 registration written to "+nightly+"\n", must(t, "backup", nightly))
+	for range 2 {
+		assert.Contains(t, must(t, "backup", nightly), "is now "+nightly+".previous\n")
+	}
+	must(t, "purge", "-account", juliet)
+	assert.Contains(t, must(t, "backup", nightly), "far fewer registrations")
+	must(t, "backup", nightly)
+	files, _ := filepath.Glob("night*")
+	require.Len(t, files, 3)
+	assert.Contains(t, must(t, "restore", files[2]), "1 registration written")
+}
+
+func TestUndoRestore(t *testing.T) {
+	t.Run("sqlite", func(t *testing.T) { testUndoRestore(t, "push.db") })
+	t.Run("postgres", func(t *testing.T) { testUndoRestore(t, pgtest.New(t, false).URL) })
+}
+
+func testUndoRestore(t *testing.T, database string) {
+	t.Chdir(t.TempDir())
+	t.Setenv("PUSH_DATABASE", database)
+	s := store(t, database)
+	must(t, "backup", "empty.db")
+	_, err := s.Enable(t.Context(), regtest.Filled(juliet), 0)
+	require.NoError(t, err)
+
+	out := must(t, "restore", "empty.db")
+	assert.Contains(t, out, "empty.db has no registrations")
+	assert.Empty(t, must(t, "list"))
+	undo := regexp.MustCompile("To undo this, restore (.*)").FindStringSubmatch(out)
+	require.NotNil(t, undo, out)
+	must(t, "restore", undo[1])
+	assert.Contains(t, must(t, "list"), juliet)
 }
 
 // TestBackupIsWhole compares each field of a registration after a backup and a
