@@ -13,6 +13,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/setting"
 	"github.com/xmpp-push/push/trace"
 )
 
@@ -145,7 +146,7 @@ func (m *moment) set(s string) error {
 	if m.ms, err = strconv.ParseInt(s, 10, 64); err == nil {
 		return nil
 	}
-	if d, err := time.ParseDuration(s); err == nil {
+	if d, err := setting.ParseDuration(s); err == nil {
 		m.ms = d.Milliseconds()
 		m.relative = true
 		return nil

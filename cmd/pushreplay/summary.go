@@ -107,9 +107,10 @@ func (v *textView) end(missing, differences int) {
 		(time.Duration(s.last-s.first) * time.Millisecond).Round(time.Second))
 	total := s.publishes["urgent"] + s.publishes["important"] + s.publishes["plain"]
 	publishes := fmt.Sprintf("%d %s", total, verb(total, "publish", "publishes"))
-	fmt.Fprintf(w, "\n  %s→ %s%s: %d urgent, %d important, %d plain; sent again %d times\n", c.cyan,
+	fmt.Fprintf(w, "\n  %s→ %s%s: %d urgent, %d important, %d plain; sent again %s\n", c.cyan,
 		publishes, c.off,
-		s.publishes["urgent"], s.publishes["important"], s.publishes["plain"], s.retries)
+		s.publishes["urgent"], s.publishes["important"], s.publishes["plain"],
+		plural(s.retries, "time"))
 	table(w, c.green, c.off, "✓ notified, by reason", s.notifiedBy)
 	table(w, c.red, c.off, "✗ not notified, by reason", s.skippedBy)
 	table(w, c.yellow, c.off, "⌫ dropped, by reason", s.drops)

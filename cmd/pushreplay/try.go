@@ -187,13 +187,20 @@ func printTotals(w io.Writer, before, after *policyResult) {
 }
 
 // printChangedVerdicts prints the devices that only one of two policies
-// notifies of an event.
+// notifies of an event, or that only one of them notifies without a delay.
 func printChangedVerdicts(w io.Writer, before, after *policyResult, zone *time.Location) {
 	var changed []verdictKey
-	for k, v := range before.verdicts {
-		if after.verdicts[k].Notify != v.Notify {
+	for k, was := range before.verdicts {
+		if is := after.verdicts[k]; is.Notify != was.Notify || is.Waits() != was.Waits() {
 			changed = append(changed, k)
 		}
+	}
+	sameTotals := before.sentByClass == after.sentByClass &&
+		slices.Equal(before.delays, after.delays) // printTotals has sorted them
+	if len(changed) == 0 && !sameTotals {
+		fmt.Fprintln(w, "\nEach event notifies the same devices. The totals differ, because "+
+			"notifications\nare sent at other times, and one can stand for several events.")
+		return
 	}
 	times := before.eventTimes
 	slices.SortFunc(changed, func(a, b verdictKey) int {
@@ -206,13 +213,18 @@ func printChangedVerdicts(w io.Writer, before, after *policyResult, zone *time.L
 	fmt.Fprintf(w, "\n%s decided otherwise\n", are(len(changed), "notification"))
 	for _, k := range changed[:min(len(changed), maxListed)] {
 		v := after.verdicts[k]
-		word := "no longer"
-		if v.Notify {
-			word = "now"
+		result := "no longer notified"
+		switch {
+		case v.Waits():
+			result = "now delayed"
+		case v.Notify && before.verdicts[k].Notify:
+			result = "no longer delayed"
+		case v.Notify:
+			result = "now notified"
 		}
-		fmt.Fprintf(w, "  %s  %s  %s %s notified: %s\n",
+		fmt.Fprintf(w, "  %s  %s  %s %s: %s%s\n",
 			times[k.event].In(zone).Format(time.DateTime), printable(k.account),
-			key(k.key.Service, k.key.Node), word, v.Reason.Sentence())
+			key(k.key.Service, k.key.Node), result, v.Reason.Sentence(), detail(v.Detail))
 	}
 	if more := len(changed) - maxListed; more > 0 {
 		fmt.Fprintf(w, "  and %d more\n", more)

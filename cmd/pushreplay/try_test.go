@@ -52,6 +52,12 @@ func TestTryPolicy(t *testing.T) {
 			})
 			time.Sleep(5 * time.Second)
 		}
+		laptop := push.SessionID{Account: id.Account, ID: "c2s-2"}
+		raise(push.SessionOpen{Session: laptop, JID: id.Account + "/laptop"})
+		raise(push.SessionPresence{Session: laptop, DoNotDisturb: true})
+		raise(push.StanzaQueued{Session: id, Stanza: push.Stanza{
+			ID: "late", From: "romeo@example.net", To: id.Account, Class: push.ClassImportant,
+		}})
 		require.NoError(t, e.Close(t.Context()))
 		require.NoError(t, rec.Close())
 	})
@@ -66,7 +72,13 @@ func TestTryPolicy(t *testing.T) {
 	out := run("-policy", "MinInterval=1m")
 	assert.Contains(t, out, "With MinInterval 1m instead of 1s\n")
 	assert.Regexp(t, `notifications of messages +1\d  instead of 60`, out)
-	assert.Contains(t, out, "0 notifications are decided otherwise")
+	assert.Contains(t, out, "Each event notifies the same devices. The totals differ")
+	assert.Contains(t, run("-policy", "MinInterval=1s"), "\n0 notifications are decided otherwise")
+
+	out = run("-policy", "IgnoreDoNotDisturb=yes")
+	assert.Regexp(t, `notifications of messages +61  instead of 60`, out)
+	assert.Contains(t, out, "\n1 notification is decided otherwise")
+	assert.Contains(t, out, "push.example.net/n1 no longer delayed: ")
 
 	out = run("-policy", "wake_for_all=true", "-policy", "min_interval_ms=1000")
 	assert.Regexp(t, `silent wake-ups +60  instead of 0`, out)
