@@ -8,6 +8,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -16,6 +17,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"time"
 
@@ -25,6 +27,7 @@ import (
 	jackallog "github.com/ortuman/jackal/pkg/log"
 	"github.com/xmpp-push/push"
 	pushjackal "github.com/xmpp-push/push/hosts/jackal"
+	"github.com/xmpp-push/push/internal/setting"
 	sqlstore "github.com/xmpp-push/push/store/sql"
 	"github.com/xmpp-push/push/store/sql/sqlite"
 	"github.com/xmpp-push/push/trace"
@@ -38,12 +41,14 @@ type pushConfig struct {
 	// Trace is a directory for recordings, which pushreplay can read.
 	Trace string `fig:"trace"`
 
-	AckRequest    time.Duration `fig:"ack_request"`
-	AckDelay      time.Duration `fig:"ack_delay"`
-	HibernateTime time.Duration `fig:"hibernate_time"`
-	MaxResume     time.Duration `fig:"max_resume"`
-	IncludeSender bool          `fig:"include_sender"`
-	IncludeBody   bool          `fig:"include_body"`
+	// The durations are strings, because package fig does not know days.
+	AckRequest    string `fig:"ack_request"`
+	AckDelay      string `fig:"ack_delay"`
+	HibernateTime string `fig:"hibernate_time"`
+	MaxResume     string `fig:"max_resume"`
+
+	IncludeSender bool `fig:"include_sender"`
+	IncludeBody   bool `fig:"include_body"`
 }
 
 func main() {
@@ -68,16 +73,9 @@ func run(ctx context.Context, file string) error {
 		return err
 	}
 	log := jackallog.NewDefaultLogger(cfg.Logger.Level, cfg.Logger.Format)
-	policy := push.Policy{
-		MaxResume:     own.MaxResume,
-		IncludeSender: own.IncludeSender,
-		IncludeBody:   own.IncludeBody,
-	}
-	pc := pushjackal.Config{
-		Push:          push.Config{Policy: policy},
-		AckRequest:    own.AckRequest,
-		AckDelay:      own.AckDelay,
-		HibernateTime: own.HibernateTime,
+	pc, err := own.convert()
+	if err != nil {
+		return err
 	}
 	if own.Registrations != "" {
 		store, closer, err := openStore(ctx, own.Registrations)
@@ -127,6 +125,33 @@ func load(file string) (jackalserver.Config, pushConfig, error) {
 	}
 	err := errors.Join(fig.Load(&cfg, where...), fig.Load(&own, where...))
 	return cfg, own.Push, err
+}
+
+// convert returns the settings in the form that the module takes.
+func (own pushConfig) convert() (pushjackal.Config, error) {
+	var pc pushjackal.Config
+	pc.Push.Policy.IncludeSender = own.IncludeSender
+	pc.Push.Policy.IncludeBody = own.IncludeBody
+	err := errors.Join(
+		setDuration(&pc.AckRequest, "ack_request", own.AckRequest),
+		setDuration(&pc.AckDelay, "ack_delay", own.AckDelay),
+		setDuration(&pc.HibernateTime, "hibernate_time", own.HibernateTime),
+		setDuration(&pc.Push.Policy.MaxResume, "max_resume", own.MaxResume),
+	)
+	return pc, err
+}
+
+// setDuration reads the value of a setting. As in the sections of jackal, a
+// number without a unit counts nanoseconds.
+func setDuration(d *time.Duration, name, text string) (err error) {
+	if strings.Trim(text, "-0123456789") == "" {
+		text = cmp.Or(text, "0") + "ns"
+	}
+	*d, err = setting.ParseDuration(text)
+	if err != nil {
+		return fmt.Errorf("%s %w", name, err)
+	}
+	return nil
 }
 
 // openStore opens the database for registrations.

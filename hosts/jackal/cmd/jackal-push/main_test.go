@@ -30,6 +30,15 @@ func TestExample(t *testing.T) {
 	require.ErrorContains(t, err, "-config FILE")
 }
 
+func TestDurations(t *testing.T) {
+	pc, err := pushConfig{MaxResume: "3d", AckDelay: "-1"}.convert()
+	require.NoError(t, err)
+	require.Equal(t, 72*time.Hour, pc.Push.Policy.MaxResume)
+	require.Equal(t, time.Duration(-1), pc.AckDelay)
+	_, err = pushConfig{AckDelay: "soon"}.convert()
+	require.ErrorContains(t, err, "ack_delay must be a duration")
+}
+
 // TestArguments runs main in another process, with an argument.
 func TestArguments(t *testing.T) {
 	if flag.NArg() > 0 {
