@@ -860,6 +860,15 @@ func (p *pacer) takeSession(s *session, reason Reason) []batch {
 	return removed
 }
 
+// removeAccepted is called if the push service has accepted only some parts of
+// the notification in flight. These are not sent again. The others make
+// progress, so the waits between their tries begin anew.
+func (p *pacer) removeAccepted(accepted [maxCarried]bool) {
+	takeStanzas(&p.flight, func(b *batch) batch { return b.removeAccepted(accepted) })
+	p.tries = 1
+	p.failingSince = 0
+}
+
 // takeCancelled is called when a notification was not accepted, before its
 // stanzas are sent again. It removes the stanzas that must not be sent again,
 // and returns them.

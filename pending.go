@@ -398,6 +398,10 @@ type Carried struct {
 	Archive string
 	// Send says how to encrypt the stanza, for a registration of Push 2.0.
 	Send *wishes.WebPush
+	// part is the stanza's position in the notification that Account.Begin has
+	// returned, counted from 1, or zero. It identifies the stanza even if the
+	// host has changed Notification.Carried.
+	part uint8
 }
 
 const (
@@ -417,17 +421,17 @@ type carriedStanza struct {
 }
 
 // isCall reports whether the stanza announces a call that can still ring.
-func (c *carriedStanza) isCall() bool { return c.Stanza.Class == ClassUrgent }
+func (c carriedStanza) isCall() bool { return c.Stanza.Class == ClassUrgent }
 
 // trimCarried removes the oldest stanzas from list, so that at most maxCarried
 // are left. It removes calls last, because a device only rings for a call that
 // the notification includes.
-func trimCarried(list []carriedStanza) []carriedStanza {
+func trimCarried[T interface{ isCall() bool }](list []T) []T {
 	over := len(list) - maxCarried
 	if over <= 0 {
 		return list
 	}
-	list = slices.DeleteFunc(list, func(c carriedStanza) bool {
+	list = slices.DeleteFunc(list, func(c T) bool {
 		if over == 0 || c.isCall() {
 			return false
 		}
@@ -501,21 +505,45 @@ func (b *batch) removeContent(classes classSet, removed *batch) {
 	})
 }
 
-// flightContent returns the stanzas in flight whose content the notification
-// includes, oldest first.
-func (p *pacer) flightContent() []Carried {
-	var all []carriedStanza
+// numberParts returns the stanzas in flight whose content the notification
+// includes, oldest first. It sets Carried.part of all stanzas in flight.
+func (p *pacer) numberParts() []Carried {
+	var all []*carriedStanza
 	for i := range p.flight {
-		all = append(all, p.flight[i].carried...)
+		for j := range p.flight[i].carried {
+			c := &p.flight[i].carried[j]
+			c.part = 0
+			all = append(all, c)
+		}
 	}
-	if len(all) == 0 {
-		return nil
+	slices.SortStableFunc(all, func(a, b *carriedStanza) int { return cmp.Compare(a.at, b.at) })
+	var parts []Carried
+	for i, c := range trimCarried(all) {
+		c.part = uint8(i + 1)
+		parts = append(parts, c.Carried)
 	}
-	slices.SortStableFunc(all, func(a, b carriedStanza) int { return cmp.Compare(a.at, b.at) })
-	all = trimCarried(all)
-	cs := make([]Carried, len(all))
-	for i := range all {
-		cs[i] = all[i].Carried
+	return parts
+}
+
+// removeAccepted removes the stanzas whose parts the push service has accepted,
+// and returns them in a new batch. The argument is Reply.Accepted.
+func (b *batch) removeAccepted(accepted [maxCarried]bool) batch {
+	var hashes []uint64
+	var classes classSet
+	b.carried = slices.DeleteFunc(b.carried, func(c carriedStanza) bool {
+		if c.part == 0 || !accepted[c.part-1] {
+			return false
+		}
+		hashes = append(hashes, c.hash)
+		classes[c.Stanza.Class] = true
+		return true
+	})
+	// Stanzas without an ID or without a part leave with the last part of their
+	// class. They would otherwise cause a notification that says nothing.
+	for _, c := range b.carried {
+		classes[c.Stanza.Class] = false
 	}
-	return cs
+	return b.removeStanzas(classes, func(n pendingStanza) bool {
+		return n.hasID() && slices.Contains(hashes, n.idHash())
+	})
 }

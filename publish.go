@@ -111,7 +111,7 @@ func (a *Account) describeFlight(r *registration, n *Notification) {
 	if p.withoutText {
 		return
 	}
-	n.Carried = p.flightContent()
+	n.Carried = p.numberParts()
 	for i := range n.Carried {
 		if c := &n.Carried[i]; c.Send == nil { // a snapshot has no keys
 			c.Send = anyKeys(r.Wishes)
@@ -191,6 +191,9 @@ func (a *Account) End(k Key, reply Reply, now time.Time, e *Effects) Result {
 		return Result{Outcome: reply.Classify()}
 	}
 	p := &r.pace
+	if reply.isPartial() {
+		p.removeAccepted(reply.Accepted)
+	}
 	outcome, wait := a.outcomeOf(r, reply, now)
 	res := Result{Outcome: outcome, Overtaken: p.state == paceOvertaken && reply.Missing}
 	r.noteCallReply(reply, e)
@@ -237,6 +240,18 @@ func (a *Account) endRemoved(k Key, reply Reply, e *Effects) Result {
 // endAccepted implements End for a publish that the push service has accepted.
 func (a *Account) endAccepted(r *registration, now time.Time, res *Result, e *Effects) {
 	p := &r.pace
+	r.noteSuccess(now, res, e)
+	if p.flightAlerts() {
+		a.withdrawExtension(r, ReasonWoken, e)
+	}
+	p.lastError = 0
+	p.failingSince = 0
+	p.finish()
+}
+
+// noteSuccess updates the Health of r after its push service has accepted a
+// notification, or a part of one.
+func (r *registration) noteSuccess(now time.Time, res *Result, e *Effects) {
 	h := &r.Health
 	disabled := !h.Disabled.IsZero()
 	failing := h.Errors > 0 || h.Refusals > 0 || !h.Failing.IsZero()
@@ -246,12 +261,6 @@ func (a *Account) endAccepted(r *registration, now time.Time, res *Result, e *Ef
 	if disabled {
 		e.addChange(r.Key, ChangeEnabled, ReasonRecovered, "")
 	}
-	if p.flightAlerts() {
-		a.withdrawExtension(r, ReasonWoken, e)
-	}
-	p.lastError = 0
-	p.failingSince = 0
-	p.finish()
 }
 
 // maxTriesWithoutWayBack limits the tries of a notification whose publishes end
@@ -267,7 +276,9 @@ func (a *Account) endTransient(
 		r.giveUp(ReasonNoWayBack, "", e)
 		return
 	}
-	if r.silentOnSuccess() && !reply.Missing && r.Health.Failing.IsZero() {
+	if reply.isPartial() {
+		r.noteSuccess(now, res, e)
+	} else if r.silentOnSuccess() && !reply.Missing && r.Health.Failing.IsZero() {
 		r.updateHealth(Update{Failing: now}, res)
 	}
 	res.RetryAt = a.retry(r, wait, false, now, e)
@@ -444,7 +455,8 @@ func (p *pacer) flightTexts(policy *Policy) (private, standIn bool) {
 		return false, false
 	}
 	alerts := highestClass(p.flight) >= ClassImportant
-	private = policy.IncludeSender || policy.IncludeBody && alerts || p.flightContent() != nil
+	carries := slices.ContainsFunc(p.flight, func(b batch) bool { return len(b.carried) > 0 })
+	private = policy.IncludeSender || policy.IncludeBody && alerts || carries
 	return private, alerts && policy.StandIn != ""
 }
 
@@ -537,7 +549,7 @@ func (a *Account) classifyPush2(r *registration, reply Reply, now time.Time) Out
 		return OutcomeDropped
 	case reply.OK():
 		return OutcomeAccepted
-	case reply.Missing, reply.Type == "wait" && !a.failedForLong(r, now):
+	case reply.Missing, reply.Type == "wait" && (reply.isPartial() || !a.failedForLong(r, now)):
 		return OutcomeTransient
 	}
 	return OutcomeFailed

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/xml"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -40,6 +41,9 @@ type Reply struct {
 	// Failure says why the reply is missing. It is zero unless Missing is set
 	// and the Publisher has named the cause.
 	Failure Failure
+	// Accepted says which elements of Notification.Carried the push service has
+	// accepted although the publish has failed. See [PartialError].
+	Accepted [maxCarried]bool
 }
 
 // A Failure is an error with which a Publisher says why a publish has no reply.
@@ -96,6 +100,10 @@ func (f *Failure) UnmarshalText(text []byte) error {
 
 // OK reports whether the publish was accepted.
 func (r Reply) OK() bool { return r == Reply{} }
+
+// isPartial reports whether the push service has accepted some parts of a
+// publish that has failed.
+func (r Reply) isPartial() bool { return r.Accepted != [maxCarried]bool{} }
 
 // Outcome is the meaning of a reply.
 type Outcome uint8
@@ -248,29 +256,55 @@ func (e *ReplyError) Error() string {
 	return "push: the push service answered " + answer
 }
 
+// PartialError is the error of a Publisher that has sent a notification in
+// several parts ([Notification.Split]), of which the push service has accepted
+// only some. These parts are not sent again. Only the author of a Publisher
+// needs this type.
+type PartialError struct {
+	// Accepted contains the elements of Notification.Carried that the push
+	// service has accepted.
+	Accepted []Carried
+	// Err is the error of the first part that was not accepted.
+	Err error
+}
+
+func (e *PartialError) Error() string { return fmt.Sprint(e.Err) }
+
+// Unwrap returns e.Err.
+func (e *PartialError) Unwrap() error { return e.Err }
+
 // ReplyOf returns the Reply for an error of a Publisher. An error reply is a
 // *ReplyError, a stanza.Error or a *stanza.Error, possibly wrapped. A nil
 // pointer of these types stands for a reply of type result.
 func ReplyOf(err error) Reply { return (*Notification)(nil).ReplyOf(err) }
 
 // ReplyOf does the same as the function ReplyOf for a publish of n. Unless n is
-// nil, it also sets Reply.Detail and Reply.Failure. It removes the publish
-// options, the node, the sender and the message from the detail.
+// nil, it also sets the fields Detail, Failure and Accepted. It removes the
+// publish options, the node, the sender and the message from the detail.
 func (n *Notification) ReplyOf(err error) Reply {
 	if isNoError(err) {
 		return Reply{}
 	}
-	if e := errorReplyIn(err); e != nil {
-		reply := Reply{Type: cmp.Or(e.Type, "cancel"), Condition: e.Condition}
-		if n != nil && e.Text != "" {
-			reply.Detail = words.Redact(e.Text, maxDetail, n.secrets(), n.message())
-		}
+	reply := Reply{Missing: true}
+	e := errorReplyIn(err)
+	if e != nil {
+		reply = Reply{Type: cmp.Or(e.Type, "cancel"), Condition: e.Condition}
+	}
+	if n == nil {
 		return reply
 	}
-	reply := Reply{Missing: true}
-	if n != nil {
+	if e == nil {
 		reply.Failure, _ = errors.AsType[Failure](err)
 		reply.Detail = n.diagnosis(err)
+	} else if e.Text != "" {
+		reply.Detail = words.Redact(e.Text, maxDetail, n.secrets(), n.message())
+	}
+	if partial, _ := errors.AsType[*PartialError](err); partial != nil {
+		for _, c := range partial.Accepted {
+			if c.part > 0 {
+				reply.Accepted[c.part-1] = true
+			}
+		}
 	}
 	return reply
 }

@@ -76,6 +76,8 @@ type Router struct {
 
 // openPublish is a publish that waits for its reply.
 type openPublish struct {
+	// id is the ID of the publish's stanza.
+	id string
 	// service is the JID of the push service.
 	service string
 	// isMessage is set if the publish is a message of Push 2.0. The push
@@ -113,8 +115,8 @@ func (r *Router) publishIQ(ctx context.Context, n *Notification) error {
 		s = &openPublish{reply: make(chan *ReplyError, 1)}
 	}
 	s.service = n.Service
-	id := rand.Text()
-	if !r.add(id, s) {
+	s.id = rand.Text()
+	if !r.add(s) {
 		r.free.Put(s)
 		return ErrTooManyOpen
 	}
@@ -123,62 +125,79 @@ func (r *Router) publishIQ(ctx context.Context, n *Notification) error {
 		if returned {
 			r.free.Put(s)
 		} else { // Send has panicked or called runtime.Goexit
-			r.take(id)
+			r.take(s.id)
 		}
 	}()
-	s.iq = n.AppendStanza(s.iq[:0], r.Host, id)
+	s.iq = n.AppendStanza(s.iq[:0], r.Host, s.id)
 	err := r.Send(ctx, n.Service, s.iq)
 	returned = true
 	if err != nil {
-		if r.take(id) == nil {
+		if r.take(s.id) == nil {
 			<-s.reply // a reply has arrived nevertheless; empty the channel before s is used again
 		}
 		return notSent(err)
 	}
-	select {
-	case re := <-s.reply:
-		return asError(re)
-	case <-ctx.Done():
-		if r.take(id) == nil {
-			return asError(<-s.reply) // the reply has just arrived
-		}
+	re, replied := r.await(ctx, s)
+	if !replied {
 		return fmt.Errorf("%w: %w", errNoReply, context.Cause(ctx))
 	}
+	return asError(re)
 }
 
-// publishMessages sends a message for each stanza in the notification, and then
-// waits for error replies.
+// await waits for the reply to a publish until ctx is done.
+func (r *Router) await(ctx context.Context, s *openPublish) (re *ReplyError, replied bool) {
+	select {
+	case re = <-s.reply:
+		return re, true
+	case <-ctx.Done():
+	}
+	if r.take(s.id) == nil {
+		return <-s.reply, true // the reply has just arrived
+	}
+	return nil, false
+}
+
+// publishMessages sends a message for each part of the notification, and then
+// waits for error replies. A part that gets none counts as accepted.
 func (r *Router) publishMessages(ctx context.Context, n *Notification) error {
 	parts := n.Split()
-	// The channel has room for all replies, so that no sender blocks.
-	replies := make(chan *ReplyError, len(parts))
-	ids := make([]string, 0, len(parts))
-	defer func() {
-		for _, id := range ids {
-			r.take(id)
-		}
-	}()
-	var stanza []byte
+	var sent []*openPublish
+	var sendErr error
 	for i := range parts {
-		id := uuid.New()
-		if !r.add(id, &openPublish{service: n.Service, isMessage: true, reply: replies}) {
-			return ErrTooManyOpen
+		s := &openPublish{id: uuid.New(), service: n.Service, isMessage: true}
+		s.reply = make(chan *ReplyError, 1)
+		if !r.add(s) {
+			sendErr = ErrTooManyOpen
+			break
 		}
-		ids = append(ids, id)
-		stanza = parts[i].AppendStanza(stanza[:0], r.Host, id)
-		if err := r.Send(ctx, n.Service, stanza); err != nil {
-			return notSent(err)
+		defer r.take(s.id)
+		if err := r.Send(ctx, n.Service, parts[i].AppendStanza(nil, r.Host, s.id)); err != nil {
+			sendErr = notSent(err)
+			break
+		}
+		sent = append(sent, s)
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, durationOrDefault(r.Settle, 2*time.Second))
+	defer cancel()
+	var accepted []Carried
+	var refusal *ReplyError
+	for i, s := range sent {
+		re, refused := r.await(ctx, s)
+		if !refused {
+			accepted = append(accepted, parts[i].Carried...)
+		} else if refusal == nil {
+			refusal = re
 		}
 	}
-	settled := time.NewTimer(durationOrDefault(r.Settle, 2*time.Second))
-	defer settled.Stop()
-	select {
-	case re := <-replies:
-		return asError(re)
-	case <-settled.C:
-	case <-ctx.Done(): // the messages were sent, and there was no error in time
+	err := sendErr
+	if refusal != nil {
+		err = refusal
 	}
-	return nil
+	if err != nil && accepted != nil {
+		return &PartialError{Accepted: accepted, Err: err}
+	}
+	return err
 }
 
 // notSent returns the error for a stanza that was not sent because of err.
@@ -199,7 +218,7 @@ func asError(re *ReplyError) error {
 
 // add adds a publish to r.open. It returns false if r.open already contains too
 // many publishes.
-func (r *Router) add(id string, s *openPublish) bool {
+func (r *Router) add(s *openPublish) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.open == nil {
@@ -208,7 +227,7 @@ func (r *Router) add(id string, s *openPublish) bool {
 	if len(r.open) >= orDefault(r.Limit, 16384) {
 		return false
 	}
-	r.open[id] = s
+	r.open[s.id] = s
 	return true
 }
 

@@ -83,6 +83,7 @@ var sections = []section{
 	{63, codeIgnoreQuiet},
 	{65, codeRepeats},
 	{71, codeCarriedPush2},
+	{73, codeParts},
 }
 
 // AppendBinary appends a snapshot of the account to b. Equal accounts have

@@ -504,6 +504,20 @@ func codeCarriedStanza(c *codec, a *Account, r *registration, b *batch, n int) {
 	}
 }
 
+// codeParts codes Carried.part for the stanzas in flight. Without this section,
+// the parts that the push service accepts are sent again with the others.
+func codeParts(c *codec, a *Account) {
+	for i, r := range a.regs {
+		for j, b := range r.pace.flight {
+			for k := range b.carried {
+				if c.entry(i, r.IsPush2() && b.carried[k].part != 0, j, k) {
+					codeNumber(c, &b.carried[k].part, maxCarried)
+				}
+			}
+		}
+	}
+}
+
 // encodeStanza returns st in JSON, without the text that must not be stored.
 // After an error it returns "", and readers skip the stanza.
 func (a *Account) encodeStanza(st Stanza) string {

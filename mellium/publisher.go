@@ -25,6 +25,8 @@ var errNoReply = errors.New("mellium: no reply from the push service")
 // address.
 var errWrongSender = errors.New("somebody else answered")
 
+var errEnded = errors.New("the session has ended")
+
 // Publisher is a push.Publisher that uses one session of mellium.im/xmpp. The
 // session belongs to a component (XEP-0114), or is a stream to another server.
 // A Publisher is safe for simultaneous use.
@@ -71,23 +73,19 @@ func (p Publisher) Publish(ctx context.Context, n *push.Notification) error {
 	if ctx.Err() != nil {
 		return noReply(ctx.Err())
 	}
-	if !n.IsPush2() {
-		return p.publishIQ(ctx, n, from, to)
+	if p.hasEnded() {
+		return notReached(errEnded)
 	}
+	if n.IsPush2() {
+		return p.publishMessages(ctx, n, from, to)
+	}
+	return p.publishIQ(ctx, n, from, to)
+}
 
-	parts := n.Split()
-	errs := make(chan error, len(parts))
-	for i := range parts {
-		go func() { errs <- p.publishMessage(ctx, &parts[i], from, to) }()
-	}
-	var first error
-	for range parts {
-		err := <-errs
-		if first == nil {
-			first = err
-		}
-	}
-	return first
+// hasEnded reports whether either side has closed its stream. mellium still
+// writes stanzas then, and reports no error (session.go, send).
+func (p Publisher) hasEnded() bool {
+	return p.Session.State()&(xmpp.InputStreamClosed|xmpp.OutputStreamClosed) != 0
 }
 
 // sender returns the address in the attribute "from" of publishes.
@@ -127,35 +125,65 @@ func (p Publisher) publishIQ(ctx context.Context, n *push.Notification, from, to
 	}
 }
 
-// publishMessage sends a notification of Push 2.0. There, a push service
-// replies to report an error, but not to report success. So publishMessage
-// returns nil if the stanza was sent and no error has arrived in time.
-func (p Publisher) publishMessage(
+// publishMessages sends the parts of a notification of Push 2.0 in their order.
+// There, a push service replies to report an error, but not to report success.
+// So a part counts as accepted if it was sent and no error has arrived in time.
+func (p Publisher) publishMessages(
 	ctx context.Context, n *push.Notification, from, to jid.JID,
 ) error {
-	message := push.PublishMessage{
-		Message:      stanza.Message{ID: uuid.New(), From: from, To: to},
-		Notification: n,
-	}
-	x := p.start(ctx, p.Session.SendMessage, message.TokenReader(), to)
-	select {
-	case <-x.done:
-		return x.err
-	case <-x.stanza.allRead:
-	case <-ctx.Done():
-	}
-	if !x.stanza.isRead() {
-		go x.abandon()
-		return noReply(ctx.Err())
+	parts := n.Split()
+	var sent []*exchange
+	for i := range parts {
+		message := push.PublishMessage{
+			Message:      stanza.Message{ID: uuid.New(), From: from, To: to},
+			Notification: &parts[i],
+		}
+		x := p.start(ctx, p.Session.SendMessage, message.TokenReader(), to)
+		defer func() { go x.abandon() }()
+		sent = append(sent, x)
+		select {
+		case <-x.done:
+		case <-x.stanza.allRead:
+		case <-ctx.Done():
+		}
+		if !x.stanza.isRead() {
+			break
+		}
 	}
 
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(p.Settle, 2*time.Second))
+	defer cancel()
+	var accepted []push.Carried
+	var first error
+	for i, x := range sent {
+		err := p.awaitError(ctx, x)
+		if err == nil {
+			accepted = append(accepted, parts[i].Carried...)
+		} else if first == nil {
+			first = err
+		}
+	}
+	if first != nil && accepted != nil {
+		return &push.PartialError{Accepted: accepted, Err: first}
+	}
+	return first
+}
+
+// awaitError waits for the error reply to a message until ctx is done. It
+// returns nil if the message counts as accepted.
+func (p Publisher) awaitError(ctx context.Context, x *exchange) error {
 	select {
 	case <-x.done:
-		return x.err
-	case <-time.After(cmp.Or(p.Settle, 2*time.Second)):
 	case <-ctx.Done():
 	}
-	go x.abandon()
+	switch {
+	case isClosed(x.done):
+		return x.err
+	case !x.stanza.isRead():
+		return noReply(ctx.Err())
+	case p.hasEnded(): // an error reply could not have arrived
+		return noReply(errEnded)
+	}
 	return nil
 }
 
@@ -246,9 +274,11 @@ func (s *stanzaTokens) Token() (xml.Token, error) {
 }
 
 // isRead reports whether mellium has read the last token.
-func (s *stanzaTokens) isRead() bool {
+func (s *stanzaTokens) isRead() bool { return isClosed(s.allRead) }
+
+func isClosed(c <-chan struct{}) bool {
 	select {
-	case <-s.allRead:
+	case <-c:
 		return true
 	default:
 		return false

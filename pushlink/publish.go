@@ -59,10 +59,20 @@ func (l *Link) Publish(ctx context.Context, n *push.Notification) error {
 		n = &short
 	}
 	u := user{account: n.Account, purpose: forPublish}
-	return l.exchange(orBackground(ctx), u, n.Service, func(ctx context.Context, c *call) error {
+	var partial *push.PartialError
+	err := l.exchange(orBackground(ctx), u, n.Service, func(ctx context.Context, c *call) error {
 		ctx = context.WithValue(ctx, publishKey{}, publishing{c, n.IsPush2()})
-		return c.out.peer.router.Publish(ctx, n)
+		err := c.out.peer.router.Publish(ctx, n)
+		if errors.As(err, &partial) {
+			return partial.Err // exchange may replace the error with a diagnosis
+		}
+		return err
 	})
+	if partial != nil {
+		partial.Err = err
+		return partial
+	}
+	return err
 }
 
 // publishKey is the key of a context value of type publishing. Router.Send has

@@ -46,6 +46,27 @@ func TestPush2Publisher(t *testing.T) {
 	})
 }
 
+// TestPush2PartLost lets the service fall silent after the first of two parts.
+func TestPush2PartLost(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l, r := w.home(), w.remote(service)
+		pings := 0
+		r.answerWith(func(e element) [][]byte {
+			if !e.has("ping") || pings > 0 {
+				return nil
+			}
+			pings++
+			return result(e)
+		})
+		n := push2(service, "c1")
+		n.Carried = []push.Carried{{Archive: "a1"}, {Archive: "a2"}}
+		var partial *push.PartialError
+		require.ErrorAs(w, publishNote(l, n), &partial)
+		require.Equal(w, n.Carried[:1], partial.Accepted)
+		wantCause(w, partial, unanswered, "does not answer")
+	})
+}
+
 // TestPush2Lost checks that silence is only success if the message has arrived.
 func TestPush2Lost(t *testing.T) {
 	inWorld(t, func(w *world) {

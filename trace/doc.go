@@ -124,8 +124,10 @@
 //
 // A publish-result line has the field "vetoed" if the host has stopped the
 // publish. A publish-error line has "missing":true if there was no reply, and
-// can then have the token of a push.Failure in the field "failure". A drop line
-// describes a notification that was too old to be sent.
+// can then have the token of a push.Failure in the field "failure". Its field
+// "accepted" lists the parts that the service has accepted nevertheless,
+// counted from 0. A drop line describes a notification that was too old to be
+// sent.
 //
 // If an entry in the list "decided" has no service, it applies to the whole
 // account: {"reason":"no-registration"}.

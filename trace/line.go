@@ -39,6 +39,7 @@ type jsonLine[S any] struct {
 	Condition  string          `json:"condition,omitempty"`
 	Missing    bool            `json:"missing,omitempty"`
 	Failure    string          `json:"failure,omitempty"`
+	Accepted   []int           `json:"accepted,omitempty"`
 	Error      string          `json:"error,omitempty"`
 	Vetoed     string          `json:"vetoed,omitempty"`
 	NotBefore  *int64          `json:"not_before,omitempty"`

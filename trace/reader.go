@@ -10,6 +10,7 @@ import (
 	"io"
 	"math/big"
 	"reflect"
+	"slices"
 	"strings"
 	"time"
 
@@ -490,6 +491,9 @@ func readPublish(rec *Record, l *line) error {
 			return errors.New("error_type and condition are missing")
 		}
 		reply.Detail = l.Error
+	}
+	for i := range reply.Accepted {
+		reply.Accepted[i] = !reply.OK() && slices.Contains(l.Accepted, i)
 	}
 	rec.Reply = &Reply{user, k, reply, l.Outcome}
 	return nil

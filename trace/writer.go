@@ -267,6 +267,11 @@ func (w *Writer) Reply(at time.Time, account string, k push.Key, r push.Reply,
 		NotBefore: millis(r.NotBefore),
 		Error:     validText(r.Detail),
 	}
+	for i, accepted := range r.Accepted {
+		if accepted {
+			l.Accepted = append(l.Accepted, i)
+		}
+	}
 	switch {
 	case r.Missing:
 		failure, _ := r.Failure.MarshalText() // never fails

@@ -19,6 +19,8 @@ import (
 // for one of the notification's stanzas.
 type message struct {
 	class push.Class
+	// carried is the field Carried of the message's part of the notification.
+	carried []push.Carried
 	// callEnd is set if the message announces the end of a call.
 	callEnd bool
 	// callID is the ID of the call that the message belongs to, or empty.
@@ -42,6 +44,7 @@ func messages(n *push.Notification) []message {
 		m := message{class: part.Class, callEnd: part.CallEnd, keys: keys, content: emptyEnvelope}
 		if i := len(part.Carried) - 1; i >= 0 {
 			c := &part.Carried[i]
+			m.carried = part.Carried
 			m.callEnd = c.Stanza.Content == push.ContentCallEnd
 			m.callID = callID(&c.Stanza)
 			if c.Send != nil && !isSignal(n) {

@@ -139,13 +139,19 @@ func (p *Publisher) Publish(ctx context.Context, n *push.Notification) error {
 		return &push.ReplyError{Type: "wait", Condition: "resource-constraint"}
 	}
 	contact := chooseContact(n.Contact, p.cfg.Contact)
+	var accepted []push.Carried
 	for _, m := range messages(n) {
 		if m.isSilent() && mustShowAll(n, endpoint) {
 			continue // the device could not show anything for this stanza
 		}
-		if err := p.post(ctx, endpoint, contact, &m); err != nil {
+		err := p.post(ctx, endpoint, contact, &m)
+		if err != nil && accepted != nil {
+			return &push.PartialError{Accepted: accepted, Err: err}
+		}
+		if err != nil {
 			return err
 		}
+		accepted = append(accepted, m.carried...)
 	}
 	return nil
 }

@@ -570,6 +570,36 @@ func TestLostReply(t *testing.T) {
 	assert.Contains(t, read(t, d, v.wait(t, 2)[1].body), "Soft!")
 }
 
+// TestPartlyAccepted lets the service refuse every second request.
+func TestPartlyAccepted(t *testing.T) {
+	v, d := newVendor(t), device.New()
+	v.answers(func(w http.ResponseWriter, _ *http.Request) {
+		if len(v.all())%2 == 0 {
+			w.WriteHeader(http.StatusTooManyRequests)
+		}
+	})
+	p, err := webpush.New(v.config(t))
+	require.NoError(t, err)
+	e := asleep(t, p, push.Policy{RetryMin: time.Millisecond, MinInterval: -1},
+		enable2("https://"+vendorName+"/p/1", "important", whole(d)))
+	// The messages wait together until the laptop's session ends.
+	laptop := push.SessionID{Account: phone.Account, ID: "laptop"}
+	handle := func(ev push.Event) {
+		_, err := e.Handle(t.Context(), ev)
+		require.NoError(t, err)
+	}
+	handle(push.SessionOpen{Session: laptop, JID: phone.Account + "/laptop"})
+	handle(push.SessionPresence{Session: laptop, DoNotDisturb: true})
+	for _, id := range []string{"a1", "a2", "a3"} {
+		tell(t, e, id, greeting)
+	}
+	handle(push.SessionClose{Session: laptop})
+	got := v.wait(t, 5)
+	for i, id := range []string{"a1", "a2", "a2", "a3", "a3"} {
+		assert.Contains(t, read(t, d, got[i].body), `"`+id+`"`)
+	}
+}
+
 // TestKeyFile creates the key from several processes at once. There must be
 // only one key, and other users must not be able to read it.
 func TestKeyFile(t *testing.T) {

@@ -546,14 +546,17 @@ func TestRouterPush2(t *testing.T) {
 				<-done, name)
 		}
 
-		// Each stanza has its own message. An error for one of them counts as
-		// an error for all.
-		done, _ = publish(notification2(k.webPush(), carriedOf(t, wherefore, "a1"),
-			carriedOf(t, wherefore, "a2")))
+		// Each stanza has its own message. An error concerns only one of them.
+		two := notification2(k.webPush(), carriedOf(t, wherefore, "a1"),
+			carriedOf(t, wherefore, "a2"))
+		done, _ = publish(two)
 		second := <-sent
 		assert.True(t, r.Reply("push.example.net", second,
 			&ReplyError{Type: "wait", Condition: "resource-constraint"}))
-		assert.Equal(t, &ReplyError{Type: "wait", Condition: "resource-constraint"}, <-done)
+		assert.Equal(t, &PartialError{
+			Accepted: two.Carried[:1],
+			Err:      &ReplyError{Type: "wait", Condition: "resource-constraint"},
+		}, <-done)
 
 		// Nothing remains in memory, so there is space for four publishes each
 		// time.
@@ -576,6 +579,39 @@ func TestRouterPush2(t *testing.T) {
 		r.Send = func(context.Context, string, []byte) error { return errors.New("queue full") }
 		assert.ErrorContains(t, r.Publish(t.Context(), notification2(nil)), "queue full")
 	})
+}
+
+// TestPartlyAccepted lets a push service refuse the second of three parts.
+func TestPartlyAccepted(t *testing.T) {
+	for _, open := range []func(testing.TB, func([]byte) [][]byte) Publisher{
+		openRouter, openMellium,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			k := newWebKeys(t)
+			n := notification2(k.webPush(), carriedOf(t, wherefore, "a1"),
+				carriedOf(t, wherefore, "a2"), carriedOf(t, wherefore, "a3"))
+			received := make(chan string, 3)
+			p := open(t, func(stanza []byte) [][]byte {
+				var m push2Message
+				assert.NoError(t, xml.Unmarshal(stanza, &m))
+				received <- string(k.open(t, m.Notification.Encrypted.Payload))
+				if len(received) != 2 {
+					return nil
+				}
+				return [][]byte{fmt.Appendf(nil,
+					`<message type='error' from='%s' id='%s'><error type='wait'/></message>`,
+					m.To, m.ID)}
+			})
+			assert.Equal(t, &PartialError{
+				Accepted: []Carried{n.Carried[0], n.Carried[2]},
+				Err:      &ReplyError{Type: "wait", Condition: "undefined-condition"},
+			}, p.Publish(t.Context(), n))
+			for _, c := range n.Carried {
+				assert.Contains(t, <-received, `"`+c.Archive+`"`)
+			}
+			pass(time.Minute) // until the Publisher's goroutines have ended
+		})
+	}
 }
 
 func TestMelliumPush2(t *testing.T) {

@@ -64,7 +64,8 @@ var newYear = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 // flight. REPLY is ok, none (no reply in time), lost (an error at once),
 // not-reached and no-way-back (see Failure), TYPE/CONDITION, veto:TEXT, or
 // quiet-until:TIME, with which the host delays everything except calls. With
-// all-quiet-until:TIME, and in "answer", it delays calls too.
+// all-quiet-until:TIME, and in "answer", it delays calls too. The suffix
+// +13 means that the service has accepted the first and the third part.
 //
 // These actions control the host, and apply to all later events: "veto n1|msg1
 // TEXT", "elsewhere n1 …", "wishes {…}" for the settings in requests to enable

@@ -165,7 +165,7 @@ func (s *story) sent(f *flight) {
 		wire); m != nil {
 		line += ", priority " + m[1]
 	}
-	if strings.Contains(wire, "<encrypted ") {
+	if strings.Contains(wire, "<encrypted ") && !n.IsPush2() {
 		assert.NotContains(s.t, wire, "urn:xmpp:push:summary",
 			"an encrypted notification contains the unencrypted summary")
 		line += fmt.Sprintf(", encrypted %s", decrypted(s.t, n.Wishes, wire))

@@ -488,6 +488,13 @@ func (s *story) answer(n *Notification) (Reply, time.Duration) {
 
 // reply parses a reply and its delay.
 func (s *story) reply(text string) (Reply, time.Duration) {
+	if rest, accepted, ok := strings.Cut(text, "+"); ok {
+		reply, delay := s.reply(rest)
+		for _, part := range accepted {
+			reply.Accepted[part-'1'] = true
+		}
+		return reply, delay
+	}
 	switch text {
 	case "ok":
 		return Reply{}, 0

@@ -77,6 +77,7 @@ type vector struct {
 	Condition  string          `json:"condition,omitempty"`
 	Missing    bool            `json:"missing,omitempty"`
 	Failure    string          `json:"failure,omitempty"`
+	Accepted   []int           `json:"accepted,omitempty"`
 	Vetoed     string          `json:"vetoed,omitempty"`
 	NotBefore  *int64          `json:"not_before,omitempty"`
 	Queue      *[]vectorStanza `json:"queue,omitempty"`
