@@ -194,8 +194,9 @@ func (s *Session) limitAnswers(size int) {
 // Serve answers with service-unavailable. h can route other IQs without a
 // reply. An element that [Read] refuses ends the stream.
 //
-// Serve returns nil if the client has closed its stream. It ends the server's
-// stream. The caller must close the connection and Push.
+// Serve returns nil if the client has closed its stream, and an error if the
+// connection was lost. It ends the server's stream. The caller must close the
+// connection and Push.
 func (s *Session) Serve(h xmpp.Handler) error {
 	r := s.Stream.TokenReader()
 	defer r.Close()
@@ -204,7 +205,6 @@ func (s *Session) Serve(h xmpp.Handler) error {
 	s.Stream.Conn().SetWriteDeadline(time.Now().Add(closeTimeout))
 	defer s.closeOutput()
 	if err == io.EOF {
-		s.Push.FromClient(pushhost.XML("</stream:stream>"))
 		return nil
 	}
 	streamErr, ok := errors.AsType[stream.Error](err)
@@ -215,15 +215,34 @@ func (s *Session) Serve(h xmpp.Handler) error {
 	return err
 }
 
-// read handles the client's elements. It returns io.EOF at the end of the
-// stream.
+// closeWebSocket is the name of the element that ends a stream over WebSocket
+// (RFC 7395 §3.6).
+var closeWebSocket = xml.Name{Space: "urn:ietf:params:xml:ns:xmpp-framing", Local: "close"}
+
+// isWebSocket reports whether the stream uses the framing of RFC 7395.
+func (s *Session) isWebSocket() bool { return s.Stream.In().Name.Space == closeWebSocket.Space }
+
+// read handles the client's elements. It returns io.EOF if the client or the
+// handler ends the stream.
+//
+// Over TCP, mellium returns io.EOF for the stream's end tag, and a syntax error
+// for a lost connection. Over WebSocket no element stays open, so io.EOF means
+// a lost connection (internal/stream/reader.go).
 func (s *Session) read(h xmpp.Handler, r xml.TokenReader) error {
 	for {
 		t, err := r.Token()
+		if err == io.EOF && s.isWebSocket() {
+			return io.ErrUnexpectedEOF
+		}
+		start, isStart := t.(xml.StartElement)
+		if err == io.EOF || start.Name == closeWebSocket {
+			s.Push.FromClient(pushhost.XML("</stream:stream>"))
+			return io.EOF
+		}
 		if err != nil {
 			return err
 		}
-		if start, ok := t.(xml.StartElement); ok {
+		if isStart {
 			if err := s.handle(h, r, start); err != nil {
 				return err
 			}
@@ -239,6 +258,11 @@ func (s *Session) closeOutput() {
 	}
 	s.mu.Unlock()
 	s.flush()
+	if s.isWebSocket() { // Stream.Close would write the end tag of TCP
+		start := xml.StartElement{Name: closeWebSocket}
+		s.writeBatch([]pushhost.Tokens{{start, start.End()}})
+		return
+	}
 	s.Stream.Close()
 }
 

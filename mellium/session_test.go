@@ -27,6 +27,7 @@ import (
 	"mellium.im/xmpp/ping"
 	"mellium.im/xmpp/stanza"
 	"mellium.im/xmpp/stream"
+	"mellium.im/xmpp/websocket"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/double"
@@ -211,6 +212,79 @@ func TestStreamErrors(t *testing.T) {
 			require.NotContains(t, output, "secret")
 		})
 	}
+}
+
+// TestEndOfStream lets a client leave with an unread message, over each of
+// mellium's transports. Only a lost connection notifies its device.
+func TestEndOfStream(t *testing.T) {
+	const framing = `xmlns="urn:ietf:params:xml:ns:xmpp-framing"`
+	const tcp = `<stream:stream xmlns="jabber:client" xmlns:stream="` + stream.NS + `" version="1.0">`
+	const ws = `<open ` + framing + ` version="1.0"/>`
+	for _, tt := range []struct {
+		name       string
+		negotiator func(func(*xmpp.Session, *xmpp.StreamConfig) xmpp.StreamConfig) xmpp.Negotiator
+		open, end  string
+		answer     string
+	}{
+		{"TCP logout", xmpp.NewNegotiator, tcp, "</stream:stream>", "</stream:stream>"},
+		{"TCP lost", xmpp.NewNegotiator, tcp, "", "</stream:stream>"},
+		{"WebSocket logout", websocket.Negotiator, ws, `<close ` + framing + `/>`, "</close>"},
+		{"WebSocket lost", websocket.Negotiator, ws, "", "</close>"},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			var rang atomic.Bool
+			ring := push.PublisherFunc(func(context.Context, *push.Notification) error {
+				rang.Store(true)
+				return nil
+			})
+			host, _, err := pushhost.New(push.Config{Host: "example.com", Publisher: ring}, push.New)
+			require.NoError(t, err)
+			s := &mellium.Session{JID: jid.MustParse("juliet@example.com/phone")}
+			s.Push = host.Open(pushhost.Client{JID: s.JID.String()})
+			s.Push.FromClient(pushhost.XML(`<iq type="set" id="e">` +
+				`<enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="n"/></iq>`))
+
+			const bind = `<iq xmlns="jabber:client" type="set" id="b">` +
+				`<bind xmlns="urn:ietf:params:xml:ns:xmpp-bind"/></iq>`
+			var output strings.Builder
+			conn := struct {
+				io.Reader
+				io.Writer
+			}{strings.NewReader(tt.open + bind + tt.end), &output}
+			s.Stream, err = xmpp.ReceiveSession(t.Context(), conn, xmpp.Secure|xmpp.Authn,
+				tt.negotiator(func(*xmpp.Session, *xmpp.StreamConfig) xmpp.StreamConfig {
+					return xmpp.StreamConfig{Features: []xmpp.StreamFeature{xmpp.BindCustom(
+						func(jid.JID, string) (jid.JID, error) { return s.JID, nil })}}
+				}))
+			require.NoError(t, err)
+			message := tokens(`<message xmlns="jabber:client" from="romeo@example.net" ` +
+				`to="juliet@example.com" type="chat" id="m"><body>hi</body></message>`)
+			host.Message("juliet@example.com", "a1", message)
+			require.NoError(t, s.Send(message.TokenReader()))
+
+			lost := tt.end == ""
+			assert.Equal(t, lost, s.Serve(nil) != nil)
+			s.Push.Close()
+			require.NoError(t, host.Close(t.Context()))
+			assert.Equal(t, lost, rang.Load())
+			assert.Regexp(t, tt.answer+"$", output.String())
+		})
+	}
+}
+
+// TestPublishOnEndedSession ends a session while Publish waits for an error.
+func TestPublishOnEndedSession(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, far := newSession(t)
+		go s.Stream.Serve(nil)
+		go io.Copy(io.Discard, far)
+		time.AfterFunc(time.Second, func() { fmt.Fprint(far, "</stream:stream>") })
+		p := mellium.Publisher{Session: s.Stream, Host: "example.com"}
+		n := &push.Notification{Key: push.Key{Service: "push.example.net", Node: push.Push2Node}}
+		assert.ErrorContains(t, p.Publish(t.Context(), n), "the session has ended")
+		assert.ErrorIs(t, p.Publish(t.Context(), n), push.ErrNotReached)
+		time.Sleep(time.Second) // until the Publisher's goroutines have ended
+	})
 }
 
 func TestSendRefusesPartOfAnElement(t *testing.T) {
