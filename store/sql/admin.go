@@ -189,7 +189,7 @@ func (s *Store) changePages(ctx context.Context, account, statement string,
 			}
 			var changed []row
 			err = s.write(ctx, "", func(ctx context.Context, t *tx) (err error) {
-				changed, err = s.execAndNotify(ctx, t, statement, p.args(args...)...)
+				changed, err = t.changeAndList(ctx, statement, p.args(args...)...)
 				return err
 			})
 			for _, r := range changed {
@@ -284,27 +284,23 @@ func (s *Store) resealPage(ctx context.Context, p span) (resealed, unreadable in
 		news = append(news, sec)
 	}
 	// The condition excludes rows that have changed in the meantime.
-	query := s.fillTables(fmt.Sprintf(`UPDATE {registrations}
+	query := fmt.Sprintf(`UPDATE {registrations}
 		SET options = $1, wishes = $2, key_id = $3
 		WHERE account = $4 AND service = $5 AND node = $6
-		AND key_id = $7 AND options %[1]s $8 AND wishes %[1]s $9`, s.dialect.equalOrNull))
+		AND key_id = $7 AND options %[1]s $8 AND wishes %[1]s $9`, s.dialect.equalOrNull)
 	err = s.write(ctx, "", func(ctx context.Context, t *tx) error {
 		resealed = 0
 		for i, old := range olds {
 			if news[i].keyID == old.keyID {
 				continue
 			}
-			result, err := t.exec(ctx, query, news[i].options, news[i].wishes, news[i].keyID,
+			n, err := t.exec(ctx, query, news[i].options, news[i].wishes, news[i].keyID,
 				old.Account, old.Service, old.Node, old.keyID,
 				old.options, old.wishes)
 			if err != nil {
 				return err
 			}
-			n, err := result.RowsAffected()
-			if err != nil {
-				return err
-			}
-			resealed += int(n)
+			resealed += n
 		}
 		return nil
 	})

@@ -97,8 +97,8 @@ func copyTable(ctx context.Context, t *tx, source *sql.Tx, dst, src *Store, tabl
 	defer rows.Close()
 	width := strings.Count(columns, ",") + 1
 	insert := func(values int) string {
-		return dst.fillTables(fmt.Sprintf("INSERT INTO %s (%s) VALUES %s",
-			table, columns, placeholders(values, width)))
+		return fmt.Sprintf("INSERT INTO %s (%s) VALUES %s",
+			table, columns, placeholders(values, width))
 	}
 	batchValues := dst.dialect.rowsPerInsert * width
 	insertBatch := insert(batchValues)
@@ -169,7 +169,7 @@ func (s *Store) Import(ctx context.Context, rs []push.Registration) error {
 // PostgreSQL, source may take up to ten minutes for a registration.
 func (s *Store) ImportFrom(ctx context.Context, source iter.Seq2[push.Registration, error]) error {
 	defer s.ForgetAll()
-	query := s.fillTables(upsert + " WHERE excluded.enabled > {registrations}.enabled")
+	query := upsert + " WHERE excluded.enabled > {registrations}.enabled"
 	return s.write(ctx, "", func(ctx context.Context, t *tx) error {
 		if err := s.allowBulk(ctx, t.Tx); err != nil {
 			return err
@@ -220,8 +220,7 @@ func (s *Store) announce(ctx context.Context, t *tx) error {
 		_, err := t.ExecContext(ctx, "SELECT pg_notify($1, $2)", s.Channel(), s.senderID+" ")
 		return err
 	}
-	_, err := t.ExecContext(ctx, s.fillTables(upsertKept), announceOwner, "",
-		[]byte(rand.Text()), "")
+	_, err := t.exec(ctx, upsertKept, announceOwner, "", []byte(rand.Text()), "")
 	return err
 }
 

@@ -34,11 +34,11 @@ func (s *Store) Keep(ctx context.Context, account string, state []byte) error {
 	}
 	err := s.write(ctx, account, func(ctx context.Context, t *tx) error {
 		if state == nil {
-			_, err := t.exec(ctx, s.fillTables(deleteKept), owner, account)
+			_, err := t.exec(ctx, deleteKept, owner, account)
 			return err
 		}
 		sealed := s.sealer.seal(state, "kept", owner, account)
-		_, err := t.exec(ctx, s.fillTables(upsertKept), owner, account, sealed, s.sealer.current)
+		_, err := t.exec(ctx, upsertKept, owner, account, sealed, s.sealer.current)
 		return err
 	})
 	if isCharacterError(err) {
@@ -145,21 +145,17 @@ func (s *Store) resealKept(ctx context.Context) (resealed, unreadable int, err e
 			unreadable++
 			continue
 		}
-		n := int64(0)
-		err = s.write(ctx, r.account, func(ctx context.Context, t *tx) error {
+		n := 0
+		err = s.write(ctx, r.account, func(ctx context.Context, t *tx) (err error) {
 			sealed := s.sealer.seal(state, "kept", r.owner, r.account)
-			result, err := t.exec(ctx, s.fillTables(replaceKept),
+			n, err = t.exec(ctx, replaceKept,
 				sealed, s.sealer.current, r.owner, r.account, r.keyID, r.state)
-			if err != nil {
-				return err
-			}
-			n, err = result.RowsAffected()
 			return err
 		})
 		if err != nil {
 			return resealed, unreadable, err
 		}
-		resealed += int(n)
+		resealed += n
 	}
 	return resealed, unreadable, nil
 }

@@ -43,7 +43,7 @@ type group struct {
 
 // readRecords returns the rows of an account.
 func (s *Store) readRecords(ctx context.Context, account string) ([]record, error) {
-	if s.accountsStmt == nil {
+	if s.prepared == nil {
 		return s.readAlone(ctx, account)
 	}
 	g, first := s.reader.join(account)
@@ -91,8 +91,9 @@ func (s *Store) readGroups(g *group) {
 
 // readGroup returns the rows of some accounts, or nil after an error.
 func (s *Store) readGroup(accounts []any) map[string][]record {
-	padding := slices.Repeat(accounts[:1], groupSize-len(accounts))
-	rows, err := s.accountsStmt.QueryContext(context.Background(), append(accounts, padding...)...)
+	args := make([]any, groupSize) // the rest is NULL, which matches no row
+	copy(args, accounts)
+	rows, err := s.prepared[selectAccounts].Query(args...)
 	if err != nil {
 		return nil
 	}

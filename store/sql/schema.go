@@ -40,12 +40,14 @@ func (s *Store) setUp(ctx context.Context) error {
 		}
 		return s.checkPooler(ctx)
 	}
-	s.accountStmt, err = s.db.PrepareContext(ctx, s.fillTables(selectAccount))
-	if err != nil {
-		return err
+	s.prepared = make(map[string]*sql.Stmt)
+	for _, query := range frequentStatements {
+		s.prepared[query], err = s.db.PrepareContext(ctx, s.fillTables(query))
+		if err != nil {
+			return err
+		}
 	}
-	s.accountsStmt, err = s.db.PrepareContext(ctx, s.fillTables(selectAccounts))
-	return err
+	return nil
 }
 
 // explainOpenError returns the error of Open, with the remedy if one is known.

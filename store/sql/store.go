@@ -151,10 +151,10 @@ type Store struct {
 	reader   reader
 	// tableNames replaces placeholders such as {kept} with the names of tables.
 	tableNames *strings.Replacer
-	// accountStmt and accountsStmt are the prepared forms of selectAccount and
-	// selectAccounts. They are nil with PostgreSQL, whose driver prepares
-	// statements by itself. Closing the database closes them.
-	accountStmt, accountsStmt *sql.Stmt
+	// prepared contains the prepared forms of frequentStatements. It is nil
+	// with PostgreSQL, whose driver prepares statements by itself. Closing the
+	// database closes them.
+	prepared map[string]*sql.Stmt
 	// lacksCharacters is set if the encoding of the database does not have all
 	// characters.
 	lacksCharacters bool
@@ -298,8 +298,8 @@ func (s *Store) readAccount(ctx context.Context,
 }
 
 func (s *Store) queryAccount(ctx context.Context, account string) (*sql.Rows, error) {
-	if s.accountStmt != nil {
-		return s.accountStmt.QueryContext(ctx, account)
+	if stmt := s.prepared[selectAccount]; stmt != nil {
+		return stmt.QueryContext(ctx, account)
 	}
 	return s.db.QueryContext(ctx, s.fillTables(selectAccount), account)
 }
@@ -335,9 +335,11 @@ func (r *record) columns() []column {
 
 // values returns pointers to the values of the columns. They are the arguments
 // for reading or writing a row.
-func (r *record) values() (values []any) {
-	for _, c := range r.columns() {
-		values = append(values, c.value)
+func (r *record) values() []any {
+	columns := r.columns()
+	values := make([]any, len(columns))
+	for i, c := range columns {
+		values[i] = c.value
 	}
 	return values
 }
@@ -363,9 +365,10 @@ func joinColumns(format string) string {
 // scan reads all rows and closes them.
 func scan(rows *sql.Rows) (records []record, err error) {
 	defer rows.Close()
+	var r record
+	values := r.values()
 	for rows.Next() {
-		var r record
-		if err := rows.Scan(r.values()...); err != nil {
+		if err := rows.Scan(values...); err != nil {
 			return nil, err
 		}
 		records = append(records, r)
@@ -437,7 +440,7 @@ func (s *Store) Enable(ctx context.Context, r push.Registration,
 	}
 	defer s.cache.forget(r.Account) // even after an error, because the change may have been made
 	err = s.write(ctx, r.Account, func(ctx context.Context, t *tx) error {
-		rows, err := t.query(ctx, s.fillTables(selectAccount), r.Account)
+		rows, err := t.query(ctx, selectAccount, r.Account)
 		if err != nil {
 			return err
 		}
@@ -452,13 +455,12 @@ func (s *Store) Enable(ctx context.Context, r push.Registration,
 			if record.secrets, err = s.sealer.sealSecrets(&stored); err != nil {
 				return err
 			}
-			if _, err := s.execAndNotify(ctx, t, upsert, record.values()...); err != nil {
+			if _, err := t.change(ctx, upsert, record.values()...); err != nil {
 				return err
 			}
 		}
 		for _, k := range evicted {
-			_, err := s.execAndNotify(ctx, t, deleteOne, r.Account, k.Service, k.Node)
-			if err != nil {
+			if _, err := t.change(ctx, deleteOne, r.Account, k.Service, k.Node); err != nil {
 				return err
 			}
 		}
@@ -470,13 +472,14 @@ func (s *Store) Enable(ctx context.Context, r push.Registration,
 	return before, nil
 }
 
-const deleteAccount = "DELETE FROM {registrations} WHERE account = $1"
-
-var (
-	deleteService = fmt.Sprintf("%s AND service = $2 AND substr(node, 1, %d) <> '%s'",
-		deleteAccount, len(push.Push2Node), push.Push2Node)
-	deleteOne = deleteAccount + " AND service = $2 AND node = $3"
+const (
+	whereKey      = " WHERE account = $1 AND service = $2 AND node = $3"
+	deleteOne     = "DELETE FROM {registrations}" + whereKey
+	deleteAccount = "DELETE FROM {registrations} WHERE account = $1"
 )
+
+var deleteService = fmt.Sprintf("%s AND service = $2 AND substr(node, 1, %d) <> '%s'",
+	deleteAccount, len(push.Push2Node), push.Push2Node)
 
 // removeStatement returns the statement for Remove, and its arguments.
 func removeStatement(account string, k push.Key) (string, []any) {
@@ -497,13 +500,13 @@ func (s *Store) Remove(ctx context.Context, account string,
 	query, args := removeStatement(account, k)
 	defer s.cache.forget(account)
 	err = s.write(ctx, account, func(ctx context.Context, t *tx) (err error) {
-		rows, err := s.execAndNotify(ctx, t, query, args...)
+		rows, err := t.changeAndList(ctx, query, args...)
 		removed = nil
 		for _, r := range rows {
 			removed = append(removed, r.Key)
 		}
 		if err == nil && k.Service == "" {
-			_, err = t.exec(ctx, s.fillTables("DELETE FROM {kept} WHERE account = $1"), account)
+			_, err = t.exec(ctx, "DELETE FROM {kept} WHERE account = $1", account)
 		}
 		return err
 	})
@@ -516,42 +519,43 @@ func (s *Store) Remove(ctx context.Context, account string,
 	return removed, nil
 }
 
-// updateStatement returns the statement for Update without its condition, and
-// its arguments.
-func (s *Store) updateStatement(u push.Update) (string, []any) {
+// These are the statements of Update.
+const (
+	updateSucceeded = `UPDATE {registrations} SET
+		errors = 0, refusals = 0, failing = 0, succeeded = $4, disabled = 0, cause = ''` + whereKey
+	addErrors = `UPDATE {registrations} SET
+		errors = CASE WHEN errors + $4 > 0 THEN errors + $4 ELSE 0 END,
+		refusals = CASE WHEN refusals + $5 > 0 THEN refusals + $5 ELSE 0 END,
+		failing = CASE failing WHEN 0 THEN $6 ELSE failing END`
+	updateErrors   = addErrors + whereKey
+	updateDisabled = addErrors + ", disabled = $7, cause = $8" + whereKey
+)
+
+// updateStatement returns the statement for Update, and its arguments.
+func (s *Store) updateStatement(account string, k push.Key, u push.Update) (string, []any) {
 	if !u.Succeeded.IsZero() {
-		const reset = `UPDATE {registrations}
-			SET errors = 0, refusals = 0, failing = 0, succeeded = $1, disabled = 0, cause = ''`
-		return reset, []any{nanos(u.Succeeded)}
+		return updateSucceeded, []any{account, k.Service, k.Node, nanos(u.Succeeded)}
 	}
-	query := `UPDATE {registrations} SET
-		errors = CASE WHEN errors + $1 > 0 THEN errors + $1 ELSE 0 END,
-		refusals = CASE WHEN refusals + $2 > 0 THEN refusals + $2 ELSE 0 END,
-		failing = CASE failing WHEN 0 THEN $3 ELSE failing END`
-	args := []any{u.Errors, u.Refusals, nanos(u.Failing)}
-	if !u.Disabled.IsZero() {
-		query += ", disabled = $4, cause = $5"
-		args = append(args, nanos(u.Disabled), s.storableCause(u.Cause))
+	args := []any{account, k.Service, k.Node, u.Errors, u.Refusals, nanos(u.Failing)}
+	if u.Disabled.IsZero() {
+		return updateErrors, args
 	}
-	return query, args
+	return updateDisabled, append(args, nanos(u.Disabled), s.storableCause(u.Cause))
 }
 
 // Update implements push.Store.
 func (s *Store) Update(ctx context.Context, account string, k push.Key, u push.Update) error {
-	query, args := s.updateStatement(u)
-	n := len(args)
-	query += fmt.Sprintf(" WHERE account = $%d AND service = $%d AND node = $%d", n+1, n+2, n+3)
-	args = append(args, account, k.Service, k.Node)
+	query, args := s.updateStatement(account, k, u)
 	defer s.cache.forget(account)
-	var changed []row
+	var changed int
 	err := s.write(ctx, account, func(ctx context.Context, t *tx) (err error) {
-		changed, err = s.execAndNotify(ctx, t, query, args...)
+		changed, err = t.change(ctx, query, args...)
 		return err
 	})
 	if err != nil && !isCharacterError(err) {
 		return fmt.Errorf("sqlstore: update %s: %w", account, err)
 	}
-	if len(changed) == 0 {
+	if changed == 0 {
 		return push.ErrNotRegistered
 	}
 	return nil
@@ -569,31 +573,6 @@ func (s *Store) storableCause(cause string) string {
 		}, cause)
 	}
 	return strings.ReplaceAll(strings.ToValidUTF8(cause, "?"), "\x00", "?")
-}
-
-// execAndNotify runs a statement that changes rows, and notifies the other
-// nodes. It returns the keys of the changed rows.
-func (s *Store) execAndNotify(ctx context.Context, t *tx, query string,
-	args ...any) (changed []row, err error) {
-	query += " RETURNING account, service, node"
-	if s.dialect.notifyFormat != "" {
-		n := len(args)
-		query = fmt.Sprintf(s.dialect.notifyFormat, query, n+1, n+2)
-		args = append(args, s.Channel(), s.senderID)
-	}
-	rows, err := t.query(ctx, s.fillTables(query), args...)
-	if err != nil {
-		return nil, err
-	}
-	defer rows.Close()
-	for rows.Next() {
-		var r row
-		if err := rows.Scan(&r.account, &r.Service, &r.Node); err != nil {
-			return nil, err
-		}
-		changed = append(changed, r)
-	}
-	return changed, rows.Err()
 }
 
 // retry calls f until f succeeds, f returns a permanent error, or ctx is done.

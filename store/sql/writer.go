@@ -90,57 +90,6 @@ func (b *batch) hasRoomFor(j *job) bool {
 	return len(b.jobs) < batchSize && !j.alone && !b.jobs[0].alone
 }
 
-// tx is a transaction with its connection.
-type tx struct {
-	*sql.Tx
-	conn *sql.Conn
-	// prepared contains statements by query. It is nil if the driver prepares
-	// them by itself.
-	prepared map[string]*sql.Stmt
-}
-
-// close rolls back the transaction if it was not committed, and releases the
-// connection. err is the error of the transaction, or nil.
-func (t *tx) close(err error) {
-	_ = t.Rollback()
-	release(t.conn, err)
-}
-
-// query is like sql.Tx.QueryContext.
-func (t *tx) query(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
-	if t.prepared == nil {
-		return t.QueryContext(ctx, query, args...)
-	}
-	stmt, err := t.prepare(ctx, query)
-	if err != nil {
-		return nil, err
-	}
-	return stmt.QueryContext(ctx, args...)
-}
-
-// exec is like sql.Tx.ExecContext.
-func (t *tx) exec(ctx context.Context, query string, args ...any) (sql.Result, error) {
-	if t.prepared == nil {
-		return t.ExecContext(ctx, query, args...)
-	}
-	stmt, err := t.prepare(ctx, query)
-	if err != nil {
-		return nil, err
-	}
-	return stmt.ExecContext(ctx, args...)
-}
-
-func (t *tx) prepare(ctx context.Context, query string) (*sql.Stmt, error) {
-	if stmt := t.prepared[query]; stmt != nil {
-		return stmt, nil
-	}
-	stmt, err := t.PrepareContext(ctx, query)
-	if err == nil {
-		t.prepared[query] = stmt
-	}
-	return stmt, err
-}
-
 // write changes an account and returns when the change is durable. To make the
 // change, it calls apply in a transaction, possibly several times. If account
 // is empty, the change can concern several accounts.
@@ -434,29 +383,12 @@ func (w *writer) retryLater(jobs []*job, err error) {
 	}
 }
 
-// begin starts a transaction.
-func (s *Store) begin(ctx context.Context) (*tx, error) {
-	conn, err := s.db.Conn(ctx)
-	if err != nil {
-		return nil, err
-	}
-	t, err := conn.BeginTx(ctx, &sql.TxOptions{Isolation: s.dialect.isolation})
-	if err != nil {
-		release(conn, err)
-		return nil, err
-	}
-	if s.dialect.prepareStatements {
-		return &tx{t, conn, map[string]*sql.Stmt{}}, nil
-	}
-	return &tx{t, conn, nil}, nil
-}
-
 // lockAccounts locks the accounts of the jobs until the transaction ends. It
 // returns the accounts that another process has already locked.
 func (s *Store) lockAccounts(ctx context.Context, t *tx,
 	jobs []*job) (taken map[string]bool, err error) {
 	if !s.dialect.locksAccounts {
-		_, err := t.ExecContext(ctx, s.fillTables(s.dialect.lockAccounts))
+		_, err := t.exec(ctx, s.dialect.lockAccounts)
 		return nil, err
 	}
 	return s.tryLockAccounts(ctx, t.query, jobs)

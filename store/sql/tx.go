@@ -1,0 +1,129 @@
+package sqlstore
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+)
+
+// frequentStatements are prepared by Open if the database is SQLite. Preparing
+// a statement costs SQLite several times as much as running it.
+var frequentStatements = []string{
+	selectAccount, selectAccounts, sqliteDialect.lockAccounts, upsert,
+	updateSucceeded, updateErrors, upsertKept, deleteKept,
+}
+
+// tx is a transaction with its connection. Its unexported methods take
+// statements with placeholders for the names of tables.
+type tx struct {
+	*sql.Tx
+	s    *Store
+	conn *sql.Conn
+	// prepared contains the statements that the transaction has used, unless
+	// the driver prepares them by itself.
+	prepared map[string]*sql.Stmt
+}
+
+// begin starts a transaction. It is rolled back when ctx ends.
+func (s *Store) begin(ctx context.Context) (*tx, error) {
+	conn, err := s.db.Conn(ctx)
+	if err != nil {
+		return nil, err
+	}
+	t, err := conn.BeginTx(ctx, &sql.TxOptions{Isolation: s.dialect.isolation})
+	if err != nil {
+		release(conn, err)
+		return nil, err
+	}
+	return &tx{t, s, conn, map[string]*sql.Stmt{}}, nil
+}
+
+// close rolls back the transaction if it was not committed, and releases the
+// connection. err is the error of the transaction, or nil.
+func (t *tx) close(err error) {
+	_ = t.Rollback()
+	release(t.conn, err)
+}
+
+// query is like sql.Tx.QueryContext.
+//
+// SQLite's driver does not get ctx, because it would start a goroutine to watch
+// it (interruptOnDone in modernc.org/sqlite). The statements are short, and the
+// next one fails if the transaction has been canceled.
+func (t *tx) query(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
+	if !t.s.dialect.prepareStatements {
+		return t.QueryContext(ctx, t.s.fillTables(query), args...)
+	}
+	stmt, err := t.prepare(ctx, query)
+	if err != nil {
+		return nil, err
+	}
+	return stmt.Query(args...)
+}
+
+// exec is like query, but returns the number of affected rows.
+func (t *tx) exec(ctx context.Context, query string, args ...any) (int, error) {
+	if !t.s.dialect.prepareStatements {
+		return rowsAffected(t.ExecContext(ctx, t.s.fillTables(query), args...))
+	}
+	stmt, err := t.prepare(ctx, query)
+	if err != nil {
+		return 0, err
+	}
+	return rowsAffected(stmt.Exec(args...))
+}
+
+func rowsAffected(result sql.Result, err error) (int, error) {
+	if err != nil {
+		return 0, err
+	}
+	n, err := result.RowsAffected()
+	return int(n), err
+}
+
+func (t *tx) prepare(ctx context.Context, query string) (stmt *sql.Stmt, err error) {
+	if stmt := t.prepared[query]; stmt != nil {
+		return stmt, nil
+	}
+	if frequent := t.s.prepared[query]; frequent != nil {
+		stmt = t.StmtContext(ctx, frequent)
+	} else {
+		stmt, err = t.PrepareContext(ctx, t.s.fillTables(query))
+	}
+	t.prepared[query] = stmt
+	return stmt, err
+}
+
+// change runs a statement that changes registrations, and notifies the other
+// nodes. It returns the number of changed rows.
+func (t *tx) change(ctx context.Context, query string, args ...any) (int, error) {
+	if t.s.dialect.notifyFormat == "" {
+		return t.exec(ctx, query, args...) // RETURNING would double SQLite's work
+	}
+	changed, err := t.changeAndList(ctx, query, args...)
+	return len(changed), err
+}
+
+// changeAndList is like change, but returns the keys of the changed rows.
+func (t *tx) changeAndList(ctx context.Context, query string,
+	args ...any) (changed []row, err error) {
+	query += " RETURNING account, service, node"
+	if format := t.s.dialect.notifyFormat; format != "" {
+		n := len(args)
+		query = fmt.Sprintf(format, query, n+1, n+2)
+		args = append(args, t.s.Channel(), t.s.senderID)
+	}
+	rows, err := t.query(ctx, query, args...)
+	if err != nil {
+		return nil, err
+	}
+	defer rows.Close()
+	for rows.Next() {
+		var r row
+		if err := rows.Scan(&r.account, &r.Service, &r.Node); err != nil {
+			return nil, err
+		}
+		changed = append(changed, r)
+	}
+	return changed, rows.Err()
+}
