@@ -1,206 +1,507 @@
 package push_test
 
 import (
-	"strings"
+	"context"
+	"slices"
 	"testing"
-	"time"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/wishes"
 )
 
-// rules has examples for each business rule. A line says what happened before,
-// what happens now, whether the user's phone is notified, and the token of the
-// reason. A phone is hibernated if its connection is lost and its session can
-// still be resumed.
-//
-// The rules are implemented in rules.go. The directory
-// internal/test/rules/testdata/rules has more examples.
-const rules = `
-     | before                         | now                     | notified | why
-R1   | online, enabled in new session | no acknowledgement      | no       | newer-session
-R2   | online                         | no acknowledgement      | yes      | unacknowledged
-R3   | online                         | connection lost         | yes      | connection-lost
-R4   | hibernated                     | message queued          | yes      | queued
-R4   | hibernated                     | chat state queued       | no       | can-wait
-R5   | hibernated                     | session resumed         | no       | resumed
+const juliet = "juliet@example.com"
 
-R6   | offline                        | message archived        | yes      | no-session
-R6   | online                         | message archived        | no       | session-active
-R6   | hibernated                     | message archived        | no       | session-hibernated
-R6   | offline                        | sent message archived   | no       | own-message
-R7   | offline                        | message stored offline  | yes      | stored-offline
-R8   | online                         | room message, joined    | no       | session-active
-R8   | online                         | room message, not in it | yes      | room-not-joined
-R9   | online                         | call archived           | yes      | call
-R10  | online                         | wake-up requested       | yes      | wake-up-requested
-
-R11  | hibernated, message queued     | message stored offline  | no       | already-notified
-R12  | disabled by its push service   | message archived        | no       | disabled
-R13  | hibernated                     | message held back       | no       | held-back
-R14  | known client ID                | no acknowledgement      | yes      | unacknowledged
-R15  | offline, call archived         | call ended              | yes      | call-ended
-R16  | hibernated                     | old room message queued | no       | history
-R17  | offline, sender muted          | message archived        | no       | muted
-`
-
-// ruleOf contains the Rule that the Verdict has for each number in the table.
-// R1 and R14 bind sessions. Their examples show the effect on R2.
-var ruleOf = map[string]push.Rule{
-	"R1":  push.RuleAckDelayed,
-	"R2":  push.RuleAckDelayed,
-	"R3":  push.RuleHibernation,
-	"R4":  push.RuleQueued,
-	"R5":  push.RuleResumed,
-	"R6":  push.RuleArchived,
-	"R7":  push.RuleOffline,
-	"R8":  push.RuleGroupchat,
-	"R9":  push.RuleUrgent,
-	"R10": push.RulePing,
-	"R11": push.RuleOnce,
-	"R12": push.RuleEnabled,
-	"R13": push.RuleCSI,
-	"R14": push.RuleAckDelayed,
-	"R15": push.RuleCallEnd,
-	"R16": push.RuleContent,
-	"R17": push.RuleFilter,
-}
-
-const user = "juliet@example.com"
-
+// Juliet has three devices. Each has a registration at a push service, and
+// logs in with a session of its own.
 var (
-	phone = push.Key{Service: "push.example.net", Node: "phone"}
-	old   = push.SessionID{Account: user, ID: "1"}
-	newer = push.SessionID{Account: user, ID: "2"}
+	laptop = push.Key{Service: "push.example.net", Node: "laptop"}
+	phone  = push.Key{Service: "push.example.net", Node: "phone"}
+	tablet = push.Key{Service: "push.example.net", Node: "tablet"}
+
+	onLaptop = push.SessionID{Account: juliet, ID: "1"}
+	onPhone  = push.SessionID{Account: juliet, ID: "2"}
+	onTablet = push.SessionID{Account: juliet, ID: "3"}
 )
 
-// eventsBefore contains the events for each phrase in the column "before".
-var eventsBefore = map[string][]push.Event{
-	"offline": nil,
-	"online": {
-		push.SessionOpen{Session: old},
-		push.PushEnable{Session: old, Key: phone},
-	},
-	"hibernated": {
-		push.SessionOpen{Session: old},
-		push.PushEnable{Session: old, Key: phone},
-		push.HibernationStart{Session: old},
-	},
-	"enabled in new session": {
-		push.SessionOpen{Session: newer},
-		push.PushEnable{Session: newer, Key: phone},
-	},
-	"known client ID": {
-		push.SessionOpen{Session: old, Client: "client-1"},
-	},
-	"sender muted": {
-		push.PushEnable{
-			Session: push.SessionID{Account: user},
-			Key:     phone,
-			Wishes:  &wishes.Wishes{Muted: []string{"romeo@example.net"}},
-		},
-	},
-	"disabled by its push service": nil, // see accountAfter
-	"message queued":               {events["message queued"]},
-	"call archived":                {events["call archived"]},
+// start is what has happened before each row of TestBusinessRules.
+var start = []push.Event{
+	// The laptop is connected.
+	push.SessionOpen{Session: onLaptop, Client: "laptop"},
+	push.PushEnable{Session: onLaptop, Key: laptop},
+
+	// The phone is hibernated: it has lost its connection, but can still resume
+	// its session (XEP-0198).
+	push.SessionOpen{Session: onPhone, Client: "phone"},
+	push.PushEnable{Session: onPhone, Key: phone},
+	push.HibernationStart{Session: onPhone},
+
+	// The tablet has logged out.
+	push.SessionOpen{Session: onTablet, Client: "tablet"},
+	push.PushEnable{Session: onTablet, Key: tablet},
+	push.SessionClose{Session: onTablet},
 }
 
-// events contains the event for each phrase in the column "now".
-var events = map[string]push.Event{
-	"no acknowledgement":      push.AckDelayed{Session: old, Stanzas: []push.Stanza{message}},
-	"connection lost":         push.HibernationStart{Session: old, Stanzas: []push.Stanza{message}},
-	"session resumed":         push.HibernationEnd{Session: old},
-	"message queued":          push.StanzaQueued{Session: old, Stanza: message},
-	"chat state queued":       push.StanzaQueued{Session: old, Stanza: composing},
-	"message held back":       push.StanzaQueued{Session: old, Stanza: heldBack},
-	"old room message queued": push.StanzaQueued{Session: old, Stanza: roomHistory},
-	"message archived":        push.ArchiveAdded{Account: user, Stanza: message},
-	"sent message archived":   push.ArchiveAdded{Account: user, Stanza: sent},
-	"call archived":           push.ArchiveAdded{Account: user, Stanza: call},
-	"call ended":              push.ArchiveAdded{Account: user, Stanza: callEnd},
-	"message stored offline":  push.Offline{Account: user, Stanza: message},
-	"room message, not in it": push.RoomMessage{Account: user, Stanza: roomMessage},
-	"room message, joined": push.RoomMessage{
-		Account: user, Joined: []string{old.ID}, Stanza: roomMessage,
-	},
-	"wake-up requested": push.Ping{Account: user},
-}
-
-var (
-	message = parse("m1", `<message from="romeo@example.net/orchard" to="juliet@example.com"
-		type="chat"><body>hi</body></message>`)
-	sent = parse("m2", `<message from="juliet@example.com/balcony" to="romeo@example.net"
-		type="chat"><body>hi</body></message>`)
-	call = parse("m3", `<message from="romeo@example.net/orchard" to="juliet@example.com">
-		<propose xmlns="urn:xmpp:jingle-message:0" id="c1"/></message>`)
-	callEnd = parse("m4", `<message from="romeo@example.net/orchard" to="juliet@example.com">
-		<retract xmlns="urn:xmpp:jingle-message:0" id="c1"/></message>`)
-	roomMessage = parse("m5", `<message from="verona@rooms.example.net/romeo"
-		to="juliet@example.com" type="groupchat"><body>hi</body></message>`)
-	roomHistory = parse("m6", `<message from="verona@rooms.example.net/romeo"
-		to="juliet@example.com" type="groupchat"><body>hi</body>
-		<delay xmlns="urn:xmpp:delay" from="verona@rooms.example.net" stamp="2026-01-01T00:00:00Z"/>
-		</message>`)
-	composing = parse("m7", `<message from="romeo@example.net/orchard" to="juliet@example.com"
-		type="chat"><composing xmlns="http://jabber.org/protocol/chatstates"/></message>`)
-	heldBack = push.Stanza{ID: "m8", Class: push.ClassPlain, Held: true}
-)
-
-func parse(id, xml string) push.Stanza {
-	st, err := push.ParseStanza(id, []byte(xml))
-	if err != nil {
-		panic(err)
-	}
-	return st
-}
-
+// TestBusinessRules shows which of Juliet's devices an event notifies, and why.
+// The rules are in rules.go, and docs/rules.md explains them.
 func TestBusinessRules(t *testing.T) {
-	for line := range strings.Lines(rules) {
-		if !strings.HasPrefix(line, "R") {
-			continue
-		}
-		cells := strings.Split(line, "|")
-		cell := func(i int) string { return strings.TrimSpace(cells[i]) }
-		t.Run(cell(0)+" "+cell(2), func(t *testing.T) {
-			now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
-			ev, ok := events[cell(2)]
-			if !ok {
-				t.Fatalf("events has no %q", cell(2))
-			}
-			var d push.Decision
-			accountAfter(t, cell(1), now).Handle(ev, push.Facts{Now: now}, &d)
-			v := d.Verdicts[0]
-			if v.Notify != (cell(3) == "yes") || v.Reason.String() != cell(4) {
-				t.Errorf("got notified = %t, why = %s; want the last two columns of the table",
-					v.Notify, v.Reason)
-			}
-			if want := ruleOf[cell(0)]; v.Rule != want {
-				t.Errorf("got the rule %v, want %v", v.Rule, want)
-			}
+	newLogin := push.SessionID{Account: juliet, ID: "4"}
+
+	tests := []struct {
+		name   string
+		before []push.Event // after the events of start
+		event  push.Event
+		want   verdicts
+	}{
+		// A message notifies the devices that no session can deliver it to.
+		{
+			name:  "R6 an archived message notifies the device without a session",
+			event: push.ArchiveAdded{Account: juliet, Stanza: message},
+			want: verdicts{
+				laptop: quiet(push.RuleArchived, push.ReasonLive),
+				phone:  quiet(push.RuleArchived, push.ReasonHibernated), // left to R4
+				tablet: alerts(push.RuleArchived, push.ReasonNoSession),
+			},
+		},
+		{
+			name:  "R6 a message that Juliet has sent notifies nobody",
+			event: push.ArchiveAdded{Account: juliet, Stanza: sentMessage},
+			want:  allQuiet(push.RuleArchived, push.ReasonOwn),
+		},
+		{
+			name:  "R6 a message that the archive has left out notifies nobody",
+			event: push.ArchiveAdded{Account: juliet, Stanza: message, NotArchived: true},
+			want:  allQuiet(push.RuleArchived, push.ReasonNotArchived),
+		},
+		{
+			name:  "R7 a message that is stored offline notifies every device",
+			event: push.Offline{Account: juliet, Stanza: message},
+			want: verdicts{
+				laptop: alerts(push.RuleOffline, push.ReasonOffline),
+				phone:  alerts(push.RuleOffline, push.ReasonOffline),
+				tablet: alerts(push.RuleOffline, push.ReasonOffline),
+			},
+		},
+		{
+			name: "R8 a room's message notifies the devices that are not in the room",
+			event: push.RoomMessage{
+				Account: juliet,
+				Joined:  []string{onLaptop.ID},
+				Stanza:  roomMessage,
+			},
+			want: verdicts{
+				laptop: quiet(push.RuleGroupchat, push.ReasonLive),
+				phone:  alerts(push.RuleGroupchat, push.ReasonGroupchat),
+				tablet: alerts(push.RuleGroupchat, push.ReasonGroupchat),
+			},
+		},
+
+		// If a session cannot deliver a stanza, only its own device is notified.
+		{
+			name:  "R2 a client does not acknowledge a message in time",
+			event: push.AckDelayed{Session: onLaptop, Stanzas: []push.Stanza{typing, message}},
+			want: verdicts{
+				laptop: alerts(push.RuleAckDelayed, push.ReasonUnacknowledged),
+				phone:  quiet(push.RuleAckDelayed, push.ReasonOtherSession),
+				tablet: quiet(push.RuleAckDelayed, push.ReasonOtherSession),
+			},
+		},
+		{
+			name:  "R3 a connection is lost before the client has acknowledged a message",
+			event: push.HibernationStart{Session: onLaptop, Stanzas: []push.Stanza{message}},
+			want: verdicts{
+				laptop: alerts(push.RuleHibernation, push.ReasonConnectionLost),
+				phone:  quiet(push.RuleHibernation, push.ReasonOtherSession),
+				tablet: quiet(push.RuleHibernation, push.ReasonOtherSession),
+			},
+		},
+		{
+			name:  "R3 a connection is lost after the client has acknowledged everything",
+			event: push.HibernationStart{Session: onLaptop},
+			want: verdicts{
+				laptop: quiet(push.RuleHibernation, push.ReasonNothing),
+				phone:  quiet(push.RuleHibernation, push.ReasonOtherSession),
+				tablet: quiet(push.RuleHibernation, push.ReasonOtherSession),
+			},
+		},
+		{
+			name:  "R4 a message is queued for a hibernated session",
+			event: push.StanzaQueued{Session: onPhone, Stanza: message},
+			want: verdicts{
+				laptop: quiet(push.RuleQueued, push.ReasonOtherSession),
+				phone:  alerts(push.RuleQueued, push.ReasonQueued),
+				tablet: quiet(push.RuleQueued, push.ReasonOtherSession),
+			},
+		},
+		{
+			name:   "R4 each further message notifies again",
+			before: []push.Event{push.StanzaQueued{Session: onPhone, Stanza: message}},
+			event:  push.StanzaQueued{Session: onPhone, Stanza: nextMessage},
+			want: verdicts{
+				laptop: quiet(push.RuleQueued, push.ReasonOtherSession),
+				phone:  alerts(push.RuleQueued, push.ReasonQueued),
+				tablet: quiet(push.RuleQueued, push.ReasonOtherSession),
+			},
+		},
+		{
+			name:  "R4 a typing notice waits until the device connects",
+			event: push.StanzaQueued{Session: onPhone, Stanza: typing},
+			want: verdicts{
+				laptop: quiet(push.RuleQueued, push.ReasonOtherSession),
+				phone:  quiet(push.RuleQueued, push.ReasonCanWait),
+				tablet: quiet(push.RuleQueued, push.ReasonOtherSession),
+			},
+		},
+		{
+			name:  "R5 resuming a session notifies nobody",
+			event: push.HibernationEnd{Session: onPhone},
+			want: verdicts{
+				laptop: quiet(push.RuleResumed, push.ReasonOtherSession),
+				phone:  quiet(push.RuleResumed, push.ReasonResumed),
+				tablet: quiet(push.RuleResumed, push.ReasonOtherSession),
+			},
+		},
+		{
+			name:   "R5 a resumed session delivers messages again",
+			before: []push.Event{push.HibernationEnd{Session: onPhone}},
+			event:  push.ArchiveAdded{Account: juliet, Stanza: message},
+			want: verdicts{
+				laptop: quiet(push.RuleArchived, push.ReasonLive),
+				phone:  quiet(push.RuleArchived, push.ReasonLive),
+				tablet: alerts(push.RuleArchived, push.ReasonNoSession),
+			},
+		},
+
+		// A session is bound to the registration of its device.
+		{
+			name: "R1 a session is bound to the registration that it enables",
+			before: []push.Event{
+				push.SessionOpen{Session: newLogin},
+				push.PushEnable{Session: newLogin, Key: tablet},
+			},
+			event: push.AckDelayed{Session: newLogin, Stanzas: []push.Stanza{message}},
+			want: verdicts{
+				laptop: quiet(push.RuleAckDelayed, push.ReasonOtherSession),
+				phone:  quiet(push.RuleAckDelayed, push.ReasonOtherSession),
+				tablet: alerts(push.RuleAckDelayed, push.ReasonUnacknowledged),
+			},
+		},
+		{
+			name:   "R1 the session of a client without push notifies nobody",
+			before: []push.Event{push.SessionOpen{Session: newLogin}},
+			event:  push.AckDelayed{Session: newLogin, Stanzas: []push.Stanza{message}},
+			want:   allQuiet(push.RuleAckDelayed, push.ReasonUnbound),
+		},
+		{
+			name: "R1 a device's old session no longer notifies it",
+			before: []push.Event{
+				push.SessionOpen{Session: newLogin},
+				push.PushEnable{Session: newLogin, Key: phone},
+			},
+			event: push.StanzaQueued{Session: onPhone, Stanza: message},
+			want: verdicts{
+				laptop: quiet(push.RuleQueued, push.ReasonUnbound),
+				phone:  quiet(push.RuleQueued, push.ReasonNewerSession),
+				tablet: quiet(push.RuleQueued, push.ReasonUnbound),
+			},
+		},
+		{
+			name:   "R14 a known client is bound although it does not enable push again",
+			before: []push.Event{push.SessionOpen{Session: newLogin, Client: "tablet"}},
+			event:  push.AckDelayed{Session: newLogin, Stanzas: []push.Stanza{message}},
+			want: verdicts{
+				laptop: quiet(push.RuleAckDelayed, push.ReasonOtherSession),
+				phone:  quiet(push.RuleAckDelayed, push.ReasonOtherSession),
+				tablet: alerts(push.RuleAckDelayed, push.ReasonUnacknowledged),
+			},
+		},
+
+		// A message notifies each device once, however many events report it.
+		{
+			name: "R11 a lost connection does not notify again after R2",
+			before: []push.Event{
+				push.AckDelayed{Session: onLaptop, Stanzas: []push.Stanza{message}},
+			},
+			event: push.HibernationStart{Session: onLaptop, Stanzas: []push.Stanza{message}},
+			want: verdicts{
+				laptop: quiet(push.RuleOnce, push.ReasonSeen),
+				phone:  quiet(push.RuleHibernation, push.ReasonOtherSession),
+				tablet: quiet(push.RuleHibernation, push.ReasonOtherSession),
+			},
+		},
+		{
+			name:   "R11 storing a message offline does not notify again after R6",
+			before: []push.Event{push.ArchiveAdded{Account: juliet, Stanza: message}},
+			event:  push.Offline{Account: juliet, Stanza: message},
+			want: verdicts{
+				laptop: alerts(push.RuleOffline, push.ReasonOffline),
+				phone:  alerts(push.RuleOffline, push.ReasonOffline),
+				tablet: quiet(push.RuleOnce, push.ReasonSeen),
+			},
+		},
+
+		// Carbon copies (XEP-0280) follow the same rules as other stanzas.
+		{
+			name:  "R4 the carbon copy of a received message alerts",
+			event: push.StanzaQueued{Session: onPhone, Stanza: receivedCarbon},
+			want: verdicts{
+				laptop: quiet(push.RuleQueued, push.ReasonOtherSession),
+				phone:  alerts(push.RuleQueued, push.ReasonQueued),
+				tablet: quiet(push.RuleQueued, push.ReasonOtherSession),
+			},
+		},
+		{
+			name:  "R4 the carbon copy of a sent message waits until the device connects",
+			event: push.StanzaQueued{Session: onPhone, Stanza: sentCarbon},
+			want: verdicts{
+				laptop: quiet(push.RuleQueued, push.ReasonOtherSession),
+				phone:  quiet(push.RuleQueued, push.ReasonCanWait),
+				tablet: quiet(push.RuleQueued, push.ReasonOtherSession),
+			},
+		},
+
+		// A server can hold stanzas back while a client is inactive (client
+		// state indication, XEP-0352).
+		{
+			name:  "R13 a message that is held back notifies nobody",
+			event: push.StanzaQueued{Session: onPhone, Stanza: held(message)},
+			want:  allQuiet(push.RuleCSI, push.ReasonHeld),
+		},
+		{
+			name:   "R13 archiving it notifies only the device without a session",
+			before: []push.Event{push.StanzaQueued{Session: onPhone, Stanza: held(message)}},
+			event:  push.ArchiveAdded{Account: juliet, Stanza: message},
+			want: verdicts{
+				laptop: quiet(push.RuleArchived, push.ReasonLive),
+				phone:  quiet(push.RuleArchived, push.ReasonHibernated),
+				tablet: alerts(push.RuleArchived, push.ReasonNoSession),
+			},
+		},
+		{
+			name:   "R13 the message notifies when the server releases it",
+			before: []push.Event{push.StanzaQueued{Session: onPhone, Stanza: held(message)}},
+			event:  push.StanzaQueued{Session: onPhone, Stanza: message},
+			want: verdicts{
+				laptop: quiet(push.RuleQueued, push.ReasonOtherSession),
+				phone:  alerts(push.RuleQueued, push.ReasonQueued),
+				tablet: quiet(push.RuleQueued, push.ReasonOtherSession),
+			},
+		},
+
+		// Calls (XEP-0353) and wake-ups do not depend on sessions.
+		{
+			name:  "R9 a call rings on every device, even on one that seems connected",
+			event: push.ArchiveAdded{Account: juliet, Stanza: call},
+			want: verdicts{
+				laptop: rings(push.RuleUrgent, push.ReasonCall),
+				phone:  rings(push.RuleUrgent, push.ReasonCall),
+				tablet: rings(push.RuleUrgent, push.ReasonCall),
+			},
+		},
+		{
+			name:   "R15 the end of a call wakes only the devices that ring",
+			before: []push.Event{push.StanzaQueued{Session: onPhone, Stanza: call}},
+			event:  push.ArchiveAdded{Account: juliet, Stanza: hangUp},
+			want: verdicts{
+				laptop: quiet(push.RuleCallEnd, push.ReasonNotRung),
+				phone:  wakes(push.RuleCallEnd, push.ReasonCallEnded),
+				tablet: quiet(push.RuleCallEnd, push.ReasonNotRung),
+			},
+		},
+		{
+			name:  "R10 the server can wake a device without a stanza",
+			event: push.Ping{Account: juliet, Registrations: []push.Key{tablet}},
+			want: verdicts{
+				laptop: quiet(push.RulePing, push.ReasonNotNamed),
+				phone:  quiet(push.RulePing, push.ReasonNotNamed),
+				tablet: wakes(push.RulePing, push.ReasonPing),
+			},
+		},
+
+		// The remaining rules suppress a notification.
+		{
+			name: "R12 a device that its push service does not know is disabled",
+			before: []push.Event{
+				push.PushEnable{Session: push.SessionID{Account: juliet}, Key: uninstalled},
+				push.ArchiveAdded{Account: juliet, Stanza: message},
+			},
+			event: push.ArchiveAdded{Account: juliet, Stanza: nextMessage},
+			want: verdicts{
+				laptop:      quiet(push.RuleArchived, push.ReasonLive),
+				phone:       quiet(push.RuleArchived, push.ReasonHibernated),
+				tablet:      alerts(push.RuleArchived, push.ReasonNoSession),
+				uninstalled: quiet(push.RuleEnabled, push.ReasonDisabled),
+			},
+		},
+		{
+			name:  "R16 a room's history notifies nobody",
+			event: push.StanzaQueued{Session: onPhone, Stanza: roomHistory},
+			want:  allQuiet(push.RuleContent, push.ReasonHistory),
+		},
+		{
+			name: "R17 an app can mute a contact on its own device",
+			before: []push.Event{
+				push.PushEnable{
+					Session: onLaptop,
+					Key:     laptop,
+					Wishes:  &wishes.Wishes{Muted: []string{"romeo@example.net"}},
+				},
+			},
+			event: push.Offline{Account: juliet, Stanza: message},
+			want: verdicts{
+				laptop: quiet(push.RuleFilter, push.ReasonMuted),
+				phone:  alerts(push.RuleOffline, push.ReasonOffline),
+				tablet: alerts(push.RuleOffline, push.ReasonOffline),
+			},
+		},
+	}
+	for _, tt := range tests {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				engine, err := push.New(push.Config{Host: "example.com", Publisher: pushService})
+				require.NoError(t, err)
+				defer engine.Close(t.Context())
+				for _, event := range slices.Concat(start, tt.before) {
+					_, err := engine.Handle(t.Context(), event)
+					require.NoError(t, err)
+					synctest.Wait() // for the replies of the push service
+				}
+
+				decision, err := engine.Handle(t.Context(), tt.event)
+
+				require.NoError(t, err)
+				assert.Equal(t, tt.want, verdictsOf(decision))
+			})
 		})
 	}
 }
 
-// accountAfter returns the user's account after the events of a cell in the
-// column "before". The push service accepts each publish.
-func accountAfter(t *testing.T, before string, now time.Time) *push.Account {
-	r := push.Registration{Account: user, Key: phone, Client: "client-1"}
-	if before == "disabled by its push service" {
-		r.Health.Disabled = now
-	}
-	a := push.NewAccount(user, nil, []push.Registration{r})
-	for phrase := range strings.SplitSeq(before, ", ") {
-		past, ok := eventsBefore[phrase]
-		if !ok {
-			t.Fatalf("eventsBefore has no %q", phrase)
+// verdicts holds the outcome of an event for each device.
+type verdicts map[push.Key]verdict
+
+// A verdict describes a push.Verdict in words, so that a failure is readable.
+type verdict struct{ Effect, Rule, Reason string }
+
+// quiet is the verdict for a device that is not notified.
+func quiet(rule push.Rule, reason push.Reason) verdict {
+	return verdict{"none", rule.String(), reason.String()}
+}
+
+// wakes is the verdict for a notification that shows the user nothing.
+func wakes(rule push.Rule, reason push.Reason) verdict {
+	return verdict{push.ClassPlain.String(), rule.String(), reason.String()}
+}
+
+// alerts is the verdict for a notification with a banner or a sound.
+func alerts(rule push.Rule, reason push.Reason) verdict {
+	return verdict{push.ClassImportant.String(), rule.String(), reason.String()}
+}
+
+// rings is the verdict for the notification of an incoming call.
+func rings(rule push.Rule, reason push.Reason) verdict {
+	return verdict{push.ClassUrgent.String(), rule.String(), reason.String()}
+}
+
+func allQuiet(rule push.Rule, reason push.Reason) verdicts {
+	v := quiet(rule, reason)
+	return verdicts{laptop: v, phone: v, tablet: v}
+}
+
+func verdictsOf(d push.Decision) verdicts {
+	all := verdicts{}
+	for _, v := range d.Verdicts {
+		if v.Notify {
+			all[v.Key] = verdict{v.Class.String(), v.Rule.String(), v.Reason.String()}
+		} else {
+			all[v.Key] = quiet(v.Rule, v.Reason)
 		}
-		for _, ev := range past {
-			a.Handle(ev, push.Facts{Now: now}, nil)
-			for _, k := range a.Due(now, nil, nil) {
-				a.Begin(k, now, nil)
-				a.End(k, push.Reply{}, now, nil)
-			}
-		}
 	}
-	return a
+	return all
+}
+
+// uninstalled is a device on which Juliet has removed the app.
+var uninstalled = push.Key{Service: "push.example.net", Node: "uninstalled"}
+
+// pushService accepts the notifications for all devices that still exist.
+var pushService = push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
+	if n.Key == uninstalled {
+		return &push.ReplyError{Type: "cancel", Condition: "item-not-found"}
+	}
+	return nil
+})
+
+// These are the stanzas of the table. A server gives each stanza an ID.
+var (
+	message = parse("m1", `
+		<message from="romeo@example.net/orchard" to="juliet@example.com" type="chat">
+			<body>Are you there?</body>
+		</message>`)
+	nextMessage = parse("m2", `
+		<message from="romeo@example.net/orchard" to="juliet@example.com" type="chat">
+			<body>I am in the garden.</body>
+		</message>`)
+	sentMessage = parse("m3", `
+		<message from="juliet@example.com/laptop" to="romeo@example.net" type="chat">
+			<body>Good night!</body>
+		</message>`)
+	typing = parse("m4", `
+		<message from="romeo@example.net/orchard" to="juliet@example.com" type="chat">
+			<composing xmlns="http://jabber.org/protocol/chatstates"/>
+		</message>`)
+
+	receivedCarbon = parse("m5", `
+		<message from="juliet@example.com" to="juliet@example.com/phone" type="chat">
+			<received xmlns="urn:xmpp:carbons:2"><forwarded xmlns="urn:xmpp:forward:0">
+				<message xmlns="jabber:client" type="chat"
+						from="romeo@example.net/orchard" to="juliet@example.com/laptop">
+					<body>Are you there?</body>
+				</message>
+			</forwarded></received>
+		</message>`)
+	sentCarbon = parse("m6", `
+		<message from="juliet@example.com" to="juliet@example.com/phone" type="chat">
+			<sent xmlns="urn:xmpp:carbons:2"><forwarded xmlns="urn:xmpp:forward:0">
+				<message xmlns="jabber:client" type="chat"
+						from="juliet@example.com/laptop" to="romeo@example.net">
+					<body>Good night!</body>
+				</message>
+			</forwarded></sent>
+		</message>`)
+
+	roomMessage = parse("m7", `
+		<message from="verona@rooms.example.net/nurse" to="juliet@example.com" type="groupchat">
+			<body>Dinner is ready.</body>
+		</message>`)
+	roomHistory = parse("m8", `
+		<message from="verona@rooms.example.net/nurse" to="juliet@example.com" type="groupchat">
+			<body>Breakfast is ready.</body>
+			<delay xmlns="urn:xmpp:delay" from="verona@rooms.example.net"
+				stamp="1999-12-31T08:00:00Z"/>
+		</message>`)
+
+	call = parse("m9", `
+		<message from="romeo@example.net/orchard" to="juliet@example.com">
+			<propose xmlns="urn:xmpp:jingle-message:0" id="c1"/>
+		</message>`)
+	hangUp = parse("m10", `
+		<message from="romeo@example.net/orchard" to="juliet@example.com">
+			<retract xmlns="urn:xmpp:jingle-message:0" id="c1"/>
+		</message>`)
+)
+
+func parse(id, xml string) push.Stanza {
+	stanza, err := push.ParseStanza(id, []byte(xml))
+	if err != nil {
+		panic(err)
+	}
+	return stanza
+}
+
+// held returns a stanza that the server holds back from an inactive client.
+func held(stanza push.Stanza) push.Stanza {
+	stanza.Held = true
+	return stanza
 }
