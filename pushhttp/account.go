@@ -45,7 +45,7 @@ type accountPage struct {
 	Download string     `json:"-"`
 	Did      string     `json:"-"`
 	query    url.Values
-	commands []failedCommand
+	enable   *line    // see Handler.failedEnable
 	sought   *message // the message nearest to the time that was looked up
 	wrong    int      // the number of messages with a problem in the minute of sought
 	// Unavailable is set if the registrations could not be read. Deferred is
@@ -107,7 +107,7 @@ func (p *Handler) info(r *http.Request, name string, now time.Time) *accountInfo
 	}
 	a.barred = make(map[push.Key]bool)
 	for _, r := range a.status.Registrations {
-		a.barred[p.shownKey(r.Key)] = !p.allows(r.Service)
+		a.barred[p.shownKey(r.Key)] = !p.policy().Allows(r.Service)
 	}
 	p.hideAccount(a)
 	a.services = p.currentState(r.Context(), now).services
@@ -203,7 +203,7 @@ func (p *Handler) account(w http.ResponseWriter, r *http.Request, operator strin
 func (v *accountPage) addDevices(a *accountInfo, name string) {
 	v.Owner = a.owner
 	v.Refused = a.refusedServices()
-	v.commands = a.failedCommands(name, a.now)
+	v.enable = a.failedEnable(func(l *line) bool { return l.account.name == name })
 	v.Unavailable = a.isUnavailable()
 	v.Deferred = a.status.Deferred
 	v.Devices = a.devices(v.Unavailable)
@@ -459,7 +459,7 @@ func (d *deviceView) isOn() bool { return !d.Gone() && d.CanWake() && d.State !=
 // hasTrouble reports whether something keeps a registered device from getting
 // its notifications now.
 func (d *deviceView) hasTrouble() bool {
-	return !d.CanWake() || d.State == deviceFailing || !d.WaitsSince.IsZero()
+	return !d.CanWake() || d.State == deviceFailing || !d.WaitsSince.IsZero() || d.Delayed
 }
 
 // isWell reports whether the user has a device, and nothing is wrong now.
@@ -467,12 +467,12 @@ func (v *accountPage) isWell() bool {
 	on := false
 	for i := range v.Devices {
 		d := &v.Devices[i]
-		if d.hasTrouble() || d.Limited {
+		if d.hasTrouble() || d.Limited || d.Waiting > 0 || d.InFlight {
 			return false
 		}
 		on = on || d.isOn()
 	}
-	return on && len(v.Refused) == 0 && len(v.commands) == 0
+	return on && len(v.Refused) == 0 && v.enable == nil && v.Deferred == 0
 }
 
 // maxColumns limits the device columns of the table of messages. If the
@@ -498,14 +498,10 @@ func (v *accountPage) headlines(missed bool) {
 		}
 	}
 	for i := range v.Refused {
-		t := v.Refused[i].trouble()
-		v.Heads = append(v.Heads, t.Head)
-		v.Told.then("%v", t.More)
+		v.addTrouble(v.Refused[i].trouble())
 	}
-	for i := range v.commands {
-		t := v.commands[i].trouble()
-		v.Heads = append(v.Heads, t.Head)
-		v.Told.then("%v", t.More)
+	if v.enable != nil {
+		v.addTrouble(v.enable.enableTrouble())
 	}
 	const noDevice = "No device has notifications switched on"
 	notified := "Notifications are on for " + plural(on, "device")
@@ -520,7 +516,7 @@ func (v *accountPage) headlines(missed bool) {
 	}
 	if v.Deferred > 0 {
 		v.Told.then(plural(v.Deferred, "event is", "events are") +
-			" waiting for the database. This page does not show them yet.")
+			" waiting for the database. This page does not show them yet. " + checkDatabase)
 	}
 	isConnected := func(s sessionView) bool { return s.State == "connected" }
 	switch {
@@ -542,6 +538,11 @@ func (v *accountPage) headlines(missed bool) {
 	default:
 		v.Heads = append(v.Heads, phrase(noDevice))
 	}
+}
+
+func (v *accountPage) addTrouble(t trouble) {
+	v.Heads = append(v.Heads, t.Head)
+	v.Told.then("%v", t.More)
 }
 
 // nearest returns the message that best answers a question about a time. It
@@ -595,6 +596,9 @@ func (a *accountInfo) summary(v *accountPage) {
 	v.Told = ownerNote(a.owner)
 	if v.sought == nil && v.Filter.Sought() && len(v.Unkept) == 0 {
 		v.Told.then("There was no message, call or wake-up" + v.Node + " around that time.")
+	}
+	if i := slices.IndexFunc(v.Devices, func(d deviceView) bool { return d.Delayed }); i >= 0 {
+		v.Told.then("%v "+v.Devices[i].Next, v.Devices[i].Text)
 	}
 	latest := slices.IndexFunc(v.Messages, func(m messageView) bool { return m.Trouble })
 	switch {

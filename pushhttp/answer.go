@@ -206,6 +206,12 @@ func (a *answerView) describeUnsent(w word, l *line) {
 	if l.kind == isVerdict && l.text != "" && !strings.Contains(w.text, "{detail}") {
 		a.Text.then("%v", detailText(l.text))
 	}
+	if l.reason == push.ReasonTooOld && f.publish == nil {
+		if why, ok := delayWords[f.notify.text]; ok {
+			a.Text.then("%v", detailText(f.notify.text))
+			a.Next = why.next
+		}
+	}
 	if l.kind == isDrop && w.mark == MarkOff && f.lost != nil {
 		a.Text = phrase("%v. A notification was still waiting at that time.",
 			changeSentence(f.lost, a.Name))
@@ -301,6 +307,12 @@ func (a *accountInfo) addCurrentTrouble(v *answerView) {
 	if !disabled && v.Mark != MarkWaiting {
 		return
 	}
+	if v.isDelayed {
+		why, next := a.whyDelayed(status)
+		v.Text.then("%v", why)
+		v.Next = next
+		return
+	}
 	if status != nil && status.DeviceProblem {
 		v.Text.then(ownProblem, status.ErrorSince)
 		v.Next = ownProblemNext
@@ -372,15 +384,14 @@ func (f *delivery) whyLate(device string) (s sentence) {
 		s.then("%v", fill(wordOf(f.notify.reason).text, device, ""))
 	}
 	sent := f.publishes[0].at()
-	why, wasDelayed := strings.CutPrefix(f.notify.text, delayed)
+	why, wasDelayed := delayWords[f.notify.text]
 	switch {
 	case sent.Sub(decided) < long:
 	case m.earlier:
 		s.then("The history does not show what happened to the notification before %v.",
 			exact(sent))
 	case wasDelayed:
-		s.then("This server delayed the notification until %v, because "+delayWords[why]+".",
-			exact(sent))
+		s.then("This server delayed the notification until %v, because "+why.text+".", exact(sent))
 	default:
 		s.then("The notification had to wait until %v, because the push service was busy, "+
 			"or other notifications to it had failed.", exact(sent))
@@ -406,7 +417,7 @@ func (f *delivery) whyTwice() sentence {
 // have reached its push service.
 func (l *line) mayHaveArrived() bool {
 	f := faultOf(l.text)
-	return f == faultSilent || f == faultNoWayBack
+	return f == faultSilent || f == faultStray || f == faultNoWayBack
 }
 
 // Mark is a short result of a message for one device. Its text does not change

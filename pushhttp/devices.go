@@ -102,6 +102,9 @@ type deviceView struct {
 	// Limited is set if the device was switched off because the account had too
 	// many devices.
 	Limited bool `json:"over_limit,omitempty"`
+	// Delayed is set while this server holds back the device's notifications
+	// on purpose. Text and Next then say why, and what to do.
+	Delayed bool `json:"delayed,omitempty"`
 	// Since is when the device was disabled or switched off. WaitsSince is when
 	// its notification was due, if it counts as waiting.
 	Since      time.Time      `json:"since,omitzero"`
@@ -149,6 +152,17 @@ func (a *accountInfo) device(r *push.RegistrationStatus) deviceView {
 		d.Options = append(d.Options, cut(f.Var))
 	}
 	a.setState(&d, r)
+	if why, next := a.whyDelayed(r); why != nil && d.CanWake() {
+		d.Delayed = true
+		if d.State != deviceFailing {
+			d.Text = nil
+		}
+		d.Text.then("%v", why)
+		d.Next = next
+	} else if d.State != deviceFailing && d.CanWake() && !d.WaitsSince.IsZero() {
+		d.Text = phrase("The push service has not answered yet, or is busy with other devices.")
+		d.Next = seeService
+	}
 	for _, s := range a.status.Sessions {
 		if s.IsBound && s.Bound == r.Key {
 			d.Connected = d.Connected || !s.Hibernated
@@ -188,6 +202,7 @@ func (a *accountInfo) setState(d *deviceView, r *push.RegistrationStatus) {
 	case f.error != "" || h.Errors+h.Refusals > 0:
 		d.State = deviceFailing
 		d.Text = phrase(failingWords[f.fault]+"%v.%v", sinceText(since), quote(f.said))
+		d.Next = seeService
 	case h.Succeeded.IsZero():
 		d.State = deviceUntried
 		d.Text = phrase("Notifications are on, but the push service has not accepted one yet.")
@@ -197,10 +212,35 @@ func (a *accountInfo) setState(d *deviceView, r *push.RegistrationStatus) {
 	}
 }
 
+// whyDelayed returns why this server holds back the notifications of a device
+// on purpose, and what can be done. The sentence is nil if there is no delay,
+// or only a short one.
+func (a *accountInfo) whyDelayed(r *push.RegistrationStatus) (why sentence, next string) {
+	// This repeats the condition of the Engine, whose status does not say which
+	// session causes a delay.
+	wantsAway := r.Wishes != nil && r.Wishes.Away
+	for _, s := range a.status.Sessions {
+		counts := !s.Hibernated || s.IsBound && s.Bound == r.Key
+		if s.DoNotDisturb && counts && !wantsAway && !a.policy().IgnoreDoNotDisturb {
+			v := a.session(s)
+			why.add("The connection %v has the status “do not disturb”, so this server holds "+
+				"back all notifications except calls.", link{cmp.Or(v.Resource, v.ID), v.Link})
+			return why, delayWords[doNotDisturb].next
+		}
+	}
+	due := late.Due(r)
+	if !due.After(a.now) || due.Sub(r.Since) < lateAfter {
+		return nil, ""
+	}
+	w := cmp.Or(a.track.device(r.Key).delay, spacedWord)
+	return phrase("This server delays a notification until %v, because "+w.text+".", due), w.next
+}
+
 // failingWords describes a device whose notifications fail. A time can follow.
 var failingWords = map[fault]string{
 	faultRefused:    "Its push service has answered with errors",
 	faultSilent:     "Its push service has not answered",
+	faultStray:      "Its push service has replied from another address",
 	faultUnreached:  "This server has not reached its push service",
 	faultNoWayBack:  "Its push service has been unable to connect back to this server",
 	faultUnsendable: "This server has been unable to send its notifications",
@@ -297,6 +337,8 @@ func (d *deviceView) Now() sentence {
 	switch {
 	case !d.WaitsSince.IsZero():
 		return phrase("*waiting* since %v", d.WaitsSince)
+	case d.Delayed:
+		return phrase("*notifications are delayed*")
 	case d.Disabled():
 		return phrase("*disabled* since %v", d.Since)
 	case d.State == deviceBarred, d.State == deviceFailing:
@@ -529,28 +571,35 @@ type sessionView struct {
 	State    string  `json:"state"` // "connected" or "asleep"
 	Long     bool    `json:"extended"`
 	Link     string  `json:"-"`
+
+	DoNotDisturb bool `json:"do_not_disturb,omitempty"`
 }
 
 // sessions describes the current sessions of the account.
 func (a *accountInfo) sessions() (out []sessionView) {
 	for _, s := range a.status.Sessions {
-		id := a.shownID(s.ID)
-		v := sessionView{
-			ID:     id,
-			Client: s.Client,
-			Long:   s.Extended,
-			State:  "connected",
-			Link:   connectionURL(a.jid, id),
-			// The Engine keeps no resource of a session that has a client ID.
-			Resource: cmp.Or(s.Resource, a.track.session(s.ID).Resource),
-		}
-		if s.Hibernated {
-			v.State = "asleep"
-		}
-		if s.IsBound {
-			v.Device = new(a.names.device(s.Bound))
-		}
-		out = append(out, v)
+		out = append(out, a.session(s))
 	}
 	return out
+}
+
+func (a *accountInfo) session(s push.SessionStatus) sessionView {
+	id := a.shownID(s.ID)
+	v := sessionView{
+		ID:           id,
+		Client:       s.Client,
+		Long:         s.Extended,
+		DoNotDisturb: s.DoNotDisturb,
+		State:        "connected",
+		Link:         connectionURL(a.jid, id),
+		// The Engine keeps no resource of a session that has a client ID.
+		Resource: cmp.Or(s.Resource, a.track.session(s.ID).Resource),
+	}
+	if s.Hibernated {
+		v.State = "asleep"
+	}
+	if s.IsBound {
+		v.Device = new(a.names.device(s.Bound))
+	}
+	return v
 }

@@ -9,9 +9,9 @@ import (
 	"github.com/xmpp-push/push/internal/words"
 )
 
-// This file shows why apps could not enable push. Either Policy.AllowedServices
-// lacks their push service, or their command to register there has failed. In
-// the second case, the Engine does not learn of the app.
+// This file shows why apps could not enable push: Policy.AllowedServices lacks
+// their push service, their command to register there has failed, or the server
+// could not store their request.
 
 // barredView counts what was prevented at a push service that is not allowed.
 type barredView struct {
@@ -78,7 +78,7 @@ func (a *accountInfo) refusedServices() barredList {
 	enabled := make(map[string]bool)
 	for i := range slices.Backward(a.lines) {
 		l := &a.lines[i]
-		if l.change == push.ChangeAdded || l.change == push.ChangeUpdated {
+		if l.enables() {
 			enabled[l.key.Service] = true
 		}
 		if l.refusesEnable() && !enabled[l.key.Service] {
@@ -97,74 +97,64 @@ func (v *barredView) trouble() trouble {
 	}
 }
 
-// failedCommand is the latest command of an account that has failed.
-type failedCommand struct {
-	at               time.Time
-	account, service string
-	cause            string
-}
-
-// maxFailedCommands limits the accounts for which a History keeps a command.
-const maxFailedCommands = 64
-
 // CommandFailed records that a command (XEP-0050) from a client of an account
 // to another domain has failed. Most apps register at their push service with
-// such a command. The pages show the cause for a day, or until the account
-// enables push at that domain. The cause must not contain secrets.
+// such a command. The pages show the cause until the account enables push at
+// that domain. The cause must not contain secrets.
 //
 // Set pushlink.Config.CommandFailed to this method. Calls can overlap.
 func (h *History) CommandFailed(account, service string, cause error) {
-	c := failedCommand{at: h.now(), account: account, service: cut(service)}
+	l := line{kind: isFailedEnable, key: push.Key{Service: cut(service)}}
 	if cause != nil {
-		c.cause = words.Cut(cause.Error(), maxDetail)
+		l.said = words.Cut(cause.Error(), maxDetail)
 	}
+	account = h.spelling(account)
+	now := h.now()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.commands = slices.DeleteFunc(h.commands, func(old failedCommand) bool {
-		return old.account == account
-	})
-	h.commands = slices.Insert(h.commands, 0, c)
-	h.commands = h.commands[:min(len(h.commands), maxFailedCommands)]
+	h.add(h.account(account), now, l)
 }
 
-// forgetCommand removes the failed command of an account that has enabled push
-// at a service. h.mu must be held.
-func (h *History) forgetCommand(account, service string) {
-	h.commands = slices.DeleteFunc(h.commands, func(c failedCommand) bool {
-		return addr.Same(c.account, account) && addr.Same(c.service, addr.Domain(service))
-	})
-}
-
-// failedCommands returns the commands that have failed in the last day, as the
-// pages show them. The latest is first. If account is empty, the commands of
-// all accounts count.
-func (p *Handler) failedCommands(account string, now time.Time) (all []failedCommand) {
-	h := p.cfg.History
-	if h == nil {
+// failedEnable returns the latest line of the kind isFailedEnable after which
+// its account has not enabled push, or nil. The argument wanted selects the
+// lines. The result is a copy, prepared for the pages.
+func (p *Handler) failedEnable(wanted func(*line) bool) (found *line) {
+	if p.cfg.History == nil {
 		return nil
 	}
-	h.mu.Lock()
-	commands := slices.Clone(h.commands)
-	h.mu.Unlock()
-	for _, c := range commands {
-		if now.Sub(c.at) >= aDay || account != "" && !addr.Same(c.account, account) {
-			continue
+	enabled := make(map[[2]string]bool) // by account and domain; "" is any domain
+	p.cfg.History.walk(func(l *line) bool {
+		if !l.enables() && l.kind != isFailedEnable || !wanted(l) {
+			return true
 		}
-		c.account = p.shownJID(c.account)
-		c.service = p.shownService(c.service)
-		if p.cfg.Pseudonyms {
-			c.cause = "" // the text of an error can name anything
+		at := [2]string{l.account.name, addr.Domain(addr.Spelled(l.key.Service))}
+		if l.enables() {
+			enabled[at] = true
+			enabled[[2]string{l.account.name}] = true
+		} else if !enabled[at] {
+			found = new(*l)
 		}
-		all = append(all, c)
+		return found == nil
+	})
+	if found != nil && p.cfg.Pseudonyms {
+		p.hideLine(found)
 	}
-	return all
+	return found
 }
 
-// trouble returns a headline about the command.
-func (c *failedCommand) trouble() trouble {
+// enableTrouble returns a headline about a line of the kind isFailedEnable.
+func (l *line) enableTrouble() trouble {
+	if l.key.Service == "" {
+		return trouble{
+			Head: phrase("*An app could not switch notifications on*"),
+			More: phrase("This server could not store the app’s request at %v. "+
+				"Its log says why. Repair that, and then ask the user to switch "+
+				"notifications off and on in the app.", l.at()),
+		}
+	}
 	return trouble{
-		Head: phrase("*An app could not register* at %v", c.service),
+		Head: phrase("*An app could not register* at %v", l.key.Service),
 		More: phrase("The app’s command failed at %v. If the command was for notifications, "+
-			"the app gets none until it tries again.%v", c.at, quote(c.cause)),
+			"the app gets none until it tries again.%v", l.at(), quote(l.said)),
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/words"
 )
 
@@ -19,6 +20,9 @@ const (
 	faultRefused fault = iota
 	// faultSilent means that the publish may have been sent, but had no answer.
 	faultSilent
+	// faultStray means that the only reply came from another address than the
+	// push service's, and was ignored.
+	faultStray
 	// faultUnreached means that the publish did not get to the push service.
 	faultUnreached
 	// faultNoWayBack means that the publish was sent, but that the push service
@@ -36,6 +40,7 @@ const (
 	notReached = "not reached"
 	noWayBack  = "no way back"
 	notSent    = "not sent"
+	strayReply = "wrong sender"
 )
 
 // missingReplies contains the condition for each cause of a missing reply.
@@ -57,7 +62,10 @@ func shownReply(r push.Reply) push.Reply {
 		return r
 	}
 	r.Condition = cmp.Or(missingReplies[r.Failure], noAnswer)
-	if r.Failure == 0 {
+	if i := strings.Index(r.Detail, addr.WrongSenderText); i >= 0 {
+		r.Condition = strayReply
+		r.Detail = r.Detail[i:]
+	} else if r.Failure == 0 {
 		// Only an error with a Failure is written for operators. Any other
 		// error of a Publisher can contain anything, such as its password.
 		r.Detail = ""
@@ -75,7 +83,7 @@ func parseReply(text string) push.Reply {
 			return push.Reply{Missing: true, Failure: failure}
 		}
 	}
-	if text == noAnswer {
+	if text == noAnswer || text == strayReply {
 		return push.Reply{Missing: true}
 	}
 	if typ, condition, ok := strings.Cut(text, "/"); ok {
@@ -94,6 +102,8 @@ func faultOf(condition string) fault {
 	case notReached, "remote-server-not-found":
 		// A server on the way sends this error (RFC 6120 §8.3.3.16).
 		return faultUnreached
+	case strayReply:
+		return faultStray
 	case noWayBack:
 		return faultNoWayBack
 	case notSent:
@@ -134,6 +144,9 @@ func (f failure) sentence() sentence {
 		return phrase("The last notification got no answer%v.%v "+
 			"If this server had an error of its own, its log shows it.",
 			inBrackets(conditionOf(f.error)), quote(f.said))
+	case faultStray:
+		return phrase("The last reply came from another address, so this server ignored it. "+
+			"Tell the service’s operator.%v", quote(f.said))
 	case faultUnreached:
 		return phrase("This server could not reach the service%v.%v",
 			inBrackets(conditionOf(f.error)), quote(f.said))

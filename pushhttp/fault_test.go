@@ -217,10 +217,7 @@ func TestFailedCommand(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			s := newScene(t, Config{Pseudonyms: pseudonyms}, nil)
 			s.raise(push.SessionOpen{Session: push.SessionID{Account: juliet, ID: "s"}})
-			for i := range 2 * maxFailedCommands {
-				s.CommandFailed(fmt.Sprint(i, "@example.com"), appServer, errors.New("too early"))
-			}
-			assert.Len(t, s.commands, maxFailedCommands)
+			s.CommandFailed("romeo@example.com", appServer, errors.New("too early"))
 			time.Sleep(aDay)
 			s.CommandFailed(juliet, appServer, errors.New("the port is closed"))
 			pages := []string{"", "account?jid=" + s.pages.shownJID(juliet)}

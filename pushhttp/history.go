@@ -7,6 +7,7 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -52,7 +53,6 @@ type History struct {
 	accounts map[string]*account
 	seq      uint64 // the number of the latest line
 	sums     sums
-	commands []failedCommand // the latest first
 	mask     *trace.Mask
 	evicted  bool  // whether lines were removed
 	spare    *line // a removed line, whose memory can be used again
@@ -363,9 +363,6 @@ func (h *History) effects(a *account, at time.Time, number uint64, e *push.Effec
 			change: c.Kind,
 			extra:  c.Session,
 		})
-		if c.Kind == push.ChangeAdded || c.Kind == push.ChangeUpdated {
-			h.forgetCommand(a.name, c.Service)
-		}
 		if c.Kind == push.ChangeDisabled {
 			h.sums.gaveUp(at.UnixNano(), c.Service, a.name+" "+c.Node)
 		}
@@ -444,14 +441,19 @@ func (h *History) replied(
 	}
 }
 
-// stored records how a call of the Store ended.
+// stored records how a call of the Store ended. The node of a cluster has no
+// Store, and reports a failed enable as the call "Node.Enable".
 func (h *History) stored(name string, at time.Time, call string, took time.Duration, err error) {
-	if errors.Is(err, context.Canceled) {
-		return // the caller no longer needed the result
-	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.sums.stored(name, at, took, err)
+	if err != nil && strings.HasSuffix(call, ".Enable") {
+		h.add(h.account(name), at, line{kind: isFailedEnable})
+	}
+	// If a call was canceled, the caller no longer needed the result.
+	if call == "Node.Enable" || errors.Is(err, context.Canceled) {
+		return
+	}
+	h.sums.stored(name, at, call, took, err)
 	if call != "Store.List" {
 		return
 	}
@@ -574,6 +576,10 @@ const (
 	isDrop
 	isAdvice
 	isAction
+	// isFailedEnable means that an app could not enable push. If the key has a
+	// service, the app's command to that service has failed. Otherwise this
+	// server could not store the app's request.
+	isFailedEnable
 )
 
 // setVerdicts copies the verdicts about an event into its line.
@@ -619,6 +625,11 @@ func (l *line) sent() bool {
 func (l *line) binds() bool {
 	return l.change == push.ChangeBound || l.change == push.ChangeUnbound ||
 		l.reason == push.ReasonDeviceBack
+}
+
+// enables reports whether a change means that a client has enabled push.
+func (l *line) enables() bool {
+	return !l.binds() && (l.change == push.ChangeAdded || l.change == push.ChangeUpdated)
 }
 
 // ends reports whether a change disables or removes its device.

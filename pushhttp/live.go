@@ -104,17 +104,16 @@ func (p *Handler) waiter(account string, r push.RegistrationStatus) waiter {
 	return w
 }
 
-// allows reports whether the policy allows a push service. It reports true if
-// the policy is not known.
-func (p *Handler) allows(service string) bool {
-	var policy push.Policy
+// policy returns the Engine's policy, or the default if that is not known.
+func (p *Handler) policy() *push.Policy {
 	if e, ok := p.cfg.Engine.(interface{ Policy() push.Policy }); ok {
-		policy = e.Policy()
-	} else if h := p.cfg.History; h != nil {
-		runs := h.allRuns()
-		policy = runs[len(runs)-1].policy
+		return new(e.Policy())
 	}
-	return policy.Allows(service)
+	if h := p.cfg.History; h != nil {
+		runs := h.allRuns()
+		return &runs[len(runs)-1].policy
+	}
+	return new(push.Policy)
 }
 
 // countUsers returns the number of accounts of the devices.
@@ -234,6 +233,7 @@ const (
 	databaseAnswers = "answers"
 	databaseSlow    = "slow"
 	databaseSilent  = "does not answer"
+	databaseLocked  = "refuses changes"
 )
 
 // causes returns the errors for which devices of a push service were disabled.
@@ -272,11 +272,10 @@ func (p *Handler) database(now time.Time) *databaseView {
 	}
 	st := e.Store()
 	v := &databaseView{State: databaseAnswers, Deferred: st.Deferred, Unwritten: st.Unwritten}
-	if takes, since, slow := p.cfg.History.slowStore(now); slow {
-		v.State = databaseSlow
-		v.Takes = takes
-		v.Since = since
-	} else if st.Away || st.Fails > 1 || p.off.hasFailed() {
+	if h := p.cfg.History; h != nil {
+		h.addDatabase(v, now)
+	}
+	if v.State != databaseSlow && (st.Away || st.Fails > 1 || p.off.hasFailed()) {
 		v.State = databaseSilent
 		v.Call = st.Failed
 		v.Since = st.Failing
@@ -284,16 +283,18 @@ func (p *Handler) database(now time.Time) *databaseView {
 	return v
 }
 
-// slowStore reports whether the Store answers slowly. If so, it returns the
-// average time of an answer, and since when the Store has been slow. h can be
-// nil.
-func (h *History) slowStore(now time.Time) (takes time.Duration, since time.Time, slow bool) {
-	if h == nil {
-		return 0, time.Time{}, false
-	}
+// addDatabase changes v if the database answers slowly, or refuses changes.
+func (h *History) addDatabase(v *databaseView, now time.Time) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	s := &h.sums
 	isRecent := now.Sub(fromNanos(s.lastSlow)) < periodTime
-	return s.takes, fromNanos(s.slow), s.takes >= slowDatabase && isRecent && !s.store.down(now)
+	if s.takes >= slowDatabase && isRecent && !s.store.down(now) {
+		v.State = databaseSlow
+		v.Takes = s.takes
+		v.Since = fromNanos(s.slow)
+	} else if s.unwritable != 0 {
+		v.State = databaseLocked
+		v.Since = fromNanos(s.unwritable)
+	}
 }

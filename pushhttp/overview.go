@@ -383,14 +383,13 @@ func (p *Handler) allWell(ctx context.Context, v *overviewPage, now *current) (t
 	failed = p.stillRegistered(ctx, failed)
 	mendable := slices.IndexFunc(failed, failedDevice.needsOperator)
 	failing := max(off.failing, len(failed))
-	commands := p.failedCommands("", v.Now)
+	enable := p.failedEnable(func(l *line) bool { return v.Now.Sub(l.at()) < aDay })
 	switch {
 	case mendable >= 0:
 		t = p.failedTrouble(failed[mendable])
-	case len(commands) > 0:
-		c := &commands[0]
-		t = c.trouble()
-		t.More.then("The user is %v.", link{c.account, accountAt(c.account, time.Time{})})
+	case enable != nil:
+		t = enable.enableTrouble()
+		t.More.then("The user is %v.", p.userLink(enable.account.name))
 	case off.areMany(failing):
 		text := plural(failing, "device gets", "devices get") + " errors"
 		t.Head.add(nobody+", but %v", link{text, pageURL("accounts", "only", "trouble")})
@@ -494,8 +493,7 @@ func (d failedDevice) needsOperator() bool {
 // failedTrouble returns a headline about the failure of a device.
 func (p *Handler) failedTrouble(d failedDevice) (t trouble) {
 	p.hideFailure(&d.failure)
-	jid := p.shownJID(d.account)
-	t.Head.add("The last notification for %v *has failed*", link{jid, accountAt(jid, time.Time{})})
+	t.Head.add("The last notification for %v *has failed*", p.userLink(d.account))
 	t.More.add("It was for %v, at %v.", serviceLink(p.shownService(d.key.Service)), d.at)
 	t.More.then("%v", d.failure.sentence())
 	return t
@@ -517,20 +515,24 @@ func (h *History) wellSince(now time.Time) time.Time {
 
 // trouble returns a headline about a database that is slow or does not answer.
 func (d *databaseView) trouble() (t trouble) {
-	switch {
-	case d.State == databaseSlow && d.Since.IsZero():
-		t.Head = phrase("*The database is slow*")
-	case d.State == databaseSlow:
-		t.Head = phrase("*The database has been slow* since %v", d.Since)
-	case d.Since.IsZero():
-		t.Head = phrase("*The database does not answer*")
+	switch d.State {
+	case databaseLocked:
+		t.Head.add("*The last change of the database has failed* at %v", d.Since)
+		t.More.add("The database may be locked or full. The server’s log shows the errors. " +
+			"Until this is repaired, apps cannot switch notifications on.")
+		return t
+	case databaseSlow:
+		t.Head.add("*The database is slow*")
+		t.More.add("An answer takes " + span(d.Takes) + " on average.")
+		if !d.Since.IsZero() {
+			t.Head = phrase("*The database has been slow* since %v", d.Since)
+		}
 	default:
-		t.Head = phrase("*The database has not answered* since %v", d.Since)
-	}
-	if d.State == databaseSlow {
-		t.More.then("An answer takes " + span(d.Takes) + " on average.")
-	} else {
-		t.More.then("The server’s log shows the errors.")
+		t.Head.add("*The database does not answer*")
+		t.More.add("The server’s log shows the errors.")
+		if !d.Since.IsZero() {
+			t.Head = phrase("*The database has not answered* since %v", d.Since)
+		}
 	}
 	t.More.then("Until this is repaired, some users get their notifications late.")
 	if d.Deferred > 0 {
@@ -578,8 +580,7 @@ func (p *Handler) waitingTrouble(waiting []waiter) (t trouble) {
 	default:
 		t.Head.add("for %v", serviceLink(oldest.Service))
 	}
-	jid := p.shownJID(oldest.account)
-	user := link{jid, accountAt(jid, time.Time{})}
+	user := p.userLink(oldest.account)
 	if users == 1 {
 		t.Head.add(" since %v", oldest.Since)
 		t.More.add("The user is %v.", user)
@@ -724,6 +725,10 @@ func (l *line) problem() (what, why string) {
 		return "device switched off", "the user has too many devices"
 	case l.refusesEnable():
 		return "request for notifications refused", "the push service is not allowed"
+	case l.kind == isFailedEnable && l.key.Service == "":
+		return "request for notifications failed", "it could not be stored"
+	case l.kind == isFailedEnable:
+		return "request for notifications failed", "the app’s command failed"
 	case l.kind == isDrop && l.reason == push.ReasonTooOld:
 		return "notification dropped", "it had to wait for too long"
 	}
@@ -816,6 +821,12 @@ func (p *Handler) accountRows(at time.Time) (rows []accountRow) {
 		})
 	}
 	return rows
+}
+
+// userLink returns a link to the page of an account.
+func (p *Handler) userLink(account string) link {
+	jid := p.shownJID(account)
+	return link{jid, pageURL("account", "jid", jid)}
 }
 
 // accountAt returns the address of an account's page. If at is not zero, the

@@ -25,6 +25,7 @@ func funcs(now func() time.Time) template.FuncMap {
 		"stamp":   func(t time.Time) template.HTML { return timeTag(t, now(), "stamp") },
 		"minute":  func(t time.Time) template.HTML { return timeTag(t, now(), "minute") },
 		"wordy":   func(s sentence) template.HTML { return s.html(now()) },
+		"detail":  detailText,
 		"signs":   func() []string { return signs },
 		"day":     day,
 		"span":    span,

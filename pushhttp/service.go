@@ -106,7 +106,9 @@ const (
 	serviceAnswers   = "answers"
 	serviceBusy      = "busy"
 	serviceErrors    = "errors lately"
+	serviceNoSuccess = "only errors"
 	serviceRefuses   = "refuses everything"
+	serviceStray     = "wrong sender"
 	serviceSilent    = "does not answer"
 	serviceUnreached = "not reached"
 	serviceNoWayBack = "cannot answer"
@@ -118,6 +120,7 @@ const (
 var downStates = map[fault]string{
 	faultRefused:   serviceRefuses,
 	faultSilent:    serviceSilent,
+	faultStray:     serviceStray,
 	faultUnreached: serviceUnreached,
 	faultNoWayBack: serviceNoWayBack,
 }
@@ -130,11 +133,12 @@ var serviceWords = map[string]struct {
 	began string // describes the change to this state
 	drawn string // the class in a chart
 }{
-	serviceAnswers: {mood: "good", now: "answers"},
-	serviceBusy:    {mood: "wait", now: "is busy"},
-	serviceErrors:  {mood: "wait"}, // see errorWords
-	serviceUnsent:  {mood: "wait", now: "gets nothing from this server"},
-	serviceUnused:  {now: "has not been used lately"},
+	serviceAnswers:   {mood: "good", now: "answers"},
+	serviceBusy:      {mood: "wait", now: "is busy"},
+	serviceErrors:    {mood: "wait"}, // see errorWords
+	serviceNoSuccess: {mood: "wait", now: "has answered only with errors lately"},
+	serviceUnsent:    {mood: "wait", now: "gets nothing from this server"},
+	serviceUnused:    {now: "has not been used lately"},
 	serviceRefuses: {
 		mood:  "bad",
 		now:   "refuses everything",
@@ -147,6 +151,13 @@ var serviceWords = map[string]struct {
 		now:   "does not answer",
 		since: "has not answered",
 		began: "stopped answering",
+		drawn: "silent",
+	},
+	serviceStray: {
+		mood:  "bad",
+		now:   "replies from another address",
+		since: "has replied from another address",
+		began: "began to reply from another address",
 		drawn: "silent",
 	},
 	serviceUnreached: {
@@ -169,6 +180,7 @@ var serviceWords = map[string]struct {
 var errorWords = map[fault]string{
 	faultRefused:   "answers with errors",
 	faultSilent:    "does not always answer",
+	faultStray:     "sometimes replies from another address",
 	faultUnreached: "is not always reached",
 	faultNoWayBack: "cannot always connect back",
 }
@@ -249,8 +261,10 @@ func serviceOf(
 		v.State = serviceErrors
 	case len(waiting) > 0 && v.Back.IsZero():
 		v.State = serviceBusy
-	case sum.accepted+sum.faults[faultRefused] > 0:
+	case sum.accepted > 0:
 		v.State = serviceAnswers
+	case sum.faults[faultRefused] > 0: // too few for a headline on the overview
+		v.State = serviceNoSuccess
 	case v.Failed == 0:
 		v.State = serviceUnused
 	case s.last.fault == faultUnsendable:
@@ -440,10 +454,10 @@ func (v *serviceView) explain(all []serviceView) (s sentence) {
 			s.then("This server has disabled *" + plural(v.Off, "device") + "* because of " +
 				"such answers. They get no notifications until they are enabled again.")
 		}
-	case serviceErrors, serviceUnsent:
+	case serviceErrors, serviceNoSuccess, serviceStray, serviceUnsent:
 		s = v.failure.sentence()
 	default:
-		if v.Said != "" {
+		if v.Last != "" {
 			s.add("The last failure was at %v (%v).%v", v.LastAt, v.Last, quote(v.Said))
 		}
 	}

@@ -22,6 +22,10 @@ type sums struct {
 	takes    time.Duration // the average of its last calls
 	slow     int64         // when the first slow call began, or zero
 	lastSlow int64         // when the last slow call ended
+	// unwritable is when the latest write to the database ended, if it has
+	// failed. A locked or full database still answers reads.
+	unwritable int64
+
 	services map[string]*service
 	reasons  map[decision]uint64 // since the start
 	changes  []change            // oldest first
@@ -196,7 +200,7 @@ func (s *sums) failed(v *service, at time.Time, name string) {
 }
 
 // stored counts a call of the Store.
-func (s *sums) stored(account string, at time.Time, took time.Duration, err error) {
+func (s *sums) stored(account string, at time.Time, call string, took time.Duration, err error) {
 	var one period
 	one.answers.add(took)
 	if err != nil && !errors.Is(err, push.ErrNotRegistered) {
@@ -209,6 +213,12 @@ func (s *sums) stored(account string, at time.Time, took time.Duration, err erro
 		s.accepted(&s.store, at, "")
 	}
 	s.store.add(at, at, &one)
+	if call != "Store.List" && !errors.Is(err, push.ErrUnstorable) {
+		s.unwritable = 0
+		if one.failed > 0 {
+			s.unwritable = at.UnixNano()
+		}
+	}
 }
 
 // timeStore records how long a successful call of the Store took.
@@ -343,7 +353,9 @@ func (p *period) add(o *period) {
 func (p *period) notAccepted() uint32 { return p.retried + p.failed }
 
 // unanswered returns the number of publishes that were sent, but had no answer.
-func (p *period) unanswered() uint32 { return p.faults[faultSilent] + p.faults[faultNoWayBack] }
+func (p *period) unanswered() uint32 {
+	return p.notAccepted() - p.faults[faultRefused] - p.unsent()
+}
 
 // unsent returns the number of publishes that did not get to the push service.
 func (p *period) unsent() uint32 { return p.faults[faultUnreached] + p.faults[faultUnsendable] }

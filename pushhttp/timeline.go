@@ -108,6 +108,9 @@ func (a *accountInfo) entries(lines []line) []entry {
 			e = a.publishEntry(l)
 		case isAction:
 			e = a.actionEntry(l)
+		case isFailedEnable:
+			what, why := l.problem()
+			e = entry{Kind: "other", Title: what, Notes: []note{{Mood: "bad", Text: why}}}
 		case isChange, isDrop:
 			e = a.effectEntry(l)
 			// The effects of an event are part of the event's entry.

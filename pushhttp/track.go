@@ -27,6 +27,7 @@ type tracked struct {
 	resource string    // the resource of its latest session
 	seen     time.Time // when the device last did something
 	notified time.Time // when a push service last accepted a notification for it
+	delay    word      // the cause of the latest delay since then, if known
 
 	// failed is the latest publish if it has failed, or nil. failingSince is
 	// the time of the first publish in a row that had the same fault.
@@ -220,6 +221,12 @@ func (t *tracker) follow(l *line) {
 		t.run = l.run
 		clear(t.sessions)
 	}
+	for _, v := range l.verdicts {
+		// The status of a session shows whether "do not disturb" still applies.
+		if w, ok := delayWords[v.Detail]; ok && v.Detail != doNotDisturb {
+			t.device(v.Key).delay = w
+		}
+	}
 	switch {
 	case l.session() != "" && l.reason != push.ReasonUnknownSession:
 		t.followEvent(l)
@@ -229,6 +236,9 @@ func (t *tracker) follow(l *line) {
 		d := t.device(l.key)
 		d.notified = l.ended()
 		d.failed = nil
+		d.delay = word{}
+	case l.outcome == push.OutcomePostponed:
+		t.device(l.key).delay = delayWords[notNow]
 	case l.done && l.sent():
 		t.device(l.key).addFailure(l)
 	}

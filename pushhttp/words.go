@@ -109,6 +109,10 @@ type word struct {
 const (
 	openApp = "Ask the user to open the app. This switches notifications on again."
 	inApp   = "The user can change this in the app."
+	inChat  = "The user can change this in the settings of the chat."
+
+	checkDatabase = "Check the server’s log and its database."
+	seeService    = "The page of the push service says what to do."
 
 	allowService = "If you trust that push service, add it to the setting AllowedServices."
 
@@ -298,13 +302,13 @@ var reasonWords = map[push.Reason]word{
 		mark: MarkUndecided,
 		text: "This server could not read the user’s devices from the database, " +
 			"so nobody was notified.",
-		next: "Check the server’s log and its database.",
+		next: checkDatabase,
 	},
 	push.ReasonDeferred: {
 		mark: MarkUndecided,
 		text: "The database does not answer, so this server does not know the user’s devices " +
 			"yet. It decides which devices to notify when the database answers again.",
-		next: "Check the server’s log and its database.",
+		next: checkDatabase,
 	},
 
 	push.ReasonCallOver: {
@@ -381,7 +385,7 @@ var reasonWords = map[push.Reason]word{
 		mark: MarkMuted,
 		text: "In this chat, the user gets notifications only for messages that mention them. " +
 			"This message does not.",
-		next: "The user can change this in the settings of the chat.",
+		next: inChat,
 	},
 	push.ReasonNoMatch: {
 		mark: MarkMuted,
@@ -391,7 +395,7 @@ var reasonWords = map[push.Reason]word{
 	push.ReasonChatNever: {
 		mark: MarkMuted,
 		text: "The user switched off notifications for this chat.",
-		next: "The user can change this in the settings of the chat.",
+		next: inChat,
 	},
 	push.ReasonNoCalls: {
 		mark: MarkMuted,
@@ -402,7 +406,7 @@ var reasonWords = map[push.Reason]word{
 	push.ReasonTooOld: {
 		mark: MarkTooOld,
 		text: "The notification for {device} had to wait for too long, so this server dropped it.",
-		next: "Check on the page of the push service whether the service answers, and since when.",
+		next: seeService,
 	},
 	push.ReasonRejected: {
 		mark: MarkFailed,
@@ -541,18 +545,36 @@ var outcomeWords = map[push.Outcome]word{
 const triesAgain = "tries again"
 
 // delayWords explains why this server delayed a notification. The keys are the
-// texts that follow delayed in the detail of a decision.
-var delayWords = map[string]string{
-	"the user is active in another session": "the user was active on another device",
-	"the chat has alerted a moment ago": "the same chat had caused a notification a " +
-		"moment before",
-	"the host said not now":                  "its own settings said so",
-	"the user does not want to be disturbed": "the user did not want to be disturbed",
+// details of decisions. Each text follows the word "because".
+var delayWords = map[string]word{
+	"waits, for the user is active in another session": {
+		text: "the user was active on another device",
+		next: "The setting Grace, or the app, says for how long.",
+	},
+	"waits, for the chat has alerted a moment ago": {
+		text: "the same chat had caused a notification a moment before",
+		next: "The setting ChatInterval says for how long.",
+	},
+	notNow: {
+		text: "its own settings said so",
+		next: "Check the user’s quiet hours on the server.",
+	},
+	doNotDisturb: {
+		text: "the user did not want to be disturbed",
+		next: "Ask the user to change that status, or turn on the setting IgnoreDoNotDisturb.",
+	},
 }
 
-// delayed is the beginning of a decision's detail if the notification has to
-// wait. The reason follows.
-const delayed = "waits, for "
+const (
+	notNow       = "waits, for the host said not now"
+	doNotDisturb = "waits, for the user does not want to be disturbed"
+)
+
+// spacedWord is like an element of delayWords, for all other delays.
+var spacedWord = word{
+	text: "its settings ask for a pause",
+	next: "Check the settings Delay, MinInterval, ChatInterval and Grace.",
+}
 
 // detailWords explains the other details of decisions.
 var detailWords = map[string]string{
@@ -583,8 +605,8 @@ var detailWords = map[string]string{
 
 // detailText explains the detail of a decision in a sentence.
 func detailText(detail string) sentence {
-	if why, ok := strings.CutPrefix(detail, delayed); ok {
-		return phrase("This server delayed the notification, because " + delayWords[why] + ".")
+	if w, ok := delayWords[detail]; ok {
+		return phrase("This server delayed the notification, because " + w.text + ".")
 	}
 	if text := detailWords[detail]; text != "" {
 		return phrase(text)
@@ -603,6 +625,7 @@ func wordOf(r push.Reason) word {
 // faultWords explains a publish that the push service has not answered.
 var faultWords = map[fault]string{
 	faultSilent: "The push service did not answer the notification for {device}{detail}.",
+	faultStray:  "The reply to the notification for {device} came from another address.",
 	faultUnreached: "This server could not reach the push service with the notification " +
 		"for {device}{detail}.",
 	faultNoWayBack: "The notification for {device} went out, " +

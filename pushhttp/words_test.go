@@ -114,7 +114,7 @@ func TestDetailWords(t *testing.T) {
 		"each constant detail… of package push needs one entry in pushhttp/words.go")
 	for _, d := range details {
 		if d[1] != "" {
-			assert.Contains(t, delayWords, strings.TrimPrefix(d[2], " for "),
+			assert.Contains(t, delayWords, "waits,"+d[2],
 				"add the cause of this delay to delayWords in pushhttp/words.go")
 		} else {
 			assert.Contains(t, detailWords, d[2],
