@@ -141,7 +141,7 @@ func TestWriteSessions(t *testing.T) {
 // TestStoredSessions continues the sessions that earlier commits have stored.
 // Each must have its ID, presence, nickname, occupant ID and queue.
 func TestStoredSessions(t *testing.T) {
-	for _, commit := range []string{"8d933180", "f853e731", "b6547b12"} {
+	for _, commit := range []string{"8d933180", "f853e731", "b6547b12", "b0fdf49f"} {
 		data, err := os.ReadFile("testdata/sessions-" + commit + "/sessions.json")
 		require.NoError(t, err)
 		var all map[string]storedSession

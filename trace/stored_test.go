@@ -106,7 +106,7 @@ func TestWriteRecording(t *testing.T) {
 // TestStoredRecording reads the recordings of earlier commits. Their events
 // must be those that the Engine got, and a replay must agree with that Engine.
 func TestStoredRecording(t *testing.T) {
-	for _, commit := range []string{"f853e731", "b6547b12"} {
+	for _, commit := range []string{"f853e731", "b6547b12", "b0fdf49f"} {
 		t.Run(commit, func(t *testing.T) { checkStoredRecording(t, commit) })
 	}
 }

@@ -19,7 +19,7 @@ import (
 // stored lists the folders that earlier commits have written (see .ci/stored).
 var stored = []string{
 	"stored", "stored-59fc106", "stored-32d324e5", "stored-8d933180", "stored-f853e731",
-	"stored-b6547b12",
+	"stored-b6547b12", "stored-b0fdf49f",
 }
 
 // folders contains the folders that each commit has written, with the server's

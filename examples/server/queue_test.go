@@ -48,7 +48,7 @@ func TestWriteQueue(t *testing.T) {
 // timed out. The client must receive the unacknowledged messages of that
 // session.
 func TestStoredQueue(t *testing.T) {
-	for _, commit := range []string{"1", "59fc106", "32d324e5", "8d933180", "f853e731", "b6547b12"} {
+	for _, commit := range []string{"1", "59fc106", "32d324e5", "8d933180", "f853e731", "b6547b12", "b0fdf49f"} {
 		from := "queue-" + commit
 		t.Run(from, func(t *testing.T) { storedQueue(t, from) })
 	}

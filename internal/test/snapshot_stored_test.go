@@ -78,7 +78,7 @@ func TestWriteAccounts(t *testing.T) {
 // must have the same state as a new account after the same events, and behave
 // in the same way.
 func TestStoredAccounts(t *testing.T) {
-	for _, commit := range []string{"59fc106", "32d324e5", "8d933180", "f853e731", "b6547b12"} {
+	for _, commit := range []string{"59fc106", "32d324e5", "8d933180", "f853e731", "b6547b12", "b0fdf49f"} {
 		t.Run(commit, func(t *testing.T) { checkStoredAccount(t, commit) })
 	}
 }

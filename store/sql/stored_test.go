@@ -21,6 +21,7 @@ func TestStoredTables(t *testing.T) {
 		"tables-1":        tables1(),
 		"tables-2":        append(tables1(), tables2()...),
 		"tables-b6547b12": append(tables1(), tables2()...),
+		"tables-b0fdf49f": append(tables1(), tables2()...),
 	} {
 		t.Run(folder, func(t *testing.T) {
 			backends(t, func(t *testing.T, d database) {

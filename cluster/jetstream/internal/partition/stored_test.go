@@ -144,7 +144,7 @@ func TestWriteLog(t *testing.T) {
 
 // TestStored opens the data of earlier commits.
 func TestStored(t *testing.T) {
-	for _, commit := range []string{"f853e731", "b6547b12"} {
+	for _, commit := range []string{"f853e731", "b6547b12", "b0fdf49f"} {
 		t.Run(commit, func(t *testing.T) {
 			read := func(name string) []byte {
 				data, err := os.ReadFile(filepath.Join("testdata", "log-"+commit, name))

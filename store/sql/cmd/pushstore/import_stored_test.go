@@ -34,7 +34,7 @@ func TestWriteImport(t *testing.T) {
 // TestStoredImport checks that a file gives the same registrations as it did in
 // earlier commits.
 func TestStoredImport(t *testing.T) {
-	for _, commit := range []string{"f853e731", "b6547b12"} {
+	for _, commit := range []string{"f853e731", "b6547b12", "b0fdf49f"} {
 		t.Run(commit, func(t *testing.T) { checkStoredImport(t, commit) })
 	}
 }
