@@ -85,6 +85,10 @@ type Store interface {
 	// limit. Enroll returns the changes to make. A limit below 1 means no
 	// limit.
 	//
+	// If Enroll finds nothing to write, a Store that several processes share
+	// should still store r.Enabled. Otherwise a removal that another process
+	// repeats after an outage can delete the registration.
+	//
 	// Enable returns the registrations that the account had before, as List
 	// would. Reading and changing must be one transaction. The changes must be
 	// durable when Enable returns.
@@ -269,10 +273,8 @@ func (s *MemoryStore) Enable(_ context.Context, r Registration, limit int) ([]Re
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
 	before := unpack(r.Account, sh.accounts.Get(r.Account))
-	stored, write, evicted := Enroll(before, r, limit)
-	if !write && len(evicted) == 0 {
-		return before, nil
-	}
+	stored, _, evicted := Enroll(before, r, limit)
+	stored.Enabled = r.Enabled // several Engines can share s
 	rs := slices.Clone(before)
 	if i, ok := findRegistration(rs, r.Key); ok {
 		rs[i] = stored

@@ -140,6 +140,19 @@ func (t *storeTest) enable(r push.Registration, limit int) (evicted []push.Key) 
 	return evicted
 }
 
+// acceptEnabled is called after r was enabled. If the Store has stored
+// r.Enabled for the key of want, acceptEnabled copies that time to want. A
+// Store may do so even if push.Enroll finds nothing to write.
+func (t *storeTest) acceptEnabled(want *push.Registration, r push.Registration) {
+	t.Helper()
+	isRenewed := func(o push.Registration) bool {
+		return o.Key == r.Key && o.Enabled.Equal(r.Enabled)
+	}
+	if want.Key == r.Key && slices.ContainsFunc(t.list(r.Account), isRenewed) {
+		want.Enabled = r.Enabled
+	}
+}
+
 // remove removes the registrations that k names (see push.Key.Names), and
 // returns their keys in order.
 func (t *storeTest) remove(account string, k push.Key) (removed []push.Key) {
@@ -398,6 +411,7 @@ func enableEnrolls(t *storeTest) {
 		c.again(&r)
 		stored, _, _ := push.Enroll([]push.Registration{old}, r, 0)
 		t.enable(r, 0)
+		t.acceptEnabled(&stored, r)
 		rs := t.list(r.Account)
 		i := slices.IndexFunc(rs, func(o push.Registration) bool { return o.Key == r.Key })
 		if i < 0 || !regtest.Same(rs[i], stored) {
@@ -866,6 +880,9 @@ func randomCalls(t *storeTest) {
 			t.wantKeys(
 				fmt.Sprintf("call %d: evicted at limit %d", i, limit), t.enable(r, limit), want...,
 			)
+			for j := range m[r.Account] {
+				t.acceptEnabled(&m[r.Account][j], r)
+			}
 			continue
 		case 3:
 			k := [...]push.Key{r.Key, r.Key, {Service: r.Service}, {}}[rng.IntN(4)]
