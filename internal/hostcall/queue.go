@@ -10,9 +10,15 @@ import (
 	"github.com/xmpp-push/push/internal/names"
 )
 
-// MaxQueued limits the pending calls of an account in a Queue. Beyond it, the
-// oldest call is left out.
-const MaxQueued = 256
+const (
+	// maxPending limits the pending calls of a Queue. Beyond it, a new call
+	// displaces the oldest one of its account, unless the account has fewer
+	// calls than the average.
+	maxPending = 1 << 16
+	// MaxQueued is the number of calls that a caller should add for an account
+	// without waiting for them.
+	MaxQueued = 256
+)
 
 // A Queue makes the calls of a function without a result, such as an Observer.
 // The calls for one account are made one after another, in the order in which
@@ -34,8 +40,9 @@ type Queue struct {
 	// called with -1 when they are done, or when one hangs.
 	Busy func(delta int)
 
-	mu       sync.Mutex // guards accounts and its elements
+	mu       sync.Mutex // guards the fields below, and each accountQueue
 	accounts names.Map[*accountQueue]
+	pending  int // the pending calls of all accounts
 }
 
 // accountQueue exists while an account has pending or running calls.
@@ -76,14 +83,15 @@ func (q *Queue) Add(account, key string, do func()) {
 		q.Skip()
 		return
 	}
-	if a.hangs || len(a.pending) >= MaxQueued {
-		q.skipFirst(a, key)
-	}
-	if len(a.pending) >= MaxQueued {
-		q.skipFirst(a, a.pending[0].key)
+	isFull := q.pending >= maxPending && len(a.pending) >= max(q.pending/q.accounts.Len(), 1)
+	if a.hangs || isFull {
+		if replaced := q.skipFirst(a, key); isFull && !replaced {
+			q.skipFirst(a, a.pending[0].key)
+		}
 	}
 	a.pending = append(a.pending, queuedCall{key, do})
 	a.added++
+	q.pending++
 }
 
 // skipFirst leaves out the oldest pending call with the given key, and reports
@@ -93,10 +101,19 @@ func (q *Queue) skipFirst(a *accountQueue, key string) bool {
 	if i < 0 {
 		return false
 	}
-	a.pending = slices.Delete(a.pending, i, i+1)
+	q.remove(a, i)
 	q.Skip()
 	a.countFinished()
 	return true
+}
+
+// remove removes a pending call. It moves the older calls, because i is nearly
+// always zero. q.mu must be held.
+func (q *Queue) remove(a *accountQueue, i int) {
+	copy(a.pending[1:], a.pending[:i])
+	a.pending[0] = queuedCall{}
+	a.pending = a.pending[1:]
+	q.pending--
 }
 
 // Start makes the pending calls of an account in the background.
@@ -170,7 +187,7 @@ func (q *Queue) take(a *accountQueue) (c queuedCall, ok bool) {
 		return c, false
 	}
 	c = a.pending[0]
-	a.pending = slices.Delete(a.pending, 0, 1)
+	q.remove(a, 0)
 	return c, true
 }
 

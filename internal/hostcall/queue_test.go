@@ -1,7 +1,6 @@
 package hostcall
 
 import (
-	"fmt"
 	"runtime"
 	"sync/atomic"
 	"testing"
@@ -54,12 +53,17 @@ func TestQueue(t *testing.T) {
 func TestQueueIsLimited(t *testing.T) {
 	q := newQueue(t, new(atomic.Int64))
 	var got []int
-	for i := range 2 * MaxQueued {
-		q.Add("juliet", fmt.Sprint(i), func() { got = append(got, i) })
+	for i := range maxPending + 3 {
+		q.Add("juliet", "", func() { got = append(got, i) })
 	}
+	for i := range 3 {
+		q.Add("romeo", "", func() { got = append(got, i) })
+	}
+	q.Wait(t.Context(), "romeo")
 	q.Wait(t.Context(), "juliet")
-	assert.Len(t, got, MaxQueued)
-	assert.Equal(t, MaxQueued, got[0])
+	assert.Equal(t, 3+maxPending, len(got))
+	assert.Equal(t, []int{0, 1, 2, 3, 4}, got[:5], "only Juliet's oldest calls are left out")
+	assert.Zero(t, q.pending)
 }
 
 func newQueue(t *testing.T, busy *atomic.Int64) *Queue {
