@@ -38,6 +38,7 @@ type aloneDecider struct {
 // decidedAlone describes an event that this node has decided without the log.
 type decidedAlone struct {
 	ev       push.Event
+	vetoes   *partition.Vetoes
 	notified []partition.Notified // notifications that this node has sent because of ev
 }
 
@@ -65,7 +66,7 @@ func (a *aloneDecider) refresh(account string) {
 // decide makes the Decision on an event. It returns false if the Engine fails,
 // or if only the cluster can accept the event. For example, only the cluster
 // can enable push, so the client has to try again later.
-func (a *aloneDecider) decide(ev push.Event) (push.Decision, bool) {
+func (a *aloneDecider) decide(ev push.Event, vetoes *partition.Vetoes) (push.Decision, bool) {
 	switch ev.(type) {
 	case push.PushEnable, push.PushDisable, push.AffiliationNone, push.AccountRemoved:
 		return push.Decision{}, false
@@ -85,13 +86,13 @@ func (a *aloneDecider) decide(ev push.Event) (push.Decision, bool) {
 	})
 	d, err := e.Handle(ctx, ev)
 	if errors.Is(err, push.ErrClosed) { // the log has answered in the meantime
-		return a.decide(ev)
+		return a.decide(ev, vetoes)
 	}
 	if err != nil {
 		a.n.log.warn("event not decided alone", noPartition, err)
 		return push.Decision{}, false
 	}
-	l := &decidedAlone{ev: ev}
+	l := &decidedAlone{ev: ev, vetoes: vetoes}
 	for _, v := range d.Verdicts {
 		if v.Notify {
 			sent := partition.Notified{Key: v.Key, IDs: slices.Clone(v.Stanzas)}

@@ -63,6 +63,6 @@ func TestAlone(t *testing.T) {
 	begun := time.Now()
 	_ = n.Close(late) // the error depends on whether late or timing.Leave ends first
 	assert.Less(t, time.Since(begun), 25*time.Second, "Close has waited for the Publisher")
-	_, ok := n.alone.decide(push.Offline{Account: account})
+	_, ok := n.alone.decide(push.Offline{Account: account}, nil)
 	assert.False(t, ok, "the node is closed")
 }

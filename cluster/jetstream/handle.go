@@ -26,6 +26,10 @@ import (
 // PushEnable the error is ErrUndecided. If Handle returns nil for a PushEnable,
 // every node knows the registration.
 //
+// If ctx ends while Vetoer.VetoStanza is running, the error says so and wraps
+// the error of ctx. The node still appends the event when the Vetoer has
+// answered. It is safe to pass the event to Handle again.
+//
 // Other errors are push.ErrClosed, ErrVersion, ErrName, errors that wrap
 // push.ErrEvent or push.ErrServiceNotAllowed, and errors that wrap both
 // ErrUnreachable and the error of ctx. With Config.Alone, the error is ErrAlone
@@ -38,12 +42,17 @@ func (n *Node) Handle(ctx context.Context, ev push.Event) (push.Decision, error)
 		return push.Decision{}, err
 	}
 	ctx = contextOrBackground(ctx)
+	if enable, ok := ev.(push.PushEnable); ok {
+		return n.enable(ctx, enable)
+	}
+	return n.accept(ctx, ev)
+}
+
+// accept implements Handle for a valid event.
+func (n *Node) accept(ctx context.Context, ev push.Event) (push.Decision, error) {
 	account := ev.Subject().Account
 	d := push.Decision{Account: account}
-	enable, isEnable := ev.(push.PushEnable)
-	if isEnable && !n.policy.Allows(enable.Service) {
-		return n.refuseEnable(enable)
-	}
+	_, isEnable := ev.(push.PushEnable)
 	l := n.partitionOf(account)
 	if l.canSkip(ev, account) {
 		return n.keepLocal(account), nil
@@ -62,18 +71,20 @@ func (n *Node) Handle(ctx context.Context, ev push.Event) (push.Decision, error)
 	}
 	_, isDisable := ev.(push.PushDisable)
 	wanted := n.cfg.Wait || isEnable || isDisable
-	c := l.queueEvent(ctx, ev, wanted)
+	c, err := l.queueVetted(ctx, ev, wanted)
 	switch {
+	case err != nil:
+		return d, err
 	case c == nil:
 		return n.keepLocal(account), nil
 	case c.tooLarge:
 		return d, errTooLarge
 	case !c.awaitLog(ctx):
-		return n.unreachable(ctx, ev, d)
+		return n.unreachable(ctx, c, d)
 	case !c.inLog && n.closed.Load():
 		return d, push.ErrClosed
 	case !c.inLog:
-		return n.unreachable(ctx, ev, d)
+		return n.unreachable(ctx, c, d)
 	}
 	n.counts.accepted.Add(1)
 	switch {
@@ -86,7 +97,7 @@ func (n *Node) Handle(ctx context.Context, ev push.Event) (push.Decision, error)
 	case ctx.Err() != nil:
 		return d, fmt.Errorf("%w: %w", ErrUndecided, context.Cause(ctx))
 	}
-	return n.Handle(ctx, ev) // the Decision was lost, so repeat the event
+	return n.accept(ctx, ev) // the Decision was lost, so repeat the event
 }
 
 // HandleTo is like Handle, and stores the Decision in d, which may be nil.
@@ -100,38 +111,38 @@ func (n *Node) HandleTo(ctx context.Context, ev push.Event, d *push.Decision) er
 
 var _ push.EventHandler = (*Node)(nil)
 
-// vetoer returns a function that calls Vetoer.VetoStanza.
-func (n *Node) vetoer(ctx context.Context) func(*push.Registration, push.Stanza) string {
-	return func(r *push.Registration, st push.Stanza) string {
-		return n.dispatcher.VetoStanza(ctx, *r, st)
-	}
-}
-
 // keepLocal returns the Decision on an event that does not leave this node.
 func (n *Node) keepLocal(account string) push.Decision {
 	n.counts.kept.Add(1)
 	return push.Decision{Account: account, Reason: push.ReasonNoRegistration}
 }
 
-// refuseEnable reports that a client has asked for a push service that the
-// policy does not allow, and returns the results of Handle. The event is not
-// written to the log, so it has no number, and only this node observes it.
-func (n *Node) refuseEnable(ev push.PushEnable) (push.Decision, error) {
-	d := push.Decision{Account: ev.Session.Account, Reason: push.ReasonServiceNotAllowed}
-	n.obs.Decided(0, time.Now(), ev, &d, 0)
-	err := fmt.Errorf("%w: %.100q", push.ErrServiceNotAllowed, ev.Service)
-	n.log.warn("a client's request to enable push was refused", noPartition, err)
+// enable implements Handle for a PushEnable, and reports its failure. If the
+// policy does not allow the push service, the event is not written to the log.
+// So it has no number, and only this node observes it.
+func (n *Node) enable(ctx context.Context, ev push.PushEnable) (push.Decision, error) {
+	began := time.Now()
+	if !n.policy.Allows(ev.Service) {
+		d := push.Decision{Account: ev.Session.Account, Reason: push.ReasonServiceNotAllowed}
+		n.obs.Decided(0, began, ev, &d, 0)
+		err := fmt.Errorf("%w: %.100q", push.ErrServiceNotAllowed, ev.Service)
+		n.log.warn("a client's request to enable push was refused", noPartition, err)
+		return d, err
+	}
+	d, err := n.accept(ctx, ev)
+	if err != nil && err != push.ErrClosed {
+		go n.log.warn("a client's request to enable push has failed", noPartition, err)
+	}
 	return d, err
 }
 
 // unreachable returns the results of Handle for an event that the log has not
 // accepted in time. With Config.Alone, this node makes the Decision.
-func (n *Node) unreachable(ctx context.Context, ev push.Event,
-	d push.Decision) (push.Decision, error) {
+func (n *Node) unreachable(ctx context.Context, c *call, d push.Decision) (push.Decision, error) {
 	n.counts.refuse()
 	cause := context.Cause(ctx)
 	if n.alone != nil {
-		if got, ok := n.alone.decide(ev); ok {
+		if got, ok := n.alone.decide(c.ev, c.vetoes); ok {
 			n.counts.alone.Add(1)
 			if cause == nil {
 				return got, ErrAlone
@@ -154,9 +165,9 @@ func (n *Node) unreachable(ctx context.Context, ev push.Event,
 
 // call describes a call of Handle that waits for the log or for a Decision.
 type call struct {
-	n         *Node
 	partition *localPartition
 	ev        push.Event
+	vetoes    *partition.Vetoes
 	calledAt  time.Time // when Handle was called
 	tooLarge  bool      // the event is too large and was not queued
 
@@ -177,7 +188,7 @@ type call struct {
 // up before that.
 func (c *call) awaitLog(ctx context.Context) bool {
 	l := c.partition
-	alone := c.n.alone != nil
+	alone := l.n.alone != nil
 	if alone && l.isUnanswered() && l.withdraw(c) {
 		return false
 	}
@@ -203,7 +214,7 @@ func (c *call) awaitLog(ctx context.Context) bool {
 // wait waits for the owner's Decision. It returns false if ctx ends first, if
 // the answer is lost, or if the Node is closed.
 func (c *call) wait(ctx context.Context) bool {
-	timer := time.NewTimer(c.n.decisionTimeout)
+	timer := time.NewTimer(c.partition.n.decisionTimeout)
 	defer timer.Stop()
 	select {
 	case <-c.decided:

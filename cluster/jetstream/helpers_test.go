@@ -282,7 +282,7 @@ func stanzasSent(svc *double.Publisher) (sum int) {
 	return sum
 }
 
-const juliet = "juliet@example.com"
+const juliet, nurse = "juliet@example.com", "nurse@example.com"
 
 var phone = push.Key{Service: "push.example.net", Node: "n1"}
 

@@ -117,12 +117,12 @@ func (n *Node) importAccount(ctx context.Context, account string, ev partition.I
 // queueImport queues an Import for the log. It returns nil if the Import is too
 // large.
 func (l *localPartition) queueImport(ev partition.Import) *call {
-	c := &call{n: l.n, partition: l, ev: ev}
+	c := &call{partition: l, ev: ev}
 	c.accepted = make(chan struct{})
 	c.decided = make(chan struct{})
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !l.queueParts(ev, nil, true, c) {
+	if !l.queueParts(ev, true, c) {
 		return nil
 	}
 	l.queueBatch()

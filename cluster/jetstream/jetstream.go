@@ -10,11 +10,11 @@
 //
 //   - When Handle returns without an error, the event is in the log and
 //     survives any crash. After a push-enable, all nodes know the registration.
-//   - A notification is published once, with two exceptions. If a node fails or
-//     is cut off before it has recorded the reply, the notification is
-//     published again, and [Status] counts it. With Config.Alone, both sides of
-//     a network partition can decide the same event and publish the
-//     notification.
+//   - A notification is published once, with two exceptions. If a node fails,
+//     is cut off or has to hand over the account before it has recorded the
+//     reply, the notification is published again, and [Status] counts it. With
+//     Config.Alone, both sides of a network partition can decide the same event
+//     and publish the notification.
 //   - When a node has failed, its sessions count as closed after Config.Lease,
 //     or after twice that time if the node hangs. Other nodes take over its
 //     accounts and send pending notifications. If NATS must elect new leaders,
@@ -25,8 +25,10 @@
 //     is one exception: while Status.Behind is set, the node possibly lacks
 //     some registrations, and adds all events to the log.
 //
-// docs/cluster.md in the repository is the guide for operators. A server
-// without its own NATS can run one in its process, with package embedded.
+// See also the [guide] for operators. A server without its own NATS can run one
+// in its process, with package embedded.
+//
+// [guide]: https://github.com/xmpp-push/push/blob/main/docs/cluster.md
 package jetstream
 
 import (
@@ -109,7 +111,12 @@ type Node struct {
 	registrations bucketReader
 	// known contains all registrations of the cluster, if Config.Alone or a
 	// Vetoer needs them.
-	known  push.MemoryStore
+	known push.MemoryStore
+	// vetting contains a channel for each account with an event that waits for
+	// the Vetoer. It is closed when the account's latest event is queued.
+	vetting  sync.Map
+	unvetted atomic.Int64 // the number of these events
+
 	format formatVersion
 	// incarnationRev is the revision of this node's incarnation in the bucket
 	// of snapshots. After Join, only updateIncarnation uses it.
@@ -215,7 +222,7 @@ func (n *Node) prepare(ctx context.Context, clock func() time.Time) error {
 		Drain:          n.drainTimeout(),
 	}
 	if n.cfg.Push.Veto != nil {
-		common.Veto = n.vetoer(n.ctx)
+		common.Veto = n.vetoAsOwner
 	}
 	for p := range n.cfg.Partitions {
 		n.partitions = append(n.partitions, newLocalPartition(n, p, me, common))
@@ -300,6 +307,10 @@ func (n *Node) Policy() push.Policy {
 // pending notifications. If no other node is running, they are sent after the
 // next start.
 //
+// Close waits for the replies to its publishes, for up to Policy.ReplyTimeout
+// or half of the time that ctx leaves. Meanwhile the node still publishes for
+// its accounts. The next owner repeats the publishes without a reply.
+//
 // Close returns an error if ctx is done first, or if the log has not answered
 // for some seconds. The other nodes then notice by themselves that this node is
 // gone. It is not an error if this is the last node of a cluster and the NATS
@@ -312,7 +323,7 @@ func (n *Node) Close(ctx context.Context) error {
 	if n.alone != nil {
 		defer context.AfterFunc(ctx, n.alone.cancel)()
 	}
-	n.startHandOver()
+	n.startHandOver(ctx)
 	err := n.handOver(ctx)
 	n.members.setHandedOver(err == nil)
 	n.sendHeartbeat()
@@ -351,7 +362,7 @@ func (n *Node) leave(err error) {
 	}
 	n.log.say(slog.LevelError, "this node has left the cluster", "error", err)
 	n.work.Go(func() {
-		n.startHandOver()
+		n.startHandOver(n.ctx)
 		until := time.Now().Add(10 * n.cfg.Lease)
 		for !n.all((*localPartition).idle) && time.Now().Before(until) {
 			if !sleep(n.ctx, 10*time.Millisecond) {
@@ -363,12 +374,17 @@ func (n *Node) leave(err error) {
 	})
 }
 
-// startHandOver begins to transfer this node's partitions to other nodes.
-func (n *Node) startHandOver() {
+// startHandOver begins to transfer this node's partitions to other nodes. Slow
+// push services get half of the time that ctx leaves.
+func (n *Node) startHandOver(ctx context.Context) {
+	var until time.Time
+	if end, ok := ctx.Deadline(); ok {
+		until = end.Add(-time.Until(end) / 2)
+	}
 	n.leaving.Store(true)
 	n.sendHeartbeat()
 	for _, l := range n.partitions {
-		l.enqueue(func() { l.owner.Want(time.Now(), false) })
+		l.enqueue(func() { l.owner.Leave(time.Now(), until) })
 	}
 }
 

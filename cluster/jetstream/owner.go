@@ -14,7 +14,6 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
-	"github.com/xmpp-push/push/internal/hostcall"
 )
 
 // This file carries out the work of a partition's owner: its requests to the
@@ -114,19 +113,24 @@ func (w *world) phaseChanged(was, now partition.Phase) {
 		return
 	}
 	if now.Owns() {
-		n.log.say(slog.LevelInfo, "partition taken over",
-			"partition", l.p, "took", l.owner.TakenIn, "again", l.owner.Resent)
+		l.log("partition taken over", "took", l.owner.TakenIn, "again", l.owner.Resent)
 		if sub, err := n.conn.Subscribe(n.names.owner(l.p), l.receiveInspect); err == nil {
 			w.sub = sub
 		}
 		return
 	}
-	n.log.say(slog.LevelInfo, "partition released", "partition", l.p, "phase", now.String())
+	l.log("partition released", "phase", now.String())
 	if w.sub != nil {
 		_ = w.sub.Unsubscribe()
 		w.sub = nil
 	}
 	l.cancelAttempts()
+}
+
+// log logs a record about the partition. It does not wait for the Logger.
+func (l *localPartition) log(text string, args ...any) {
+	args = append([]any{"partition", l.p}, args...)
+	l.n.work.Go(func() { l.n.log.say(slog.LevelInfo, text, args...) })
 }
 
 // receiveInspect answers a request for the status of an account.
@@ -152,36 +156,31 @@ func (l *localPartition) showDecision(d *partition.Decided, took time.Duration) 
 		n.obs.Read(account, d.At, *d.Read)
 	}
 	n.obs.Decided(d.Number, d.At, d.Event, &d.Decision, took)
-	l.reported(account, &d.Decision.Effects)
+	l.dequeueRemoved(account, &d.Decision.Effects)
 }
 
 // showAffected does the same for effects without an event.
 func (l *localPartition) showAffected(a partition.Affected) {
 	l.n.obs.Affected(a.Account, a.At, &a.Effects)
-	l.reported(a.Account, &a.Effects)
+	l.dequeueRemoved(a.Account, &a.Effects)
 }
 
-// maxReports limits the reports of a partition that have not reached the host.
-// It is far below the number at which the Dispatcher leaves some out.
-const maxReports = hostcall.MaxQueued / 4
-
-// reported is called after a report about an account. It takes removed
-// registrations out of the Dispatcher's queues. It waits if there are too many
-// pending reports, so that they cannot pile up in front of a slow Observer.
-func (l *localPartition) reported(account string, eff *push.Effects) {
+// dequeueRemoved takes removed registrations out of the Dispatcher's queues.
+func (l *localPartition) dequeueRemoved(account string, eff *push.Effects) {
 	for _, c := range eff.Changes {
 		if c.Kind == push.ChangeRemoved {
 			l.update(partition.Ref{Account: account, Key: c.Key})
 		}
 	}
-	if cfg := &l.n.cfg.Push; cfg.Observer == nil && cfg.Logger == nil {
-		return
+}
+
+// Forget implements partition.World. The Dispatcher sees an empty account, as
+// if the registrations were removed.
+func (w *world) Forget(waiting []partition.Ref) {
+	n := w.partition.n
+	for _, ref := range waiting {
+		n.dispatcher.Update(push.NewAccount(ref.Account, n.policy, nil), ref.Key, time.Now())
 	}
-	l.reports <- struct{}{}
-	go func() {
-		defer func() { <-l.reports }()
-		l.n.dispatcher.Wait(l.n.ctx, account)
-	}()
 }
 
 // Show implements partition.World. It passes the results of a step to the

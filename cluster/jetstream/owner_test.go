@@ -2,6 +2,7 @@ package jetstream
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync/atomic"
 	"testing"
@@ -19,25 +20,62 @@ import (
 
 // This file tests the work of a partition's owner.
 
-// TestHandOverWhilePublisherHangs closes the owner of an account whose publish
-// never ends. The other node must take over, and publish again.
+// TestHandOverWhilePublisherHangs gives away the partition of an account whose
+// publish never ends. Meanwhile the owner must serve the other accounts. Close
+// must hand the partition over in time, and the next owner publishes again.
 func TestHandOverWhilePublisherHangs(t *testing.T) {
 	skipShort(t)
 	t.Parallel()
 	conn := newNATS(t)
 	svc := new(double.Publisher)
-	hang := &double.Publisher{Reply: func(context.Context, *push.Notification) error {
-		<-t.Context().Done()
+	hang := &double.Publisher{Reply: func(_ context.Context, n *push.Notification) error {
+		if n.Account == juliet {
+			<-t.Context().Done()
+		}
 		return nil
 	}}
-	quick := func(c *Config) { c.Push.Policy.ReplyTimeout = 200 * time.Millisecond }
-	a := join(t, conn, "a", hang, quick)
+	patient := func(c *Config) {
+		c.Partitions = 1
+		c.Lease = 6 * time.Second
+		c.Push.Policy.ReplyTimeout = time.Hour
+	}
+	a := join(t, conn, "a", hang, patient)
 	handle(t, a, enable(juliet))
+	handle(t, a, enable(nurse))
 	handle(t, a, message("m1"))
 	awaitSent(t, hang, 1)
-	join(t, conn, "b", svc, quick)
-	require.NoError(t, closeWithin(t, a, time.Minute))
-	awaitSent(t, svc, 1)
+	a.startHandOver(t.Context())
+	b := join(t, conn, "b", svc, patient)
+	handle(t, b, messageTo(nurse, "m1"))
+	assert.Equal(t, nurse, awaitSent(t, hang, 2).Account)
+	require.NoError(t, closeWithin(t, a, 20*time.Second))
+	assert.Equal(t, juliet, awaitSent(t, svc, 1).Account)
+}
+
+// A node that has lost a partition no longer counts its notifications.
+func TestServicesAfterHandOver(t *testing.T) {
+	t.Parallel()
+	svc := &double.Publisher{Reply: func(context.Context, *push.Notification) error {
+		return errors.New("not connected")
+	}}
+	n := join(t, newNATS(t), "a", svc, func(c *Config) {
+		c.Push.Policy = push.Policy{BreakAfter: 1, ProbeEvery: time.Hour, RetryMin: time.Hour,
+			RetryMax: time.Hour}
+	})
+	awaitStatus := func(waiting int) {
+		t.Helper()
+		want := []push.ServiceStatus{{Service: phone.Service, Waiting: waiting, Broken: true}}
+		require.EventuallyWithT(t, func(c *assert.CollectT) {
+			assert.Equal(c, want, n.Services())
+		}, time.Minute, time.Millisecond)
+	}
+	for waiting, account := range []string{juliet, nurse} {
+		handle(t, n, enable(account))
+		handle(t, n, messageTo(account, "m1"))
+		awaitStatus(waiting)
+	}
+	n.startHandOver(t.Context())
+	awaitStatus(0)
 }
 
 // TestPartitionRegained lets a node lose its partition and take it over again.
@@ -45,7 +83,6 @@ func TestHandOverWhilePublisherHangs(t *testing.T) {
 func TestPartitionRegained(t *testing.T) {
 	skipShort(t)
 	t.Parallel()
-	const nurse = "nurse@example.com"
 	replies, reply := context.WithCancel(t.Context())
 	defer reply()
 	svc := &double.Publisher{Reply: func(context.Context, *push.Notification) error {

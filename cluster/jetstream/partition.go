@@ -1,7 +1,6 @@
 package jetstream
 
 import (
-	"context"
 	"errors"
 	"sync"
 	"sync/atomic"
@@ -49,8 +48,7 @@ type localPartition struct {
 	timer    *time.Timer // calls tick
 	timerAt  time.Time   // when timer fires
 
-	advising atomic.Int64  // advice that was not sent yet
-	reports  chan struct{} // has an element for each pending report
+	advising atomic.Int64 // advice that was not sent yet
 
 	// announcer tells the other nodes which accounts have registrations.
 	announcer     taskQueue
@@ -80,7 +78,6 @@ func newLocalPartition(n *Node, p int, me partition.Origin, cfg *partition.Confi
 		waiting:  make(map[eventID]*call),
 		attempts: make(map[partition.Ref]*attempt),
 		advisers: make(map[string]*taskQueue),
-		reports:  make(chan struct{}, maxReports),
 	}
 	l.world = &world{partition: l}
 	l.owner = partition.NewOwner(cfg, me, l.world)
@@ -112,15 +109,10 @@ func (l *localPartition) isRegistered(account string) bool {
 // of the event yet, queueEvent announces the session first. It returns nil if
 // the log does not need the event. If wanted is set, the caller waits for the
 // Decision.
-func (l *localPartition) queueEvent(ctx context.Context, ev push.Event, wanted bool) *call {
+func (l *localPartition) queueEvent(ev push.Event, vetoes *partition.Vetoes, wanted bool) *call {
 	if start, ok := ev.(push.HibernationStart); ok && !start.Until.IsZero() {
 		start.Extendable = start.Extendable || l.n.cfg.Push.Resumption != nil
 		ev = start
-	}
-	var vetoes *partition.Vetoes
-	if l.n.cfg.Push.Veto != nil {
-		registrations, _ := l.n.known.Cached(ev.Subject().Account)
-		vetoes = partition.Ask(ev, registrations, l.n.vetoer(ctx))
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -131,7 +123,8 @@ func (l *localPartition) queueEvent(ctx context.Context, ev push.Event, wanted b
 	for _, first := range list[:len(list)-1] { // announces the session
 		l.queueUnawaited(first)
 	}
-	c := &call{n: l.n, partition: l, ev: ev, calledAt: time.Now(), accepted: make(chan struct{})}
+	c := &call{partition: l, ev: ev, vetoes: vetoes, calledAt: time.Now()}
+	c.accepted = make(chan struct{})
 	if wanted {
 		c.decided = make(chan struct{})
 	}
@@ -139,7 +132,7 @@ func (l *localPartition) queueEvent(ctx context.Context, ev push.Event, wanted b
 	in := l.queue.Add(partition.Vetted{Event: last, Vetoes: vetoes}, wanted, c)
 	if in.Size() > partition.MaxEventBytes {
 		l.queue.Withdraw(in)
-		if !l.queueParts(last, vetoes, wanted, c) {
+		if !l.queueParts(last, wanted, c) {
 			c.tooLarge = true
 			return c
 		}
@@ -150,17 +143,16 @@ func (l *localPartition) queueEvent(ctx context.Context, ev push.Event, wanted b
 
 // queueParts queues an event that may have to be divided. It returns false if
 // the event is too large. l.mu must be held.
-func (l *localPartition) queueParts(ev push.Event, vetoes *partition.Vetoes, wanted bool,
-	c *call) bool {
+func (l *localPartition) queueParts(ev push.Event, wanted bool, c *call) bool {
 	parts := l.split(ev)
 	if parts == nil {
 		return false
 	}
 	last := len(parts) - 1
 	for _, part := range parts[:last] {
-		l.queueUnawaited(partition.Vetted{Event: part, Vetoes: vetoes})
+		l.queueUnawaited(partition.Vetted{Event: part, Vetoes: c.vetoes})
 	}
-	l.queue.Add(partition.Vetted{Event: parts[last], Vetoes: vetoes}, wanted, c)
+	l.queue.Add(partition.Vetted{Event: parts[last], Vetoes: c.vetoes}, wanted, c)
 	return true
 }
 
@@ -308,7 +300,7 @@ func (l *localPartition) handleResult(err error) (again bool) {
 // because of the event.
 func (l *localPartition) queueDecidedAlone(d decidedAlone) *call {
 	l.queueNotified(d.ev.Subject().Account, d.notified)
-	return l.queueEvent(l.n.ctx, d.ev, false)
+	return l.queueEvent(d.ev, d.vetoes, false)
 }
 
 // queueNotified queues a partition.Alone. This tells the owner which

@@ -180,8 +180,9 @@ func (n *Node) Count(ctx context.Context) (c push.RegistrationCounts, err error)
 	return c, err
 }
 
-// owned calls f for each partition that this node owns, one at a time. When ctx
-// is done, owned omits the remaining partitions and returns the error of ctx.
+// owned calls f for each partition that this node owns, one at a time, so that
+// the others keep working. When ctx is done, owned omits the remaining
+// partitions and returns the error of ctx.
 func (n *Node) owned(ctx context.Context, f func(s *partition.State)) error {
 	if n.notJoined() {
 		return errNotJoined
@@ -190,7 +191,12 @@ func (n *Node) owned(ctx context.Context, f func(s *partition.State)) error {
 	// mu guards finished, and the variables that f changes.
 	var mu sync.Mutex
 	finished := false
-	done := make(chan struct{}, len(n.partitions))
+	defer func() {
+		mu.Lock()
+		defer mu.Unlock()
+		finished = true
+	}()
+	done := make(chan struct{}, 1)
 	for _, l := range n.partitions {
 		l.enqueue(func() {
 			mu.Lock()
@@ -200,13 +206,6 @@ func (n *Node) owned(ctx context.Context, f func(s *partition.State)) error {
 			}
 			done <- struct{}{}
 		})
-	}
-	defer func() {
-		mu.Lock()
-		defer mu.Unlock()
-		finished = true
-	}()
-	for range n.partitions {
 		select {
 		case <-done:
 		case <-ctx.Done():

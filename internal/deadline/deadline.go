@@ -6,6 +6,14 @@ import (
 	"time"
 )
 
+// Earlier returns the earlier of two times. The zero time stands for never.
+func Earlier(a, b time.Time) time.Time {
+	if a.IsZero() || !b.IsZero() && b.Before(a) {
+		return b
+	}
+	return a
+}
+
 // Item must be embedded in the entries of a Queue. The zero Item is not in a
 // queue.
 type Item struct {

@@ -363,10 +363,13 @@ func TestHangingObserver(t *testing.T) {
 				<-gate
 			}
 		}
-		w.start(push.Config{Observer: &push.Observer{Decided: decided}})
+		w.start(push.Config{HookTimeout: time.Hour, Observer: &push.Observer{Decided: decided}})
 		enable := push.PushEnable{Session: push.SessionID{Account: nurse}, Key: phone}
 		go func() { _, _ = w.Handle(w.Context(), enable) }()
 		w.until("the Observer hangs", hangs.Load)
+		for i := range 100 {
+			go func() { _, _ = w.Handle(w.Context(), message(nurse, fmt.Sprint("m", i))) }()
+		}
 		w.enable(append(users(200), juliet)...)
 		w.raise(call(juliet))
 		w.awaitSentTo(juliet)

@@ -22,6 +22,7 @@ type Members struct {
 	ownLease time.Duration
 	lease    time.Duration // the longest lease of all nodes
 	started  time.Time     // when this node started
+	leaving  bool          // this node has announced that it leaves
 	peers    map[string]*peer
 	// former contains the former incarnations of all nodes, including this one.
 	// They are listed by the node's name, oldest first.
@@ -344,6 +345,7 @@ func FirstIncarnation(former uint64, now time.Time) uint64 {
 func (m *Members) Heartbeat(now time.Time, leaving bool) *Heartbeat {
 	m.noticeSuspension(now)
 	m.updateLease(now)
+	m.leaving = leaving
 	b := &Heartbeat{
 		Origin:  m.me,
 		Lease:   m.ownLease,
@@ -379,9 +381,18 @@ func (m *Members) ownsPartitions(now time.Time, p *peer) bool {
 	return !p.joining || justStarted
 }
 
-// Alive reports whether an incarnation of a node is alive. If this node has
-// just started, it assumes that unknown nodes are alive.
+// Alive reports whether an incarnation of a node can have sessions. A node that
+// leaves has none, although its handover may still wait for a push service.
 func (m *Members) Alive(now time.Time, o Origin) bool {
+	if p := m.peers[o.Node]; p != nil && p.leaving && p.incarnation == o.Incarnation {
+		return false
+	}
+	return m.isUp(now, o) && !(m.leaving && o == m.me)
+}
+
+// isUp reports whether an incarnation has not ended. If this node has just
+// started, it assumes that unknown nodes are up.
+func (m *Members) isUp(now time.Time, o Origin) bool {
 	if o.Node == m.me.Node {
 		return o.Incarnation >= m.me.Incarnation
 	}
@@ -400,7 +411,7 @@ func (m *Members) Runs(now time.Time, o Origin) bool {
 	if p != nil && o.Incarnation < p.incarnation && SameStart(o.Incarnation, p.incarnation) {
 		o.Incarnation = p.incarnation
 	}
-	return m.Alive(now, o)
+	return m.isUp(now, o)
 }
 
 // endFormer records the end of the node's known incarnation if o is a later

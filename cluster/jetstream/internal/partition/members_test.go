@@ -50,6 +50,18 @@ func TestMembersSeenByOtherNode(t *testing.T) {
 	assert.False(t, m.Alive(at(6*time.Second), Origin{"b", 2}))
 }
 
+// The sessions of a node that leaves must not stay open until its handover
+// ends. But its successors have to wait for the handover.
+func TestMembersLeavingNode(t *testing.T) {
+	a, b := NewMembers(nodeA, time.Minute, at(0)), NewMembers(nodeB, time.Minute, at(0))
+	b.ReceiveHeartbeat(at(0), a.Heartbeat(at(0), true))
+	for _, m := range []*Members{a, b} {
+		assert.False(t, m.Alive(at(0), nodeA))
+		assert.True(t, m.Runs(at(0), nodeA))
+		assert.True(t, m.Alive(at(0), nodeB))
+	}
+}
+
 // TestSilence checks when a silent node counts as dead: after one lease if NATS
 // reports that no connection subscribes to its subject, and after two leases if
 // NATS still has the connection.

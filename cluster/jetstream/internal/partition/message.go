@@ -300,6 +300,13 @@ func AppendEvent(b []byte, ev push.Event) []byte {
 	return appendValue(b, value)
 }
 
+// Clone returns a copy of ev that shares no memory with it.
+func Clone(ev push.Event) (push.Event, error) {
+	r := &reader{b: AppendEvent(nil, ev)}
+	ev = r.event()
+	return ev, r.done()
+}
+
 // vetoesTag begins the field for Vetted.Vetoes, which is the first of an event.
 var vetoesTag = appendTag(nil, "Vetoes")
 

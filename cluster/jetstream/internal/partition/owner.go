@@ -10,6 +10,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
+	"github.com/xmpp-push/push/internal/deadline"
 	"github.com/xmpp-push/push/internal/words"
 )
 
@@ -30,7 +31,7 @@ const (
 	PhaseLoading        // reads the snapshot
 	PhaseReading        // reads the log after the snapshot
 	PhaseOwning
-	PhaseDraining // waits for replies before it releases the partition
+	PhaseDraining // begins no publish, in order to release the partition
 	PhaseReleasing
 	PhaseStuck  // cannot read the log or the snapshot; tries again
 	PhaseSaving // saves its state, because the log loses messages
@@ -51,12 +52,13 @@ type Owner struct {
 	world World
 	me    Origin
 
-	phase         Phase
-	wanted        bool      // this node should own the partition
-	wantedSince   time.Time // when the last takeover began
-	unwantedSince time.Time // when wanted was last cleared
-	retryAt       time.Time // when to repeat a failed request, or zero
-	state         *State
+	phase       Phase
+	wanted      bool      // this node should own the partition
+	wantedSince time.Time // when the last takeover began
+	releaseBy   time.Time // when a slow reply no longer delays the release
+	drainedAt   time.Time // when drain last tried to release the partition
+	retryAt     time.Time // when to repeat a failed request, or zero
+	state       *State
 
 	lastRecord uint64 // sequence number of the newest record in the log
 	epoch      uint64 // sequence number of this owner's Claim
@@ -152,9 +154,16 @@ func (o *Owner) Want(now time.Time, want bool) {
 	if want {
 		o.becomeWanted(now)
 	} else {
-		o.unwantedSince = now
-		o.becomeUnwanted()
+		o.releaseBy = now.Add(o.cfg.Drain)
+		o.becomeUnwanted(now)
 	}
+}
+
+// Leave gives up the partition, and waits for slow replies no longer than
+// until the given time. If that time is zero, only Config.Drain applies.
+func (o *Owner) Leave(now, until time.Time) {
+	o.Want(now, false)
+	o.releaseBy = deadline.Earlier(o.releaseBy, until)
 }
 
 func (o *Owner) becomeWanted(now time.Time) {
@@ -163,17 +172,21 @@ func (o *Owner) becomeWanted(now time.Time) {
 		o.wantedSince = now
 		o.tail()
 	case PhaseDraining:
-		o.phase = PhaseOwning
-		o.world.Show(&Out{Ready: o.state.Waiting()}, false)
+		o.startPublishing()
 	default: // a takeover or a release is in progress
 	}
 }
 
-func (o *Owner) becomeUnwanted() {
+// startPublishing enters PhaseOwning, and shows the notifications that wait.
+func (o *Owner) startPublishing() {
+	o.phase = PhaseOwning
+	o.world.Show(&Out{Ready: o.state.Waiting()}, false)
+}
+
+func (o *Owner) becomeUnwanted(now time.Time) {
 	switch o.phase {
 	case PhaseOwning:
-		o.phase = PhaseDraining
-		o.drain()
+		o.drain(now)
 	case PhaseTailing, PhaseWaiting, PhaseStuck:
 		if !o.unreleased {
 			o.finish()
@@ -202,6 +215,9 @@ func (o *Owner) finish() {
 func (o *Owner) reset() {
 	if o.phase >= PhaseReading {
 		o.world.Stop()
+	}
+	if o.state != nil {
+		o.world.Forget(o.state.Waiting())
 	}
 	*o = Owner{
 		cfg:        o.cfg,
@@ -395,7 +411,7 @@ func (o *Owner) Replied(now time.Time, ref Ref, reply push.Reply, ended func(pus
 	o.pending = append(o.pending, End{o.position(), ref.Account, ref.Key, reply})
 	o.show(false)
 	o.flush()
-	o.drain()
+	o.drain(now)
 }
 
 // Tick carries out all actions that are due.
@@ -419,7 +435,7 @@ func (o *Owner) Tick(now time.Time) {
 	o.show(false)
 	o.maybeSave(now)
 	o.flush()
-	o.drain()
+	o.drain(now)
 }
 
 // retry repeats the request that has failed.
@@ -482,23 +498,42 @@ func (o *Owner) Next(now time.Time) time.Time {
 	if !o.phase.Owns() {
 		return o.retryAt
 	}
-	next := earlier(o.retryAt, o.nodesCheckedAt.Add(time.Second))
+	next := deadline.Earlier(o.retryAt, o.nodesCheckedAt.Add(time.Second))
+	if !o.wanted {
+		next = deadline.Earlier(next, o.drainedAt.Add(retryDelay))
+	}
 	if at := o.state.Next(); !at.IsZero() {
-		next = earlier(next, now.Add(at.Sub(o.Now(now))))
+		next = deadline.Earlier(next, now.Add(at.Sub(o.Now(now))))
 	}
 	return next
 }
 
-// drain releases the partition if the node no longer wants it and nothing is in
-// flight.
-func (o *Owner) drain() {
-	if o.phase != PhaseDraining {
+// drain releases the partition if the node no longer wants it.
+//
+// The next owner would repeat a publish in flight, so the Owner begins no new
+// publish and waits for the replies. But a slow reply must not delay other
+// accounts. While the Owner waits for one, it therefore publishes as usual.
+// After releaseBy, it waits only for replies that are not slow yet.
+func (o *Owner) drain(now time.Time) {
+	if o.wanted || !o.phase.Owns() {
 		return
 	}
+	o.drainedAt = now
+	slow := 0
+	for _, began := range o.state.inFlight {
+		if o.Now(now).Sub(began) >= timing.Reply {
+			slow++
+		}
+	}
+	if slow > 0 && now.Before(o.releaseBy) {
+		if o.phase == PhaseDraining {
+			o.startPublishing()
+		}
+		return
+	}
+	o.phase = PhaseDraining
 	writing := o.flight != nil || len(o.pending) > 0 || o.saving
-	// Tick updates nodesCheckedAt once a second.
-	isLate := o.cfg.Drain > 0 && o.nodesCheckedAt.Sub(o.unwantedSince) > o.cfg.Drain
-	if writing || len(o.state.inFlight) > 0 && !isLate {
+	if writing || slow < len(o.state.inFlight) {
 		return
 	}
 	o.phase = PhaseReleasing
@@ -558,6 +593,9 @@ type World interface {
 	Save(snapshot []byte, batch, record uint64)
 	// Publish sends a notification. The answer is a call of Owner.Replied.
 	Publish(ref Ref, n push.Notification)
+	// Forget takes back registrations that were in Out.Ready, because the node
+	// has lost the partition.
+	Forget(waiting []Ref)
 	// Show passes the results of a step to the host and to other nodes.
 	//
 	// If replayed is set, a new owner has computed the results from the log,
@@ -607,9 +645,9 @@ type Config struct {
 	// ReleaseTimeout is the time for which a new owner waits for a live owner
 	// to release the partition.
 	ReleaseTimeout time.Duration
-	// Drain is the time for which an owner waits for replies before it releases
-	// the partition. The next owner repeats the publishes without a reply. If
-	// zero, there is no limit.
+	// Drain is the time for which an owner waits for slow replies before it
+	// releases the partition. The next owner repeats the publishes without a
+	// reply.
 	Drain time.Duration
 }
 
@@ -770,12 +808,8 @@ func (o *Owner) becomeOwner(now time.Time) {
 		a.shown = false
 	}
 	o.show(true)
-	o.world.Show(&Out{Ready: o.state.Waiting()}, false)
+	o.startPublishing()
 	o.Tick(now)
-	if !o.wanted {
-		o.phase = PhaseDraining
-		o.drain()
-	}
 }
 
 // entry is a batch or a record in the log.
@@ -1068,7 +1102,7 @@ func (o *Owner) appended(now time.Time, seq uint64) {
 		o.save()
 	}
 	o.flush()
-	o.drain()
+	o.drain(now)
 }
 
 // Shorten saves a snapshot as soon as possible, so that old messages can be

@@ -29,6 +29,7 @@ func (s *script) Read(uint64)                    { s.asked = append(s.asked, "re
 func (s *script) Stop()                          {}
 func (s *script) Save([]byte, uint64, uint64)    { s.asked = append(s.asked, "save") }
 func (s *script) Publish(Ref, push.Notification) {}
+func (s *script) Forget([]Ref)                   {}
 func (s *script) Show(out *Out, _ bool)          { s.shown = append(s.shown, *out) }
 
 // next returns the calls since the previous call of next.
@@ -61,7 +62,8 @@ func owning(t *testing.T) (*Owner, *script) {
 		return true
 	}, Silent: func(Origin) time.Duration {
 		return 0
-	}, SnapshotEvery: 2, SnapshotAge: time.Hour, ReleaseTimeout: 2 * time.Minute}, nodeA, w)
+	}, SnapshotEvery: 2, SnapshotAge: time.Hour, ReleaseTimeout: 2 * time.Minute,
+		Drain: 30 * time.Second}, nodeA, w)
 	o.Want(at(0), true)
 	o.Tailed(at(0), 0, nil, nil)
 	o.Appended(at(0), 1, nil)
@@ -148,6 +150,54 @@ func TestReleaseAfterLostReply(t *testing.T) {
 		require.Equal(t, []string{"tail"}, w.next())
 		released(t, o, w, 0)
 	})
+}
+
+// An Owner that gives up its partition holds back new publishes only while it
+// can expect all replies within a second.
+func TestDrainWithSlowReply(t *testing.T) {
+	o, _ := owning(t)
+	o.cfg.SnapshotEvery = 100
+	batch := &Batch{Origin: nodeB, Number: 1}
+	var refs []Ref
+	for _, account := range []string{"slow@example.com", "quick@example.com", "last@example.com"} {
+		ref := Ref{account, julietsRegistration.Key}
+		refs = append(refs, ref)
+		st := push.Stanza{ID: "m1", From: "romeo@example.net/x", To: account, Class: push.ClassImportant}
+		batch.Events = append(batch.Events,
+			push.PushEnable{Session: push.SessionID{Account: account}, Key: ref.Key},
+			push.ArchiveAdded{Account: account, Stanza: st})
+	}
+	data, err := batch.AppendBinary(nil)
+	require.NoError(t, err)
+	o.Message(at(0), Message{Seq: 2, Time: at(0), Data: data})
+	now := at(0)
+	phaseAt := func(d time.Duration) Phase {
+		for o.Next(now).Before(at(d)) || o.flight != nil && o.Phase().Owns() {
+			if o.flight != nil {
+				o.Appended(now, o.lastRecord+10, nil)
+				continue
+			}
+			now = o.Next(now)
+			o.Tick(now)
+			if !o.Phase().Owns() {
+				break
+			}
+		}
+		return o.Phase()
+	}
+	phaseAt(5300 * time.Millisecond)
+	now = at(5300 * time.Millisecond)
+	require.True(t, o.Begin(now, refs[0]))
+	o.Want(now, false)
+	assert.False(t, o.Begin(now, refs[1]))
+	assert.Equal(t, PhaseDraining, phaseAt(6200*time.Millisecond))
+	assert.Equal(t, PhaseOwning, phaseAt(6500*time.Millisecond))
+	require.True(t, o.Begin(now, refs[1]))
+	o.Replied(now, refs[1], push.Reply{}, func(push.Result) {})
+	assert.Equal(t, PhaseOwning, phaseAt(35200*time.Millisecond))
+	require.True(t, o.Begin(now, refs[2]))
+	assert.Equal(t, PhaseDraining, phaseAt(36*time.Second), "the last reply is not slow yet")
+	assert.Equal(t, PhaseReleasing, phaseAt(36400*time.Millisecond))
 }
 
 // TestTailFromStaleLeader checks that an Owner ignores an outdated answer. A

@@ -191,7 +191,7 @@ func (n *simNode) start() {
 		// With a shorter ReleaseTimeout, the simulation would not notice that
 		// nobody releases a partition.
 		Policy: s.policy, SnapshotEvery: s.cfg.snapshotEvery, SnapshotAge: 20 * time.Second,
-		ReleaseTimeout: time.Hour, Renew: 2 * simLease,
+		ReleaseTimeout: time.Hour, Renew: 2 * simLease, Drain: 30 * time.Second,
 		Alive: func(o Origin) bool { return n.members.Alive(n.clock(), o) },
 		Runs:  func(o Origin) bool { return n.members.Runs(n.clock(), o) },
 		Silent: func(o Origin) time.Duration {

@@ -275,6 +275,8 @@ func (w *simWorld) pump() {
 	})
 }
 
+func (w *simWorld) Forget([]Ref) {}
+
 func (w *simWorld) Publish(ref Ref, n push.Notification) {
 	s := w.n.s
 	s.Stats.Published++

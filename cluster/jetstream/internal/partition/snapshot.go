@@ -203,6 +203,6 @@ func (s *State) applyHeader(h *snapshotHeader) {
 		s.ready[ref] = true
 	}
 	for _, ref := range h.Flights {
-		s.inFlight[ref] = true
+		s.inFlight[ref] = time.Time{}
 	}
 }

@@ -16,14 +16,15 @@
 // A publish starts when its Begin is in the log, and ends when its End is in
 // the log. So a publish is only repeated if its owner fails between the two.
 //
-// The package has no clock, goroutines, locks or I/O. The caller passes the
-// time and the events to State and Owner, which tell it what to do. So the
-// tests can run the same code in a simulation, without JetStream.
+// State and Owner have no clock, goroutines, locks or I/O. The caller passes
+// the time and the events to them, and they tell it what to do. So the tests
+// can run the same code in a simulation, without JetStream.
 package partition
 
 import (
 	"cmp"
 	"iter"
+	"maps"
 	"slices"
 	"time"
 
@@ -138,7 +139,9 @@ type State struct {
 	// by the time at which to prune them. Idle accounts are then packed.
 	idleQueue deadline.Queue[*idleItem]
 	ready     map[Ref]bool // registrations with a notification that can be sent
-	inFlight  map[Ref]bool // registrations with a publish in progress
+	// inFlight contains the publishes in progress, with the time of their
+	// Begin. The time is zero for those from a snapshot.
+	inFlight map[Ref]time.Time
 }
 
 // pause describes the last period of more than pauseAfter without messages in
@@ -169,7 +172,7 @@ func New(policy *push.Policy, veto vetoFunc) *State {
 		accounts:    make(map[string]*account),
 		packed:      make(map[string][]byte),
 		ready:       make(map[Ref]bool),
-		inFlight:    make(map[Ref]bool),
+		inFlight:    make(map[Ref]time.Time),
 	}
 }
 
@@ -215,7 +218,7 @@ func (s *State) settle(a *account) {
 		return
 	}
 	_, overdueAt := a.Overdue(s.now)
-	next := earlier(a.Next(), overdueAt)
+	next := deadline.Earlier(a.Next(), overdueAt)
 	s.queue.Set(a, next)
 	var pruneAt time.Time
 	switch {
@@ -226,14 +229,6 @@ func (s *State) settle(a *account) {
 		pruneAt = a.NextPrune(s.now)
 	}
 	s.idleQueue.Set(&a.idleItem, pruneAt)
-}
-
-// earlier returns the earlier of two times. The zero time stands for never.
-func earlier(a, b time.Time) time.Time {
-	if a.IsZero() || !b.IsZero() && b.Before(a) {
-		return b
-	}
-	return a
 }
 
 // addDue adds to out.Ready the registrations of an account whose notification
@@ -293,7 +288,7 @@ func (s *State) Advance(to time.Time, out *Out) {
 		s.pause = pause{s.now, to}
 	}
 	for {
-		at := earlier(s.queue.Next(), s.idleQueue.Next())
+		at := deadline.Earlier(s.queue.Next(), s.idleQueue.Next())
 		if at.IsZero() || at.After(to) {
 			break
 		}
@@ -536,7 +531,7 @@ func (s *State) Begin(ref Ref, now time.Time, out *Out) (push.Notification, bool
 	var eff push.Effects
 	n, ok := a.Begin(ref.Key, s.now, &eff)
 	if ok {
-		s.inFlight[ref] = true
+		s.inFlight[ref] = s.now
 	}
 	s.addAffected(a, eff, out)
 	s.settle(a)
@@ -547,7 +542,7 @@ func (s *State) Begin(ref Ref, now time.Time, out *Out) (push.Notification, bool
 func (s *State) End(ref Ref, reply push.Reply, now time.Time, out *Out) push.Result {
 	s.Advance(now, out)
 	a := s.account(ref.Account, false)
-	if a == nil || !s.inFlight[ref] {
+	if _, began := s.inFlight[ref]; a == nil || !began {
 		return push.Result{Outcome: reply.Classify()}
 	}
 	delete(s.inFlight, ref)
@@ -671,14 +666,7 @@ func (s *State) Size() (accounts, active int) {
 // whose publish has not started.
 func (s *State) Waiting() []Ref { return sortedRefs(s.ready) }
 
-func sortedRefs(m map[Ref]bool) []Ref {
-	list := make([]Ref, 0, len(m))
-	for r := range m {
-		list = append(list, r)
-	}
-	slices.SortFunc(list, Ref.Compare)
-	return list
-}
+func sortedRefs[V any](m map[Ref]V) []Ref { return slices.SortedFunc(maps.Keys(m), Ref.Compare) }
 
 // Undelivered returns the accounts with a pending notification or a publish in
 // flight, in any order.

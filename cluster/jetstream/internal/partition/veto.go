@@ -3,6 +3,7 @@ package partition
 import (
 	"fmt"
 	"slices"
+	"sync"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
@@ -47,8 +48,9 @@ type Vetted struct {
 	Vetoes *Vetoes
 }
 
-// Ask calls veto for each stanza of ev and each registration. It returns nil if
-// there was no call.
+// Ask calls veto for each stanza of ev and each registration. The calls for
+// different registrations run at the same time. Ask returns nil if there was no
+// call.
 func Ask(ev push.Event, registrations []push.Registration, veto vetoFunc) *Vetoes {
 	var stanzas []push.Stanza
 	if _, ok := ev.(push.Ping); ok {
@@ -62,18 +64,26 @@ func Ask(ev push.Event, registrations []push.Registration, veto vetoFunc) *Vetoe
 	if len(stanzas) == 0 || len(registrations) == 0 {
 		return nil
 	}
+	lists := make([][]Veto, len(registrations))
+	var wg sync.WaitGroup
+	for i, r := range registrations {
+		wg.Go(func() {
+			for _, st := range stanzas {
+				if reason := words.Prefix(veto(&r, st), maxText); reason != "" {
+					lists[i] = append(lists[i], Veto{hashKey(r.Key), hashStanza(&st), reason})
+				}
+			}
+		})
+	}
+	wg.Wait()
 	v := new(Vetoes)
-	for _, r := range registrations {
-		key := hashKey(r.Key)
-		for _, st := range stanzas {
-			if len(v.List) == maxVetoes {
-				return v
-			}
-			if reason := veto(&r, st); reason != "" {
-				v.List = append(v.List, Veto{key, hashStanza(&st), words.Prefix(reason, maxText)})
-			}
+	for i, r := range registrations {
+		v.List = append(v.List, lists[i]...)
+		if len(v.List) > maxVetoes {
+			v.List = v.List[:maxVetoes]
+			break
 		}
-		v.Asked = append(v.Asked, key)
+		v.Asked = append(v.Asked, hashKey(r.Key))
 	}
 	return v
 }

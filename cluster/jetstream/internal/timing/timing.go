@@ -138,6 +138,12 @@ const (
 	// Release is the time for which a new owner waits for a live owner to
 	// release the partition.
 	Release = 12 * Election
+	// Reply is the time after which the reply of a push service counts as slow.
+	// A handover holds back new publishes only for replies that are not slow.
+	Reply = Answer
+	// Veto is the time for which an owner waits for the Vetoer. The other
+	// accounts of its partition wait meanwhile.
+	Veto = Answer / 4
 	// Stuck is the interval at which an owner tries again to read unreadable
 	// data.
 	Stuck = Election

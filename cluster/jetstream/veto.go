@@ -1,0 +1,78 @@
+package jetstream
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
+	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
+	"github.com/xmpp-push/push/internal/hostcall"
+)
+
+// This file calls Vetoer.VetoStanza, which has no context.
+
+// errVetoer is the error of Handle for a Vetoer that is too slow.
+var errVetoer = errors.New("jetstream: Vetoer.VetoStanza has not answered yet")
+
+// queueVetted is like queueEvent, but first asks the Vetoer, if there is one.
+// If ctx ends first, queueVetted returns an error, and the event is queued
+// later. The later events of the account wait for it.
+func (l *localPartition) queueVetted(ctx context.Context, ev push.Event,
+	wanted bool) (*call, error) {
+	n := l.n
+	if n.cfg.Push.Veto == nil {
+		return l.queueEvent(ev, nil, wanted), nil
+	}
+	if n.unvetted.Load() >= maxPending {
+		return nil, errVetoer
+	}
+	ev, err := partition.Clone(ev)
+	if err != nil {
+		return nil, err
+	}
+	account := ev.Subject().Account
+	registrations, _ := n.known.Cached(account)
+	var c *call
+	queued := make(chan struct{})
+	previous, _ := n.vetting.Swap(account, queued)
+	n.unvetted.Add(1)
+	go func() {
+		vetoes := partition.Ask(ev, registrations, func(r *push.Registration, st push.Stanza) string {
+			return n.dispatcher.VetoStanza(context.WithoutCancel(ctx), *r, st)
+		})
+		if previous != nil {
+			<-previous.(chan struct{})
+		}
+		c = l.queueEvent(ev, vetoes, wanted)
+		n.vetting.CompareAndDelete(account, queued)
+		n.unvetted.Add(-1)
+		close(queued)
+	}()
+	select {
+	case <-queued:
+		return c, nil
+	case <-ctx.Done():
+	}
+	select {
+	case <-queued: // ctx may have ended before Handle was called
+		return c, nil
+	case <-time.After(hostcall.Grace):
+		return nil, fmt.Errorf("%w: %w", errVetoer, context.Cause(ctx))
+	}
+}
+
+// vetoAsOwner asks the Vetoer about an event that has no answers in the log.
+// The whole partition waits meanwhile, so a late answer counts as no veto.
+func (n *Node) vetoAsOwner(r *push.Registration, st push.Stanza) string {
+	reason := make(chan string, 1)
+	go func(r push.Registration) { reason <- n.dispatcher.VetoStanza(n.ctx, r, st) }(*r)
+	select {
+	case why := <-reason:
+		return why
+	case <-time.After(timing.Veto):
+		return ""
+	}
+}

@@ -1,0 +1,82 @@
+package jetstream
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
+)
+
+// slowVetoer vetoes the stanza "spam", but only when its context has ended.
+type slowVetoer struct {
+	context.Context
+	waiting atomic.Int32
+}
+
+func (v *slowVetoer) VetoStanza(_ *push.Registration, st push.Stanza) string {
+	if st.ID != "spam" {
+		return ""
+	}
+	v.waiting.Add(1)
+	<-v.Done()
+	return "spam"
+}
+
+func (*slowVetoer) VetoPublish(context.Context, *push.Notification) string { return "" }
+
+func (v *slowVetoer) configure(c *Config) {
+	c.Partitions = 1
+	c.Wait = true
+	c.Push.Veto = v
+	c.Push.HookTimeout = time.Hour
+}
+
+// If Handle cannot wait for the Vetoer, the event keeps its veto, its contents
+// and its place before the later events of the account.
+func TestHandleWithSlowVetoer(t *testing.T) {
+	t.Parallel()
+	answered, answer := context.WithCancel(t.Context())
+	defer answer()
+	veto := &slowVetoer{Context: answered}
+	svc := new(double.Publisher)
+	n := join(t, newNATS(t), "a", svc, veto.configure)
+	logIn(t, n)
+	tablet := enable(juliet)
+	tablet.Node = "tablet"
+	handle(t, n, tablet)
+
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	stanzas := []push.Stanza{message("spam").Stanza, message("m1").Stanza}
+	_, err := n.Handle(ended, push.AckDelayed{Session: session("s1"), Stanzas: stanzas})
+	require.ErrorIs(t, err, context.Canceled)
+	assert.ErrorContains(t, err, "VetoStanza")
+	assert.NotErrorIs(t, err, ErrUnreachable)
+	clear(stanzas)
+	_, err = n.Handle(ended, push.SessionClose{Session: session("s1")})
+	require.ErrorContains(t, err, "VetoStanza")
+	require.Eventually(t, func() bool {
+		return veto.waiting.Load() == 2
+	}, time.Minute, time.Millisecond, "one registration waits for the other")
+
+	answer()
+	assert.Equal(t, 1, awaitSent(t, svc, 1).Count)
+}
+
+// An owner asks the Vetoer about an event from an earlier version. That must
+// not stop the partition.
+func TestOwnerWithSlowVetoer(t *testing.T) {
+	t.Parallel()
+	veto := &slowVetoer{Context: t.Context()}
+	n := join(t, newNATS(t), "a", acceptAll, veto.configure)
+	handle(t, n, enable(juliet))
+	n.partitions[0].queueEvent(message("spam"), nil, false)
+	handle(t, n, enable(nurse))
+	assert.Eventually(t, func() bool { return veto.waiting.Load() > 0 }, time.Minute, time.Millisecond)
+}
