@@ -6,12 +6,14 @@ import (
 	"encoding/xml"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/stanzaxml"
 	"github.com/xmpp-push/push/internal/uuid"
+	"github.com/xmpp-push/push/internal/words"
 )
 
 // This file contains Router, the Publisher for servers that route stanzas.
@@ -44,6 +46,8 @@ var (
 // that is addressed to Host. For Push 2.0, also do so with every message of
 // type error. The Router accepts a reply if its ID and its sender match a
 // pending publish. IDs cannot be guessed. Other stanzas are left to the host.
+// If an IQ has the right ID but another sender, and no proper reply follows,
+// the error of the publish names that sender.
 type Router struct {
 	// Host is the server's domain. Publishes are sent from it.
 	Host string
@@ -83,6 +87,9 @@ type openPublish struct {
 	// isMessage is set if the publish is a message of Push 2.0. The push
 	// service replies to it only if there is an error.
 	isMessage bool
+	// wrongSender describes the latest reply that had the ID, but came from
+	// another address. Router.mu guards it while the publish is in Router.open.
+	wrongSender error
 	// iq is the stanza. It is only kept so that its memory can be used again.
 	iq []byte
 	// reply receives the reply, which is nil if the publish was accepted. Only
@@ -116,6 +123,7 @@ func (r *Router) publishIQ(ctx context.Context, n *Notification) error {
 	}
 	s.service = n.Service
 	s.id = rand.Text()
+	s.wrongSender = nil
 	if !r.add(s) {
 		r.free.Put(s)
 		return ErrTooManyOpen
@@ -138,10 +146,13 @@ func (r *Router) publishIQ(ctx context.Context, n *Notification) error {
 		return notSent(err)
 	}
 	re, replied := r.await(ctx, s)
-	if !replied {
-		return fmt.Errorf("%w: %w", errNoReply, context.Cause(ctx))
+	switch {
+	case replied:
+		return asError(re)
+	case s.wrongSender != nil:
+		return fmt.Errorf("%w: %w: %w", errNoReply, context.Cause(ctx), s.wrongSender)
 	}
-	return asError(re)
+	return fmt.Errorf("%w: %w", errNoReply, context.Cause(ctx))
 }
 
 // await waits for the reply to a publish until ctx is done.
@@ -244,19 +255,23 @@ func (r *Router) take(id string) *openPublish {
 
 // isExpected reports whether a publish waits for a reply with the given sender
 // and ID. isMessage is set if the reply is a message, and not an IQ. isResult
-// is set if the reply is not an error.
+// is set if the reply is not an error. If only the sender is wrong, isExpected
+// records that in the publish.
 func (r *Router) isExpected(sender, id string, isMessage, isResult bool) bool {
 	if isMessage && isResult { // a message is only answered with an error
 		return false
 	}
 	r.mu.Lock()
+	defer r.mu.Unlock()
 	s := r.open[id]
-	var service string
-	if s != nil && s.isMessage == isMessage {
-		service = s.service
+	if s == nil || s.isMessage != isMessage {
+		return false
 	}
-	r.mu.Unlock()
-	return service != "" && addr.Same(sender, service)
+	if !addr.Same(sender, s.service) {
+		s.wrongSender = addr.WrongSender(strings.Clone(words.Cut(sender, 100)))
+		return false
+	}
+	return true
 }
 
 // Reply passes the reply to a publish to the Router. It is for servers that

@@ -15,15 +15,12 @@ import (
 	"mellium.im/xmpp/stanza"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/uuid"
 )
 
 // errNoReply is returned if there is no reply in time.
 var errNoReply = errors.New("mellium: no reply from the push service")
-
-// errWrongSender is returned for a reply with the right ID from a wrong
-// address.
-var errWrongSender = errors.New("somebody else answered")
 
 var errEnded = errors.New("the session has ended")
 
@@ -292,14 +289,9 @@ func readReply(r xml.TokenReader, service, sessionJID jid.JID) (*push.ReplyError
 	if err != nil {
 		return nil, err
 	}
-	from := sessionJID
-	if sender != "" {
-		if from, err = jid.Parse(sender); err != nil {
-			return nil, errWrongSender
-		}
-	}
-	if !from.Equal(service) {
-		return nil, errWrongSender
+	sender = cmp.Or(sender, sessionJID.String())
+	if !addr.Same(sender, service.String()) {
+		return nil, addr.WrongSender(sender)
 	}
 	return re, nil
 }

@@ -60,14 +60,20 @@ func (l *Link) Publish(ctx context.Context, n *push.Notification) error {
 	}
 	u := user{account: n.Account, purpose: forPublish}
 	var partial *push.PartialError
+	var wrongSender addr.WrongSender
 	err := l.exchange(orBackground(ctx), u, n.Service, func(ctx context.Context, c *call) error {
 		ctx = context.WithValue(ctx, publishKey{}, publishing{c, n.IsPush2()})
 		err := c.out.peer.router.Publish(ctx, n)
+		// exchange may replace the error with a diagnosis.
+		errors.As(err, &wrongSender)
 		if errors.As(err, &partial) {
-			return partial.Err // exchange may replace the error with a diagnosis
+			return partial.Err
 		}
 		return err
 	})
+	if wrongSender != "" && !errors.Is(err, wrongSender) {
+		return fmt.Errorf("pushlink: %w; %w", wrongSender, err)
+	}
 	if partial != nil {
 		partial.Err = err
 		return partial
@@ -388,16 +394,21 @@ func (l *Link) deliver(data []byte) bool {
 	domain := domainOf(r.from)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	p := l.peers[domain]
-	if p == nil {
-		return false
+	if p := l.peers[domain]; p != nil {
+		p.wayBack.recordSuccess() // even if the reply is too late
+		if p.handOver(r) {
+			p.out.recordReply()
+			return true
+		}
 	}
-	p.wayBack.recordSuccess() // even if the reply is too late
-	if !p.handOver(r) {
-		return false
+	// If the reply has the ID of a publish to another domain, that domain's
+	// Router refuses it, and names its sender in the error of the publish.
+	for _, p := range l.peers {
+		if p.domain != domain && r.isIQ {
+			p.router.Reply(r.from, r.id, nil)
+		}
 	}
-	p.out.recordReply()
-	return true
+	return false
 }
 
 // deliverError is like deliver for an error on the outgoing stream to p.

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/pushhost"
 	"github.com/xmpp-push/push/pushtest"
 )
@@ -372,6 +373,21 @@ func TestRepeatedReply(t *testing.T) {
 		<-r.reply
 		assert.False(w, l.deliver(reply))
 	})
+}
+
+// TestWrongSender lets a reply come from another address, and from another
+// domain.
+func TestWrongSender(t *testing.T) {
+	for _, from := range []string{service + "/worker", evilDomain} {
+		inWorld(t, func(w *world) {
+			l := w.home()
+			w.remote(service).answerWith(func(e element) [][]byte {
+				l.Receive(formatIQ("result", from, home, e.id, nil))
+				return nil
+			})
+			assert.ErrorContains(w, publish(l, service), addr.WrongSender(from).Error())
+		})
+	}
 }
 
 // TestInputOnOutgoingStream lets the other server write to the stream that the

@@ -387,7 +387,7 @@ func TestMelliumPublisher(t *testing.T) {
 				reply = `<iq type='` + typ + `' from='` + from +
 					`' to='example.com' id='%s'><error/></iq>`
 				err := p.Publish(t.Context(), full())
-				require.Error(t, err, from)
+				require.ErrorContains(t, err, "came from another address", from)
 				var re *ReplyError
 				assert.False(t, errors.As(err, &re), "accepted an error reply from %s", from)
 			}
