@@ -14,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/xmpp-push/push/internal/setting"
 	pushprometheus "github.com/xmpp-push/push/metrics/prometheus"
 	"github.com/xmpp-push/push/pushhttp"
 	"github.com/xmpp-push/push/trace"
@@ -209,7 +210,7 @@ func (o *options) defineConnectionFlags(f *flag.FlagSet) {
 			"without -key and -s2s, a missing file is created (default in -data)")
 	f.StringVar(&o.key, "key", "",
 		"the `FILE` with the key of -certificate, if that is a separate file")
-	f.DurationVar(&o.ResumeTimeout, "resume-timeout", 10*time.Minute,
+	setting.DurationVar(f, &o.ResumeTimeout, "resume-timeout", 10*time.Minute,
 		"how long a session can be resumed")
 	f.IntVar(&o.StrangersPerAddress, "strangers", 0,
 		"how many connections from one address can log in at the same time, "+
@@ -254,7 +255,7 @@ func (o *options) addService(value string) error {
 func (o *options) definePushFlags(f *flag.FlagSet) {
 	f.StringVar(&o.database, "database", "",
 		"keep the push registrations in this PostgreSQL database, as `postgres://USER@HOST/NAME`")
-	f.DurationVar(&o.AckDelay, "ack-delay", 30*time.Second,
+	setting.DurationVar(f, &o.AckDelay, "ack-delay", 30*time.Second,
 		"how long a client can take to acknowledge a stanza before its device is notified")
 	f.Func("policy",
 		"a setting of the push policy, as `NAME=VALUE`, such as min-interval=30s or "+
@@ -324,7 +325,7 @@ func (o *options) defineClusterFlags(f *flag.FlagSet) {
 	f.StringVar(&o.Cluster.Secret, "cluster-secret", "",
 		"with -node: the password that all servers share; "+
 			"with -s2s it also signs dialback keys, so use a long random one")
-	f.DurationVar(&o.Cluster.Lease, "cluster-lease", 0,
+	setting.DurationVar(f, &o.Cluster.Lease, "cluster-lease", 0,
 		"with -node: how long a server can be silent before it counts as failed (default 4s)")
 }
 
