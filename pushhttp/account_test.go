@@ -675,3 +675,96 @@ func TestServiceNotAllowed(t *testing.T) {
 		assert.Contains(t, s.get("account?jid="+juliet).Body.String(), "<button disabled")
 	})
 }
+
+// quietHours is a Vetoer that delays each notification by an hour.
+type quietHours struct{ push.Vetoer }
+
+func (quietHours) VetoStanza(*push.Registration, push.Stanza) string { return "" }
+
+func (quietHours) VetoPublish(_ context.Context, n *push.Notification) string {
+	if n.Since.After(time.Now().Truncate(time.Hour).Add(time.Minute)) {
+		n.NotBefore = time.Now().Add(time.Hour)
+	}
+	return ""
+}
+
+// TestWhyNotificationWaits reads the user's page for each cause for which a
+// notification can wait. An earlier message has missed the user, so the page
+// would otherwise say that there is no problem now.
+func TestWhyNotificationWaits(t *testing.T) {
+	laptop := push.SessionID{Account: juliet, ID: "s2"}
+	const delayed = "phone: notifications are delayed. This server delays a notification until "
+	for name, c := range map[string]struct {
+		cfg   push.Config
+		event push.Event
+		want  string
+	}{
+		"do not disturb": {
+			event: push.SessionPresence{Session: laptop, DoNotDisturb: true},
+			want: "phone: notifications are delayed. The connection laptop has the status " +
+				"“do not disturb”, so this server holds back all notifications except calls. " +
+				"Ask the user to change that status, or turn on the setting IgnoreDoNotDisturb.",
+		},
+		"Grace": {
+			cfg:   push.Config{Policy: push.Policy{Grace: time.Hour}},
+			event: push.SessionActive{Session: laptop},
+			want: delayed + "01:02:02 UTC, because the user was active on another device. " +
+				"The setting Grace, or the app, says for how long.",
+		},
+		"ChatInterval": {
+			cfg: push.Config{Policy: push.Policy{
+				ChatInterval: time.Hour, Services: &push.ServiceTable{appServer: {Loud: true}},
+			}},
+			want: delayed + "01:00:00 UTC, because the same chat had caused a notification " +
+				"a moment before. The setting ChatInterval says for how long.",
+		},
+		"MinInterval": {
+			cfg: push.Config{Policy: push.Policy{MinInterval: time.Hour}},
+			want: delayed + "01:00:00 UTC, because its settings ask for a pause. " +
+				"Check the settings Delay, MinInterval, ChatInterval and Grace.",
+		},
+		"NotBefore": {
+			cfg: push.Config{Veto: quietHours{}},
+			want: delayed + "01:02:02 UTC, because its own settings said so. " +
+				"Check the user’s quiet hours on the server.",
+		},
+		"no reply yet": {
+			cfg: push.Config{Publisher: push.PublisherFunc(
+				func(ctx context.Context, n *push.Notification) error {
+					if n.Unread > 1 {
+						<-ctx.Done()
+					}
+					return ctx.Err()
+				})},
+			want: "phone: waiting since 00:02:02 UTC. The latest problem is with the message " +
+				"from romeo@example.net/orchard at 00:02:02 UTC. The push service has not " +
+				"answered yet. This server sent the notification for phone at 00:02:02 UTC.",
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := startWith(t, c.cfg)
+			defer s.stop()
+			s.raise(
+				push.SessionOpen{Session: laptop, JID: juliet + "/laptop"},
+				push.Offline{Account: juliet, Stanza: chat("m0", juliet)},
+			)
+			id := s.asleep(juliet, phone)
+			time.Sleep(2 * time.Minute)
+			var page struct{ Summary string }
+			s.data("account?jid="+juliet, &page)
+			require.Contains(t, page.Summary, "There is no problem now", name)
+
+			if c.event != nil {
+				s.raise(c.event)
+			}
+			s.raise(push.StanzaQueued{Session: id, Stanza: chat("m2", juliet)})
+			for _, wait := range []time.Duration{0, 15 * time.Second} {
+				time.Sleep(wait)
+				s.data("account?jid="+juliet, &page)
+				assert.NotContains(t, page.Summary, "no problem", name)
+			}
+			assert.Contains(t, page.Summary, c.want, name)
+			assert.NotContains(t, s.says("account?view=events&jid="+juliet), "waits, for", name)
+		})
+	}
+}

@@ -8,6 +8,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"strings"
 	"testing"
@@ -233,6 +234,90 @@ func TestFailedCommand(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestWrongSender checks that the log and the pages name a reply from another
+// address, once for each publish, and that the reply changes nothing.
+func TestWrongSender(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		router := &push.Router{Host: "example.com"}
+		router.Send = func(_ context.Context, _ string, iq []byte) error {
+			sent, err := push.ParseStanza("", iq)
+			for range 100 {
+				gone := &push.ReplyError{Type: "cancel", Condition: "item-not-found"}
+				assert.False(t, router.Reply("example.net", sent.MessageID, gone))
+			}
+			return err
+		}
+		var log strings.Builder
+		s := startWith(t, push.Config{
+			Publisher: router, Store: push.NewMemoryStore(),
+			Logger: slog.New(slog.NewJSONHandler(&log, nil)),
+		})
+		defer s.stop()
+		s.asleep(juliet, phone)
+		time.Sleep(s.Policy().ReplyTimeout)
+		synctest.Wait()
+		assert.Equal(t, 1, strings.Count(log.String(), "came from another address"), &log)
+		for _, path := range []string{"", "account?jid=" + juliet, "service?name=" + appServer} {
+			page := s.says(path)
+			assert.Contains(t, page, appServer+" has replied from another address", path)
+			assert.Contains(t, page, `"example.net"; the service has to reply from`, path)
+			assert.NotContains(t, page, "has not answered", path)
+		}
+	})
+}
+
+// lockedStore answers reads, but fails to enable while err is set.
+type lockedStore struct {
+	push.Store
+	err error
+}
+
+func (s *lockedStore) Enable(
+	ctx context.Context, r push.Registration, limit int,
+) ([]push.Registration, error) {
+	if s.err != nil {
+		return nil, s.err
+	}
+	return s.Store.Enable(ctx, r, limit)
+}
+
+func TestFailedEnable(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := &lockedStore{Store: push.NewMemoryStore(), err: errors.New(secret)}
+		s := startWith(t, push.Config{Store: store})
+		defer s.stop()
+		enable := push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone}
+		_, err := s.Handle(t.Context(), enable)
+		require.ErrorIs(t, err, push.ErrStore)
+		s.raise(push.Offline{Account: "romeo@example.com", Stanza: chat("m1", "romeo@example.com")})
+
+		assert.Contains(t, s.says(""), "The last change of the database has failed at 00:00")
+		page := s.says("account?view=events&jid=" + juliet)
+		assert.Contains(t, page, "This server could not store the app’s request at 00:00. "+
+			"Its log says why. Repair that, and then ask the user to switch")
+		assert.Contains(t, page, "request for notifications failed it could not be stored")
+		assert.NotContains(t, page, secret)
+
+		store.err = nil
+		s.enable("romeo@example.com", phone)
+		assert.Contains(t, s.says(""), "An app could not switch notifications on")
+		s.raise(enable)
+		assert.Contains(t, s.says(""), "All is well")
+		assert.NotContains(t, s.says("account?jid="+juliet), "could not")
+	})
+}
+
+func TestServiceThatOnlyRefuses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newScene(t, Config{}, failWith(&push.ReplyError{Type: "auth", Condition: "forbidden"}))
+		defer s.stop()
+		s.raise(push.HibernationEnd{Session: s.asleep(juliet, phone)}) // nothing waits now
+		page := s.says("service?name=" + appServer)
+		assert.Contains(t, page, "has answered only with errors lately")
+		assert.Contains(t, page, "The service’s last error was auth/forbidden.")
+	})
 }
 
 // TestErrorText checks that the pages of the message, the device and the push
