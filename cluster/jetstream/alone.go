@@ -22,7 +22,7 @@ type aloneDecider struct {
 	n *Node
 	// timeouts counts consecutive requests to which the log did not reply. Only
 	// the method reportPending uses it.
-	timeouts int
+	timeouts timeouts
 	// ctx ends when Close must no longer wait for notifications of engine.
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -172,13 +172,11 @@ func (a *aloneDecider) reportPending() {
 	ctx, cancel := context.WithTimeout(a.n.ctx, timing.AppendFor)
 	defer cancel()
 	// Check whether the log answers. If it does not, the next call tries again.
-	if _, _, err := a.n.tail(ctx, 0, answerTimeout(a.timeouts)); err != nil {
-		if isTimeout(err) {
-			a.timeouts++
-		}
+	_, _, err := a.n.tail(ctx, 0, answerTimeout(a.timeouts))
+	a.timeouts.count(err)
+	if err != nil {
 		return
 	}
-	a.timeouts = 0
 	for a.reportOldest(ctx) {
 	}
 }

@@ -132,6 +132,9 @@ func (n *Node) enable(ctx context.Context, ev push.PushEnable) (push.Decision, e
 	d, err := n.accept(ctx, ev)
 	if err != nil && err != push.ErrClosed {
 		go n.log.warn("a client's request to enable push has failed", noPartition, err)
+		if n.obs.Stored != nil {
+			n.obs.Stored(d.Account, time.Now(), "Node.Enable", time.Since(began), err)
+		}
 	}
 	return d, err
 }

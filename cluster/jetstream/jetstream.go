@@ -212,9 +212,9 @@ func (n *Node) prepare(ctx context.Context, clock func() time.Time) error {
 	common := &partition.Config{
 		Policy:         n.policy,
 		Writes:         n.format.version,
-		Alive:          n.members.alive,
-		Runs:           n.members.runs,
-		Silent:         n.members.silent,
+		Alive:          n.members.Alive,
+		Runs:           n.members.Runs,
+		Silent:         n.members.Silent,
 		Renew:          timing.Renew(n.cfg.Lease),
 		SnapshotEvery:  n.cfg.SnapshotEvery,
 		SnapshotAge:    time.Minute,
@@ -325,7 +325,7 @@ func (n *Node) Close(ctx context.Context) error {
 	}
 	n.startHandOver(ctx)
 	err := n.handOver(ctx)
-	n.members.setHandedOver(err == nil)
+	n.members.handedOver.Store(err == nil)
 	n.sendHeartbeat()
 	_ = n.conn.FlushTimeout(time.Second)
 	n.cancel()
@@ -369,7 +369,7 @@ func (n *Node) leave(err error) {
 				return
 			}
 		}
-		n.members.setHandedOver(true)
+		n.members.handedOver.Store(true)
 		n.sendHeartbeat()
 	})
 }
@@ -416,7 +416,7 @@ func (n *Node) handOver(ctx context.Context) error {
 			progress = time.Now()
 			answered = count
 		}
-		isLastNode := len(n.members.live()) == 1
+		isLastNode := len(n.members.Live(time.Now())) == 1
 		switch waited := time.Since(progress); {
 		case isLastNode && waited > timing.Leave && n.all((*localPartition).flushed):
 			// This node could not release its partitions. The next start

@@ -111,7 +111,11 @@ func (n *Node) sendHeartbeat() {
 	if !n.joined.Load() {
 		return
 	}
-	b := n.members.heartbeat(n.leaving.Load(), n.format.version())
+	b := n.members.Heartbeat(time.Now(), n.leaving.Load())
+	b.Joining = !n.members.takesPartitions.Load()
+	b.Gone = n.members.handedOver.Load()
+	b.Writes = n.format.version()
+	b.Settings = n.members.settings
 	err := n.conn.Publish(n.names.heartbeats(), partition.Encode(partition.First, *b))
 	if err != nil && n.ctx.Err() == nil {
 		n.log.warn("heartbeat not sent", noPartition, err)
@@ -123,12 +127,12 @@ func (n *Node) sendHeartbeat() {
 func (n *Node) pingSilent() {
 	timeout := timing.Heartbeat(n.cfg.Lease)
 	var wg sync.WaitGroup
-	for _, name := range n.members.silentNodes() {
+	for _, name := range n.members.SilentNodes(time.Now()) {
 		wg.Go(func() {
 			at := time.Now()
 			_, err := n.conn.Request(n.names.node(name, "here"), nil, timeout)
 			if err == nil || errors.Is(err, nats.ErrNoResponders) {
-				n.members.pinged(at, name, err == nil)
+				n.members.Pinged(at, time.Now(), name, err == nil)
 			}
 		})
 	}
@@ -142,7 +146,7 @@ func (n *Node) receiveHeartbeat(m *nats.Msg) {
 	if err := partition.Decode(m.Data, &b); err != nil {
 		return
 	}
-	if b.Node == n.cfg.Node && b.Incarnation > n.members.me().Incarnation {
+	if b.Node == n.cfg.Node && b.Incarnation > n.members.Me().Incarnation {
 		const format = "%w: %q has started after this node; give each node its own name"
 		n.leave(fmt.Errorf(format, ErrName, b.Node))
 	}
@@ -181,21 +185,21 @@ func (n *Node) choosePartitions() {
 	// A node takes no partitions until it has listened long enough to know the
 	// other nodes.
 	ready := n.uptime() > timing.Silence(n.cfg.Lease)
-	if ready && n.members.takePartitions() {
+	if ready && !n.members.takesPartitions.Swap(true) {
 		n.sendHeartbeat()
 		// Other nodes may be joining too. So take no partitions before the next
 		// call.
 		return
 	}
-	live := n.members.live()
-	if ready && !n.members.mustNotTakeOver() {
+	live := n.members.Live(time.Now())
+	if ready && !n.members.MustNotTakeOver(time.Now()) {
 		mayOwn := !n.leaving.Load() && n.settings.unsafe() == nil
 		for p, l := range n.partitions {
 			want := mayOwn && partition.Chosen(live, p) == n.cfg.Node
 			l.enqueue(func() { l.owner.Want(time.Now(), want) })
 		}
 	}
-	if n.members.isStale() && !n.leaving.Load() {
+	if n.members.stale.Load() && !n.leaving.Load() {
 		n.beginAgain()
 	}
 }
@@ -231,31 +235,31 @@ func (n *Node) beginAgain() {
 }
 
 // membership is what this node knows about the other nodes, and what it tells
-// them about itself. It makes partition.Members safe for simultaneous use.
+// them about itself.
 type membership struct {
+	*partition.Members
 	// settings is a hash of the settings that must be the same on every node
 	// and are not stored in NATS.
 	settings uint64
+	// stale is set if the log may not match the sessions of this node. Either
+	// other nodes thought that this node was dead, or an event of a session did
+	// not reach the log. choosePartitions then begins another incarnation.
+	stale atomic.Bool
+	// takesPartitions is set when this node starts to ask for its share of the
+	// partitions.
+	takesPartitions atomic.Bool
+	// handedOver is set when this node leaves and has handed over all
+	// partitions.
+	handedOver atomic.Bool
+
+	// mu guards the changes of the fields below.
+	mu sync.Mutex
 	// cutOffAt is the time at which this node must assume that it is cut off,
 	// unless it receives more heartbeats. It is nil before the first update.
 	cutOffAt atomic.Pointer[time.Time]
-
-	// mu guards the fields below.
-	mu  sync.Mutex
-	all *partition.Members
 	// compared contains the nodes whose settings this node has already compared
 	// with its own.
 	compared map[string]partition.Origin
-	// stale is set if the log may not match the sessions of this node. Either
-	// other nodes thought that this node was dead, or an event of a session did
-	// not reach the log.
-	stale bool
-	// takesPartitions is set when this node starts to ask for its share of the
-	// partitions.
-	takesPartitions bool
-	// handedOver is set when this node leaves and has handed over all
-	// partitions.
-	handedOver bool
 }
 
 // init is called when the incarnation me begins. The incarnations in ended are
@@ -263,23 +267,10 @@ type membership struct {
 func (m *membership) init(me partition.Origin, cfg *Config, ended []pastIncarnation) {
 	m.settings = hashSettings(&cfg.Push)
 	m.compared = make(map[string]partition.Origin)
-	m.all = partition.NewMembers(me, cfg.Lease, time.Now())
+	m.Members = partition.NewMembers(me, cfg.Lease, time.Now())
 	for _, e := range ended {
-		m.all.Ended(e.Origin, e.lastWritten)
+		m.Ended(e.Origin, e.lastWritten)
 	}
-}
-
-// heartbeat returns the next heartbeat of this node, which writes the given
-// format version.
-func (m *membership) heartbeat(leaving bool, version int) *partition.Heartbeat {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	b := m.all.Heartbeat(time.Now(), leaving)
-	b.Joining = !m.takesPartitions
-	b.Gone = m.handedOver
-	b.Writes = version
-	b.Settings = m.settings
-	return b
 }
 
 // receive processes a heartbeat. It reports whether the heartbeat is the first
@@ -287,11 +278,11 @@ func (m *membership) heartbeat(leaving bool, version int) *partition.Heartbeat {
 func (m *membership) receive(b *partition.Heartbeat) (first bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.all.ReceiveHeartbeat(time.Now(), b) {
-		m.stale = true
+	if m.ReceiveHeartbeat(time.Now(), b) {
+		m.stale.Store(true)
 	}
 	m.updateCutOff()
-	if b.Node == m.all.Me().Node || m.compared[b.Node] == b.Origin {
+	if b.Node == m.Me().Node || m.compared[b.Node] == b.Origin {
 		return false
 	}
 	m.compared[b.Node] = b.Origin
@@ -302,12 +293,12 @@ func (m *membership) receive(b *partition.Heartbeat) (first bool) {
 func (m *membership) logReached() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.all.LogReached(time.Now())
+	m.LogReached(time.Now())
 	m.updateCutOff()
 }
 
 // updateCutOff sets m.cutOffAt. m.mu must be held.
-func (m *membership) updateCutOff() { m.cutOffAt.Store(new(m.all.CutOffAt(time.Now()))) }
+func (m *membership) updateCutOff() { m.cutOffAt.Store(new(m.CutOffAt(time.Now()))) }
 
 // mayBeCutOff is like Members.MayBeCutOff. It takes no lock, because it is
 // called for each event.
@@ -316,138 +307,13 @@ func (m *membership) mayBeCutOff(now time.Time) bool {
 	return at == nil || now.After(*at)
 }
 
-// markStale records that the log may lack events of this node's sessions. The
-// next call of choosePartitions then begins another incarnation.
-func (m *membership) markStale() {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.stale = true
-}
-
-func (m *membership) isStale() bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.stale
-}
-
 // beginIncarnation begins another incarnation of this node, and returns it.
 func (m *membership) beginIncarnation() partition.Origin {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.stale = false
-	m.all.BeginIncarnation()
-	return m.all.Me()
-}
-
-// takePartitions makes this node ask for its share of the partitions. The next
-// heartbeat contains the request. takePartitions returns false if it was called
-// before.
-func (m *membership) takePartitions() bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	was := m.takesPartitions
-	m.takesPartitions = true
-	return !was
-}
-
-// setHandedOver records whether this node has handed over all partitions.
-func (m *membership) setHandedOver(done bool) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.handedOver = done
-}
-
-// The remaining methods call the method of partition.Members that has the same
-// name.
-
-func (m *membership) me() partition.Origin {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.all.Me()
-}
-
-func (m *membership) alive(o partition.Origin) bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.all.Alive(time.Now(), o)
-}
-
-func (m *membership) runs(o partition.Origin) bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.all.Runs(time.Now(), o)
-}
-
-func (m *membership) silent(o partition.Origin) time.Duration {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.all.Silent(time.Now(), o)
-}
-
-func (m *membership) live() []string {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.all.Live(time.Now())
-}
-
-func (m *membership) missing() []string {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.all.Missing(time.Now())
-}
-
-func (m *membership) silentNodes() []string {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.all.SilentNodes(time.Now())
-}
-
-func (m *membership) pinged(sentAt time.Time, node string, answered bool) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.all.Pinged(sentAt, time.Now(), node, answered)
-}
-
-func (m *membership) mustNotTakeOver() bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.all.MustNotTakeOver(time.Now())
-}
-
-func (m *membership) mayReadOldData() bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.all.MayReadOldData(time.Now())
-}
-
-func (m *membership) recovering() bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.all.Recovering(time.Now())
-}
-
-func (m *membership) receivers() []string {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.all.Receivers(time.Now())
-}
-
-func (m *membership) confirmTimeout(node string) time.Duration {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.all.ConfirmTimeout(node)
-}
-
-func (m *membership) commonVersion() int {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.all.CommonVersion(time.Now())
-}
-
-func (m *membership) latestWritten() int {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.all.LatestWritten()
+	m.stale.Store(false)
+	m.BeginIncarnation()
+	return m.Me()
 }
 
 // A node keeps its name when it restarts, but each start begins a new
@@ -597,7 +463,7 @@ func parseIncarnation(node, value string, at time.Time) (pastIncarnation, bool) 
 func (n *Node) updateIncarnation(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, timing.Answer)
 	defer cancel()
-	me := n.members.me()
+	me := n.members.Me()
 	rev, err := n.snaps.Update(ctx, currentKey(me.Node),
 		strconv.AppendUint(nil, me.Incarnation, 10), n.incarnationRev)
 	if err == nil {

@@ -159,8 +159,8 @@ func TestBeginIncarnationUnderLoad(t *testing.T) {
 		close(stop)
 		wg.Wait()
 	}()
-	former := n.members.me()
-	n.members.markStale()
+	former := n.members.Me()
+	n.members.stale.Store(true)
 	require.Eventually(t, func() bool {
 		return n.Status().Lives > 0
 	}, time.Minute, 10*time.Millisecond,

@@ -217,7 +217,7 @@ func (n *Node) checkStorage(ctx context.Context, log *jetstream.StreamInfo) {
 		return
 	}
 	paused := n.storage.isMeasuredFull()
-	full, was := n.storage.update(list, len(n.members.live()))
+	full, was := n.storage.update(list, len(n.members.Live(time.Now())))
 	if full == nil {
 		if was != nil {
 			n.resumeBatches()

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -30,12 +29,9 @@ type world struct {
 	// uncertain is set if the last write of a manifest has returned an error,
 	// but may have succeeded.
 	uncertain bool
-	timeouts  int // consecutive timeouts
+	timeouts  timeouts
 
-	sub *nats.Subscription // receives requests to the owner
-
-	mu         sync.Mutex
-	reader     *reader // the current reader
+	sub        *nats.Subscription // receives requests to the owner
 	stopReader context.CancelFunc
 }
 
@@ -51,16 +47,6 @@ func (w *world) request(f func(ctx context.Context, timeout time.Duration)) {
 	})
 }
 
-// countTimeout counts consecutive timeouts. The parameter err is the result of
-// a request.
-func (w *world) countTimeout(err error) {
-	if isTimeout(err) {
-		w.timeouts++
-	} else {
-		w.timeouts = 0
-	}
-}
-
 func (w *world) Tail() {
 	l := w.partition
 	w.request(func(ctx context.Context, timeout time.Duration) {
@@ -69,7 +55,7 @@ func (w *world) Tail() {
 			l.n.log.warn("the newest record of a partition was not read", l.p, err)
 		}
 		l.enqueue(func() {
-			w.countTimeout(err)
+			w.timeouts.count(err)
 			l.owner.Tailed(time.Now(), seq, data, err)
 		})
 	})
@@ -89,7 +75,7 @@ func (w *world) Append(records []byte, prev uint64) {
 			n.log.limited(slog.LevelInfo, text, l.p, fmt.Errorf("after message %d: %w", prev, err))
 		}
 		l.enqueue(func() {
-			w.countTimeout(err)
+			w.timeouts.count(err)
 			l.owner.Appended(time.Now(), seq, err)
 		})
 	}
@@ -402,7 +388,7 @@ func (n *Node) sendTo(node, kind string, data []byte, deadline time.Time) {
 		try, stop := context.WithTimeout(ctx, wait)
 		_, err := n.conn.RequestWithContext(try, n.names.node(node, kind), data)
 		stop()
-		if err == nil || !slices.Contains(n.members.receivers(), node) {
+		if err == nil || !slices.Contains(n.members.Receivers(time.Now()), node) {
 			return
 		}
 		if !sleep(ctx, 10*time.Millisecond) {

@@ -234,7 +234,7 @@ func (l *localPartition) nextBatch() []byte {
 // localPartition gives up. Finally, it wakes the calls of Handle that wait for
 // the batch.
 func (l *localPartition) repeatAppend(data []byte, err error) {
-	for missed := 0; ; {
+	for missed := timeouts(0); ; {
 		if err == nil && !l.n.settings.republishes.Load() {
 			_ = l.n.conn.Publish(l.n.names.newEvents(l.p), nil)
 		}
@@ -280,7 +280,7 @@ func (l *localPartition) handleResult(err error) (again bool) {
 		if err != nil {
 			delete(l.waiting, eventID{in.Origin, in.Batch, in.Index})
 			if c == nil || c.ev.Subject().ID != "" {
-				l.n.members.markStale()
+				l.n.members.stale.Store(true)
 			}
 		}
 		if c != nil {
@@ -350,7 +350,7 @@ func (l *localPartition) withdraw(c *call) bool {
 	for _, in := range l.queue.Waiting() {
 		if in.Tag.(*call) == c {
 			if c.ev.Subject().ID != "" {
-				l.n.members.markStale()
+				l.n.members.stale.Store(true)
 			}
 			return l.queue.Withdraw(in)
 		}
@@ -461,7 +461,6 @@ func (l *localPartition) tick() {
 func (l *localPartition) stop() {
 	l.tasks.stop()
 	l.announcer.stop()
-	l.world.Stop()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, c := range l.waiting {

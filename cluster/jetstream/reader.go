@@ -75,20 +75,14 @@ func (w *world) Read(first uint64) {
 		r.partition.enqueue(func() {
 			r.partition.unprocessed.Add(-1)
 			r.partition.unprocessedBytes.Add(-int64(len(m.Data)))
-			w.mu.Lock()
-			current := w.reader == r
-			w.mu.Unlock()
-			if current {
+			if ctx.Err() == nil {
 				r.partition.owner.Message(time.Now(), m)
 			}
 		})
 	}
-	w.mu.Lock()
 	w.stopReader = cancel
-	w.reader = r
-	w.mu.Unlock()
 	n.work.Go(func() {
-		for missed := 0; ctx.Err() == nil; {
+		for missed := timeouts(0); ctx.Err() == nil; {
 			at := r.position()
 			err := r.read(ctx, answerTimeout(missed))
 			if ctx.Err() != nil {
@@ -106,12 +100,8 @@ func (w *world) Read(first uint64) {
 
 // Stop ends the current reader.
 func (w *world) Stop() {
-	w.mu.Lock()
-	defer w.mu.Unlock()
 	if w.stopReader != nil {
 		w.stopReader()
-		w.stopReader = nil
-		w.reader = nil
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -192,15 +193,10 @@ func (l *localPartition) unannounced() []string {
 // announces them to all nodes. Then it sends the answers, which are Decisions
 // for waiting nodes.
 func (n *Node) announceAccounts(l *localPartition, accounts []string, answers []answer) {
-	accounts = slices.Compact(slices.Sorted(slices.Values(accounts)))
 	var list []bucketEntry
-	s := l.owner.State()
 	for _, a := range accounts {
-		r := bucketEntry{Account: a, Epoch: l.owner.Epoch()}
-		if s != nil {
-			r.Registrations = s.Registrations(a)
-		}
-		list = append(list, r)
+		rs := l.owner.State().Registrations(a)
+		list = append(list, bucketEntry{Account: a, Registrations: rs, Epoch: l.owner.Epoch()})
 	}
 	l.announcements.add(list, answers)
 	l.announcer.enqueue(&n.work, func() {
@@ -247,15 +243,11 @@ func (w *announcements) add(list []bucketEntry, answers []answer) {
 func (w *announcements) take() (list []bucketEntry, answers []answer) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	last := make(map[string]int, len(w.list))
-	for i := range w.list {
-		last[w.list[i].Account] = i
+	latest := make(map[string]bucketEntry)
+	for _, r := range w.list {
+		latest[r.Account] = r
 	}
-	for i, r := range w.list {
-		if last[r.Account] == i {
-			list = append(list, r)
-		}
-	}
+	list = slices.Collect(maps.Values(latest))
 	answers = w.answers
 	w.list = nil
 	w.answers = nil
@@ -306,12 +298,12 @@ func (n *Node) announce(list []bucketEntry) (failed []string) {
 func (n *Node) sendAnnouncement(news announcement) {
 	data := n.format.encode(news)
 	written := time.Now()
-	for n.members.recovering() && time.Since(written) < n.members.confirmTimeout("") {
+	for n.members.Recovering(time.Now()) && time.Since(written) < n.members.ConfirmTimeout("") {
 		sleep(n.ctx, 50*time.Millisecond)
 	}
 	var wg sync.WaitGroup
-	for _, node := range n.members.receivers() {
-		deadline := written.Add(n.members.confirmTimeout(node))
+	for _, node := range n.members.Receivers(time.Now()) {
+		deadline := written.Add(n.members.ConfirmTimeout(node))
 		wg.Go(func() { n.sendTo(node, "register", data, deadline) })
 	}
 	wg.Wait()
@@ -321,7 +313,7 @@ func (n *Node) sendAnnouncement(news announcement) {
 // failed attempts. It returns false if a later owner has written the entry, or
 // if the Node is closed.
 func (n *Node) write(r *bucketEntry) bool {
-	for missed := 0; n.ctx.Err() == nil; missed++ {
+	for missed := timeouts(0); n.ctx.Err() == nil; missed++ {
 		ctx, cancel := context.WithTimeout(n.ctx, answerTimeout(missed))
 		err := n.putRegistered(ctx, r)
 		cancel()
@@ -399,7 +391,7 @@ type bucketReader struct {
 	// missingSince is the time since which the last entries of the bucket are
 	// unreadable. It is zero if they can be read.
 	missingSince time.Time
-	timeouts     int // consecutive requests without an answer
+	timeouts     timeouts
 }
 
 // isCurrent reports whether the bucket was read recently, and not too soon
@@ -418,13 +410,10 @@ func (r *bucketReader) catchUp(ctx context.Context) error {
 	began := time.Now()
 	// The leader answers this request, and it knows the last entry.
 	regs, err := n.info(ctx, answerTimeout(r.timeouts), "KV_"+n.names.regs)
+	r.timeouts.count(err)
 	if err != nil {
-		if isTimeout(err) {
-			r.timeouts++
-		}
 		return err
 	}
-	r.timeouts = 0
 	n.members.logReached()
 	log, err := n.checkStreams(ctx, began, regs)
 	if err != nil {
@@ -448,7 +437,7 @@ func (r *bucketReader) catchUp(ctx context.Context) error {
 	// After an interruption, these entries may be from a former leader, or
 	// owners may not announce changes to this node yet. Then do not change
 	// readAt, so that this node still counts as behind.
-	if !n.members.mayReadOldData() {
+	if !n.members.MayReadOldData(time.Now()) {
 		r.readAt.Store(int64(began.Sub(n.started)))
 	}
 	return nil
@@ -527,7 +516,7 @@ func (n *Node) forgetStreams() {
 		l.mu.Unlock()
 		l.enqueue(func() { l.owner.LogReplaced(time.Now()) })
 	}
-	n.members.markStale() // the log does not know this node's sessions either
+	n.members.stale.Store(true) // the log does not know this node's sessions either
 }
 
 // checkStreams checks the copies, the storage and the settings of the streams,
@@ -581,7 +570,7 @@ func (s *streams) entries(ctx context.Context, lastRead, newest uint64,
 	// (fileStore.NumPending in server/filestore.go). But this only works with
 	// the filter ">".
 	stream := "KV_" + s.names.regs
-	missed := 0
+	var missed timeouts
 	for turn := 0; lastRead < newest; turn++ {
 		was := lastRead
 		req := readRequest{

@@ -44,7 +44,7 @@ func TestAnnounceRegistrationsTogether(t *testing.T) {
 				Origin: partition.Origin{Node: "b", Incarnation: 1}, Version: 1, Joining: true,
 			})))
 	require.Eventually(t, func() bool {
-		return len(n.members.receivers()) == 1
+		return len(n.members.Receivers(time.Now())) == 1
 	}, time.Minute, time.Millisecond)
 	var wg sync.WaitGroup
 	for i := range 100 {

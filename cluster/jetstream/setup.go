@@ -420,8 +420,20 @@ func (s *streams) permissionError() error {
 
 // answerTimeout returns the timeout for the next request after a number of
 // consecutive timeouts.
-func answerTimeout(missed int) time.Duration {
+func answerTimeout(missed timeouts) time.Duration {
 	return min(timing.Answer<<min(max(missed-2, 0), 8), timing.AnswerLongest)
+}
+
+// timeouts counts consecutive timeouts.
+type timeouts int
+
+// count records the result of a request.
+func (t *timeouts) count(err error) {
+	if isTimeout(err) {
+		*t++
+	} else {
+		*t = 0
+	}
 }
 
 // isTimeout reports whether err is a timeout.
@@ -439,7 +451,7 @@ const logEvery = 5 * time.Second
 func (n *Node) retry(ctx context.Context, what string, f func(ctx context.Context) error) error {
 	began := time.Now()
 	said := began
-	missed := 0
+	var missed timeouts
 	// cause is the latest error that is not a timeout. Such an error says more
 	// than a timeout.
 	var cause error
@@ -455,17 +467,14 @@ func (n *Node) retry(ctx context.Context, what string, f func(ctx context.Contex
 		if err == nil || isPermanent(err) {
 			return err
 		}
-		switch denied := n.permissionError(); {
-		case denied != nil:
+		if denied := n.permissionError(); denied != nil {
 			return denied
-		case n.conn.IsClosed():
+		}
+		if n.conn.IsClosed() {
 			err = cmp.Or(n.conn.LastError(), err)
 			return fmt.Errorf("%w: Config.Conn is closed: %w", ErrConfig, err)
-		case isTimeout(err):
-			missed++
-		default:
-			missed = 0
 		}
+		missed.count(err)
 		if cause != nil && time.Since(causeAt) < 2*logEvery {
 			err = cause
 		}

@@ -42,7 +42,7 @@ func (w *world) Load(epoch uint64) {
 	w.request(func(ctx context.Context, timeout time.Duration) {
 		data, m, rev, err := n.loadSnapshot(ctx, timeout, l.p, epoch)
 		l.enqueue(func() {
-			w.countTimeout(err)
+			w.timeouts.count(err)
 			if err == nil {
 				w.setManifest(m, rev)
 			}
@@ -193,7 +193,7 @@ func (w *world) Save(snapshot []byte, batch, record uint64) {
 			n.log.warn("snapshot was not written", l.p, err)
 		}
 		l.enqueue(func() {
-			w.countTimeout(err)
+			w.timeouts.count(err)
 			if err == nil {
 				w.setManifest(m, rev)
 			} else {

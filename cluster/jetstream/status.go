@@ -80,11 +80,11 @@ func (n *Node) Status() Status {
 	if n.notJoined() {
 		return Status{}
 	}
-	live := n.members.live()
+	live := n.members.Live(time.Now())
 	st := Status{
 		Node:     n.cfg.Node,
 		Nodes:    live,
-		Missing:  n.members.missing(),
+		Missing:  n.members.Missing(time.Now()),
 		Version:  n.format.version(),
 		Outdated: n.format.outdated.Load(),
 		Behind:   n.isBehind(),
@@ -123,7 +123,7 @@ func (n *Node) Owner(account string) string {
 	if n.notJoined() {
 		return ""
 	}
-	return partition.Chosen(n.members.live(), partition.Of(account, len(n.partitions)))
+	return partition.Chosen(n.members.Live(time.Now()), partition.Of(account, len(n.partitions)))
 }
 
 // Hooks returns the failures of the host's functions. It omits functions that

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"strconv"
 	"sync/atomic"
+	"time"
 
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
@@ -84,8 +85,8 @@ func (n *Node) readVersion(ctx context.Context) error {
 // the cluster. If other nodes write a version that this node cannot read, this
 // node leaves the cluster.
 func (n *Node) compareVersions() {
-	reads := n.members.commonVersion()
-	others := n.members.latestWritten()
+	reads := n.members.CommonVersion(time.Now())
+	others := n.members.LatestWritten()
 	switch {
 	case others > partition.Version:
 		n.leaveOutdated(fmt.Sprintf(

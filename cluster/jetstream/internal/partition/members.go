@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"hash/fnv"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
@@ -16,8 +17,11 @@ import (
 //
 // For a short time, two nodes can disagree about which nodes are alive. Both
 // may then append a Claim for the same partition. The log accepts only one of
-// these Claims. Members is not safe for simultaneous use.
+// these Claims. Members is safe for simultaneous use.
 type Members struct {
+	// mu guards all fields. The unexported methods need it to be held.
+	mu sync.Mutex
+
 	me       Origin
 	ownLease time.Duration
 	lease    time.Duration // the longest lease of all nodes
@@ -146,12 +150,9 @@ func NewMembers(me Origin, lease time.Duration, now time.Time) *Members {
 		peers: make(map[string]*peer), former: make(map[string][]formerIncarnation)}
 }
 
-// Lease returns the longest lease of all nodes that were alive lately,
-// including this one. If this node used its own, shorter lease, it would
-// consider the others dead too early.
-func (m *Members) Lease() time.Duration { return m.lease }
-
-// updateLease calculates the result of Lease.
+// updateLease sets m.lease to the longest lease of all nodes that were alive
+// lately, including this one. If this node used its own, shorter lease, it
+// would consider the others dead too early.
 func (m *Members) updateLease(now time.Time) {
 	m.lease = m.ownLease
 	for _, p := range m.peers {
@@ -198,10 +199,19 @@ func (m *Members) dead(now time.Time, p *peer) bool {
 // SilentNodes returns the names of the nodes that have been silent for half a
 // lease. It omits nodes that have left. The caller sends a request to each of
 // these nodes and passes the result to Pinged.
-func (m *Members) SilentNodes(now time.Time) (names []string) {
-	for name, p := range m.peers {
+func (m *Members) SilentNodes(now time.Time) []string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.namesOf(func(p *peer) bool {
 		silent := m.silent(now, p)
-		if silent >= timing.Silence(m.lease) && silent < timing.ComeBack(m.lease) && !p.gone {
+		return silent >= timing.Silence(m.lease) && silent < timing.ComeBack(m.lease) && !p.gone
+	})
+}
+
+// namesOf returns the sorted names of the other nodes for which f is true.
+func (m *Members) namesOf(f func(*peer) bool) (names []string) {
+	for name, p := range m.peers {
+		if f(p) {
 			names = append(names, name)
 		}
 	}
@@ -216,6 +226,8 @@ func (m *Members) SilentNodes(now time.Time) (names []string) {
 // If the node already counts as dead, Pinged ignores the answer. The next
 // heartbeat tells the node to begin another incarnation.
 func (m *Members) Pinged(sentAt, now time.Time, node string, answered bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	p := m.peers[node]
 	if p == nil || p.lastHeartbeat.After(sentAt) || p.returned || m.dead(now, p) {
 		return
@@ -227,17 +239,23 @@ func (m *Members) Pinged(sentAt, now time.Time, node string, answered bool) {
 }
 
 // Me returns the current incarnation of this node.
-func (m *Members) Me() Origin { return m.me }
+func (m *Members) Me() Origin {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.me
+}
 
 // ReceiveHeartbeat processes a heartbeat. It returns true if the sender
 // considers this node dead. This node must then begin another incarnation,
 // because its sessions were closed.
 func (m *Members) ReceiveHeartbeat(now time.Time, b *Heartbeat) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	m.noticeSuspension(now)
 	if b.Node == m.me.Node {
 		return false
 	}
-	if m.MayBeCutOff(now) {
+	if !now.Before(m.cutOffAt(now)) {
 		m.reconnectedAt = now
 	}
 	p := m.peers[b.Node]
@@ -317,7 +335,11 @@ func (m *Members) seenByOther(now, reportedAt time.Time, s Seen) {
 }
 
 // BeginIncarnation begins another incarnation of this node.
-func (m *Members) BeginIncarnation() { m.me.Incarnation++ }
+func (m *Members) BeginIncarnation() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.me.Incarnation++
+}
 
 // maxIncarnations limits how many incarnations a node can begin without a
 // restart.
@@ -343,6 +365,8 @@ func FirstIncarnation(former uint64, now time.Time) uint64 {
 
 // Heartbeat returns the next heartbeat of this node.
 func (m *Members) Heartbeat(now time.Time, leaving bool) *Heartbeat {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	m.noticeSuspension(now)
 	m.updateLease(now)
 	m.leaving = leaving
@@ -384,6 +408,8 @@ func (m *Members) ownsPartitions(now time.Time, p *peer) bool {
 // Alive reports whether an incarnation of a node can have sessions. A node that
 // leaves has none, although its handover may still wait for a push service.
 func (m *Members) Alive(now time.Time, o Origin) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	if p := m.peers[o.Node]; p != nil && p.leaving && p.incarnation == o.Incarnation {
 		return false
 	}
@@ -407,6 +433,8 @@ func (m *Members) isUp(now time.Time, o Origin) bool {
 // in a later incarnation. If so, the node will release the partitions that it
 // owns.
 func (m *Members) Runs(now time.Time, o Origin) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	p := m.peers[o.Node]
 	if p != nil && o.Incarnation < p.incarnation && SameStart(o.Incarnation, p.incarnation) {
 		o.Incarnation = p.incarnation
@@ -418,13 +446,19 @@ func (m *Members) Runs(now time.Time, o Origin) bool {
 // one.
 func (m *Members) endFormer(o Origin, was *peer) {
 	if was.incarnation != 0 && was.incarnation < o.Incarnation {
-		m.Ended(Origin{o.Node, was.incarnation}, was.lastSignSent)
+		m.ended(Origin{o.Node, was.incarnation}, was.lastSignSent)
 	}
 }
 
 // Ended records that an incarnation of a node has ended. The parameter lastSign
 // is the time of its last sign of life.
 func (m *Members) Ended(o Origin, lastSign time.Time) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.ended(o, lastSign)
+}
+
+func (m *Members) ended(o Origin, lastSign time.Time) {
 	list := m.former[o.Node]
 	byNumber := func(e formerIncarnation, number uint64) int {
 		return cmp.Compare(e.number, number)
@@ -446,7 +480,10 @@ func (m *Members) Ended(o Origin, lastSign time.Time) {
 // Signs of life of later incarnations do not count. Messages that arrived after
 // the end of an incarnation have not reached its sessions.
 func (m *Members) Silent(now time.Time, o Origin) time.Duration {
-	if m.Runs(now, o) && !m.Alive(now, o) {
+	runs := m.Runs(now, o)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if runs && !m.isUp(now, o) {
 		// The process is still running in a later incarnation. Some sessions
 		// may have ended while the node could not report that.
 		return -1
@@ -476,7 +513,12 @@ func (m *Members) MayBeCutOff(now time.Time) bool { return !now.Before(m.CutOffA
 // elected another leader. This node may receive heartbeats again before
 // the former leader notices that it was replaced.
 func (m *Members) MayReadOldData(now time.Time) bool {
-	return m.MayBeCutOff(now) || m.Recovering(now) || now.Sub(m.reconnectedAt) < timing.StaleLeader
+	if m.MayBeCutOff(now) || m.Recovering(now) {
+		return true
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return now.Sub(m.reconnectedAt) < timing.StaleLeader
 }
 
 // countsForMajority reports whether MayBeCutOff takes a node into account. It
@@ -489,6 +531,12 @@ func (m *Members) countsForMajority(now time.Time, p *peer) bool {
 // CutOffAt returns the time from which MayBeCutOff will return true if no more
 // heartbeats arrive.
 func (m *Members) CutOffAt(now time.Time) time.Time {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.cutOffAt(now)
+}
+
+func (m *Members) cutOffAt(now time.Time) time.Time {
 	var signs []time.Time
 	for _, p := range m.peers {
 		if m.countsForMajority(now, p) {
@@ -511,6 +559,8 @@ func (m *Members) CutOffAt(now time.Time) time.Time {
 // If the parameter node is empty, the result applies to nodes with this
 // version.
 func (m *Members) ConfirmTimeout(node string) time.Duration {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	if p := m.peers[node]; p != nil && !p.quick {
 		return timing.ConfirmSlow(m.lease)
 	}
@@ -519,6 +569,8 @@ func (m *Members) ConfirmTimeout(node string) time.Duration {
 
 // LogReached records that the log has answered.
 func (m *Members) LogReached(now time.Time) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	if m.logReachedAt.IsZero() || now.Sub(m.logReachedAt) > timing.Silence(m.lease) {
 		m.logReachableSince = now
 	}
@@ -530,6 +582,8 @@ func (m *Members) LogReached(now time.Time) {
 // The heartbeats of some nodes may then still be on their way. So an
 // announcement must wait until this node knows all of its receivers.
 func (m *Members) Recovering(now time.Time) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	silence := timing.Silence(m.lease)
 	return now.Sub(m.logReachedAt) > silence || now.Sub(m.logReachableSince) < silence
 }
@@ -550,6 +604,8 @@ func (m *Members) MustNotTakeOver(now time.Time) bool {
 // of the nodes, it waits longer, because the others may still receive each
 // other's heartbeats.
 func (m *Members) Receivers(now time.Time) []string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	reachable, all := 1, 1 // this node
 	for _, p := range m.peers {
 		if m.countsForMajority(now, p) {
@@ -559,23 +615,20 @@ func (m *Members) Receivers(now time.Time) []string {
 			}
 		}
 	}
-	var names []string
-	for name, p := range m.peers {
+	return m.namesOf(func(p *peer) bool {
 		until := timing.ConfirmSlow(m.lease)
 		if p.quick && 2*reachable >= all {
 			until = timing.Confirm(m.lease)
 		}
-		if m.silent(now, p) < until && !p.gone {
-			names = append(names, name)
-		}
-	}
-	slices.Sort(names)
-	return names
+		return m.silent(now, p) < until && !p.gone
+	})
 }
 
 // Live returns the sorted names of the nodes that should own partitions,
 // including this node.
 func (m *Members) Live(now time.Time) []string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	m.noticeSuspension(now)
 	names := []string{m.me.Node}
 	for name, p := range m.peers {
@@ -590,14 +643,11 @@ func (m *Members) Live(now time.Time) []string {
 // Missing returns the sorted names of the nodes that died in the last day.
 // Nodes that have left the cluster are not included.
 func (m *Members) Missing(now time.Time) []string {
-	var names []string
-	for name, p := range m.peers {
-		if m.dead(now, p) && m.silent(now, p) < 24*time.Hour && !p.leaving && !p.gone {
-			names = append(names, name)
-		}
-	}
-	slices.Sort(names)
-	return names
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.namesOf(func(p *peer) bool {
+		return m.dead(now, p) && m.silent(now, p) < 24*time.Hour && !p.leaving && !p.gone
+	})
 }
 
 // CommonVersion returns the latest format version that every node can read. It
@@ -605,6 +655,8 @@ func (m *Members) Missing(now time.Time) []string {
 // this node has started only recently, it may not know all others yet, and the
 // result is First.
 func (m *Members) CommonVersion(now time.Time) int {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	if now.Sub(m.started) < timing.ComeBack(m.lease) {
 		return First
 	}
@@ -619,6 +671,8 @@ func (m *Members) CommonVersion(now time.Time) int {
 
 // LatestWritten returns the latest format version that another node writes.
 func (m *Members) LatestWritten() int {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	v := First
 	for _, p := range m.peers {
 		v = max(v, p.writes)

@@ -60,6 +60,7 @@ func TestMembersLeavingNode(t *testing.T) {
 		assert.True(t, m.Runs(at(0), nodeA))
 		assert.True(t, m.Alive(at(0), nodeB))
 	}
+	assert.Zero(t, b.Silent(at(0), nodeA), "older messages must not notify again")
 }
 
 // TestSilence checks when a silent node counts as dead: after one lease if NATS
@@ -188,11 +189,11 @@ func TestMembersDifferentLeases(t *testing.T) {
 		NewMembers(Origin{"b", 1}, 10*time.Second, at(0))
 	short.ReceiveHeartbeat(at(0), long.Heartbeat(at(0), false))
 	long.ReceiveHeartbeat(at(0), short.Heartbeat(at(0), false))
-	assert.Equal(t, 10*time.Second, short.Lease())
+	assert.Equal(t, 10*time.Second, short.lease)
 	assert.Equal(t, []string{"a", "b"}, short.Live(at(9*time.Second)))
 	short.ReceiveHeartbeat(at(9*time.Second),
 		&Heartbeat{Origin: Origin{"b", 1}, Gone: true, Leaving: true, Lease: 10 * time.Second})
-	require.Equal(t, time.Second, short.Lease(), "the lease of a node that has left still counts")
+	require.Equal(t, time.Second, short.lease, "the lease of a node that has left still counts")
 }
 
 // TestFirstIncarnation checks that the number of an incarnation is greater than

@@ -458,11 +458,11 @@ func (o *Owner) retry() {
 // closeDeadNodes closes the sessions of the nodes that are dead.
 func (o *Owner) closeDeadNodes(now time.Time) {
 	for _, node := range o.state.SessionNodes() {
-		if o.cfg.Alive(node) || o.mustAwaitRenewal(now, node) {
+		if o.cfg.Alive(now, node) || o.mustAwaitRenewal(now, node) {
 			continue
 		}
 		var since time.Time
-		if silent := o.cfg.Silent(node); silent >= 0 {
+		if silent := o.cfg.Silent(now, node); silent >= 0 {
 			since = o.Now(now).Add(-silent - timing.Unacknowledged)
 		}
 		o.state.Down(node, since, o.Now(now), &o.out)
@@ -475,11 +475,8 @@ func (o *Owner) closeDeadNodes(now time.Time) {
 // running in a new incarnation. The node then announces which of the sessions
 // it still has.
 func (o *Owner) mustAwaitRenewal(now time.Time, h Origin) bool {
-	if o.cfg.Renew == 0 || !o.cfg.runs(h) {
+	if !o.cfg.Runs(now, h) {
 		return false
-	}
-	if o.renewing == nil {
-		o.renewing = make(map[Origin]time.Time)
 	}
 	since, known := o.renewing[h]
 	if !known {
@@ -620,21 +617,20 @@ type Message struct {
 type Config struct {
 	Policy *push.Policy
 	Veto   func(r *push.Registration, st push.Stanza) string
-	// Writes returns the format version to write. If nil, First is used.
+	// Writes returns the format version to write.
 	Writes func() int
 	// Alive reports whether an incarnation of a node is alive, as far as this
 	// node knows.
-	Alive func(o Origin) bool
+	Alive func(now time.Time, o Origin) bool
 	// Runs reports whether the process of an incarnation is still running,
-	// perhaps in a later incarnation. If nil, Alive is used.
-	Runs func(o Origin) bool
+	// perhaps in a later incarnation.
+	Runs func(now time.Time, o Origin) bool
 	// Silent returns the time since the last sign of life of an incarnation. It
 	// is negative if that time is unknown.
-	Silent func(o Origin) time.Duration
+	Silent func(now time.Time, o Origin) time.Duration
 	// Renew is the time for which the sessions of a former incarnation stay
 	// open if the process of the node is still running. In that time, the node
-	// announces the sessions that it still has. If zero, the sessions are
-	// closed at once.
+	// announces the sessions that it still has.
 	Renew time.Duration
 	// SnapshotEvery is the number of log messages after which a snapshot is
 	// saved.
@@ -649,20 +645,6 @@ type Config struct {
 	// releases the partition. The next owner repeats the publishes without a
 	// reply.
 	Drain time.Duration
-}
-
-func (c *Config) writes() int {
-	if c.Writes == nil {
-		return First
-	}
-	return c.Writes()
-}
-
-func (c *Config) runs(o Origin) bool {
-	if c.Runs == nil {
-		return c.Alive(o)
-	}
-	return c.Runs(o)
 }
 
 // tail enters PhaseTailing, to find out who owns the partition.
@@ -736,7 +718,7 @@ func (o *Owner) readNewest(seq uint64, data []byte) (held bool, err error) {
 // mustAwaitRelease reports whether another node holds the partition and can be
 // expected to release it.
 func (o *Owner) mustAwaitRelease(now time.Time) bool {
-	return o.prevOwner != o.me && o.cfg.runs(o.prevOwner) &&
+	return o.prevOwner != o.me && o.cfg.Runs(now, o.prevOwner) &&
 		now.Sub(o.wantedSince) < o.cfg.ReleaseTimeout
 }
 
@@ -803,6 +785,7 @@ func (o *Owner) becomeOwner(now time.Time) {
 	o.TakenIn = now.Sub(o.wantedSince)
 	o.Resent += o.out.Resent
 	o.nodesCheckedAt = now
+	o.renewing = make(map[Origin]time.Time)
 	o.out.Ready = nil
 	for _, a := range o.state.accounts {
 		a.shown = false
@@ -927,7 +910,7 @@ func (o *Owner) wasShown(now time.Time) func(*entry) bool {
 	former := o.prevOwner
 	var lastSign time.Time
 	if o.prevRelease == nil && former != (Origin{}) && former != o.me {
-		if silent := o.cfg.Silent(former); silent >= 0 {
+		if silent := o.cfg.Silent(now, former); silent >= 0 {
 			lastSign = o.toReplay[len(o.toReplay)-1].Time.Add(-silent)
 		}
 	}
@@ -1020,7 +1003,7 @@ func begins(rs []Record, ref Ref) bool {
 // append sends records to the log. The given publishes start when the records
 // are in the log.
 func (o *Owner) append(rs []Record, publishes []waitingPublish) {
-	o.flight = &flight{data: AppendRecords(nil, o.cfg.writes(), o.me, rs), publishes: publishes}
+	o.flight = &flight{data: AppendRecords(nil, o.cfg.Writes(), o.me, rs), publishes: publishes}
 	o.world.Append(o.flight.data, o.lastRecord)
 }
 
@@ -1141,7 +1124,7 @@ func (o *Owner) maybeSave(now time.Time) {
 // save saves the new snapshot. It must be called when the log contains exactly
 // the records that the snapshot includes.
 func (o *Owner) save() {
-	data := sealSnapshot(o.cfg.writes(), o.snapshot, o.snapshotBatch, o.lastRecord)
+	data := sealSnapshot(o.cfg.Writes(), o.snapshot, o.snapshotBatch, o.lastRecord)
 	o.snapshot = nil
 	o.saving = true
 	o.world.Save(data, o.snapshotBatch, o.lastRecord)
@@ -1168,7 +1151,7 @@ func (o *Owner) Save(now time.Time) {
 	o.epoch = was.epoch
 	o.lastRecord = was.lastRecord
 	o.snapshotBatch = was.state.Seq
-	o.snapshot = sealSnapshot(o.cfg.writes(), was.state.snapshot(), o.snapshotBatch, o.lastRecord)
+	o.snapshot = sealSnapshot(o.cfg.Writes(), was.state.snapshot(), o.snapshotBatch, o.lastRecord)
 	o.world.Save(o.snapshot, o.snapshotBatch, o.lastRecord)
 }
 

@@ -53,17 +53,27 @@ var (
 
 func claimOf(o Origin) []byte { return AppendRecords(nil, First, o, []Record{Claim{}}) }
 
+// configWith returns a Config in which all nodes have been silent for the same
+// time.
+func configWith(isAlive func(Origin) bool, silent time.Duration) *Config {
+	alive := func(_ time.Time, o Origin) bool { return isAlive(o) }
+	return &Config{
+		Policy: &push.Policy{}, Writes: writesFirst, Alive: alive, Runs: alive,
+		Silent:        func(time.Time, Origin) time.Duration { return silent },
+		SnapshotEvery: 1000, SnapshotAge: time.Hour,
+		ReleaseTimeout: 2 * time.Minute, Drain: 30 * time.Second,
+	}
+}
+
+func writesFirst() int { return First }
+
 // owning returns an Owner of node a in PhaseOwning. Its Claim is the first
 // message of the log. It takes a snapshot after the next message.
 func owning(t *testing.T) (*Owner, *script) {
 	t.Helper()
 	w := &script{}
-	o := NewOwner(&Config{Policy: &push.Policy{}, Alive: func(Origin) bool {
-		return true
-	}, Silent: func(Origin) time.Duration {
-		return 0
-	}, SnapshotEvery: 2, SnapshotAge: time.Hour, ReleaseTimeout: 2 * time.Minute,
-		Drain: 30 * time.Second}, nodeA, w)
+	o := NewOwner(configWith(func(Origin) bool { return true }, 0), nodeA, w)
+	o.cfg.SnapshotEvery = 2
 	o.Want(at(0), true)
 	o.Tailed(at(0), 0, nil, nil)
 	o.Appended(at(0), 1, nil)
@@ -318,9 +328,7 @@ func TestClaimWaitsForRelease(t *testing.T) {
 	m := NewMembers(nodeB, 4*time.Second, at(0))
 	w := &script{}
 	o := NewOwner(&Config{
-		Policy: &push.Policy{}, ReleaseTimeout: 2 * time.Minute, Alive: func(o Origin) bool {
-			return m.Alive(at(0), o)
-		}, Runs: func(o Origin) bool { return m.Runs(at(0), o) },
+		Writes: writesFirst, ReleaseTimeout: 2 * time.Minute, Runs: m.Runs,
 	}, nodeB, w)
 	// It was cut off three times, and has not released the partition.
 	m.ReceiveHeartbeat(at(0),
@@ -404,13 +412,7 @@ func TestNewOwnerShowsMissedDecisions(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := &script{}
-			o := NewOwner(&Config{
-				Policy: &push.Policy{}, Alive: func(o Origin) bool {
-					return o != nodeA
-				}, Silent: func(Origin) time.Duration {
-					return c.silent
-				}, SnapshotEvery: 1000, SnapshotAge: time.Hour,
-			}, nodeB, w)
+			o := NewOwner(configWith(func(o Origin) bool { return o != nodeA }, c.silent), nodeB, w)
 			now := at(10 * time.Second)
 			o.Want(now, true)
 			tail := Message{}

@@ -2,6 +2,7 @@ package partition
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -344,14 +345,9 @@ func (s *State) SessionNodes() []Origin {
 			seen[h.Origin] = true
 		}
 	}
-	list := make([]Origin, 0, len(seen))
-	for o := range seen {
-		list = append(list, o)
-	}
-	slices.SortFunc(list, func(a, b Origin) int {
+	return slices.SortedFunc(maps.Keys(seen), func(a, b Origin) int {
 		return cmp.Or(cmp.Compare(a.Node, b.Node), cmp.Compare(a.Incarnation, b.Incarnation))
 	})
-	return list
 }
 
 // rememberLost records a session of a dead node, in case the session is still

@@ -534,12 +534,8 @@ func TestNodeOfUnreachablePhoneDies(t *testing.T) {
 		push.Key{Service: "push.example.net", Node: "tablet"}
 	dead := false
 	w := &script{}
-	o := NewOwner(&Config{
-		Policy: &push.Policy{}, SnapshotEvery: 1000, SnapshotAge: time.Hour,
-		Alive: func(o Origin) bool {
-			return o != nodeB || !dead
-		}, Silent: func(Origin) time.Duration { return 4 * time.Second },
-	}, nodeA, w)
+	alive := func(o Origin) bool { return o != nodeB || !dead }
+	o := NewOwner(configWith(alive, 4*time.Second), nodeA, w)
 	o.Want(at(0), true)
 	o.Tailed(at(0), 0, nil, nil)
 	o.Appended(at(0), 1, nil)

@@ -192,13 +192,12 @@ func (n *simNode) start() {
 		// nobody releases a partition.
 		Policy: s.policy, SnapshotEvery: s.cfg.snapshotEvery, SnapshotAge: 20 * time.Second,
 		ReleaseTimeout: time.Hour, Renew: 2 * simLease, Drain: 30 * time.Second,
-		Alive: func(o Origin) bool { return n.members.Alive(n.clock(), o) },
-		Runs:  func(o Origin) bool { return n.members.Runs(n.clock(), o) },
-		Silent: func(o Origin) time.Duration {
+		Writes: writesFirst, Alive: n.members.Alive, Runs: n.members.Runs,
+		Silent: func(now time.Time, o Origin) time.Duration {
 			if s.cfg.sabotage == "C4" { // compare only its name
 				o.Incarnation = 1 << 63
 			}
-			return n.members.Silent(n.clock(), o)
+			return n.members.Silent(now, o)
 		},
 	}
 	if cfg.SnapshotEvery < 0 { // no snapshots

@@ -607,23 +607,16 @@ func (a *account) idle(now time.Time) bool {
 }
 
 // Inspect returns the status of an account.
-func (s *State) Inspect(name string) push.AccountStatus {
-	a := s.accounts[name]
-	if a == nil {
-		packed, ok := s.packed[name]
-		if !ok {
-			return push.AccountStatus{Account: name}
-		}
-		a = s.unpack(name, packed)
-	}
-	return a.Status(s.now)
-}
+func (s *State) Inspect(name string) push.AccountStatus { return s.Account(name).Status(s.now) }
 
-// Account returns an account for a look at its notifications. If the account is
-// packed or unknown, it has none, and the result is an empty account.
+// Account returns an account, which the caller must not change. An unknown
+// account is empty.
 func (s *State) Account(name string) *push.Account {
 	if a := s.accounts[name]; a != nil {
 		return a.Account
+	}
+	if packed, ok := s.packed[name]; ok {
+		return s.unpack(name, packed).Account
 	}
 	return push.NewAccount(name, s.policy, nil)
 }
@@ -633,21 +626,12 @@ func (s *State) IsReady(ref Ref) bool { return s.ready[ref] }
 
 // Registrations returns the registrations of an account.
 func (s *State) Registrations(name string) []push.Registration {
-	if a := s.accounts[name]; a != nil {
-		return a.Registrations()
-	}
-	if packed, ok := s.packed[name]; ok {
-		return s.unpack(name, packed).Registrations()
-	}
-	return nil
+	return s.Account(name).Registrations()
 }
 
 // Registered returns the sorted names of the accounts that have registrations.
 func (s *State) Registered() []string {
-	list := make([]string, 0, len(s.packed))
-	for name := range s.packed {
-		list = append(list, name)
-	}
+	list := slices.Collect(maps.Keys(s.packed))
 	for name, a := range s.accounts {
 		if a.registered {
 			list = append(list, name)
@@ -680,17 +664,10 @@ func (s *State) Undelivered() (all []push.AccountStatus) {
 	return all
 }
 
-// All returns all registrations, in any order.
+// All returns all registrations.
 func (s *State) All() iter.Seq[push.Registration] {
 	return func(yield func(push.Registration) bool) {
-		for _, a := range s.accounts {
-			for _, r := range a.Registrations() {
-				if !yield(r) {
-					return
-				}
-			}
-		}
-		for name := range s.packed {
+		for _, name := range s.Registered() {
 			for _, r := range s.Registrations(name) {
 				if !yield(r) {
 					return
